@@ -62,6 +62,8 @@ func (rs *replicas) initRestored(vol *cluster.Volume, files *volumeserver.Replic
 	if err := files.InitLog(vol.First, rs.groupFiles(vol)); err != nil {
 		return err
 	}
+
+	// The ledger entry comes last, because it marks the initialization as complete.
 	return rs.ledger.Add(uint64(vol.ID), ledger.Entry{Since: rs.cluster.Applied(), Disk: vol.Spec.Disk})
 }
 
@@ -84,6 +86,7 @@ func (rs *replicas) fetchFormer(vol *cluster.Volume, disk *dataDisk, dir string)
 		return nil
 	}
 
+	// The former group's member may still be running on the files.
 	rs.mu.Lock()
 	member := rs.groups[group]
 	delete(rs.groups, group)
@@ -126,6 +129,7 @@ func (rs *replicas) initFromFormer(vol *cluster.Volume, files *volumeserver.Repl
 		"volume", vol.Spec.Name, "complete_until", volumeserver.CompleteUntil(files.Log),
 		"entries", files.Log.LastIndex(), "whole", vol.Whole)
 
+	// Unless the copy is known to have every acknowledged write, the volume starts a new epoch.
 	var err error
 	label := rs.groupFiles(vol)
 	if vol.Whole {
@@ -150,7 +154,7 @@ func (rs *replicas) groupFiles(vol *cluster.Volume) durable.Files {
 }
 
 // newEpoch returns a new epoch for a volume whose state may be missing changes that clients have
-// seen.
+// seen. With takeOver, the volume keeps its secret, so that existing mounts keep working.
 func (rs *replicas) newEpoch(takeOver bool) volume.Epoch {
 	return volume.Epoch{
 		Now:      rs.clock.Now().UnixNano(),

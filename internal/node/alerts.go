@@ -54,6 +54,7 @@ func (a *alerts) check(last []cluster.AlertKey) []cluster.AlertKey {
 	state := a.cluster.State()
 	leads := a.cluster.Leads()
 	if !leads && !a.notifiesWithoutLeader(state) {
+		// Without a status, the notifier leaves the notifications to another node.
 		a.notifier.Observe(a.ctx, nil /* status */, nil /* failovers */)
 		return nil
 	}

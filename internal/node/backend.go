@@ -104,13 +104,14 @@ func (n *Node) routedServer(id uint32) leader.Server {
 // recover implements api.OpRecover.
 func (n *Node) recover(w http.ResponseWriter, r *http.Request, request api.RecoverRequest) {
 	caller := apiserver.CallerOf(r.Context())
-	if caller.Node != 0 {
+	if caller.Node != 0 { // the caller is another node
 		apiserver.Answer(w, nil,
 			api.Errorf(http.StatusForbidden, "only an administrator can declare nodes permanently lost"))
 		return
 	}
 
-	// The check with the zero time finds any lock. Only then are the other nodes' clocks needed.
+	// Locked snapshots forbid a recovery from outside the nodes. At the zero time no lock has
+	// ended, so the first check finds any lock. Only then are the other nodes' clocks needed.
 	if request.Do && caller.Party.Remote() && n.state().CheckRemoteRecovery(time.Time{}) != nil {
 		agreed, _ := n.agreedTime(r.Context()) // without a majority, no lock has ended
 		if err := n.state().CheckRemoteRecovery(agreed); err != nil {
@@ -167,7 +168,7 @@ func (n *Node) events(ctx context.Context, options api.EventOptions) ([]event.Ev
 		select {
 		case <-changed:
 		case <-ctx.Done():
-			return nil, nil
+			return nil, nil // the caller has stopped waiting
 		case <-n.ctx.Done():
 			return nil, api.Errorf(http.StatusServiceUnavailable, "the node is stopping")
 		}
@@ -188,12 +189,15 @@ func (n *Node) Do(ctx context.Context, requester string, cmd cluster.Command) (c
 		}
 	}
 
+	// The event that records the command says what it changes.
 	cmd.Description = n.state().Changes(&cmd)
 	return n.doUnlessLocked(ctx, requester, cmd)
 }
 
-// doUnlessLocked executes a command with the facts that the locks of snapshots depend on.
+// doUnlessLocked executes a command unless a locked snapshot forbids it. That depends on whether
+// the requester is outside the nodes, and on the time that a majority of the nodes has reached.
 func (n *Node) doUnlessLocked(ctx context.Context, requester string, cmd cluster.Command) (cluster.Result, error) {
+	// A time from the requester is not trusted. At the zero time, every lock is in effect.
 	cmd.Agreed = time.Time{}
 	cmd.Remote = cmd.Remote || apiserver.CallerOf(ctx).Party.Remote()
 
@@ -216,6 +220,7 @@ func (n *Node) doUnlessLocked(ctx context.Context, requester string, cmd cluster
 	// Few commands meet a lock, so only these wait for the other nodes' clocks.
 	cmd.Agreed, err = n.agreedTime(ctx)
 	if err != nil {
+		// Without an agreed time, the refusal stands.
 		result.Error += "; " + err.Error()
 		err = nil
 	} else {
@@ -228,9 +233,10 @@ func (n *Node) doUnlessLocked(ctx context.Context, requester string, cmd cluster
 	return result, err
 }
 
-// checkTokenUse refuses a token that a lock has suspended. The state machine does so too, but only
-// from clusterversion.TokensObeyLocks on.
+// checkTokenUse refuses a join token that a locked snapshot has suspended. The state machine does
+// so too, but only from clusterversion.TokensObeyLocks on.
 func (n *Node) checkTokenUse(ctx context.Context, requester, token string) error {
+	// At the zero time every lock is in effect, so a token that passes needs no other node's clock.
 	if n.state().CheckTokenUse(token, time.Time{}) == nil {
 		return nil
 	}
@@ -307,12 +313,15 @@ func (n *Node) blocks(w http.ResponseWriter, r *http.Request, options peerapi.Bl
 // clusterView is the join service's view of the cluster.
 type clusterView struct{ volumeHost }
 
+// AwaitState returns the cluster state once this node has one.
 func (v clusterView) AwaitState(ctx context.Context) (*cluster.State, error) {
 	return v.node.cluster.AwaitState(ctx)
 }
 
+// Do executes a command unless a locked snapshot forbids it.
 func (v clusterView) Do(ctx context.Context, requester string, cmd cluster.Command) (cluster.Result, error) {
 	return v.node.doUnlessLocked(ctx, requester, cmd)
 }
 
+// Next returns a channel that is closed at the next change.
 func (v clusterView) Next() <-chan struct{} { return v.node.cluster.Changes.Next() }

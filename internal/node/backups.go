@@ -32,10 +32,13 @@ func (b *backupStorage) volumes() workflow.Volumes {
 	return workflow.Volumes{Env: b.node.workflowEnv(), Checker: b.node.checker}
 }
 
+// Exec implements offsite.Storage.
 func (b *backupStorage) Exec(ctx context.Context, name string, command dataset.Command) error {
 	return b.volumes().Exec(ctx, name, command)
 }
 
+// ReadKept implements offsite.Storage. It opens a copy of the named volume that was set aside in
+// the directory kept, and calls read with it.
 func (b *backupStorage) ReadKept(
 	ctx context.Context, name, kept string, read func(context.Context, offsite.KeptReplica) error,
 ) error {
@@ -64,8 +67,7 @@ func (b *backupStorage) ReadKept(
 
 // findKept returns the directory of a kept copy, or "".
 func (b *backupStorage) findKept(kept string) string {
-	// The empty name stands for the data directory.
-	for _, name := range append([]string{""}, b.node.local.DiskNames()...) {
+	for _, name := range append([]string{dataDirName}, b.node.local.DiskNames()...) {
 		disk, err := b.node.disks.dir(name)
 		if err != nil {
 			continue
@@ -86,14 +88,16 @@ func handleOf(state *cluster.State, name, dir string) uint32 {
 		return v.Handle
 	}
 
+	// The directory is named VOLUME-NUMBER, possibly followed by a dot and a suffix.
 	number, _, _ := strings.Cut(strings.TrimPrefix(dir, name+"-"), ".")
 	handle, err := strconv.ParseUint(number, 10, 32)
 	if err != nil {
-		return state.NextVolume
+		return state.NextVolume // a number that no volume has
 	}
 	return uint32(handle)
 }
 
+// UseDisk implements offsite.Storage. It calls use with the directory that is to hold a new volume.
 func (b *backupStorage) UseDisk(
 	ctx context.Context, spec *config.VolumeSpec, use func(context.Context, *datadir.Dir) error,
 ) error {
@@ -108,15 +112,19 @@ func (b *backupStorage) UseDisk(
 	return use(ctx, dir)
 }
 
+// Restore implements offsite.Storage.
 func (b *backupStorage) Restore(dir, name string, former *volume.Identity, fill func(*volume.Restorer) error) error {
 	epoch := b.node.replicas.newEpoch(true /* takeOver */)
 	return volumeserver.Restore(dir, name, former, epoch, fill)
 }
 
+// AwaitState implements offsite.Storage.
 func (b *backupStorage) AwaitState(ctx context.Context) (*cluster.State, error) {
 	return b.node.cluster.AwaitState(ctx)
 }
 
+// CheckVolume implements offsite.Storage. It returns the error with which a new volume would be
+// refused, and changes nothing.
 func (b *backupStorage) CheckVolume(ctx context.Context, add *cluster.AddVolume, force bool) error {
 	dryRun := api.VolumeRequest{Spec: add.Spec, Force: force, DryRun: true}
 	if _, err := b.volumes().Create(ctx, dryRun); err != nil {
@@ -130,6 +138,7 @@ func (b *backupStorage) CheckVolume(ctx context.Context, add *cluster.AddVolume,
 	return b.node.checkListeners(&command)
 }
 
+// AddVolume implements offsite.Storage.
 func (b *backupStorage) AddVolume(ctx context.Context, by string, add *cluster.AddVolume) error {
 	result, err := b.node.doUnlessLocked(ctx, by, cluster.Command{AddVolume: add})
 	if err != nil {

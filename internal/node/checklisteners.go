@@ -38,7 +38,7 @@ func (n *Node) checkHealthPort(spec *config.VolumeSpec) error {
 		return nil
 	}
 	if addr, err := netip.ParseAddr(host); err == nil && addr.IsLoopback() {
-		return nil
+		return nil // node ports are opened on the addresses that other machines connect to
 	}
 	return fmt.Errorf("volume %s: node_port: port %d is used for health checks on node %s (health in its "+
 		"configuration file); use another port", spec.Name, spec.NodePort, n.id.Name)

@@ -21,7 +21,11 @@ const diagnosticDials = 10
 func (n *Node) diagnostic(ctx context.Context, request api.DiagnosticRequest) (api.Diagnostic, error) {
 	if request.Node == "" || request.Node == n.id.Name {
 		source := diagnostics.Source{
-			Release: n.release, Local: n.local, Log: n.tail, State: n.state, Status: n.Status,
+			Release:   n.release,
+			Local:     n.local,
+			Log:       n.tail,
+			State:     n.state,
+			Status:    n.Status,
 			Doctor:    func(ctx context.Context) ([]api.Finding, error) { return n.doctor(ctx, api.None{}) },
 			Failovers: func(context.Context) ([]api.Failover, error) { return n.alerts.recentFailovers(), nil },
 			Metrics:   func(w io.Writer) error { return metrics.Write(w, n.clients, &metrics.Status{Of: n.Status}) },
@@ -33,11 +37,12 @@ func (n *Node) diagnostic(ctx context.Context, request api.DiagnosticRequest) (a
 	if other == nil {
 		return api.Diagnostic{}, api.ErrorFrom(cause.Missing("node", request.Node, "node %q not found", request.Node))
 	}
-	client, err := n.peers.StatusClient(other.Number, "")
+	client, err := n.peers.StatusClient(other.Number, "" /* by */)
 	if err != nil {
 		return api.Diagnostic{}, err
 	}
 
+	// Without a name, the other node answers for itself and cannot forward the request again.
 	request.Node = ""
 	for attempt := 1; ; attempt++ {
 		file, err := client.Diagnostic(ctx, request)

@@ -36,9 +36,12 @@ var errDiskUnusable = errors.New("its disk cannot be used")
 // diskInterval is how often a node checks that a named disk is still mounted and has its ballast.
 const diskInterval = 2 * time.Second
 
+// dataDirName is the name that stands for the data directory among the disks.
+const dataDirName = ""
+
 // dataDisk is the data directory or a named disk.
 type dataDisk struct {
-	name    string // empty for the data directory
+	name    string // dataDirName for the data directory
 	dir     *datadir.Dir
 	space   capacity.Disk
 	storage atrest.Disk
@@ -64,7 +67,7 @@ type disks struct {
 }
 
 func newDisk(name, path string, local *config.Local, tuning Tuning, log *slog.Logger) *dataDisk {
-	if name != "" {
+	if name != dataDirName {
 		log = log.With("disk", name)
 	}
 
@@ -138,7 +141,7 @@ func (ds *disks) named(name string) *dataDisk {
 // nameFor returns the name of the disk that holds this node's member of a volume.
 func (ds *disks) nameFor(v *cluster.Volume) string {
 	if durable.IsWitness(ds.id.Node) {
-		return ""
+		return dataDirName // a witness uses no named disks
 	}
 	return v.Spec.Disk
 }
@@ -175,13 +178,14 @@ func (ds *disks) working() []*dataDisk {
 // which cluster.ReportNode would take for no change.
 func (ds *disks) workingNames() []string {
 	names := []string{}
-	for _, d := range ds.working()[1:] {
+	for _, d := range ds.working()[1:] { // the first is the data directory
 		names = append(names, d.name)
 	}
 	return names
 }
 
-// encrypted returns the value for cluster.Node.Encrypted. A witness holds neither files nor keys.
+// encrypted says for each working disk whether it is encrypted, as in cluster.Node.Encrypted. The
+// result is empty for a witness, which holds neither files nor keys.
 func (ds *disks) encrypted() map[string]string {
 	all := map[string]string{}
 	for _, disk := range ds.working() {
@@ -202,12 +206,13 @@ func (ds *disks) holding(member group) *dataDisk {
 			}
 		}
 	}
-	return ds.data
+	return ds.data // a witness keeps its files in the data directory
 }
 
-// checkMounted fails a named disk whose mark is gone.
+// checkMounted fails a named disk if the mark that this node left on it is gone, as after an
+// unmount. A lack of file descriptors or memory says nothing about the disk.
 func (ds *disks) checkMounted(disk *dataDisk) {
-	if disk.name == "" || disk.failed() != nil {
+	if disk.name == dataDirName || disk.failed() != nil {
 		return
 	}
 	if err := disk.dir.CheckMark(disk.mark); err != nil && !vfs.Exhausted(err) {
@@ -262,10 +267,11 @@ func (d *dataDisk) stop(member group) {
 	}
 }
 
-// contain returns an error from the data directory, where it must stop the node. An error from a
-// named disk fails that disk instead, unless it can pass without a repair.
+// contain keeps an error on a named disk from stopping the node: it fails that disk, or frees space
+// for another attempt if the disk is merely full. It returns errors from the data directory, and
+// those for a lack of file descriptors or memory, unchanged.
 func (ds *disks) contain(disk *dataDisk, err error) error {
-	if err == nil || disk.name == "" || vfs.Exhausted(err) {
+	if err == nil || disk.name == dataDirName || vfs.Exhausted(err) {
 		return err
 	}
 

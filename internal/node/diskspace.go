@@ -57,7 +57,7 @@ func (rs *replicas) checkSpaceToOpen(vol *cluster.Volume, disk *dataDisk, segmen
 		return err
 	}
 	if _, begun := rs.ledger.Get(uint64(vol.ID)); begun || durable.IsWitness(rs.id.Node) {
-		return nil
+		return nil // the replica has its log already, or is a witness, which stores no data
 	}
 
 	need := uint64(volumeserver.EmptyLogBytes(segmentBytes)) + disk.space.Kept()

@@ -18,7 +18,7 @@ func (n *Node) doctor(ctx context.Context, _ api.None) ([]api.Finding, error) {
 	cfg := doctor.Config{Data: n.local.Data, Listen: n.local.Listen, Self: n.id.PeerAddress}
 	cfg.Cache = uint64(n.local.Cache)
 	cfg.Disks = make(map[string]string)
-	for _, disk := range n.disks.working()[1:] {
+	for _, disk := range n.disks.working()[1:] { // the first is the data directory
 		cfg.Disks[disk.name] = disk.dir.Path
 	}
 	cfg.MetricsProblem = n.metricsPort.problem()
@@ -40,6 +40,7 @@ func (n *Node) doctor(ctx context.Context, _ api.None) ([]api.Finding, error) {
 			cfg.Addresses = append(cfg.Addresses, mount.Prefix.Addr())
 		}
 
+		// A witness has no cluster key, so it cannot read the keytab.
 		usesKerberos := vol.Keys.Keytab.Public != "" || vol.Spec.KerberosExport() != ""
 		if usesKerberos && n.id.ClusterKey != nil {
 			cfg.Kerberos = append(cfg.Kerberos, n.kerberosFacts(vol))

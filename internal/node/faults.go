@@ -58,13 +58,13 @@ func (n *Node) fault(kind api.FaultKind, detail string) api.Fault {
 func (n *Node) dataLossFaults(status *core.Status) []api.Fault {
 	switch {
 	case status.Ahead:
-		return []api.Fault{n.fault(api.FaultAhead, "")}
+		return []api.Fault{n.fault(api.FaultAhead, "" /* detail */)}
 	case status.PowerLost:
-		return []api.Fault{n.fault(api.FaultPowerLost, "")}
+		return []api.Fault{n.fault(api.FaultPowerLost, "" /* detail */)}
 	case status.RolledBack:
-		return []api.Fault{n.fault(api.FaultRolledBack, "")}
+		return []api.Fault{n.fault(api.FaultRolledBack, "" /* detail */)}
 	case status.Role == core.RoleBlank || status.Recovering:
-		return []api.Fault{n.fault(api.FaultFilesGone, "")}
+		return []api.Fault{n.fault(api.FaultFilesGone, "" /* detail */)}
 	}
 	return nil
 }
@@ -112,9 +112,10 @@ func (n *Node) diskFaults() []api.Fault {
 		latency = max(latency, status.DiskLatencyNS)
 	}
 
-	fault := n.fault(api.FaultDiskHangs, "")
+	fault := n.fault(api.FaultDiskHangs, "" /* detail */)
 	switch {
-	case vfs.Awaiting(): // the disk is not the cause of the delay
+	case vfs.Awaiting():
+		// Storage is waiting for file descriptors or memory, so the disk is not the cause.
 		return nil
 	case hungFor >= int64(core.DefaultDiskTimeout):
 		fault.For = time.Duration(hungFor)

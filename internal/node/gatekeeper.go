@@ -59,8 +59,8 @@ func (g *gatekeeper) awaitRecord(peer identity.Peer) bool {
 	return standing == cluster.StandingRecorded
 }
 
-// failsHandshake implements identity.Credentials.Revoked. It leaves unknown nodes to admit, because
-// a new node would take a failed handshake for a sign that it was removed.
+// failsHandshake implements identity.Credentials.Revoked. An unknown node passes, and is judged
+// afterward by g.admit, because a new node would take a failed handshake for its removal.
 func (g *gatekeeper) failsHandshake(peer identity.Peer) bool {
 	if peer.Kind == identity.KindNode {
 		return g.standing(peer) == cluster.StandingRefused
@@ -75,7 +75,7 @@ func (g *gatekeeper) admit(peer identity.Peer, proto string) error {
 	case unknownNode && proto == link.ProtoRaft:
 		return nil // the transport refuses it, which makes this node ask for newcomers
 	case unknownNode && proto == link.ProtoAPI && g.cluster.State().ID == "":
-		return nil // see checkRequest
+		return nil // this node has no cluster state yet, and checkRequest allows only its status
 	case g.awaitRecord(peer):
 		return nil
 	default:
@@ -108,8 +108,8 @@ func (g *gatekeeper) guard(routes []apiserver.Route) []apiserver.Route {
 func (g *gatekeeper) checkRequest(ctx context.Context, operation *api.Operation) error {
 	peer := apiserver.CallerOf(ctx).Certificate
 
-	// The leader sends the state only to a node that answers it, and may have joined after this
-	// node. Until then, the status has nothing to reveal.
+	// The state's ID is empty until this node has received the state. The leader sends it only to a
+	// node that answers, and may be unknown here. Until then, the status has nothing to reveal.
 	firstContact := g.cluster.State().ID == "" && operation == api.OpStatus.Operation
 	if firstContact || g.standing(peer) == cluster.StandingRecorded {
 		return nil

@@ -13,7 +13,8 @@ import (
 	"holdfast/internal/storage/datadir"
 )
 
-// replicate implements api.OpReplicate.
+// replicate implements api.OpReplicate. It moves a volume from a failover group's storage to the
+// nodes' own disks.
 func (n *Node) replicate(
 	server *volumeserver.Server, ctx context.Context, request api.ReplicateRequest,
 ) (api.ReplicateResult, error) {
@@ -27,6 +28,7 @@ func (n *Node) replicate(
 				"change its number of copies", vol.Spec.Name)
 	}
 
+	// Check the configuration that the volume will have, before anything is copied.
 	spec := vol.Spec.Clone()
 	spec.Group = ""
 	spec.Copies = request.Copies
@@ -42,6 +44,7 @@ func (n *Node) replicate(
 		return api.ReplicateResult{}, api.Errorf(http.StatusNotFound, "group %s not found", vol.Spec.Group)
 	}
 
+	// The old files will be set aside on the group's storage.
 	kept := path.Join(group.Spec.VolumesDir(), datadir.Kept)
 	err := n.groupVolumes.Leave(ctx, apiserver.CallerOf(ctx).Name, vol, request.Copies)
 	return api.ReplicateResult{Volume: vol.Spec.Name, Node: n.id.Name, Kept: kept}, err

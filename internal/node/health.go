@@ -53,6 +53,7 @@ func checkReady(
 	// Each volume is judged by the status of its leader, which is fetched once for each node.
 	views := map[string]*api.Status{local.Node: &local}
 	for _, vol := range local.Volumes {
+		// A volume on a failover group's storage has a single copy, and so no majority.
 		if vol.Group != "" || !slices.Contains(vol.Members, local.Node) {
 			continue
 		}
@@ -80,7 +81,7 @@ func (n *Node) statusOf(ctx context.Context, name string) api.Status {
 	if member == nil {
 		return api.Status{}
 	}
-	client, err := n.peers.StatusClient(member.Number, "")
+	client, err := n.peers.StatusClient(member.Number, "" /* by */)
 	if err != nil {
 		return api.Status{}
 	}

@@ -70,7 +70,8 @@ func (h *housekeeper) run(ctx context.Context) {
 		}
 		cancel()
 
-		// A witness holds no data and should stay small.
+		// A witness holds no data and should stay small, so it reserves no space with a ballast
+		// file.
 		if !durable.IsWitness(h.id.Node) {
 			if err := h.disks.data.space.KeepBallast(); err != nil {
 				h.log.Info("failed to create the ballast; retrying", "err", err)
@@ -78,6 +79,7 @@ func (h *housekeeper) run(ctx context.Context) {
 		}
 
 		// Every command changes the state, even a refused one, and so wakes this loop again.
+		// Without a pause, a report that has no effect would be repeated at full speed.
 		if err != nil || h.reported {
 			backoff = max(2*backoff, housekeepingBackoff)
 			backoff = min(backoff, housekeepingInterval)
@@ -114,8 +116,14 @@ func (h *housekeeper) reportChanges(ctx context.Context, self *cluster.Node) err
 	cert := h.creds.Self()
 	disks := h.disks.workingNames()
 	report := cluster.ReportNode{
-		Number: h.id.Node, Peer: h.id.PeerAddress, Release: h.release, MaxVersion: clusterversion.Newest,
-		Serial: cert.Serial, Expires: h.creds.Certificate().NotAfter, Disks: &disks, Encrypted: h.disks.encrypted(),
+		Number:     h.id.Node,
+		Peer:       h.id.PeerAddress,
+		Release:    h.release,
+		MaxVersion: clusterversion.Newest,
+		Serial:     cert.Serial,
+		Expires:    h.creds.Certificate().NotAfter,
+		Disks:      &disks,
+		Encrypted:  h.disks.encrypted(),
 	}
 
 	sameContact := self.Peer == report.Peer && self.Serial == report.Serial
@@ -125,8 +133,10 @@ func (h *housekeeper) reportChanges(ctx context.Context, self *cluster.Node) err
 		return nil
 	}
 
-	h.reported = true
+	h.reported = true // makes run pause before the next attempt
 	cmd := cluster.Command{ReportNode: &report}
+
+	// After a change of address, the leader cannot reach this node to make itself known.
 	if self.Peer != report.Peer && h.cluster.Leader() == 0 {
 		if done := h.doOnAnyPeer(ctx, cmd); done {
 			return nil
@@ -153,7 +163,7 @@ func (h *housekeeper) doOnAnyPeer(ctx context.Context, cmd cluster.Command) bool
 			continue
 		}
 
-		client, err := h.peers.Client(state.Nodes[i].Number, "")
+		client, err := h.peers.Client(state.Nodes[i].Number, "" /* by */)
 		if err != nil {
 			continue
 		}
@@ -172,7 +182,8 @@ func (h *housekeeper) reportDropped(ctx context.Context) error {
 		vol := &state.Volumes[i]
 		_, stillHeld := h.ledger.Get(uint64(vol.ID))
 		dropAwaited := slices.Contains(vol.Rebuild, h.id.Node) || slices.Contains(vol.Excluded, h.id.Node)
-		if stillHeld || !dropAwaited || slices.Contains(vol.ReplicaNodes(), h.id.Node) {
+		stillInGroup := slices.Contains(vol.ReplicaNodes(), h.id.Node)
+		if stillHeld || !dropAwaited || stillInGroup {
 			continue
 		}
 
@@ -221,6 +232,9 @@ func (h *housekeeper) renewIfDue(ctx context.Context) {
 		h.log.Info("failed to renew this node's certificate; retrying", "err", err)
 		return
 	}
+
+	// Even the new certificate is due if this node's clock is months ahead of the signer's.
+	// Renewing it again soon would not help.
 	if h.renewalDue() {
 		h.nextRenewal = time.Now().Add(futileRenewalPause)
 	}

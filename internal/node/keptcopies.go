@@ -69,7 +69,7 @@ func (n *Node) checkSpaceToKeep(ctx context.Context, rebuild *cluster.RebuildCop
 		status = n.Status(limited, true /* local */)
 	} else {
 		// The check is skipped for a node that does not respond.
-		client, err := n.peers.Client(node.Number, "")
+		client, err := n.peers.Client(node.Number, "" /* by */)
 		if err != nil {
 			return nil
 		}

@@ -34,7 +34,8 @@ func (p *raftPeers) startFrom(hints join.Hints) {
 	p.reported.Store(&contacts)
 }
 
-// standing judges a node that is too new for this node's cluster state.
+// standing judges a node that is too new for this node's cluster state by what other nodes have
+// reported about it.
 func (p *raftPeers) standing(peer identity.Peer) cluster.Standing {
 	contact, named := (*p.reported.Load())[peer.Node]
 	switch {
@@ -43,6 +44,7 @@ func (p *raftPeers) standing(peer identity.Peer) cluster.Standing {
 	case peer.Key.Fits(contact.Serial):
 		return cluster.StandingRecorded
 	default:
+		// The report may be what is wrong, so set asks the other nodes again.
 		p.contradicted.Store(true)
 		return cluster.StandingRefused
 	}
@@ -52,6 +54,8 @@ func (p *raftPeers) standing(peer identity.Peer) cluster.Standing {
 // to appear in state, because one of them may be the leader, and only the leader can bring this
 // node's state up to date.
 func (p *raftPeers) set(ctx context.Context, state *cluster.State) {
+	// The list may be out of date if an unknown node has tried to connect, or a node's key did not
+	// match its report. Each check also resets its flag.
 	inDoubt := p.transport.RejectedUnknown()
 	if !inDoubt {
 		inDoubt = p.contradicted.Swap(false)
@@ -69,6 +73,7 @@ func (p *raftPeers) set(ctx context.Context, state *cluster.State) {
 func (p *raftPeers) known(state *cluster.State) map[uint64]string {
 	addresses := make(map[uint64]string)
 	for number, contact := range *p.reported.Load() {
+		// Numbers are assigned in order, so a lower one that is not in the state was removed.
 		tooNewForState := number&^durable.WitnessBit >= state.NextNode
 		if tooNewForState {
 			addresses[number] = contact.Address

@@ -200,7 +200,7 @@ func runOnce(
 		return err
 	}
 
-	data := newDisk("", local.Data, local, tuning, log)
+	data := newDisk(dataDirName, local.Data, local, tuning, log)
 	node.disks = &disks{id: node.id, data: data, all: []*dataDisk{data}}
 	unlock, err := data.dir.Lock()
 	if err != nil {
@@ -210,7 +210,7 @@ func runOnce(
 
 	// Reject data in an outdated format before anything is changed. Other errors are reported
 	// later, by open.
-	_, err = cluster.OpenMachine(vfs.OS(), cluster.Name(join.Dir(local.Data)), nil)
+	_, err = cluster.OpenMachine(vfs.OS(), cluster.Name(join.Dir(local.Data)), nil /* changed */)
 	if errors.Is(err, cluster.ErrTooOld) {
 		return err
 	}
@@ -221,11 +221,17 @@ func runOnce(
 	defer unlockDisks()
 
 	node.jobGuard = quarantine.Open(quarantine.Config{
-		Path: data.dir.Join(quarantine.FileName), Release: release, Log: log,
-		Boot: node.platform.Boot(), Now: node.platform.Now,
-		Memory: quarantine.Memory, OOMKills: quarantine.OOMKills, Cached: node.caches.Bytes,
+		Path:     data.dir.Join(quarantine.FileName),
+		Release:  release,
+		Log:      log,
+		Boot:     node.platform.Boot(),
+		Now:      node.platform.Now,
+		Memory:   quarantine.Memory,
+		OOMKills: quarantine.OOMKills,
+		Cached:   node.caches.Bytes,
 	})
 	defer func() {
+		// Closing the guard's file could block on a hung disk.
 		if !node.hung {
 			node.jobGuard.Close()
 		}
@@ -282,9 +288,10 @@ func (n *Node) run(ctx context.Context) error {
 	// exit.
 	n.hung = errors.Is(failure, paircontrol.ErrDiskHangs)
 	if n.tuning.Exit != nil {
+		// In a test the process lives on, so the node's goroutines must be ended.
 		n.tuning.Exit()
 		stop()
-		_ = n.close() // it has no effect that anything could see
+		_ = n.close() // Exit has disconnected the node and set its files aside
 	}
 	return failure
 }
@@ -293,7 +300,7 @@ func (n *Node) run(ctx context.Context) error {
 var errRestart = errors.New("the node is restarting")
 
 // continueAlone records the decision that this node will continue without any other node, and
-// restarts the node when ctx is done.
+// restarts the node when ctx is done. whole lists the volumes that have every acknowledged write.
 func (n *Node) continueAlone(ctx context.Context, requester string, volumes, whole []uint32) error {
 	if err := n.cluster.ContinueAlone(requester, n.platform.Now(), volumes, whole); err != nil {
 		return err
@@ -345,11 +352,14 @@ func (n *Node) open() error {
 	}
 
 	n.assemble()
+
+	// The ledger is written before any cluster state, so a node with state must have one.
 	if n.ledger.Missing && n.cluster.Begun() {
 		return n.ledger.ErrMissing()
 	}
 
-	// The state is empty until its first checkpoint.
+	// Refuse a data directory that was copied from another machine. The state is empty until its
+	// first checkpoint, so until then the founder is recognized by its number.
 	nodes := len(n.state().Nodes)
 	founding := nodes == 0 && n.id.Node == 1
 	alone := nodes == 1 || founding
@@ -368,6 +378,7 @@ func (n *Node) open() error {
 	}
 	n.mux = link.Listen(listener, n.creds, link.Options{Logger: n.log, Paths: paths, Authorize: n.authorize})
 
+	// The transport starts with the other nodes that were members when this one joined.
 	delete(hints.Peers, n.id.Node)
 	cfg := transport.Config{
 		ID:           n.id.Node,
@@ -559,7 +570,7 @@ func (n *Node) startLoops() {
 		log:         n.log,
 	}
 	n.work.Go(func() { keeper.run(n.ctx) })
-	for _, disk := range n.disks.all[1:] {
+	for _, disk := range n.disks.all[1:] { // the housekeeper looks after the data directory
 		n.work.Go(func() { n.disks.watch(n.ctx, disk) })
 	}
 	if !durable.IsWitness(n.id.Node) {
@@ -596,6 +607,7 @@ func (n *Node) authorize(peer identity.Peer, proto string) error {
 		return err
 	}
 
+	// A mirror sends its changes through the API, although it may not query the status.
 	party := n.state().PartyOf(peer)
 	if proto == link.ProtoAPI && party.May(right.Mirror) == nil {
 		return nil
@@ -670,6 +682,7 @@ func (n *Node) checkAlive() error {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
+		// Only whether these calls return matters.
 		n.cluster.Status()
 		for _, member := range n.replicas.all() {
 			member.Raft().Status()
@@ -742,7 +755,7 @@ const closeTimeout = 30 * time.Second
 // closeGroups closes this node's members of the volumes and of the cluster's Raft group.
 func (n *Node) closeGroups() error {
 	if n.cluster == nil {
-		return nil
+		return nil // open failed before any group was opened
 	}
 	defer n.groupVolumes.Wait()
 
@@ -766,7 +779,8 @@ func (n *Node) wait() {
 	}
 }
 
-// server returns this node's replica of a volume, or nil.
+// server returns this node's replica of a volume, or nil if it has none, the replica has failed to
+// open, or this node is a witness.
 func (n *Node) server(id uint32) *volumeserver.Server {
 	if server, _ := n.groupVolumes.Server(id); server != nil {
 		return server

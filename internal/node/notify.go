@@ -29,7 +29,11 @@ func (n *Node) newAlerts() *alerts {
 		ctx:     n.ctx,
 	}
 	a.notifier = notify.New(notify.Config{
-		State: n.state, Send: a.deliverFrom, FS: vfs.OS(), File: filepath.Join(n.local.Data, notifiedFile), Log: n.log,
+		State: n.state,
+		Send:  a.deliverFrom,
+		FS:    vfs.OS(),
+		File:  filepath.Join(n.local.Data, notifiedFile),
+		Log:   n.log,
 		Record: func(ctx context.Context, sent *cluster.Notified) error {
 			_, err := n.cluster.Do(ctx, n.id.Name, cluster.Command{Notified: sent})
 			return err
@@ -46,13 +50,14 @@ func (a *alerts) deliverFrom(
 		return a.deliver(ctx, channel.Name, message)
 	}
 
+	// The margin lets the other node report a timeout of its own.
 	ctx, cancel := context.WithTimeout(ctx, notify.SendTimeout+5*peers.AnswerTimeout)
 	defer cancel()
 
 	failed := func(err error) api.Delivery {
 		return api.Delivery{Channel: channel.Name, Node: a.cluster.State().NodeName(node), Error: err.Error()}
 	}
-	client, err := a.peers.Client(node, "")
+	client, err := a.peers.Client(node, "" /* by */)
 	if err != nil {
 		return failed(err)
 	}
@@ -63,7 +68,7 @@ func (a *alerts) deliverFrom(
 	return delivery
 }
 
-// deliver implements peerapi.OpDeliver.
+// deliver implements peerapi.OpDeliver. It sends a message from this node to the named channel.
 func (a *alerts) deliver(ctx context.Context, name string, message *api.Notification) api.Delivery {
 	failed := func(why string) api.Delivery {
 		return api.Delivery{Channel: name, Node: a.id.Name, Error: why}

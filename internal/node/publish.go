@@ -7,7 +7,8 @@ import (
 	"holdfast/internal/failover"
 )
 
-// publish implements failoverapi.OpPublish.
+// publish implements failoverapi.OpPublish. It returns an order for each local volume whose address
+// has an agent, and records the agents' progress. Reports on outdated orders are ignored.
 func (n *Node) publish(_ context.Context, reports []failover.PublishReport) ([]failover.PublishOrder, error) {
 	orders := []failover.PublishOrder{}
 	state := n.state()

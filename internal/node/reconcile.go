@@ -55,7 +55,7 @@ func (n *Node) mapPorts() {
 	var mappings []portmap.Mapping
 	for _, server := range n.servers() {
 		for _, mount := range server.FloatingMounts() {
-			port := mount.Addr.Port()
+			port := mount.Addr.Port() // a volume serves all protocols on its NFS port
 			mappings = append(mappings, portmap.Mapping{Addr: mount.Addr.Addr(), Services: portmap.NFS(port, port)})
 		}
 	}

@@ -108,7 +108,7 @@ func (rs *replicas) saveAndDrop(state *cluster.State) error {
 	rs.stateSaved = time.Now()
 
 	// Checkpoint before deleting anything, so that after a crash this node knows that it no longer
-	// holds the replica.
+	// holds the replica. The index is 0 if the disk is too full for the checkpoint.
 	savedIndex, err := rs.cluster.Checkpoint(rs.ctx)
 	if err != nil {
 		return err
@@ -137,6 +137,9 @@ func (rs *replicas) isFatal(disk *dataDisk, err error) bool {
 	if rs.cluster.State().IsPair() && diskFault {
 		return true
 	}
+
+	// A failed sync leaves the whole disk in an unknown state, and the node cannot run without its
+	// data directory.
 	return disk == rs.disks.data && volumeserver.SyncFailed(err)
 }
 
@@ -163,6 +166,8 @@ func (rs *replicas) stopFailed(vol *cluster.Volume) {
 	if member == nil {
 		return
 	}
+
+	// A replica with a fatal failure is left as it is, because the process is about to exit.
 	if err := member.Raft().Failure(); err != nil && !rs.isFatal(rs.disks.holding(member), err) {
 		delete(rs.groups, vol.ID)
 		rs.openErrors[vol.ID] = volumeserver.Stop(member, err, rs.log.With("volume", vol.Spec.Name), rs.work.Go)
@@ -198,14 +203,15 @@ func (rs *replicas) ensureReplica(vol *cluster.Volume) error {
 
 	switch {
 	case !open:
-		return nil
+		return nil // the node is stopping
 	case volumeserver.Pausing(openErr):
-		return openErr
+		return openErr // the replica has failed recently, and must not be reopened yet
 	case member != nil:
 		member.Configure(vol)
 		return nil
 	}
 
+	// Opening adds the ledger entry, so whether the replica is new must be read first.
 	_, begun := rs.ledger.Get(uint64(vol.ID))
 	member, err := rs.openGroup(vol)
 	if err != nil {
@@ -258,6 +264,7 @@ func (rs *replicas) openGroupOn(vol *cluster.Volume, disk *dataDisk) (group, err
 	cfg := rs.configure(vol, disk)
 	_, cfg.PreviousErr = rs.lookup(vol.ID)
 	cfg.Begin = func(files *volumeserver.ReplicaFiles) error {
+		// Each of these does nothing unless the volume is being restored or recovered here.
 		restoredErr := rs.initRestored(vol, files)
 		formerErr := rs.initFromFormer(vol, files)
 		return errors.Join(restoredErr, formerErr)
@@ -283,10 +290,14 @@ func (rs *replicas) unassignedVolumes(state *cluster.State) (ids []uint32) {
 	index := rs.cluster.Applied()
 	for _, id := range rs.ledger.List() {
 		entry, _ := rs.ledger.Get(id)
-		if id == cluster.OwnGroup || index < entry.Since {
+		if id == cluster.OwnGroup {
+			continue // the cluster's Raft group is not a volume
+		}
+		if index < entry.Since {
 			continue // the state predates this node's membership in the group
 		}
 
+		// A replica of an earlier generation must go even if the node has been assigned a new one.
 		vol := state.VolumeByID(uint32(id))
 		assigned := vol != nil && slices.Contains(vol.ReplicaNodes(), rs.id.Node)
 		if !assigned || vol.Generations[rs.id.Node] != entry.Generation {
@@ -319,9 +330,10 @@ func (rs *replicas) drop(id uint32, kept keepReason) error {
 	delete(rs.openErrors, id)
 	rs.mu.Unlock()
 	if !open {
-		return nil
+		return nil // the node is stopping
 	}
 
+	// A replica that has failed is closed in the background, and may still have its files open.
 	if stopped, ok := errors.AsType[*volumeserver.StoppedError](openErr); ok {
 		select {
 		case <-stopped.Closed():
@@ -330,6 +342,7 @@ func (rs *replicas) drop(id uint32, kept keepReason) error {
 		}
 	}
 
+	// An empty or incomplete copy is not worth keeping, unless it may be the last one.
 	if server, isCopy := member.(*volumeserver.Server); isCopy && !kept.mayBeLast {
 		unusable := server.Volume().Applied() == 0 || server.Completeness().Problem != ""
 		if unusable {
@@ -366,6 +379,7 @@ func (rs *replicas) removeFiles(disk *dataDisk, id uint32, kept keepReason) erro
 		return err
 	}
 
+	// Release acts only if an administrator has asked for the volume's files to be handed back.
 	released, err := disk.dir.Release(dir)
 	if err != nil {
 		return err
@@ -393,7 +407,7 @@ func (rs *replicas) stopOn(disk *dataDisk) {
 				disk.stop(server)
 			}
 		}
-		rs.cluster.Changes.Signal()
+		rs.cluster.Changes.Signal() // triggers reconcile, which calls stopFailed
 	})
 }
 

@@ -22,7 +22,8 @@ import (
 // could reach both.
 const returnedInterval = 5 * time.Second
 
-// returnedNodes looks out for abandoned nodes.
+// returnedNodes looks out for abandoned nodes: those that a recovery removed from the cluster
+// without their knowledge.
 type returnedNodes struct {
 	id      *identity.Identity
 	cluster *clustergroup.Member
@@ -51,6 +52,7 @@ func (rn *returnedNodes) find(ctx context.Context) []api.Fault {
 	var found []api.Fault
 	state := rn.cluster.State()
 	for _, revoked := range state.Revoked {
+		// Of all revocations, only those of abandoned nodes have an address.
 		rejoined := slices.ContainsFunc(state.Nodes, func(node cluster.Node) bool { return node.Peer == revoked.Peer })
 		if revoked.Peer == "" || rejoined {
 			continue
@@ -73,6 +75,8 @@ func (rn *returnedNodes) isUp(ctx context.Context, number uint64, addr string) b
 	if err == nil {
 		conn.Close()
 	}
+
+	// The handshake fails with this error once the other side has presented a revoked certificate.
 	return errors.Is(err, identity.ErrRevoked)
 }
 

@@ -20,7 +20,8 @@ import (
 	"holdfast/internal/storage/vfs"
 )
 
-// Status implements workflow.Cluster.
+// Status implements workflow.Cluster. With local, it returns only this node's view, without alerts.
+// Otherwise it also asks the other nodes.
 func (n *Node) Status(ctx context.Context, local bool) api.Status {
 	ctx = platform.With(ctx, n.platform) // a Prometheus collector has no context to pass on
 	state := n.state()
@@ -79,8 +80,9 @@ func (n *Node) localStatus(ctx context.Context, state *cluster.State) api.Status
 	}
 
 	disks := n.disks.status()
-	status.DiskFreeBytes = disks[0].FreeBytes
-	status.DiskTotalBytes = disks[0].TotalBytes
+	dataDir := disks[0]
+	status.DiskFreeBytes = dataDir.FreeBytes
+	status.DiskTotalBytes = dataDir.TotalBytes
 	status.Maintenance = describeMaintenance(state)
 
 	for i := range state.Nodes {
@@ -136,6 +138,7 @@ func (n *Node) nodeStatus(
 		return status
 	}
 
+	// A node knows more about itself than the cluster state, whose record may be behind.
 	status.State = api.NodeSelf
 	status.Release = n.release
 	status.Started = n.started
@@ -166,6 +169,7 @@ func (n *Node) volumeStatus(
 	member, openErr := n.replicas.lookup(vol.ID)
 	var shortage string // why the replica lacks space
 	if errors.Is(openErr, capacity.ErrNoSpace) {
+		// A lack of space has a fault of its own, and must not be reported as damage.
 		shortage = openErr.Error()
 		openErr = nil
 	}
@@ -240,7 +244,7 @@ func configuredStatus(state *cluster.State, vol *cluster.Volume) api.VolumeStatu
 // describeOpenError adds the fault of a replica that failed to open.
 func (n *Node) describeOpenError(status *api.VolumeStatus, vol *cluster.Volume, err error) {
 	if errors.Is(err, core.ErrFilesGone) {
-		status.Faults = append(status.Faults, n.fault(api.FaultFilesGone, ""))
+		status.Faults = append(status.Faults, n.fault(api.FaultFilesGone, "" /* detail */))
 		return
 	}
 	if vfs.Exhausted(err) {
@@ -313,7 +317,7 @@ func (n *Node) markCorrupt(status *api.VolumeStatus, vol *cluster.Volume) {
 	if fault := status.FaultAt(api.FaultDamaged, n.id.Name); fault != nil {
 		fault.Corrupt = true
 		fault.Rebuilt = vol.RecentRebuild(n.id.Node, n.platform.Now())
-		fault.Moving = len(vol.Former) > 0
+		fault.Moving = len(vol.Former) > 0 // a former member has yet to leave the Raft group
 	}
 }
 

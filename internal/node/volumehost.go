@@ -22,30 +22,40 @@ import (
 // volumeHost is the view of the node that its volume servers use.
 type volumeHost struct{ node *Node }
 
+// State implements volumeserver.Host.
 func (h volumeHost) State() *cluster.State { return h.node.state() }
 
+// Note implements volumeserver.Host.
 func (h volumeHost) Note(e event.Event) { h.node.recordEvent(e) }
 
+// Report implements volumeserver.Host.
 func (h volumeHost) Report(r cluster.Report) { h.node.outages.Record(r) }
 
+// Changed implements volumeserver.Host.
 func (h volumeHost) Changed() { h.node.cluster.Changes.Signal() }
 
+// PeerAddresses implements volumeserver.Host.
 func (h volumeHost) PeerAddresses() []netip.Addr { return h.node.peers.Addresses() }
 
+// Do implements volumeserver.Host.
 func (h volumeHost) Do(ctx context.Context, by string, cmd cluster.Command) (cluster.Result, error) {
 	return h.node.cluster.Do(ctx, by, cmd)
 }
 
+// AgreedTime implements volumeserver.Host.
 func (h volumeHost) AgreedTime(ctx context.Context) (time.Time, error) { return h.node.agreedTime(ctx) }
 
+// Run implements volumeserver.Host.
 func (h volumeHost) Run(f func(ctx context.Context)) {
 	h.node.work.Go(func() { f(h.node.ctx) })
 }
 
+// Peer implements volumeserver.Host.
 func (h volumeHost) Peer(node uint64) (*peerapi.Client, error) {
-	return h.node.peers.BulkClient(node, "")
+	return h.node.peers.BulkClient(node, "" /* by */)
 }
 
+// ServeNodePort implements volumeserver.Host.
 func (h volumeHost) ServeNodePort(ctx context.Context, port uint16, p forward.ProxyConfig) {
 	h.node.nodePorts.Serve(ctx, port, p)
 }
@@ -56,6 +66,7 @@ type diskHost struct {
 	disk *dataDisk
 }
 
+// Trash implements volumeserver.Host.
 func (h diskHost) Trash(dir, name string) error { return h.disk.dir.ToTrash(dir, name) }
 
 // NewReplica creates this node's member of a volume's Raft group, and records it in the ledger.

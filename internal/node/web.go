@@ -26,19 +26,22 @@ type page struct {
 // preparePage creates the page's server, unless the node is a witness or the page is turned off.
 func (n *Node) preparePage() {
 	address := n.local.WebAddress()
-	if address == "" || n.id.ClusterKey == nil {
+	isWitness := n.id.ClusterKey == nil
+	if address == "" || isWitness {
 		return
 	}
 
 	host, port, _ := net.SplitHostPort(address) // the configuration was validated
 	n.page.certificates = &web.Certificates{
-		Names: n.pageNames(host), File: n.local.Web.Certificate, KeyFile: n.local.Web.Key,
+		Names:   n.pageNames(host),
+		File:    n.local.Web.Certificate,
+		KeyFile: n.local.Web.Key,
 		Sign: func(names []string) (*tls.Certificate, error) {
 			state := n.state()
 			ca, err := identity.OpenCA([]byte(state.CA), state.SealedKey, n.id.ClusterKey)
 			if err != nil {
-				return nil, api.Errorf(http.StatusServiceUnavailable, "open the cluster's certificate authority: %v",
-					err)
+				return nil, api.Errorf(http.StatusServiceUnavailable,
+					"open the cluster's certificate authority: %v", err)
 			}
 			return ca.WebCertificate(n.id.ClusterKey, names, n.platform.Now())
 		},
@@ -65,6 +68,7 @@ func (n *Node) pageNames(bound string) (names []string) {
 	for _, name := range []string{bound, peer, machine, n.id.Name, "localhost", "127.0.0.1", "::1"} {
 		name = strings.ToLower(strings.TrimSuffix(name, "."))
 
+		// The names go into a certificate, where a zone or a wildcard address has no meaning.
 		var valid bool
 		if ip, err := netip.ParseAddr(name); err == nil {
 			name = ip.WithZone("").String()

@@ -80,6 +80,7 @@ func Collect(ctx context.Context, options Options) (*Report, error) {
 		report.add("local/node", nil, err)
 	}
 	if options.Data != "" {
+		// If the node does not respond, its saved state names the other nodes.
 		local := report.localState(ctx, options, responds)
 		wg.Go(func() { report.collectMachine(ctx, options, local) })
 		if !responds {
@@ -88,7 +89,7 @@ func Collect(ctx context.Context, options Options) (*Report, error) {
 	}
 
 	if responds && len(state.Nodes) == 0 { // the node has not heard from its cluster yet
-		wg.Go(func() { report.collectNode(ctx, options, options.Client, "local/node", "") })
+		wg.Go(func() { report.collectNode(ctx, options, options.Client, "local/node", "" /* node */) })
 	}
 	for _, node := range state.Nodes {
 		wg.Go(func() {
@@ -172,16 +173,15 @@ func (r *Report) collectNode(ctx context.Context, options Options, via *client.C
 	errs := make([]error, len(files))
 	var wg sync.WaitGroup
 	for i, name := range files {
-		wg.Go(func() {
-			results[i], errs[i] = within(ctx, options.Timeout+options.Profile,
-				func(ctx context.Context) (api.Diagnostic, error) {
-					return via.Diagnostic(ctx, api.DiagnosticRequest{Node: node, File: name, Profile: options.Profile})
-				})
-		})
+		fetch := func(ctx context.Context) (api.Diagnostic, error) {
+			return via.Diagnostic(ctx, api.DiagnosticRequest{Node: node, File: name, Profile: options.Profile})
+		}
+		wg.Go(func() { results[i], errs[i] = within(ctx, options.Timeout+options.Profile, fetch) })
 	}
 	wg.Wait()
 
-	if !slices.Contains(errs, nil) {
+	allFailed := !slices.Contains(errs, nil)
+	if allFailed {
 		r.add(dir, nil, errs[0])
 		return
 	}
@@ -205,7 +205,7 @@ func direct(dataDir string, node *cluster.Node) (*client.Client, error) {
 		return nil, err
 	}
 	dialer := &link.Dialer{Creds: creds}
-	remote := peerapi.NewRemoteClient("node "+node.Name, "", func(ctx context.Context) (net.Conn, error) {
+	remote := peerapi.NewRemoteClient("node "+node.Name, "" /* by */, func(ctx context.Context) (net.Conn, error) {
 		conn, err := dialer.Dial(ctx, node.Peer, node.Number, link.ProtoAPI)
 		if err != nil {
 			return nil, err
@@ -213,6 +213,7 @@ func direct(dataDir string, node *cluster.Node) (*client.Client, error) {
 		return conn, nil
 	})
 
+	// A witness must not be able to exhaust this process's memory with its responses.
 	if durable.IsWitness(node.Number) {
 		remote.Distrust()
 	}
@@ -230,7 +231,7 @@ func (r *Report) localState(ctx context.Context, options Options, responds bool)
 			return c.State(ctx)
 		}
 
-		machine, err := cluster.OpenMachine(vfs.OS(), cluster.Name(join.Dir(options.Data)), nil)
+		machine, err := cluster.OpenMachine(vfs.OS(), cluster.Name(join.Dir(options.Data)), nil /* changed */)
 		if err != nil {
 			return nil, err
 		}

@@ -222,13 +222,13 @@ func (n *Node) checkAlive() error {
 
 // tail returns the last bytes of a file, for an error message.
 func tail(path string) string {
-	const most = 2000
+	const maxBytes = 2000
 	content, err := os.ReadFile(path)
 	if err != nil {
 		return err.Error()
 	}
-	if len(content) > most {
-		content = content[len(content)-most:]
+	if len(content) > maxBytes {
+		content = content[len(content)-maxBytes:]
 	}
 	return string(content)
 }

@@ -52,7 +52,7 @@ func (c *Cluster) Form(ctx context.Context, note func(format string, args ...any
 	return c.AwaitInSync(ctx, startTimeout)
 }
 
-// FormNodes is the part of Form before the volume.
+// FormNodes creates the cluster and starts its nodes, as Form does, but creates no volume.
 func (c *Cluster) FormNodes(ctx context.Context, note func(format string, args ...any)) error {
 	first := c.Nodes[0]
 	err := c.command(ctx, "" /* input */, "init", "--cluster", clusterName, "--name", first.Name, "--data", first.Dir,
@@ -72,6 +72,7 @@ func (c *Cluster) FormNodes(ctx context.Context, note func(format string, args .
 		note("node %s joined as a %s node (holdfast join)", node.Name, node.role())
 	}
 
+	// Wait until the first node responds. If it is the only one, no join has waited for that.
 	return c.retry(ctx, first, func(admin *client.Client) error {
 		_, err := admin.Status(ctx, true /* local */)
 		return err
@@ -88,7 +89,7 @@ func (c *Cluster) VolumeFlags() []string {
 
 // Holdfast runs a command of the cluster's binary on a node.
 func (c *Cluster) Holdfast(ctx context.Context, node *Node, args ...string) error {
-	return c.command(ctx, "", append(args, "--data", node.Dir)...)
+	return c.command(ctx, "" /* input */, append(args, "--data", node.Dir)...)
 }
 
 // volume returns the configuration of the demo volume.

@@ -45,8 +45,10 @@ func (c *Cluster) Load(ctx context.Context) error {
 	group, running := errgroup.WithContext(ctx)
 	for i, p := range programs {
 		cfg := nfsclient.Config{
-			Address: c.Addr, Export: Export, From: netip.AddrFrom4([4]byte{127, 0, 0, byte(11 + i)}),
-			Auth: &rpc.Auth{Flavor: rpc.AuthSys, Machine: "demo", UID: p.uid, GID: p.uid},
+			Address: c.Addr,
+			Export:  Export,
+			From:    netip.AddrFrom4([4]byte{127, 0, 0, byte(11 + i)}),
+			Auth:    &rpc.Auth{Flavor: rpc.AuthSys, Machine: "demo", UID: p.uid, GID: p.uid},
 		}
 		group.Go(func() error { return p.run(running, cfg) })
 	}
@@ -72,7 +74,7 @@ func (p program) run(ctx context.Context, cfg nfsclient.Config) error {
 		return err
 	}
 	if p.lock {
-		if err := file.Lock(ctx, p.file, nfsclient.WriteLock, 0, nfsclient.ToEnd); err != nil {
+		if err := file.Lock(ctx, p.file /* owner */, nfsclient.WriteLock, 0, nfsclient.ToEnd); err != nil {
 			return err
 		}
 	}
@@ -80,6 +82,8 @@ func (p program) run(ctx context.Context, cfg nfsclient.Config) error {
 	buf := make([]byte, p.requestBytes)
 	began := time.Now()
 	for request := 0; err == nil; request++ {
+		// The requests cycle through the file. The first cycle only writes, so that reads find
+		// data.
 		offset := uint64(request % programBlocks * p.requestBytes)
 		filling := request < programBlocks
 		if filling || rand.Float64() < p.writes {
@@ -127,7 +131,7 @@ func (c *Cluster) KillLeader(ctx context.Context, note func(format string, args 
 	}
 	if leader == c.PageNode() {
 		note("moving the volume away from node %s first, because it serves your page", leader.Name)
-		if _, err := leader.api.MoveVolume(ctx, Volume, ""); err != nil {
+		if _, err := leader.api.MoveVolume(ctx, Volume, bestNode); err != nil {
 			return err
 		}
 		leader, err = c.AwaitInSync(ctx, eventTimeout)

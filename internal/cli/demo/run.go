@@ -24,6 +24,9 @@ const (
 	lookBack = 100 * time.Millisecond
 )
 
+// bestNode, as the target of a move, leaves the choice of the node to the cluster.
+const bestNode = ""
+
 // Options configures a run.
 type Options struct {
 	// SteadyTime is how long the workload runs before, between and after the failovers.
@@ -206,7 +209,7 @@ func transfer(
 	ctx context.Context, cluster *Cluster, old *Node, options Options, workload *loadgen.Workload, observer Observer,
 ) (Failover, error) {
 	began := time.Now()
-	moved, err := old.api.MoveVolume(ctx, Volume, "")
+	moved, err := old.api.MoveVolume(ctx, Volume, bestNode)
 	if err != nil {
 		return Failover{}, fmt.Errorf("transfer: %w", err)
 	}

@@ -72,7 +72,8 @@ func (r *Run) Complete(ctx context.Context, node Node, replace []string) (Comple
 	}
 }
 
-// round advances each machine by one step, and describes those that are not done.
+// round advances each machine by one step. It describes what it is still waiting for, or returns ""
+// if all machines are done. An error means that waiting would not help.
 func (c *completer) round(ctx context.Context) (obstacle string, err error) {
 	status, err := c.node.Status(ctx, false /* local */)
 	switch {
@@ -137,6 +138,7 @@ func (c *completer) advance(ctx context.Context, status *api.Status, machine Mac
 				machine.Peer, machine.Name),
 		}
 	case established && ctx.Err() == nil:
+		// The node is merely down. It is a member already, so Complete does not wait for it.
 		c.down = append(c.down, machine.Name)
 		return nil
 	case err != nil:
@@ -153,6 +155,7 @@ func (c *completer) advance(ctx context.Context, status *api.Status, machine Mac
 		return err
 	}
 
+	// The machine is not done until a later round finds that it votes.
 	if greeting.Failure != "" {
 		return fmt.Errorf("it failed to join: %s", greeting.Failure)
 	}
@@ -161,8 +164,9 @@ func (c *completer) advance(ctx context.Context, status *api.Status, machine Mac
 
 // checkVotes returns an error until a new node has run and counts toward the cluster's majority.
 func checkVotes(status *api.Status, node *api.NodeStatus) error {
+	hasRun := !node.Expires.IsZero() // a node reports its certificate when it first runs
 	votes := slices.ContainsFunc(status.Quorum.Voters, func(v api.VoterStatus) bool { return v.ID == node.ID })
-	if node.Expires.IsZero() || !votes {
+	if !hasRun || !votes {
 		return errors.New("it is not voting yet")
 	}
 	return nil

@@ -91,6 +91,7 @@ func (r *Run) Enter(ctx context.Context, options join.Options) (*identity.Identi
 			return id, ActionJoined, nil
 		}
 
+		// The next greeting carries the failure, so that the inviting node can report it too.
 		self.Failure = fmt.Sprintf("%.*s", maxFailureRunes, err)
 		if err := r.pause(ctx, pause, "joining failed: "+self.Failure); err != nil {
 			return nil, "", err
@@ -157,7 +158,7 @@ func (r *Run) awaitTurn(ctx context.Context, self greeting) (*invitation, error)
 				"list: use the same list on all machines", *inviter)
 		}
 
-		// A machine that was ever invited knows that a cluster exists.
+		// A machine that has failed to join was invited, so it knows that a cluster exists.
 		if obstacle == "" && r.Self == founder && self.Failure == "" {
 			if founds := r.decideToFound(ctx, local, runs); founds {
 				return nil, r.checkWitness()
@@ -203,8 +204,9 @@ func (r *Run) checkWitness() error {
 	return nil
 }
 
-// survey asks all other machines whether they are blank and have the same list. It returns the
-// runs that confirmed this, and describes the machines that did not.
+// survey asks all other machines whether they are blank and have the same list. For each listed
+// machine, it returns the identifier of the run that confirmed this, or "". obstacle describes the
+// machines that did not confirm it, and is empty if all did.
 func (r *Run) survey(ctx context.Context) (runs []string, obstacle string) {
 	runs = make([]string, len(r.Plan.Machines))
 	errs := make([]error, len(runs))

@@ -120,7 +120,7 @@ func (b *blank) serveGreeting(w http.ResponseWriter, _ *http.Request) {
 		w.WriteHeader(http.StatusConflict)
 		return
 	}
-	_ = json.NewEncoder(w).Encode(b.self) // the peer asks again
+	_ = json.NewEncoder(w).Encode(b.self) // after a failure, the peer asks again
 }
 
 // serveInvitation accepts the first invitation from a listed data node.
@@ -150,7 +150,7 @@ func (b *blank) serveInvitation(w http.ResponseWriter, r *http.Request) {
 // greet returns a machine's greeting. An error means that the machine is not known to be blank.
 func (k *Key) greet(ctx context.Context, machine Machine) (greeting, error) {
 	var answer greeting
-	body, err := k.call(ctx, machine, http.MethodGet, nil)
+	body, err := k.call(ctx, machine, http.MethodGet, nil /* body */)
 	if err != nil {
 		return answer, err
 	}
@@ -181,6 +181,7 @@ func (k *Key) call(ctx context.Context, machine Machine, method string, body []b
 	ctx, cancel := context.WithTimeout(ctx, exchangeTimeout)
 	defer cancel()
 
+	// The host in the URL is a placeholder, because the transport always dials the machine.
 	req, err := http.NewRequestWithContext(ctx, method, "https://holdfast"+path, bytes.NewReader(body))
 	if err != nil {
 		return nil, err

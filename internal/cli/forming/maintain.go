@@ -132,6 +132,7 @@ func (s *Setup) applyToken(ctx context.Context, node Administered) error {
 		return nil
 	}
 
+	// A conflict means that the user exists already.
 	_, err = node.AddUser(ctx, request)
 	if hasStatus(err, http.StatusConflict) {
 		_, err = node.SetUser(ctx, request.Name, request)

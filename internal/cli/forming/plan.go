@@ -134,6 +134,7 @@ func (p *Plan) Named(name string) (Machine, error) {
 // Local returns the entry for this machine. Addresses come before the host name, because a cloned
 // machine may still have the host name of its original.
 func (p *Plan) Local(ctx context.Context) (Machine, error) {
+	// Only IP addresses count, because a host name may resolve differently on this machine.
 	var own []Machine
 	for _, m := range p.Machines {
 		if _, err := netip.ParseAddrPort(m.Peer); err == nil && join.CheckLocal(ctx, m.Peer) == nil {
@@ -153,8 +154,9 @@ func (p *Plan) Local(ctx context.Context) (Machine, error) {
 		"machines: add it to the list, or specify its entry with --name", short)
 }
 
-// ListenAddress returns the address at which a machine listens for its peer address. Only the other
-// machines know how a host name resolves.
+// ListenAddress returns the address at which a machine listens for its peers. If its peer address
+// has a host name, it listens on all addresses: only the other machines know how that name
+// resolves.
 func (m Machine) ListenAddress() string {
 	if _, err := netip.ParseAddrPort(m.Peer); err == nil {
 		return m.Peer

@@ -50,6 +50,7 @@ func NewKey(cluster, secret string) (*Key, error) {
 	}
 	private := ed25519.NewKeyFromSeed(seed)
 
+	// TLS needs a certificate, but verify looks only at its key, so it has no names or dates.
 	template := &x509.Certificate{SerialNumber: big.NewInt(1)}
 	der, err := x509.CreateCertificate(rand.Reader, template, template, private.Public(), private)
 	if err != nil {
@@ -87,6 +88,7 @@ func weakness(secret string) string {
 		return "it is a sequence"
 	}
 
+	// No piece that is longer than maxRepeated may occur twice.
 	for rest := []byte(secret); len(rest) > maxRepeated; rest = rest[1:] {
 		piece := rest[:maxRepeated+1]
 		if bytes.Contains(rest[1:], piece) {
@@ -118,17 +120,26 @@ func (k *Key) verify(s tls.ConnectionState) error {
 	return errOtherSecret
 }
 
+// server returns the TLS configuration with which a blank machine answers.
 func (k *Key) server() *tls.Config {
 	return &tls.Config{
-		MinVersion: tls.VersionTLS13, SessionTicketsDisabled: true, Certificates: []tls.Certificate{k.cert},
-		ClientAuth: tls.RequireAnyClientCert, VerifyConnection: k.verify,
+		MinVersion:             tls.VersionTLS13,
+		SessionTicketsDisabled: true,
+		Certificates:           []tls.Certificate{k.cert},
+		ClientAuth:             tls.RequireAnyClientCert,
+		VerifyConnection:       k.verify,
 	}
 }
 
+// client returns the TLS configuration for calling a blank machine.
 func (k *Key) client() *tls.Config {
 	return &tls.Config{
-		MinVersion: tls.VersionTLS13, SessionTicketsDisabled: true, Certificates: []tls.Certificate{k.cert},
-		InsecureSkipVerify: true, VerifyConnection: k.verify,
+		MinVersion:             tls.VersionTLS13,
+		SessionTicketsDisabled: true,
+		Certificates:           []tls.Certificate{k.cert},
+		// The certificate is self-signed, so verify replaces the usual check of the chain.
+		InsecureSkipVerify: true,
+		VerifyConnection:   k.verify,
 		// A blank machine ignores this. A node responds with its certificate, which tells the
 		// administrator why the machine is not blank.
 		NextProtos: []string{link.ProtoJoin},

@@ -24,6 +24,7 @@ type counter struct {
 	both     sync.WaitGroup
 }
 
+// counterSide is one of the two clients of a counter.
 type counterSide struct {
 	file    Locker
 	owner   string
@@ -50,6 +51,7 @@ func (w *Workload) newCounter(ctx context.Context) (worker, error) {
 			return nil, fmt.Errorf("opening %s: %w", counterName, err)
 		}
 
+		// The first client sets the counter to zero.
 		if i == 0 {
 			if err := file.Write(ctx, make([]byte, counterBytes), 0); err != nil {
 				return nil, fmt.Errorf("writing %s: %w", counterName, err)
@@ -94,6 +96,7 @@ func (c *counter) lock(ctx context.Context, side *counterSide) error {
 
 // increment adds one to the counter under its lock, and checks that it has not decreased.
 func (c *counter) increment(ctx context.Context, side *counterSide) error {
+	// The lock is still held if the previous step failed midway.
 	if !side.locked {
 		if err := c.lock(ctx, side); err != nil {
 			return err
@@ -116,7 +119,7 @@ func (c *counter) increment(ctx context.Context, side *counterSide) error {
 
 	binary.BigEndian.PutUint64(buf, value+1)
 	if err := side.file.Write(ctx, buf, 0); err != nil {
-		side.unknown++
+		side.unknown++ // the write may have been executed nevertheless
 		return err
 	}
 	side.acked++
@@ -126,7 +129,7 @@ func (c *counter) increment(ctx context.Context, side *counterSide) error {
 		return err
 	}
 	side.locked = false
-	c.workload.recordOps(4, 0 /* bytes */)
+	c.workload.recordOps(4, 0 /* bytes */) // lock, read, write and unlock
 	return nil
 }
 

@@ -51,12 +51,13 @@ func (w *Workload) newLockWorker(ctx context.Context) (worker, error) {
 	return locks, nil
 }
 
+// step tests the next lock in turn.
 func (h *lockWorker) step(ctx context.Context) error {
 	h.next = (h.next + 1) % heldLocks
 	if err := h.try(ctx, h.next); err != nil {
 		return err
 	}
-	h.workload.recordOps(2, 0 /* bytes */)
+	h.workload.recordOps(2, 0 /* bytes */) // the tests of the lock and of the gap
 	h.workload.pause(ctx, h.workload.cfg.LockInterval)
 	return nil
 }
@@ -100,6 +101,8 @@ func (h *lockWorker) verify(ctx context.Context, _ Client) error {
 	if err := h.other.TestLock(ctx, tester, nfsclient.WriteLock, 0, heldBytes); err != nil {
 		h.workload.findings.addError(fmt.Errorf("testing a released lock on %s: %w", heldName, err))
 	}
+
+	// Take the lock again, because all locks are to be held until the workload is closed.
 	if err := h.mine.Lock(ctx, holder, nfsclient.WriteLock, 0, heldBytes); err != nil {
 		h.workload.findings.addError(fmt.Errorf("locking %s again: %w", heldName, err))
 	}

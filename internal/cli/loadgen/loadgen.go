@@ -35,6 +35,7 @@ type MountFunc func(ctx context.Context) (Client, error)
 
 type v4Client struct{ *nfsclient.V4 }
 
+// OpenLocker implements Client.
 func (c v4Client) OpenLocker(
 	ctx context.Context, dir nfsclient.Handle, name string, o nfsclient.OpenOptions,
 ) (Locker, error) {

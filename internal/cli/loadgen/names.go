@@ -66,7 +66,7 @@ func (n *names) step(ctx context.Context) error {
 	}
 
 	n.record(renamed)
-	n.workload.recordOps(3, 0 /* bytes */)
+	n.workload.recordOps(3, 0 /* bytes */) // open, close and rename
 	if len(n.order) > n.workload.cfg.Names {
 		return n.removeOldest(ctx)
 	}
@@ -78,6 +78,8 @@ func (n *names) record(name string) {
 	n.order = append(n.order, name)
 }
 
+// removeOldest removes the oldest file. No other client removes it, so if it is missing, the server
+// has executed the request twice.
 func (n *names) removeOldest(ctx context.Context) error {
 	name := n.order[0]
 	err := n.client.Remove(ctx, n.dir, name)

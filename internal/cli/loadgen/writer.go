@@ -96,6 +96,7 @@ func (wr *writer) newFile(ctx context.Context) error {
 // step appends a record, or starts a new file if the current one is full.
 func (wr *writer) step(ctx context.Context) error {
 	current := wr.files[len(wr.files)-1]
+	// The file is nil if an earlier rotation failed after closing it.
 	if current.file == nil || current.acked >= wr.workload.cfg.FileBytes {
 		return wr.rotate(ctx, current)
 	}
@@ -108,6 +109,7 @@ func (wr *writer) step(ctx context.Context) error {
 
 	current.acked += len(wr.buf)
 	wr.next++
+	// Workload.Gap measures outages as the first writer sees them.
 	if wr.id == 0 {
 		wr.workload.acks.Add(began, time.Now())
 	}
@@ -135,7 +137,7 @@ func (wr *writer) rotate(ctx context.Context, full *recordFile) error {
 		wr.files = wr.files[1:]
 	}
 
-	wr.workload.recordOps(2, 0 /* bytes */)
+	wr.workload.recordOps(2, 0 /* bytes */) // closing one file and creating the next
 	return wr.newFile(ctx)
 }
 
@@ -164,12 +166,13 @@ func (wr *writer) check(ctx context.Context, client Client, records *recordFile)
 		return fmt.Errorf("opening %s: %w", records.name, err)
 	}
 
+	// The expected records are generated again from their numbers.
 	var bad differences
 	number := records.first
 	got := make([]byte, maxRecordBytes)
 	for offset := 0; offset < records.acked; {
 		want := appendRecord(wr.buf[:0], wr.id, number)
-		wr.buf = want
+		wr.buf = want // keeps the buffer if it has grown
 		read, _, err := file.Read(ctx, got[:len(want)], uint64(offset))
 		if err != nil {
 			return fmt.Errorf("reading %s at %d: %w", records.name, offset, err)

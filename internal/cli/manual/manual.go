@@ -52,9 +52,12 @@ func eachCommand(cmd *cobra.Command, f func(*cobra.Command) error) error {
 	return nil
 }
 
-// manualPage returns a command's page in roff. The root command's page also gets the section files.
+// manualPage returns a command's page in roff. The root command's page also gets files, which is
+// the text of the section FILES.
 func manualPage(cmd *cobra.Command, version, files string) ([]byte, error) {
 	cmd.DisableAutoGenTag = true
+
+	// cobra reads the description as Markdown, so it is replaced while the page is generated.
 	text := cmd.Long
 	if text == "" {
 		text = cmd.Short
@@ -65,7 +68,9 @@ func manualPage(cmd *cobra.Command, version, files string) ([]byte, error) {
 	var roff bytes.Buffer
 	header := &doc.GenManHeader{
 		Title:   strings.ToUpper(strings.ReplaceAll(cmd.CommandPath(), " ", "-")),
-		Section: section, Source: "Holdfast " + version, Manual: "Holdfast",
+		Section: section,
+		Source:  "Holdfast " + version,
+		Manual:  "Holdfast",
 	}
 	if err := doc.GenMan(cmd, header, &roff); err != nil {
 		return nil, err

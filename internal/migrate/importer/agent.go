@@ -29,6 +29,8 @@ func (r *Resource) Agent(provider, kind string, params []Param) {
 	isHeartbeat := func(kinds ...string) bool {
 		return provider == "heartbeat" && slices.Contains(kinds, kind)
 	}
+
+	// A device with a space is an option of mount, such as "-L label", rather than a path.
 	fitsMount := hasOnly("device", "directory", "fstype", "options") && !strings.ContainsAny(given["device"], " ")
 	fitsAddress := hasOnly("ip", "cidr_netmask", "nic", "broadcast", "iflabel", "arp_count", "arp_interval", "arp_bg")
 	fitsLVM := hasOnly("vgname", "vg_access_mode", "activation_mode") &&

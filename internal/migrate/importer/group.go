@@ -120,6 +120,8 @@ func (r *Resource) Address(ip, bits, device, broadcast string) {
 		return
 	}
 
+	// Without a usable prefix length, the usual one is a guess. If the source gives none,
+	// completeAddresses asks about it, because the administrator may have specified the address.
 	length := 24
 	if addr.Is6() {
 		length = 64
@@ -188,6 +190,7 @@ func (s *Setup) applyMembership() {
 	membership := s.Membership
 	if membership == nil {
 		if s.Manager.Timing != "" && len(s.Groups) > 0 {
+			// The note applies to all groups, so it appears once, above the first.
 			group := &s.Groups[0]
 			group.Note(group.Position,
 				"groups survive a stall of %v (hold_time). To keep the old timeout, import %s too",
@@ -219,7 +222,8 @@ func (s *Setup) applyMembership() {
 	}
 }
 
-// addNode adds a node, or adds its settings to an entry that does not have them yet.
+// addNode adds a node, or merges it into an entry of the same name: its fencing device and its
+// second link come from different files. Entries that have the same setting stay separate.
 func (s *Setup) addNode(node Node) {
 	for i := range s.Nodes {
 		existing := &s.Nodes[i]
@@ -245,7 +249,8 @@ func (g *Group) needsDecision() bool {
 	return g.Held || slices.ContainsFunc(g.Resources, func(r Resource) bool { return r.Held && !r.Optional })
 }
 
-// spec returns the group's specification without the held resources.
+// spec returns the group's specification without the held resources. It has no resources at all if
+// the whole group needs a decision.
 func (g *Group) spec() config.GroupSpec {
 	spec := g.Spec.Clone()
 	spec.Resources = nil
@@ -285,7 +290,7 @@ func (s *Setup) checkGroups() error {
 	}
 }
 
-// groupSpec returns a specification that contains only the groups and nodes.
+// groupSpec returns a specification that contains only the groups and nodes that are not held.
 func (s *Setup) groupSpec() *config.Spec {
 	spec := &config.Spec{Volumes: []config.VolumeSpec{}}
 	for i := range s.Nodes {

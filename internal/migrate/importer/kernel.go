@@ -16,7 +16,8 @@ const ManagedGroups = "the old server ignored the Unix groups in a request, and 
 	"Check that the clients and the nodes agree with the old server on the members of each group; " +
 	"if they do, change nothing"
 
-// kernelSettings holds where the settings that change the meaning of exports(5) are turned on.
+// kernelSettings holds where the settings that change the meaning of exports(5) are turned on. The
+// position of a setting that is off is zero.
 type kernelSettings struct {
 	manageGIDs, rootDir Position
 	// server holds the settings of the section [nfsd] that are in effect, in source order.
@@ -43,6 +44,7 @@ func (s *Setup) ReadKernelSettings(etc string, open Open) {
 	// These are the files of distributions that have no nfs.conf yet.
 	legacy := []string{filepath.Join(etc, "default/nfs-kernel-server"), filepath.Join(etc, "sysconfig/nfs")}
 
+	// The legacy files count only if none of the current ones exists.
 	for _, files := range [][]string{current, legacy} {
 		if s.kernel != nil {
 			return
@@ -67,6 +69,7 @@ func (k *kernelSettings) read(file, text string) {
 		value = strings.Trim(value, " \t\"'")
 
 		position := Position{File: file, Line: i + 1}
+		isComment := strings.HasPrefix(name, ";")
 		managesGIDs := name == "manage-gids" && slices.Contains(trueInNFSConf, value)
 		switch {
 		case managesGIDs || manageGIDsFlag.MatchString(line):
@@ -77,7 +80,7 @@ func (k *kernelSettings) read(file, text string) {
 			k.rootDir = position
 		case strings.HasPrefix(name, "["):
 			section = strings.Trim(name, "[] \t")
-		case section == "nfsd" && value != "" && !strings.HasPrefix(name, ";"):
+		case section == "nfsd" && value != "" && !isComment:
 			overridden := func(earlier serverSetting) bool { return earlier.name == name }
 			k.server = slices.DeleteFunc(k.server, overridden)
 			k.server = append(k.server, serverSetting{at: position, name: name, value: value})
@@ -123,7 +126,8 @@ func (v *importedVolume) checkKernel(settings *kernelSettings) {
 				continue
 			}
 			hasKernelEntries = true
-			client.Options.NamedGroups = settings == nil || settings.manageGIDs.Line == 0
+			managesGIDs := settings != nil && settings.manageGIDs.Line != 0
+			client.Options.NamedGroups = !managesGIDs
 
 			other := pathByFSID[client.fsid]
 			hasNonRootFSID := client.fsid != "" && client.fsid != "0"
@@ -133,6 +137,7 @@ func (v *importedVolume) checkKernel(settings *kernelSettings) {
 			}
 			pathByFSID[client.fsid] = export.Path
 
+			// The kernel chooses the NFSv4 root for each client, by the entry that matches it.
 			match, err := exportfs.ParseMatch(client.Match)
 			if err != nil || root == nil || client.fsid == "0" {
 				continue

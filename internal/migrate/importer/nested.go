@@ -29,6 +29,8 @@ func (e *Export) askNewlyReachable(exports []Export) {
 		if !outer.contains(e.Path) {
 			continue
 		}
+
+		// The exports swap roles here, to find the clients of e that outer does not admit.
 		if denied, _, _ := outer.compareAccess(e); len(denied) > 0 {
 			e.Ask("NFSv4 clients that %s does not admit could not reach this export, but will now: %s",
 				outer.Path, strings.Join(denied, ", "))
@@ -58,8 +60,9 @@ func (e *Export) askOuterClients(exports []Export) {
 	}
 }
 
-// askShared adds remarks about exports whose paths are not related as their directories were. In a
-// volume, a path is a directory.
+// askShared adds remarks about exports whose paths and directories (Origin) are nested differently.
+// The old server could export any directory under any path, but in a volume, an export's path is
+// its directory.
 func askShared(exports []Export) {
 	for i := range exports {
 		export := &exports[i]
@@ -87,8 +90,8 @@ func askShared(exports []Export) {
 	}
 }
 
-// askRestricted adds a remark that the given clients of enclosing exports will have other
-// access to e. It does nothing if there are no such clients.
+// askRestricted adds a remark that the given clients of enclosing exports will have other access to
+// e, as described by effect, such as "lose access to it". It does nothing without clients.
 func (e *Export) askRestricted(effect string, clients []string) {
 	if len(clients) == 0 {
 		return
@@ -149,6 +152,7 @@ func (e *Export) entryFor(clients exportfs.Match) *Client {
 		if err != nil || !match.Covers(clients) {
 			continue
 		}
+		// A lower kind is more specific.
 		if best == nil || match.Kind < bestKind {
 			best = &e.Clients[i]
 			bestKind = match.Kind

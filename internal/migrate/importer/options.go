@@ -13,6 +13,7 @@ import (
 // SetOptions sets the options of c, an entry of export, from lists in the syntax of exports(5): any
 // lists of defaults, followed by the entry's own.
 func (c *Client) SetOptions(export *Export, lists ...[]string) {
+	// A client such as gss/krb5 stands for all clients with sec=krb5.
 	if c.flavor != "" {
 		lists = append(slices.Clip(lists), []string{"sec=" + c.flavor})
 	}
@@ -26,6 +27,7 @@ func (c *Client) SetOptions(export *Export, lists ...[]string) {
 		}
 		name, value, hasValue := strings.Cut(option, "=")
 		if name == "fsid" {
+			// fsid=root is another spelling of fsid=0.
 			c.fsid = strings.Replace(value, "root", "0", 1)
 		}
 
@@ -162,8 +164,8 @@ func readFlavors(client *Client, lists [][]string) (common []string, grants []ex
 		optionsOf[exportfs.FlavorSys] = seen
 	}
 
-	// Holdfast has one option insecure for all flavors. It follows those for which the port
-	// matters.
+	// Holdfast has one option insecure for all flavors. It takes the value from the flavors without
+	// Kerberos, because only for those does the client's port matter.
 	var insecure []bool
 	for _, flavor := range flavors {
 		rights := rightsOf(optionsOf[flavor])
@@ -187,7 +189,9 @@ func readFlavors(client *Client, lists [][]string) (common []string, grants []ex
 	return common, grants
 }
 
-// rightsOf parses options in perFlavor. In exportfs, all_squash is independent of root_squash.
+// rightsOf parses options in perFlavor. In exportfs, all_squash is independent of root_squash, but
+// Holdfast has one mode for both, so only the last all_squash or no_all_squash is applied, at the
+// end.
 func rightsOf(options []string) exportfs.Options {
 	var rest, lastAllSquash []string
 	for _, option := range options {

@@ -145,6 +145,7 @@ var oldServerParams = map[string]string{
 // that they define to s. It returns the position of the first, or the zero Position.
 func (s *Setup) removeOldServer(group *Group) (first Position) {
 	group.Resources = slices.DeleteFunc(group.Resources, func(resource Resource) bool {
+		// A resource that needs a decision stays, so that its group remains commented out.
 		holdsGroup := resource.Held && !resource.Optional
 		if !isOldServer(resource) || holdsGroup {
 			return false
@@ -155,7 +156,7 @@ func (s *Setup) removeOldServer(group *Group) (first Position) {
 
 		s.Omitted = append(s.Omitted, resource.Omitted...)
 		s.Omitted = append(s.Omitted, Omission{Name: resource.Spec.String(), Why: "Holdfast's server replaces it"})
-		params := s.Words(nil, resource.Position, resource.Spec.With)
+		params := s.Words(nil /* parent */, resource.Position, resource.Spec.With)
 		params.Omit(oldServerParams)
 		if resource.isAgent("exportfs") {
 			s.readExportfs(resource.Position, params)
@@ -265,6 +266,7 @@ func (s *Setup) takeOver(template config.VolumeSpec, spare []config.Prefix) []co
 	placed := make([]bool, len(exports))
 	for i := range s.Groups {
 		group := &s.Groups[i]
+		// The group's home is the file system that will hold its volume.
 		home := exportedMount(group, mounts, exports)
 		if home < 0 {
 			if oldServers[group] != (Position{}) && len(group.Resources) > 0 {
@@ -381,6 +383,8 @@ var unsuitableOption = regexp.MustCompile(`^(ro|bind|\w*quota(=.*)?|\w*qnoenforc
 // adoptFrom makes the volume adopt the exported files of mounts[home].
 func (v *importedVolume) adoptFrom(mounts []mounted, home int) {
 	mount := mounts[home]
+
+	// Adopt the innermost directory that contains all exports on this file system.
 	var dirs []string
 	for _, e := range v.exports {
 		switch {
@@ -407,6 +411,7 @@ func (v *importedVolume) adoptFrom(mounts []mounted, home int) {
 // checkAdoptedMount adds remarks about the mount options, other file systems and resources that
 // matter when the volume adopts files of mount.
 func (v *importedVolume) checkAdoptedMount(mount mounted, mounts []mounted) {
+	// The options are in one of two places, depending on whether the built-in type is used.
 	options := mount.resource.Spec.Mount.Options + "," + mount.resource.param("options")
 	for _, option := range strings.Split(options, ",") {
 		if unsuitableOption.MatchString(option) {
@@ -449,11 +454,11 @@ const unusedListen = "127.0.0.1:12049"
 // may need them.
 func (v *importedVolume) takeAddresses(group *Group, spare []config.Prefix) []config.Prefix {
 	var addresses []config.ExtraAddress
-	shared := false
+	othersNeedAddress := false
 	for _, r := range group.Resources {
 		mayNeedAddress := r.Held || (!isAddress(r) && !isStorage(r))
 		if mayNeedAddress {
-			shared = true
+			othersNeedAddress = true
 		}
 		if ip, err := netip.ParseAddr(r.param("ip")); err == nil && r.isAgent(addressAgents...) {
 			addresses = append(addresses, config.ExtraAddress{IP: config.Prefix(netip.PrefixFrom(ip, ip.BitLen()))})
@@ -464,7 +469,7 @@ func (v *importedVolume) takeAddresses(group *Group, spare []config.Prefix) []co
 
 	address := &v.spec.Address
 	switch {
-	case len(addresses) > 0 && shared:
+	case len(addresses) > 0 && othersNeedAddress:
 		address.Kind = config.AddressListen
 		ip := netip.Prefix(addresses[0].IP).Addr()
 		v.spec.Listen = netip.AddrPortFrom(ip, config.DefaultNFSPort).String()

@@ -36,11 +36,12 @@ func (s *Setup) applyPrerequisites() {
 	}
 }
 
-// require marks the group, and gives it a monitor for the prerequisite if one is known.
+// require asks for a decision about a prerequisite, and adds a monitor for it if a check is known.
 func (g *Group) require(needed Prerequisite) {
 	const fact = "%s: this group depends on the clone %s, which Holdfast does not start. "
 	constraints := strings.Join(needed.Constraints, ", ")
 
+	// A command with unprintable characters is treated like an unknown one.
 	command := needed.Resource.checkCommand()
 	if command == "" || api.Printable(command) != command {
 		g.Ask(needed.Position, fact+"Add a monitor with `always: true` that checks it, "+

@@ -22,6 +22,7 @@ type Token struct {
 	reason  string // for omitted and asked
 }
 
+// claim says how a token has been dealt with.
 type claim int
 
 const (
@@ -89,7 +90,8 @@ func (t *Token) Use() string {
 	return t.Name
 }
 
-// Bool is like Use for a boolean setting. It returns def if the setting is absent or invalid.
+// Bool is like Use for a boolean setting. It returns fallback if the setting is absent or invalid,
+// and asks for a decision about an invalid one.
 func (t *Token) Bool(fallback bool) bool {
 	switch strings.ToLower(t.Use()) {
 	case "true", "on", "yes", "y", "1":
@@ -101,7 +103,8 @@ func (t *Token) Bool(fallback bool) bool {
 	return fallback
 }
 
-// Omit claims t, and the tokens within it, as having no effect in Holdfast.
+// Omit claims t, and the tokens within it, as having no effect in Holdfast. An earlier or later Ask
+// takes precedence.
 func (t *Token) Omit(why string) {
 	if t != nil && t.claim != asked {
 		t.claim = omitted
@@ -204,6 +207,7 @@ func (l *Tokens) Settings() Tokens {
 		n++
 	}
 
+	// The capacity is limited so that appending to the result cannot overwrite the rest of l.
 	head := (*l)[:n:n]
 	*l = (*l)[n:]
 	return head

@@ -146,7 +146,7 @@ func validate(spec *config.Spec) error {
 		if v := &spec.Volumes[i]; v.Address.Kind == "" {
 			v.Address.Kind = config.AddressIP
 			v.Address.IP = placeholderAddress
-			v.Listen = ""
+			v.Listen = "" // Complete derives it from the address
 		}
 		spec.Volumes[i].Complete()
 	}
@@ -162,6 +162,8 @@ func (s *Setup) Check(template config.VolumeSpec) error {
 		return err
 	}
 
+	// The addresses are taken out of the template, because they may belong to groups. Those that no
+	// group has are spare, and go to a volume.
 	var given []config.Prefix
 	if template.Address.Kind != "" {
 		for _, a := range template.Address.All() {
@@ -169,6 +171,7 @@ func (s *Setup) Check(template config.VolumeSpec) error {
 		}
 	}
 	template = config.NewVolume(template.Name)
+
 	s.applyMembership()
 	s.applyPrerequisites()
 	spare := s.completeAddresses(given)
@@ -202,7 +205,7 @@ func (s *Setup) Check(template config.VolumeSpec) error {
 		spare = nil
 	case len(s.Groups) == 0:
 		s.Ask(firstLine, "nothing was imported: the input defines neither exports nor resources")
-		spare = nil
+		spare = nil // a remark about unused addresses would add nothing
 	}
 	for _, p := range spare {
 		s.Ask(firstLine, "--address %v was not used, because no group has this address and no volume needs one", p)
@@ -229,6 +232,7 @@ func commonDir(dirs []string) string {
 func (v *importedVolume) adoptAll() {
 	var dirs []string
 	for _, e := range v.exports {
+		// An export without a local directory counts as /, which rules out adoption.
 		dirs = append(dirs, cmp.Or(e.Dir, "/"))
 	}
 	top := commonDir(dirs)
@@ -318,7 +322,7 @@ func (s *Setup) holdVolume(problem *config.Error) bool {
 		return false
 	}
 
-	if parsed == 2 {
+	if parsed == 2 { // the error refers to an export
 		export := nthMatch(volume.exports, exportIndex, func(e *Export) bool { return !e.needsDecision() })
 		if export != nil {
 			export.Ask("%s", problem.Message)

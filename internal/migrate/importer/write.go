@@ -84,6 +84,7 @@ func (w *writer) head(setup *Setup, asks int) {
 	}
 	steps = append(steps, setup.steps()...)
 
+	// Number the steps, and wrap their lines without splitting a command.
 	for i, step := range steps {
 		line := fmt.Sprintf("%d.", i+1)
 		for _, word := range commandOrWord.FindAllString(step, -1) {
@@ -130,26 +131,33 @@ func (s *Setup) steps() []string {
 		return []string{
 			"Make the old server a node of a cluster (`holdfast init`, `holdfast join`). " +
 				"Unless the files are on the mount of its data directory, give the node a disk on theirs, " +
-				"and name it in the volume's `disk`." + merge, check, finish,
+				"and name it in the volume's `disk`." + merge,
+			check,
+			finish,
 			fmt.Sprintf("Replicate the files with `holdfast volume set %s --copies 3`.", s.volumes[0].spec.Name),
 		}
 	case len(s.Groups) > 0 && s.Manager.Detach != "":
 		steps = []string{
-			form, "Check the file with `holdfast config diff -f FILE`." + merge, s.Manager.Detach,
+			form,
+			"Check the file with `holdfast config diff -f FILE`." + merge,
+			s.Manager.Detach,
 			"Run `holdfast config apply -f FILE`. The groups take over the running resources.",
 		}
 	case len(s.Groups) > 0:
 		steps = []string{
-			form, "Check the file with `holdfast config diff -f FILE`." + merge,
+			form,
+			"Check the file with `holdfast config diff -f FILE`." + merge,
 			"This step starts an outage. " + s.Manager.Stop,
 			"Immediately run `holdfast config apply -f FILE`. " +
 				"The outage ends when `holdfast group list` shows that the groups are running.",
 		}
 	case len(s.volumes) > 0 && s.CopyFrom != "":
-		return []string{"Let the old server export its directories to the data nodes too, with ro,no_root_squash.",
+		return []string{
+			"Let the old server export its directories to the data nodes too, with ro,no_root_squash.",
 			"Run `holdfast switch copy -f FILE` while the old server is in use. Run it again to copy what has changed.",
 			"Run `holdfast switch -f FILE --dry-run`, and then without --dry-run. " +
-				"If the volume takes the old server's address, the clients stay mounted."}
+				"If the volume takes the old server's address, the clients stay mounted.",
+		}
 	case len(s.volumes) > 0:
 		steps = []string{"Run `holdfast config diff -f FILE`, then `holdfast config apply -f FILE`." + merge}
 	}
@@ -180,6 +188,7 @@ func (w *writer) volume(volume *importedVolume) {
 	add("group", volume.spec.Group)
 	add("adopt", volume.spec.Adopt)
 	add("copy_from", volume.spec.CopyFrom)
+	// A volume in a group always has one copy, so it needs no such line.
 	if volume.spec.Group == "" && volume.spec.Copies == 1 {
 		block.line("    copies: 1")
 	}
@@ -322,17 +331,19 @@ func (w *writer) remarks(indent string, all []Remark) {
 	}
 }
 
-// entry writes a line, followed by a comment with its source position.
-func (w *writer) entry(indent, text string, at Position, without []Omission) {
+// entry writes a line, followed by a comment with its source position and its omitted settings. An
+// indent that contains # comments the line out.
+func (w *writer) entry(indent, text string, at Position, omissions []Omission) {
 	origin := at.String()
-	if len(without) > 0 {
+	if len(omissions) > 0 {
 		var names []string
-		for _, o := range without {
+		for _, o := range omissions {
 			names = append(names, o.Name)
 		}
 		origin += ", without " + strings.Join(names, ", ")
 	}
 
+	// A held entry has not passed validation, and a line break in it would end the comment.
 	if strings.Contains(indent, "#") {
 		text = api.Printable(text)
 	}

@@ -84,7 +84,7 @@ func (s *storage) checkCluster() error {
 // open starts serving a volume. previousErr is the error from the previous attempt.
 func (s *storage) open(vol *cluster.Volume, previousErr error) error {
 	if volumeserver.Pausing(previousErr) {
-		return previousErr
+		return previousErr // the volume has failed recently, and must not be reopened yet
 	}
 	if _, err := s.disk.SpaceToOpen(); err != nil {
 		return err
@@ -94,7 +94,7 @@ func (s *storage) open(vol *cluster.Volume, previousErr error) error {
 	cfg.Host = host{Host: s.cfg.Host, storage: s}
 	cfg.Disk = &s.disk
 	cfg.Caches = s.caches
-	cfg.Transport = nil
+	cfg.Transport = nil // the volume's Raft group has no other members
 	cfg.Dir = s.dir.Volume(vol.Spec.Name, vol.ID)
 	cfg.PreviousErr = previousErr
 	cfg.Fail = s.replicaFailed
@@ -119,8 +119,8 @@ func (s *storage) open(vol *cluster.Volume, previousErr error) error {
 	return nil
 }
 
-// find ensures that dir holds this volume's files. For a new or restored volume, it moves the
-// initial files into place.
+// find ensures that dir holds this volume's files, which their stamp (cluster.Volume.Stamp) proves.
+// For a new or restored volume, it moves the initial files into place.
 func (s *storage) find(vol *cluster.Volume, dir string) error {
 	_, err := os.Stat(dir)
 	switch {
@@ -135,6 +135,7 @@ func (s *storage) find(vol *cluster.Volume, dir string) error {
 	// Stamp the directory before renaming it, so that a power failure cannot leave it unstamped.
 	from := s.dir.Join(datadir.Restored, vol.Restored)
 	if vol.Restored == "" {
+		// A new volume starts from an empty directory.
 		from = s.dir.Join(datadir.Restored, filepath.Base(dir))
 		if err := os.MkdirAll(from, 0o700); err != nil {
 			return err
@@ -156,7 +157,7 @@ func (s *storage) takeOver(vol *cluster.Volume, files *volumeserver.ReplicaFiles
 		return err
 	}
 	if vol.RollbackMark == 0 {
-		return nil
+		return nil // the storage has never been rolled back
 	}
 
 	file := filepath.Join(s.dir.Volume(vol.Spec.Name, vol.ID), rollbackFile)
@@ -248,8 +249,8 @@ func (s *storage) dropDeleted(state *cluster.State) []api.Fault {
 		}
 	}
 
-	// known holds the stamps of all volumes, and left the former stamps of those that have moved
-	// off a group's storage.
+	// A stamp identifies a volume uniquely. known holds the stamps of all volumes, and left the
+	// former stamps of those that have moved off a group's storage.
 	known := map[string]bool{}
 	left := map[string]bool{}
 	for i := range state.Volumes {
@@ -271,7 +272,8 @@ func (s *storage) dropDeleted(state *cluster.State) []api.Fault {
 			continue
 		}
 
-		// The name must match, so that an administrator's copy is not deleted.
+		// A stamp starts with the name of the volume's directory. That must match, so that an
+		// administrator's copy under another name is not deleted.
 		deleted := slices.Contains(state.Deleted, stamp) && strings.HasPrefix(stamp, name+" ")
 		switch {
 		case left[stamp] && stamp != "":
@@ -331,8 +333,10 @@ type host struct {
 	storage *storage
 }
 
+// Trash implements volumeserver.Host.
 func (h host) Trash(dir, name string) error { return h.storage.dir.ToTrash(dir, name) }
 
+// NewReplica implements volumeserver.Host. It creates the only member of a volume's Raft group.
 func (h host) NewReplica(vol *cluster.Volume, cfg replica.Config) (*replica.Replica, error) {
 	label := h.storage.files(vol)
 	cfg.ID = label.Member

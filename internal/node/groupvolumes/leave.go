@@ -102,6 +102,9 @@ func (s *storage) leave(
 		if err := errors.Join(copyErr, closeErr, syncErr); err != nil {
 			return err
 		}
+
+		// The marker keeps these files from being served again while the switch may still take
+		// effect.
 		if err := vfs.WriteFile(vfs.OS(), filepath.Join(from.Dir, leavingFile), nil); err != nil {
 			return err
 		}
@@ -109,6 +112,7 @@ func (s *storage) leave(
 		ctx, cancel := context.WithTimeout(s.ctx, commandTimeout+s.cfg.Host.State().Timing.Slack())
 		defer cancel()
 
+		// With this count, the cluster rejects the command if the volume has been reopened since.
 		left.Beginnings = vol.Beginnings
 		result, err := s.cfg.Host.Do(ctx, requester, cluster.Command{VolumeLeft: &left})
 		// A command that got no answer may still take effect.
@@ -157,6 +161,7 @@ func (s *storage) whileClosed(ctx context.Context, id uint32, work func(vol *clu
 		return work(vol)
 	}
 
+	// The job runs on the goroutine that opens volumes, so nothing reopens this one meanwhile.
 	select {
 	case s.jobs <- func() { done <- job() }:
 		return <-done
@@ -165,7 +170,8 @@ func (s *storage) whileClosed(ctx context.Context, id uint32, work func(vol *clu
 	}
 }
 
-// begin ensures that the cluster recognizes the files in dir as the volume's files.
+// begin ensures that the cluster recognizes the files in dir as the volume's files. It must be told
+// of a new volume, and of one that was about to move to another copy (see leavingFile).
 func (s *storage) begin(vol *cluster.Volume, dir string) error {
 	mark := filepath.Join(dir, leavingFile)
 	_, err := os.Lstat(mark)

@@ -87,7 +87,8 @@ func (m *Manager) Order(ctx context.Context, group string, order api.StorageOrde
 		if err := storage.failure.Load(); err != nil && storage.epoch == order.Epoch {
 			status.Problem = (*err).Error()
 		}
-		if order.Want == "" || status.State == order.Want || status.State == api.StorageClosed {
+		onlyQuery := order.Want == ""
+		if onlyQuery || status.State == order.Want || status.State == api.StorageClosed {
 			return status
 		}
 
@@ -106,11 +107,14 @@ func (m *Manager) startOrder(group string, order api.StorageOrder) *storage {
 	defer m.mu.Unlock()
 
 	storage := m.storages[group]
-	if order.Want == "" || order.At < m.lastOrderAt[group] {
+	onlyQuery := order.Want == ""
+	outdated := order.At < m.lastOrderAt[group]
+	if onlyQuery || outdated {
 		return storage
 	}
 	m.lastOrderAt[group] = order.At
 
+	// Storage that is open for another epoch must close first. A repeated order then opens it anew.
 	if storage != nil && storage.state() != api.StorageClosed {
 		if order.Want == api.StorageClosed || order.Epoch != storage.epoch {
 			storage.stop()

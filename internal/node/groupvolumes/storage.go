@@ -175,7 +175,7 @@ func (s *storage) run() {
 
 	s.follow()
 	s.close()
-	s.closingSince.Store(nil)
+	s.closingSince.Store(nil) // leaveAtEnd set it when the closing began
 }
 
 // lost reports whether this node no longer holds the group.
@@ -263,6 +263,7 @@ func (s *storage) reconcile(state *cluster.State) {
 	s.faults = faults
 	s.mu.Unlock()
 
+	// If not a single volume could be opened at the start, another node may do better.
 	if !s.opened.Load() && len(s.allServers()) == 0 {
 		s.fail(failoverReason(state, broken))
 	}
@@ -302,8 +303,8 @@ func (s *storage) noteOpened() {
 
 // close closes every file that this process has on the storage.
 func (s *storage) close() {
-	s.users.End(api.Errorf(http.StatusServiceUnavailable, "group %s is leaving this node: try again when it is running",
-		s.group))
+	s.users.End(api.Errorf(http.StatusServiceUnavailable,
+		"group %s is leaving this node: try again when it is running", s.group))
 	s.work.Wait()
 
 	all := s.allServers()

@@ -76,6 +76,7 @@ func List(_ context.Context, vol Volume, options api.DatasetOptions) ([]api.Data
 				Done: api.Usage{Bytes: transfer.Bytes, Files: transfer.Files},
 			}
 		}
+		// Only a transfer can stall, so Operation is set.
 		if stall := info.Stall(); stall != nil {
 			list[i].Operation.Stalled = stall.Error()
 			list[i].Operation.Cause = cause.Of(stall)
@@ -165,6 +166,7 @@ func Owners(_ context.Context, vol Volume, options api.UsageOptions) ([]api.Owne
 		return list, err
 	}
 
+	// The last entry says how many owners were left out.
 	list = largestOwners(list)
 	list[len(list)-1].Omitted = total - len(list)
 	return list, err

@@ -73,8 +73,8 @@ func (a *admin) Describe(status *api.VolumeStatus, leads bool) {
 	}
 }
 
-// execScheduled implements Config.Exec. Waiting for room in the log would hold up the summary,
-// which says what to delete.
+// execScheduled implements Config.Exec. It fails rather than wait for room in the log: the same
+// goroutine renews the summary, which tells the administrator what to delete to make room.
 func (a *admin) execScheduled(ctx context.Context, command dataset.Command) error {
 	return a.replica.TryExec(ctx, volume.EntryDataset, command.Encode())
 }
@@ -97,7 +97,8 @@ func (a *admin) publishLock(ctx context.Context, until time.Time) error {
 	return result.Err()
 }
 
-// exec implements peerapi.OpExec.
+// exec implements peerapi.OpExec. It refuses Unlock, which only the leader may issue, once a
+// majority of the nodes has seen a lock expire.
 func (a *admin) exec(ctx context.Context, encoded []byte) (api.None, error) {
 	var command dataset.Command
 	err := strictjson.Unmarshal(encoded, &command)

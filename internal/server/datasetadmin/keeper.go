@@ -90,7 +90,7 @@ func (k *Keeper) Run(ctx context.Context) {
 			return
 		}
 
-		// A job that is turned off has an alert of its own.
+		// The error only says that the job is turned off, which has an alert of its own.
 		_ = quarantine.Run(ctx, "the snapshot schedule", func() error {
 			if unlocked := locks.step(ctx); unlocked {
 				schedules.spec = nil // forces a pass, because there may be more to delete
@@ -143,6 +143,7 @@ func (s *surveyor) step(ctx context.Context, firstTick bool) {
 		s.Log.Warn("failed to summarize the usage of the exports", "err", err)
 	}
 
+	// Surveys may take at most 1/share of the time. They are more urgent while space is lacking.
 	share := time.Duration(surveyShare)
 	if lacks > 0 {
 		share = urgentShare
@@ -178,7 +179,8 @@ func (s *scheduler) troubles() []api.ExportTrouble {
 	return s.failures
 }
 
-// step makes a pass if one is due.
+// step makes a pass over the exports' schedules if the hour or the configuration has changed, or if
+// a retry is due.
 func (s *scheduler) step(ctx context.Context) {
 	now := s.Now().Round(0) // without the monotonic reading, which would hide a jump
 	monotonic := time.Now()
@@ -201,6 +203,7 @@ func (s *scheduler) step(ctx context.Context) {
 
 	scheduled := s.beginPass(spec, hour)
 	if len(scheduled) > 0 && monotonic.Before(s.pausedUntil) {
+		// Nothing is carried out. One failure is enough to report the pause and to cause retries.
 		clear(s.done)
 		s.fail(scheduled[0].Path, fmt.Errorf(
 			"the leader's clock has jumped, so schedules pause until it has been steady for %v",
@@ -233,6 +236,7 @@ func (s *scheduler) detectClockJump(wall, monotonic time.Time) {
 // beginPass returns the exports whose schedules have not been carried out in the given hour. It
 // marks them as done in advance, which fail undoes.
 func (s *scheduler) beginPass(spec *config.VolumeSpec, hour time.Time) []*config.Export {
+	// A nil s.spec forces a pass over all exports.
 	var doneBefore map[string]config.SnapshotSchedule
 	if s.spec != nil && hour.Equal(s.hour) {
 		doneBefore = s.done
@@ -269,6 +273,7 @@ func (s *scheduler) carryOut(ctx context.Context, scheduled []*config.Export, no
 	}
 
 	for _, export := range changed {
+		// Plan again, because the new snapshots count toward those that are kept.
 		_, drop := s.plan(ctx, export, now)
 		for _, name := range drop {
 			err := s.Exec(ctx, dataset.Command{DeleteSnapshot: &dataset.DeleteSnapshot{Path: export.Path, Name: name}})
@@ -323,6 +328,7 @@ func (s *scheduler) plan(
 
 // take takes the snapshots that are due, and returns the exports that may have some to delete.
 func (s *scheduler) take(ctx context.Context, exports []*config.Export, now time.Time) (changed []*config.Export) {
+	// Exports that need the same snapshot get it with one command.
 	due := map[schema.SnapshotSpec][]string{}
 	for _, export := range exports {
 		take, drop := s.plan(ctx, export, now)

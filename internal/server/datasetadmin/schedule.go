@@ -39,7 +39,8 @@ func plan(
 		own := slices.DeleteFunc(slices.Clone(existing), hasOtherOwner)
 
 		if !alreadyTaken(own, next.Name, now) {
-			// The lock ends when the schedule would delete the snapshot, or with its own lock.
+			// The lock ends when the schedule would delete the snapshot, or when the schedule's own
+			// lock ends, if that is earlier. Without such a lock, the snapshot gets none.
 			end := agreed.Truncate(periods[i]).Add(time.Duration(keep) * periods[i])
 			if end.After(schedule.LockEnd()) {
 				end = schedule.LockEnd()

@@ -21,7 +21,8 @@ type findings struct {
 }
 
 // survey summarizes the datasets. It reads one record for each, and those of users and groups only
-// where they have quotas.
+// where they have quotas. If lacks is not 0, it also looks for snapshots whose deletion would free
+// that many bytes.
 func survey(ctx context.Context, vol Volume, spec *config.VolumeSpec, lacks uint64) (findings, error) {
 	all, err := vol.DatasetsIn("/")
 	if err != nil {
@@ -129,6 +130,8 @@ func findReclaim(ctx context.Context, vol Volume, all []dataset.Info, lacks uint
 			return nil, err
 		}
 
+		// The candidates' sizes include blocks that other files share. Frees leaves those out, for
+		// which it must read records, so it may stop once it has found well over what is lacking.
 		for _, names := range candidates(snapshots, holder.Matches, lacks) {
 			bytes, err := vol.Frees(ctx, holder.Path, names, 2*lacks /* enough */)
 			if err != nil || bytes >= lacks {
@@ -177,6 +180,7 @@ func candidates(snapshots []dataset.Snapshot, needed string, lacks uint64) (sets
 		}
 	}
 
+	// A run starts with the oldest snapshot, and ends before the first that must stay.
 	if i := slices.IndexFunc(snapshots, mustStay); i >= 0 {
 		snapshots = snapshots[:i]
 	}
@@ -193,6 +197,8 @@ func candidates(snapshots []dataset.Snapshot, needed string, lacks uint64) (sets
 			sets = append(sets, names)
 		}
 	}
+
+	// The single snapshot may also be the shortest run.
 	return slices.CompactFunc(sets, slices.Equal)
 }
 

@@ -11,10 +11,11 @@ import (
 // resumeGrace is how long a new leader gives a running command to find it and to continue.
 const resumeGrace = 30 * time.Second
 
-// addUnfinished reports the copies and restores of the given exports. A command starts and ends
-// without a change to the volume, so this cannot be left to the survey. led is how long this node
-// has been the leader.
+// addUnfinished adds the running or interrupted copies and restores of the given exports to the
+// summary. Their commands start and end without a change to the volume, which the survey would not
+// notice. led is how long this node has been the leader.
 func (k *Keeper) addUnfinished(summary *api.DatasetSummary, paths []string, led time.Duration) {
+	// The list is cloned because earlier summaries, which others may be reading, share it.
 	summary.Stalled = slices.DeleteFunc(slices.Clone(summary.Stalled), k.hasFinished)
 	for _, path := range paths {
 		if len(summary.Stalled) == api.MaxSummarized {

@@ -161,11 +161,12 @@ func (Source) Read(name string, text []byte, _ importer.Open) *importer.Setup {
 			section.Ask("Holdfast uses a witness instead of a quorum device; " +
 				"make that machine one with `holdfast node add --role witness`")
 		default:
-			continue
+			continue // the section is either omitted already, or gets a remark as unknown
 		}
 		section.Use()
 	}
 
+	// Link 1 has become second_peer if the nodes have addresses on it (ring1_addr).
 	for _, link := range otherLinks {
 		if link.Value != "1" || len(setup.Nodes) == 0 {
 			link.Ask("a node can have one additional link; set its address on that network as second_peer")
@@ -185,7 +186,8 @@ func SetToken(membership *importer.Membership, token, coefficient *importer.Toke
 	}
 
 	milliseconds := func(t *importer.Token, fallback time.Duration) time.Duration {
-		n, err := strconv.ParseUint(t.Use(), 10, 31)
+		const maxBits = 31 // so that the result fits in a Duration
+		n, err := strconv.ParseUint(t.Use(), 10, maxBits)
 		if err != nil {
 			t.Ask("expected a number of milliseconds")
 			return fallback
@@ -194,7 +196,7 @@ func SetToken(membership *importer.Membership, token, coefficient *importer.Toke
 	}
 
 	const defaultCoefficient = 650 * time.Millisecond
-	base := milliseconds(token, 0)
+	base := milliseconds(token, 0 /* fallback */)
 	perNode := milliseconds(coefficient, defaultCoefficient)
 	extraNodes := max(len(membership.Nodes)-2, 0)
 	membership.Silence = base + time.Duration(extraNodes)*perNode

@@ -21,7 +21,8 @@ func (Source) Recognizes(name string) bool {
 // Read implements importer.Source. It also reads the nfs.conf next to the file.
 func (Source) Read(name string, text []byte, open importer.Open) *importer.Setup {
 	setup := new(importer.Setup)
-	setup.ReadKernelSettings(strings.TrimSuffix(filepath.Dir(name), "exports.d"), open)
+	etc := strings.TrimSuffix(filepath.Dir(name), "exports.d")
+	setup.ReadKernelSettings(etc, open)
 
 	for _, words := range entries(string(text)) {
 		position := importer.Position{File: name, Line: words[0].line}

@@ -34,13 +34,13 @@ func entries(text string) [][]word {
 }
 
 // split splits a line at unquoted white space.
-func split(line string, number int) []word {
+func split(line string, lineNumber int) []word {
 	var words []word
 	var current strings.Builder
 	var quoted, inWord bool
 	endWord := func() {
 		if inWord {
-			words = append(words, word{text: current.String(), line: number})
+			words = append(words, word{text: current.String(), line: lineNumber})
 		}
 		current.Reset()
 		inWord = false

@@ -18,7 +18,7 @@ func (r *reader) clients(export *importer.Export, exportBlock, clientBlock *bloc
 	}
 
 	for _, match := range matches {
-		if match == "0.0.0.0" {
+		if match == "0.0.0.0" { // Ganesha's other spelling of all clients
 			match = "*"
 		}
 		client := importer.Client{Position: clientBlock.place}
@@ -57,7 +57,7 @@ func (r *reader) add(export *importer.Export, client importer.Client, blocks ...
 		case earlier.Denies && !denies:
 			client.Hold("this entry admits %s, which %v denies. Holdfast has no deny entries; "+
 				"list the allowed clients instead", earlier.Match, earlier.Position)
-		case mine.Kind < theirs.Kind && earlier.Options != client.Options:
+		case mine.Kind < theirs.Kind && earlier.Options != client.Options: // a lower kind is more specific
 			client.Ask("for a client that also matches %s, Ganesha uses that entry, but Holdfast uses this one "+
 				"because it is more specific", earlier.Match)
 		}
@@ -136,6 +136,8 @@ func readRights(export *importer.Export, client *importer.Client, blocks []*bloc
 	client.Options.SetGrants(grants)
 	client.AskForKeys(export)
 
+	// Ganesha's anonymous IDs differ from Holdfast's, which matters only if users are mapped to
+	// them.
 	if client.Options.Squash != exportfs.SquashNone || slices.Equal(flavors, []exportfs.Flavor{exportfs.FlavorNone}) {
 		client.Options.AnonUID = anonymousID
 		client.Options.AnonGID = anonymousID

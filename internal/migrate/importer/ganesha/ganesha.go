@@ -46,6 +46,8 @@ func (Source) Read(name string, text []byte, open importer.Open) *importer.Setup
 	reader.checkValues(reader.core)
 	reader.checkValues(reader.defaults)
 
+	// The exports come last, because they depend on the blocks above, wherever those are in the
+	// file.
 	for _, section := range parser.root.blocks {
 		if section.name == "export" {
 			reader.export(section)
@@ -66,7 +68,7 @@ type reader struct {
 	deniesRest     bool
 	setup          *importer.Setup
 	defaults, core *block
-	ids            map[string]bool
+	ids            map[string]bool // the values of Export_Id so far
 	// withV3 and withV4 list the paths of the exports that serve these versions.
 	withV3, withV4 []string
 }
@@ -116,7 +118,7 @@ func (b *block) omit(reasons map[string]string) {
 }
 
 // checkValues handles the settings of a block that have no effect with some values, and no
-// equivalent with others.
+// equivalent with others. It omits each first, and overrides that with Ask if the value matters.
 func (r *reader) checkValues(section *block) {
 	for i := range section.settings {
 		setting := &section.settings[i]
@@ -148,7 +150,7 @@ func (r *reader) checkValues(section *block) {
 			}
 		case "access_type", "squash", "sectype", "privilegedport", "anonymous_uid", "anonymous_gid", "manage_gids":
 			if section == r.core {
-				continue
+				continue // permissions do not belong in NFS_CORE_PARAM, so the setting stays unclaimed
 			}
 			if effective := section.get(setting.name); effective == setting {
 				checkRight(setting)
@@ -219,6 +221,8 @@ func (r *reader) readClientBlocks(export *importer.Export, exportBlock *block) {
 // readStorage records where an export's files are stored, which its FSAL block says.
 func readStorage(export *importer.Export, exportBlock *block) {
 	localFSALs := []string{"vfs", "xfs"}
+	// The first component of Origin names the storage, so that only exports on the same one
+	// overlap.
 	export.Origin = path.Join("/local", export.Dir)
 	for _, fsal := range exportBlock.inner("fsal") {
 		fsal.Use()
@@ -272,6 +276,7 @@ func (r *reader) checkServed(export *importer.Export, exportBlock *block) {
 			"check the combined list")
 	}
 
+	// Remember the ID and the path for the checks of later exports, and for checkNested.
 	r.ids[id] = true
 	if why != "" {
 		export.Ask("Ganesha did not serve this export, because %s; remove it unless these clients should get access",

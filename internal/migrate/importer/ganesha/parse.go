@@ -47,10 +47,13 @@ type parser struct {
 	seen  map[string]bool // files already read; each is read only once
 }
 
+// noSign is the sign of a token that is a word or a quoted string.
+const noSign = 0
+
 // token is a word, a quoted string or one of the characters { } = , ;
 type token struct {
 	text   string
-	sign   byte // 0 for text
+	sign   byte // the punctuation character, or noSign
 	quoted bool
 	line   int
 }
@@ -74,7 +77,7 @@ func (p *parser) read(name, text string) {
 			continue
 		}
 
-		if head.sign != 0 || source.peek().sign != '{' {
+		if head.sign != noSign || source.peek().sign != '{' {
 			p.setup.Ask(source.place(head),
 				"could not parse %q or the rest of the file; expected a block such as EXPORT { ... }", head.String())
 			return
@@ -131,9 +134,9 @@ func (p *parser) block(source *file, name token, parent *block, depth int) bool 
 			return true
 		case head.sign == ';':
 			// An empty statement has no effect.
-		case head.sign == 0 && next.sign == '=':
+		case head.sign == noSign && next.sign == '=':
 			p.setting(source, head, current)
-		case head.sign == 0 && next.sign == '{' && depth < maxDepth:
+		case head.sign == noSign && next.sign == '{' && depth < maxDepth:
 			if ok := p.block(source, head, current, depth+1); !ok {
 				current.broken = true
 				return false
@@ -179,7 +182,7 @@ func (f *file) values() (all []string, ok bool) {
 		switch t := f.next(); t.sign {
 		case ';':
 			return all, true
-		case 0:
+		case noSign:
 			all = append(all, t.text)
 		case '{', '=':
 			return all, false
@@ -205,7 +208,7 @@ func (f *file) next() token {
 
 // String returns t as it is written.
 func (t token) String() string {
-	if t.sign != 0 {
+	if t.sign != noSign {
 		return string(t.sign)
 	}
 	return t.text
@@ -219,6 +222,7 @@ func tokens(text string) []token {
 		size := 1
 		switch c := text[0]; c {
 		case ' ', '\t', '\r', '\f', '\v':
+			// White space only separates tokens.
 		case '\n':
 			line++
 		case '#':

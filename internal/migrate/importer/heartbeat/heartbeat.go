@@ -192,6 +192,7 @@ func (c *cluster) read(setup *importer.Setup, file, text string) {
 	}
 	if deadtime := all.Find("deadtime"); deadtime != nil {
 		value := deadtime.Use()
+		// A number without a unit means seconds.
 		if !strings.HasSuffix(value, "s") {
 			value += "s"
 		}
@@ -241,7 +242,7 @@ func resource(
 	setup *importer.Setup, position importer.Position, word string, hasScript func(name string) bool,
 ) (importer.Resource, bool) {
 	result := importer.Resource{Position: position}
-	token := setup.Word(nil, position, word)
+	token := setup.Word(nil /* parent */, position, word)
 	parts := strings.Split(token.Use(), "::")
 	script := parts[0]
 	var args importer.Tokens
@@ -249,6 +250,7 @@ func resource(
 		args = append(args, setup.Word(token, position, arg))
 	}
 
+	// An argument is claimed only when it is used, so that any others get a remark.
 	arg := func(i int) string {
 		if i >= len(args) {
 			return ""
@@ -316,7 +318,8 @@ func address(result *importer.Resource, text string) {
 
 	bits := next(true /* wantNumeric */)
 	device := next(false /* wantNumeric */)
-	result.Address(ip, bits, device, rest)
+	broadcast := rest
+	result.Address(ip, bits, device, broadcast)
 }
 
 // name returns a name for the group, based on its last service.

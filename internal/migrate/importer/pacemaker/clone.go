@@ -58,6 +58,7 @@ func (t *translation) orderWithClones(order constraint) {
 	if !slices.ContainsFunc(order.members, t.isClone) {
 		return
 	}
+	// An order is mandatory if it has a positive score, or none at all.
 	if score, _ := parseScore(order.score); order.score != "" && score <= 0 {
 		order.Ask("groups do not wait for clones; if one must, give it a monitor with `always: true`")
 		return
@@ -80,9 +81,10 @@ func (t *translation) orderWithClones(order constraint) {
 // clones.
 func (t *translation) prerequisites(members []int) []importer.Prerequisite {
 	if t.units[members[0]].cloned {
-		return nil // the constraints themselves are marked
+		return nil // depend has already asked about the constraints of a clone
 	}
 
+	// Search breadth first. The clones that are found follow the members in reached.
 	reached := slices.Clone(members)
 	constraints := map[int]importer.Tokens{} // by the unit that they require
 	for next := 0; next < len(reached); next++ {

@@ -44,6 +44,7 @@ func (c *cib) readCommands(text string) {
 		case line == "":
 			continue
 		case line[0] == '#':
+			// A # may also be the prompt of a root shell.
 			if hashCommand.MatchString(line) && !onlyShows.MatchString(line) {
 				c.setup.Ask(position, "this line was taken for a comment; if it is a command, remove the #")
 			}
@@ -76,7 +77,7 @@ func (c *cib) command(position importer.Position, line string) {
 	const wordsInName = 4
 	start := strings.Join(words[:min(len(words), wordsInName)], " ")
 	name, _, _ := strings.Cut(start, "=")
-	cmd := command{Token: c.setup.Word(nil, position, name)}
+	cmd := command{Token: c.setup.Word(nil /* parent */, position, name)}
 	cmd.words = c.setup.Words(cmd.Token, position, words)
 	claimIDs(cmd.words)
 
@@ -115,7 +116,7 @@ func (c *cib) standby(cmd command, inStandby bool) {
 	cmd.Use()
 }
 
-// override returns the settings after a command has set more of them.
+// override returns settings followed by more. It omits the settings that more sets again.
 func override(settings, more importer.Tokens) importer.Tokens {
 	settings = slices.DeleteFunc(slices.Clone(settings), func(t *importer.Token) bool {
 		overridden := slices.ContainsFunc(more, func(m *importer.Token) bool { return m.Name == t.Name })

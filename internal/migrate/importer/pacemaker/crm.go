@@ -18,7 +18,7 @@ type section struct {
 func split(words importer.Tokens, keywords ...string) (head importer.Tokens, all []section) {
 	for i, word := range words {
 		if word.Name == idName {
-			continue
+			continue // claimIDs has dealt with it
 		}
 		switch {
 		case slices.Contains(keywords, words[i:].Peek()):
@@ -67,7 +67,8 @@ func takeLabel(words *importer.Tokens) string {
 	return strings.TrimSuffix(words.Next(), ":")
 }
 
-// crmCommand reads a crm command, or a statement of `crm configure`.
+// crmCommand reads a crm command, or a statement of `crm configure`. A command that it does not
+// understand stays unclaimed, and so gets a remark.
 func (c *cib) crmCommand(cmd command) {
 	if cmd.words.Take("crm") {
 		for cmd.words.Take("-w", "--wait", "-F", "--force") {
@@ -151,6 +152,7 @@ func (c *cib) crmStatement(cmd command) {
 		}
 		c.sets = append(c.sets, newSet)
 	case "modgroup":
+		// Only the form "modgroup GROUP add RESOURCE" is supported.
 		exists := slices.ContainsFunc(c.sets, func(s set) bool { return s.id == id })
 		if len(head) != 2 {
 			return
@@ -172,6 +174,7 @@ func (c *cib) crmStatement(cmd command) {
 func crmPrimitive(cmd command, id string, head importer.Tokens, sections []section) primitive {
 	result := primitive{Token: cmd.Token, id: id, meta: settingsOf(sections, "meta"), ops: operations(sections)}
 	result.setAgent(head.Next())
+	// @NAME refers to a resource template, which is later reported as an unsupported class.
 	if strings.HasPrefix(result.kind, "@") {
 		result.class = "template"
 	}

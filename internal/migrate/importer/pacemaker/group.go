@@ -42,6 +42,9 @@ func (t *translation) groups() {
 	for _, o := range t.orders {
 		t.order(o)
 	}
+
+	// addGroup handles the locations of units. A defined resource without units is a fencing
+	// device.
 	for _, l := range t.locations {
 		if units, ok := t.unitsOf[l.resource]; !ok {
 			l.Ask("resource %q is not defined", l.resource)
@@ -99,7 +102,7 @@ func (t *translation) define(statement *importer.Token, id string) bool {
 		return false
 	}
 	statement.Use()
-	t.unitsOf[id] = nil
+	t.unitsOf[id] = nil // takes the ID; the caller adds any units
 	return true
 }
 
@@ -240,6 +243,7 @@ func (t *translation) order(ordering constraint) {
 	claimIfValue(ordering.attrs, "require-all", "true")
 	claimIfValue(ordering.attrs, "sequential", "true", "false") // starting one after another satisfies both
 
+	// The kinds Optional and Serialize parse as the score 0. No score at all means mandatory.
 	score, isScore := parseScore(ordering.score)
 	isKnown := isScore || oneOf(ordering.score, "", "optional", "serialize")
 	if score < 0 || !isKnown {
@@ -358,6 +362,9 @@ func (t *translation) checkCloneLimits(members []int, nodeCount int) {
 		if !set.clone || !t.isAmong(set, members) {
 			continue
 		}
+
+		// Ask does nothing if the limit is absent. nodeCount is 0 if the source names no nodes, but
+		// a cluster has at least two.
 		limit := set.meta.Find("clone-max")
 		if n, err := strconv.Atoi(limit.Use()); err != nil || n < max(nodeCount, 2) {
 			limit.Ask(

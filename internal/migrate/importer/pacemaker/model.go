@@ -55,6 +55,7 @@ var otherProviders = map[string]string{"drbd": "linbit", "ping": "pacemaker", "c
 
 // setAgent parses CLASS:PROVIDER:TYPE. The first two parts are optional.
 func (p *primitive) setAgent(text string) {
+	// Pacemaker's tools also print the form ocf::heartbeat:IPaddr2.
 	class, rest, ok := strings.Cut(strings.Replace(text, "::", ":", 1), ":")
 	if !ok {
 		class = "ocf"

@@ -127,6 +127,7 @@ func (t *translation) cluster() {
 			"%v: the groups are unmanaged. Remove `unmanaged` when Holdfast should take them over", maintenance)
 	}
 
+	// This property is the older form of the resource default, which takes precedence.
 	stickiness := t.properties.Find("default-resource-stickiness")
 	if stickiness != nil && t.defaults.Find("resource-stickiness") == nil {
 		asDefault := t.setup.Setting(nil, stickiness.Position, "resource-stickiness", stickiness.Use())

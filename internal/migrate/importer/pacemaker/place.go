@@ -95,6 +95,7 @@ func (t *translation) scores(group *importer.Group, members []int) (scores map[s
 
 			scores[location.node] = addScores(scores[location.node], score)
 			named[location.node] = append(named[location.node], units...)
+			// If the source defines no nodes, the locations are all that names them.
 			if len(t.nodes) == 0 && !slices.Contains(nodes, location.node) {
 				nodes = append(nodes, location.node)
 			}

@@ -13,8 +13,8 @@ import (
 
 const restarts = "Holdfast restarts a failed resource up to twice in ten minutes, and then moves the group"
 
-// checkMeta claims the meta-attributes that any resource can have. The translation of a group uses
-// those that are in effect.
+// checkMeta claims the meta-attributes that any resource can have, and asks about unsupported
+// values. An absent one is nil, for which Ask does nothing. addGroup applies those in effect.
 func checkMeta(meta importer.Tokens) {
 	if role := meta.Find("target-role"); !oneOf(role.Use(), "started", "stopped", "master", "promoted") {
 		role.Ask("a group is either running or stopped")
@@ -28,6 +28,7 @@ func checkMeta(meta importer.Tokens) {
 		stickiness.Ask("expected a score that is not negative")
 	}
 
+	// Three failures in ten minutes are what Holdfast does anyway. Omit does not override Ask.
 	threshold := meta.Find("migration-threshold")
 	expiry := meta.Find("failure-timeout")
 	if threshold.Use() != "3" {
@@ -42,8 +43,9 @@ func checkMeta(meta importer.Tokens) {
 	meta.Find("description").Omit(isComment)
 }
 
-// checkCloneMeta claims the meta-attributes of a clone that agree with how Holdfast runs it.
-func checkCloneMeta(meta importer.Tokens, drbd bool) {
+// checkCloneMeta claims the meta-attributes of a clone that agree with how Holdfast runs it, and
+// asks about the others. An absent one is nil, for which Ask does nothing.
+func checkCloneMeta(meta importer.Tokens, onlyDRBD bool) {
 	limits := []string{"clone-node-max", "master-max", "master-node-max", "promoted-max", "promoted-node-max"}
 	for _, name := range limits {
 		if t := meta.Find(name); t.Use() != "1" {
@@ -52,7 +54,7 @@ func checkCloneMeta(meta importer.Tokens, drbd bool) {
 	}
 
 	claimIfValue(meta, "globally-unique", "false")
-	if t := meta.Find("notify"); t.Bool(false) && !drbd {
+	if t := meta.Find("notify"); t.Bool(false) && !onlyDRBD {
 		t.Ask("Holdfast does not notify agents of changes on other nodes")
 	}
 
@@ -118,7 +120,7 @@ const defaultTimeout = 20 * time.Second
 // operations sets a resource's monitor interval, and a timeout that is long enough for all of its
 // operations.
 func (t *translation) operations(resource *importer.Resource, ops []operation) {
-	checkOperation("", t.opDefaults)
+	checkOperation("" /* name */, t.opDefaults)
 
 	var every, longestTimeout time.Duration
 	hasTimeout := map[string]bool{}

@@ -61,6 +61,7 @@ func crmRules(words importer.Tokens) []nodeRule {
 			if ok := rule.add(attribute, operation, value); !ok {
 				return nil
 			}
+			// The first operator must join all expressions. Any other is left over in words.
 			if len(rule.comparisons) == 1 {
 				rule.either = words.Peek() == "or"
 			}
@@ -142,10 +143,12 @@ func (t *translation) plainLocations(original location) []location {
 
 	var all []location
 	for _, rule := range original.nodeRules {
+		// The empty name equals no name in a rule, so it stands for any other node.
 		if len(defined) == 0 && rule.matches("") {
-			return nil // it applies to nodes that the source does not name
+			return nil // the rule applies to nodes that the source does not name
 		}
 
+		// If the source defines no nodes, the names in the rule take their place.
 		candidates := slices.Clone(defined)
 		for _, c := range rule.comparisons {
 			isNamed := func(name string) bool { return strings.EqualFold(name, c.name) }

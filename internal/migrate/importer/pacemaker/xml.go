@@ -49,10 +49,10 @@ func (c *cib) parseXML(text string) (*element, error) {
 			for _, attr := range token.Attr {
 				if attr.Name.Local == "id" {
 					inner.id = attr.Value
-					inner.Name = inner.name + " " + attr.Value
+					inner.Name = inner.name + " " + attr.Value // the token's name, which remarks show
 				} else {
-					inner.attrs = append(inner.attrs,
-						c.setup.Setting(inner.Token, position, attr.Name.Local, attr.Value))
+					setting := c.setup.Setting(inner.Token, position, attr.Name.Local, attr.Value)
+					inner.attrs = append(inner.attrs, setting)
 				}
 			}
 			inner.attrs.Find("description").Omit(isComment)
@@ -61,6 +61,7 @@ func (c *cib) parseXML(text string) (*element, error) {
 		case xml.EndElement:
 			open = open[:len(open)-1]
 		case xml.CharData:
+			// Nothing claims text between elements, so registering it gets it reported.
 			c.setup.Words(outer.Token, position, strings.Fields(string(token)))
 		}
 	}
@@ -111,6 +112,7 @@ func (c *cib) readXML(text string) error {
 		return err
 	}
 
+	// The input is either a whole CIB or only its element configuration.
 	root.Use()
 	if inner := root.find("configuration"); root.name == "cib" && len(inner) == 1 {
 		for _, name := range cibAttributes {
@@ -192,22 +194,21 @@ func (c *cib) resources(outer *element) (ids []string) {
 
 // constraint reads a location, colocation or ordering constraint.
 func (c *cib) constraint(elem *element) {
-	// read reads a constraint between two resources or between sets. The arguments name the
-	// attributes with the first resource, its qualifier, the second, its qualifier, and that of a
-	// set.
-	read := func(first, firstAs, second, secondAs, setAs string) constraint {
+	// read reads a constraint between two resources or between sets. Its arguments are names of
+	// attributes, which differ between colocations and orders. A qualifier is a role or an action.
+	read := func(first, firstQualifier, second, secondQualifier, setQualifier string) constraint {
 		result := constraint{Token: elem.Token, attrs: elem.attrs}
 		sets := elem.find("resource_set")
 		if len(sets) == 0 {
 			result.members = []member{
-				{id: elem.attrs.Use(first), qualifier: elem.attrs.Use(firstAs)},
-				{id: elem.attrs.Use(second), qualifier: elem.attrs.Use(secondAs)},
+				{id: elem.attrs.Use(first), qualifier: elem.attrs.Use(firstQualifier)},
+				{id: elem.attrs.Use(second), qualifier: elem.attrs.Use(secondQualifier)},
 			}
 		}
 		for _, set := range sets {
 			result.attrs = append(result.attrs, set.attrs...)
 			for _, ref := range set.find("resource_ref") {
-				result.members = append(result.members, member{id: ref.id, qualifier: set.attrs.Use(setAs)})
+				result.members = append(result.members, member{id: ref.id, qualifier: set.attrs.Use(setQualifier)})
 			}
 		}
 		return result
