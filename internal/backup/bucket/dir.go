@@ -98,6 +98,8 @@ func (d Dir) Put(ctx context.Context, name string, data []byte) error {
 // put writes a file durably. It uses a temporary file, so that no reader sees a part of it.
 func (d Dir) put(file string, data []byte) error {
 	dir := filepath.Dir(file)
+	// Only a subdirectory is created on demand. If d itself is missing, its disk may not be
+	// mounted.
 	if dir != d.path("") {
 		if err := d.mkdir(dir); err != nil && !errors.Is(err, fs.ErrExist) {
 			return err
@@ -135,7 +137,7 @@ func writeAndClose(f *os.File, data []byte) error {
 	return errors.Join(err, f.Close())
 }
 
-// Get implements Bucket.
+// Get implements Bucket. A length of 0 reads the whole object.
 func (d Dir) Get(ctx context.Context, name string, off, length int64) ([]byte, error) {
 	return abandonable(ctx, d, func() ([]byte, error) {
 		if length == 0 {

@@ -28,8 +28,7 @@ type S3Config struct {
 	Endpoint string // the server's URL; the default is Amazon's
 	Region   string // the default is to ask the server
 	// Credentials holds the lines aws_access_key_id and aws_secret_access_key, as in
-	// ~/.aws/credentials.
-	// If it is nil, the machine's IAM role is used.
+	// ~/.aws/credentials. If it is nil, the machine's IAM role is used.
 	Credentials []byte
 }
 
@@ -66,7 +65,7 @@ func S3(config S3Config) (Bucket, error) {
 		return nil, fmt.Errorf("the S3 endpoint: %w", err)
 	}
 
-	creds := credentials.NewIAM("")
+	creds := credentials.NewIAM("" /* endpoint */)
 	if config.Credentials != nil {
 		if creds, err = parseCredentials(string(config.Credentials)); err != nil {
 			return nil, err
@@ -95,7 +94,8 @@ func S3(config S3Config) (Bucket, error) {
 	return &s3{client: *client, url: config.URL, bucket: bucket, prefix: prefix}, nil
 }
 
-// parseCredentials never quotes its input in an error, unlike the library's parser.
+// parseCredentials reads a file like ~/.aws/credentials, in which the first value of each key
+// counts. Unlike the library's parser, it never quotes its input in an error.
 func parseCredentials(text string) (*credentials.Credentials, error) {
 	values := map[string]string{}
 	for line := range strings.Lines(text) {
@@ -133,6 +133,7 @@ func (b *s3) Put(ctx context.Context, name string, data []byte) error {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 
+	// A bucket with Object Lock refuses an upload without a checksum.
 	options := minio.PutObjectOptions{DisableMultipart: true, SendContentMd5: true}
 	_, err := b.client.Client.PutObject(ctx, b.bucket, b.prefix+name, bytes.NewReader(data), int64(len(data)), options)
 	return b.explain("write", name, err)
@@ -149,6 +150,7 @@ func (b *s3) get(ctx context.Context, name, version string, off, length int64) (
 
 	options := minio.GetObjectOptions{VersionID: version}
 	if length > 0 {
+		// An HTTP range includes its end.
 		if err := options.SetRange(off, off+length-1); err != nil {
 			return nil, err
 		}
@@ -178,6 +180,8 @@ func (b *s3) List(ctx context.Context, dir string) (names []string, _ error) {
 		if object.Err != nil {
 			return nil, b.explain("list", dir, object.Err)
 		}
+
+		// The key of a subdirectory ends in a slash, and the directory itself may be listed too.
 		name := strings.TrimPrefix(object.Key, prefix)
 		name = strings.TrimSuffix(name, "/")
 		if name != "" {

@@ -34,7 +34,8 @@ func checksum(associated, packed []byte) []byte {
 	return h.Sum(nil)
 }
 
-// appendFrame appends a frame to the named object.
+// appendFrame compresses plain, encrypts it or adds a checksum, and appends it as a frame to
+// object, which will be stored under name.
 func (r *Repository) appendFrame(object []byte, name string, plain []byte) []byte {
 	start := len(object)
 	associated := associatedData(name, start)
@@ -60,7 +61,8 @@ func (r *Repository) appendFrame(object []byte, name string, plain []byte) []byt
 	return object
 }
 
-// frameBytes returns the length of the frame at the start of b, as far as b tells.
+// frameBytes returns the length of the frame at the start of b, including its length field. If b
+// ends within that field, it returns the size of the field, which is what must be read next.
 func frameBytes(b []byte) int {
 	if len(b) < lengthBytes {
 		return lengthBytes
@@ -88,6 +90,7 @@ func (r *Repository) openFrame(b []byte, name string, off int) ([]byte, error) {
 
 // unseal checks the body of a frame, decrypts it if need be, and returns its compressed content.
 func (r *Repository) unseal(body, associated []byte) (packed []byte, ok bool) {
+	// This also protects the encrypted case, whose nonce is shorter than a checksum.
 	if len(body) < sha256.Size {
 		return nil, false
 	}
@@ -129,7 +132,7 @@ type packer struct {
 	upload  chan error // nil if none is running
 }
 
-// next returns the place of the next frame.
+// next returns the place of the next frame. A new pack gets its ID here.
 func (p *packer) next() place {
 	if p.id == (objectID{}) {
 		p.id = p.session.newID()
@@ -266,7 +269,8 @@ func (r *Repository) newFrameReader() *frameReader {
 	return f
 }
 
-// read returns the content of a frame. guess is its likely greatest length.
+// read returns the content of a frame, from the pack's spare copy if need be. guess is the length
+// that the frame probably does not exceed.
 func (f *frameReader) read(ctx context.Context, start place, guess int) ([]byte, error) {
 	if err, ok := f.bad.get(start); ok {
 		return nil, err
@@ -283,6 +287,7 @@ func (f *frameReader) read(ctx context.Context, start place, guess int) ([]byte,
 		return content, spareErr
 	}
 
+	// The error is about the first copy, because packs of file data have no spare.
 	f.bad.put(start, err, len(err.Error()))
 	return nil, err
 }
@@ -376,6 +381,7 @@ func (w *dataWriter) endFrame(ctx context.Context) error {
 	return w.add(ctx, w.frame)
 }
 
+// flush returns when all data is stored.
 func (w *dataWriter) flush(ctx context.Context) error {
 	if err := w.endFrame(ctx); err != nil {
 		return err

@@ -28,6 +28,8 @@ func (s *Session) Lock(ctx context.Context, until time.Time, lock bucket.LockFun
 		return nil
 	}
 
+	// The backups that are locked long enough are marked first, to find the objects that need no
+	// request.
 	var due []*Backup
 	for i := range s.catalog.Backups {
 		backup := &s.catalog.Backups[i]

@@ -124,6 +124,7 @@ func (rd *Reader) Changes(
 
 	err = walk.run(ctx, top, sel.As)
 	if errors.Is(err, ErrDamaged) {
+		// The walk has stopped at the damaged file. The middle of a long path is left out.
 		if extra := len(walk.path) - 2*shownNames; extra > 0 {
 			walk.path = slices.Replace(walk.path, shownNames, shownNames+extra, "...")
 		}
@@ -134,6 +135,7 @@ func (rd *Reader) Changes(
 	}
 
 	if walk.done.Changes < walk.after.Changes {
+		// The walk has yielded fewer changes than the interrupted restore had already applied.
 		return ErrDamageChanged
 	}
 	return walk.flush()
@@ -301,6 +303,7 @@ func (w *walker) file(ctx context.Context, id, parent schema.FileID, name string
 		return w.lose(Loss{Kind: LostFile, Err: damaged("the directory has two names")})
 	}
 	if seen {
+		// This is another hard link. Only the name is sent, but the file's losses apply to it too.
 		for _, loss := range w.holes[id] {
 			w.report(loss)
 		}
@@ -367,7 +370,7 @@ func (w *walker) loseData(id schema.FileID, from, to uint64, err error) error {
 	return w.lose(loss)
 }
 
-// inode returns the first record of a file, and the others.
+// inode returns the inode record of a file, and a source of the entries or extents that follow it.
 func (w *walker) inode(ctx context.Context, id schema.FileID) (*record, source, error) {
 	records := w.frames.scan(ctx, w.stack, id, id)
 	first, err := records()
@@ -406,6 +409,7 @@ func (w *walker) report(loss Loss) {
 // visit marks a file as seen, and reports whether it already was.
 func (w *walker) visit(id schema.FileID) bool {
 	if len(w.seen) == maxSeenWords {
+		// This bounds the memory. At worst, a file with several names is sent again.
 		clear(w.seen)
 	}
 
@@ -422,6 +426,7 @@ func (w *walker) step(ctx context.Context) error {
 
 	switch {
 	case w.unloaded == len(w.dirs):
+		// The walk has returned to a directory whose entries were dropped to save memory.
 		w.unloaded--
 		return w.reload(ctx, dir)
 	case len(dir.entries) > 0:
@@ -440,7 +445,8 @@ func (w *walker) step(ctx context.Context) error {
 	}
 }
 
-// nextPage replaces the page of the innermost directory with the entries that follow it.
+// nextPage reads the next page of the innermost directory, which is up to entriesAtOnce entries, in
+// place of the current one.
 func (w *walker) nextPage(ctx context.Context, dir *directory) error {
 	w.release(dir)
 	for len(dir.entries) < entriesAtOnce {
@@ -454,6 +460,7 @@ func (w *walker) nextPage(ctx context.Context, dir *directory) error {
 			dir.records = nil
 			break
 		}
+		// A removed entry has no child.
 		if rec.child != 0 {
 			dir.entries = append(dir.entries, entry{name: rec.name, child: rec.child})
 		}
@@ -466,7 +473,8 @@ func (w *walker) nextPage(ctx context.Context, dir *directory) error {
 	return context.Cause(ctx)
 }
 
-// hold sorts the page that the innermost directory has read, and makes room for it.
+// hold sorts the entries that the innermost directory has read by file ID, which is roughly their
+// order in the packs. It counts their memory, and unloads outer directories while that is too much.
 func (w *walker) hold(dir *directory) {
 	slices.SortStableFunc(dir.entries, func(a, b entry) int { return cmp.Compare(a.child, b.child) })
 	for _, item := range dir.entries {
@@ -480,7 +488,7 @@ func (w *walker) hold(dir *directory) {
 	}
 }
 
-// release drops the page of a directory.
+// release drops the entries that a directory holds in memory.
 func (w *walker) release(dir *directory) {
 	w.held -= dir.bytes
 	dir.entries = nil
@@ -497,13 +505,16 @@ func (w *walker) unload(dir *directory) {
 		dir.records = merged(nil)
 	}
 	if dir.depth > maxPathNames {
+		// The name takes memory too, and one this deep is abridged in reports.
 		w.path[dir.depth-1] = abridge.Ellipsis
 	}
 }
 
-// reload undoes unload.
+// reload undoes unload. It reads the current page of entries again, and skips those already
+// visited.
 func (w *walker) reload(ctx context.Context, dir *directory) error {
 	if dir.records == nil && dir.visited == dir.count {
+		// Nothing remains to be visited.
 		return nil
 	}
 
@@ -515,6 +526,7 @@ func (w *walker) reload(ctx context.Context, dir *directory) error {
 		case err != nil:
 			return err
 		case rec == nil:
+			// The directory had more entries when it was first read.
 			return ErrDamageChanged
 		case rec.child == 0:
 			continue // the inode, or a removed entry
@@ -525,6 +537,7 @@ func (w *walker) reload(ctx context.Context, dir *directory) error {
 		}
 	}
 
+	// If more pages follow, the new source replaces the empty one that unload has left.
 	if dir.records != nil {
 		dir.records = records
 	}
@@ -533,7 +546,8 @@ func (w *walker) reload(ctx context.Context, dir *directory) error {
 	return nil
 }
 
-// emit adds a change to the batch, with the data of an extent if there is one.
+// emit adds a change to the batch, with the data of an extent if there is one. A change that an
+// interrupted restore has already applied is only counted.
 func (w *walker) emit(ctx context.Context, change snapdiff.Change, extent *record) (err error) {
 	applied := w.done.Changes < w.after.Changes
 

@@ -49,8 +49,8 @@ type record struct {
 	// child is 0 for a removed entry.
 	child schema.FileID
 
-	// An extent's len bytes follow the first skip bytes of a frame. A hole has no frame. Neither
-	// has data that was unreadable in the volume, whose skip is skipLost.
+	// An extent's len bytes follow the first skip bytes of the frame that starts at the place at. A
+	// hole has no frame. Nor does data that was unreadable in the volume, whose skip is skipLost.
 	len  uint64
 	at   place
 	skip uint32
@@ -78,6 +78,7 @@ func (r record) clip(from, to uint64) record {
 		return record{key: r.key}
 	}
 
+	// Only stored data has a position in a frame. A lost extent must keep its skipLost.
 	if r.at != (place{}) {
 		r.skip += uint32(from - r.off)
 	}
@@ -151,7 +152,8 @@ const (
 	withFormer = 1 << 10
 )
 
-// encodeAttr does not share its code with snapdiff.Batch, whose format may change.
+// encodeAttr appends the attributes of an inode. Flags in the type say which optional parts follow.
+// It does not share its code with snapdiff.Batch, whose format may change.
 func encodeAttr(e *xdr.Encoder, attr *snapdiff.FileAttr) {
 	typ := uint32(attr.Type) | withNumber
 	if attr.ACL != "" || attr.DefaultACL != "" {
@@ -190,6 +192,7 @@ func encodeAttr(e *xdr.Encoder, attr *snapdiff.FileAttr) {
 	}
 }
 
+// decodeAttr is the inverse of encodeAttr.
 func decodeAttr(d *xdr.Decoder) *snapdiff.FileAttr {
 	typ := d.Uint32()
 	attr := &snapdiff.FileAttr{
@@ -283,7 +286,7 @@ type overlay struct {
 	wipe         bool
 }
 
-// next is the source of the merged records.
+// next returns the next merged record, or nil at the end. Of two with the same key, the newer wins.
 func (o *overlay) next() (*record, error) {
 	if err := o.prepare(); err != nil {
 		return nil, err
@@ -343,6 +346,7 @@ func (o *overlay) takeNew() (_ *record, err error) {
 	rec := o.new
 	o.noteHidden(rec)
 
+	// An older extent is not replaced as a whole: trimOld cuts away the part that is hidden.
 	replaces := o.old != nil && rec.kind != kindExtent && o.old.key == rec.key
 	if replaces {
 		if rec.kind == kindInode {
@@ -363,6 +367,7 @@ func (o *overlay) takeNew() (_ *record, err error) {
 // noteHidden records what a newer record hides of its file in the older table.
 func (o *overlay) noteHidden(rec *record) {
 	if o.id != rec.id {
+		// This is the first newer record of its file, so nothing is hidden yet.
 		o.id = rec.id
 		o.covered = 0
 		o.cut = math.MaxUint64
@@ -393,7 +398,8 @@ func (o *overlay) trimOld() bool {
 	return o.old.len == 0
 }
 
-// merged returns the records of a stack of tables, oldest first.
+// merged returns the records of a stack of tables, without what newer tables hide. The oldest table
+// is the first in stack.
 func merged(stack []source) source {
 	if len(stack) == 0 {
 		return func() (*record, error) { return nil, nil }

@@ -95,6 +95,7 @@ type format struct {
 	Sum []byte `json:"sum,omitempty"`
 }
 
+// encode returns f as JSON. The sum, if requested, is the checksum of the JSON without it.
 func (f format) encode(withSum bool) []byte {
 	f.Sum = nil
 	if withSum {
@@ -110,6 +111,8 @@ func decodeFormat(text []byte) (decoded format, intact bool) {
 	if err := json.Unmarshal(text, &decoded); err != nil || decoded.Version != formatVersion {
 		return decoded, false
 	}
+
+	// Encoding the format again recomputes its sum, so the comparison checks that too.
 	hasSum := decoded.Sum != nil
 	return decoded, bytes.Equal(text, decoded.encode(hasSum))
 }
@@ -177,8 +180,11 @@ type Repository struct {
 }
 
 func newRepository(location bucket.Bucket, f format, aead cipher.AEAD) (*Repository, error) {
-	encoder, errEncoder := zstd.NewWriter(nil, zstd.WithEncoderConcurrency(1), zstd.WithWindowSize(1<<18),
-		zstd.WithEncoderCRC(false))
+	// The window is as large as a frame of file data. Frames have a check of their own, and need no
+	// CRC.
+	const windowBytes = 1 << 18
+	encoder, errEncoder := zstd.NewWriter(nil,
+		zstd.WithEncoderConcurrency(1), zstd.WithWindowSize(windowBytes), zstd.WithEncoderCRC(false))
 	decoder, errDecoder := zstd.NewReader(nil, zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxMemory(maxFrameBytes))
 
 	repo := &Repository{
@@ -236,6 +242,7 @@ func Open(ctx context.Context, location bucket.Bucket, key []byte) (*Repository,
 			location)
 	}
 
+	// The salt is the ID of the first owner, which is stored separately only after a take-over.
 	salt := cmp.Or(stored.Salt, stored.Owner.ID)
 	aead, check, err := deriveKeys(key, salt)
 	if err != nil {
@@ -319,16 +326,17 @@ func (r *Repository) TakeOver(ctx context.Context, owner Owner) error {
 
 // CheckKey returns an error if key cannot encrypt a new repository.
 func CheckKey(key []byte) error {
-	_, _, err := deriveKeys(key, "")
+	_, _, err := deriveKeys(key, "" /* salt */)
 	return err
 }
 
-// ProbeName returns the name of an object that tests the access to a location, which still counts
-// as empty.
+// ProbeName returns a name for an object that is written to test the access to a location. A
+// location that holds only such objects still counts as empty.
 func ProbeName(id string) string {
 	return fmt.Sprintf("%s.probe-%.8x", formatObject, checksum(nil, []byte(id)))
 }
 
+// create turns an empty location into a repository by writing its format.
 func create(ctx context.Context, location bucket.Bucket, key []byte, owner Owner) error {
 	_, check, err := deriveKeys(key, owner.ID)
 	if err != nil {
@@ -338,7 +346,8 @@ func create(ctx context.Context, location bucket.Bucket, key []byte, owner Owner
 	return initial.write(ctx, location, formatObjects)
 }
 
-// deriveKeys returns the cipher, and a value by which the key is recognized.
+// deriveKeys returns the cipher, and a value by which the key is recognized. Both are nil without a
+// key.
 func deriveKeys(key []byte, salt string) (cipher.AEAD, []byte, error) {
 	if key == nil {
 		return nil, nil, nil
@@ -414,10 +423,12 @@ type progress struct {
 // manifest is a complete backup. Early builds wrote only the list of exports, and no spare copy.
 type manifest progress
 
+// UnmarshalJSON also accepts the bare list of exports that early builds wrote.
 func (m *manifest) UnmarshalJSON(text []byte) error {
 	if bytes.HasPrefix(text, []byte("[")) {
 		return json.Unmarshal(text, &m.Exports)
 	}
+	// The conversion keeps Unmarshal from calling this method again.
 	return json.Unmarshal(text, (*progress)(m))
 }
 
@@ -534,7 +545,7 @@ func (r *Repository) readCatalog(ctx context.Context) (catalog, error) {
 		if readErr == nil {
 			return result, nil
 		}
-		result = catalog{}
+		result = catalog{} // the failed read may have filled in a part
 		if err := r.getJSON(ctx, last+spareSuffix, &result); err == nil {
 			return result, nil
 		}
@@ -570,7 +581,7 @@ func (r *Repository) getJSON(ctx context.Context, name string, v any) error {
 // wholeObject is the length with which get reads all of an object.
 const wholeObject = 0
 
-// get reads from an object that must exist.
+// get reads from an object that must exist, so that a missing or unreadable one is an ErrDamaged.
 func (r *Repository) get(ctx context.Context, name string, off, length int64) ([]byte, error) {
 	data, err := r.bucket.Get(ctx, name, off, length)
 	if !isLost(err) {

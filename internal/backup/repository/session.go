@@ -174,8 +174,8 @@ func (s *Session) Pending() (backup Backup, exports []string) {
 	return Backup{Name: begun.Name, ID: begun.ID, Time: begun.Time, Omitted: begun.Omitted}, exports
 }
 
-// Begin records the ID of a backup before its snapshots are taken, so that a snapshot that the
-// repository does not know proves a loss.
+// Begin records the ID of a backup before its snapshots are taken. If a volume later has a snapshot
+// for which Knows is false, the repository must have lost that backup.
 func (s *Session) Begin(ctx context.Context, id string) error {
 	s.catalog.Begun = id
 	return s.commit(ctx)
@@ -214,6 +214,7 @@ func (s *Session) MarkDamaged(ctx context.Context, backup Backup, why error) err
 	return s.commit(ctx)
 }
 
+// markDamaged is like MarkDamaged, but does not write the catalog.
 func (s *Session) markDamaged(backup Backup, why error) {
 	s.NoteVerified(map[string]bool{backup.ID: true})
 
@@ -229,6 +230,7 @@ func (s *Session) markDamaged(backup Backup, why error) {
 
 	s.catalog.Damage = fmt.Sprintf("backup %s: %v", backup.Name, why)
 	if pending := s.catalog.Pending; pending != nil && !pending.Backup.Full {
+		// The unfinished backup builds on the damaged one, and must start over.
 		s.catalog.Pending = nil
 	}
 }
@@ -287,6 +289,7 @@ func (s *Session) Save(ctx context.Context, backup Backup, source *Source, expor
 	s.catalog.Backups = append(s.catalog.Backups, backup)
 	s.catalog.Pending = nil
 	s.catalog.Unpruned = true
+	// A backup that follows damage is a full one (see base), so the newest is intact again.
 	s.catalog.Damage = ""
 	return backup, s.commit(ctx)
 }
@@ -336,10 +339,12 @@ func findTree(all []tree, path string) *tree {
 	return lists.Find(all, func(t *tree) bool { return t.Path == path })
 }
 
+// checkpointDue reports whether it is time to save the progress of a backup in the catalog.
 func (s *Session) checkpointDue() bool { return time.Since(s.saved) >= s.repo.limits.checkpoint }
 
 // saveTree brings a tree up to the export's snapshot.
 func (s *Session) saveTree(ctx context.Context, tree *tree, export *Export) error {
+	// The tree is already done if an interrupted backup got past this export.
 	if !tree.Done {
 		writer := &treeWriter{session: s, tree: tree, data: s.newDataWriter()}
 		defer writer.data.abandon()
@@ -393,6 +398,7 @@ func (w *treeWriter) add(ctx context.Context, changes []snapdiff.Change, cursor 
 	return w.session.commit(ctx)
 }
 
+// addChange turns a change into records. File data goes to the packs right away.
 func (w *treeWriter) addChange(ctx context.Context, change *snapdiff.Change) error {
 	extent := key{id: change.ID, kind: kindExtent, off: change.Off}
 	switch change.Kind {
@@ -429,6 +435,7 @@ func (w *treeWriter) flush(ctx context.Context) error {
 		return err
 	}
 
+	// Clip forces a copy, because the slice may be shared with the tree of the base backup.
 	w.tree.Tables = append(slices.Clip(w.tree.Tables), written)
 	w.records = memtable{}
 	clear(w.data.totals)
@@ -437,7 +444,8 @@ func (w *treeWriter) flush(ctx context.Context) error {
 
 // Prune deletes the backups for which keep reports false, except for the newest, and frees the
 // space that no backup needs, including an unfinished one's. It first checks that the newest backup
-// has all its objects, and before it deletes a backup, it reads the new ones back: see Damage.
+// has all its objects. Before it deletes a backup, it also reads those of the newest one's packs
+// that have never been read. If either check fails, no backup is deleted: see Damage.
 func (s *Session) Prune(ctx context.Context, keep func(backup Backup) bool) error {
 	s.catalog.Pending = nil
 	return s.MakeRoom(ctx, keep)
@@ -464,7 +472,7 @@ func (s *Session) MakeRoom(ctx context.Context, keep func(backup Backup) bool) e
 		return err
 	}
 
-	var spared uint64
+	var spared uint64 // the last session whose objects are all kept
 	for _, backup := range s.catalog.Backups {
 		err := needs.markBackup(ctx, backup)
 		if errors.Is(err, ErrDamaged) {
@@ -585,6 +593,8 @@ func (m *marker) mark(ctx context.Context, trees []tree) error {
 
 // readBack checks those of the packs that have not been read since they were written.
 func (s *Session) readBack(ctx context.Context, packs map[string]bool) error {
+	// The names sort in the order in which the packs were written, so one name records the
+	// progress.
 	for _, name := range slices.Sorted(maps.Keys(packs)) {
 		if name > s.catalog.ReadBack {
 			if _, err := s.repo.checkObject(ctx, name); err != nil {
@@ -614,8 +624,8 @@ func (s *Session) checkPacks(ctx context.Context, needed map[string]bool) error 
 	return nil
 }
 
-// sweep deletes the objects of this and earlier sessions in a directory that are not needed, except
-// for those up to the session spared.
+// sweep deletes the objects in a directory that are not needed. It keeps those of later sessions,
+// which another writer may be using, and those of the sessions up to spared.
 func (s *Session) sweep(ctx context.Context, dir string, spared uint64, needed map[string]bool) error {
 	names, err := s.repo.bucket.List(ctx, dir)
 	if err != nil {

@@ -99,6 +99,7 @@ func (f *frameReader) block(ctx context.Context, start place) ([]record, error) 
 		return records, nil
 	}
 
+	// The length is only a guess for the first request. The frame is compressed.
 	frame, err := f.read(ctx, start, f.repo.limits.block/2)
 	if err != nil {
 		return nil, err
@@ -114,6 +115,8 @@ func (f *frameReader) block(ctx context.Context, start place) ([]record, error) 
 
 // decodedBytes estimates the memory of a block and its records.
 func decodedBytes(block []byte, records []record) int {
+	// The block counts twice: the records' strings are copies of it, and their xattr values alias
+	// it.
 	size := 2*len(block) + cap(records)*recordBytes
 	for i := range records {
 		if attr := records[i].attr; attr != nil {
@@ -178,6 +181,7 @@ func (w *tableWriter) add(ctx context.Context, rec *record) error {
 	}
 
 	w.table.Records++
+	// Only an extent with data refers to a pack.
 	if rec.at != (place{}) {
 		w.table.Bytes += rec.len
 		use := w.index.packs[rec.at.Pack]
@@ -241,8 +245,8 @@ func (s *Session) writeTable(
 	return writer.table, writer.index, nil
 }
 
-// merge replaces the tables of a tree from a position on by one, and returns its index. If move is
-// not nil, the data in the packs for which it reports true is copied.
+// merge replaces tree.Tables[from:] with a single table, and returns its index. If move is not nil,
+// the data in the packs for which it reports true is copied to new packs.
 func (s *Session) merge(ctx context.Context, tree *tree, from int, move func(objectID) bool) (*index, error) {
 	reader := s.repo.newFrameReader()
 	moved := s.newDataWriter()
@@ -289,12 +293,14 @@ func (s *Session) merge(ctx context.Context, tree *tree, from int, move func(obj
 	if err != nil {
 		return nil, err
 	}
+
+	// Clip forces a copy, because the slice may be shared with the tree of the base backup.
 	tree.Tables = append(slices.Clip(tree.Tables[:from]), written)
 	return index, nil
 }
 
 // mergeSimilar merges the newest tables until each is more than twice as large as all newer ones
-// together. It leaves the oldest table to compact.
+// together. It never touches the oldest table, which only compact merges.
 func (s *Session) mergeSimilar(ctx context.Context, tree *tree) error {
 	from := len(tree.Tables)
 	var newerRecords uint64
@@ -314,13 +320,14 @@ func (s *Session) mergeSimilar(ctx context.Context, tree *tree) error {
 	return err
 }
 
-// compact drops what is hidden in a tree, if that seems to be a fair part of it. usage is the
-// export's number of bytes.
+// compact merges all tables of a tree, if a fair part of them seems to be deleted or overwritten.
+// usage is the number of bytes that the export uses in the volume.
 func (s *Session) compact(ctx context.Context, tree *tree, usage uint64) error {
 	if len(tree.Tables) == 0 {
 		return nil
 	}
 	if len(tree.Tables) == 1 {
+		// A single table hides nothing, so it sets the baseline for worthMerging.
 		tree.Excess = int64(tree.Tables[0].Bytes - usage)
 		return nil
 	}
@@ -352,7 +359,8 @@ func (s *Session) compact(ctx context.Context, tree *tree, usage uint64) error {
 	return err
 }
 
-// worthMerging reports whether a fair part of the tables seems to be hidden.
+// worthMerging reports whether a fair part of the tables seems to be hidden by newer records. usage
+// is as for compact, and slack is the number of hidden bytes that are never worth a merge.
 func (t *tree) worthMerging(usage uint64, slack int64) bool {
 	var records, held uint64
 	for _, table := range t.Tables {
@@ -360,7 +368,8 @@ func (t *tree) worthMerging(usage uint64, slack int64) bool {
 		held += table.Bytes
 	}
 
-	// The usage reveals deleted files.
+	// What the tables hold beyond the usage was deleted or overwritten, apart from the excess that
+	// they had even right after a merge.
 	hidden := int64(held-usage) - t.Excess
 	muchHidden := hidden > int64(held/5)+slack
 
@@ -405,12 +414,16 @@ func (m *memtable) setInode(change *snapdiff.Change) {
 	if inode.wipe {
 		file.entries = nil
 	} else {
+		// The record outlives the change, so it gets its own copy of the attributes.
 		inode.attr = new(change.Attr)
 		inode.attr.Xattrs = slices.Clone(change.Attr.Xattrs)
 		for i, xattr := range change.Attr.Xattrs {
 			inode.attr.Xattrs[i].Value = bytes.Clone(xattr.Value)
 		}
 		m.bytes += change.Attr.Bytes()
+
+		// The old data remains up to the new size. A fresh or deleted file keeps none, so its cut
+		// is 0.
 		if !change.Fresh {
 			inode.cut = change.Attr.Size
 		}
@@ -426,6 +439,7 @@ func (m *memtable) setInode(change *snapdiff.Change) {
 	file.inode = inode
 }
 
+// setEntry records a directory entry, or its removal if child is 0.
 func (m *memtable) setEntry(dir schema.FileID, name string, child schema.FileID) {
 	file := m.file(dir)
 	if file.entries == nil {
@@ -435,7 +449,7 @@ func (m *memtable) setEntry(dir schema.FileID, name string, child schema.FileID)
 	m.bytes += len(name)
 }
 
-// setExtent never fails. It returns an error to fit dataWriter.write.
+// setExtent records an extent. It never fails, and returns an error only to fit dataWriter.write.
 func (m *memtable) setExtent(extent record) error {
 	if extent.len > 0 {
 		m.file(extent.id).replace(extent.off, extent.end(), extent)
@@ -443,7 +457,7 @@ func (m *memtable) setExtent(extent record) error {
 	return nil
 }
 
-// replace replaces the extents in a range.
+// replace removes the extents in [from, to), and puts the given ones, if any, in their place.
 func (f *fileRecords) replace(from, to uint64, with ...record) {
 	extents := f.extents
 	first := sort.Search(len(extents), func(i int) bool { return extents[i].end() > from })

@@ -186,6 +186,7 @@ func (v *verifier) checkBackup(ctx context.Context, backup *Backup) error {
 		result.walkExport(ctx, reader, export, lose)
 	}
 	if len(damage) == 0 && firstLoss != nil {
+		// All objects pass their checks, but a restore would still lose something.
 		damage = append(damage, firstLoss)
 	}
 
@@ -201,6 +202,7 @@ func (v *verifier) checkBackup(ctx context.Context, backup *Backup) error {
 		result.Err = damage[0]
 	}
 
+	// Backups share objects, so an earlier one may have met the same damage.
 	for _, err := range damage {
 		if !slices.Contains(v.Damage, err) {
 			v.Damage = append(v.Damage, err)

@@ -31,11 +31,11 @@ func (q *fairQueue) add(client netip.Addr, user query) bool {
 	}
 	q.waiting[client] = append(queued, user)
 	q.count++
-	q.ready <- struct{}{}
+	q.ready <- struct{}{} // never blocks, because its capacity is maxQueued
 	return true
 }
 
-// take removes and returns the next user. The queue holds one user for each value in ready.
+// take removes and returns the next user. The caller must have received a value from ready.
 func (q *fairQueue) take() query {
 	client := q.order[0]
 	q.order = q.order[1:]

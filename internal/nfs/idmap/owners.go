@@ -9,9 +9,9 @@ import (
 	"holdfast/internal/wire/exportfs"
 )
 
-// Owner returns the ID of a user or group name in NFSv4 form, with a domain, or the name of an ID.
-// IDs are decimal. The result is "" if the name service knows neither. Like Groups, it never
-// blocks.
+// Owner translates an NFSv4 owner or owner group. For a name with a domain it returns the decimal
+// ID, and for a decimal ID the name. The result is "" if the name service does not know the owner.
+// Like Groups, it never blocks.
 func (t *Table) Owner(client netip.Addr, owner string, group bool) (other string, settled <-chan struct{}) {
 	if len(owner) > exportfs.MaxUserName || strings.ContainsAny(owner, "\x00\n") {
 		return "", nil
@@ -67,7 +67,8 @@ func lookupOwner(ctx context.Context, key query) (string, error) {
 }
 
 // lookupDigits returns the ID for a name that consists of digits, which getent(1) would take for an
-// ID. Some clients add their domain to IDs, so that is what it means if there is no such name.
+// ID. If there is no such name, it returns the digits, because some clients add their domain to
+// IDs.
 func lookupDigits(ctx context.Context, database, digits string) (string, error) {
 	if database == "passwd" {
 		// Unlike getent(1), id(1) tries its argument as a name first.
@@ -78,6 +79,7 @@ func lookupDigits(ctx context.Context, database, digits string) (string, error) 
 		return digits, nil
 	}
 
+	// id(1) knows only users, so a group must be found in the full list.
 	all, err := run(ctx, exitGetentCannotList, "getent", database)
 	if err != nil {
 		return "", err

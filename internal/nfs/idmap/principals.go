@@ -34,12 +34,14 @@ func (t *Table) Identify(
 	rule := match(rules, auth.Principal)
 	switch {
 	case rule == nil && isService:
+		// A principal such as host/NAME is no user, and gets no IDs.
 		return true, nil
 	case rule == nil:
 		if callerRealm == realm && exportfs.IsUserName(name) {
 			key.alias = name
 		}
 	case rule.User == "":
+		// The rule gives the IDs as numbers.
 		auth.UID = rule.UID
 		auth.GID = rule.GID
 		return true, nil
@@ -62,6 +64,7 @@ func (t *Table) Identify(
 		return true, nil
 	}
 
+	// "No such user" is an answer too, unlike a lookup that has failed or is pending.
 	entry := t.users[key]
 	return entry != nil && entry.absent, pending
 }

@@ -1,6 +1,6 @@
 // Package idmap queries the machine's name service for a user's groups, because an NFS call with
-// AUTH_SYS lists at most 16 (RFC 5531 appendix A), for the IDs and the names of the owners
-// in NFSv4, and for the users of Kerberos principals.
+// AUTH_SYS lists at most 16 (RFC 5531 appendix A), for the IDs and the names of the owners in
+// NFSv4, and for the users of Kerberos principals.
 //
 // It runs id(1) and getent(1), because programs built without cgo read only /etc/group. These tools
 // follow nsswitch.conf, and therefore use SSSD, LDAP or any other configured source.
@@ -176,7 +176,7 @@ func (t *Table) evict() {
 	}
 }
 
-// resolve looks up one user.
+// resolve performs a queued lookup, caches its result, and wakes the callers that wait for it.
 func (t *Table) resolve(ctx context.Context, key query) {
 	lookupCtx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
@@ -195,7 +195,7 @@ func (t *Table) resolve(ctx context.Context, key query) {
 
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	entry := t.users[key]
+	entry := t.users[key] // it is never evicted while its lookup is in progress
 	entry.inProgress = false
 	entry.due = time.Now().Add(refresh)
 	entry.absent = groups == nil && err == nil
@@ -203,6 +203,8 @@ func (t *Table) resolve(ctx context.Context, key query) {
 		entry.groups = groups
 		entry.owner = owner
 	} else {
+		// Any earlier answer stays, because the name service may only have lost its directory
+		// server.
 		entry.due = time.Now().Add(retry)
 	}
 
@@ -211,6 +213,7 @@ func (t *Table) resolve(ctx context.Context, key query) {
 	default:
 		close(entry.settled)
 	}
+	// A lookup that the shutdown has cut short says nothing about the name service.
 	if ctx.Err() == nil {
 		t.recordResult(err)
 	}
@@ -257,7 +260,7 @@ func lookup(ctx context.Context, key query) ([]uint32, error) {
 	return parse(out)
 }
 
-// run runs a program and returns its output. unknown is the exit code with which the program
+// run runs a program and returns its output. notFoundCode is the exit code with which the program
 // reports that a key was not found; it is not treated as an error.
 func run(ctx context.Context, notFoundCode int, name string, args ...string) (string, error) {
 	cmd := platform.Command(ctx, name, args...)
@@ -276,9 +279,9 @@ func run(ctx context.Context, notFoundCode int, name string, args ...string) (st
 	return string(out), nil
 }
 
-// parse parses the output of id -G: the primary group, then the other groups.
+// parse returns the groups in the output of id -G, sorted and limited to MaxGroups.
 func parse(out string) ([]uint32, error) {
-	groups := []uint32{}
+	groups := []uint32{} // nil would mean that the user is unknown
 	for _, word := range strings.Fields(out) {
 		gid, err := strconv.ParseUint(word, 10, 32)
 		if err != nil {

@@ -101,7 +101,7 @@ func (p *Program) Execute(tx *volume.Tx, req *volume.Request, reply *xdr.Encoder
 	case procDump:
 		reply.Bool(false) // end of the mount list
 	case procUmnt:
-		d.Opaque(maxPathBytes)
+		d.Opaque(maxPathBytes) // the path is not needed, because there is no mount table
 	case procExport:
 		p.exports(tx, req, reply)
 	default:
@@ -123,7 +123,7 @@ func (p *Program) mnt(tx *volume.Tx, req *volume.Request, dir string, reply *xdr
 	}
 
 	reply.Opaque(tx.Handles().Append(nil, handle))
-	rule, _ := req.Listed(handle.Export)
+	rule, _ := req.Listed(handle.Export) // resolve has checked that there is one
 	flavors := rule.Security.Flavors()
 	reply.Uint32(uint32(len(flavors)))
 	for _, f := range flavors {
@@ -153,6 +153,7 @@ func (p *Program) resolve(tx *volume.Tx, req *volume.Request, dir string) (schem
 		return schema.Handle{}, stInval
 	}
 
+	// A symbolic link makes the search start over, because its target may be in another export.
 	for range maxLinks {
 		export, below, ok := Find(tx.Exports(), path.Clean(dir))
 		if !ok {
@@ -165,8 +166,9 @@ func (p *Program) resolve(tx *volume.Tx, req *volume.Request, dir string) (schem
 		rule, protected := req.Apply(listed)
 		revealsNames := !protected && below != ""
 		if !ok || revealsNames {
-			if tx.Refuses(export.ID, nfsstatus.ErrAccess) {
-				tx.NoteRefusal("mount", nfsstatus.ErrAccess, schema.Handle{Export: export.ID, Ino: export.Root}, nil)
+			if audited := tx.Refuses(export.ID, nfsstatus.ErrAccess); audited {
+				root := schema.Handle{Export: export.ID, Ino: export.Root}
+				tx.NoteRefusal("mount", nfsstatus.ErrAccess, root, nil /* name */)
 			}
 			return schema.Handle{}, stAccess
 		}
@@ -214,7 +216,8 @@ func Find(exports []schema.Export, dir string) (best schema.Export, below string
 func walk(
 	tx *volume.Tx, req *volume.Request, rule exportfs.Rule, export schema.Export, below string,
 ) (inode *schema.Inode, instead string, stat status) {
-	inode, errno := tx.Inode(export.Root, 0)
+	const anyGeneration = 0
+	inode, errno := tx.Inode(export.Root, anyGeneration)
 	for rest := below; errno == nfsstatus.OK && rest != ""; {
 		passed := below[:len(below)-len(rest)]
 		var name string
@@ -239,8 +242,9 @@ func walk(
 	return inode, "", statusOf(errno)
 }
 
-// lookup finds a name with no more rights than NFS would give the caller. Root on a client mounts
-// the private directories of its users, and without Kerberos it could claim to be their owner.
+// lookup finds a name in dir. If root on a client is denied, lookup tries again as the owner of
+// dir, because root mounts the private directories of its users. That grants no more than NFS
+// would: without Kerberos, root can claim to be any user.
 func lookup(
 	tx *volume.Tx, req *volume.Request, rule exportfs.Rule, dir *schema.Inode, name string,
 ) (*schema.Inode, nfsstatus.Status) {
@@ -284,7 +288,7 @@ func (p *Program) exports(tx *volume.Tx, req *volume.Request, reply *xdr.Encoder
 			continue
 		}
 
-		reply.Bool(true)
+		reply.Bool(true) // an export follows
 		reply.String(export.Path)
 		if p.clients != nil {
 			groups := p.clients(export.Path)
@@ -292,7 +296,7 @@ func (p *Program) exports(tx *volume.Tx, req *volume.Request, reply *xdr.Encoder
 				groups = []string{"nobody"} // an empty list would mean everyone
 			}
 			for _, group := range groups {
-				reply.Bool(true)
+				reply.Bool(true) // a group follows
 				reply.String(group[:min(len(group), maxGroupBytes)])
 			}
 		}

@@ -22,10 +22,10 @@ type args struct {
 	name        string // caller_name
 	handle      []byte
 	ownerHandle []byte
-	svid        int32
+	svid        int32 // identifies the process on the client
 	offset      uint64
-	length      uint64
-	state       int32
+	length      uint64 // 0 means to the end of the file
+	state       int32  // the client's NSM state number, which changes when it restarts
 	deny        uint32 // deny mode of a share reservation
 	access      uint32
 }
@@ -42,6 +42,7 @@ func (a *args) decode(proc uint32, b []byte) bool {
 		a.exclusive = d.Bool()
 	}
 
+	// nlm4_lock and nlm4_share start with the same fields.
 	a.name = d.String(maxStringBytes)
 	a.handle = d.Opaque(maxHandleBytes)
 	a.ownerHandle = d.Opaque(maxObjectBytes)

@@ -143,10 +143,11 @@ func (c *Caller) Run(ctx context.Context) {
 	var work sync.WaitGroup
 	defer func() {
 		work.Wait()
-		c.closeIdle(time.Time{})
+		c.closeIdle(time.Time{} /* all */)
 		c.conns.Wait()
 	}()
 
+	// known holds the IDs of the current grants whose delivery has been started.
 	known := make(map[uint64]bool)
 	idle := time.NewTicker(idleTimeout)
 	defer idle.Stop()
@@ -205,6 +206,7 @@ func (c *Caller) forgetRemoved(now time.Time) {
 // sendAsync sends a reply in the background. If too many replies are in flight, it drops the reply
 // and the client retries.
 func (c *Caller) sendAsync(ctx context.Context, work *sync.WaitGroup, msg *message) {
+	// A reply counts against the limit for its client and against that for all clients.
 	if !c.answers.TryAcquire(msg.to, 1) {
 		return
 	}
@@ -337,6 +339,9 @@ func (c *Caller) notifyGranted(ctx, reachCtx context.Context, grant *locks.V3Gra
 		return undelivered
 	}
 
+	// The arguments are an nlm4_testargs. Its cookie can be zeros, because it only serves to match
+	// asynchronous results with their call. The name's suffix is this server's own mark on the
+	// locks that were requested over UDP.
 	var cookie [8]byte
 	e := xdr.NewEncoder(nil)
 	e.Opaque(cookie[:])
@@ -380,6 +385,7 @@ func routes(ours []netip.Addr, to netip.Addr) []route {
 		}
 	}
 	if len(out) == 0 {
+		// Without a source address, the kernel chooses one.
 		return []route{{to: to}}
 	}
 	return out
@@ -443,6 +449,7 @@ func outcomeOf(results []byte, err error) outcome {
 	stat := status(d.Uint32())
 	switch {
 	case d.Err() != nil || stat == deniedGrace:
+		// The reply does not tell whether the client has the lock.
 		return uncertain
 	case stat == granted:
 		return accepted
@@ -481,10 +488,10 @@ func (c *Caller) send(ctx context.Context, msg *message) {
 		conn.Close()
 		return
 	}
-	call.Forget()
+	call.Forget() // no reply is expected
 }
 
-// acquire returns the peer of a route, which the caller must release.
+// acquire locks and returns the peer of a route, which the caller must release.
 func (c *Caller) acquire(ctx context.Context, via route) (*peer, error) {
 	c.mu.Lock()
 	client := c.peers[via]

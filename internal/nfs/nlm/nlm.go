@@ -1,7 +1,6 @@
 // Package nlm implements version 4 of the Network Lock Manager, which NFSv3 clients use to lock
 // files, and the parts of the Network Status Monitor that its server needs (X/Open XNFS, version
-// 3W, chapters 10, 11 and 14). The locks are stored in package locks, together with
-// NFSv4 locks.
+// 3W, chapters 10, 11 and 14). The locks are stored in package locks, together with NFSv4 locks.
 //
 // Locks are part of the replicated state. A new leader already has them, so there is no grace
 // period and clients are never asked to reclaim. A client that reclaims anyway requests a lock that
@@ -54,11 +53,20 @@ const (
 	messageStep = 5
 )
 
+const (
+	// anyState is the NSM state number that selects all of a client's locks, whenever it took them.
+	anyState = 0
+	// anyGeneration makes Tx.Inode accept an inode whatever its generation is.
+	anyGeneration = 0
+)
+
 // ProcedureNames holds the standard procedure names, indexed by number.
 var ProcedureNames = [...]string{
-	"NULL", "TEST", "LOCK", "CANCEL", "UNLOCK", "GRANTED", "TEST_MSG", "LOCK_MSG", "CANCEL_MSG", "UNLOCK_MSG",
-	"GRANTED_MSG", "TEST_RES", "LOCK_RES", "CANCEL_RES",
-	"UNLOCK_RES", "GRANTED_RES", "", "", "", "", "SHARE", "UNSHARE", "NM_LOCK", "FREE_ALL",
+	"NULL", "TEST", "LOCK", "CANCEL", "UNLOCK", "GRANTED",
+	"TEST_MSG", "LOCK_MSG", "CANCEL_MSG", "UNLOCK_MSG", "GRANTED_MSG",
+	"TEST_RES", "LOCK_RES", "CANCEL_RES", "UNLOCK_RES", "GRANTED_RES",
+	"", "", "", "",
+	"SHARE", "UNSHARE", "NM_LOCK", "FREE_ALL",
 }
 
 // status is nlm4_stats.
@@ -122,6 +130,7 @@ func (p *Program) Mutates(req *volume.Request) bool {
 	case procFreeAll:
 		return fromPrivilegedPort(req)
 	case procCancel, procUnlock, procUnshare:
+		// Root may release its machine's locks even after it has lost access: see fileToRelease.
 		if fromRoot(req) {
 			return true
 		}
@@ -160,10 +169,11 @@ func fromPrivilegedPort(req *volume.Request) bool {
 	return port > 0 && port < 1024
 }
 
-// fromRoot reports whether a call is known to come from root on the client.
+// fromRoot reports whether a call is known to come from root on the client. The port of a datagram
+// proves nothing, because it is easy to forge.
 func fromRoot(req *volume.Request) bool { return fromPrivilegedPort(req) && !overUDP(req) }
 
-// Scope implements volume.Scoped.
+// Scope implements volume.Scoped. Only the export in the call's handle matters, if there is one.
 func (p *Program) Scope(req *volume.Request) (scope volume.Scope, ok bool) {
 	var args args
 	proc, _ := syncProc(req.Call.Proc)
@@ -226,7 +236,8 @@ func (p *Program) Changes(tx *volume.Tx, req *volume.Request, fn func(*schema.In
 	}
 }
 
-// Preview implements volume.Previewer.
+// Preview implements volume.Previewer. It reports the file of a share reservation that denies
+// something, because the file's opens decide whether that is granted.
 func (p *Program) Preview(tx *volume.Tx, req *volume.Request, fn func(inode *schema.Inode, denies bool)) {
 	c := call{program: p, tx: tx, req: req}
 	c.proc, _ = syncProc(req.Call.Proc)
@@ -264,17 +275,20 @@ func (p *Program) Execute(tx *volume.Tx, req *volume.Request, reply *xdr.Encoder
 	// The results of a _MSG call go into a call to the client instead of the reply.
 	if async {
 		if overUDP(req) && !op.args.validHandle(tx) {
+			// A forged datagram must not make the server call another machine.
 			return rpc.Success
 		}
 		op.reply = xdr.NewEncoder(nil)
 	}
 
 	if p.Mutates(req) && !tx.ReadOnly() {
+		// A retransmission gets the recorded results, and is not executed again.
 		p.nfs3.Once(tx, req, op.reply, op.run)
 	} else {
 		op.run()
 	}
 
+	// If Hold fails, the request is executed again, and is answered then.
 	if async && tx.Hold() {
 		p.answerMessage(req, proc, op.reply.Bytes())
 	}
@@ -289,7 +303,7 @@ func (p *Program) freeAll(tx *volume.Tx, req *volume.Request) rpc.AcceptStat {
 		return rpc.GarbageArgs
 	}
 	if fromPrivilegedPort(req) && !tx.ReadOnly() {
-		p.locks.RestartedV3(tx, address(req), restart.name, 0)
+		p.locks.RestartedV3(tx, address(req), restart.name, anyState)
 	}
 	return rpc.Success
 }
@@ -304,7 +318,7 @@ type call struct {
 	reply   *xdr.Encoder
 }
 
-// address returns the client's address in the form that the tables use.
+// address returns the client's address in the form that the lock table uses.
 func address(req *volume.Request) string { return clientAddr(req).String() }
 
 func clientAddr(req *volume.Request) netip.Addr { return req.Client.Addr().Unmap().WithZone("") }
@@ -329,7 +343,7 @@ func (c *call) run() rpc.AcceptStat {
 }
 
 // file finds the file for a lock, test or share reservation, and checks the caller's access as
-// NFSv4 would for the corresponding open.
+// NFSv4 would for the corresponding open. The status is granted if the call may go ahead.
 func (c *call) file() (*schema.Inode, status) {
 	handle, errno := c.tx.Handles().Decode(c.args.handle)
 	if errno != nfsstatus.OK {
@@ -365,6 +379,7 @@ func (c *call) file() (*schema.Inode, status) {
 		return nil, readOnlyFS
 	}
 
+	// A test asks for neither reading nor writing, but the caller must be allowed one of them.
 	mayOpen := c.tx.Tree.MayOpen(&cred, inode, read, write) == nfsstatus.OK
 	if !mayOpen || !c.tx.Tree.MayOpenAtAll(&cred, inode, rule) {
 		// NLM has no status for EACCES. knfsd answers the same.
@@ -380,6 +395,7 @@ func (c *call) lock() status {
 		return stat
 	}
 	if c.tx.ReadOnly() {
+		// Only a call that has gone through the log can take a lock.
 		return denied
 	}
 
@@ -388,6 +404,7 @@ func (c *call) lock() status {
 	if !reclaims && c.tx.Grace.DefersLock(inode, lock.Write) {
 		return deniedGrace
 	}
+	// A repeated reclaim must not be counted twice.
 	firstReclaim := reclaims && !c.program.locks.Table.V3.HoldsV3(&lock)
 
 	result := c.program.locks.LockV3(c.tx, &locks.V3Request{
@@ -448,7 +465,7 @@ func (c *call) release(apply func(*volume.Tx, *locks.V3Lock) nfsstatus.Status) s
 
 	// An unknown owner that unlocks in the grace period gives up a lock that it has not reclaimed.
 	if unlocksToEnd && c.tx.Grace.Active() && !c.program.locks.Table.V3.KnowsV3(&lock.V3Owner) {
-		inode, errno := c.tx.Inode(ino, 0)
+		inode, errno := c.tx.Inode(ino, anyGeneration)
 		if errno == nfsstatus.OK && c.tx.Grace.Covers(inode) && fromRoot(c.req) {
 			c.tx.Grace.Released(inode, clientAddr(c.req), lock.Offset)
 		}
@@ -476,9 +493,10 @@ func (c *call) test() {
 		return
 	}
 
+	// The rest is an nlm4_holder.
 	c.reply.Bool(held.Type == locks.LockWrite)
 	c.reply.Uint32(uint32(svid))
-	c.reply.Opaque(nil)
+	c.reply.Opaque(nil) // the owner handle
 	c.reply.Uint64(held.Offset)
 	if held.Length == math.MaxUint64 {
 		held.Length = 0 // NLM's way to say "to the end of the file"
@@ -502,6 +520,7 @@ func (c *call) share() status {
 		return stat
 	}
 	if c.tx.ReadOnly() {
+		// Only a call that has gone through the log can make a reservation.
 		return denied
 	}
 	if c.tx.Grace.Covers(inode) && !c.reclaims(inode) {
@@ -510,7 +529,7 @@ func (c *call) share() status {
 	return statusOf(c.program.locks.ShareV3(c.tx, c.args.share(address(c.req), inode.Ino)))
 }
 
-// statusOf maps a status of the tables to an NLM status.
+// statusOf maps a status of package locks to an NLM status.
 func statusOf(st nfsstatus.Status) status {
 	switch st {
 	case nfsstatus.OK:
@@ -578,7 +597,7 @@ func (p *Program) InUse(schema.Ino) bool { return false }
 // answerMessage sends the results of a _MSG call if this node is the leader.
 func (p *Program) answerMessage(req *volume.Request, proc uint32, results []byte) {
 	if c := p.caller.Load(); c != nil {
-		resultProc := proc + 2*messageStep
+		resultProc := proc + 2*messageStep // as from LOCK past LOCK_MSG to LOCK_RES
 		c.answer(message{to: clientAddr(req), proc: resultProc, args: results, udp: overUDP(req)})
 	}
 }

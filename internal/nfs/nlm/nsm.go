@@ -87,7 +87,7 @@ func (m *Monitor) NeedsLogging(vol *volume.Volume, req *volume.Request) bool {
 
 	addr := address(req)
 	if req.Call.Proc == procFreeAll {
-		hasLocks, hasShares := m.locks.HeldV3(vol, addr, restart.name, 0 /* state */)
+		hasLocks, hasShares := m.locks.HeldV3(vol, addr, restart.name, anyState)
 		return hasLocks || hasShares
 	}
 
@@ -98,6 +98,8 @@ func (m *Monitor) NeedsLogging(vol *volume.Volume, req *volume.Request) bool {
 	case hasShares:
 		return !m.isDuplicate(addr, restart)
 	default:
+		// There is nothing to release, but the duplicate must not release what is reserved
+		// meanwhile.
 		m.record(addr, restart)
 		return false
 	}
@@ -130,8 +132,8 @@ func (m *Monitor) Load(*volume.Tx) error { return nil }
 func (m *Monitor) InUse(schema.Ino) bool { return false }
 
 // NotifyRestart tells a client's status monitor that the server with one of the given names has
-// restarted, so that the client reclaims its locks. It does so once for each state number, which
-// must be odd. from lists the server's addresses, and may be empty.
+// restarted, so that the client reclaims its locks. A client reacts only once to each state number,
+// which must be odd. from lists the server's addresses, and may be empty.
 func NotifyRestart(ctx context.Context, from []netip.Addr, client netip.Addr, names []string, state uint32) error {
 	var errs []error
 	for _, via := range routes(from, client) {

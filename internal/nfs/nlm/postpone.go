@@ -19,6 +19,7 @@ func (p *Program) Writes(*volume.Request) bool { return false }
 func (p *Program) Postpone(req *volume.Request, reply *xdr.Encoder) bool {
 	proc, async := syncProc(req.Call.Proc)
 	if async || proc == procFreeAll || isResult(proc) {
+		// The replies to these procedures have no status.
 		return false
 	}
 

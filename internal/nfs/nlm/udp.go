@@ -32,8 +32,8 @@ const (
 
 func overUDP(req *volume.Request) bool { return req.Transport == exportfs.TransportUDP }
 
-// HasValidHandle reports whether a call is an NLM call with a handle that vol has issued or
-// inherited. The file need not exist.
+// HasValidHandle reports whether a call is an NLM call with a handle that vol has issued, or has
+// inherited from the server that it replaces. In the first case, the file need not exist.
 func HasValidHandle(vol *volume.Volume, c *rpc.Call) (valid bool) {
 	proc, _ := syncProc(c.Proc)
 	if c.Prog != rpc.ProgNLM || c.Vers != Version || !onFile(proc) {

@@ -69,6 +69,7 @@ func (v *NotifyVerifier) Check(ctx context.Context, req *volume.Request, accept 
 
 	current, err := v.queryState(ctx, addr)
 	if ctx.Err() != nil || isLocalError(err) {
+		// The machine had no chance to answer. It is checked when it repeats its notification.
 		return
 	}
 
@@ -86,6 +87,7 @@ func (v *NotifyVerifier) Check(ctx context.Context, req *volume.Request, accept 
 		}
 	}
 
+	// A machine that does not answer is believed, because a firewall may block the query.
 	accept()
 }
 
@@ -100,6 +102,7 @@ func (v *NotifyVerifier) begin(addr netip.Addr) bool {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 
+	// The zero time marks a query in flight, which does not expire.
 	maps.DeleteFunc(v.checkedAt, func(_ netip.Addr, at time.Time) bool {
 		return !at.IsZero() && time.Since(at) > recheckInterval
 	})
@@ -112,6 +115,7 @@ func (v *NotifyVerifier) begin(addr netip.Addr) bool {
 	return true
 }
 
+// end records that a query has finished. addr is not queried again for recheckInterval.
 func (v *NotifyVerifier) end(addr netip.Addr) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -131,7 +135,7 @@ func (v *NotifyVerifier) warn(addr netip.Addr, name string) {
 		"so its locks are kept", "client", addr, "name", name)
 }
 
-// queryState returns a machine's current NSM state number.
+// queryState returns a machine's current NSM state number. It tries each source address in turn.
 func (v *NotifyVerifier) queryState(ctx context.Context, addr netip.Addr) (number int32, err error) {
 	for _, via := range routes(v.cfg.From(), addr) {
 		number, err = v.queryStateFrom(ctx, via)
@@ -147,8 +151,8 @@ func (v *NotifyVerifier) queryStateFrom(ctx context.Context, via route) (number 
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 
-	port, err := portmap.Lookup(ctx, via.from, netip.AddrPortFrom(via.to, v.cfg.MapperPort), rpc.ProgNSM,
-		MonitorVersion)
+	mapper := netip.AddrPortFrom(via.to, v.cfg.MapperPort)
+	port, err := portmap.Lookup(ctx, via.from, mapper, rpc.ProgNSM, MonitorVersion)
 	if err != nil {
 		return 0, err
 	}

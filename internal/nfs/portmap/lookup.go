@@ -51,8 +51,9 @@ func lookup(
 	e := xdr.NewEncoder(nil)
 	mapperVers := uint32(versPortmap)
 	if mapper.Is6() {
+		// Version 2 knows only IPv4.
 		mapperVers = versRPCBind4
-		appendRPCB(e, prog, vers, netID(proto, mapper), "", "")
+		appendRPCB(e, prog, vers, netID(proto, mapper), "" /* addr */, "" /* owner */)
 	} else {
 		e.Uint32(prog)
 		e.Uint32(vers)
@@ -82,7 +83,8 @@ func lookup(
 	return port, nil
 }
 
-// portOf returns the port in a universal address, 0 if there is none.
+// portOf returns the port in a universal address, or 0 if there is none. Such an address ends with
+// the two bytes of the port, as in 10.0.0.1.8.1 for port 2049.
 func portOf(universal string) uint16 {
 	parts := strings.Split(universal, ".")
 	if len(parts) < 3 {

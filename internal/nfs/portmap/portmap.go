@@ -137,10 +137,13 @@ func New(cfg Config) *Server {
 	}
 
 	server.rpc = rpc.NewServer(rpc.ServerConfig{
-		Conn:     rpc.ConnConfig{MaxRecord: maxRecord, MaxInflight: maxInflight, Handler: server, Log: cfg.Log},
-		MaxConns: maxConns, MaxInflightBytes: inflightBytes, MaxOutputBytes: inflightBytes, Log: cfg.Log,
-		Opened: func(c *rpc.Conn) { c.SetValue(time.AfterFunc(connLifetime, c.Close)) },
-		Closed: func(c *rpc.Conn, _ error) { c.Value().(*time.Timer).Stop() },
+		Conn:             rpc.ConnConfig{MaxRecord: maxRecord, MaxInflight: maxInflight, Handler: server, Log: cfg.Log},
+		MaxConns:         maxConns,
+		MaxInflightBytes: inflightBytes,
+		MaxOutputBytes:   inflightBytes,
+		Log:              cfg.Log,
+		Opened:           func(c *rpc.Conn) { c.SetValue(time.AfterFunc(connLifetime, c.Close)) },
+		Closed:           func(c *rpc.Conn, _ error) { c.Value().(*time.Timer).Stop() },
 	})
 	return server
 }
@@ -156,6 +159,7 @@ func (s *Server) Set(mappings []Mapping) {
 		}
 		byAddr[ip] = append(byAddr[ip], mapping.Services...)
 		if ip == netip.IPv6Unspecified() {
+			// This address covers IPv4 too, but each listener serves only one family.
 			byAddr[netip.IPv4Unspecified()] = append(byAddr[netip.IPv4Unspecified()], mapping.Services...)
 		}
 	}
@@ -222,7 +226,7 @@ func (s *Server) reconcile(ctx context.Context) bool {
 
 	listenFailed := false
 	status := make(map[netip.Addr]error)
-	taken := make(map[netip.Addr][]Service)
+	taken := make(map[netip.Addr][]Service) // the addresses on which another program has the port
 	for _, ip := range slices.SortedFunc(maps.Keys(mappings), netip.Addr.Compare) {
 		if coveredByWildcard(mappings, ip) {
 			// The wildcard sorts first, so it has been dealt with.
@@ -368,7 +372,7 @@ func (s *Server) entries(local netip.Addr) []entry {
 	for _, proto := range []uint32{protoTCP, protoUDP} {
 		for vers := uint32(versPortmap); vers <= versRPCBind4; vers++ {
 			if vers == versPortmap && local.Is6() {
-				continue
+				continue // version 2 knows only IPv4
 			}
 			entries = append(entries, entry{prog: rpc.ProgPortmap, vers: vers, proto: proto, port: s.cfg.Port})
 		}

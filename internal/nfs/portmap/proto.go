@@ -94,7 +94,7 @@ func answer(req *request) ([]byte, error) {
 
 	minVers := uint32(versPortmap)
 	if req.local.Is6() {
-		minVers = versRPCBind3
+		minVers = versRPCBind3 // version 2 knows only IPv4
 	}
 	indirect := call.Vers == versRPCBind4 && call.Proc == procIndirect
 	forwards := call.Proc == procCallit || indirect
@@ -126,6 +126,7 @@ func execute(e *xdr.Encoder, req *request, call *rpc.Call) {
 		stat = rpcbind(e, req, call)
 	}
 	if req.proto == protoUDP && e.Len() > maxAmplification*len(req.record) {
+		// The sender may be forged, so a long reply could be used to flood another machine.
 		stat = rpc.SystemErr
 	}
 
@@ -142,7 +143,7 @@ func portmapper(e *xdr.Encoder, req *request, call *rpc.Call) rpc.AcceptStat {
 	switch call.Proc {
 	case procNull:
 	case procSet, procUnset:
-		e.Bool(false)
+		e.Bool(false) // registrations are refused
 	case procGet:
 		prog := d.Uint32()
 		vers := d.Uint32()
@@ -152,16 +153,16 @@ func portmapper(e *xdr.Encoder, req *request, call *rpc.Call) rpc.AcceptStat {
 			return rpc.GarbageArgs
 		}
 		found, _ := find(req.entries, prog, vers, proto)
-		e.Uint32(uint32(found.port))
+		e.Uint32(uint32(found.port)) // 0 if the program is not registered
 	case procDump:
 		for _, service := range req.entries {
-			e.Bool(true)
+			e.Bool(true) // an entry follows
 			e.Uint32(service.prog)
 			e.Uint32(service.vers)
 			e.Uint32(service.proto)
 			e.Uint32(uint32(service.port))
 		}
-		e.Bool(false)
+		e.Bool(false) // end of the list
 	default:
 		return rpc.ProcUnavail
 	}
@@ -174,15 +175,15 @@ func rpcbind(e *xdr.Encoder, req *request, call *rpc.Call) rpc.AcceptStat {
 	case procNull:
 		return rpc.Success
 	case procSet, procUnset:
-		e.Bool(false)
+		e.Bool(false) // registrations are refused
 		return rpc.Success
 	case procDump:
 		for _, service := range req.entries {
-			e.Bool(true)
+			e.Bool(true) // an entry follows
 			appendRPCB(e, service.prog, service.vers, netID(service.proto, req.local),
 				universalAddr(req.local, service.port), owner)
 		}
-		e.Bool(false)
+		e.Bool(false) // end of the list
 		return rpc.Success
 	case procGet:
 		return lookupAddr(e, req, call)
@@ -216,7 +217,7 @@ func lookupAddr(e *xdr.Encoder, req *request, call *rpc.Call) rpc.AcceptStat {
 	found, exact := find(req.entries, prog, vers, transportOf(transport, req))
 	wrongVersion := call.Proc == procGetVersAddr && !exact
 	if found.port == 0 || wrongVersion {
-		e.String("")
+		e.String("") // not registered
 		return rpc.Success
 	}
 	e.String(universalAddr(req.local, found.port))
@@ -261,7 +262,7 @@ func addrList(e *xdr.Encoder, req *request, prog, vers uint32) {
 			continue
 		}
 
-		e.Bool(true)
+		e.Bool(true) // an entry follows
 		e.String(universalAddr(req.local, service.port))
 		e.String(netID(service.proto, req.local))
 		if service.proto == protoUDP {
@@ -276,7 +277,7 @@ func addrList(e *xdr.Encoder, req *request, prog, vers uint32) {
 		}
 		e.String(netID(service.proto, netip.IPv4Unspecified())) // the protocol name has no "6" suffix
 	}
-	e.Bool(false)
+	e.Bool(false) // end of the list
 }
 
 // appendRPCB appends an rpcb, which is the argument of most procedures of versions 3 and 4 and an

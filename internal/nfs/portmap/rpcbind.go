@@ -96,6 +96,7 @@ func (r *registrar) register(ctx context.Context, conn *bindConn, reg registrati
 
 	switch reg.prog {
 	case rpc.ProgNLM, rpc.ProgNSM:
+		// The host's kernel has a lock manager of its own. Server.Occupied reports that.
 		if !slices.Contains(r.occupied, reg.prog) {
 			r.occupied = append(r.occupied, reg.prog)
 		}

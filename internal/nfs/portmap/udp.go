@@ -39,10 +39,12 @@ func ListenUDP(ctx context.Context, addr netip.AddrPort) (platform.UDPConn, erro
 
 // setUDPOptions prepares a socket that ListenUDP is about to bind to ip.
 func setUDPOptions(fd int, network string, ip netip.Addr) error {
+	// The address may not be assigned to an interface yet.
 	if err := unix.SetsockoptInt(fd, unix.SOL_IP, unix.IP_FREEBIND, 1); err != nil {
 		return fmt.Errorf("set IP_FREEBIND on a %s socket: %w", network, err)
 	}
 
+	// A socket on all addresses must be told to which one each request was sent.
 	switch ip {
 	case netip.IPv4Unspecified():
 		return unix.SetsockoptInt(fd, unix.SOL_IP, unix.IP_PKTINFO, 1)
@@ -66,6 +68,7 @@ func (s *Server) answerUDP(conn platform.UDPConn, bound netip.Addr, datagram inb
 	local := bound
 	var control []byte
 	if bound.IsUnspecified() {
+		// The reply must name, and come from, the address that the client has asked.
 		local, control = destinationAddress(datagram.Control)
 		if !local.IsValid() {
 			return
@@ -98,6 +101,7 @@ func destinationAddress(oob []byte) (netip.Addr, []byte) {
 			ip := [4]byte(msg.Data[4:8])
 			return netip.AddrFrom4(ip), unix.PktInfo4(&unix.Inet4Pktinfo{Spec_dst: ip})
 		case isInfo6 && len(msg.Data) >= unix.SizeofInet6Pktinfo:
+			// struct in6_pktinfo: address, index.
 			ip := [16]byte(msg.Data[:16])
 			return netip.AddrFrom16(ip), unix.PktInfo6(&unix.Inet6Pktinfo{Addr: ip})
 		}

@@ -117,7 +117,8 @@ func get(tx *volume.Tx, req *volume.Request, dir string, kind, id uint32) (_ sch
 		return schema.OwnerUsage{}, statusDenied
 	}
 
-	// Callers that ask about themselves get the figures of the identity that their files have.
+	// The export may squash the IDs that a call claims. Callers that ask about themselves then get
+	// the figures of the squashed identity, because that is what owns their files.
 	cred := req.Cred(rule)
 	claimed := &req.Call.Auth
 	isRoot := cred.UID == 0
@@ -150,6 +151,8 @@ func get(tx *volume.Tx, req *volume.Request, dir string, kind, id uint32) (_ sch
 // exportOf returns the export that contains a mounted path. The paths of NFSv4 mounts start at the
 // NFSv4 root, and some clients omit their first slash.
 func exportOf(exports []schema.Export, dir string) (schema.Export, bool) {
+	// Try it as the path of an NFSv3 mount first. An export of / proves nothing, because it
+	// contains every path.
 	if strings.HasPrefix(dir, "/") {
 		if export, _, ok := mount.Find(exports, path.Clean(dir)); ok && export.Path != "/" {
 			return export, true

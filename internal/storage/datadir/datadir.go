@@ -155,7 +155,8 @@ func (d *Dir) VolumeIDs() ([]uint32, error) {
 	return ids, err
 }
 
-// ToTrash moves a directory to the trash for later deletion.
+// ToTrash moves a directory to the trash for later deletion. There it gets the given name with a
+// unique suffix.
 func (d *Dir) ToTrash(dir, name string) error {
 	if err := os.MkdirAll(d.Join(Trash), 0o700); err != nil {
 		return err
@@ -191,6 +192,7 @@ func (d *Dir) EmptyTrash(ctx context.Context, run func(f func())) error {
 	}
 
 	if !d.emptying.CompareAndSwap(false, true) {
+		// An earlier call is still at work.
 		return nil
 	}
 	run(func() {
@@ -245,6 +247,7 @@ func (d *Dir) Keep(dir string, now time.Time) (string, error) {
 
 	to := d.Join(Kept, filepath.Base(dir)+"."+now.UTC().Format("20060102-150405"))
 	if _, err := os.Lstat(to); err == nil {
+		// Another copy was kept within the same second.
 		to += "." + clock.ID()
 	}
 	if err := move(dir, to); err != nil {

@@ -91,6 +91,7 @@ func (d *Dir) writeMark(mark string) error {
 	return nil
 }
 
+// removeNewDisk removes the file NewDisk, so that the administrator's declaration counts only once.
 func (d *Dir) removeNewDisk() error {
 	if err := os.Remove(d.Join(NewDisk)); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return fmt.Errorf("accept the new disk: %w", err)
@@ -98,7 +99,7 @@ func (d *Dir) removeNewDisk() error {
 	return nil
 }
 
-// readMark returns "" if the file does not exist.
+// readMark returns the mark in a file, or "" if the file does not exist.
 func readMark(path string) (string, error) {
 	text, err := os.ReadFile(path)
 	if err != nil && !errors.Is(err, os.ErrNotExist) {

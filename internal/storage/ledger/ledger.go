@@ -55,8 +55,7 @@ func Load(data string) (*Ledger, error) {
 func (l *Ledger) ErrMissing() error {
 	return fmt.Errorf("%s, which lists the volumes that this node is a member of, is missing although the node has "+
 		"run before, so the data directory is incomplete. Without it the node does not know what it has promised the "+
-		"other nodes: "+
-		"restore the file, or replace this node with a new machine using `holdfast node replace`", l.file)
+		"other nodes: restore the file, or replace this node with a new machine using `holdfast node replace`", l.file)
 }
 
 // Get returns the entry for a group, if there is one.
@@ -67,7 +66,7 @@ func (l *Ledger) Get(group uint64) (entry Entry, ok bool) {
 	return entry, ok
 }
 
-// Add durably records that a group has been started.
+// Add durably records that a group has been started. An existing entry is left as it is.
 func (l *Ledger) Add(group uint64, entry Entry) error {
 	if _, ok := l.Get(group); ok {
 		return nil

@@ -107,6 +107,7 @@ func (m *Mem) Commit(b *Batch) error {
 
 	m.root = m.root.apply(b)
 	if m.MayFlush != nil && !m.MayFlush() {
+		// This state cannot reach the disk, so no crash may leave it.
 		return nil
 	}
 
@@ -134,13 +135,14 @@ func (m *Mem) change(op objectOp) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 
+	// The caller may reuse its buffer while the change is still pending.
 	op.data = append([]byte(nil), op.data...)
 	op.apply(m.objects)
 	m.pending = append(m.pending, op)
 	m.pendingBytes += len(op.data) + memOpOverhead
 
 	if m.pendingBytes > memPendingBytes {
-		half := len(m.pending)/2 + 1
+		half := len(m.pending)/2 + 1 // at least one change
 		for i := range m.pending[:half] {
 			m.pending[i].apply(m.synced)
 			m.pendingBytes -= len(m.pending[i].data) + memOpOverhead
@@ -289,7 +291,7 @@ func (m *Mem) SnapshotMeta() (MetaSnapshot, error) {
 	return memSnapshot{root: m.root}, nil
 }
 
-// Space implements Store.
+// Space implements Store. It always reports a large disk that is half empty.
 func (m *Mem) Space() (free, total uint64, err error) { return memTotalBytes / 2, memTotalBytes, nil }
 
 // Close implements Store. Committed data remains available to the next volume opened on m.

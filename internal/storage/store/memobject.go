@@ -17,6 +17,7 @@ type memObject struct {
 
 func newMemObject() *memObject { return &memObject{pages: map[int64]*[pageBytes]byte{}} }
 
+// clone returns a copy that shares its pages with o.
 func (o *memObject) clone() *memObject {
 	return &memObject{size: o.size, pages: maps.Clone(o.pages)}
 }
@@ -24,6 +25,7 @@ func (o *memObject) clone() *memObject {
 func (o *memObject) write(off int64, data []byte) {
 	o.size = max(o.size, off+int64(len(data)))
 	for len(data) > 0 {
+		// The page is replaced rather than changed, because a clone may share it.
 		page := new([pageBytes]byte)
 		if old := o.pages[off/pageBytes]; old != nil {
 			*page = *old
@@ -50,7 +52,7 @@ func (o *memObject) read(off int64, buf []byte) {
 	}
 }
 
-// flip flips a bit and reports whether there was data at off.
+// flip flips a bit and reports whether there was data at off. o may be nil.
 func (o *memObject) flip(off int64, bit uint) bool {
 	if o == nil || off >= o.size || o.pages[off/pageBytes] == nil {
 		return false
@@ -80,6 +82,8 @@ func (o *memObject) zero(off, end int64) {
 			delete(o.pages, i)
 			continue
 		}
+
+		// The page is replaced rather than changed, because a clone may share it.
 		cut := *page
 		clear(cut[lo-pageStart : hi-pageStart])
 		o.pages[i] = &cut
@@ -88,6 +92,7 @@ func (o *memObject) zero(off, end int64) {
 
 func (o *memObject) truncate(size int64) {
 	if size < o.size {
+		// The bytes that are cut off must read as zeros if the object grows again.
 		o.zero(size, math.MaxInt64)
 		keptPages := (size + pageBytes - 1) / pageBytes
 		maps.DeleteFunc(o.pages, func(i int64, _ *[pageBytes]byte) bool { return i >= keptPages })
@@ -111,6 +116,7 @@ func (o *memObject) seek(off int64, hole bool) int64 {
 	if o.pages[off/pageBytes] != nil {
 		return off
 	}
+
 	nearest := int64(-1)
 	for i := range o.pages {
 		pageStart := i * pageBytes
@@ -128,7 +134,7 @@ func (o *memObject) seek(off int64, hole bool) int64 {
 type objectOp struct {
 	kind     objectOpKind
 	id       uint64
-	off, end int64
+	off, end int64 // for objectTruncate, end is the new size
 	data     []byte
 }
 

@@ -13,9 +13,10 @@ type Reader interface {
 	Scan(lo, hi []byte, fn func(key, value []byte) bool) error
 }
 
-// Overlay collects changes to metadata, which its own reads see. No value may be empty. The first
-// error is kept (Err), and later reads then find nothing. It takes many changes in linear time only
-// if they come in the order of their keys. An Overlay is not safe for concurrent use.
+// Overlay collects changes to metadata, which its own reads see. No value may be empty, because Get
+// returns nil for a missing key. The first error is kept (Err), and later reads then find nothing.
+// Many changes should come in the order of their keys, or else inserting them takes quadratic time.
+// An Overlay is not safe for concurrent use.
 type Overlay struct {
 	base   Reader
 	points []Op // OpSet and OpDelete, sorted by key
@@ -54,6 +55,7 @@ func (o *Overlay) find(key []byte) (int, bool) {
 	return slices.BinarySearchFunc(o.points, key, func(op Op, key []byte) int { return bytes.Compare(op.Key, key) })
 }
 
+// change records an OpSet or an OpDelete, in place of any earlier one for the same key.
 func (o *Overlay) change(op Op) {
 	if i, ok := o.find(op.Key); ok {
 		o.points[i] = op
@@ -87,6 +89,7 @@ func (o *Overlay) DeleteRange(lo, hi []byte) {
 		return
 	}
 
+	// Earlier changes of single keys in the range must go, because they would take precedence.
 	from, _ := o.find(lo)
 	to, _ := o.find(hi)
 	o.points = slices.Delete(o.points, from, to)
@@ -103,7 +106,7 @@ func (o *Overlay) deleted(key []byte) bool {
 // Get returns the value of a key, or nil. The caller must not change it.
 func (o *Overlay) Get(key []byte) []byte {
 	if i, ok := o.find(key); ok {
-		return o.points[i].Value
+		return o.points[i].Value // nil for a deletion
 	}
 	if o.err != nil || o.deleted(key) {
 		return nil
@@ -122,6 +125,7 @@ func (o *Overlay) Scan(lo, hi []byte, fn func(key, value []byte) bool) {
 		return
 	}
 
+	// The overlay's changes are merged into the scan of the base. newer holds those still to come.
 	from, _ := o.find(lo)
 	to, _ := o.find(hi)
 	newer := o.points[from:to]
@@ -155,6 +159,7 @@ func (o *Overlay) Scan(lo, hi []byte, fn func(key, value []byte) bool) {
 		return
 	}
 
+	// The remaining changes follow the last key of the base.
 	for more && len(newer) > 0 {
 		emitNewer()
 	}

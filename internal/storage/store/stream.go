@@ -9,10 +9,10 @@ import (
 	"slices"
 )
 
-// A stream of pairs starts with the magic string. Each frame that follows
-// has a length (u32), a CRC-32C (u32) and that many bytes of pairs (uvarint key length, key,
-// uvarint value length, value). The last frame has length 0 and is followed by the number of pairs
-// (u64); its CRC field holds the CRC-32C of that number.
+// A stream of pairs starts with the magic string. Each frame that follows has a length (u32), a
+// CRC-32C (u32) and that many bytes of pairs (uvarint key length, key, uvarint value length,
+// value). The last frame has length 0 and is followed by the number of pairs (u64); its CRC field
+// holds the CRC-32C of that number.
 const (
 	streamMagic       = "HFMETA1\n"
 	streamHeaderBytes = 8 // the length and the CRC of a frame
@@ -41,7 +41,10 @@ type StreamWriter struct {
 func NewStreamWriter(w io.Writer) *StreamWriter {
 	s := &StreamWriter{w: w}
 	s.write([]byte(streamMagic))
-	s.buf = make([]byte, streamHeaderBytes, streamFrameBytes+4096)
+
+	// The buffer starts with room for the header of a frame, which Flush fills in.
+	const lastPairBytes = 4096 // a guess at how far the last pair overfills a frame
+	s.buf = make([]byte, streamHeaderBytes, streamFrameBytes+lastPairBytes)
 	return s
 }
 
@@ -72,6 +75,7 @@ func (s *StreamWriter) Add(key, value []byte) bool {
 func (s *StreamWriter) Flush() {
 	body := s.buf[streamHeaderBytes:]
 	if len(body) == 0 {
+		// A frame of length 0 would end the stream.
 		return
 	}
 
@@ -85,6 +89,7 @@ func (s *StreamWriter) Flush() {
 func (s *StreamWriter) Close() (int64, error) {
 	s.Flush()
 
+	// The last frame has the length 0, and is followed by the number of pairs.
 	var end [streamHeaderBytes + 8]byte
 	count := end[streamHeaderBytes:]
 	binary.BigEndian.PutUint64(count, s.pairs)

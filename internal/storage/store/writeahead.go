@@ -51,7 +51,7 @@ type WriteAhead struct {
 type change struct {
 	id       uint64
 	off, end int64
-	after    int64 // position in the log
+	after    int64 // the position up to which the log must be durable first
 	do       func() error
 }
 
@@ -77,6 +77,7 @@ func (w *WriteAhead) change(id uint64, off, end int64, do func() error) error {
 	w.busy.Store(true)
 	w.mu.Unlock()
 
+	// The log may have been synced before the change was queued.
 	return w.Drain()
 }
 
@@ -118,7 +119,8 @@ func (w *WriteAhead) settle() error {
 	return w.Drain()
 }
 
-// await settles if a change of the range [off, end) of an object is waiting.
+// await returns once no change of the range [off, end) of an object is waiting, so that a read sees
+// all earlier changes. It syncs the log if need be.
 func (w *WriteAhead) await(id uint64, off, end int64) error {
 	if !w.busy.Load() {
 		return nil
@@ -143,6 +145,8 @@ func (w *WriteAhead) WriteObject(id uint64, off int64, data []byte) error {
 	if w.passes() {
 		return w.Store.WriteObject(id, off, data)
 	}
+
+	// The change may be made after this call has returned, when the caller is reusing data.
 	kept := slices.Clone(data)
 	return w.change(id, off, off+int64(len(kept)), func() error { return w.Store.WriteObject(id, off, kept) })
 }
@@ -152,6 +156,8 @@ func (w *WriteAhead) ShareObject(id uint64, off int64, data []byte, path string)
 	if w.passes() {
 		return w.Store.ShareObject(id, off, data, path)
 	}
+
+	// The change may be made after this call has returned, when the caller is reusing data.
 	kept := slices.Clone(data)
 	return w.change(id, off, off+int64(len(kept)), func() error { return w.Store.ShareObject(id, off, kept, path) })
 }
@@ -220,7 +226,8 @@ func (w *WriteAhead) SyncObjects(ctx context.Context) error {
 	return w.Store.SyncObjects(ctx)
 }
 
-// FlushMeta implements Store.
+// FlushMeta implements Store. It syncs the log first, so that the metadata does not get ahead of
+// it.
 func (w *WriteAhead) FlushMeta(ctx context.Context) error {
 	if err := w.log.Sync(); err != nil {
 		return err

@@ -12,6 +12,9 @@ import (
 // pageBytes is the unit of direct writes. No common disk has larger blocks.
 const pageBytes = 4096
 
+// noPage is the value of Direct.lastAt while no page is cached.
+const noPage = -1
+
 // ErrNotDirect means that a write must go through the page cache. Part of it may already have been
 // written.
 var ErrNotDirect = errors.New("vfs: direct I/O is not possible")
@@ -21,8 +24,7 @@ var ErrNotDirect = errors.New("vfs: direct I/O is not possible")
 // read. The file may be read concurrently, but a Direct is not safe for concurrent use.
 type Direct struct {
 	fd int
-	// last is a copy of the final page of the last write. lastAt is its offset, or -1 if there is
-	// none.
+	// last is a copy of the final page of the last write. lastAt is its offset, or noPage.
 	last   [pageBytes]byte
 	lastAt int64
 }
@@ -46,11 +48,13 @@ func openDirect(fd int) *Direct {
 		return nil
 	}
 
+	// The file is opened anew, because a duplicate descriptor would share O_DIRECT with the
+	// original.
 	direct, err := unix.Open("/proc/self/fd/"+strconv.Itoa(fd), unix.O_RDWR|unix.O_DIRECT|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return nil
 	}
-	return &Direct{fd: direct, lastAt: -1}
+	return &Direct{fd: direct, lastAt: noPage}
 }
 
 // Close closes the descriptor. d may be nil.
@@ -67,7 +71,7 @@ func (d *Direct) WriteZeros(off, length int64) error {
 		return ErrNotDirect
 	}
 
-	d.lastAt = -1
+	d.lastAt = noPage // the zeros may overwrite it
 	for end := off + length; off < end; off += largeStage {
 		zeros := zeroStage().bytes[:min(end-off, largeStage)]
 		if err := d.put(zeros, off, 0 /* flags */); err != nil {
@@ -125,7 +129,7 @@ func (d *Direct) write(bufs [][]byte, off int64, flags int) (int64, error) {
 		}
 	}
 
-	d.lastAt = -1
+	d.lastAt = noPage // its content is unknown if the write fails
 	for _, buf := range bufs {
 		for len(buf) > 0 {
 			if len(piece) == cap(piece) {
@@ -144,6 +148,7 @@ func (d *Direct) write(bufs [][]byte, off int64, flags int) (int64, error) {
 		return 0, err
 	}
 
+	// The next write may start within the last page, and then need not read it from the disk.
 	copy(d.last[:], piece[len(piece)-pageBytes:])
 	d.lastAt = off + size - pageBytes
 	return size, nil
@@ -171,6 +176,7 @@ func (d *Direct) put(pages []byte, off int64, flags int) error {
 		case err == unix.EINTR:
 			continue
 		case err == unix.EINVAL || err == unix.EOPNOTSUPP || err == unix.ENOSYS:
+			// The host does not accept the alignment, the flags or pwritev2 itself.
 			return ErrNotDirect
 		case err != nil:
 			return fmt.Errorf("direct write: %w", err)

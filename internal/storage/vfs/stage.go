@@ -29,7 +29,7 @@ var (
 // newStage returns a zeroed stage, or nil if there is no memory.
 func newStage(size int) *stage {
 	// A mapping of twice the size always contains a range that is aligned to the size.
-	mapped, err := unix.Mmap(-1, 0, 2*size, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_PRIVATE|unix.MAP_ANON)
+	mapped, err := unix.Mmap(-1 /* fd */, 0, 2*size, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_PRIVATE|unix.MAP_ANON)
 	if err != nil {
 		return nil
 	}

@@ -9,8 +9,8 @@ func (o Options) Covers(other Options) bool {
 	}
 
 	for _, flavor := range other.Security.Flavors() {
-		mine, accepted := o.Rule(0).For(flavor.Number())
-		theirs, _ := other.Rule(0).For(flavor.Number())
+		mine, accepted := o.Rule(noExport).For(flavor.Number())
+		theirs, _ := other.Rule(noExport).For(flavor.Number())
 		deniesWrites := mine.ReadOnly && !theirs.ReadOnly
 		if !accepted || deniesWrites || squashRank(mine.Squash) > squashRank(theirs.Squash) {
 			return false

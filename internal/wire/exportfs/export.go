@@ -16,6 +16,9 @@ import (
 // anonymousID is the default UID and GID of squashed callers: the user nobody, as in exports(5).
 const anonymousID = 65534
 
+// noExport is the export ID of a Rule that only serves to examine options. ID never returns it.
+const noExport = 0
+
 // Export is the configuration of one exported directory.
 type Export struct {
 	Path    string // absolute and clean
@@ -165,6 +168,7 @@ func (p *parser) set(opt string) error {
 		return p.setTransports(value)
 	}
 
+	// Rights apply to the flavors of the last sec=, and are the defaults for those named later.
 	if applied := setRights(opt, &p.ReadOnly, &p.Squash); applied {
 		for i := range p.grants {
 			grant := &p.grants[i]
@@ -182,7 +186,7 @@ func (p *parser) set(opt string) error {
 }
 
 // setRights applies opt if it is one of the options that can differ between flavors, and reports
-// whether it is.
+// whether it is. Only no_all_squash undoes all_squash.
 func setRights(opt string, readOnly *bool, squash *SquashMode) bool {
 	switch opt {
 	case "ro", "rw":
@@ -256,6 +260,7 @@ func (o Options) Rule(export uint32) Rule {
 		Security:      o.Security,
 	}
 	if slices.Equal(o.Security.Flavors(), []Flavor{FlavorNone}) {
+		// With only sec=none, every caller is anonymous.
 		rule.Squash = SquashAll
 	}
 	return rule

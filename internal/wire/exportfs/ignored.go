@@ -53,6 +53,7 @@ var unsupportedOptions = map[string]string{
 func IsIgnored(opt string) (why string, ok bool) {
 	name, value, _ := strings.Cut(opt, "=")
 	if name == "fsid" && isRoot(value) {
+		// This value changes the paths that clients mount, so checkSupported rejects it.
 		return "", false
 	}
 	why, ok = ignoredOptions[name]

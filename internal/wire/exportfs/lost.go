@@ -5,10 +5,10 @@ import "slices"
 // LostIn returns the restrictions of o that other does not have, as export options.
 func (o Options) LostIn(other Options) []string {
 	var lost []string
-	weakest := slices.Min(o.Security.Flavors())
+	weakest := slices.Min(o.Security.Flavors()) // the flavors are numbered by strength
 	for _, flavor := range other.Security.Flavors() {
-		theirs, _ := other.Rule(0).For(flavor.Number())
-		mine, accepted := o.Rule(0).For(flavor.Number())
+		theirs, _ := other.Rule(noExport).For(flavor.Number())
+		mine, accepted := o.Rule(noExport).For(flavor.Number())
 		if !accepted && flavor < weakest {
 			lost = append(lost, "sec="+flavorNames[weakest])
 		}

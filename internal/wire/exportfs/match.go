@@ -61,6 +61,7 @@ func ParseMatch(spec string) (Match, error) {
 
 	name := strings.ToLower(strings.TrimSuffix(spec, "."))
 	if name == "*" {
+		// The spec is "*.". As a pattern, it would be printed as "*", which means something else.
 		return Match{}, fmt.Errorf("%q: write * for all clients", spec)
 	}
 	if err := checkPattern(name); err != nil {
@@ -82,6 +83,7 @@ func parseNetwork(spec string) (Match, error) {
 	if mask, err := netip.ParseAddr(bits); err == nil && mask.Is4() {
 		ones, size := net.IPMask(mask.AsSlice()).Size()
 		if size == 0 {
+			// The ones of the mask are not contiguous.
 			return Match{}, fmt.Errorf("%q: %s is not a valid netmask", spec, bits)
 		}
 		spec = fmt.Sprintf("%s/%d", host, ones)
@@ -99,7 +101,8 @@ func parseNetwork(spec string) (Match, error) {
 			spec, network.Masked(), network.Addr())
 	}
 
-	// An IPv4 network that is larger than 224.0.0.0/4 has other addresses too.
+	// A network that starts with the multicast range 224.0.0.0/4, but is larger, has other
+	// addresses too.
 	narrow := network.Addr().Is6() || network.Bits() >= 4
 	onlyMulticast := network.Addr().IsMulticast() && narrow
 	onlyUnspecified := network.IsSingleIP() && network.Addr().IsUnspecified()

@@ -35,14 +35,15 @@ func ParsePrincipal(text string) (Principal, error) {
 
 	uid, uidErr := strconv.ParseUint(uidText, 10, 32)
 	gid, gidErr := strconv.ParseUint(gidText, 10, 32)
-	reserved := uid == math.MaxUint32 || gid == math.MaxUint32
+	reserved := uid == math.MaxUint32 || gid == math.MaxUint32 // rpc.NoID
 	if uidErr != nil || gidErr != nil || reserved {
 		return Principal{}, fmt.Errorf("%q: the user must be a name, *, or numbers as in 1000:100", text)
 	}
 	return Principal{Pattern: pattern, UID: uint32(uid), GID: uint32(gid)}, nil
 }
 
-// IsUserName reports whether getent(1) would look up s as a name. It takes 0 and +0 for root.
+// IsUserName reports whether getent(1) would look up s as a name. getent takes anything numeric for
+// an ID, so that the names "0" and "+0" would become root.
 func IsUserName(s string) bool {
 	if len(s) > MaxUserName {
 		return false

@@ -134,6 +134,7 @@ func (r Rule) For(flavor uint32) (Rule, bool) {
 		if grant.Flavor == FlavorNone {
 			r.Squash = SquashAll
 		}
+		// After a stand-in the search goes on, because the flavor's own grant takes precedence.
 		if exact {
 			break
 		}

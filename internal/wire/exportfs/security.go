@@ -109,6 +109,8 @@ func (o Options) securityStrings() []string {
 			secIndex = len(options)
 			options = append(options, "sec="+flavorNames[grant.Flavor])
 			if previous.Squash == SquashAll && grant.Squash != SquashAll {
+				// The parser carries all_squash over to the next sec=, and only this option undoes
+				// it.
 				options = append(options, "no_all_squash")
 			}
 			options = append(options, rightsStrings(grant.ReadOnly, grant.Squash)...)
@@ -175,7 +177,7 @@ func (o Options) AdmitsUnprotected() bool { return o.MountOptions() == nil }
 
 // MountOptions returns the options without which a client cannot mount.
 func (o Options) MountOptions() (options []string) {
-	if _, ok := o.Rule(0).For(FlavorSys.Number()); !ok {
+	if _, acceptsSys := o.Rule(noExport).For(FlavorSys.Number()); !acceptsSys {
 		options = append(options, "sec="+flavorNames[o.Security.Grants[0].Flavor])
 	}
 

@@ -49,6 +49,7 @@ func ParseReferral(text string) (Referral, error) {
 		return Referral{}, fmt.Errorf("%.100q is not a location such as /home@nas.example.com", text)
 	}
 
+	// An IPv6 address may be written in brackets.
 	dropBrackets := strings.NewReplacer("[", "", "]", "")
 	referral := Referral{Path: text[:at], Servers: dropBrackets.Replace(text[at+1:])}
 	for _, host := range referral.Hosts() {

@@ -54,6 +54,8 @@ func (r *Request) unwrap(record []byte, start int) error {
 	if err != nil {
 		return ErrBadChecksum
 	}
+
+	// The body repeats the header's sequence number, so that it cannot be moved to another call.
 	if plainBytes < seqBytes || binary.BigEndian.Uint32(record[start:]) != r.seq {
 		return fmt.Errorf("%w: its arguments are those of another call", ErrReplay)
 	}
@@ -75,8 +77,8 @@ func (r *Request) appendHeader(b []byte, stat rpc.AcceptStat) []byte {
 	return e.Bytes()
 }
 
-// Protect returns the record to send for a reply record with an AUTH_NONE verifier. The result is
-// from buffers.Get, and does not alias reply.
+// Protect turns a plain reply record, which has an AUTH_NONE verifier, into one that is signed or
+// encrypted like the call. The result is from buffers.Get, and does not alias reply.
 func (r *Request) Protect(reply []byte) []byte {
 	// The overhead is enough for the verifier, and for a checksum or what sealing adds.
 	const overhead = 128
@@ -85,6 +87,7 @@ func (r *Request) Protect(reply []byte) []byte {
 	d := xdr.NewDecoder(reply)
 	d.Uint64() // the XID and the message type
 	if denied := d.Bool(); denied {
+		// A denial has neither a verifier nor results.
 		return append(out, reply...)
 	}
 	d.Uint64() // the verifier
@@ -107,7 +110,7 @@ func (r *Request) Protect(reply []byte) []byte {
 		fill(body)
 		checksum := extendOpaque(e, r.context.MICBytes())
 		r.context.PutMIC(checksum, body)
-	default:
+	default: // servicePrivacy
 		token := extendOpaque(e, r.context.SealedBytes(plainBytes))
 		fill(token[krb5.SealOffset:])
 		r.context.Seal(token)

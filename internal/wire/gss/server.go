@@ -49,6 +49,7 @@ const (
 
 // GSS-API major status codes (RFC 2203 appendix A).
 const (
+	majorComplete       = 0
 	majorDuplicateToken = 1 << 1
 	majorNoCred         = 7 << 16
 	majorNoContext      = 8 << 16
@@ -175,6 +176,7 @@ func (m *message) reject(stat uint32, why error) Outcome {
 	var e xdr.Encoder
 	rpc.AppendRejected(&e, &rpc.RejectError{XID: m.call.XID, AuthStat: stat})
 
+	// A call with a wrong checksum may be forged, so no client can be expected to repeat it.
 	needsNewContext := stat == CredProblem || stat == ContextProblem
 	return Outcome{Reply: e.Bytes(), Err: why, XID: m.call.XID, Stale: needsNewContext && why != ErrBadChecksum}
 }
@@ -200,6 +202,7 @@ func (s *Server) Open(record []byte, now time.Time) Outcome {
 	secContext := s.find(msg.cred.handle)
 	switch {
 	case secContext == nil:
+		// This is normal after a failover or an eviction. The client establishes a new context.
 		return msg.reject(CredProblem, nil)
 	case msg.verifierFlavor != rpc.AuthGSS || secContext.VerifyMIC(msg.verifier, msg.header) != nil:
 		return msg.reject(CredProblem, ErrBadChecksum)
@@ -209,6 +212,7 @@ func (s *Server) Open(record []byte, now time.Time) Outcome {
 		return msg.reject(ContextProblem, nil)
 	}
 	if fresh := secContext.window.admit(msg.cred.seq); !fresh {
+		// A replay gets no reply (RFC 2203 section 5.3.3.1).
 		return Outcome{Err: ErrReplay}
 	}
 	secContext.lastUse.Store(now.Unix())
@@ -220,6 +224,7 @@ func (s *Server) Open(record []byte, now time.Time) Outcome {
 		seq:     msg.cred.seq,
 		service: msg.cred.service,
 	}
+	// The pseudo flavors krb5, krb5i and krb5p are numbered in the order of the services.
 	pseudoFlavor := rpc.AuthKrb5 + msg.cred.service - serviceNone
 	req.Call.Auth = rpc.Auth{Flavor: pseudoFlavor, UID: rpc.NoID, GID: rpc.NoID, Principal: secContext.Client}
 
@@ -235,6 +240,7 @@ func (s *Server) Open(record []byte, now time.Time) Outcome {
 	return Outcome{Request: req}
 }
 
+// find returns the context with a handle, or nil.
 func (s *Server) find(h []byte) *context {
 	if len(h) != len(handle{}) {
 		return nil
@@ -279,15 +285,17 @@ func (s *Server) establish(msg *message, now time.Time) Outcome {
 		return msg.refuse(majorFailure|majorDuplicateToken, errTokenReplays)
 	}
 
+	// The verifier is the checksum of the window's size (RFC 2203 section 5.2.3.1).
 	verifier := make([]byte, session.MICBytes())
 	session.PutMIC(verifier, binary.BigEndian.AppendUint32(nil, windowSize))
 	var e xdr.Encoder
 	rpc.AppendVerified(&e, msg.call.XID, rpc.AuthGSS, verifier, rpc.Success)
-	appendInitResult(&e, id[:], 0 /* major */, session.Reply)
+	appendInitResult(&e, id[:], majorComplete, session.Reply)
 	return Outcome{Reply: e.Bytes()}
 }
 
-// refuse returns the outcome of a context creation request that has failed.
+// refuse returns the outcome of a context creation request that has failed. The RPC itself
+// succeeds, and its results carry the GSS-API status major.
 func (m *message) refuse(major uint32, why error) Outcome {
 	var e xdr.Encoder
 	rpc.AppendAccepted(&e, m.call.XID, rpc.Success)
@@ -327,10 +335,11 @@ func (s *Server) add(keytab *krb5.Keytab, session *krb5.Session, now time.Time) 
 	return id, true
 }
 
-// evictLocked removes the expired contexts of a random sample, and makes room for another context.
+// evictLocked removes the expired contexts of a sample, which the order of the map makes random. If
+// there is still no room for another context, it removes the sample's least recently used one.
 func (s *Server) evictLocked(now time.Time) {
 	var oldest handle
-	oldestUse := now.Unix() + 1
+	oldestUse := now.Unix() + 1 // later than any use
 	seen := 0
 	for id, secContext := range s.contexts {
 		lastUse := secContext.lastUse.Load()

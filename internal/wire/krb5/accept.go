@@ -69,6 +69,7 @@ type Session struct {
 // Establish verifies a client's first token (RFC 4120 section 3.2.3). An error is a *SkewError, or
 // wraps ErrDefective, ErrNoKey or ErrExpired.
 func (k *Keytab) Establish(token []byte, now time.Time) (*Session, error) {
+	// The request is wrapped in the ASN.1 tag [APPLICATION 0] (RFC 2743 section 3.1).
 	var outer asn1.RawValue
 	_, err := asn1.Unmarshal(token, &outer)
 	message, ok := bytes.CutPrefix(outer.Bytes, []byte(requestPrefix))
@@ -114,10 +115,13 @@ func (k *Keytab) Establish(token []byte, now time.Time) (*Session, error) {
 		return nil, fmt.Errorf("%w: the KDC has not checked the realms that vouch for %s", ErrDefective, session.Client)
 	}
 
+	// A subkey that the client has chosen replaces the ticket's key (RFC 4121 section 2).
 	key := ticket.Key
 	if len(auth.SubKey.KeyValue) > 0 {
 		key = auth.SubKey
 	}
+	// This end starts with the client's sequence number, because there may be no reply to tell
+	// another.
 	seq := uint32(auth.SeqNumber)
 	session.Context, err = NewContext(Acceptor, key.KeyType, key.KeyValue, uint64(seq))
 	if err != nil {
@@ -154,6 +158,7 @@ func (k *Keytab) decrypt(req *messages.APReq) error {
 		return nil
 	}
 
+	// No key fits, so the error describes the one that is needed.
 	enctype := fmt.Sprint("encryption type ", ticket.EncPart.EType)
 	if known, ok := enctypes[ticket.EncPart.EType]; ok {
 		enctype = known.name

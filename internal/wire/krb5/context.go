@@ -101,7 +101,7 @@ type direction struct {
 	cipher              cipher.Block
 }
 
-// mac is an HMAC key. Its instances are reused, because each begins with two compressions.
+// mac is an HMAC key. Its hash states are pooled, because setting one up hashes two blocks.
 type mac struct{ pool sync.Pool }
 
 func (m *mac) init(h func() hash.Hash, key []byte) {
@@ -172,14 +172,15 @@ func NewContext(role Role, keyType int32, key []byte, seq uint64) (*Context, err
 // MICBytes returns the length of a MIC token.
 func (c *Context) MICBytes() int { return headerBytes + c.macBytes }
 
-// PutMIC writes the MIC token of message to token, which must have MICBytes.
+// PutMIC writes the checksum (MIC token) of message to token, whose length must be MICBytes.
 func (c *Context) PutMIC(token, message []byte) {
-	c.putHeader(token, micID, 0 /* flags */, 0xffffffff)
+	const fourFillers = 0xffffffff
+	c.putHeader(token, micID, 0 /* flags */, fourFillers)
 	c.own.checksum.sum(token[headerBytes:c.MICBytes()], message, token[:headerBytes])
 }
 
-// putHeader writes the header of this end's next token. extra is four more filler bytes in a MIC
-// token, and the counts of filler and of rotation in a Wrap token.
+// putHeader writes the header of this end's next token (RFC 4121 section 4.2.6). extra is four more
+// filler bytes in a MIC token, and the counts of filler and of rotation in a Wrap token.
 func (c *Context) putHeader(token []byte, id uint16, flags byte, extra uint32) {
 	binary.BigEndian.PutUint16(token, id)
 	token[2] = byte(c.role) | flags
@@ -225,6 +226,7 @@ func (c *Context) Seal(token []byte) {
 	_, _ = rand.Read(body[:aes.BlockSize]) // never fails
 	copy(body[len(body)-headerBytes:], token[:headerBytes])
 
+	// RFC 3962 takes the checksum of the plaintext, and RFC 8009 that of the IV and the ciphertext.
 	if !c.macOfCiphertext {
 		c.own.integrity.sum(sum, nil, body)
 	}
@@ -255,6 +257,7 @@ func (c *Context) Unseal(token []byte) (messageBytes int, err error) {
 		copy(rest[moved:], front)
 	}
 
+	// RFC 3962 takes the checksum of the plaintext, and RFC 8009 that of the IV and the ciphertext.
 	body := rest[:len(rest)-c.macBytes]
 	sum := rest[len(rest)-c.macBytes:]
 	if c.macOfCiphertext && !c.peer.integrity.matches(sum, zeroIV[:], body) {
@@ -265,6 +268,7 @@ func (c *Context) Unseal(token []byte) (messageBytes int, err error) {
 		return 0, ErrBadToken
 	}
 
+	// The checksum does not cover the header, so it is compared with its encrypted copy.
 	messageBytes = len(token) - c.SealedBytes(0) - filler
 	if messageBytes < 0 || !bytes.Equal(body[len(body)-headerBytes:], header) {
 		return 0, ErrBadToken
@@ -272,8 +276,8 @@ func (c *Context) Unseal(token []byte) (messageBytes int, err error) {
 	return messageBytes, nil
 }
 
-// splitCTS returns the blocks of b before the last one, the last of those, and the last block,
-// which may be partial. b must be longer than one block.
+// splitCTS splits b for ciphertext stealing. last is its last block, which may be partial. front is
+// everything before that, and previous is the last block of front. b must be longer than one block.
 func splitCTS(b []byte) (front, previous, last []byte) {
 	lastStart := (len(b) - 1) / aes.BlockSize * aes.BlockSize
 	return b[:lastStart], b[lastStart-aes.BlockSize : lastStart], b[lastStart:]
@@ -295,6 +299,9 @@ func encryptCTS(block cipher.Block, b []byte) {
 // decryptCTS is the inverse of encryptCTS.
 func decryptCTS(block cipher.Block, b []byte) {
 	front, previous, last := splitCTS(b)
+
+	// Decrypting previous yields the last plaintext XOR the ciphertext block that was cut. The
+	// start of that block is in last, and is put back, which leaves ordinary CBC for the rest.
 	block.Decrypt(previous, previous)
 	for i := range last {
 		stolen := last[i]

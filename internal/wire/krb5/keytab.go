@@ -70,6 +70,7 @@ func ParseKeytab(file []byte) (*Keytab, error) {
 	case len(usable.Entries) > 0:
 		return &Keytab{file: usable}, nil
 	case len(otherServices) < len(all.Entries):
+		// There are NFS principals, but none has a usable key.
 		return nil, errors.New(
 			"the keytab has no AES key for nfs/HOST: create one with `ktadd -e aes256-cts -k FILE nfs/HOST` in kadmin")
 	}
@@ -111,8 +112,9 @@ func (k *Keytab) Keys() []Key {
 	return all
 }
 
-// Succeeding returns k and, for each of its principals, the version in old that precedes those in
-// k. Clients keep their tickets for that version until the tickets expire.
+// Succeeding returns the keytab to use when k replaces old. It has the keys of k and, for each of
+// their principals, the newest version in old that precedes those in k. Clients keep their tickets
+// for that version until the tickets expire.
 func (k *Keytab) Succeeding(old *Keytab) *Keytab {
 	// Keys lists the newest version first, so the oldest one is what remains.
 	oldest := map[string]uint32{}
@@ -132,6 +134,7 @@ func (k *Keytab) Succeeding(old *Keytab) *Keytab {
 	for i, entry := range old.file.Entries {
 		key := old.describe(i)
 		principal := key.Principal()
+		// The second test keeps out a version 0 that only matches a missing entry of preceding.
 		if key.Version == preceding[principal] && key.Version < oldest[principal] {
 			merged.Entries = append(merged.Entries, entry)
 		}

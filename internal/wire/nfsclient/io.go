@@ -40,7 +40,7 @@ type writeResult struct {
 func (w *writeResult) decode(d *xdr.Decoder) {
 	w.count = int(d.Uint32())
 	w.committed = d.Uint32()
-	d.Fixed(verifierBytes)
+	d.Fixed(verifierBytes) // only unstable writes need the verifier
 }
 
 // writeAll writes all of data with WRITEs of up to size bytes, and handles short writes.
@@ -68,7 +68,8 @@ var ErrEndless = errors.New("the server's listing of the directory does not end"
 
 // listAll calls fn for the entries that read returns batch by batch, except "." and "..".
 func listAll(fn func(DirEntry) error, read func(cookie uint64) (batch []DirEntry, eof bool, err error)) error {
-	// Comparing with the cookie at each power of two finds any cycle (Brent's algorithm).
+	// A faulty server may list in a circle. mark is the cookie after the last page whose number was
+	// a power of two, and any cycle leads back to it in the end (Brent's algorithm).
 	var cookie, mark uint64
 	for pages := 1; ; pages++ {
 		batch, eof, err := read(cookie)

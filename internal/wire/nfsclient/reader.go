@@ -93,7 +93,7 @@ func Connect(ctx context.Context, cfg Config) (*Server, error) {
 		}
 	}
 
-	_, source, err3 := callAlone(ctx, &cfg, cfg.Address, rpc.ProgNFS, 3, procNull, nil)
+	_, source, err3 := callAlone(ctx, &cfg, cfg.Address, rpc.ProgNFS, nfsVersion3, procNull, nil)
 	if err3 != nil && !isRefusal(err3) {
 		return nil, err3
 	}
@@ -123,6 +123,7 @@ func Connect(ctx context.Context, cfg Config) (*Server, error) {
 			server.Close()
 			return nil, fmt.Errorf("NFSv4.%d: %w", minor, errors.Join(err4, err3))
 		}
+		// Keep the refusal of the highest minor version that the server has.
 		if refusal == nil || errors.Is(refusal, nfsstatus.ErrMinorVersMismatch) {
 			refusal = fmt.Errorf("NFSv4.%d: %w", minor, err4)
 		}
@@ -280,7 +281,7 @@ type reader3 struct {
 	noACL atomic.Bool
 }
 
-// Top must not be called at the same time as other methods.
+// Top implements Reader. It must not be called at the same time as other methods.
 func (v *reader3) Top(ctx context.Context, path string) (handle Handle, err error) {
 	handle, err = v.mountd.mnt(ctx, path)
 	if err != nil {
@@ -324,15 +325,17 @@ func (v *reader3) ReadAt(ctx context.Context, handle Handle, p []byte, off uint6
 func (v *reader3) ReadLink(ctx context.Context, handle Handle) (target string, err error) {
 	args := func(e *xdr.Encoder) { e.String(string(handle)) }
 	parse := func(d *xdr.Decoder) {
-		decodePostAttr(d, new(Attr))
+		skipPostAttr(d)
 		target = d.String(maxLinkBytes)
 	}
 	err = v.call(ctx, proc3ReadLink, noPayload, args, parse)
 	return target, err
 }
 
+// NextData implements Reader. Version 3 cannot find holes.
 func (v *reader3) NextData(_ context.Context, _ Handle, off uint64) (uint64, error) { return off, nil }
 
+// Extras implements Reader with GETACL of the NFSACL program. Version 3 has no extended attributes.
 func (v *reader3) Extras(ctx context.Context, handle Handle, _ bool) (extras Extras, err error) {
 	if v.noACL.Load() {
 		return extras, nil
@@ -343,7 +346,7 @@ func (v *reader3) Extras(ctx context.Context, handle Handle, _ bool) (extras Ext
 		e.Uint32(0xf) // the entries and counts of both ACLs
 	}
 	parse := func(d *xdr.Decoder) {
-		decodePostAttr(d, new(Attr))
+		skipPostAttr(d)
 		d.Uint32() // mask
 		extras.POSIX = decodePOSIXACL(d)
 		extras.Default = decodePOSIXACL(d)
@@ -407,7 +410,7 @@ func (v *reader4) List(ctx context.Context, dir Handle, fn func(DirEntry) error)
 func (v *reader4) ReadAt(ctx context.Context, handle Handle, p []byte, off uint64) (int, error) {
 	total, _, err := readAll(p, off, v.readSize, func(part []byte, off uint64) (count int, eof bool, err error) {
 		args := func(c *compound) {
-			stateID{}.encode(c.Encoder) // the anonymous one
+			anonymousState.encode(c.Encoder)
 			c.Uint64(off)
 			c.Uint32(uint32(len(part)))
 		}
@@ -429,13 +432,14 @@ func (v *reader4) ReadLink(ctx context.Context, handle Handle) (target string, e
 	return target, err
 }
 
+// NextData implements Reader with SEEK, which exists since version 4.2.
 func (v *reader4) NextData(ctx context.Context, handle Handle, off uint64) (dataStart uint64, err error) {
 	if v.session.minor < 2 {
 		return off, nil
 	}
 
 	args := func(c *compound) {
-		stateID{}.encode(c.Encoder)
+		anonymousState.encode(c.Encoder)
 		c.Uint64(off)
 		c.Uint32(0) // NFS4_CONTENT_DATA
 	}
@@ -446,6 +450,7 @@ func (v *reader4) NextData(ctx context.Context, handle Handle, off uint64) (data
 
 	err = v.doOnFile(ctx, handle, opSeek, args, parse)
 	if errors.Is(err, nfsstatus.ErrNXIO) {
+		// No data follows off.
 		return math.MaxUint64, nil
 	}
 	if _, refused := errors.AsType[*Error](err); refused {
@@ -483,6 +488,7 @@ func isXattrError(err error) bool {
 func (v *reader4) readACLAndXattrNames(
 	ctx context.Context, handle Handle, xattrs bool, extras *Extras,
 ) ([]string, error) {
+	// Extended attributes exist since version 4.2.
 	list := xattrList{more: xattrs && v.session.minor >= 2}
 	mask := makeBitmap(attrACL)
 	req := request{
@@ -541,6 +547,7 @@ func (l *xattrList) parsePage(reply *results, extras *Extras) {
 	eof := reply.Bool()
 	l.more = !eof
 
+	// A faulty server must not keep the listing going forever.
 	endless := count == 0 || len(l.names) > xattrListBytes
 	if l.more && endless {
 		extras.XattrsLost = true
@@ -562,7 +569,7 @@ func (v *reader4) readXattrs(ctx context.Context, handle Handle, names []string,
 				extras.Xattrs = map[string][]byte{}
 			}
 			extras.Xattrs[name] = slices.Clone(value)
-			size += len(name) + len(value) + 1
+			size += len(name) + len(value) + 1 // even an empty one counts
 		}
 
 		if err := v.doOnFile(ctx, handle, opGetXattr, args, parse); err != nil {

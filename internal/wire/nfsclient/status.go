@@ -7,8 +7,7 @@ import "holdfast/internal/wire/nfsstatus"
 func isLostState(s nfsstatus.Status) bool {
 	switch s {
 	case nfsstatus.ErrStale, nfsstatus.ErrExpired, nfsstatus.ErrStaleClientID, nfsstatus.ErrStaleStateID,
-		nfsstatus.ErrBadStateID,
-		nfsstatus.ErrAdminRevoked, nfsstatus.ErrBadSession, nfsstatus.ErrDeadSession,
+		nfsstatus.ErrBadStateID, nfsstatus.ErrAdminRevoked, nfsstatus.ErrBadSession, nfsstatus.ErrDeadSession,
 		nfsstatus.ErrSeqMisordered, nfsstatus.ErrSeqFalseRetry, nfsstatus.ErrReclaimBad:
 		return true
 	}

@@ -22,6 +22,15 @@ const (
 	reconnectMax = 20 * time.Millisecond
 )
 
+// The versions of the NFS program.
+const (
+	nfsVersion3 = 3
+	nfsVersion4 = 4
+)
+
+// callBytes is the room that the buffer of a call starts with, besides any payload.
+const callBytes = 512
+
 // Stats counts a client's events since it was mounted.
 type Stats struct {
 	Reconnects uint64 // connections established after the first
@@ -36,8 +45,10 @@ type counters struct {
 
 func (c *counters) snapshot() Stats {
 	return Stats{
-		Reconnects: c.reconnects.Load(), Retries: c.retries.Load(),
-		Delays: c.delays.Load(), LostState: c.lostState.Load(),
+		Reconnects: c.reconnects.Load(),
+		Retries:    c.retries.Load(),
+		Delays:     c.delays.Load(),
+		LostState:  c.lostState.Load(),
 	}
 }
 
@@ -160,7 +171,8 @@ func (t *transport) backoffLocked() time.Duration {
 		return 0
 	}
 
-	// Doubling the delay would add as much to a planned move as the move takes.
+	// The delay grows linearly. If it doubled, it could add as much to the pause of a planned
+	// failover as the failover itself takes.
 	return min(reconnectMin*time.Duration(earlier), reconnectMax)
 }
 
@@ -182,7 +194,7 @@ func (t *transport) dial(ctx context.Context, delay time.Duration) error {
 	}
 	conn, err := rpc.DialReserved(attempt, t.cfg.From, t.address, connConfig)
 	if err == nil && t.cfg.TLS != nil {
-		err = conn.UseTLS(rpc.ProgNFS, 4, t.cfg.TLS, t.cfg.ReplyTimeout)
+		err = conn.UseTLS(rpc.ProgNFS, nfsVersion4, t.cfg.TLS, t.cfg.ReplyTimeout)
 		if err != nil {
 			conn.Close()
 		}
@@ -241,7 +253,7 @@ func (f *inflightCall) await(ctx context.Context) ([]byte, error) {
 				return nil, err
 			}
 			if f.pending == nil {
-				continue
+				continue // the connection was lost during the send
 			}
 		}
 
@@ -262,6 +274,7 @@ func (f *inflightCall) await(ctx context.Context) ([]byte, error) {
 				"addr", f.transport.address, "after", f.transport.cfg.ReplyTimeout)
 			f.conn.Close()
 		case f.conn.Err() == nil:
+			// The connection is intact, so the reply was malformed.
 			return nil, err
 		}
 

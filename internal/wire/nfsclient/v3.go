@@ -83,7 +83,7 @@ func (v *V3) fsInfo(ctx context.Context) error {
 	var maxRead, maxWrite uint32
 	args := func(e *xdr.Encoder) { e.String(string(v.root)) }
 	parse := func(d *xdr.Decoder) {
-		decodePostAttr(d, new(Attr))
+		skipPostAttr(d)
 		maxRead = d.Uint32()
 		d.Uint32() // preferred
 		d.Uint32() // multiple
@@ -140,8 +140,8 @@ func (v *V3) callOnce(
 	// The high bits of proc hold the program, unless that is NFS. See procGetACL.
 	prog := cmp.Or(proc>>8, rpc.ProgNFS)
 	xid := xids.Add(1)
-	e := xdr.NewEncoder(buffers.Get(512 + bytes)[:0])
-	rpc.AppendCall(e, xid, prog, 3, proc&0xff, v.cfg.Auth)
+	e := xdr.NewEncoder(buffers.Get(callBytes + bytes)[:0])
+	rpc.AppendCall(e, xid, prog, nfsVersion3, proc&0xff, v.cfg.Auth)
 	args(e)
 
 	call := v.newInflightCall(xid, e.Bytes())
@@ -247,10 +247,10 @@ func (v *V3) createEntry(
 		how(e)
 	}
 	parse := func(d *xdr.Decoder) {
-		if d.Bool() {
+		if hasHandle := d.Bool(); hasHandle {
 			handle = decodeHandle3(d)
 		}
-		decodePostAttr(d, new(Attr))
+		skipPostAttr(d)
 		skipWCC(d)
 	}
 
@@ -280,8 +280,8 @@ func (v *V3) Rename(ctx context.Context, from Handle, oldName string, to Handle,
 		dirOp(to, newName)(e)
 	}
 	parse := func(d *xdr.Decoder) {
-		skipWCC(d)
-		skipWCC(d)
+		skipWCC(d) // of the source directory
+		skipWCC(d) // of the target directory
 	}
 
 	return v.call(ctx, proc3Rename, noPayload, args, parse)
@@ -315,7 +315,7 @@ func (v *V3) readDirOnce(
 		}
 	}
 	parse := func(d *xdr.Decoder) {
-		decodePostAttr(d, new(Attr))
+		skipPostAttr(d)
 		copy(verifier[:], d.Fixed(verifierBytes))
 
 		for d.Bool() {
@@ -374,7 +374,7 @@ func (f *v3File) Read(ctx context.Context, p []byte, off uint64) (n int, eof boo
 			e.Uint32(uint32(len(part)))
 		}
 		parse := func(d *xdr.Decoder) {
-			decodePostAttr(d, new(Attr))
+			skipPostAttr(d)
 			d.Uint32() // count, repeated in the data
 			eof = d.Bool()
 			count = copy(part, d.Opaque(uint32(len(part))))

@@ -83,14 +83,17 @@ func decodePostAttr(d *xdr.Decoder, attr *Attr) (present bool) {
 	return present
 }
 
-// skipWCC skips a wcc_data.
+// skipPostAttr skips a post_op_attr.
+func skipPostAttr(d *xdr.Decoder) { decodePostAttr(d, new(Attr)) }
+
+// skipWCC skips a wcc_data, which holds a file's attributes before and after a change.
 func skipWCC(d *xdr.Decoder) {
-	if d.Bool() {
+	if hasBefore := d.Bool(); hasBefore {
 		d.Uint64() // size
 		d.Uint64() // mtime
 		d.Uint64() // ctime
 	}
-	decodePostAttr(d, new(Attr))
+	skipPostAttr(d)
 }
 
 // encodeSattr3 appends a sattr3.
@@ -99,10 +102,10 @@ func encodeSattr3(e *xdr.Encoder, set *SetAttr) {
 	if set.Mode != nil {
 		e.Uint32(*set.Mode)
 	}
-	e.Uint64(0) // neither owner nor group
+	e.Uint64(0) // two false flags: set neither the owner nor the group
 	e.Bool(set.Size != nil)
 	if set.Size != nil {
 		e.Uint64(*set.Size)
 	}
-	e.Uint64(0) // neither of the times
+	e.Uint64(0) // DONT_CHANGE twice, for atime and mtime
 }

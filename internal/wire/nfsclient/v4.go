@@ -49,6 +49,8 @@ func mountV4(ctx context.Context, t *transport, minor uint32) (*V4, error) {
 		return nil, err
 	}
 
+	// A client must say that it has nothing to reclaim before it may open files (RFC 8881 section
+	// 18.51).
 	if minor > 0 {
 		err = session.do(ctx, request{
 			mutates: true,
@@ -72,6 +74,7 @@ func mountV4(ctx context.Context, t *transport, minor uint32) (*V4, error) {
 	client.readSize = ioSize(t.cfg.IOBytes, channel.maxReplyBytes, limits.maxRead)
 	client.writeSize = ioSize(t.cfg.IOBytes, channel.maxRequestBytes, limits.maxWrite)
 
+	// The renewal outlives the mount call, and ends with Close.
 	renewCtx, stop := context.WithCancel(context.WithoutCancel(ctx))
 	client.stop = stop
 	client.lease = time.Duration(max(limits.leaseSeconds, 1)) * time.Second
@@ -82,8 +85,8 @@ func mountV4(ctx context.Context, t *transport, minor uint32) (*V4, error) {
 // noChannel stands for the size limit of a session's channel where there is no session.
 const noChannel = 1 << 30
 
-// ioSize returns the largest payload that the client's configuration, the session and the server
-// all allow.
+// ioSize returns the largest payload that the client's configuration (want), the session (channel)
+// and the server (limit, or 0 if it has none) all allow.
 func ioSize(want int, channel uint32, limit uint64) int {
 	const headerBytes, minBytes = 1024, 512
 	size := min(want, int(channel)-headerBytes)
@@ -169,7 +172,7 @@ func (v *V4) SetAttr(ctx context.Context, handle Handle, set SetAttr) error {
 		build: func(c *compound) {
 			c.putFH(handle)
 			c.mainOp(opSetAttr)
-			stateID{}.encode(c.Encoder)
+			anonymousState.encode(c.Encoder)
 			encodeSetAttr(c.Encoder, &set)
 		},
 		parse: func(r *results) { r.expect(opPutFH, opSetAttr) },
@@ -309,7 +312,7 @@ func decodeEntries(d *xdr.Decoder) (batch []DirEntry, eof bool) {
 		var entry DirEntry
 		entry.Cookie = d.Uint64()
 		entry.Name = d.String(maxNameBytes)
-		decodeAttr(d, &entry.Attr, nil)
+		decodeAttr(d, &entry.Attr, nil /* limits */)
 		if d.Err() != nil {
 			return nil, false
 		}

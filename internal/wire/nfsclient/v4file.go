@@ -80,6 +80,7 @@ func (v *V4) OpenFile(ctx context.Context, dir Handle, name string, opts OpenOpt
 	return file, nil
 }
 
+// access returns OPEN's share_access. Setting neither Read nor Write means both.
 func (o *OpenOptions) access() uint32 {
 	switch {
 	case o.Read == o.Write:

@@ -68,6 +68,7 @@ type slot struct {
 func newSession(ctx context.Context, t *transport, minor uint32) (*session, serverChannel, error) {
 	sess := &session{transport: t, minor: minor}
 	if minor == 0 {
+		// Version 4.0 has no sessions, and a Reader needs no client ID.
 		return sess, serverChannel{maxReplyBytes: noChannel}, nil
 	}
 
@@ -122,8 +123,8 @@ func (s *session) doSessionless(ctx context.Context, build func(c *compound), pa
 
 	for {
 		xid := xids.Add(1)
-		e := xdr.NewEncoder(make([]byte, 0, 512))
-		rpc.AppendCall(e, xid, rpc.ProgNFS, 4, procCompound, s.cfg.Auth)
+		e := xdr.NewEncoder(make([]byte, 0, callBytes))
+		rpc.AppendCall(e, xid, rpc.ProgNFS, nfsVersion4, procCompound, s.cfg.Auth)
 		build(newCompound(e, s.minor))
 		body, err := s.newInflightCall(xid, e.Bytes()).await(ctx)
 		if err != nil {
@@ -292,12 +293,12 @@ func (s *session) doSlot(ctx context.Context, slot *slot, req *request) (again b
 	}
 
 	xid := xids.Add(1)
-	e := xdr.NewEncoder(buffers.Get(512 + req.bytes)[:0])
-	rpc.AppendCall(e, xid, rpc.ProgNFS, 4, procCompound, s.cfg.Auth)
+	e := xdr.NewEncoder(buffers.Get(callBytes + req.bytes)[:0])
+	rpc.AppendCall(e, xid, rpc.ProgNFS, nfsVersion4, procCompound, s.cfg.Auth)
 	args := newCompound(e, s.minor)
 	args.op(opSequence)
 	args.Fixed(s.id[:])
-	args.Uint32(slot.seq + 1)
+	args.Uint32(slot.seq + 1) // the slot advances only with the reply
 	args.Uint32(slot.id)
 	args.Uint32(uint32(len(s.slots) - 1)) // the highest slot
 	args.Bool(req.mutates)                // whether to cache the reply
@@ -307,6 +308,8 @@ func (s *session) doSlot(ctx context.Context, slot *slot, req *request) (again b
 	body, err := call.await(ctx)
 	if err != nil {
 		if ctx.Err() != nil && call.sent > 0 {
+			// The server may have executed the request. The slot's next user must find out: see
+			// resolve.
 			slot.unresolved = call
 		}
 		return false, err
@@ -344,6 +347,8 @@ func (s *session) parseSequence(slot *slot, reply *results, repeatable bool) (ag
 		s.delays.Add(1)
 		return true, nil
 	case errors.Is(err, nfsstatus.ErrRetryUncachedRep) && repeatable:
+		// The server has executed the request, which used up its number, but has not kept the
+		// reply.
 		slot.seq++
 		return true, nil
 	case err != nil:
@@ -366,6 +371,7 @@ func (s *session) parseSequence(slot *slot, reply *results, repeatable bool) (ag
 			slot.seq, slot.id, seq, slotID)
 	}
 	if flags&seqLostState != 0 {
+		// The server repeats these flags in every reply.
 		s.lostStateOnce.Do(func() { s.lostState.Add(1) })
 	}
 	return false, nil
@@ -380,12 +386,14 @@ func (s *session) resolve(ctx context.Context, slot *slot) error {
 
 	body, err := slot.unresolved.await(ctx)
 	if err != nil {
+		// If only ctx has ended, the slot's next user goes on waiting. Any other error is final.
 		if ctx.Err() == nil {
 			slot.unresolved = nil
 		}
 		return err
 	}
 
+	// The results are not needed, so it does not matter if the server has not kept them.
 	_, err = s.parseSequence(slot, parseCompound(body), true /* repeatable */)
 	slot.unresolved.done()
 	slot.unresolved = nil
@@ -415,7 +423,7 @@ func (s *session) renew(ctx context.Context, lease time.Duration) {
 // destroy destroys the session and the client ID. A busy client ID remains until its lease expires.
 func (s *session) destroy(ctx context.Context) error {
 	if s.minor == 0 {
-		return nil
+		return nil // there is neither a session nor a client ID
 	}
 
 	err := s.destroySession(ctx)

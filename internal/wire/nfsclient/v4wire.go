@@ -110,7 +110,7 @@ func (c *compound) op(opcode uint32) {
 	c.PutUint32(c.opsAt, c.ops)
 }
 
-// mainOp is like op, for the compound's main operation.
+// mainOp is like op, for the operation that makes the change and must not be executed twice.
 func (c *compound) mainOp(opcode uint32) {
 	c.main = int(c.ops)
 	c.op(opcode)
@@ -130,7 +130,7 @@ func (c *compound) getAttr(mask bitmap) {
 type results struct {
 	*xdr.Decoder
 	left   int // operations left
-	index  int // of the operation last read
+	index  int // of the operation last read, or -1 before the first
 	status nfsstatus.Status
 }
 
@@ -161,6 +161,7 @@ func (r *results) expect(ops ...uint32) {
 		r.left--
 		r.index++
 
+		// A server that does not know an operation answers with the opcode ILLEGAL in its place.
 		if got != want && status != nfsstatus.ErrOpIllegal {
 			r.Fail(fmt.Errorf("operation %d instead of %s", got, opNames[want]))
 		} else if status != nfsstatus.OK {
@@ -185,7 +186,7 @@ func (r *results) getFH() Handle {
 
 func (r *results) getAttr(attr *Attr) {
 	r.expect(opGetAttr)
-	decodeAttr(r.Decoder, attr, nil)
+	decodeAttr(r.Decoder, attr, nil /* limits */)
 }
 
 // skipChangeInfo skips a change_info4.
@@ -217,7 +218,8 @@ func (b bitmap) encode(e *xdr.Encoder) {
 }
 
 func decodeBitmap(d *xdr.Decoder) bitmap {
-	b := make(bitmap, d.Count(maxBitmapWords, 4))
+	const wordBytes = 4
+	b := make(bitmap, d.Count(maxBitmapWords, wordBytes))
 	for i := range b {
 		b[i] = d.Uint32()
 	}
@@ -256,13 +258,11 @@ var (
 	attrsServer = makeBitmap(attrLeaseTime, attrMaxRead, attrMaxWrite)
 	attrsName   = makeBitmap(attrRDError, attrFileID)
 	attrsList   = makeBitmap(attrType, attrChange, attrSize, attrRDError, attrFileID, attrMode, attrNumLinks, attrOwner,
-		attrGroup, attrSpaceUsed, attrAccess,
-		attrMetadata, attrModify)
+		attrGroup, attrSpaceUsed, attrAccess, attrMetadata, attrModify)
 	// copyBits are the attributes that a Reader always asks for.
 	copyBits = []uint32{
 		attrType, attrChange, attrSize, attrFSID, attrFileID, attrMode, attrNumLinks, attrOwner, attrGroup, attrRawDev,
-		attrSpaceUsed,
-		attrAccess, attrCreate, attrMetadata, attrModify,
+		attrSpaceUsed, attrAccess, attrCreate, attrMetadata, attrModify,
 	}
 	attrsCopy     = makeBitmap(append(copyBits, attrMountedOn)...)
 	attrsCopyList = makeBitmap(append(copyBits, attrRDError, attrHandle)...)
@@ -309,7 +309,7 @@ func decodeOneAttr(d *xdr.Decoder, bit uint32, attr *Attr, limits *serverLimits)
 	case attrLeaseTime:
 		limits.leaseSeconds = d.Uint32()
 	case attrRDError:
-		d.Uint32()
+		d.Uint32() // requested only so that one bad entry does not fail the whole READDIR
 	case attrFileID:
 		attr.FileID = d.Uint64()
 	case attrMaxRead:
@@ -356,7 +356,8 @@ func decodeTime(d *xdr.Decoder) int64 {
 // UnknownID is the ID of an owner or a group that is given as a name other than root.
 const UnknownID = 65534
 
-// decodeOwner reads an owner or group, given as a number or a name.
+// decodeOwner reads an owner or group, given as a number or a name. name is empty if the ID is
+// known.
 func decodeOwner(d *xdr.Decoder) (id uint32, name string) {
 	owner := d.String(maxOpaqueLimit)
 	if id, err := strconv.ParseUint(owner, 10, 32); err == nil {
@@ -391,6 +392,9 @@ func encodeSetAttr(e *xdr.Encoder, set *SetAttr) {
 // which means "the most recent" (RFC 8881 section 8.2.2), so that calls on the same state need not
 // wait for each other.
 type stateID [stateOtherBytes]byte
+
+// anonymousState gives access to a file that is not open (RFC 8881 section 8.2.3).
+var anonymousState stateID
 
 func (s stateID) encode(e *xdr.Encoder) {
 	e.Uint32(0) // sequence number

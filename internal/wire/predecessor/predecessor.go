@@ -34,7 +34,7 @@ type Server struct {
 	State
 }
 
-// Export is one way to the files of the predecessor. A file has another handle in each: in an
+// Export is one set of the predecessor's file handles. The same file has different handles in an
 // export and in one nested in it, and on some servers with NFSv3 and with NFSv4.
 type Export struct {
 	// Path is that of the top directory in the volume.

@@ -64,6 +64,7 @@ func (c *fileCache) get(key fileKey, create bool) (*file, error) {
 		fd, err := vfs.Await(func() (int, error) {
 			fd, err := unix.Open(c.path(key), flags, 0o600)
 			if vfs.Exhausted(err) {
+				// Await tries again, and can then use one of these descriptors.
 				c.closeIdle()
 			}
 			return fd, err
@@ -78,6 +79,7 @@ func (c *fileCache) get(key fileKey, create bool) (*file, error) {
 		if f := c.add(key, fd, forgetCount); f != nil {
 			return f, nil
 		}
+		// The descriptor is redundant, or its file may have been removed, so start over.
 		unix.Close(fd)
 	}
 }
@@ -91,8 +93,8 @@ func (c *fileCache) closeIdle() {
 	}
 }
 
-// add caches an opened file, unless another goroutine cached it first or the file may have been
-// removed in the meantime.
+// add caches an opened file. It returns nil if another goroutine cached it first, or if the file
+// may have been removed since forgetCount was read.
 func (c *fileCache) add(key fileKey, fd int, forgetCount uint64) *file {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -132,6 +134,7 @@ func (c *fileCache) put(used *file) {
 	case used.dropped:
 		c.closeLocked(used)
 	case len(c.files) > c.max:
+		// add exceeds the limit if all files are in use.
 		c.dropLocked(used)
 	default:
 		used.idle = c.idle.PushBack(used)

@@ -49,6 +49,8 @@ func (m *manifestFS) freeze(err error) {
 	m.frozen.Store(true)
 }
 
+// Create hides the errors of a manifest. It also calls beforeFlush before each table (*.sst),
+// because tables are the only way in which metadata reaches the disk.
 func (m *manifestFS) Create(name string, category vfs.DiskWriteCategory) (vfs.File, error) {
 	if m.beforeFlush != nil && strings.HasSuffix(name, ".sst") {
 		if err := m.beforeFlush(); err != nil {
@@ -71,6 +73,7 @@ func (m *manifestFS) Create(name string, category vfs.DiskWriteCategory) (vfs.Fi
 	return manifestFile{File: f, fs: m}, nil
 }
 
+// OpenDir returns a directory whose Sync hides its errors, like that of a manifest.
 func (m *manifestFS) OpenDir(name string) (vfs.File, error) {
 	f, err := m.FS.OpenDir(name)
 	if err != nil {
@@ -79,6 +82,7 @@ func (m *manifestFS) OpenDir(name string) (vfs.File, error) {
 	return manifestFile{File: f, fs: m}, nil
 }
 
+// Remove does nothing once the manifest is frozen, because the one on disk may still list the file.
 func (m *manifestFS) Remove(name string) error {
 	if m.frozen.Load() {
 		return nil

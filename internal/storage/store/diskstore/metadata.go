@@ -63,6 +63,7 @@ type database struct {
 // called and writers wait.
 func (d *database) backgroundError(err error) {
 	if errors.Is(err, errStarved) {
+		// Compactions pause until Collect resumes them.
 		d.space.starvedAt.Store(new(time.Now()))
 		return
 	}
@@ -74,6 +75,7 @@ func (d *database) backgroundError(err error) {
 		return
 	}
 
+	// Damage stops only the compactions. The store goes on until checkBacklog fails it.
 	err = store.Unreadable("compact metadata", err)
 	if d.damage.CompareAndSwap(nil, &err) && d.onDamage != nil {
 		d.onDamage(err)
@@ -103,6 +105,7 @@ type scheduler struct {
 }
 
 func newScheduler(d *database) scheduler {
+	// Despite its name, this is the ordinary limiter without the periodic check.
 	limiter := pebble.NewConcurrencyLimitSchedulerWithNoPeriodicGrantingForTest()
 	return scheduler{ConcurrencyLimitScheduler: limiter, db: d}
 }
@@ -134,7 +137,8 @@ type limitedDB struct {
 	db *database
 }
 
-// GetAllowedWithoutPermission implements pebble.DBForCompaction.
+// GetAllowedWithoutPermission implements pebble.DBForCompaction. It allows no compaction before the
+// database is open, or after a compaction has found damage or no space.
 func (l limitedDB) GetAllowedWithoutPermission() int {
 	if !l.db.opened.Load() || l.db.damage.Load() != nil || l.db.space.starvedAt.Load() != nil {
 		return 0
@@ -223,6 +227,8 @@ func (m *metadata) openDatabase() (*database, error) {
 	}
 	db.space.listen(options.EventListener)
 	if m.opt.OnFull != nil {
+		// spaceFS makes flushes wait for compactions itself, so Pebble's limit on level 0 is turned
+		// off: see stallSublevels.
 		fs.FS = spaceFS{FS: m.fs, meta: m, db: db}
 		options.MemTableStopWritesThreshold = stallMemTables
 		options.L0StopWritesThreshold = math.MaxInt32
@@ -281,7 +287,7 @@ func (m *metadata) Scan(lo, hi []byte, fn func(key, value []byte) bool) error {
 	buffer.mu.RLock()
 	newer := buffer.between(lo, hi)
 	view := db.spans.view.Load()
-	uncached := buffer.bypassed || hi == nil
+	uncached := buffer.bypassed || hi == nil // the spans may be stale, and cannot cover an open range
 	iterator, err := db.NewIter(&pebble.IterOptions{LowerBound: lo, UpperBound: hi})
 	buffer.mu.RUnlock()
 	if err != nil {
@@ -430,6 +436,7 @@ func (d *database) flush(ctx context.Context) error {
 // SnapshotMeta implements Store.
 func (m *metadata) SnapshotMeta() (store.MetaSnapshot, error) {
 	db := m.db
+	// A Pebble snapshot would not include the commits that are still buffered.
 	if err := db.drainRecent(); err != nil {
 		return nil, fmt.Errorf("store: take a snapshot of metadata: %w", err)
 	}
@@ -456,7 +463,7 @@ func (s *metaSnapshot) Scan(lo, hi []byte, fn func(key, value []byte) bool) erro
 	if err != nil {
 		return store.Unreadable("scan", err)
 	}
-	iterate(iterator, fn)
+	iterate(iterator, fn) // closeIterator reports any error
 	return closeIterator(iterator)
 }
 

@@ -31,7 +31,7 @@ type objects struct {
 	syncMu sync.Mutex // held by SyncObjects, so that no call returns while another has its files
 
 	mu        sync.Mutex
-	shared    uint64               // the object that ShareObject has last found to be a link to its file
+	shared    uint64               // the object that ShareObject has last found to be a link to its file, or noObject
 	dirty     map[fileKey]struct{} // written since they were last synced
 	dirtyDirs map[string]struct{}
 	syncErr   error // first sync error; the state of the page cache is unknown after it
@@ -46,6 +46,9 @@ const (
 	shards      = 256
 	syncWorkers = 4
 )
+
+// noObject is the value of objects.shared that makes the next ShareObject check its link again.
+const noObject = 0
 
 func isNotExist(err error) bool { return errors.Is(err, os.ErrNotExist) }
 
@@ -118,8 +121,8 @@ func ObjectFile(dir string, id uint64) (path string, whole bool) {
 	return path, isNotExist(err)
 }
 
-// open returns a file from the cache, creating it if create is set. It returns nil if the file does
-// not exist.
+// open returns a file that the caller must release with files.put. If the file does not exist, open
+// creates it if create is set, and otherwise returns nil.
 func (o *objects) open(key fileKey, create bool) (*file, error) {
 	f, err := o.files.get(key, false /* create */)
 	if isNotExist(err) {
@@ -147,8 +150,8 @@ func (o *objects) create(key fileKey) (*file, error) {
 
 	o.mu.Lock()
 	if o.shared == key.id {
-		// The link that ShareObject made has been lost, and the new file is not the log's.
-		o.shared = 0
+		// The link that ShareObject made has been lost, and the new file shares nothing.
+		o.shared = noObject
 	}
 	o.mu.Unlock()
 
@@ -183,7 +186,8 @@ func (o *objects) markDir(dir string) {
 }
 
 // change runs fn on each chunk that [off, off+length) touches. A chunk is marked dirty only after
-// fn returns; otherwise a concurrent sync could clear the mark without covering the change.
+// fn returns; otherwise a concurrent sync could clear the mark without covering the change. Unless
+// create is set, missing chunks are skipped.
 func (o *objects) change(id uint64, off, length int64, create bool, fn func(f *file, off, length int64) error) error {
 	for length > 0 {
 		key, fileOff := o.locate(id, off)
@@ -293,6 +297,7 @@ func (o *objects) TruncateObject(id uint64, size int64) error {
 		}
 	}
 
+	// A missing object already has the length 0.
 	create := size > 0
 	f, err := o.open(last, create)
 	if err != nil || f == nil {
@@ -400,9 +405,9 @@ func zero(f *file, off, length int64) error {
 	return nil
 }
 
-// allocate implements AllocateObject. It reserves nothing if the host file system does not support
-// reservations. Part of the range may be reserved already, so it goes in steps that are sure to
-// fit.
+// allocate implements AllocateObject, and leaves keptFree bytes free. It reserves nothing if the
+// host file system does not support reservations. Part of the range may be reserved already, so its
+// length does not tell whether it fits. allocate therefore goes in steps that are sure to fit.
 func (o *objects) allocate(id uint64, off, length int64, keptFree uint64) error {
 	const minStep = 1 << 20
 	for length > 0 {
@@ -507,7 +512,7 @@ func (o *objects) discard(key fileKey) error {
 
 	o.files.forget(key)
 	o.mu.Lock()
-	o.shared = 0
+	o.shared = noObject
 	delete(o.dirty, key)
 	o.dirtyDirs[filepath.Dir(path)] = struct{}{}
 	o.dirtyDirs[o.trash.dir] = struct{}{}

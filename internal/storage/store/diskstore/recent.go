@@ -56,10 +56,10 @@ func (r *commitBuffer) between(lo, hi []byte) []store.Op {
 	if hi != nil {
 		to, _ = r.find(hi)
 	}
-	return slices.Clone(r.ops[from:max(from, to)])
+	return slices.Clone(r.ops[from:max(from, to)]) // hi may precede lo
 }
 
-// add buffers ops. writeMu must be held.
+// add buffers ops, whose keys and values have size bytes in all. writeMu must be held.
 func (r *commitBuffer) add(ops iter.Seq[store.Op], size int) {
 	r.bytes += size
 
@@ -129,6 +129,8 @@ func (d *database) write(ops []store.Op) error {
 		return nil
 	}
 
+	// Scans must not use the span cache between Pebble's commit and the cache's update. The ops are
+	// copied because commit retains them.
 	buffer.setBypassed(true)
 	defer buffer.setBypassed(false)
 	copied := slices.AppendSeq(make([]store.Op, 0, len(ops)), copies(ops, size))
@@ -142,11 +144,13 @@ func (d *database) drainRecent() error {
 	return d.drainRecentLocked()
 }
 
+// drainRecentLocked is like drainRecent for a caller that holds writeMu.
 func (d *database) drainRecentLocked() error {
 	buffer := &d.commitBuffer
 	if len(buffer.ops) == 0 {
 		return nil
 	}
+	// commit retains its argument, and the buffer's slice is reused.
 	if err := commit(d, slices.Clone(buffer.ops)); err != nil {
 		return err
 	}

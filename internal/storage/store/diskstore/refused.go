@@ -17,6 +17,7 @@ func IsFull(err error) bool { return errors.Is(err, unix.ENOSPC) || errors.Is(er
 // applied.
 func (o *Options) retryIfFull(fn func() error) error {
 	for {
+		// Await also waits out a shortage of descriptors or memory.
 		_, err := hostfs.Await(func() (struct{}, error) { return struct{}{}, fn() })
 		if o.OnFull == nil || !IsFull(err) {
 			return err

@@ -12,6 +12,7 @@ func (d *Disk) ShareObject(id uint64, off int64, data []byte, path string) error
 	linked := d.shared == id
 	d.mu.Unlock()
 	if linked {
+		// The object is the file at path, which already holds the data.
 		return nil
 	}
 
@@ -27,6 +28,7 @@ func (d *Disk) ShareObject(id uint64, off int64, data []byte, path string) error
 		return d.WriteObject(id, off, data)
 	}
 
+	// A killed process may have made the link without syncing its directory.
 	d.markDir(filepath.Dir(d.base(id)))
 	d.mu.Lock()
 	d.shared = id

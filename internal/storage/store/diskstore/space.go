@@ -46,11 +46,13 @@ type footprint struct {
 	tables                       atomic.Uint64 // bytes, as of the last Collect
 	output                       atomic.Uint64 // bytes that the running compaction has written
 	waiting                      atomic.Int32  // writes that are waiting
-	starvedAt                    atomic.Pointer[time.Time]
-	changedAt                    atomic.Int64  // when the tables last changed, in Unix nanoseconds
-	garbage                      uint64        // owned by Collect
-	begun, ended                 atomic.Uint64 // compactions
-	changes                      wait.Changes  // signaled when a flush, a compaction or a wait ends
+	// when a compaction ran out of space; nil once they may run again
+	starvedAt atomic.Pointer[time.Time]
+	// when the tables last changed, in Unix nanoseconds; 0 once they have been measured
+	changedAt    atomic.Int64
+	garbage      uint64        // owned by Collect
+	begun, ended atomic.Uint64 // compactions
+	changes      wait.Changes  // signaled when a flush, a compaction or a wait ends
 }
 
 func (f *footprint) stopWaiting() {
@@ -61,7 +63,7 @@ func (f *footprint) stopWaiting() {
 // listen sets the callbacks through which Pebble keeps f up to date.
 func (f *footprint) listen(listener *pebble.EventListener) {
 	changed := func() { f.changedAt.Store(time.Now().UnixNano()) }
-	changed()
+	changed() // so that the first Collect measures the tables
 	listener.TableStatsLoaded = func(pebble.TableStatsInfo) { changed() }
 
 	listener.CompactionBegin = func(pebble.CompactionInfo) { f.begun.Add(1) }
@@ -75,6 +77,7 @@ func (f *footprint) listen(listener *pebble.EventListener) {
 	listener.FlushBegin = func(pebble.FlushInfo) { f.flushing.Store(f.committed.Load()) }
 	listener.FlushEnd = func(info pebble.FlushInfo) {
 		changed()
+		// After a flush that found no space, the changes are still in the memtables.
 		if !IsFull(info.Err) {
 			f.flushed.Store(f.flushing.Load())
 			f.changes.Signal()
@@ -117,7 +120,8 @@ func (d *Disk) AwaitFlush(ctx context.Context) {
 // reports whether it did a step. With Options.OnFull, one goroutine must call it about every
 // second, because it also resumes the compactions that had no space.
 func (d *Disk) Collect(ctx context.Context, fraction float64) (more bool, err error) {
-	if fraction < 1 {
+	wantsSpace := fraction < 1
+	if wantsSpace {
 		// XFS allocates beyond the end of a growing file, and keeps that space while it is open.
 		d.files.closeIdle()
 	}
@@ -148,7 +152,7 @@ func (d *database) estimateGarbage() {
 	usage := &d.space
 	changedAt := usage.changedAt.Load()
 	if changedAt == 0 {
-		return
+		return // the figures are up to date
 	}
 
 	// Pebble estimates the effect of deletions shortly after a change, so the figures for a recent
@@ -295,6 +299,7 @@ func (f waitingFile) Write(b []byte) (done int, err error) {
 // outputFile is a table that a compaction writes.
 type outputFile waitingFile
 
+// Write ends the compaction with errStarved rather than take the space that flushes need.
 func (f outputFile) Write(b []byte) (int, error) {
 	size := uint64(len(b))
 	total := f.fs.db.space.output.Add(size)

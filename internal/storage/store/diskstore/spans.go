@@ -25,7 +25,9 @@ type spanCache struct {
 	hand []byte     // where eviction continues
 }
 
-// span says that Pebble has no key in [from, to), except the last possible one if live is set.
+// span is a range of keys [from, to) whose content is known. If live is set, Pebble has exactly one
+// key in it, which is the last possible one (see key) and has the given value. Otherwise it has
+// none.
 type span struct {
 	from, to []byte
 	live     bool
@@ -42,6 +44,7 @@ func after(key []byte) []byte {
 // key returns the key of a live span, which ends at after(key).
 func (s span) key() []byte { return s.to[: len(s.to)-1 : len(s.to)-1] }
 
+// size estimates the memory that s takes.
 func (s span) size() int {
 	const overhead = 128
 	return overhead + len(s.to) + len(s.value)
@@ -72,6 +75,8 @@ func (c *spanCache) init(limit int) {
 func (c *spanCache) committed(ops []store.Op) {
 	c.update(func(view *spanView) {
 		view.apply(ops)
+
+		// The scans that are running replay this commit through the link: see learn.
 		*view.next = commitLink{ops: ops, next: new(commitLink)}
 		view.next = view.next.next
 	})
@@ -137,6 +142,7 @@ func (v *spanView) apply(ops []store.Op) {
 
 		s, ok := v.first(op.Key)
 		if ok && bytes.Compare(s.from, op.Key) <= 0 {
+			// A key can only be at the end of a span, so put splits s after it.
 			v.put(span{from: s.from, to: after(op.Key), live: op.Kind == store.OpSet, value: bytes.Clone(op.Value)})
 		}
 	}
@@ -231,13 +237,13 @@ func (sc *spanScan) run(view *spanView, lo, hi []byte) bool {
 			return false
 		}
 		if bytes.Equal(cached.to, lo) {
-			return true
+			return true // a span does not contain its end
 		}
 
 		// Only Pebble knows the gap before the span.
 		if bytes.Compare(lo, cached.from) < 0 {
 			more = sc.iterate(lo, cached.from)
-			sc.waste += minWaste // another seek costs as much
+			sc.waste += minWaste // the extra seek is costly too, so the next gap is worth recording
 		}
 
 		lo = cached.to
@@ -261,7 +267,7 @@ func (sc *spanScan) iterate(lo, hi []byte) bool {
 	iterator := sc.iterator
 	iterator.SetBounds(lo, hi)
 
-	// The next span starts at from, which directly follows the last live key.
+	// The next span starts at from, which directly follows the last live key: that key and a zero.
 	from := append(make([]byte, 0, 64), lo...)
 	for ok := iterator.First(); ok; ok = iterator.Next() {
 		key := iterator.Key()
@@ -283,6 +289,7 @@ func (sc *spanScan) iterate(lo, hi []byte) bool {
 		return false
 	}
 
+	// The rest of the range has no live key, and is recorded as an empty span.
 	record := sc.wasteful(0 /* live */)
 	if record && bytes.Compare(from, hi) < 0 {
 		sc.learn(span{from: bytes.Clone(from), to: bytes.Clone(hi)})

@@ -11,7 +11,8 @@ import (
 	"holdfast/internal/storage/vfs"
 )
 
-// SyncObjects implements Store.
+// SyncObjects implements Store. Once a sync has failed, all later calls return its error, because
+// the kernel may have dropped the data that it could not write.
 func (o *objects) SyncObjects(ctx context.Context) error {
 	o.syncMu.Lock()
 	defer o.syncMu.Unlock()

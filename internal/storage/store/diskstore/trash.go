@@ -95,7 +95,7 @@ func (t *trash) empty() {
 	for {
 		names, err := dir.Readdirnames(256)
 		if err != nil {
-			return
+			return // io.EOF after the last name
 		}
 		for _, name := range names {
 			if !t.delete(filepath.Join(t.dir, name)) {

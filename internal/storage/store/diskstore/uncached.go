@@ -24,6 +24,7 @@ func (o *objects) ReadObjectUncached(id uint64, off int64, buf []byte) error {
 		return unix.Open(o.path(key), unix.O_RDONLY|unix.O_CLOEXEC|unix.O_NOFOLLOW|unix.O_DIRECT, 0)
 	})
 	if err != nil {
+		// The file is missing, or the host has no direct I/O. ReadObject deals with both.
 		if isNotExist(err) {
 			o.forgetLost(key)
 		}
@@ -37,6 +38,7 @@ func (o *objects) ReadObjectUncached(id uint64, off int64, buf []byte) error {
 	n, err := unix.Pread(fd, buf, fileOff)
 	switch {
 	case err == unix.EINVAL || err == unix.EINTR:
+		// EINVAL means that buf or the offset is not aligned for direct I/O.
 		return o.ReadObject(id, off, buf)
 	case err != nil:
 		return store.Unreadable(fmt.Sprintf("read object %x", id), err)
@@ -50,7 +52,7 @@ func (o *objects) ReadObjectUncached(id uint64, off int64, buf []byte) error {
 func (o *objects) forgetLost(key fileKey) {
 	o.files.forget(key)
 	o.mu.Lock()
-	o.shared = 0
+	o.shared = noObject
 	o.mu.Unlock()
 }
 

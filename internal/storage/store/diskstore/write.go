@@ -39,6 +39,8 @@ func (o *objects) write(f *file, data []byte, off int64) error {
 		return writePieces(fd, data, off, pieceBytes)
 	}
 
+	// Data that no client will read soon is dropped from the page cache behind the write. Small
+	// pieces help only data that stays there: see pieceBytes.
 	piece := int64(pieceBytes)
 	dropBehind := off > trailBytes && !o.caches()
 	if dropBehind {

@@ -32,7 +32,7 @@ func (w *writeback) add(key fileKey, bytes int) {
 		w.files = map[fileKey]struct{}{}
 	}
 	w.files[key] = struct{}{}
-	w.bytes += max(bytes, unix.Getpagesize())
+	w.bytes += max(bytes, unix.Getpagesize()) // even a single byte dirties a page
 
 	if w.bytes >= writebackBytes && !w.running {
 		w.running = true
@@ -65,8 +65,8 @@ func (w *writeback) take() map[fileKey]struct{} {
 	return files
 }
 
-// startWriteback is advisory. It must not wait for the writes, because that would consume their
-// errors, which the checkpoint's fdatasync has to report.
+// startWriteback asks the kernel to start writing a file's dirty pages. It must not wait for the
+// writes, because that would consume their errors, which the checkpoint's fdatasync has to report.
 func (o *objects) startWriteback(key fileKey) {
 	f, err := o.open(key, false /* create */)
 	if err != nil || f == nil {

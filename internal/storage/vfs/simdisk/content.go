@@ -69,6 +69,7 @@ func (c *content) remember(sector int64) {
 	c.dirty[sector] = versions
 }
 
+// setSize changes the length, and remembers the old one for a crash.
 func (c *content) setSize(size int64) {
 	if size != c.size {
 		c.sizes = append(c.sizes, c.size)
@@ -87,6 +88,7 @@ func (c *content) write(disk *Disk, data []byte, off int64) int {
 			break
 		}
 
+		// Each round writes at most one sector, because a crash loses sectors independently.
 		c.remember(pos / sectorBytes)
 		room := sectorBytes - pos%sectorBytes
 		done += copy(page[pos%pageBytes:pos%pageBytes+room], data[done:])
@@ -122,7 +124,7 @@ func (c *content) reserve(disk *Disk, off, length int64) bool {
 		if !disk.allocate() {
 			return false
 		}
-		c.pages[n] = nil
+		c.pages[n] = nil // allocated, but never written
 	}
 	return true
 }
@@ -190,7 +192,8 @@ func (c *content) settleRange(off, end int64) {
 	c.sizes = c.sizes[:0]
 }
 
-// doom simulates a failed Sync by moving all dirty sectors to doomed.
+// doom simulates a failed Sync. The dirty sectors become doomed: later Syncs skip them, and a crash
+// may still restore their durable content.
 func (c *content) doom() {
 	for sector, versions := range c.dirty {
 		c.doomed[sector] = versions[0]
@@ -198,12 +201,15 @@ func (c *content) doom() {
 	c.settle()
 }
 
-// revert undoes the changes that a crash loses. keep is the probability that a change survives.
+// revert undoes the changes that a crash loses. keep is the probability that a change survives. If
+// torn is set, a sector may lose only its end.
 func (c *content) revert(disk *Disk, rnd *rand.Rand, keep float64, torn bool) {
+	// What a failed Sync has skipped can be lost like any unsynced change.
 	for sector, old := range c.doomed {
 		c.dirty[sector] = [][]byte{old}
 	}
 
+	// The sectors are sorted so that a seed always leads to the same losses.
 	for _, sector := range sortedKeys(c.dirty) {
 		if rnd.Float64() < keep {
 			continue
@@ -238,6 +244,7 @@ func (c *content) restore(disk *Disk, sector int64, old []byte, from int) {
 			return
 		}
 		if !reserved {
+			// A truncation has freed the page. It comes back even if the disk is full.
 			disk.used += pageBytes
 		}
 		c.pages[number] = new([pageBytes]byte)

@@ -14,7 +14,7 @@ func (s *Disk) Copy(seed uint64) *Disk {
 }
 
 // copyDurable recursively copies a file or directory. copies maps the nodes already copied to their
-// copies.
+// copies. The space that the new files take is added to used.
 func copyDurable(original *node, copies map[*node]*node, used *int64) *node {
 	if copied := copies[original]; copied != nil {
 		copied.links++
@@ -56,6 +56,7 @@ func (c *content) durableContent() content {
 		copied.pages[number] = &pageCopy
 	}
 
+	// The first version of a sector is the durable one. It is nil if the sector held zeros.
 	for sector, versions := range c.dirty {
 		if data := copied.sector(sector); data != nil {
 			clear(data)

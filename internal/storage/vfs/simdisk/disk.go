@@ -245,6 +245,7 @@ func (s *Disk) Rename(oldName, newName string) error {
 	}
 
 	if clean(oldName) == clean(newName) {
+		// Nothing changes, but the call can still meet a fault or a stopped disk.
 		return s.check(OpNames, "rename", oldName)
 	}
 	unlink := dirChange{dir: from, name: oldBase}
@@ -345,6 +346,7 @@ func (s *Disk) SyncDir(dir string) error {
 		return pathError("syncdir", dir, fs.ErrNotExist)
 	}
 
+	// A sync that a power failure interrupts may or may not have taken effect.
 	interrupted := s.powerFails()
 	if !interrupted || s.coinToss() {
 		s.settle(target)

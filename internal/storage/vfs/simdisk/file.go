@@ -61,6 +61,8 @@ func (f *simFile) WriteVAt(bufs [][]byte, off int64) (int64, error) {
 	defer f.sim.mu.Unlock()
 
 	f.sim.counters.Writes++
+	// An injected fault or a power failure does not end the call yet: a random part is still
+	// written.
 	err := f.begin(OpWrite, "write")
 	if err != nil && !isFault(err) {
 		return 0, err
@@ -132,11 +134,13 @@ func (f *simFile) sync(settle func()) error {
 	f.sim.counters.Syncs++
 	if err := f.begin(OpSync, "sync"); err != nil {
 		if isFault(err) {
+			// Like Linux, the disk never tries again to write the data of a failed sync.
 			f.node.doom()
 		}
 		return err
 	}
 
+	// A sync that a power failure interrupts may or may not have taken effect.
 	interrupted := f.sim.powerFails()
 	if !interrupted || f.sim.coinToss() {
 		settle()
@@ -156,6 +160,7 @@ func (f *simFile) mutate(verb string, fn func() error) error {
 		return err
 	}
 
+	// An operation that a power failure interrupts may or may not have taken effect.
 	interrupted := f.sim.powerFails()
 	if interrupted && f.sim.coinToss() {
 		return pathError(verb, f.name, ErrStopped)
@@ -215,6 +220,7 @@ func (f *simFile) Close() error {
 	}
 
 	f.closed = true
+	// A crash has already dropped the handles of earlier epochs.
 	if f.epoch == f.sim.epoch {
 		f.node.handles--
 		f.sim.release(f.node)

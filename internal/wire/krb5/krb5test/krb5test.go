@@ -34,7 +34,9 @@ type KDC struct {
 }
 
 // New returns a KDC with the first version of an AES-256 key.
-func New(t testing.TB) *KDC { return NewKey(t, Server, 1, etypeID.AES256_CTS_HMAC_SHA1_96) }
+func New(t testing.TB) *KDC {
+	return NewKey(t, Server, 1 /* version */, etypeID.AES256_CTS_HMAC_SHA1_96)
+}
 
 // NewKey returns a KDC whose key depends only on the arguments.
 func NewKey(t testing.TB, principal string, version uint8, enctype int32) *KDC {
@@ -110,8 +112,8 @@ func (k *KDC) Token(spec Request) ([]byte, *krb5.Context) {
 		spec.Edit(&plainTicket, &plainAuth)
 		req.Ticket.EncPart, err = crypto.GetEncryptedData(plainTicket, serviceKey, keyusage.KDC_REP_TICKET, k.version)
 		k.must(err)
-		req.EncryptedAuthenticator, err = crypto.GetEncryptedData(plainAuth, sessionKey, keyusage.AP_REQ_AUTHENTICATOR,
-			0)
+		req.EncryptedAuthenticator, err = crypto.GetEncryptedData(
+			plainAuth, sessionKey, keyusage.AP_REQ_AUTHENTICATOR, 0 /* kvno */)
 		k.must(err)
 	}
 	if spec.Mutual {
@@ -120,7 +122,8 @@ func (k *KDC) Token(spec Request) ([]byte, *krb5.Context) {
 
 	message, err := req.Marshal()
 	k.must(err)
-	body := append([]byte(krb5.OID+"\x01\x00"), message...)
+	const requestID = "\x01\x00" // KRB_AP_REQ (RFC 4121 section 4.1)
+	body := append([]byte(krb5.OID+requestID), message...)
 	token, err := asn1.Marshal(asn1.RawValue{Class: asn1.ClassApplication, IsCompound: true, Bytes: body})
 	k.must(err)
 
