@@ -18,6 +18,8 @@ func prepareProcess() {
 	if code, isTool := grouprunner.StandIn(os.Args); isTool {
 		os.Exit(code)
 	}
+
+	// Only the commands that run a node need the settings. The command line is not parsed yet.
 	if slices.Contains(os.Args[1:], "serve") || slices.Contains(os.Args[1:], "--serve") {
 		prepareThreads()
 	}

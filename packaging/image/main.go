@@ -107,7 +107,7 @@ func build(program, arch, version, licenses string) (v1.Image, error) {
 	image, err := mutate.ConfigFile(base, &v1.ConfigFile{
 		OS:           "linux",
 		Architecture: arch,
-		Created:      v1.Time{Time: time.Unix(0, 0).UTC()},
+		Created:      v1.Time{Time: time.Unix(0, 0).UTC()}, // fixed, so that the image is reproducible
 		RootFS:       v1.RootFS{Type: "layers"},
 		Config: v1.Config{
 			Entrypoint: []string{"/usr/bin/" + title},
@@ -126,7 +126,8 @@ func build(program, arch, version, licenses string) (v1.Image, error) {
 	return mutate.AppendLayers(image, layer)
 }
 
-// archive returns the files of an image. The public authorities are for S3, mail and webhooks.
+// archive returns the files of an image as a tar archive. They include the public certificate
+// authorities, which the program needs for S3, mail and webhooks.
 func archive(program, licenses string) ([]byte, error) {
 	code, err := os.ReadFile(program)
 	if err != nil {

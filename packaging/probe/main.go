@@ -76,6 +76,8 @@ func run(ctx context.Context) error {
 	if err := systemd.Notify(systemd.Ready, systemd.Status("holds the address")); err != nil {
 		return err
 	}
+
+	// The test creates the file "hang" to see that systemd's watchdog restarts the service.
 	systemd.Run(ctx, slog.Default(), func() error {
 		if _, err := os.Stat(filepath.Join(data, "hang")); err == nil {
 			return errors.New("told to hang")
@@ -110,6 +112,7 @@ func tryAddress(ctx context.Context, holder *address.Manager) error {
 	return address.Tickle(server, clients)
 }
 
+// tryPort listens on the port mapper's port, which is privileged.
 func tryPort() error {
 	listener, err := net.Listen("tcp", ":111")
 	if err != nil {
@@ -131,10 +134,12 @@ func tryDir(dir string) error {
 	}
 
 	fd := int(file.Fd())
-	if err := unix.Fallocate(fd, 0, 0, 1<<16); err != nil {
+	const blockBytes = 4096
+	if err := unix.Fallocate(fd, 0 /* mode */, 0 /* offset */, 16*blockBytes); err != nil {
 		return fmt.Errorf("fallocate: %w", err)
 	}
-	if err := unix.Fallocate(fd, unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, 4096, 4096); err != nil {
+	const punchHole = unix.FALLOC_FL_PUNCH_HOLE | unix.FALLOC_FL_KEEP_SIZE
+	if err := unix.Fallocate(fd, punchHole, blockBytes /* offset */, blockBytes); err != nil {
 		return fmt.Errorf("fallocate: %w", err)
 	}
 	if err := unix.Fdatasync(fd); err != nil {
@@ -153,6 +158,7 @@ func tryBacklog() error {
 	return err
 }
 
+// tryFiles checks that the unit's LimitNOFILE, which is 524288, is in effect.
 func tryFiles() error {
 	var limit unix.Rlimit
 	if err := unix.Getrlimit(unix.RLIMIT_NOFILE, &limit); err != nil {

@@ -125,6 +125,8 @@ func New(t testing.TB, options Options) *Cloud {
 	t.Cleanup(cloud.Close)
 
 	cloud.VPC = cloud.create("vpc", "vpcId", query("CreateVpc", "CidrBlock", options.Range))
+
+	// A VPC comes with its main table, so the table's ID is only looked up.
 	listTables := query("DescribeRouteTables", "Filter.1.Name", "vpc-id", "Filter.1.Value.1", cloud.VPC)
 	mainTable := cloud.create("rtb", "routeTableId", listTables)
 	cloud.tables = []*table{{id: mainTable, routes: map[string]*Instance{}}}
@@ -151,7 +153,8 @@ func (c *Cloud) Change(f func()) {
 	f()
 }
 
-// later runs f after the delay, unless the zone has failed by then.
+// later runs f after the delay, unless the zone has failed by then. zone is empty for a change that
+// depends on no zone.
 func (c *Cloud) later(zone string, f func()) {
 	time.AfterFunc(c.Delay, func() {
 		c.Change(func() {
@@ -163,6 +166,7 @@ func (c *Cloud) later(zone string, f func()) {
 	})
 }
 
+// effect reports a change to Options.Effect, if that is set.
 func (c *Cloud) effect(kind string, instance *Instance, what, detail string) {
 	if c.Effect != nil {
 		c.Effect(Effect{Kind: kind, Instance: instance, What: what, Detail: detail})
@@ -225,7 +229,7 @@ func (c *Cloud) Terminate(instance *Instance) {
 
 	instance.State = "shutting-down"
 	c.later(instance.Zone, func() {
-		c.effect("stop", instance, "", "")
+		c.effect("stop", instance, "" /* what */, "" /* detail */)
 		for _, volume := range c.volumes {
 			if volume.Holder == instance {
 				c.release(volume)
@@ -281,7 +285,7 @@ func (c *Cloud) AddSnapshot(volume *Volume, age time.Duration) string {
 		tags:   maps.Clone(volume.Tags),
 	}
 	c.snapshots = append(c.snapshots, snap)
-	c.effect("snapshot", nil, snap.id, volume.ID)
+	c.effect("snapshot", nil /* instance */, snap.id, volume.ID)
 	return snap.id
 }
 
@@ -301,7 +305,8 @@ func (c *Cloud) SetRoute(destination string, instance *Instance) {
 	}
 }
 
-// Routed reports whether a destination leads to the instance in all tables but those of gateways.
+// Routed reports whether a destination leads to the instance in all tables but those of gateways,
+// and the instance accepts routed traffic.
 func (c *Cloud) Routed(destination string, instance *Instance) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -35,7 +35,9 @@ func tagsOf(params url.Values, prefix string) map[string]string {
 }
 
 // tagAttributes returns tags under the names by which filters select them.
-func tagAttributes(tags map[string]string) map[string]string { return tagged("", "tag:", tags).keys }
+func tagAttributes(tags map[string]string) map[string]string {
+	return tagged("" /* arn */, "tag:", tags).keys
+}
 
 // describeEC2 answers the calls of EC2 that change nothing.
 func (c *Cloud) describeEC2(req *call) (string, *refusal) {
@@ -313,7 +315,8 @@ func (c *Cloud) route(table *table, destination string, instance *Instance) {
 		"NetworkInterfaceId", instance.NIC))
 	table.routes[destination] = instance
 
-	c.later("", func() {
+	c.later("" /* zone */, func() {
+		// No traffic arrives if the route has changed again, or the source/destination check is on.
 		if table.routes[destination] == instance && !instance.Filtered {
 			c.effect("route", instance, destination, table.id)
 		}
@@ -343,7 +346,7 @@ func (c *Cloud) assign(req *call, instance *Instance) *refusal {
 
 	instance.Secondary = append(instance.Secondary, ip)
 	c.mirror(req.params)
-	c.later("", func() { c.effect("assign", instance, ip, "") })
+	c.later("" /* zone */, func() { c.effect("assign", instance, ip, "" /* detail */) })
 	return nil
 }
 
@@ -376,7 +379,7 @@ func (c *Cloud) power(req *call, instance *Instance) *refusal {
 		return nil // The instances of these tests hang, and never finish a shutdown.
 	}
 	c.later(instance.Zone, func() {
-		c.effect(effect, instance, "", "")
+		c.effect(effect, instance, "" /* what */, "" /* detail */)
 		instance.State = to
 		c.mirror(req.params)
 	})
@@ -421,6 +424,8 @@ func (c *Cloud) detach(req *call, volume *Volume, instance *Instance) *refusal {
 	if volume.Holder != instance || volume.Attachment == "attaching" {
 		return refuse("IncorrectState", "Volume '%s' is not attached to '%s'.", volume.ID, instance.ID)
 	}
+
+	// AWS would allow this, but it risks the data, so it fails the test.
 	if req.params.Get("Force") == "true" && instance.State != "stopped" {
 		c.t.Errorf("%s is detached by force from %s, which is %s and may be writing; want it stopped",
 			volume.ID, instance.ID, instance.State)
@@ -477,7 +482,7 @@ func (c *Cloud) createSnapshot(req *call, volume *Volume) (string, *refusal) {
 	id := c.create("snap", "snapshotId", req.params)
 	snap := &snapshot{id: id, volume: volume.ID, state: "pending", at: time.Now(), tags: tags}
 	c.snapshots = append(c.snapshots, snap)
-	c.effect("snapshot", nil, snap.id, volume.ID)
+	c.effect("snapshot", nil /* instance */, snap.id, volume.ID)
 	if c.Moto != "" {
 		snap.state = "completed" // That is what moto says at once.
 	}
@@ -539,7 +544,7 @@ func (c *Cloud) createVolume(req *call) (string, *refusal) {
 	volume.ID = c.create("vol", "volumeId", req.params)
 	c.volumes = append(c.volumes, volume)
 	c.tokens[token] = volume
-	c.effect("restore", nil, volume.ID, volume.Snapshot)
+	c.effect("restore", nil /* instance */, volume.ID, volume.Snapshot)
 
 	outcome := "available"
 	if source := c.volume(snap.volume); source.FailCopies > 0 {

@@ -43,7 +43,7 @@ func matches(pattern, text string) bool {
 }
 
 // allows reports whether the action is allowed on all resources. An action without resources needs
-// a statement for "*".
+// a statement for "*". A nil policy allows everything.
 func (p *policy) allows(action string, needs ...resource) bool {
 	if p == nil {
 		return true

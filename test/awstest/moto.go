@@ -23,9 +23,8 @@ func (c *Cloud) toMoto(service, method, path, body string) string {
 	}
 
 	// moto selects the service by the credential's scope.
-	req.Header.Set(
-		"Authorization", "AWS4-HMAC-SHA256 Credential=test/20260101/"+Region+"/"+service+
-			"/aws4_request, SignedHeaders=host, Signature=0")
+	scope := "20260101/" + Region + "/" + service + "/aws4_request"
+	req.Header.Set("Authorization", "AWS4-HMAC-SHA256 Credential=test/"+scope+", SignedHeaders=host, Signature=0")
 	req.Header.Set("Content-Type", "application/x-www-form-urlencoded")
 	if service == "route53" {
 		req.Header.Set("Content-Type", "application/xml")
@@ -53,8 +52,8 @@ func (c *Cloud) mirror(params url.Values) string {
 	return c.toMoto("ec2", http.MethodPost, "/", params.Encode())
 }
 
-// create returns the ID for a new resource: the named element of moto's answer to params, if there
-// is a moto.
+// create returns the ID for a new resource. With moto, it makes the call in params and takes the ID
+// from the element idElement of the answer. Otherwise it makes up an ID with the prefix.
 func (c *Cloud) create(prefix, idElement string, params url.Values) string {
 	if c.Moto == "" {
 		return c.newID(prefix)

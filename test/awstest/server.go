@@ -90,6 +90,7 @@ func (c *Cloud) Handler(from *Instance) http.Handler {
 		case strings.HasPrefix(r.URL.Path, "/latest/"):
 			c.Change(func() { c.metadata(w, r, caller) })
 		case !strings.Contains(r.Header.Get("Authorization"), "Credential=ASIAROLE/"):
+			// ASIAROLE is the access key that the metadata service hands out.
 			http.Error(w, "the request is not signed with the instance's role", http.StatusUnauthorized)
 		default:
 			c.serve(w, parse(r, body), caller)
@@ -113,6 +114,8 @@ func parse(r *http.Request, body []byte) *call {
 	default:
 		req.params, _ = url.ParseQuery(string(body)) // An invalid query has no action.
 		req.action = req.params.Get("Action")
+
+		// EC2 and Auto Scaling have the same form of request, but different API versions.
 		const autoScalingVersion = "2011-01-01"
 		if req.params.Get("Version") == autoScalingVersion {
 			req.service = "autoscaling"
@@ -135,6 +138,7 @@ func (c *Cloud) fault(action string, caller *Instance) Fault {
 			continue
 		}
 
+		// A count of 0 means no limit, so a limited fault is removed at its last use.
 		if fault.Times == 1 {
 			delete(c.faults, key)
 		}
@@ -211,7 +215,6 @@ func (c *Cloud) execute(req *call) (answer string, refused *refusal) {
 // describeCached answers a query to EC2. For the length of the delay, the same query gets the same
 // answer, however stale.
 func (c *Cloud) describeCached(req *call) (string, *refusal) {
-
 	if refused := c.permit(req); refused != nil {
 		return "", refused
 	}
@@ -233,7 +236,8 @@ func (c *Cloud) describeCached(req *call) (string, *refusal) {
 	return answer, nil
 }
 
-// permit checks the policy, and ends a dry run.
+// permit returns nil if a call may be executed, and records it. It refuses what the policy does not
+// allow. Like AWS, it answers a permitted dry run with an error too.
 func (c *Cloud) permit(req *call, needs ...resource) *refusal {
 	action := req.service + ":" + req.action
 	allowed := c.policy.allows(action, needs...)
@@ -300,6 +304,7 @@ func (c *Cloud) metadata(w http.ResponseWriter, r *http.Request, instance *Insta
 
 // autoScaling executes a call of Auto Scaling, which reads or sets the health of one instance.
 func (c *Cloud) autoScaling(req *call) (string, *refusal) {
+	// Each of the two actions has its own name for the parameter.
 	instance := c.instance(req.params.Get("InstanceId") + req.params.Get("InstanceIds.member.1"))
 	member := instance != nil && instance.Group != ""
 	switch {

@@ -62,6 +62,7 @@ func (c *Cluster) MustRead(client nfsclient.Client, name string, want []byte) {
 		c.T.Fatalf("open %s: %v", name, err)
 	}
 
+	// The extra byte reveals a file that is too long.
 	got := make([]byte, len(want)+1)
 	n, _, err := file.Read(ctx, got, 0)
 	if err != nil {

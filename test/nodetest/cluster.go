@@ -126,6 +126,7 @@ func NewEmpty(t testing.TB, options Options) *Cluster {
 	c.makeDir()
 	switch {
 	case !wait.Virtual():
+		// In real time there is no simulated network, only this machine's loopback addresses.
 		c.Network = c.reserveLoopback()
 		c.Options.OneMachine = true
 	case options.Beside != nil:
@@ -142,14 +143,16 @@ func NewEmpty(t testing.TB, options Options) *Cluster {
 
 	c.Addr = c.Network + ".100:2049"
 	if c.Net != nil {
-		c.Clients = c.NewMachine(200)
+		const clientsHost = 200
+		c.Clients = c.NewMachine(clientsHost)
 		c.ctx = c.Clients.Context(c.ctx)
 	}
 	t.Cleanup(c.close)
 	return c
 }
 
-// reserveLoopback returns a loopback network that no other test uses, by naming it after a port.
+// reserveLoopback returns the first three bytes of a loopback network that no other test uses. It
+// derives them from the number of a port, which it holds until the test ends.
 func (c *Cluster) reserveLoopback() string {
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	c.Must(err)
@@ -161,6 +164,8 @@ func (c *Cluster) reserveLoopback() string {
 // close ends the nodes, and checks their logs.
 func (c *Cluster) close() {
 	defer c.checkLogs()
+
+	// No node starts again, so the crash need not preserve their files.
 	for _, member := range c.all {
 		member.discard.Store(true)
 	}
@@ -223,6 +228,7 @@ func (c *Cluster) Admit(member *Node, role cluster.Role, replaces string) {
 	via := c.runningDataNode()
 	request := api.TokenRequest{Role: string(role), Lifetime: time.Hour, Replaces: replaces, Force: true}
 
+	// The node may still be starting, or the cluster may have no leader yet.
 	var token api.TokenResult
 	var err error
 	Await(c.T, func() bool {
@@ -295,11 +301,13 @@ func (c *Cluster) MustDo(cmd cluster.Command) cluster.Result {
 // throughAPI is a workflow.Cluster that uses a node's API.
 type throughAPI struct{ *peerapi.Client }
 
+// Status implements workflow.Cluster.
 func (c throughAPI) Status(ctx context.Context, local bool) api.Status {
 	status, _ := c.Client.Status(ctx, local) // A node that is down has nothing to wait for.
 	return status
 }
 
+// Do implements workflow.Cluster.
 func (c throughAPI) Do(ctx context.Context, _ string, cmd cluster.Command) (cluster.Result, error) {
 	return c.Client.Do(ctx, cmd)
 }

@@ -24,8 +24,9 @@ const (
 	statBlockBytes = 512
 )
 
-// Disk is the space by which a node admits writes, whatever the real disk has. It fills up with
-// their files, but refuses no write; see Options.Tmpfs. It is huge until it is resized.
+// Disk simulates the size of a node's disk, by which the node decides whether to admit writes. It
+// fills up with the volumes' files, but refuses no write itself; for that, see Options.Tmpfs. It is
+// huge until it is resized.
 type Disk struct {
 	mu   sync.Mutex
 	size uint64
@@ -55,7 +56,7 @@ func (d *Disk) Space(data string) (free, total uint64, err error) {
 	defer d.mu.Unlock()
 
 	if d.size == 0 {
-		return hugeBytes, hugeBytes, nil
+		return hugeBytes, hugeBytes, nil // It has not been resized.
 	}
 
 	used := Usage(filepath.Join(data, datadir.Volumes)) + Usage(filepath.Join(data, datadir.Trash))
@@ -84,7 +85,7 @@ func Usage(dir string) (total uint64) {
 // and reserving them is a quarter of a test's work.
 type lightBallast struct{ vfs.FS }
 
-// Create makes all the files of a directory in the ballast one file, which reserves no space.
+// Create maps all names in a subdirectory of the ballast to one file, which reserves no space.
 func (b lightBallast) Create(name string) (vfs.File, error) {
 	if dir := filepath.Dir(name); filepath.Base(filepath.Dir(dir)) == "ballast" {
 		name = filepath.Join(dir, "all")
@@ -93,8 +94,10 @@ func (b lightBallast) Create(name string) (vfs.File, error) {
 	return unreserved{file}, err
 }
 
+// unreserved is a file that ignores requests to reserve space.
 type unreserved struct{ vfs.File }
 
+// Preallocate does nothing.
 func (unreserved) Preallocate(_, _ int64) error { return nil }
 
 // makeDir creates the cluster's directory. In virtual time, each sync stops the whole cluster and
@@ -135,7 +138,9 @@ func memoryHasRoom() bool {
 // crashedSuffix names the copy of a directory as it was at a crash.
 const crashedSuffix = ".crashed"
 
-// save copies directories while all other goroutines are waiting.
+// save copies directories as a crash would leave them. It first lets all other goroutines block, so
+// that no file changes meanwhile.
+// The lock is needed because synctest.Wait allows only one caller at a time.
 func (c *Cluster) save(dirs []string) {
 	c.exiting.Lock()
 	defer c.exiting.Unlock()
@@ -210,6 +215,8 @@ func copyFile(from, to string, stat *syscall.Stat_t) error {
 	if err := dst.Truncate(stat.Size); err != nil {
 		return err
 	}
+
+	// SEEK_DATA may skip space that is reserved but unwritten, so that is reserved separately.
 	fullyAllocated := stat.Size > 0 && stat.Blocks*statBlockBytes >= stat.Size
 	if fullyAllocated {
 		if err := dst.Preallocate(0, stat.Size); err != nil {

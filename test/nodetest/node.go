@@ -132,6 +132,7 @@ func (c *Cluster) Start(nodes ...*Node) {
 			defer close(current.done)
 			defer cancel()
 			current.err = member.serve(ctx, current)
+			// As in a real process, the sockets do not outlive the program.
 			if current.process != nil {
 				current.process.Kill()
 			}
@@ -160,6 +161,7 @@ func (n *Node) serve(ctx context.Context, current *run) error {
 	tuning.Sys = n.Dir + "-sys" // The disks of the machine that runs the test must not matter.
 	if options.Tmpfs == "" {
 		tuning.Ballast = lightBallast{vfs.OS()}
+		// A total of 0 inodes stands for a file system without a limit.
 		tuning.Files = func(string) (free, total uint64) { return 0, 0 }
 		if tuning.Space == nil {
 			tuning.Space = n.Disk.Space
@@ -173,7 +175,7 @@ func (n *Node) serve(ctx context.Context, current *run) error {
 	tuning.Exit = func() {
 		log.Close()
 		if current.process == nil {
-			return
+			return // In real time, there is no moment at which the files could be saved.
 		}
 		current.process.Kill()
 		if !n.discard.Load() {

@@ -34,6 +34,8 @@ func Run(t *testing.T, test func(t *testing.T)) {
 
 	// Without GOGC, a witness would tune the garbage collector of the whole process.
 	t.Setenv("GOGC", cmp.Or(os.Getenv("GOGC"), "100"))
+
+	// Collecting garbage less often trades memory for speed.
 	previousPercent := debug.SetGCPercent(400)
 	defer debug.SetGCPercent(previousPercent)
 
@@ -53,7 +55,8 @@ func Subtest(t *testing.T, name string, test func(t *testing.T)) {
 	t.Run(name, func(t *testing.T) { Run(t, test) })
 }
 
-// emptyPools empties every sync.Pool. Pebble pools channels, which must not leave their bubble.
+// emptyPools empties every sync.Pool. Pebble pools channels, and a channel that was made within
+// synctest.Test must not be used outside it.
 func emptyPools() {
 	// A pool's contents survive one collection.
 	runtime.GC()

@@ -82,6 +82,7 @@ func (n *node) tunnel(ctx context.Context, volume string) (*api.Tunnel, error) {
 
 	tunnel, err := nodeAPI.Tunnel(ctx, volume)
 	if err == nil {
+		// An open tunnel gets a longer timeout, because the leader may be throttling writes.
 		setUserTimeout(tunnel.Conn.(abruptConn).NetConn(), stalledAfter)
 	}
 	return tunnel, err
@@ -104,6 +105,7 @@ const (
 // Do runs an idempotent operation, on one node after another until one can serve it. It returns a
 // gRPC status. The operation's own refusals must be gRPC statuses too.
 func (c *Cluster) Do(ctx context.Context, op func(context.Context, *client.Client) error) error {
+	// The operation ends a little early, so that the caller still receives the cause of a timeout.
 	if deadline, ok := ctx.Deadline(); ok {
 		margin := min(replyMargin, time.Until(deadline)/10)
 		var cancel context.CancelFunc
@@ -123,8 +125,11 @@ func (c *Cluster) Do(ctx context.Context, op func(context.Context, *client.Clien
 			return final
 		}
 
+		// Later calls start at the next node, unless a concurrent call has moved on already.
 		next := (index + 1) % len(c.nodes)
 		c.preferred.CompareAndSwap(int32(index), int32(next))
+
+		// repeat returns ErrAgain only when the time is up. Aborted tells the caller to call again.
 		if errors.Is(err, ErrAgain) {
 			return status.Error(codes.Aborted, err.Error())
 		}
@@ -174,9 +179,11 @@ func (n *node) repeat(ctx context.Context, op func(context.Context, *client.Clie
 		timedOut := errors.Is(err, context.DeadlineExceeded) && ctx.Err() != nil
 		switch {
 		case api.HTTPStatus(err) == http.StatusConflict && conflicts < maxConflicts:
+			// The conflict may be with an abandoned attempt that a node is still executing.
 			conflicts++
 			err = fmt.Errorf("%w: %v", ErrAgain, err)
 		case api.HTTPStatus(err) == http.StatusPreconditionFailed:
+			// The configuration has changed since the operation read it.
 			err = fmt.Errorf("%w: %v", ErrAgain, err)
 		case timedOut && progress.Load() != nil:
 			// The node was at work, so the caller learns how far it has come.

@@ -46,6 +46,7 @@ type node struct {
 func newNode(cfg *Config, address string) (*node, error) {
 	host, port, err := net.SplitHostPort(address)
 	if err != nil {
+		// The address has no port. An IPv6 address may still be in brackets.
 		host = strings.Trim(address, "[]")
 		port = defaultPort
 	}
@@ -182,4 +183,5 @@ func setUserTimeout(conn net.Conn, timeout time.Duration) {
 // abruptConn closes without TLS's notification, which can block for seconds if the node is dead.
 type abruptConn struct{ *tls.Conn }
 
+// Close closes the TCP connection directly.
 func (c abruptConn) Close() error { return c.NetConn().Close() }

@@ -89,7 +89,7 @@ func newNode(opts *options) *cobra.Command {
 		Example: "  holdfast-csi node --node-id worker1",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			opts.valid = true
+			opts.valid = true // Later errors are failures, not mistakes in the command line.
 			opts.server.Node = driver.NewNode(id, opts.relay(), driver.Kernel{})
 			return opts.server.Serve(cmd.Context())
 		},
@@ -130,7 +130,7 @@ func (o *options) withCluster(run func(context.Context, *backend.Cluster) error)
 		}
 		defer cluster.Close()
 
-		o.valid = true
+		o.valid = true // Later errors are failures, not mistakes in the command line.
 		return run(cmd.Context(), cluster)
 	}
 }

@@ -26,8 +26,8 @@ type volume struct {
 	name string
 }
 
-// claim is what exists at a path. An operation that was interrupted leaves one part without the
-// other.
+// claim is what exists at a path: the export in the configuration, and the dataset that holds its
+// files. An operation that was interrupted leaves one part without the other.
 type claim struct {
 	config  *api.ExportRequest
 	dataset *api.Dataset
@@ -71,6 +71,7 @@ func (v volume) lookup(ctx context.Context, id string) (found claim, err error) 
 	case api.HTTPStatus(err) != http.StatusNotFound:
 		return found, err
 	case found.dataset != nil && found.dataset.Exported:
+		// The leader exports the dataset, but this node's configuration has no such export.
 		return found, again("the export %s is being added or removed", id)
 	}
 	return found, nil
@@ -99,6 +100,7 @@ func (v volume) create(ctx context.Context, want client.Export, sizes *csi.Capac
 		if err := v.add(ctx, want, found.dataset); err != nil {
 			return want, err
 		}
+		// The next round finds the export, and waits until it can be used.
 		return want, again("%s is being exported", want.Path)
 	}
 
@@ -119,7 +121,9 @@ func (v volume) create(ctx context.Context, want client.Export, sizes *csi.Capac
 	return have, err
 }
 
-// abandon cleans up after create has been refused, because no deletion will follow.
+// abandon deletes the temporary snapshot of a clone that create has refused, because Kubernetes
+// does not delete a claim that was never created. If the claim's dataset exists, the snapshot
+// stays.
 func (v volume) abandon(ctx context.Context, export client.Export) error {
 	if found, err := v.lookup(ctx, export.Path); err != nil || found.dataset != nil {
 		return err
@@ -127,7 +131,7 @@ func (v volume) abandon(ctx context.Context, export client.Export) error {
 	return v.dropCloneSnapshot(ctx, export)
 }
 
-// add exports a new claim. left is the dataset at its path, if any.
+// add exports a new claim. leftover is the dataset that is at its path already, if any.
 func (v volume) add(ctx context.Context, export client.Export, leftover *api.Dataset) error {
 	switch {
 	case leftover != nil:
@@ -157,7 +161,8 @@ func (v volume) add(ctx context.Context, export client.Export, leftover *api.Dat
 	return err
 }
 
-// checkRoom refuses to promise more bytes than the volume has available. It reserves nothing.
+// checkRoom refuses to promise more bytes than the volume has available, and refuses a volume whose
+// claims could not be mounted. It reserves nothing.
 func (v volume) checkRoom(ctx context.Context, more client.Size) error {
 	health, err := v.api.Health(ctx, v.name)
 	switch {
@@ -226,6 +231,7 @@ func (v volume) clone(ctx context.Context, export client.Export) error {
 
 // dropCloneSnapshot deletes the temporary snapshot from which a claim was cloned, if there is one.
 func (v volume) dropCloneSnapshot(ctx context.Context, export client.Export) error {
+	// For a claim without a source, the path is empty.
 	if id, temporary := cloneSnapshot(export); temporary && isPath(id.path) {
 		return v.dropSnapshot(ctx, id)
 	}
@@ -271,6 +277,7 @@ func (v volume) delete(ctx context.Context, id string) error {
 				"or set the reclaim policy to Retain", id, v.name)
 	}
 	if found.dataset == nil {
+		// There are no files, so only the export is left to remove.
 		_, err := v.api.DeleteExport(ctx, v.name, id)
 		return ignoreStatus(http.StatusNotFound, err)
 	}
@@ -287,9 +294,12 @@ func (v volume) delete(ctx context.Context, id string) error {
 
 	switch {
 	case !slices.ContainsFunc(held, isOwn):
+		// Kubernetes has no snapshot of the claim, so the files go too.
 		_, err := v.api.DestroyExport(ctx, v.name, id)
 		return ignoreStatus(http.StatusNotFound, err)
 	case !slices.ContainsFunc(held, isTombstone):
+		// The files must stay. The tombstone tells deleteSnapshot to delete them with the last
+		// snapshot.
 		if _, err := v.api.CreateSnapshot(ctx, v.name, api.SnapshotRequest{Path: id, Name: tombstone}); err != nil {
 			return ignoreStatus(http.StatusNotFound, err)
 		}
@@ -302,6 +312,8 @@ func (v volume) delete(ctx context.Context, id string) error {
 		// Look again, because the last snapshot may go while the export still exists.
 		return again("%s is being deleted", id)
 	}
+
+	// Only the files remain, until their last snapshot is deleted.
 	return nil
 }
 

@@ -172,6 +172,7 @@ func (c *Controller) ValidateVolumeCapabilities(
 		return nil, err
 	}
 
+	// In CSI, an unsupported capability is not an error, but a response without a confirmation.
 	if err := checkCapabilities(req.GetVolumeCapabilities()...); err != nil {
 		return &csi.ValidateVolumeCapabilitiesResponse{Message: status.Convert(err).Message()}, nil
 	}

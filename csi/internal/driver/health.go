@@ -12,7 +12,8 @@ import (
 	"holdfast/client/api"
 )
 
-// health returns a function that assesses the claim with an ID.
+// health queries the volume once, and returns a function that gives the health of any claim in it.
+// That the volume is not served is a finding about each claim, not an error.
 func (v volume) health(ctx context.Context) (func(id string) *csi.VolumeHealth, error) {
 	health, err := v.api.Health(ctx, v.name)
 	if api.HTTPStatus(err) == http.StatusServiceUnavailable {

@@ -62,10 +62,12 @@ func (n *Node) NodeGetCapabilities(
 	return resp, nil
 }
 
+// source returns a claim's name in the mount table, such as 127.0.0.1:/claims/NAME.
 func (n *Node) source(id string) string { return n.relay.Addr().String() + ":" + id }
 
 // ping calls relay.Ping, once for all the pods that start together.
 func (n *Node) ping(ctx context.Context) error {
+	// All callers share one key and one result, so the first one must not cancel the call.
 	_, err, _ := n.pings.Do("", func() (any, error) { return nil, relay.Ping(context.WithoutCancel(ctx), n.relay) })
 	return err
 }
@@ -83,6 +85,8 @@ func (n *Node) NodePublishVolume(
 	if err := checkCapabilities(capability); err != nil {
 		return nil, err
 	}
+
+	// Mounting a directory above the claims would expose all of them to the pod.
 	holdsClaims := id == "/" || id+"/" == claimsDir
 	if !isPath(id) || holdsClaims {
 		return nil, status.Errorf(codes.NotFound,
@@ -97,6 +101,7 @@ func (n *Node) NodePublishVolume(
 		options.flags |= unix.MS_RDONLY
 	}
 
+	// The group is the pod's fsGroup. It is empty if the pod has none.
 	group := capability.GetMount().GetVolumeMountGroup()
 	gid, err := strconv.ParseUint(group, 10, 31)
 	if group != "" && err != nil {
@@ -188,7 +193,8 @@ func giveToGroup(dir string, gid uint32) error {
 		return nil
 	}
 
-	if err := unix.Chown(dir, -1, int(gid)); err != nil {
+	const keepOwner = -1
+	if err := unix.Chown(dir, keepOwner, int(gid)); err != nil {
 		return err
 	}
 	permissions := stat.Mode &^ unix.S_IFMT
@@ -290,6 +296,7 @@ func (n *Node) NodeGetVolumeHealth(
 	if err := n.ping(ctx); err != nil {
 		health = inaccessible(id, "Unreachable", err)
 	} else if _, err := n.statfs(id, req.GetVolumePublishPath()); status.Code(err) == codes.Internal {
+		// The other codes only mean that nothing is mounted there, or that a query is in progress.
 		health = inaccessible(id, "BrokenMount", errors.New(status.Convert(err).Message()))
 	}
 	return &csi.NodeGetVolumeHealthResponse{VolumeHealth: health}, nil

@@ -35,7 +35,8 @@ var exportOptions = []string{"rw", "no_root_squash", "insecure", "no_manage_gids
 // plainName matches the names that fit into paths, and two at a time into an ID of 128 bytes.
 var plainName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._-]{0,55}$`)
 
-// safeName returns name if it is plain, and otherwise a digest that is no plain name.
+// safeName returns name if it matches plainName, and otherwise a digest of it. The digest starts
+// with an underscore, so it cannot collide with a plain name.
 func safeName(name string) string {
 	if plainName.MatchString(name) {
 		return name
@@ -53,6 +54,8 @@ func exportFor(req *csi.CreateVolumeRequest) (client.Export, error) {
 
 	export.Claim.Name = name
 	export.Clients = []client.ExportClient{{Match: "*", Options: exportOptions}}
+
+	// If the sidecar passes the name of the PersistentVolumeClaim, that one is recorded instead.
 	params := req.GetParameters()
 	if claim := params[sidecarPrefix+"pvc/name"]; claim != "" {
 		export.Claim.Name = params[sidecarPrefix+"pvc/namespace"] + "/" + claim
@@ -114,7 +117,7 @@ func setParameter(export *client.Export, key, value string) (remedy string) {
 			return `write an octal mode, such as "0770"`
 		}
 	case "clients":
-		export.Clients = nil
+		export.Clients = nil // The networks replace the default, which matches every address.
 		for text := range strings.SplitSeq(value, ",") {
 			network, err := netip.ParsePrefix(strings.TrimSpace(text))
 			if err != nil {
@@ -133,7 +136,7 @@ func setParameter(export *client.Export, key, value string) (remedy string) {
 	return remedy
 }
 
-// sizeFor returns the quota for a range.
+// sizeFor returns the quota for a range of sizes, in which 0 means that a bound is not specified.
 func sizeFor(sizes *csi.CapacityRange) (client.Size, error) {
 	required := sizes.GetRequiredBytes()
 	limit := sizes.GetLimitBytes()
@@ -192,6 +195,7 @@ func page[T any](req pageRequest, all []T, id func(T) string) (part []T, next st
 	case limit < 0:
 		return nil, "", invalid("max_entries must not be negative")
 	case token != "" && !strings.HasPrefix(token, "/"):
+		// Every ID starts with a path. CSI prescribes the code Aborted for a bad token.
 		return nil, "", status.Errorf(codes.Aborted, "invalid starting token %q", token)
 	}
 

@@ -38,6 +38,7 @@ func idOf(snapshot api.Snapshot) string {
 	return snapshotID{path: snapshot.Path, name: snapshot.Name}.String()
 }
 
+// isOwn reports whether the driver has taken a snapshot for a VolumeSnapshot of Kubernetes.
 func isOwn(snapshot api.Snapshot) bool { return strings.HasPrefix(snapshot.Name, snapshotPrefix) }
 
 func isTombstone(snapshot api.Snapshot) bool { return snapshot.Name == tombstone }
@@ -84,6 +85,7 @@ func (v volume) takeSnapshot(ctx context.Context, id snapshotID) (api.Snapshot, 
 		return found[0], nil
 	}
 
+	// The source must be a claim that still exists.
 	if _, err := v.get(ctx, id.path); err != nil {
 		return api.Snapshot{}, err
 	}
@@ -105,6 +107,7 @@ func (v volume) deleteSnapshot(ctx context.Context, id snapshotID) error {
 		return err
 	}
 
+	// A tombstone marks a deleted claim whose files were kept only for its snapshots.
 	tombstones, err := v.snapshots(ctx, snapshotID{path: id.path, name: tombstone})
 	if err != nil || len(tombstones) == 0 {
 		return err
@@ -132,6 +135,7 @@ func (c *Controller) CreateSnapshot(
 	}
 
 	id := snapshotID{path: req.GetSourceVolumeId(), name: snapshotPrefix + safeName(req.GetName())}
+	// The key is the name alone, because it must be unique among the snapshots of all claims.
 	return change(ctx, c, id.name, func(ctx context.Context, v volume) (*csi.CreateSnapshotResponse, error) {
 		snapshot, err := v.takeSnapshot(ctx, id)
 		return &csi.CreateSnapshotResponse{Snapshot: describeSnapshot(snapshot)}, err
@@ -186,6 +190,7 @@ func (c *Controller) ListSnapshots(
 	}
 	otherSource := source != "" && source != filter.path
 	if !valid || otherSource {
+		// No snapshot can match, and CSI asks for an empty list then, not an error.
 		return &csi.ListSnapshotsResponse{}, nil
 	}
 

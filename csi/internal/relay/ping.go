@@ -51,7 +51,7 @@ func Ping(ctx context.Context, address netip.AddrPort) error {
 		"and the log of this node's relay pod")
 }
 
-// answers makes one call, and closes the connection.
+// answers reports whether a NULL call gets any reply. It closes the connection.
 func answers(ctx context.Context, conn *net.TCPConn) bool {
 	_ = conn.SetLinger(0) // Reserved ports are too few to leave in TIME-WAIT.
 	defer conn.Close()
@@ -66,7 +66,8 @@ func answers(ctx context.Context, conn *net.TCPConn) bool {
 	return err == nil
 }
 
-// dialReserved connects from a privileged port, if the process may use one.
+// dialReserved connects from the first free privileged port, as the relay demands. If the process
+// may not use one, the kernel chooses the port.
 func dialReserved(ctx context.Context, address netip.AddrPort) (conn *net.TCPConn, err error) {
 	var dialer net.Dialer
 	for port := uint16(firstReserved); port < firstUnprivileged; port++ {

@@ -129,6 +129,7 @@ func (r *Relay) relay(ctx context.Context, local net.Conn) {
 		return
 	}
 
+	// The end of either direction ends the connection.
 	work.Go(func() {
 		pump(leader, local)
 		cancel()
@@ -145,6 +146,7 @@ func (r *Relay) awaitNewLeader(ctx context.Context, leader *api.Tunnel, opened <
 	for {
 		select {
 		case next := <-opened:
+			// This tunnel is only a signal. The kernel's next connection gets one of its own.
 			next.Close()
 			// The leader itself may be listed under two names.
 			if next.Node != leader.Node {
@@ -166,7 +168,7 @@ func (r *Relay) request(ctx context.Context, work *sync.WaitGroup) <-chan *api.T
 	return opened
 }
 
-// await sends a tunnel to a node on opened when that node serves the volume.
+// await asks a node for a tunnel until the node opens one, and then sends that on opened.
 func (r *Relay) await(ctx context.Context, node *node, opened chan<- *api.Tunnel) {
 	for ctx.Err() == nil {
 		tunnel, err := node.open(ctx)

@@ -29,6 +29,8 @@ const (
 // signals all its processes at once, and could not write back its cache without the relay.
 func (r *Relay) Run(ctx context.Context, address netip.AddrPort) error {
 	procNet := os.DirFS("/proc/self/net")
+
+	// A relay with wrong settings must not take the place of one that works.
 	replacing := listeners(procNet, address) > 0
 	if replacing && !r.reachesLeader(ctx) {
 		return errors.New("not replacing the running relay, because no node has opened a tunnel: " +
@@ -88,9 +90,11 @@ func (r *Relay) reachesLeader(ctx context.Context) bool {
 	}
 }
 
-// needed reports whether the kernel has a client for an address at which only one socket listens.
+// needed reports whether this relay must keep running: the kernel has mounted its address, and no
+// second relay listens there.
 func needed(procNet fs.FS, address netip.AddrPort) bool {
 	servers, _ := fs.ReadFile(procNet, "nfsfs/servers") // It exists once the NFS client is loaded.
+	// The file lists each server's address and port in hexadecimal.
 	entry := fmt.Sprintf(" %x %4x ", address.Addr().AsSlice(), address.Port())
 	mounted := strings.Contains(string(servers), entry)
 	return mounted && listeners(procNet, address) < 2

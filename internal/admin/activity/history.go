@@ -22,6 +22,7 @@ const (
 type Step struct {
 	// End is when the step ended, relative to the start of the Service or, in a reply, to now.
 	End time.Duration `json:"end"`
+	// Led is how long the node led the volume during the step.
 	Led time.Duration `json:"led"`
 	Counts
 }
@@ -75,6 +76,7 @@ func points(steps []Step, now time.Time) []api.HistoryPoint {
 
 	points := []api.HistoryPoint{}
 	for _, end := range slices.Sorted(maps.Keys(sums)) {
+		// Rates are per time with a known leader, because the load of the rest is unknown.
 		if sum := sums[end]; sum.Led >= minKnown {
 			points = append(points, api.HistoryPoint{Time: time.Unix(end, 0).UTC(), Load: sum.load(sum.Led)})
 		}

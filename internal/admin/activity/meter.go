@@ -191,9 +191,11 @@ func (k key) addr() netip.Addr {
 	return netip.AddrFrom16(octets).Unmap()
 }
 
-// rotate begins a new period.
+// rotate begins a new period. The current period becomes the previous one, and its totals become
+// part of the step.
 func (r *Recorder) rotate() {
-	r.sample.Store(nil) // frees its memory
+	// A stale sample would otherwise keep its memory until the next query.
+	r.sample.Store(nil)
 
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -243,6 +245,7 @@ func (r *Recorder) endStep() map[uint32]Step {
 		return meter.closed
 	})
 
+	// MayLogSlow has counted all slow requests, but admitted only the first slowLines.
 	omitted := r.slow - slowLines
 	r.slow = 0
 	r.mu.Unlock()

@@ -36,7 +36,8 @@ type volumeSample struct {
 	paths  map[uint64]string
 }
 
-// snapshot returns a copy of both periods, so that requests need not wait while they are read.
+// snapshot returns copies of the previous and the current period, in that order, so that requests
+// need not wait while they are read.
 func (m *Meter) snapshot() (both [2]period, open bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -52,7 +53,9 @@ func (m *Meter) snapshot() (both [2]period, open bool) {
 // takeSample returns the load of each open volume that had requests in the last two periods.
 func (r *Recorder) takeSample() *sample {
 	var periods [][2]period // in the order of result.volumes
+
 	r.mu.Lock()
+	// Counts are divided by the window, so it must not be close to zero just after the start.
 	result := &sample{window: max(time.Since(r.previous), time.Second)}
 	for _, meter := range r.meters {
 		both, open := meter.snapshot()

@@ -168,6 +168,7 @@ func (s *Service) volume(name string) (uint32, error) {
 		return 0, api.Errorf(http.StatusServiceUnavailable,
 			"this node has not joined the cluster yet, or was removed: ask another data node")
 	case self.Role != cluster.RoleData:
+		// This node is a witness. May returns the usual refusal, which refers to a data node.
 		return 0, cluster.PartyWitness.May(right.Read)
 	case name == "":
 		return 0, nil

@@ -45,8 +45,8 @@ func (c *Counts) load(period time.Duration) api.Load {
 	}
 }
 
-// weight is the claim of requests to a place in a table. A request, 4 KiB and a millisecond count
-// the same, so that one table can be sorted by any of them.
+// weight ranks the keys of a full table, which drops the lightest. A request, 4 KiB and a
+// millisecond count the same, so that one table can be sorted by any of them.
 func (c *Counts) weight() uint64 {
 	return c.Ops + (c.Read+c.Written)/4096 + uint64(c.Took/time.Millisecond)
 }
@@ -118,6 +118,7 @@ func (t *table) add(key key, counts *Counts, weight uint64, budget *budget) {
 
 		grown := t.grow(budget)
 		if !grown {
+			// The new key inherits the old one's weight, but not its counts; see table.
 			lightest := bucket.lightest()
 			bucket.keys[lightest] = key
 			bucket.counts[lightest] = *counts
@@ -177,8 +178,8 @@ type budget struct{ used atomic.Int64 }
 // charge returns the part of the budget that a table of the given size uses.
 func charge(buckets int) int64 { return int64(max(buckets-freeBuckets, 0)) }
 
-// take grants a request only if it is a small part of what is left. The largest tables thus stop
-// growing first, and a few busy volumes cannot exhaust the budget.
+// take reserves buckets and reports whether it could. It grants only a small part of what is left,
+// so the largest tables stop growing first, and a few busy volumes cannot exhaust the budget.
 func (b *budget) take(buckets int64) bool {
 	const leftPerTaken = 32
 

@@ -44,7 +44,7 @@ func (q query) compare(a, b *api.Load) int {
 	return cmp.Or(cmp.Compare(q.measure(b), q.measure(a)), cmp.Compare(b.Ops, a.Ops))
 }
 
-// entry is a row without a name.
+// entry is the load of one client, user, export or file, whose name has not been looked up yet.
 type entry struct {
 	volume *volumeSample
 	key    key
@@ -110,6 +110,7 @@ func (r *Recorder) top(ctx context.Context, query query) (api.Top, error) {
 		top.Users = append(top.Users, user.row(name))
 	}
 	for _, export := range busiest[exports] {
+		// An export that has been removed in the meantime has no path.
 		if path := export.volume.names.ExportPath(uint32(export.key.number())); path != "" {
 			top.Exports = append(top.Exports, export.row(path))
 		}
@@ -169,10 +170,11 @@ func (q query) merge(rows []api.TopRow) []api.TopRow {
 		}
 
 		sum := &merged[i]
-		lacksPath := row.Inode != 0 && sum.Name == FileName(row.Inode, nil)
+		lacksPath := row.Inode != 0 && sum.Name == FileName(row.Inode, nil /* paths */)
 		if lacksPath {
 			sum.Name = row.Name
 		}
+
 		weightedLatency := float64(sum.Latency)*sum.Ops + float64(row.Latency)*row.Ops
 		sum.Latency = time.Duration(weightedLatency / (sum.Ops + row.Ops))
 		sum.MaxLatency = max(sum.MaxLatency, row.MaxLatency)

@@ -18,7 +18,9 @@ const (
 func paced[In, Out any](
 	handle func(context.Context, string, In) (Out, error),
 ) func(context.Context, string, In) (Out, error) {
-	turn := make(chan time.Time, 1) // holds the time of the next turn
+	// Only the request that has taken the channel's one value may run. The value is the earliest
+	// time at which it may start.
+	turn := make(chan time.Time, 1)
 	turn <- time.Time{}
 
 	return func(ctx context.Context, name string, options In) (result Out, err error) {

@@ -21,7 +21,9 @@ type Route struct {
 	Serve http.HandlerFunc
 }
 
-// admit returns an error if the caller may not make the request.
+// admit returns an error if the caller may not make the request. A provisioner, such as the CSI
+// driver, is limited to certain operations on one volume. For all others, the route's right
+// decides.
 func (rt Route) admit(caller Caller, r *http.Request) error {
 	switch {
 	case caller.Party != cluster.PartyProvisioner:
@@ -54,7 +56,8 @@ func HandleNamed[In, Out any](
 		})
 
 		if party := CallerOf(r.Context()).Party; party == cluster.PartyReader || party == cluster.PartyViewer {
-			// The password of a fencing device is worth more than an administrator's.
+			// Read-only callers see no secrets. The password of a fencing device, for example,
+			// would let them turn nodes off.
 			result = secret.Redact(result)
 		}
 		Answer(w, result, err)
@@ -150,7 +153,7 @@ func Progress(ctx context.Context, text string) {
 	if reports, ok := ctx.Value(progressKey{}).(chan string); ok && text != "" {
 		select {
 		case reports <- text:
-		default:
+		default: // The caller is not keeping up, so the report is dropped.
 		}
 	}
 }
@@ -164,7 +167,8 @@ func Handler(routes []Route) http.Handler {
 
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if refuse, pattern := mux.Handler(r); pattern == "" {
-			// The mux tells 404 from 405, but answers in plain text.
+			// No route matches. The mux tells 404 from 405, but answers in plain text, so only its
+			// status is used.
 			status := statusOnly{ResponseWriter: w}
 			refuse.ServeHTTP(&status, r)
 			operation := r.Method + " " + r.URL.Path

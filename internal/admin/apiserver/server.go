@@ -67,7 +67,8 @@ type Caller struct {
 	Mirror string
 }
 
-// ReadOnly reports whether the caller can change nothing.
+// ReadOnly reports whether the caller can change nothing. A provisioner can change the exports and
+// snapshots of its volume without right.Change.
 func (c Caller) ReadOnly() bool {
 	return c.Party != cluster.PartyProvisioner && c.Party.May(right.Change) != nil
 }

@@ -66,7 +66,8 @@ func (s *Source) files(ctx context.Context, profileTime time.Duration) map[strin
 		"log.txt":        func() (any, error) { return text(s.Log.Bytes()), nil },
 		"machine.txt":    func() (any, error) { return text(Machine(s.Release)), nil },
 		"metrics.txt":    func() (any, error) { return capture[text](s.Metrics) },
-		// Level 2 would stop the process for long enough to cause a failover, and print arguments.
+		// The debug level is 1, because level 2 would stop the process for long enough to cause a
+		// failover, and print arguments.
 		"goroutines.txt": func() (any, error) {
 			return capture[profile](func(w io.Writer) error { return pprof.Lookup("goroutine").WriteTo(w, 1) })
 		},
@@ -80,7 +81,7 @@ func (s *Source) files(ctx context.Context, profileTime time.Duration) map[strin
 // Files lists the files that each node provides.
 func Files() []string {
 	// The collectors are not called, so an empty Source suffices.
-	collectors := new(Source).files(context.Background(), 0)
+	collectors := new(Source).files(context.Background(), 0 /* profileTime */)
 	return slices.Sorted(maps.Keys(collectors))
 }
 
@@ -128,6 +129,7 @@ func profileCPU(ctx context.Context, w io.Writer, duration time.Duration) error 
 		return api.Errorf(http.StatusBadRequest, "a CPU profile needs a duration of at most %v", MaxProfile)
 	}
 
+	// The runtime refuses this while another profile is being taken.
 	if err := pprof.StartCPUProfile(w); err != nil {
 		return api.Errorf(http.StatusConflict, "%v", err)
 	}

@@ -19,7 +19,9 @@ var (
 	// private keys.
 	selfEvident = regexp.MustCompile(
 		`hf1-\w+|holdfast_\S+_[A-Z2-7]{26}|\$argon2\S+|-----BEGIN [A-Z ]*PRIVATE KEY-----[^-]*`)
-	userInfo   = regexp.MustCompile(`://[^/\s]+@`)
+	// userInfo matches the user and the password in a URL.
+	userInfo = regexp.MustCompile(`://[^/\s]+@`)
+	// jsonString matches a string in JSON, with the colon that follows it if it is a key.
 	jsonString = regexp.MustCompile(`"(?:[^"\\]|\\.)*":?`)
 )
 
@@ -65,6 +67,8 @@ func NewRedactor(state *cluster.State, secrets ...string) *Redactor {
 func (r *Redactor) Text(text string) string {
 	text = r.known.Replace(text)
 	text = selfEvident.ReplaceAllLiteralString(text, hidden)
+
+	// The first group of these two patterns is the name of a parameter or a command, which stays.
 	if strings.Contains(text, "=") {
 		text = secret.Assignment.ReplaceAllString(text, "${1}"+hidden)
 	}

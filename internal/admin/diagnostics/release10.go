@@ -30,6 +30,8 @@ func Release10Redactor(state *cluster.State) *Redactor {
 
 // addRelease10 adds the secrets that stored messages quote, which may no longer be configured.
 func addRelease10(known secret.Known, state *cluster.State) {
+	// If a message quotes a command, the whole message counts as a secret. Its replacement is the
+	// same message without the command's arguments.
 	addFailure := func(text string) {
 		if cut := arguments.ReplaceAllString(text, "${1} "+hidden); cut != text {
 			known[text] = cut

@@ -22,7 +22,8 @@ func (t *Tail) Attach(log *slog.Logger) *slog.Logger {
 	return slog.New(slog.NewMultiHandler(slog.NewTextHandler(t, nil), log.Handler()))
 }
 
-// Write appends one line. Lines are never cut, because half of a secret would not be recognized.
+// Write appends one line. A line that is too long is dropped rather than cut, because half of a
+// secret would not be recognized.
 func (t *Tail) Write(line []byte) (int, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -27,6 +27,7 @@ type clockState struct {
 }
 
 func checkClock(_ context.Context, machine *host, _ *Config) []finding {
+	// With no mode set, adjtimex(2) only reads the state.
 	var timex unix.Timex
 	state, err := unix.Adjtimex(&timex)
 	if err != nil {
@@ -88,7 +89,7 @@ func (h *host) processes() []process {
 	for _, entry := range entries {
 		pid, err := strconv.Atoi(entry.Name())
 		if err != nil {
-			continue
+			continue // not a process
 		}
 		if comm := h.read("/proc/" + entry.Name() + "/comm"); comm != "" {
 			all = append(all, process{pid: pid, comm: comm})

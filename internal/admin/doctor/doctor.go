@@ -181,8 +181,8 @@ func Run(ctx context.Context, cfg Config) []api.Finding {
 
 // RunPorts runs only the checks of the ports and the firewall, which change nothing.
 func RunPorts(ctx context.Context, cfg Config) []api.Finding {
-	// The limit is generous, because another server keeps the machine busy and a timeout stops a
-	// switch.
+	// The limit is generous, because another server keeps the machine busy and a timeout stops
+	// `holdfast switch`.
 	machine := realHost()
 	machine.limit = 20 * time.Second
 
@@ -195,7 +195,7 @@ func RunPorts(ctx context.Context, cfg Config) []api.Finding {
 	return run(ctx, machine, &cfg, portChecks)
 }
 
-// directory returns what findings call Data.
+// directory returns the words by which findings refer to cfg.Data.
 func (cfg *Config) directory() string {
 	if cfg.isDisk {
 		return "disk's directory"
@@ -242,6 +242,8 @@ const grace = 200 * time.Millisecond
 // result runs a check. A hung system call is abandoned because it cannot be interrupted.
 func (c check) result(ctx context.Context, machine *host, cfg *Config) api.Finding {
 	start := time.Now()
+
+	// The check's deadline comes before the limit, so that it can still report what it has found.
 	timeToReturn := min(grace, machine.limit/2)
 	limited, cancel := context.WithTimeout(ctx, machine.limit-timeToReturn)
 	defer cancel()

@@ -129,6 +129,8 @@ func checkFilesystem(_ context.Context, machine *host, cfg *Config) []finding {
 	return append(all, checkLongFile(dir)...)
 }
 
+// evaluateKind judges the type of a file system, given its magic number from statfs(2). directory
+// is how the finding refers to the directory.
 func evaluateKind(directory string, magic uint32) []finding {
 	kind, ok := fsKinds[magic]
 	switch {
@@ -186,7 +188,7 @@ func (h *host) mounts() (all []mount) {
 		return nil
 	}
 
-	table, _ := proc.GetMounts()
+	table, _ := proc.GetMounts() // empty after an error
 	for _, info := range table {
 		entry := mount{point: unescape(info.MountPoint), kind: info.FSType, source: unescape(info.Source)}
 		for _, options := range []map[string]string{info.Options, info.SuperOptions} {
@@ -288,6 +290,8 @@ func checkInodes(_ context.Context, _ *host, cfg *Config) []finding {
 }
 
 func evaluateInodes(free, total uint64) []finding {
+	// A file system without a fixed number of inodes reports a total of 0, or an absurdly large
+	// one.
 	if total == 0 || total > math.MaxInt64 {
 		return []finding{fine("The file system allocates inodes on demand.")}
 	}

@@ -27,8 +27,6 @@ type rule struct {
 	named    bool // refers to a named set, whose content is not checked
 }
 
-const standardNFSPort = 2049
-
 type portRange struct{ from, to uint16 }
 
 // names reports whether the rule lists the port, alone or in a range.
@@ -43,7 +41,7 @@ type ruleset struct {
 }
 
 func checkFirewall(ctx context.Context, machine *host, cfg *Config) []finding {
-	want, _ := requiredPorts(cfg)
+	want, _ := requiredPorts(cfg) // checkPorts reports invalid addresses
 	if len(want) == 0 {
 		return []finding{skip("The node's ports are not known.")}
 	}
@@ -67,6 +65,8 @@ func checkFirewall(ctx context.Context, machine *host, cfg *Config) []finding {
 // rules reads the nftables rules, and any iptables rules that nft cannot show. found reports
 // whether any rules could be read. failed is the error from a command that failed, if any.
 func (h *host) rules(ctx context.Context) (all ruleset, found bool, failed error) {
+	// ask runs a command, adds its rules to the results, and returns its output. A program that is
+	// not installed is no failure.
 	ask := func(parse func(string) ruleset, name string, arg ...string) (out string) {
 		out, err := h.command(ctx, name, arg...)
 		if err != nil {
@@ -108,7 +108,7 @@ func openings(want []requiredPort) []opening {
 	for _, required := range want {
 		all = append(all, opening{requiredPort: required, protocol: "tcp"})
 
-		usedByNFS3 := required.port == portmapPort || required.port == standardNFSPort
+		usedByNFS3 := required.port == portmapPort || required.port == nfsPort
 		if hasPortMapper && usedByNFS3 {
 			required.purpose = "UDP, for the mounts and locks of NFSv3"
 			all = append(all, opening{requiredPort: required, protocol: "udp"})
@@ -146,6 +146,8 @@ func (r ruleset) verdicts(need opening) (accepted, dropped, unsure bool) {
 	return accepted, dropped, unsure
 }
 
+// evaluateFirewall warns of each port that the rules seem to block. It ignores the order of the
+// rules, so any rule that accepts a port settles the matter.
 func evaluateFirewall(firewall ruleset, want []requiredPort) []finding {
 	var all []finding
 	for _, need := range openings(want) {
@@ -199,6 +201,8 @@ func parseNft(output string) ruleset {
 			input = false
 
 		case strings.HasPrefix(line, "type "):
+			// A base chain starts with a line such as "type filter hook input priority 0; policy
+			// drop;".
 			input = strings.Contains(line, "hook input")
 			if input && strings.Contains(line, "policy drop") {
 				firewall.closed = true
@@ -220,6 +224,7 @@ func parseNft(output string) ruleset {
 // parseNftRule parses one line of a chain, and reports whether it drops all packets that reach it.
 // A line without a verdict yields the zero rule.
 func parseNftRule(line string) (parsed rule, dropsAll bool) {
+	// A rule looks like "tcp dport { 111, 2049 } accept": the conditions, and then the verdict.
 	words := strings.Fields(strings.NewReplacer(",", " ", "{", " ", "}", " ").Replace(line))
 	verdict := slices.IndexFunc(words, func(w string) bool { return w == "accept" || w == "drop" || w == "reject" })
 	if verdict < 0 {
@@ -288,7 +293,7 @@ func parseIptables(output string) ruleset {
 			}
 		}
 
-		noConditions := jump == 2
+		noConditions := jump == 2 // "-j" directly follows the chain
 		if parsed.drop && chain == "INPUT" && noConditions {
 			firewall.closed = true
 		}

@@ -91,6 +91,8 @@ func measureSync(ctx context.Context, dir string) (times []time.Duration, err er
 	for i := range block {
 		block[i] = byte(i*7 + 1) // an arbitrary pattern
 	}
+
+	// Writing the whole file first keeps the allocation of blocks out of the measurement.
 	for i := range syncRounds {
 		if _, err := file.WriteAt(block, int64(i)*syncBytes); err != nil {
 			return nil, err
@@ -171,7 +173,7 @@ func (h *host) diskOf(dir string) disk {
 	return h.diskAt(fmt.Sprintf("%d:%d", unix.Major(st.Dev), unix.Minor(st.Dev)))
 }
 
-// diskAt describes the disk with the given device number.
+// diskAt describes the disk with the given device number, which is written as MAJOR:MINOR.
 func (h *host) diskAt(number string) disk {
 	dir, err := filepath.EvalSymlinks(h.path("/sys/dev/block/" + number))
 	if err != nil {

@@ -42,6 +42,8 @@ func checkKerberos(ctx context.Context, _ *host, cfg *Config) []finding {
 
 const synchronize = "Synchronize the clocks of the nodes, the clients and the KDC with NTP."
 
+// checkKerberosVolume checks a volume's keytab, the clock of its last client, and the DNS records
+// of the keytab's hosts.
 func checkKerberosVolume(ctx context.Context, resolver Resolver, volume *KerberosVolume) (all []finding) {
 	setKeytab := "Run `holdfast volume keys set " + volume.Name + " --keytab FILE`."
 	switch {
@@ -108,6 +110,7 @@ func (v *KerberosVolume) reachedBy(ctx context.Context, resolver Resolver, name 
 }
 
 // checkReverseNames warns of each address of a volume whose name is not among the keytab's hosts.
+// A client that canonicalizes names by reverse lookup would ask for a ticket for that name.
 func checkReverseNames(
 	ctx context.Context, resolver reverseResolver, volume *KerberosVolume, hosts []string,
 ) []finding {

@@ -16,7 +16,8 @@ func checkMounts(_ context.Context, machine *host, cfg *Config) []finding {
 }
 
 // evaluateMounts finds the mounts in an fstab(5)-style table that would hang when an address moves
-// away.
+// away. That is every mount of a moving address, if checkAbort reports that the node cannot abort
+// the connections that are left behind.
 func evaluateMounts(table string, moving []netip.Addr, checkAbort func() error) (all []finding) {
 	for line := range strings.Lines(table) {
 		fields := strings.Fields(line)

@@ -164,6 +164,7 @@ func checkAlerts(_ context.Context, _ *host, cfg *Config) []finding {
 		return []finding{skip("This check needs a running node.")}
 	}
 
+	// If there are alerts, summarize omits this first finding.
 	all := []finding{fine("There are none.")}
 	for _, alert := range cfg.Alerts {
 		all = append(all, finding{

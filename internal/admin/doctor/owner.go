@@ -18,6 +18,8 @@ func PortOwner(endpoint netip.AddrPort) string {
 			return socket.owner
 		}
 
+		// No visible process has the socket, so it may belong to the threads of the kernel's
+		// server.
 		threads := machine.read("/proc/fs/nfsd/threads")
 		nfsdRunning := threads != "" && !strings.HasPrefix(threads, "0")
 		if endpoint.Port() == nfsPort && nfsdRunning {

@@ -171,7 +171,7 @@ func (h *host) listeners() []listener {
 			link := fmt.Sprintf("socket:[%d]", socket.Inode)
 			all = append(all, listener{addr: addr.Unmap(), port: uint16(socket.LocalPort)})
 			links = append(links, link)
-			owners[link] = ""
+			owners[link] = "" // findOwners fills in only the keys that exist
 		}
 	}
 
@@ -184,13 +184,14 @@ func (h *host) listeners() []listener {
 	return all
 }
 
-// findOwners fills in the names of the processes that own the sockets.
+// findOwners fills in the names of the processes that own the sockets. The keys of the map are link
+// targets of the form "socket:[INODE]".
 func (h *host) findOwners(sockets map[string]string) {
 	for _, process := range h.processes() {
 		dir := h.path(fmt.Sprintf("/proc/%d/fd", process.pid))
 		fds, err := os.ReadDir(dir)
 		if err != nil {
-			continue
+			continue // it has exited, or belongs to another user
 		}
 
 		for _, fd := range fds {

@@ -160,7 +160,7 @@ func checkCapabilities(_ context.Context, machine *host, cfg *Config) []finding 
 
 	firstUnprivileged, err := strconv.Atoi(machine.read("/proc/sys/net/ipv4/ip_unprivileged_port_start"))
 	if err != nil {
-		firstUnprivileged = 1024
+		firstUnprivileged = 1024 // the kernel's default
 	}
 
 	// A planned node, which has a User, is assumed to get floating addresses.
@@ -170,12 +170,12 @@ func checkCapabilities(_ context.Context, machine *host, cfg *Config) []finding 
 		tunErr = checkTun(machine.path("/dev/net/tun"), cfg.User)
 	}
 
-	want, _ := requiredPorts(cfg)
+	want, _ := requiredPorts(cfg) // checkPorts reports invalid addresses
 	return evaluateCapabilities(effective, uint16(firstUnprivileged), want, floating, tunErr)
 }
 
-// checkTun checks that the TUN device can be opened. If nodeUser is not nil, it also
-// checks that this user has permission to open it.
+// checkTun checks that the TUN device can be opened. If nodeUser is not nil, it also checks that
+// this user has permission to open it.
 func checkTun(path string, nodeUser *user.User) error {
 	device, err := os.OpenFile(path, os.O_RDWR, 0)
 	if err != nil {

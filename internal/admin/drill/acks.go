@@ -50,6 +50,7 @@ func (l *AckLog) Gap(from, to time.Time) time.Duration {
 	var longest time.Duration
 	last := from
 	for _, acked := range l.times {
+		// A pause that began before the window counts in full.
 		if !acked.After(from) {
 			last = acked
 			continue

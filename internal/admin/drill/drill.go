@@ -209,6 +209,7 @@ func sourceAddr(ctx context.Context, cfg *Config) string {
 func explainMount(ctx context.Context, cfg *Config, err error) error {
 	var status nfsstatus.Status
 	hasStatus := errors.As(err, &status)
+	// To an NFSv4 client, an export that does not admit it may seem not to exist.
 	forbidden := status == nfsstatus.ErrNoEnt || status == nfsstatus.ErrAccess || status == nfsstatus.ErrPerm
 	nfsDenied := hasStatus && forbidden
 	var reply *rpc.ReplyError

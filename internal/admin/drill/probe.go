@@ -44,7 +44,8 @@ type probe struct {
 	failed   []string
 }
 
-// newProbe mounts the export twice, creates the file and takes the lock.
+// newProbe mounts the export twice, creates the file and takes the lock. The second client is for
+// checking the first one's lock and data.
 func newProbe(ctx context.Context, cfg *Config) (_ *probe, err error) {
 	ctx, cancel := context.WithTimeout(ctx, mountTimeout)
 	defer cancel()
@@ -288,8 +289,8 @@ func (p *probe) verify(ctx context.Context, timeout time.Duration) {
 
 	next := p.written()
 	got := make([]byte, RecordBytes)
-	// The write after the last acknowledged one may have been interrupted, so its slot may hold
-	// either record.
+	// The file holds only the last record of each slot. One slot is left out: the write after the
+	// last acknowledged one may have been interrupted, so its slot may hold either record.
 	oldest := next - min(next, slots-1)
 	for number := oldest; number < next; number++ {
 		read, _, err := p.otherFile.Read(ctx, got, slotOffset(number))
@@ -313,6 +314,7 @@ func (p *probe) close(ctx context.Context) error {
 		}
 	}
 
+	// The file exists only if the first client has opened it.
 	if p.file != nil {
 		errs = append(errs, p.client.Remove(ctx, p.client.Root(), p.name))
 	}

@@ -21,6 +21,7 @@ import (
 func (cfg *Config) Aim(ctx context.Context, spec *config.Spec, volume *config.VolumeSpec, peer string) error {
 	peerHost, _, _ := net.SplitHostPort(peer) // empty if the drill does not run on a node
 	peerOnNetwork := peerHost != "" && peerHost != "localhost" && !net.ParseIP(peerHost).IsLoopback()
+	// A loopback address leads only to this machine, but the volume would move to another.
 	if volume.MountAddr().Addr().IsLoopback() && peerOnNetwork {
 		return api.Errorf(http.StatusConflict,
 			"the drill cannot follow volume %s, which listens on a loopback address: "+
@@ -37,6 +38,7 @@ func (cfg *Config) Aim(ctx context.Context, spec *config.Spec, volume *config.Vo
 		return nil
 	}
 
+	// Left to itself, the kernel would connect from the floating address, which is about to move.
 	own, err := platform.Addrs(ctx)
 	clientNetwork := volume.FloatingMounts()[0].Prefix
 	cfg.From = clientNetworkAddr(spec, own, clientNetwork)
@@ -63,6 +65,7 @@ func (cfg *Config) chooseExport(volume *config.VolumeSpec) error {
 			volume.Name)
 	case cfg.Export == "":
 		cfg.Export = cmp.Or(volume.NFS4Root, paths[0])
+		// An export outside the NFSv4 root has no NFSv4 path.
 		reachable := slices.IndexFunc(plain, func(path string) bool { return volume.NFS4Path(path) != "" })
 		if !slices.Contains(plain, cfg.Export) && reachable >= 0 {
 			cfg.Export = plain[reachable]
@@ -71,6 +74,7 @@ func (cfg *Config) chooseExport(volume *config.VolumeSpec) error {
 		return api.NotFound("export", cfg.Export, paths)
 	}
 
+	// The NFSv4 root need not be an export itself, and is then in neither list.
 	if slices.Contains(paths, cfg.Export) && !slices.Contains(plain, cfg.Export) {
 		return api.Errorf(http.StatusConflict, "export %s demands Kerberos or TLS, but %s", cfg.Export, plainOnly)
 	}
@@ -97,6 +101,8 @@ func demandsProtection(export *config.Export) bool {
 			return false
 		}
 	}
+
+	// An export without clients admits none, but not for want of protection.
 	return len(export.Clients) > 0
 }
 

@@ -61,7 +61,8 @@ func New(clusterKey []byte, state func() *cluster.State) *Authenticator {
 
 var encoding = base64.RawURLEncoding.Strict()
 
-// mac authenticates text for one purpose.
+// mac returns the HMAC of text under the cluster key. It covers the purpose too, so that a value
+// that was made for one purpose is useless for another.
 func (a *Authenticator) mac(purpose string, text ...string) string {
 	h := hmac.New(sha256.New, a.key)
 	fmt.Fprintf(h, "holdfast login %s %q", purpose, text)
@@ -96,7 +97,8 @@ func (a *Authenticator) HashPassword(ctx context.Context, password string) (stri
 		return "", api.Errorf(http.StatusBadRequest, "a password must have %d to %d characters",
 			MinPassword, maxPassword)
 	}
-	return a.hash(ctx, password, rand.Text())
+	salt := rand.Text()
+	return a.hash(ctx, password, salt)
 }
 
 // hash returns the stored form of a password with the given salt. It waits for its turn first.
@@ -108,6 +110,7 @@ func (a *Authenticator) hash(ctx context.Context, password, salt string) (string
 		return "", fmt.Errorf("wait for other logins: %w", ctx.Err())
 	}
 
+	// Mixing in the cluster key means that the stored hash alone is of no use for guessing.
 	keyed := a.mac("password", password)
 	sum := argon2.IDKey([]byte(keyed), []byte(salt), argonPasses, argonKiB, argonLanes, argonBytes)
 	return argonPrefix + salt + "$" + encoding.EncodeToString(sum), nil
@@ -115,6 +118,8 @@ func (a *Authenticator) hash(ctx context.Context, password, salt string) (string
 
 // Password starts a session for a user who knows the password. from is the network of the browser.
 func (a *Authenticator) Password(ctx context.Context, from netip.Prefix, name, password string) (Session, error) {
+	// The attempt counts as a failure until it succeeds, so that concurrent ones cannot evade the
+	// limit.
 	if err := a.failures.charge(from, name); err != nil {
 		return Session{}, err
 	}
@@ -126,7 +131,8 @@ func (a *Authenticator) Password(ctx context.Context, from netip.Prefix, name, p
 		stored = user.Hash
 	}
 
-	// An unknown user costs as much time as a wrong password.
+	// The hash is computed even for an unknown user, so that the delay does not reveal which names
+	// exist.
 	salt, _, _ := strings.Cut(strings.TrimPrefix(stored, argonPrefix), "$")
 	hash, err := a.hash(ctx, password, salt)
 	if err != nil {
@@ -142,7 +148,8 @@ func (a *Authenticator) Password(ctx context.Context, from netip.Prefix, name, p
 	return session, nil
 }
 
-// stamp returns a value that any change of the user changes, even one that is undone later.
+// stamp returns a fingerprint of a user's password and role, which ends the user's sessions when it
+// changes. It includes the time of the last change, so undoing a change does not revive them.
 func (a *Authenticator) stamp(user *cluster.User) string {
 	return a.mac("stamp", user.Hash, string(user.Role), strconv.FormatInt(user.Changed.UnixNano(), 10))
 }

@@ -56,6 +56,7 @@ func newSession(state *cluster.State, name string, role cluster.UserRole) Sessio
 
 // Caller returns the caller of the session's requests.
 func (s *Session) Caller() apiserver.Caller {
+	// Only a session that was started with a password has a secret.
 	if s.Secret == "" {
 		return apiserver.Caller{Name: s.Name + " (link)", Party: s.Role.Party()}
 	}
@@ -141,13 +142,15 @@ func (a *Authenticator) Resume(cookie, proof string) (Session, error) {
 // End ends a session on this node, and returns the command that ends it on all others.
 func (a *Authenticator) End(session *Session) cluster.Command {
 	user := session.Caller().Name
-	a.spend(user, session.ID, session.Expires)
+	// The result does not matter: if this node's list is full, the command still ends the session.
+	_ = a.spend(user, session.ID, session.Expires)
 
 	ended := &cluster.EndedSession{ID: session.ID, User: user, Expires: session.Expires}
 	return cluster.Command{EndSessions: &cluster.EndSessions{Session: ended}}
 }
 
-// spend records an ID of a user, and reports whether it was new and there was room for it.
+// spend marks a user's ticket or session as unusable on this node until it expires. It returns
+// false if the ID was marked already, or if the user's list is full.
 func (a *Authenticator) spend(user, id string, expires time.Time) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -209,6 +212,7 @@ func (a *Authenticator) NewLink(
 
 // Redeem returns the session of a link or a ticket, once.
 func (a *Authenticator) Redeem(secret string) (Session, error) {
+	// The secret is tried first as that of a link, and then as a ticket.
 	id := a.mac("link", secret)
 	a.mu.Lock()
 	claimed := a.links[id]

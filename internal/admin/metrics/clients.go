@@ -105,7 +105,7 @@ func (c *Clients) Volume(name string) *Volume {
 	return volume
 }
 
-// Forget stops exporting a volume's metrics.
+// Forget stops exporting a volume's metrics, unless newer ones of the same name have replaced them.
 func (c *Clients) Forget(volume *Volume) {
 	if c != nil {
 		c.volumes.CompareAndDelete(volume.name, volume)
@@ -114,6 +114,7 @@ func (c *Clients) Forget(volume *Volume) {
 
 // operation returns the metrics of an operation, and creates them at its first use.
 func (c *Clients) operation(protocol Protocol, number uint32) *operation {
+	// Numbers that no protocol defines share the last slot.
 	slot := &c.seen[protocol][min(number, operationNumbers-1)]
 	if op := slot.Load(); op != nil {
 		return op

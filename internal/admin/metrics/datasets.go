@@ -37,6 +37,7 @@ func emitDatasets(emit emitFunc, volume string, summary *api.DatasetSummary) {
 	}
 
 	for _, quota := range slices.Concat(summary.ExportQuotas, summary.OwnerQuotas) {
+		// The quota of a whole export has no kind, and its owner label stays empty.
 		owner := ""
 		if quota.Kind != "" {
 			owner = quota.Kind + ":" + strconv.FormatUint(uint64(quota.ID), 10)

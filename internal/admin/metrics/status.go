@@ -126,7 +126,8 @@ func emitDisk(emit emitFunc, own *api.Status) {
 	emit(diskFree, float64(own.DiskFreeBytes))
 	emit(diskTotal, float64(own.DiskTotalBytes))
 
-	// The volume with the largest reserve is the first that refuses to grow.
+	// The volume with the largest reserve is the first that refuses to grow. Volumes on a named
+	// disk or on a failover group's storage are not in the data directory.
 	var reserve uint64
 	for i := range own.Volumes {
 		if volume := &own.Volumes[i]; volume.Disk == "" && volume.Group == "" {
@@ -135,6 +136,7 @@ func emitDisk(emit emitFunc, own *api.Status) {
 	}
 	emit(usable, float64(own.DiskFreeBytes-min(own.DiskFreeBytes, reserve)))
 
+	// A file system that allocates inodes on demand reports a total of 0.
 	var stats unix.Statfs_t
 	if err := unix.Statfs(own.Data, &stats); err == nil && stats.Files > 0 {
 		emit(inodes, float64(stats.Ffree))
@@ -144,6 +146,7 @@ func emitDisk(emit emitFunc, own *api.Status) {
 
 // emitAlerts emits the cluster's alerts, and whether all of its volumes are served.
 func emitAlerts(emit emitFunc, all api.Status) {
+	// Prometheus allows one value for each set of labels, so alerts with equal labels are counted.
 	type key struct{ code, severity, volume, group, node string }
 	count := make(map[key]int)
 	for _, alert := range all.Alerts {

@@ -158,10 +158,13 @@ func (a attempts) backingOff() bool {
 }
 
 // decide returns the message that is due for a channel, and what to record once it is delivered.
-// Either may be nil. last and now are consecutive checks. A message is due when both agree on some
-// news. It then includes all alerts of the second, so that alerts with one cause arrive together.
+// Either may be nil; a record without a message applies at once. last and now are consecutive
+// checks. A message is due when both agree on some news. It then includes all alerts of the second,
+// so that alerts with one cause arrive together.
 func decide(channel *cluster.Channel, last, now check, past attempts) (*api.Notification, *cluster.Notified) {
-	var skipped *cluster.Notified // passes over the failovers that are not to be sent
+	// Even without a message, the channel's record advances past the new failovers, so that those
+	// during maintenance, for example, are not sent later.
+	var skipped *cluster.Notified
 	if newest := now.newestFailover(); newest > channel.Failover {
 		skipped = &cluster.Notified{Channel: channel.Spec.Name, Failover: newest}
 	}
@@ -180,6 +183,7 @@ func decide(channel *cluster.Channel, last, now check, past attempts) (*api.Noti
 		skipped = nil
 	}
 
+	// The news of a failed message was confirmed before its first attempt.
 	due := draft.confirmed || past.failures > 0
 	empty := len(message.Begun)+len(message.Ended)+len(message.Failovers) == 0
 	if !due || empty {
@@ -243,11 +247,13 @@ func newDraft(channel *cluster.Channel, last, now check) *draft {
 func (d *draft) addEnded() {
 	mayLast := alert.MayLast(d.now.Status)
 	staysOpen := func(key cluster.AlertKey) bool {
+		// An alert is over only if it is absent from both checks, and not merely hidden.
 		seen := d.nowRank[key] > 0 || d.lastRank[key] > 0
 		if seen || !d.now.wouldShow(key) {
 			return true
 		}
-		// An alert that is still listed has fallen below the channel's severity, which ends it.
+		// An alert that is not listed may be covered by another one. One that is still listed has
+		// fallen below the channel's severity, which ends it.
 		return mayLast(key) && !d.now.lists(key)
 	}
 
@@ -280,6 +286,7 @@ func (d *draft) addBegun() {
 
 		d.message.Begun = append(d.message.Begun, raised)
 		d.recordOpen(&raised)
+		// The previous check confirms the news if it saw the alert too.
 		if d.lastRank[key] > d.knownRank[key] {
 			d.confirmed = true
 		}
@@ -292,6 +299,7 @@ func (d *draft) addBegun() {
 func (d *draft) addUndelivered(undelivered []api.Alert) {
 	for _, raised := range undelivered {
 		key := keyOf(&raised)
+		// An alert with rank 0 is absent: this one is neither raised now nor known to the channel.
 		missed := d.nowRank[key] == 0 && d.knownRank[key] == 0
 		if !missed || len(d.message.Begun) >= cluster.MaxSentAlerts {
 			continue
@@ -336,6 +344,7 @@ func (d *draft) addFailovers() {
 		}
 
 		d.message.Failovers = append(d.message.Failovers, failover)
+		// The previous check confirms the news if it saw the failover too.
 		if failover.ID <= d.last.newestFailover() {
 			d.confirmed = true
 		}

@@ -111,7 +111,7 @@ func (s Sender) greet(conn net.Conn, cfg *config.Mail, password secret.Text) (*s
 	if cfg.User == "" {
 		return client, nil
 	}
-	auth := smtp.PlainAuth("", cfg.User, string(password), host)
+	auth := smtp.PlainAuth("" /* identity */, cfg.User, string(password), host)
 	if _, mechanisms := client.Extension("AUTH"); !slices.Contains(strings.Fields(mechanisms), "PLAIN") {
 		auth = &loginAuth{cfg.User, string(password)}
 	}
@@ -125,6 +125,7 @@ func (s Sender) greet(conn net.Conn, cfg *config.Mail, password secret.Text) (*s
 // the remaining answers.
 type loginAuth []string
 
+// Start implements smtp.Auth. LOGIN sends the password as it is, so it requires TLS.
 func (*loginAuth) Start(server *smtp.ServerInfo) (string, []byte, error) {
 	if !server.TLS {
 		return "", nil, errors.New("the connection is not encrypted")
@@ -132,6 +133,7 @@ func (*loginAuth) Start(server *smtp.ServerInfo) (string, []byte, error) {
 	return "LOGIN", nil, nil
 }
 
+// Next implements smtp.Auth. It gives the next answer, whatever the server's prompt says.
 func (a *loginAuth) Next(_ []byte, more bool) ([]byte, error) {
 	if !more {
 		return nil, nil

@@ -67,6 +67,8 @@ func New(cfg Config) *Notifier {
 		cfg.Log.Warn("failed to read which notifications were sent; some may be repeated", "err", err)
 		return notifier
 	}
+
+	// No lock is needed, because the notifier is not shared yet.
 	for i := range saved {
 		notifier.sentLocked(&saved[i])
 	}
@@ -82,6 +84,8 @@ func (n *Notifier) Observe(ctx context.Context, status *api.Status, failovers []
 	// Read the state under the lock, so that each delivery is either in it or in unrecorded.
 	state := n.cfg.State()
 	responsible := status != nil && len(state.Channels) > 0 && sends(status)
+
+	// An outlet is forgotten once it has no delivery in progress and can get no more.
 	maps.DeleteFunc(n.outlets, func(name string, out *outlet) bool {
 		needed := responsible && state.Channel(name) != nil
 		return !out.busy && !needed
@@ -115,12 +119,15 @@ func (n *Notifier) notifyLocked(ctx context.Context, channel cluster.Channel, la
 		return
 	}
 
-	// A change may have corrected the channel, so it is tried at once.
+	// A change may have corrected the channel, so it is tried at once. One failure is kept, because
+	// that is what makes decide repeat the failed message.
 	if !out.spec.Equal(&channel.Spec) {
 		out.spec = channel.Spec
 		out.failures = min(out.failures, 1)
 		out.ended = time.Time{}
 	}
+
+	// The channel has also received what the cluster has not recorded yet.
 	if sent := n.unrecorded[channel.Spec.Name]; sent != nil {
 		channel = channel.After(sent)
 	}
@@ -159,6 +166,7 @@ func (n *Notifier) finish(out *outlet, message *api.Notification, record *cluste
 
 	out.busy = false
 	out.ended = time.Now()
+	// A partial delivery counts as sent, because a retry would repeat it to the other recipients.
 	if delivery.Error != "" && !delivery.Partial {
 		out.failures++
 		out.undelivered = message.Begun
@@ -225,6 +233,7 @@ func (n *Notifier) pending() []*cluster.Notified {
 	return slices.Collect(maps.Values(n.unrecorded))
 }
 
+// save writes the unrecorded deliveries to the file, so that a restart does not repeat them.
 func (n *Notifier) save() {
 	if err := vfs.WriteJSON(n.cfg.FS, n.cfg.File, n.pending()); err != nil {
 		n.cfg.Log.Warn("failed to save which notifications were sent; a restart may repeat some", "err", err)

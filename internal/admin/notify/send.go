@@ -95,6 +95,7 @@ func partsOf(credential secret.Text) []string {
 	if parsed, err := url.Parse(string(credential)); err == nil && parsed.Host != "" {
 		password, _ := parsed.User.Password()
 		for _, part := range []string{parsed.EscapedPath(), parsed.RawQuery, password} {
+			// A path of just "/" is no secret, and hiding it would garble other text.
 			if len(part) > 1 {
 				parts = append(parts, part)
 			}
@@ -119,6 +120,7 @@ func readSecret(channel *config.Channel) (secret.Text, error) {
 		return "", fmt.Errorf("%s is not a regular file", name)
 	}
 
+	// The extra byte reveals a file that is too long.
 	content, err := io.ReadAll(io.LimitReader(file, maxSecret+1))
 	if err != nil {
 		return "", err
@@ -161,6 +163,7 @@ func (s Sender) post(ctx context.Context, target secret.Text, message *api.Notif
 	}
 
 	resp, err := client.Do(req)
+	// A *url.Error quotes the URL, so only its cause is kept.
 	if withURL, ok := errors.AsType[*url.Error](err); ok {
 		err = withURL.Err
 	}
@@ -213,6 +216,7 @@ func runCommand(ctx context.Context, program string, message *api.Notification) 
 	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
 	cmd.WaitDelay = time.Second // a child in the background may keep the pipes open
 
+	// ErrWaitDelay means that the command itself has succeeded.
 	if err := cmd.Run(); err != nil && !errors.Is(err, exec.ErrWaitDelay) {
 		oneLine := strings.Join(strings.Fields(string(out)), " ")
 		return api.Printable(oneLine), fmt.Errorf("%s: %w", program, err)

@@ -34,6 +34,7 @@ func compose(message *api.Notification) {
 	}
 	for _, alert := range merge(message.Begun) {
 		line("- ", strings.ToUpper(string(alert.Severity))+": "+alert.Text)
+		// With NamesCause, the remedy already ends with the detail.
 		if alert.Detail != "" && !alert.NamesCause {
 			line("  ", alert.Detail)
 		}
@@ -101,7 +102,7 @@ func merge(alerts []api.Alert) []api.Alert {
 				Detail:     alert.Detail,
 				NamesCause: alert.NamesCause,
 			})
-			volumes[key] = nil
+			volumes[key] = nil // marks the wording as seen, even if the alert has no volume
 		}
 		if alert.Volume != "" && !slices.Contains(volumes[key], alert.Volume) {
 			volumes[key] = append(volumes[key], alert.Volume)
@@ -124,5 +125,6 @@ func shorten(text string, bytes int) string {
 	if len(text) <= bytes {
 		return text
 	}
+	// The cut may split a character, whose remains are dropped.
 	return strings.ToValidUTF8(text[:bytes-len("...")], "") + "..."
 }

@@ -124,7 +124,7 @@ func (c *Client) Do(ctx context.Context, cmd cluster.Command) (cluster.Result, e
 
 // Blocks calls OpBlocks. The caller must close the result.
 func (c *Client) Blocks(ctx context.Context, volume uint32, request []byte) (io.ReadCloser, error) {
-	return OpBlocks.Open(ctx, c.Conn, "", BlocksOptions{Volume: uint64(volume)}, bytes.NewReader(request))
+	return OpBlocks.Open(ctx, c.Conn, "" /* name */, BlocksOptions{Volume: uint64(volume)}, bytes.NewReader(request))
 }
 
 // CheckNotReceiving refuses to delete datasets while a copy or a restore is writing to one. Both

@@ -41,14 +41,16 @@ func (c *Client) Distrust() {
 	c.Conn.Bound()
 }
 
-// Status returns the cluster's status, or only this node's if local is set.
+// Status returns the cluster's status, or only this node's if local is set. From a witness, it
+// accepts only a subset of bounded size; see Distrust.
 func (c *Client) Status(ctx context.Context, local bool) (api.Status, error) {
 	if !c.distrusted {
 		return c.Client.Status(ctx, local)
 	}
 
 	var reported witnessStatus
-	if err := c.Conn.Call(ctx, api.OpStatus.Operation, "", api.StatusOptions{Local: local}, &reported); err != nil {
+	options := api.StatusOptions{Local: local}
+	if err := c.Conn.Call(ctx, api.OpStatus.Operation, "" /* name */, options, &reported); err != nil {
 		return api.Status{}, err
 	}
 

@@ -65,6 +65,7 @@ func (p *Peers) ClockOf(ctx context.Context, number uint64) (time.Time, error) {
 		},
 	}
 
+	// The host in the URL is a placeholder, because the transport always dials the node.
 	request, err := http.NewRequestWithContext(ctx, http.MethodHead, "http://holdfast/", nil)
 	if err != nil {
 		return time.Time{}, err

@@ -18,7 +18,8 @@ const (
 	linkCheckInterval = 3 * time.Second
 )
 
-// Detours implements link.Dialer.Detours.
+// Detours returns the ways to reach a node whose peer address does not respond: its second address
+// and, between data nodes, third nodes that can relay. It implements link.Dialer.Detours.
 func (p *Peers) Detours(number uint64) link.Detours {
 	state := p.cfg.State()
 	target := state.Node(number)
@@ -95,8 +96,8 @@ func (p *Peers) WatchLinks(ctx context.Context) {
 	}
 }
 
-// checkLinks returns the address at which a node does not respond although it does at its other
-// address, or "".
+// checkLinks probes a node's addresses. If exactly one of two is down, it returns that address, and
+// otherwise "". It also ends the detours to a node whose first address responds again.
 func (p *Peers) checkLinks(ctx context.Context, state *cluster.State, node *cluster.Node) (down string) {
 	reaches := func(addr string) bool {
 		ctx, cancel := context.WithTimeout(ctx, AnswerTimeout)
@@ -104,7 +105,8 @@ func (p *Peers) checkLinks(ctx context.Context, state *cluster.State, node *clus
 		return p.cfg.Dialer.Reaches(ctx, addr, node.Number)
 	}
 
-	// The second network is often a cable between the data nodes.
+	// The second link is probed only if both ends have one, because it is often a cable between the
+	// data nodes.
 	self := state.Node(p.cfg.Self)
 	twoLinks := node.SecondPeer != "" && self != nil && self.SecondPeer != ""
 	detoured := p.cfg.Dialer.Detoured(node.Number)

@@ -58,6 +58,7 @@ func New(cfg Config) *Peers { return &Peers{cfg: cfg, clients: make(map[clientKe
 
 // Client returns an API client for another data node. It returns an error for a witness, even if
 // the witness leads the cluster, because callers act on the responses, in some cases as root.
+// by names the caller on whose behalf requests are forwarded, and is empty for the node's own.
 func (p *Peers) Client(number uint64, by string) (*peerapi.Client, error) {
 	return p.dataClient(clientKey{node: number, by: by})
 }
@@ -124,6 +125,7 @@ func (p *Peers) dial(ctx context.Context, key clientKey) (net.Conn, error) {
 
 	var conn *link.Conn
 	var err error
+	// Only DialCalls tries relays, which are not meant for file data.
 	if key.bulk {
 		conn, err = p.cfg.Dialer.Dial(limited, member.Peer, key.node, link.ProtoAPI)
 	} else {
@@ -138,8 +140,10 @@ func (p *Peers) dial(ctx context.Context, key clientKey) (net.Conn, error) {
 // UnreachableError reports that connecting to a node failed, so the request was not sent.
 type UnreachableError struct{ err error }
 
+// Error returns the text of the connection's error.
 func (e *UnreachableError) Error() string { return e.err.Error() }
 
+// Unwrap returns the connection's error.
 func (e *UnreachableError) Unwrap() error { return e.err }
 
 // AnswerTimeout is how long another node may take to respond before it is considered unresponsive.
@@ -172,7 +176,7 @@ type Contact struct {
 func (p *Peers) AskForNodes(ctx context.Context, nodes map[uint64]string) map[uint64]Contact {
 	reported := make(map[uint64]Contact)
 	for number, address := range nodes {
-		client := peerapi.NewRemoteClient(address, "", func(ctx context.Context) (net.Conn, error) {
+		client := peerapi.NewRemoteClient(address, "" /* by */, func(ctx context.Context) (net.Conn, error) {
 			return p.cfg.Dialer.Dial(ctx, address, number, link.ProtoAPI)
 		})
 		if durable.IsWitness(number) {
@@ -184,11 +188,13 @@ func (p *Peers) AskForNodes(ctx context.Context, nodes map[uint64]string) map[ui
 		cancel()
 		client.Close()
 
+		// The limit keeps a false response from adding any number of nodes.
 		accepted := min(len(status.Nodes), 2*cluster.MaxNodes)
 		for _, node := range status.Nodes[:accepted] {
 			_, named := reported[node.ID]
+			// A witness must not overwrite an entry, because only data nodes report serial numbers.
 			if named && durable.IsWitness(number) {
-				continue // only a data node's response has serial numbers
+				continue
 			}
 			reported[node.ID] = Contact{Address: node.Peer, Serial: node.Serial}
 		}
@@ -244,7 +250,7 @@ func (p *Peers) Resolve(ctx context.Context) {
 
 	for _, host := range names {
 		if _, err := netip.ParseAddr(host); err == nil {
-			continue
+			continue // it is an address already
 		}
 
 		limited, cancel := context.WithTimeout(ctx, AnswerTimeout)

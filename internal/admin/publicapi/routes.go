@@ -32,6 +32,7 @@ type Backend struct {
 
 // Routes returns the routes.
 func Routes(backend Backend) []apiserver.Route {
+	// The workflows get the shared status too, which limits the cost of their read-only callers.
 	shared := &sharedStatus{Cluster: backend.Env.Cluster}
 	backend.Env.Cluster = shared
 

@@ -39,7 +39,8 @@ func (s *sharedStatus) get(ctx context.Context) api.Status {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
-	// State would wait if the node has none yet.
+	// A status without nodes is never reused: the node may have no cluster state yet, and the call
+	// to State below would wait for one.
 	stale := len(s.last.Nodes) == 0 || time.Since(s.collected) >= sharedAge
 	if !stale {
 		// A caller that waits for the effect of a change must not get a status from before it.
@@ -48,7 +49,8 @@ func (s *sharedStatus) get(ctx context.Context) api.Status {
 	}
 
 	if stale {
-		// If this caller's departure ended the queries, the next one would see silent nodes.
+		// The queries outlast this caller. If they were canceled, the next caller would get a
+		// status in which the other nodes do not respond.
 		s.last = s.Cluster.Status(context.WithoutCancel(ctx), false /* local */)
 		s.collected = time.Now()
 	}
@@ -65,9 +67,12 @@ func (s *sharedStatus) status(ctx context.Context, options api.StatusOptions) (a
 	case local:
 		return withoutClients(s.Status(ctx, true /* local */)), nil
 	}
+
+	// A brief status is for frequent polling, so it is shared whatever the caller's rights.
 	return withoutClients(s.get(ctx)), nil
 }
 
+// withoutClients returns a copy of a status, which may be shared, without its lists of clients.
 func withoutClients(status api.Status) api.Status {
 	status.Volumes = slices.Clone(status.Volumes)
 	for i := range status.Volumes {

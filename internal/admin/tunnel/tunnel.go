@@ -102,6 +102,8 @@ func (c *Conn) serve(ctx context.Context, volume string, lookup Lookup) {
 			return
 		}
 
+		// Without a replica, changed stays nil, and the volume is looked up again at the next
+		// heartbeat.
 		var serving bool
 		var changed <-chan struct{}
 		if server != nil {

@@ -78,6 +78,7 @@ func (c *Certificates) Host() string {
 		}
 	}
 
+	// The certificate has none of this node's names, so any name that it is valid for will do.
 	noWildcard := func(name string) bool { return !strings.Contains(name, "*") }
 	if i := slices.IndexFunc(leaf.DNSNames, noWildcard); i >= 0 {
 		return leaf.DNSNames[i]
@@ -100,6 +101,7 @@ func (c *Certificates) For(host, ip string) (*tls.Certificate, error) {
 	if !slices.Contains(names, host) && !slices.Contains(names, ip) {
 		names = []string{ip}
 	}
+	// A certificate is valid for two periods, but is replaced after the first.
 	if cert := c.signed[names[0]]; cert != nil && time.Until(cert.Leaf.NotAfter) > identity.WebPeriod {
 		return cert, nil
 	}

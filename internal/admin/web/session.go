@@ -40,6 +40,8 @@ type sessionResponse struct {
 	Ticket string `json:"ticket"`
 }
 
+// cookieName returns the name of the session's cookie. The ID keeps apart clusters that share a
+// host. Because of the prefix "__Host-", browsers accept the cookie only from this host over HTTPS.
 func (s *Server) cookieName() string {
 	const maxIDLength = 8
 	id := s.cfg.ClusterID
@@ -77,7 +79,7 @@ func (s *Server) logIn(w http.ResponseWriter, r *http.Request) {
 	s.cfg.Log.Info("login to the web page", "user", session.Caller().Name, "role", session.Role,
 		"from", addr.Addr().String())
 
-	cookie, _ := s.cfg.Login.Cookie(&session)
+	cookie, _ := s.cfg.Login.Cookie(&session) // describe sends the proof
 	http.SetCookie(w, &http.Cookie{
 		Name:     s.cookieName(),
 		Value:    cookie,
@@ -85,7 +87,7 @@ func (s *Server) logIn(w http.ResponseWriter, r *http.Request) {
 		Secure:   true,
 		HttpOnly: true,
 		SameSite: http.SameSiteStrictMode,
-		// Unlike Expires, a duration does not depend on the browser's clock.
+		// Unlike Expires, a duration does not depend on the browser's clock. It is rounded up.
 		MaxAge: int(time.Until(session.Expires).Seconds()) + 1,
 	})
 	s.describe(w, r, &session)
@@ -103,6 +105,7 @@ func (s *Server) withSession(serve func(http.ResponseWriter, *http.Request, *log
 	}
 }
 
+// sessionOf returns a request's session. A missing cookie is refused like a forged one.
 func (s *Server) sessionOf(r *http.Request) (login.Session, error) {
 	var value string
 	if cookie, err := r.Cookie(s.cookieName()); err == nil {
@@ -126,6 +129,7 @@ func (s *Server) describe(w http.ResponseWriter, _ *http.Request, session *login
 // logOut ends a session. It leaves the useless cookie in place, because without a majority its
 // response is slow, and would delete the cookie of the next login.
 func (s *Server) logOut(w http.ResponseWriter, r *http.Request, session *login.Session) {
+	// The other nodes must be told even if the browser does not wait.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(r.Context()), logOutTimeout)
 	defer cancel()
 

@@ -31,7 +31,8 @@ func (r *redactors) of(state *cluster.State) *diagnostics.Redactor {
 	return r.last
 }
 
-// hide returns the writer for the response to a caller that may only read.
+// hide returns the writer for the response to a caller that may only read. It hides the secrets in
+// the messages of release 1.0, and is w itself if the cluster has no such messages.
 func (r *redactors) hide(w http.ResponseWriter, req *http.Request, state func() *cluster.State) http.ResponseWriter {
 	first := r.of(state())
 	if first == nil {
@@ -76,6 +77,7 @@ func (w *viewerWriter) WriteHeader(code int) {
 	w.ResponseWriter.WriteHeader(code)
 }
 
+// Write hides the secrets that are configured now, and those that were when the request began.
 func (w *viewerWriter) Write(response []byte) (int, error) {
 	if w.refused {
 		return w.ResponseWriter.Write(response)

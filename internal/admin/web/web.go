@@ -57,7 +57,7 @@ type Server struct {
 
 // New returns a Server.
 func New(cfg Config) *Server {
-	return &Server{cfg: cfg, refusals: limit.NewRejectionLog(cfg.Log, nil)}
+	return &Server{cfg: cfg, refusals: limit.NewRejectionLog(cfg.Log, nil /* explain */)}
 }
 
 // URL returns the address of the page.
@@ -67,7 +67,7 @@ func (s *Server) URL() string {
 
 // Link returns a link that logs its first visitor in as the caller.
 func (s *Server) Link(caller apiserver.Caller, role cluster.UserRole) (api.Link, error) {
-	cert, err := s.cfg.Certificates.For(s.cfg.Certificates.Host(), "")
+	cert, err := s.cfg.Certificates.For(s.cfg.Certificates.Host(), "" /* ip */)
 	if err != nil {
 		return api.Link{}, err
 	}
@@ -76,8 +76,10 @@ func (s *Server) Link(caller apiserver.Caller, role cluster.UserRole) (api.Link,
 		return api.Link{}, err
 	}
 
-	// Browsers do not send a fragment, so no proxy logs it and no link preview uses it up.
 	sum := sha256.Sum256(cert.Certificate[0])
+
+	// The secret is in the URL's fragment. Browsers do not send that, so no proxy logs it and no
+	// link preview uses it up.
 	return api.Link{URL: s.URL() + "#login=" + secret, Expires: expires, Fingerprint: hex.EncodeToString(sum[:])}, nil
 }
 
@@ -138,7 +140,7 @@ func (s *Server) Handler(routes []apiserver.Route) http.Handler {
 	mux.HandleFunc("DELETE /v1/session", s.withSession(s.logOut))
 
 	public := s.authenticated(apiserver.Handler(routes))
-	mux.Handle(api.OpTunnel.Pattern, public)
+	mux.Handle(api.OpTunnel.Pattern, public) // not compressed, because it takes over the connection
 	mux.Handle("/v1/", gzhttp.GzipHandler(public))
 	mux.Handle("/", gzhttp.GzipHandler(files()))
 
@@ -159,8 +161,8 @@ func (s *Server) Handler(routes []apiserver.Route) http.Handler {
 // are polled because they also expire by the wall clock, whose steps no timer follows.
 const credentialCheck = 2 * time.Second
 
-// authenticated passes on the requests that have an API token or a session. It ends a request when
-// that stops working, or its user gets other rights.
+// authenticated passes on the requests that have an API token or a session. It cancels a request
+// when that credential becomes invalid, or its user gets other rights.
 func (s *Server) authenticated(next http.Handler) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		caller, err := s.callerOf(r)
@@ -199,6 +201,7 @@ func bearer(r *http.Request) (token string, ok bool) {
 	return token, strings.EqualFold(scheme, "Bearer")
 }
 
+// refuse answers a failed authentication, with the challenge that HTTP requires for status 401.
 func refuse(w http.ResponseWriter, err error) {
 	w.Header().Set("WWW-Authenticate", "Bearer")
 	apiserver.Answer(w, nil, err)

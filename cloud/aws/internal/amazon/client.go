@@ -55,7 +55,7 @@ func Connect(ctx context.Context, options ...func(*config.LoadOptions) error) (*
 			return retry.NewStandard(func(o *retry.StandardOptions) {
 				o.MaxAttempts = attempts
 				o.MaxBackoff = maxBackoff
-				o.RateLimiter = ratelimit.None
+				o.RateLimiter = ratelimit.None // Otherwise the SDK stops retrying after many failures.
 			})
 		}),
 	}

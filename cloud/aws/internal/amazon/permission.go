@@ -111,5 +111,6 @@ func Policy(all []Permission) ([]byte, error) {
 		}
 	}
 
-	return json.MarshalIndent(document{Version: "2012-10-17", Statement: statements}, "", "  ")
+	const languageVersion = "2012-10-17"
+	return json.MarshalIndent(document{Version: languageVersion, Statement: statements}, "", "  ")
 }

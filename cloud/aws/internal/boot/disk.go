@@ -64,8 +64,10 @@ func exists(path ...string) bool {
 // yet. root is the root file system. NVMe devices are numbered in no particular order, but their
 // serial number is the volume's ID. Xen uses the name from the attachment.
 func findDevice(root fs.FS, id, attachedAs string) string {
-	var names []string
+	// The serial number of vol-123 is vol123.
 	wantSerial := strings.Replace(id, "-", "", 1)
+
+	var names []string
 	serialFiles, _ := fs.Glob(root, "sys/block/nvme*/device/serial") // The pattern is valid.
 	for _, path := range serialFiles {
 		serial, err := fs.ReadFile(root, path)
@@ -76,6 +78,7 @@ func findDevice(root fs.FS, id, attachedAs string) string {
 	}
 
 	if attachedAs != "" {
+		// A volume that was attached as /dev/sdf may appear as /dev/xvdf, and the reverse.
 		letters := strings.TrimPrefix(filepath.Base(attachedAs), "sd")
 		letters = strings.TrimPrefix(letters, "xvd")
 		names = append(names, "xvd"+letters, "sd"+letters)
@@ -89,14 +92,15 @@ func findDevice(root fs.FS, id, attachedAs string) string {
 	return ""
 }
 
-// fileSystem is what blkid finds on a device. All fields but device are empty if it is blank.
+// fileSystem is what blkid finds on a device. All fields but device are empty if it is blank. table
+// is the type of the partition table.
 type fileSystem struct{ device, kind, uuid, table string }
 
 // probe asks blkid what a device holds.
 func probe(ctx context.Context, device string) (fileSystem, error) {
 	fsys := fileSystem{device: device}
 
-	// blkid reports a device that it cannot read like a blank one.
+	// blkid reports a device that it cannot read like a blank one, so a read is tried first.
 	file, err := os.Open(device)
 	if err != nil {
 		return fsys, err
@@ -133,6 +137,7 @@ func probeVolume(ctx context.Context, volume *ebs.Volume, device string) (fileSy
 		return fsys, nil
 	}
 
+	// In sysfs, each partition is a subdirectory of the disk that has a file named "partition".
 	resolved, _ := filepath.EvalSymlinks(fsys.device)
 	partitions, _ := filepath.Glob("/sys/class/block/" + filepath.Base(resolved) + "/*/partition")
 	if len(partitions) != 1 {
@@ -156,7 +161,7 @@ func (s *Server) fileSystem(ctx context.Context, volume *ebs.Volume, name string
 	}
 
 	knownUUID := volume.Tag(ebs.TagFileSystem)
-	supported := withoutReplay[fsys.kind] != ""
+	supported := withoutReplay[fsys.kind] != "" // The map has every supported type.
 	switch {
 	case knownUUID != "" && fsys.uuid != knownUUID:
 		return fsys, amazon.Refuse("%s should have the file system %s, according to its tag %s, but %s has %q",
@@ -185,6 +190,7 @@ func mountedAt(dir, device string) (mounted, same bool) {
 	if syscall.Stat(dir, &top) != nil || syscall.Stat(dir+"/..", &parent) != nil {
 		return false, false
 	}
+	// A mount point is on another device than its parent.
 	if top.Dev == parent.Dev {
 		return false, false
 	}
@@ -193,7 +199,7 @@ func mountedAt(dir, device string) (mounted, same bool) {
 		return true, true
 	}
 
-	// Btrfs has device numbers of its own.
+	// Btrfs has device numbers of its own, so only the mount table shows its device.
 	table, _ := os.ReadFile("/proc/self/mounts")
 	return true, strings.Contains("\n"+string(table), "\n"+device+" "+dir+" ")
 }
@@ -263,7 +269,8 @@ func (s *Server) mount(ctx context.Context, volume *ebs.Volume, fsys fileSystem)
 		return err
 	}
 
-	// A known file system is not examined this way, because a crash may have left it inconsistent.
+	// A volume without the tag has never been used, and is examined read-only first. A known one is
+	// not, because after a crash it may be inconsistent until its journal is replayed.
 	if volume.Tag(ebs.TagFileSystem) == "" {
 		if err := s.verifyReadOnly(ctx, volume, fsys); err != nil {
 			return err
@@ -371,7 +378,8 @@ func chownTree(dir string, uid, gid int) error {
 	return os.Lchown(dir, uid, gid)
 }
 
-// readMark returns the ID in the mark, or "" if there is none.
+// readMark returns the ID of the EBS volume that the data directory was last used on, or "" if none
+// is recorded. See markName.
 func (s *Server) readMark() (string, error) {
 	root, err := os.OpenRoot(s.Data)
 	if err != nil {
@@ -386,7 +394,8 @@ func (s *Server) readMark() (string, error) {
 	return string(bytes.TrimSpace(id)), err
 }
 
-// writeMark records the ID durably. The node owns the directory, so links in it are not trusted.
+// writeMark durably records the ID of the EBS volume that the data directory is on. The node owns
+// the directory, so links in it are not trusted.
 func (s *Server) writeMark(id string) error {
 	root, err := os.OpenRoot(s.Data)
 	if err != nil {

@@ -38,12 +38,12 @@ type reporter struct {
 	condemned    bool // the replacement needs no further request
 }
 
-// report records a check. A failed call is repeated with the next one.
+// report passes the result of a check on to AWS. A call that fails is repeated at the next check.
 func (r *reporter) report(ctx context.Context, now time.Time, current health) {
 	if current != r.last {
 		r.say(cmp.Or(current.problem, "clients are served"))
 		r.last = current
-		r.reportedAt = time.Time{}
+		r.reportedAt = time.Time{} // A change is reported at once.
 	}
 
 	switch {
@@ -87,10 +87,13 @@ func (r *reporter) sendMetric(ctx context.Context, now time.Time, current health
 // requestReplacement tells Auto Scaling that this instance is unhealthy.
 func (r *reporter) requestReplacement(ctx context.Context) {
 	_, err := r.client.AutoScaling.SetInstanceHealth(ctx, &autoscaling.SetInstanceHealthInput{
-		InstanceId: &r.client.Instance, HealthStatus: new("Unhealthy"), ShouldRespectGracePeriod: new(false),
+		InstanceId:               &r.client.Instance,
+		HealthStatus:             new("Unhealthy"),
+		ShouldRespectGracePeriod: new(false),
 	})
 
-	// An instance outside any Auto Scaling group gets a ValidationError.
+	// An instance outside any Auto Scaling group gets a ValidationError, so asking again is
+	// useless.
 	r.condemned = err == nil || amazon.Code(err) == "ValidationError"
 	if err != nil {
 		r.say("cannot ask Auto Scaling to replace this instance: " + amazon.Text(err))

@@ -32,7 +32,10 @@ func serveIsolated(ctx context.Context, data string) error {
 	if err := unix.Unshare(unix.CLONE_NEWNET); err != nil {
 		return fmt.Errorf("create a network namespace: %w", err)
 	}
-	loopback := &netlink.Device{LinkAttrs: netlink.LinkAttrs{Index: 1}}
+
+	// The loopback interface of a new namespace is down, but has the node's peer address.
+	const loopbackIndex = 1
+	loopback := &netlink.Device{LinkAttrs: netlink.LinkAttrs{Index: loopbackIndex}}
 	if err := netlink.LinkSetUp(loopback); err != nil {
 		return fmt.Errorf("set the loopback interface up: %w", err)
 	}

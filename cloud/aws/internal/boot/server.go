@@ -69,7 +69,7 @@ func (s *Server) Start(ctx context.Context) error {
 
 	if err := s.openDisk(ctx, volume); err != nil {
 		// A disk that turns out to be the wrong one is given back.
-		mounted, _ := mountedAt(s.Mount, "")
+		mounted, _ := mountedAt(s.Mount, "" /* device */)
 		if claim.Attached && amazon.Refused(err) && !mounted {
 			err = errors.Join(err, claim.Detach(ctx, volume.ID()))
 		}
@@ -78,7 +78,7 @@ func (s *Server) Start(ctx context.Context) error {
 
 	var nic publish.NIC
 	err = s.retry(ctx, poll, func() (err error) {
-		nic, err = publish.LocalNIC(ctx, s.Client, "")
+		nic, err = publish.LocalNIC(ctx, s.Client, "" /* the primary interface */)
 		return err
 	})
 	if err != nil {
@@ -106,7 +106,7 @@ func (s *Server) preflight(ctx context.Context) error {
 			"use an image on which `holdfast init` and `holdfast join` have not run", s.Data)
 	}
 	if s.bound() {
-		return nil
+		return nil // An earlier attempt has attached and mounted the disk already.
 	}
 
 	// A volume that cannot come to this zone is left for the claim to report. That must not be a
@@ -202,6 +202,8 @@ func (s *Server) startNode(ctx context.Context, node *client.Client, volume *ebs
 		return err
 	}
 
+	// The mark names the EBS volume that the data was last used on. If it names another, this disk
+	// is new or a copy.
 	initialized := exists(s.Data, identityName)
 	if markedID != volume.ID() {
 		if initialized && !volume.CompleteCopyOf(markedID) {
@@ -284,6 +286,8 @@ func (s *Server) newEpoch(ctx context.Context, node *client.Client) error {
 // adopt turns the disk's files into the volume, or finishes an interrupted attempt to do so.
 // created says whether the volume exists already.
 func (s *Server) adopt(ctx context.Context, created bool, primaryIP netip.Addr) error {
+	// The adoption moves the files, so it is unfinished if the one that --adopt names is still
+	// there.
 	interrupted := created && s.Adopt != "" && exists(s.Mount, s.Adopt)
 	if created && !interrupted {
 		return nil
@@ -393,6 +397,7 @@ func check(ctx context.Context, node *client.Client) health {
 // canceled or the EBS volume has been replaced.
 func (s *Server) Run(ctx context.Context) error {
 	selector := s.Selector()
+	// Either the ID or the tag's value is set, and names the volume in the metric.
 	reports := &reporter{client: s.Client, volume: selector.ID + selector.Value, after: s.UnhealthyAfter, say: s.Say}
 	node := client.Local(s.Data)
 	defer node.Close()

@@ -107,8 +107,8 @@ type agentCall struct {
 	with []string
 }
 
-// agents returns the agent of the volume's address, followed by the agent of a name for that
-// address, if there is one.
+// agents returns the resource agents that lead clients to this instance: one for the floating
+// address, if there is one, and then one for the DNS name, if there is one.
 func (s *Settings) agents() (all []agentCall) {
 	record := agentCall{
 		name: "aws-route53",
@@ -145,7 +145,7 @@ func (s *Settings) targets() (all []publish.Target, err error) {
 // setAddress makes a volume's address match the settings on an instance with the given primary
 // address and interface.
 func (s *Settings) setAddress(spec *config.VolumeSpec, primaryIP netip.Addr, device string) {
-	agent := s.agents()[0]
+	agent := s.agents()[0] // Server.publish takes care of any other.
 	spec.Address = config.Address{
 		Kind:     config.AddressListen,
 		Lifetime: spec.Address.Lifetime,
@@ -153,6 +153,7 @@ func (s *Settings) setAddress(spec *config.VolumeSpec, primaryIP netip.Addr, dev
 		With:     agent.with,
 	}
 
+	// With only a DNS name there is no floating address, and clients use the instance's own.
 	listenIP := primaryIP
 	if ip, err := netip.ParseAddr(s.floatingIP()); err == nil {
 		listenIP = ip
@@ -166,7 +167,7 @@ func (s *Settings) setAddress(spec *config.VolumeSpec, primaryIP netip.Addr, dev
 // Permissions lists the calls that an instance with these valid settings makes.
 func (s *Settings) Permissions(scope amazon.Scope) []amazon.Permission {
 	all := s.Selector().Permissions(scope, s.OtherZone)
-	targets, _ := s.targets()
+	targets, _ := s.targets() // Validate has checked them.
 	for _, target := range targets {
 		all = append(all, target.Permissions(scope)...)
 	}

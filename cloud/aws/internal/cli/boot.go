@@ -117,6 +117,7 @@ func runBoot(cmd *cobra.Command, settings *boot.Settings) error {
 		return err
 	}
 
+	// The service takes over even after a failure, unless the command was interrupted.
 	err = server.Start(ctx)
 	if ctx.Err() != nil {
 		return err
@@ -131,6 +132,7 @@ func runBoot(cmd *cobra.Command, settings *boot.Settings) error {
 	return systemctl(ctx, "start")
 }
 
+// systemctl applies a verb, such as "start", to holdfast-aws.service.
 func systemctl(ctx context.Context, verb string) error {
 	if out, err := exec.CommandContext(ctx, "systemctl", verb, unit).CombinedOutput(); err != nil {
 		return fmt.Errorf("systemctl %s %s: %w: %s", verb, unit, err, out)
@@ -143,7 +145,7 @@ func newServer(cmd *cobra.Command, settings *boot.Settings) (*boot.Server, error
 		return nil, errors.New("only root can mount the disk: run this as root")
 	}
 
-	local, err := config.LoadLocal("")
+	local, err := config.LoadLocal("" /* the default file */)
 	if err != nil {
 		return nil, err
 	}

@@ -41,6 +41,7 @@ func failed(err error) error {
 	return failure{error: err, code: exitFailed}
 }
 
+// connect is amazon.Connect without its options, which is the signature that the agents take.
 func connect(ctx context.Context) (*amazon.Client, error) { return amazon.Connect(ctx) }
 
 // Main runs the program and returns its exit code. The name in args[0] selects an agent.
@@ -74,6 +75,8 @@ func Main(ctx context.Context, version string, args []string, stdin io.Reader, s
 		fmt.Fprintln(stderr, "holdfast-aws:", amazon.Text(f.error))
 		return f.code
 	}
+
+	// Any error that is not marked as a failure concerns the command line.
 	fmt.Fprintf(stderr, "holdfast-aws: %v\nSee '%s --help'.\n", err, cmd.CommandPath())
 	return exitUsage
 }
@@ -87,6 +90,7 @@ func runFence(ctx context.Context, args []string, stdin io.Reader, stdout, stder
 			"See holdfast-aws(8).\n", fence.Name)
 		return 0
 	case "-o metadata":
+		// This is how Pacemaker asks a fence agent to describe itself.
 		args = []string{"action=metadata"}
 	case "":
 		text, err := io.ReadAll(stdin)

@@ -134,7 +134,7 @@ func (s *source) load(ctx context.Context) (*config.Spec, *boot.Settings, error)
 func (s *source) nodeSpec(ctx context.Context) (*config.Spec, error) {
 	data := s.data
 	if data == "" {
-		local, err := config.LoadLocal("")
+		local, err := config.LoadLocal("" /* the default file */)
 		if err != nil {
 			return new(config.Spec), err
 		}

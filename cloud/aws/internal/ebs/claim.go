@@ -98,7 +98,8 @@ func (c *Claim) Run(ctx context.Context) (*Volume, error) {
 		case amazon.Refused(err) || errors.Is(err, ErrOtherZone):
 			return nil, err
 		case err != nil:
-			// A failed call says nothing about the zone, so it restarts that clock too.
+			// A failed call says nothing about the zone, so the change of phase also restarts the
+			// time for which the zone has been broken.
 			outcome = progress{phase: phaseUnknown, text: amazon.Text(err)}
 			pause = min(2*pause, maxPolls*c.Poll)
 		case outcome.phase == phaseDone:
@@ -137,6 +138,7 @@ func (c *Claim) giveUp(ctx context.Context, outcome progress, waited time.Durati
 		return fmt.Errorf("%s, after %v", outcome.text, waited)
 	case phaseUnlisted:
 		// AWS deletes a copy that it cannot encrypt, so a copy that never appears has failed.
+		// Counting it makes the next claim request a new one.
 		tagErr := SetTag(ctx, c.Client, c.source, tagFailedCopies, strconv.Itoa(c.attempt+1))
 		return errors.Join(stalled, tagErr)
 	}
@@ -165,6 +167,7 @@ func (c *Claim) step(ctx context.Context) (*Volume, progress, error) {
 		return volume, phaseCreating.because("%s is being created", volume.ID()), nil
 	}
 
+	// What the claim remembers about snapshots and copies applies to one volume only.
 	if volume.ID() != c.source {
 		c.source = volume.ID()
 		c.snapshot = ""
@@ -173,7 +176,8 @@ func (c *Claim) step(ctx context.Context) (*Volume, progress, error) {
 		c.requested = false
 	}
 
-	// A predecessor is retired after its copy has proved usable, and before anything is written.
+	// A volume is tagged as replaced after its copy has proved usable, and before anything is
+	// written to the copy.
 	for _, old := range all {
 		if next := successor(all, old); next != "" && old.Tag(tagReplacedBy) == "" {
 			if err := SetTag(ctx, c.Client, old.ID(), tagReplacedBy, next); err != nil {
@@ -187,6 +191,8 @@ func (c *Claim) step(ctx context.Context) (*Volume, progress, error) {
 			return nil, progress{}, err
 		}
 	}
+
+	// Once AWS lists the requested copy, the selector names that one, and the flag is reset above.
 	if c.requested {
 		return volume, unlisted(volume), nil
 	}
@@ -206,6 +212,7 @@ func (c *Claim) advance(ctx context.Context, volume *Volume) (progress, error) {
 		return phaseAttaching.because("%s is %s", volume.ID(), attachment.State), nil
 	}
 
+	// Another instance may hold the volume, and keeps it as long as it is healthy.
 	var holder *types.Instance
 	var why string
 	if attachment != nil {
@@ -319,6 +326,8 @@ func (c *Claim) stop(ctx context.Context, volume *Volume, holder *types.Instance
 	case off:
 		return progress{phase: phaseDone}, nil
 	case amazon.Broken(err) && c.elsewhere(volume):
+		// AWS fails in the volume's zone. That alone counts as a failure of the zone only if the
+		// holder may still run; otherwise the volume must be impaired too.
 		c.snapshot = ""
 		if amazon.IsOff(holder) {
 			return c.unlessImpaired(ctx, volume,
@@ -336,6 +345,7 @@ func (c *Claim) stop(ctx context.Context, volume *Volume, holder *types.Instance
 // checkRelated refuses to take a volume from an instance that may have nothing to do with this
 // server, as after a mistyped ID. A stopped or hibernated instance still needs its disks.
 func (c *Claim) checkRelated(ctx context.Context, volume *Volume, holder string) error {
+	// A volume with this tag has been verified and used by Holdfast before.
 	if volume.Tag(TagFileSystem) != "" {
 		return nil
 	}
@@ -378,6 +388,7 @@ func (c *Claim) attach(ctx context.Context, volume *Volume) error {
 		return err
 	}
 
+	// AWS recommends /dev/sdf to /dev/sdp for EBS data volumes.
 	for letter := 'f'; letter <= 'p'; letter++ {
 		if usesDeviceLetter(self, string(letter)) {
 			continue

@@ -15,6 +15,8 @@ import (
 
 // Permissions lists the calls of this package for a selector and a Claim.MaxLoss.
 func (s Selector) Permissions(scope amazon.Scope, maxLoss time.Duration) []amazon.Permission {
+	// The original volume may be named by its ID. Its copies, which only a maxLoss above 0 allows,
+	// are known only by a tag.
 	var volumes []amazon.Grant
 	if s.ID != "" {
 		volumes = append(volumes, amazon.Grant{Resource: amazon.EC2("volume", s.ID)})
@@ -64,6 +66,7 @@ func (s Selector) copyPermissions(volumes []amazon.Grant) []amazon.Permission {
 		restore = append(restore, amazon.Grant{Resource: anySnapshot, Condition: ofOriginal})
 	}
 
+	// Tagging a resource at its creation needs ec2:CreateTags, which the same dry run tests.
 	return []amazon.Permission{
 		{Action: "ec2:DescribeVolumeStatus", Try: s.onVolume(tryDescribeVolumeStatus)},
 		{Action: "ec2:DescribeSnapshots", Try: s.onVolume(s.tryDescribeSnapshots)},
@@ -169,7 +172,7 @@ func (s Selector) tryCreateVolume(ctx context.Context, client *amazon.Client, vo
 	claim := &Claim{Client: client, Selector: s}
 	input := claim.successorInput(volume, snapshot.SnapshotId, false /* complete */)
 	input.DryRun = new(true)
-	input.ClientToken = nil
+	input.ClientToken = nil // The token is reserved for the real request.
 	_, err = client.EC2.CreateVolume(ctx, input)
 	return err
 }

@@ -122,6 +122,7 @@ func (s Selector) list(ctx context.Context, client *amazon.Client) (all []*Volum
 		filters = append(filters, amazon.Filter("volume-id", s.ID))
 	}
 
+	// AWS combines the filters of one call with AND, so each alternative needs a call of its own.
 	for _, filter := range filters {
 		pages := ec2.NewDescribeVolumesPaginator(client.EC2, &ec2.DescribeVolumesInput{Filters: []types.Filter{filter}})
 		for pages.HasMorePages() {
@@ -151,7 +152,8 @@ func failedCopy(all []*Volume, volume *Volume) bool {
 		return false
 	}
 
-	// The copy was never used if its predecessor was not retired in its favor, or was copied again.
+	// The copy was never used if its predecessor was not tagged as replaced by it, or was copied
+	// again.
 	return slices.ContainsFunc(all, func(other *Volume) bool {
 		notRetired := other.ID() == predecessor && other.Tag(tagReplacedBy) != volume.ID()
 		laterCopy := other.Tag(tagReplaces) == predecessor && other.count(tagAttempt) > volume.count(tagAttempt)
@@ -166,6 +168,8 @@ func successor(all []*Volume, v *Volume) string {
 			return other.ID()
 		}
 	}
+
+	// The successor may have been deleted since, but the tag outlives it.
 	return v.Tag(tagReplacedBy)
 }
 

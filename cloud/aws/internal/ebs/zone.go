@@ -122,6 +122,7 @@ func (c *Claim) countFailedCopies(ctx context.Context, all []*Volume, volume *Vo
 		}
 	}
 
+	// A copy has failed since the last step, so the next one may be requested.
 	if next > c.attempt {
 		if err := SetTag(ctx, c.Client, volume.ID(), tagFailedCopies, strconv.Itoa(next)); err != nil {
 			return err
@@ -144,6 +145,8 @@ func (s Selector) newest(
 	ctx context.Context, client *amazon.Client, volume *Volume,
 ) (newest *types.Snapshot, err error) {
 	filters := []types.Filter{amazon.Filter("volume-id", volume.ID()), amazon.Filter("status", "completed")}
+	// The policy admits the snapshots of a volume that is named by its ID, and others only by their
+	// tag; see copyPermissions.
 	if volume.ID() != s.ID {
 		key, value := s.inherited()
 		filters = append(filters, amazon.Filter("tag:"+key, value))
@@ -219,6 +222,7 @@ func (c *Claim) replace(
 	return unlisted(volume), nil
 }
 
+// unlisted returns the outcome of a step that waits for the requested copy of a volume to appear.
 func unlisted(volume *Volume) progress {
 	return phaseUnlisted.because("waiting for AWS to list the copy of %s", volume.ID())
 }
@@ -235,6 +239,9 @@ func (c *Claim) successorInput(volume *Volume, snapshot *string, complete bool) 
 	if complete {
 		tags = append(tags, types.Tag{Key: new(tagComplete), Value: snapshot})
 	}
+
+	// The copy inherits the user's tags and the UUID of the file system. Holdfast's other tags
+	// describe only the original, and AWS refuses keys that start with "aws:".
 	for _, tag := range volume.Tags {
 		name := aws.ToString(tag.Key)
 		reserved := strings.HasPrefix(name, "aws:") || strings.HasPrefix(name, tagPrefix)

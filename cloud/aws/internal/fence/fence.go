@@ -44,7 +44,7 @@ func Parse(lines []string) (*Request, error) {
 		name, value, _ := strings.Cut(strings.TrimSpace(line), "=")
 		switch name {
 		case "", "nodename", "agent":
-			// Pacemaker adds these.
+			// Blank lines are ignored, and so are the two parameters that Pacemaker adds.
 		case "action":
 			request.Action = value
 		case "plug", "port":
@@ -157,6 +157,9 @@ func (r *Request) await(ctx context.Context, client *amazon.Client, step powerSt
 		if err == nil {
 			return nil
 		}
+
+		// These codes mean that the instance is protected, or of a kind that cannot be stopped. A
+		// retry would not help.
 		code := amazon.Code(err)
 		if amazon.Refused(err) || code == "OperationNotPermitted" || code == "UnsupportedOperation" {
 			return err
@@ -202,7 +205,8 @@ func (r *Request) off(ctx context.Context, client *amazon.Client, instance *type
 		return amazon.IsOff(instance), nil
 	}
 
-	// A stop takes seconds, in which the stopped instance could stop its partner too.
+	// A stop takes seconds, in which two instances could stop each other. An instance that is being
+	// stopped therefore leaves its partner alone.
 	self, err := client.Describe(ctx, client.Instance)
 	if err != nil {
 		return false, err
@@ -227,25 +231,23 @@ func (r *Request) on(ctx context.Context, client *amazon.Client, instance *types
 // Permissions lists the calls that the agent makes.
 func (r *Request) Permissions() []amazon.Permission {
 	instance := []amazon.Grant{{Resource: amazon.EC2("instance", r.Instance)}}
+	tryDescribe := func(ctx context.Context, client *amazon.Client) error {
+		_, err := client.Describe(ctx, r.Instance)
+		return err
+	}
+	tryStop := func(ctx context.Context, client *amazon.Client) error {
+		return client.TryPowerOff(ctx, r.Instance)
+	}
+	tryStart := func(ctx context.Context, client *amazon.Client) error {
+		input := &ec2.StartInstancesInput{InstanceIds: []string{r.Instance}, DryRun: new(true)}
+		_, err := client.EC2.StartInstances(ctx, input)
+		return err
+	}
+
 	return []amazon.Permission{
-		{Action: "ec2:DescribeInstances", Try: func(ctx context.Context, client *amazon.Client) error {
-			_, err := client.Describe(ctx, r.Instance)
-			return err
-		}},
-		{
-			Action: "ec2:StopInstances",
-			Grants: instance,
-			Try: func(ctx context.Context, client *amazon.Client) error {
-				return client.TryPowerOff(ctx, r.Instance)
-			},
-		},
-		{Action: "ec2:StartInstances", Grants: instance, Try: func(ctx context.Context, client *amazon.Client) error {
-			_, err := client.EC2.StartInstances(ctx, &ec2.StartInstancesInput{
-				InstanceIds: []string{r.Instance},
-				DryRun:      new(true),
-			})
-			return err
-		}},
+		{Action: "ec2:DescribeInstances", Try: tryDescribe},
+		{Action: "ec2:StopInstances", Grants: instance, Try: tryStop},
+		{Action: "ec2:StartInstances", Grants: instance, Try: tryStart},
 	}
 }
 

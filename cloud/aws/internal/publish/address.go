@@ -55,6 +55,7 @@ func (a *address) survey(ctx context.Context, client *amazon.Client) (NIC, bool,
 	return nic, assigned, nil
 }
 
+// Check implements Target. It returns "" if the local interface has the address.
 func (a *address) Check(ctx context.Context, client *amazon.Client) (string, error) {
 	nic, assigned, err := a.survey(ctx, client)
 	if err != nil || assigned {
@@ -63,6 +64,7 @@ func (a *address) Check(ctx context.Context, client *amazon.Client) (string, err
 	return fmt.Sprintf("%s is not assigned to %s", a.ip, nic.ID), nil
 }
 
+// Publish implements Target. It takes the address from any other interface that has it.
 func (a *address) Publish(ctx context.Context, client *amazon.Client) error {
 	nic, assigned, err := a.survey(ctx, client)
 	if err != nil || assigned {
@@ -75,6 +77,7 @@ func (a *address) Publish(ctx context.Context, client *amazon.Client) error {
 	return err
 }
 
+// Permissions implements Target. AWS has no dry run for the assignment.
 func (a *address) Permissions(scope amazon.Scope) []amazon.Permission {
 	return []amazon.Permission{
 		{Action: "ec2:DescribeNetworkInterfaces", Try: func(ctx context.Context, client *amazon.Client) error {

@@ -71,6 +71,7 @@ func (a *Agent) run(ctx context.Context, call *Call) (int, error) {
 		fmt.Fprint(call.Stdout, a.metadata())
 		return ocfOK, nil
 	case "stop":
+		// Nothing changes in AWS, where the address may lead to a successor already.
 		if err := os.Remove(startedFile); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return ocfError, err
 		}
@@ -158,7 +159,7 @@ func (a *Agent) metadata() string {
 		if param.required {
 			required = 1
 		}
-		short, _, _ := strings.Cut(param.text, ".")
+		short, _, _ := strings.Cut(param.text, ".") // the first sentence
 		fmt.Fprintf(&document, `<parameter name="%s" required="%d">
 <longdesc lang="en">%s</longdesc>
 <shortdesc lang="en">%s</shortdesc>

@@ -79,6 +79,7 @@ func (r *record) value(ctx context.Context, client *amazon.Client) (netip.Addr, 
 	return nic.IP, err
 }
 
+// Check implements Target. It returns "" if the record has the right value and time to live.
 func (r *record) Check(ctx context.Context, client *amazon.Client) (string, error) {
 	want, err := r.value(ctx, client)
 	if err != nil {
@@ -108,6 +109,7 @@ func (r *record) Check(ctx context.Context, client *amazon.Client) (string, erro
 	return fmt.Sprintf("%s does not point at %s", r.name, want), nil
 }
 
+// Publish implements Target. It leaves a correct record alone.
 func (r *record) Publish(ctx context.Context, client *amazon.Client) error {
 	if difference, err := r.Check(ctx, client); err != nil || difference == "" {
 		return err
@@ -129,12 +131,15 @@ func (r *record) Publish(ctx context.Context, client *amazon.Client) error {
 			},
 		}}},
 	})
+	// Route 53 rejects the record itself, as for a name outside the zone, so a retry would not
+	// help.
 	if amazon.Code(err) == "InvalidChangeBatch" {
 		return amazon.Refuse("%s", amazon.Text(err))
 	}
 	return err
 }
 
+// Permissions implements Target. They allow changes to this one record only.
 func (r *record) Permissions(amazon.Scope) []amazon.Permission {
 	zone := "arn:*:route53:::hostedzone/" + r.zone
 	upsertOnly := amazon.Condition{"ForAllValues:StringEquals": {

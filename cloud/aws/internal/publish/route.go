@@ -93,7 +93,8 @@ func (r *route) listTables(ctx context.Context, client *amazon.Client, nic NIC) 
 		})
 	})
 
-	// A table that was deleted has no clients, and must not keep those of the others waiting.
+	// It is enough that one of the named tables exists. A table that was deleted has no clients,
+	// and must not keep those of the others waiting.
 	if len(all) == 0 && len(r.tables) > 0 {
 		return nil, noTable(nic, r.tables...)
 	}
@@ -157,6 +158,8 @@ func (r *route) leadsTo(nic NIC, table types.RouteTable) (bool, error) {
 	return found, nil
 }
 
+// Check implements Target. It returns "" if all tables lead to the local interface, and that
+// interface accepts routed traffic.
 func (r *route) Check(ctx context.Context, client *amazon.Client) (string, error) {
 	state, err := r.survey(ctx, client)
 	switch {
@@ -170,6 +173,7 @@ func (r *route) Check(ctx context.Context, client *amazon.Client) (string, error
 	return "", nil
 }
 
+// Publish implements Target.
 func (r *route) Publish(ctx context.Context, client *amazon.Client) error {
 	state, err := r.survey(ctx, client)
 	if err != nil {
@@ -203,6 +207,7 @@ func (r *route) Publish(ctx context.Context, client *amazon.Client) error {
 // upsert makes the route in one table lead to an interface, whether or not the route exists.
 func (r *route) upsert(ctx context.Context, client *amazon.Client, table, nic string) error {
 	err := r.replace(ctx, client, table, nic, false /* dryRun */)
+	// AWS reports a missing route with either of these codes.
 	if code := amazon.Code(err); code == "InvalidRoute.NotFound" || code == "InvalidParameterValue" {
 		err = r.create(ctx, client, table, nic, false /* dryRun */)
 	}
@@ -254,6 +259,7 @@ func (r *route) create(ctx context.Context, client *amazon.Client, table, nic st
 	return err
 }
 
+// Permissions implements Target.
 func (r *route) Permissions(scope amazon.Scope) []amazon.Permission {
 	scope.VPC = cmp.Or(r.vpc, scope.VPC)
 	var tables []amazon.Grant
@@ -287,6 +293,7 @@ func (r *route) tryInEachTable(change tableChange) func(context.Context, *amazon
 
 		for _, table := range state.tables {
 			err := change(ctx, client, table, state.nic.ID, true /* dryRun */)
+			// AWS answers a permitted dry run with this error code.
 			if amazon.Code(err) != "DryRunOperation" {
 				return fmt.Errorf("%s: %w", table, err)
 			}

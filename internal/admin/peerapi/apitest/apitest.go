@@ -25,7 +25,7 @@ var ErrSilent = errors.New("the node is silent")
 // connection. All connections are closed when ctx is done, because net/http keeps a connection open
 // if its request was canceled during the dial.
 func Client[Request, Response any](ctx context.Context, answer func(Request) (Response, error)) *peerapi.Client {
-	return peerapi.NewRemoteClient("the fake node", "", func(context.Context) (net.Conn, error) {
+	return peerapi.NewRemoteClient("the fake node", "" /* by */, func(context.Context) (net.Conn, error) {
 		client, server := net.Pipe()
 		go func() {
 			stop := context.AfterFunc(ctx, func() { server.Close() })
