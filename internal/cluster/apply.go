@@ -77,6 +77,7 @@ func (c *change) runAndCheck(before *State) error {
 	if err := c.checkDisks(before); err != nil {
 		return err
 	}
+	// Only a change of the configuration can break a referral.
 	if c.state.Revision != before.Revision {
 		if err := c.checkReferrals(); err != nil {
 			return err
@@ -185,7 +186,7 @@ func (c *change) run() error {
 	return errUnknownCommand
 }
 
-// note records an event that a node reported.
+// note records an event that a node reported. An alert also updates the list of active alerts.
 func (c *change) note(reported *event.Event) {
 	c.event(reported.Kind, reported.Node, reported.Volume, "%s", reported.Text)
 	if reported.Kind != event.Alert {
@@ -205,7 +206,14 @@ func (c *change) note(reported *event.Event) {
 	c.state.Alerts = open
 }
 
-// event records an event for administrators.
+// noNode and noVolume are the arguments for an event that concerns no particular node or volume.
+const (
+	noNode   = ""
+	noVolume = ""
+)
+
+// event records an event for administrators. Its text may leave out the subject, because
+// event.Event.Sentence puts the node and the volume in front.
 func (c *change) event(kind event.Kind, node, volume, format string, args ...any) {
 	text := fmt.Sprintf(format, args...)
 
@@ -225,10 +233,12 @@ func (c *change) event(kind event.Kind, node, volume, format string, args ...any
 	c.state.Events = events
 }
 
+// init creates the cluster, at the newest version that its first node supports.
 func (c *change) init(request *Init) error {
 	if request.ID == "" || request.Node.Number != 1 {
 		return refuse(CodeInvalid, "a new cluster requires an ID, and its first node must have number 1")
 	}
+	// These two errors are not refusals: they stop the node, which cannot run such a cluster.
 	if request.Node.MaxVersion < clusterversion.Oldest {
 		return errTooOld(request.Node.MaxVersion)
 	}
@@ -258,7 +268,7 @@ func (c *change) init(request *Init) error {
 	c.state.NextVolume = 1
 	c.state.Revision = 1
 
-	c.event(event.Cluster, first.Name, "", "cluster %s was created", request.Name)
+	c.event(event.Cluster, first.Name, noVolume, "cluster %s was created", request.Name)
 	return nil
 }
 
@@ -294,7 +304,7 @@ func (c *change) addToken(token *Token) error {
 	}
 
 	c.state.Tokens = append(c.state.Tokens, *token)
-	c.event(event.Config, "", "", "token %s allows one %s node to join until %s",
+	c.event(event.Config, noNode, noVolume, "token %s allows one %s node to join until %s",
 		token.ID, token.Role, token.Expires.UTC().Format(time.RFC3339))
 	return nil
 }
@@ -309,7 +319,7 @@ func (c *change) removeToken(r *RemoveToken) error {
 		return refuse(CodeNotFound, "token %s not found: it was used, has expired, or never existed", r.ID)
 	}
 	c.state.Tokens = slices.DeleteFunc(c.state.Tokens, func(t Token) bool { return t.ID == r.ID })
-	c.event(event.Config, "", "", "token %s was removed", r.ID)
+	c.event(event.Config, noNode, noVolume, "token %s was removed", r.ID)
 	return nil
 }
 
@@ -319,7 +329,7 @@ func (c *change) setMaintenance(request *SetMaintenance) error {
 			return nil
 		}
 		c.state.Maintenance = nil
-		c.event(event.Config, "", "", "maintenance mode ended: volumes move automatically again")
+		c.event(event.Config, noNode, noVolume, "maintenance mode ended: volumes move automatically again")
 		return nil
 	}
 
@@ -328,10 +338,13 @@ func (c *change) setMaintenance(request *SetMaintenance) error {
 	}
 
 	c.state.Maintenance = &Maintenance{Since: c.cmd.Time, Until: request.Until, Why: request.Why}
-	c.event(event.Config, "", "", "maintenance mode started: volumes move only on request or when their leader fails")
+	c.event(event.Config, noNode, noVolume,
+		"maintenance mode started: volumes move only on request or when their leader fails")
 	return nil
 }
 
+// revoke denies access to a former node or to a certificate, and to all that was created with that
+// certificate. A member cannot be revoked; it must be removed.
 func (c *change) revoke(revocation Revocation) error {
 	if revocation.Node == 0 && revocation.Serial == "" {
 		return refuse(CodeInvalid, "specify a node or a certificate serial number")
@@ -342,7 +355,8 @@ func (c *change) revoke(revocation Revocation) error {
 	}
 	for i := range c.state.Nodes {
 		node := &c.state.Nodes[i]
-		// A witness may have reported the serial number of a stolen certificate.
+		// A witness could report the serial number of a stolen certificate as its own. That must
+		// not prevent the revocation.
 		believed := node.Role != RoleWitness
 		if revocation.Serial != "" && node.Serial == revocation.Serial && believed {
 			return refuse(CodeConflict,
@@ -353,7 +367,7 @@ func (c *change) revoke(revocation Revocation) error {
 	revocation.Time = c.cmd.Time
 	c.addRevoked(revocation)
 	alsoRevoked := c.revokeIssued(revocation)
-	c.event(event.Config, "", "", "a certificate was revoked: %s%s", revocation.Why, alsoRevoked)
+	c.event(event.Config, noNode, noVolume, "a certificate was revoked: %s%s", revocation.Why, alsoRevoked)
 	return nil
 }
 

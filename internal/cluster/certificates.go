@@ -45,6 +45,7 @@ func (s *State) Certificate(serial string) *Certificate {
 func (s *State) Descendants(serial string) []Certificate {
 	var descendants []Certificate
 	known := map[string]bool{serial: true}
+	// Each pass adds the certificates whose issuer is known by now, until a pass finds none.
 	for grew := true; grew; {
 		grew = false
 		for _, cert := range s.Certificates {
@@ -56,7 +57,7 @@ func (s *State) Descendants(serial string) []Certificate {
 		}
 	}
 
-	return slices.DeleteFunc(descendants, func(c Certificate) bool { return s.IsRevoked(0, c.Serial) })
+	return slices.DeleteFunc(descendants, func(c Certificate) bool { return s.IsRevoked(0 /* node */, c.Serial) })
 }
 
 func (c *change) addCertificate(cert Certificate) error {
@@ -83,13 +84,15 @@ func (c *change) addCertificate(cert Certificate) error {
 	if cert.NFS {
 		bearer = "NFS client"
 	}
-	c.event(event.Config, "", "", "certificate %s was issued to %s %s, valid until %s",
+	c.event(event.Config, noNode, noVolume, "certificate %s was issued to %s %s, valid until %s",
 		cert.Serial, bearer, cert.Name, cert.Expires.UTC().Format(time.RFC3339))
 	return nil
 }
 
+// issuerRevoked reports whether the certificate that a requester presented is revoked. serial is
+// empty for a request made locally on a node.
 func (c *change) issuerRevoked(serial string) bool {
-	return serial != "" && c.state.IsRevoked(0, serial)
+	return serial != "" && c.state.IsRevoked(0 /* node */, serial)
 }
 
 // dropCertificates removes expired certificates and, if the list is full, revoked ones. It keeps
@@ -119,7 +122,7 @@ func (c *change) dropCertificates() {
 			return false
 		}
 		expired := !cert.Expires.After(c.cmd.Time)
-		return expired || (full && c.state.IsRevoked(0, cert.Serial))
+		return expired || (full && c.state.IsRevoked(0 /* node */, cert.Serial))
 	})
 }
 
@@ -146,7 +149,7 @@ func (s *State) dispensableRevocation() int {
 		if !needed[revocation.Serial] {
 			return i
 		}
-		delete(needed, revocation.Serial) // a repetition adds nothing
+		delete(needed, revocation.Serial) // a second revocation of it is dispensable
 	}
 	return 0
 }

@@ -258,6 +258,8 @@ func IsRefusal(err error) bool {
 	return false
 }
 
+// refuse returns an error that rejects a command. State.apply reports it in the Result, whereas a
+// plain error would stop the node.
 func refuse(code Code, format string, args ...any) error {
 	return cause.Errorf(cause.Code(code), format, args...)
 }

@@ -17,7 +17,8 @@ const maxDisks = 64
 // empty name stands for the data directory.
 func (n *Node) HasDisk(name string) bool { return name == "" || slices.Contains(n.Disks, name) }
 
-// setDisks records the usable disks of a node.
+// setDisks records the usable disks of a node. encrypted is keyed by the disk's name, which is
+// empty for the data directory.
 func (c *change) setDisks(node *Node, disks []string, encrypted map[string]string) error {
 	witnessWithDisks := len(disks) > 0 && node.Role != RoleData
 	if len(disks) > maxDisks || witnessWithDisks {
@@ -80,7 +81,7 @@ func (c *change) checkAddedNodes(old, volume *Volume) error {
 		}
 
 		if !node.HasDisk(volume.Spec.Disk) {
-			return errNoDisk(volume, "node "+name+" has no")
+			return errNoDisk(volume, "node "+name+" has no working disk")
 		}
 		if err := CheckEncryption(&volume.Spec, node); err != nil {
 			return err
@@ -89,14 +90,14 @@ func (c *change) checkAddedNodes(old, volume *Volume) error {
 	return nil
 }
 
-// errNoDisk returns the refusal for a missing disk. subject begins the sentence, as in "node a has
-// no".
-func errNoDisk(volume *Volume, subject string) error {
+// errNoDisk returns the refusal for a missing disk. The disk's name and the remedy are appended to
+// problem, which reads like "node a has no working disk".
+func errNoDisk(volume *Volume, problem string) error {
 	fields := cause.Fields{Volume: volume.Spec.Name, Disk: volume.Spec.Disk}
 	return cause.Errorf(cause.Conflict,
-		"volume %s: %s working disk named %s; add it under `disks` in the node's configuration file and restart the "+
+		"volume %s: %s named %s; add it under `disks` in the node's configuration file and restart the "+
 			"node (`holdfast status` lists the disks)",
-		volume.Spec.Name, subject, volume.Spec.Disk).With(fields)
+		volume.Spec.Name, problem, volume.Spec.Disk).With(fields)
 }
 
 // unmetDisk reports a volume that lacks replicas because nodes lack its disk.
@@ -128,11 +129,12 @@ func (n *Node) DiskEncrypted(name string) string {
 // unencrypted says why a replica on a disk would not count as encrypted, or returns "". The data
 // directory always counts, because it holds the keys of the cluster and its volumes.
 func (n *Node) unencrypted(disk string) string {
+	const dataDir = "" // its name among the disks
 	switch {
-	case !config.IsEncrypted(n.Encrypted[disk]) && disk != "":
+	case !config.IsEncrypted(n.Encrypted[disk]) && disk != dataDir:
 		return Unencrypted("disk "+disk+" of node "+n.Name, n.Encrypted[disk])
-	case !config.IsEncrypted(n.Encrypted[""]):
-		return Unencrypted("the data directory of node "+n.Name, n.Encrypted[""])
+	case !config.IsEncrypted(n.Encrypted[dataDir]):
+		return Unencrypted("the data directory of node "+n.Name, n.Encrypted[dataDir])
 	}
 	return ""
 }
@@ -145,7 +147,7 @@ func Unencrypted(storage, encryption string) string {
 	return storage + " is not known to be encrypted"
 }
 
-// EncryptionRemedy follows the result of Unencrypted.
+// EncryptionRemedy is the advice that a message gives after the result of Unencrypted.
 const EncryptionRemedy = "use dm-crypt there, or if the storage itself encrypts, " +
 	"list the directory under `encrypted` in the node's configuration file and restart the node"
 
@@ -157,7 +159,9 @@ func CheckEncryption(spec *config.VolumeSpec, nodes ...*Node) error {
 	return nil
 }
 
-// lacksEncryption returns the reasons and the remedy, or "". A missing disk is reported elsewhere.
+// lacksEncryption says which of the nodes lack the encryption that a volume requires, and what to
+// do about it, or returns "". It ignores a volume on a group's storage, which does not use the
+// nodes' disks, and nodes without the volume's disk, which are reported elsewhere.
 func lacksEncryption(spec *config.VolumeSpec, nodes []*Node) string {
 	if spec.Encryption != config.EncryptionRequired || spec.Group != "" {
 		return ""

@@ -52,7 +52,7 @@ func (c *change) setExport(set *SetExport) error {
 
 	volume.Spec.Exports = exports
 	c.state.Revision++
-	c.event(event.Config, "", set.Volume, "%s", cmp.Or(c.cmd.Description, "was reconfigured"))
+	c.event(event.Config, noNode, set.Volume, "%s", cmp.Or(c.cmd.Description, "was reconfigured"))
 	return nil
 }
 
@@ -84,6 +84,7 @@ func (set *SetExport) Result(spec *config.VolumeSpec) ([]config.Export, error) {
 		return slices.Delete(slices.Clone(spec.Exports), index, index+1), nil
 	}
 
+	// An existing export is replaced in its position, and a new one goes last.
 	var following []config.Export
 	if exists {
 		following = spec.Exports[index+1:]

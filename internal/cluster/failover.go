@@ -212,7 +212,7 @@ func (c *change) clearGroupFailures(name string) error {
 
 	group.Failures = nil
 	group.Retries++
-	c.groupEvent(event.Config, "", group, "had its failures cleared and may run on any of its nodes again")
+	c.groupEvent(event.Config, noNode, group, "had its failures cleared and may run on any of its nodes again")
 	return nil
 }
 
@@ -226,7 +226,7 @@ func (c *change) group(name string) (*FailoverGroup, error) {
 
 // groupEvent records an event about a failover group.
 func (c *change) groupEvent(kind event.Kind, node string, group *FailoverGroup, format string, args ...any) {
-	c.event(kind, node, "", format, args...)
+	c.event(kind, node, noVolume, format, args...)
 	c.state.Events[len(c.state.Events)-1].Group = group.Spec.Name
 }
 
@@ -240,7 +240,7 @@ func (c *change) setGroup(set *SetGroup) error {
 	case set.New && group != nil:
 		return refuse(CodeConflict, "failover group %s already exists", set.Spec.Name)
 	case !set.New && group == nil:
-		_, err := c.group(set.Spec.Name)
+		_, err := c.group(set.Spec.Name) // for its "not found" refusal
 		return err
 	}
 	return c.putGroup(&set.Spec)
@@ -263,7 +263,7 @@ func (c *change) putGroup(spec *config.GroupSpec) error {
 			ListRevision: c.state.Revision,
 			Unmanaged:    spec.Unmanaged,
 		})
-		c.groupEvent(event.Config, "", &c.state.Failover[len(c.state.Failover)-1], "was created")
+		c.groupEvent(event.Config, noNode, &c.state.Failover[len(c.state.Failover)-1], "was created")
 		return nil
 	case group.Deleted:
 		return refuse(CodeConflict, "failover group %s is being deleted; try again after it has stopped", spec.Name)
@@ -277,15 +277,18 @@ func (c *change) putGroup(spec *config.GroupSpec) error {
 
 	c.state.Revision++
 	if group.Spec.Unmanaged != spec.Unmanaged {
+		// The flag is set in both directions: only ManageGroup clears it, after the nodes have
+		// probed the group under the new list revision.
 		group.ListRevision = c.state.Revision
 		group.Unmanaged = true
 	}
 	group.Spec = *spec
+	// The holder may still have a lease of the old length, so a shorter time cannot apply yet.
 	group.HoldTime = max(group.HoldTime, spec.Hold())
 	if spec.Stopped || spec.Unmanaged {
 		group.Departure = nil // the downtime is intended
 	}
-	c.groupEvent(event.Config, "", group, "%s", cmp.Or(c.cmd.Description, "was reconfigured"))
+	c.groupEvent(event.Config, noNode, group, "%s", cmp.Or(c.cmd.Description, "was reconfigured"))
 
 	if !sameMonitors {
 		group.Failures = nil // a monitor may have been misconfigured
@@ -379,6 +382,8 @@ func (s *State) groupAt(addrs []netip.AddrPort, except ...string) string {
 	return ""
 }
 
+// removeGroup marks a failover group as deleted. If it has a holder, it stays in the state until it
+// has stopped there.
 func (c *change) removeGroup(name string) error {
 	group, err := c.group(name)
 	if err != nil || group.Deleted {
@@ -389,7 +394,7 @@ func (c *change) removeGroup(name string) error {
 	}
 
 	c.state.Revision++
-	c.groupEvent(event.Config, "", group, "was deleted")
+	c.groupEvent(event.Config, noNode, group, "was deleted")
 	group.Deleted = true
 	group.Ending = true
 	c.dropGroups()
@@ -411,6 +416,7 @@ func (c *change) manageGroup(request *ManageGroup) error {
 	}
 
 	if group.Holder != 0 {
+		// The holder obeys no lease until it has learned of this change; see FailoverGroup.Found.
 		group.Found = true
 		group.AssignedRevision = group.ListRevision
 	} else {
@@ -420,7 +426,7 @@ func (c *change) manageGroup(request *ManageGroup) error {
 	}
 
 	group.Unmanaged = false
-	c.groupEvent(event.Member, "", group, "is managed again")
+	c.groupEvent(event.Member, noNode, group, "is managed again")
 	return nil
 }
 
@@ -433,6 +439,7 @@ func (c *change) dropGroups() {
 
 // applyGroups updates the failover groups to match a specification.
 func (c *change) applyGroups(request *ApplySpec) error {
+	// The list is cloned because removeGroup may delete from it.
 	for _, group := range slices.Clone(c.state.Failover) {
 		if group.Deleted || request.Spec.Group(group.Spec.Name) != nil {
 			continue
@@ -454,6 +461,8 @@ func (c *change) applyGroups(request *ApplySpec) error {
 	return nil
 }
 
+// assignGroup gives an unassigned group to a node, in a new epoch. With request.Acknowledged, it
+// only records that the holder knows of an earlier assignment.
 func (c *change) assignGroup(request *AssignGroup) error {
 	group, err := c.group(request.Name)
 	if err != nil {
@@ -480,7 +489,8 @@ func (c *change) assignGroup(request *AssignGroup) error {
 	}
 
 	if group.Unproven() {
-		// The holder may fail before it has compared the copies.
+		// The other copies count as outdated from the start, because the holder may fail before it
+		// has compared them with its own.
 		group.Behind = c.otherCopies(group, request.Node)
 	}
 
@@ -507,6 +517,7 @@ func (c *change) assignGroup(request *AssignGroup) error {
 func (g *FailoverGroup) acknowledge(watchdogTimeout time.Duration) {
 	g.Found = false
 
+	// A timeout of 0 means no watchdog, which is the weakest guarantee of all.
 	weaker := watchdogTimeout == 0 || watchdogTimeout > g.WatchdogTimeout
 	if g.WatchdogTimeout != 0 && weaker {
 		g.WatchdogTimeout = watchdogTimeout
@@ -527,6 +538,7 @@ func because(why string) string {
 	return ": " + why
 }
 
+// endGroup tells a group's holder to stop it, and records which node should run it next.
 func (c *change) endGroup(request *EndGroup) error {
 	group, err := c.group(request.Name)
 	switch {
@@ -544,6 +556,7 @@ func (c *change) endGroup(request *EndGroup) error {
 
 	group.Next = request.Next
 	if request.Next != 0 {
+		// A recent failure would ban the group from the node that it is being sent to.
 		group.forgetFailure(request.Next)
 	}
 	if group.Holder == 0 || group.Ending {
@@ -562,6 +575,8 @@ func (c *change) endGroup(request *EndGroup) error {
 	return nil
 }
 
+// setCopies updates the list of a group's outdated copies. Only a holder whose own copy is current
+// may mark another copy as outdated.
 func (c *change) setCopies(request *SetCopies) error {
 	group, err := c.group(request.Name)
 	if err != nil {
@@ -584,6 +599,7 @@ func (c *change) setCopies(request *SetCopies) error {
 			c.state.NodeName(request.By), request.Name)
 	}
 
+	// The request's unset fields are 0, which matches no node and no mark.
 	behind := slices.DeleteFunc(slices.Clone(group.Behind), func(outdated OutdatedCopy) bool {
 		markedAgain := outdated.Node == request.Behind
 		accepted := outdated.Node == request.Accept
@@ -608,10 +624,10 @@ func (c *change) setCopies(request *SetCopies) error {
 		node := c.state.NodeName(request.Accept)
 		c.groupEvent(event.Member, node, group, "may start on node %s, whose data an administrator has chosen", node)
 	case request.RolledBack:
-		c.groupEvent(event.Member, "", group, "had its storage rolled back")
+		c.groupEvent(event.Member, noNode, group, "had its storage rolled back")
 		c.markRolledBack(group)
 	case request.CaughtUp != 0 && len(behind) < len(group.Behind):
-		c.groupEvent(event.Member, "", group, "has up-to-date data on all nodes again")
+		c.groupEvent(event.Member, noNode, group, "has up-to-date data on all nodes again")
 	}
 
 	group.Behind = behind
@@ -629,6 +645,7 @@ func (c *change) otherCopies(group *FailoverGroup, except uint64) (marks []Outda
 	return marks
 }
 
+// groupEnded releases a group from its holder, so that it can be assigned again.
 func (c *change) groupEnded(ended *GroupEnded) error {
 	group, err := c.group(ended.Name)
 	switch {

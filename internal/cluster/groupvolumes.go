@@ -76,6 +76,7 @@ func (c *change) volumeBegun(request *VolumeBegun) error {
 	return nil
 }
 
+// volumeLeft turns a volume on a group's storage into a replicated one; see VolumeLeft.
 func (c *change) volumeLeft(request *VolumeLeft) error {
 	volume, err := c.heldVolume(request.Volume, request.Epoch)
 	if err != nil {
@@ -89,6 +90,8 @@ func (c *change) volumeLeft(request *VolumeLeft) error {
 			"which would not follow a replicated volume; give it its own address first", volume.Spec.Name)
 	}
 
+	// The new Raft group needs a new ID. The handle stays, so that clients' file handles remain
+	// valid.
 	group := c.state.FailoverGroup(volume.Spec.Group)
 	*volume = Volume{
 		ID:          c.state.NextVolume,
@@ -119,11 +122,11 @@ func (c *change) markRolledBack(group *FailoverGroup) {
 		return
 	}
 
-	c.state.Epochs++
+	c.state.Epochs++ // yields a mark that has never been used
 	for i := range c.state.Volumes {
 		if volume := &c.state.Volumes[i]; volume.Spec.Group == group.Spec.Name && volume.Begun {
 			volume.RollbackMark = c.state.Epochs
-			c.event(event.Member, "", volume.Spec.Name,
+			c.event(event.Member, noNode, volume.Spec.Name,
 				"may be missing the most recent writes, so clients must reopen their files")
 		}
 	}
@@ -203,6 +206,7 @@ const maxDeleted = 256
 func (c *change) recordDeleted(before *State) {
 	for i := range before.Volumes {
 		volume := &before.Volumes[i]
+		// VolumeLeft also makes an ID disappear, but the volume continues under a new one.
 		if volume.OnGroup() && c.state.VolumeByID(volume.ID) == nil && c.cmd.VolumeLeft == nil {
 			c.state.Deleted = append(slices.Clip(c.state.Deleted), volume.Stamp())
 		}

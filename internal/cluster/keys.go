@@ -65,6 +65,6 @@ func (c *change) setKeys(set *SetKeys) error {
 
 	c.state.Revision++
 	volume.Keys.Revision = c.state.Revision
-	c.event(event.Config, "", set.Volume, "has %s", strings.Join(changes, " and "))
+	c.event(event.Config, noNode, set.Volume, "has %s", strings.Join(changes, " and "))
 	return nil
 }

@@ -23,6 +23,7 @@ func (s *State) nodeList() string {
 	return strings.Join(names, ", ")
 }
 
+// addNode admits a machine as a new node, and uses up its token.
 func (c *change) addNode(request *AddNode) error {
 	token := c.state.Token(request.Token)
 	if token == nil {
@@ -67,6 +68,7 @@ func (c *change) addNode(request *AddNode) error {
 			c.state.witness().Name)
 	}
 
+	// The cluster decides these fields, whatever the request says.
 	node.Number = c.state.NextNode
 	node.Role = token.Role
 	node.Joined = c.cmd.Time
@@ -87,7 +89,8 @@ func (c *change) addNode(request *AddNode) error {
 	c.state.Revision++
 	c.result.Number = node.Number
 
-	c.event(event.Node, node.Name, "", "joined as node %s (%s) at %s", formatNumber(node.Number), node.Role, node.Peer)
+	c.event(event.Node, node.Name, noVolume, "joined as node %s (%s) at %s",
+		formatNumber(node.Number), node.Role, node.Peer)
 	return nil
 }
 
@@ -105,14 +108,15 @@ func (c *change) replaceNode(name string, replacement *Node) {
 		replacement.Zone = old.Zone
 	}
 	if replacement.Name == old.Name {
+		// Both nodes are listed until the removal is complete, and names must be unique.
 		old.Name += "-" + formatNumber(old.Number)
 	}
 
 	c.rename(name, replacement.Name)
-	c.event(event.Node, old.Name, "", "is being replaced by %s", replacement.Name)
+	c.event(event.Node, old.Name, noVolume, "is being replaced by %s", replacement.Name)
 }
 
-// nodeAt returns the node with the given peer address, or nil.
+// nodeAt returns the node that has the given peer address and is not being removed, or nil.
 func (s *State) nodeAt(peer string) *Node {
 	return lists.Find(s.Nodes, func(n *Node) bool { return n.Peer == peer && !n.Leaving })
 }
@@ -142,12 +146,12 @@ func (c *change) reportNode(report *ReportNode) error {
 	}
 
 	if report.Peer != "" && report.Peer != node.Peer {
-		c.event(event.Node, node.Name, "", "changed its address to %s (was %s)", report.Peer, node.Peer)
+		c.event(event.Node, node.Name, noVolume, "changed its address to %s (was %s)", report.Peer, node.Peer)
 		node.Peer = report.Peer
 	}
 	if report.Release != "" && report.Release != node.Release {
 		if node.Release != "" {
-			c.event(event.Node, node.Name, "", "now runs release %s (was %s)", report.Release, node.Release)
+			c.event(event.Node, node.Name, noVolume, "now runs release %s (was %s)", report.Release, node.Release)
 		}
 		node.Release = report.Release
 	}
@@ -177,26 +181,26 @@ func (c *change) setNode(set *SetNode) error {
 		c.state.Revision++
 		if node.Standby {
 			node.StandbyBy = c.cmd.By
-			c.event(event.Node, node.Name, "",
+			c.event(event.Node, node.Name, noVolume,
 				"is in standby: it keeps its copies, but leads only when no other node can")
 		} else {
-			c.event(event.Node, node.Name, "", "is no longer in standby")
+			c.event(event.Node, node.Name, noVolume, "is no longer in standby")
 		}
 	}
 
 	if set.Zone != nil && *set.Zone != node.Zone {
 		node.Zone = *set.Zone
 		c.state.Revision++
-		c.event(event.Config, node.Name, "", "is now in zone %q", node.Zone)
+		c.event(event.Config, node.Name, noVolume, "is now in zone %q", node.Zone)
 	}
 
 	if set.SecondPeer != nil && *set.SecondPeer != node.SecondPeer {
 		node.SecondPeer = *set.SecondPeer
 		c.state.Revision++
 		if node.SecondPeer == "" {
-			c.event(event.Config, node.Name, "", "no longer has a second address")
+			c.event(event.Config, node.Name, noVolume, "no longer has a second address")
 		} else {
-			c.event(event.Config, node.Name, "", "can also be reached at %s", node.SecondAddress())
+			c.event(event.Config, node.Name, noVolume, "can also be reached at %s", node.SecondAddress())
 		}
 	}
 
@@ -204,20 +208,22 @@ func (c *change) setNode(set *SetNode) error {
 		node.Fence = *set.Fence
 		c.state.Revision++
 		if node.Fence.IsZero() {
-			c.event(event.Config, node.Name, "", "no longer has a fencing device")
+			c.event(event.Config, node.Name, noVolume, "no longer has a fencing device")
 		} else {
-			c.event(event.Config, node.Name, "", "can be fenced by %s", node.Fence)
+			c.event(event.Config, node.Name, noVolume, "can be fenced by %s", node.Fence)
 		}
 	}
 	return nil
 }
 
+// removeNode marks a node as leaving. Plan then moves its replicas, and finally forgets it.
 func (c *change) removeNode(request *RemoveNode) error {
 	node := c.state.NodeNamed(request.Name)
 	if node == nil {
 		return notFound("node", request.Name, "; the nodes are "+c.state.nodeList())
 	}
 
+	// This comes first, because a node can be declared lost after its removal has begun.
 	if request.Lost && !node.Lost {
 		node.Lost = true
 		c.state.Revision++
@@ -242,9 +248,9 @@ func (c *change) removeNode(request *RemoveNode) error {
 		}
 	}
 
-	c.rename(node.Name, "")
+	c.rename(node.Name, "") // removes it from the volumes' and groups' lists of nodes
 	c.state.Revision++
-	c.event(event.Node, node.Name, "", "is being removed")
+	c.event(event.Node, node.Name, noVolume, "is being removed")
 	return nil
 }
 
@@ -277,9 +283,11 @@ func (c *change) checkStranded(node *Node) error {
 			continue
 		}
 
+		// The removal is refused. The rest only chooses the most helpful message.
 		for _, other := range c.state.candidates(volume) {
 			if !other.HasDisk(volume.Spec.Disk) {
-				return errNoDisk(volume, "node "+other.Name+" could take over from node "+node.Name+", but has no")
+				return errNoDisk(volume,
+					"node "+other.Name+" could take over from node "+node.Name+", but has no working disk")
 			}
 		}
 
@@ -347,7 +355,7 @@ func replaceName(names []string, from, to string) []string {
 // unable to survive another failure.
 func (c *change) checkRedundancy(node *Node) error {
 	var weakened []string
-	var pinned *config.VolumeSpec
+	var pinned *config.VolumeSpec // the first weakened volume that lists the node by name
 	for i := range c.state.Volumes {
 		volume := &c.state.Volumes[i]
 		if !slices.Contains(volume.Members, node.Number) {
@@ -387,6 +395,7 @@ func (s *State) dataNodes() int {
 	return count
 }
 
+// forgetNode completes the removal of a node, and revokes its access.
 func (c *change) forgetNode(request *ForgetNode) error {
 	node := c.state.Node(request.Number)
 	if node == nil {
@@ -412,7 +421,7 @@ func (c *change) forgetNode(request *ForgetNode) error {
 	c.addRevoked(Revocation{Node: request.Number, Why: "node " + name + " was removed", Time: c.cmd.Time})
 	c.state.Nodes = slices.DeleteFunc(c.state.Nodes, func(n Node) bool { return n.Number == request.Number })
 	c.state.Revision++
-	c.event(event.Node, name, "", "was removed; its certificate is no longer accepted")
+	c.event(event.Node, name, noVolume, "was removed; its certificate is no longer accepted")
 	return nil
 }
 

@@ -67,7 +67,8 @@ func (n *Notified) Then(next *Notified) *Notified {
 	}
 }
 
-// update returns a copy of open without the ended alerts, and then with the begun ones.
+// update returns a copy of open from which n.Ended is removed and to which n.Begun is added. It
+// drops the oldest alerts beyond MaxSentAlerts.
 func (n *Notified) update(open []SentAlert) []SentAlert {
 	replaced := make(map[AlertKey]bool)
 	for _, key := range n.Ended {
@@ -117,7 +118,7 @@ func (c *change) applyChannels(specs []config.Channel) {
 		next = append(next, channel)
 
 		if existing == nil || !existing.Spec.Equal(&channel.Spec) {
-			c.event(event.Config, "", "", "channel %s sends alerts from severity %q: %s",
+			c.event(event.Config, noNode, noVolume, "channel %s sends alerts from severity %q: %s",
 				channel.Spec.Name, channel.Spec.LeastSeverity(), channel.Spec.Destination())
 		}
 	}
@@ -126,7 +127,7 @@ func (c *change) applyChannels(specs []config.Channel) {
 	c.state.Channels = next
 	for i := range old {
 		if name := old[i].Spec.Name; c.state.Channel(name) == nil {
-			c.event(event.Config, "", "", "channel %s was removed", name)
+			c.event(event.Config, noNode, noVolume, "channel %s was removed", name)
 		}
 	}
 	c.state.Revision++

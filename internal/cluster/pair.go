@@ -13,7 +13,7 @@ func (s *State) Partner(self uint64) *Node {
 
 	for i := range s.Nodes {
 		if s.Nodes[i].Number == self {
-			return &s.Nodes[1-i]
+			return &s.Nodes[1-i] // the other of the two
 		}
 	}
 	return nil
@@ -33,8 +33,8 @@ func (s *State) IsPair() bool {
 }
 
 // FencesFirst returns the node of a pair that should win the fencing race when the two lose
-// contact. It favors the node with more failover groups, because they are slow to move, and then
-// the node that leads more volumes.
+// contact. It favors the node that is not in standby, then the one with more failover groups,
+// because they are slow to move, and then the one that leads more volumes.
 func (s *State) FencesFirst() uint64 {
 	first, second := &s.Nodes[0], &s.Nodes[1]
 	if first.Standby != second.Standby {

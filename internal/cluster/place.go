@@ -126,8 +126,8 @@ func (m *Maintenance) lastsBeyond(now time.Time) bool {
 }
 
 // Home returns the data member that should lead a resource initially. That is the most preferred
-// member or, without a preference, the members in turn for the resources that have the same ones,
-// so that leaders spread across the nodes.
+// member. Without a preference, resources with the same members take them in turn, so that leaders
+// spread across the nodes.
 func (s *State) Home(resource *Resource) uint64 {
 	members := resource.DataMembers()
 	for _, name := range resource.Prefer {
@@ -139,7 +139,7 @@ func (s *State) Home(resource *Resource) uint64 {
 		return 0
 	}
 
-	// Every lower ID has had a turn, except for the volumes with other members.
+	// IDs start at 1, so ID-1 volumes came before this one. Those with other members took no turn.
 	slices.Sort(members)
 	turn := int(resource.ID - 1)
 	for i := range s.Volumes {
@@ -162,7 +162,7 @@ func (s *State) rank(resource *Resource, number uint64) int {
 // Ranked returns nodes sorted by a resource's preferences, best first.
 func (s *State) Ranked(resource *Resource, nodes []uint64) []uint64 {
 	sorted := slices.Clone(nodes)
-	slices.Sort(sorted)
+	slices.Sort(sorted) // ties go to the lower node number
 	slices.SortStableFunc(sorted, func(a, b uint64) int { return s.rank(resource, a) - s.rank(resource, b) })
 	return sorted
 }

@@ -20,8 +20,8 @@ type Runners struct {
 	Nodes map[uint64]Runner
 	// UnknownSilence is the value of Runner.Silence that applies to nodes with no entry in Nodes.
 	UnknownSilence time.Duration
-	// Off holds the nodes that were powered off since they last reported. Fencing describes the
-	// progress of fencing for other nodes.
+	// Off holds the nodes that were powered off since they last reported. FenceProgress describes
+	// the progress of fencing for other nodes.
 	Off           map[uint64]bool
 	FenceProgress map[uint64]string
 	// FenceProblems maps a node to the reason why no other node can use its fencing device, if such
@@ -118,11 +118,12 @@ func (s *State) Expiry(group *FailoverGroup) (time.Duration, bool) {
 		return 0, false
 	}
 
+	// On exclusive storage, a holder that fails to stop the group must have been reset too.
 	wait := s.Lease(group)
 	if !group.Shared {
 		wait += group.WatchdogTimeout
 	}
-	drift := wait / 50 // 2%
+	drift := wait / 50 // allows the clocks' rates to differ by 2%
 	return wait + drift + holdMargin, true
 }
 
@@ -134,6 +135,7 @@ func (s *State) PlanGroups(runners *Runners) []GroupPlan {
 		group := &s.Failover[i]
 		plans[i] = s.planGroup(group, runners)
 		if cmd := plans[i].Command; cmd != nil && cmd.GroupEnded != nil && group.hangs(runners) {
+			// Recording a failure bans the group from that node for a while.
 			cmd.GroupEnded.Failure = "the group's storage hung"
 		}
 	}
@@ -217,6 +219,7 @@ func (s *State) planExpired(group *FailoverGroup, runners *Runners) GroupPlan {
 
 	if silence := runners.SilentFor(group.Holder); silence <= expiry {
 		if group.hangs(runners) {
+			// The holder seems silent because its lease is no longer renewed; see ResetsHolder.
 			return s.planHanging(group, runners)
 		}
 		remaining := (expiry - silence).Round(time.Second)
@@ -284,6 +287,8 @@ func (s *State) planAssignment(group *FailoverGroup, runners *Runners) GroupPlan
 		return GroupPlan{Stuck: true, Why: "no node can run the group: " + strings.Join(problems, "; ")}
 	}
 
+	// If some of the resources are already active on a node, the group must go there, unless it is
+	// safe to run it elsewhere at the same time.
 	adopter, wait := s.checkStray(group, runners)
 	if wait != nil {
 		return *wait
@@ -321,6 +326,8 @@ func (s *State) planAssignment(group *FailoverGroup, runners *Runners) GroupPlan
 
 // bestHolder chooses a group's next holder from a list that is not empty, and gives the reason.
 func (s *State) bestHolder(group *FailoverGroup, eligible []uint64) (best uint64, why string) {
+	// Nodes are compared by these classes first, and lower is better. Ties are broken by the
+	// group's preferences, then by the number of groups held, and then by node number.
 	const (
 		target = iota
 		ordinary
@@ -413,6 +420,7 @@ func (s *State) checkStray(group *FailoverGroup, runners *Runners) (adopter uint
 // or 0 if none are active. If several nodes have active resources, it chooses the node whose
 // resource comes first in the group's list, because the later resources depend on that resource.
 func (s *State) AdoptingNode(group *FailoverGroup, runners *Runners) uint64 {
+	// Only a group that is new or has changed since its last assignment can be adopted.
 	if group.Holder != 0 || group.Unmanaged || group.AssignedRevision == group.ListRevision {
 		return 0
 	}

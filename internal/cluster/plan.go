@@ -13,7 +13,7 @@ import (
 // proposes the commands. inGroup lists the nodes that are still members of that Raft group.
 func (s *State) Plan(inGroup []uint64) []Command {
 	if s.ID == "" {
-		return nil
+		return nil // the cluster has not been created yet
 	}
 
 	var plan []Command
@@ -163,7 +163,8 @@ func (s *State) mayReceiveReplica(resource *Resource, node *Node) bool {
 
 // bestReplicaNode returns the best node for an additional replica of a resource, or 0.
 func (s *State) bestReplicaNode(resource *Resource, have []uint64) uint64 {
-	// Each weight outweighs the smaller ones and the number of volumes.
+	// The node with the lowest cost wins. The cost starts as the node's number of volumes, and each
+	// of these weights outweighs that and all the smaller ones.
 	const (
 		firstGain  = 1 << 20
 		zoneCost   = 1 << 16
@@ -223,8 +224,8 @@ func (s *State) load(number uint64) int {
 // leastPreferred returns the index of the member to remove first: the least preferred node or,
 // among nodes without a preference, the newest. A ranking in resource.best takes precedence.
 func (s *State) leastPreferred(resource *Resource, have []uint64) int {
-	// The three kinds of rank do not overlap, and lower is better. A newer node has a higher
-	// number.
+	// Lower is better. Members in resource.best get negative ranks, preferred ones get their
+	// position, and all others follow by node number, which is higher for a newer node.
 	rank := func(member uint64) int {
 		if index := slices.Index(resource.best, member); index >= 0 {
 			return index - len(resource.best)

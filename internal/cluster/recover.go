@@ -52,6 +52,7 @@ func (c *change) recover(request *Recover) error {
 // that the replica is known to be complete.
 func (c *change) recoverVolume(volume *Volume, survivor uint64, whole bool) {
 	from := c.state.names(volume.Members)
+	// The other data nodes must set their old replicas aside before they can get new ones.
 	excluded := append(slices.Clone(volume.Excluded), volume.ReplicaNodes()...)
 	volume.Excluded = slices.DeleteFunc(excluded, func(number uint64) bool {
 		return number == survivor || durable.IsWitness(number) || c.state.Node(number) == nil
@@ -89,7 +90,7 @@ func (c *change) abandonOthers(number uint64) {
 			continue
 		}
 		names = append(names, node.Name)
-		c.rename(node.Name, "")
+		c.rename(node.Name, "") // removes it from the volumes' and groups' lists of nodes
 		c.addRevoked(Revocation{
 			Node: node.Number,
 			Name: node.Name,
@@ -100,17 +101,18 @@ func (c *change) abandonOthers(number uint64) {
 	}
 	c.state.Nodes = slices.DeleteFunc(c.state.Nodes, func(n Node) bool { return n.Number != number })
 
+	// If the survivor was being removed or replaced, that is canceled.
 	survivor := c.state.Node(number)
 	survivor.Leaving = false
 	survivor.Lost = false
 	survivor.ReplacedBy = 0
 
 	c.state.Tokens = nil
-	c.event(event.Cluster, survivorName, "",
+	c.event(event.Cluster, survivorName, noVolume,
 		"the cluster continues with node %s alone. These nodes were abandoned and can only rejoin with empty data "+
 			"directories: %s", survivorName, strings.Join(names, ", "))
 	for i := range c.state.Volumes {
-		c.state.Volumes[i].Excluded = nil
+		c.state.Volumes[i].Excluded = nil // those nodes no longer exist
 	}
 
 	// If the other nodes are only partitioned away, they still have a majority and keep granting
@@ -142,7 +144,7 @@ func (c *change) abandonVolumes(survivor uint64) {
 
 		c.state.Volumes = slices.DeleteFunc(c.state.Volumes, func(v Volume) bool { return v.ID == volume.ID })
 		c.state.Abandoned = append(slices.Clone(c.state.Abandoned), volume.ID)
-		c.event(event.Config, "", volume.Spec.Name, "was abandoned: node %s has no usable copy",
+		c.event(event.Config, noNode, volume.Spec.Name, "was abandoned: node %s has no usable copy",
 			c.state.NodeName(survivor))
 	}
 }
@@ -160,7 +162,7 @@ func (c *change) dropDanglingReferrals() {
 
 			samePath := func(other config.Export) bool { return other.Path == export.Path }
 			spec.Exports = slices.DeleteFunc(slices.Clone(spec.Exports), samePath)
-			c.event(event.Config, "", spec.Name, "no longer exports %s, which referred to %s",
+			c.event(event.Config, noNode, spec.Name, "no longer exports %s, which referred to %s",
 				export.Path, export.Refer)
 		}
 	}

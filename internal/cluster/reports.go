@@ -112,6 +112,8 @@ func (c *change) trimReports() {
 	}
 }
 
+// takeovers stores the reports of a node that has become the leader of volumes. A later report
+// about the same term replaces the earlier one.
 func (c *change) takeovers(request *Takeovers) {
 	for _, report := range request.Reports {
 		volume := c.state.VolumeByID(report.VolumeID)
@@ -135,6 +137,7 @@ func (c *change) takeovers(request *Takeovers) {
 
 // newLeader records the first report of a replicated volume's leader.
 func (c *change) newLeader(volume *Volume, node uint64, report Report) {
+	// A report that arrives after that of a later leader must not change LastLeader.
 	if report.Term > volume.LastTerm {
 		report.From = cmp.Or(report.From, c.state.NodeName(volume.LastLeader))
 		volume.LastLeader = node
@@ -187,7 +190,8 @@ func (c *change) planDeparture(group *FailoverGroup, why string) {
 	group.Departure = &Report{Failover: event.Failover{Planned: true, Cause: clip(why), By: by}}
 }
 
-// depart records that a group has stopped on its holder.
+// depart begins the report of a move (FailoverGroup.Departure) when a group has stopped on its
+// holder. A group that is not meant to start again gets none.
 func (c *change) depart(group *FailoverGroup, ended *GroupEnded) {
 	if group.Spec.Stopped || group.Deleted || group.Unmanaged {
 		group.Departure = nil
@@ -196,8 +200,9 @@ func (c *change) depart(group *FailoverGroup, ended *GroupEnded) {
 
 	node := c.state.NodeName(group.Holder)
 	if group.Arriving() {
-		// The outage continues. Only the first failed start is named. The separator is part of the
-		// replicated format, and must not be reworded.
+		// The group stopped before it had started here, so the earlier outage continues. Only the
+		// first failed start is added to the cause. The separator is part of the replicated format,
+		// and must not be reworded.
 		const then = "; then "
 		report := *group.Departure
 		if !strings.Contains(report.Cause, then) {
@@ -218,7 +223,8 @@ func (c *change) depart(group *FailoverGroup, ended *GroupEnded) {
 		report.Cause = clip(ended.cause(node))
 	}
 
-	// A new leader may date the outage before the assignment, which cannot be.
+	// A new cluster leader can only estimate ended.Down. The outage cannot have begun before the
+	// holder was assigned.
 	report.Outage = ended.Down
 	if c.cmd.Time.After(group.Since) {
 		report.Outage = min(ended.Down, c.cmd.Time.Sub(group.Since))
@@ -257,6 +263,7 @@ func (c *change) arrive(group *FailoverGroup) {
 // reportMove stores the report of a group's move up to now, in place of any earlier version.
 func (c *change) reportMove(group *FailoverGroup, unfinished bool) *Report {
 	report := *group.Departure
+	// The epoch is 0 until the report has been stored once. Without a match, putReport adds it.
 	earlier := slices.IndexFunc(c.state.Reports, func(other Report) bool {
 		return report.Epoch != 0 && other.Epoch == report.Epoch
 	})

@@ -42,6 +42,7 @@ func (cmd *Command) Check() error {
 	return nil
 }
 
+// check validates the fencing device and the second address as a configuration file's would be.
 func (set *SetNode) check() error {
 	if set.Fence == nil && set.SecondPeer == nil {
 		return nil

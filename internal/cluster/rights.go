@@ -142,6 +142,8 @@ func (c *Command) onlyReportsOn(node uint64) bool {
 
 // needsVouching reports whether only a data node may send the command.
 func (c *Command) needsVouching() bool {
+	// An administrator may confirm that a group has ended, but only the cluster can observe the
+	// other endings.
 	if c.GroupEnded != nil && c.GroupEnded.How != EndingConfirmed {
 		return true
 	}

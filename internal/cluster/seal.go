@@ -65,7 +65,7 @@ func (s *State) applyEntry(entry []byte) (*State, Result, error) {
 	case err != nil:
 		return s, Result{}, err
 	case len(s.SealedBy) == 0:
-		return s.apply(cmd)
+		return s.apply(cmd) // the cluster is being created, or uses no seals
 	case cmd.Count <= s.Count:
 		return s, denied, nil
 	}

@@ -8,7 +8,8 @@ import (
 	"holdfast/internal/cluster/config"
 )
 
-// MaxLockYears catches mistyped dates, because a lock cannot be shortened.
+// MaxLockYears limits how long a lock may last. It catches mistyped dates, because a lock cannot be
+// shortened.
 const MaxLockYears = 30
 
 // SetLock records Volume.LockedUntil. It follows a request for a lock, and the volume's leader
@@ -35,6 +36,7 @@ func (c *change) setLock(set *SetLock) error {
 // LockEnd returns when the last lock of the volume's snapshots and schedules ends, or the zero
 // time.
 func (v *Volume) LockEnd() time.Time {
+	// The dates have the form 2027-06-30, so the greatest string is the latest date.
 	var last config.SnapshotSchedule
 	for i := range v.Spec.Exports {
 		last.LockedUntil = max(last.LockedUntil, v.Spec.Exports[i].Snapshots.LockedUntil)
@@ -49,6 +51,8 @@ func (v *Volume) LockEnd() time.Time {
 // checkLocks rejects any change that would get around the lock of a snapshot or a schedule. A lock
 // counts until Command.Agreed has passed it, whatever Command.Time says.
 func (c *change) checkLocks(before *State) error {
+	// A remote command is checked even if it leaves the configuration as it is, because it may add
+	// a join token.
 	if c.state.Revision == before.Revision && !c.cmd.Remote {
 		return nil
 	}
@@ -82,14 +86,17 @@ func (c *change) checkLocks(before *State) error {
 	return c.checkLockDates()
 }
 
+// refuseRemote returns the refusal of a remote caller's command that endangers the volume's locked
+// snapshots. what describes the command, such as "a recovery".
 func (v *Volume) refuseRemote(what string) error {
 	return refuse(CodeLocked, "volume %s has locks until %s, and %s could be used to destroy its copies; "+
 		"run the command as root on a data node, without --node",
 		v.Spec.Name, v.LockEnd().UTC().Format(time.RFC3339), what)
 }
 
-// CheckRemoteRecovery returns an error if a lock lasts beyond agreed. It cannot be left to apply,
-// because a node that continues alone has abandoned the others by then.
+// CheckRemoteRecovery refuses a recovery by a remote caller if any lock lasts beyond agreed (see
+// Command.Agreed). The check cannot wait until the command is applied, because a node that
+// continues alone has abandoned the others by then.
 func (s *State) CheckRemoteRecovery(agreed time.Time) error {
 	locked := lists.Find(s.Volumes, func(v *Volume) bool { return v.LockEnd().After(agreed) })
 	if locked != nil {
@@ -98,8 +105,9 @@ func (s *State) CheckRemoteRecovery(agreed time.Time) error {
 	return nil
 }
 
-// CheckTokenUse returns an error if a remote caller has made the join token, and a lock lasts
-// beyond agreed. Such a token always has an issuer, because only a certificate gives that right.
+// CheckTokenUse refuses a join token that a remote caller has made, if any lock lasts beyond agreed
+// (see Command.Agreed). Such a token is recognized by its issuer, because a remote caller needs a
+// certificate to make one.
 func (s *State) CheckTokenUse(id string, agreed time.Time) error {
 	token := s.Token(id)
 	if token == nil || token.Issuer == "" {

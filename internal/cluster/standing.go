@@ -44,6 +44,7 @@ func (s *State) StandingOf(peer identity.Peer) Standing {
 // than the recorded one, because a node renews it without a majority, or older after a rollback.
 func (s *State) standingOfNode(peer identity.Peer) Standing {
 	node := s.Node(peer.Node)
+	// A number that this state has not assigned yet may belong to a node that has just joined.
 	notYetAssigned := peer.Node&^durable.WitnessBit >= s.NextNode
 	switch {
 	case node != nil && peer.Key.Fits(node.Serial):

@@ -327,7 +327,8 @@ func (s *State) Token(id string) *Token {
 	return lists.Find(s.Tokens, func(t *Token) bool { return t.ID == id })
 }
 
-// IsRevoked reports whether a node number or a certificate serial number is revoked.
+// IsRevoked reports whether a node number or a certificate serial number is revoked. Pass 0 or ""
+// to ask only about the other.
 func (s *State) IsRevoked(node uint64, serial string) bool {
 	return slices.ContainsFunc(s.Revoked, func(r Revocation) bool {
 		byNode := r.Node != 0 && r.Node == node

@@ -72,6 +72,7 @@ func (s *State) unmetPlacement(volume *Volume) []UnmetSetting {
 		return unmet
 	}
 
+	// A crowded zone is worth reporting only if a node in an unused zone could take a copy.
 	for i := range s.Nodes {
 		node := &s.Nodes[i]
 		inUnusedZone := node.Zone != "" && copies[node.Zone] == 0

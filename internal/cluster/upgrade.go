@@ -44,10 +44,12 @@ func (c *change) raiseVersion(request *RaiseVersion) error {
 	}
 
 	if c.state.Version < clusterversion.RedactedMessages {
+		// The events so far may quote secrets; see MayQuoteSecrets.
 		c.state.LastUnredacted = c.state.NextEvent
 	}
 	c.state.Version = request.To
-	c.event(event.Cluster, "", "", "the upgrade was finalized at cluster version %d: older releases can no longer run",
+	c.event(event.Cluster, noNode, noVolume,
+		"the upgrade was finalized at cluster version %d: older releases can no longer run",
 		request.To)
 	return nil
 }
@@ -57,8 +59,8 @@ func errTooNew(version uint32) error {
 		"to %d; install the release that the other nodes run", version, clusterversion.Newest)
 }
 
-// MayQuoteSecrets reports whether release 1.0 may have written an event. It quoted commands and
-// parameters in full.
+// MayQuoteSecrets reports whether an event may have been written by release 1.0, which quoted
+// commands and parameters in full.
 func (s *State) MayQuoteSecrets(e *event.Event) bool {
 	return s.Version < clusterversion.RedactedMessages || e.Seq <= s.LastUnredacted
 }

@@ -123,6 +123,8 @@ func (c *change) setUser(set *SetUser) error {
 		return notFound("volume", next.Volume, c.state.volumeList())
 	}
 
+	// A new secret starts a new list of issuers. A change without one keeps the secret and its
+	// list.
 	var what string
 	next.Issuers = nil
 	next.Changed = c.cmd.Time
@@ -136,7 +138,7 @@ func (c *change) setUser(set *SetUser) error {
 		next.Expires = old.Expires
 		next.Issuers = old.Issuers
 	case next.sameAccess(old):
-		return nil // a chosen token was set again
+		return nil // the same token was set again, so nothing changes
 	case next.Token:
 		what = "has a new token"
 	default:
@@ -161,7 +163,7 @@ func (c *change) setUser(set *SetUser) error {
 	} else {
 		c.state.Users = append(c.state.Users, next)
 	}
-	c.event(event.Config, "", "", "user %s %s; its role is %s", next.Name, what, next.Role)
+	c.event(event.Config, noNode, noVolume, "user %s %s; its role is %s", next.Name, what, next.Role)
 	return nil
 }
 
@@ -180,7 +182,7 @@ func (c *change) removeUser(r *RemoveUser) error {
 		return errNoUser(r.Name)
 	}
 	c.state.Users = slices.DeleteFunc(c.state.Users, func(u User) bool { return u.Name == r.Name })
-	c.event(event.Config, "", "", "user %s was removed", r.Name)
+	c.event(event.Config, noNode, noVolume, "user %s was removed", r.Name)
 	return nil
 }
 
@@ -197,10 +199,11 @@ func (s *State) UsersOf(serials []string) (names []string) {
 }
 
 func (c *change) endSessions(request *EndSessions) error {
+	// A new epoch ends every session, so the single ones need no record anymore.
 	if request.Session == nil {
 		c.state.SessionEpoch++
 		c.state.EndedSessions = nil
-		c.event(event.Config, "", "", "all sessions of the web page were ended")
+		c.event(event.Config, noNode, noVolume, "all sessions of the web page were ended")
 		return nil
 	}
 

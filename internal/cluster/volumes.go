@@ -53,12 +53,13 @@ func (c *change) createVolume(request *AddVolume) error {
 	}
 	volume.Members = c.state.wantMembers(volume.Resource())
 	if request.Restored != "" {
+		// A restored volume starts only on the node that has its data. Plan adds the other members.
 		if c.state.handleTaken(request.Handle) {
 			return refuse(CodeConflict,
 				"another volume has taken file handle number %d in the meantime; run the restore again", request.Handle)
 		}
 		if node := c.state.Node(request.On); node != nil && !node.HasDisk(volume.Spec.Disk) {
-			return errNoDisk(&volume, "node "+node.Name+" has no")
+			return errNoDisk(&volume, "node "+node.Name+" has no working disk")
 		}
 		if err := CheckEncryption(&volume.Spec, c.state.Node(request.On)); err != nil {
 			return err
@@ -76,11 +77,12 @@ func (c *change) createVolume(request *AddVolume) error {
 	}
 
 	volume.First = volume.MemberIDs()
+	// A later volume uses its ID as its handle, so the IDs must skip past a restored handle.
 	c.state.NextVolume = max(c.state.NextVolume, volume.Handle) + 1
 	c.state.Revision++
 	c.state.Volumes = append(c.state.Volumes, volume)
 	c.result.Number = uint64(volume.ID)
-	c.event(event.Config, "", volume.Spec.Name, "was created on %s", where)
+	c.event(event.Config, noNode, volume.Spec.Name, "was created on %s", where)
 	return nil
 }
 
@@ -90,12 +92,13 @@ func (c *change) errNoMembers(volume *Volume) error {
 		return err
 	}
 	if volume.Spec.Disk != "" {
-		return errNoDisk(volume, "no available node has a")
+		return errNoDisk(volume, "no available node has a working disk")
 	}
 	return refuse(CodeConflict, "no data node is available to hold volume %s", volume.Spec.Name)
 }
 
-// handleTaken reports whether a file handle number is already in use.
+// handleTaken reports whether a file handle number is unavailable: it is in use, or it is 0, which
+// no volume may have.
 func (s *State) handleTaken(handle uint32) bool {
 	return handle == 0 || slices.ContainsFunc(s.Volumes, func(volume Volume) bool { return volume.Handle == handle })
 }
@@ -186,7 +189,7 @@ func (c *change) setVolume(set *SetVolume) error {
 	return c.changeVolume(volume, &set.Spec, set.Best)
 }
 
-// volumeList names the volumes, for messages.
+// volumeList returns the advice for notFound, which names the existing volumes.
 func (s *State) volumeList() string {
 	var names []string
 	for i := range s.Volumes {
@@ -199,6 +202,8 @@ func (s *State) volumeList() string {
 	return "; the volumes are " + strings.Join(names, ", ")
 }
 
+// errCopying returns the refusal of a step that only `holdfast switch` may take for a volume that
+// copies its files from another server.
 func errCopying(spec *config.VolumeSpec) error {
 	return refuse(CodeConflict, "volume %s gets its files from %s with `holdfast switch copy -f FILE`, "+
 		"and then its address with `holdfast switch -f FILE`", spec.Name, spec.CopyFrom)
@@ -210,6 +215,8 @@ func (c *change) changeVolume(volume *Volume, spec *config.VolumeSpec, best Rank
 	next := *spec
 	next.Adopt = "" // it has no effect on an existing volume
 	if next.NeedsSwitch() {
+		// A parked volume is still being copied, and must not get its address this way. Any other
+		// volume has no use for CopyFrom, which the user's file may still contain.
 		if volume.Spec.Parked() {
 			return errCopying(spec)
 		}
@@ -221,7 +228,7 @@ func (c *change) changeVolume(volume *Volume, spec *config.VolumeSpec, best Rank
 
 	volume.Spec = next
 	c.state.Revision++
-	c.event(event.Config, "", spec.Name, "%s", cmp.Or(c.cmd.Description, "was reconfigured"))
+	c.event(event.Config, noNode, spec.Name, "%s", cmp.Or(c.cmd.Description, "was reconfigured"))
 
 	// The ranking is not part of the state, so the copies to keep are chosen now and not by Plan.
 	ranked := best[spec.Name]
@@ -243,7 +250,7 @@ func (c *change) removeVolume(name string) error {
 
 	c.state.Volumes = slices.DeleteFunc(c.state.Volumes, func(volume Volume) bool { return volume.Spec.Name == name })
 	c.state.Revision++
-	c.event(event.Config, "", name, "was deleted along with its data")
+	c.event(event.Config, noNode, name, "was deleted along with its data")
 	return nil
 }
 
@@ -333,11 +340,12 @@ func (c *change) setMembers(set *SetMembers) error {
 
 	from := c.state.names(volume.Members)
 	volume.setMembers(set.Members)
-	c.event(event.Member, "", volume.Spec.Name, "is moving to %s (was on %s)%s",
+	c.event(event.Member, noNode, volume.Spec.Name, "is moving to %s (was on %s)%s",
 		c.state.names(volume.Members), from, because(set.Why))
 	return nil
 }
 
+// membersDone forgets a volume's former members, which its Raft group has now removed.
 func (c *change) membersDone(done *MembersDone) error {
 	volume := c.state.VolumeByID(done.Volume)
 	if volume == nil || !slices.Equal(volume.Members, done.Members) || volume.Changes != done.Changes {
@@ -347,7 +355,7 @@ func (c *change) membersDone(done *MembersDone) error {
 		return nil
 	}
 
-	c.event(event.Member, "", volume.Spec.Name, "is now on %s; its copy on %s can be dropped",
+	c.event(event.Member, noNode, volume.Spec.Name, "is now on %s; its copy on %s can be dropped",
 		c.state.names(volume.Members), c.state.names(volume.Former))
 
 	generations := maps.Clone(volume.Generations)
@@ -359,6 +367,8 @@ func (c *change) membersDone(done *MembersDone) error {
 	return nil
 }
 
+// rebuildCopy marks a node's replica for a rebuild. Plan then removes the node from the volume's
+// members, and may add it again after copyDropped.
 func (c *change) rebuildCopy(request *RebuildCopy) error {
 	volume := c.state.Volume(request.Volume)
 	if volume == nil {
@@ -390,6 +400,7 @@ func (c *change) rebuildCopy(request *RebuildCopy) error {
 	}
 
 	if request.Automatic {
+		// The map is replaced because earlier states share it. Expired entries are left out.
 		rebuilt := map[uint64]time.Time{node.Number: c.cmd.Time}
 		for number := range volume.Rebuilt {
 			if at := volume.RecentRebuild(number, c.cmd.Time); !at.IsZero() {
@@ -406,6 +417,7 @@ func (c *change) rebuildCopy(request *RebuildCopy) error {
 	return nil
 }
 
+// copyDropped lets a node that has discarded its old replica of a volume receive a new one.
 func (c *change) copyDropped(dropped *CopyDropped) error {
 	volume := c.state.VolumeByID(dropped.Volume)
 	if volume == nil || slices.Contains(volume.ReplicaNodes(), dropped.Node) {

@@ -66,7 +66,9 @@ const stallThreshold = time.Second
 // before it may keep its groups running without a leader (LeaseHolder.Keep). By then any arbiter on
 // either node has been without a leader lease for long enough to detect a stall, so it restarts its
 // timers when it regains the lease.
-func Leaderless(lease time.Duration) time.Duration { return (stallThreshold + lease) * 11 / 10 }
+func Leaderless(lease time.Duration) time.Duration {
+	return (stallThreshold + lease) * 11 / 10 // with a margin of 10%
+}
 
 // detectStall checks whether this node has been stalled since the last call. A stalled node cannot
 // receive requests, so the stall does not count toward the time that other machines have been
@@ -89,11 +91,14 @@ func (a *Arbiter) Ask(state *cluster.State, node uint64, now time.Duration, repo
 
 	machine := a.nodes[node]
 	if machine == nil {
+		// The previous leader may have renewed the lease until this one began. The placeholder
+		// problem makes the first healthy report set ableSince below.
 		machine = &nodeState{lastGrant: a.began, report: Report{Boot: report.Boot, Problem: "new"}}
 		a.nodes[node] = machine
 	}
 
 	if slices.Contains(machine.formerBoots, report.Boot) {
+		// A request this long after the power-off was not merely delayed: the machine still runs.
 		if at, off := a.off[node]; off && now-at > ghostAfter {
 			machine.ghost = true
 			machine.report.Problem = "the node kept running after it was reported as fenced, " +
@@ -153,7 +158,7 @@ func (a *Arbiter) answer(state *cluster.State, node uint64, now time.Duration) A
 		}
 
 		if seen == nil {
-			seen = a.Observe(state, now, time.Time{})
+			seen = a.Observe(state, now, time.Time{} /* wall */)
 		}
 		adopter := state.AdoptingNode(group, seen)
 		adoptedElsewhere := adopter != 0 && adopter != node
@@ -194,7 +199,8 @@ func (a *Arbiter) Confirm(state *cluster.State, name string, epoch uint64, now t
 		return true // the state machine itself rejects the stale command
 	}
 
-	if a.Observe(state, now, time.Time{}).SilentFor(group.Holder) <= state.Lease(group) {
+	// A holder whose lease is still valid has responded recently, so it is unlikely to be off.
+	if a.Observe(state, now, time.Time{} /* wall */).SilentFor(group.Holder) <= state.Lease(group) {
 		return false
 	}
 
@@ -222,6 +228,7 @@ func (a *Arbiter) Plan(state *cluster.State, now time.Duration, wall time.Time) 
 			if ended.How == cluster.EndingExpired && len(state.Nodes) == 2 && stalledRecently {
 				continue
 			}
+			// The holder's lease must not be renewed while the command is in flight.
 			a.endedEpochs[ended.Name] = ended.Epoch
 		}
 		commands = append(commands, *plan.Command)
@@ -266,6 +273,7 @@ func (a *Arbiter) acknowledgments(state *cluster.State) []cluster.Command {
 			}})
 		}
 
+		// The first mark is the lowest, so this tests whether the report would clear any.
 		if report.CaughtUp > 0 && len(group.Behind) > 0 && group.Behind[0].Mark <= report.CaughtUp {
 			copies := &cluster.SetCopies{Name: group.Spec.Name, Epoch: group.Epoch, CaughtUp: report.CaughtUp}
 			commands = append(commands, cluster.Command{SetCopies: copies})
@@ -274,7 +282,8 @@ func (a *Arbiter) acknowledgments(state *cluster.State) []cluster.Command {
 	return commands
 }
 
-// Observe returns the observations that cluster.State.PlanGroups needs.
+// Observe returns the observations that cluster.State.PlanGroups needs. wall is the wall-clock
+// time, which only failback and the expiry of failures depend on.
 func (a *Arbiter) Observe(state *cluster.State, now time.Duration, wall time.Time) *cluster.Runners {
 	runners := &cluster.Runners{
 		Now:            wall,
@@ -315,7 +324,7 @@ func (n *nodeState) observe(now time.Duration, wall time.Time) cluster.Runner {
 		Silence:         now - n.lastGrant,
 		Problem:         n.report.Problem,
 		Detached:        n.report.Detached,
-		Since:           wall.Add(n.ableSince - now),
+		Since:           wall.Add(n.ableSince - now), // ableSince on the wall clock
 		WatchdogTimeout: n.report.Reset,
 		Ended:           make(map[string]cluster.RunResult),
 		Probes:          make(map[string]cluster.ProbeResult),
@@ -332,6 +341,7 @@ func (n *nodeState) observe(now time.Duration, wall time.Time) cluster.Runner {
 	}
 
 	for _, group := range n.report.Groups {
+		// A hang may get the machine reset, so it counts only once its dependents are known.
 		if group.Hangs && n.assessed {
 			runner.HungEpochs = append(runner.HungEpochs, group.Epoch)
 			runner.NeededBy = n.dependents

@@ -71,7 +71,7 @@ func (a *Arbiter) fence(node uint64, now, lease time.Duration) {
 		return responsive && machine.report.Problem == "" && machine.report.Up >= minUptime
 	}
 	if attempt.order != "" && canFence(attempt.by) && now-attempt.since < fenceTimeout {
-		return
+		return // the current order is still in progress
 	}
 
 	// The machines take turns. Once each has had the order, a new round begins.
@@ -84,7 +84,7 @@ func (a *Arbiter) fence(node uint64, now, lease time.Duration) {
 		next = slices.IndexFunc(candidates, canFence)
 	}
 	if next < 0 {
-		attempt.order = ""
+		attempt.order = "" // no machine can fence now; the next Plan tries again
 		return
 	}
 
@@ -136,6 +136,7 @@ func (a *Arbiter) devices(state *cluster.State, node uint64) []Fence {
 			continue
 		}
 
+		// Until the cluster has acted on the power-off, a booting machine would be fenced again.
 		_, off := a.off[target.Number]
 		holds := slices.ContainsFunc(state.Failover, func(g cluster.FailoverGroup) bool {
 			return g.Holder == target.Number && !g.Shared

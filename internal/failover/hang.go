@@ -26,7 +26,7 @@ func (a *Arbiter) SetDependents(node uint64, dependents []string) {
 func (a *Arbiter) denyRenewal(state *cluster.State, node uint64, now time.Duration) bool {
 	machine := a.nodes[node]
 	if !machine.assessed {
-		return false
+		return false // it has no hang whose dependents are known; see SetDependents
 	}
 	if !machine.report.Hangs() {
 		machine.assessed = false // the next hang needs its own assessment
@@ -36,6 +36,6 @@ func (a *Arbiter) denyRenewal(state *cluster.State, node uint64, now time.Durati
 	return slices.ContainsFunc(machine.report.Groups, func(report GroupReport) bool {
 		group := state.FailoverGroup(report.Name)
 		stoppingThere := group != nil && group.Holder == node && report.State == Stopping
-		return stoppingThere && state.ResetsHolder(group, a.Observe(state, now, time.Time{}))
+		return stoppingThere && state.ResetsHolder(group, a.Observe(state, now, time.Time{} /* wall */))
 	})
 }

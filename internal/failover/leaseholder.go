@@ -103,6 +103,7 @@ func (t *LeaseHolder) handleOrder(order Order, asked, lease time.Duration) {
 		group.begun = false
 	}
 
+	// The resources stay as they were started. Stop and Over are never taken back within an epoch.
 	group.Order.Behind = order.Behind
 	group.Order.Spec.Monitors = order.Spec.Monitors
 	group.Order.List = order.List
@@ -183,6 +184,7 @@ func (t *LeaseHolder) Next(now time.Duration) []Action {
 		}
 
 		aboutToStart := group.state == Starting && !group.begun && !group.Order.Unmanaged
+		// The cluster counts on that watchdog when it decides that the group has stopped here.
 		if aboutToStart && t.shouldRun(group, now) && t.lacksWatchdog(&group.Order) {
 			group.Failure = "the watchdog that the node had when it was assigned the group is no longer available"
 		}
@@ -228,6 +230,7 @@ func (t *LeaseHolder) Stopped(name string, epoch uint64, now time.Duration, prob
 
 	r.problem = problem
 	if problem != "" {
+		// Next repeats the stop after a pause.
 		r.begun = false
 		r.retryAt = now + stopRetryInterval
 		return
@@ -260,6 +263,8 @@ func (t *LeaseHolder) Respite(now time.Duration) time.Duration {
 	var wanted time.Duration
 	for _, r := range t.runs {
 		if !r.Ended {
+			// Reset and the respite together should outlast the group's hold time, which is
+			// Extension+MinHoldTime, by another MinHoldTime.
 			wanted = max(wanted, r.Order.Extension+2*config.MinHoldTime-t.Reset)
 		}
 	}

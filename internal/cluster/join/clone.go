@@ -73,6 +73,7 @@ func CheckOriginal(
 	})
 }
 
+// checkOriginal implements CheckOriginal, with the observations that machine provides.
 func checkOriginal(data string, id *identity.Identity, alone bool, machine host) error {
 	var last home
 	// Neither a damaged record nor a full disk may keep a node from starting.
@@ -91,6 +92,7 @@ func checkOriginal(data string, id *identity.Identity, alone bool, machine host)
 			id.Name, original, data, CloneRemedy(data))
 	}
 
+	// The machine that has the address is the node. Its interface is recorded for later starts.
 	if hasAddress {
 		current := home{Peer: id.PeerAddress, Hardware: hardware}
 		if current != last {
@@ -99,6 +101,7 @@ func checkOriginal(data string, id *identity.Identity, alone bool, machine host)
 		return nil
 	}
 
+	// Without the address, only the recorded interface tells the original from a clone.
 	hardwareKnown := last.Peer == id.PeerAddress && last.Hardware != ""
 	if !alone && hardwareKnown && !machine.hasHardware(last.Hardware) {
 		return fmt.Errorf("%s belongs to node %s, but this machine has neither that node's address (%s) nor its "+
@@ -112,7 +115,7 @@ func checkOriginal(data string, id *identity.Identity, alone bool, machine host)
 
 // saveHome records a new node's machine, which may be cloned before the node first runs.
 func saveHome(ctx context.Context, options *Options) error {
-	hardware, _ := holder(ctx, options.Peer)
+	hardware, _ := holder(ctx, options.Peer) // empty if no interface has it, as behind NAT
 	return vfs.WriteJSON(vfs.OS(), filepath.Join(Dir(options.Data), homeFile), home{
 		Peer:     options.Peer,
 		Hardware: hardware,
@@ -141,7 +144,8 @@ func holder(ctx context.Context, peer string) (hardware string, ok bool) {
 	return "", false
 }
 
-// hasHardware implements host.hasHardware. If the interfaces cannot be listed, it assumes so.
+// hasHardware implements host.hasHardware. It returns true if the interfaces cannot be listed, so
+// that the node may start.
 func hasHardware(ctx context.Context, hardware string) bool {
 	interfaces, err := platform.From(ctx).Interfaces()
 	if err != nil {

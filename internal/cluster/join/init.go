@@ -60,7 +60,7 @@ func Dir(data string) string { return filepath.Join(data, clusterDir) }
 // Init creates a cluster: its certificate authority, and this machine as its first node. The node
 // proposes the cluster's first command when it starts (see PendingInit).
 func Init(ctx context.Context, options Options) (*identity.Identity, error) {
-	if err := options.complete(ctx, ""); err != nil {
+	if err := options.complete(ctx, "" /* target */); err != nil {
 		return nil, err
 	}
 	options.Cluster = cmp.Or(options.Cluster, "holdfast")
@@ -116,7 +116,11 @@ func Init(ctx context.Context, options Options) (*identity.Identity, error) {
 		return nil, err
 	}
 	first := cluster.Init{
-		ID: id.ClusterID, Name: options.Cluster, CA: string(id.CA), SealedKey: sealedKey, Timing: options.Timing,
+		ID:        id.ClusterID,
+		Name:      options.Cluster,
+		CA:        string(id.CA),
+		SealedKey: sealedKey,
+		Timing:    options.Timing,
 		Node: cluster.Node{
 			Number:     1,
 			Name:       options.Name,
@@ -178,11 +182,11 @@ func LoadHints(data string) (Hints, error) {
 }
 
 // Check returns an error if Init and Join would refuse this machine.
-func (o Options) Check(ctx context.Context) error { return o.complete(ctx, "") }
+func (o Options) Check(ctx context.Context) error { return o.complete(ctx, "" /* target */) }
 
 // complete fills in missing options. It also rejects options that would fail later: a data
 // directory that is not writable or already belongs to a cluster, an address that other nodes
-// cannot reach, or a port that is in use. The argument, if set, is the address of the node to join.
+// cannot reach, or a port that is in use. target, if set, is the address of the node to join.
 func (o *Options) complete(ctx context.Context, target string) error {
 	if o.Data == "" {
 		return errors.New("a node needs a data directory")

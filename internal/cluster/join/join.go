@@ -166,6 +166,8 @@ func askOne(ctx context.Context, address string, token identity.Token, req *Requ
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 
+	// DialJoin does the TLS handshake, so the URL below is plain HTTP and its host is a
+	// placeholder.
 	client := http.Client{Transport: &http.Transport{
 		DisableKeepAlives: true,
 		DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
@@ -221,6 +223,7 @@ func Handler(admit func(ctx context.Context, r *Request) (*Response, error)) htt
 	mux := http.NewServeMux()
 	mux.HandleFunc("POST "+Path, func(w http.ResponseWriter, r *http.Request) {
 		resp, err := readAndAdmit(w, r)
+		// A refusal may come with a response, which then holds a witness's redirects.
 		if resp == nil {
 			resp = &Response{}
 		}

@@ -36,7 +36,7 @@ func peerAddress(ctx context.Context, given, target string) (string, error) {
 		host = found.String()
 	}
 
-	host = strings.Trim(host, "[]")
+	host = strings.Trim(host, "[]") // an IPv6 address without a port may still have its brackets
 	if addr, err := netip.ParseAddr(host); err == nil && addr.IsUnspecified() {
 		return "", fmt.Errorf("other nodes cannot reach the address %s; specify a reachable address with --peer", host)
 	}
@@ -48,7 +48,8 @@ func peerAddress(ctx context.Context, given, target string) (string, error) {
 	return peer, nil
 }
 
-// checkPeer rejects an address at which the other nodes could not reach this node.
+// checkPeer rejects an address at which the other nodes could not reach this node. target, if set,
+// is the address of the node to join.
 func checkPeer(ctx context.Context, peer, target string) error {
 	own, err := netip.ParseAddrPort(peer)
 	if err != nil {

@@ -112,11 +112,15 @@ func (c *Controller) withArbiter(use func(*failover.Arbiter, *cluster.State, tim
 		c.term = term
 		c.arbiter.Begin(term, now)
 	}
+	// This is repeated on each call, because Begin makes the arbiter forget it.
 	if c.off != 0 {
 		c.arbiter.TurnedOff(c.off, now)
 	}
 
 	use(&c.arbiter, c.cfg.Cluster.State(), now)
+
+	// Leadership may have been lost meanwhile, and a successor would not know of a lease granted
+	// here.
 	if c.cfg.Cluster.ServingTerm() != term {
 		return errNotLeader
 	}
@@ -164,7 +168,7 @@ func (c *Controller) RunGroups(ctx context.Context, node uint64, report failover
 	if leader == 0 || leader == c.cfg.Self {
 		return answer, err
 	}
-	peer, err := c.cfg.Peers.Client(leader, "")
+	peer, err := c.cfg.Peers.Client(leader, "" /* by */)
 	if err != nil {
 		return answer, err
 	}
@@ -186,7 +190,7 @@ func (c *Controller) grantLease(from uint64, report failover.Report) (failover.A
 	var answer failover.Answer
 	err := c.withArbiter(func(arbiter *failover.Arbiter, state *cluster.State, now time.Duration) {
 		if from == c.off {
-			c.off = 0
+			c.off = 0 // the node that was powered off is back
 		}
 		answer = arbiter.Ask(state, from, now, report)
 		arrived := c.noteRunning(state, from, &report, now)
@@ -313,6 +317,8 @@ func (c *Controller) Status(state *cluster.State) []api.GroupStatus {
 		return nil
 	}
 
+	// On the leader, the list is replaced by a fuller one, made from the state that the arbiter
+	// sees.
 	err := c.withArbiter(func(arbiter *failover.Arbiter, current *cluster.State, now time.Duration) {
 		seen := arbiter.Observe(current, now, time.Now())
 		plans := current.PlanGroups(seen)
@@ -378,7 +384,7 @@ func (c *Controller) addRunStatus(
 
 	status.Problem = report.Problem
 	if report.Hangs && status.Stuck {
-		status.Problem = status.Plan
+		status.Problem = status.Plan // it says why the node is not being reset
 	}
 	status.Failures = failures(state, group, report, seen.Now)
 	status.Obstacles = state.Obstacles(group, seen)
@@ -390,7 +396,8 @@ func (c *Controller) addRunStatus(
 	status.DRBD = drbdStatus(arbiter, state, group, seen)
 }
 
-// drbdStatus lists the copies of a group's DRBD resources.
+// drbdStatus lists the copies of a group's DRBD resources. It leaves out silent nodes, whose last
+// reports are stale.
 func drbdStatus(
 	arbiter *failover.Arbiter, state *cluster.State, group *cluster.FailoverGroup, seen *cluster.Runners,
 ) []api.DRBDStatus {
@@ -510,6 +517,7 @@ func groupState(group *cluster.FailoverGroup, silent bool, report failover.Group
 func holderLeavesAlone(group *cluster.FailoverGroup, report failover.GroupReport) bool {
 	stopFailed := report.State == failover.Stopping && report.Problem != ""
 	idle := report.State == failover.Running || stopFailed
+	// A report with another list revision is from before the group last became unmanaged.
 	awaitsList := group.Spec.Unmanaged && report.List != group.ListRevision
 	return report.Unmanaged && idle && !awaitsList
 }

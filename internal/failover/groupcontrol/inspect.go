@@ -46,9 +46,9 @@ func (c *Controller) inspectNode(ctx context.Context, node *cluster.Node, spec *
 	ctx, cancel := context.WithTimeout(ctx, pickUpTimeout+inspectTimeout)
 	defer cancel()
 
-	peer, err := c.cfg.Peers.Client(node.Number, "")
+	peer, err := c.cfg.Peers.Client(node.Number, "" /* by */)
 	if err != nil {
-		return notInspected(err.Error(), "")
+		return notInspected(err.Error(), "" /* advice */)
 	}
 	found, err := failoverapi.OpInspect.Call(ctx, peer.Conn, *spec)
 	if err != nil {
@@ -57,6 +57,7 @@ func (c *Controller) inspectNode(ctx context.Context, node *cluster.Node, spec *
 	return found
 }
 
+// notInspected returns the finding for a machine that could not be checked. advice may be empty.
 func notInspected(why, advice string) []api.Finding {
 	return []api.Finding{
 		{
@@ -69,7 +70,8 @@ func notInspected(why, advice string) []api.Finding {
 	}
 }
 
-// InspectHere implements failoverapi.OpInspect.
+// InspectHere implements failoverapi.OpInspect. It hands the job to the machine's runner, which
+// collects it and returns the result through NextInspection.
 func (c *Controller) InspectHere(ctx context.Context, spec *config.Spec) []api.Finding {
 	mayRunHere := func(group config.GroupSpec) bool { return group.Allows(c.cfg.Name) }
 	if len(spec.Nodes) == 0 && !slices.ContainsFunc(spec.Groups, mayRunHere) {
@@ -114,12 +116,13 @@ func (c *Controller) InspectHere(ctx context.Context, spec *config.Spec) []api.F
 	}
 }
 
-// NextInspection implements failoverapi.OpNextInspection.
+// NextInspection implements failoverapi.OpNextInspection. It delivers the runner's last result to
+// InspectHere, and waits for the next job.
 func (c *Controller) NextInspection(ctx context.Context, last failover.Inspected) failover.Inspection {
 	c.mu.Lock()
 	if result := c.inspected[last.ID]; result != nil {
 		delete(c.inspected, last.ID)
-		result <- last.Findings
+		result <- last.Findings // never blocks: it is buffered, and used only once
 	}
 	c.mu.Unlock()
 

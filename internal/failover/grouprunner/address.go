@@ -35,6 +35,7 @@ func (r *Runner) address(prefix netip.Prefix, device string, mayHold func() bool
 	}
 }
 
+// open creates the manager on first use.
 func (a *floatingAddress) open() error {
 	if a.manager != nil {
 		return nil
@@ -78,6 +79,7 @@ func (a *floatingAddress) check(ctx context.Context) (condition, error) {
 	why := errors.New("the address is not assigned to this node")
 	if a.manager != nil {
 		status := a.manager.Describe()
+		// While the resource is started, the manager gets time to restore a lost address.
 		deadline := time.Now().Add(regainTimeout)
 		for !status.Held && a.cancelHold != nil {
 			if ctx.Err() != nil || !time.Now().Before(deadline) {
@@ -95,7 +97,8 @@ func (a *floatingAddress) check(ctx context.Context) (condition, error) {
 		}
 	}
 
-	assigned, err := platform.OS.Addrs(nil)
+	// The group does not hold the address, but something else may have added it to the machine.
+	assigned, err := platform.OS.Addrs(nil /* all interfaces */)
 	if err != nil {
 		return failing, err
 	}

@@ -42,14 +42,17 @@ type agent struct {
 	env            []string
 	secrets        secret.Known // which the agent may repeat in its output
 	programTracker programTracker
-	// untracked is set for a publisher's agent. It runs beside a group's other operations, which
-	// end the programs that they track. A stray call is repaired anyway.
+	// untracked is set for a publisher's agent, whose calls the programTracker must not know: they
+	// run concurrently with the group's other operations, which kill all tracked programs. The
+	// publisher repairs the effect of an abandoned call anyway.
 	untracked bool
 
 	once   sync.Once
 	limits map[string]time.Duration
 }
 
+// newAgent returns the agent provider:kind with the environment that it would get from Pacemaker.
+// with holds its parameters as NAME=VALUE.
 func newAgent(tracker programTracker, provider, kind, instance string, with []string) *agent {
 	env := []string{
 		"PATH=" + tracker.standIns() + ":/usr/sbin:/usr/bin:/sbin:/bin",
@@ -101,6 +104,7 @@ func (a *agent) call(ctx context.Context, action string, interval time.Duration)
 		env = append(env, fmt.Sprintf("OCF_RESKEY_CRM_meta_timeout=%d", max(time.Until(deadline), 0).Milliseconds()))
 	}
 
+	// A monitor starts and stops nothing, so an abandoned one need not be tracked.
 	runProgram := run
 	if action != "monitor" && !a.untracked {
 		runProgram = a.programTracker.run
@@ -129,7 +133,7 @@ func reason(output string, code int) string {
 
 // do runs an action of the agent, and turns its exit code into an error.
 func (a *agent) do(ctx context.Context, action string) error {
-	code, why, err := a.call(ctx, action, 0)
+	code, why, err := a.call(ctx, action, 0 /* interval */)
 	switch {
 	case err != nil:
 		return err
@@ -146,7 +150,7 @@ func (a *agent) start(ctx context.Context) error { return a.do(ctx, "start") }
 func (a *agent) stop(ctx context.Context) error { return a.do(ctx, "stop") }
 
 func (a *agent) check(ctx context.Context) (condition, error) {
-	code, why, err := a.call(ctx, "monitor", 0)
+	code, why, err := a.call(ctx, "monitor", 0 /* interval */)
 	switch {
 	case err != nil:
 		return failing, err

@@ -32,10 +32,11 @@ var errHangs = errors.New("the process is blocked on disk or network I/O")
 // exit code and the end of the output, or an error if the program did not exit normally.
 func run(ctx context.Context, env []string, name string, args ...string) (code int, output string, err error) {
 	cmd := command(ctx, env, name, args...)
-	return finish(ctx, cmd, nil)
+	return finish(ctx, cmd, nil /* begun */)
 }
 
-// command prepares a program for run or programTracker.run.
+// command prepares a program for run or programTracker.run. The program gets its own process group,
+// so that canceling ctx kills its children too.
 func command(ctx context.Context, env []string, name string, args ...string) *exec.Cmd {
 	cmd := exec.CommandContext(ctx, name, args...)
 	cmd.Env = env
@@ -74,6 +75,7 @@ func finish(ctx context.Context, cmd *exec.Cmd, begun func(group int) error) (co
 		}
 	}
 
+	// A process that is blocked on I/O survives SIGKILL, so Wait may never return.
 	done := make(chan error, 1)
 	go func() { done <- cmd.Wait() }()
 	select {
@@ -101,6 +103,7 @@ func finish(ctx context.Context, cmd *exec.Cmd, begun func(group int) error) (co
 
 // output runs a program and returns its complete standard output.
 func output(ctx context.Context, env []string, name string, args ...string) ([]byte, error) {
+	// The output goes to a file in memory and not to a pipe, for the same reason as in finish.
 	fd, err := unix.MemfdCreate("output", unix.MFD_CLOEXEC)
 	if err != nil {
 		return nil, fmt.Errorf("run %s: create output buffer: %w", name, err)
@@ -110,7 +113,7 @@ func output(ctx context.Context, env []string, name string, args ...string) ([]b
 
 	cmd := command(ctx, env, name, args...)
 	cmd.Stdout = stdout
-	code, why, err := finish(ctx, cmd, nil)
+	code, why, err := finish(ctx, cmd, nil /* begun */)
 	if err != nil {
 		return nil, err
 	}

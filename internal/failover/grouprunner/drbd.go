@@ -88,7 +88,8 @@ func (d drbd) enforceFencing(ctx context.Context) error {
 	return nil
 }
 
-// unproven implements replicatedResource.
+// unproven implements replicatedResource. The local copy is trusted if it is already the primary,
+// or if DRBD knows the state of the peer's disk and has therefore compared the two.
 func (d drbd) unproven(ctx context.Context) string {
 	role, _ := output(ctx, agentEnv, "drbdadm", "role", d.name)
 	disks, err := output(ctx, agentEnv, "drbdadm", "dstate", d.name)
@@ -111,6 +112,7 @@ func (d drbd) outdatePeer(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	// The output has the form LOCAL/PEER.
 	alone := bytes.Contains(disks, []byte("/DUnknown")) || bytes.Contains(disks, []byte("/Outdated"))
 	if !alone {
 		return nil
@@ -128,6 +130,7 @@ func (d drbd) outdatePeer(ctx context.Context) error {
 
 // runUnpromoted implements clonedResource.
 func (d drbd) runUnpromoted(ctx context.Context) (unfit string, err error) {
+	// enforceFencing does nothing once it has succeeded, but the file may have been edited since.
 	checkErr := d.checkFencing(ctx)
 	enforceErr := d.enforceFencing(ctx)
 	if checkErr != nil {
@@ -140,6 +143,7 @@ func (d drbd) runUnpromoted(ctx context.Context) (unfit string, err error) {
 	return d.promotable.runUnpromoted(ctx)
 }
 
+// start promotes the resource. It tries drbdadm first, which is much faster than the agent.
 func (d drbd) start(ctx context.Context) error {
 	if err := d.checkFencing(ctx); err != nil {
 		return err
@@ -155,6 +159,7 @@ func (d drbd) start(ctx context.Context) error {
 	return d.promotable.start(ctx)
 }
 
+// stop demotes the resource. It tries drbdadm first, which is much faster than the agent.
 func (d drbd) stop(ctx context.Context) error {
 	if d.programTracker.try(ctx, "drbdadm", "secondary", d.name) {
 		return nil
@@ -162,6 +167,7 @@ func (d drbd) stop(ctx context.Context) error {
 	return d.promotable.stop(ctx)
 }
 
+// check asks the slow agent only if drbdadm does not show the resource as secondary.
 func (d drbd) check(ctx context.Context) (condition, error) {
 	// The output starts with this machine's role.
 	out, err := output(ctx, agentEnv, "drbdadm", "role", d.name)

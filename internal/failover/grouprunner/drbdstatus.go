@@ -56,6 +56,7 @@ func (w *drbdWatcher) run(ctx context.Context) {
 			limited, cancel := context.WithTimeout(ctx, drbdStatusEvery)
 			out, err := output(limited, agentEnv, "drbdsetup", "status", "--verbose", name)
 			cancel()
+			// A resource that is down has no output, and is reported as unconfigured.
 			if err == nil || strings.Contains(err.Error(), "No such resource") {
 				all = append(all, parseDRBDStatus(name, string(out)))
 			}
@@ -92,6 +93,7 @@ func parseDRBDStatus(resource, text string) api.DRBDStatus {
 				status.Disk = value
 			}
 		case "connection", "replication":
+			// "Connected" is skipped, because the replication state that follows it says more.
 			connected := key == "connection" && value == "Connected"
 			healthySoFar := status.Replication == "" || status.Replication == established
 			if healthySoFar && !connected {

@@ -22,7 +22,7 @@ func (r *Runner) followEvents(ctx context.Context) {
 
 		after = events[len(events)-1].Seq
 		if slices.ContainsFunc(events, func(e event.Event) bool { return e.Group != "" }) {
-			r.callAndReport(ctx, func() {})
+			r.callAndReport(ctx, func() {}) // only the report is wanted
 		}
 	}
 }

@@ -63,7 +63,7 @@ func (r *Runner) updateFences(wanted []failover.Fence) {
 	for node, handler := range r.fences {
 		if !listed[node] {
 			handler.stop()
-			handler.stayOff.Store(false)
+			handler.stayOff.Store(false) // lets powerOnWhenSafe proceed
 			delete(r.fences, node)
 		}
 	}
@@ -185,13 +185,13 @@ func (r *Runner) device(ctx context.Context, device *config.Fence, action string
 	cmd := command(ctx, agentEnv, path)
 	// Pass the parameters on standard input to keep them out of the process list.
 	cmd.Stdin = strings.NewReader("action=" + action + "\n" + strings.Join(device.With, "\n") + "\n")
-	code, out, err := finish(ctx, cmd, nil)
+	code, out, err := finish(ctx, cmd, nil /* begun */)
 	switch {
 	case err != nil:
 		return false, err
 	case action == "status" && code == fenceOff:
 		return false, nil
-	case code != fenceOn:
+	case code != fenceOn: // this is also the code for success of the other actions
 		secrets := secret.Known{}.Parameters(device.With...)
 		return false, exited(device.Agent+" "+action, code, secrets.Hide(out))
 	}

@@ -86,7 +86,7 @@ func (g *group) hangs() bool {
 	})
 }
 
-// close releases the in-process state of the resources.
+// close releases the in-process state of the resources. Only addresses have any.
 func (g *group) close() {
 	for _, res := range g.resources {
 		if closer, ok := res.(interface{ close() error }); ok {
@@ -117,7 +117,8 @@ func (g *group) act(ctx context.Context, i int, action string, f func(ctx contex
 	return nil
 }
 
-// check runs a resource's monitor action.
+// check runs a resource's monitor action. A resource that is found active counts as begun, even if
+// this process did not start it.
 func (g *group) check(ctx context.Context, i int) (state condition, err error) {
 	err = g.act(ctx, i, "monitor", func(ctx context.Context) error {
 		state, err = g.resources[i].check(ctx)
@@ -131,6 +132,7 @@ func (g *group) check(ctx context.Context, i int) (state condition, err error) {
 
 // start starts the resources that are not running yet, beginning at index from.
 func (g *group) start(ctx context.Context, from int) error {
+	// Programs that an earlier operation abandoned must not run concurrently with this start.
 	if err := g.programTracker.end(ctx); err != nil {
 		return err
 	}
@@ -142,6 +144,9 @@ func (g *group) start(ctx context.Context, from int) error {
 		if err := g.startOne(ctx, i); err != nil {
 			return err
 		}
+
+		// If the other copy receives no writes, the cluster must know before the later resources
+		// write. A nonzero g.behind means that it knows already.
 		if copies, ok := g.resources[i].(replicatedResource); ok && g.behind.Load() == 0 {
 			limit := timeout(g.spec(i), g.resources[i], "start")
 			if err := doWithTimeout(ctx, limit, copies.outdatePeer); err != nil {
@@ -158,6 +163,7 @@ func (g *group) startOne(ctx context.Context, i int) error {
 	if state == up && err == nil {
 		return nil // it was already running before this process started
 	}
+	// An unhealthy or partly running resource is stopped first, so that it starts cleanly.
 	if state == up || state == failing {
 		if err := g.act(ctx, i, "stop", g.resources[i].stop); err != nil {
 			return err
@@ -177,6 +183,7 @@ func (g *group) startOne(ctx context.Context, i int) error {
 // that failed or timed out may still have worked, but a resource in an unknown state does not count
 // as stopped.
 func (g *group) stop(ctx context.Context, downTo int) (err error) {
+	// A stop that fails while a process is blocked on I/O is reported as a hang; see hangs.
 	defer func() {
 		hung := errors.Is(err, errHangs)
 		if err != nil && !hung {
@@ -192,8 +199,8 @@ func (g *group) stop(ctx context.Context, downTo int) (err error) {
 	for i := len(g.resources) - 1; i >= downTo; i-- {
 		stopErr := g.act(ctx, i, "stop", g.resources[i].stop)
 		if g.order.Spec.Storage != config.StorageShared {
-			// A file system disappears from the mount table while umount is still writing to its
-			// disk.
+			// An abandoned stop program must be gone before the check is believed: a file system
+			// disappears from the mount table while umount is still writing to its disk.
 			if err := g.programTracker.end(ctx); err != nil {
 				return fmt.Errorf("%s: stop: %w", g.resourceName(i), err)
 			}
@@ -222,6 +229,7 @@ func (g *group) verifyStop(ctx context.Context, i int, stopErr error) error {
 		return fmt.Errorf("a resource is still running: %w", why)
 	}
 
+	// If the check is inconclusive, a successful stop action is believed.
 	neverRanHere := state == unclear && !g.begun[i]
 	if state == down || neverRanHere || stopErr == nil {
 		return nil
@@ -259,6 +267,8 @@ func (g *group) runUnmanaged(ctx context.Context, started func()) error {
 	g.recovering.Store(false)
 	started()
 
+	// Addresses are restored only up to the first other resource that is not running, because later
+	// resources depend on earlier ones.
 	for i := 0; i < len(g.resources) && g.ran.Load(); i++ {
 		state, err := g.check(ctx, i)
 		healthy := state == up && err == nil

@@ -50,6 +50,8 @@ type inspection struct {
 	findings []api.Finding
 }
 
+// add records a finding about the subject in in.id and in.name, unless it is a duplicate. advice
+// may be empty.
 func (in *inspection) add(status api.FindingStatus, advice, format string, args ...any) {
 	finding := api.Finding{
 		ID:     in.id,
@@ -130,6 +132,8 @@ func (in *inspection) fences(job *failover.Inspection, agentDir string) (fenced 
 		in.id = "fence"
 		in.name = "fencing device of node " + node.Name
 
+		// A machine without a node name may become any node. It uses its own entry for a shared
+		// disk, but the other nodes' devices to power them off.
 		own := job.Node == "" || node.Name == job.Node
 		switch {
 		case node.Fence.Disk() != "" && own:
@@ -176,6 +180,7 @@ func (in *inspection) group(spec *config.GroupSpec) {
 		case res.LVM != "":
 			in.lvm(res.LVM)
 		case res.Volumes != "":
+			// A missing directory is fine, because the group creates it when it starts.
 			if _, err := checkVolumesDir(res.Volumes); err != nil && !errors.Is(err, os.ErrNotExist) {
 				in.add(api.FindingProblem, "", "%v.", err)
 			}
@@ -188,6 +193,7 @@ func (in *inspection) group(spec *config.GroupSpec) {
 // agent checks a resource agent and its parameters.
 func (in *inspection) agent(name string, with []string) {
 	provider, kind, _ := strings.Cut(name, ":")
+	// The agent is only asked for its metadata, so it needs neither state nor parameters.
 	ocf := newAgent(programTracker{state: "/nonexistent"}, provider, kind, "inspection", nil)
 	if !in.installed(ocf.path, agentPackage(provider)) {
 		return
@@ -211,6 +217,7 @@ func (in *inspection) agent(name string, with []string) {
 	}
 }
 
+// fencePackage returns the package that usually provides a fence agent.
 func fencePackage(agent string) string {
 	if agent == "fence_holdfast_aws" {
 		return "holdfast-aws"
@@ -218,6 +225,7 @@ func fencePackage(agent string) string {
 	return "fence-agents"
 }
 
+// agentPackage returns the package that usually has a provider's resource agents.
 func agentPackage(provider string) string {
 	switch provider {
 	case "linbit":
@@ -299,6 +307,7 @@ func (in *inspection) mount(spec config.MountResource, before []config.GroupReso
 			"/etc/fstab mounts %s at boot, also while another node has the group.", spec.At)
 	}
 
+	// UUID=X and LABEL=X stand for the links in /dev/disk/by-uuid and /dev/disk/by-label.
 	device := spec.Device
 	for _, tag := range []string{"UUID", "LABEL"} {
 		if value, ok := strings.CutPrefix(device, tag+"="); ok {
@@ -326,6 +335,7 @@ func mountsAtBoot(fstab, dir string) bool {
 			continue
 		}
 
+		// The fields are device, mount point, type and options. A space is written as \040.
 		mountPoint := filepath.Clean(strings.ReplaceAll(fields[1], `\040`, " "))
 		options := strings.Split(fields[3], ",")
 		if mountPoint == dir && !slices.Contains(options, "noauto") {
@@ -337,7 +347,7 @@ func mountsAtBoot(fstab, dir string) bool {
 
 // mayProvide reports whether starting a resource may create a device.
 func (in *inspection) mayProvide(res *config.GroupResource, device string) bool {
-	alias := strings.HasPrefix(device, "/dev/disk/")
+	alias := strings.HasPrefix(device, "/dev/disk/") // a link that may lead to any device
 	switch {
 	case res.DRBD != "":
 		devices, _ := in.output("drbdadm", "sh-dev", res.DRBD)
@@ -354,9 +364,12 @@ func (in *inspection) mayProvide(res *config.GroupResource, device string) bool 
 		namedAfterGroup := strings.HasPrefix(device, "/dev/"+res.LVM+"/") || inVolumeGroup(mapperName, res.LVM)
 		return devices == "" && namedAfterGroup
 	}
+
+	// These kinds run arbitrary programs, which may create any device.
 	return res.OCF != "" || res.Systemd != "" || res.Exec != config.ExecResource{}
 }
 
+// reservation checks that a disk supports SCSI persistent reservations.
 func (in *inspection) reservation(device string) {
 	if !in.installed("sg_persist", "sg3-utils or sg3_utils") {
 		return
@@ -394,7 +407,8 @@ func (in *inspection) lvm(name string) {
 	}
 }
 
-// address checks a floating address. present is the status of an address that the machine has now.
+// address checks a floating address. If the machine already has the address, that is reported with
+// the status present, unless present is api.FindingOK.
 func (in *inspection) address(prefix netip.Prefix, device string, present api.FindingStatus) {
 	link, _, err := in.host.Interface(prefix, device)
 	var noDevice *address.DeviceError
@@ -405,7 +419,7 @@ func (in *inspection) address(prefix netip.Prefix, device string, present api.Fi
 		in.add(api.FindingProblem, "Check its cable and switch.", "Interface %s is down or has no carrier.", link.Name)
 	}
 
-	assigned, _ := platform.OS.Addrs(nil)
+	assigned, _ := platform.OS.Addrs(nil /* all interfaces */)
 	if present != api.FindingOK && address.Has(assigned, prefix.Addr()) {
 		advice := fmt.Sprintf("If stopping the old server does not remove it, also run `ip address del %s dev %s`.",
 			prefix, link.Name)

@@ -29,6 +29,8 @@ func inVolumeGroup(device, group string) bool {
 	return ok && !strings.HasPrefix(volume, "-")
 }
 
+// check looks for an active volume of the group in sysfs. It asks the slow agent only if sysfs
+// cannot be read.
 func (l lvm) check(ctx context.Context) (condition, error) {
 	const blockDevices = "/sys/block"
 	devices, err := os.ReadDir(blockDevices)
@@ -53,6 +55,7 @@ func (l lvm) check(ctx context.Context) (condition, error) {
 	return down, errors.New("the volume group is not active")
 }
 
+// start activates the volume group, and falls back on the slow agent if that fails.
 func (l lvm) start(ctx context.Context) error {
 	if claimed := l.claim(ctx); claimed {
 		if activated := l.programTracker.try(ctx, "lvchange", "-ay", l.name); activated {
@@ -84,10 +87,12 @@ func (l lvm) claim(ctx context.Context) bool {
 		return true
 	}
 
+	// LVM changes another machine's volume group only if told to accept that machine's ID.
 	allowForeign := fmt.Sprintf("local/extra_system_ids=[%q]", groupID)
 	return l.programTracker.try(ctx, "vgchange", "-y", "--config", allowForeign, "--systemid", ownID, l.name)
 }
 
+// stop deactivates the volume group, and falls back on the slow agent if that fails.
 func (l lvm) stop(ctx context.Context) error {
 	if l.programTracker.try(ctx, "lvchange", "-an", l.name) {
 		return nil

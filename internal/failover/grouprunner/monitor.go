@@ -87,6 +87,7 @@ type monitorSet struct {
 	cancelCurrent context.CancelFunc // cancels the current use of list; may be nil
 }
 
+// set replaces the monitors. If they differ, a call of with that is in progress starts over.
 func (m *monitorSet) set(list []monitor) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -125,7 +126,8 @@ func (m *monitorSet) hang(ctx context.Context) bool {
 	return slices.ContainsFunc(list, func(one monitor) bool { return errors.Is(one.children.end(ctx), errHangs) })
 }
 
-// ready returns an error if a prerequisite for starting the group is missing on this machine.
+// ready checks the monitors that must succeed even while the group is not running here
+// (config.Monitor.Always), and returns the first failure.
 func (m *monitorSet) ready(ctx context.Context) error {
 	return m.with(ctx, func(ctx context.Context, list []monitor) error {
 		for _, one := range list {
@@ -147,6 +149,8 @@ func (m *monitorSet) watch(ctx context.Context, onHealthy func()) error {
 		ctx, fail := context.WithCancelCause(ctx)
 		defer fail(nil)
 
+		// unanswered counts the monitors that have no first result yet. A failure cancels ctx
+		// before it counts as a result, so onHealthy is not called after one.
 		var running, unanswered sync.WaitGroup
 		unanswered.Add(len(list))
 		for _, one := range list {

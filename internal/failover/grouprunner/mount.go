@@ -114,7 +114,7 @@ func (m mount) check(ctx context.Context) (condition, error) {
 func (m mount) start(ctx context.Context) error {
 	state, err := m.quickCheck(ctx)
 	if state == unclear {
-		return err
+		return err // the agent must not touch this mount point; see quickCheck
 	}
 
 	if state == down && m.isSimple() {
@@ -137,7 +137,7 @@ func (m mount) quickMount(ctx context.Context) bool {
 func (m mount) stop(ctx context.Context) error {
 	state, err := m.quickCheck(ctx)
 	if state == unclear {
-		return err
+		return err // the agent must not touch this mount point; see quickCheck
 	}
 
 	if state == up && m.isSimple() {

@@ -120,7 +120,8 @@ func (r *Runner) keepProbing(ctx context.Context, probed *other) {
 			hasClones = r.runClones(ctx, probed, resources)
 		}
 
-		// Cloned resources need continued monitoring.
+		// A group that is held elsewhere needs no more probes once it has stopped here, unless it
+		// has cloned resources to monitor.
 		if stopped && !hasClones && probed.Held {
 			return
 		}
@@ -164,6 +165,7 @@ func (r *Runner) probeOnce(ctx context.Context, probed *other, resources *group)
 		return false
 	}
 
+	// The stop may take long, so the cluster is first told that resources are active here.
 	report(failover.ProbeReport{Runs: active, First: first, Problem: probed.problem})
 	r.cfg.Log.Warn("stopping resources of a group that another node holds",
 		"group", probed.Spec.Name, "resources", active)

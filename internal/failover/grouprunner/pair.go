@@ -73,7 +73,7 @@ func (p *partner) turnOn(ctx context.Context) {
 	})
 }
 
-// finishJob records the result of a job.
+// finishJob records the result of a device operation, and schedules the next check of the device.
 func (p *partner) finishJob(report pair.Report) {
 	if report.Problem != "" && report.Problem != p.report.Problem {
 		p.runner.cfg.Log.Warn("cannot fence the other node", "device", p.device.String(), "err", report.Problem)
@@ -106,7 +106,7 @@ func (p *partner) step(ctx context.Context) {
 		p.keep(ctx, asked, order.Keep)
 	}
 	if p.job != nil {
-		return
+		return // only one device operation runs at a time
 	}
 
 	// The other machine is powered on again even if the local node does not answer.
@@ -123,7 +123,7 @@ func (p *partner) step(ctx context.Context) {
 	case !sameDevice:
 		p.device = order.Device
 		p.report = pair.Report{}
-		p.next = 0
+		p.next = 0 // the new device is checked in the next step
 	case order.Fence != "" && order.Fence != p.report.Order:
 		p.begin(func(report *pair.Report) error {
 			err := p.fence(ctx, report.Disk.Registration)
@@ -156,7 +156,7 @@ func (p *partner) keep(ctx context.Context, asked, lease time.Duration) {
 	disk := p.device.Disk()
 	registration := p.report.Disk.Registration
 	if !p.keeping.TryLock() {
-		return
+		return // the previous call is still in progress
 	}
 
 	p.work.Go(func() {

@@ -35,6 +35,7 @@ var predecessors = []predecessor{
 func UnitsOf(finding *api.Finding) string {
 	for _, rival := range predecessors {
 		if finding.Name == rival.name && finding.Status == api.FindingPending {
+			// Pacemaker is stopped together with Corosync, on which it runs.
 			return strings.Replace(rival.unit, "pacemaker", "pacemaker corosync", 1)
 		}
 	}
@@ -44,7 +45,8 @@ func UnitsOf(finding *api.Finding) string {
 // FoundRunning is the text of a finding about a predecessor that is running now.
 const FoundRunning = "It is running."
 
-// Predecessors returns only the findings of an inspection that UnitsOf knows.
+// Predecessors runs only the part of an inspection that looks for competing cluster managers and
+// NFS servers.
 func Predecessors(ctx context.Context, spec *config.Spec) []api.Finding {
 	in := &inspection{ctx: ctx}
 	in.predecessors(spec)

@@ -37,6 +37,7 @@ func probe(ctx context.Context, spec *config.Monitor, children programTracker) e
 			return "", errors.New("the previous attempt is still blocked on disk or network I/O")
 		}
 
+		// "monitor" becomes the script's $0, and argument its $1.
 		code, out, err := children.run(ctx, agentEnv, "/bin/sh", "-c", script, "monitor", argument)
 		if err != nil {
 			return "", err
@@ -52,6 +53,7 @@ func probe(ctx context.Context, spec *config.Monitor, children programTracker) e
 		_, err := shell(spec.Command, "")
 		return err
 	case path.IsAbs(spec.Process):
+		// An absolute path names a PID file.
 		line, err := shell(`exec head -n 1 "$1"`, spec.Process)
 		if err != nil {
 			return err

@@ -59,7 +59,7 @@ func (p promotable) check(ctx context.Context) (condition, error) {
 		return failing, err
 	case code == ocfRunningPromoted:
 		return up, nil
-	case code == ocfOK:
+	case code == ocfOK: // running, but unpromoted
 		return down, errNotPromoted
 	}
 	return conditionFromCode(code, why)
@@ -83,6 +83,7 @@ func (p promotable) runUnpromoted(ctx context.Context) (unfit string, err error)
 		}
 	}
 
+	// An agent sets a score, through standIn, only where its instance may be promoted.
 	scoreFile := filepath.Join(p.programTracker.scores(), p.instance)
 	if _, err := os.Stat(scoreFile); errors.Is(err, os.ErrNotExist) {
 		return "the resource agent has set no promotion score on this node, because the data there is incomplete or " +
@@ -105,6 +106,8 @@ func (p promotable) stop(ctx context.Context) error {
 	return p.do(ctx, "demote")
 }
 
+// limit implements resource. For the agent, a start also includes a promotion, and a stop is a
+// demotion.
 func (p promotable) limit(action string) time.Duration {
 	switch action {
 	case "start":

@@ -52,6 +52,7 @@ func (p *publisher) status() api.Publication {
 	status := p.state
 	status.Agent = p.name
 	if !p.since.IsZero() {
+		// For must not be 0, which would mean that there is no trouble.
 		status.For = max(time.Since(p.since), time.Nanosecond)
 	}
 	return status
@@ -77,6 +78,7 @@ func (p *publisher) set(published bool, problem error) {
 	case p.since.IsZero() || published != p.state.Published:
 		p.since = time.Now()
 	}
+	// The evidence that the address leads elsewhere holds only while the attempts keep failing.
 	next.Misdirected = p.state.Misdirected && !published && problem != nil
 	p.state = next
 }
@@ -199,6 +201,8 @@ type cloudAddress struct {
 	work   sync.WaitGroup
 }
 
+// cloudAddress returns a resource that publishes an address through agent. A timeout of 0 keeps the
+// agent's own timeouts.
 func (g *group) cloudAddress(name string, timeout time.Duration, agent resource) *cloudAddress {
 	log := g.runner.cfg.Log.With("group", g.order.Spec.Name)
 	a := &cloudAddress{publisher: newPublisher(name, agent, log), mayRun: g.mayRun}
@@ -211,7 +215,8 @@ func (g *group) cloudAddress(name string, timeout time.Duration, agent resource)
 // start starts the publisher, and waits up to publishWait for it to succeed. It fails only if the
 // agent cannot run on this machine.
 func (a *cloudAddress) start(ctx context.Context) error {
-	_ = a.close()
+	_ = a.close() // ends the publisher of an earlier start
+
 	// The publisher runs until stop, not just until start returns.
 	keeping, cancel := context.WithCancel(context.Background())
 	a.cancel = cancel

@@ -130,6 +130,7 @@ func (d *disks) register(ctx context.Context, device string) (pair.Disk, error) 
 		_, err = d.persist(ctx, device, "--out", "--register-ignore", "--param-sark="+d.key)
 	}
 	if err == nil {
+		// A registration is a random name for one unbroken period in which the key is on the disk.
 		d.registrations.LoadOrStore(device, rand.Text())
 	}
 
@@ -190,6 +191,7 @@ func (r *reservation) holder(ctx context.Context) (string, error) {
 	return strings.Join(keys, " "), err
 }
 
+// start reserves the disk for this machine, and takes the reservation from a former holder.
 func (r *reservation) start(ctx context.Context) error {
 	if _, err := r.disks.register(ctx, r.device); err != nil {
 		return err
@@ -198,6 +200,7 @@ func (r *reservation) start(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	// The calls above may have taken long, and by now the reservation may be a successor's.
 	if !r.mayRun() {
 		return errors.New("this node's lease on the group has expired")
 	}

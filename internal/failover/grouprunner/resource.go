@@ -64,6 +64,7 @@ func (r *Runner) open(spec *config.GroupResource, owner *group, instance string)
 		if provider != cloudProvider {
 			return ocf
 		}
+		// Holdfast's own agents publish cloud addresses, and run under a publisher.
 		ocf.untracked = true
 		return owner.cloudAddress(spec.OCF, time.Duration(spec.Timeout), ocf)
 	case spec.DRBD != "":

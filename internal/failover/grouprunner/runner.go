@@ -239,6 +239,7 @@ func (r *Runner) lock() (unlock func(), err error) {
 	}, nil
 }
 
+// now returns the time on the machine's monotonic clock, on which leases are measured.
 func now() time.Duration { return time.Duration(clock.System{}.MonotonicNS()) }
 
 // Run runs the groups until ctx is canceled, and then stops them. It returns an error if it cannot
@@ -280,8 +281,8 @@ func (r *Runner) Run(ctx context.Context) error {
 			return err
 		}
 
-		// The last answer may have ended the maintenance of a group, which must then be stopped
-		// too.
+		// The last answer may have made an unmanaged group managed again, which must then be
+		// stopped too.
 		r.stopReported = r.stopReported && r.leaseHolder.Idle()
 		if r.stopping && r.stopReported {
 			return r.end()
@@ -294,7 +295,7 @@ func (r *Runner) Run(ctx context.Context) error {
 		case <-stop:
 			r.cfg.Log.Info("stopping all groups on this node")
 			r.stopping = true
-			stop = nil
+			stop = nil // a closed channel would be selected again and again
 			r.leaseHolder.StopAll()
 		}
 	}
@@ -319,7 +320,7 @@ func (r *Runner) end() error {
 
 	for _, handler := range r.fences {
 		handler.stop()
-		handler.stayOff.Store(false)
+		handler.stayOff.Store(false) // no fenced machine may be left off
 		<-handler.done
 	}
 	r.poweringOn.Wait()
@@ -333,6 +334,8 @@ func (r *Runner) step() error {
 	began := now()
 	r.feed(began)
 
+	// The state is saved before any action starts, so that a successor of this process knows what
+	// may be running.
 	actions := r.leaseHolder.Next(began)
 	if err := r.save(); err != nil {
 		return err
@@ -341,6 +344,7 @@ func (r *Runner) step() error {
 		r.act(action)
 	}
 
+	// The groups' goroutines may not use the lease holder, so they get copies of what they need.
 	for name, job := range r.work {
 		job.group.until.Store(int64(r.leaseHolder.Until(name, job.group.order.Epoch)))
 		job.group.behind.Store(r.leaseHolder.Behind(name, job.group.order.Epoch))
@@ -361,7 +365,8 @@ func (r *Runner) step() error {
 	return nil
 }
 
-// feed feeds the watchdog while all leases are valid, and arms it if one is required.
+// feed feeds the watchdog if all leases are valid at the time checked, and first arms it if one is
+// required.
 func (r *Runner) feed(checked time.Duration) {
 	if !r.leaseHolder.MayFeed(checked) {
 		return
@@ -427,7 +432,7 @@ func (r *Runner) ask(asked time.Duration) {
 		WatchdogProblem: r.watchdogProblem,
 		Groups:          r.leaseHolder.Report(),
 		Probes:          r.probeResults(),
-		Up:              asked,
+		Up:              asked, // the monotonic clock starts at boot
 		Fences:          r.fenceReports(),
 		DRBD:            r.drbd.reports(),
 	}
@@ -439,6 +444,7 @@ func (r *Runner) ask(asked time.Duration) {
 
 	final := r.stopping && r.leaseHolder.Idle()
 	if r.stopping {
+		// A machine that reports a problem is assigned no groups.
 		report.Problem = "holdfast-groups.service is stopping"
 	}
 
@@ -487,9 +493,10 @@ func (r *Runner) handleAnswer(asked time.Duration, answer failover.Answer) {
 		}
 	}
 	if r.stopping {
-		r.leaseHolder.StopAll()
+		r.leaseHolder.StopAll() // the answer may have brought new groups
 	}
 
+	// An answer that grants no lease is empty, which does not mean that these things are gone.
 	if answer.For > 0 {
 		r.watchdogWanted = answer.Watchdog
 		r.peers.Store(&answer.Peers)
@@ -526,6 +533,7 @@ func (r *Runner) act(action failover.Action) {
 		delete(r.others, name)
 	}
 
+	// Within an epoch the group is reused, because it knows which resources it has started.
 	job := &work{done: make(chan struct{})}
 	if former != nil && former.group.order.Epoch == epoch {
 		job.group = former.group
@@ -587,7 +595,7 @@ func (r *Runner) stopGroup(ctx context.Context, g *group, order *failover.Order)
 func (r *Runner) callAndReport(ctx context.Context, f func()) {
 	r.call(ctx, func() {
 		f()
-		r.lastRequestAt = 0
+		r.lastRequestAt = 0 // makes the next request overdue
 	})
 }
 

@@ -29,10 +29,11 @@ type programTracker struct {
 // leave their session.
 func (s programTracker) dir() string { return filepath.Join(s.state, "starts", s.group) }
 
-// standIns returns the directory that holds the stand-ins for Pacemaker programs. scores returns
-// the directory in which those stand-ins store the agents' promotion scores.
+// standIns returns the directory that holds the stand-ins for Pacemaker programs.
 func (s programTracker) standIns() string { return filepath.Join(s.state, "bin") }
-func (s programTracker) scores() string   { return filepath.Join(s.state, "scores") }
+
+// scores returns the directory in which the stand-ins store the agents' promotion scores.
+func (s programTracker) scores() string { return filepath.Join(s.state, "scores") }
 
 // run is like the function run, but tracks the program until it exits.
 func (s programTracker) run(
@@ -43,7 +44,7 @@ func (s programTracker) run(
 		if err := os.MkdirAll(s.dir(), 0o700); err != nil {
 			return err
 		}
-		session, err := unix.Getsid(0)
+		session, err := unix.Getsid(0) // this process's session, which the program inherits
 		if err != nil {
 			return err
 		}
@@ -53,7 +54,7 @@ func (s programTracker) run(
 
 	code, output, err = finish(ctx, command(ctx, env, name, args...), track)
 	if err != nil {
-		return code, output, err
+		return code, output, err // the file stays, so that end finds what remains of the program
 	}
 
 	// The program exited normally, so any remaining processes are the service that it started.

@@ -92,8 +92,8 @@ func (v *volumeAddresses) valid() bool {
 	return at != nil && time.Since(*at) < claimLifetime
 }
 
-// follow starts work on new orders. A volume without an order gets one without an agent, which only
-// stops the previous agent.
+// follow starts work on the orders that have changed. A volume that is missing from orders gets an
+// empty order, which stops its previous agent. It is forgotten once that is done.
 func (v *volumeAddresses) follow(orders []failover.PublishOrder) {
 	for name, addr := range v.all {
 		ordered := slices.ContainsFunc(orders, func(order failover.PublishOrder) bool { return order.Volume == name })

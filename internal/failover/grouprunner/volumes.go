@@ -55,6 +55,8 @@ func (r *Runner) volumes(g *group, spec *config.GroupResource) *volumes {
 // if the node does not respond.
 func (v *volumes) send(ctx context.Context, want api.StorageState) (api.StorageStatus, error) {
 	status, err := v.node(ctx, v.group, api.StorageOrder{Want: want, At: now(), Dir: v.dir.bindPath, Epoch: v.epoch})
+	// A node that is not running has no stall to report, which clears the flag. Any other error
+	// says nothing about the disk.
 	if err == nil || noNode(err) {
 		v.hangs.Store(status.StalledFor >= v.timeout)
 	}
@@ -86,10 +88,11 @@ func noNode(err error) bool {
 	return errors.Is(err, syscall.ECONNREFUSED) || errors.Is(err, syscall.ENOENT)
 }
 
+// start gives the node access to the directory, and waits until it has opened the volumes.
 func (v *volumes) start(ctx context.Context) error {
 	// The node's status names the user that must own the directory.
 	answered := func(_ api.StorageStatus, err error) bool { return err == nil }
-	status, err := v.sendUntil(ctx, "", answered)
+	status, err := v.sendUntil(ctx, "" /* status only */, answered)
 	if err != nil {
 		return err
 	}
@@ -127,6 +130,8 @@ func (v *volumes) stop(ctx context.Context) error {
 }
 
 func (v *volumes) check(ctx context.Context) (condition, error) {
+	// While the volumes should be open, the order is repeated for a node that has restarted.
+	// Otherwise this only asks for the status.
 	var want api.StorageState
 	if v.given && v.mayRun() {
 		want = api.StorageOpen

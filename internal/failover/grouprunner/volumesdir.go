@@ -25,6 +25,8 @@ type volumesDir struct {
 	busy     chan struct{} // holds a value while a disk operation is in progress
 }
 
+// newVolumesDir returns the volumes directory at path. It is bind-mounted under mounts
+// (Config.VolumeMounts) only if that exists.
 func newVolumesDir(path, mounts, group string, log *slog.Logger) volumesDir {
 	dir := volumesDir{path: path, bindPath: path, log: log, busy: make(chan struct{}, 1)}
 	if _, err := os.Stat(mounts); err == nil {
@@ -84,6 +86,7 @@ func (f *volumesDir) takeBack(ctx context.Context) error {
 		if !f.isBound() {
 			return nil
 		}
+		// EINVAL means that nothing is mounted there.
 		if err := unix.Unmount(f.bindPath, unix.UMOUNT_NOFOLLOW); err != nil && !errors.Is(err, unix.EINVAL) {
 			return fmt.Errorf("unmount %s: %w", f.bindPath, err)
 		}
@@ -179,6 +182,7 @@ func (f *volumesDir) chownAll(ctx context.Context, uid, gid int) error {
 	if int(before.Uid) == uid && !interrupted {
 		return nil
 	}
+	// A directory that root owns has just been created, which deserves no warning.
 	if before.Uid != 0 {
 		f.log.Warn("changing the owner of all volume files while clients wait; "+
 			"to avoid this, give the holdfast user the same UID on all nodes",
@@ -207,7 +211,7 @@ func (f *volumesDir) chownAll(ctx context.Context, uid, gid int) error {
 	if err := top.Chown(uid, gid); err != nil {
 		return err
 	}
-	return top.Chmod(0o700)
+	return top.Chmod(0o700) // removes the inTransit mark
 }
 
 // ownerChange changes the owner of the files in a directory.

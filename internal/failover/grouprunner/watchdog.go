@@ -96,6 +96,7 @@ func watchdogAttribute(path, attribute string) string {
 	return string(bytes.TrimSpace(value))
 }
 
+// ResetNow implements Watchdog.
 func (d *device) ResetNow() error {
 	// Both calls return only on failure. The first does not even sync the disks.
 	sysrqErr := os.WriteFile("/proc/sysrq-trigger", []byte("b"), 0)
@@ -103,6 +104,8 @@ func (d *device) ResetNow() error {
 	return errors.Join(sysrqErr, rebootErr)
 }
 
+// Feed implements Watchdog. It grants the respite by changing the device's timeout. A device that
+// refuses that once keeps its normal timeout from then on.
 func (d *device) Feed(respite time.Duration) error {
 	want := d.after + respite.Truncate(time.Second)
 	if d.fixed {
@@ -128,7 +131,7 @@ func (d *device) Feed(respite time.Duration) error {
 		}
 	}
 
-	_, err := d.file.Write([]byte{0})
+	_, err := d.file.Write([]byte{0}) // any write feeds the watchdog
 	return errors.Join(refused, err)
 }
 
@@ -138,7 +141,7 @@ func (d *device) setTimeout(timeout time.Duration) error {
 	if err := unix.IoctlSetPointerInt(fd, unix.WDIOC_SETTIMEOUT, int(timeout/time.Second)); err != nil {
 		return fmt.Errorf("set the timeout: %w", err)
 	}
-	d.timeout = timeout
+	d.timeout = timeout // in case it cannot be read back
 
 	seconds, err := unix.IoctlGetInt(fd, unix.WDIOC_GETTIMEOUT)
 	if err != nil {
@@ -148,10 +151,13 @@ func (d *device) setTimeout(timeout time.Duration) error {
 	return nil
 }
 
+// After implements Watchdog.
 func (d *device) After() time.Duration { return d.after }
 
+// Disarm implements Watchdog.
 func (d *device) Disarm() error {
-	_, err := d.file.WriteString("V") // the "magic close"
+	// The kernel stops the watchdog only if "V" is written before the close (the "magic close").
+	_, err := d.file.WriteString("V")
 	closeErr := d.file.Close()
 	return errors.Join(err, closeErr)
 }

@@ -170,7 +170,7 @@ func (n *Node) dropVouchers(view *View) {
 // Question returns the question to send to the other node.
 func (n *Node) Question() Question { return Question{Incarnation: n.incarnation} }
 
-// Answer answers the other node.
+// Answer responds to the other node's question with this node's status and vouchers.
 func (n *Node) Answer(view *View, question Question) Response {
 	n.lastContact = view.Now
 	members := n.poll(view)
@@ -203,12 +203,16 @@ func (n *Node) HandleResponse(view *View, asked time.Duration, response Response
 	n.lastResponse = response
 
 	members := n.poll(view)
+	// A member that was alone when it started may resume once it is known that the other node has
+	// not also continued alone.
 	for _, id := range members.groups[core.PairWaits] {
 		if !slices.Contains(response.Alone, id) {
 			view.Members[id].Resume()
 		}
 	}
 
+	// Vouchers count only if both nodes fence in the same way, and if they were requested after the
+	// last dropVouchers.
 	agreeOnFencing := !view.Device.IsZero() && response.Devices == n.devices && n.sameDisk(view)
 	vouchersDropped := asked <= n.vouchersResetAt
 	if !agreeOnFencing || vouchersDropped {
@@ -249,6 +253,8 @@ func (n *Node) HandleReport(view *View, report Report) (order Order, reason Reas
 		n.awakeSince = view.Now
 	}
 	if report.Disk.Registration != n.disk.Registration {
+		// This machine may have lost its key for a while, and the other node may have continued
+		// alone.
 		n.dropVouchers(view)
 	}
 	n.lastReportAt = view.Now
@@ -262,6 +268,8 @@ func (n *Node) HandleReport(view *View, report Report) (order Order, reason Reas
 		return order, 0
 	}
 
+	// No leader can renew the groups' leases now. Keeping them is safe, because the other node must
+	// fence this one before it starts them.
 	if members.own() == core.PairReady && members.silent > failover.Leaderless(view.Lease) {
 		order.Keep = view.Hold
 	}
@@ -274,7 +282,7 @@ func (n *Node) HandleReport(view *View, report Report) (order Order, reason Reas
 		reason = n.continueAlone(view, members, TurnedOff)
 	case obeyed && report.Done:
 		reason = n.continueAlone(view, members, LockedOut)
-	case obeyed:
+	case obeyed: // but fencing failed
 		n.order = ""
 		n.retryAt = view.Now + retryInterval
 	case mayOrder && silentWhileAwake > timeout(view, members, report.Off):
@@ -307,7 +315,7 @@ func timeout(view *View, members *survey, off bool) time.Duration {
 		return view.silence()
 	}
 
-	// Each criterion costs more turns than all later ones together.
+	// A worse node waits for more turns. Each criterion costs more than all later ones together.
 	lowPriority := func(id uint32) bool { return members.status[id].LowPriority }
 	var turns time.Duration
 	switch {
@@ -329,6 +337,7 @@ func timeout(view *View, members *survey, off bool) time.Duration {
 // continueAlone makes every member that is ready continue alone.
 func (n *Node) continueAlone(view *View, members *survey, why Reason) Reason {
 	n.order = ""
+	// A machine that is locked out of the disk keeps running.
 	if why != LockedOut {
 		n.offSince = view.Now
 	}
@@ -357,7 +366,7 @@ func (n *Node) Confirm(view *View) error {
 	case members.own() == core.PairBehind || n.leaving:
 		return ErrBehind
 	case ready && view.Device.IsZero():
-		return ErrBehind
+		return ErrBehind // without a device, no vouchers are redeemed
 	case ready && !view.Device.PowersOff():
 		return ErrDisk
 	}

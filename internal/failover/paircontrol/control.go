@@ -93,8 +93,12 @@ const (
 
 // New returns the controller of a node that has just started.
 func New(cfg Config) *Controller {
-	c := &Controller{cfg: cfg, leaveNotices: make(chan struct{}, 2)}
-	c.node = pair.New(strconv.FormatUint(cfg.Clock.Random(), 36), c.now())
+	const noticesNeeded = 2 // see Leave
+	c := &Controller{cfg: cfg, leaveNotices: make(chan struct{}, noticesNeeded)}
+	incarnation := strconv.FormatUint(cfg.Clock.Random(), 36)
+	c.node = pair.New(incarnation, c.now())
+
+	// A node that has just started has no vouchers, so it counts as behind.
 	c.status.Store(&pair.Status{Behind: []uint32{cluster.OwnGroup}})
 	return c
 }
@@ -115,7 +119,8 @@ func devicesOf(state *cluster.State) string {
 
 // view returns this node's current situation. other is the other node, or nil if there is none.
 func (c *Controller) view(state *cluster.State, other *cluster.Node) *pair.View {
-	// No lease is longer than an election timeout.
+	// An upper bound on the leader lease is enough, because a longer one only delays
+	// pair.Order.Keep.
 	electionTimeout := time.Duration(state.Timing.Tick) * time.Duration(state.Timing.Election)
 	lease := max(electionTimeout, time.Duration(state.Timing.Lease), core.DefaultTiming().Lease)
 
@@ -159,7 +164,7 @@ func (c *Controller) decide(decision func(view *pair.View) pair.Reason) {
 	status := c.node.Status(view)
 	previous := c.status.Swap(&status)
 	if previous.Off && !status.Off {
-		c.cfg.Off(0)
+		c.cfg.Off(0) // the other node is back
 	}
 
 	if reason == 0 || other == nil {
@@ -177,6 +182,7 @@ func (c *Controller) decide(decision func(view *pair.View) pair.Reason) {
 var ErrDiskHangs = errors.New("this node's disk is hung or full, so the node is stopping and the other node will " +
 	"continue alone. Check the disk and the kernel log (`dmesg`)")
 
+// failOnHungDisk stops this node and silences its Raft groups.
 func (c *Controller) failOnHungDisk() {
 	c.cfg.Fail(ErrDiskHangs)
 	c.cfg.Mute()
@@ -216,7 +222,7 @@ func (c *Controller) Run(ctx context.Context) {
 		if other != nil && needsContact {
 			c.ask(ctx, other.Number)
 		} else {
-			wait.Pause(ctx, wait.UntilBeat(time.Second))
+			wait.Pause(ctx, wait.UntilBeat(time.Second)) // with no node to ask, it polls less often
 		}
 		wait.Pause(ctx, askEvery)
 	}
@@ -224,7 +230,7 @@ func (c *Controller) Run(ctx context.Context) {
 
 // ask queries the other node once. Errors are ignored, because they show up as silence.
 func (c *Controller) ask(ctx context.Context, other uint64) {
-	peer, err := c.cfg.Peers.Client(other, "")
+	peer, err := c.cfg.Peers.Client(other, "" /* by */)
 	if err != nil {
 		return
 	}
@@ -251,7 +257,8 @@ func (c *Controller) Routes() []apiserver.Route {
 	}
 }
 
-// Answer implements failoverapi.OpAskPartner.
+// Answer implements failoverapi.OpAskPartner. It lets Leave know each time the other node is told
+// that this one is leaving.
 func (c *Controller) Answer(question pair.Question) (response pair.Response) {
 	c.decide(func(view *pair.View) pair.Reason {
 		response = c.node.Answer(view, question)
@@ -263,7 +270,8 @@ func (c *Controller) Answer(question pair.Question) (response pair.Response) {
 	return response
 }
 
-// Turn implements failoverapi.OpFence.
+// Turn implements failoverapi.OpFence. It takes the runner's report on the fencing device, and
+// returns the next order for it.
 func (c *Controller) Turn(report pair.Report) (order pair.Order) {
 	c.decide(func(view *pair.View) (reason pair.Reason) {
 		order, reason = c.node.HandleReport(view, report)
@@ -272,7 +280,8 @@ func (c *Controller) Turn(report pair.Report) (order pair.Order) {
 	return order
 }
 
-// ConfirmOff implements workflow.Pair.
+// ConfirmOff implements workflow.Pair. It continues alone on an administrator's word that the named
+// node is powered off.
 func (c *Controller) ConfirmOff(name string) (api.OffResult, error) {
 	state := c.cfg.Cluster.State()
 	node := state.NodeNamed(name)
@@ -320,6 +329,7 @@ func (c *Controller) Leave() {
 		time.Sleep(askEvery / 10)
 	}
 
+	// The members must fall silent first, or they would regain their votes after the notice.
 	c.cfg.Mute()
 	c.decide(func(*pair.View) pair.Reason {
 		c.node.Leave()

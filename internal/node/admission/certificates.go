@@ -42,6 +42,7 @@ func (o *Service) NodeCertificate(ctx context.Context, number uint64, request st
 			"only nodes of the cluster can renew a node's certificate")
 	}
 
+	// A witness has no cluster key, and so cannot sign.
 	if o.id.ClusterKey == nil {
 		return o.askDataNode(ctx, func(c *peerapi.Client) (api.CertificateResult, error) {
 			return peerapi.OpRenew.Call(ctx, c.Conn, request)
@@ -68,6 +69,7 @@ func (o *Service) AdminCertificate(
 			"a certificate's lifetime must be positive and at most %v", maxAdminLifetime)
 	}
 	if o.id.ClusterKey == nil {
+		// This node is a witness. May returns the usual refusal, with its advice.
 		return api.CertificateResult{}, cluster.PartyWitness.May(right.Certify)
 	}
 
@@ -106,6 +108,7 @@ func (o *Service) AdminCertificate(
 	if err != nil {
 		return result, err
 	}
+	// An NFS client's certificate comes from a separate authority.
 	result.CA = cmp.Or(nfsCAPEM, result.CA)
 
 	// Never hand out a certificate that the cluster has not recorded.

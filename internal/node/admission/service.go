@@ -87,12 +87,15 @@ func (o *Service) Admit(ctx context.Context, request *join.Request) (*join.Respo
 		return nil, err
 	}
 
-	// The certificate needs the node's number, but the key must be on record as soon as the number
-	// is.
+	// The certificate can be signed only once the node has a number, but the node's key must be on
+	// record from the start. So the node is added with a placeholder serial number that is bound to
+	// its key.
 	serial, err := identity.SerialForRequest([]byte(request.CSR))
 	if err != nil {
 		return nil, err
 	}
+
+	// The node to be replaced may have come back since the token was made.
 	if known.IfLost && state.NodeNamed(known.Replaces) != nil {
 		if err := o.CheckLost(ctx, known.Replaces); err != nil {
 			return nil, fmt.Errorf("the token is for a lost node, but `holdfast node replace` would now refuse: %w",
@@ -217,7 +220,8 @@ const tokenTimeout = time.Second
 // awaitToken returns the cluster's record of a token, or nil. It waits briefly, because a token
 // created on another node may not have reached this node yet.
 func (o *Service) awaitToken(ctx context.Context, id string) *cluster.Token {
-	tick := time.Duration(o.cluster.State().Timing.Tick) // a heartbeat announces the commit
+	// This node may learn of the commit only from a heartbeat, so the wait grows with the tick.
+	tick := time.Duration(o.cluster.State().Timing.Tick)
 	limited, cancel := context.WithTimeout(ctx, tokenTimeout+2*tick)
 	defer cancel()
 
@@ -314,6 +318,7 @@ func (o *Service) Token(ctx context.Context, requester string, request api.Token
 		Replaces: request.Replaces,
 		Issuer:   request.Issuer,
 	}
+	// Nodes of an older release would stop at this field, so it waits for the cluster version.
 	token.IfLost = request.Replaces != "" && !request.Force && state.Version >= clusterversion.ReplaceIfLost
 
 	result, err := o.cluster.Do(ctx, requester, cluster.Command{AddToken: token})

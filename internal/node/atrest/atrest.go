@@ -56,7 +56,8 @@ func (d Disk) Encrypted() string {
 	return found
 }
 
-// examine follows a block device down to dm-crypt or to the disks.
+// examine returns the config.Encrypted value of a block device, given its directory in sysfs. It
+// follows the device down to dm-crypt or to the disks.
 func examine(device string) string {
 	device, err := filepath.EvalSymlinks(device)
 	if err != nil { // Btrfs, ZFS and overlays have device numbers of their own
@@ -71,7 +72,7 @@ func examine(device string) string {
 		return config.EncryptedYes
 	}
 	if len(read("partition")) > 0 {
-		return examine(filepath.Dir(device))
+		return examine(filepath.Dir(device)) // a partition's directory is inside that of its disk
 	}
 
 	var below []string
@@ -88,6 +89,7 @@ func examine(device string) string {
 		return config.EncryptedUnknown
 	}
 
+	// A device that is built on several others is only as safe as the weakest of them.
 	switch {
 	case slices.Contains(below, config.EncryptedNo):
 		return config.EncryptedNo

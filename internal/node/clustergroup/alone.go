@@ -76,10 +76,14 @@ func (g *Member) forceQuorum(
 	if err := durable.ContinueAlone(g.wal, stateMachine, meta, files); err != nil {
 		return err
 	}
+
+	// Nodes that join later must get a snapshot, because no log entry removes the abandoned
+	// members.
 	return durable.DropLog(context.Background(), g.wal, stateMachine, meta)
 }
 
-// Refuses reports whether a peer is denied access.
+// Refuses reports whether a peer is denied access: it is revoked, or it is another node while this
+// one is about to continue alone.
 func (g *Member) Refuses(peer identity.Peer) bool {
 	otherNode := peer.Node != 0 && peer.Node != g.cfg.Identity.Node
 	if otherNode && g.aloneDecision.Load() != nil {
@@ -93,6 +97,7 @@ func (g *Member) Refuses(peer identity.Peer) bool {
 func (g *Member) finishAlone(ctx context.Context, decision *aloneDecision) error {
 	state := g.State()
 	self := g.cfg.Identity.Node
+	// The other nodes are already gone if an earlier attempt failed after its command.
 	if len(state.Nodes) > 1 {
 		request := cluster.Recover{On: self, Alone: true, Whole: decision.Whole}
 		for _, id := range decision.Volumes {

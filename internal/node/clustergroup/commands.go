@@ -48,17 +48,18 @@ func (c *commands) addLocked(id string) *command {
 	return cmd
 }
 
-// applied records that a command took effect.
+// applied records a command's result and wakes the callers that wait for it. known says whether
+// result is valid.
 func (c *commands) applied(id string, result cluster.Result, known bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 
 	cmd, ok := c.byID[id]
 	if !ok {
-		cmd = c.addLocked(id)
+		cmd = c.addLocked(id) // it is not in flight here, but a retry may still arrive
 	}
 	if wait.Ended(cmd.done) {
-		return
+		return // the first result stands
 	}
 
 	cmd.result = result
@@ -79,6 +80,8 @@ func (c *commands) drop(id string) {
 	c.dropLocked(id)
 }
 
+// dropLocked forgets a command unless it has been applied. Its callers wake up to an unknown
+// outcome.
 func (c *commands) dropLocked(id string) {
 	if cmd, ok := c.byID[id]; ok && !wait.Ended(cmd.done) {
 		close(cmd.done)

@@ -94,7 +94,7 @@ type Member struct {
 	wal     *wal.Log
 	replica *replica.Replica
 	group   *transport.Group
-	// slack is that of the timing, which is known before the state has arrived.
+	// slack is config.Timing.Slack, kept here because it is needed before the state has arrived.
 	slack time.Duration
 	// leading is set while this node is the leader and ready to execute commands.
 	leading    atomic.Bool
@@ -145,6 +145,8 @@ func (g *Member) Join(network *transport.Transport, hints join.Hints) error {
 	}
 	g.slack = timing.Slack()
 
+	// The ledger lists the groups that have run here. It tells a new member from one that has lost
+	// its files.
 	_, known := g.cfg.Ledger.Get(cluster.OwnGroup)
 	stateMachine := machine{Machine: g.machine, member: g}
 	meta := g.waiter.Meta(durable.MetaFile{FS: vfs.OS(), Name: filepath.Join(join.Dir(g.cfg.Data), metaFile)})
@@ -273,7 +275,7 @@ func (g *Member) HandOver(ctx context.Context) {
 	}
 
 	// If the transfer fails, the other nodes elect a leader when the lease expires.
-	if err := g.replica.Transfer(ctx, 0 /* any voter */, ""); err != nil {
+	if err := g.replica.Transfer(ctx, 0 /* any voter */, "" /* note */); err != nil {
 		g.cfg.Log.Info("failed to transfer cluster leadership", "err", err)
 	}
 }
@@ -290,6 +292,7 @@ func (g *Member) event(raftEvent core.Event) {
 		g.commands.abandon()
 	}
 
+	// Events about rolled-back or lost data go to the event log. The text is empty for all others.
 	unknownTime := func() time.Time { return time.Time{} }
 	if text := report.RollbackText(raftEvent.Kind, g.cfg.Identity.Name, unknownTime); text != "" {
 		g.cfg.Note(event.Event{Kind: event.Member, Node: g.cfg.Identity.Name, Text: text})
@@ -326,6 +329,7 @@ func (g *Member) Propose(ctx context.Context, cmd cluster.Command) (cluster.Resu
 		cmd.ID = clock.ID()
 	}
 
+	// If the ID is in flight or was applied recently, this call only waits for that result.
 	tracked, first := g.commands.begin(cmd.ID)
 	if first {
 		if err := g.submit(ctx, cmd); err != nil {
@@ -348,7 +352,8 @@ func (g *Member) Propose(ctx context.Context, cmd cluster.Command) (cluster.Resu
 const (
 	// LeaderTimeout is how long a command waits for the cluster to have a leader.
 	LeaderTimeout = 10 * time.Second
-	LeaderPoll    = 20 * time.Millisecond
+	// LeaderPoll is how often a caller that waits for a leader checks again.
+	LeaderPoll = 20 * time.Millisecond
 	// diskTimeout is how long this node's disk may hang before a command stops waiting to be
 	// applied locally.
 	diskTimeout = 300 * time.Millisecond
@@ -369,7 +374,9 @@ func (g *Member) Do(ctx context.Context, requester string, cmd cluster.Command) 
 		result, err := g.try(limited, requester, cmd)
 		switch {
 		case err == nil && cmd.SetCopies != nil && g.Leader() == 0:
-			return result, nil // it was relayed, and this node receives no entries
+			// The command was relayed to a leader that has no link to this node (see forward), so
+			// waiting for its entry would be in vain.
+			return result, nil
 		case err == nil:
 			err = g.awaitIndex(limited, result.Index)
 			return result, err
@@ -433,7 +440,9 @@ func (g *Member) try(ctx context.Context, requester string, cmd cluster.Command)
 func (g *Member) forward(ctx context.Context, requester string, cmd cluster.Command) (cluster.Result, error) {
 	leader := g.Leader()
 	if cmd.SetCopies != nil && cmd.SetCopies.Behind != 0 {
-		leader = g.ReportedLeader() // DRBD has suspended all writes until this command succeeds
+		// DRBD has suspended all writes until this command succeeds, so it is sent even to a leader
+		// that can only be reached through a third node.
+		leader = g.ReportedLeader()
 	}
 	if leader == 0 || leader == g.cfg.Identity.Node {
 		return cluster.Result{}, core.ErrNotLeader
@@ -497,7 +506,7 @@ func (g *Member) FormerLeader() (node uint64, since time.Duration) {
 func (g *Member) Silence(node uint64) time.Duration {
 	for _, peer := range g.replica.Status().Peers {
 		if peer.ID.Node() == node {
-			return time.Duration(max(peer.SeenNS, 0))
+			return time.Duration(max(peer.SeenNS, 0)) // SeenNS is -1 if there was none
 		}
 	}
 	return 0
@@ -531,8 +540,8 @@ type machine struct {
 	member *Member
 }
 
-// Checkpoint implements durable.StateMachine. It returns 0 if the disk is still full after the
-// ballast is released.
+// Checkpoint implements durable.StateMachine. If the disk is full, it releases the ballast, which
+// is space reserved for this case, and tries again. It returns 0 if the disk is still full.
 func (m machine) Checkpoint(ctx context.Context) (uint64, error) {
 	for {
 		index, err := m.Machine.Checkpoint(ctx)

@@ -36,6 +36,7 @@ func (g *Member) Reconcile(ctx context.Context) {
 // but not started does not block other nodes.
 const memberTimeout = 5 * time.Second
 
+// reconcileOnce performs one round of the duties that Reconcile describes.
 func (g *Member) reconcileOnce(ctx context.Context) error {
 	state := g.State()
 	if state.ID == "" {

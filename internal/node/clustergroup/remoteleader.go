@@ -26,6 +26,7 @@ func (g *Member) FindLeader(ctx context.Context) {
 		changed := g.Changes.Next()
 		state := g.State()
 		if len(state.Failover) == 0 {
+			// Only failover groups need the result, so there is nothing to do until one exists.
 			g.remoteLeader.Store(0)
 			_ = wait.For(ctx, changed)
 			continue
@@ -51,7 +52,7 @@ func (g *Member) askForLeader(ctx context.Context, state *cluster.State) {
 		if number == g.cfg.Identity.Node {
 			continue
 		}
-		client, err := g.cfg.Peers.Client(number, "")
+		client, err := g.cfg.Peers.Client(number, "" /* by */)
 		if err != nil {
 			continue // a witness
 		}

@@ -23,6 +23,8 @@ func (g *Member) submit(ctx context.Context, cmd cluster.Command) error {
 	state := g.State()
 	sealed := g.cfg.Identity.ClusterKey != nil
 	if sealed {
+		// The count must exceed those of the applied commands and of this node's commands in
+		// flight, or the command is rejected as a replay.
 		g.seal.count = max(g.seal.count, state.Count) + 1
 		cmd.Count = g.seal.count
 	}

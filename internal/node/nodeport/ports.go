@@ -88,6 +88,8 @@ func (p *Ports) Serve(ctx context.Context, port uint16, proxyConfig forward.Prox
 
 		addrs := p.Addrs(ctx, &volume.Spec)
 		for ip, stop := range listeners {
+			// A listener stays while the machine has its address, because Addrs returns nothing
+			// when a name lookup fails.
 			if !slices.Contains(addrs, ip) && !isOwn(ctx, ip) {
 				stop()
 				delete(listeners, ip)
@@ -199,6 +201,7 @@ func (p *Ports) listen(ctx context.Context, volume uint64, addr netip.AddrPort, 
 // listenRetry is the delay between attempts to open a node port.
 const listenRetry = time.Second
 
+// count adjusts the number of a volume's open listeners, for IsOpen.
 func (p *Ports) count(volume uint64, delta int) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -128,7 +128,7 @@ func (r *reportedLeader) record(reported peerapi.LeaderResult) {
 // watchLeader updates leader from the reports of one replica node. Several nodes are watched
 // concurrently, so the first node to learn of a new leader reports it.
 func (p *Ports) watchLeader(ctx context.Context, member uint64, volume string, id uint32, leader *reportedLeader) {
-	known := uint64(0)
+	known := uint64(0) // the leader that this member last reported
 	for ctx.Err() == nil {
 		reported, err := p.askLeader(ctx, member, volume, id, known)
 		if err != nil {
@@ -152,7 +152,7 @@ func (p *Ports) askLeader(
 	limited, cancel := context.WithTimeout(ctx, LeaderHold+peers.AnswerTimeout)
 	defer cancel()
 
-	client, err := p.cfg.Peers.Client(member, "")
+	client, err := p.cfg.Peers.Client(member, "" /* by */)
 	if err != nil {
 		return peerapi.LeaderResult{}, err
 	}

@@ -27,8 +27,8 @@ func (p *plan) addObjection(format string, args ...any) {
 	p.Objections = append(p.Objections, fmt.Sprintf(format, args...))
 }
 
-// best returns the most up-to-date replica of a volume and this node's replica. Either is nil if it
-// does not exist.
+// best returns the best replica to recover a volume from, and this node's replica. Either is nil if
+// it does not exist. This node's replica wins a tie.
 func (p *plan) best(volume *cluster.Volume) (best, own *api.LastCopy) {
 	for i := range p.copies {
 		replica := &p.copies[i]
@@ -58,6 +58,7 @@ func (p *plan) choose(chosen *api.LastCopy) {
 		if other.Group != chosen.Group || other.Problem != "" {
 			continue
 		}
+		// Ahead compares only the logs, whereas Newer first compares the missing file data.
 		if other.Ahead(chosen) && chosen.Newer(other) {
 			p.addObjection("the copy of volume %s on node %s has more recent changes than the one on node %s, "+
 				"but lacks %s of file data: to continue with it instead, stop node %[3]s",
@@ -66,7 +67,8 @@ func (p *plan) choose(chosen *api.LastCopy) {
 	}
 }
 
-// continueVolumes plans the recovery of leaderless volumes in a cluster that has a leader.
+// continueVolumes plans the recovery of leaderless volumes in a cluster that has a leader. If only
+// is not empty, it names the one volume to consider.
 func (p *plan) continueVolumes(only string) {
 	for i := range p.state.Volumes {
 		volume := &p.state.Volumes[i]
@@ -237,6 +239,7 @@ func (p *plan) checkPair(ownFaults []api.Fault) {
 func newPlan(state *cluster.State, status *api.Status, copies []api.LastCopy) *plan {
 	p := &plan{state: state, status: status, copies: copies}
 	p.Cluster = state.Name
+	// Empty lists are encoded as [] in JSON, whereas nil would be null.
 	p.Abandoned = []string{}
 	p.Volumes = []api.LastCopy{}
 	return p

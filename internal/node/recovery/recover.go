@@ -190,7 +190,7 @@ func (r *Recoverer) askCopies(ctx context.Context, state *cluster.State) []api.L
 		if number == r.cfg.Self || durable.IsWitness(number) {
 			continue
 		}
-		client, err := r.cfg.Peers.Client(number, "")
+		client, err := r.cfg.Peers.Client(number, "" /* by */)
 		if err != nil {
 			continue
 		}

@@ -57,6 +57,7 @@ func New(c Config) *Checker { return &Checker{cfg: c} }
 // canServe checks whether this node could serve a volume with the given configuration.
 func (c *Checker) canServe(ctx context.Context, spec *config.VolumeSpec) api.ServeCheck {
 	ports := slices.Clone(spec.MountAddrs())
+	// A node port that an existing volume has is not checked, because this node itself holds it.
 	sameNodePort := func(v cluster.Volume) bool { return v.Spec.NodePort == spec.NodePort }
 	if spec.NodePort != 0 && !slices.ContainsFunc(c.cfg.State().Volumes, sameNodePort) {
 		for _, ip := range c.cfg.NodePortAddrs(ctx, spec) {
@@ -75,6 +76,8 @@ func (c *Checker) canServe(ctx context.Context, spec *config.VolumeSpec) api.Ser
 		}
 	}
 
+	// A fixed address must already be on the machine, unless the volume's failover group may add
+	// it.
 	if !backing.Of(spec).SuppliesAddress() {
 		for _, addr := range monitor.ForeignAddrs(ctx, spec) {
 			problems = append(problems, problem(
@@ -106,6 +109,7 @@ func (c *Checker) canHave(ctx context.Context, onLink bool, mount config.Mount) 
 	}
 
 	if !onLink {
+		// A router delivers this address's traffic, so the neighbors are not probed for a conflict.
 		description, err := c.check(ctx, false /* onLink */, mount.Prefix, mount.Device)
 		if err == nil && description.Err != nil {
 			return problem("node %s: %v", c.cfg.Name, description.Err)
@@ -218,7 +222,7 @@ func (c *Checker) CanServe(ctx context.Context, spec config.VolumeSpec) ([]api.S
 		if number == c.cfg.Self {
 			return []api.ServeCheck{c.canServe(limited, &spec)}
 		}
-		peer, err := c.cfg.Peers.Client(number, "")
+		peer, err := c.cfg.Peers.Client(number, "" /* by */)
 		if err != nil {
 			return nil
 		}
