@@ -113,6 +113,8 @@ func (d admittedDir) Put(ctx context.Context, name string, data []byte) error {
 
 // untilDue returns the time until the next backup is due, given the time of the newest one.
 func untilDue(spec *config.Backup, newest, now time.Time) time.Duration {
+
+	// Backups are due at multiples of the interval, shifted by the offset.
 	interval := spec.Interval()
 	lastDue := now.Add(-spec.Offset()).Truncate(interval).Add(spec.Offset())
 
@@ -137,6 +139,7 @@ func (b *backupJob) step(ctx context.Context) (time.Duration, error) {
 		return pause, b.damage
 	}
 
+	// The next step follows at once, and computes the pause from the new backup.
 	_, err := b.run(ctx, nil /* request */)
 	return 0, err
 }
@@ -147,7 +150,7 @@ func (b *backupJob) run(ctx context.Context, request *api.BackupRequest) (reposi
 	requested := request != nil
 	full := requested && request.Full
 	retrying := !b.known // the last attempt has failed, or was another leader's
-	b.known = false
+	b.known = false      // until settle has seen this run succeed
 
 	own, err := b.snapshots()
 	if err != nil {
@@ -183,6 +186,7 @@ func (b *backupJob) run(ctx context.Context, request *api.BackupRequest) (reposi
 		}
 	}
 
+	// An interrupted backup may build on earlier ones, which a full backup must not depend on.
 	if !full {
 		newest, err = b.resume(ctx, session, own, newest, requested)
 		if err != nil {
@@ -224,6 +228,7 @@ func (b *backupJob) openRepository(
 	}
 	b.say("opening " + place.String())
 
+	// An empty session stands for a repository without backups.
 	lostIfEmpty := b.checkHistory(own, new(repository.Session))
 	if lostIfEmpty != nil && !full {
 		if _, err := repository.Open(ctx, place, key); errors.Is(err, repository.ErrNone) {
@@ -350,6 +355,7 @@ func (b *backupJob) settle(ctx context.Context, session *repository.Session, pla
 	return b.damage
 }
 
+// owner returns the identity by which a repository knows this job.
 func (b *backupJob) owner() repository.Owner {
 	return ownerOf(b.ID, b.Cluster, b.Spec().Name, b.spec.Name)
 }
@@ -361,6 +367,7 @@ func isUnreadable(err error) bool {
 	return ok
 }
 
+// adviseFull adds the remedy to an error that is due to a damaged repository.
 func adviseFull(err error) error {
 	if errors.Is(err, repository.ErrDamaged) {
 		return fmt.Errorf("%w; `holdfast backup run --full` makes a backup that does not depend on it", err)
@@ -421,8 +428,9 @@ func (b *backupJob) covers(info *dataset.Info, covered map[string][]dataset.Snap
 	beingFilled := info.Transfer != nil && info.Transfer.Kind != schema.TransferRollback
 	incoming := info.Mirror || beingFilled
 
-	// Clients see the files of a former export as part of the enclosing one, but its snapshots
-	// do not.
+	// A former export stays a dataset, with a Problem, while snapshots keep it from being merged.
+	// Clients see its files as part of the enclosing export, but the snapshots of that one lack
+	// them.
 	formerExport := !info.Exported && info.Problem != ""
 	if formerExport && !incoming {
 		return isBelowAny(info.Path, slices.Collect(maps.Keys(covered)))
@@ -493,6 +501,7 @@ func sourceOf(
 func (b *backupJob) saveNew(
 	ctx context.Context, session *repository.Session, base string, full bool,
 ) (next repository.Backup, err error) {
+	// Snapshots from failed attempts are of no more use.
 	if err := b.keepOnly(ctx, base); err != nil {
 		return next, err
 	}
@@ -504,6 +513,8 @@ func (b *backupJob) saveNew(
 		return next, err
 	}
 	paths := slices.Sorted(maps.Keys(own))
+
+	// The repository learns the ID first, so that a snapshot which it does not know proves a loss.
 	if err := session.Begin(ctx, next.ID); err != nil {
 		return next, err
 	}
@@ -532,8 +543,9 @@ func (b *backupJob) saveNew(
 	return b.save(ctx, session, next, paths, base)
 }
 
-// omitted returns Backup.Omitted for the snapshots that were just taken of paths, which is sorted.
-// It fails if a new export has taken files from one of them before its snapshot.
+// omitted returns the exports that a user might expect in a backup of paths, but that it lacks.
+// paths is sorted, and its snapshots have just been taken. It fails if a new export has taken files
+// from one of them before its snapshot.
 func (b *backupJob) omitted(paths []string) (omitted []string, _ error) {
 	own, ownErr := b.snapshots()
 	all, listErr := b.Volume.Datasets()
@@ -606,6 +618,8 @@ func (b *backupJob) withRemaining(paths []string, id string, attempt func(paths 
 
 		own, listErr := b.snapshots()
 		remaining := b.remaining(own, paths, id)
+
+		// Another attempt is pointless if nothing is left, or if no export has gone.
 		if len(remaining) == 0 || len(remaining) == len(paths) {
 			return errors.Join(err, listErr)
 		}
@@ -757,6 +771,7 @@ func (js *Jobs) Backup(ctx context.Context, request api.BackupRequest, say func(
 	return describe(made), nil
 }
 
+// describe converts a backup for the API.
 func describe(backup repository.Backup) api.Backup {
 	return api.Backup{
 		Name:        backup.Name,
@@ -778,8 +793,8 @@ type readFunc func(ctx context.Context, repo *repository.Repository, found func(
 // read calls reader with an open repository, whose backups this node does not delete meanwhile.
 func (js *Jobs) read(ctx context.Context, from *api.BackupSource, reader readFunc) (err error) {
 	where := from.Repository
-	var job *backupJob // nil if the request names a repository
-	var expected time.Time
+	var job *backupJob     // nil if the request names a repository
+	var expected time.Time // of the newest backup that the job knows of
 	if where == (config.Repository{}) {
 		job, err = js.findBackup(ctx, from.Job)
 		if err != nil {
@@ -847,6 +862,7 @@ func Open(
 		return nil, err
 	}
 
+	// AsOf is empty unless a past state of the repository is to be read.
 	if asOf, parseErr := time.Parse(time.RFC3339, where.AsOf); parseErr == nil {
 		place, err = bucket.AsOf(ctx, place, asOf)
 		if err != nil {
@@ -951,6 +967,7 @@ func verify(
 			ReadBytes:    backup.DataBytes,
 		})
 
+		// Only the newest backup matters to the job, because the next one would build on it.
 		isNewest := i == len(checked.Backups)-1
 		if isNewest && backup.Err != nil {
 			forJob.backup = backup.Backup
@@ -974,7 +991,7 @@ func (js *Jobs) List(
 		return err
 	})
 	if errors.Is(err, repository.ErrNone) {
-		return []api.Backup{}, nil
+		return []api.Backup{}, nil // the job has yet to create its repository
 	}
 	return list, err
 }

@@ -18,6 +18,7 @@ func VolumeID(state *cluster.State, vol *cluster.Volume) string {
 	return fmt.Sprintf("%s/%s/%d", state.ID, vol.Spec.Name, vol.Created.UnixNano())
 }
 
+// ownerOf returns the identity by which a repository knows a backup job.
 func ownerOf(volumeID, clusterName, volumeName, job string) repository.Owner {
 	return repository.Owner{
 		ID:   volumeID + "/" + job,
@@ -25,6 +26,7 @@ func ownerOf(volumeID, clusterName, volumeName, job string) repository.Owner {
 	}
 }
 
+// adviseTakeOver adds the remedies to the error for a repository that belongs to another job.
 func adviseTakeOver(err error, volume, job, location string) error {
 	if errors.Is(err, repository.ErrForeign) {
 		return fmt.Errorf("%w: use a new location, or if that job is permanently gone, restore its files and then "+
@@ -45,6 +47,8 @@ func (h *Host) Check(ctx context.Context, state *cluster.State, request *api.Rep
 		return err
 	}
 	if request.First && request.Job.Lock != 0 {
+		// Whether the bucket can lock objects is the same for all nodes, so only the first one
+		// asks.
 		if _, err := bucket.Locker(ctx, place); err != nil {
 			return err
 		}
@@ -60,6 +64,7 @@ func (h *Host) Check(ctx context.Context, state *cluster.State, request *api.Rep
 		}
 	}
 
+	// A volume that is yet to be created owns no repository.
 	var owner repository.Owner
 	if vol := state.Volume(request.Volume); vol != nil {
 		owner = ownerOf(VolumeID(state, vol), state.Name, request.Volume, request.Job.Name)
@@ -118,7 +123,7 @@ func checkAccess(ctx context.Context, place bucket.Bucket, request *api.Reposito
 		if err != nil {
 			return err
 		}
-		probe += "-next"
+		probe += "-next" // the first node's probe must stay
 	}
 
 	if err := place.Put(ctx, probe, []byte(request.Probe)); err != nil {

@@ -33,6 +33,7 @@ type Copy struct {
 	Repair func(ctx context.Context, e *filedata.BlockError) error
 	Admit  func(dir string, bytes int) error
 
+	// taken describes the snapshots that CleanUp must delete.
 	taken dataset.CreateSnapshot
 }
 
@@ -174,6 +175,8 @@ func (c *Copy) snapshot(ctx context.Context, id string) error {
 
 	limited, cancel := context.WithTimeoutCause(ctx, busyTimeout, errors.New("this node's copy is behind"))
 	defer cancel()
+
+	// One entry takes all the snapshots, so it is enough to wait for one.
 	return watch(limited, c.Volume, func() (bool, error) {
 		have, err := c.Volume.Snapshots(create.Paths[0])
 		return findSnapshot(have, id) != nil, err
@@ -181,7 +184,7 @@ func (c *Copy) snapshot(ctx context.Context, id string) error {
 }
 
 // exports returns the exports of a backup, and sets backup.Omitted. They pass their changes to
-// count.
+// count. applied is the index at which exports without a snapshot are read.
 func (c *Copy) exports(
 	ctx context.Context, backup *repository.Backup, applied uint64, count func(path string, changes []snapdiff.Change),
 ) (exports []repository.Export, _ error) {
@@ -211,6 +214,7 @@ func (c *Copy) exports(
 			continue
 		}
 
+		// A manual backup is always full and never resumed, so it has no base and no cursor.
 		send := func(_ string, _ []byte, yield func([]snapdiff.Change, []byte) error) error {
 			return c.Volume.Send(ctx, options, func(changes []snapdiff.Change, cursor []byte) error {
 				count(info.Path, changes)

@@ -160,6 +160,7 @@ type openVolume struct {
 	replica *feature.Replica
 }
 
+// whileOpen calls read, and keeps the replica from being closed meanwhile.
 func whileOpen[T any](o openVolume, read func() (T, error)) (result T, err error) {
 	err = o.replica.Use(o.ctx, func(context.Context) (err error) {
 		result, err = read()
@@ -168,32 +169,40 @@ func whileOpen[T any](o openVolume, read func() (T, error)) (result T, err error
 	return result, err
 }
 
+// Datasets implements Volume.
 func (o openVolume) Datasets() ([]dataset.Info, error) {
 	return whileOpen(o, o.replica.Volume.Datasets)
 }
 
+// Dataset implements Volume.
 func (o openVolume) Dataset(path string) (dataset.Info, error) {
 	return whileOpen(o, func() (dataset.Info, error) { return o.replica.Volume.Dataset(path) })
 }
 
+// Snapshots implements Volume.
 func (o openVolume) Snapshots(path string) ([]dataset.Snapshot, error) {
 	return whileOpen(o, func() ([]dataset.Snapshot, error) { return o.replica.Volume.Snapshots(path) })
 }
 
+// Applied implements Volume.
 func (o openVolume) Applied() uint64 { return o.replica.Volume.Applied() }
 
+// WaitApplied implements Volume.
 func (o openVolume) WaitApplied(ctx context.Context, index uint64) error {
 	return o.replica.Use(ctx, func(ctx context.Context) error { return o.replica.Volume.WaitApplied(ctx, index) })
 }
 
+// Identity implements Volume.
 func (o openVolume) Identity() (volume.Identity, error) {
 	return whileOpen(o, o.replica.Volume.Identity)
 }
 
+// CheckVacant implements Volume.
 func (o openVolume) CheckVacant(path string) error {
 	return o.replica.Use(o.ctx, func(context.Context) error { return o.replica.Volume.CheckVacant(path) })
 }
 
+// Diff implements Volume.
 func (o openVolume) Diff(
 	ctx context.Context, path, from, to string, limit int,
 ) (found []snapdiff.Difference, more bool, err error) {
@@ -204,6 +213,7 @@ func (o openVolume) Diff(
 	return found, more, err
 }
 
+// Send implements Volume. It repairs damaged blocks from the other replicas.
 func (o openVolume) Send(
 	ctx context.Context, options snapdiff.SendOptions, yield func([]snapdiff.Change, []byte) error,
 ) error {
@@ -219,6 +229,7 @@ func (o openVolume) Send(
 	return err
 }
 
+// Exec implements Volume.
 func (o openVolume) Exec(ctx context.Context, kind volume.EntryKind, payload []byte) error {
 	return o.replica.Use(ctx, func(ctx context.Context) error { return o.replica.Exec(ctx, kind, payload) })
 }

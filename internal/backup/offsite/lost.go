@@ -26,12 +26,14 @@ func (e lostError) Error() string {
 
 func (lostError) Unwrap() error { return repository.ErrDamaged }
 
-// idSuffix ends the IDs of the snapshots that were taken for the job's current location.
+// idSuffix returns the end of the IDs of the snapshots that are taken for the job's current
+// location. It keeps checkHistory from expecting the backups of a previous location there.
 func (b *backupJob) idSuffix() string {
 	where := &b.spec.Repository
 	return fmt.Sprintf("%.4X", sha256.Sum256([]byte(where.Endpoint+" "+where.Location)))
 }
 
+// newestTime returns the time of the last backup in a list, or the zero time.
 func newestTime(all []repository.Backup) time.Time {
 	if len(all) == 0 {
 		return time.Time{}
@@ -77,6 +79,7 @@ func (b *backupJob) checkOpened(
 	// The reader itself reports a damaged catalog.
 	catalogFailed := openErr == nil && readErr != nil
 	if !catalogFailed {
+		// An empty finding makes the job look, but must not replace one that describes damage.
 		b.found.CompareAndSwap(nil, &finding{})
 		b.wakeUp()
 	}

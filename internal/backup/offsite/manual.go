@@ -154,6 +154,7 @@ func (m *manualBackups) readKept(
 ) error {
 	spec := source.Spec
 	if spec == nil {
+		// The volume has been deleted, so the default reserve applies.
 		spec = new(config.NewVolume(name))
 	}
 
@@ -269,6 +270,7 @@ func stageRestored(ctx context.Context, disk *datadir.Dir, id string, restore fu
 		err = disk.MoveInto(unfinished, complete)
 	}
 	if err != nil {
+		// A failed move may have left the files under either name.
 		unfinishedErr := os.RemoveAll(unfinished)
 		completeErr := os.RemoveAll(complete)
 		return "", errors.Join(err, unfinishedErr, completeErr)

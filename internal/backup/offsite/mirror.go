@@ -82,7 +82,7 @@ func (m *mirrorJob) step(ctx context.Context) (time.Duration, error) {
 	return 0, err
 }
 
-// origin starts the IDs of the snapshots that this side takes.
+// origin returns the prefix of the IDs of the snapshots that this side takes.
 func (m *mirrorJob) origin() string { return fmt.Sprintf("%.8x-", sha256.Sum256([]byte(m.ID))) }
 
 // newestCommon returns the newest snapshot that both sides have, or nil.
@@ -115,6 +115,7 @@ func (m *mirrorJob) send(ctx context.Context, other *peer, upToNow bool) error {
 		m.update(func() { m.newest = timeOf(common) })
 	}
 
+	// A transfer can continue only if it still applies to the state that the other side has.
 	interrupted := findSnapshot(own, other.state.Transfer)
 	resumable := interrupted != nil && interrupted.ID != base && other.state.Matches == base
 	if !resumable {
@@ -237,6 +238,7 @@ func (m *mirrorJob) produceBatches(
 	})
 }
 
+// findMirror returns the mirror of an export. It waits briefly for one that was just configured.
 func (js *Jobs) findMirror(ctx context.Context, export string) (*mirrorJob, error) {
 	return await(ctx, js, func() (*mirrorJob, error) {
 		if m := js.mirrors[export]; m != nil {
@@ -343,8 +345,8 @@ func (m *mirrorJob) promote(ctx context.Context, force bool) (note string, _ err
 		}
 	}
 
-	m.next = time.Time{}
-	return note, m.setRole(ctx, false)
+	m.next = time.Time{} // the first transfer from this side is due at once
+	return note, m.setRole(ctx, false /* readOnly */)
 }
 
 // checkHandedOver returns an error unless the other side is read-only and has sent all its changes.
@@ -403,6 +405,7 @@ func (m *mirrorJob) demote(ctx context.Context, force bool) (note string, _ erro
 		return receives, err
 	}
 	if peerWritable {
+		// A writable side accepts no changes, so there is nothing more to send.
 		return receives, nil
 	}
 

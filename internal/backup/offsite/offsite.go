@@ -232,11 +232,14 @@ func (js *Jobs) dropOrphans(spec *config.VolumeSpec, unmirrored []string, newLea
 		mirrorRemoved := slices.Contains(unmirrored, info.Path) && spec.Mirror(info.Path) == nil
 		isOrphan := func(snapshot *dataset.Snapshot) bool {
 			if snapshot.Owner == backupOwner {
+				// The owner names no job, so this is the snapshot of a manual backup.
 				return newLeader
 			}
 			if name, ok := strings.CutPrefix(snapshot.Owner, backupOwner); ok {
 				return !mayCover(js.Spec().Backup(name), &info)
 			}
+
+			// A read-only export keeps the snapshot that its files are equal to.
 			return snapshot.Owner == mirrorOwner && mirrorRemoved && snapshot.ID != info.Matches
 		}
 		if err := js.dropSnapshots(js.ctx, info.Path, isOrphan); err != nil {
@@ -304,6 +307,7 @@ func await[T any](ctx context.Context, js *Jobs, find func() (T, error)) (T, err
 var ErrInterrupted = api.Errorf(http.StatusMisdirectedRequest,
 	"the volume's leader or the job's configuration has changed: repeat the command to continue")
 
+// conflict returns an error with status 409.
 func conflict(format string, args ...any) error {
 	return api.Errorf(http.StatusConflict, format, args...)
 }
@@ -396,8 +400,10 @@ func (j *job) runStep(step func(ctx context.Context) (time.Duration, error)) (pa
 	return pause, err
 }
 
+// wakeUp ends the pause of the job's loop.
 func (j *job) wakeUp() { wait.Notify(j.wake) }
 
+// stop ends the job, and waits for its loop and its requests.
 func (j *job) stop() {
 	// Canceling under the lock keeps request from starting work after the wait has begun.
 	j.update(j.cancel)
@@ -435,7 +441,7 @@ func (j *job) request(ctx context.Context, say func(string), operation func(ctx 
 		})
 		done <- err
 		if err == nil {
-			j.wakeUp()
+			j.wakeUp() // the operation may have changed what is due
 		}
 	}
 
@@ -468,7 +474,7 @@ func (j *job) report(err error) error {
 	defer j.mu.Unlock()
 
 	if j.ctx.Err() != nil {
-		return err
+		return err // being stopped is not a failure
 	}
 
 	repeated := err != nil && j.err != nil && j.err.Error() == err.Error()
@@ -476,6 +482,7 @@ func (j *job) report(err error) error {
 		j.log.Warn("the job has failed, and will be retried", "err", err)
 	}
 
+	// A series of failures keeps the time of its first one. The time is not shown after a success.
 	if j.err == nil {
 		j.failing = time.Now()
 	}
@@ -483,6 +490,7 @@ func (j *job) report(err error) error {
 	return err
 }
 
+// say sets the progress that the status shows.
 func (j *job) say(text string) { j.update(func() { j.progress = text }) }
 
 // triedSince moves j.since back to the oldest of the job's snapshots, so that a failover does not
@@ -558,6 +566,7 @@ type applier interface {
 // watch calls check now and whenever more entries have been applied, until it is done or fails.
 func watch(ctx context.Context, replica applier, check func() (done bool, err error)) error {
 	for {
+		// The index is read first, so that an entry that is applied during the check is not missed.
 		next := replica.Applied() + 1
 		if done, err := check(); done || err != nil {
 			return err
@@ -620,7 +629,8 @@ func (js *Jobs) command(ctx context.Context, command dataset.Command) error {
 	return js.exec(ctx, volume.EntryDataset, command.Encode())
 }
 
-// settled returns a dataset once it has no transfer, or one that waits for more changes.
+// settled waits until the volume has finished its own work on a dataset, and returns the dataset.
+// It then has no transfer, or one that needs more changes from its sender.
 func (js *Jobs) settled(ctx context.Context, path string) (info dataset.Info, err error) {
 	err = watch(ctx, js.Volume, func() (done bool, err error) {
 		info, err = js.Volume.Dataset(path)

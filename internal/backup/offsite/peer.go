@@ -78,6 +78,7 @@ var errOverQuota = errors.New("the other cluster refuses the changes")
 // errFull means that the other side has run out of space during a transfer.
 var errFull = errors.New("the other cluster has no room")
 
+// beginResult says where a transfer continues, or that the other side has the snapshot already.
 type beginResult struct {
 	Cursor   []byte `json:"cursor"`
 	Complete bool   `json:"complete"`
@@ -135,15 +136,18 @@ func (m *mirrorJob) withPeer(ctx context.Context, use func(leader *peer) error) 
 	return use(p)
 }
 
-// connect uses package link, which unlike package client notices within seconds that a node has
-// died during an upload.
+// connect returns a connection to a node of the other cluster. It uses package link, which unlike
+// package client notices within seconds that a node has died during an upload.
 func connect(address string, creds *identity.Credentials) *api.Conn {
 	dialer := &link.Dialer{Creds: creds}
-	return api.NewConn("the node at "+address, "", func(ctx context.Context) (net.Conn, error) {
-		conn, err := dialer.Dial(ctx, address, 0, link.ProtoAPI)
+	return api.NewConn("the node at "+address, "" /* by */, func(ctx context.Context) (net.Conn, error) {
+		const anyNode = 0
+		conn, err := dialer.Dial(ctx, address, anyNode, link.ProtoAPI)
 		if err != nil {
 			return nil, err
 		}
+
+		// A witness has a certificate of that cluster too, but must not get its data.
 		if err := conn.Peer().RefuseWitness(); err != nil {
 			conn.Close()
 			return nil, err
@@ -181,6 +185,8 @@ func findLeader(ctx context.Context, peers []peer) (*peer, error) {
 				})
 				cancel()
 			}
+
+			// Only a node that says that it does not lead is asked again, since it may be elected.
 			return api.HTTPStatus(err) != http.StatusMisdirectedRequest, nil
 		}
 		asking.Go(func() {
@@ -199,7 +205,7 @@ func findLeader(ctx context.Context, peers []peer) (*peer, error) {
 // errUnreachable only if no node has shown a sign of running.
 func errNoLeader(errs []error) error {
 	for _, err := range errs {
-		if api.HTTPStatus(err) != 0 {
+		if responded := api.HTTPStatus(err) != 0; responded {
 			return fmt.Errorf("the other cluster responds, but no leader of its volume does: %v; "+
 				"check that `to` lists all its data nodes", err)
 		}
@@ -217,6 +223,7 @@ func isSilence(err error) bool {
 		return false
 	}
 	if opErr, ok := errors.AsType[*net.OpError](err); ok {
+		// Package tls reports its alerts under these two names.
 		isTLSAlert := opErr.Op == "remote error" || opErr.Op == "local error"
 		return !isTLSAlert
 	}
@@ -227,7 +234,7 @@ func isSilence(err error) bool {
 
 // refusal returns an error if err is a final response, which asking another node would not change.
 func refusal(err error) error {
-	status := api.HTTPStatus(err)
+	status := api.HTTPStatus(err) // 0 without a response
 	if status == 0 || status == http.StatusMisdirectedRequest || status == http.StatusServiceUnavailable {
 		return nil
 	}
@@ -280,7 +287,7 @@ func (p *peer) stream(
 		if err == nil {
 			body.Close()
 		}
-		reader.Close()
+		reader.Close() // if the request has ended early, the writer is blocked on the pipe
 		answer <- err
 	}()
 	stop := context.AfterFunc(ctx, func() { reader.Close() })
@@ -319,7 +326,7 @@ func writeBatches(w io.Writer, produce func(write func(*snapdiff.Batch) error) e
 		return err
 	}
 
-	endErr := writeFrame(encoder, nil)
+	endErr := writeFrame(encoder, nil) // an empty frame marks the end
 	closeErr := encoder.Close()
 	if endErr != nil {
 		return endErr

@@ -51,6 +51,7 @@ func (s mirrorServer) serve(
 		return err
 	}
 
+	// A missing mirror gets the same refusal, so the caller does not learn which mirrors there are.
 	mirror, err := jobs.findMirror(ctx, export)
 	caller := apiserver.CallerOf(ctx)
 	accepted := err == nil && mirror.spec.Accept != "" && caller.Mirror == mirror.spec.Accept
@@ -91,8 +92,8 @@ func (s mirrorServer) stream(w http.ResponseWriter, r *http.Request, options str
 	apiserver.Answer(w, api.None{}, err)
 }
 
-// answer handles a request of the other side. That side repeats a failed request for ever, so one
-// that crashes this node is as harmful as a job of its own.
+// answer handles a request of the other side, unless such requests are in quarantine. That side
+// repeats a failed request forever, so one that crashes this node would do so again and again.
 func (m *mirrorJob) answer(ctx context.Context, handle func(ctx context.Context) error) error {
 	err := quarantine.Run(m.ctx, "the receiver of "+m.title, func() error {
 		return within(ctx, m.ctx, handle)
@@ -111,6 +112,7 @@ func (m *mirrorJob) describe(ctx context.Context) (peerState, error) {
 	if info.Transfer != nil {
 		state.Transfer = info.Transfer.ID
 	} else if info.Mirror && len(own) > 0 {
+		// A side that was demoted may have changes that it has never sent.
 		newest := &own[len(own)-1]
 		if info.Matches != newest.ID {
 			state.Changed, err = m.changedSince(ctx, newest)
@@ -249,6 +251,7 @@ func (m *mirrorJob) rollBack(ctx context.Context, info *dataset.Info, id string)
 		}
 	}
 
+	// The rollback takes a snapshot of the present state, and keeps it only if it has a name.
 	undo := schema.SnapshotSpec{ID: rand.Text()}
 	if info.Matches != id {
 		changed, err := m.changedSince(ctx, base)
@@ -289,6 +292,7 @@ func (m *mirrorJob) receive(ctx context.Context, options *streamOptions, body io
 	cursor := info.Transfer.Cursor
 	received := tally{files: info.Transfer.Files, bytes: info.Transfer.Bytes}
 	err = readBatches(body, func(batch *snapdiff.Batch) error {
+		// The batch goes to the export that the sender was authorized for, whatever it says itself.
 		batch.Path = options.Export
 		batch.Transfer = options.Target
 		cursor = batch.Cursor

@@ -51,8 +51,10 @@ func destinationOf(request *api.BackupRestoreRequest) string {
 	return cmp.Or(request.To, request.Path, "/")
 }
 
+// contains reports whether p is dir or lies below it.
 func contains(dir, p string) bool { return dir == p || exportfs.IsBelow(p, dir) }
 
+// inExport reports whether a path is, or lies in, a configured export.
 func (js *Jobs) inExport(p string) bool {
 	return slices.ContainsFunc(js.Spec().Exports, func(e config.Export) bool { return contains(e.Path, p) })
 }
@@ -233,11 +235,13 @@ func (js *Jobs) lossWarnings(piece *part) []string {
 	return spec.LossWarnings(origin, destination)
 }
 
+// digest returns a short hash of a list of texts. Quoting them keeps their boundaries apart.
 func digest(texts ...string) string {
 	return fmt.Sprintf("%.8x", sha256.Sum256(fmt.Appendf(nil, "%q", texts)))
 }
 
-// restoreID starts the IDs of all parts of a restore.
+// restoreID returns the prefix of the IDs of all parts of a restore. A repeated request has the
+// same one, and so finds what an interrupted one has left.
 func restoreID(backup repository.Backup, request *api.BackupRestoreRequest) string {
 	return digest(backup.ID, request.Path, cmp.Or(request.To, request.Path))
 }
@@ -419,7 +423,7 @@ func (js *Jobs) checkNested(ctx context.Context, reader *repository.Reader, piec
 		}
 
 		sameName := repository.Selection{Export: piece.from.Export, Path: "/" + path.Base(info.Path)}
-		if reader.Check(ctx, sameName) == nil {
+		if inBackup := reader.Check(ctx, sameName) == nil; inBackup {
 			return fmt.Errorf("%s is an export, but the backup has it as a part of %s", info.Path, piece.from.Export)
 		}
 	}
@@ -581,6 +585,7 @@ func (js *Jobs) receiveBackup(ctx context.Context, reader *repository.Reader, pi
 		return conflict("the restore of %s was canceled", piece.to)
 	}
 
+	// A new transfer has no cursor yet.
 	cursor := info.Transfer.Cursor
 	from := piece.from
 	if len(cursor) == cursorBytes {
@@ -607,6 +612,7 @@ func (js *Jobs) receiveBackup(ctx context.Context, reader *repository.Reader, pi
 
 	finish := &dataset.FinishTransfer{Path: piece.dataset, ID: piece.id, Cursor: cursor}
 	if piece.inPlace() {
+		// The snapshot tells a repeated request that this part is done.
 		finish.Snapshot = &schema.SnapshotSpec{Name: "restored-" + reader.Name, ID: piece.id, Owner: restoreOwner}
 	}
 	if err := js.command(ctx, dataset.Command{FinishTransfer: finish}); err != nil {

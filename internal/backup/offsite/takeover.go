@@ -54,6 +54,8 @@ func (h *Host) Successor(ctx context.Context, name string, request *api.TakeOver
 	// The repositories belong to the former volume, and the mirrors need its snapshots.
 	successor.Spec.Backups = nil
 	successor.Spec.Mirrors = nil
+
+	// The files come from the backup, and not from where the former volume got its own.
 	successor.Spec.Adopt = ""
 	successor.Spec.CopyFrom = ""
 	return successor, nil

@@ -37,6 +37,7 @@ const (
 	permissionBits    = 0o777
 )
 
+// lossReasons describes the losses that are reported for each file, by the number of their bit.
 var lossReasons = [...]string{
 	"owned by nobody, because the nodes do not know the name of the owner or group; add it to them, " +
 		"or let the old server offer NFSv3",
@@ -102,6 +103,7 @@ func basicAttributes(from *nfsclient.Attr) snapdiff.FileAttr {
 		Btime: from.Btime,
 	}
 	if attr.Btime == 0 {
+		// The server has shown no time of creation, so the earliest known change stands in for it.
 		attr.Btime = min(from.Mtime, from.Ctime)
 	}
 
@@ -180,6 +182,7 @@ func (t *tree) extras(
 	if extras4.XattrsLost || !allAdded {
 		losses = lostXattrs
 	} else if isDir && t.ways[0].v4 && !extras4.HasXattrs {
+		// This is reported only for the export's top, so other files need not carry it.
 		losses = unshownXattrs
 	}
 
@@ -344,6 +347,8 @@ func (t *tree) fromNFS4(
 
 // convertACE converts an entry that allows or denies. It fails if the principal is unknown.
 func (t *tree) convertACE(ctx context.Context, from nfsclient.ACE, isDir bool) (ace acl.ACE, ok bool) {
+	// A POSIX ACL does not record that an entry was inherited. The group flag is set again below,
+	// for named groups only, so that fromNFS4 can compare the entries with their translation.
 	ace = acl.ACE{Type: from.Type, Flags: from.Flags &^ (aceInherited | acl.IdentifierGroup), Access: from.Access}
 
 	// The right to add entries implies that to delete them, unless that is denied.

@@ -147,6 +147,7 @@ func (c Config) run(ctx context.Context, request api.CopyRequest, passMode mode)
 
 	recorded := c.Volume.Predecessor()
 	if recorded.In(predecessor.Copying) || recorded.In(predecessor.Withdrawn) {
+		// The handles that are stored already refer to these exports by their positions.
 		current.server.Exports = slices.Clone(recorded.Exports)
 		current.server.Change = recorded.Change
 	} else if recorded != nil {
@@ -239,6 +240,7 @@ func (p *pass) copyExports(ctx context.Context, strict bool) error {
 	return p.record(ctx)
 }
 
+// sortedProblems returns the problems of the pass in a stable order.
 func (p *pass) sortedProblems() []api.CopyProblem {
 	sorted := []api.CopyProblem{}
 	for _, reason := range slices.Sorted(maps.Keys(p.problems)) {
@@ -258,6 +260,7 @@ func (p *pass) separate(ctx context.Context) error {
 	}
 
 	for _, info := range all {
+		// A dataset has a Problem if an export within it could not be split off.
 		interrupted := info.Transfer != nil && info.Transfer.ID == transferID
 		if !interrupted || info.Problem == "" {
 			continue
@@ -321,7 +324,8 @@ func (g *group) start(slots chan struct{}, f func() error) {
 	}
 }
 
-// share runs f in the background if there is a slot, and otherwise in the calling goroutine.
+// share runs f in the background if there is a slot, and otherwise in the calling goroutine. Unlike
+// start, it cannot deadlock if the caller holds a slot itself.
 func (g *group) share(slots chan struct{}, f func() error) {
 	select {
 	case slots <- struct{}{}:
@@ -343,6 +347,7 @@ func (g *group) spawn(slots chan struct{}, f func() error) {
 	})
 }
 
+// wait waits for all functions, and returns the error that has ended ctx, if any.
 func (g *group) wait() error {
 	g.work.Wait()
 	return context.Cause(g.ctx)
@@ -355,6 +360,7 @@ func (p *pass) update(f func()) {
 	f()
 }
 
+// noteChange counts a path that differs between the predecessor and the volume.
 func (p *pass) noteChange(path string) {
 	p.update(func() {
 		p.result.Changed++
@@ -418,7 +424,8 @@ func isChanging(err error) bool {
 	return false
 }
 
-// excuse notes an error that concerns only one file, and returns any other.
+// excuse puts an error that concerns only one file in the result and returns nil, so that the pass
+// goes on. It returns any other error, which ends the pass.
 func (p *pass) excuse(path string, err error) error {
 	failed, _ := errors.AsType[*nfsclient.Error](err)
 	switch {
@@ -565,6 +572,7 @@ func (p *pass) finish(ctx context.Context, path string) error {
 // settle waits until the volume has freed the files that an export's last pass has left nameless.
 func (p *pass) settle(ctx context.Context, path string) error {
 	for {
+		// The index is read first, so that an entry that is applied during the check is not missed.
 		next := p.Volume.Applied() + 1
 		info, err := p.Volume.Dataset(path)
 		if err != nil {

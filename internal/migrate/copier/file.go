@@ -71,6 +71,9 @@ func versionOf(attr *nfsclient.Attr) uint64 {
 // again.
 func (t *tree) isCurrent(source *file, inode *schema.Inode) bool {
 	stored := stampOf(inode)
+
+	// The stamps differ if data is left to copy, if the file was read too soon after a change, or
+	// if it has a loss that is worth another attempt.
 	finished := stamp{version: versionOf(&source.attr), ways: uint64(t.waysSum), losses: stored.losses &^ curable}
 	if stored != finished {
 		return false
@@ -134,6 +137,8 @@ func (t *tree) findHandle(ctx context.Context, source *file, wayIndex int) (nfsc
 	if err != nil && !refused(err) {
 		return "", err
 	}
+
+	// The fileid of a mount point may depend on the way, so it is not compared.
 	otherFile := attr.FileID != source.attr.FileID && t.inFileSystem(&source.attr)
 	if err == nil && !otherFile {
 		return handle, nil
@@ -146,7 +151,8 @@ func (t *tree) findHandle(ctx context.Context, source *file, wayIndex int) (nfsc
 	return "", nil
 }
 
-// former returns the change that records the identity of source and a stamp.
+// former returns the change that stores a file's stamp, together with the fileid and the handles by
+// which the predecessor's clients know it.
 func (t *tree) former(source *file, progress stamp) snapdiff.Change {
 	identity := schema.FormerFile{Number: source.attr.FileID, Stamp: progress.encode()}
 	for i, route := range t.ways {
@@ -237,6 +243,8 @@ type fileCopy struct {
 // run copies the file. stored is the stamp that the volume has, and wanted the one of the version
 // to copy. link has the changes that give the file its name.
 func (c *fileCopy) run(ctx context.Context, stored, wanted stamp, link []snapdiff.Change) (err error) {
+	// What was copied before can be trusted unless it was read too soon after a change
+	// (stamp.seen).
 	resumable := stored.version == wanted.version && stored.seen == 0
 	if resumable {
 		c.off = c.size - min(stored.left, c.size)
@@ -257,7 +265,7 @@ func (c *fileCopy) run(ctx context.Context, stored, wanted stamp, link []snapdif
 		return err
 	}
 	if inode.Attr.Type == schema.TypeSymlink && !hasValidTarget(&inode.Attr) {
-		c.differs.Store(false)
+		c.differs.Store(false) // or every pass would count it as a change
 		c.problem(c.source.path, "left out, because the target of the symbolic link is invalid")
 		return nil
 	}
@@ -269,11 +277,14 @@ func (c *fileCopy) run(ctx context.Context, stored, wanted stamp, link []snapdif
 	return c.writeFile(ctx, inode, wanted, link)
 }
 
+// hasValidTarget reports whether the volume can store the target of a symbolic link.
 func hasValidTarget(symlink *snapdiff.FileAttr) bool {
 	return symlink.Size > 0 && symlink.Size <= schema.MaxSymlinkBytes && !strings.Contains(symlink.Target, "\x00")
 }
 
-// awaitStable waits for the file's readDelay, unless that is not worth it. It returns stamp.seen.
+// awaitStable waits until any further change to the file would show in its timestamps, and returns
+// 0. If that is not worth the wait, it returns the time at which this version was first listed, for
+// stamp.seen, so that the next pass reads the file again.
 func (c *fileCopy) awaitStable(ctx context.Context, stored stamp, version uint64) (seen uint64, err error) {
 	firstListed := c.source.listed
 	if stored.version == version && int64(stored.seen) < firstListed.UnixNano() {
@@ -400,7 +411,7 @@ func (c *fileCopy) chunk(ctx context.Context, off, end uint64, before, after []s
 		return err
 	}
 	if n < size {
-		return errChanging
+		return errChanging // the file has shrunk since it was listed
 	}
 
 	var stored []byte
@@ -427,15 +438,16 @@ func (c *fileCopy) chunk(ctx context.Context, off, end uint64, before, after []s
 	return c.write(ctx, slices.Concat(before, changes, after)...)
 }
 
-// diffBlocks returns the changes that give the file data at off, and the bytes of data in them.
-// stored is what the volume has there, or nil if the file is fresh or unreadable.
+// diffBlocks returns the changes that make the file's content at off equal to data, and the number
+// of bytes that they write. stored is what the volume has there, or nil if the file is fresh or
+// unreadable.
 func (c *fileCopy) diffBlocks(off uint64, data, stored []byte) (changes []snapdiff.Change, written int) {
 	for start := 0; start < len(data); start += content.BlockBytes {
 		end := min(start+content.BlockBytes, len(data))
 		block := data[start:end]
 		isZero := bytes.Equal(block, zeros[:len(block)])
 		if c.fresh && isZero {
-			continue
+			continue // a new file is a hole already
 		}
 		if stored != nil && bytes.Equal(block, stored[start:end]) {
 			continue

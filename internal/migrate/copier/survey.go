@@ -30,6 +30,7 @@ type way struct {
 	attr nfsclient.Attr // of top
 }
 
+// reader returns the client for a way's version of NFS. NFSv4 is preferred.
 func (p *pass) reader(route *way) nfsclient.Reader {
 	if route.v4 {
 		return p.old.V4
@@ -91,7 +92,7 @@ func (s *surveyor) dropVanished(strict bool) error {
 				"%s: %s. Make it answer the nodes again, or accept that by running `holdfast switch copy`",
 				record.Path, lost)
 		}
-		record.Top = nil
+		record.Top = nil // the record stays, because the others are known by their positions
 		s.problem(record.Path, lost)
 	}
 	return nil
@@ -138,7 +139,7 @@ func (s *surveyor) enter(ctx context.Context, dir string) (route *way, err error
 	}
 
 	route = &way{v4: true}
-	above := new(way)
+	above := new(way) // the root has no parent
 	root := cmp.Or(s.Spec.NFS4Root, "/")
 	switch {
 	case dir == root:
@@ -223,6 +224,8 @@ func (s *surveyor) export(ctx context.Context, dir string) (*tree, error) {
 	if err := s.addOuterWays(ctx, export); err != nil {
 		return nil, err
 	}
+
+	// The sum is part of each file's stamp, so that handles are looked up again if the ways change.
 	for _, route := range export.ways {
 		export.waysSum = crc32.Update(export.waysSum, crc32.IEEETable, fmt.Append(nil, route.via, " "))
 	}
@@ -411,6 +414,8 @@ func (t *tree) countPseudoEntries(ctx context.Context) (int, error) {
 	visit := func(entry nfsclient.DirEntry) error {
 		seen++
 		attr := &entry.Attr
+
+		// The type is 0 if the listing has no attributes.
 		provesNothing := attr.Type == 0 || attr.Type == nfsclient.TypeLink || !t.inFileSystem(attr)
 		if provesNothing {
 			return nil

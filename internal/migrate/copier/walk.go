@@ -55,7 +55,8 @@ func (f *file) unlinkChange() snapdiff.Change {
 	return snapdiff.Change{Kind: snapdiff.ChangeUnlink, ID: f.dir.id, Name: f.name}
 }
 
-// idOf returns the ID of a file in the volume. It keeps the IDs of neighbors close.
+// idOf returns the ID of a file in the volume. Files with close fileids get close IDs. The digest
+// of the handle tells apart the files that have had the same fileid.
 func idOf(attr *nfsclient.Attr) schema.FileID {
 	digest := fnv.New32a()
 	digest.Write(append([]byte(attr.Handle), byte(attr.Type)))
@@ -81,6 +82,8 @@ func (t *tree) walk(ctx context.Context) error {
 	for _, route := range t.ways {
 		top.handles = append(top.handles, route.top)
 	}
+
+	// The top is noted under the ID that a listing would give it, in case it appears below itself.
 	t.visited[idOf(&top.attr)] = top.attr.Ctime
 	t.count(top)
 
@@ -102,7 +105,8 @@ func (t *tree) walk(ctx context.Context) error {
 	return nil
 }
 
-// claim reports whether this is the first visit to a directory.
+// claim reports whether this is the first visit to a directory. If not, it notes why the directory
+// is left out at this path.
 func (t *tree) claim(dir *file) bool {
 	var ctime int64
 	var visited bool
@@ -125,8 +129,9 @@ func (t *tree) claim(dir *file) bool {
 	return false
 }
 
-// release takes their former names from the directories that have moved, and returns those. Most
-// have lost them by now, and the others need only one search of each former parent.
+// release removes the old names of the directories that have moved on the predecessor, and returns
+// those directories, which can then be visited at their new paths. Most have lost their old names
+// by now, and the others need only one search of each former parent.
 func (t *tree) release(ctx context.Context) (moved []*file, _ error) {
 	for _, dir := range t.moved {
 		if first := t.claim(dir); first {
@@ -380,7 +385,7 @@ func (t *tree) syncAlone(ctx context.Context, source *file) error {
 // isUnchanged reports whether the name of source still leads to the file as it was listed.
 func (t *tree) isUnchanged(ctx context.Context, source *file) bool {
 	if source.dir == nil {
-		return false
+		return false // the top has no name to look up
 	}
 
 	handle, attr, err := t.mainReader().Lookup(ctx, source.dir.attr.Handle, source.name)
@@ -395,11 +400,14 @@ func (t *tree) failed(ctx context.Context, source *file, err error) error {
 	}
 
 	if isChanging(err) && t.isUnchanged(ctx, source) {
+		// The error suggests a change, but there was none, so the next pass would fare no better.
 		err = errWithheld
 	}
 	if fatal := t.excuse(source.path, err); fatal != nil {
 		return fatal
 	}
+
+	// A changing file is left to the next pass, and the top has no name to lose.
 	if isChanging(err) || source.dir == nil {
 		return nil
 	}
@@ -409,7 +417,7 @@ func (t *tree) failed(ctx context.Context, source *file, err error) error {
 		return err
 	}
 	if stampOf(inode).left == 0 {
-		return nil
+		return nil // the volume has a complete version, or none
 	}
 	return t.write(ctx, source.unlinkChange())
 }

@@ -103,6 +103,7 @@ type tally struct {
 	total   int
 }
 
+// add adds an amount, which may be negative, to a caller's sums. Sums that reach 0 are forgotten.
 func (t *tally) add(from caller, amount int) {
 	if t.callers == nil {
 		t.callers = map[caller]int{}
@@ -131,7 +132,8 @@ func sizeOf(r *schema.AuditRecord) int {
 	return recordBytes + len(r.Export) + len(r.Principal) + len(r.At.Name) + len(r.Detail)
 }
 
-// Begin marks the change of leader.
+// Begin records a gap for the change of leader, because the previous leader may have collected
+// records that it has never logged.
 func (c *Collector) Begin(node string) {
 	if !volume.Audited(c.Volume.Exports()) {
 		return
@@ -141,6 +143,7 @@ func (c *Collector) Begin(node string) {
 	c.Add([]schema.AuditRecord{gap})
 }
 
+// gap returns a record which says that others are missing.
 func (c *Collector) gap(format string, args ...any) schema.AuditRecord {
 	return schema.AuditRecord{Time: c.Now().UnixNano(), Op: schema.AuditGap, Detail: fmt.Sprintf(format, args...)}
 }
@@ -235,6 +238,7 @@ func (c *Collector) rememberOpen(record *schema.AuditRecord) {
 	c.opens[open{caller: from, file: record.Ino, writes: record.Writes}] = record.Time
 }
 
+// enqueue adds a record to those that wait for the log. The caller holds c.mu.
 func (c *Collector) enqueue(r schema.AuditRecord) {
 	c.records = append(c.records, r)
 	c.waiting.add(callerOf(&r), sizeOf(&r))
@@ -254,6 +258,8 @@ func (c *Collector) Outruns(client netip.Addr) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 
+	// With many clients, each gets less, so that together they stay well below the limit at which
+	// opens are omitted.
 	clients := max(len(c.waiting.clients), 1)
 	share := min(slowingBytes, collectedBytes/2/clients)
 	return c.waiting.clients[client] >= share
@@ -264,11 +270,11 @@ func (c *Collector) Flush(ctx context.Context) error {
 	c.flushing.Lock()
 	defer c.flushing.Unlock()
 
-	_, logged := c.Volume.AuditPosition()
+	_, lastEvent := c.Volume.AuditPosition()
 	for records := c.pending(); len(records) > 0; {
 		count := countForEntry(records)
-		if err := c.Exec(ctx, volume.AuditPayload(logged, records[:count])); err != nil {
-			c.dequeue(0)
+		if err := c.Exec(ctx, volume.AuditPayload(lastEvent, records[:count])); err != nil {
+			c.dequeue(noneLogged)
 			return err
 		}
 
@@ -276,7 +282,7 @@ func (c *Collector) Flush(ctx context.Context) error {
 		records = records[count:]
 	}
 
-	if actions, last := c.actions(logged); last != logged {
+	if actions, last := c.actions(lastEvent); last != lastEvent {
 		return c.Exec(ctx, volume.AuditPayload(last, actions))
 	}
 	return nil
@@ -294,7 +300,7 @@ func countForEntry(records []schema.AuditRecord) int {
 }
 
 // Idle is called in place of Flush while flushing is turned off, so that no client waits for it.
-func (c *Collector) Idle() { c.dequeue(0) }
+func (c *Collector) Idle() { c.dequeue(noneLogged) }
 
 // pending returns the records that wait, with gaps for those that were omitted.
 func (c *Collector) pending() []schema.AuditRecord {
@@ -321,7 +327,11 @@ func (c *Collector) pending() []schema.AuditRecord {
 	return slices.Clip(c.records)
 }
 
-// dequeue forgets the records that an entry has logged. count is 0 if it has failed.
+// noneLogged tells dequeue that records cannot be logged at present.
+const noneLogged = 0
+
+// dequeue forgets the first count records, which an entry has logged. With noneLogged, it keeps
+// them all, and no client is slowed down until the next success.
 func (c *Collector) dequeue(count int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -334,7 +344,7 @@ func (c *Collector) dequeue(count int) {
 		c.records = nil // frees the array
 	}
 
-	c.stuck = count == 0
+	c.stuck = count == noneLogged
 	c.flowing.Store(!c.stuck && c.waiting.total >= entryBytes)
 }
 
@@ -369,6 +379,7 @@ func (c *Collector) actions(logged uint64) (records []schema.AuditRecord, last u
 	}
 
 	if !audited {
+		// Auditing has just been turned off, and these are the last actions to record.
 		last = 0
 	}
 	return records, last

@@ -100,6 +100,7 @@ func (a *auditor) AppliedRecords(records []schema.AuditRecord) {
 	}
 }
 
+// flushIfDue has the collected records logged before the next tick, if they fill an entry.
 func (a *auditor) flushIfDue(collector *Collector) {
 	if collector.Due() {
 		wait.Notify(a.leaderDue)
@@ -122,6 +123,8 @@ func (a *auditor) Delay(client netip.Addr) {
 
 	began := time.Now()
 	for a.OutrunBy(client) {
+		// A log that hangs must not stop the client. One that is merely overwhelmed holds it back
+		// for longer, because other users' records would be dropped otherwise.
 		if time.Since(began) >= maxAuditDelay && !a.writer.Overwhelmed() {
 			return
 		}

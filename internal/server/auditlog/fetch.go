@@ -112,6 +112,8 @@ func (w *Writer) Fetch(ctx context.Context, peers map[uint64]Peer) (failed map[u
 		wanted := Range{First: max(gap.FirstMissing, after+1), Last: gap.Seq}
 		page := ask(ctx, peers, wanted, failed)
 		if page.Lacking {
+			// No peer that has responded has these records. They are lost only if all have
+			// responded.
 			complete = complete && len(failed) == 0
 			if complete {
 				w.noteLacking(Range{First: wanted.First, Last: page.Last})
@@ -136,6 +138,8 @@ func (w *Writer) nextGap(
 	w.mu.Lock()
 	defer w.mu.Unlock()
 
+	// The files are read only if a gap is possible: an earlier search may have found none from here
+	// on, or they may be known to be whole up to their end.
 	whole := w.last
 	searched := w.gapless != 0 && w.gapless <= after+1
 	if !searched && max(after, w.whole) < w.last {
@@ -147,7 +151,7 @@ func (w *Writer) nextGap(
 		err = scanAfter(ctx, files, after, func(seq uint64, line []byte) bool {
 			gapStart := firstMissing(line)
 			if gapStart == 0 || gapStart > seq {
-				return true
+				return true // the line is a record, or is damaged
 			}
 			found = json.Unmarshal(line, &gap) == nil
 			return !found

@@ -38,6 +38,8 @@ type logFile struct {
 	size        int64
 }
 
+// pathOf returns the path of the file that starts at a record. The padding makes the names sort by
+// number.
 func pathOf(dir string, first uint64) string {
 	return filepath.Join(dir, fmt.Sprintf("%020d%s", first, suffix))
 }
@@ -128,7 +130,7 @@ func (f logFile) scan(ctx context.Context, visit visitor) error {
 			seq, line = f.fit(line)
 		}
 		if seq <= previous {
-			continue
+			continue // fit has rejected the line
 		}
 
 		previous = seq
@@ -154,6 +156,7 @@ func (f logFile) fit(line []byte) (uint64, []byte) {
 		return 0, nil
 	}
 
+	// encode expects the paths as they were before it quoted them.
 	record.Path = unquote(record.Path)
 	record.To = unquote(record.To)
 	return record.Seq, encode(record)
@@ -213,7 +216,7 @@ func replace(path string, fill func(out *bufio.Writer) error) error {
 // filter replaces the file at path by those lines of the given files that keep accepts.
 func filter(ctx context.Context, path string, from []logFile, keep func(seq uint64, line []byte) bool) error {
 	return replace(path, func(out *bufio.Writer) error {
-		return scanAfter(ctx, from, 0, func(seq uint64, line []byte) bool {
+		return scanAfter(ctx, from, 0 /* after */, func(seq uint64, line []byte) bool {
 			if keep(seq, line) {
 				_, _ = out.Write(line) // replace gets the error from Flush
 			}

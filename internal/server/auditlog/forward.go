@@ -64,6 +64,8 @@ func (f *forwarder) send(ctx context.Context, lines [][]byte) {
 		if f.to == "" || f.unsent != 0 {
 			return
 		}
+
+		// A Writer that cannot write its files passes the same lines again.
 		if keySeq.number(line) > f.sent {
 			f.sendLine(ctx, line)
 		}
@@ -79,6 +81,7 @@ func (f *forwarder) sendLine(ctx context.Context, line []byte) bool {
 		err = f.write(ctx, f.gap(seq, seq, timeOf(line)))
 	}
 	if err != nil {
+		// The line of a gap has the last of its numbers, but all of them are waiting.
 		f.unsent = cmp.Or(firstMissing(line), seq)
 		f.next = bytes.Clone(line)
 		f.err = fmt.Errorf("send the audit log to the %s: %w", f.to, err)
@@ -99,6 +102,8 @@ func (f *forwarder) catchUp(ctx context.Context, dir string) {
 	if f.unsent == 0 {
 		return
 	}
+
+	// Trying the line that has failed spares reading the files while the service is still down.
 	if f.next != nil {
 		if sent := f.sendLine(ctx, f.next); !sent {
 			return
@@ -149,6 +154,7 @@ func (f *forwarder) resendLine(ctx context.Context, seq uint64, line []byte) boo
 	return f.sendLine(ctx, line)
 }
 
+// gap returns the line that tells the service which records it will not get.
 func (f *forwarder) gap(first, last uint64, until time.Time) []byte {
 	gap := gapOf(first, last, time.Time{}, until)
 	gap.Volume = f.volume

@@ -64,6 +64,7 @@ func (w *Writer) prune(ctx context.Context, now time.Time) error {
 		// Thinning reads the whole log, so it must free a fixed share of it.
 		pass.slack = int64(spec.AuditSize)/fileShare - fileBytes
 	case total >= fullDiskFiles*fileBytes && w.Full():
+		// Freeing as much as the last file has added keeps the log at its size.
 		pass.excess = files[len(files)-1].size
 		pass.lost.DiskFull = true
 	default:
@@ -157,8 +158,8 @@ func (p *pruning) countExpired(ctx context.Context) (count int, err error) {
 // measure reads the whole log, and adds up the records of each source.
 func (p *pruning) measure(ctx context.Context) (*usage, error) {
 	used := newUsage()
-	err := scanAfter(ctx, p.files, 0, func(_ uint64, line []byte) bool {
-		if firstMissing(line) == 0 {
+	err := scanAfter(ctx, p.files, 0 /* after */, func(_ uint64, line []byte) bool {
+		if isRecord := firstMissing(line) == 0; isRecord {
 			used.bytes[used.sourceOf(line)] += int64(len(line))
 		}
 		return true
@@ -175,6 +176,7 @@ func (p *pruning) thin(ctx context.Context, used *usage) error {
 		pass.debtors[debtor[byUser]] = true
 	}
 
+	// The newest file is left alone; see Writer.prune.
 	var previous *logFile
 	for i := 0; i < len(p.files)-1 && p.excess > 0; i++ {
 		file := &p.files[i]
@@ -215,6 +217,7 @@ type thinning struct {
 // takes reports whether a line is to be deleted. A user who must give up records of one kind first
 // loses the expired ones of all kinds, so that young ones are not lost needlessly.
 func (t *thinning) takes(line []byte) bool {
+	// The lines of gaps belong to no source, and always stay.
 	if t.excess <= 0 || firstMissing(line) != 0 {
 		return false
 	}

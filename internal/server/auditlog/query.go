@@ -73,6 +73,7 @@ func (q *Query) during(since, until time.Time) bool {
 	return q.Until.IsZero() || !since.After(q.Until)
 }
 
+// wants reports whether the query asks for an operation. One that names none asks for all.
 func (q *Query) wants(op string) bool { return len(q.ops) == 0 || slices.Contains(q.ops, op) }
 
 // These limit what a matcher remembers of the files that were at the path.
@@ -124,14 +125,17 @@ func newMatcher(ctx context.Context, query *Query, files []logFile) (*matcher, e
 		match.named[query.Inode] = true
 	}
 
-	// A line with a backslash may have the path in another spelling.
+	// A line can concern the path without containing it. It may be about a directory above, have
+	// the path escaped (backslash), shortened (ellipsis) or unknown (inode), or be a gap or an
+	// action of an administrator.
 	match.needles = [][]byte{ofDirectory}
 	for _, text := range []string{query.Path, `\`, abridge.Ellipsis, `:"inode `, `"op":"gap"`, `"op":"admin"`} {
 		match.needles = append(match.needles, []byte(text))
 	}
 
+	// The closing quote rules out the paths below.
 	exact := []byte(query.Path + `"`)
-	err := scanAfter(ctx, files, 0, func(_ uint64, line []byte) bool {
+	err := scanAfter(ctx, files, 0 /* after */, func(_ uint64, line []byte) bool {
 		renames := string(keyOp.text(line)) == schema.AuditRename && match.mayMatch(line)
 		if renames || bytes.Contains(line, exact) {
 			match.trace(line)
@@ -186,6 +190,7 @@ func (m *matcher) trace(line []byte) {
 	}
 }
 
+// traceFile remembers a file that a rename has taken from the path, if there is room.
 func (m *matcher) traceFile(inode uint64) {
 	if len(m.moved) < maxTracedFiles {
 		m.moved[inode] = true
@@ -253,6 +258,7 @@ func (m *matcher) matches(record *api.AuditRecord) bool {
 		return false
 	}
 
+	// A file can be opened or linked under any of its names.
 	if record.Op == schema.AuditOpen || record.Op == schema.AuditLink {
 		if m.isTraced(record.Inode) || m.concernsAlias(record, record.Path, record.PathHash) {
 			return true
@@ -290,6 +296,8 @@ func (m *matcher) matchesCaller(record *api.AuditRecord) bool {
 	case "", record.User, record.Principal:
 		return true
 	}
+
+	// An administrator's name is recorded after its kind, as in "user alice".
 	return strings.HasSuffix(record.User, " "+m.User)
 }
 
@@ -314,6 +322,8 @@ func (m *matcher) removes(record *api.AuditRecord) bool {
 			return true
 		}
 
+		// A client removes an open file by renaming it. A file that was moved to where it cannot be
+		// followed may have been removed there.
 		sillyRename := strings.HasPrefix(path.Base(unquote(record.To)), sillyPrefix)
 		trackLost := m.untraced && !within(unquote(record.To), m.Path)
 		countsAsRemoval := sillyRename || trackLost
@@ -358,4 +368,5 @@ func mayStart(start, sought string) bool {
 	return inRootExport || strings.HasPrefix(sought, start) || within(start, sought)
 }
 
+// within reports whether p is dir or lies below it.
 func within(p, dir string) bool { return p == dir || exportfs.IsBelow(p, dir) }

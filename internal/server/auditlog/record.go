@@ -152,6 +152,7 @@ type pathHasher struct {
 	state []byte // of SHA-256 after dir
 }
 
+// hashOf returns the value of api.AuditRecord.PathHash for a path.
 func (p *pathHasher) hashOf(path string) string {
 	dir := path[:strings.LastIndexByte(path, '/')+1]
 
@@ -172,7 +173,8 @@ func (p *pathHasher) hashOf(path string) string {
 // shorten abridges a text that may take more than limit bytes in a line.
 func shorten(text string, limit int) string { return abridge.To(text, limit, escapedBytes) }
 
-// escapedBytes returns the most that marshal makes of a character.
+// escapedBytes returns the most that marshal makes of a character. In a text that is not valid
+// UTF-8, it is escaped twice: by strconv.Quote, and then for JSON.
 func escapedBytes(r rune) int {
 	switch {
 	case r == '"' || r == '\\':

@@ -36,6 +36,8 @@ func (a *auditor) fillGaps() {
 func (a *auditor) fetch(ctx context.Context) (failed map[uint64]error, err error) {
 	state := a.replica.Cluster.State()
 	vol := state.Volume(a.replica.Name)
+
+	// A volume on a failover group's storage has no other copies.
 	if vol == nil || vol.Spec.Group != "" {
 		return nil, nil
 	}
@@ -102,7 +104,7 @@ func isUnsupported(err error) bool { return api.HTTPStatus(err) == http.StatusNo
 // returns why the deletion has to wait, or "".
 func (a *auditor) PrepareRetirement(ctx context.Context, retirement feature.Retirement) string {
 	if seq, _ := a.replica.Volume.AuditPosition(); seq == 0 {
-		return ""
+		return "" // the volume has never had an audit record
 	}
 
 	for _, node := range retirement.Remaining {
@@ -113,7 +115,7 @@ func (a *auditor) PrepareRetirement(ctx context.Context, retirement feature.Reti
 
 		for _, source := range owing {
 			if !slices.Contains(retirement.Leaving, source) {
-				continue
+				continue // its records stay, and can be fetched later
 			}
 			if retirement.Responds(ctx, source) {
 				return fmt.Sprintf("node %s has yet to send the audit log to node %s",

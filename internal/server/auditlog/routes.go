@@ -88,7 +88,7 @@ func (s searcher) searchOn(ctx context.Context, node uint64, name string, option
 		return s.searchHere(ctx, name, options)
 	}
 
-	client, err := s.node.Peers.Client(node, "")
+	client, err := s.node.Peers.Client(node, "" /* by */)
 	if err != nil {
 		return Part{}, err
 	}

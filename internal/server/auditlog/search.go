@@ -46,6 +46,7 @@ type matches struct {
 	more    bool // older records were left out
 }
 
+// add appends newer records, and drops the oldest ones that no longer fit.
 func (m *matches) add(records ...api.AuditRecord) {
 	for i := range records {
 		m.records = append(m.records, records[i])
@@ -89,7 +90,8 @@ func (q *Query) Search(ctx context.Context, dir string) (Part, error) {
 func (m *matcher) search(ctx context.Context, files []logFile) (Part, error) {
 	var part Part
 
-	// next is the first record of the part that has been searched.
+	// next is the first record of the part that has been searched. It starts beyond all records,
+	// which gives the newest file an open-ended gap.
 	farFuture := time.Unix(1<<32, 0).UTC()
 	next := api.AuditRecord{Seq: openEnd + 1, Time: farFuture}
 	for _, file := range slices.Backward(files) {
@@ -115,6 +117,7 @@ func (m *matcher) search(ctx context.Context, files []logFile) (Part, error) {
 		}
 	}
 
+	// The records before it were deleted, or have not been searched.
 	if next.Seq > 1 {
 		part.Gaps = slices.Insert(part.Gaps, 0, gapOf(1, next.Seq-1, time.Time{}, next.Time))
 	}
@@ -163,7 +166,7 @@ func (s *fileSearch) visit(seq uint64, line []byte) bool {
 			return true
 		}
 		if record.Op == schema.AuditRename && bytes.HasSuffix(line, replacing) {
-			record.Replaces = true
+			record.Replaces = true // release 1.0 had no such field
 		}
 		s.examine(record)
 	}
@@ -229,7 +232,7 @@ func (q *Query) Merge(volume string, parts []Part) api.Audit {
 
 	newest := matches{limit: int(q.Limit)}
 	newest.add(records...)
-	result.Records = append([]api.AuditRecord{}, newest.records...)
+	result.Records = append([]api.AuditRecord{}, newest.records...) // never null in JSON
 	result.More = result.More || newest.more
 
 	// A result that was cut off does not show the gaps before its oldest record either.

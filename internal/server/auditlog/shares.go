@@ -41,7 +41,8 @@ func newUsage() *usage {
 	}
 }
 
-// sourceOf returns the source that is charged for a line.
+// sourceOf returns the source that is charged for a line, and registers it if it is new. Beyond the
+// limits, new sources are lumped together by client or by export.
 func (u *usage) sourceOf(line []byte) source {
 	user := keyPrincipal.text(line)
 	if user == nil {
@@ -100,7 +101,7 @@ func (u *usage) groups(sources []source, dimension int) []*group {
 // out whether one user spreads it over many clients, or one client over many users. Operations come
 // last, so that a flood of one kind spares the same user's records of other kinds.
 func (u *usage) divide(sources []source) (best []*group) {
-	for dimension := range byOp {
+	for dimension := range byOp { // all dimensions before byOp
 		groups := u.groups(sources, dimension)
 		if len(groups) < 2 {
 			continue

@@ -185,7 +185,8 @@ func (w *Writer) limitBacklog() error {
 	return w.drop(last)
 }
 
-// blameSkip finds the cause of skipped records in the lines that follow them.
+// blameSkip notes which user, client and export have probably caused the records that limitBacklog
+// has dropped. Those records are gone, so it judges by the lines that follow them.
 func (w *Writer) blameSkip(lines [][]byte) {
 	used := newUsage()
 	for _, line := range lines {
@@ -248,6 +249,7 @@ func (w *Writer) drop(last uint64) error {
 	return w.Volume.DropAuditTrail(last)
 }
 
+// sync makes the newest file durable. That includes its name, because the file may be new.
 func (w *Writer) sync() error {
 	if w.file == nil {
 		return nil
@@ -297,6 +299,7 @@ func (w *Writer) writeBatch(ctx context.Context, applied uint64) error {
 	return nil
 }
 
+// lineOf returns the line of a record of this volume.
 func (w *Writer) lineOf(r api.AuditRecord) []byte {
 	r.Volume = w.Volume.Name()
 	return encode(r)
@@ -307,6 +310,7 @@ func (w *Writer) markGaps(lines [][]byte, applied uint64) (marked [][]byte) {
 	last := w.last
 	since := w.lastTime
 	if len(lines) == 0 {
+		// Records up to applied were expected, so all of them have been dropped.
 		gap := gapOf(last+1, applied, since, time.Now().UTC())
 		return [][]byte{w.lineOf(gap)}
 	}
@@ -357,9 +361,9 @@ func (w *Writer) append(ctx context.Context, lines [][]byte) (count int, err err
 	for _, line := range lines[:count] {
 		seq := keySeq.number(line)
 		if firstMissing(line) != 0 {
-			w.gapless = 0
+			w.gapless = 0 // Fetch must search the files again
 		} else if w.whole == w.last {
-			w.whole = seq
+			w.whole = seq // a log without gaps stays so
 		}
 		w.last = seq
 	}
@@ -408,6 +412,7 @@ func (w *Writer) open() error {
 		}
 	}
 
+	// A crash may have cut the files short of the saved progress.
 	w.whole = min(w.whole, w.last)
 	w.gapless = 0
 	w.opened = true
@@ -459,7 +464,7 @@ func (w *Writer) loadProgress() {
 
 	w.saved = &saved
 	w.whole = saved.Whole
-	w.loss.CompareAndSwap(nil, saved.Loss)
+	w.loss.CompareAndSwap(nil, saved.Loss) // a loss since the restart is newer
 	w.forward.configure(w.Spec().AuditTo, w.Volume.Name())
 	w.forward.unsent = saved.Unsent
 }
@@ -469,6 +474,9 @@ func (w *Writer) saveProgress() {
 	// A crash can still turn the records that are not synced into a gap.
 	current := progress{Whole: min(w.whole, w.dropped), Unsent: w.forward.unsent, Loss: w.loss.Load()}
 	changed := current.Unsent != w.saved.Unsent || current.Loss != w.saved.Loss
+
+	// Whole grows with every record. It is saved only in large steps, because an old value merely
+	// costs a longer search for gaps.
 	if !changed && current.Whole < w.saved.Whole+keptBacklog {
 		return
 	}

@@ -93,9 +93,11 @@ func Handle[S Server, In, Out any](
 // status 503 if no node serves the volume.
 func (r *Router) Do(ctx context.Context, op *api.Operation, volume string, options, result any) error {
 	if durable.IsWitness(r.Self) {
+		// A witness has none of the rights that these operations need, so this returns a refusal.
 		return cluster.PartyWitness.May(op.Right)
 	}
 	if apiserver.Forwarded(ctx) {
+		// Forwarding it again could loop between two nodes that disagree about the leader.
 		return r.here(ctx, op, volume, options, result)
 	}
 
@@ -212,6 +214,9 @@ func (r *Router) forward(
 	if _, answered := errors.AsType[*api.Error](err); answered || err == nil {
 		return err
 	}
+
+	// There was no response. An operation that must not run twice may go to the next leader only if
+	// it was never sent.
 	if _, unsent := errors.AsType[*peers.UnreachableError](err); !unsent && op.Is(api.Once) {
 		return api.Errorf(http.StatusServiceUnavailable,
 			"node %s stopped responding, so it is not known whether this took effect: "+
@@ -231,6 +236,7 @@ func (r *Router) awaitLoss(ctx context.Context, op *api.Operation, vol *cluster.
 		replaced := leader != node && leader != 0
 		switch {
 		case replaced && !op.Is(api.Once):
+			// The successor can repeat the operation, so the old leader's response is not needed.
 			return
 		case leader == node || r.Peers.Answers(ctx, node):
 			// A node that no longer leads may win the next election, or the operation itself may
@@ -251,7 +257,7 @@ func (r *Router) find(ctx context.Context, vol *cluster.Volume) (uint64, <-chan 
 	}
 
 	for _, node := range r.Cluster.State().Servers(vol) {
-		peer, err := r.Peers.Client(node, "")
+		peer, err := r.Peers.Client(node, "" /* by */)
 		if err != nil {
 			continue
 		}

@@ -110,6 +110,8 @@ const namesFile = "names.json"
 
 // ownerID asks the name service for the ID of an owner in NFSv4.
 func (a *access) ownerID(ctx context.Context, name string, group bool) (uint32, bool) {
+	// The lookup is for no client, hence the zero address. Owner never blocks, so it is asked again
+	// once a pending lookup has finished.
 	text, settled := a.groups.Owner(netip.Addr{}, name, group)
 	if settled != nil {
 		idmap.Wait(ctx, settled)

@@ -69,7 +69,7 @@ func newLeaderAddress(owner *listeners, mount config.Mount, spec *config.VolumeS
 	return addr
 }
 
-// matches reports whether a matches the given mount and configuration.
+// matches reports whether the address was created for this mount, with the settings of spec.
 func (a *leaderAddress) matches(mount config.Mount, spec *config.VolumeSpec) bool {
 	return a.mount == mount && a.kind == spec.Address.Kind && a.lifetime == spec.Address.Lifetime
 }
@@ -87,11 +87,13 @@ func (a *leaderAddress) open(ctx context.Context, bound <-chan struct{}) {
 
 	select {
 	case <-bound:
-		_ = a.holder.Acquire(ctx)
+		_ = a.holder.Acquire(ctx) // it logs a failure, and keeps trying
 		return
 	default:
 	}
 
+	// The caller is handling a Raft event or a change of the configuration, so the wait goes on in
+	// the background.
 	a.endWaiting()
 	waiting, stop := context.WithCancel(ctx)
 	a.stopWaiting = stop
@@ -103,6 +105,7 @@ func (a *leaderAddress) open(ctx context.Context, bound <-chan struct{}) {
 		}
 
 		a.owner.serialize(func() {
+			// The address may have been released while this call waited for its turn.
 			if waiting.Err() == nil {
 				_ = a.holder.Acquire(ctx)
 			}
@@ -110,6 +113,7 @@ func (a *leaderAddress) open(ctx context.Context, bound <-chan struct{}) {
 	})
 }
 
+// endWaiting keeps an open that is still waiting for the listener from acquiring the address.
 func (a *leaderAddress) endWaiting() {
 	if a.stopWaiting != nil {
 		a.stopWaiting()

@@ -50,8 +50,8 @@ const (
 type digests struct {
 	mu   sync.Mutex
 	last peerreport.Report // the digest fields only
-	// failed is the newest index that could not be digested for a reason other than damage, and err
-	// is that reason.
+	// failedIndex is the newest index that could not be digested for a reason other than damage,
+	// and err is that reason.
 	failedIndex uint64
 	err         error
 }
@@ -156,7 +156,7 @@ func (ch *checker) marked(index uint64, entry []byte) {
 	}
 
 	ch.digests.begin(index)
-	image, err := ch.volume.Image(0)
+	image, err := ch.volume.Image(0 /* since */)
 	if err != nil {
 		ch.log.Error("cannot capture the state for a check", "err", err)
 		ch.digests.end(index, volume.Digest{}, heal.Findings{}, err)
@@ -168,7 +168,7 @@ func (ch *checker) marked(index uint64, entry []byte) {
 	began := time.Now()
 	ch.work.Go(func() {
 		defer cancel()
-		ch.reporter.send()
+		ch.reporter.send() // or the leader would conclude that this replica has skipped the mark
 
 		// A restart applies the mark again, and would repeat a check that has crashed.
 		const job = "the check"
@@ -202,6 +202,7 @@ func (ch *checker) marked(index uint64, entry []byte) {
 
 // check implements api.OpCheck.
 func (ch *checker) check(ctx context.Context) (api.CheckResult, error) {
+	// Concurrent callers share the newest check, so only the last one to leave may cancel it.
 	ch.callers.Add(1)
 	defer func() {
 		if ch.callers.Add(-1) > 0 {
@@ -215,6 +216,7 @@ func (ch *checker) check(ctx context.Context) (api.CheckResult, error) {
 		}
 	}()
 
+	// The mark will get a higher index than floor. Digests up to floor are of earlier checks.
 	floor := ch.replica.Status().Last
 	startedOrDeposed := func() bool {
 		err := ch.gate.Command(volume.EntryMark, netip.AddrPort{}, []byte(markStart))
@@ -240,6 +242,8 @@ func (ch *checker) await(ctx context.Context, floor uint64) (api.CheckResult, er
 			return none, fmt.Errorf("volume %s: verify this node's copy: %w", ch.name, err)
 		}
 		if ready && own.Unreadable {
+			// An intact replica should take over, and the router then repeats the check there. If
+			// there is none, the result reports the damage.
 			if moved := ch.escape(errDigestDamaged); moved {
 				return none, api.Errorf(leader.StatusNotLeader,
 					"volume %s: this node's copy is damaged, and the node is no longer the leader", ch.name)
@@ -313,7 +317,8 @@ type checkProgress map[transport.MemberID]struct {
 	since time.Time
 }
 
-// stalled records a member's figure, and reports whether it has been the same for leaverStall.
+// stalled records how many bytes a member has checked, and reports whether that number has not
+// changed for leaverStall.
 func (c checkProgress) stalled(id transport.MemberID, bytes uint64) bool {
 	if last, ok := c[id]; !ok || last.bytes != bytes {
 		last.bytes = bytes
@@ -390,7 +395,8 @@ func (ch *checker) compare(
 
 		// The peer's digest is outstanding. The check waits for it only if it can still come.
 		silence := checkSilence + ch.slack() // reports arrive with heartbeats
-		responding := peer.SeenNS >= 0 && peer.SeenNS < int64(silence)
+		everHeard := peer.SeenNS >= 0
+		responding := everHeard && peer.SeenNS < int64(silence)
 		passedMark := peer.Applied >= own.DigestIndex && report.DigestIndex < own.DigestIndex
 		switch {
 		case ch.isLeaving(node) && progress.stalled(peer.ID, report.Checked):

@@ -58,6 +58,7 @@ type clientState struct {
 // list lists the clients that hold state. It returns the previous list if the volume's disk is
 // hung.
 func (cl *clientState) list() []api.ClientStatus {
+	// Callers share one read, so that a hung disk holds up only one goroutine.
 	cl.mu.Lock()
 	reading := cl.reading
 	if reading == nil {
@@ -99,7 +100,7 @@ func (cl *clientState) refused() []api.Refusal {
 	for _, r := range cl.nfs4.Refusals() {
 		setting := api.SettingClientState
 		if r.Limit == locks.LimitWaits {
-			setting = ""
+			setting = "" // no setting raises this limit
 		}
 		out = append(out, api.Refusal{
 			Limit:   string(r.Limit),
@@ -172,6 +173,7 @@ func (cl *clientState) locks(ctx context.Context) ([]api.LockStatus, error) {
 	out := []api.LockStatus{}
 	for _, view := range views {
 		client := holders[view.Client]
+
 		lock := api.LockStatus{
 			Path:        paths[view.Ino],
 			Inode:       uint64(view.Ino),
@@ -188,6 +190,7 @@ func (cl *clientState) locks(ctx context.Context) ([]api.LockStatus, error) {
 			Recalled:    view.Recalled,
 			Omitted:     view.Omitted,
 		}
+
 		if view.Kind == locks.KindShare {
 			lock.Access = shareBits[view.Access]
 			lock.Deny = shareBits[view.Deny]
@@ -197,7 +200,7 @@ func (cl *clientState) locks(ctx context.Context) ([]api.LockStatus, error) {
 			lock.WaitsForAddress = holders[view.For].Addr
 		}
 		if view.Length == math.MaxUint64 {
-			lock.Length = 0
+			lock.Length = 0 // the API's value for "to the end of the file"
 		}
 		out = append(out, lock)
 	}

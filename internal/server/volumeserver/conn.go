@@ -106,6 +106,8 @@ func (cs *connections) opened(conn *rpc.Conn) {
 		// reset.
 		conn.ResetOnClose()
 	}
+
+	// A follower can still get connections if it held the address a moment ago.
 	if !cs.serving.Admits() {
 		conn.Reset()
 	}
@@ -119,7 +121,7 @@ func (cs *connections) closed(conn *rpc.Conn, err error) {
 
 	if !cs.serving.Admits() && cs.atMovingAddress(conn) && !cs.volume.HasClient(conn.RemoteAddr()) {
 		// The client connected while the log was not accepting entries, for example during a
-		// transfer.
+		// transfer. The next leader does not know of it, so this node has to wake it.
 		cs.network.TickleOrphan(conn.LocalAddr(), conn.RemoteAddr())
 	}
 

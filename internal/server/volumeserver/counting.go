@@ -79,7 +79,7 @@ func (q *requests) count(req *request, reply []byte) {
 	case reply == nil:
 		q.metrics.Dropped()
 	case result == nfsstatus.OK:
-		q.metrics.Answered(pending.protocol, pending.operation, took, "")
+		q.metrics.Answered(pending.protocol, pending.operation, took, "" /* status */)
 	default:
 		q.metrics.Answered(pending.protocol, pending.operation, took, result.String())
 	}
@@ -91,6 +91,7 @@ func (q *requests) count(req *request, reply []byte) {
 	succeeded := answered && result == nfsstatus.OK
 	q.inheritance.answered(req, succeeded, pending.at.Add(took))
 
+	// Unlike the metrics, the load includes the time before the request was admitted.
 	load := req.load(result, len(reply))
 	load.Took = pending.at.Sub(req.arrived) + took
 	load.Limited = req.ticket != nil
@@ -131,8 +132,8 @@ func (r *request) load(result nfsstatus.Status, replyBytes int) activity.Request
 	return load
 }
 
-// countData implements volume.Config.Moved. All replicas apply each write, but only one must count
-// it.
+// countData implements volume.Config.OnIO. All replicas apply each write, but only the leader
+// counts it. There is no Raft member yet while the volume is being opened.
 func (s *Server) countData(read, written int) {
 	if s.replica.Replica != nil && s.replica.Serving() {
 		s.volumeMetrics.Read.Add(float64(read))
@@ -144,7 +145,7 @@ func (s *Server) countData(read, written int) {
 // accepted reply, the results follow a six-word header (RFC 5531 section 9).
 func status(pending *pendingRequest, reply []byte) nfsstatus.Status {
 	const headerBytes, statusBytes = 24, 4
-	isNFS := pending.protocol <= metrics.NFS3
+	isNFS := pending.protocol == metrics.NFS4 || pending.protocol == metrics.NFS3
 	if !isNFS || len(reply) < headerBytes+statusBytes {
 		return nfsstatus.OK
 	}

@@ -59,6 +59,7 @@ func (d *damage) load() error {
 		return nil
 	}
 	if vfs.Exhausted(err) {
+		// A lack of descriptors or memory says nothing about the mark, not even that it exists.
 		return fmt.Errorf("read the damage mark: %w", err)
 	}
 
@@ -104,6 +105,7 @@ func IsCorrupt(err error) bool {
 // errStopped returns the error that prevents opening a replica that was stopped by damage.
 func (m *damageMark) errStopped() error { return &stoppedError{mark: m} }
 
+// stoppedError says that a replica is damaged, and since when.
 type stoppedError struct{ mark *damageMark }
 
 func (e *stoppedError) Error() string {
@@ -136,6 +138,7 @@ func (d *damage) open(dir string, previousErr error) error {
 		return mark.errStopped()
 	}
 
+	// The replica may run again. It stays marked until a check has read its file data too.
 	resumed := *mark
 	resumed.StoppedError = false
 	d.mark.Store(&resumed)
@@ -150,12 +153,14 @@ func (d *damage) readMetadata(dir string) error {
 	}
 
 	untilStopped := func(_, _ []byte) bool { return d.ctx.Err() == nil }
-	scanErr := metadata.Scan([]byte{0}, []byte{0xff}, untilStopped)
+	lowestKey := []byte{0}
+	aboveAllKeys := []byte{0xff}
+	scanErr := metadata.Scan(lowestKey, aboveAllKeys, untilStopped)
 	closeErr := metadata.Close()
 	return errors.Join(scanErr, closeErr)
 }
 
-// record marks the replica, because it could not be read (volume.Config.Damaged). An earlier mark
+// record marks the replica, because it could not be read (volume.Config.OnDamage). An earlier mark
 // is kept, unless the new damage stops the replica.
 func (d *damage) record(err error, stops bool) {
 	mark := &damageMark{Since: time.Now().UTC(), What: err.Error(), StoppedError: stops}
@@ -163,6 +168,9 @@ func (d *damage) record(err error, stops bool) {
 	if !first && stops {
 		d.mark.Store(mark)
 	}
+
+	// Normally watch logs and saves the mark. It ends with the server, so a replica that stops must
+	// do that here.
 	if !stops {
 		wait.Notify(d.found)
 		return
@@ -228,6 +236,6 @@ func (d *damage) clear(began time.Time) {
 	}
 
 	if d.mark.CompareAndSwap(mark, nil) {
-		wait.Notify(d.found)
+		wait.Notify(d.found) // watch reports the change, and deletes the file
 	}
 }

@@ -24,7 +24,8 @@ func (s *Server) describeDurability(status *api.VolumeStatus, raft *core.Status)
 	}
 }
 
-// lossEntry returns the entry with which a leader continues if acknowledged entries may be missing.
+// lossEntry returns the log entry by which a leader records that acknowledged entries may have been
+// lost.
 func lossEntry() []byte {
 	e := volume.Entry{Kind: volume.EntryLoss, Time: time.Now().UnixNano()}
 	return e.Encode()

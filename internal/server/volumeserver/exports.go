@@ -25,8 +25,8 @@ func (s *Server) checkExports(ctx context.Context, change peerapi.ExportsChange)
 	})
 }
 
-// awaitExport waits until clients see an export as the configuration has it at a revision or later,
-// or no longer see it if it is not configured. It returns why it cannot be exported, if so.
+// awaitExport waits until a change to an export, which was made at query.Revision of the
+// configuration, is in effect for clients. If the path cannot be exported, problem says why.
 func (s *Server) awaitExport(ctx context.Context, query peerapi.ExportRevision) (problem string, err error) {
 	done := false
 	checkOrWait := func(ctx context.Context, _ *volume.Volume) error {
@@ -38,6 +38,7 @@ func (s *Server) awaitExport(ctx context.Context, query peerapi.ExportRevision) 
 		return wait.For(ctx, changed)
 	}
 
+	// Each round checks anew that this node still leads.
 	for !done && err == nil {
 		err = s.readAsLeader(ctx, checkOrWait)
 	}
@@ -64,6 +65,7 @@ func (s *Server) exportInEffect(query peerapi.ExportRevision) (problem string, d
 	}
 
 	if have == nil {
+		// The export is either yet to be published, or the volume has rejected it.
 		if faults := s.reconciler.unexported.Load(); faults != nil {
 			status := api.VolumeStatus{Faults: *faults}
 			problem = status.ExportProblem(query.Path)

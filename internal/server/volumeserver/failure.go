@@ -125,6 +125,7 @@ func (s *Server) failureHandler(notify func(error)) func(error) {
 	}
 }
 
+// panicked returns the error for a recovered panic, with the stack.
 func panicked(p any) error { return fmt.Errorf("panic (a bug in Holdfast): %v\n%s", p, debug.Stack()) }
 
 // panicked turns a recovered panic into the failure of the replica.
@@ -143,6 +144,8 @@ func catchOpening(err *error, log *slog.Logger) {
 		cause := panicked(p)
 		log.Error("failed to open a volume", "err", cause)
 
+		// With a StoppedError, the owner pauses before the next attempt. Open closes the files
+		// itself, so there is nothing to wait for.
 		stopped := &StoppedError{cause: cause, at: time.Now(), closed: make(chan struct{})}
 		close(stopped.closed)
 		*err = stopped

@@ -51,7 +51,8 @@ func (fs *featureSet) outrunBy(client netip.Addr) (first uint8, outrun bool) {
 	return 0, false
 }
 
-// delay waits for the pacer that outrunBy has found, and for those that it has not asked.
+// delay has the pacers delay a client. first is the result of outrunBy: the client has not outrun
+// the pacers before that one.
 func (fs *featureSet) delay(client netip.Addr, first uint8) {
 	for _, pacer := range fs.pacers[first:] {
 		pacer.Delay(client)
@@ -80,6 +81,7 @@ func (fs *featureSet) prepareRetirement(ctx context.Context, plan feature.Retire
 	return ""
 }
 
+// openFeatures has each plugin open its feature for this replica.
 func (s *Server) openFeatures(plugins []feature.Plugin) {
 	handle := &feature.Replica{
 		Server:   featureAdapter{server: s},

@@ -114,30 +114,39 @@ func (o *healOwner) fetchBlocks(ctx context.Context, node uint64, request []byte
 	return peer.Blocks(ctx, o.number, request)
 }
 
+// Propose implements heal.Owner.
 func (o *healOwner) Propose(kind volume.EntryKind, payload []byte) error {
 	return o.gate.Command(kind, netip.AddrPort{}, payload)
 }
 
+// Replayed reports whether the entries from before the restart have been applied. A new leader may
+// have cut off the last of them, so the log can be shorter than when it was opened.
 func (o *healOwner) Replayed() bool {
 	return o.volume.Applied() >= min(o.openedLast, o.wal.LastIndex())
 }
 
+// Rates implements heal.Owner.
 func (o *healOwner) Rates() (scrub, rebuild uint64) {
 	spec := o.spec.Load()
 	return uint64(spec.ScrubRate), uint64(spec.RebuildRate)
 }
 
+// IsServing implements heal.Owner.
 func (o *healOwner) IsServing() bool { return o.isServing() }
 
+// HasSpace implements heal.Owner.
 func (o *healOwner) HasSpace() bool { return o.intake.mayFetch() }
 
+// Changed tells the leader and the node's watchers that a rebuild has ended.
 func (o *healOwner) Changed() {
 	o.reporter.send()
 	o.host.Changed()
 }
 
+// Event implements heal.Owner.
 func (o *healOwner) Event(text string) { o.recordEvent("on node " + o.node.Name + ", " + text) }
 
+// Fail implements heal.Owner.
 func (o *healOwner) Fail(err error) { o.replica.Fail(err) }
 
 // Supply answers another replica's request for blocks.
@@ -189,7 +198,7 @@ var errInterrupted = errors.New("this node's copy has stopped")
 func (s *Server) whileOpen(ctx context.Context, w io.Writer, write func(ctx context.Context, w io.Writer) error) error {
 	pipeReader, pipeWriter := io.Pipe()
 	var reading sync.WaitGroup
-	writeErr := errInterrupted
+	writeErr := errInterrupted // stays if write panics
 	wait.Go(s.ctx, &reading, func() {
 		defer pipeWriter.Close()
 		writeErr = s.users.Do(ctx, func(ctx context.Context) error {
@@ -204,6 +213,7 @@ func (s *Server) whileOpen(ctx context.Context, w io.Writer, write func(ctx cont
 	// The wrapper hides any ReadFrom method of w, so that buf is used.
 	_, err := io.CopyBuffer(struct{ io.Writer }{w}, pipeReader, buf[:])
 
+	// If w has failed, write may be blocked on the pipe.
 	pipeReader.Close()
 	reading.Wait()
 	if err != nil {

@@ -83,6 +83,8 @@ func (cs *connections) silences() func(client *state.ClientView) time.Time {
 	}
 
 	return func(client *state.ClientView) time.Time {
+		// An NFSv4 client is silent once its lease has expired. NFSv3 has no leases, so there the
+		// last request from the client's address decides.
 		if !client.V3 {
 			if client.Lapsed == 0 {
 				return time.Time{}

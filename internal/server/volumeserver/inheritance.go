@@ -55,19 +55,20 @@ type inheritance struct {
 	clients map[netip.Addr]*formerClient
 }
 
+// formerClient is a machine that still uses file handles of the predecessor.
 type formerClient struct {
 	api.FormerClient
 	v3 bool // it has used NFSv3
 }
 
-// applied is called after entries were applied.
+// applied is called after entries were applied, one of which may have started a grace period.
 func (h *inheritance) applied() {
 	if h.volume.Predecessor().In(predecessor.Grace) {
 		wait.Notify(h.wake)
 	}
 }
 
-// begin starts the record of a new leader.
+// begin forgets the clients that were seen so far. It is called for a new term and a new switch.
 func (h *inheritance) begin() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -82,6 +83,8 @@ func (h *inheritance) answered(req *request, succeeded bool, when time.Time) {
 	if req.Call.Prog != rpc.ProgNFS {
 		return
 	}
+
+	// Every request comes here, and a load is cheaper than a store.
 	if !h.reached.Load() {
 		h.reached.Store(true)
 	}
@@ -133,7 +136,8 @@ func (h *inheritance) superviseGrace(ctx context.Context) {
 			addrs = current
 			elapsed = 0
 		}
-		if !h.isServing() || !h.available() || previous.Index == 0 {
+		hasExports := previous.Index != 0
+		if !h.isServing() || !h.available() || !hasExports {
 			continue
 		}
 		if h.reached.Load() {
@@ -169,6 +173,7 @@ func gracePeriod(previous *schema.Predecessor) time.Duration {
 // predecessor's are unknown, they are those that show up.
 func (h *inheritance) lockHolders(previous *schema.Predecessor) (all []netip.Addr) {
 	for _, client := range previous.Clients {
+		// A client without a version is only known to have had a connection.
 		mayUseV3 := client.Version == "" && !previous.ClientsKnown
 		if client.Version == "3" || mayUseV3 {
 			all = append(all, client.Addr)
@@ -195,6 +200,7 @@ func (h *inheritance) notify(ctx context.Context, previous *schema.Predecessor, 
 			continue
 		}
 
+		// It is not known by which name the client has mounted the server, so all are announced.
 		var from []netip.Addr
 		names := slices.Clone(previous.StatdNames)
 		for _, mount := range mounts {
@@ -314,8 +320,10 @@ func (s *Server) predecessor(ctx context.Context, _ api.None) (status api.Predec
 			return err
 		}
 
-		var inos []schema.Ino
+		// Later reclaims are cut off, because previous still lists them as unreclaimed.
 		reclaims = reclaims[:min(len(reclaims), int(previous.Reports))]
+
+		var inos []schema.Ino
 		for _, r := range reclaims {
 			inos = append(inos, r.Ino)
 		}

@@ -51,7 +51,8 @@ func (k *kerberos) configure(vol *cluster.Volume) {
 	}
 }
 
-// domainFor returns gateway.Request.Domain for a call to a service in realm.
+// domainFor returns the domain of NFSv4 owner names for a call to a service in realm, or "" if the
+// volume uses none.
 func (k *kerberos) domainFor(realm string) string {
 	switch domain := *k.domain.Load(); domain {
 	case "":
@@ -74,6 +75,8 @@ func (k *kerberos) verify(req *request) gateway.Wait {
 		k.logRefusal(client, outcome.Err)
 	}
 	if outcome.Stale && k.access.mayAdmit(client.Addr()) {
+		// The client will repeat the call with a new context, and perhaps with another XID. The
+		// gateway must know, in case it has executed an earlier transmission.
 		k.gate.Rejected(client, outcome.XID)
 	}
 
@@ -85,6 +88,7 @@ func (k *kerberos) verify(req *request) gateway.Wait {
 	case outcome.Reply != nil:
 		req.conn.Reply(outcome.Reply)
 	default:
+		// The call gets no reply. Closing the connection makes a genuine client send it again.
 		req.conn.Close()
 	}
 	req.record.Done()
@@ -96,6 +100,8 @@ func (k *kerberos) identify(req *request) gateway.Wait {
 	auth := &req.verified.Call.Auth
 	client := req.conn.RemoteAddr()
 	known, pending := k.access.groups.Identify(client.Addr(), *k.rules.Load(), req.verified.Realm, auth)
+
+	// PendingLookup is set once the request has waited.
 	if pending != nil && req.PendingLookup == nil {
 		req.PendingLookup = pending
 		return awaitPrincipal

@@ -61,7 +61,7 @@ func CompleteUntil(log durable.LogReader) time.Time {
 
 	last := log.LastIndex()
 	for i := last; i >= log.FirstIndex() && i > 0 && last-i < maxEntries; i-- {
-		entries, err := log.Entries(i, i+1, 1)
+		entries, err := log.Entries(i, i+1, 1 /* maxBytes */) // at least one entry is returned
 		if err != nil || len(entries) == 0 {
 			break
 		}

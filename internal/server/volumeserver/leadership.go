@@ -149,6 +149,7 @@ func (ld *leadership) Prepare(term uint64) {
 			ld.prepared(leading, front)
 		}
 
+		// The reconciler must not run twice at once, and a disk may hold up the last term's run.
 		if previousDone != nil {
 			<-previousDone
 		}
@@ -186,7 +187,7 @@ func (ld *leadership) newFront(leading *tenure) *nfs4.Leader {
 	return ld.gate.NewLeader()
 }
 
-// prepared admits clients, unless the leadership has ended.
+// prepared starts the leader's background work and admits clients, unless the term has ended.
 func (ld *leadership) prepared(leading *tenure, front *nfs4.Leader) {
 	ld.mu.Lock()
 	defer ld.mu.Unlock()
@@ -206,6 +207,7 @@ func (ld *leadership) prepared(leading *tenure, front *nfs4.Leader) {
 		f.Prepare(leading.ctx)
 	}
 
+	// Prepared admits the clients, so all that their first requests need comes before it.
 	tracker := ld.newTracker(leading)
 	ld.conns.tracker.Store(tracker)
 	ld.serving.Prepared(leading.term, front)
@@ -248,6 +250,7 @@ func (ld *leadership) PhaseChanged(to serving.Phase) {
 	ld.phases.Signal()
 	ld.meter.Lead(to != serving.Following)
 	if to == serving.Serving {
+		// Connections that wait for this node to serve are woken, although the leader is the same.
 		ld.leader.Announce(ld.node.Number)
 	}
 }

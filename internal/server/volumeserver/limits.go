@@ -16,6 +16,7 @@ const maxPutOff = 1 << 17
 
 // newLimiter returns a limiter that counts the requests that it delays, by export or by client.
 func newLimiter(maxBytes int, counters *metrics.Volume) *throttle.Limiter {
+	// The counter has the labels export and client, of which a subject sets one.
 	labels := func(s throttle.Subject) []string {
 		if s.Client.IsValid() {
 			return []string{"", s.Client.String()}
@@ -39,17 +40,20 @@ func (q *requests) limit(req *request) gateway.Wait {
 		return gateway.Proceed
 	}
 
-	req.Metered = true
+	req.Metered = true // request.Done settles what the request has really cost
 	req.limited = &throttle.Request{Client: client, Demand: demand, RecordBytes: cap(req.record.Buf)}
 	var retryIn time.Duration
 	req.ticket, retryIn = q.limiter.Enter(req.limited)
 	if req.ticket == nil && retryIn == 0 {
-		return gateway.Proceed
+		return gateway.Proceed // it is within its limits
 	}
 
 	// The limiter accounts for the request from now on, so that the connection's reader can go on.
+	// The new record has only the buffer, because Done must not take effect twice.
 	req.record.Done()
 	req.record = rpc.Record{Buf: req.record.Buf, Off: req.record.Off}
+
+	// The delay must not cost the client its lease.
 	q.gate.Renew(&req.Request.Request)
 
 	if req.ticket != nil {
@@ -58,7 +62,8 @@ func (q *requests) limit(req *request) gateway.Wait {
 	return q.putOff(req, retryIn)
 }
 
-// awaitLimit waits for the ticket of a request.
+// awaitLimit waits for a request's turn under its rate limits. If that takes too long, the client
+// is asked to send the request again.
 func (q *requests) awaitLimit(req *request) {
 	passed := req.ticket.Wait(req.conn.Done())
 	switch {
@@ -72,7 +77,7 @@ func (q *requests) awaitLimit(req *request) {
 
 // putOff drops a request, and asks its client after a delay to send it again.
 func (q *requests) putOff(req *request, delay time.Duration) gateway.Wait {
-	defer req.Done(nil)
+	defer req.Done(nil /* reply */)
 
 	reply, err := q.gate.Postpone(&req.Request.Request)
 	if err != nil {

@@ -91,6 +91,7 @@ func (l *listeners) all() []*leaderAddress {
 // start opens the listeners that stay open whether or not this node is the leader.
 func (l *listeners) start() {
 	spec := l.spec.Load()
+	// The listeners outlive the server's context, because close must release the addresses first.
 	l.listenFor(context.WithoutCancel(l.ctx), spec.FloatingMounts())
 	l.openNodePort(spec)
 }
@@ -142,9 +143,10 @@ func (s *Server) ServeConn(ctx context.Context, nc net.Conn) { s.conns.server.Se
 // again after an interruption of the lease.
 func (l *listeners) open(ctx context.Context) {
 	if ctx == nil {
-		return
+		return // this node does not lead
 	}
 	if len(l.floating) == 0 {
+		// With fixed addresses, only the leader listens.
 		l.listenFor(ctx, l.spec.Load().Mounts())
 		return
 	}
@@ -168,7 +170,8 @@ func (l *listeners) probe() {
 // release releases the addresses. The caller must close the connections afterward.
 func (l *listeners) release() {
 	if len(l.floating) == 0 {
-		l.stopListening(nil)
+		// With fixed addresses, only the leader listens.
+		l.stopListening(nil /* keep */)
 	}
 	for _, addr := range l.floating {
 		addr.release()
@@ -264,7 +267,7 @@ func (l *listeners) close() error {
 		errs = append(errs, addr.close())
 	}
 
-	l.stopListening(nil)
+	l.stopListening(nil /* keep */)
 	if l.stopNodePort != nil {
 		l.stopNodePort()
 	}
@@ -310,6 +313,8 @@ func (s *Server) ListensAt(at netip.AddrPort) bool {
 // have them. The listener cannot detect this, because it is allowed to bind to any address.
 func (l *listeners) foreign(spec *config.VolumeSpec) []api.Fault {
 	foreign := monitor.ForeignAddrs(l.ctx, spec)
+
+	// Without any of its addresses, the volume serves no client at all.
 	if len(foreign) == len(spec.MountAddrs()) {
 		if !backing.Of(spec).SuppliesAddress() {
 			return nil // the monitor reports that

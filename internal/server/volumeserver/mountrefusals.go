@@ -89,6 +89,7 @@ func (r *mountRefusals) logDenied(log *slog.Logger, exports *export.Table, refus
 		log.Info("a client was refused: no address in a client list matches it, and the name server is not "+
 			"responding for the host names (`holdfast export list`)", "client", refused.Client, "path", refused.Path)
 	case len(exports.Rules(refused.Client.Addr())) > len(exports.RulesFrom(refused.Client)):
+		// Rules assumes a privileged port, and RulesFrom uses the client's real one.
 		log.Info("a client was refused: its port is above 1023, which only exports with the option insecure allow "+
 			"(`holdfast export list`)", "client", refused.Client, "path", refused.Path)
 	case refused.Path != "":

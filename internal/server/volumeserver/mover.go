@@ -111,6 +111,8 @@ func awaitApplied(ctx context.Context, status func() core.Status, node uint64) {
 	for {
 		began := time.Now()
 		commit := status().Commit
+
+		// A round measures how long the node takes to apply what is committed now.
 		behind := func(p core.PeerStatus) bool { return p.ID.Node() == node && p.Active && p.Applied < commit }
 		for slices.ContainsFunc(status().Peers, behind) {
 			if !wait.Pause(ctx, shortLag/10) {
@@ -162,6 +164,7 @@ func (mv *mover) move(decision placement.Decision) error {
 
 	handover := outage.Handover{Cause: decision.Why, Failing: decision.Urgent()}
 	if n := mv.host.State().Node(mv.node.Number); n != nil && decision.Cause == placement.Evacuation {
+		// The report names the administrator that has put this node in standby.
 		handover.By = n.StandbyBy
 	}
 

@@ -27,7 +27,7 @@ const (
 // searchBudget paces the searches of all volumes on a node. The zero value allows a search.
 type searchBudget struct {
 	mu   sync.Mutex
-	paid time.Time // when the searches so far are within their share
+	paid time.Time // from then on, the searches so far no longer exceed their share of the time
 }
 
 // reserve reports whether a search may begin. If so, it charges a whole slice in advance, so that
@@ -50,7 +50,8 @@ func (b *searchBudget) settle(took time.Duration) {
 	b.charge(min(took, maxSearchCharge) - searchSlice)
 }
 
-// charge adds the time of a search, or refunds it if it is negative. b.mu must be held.
+// charge adds the time of a search, or refunds it if it is negative. Each unit of searching is paid
+// for with searchShare units of waiting. b.mu must be held.
 func (b *searchBudget) charge(searched time.Duration) {
 	debt := max(time.Until(b.paid), 0)
 	b.paid = time.Now().Add(debt + searchShare*searched)
@@ -97,6 +98,8 @@ func (n *namer) FilePaths(ctx context.Context, files []uint64) map[uint64]string
 	ctx, cancel := context.WithTimeout(ctx, namingTimeout)
 	defer cancel()
 
+	// The search runs in the background, so that it can be left behind, and only one runs at a
+	// time.
 	found := make(chan map[uint64]string, 1)
 	select {
 	case n.busy <- struct{}{}:

@@ -148,6 +148,7 @@ func (l *lockers) serveUDP(ctx context.Context, conn platform.UDPConn, verifier 
 	defer server.work.Wait()
 	_ = conn.SetReadBuffer(udpBufferBytes) // the default only drops calls sooner
 
+	// The source of a datagram can be forged, but a handle cannot. Calls that have one are favored.
 	validHandle := func(record []byte) bool {
 		defer l.replica.catch()
 		var call rpc.Call
@@ -196,8 +197,9 @@ func (s *udpServer) serve(ctx context.Context, packet *datagram) {
 	case reply != nil:
 		packet.Reply(reply)
 	case req.Mutates && nlm.ReportsRestart(&req.Call) && s.monitor.NeedsLogging(s.volume, &req.Request):
-		// If the proposal fails, the client retransmits.
-		propose := func() { _ = s.gate.Propose(packet, req, packet.record, nil) }
+		// The report of a restart releases a machine's locks and may be forged, so that machine is
+		// asked first. If the proposal fails, the client retransmits.
+		propose := func() { _ = s.gate.Propose(packet, req, packet.record, nil /* done */) }
 		wait.Go(ctx, &s.work, func() { s.verifier.Check(ctx, &req.Request, propose) })
 	case req.PendingLookup != nil:
 		s.after(ctx, packet, req, func() {
@@ -211,11 +213,12 @@ func (s *udpServer) serve(ctx context.Context, packet *datagram) {
 
 // execute proposes a decoded call, or answers it from the local state.
 func (s *udpServer) execute(ctx context.Context, packet *datagram, req *gateway.Request) {
+	// The source of a datagram can be forged, so only a call with a valid handle may enter the log.
 	var err error
 	if req.Mutates && packet.validHandle {
 		// This starts any recall. Until that ends, the client is told to retry.
 		s.gate.Conflict(req)
-		err = s.gate.Propose(packet, req, packet.record, nil)
+		err = s.gate.Propose(packet, req, packet.record, nil /* done */)
 	} else {
 		var reply xdr.Encoder
 		err = s.gate.Read(packet, req, &reply)
@@ -224,6 +227,7 @@ func (s *udpServer) execute(ctx context.Context, packet *datagram, req *gateway.
 		}
 	}
 
+	// After any other error, the call is dropped and the client retransmits it.
 	if errors.Is(err, gateway.AwaitOpens) {
 		s.after(ctx, packet, req, func() {
 			_ = wait.For(ctx, req.OpensLogged)

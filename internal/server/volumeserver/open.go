@@ -81,7 +81,7 @@ func Open(ctx context.Context, vol *cluster.Volume, cfg *Config) (_ *Server, err
 func newServer(ctx context.Context, vol *cluster.Volume, cfg *Config) *Server {
 	name := vol.Spec.Name
 	log := cfg.Log.With("volume", name)
-	member := new(Member)
+	member := new(Member) // openReplica fills it in
 
 	ctx = quarantine.ForVolume(ctx, name)
 	ctx, stop := context.WithCancel(wait.WithPanicHandler(ctx, member.panicked))
@@ -333,6 +333,7 @@ func (s *Server) connectNetwork(cfg *Config) {
 		MaxConns:         cfg.MaxConns,
 		MaxInflightBytes: cfg.InflightBytes,
 		Authorized: func(client netip.Addr) bool {
+			// The other members probe this node as clients would, even if no export admits them.
 			return len(s.access.exports.Rules(client)) > 0 || s.monitor.ClientNode(client.Unmap())
 		},
 		Prepare: s.access.prepare,

@@ -123,6 +123,7 @@ func (ps *peerSpace) shortfall(free uint64, hasLog bool) string {
 	overhead := max(uint64(ps.spec.Load().Reserve)/2, capacity.KeptFree)
 	logText := ""
 	if !hasLog {
+		// A new log starts with two segments.
 		logBytes := uint64(2 * ps.wal.Stats().FirstBytes)
 		overhead += logBytes
 		logText = fmt.Sprintf("its log (%s), ", humanize.IBytes(logBytes))
@@ -146,6 +147,7 @@ func (ps *peerSpace) peerShortfall(peer *core.PeerStatus) string {
 		return fmt.Sprintf("the copy sent to it does not fit, and %s is free now; it will be retried later",
 			humanize.IBytes(report.Free))
 	case peer.Applied == 0:
+		// The member has no data yet, so all of it must fit into the free space.
 		return ps.shortfall(report.Free, true /* hasLog */)
 	}
 
@@ -175,7 +177,7 @@ func (ps *peerSpace) ask(ctx context.Context, node uint64) string {
 	isThisVolume := func(v api.VolumeStatus) bool { return v.ID == ps.number }
 	if i := slices.IndexFunc(status.Volumes, isThisVolume); i >= 0 {
 		vol := &status.Volumes[i]
-		hasLog = vol.Role != "none"
+		hasLog = vol.Role != "none" // the node has opened its replica
 		if fault := vol.FaultAt(api.FaultNoSpace, status.Node); fault != nil {
 			reported = fault.Detail
 		}
@@ -184,7 +186,8 @@ func (ps *peerSpace) ask(ctx context.Context, node uint64) string {
 			return reported
 		}
 		if vol.Raft.Applied > 0 {
-			// The node has been a member.
+			// The node has been a member, so its old data takes some of the space. peerShortfall
+			// decides once it takes part again.
 			return ""
 		}
 	}
@@ -237,7 +240,8 @@ func (ps *peerSpace) membersWithSpace(
 		}
 
 		why, asked := ps.fullNodes.get(node)
-		// For an active learner, sending the snapshot detects the shortage.
+
+		// An active learner is not asked, because it reports a shortage itself.
 		for _, peer := range raft.Peers {
 			if peer.ID != id || !peer.Learner || !peer.Active {
 				continue
@@ -311,7 +315,7 @@ func (ps *peerSpace) await(ctx context.Context, to transport.MemberID) error {
 	}
 
 	deadline := time.Now().Add(spaceTimeout)
-	waiting := false
+	waiting := false // this call holds waitMu
 	for {
 		news := ps.replica.News().Next()
 		raft := ps.replica.Status()
@@ -339,6 +343,8 @@ func (ps *peerSpace) await(ctx context.Context, to transport.MemberID) error {
 		if !waiting {
 			// A member without a vote can be removed in the meantime.
 			ps.kick()
+
+			// If another snapshot is waiting already, this attempt fails at once; see waitMu.
 			waiting = ps.waitMu.TryLock()
 			if waiting {
 				defer ps.waitMu.Unlock()

@@ -72,6 +72,8 @@ func (p *placer) wake() { wait.Notify(p.woken) }
 // run makes decisions until ctx is done. On a follower it sleeps until it is woken.
 func (p *placer) run(ctx context.Context) {
 	for {
+		// Callers of stranded that arrive from now on wait for the next round, because this one may
+		// miss what they have observed.
 		p.mu.Lock()
 		current := p.next
 		p.next = &round{done: make(chan struct{})}
@@ -112,6 +114,7 @@ func (p *placer) place(current *round) (failed bool) {
 	p.leads = true
 
 	if decision.To == 0 {
+		// The volume stays here, either because all is well or for lack of a successor.
 		current.stranded = decision.Urgent()
 		if decision.Urgent() && decision.Cause != p.loggedCause {
 			p.log.Error("this node is failing its clients but remains the leader", "why", decision.Why)

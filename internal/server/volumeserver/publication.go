@@ -46,7 +46,8 @@ func failing(report api.Publication) bool {
 	return !report.Published && report.Misdirected && report.For >= publishLimit
 }
 
-// note records a report, and returns whether clients should be tickled now.
+// note records a report of the agent, and returns whether clients should be tickled now. claim is
+// the Server.Claim under which the agent ran.
 func (p *publication) note(now time.Time, claim string, report api.Publication) (wake bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -97,6 +98,7 @@ func (p *publication) penalize(now time.Time, claim string) {
 // silence returns the time since the last report. p.mu must be held.
 func (p *publication) silence(now time.Time) time.Duration {
 	if p.heard.IsZero() {
+		// The process gets its time to report from the first query on.
 		p.heard = now
 	}
 	return now.Sub(p.heard)
@@ -107,6 +109,7 @@ func (p *publication) status(now time.Time, agent, claim string) *api.Publicatio
 	p.mu.Lock()
 	defer p.mu.Unlock()
 
+	// A report about another term or another agent says nothing about the present state.
 	status := api.Publication{Agent: agent}
 	if claim != "" && p.claim == claim && p.last.Agent == agent {
 		status = p.last
@@ -127,6 +130,7 @@ func (p *publication) unfit(now time.Time) bool {
 	case p.silence(now) >= runnerSilence:
 		return true
 	case p.claim != "":
+		// A leader is judged by its present attempt, and not by its penalty.
 		return failing(p.last)
 	}
 	return now.Before(p.unfitUntil) || p.last.Problem != ""

@@ -151,6 +151,7 @@ func (rc *reconciler) publishExports(term uint64) error {
 		return nil
 	}
 	if err == nil {
+		// The wait has ended because this node no longer leads.
 		err = gateway.ErrNotServing
 	}
 	return fmt.Errorf("wait for the export table: %w", err)
@@ -176,8 +177,8 @@ func (rc *reconciler) proposeExports(ctx context.Context, term uint64, want []sc
 	return err
 }
 
-// published reports whether the replicated export table has exactly the paths and the settings
-// in want. want must be sorted.
+// published reports whether the volume has the secret for its file handles, and its export table
+// has exactly the paths and the settings in want. want must be sorted.
 func (rc *reconciler) published(want []schema.ExportSpec) bool {
 	matches := func(spec schema.ExportSpec, have schema.Export) bool {
 		sameSettings := spec.NFS4Root == have.NFS4Root && spec.Traits == have.Traits
@@ -208,7 +209,7 @@ func (rc *reconciler) publishBudget() error {
 }
 
 // publishVersion raises the version of the volume's entries to the version that the cluster has
-// agreed on.
+// agreed on. The same entry gives a new volume the secret for its file handles.
 func (rc *reconciler) publishVersion() error {
 	want := min(rc.host.State().Version, clusterversion.Newest)
 	if rc.volume.Version() >= want && rc.volume.Handles().Keyed() {

@@ -113,7 +113,7 @@ func (m machine) Install(r io.Reader) error {
 	m.intake.fullDisk.installing.Store(false)
 	if err == nil {
 		m.intake.disk.Shortages.Forget(m.intake.number)
-		m.intake.healer.Tick()
+		m.intake.healer.Tick() // a snapshot has no file data, which the healer now fetches
 		return nil
 	}
 
@@ -135,10 +135,11 @@ type spaceWait struct {
 	stalled atomic.Bool  // the fetching of missing blocks is waiting
 }
 
+// any reports whether the log or the fetching of blocks is waiting for space.
 func (w *spaceWait) any() bool { return w.waiting.Load() || w.stalled.Load() }
 
-// recheck ends a stall if the blocks that did not fit are no longer needed. Otherwise only the next
-// pass of the rebuild would, and there is none.
+// recheck stops reporting a lack of space once no blocks are missing. mayFetch cannot do that,
+// because it is no longer called then.
 func (in *intake) recheck() {
 	if in.healer.Incomplete() {
 		return
@@ -230,10 +231,12 @@ func (l learnerLog) Append(batch wal.Batch) error {
 // Apply implements durable.StateMachine.
 func (m machine) Apply(index uint64, entry []byte) ([]byte, error) {
 	if len(entry) > 0 && volume.EntryKind(entry[0]) == volume.EntryWork {
+		// The worker paces the background work by the time that a step takes.
 		stepBegan := time.Now()
 		defer func() { m.worker.took.Store(int64(time.Since(stepBegan))) }()
 	}
 
+	// These waits precede the volume's lock, so that reads go on while the disk is full.
 	m.intake.awaitSpace(int64(len(entry)))
 	m.intake.space.files.disk.AwaitFlush(m.intake.ctx)
 
@@ -241,6 +244,7 @@ func (m machine) Apply(index uint64, entry []byte) ([]byte, error) {
 	reply, err := m.Volume.Apply(index, entry)
 	m.intake.volumeMetrics.Applies.Observe(time.Since(began))
 
+	// An ALLOCATE may have had to wait until its space is set aside from the other volumes.
 	if bytes := m.TakeClaim(); bytes > 0 {
 		m.intake.space.account.Claim(bytes)
 	}
@@ -250,6 +254,7 @@ func (m machine) Apply(index uint64, entry []byte) ([]byte, error) {
 
 // Checkpoint implements durable.StateMachine.
 func (m machine) Checkpoint(ctx context.Context) (uint64, error) {
+	// space.checkpointHangs watches the start time.
 	m.intake.space.checkpointAt.Store(new(time.Now()))
 	defer m.intake.space.checkpointAt.Store(nil)
 
@@ -305,6 +310,7 @@ func (in *intake) noteOutgrown(err error) {
 // the next snapshot continues it.
 const partialFile = "receiving"
 
+// markPartial has the next Open discard what was received; see DiscardPartial.
 func (in *intake) markPartial() error {
 	if err := os.WriteFile(filepath.Join(in.dir, partialFile), nil, 0o600); err != nil {
 		return fmt.Errorf("record that a copy did not fit: %w", err)
@@ -342,6 +348,7 @@ func DiscardPartial(dir string, trash func(dir, name string) error, log *slog.Lo
 		return err
 	}
 
+	// The mark alone is not enough to delete a store. Raft must confirm that it is incomplete.
 	if meta != nil && meta.Installing != nil {
 		err := trash(filepath.Join(dir, storeDir), filepath.Base(dir)+"."+storeDir)
 		if err != nil && !errors.Is(err, os.ErrNotExist) {

@@ -58,7 +58,7 @@ func (r *recency) behind(peer *core.PeerStatus, commit uint64) time.Duration {
 	defer r.mu.Unlock()
 
 	if at, known := r.caughtUpAt[peer.ID]; known && peer.Match < commit {
-		return max(time.Since(at), time.Nanosecond)
+		return max(time.Since(at), time.Nanosecond) // 0 would mean that it is not behind
 	}
 	return 0
 }

@@ -100,6 +100,8 @@ func (rc *reconciler) adjustMembers(ctx context.Context, state *cluster.State, v
 	stable := !raft.Joint && len(raft.Learners) == 0
 	preliminary := newcomers(vol, &raft) > 0
 
+	// The verification before a removal (see retire.go) holds only for the change and the phase for
+	// which it was started.
 	if current := rc.retirement.Load(); current != nil {
 		replanned := current.changes != vol.Changes || current.rebuilds != len(vol.Rebuild)
 		if replanned || current.preliminary != preliminary || len(retiring(state, vol)) == 0 {

@@ -83,13 +83,14 @@ func newMember(vol *cluster.Volume, cfg *Config, waiter *capacity.Waiter, raft r
 // nothing before it is started.
 type groupLink struct{ *transport.Group }
 
-// applied is called for each entry that was applied.
+// applied is called for each entry that was applied. more means that another one follows at once,
+// so the waiting goroutines are woken only after the last.
 func (s *Server) applied(index uint64, entry, reply []byte, more bool) {
 	if len(entry) > 0 && volume.EntryKind(entry[0]) == volume.EntryMark {
 		s.checker.marked(index, entry)
 	}
 
-	s.requests.applying.Store(index)
+	s.requests.applying.Store(index) // for logSlow, which the reply may cause
 	s.gate.Applied(entry, reply, more)
 	if !more {
 		s.worker.applied()
@@ -98,7 +99,8 @@ func (s *Server) applied(index uint64, entry, reply []byte, more bool) {
 	}
 }
 
-// caches reports whether clients may soon read the data that this replica writes.
+// caches reports whether clients may soon read the data that this replica writes. That is so on the
+// leader, and is assumed while the replica is being opened.
 func (s *Server) caches() bool { return s.replica.Replica == nil || s.replica.Serving() }
 
 // gatewayRaft is the gateway's view of the Raft group.
@@ -107,8 +109,10 @@ type gatewayRaft struct {
 	replica *Member
 }
 
+// ServingTerm implements gateway.Raft.
 func (r *gatewayRaft) ServingTerm() uint64 { return r.replica.ServingTerm() }
 
+// Propose implements gateway.Raft.
 func (r *gatewayRaft) Propose(entry []byte) error { return r.replica.Propose(r.ctx, entry) }
 
 // stateMachine adapts a volume to Raft's state machine interface.
@@ -144,4 +148,5 @@ type machine struct {
 // snapshot adapts a volume's snapshot to Raft's interface.
 type snapshot struct{ *volume.Image }
 
+// Index implements durable.Snapshot.
 func (s snapshot) Index() uint64 { return s.Image.Index }

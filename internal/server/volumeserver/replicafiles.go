@@ -47,7 +47,8 @@ type fileOptions struct {
 
 // open opens the files in dir. The caller must call close even if open fails or panics.
 func (f *ReplicaFiles) open(dir string, options fileOptions) error {
-	// The store's background work starts before the log is open.
+	// The store must not get ahead of the log on the disk, so the log is synced before each flush.
+	// The pointer is atomic because the store's background work starts before the log is open.
 	var log atomic.Pointer[wal.Log]
 	options.store.BeforeFlush = func() error {
 		if l := log.Load(); l != nil {
@@ -101,7 +102,7 @@ func (f *ReplicaFiles) close(checkpoint bool) error {
 // offlineVolume returns the configuration of a volume that serves no clients. handle is the number
 // in its file handles.
 func offlineVolume(handle uint32, name string, storage store.Store) volume.Config {
-	_, programs := NewPrograms(nfs4.Config{}, nil)
+	_, programs := NewPrograms(nfs4.Config{}, nil /* clients */)
 	return volume.Config{ID: handle, Name: name, Store: storage, Programs: programs}
 }
 
@@ -113,6 +114,7 @@ func (f *ReplicaFiles) meta() durable.MetaFile {
 // InitLog creates the Raft log and membership for a volume that starts a new epoch. The group
 // consists of only the given voters.
 func (f *ReplicaFiles) InitLog(voters []transport.MemberID, files durable.Files) error {
+	// The new log continues after the applied state, in a term that the old log has never seen.
 	index := f.Volume.Applied()
 	if err := f.Log.Reset(index, f.Log.HardState().Term+1); err != nil {
 		return fmt.Errorf("reset its log: %w", err)

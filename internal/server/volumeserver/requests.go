@@ -138,6 +138,7 @@ func (q *requests) leavesReader(req *request, next gateway.Wait) bool {
 		// One user's lookup must not block the client's other users.
 		return true
 	case awaitLimit:
+		// The limiter keeps the delayed requests in order, and the others need not wait.
 		return true
 	case gateway.AwaitSlots:
 		// A client with many reads in flight is not served one read at a time, and a read from the
@@ -180,6 +181,7 @@ func (q *requests) await(req *request, next gateway.Wait) {
 	case gateway.AwaitRepair:
 		req.RepairErr = q.healer.Repair(q.ctx, req.FaultyBlocks())
 		if errors.Is(req.RepairErr, filedata.ErrBlockLost) {
+			// If the whole disk has failed, the client must not be told that its data is lost.
 			if err := q.checkDisk(); err != nil {
 				req.RepairErr = err
 			}
@@ -206,6 +208,8 @@ func (q *requests) await(req *request, next gateway.Wait) {
 	}
 
 	if q.ctx.Err() != nil {
+		// The server is stopping. The remaining stages are skipped, so that package serving ends
+		// the request.
 		req.stage = decoded
 		req.Drop()
 	}
@@ -233,7 +237,7 @@ func (q *requests) step(req *request) gateway.Wait {
 	case limiting:
 		return q.limit(req)
 	case puttingOff:
-		return q.putOff(req, 0)
+		return q.putOff(req, 0 /* delay */) // it has waited already
 	}
 	return q.serving.Step(&req.Request, req)
 }
@@ -241,6 +245,7 @@ func (q *requests) step(req *request) gateway.Wait {
 // send sends a reply, and calls release, unless it is nil, when the reply is no longer needed.
 func (r *request) send(reply []byte, release func([]byte)) {
 	if r.verified != nil {
+		// Protect makes a signed or encrypted copy, which is sent in place of the reply.
 		protected := r.verified.Protect(reply)
 		if release != nil {
 			release(reply)
@@ -253,11 +258,11 @@ func (r *request) send(reply []byte, release func([]byte)) {
 	_ = r.conn.SendRelease(reply, release)
 }
 
-// excuse is for a wait that is no reason for a failover. The request does not count as waiting for
-// this node until resume is called.
+// excuse hides a request from the detection of stalls until resume is called. It is for waits that
+// a failover would not end.
 func (q *requests) excuse(req *request) (resume func()) {
 	if req.began.at.IsZero() {
-		return func() {}
+		return func() {} // the request is not being watched yet
 	}
 	q.stalls.watch.Suspend(req.began.slot)
 	return func() { req.began.slot = q.stalls.watch.Begin() }
@@ -285,6 +290,9 @@ func (q *requests) decode(req *request) gateway.Wait {
 	reply, err := q.decodeCall(req)
 	retryLater := errors.Is(err, gateway.ErrRetryLater)
 
+	// Postponed means that the client's rights depend on an unresolved name. The first time, the
+	// request waits for the lookup. After that, the reply asks the client to try again, unless the
+	// protocol has no status for that (retryLater).
 	switch {
 	case req.Postponed && req.stage == decoding:
 		req.stage = redecoding
@@ -297,11 +305,11 @@ func (q *requests) decode(req *request) gateway.Wait {
 
 	switch {
 	case retryLater:
-		req.conn.Close()
+		req.conn.Close() // this makes the client try again
 	case err != nil:
 		req.conn.Fail(err)
 	case reply != nil:
-		req.send(reply, nil)
+		req.send(reply, nil /* release */)
 	default:
 		return q.accept(req)
 	}
@@ -345,6 +353,7 @@ func (r *request) Begin() { r.began = r.owner.begin(&r.Request.Request) }
 
 // Done implements serving.Driver. The bytes of the record may have been reused.
 func (r *request) Done(reply []byte) {
+	// A request that was dropped before Begin has never been watched or timed.
 	if !r.began.at.IsZero() {
 		r.owner.stalls.watch.End(r.began.slot)
 		r.owner.count(r, reply)

@@ -50,12 +50,13 @@ func retiring(state *cluster.State, vol *cluster.Volume) []uint64 {
 	})
 }
 
-// isGivenUp reports whether a retiring replica is of use only as long as it responds.
+// isGivenUp reports whether a retiring replica was declared lost or is to be rebuilt. The leader
+// waits for such a replica only as long as it responds.
 func isGivenUp(state *cluster.State, vol *cluster.Volume, node uint64) bool {
 	return state.Node(node).Lost || slices.Contains(vol.Rebuild, node)
 }
 
-// worthWaiting reports whether a retiring replica may still have something to give.
+// worthWaiting reports whether any retiring replica could still supply blocks for a repair.
 func (rc *reconciler) worthWaiting(ctx context.Context, vol *cluster.Volume) bool {
 	state := rc.host.State()
 	for _, node := range retiring(state, vol) {
@@ -156,9 +157,12 @@ func (rc *reconciler) verify(ctx context.Context, vol *cluster.Volume, prelimina
 		return err.Error()
 	}
 
-	remaining := []string{rc.node.Name} // the source of new replicas
+	// During a rebuild and before new members join, only the leader's replica must pass, because it
+	// is the source of the new ones. It comes first in the result.
+	remaining := []string{rc.node.Name}
 	if len(vol.Rebuild) > 0 {
 		// A replica that differs stays, and cannot be named as wrong until this rebuild has ended.
+		// Without a digest, judgeRemaining ignores it.
 		for i := range result.Replicas {
 			if r := &result.Replicas[i]; r.Digest != result.Replicas[0].Digest {
 				r.Digest = ""
@@ -192,6 +196,7 @@ func (rc *reconciler) endRetirement() {
 // obstacle says why a check would prove nothing now, or returns "".
 func (rc *reconciler) obstacle(ctx context.Context, vol *cluster.Volume, preliminary bool) string {
 	if preliminary {
+		// The new members join only after this check, so it cannot wait for them.
 		return ""
 	}
 
@@ -284,7 +289,7 @@ func judgeRemaining(result *api.CheckResult, remaining []string) (again string, 
 
 		for _, other := range result.Replicas {
 			if other.Digest == "" {
-				continue
+				continue // it took no part in the comparison
 			}
 
 			switch {

@@ -123,7 +123,7 @@ func (s *Server) Start() {
 
 	s.work.Go(func() { s.damage.watch(s.reporter.fitnessChanged, s.mover.placer.wake) })
 	if s.damage.marked() {
-		wait.Notify(s.damage.found)
+		wait.Notify(s.damage.found) // the mark is from before the restart, and must be reported too
 	}
 
 	s.listeners.start()
@@ -159,7 +159,7 @@ func (s *Server) Configure(vol *cluster.Volume) {
 	s.spec.Store(&spec)
 	s.requests.limiter.Configure(&spec)
 	s.setDurability(&spec)
-	s.space.account.Wake()
+	s.space.account.Wake() // the reserve may have changed
 	for _, f := range s.features.all {
 		f.Configure()
 	}
@@ -169,6 +169,7 @@ func (s *Server) Configure(vol *cluster.Volume) {
 
 // sameSpec reports whether two configurations are the same.
 func sameSpec(a, b *config.VolumeSpec) bool {
+	// These two tests only spare the work of Diff, which ignores differences that have no effect.
 	if reflect.DeepEqual(a, b) {
 		return true
 	}

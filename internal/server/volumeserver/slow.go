@@ -40,6 +40,7 @@ func (r *request) waitName(reason gateway.Wait) string {
 	return waitNames[reason]
 }
 
+// recordWait adds a wait that has just ended to the request's account, for logSlow.
 func (r *request) recordWait(reason gateway.Wait, since time.Time) {
 	if r.waited == nil {
 		r.waited = new([waitKinds]time.Duration)
@@ -92,6 +93,8 @@ func (r *request) delays(latency time.Duration, stages *replica.Stages) []delay 
 		}
 	}
 
+	// The rest of the time goes to the last stage of the request's path. With Bypass, a mutating
+	// request was answered like a read, without the log.
 	switch {
 	case !r.Mutates || r.Bypass:
 		add(waitNames[gateway.AwaitSlots], slotWait)
@@ -109,7 +112,7 @@ func (r *request) delays(latency time.Duration, stages *replica.Stages) []delay 
 	return all
 }
 
-// delaysText lists the delays that matter.
+// delaysText lists the delays that make up at least 1% of a slow request's minimum duration.
 func delaysText(all []delay) string {
 	var parts []string
 	for _, d := range all {

@@ -133,7 +133,7 @@ func (sp *space) check() {
 // decide brings the budget, and the free space that clients see, up to date with the reports.
 func (sp *space) decide(raft core.Status) *capacity.Verdict {
 	if raft.Role != core.RoleLeader {
-		raft.Peers = nil
+		raft.Peers = nil // only a leader has the reports of the others
 	}
 	own := capacity.NodeSpace{Node: sp.node.Number, Space: *sp.own.Load()}
 	verdict := capacity.Decide(own, sp.volume.Footprint(), &raft)
@@ -146,6 +146,7 @@ func (sp *space) decide(raft core.Status) *capacity.Verdict {
 			"fullest", sp.nodeName(verdict.Least.Node))
 	}
 
+	// The total is 0 until the disk has been measured.
 	if verdict.Least.Total > 0 {
 		sp.volume.SetCapacity(txn.Capacity{
 			Free:      verdict.Least.Free,
@@ -163,8 +164,9 @@ func (sp *space) decide(raft core.Status) *capacity.Verdict {
 // budget implements gateway.Config.Budget.
 func (sp *space) budget() gateway.Budget { return sp.verdict.Load().Budget }
 
-// awaitLog waits for the next verdict, after gateway.AwaitLog. One of the waiting requests looks
-// for newer reports.
+// awaitLog waits until the budget has been decided anew, for a request that has found no room in
+// the log. One of the waiting requests watches for the followers' reports and decides, which wakes
+// the others.
 func (sp *space) awaitLog(ctx context.Context) {
 	decided := sp.decided.Next()
 	isListener := sp.listening.CompareAndSwap(false, true)
@@ -178,6 +180,7 @@ func (sp *space) awaitLog(ctx context.Context) {
 	sp.decide(sp.replica.Status())
 }
 
+// checkpointHangs reports whether a checkpoint has been running for longer than hungCheckpoint.
 func (sp *space) checkpointHangs() bool {
 	began := sp.checkpointAt.Load()
 	return began != nil && time.Since(*began) > hungCheckpoint
@@ -197,6 +200,8 @@ func (sp *space) exec(ctx context.Context, kind volume.EntryKind, payload []byte
 // collect frees the garbage in the metadata while the volume is idle or the disk is full.
 func (sp *space) collect() {
 	for sp.ctx.Err() == nil {
+		// Collect is called even if any amount of garbage is tolerated, because it also resumes the
+		// compactions that had no space.
 		tolerated := math.MaxFloat32
 		if sp.own.Load().Below {
 			tolerated = fullGarbage
@@ -210,6 +215,7 @@ func (sp *space) collect() {
 			return err
 		})
 		if capacity.IsFull(err) {
+			// A compaction needs space before it frees any.
 			_, err = sp.disk.DropBallast()
 		}
 		if err != nil && !errors.Is(err, quarantine.ErrOff) {
@@ -232,6 +238,8 @@ func (sp *space) freePacks() {
 
 	own := sp.own.Load()
 	enoughSpace := own.Free/2 > own.Reserve && !own.Below
+
+	// Parts of packs become free when entries are applied, or when the start of the log advances.
 	canWait := applied == sp.swept.applied || (busy && enoughSpace)
 	if first == sp.swept.first && canWait {
 		return
@@ -279,6 +287,9 @@ func (sp *space) Guard() *capacity.Guard {
 func (sp *space) Lacks() uint64 {
 	verdict := sp.verdict.Load()
 	status := api.SpaceStatus{FreeBytes: verdict.Least.Free, ReserveBytes: verdict.Least.Reserve, Full: verdict.Full}
+
+	// A full disk comes first. Otherwise the volume's own size limit does, if that is nearly
+	// reached.
 	if excess := api.OverWarning(sp.volume.Usage()); excess > 0 && !verdict.Full {
 		return excess
 	}

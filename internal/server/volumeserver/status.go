@@ -58,6 +58,7 @@ func (s *Server) Describe(status *api.VolumeStatus, state *cluster.State, vol *c
 
 	if raft.Role != core.RoleLeader {
 		if raft.Leader != 0 {
+			// Only the leader knows the state of the other replicas.
 			status.Safety = api.SafetyUnknown
 		}
 		return
@@ -138,6 +139,7 @@ func (s *Server) describeWaits(status *api.VolumeStatus) {
 	if stall := s.requests.stalls.current.Load(); stall != nil {
 		status.WaitingFor = stall.StalledFor()
 	} else if total := time.Duration(s.requests.stalls.total.Load()); total >= serving.OldestTimeout {
+		// Clients also wait for a leader that keeps losing and regaining its lease.
 		status.WaitingFor = total
 	}
 }

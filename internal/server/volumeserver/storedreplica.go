@@ -29,8 +29,10 @@ import (
 // noTransport is the transport of a group without other members.
 type noTransport struct{}
 
+// Send implements replica.Transport.
 func (noTransport) Send([]raftpb.Message) {}
 
+// OpenSnapshot implements replica.Transport.
 func (noTransport) OpenSnapshot(context.Context, transport.MemberID) (transport.Stream, error) {
 	return nil, errors.New("there is no other member")
 }
@@ -128,7 +130,7 @@ func (k *privateReplica) fold(ctx context.Context) error {
 
 		cursor = batch.Next
 		if cursor == (content.Patch{}) {
-			return nil
+			return nil // that was the last batch
 		}
 	}
 }
@@ -137,12 +139,13 @@ func (k *privateReplica) fold(ctx context.Context) error {
 func (k *privateReplica) open(ctx context.Context, stored *StoredReplica, fail context.CancelCauseFunc) (err error) {
 	options := fileOptions{
 		log:    wal.Options{SegmentBytes: stored.SegmentBytes},
-		volume: offlineVolume(stored.Handle, stored.Volume, nil),
+		volume: offlineVolume(stored.Handle, stored.Volume, nil /* storage */),
 	}
 	if err := k.files.open(stored.Dir, options); err != nil {
 		return err
 	}
 
+	// As the only member of a private group, the replica elects itself and applies its whole log.
 	const member, group = 1, "kept"
 	state := stateMachine{Volume: k.files.Volume}
 	meta := k.files.meta()

@@ -20,9 +20,8 @@ import (
 const formerRetention = time.Minute
 
 // forgetFormer waits for formerRetention and then removes clients' connections to earlier leaders
-// from the replicated state. It returns early if ctx is canceled, which happens when this node
-// loses leadership. The second argument is the result of volume.FormerClients at the start of the
-// leadership.
+// from the replicated state. It tries again after a failure, until ctx ends with the term. former
+// is the result of Volume.FormerClients at the start of the term.
 func (ld *leadership) forgetFormer(ctx context.Context, former []byte) {
 	for {
 		wait.Pause(ctx, formerRetention)
@@ -49,6 +48,8 @@ func (ld *leadership) newTracker(leading *tenure) *outage.Tracker {
 	takeover := cluster.Report{VolumeID: ld.number}
 	from := state.NodeName(succession.From.Node())
 	takeover.Failover = outage.Describe(succession, ld.platform.MonotonicNS(), from, ld.node.Name)
+
+	// A leader that waits for space looks as if its disk hung. Its report tells the two apart.
 	formerLeaderFull := func(peer core.PeerStatus) bool {
 		report, _ := peerreport.Decode(peer.Report)
 		return peer.ID == succession.From && report.Exhausted
@@ -72,7 +73,7 @@ func (ld *leadership) newTracker(leading *tenure) *outage.Tracker {
 // track completes the report of a takeover.
 func (ld *leadership) track(leading *tenure, tracker *outage.Tracker) {
 	tracker.Run(leading.ctx, ld.available, ld.host.Report)
-	ld.conns.tracker.CompareAndSwap(tracker, nil)
+	ld.conns.tracker.CompareAndSwap(tracker, nil) // the next term may have stored its own
 }
 
 // available reports whether clients can reach this leader at the volume's first address.

@@ -46,6 +46,8 @@ type transportSecurity struct {
 // clients that are no longer trusted.
 func (t *transportSecurity) configure(vol *cluster.Volume) {
 	names := keyring.Names(&vol.Spec)
+
+	// The last revoked serial number stands for the whole list: it changes with each revocation.
 	var revoked string
 	for _, revocation := range t.host.State().Revoked {
 		if revocation.Serial != "" {
@@ -56,7 +58,7 @@ func (t *transportSecurity) configure(vol *cluster.Volume) {
 	t.mu.Lock()
 	if !slices.Equal(names, t.names) {
 		t.names = names
-		t.issued = nil
+		t.issued = nil // those certificates have the old names
 	}
 	if !slices.Equal(t.keys.Certificate.Sealed, vol.Keys.Certificate.Sealed) {
 		var err error
@@ -68,7 +70,7 @@ func (t *transportSecurity) configure(vol *cluster.Volume) {
 	t.keys = vol.Keys
 	t.revoked = revoked
 	if recheck {
-		t.clients = nil
+		t.clients = nil // verify loads the authorities again
 	}
 	t.mu.Unlock()
 
@@ -129,6 +131,7 @@ func (t *transportSecurity) config(conn *rpc.Conn) *tls.Config {
 		// ClientCAs would tell clients to hide a wrong certificate, and the log would not show it.
 		ClientAuth: tls.RequestClientCert,
 		VerifyPeerCertificate: func(raw [][]byte, _ [][]*x509.Certificate) error {
+			// A client need not have a certificate. The rules of each export say whether it must.
 			chain, err := x509.ParseCertificates(slices.Concat(raw...))
 			if err != nil || len(chain) == 0 {
 				return err
@@ -138,6 +141,7 @@ func (t *transportSecurity) config(conn *rpc.Conn) *tls.Config {
 			}
 			return t.checkRecorded(chain[0])
 		},
+		// A resumed session would skip the verification of the certificate.
 		SessionTicketsDisabled:      true,
 		DynamicRecordSizingDisabled: true,
 	}
@@ -206,7 +210,7 @@ func (t *transportSecurity) verify(chain []*x509.Certificate, at time.Time) (err
 }
 
 // checkRecorded refuses a certificate that bears the signature of the cluster's own authority, but
-// that the cluster has not issued.
+// that the cluster has no record of having issued.
 func (t *transportSecurity) checkRecorded(cert *x509.Certificate) error {
 	authority, err := t.keyring.Authority()
 	if err != nil {
@@ -239,6 +243,8 @@ func (t *transportSecurity) closed(conn *rpc.Conn, err error) {
 func (t *transportSecurity) faults() []api.Fault {
 	var all []api.Fault
 	check := func(cert *x509.Certificate, whose string) {
+		// A short-lived certificate would always be within expiryWarning, so it is reported only in
+		// the last quarter of its lifetime.
 		left := time.Until(cert.NotAfter)
 		lifetime := cert.NotAfter.Sub(cert.NotBefore)
 		if left > min(expiryWarning, lifetime/4) {

@@ -56,6 +56,8 @@ func (t *Twin) Precopy(ctx context.Context, s *Server) (bytes int64, err error) 
 func (t *Twin) Complete(ctx context.Context, stored *StoredReplica) error {
 	return stored.Read(ctx, func(ctx context.Context, v *volume.Volume, _ time.Time) error {
 		_, err := t.copy(ctx, v)
+
+		// Blocks that are still missing could not be read from the source.
 		if lost := t.volume.Blocks.Missing(); err == nil && lost > 0 {
 			err = fmt.Errorf("%s of the volume's file data is damaged: `holdfast volume check %s` lists the files; "+
 				"restore or delete them first", humanize.IBytes(lost), stored.Volume)
@@ -103,7 +105,7 @@ func (t *Twin) copyMetadata(ctx context.Context, from *volume.Volume) (bytes int
 	})
 
 	err = t.volume.Install(reader)
-	reader.Close()
+	reader.Close() // after a failure, the sender may be blocked on the pipe
 	sending.Wait()
 	closeErr := snapshot.Close()
 	return bytes, errors.Join(err, closeErr)
