@@ -19,7 +19,8 @@ func (n *Node) SetClock(ctx context.Context, ahead time.Duration) error {
 }
 
 // applyClock applies the machine's clock offset to the node's process, if any, as soon as possible.
-// The process starts as ip, which enters the namespace.
+// The process starts as the program ip, which enters the namespace, so this waits until it runs
+// Holdfast.
 func (n *Node) applyClock(ctx context.Context) error {
 	binary, err := os.Stat(n.cluster.options.Binary)
 	if err != nil {

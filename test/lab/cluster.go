@@ -153,8 +153,8 @@ func (c *Cluster) CreateVolume(ctx context.Context) error {
 		return err
 	}
 
-	_, err := c.Nodes[0].Holdfast(ctx, "export", "add", clusterVolume, c.Export().Path, "--mode", "0777", "--client",
-		"10.94.0.0/24:rw,no_root_squash")
+	_, err := c.Nodes[0].Holdfast(ctx, "export", "add", clusterVolume, c.Export().Path,
+		"--mode", "0777", "--client", "10.94.0.0/24:rw,no_root_squash")
 	return err
 }
 
@@ -163,7 +163,7 @@ func (c *Cluster) Export() Export {
 	return Export{Addr: clusterAddr, Path: "/data", Port: clusterNFSPort, MountPort: clusterNFSPort}
 }
 
-// Node returns the member with the given name.
+// Node returns the member with the given name, or nil.
 func (c *Cluster) Node(name string) *Node {
 	for _, node := range c.Nodes {
 		if node.Name == name {
@@ -258,7 +258,7 @@ func (c *Cluster) AwaitHealthy(ctx context.Context) (*Node, error) {
 				continue
 			}
 			if leader != nil {
-				return nil // a member has not learned the leader yet
+				return nil // leadership has moved between the two answers
 			}
 			leader = node
 

@@ -24,13 +24,15 @@ type archive struct {
 	err error
 }
 
-func (a *archive) dir(name string) { a.add(name, modeDir, 0, 0, nil) }
+func (a *archive) dir(name string) { a.add(name, modeDir, 0 /* major */, 0 /* minor */, nil) }
 
 func (a *archive) charDev(name string, major, minor uint32) {
 	a.add(name, modeCharDev, major, minor, nil)
 }
 
-func (a *archive) file(name string, mode uint32, data []byte) { a.add(name, mode, 0, 0, data) }
+func (a *archive) file(name string, mode uint32, data []byte) {
+	a.add(name, mode, 0 /* major */, 0 /* minor */, data)
+}
 
 // add writes one entry; the first error sticks and is returned by close.
 func (a *archive) add(name string, mode, major, minor uint32, data []byte) {
@@ -41,7 +43,7 @@ func (a *archive) add(name string, mode, major, minor uint32, data []byte) {
 	a.ino++
 
 	// The header's fields are magic, ino, mode, uid, gid, nlink, mtime, filesize, devmajor,
-	// devminor, rdevmajor, rdevminor, namesize and check.
+	// devminor, rdevmajor, rdevminor, namesize and check. The name's size includes its final NUL.
 	_, a.err = fmt.Fprintf(a.w, "070701%08X%08X%08X%08X%08X%08X%08X%08X%08X%08X%08X%08X%08X%s\x00",
 		a.ino, mode, 0, 0, 1, 0, len(data), 0, 0, major, minor, len(name)+1, 0, name)
 	a.pad(cpioHeaderSize + len(name) + 1)
@@ -59,6 +61,7 @@ func (a *archive) pad(n int) {
 	}
 }
 
+// close writes the empty entry whose name marks the end of an archive, and returns the first error.
 func (a *archive) close() error {
 	a.add("TRAILER!!!", 0, 0, 0, nil)
 	return a.err

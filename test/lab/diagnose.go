@@ -117,7 +117,8 @@ func (l *Lab) save(dir string) error {
 	time.Sleep(3 * answerTimeout) // for the dumps; a process on a hung disk would never exit
 
 	// The management console also works when a guest's network or its processes do not. The stacks
-	// of blocked tasks come last, because printing them can crash the kernel.
+	// of blocked tasks (sysrq w) come last, because printing them can crash the kernel. sysrq 8
+	// raises the console's log level for them.
 	consoles, _ := filepath.Glob(filepath.Join(l.Dir, "*", "mconsole")) // the pattern is valid
 	for _, socket := range consoles {
 		guestName := filepath.Base(filepath.Dir(socket))

@@ -67,6 +67,7 @@ func (l *Lab) AddDiskOf(kind, name string, size int64) (*Disk, error) {
 // A process that writes to a frozen file system cannot be killed, and every sync(2) on the machine
 // would block on it.
 func startGuard(dir string) (io.Closer, error) {
+	// cat returns when the pipe is closed, which also happens if this process is killed.
 	guard := exec.Command("sh", "-c", `cat >/dev/null; fsfreeze -u "$1" 2>/dev/null`, "sh", dir)
 	guard.Dir = "/"
 	guard.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // shield it from terminal interrupts

@@ -114,6 +114,7 @@ func (l *Lab) startGuest(ctx context.Context, kernelArgs ...string) (*Guest, err
 	}
 	defer consoleWriter.Close()
 
+	// The guest must outlive ctx. PowerOff or the lab's Close ends it.
 	guest.cmd = l.Net.Command(context.Background(), "taskset", "-c", nextCore())
 	guest.cmd.Args = append(guest.cmd.Args, kernelCommand()...)
 	guest.cmd.Args = append(guest.cmd.Args,

@@ -101,6 +101,7 @@ func (l *Lab) listenVirtio() (disk *slow.Disk, socket string, err error) {
 		done <- err
 	}()
 	l.onClose(func() error {
+		// The shutdown ends an Accept4 that no guest has answered.
 		err := unix.Shutdown(listener, unix.SHUT_RDWR)
 		return errors.Join(err, <-done)
 	})
@@ -171,7 +172,7 @@ func (l *Lab) startMachine(ctx context.Context, machine *Machine) error {
 	}
 
 	mount := machine.command(ctx, "mount -i -c -t fuse -o fd=3,"+slow.FileOptions+" disk "+machine.Device)
-	mount.ExtraFiles = []*os.File{fuse}
+	mount.ExtraFiles = []*os.File{fuse} // becomes descriptor 3
 	if out, err := mount.CombinedOutput(); err != nil {
 		return fmt.Errorf("mount the disk: %w: %s", err, out)
 	}
@@ -180,7 +181,7 @@ func (l *Lab) startMachine(ctx context.Context, machine *Machine) error {
 	go func() { done <- machine.Disk.ServeFile(fd) }()
 	// The disk is served until the end of the namespaces has unmounted it.
 	l.onClose(func() error {
-		machine.Disk.SetSpeed(slow.Speed{})
+		machine.Disk.SetSpeed(slow.Speed{}) // so that the last writes are not delayed
 		err := machine.init.Kill()
 		return errors.Join(err, <-done)
 	})
@@ -246,11 +247,11 @@ func (l *Lab) Delay(servers []*Machine, between time.Duration, client *Machine, 
 			if roundTrip > 0 {
 				fmt.Fprintf(&batch, " action mirred egress redirect dev %s\n", lines[roundTrip])
 			} else {
-				batch.WriteString(" classid :1\n")
+				batch.WriteString(" classid :1\n") // matches without redirecting
 			}
 		}
 
-		// The first route that matches a packet counts.
+		// The first route that matches a packet counts. Traffic to the harness is never delayed.
 		route(hubAddr, 0)
 		for _, to := range servers {
 			if from != client {

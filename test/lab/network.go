@@ -173,6 +173,7 @@ func (n *Network) drop(port, direction string) error {
 	if err := run("tc", "-n", n.hub, "qdisc", "add", "dev", port, "clsact"); err != nil {
 		return err
 	}
+	// The filter matches every packet, and sends it to an interface whose other end is down.
 	return run("tc", "-n", n.hub, "filter", "add", "dev", port, direction, "protocol", "all", "u32",
 		"match", "u32", "0", "0", "action", "mirred", "egress", "redirect", "dev", "sink")
 }

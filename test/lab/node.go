@@ -184,7 +184,7 @@ for i in $(seq 500); do rpcinfo -p | grep -q status && break; sleep 0.01; done; 
 // Start starts or restarts the node's process, appending to its log.
 func (n *Node) Start() (err error) {
 	argv := append(slices.Clone(n.wrapper), n.cluster.options.Binary, "serve", "--config", n.config)
-	if n.cluster.options.RPCServices && n.Name == "a" {
+	if n.cluster.options.RPCServices && n.Name == "a" { // the first node
 		argv = append([]string{"sh", "-c", rpcServicesScript}, argv...)
 	}
 	if script := n.cluster.options.Prepare; script != "" {
@@ -258,7 +258,7 @@ func (c *Cluster) Lose(ctx context.Context, node *Node, how Loss) (heal func() e
 
 	case LossLink:
 		network := c.lab.Net
-		if node.PeerPort == node.Name {
+		if node.PeerPort == node.Name { // there is only one network
 			heal = func() error { return network.LinkUp(node.Name) }
 			return heal, network.LinkDown(node.Name)
 		}

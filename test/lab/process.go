@@ -25,7 +25,7 @@ type spawner struct {
 func newSpawner() *spawner {
 	s := &spawner{requests: make(chan func())}
 	go func() {
-		runtime.LockOSThread()
+		runtime.LockOSThread() // never unlocked, so that the thread ends with the goroutine
 		for f := range s.requests {
 			f()
 		}
@@ -38,7 +38,7 @@ func (s *spawner) start(cmd *exec.Cmd) error {
 		cmd.SysProcAttr = &syscall.SysProcAttr{}
 	}
 	cmd.SysProcAttr.Pdeathsig = syscall.SIGKILL
-	cmd.SysProcAttr.Setpgid = true
+	cmd.SysProcAttr.Setpgid = true // so that Process.Signal reaches its descendants
 
 	done := make(chan error, 1)
 	s.requests <- func() { done <- cmd.Start() }
@@ -104,7 +104,7 @@ func (p *Process) Signal(sig syscall.Signal) error {
 	case <-p.done:
 		return os.ErrProcessDone
 	default:
-		return syscall.Kill(-p.Pid(), sig)
+		return syscall.Kill(-p.Pid(), sig) // a negative ID addresses the process group
 	}
 }
 

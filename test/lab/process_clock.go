@@ -80,7 +80,7 @@ func setProcessClock(pid int, ahead time.Duration) error {
 	offset := binary.LittleEndian.AppendUint64(nil, uint64(int64(ahead/time.Second)))
 	code := binary.LittleEndian.AppendUint64(nil, uint64(shim+shimCode))
 	switch binary.LittleEndian.Uint64(current) {
-	case 0:
+	case 0: // the runtime has not located the vDSO yet
 		return errNoClockYet
 	case uint64(shim + shimCode): // already patched
 		_, err = mem.WriteAt(offset, shim+shimOffset)

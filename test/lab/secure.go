@@ -106,6 +106,8 @@ func (k *KDC) Enroll(ctx context.Context, machine *Machine) error {
 		return err
 	}
 
+	// The script's last line waits until rpc.gssd has opened the pipe by which the kernel detects
+	// it.
 	const script = `cp %s /etc/krb5.conf; cp %s /etc/krb5.keytab; chmod 1777 /tmp
 mkdir -p /run/pipes; mountpoint -q /run/pipes || mount -t rpc_pipefs none /run/pipes
 sed -i '/^Domain/d; /^.General/a Domain = lab.test' /etc/idmapd.conf; ` +

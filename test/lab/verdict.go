@@ -65,7 +65,7 @@ func (n *Node) PollStatus(ctx context.Context) *StatusPoller {
 // Stop stops polling and returns all verdicts.
 func (p *StatusPoller) Stop() []Verdict {
 	p.stop()
-	<-p.done
+	<-p.done // verdicts needs no lock after this
 	return p.verdicts
 }
 

@@ -29,7 +29,8 @@ type beat struct {
 	at time.Time
 }
 
-// StartLoad starts a load and waits for its first beat, and for its lock if it holds one.
+// StartLoad starts a load and waits for its first report of progress (work.Beat), and for its lock
+// if it holds one.
 func (g *Guest) StartLoad(ctx context.Context, args work.LoadArgs) (*Load, error) {
 	if args.Name == "" {
 		args.Name = g.Name

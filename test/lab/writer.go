@@ -148,6 +148,7 @@ func (w *Writer) LongestWait(from, to time.Time) (longest time.Duration) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 
+	// Going backward, each acknowledgment begins the wait that the one after it ends.
 	waitEnd := to
 	for i := len(w.acks) - 1; i >= 0; i-- {
 		ack := w.acks[i]

@@ -30,6 +30,7 @@ func (p *clientProcess) acl(file *simFile, then func()) {
 	}
 }
 
+// setACL replaces a file's ACL with one that names a new user, which is the register's new value.
 func (p *clientProcess) setACL(file *simFile, then func()) {
 	oracle := &p.client.world.oracle
 	value := oracle.newValue()
@@ -65,6 +66,7 @@ func (p *clientProcess) setACL(file *simFile, then func()) {
 	})
 }
 
+// getACL reads a file's ACL, and records the user that it names as the register's value.
 func (p *clientProcess) getACL(file *simFile, then func()) {
 	pending := p.client.world.oracle.begin(p, "acl "+file.name, registerOp{})
 	p.compound(noCache, func(args *compound) {
@@ -77,7 +79,8 @@ func (p *clientProcess) getACL(file *simFile, then func()) {
 
 			d := xdr.NewDecoder(reply.Opaque(maxOpaque))
 			value := uint64(0)
-			for range d.Count(acl.MaxACEs, 16) {
+			const minACEBytes = 16
+			for range d.Count(acl.MaxACEs, minACEBytes) {
 				d.Fixed(12) // type, flags and mask
 				if user, err := strconv.ParseUint(d.String(100), 10, 32); err == nil {
 					value = user - aclUsers
@@ -103,6 +106,7 @@ func (p *clientProcess) getACL(file *simFile, then func()) {
 // misreadACL returns an entry in which any ACL names another user (MisreadACL). All replicas agree,
 // so only the clients can notice.
 func misreadACL(entry []byte) []byte {
+	// A user's name is an XDR string of ten digits, which begin like those of aclUsers.
 	const length = "\x00\x00\x00\x0a"
 	return bytes.ReplaceAll(entry, []byte(length+"1234"), []byte(length+"1235"))
 }

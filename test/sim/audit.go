@@ -24,15 +24,18 @@ func (o *oracle) audited(server *serverProcess, index uint64) {
 	server.audit.index = index
 	server.audit.seq = seq
 
-	// Each possible loss of entries starts a new range of numbers.
-	startsRange := seq%(1<<40) == 0
+	// The check needs an entry that is known to have added a record. The number also changes
+	// without one when a possible loss of entries starts a new range of numbers.
+	const rangeSize = 1 << 40
+	startsRange := seq%rangeSize == 0
 	if !follows || seq == before || startsRange {
 		return
 	}
 
 	var records []locate.Audited
 	keep := func(r *locate.Audited) { records = append(records, *r) }
-	err := server.volume.AuditTrail(new(locate.Finder), seq-1, func() bool { return true }, keep)
+	maySearch := func() bool { return true }
+	err := server.volume.AuditTrail(new(locate.Finder), seq-1 /* after */, maySearch, keep)
 	if err != nil {
 		return // a fault of the disk
 	}

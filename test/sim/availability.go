@@ -45,6 +45,7 @@ func (w *World) lookAtService() {
 	service := &w.service
 	server := w.leader()
 	served := server != nil && server.node.responsive() && server.phase() == serving.Serving
+	// A cluster that has lost most of its disks must not serve, so that is no outage.
 	if served || w.ruined != nil {
 		service.served = w.now
 	}
@@ -52,6 +53,7 @@ func (w *World) lookAtService() {
 		service.stable = w.now
 	}
 
+	// Each of these times moves along while its fault lasts, and so ends up as the fault's end.
 	for i, a := range w.nodes {
 		if !a.fine() {
 			a.fineSince = w.now
@@ -111,6 +113,7 @@ func (w *World) ableMajority(nodes []*simNode, since int64) []uint64 {
 	var able []uint64
 	var newest, newestWithData logPosition
 	for i, node := range nodes {
+		// A node whose disk was very slow counts only if the outage has lasted twice the timeout.
 		hadTime := node.crawlUntil < since || w.service.served < since-timeout
 		if node.fineSince >= since || !hadTime {
 			return nil
@@ -129,6 +132,7 @@ func (w *World) ableMajority(nodes []*simNode, since int64) []uint64 {
 		able = append(able, node.id)
 	}
 
+	// A witness cannot serve, and does not vote for a node whose log is behind its own.
 	if 2*len(able) > len(w.nodes) && newestWithData == newest {
 		return able
 	}

@@ -34,22 +34,24 @@ func census(from store.Store) map[blockID]blockState {
 	all := map[blockID]blockState{}
 	missing, _ := content.LoadMissing(from) // a store.Mem cannot fail
 	var txn content.Txn
-	txn.Begin(from, content.NoPacks{}, 0, missing)
+	txn.Begin(from, content.NoPacks{}, 0 /* index */, missing)
 
 	var buf []byte
 	_ = from.Scan([]byte{content.PrefixChunk}, []byte{content.PrefixChunk + 1}, func(key, value []byte) bool {
-		chunk, _ := content.DataOf(key, value, false)
+		chunk, _ := content.DataOf(key, value, false /* unsealedOnly */)
 		size := int(chunk.Blocks() * content.BlockBytes)
 		buf = slices.Grow(buf[:0], size)[:size]
 
-		plan := txn.Plan(chunk, true)
+		// With the faults left out, Intact only says whether a block is stored. That tells damaged
+		// blocks from missing ones.
+		plan := txn.Plan(chunk, true /* packed */)
 		faults, _ := plan.Read(from, content.Disk, buf)
 		stored := plan.Answer(buf, &content.Faults{})
 		read := plan.Answer(buf, &faults)
 
 		for i, version := range read.Versions {
 			if version == 0 {
-				continue
+				continue // the block holds no data
 			}
 
 			id := blockID{file: chunk.File, number: chunk.First + uint64(i), version: version}
@@ -177,7 +179,8 @@ func (f *fault) drawDamage(storage *simStore, objects []uint64) func(m *store.Me
 	id := pick(f.rng, objects...)
 	length, _ := storage.Mem.ObjectLength(id)
 	off := f.rng.Int64N(length + 1)
-	if at, err := storage.Mem.SeekObject(id, off, false); err == nil {
+	// Damage in a hole would hit nothing, so it moves to the next data.
+	if at, err := storage.Mem.SeekObject(id, off, false /* hole */); err == nil {
 		off = at
 	}
 
@@ -203,7 +206,7 @@ func (f *fault) drawDamage(storage *simStore, objects []uint64) func(m *store.Me
 		data = data[:min(int64(len(data)), length-at)]
 		return func(m *store.Mem) {
 			_ = m.WriteObject(last.object, last.off, last.old)
-			if was, _ := m.SeekObject(id, at, true); was >= at+int64(len(data)) { // a hole would leak
+			if was, _ := m.SeekObject(id, at, true /* hole */); was >= at+int64(len(data)) { // a hole would leak
 				_ = m.WriteObject(id, at, data)
 			}
 		}
@@ -224,8 +227,8 @@ func flipUnnoticed(m *store.Mem, objects []uint64) {
 	}
 }
 
-// lose judges blocks that the node cannot deliver, and that every other replica has said it cannot
-// deliver either since the given time.
+// lose checks that the node is right to give up the first block of ranges. Every other replica has
+// answered, since the given time, that it cannot deliver the block either.
 func (w *World) lose(node *simNode, ranges []content.Range, since int64) {
 	if len(ranges) == 0 || node.retired {
 		return
@@ -240,6 +243,8 @@ func (w *World) lose(node *simNode, ranges []content.Range, since int64) {
 			id = b
 		}
 	}
+	// Nothing can be concluded if the block is gone, or if a fault has struck since the replicas
+	// were asked.
 	if id.version == 0 || w.damagedAt >= since {
 		return
 	}
@@ -251,6 +256,7 @@ func (w *World) lose(node *simNode, ranges []content.Range, since int64) {
 		}
 	}
 
+	// An append gives no copy to a replica that lacks the block, so this loss is a known limit.
 	if w.oracle.appends[id.version] {
 		w.stats.LostAppends++
 		w.void()
@@ -307,6 +313,7 @@ func (n *simNode) checkData() {
 			continue
 		}
 
+		// The unused parts of a pack can be freed only once the log has released it.
 		wastesSpace := size > used.bytes[id] || used.bytes[id] == 0
 		if !server.log.Holds(pack) && wastesSpace {
 			world.fail("node %d keeps %d bytes of pack %x, of which files use %d", n.id, size, pack, used.bytes[id])

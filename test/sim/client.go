@@ -68,12 +68,14 @@ func newClient(world *World, num int, v3 bool) *simClient {
 		v3:    v3,
 		addr:  netip.AddrFrom4([4]byte{192, 0, 2, byte(num + 1)}),
 		port:  700,
-		xid:   uint32(num+1) << 24,
-		rng:   world.stream("client", uint64(num)),
+		// Each client has its own range of XIDs.
+		xid: uint32(num+1) << 24,
+		rng: world.stream("client", uint64(num)),
 	}
 	client.v40 = !v3 && world.speaks40(num)
 	client.delegations = map[string]*delegation{}
 	client.writes = map[string]ownWrites{}
+	// Delegations are returned on an extra slot, because all the others may be busy.
 	client.returner = &clientProcess{client: client, num: slotCount, slot: slotCount}
 
 	client.timeout = client.rng.between(minTimeout, maxTimeout)
@@ -129,11 +131,13 @@ func (c *simClient) connect() {
 
 	world := c.world
 	node := world.addressHolder()
+	// Clients sometimes try a random node, so that nodes without the address get connections too.
 	if node == nil || c.rng.chance(0.1) {
 		nodes := world.dataNodes()
 		node = pick(c.rng, nodes...)
 	}
 
+	// Each attempt comes from another port, and all of them are privileged.
 	c.port++
 	conn := &simConn{world: world, client: c, addr: netip.AddrPortFrom(c.addr, 700+c.port%300)}
 	again := func(d int64) {
@@ -215,6 +219,7 @@ func (c *simClient) received(from *simConn, record []byte) {
 		return // duplicate reply to a retransmitted call
 	}
 	if xid == c.doomedXID {
+		// The reply is to be lost. The call stays outstanding, and is sent again after the outage.
 		c.doomedXID = 0
 		c.sleep(c.rng.between(50*msec, 400*msec))
 		return
@@ -268,6 +273,8 @@ func (c *simClient) drop() {
 	conn.hungUp = true
 	conn.down.closed = true
 
+	// Either the requests in flight are lost, or they get time to arrive before the server sees the
+	// close.
 	delay := c.world.net.delay(conn.up.from, conn.up.to)
 	if c.rng.chance(0.5) {
 		conn.up.closed = true
@@ -299,6 +306,8 @@ func (c *simClient) reboot() {
 
 	session.id = ""
 	session.verifier = c.rng.Uint64()
+
+	// The new generation makes the waiting processes treat their calls as lost, without a reply.
 	session.generation++
 	for _, pending := range calls {
 		pending.done(nil)
@@ -380,6 +389,8 @@ func (c *compound) op(opcode uint32) *compound {
 	c.ops++
 	c.PutUint32(c.opsAt, c.ops)
 
+	// In NFSv4.0, these operations have a sequence number, which clientProcess.number fills in
+	// later.
 	switch opcode {
 	case opOpen, opOpenConfirm, opClose, opLock, opLockU:
 		c.stateOp = opcode
@@ -490,15 +501,19 @@ type results struct {
 	delegation string
 }
 
+// parseResults reads the header of a COMPOUND reply.
 func parseResults(data []byte) *results {
 	reply := &results{Decoder: xdr.NewDecoder(data)}
 	reply.all = nfsStatus(reply.Uint32())
 	reply.Opaque(1024) // tag
-	reply.left = reply.Count(1000, 8)
+
+	const maxResults, minResultBytes = 1000, 8
+	reply.left = reply.Count(maxResults, minResultBytes)
 	return reply
 }
 
-// next reads the header of the next operation's result.
+// next reads the header of the next operation's result, and returns its status. Once an operation
+// has failed, next keeps returning that status, because no results follow it.
 func (r *results) next(op uint32) nfsStatus {
 	if r.last != stOK {
 		return r.last
@@ -518,7 +533,8 @@ func (r *results) next(op uint32) nfsStatus {
 	return status
 }
 
-// skip reads results without a body.
+// skip reads the results of operations up to the body of the last, and returns the first failure or
+// stOK.
 func (r *results) skip(ops ...uint32) nfsStatus {
 	for _, op := range ops {
 		r.next(op)
@@ -526,6 +542,7 @@ func (r *results) skip(ops ...uint32) nfsStatus {
 	return r.last
 }
 
+// getFH reads the result of GETFH. It returns "" if that or an earlier operation has failed.
 func (r *results) getFH() string {
 	if r.next(opGetFH) != stOK {
 		return ""
@@ -533,6 +550,7 @@ func (r *results) getFH() string {
 	return string(r.Opaque(128))
 }
 
+// changeInfo skips a change_info4.
 func (r *results) changeInfo() {
 	r.Bool()   // atomic
 	r.Uint64() // before
@@ -540,7 +558,8 @@ func (r *results) changeInfo() {
 }
 
 func (r *results) skipBitmap() {
-	for range r.Count(8, 4) {
+	const maxWords, wordBytes = 8, 4
+	for range r.Count(maxWords, wordBytes) {
 		r.Uint32()
 	}
 }
@@ -738,7 +757,7 @@ func (ss *clientSession) retry(what string, status nfsStatus, fn func()) {
 func (ss *clientSession) lost(generation int, status nfsStatus) {
 	world := ss.client.world
 	if generation != ss.generation || ss.id == "" {
-		return
+		return // another process has noticed first
 	}
 	if ss.withinLease() {
 		world.fail("client %d loses its session (status %d) %d ms after it renewed its lease",
@@ -803,7 +822,7 @@ func (p *clientProcess) renew() bool {
 	p.generation = session.generation
 	p.seq = 0
 	if p.slot == 0 {
-		p.seq = 1 // RECLAIM_COMPLETE
+		p.seq = 1 // clientSession.complete has sent the slot's first request
 	}
 
 	p.opens = map[string]string{}
@@ -838,7 +857,7 @@ func (p *clientProcess) inSession(cache bool, build func(args *compound), done f
 	args.Fixed([]byte(session.id))
 	args.Uint32(p.seq + 1)
 	args.Uint32(p.slot)
-	args.Uint32(slotCount)
+	args.Uint32(slotCount) // highest slot
 	args.Bool(cache)
 	build(args)
 
@@ -894,7 +913,8 @@ func (p *clientProcess) exchange(req *request) {
 		}
 
 		if flags&someStateExpired != 0 {
-			// This client starts over rather than test its stateids.
+			// This client starts over rather than test its stateids. A new verifier makes the
+			// server drop the rest of its state.
 			if session.id != "" {
 				session.verifier++
 				session.lost(req.generation, stExpired)

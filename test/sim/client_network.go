@@ -34,7 +34,7 @@ func (c cable) hears() bool { return c == plugged || c == mute }
 // outside reports whether a cable fault blocks traffic between a client and a node.
 func (n *network) outside(a, b station) bool {
 	if (a < clientStations) == (b < clientStations) {
-		return false
+		return false // both are nodes, or both are clients
 	}
 
 	if a < clientStations {
@@ -96,7 +96,7 @@ const (
 func (sp *serverProcess) probeClientNetwork() {
 	sp.after(int64(probeInterval), sp.probeClientNetwork)
 	if sp.gate == nil || sp.failed != nil {
-		return
+		return // a witness has no gateway and no clients
 	}
 
 	state := &sp.clientPathState
@@ -214,7 +214,8 @@ func findsAddressSilent(peer core.PeerStatus) bool {
 	return view.Answer == reach.Silent
 }
 
-// evidence reports whether the connected clients are present.
+// evidence reports whether the connected clients are present. It looks only while there is doubt
+// about the node's connectivity, and gives them evidenceTime before it calls them silent.
 func (sp *serverProcess) evidence(doubt bool) reach.Clients {
 	state := &sp.clientPathState
 	if !doubt {

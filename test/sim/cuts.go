@@ -86,12 +86,13 @@ func (s *cutState) size(halves int) {
 // zero zeroes the range from the given number of half blocks to the end of the given block.
 func (s *cutState) zero(halves, block int) {
 	for i := range block + 1 {
+		// left is the number of half blocks that are kept, from the start of block i.
 		switch left := halves - 2*i; {
 		case left <= 0:
 			s.values[i] = 0
 			s.half[i] = false
 		case left == 1:
-			s.half[i] = s.values[i] != 0
+			s.half[i] = s.values[i] != 0 // a block of zeros looks the same as before
 		}
 	}
 }
@@ -110,8 +111,8 @@ func parseCut(file *simFile, data []byte) (state cutState, ok bool) {
 		block := whole[i*file.blockBytes:][:file.blockBytes]
 		value, ok := valueOf(block, file.blockBytes)
 		if !ok {
-			// The second half must then be zeros, since it is from a different block than the
-			// first.
+			// The only other valid content is a block that was cut in the middle: half of a value,
+			// followed by zeros.
 			var first uint64
 			if first, ok = valueOf(block[:half], half); !ok {
 				return state, false
@@ -132,7 +133,7 @@ func parseCut(file *simFile, data []byte) (state cutState, ok bool) {
 
 func cutKey(file *simFile) string { return "cuts " + file.name }
 
-// cut performs an operation on a file.
+// cut performs a random operation on one of the files in cuts.
 func (p *clientProcess) cut(file *simFile, then func()) {
 	oracle := &p.client.world.oracle
 	var op cutOp
@@ -141,7 +142,7 @@ func (p *clientProcess) cut(file *simFile, then func()) {
 		op = cutOp{kind: cutWrite, block: p.rng.IntN(cutBlocks), value: oracle.newValue()}
 	case roll < 7:
 		op = cutOp{kind: cutSize, halves: p.rng.IntN(2*cutBlocks + 1)}
-	case roll < 8 && p.client.hasSessions():
+	case roll < 8 && p.client.hasSessions(): // DEALLOCATE needs NFSv4.2
 		block := p.rng.IntN(cutBlocks)
 		op = cutOp{kind: cutPunch, block: block, halves: p.rng.IntN(2*block + 2)}
 	default:
@@ -151,7 +152,7 @@ func (p *clientProcess) cut(file *simFile, then func()) {
 
 	p.stateFor(file, func(id string) {
 		if id == "" {
-			then() // nothing was sent
+			then() // the session was lost before anything was sent
 			return
 		}
 
@@ -197,10 +198,10 @@ func (p *clientProcess) readCut(file *simFile, then func()) {
 	})
 }
 
-func (p *clientProcess) setSize4(file *simFile, id string, size uint64, done func(status nfsStatus)) {
+func (p *clientProcess) setSize4(file *simFile, stateid string, size uint64, done func(status nfsStatus)) {
 	p.stateful(cacheReply, func(args *compound) {
 		args.putFH(file.fh).op(opSetAttr)
-		args.Fixed([]byte(id))
+		args.Fixed([]byte(stateid))
 		args.bitmap(attrSize)
 
 		var e xdr.Encoder
@@ -228,11 +229,11 @@ func (p *clientProcess) setSize3(file *simFile, size uint64, done func(status nf
 	}, func(status nfsStatus, d *xdr.Decoder) { done(status) })
 }
 
-func (p *clientProcess) punch(file *simFile, id string, off, length uint64, done func(status nfsStatus)) {
+func (p *clientProcess) punch(file *simFile, stateid string, off, length uint64, done func(status nfsStatus)) {
 	p.stateful(cacheReply, func(args *compound) {
 		args.minorVersion(2)
 		args.putFH(file.fh).op(opDeallocate)
-		args.Fixed([]byte(id))
+		args.Fixed([]byte(stateid))
 		args.Uint64(off)
 		args.Uint64(length)
 	}, func(reply *results) {

@@ -117,7 +117,7 @@ func (a *administrator) list(vol *volume.Volume, top string, numbered map[uint64
 	}
 
 	vol.View(func(tx *volume.Tx) {
-		inode, status := tx.Inode(schema.RootIno, 0)
+		inode, status := tx.Inode(schema.RootIno, 0 /* any generation */)
 		for name := range strings.SplitSeq(top[1:], "/") {
 			if status != nfsstatus.OK {
 				return
@@ -145,7 +145,7 @@ func listFile(tx *volume.Tx, inode *schema.Inode) (listedFile, []schema.DirEntry
 
 	if inode.Type == schema.TypeDir {
 		var entries []schema.DirEntry
-		_, status := tx.Tree.ReadDir(inode, 0, func(entry schema.DirEntry) bool {
+		_, status := tx.Tree.ReadDir(inode, 0 /* cookie */, func(entry schema.DirEntry) bool {
 			entries = append(entries, entry)
 			return true
 		})
@@ -260,7 +260,8 @@ func (a *administrator) check(replica string, vol *volume.Volume, intact bool) {
 	}
 }
 
-// tick does one thing, and schedules the next.
+// tick sometimes checks a random replica, proposes a command for a random dataset, and schedules
+// the next tick.
 func (a *administrator) tick() {
 	world := a.world
 	world.after(a.rng.between(5*msec, 60*msec), a.tick)
@@ -302,7 +303,8 @@ func (a *administrator) anySnapshot(dir string) string {
 	return pick(a.rng, names...)
 }
 
-// next chooses an entry for a dataset.
+// next chooses a random entry for a dataset, given the number of all datasets. The payload is nil
+// if there is nothing to do this time.
 func (a *administrator) next(info *dataset.Info, datasets int) (volume.EntryKind, []byte) {
 	var command dataset.Command
 	some := a.anySnapshot(info.Path)
@@ -318,7 +320,7 @@ func (a *administrator) next(info *dataset.Info, datasets int) (volume.EntryKind
 	case isClone && (a.cleaning || roll < 3):
 		command.Destroy = &dataset.Destroy{Path: info.Path}
 	case len(a.locks) > 0 && (a.cleaning || roll == 98):
-		a.serial++
+		a.serial++ // it is the clock of the locks, so they expire eventually
 		command.Unlock = &dataset.Unlock{Paths: []string{exportPath}, Now: int64(a.serial)}
 	case mayLock && roll == 97:
 		command.LockSnapshot = &dataset.LockSnapshot{Path: info.Path, Name: some, Until: int64(a.serial + 2)}
@@ -345,7 +347,9 @@ func (a *administrator) next(info *dataset.Info, datasets int) (volume.EntryKind
 	return volume.EntryDataset, command.Encode()
 }
 
-// beginTransfer prepares the changes that take a clone to a snapshot of the export.
+// beginTransfer prepares the changes that take a clone to a snapshot of the export. It returns nil
+// if the export has no snapshot that is known to equal the clone, from which the changes could
+// start.
 func (a *administrator) beginTransfer(info *dataset.Info) *dataset.BeginTransfer {
 	id := a.name("transfer")
 	base := a.based[info.Path]
@@ -358,7 +362,7 @@ func (a *administrator) beginTransfer(info *dataset.Info) *dataset.BeginTransfer
 	batches := [][]snapdiff.Change{nil}
 	room := batchBytes
 	add := func(change snapdiff.Change) {
-		const overhead = 1024
+		const overhead = 1024 // allows for the fields other than Data
 		room -= len(change.Data) + overhead
 		if room < 0 {
 			batches = append(batches, nil)
@@ -470,7 +474,8 @@ func (p *clientProcess) useSnapshot(then func()) {
 	block := p.rng.IntN(file.blocks)
 	off := block * file.blockBytes
 
-	// A follower may apply the snapshot's entry before the leader does.
+	// The model has a snapshot as soon as any replica has applied its entry, and a follower may do
+	// so before the leader. Clients can count on it only once that index is acknowledged.
 	tooNew := world.admin.takenAt[name] > world.oracle.acked
 	if off >= len(want) || tooNew {
 		then()
@@ -533,6 +538,7 @@ func (p *clientProcess) lookupPath(dir string, names []string, done func(status 
 		})
 }
 
+// readAnonymously reads from a file without opening it.
 func (p *clientProcess) readAnonymously(fh string, off uint64, count int, got func(data []byte, status nfsStatus)) {
 	if p.client.v3 {
 		p.read3(&simFile{fh: fh}, off, count, got)
@@ -541,7 +547,8 @@ func (p *clientProcess) readAnonymously(fh string, off uint64, count int, got fu
 	}
 }
 
-// cloneBlock writes a register by cloning its block from a snapshot.
+// cloneBlock writes a register by cloning its block from the file with the handle from, which is in
+// a snapshot and has data there. gone reports whether a status means that the snapshot was deleted.
 func (p *clientProcess) cloneBlock(
 	from string, file *simFile, block int, data string, gone func(status nfsStatus) bool, then func(),
 ) {
@@ -550,12 +557,13 @@ func (p *clientProcess) cloneBlock(
 	p.compound(cacheReply, func(args *compound) {
 		args.minorVersion(2)
 		args.putFH(from).op(opSaveFH).putFH(file.fh).op(opClone)
-		args.Fixed([]byte(anonymousStateID + anonymousStateID))
-		args.Uint64(uint64(block * file.blockBytes)) // source offset
-		args.Uint64(uint64(block * file.blockBytes)) // destination offset
+		args.Fixed([]byte(anonymousStateID + anonymousStateID)) // source and destination
+		args.Uint64(uint64(block * file.blockBytes))            // source offset
+		args.Uint64(uint64(block * file.blockBytes))            // destination offset
 		args.Uint64(uint64(file.blockBytes))
 	}, func(reply *results) {
 		status := reply.skip(opPutFH, opSaveFH, opPutFH, opClone)
+		// If the snapshot was deleted, nothing was written. With a lost session, that is unknown.
 		if status != stLost && gone(status) {
 			pending.drop()
 			then()

@@ -77,7 +77,7 @@ func (p *clientProcess) readShared(file *simFile, then func()) {
 		return
 	}
 
-	access := uint32(shareRead) // a delegation is accepted
+	access := uint32(shareRead) // without a wish, the server may still grant a delegation
 	if !p.client.v40 && p.rng.chance(0.2) {
 		access |= wantRead
 	}
@@ -146,6 +146,9 @@ func (p *clientProcess) readOpened(file *simFile, id string, then func()) {
 		}
 
 		pending.end(registerOp{value: value})
+
+		// The client's own writes do not recall its delegation, so the value may be outdated if one
+		// of them overlapped the read.
 		stillHeld := held != nil && p.client.delegations[file.fh] == held
 		unwritten := before.underWay == 0 && p.client.writes[file.fh] == before
 		if stillHeld && unwritten {
@@ -162,6 +165,9 @@ func (p *clientProcess) writeShared(file *simFile, then func()) {
 	oracle := &p.client.world.oracle
 	value := oracle.newValue()
 	pending := oracle.begin(p, registerKey(file, 0), registerOp{write: true, value: value})
+
+	// The write will not recall the client's own delegation, so the client must drop its cache
+	// itself.
 	if held := p.client.delegations[file.fh]; held != nil {
 		held.known = false
 	}
@@ -230,6 +236,7 @@ func (c *simClient) giveBack() {
 		}
 		switch status := reply.next(next.op); status {
 		case stOK, stLost, stBadStateID, stDelegRevoked:
+			// Whichever it is, the client no longer has the delegation.
 		default:
 			c.returner.unexpected("DELEGRETURN", status)
 		}
@@ -257,6 +264,7 @@ func (c *simClient) flagged(flags uint32) {
 		return
 	}
 
+	// The session has no back channel, so the client binds its current connection to it.
 	c.binding = true
 	args := newCompound().op(opBindConn)
 	args.Fixed([]byte(c.session.id))

@@ -76,6 +76,7 @@ func (st *simStore) Crash(rnd *rand.Rand) {
 // forgetReplies deletes the replies that are recorded for retries (mutation).
 func (st *simStore) forgetReplies() {
 	var batch store.Batch
+	// The second byte of each prefix selects the state of the NFSv4 or the NFSv3 program.
 	for _, prefix := range [][]byte{{schema.PrefixProgram, 4, 'e'}, {schema.PrefixProgram, 3}} {
 		end := append([]byte(nil), prefix...)
 		end[len(end)-1]++
@@ -139,6 +140,7 @@ func (st *simStore) leaks(id uint64) bool {
 }
 
 func (st *simStore) WriteObject(id uint64, off int64, data []byte) error {
+	// Only a repair may write to a pack that the log still holds.
 	at := objectOffset{id: id, off: off}
 	if st.repairs[at] {
 		delete(st.repairs, at)
@@ -146,7 +148,8 @@ func (st *simStore) WriteObject(id uint64, off int64, data []byte) error {
 		st.checkReleased(id)
 	}
 
-	// Only an append begins within a block. Other writes put zeros before their data.
+	// World.lose needs to know which entries were appends. Only an append begins within a block,
+	// because other writes put zeros before their data.
 	last := &st.lastWrite
 	continues := last.index == st.applying && last.object == id && last.off+int64(len(last.old)) == off
 	if st.applying != 0 && off%content.BlockBytes != 0 && !continues {
@@ -187,7 +190,7 @@ func (st *simStore) write(id uint64, off int64, data []byte) error {
 
 // exists reports whether an object has a file.
 func (st *simStore) exists(id uint64) bool {
-	_, err := st.Mem.SeekObject(id, 0, true)
+	_, err := st.Mem.SeekObject(id, 0, true /* hole */) // the end of an object counts as a hole
 	return err == nil
 }
 
@@ -259,6 +262,7 @@ type simFS struct {
 	world *World
 }
 
+// wrap passes on the results of Open or Create. Under SkipLogSync, it makes the file skip syncs.
 func (fs simFS) wrap(f vfs.File, err error) (vfs.File, error) {
 	if err != nil || fs.world.cfg.Mutation != SkipLogSync {
 		return f, err

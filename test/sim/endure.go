@@ -28,7 +28,7 @@ func (w *World) endure() {
 		}
 
 		rng := w.stream("endure", uint64(w.stats.Endured))
-		longestPause := pick(rng, 1, 20*msec, sec)
+		longestPause := pick(rng, 1, 20*msec, sec) // 1 ns means no pause
 		until := w.now + rng.Int64N(longestPause)
 		if !w.runUntil(settleBound, func() bool { return w.now >= until && w.toleratesLoss() }) {
 			w.fail("the nodes did not come together within %v: %s", time.Duration(settleBound), w.describe())
@@ -51,6 +51,8 @@ func (w *World) endure() {
 			node.stop()
 		}
 
+		// The others have continued once they acknowledge several entries that no node had applied
+		// yet.
 		highestAtStop := w.oracle.highest
 		if !w.runUntil(endureBound, func() bool { return w.oracle.acked > highestAtStop+3 }) {
 			w.fail("no call was executed within %v without node %d: %s",

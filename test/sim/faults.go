@@ -116,6 +116,7 @@ func randomFaults(rng stream) Faults {
 		RetainBytes: pick[int64](rng, 4<<10, 16<<10, 64<<10),
 	}
 
+	// The kinds before faultMembers are all drawn alike. The later ones have rules of their own.
 	for k := range faultMembers {
 		mix.Weights[k] = pick(rng, 0, 1, 1, 2, 6)
 	}
@@ -266,7 +267,8 @@ func (w *World) inflict(fault *fault) {
 	}
 }
 
-// down stops processes.
+// down kills the node's process or cuts its power, or that of all nodes, and schedules the
+// restarts.
 func (f *fault) down(node *simNode) {
 	world := f.world
 	nodes := []*simNode{node}
@@ -280,6 +282,8 @@ func (f *fault) down(node *simNode) {
 		}
 	}
 
+	// With the durability "memory", a power failure of all nodes could lose acknowledged entries,
+	// so their processes are only killed.
 	keepsPower := f.kind == faultKill || (world.faults.Memory && f.kind == faultCrashAll)
 	for _, node := range nodes {
 		if keepsPower || !world.mayLosePower(node) {
@@ -373,11 +377,11 @@ func (f *fault) transfer() {
 		return
 	}
 
-	to := uint64(0)
+	to := uint64(0) // lets the leader choose
 	if roll := f.rng.IntN(len(world.nodes) + 1); roll > 0 {
 		to = world.nodes[roll-1].id
 	}
-	server.turn(func(member *core.Core, now int64) { _, _ = member.TransferLeader(now, to, "") })
+	server.turn(func(member *core.Core, now int64) { _, _ = member.TransferLeader(now, to, "" /* note */) })
 
 	if f.rng.chance(0.3) {
 		world.after(f.rng.Int64N(60*msec), func() {
@@ -427,7 +431,7 @@ func (w *World) heal() {
 		if node.shared != nil {
 			node.shared.relieve()
 		} else {
-			node.disk.SetFree(-1)
+			node.disk.SetFree(-1 /* no limit */)
 		}
 
 		node.store.restart()

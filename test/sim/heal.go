@@ -60,6 +60,7 @@ func newHealer(server *serverProcess) *healer {
 		openedLast: server.log.LastIndex(),
 	}
 	healer.scrubAt = server.world.now + healer.rng.Int64N(scrubInterval)
+	// The healer's files belong to the store, so that they outlive the process.
 	if server.node.store.healFiles == nil {
 		server.node.store.healFiles = simdisk.New(0)
 	}
@@ -105,10 +106,14 @@ func (h *healer) Changed()        {}
 func (h *healer) Event(string)    {}
 func (h *healer) Fail(err error)  { h.server.fatal(err) }
 
+// Replayed reports whether the replica has applied all entries that it may have applied before it
+// started. A new leader may have shortened the log since then.
 func (h *healer) Replayed() bool {
 	return h.server.volume.Valid() && h.server.volume.Applied() >= min(h.openedLast, h.server.log.LastIndex())
 }
 
+// Rates turns the scrub on only while a pass is due or the store has been damaged. The rebuild rate
+// of 0 means no limit.
 func (h *healer) Rates() (scrub, rebuild uint64) {
 	if h.server.world.now >= h.scrubAt || h.server.node.store.scarred() {
 		scrub = 1 << 30
@@ -160,7 +165,8 @@ func (h *healer) Sources() (all []heal.Source) {
 	return all
 }
 
-// ask sends a request for blocks, and waits for as much of the answer as arrives.
+// ask sends a request for blocks to another node, and waits for as much of the answer as arrives.
+// whole reports whether the node has answered without an error.
 func (h *healer) ask(ctx context.Context, source *simNode, request []byte) (answer []byte, whole bool) {
 	server := h.server
 	world := h.server.world
@@ -208,6 +214,7 @@ func (h *healer) ask(ctx context.Context, source *simNode, request []byte) (answ
 
 // found checks that a fault explains the damaged blocks that the replica has met.
 func (h *healer) found(damaged []content.Range) {
+	// Until the log is replayed, blocks can be newer than their checksums, and so appear damaged.
 	server := h.server
 	if len(damaged) > 0 && h.Replayed() && !server.node.store.scarred() {
 		server.world.fail("node %d has damaged blocks although its disk is whole: %v", server.node.id, damaged)
@@ -222,6 +229,7 @@ func (h *healer) lost(ranges []content.Range) {
 		return
 	}
 
+	// Only the blocks that are still faulty count as lost.
 	for _, r := range ranges {
 		if faults, err := h.server.volume.Blocks.Verify(r, content.Disk); err == nil {
 			h.server.world.lose(h.server.node, slices.Concat(faults.Damaged, faults.Missing), state.began)
@@ -240,6 +248,8 @@ type healedBlocks struct {
 	healer *healer
 }
 
+// NextMissing slows a rebuild down: it hands out few blocks at a time, and pauses before each step
+// but the first, for which after is zero.
 func (v healedBlocks) NextMissing(after content.Range) ([]content.Range, error) {
 	most := msec
 	if after != (content.Range{}) {
@@ -268,6 +278,8 @@ func (v healedBlocks) Supply(ranges []content.Range, yield func(*content.Blocks)
 	return damaged, err
 }
 
+// Take stores blocks from another replica. It marks the writes as repairs, which may change a pack
+// that the log holds.
 func (v healedBlocks) Take(blocks *content.Blocks) (content.Outcome, error) {
 	healer := v.healer
 	server := v.healer.server
@@ -290,6 +302,8 @@ func (v healedBlocks) SaveProgress(ctx context.Context) error {
 	return v.sync(ctx, v.Blocks.SaveProgress)
 }
 
+// sync calls settle, which makes the received blocks durable, after a delay. The store is told so
+// that SettleWithoutSync can skip just this sync.
 func (v healedBlocks) sync(ctx context.Context, settle func(context.Context) error) error {
 	server := v.healer.server
 	v.healer.useDisk(5 * msec)
@@ -316,6 +330,7 @@ func (v healedBlocks) Scrub(from []byte) (filedata.ScrubStep, error) {
 	storage := v.healer.server.node.store
 	healer.useDisk(20 * msec)
 	if from == nil {
+		// A pass begins. It can vouch only for the faults that came before it.
 		healer.cleared = storage.scars
 	}
 
@@ -326,7 +341,7 @@ func (v healedBlocks) Scrub(from []byte) (filedata.ScrubStep, error) {
 	switch {
 	case err != nil || len(step.Damaged) > 0 || repairsAtRisk:
 		healer.cleared = 0
-	case step.Next == nil:
+	case step.Next == nil: // the pass is complete
 		storage.healed = max(storage.healed, healer.cleared)
 		healer.scrubAt = healer.server.world.now + scrubInterval
 	}

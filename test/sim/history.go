@@ -115,7 +115,8 @@ var nameModel = porcupine.Model{
 	DescribeOperation: func(in, out any) string { return fmt.Sprintf("%v -> %v", in, out) },
 }
 
-// do executes an operation and returns its expected reply.
+// do executes an operation and returns its expected reply. out is the actual reply, or nil if there
+// was none. It supplies the handle of a new file, which the model cannot predict.
 func (s *nameState) do(op nameOp, out any) (status nfsStatus, id string) {
 	switch op.kind {
 	case nameLookup:
@@ -179,7 +180,7 @@ func (s *nameState) shows(dir int, list [names]string) bool {
 // history that is undecided by then counts as unknown.
 const judgeTimeout = 20 * time.Second
 
-// judge checks the histories.
+// judge checks that the history of each object is linearizable.
 func (o *oracle) judge() {
 	for _, key := range o.keys {
 		model := registerModel
@@ -190,7 +191,7 @@ func (o *oracle) judge() {
 			model = cutModel
 		}
 
-		ops := o.operations(key, math.MaxInt64-1)
+		ops := o.operations(key, math.MaxInt64-1) // the whole history
 		o.world.stats.Histories++
 		o.world.stats.Operations += len(ops)
 
@@ -227,6 +228,7 @@ func (o *oracle) operations(key string, asOf int64) (ops []porcupine.Operation) 
 			Return:   recorded.ret,
 		}
 		if open {
+			// Without a reply, the operation may take effect at any later time.
 			op.Output = nil
 			op.Return = math.MaxInt64
 		}
@@ -260,6 +262,8 @@ func (o *oracle) culprit(key string, model porcupine.Model) *record {
 	}
 
 	slices.SortFunc(done, func(a, b *record) int { return cmp.Compare(a.ret, b.ret) })
+
+	// The whole history is known to be illegal, so the last operation needs no check.
 	i := sort.Search(len(done)-1, func(i int) bool {
 		ops := o.operations(key, done[i].ret)
 		return porcupine.CheckOperationsTimeout(model, ops, judgeTimeout) == porcupine.Illegal

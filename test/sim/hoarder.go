@@ -188,7 +188,7 @@ func (h *hoarder) grow(done func(nfsStatus)) {
 			return
 		}
 
-		if status == stOK && d.Bool() {
+		if status == stOK && d.Bool() { // a handle follows
 			own.fh = d.String(maxOpaque)
 		}
 		if status != stOK || d.Err() != nil || own.fh == "" {
@@ -215,6 +215,7 @@ func (h *hoarder) grow(done func(nfsStatus)) {
 
 // write overwrites a file.
 func (h *hoarder) write(own *hoard, done func(nfsStatus)) {
+	// An empty file is read instead, because a first write needs space and so might fail.
 	if own.value == 0 {
 		h.read(own, done)
 		return

@@ -41,10 +41,12 @@ func (sp *serverProcess) overhear(conn *simConn, record []byte) {
 	from := &simConn{world: conn.world, client: conn.client, serverProcess: sp, addr: addr}
 	var req gateway.Request
 	reply, err := sp.gate.Decode(from, record, &req)
-	if err != nil || req.Call.Proc == 0 || req.Call.Prog == rpc.ProgMount {
+	const procNull = 0
+	if err != nil || req.Call.Proc == procNull || req.Call.Prog == rpc.ProgMount {
 		return // it is no longer a valid call, or any machine may make it
 	}
 
+	// A nil reply means that the gateway has admitted the request for execution.
 	var denied *rpc.ReplyError
 	if reply != nil {
 		_, _, err = rpc.ParseReply(reply)

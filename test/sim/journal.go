@@ -21,25 +21,26 @@ func (p *clientProcess) useJournal(j *journal, then func()) {
 	}
 
 	j.writing = true
-	p.write3(&j.simFile, uint64(j.records*recordBytes), contentOf(uint64(j.records+1), recordBytes),
-		func(status nfsStatus) {
-			if status != stOK {
-				p.unexpected("WRITE "+j.name, status)
-				return
-			}
+	value := uint64(j.records + 1) // 0 stands for data that was never written
+	p.write3(&j.simFile, uint64(j.records*recordBytes), contentOf(value, recordBytes), func(status nfsStatus) {
+		if status != stOK {
+			p.unexpected("WRITE "+j.name, status)
+			return
+		}
 
-			j.records++
-			j.writing = false
-			then()
-		})
+		j.records++
+		j.writing = false
+		then()
+	})
 }
 
 // readJournal checks the last records that were acknowledged.
 func (p *clientProcess) readJournal(j *journal, then func()) {
-	first := max(j.records-12, 0)
+	const mostRecords = 12
+	first := max(j.records-mostRecords, 0)
 	var want []byte
 	for i := first; i < j.records; i++ {
-		want = append(want, contentOf(uint64(i+1), recordBytes)...)
+		want = append(want, contentOf(uint64(i+1), recordBytes)...) // the records' values count from 1
 	}
 
 	p.read3(&j.simFile, uint64(first*recordBytes), len(want), func(got []byte, status nfsStatus) {

@@ -18,10 +18,12 @@ type holder struct {
 func (p *clientProcess) increment(file *simFile, then func()) {
 	p.openFile(file, func(id string) {
 		if id == "" {
-			then()
+			then() // the session was lost
 			return
 		}
-		p.lock(file, id, p.rng.chance(0.5), 0, then)
+
+		wait := p.rng.chance(0.5)
+		p.lock(file, id, wait, 0 /* tries */, then)
 	})
 }
 
@@ -34,7 +36,7 @@ func (p *clientProcess) lock(file *simFile, open string, wait bool, tries int, t
 	world := p.client.world
 	retry := func() {
 		if p.generation != p.client.session.generation || p.client.session.id == "" {
-			then()
+			then() // the open was lost with its session
 			return
 		}
 		p.lock(file, open, wait, tries+1, then)
@@ -75,8 +77,8 @@ func (p *clientProcess) lock(file *simFile, open string, wait bool, tries int, t
 				world.oracle.denied(p, file, sent)
 			}
 
-			// At the end, no active client holds the lock. It becomes free when an absent holder's
-			// lease expires.
+			// The final reads never give up: no active client holds the lock then, so it becomes
+			// free when an absent holder's lease expires.
 			mayGiveUp := tries == lockTries || !world.working
 			if world.oracle.readingBack || !mayGiveUp {
 				world.after(p.rng.between(2*msec, 60*msec), retry)
@@ -84,6 +86,8 @@ func (p *clientProcess) lock(file *simFile, open string, wait bool, tries int, t
 			}
 
 			if wait {
+				// The server is not told that the process stops waiting, and may still reserve the
+				// lock for it.
 				world.oracle.released(p, file)
 				world.oracle.deserted[file.fh] = true
 			}
@@ -144,6 +148,7 @@ func (p *clientProcess) readCounter(file *simFile, then func()) {
 			return
 		}
 
+		// A counter that was never written is empty, and counts as zero.
 		var whole [counterBytes]byte
 		copy(whole[:], data)
 		p.writeCounter(file, binary.BigEndian.Uint64(whole[:])+1, then)
@@ -182,7 +187,7 @@ func (p *clientProcess) unlock(file *simFile, then func()) {
 		case stOK:
 			p.locks[file.fh] = string(reply.Fixed(stateIDBytes))
 			p.client.world.oracle.released(p, file)
-		case stLost:
+		case stLost: // the lock is gone with the session
 		default:
 			p.unexpected("LOCKU", reply.last)
 			return
@@ -283,8 +288,9 @@ func (o *oracle) deferred(process *clientProcess, file *simFile) {
 	}
 }
 
-// held is like denied, for a process that may wait for the lock. NFSv4 clients do not report when
-// they stop waiting, so they may still be granted the lock.
+// held checks the denial of a request that waits for the lock, and so keeps its claim. The check is
+// skipped once an NFSv4 client has silently stopped waiting, because the lock may be reserved for
+// it.
 func (o *oracle) held(process *clientProcess, file *simFile, sent int64) {
 	if !o.deserted[file.fh] {
 		o.needsHolder(process, file, sent)

@@ -35,6 +35,7 @@ func (p *clientProcess) callLocker(proc uint32, file *simFile, wait bool, done f
 		e.Bool(true) // exclusive
 	}
 
+	// This is an nlm4_lock: the caller's name, the file, the owner, the process and the range.
 	e.String(fmt.Sprintf("client %d", p.client.num))
 	e.String(file.fh)
 	e.String("owner")
@@ -46,7 +47,7 @@ func (p *clientProcess) callLocker(proc uint32, file *simFile, wait bool, done f
 		e.Uint32(1) // state of the client's status monitor
 	}
 
-	p.client.send(rpc.ProgNLM, 4, proc, e.Bytes(), func(data []byte) {
+	p.client.send(rpc.ProgNLM, 4 /* version */, proc, e.Bytes(), func(data []byte) {
 		d := xdr.NewDecoder(data)
 		d.String(maxOpaque) // cookie
 		code := d.Uint32()
@@ -60,7 +61,8 @@ func (p *clientProcess) callLocker(proc uint32, file *simFile, wait bool, done f
 
 // increment3 is increment over NFSv3.
 func (p *clientProcess) increment3(file *simFile, then func()) {
-	p.lock3(file, p.rng.chance(0.7), 0, then)
+	wait := p.rng.chance(0.7)
+	p.lock3(file, wait, 0 /* tries */, then)
 }
 
 // lock3 requests the lock until the process gives up, or gets it and continues with raise3.
@@ -105,6 +107,7 @@ func (p *clientProcess) lock3(file *simFile, wait bool, tries int, then func()) 
 // cancel3 stops waiting for a lock, which may have been granted in the meantime.
 func (p *clientProcess) cancel3(file *simFile, then func()) {
 	p.callLocker(nlmCancel, file, true /* wait */, func(code uint32) {
+		// For NLM_CANCEL, nlmGranted means success. Otherwise the process may hold the lock.
 		if code != nlmGranted {
 			p.unlock3(file, then)
 			return
@@ -123,6 +126,7 @@ func (p *clientProcess) raise3(file *simFile, then func()) {
 			return
 		}
 
+		// A counter that was never written is empty, and counts as zero.
 		var whole [counterBytes]byte
 		copy(whole[:], data)
 		value := binary.BigEndian.Uint64(whole[:]) + 1

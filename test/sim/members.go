@@ -42,7 +42,8 @@ func ParseKind(name string) (Kind, bool) {
 const maxMembers = 5
 
 // drawKind chooses the settings that the configuration leaves open. It uses its own random source,
-// so that it does not affect the seed's other draws.
+// so that it does not affect the seed's other draws, and returns that for the draws that depend on
+// the kind.
 func (w *World) drawKind() stream {
 	rng := w.stream("kind")
 	drawn := pick(rng, Fixed, Fixed, Elastic, Witnessed)
@@ -62,7 +63,7 @@ func (w *World) drawKind() stream {
 // populate creates the initial nodes.
 func (w *World) populate() {
 	if w.cfg.Kind == Witnessed {
-		w.cfg.Nodes = 2
+		w.cfg.Nodes = 2 // the witness is not counted
 	}
 
 	for range w.cfg.Nodes {
@@ -107,7 +108,8 @@ func (w *World) otherNodes(node *simNode) []*simNode {
 
 func (n *simNode) witness() bool { return durable.IsWitness(n.id) }
 
-// wantMembers starts a membership change that removes gone and adds fresh.
+// wantMembers starts a membership change that removes gone, unless that is nil. The fresh nodes are
+// already in w.nodes, and only have to be started.
 func (w *World) wantMembers(gone *simNode, fresh ...*simNode) {
 	w.wantedMembers = nil
 	for _, node := range w.nodes {
@@ -182,11 +184,11 @@ func (f *fault) changeMembers(node *simNode) {
 	world.stats.Faults[faultMembers]++
 	mayResize := world.cfg.Kind != Witnessed && len(world.nodes) > 1 && len(world.nodes) < maxMembers
 	switch roll := f.rng.IntN(3); {
-	case roll == 0 || !mayResize:
+	case roll == 0 || !mayResize: // replace the node
 		world.wantMembers(node, world.addNode(world.newNumber(node.witness())))
-	case roll == 1:
+	case roll == 1: // add a node
 		world.wantMembers(nil /* gone */, world.addNode(world.newNumber(false /* witness */)))
-	default:
+	default: // remove the node
 		world.wantMembers(node)
 	}
 }
@@ -216,7 +218,7 @@ func (sp *serverProcess) changeMembers() {
 		case err != nil:
 			sp.change = nil // another node is or will be the leader
 		case state.HandTo != 0:
-			_, _ = member.TransferLeader(now, state.HandTo, "")
+			_, _ = member.TransferLeader(now, state.HandTo, "" /* note */) // the next tick tries again
 		case state.Done:
 			world.changed(durable.NodesOf(member.Status(now).Voters))
 		}
@@ -242,6 +244,7 @@ func (w *World) changed(voters []uint64) {
 		}
 	}
 
+	// If the change has removed a corrupt replica, a new node now takes its place; see rebuild.
 	if w.regrow {
 		w.regrow = false
 		w.wantMembers(nil /* gone */, w.addNode(w.newNumber(false /* witness */)))

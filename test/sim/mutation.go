@@ -213,6 +213,7 @@ func (n *simNode) cutLog(err error) bool {
 		return false
 	}
 
+	// The later segments must go too. Their names sort in the order of the log.
 	names, _ := n.disk.List(path.Dir(damage.File))
 	for _, name := range names {
 		if path.Ext(name) == ".seg" && name > path.Base(damage.File) {
@@ -255,17 +256,23 @@ func (m Mutation) loses(op store.Op) bool {
 		const missingExtents, missingCount = 'r', 'u'
 		return prefix == missingExtents || prefix == missingCount
 	case ForgetVersions:
-		return prefix == schema.PrefixVersion && len(op.Key) > 17 && op.Key[17] == 1
+		const kindAt = 17 // after the prefix, the inode and the epoch
+		return prefix == schema.PrefixVersion && len(op.Key) > kindAt && op.Key[kindAt] == byte(schema.VersionDirent)
 	case ForgetOwners:
-		return bytes.HasPrefix(op.Key, []byte{schema.PrefixProgram, 4, locks.ProtocolKeys + 5})
+		const nfs4Program, keyOwner = 4, locks.ProtocolKeys + 5 // as in package nfs4
+		return bytes.HasPrefix(op.Key, []byte{schema.PrefixProgram, nfs4Program, keyOwner})
 	case ForgetOldHandles:
-		return prefix == schema.PrefixFormer && op.Key[3] != '/' // the setup needs the root
+		// after the prefix, the length and the first byte of an oldHandle
+		const nameAt = 3
+		return prefix == schema.PrefixFormer && op.Key[nameAt] != '/' // the setup needs the root
 	case ForgetAudit:
-		return prefix == 'x' && op.Key[1] == '#'
+		const prefixLocal, auditRecord = 'x', '#'
+		return prefix == prefixLocal && op.Key[1] == auditRecord
 	case SkipReclaim:
 		return prefix == schema.PrefixChanged
 	case MiscountUsage:
-		return prefix == schema.PrefixCounter && len(op.Key) > 9 && op.Key[9] == byte(schema.User)
+		const kindAt = 9 // after the prefix and the dataset
+		return prefix == schema.PrefixCounter && len(op.Key) > kindAt && op.Key[kindAt] == byte(schema.User)
 	}
 	return false
 }
@@ -294,7 +301,7 @@ func (st *simStore) renewFolds(entry []byte) {
 
 		key := content.Key(content.PrefixPatch, fileID, block)
 		if patch, err := st.Mem.Get(key); err == nil {
-			copy(version, patch)
+			copy(version, patch) // a patch begins with its version, and this changes entry in place
 		}
 	}
 }

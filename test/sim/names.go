@@ -34,12 +34,14 @@ type nameOp struct {
 	list [names]string
 }
 
-// place returns the directory and name for a name number.
+// place returns the directory's handle and the name for a number in a namespace. The numbers run
+// through the names a, b and so on of one directory after another.
 func (p *clientProcess) place(space, number int) (dir, name string) {
 	return p.client.world.oracle.tree.dirs[space*spaceDirs+number/names], string(rune('a' + number%names))
 }
 
-// namespace performs a namespace operation.
+// namespace performs a random operation in a namespace. Listing and linking are simulated only in
+// NFSv4.
 func (p *clientProcess) namespace(space int, then func()) {
 	source := p.rng.IntN(spaceDirs * names)
 	target := p.rng.IntN(spaceDirs * names)
@@ -60,10 +62,11 @@ func (p *clientProcess) namespace(space int, then func()) {
 	}
 }
 
-// outcome completes a namespace operation.
+// outcome records the result of a namespace operation in its history, and calls then.
 func (p *clientProcess) outcome(pending *record, op nameOp, then func()) {
 	switch op.status {
 	case stLost:
+		// Without a reply, a read tells nothing, but a change may have taken effect.
 		if op.kind == nameLookup || op.kind == nameList {
 			pending.drop()
 		} else {
@@ -129,7 +132,7 @@ func (p *clientProcess) createName(space, number int, then func()) {
 		}, func(status nfsStatus, d *xdr.Decoder) {
 			op.status = status
 			if status == stOK {
-				if d.Bool() {
+				if hasHandle := d.Bool(); hasHandle {
 					op.id = string(d.Opaque(maxHandle3))
 				}
 				if d.Err() != nil {
@@ -232,12 +235,12 @@ func (p *clientProcess) list(space, dir int, then func()) {
 
 // entries decodes the result of READDIR.
 func (p *clientProcess) entries(reply *results) (list [names]string) {
-	reply.Uint64() // verifier
-	for reply.Bool() && reply.Err() == nil {
+	reply.Uint64()                           // verifier
+	for reply.Bool() && reply.Err() == nil { // another entry follows
 		reply.Uint64() // cookie
 		name := reply.String(255)
 		reply.skipBitmap()
-		fh := xdr.NewDecoder(reply.Opaque(1024)).Opaque(128)
+		fh := xdr.NewDecoder(reply.Opaque(1024)).Opaque(128) // the only attribute that was requested
 
 		valid := len(name) == 1 && name[0] >= 'a' && name[0] < 'a'+names
 		if !valid || list[name[0]-'a'] != "" {

@@ -24,6 +24,8 @@ type network struct {
 	lag, jitter int64
 }
 
+// init resets the network to one without faults. The links keep their random sources, so that they
+// do not repeat their draws after each heal.
 func (n *network) init(world *World) {
 	*n = network{world: world, links: n.links, cut: map[[2]station]bool{}, jitter: 400 * usec}
 	if n.links == nil {
@@ -97,10 +99,11 @@ func (n *network) send(msg raftpb.Message) {
 		}
 		world.after(delay, func() {
 			if n.blocked(from, to) {
-				return
+				return // the link was cut while the message was on its way
 			}
 
 			world.byID[msg.To].input(func(server *serverProcess) {
+				// As on a real network, each delivery gets slices of its own.
 				received := msg
 				received.Context = slices.Clone(msg.Context)
 				received.Entries = slices.Clone(msg.Entries)
@@ -140,7 +143,7 @@ func (p *pipe) move() {
 	p.moving = true
 	delay := p.world.net.delay(p.from, p.to)
 	if p.world.net.link(p.from, p.to).chance(p.world.net.drop) {
-		delay += stallRetry
+		delay += stallRetry // a stream loses nothing, but has to retransmit
 	}
 	p.world.after(delay, p.arrive)
 }

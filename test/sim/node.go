@@ -118,6 +118,7 @@ func (n *simNode) newDisk() {
 		n.disk.SetTornSectors(false)
 	}
 
+	// Only under the mutation does a node take a replacement disk for its first.
 	n.fresh = n.disks > 1 && n.world.cfg.Mutation == BeginAnew
 	n.store = newStore(n.world, n.rng)
 	n.store.share(n.shared)
@@ -241,6 +242,7 @@ func (n *simNode) start() {
 	}
 	n.started()
 	if !n.bad() && n.armed == 0 {
+		// Past faults no longer excuse a failure of this process.
 		n.faulty = false
 	}
 	n.snapshotDisk()
@@ -313,12 +315,12 @@ func (sp *serverProcess) begin() (err error) {
 		return err
 	}
 	if node.witness() {
-		return sp.join(fsys, nil)
+		return sp.join(fsys, nil /* stateMachine */)
 	}
 
 	nfs4Program, programs := node.world.programs()
 	sp.nfs4 = nfs4Program
-	node.store.MayFlush = nil
+	node.store.MayFlush = nil // it refers to the previous process's log; writeAhead sets it again
 	if err := node.world.format(node.store); err != nil {
 		return err
 	}
@@ -368,7 +370,7 @@ func (sp *serverProcess) openGateway(programs []volume.Program) {
 	if mutation := node.world.cfg.Mutation; mutation == IgnoreDelegations || mutation == ForgetDelegations {
 		gate = noConflicts{gate}
 	}
-	sp.serve.Server = serving.New(gate, host{sp}, 1)
+	sp.serve.Server = serving.New(gate, host{sp}, 1 /* processors */)
 }
 
 func (w *World) nfs4Server(replies nfs4.ReplyCache) *nfs4.Program {
@@ -427,7 +429,8 @@ func (l lender) Apply(index uint64, entry []byte) ([]byte, error) {
 	return l.StateMachine.Apply(index, lent)
 }
 
-// join creates the replica.
+// join creates the replica. stateMachine is nil on a witness. The sizes are small, so that a short
+// run reaches their limits.
 func (sp *serverProcess) join(fsys simFS, stateMachine durable.StateMachine) (err error) {
 	node := sp.node
 	retain := node.world.faults.RetainBytes
@@ -481,12 +484,13 @@ func (sp *serverProcess) join(fsys simFS, stateMachine durable.StateMachine) (er
 
 // appliedIndex returns the index up to which the process has applied the log.
 func (sp *serverProcess) appliedIndex() uint64 {
-	if sp.volume == nil {
+	if sp.volume == nil { // a witness
 		return sp.raftStatus().Applied
 	}
 	return sp.volume.Applied()
 }
 
+// openLog opens the log. Under IgnoreDamage, it cuts off damaged records until that succeeds.
 func (sp *serverProcess) openLog(fsys simFS) (*wal.Log, error) {
 	opt := wal.Options{
 		SegmentBytes: 32 << 10,
@@ -570,6 +574,8 @@ func (sp *serverProcess) fatal(err error) {
 		}
 		node.stop()
 
+		// A restart would meet the same damage, so it is treated like a disk that prevents the
+		// start.
 		_, damagedPayload := errors.AsType[*wal.PayloadError](err)
 		if damagedPayload || errors.Is(err, errMetaRot) {
 			node.refused(err)
@@ -587,7 +593,8 @@ func (sp *serverProcess) offer() {
 	}
 }
 
-// dispatch mirrors Replica.dispatch.
+// dispatch hands the core's output to the workers and the network, as Replica.dispatch does. It
+// then polls the waiters, whose conditions may have come true in this turn.
 func (sp *serverProcess) dispatch() {
 	out := sp.manual.Core.Take()
 	for _, event := range out.Events {
@@ -644,7 +651,7 @@ func (sp *serverProcess) dispatch() {
 	}
 }
 
-// tick ticks forever.
+// tick ticks the replica every 20 ms of the node's own clock, until the process ends.
 func (sp *serverProcess) tick() {
 	interval := int64(float64(20*msec) / sp.node.rate)
 	sp.after(interval+sp.rng.Int64N(msec), func() {
@@ -682,6 +689,8 @@ func (n *simNode) tellPeers() {
 		}
 
 		n.world.after(n.rng.Int64N(20*msec), func() {
+			// The news is dropped if the node has restarted before it arrives, or before a paused
+			// peer handles it.
 			if n.up != nil || n.world.net.blocked(station(n.id), station(other.id)) {
 				return
 			}
@@ -762,6 +771,7 @@ func (n *simNode) replaceDisk() {
 
 // whole reports whether the node has everything that it had before its disk was replaced.
 func (n *simNode) whole() bool {
+	// Only a fixed cluster rebuilds a node in place; the others replace it.
 	if !n.lost || n.world.cfg.Kind != Fixed {
 		return true
 	}
@@ -803,6 +813,8 @@ func (m machine) Apply(index uint64, entry []byte) ([]byte, error) {
 
 // Install implements durable.StateMachine.
 func (m machine) Install(r io.Reader) error {
+	// The blocks are noted for checkKept. An invalid volume is in the middle of an interrupted
+	// installation, whose first attempt has noted them.
 	if m.Valid() {
 		m.node.store.kept = census(m.node.store.Mem)
 	}
@@ -815,6 +827,8 @@ func (m machine) Install(r io.Reader) error {
 
 	m.node.checkKept()
 	healer.unsynced = false
+
+	// The healer starts at once to fetch the blocks that the snapshot has left missing.
 	healer.Tick()
 	healer.tasks.poll()
 	return nil
@@ -842,6 +856,8 @@ func (c processClock) Random() uint64     { return c.server.rng.Uint64() }
 // raft is the gateway's view of the Raft group.
 type raft struct{ server *serverProcess }
 
+// ServingTerm returns the term in which the process may serve, or 0 if it may not. Under
+// ServeAfterLease, it ignores the lease.
 func (r raft) ServingTerm() uint64 {
 	server := r.server
 	if server.ended || server.failed != nil {
@@ -865,6 +881,7 @@ func (r raft) Propose(entry []byte) error {
 		return core.ErrNotLeader
 	}
 
+	// Every turn passes the pending proposals to Raft, so an empty one suffices.
 	server.pending = append(server.pending, entry)
 	server.after(0, func() { server.turn(func(*core.Core, int64) {}) })
 	return nil
@@ -872,6 +889,7 @@ func (r raft) Propose(entry []byte) error {
 
 // interrupted reports whether a store holds an unfinished installation.
 func interrupted(storage *simStore) bool {
+	// The volume keeps a zero under this key while it installs a snapshot.
 	valid, err := storage.Mem.Get([]byte("xvalid"))
 	return err == nil && len(valid) == 1 && valid[0] == 0
 }

@@ -41,7 +41,7 @@ func (n *simNode) keepOld() {
 
 	old := disk{files: n.disk, store: n.store}
 	incarnation := n.incarnation
-	number := n.disks + 1
+	number := n.disks + 1 // of the disk that the caller installs next
 	n.disk.Crash()
 
 	var try func()
@@ -74,7 +74,7 @@ func (n *simNode) bringBack(old disk, incarnation uint64) {
 	n.outdated = n.incarnation > incarnation
 	n.faulty = true // otherwise refusing to start would be a violation
 	if !n.outdated {
-		n.empty = false
+		n.empty = false // it has its files back, and needs no replacement
 	}
 	world.after(n.rng.between(10*msec, 300*msec), n.start)
 }

@@ -82,13 +82,14 @@ func (o *noteOpen) held() bool {
 }
 
 // isUnlogged reports whether a stateid is that of an open which the leader granted without the log.
+// Its last eight bytes are the open's ID, whose top bit says so (unloggedBit in package locks).
 func isUnlogged(stateid string) bool { return stateid[8]&0x80 != 0 }
 
 // seqidOf returns the sequence number of a stateid.
 func seqidOf(stateid string) uint32 { return binary.BigEndian.Uint32([]byte(stateid[:4])) }
 
-// applied notes the opens that a command brings into the log. A leader logs an open that it has
-// adopted too late as well, which no longer protects anything.
+// applied notes the CLOSEs and opens that an entry brings into the log, by searching its bytes. An
+// open that is already at risk does not count, because it is logged too late to protect its file.
 func (ns *notes) applied(entry []byte) {
 	const closeHeader = "\x00\x00\x00\x04\x00\x00\x00\x00" // opClose and a seqid of 0
 	for _, open := range ns.closing {
@@ -122,7 +123,7 @@ func (p *clientProcess) useNote(then func()) {
 			then()
 		})
 	case p.client.v3:
-		then()
+		then() // NFSv3 has no opens
 	case !p.onlyReads() && p.rng.chance(0.5):
 		p.replaceNote(name, then)
 	default:
@@ -150,6 +151,8 @@ func (p *clientProcess) replaceNote(name string, then func()) {
 	}
 
 	rename := func(then func()) {
+		// The RENAME's entry carries the client's earlier CLOSEs into the log. They need no more
+		// tracking afterward, unless a change of leader may have lost them.
 		carried := oracle.notes.answeredCloses(p.client)
 		p.compound(cacheReply, func(args *compound) {
 			args.putFH(root).op(opSaveFH).named(opRename, draft)
@@ -226,7 +229,7 @@ func (p *clientProcess) openNote(name string, then func()) {
 		denyChance = 0.3
 	}
 	if known.denying && p.rng.chance(denyChance) {
-		open.deny = 1 + uint32(p.rng.IntN(3))
+		open.deny = 1 + uint32(p.rng.IntN(3)) // reading, writing or both
 	}
 
 	p.compound(cacheReply, func(args *compound) {
@@ -400,7 +403,7 @@ func (w *World) checkNotesReleased() {
 
 	open := func(program *nfs4.Program, _ *volume.Tx, ino schema.Ino) bool { return program.InUse(ino) }
 	orphan := func(_ *nfs4.Program, tx *volume.Tx, ino schema.Ino) bool {
-		inode, status := tx.Inode(ino, 0)
+		inode, status := tx.Inode(ino, 0 /* any generation */)
 		return status == nfsstatus.OK && inode.Nlink == 0
 	}
 
@@ -451,6 +454,7 @@ func (m opensMutant) Command(tx *volume.Tx, payload []byte) error {
 	// The command ends with three booleans of four bytes each: begin, end and finished.
 	begins := payload[len(payload)-9] != 0
 	if begins && m.world.cfg.Mutation == CloseDoubtful {
+		// The list of CLOSEs is replaced with one that guesses the counters of all opens.
 		const guesses = 1000
 		e.Uint32(guesses)
 		for counter := range uint64(guesses) {
@@ -462,13 +466,13 @@ func (m opensMutant) Command(tx *volume.Tx, payload []byte) error {
 	}
 
 	if m.world.cfg.Mutation == DropGrantedOffers {
-		e.Uint64(d.Uint64()) // confirmBelow
-		m.copyList(e, d, NoMutation, func() { d.Fixed(24) })
+		e.Uint64(d.Uint64())                                 // confirmBelow
+		m.copyList(e, d, NoMutation, func() { d.Fixed(24) }) // the offers that begin
 		ended := d.Uint32()
 		e.Uint32(ended)
 		for range ended {
-			e.Raw(d.Fixed(20)[:16])
-			e.Bool(false) // not granted
+			e.Raw(d.Fixed(20)[:16]) // client and inode
+			e.Bool(false)           // not granted
 		}
 	}
 
@@ -476,7 +480,8 @@ func (m opensMutant) Command(tx *volume.Tx, payload []byte) error {
 	return m.Program.Command(tx, e.Bytes())
 }
 
-// copyList copies a list whose elements skip reads, or empties it if the mutation is lostBy.
+// copyList copies a list from d to e, or writes an empty one if the run's mutation is lostBy. skip
+// reads one element.
 func (m opensMutant) copyList(e *xdr.Encoder, d *xdr.Decoder, lostBy Mutation, skip func()) {
 	from := d.Rest()
 	for range d.Uint32() {
@@ -499,8 +504,8 @@ func (m opensMutant) copyCloses(e *xdr.Encoder, d *xdr.Decoder) {
 
 // skipSlotReply skips one element of what encodeReplies in package nfs4 writes.
 func skipSlotReply(d *xdr.Decoder) {
-	d.Fixed(28)
-	d.Opaque(maxOpaque)
+	d.Fixed(28)         // session, slot, sequence number and fingerprint
+	d.Opaque(maxOpaque) // reply
 }
 
 // Execute implements volume.Program. It alters what the leader has attached to a request: the
@@ -510,7 +515,7 @@ func (m opensMutant) Execute(tx *volume.Tx, req *volume.Request, reply *xdr.Enco
 		d := xdr.NewDecoder(notes)
 		e := xdr.NewEncoder(nil)
 		locks.CutSettled(d)
-		d.Fixed(12)
+		d.Fixed(12) // SeqFlags, Delegate and Unlogged
 		e.Raw(notes[:len(notes)-d.Remaining()])
 		m.copyCloses(e, d)
 		tx.SetNotes(append(e.Bytes(), d.Rest()...))

@@ -90,6 +90,7 @@ func (o *oracle) applied(server *serverProcess, index uint64, entry, reply []byt
 	got := appliedDigests{entry: digest(entry), reply: digest(reply)}
 	want, known := o.truth[index]
 	if !known {
+		// The first replica to apply an index defines what the others must match.
 		o.truth[index] = got
 		o.noteStamp(index, entry)
 		o.highest = max(o.highest, index)
@@ -123,7 +124,7 @@ func readsFile(entry []byte) bool {
 	case opSequence:
 		d.Fixed(32 + 4) // its arguments, PUTFH
 	case opRenew:
-		d.Fixed(8 + 4)
+		d.Fixed(8 + 4) // its client ID, PUTFH
 	}
 
 	d.Opaque(128) // file handle
@@ -200,8 +201,8 @@ func (w *World) converged() bool {
 	return true
 }
 
-// noteStamp records the timestamp of the latest entry. The entry that raises the version still
-// follows the old version's rules.
+// noteStamp records the timestamp of the latest entry for checkTime. An entry that raises the
+// version is exempt from that check, because it still follows the old version's rules.
 func (o *oracle) noteStamp(index uint64, entry []byte) {
 	if index <= o.highest || len(entry) == 0 {
 		return

@@ -70,7 +70,7 @@ func (sp *serverProcess) place() {
 			count = &sp.world.stats.Aside
 		}
 
-		if _, err := transfer(now, decision.To, ""); err == nil {
+		if _, err := transfer(now, decision.To, "" /* note */); err == nil {
 			*count++
 			sp.world.note("placed", sp.node.id, decision.To, uint64(decision.Cause))
 			sp.clientPathState.history.Moved(sp.monotonic(), decision)

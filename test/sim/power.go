@@ -63,6 +63,8 @@ func (n *simNode) suspect() bool {
 		return server.raftStatus().Recovering
 	}
 
+	// The node is down, so its stored state must tell. Buffering names the boot in which it
+	// buffered entries.
 	meta, err := durable.MetaFile{FS: n.disk, Name: n.dir() + "/replica.json"}.Load()
 	if err != nil {
 		return true
@@ -81,7 +83,8 @@ func (w *World) mayLosePower(node *simNode) bool {
 	return !w.faults.Memory || !slices.ContainsFunc(w.all, otherSuspect)
 }
 
-// writeAhead returns the store as the volume uses it.
+// writeAhead returns the store as the volume uses it, wrapped so that no change reaches the disk
+// before its entry does.
 func (sp *serverProcess) writeAhead() store.Store {
 	storage := sp.node.store
 	storage.MayFlush = func() bool {
@@ -201,6 +204,8 @@ func (w *World) blackout() {
 		})
 	}
 
+	// The blackout waits a while for all nodes to have unsynced entries, so that there is something
+	// to lose. It goes ahead even if they do not.
 	w.chaos = false
 	w.heal()
 	w.runUntil(2*sec, allHaveBacklog)

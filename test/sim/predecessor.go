@@ -36,13 +36,14 @@ func (w *World) drawPredecessor() bool {
 // oldHandle returns the handle that a file had on the predecessor. Their lengths vary.
 func oldHandle(name string) string { return "\x01" + name + strings.Repeat("-", len(name)%3*16) }
 
-// copyFrom makes the next step of the copy, until the grace period has begun.
+// copyFrom simulates the migration of the files from the predecessor, one entry at a time, until
+// the grace period has begun.
 func (st *setup) copyFrom(files []*simFile) {
 	world := st.world
-	if server := world.leader(); server != nil && server.phase() == serving.Serving &&
-		len(server.volume.Exports()) > 0 {
+	server := world.leader()
+	if server != nil && server.phase() == serving.Serving && len(server.volume.Exports()) > 0 {
 		if server.volume.Predecessor().In(predecessor.Grace) {
-			st.make(len(files))
+			st.make(len(files)) // only the directories remain to be created
 			return
 		}
 
@@ -66,6 +67,8 @@ func (st *setup) nextOfCopy(vol *volume.Volume, files []*simFile) (volume.EntryK
 	server.ClientsKnown = true
 	server.ClaimsKnown = true
 
+	// former returns the change that gives file i its old handle, in the predecessor's first
+	// export.
 	former := func(i int, name string) snapdiff.Change {
 		handle := schema.FormerHandle{Via: 1, Export: exportfs.ID(exportPath), Bytes: oldHandle(name)}
 		old := schema.FormerFile{Number: uint64(1000 - i), Handles: []schema.FormerHandle{handle}}
@@ -84,20 +87,24 @@ func (st *setup) nextOfCopy(vol *volume.Volume, files []*simFile) (volume.EntryK
 	}
 	tree.root = oldHandle("/")
 	for i, file := range files {
-		change := former(i+2, file.name)
+		change := former(i+2, file.name) // the root has the ID 1
 		batch.Changes = append(batch.Changes,
 			snapdiff.Change{
 				Kind: snapdiff.ChangeInode,
 				ID:   change.ID,
 				Attr: snapdiff.FileAttr{Type: schema.TypeFile, Mode: 0o666},
 			},
-			snapdiff.Change{Kind: snapdiff.ChangeLink, ID: schema.RootID, Name: file.name, Child: change.ID}, change)
+			snapdiff.Change{Kind: snapdiff.ChangeLink, ID: schema.RootID, Name: file.name, Child: change.ID},
+			change)
 		file.fh = oldHandle(file.name)
 		if file == &tree.counters[0] && st.world.cfg.Mutation != SkipGrace {
-			server.Claims = append(server.Claims, predecessor.Lock(change.Attr.Former.Number(), owner.addr, 0, true))
+			lock := predecessor.Lock(change.Attr.Former.Number(), owner.addr, 0 /* offset */, true /* write */)
+			server.Claims = append(server.Claims, lock)
 		}
 	}
 
+	// The steps are: record the predecessor, begin the transfer, send its only batch, finish it,
+	// and record the predecessor again to switch over.
 	var command dataset.Command
 	info, _ := vol.Dataset(exportPath)
 	switch {
@@ -123,10 +130,10 @@ func (p *clientProcess) reclaim(then func()) {
 
 	world.after(p.rng.Int64N(int64(world.cfg.Duration)), func() {
 		p.reclaiming = true
-		p.callLocker(nlmLock, file, false /* wait */, func(st uint32) {
+		p.callLocker(nlmLock, file, false /* wait */, func(code uint32) {
 			p.reclaiming = false
-			if st != nlmGranted {
-				p.unexpected("a reclaim", nfsStatus(st))
+			if code != nlmGranted {
+				p.unexpected("a reclaim", nfsStatus(code))
 				return
 			}
 			p.raise3(file, then)

@@ -73,7 +73,7 @@ func newRack(cfg Config) *World {
 	return machines.worlds[0]
 }
 
-// disk returns a machine's disk.
+// disk returns a machine's disk, which it creates on first use.
 func (r *rack) disk(node uint64) *sharedDisk {
 	if r.disks[node] == nil {
 		inodes := uint64(sharedInodes)
@@ -93,6 +93,7 @@ func (r *rack) run() error {
 		stop func()
 	}
 
+	// Each world runs as a coroutine that yields before every event.
 	var turns []turn
 	for _, world := range r.worlds {
 		next, stop := iter.Pull(func(yield func(struct{}) bool) {
@@ -171,7 +172,7 @@ func (r *rack) housekeeping() {
 
 		have, err := disk.capacity.Usage()
 		if err == nil && have.Free > roomToPrepare*diskScale && have.Inodes.Free > inodesToPrepare {
-			disk.prepared = true
+			disk.prepared = true // from now on, the node must be able to start on a full disk
 		}
 
 		if world.cfg.Mutation == NoBallast {
@@ -211,13 +212,13 @@ func (r *rack) strike() {
 	if r.rng.chance(0.3) || noBallast {
 		world.note("steal", disk.node, uint64(away))
 		if r.rng.chance(0.5) || noBallast { // it has to start on a full disk
-			disk.down(world.now, away/8, r.rng.chance(0.5))
+			disk.down(world.now, away/8, r.rng.chance(0.5) /* losesPower */)
 		}
 		disk.steal(true /* all */)
 		world.after(away/4, func() { disk.steal(false /* all */) })
 	} else {
 		world.note("machine down", disk.node, uint64(away))
-		disk.down(world.now, away, r.rng.chance(0.5))
+		disk.down(world.now, away, r.rng.chance(0.5) /* losesPower */)
 	}
 	world.after(away+r.rng.between(sec, 3*sec), r.strike)
 }

@@ -30,7 +30,7 @@ func (r *serverRequest) Begin()             { r.watched = r.server.serve.watch.B
 func (r *serverRequest) Done([]byte)        { r.server.serve.watch.End(r.watched) }
 
 func (r *serverRequest) Answer(reply []byte, release func([]byte)) {
-	r.conn.send(slices.Clone(reply))
+	r.conn.send(slices.Clone(reply)) // the network holds it beyond release
 	release(reply)
 }
 
@@ -48,7 +48,8 @@ func (c *simConn) read() {
 		c.unread = c.unread[1:]
 		server.overhear(c, record)
 
-		headroom := volume.HeadroomBytes(1)
+		// The entry's header is later written in front of the record.
+		headroom := volume.HeadroomBytes(1 /* rules */)
 		req := &serverRequest{server: server, conn: c, buf: append(make([]byte, headroom), record...), inReader: true}
 		reply, err := server.gate.Decode(c, req.buf[headroom:], &req.Request.Request)
 		switch {
@@ -71,6 +72,9 @@ func (r *serverRequest) run() {
 	for {
 		next := serve.Step(&r.Request, r)
 		slow := next == gateway.AwaitSlots && r.server.rng.chance(slowReads)
+
+		// A request starts in the connection's reader, and holds up the later records until it
+		// finishes or leaves the reader.
 		if r.inReader {
 			r.inReader = next != gateway.Finished && !slow && !serve.LeavesReader(&r.Request, next)
 			r.conn.blocked = r.inReader
@@ -90,7 +94,7 @@ func (r *serverRequest) run() {
 	}
 }
 
-// resume continues after a wait.
+// resume continues the request after a wait, and then reads the records that it may have held up.
 func (r *serverRequest) resume() {
 	if r.server.failed == nil {
 		defer r.server.catch()
@@ -124,6 +128,7 @@ func (r *serverRequest) await(next gateway.Wait) {
 	case gateway.AwaitOpens:
 		r.resumeWhen(func() bool { return tryReceive(r.OpensLogged) })
 	case gateway.AwaitSlots:
+		// AcquireSlots would block the whole simulation, so the request polls for free slots.
 		if !server.serve.SlotsFree(&r.Request) {
 			server.after(msec, func() { r.await(next) })
 			return

@@ -30,7 +30,8 @@ func (n *simNode) snapshotDisk() {
 func (n *simNode) hasStorageFault() bool { return n.bad() || n.marked || n.armed > 0 }
 
 // snapshotRecovery copies the disk of a node that was rolled back as soon as it has noticed that,
-// so that the next rollback takes it into the middle of its recovery.
+// so that the next rollback takes it into the middle of its recovery. It gives up if n.disks is no
+// longer number, which means that the disk was exchanged again.
 func (n *simNode) snapshotRecovery(rng stream, number uint64) {
 	recovering := n.disks == number && n.lost
 	if !n.world.chaos || !recovering || n.hasStorageFault() {
@@ -44,7 +45,8 @@ func (n *simNode) snapshotRecovery(rng stream, number uint64) {
 	}
 }
 
-// restoreLater copies the node's disk, and restores the copy once the others can tell.
+// restoreLater copies the node's disk, and restores the copy once the other nodes know of later
+// acknowledgments, by which they can detect the rollback.
 func (n *simNode) restoreLater(rng stream) {
 	world := n.world
 	old := disk{files: n.disk.Copy(rng.Uint64()), store: newStore(world, n.rng)}
@@ -90,12 +92,14 @@ func (n *simNode) remembered(last uint64) bool {
 		}
 	}
 
+	// The rollback follows, and the node has recovered from it when its log is this long again.
 	n.had = n.up.raftStatus().Last
 	return true
 }
 
 // worstCaseRollback makes a second node miss entries that this node and a third acknowledge. When
-// the second node returns, this node is rolled back and the third is down.
+// the second node returns, this node is rolled back and the third is down. The rollback is left out
+// if n.disks is no longer number, or if it would lose data.
 func (n *simNode) worstCaseRollback(old disk, rng stream, number uint64) {
 	world := n.world
 	others := world.otherNodes(n)

@@ -41,7 +41,7 @@ func (f *fault) rotMeta(node *simNode) {
 
 	at := f.rng.IntN(len(keys))
 	lastKey := keys[min(at+metaBlock, len(keys))-1]
-	node.store.rotten = [2][]byte{keys[at], append(lastKey, 0)}
+	node.store.rotten = [2][]byte{keys[at], append(lastKey, 0)} // the zero makes the range include lastKey
 	f.world.logf("metadata of node %d rot from %x to %x", node.id, node.store.rotten[0], node.store.rotten[1])
 	f.rots(node)
 }
@@ -67,6 +67,7 @@ func (st *simStore) unreadable(lo, hi []byte) bool {
 }
 
 func (st *simStore) Get(key []byte) ([]byte, error) {
+	// The range up to the key with a zero appended contains only that key.
 	if st.unreadable(key, append(bytes.Clone(key), 0)) {
 		return nil, errMetaRot
 	}
@@ -86,6 +87,7 @@ type scanner interface {
 func (st *simStore) scan(from scanner, lo, hi []byte, fn func(key, value []byte) bool) error {
 	var failed error
 	err := from.Scan(lo, hi, func(key, value []byte) bool {
+		// The range up to the key with a zero appended contains only that key.
 		if st.unreadable(key, append(bytes.Clone(key), 0)) {
 			failed = errMetaRot
 			return false
@@ -120,7 +122,8 @@ func (s rottenSnapshot) Scan(lo, hi []byte, fn func(key, value []byte) bool) err
 	return s.store.scan(s.MetaSnapshot, lo, hi, fn)
 }
 
-// metDamage mirrors package volumeserver's handling of the discovery that the replica is damaged.
+// metDamage marks the replica as damaged and makes it give up leadership, as package volumeserver
+// does. That is unnecessary if the damage stops the replica anyway.
 func (sp *serverProcess) metDamage(_ error, stops bool) {
 	if stops || sp.node.marked {
 		return
@@ -172,6 +175,8 @@ type digested struct {
 	err   error
 }
 
+// isMark reports whether an entry is a mark, at which all replicas digest their state for a
+// comparison.
 func isMark(entry []byte) bool {
 	var e volume.Entry
 	return len(entry) > 0 && volume.DecodeEntry(entry, &e) == nil && e.Kind == volume.EntryMark
@@ -180,7 +185,7 @@ func isMark(entry []byte) bool {
 // digestMark digests the state at a mark, as package volumeserver does.
 func (sp *serverProcess) digestMark(index uint64) {
 	result := &digested{index: index, began: sp.world.now}
-	image, err := sp.volume.Image(0)
+	image, err := sp.volume.Image(0 /* since */)
 	if err != nil {
 		result.err = err
 		sp.digest = result
@@ -192,7 +197,7 @@ func (sp *serverProcess) digestMark(index uint64) {
 		result.sum, result.err = image.Digest(context.Background())
 		sp.digest = result
 		if result.err == nil && sp.node.marked {
-			sp.mark(false /* damaged */)
+			sp.mark(false /* damaged */) // the whole replica has proved readable
 		}
 	})
 }
@@ -217,7 +222,8 @@ func (w *World) check() {
 	}
 }
 
-// mark starts a comparison.
+// mark proposes the entry at which all replicas digest their state. It ends the check once no
+// replica is corrupt.
 func (w *World) mark() {
 	server := w.leader()
 	if !slices.ContainsFunc(w.nodes, func(node *simNode) bool { return node.rotten }) {
@@ -240,7 +246,8 @@ func (w *World) mark() {
 	w.after(20*msec, w.collect)
 }
 
-// collect waits for the digests.
+// collect waits for the replicas' digests and compares them. It starts over with a new mark if they
+// are late or not comparable, unless corruption has spread too far for that to help.
 func (w *World) collect() {
 	var all []*digested
 	nodes := w.dataNodes()
@@ -397,12 +404,15 @@ func (w *World) rebuild(node *simNode) {
 		w.after(node.rng.between(10*msec, 500*msec), node.start)
 		return
 	}
+
+	// The node leaves first. World.changed then adds a new one, because of regrow.
 	w.note("rebuild", node.id)
 	w.regrow = true
 	w.wantMembers(node)
 }
 
-// beginReference creates the reference replica.
+// beginReference creates the reference: a replica without faults, against which the others are
+// checked.
 func (o *oracle) beginReference() {
 	storage := newStore(o.world, o.world.stream("reference"))
 	err := o.world.format(storage)
@@ -420,13 +430,13 @@ func (o *oracle) beginReference() {
 	o.marks = map[uint64]volume.Digest{}
 }
 
-// refer applies an entry to the reference.
+// refer applies an entry to the reference replica, and checks that it replies as the nodes did.
 func (o *oracle) refer(index uint64, entry, reply []byte) {
 	if o.reference == nil || index <= o.reference.Applied() {
 		return
 	}
 
-	o.advance(index - 1)
+	o.advance(index - 1) // over Raft's own entries
 	got, err := o.reference.Apply(index, entry)
 	if err != nil {
 		o.world.fail("the reference does not apply entry %d: %v", index, err)

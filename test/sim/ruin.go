@@ -48,6 +48,7 @@ func (w *World) ruin() {
 	}
 
 	rng := w.stream("ruined")
+	// Anything from the smallest majority to all members is affected.
 	gone := len(w.nodes)/2 + 1
 	gone += rng.IntN(len(w.nodes) - gone + 1)
 

@@ -65,6 +65,8 @@ func (sp *serverProcess) event(event core.Event) {
 		return // a witness
 	}
 
+	// Under ServeAfterLease, the loss is held back until the process learns of a new leader, which
+	// may be itself.
 	if sp.stale {
 		other := event.Kind == core.LeaderChanged && event.Leader != 0 && event.Leader.Node() != sp.node.id
 		if other || event.Kind == core.LeaderReady {
@@ -115,13 +117,16 @@ func (h host) Prepare(term uint64) {
 // runs.
 func (w *World) exportIsRoot() bool { return w.cfg.Seed%2 == 1 }
 
-// newFront creates the front for a new term of leadership, or reuses the previous front (mutation).
+// newFront creates the NFSv4 leader state for a new term. Under KeepFront, it reuses that of the
+// previous term.
 func (sp *serverProcess) newFront() *nfs4.Leader {
 	if sp.serve.front == nil || sp.world.cfg.Mutation != KeepFront {
 		sp.serve.front = sp.gate.NewLeader()
 		sp.serve.recalled = nil
 	}
 	if sp.world.cfg.Mutation == TrustPredecessor {
+		// A leader allows for its predecessor's unlogged opens for one lease. Backdating its start
+		// skips that.
 		sp.serve.front = nfs4.NewLeader(sp.nfs4, sp.volume, processClock{sp}.MonotonicNS()-int64(sp.world.cfg.Lease))
 	}
 	return sp.serve.front
@@ -136,7 +141,8 @@ func (h host) Lead(term uint64) {
 	}
 }
 
-// settle mirrors nfs4.Leader.RunSettle for as long as the process leads in term.
+// settle periodically logs the opens that the leader has granted without the log, as
+// nfs4.Leader.RunSettle does, for as long as the process leads in term.
 func (sp *serverProcess) settle(term uint64) {
 	sp.after(int64(nfs4.SettleInterval), func() {
 		if sp.world.cfg.Mutation == NeverLogOpens && sp.world.working {
@@ -161,7 +167,7 @@ func (h host) ReleaseAddress() { h.server.serve.address = 0 }
 // ResetConns implements serving.Host.
 func (h host) ResetConns() { h.server.serve.resetConns() }
 
-// PhaseChanged implements serving.Host.
+// PhaseChanged implements serving.Host. It resumes the requests that were waiting for the lease.
 func (h host) PhaseChanged(serving.Phase) {
 	server := h.server
 	waiting := server.serve.waiting
@@ -220,6 +226,7 @@ func (c *simConn) Call(context.Context, uint32, uint32, uint32, *rpc.Auth, []byt
 
 // Reply implements gateway.Conn.
 func (c *simConn) Reply(record []byte) {
+	// A reply that is sent while an entry is being applied acknowledges that entry.
 	if index := c.serverProcess.serve.applying; index != 0 {
 		c.world.oracle.acknowledged(index)
 	}

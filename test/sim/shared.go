@@ -131,9 +131,9 @@ func (d *sharedDisk) processes() []*serverProcess {
 // while its machine is down. The disk is full and would be below the reserve even with the shortest
 // logs.
 func (d *sharedDisk) tooSmall() bool {
-	const leastLog = 4 * 32 << 10 // segments
-	free, _, _ := d.Space("/")    // cannot fail
-	room := int64(free) + d.stolen
+	const leastLog = 4 * 32 << 10  // four segments
+	free, _, _ := d.Space("/")     // cannot fail
+	room := int64(free) + d.stolen // the other program will give its space back
 	if room >= sharedReserve/4 {
 		return false
 	}
@@ -173,7 +173,8 @@ func (d *sharedDisk) describe() string {
 	return text.String()
 }
 
-// wait implements capacity.Disk.Pause.
+// wait implements capacity.Disk.Pause. It suspends the coroutine of the worker that is using the
+// disk.
 func (d *sharedDisk) wait(ctx context.Context, duration time.Duration) {
 	if pause := d.pause; pause != nil && ctx.Err() == nil {
 		pause(duration)
@@ -189,6 +190,7 @@ func (d *sharedDisk) admits(node *simNode) bool {
 		return false
 	}
 
+	// The volumes share one process in reality, so only the first to start prepares the disk.
 	if !d.started {
 		if err := d.makeSpace(); err != nil {
 			world.fail("node %d does not start: %v", node.id, err)
@@ -235,7 +237,7 @@ func (d *sharedDisk) down(now, away int64, losesPower bool) {
 	d.awayUntil = now + away
 	d.started = false
 	for _, world := range d.rack.worlds {
-		world.now = max(world.now, now)
+		world.now = max(world.now, now) // each world's clock stands at its own last event
 		node := world.byID[d.node]
 		if losesPower {
 			node.crash()
@@ -246,14 +248,15 @@ func (d *sharedDisk) down(now, away int64, losesPower bool) {
 	}
 
 	// Recently removed files may reappear. File systems reuse their space only once the removal is
-	// durable.
+	// durable, so the other programs give up what no longer fits.
 	if over := d.Excess(); over > 0 {
 		d.Take(-over)
 		d.crowd.bytes -= over
 	}
 }
 
-// crowded makes other programs use part of the disk.
+// crowded makes other programs use part of the disk: inodes if it has few, and otherwise at least
+// half of its bytes.
 func (d *sharedDisk) crowded(rng stream) {
 	if d.inodes == fewInodes {
 		d.crowd.files = crowdedInodes
@@ -275,7 +278,8 @@ func (d *sharedDisk) relieve() {
 	d.crowd.bytes = 0
 }
 
-// steal makes another program take all but a few bytes of the free space, or release it.
+// steal makes another program take all the free space or, if all is false, release what it has
+// taken.
 func (d *sharedDisk) steal(all bool) {
 	d.Take(-d.stolen)
 	d.stolen = 0
@@ -374,6 +378,7 @@ func (sp *serverProcess) runDiskWork(fn func() error, done func(error)) {
 
 		sp.world.stats.FullWaits++
 		if !waited {
+			// If the process ends during a wait, the coroutine must end with it.
 			waited = true
 			sp.stops = append(sp.stops, stop)
 		}
@@ -399,8 +404,9 @@ func (sp *serverProcess) clearWorker() {
 	}
 }
 
-// waitIn makes a snapshot installation, which is a coroutine, wait for space in the same way. The
-// returned function ends an installation that is aborted while it waits.
+// waitIn lets the coroutine that installs a snapshot wait for space by calling yield. If it is
+// aborted during such a wait, a panic unwinds it. The coroutine must defer end, which recovers
+// that.
 func (sp *serverProcess) waitIn(yield func(struct{}) bool) (end func()) {
 	disk := sp.node.shared
 	if disk == nil {
@@ -426,7 +432,7 @@ func (sp *serverProcess) waitIn(yield func(struct{}) bool) (end func()) {
 // sharedReplica is the process's replica, as package capacity sees it.
 type sharedReplica struct{ server *serverProcess }
 
-// Load implements capacity.Replica.
+// Load implements capacity.Replica. It scales all sizes up by diskScale, like that of the disk.
 func (s sharedReplica) Load() capacity.Load {
 	load := capacity.Load{Log: s.server.log.Stats()}
 	if s.server.volume != nil {
@@ -469,7 +475,8 @@ func (sp *serverProcess) spaceTick() {
 	sp.watchSpace()
 }
 
-// watchSpace mirrors space.check in package volumeserver.
+// watchSpace measures the free space, reports it to the leader and updates the budget, as
+// space.check in package volumeserver does.
 func (sp *serverProcess) watchSpace() {
 	if sp.node.shared == nil || sp.failed != nil {
 		return
@@ -480,8 +487,9 @@ func (sp *serverProcess) watchSpace() {
 			disk := sp.node.shared
 			changed := space.Exhausted != sp.diskShare.space.Exhausted
 			if space.Exhausted && disk.awayUntil > 0 && disk.stolen == 0 {
-				// A disk that another program has exhausted may stay so after that has freed its
-				// space.
+				// The machine has been down, and the volumes may have outgrown its disk meanwhile.
+				// Being exhausted does not prove that, because the state can outlast the other
+				// program that caused it.
 				fillsFirst := changed && disk.smaller()
 				disk.outgrown = disk.outgrown || fillsFirst || disk.tooSmall()
 			}
@@ -498,7 +506,8 @@ func (sp *serverProcess) watchSpace() {
 	}
 }
 
-// decideSpace mirrors space.decide in package volumeserver.
+// decideSpace sets how much a leader lets the volume grow, as space.decide in package volumeserver
+// does.
 func (sp *serverProcess) decideSpace() {
 	status := sp.raftStatus()
 	if !status.Serving || sp.world.cfg.Mutation == GrowOnFullDisk {
@@ -526,13 +535,15 @@ func (sp *serverProcess) awaitSpace(entries []raftpb.Entry) error {
 
 	var bytes, files uint64
 	for _, entry := range entries {
+		// A large entry may create an object, and touch a partial page at each end of its data.
 		if len(entry.Data) > simPage {
 			bytes += uint64(len(entry.Data) + 2*simPage)
 			files++
 		}
-		sp.diskShare.account.Applied(len(entry.Data)*diskScale, 0)
+		sp.diskShare.account.Applied(len(entry.Data)*diskScale, 0 /* used */)
 	}
 
+	// The account asks for an early check once the entries have used up its credit.
 	select {
 	case <-sp.diskShare.account.Due:
 		sp.after(0, sp.watchSpace)
@@ -567,7 +578,8 @@ type account struct {
 	objects map[uint64]int64
 }
 
-// measure records an object's current size.
+// measure charges the shared disk, if there is one, for the change in an object's size and
+// existence.
 func (st *simStore) measure(id uint64) {
 	usage := &st.account
 	if usage.disk == nil {
@@ -597,6 +609,7 @@ func (st *simStore) measureAll() {
 		return
 	}
 
+	// Objects that have vanished must be measured too, to release their space.
 	ids := map[uint64]bool{}
 	for id := range st.account.objects {
 		ids[id] = true

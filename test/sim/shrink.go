@@ -61,7 +61,7 @@ func Shrink(ctx context.Context, cfg Config) *Shrunk {
 		more = search.round()
 	}
 	if len(search.best.Processes) == world.faults.clients()*slotCount {
-		search.best.Processes = nil
+		search.best.Processes = nil // it means all, and needs no flag
 	}
 
 	out := &Shrunk{
@@ -86,7 +86,7 @@ func (w *World) size() Size {
 
 // processes returns the numbers of the enabled processes.
 func (w *World) processes() []int {
-	all := []int{}
+	all := []int{} // nil would select all processes
 	for id := range w.faults.clients() * slotCount {
 		if w.cfg.works(id) {
 			all = append(all, id)
@@ -103,7 +103,7 @@ func (s *shrinker) keep(world *World) {
 		cfg.Duration = min(cfg.Duration, time.Duration(world.now-world.began+msec))
 	}
 
-	cfg.Only = []int{}
+	cfg.Only = []int{} // nil would select all faults
 	for _, strike := range world.strikes {
 		cfg.Only = append(cfg.Only, strike.Ordinal)
 	}
@@ -139,8 +139,8 @@ func (s *shrinker) round() bool {
 	s.kinds()
 	s.list(func(c *Config) *[]int { return &c.Only })
 	s.list(func(c *Config) *[]int { return &c.Processes })
-	s.number(func(c *Config) *int { return &c.Operations }, 1, 64)
-	if s.best.Kind != Witnessed {
+	s.number(func(c *Config) *int { return &c.Operations }, 1 /* low */, 64 /* high */)
+	if s.best.Kind != Witnessed { // that kind has a fixed size
 		s.number(func(c *Config) *int { return &c.Nodes }, 1, s.best.Nodes)
 	}
 	s.time()
@@ -159,7 +159,7 @@ func (s *shrinker) kinds() {
 
 		if len(without) < len(s.world.strikes) {
 			cfg := s.best
-			cfg.Only = append([]int{}, without...)
+			cfg.Only = append([]int{}, without...) // nil would select all faults
 			s.try(cfg)
 		}
 	}
@@ -180,7 +180,8 @@ func (s *shrinker) list(field func(*Config) *[]int) {
 	}
 }
 
-// number tries lowering a number below high by bisection. Zero means unlimited.
+// number lowers a field by bisection, at most to low. It starts from high if the field is 0, which
+// means unlimited.
 func (s *shrinker) number(field func(*Config) *int, low, high int) {
 	if n := *field(&s.best); n != 0 {
 		high = n
@@ -206,7 +207,7 @@ func (s *shrinker) time() {
 		cfg := s.best
 		cfg.Duration = (low + high) / 2
 		if s.try(cfg) {
-			high = min(cfg.Duration, s.best.Duration)
+			high = min(cfg.Duration, s.best.Duration) // keep may have shortened it further
 		} else {
 			low = cfg.Duration
 		}
@@ -222,7 +223,7 @@ func classOf(format string, args []any) string {
 			text, _, _ := strings.Cut(err.Error(), "\n")
 			class += "|" + strings.Map(func(r rune) rune {
 				if r >= '0' && r <= '9' {
-					return -1
+					return -1 // drops the digit
 				}
 				return r
 			}, text)
@@ -274,6 +275,7 @@ func (w *World) concerns(line string) bool {
 			return false
 		}
 		index := args[1]
+		// "but" precedes the index in "..., but 17 was acknowledged".
 		return w.names("index", index) || w.names("entry", index) || w.names("but", index)
 	}
 
@@ -300,7 +302,8 @@ func parseNote(text string) (name string, args []uint64) {
 	return text[:bracket], args
 }
 
-// names reports whether the failure mentions the given item.
+// names reports whether the failure's message has the word followed by the number. The spaces keep
+// "client 1" from matching "client 12".
 func (w *World) names(what string, number uint64) bool {
 	return strings.Contains(w.err.Error()+" ", fmt.Sprintf("%s %d ", what, number))
 }

@@ -156,6 +156,7 @@ func (fc *fullCopy) accepted() {
 			return
 		}
 
+		// Waiters are polled at the end of a turn, so an empty turn makes the first attempt.
 		fc.from.waiters = append(fc.from.waiters, func() bool { return fc.sendIfReady(index) })
 		fc.from.turn(func(*core.Core, int64) {})
 	})
@@ -264,6 +265,7 @@ type chunkReader struct {
 	yield    func(struct{}) bool
 }
 
+// Read suspends the installing coroutine until data arrives or the transfer ends.
 func (r *chunkReader) Read(buf []byte) (int, error) {
 	for len(r.transfer.buffer) == 0 {
 		switch {
@@ -275,6 +277,7 @@ func (r *chunkReader) Read(buf []byte) (int, error) {
 		if !r.yield(struct{}{}) {
 			r.transfer.cut = true
 		}
+		// take clears the disk's current worker after each yield, so the installer registers again.
 		r.transfer.to.waitIn(r.yield)
 	}
 
@@ -289,6 +292,8 @@ func (fc *fullCopy) take() {
 		if fc.ended {
 			return
 		}
+		// Another worker is waiting for space while it saves the replica's Meta, which excludes the
+		// installer.
 		if fc.to.mustWaitFor(installer) {
 			fc.hop(fc.take)
 			return
@@ -301,7 +306,7 @@ func (fc *fullCopy) take() {
 			fc.hop(fc.sendChunk)
 			return
 		}
-		fc.done(fc.meta != nil)
+		fc.done(fc.meta != nil) // only a successful installation sets meta
 	})
 }
 
@@ -350,7 +355,7 @@ func (fc *fullCopy) failed(err error) {
 }
 
 // abort ends a transfer that cannot continue.
-func (fc *fullCopy) abort() { fc.done(false) }
+func (fc *fullCopy) abort() { fc.done(false /* ok */) }
 
 // done ends the transfer and notifies both cores.
 func (fc *fullCopy) done(ok bool) {
@@ -386,6 +391,8 @@ func (fc *fullCopy) tellSender(ok bool) {
 	})
 }
 
+// tellReceiver ends the installation in the receiver's core, if it has begun. A nil meta means
+// failure.
 func (fc *fullCopy) tellReceiver() {
 	if fc.begun && !fc.to.ended {
 		to := fc.to

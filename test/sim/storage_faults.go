@@ -28,8 +28,8 @@ func (f *fault) injectStorageFault(node *simNode) {
 		failOnce(simdisk.OpWrite, syscall.EIO)
 	case faultFull:
 		node.disk.SetFree(f.rng.Int64N(64 << 10))
-		disk := node.disk
-		node.arm(f.rng.between(100*msec, sec), func() { disk.SetFree(-1) })
+		disk := node.disk // the node may have another when the fault ends
+		node.arm(f.rng.between(100*msec, sec), func() { disk.SetFree(-1 /* no limit */) })
 	case faultInodes:
 		disk := node.disk
 		store := node.store
@@ -115,6 +115,7 @@ func (n *simNode) arm(d int64, disarm func()) {
 // mayLoseDisk reports whether the cluster can tolerate the loss of this disk, because a majority of
 // the other nodes is intact.
 func (w *World) mayLoseDisk(node *simNode) bool {
+	// A good disk may have the last intact copy of a block.
 	if !node.bad() && !w.othersHaveData(node) {
 		return false
 	}
@@ -179,7 +180,8 @@ func (n *simNode) logFiles(suffix string) []string {
 	return names
 }
 
-// provenPacks returns the packs that hold nothing of the log's latest write.
+// provenPacks returns the packs that hold nothing of the log's latest write, so that damage in them
+// cannot pass for a torn write.
 func (n *simNode) provenPacks() []string {
 	server := n.up
 	if server == nil || server.log == nil {

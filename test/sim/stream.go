@@ -22,6 +22,7 @@ func (w *World) stream(name string, numbers ...uint64) stream {
 		binary.BigEndian.PutUint64(buf[:], number)
 		hash.Write(buf[:])
 	}
+	// Volumes that share machines have the same seed, but must not make the same draws.
 	if w.number > 0 {
 		fmt.Fprintf(hash, "volume %d", w.number)
 	}
@@ -29,7 +30,7 @@ func (w *World) stream(name string, numbers ...uint64) stream {
 	return stream{rand.New(rand.NewPCG(w.cfg.Seed, hash.Sum64()))}
 }
 
-// between draws a duration.
+// between draws a number from lo to hi, inclusive.
 func (s stream) between(lo, hi int64) int64 { return lo + s.Int64N(hi-lo+1) }
 
 // chance draws true with probability p.

@@ -60,7 +60,7 @@ func (ts *tasks) resume(t *task) {
 		ts.all = slices.DeleteFunc(ts.all, func(o *task) bool { return o == t })
 	}
 	ts.current = nil
-	ts.poll()
+	ts.poll() // the task may have done what others are waiting for
 }
 
 // poll wakes the tasks whose conditions have come true.
@@ -89,7 +89,7 @@ func (ts *tasks) until(ready func() bool) {
 
 	current.ready = ready
 	if !current.yield(struct{}{}) {
-		panic(errTaskStopped)
+		panic(errTaskStopped) // start recovers it
 	}
 }
 

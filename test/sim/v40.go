@@ -38,6 +38,7 @@ func (w *World) speaks40(num int) bool {
 	case mutation != NoMutation:
 		return false
 	}
+	// The first draw is the same for all clients of a run, and the second is the client's own.
 	return w.stream("minor 0").chance(0.5) && w.stream("minor 0", uint64(num)).chance(0.6)
 }
 
@@ -49,8 +50,8 @@ func (ss *clientSession) setClientID() {
 	args.String(fmt.Sprintf("client %d", ss.client.num))
 	args.Uint32(callbackProgram)
 	args.String("tcp")
-	args.String("0.0.0.0.0.0")
-	args.Uint32(0) // callback identifier
+	args.String("0.0.0.0.0.0") // the callback address is unused, because recalls are delivered directly
+	args.Uint32(0)             // callback identifier
 
 	ss.client.sendCompound(args.Bytes(), func(data []byte) {
 		reply := parseResults(data)
@@ -71,7 +72,7 @@ func (ss *clientSession) setClientID() {
 				ss.retry("SETCLIENTID_CONFIRM", status, ss.setClientID) // the record may have expired
 				return
 			}
-			ss.established(fmt.Sprint(ss.clientID), began)
+			ss.established(fmt.Sprint(ss.clientID), began) // the client ID stands in for a session ID
 		})
 	})
 }
@@ -91,7 +92,8 @@ type request40 struct {
 	advance []*uint32
 }
 
-// call40 is inSession for NFSv4.0.
+// call40 builds and sends an NFSv4.0 request, with a RENEW if the lease is running out. changes
+// says that the request must not be executed twice.
 func (p *clientProcess) call40(changes bool, build func(args *compound), done func(reply *results)) {
 	world := p.client.world
 	session := p.client.session
@@ -120,7 +122,9 @@ func (p *clientProcess) call40(changes bool, build func(args *compound), done fu
 			return
 		}
 
-		// An owner is recorded from its first successful OPEN on. A delayed request runs again.
+		// Some requests are repeated to check the server's record of the owner's last reply. That
+		// record exists from the owner's first successful OPEN on, and a delayed request would run
+		// again.
 		recorded := reply.all == stOK || p.owners.confirmed != ""
 		if recorded && p.rng.chance(0.1) && reply.all != stDelay {
 			p.repeat40(req, raw, func() { p.confirm40(req, reply, done) }, done)
@@ -152,6 +156,8 @@ func (p *clientProcess) number(req *request40) {
 	case opLockU:
 		use(&owners.lock, unlockSeqAt)
 	case opLock:
+		// A flag is followed by the open's seqid, a stateid and the lock's seqid for a new
+		// lock-owner, and by only the last two otherwise.
 		if newOwner := word(lockerAt) != 0; newOwner {
 			use(&owners.open, lockerAt+4)
 			use(&owners.lock, lockerAt+8+stateIDBytes)
@@ -175,7 +181,7 @@ func (p *clientProcess) exchange40(req *request40, done func(raw []byte, reply *
 		case reply.all == stExpired:
 			session.lost(req.generation, reply.all)
 			reply = &results{last: stLost}
-		case reply.all == stDelay && answered == 1:
+		case reply.all == stDelay && answered == 1: // nothing was executed
 			world.after(20*msec, func() { p.exchange40(req, done) })
 			return
 		case req.renews:
@@ -225,7 +231,7 @@ func (ss *clientSession) send40(req *request40, done func(reply []byte)) {
 func (p *clientProcess) repeat40(req *request40, first []byte, then func(), lost func(reply *results)) {
 	world := p.client.world
 	again := *req
-	again.advance = nil
+	again.advance = nil // the first reply has advanced the sequence numbers
 
 	world.after(p.rng.Int64N(200*msec), func() {
 		p.exchange40(&again, func(second []byte, reply *results) {

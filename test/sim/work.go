@@ -100,6 +100,7 @@ func (sp *serverProcess) apply(entries []raftpb.Entry) (err error) {
 func (sp *serverProcess) applied(index uint64, entry, reply []byte, more bool) {
 	sp.world.oracle.applied(sp, index, entry, reply)
 
+	// simConn.Reply takes a reply that is sent meanwhile as the acknowledgment of this entry.
 	sp.serve.applying = index
 	sp.gate.Applied(entry, reply, more)
 	sp.serve.applying = 0
@@ -143,7 +144,7 @@ func (sp *serverProcess) checkpointNow() {
 		if err != nil {
 			sp.fatal(err)
 		} else if sp.node.shared != nil && sp.checkpointed() != was {
-			sp.after(msec, sp.watchSpace)
+			sp.after(msec, sp.watchSpace) // the checkpoint may have freed part of the log
 		}
 	})
 }

@@ -216,7 +216,7 @@ func (c *simClient) process(slot int) *clientProcess {
 		opens:  map[string]string{},
 		locks:  map[string]string{},
 	}
-	process.rng = c.world.stream("process", uint64(process.id), 0)
+	process.rng = c.world.stream("process", uint64(process.id), 0 /* operations */)
 	return process
 }
 
@@ -264,6 +264,8 @@ func (p *clientProcess) think() {
 		return
 	}
 
+	// Each operation has its own random source, so that it does not depend on how the earlier ones
+	// went.
 	p.operations++
 	p.rng = world.stream("process", uint64(p.id), uint64(p.operations))
 
@@ -393,7 +395,7 @@ func (w *World) readBack() {
 		}
 	}
 
-	if w.rack == nil { // hoarders have files of their own
+	if w.rack == nil { // on shared disks, clients use only files of their own
 		for i := range tree.shared {
 			steps = append(steps, func(then func()) { process.readShared(&tree.shared[i], then) })
 		}
@@ -418,6 +420,7 @@ func (w *World) readBack() {
 // stateFor calls fn with a stateid for I/O on a file. It is an open stateid, the anonymous stateid
 // (also used as a placeholder in NFSv3), or "" if the session was lost.
 func (p *clientProcess) stateFor(file *simFile, fn func(stateid string)) {
+	// Half of the clients do I/O without opening the file, so that both ways are exercised.
 	if p.client.v3 || p.client.num%2 == 1 {
 		fn(anonymousStateID)
 		return
@@ -515,7 +518,8 @@ func (p *clientProcess) readBlock(file *simFile, block int, then func()) {
 	})
 }
 
-// garbled reports whether a read returned data that no client wrote, which is a violation.
+// garbled fails the run and returns true unless ok is set, which says that a read returned data
+// that some client wrote.
 func (p *clientProcess) garbled(ok bool, where string) bool {
 	if !ok {
 		p.client.world.fail("client %d reads a mixture of values %s", p.client.num, where)
@@ -539,10 +543,10 @@ func (p *clientProcess) read(file *simFile, off uint64, count int, got func(data
 	})
 }
 
-func (p *clientProcess) read4(fh, id string, off uint64, count int, got func(data []byte, status nfsStatus)) {
+func (p *clientProcess) read4(fh, stateid string, off uint64, count int, got func(data []byte, status nfsStatus)) {
 	p.stateful(noCache, func(args *compound) {
 		args.putFH(fh).op(opRead)
-		args.Fixed([]byte(id))
+		args.Fixed([]byte(stateid))
 		args.Uint64(off)
 		args.Uint32(uint32(count))
 	}, func(reply *results) {
@@ -562,7 +566,7 @@ func (p *clientProcess) writeBlock(file *simFile, block int, then func()) {
 	value := oracle.newValue()
 	p.stateFor(file, func(id string) {
 		if id == "" {
-			then() // nothing was written
+			then() // the session was lost before anything was written
 			return
 		}
 
@@ -572,7 +576,8 @@ func (p *clientProcess) writeBlock(file *simFile, block int, then func()) {
 	})
 }
 
-// changed handles the reply to an operation that modifies a file. out is the result on success.
+// changed returns the handler for the status of an operation that modifies a file. On success, it
+// records out as the result.
 func (p *clientProcess) changed(pending *record, what string, out any, then func()) func(status nfsStatus) {
 	return func(status nfsStatus) {
 		switch status {
@@ -589,19 +594,19 @@ func (p *clientProcess) changed(pending *record, what string, out any, then func
 }
 
 // write writes a block.
-func (p *clientProcess) write(file *simFile, id string, block int, data []byte, done func(status nfsStatus)) {
+func (p *clientProcess) write(file *simFile, stateid string, block int, data []byte, done func(status nfsStatus)) {
 	off := uint64(block * file.blockBytes)
 	if p.client.v3 {
 		p.write3(file, off, data, done)
 		return
 	}
-	p.write4(file.fh, id, off, data, done)
+	p.write4(file.fh, stateid, off, data, done)
 }
 
-func (p *clientProcess) write4(fh, id string, off uint64, data []byte, done func(status nfsStatus)) {
+func (p *clientProcess) write4(fh, stateid string, off uint64, data []byte, done func(status nfsStatus)) {
 	p.stateful(cacheReply, func(args *compound) {
 		args.putFH(fh).op(opWrite)
-		args.Fixed([]byte(id))
+		args.Fixed([]byte(stateid))
 		args.Uint64(off)
 		args.Uint32(fileSync)
 		args.Opaque(data)
@@ -624,7 +629,7 @@ func (p *clientProcess) write4(fh, id string, off uint64, data []byte, done func
 	})
 }
 
-// create creates a file and closes it. With GUARDED, the name must not exist.
+// create creates a file, whose name must not exist, and closes it.
 func (p *clientProcess) create(dir, name string, done func(status nfsStatus, fh string)) {
 	p.createOpen(dir, name, func(status nfsStatus, fh, id string) {
 		if status != stOK {
@@ -637,6 +642,7 @@ func (p *clientProcess) create(dir, name string, done func(status nfsStatus, fh 
 			args.Uint32(0) // seqid
 			args.Fixed([]byte(id))
 		}, func(reply *results) {
+			// The handle may be stale, because another process can remove the file meanwhile.
 			if status := reply.skip(opPutFH, opClose); status != stOK && status != stLost && status != stStale {
 				p.unexpected("CLOSE "+name, status)
 				return
@@ -653,6 +659,7 @@ func (p *clientProcess) createOpen(dir, name string, done func(status nfsStatus,
 		args.open(p, shareBoth|wantNoDelegation, 0 /* deny */)
 
 		args.Uint32(1) // OPEN4_CREATE
+		// Both modes fail if the name exists. NFSv4.0 does not have the second.
 		if p.client.num%2 == 0 || p.client.v40 {
 			args.Uint32(1) // GUARDED4
 		} else {
@@ -693,7 +700,7 @@ func (c *compound) existingFile(name string) {
 func (c *compound) attrMode(mode uint32) {
 	const modeAttribute = 33
 	c.Uint32(2) // number of words in the bitmap
-	c.Uint32(0)
+	c.Uint32(0) // attributes 0 to 31
 	c.Uint32(1 << (modeAttribute - 32))
 
 	var e xdr.Encoder
@@ -715,12 +722,12 @@ func (r *results) openResult() (id string) {
 	switch r.Uint32() {
 	case 1: // a read delegation, with its ACE
 		r.delegation = string(r.Fixed(stateIDBytes))
-		r.Fixed(4 * 4)
-		r.String(100)
+		r.Fixed(4 * 4) // the recall flag, and the ACE's type, flags and mask
+		r.String(100)  // the ACE's principal
 	case 3: // no delegation, with a reason
 		const contention, resource = 1, 2
 		if why := r.Uint32(); why == contention || why == resource {
-			r.Bool()
+			r.Bool() // whether the server will offer one later
 		}
 	}
 	return id
@@ -733,7 +740,7 @@ func (p *clientProcess) call3(proc uint32, args func(e *xdr.Encoder), done func(
 	var e xdr.Encoder
 	args(&e)
 
-	p.client.send(rpc.ProgNFS, 3, proc, e.Bytes(), func(data []byte) {
+	p.client.send(rpc.ProgNFS, 3 /* version */, proc, e.Bytes(), func(data []byte) {
 		d := xdr.NewDecoder(data)
 		status := nfsStatus(d.Uint32())
 		if status == stDelay {
@@ -757,6 +764,7 @@ const (
 	maxHandle3 = 64
 )
 
+// skipAttr3 skips a post_op_attr, whose attributes are optional.
 func skipAttr3(d *xdr.Decoder) {
 	if d.Bool() {
 		d.Fixed(attr3Bytes)

@@ -179,7 +179,7 @@ func (q *eventQueue) Push(x any)   { *q = append(*q, x.(event)) }
 func (q *eventQueue) Pop() any {
 	old := *q
 	e := old[len(old)-1]
-	old[len(old)-1] = event{}
+	old[len(old)-1] = event{} // lets the closure be collected
 	*q = old[:len(old)-1]
 	return e
 }
@@ -247,7 +247,7 @@ func (w *World) drawsFaults() bool { return w.cfg.Mutation == NoMutation && w.cf
 // Err returns the first violation of a guarantee, or nil.
 func (w *World) Err() error {
 	if w.err == errVoid {
-		return nil
+		return nil // the faults went beyond what the guarantees cover
 	}
 	return w.err
 }
@@ -310,11 +310,12 @@ func (w *World) logf(format string, args ...any) {
 	}
 }
 
-// step runs the next event, if it is due by end.
+// step runs the next event if it is due by end, and reports whether it did.
 func (w *World) step(end int64) bool {
 	if w.err != nil || len(w.queue) == 0 || w.queue[0].at > end {
 		return false
 	}
+	// On shared machines, the other volumes first run their earlier events.
 	if w.turn != nil && !w.turn() {
 		return false
 	}
@@ -348,6 +349,7 @@ func (w *World) runUntil(d int64, ok func() bool) bool {
 	end := w.now + d
 	next := w.now
 	for w.err == nil {
+		// ok is called at most once in a simulated millisecond, not after every event.
 		if w.now >= next {
 			if ok() {
 				return true

@@ -88,7 +88,7 @@ func (p *clientProcess) xattrChanged(pending *record, op uint32, file *simFile, 
 		case status == stOK:
 			pending.end(registerOp{})
 		case status == stNoXattr && op == opRemoveXattr:
-			pending.in = registerOp{} // the reply shows that the attribute does not exist
+			pending.in = registerOp{} // nothing was removed, so this counts as a read of a missing attribute
 			pending.end(registerOp{})
 		case status == stLost:
 			pending.lost()

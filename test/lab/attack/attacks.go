@@ -59,7 +59,7 @@ func repeat(ctx context.Context, from netip.Addr, server string, do func(conn *a
 		for n := first; ctx.Err() == nil; n += concurrency {
 			conn, err := connect(ctx, from, server, true /* reserved */)
 			if err != nil {
-				continue
+				continue // the server may refuse an adversary's connections
 			}
 
 			for err == nil && conn.Err() == nil {
@@ -83,12 +83,13 @@ func repeat(ctx context.Context, from netip.Addr, server string, do func(conn *a
 	return errors.Join(errs...)
 }
 
-// records creates client records. An unauthorized client must not get any.
+// records returns an attack that keeps creating client records, with padding bytes after each
+// request. An unlisted client must not get any.
 func records(from func(*environment) netip.Addr, padding int) func(context.Context, *environment) error {
 	return func(ctx context.Context, env *environment) error {
 		return repeat(ctx, from(env), env.server, func(conn *adversary, n int) error {
 			status, client, seq := conn.exchangeID(fmt.Sprintf("adversary %d", n), padding)
-			if status != 0 {
+			if status != statusOK {
 				return nil
 			}
 			if from(env) == env.outsider {
@@ -105,7 +106,7 @@ func records(from func(*environment) netip.Addr, padding int) func(context.Conte
 // allows it.
 func impersonate(ctx context.Context, env *environment) error {
 	return repeat(ctx, env.outsider, env.server, func(conn *adversary, _ int) error {
-		if status, client, seq := conn.exchangeID(bystanderName, 0); status == 0 {
+		if status, client, seq := conn.exchangeID(bystanderName, 0 /* padding */); status == statusOK {
 			conn.createSession(client, seq)
 			return errors.New("an unlisted client took over the client's record")
 		}
@@ -116,7 +117,7 @@ func impersonate(ctx context.Context, env *environment) error {
 // mounts keeps asking for an export that the client may not mount.
 func mounts(ctx context.Context, env *environment) error {
 	return repeat(ctx, env.outsider, env.server, func(conn *adversary, _ int) error {
-		if status, _ := conn.mount3(secretExport); status == 0 {
+		if status, _ := conn.mount3(secretExport); status == statusOK {
 			return errors.New("an unlisted client mounted the export")
 		}
 		return nil
@@ -130,13 +131,13 @@ func highPort(ctx context.Context, env *environment) error {
 		return err
 	}
 
-	if status, _ := conn.mount3(secretExport); status == 0 {
+	if status, _ := conn.mount3(secretExport); status == statusOK {
 		return errors.New("the user mounted the export")
 	}
-	if conn.getAttr3(env.root) == 0 {
+	if conn.getAttr3(env.root) == statusOK {
 		return errors.New("the user read attributes through a file handle")
 	}
-	if status, _, _ := conn.exchangeID("a user", 0); status == 0 {
+	if status, _, _ := conn.exchangeID("a user", 0 /* padding */); status == statusOK {
 		return errors.New("the user obtained a client record")
 	}
 	return nil
@@ -150,12 +151,12 @@ func handles(ctx context.Context, env *environment) error {
 		return err
 	}
 	status, own := conn.mount3("/pub")
-	if status != 0 || conn.getAttr3(own) != 0 {
+	if status != statusOK || conn.getAttr3(own) != statusOK {
 		return fmt.Errorf("the neighbor cannot use its own export: %d", status)
 	}
 
 	for _, handle := range [][]byte{env.root, env.file} {
-		if conn.getAttr3(handle) == 0 {
+		if conn.getAttr3(handle) == statusOK {
 			return fmt.Errorf("the neighbor reads with the handle %x", handle)
 		}
 	}
@@ -163,7 +164,7 @@ func handles(ctx context.Context, env *environment) error {
 	const lastInode = 50
 	for ino := uint64(1); ctx.Err() == nil; ino = ino%lastInode + 1 {
 		for _, handle := range forgeHandles(own, ino) {
-			if conn.getAttr3(handle) == 0 && string(handle) != string(own) {
+			if conn.getAttr3(handle) == statusOK && string(handle) != string(own) {
 				return fmt.Errorf("the handle %x of inode %d opens something", handle, ino)
 			}
 		}
@@ -175,6 +176,7 @@ func handles(ctx context.Context, env *environment) error {
 // changed, and handles in the old checksum-only format.
 func forgeHandles(own []byte, ino uint64) (forged [][]byte) {
 	for _, export := range []uint32{exportfs.ID("/pub"), exportfs.ID(secretExport), 0} {
+		// A handle has the export's ID at offset 4, and the inode number at offset 8.
 		handle := append([]byte(nil), own...)
 		binary.BigEndian.PutUint32(handle[4:], export)
 		binary.BigEndian.PutUint64(handle[8:], ino)
@@ -234,6 +236,7 @@ func saturate(ctx context.Context, env *environment, worker int, reads bool) err
 	for i := range count {
 		wg.Go(func() {
 			data := make([]byte, size)
+			// Even a reader writes once, so that there is data to read.
 			errs[i] = file.Write(ctx, data, uint64(i)*size)
 			for ctx.Err() == nil && errs[i] == nil {
 				if reads {
@@ -247,7 +250,7 @@ func saturate(ctx context.Context, env *environment, worker int, reads bool) err
 	wg.Wait()
 
 	if ctx.Err() != nil {
-		return nil
+		return nil // the end of the attack has interrupted the calls
 	}
 	return errors.Join(errs...)
 }
@@ -259,12 +262,12 @@ func sessions(ctx context.Context, env *environment) error {
 		return err
 	}
 
-	status, client, seq := conn.exchangeID("neighbor", 0)
-	if status != 0 {
+	status, client, seq := conn.exchangeID("neighbor", 0 /* padding */)
+	if status != statusOK {
 		return fmt.Errorf("the neighbor has no client record: %d", status)
 	}
 	status, own := conn.createSession(client, seq)
-	if status != 0 {
+	if status != statusOK {
 		return fmt.Errorf("the neighbor has no session: %d", status)
 	}
 
@@ -273,7 +276,8 @@ func sessions(ctx context.Context, env *environment) error {
 			for _, delta := range []uint64{n, -n} {
 				id := append([]byte(nil), own...)
 				binary.BigEndian.PutUint64(id[offset:], binary.BigEndian.Uint64(id[offset:])+delta)
-				if status, _ := conn.compound(opDestroySession, func(e *xdr.Encoder) { e.Fixed(id) }); status == 0 {
+				status, _ := conn.compound(opDestroySession, func(e *xdr.Encoder) { e.Fixed(id) })
+				if status == statusOK {
 					return fmt.Errorf("the session %x has ended", id)
 				}
 			}

@@ -46,6 +46,7 @@ func main() {
 		os.Exit(1)
 	}
 
+	// measure runs this program again for each attack, with -do.
 	if *attackIndex >= 0 {
 		ctx, cancel := context.WithTimeout(context.Background(), *each)
 		defer cancel()

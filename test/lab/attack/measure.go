@@ -60,7 +60,7 @@ func (e *environment) runUnderAttack(
 ) error {
 	cmd := exec.CommandContext(ctx, "nice", "-n", "10", os.Args[0],
 		"-do", fmt.Sprint(index),
-		"-each", (each + time.Second).String(),
+		"-each", (each + time.Second).String(), // so that it outlasts the measurement
 		"-server", e.server,
 		"-from", fmt.Sprintf("%s,%s,%s", e.bystander, e.neighbor, e.outsider),
 		"-handles", fmt.Sprintf("%x,%x", e.root, e.file))

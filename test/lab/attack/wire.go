@@ -26,6 +26,7 @@ const (
 	anyProgram    = 0x40000000
 	sessionBytes  = 16
 	maxResult     = 1 << 20
+	statusOK      = 0
 	statusRefused = ^uint32(0) // the call was not executed
 )
 
@@ -80,6 +81,7 @@ func (a *adversary) compound(op uint32, args func(*xdr.Encoder)) (uint32, *xdr.D
 // the request.
 func (a *adversary) exchangeID(owner string, padding int) (status uint32, client uint64, seq uint32) {
 	status, result := a.compound(opExchangeID, func(e *xdr.Encoder) {
+		// A new verifier claims that the client has restarted.
 		newVerifier := uint64(os.Getpid())<<32 | uint64(boots.Add(1))
 		e.Uint64(newVerifier)
 		e.String(owner)
@@ -88,7 +90,7 @@ func (a *adversary) exchangeID(owner string, padding int) (status uint32, client
 		e.Uint32(0) // no implementation id
 		e.Raw(make([]byte, padding))
 	})
-	if status != 0 {
+	if status != statusOK {
 		return status, 0, 0
 	}
 
@@ -119,13 +121,13 @@ func (a *adversary) createSession(client uint64, seq uint32) (status uint32, ses
 		e.Uint32(1) // security flavors for callbacks
 		e.Uint32(rpc.AuthNone)
 	})
-	if status != 0 {
+	if status != statusOK {
 		return status, nil
 	}
 	return status, result.Fixed(sessionBytes)
 }
 
-// getAttr3 asks for the attributes of a file by its handle.
+// getAttr3 asks for the attributes of a file by its handle, and returns the status.
 func (a *adversary) getAttr3(handle []byte) uint32 {
 	var e xdr.Encoder
 	e.Opaque(handle)
@@ -136,7 +138,7 @@ func (a *adversary) getAttr3(handle []byte) uint32 {
 	return xdr.NewDecoder(res).Uint32()
 }
 
-// mount3 returns the handle of an export.
+// mount3 mounts an export, and returns the status and the export's handle.
 func (a *adversary) mount3(path string) (uint32, []byte) {
 	var e xdr.Encoder
 	e.String(path)
@@ -146,10 +148,10 @@ func (a *adversary) mount3(path string) (uint32, []byte) {
 	}
 
 	d := xdr.NewDecoder(res)
-	if status := d.Uint32(); status != 0 {
+	if status := d.Uint32(); status != statusOK {
 		return status, nil
 	}
-	return 0, d.Opaque(maxResult)
+	return statusOK, d.Opaque(maxResult)
 }
 
 // hold keeps up to count connections open until ctx is done. If announced is set, each connection

@@ -74,7 +74,7 @@ func serveConn(conn net.Conn, handle Handler) {
 		mu.Lock()
 		defer mu.Unlock()
 		if err := enc.Encode(reply); err != nil {
-			cancel()
+			cancel() // the harness is gone
 		}
 	}
 	emit := func(event any) {
@@ -128,6 +128,7 @@ func Start(ctx context.Context, conn net.Conn, name string, args any, onEvent fu
 		defer stop()
 		task.receive(onEvent)
 		if task.err != nil && ctx.Err() != nil {
+			// The cancellation has closed the connection, and is the real cause.
 			task.err = fmt.Errorf("%s: %w", name, ctx.Err())
 		}
 	}()

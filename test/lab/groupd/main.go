@@ -58,6 +58,8 @@ func main() {
 	}
 }
 
+// watchdog is a file. The lab resets the machine if the file exists and is older than after, so
+// backdating it causes a reset at once.
 type watchdog struct {
 	file  string
 	after time.Duration

@@ -45,7 +45,7 @@ func run() error {
 	if err != nil {
 		return err
 	}
-	fmt.Println("guest: ready")
+	fmt.Println("guest: ready") // the harness waits for this line on the console
 
 	off := make(chan struct{})
 	handle := func(ctx context.Context, req control.Request, emit func(any)) (any, error) {

@@ -142,7 +142,7 @@ func (d *Disk) do(op operation, offset uint64, buffers ...[]byte) bool {
 // if the CPUs are busy. Failures are ignored: the delays only become less exact.
 func bePunctual() {
 	runtime.LockOSThread() // never unlocked, so that the thread ends with the goroutine
-	_ = unix.Prctl(unix.PR_SET_TIMERSLACK, 1, 0, 0, 0)
+	_ = unix.Prctl(unix.PR_SET_TIMERSLACK, 1 /* ns */, 0, 0, 0)
 
 	// The thread asks for a short time slice, which the scheduler runs first. A real-time policy
 	// would be harmful: in a garbage collection, such a thread may spin while it waits for an

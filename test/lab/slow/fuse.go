@@ -44,7 +44,7 @@ var le = binary.LittleEndian
 func (d *Disk) ServeFile(fd int) error {
 	bePunctual()
 
-	request := make([]byte, fuseMaxWrite+4096)
+	request := make([]byte, fuseMaxWrite+4096) // with room for the headers
 	reply := make([]byte, fuseOutHeader+fuseMaxWrite)
 	for {
 		received, err := unix.Read(fd, request)
@@ -52,7 +52,7 @@ func (d *Disk) ServeFile(fd int) error {
 		case errors.Is(err, unix.ENODEV) || errors.Is(err, unix.ECONNABORTED):
 			return nil // the file system was unmounted
 		case errors.Is(err, unix.EINTR) || errors.Is(err, unix.ENOENT):
-			continue
+			continue // ENOENT means that the request was interrupted, here and for the reply
 		case err != nil:
 			return fmt.Errorf("read a FUSE request: %w", err)
 		}
@@ -63,6 +63,8 @@ func (d *Disk) ServeFile(fd int) error {
 		}
 
 		size, errno := d.answerFUSE(opcode, request[fuseInHeader:received], reply[fuseOutHeader:])
+
+		// A struct fuse_out_header has the length, the negated errno and the ID.
 		le.PutUint32(reply, uint32(fuseOutHeader+size))
 		le.PutUint32(reply[4:], uint32(-int32(errno)))
 		copy(reply[8:16], request[8:16]) // the request's ID
@@ -115,7 +117,7 @@ func (d *Disk) answerFUSE(opcode uint32, request, reply []byte) (int, unix.Errno
 		return 8, 0
 
 	case fuseFsync:
-		d.do(flush, 0)
+		d.do(flush, 0 /* offset */)
 		return 0, 0
 	}
 	return 0, unix.ENOSYS

@@ -56,6 +56,7 @@ func (l *Line) setUp(request *unix.Ifreq) (err error) {
 
 // Close removes the device.
 func (l *Line) Close() error {
+	// Adding to the eventfd wakes run, which then returns.
 	if _, err := unix.Write(l.stop, le.AppendUint64(nil, 1)); err != nil {
 		return fmt.Errorf("stop a delay line: %w", err)
 	}

@@ -50,7 +50,7 @@ func (d *Disk) command(buffers [][]byte) (stored uint32) {
 		lastSector := uint32(len(d.data)/sectorBytes - 1)
 		capacity := binary.BigEndian.AppendUint32(nil, lastSector)
 		answer(binary.BigEndian.AppendUint32(capacity, sectorBytes))
-	case scsiModeSense6: // the caching page, with the write cache enabled
+	case scsiModeSense6: // a header of 4 bytes, and the caching page (8) with the write cache enabled (4)
 		page := []byte{23, 0, 0, 0, 8, 18, 4, 23: 0}
 		if d.offersFUA() {
 			page[2] = scsiSupportsFUA
@@ -59,17 +59,20 @@ func (d *Disk) command(buffers [][]byte) (stored uint32) {
 	case scsiRead10:
 		ok = d.do(read, offset, data...)
 	case scsiWrite10:
+		// Here the data precedes the response, and none is returned.
 		response = buffers[len(buffers)-1]
 		data = nil
 		ok = d.do(write, offset, buffers[1:len(buffers)-1]...)
 	case scsiSynchronizeCache:
-		d.do(flush, 0)
+		d.do(flush, 0 /* offset */)
 	default:
 		ok = false
 	}
 
 	clear(response)
 	if !ok {
+		// This is sense data in the fixed format: ILLEGAL REQUEST (5), invalid operation code
+		// (0x20).
 		illegalRequest := []byte{0x70, 0, 5, 7: 10, 12: 0x20, 17: 0}
 		senseBytes := copy(response[responseSense:], illegalRequest)
 		le.PutUint32(response, uint32(senseBytes))

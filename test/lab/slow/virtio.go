@@ -64,7 +64,7 @@ type virtio struct {
 // closes it.
 func (d *Disk) ServeVirtio(socket int) error {
 	bePunctual()
-	v := &virtio{disk: d, kick: -1}
+	v := &virtio{disk: d, kick: -1} // poll ignores -1, until the guest sends the descriptor
 	defer v.close()
 
 	for {
@@ -82,7 +82,7 @@ func (d *Disk) ServeVirtio(socket int) error {
 // serveNext waits for a request on the socket or in the queue, and serves it.
 func (v *virtio) serveNext(socket int) error {
 	ready := []unix.PollFd{{Fd: int32(socket), Events: unix.POLLIN}, {Fd: int32(v.kick), Events: unix.POLLIN}}
-	if _, err := unix.Poll(ready, -1); err != nil {
+	if _, err := unix.Poll(ready, -1 /* no timeout */); err != nil {
 		return err
 	}
 
@@ -147,6 +147,7 @@ func (v *virtio) control(socket int) (err error) {
 
 	request := le.Uint32(header)
 	concernsQueue := request >= setVringNum && request <= setVringCall
+	// The body of such a request begins with the queue's index.
 	if concernsQueue && body[0] != requestQueue {
 		return nil
 	}
@@ -211,6 +212,8 @@ func ringHead(ring []byte) *atomic.Uint32 { return (*atomic.Uint32)(unsafe.Point
 
 // serve carries out the requests in the queue.
 func (v *virtio) serve() error {
+	// The guest's notification is consumed first, so that a request that arrives meanwhile is not
+	// missed.
 	var event [8]byte
 	if _, err := unix.Read(v.kick, event[:]); err != nil && !errors.Is(err, unix.EAGAIN) {
 		return err
@@ -249,6 +252,7 @@ func (v *virtio) chain(index uint16) [][]byte {
 		flags := le.Uint16(desc[12:])
 		buffer := v.at(desc)[:length]
 		if flags&descIndirect != 0 {
+			// The buffer is a table with the request's actual descriptors.
 			table = buffer
 			index = 0
 			continue

@@ -75,7 +75,7 @@ func benchWrite(ctx context.Context, dir string, size BenchSize) (Measure, error
 	}
 	defer file.Close()
 
-	data := pattern(1, chunk)
+	data := pattern(1 /* seed */, chunk)
 	chunks := int(size.FileBytes / chunk)
 	start := time.Now()
 	measure, err := repeat(ctx, chunks, func(i int) error {
@@ -98,7 +98,7 @@ func benchSync(ctx context.Context, dir string, size BenchSize) (Measure, error)
 	}
 	defer file.Close()
 
-	data := pattern(2, 4<<10)
+	data := pattern(2 /* seed */, 4<<10)
 	return repeat(ctx, size.SyncWrites, func(int) error {
 		_, err := file.Write(data)
 		return err
@@ -112,7 +112,7 @@ func benchUntar(ctx context.Context, dir string, size BenchSize) (Measure, error
 		return Measure{}, err
 	}
 
-	data := pattern(4, 4<<10)
+	data := pattern(4 /* seed */, 4<<10)
 	return repeat(ctx, size.SmallFiles, func(i int) error {
 		file, err := os.OpenFile(filepath.Join(dir, fmt.Sprint(i)), os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 		if err != nil {

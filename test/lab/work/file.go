@@ -115,6 +115,7 @@ func (s *FileStep) run() (outcome FileOutcome, err error) {
 	return outcome, err
 }
 
+// listDir lists a directory as ls -l does, and returns the sum of the sizes.
 func listDir(path string) (size int64, err error) {
 	entries, err := os.ReadDir(path)
 	if err != nil {
@@ -153,6 +154,8 @@ func writeFile(path string, size int64) (written int64, err error) {
 // heldOpen holds the files that stay open. A guest's steps run sequentially.
 var heldOpen = map[string]*os.File{}
 
+// appendFile appends size bytes without fsync. If hold is set, the file stays open for a later
+// step.
 func appendFile(path string, size int64, hold bool) (int64, error) {
 	file, err := os.OpenFile(path, os.O_CREATE|os.O_RDWR|os.O_APPEND, 0o644)
 	if err != nil {
@@ -167,6 +170,7 @@ func appendFile(path string, size int64, hold bool) (int64, error) {
 	return int64(n), errors.Join(err, file.Close())
 }
 
+// digestFile hashes the first size bytes of a file on the server, or all of it if size is 0.
 func digestFile(path string, size int64) (read int64, digest string, err error) {
 	if err := dropCaches(); err != nil {
 		return 0, "", err

@@ -71,7 +71,9 @@ func newFsx(path string, seed uint64, sparse bool) (*fsx, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &fsx{path: path, rnd: rand.New(rand.NewPCG(seed, 0x66_73_78)), sparse: sparse, file: file}, nil
+
+	const stream = 0x66_73_78 // "fsx"
+	return &fsx{path: path, rnd: rand.New(rand.NewPCG(seed, stream)), sparse: sparse, file: file}, nil
 }
 
 func (x *fsx) close() error { return x.file.Close() }
@@ -246,6 +248,8 @@ func (x *fsx) stored() ([]byte, error) {
 	if err := unix.Fadvise(int(x.file.Fd()), 0, 0, unix.FADV_DONTNEED); err != nil {
 		return nil, fmt.Errorf("drop pages: %w", err)
 	}
+
+	// The limit is beyond the largest valid size, so that a file that is too long shows.
 	got, err := io.ReadAll(io.NewSectionReader(x.file, 0, 2*fsxMaxSize))
 	if err != nil {
 		return nil, fmt.Errorf("read all: %w", err)
@@ -340,7 +344,7 @@ func (x *fsx) whyFault() error {
 	if err := unix.Fstatfs(int(x.file.Fd()), &st); err == nil && st.Bavail == 0 {
 		return unix.ENOSPC
 	}
-	return x.file.Sync()
+	return x.file.Sync() // it reports a failed writeback
 }
 
 func (x *fsx) mapRead(off, length int) error {

@@ -11,7 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// probe writes 4 KiB with O_SYNC every 10 ms and watches the time between acknowledgements.
+// probe writes 4 KiB with O_SYNC every 10 ms and watches the time between acknowledgments.
 func (l *load) probe(ctx context.Context) error {
 	file, err := os.OpenFile(l.own("probe"), os.O_CREATE|os.O_WRONLY|os.O_SYNC, 0o644)
 	if err != nil {
@@ -19,7 +19,8 @@ func (l *load) probe(ctx context.Context) error {
 	}
 	defer file.Close()
 
-	data := pattern(1, probeSize)
+	const fileBlocks = 64 // the probe wraps around, so that its file stays small
+	data := pattern(1 /* seed */, probeSize)
 	tick := time.NewTicker(probeEvery)
 	defer tick.Stop()
 
@@ -28,7 +29,7 @@ func (l *load) probe(ctx context.Context) error {
 	lastBeat := time.Now()
 	for n := 0; ctx.Err() == nil; n++ {
 		err := l.retryWhileFull(ctx, func() error {
-			_, err := file.WriteAt(data, int64(n%64)*probeSize)
+			_, err := file.WriteAt(data, int64(n%fileBlocks)*probeSize)
 			return err
 		})
 		if err != nil {
@@ -98,6 +99,7 @@ func (l *load) writer(ctx context.Context, i int) error {
 	defer func() { _ = unix.Munmap(readBack) }()
 
 	for ctx.Err() == nil {
+		// The position is kept in the result, so that it survives a restart of the activity.
 		l.mu.Lock()
 		seq := l.result.Written[i]
 		l.mu.Unlock()
@@ -153,6 +155,8 @@ func (l *load) appender(ctx context.Context) error {
 					return err
 				}
 			}
+
+			// The appender's records have the number that follows those of the writers.
 			_, err := file.Write(record(l.args.Name, writers, seq, appendSize))
 			err = orSync(file, err)
 			refused = err != nil
@@ -184,13 +188,14 @@ func (l *load) counter(ctx context.Context) error {
 	for ctx.Err() == nil {
 		err := setLock(file, unix.F_WRLCK)
 		if errors.Is(err, unix.EAGAIN) || errors.Is(err, unix.EACCES) {
-			pause(ctx, 7*time.Millisecond)
+			pause(ctx, 7*time.Millisecond) // another guest holds the lock
 			continue
 		}
 		if err != nil {
 			return fmt.Errorf("lock: %w", err)
 		}
 
+		// The file is empty at first, which counts as zero.
 		var number [8]byte
 		if n, err := file.ReadAt(number[:], 0); err != nil && n != 0 {
 			return fmt.Errorf("read: %w", err)

@@ -75,7 +75,7 @@ func lockStep(_ context.Context, step LockStep, _ func(any)) (LockOutcome, error
 
 	switch step.Do {
 	case "close":
-		return LockOutcome{}, nil
+		return LockOutcome{}, nil // lockFile has closed it
 	case "write":
 		_, err := file.WriteAt([]byte("written under a lock"), step.Start)
 		return outcome(err)
@@ -111,6 +111,7 @@ func fcntl(file *os.File, step LockStep) (LockOutcome, error) {
 
 	result, err := outcome(unix.FcntlFlock(file.Fd(), cmd, &arg))
 	if step.Do == "test" {
+		// F_GETLK has replaced the type with that of the conflicting lock, or with F_UNLCK.
 		for name, kind := range kinds {
 			if kind == arg.Type {
 				result.Found = name

@@ -54,7 +54,7 @@ func (s *scene) path(name string) string { return filepath.Join(s.dir, name) }
 
 // posix runs the checks in order and returns all outcomes. It also emits each as an event.
 func posix(ctx context.Context, args PosixArgs, emit func(any)) ([]Outcome, error) {
-	unix.Umask(0)
+	unix.Umask(0) // the checks expect the exact modes that they ask for
 
 	checks := slices.Concat(fileChecks, attributeChecks, spaceChecks, nameChecks, directoryChecks, permissionChecks)
 	var outcomes []Outcome
@@ -101,7 +101,8 @@ func perform(check check, args PosixArgs) Outcome {
 	return outcome
 }
 
-// expect returns an error unless err is one of the wanted errnos or, if none are given, nil.
+// expect returns an error unless err is one of the wanted errnos. If none are given, err must be
+// nil.
 func expect(what string, err error, want ...unix.Errno) error {
 	if len(want) == 0 {
 		if err != nil {
@@ -173,8 +174,10 @@ func pattern(seed uint64, n int) []byte {
 // dropCaches makes the kernel drop clean pages, dentries and inodes, so that the next read comes
 // from the server.
 func dropCaches() error {
-	unix.Sync()
-	return os.WriteFile("/proc/sys/vm/drop_caches", []byte("3"), 0)
+	unix.Sync() // dirty pages would stay
+
+	const pagesAndInodes = "3"
+	return os.WriteFile("/proc/sys/vm/drop_caches", []byte(pagesAndInodes), 0)
 }
 
 // sameContent compares a file with its expected contents.
@@ -221,7 +224,7 @@ func stat(path string) (unix.Stat_t, error) {
 	return st, err
 }
 
-// touch creates an empty file.
+// touch creates an empty file. It fails if the name exists.
 func touch(path string, mode os.FileMode) error {
 	f, err := os.OpenFile(path, os.O_CREATE|os.O_EXCL|os.O_WRONLY, mode)
 	if err != nil {

@@ -176,6 +176,7 @@ func checkXattrs(env *scene) error {
 		return err
 	}
 
+	// These are the longest name and the largest value that Linux allows.
 	longAttr := "user." + strings.Repeat("n", 250)
 	large := pattern(1, 64<<10)
 	set := func(path, attr string, value []byte, flags int, want ...unix.Errno) func() error {
@@ -223,7 +224,7 @@ func sameXattrs(path string, want map[string][]byte) error {
 	const acl = "system.nfs4_acl\x00" // Linux lists it for every file if the server has ACLs
 	size := len(acl)
 	for attr := range want {
-		size += len(attr) + 1
+		size += len(attr) + 1 // each name ends with a NUL
 	}
 	list := make([]byte, size)
 	n, err := unix.Llistxattr(path, list)

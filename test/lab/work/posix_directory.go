@@ -18,6 +18,7 @@ var directoryChecks = []check{
 }
 
 func checkDirs(env *scene) error {
+	// A directory has two links, and one more for each subdirectory.
 	nlink := func(want uint64) func() error {
 		return func() error {
 			st, err := stat(env.dir)

@@ -66,6 +66,7 @@ func checkOverwrite(env *scene) error {
 	}
 	defer file.Close()
 
+	// Some pieces cross the boundary of a page, and the last one extends the file.
 	for i, off := range []int64{0, 4090, 65535, 131072, 299990} {
 		piece := pattern(uint64(100+i), 37)
 		if _, err := file.WriteAt(piece, off); err != nil {
@@ -83,6 +84,7 @@ func checkOverwrite(env *scene) error {
 	return sameOnServer(name, want)
 }
 
+// checkAppend checks that two descriptors with O_APPEND, used in turn, do not overwrite each other.
 func checkAppend(env *scene) error {
 	name := env.path("f")
 	var files [2]*os.File
@@ -181,6 +183,7 @@ func checkDirect(env *scene) error {
 	}
 	defer unix.Close(fd)
 
+	// Mapped memory is aligned, for O_DIRECT.
 	buf, err := unix.Mmap(-1, 0, 1<<20, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_ANON|unix.MAP_PRIVATE)
 	if err != nil {
 		return err
@@ -200,6 +203,7 @@ func checkDirect(env *scene) error {
 	return compare("direct read", buf, want)
 }
 
+// checkExclusive checks that exactly one of several concurrent creations with O_EXCL succeeds.
 func checkExclusive(env *scene) error {
 	name := env.path("f")
 	var won atomic.Int32

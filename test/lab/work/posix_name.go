@@ -24,6 +24,7 @@ func checkNames(env *scene) error {
 		"*?[]", "caf\u00e9", "cafe\u0301", "\U0001f600", "A", "a", ".hidden", "trailing ", "'\"$(x)",
 	}
 	if env.version == "3" {
+		// These are not valid UTF-8, which an NFSv4 server may insist on.
 		names = append(names, "\xff\xfe", "latin1-\xe9")
 	}
 
@@ -246,7 +247,7 @@ func checkSpecial(env *scene) error {
 	}{
 		{name: "fifo", mode: unix.S_IFIFO | 0o640},
 		{name: "socket", mode: unix.S_IFSOCK | 0o600},
-		{name: "char", mode: unix.S_IFCHR | 0o666, dev: unix.Mkdev(1, 3)},
+		{name: "char", mode: unix.S_IFCHR | 0o666, dev: unix.Mkdev(1, 3)}, // /dev/null
 		{name: "block", mode: unix.S_IFBLK | 0o660, dev: unix.Mkdev(259, 70000)},
 		{name: "file", mode: unix.S_IFREG | 0o444},
 	}

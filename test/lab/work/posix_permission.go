@@ -92,6 +92,7 @@ func checkChmodChown(env *scene) error {
 	chmod := func(mode uint32, want ...unix.Errno) func() error {
 		return func() error { return expect(fmt.Sprintf("chmod %o", mode), unix.Chmod(name, mode), want...) }
 	}
+	// An ID of -1 is left unchanged.
 	chown := func(uid, gid int, want ...unix.Errno) func() error {
 		return func() error {
 			return expect(fmt.Sprintf("chown %d:%d", uid, gid), unix.Lchown(name, uid, gid), want...)
@@ -111,6 +112,7 @@ func checkChmodChown(env *scene) error {
 		// dropped.
 		asBob(chmod(0o2755)), attributes(name, 0o755, bobUID, 77777),
 		chown(bobUID, teamGID), asBob(chmod(0o6755)), attributes(name, 0o6755, bobUID, teamGID),
+		// IDs above 2^31 must survive, and a change of owner clears the set-ID bits.
 		chown(4000000000, 4000000001), attributes(name, 0o755, 4000000000, 4000000001),
 	)
 }
@@ -143,6 +145,7 @@ func checkSetidCleared(env *scene) error {
 	)
 }
 
+// checkTruncateClears checks that truncation by an unprivileged user clears the set-ID bits.
 func checkTruncateClears(env *scene) error {
 	name := env.path("f")
 	return steps(
@@ -153,6 +156,8 @@ func checkTruncateClears(env *scene) error {
 	)
 }
 
+// checkSetgidDir checks that new files inherit the group of a set-group-ID directory, and that new
+// directories inherit the bit too.
 func checkSetgidDir(env *scene) error {
 	dir := env.path("d")
 	return steps(
@@ -175,6 +180,8 @@ func checkSetgidDir(env *scene) error {
 	)
 }
 
+// checkSticky checks that only the owner of a file or of its sticky directory can remove or rename
+// it.
 func checkSticky(env *scene) error {
 	dir := env.path("d")
 	annFile := dir + "/ann"

@@ -17,7 +17,7 @@ var spaceChecks = []check{
 }
 
 // writeIslands creates a 2 MiB file with 64 KiB of data at offset 0 and at 1 MiB, and a hole at the
-// end.
+// end. It returns the open file and its content.
 func writeIslands(name string) (*os.File, []byte, error) {
 	file, err := os.OpenFile(name, os.O_CREATE|os.O_RDWR, 0o644)
 	if err != nil {
@@ -127,6 +127,7 @@ func checkFallocate(env *scene) error {
 		return fmt.Errorf("after punching: %w", err)
 	}
 
+	// The range overlaps existing data, which must stay, and extends the file to 512 KiB.
 	if err := unix.Fallocate(fd, 0, 200<<10, 312<<10); err != nil {
 		return fmt.Errorf("allocate: %w", err)
 	}

@@ -56,7 +56,7 @@ func reread(ctx context.Context, args RereadArgs, emit func(any)) (RereadResult,
 			mu.Unlock()
 
 			if args.Replace && i == rereadFiles-1 {
-				emit(nil)
+				emit(nil) // all files exist now, so readers can start
 			}
 		}
 	}

@@ -89,6 +89,8 @@ func (p *ports) answer(call *rpc.Call, reply *xdr.Encoder) {
 	d.Uint32() // the program's version
 	var tcp bool
 	var port uint32
+	// Version 2 gives the protocol and the port as numbers, and later versions as strings (RFC
+	// 1833).
 	if call.Vers == 2 {
 		tcp = d.Uint32() == protoTCP
 		port = d.Uint32()
@@ -109,10 +111,10 @@ func (p *ports) answer(call *rpc.Call, reply *xdr.Encoder) {
 		reply.String(fmt.Sprintf("127.0.0.1.%d.%d", p.byProgram[prog]>>8, p.byProgram[prog]&0xff))
 		return
 	}
-	reply.Bool(true)
+	reply.Bool(true) // SET and UNSET always succeed
 }
 
-// portIn returns the port in a universal address.
+// portIn returns the port in a universal address, which ends with the port's two bytes in decimal.
 func portIn(universal string) uint32 {
 	parts := strings.Split(universal, ".")
 	if len(parts) < 2 {
@@ -141,9 +143,10 @@ func restarted(ctx context.Context, args RestartedArgs, _ func(any)) (any, error
 		nsmState.Store(args.State)
 	}
 
-	reply, err := ask(ctx, args.Server, localPort, rpc.ProgPortmap, 2, procGetPort, func(e *xdr.Encoder) {
+	const portmapVersion, nsmVersion = 2, 1
+	reply, err := ask(ctx, args.Server, localPort, rpc.ProgPortmap, portmapVersion, procGetPort, func(e *xdr.Encoder) {
 		e.Uint32(rpc.ProgNSM)
-		e.Uint32(1) // version
+		e.Uint32(nsmVersion)
 		e.Uint32(protoUDP)
 		e.Uint32(0) // port, which is ignored
 	})
@@ -158,7 +161,7 @@ func restarted(ctx context.Context, args RestartedArgs, _ func(any)) (any, error
 		defer cancel()
 		ctx = limited
 	}
-	_, err = ask(ctx, args.Server, port, rpc.ProgNSM, 1, procNotify, func(e *xdr.Encoder) {
+	_, err = ask(ctx, args.Server, port, rpc.ProgNSM, nsmVersion, procNotify, func(e *xdr.Encoder) {
 		e.String(args.Name)
 		e.Uint32(uint32(args.State))
 	})
@@ -185,7 +188,7 @@ func ask(ctx context.Context, server string, port, prog, vers, proc uint32, args
 	defer conn.Close()
 
 	var request xdr.Encoder
-	rpc.AppendCall(&request, 1, prog, vers, proc, &rpc.Auth{})
+	rpc.AppendCall(&request, 1 /* xid */, prog, vers, proc, &rpc.Auth{})
 	args(&request)
 
 	reply := make([]byte, 1024)

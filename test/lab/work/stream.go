@@ -120,6 +120,7 @@ func (s *streamer) prepare(i int) (path string, offset int64) {
 		offset = int64(i * len(s.data))
 	}
 
+	// Each block names its operation and its position, so that check notices misplaced data.
 	for at := 0; at < len(s.data); at += blockSize {
 		binary.LittleEndian.PutUint64(s.data[at:], stamp)
 		binary.LittleEndian.PutUint64(s.data[at+8:], uint64(offset)+uint64(at))
@@ -159,6 +160,7 @@ func stream(ctx context.Context, args StreamArgs, _ func(any)) (StreamResult, er
 func (s *streamer) run(ctx context.Context, end time.Time) ([]time.Duration, error) {
 	var file *os.File
 	var err error
+	// A stream that keeps its file open has the same path in all operations.
 	path, _ := s.prepare(0)
 	if flags, ok := openFlags[s.Kind]; ok {
 		if file, err = create(path, flags); err != nil {

@@ -164,6 +164,7 @@ func unpack(root string, archive []byte) error {
 		path := filepath.Join(root, header.Name)
 		switch header.Typeflag {
 		case tar.TypeDir:
+			// makeTar repeats a parent directory for each of its subdirectories.
 			if err := os.Mkdir(path, 0o755); err != nil && !errors.Is(err, fs.ErrExist) {
 				return err
 			}

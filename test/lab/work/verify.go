@@ -86,7 +86,7 @@ func verifyAppend(path, name string, appended int) error {
 
 	for seq := range appended {
 		got := data[seq*appendSize : (seq+1)*appendSize]
-		want := record(name, writers, seq, appendSize)
+		want := record(name, writers, seq, appendSize) // the appender's number follows those of the writers
 		if err := compare(fmt.Sprintf("record %d", seq), got, want); err != nil {
 			return err
 		}
@@ -131,7 +131,8 @@ func verifyNames(dir string, rounds int) error {
 	return nil
 }
 
-// verifyClaims checks that every claim was won once and exists.
+// verifyClaims checks that each name for which the guests competed (load.claims) exists and had
+// exactly one winner.
 func verifyClaims(dir string, results []LoadResult) error {
 	winner := make(map[int]string)
 	tried := 0

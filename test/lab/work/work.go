@@ -24,7 +24,7 @@ var registry = map[string]runner{
 	"mount-syscall": with(mountSyscall),
 }
 
-// with adapts a function with typed arguments.
+// with returns a runner that decodes the JSON arguments and calls f with them.
 func with[A, R any](f func(context.Context, A, func(any)) (R, error)) runner {
 	return func(ctx context.Context, raw json.RawMessage, emit func(any)) (any, error) {
 		var args A
