@@ -92,6 +92,7 @@ something that would be refused, 1 otherwise.`,
 
 			adoption.Files.At = spec.Exports[0].Path
 			result, err := adoption.Run(ctx, &spec, lossy, force)
+			// Run returns neither a result nor an error if it has only finished an earlier attempt.
 			if result == nil {
 				return err
 			}
@@ -136,7 +137,7 @@ func surveyAdoption(ctx context.Context, o *options, adoption *adopt.Adoption, l
 }
 
 func printAdoption(o *options, result *adopt.Result) {
-	printCreated(o, result.Volume, "")
+	printCreated(o, result.Volume, "" /* suggestedExport */)
 	took := time.Duration(result.Seconds * float64(time.Second))
 	o.sayf("%s, %s, in %s; %s is now empty",
 		count(int(result.Files), "file", "files"), humanize.IBytes(result.Bytes), durationText(took), result.Dir)

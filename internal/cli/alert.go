@@ -42,6 +42,8 @@ func (o *options) editChannels(cmd *cobra.Command, edit func(cfg *api.Config) er
 			if err := edit(cfg); err != nil {
 				return api.Change{}, err
 			}
+
+			// Removing a channel counts as harmful, but the user has asked for exactly that.
 			return c.Apply(ctx, api.ApplyRequest{Base: cfg.Revision, Spec: cfg.Spec, Confirm: true})
 		})
 	})
@@ -67,6 +69,8 @@ Exit code: 0 if the channel was added, 2 if the command line is wrong, 1 otherwi
 		RunE: func(cmd *cobra.Command, args []string) error {
 			channel := settings.value()
 			channel.Name = args[0]
+
+			// Only a whole Spec can be validated, so the channel gets one of its own.
 			alone := config.Spec{Notify: []config.Channel{channel}}
 			if err := alone.Validate(); err != nil {
 				return usagef("%w\nsee `holdfast alert add --help`", err)

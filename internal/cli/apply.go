@@ -94,11 +94,12 @@ func (o *options) planFor(ctx context.Context, c *client.Client, file specFile) 
 		return nil, withCode(ExitUsage, config.Locate(file.name, file.text, wrong))
 	}
 
+	// Kubernetes claims come and go without an administrator, so the file does not change them.
 	next := spec.WithClaimsOf(&cfg.Spec)
 	planned := &plan{Revision: cfg.Revision, Changes: config.Diff(&cfg.Spec, next), spec: spec}
 	planned.warnings = next.NestingWarnings(&cfg.Spec)
 	if planned.Changes == nil {
-		planned.Changes = []config.Change{}
+		planned.Changes = []config.Change{} // JSON must have [], not null
 	}
 
 	for i := range spec.Volumes {
@@ -248,6 +249,7 @@ if the file is invalid or the changes were not confirmed, 1 otherwise.`,
 			if err != nil {
 				return err
 			}
+			// If a dry run had findings, they have been printed already.
 			if planned.Findings == nil {
 				o.warnOfFindings(res.Findings)
 			}
@@ -352,6 +354,7 @@ node lacks something.`,
 				return usagef("the nodes lack what the file needs")
 			}
 			if len(planned.Changes) > 0 {
+				// As with diff(1), exit code 1 means that there are differences.
 				return withCode(ExitFailed, errSilent)
 			}
 			return nil

@@ -68,7 +68,7 @@ could not be searched; 2 if the command line is wrong; 1 otherwise.`,
 			if err != nil {
 				return err
 			}
-			if err := o.printAudit(found, len(volumes) > 1); err != nil {
+			if err := o.printAudit(found, len(volumes) > 1 /* withVolume */); err != nil {
 				return err
 			}
 			o.warnOfUnaudited(&cfg.Spec, volumes, search.Path)
@@ -146,6 +146,7 @@ func unrecorded(volume *config.VolumeSpec, sought string) (warnings []string) {
 	for _, e := range volume.Exports {
 		levels[e.Path] = e.Audit
 	}
+	// AuditLevels starts with the level that records least.
 	rank := func(level string) int { return slices.Index(exportfs.AuditLevels[:], level) }
 
 	for _, export := range volume.Exports {
@@ -166,7 +167,7 @@ func unrecorded(volume *config.VolumeSpec, sought string) (warnings []string) {
 	return warnings
 }
 
-// overlaps reports whether an export is in or around a path. An empty path stands for all.
+// overlaps reports whether an export is at, below or above a path. An empty path stands for all.
 func overlaps(export, path string) bool {
 	if path == "" || path == export {
 		return true
@@ -214,6 +215,7 @@ func (o *options) searchAudit(
 	return all, nil
 }
 
+// printAudit prints the records as a table, or as one line of JSON each.
 func (o *options) printAudit(found api.Audit, withVolume bool) error {
 	if found.More {
 		fmt.Fprintln(o.errOut, "these are the newest matches; for older ones, use -n or --until")

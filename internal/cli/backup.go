@@ -126,6 +126,8 @@ Exit code: 0 if the job is configured, 2 if the command line is wrong or not con
 				o.sayf(
 					"job %[2]s continues the repository; `holdfast backup run %[1]s %[2]s` makes its first backup now",
 					volume, job)
+				// After a take-over, printChanges would wrongly say that there was nothing to
+				// change.
 				if len(change.Changes) == 0 && !o.json() {
 					return nil
 				}
@@ -142,7 +144,7 @@ Exit code: 0 if the job is configured, 2 if the command line is wrong or not con
 
 	flags := cmd.Flags()
 	settings.register(o, cmd)
-	flags.Lookup("as-of").Hidden = true // it is for the commands that read
+	flags.Lookup("as-of").Hidden = true // it applies only to commands that read a repository
 	flags.BoolVar(&takeOver, "take-over", false, "continue the repository of another job, volume or cluster")
 	flags.BoolVar(&force, "force", false, "do not try out the repository; with --take-over, accept an empty volume")
 	flags.BoolVarP(&yes, "yes", "y", false, "confirm that a lower --keep or a take-over deletes backups")
@@ -243,7 +245,7 @@ Exit code: 0 if the backup is complete, 2 if the command line is wrong, 1 otherw
 	}
 
 	location.register(o, cmd)
-	cmd.Flags().Lookup("as-of").Hidden = true // it is for the commands that read
+	cmd.Flags().Lookup("as-of").Hidden = true // it applies only to commands that read a repository
 	cmd.Flags().BoolVar(&full, "full", false, "send everything again, for example because an earlier backup is damaged")
 	cmd.Flags().BoolVar(&request.AsIs, "as-is", false, "back up this node's copy, even though it may be out of date")
 	cmd.Flags().StringVar(&request.Kept, "kept", "", "back up the replaced copy that this node keeps in `directory`")
@@ -390,7 +392,8 @@ Exit code: 0 if the list was read, 2 if the command line is wrong, 1 otherwise.`
 	return cmd
 }
 
-// sourceFlags adds the flags that select a repository and a backup in it.
+// sourceFlags adds the flags that select a repository and a backup in it. defaultText tells the
+// help which backup is used without --backup.
 func sourceFlags(o *options, cmd *cobra.Command, from *api.BackupSource, defaultText string) {
 	var location settingFlags[config.Repository]
 	location.register(o, cmd)
@@ -491,7 +494,7 @@ Exit code: 0 if everything is intact, 2 if the command line is wrong, 1 otherwis
 			from.Job = optionalArg(args, 1)
 			result, err := o.verifyBackups(cmd, args, from)
 			if err == nil {
-				return o.printVerification(&result, args, from.Backup == "")
+				return o.printVerification(&result, args, from.Backup == "" /* all */)
 			}
 
 			// A program must be able to tell a wrong key from damage.

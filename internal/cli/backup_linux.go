@@ -16,7 +16,8 @@ import (
 	"holdfast/internal/cluster/config"
 )
 
-// readRepository opens a repository in this process, and calls read.
+// readRepository opens a repository in this process, and calls read. Of the progress messages that
+// read passes to say, it shows at most one in every defaultPoll.
 func readRepository[T any](
 	cmd *cobra.Command,
 	o *options,

@@ -113,7 +113,8 @@ Exit code: 0 if the certificate was created, 1 otherwise.`,
 	return cmd
 }
 
-// outputCert prints a certificate or writes it to a file.
+// outputCert prints bundle, which has the certificate, its key and the authority in PEM form. If a
+// file is named, it writes the bundle there instead.
 func (o *options) outputCert(file, bundle string, res *api.CertificateResult) error {
 	if file != "" {
 		write := func(w io.Writer) error {
@@ -248,7 +249,8 @@ serial number, 1 otherwise.`,
 	return cmd
 }
 
-// writeNew fills a new file, or standard output for "-". Messages then go to standard error.
+// writeNew has write fill a new file, which it removes after a failure. The name "-" means standard
+// output, and the command's later messages then go to standard error, to keep them out of the data.
 func (o *options) writeNew(name string, write func(io.Writer) error) error {
 	if name == "-" {
 		out := o.out

@@ -57,6 +57,9 @@ not all of them could be compared.`,
 				return api.Repair{Check: result}, err
 			}
 			done, err := o.compare(cmd.Context(), volume, request)
+
+			// A refusal to repair comes with the comparison that led to it. If that covers all
+			// copies, it is a finding about the volume rather than a failure of this command.
 			if refusal, ok := errors.AsType[*api.Error](err); ok && refusal.Check != nil {
 				printCheck(o, *refusal.Check)
 				if refusal.Status == http.StatusConflict && len(refusal.Check.Missing) == 0 {

@@ -222,6 +222,7 @@ func lockedFile(lock *api.LockStatus) string {
 	return api.Printable(lock.Path)
 }
 
+// lockedBytes describes the range of a lock. A length of 0 extends to the end of the file.
 func lockedBytes(lock *api.LockStatus) string {
 	switch {
 	case lock.Length != 0:

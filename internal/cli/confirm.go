@@ -87,6 +87,8 @@ func (o *options) confirmLoss(cmd *cobra.Command, name string, edit func(spec *c
 
 	next := old.Clone()
 	edit(&next)
+
+	// Diff knows which changes do harm, but it compares only whole Specs.
 	before := &config.Spec{Volumes: []config.VolumeSpec{*old}}
 	after := &config.Spec{Volumes: []config.VolumeSpec{next}}
 	changes := config.Diff(before, after)

@@ -57,7 +57,7 @@ const askTimeout = 15 * time.Second
 func ask[T any](
 	cmd *cobra.Command, o *options, request func(ctx context.Context, c *client.Client) (T, error),
 ) (T, error) {
-	return askSaying(cmd, o, "", request)
+	return askSaying(cmd, o, "" /* doing */, request)
 }
 
 // askSaying is like ask, but shows doing until the node reports its progress.

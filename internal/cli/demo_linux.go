@@ -117,8 +117,8 @@ func printDemo(o *options, res demo.Result) {
 	for _, f := range res.Failovers {
 		fmt.Fprintf(o.out, "%-8s %s -> %s  the client waited %6.0f ms\n", f.Kind, f.From, f.To, f.OutageMS)
 	}
-	fmt.Fprintf(o.out, "%d operations, %s acknowledged; lost: %d, executed twice: %d, locks lost: %d, errors: "+
-		"%d, replicas equal: %t\n",
+	fmt.Fprintf(o.out, "%d operations, %s acknowledged; "+
+		"lost: %d, executed twice: %d, locks lost: %d, errors: %d, replicas equal: %t\n",
 		res.Ops, humanize.IBytes(res.AckedBytes), res.Lost, res.Doubled, res.LocksLost, res.Errors, res.Equal)
 	for _, d := range res.Details {
 		fmt.Fprintln(o.out, " ", d)
@@ -207,7 +207,8 @@ func (d *display) Note(format string, args ...any) {
 	fmt.Fprintf(d.o.errOut, "%6.1f s  %s\n", time.Since(d.start).Seconds(), fmt.Sprintf(format, args...))
 }
 
-// Live implements demo.Observer.
+// Live implements demo.Observer. It shows the totals at intervals, which are shorter on a terminal,
+// where each line replaces the last.
 func (d *display) Live(leader string, totals loadgen.Live) {
 	now := time.Now()
 	interval := time.Second

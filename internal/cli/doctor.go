@@ -53,6 +53,7 @@ func (o *options) examine(cmd *cobra.Command) ([]api.Finding, error) {
 	}
 	defer conn.Close()
 
+	// Without --node, the command must also work before this machine has a node.
 	if o.node == "" {
 		ctx, cancel := context.WithTimeout(cmd.Context(), askTimeout)
 		defer cancel()

@@ -46,21 +46,22 @@ Exit code: 0 if the node responded, 1 if it did not or if the name is unknown.`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			all, err := query(cmd, o, func(c *client.Client, ctx context.Context) ([]event.Event, error) {
-				return c.Events(ctx, 0, false /* wait */)
+				return c.Events(ctx, 0 /* after */, false /* wait */)
 			})
 			if err != nil {
 				return err
 			}
 
-			var last uint64
+			var lastSeq uint64
 			var shown []event.Event
 			for _, e := range all {
-				last = max(last, e.Seq)
+				lastSeq = max(lastSeq, e.Seq)
 				if filter.wants(e) {
 					shown = append(shown, e)
 				}
 			}
 			if len(shown) == 0 {
+				// The reason may be a mistyped name.
 				if err := o.checkFilter(cmd, &filter, all); err != nil {
 					return err
 				}
@@ -72,7 +73,7 @@ Exit code: 0 if the node responded, 1 if it did not or if the name is unknown.`,
 			if err := o.printEvents(shown); err != nil || !follow {
 				return err
 			}
-			return o.followEvents(cmd.Context(), last, &filter)
+			return o.followEvents(cmd.Context(), lastSeq, &filter)
 		},
 	}
 
@@ -127,7 +128,7 @@ func checkKnownName(what, name string, known []string) error {
 
 // followEvents prints events as they happen until ctx is done. If the node restarts, the missed
 // events are printed once it is back.
-func (o *options) followEvents(ctx context.Context, last uint64, filter *eventFilter) error {
+func (o *options) followEvents(ctx context.Context, lastSeq uint64, filter *eventFilter) error {
 	c, err := o.client()
 	if err != nil {
 		return err
@@ -136,7 +137,7 @@ func (o *options) followEvents(ctx context.Context, last uint64, filter *eventFi
 
 	failing := false
 	for {
-		list, err := c.Events(ctx, last, true /* wait */)
+		list, err := c.Events(ctx, lastSeq, true /* wait */)
 		if ctx.Err() != nil {
 			return nil
 		}
@@ -155,7 +156,7 @@ func (o *options) followEvents(ctx context.Context, last uint64, filter *eventFi
 
 		var shown []event.Event
 		for _, e := range list {
-			last = max(last, e.Seq)
+			lastSeq = max(lastSeq, e.Seq)
 			if filter.wants(e) {
 				shown = append(shown, e)
 			}

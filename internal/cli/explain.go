@@ -55,7 +55,7 @@ func (o *options) explain(cmd *cobra.Command, status *api.Status, args, without 
 	volumes := namesOf(status.Volumes, func(v api.VolumeStatus) string { return v.Name })
 	groups := namesOf(status.Groups, func(g api.GroupStatus) string { return g.Name })
 	if len(without) > 0 && len(args) == 0 && len(volumes)+len(groups) > 1 {
-		return o.whatIf(cmd, "", without)
+		return o.whatIf(cmd, "" /* name */, without)
 	}
 
 	name, err := pickVolumeOrGroup(volumes, groups, args)
@@ -143,13 +143,15 @@ func printAlerts(o *options, alerts []api.Alert) {
 	}
 	for _, a := range alerts {
 		fmt.Fprintln(o.out, o.painter().paint(verdictStyle(a.Severity), "  ! ")+a.String())
+		// With NamesCause, the line above already ends with the detail.
 		if a.Detail != "" && !a.NamesCause {
 			fmt.Fprintln(o.out, "    "+a.Detail)
 		}
 	}
 }
 
-// successorText describes whether a node could take over a volume, given the reasons against it.
+// successorText describes whether a node could take over a volume, given the reasons against it,
+// most serious first.
 func successorText(node string, reasons []api.Reason) string {
 	if len(reasons) == 0 {
 		return node + " can take over"
@@ -171,7 +173,7 @@ func successorText(node string, reasons []api.Reason) string {
 // eventsOf returns the events of a volume and of a failover group. Either name may be empty.
 func (o *options) eventsOf(cmd *cobra.Command, volume, group string) ([]client.Event, error) {
 	events, err := query(cmd, o, func(c *client.Client, ctx context.Context) ([]client.Event, error) {
-		return c.Events(ctx, 0, false /* wait */)
+		return c.Events(ctx, 0 /* after */, false /* wait */)
 	})
 
 	unrelated := func(e client.Event) bool {
@@ -195,6 +197,7 @@ func (o *options) explainVolume(cmd *cobra.Command, status *api.Status, volume *
 	}
 
 	return o.print(explanation[api.VolumeStatus]{Events: events, Status: volume}, func() error {
+		// The events are oldest first, so the latest move to the leader wins.
 		since := ""
 		for _, e := range events {
 			if e.Kind == event.Move && e.Node == volume.Leader {
@@ -237,7 +240,7 @@ func printRecent(o *options, events []client.Event) {
 }
 
 func (o *options) explainGroup(cmd *cobra.Command, status *api.Status, group *api.GroupStatus) error {
-	events, err := o.eventsOf(cmd, "", group.Name)
+	events, err := o.eventsOf(cmd, "" /* volume */, group.Name)
 	if err != nil {
 		return err
 	}
@@ -256,7 +259,7 @@ func (o *options) explainGroup(cmd *cobra.Command, status *api.Status, group *ap
 		rows := func(title string, lines []string) {
 			for _, line := range lines {
 				t.row(cell{title, header}, line)
-				title = ""
+				title = "" // only the first row has it
 			}
 		}
 		rows("resources", group.Resources)

@@ -170,6 +170,8 @@ func (o *options) requestedAudit(cmd *cobra.Command, audit, name string, paths .
 	return "", nil
 }
 
+// warnOfReferral warns if an export that refers its clients elsewhere has settings that would apply
+// only to its own files.
 func (o *options) warnOfReferral(e *config.Export) {
 	hasLocalSettings := e.Audit != "" || e.Limit != config.RateLimit{} || e.Quota.Size != 0
 	if e.Refer != "" && hasLocalSettings {
@@ -188,6 +190,8 @@ func (o *options) confirmExport(cmd *cobra.Command, name, path string, settings 
 		return nil
 	}
 
+	// Only these two settings are edited, so that no other change asks for confirmation. A new
+	// export has nothing to delete or hide, but its schedule may lock snapshots.
 	return o.confirmLoss(cmd, name, func(spec *config.VolumeSpec) {
 		export := spec.Export(path)
 		switch {
@@ -237,10 +241,10 @@ Exit code: 0 if the export was changed, 2 if the command line is wrong or not co
 				return err
 			}
 
-			var hidden bool
+			var hidSnapshots bool
 			hides := func(c config.Client) bool { return slices.Contains(c.Options, "no_snapdir") }
 			change, err := o.changeExport(cmd, args[0], args[1], func(export *config.Export) error {
-				hidden = slices.ContainsFunc(export.Clients, hides)
+				hidSnapshots = slices.ContainsFunc(export.Clients, hides)
 				if cmd.Flags().Changed("client") {
 					export.Clients = replace
 				}
@@ -252,8 +256,9 @@ Exit code: 0 if the export was changed, 2 if the command line is wrong or not co
 				return err
 			}
 
+			// no_snapdir applies to one entry only, which is easy to forget when adding another.
 			for _, entry := range slices.Concat(replace, add) {
-				if hidden && !hides(entry) {
+				if hidSnapshots && !hides(entry) {
 					o.warn([]string{entry.Match + " can reach .snapshot, because its own entry lacks no_snapdir"})
 				}
 			}
@@ -406,7 +411,7 @@ Exit code: 0 if the map was printed, 2 if the command line is wrong, 1 otherwise
 				return api.NotFound("volume", args[0], volumeNames(cfg))
 			}
 
-			parts := append([]config.TreePart{}, cfg.Spec.TreeFor(volume, clients)...)
+			parts := append([]config.TreePart{}, cfg.Spec.TreeFor(volume, clients)...) // JSON must have [], not null
 			for i := range parts {
 				parts[i].Path = path.Join(top, parts[i].Path)
 			}
@@ -439,14 +444,16 @@ func parseMapClients(text string) (netip.Prefix, error) {
 	return network.Masked(), nil
 }
 
-// autofsMap formats the result of config.Spec.Tree. The keys of a direct map cannot be nested, so
-// the parts within another become offsets of its entry.
+// autofsMap formats the result of config.Spec.TreeFor as a direct map for autofs(5). The keys of
+// such a map cannot be nested, so the parts within another become offsets of its entry.
 func autofsMap(parts []config.TreePart) string {
+	// Any ASCII character other than letters, digits and _/.:+[]- gets a backslash.
 	special := regexp.MustCompile(`[^\w/.:+\[\]\x80-\x{10ffff}-]`)
 	escape := func(s string) string { return special.ReplaceAllString(s, `\$0`) }
 
 	var out strings.Builder
 	for len(parts) > 0 {
+		// The parts are sorted, so those within the first follow it directly.
 		key := parts[0].Path
 		end := 1
 		for end < len(parts) && exportfs.IsBelow(parts[end].Path, key) {

@@ -39,6 +39,7 @@ Exit code: 0 if the node responded, 1 if it did not or if the name or the report
 			if len(args) > 0 {
 				filter.Name = args[0]
 			}
+			// With --id, all reports are fetched, because the wanted one may be old.
 			if id == 0 {
 				filter.Limit = uint64(most)
 			}
@@ -81,11 +82,12 @@ Exit code: 0 if the node responded, 1 if it did not or if the name or the report
 
 func failoverRow(report api.Failover) []any {
 	clients, longest := "", ""
+	// The report of a failover group knows no clients.
 	if report.Volume != "" {
 		clients = strconv.Itoa(report.ClientCount)
 	}
 	if len(report.Clients) > 0 {
-		longest = waitText(&report, report.Clients[0].Waited)
+		longest = waitText(&report, report.Clients[0].Waited) // the longest wait comes first
 	}
 	if report.LateClients > 0 { // they may have been held up for all that time
 		clients += fmt.Sprintf(" (+%d late)", report.LateClients)
@@ -170,6 +172,8 @@ func outageText(f *api.Failover) string {
 	return spanText(f.Outage)
 }
 
+// waitText describes a client's wait. No upper bound is known if the outage may have begun earlier
+// than the report says.
 func waitText(f *api.Failover, waited time.Duration) string {
 	if f.AtLeast {
 		return "unknown"

@@ -17,6 +17,7 @@ func (m *machine) formAndServe(ctx context.Context, run *forming.Run, opts join.
 	if err != nil {
 		return err
 	}
+	// The other machines know only the address in the list, so it overrides the node's file.
 	if !listensAt(local.Listen, run.Self.Peer) {
 		local.Listen = run.Self.ListenAddress()
 	}
@@ -33,8 +34,10 @@ func (m *machine) formAndServe(ctx context.Context, run *forming.Run, opts join.
 			log.Info("forming the cluster", "state", text)
 		}
 	}
+
 	_, _, err = run.Enter(ctx, opts)
 	if ctx.Err() != nil {
+		// As for `holdfast serve`, a signal is a normal way to end.
 		return nil
 	}
 	if err != nil {
@@ -48,6 +51,7 @@ func (m *machine) formAndServe(ctx context.Context, run *forming.Run, opts join.
 	defer maintaining.Wait()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+	// Only a data node can invite the machines that the cluster lacks.
 	if run.Self.Role == cluster.RoleData {
 		maintaining.Go(func() { run.Maintain(ctx, c, flags.replace, setup, log) })
 	}

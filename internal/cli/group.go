@@ -87,7 +87,8 @@ Exit code: 0 if the group is running, 2 if the command line is wrong, 1 otherwis
 	return cmd
 }
 
-// awaitGroup sends a request that waits until a group is running, and prints the result.
+// awaitGroup sends a request that waits until a group is running, and prints the result. done has
+// the words between the group's name and "is running".
 func (o *options) awaitGroup(
 	cmd *cobra.Command, done string, request func(context.Context, *client.Client) (api.GroupStatus, error),
 ) error {
@@ -119,7 +120,7 @@ Exit code: 0 if the node responded, 1 otherwise.`,
 			}
 
 			if status.Groups == nil {
-				status.Groups = []api.GroupStatus{}
+				status.Groups = []api.GroupStatus{} // JSON must have [], not null
 			}
 			return printList(o, status.Groups,
 				"there are no failover groups yet: create one with `holdfast group create`", groupColumns, groupCells)
@@ -167,6 +168,8 @@ func printDRBD(o *options, groups []api.GroupStatus) error {
 			if replica.Replication == "Established" {
 				replication.style = good
 			}
+			// These are DRBD's states during a resynchronization, such as SyncSource and
+			// SyncTarget.
 			if strings.Contains(replica.Replication, "Sync") {
 				replication.text += fmt.Sprintf(" %.1f%%", replica.Percent)
 			}

@@ -39,6 +39,8 @@ type groupOutcome struct {
 	Done  string `json:"done"`
 }
 
+// doneGroup prints the outcome of a command. done continues a sentence that starts with the group's
+// name.
 func (o *options) doneGroup(name, done string) error {
 	return o.print(groupOutcome{Group: name, Done: done}, func() error {
 		o.sayf("group %s %s", name, done)
@@ -122,7 +124,7 @@ Exit code: 0 if the group will start, 1 otherwise.`,
 		Args:              cobra.ExactArgs(1),
 		ValidArgsFunction: o.complete(groupNames),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if err := o.setGroupStopped(cmd, args[0], false); err != nil {
+			if err := o.setGroupStopped(cmd, args[0], false /* stopped */); err != nil {
 				return err
 			}
 			return o.doneGroup(args[0], "is starting")
@@ -143,7 +145,7 @@ Exit code: 0 if the group has stopped, 1 otherwise.`,
 		Args:              cobra.ExactArgs(1),
 		ValidArgsFunction: o.complete(groupNames),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if err := o.setGroupStopped(cmd, args[0], true); err != nil {
+			if err := o.setGroupStopped(cmd, args[0], true /* stopped */); err != nil {
 				return err
 			}
 			if noWait {

@@ -56,10 +56,12 @@ Exit code: 4 if this node may write, 1 if it may not. DRBD expects these codes.`
 			for {
 				_, err := host.fencePeer(cmd.Context(), c, name)
 				if err == nil {
+					// DRBD expects a code other than 0 for success, and only an error carries one.
 					return withCode(peerOutdated,
 						errors.New("the cluster has recorded that the other copy is behind: this node may write"))
 				}
 
+				// Giving up leaves all writes suspended, so anything but a refusal is retried.
 				failure, ok := errors.AsType[*api.Error](err)
 				refused := ok && failure.Status < http.StatusInternalServerError
 				if refused || errors.Is(err, errNotOurs) || cmd.Context().Err() != nil {

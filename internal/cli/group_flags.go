@@ -25,10 +25,13 @@ type resourceFlag struct {
 	parse func(text string) (config.GroupResource, error)
 }
 
+// String implements pflag.Value. The flag has no default.
 func (f resourceFlag) String() string { return "" }
 
+// Type implements pflag.Value.
 func (f resourceFlag) Type() string { return f.kind }
 
+// Set implements pflag.Value.
 func (f resourceFlag) Set(text string) error {
 	resource, err := f.parse(text)
 	if err != nil {
@@ -57,9 +60,8 @@ func (f *groupFlags) register(o *options, cmd *cobra.Command) {
 		func(text string) (config.GroupResource, error) { return config.GroupResource{Systemd: text}, nil })
 	resource("address", "address that moves with the group, as `'IP/LENGTH [INTERFACE]'`", parseGroupAddress)
 	resource("ocf", "OCF resource agent and its parameters, as `'PROVIDER:AGENT [NAME=VALUE...]'`", parseAgent)
-	resource(
-		"promotable", "OCF agent that runs on all of the group's nodes and is promoted on the active one, "+
-			"as `'PROVIDER:AGENT [NAME=VALUE...]'`", parsePromotable)
+	resource("promotable", "OCF agent that runs on all of the group's nodes and is promoted on the active one, "+
+		"as `'PROVIDER:AGENT [NAME=VALUE...]'`", parsePromotable)
 	resource("exec",
 		"`program` that takes start, stop or status as its argument; status must exit with 0 while it runs", parseExec)
 
@@ -125,7 +127,7 @@ func (f *groupFlags) apply(cmd *cobra.Command, spec *config.GroupSpec) error {
 	}
 	for _, text := range f.monitors {
 		if text == "" {
-			continue
+			continue // an empty value only removes the monitors
 		}
 		monitor, err := config.ParseMonitor(text)
 		if err != nil {
@@ -138,6 +140,7 @@ func (f *groupFlags) apply(cmd *cobra.Command, spec *config.GroupSpec) error {
 		spec.Resources = slices.Clone(f.resources)
 	}
 	if len(spec.Resources) == 0 {
+		// Only a new group can have none, and `group create` has its own message for that.
 		return nil
 	}
 

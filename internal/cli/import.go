@@ -47,6 +47,7 @@ func sourceOf(file string, text []byte, from string) (importer.Source, error) {
 		return nil, usagef("--from: unknown format %q; valid formats are %s", from, strings.Join(names, ", "))
 	}
 
+	// The file's name says nothing, as with standard input, so its content decides.
 	if corosync.Detect(text) {
 		return corosync.Source{}, nil
 	}
@@ -141,6 +142,8 @@ or the command line is wrong.`,
 					"--copy-from takes only exports, without --own-server and without the files of a cluster manager")
 			}
 
+			// This machine's settings matter only if it is the old server, which a file in /etc
+			// suggests.
 			onOldServer := slices.ContainsFunc(files, func(f string) bool { return strings.HasPrefix(f, "/etc/") })
 			if onOldServer {
 				setup.ReadKernelSettings("/etc", os.ReadFile)

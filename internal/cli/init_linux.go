@@ -148,7 +148,7 @@ otherwise.`,
 
 			host.o.sayf("this machine is node %s of cluster %s, a %s node, reachable at %s",
 				id.Name, id.ClusterName, id.Role, id.PeerAddress)
-			return host.startNode(cmd, id, &flags, nil)
+			return host.startNode(cmd, id, &flags, nil /* next */)
 		},
 	}
 
@@ -200,7 +200,8 @@ type formResult struct {
 	Started bool   `json:"started"`
 }
 
-// startNode starts the newly created node, or prints how to start it.
+// startNode starts the newly created node, or prints how to start it. next has further steps to
+// suggest to the user.
 func (m *machine) startNode(cmd *cobra.Command, id *identity.Identity, flags *formFlags, next []string) error {
 	if err := chownDataDir(m.o.dataDir()); err != nil {
 		return err
@@ -264,11 +265,13 @@ func chownDataDir(dir string) error {
 		return nil
 	}
 
+	// The service can change the directory, so its symlinks must not lead root outside.
 	root, err := os.OpenRoot(dir)
 	if err != nil {
 		return fmt.Errorf("open the data directory: %w", err)
 	}
 	defer root.Close()
+
 	for _, made := range []string{"identity", "cluster"} {
 		err := fs.WalkDir(root.FS(), made, func(path string, _ fs.DirEntry, err error) error {
 			if err != nil {

@@ -106,7 +106,9 @@ Exit code: 0 if the keys were changed, 1 otherwise.`,
 			if err != nil {
 				return err
 			}
+
 			request.ClientCA = string(clientCAPEM)
+			// The API takes the certificate and its private key as one PEM text.
 			request.Certificate = strings.TrimSpace(string(certificatePEM) + "\n" + string(keyPEM))
 
 			keys, err := ask(cmd, o, func(ctx context.Context, c *client.Client) (api.Keys, error) {
@@ -147,6 +149,7 @@ func readKeyFile(name string) ([]byte, error) {
 	}
 	defer f.Close()
 
+	// One byte beyond the limit shows whether the file is too large.
 	content, err := io.ReadAll(io.LimitReader(f, maxKeyFileBytes+1))
 	switch {
 	case err != nil:

@@ -41,7 +41,8 @@ func (m *machine) addCommands(root *cobra.Command) {
 	under("group").AddCommand(m.localOnly(newGroupFencePeer(m))...)
 }
 
-// localOnly makes commands refuse the flags for a remote node, and returns them.
+// localOnly makes commands refuse the flags for a remote node, and returns them. A command with the
+// annotation decidesRemote is exempt.
 func (m *machine) localOnly(commands ...*cobra.Command) []*cobra.Command {
 	for _, c := range commands {
 		run := c.RunE
@@ -84,6 +85,7 @@ const serviceUser = "holdfast"
 
 // examine checks this machine while no node is running on it.
 func (m *machine) examine(ctx context.Context) ([]api.Finding, error) {
+	// Root can access anything, so the checks go by the account that will run the node.
 	var account *user.User
 	if os.Geteuid() == 0 {
 		account, _ = user.Lookup(serviceUser) // the user exists if the package is installed
@@ -93,7 +95,7 @@ func (m *machine) examine(ctx context.Context) ([]api.Finding, error) {
 		User:    account,
 		Data:    m.o.dataDir(),
 		Disks:   m.o.local().Disks,
-		Reserve: uint64(config.NewVolume("").Reserve),
+		Reserve: uint64(config.NewVolume("").Reserve), // the default
 		Listen:  m.o.local().Listen,
 		NFS:     []string{fmt.Sprintf(":%d", config.DefaultNFSPort)},
 		Portmap: true,

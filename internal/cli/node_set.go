@@ -43,6 +43,7 @@ Exit code: 0 if the node was changed, 2 if the command line is wrong, 1 otherwis
 		RunE: func(cmd *cobra.Command, args []string) error {
 			node := settings.value()
 			node.Name = args[0]
+			// With --fence none, node.Fence stays zero, which removes the device.
 			if words := importer.Split(fence); len(words) > 0 && fence != config.Off {
 				node.Fence = config.Fence{Agent: words[0], With: words[1:]}
 			} else if cmd.Flags().Changed("fence") && fence != config.Off {

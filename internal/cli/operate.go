@@ -31,7 +31,7 @@ func (o *options) volumeArg(cmd *cobra.Command, args []string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	return pick(volumeNames(cfg), nil)
+	return pick(volumeNames(cfg), nil /* args */)
 }
 
 // pickVolumeOrGroup returns the name in args. Without one, it picks the only volume or, if there is

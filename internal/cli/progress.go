@@ -38,7 +38,7 @@ func (o *options) progress() *progress {
 	return &progress{w: o.errOut, live: isTerminal(o.errOut), after: time.Now().Add(o.progressDelay)}
 }
 
-// say shows a progress message.
+// say shows a progress message, unless it is too early for one or the text has not changed.
 func (p *progress) say(text string) {
 	now := time.Now()
 	switch {
@@ -65,10 +65,10 @@ func (p *progress) end() {
 	}
 }
 
-// withProgress calls work and shows a progress message if work is slow: what at first, and then
-// whatever a node reports for the requests of work.
+// withProgress calls work, and shows a progress message if work is slow. The message is doing at
+// first, and then whatever a node reports about the requests that work sends.
 func withProgress[T any](
-	ctx context.Context, o *options, what string, work func(ctx context.Context) (T, error),
+	ctx context.Context, o *options, doing string, work func(ctx context.Context) (T, error),
 ) (T, error) {
 	line := o.progress()
 	defer line.end()
@@ -90,16 +90,17 @@ func withProgress[T any](
 		done <- outcome{value: value, err: err}
 	}()
 
+	// say drops messages during the initial delay, so the current one is offered repeatedly.
 	tick := time.NewTicker(cmp.Or(o.progressDelay/2, time.Second))
 	defer tick.Stop()
 	for {
 		select {
 		case result := <-done:
 			return result.value, result.err
-		case what = <-reports:
-			line.say(what)
+		case doing = <-reports:
+			line.say(doing)
 		case <-tick.C:
-			line.say(what)
+			line.say(doing)
 		}
 	}
 }
@@ -118,6 +119,7 @@ func (o *options) await(
 		if done && err == nil {
 			return nil
 		}
+		// A poll that fails because ctx has ended is reported below, with what it was waiting for.
 		if err == nil {
 			what = next
 			line.say(what)

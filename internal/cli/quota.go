@@ -68,6 +68,7 @@ func (f *ownerFlags) edit(cmd *cobra.Command, quota *config.Quota, change func(l
 
 	switch {
 	case !cmd.Flags().Changed(flag):
+		// Without --user and --group, the limit is that of the whole export.
 		total := quota.Total()
 		err := update(&total)
 		quota.Size = total.Size
@@ -144,6 +145,7 @@ Exit code: 0 if the quota was set, 2 if the command line is wrong, 1 otherwise.`
 			if !given("size") && !given("files") {
 				return usagef("specify a limit with --size or --files")
 			}
+			// "none" does not parse and yields 0, which means no limit.
 			number, err := strconv.ParseUint(files, 10, 63)
 			positive := err == nil && number > 0
 			if given("files") && files != "none" && !positive {
@@ -168,6 +170,8 @@ Exit code: 0 if the quota was set, 2 if the command line is wrong, 1 otherwise.`
 	return cmd
 }
 
+// changeQuota passes the limit that owner selects to change, or removes it if change is nil. args
+// has the volume and the export's path.
 func (o *options) changeQuota(
 	cmd *cobra.Command, args []string, owner *ownerFlags, change func(l *config.Limit) error,
 ) error {
@@ -194,7 +198,7 @@ Exit code: 0 if the quota no longer exists, 2 if the command line is wrong, 1 ot
 		Args:              cobra.ExactArgs(2),
 		ValidArgsFunction: o.complete(volumeNames, exportPaths),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return o.changeQuota(cmd, args, &owner, nil)
+			return o.changeQuota(cmd, args, &owner, nil /* change */)
 		},
 	}
 	owner.register(cmd)

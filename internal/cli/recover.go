@@ -87,6 +87,8 @@ confirmed; 3 if no copy of a volume remains; 1 otherwise.`,
 				})
 			}
 			if plan.Survivor == "" && len(plan.Volumes) == 0 {
+				// The cluster has its majority, and none of the lost volumes has a copy to continue
+				// with.
 				return o.noCopyLeft(cmd, plan.Lost)
 			}
 
@@ -133,7 +135,7 @@ confirmed; 3 if no copy of a volume remains; 1 otherwise.`,
 func (o *options) recoverGroup(cmd *cobra.Command, name string, request api.GroupRecoverRequest, yes bool) error {
 	data := "the data on node " + request.On
 	switch {
-	case request.RolledBack == (request.On != ""):
+	case request.RolledBack == (request.On != ""): // both or neither
 		return usagef("to recover a failover group, specify either --on or --rolled-back")
 	case request.RolledBack:
 		data = "the storage as it is"
@@ -262,6 +264,7 @@ func (o *options) awaitRecovered(cmd *cobra.Command, plan *api.Recovery) error {
 	return o.await(cmd.Context(), func(ctx context.Context) (string, bool, error) {
 		status, err := o.status(ctx, c)
 		if err != nil {
+			// The node may restart as part of the recovery, so a failure only means to wait.
 			return startText(time.Since(heard)), false, nil
 		}
 		heard = time.Now()

@@ -41,6 +41,8 @@ was not written.`,
 			if len(args) > 0 {
 				name = args[0]
 			}
+			// With the data directory, the other nodes can be asked even if this machine's node is
+			// down.
 			if host.o.node == "" {
 				opts.Data = host.o.dataDir()
 			}

@@ -50,8 +50,8 @@ Exit code: 0 if it succeeded for all nodes, 2 if the command line is wrong, 1 ot
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if run == "" {
-				return usagef("specify the command for each node with --run, such as --run 'ssh {host} systemctl " +
-					"restart holdfast'")
+				return usagef("specify the command for each node with --run, " +
+					"such as --run 'ssh {host} systemctl restart holdfast'")
 			}
 			if err := checkPlaceholders(run); err != nil {
 				return err
@@ -262,6 +262,7 @@ func (r *roller) rollNode(name string) error {
 		Was:       before.Release,
 		Restarted: restarted,
 	})
+
 	switch {
 	case !restarted:
 		r.o.sayf("node %s: done; it was not restarted, and is running %s", name, after.Release)
@@ -322,6 +323,7 @@ func (r *roller) run(ctx context.Context, node api.NodeStatus) error {
 	shell.Cancel = func() error {
 		r.o.sayf("node %s: stopping the command", node.Name)
 		if ownGroup {
+			// A negative process ID stands for the whole group.
 			return syscall.Kill(-shell.Process.Pid, syscall.SIGTERM)
 		}
 		return shell.Process.Signal(syscall.SIGTERM)

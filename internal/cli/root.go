@@ -26,14 +26,20 @@ import (
 
 // Exit codes, the same for every command.
 const (
-	ExitOK     = 0
-	ExitFailed = 1 // the operation was attempted and failed
-	ExitUsage  = 2 // the command line or the configuration is wrong; nothing was attempted
-	// `status`, `doctor`, `config import`, `switch`, `doctor report`: something needs attention;
-	// `volume check`: replicas differ
+	// ExitOK means success.
+	ExitOK = 0
+	// ExitFailed means that the operation was attempted and failed.
+	ExitFailed = 1
+	// ExitUsage means that the command line or the configuration is wrong. Nothing was attempted.
+	ExitUsage = 2
+	// ExitAttention means that the command has found something that needs attention, such as an
+	// alert, or replicas that differ.
 	ExitAttention = 3
-	ExitDown      = 4 // `status`: clients of a volume get no response
-	ExitUnknown   = 5 // `status`: the state is unknown because the queried node cannot reach any other node
+	// ExitDown is how `status` says that the clients of a volume get no response.
+	ExitDown = 4
+	// ExitUnknown is how `status` says that the state is unknown, because the queried node cannot
+	// reach any other node.
+	ExitUnknown = 5
 )
 
 // exitError carries an exit code with an error.
@@ -42,9 +48,13 @@ type exitError struct {
 	err  error
 }
 
+// Error returns the message without the code.
 func (e *exitError) Error() string { return e.err.Error() }
+
+// Unwrap returns the error that has the code attached.
 func (e *exitError) Unwrap() error { return e.err }
 
+// withCode attaches an exit code to err, unless err is nil.
 func withCode(code int, err error) error {
 	if err == nil {
 		return nil
@@ -92,6 +102,7 @@ func (o *options) json() bool { return o.output == "json" }
 // some of them, and clients choose the names of files.
 var rawControls = regexp.MustCompile(`[\x{7f}-\x{9f}]`)
 
+// escapeControls replaces the rawControls in JSON with their \u escapes.
 func escapeControls(encoded []byte) []byte {
 	return rawControls.ReplaceAllFunc(encoded, func(c []byte) []byte {
 		return fmt.Appendf(nil, `\u%04x`, bytes.Runes(c)[0])
@@ -198,6 +209,7 @@ func (o *options) printError(err error, exit int) {
 	}
 
 	failure := api.ErrorFrom(err)
+	// Failed is the code of an error without a cause. For a usage error, there is a better one.
 	if failure.Code == cause.Failed && exit == ExitUsage {
 		failure.Code = cause.Invalid
 	}
@@ -213,7 +225,8 @@ func withDefaultCode(err error) error {
 		return err
 	case errors.Is(err, context.Canceled):
 		return withCode(ExitFailed, cause.Errorf(cause.Interrupted, "interrupted"))
-	case api.ErrorFrom(err).Status == http.StatusBadRequest: // 405 and 413 have the same code
+	case api.ErrorFrom(err).Status == http.StatusBadRequest:
+		// The cause's code would not do, because the statuses 405 and 413 share it.
 		return withCode(ExitUsage, err)
 	}
 	return withCode(ExitFailed, err)
@@ -274,6 +287,7 @@ Exit code: see the help of each command.`,
 	o.machine.addCommands(root)
 
 	walk(root, finish)
+	// Cobra's template does not wrap the descriptions of flags.
 	wrappedUsages := fmt.Sprintf(".FlagUsagesWrapped %d", helpWidth)
 	root.SetUsageTemplate(strings.ReplaceAll(root.UsageTemplate(), ".FlagUsages", wrappedUsages))
 	return root
@@ -300,6 +314,7 @@ func finish(command *cobra.Command) {
 	command.Flags().SortFlags = false
 	command.Long = fill(command.Long, helpWidth)
 
+	// Cobra's errors about arguments do not say how to use the command.
 	if check := command.Args; check != nil && command.HasParent() {
 		command.Args = func(cmd *cobra.Command, args []string) error {
 			err := check(cmd, args)
@@ -338,6 +353,7 @@ func requireSubcommand(parent *cobra.Command) {
 		return cmd.Help()
 	}
 
+	// The flags of a mistyped subcommand are unknown to its parent, but the name is the mistake.
 	parent.SetFlagErrorFunc(func(cmd *cobra.Command, err error) error {
 		if cmd == parent && cmd.Flags().NArg() > 0 {
 			return unknownCommand(cmd, cmd.Flags().Arg(0))

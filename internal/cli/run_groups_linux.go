@@ -53,6 +53,7 @@ Exit code: 0 after a signal, 1 on failure (see the log).`,
 
 			localNode := host.internalClient()
 			defer localNode.Close()
+
 			runner, err := grouprunner.New(grouprunner.Config{
 				Dir:          dir,
 				Ask:          failoverapi.OpLease.At(localNode.Conn),

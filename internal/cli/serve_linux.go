@@ -117,8 +117,9 @@ func addDisks(local *config.Local, flags []string) error {
 	return nil
 }
 
-// isFlusher reports whether this process is marked with PR_SET_IO_FLUSHER. It reads /proc because
-// querying with prctl would require a capability that the process has dropped.
+// isFlusher reports whether this process is marked with PR_SET_IO_FLUSHER, which keeps its memory
+// allocations from waiting for writes that only it can complete. It reads /proc because querying
+// with prctl would require a capability that the process has dropped.
 func isFlusher() bool {
 	const (
 		flagsField = 6       // index among the fields that follow the command name in proc_pid_stat(5)
@@ -147,9 +148,9 @@ func warnOwner(log *slog.Logger, dir string) {
 		return
 	}
 	if uid, _, ok := ownerOf(info); ok && uid != 0 {
-		log.Warn("the data directory belongs to another user, and that user cannot access the files that root "+
-			"creates in it: stop this process, restore the ownership with chown -R, and start the service (systemctl "+
-			"start holdfast)",
+		log.Warn("the data directory belongs to another user, "+
+			"and that user cannot access the files that root creates in it: "+
+			"stop this process, restore the ownership with chown -R, and start the service (systemctl start holdfast)",
 			"data", dir, "owner", uid)
 	}
 }

@@ -45,6 +45,7 @@ func (f *settingFlags[T]) register(o *options, cmd *cobra.Command, only ...strin
 		flag := cmd.Flags().VarPF(value, setting.Flag, "", setting.Help)
 		switch {
 		case setting.Argument == "":
+			// A setting without an argument is a Boolean, which the bare flag turns on.
 			flag.NoOptDefVal = "true"
 		case setting.Values != nil:
 			completeValues(cmd, setting.Flag, setting.Values...)
@@ -90,7 +91,8 @@ func (f settingFlags[T]) value() T {
 	return v
 }
 
-// Set implements pflag.Value.
+// Set implements pflag.Value. It keeps the text for apply, and checks it on a scratch T, so that a
+// mistake is reported while the flags are parsed.
 func (f *settingFlag[T]) Set(text string) error {
 	f.texts = append(f.texts, text)
 	return f.Setting.Set(new(T), text)

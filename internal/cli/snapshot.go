@@ -99,7 +99,7 @@ func (o *options) completeSnapshot(names int) completion {
 		}
 
 		filter := api.SnapshotOptions{}
-		given := len(args) - 1
+		given := len(args) - 1 // the names of snapshots so far, which follow the volume and any path
 		if given > 0 && strings.HasPrefix(args[1], "/") {
 			filter.Path = cleanPath(args[1])
 			given--
@@ -136,6 +136,7 @@ func parseTime(flag, text string, now time.Time, direction int) (time.Time, erro
 		}
 	}
 
+	// time.ParseDuration has no unit for days.
 	if number, ok := strings.CutSuffix(text, "d"); ok {
 		if days, err := strconv.ParseUint(number, 10, 16); err == nil {
 			return now.AddDate(0, 0, direction*int(days)).Round(time.Second), nil
@@ -179,7 +180,7 @@ Exit code: 0 if the snapshot exists, 2 if the command line is wrong, 1 otherwise
   holdfast snapshot create main /home before-upgrade
   holdfast snapshot create main /accounts year-end --lock-until 365d`,
 		Args:              cobra.RangeArgs(1, 3),
-		ValidArgsFunction: o.completeSnapshot(0),
+		ValidArgsFunction: o.completeSnapshot(0 /* names */),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			ref, err := parseSnapshotRef(args, false /* needsName */)
 			if err != nil {
@@ -231,7 +232,7 @@ free. Data that a clone shares is included, but stays in use.
 Exit code: 0 if the volume's leader responded, 1 otherwise.`,
 		Example:           "  holdfast snapshot list main\n  holdfast snapshot list main /home -o json",
 		Args:              cobra.RangeArgs(1, 2),
-		ValidArgsFunction: o.completeSnapshot(0),
+		ValidArgsFunction: o.completeSnapshot(0 /* names */),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			var filter api.SnapshotOptions
 			if len(args) > 1 {
@@ -262,7 +263,8 @@ func snapshotRow(s api.Snapshot) []any {
 	}
 }
 
-// withOlder returns the names of the snapshots that --older selects. all is oldest first.
+// withOlder returns the names of the snapshots that --older selects: in each export, the one with
+// the given name and those before it. all is oldest first.
 func withOlder(all []api.Snapshot, name string) (names []string) {
 	reached := map[string]bool{}
 	for _, s := range slices.Backward(all) {
@@ -291,7 +293,7 @@ Exit code: 0 if the snapshot was deleted, 2 if it was not confirmed, 1 otherwise
 		Example: `  holdfast snapshot delete main /home before-upgrade
   holdfast snapshot delete main /home daily.2030-01-31_0000 --older --yes=daily.2030-01-31_0000`,
 		Args:              cobra.RangeArgs(2, 3),
-		ValidArgsFunction: o.completeSnapshot(1),
+		ValidArgsFunction: o.completeSnapshot(1 /* names */),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			ref, err := parseSnapshotRef(args, true /* needsName */)
 			if err != nil {
@@ -365,7 +367,7 @@ Until it ends, the export's data and the volume cannot be deleted either, even i
 Exit code: 0 if the snapshot is locked, 2 if the command line is wrong, 1 otherwise.`,
 		Example:           "  holdfast snapshot lock main /accounts year-end --until 90d",
 		Args:              cobra.RangeArgs(2, 3),
-		ValidArgsFunction: o.completeSnapshot(1),
+		ValidArgsFunction: o.completeSnapshot(1 /* names */),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			ref, err := parseSnapshotRef(args, true /* needsName */)
 			if err != nil {
@@ -398,6 +400,7 @@ Exit code: 0 if the snapshot is locked, 2 if the command line is wrong, 1 otherw
 	return cmd
 }
 
+// warnOfSnapshots prints any warning about a lock. The node attaches it to the first snapshot only.
 func (o *options) warnOfSnapshots(snapshots []api.Snapshot) {
 	if len(snapshots) > 0 && snapshots[0].Warning != "" {
 		o.warn([]string{snapshots[0].Warning})
@@ -420,7 +423,7 @@ continues if you interrupt this command. To confirm, retype the name on a termin
 Exit code: 0 if the rollback is complete, 2 if it was not confirmed, 1 otherwise.`,
 		Example:           "  holdfast snapshot rollback main /home before-upgrade",
 		Args:              cobra.RangeArgs(2, 3),
-		ValidArgsFunction: o.completeSnapshot(1),
+		ValidArgsFunction: o.completeSnapshot(1 /* names */),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			ref, err := parseSnapshotRef(args, true /* needsName */)
 			if err != nil {
@@ -472,7 +475,7 @@ To delete a clone, run ` + "`holdfast export remove VOLUME NEW-PATH --delete-dat
 Exit code: 0 if clients can use the clone, 2 if the command line is wrong, 1 otherwise.`,
 		Example:           "  holdfast snapshot clone main /db before-upgrade /db-test --client '10.0.0.9:rw'",
 		Args:              cobra.ExactArgs(4),
-		ValidArgsFunction: o.completeSnapshot(1),
+		ValidArgsFunction: o.completeSnapshot(1 /* names */),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			clients, err := parseClients(cmd, "client", entries)
 			if err != nil {
@@ -525,7 +528,7 @@ Exit code: 0 if the list is complete, 3 if --limit cut it short, 1 otherwise.`,
 		Example: `  holdfast snapshot diff main /home before-upgrade
   holdfast snapshot diff main /home before-upgrade after-upgrade -o json`,
 		Args:              cobra.RangeArgs(3, 4),
-		ValidArgsFunction: o.completeSnapshot(2),
+		ValidArgsFunction: o.completeSnapshot(2 /* names */),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if err := checkExportPath(args[1]); err != nil {
 				return err

@@ -175,6 +175,7 @@ func printStatusVerdict(o *options, status *api.Status) {
 		fmt.Fprintln(o.out, colors.paint(verdictStyle(a.Severity), "  ! ")+a.String())
 	}
 
+	// The hint is only for a detail that was not printed above. With NamesCause, it was.
 	hasMore := func(a api.Alert) bool { return a.Detail != "" && !a.NamesCause }
 	if i := slices.IndexFunc(status.Alerts, hasMore); i >= 0 {
 		alert := &status.Alerts[i]
@@ -361,7 +362,8 @@ func leaderText(v api.VolumeStatus) string {
 	return v.Leader
 }
 
-// copiesText shows how many replicas are in sync and the state of the others.
+// copiesText shows how many replicas are in sync and the state of the others. pair means that the
+// cluster consists of two nodes that can fence each other.
 func copiesText(volume api.VolumeStatus, pair bool) string {
 	if volume.Group != "" {
 		return "on group " + volume.Group
@@ -457,6 +459,7 @@ func encryptedText(v *api.VolumeStatus) string {
 	return cmp.Or(optionalArg(words, 0), "-")
 }
 
+// clientsText returns the number of a volume's clients, which only its leader knows.
 func clientsText(v api.VolumeStatus) string {
 	if v.Leader == "" {
 		return "-"

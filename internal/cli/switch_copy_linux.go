@@ -67,6 +67,7 @@ something that was not carried over, 1 otherwise.`,
 				}
 			}
 
+			// The text was printed after each volume, so only JSON is left to print.
 			if err := o.print(results, func() error { return nil }); err != nil {
 				return err
 			}

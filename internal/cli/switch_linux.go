@@ -92,7 +92,8 @@ type switchCommand struct {
 	o       *options
 	file    specFile
 	options cutover.Options
-	// harmless is set for a dry run, unless it fails or finds an unfinished switch.
+	// harmless omits the closing lines about the clients. It is set for a dry run, unless that
+	// fails or finds an unfinished switch.
 	harmless bool
 }
 
@@ -105,6 +106,7 @@ func (s *switchCommand) readFile(cmd *cobra.Command, name string) error {
 	s.file = file
 	s.options.Spec = file.spec
 	if len(cutover.Copied(file.spec)) > 0 {
+		// A copy is read over NFS, so its switch can use a remote node.
 		return nil
 	}
 
@@ -162,7 +164,7 @@ func (s *switchCommand) host() *cutover.Host {
 		Inspector: grouprunner.Inspector{FenceAgents: fenceAgents, Watchdog: defaultWatchdog},
 		Output:    s.o.errOut,
 		Encryption: func(dir string) string {
-			return atrest.Find("", dir, node.Config.DeclaresEncrypted(dir)).Encrypted()
+			return atrest.Find("" /* sys */, dir, node.Config.DeclaresEncrypted(dir)).Encrypted()
 		},
 	}
 }
@@ -192,6 +194,8 @@ func (s *switchCommand) dryRun(ctx context.Context, run *cutover.Switch) error {
 	if err != nil {
 		return err
 	}
+
+	// The report lacks a plan only while an earlier switch is unfinished.
 	s.harmless = len(report.Plan) > 0
 
 	err = s.o.print(report, func() error {
@@ -206,6 +210,7 @@ func (s *switchCommand) dryRun(ctx context.Context, run *cutover.Switch) error {
 		if copies == 0 {
 			printDryRunInPlace(s.o, s.file.spec, report)
 		} else if len(report.Copies) == copies {
+			// The pause can be estimated only if every copy was compared with the old server.
 			printDryRunOfCopies(s.o, report)
 		}
 		return nil
@@ -236,7 +241,8 @@ func (s *switchCommand) run(ctx context.Context, run *cutover.Switch) error {
 
 		s.o.sayf("the switch is complete")
 		for _, finding := range report.Findings {
-			if finding.ID == cutover.FindingKeys { // only now can they be set
+			// A volume can be given its keys only now, so that advice is repeated.
+			if finding.ID == cutover.FindingKeys {
 				s.o.warn([]string{finding.String()})
 			}
 		}

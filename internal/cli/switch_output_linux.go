@@ -43,10 +43,13 @@ type switchTerminal struct {
 	ignored chan os.Signal
 }
 
+// Step implements cutover.Console.
 func (t *switchTerminal) Step(text string) { fmt.Fprintln(t.o.errOut, text) }
 
+// Interactive implements cutover.Console.
 func (t *switchTerminal) Interactive() bool { return isTerminal(t.o.in) }
 
+// Confirm implements cutover.Console.
 func (t *switchTerminal) Confirm(ctx context.Context, text, flag string) error {
 	word, ok, err := t.o.prompt(ctx, text+" Type yes to continue: ")
 	switch {
@@ -60,6 +63,7 @@ func (t *switchTerminal) Confirm(ctx context.Context, text, flag string) error {
 	return nil
 }
 
+// ConfirmPlan implements cutover.Console.
 func (t *switchTerminal) ConfirmPlan(ctx context.Context, report *cutover.Report) error {
 	if len(report.Copies) == 0 {
 		return t.Confirm(ctx, planText(report)+pauseText(report), "--yes")
@@ -68,8 +72,9 @@ func (t *switchTerminal) ConfirmPlan(ctx context.Context, report *cutover.Report
 	return t.Confirm(ctx, planText(report)+switchLimits+copyLimits+pause, "--yes and --stop")
 }
 
+// OutliveTerminal implements cutover.Console.
 func (t *switchTerminal) OutliveTerminal() {
-	if wait.Virtual() { // package signal cannot be used there
+	if wait.Virtual() { // package signal cannot be used under testing/synctest
 		return
 	}
 	t.ignored = make(chan os.Signal, 1) // signal.Ignore would be inherited by other programs
@@ -82,14 +87,17 @@ func (t *switchTerminal) restoreSignals() {
 	}
 }
 
+// ShowProblems implements cutover.Console.
 func (t *switchTerminal) ShowProblems(pass *api.CopyResult) { t.o.listProblems(pass) }
 
+// ShowAdoption implements cutover.Console.
 func (t *switchTerminal) ShowAdoption(result *adopt.Result) {
 	if !t.o.json() {
 		printAdoption(t.o, result)
 	}
 }
 
+// ShowClients implements cutover.Console.
 func (t *switchTerminal) ShowClients(status *api.PredecessorStatus) error {
 	if t.o.json() {
 		return nil
@@ -100,6 +108,7 @@ func (t *switchTerminal) ShowClients(status *api.PredecessorStatus) error {
 	return t.o.printClaims(status)
 }
 
+// printWaits lists for each client the time from the start of the pause to its first request.
 func printWaits(o *options, status *api.PredecessorStatus) error {
 	columns := []string{"CLIENT", "WAITED AT MOST"}
 	return printList(o, status.Clients, "the old server had no clients", columns, func(c api.FormerClient) []any {
@@ -166,6 +175,8 @@ func printSwitchFindings(o *options, report *cutover.Report) {
 			if finding.Status != section.status {
 				continue
 			}
+
+			// The advice gets a line of its own, so String must not include it.
 			advice := finding.Advice
 			finding.Advice = ""
 			finding.Node = cmp.Or(finding.Node, report.Node)

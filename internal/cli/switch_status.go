@@ -46,6 +46,7 @@ Exit code: 0 if the status was shown, 3 if a lock was not reclaimed, 1 otherwise
 	}
 }
 
+// predecessor fetches what a volume knows about the server that it has taken over from.
 func (o *options) predecessor(cmd *cobra.Command, volume string) (api.PredecessorStatus, error) {
 	return ask(cmd, o, func(ctx context.Context, c *client.Client) (api.PredecessorStatus, error) {
 		return c.Predecessor(ctx, volume)
@@ -55,6 +56,7 @@ func (o *options) predecessor(cmd *cobra.Command, volume string) (api.Predecesso
 func (o *options) printPredecessor(volume string, status *api.PredecessorStatus) error {
 	o.sayf("%s", predecessorLine(volume, status))
 	if status.Stage == predecessor.Copying || status.Stage == predecessor.Retired {
+		// No client uses the old server's handles in these stages.
 		return nil
 	}
 

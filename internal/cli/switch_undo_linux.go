@@ -32,7 +32,7 @@ Exit code: 0 if the old server has its clients, 1 otherwise.`,
 		Args:        cobra.NoArgs,
 		Annotations: map[string]string{decidesRemote: "yes"},
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return command.execute(cmd, nil, func(ctx context.Context, run *cutover.Switch) error {
+			return command.execute(cmd, nil /* refusal */, func(ctx context.Context, run *cutover.Switch) error {
 				if err := run.Undo(ctx); err != nil {
 					return err
 				}

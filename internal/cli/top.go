@@ -107,6 +107,7 @@ type topOutput struct {
 	Missing []string      `json:"missing,omitempty"`
 }
 
+// topJSON returns the requested lists. An empty one is not nil, so that it is printed as [].
 func topJSON(t *api.Top, lists []string) topOutput {
 	rows := func(list string) []api.TopRow {
 		if !slices.Contains(lists, list) {
@@ -199,6 +200,7 @@ func printTop(w io.Writer, colors painter, top *api.Top, lists []string, most, w
 
 		name := strings.ToUpper(strings.TrimSuffix(list, "s"))
 		if list == "volumes" {
+			// The column VOLUME already has these names.
 			name = ""
 		}
 		heading := newTable("OPS/S", "READ/S", "WRITE/S", "LATENCY", "LONGEST", "LIMITED", "VOLUME", name).rows[0]
@@ -237,20 +239,21 @@ func (t *table) shortenLastColumn(width int) {
 	width = max(width, 16) // rather wrap than show nothing
 	for _, row := range t.rows {
 		if text := []rune(row[last].text); len(text) > width {
-			row[last].text = "…" + string(text[len(text)-width+1:])
+			row[last].text = "…" + string(text[len(text)-width+1:]) // the ellipsis takes one column
 		}
 	}
 }
 
 // numberText formats a number with at least two digits.
 func numberText(x float64) string {
-	if x < 9.95 {
+	if x < 9.95 { // anything more rounds to 10
 		return fmt.Sprintf("%.1f", x)
 	}
 	return fmt.Sprintf("%.0f", x)
 }
 
-// limitedText returns the share of the requests that a rate limit has delayed.
+// limitedText returns the share of the requests that a rate limit has delayed. A small share
+// appears as 1 %, so that it is not taken for none.
 func limitedText(l *api.Load) string {
 	if l.Limited == 0 {
 		return "-"

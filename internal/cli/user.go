@@ -67,6 +67,8 @@ Exit code: 0 if the link was printed or the sessions were ended, 1 otherwise.`,
 	return cmd
 }
 
+// roleFlag adds --role, which offers viewer, administrator and the roles in more. note ends its
+// help.
 func roleFlag(cmd *cobra.Command, role *string, note string, more ...string) {
 	roles := append([]string{api.UserViewer, api.UserAdministrator}, more...)
 	cmd.Flags().StringVar(role, "role", "", strings.TrimSpace("`role`: "+strings.Join(roles, ", ")+" "+note))
@@ -95,6 +97,7 @@ Exit code: 2 without a subcommand.`,
 	return cmd
 }
 
+// tokenFlagsOfUser adds the flags for an API token. usage is the help of --token.
 func tokenFlagsOfUser(cmd *cobra.Command, request *api.UserRequest, usage string) {
 	cmd.Flags().BoolVar(&request.Token, "token", false, usage)
 	cmd.Flags().StringVar(&request.Volume, "volume", "", "the `volume` to which a provisioner is limited")
@@ -118,7 +121,7 @@ Exit code: 0 if the user was added, 2 if the name, role or password is unsuitabl
 		Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			request.Name = args[0]
-			return o.setUser(cmd, request, !request.Token, (*client.Client).AddUser)
+			return o.setUser(cmd, request, !request.Token /* askPassword */, (*client.Client).AddUser)
 		},
 	}
 
@@ -152,7 +155,7 @@ otherwise.`,
 		},
 	}
 
-	roleFlag(cmd, &request.Role, "", api.UserProvisioner)
+	roleFlag(cmd, &request.Role, "" /* note */, api.UserProvisioner)
 	cmd.Flags().BoolVar(&password, "password", false, "ask for a new password, or read it from standard input")
 	tokenFlagsOfUser(cmd, &request, "create a new API token; the old one stops working")
 	cmd.MarkFlagsMutuallyExclusive("password", "token")
@@ -183,6 +186,8 @@ func (o *options) setUser(
 			o.sayf("user %s has the role %s", res.User.Name, res.User.Role)
 			return nil
 		}
+
+		// Standard output has only the token, so that it can be redirected to a file.
 		o.sayf("%s", res.Token)
 		fmt.Fprintf(o.errOut, "user %s has the role %s; its token is not shown again\n", res.User.Name, res.User.Role)
 		return nil
@@ -314,6 +319,7 @@ func (o *options) completeUsers(cmd *cobra.Command, _ []string, _ string) ([]str
 // Ctrl-D.
 type singleLineReader struct{ r io.Reader }
 
+// Read implements io.Reader.
 func (u singleLineReader) Read(p []byte) (int, error) {
 	// Reading one byte at a time consumes nothing beyond the line.
 	if len(p) > 1 {

@@ -92,7 +92,7 @@ Exit code: 0 if the volume is served, 2 if the command line is wrong, 1 otherwis
 			}
 			o.warnOfLimits(cmd)
 			return o.print(spec, func() error {
-				printCreated(o, &spec, "/data")
+				printCreated(o, &spec, "/data" /* suggestedExport */)
 				return nil
 			})
 		},
@@ -108,8 +108,9 @@ Exit code: 0 if the volume is served, 2 if the command line is wrong, 1 otherwis
 	return cmd
 }
 
-// printCreated prints the result of creating a volume. dir is the suggested first export.
-func printCreated(o *options, spec *config.VolumeSpec, dir string) {
+// printCreated prints the result of creating a volume. If the volume has no export, it suggests
+// one.
+func printCreated(o *options, spec *config.VolumeSpec, suggestedExport string) {
 	fmt.Fprintf(o.out, "volume %s was created and is served at %s\n", spec.Name, api.List(mounts(spec)))
 	if spec.Durability == config.DurabilityMemory {
 		fmt.Fprintf(o.out, "it has durability memory: %s\n", config.MemoryRisk)
@@ -117,7 +118,7 @@ func printCreated(o *options, spec *config.VolumeSpec, dir string) {
 	if len(spec.Exports) == 0 {
 		fmt.Fprintf(o.out,
 			"no client can mount it yet; add an export: `holdfast export add %s %s --client 'NETWORK:rw'`\n",
-			spec.Name, dir)
+			spec.Name, suggestedExport)
 		return
 	}
 	fmt.Fprintf(o.out, "on a client, as root: %s\n", spec.MountCommand(spec.Exports[0].Path))
@@ -296,20 +297,20 @@ func storageLines(spec *config.VolumeSpec, status *api.VolumeStatus, line func(k
 		line("lost", "parts of "+lostNames(status.LostFiles))
 	}
 
-	full := ""
+	notes := ""
 	if status.Space.ReserveBytes > uint64(spec.Reserve) {
-		full = ", whose volumes need a reserve of " + humanize.IBytes(status.Space.ReserveBytes)
+		notes = ", whose volumes need a reserve of " + humanize.IBytes(status.Space.ReserveBytes)
 	}
 	if status.Space.Full {
-		full += "; FULL: growth is refused until there is more space on " + api.List(status.Space.LowNodes)
+		notes += "; FULL: growth is refused until there is more space on " + api.List(status.Space.LowNodes)
 		if len(status.Space.FewInodes) > 0 {
-			full += ", with too few free inodes on " + api.List(status.Space.FewInodes)
+			notes += ", with too few free inodes on " + api.List(status.Space.FewInodes)
 		}
 	}
 	free := humanize.IBytes(status.Space.FreeBytes)
 	total := humanize.IBytes(status.Space.TotalBytes)
 	node := cmp.Or(status.Space.Node, leaderText(*status))
-	line("disk", fmt.Sprintf("%s free of %s on %s%s", free, total, node, full))
+	line("disk", fmt.Sprintf("%s free of %s on %s%s", free, total, node, notes))
 
 	raft := status.Raft
 	segments := count(int(raft.Log.Segments), "segment", "segments")
@@ -321,6 +322,7 @@ func storageLines(spec *config.VolumeSpec, status *api.VolumeStatus, line func(k
 // durabilityText describes the durability that is in effect.
 func durabilityText(v *api.VolumeStatus) string {
 	text := config.DurabilityDisk
+	// The status has a durability only if that is memory.
 	if v.Durability != "" {
 		text = v.Durability + ": " + config.MemoryRisk
 		if v.Serving && !v.Buffering {
@@ -356,6 +358,7 @@ func addressLines(volume *api.Volume, line func(key string, value any)) {
 		lost = volume.Status.Lost()
 	}
 
+	// Either all addresses move with the leader, and are here in the same order, or none does.
 	moving := volume.Spec.FloatingMounts()
 	for i, address := range volume.Spec.MountAddrs() {
 		key := "address"

@@ -145,6 +145,7 @@ Exit code: 0 if the volume was deleted, 2 if it was not confirmed, 1 otherwise.`
 		Args:              cobra.ExactArgs(1),
 		ValidArgsFunction: o.complete(volumeNames),
 		RunE: func(cmd *cobra.Command, args []string) error {
+			// An unknown name is refused before the user is asked to confirm it.
 			name := args[0]
 			if _, err := o.volumeSpec(cmd, name); err != nil {
 				return err

@@ -99,9 +99,10 @@ func (f *volumeFlags) apply(cmd *cobra.Command, spec *config.VolumeSpec) error {
 // applyAddress updates the volume's client addresses from the flags.
 func (f *volumeFlags) applyAddress(cmd *cobra.Command, spec *config.VolumeSpec) error {
 	given := cmd.Flags().Changed
-	fresh := spec.Address.Kind == ""
+	fresh := spec.Address.Kind == "" // the volume is being created
 	switch {
 	case given("address"):
+		// An existing volume keeps its port at the new address. A new one has no port yet.
 		port := spec.MountAddr().Port()
 		if err := setAddresses(&spec.Address, words(f.addresses)); err != nil {
 			return err
@@ -130,6 +131,7 @@ func (f *volumeFlags) applyAddress(cmd *cobra.Command, spec *config.VolumeSpec) 
 		}
 	}
 
+	// The kind of a floating address depends on whether it now has an agent.
 	if a := &spec.Address; a.Floats() {
 		a.Kind = config.AddressIP
 		if a.Agent != "" {
@@ -148,7 +150,7 @@ func setAddresses(address *config.Address, texts []string) error {
 
 	all := make([]config.ExtraAddress, len(texts))
 	had := address.All()
-	all[0].Device = address.Device
+	all[0].Device = address.Device // a new first address takes the device of the old one
 	for i, text := range texts {
 		if err := all[i].IP.UnmarshalText([]byte(text)); err != nil {
 			return usagef("--address: %v", err)
@@ -172,6 +174,7 @@ func setAddresses(address *config.Address, texts []string) error {
 // list keep their devices.
 func setDevices(address *config.Address, devices []string) error {
 	if len(devices) == 0 {
+		// An empty --device clears the device of the first address.
 		devices = []string{""}
 	}
 	if len(devices) > 1+len(address.Also) {
@@ -206,7 +209,7 @@ func volumeUsageError(name string, err error) error {
 	return withCode(ExitUsage, err)
 }
 
-// words drops empty words, so that `--prefer ""` clears a list.
+// words trims the white space from each string, and drops those that are then empty.
 func words(list []string) []string {
 	var all []string
 	for _, w := range list {

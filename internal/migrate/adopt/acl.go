@@ -25,6 +25,7 @@ var foreignACLs = []string{"system.nfs4_acl", "system.nfs4_acl_xdr", "system.nfs
 
 // decodeACL converts the value of an extended attribute.
 func decodeACL(value []byte) (acl.ACL, error) {
+	// A header and whole entries leave the size of the header as the remainder.
 	if len(value)%aclEntryBytes != aclHeaderBytes || binary.LittleEndian.Uint32(value) != aclVersion {
 		return "", acl.ErrInvalid
 	}
@@ -45,8 +46,9 @@ func encodeACL(list acl.ACL) []byte {
 	value := binary.LittleEndian.AppendUint32(nil, aclVersion)
 	for entry := range list.All() {
 		if !entry.Tag.Named() {
-			entry.ID = math.MaxUint32
+			entry.ID = math.MaxUint32 // ACL_UNDEFINED_ID
 		}
+		// The tag and the permissions have 16 bits each, so their upper bytes are zero.
 		value = append(value, byte(entry.Tag), 0, byte(entry.Perm), 0)
 		value = binary.LittleEndian.AppendUint32(value, entry.ID)
 	}
@@ -77,7 +79,8 @@ func (f *file) permissions(attrs *attributes) (mode uint32, access acl.ACL) {
 }
 
 // setACLs gives a host file without ACLs those of inode, and returns the mode that it must then
-// get. That leaves the file to its owner if the administrator accepts the loss of its access ACL.
+// get. If the file system cannot store the access ACL and the administrator accepts that, the mode
+// admits only the owner.
 func (w *releaser) setACLs(path, short string, inode *schema.Inode) (mode uint32, err error) {
 	set := func(name string, list acl.ACL) error {
 		if list == "" {

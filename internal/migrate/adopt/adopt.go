@@ -48,9 +48,10 @@ type Options struct {
 	// Strict refuses files with attributes that a volume does not preserve, for a caller whose Scan
 	// may be out of date.
 	Strict bool
-	// Say receives progress messages, and Warn reports anything that could not be restored to its
-	// original state. Either may be nil.
-	Say, Warn func(string)
+	// Say receives progress messages. It may be nil.
+	Say func(string)
+	// Warn reports anything that could not be restored to its original state. It may be nil.
+	Warn func(string)
 
 	step func(name string) error // lets tests simulate a crash after a step
 }
@@ -72,6 +73,7 @@ func (o *Options) errChanged() error {
 		o.Dir)
 }
 
+// afterStep marks a point at which tests can simulate a crash.
 func (o *Options) afterStep(step string) error {
 	if o.step == nil {
 		return nil
@@ -157,6 +159,8 @@ func (o *Options) Check() error {
 	if belongsToNode(o.Data, o.Dir) {
 		return fmt.Errorf("%s belongs to the node: specify the directory that contains the users' files", o.Dir)
 	}
+	// An adoption moves whole entries of the directory, so it can leave the data directory in place
+	// only if that is one of them.
 	if isNestedDeep(o.Data, o.Dir) {
 		return fmt.Errorf(
 			"the node's data directory %s is nested deep inside %s: adopt the directories next to it one by one",
@@ -232,6 +236,9 @@ func belongsToNode(data, path string) bool {
 		"cluster":
 		return true
 	}
+
+	// The space that the node sets aside is in the directory "ballast" and in files such as
+	// "ballast.tried".
 	return strings.HasPrefix(first, "ballast")
 }
 
@@ -248,6 +255,7 @@ func (s *Site) Begin(ctx context.Context, options *Options) (_ *Attempt, err err
 	defer top.close(&err)
 
 	err = attempt.begin(ctx, top)
+	// A simulated crash skips the undo, as a real one would.
 	if err == nil || errors.Is(err, errCrash) {
 		return attempt, err
 	}
@@ -261,7 +269,8 @@ func (s *Site) Begin(ctx context.Context, options *Options) (_ *Attempt, err err
 // errCrash is returned by a test's step hook to simulate a crash of the process.
 var errCrash = errors.New("crash")
 
-// openTop opens the source directory.
+// openTop opens the source directory. It refuses one that is marked as private, because the service
+// could have renamed a work directory to take its place.
 func (a *Attempt) openTop() (*dir, error) {
 	top, err := openDir(a.Dir)
 	if err != nil {
@@ -375,6 +384,7 @@ func (a *Attempt) moveAside(top *dir) error {
 			return err
 		}
 		if i == 0 {
+			// Tests can crash here, with only some of the entries moved.
 			if err := a.options.afterStep("moving"); err != nil {
 				return err
 			}
@@ -417,7 +427,7 @@ func (a *Attempt) Offer() (err error) {
 	})
 }
 
-// Withdraw takes the replica back, unless the node has already picked it up.
+// Withdraw is the inverse of Offer. It does nothing if the node has already picked up the replica.
 func (a *Attempt) Withdraw() (err error) {
 	defer a.site.explain(&err)
 
@@ -425,6 +435,8 @@ func (a *Attempt) Withdraw() (err error) {
 		return nil // already withdrawn, or never offered
 	}
 
+	// A group's storage may have moved to a machine where the service has another UID. Forget needs
+	// the current one to take the replica from the service.
 	if a.ServiceUID != a.site.uid {
 		a.ServiceUID = a.site.uid
 		if err := a.write(); err != nil {
@@ -486,6 +498,7 @@ func (a *Attempt) undo(top *dir) error {
 		}
 	}
 
+	// Moving the entries has changed the times of the directory itself.
 	if err := os.Chtimes(top.path(), time.Unix(0, a.Atime), time.Unix(0, a.Mtime)); err != nil {
 		return err
 	}

@@ -204,6 +204,7 @@ func (a *Adoption) finish(ctx context.Context, attempt *Attempt) error {
 		return fmt.Errorf("%w. Then run this command again to remove the old names of the files", err)
 	}
 	if a.ClientsWait {
+		// The caller removes them once it has let the clients in.
 		return nil
 	}
 	return attempt.Forget()
@@ -245,6 +246,7 @@ func (a *Adoption) Run(ctx context.Context, spec *config.VolumeSpec, lossy, forc
 		return nil, fmt.Errorf("volume %s already exists: choose another --name", spec.Name)
 	}
 
+	// A file may get an attribute after the survey, so the adoption itself checks again.
 	a.Files.Strict = !lossy
 	survey, err := a.check(ctx, spec, lossy, force)
 	if err != nil {
@@ -295,6 +297,7 @@ func (a *Adoption) check(ctx context.Context, spec *config.VolumeSpec, lossy, fo
 		return nil, err
 	}
 	if a.ClientsWait {
+		// A survey would prolong the pause, so the caller has made it beforehand.
 		return &Survey{}, a.Files.Check()
 	}
 

@@ -84,7 +84,8 @@ func (o *Options) build(
 	return builder.sum, err
 }
 
-// inherit gives inode the identity that a file had as the entry name of dir.
+// inherit gives inode the handles and the inode number by which the predecessor, if there is one,
+// knew the entry name of dir.
 func (w *builder) inherit(inode *schema.Inode, dir *dir, name string, host *file) error {
 	if w.options.Predecessor == nil {
 		return nil
@@ -111,7 +112,7 @@ func (w *builder) createParents() (ino, parent schema.Ino, err error) {
 
 	for _, name := range strings.Split(strings.Trim(w.options.At, "/"), "/") {
 		if name == "" {
-			break
+			break // the adopted directory is the root, and has no ancestors
 		}
 		if err := w.putAncestor(path, ino, parent); err != nil {
 			return 0, 0, err
@@ -137,7 +138,7 @@ func (w *builder) putAncestor(path string, ino, parent schema.Ino) error {
 		Parent:  parent,
 		Type:    schema.TypeDir,
 		Mode:    0o755,
-		Nlink:   3,
+		Nlink:   3, // its name, its ".", and the ".." of its subdirectory
 		Entries: 1,
 		Atime:   now,
 		Mtime:   now,
@@ -160,7 +161,7 @@ func (w *builder) putAncestor(path string, ino, parent schema.Ino) error {
 		}
 	}
 
-	return w.volume.Put(inode, nil, nil)
+	return w.volume.Put(inode, nil /* data */, nil /* xattrs */)
 }
 
 // dir adopts a directory and its entries. Subdirectories only get their inode numbers here and are
@@ -193,7 +194,7 @@ func (w *builder) dir(dir *file, entries []*file) error {
 	inode.Nlink = 2 + subdirs // its name, its ".", and the ".." of each subdirectory
 
 	inheritErr := w.inherit(inode, dir.open, ".", dir)
-	putErr := w.volume.Put(inode, nil, attrs.user)
+	putErr := w.volume.Put(inode, nil /* data */, attrs.user)
 	if err := firstError(inheritErr, putErr); err != nil {
 		return fmt.Errorf("%s: %w", dir.open.name, err)
 	}
@@ -204,6 +205,7 @@ func (w *builder) dir(dir *file, entries []*file) error {
 func (w *builder) file(dir *dir, host *file) error {
 	path := dir.path(host.name)
 	if linked := w.multiLinks[host.hostIno]; linked != nil {
+		// This is a further name of a file that has been adopted already.
 		linked.inode.Nlink++
 		host.ino = linked.inode.Ino
 		return w.inherit(linked.inode, dir, host.name, host)
@@ -229,7 +231,7 @@ func (w *builder) file(dir *dir, host *file) error {
 		}
 	case schema.TypeFile:
 		if inode.Size == 0 {
-			break
+			break // an empty file needs no object in the store
 		}
 		if body.data, err = host.data(path); err != nil {
 			return err
@@ -239,6 +241,7 @@ func (w *builder) file(dir *dir, host *file) error {
 		}
 	}
 
+	// A file with several names is stored after the walk, when all of them have been counted.
 	if host.links > 1 {
 		w.multiLinks[host.hostIno] = &multiLink{inode: inode, contents: &body}
 		return nil
@@ -329,5 +332,6 @@ func (p *fingerprint) add(dir, entry *file) {
 	}
 	record = append(record, entry.name...)
 
+	// A sum does not depend on the order of the entries.
 	p.sum += maphash.Bytes(p.seed, record)
 }

@@ -36,7 +36,8 @@ func (d *dir) close(err *error) {
 	d.file.Close()
 }
 
-// explain replaces the descriptor path in *err with the directory's name.
+// explain rewrites the message of *err, so that it has the directory's name instead of its path in
+// /proc/self/fd.
 func (d *dir) explain(err *error) {
 	if *err == nil {
 		return
@@ -52,7 +53,10 @@ type rewordedError struct {
 	err  error
 }
 
+// Error returns the new message.
 func (e *rewordedError) Error() string { return e.text }
+
+// Unwrap returns the original error.
 func (e *rewordedError) Unwrap() error { return e.err }
 
 // firstError returns the earlier failure of two steps that have both run.
@@ -70,6 +74,7 @@ func (d *dir) open(below string) (*dir, error) {
 
 // openDir opens a directory. path must come from Resolve.
 func openDir(path string) (*dir, error) {
+	// The dot keeps the first component from being empty, so "/a" is opened as "/", "." and "a".
 	fromRoot := "." + strings.TrimSuffix(path, "/")
 	names := append([]string{"/"}, strings.Split(fromRoot, "/")...)
 	return openBelow(unix.AT_FDCWD, names, path)
@@ -81,6 +86,7 @@ func openBelow(fd int, names []string, path string) (*dir, error) {
 	for i, name := range names {
 		flags := unix.O_DIRECTORY
 		if i < len(names)-1 {
+			// Directories on the way are only traversed, which needs no permission to read them.
 			flags |= unix.O_PATH
 		}
 

@@ -61,9 +61,10 @@ func (o *Options) Recall(ctx context.Context, numbers map[uint64]bool) (err erro
 
 	return walk(top, o.stays, func(dir *file, entries []*file) error {
 		for _, entry := range entries {
-			entry.mayVanish = true
+			entry.mayVanish = true // the old server is still running
 			if entry.isRegular() && numbers[entry.hostIno] {
-				// The attempt breaks the lease, and fails because it would have to wait.
+				// A delegation is a lease on the file. Opening the file for writing starts the
+				// recall, and fails at once instead of waiting for it.
 				if fd, err := openNoAtime(dir.open.fd(), entry.name, unix.O_WRONLY); err == nil {
 					unix.Close(fd)
 				}
@@ -113,6 +114,8 @@ func (a *Attempt) Strip(ctx context.Context) (err error) {
 		}
 	}
 
+	// The record comes first, so that no undo relies on names that are gone. An interrupted Relink
+	// may have left further links in backDir.
 	a.Stripped = true
 	err = errors.Join(
 		a.write(),
@@ -212,6 +215,7 @@ func (a *Attempt) Relink(ctx context.Context, replica string) (err error) {
 			}
 		}
 
+		// Removing and restoring the names has changed the directory's times.
 		err := os.Chtimes(dir.open.path(), time.Unix(0, record.Atime), time.Unix(0, record.Mtime))
 		return errors.Join(err, ctx.Err(), a.options.afterStep("relinking"))
 	})

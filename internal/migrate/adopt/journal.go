@@ -130,6 +130,8 @@ func (j *Journal) write(record any) error {
 	if err != nil {
 		return err
 	}
+
+	// With the padding, a later and longer record fits in the blocks that the file already has.
 	padding := max(recordBytes-len(text), 0)
 	text = append(text, bytes.Repeat([]byte{' '}, padding)...)
 

@@ -38,6 +38,7 @@ func (n *Node) Disks(ctx context.Context) map[string]string {
 
 	disks := make(map[string]string)
 	for _, disk := range status.NodeNamed(status.Node).Disks {
+		// The disk without a name is the data directory.
 		if disk.Name != "" && !disk.Failed {
 			disks[disk.Name] = disk.Path
 		}
@@ -96,6 +97,7 @@ func (n *Node) groupDir(ctx context.Context, name string) (string, error) {
 		return "", api.NotFound("failover group", name, names)
 	}
 
+	// An empty order only asks for the state of the storage.
 	storage, err := failoverapi.OpStorage.CallNamed(ctx, n.API.Conn, name, api.StorageOrder{})
 	switch {
 	case err != nil:

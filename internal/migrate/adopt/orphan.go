@@ -17,6 +17,7 @@ import (
 func (s *Site) ReleaseOrphan(volume, to string, confirm func() error) (_ *Release, err error) {
 	defer s.explain(&err)
 
+	// The lock fails if a node is using the directory after all.
 	data := &datadir.Dir{Path: filepath.Clean(s.data.path())}
 	unlock, err := data.Lock()
 	if err != nil {
@@ -32,7 +33,9 @@ func (s *Site) ReleaseOrphan(volume, to string, confirm func() error) (_ *Releas
 		return nil, err
 	}
 
+	// Without a cluster, only the replica knows the volume's number in file handles.
 	err = s.inService(filepath.Join(datadir.Volumes, release.Copy), func(replica *dir) error {
+		// The service could have put a symlink or a FIFO there.
 		f, err := os.OpenFile(replica.path(datadir.HandleFile), unix.O_NOFOLLOW|unix.O_NONBLOCK, 0)
 		if err != nil {
 			return err

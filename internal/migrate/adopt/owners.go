@@ -59,6 +59,7 @@ func (a *Attempt) recordOwners(ctx context.Context, linked fingerprint) (err err
 			}
 			delete(linksSeen, entry.hostIno)
 
+			// With the sum, an undo can tell whether the service has changed a privileged program.
 			if a.options.Predecessor != nil && runsAsOwner(uint32(entry.mode)) {
 				if a.Sums[entry.hostIno], err = sumOf(dir.open.path(entry.name)); err != nil {
 					return err
@@ -73,6 +74,7 @@ func (a *Attempt) recordOwners(ctx context.Context, linked fingerprint) (err err
 	if err != nil {
 		return err
 	}
+	// A file that remains in linksSeen has a link outside the directory.
 	if moved.sum != linked.sum || len(linksSeen) > 0 {
 		return a.options.errChanged()
 	}
@@ -122,7 +124,8 @@ func (a *Attempt) chownToService(ctx context.Context) error {
 	})
 }
 
-// nextTick returns a file system timestamp that is later than all changes so far.
+// nextTick returns a file system timestamp that is later than all changes so far. That clock is
+// coarse, so nextTick waits until it has advanced.
 func (a *Attempt) nextTick() (int64, error) {
 	var first int64
 	for {
@@ -206,6 +209,7 @@ const setID = unix.S_ISUID | unix.S_ISGID
 // runsAsOwner reports whether a file with this mode grants privileges to the user that executes it.
 func runsAsOwner(mode uint32) bool {
 	setuid := mode&unix.S_ISUID != 0
+	// Linux ignores the setgid bit of a program that its group may not execute.
 	setgid := mode&unix.S_ISGID != 0 && mode&unix.S_IXGRP != 0
 	return setuid || setgid
 }
@@ -229,8 +233,10 @@ func (a *Attempt) restoreOwner(parent *dir, name string, owner ownerRecord) erro
 		return nil
 	}
 
+	// This path leads to the file that was just checked, whatever happens to its name.
 	path := "/proc/self/fd/" + strconv.Itoa(fd)
 	if a.OfferedAt == 0 || !runsAsOwner(owner.Mode) {
+		// The service has never had access to the file, or the file grants no privileges.
 		return setOwner(path, owner.UID, owner.GID, owner.Mode)
 	}
 
@@ -253,6 +259,7 @@ func (a *Attempt) restoreOwner(parent *dir, name string, owner ownerRecord) erro
 		return err
 	}
 
+	// Strip changes the ctime too, so a recorded sum can still show that the program is intact.
 	intact := before.ctime < a.OfferedAt
 	want := a.Sums[owner.HostIno]
 	if !intact && want != "" {

@@ -25,8 +25,10 @@ type Privileged string
 
 // The administrator's choices.
 const (
+	// KeepPrivileged releases such files as they are.
 	KeepPrivileged Privileged = "keep"
-	DropPrivileged Privileged = "drop" // clear the bits on programs, and restrict devices to root
+	// DropPrivileged clears the bits on programs, and restricts devices to root.
+	DropPrivileged Privileged = "drop"
 )
 
 // releaser builds a plain directory from a volume, inside the private work directory. It does not
@@ -124,6 +126,7 @@ func (w *releaser) populate(dir releasedDir) ([]releasedDir, error) {
 
 	var subdirs []releasedDir
 	for _, entry := range entries {
+		// A forged name could lead out of the tree, and a repeated directory could form a cycle.
 		isDir := entry.inode.Type == schema.TypeDir
 		repeatedDir := isDir && w.names[entry.inode.Ino] != ""
 		if !isName(entry.name) || repeatedDir {
@@ -152,7 +155,8 @@ func (w *releaser) populate(dir releasedDir) ([]releasedDir, error) {
 	return subdirs, nil
 }
 
-// hasDir reports whether run has created a directory for a path within the volume.
+// hasDir reports whether run has created a directory for a path within the volume. It checks each
+// component, so that a symlink from the volume is never followed.
 func (w *releaser) hasDir(path string) bool {
 	hostPath := w.top
 	for name := range strings.SplitSeq(strings.Trim(path, "/"), "/") {
@@ -175,9 +179,10 @@ func (w *releaser) withShortPath(path string, use func(short string) error) (err
 		return use(path)
 	}
 
+	// The parent is opened one component at a time, and then reached through its descriptor.
 	above := filepath.Dir(path)
 	names := strings.Split(strings.TrimPrefix(above, w.top), "/")
-	names[0] = w.top
+	names[0] = w.top // in place of the empty name before the first slash
 	parent, err := openBelow(unix.AT_FDCWD, names, above)
 	if err != nil {
 		return err
@@ -263,7 +268,7 @@ func create(path string, data []byte) error {
 // read reads a directory of the volume, including all metadata of its entries.
 func (w *releaser) read(dir *schema.Inode) (entries []entry, err error) {
 	w.volume.View(func(tx *volume.Tx) {
-		_, status := tx.Tree.ReadDir(dir, 0, func(e schema.DirEntry) bool {
+		_, status := tx.Tree.ReadDir(dir, 0 /* cookie */, func(e schema.DirEntry) bool {
 			entries = append(entries, entry{name: e.Name, inode: &schema.Inode{Ino: e.Ino}})
 			return true
 		})
@@ -284,11 +289,13 @@ func (w *releaser) read(dir *schema.Inode) (entries []entry, err error) {
 
 // read fills in an entry whose inode has only its number so far.
 func (e *entry) read(tx *volume.Tx) (status nfsstatus.Status) {
-	if e.inode, status = tx.Inode(e.inode.Ino, 0); status != nfsstatus.OK {
+	if e.inode, status = tx.Inode(e.inode.Ino, 0 /* any generation */); status != nfsstatus.OK {
 		return status
 	}
 
-	names, status := tx.Tree.Xattrs(nil, e.inode)
+	// No permissions are checked without credentials. A refusal therefore means that the directory
+	// is closed for a restore, a clone or a deletion.
+	names, status := tx.Tree.Xattrs(nil /* cred */, e.inode)
 	e.incomplete = status == nfsstatus.ErrDelay || status == nfsstatus.ErrAccess
 	if e.incomplete {
 		return nfsstatus.OK
@@ -297,11 +304,12 @@ func (e *entry) read(tx *volume.Tx) (status nfsstatus.Status) {
 		if e.xattrs == nil {
 			e.xattrs = map[string][]byte{}
 		}
-		if e.xattrs[name], status = tx.Tree.Xattr(nil, e.inode, name); status != nfsstatus.OK {
+		if e.xattrs[name], status = tx.Tree.Xattr(nil /* cred */, e.inode, name); status != nfsstatus.OK {
 			return status
 		}
 	}
 
+	// An inline file has its data in the metadata, and no object that could be linked.
 	if status == nfsstatus.OK && e.inode.Type == schema.TypeFile && e.inode.Inline {
 		e.content = make([]byte, e.inode.Size)
 		_, _, status = tx.Files.Read(e.inode, 0, e.content)
@@ -323,6 +331,7 @@ func (w *releaser) dir(path string, e *entry) error {
 func (w *releaser) file(path, short string, entry *entry) error {
 	inode := entry.inode
 	if first := w.names[inode.Ino]; first != "" {
+		// This is a further name of a file that has been created already.
 		return w.withShortPath(first, func(shortFirst string) error { return os.Link(shortFirst, short) })
 	}
 	if inode.Nlink > 1 {
@@ -385,6 +394,7 @@ func (w *releaser) content(path, short string, entry *entry) error {
 		return create(short, entry.content)
 	}
 	if !entry.inode.Plain() {
+		// The file shares blocks, or once did, so its object is not a copy of it.
 		return w.copy(path, short, entry.inode)
 	}
 
@@ -437,6 +447,7 @@ func (w *releaser) copy(path, short string, inode *schema.Inode) (err error) {
 		var count int
 		var status nfsstatus.Status
 		w.volume.View(func(tx *volume.Tx) {
+			// Seeking the next data keeps the file's holes.
 			off, _, status = tx.Files.Seek(inode, off, false /* hole */)
 			if status == nfsstatus.OK {
 				count, _, status = tx.Files.Read(inode, off, buf)
@@ -444,6 +455,7 @@ func (w *releaser) copy(path, short string, inode *schema.Inode) (err error) {
 		})
 
 		if status != nfsstatus.OK {
+			// Read fails only if its first block is damaged, so the copy continues with the next.
 			block := off / content.BlockBytes
 			lost = append(lost, content.Range{First: block, End: block + 1})
 			off = (block + 1) * content.BlockBytes

@@ -78,6 +78,7 @@ func (r *Release) dir(names ...string) string {
 // write persists the release so that a later process can find it.
 func (r *Release) write() error { return r.site.write(releaseDir(r.Volume), releaseFile, r) }
 
+// afterStep marks a point at which tests can simulate a crash.
 func (r *Release) afterStep(step string) error {
 	if r.step == nil {
 		return nil
@@ -150,7 +151,7 @@ func (s *Site) checkReplica(replica *dir) error {
 			switch {
 			case entry.uid != s.uid || isSpecial:
 				return errNotServiceFile(path)
-			case isObject && strings.HasSuffix(entry.name, ".d"):
+			case isObject && strings.HasSuffix(entry.name, ".d"): // the store's directory for further chunks
 				return errors.New("a file is so large that the volume stores it in several parts: " +
 					"copy it through a client, then remove it")
 			case isObject && hasOtherLinks && !isPack(entry.name):
@@ -161,10 +162,10 @@ func (s *Site) checkReplica(replica *dir) error {
 	})
 }
 
-// isPack reports whether an object's file is a pack, which the log may have a link to. A pack does
-// not become part of the directory.
+// isPack reports whether an object's file is a pack (see content.IsPack), to which the log may have
+// a hard link. A pack does not become part of the directory.
 func isPack(name string) bool {
-	id, _ := strconv.ParseUint(name, 16, 64)
+	id, _ := strconv.ParseUint(name, 16, 64) // the store names each file after its object's ID
 	_, pack := content.IsPack(id)
 	return pack
 }
@@ -218,6 +219,7 @@ func (s *Site) FindRelease(volume string) (_ *Release, err error) {
 	}
 
 	if errors.Is(err, os.ErrNotExist) {
+		// The node puts a marked replica there when its volume is deleted.
 		err = release.fetch(datadir.Released)
 	}
 	switch {
@@ -345,6 +347,7 @@ func (r *Release) build(ctx context.Context, replica Copy, privileged Privileged
 			return err
 		}
 
+		// If the volume has no directory at that path, its root becomes the destination.
 		if !releaser.hasDir(r.At) {
 			r.At = ""
 		}
@@ -380,6 +383,7 @@ func (r *Release) moveRest() (err error) {
 		return nil
 	}
 
+	// Only root may enter it, because the clients of To may have had no access to these files.
 	err = errors.Join(
 		os.Lchown(rest, os.Geteuid(), os.Getegid()),
 		os.Chmod(rest, 0o700),
@@ -436,6 +440,7 @@ func (r *Release) moveIntoPlace() (err error) {
 
 	from := r.dir(plainDir, r.At)
 	if _, err := os.Lstat(from); errors.Is(err, os.ErrNotExist) {
+		// An earlier call has renamed it, but may have ended before the sync.
 		return above.file.Sync()
 	}
 
@@ -486,7 +491,7 @@ func (r *Release) moveEntries(from string) (err error) {
 
 	// The permissions come first, so that the files are never less protected than in the volume.
 	releaser := &releaser{lose: r.Lose}
-	self := to.path() + "."
+	self := to.path() + "." // the directory itself, and not its symlink in /proc/self/fd
 	xattrsErr := releaser.setXattrs(r.To, self, attrs.user)
 	attributesErr := releaser.setAttributes(r.To, self, inode)
 	if err := firstError(xattrsErr, attributesErr); err != nil {

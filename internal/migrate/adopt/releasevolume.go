@@ -76,6 +76,8 @@ func (n *Node) Release(ctx context.Context, request *ReleaseRequest) (*Release, 
 
 // finishRelease builds the directory with the request's choices, and shows the progress.
 func (n *Node) finishRelease(ctx context.Context, release *Release, request *ReleaseRequest) error {
+	// Adopted files have their original paths in the volume, and return to those paths. Once the
+	// directory is built, the recorded At says how it was laid out, and must not change.
 	if !release.Built {
 		at, err := filepath.Abs(request.Dir)
 		if err != nil {
@@ -123,6 +125,7 @@ func (n *Node) releaseFrom(ctx context.Context, request *ReleaseRequest) (string
 		if volume := state.Volume(request.Volume); volume != nil {
 			return n.volumesDir(ctx, volume.Spec.Group, volume.Spec.Disk)
 		}
+		// The volume may have been deleted by a release that was then interrupted.
 		for i := range state.Failover {
 			group := &state.Failover[i].Spec
 			if group.VolumesDir() != "" && Releasing(group.VolumesDir(), request.Volume) {

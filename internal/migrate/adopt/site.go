@@ -101,6 +101,8 @@ func (s *Site) lock() error {
 		return fmt.Errorf("another command is adopting or releasing files on this node: wait for it to finish (%w)",
 			err)
 	}
+
+	// The work directory may be new, and must be durable before anything is recorded in it.
 	return s.data.file.Sync()
 }
 
@@ -204,7 +206,7 @@ func seize(above *dir, name string, service uint32, check func(path string, f *f
 	// again afterwards, because the old owner can change it until the chown.
 	err = errors.Join(
 		unix.Fchmod(top.fd(), privateMode),
-		top.file.Chown(os.Geteuid(), -1),
+		top.file.Chown(os.Geteuid(), -1 /* same group */),
 		unix.Fchmod(top.fd(), privateMode),
 	)
 	if err != nil {

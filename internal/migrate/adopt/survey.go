@@ -147,7 +147,7 @@ func (s *scanner) visit(dir *file, entries []*file) error {
 
 	for _, entry := range entries {
 		path := filepath.Join(dir.open.name, entry.name)
-		entry.mayVanish = true
+		entry.mayVanish = true // the old server may still be running
 		if entry.mounted {
 			s.mounted.add(quoted(path))
 			continue
@@ -253,6 +253,8 @@ func (o *Options) Empty() (bool, error) {
 func (o *Options) Unfinished() bool {
 	journals, _ := filepath.Glob(filepath.Join(o.Data, datadir.Adopted, "*", journalFile))
 	return slices.ContainsFunc(journals, func(name string) bool {
+		// The work directory has not been checked here, so the service could have put a symlink, a
+		// FIFO or a huge file there.
 		f, err := os.OpenFile(name, unix.O_NOFOLLOW|unix.O_NONBLOCK, 0)
 		if err != nil {
 			return false
@@ -264,6 +266,8 @@ func (o *Options) Unfinished() bool {
 		if err := json.NewDecoder(io.LimitReader(f, maxJournalBytes)).Decode(&attempt); err != nil {
 			return false
 		}
+
+		// A stripped attempt has finished, and is kept only for an undo of the switch.
 		return attempt.Dir == o.Dir && !attempt.Stripped
 	})
 }

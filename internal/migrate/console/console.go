@@ -90,4 +90,5 @@ func Usagef(format string, args ...any) error {
 
 type usageError struct{ error }
 
+// Unwrap adds the code cause.Invalid without changing the message.
 func (e usageError) Unwrap() []error { return []error{cause.Invalid, e.error} }

@@ -45,6 +45,7 @@ func (c *copies) checkFile(ctx context.Context) (*record, error) {
 	return planned, nil
 }
 
+// preview implements source. The plan starts at stageServed if the switch has already been made.
 func (c *copies) preview(ctx context.Context, _ *record) (stage, error) {
 	planned, err := c.checkFile(ctx)
 	if err != nil {
@@ -99,6 +100,8 @@ func (c *copies) check(ctx context.Context) {
 	for _, volume := range run.record.Volumes {
 		pass := cmp.Or(run.report.Copies[volume.Spec.Name], &api.CopyResult{})
 		outage += 2 * pass.Took // the last pass, and its verification
+		// Source is the address from which a node has read the old server. A gate must let it
+		// through, and does not apply to this machine's own connections.
 		if pass.Source.IsValid() && !isOwn(pass.Source) {
 			nodes = append(nodes, pass.Source)
 		}
@@ -123,7 +126,7 @@ func (c *copies) check(ctx context.Context) {
 	}
 }
 
-// splitServer splits the value of copy_from.
+// splitServer splits the value of copy_from, whose port defaults to that of NFS.
 func splitServer(server string) (host, port string) {
 	host, port, err := net.SplitHostPort(server)
 	if err != nil {
@@ -136,7 +139,8 @@ func takesAddress(volume *config.VolumeSpec, addr netip.Addr) bool {
 	return slices.ContainsFunc(volume.MountAddrs(), func(at netip.AddrPort) bool { return at.Addr() == addr })
 }
 
-// checkAddress checks that a volume takes an address of the server, and not this command's.
+// checkAddress checks that a volume takes one of the old server's addresses, but not the one from
+// which this command reaches the cluster.
 func (c *copies) checkAddress(ctx context.Context, volume *config.VolumeSpec, server []netip.Addr) {
 	run := c.run
 	if !slices.ContainsFunc(server, func(addr netip.Addr) bool { return takesAddress(volume, addr.Unmap()) }) {
@@ -178,8 +182,9 @@ func (c *copies) planGate(ctx context.Context, nodes []netip.Addr, own []netip.P
 	}
 }
 
-// checkLocalPrograms names writers that the verification would find only during the pause. They
-// are a step to do. A warning would change the dry run's exit code, even for an idle shell.
+// checkLocalPrograms names the programs on this machine that use the files, whose writes the
+// verification would find only during the pause. They are reported as a step to do, because a
+// warning would change the dry run's exit code, even for an idle shell.
 func (c *copies) checkLocalPrograms() {
 	run := c.run
 	for _, volume := range run.record.Volumes {

@@ -57,6 +57,7 @@ func (c *FileCheck) run(ctx context.Context, host *Host) error {
 	}
 	dir, err := adopt.Resolve(c.volume.Adopt)
 	if c.exists && errors.Is(err, os.ErrNotExist) {
+		// An adoption leaves the directory empty, so the administrator may have removed it.
 		return nil
 	}
 	if err != nil {
@@ -91,7 +92,8 @@ func (c *FileCheck) run(ctx context.Context, host *Host) error {
 	return nil
 }
 
-// findDisk returns the directory that will hold the volume. It need not exist yet.
+// findDisk returns the directory that will hold the volume, which need not exist yet. It fails if
+// the volume requires encryption that the node lacks.
 func (c *FileCheck) findDisk(ctx context.Context, host *Host, group *config.GroupSpec) (string, error) {
 	data := host.Node.Data
 	if group != nil {
@@ -104,7 +106,7 @@ func (c *FileCheck) findDisk(ctx context.Context, host *Host, group *config.Grou
 		}
 	}
 
-	// The cluster would refuse the volume only while its clients are waiting.
+	// The cluster checks these two directories as well, but only while the clients are waiting.
 	if c.volume.Encryption == config.EncryptionRequired && c.volume.Group == "" {
 		for _, dir := range []string{data, host.Node.Data} {
 			if _, err := os.Stat(dir); err != nil {
@@ -123,6 +125,8 @@ func (c *FileCheck) findDisk(ctx context.Context, host *Host, group *config.Grou
 	return data, nil
 }
 
+// reportSurvey turns a survey into findings. The advice about lost attributes is given once, with
+// the last of them.
 func (c *FileCheck) reportSurvey(survey *adopt.Survey) {
 	c.report.Files[c.volume.Name] = survey
 	for _, text := range survey.Obstacles {
@@ -180,6 +184,7 @@ func (c *FileCheck) checkAncestors() {
 
 	for dir := c.volume.Adopt; isBelowExport(dir); dir = filepath.Dir(dir) {
 		parent := filepath.Dir(dir)
+		// One entry is dir itself.
 		if entries, _ := os.ReadDir(parent); len(entries) > 1 {
 			c.report.add("ancestors", "files in "+parent, api.FindingWarning,
 				"Clients will see nothing there but "+filepath.Base(dir)+".",
@@ -188,7 +193,8 @@ func (c *FileCheck) checkAncestors() {
 	}
 }
 
-// checkContent fails if a directory does not fit its volume.
+// checkContent fails if a directory does not fit its volume. It must be empty if the volume exists.
+// Otherwise it must have files, unless force is set, and the exports must lead to them.
 func checkContent(volume *config.VolumeSpec, files *adopt.Options, exists, force bool) error {
 	empty, err := files.Empty()
 	switch {
@@ -225,6 +231,7 @@ func checkContent(volume *config.VolumeSpec, files *adopt.Options, exists, force
 
 // isMounted reports whether the group's file system that contains dir is mounted on this machine.
 func isMounted(group *config.GroupSpec, dir string) bool {
+	// A file system is mounted after the one that it lies in, so the last match is the innermost.
 	for _, resource := range slices.Backward(group.Resources) {
 		at := resource.Mount.At
 		if at != "" && (dir == at || exportfs.IsBelow(dir, at)) {
@@ -235,7 +242,8 @@ func isMounted(group *config.GroupSpec, dir string) bool {
 		}
 	}
 
-	// An agent or a program mounts it somewhere.
+	// An agent or a program mounts it somewhere, so it counts as mounted unless the directory is
+	// empty or missing.
 	entries, err := os.ReadDir(dir)
 	return len(entries) > 0 || (err != nil && !errors.Is(err, os.ErrNotExist))
 }

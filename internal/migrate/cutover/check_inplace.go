@@ -27,7 +27,8 @@ func (p *inPlace) check(ctx context.Context) error {
 	report := &run.report
 	inCluster := p.checkCluster(ctx)
 
-	// A volume that exists is not in its own way.
+	// Only new volumes are checked, because one that exists would find its own address and port in
+	// use.
 	added := run.options.Spec.Clone()
 	added.Volumes = slices.DeleteFunc(added.Volumes, func(v config.VolumeSpec) bool {
 		return run.existing.Volume(v.Name) != nil
@@ -136,6 +137,8 @@ func (p *inPlace) checkCluster(ctx context.Context) bool {
 	return true
 }
 
+// checkChanges reports a problem if the file changes what the cluster already provides, and adds
+// what the nodes lack for it.
 func (p *inPlace) checkChanges(status *api.Status) {
 	run := p.run
 	var touched []string
@@ -180,12 +183,14 @@ func touchesService(old *config.Spec, status *api.Status, change config.Change) 
 		now := status.GroupNamed(group.Name)
 		down := now != nil && slices.Contains(notRunning, now.State)
 		failsToStart := down && !group.Stopped && !group.Unmanaged
+		// New resources count as harmful, but they are how such a group is corrected.
 		dangerous := change.Danger != "" && change.Key != "groups["+group.Name+"].resources"
 		return !failsToStart || dangerous
 	}
 	return change.Op != config.OpAdd
 }
 
+// checkMajority warns of a cluster of two nodes in which neither could continue alone.
 func (p *inPlace) checkMajority(current *api.Config) {
 	if len(current.Members) != 2 {
 		return
@@ -216,7 +221,8 @@ func (s *Switch) newGroups() []string {
 	return names
 }
 
-// checkKernelServer plans a record if the kernel's server exports files that a volume will adopt.
+// checkKernelServer returns the record of a switch that keeps the mounts of the kernel's server. It
+// returns nil if that server exports no files that a volume will adopt, or cannot be examined.
 func (p *inPlace) checkKernelServer(ctx context.Context) *record {
 	run := p.run
 	entries := run.env.Kernel.Exports()
@@ -278,6 +284,7 @@ func (p *inPlace) planVolume(
 func (p *inPlace) planStop(planned *record) {
 	run := p.run
 	var units []string // any cluster managers, and then the server
+	// A finding without a node is about this machine.
 	for _, finding := range run.report.Findings {
 		if unit := grouprunner.UnitsOf(&finding); unit != "" && finding.Node == "" {
 			units = append(units, unit)
@@ -288,7 +295,8 @@ func (p *inPlace) planStop(planned *record) {
 	planned.Stop = run.options.Stop
 	if planned.Stop == "" && len(units) > 0 {
 		planned.Stop = "systemctl disable --now " + strings.Join(units, " ")
-		if hasManager { // which starts the server itself
+		if hasManager {
+			// The cluster manager starts the server itself.
 			units = units[:len(units)-1]
 		}
 		planned.Start = "systemctl enable --now " + strings.Join(units, " ")

@@ -23,6 +23,7 @@ const nameTimeout = 10 * time.Second
 
 // checkExports names what the kernel's server offers, and the volumes will not.
 func (s *Switch) checkExports(planned *record, entries []knfsd.Entry) {
+	// Every exported path lies within the root.
 	for _, path := range knfsd.Overlapping(entries, "/") {
 		if !planned.exports(path) {
 			s.report.loseMounts(path, "The old server exports it, but no volume takes it over.", "")
@@ -53,6 +54,7 @@ func (s *Switch) checkMounts(ctx context.Context, planned *record) {
 	ctx, cancel := context.WithTimeout(ctx, nameTimeout)
 	defer cancel()
 
+	// Each volume's export table tells which clients it will admit. Run resolves its host names.
 	tables := make([]*export.Table, len(planned.Volumes))
 	for i, volume := range planned.Volumes {
 		tables[i] = export.NewTable(platform.From(ctx))
@@ -94,7 +96,8 @@ func (s *Switch) checkMounts(ctx context.Context, planned *record) {
 	}
 }
 
-// checkIdleClients goes by the machine's addresses, because an idle client has no connection.
+// checkIdleClients warns if a volume will be served at none of this machine's addresses. That
+// covers idle clients, which have no connection to check.
 func (s *Switch) checkIdleClients(volume *config.VolumeSpec, own []netip.Prefix) {
 	port := cmp.Or(volume.NodePort, volume.MountAddr().Port())
 	for _, prefix := range own {
@@ -116,6 +119,7 @@ func (s *Switch) checkV3Locks(ctx context.Context, planned *record) {
 		return // the first step fails with that error
 	}
 
+	// The device selects only the claims. The clients are the same for all.
 	for _, client := range holdings.State("").Clients {
 		if client.Version == "3" {
 			s.report.loseMounts("client "+client.Addr.String(),
@@ -131,6 +135,7 @@ func deniedExports(
 ) []string {
 	err := table.Prepare(ctx, client.Addr())
 	if err != nil || len(table.UnresolvedRules(client)) > 0 {
+		// Without all host names, it is unknown what the client will be denied.
 		return nil
 	}
 
@@ -139,6 +144,7 @@ func deniedExports(
 		admitted[rule.Export] = true
 	}
 	if len(admitted) == 0 {
+		// Whichever export the client uses, it will be denied.
 		return volume.ExportPaths()
 	}
 	return slices.DeleteFunc(knfsd.UsedBy(client.Addr()), func(path string) bool {
@@ -149,6 +155,7 @@ func deniedExports(
 // servesAt reports whether a volume will accept connections at an address that this machine has.
 func servesAt(volume *config.VolumeSpec, at netip.AddrPort) bool {
 	if volume.NodePort == at.Port() {
+		// The node port is open on all addresses of a node.
 		return true
 	}
 	return slices.ContainsFunc(volume.MountAddrs(), func(mount netip.AddrPort) bool {

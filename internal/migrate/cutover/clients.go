@@ -50,6 +50,7 @@ func (s *Switch) awaitClients(ctx context.Context) error {
 			locksLost = true
 		}
 
+		// A write rules out an undo, so what an adoption has kept for one can go.
 		if volume.Old != nil && status.Written {
 			if err := s.strip(ctx, &volume, true /* written */); err != nil {
 				return err
@@ -67,6 +68,8 @@ func (s *Switch) awaitClients(ctx context.Context) error {
 	return s.checkDisabled(ctx)
 }
 
+// awaitReclaims waits until a volume expects no more reclaims, and all known clients have sent a
+// request. An idle client sends none, so the second condition is dropped after clientTimeout.
 func (s *Switch) awaitReclaims(ctx context.Context, volume string) (*api.PredecessorStatus, error) {
 	began := time.Now()
 	var status api.PredecessorStatus
@@ -88,7 +91,7 @@ func (s *Switch) awaitReclaims(ctx context.Context, volume string) (*api.Predece
 // checkDisabled fails if an old server on this machine would start at boot.
 func (s *Switch) checkDisabled(ctx context.Context) error {
 	if s.record.Gate == nil {
-		return nil
+		return nil // the old server is on another machine
 	}
 	enabled := s.env.Machine.Predecessors(ctx, s.options.Spec)
 	if len(enabled) == 0 {
@@ -118,7 +121,7 @@ func (s *Switch) refuseV3Locks(ctx context.Context, volume string) error {
 	return nil
 }
 
-// isFinal reports whether a volume would refuse to withdraw.
+// isFinal reports whether it is too late to undo the switch of a volume.
 func isFinal(status *api.PredecessorStatus) bool {
 	return status.Written || status.Stage == predecessor.Retired
 }
@@ -159,8 +162,10 @@ func (s *Switch) giveUpUndo(ctx context.Context) error {
 		return err
 	}
 
+	// The undo may have restored the old names, which would hold the space of deleted files.
+	// Removing them can fail, because a volume's group may be on another node.
 	for _, volume := range s.adopted {
-		_ = s.strip(ctx, &volume, serving[volume.Spec.Name].Written) // its group may be on another node
+		_ = s.strip(ctx, &volume, serving[volume.Spec.Name].Written)
 	}
 	return nil
 }
@@ -179,7 +184,8 @@ func (s *Switch) turnForward(ctx context.Context, serving map[string]api.Predece
 	return nil
 }
 
-// servingVolumes returns the volumes that have taken over, and have not been withdrawn.
+// servingVolumes returns the volumes that have taken over, and have not been withdrawn. known is
+// false if the cluster has not answered.
 func (s *Switch) servingVolumes(ctx context.Context) (serving map[string]api.PredecessorStatus, known bool) {
 	current, err := s.env.config(ctx)
 	if err != nil {

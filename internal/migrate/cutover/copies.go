@@ -40,6 +40,7 @@ const (
 // served, but not at the clients' address.
 type copies struct{ run *Switch }
 
+// prepare implements source.
 func (c *copies) prepare(ctx context.Context) (stage, error) {
 	run := c.run
 	planned, err := c.checkFile(ctx)
@@ -55,6 +56,7 @@ func (c *copies) prepare(ctx context.Context) (stage, error) {
 	case run.record.in(stageUndoing):
 		return stageNone, errUndoUnfinished
 	case !run.record.unfinished() && c.allHaveAddresses(planned):
+		// The switch is complete. Its gate tells whether the old server is on this machine.
 		planned.Gate = run.record.Gate
 		run.record = *planned
 		return stageServed, nil // only the report is left
@@ -64,6 +66,7 @@ func (c *copies) prepare(ctx context.Context) (stage, error) {
 	case !sameFile:
 		return stageNone, run.record.errOtherFile()
 	case run.record.in(stageHolding):
+		// Nothing has been verified yet, so the steps simply start over.
 		return stageHolding, nil
 	}
 
@@ -80,6 +83,7 @@ func (c *copies) allHaveAddresses(planned *record) bool {
 	return true
 }
 
+// isParked reports whether a volume existed before this run, but without the clients' address.
 func (c *copies) isParked(name string) bool {
 	volume := c.run.existing.Volume(name)
 	return volume != nil && volume.Parked()
@@ -110,6 +114,7 @@ func (c *copies) prepareNew(ctx context.Context) error {
 	return nil
 }
 
+// catchUp makes passes until one has little to read, so that the last pass will be short too.
 func (c *copies) catchUp(ctx context.Context, volume *volumeRecord) error {
 	run := c.run
 	if err := run.env.parkForCopy(ctx, run.options.Spec, &volume.Spec); err != nil {
@@ -147,6 +152,7 @@ func (c *copies) pass(ctx context.Context, volume *volumeRecord, doing purpose) 
 	}
 	run.report.Copies[volume.Spec.Name] = result
 	if !run.record.in(stageHolding) {
+		// The clients are not held yet. The passes during the pause are compared with this count.
 		volume.Unread = result.Unread()
 	}
 
@@ -195,6 +201,8 @@ func (c *copies) recheck(ctx context.Context) error {
 		if err == nil {
 			return run.advance(ctx, stageHolding)
 		}
+		// These two statuses mean that the old server cannot be reached or no longer offers its
+		// exports, as is expected once it has been stopped.
 		if status := api.HTTPStatus(err); status != http.StatusBadGateway && status != http.StatusConflict {
 			return err
 		}
@@ -226,6 +234,7 @@ func (c *copies) describeCapture() string {
 	return "Make the last pass, and another that must find no change."
 }
 
+// capture implements source. The volumes are verified only after all have had their last pass.
 func (c *copies) capture(ctx context.Context) error {
 	run := c.run
 	for i := range run.record.Volumes {
@@ -267,6 +276,8 @@ func (c *copies) verify(ctx context.Context, volume *volumeRecord) error {
 			return err
 		}
 	} else {
+		// The locks of another machine's server cannot be read, so its clients get a whole lease
+		// period to reclaim them.
 		state.LeaseSeconds = uint32(min(result.Lease, time.Hour) / time.Second)
 		state.GraceSeconds = state.LeaseSeconds
 		state.Clients = listedClients(run.pause.listed, &volume.Spec, result)
@@ -281,6 +292,7 @@ func (c *copies) verify(ctx context.Context, volume *volumeRecord) error {
 func listedClients(output string, volume *config.VolumeSpec, pass *api.CopyResult) []predecessor.Client {
 	var clients []predecessor.Client
 	add := func(addr netip.Addr, ports ...uint16) {
+		// The node that has made the pass and the server itself are not clients.
 		if addr == pass.Source || addr.IsUnspecified() || takesAddress(volume, addr) {
 			return
 		}
@@ -293,6 +305,7 @@ func listedClients(output string, volume *config.VolumeSpec, pass *api.CopyResul
 	}
 
 	for word := range strings.FieldsSeq(output) {
+		// An address with the NFS port is the server's end of a connection.
 		if at, err := netip.ParseAddrPort(word); err == nil && at.Port() != config.DefaultNFSPort {
 			add(at.Addr().Unmap(), at.Port())
 		}
@@ -303,6 +316,7 @@ func listedClients(output string, volume *config.VolumeSpec, pass *api.CopyResul
 	return clients
 }
 
+// awaitStopped implements source.
 func (c *copies) awaitStopped(ctx context.Context, failure error) error {
 	if failure != nil && !c.run.options.Force {
 		return fmt.Errorf("%w. If the old server has stopped nevertheless, add --force", failure)
@@ -317,6 +331,7 @@ func (c *copies) awaitAddresses(ctx context.Context) error {
 	defer cancel()
 
 	for _, volume := range run.record.Volumes {
+		// The cluster refuses even a dry run with a conflict while the address is in use.
 		request := api.VolumeRequest{Spec: volume.unparked(), DryRun: true}
 		err := run.env.Console.Await(ctx, func(ctx context.Context) (string, bool, error) {
 			_, err := run.env.Cluster.UpdateVolume(ctx, volume.Spec.Name, request)
@@ -347,6 +362,7 @@ func (c *copies) describeHandOver() string {
 	return "Serve " + api.List(parts) + "."
 }
 
+// handOver implements source.
 func (c *copies) handOver(ctx context.Context) error {
 	run := c.run
 	for _, volume := range run.record.Volumes {
@@ -357,6 +373,7 @@ func (c *copies) handOver(ctx context.Context) error {
 			if _, err := run.env.Cluster.SetPredecessor(ctx, name, *volume.State); err != nil {
 				return api.Change{}, err
 			}
+			// Force skips the check of the address, which awaitAddresses has made already.
 			return run.env.Cluster.UpdateVolume(ctx, name, api.VolumeRequest{Spec: volume.unparked(), Force: true})
 		})
 		if err != nil {
@@ -370,6 +387,8 @@ func (c *copies) handOver(ctx context.Context) error {
 	return nil
 }
 
+// checkUndo implements source. A volume that is final takes precedence over NFSv3 locks, because
+// releasing those would not help.
 func (c *copies) checkUndo(ctx context.Context) error {
 	run := c.run
 	var refusal error
@@ -386,12 +405,14 @@ func (c *copies) checkUndo(ctx context.Context) error {
 		}
 	}
 
+	// An undo that has begun and cannot finish must not leave the clients waiting.
 	if refusal != nil && run.record.in(stageUndoing) {
 		return errors.Join(refusal, run.giveUpUndo(ctx))
 	}
 	return refusal
 }
 
+// withdraw implements source.
 func (c *copies) withdraw(ctx context.Context) error {
 	run := c.run
 	if err := run.advance(ctx, stageUndoing); err != nil {

@@ -38,8 +38,12 @@ type Options struct {
 	Force bool
 	// Yes replaces the confirmation of the plan.
 	Yes bool
-	// Block, Stop and Start are shell commands for the old server. Each may be empty.
-	Block, Stop, Start string
+	// Block is the shell command that holds the old server's clients back, or "".
+	Block string
+	// Stop is the shell command that stops the old server, or "".
+	Stop string
+	// Start is the shell command that starts the old server in an undo, or "".
+	Start string
 }
 
 // Report is what the checks and the steps have found. It is the JSON output of the command.
@@ -72,7 +76,7 @@ type Report struct {
 	Stop string `json:"-"`
 }
 
-// Outage returns OutageSeconds.
+// Outage returns OutageSeconds as a duration.
 func (r *Report) Outage() time.Duration { return time.Duration(r.OutageSeconds) * time.Second }
 
 // AttentionError is a refusal by the checks, or a flaw of a switch that is complete otherwise.
@@ -160,6 +164,7 @@ func (s *Switch) Run(ctx context.Context) (*Report, error) {
 	}
 
 	plan := s.plan(from)
+	// Only a new switch that will hold clients back needs a confirmation and a journal.
 	if s.record.in(stageNone) && from == stageHolding {
 		if err := s.begin(ctx); err != nil {
 			return s.reportOfRefusal(err), err
@@ -191,6 +196,7 @@ func (s *Switch) begin(ctx context.Context) error {
 		}
 	}
 
+	// Opening the journal replaces s.record with the stored one, so the plan is set aside.
 	if !s.journal.open {
 		planned := s.record
 		if err := s.openJournal(ctx); err != nil {
@@ -229,6 +235,7 @@ func (s *Switch) Undo(ctx context.Context) error {
 	s.chooseOldServer()
 	s.env.Console.OutliveTerminal()
 
+	// In these two stages, no volume has answered a client yet.
 	if !s.record.in(stageHolding, stageHeld) {
 		s.env.Console.Say("A directory listing that spans the undo may miss names without an error. " +
 			"Stop any backup or other scan that is running now, and repeat it afterward.")

@@ -36,7 +36,7 @@ type Comparison struct {
 	Adopted  []string      // the new volumes that are to be made of existing files
 }
 
-// Console is the administrator.
+// Console is how a switch informs the administrator, and asks for confirmation.
 type Console interface {
 	console.Console
 	// Step announces an effect.
@@ -45,13 +45,18 @@ type Console interface {
 	Interactive() bool
 	// Confirm fails unless the administrator agrees. flag is the alternative to a terminal.
 	Confirm(ctx context.Context, text, flag string) error
+	// ConfirmPlan shows the steps and the expected pause, and fails unless the administrator
+	// agrees.
 	ConfirmPlan(ctx context.Context, report *Report) error
 	// OutliveTerminal keeps the process running if its terminal is lost, as when the administrator
 	// has logged in at the address that moves. The clients would keep waiting otherwise.
 	OutliveTerminal()
 
+	// ShowProblems lists what a pass has not carried over.
 	ShowProblems(pass *api.CopyResult)
+	// ShowAdoption describes a volume that has been made of existing files.
 	ShowAdoption(result *adopt.Result)
+	// ShowClients lists how long the clients have waited, and what has become of their locks.
 	ShowClients(status *api.PredecessorStatus) error
 }
 

@@ -26,7 +26,8 @@ func (r *Report) add(id, name string, status api.FindingStatus, found, advice st
 	r.Findings = append(r.Findings, api.Finding{ID: id, Name: name, Status: status, Found: found, Advice: advice})
 }
 
-// loseMounts warns, once, of mounts that cannot be kept.
+// loseMounts warns, once, of mounts that cannot be kept. whose continues the words "mounts of". An
+// empty advice stands for the usual one, to unmount them.
 func (r *Report) loseMounts(whose, why, advice string) {
 	finding := api.Finding{
 		ID:     FindingMounts,

@@ -56,6 +56,7 @@ func (h *Host) Env(console Console, cluster Cluster) Env {
 	}
 }
 
+// hostJournal implements Journal in the node's data directory.
 type hostJournal struct {
 	host *Host
 	file *adopt.Journal
@@ -83,6 +84,7 @@ func (j *hostJournal) Open(record any) error {
 	return nil
 }
 
+// hostMachine implements Machine.
 type hostMachine struct{ host *Host }
 
 func (hostMachine) Addrs(ctx context.Context) ([]netip.Prefix, error) { return platform.Addrs(ctx) }
@@ -112,7 +114,7 @@ func (m hostMachine) Shell(ctx context.Context, command string, out io.Writer) e
 	cmd := platform.Command(ctx, "sh", "-ec", command)
 	cmd.Stdout = out
 	cmd.Stderr = m.host.Output
-	cmd.WaitDelay = time.Second
+	cmd.WaitDelay = time.Second // a daemon that the command starts may keep its output open
 	return cmd.Run()
 }
 
@@ -167,6 +169,7 @@ func (hostMachine) Clients() []netip.Addr {
 	return slices.Compact(clients)
 }
 
+// hostKernel implements Kernel with package knfsd.
 type hostKernel struct{}
 
 func (hostKernel) Running() bool                       { return knfsd.Running() }
@@ -191,7 +194,8 @@ func (hostKernel) Recall(ctx context.Context, dir string, files map[uint64]bool)
 }
 
 func (hostKernel) NotifyRestart(ctx context.Context, from, clients []netip.Addr, statdNames []string) error {
-	// The state of a running server is odd and positive, and must differ from the last one.
+	// In the status monitor's protocol, the state number of a running server is odd and positive,
+	// and must differ from the last one. The shifts double the time and clear the sign bit.
 	state := (uint32(time.Now().Unix()) << 2 >> 1) | 1
 	failures := wait.Each(clients, func(client netip.Addr) error {
 		return nlm.NotifyRestart(ctx, from, client, statdNames, state)
@@ -199,6 +203,7 @@ func (hostKernel) NotifyRestart(ctx context.Context, from, clients []netip.Addr,
 	return errors.Join(failures...)
 }
 
+// hostGate implements Gate with package knfsd.
 type hostGate struct{}
 
 func (hostGate) New(ctx context.Context) (*knfsd.Gate, error)           { return knfsd.NewGate(ctx) }
@@ -208,6 +213,7 @@ func (hostGate) Close(ctx context.Context, g *knfsd.Gate) (bool, error) { return
 func (hostGate) Open(g *knfsd.Gate) error                               { return g.Open() }
 func (hostGate) Wake(ctx context.Context, g *knfsd.Gate)                { g.Wake(ctx) }
 
+// hostStorage implements Storage with package adopt.
 type hostStorage struct{ host *Host }
 
 func (s hostStorage) Spec(ctx context.Context) (*config.Spec, error) {
@@ -233,6 +239,7 @@ func (s hostStorage) Lock(ctx context.Context, volume *config.VolumeSpec, old *k
 		return nil, err
 	}
 
+	// The old server's identity is known only in a switch that holds its clients back.
 	if old != nil {
 		adoption.Files.Predecessor = old
 		adoption.ClientsWait = true
@@ -240,6 +247,7 @@ func (s hostStorage) Lock(ctx context.Context, volume *config.VolumeSpec, old *k
 	return hostDirectory{adoption: adoption, volume: volume}, nil
 }
 
+// hostDirectory implements Directory.
 type hostDirectory struct {
 	adoption *adopt.Adoption
 	volume   *config.VolumeSpec

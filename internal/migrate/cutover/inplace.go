@@ -31,16 +31,19 @@ type inPlace struct {
 	planned *record
 }
 
+// preview implements source.
 func (p *inPlace) preview(ctx context.Context, earlier *record) (stage, error) {
 	if err := p.check(ctx); err != nil {
 		return stageNone, err
 	}
+	// As in resume, a complete switch of the same file stays the current one.
 	if earlier.in(stageServed) && !p.isHistory(earlier) {
 		p.run.record = *earlier
 	}
 	return p.chooseStart(ctx), nil
 }
 
+// prepare implements source.
 func (p *inPlace) prepare(ctx context.Context) (stage, error) {
 	run := p.run
 	if err := p.resume(ctx); err != nil {
@@ -61,7 +64,8 @@ func (p *inPlace) prepare(ctx context.Context) (stage, error) {
 	return p.chooseStart(ctx), nil
 }
 
-// blocks reports whether a finding keeps the switch from starting.
+// blocks reports whether a finding keeps the switch from starting. Force overrides only the
+// findings about the machines, not those about the cluster, the files or the mounts.
 func (p *inPlace) blocks(finding api.Finding) bool {
 	if finding.Status != api.FindingProblem && finding.Status != api.FindingPending {
 		return false
@@ -80,7 +84,7 @@ func (p *inPlace) chooseStart(ctx context.Context) stage {
 	case run.record.in(stageHeld):
 		return stageHeld
 	case run.record.in(stageStopped) && p.oldServerHasReturned(ctx):
-		return stageHeld
+		return stageHeld // which stops it again
 	}
 	// Even after a complete switch, the file may have something to add.
 	return stageStopped
@@ -122,8 +126,10 @@ func (p *inPlace) resume(ctx context.Context) error {
 	case earlier.unfinished() && earlier.Gate == nil: // only the administrator can lift its block
 		return earlier.errOtherFile()
 	case earlier.in(stageHolding):
+		// Nothing has been recorded or stopped yet, so the switch can start over.
 		return run.abandon(ctx)
 	case filesUntouched && gateOpen && run.env.Kernel.Running():
+		// The old server has its files and its clients again, as after a restart of the machine.
 		return run.abandon(ctx)
 	case earlier.in(stageServed) && p.isHistory(earlier):
 		run.record = record{}
@@ -135,6 +141,7 @@ func (p *inPlace) resume(ctx context.Context) error {
 	return nil
 }
 
+// isForOtherFile reports whether an earlier switch has a volume that this run's file lacks.
 func (p *inPlace) isForOtherFile(earlier *record) bool {
 	return slices.ContainsFunc(earlier.volumeNames(), func(name string) bool {
 		return p.run.options.Spec.Volume(name) == nil
@@ -152,6 +159,7 @@ func (p *inPlace) isHistory(complete *record) bool {
 func (p *inPlace) holdAfterRestart(ctx context.Context) error {
 	run := p.run
 	run.record.forgetLocks()
+	// Advancing to the same stage only writes the record.
 	if err := run.advance(ctx, run.record.Stage); err != nil {
 		return err
 	}
@@ -162,6 +170,7 @@ func (p *inPlace) holdAfterRestart(ctx context.Context) error {
 
 func (p *inPlace) describeCapture() string { return "Record the clients' opens and locks." }
 
+// capture implements source. Old is a pointer, so the assignments change the record.
 func (p *inPlace) capture(context.Context) error {
 	run := p.run
 	for _, volume := range run.record.Volumes {
@@ -171,7 +180,8 @@ func (p *inPlace) capture(context.Context) error {
 	return nil
 }
 
-// awaitStopped goes by the machine, because a failure may only mean that the command ran before.
+// awaitStopped implements source. It looks at what is left of the old server, and returns failure
+// only if something is, because the command may also fail when it runs for the second time.
 func (p *inPlace) awaitStopped(ctx context.Context, failure error) error {
 	run := p.run
 	ctx, cancel := context.WithTimeoutCause(ctx, stopTimeout, errors.New("give a command that ends this with --stop"))
@@ -197,6 +207,7 @@ func (p *inPlace) awaitStopped(ctx context.Context, failure error) error {
 // obstacle describes what is left of the old server, or returns "".
 func (p *inPlace) obstacle(ctx context.Context) (string, error) {
 	run := p.run
+	// The list ends with the NFS servers, so those are named before any cluster manager.
 	for _, program := range slices.Backward(run.env.Machine.Predecessors(ctx, run.options.Spec)) {
 		if program.Found == grouprunner.FoundRunning {
 			return program.Name + " is still running", nil
@@ -230,13 +241,15 @@ func (p *inPlace) describeHandOver() string {
 	return strings.Join(parts, ", then ") + "."
 }
 
+// handOver implements source.
 func (p *inPlace) handOver(ctx context.Context) error {
 	run := p.run
 	if err := p.startGroups(ctx); err != nil {
 		return err
 	}
 
-	// An undo needs the groups to run only if it has files to put back.
+	// The journal says that files may move only once the groups run. Until then an undo has no
+	// files to put back, and so works even if a group cannot start.
 	if run.record.in(stageStopped) {
 		run.record.Adopting = true
 		if err := run.advance(ctx, stageStopped); err != nil {
@@ -363,6 +376,7 @@ func (p *inPlace) reportAdoption(volume string, result *adopt.Result) {
 	run := p.run
 	run.report.Adopted = append(run.report.Adopted, volume)
 	if run.record.identity(volume) == nil {
+		// The volume has no handles of the old server, so no mount is kept.
 		run.report.Files[volume] = &result.Survey
 		run.env.Console.ShowAdoption(result)
 		run.env.Console.Say("clients that have the old server mounted must mount again")

@@ -13,6 +13,7 @@ import (
 	"holdfast/internal/migrate/console"
 )
 
+// checkUndo implements source. It also fills in Switch.adopted for the later steps of the undo.
 func (p *inPlace) checkUndo(ctx context.Context) error {
 	run := p.run
 	spec, err := run.env.Storage.Spec(ctx)
@@ -28,6 +29,8 @@ func (p *inPlace) checkUndo(ctx context.Context) error {
 	if run.record.in(stageServed) && len(run.adopted) < len(run.record.Volumes) {
 		return errors.New("the volume has been deleted or released since the switch, so there is nothing to undo")
 	}
+
+	// The undo deletes the groups that the switch has created, so they must have no other volumes.
 	for _, volume := range spec.Volumes {
 		if slices.Contains(run.record.Groups, volume.Group) && run.record.identity(volume.Name) == nil {
 			return fmt.Errorf("volume %s is on the storage of group %s too: release or delete it first",
@@ -59,6 +62,7 @@ func (p *inPlace) refuseLosses(ctx context.Context) error {
 	return nil
 }
 
+// withdraw implements source.
 func (p *inPlace) withdraw(ctx context.Context) error {
 	run := p.run
 	if err := run.advance(ctx, stageUndoing); err != nil {
@@ -79,6 +83,8 @@ func (p *inPlace) withdraw(ctx context.Context) error {
 	return nil
 }
 
+// takeBack implements source. It puts the files back, and deletes the groups that the switch has
+// created.
 func (p *inPlace) takeBack(ctx context.Context) error {
 	run := p.run
 	if run.record.Adopting {
@@ -97,6 +103,7 @@ func (p *inPlace) takeBack(ctx context.Context) error {
 
 	for _, group := range run.record.Groups {
 		err := p.deleteGroup(ctx, group)
+		// The group may never have been created, or an earlier undo may have deleted it.
 		if err != nil && api.HTTPStatus(err) != http.StatusNotFound {
 			return err
 		}
@@ -104,6 +111,7 @@ func (p *inPlace) takeBack(ctx context.Context) error {
 	return nil
 }
 
+// deleteGroup deletes a failover group, and waits until it has stopped.
 func (p *inPlace) deleteGroup(ctx context.Context, group string) error {
 	env := &p.run.env
 	_, err := console.Change(ctx, env.Console, func(ctx context.Context) (api.Change, error) {
@@ -137,6 +145,7 @@ func (p *inPlace) putFilesBack(ctx context.Context, volume *volumeRecord) error 
 	}
 
 	run.env.Console.Step("putting the files back into " + volume.Spec.Adopt)
+	// Now that the volume is gone, Settle undoes the adoption.
 	created, err := dir.Settle(ctx)
 	if err != nil {
 		return err

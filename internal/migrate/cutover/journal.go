@@ -54,6 +54,7 @@ type record struct {
 	Adopting bool `json:"adopting,omitempty"`
 }
 
+// volumeRecord is the part of a record that concerns one volume.
 type volumeRecord struct {
 	Spec config.VolumeSpec `json:"spec"`
 	// Old is how the kernel's server knows the files that the volume adopts, or nil.
@@ -112,7 +113,7 @@ func (r *record) identity(volume string) *knfsd.Identity {
 	return nil
 }
 
-// exports reports whether one of the volumes has an export.
+// exports reports whether one of the volumes has an export with the given path.
 func (r *record) exports(path string) bool {
 	return slices.ContainsFunc(r.Volumes, func(v volumeRecord) bool { return v.Spec.Export(path) != nil })
 }

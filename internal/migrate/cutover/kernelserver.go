@@ -32,9 +32,11 @@ func (k *kernelServer) describeHold() string {
 	return "Recall the delegations, and hold the clients back by dropping their packets."
 }
 
+// hold implements oldServer.
 func (k *kernelServer) hold(ctx context.Context) (pause, error) {
 	run := k.run
-	if !run.env.Gate.Closed() { // no client could answer a recall
+	// If an earlier run has closed the gate, no client could answer a recall.
+	if !run.env.Gate.Closed() {
 		if err := k.recallAll(ctx); err != nil {
 			return pause{}, err
 		}
@@ -108,6 +110,7 @@ func (k *kernelServer) recallAll(ctx context.Context) error {
 	return ctx.Err()
 }
 
+// recall has the delegations of the files in dir recalled, and waits a while for their return.
 func (k *kernelServer) recall(ctx context.Context, dir string) error {
 	env := &k.run.env
 	device, err := env.Kernel.DeviceOf(dir)
@@ -133,15 +136,18 @@ func (k *kernelServer) recall(ctx context.Context, dir string) error {
 		return err
 	}
 
+	// A timeout is no failure, because clients reclaim the delegations that remain.
 	ctx, cancel := context.WithTimeout(ctx, recallTimeout)
 	defer cancel()
-	_ = env.Console.Await(ctx, func(ctx context.Context) (string, bool, error) { // see recallTimeout
+	_ = env.Console.Await(ctx, func(ctx context.Context) (string, bool, error) {
 		files, err := delegated(ctx)
 		return "waiting for clients to return " + count(len(files), "delegation", "delegations"), len(files) == 0, err
 	})
 	return nil
 }
 
+// canStart implements oldServer. No command is needed for a server that was never stopped, which is
+// certain in stageHolding and possible in stageHeld.
 func (k *kernelServer) canStart(ctx context.Context) error {
 	run := k.run
 	switch {
@@ -185,6 +191,7 @@ func (s *Switch) closeGateAgain(ctx context.Context) error {
 	return err
 }
 
+// start implements oldServer.
 func (k *kernelServer) start(ctx context.Context) error {
 	run := k.run
 	if run.record.Copy {
@@ -195,7 +202,8 @@ func (k *kernelServer) start(ctx context.Context) error {
 		if run.record.Start == "" {
 			return run.promptForStart(ctx)
 		}
-		// The server may get its address before its exports.
+		// The server may get its address before its exports, and would give clients errors in
+		// between.
 		if err := run.closeGateAgain(ctx); err != nil {
 			return err
 		}
@@ -203,7 +211,7 @@ func (k *kernelServer) start(ctx context.Context) error {
 
 	var failure error // which may only mean that the command has run before
 	if run.record.Start != "" {
-		failure = run.shell(ctx, "starting the old server", run.record.Start, nil)
+		failure = run.shell(ctx, "starting the old server", run.record.Start, nil /* out */)
 	}
 	if err := k.awaitReady(ctx, failure); err != nil {
 		return err
@@ -212,6 +220,8 @@ func (k *kernelServer) start(ctx context.Context) error {
 	return nil
 }
 
+// awaitReady waits until the server has its exports and addresses. failure is the error of the
+// command that was to start it, and counts only if the server is not ready.
 func (k *kernelServer) awaitReady(ctx context.Context, failure error) error {
 	run := k.run
 	limited, cancel := context.WithTimeout(ctx, startTimeout)
@@ -232,11 +242,15 @@ func (k *kernelServer) awaitReady(ctx context.Context, failure error) error {
 		return fmt.Errorf("the old server lacks one of its exports, or of the addresses %v. "+
 			"If that is intended, let the clients in with %s", run.record.Addrs, openGateByHand)
 	}
+
+	// A cluster manager may have started the server elsewhere, so this machine's part is over.
 	elsewhere := errors.New("the files are back, but the old server has not started on this machine: " +
 		"see whether it runs on another")
 	return errors.Join(elsewhere, run.abandon(ctx))
 }
 
+// release implements oldServer. After a restart of the server, it also makes the clients reclaim
+// their locks.
 func (k *kernelServer) release(ctx context.Context) error {
 	run := k.run
 	if !k.restarted {

@@ -20,7 +20,8 @@ func (s *Switch) removeOldNames(ctx context.Context) error {
 	return nil
 }
 
-// strip removes the old names of a volume's files, and their list too once there is no way back.
+// strip removes the names that a volume's files had before their adoption. It keeps a list of them
+// for an undo, unless written says that a client's write has ruled that out.
 func (s *Switch) strip(ctx context.Context, volume *volumeRecord, written bool) error {
 	dir, err := s.env.Storage.Lock(ctx, &volume.Spec, volume.Old)
 	if err != nil {
@@ -44,7 +45,8 @@ func (s *Switch) strip(ctx context.Context, volume *volumeRecord, written bool) 
 	})
 }
 
-// restoreOldNames runs while the volumes are still served, so that a failure costs nothing.
+// restoreOldNames is the inverse of removeOldNames. It runs while the volumes are still served, so
+// that a failure costs nothing.
 func (s *Switch) restoreOldNames(ctx context.Context) error {
 	for _, volume := range s.adopted {
 		if err := s.relink(ctx, &volume); err != nil {
@@ -54,6 +56,7 @@ func (s *Switch) restoreOldNames(ctx context.Context) error {
 	return nil
 }
 
+// relink gives the files of a volume the names back that strip has removed.
 func (s *Switch) relink(ctx context.Context, volume *volumeRecord) error {
 	dir, err := s.fetchDirectory(ctx, volume)
 	if err != nil {

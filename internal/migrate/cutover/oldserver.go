@@ -35,6 +35,7 @@ type pause struct {
 	listed string
 }
 
+// chooseOldServer sets s.old. A record has a gate only if the old server is this machine's kernel.
 func (s *Switch) chooseOldServer() {
 	if s.record.Gate != nil {
 		s.old = &kernelServer{run: s}
@@ -64,13 +65,15 @@ func (s *Switch) describeStop() string {
 	return "Stop the old server with `" + command + "`."
 }
 
+// stopOldServer stops the old server by a command or a prompt, and waits until it is gone. A
+// command that is given to this run replaces the recorded one.
 func (s *Switch) stopOldServer(ctx context.Context) error {
 	if s.options.Stop != "" && s.options.Stop != s.record.Stop {
 		s.record.Stop = s.options.Stop
 		s.record.Start = "" // it was the inverse of another command
 	}
 	if s.record.Stop != "" {
-		failure := s.shell(ctx, "stopping the old server", s.record.Stop, nil)
+		failure := s.shell(ctx, "stopping the old server", s.record.Stop, nil /* out */)
 		return s.source.awaitStopped(ctx, failure)
 	}
 
@@ -79,10 +82,11 @@ func (s *Switch) stopOldServer(ctx context.Context) error {
 	if err := s.env.Console.Confirm(ctx, prompt, "--stop"); err != nil {
 		return err
 	}
-	return s.source.awaitStopped(ctx, nil)
+	return s.source.awaitStopped(ctx, nil /* failure */)
 }
 
-// shell runs a command of the administrator's.
+// shell runs a command of the administrator's. Its output goes to out, or to the administrator if
+// out is nil.
 func (s *Switch) shell(ctx context.Context, doing, command string, out io.Writer) error {
 	s.env.Console.Step(doing + ": " + command)
 	err := s.env.Console.Busy(ctx, doing, func(ctx context.Context) error {
@@ -152,5 +156,5 @@ func (o *otherServer) release(ctx context.Context) error {
 	if run.record.Start == "" {
 		return run.promptForStart(ctx)
 	}
-	return run.shell(ctx, "starting the old server", run.record.Start, nil)
+	return run.shell(ctx, "starting the old server", run.record.Start, nil /* out */)
 }

@@ -161,6 +161,9 @@ type observation struct {
 	services  []Service
 }
 
+// chooseSubject picks the switch that the outcome is about. That is the stored one if it is
+// unfinished, or complete and not superseded by another file. Otherwise it is the switch of this
+// run's file or, without a file, the one that this run has undone.
 func (o *observation) chooseSubject() {
 	file := o.run.options.Spec
 	noFile := len(file.Volumes) == 0 && len(file.Groups) == 0
@@ -184,6 +187,7 @@ func (o *observation) chooseSubject() {
 	}
 }
 
+// askCluster fetches the configuration and the status, as far as the cluster answers.
 func (o *observation) askCluster(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, observeTimeout)
 	defer cancel()
@@ -239,6 +243,7 @@ func (o *observation) blockMayRemain() bool {
 	return o.run.ended.keepsMounts() && o.run.ended.Gate == nil
 }
 
+// service finds out which server answers the clients of a volume.
 func (o *observation) service(ctx context.Context, volume *config.VolumeSpec) Service {
 	ctx, cancel := context.WithTimeout(ctx, observeTimeout)
 	defer cancel()
@@ -275,6 +280,7 @@ func (o *observation) askVolume(ctx context.Context, volume *config.VolumeSpec) 
 	}
 
 	obstacle, _ := status.Unreachable(volume)
+	// The gate drops packets by port, so it also blocks a volume that this machine serves.
 	behindGate := o.gateClosed && o.run.env.Remote == "" && status.Leader == o.status.Node
 	switch {
 	case switched.Stage == predecessor.Withdrawn || behindGate:
@@ -314,6 +320,8 @@ func (o *observation) allServedBy(server Server) bool {
 	return len(o.services) > 0 && !slices.ContainsFunc(o.services, func(s Service) bool { return s.Server != server })
 }
 
+// hold tells whether clients are held back. Only the gate can be seen. The administrator's own
+// block, which a record without a gate relies on, can only be suspected.
 func (o *observation) hold() Hold {
 	switch {
 	case o.gateClosed && o.allServedBy(ByHoldfast):
@@ -334,6 +342,7 @@ func (o *observation) hold() Hold {
 	return NotHeld
 }
 
+// advice chooses what to do next. Anything that may leave clients waiting comes first.
 func (o *observation) advice() Advice {
 	final := slices.ContainsFunc(o.services, func(s Service) bool { return s.final })
 	switch {

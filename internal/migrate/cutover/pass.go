@@ -46,6 +46,7 @@ func (e *Env) park(ctx context.Context, current *api.Config, volume *config.Volu
 	existing := current.Spec.Volume(volume.Name)
 	request := api.VolumeRequest{Spec: current.Spec.Park(volume), Base: current.Revision}
 	if existing != nil && existing.Parked() {
+		// Park picks the first free loopback port, but a parked volume keeps the one that it has.
 		request.Spec.Listen = existing.Listen
 	}
 
@@ -61,7 +62,8 @@ func (e *Env) park(ctx context.Context, current *api.Config, volume *config.Volu
 	return e.awaitServed(ctx, volume.Name, "volume "+volume.Name+" exists")
 }
 
-// passOnce has the leader of a volume walk the old server's exports.
+// passOnce makes one pass: the volume's leader walks the old server's exports, and copies what has
+// changed. doing is the progress message.
 func (e *Env) passOnce(
 	ctx context.Context, volume *config.VolumeSpec, doing string, request api.CopyRequest,
 ) (*api.CopyResult, error) {

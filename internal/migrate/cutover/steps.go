@@ -6,8 +6,8 @@ import (
 	"slices"
 )
 
-// step is a row of the table. Both do and undo can be repeated, and undo also works if do has not
-// finished, or never began.
+// step is a row of the table steps. Both do and undo can be repeated, and undo also works if do has
+// not finished, or never began.
 type step struct {
 	// stage is what the journal says while the step runs. If it ends that stage, the journal then
 	// says next.
@@ -154,7 +154,8 @@ func (s *Switch) forward(ctx context.Context, plan []step) error {
 			continue
 		}
 
-		// Without a gate, only the administrator knows how to lift the block.
+		// The old server is untouched in stageHolding, so the clients can return to it. But without
+		// a gate, only the administrator knows how to lift the block.
 		if step.stage == stageHolding && s.record.Gate != nil {
 			return errors.Join(err, s.releaseClients(ctx))
 		}

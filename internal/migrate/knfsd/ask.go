@@ -20,8 +20,9 @@ import (
 	"holdfast/internal/wire/xdr"
 )
 
-// The exports rarely admit this machine, and the server answers no other. A probe therefore tells
-// the kernel that probeAddr belongs to all of their client lists, as mountd does for a client.
+// The server answers only the clients that its exports admit, and those rarely include this
+// machine. A probe therefore tells the kernel that probeAddr belongs to all of their client lists,
+// as mountd does for a client.
 var (
 	loopback  = netip.AddrFrom4([4]byte{127, 0, 0, 1})
 	probeAddr = netip.AddrFrom4([4]byte{127, 20, 4, 9})
@@ -68,7 +69,8 @@ func dial(ctx context.Context, entries []Entry) (*probe, error) {
 	return &probe{conn: conn, stop: stop, server: server.String(), domain: domain}, nil
 }
 
-// admit makes the kernel accept probeAddr for a time.
+// admit makes the kernel accept probeAddr for a time. It adds an entry to the kernel's cache that
+// maps addresses to domains, as mountd would.
 func (p *probe) admit(until time.Time) error {
 	line := fmt.Appendf(nil, "nfsd %s %d %s\n", probeAddr, until.Unix(), p.domain)
 	return os.WriteFile("/proc/net/rpc/auth.unix.ip/channel", line, 0)
@@ -114,7 +116,8 @@ func (p *probe) lookup(
 	return handle, attr, err
 }
 
-// present sends a handle in a GETATTR of NFSv3, and ignores the status.
+// present sends a handle in a GETATTR of NFSv3, which makes the kernel ask mountd for its export
+// and cache that. The status does not matter.
 func (p *probe) present(ctx context.Context, handle []byte) error {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
@@ -146,6 +149,7 @@ func (p *probe) mount(ctx context.Context, entry *Entry) ([]byte, error) {
 		return top, nil
 	}
 
+	// The UUID comes from the option fsid=, from statfs(2), or from the block device.
 	uuid := entry.option("fsid")
 	if uuid == "" {
 		uuid = fmt.Sprintf("%08x%08x", uint32(statfs.Fsid.Val[0]), uint32(statfs.Fsid.Val[1]))
@@ -210,5 +214,6 @@ func (p *probe) handleOf(path string) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
+	// The reply is a line with \x and the handle in hexadecimal.
 	return hex.DecodeString(strings.Trim(string(reply[:n]), "\\x\n "))
 }

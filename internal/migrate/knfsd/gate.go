@@ -58,7 +58,8 @@ func nfsPorts() (ports []uint16) {
 	return ports
 }
 
-// sockets returns the TCP sockets in a state that have one of the given local ports.
+// sockets returns the TCP sockets in a state that have one of the given local ports, except for the
+// connections of a probe.
 func sockets(state uint8, ports []uint16) (found []Connection) {
 	for _, family := range []uint8{unix.AF_INET, unix.AF_INET6} {
 		all, _ := netlink.SocketDiagTCPInfo(family) // fails without IPv6
@@ -117,6 +118,7 @@ func registeredPorts(ctx context.Context) ([]uint16, error) {
 	stop := conn.Go()
 	defer stop()
 
+	// PMAPPROC_DUMP returns the list of all mappings (RFC 1833 section 3).
 	const procDump = 4
 	reply, err := conn.Call(ctx, rpc.ProgPortmap, 2 /* version */, procDump, &rpc.Auth{}, nil)
 	if err != nil {
@@ -152,6 +154,7 @@ func set(setting, value string) error {
 // policies returns the policies of any gate.
 func policies() ([]netlink.XfrmPolicy, error) {
 	all, err := netlink.XfrmPolicyList(netlink.FAMILY_ALL)
+	// A policy that is really for IPsec has templates, which those of a gate never have.
 	foreign := func(policy netlink.XfrmPolicy) bool {
 		hasGatePriority := policy.Priority == allowPriority || policy.Priority == dropPriority
 		return len(policy.Tmpls) > 0 || !hasGatePriority
@@ -167,6 +170,7 @@ func Closed() bool {
 
 // drop adds the policies for one direction.
 func (g *Gate) drop(direction netlink.Dir) error {
+	// The unspecified addresses stand for all other machines, whose packets are dropped.
 	peers := append(slices.Clone(g.Allow), netip.IPv4Unspecified(), netip.IPv6Unspecified())
 	for _, peer := range peers {
 		for _, port := range g.Ports {
@@ -252,12 +256,15 @@ func (g *Gate) Close(ctx context.Context) (drained bool, err error) {
 		wait.Pause(ctx, 10*drainPoll)
 	}
 
+	// These are the connections that Wake will need.
 	for _, conn := range sockets(unix.BPF_TCP_ESTABLISHED, g.Ports) {
 		if !slices.Contains(g.Connections, conn) && !conn.Client.Addr().IsLoopback() {
 			g.Connections = append(g.Connections, conn)
 		}
 	}
 
+	// With fewer retries, the server's closed connections do not linger and keep their clients
+	// waiting. Leases can be allowed again, because no client can ask for a delegation any more.
 	err = errors.Join(
 		g.drop(netlink.XFRM_DIR_OUT),
 		set(orphansSetting, "1"),

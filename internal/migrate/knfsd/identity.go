@@ -75,7 +75,8 @@ func Ask(ctx context.Context, entries []Entry, dir string, exports []string) (*I
 
 	id := &Identity{Exports: exports, Lost: map[string]string{}}
 	id.Server.Name = "the kernel's NFS server"
-	// The largest of the server's forms of the change attribute has the seconds in its upper half.
+	// Change must be at least any change attribute that the server has reported. The largest of its
+	// forms has the seconds in the upper half, so the next second exceeds them all.
 	id.Server.Change = uint64(time.Now().Unix()+1) << 32
 	if err := id.findMounts(dir); err != nil {
 		return nil, err
@@ -105,12 +106,13 @@ func (id *Identity) findMounts(dir string) error {
 	mounts, err := procfs.GetMounts()
 	innermost := ""
 	for _, mount := range mounts {
-		point := strings.ReplaceAll(mount.MountPoint, `\040`, " ")
+		point := strings.ReplaceAll(mount.MountPoint, `\040`, " ") // the kernel escapes spaces
 		if !within(dir, point) {
 			continue
 		}
 		id.Mounts = append(id.Mounts, point)
 
+		// Of several mounts at one point, the last hides the others.
 		if len(point) >= len(innermost) {
 			innermost = point
 			major, minor, _ := strings.Cut(mount.MajorMinorVer, ":")
@@ -137,6 +139,7 @@ type step struct {
 
 // walkAll connects with NFSv4, and walks to each of paths that lies within the root of NFSv4.
 func (a *asker) walkAll(ctx context.Context, paths []string) error {
+	// The option fsid=0 makes an export the root of NFSv4 (exports(5)).
 	root := "/"
 	for i := range a.entries {
 		if a.entries[i].option("fsid") == "0" {
@@ -192,6 +195,8 @@ func (a *asker) walk(ctx context.Context, root, dir string) (step, error) {
 		if attr.MountedOn != attr.FileID {
 			export.MountedOn = attr.MountedOn
 		}
+		// A directory outside all exports belongs to the pseudo file system, which only leads to
+		// them. Handles gives it no handle, so that is recorded here.
 		inPseudoFS := !slices.ContainsFunc(a.entries, func(entry Entry) bool { return within(dir, entry.Path) })
 		if inPseudoFS {
 			export.Handle = []byte(handle)
@@ -248,6 +253,7 @@ func (a *asker) add(export predecessor.Export, top []byte) uint16 {
 		a.id.Lost[export.Path] = "the old server identifies it by a device number"
 	}
 	if export.FSID == [2]uint64{} {
+		// NFSv4 has not reported one, as for an export that only MOUNT leads to.
 		export.FSID = fsid
 	}
 
@@ -270,7 +276,7 @@ func (a *asker) mount(ctx context.Context, entry *Entry) error {
 	case first.option("fsid") != entry.option("fsid"):
 		a.id.Lost[entry.Path] = "its clients have different values of fsid="
 	case first != entry:
-		return nil
+		return nil // the export was noted with its first entry
 	}
 
 	if !serves("3") {
@@ -328,6 +334,7 @@ func (id *Identity) ExportedBy(entries []Entry) bool {
 // index builds the maps that Handles needs, which are not part of the JSON.
 func (id *Identity) index() {
 	id.views = map[string][]int{}
+	// An export that has a Handle is part of the pseudo file system, and has no files.
 	for i := range id.Server.Exports {
 		if export := &id.Server.Exports[i]; export.Handle == nil {
 			id.views[export.Path] = append(id.views[export.Path], i)
@@ -351,6 +358,7 @@ func (id *Identity) Handles(name, now string, number uint64) (handles []schema.F
 	if id.views == nil {
 		id.index()
 	}
+	// Inherited keeps only the claims on files that were seen here.
 	if _, ok := id.claimed[number]; ok {
 		id.claimed[number] = true
 	}
@@ -360,6 +368,7 @@ func (id *Identity) Handles(name, now string, number uint64) (handles []schema.F
 	var own *unix.FileHandle // fetched when it is first needed
 	for dir := name; ; dir = path.Dir(dir) {
 		for _, i := range id.views[dir] {
+			// Via counts from 1. The top of an export has a handle without the file system's part.
 			handle := schema.FormerHandle{Via: uint16(i + 1), Export: export, Bytes: string(id.Tops[i])}
 			if dir != name {
 				if own == nil {
@@ -380,6 +389,7 @@ func (id *Identity) Handles(name, now string, number uint64) (handles []schema.F
 	}
 
 	if export == 0 {
+		// No export of the volume contains the file, so no client may reach it.
 		return nil, nil
 	}
 	return handles, nil

@@ -42,6 +42,7 @@ func Running() bool { return number(read(nfsdDir+"threads")) > 0 }
 // InGrace reports whether the server lets the clients of an NFS version, such as "3" or "4.1",
 // reclaim their locks. Each protocol skips its grace period if it knows of no clients.
 func InGrace(version string) bool {
+	// Each of these files reads "Y" once the grace period has ended.
 	if version == "3" {
 		return !strings.HasPrefix(read("/proc/fs/lockd/nlm_end_grace"), "Y")
 	}
@@ -50,8 +51,9 @@ func InGrace(version string) bool {
 
 // Entry is a line of the server's table of exports.
 type Entry struct {
-	Path, Client string
-	Options      []string
+	Path    string
+	Client  string
+	Options []string
 }
 
 // option returns the value of the option name=.
@@ -159,6 +161,7 @@ func UsedBy(client netip.Addr) (paths []string) {
 	domain, _, _ = strings.Cut(domain, "\n")
 
 	for _, entry := range parseExports(read("/proc/net/rpc/nfsd.export/content")) {
+		// The option v4root marks a directory that only leads to the real exports.
 		if entry.Client == domain && !slices.Contains(entry.Options, "v4root") {
 			paths = append(paths, entry.Path)
 		}

@@ -122,6 +122,7 @@ func (h *Holdings) addClient(info, states string) {
 
 	from, err := netip.ParseAddrPort(strings.Trim(field["address"], `"`))
 	if err != nil {
+		// There is a client that cannot be recorded, so neither list is complete.
 		h.state.ClientsKnown = false
 		h.state.ClaimsKnown = false
 		return
@@ -147,6 +148,7 @@ func (h *Holdings) addStates(addr netip.Addr, states string) {
 		claim := predecessor.Claim{Number: held.number, Client: addr}
 		switch {
 		case kind == "lock" && !slices.Contains(h.lockers[held], addr):
+			// This table lacks the ranges, so addLocks makes the claims from /proc/locks.
 			h.lockers[held] = append(h.lockers[held], addr)
 		case kind == "open" && strings.Trim(deny, "-") != "":
 			claim.Kind = predecessor.Share
@@ -242,6 +244,8 @@ func (h *Holdings) addLocks(locks string, monitored []netip.Addr, ownerOf func(p
 		locked := file{device: match[3], number: number(match[4])}
 		offset := number(match[5])
 
+		// The threads of nfsd set the locks of NFSv4. One of unknown origin may also belong to any
+		// of the monitored NFSv3 clients.
 		candidates := h.lockers[locked]
 		switch ownerOf(pid, locked) {
 		case localOwner:
