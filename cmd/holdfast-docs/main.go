@@ -33,6 +33,8 @@ func main() {
 }
 
 // files is the FILES section of the top-level page.
+//
+//nolint:lll // the long lines are embedded text, not code
 const files = `.SH FILES
 .TP
 \fI/var/lib/holdfast\fP

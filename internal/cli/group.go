@@ -13,6 +13,7 @@ import (
 	"holdfast/internal/cluster/config"
 )
 
+//nolint:lll // an example is one line, so that it can be copied
 func newGroup(o *options) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:     "group",
@@ -34,6 +35,7 @@ Exit code: 2 without a subcommand.`,
 	return cmd
 }
 
+//nolint:lll // an example is one line, so that it can be copied
 func newGroupCreate(o *options) *cobra.Command {
 	var flags groupFlags
 	var noWait bool

@@ -11,6 +11,7 @@ import (
 	"holdfast/internal/migrate/importer"
 )
 
+//nolint:lll // an example is one line, so that it can be copied
 func newNodeSet(o *options) *cobra.Command {
 	var settings settingFlags[config.NodeSpec]
 	var fence string

@@ -24,6 +24,8 @@ type copySite struct {
 }
 
 // The scripts that start an old server. mountd needs a root directory that can be exported.
+//
+//nolint:lll // the long lines are embedded text, not code
 var oldServers = map[string]string{
 	"knfsd": `mount -t nfsd none /proc/fs/nfsd; echo 1048576 >/proc/fs/nfsd/max_block_size
 mkdir /run/pipes; mount -t rpc_pipefs none /run/pipes; nfsdcld -p /run/pipes

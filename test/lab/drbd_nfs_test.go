@@ -97,6 +97,8 @@ esac
 `
 
 // kernelGroup uses the timeouts that agents need on machines where programs start slowly.
+//
+//nolint:lll // the long lines are embedded text, not code
 const kernelGroup = `
 volumes: []
 groups:

@@ -158,9 +158,9 @@ func (h *host) listeners() []listener {
 	if err != nil {
 		return nil
 	}
-	//lint:ignore SA1019 Netlink is faster, but this runs once, and tests can fake /proc.
+	//nolint:staticcheck // Netlink is faster, but this runs once, and tests can fake /proc.
 	v4, _ := proc.NetTCP()
-	//lint:ignore SA1019 See above.
+	//nolint:staticcheck // See above.
 	v6, _ := proc.NetTCP6() // missing without IPv6
 
 	var all []listener

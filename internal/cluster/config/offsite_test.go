@@ -13,6 +13,7 @@ const offsiteVolume = `volumes:
       - {path: /data, clients: [{match: 10.0.0.0/24}]}
 `
 
+//nolint:lll // the long lines are embedded text, not code
 func TestOffsiteRoundTrip(t *testing.T) {
 	s, err := ParseSpec("f", []byte(offsiteVolume+`    backups:
       - name: nightly

@@ -153,9 +153,9 @@ func (hostMachine) Clients() []netip.Addr {
 	if err != nil {
 		return nil
 	}
-	//lint:ignore SA1019 Netlink is faster, but this runs once.
+	//nolint:staticcheck // Netlink is faster, but this runs once.
 	v4, _ := proc.NetTCP()
-	//lint:ignore SA1019 See above.
+	//nolint:staticcheck // See above.
 	v6, _ := proc.NetTCP6() // missing without IPv6
 
 	var clients []netip.Addr

@@ -251,6 +251,7 @@ func (r *Request) Permissions() []amazon.Permission {
 	}
 }
 
+//nolint:lll // the long lines are embedded text, not code
 const metadata = `<?xml version="1.0"?>
 <resource-agent name="` + Name + `" shortdesc="Fence agent for Amazon EC2">
 <longdesc>Stops an EC2 instance in the same region by force, and waits until AWS reports it as stopped. It uses the role of the local instance.</longdesc>

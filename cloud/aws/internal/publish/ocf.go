@@ -144,6 +144,8 @@ func failureCode(err error) int {
 }
 
 // metadata returns the XML with which the agent describes itself to a cluster manager.
+//
+//nolint:lll // the long lines are embedded text, not code
 func (a *Agent) metadata() string {
 	var document strings.Builder
 	fmt.Fprintf(&document, `<?xml version="1.0"?>
