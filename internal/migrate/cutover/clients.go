@@ -88,10 +88,10 @@ func (s *Switch) awaitReclaims(ctx context.Context, volume string) (*api.Predece
 	return &status, err
 }
 
-// checkDisabled fails if an old server on this machine would start at boot.
+// checkDisabled fails if the switch has used a gate, and an old server would start at boot.
 func (s *Switch) checkDisabled(ctx context.Context) error {
 	if s.record.Gate == nil {
-		return nil // the old server is on another machine
+		return nil // only the administrator knows how to control the old server
 	}
 	enabled := s.env.Machine.Predecessors(ctx, s.options.Spec)
 	if len(enabled) == 0 {

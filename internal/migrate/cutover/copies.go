@@ -56,7 +56,7 @@ func (c *copies) prepare(ctx context.Context) (stage, error) {
 	case run.record.in(stageUndoing):
 		return stageNone, errUndoUnfinished
 	case !run.record.unfinished() && c.allHaveAddresses(planned):
-		// The switch is complete. Its gate tells whether the old server is on this machine.
+		// The switch is complete. Its gate is kept for checkDisabled.
 		planned.Gate = run.record.Gate
 		run.record = *planned
 		return stageServed, nil // only the report is left

@@ -38,7 +38,8 @@ func (s stage) before(other stage) bool {
 // must be able to finish or undo the switch of another.
 type record struct {
 	Stage stage `json:"stage,omitempty"`
-	// Gate keeps the clients from this machine's old server. It is nil for one on another machine.
+	// Gate keeps the clients from this machine's kernel server. It is nil for any other server, and
+	// for a copy whose clients Options.Block holds back.
 	Gate *knfsd.Gate `json:"gate,omitempty"`
 	// Stop and Start are the commands that stop and start the old server, as far as they are known.
 	Stop  string `json:"stop,omitempty"`

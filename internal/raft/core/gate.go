@@ -77,7 +77,7 @@ func (s *insync) releaseUpTo(limit uint64, held gate, send func(raftpb.Message))
 			passed++
 		}
 
-		// admitWitness refuses acknowledgements of entries that the witness was never sent.
+		// admitWitness refuses acknowledgements of uncommitted entries that were not released.
 		peer := s.peer(out.To)
 		peer.releasedIndex = max(peer.releasedIndex, out.Index+uint64(len(out.Entries)))
 		send(out)

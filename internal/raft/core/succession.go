@@ -75,7 +75,7 @@ func (s *succession) heard(msg *raftpb.Message) {
 		s.beatSent = beat.sent
 		s.beatAt = sentAt
 	} else if s.beatAt != 0 {
-		// Other messages carry no time, but were sent before the next heartbeat was due.
+		// Other messages carry no time, so they count as sent before the next heartbeat was due.
 		sentAt = min(sentAt, s.beatAt+QuietStride*s.tick)
 	}
 

@@ -251,7 +251,7 @@ func (t *Tables) CountsToward(id locks.ClientID, limit locks.Limit) bool {
 }
 
 // Reclaimer returns the client owner of a client, and whether it has sent RECLAIM_COMPLETE. An
-// unknown client counts as having sent it.
+// unknown client counts as having sent it, and so does a confirmed NFSv4.0 client.
 func (t *Tables) Reclaimer(id locks.ClientID) (owner string, ready bool) {
 	if client := t.clients[id]; client != nil {
 		return client.Owner(), client.Ready()
