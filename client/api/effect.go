@@ -70,7 +70,8 @@ func (v *VolumeStatus) Unreachable(spec *config.VolumeSpec) (why string, known b
 
 	// If no node probes the address, there is no result to wait for.
 	canProbe := func(r ReplicaStatus) bool { return r.Active && !r.Witness && r.Node != v.Leader }
-	if !spec.Address.OnLink() || !slices.ContainsFunc(v.Replicas, canProbe) {
+	probed := spec.Address.OnLink() && slices.ContainsFunc(v.Replicas, canProbe)
+	if !probed {
 		return "", true
 	}
 

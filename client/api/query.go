@@ -51,8 +51,8 @@ func DecodeQuery(query url.Values, options any) error {
 		var err error
 		switch field := fields[name]; field.Kind() {
 		case reflect.Bool:
-			on := values[0] == ""
-			if !on {
+			on := true
+			if values[0] != "" {
 				on, err = strconv.ParseBool(values[0])
 			}
 			field.SetBool(on)

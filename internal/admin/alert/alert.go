@@ -241,7 +241,8 @@ func rank(s api.Severity) int { return slices.Index(api.Severities, s) }
 // node that it contacted. A node that has a leader is not isolated; its peers are merely slow to
 // respond.
 func isIsolated(status *api.Status) bool {
-	if status.ClusterLeader != "" && status.Quorum.Leaderless == 0 {
+	hasLeader := status.ClusterLeader != "" && status.Quorum.Leaderless == 0
+	if hasLeader {
 		return false
 	}
 

@@ -52,7 +52,8 @@ func (s *view) fold(causeOf func(*api.Alert) int, note func(cause, symptom *api.
 	for i := range s.alerts {
 		alert := &s.alerts[i]
 		causeIndex := causeOf(alert)
-		if causeIndex < 0 || causeIndex == i {
+		explainedByOther := causeIndex >= 0 && causeIndex != i
+		if !explainedByOther {
 			kept = append(kept, alert)
 			continue
 		}
@@ -62,7 +63,8 @@ func (s *view) fold(causeOf func(*api.Alert) int, note func(cause, symptom *api.
 		if rank(alert.Severity) > rank(cause.Severity) {
 			cause.Severity = alert.Severity
 		}
-		if cause.Volume == "" && alert.Volume != "" && !slices.Contains(cause.Affects, alert.Volume) {
+		spreadsToVolume := cause.Volume == "" && alert.Volume != ""
+		if spreadsToVolume && !slices.Contains(cause.Affects, alert.Volume) {
 			cause.Affects = append(cause.Affects, alert.Volume)
 		}
 		s.symptoms = append(s.symptoms, *alert)

@@ -232,8 +232,8 @@ func (s *view) voters() (all, silent []string) {
 // noQuorum reports that the cluster's Raft group has no leader or no majority.
 func noQuorum(status *view, found func(api.Alert)) {
 	voters, silent := status.voters()
-	if len(voters) == 0 || len(status.Nodes) == 0 || status.isolated {
-		// The group is being created, or its state is unknown.
+	membersKnown := len(voters) > 0 && len(status.Nodes) > 0
+	if !membersKnown || status.isolated {
 		return
 	}
 
@@ -297,7 +297,8 @@ func nodeRemoved(status *view, found func(api.Alert)) {
 	rejectedBySeveral := status.CutOff() && len(status.unexplainedRefusers()) > 1
 	explainedByTime := certExpired(status, status.self()) || !futureEvent(status).IsZero()
 	looksRemoved := rejectedBySeveral && !explainedByTime
-	if !status.Revoked && !looksRemoved {
+	removed := status.Revoked || looksRemoved
+	if !removed {
 		return
 	}
 

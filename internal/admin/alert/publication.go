@@ -22,10 +22,12 @@ var groupUnpublished = eachGroup(func(_ *view, group *api.GroupStatus, found fun
 func addressUnverified(status *view, found func(api.Alert)) {
 	const risk = " cannot be verified, and may not follow a failover"
 
-	findInVolumes := eachVolume(func(_ *view, volume *api.VolumeStatus, found func(api.Alert)) {
+	for i := range status.Volumes {
+		volume := &status.Volumes[i]
 		publication := volume.Publication
 		if publication != nil && publication.Published && publication.Problem != "" {
 			found(api.Alert{
+				Volume:     volume.Name,
 				Node:       volume.Leader,
 				For:        publication.For,
 				Text:       "the address of the volume" + risk,
@@ -34,8 +36,7 @@ func addressUnverified(status *view, found func(api.Alert)) {
 				NamesCause: true,
 			})
 		}
-	})
-	findInVolumes(status, found)
+	}
 
 	for i := range status.Groups {
 		group := &status.Groups[i]

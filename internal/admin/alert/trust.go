@@ -48,11 +48,15 @@ func expiredRemedy(status *view, node *api.NodeStatus) string {
 // suspectsClock reports whether this node's clock is probably wrong, which would explain the other
 // symptoms.
 func suspectsClock(status *view) bool {
+	if !status.CutOff() {
+		return false
+	}
+
 	// To a clock that is far ahead, the certificates of all other nodes have expired. A single one
 	// may really have.
 	seemsBehind := !futureEvent(status).IsZero()
 	seemsAhead := len(status.nodesIn(api.NodeExpired)) > 1
-	return status.CutOff() && (seemsBehind || seemsAhead)
+	return seemsBehind || seemsAhead
 }
 
 // clockWrong reports that the queried node is cut off because its own clock is behind or ahead.

@@ -526,7 +526,8 @@ func (s *view) damageAlert(volume *api.VolumeStatus, fault *api.Fault) api.Alert
 		return alert
 	}
 
-	if fault.Moving && fault.Node != volume.Leader && !unserved(volume) {
+	followerIsMoving := fault.Moving && fault.Node != volume.Leader
+	if followerIsMoving && !unserved(volume) {
 		adviseDuringMove(&alert, volume, fault.Node)
 		return alert
 	}
@@ -801,7 +802,8 @@ func awaitCopies(volume *api.VolumeStatus) string {
 	for _, name := range volume.Members {
 		inSync := slices.ContainsFunc(volume.Replicas, func(replica api.ReplicaStatus) bool {
 			activeWitness := replica.Witness && replica.Active
-			return replica.Node == name && (replica.Counts() || activeWitness)
+			ready := replica.Counts() || activeWitness
+			return replica.Node == name && ready
 		})
 		if !inSync {
 			late = append(late, name)

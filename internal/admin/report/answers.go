@@ -144,11 +144,13 @@ func (a *Answers) mergeVolume(status *api.Status, volume *api.VolumeStatus) {
 	// Only its leader knows whether a volume is safe and served.
 	isolated := len(a.Nodes) == 0 && len(status.Nodes) > 1
 	mayHaveLeader := volume.Leader != "" || isolated
-	if !isLeadersView(volume) && mayHaveLeader {
+	fromLeader := isLeadersView(volume)
+	if mayHaveLeader && !fromLeader {
 		volume.Safety = api.SafetyUnknown
 	}
-	leaderUnheard := volume.Leader != "" && !isLeadersView(volume)
-	if !volume.Serving && !leaderUnheard {
+
+	servingKnown := fromLeader || volume.Leader == ""
+	if servingKnown && !volume.Serving {
 		volume.UnservedFor = unservedFor
 	}
 

@@ -106,7 +106,8 @@ func losesQuorum(status *api.Status, volume *api.VolumeStatus, node string, away
 		// itself.
 		voters = 1
 	}
-	return isVoter && present <= voters/2
+	othersAreMajority := present > voters/2
+	return isVoter && !othersAreMajority
 }
 
 // unconfirmed reports whether a node may have failed too recently for the leaders to know. With a
@@ -152,7 +153,8 @@ func groupsLosingQuorum(status *api.Status, node string, away func(node string) 
 		// itself.
 		majority = 1
 	}
-	if !isVoter || present >= majority {
+	voteNeeded := isVoter && present < majority
+	if !voteNeeded {
 		return nil
 	}
 

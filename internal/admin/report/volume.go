@@ -63,7 +63,8 @@ func downgradeWithoutSuccessor(status *api.Status) {
 	cut := alert.CutLinks(status)
 	for i := range status.Volumes {
 		volume := &status.Volumes[i]
-		if volume.Safety != api.SafetyFull && volume.Safety != api.SafetyReduced {
+		survivesFailure := volume.Safety == api.SafetyFull || volume.Safety == api.SafetyReduced
+		if !survivesFailure {
 			continue
 		}
 

@@ -152,6 +152,7 @@ func (l loss) volume(volume *api.VolumeStatus) api.Outcome {
 
 	// Without a majority only a pair can continue, by fencing its other node.
 	needsFencing := votes <= voters/2
+	leaderSurvives := !l.has(volume.Leader)
 	switch {
 	case !affected:
 		return unaffected
@@ -159,10 +160,10 @@ func (l loss) volume(volume *api.VolumeStatus) api.Outcome {
 		return outcome(api.FateStops, "stops until a node returns, because no other node has its newest data")
 	case needsFencing && !l.alone():
 		return outcome(api.FateStops, "stops until a node returns, because too few nodes are left for a majority")
-	case !l.has(volume.Leader) && needsFencing:
+	case leaderSurvives && needsFencing:
 		return outcome(api.FateContinues,
 			"pauses until node "+volume.Leader+" has fenced the other node, and continues with one copy")
-	case !l.has(volume.Leader):
+	case leaderSurvives:
 		return outcome(api.FateContinues, "continues on node "+volume.Leader+copiesLeft(copies))
 	}
 
@@ -210,12 +211,13 @@ func (l loss) group(group *api.GroupStatus) api.Outcome {
 
 	successors := slices.Clone(group.EligibleNodes)
 	successors = slices.DeleteFunc(successors, func(node string) bool { return l.has(node) || node == group.Node })
+	holderSurvives := !l.has(group.Node)
 	fencingBroken := group.Guard == api.GuardFencing && group.FencingProblem != ""
 
 	switch {
 	case group.State == api.GroupOff:
 		return unaffected
-	case group.State == api.GroupUnmanaged && !l.has(group.Node):
+	case group.State == api.GroupUnmanaged && holderSurvives:
 		return unaffected
 	case group.State == api.GroupUnmanaged:
 		return outcome(api.FateStops, "stops, because its group is unmanaged")
@@ -223,10 +225,10 @@ func (l loss) group(group *api.GroupStatus) api.Outcome {
 		return outcome(api.FateUnknown, "is not known to be running now")
 	case votes < l.Quorum.Majority && !l.alone():
 		return outcome(api.FateStops, "stops until a node returns, because too few nodes are left for a majority")
-	case !l.has(group.Node) && slices.ContainsFunc(group.EligibleNodes, l.has):
+	case holderSurvives && slices.ContainsFunc(group.EligibleNodes, l.has):
 		// The group keeps its node, but loses one that could take over.
 		return outcome(api.FateContinues, "continues on node "+group.Node)
-	case !l.has(group.Node):
+	case holderSurvives:
 		return unaffected
 	case len(successors) == 0:
 		return outcome(api.FateStops, "stops, because no other node can run it")

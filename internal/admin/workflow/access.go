@@ -266,7 +266,8 @@ func (a Access) CreateCertificate(ctx context.Context, request api.CertificateRe
 func (a Access) Revoke(ctx context.Context, serial string, options api.RevokeOptions) (api.Revocation, error) {
 	// Tools such as openssl print serial numbers in upper case or with colons.
 	result := api.Revocation{Serial: strings.ToLower(strings.ReplaceAll(serial, ":", ""))}
-	if result.Serial == "" || strings.Trim(result.Serial, "0123456789abcdef") != "" {
+	isHex := result.Serial != "" && strings.Trim(result.Serial, "0123456789abcdef") == ""
+	if !isHex {
 		return result, invalid(
 			"%q is not a serial number, which consists of hexadecimal digits: see `holdfast cert list`", serial)
 	}

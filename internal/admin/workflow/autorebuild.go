@@ -64,7 +64,9 @@ func automaticRebuild(
 	// The damaged files are kept beside the new copy if both fit.
 	// Count the reserve too, or keeping the old files would make the clients' writes fail.
 	needed := live.UsedBytes + uint64(volume.Spec.Reserve) + keptFree
-	if disk := bad.Disk(volume.Spec.Disk); disk != nil && disk.TotalBytes > 0 && disk.FreeBytes < needed {
+	disk := bad.Disk(volume.Spec.Disk)
+	spaceKnown := disk != nil && disk.TotalBytes > 0
+	if spaceKnown && disk.FreeBytes < needed {
 		if len(volume.DataMembers()) < 3 {
 			// The only other copy may have damage that no scrub has found yet.
 			return nil
@@ -104,7 +106,8 @@ func isLostLearner(status *api.Status, volume *cluster.Volume, live *api.VolumeS
 
 	// First lists the members with which the volume was created, which can start without files.
 	recoversByItself := slices.Contains(volume.First, volume.MemberID(node.ID))
-	if recoversByItself || !volume.RecentRebuild(node.ID, status.Time).IsZero() {
+	rebuiltRecently := !volume.RecentRebuild(node.ID, status.Time).IsZero()
+	if recoversByItself || rebuiltRecently {
 		return false
 	}
 	return slices.ContainsFunc(live.Replicas, func(r api.ReplicaStatus) bool {
@@ -163,15 +166,19 @@ func othersHealthy(
 		if disk := node.Disk(volume.Spec.Disk); disk != nil && disk.Failed {
 			return false
 		}
-		healthy := func(replica api.ReplicaStatus) bool {
-			votes := replica.Active && !replica.Learner
-			hasData := replica.InSync && !replica.FullCopy
-			upToDate := hasData || durable.IsWitness(member)
-			return replica.ID == member && votes && upToDate
-		}
-		if slices.ContainsFunc(node.Faults, inDoubt) || !slices.ContainsFunc(live.Replicas, healthy) {
+		if slices.ContainsFunc(node.Faults, inDoubt) || !isHealthyVoter(live, member) {
 			return false
 		}
 	}
 	return true
+}
+
+// isHealthyVoter reports whether a member of the volume responds, votes and is up to date.
+func isHealthyVoter(live *api.VolumeStatus, member uint64) bool {
+	return slices.ContainsFunc(live.Replicas, func(replica api.ReplicaStatus) bool {
+		votes := replica.Active && !replica.Learner
+		hasData := replica.InSync && !replica.FullCopy
+		upToDate := hasData || durable.IsWitness(member)
+		return replica.ID == member && votes && upToDate
+	})
 }

@@ -21,7 +21,8 @@ func (w Volumes) rankCopies(
 	var status *api.Status
 	for _, spec := range next.Volumes {
 		old := state.Volume(spec.Name)
-		if old == nil || spec.Copies >= min(old.Spec.Copies, len(old.DataMembers())) {
+		shrinks := old != nil && spec.Copies < old.Spec.Copies && spec.Copies < len(old.DataMembers())
+		if !shrinks {
 			continue
 		}
 

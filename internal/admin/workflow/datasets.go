@@ -36,7 +36,10 @@ func (w Volumes) Exec(ctx context.Context, name string, cmd dataset.Command) err
 		case apiserver.StatusOf(err) == http.StatusServiceUnavailable:
 			// A leader may have failed after it had executed the command.
 			return fmt.Errorf("it is not known whether this took effect, because %w", err)
-		case !errors.Is(err, cause.Busy) || time.Since(began) > busyTimeout || ctx.Err() != nil:
+		}
+
+		retry := errors.Is(err, cause.Busy) && time.Since(began) <= busyTimeout && ctx.Err() == nil
+		if !retry {
 			return err
 		}
 

@@ -89,7 +89,8 @@ func (w Volumes) setExport(ctx context.Context, set *cluster.SetExport) (api.Cha
 		return api.Change{}, err
 	}
 
-	if set.Export != nil && len(volume.Spec.DiffExport(set.Path, set.Export)) == 0 {
+	unchanged := set.Export != nil && len(volume.Spec.DiffExport(set.Path, set.Export)) == 0
+	if unchanged {
 		return api.Change{Revision: state.Revision}, nil
 	}
 	return w.commitExport(ctx, &volume.Spec, set)

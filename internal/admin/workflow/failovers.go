@@ -31,7 +31,8 @@ func (e Env) Failovers(ctx context.Context, options api.FailoverOptions) ([]api.
 
 	// A name that no longer exists is still accepted if it has reports.
 	exists := state.Volume(options.Name) != nil || state.FailoverGroup(options.Name) != nil
-	if options.Name != "" && len(all) == 0 && !exists {
+	accepted := options.Name == "" || exists || len(all) > 0
+	if !accepted {
 		var names []string
 		for i := range state.Volumes {
 			names = append(names, state.Volumes[i].Spec.Name)

@@ -95,7 +95,8 @@ func (w Groups) Recover(ctx context.Context, name string, request api.GroupRecov
 	}
 
 	namesNode := request.On != ""
-	if request.RolledBack == namesNode {
+	exactlyOne := request.RolledBack != namesNode
+	if !exactlyOne {
 		return api.Change{}, invalid("specify either --on or --rolled-back")
 	}
 
@@ -225,7 +226,8 @@ func (w Groups) awaitRunning(ctx context.Context, name, target string) (api.Grou
 		if group.State == api.GroupRunning && onTarget {
 			// The time for publishing its addresses counts from when the group began to run.
 			began = firstSeenRunning()
-			return awaitPublished("group "+name+" is running on node "+group.Node, began, group.Publications...)
+			subject := "group " + name + " is running on node " + group.Node
+			return awaitPublished(subject, began, group.Publications...)
 		}
 
 		// A move clears earlier failures, so one on the target is new.
@@ -237,15 +239,10 @@ func (w Groups) awaitRunning(ctx context.Context, name, target string) (api.Grou
 			}
 		}
 
-		if group.State == api.GroupRunning {
-			// The group runs on another node than the target. Either the move is still to come, or
-			// the cluster has ended it by assigning the group elsewhere, which clears Next.
-			state, recorded, err := w.group(ctx, name)
-			if err == nil && recorded.Next == 0 && state.NodeName(recorded.Holder) == group.Node {
-				return "", conflict(
-					"group %s is running on node %s, not on node %s: `holdfast explain %[1]s` shows why",
-					name, group.Node, target)
-			}
+		if group.State == api.GroupRunning && w.staysOn(ctx, name, group.Node) {
+			return "", conflict(
+				"group %s is running on node %s, not on node %s: `holdfast explain %[1]s` shows why",
+				name, group.Node, target)
 		}
 
 		if group.Stuck && time.Since(began) > stuckAfter {
@@ -253,6 +250,17 @@ func (w Groups) awaitRunning(ctx context.Context, name, target string) (api.Grou
 		}
 		return groupProgress(group), nil
 	})
+}
+
+// staysOn reports whether a group is known to be assigned to the node, with no move still to come.
+func (w Groups) staysOn(ctx context.Context, name, node string) bool {
+	state, group, err := w.group(ctx, name)
+	if err != nil {
+		return false
+	}
+
+	movePending := group.Next != 0
+	return !movePending && state.NodeName(group.Holder) == node
 }
 
 // awaitUnmanaged waits until a group's holder has stopped monitoring it.

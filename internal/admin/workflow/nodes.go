@@ -94,14 +94,14 @@ func (n Nodes) ConfirmOff(ctx context.Context, name string, _ api.None) (api.Off
 		result.Groups = append(result.Groups, group.Spec.Name)
 	}
 
-	if len(result.Groups) == 0 && state.NodeNamed(name) == nil {
+	if len(result.Groups) > 0 {
+		return result, nil
+	}
+	if state.NodeNamed(name) == nil {
 		return result, api.ErrorFrom(cause.Missing("node", name, "node %q not found", name))
 	}
-	if len(result.Groups) == 0 {
-		return result, conflict("there is nothing to confirm: node %s has no failover group, "+
-			"and the cluster is not a pair with fencing devices", name)
-	}
-	return result, nil
+	return result, conflict("there is nothing to confirm: node %s has no failover group, "+
+		"and the cluster is not a pair with fencing devices", name)
 }
 
 // Remove removes a node, and waits until its replicas have moved to other nodes.
@@ -159,7 +159,8 @@ func removalText(state *cluster.State, status *api.Status, number uint64, name s
 		}
 
 		text := "volume " + volume.Spec.Name
-		if slices.Contains(volume.Members, number) && len(volume.Former) == 0 {
+		moveNotStarted := slices.Contains(volume.Members, number) && len(volume.Former) == 0
+		if moveNotStarted {
 			// The cluster would have started moving the replica by now if it could.
 			text += " (no other node may hold it: add a node, allow other nodes with `holdfast volume set " +
 				volume.Spec.Name + " --nodes`, or delete it)"

@@ -12,6 +12,7 @@ import (
 	"holdfast/internal/admin/apiserver"
 	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/admin/report"
+	"holdfast/internal/base/lists"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 )
@@ -191,7 +192,8 @@ func keptCopies(status *api.Status, name string) []string {
 // nodes with unreadable replicas. A replica is not considered wrong merely because it differs from
 // the majority, since the majority may have been copied from a bad replica.
 func wrongCopies(check api.CheckResult, named string) ([]string, error) {
-	if len(check.Missing) > 0 && !slices.Equal(check.Missing, []string{named}) {
+	onlyNamedIsMissing := slices.Equal(check.Missing, []string{named})
+	if len(check.Missing) > 0 && !onlyNamedIsMissing {
 		return nil, conflict("volume %s: no digest from %s: check again when all nodes are up and in sync",
 			check.Volume, api.List(check.Missing))
 	}
@@ -273,7 +275,8 @@ func (r Replicas) awaitRebuilt(ctx context.Context, volume, node string, wasLeav
 		// first shows that it is gone. It is therefore trusted only from the next poll on.
 		discardedAtLastPoll := discarded
 		discarded = len(recorded.Rebuild) == 0 && len(recorded.Former) == 0
-		if !discardedAtLastPoll || !discarded {
+		confirmed := discardedAtLastPoll && discarded
+		if !confirmed {
 			return "waiting for node " + node + " to discard its copy", nil
 		}
 
@@ -285,19 +288,25 @@ func (r Replicas) awaitRebuilt(ctx context.Context, volume, node string, wasLeav
 			return "", nil
 		}
 
-		if live := status.Volume(volume); live != nil {
-			for _, replica := range live.Replicas {
-				if replica.Node != node {
-					continue
-				}
-				if replica.InSync && !replica.Learner {
-					return "", nil
-				}
-				return copyProgress(&replica), nil
-			}
-		}
-		return "waiting for node " + node + " to receive a copy", nil
+		return newCopyProgress(status.Volume(volume), node), nil
 	})
+}
+
+// newCopyProgress describes what the new copy on a node is waiting for, or returns "" once it is in
+// sync and votes. volume is nil if the status lacks it.
+func newCopyProgress(volume *api.VolumeStatus, node string) string {
+	var replica *api.ReplicaStatus
+	if volume != nil {
+		replica = lists.Find(volume.Replicas, func(r *api.ReplicaStatus) bool { return r.Node == node })
+	}
+
+	switch {
+	case replica == nil:
+		return "waiting for node " + node + " to receive a copy"
+	case replica.InSync && !replica.Learner:
+		return ""
+	}
+	return copyProgress(replica)
 }
 
 // requireUp returns an error unless the node is up. A node that is down may have a good replica,

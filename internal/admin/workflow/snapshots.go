@@ -237,8 +237,9 @@ func (w Volumes) DeleteSnapshots(
 		return unlessGone(err)
 	})
 
+	includesOlder := len(doomed) > len(found)
 	switch {
-	case len(done) > 0 && len(doomed) > len(found):
+	case len(done) > 0 && includesOlder:
 		w.record(ctx, name, "%d snapshots of %s, up to %s, were deleted",
 			len(done), exportsText(done), done[len(done)-1].Name)
 	case len(done) > 0:

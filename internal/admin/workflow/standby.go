@@ -183,18 +183,21 @@ func standbyRefusal(status *api.Status, node string) error {
 // allInSync reports whether all replicas of the given volumes are in sync. If they are, waiting
 // cannot improve redundancy and more nodes are needed.
 func allInSync(status *api.Status, volumes []string) bool {
-	outOfSync := func(replica api.ReplicaStatus) bool {
-		behind := !replica.InSync && !replica.Witness
-		return replica.Learner || !replica.Active || behind
-	}
-
 	for i := range status.Volumes {
 		volume := &status.Volumes[i]
 		if !slices.Contains(volumes, volume.Name) {
 			continue
 		}
-		if len(volume.Replicas) == 0 || slices.ContainsFunc(volume.Replicas, outOfSync) {
+		if len(volume.Replicas) == 0 {
 			return false
+		}
+
+		for _, replica := range volume.Replicas {
+			votes := replica.Active && !replica.Learner
+			upToDate := replica.InSync || replica.Witness
+			if !votes || !upToDate {
+				return false
+			}
 		}
 	}
 	return true

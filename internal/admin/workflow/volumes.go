@@ -437,13 +437,8 @@ func (w Volumes) inspect(ctx context.Context, old, next *config.Spec) []api.Find
 		return before != nil && before.Same(&group) && slices.Equal(before.Nodes, group.Nodes)
 	})
 
-	// A volume needs something from a machine only for its address's agent or, if it is new, for a
-	// directory to adopt.
 	fresh.Volumes = slices.DeleteFunc(fresh.Volumes, func(volume config.VolumeSpec) bool {
-		if before := old.Volume(volume.Name); before != nil {
-			return volume.Address.Agent == "" || volume.Address.Equal(&before.Address)
-		}
-		return volume.Adopt == "" && volume.Address.Agent == ""
+		return !needsInspection(old.Volume(volume.Name), &volume)
 	})
 
 	newDevice := slices.ContainsFunc(next.Nodes, func(node config.NodeSpec) bool {
@@ -452,7 +447,8 @@ func (w Volumes) inspect(ctx context.Context, old, next *config.Spec) []api.Find
 		}
 		return !node.Fence.IsZero() && !slices.ContainsFunc(old.Nodes, sameDevice)
 	})
-	if len(fresh.Groups)+len(fresh.Volumes) == 0 && !newDevice {
+	anythingNew := len(fresh.Groups) > 0 || len(fresh.Volumes) > 0 || newDevice
+	if !anythingNew {
 		return nil
 	}
 
@@ -464,6 +460,16 @@ func (w Volumes) inspect(ctx context.Context, old, next *config.Spec) []api.Find
 	}
 	fresh.Nodes = slices.DeleteFunc(fresh.Nodes, func(n config.NodeSpec) bool { return n.Fence.IsZero() })
 	return w.Inspector.Inspect(ctx, fresh)
+}
+
+// needsInspection reports whether a volume needs something new from a machine: an agent for its
+// address, or a directory to adopt. before is nil for a new volume.
+func needsInspection(before, volume *config.VolumeSpec) bool {
+	hasAgent := volume.Address.Agent != ""
+	if before == nil {
+		return hasAgent || volume.Adopt != ""
+	}
+	return hasAgent && !volume.Address.Equal(&before.Address)
 }
 
 // refuseProblems returns an error if a node could not run a configuration.

@@ -89,7 +89,8 @@ func (e Env) do(ctx context.Context, cmd cluster.Command) (api.Change, error) {
 // means any revision.
 func (e Env) doAt(ctx context.Context, base uint64, cmd cluster.Command) (api.Change, error) {
 	change, err := e.do(ctx, cmd)
-	if err != nil && base != 0 && apiserver.StatusOf(err) == http.StatusConflict {
+	conflicts := err != nil && apiserver.StatusOf(err) == http.StatusConflict
+	if conflicts && base != 0 {
 		if current, stateErr := e.Cluster.State(ctx); stateErr == nil && current.Revision != base {
 			return change, api.Errorf(http.StatusPreconditionFailed, "%v", err)
 		}

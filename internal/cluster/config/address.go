@@ -113,7 +113,12 @@ func (v *VolumeSpec) Parked() bool {
 // NeedsSwitch reports whether the volume takes the place of another server: it adopts that server's
 // files, or has copied them and is no longer Parked. Only `holdfast switch` may set up such a
 // volume.
-func (v *VolumeSpec) NeedsSwitch() bool { return v.Adopt != "" || (v.CopyFrom != "" && !v.Parked()) }
+func (v *VolumeSpec) NeedsSwitch() bool {
+	if v.Adopt != "" {
+		return true
+	}
+	return v.CopyFrom != "" && !v.Parked()
+}
 
 // parkingAddr is the IP address on which a Parked volume listens.
 var parkingAddr = netip.AddrFrom4([4]byte{127, 0, 0, 1})

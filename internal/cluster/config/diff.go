@@ -501,13 +501,15 @@ func (e *Export) warning(key string, before any) string {
 func (e *Export) clientsWarning(old *Export) string {
 	var lost []string
 	for _, client := range old.Clients {
-		if !slices.ContainsFunc(e.Clients, client.equal) && !e.covers(&client) {
+		keepsAccess := slices.ContainsFunc(e.Clients, client.equal) || e.covers(&client)
+		if !keepsAccess {
 			lost = append(lost, client.String())
 		}
 	}
 
 	var warnings []string
-	if old.isProtected() && len(e.Clients) > 0 && !e.isProtected() {
+	losesProtection := old.isProtected() && len(e.Clients) > 0 && !e.isProtected()
+	if losesProtection {
 		warnings = append(warnings, "clients will need neither Kerberos nor TLS")
 	}
 	if len(lost) > 0 {

@@ -98,11 +98,14 @@ func (d *decoder) fence(fence Fence, key string) {
 
 // isParameterName reports whether name is a valid name for an agent parameter.
 func isParameterName(name string) bool {
-	invalid := func(r rune) bool {
+	for _, r := range name {
 		alphanumeric := isASCIILetter(r) || isASCIIDigit(r)
-		return !alphanumeric && r != '_' && r != '-'
+		allowed := alphanumeric || r == '_' || r == '-'
+		if !allowed {
+			return false
+		}
 	}
-	return name != "" && !strings.ContainsFunc(name, invalid)
+	return name != ""
 }
 
 func isASCIILetter(r rune) bool { return (r >= 'a' && r <= 'z') || (r >= 'A' && r <= 'Z') }

@@ -156,10 +156,11 @@ func (d *decoder) mail(mail *Mail, key string) {
 		}
 	}
 
-	// A login needs both keys.
-	if !d.has(key+".user") && !d.has(key+".password_file") {
+	wantsLogin := d.has(key+".user") || d.has(key+".password_file")
+	if !wantsLogin {
 		return
 	}
+
 	d.required(key + ".user")
 	d.nodeFile(key+".password_file", mail.PasswordFile, "a file that holds the password")
 	if mail.TLS == TLSNone {

@@ -100,6 +100,10 @@ func (l RateLimit) maxIOBytes() uint32 {
 		largest         = 1 << 20
 	)
 
+	if l.Bytes == 0 {
+		return 0
+	}
+
 	wanted := max(uint64(l.Bytes)/writesPerSecond, smallest)
 	size := uint64(1) << (bits.Len64(wanted) - 1) // rounded down to a power of two
 
@@ -108,7 +112,7 @@ func (l RateLimit) maxIOBytes() uint32 {
 		size *= 2
 	}
 
-	if l.Bytes == 0 || size >= largest {
+	if size >= largest {
 		return 0
 	}
 	return uint32(size)

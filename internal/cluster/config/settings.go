@@ -55,7 +55,8 @@ func settingsOf[T any](layout *schema, parent string, section []int) []Setting[T
 			all = append(all, settingsOf[T](member.inner, key, slices.Concat(section, member.Index))...)
 			continue
 		}
-		if member.inner != nil && member.isList() {
+		listOfStructs := member.inner != nil && member.isList()
+		if listOfStructs {
 			continue
 		}
 
@@ -96,7 +97,8 @@ func (s Setting[T]) Set(v *T, texts ...string) error {
 	}
 
 	// A flag's 0 reads as "nothing is allowed", but would be stored as the opposite.
-	if s.field.zeroMeaning == "no limit" && target.IsZero() && text != Off {
+	writtenAsZero := target.IsZero() && text != Off
+	if s.field.zeroMeaning == "no limit" && writtenAsZero {
 		return errors.New("a limit of zero is not allowed; for no limit, use none")
 	}
 	return nil
@@ -144,11 +146,12 @@ func parsePairs(target reflect.Value, text string) error {
 	for pair := range strings.SplitSeq(text, ",") {
 		key, value, _ := strings.Cut(strings.TrimSpace(pair), "=")
 		setting := layout.field(key)
-		if setting == nil && strings.Contains(pair, "=") {
+		known := setting != nil
+		if !known && strings.Contains(pair, "=") {
 			return fmt.Errorf("unknown key %q; the keys are %s", key, join(layout.keys()))
 		}
-		repeated := setting != nil && !setting.of(target).IsZero()
-		if setting == nil || repeated {
+		repeated := known && !setting.of(target).IsZero()
+		if !known || repeated {
 			return fmt.Errorf("%q is not a list of KEY=VALUE; the keys are %s", text, join(layout.keys()))
 		}
 

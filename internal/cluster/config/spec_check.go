@@ -114,23 +114,26 @@ func (d *decoder) nodeNames(key string, names []string) {
 
 // copies validates a volume's number of copies against its node list.
 func (d *decoder) copies(volume *VolumeSpec, key string) {
-	given := d.has(key + ".copies")
-	if given && d.bad[key+".copies"] {
+	pinned := d.usable(key+".nodes") && len(volume.Nodes) > 0
+	if !d.has(key + ".copies") {
+		if pinned && !slices.Contains(validCopyCounts, len(volume.Nodes)) {
+			d.failAt(key+".nodes", "the number of copies must be 1, 2, 3 or 5, not %d", len(volume.Nodes))
+			return
+		}
+		volume.Copies = 0 // Complete fills in the default
+		return
+	}
+	if d.bad[key+".copies"] {
 		return
 	}
 
-	pinned := d.usable(key+".nodes") && len(volume.Nodes) > 0
 	switch {
-	case given && !slices.Contains(validCopyCounts, volume.Copies):
+	case !slices.Contains(validCopyCounts, volume.Copies):
 		d.failAt(key+".copies", "the number of copies must be 1, 2, 3 or 5, not %d", volume.Copies)
-	case given && pinned && volume.Copies != len(volume.Nodes):
+	case pinned && volume.Copies != len(volume.Nodes):
 		d.failAt(key+".nodes", "%d copies (%s) require the same number of nodes, not %d; "+
 			"to place one copy on each listed node, remove copies",
 			volume.Copies, d.where(key+".copies"), len(volume.Nodes))
-	case !given && pinned && !slices.Contains(validCopyCounts, len(volume.Nodes)):
-		d.failAt(key+".nodes", "the number of copies must be 1, 2, 3 or 5, not %d", len(volume.Nodes))
-	case !given:
-		volume.Copies = 0 // Complete fills in the default
 	}
 }
 
@@ -257,7 +260,8 @@ func (d *decoder) extraAddresses(volume *VolumeSpec, key string, listen netip.Ad
 				d.checkMovable(extraKey+".ip", netip.Prefix(extra.IP))
 				unique(d, seen.addresses, extraKey+".ip", ip, "the address")
 			}
-			if ip.Is6() && listen.Addr().Is4() && listen.Addr().IsUnspecified() {
+			onIPv4Wildcard := listen.Addr().Is4() && listen.Addr().IsUnspecified()
+			if ip.Is6() && onIPv4Wildcard {
 				d.failAt(extraKey+".ip",
 					"the volume would not listen on %s, because listen covers only IPv4; remove listen, or use [::]:%d",
 					ip, listen.Port())

@@ -21,9 +21,10 @@ func parseSpec(d *decoder, text []byte) (*Spec, error) {
 	spec := new(Spec)
 	d.parse(text, spec)
 
-	// A file that is not valid YAML, is empty or is too large has no values to check. The empty key
-	// stands for the whole file.
-	if len(d.positions) > 0 && !d.bad[""] && d.values <= maxValues {
+	// The empty key stands for the whole file.
+	hasValues := len(d.positions) > 0
+	fullyDecoded := !d.bad[""] && d.values <= maxValues
+	if hasValues && fullyDecoded {
 		d.checkSpec(spec)
 	}
 

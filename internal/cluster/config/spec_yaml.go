@@ -2,7 +2,6 @@ package config
 
 import (
 	"bytes"
-	"cmp"
 	"fmt"
 	"net/netip"
 	"reflect"
@@ -68,18 +67,21 @@ func writtenOrRequired(parent reflect.Value) []*field {
 	return fields
 }
 
-// blockYAML writes a struct with one key on each line. The first line starts with prefix, which may
-// hold the dash of a list's element, and the others start with indent.
-func blockYAML(out *bytes.Buffer, parent reflect.Value, prefix, indent string) {
+// blockYAML writes a struct with one key on each line. The first line starts with firstPrefix,
+// which may hold the dash of a list's element, and the others start with indent.
+func blockYAML(out *bytes.Buffer, parent reflect.Value, firstPrefix, indent string) {
 	fields := writtenOrRequired(parent)
 	if len(fields) == 0 {
-		out.WriteString(prefix + "{}\n")
+		out.WriteString(firstPrefix + "{}\n")
 	}
 
 	for i, setting := range fields {
-		if i > 0 {
-			// The top-level keys have no indent, and a blank line separates them.
-			prefix = cmp.Or(indent, "\n")
+		prefix := indent
+		if i == 0 {
+			prefix = firstPrefix
+		} else if indent == "" {
+			// A blank line separates the top-level keys.
+			prefix = "\n"
 		}
 
 		value := setting.of(parent)
