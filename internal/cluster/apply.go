@@ -357,8 +357,10 @@ func (c *change) revoke(revocation Revocation) error {
 		node := &c.state.Nodes[i]
 		// A witness could report the serial number of a stolen certificate as its own. That must
 		// not prevent the revocation.
-		believed := node.Role != RoleWitness
-		if revocation.Serial != "" && node.Serial == revocation.Serial && believed {
+		if node.Role == RoleWitness {
+			continue
+		}
+		if revocation.Serial != "" && node.Serial == revocation.Serial {
 			return refuse(CodeConflict,
 				"that certificate belongs to node %s; remove the node with `holdfast node remove`", node.Name)
 		}

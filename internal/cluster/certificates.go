@@ -122,7 +122,8 @@ func (c *change) dropCertificates() {
 			return false
 		}
 		expired := !cert.Expires.After(c.cmd.Time)
-		return expired || (full && c.state.IsRevoked(0 /* node */, cert.Serial))
+		evicted := full && c.state.IsRevoked(0 /* node */, cert.Serial)
+		return expired || evicted
 	})
 }
 

@@ -411,7 +411,9 @@ func (c *change) manageGroup(request *ManageGroup) error {
 	if err != nil {
 		return err
 	}
-	if !group.Unmanaged || group.Spec.Unmanaged || group.ListRevision != request.List {
+	awaitsManagement := group.Unmanaged && !group.Spec.Unmanaged
+	probesCurrent := group.ListRevision == request.List
+	if !awaitsManagement || !probesCurrent {
 		return refuse(CodeConflict, "failover group %s was changed concurrently", request.Name)
 	}
 
@@ -669,7 +671,8 @@ func (c *change) groupEnded(ended *GroupEnded) error {
 	default:
 		return refuse(CodeInvalid, "invalid stop reason %q for a failover group", ended.How)
 	}
-	if ended.How == EndingStopped && !group.Ending && ended.Failure == "" {
+	stoppedUnasked := ended.How == EndingStopped && !group.Ending
+	if stoppedUnasked && ended.Failure == "" {
 		text += " because that node lost contact with the cluster for longer than the hold time, " +
 			"or its holdfast-groups.service was stopped"
 	}

@@ -59,7 +59,9 @@ func (c *change) heldVolume(id uint32, epoch uint64) (*Volume, error) {
 		return nil, refuse(CodeNotFound, "volume %d no longer exists", id)
 	}
 
-	if group := c.state.FailoverGroup(volume.Spec.Group); group == nil || group.Holder == 0 || group.Epoch != epoch {
+	group := c.state.FailoverGroup(volume.Spec.Group)
+	heldInEpoch := group != nil && group.Holder != 0 && group.Epoch == epoch
+	if !heldInEpoch {
 		return nil, refuse(CodeConflict, "the group of volume %s has moved in the meantime", volume.Spec.Name)
 	}
 	return volume, nil
@@ -207,7 +209,8 @@ func (c *change) recordDeleted(before *State) {
 	for i := range before.Volumes {
 		volume := &before.Volumes[i]
 		// VolumeLeft also makes an ID disappear, but the volume continues under a new one.
-		if volume.OnGroup() && c.state.VolumeByID(volume.ID) == nil && c.cmd.VolumeLeft == nil {
+		deleted := c.state.VolumeByID(volume.ID) == nil && c.cmd.VolumeLeft == nil
+		if deleted && volume.OnGroup() {
 			c.state.Deleted = append(slices.Clip(c.state.Deleted), volume.Stamp())
 		}
 	}

@@ -57,13 +57,14 @@ func (c *change) addNode(request *AddNode) error {
 		return refuse(CodeConflict, "node %s already uses the address %s", other.Name, node.Peer)
 	}
 
+	addsWitness := token.Role == RoleWitness && token.Replaces == ""
 	switch {
 	case len(c.state.Nodes) >= MaxNodes:
 		return refuse(CodeConflict, "the cluster already has the maximum of %d nodes", len(c.state.Nodes))
 	case node.MaxVersion < c.state.Version:
 		return refuse(CodeConflict, "the cluster version is %d, but this release only supports versions up to %d; "+
 			"install the release that the other nodes run", c.state.Version, node.MaxVersion)
-	case token.Role == RoleWitness && token.Replaces == "" && c.state.witness() != nil:
+	case addsWitness && c.state.witness() != nil:
 		return refuse(CodeConflict, "node %s is already the witness; a cluster can have only one",
 			c.state.witness().Name)
 	}
@@ -279,29 +280,31 @@ func (c *change) checkStranded(node *Node) error {
 
 		holdsData := slices.Contains(volume.Members, node.Number) && !durable.IsWitness(node.Number)
 		stranded := holdsData && len(c.state.wantMembers(volume.Resource())) == 0
-		if !stranded {
-			continue
+		if stranded {
+			return errStranded(c.state, volume, node)
 		}
-
-		// The removal is refused. The rest only chooses the most helpful message.
-		for _, other := range c.state.candidates(volume) {
-			if !other.HasDisk(volume.Spec.Disk) {
-				return errNoDisk(volume,
-					"node "+other.Name+" could take over from node "+node.Name+", but has no working disk")
-			}
-		}
-
-		name := volume.Spec.Name
-		if len(volume.Spec.Nodes) > 0 {
-			return refuse(CodeConflict, "volume %s is restricted to %s, so node %s cannot be removed; "+
-				"first allow other nodes to hold the volume (`holdfast volume set %s --nodes NAMES`, "+
-				"or `--nodes ''` for any), or delete it",
-				name, strings.Join(volume.Spec.Nodes, ", "), node.Name, name)
-		}
-		return refuse(CodeConflict, "no other node can hold volume %s, so node %s cannot be removed; "+
-			"add a data node first (`holdfast node add`), or delete the volume", name, node.Name)
 	}
 	return nil
+}
+
+// errStranded explains why no other node can take a volume over from a departing node.
+func errStranded(state *State, volume *Volume, node *Node) error {
+	for _, other := range state.candidates(volume) {
+		if !other.HasDisk(volume.Spec.Disk) {
+			return errNoDisk(volume,
+				"node "+other.Name+" could take over from node "+node.Name+", but has no working disk")
+		}
+	}
+
+	name := volume.Spec.Name
+	if len(volume.Spec.Nodes) > 0 {
+		return refuse(CodeConflict, "volume %s is restricted to %s, so node %s cannot be removed; "+
+			"first allow other nodes to hold the volume (`holdfast volume set %s --nodes NAMES`, "+
+			"or `--nodes ''` for any), or delete it",
+			name, strings.Join(volume.Spec.Nodes, ", "), node.Name, name)
+	}
+	return refuse(CodeConflict, "no other node can hold volume %s, so node %s cannot be removed; "+
+		"add a data node first (`holdfast node add`), or delete the volume", name, node.Name)
 }
 
 // rename replaces a node name in the configuration of all volumes and failover groups, or removes

@@ -112,9 +112,13 @@ func (s *State) LongestExtension() time.Duration {
 // Expiry returns how long after the holder's last lease renewal the group is certain to have
 // stopped. It returns false if waiting alone can never guarantee that.
 func (s *State) Expiry(group *FailoverGroup) (time.Duration, bool) {
+	if group.Unmanaged {
+		return 0, false
+	}
+
 	lacksWatchdog := !group.Shared && group.WatchdogTimeout == 0
 	mayKeepRunning := group.Found || lacksWatchdog
-	if group.Unmanaged || (mayKeepRunning && !group.Spec.MayRunTwice) {
+	if mayKeepRunning && !group.Spec.MayRunTwice {
 		return 0, false
 	}
 
@@ -295,7 +299,8 @@ func (s *State) planAssignment(group *FailoverGroup, runners *Runners) GroupPlan
 	}
 	canAdopt := slices.Contains(eligible, adopter)
 	exclusive := group.Spec.Storage != config.StorageShared && !group.Spec.MayRunTwice
-	if adopter != 0 && !canAdopt && exclusive {
+	activeOnIneligibleNode := adopter != 0 && !canAdopt
+	if activeOnIneligibleNode && exclusive {
 		return GroupPlan{
 			Stuck: true,
 			Why: fmt.Sprintf("some of the group's resources are active on node %s, which cannot run the group; "+
@@ -370,16 +375,19 @@ func (s *State) checkStray(group *FailoverGroup, runners *Runners) (adopter uint
 	name := group.Spec.Name
 	needsProbe := group.AssignedRevision != group.ListRevision
 	adopter = s.AdoptingNode(group, runners)
+	if group.Spec.MayRunTwice {
+		return adopter, nil
+	}
 
 	for _, number := range s.groupResource(group).Members {
-		if number == group.Holder || group.Spec.MayRunTwice {
+		if number == group.Holder {
 			continue
 		}
 
 		runner := runners.node(number)
 		node := s.NodeName(number)
-		probe, probed := runner.Probes[name]
-		probed = probed && probe.List == group.ListRevision
+		probe, reported := runner.Probes[name]
+		probed := reported && probe.List == group.ListRevision
 		stray := probed && probe.ActiveResources != "" && number != adopter
 
 		// A silent node holds up the group only if it may be using storage that must not be shared.
@@ -429,7 +437,8 @@ func (s *State) AdoptingNode(group *FailoverGroup, runners *Runners) uint64 {
 	var firstResource int
 	for _, number := range s.groupResource(group).Members {
 		probe, ok := runners.node(number).Probes[group.Spec.Name]
-		if !ok || probe.List != group.ListRevision || probe.ActiveResources == "" {
+		active := ok && probe.List == group.ListRevision && probe.ActiveResources != ""
+		if !active {
 			continue
 		}
 		if best == 0 || probe.First < firstResource {

@@ -85,31 +85,38 @@ func (c *change) putReport(index int, report Report) {
 	c.trimReports()
 }
 
-// trimReports drops the oldest report of the subject that has the most. It never drops the only
-// report of a subject that still exists.
+// trimReports drops reports until maxReports are left, or until none can be spared.
 func (c *change) trimReports() {
 	for len(c.state.Reports) > maxReports {
-		counts := make(map[string]int)
-		most := 0
-		for i := range c.state.Reports {
-			name := c.state.Reports[i].subject()
-			counts[name]++
-			most = max(most, counts[name])
-		}
-
-		victim := slices.IndexFunc(c.state.Reports, func(r Report) bool {
-			name := r.subject()
-			if counts[name] != most {
-				return false
-			}
-			deleted := c.state.Volume(name) == nil && c.state.FailoverGroup(name) == nil
-			return most > 1 || deleted
-		})
+		victim := expendableReport(c.state)
 		if victim < 0 {
 			return
 		}
 		c.state.Reports = slices.Delete(c.state.Reports, victim, victim+1)
 	}
+}
+
+// expendableReport returns the index of the report to drop first, or -1 if all must stay.
+func expendableReport(state *State) int {
+	counts := make(map[string]int)
+	most := 0
+	for i := range state.Reports {
+		name := state.Reports[i].subject()
+		counts[name]++
+		most = max(most, counts[name])
+	}
+
+	// The subject with the most reports loses its oldest.
+	if most > 1 {
+		return slices.IndexFunc(state.Reports, func(r Report) bool { return counts[r.subject()] == most })
+	}
+
+	// Each subject has only one report, which stays for as long as the subject exists.
+	subjectDeleted := func(r Report) bool {
+		name := r.subject()
+		return state.Volume(name) == nil && state.FailoverGroup(name) == nil
+	}
+	return slices.IndexFunc(state.Reports, subjectDeleted)
 }
 
 // takeovers stores the reports of a node that has become the leader of volumes. A later report
@@ -212,12 +219,14 @@ func (c *change) depart(group *FailoverGroup, ended *GroupEnded) {
 		return
 	}
 
-	// A failure remains the cause, however the group was then ended. A planned move remains the
-	// cause only if the group has stopped cleanly.
-	var report Report
+	// The reason for a requested stop remains the cause, unless a planned move went wrong.
 	askedToStop := group.Departure != nil && group.Ending
 	stoppedCleanly := ended.How == EndingStopped && ended.Failure == ""
-	if askedToStop && (!group.Departure.Planned || stoppedCleanly) {
+	askedAfterFailure := askedToStop && !group.Departure.Planned
+	stoppedAsAsked := askedToStop && stoppedCleanly
+
+	var report Report
+	if askedAfterFailure || stoppedAsAsked {
 		report = *group.Departure
 	} else {
 		report.Cause = clip(ended.cause(node))

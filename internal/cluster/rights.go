@@ -92,11 +92,11 @@ func (p Party) May(needed right.Right) error {
 	nodeRights := []right.Right{right.Report, right.Run, right.Renew, right.Vouch, right.Vote, right.Forward}
 
 	switch {
-	case needed == right.Mirror && p != PartyWitness:
-		return refuse(CodeDenied, "only a certificate from `holdfast cert create --mirror` may %s", needed)
 	case p == PartyWitness:
 		return refuse(CodeDenied, "a witness only votes and may not %s. Run this command on a data node, "+
 			"or from another machine with --node DATA-NODE and an administrator's certificate", needed)
+	case needed == right.Mirror:
+		return refuse(CodeDenied, "only a certificate from `holdfast cert create --mirror` may %s", needed)
 	case p == PartyReader && needsAdmin:
 		return refuse(CodeDenied, "your certificate is read-only and does not allow you to %s; "+
 			"you need an administrator's certificate (`holdfast cert create`)", needed)

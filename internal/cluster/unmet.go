@@ -57,13 +57,14 @@ func (s *State) unmetPlacement(volume *Volume) []UnmetSetting {
 		return unmet // the administrator has chosen the nodes
 	}
 
-	// A zone is crowded if it has several copies, and they are the majority.
 	copies := make(map[string]int)
 	crowded := ""
 	for _, member := range members {
 		if node := s.Node(member); node != nil && node.Zone != "" {
 			copies[node.Zone]++
-			if 2*copies[node.Zone] > len(members) && copies[node.Zone] > 1 {
+			hasSeveral := copies[node.Zone] > 1
+			hasMajority := 2*copies[node.Zone] > len(members)
+			if hasSeveral && hasMajority {
 				crowded = node.Zone
 			}
 		}

@@ -148,7 +148,8 @@ func (c *change) setUser(set *SetUser) error {
 	if old != nil && next.Role == "" {
 		next.Role = old.Role
 	}
-	if old != nil && next.Volume == "" && next.Role == old.Role {
+	keepsRole := old != nil && next.Role == old.Role
+	if keepsRole && next.Volume == "" {
 		next.Volume = old.Volume
 	}
 	if err := next.Check(); err != nil {
@@ -217,9 +218,12 @@ func (c *change) endSessions(request *EndSessions) error {
 			userEntries++
 		}
 		overLimit := sameUser && userEntries > maxEndedOfUser
-		if session.ID != request.Session.ID && session.Expires.After(c.cmd.Time) && !overLimit {
-			ended = append(ended, session)
+		duplicate := session.ID == request.Session.ID
+		expired := !session.Expires.After(c.cmd.Time)
+		if overLimit || duplicate || expired {
+			continue
 		}
+		ended = append(ended, session)
 	}
 
 	slices.Reverse(ended)

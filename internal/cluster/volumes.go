@@ -163,10 +163,17 @@ func (s *State) checkCollisions(spec *config.VolumeSpec) error {
 		return refuse(CodeConflict, "volume %s: failover group %s already uses that address", spec.Name, group)
 	}
 
+	if !spec.Address.Floats() {
+		return nil
+	}
 	for i := range s.Nodes {
 		peer, err := netip.ParseAddrPort(s.Nodes[i].Peer)
-		own := func(addr netip.AddrPort) bool { return peer.Addr() == addr.Addr() }
-		if err == nil && spec.Address.Floats() && slices.ContainsFunc(addrs, own) {
+		if err != nil {
+			continue // a host name
+		}
+
+		isPeer := func(addr netip.AddrPort) bool { return peer.Addr() == addr.Addr() }
+		if slices.ContainsFunc(addrs, isPeer) {
 			return refuse(CodeConflict, "volume %s: %s is the address of node %s; a volume needs a floating address",
 				spec.Name, peer.Addr(), s.Nodes[i].Name)
 		}

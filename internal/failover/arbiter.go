@@ -114,7 +114,8 @@ func (a *Arbiter) Ask(state *cluster.State, node uint64, now time.Duration, repo
 
 	hadProblem := machine.report.Problem != ""
 	wasSilent := now-machine.lastGrant > state.BaseLease()/2
-	if report.Problem == "" && (hadProblem || wasSilent) {
+	wasUnable := hadProblem || wasSilent
+	if wasUnable && report.Problem == "" {
 		machine.ableSince = now
 	}
 	machine.report = report
@@ -225,7 +226,8 @@ func (a *Arbiter) Plan(state *cluster.State, now time.Duration, wall time.Time) 
 			// Leaderless), so the time until they expire counts from the end of the stall.
 			expiry, _ := state.Expiry(state.FailoverGroup(ended.Name))
 			stalledRecently := now-a.lastStall <= expiry
-			if ended.How == cluster.EndingExpired && len(state.Nodes) == 2 && stalledRecently {
+			mayStillRun := len(state.Nodes) == 2 && stalledRecently
+			if ended.How == cluster.EndingExpired && mayStillRun {
 				continue
 			}
 			// The holder's lease must not be renewed while the command is in flight.
@@ -273,8 +275,9 @@ func (a *Arbiter) acknowledgments(state *cluster.State) []cluster.Command {
 			}})
 		}
 
-		// The first mark is the lowest, so this tests whether the report would clear any.
-		if report.CaughtUp > 0 && len(group.Behind) > 0 && group.Behind[0].Mark <= report.CaughtUp {
+		// The first mark is the lowest.
+		clearsMark := report.CaughtUp > 0 && len(group.Behind) > 0 && group.Behind[0].Mark <= report.CaughtUp
+		if clearsMark {
 			copies := &cluster.SetCopies{Name: group.Spec.Name, Epoch: group.Epoch, CaughtUp: report.CaughtUp}
 			commands = append(commands, cluster.Command{SetCopies: copies})
 		}

@@ -70,8 +70,9 @@ func (a *Arbiter) fence(node uint64, now, lease time.Duration) {
 		responsive := now-machine.lastGrant <= lease/2
 		return responsive && machine.report.Problem == "" && machine.report.Up >= minUptime
 	}
-	if attempt.order != "" && canFence(attempt.by) && now-attempt.since < fenceTimeout {
-		return // the current order is still in progress
+	inProgress := attempt.order != "" && now-attempt.since < fenceTimeout
+	if inProgress && canFence(attempt.by) {
+		return
 	}
 
 	// The machines take turns. Once each has had the order, a new round begins.

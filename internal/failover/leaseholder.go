@@ -249,9 +249,10 @@ const forever = time.Duration(math.MaxInt64)
 func (t *LeaseHolder) timeLeft(now time.Duration) time.Duration {
 	left := forever
 	for _, r := range t.runs {
-		if !r.Ended && !r.unmanaged() && r.Order.Spec.Storage != config.StorageShared {
-			left = min(left, r.Until-now)
+		if r.Ended || r.unmanaged() || r.Order.Spec.Storage == config.StorageShared {
+			continue
 		}
+		left = min(left, r.Until-now)
 	}
 	return left
 }

@@ -80,10 +80,11 @@ func checkOriginal(data string, id *identity.Identity, alone bool, machine host)
 	_, _ = loadJSON(filepath.Join(Dir(data), homeFile), &last)
 	hardware, hasAddress := machine.holder(id.PeerAddress)
 
+	addressChanged := last.Peer != "" && last.Peer != id.PeerAddress
 	original := ""
 	if !hasAddress && machine.runsAt(id.PeerAddress) {
 		original = id.PeerAddress
-	} else if last.Peer != "" && last.Peer != id.PeerAddress && machine.runsAt(last.Peer) {
+	} else if addressChanged && machine.runsAt(last.Peer) {
 		original = last.Peer // the administrator changed the address in a copy
 	}
 	if original != "" {

@@ -453,7 +453,10 @@ func groupStatus(state *cluster.State, group *cluster.FailoverGroup) api.GroupSt
 	if group.Holder != 0 {
 		status.Node = state.NodeName(group.Holder)
 	}
-	if n := state.Node(group.Holder); n != nil && n.Fence.PowersOff() && status.Guard != api.GuardShared {
+
+	holder := state.Node(group.Holder)
+	fenceable := holder != nil && holder.Fence.PowersOff()
+	if fenceable && status.Guard != api.GuardShared {
 		status.Guard = api.GuardFencing
 	}
 
@@ -491,7 +494,8 @@ func guardWithoutFencing(group *cluster.FailoverGroup) api.Guard {
 // known says whether the holder has reported on the current epoch.
 func groupState(group *cluster.FailoverGroup, silent bool, report failover.GroupReport, known bool) api.GroupState {
 	toldToStop := group.Ending && !group.Unmanaged
-	reportsStop := known && (report.State == failover.Stopping || report.State == failover.Ended)
+	stoppingOrEnded := report.State == failover.Stopping || report.State == failover.Ended
+	reportsStop := known && stoppingOrEnded
 
 	switch {
 	case group.Unmanaged && group.Holder == 0:

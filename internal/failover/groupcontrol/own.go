@@ -25,13 +25,17 @@ func ownDefinitions(state *cluster.State, report *failover.Report, answer failov
 		held := slices.ContainsFunc(report.Groups, func(r failover.GroupReport) bool {
 			return r.Name == order.Spec.Name && r.Epoch == order.Epoch
 		})
-		switch {
-		case group != nil && (held || config.Same(&group.Spec, &order.Spec)):
-			order.Spec = group.Spec
-			own.Groups = append(own.Groups, order)
-		case held:
+		if group == nil && held {
 			return failover.Answer{}, fmt.Errorf("this node has not caught up with the definition of group %s yet",
 				order.Spec.Name)
+		}
+		if group == nil {
+			continue
+		}
+
+		if held || config.Same(&group.Spec, &order.Spec) {
+			order.Spec = group.Spec
+			own.Groups = append(own.Groups, order)
 		}
 	}
 

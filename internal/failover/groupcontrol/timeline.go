@@ -69,9 +69,9 @@ func (c *Controller) measureEnd(ended *cluster.GroupEnded) {
 	term := c.term
 	c.mu.Unlock()
 
-	if last.term != term || last.epoch != ended.Epoch {
-		// The group has not run under this leader. If the holder's loss caused the election, both
-		// outages began together.
+	ranUnderThisLeader := last.term == term && last.epoch == ended.Epoch
+	if !ranUnderThisLeader {
+		// If the holder's loss caused the election, both outages began together.
 		former, since := c.cfg.Timeline.FormerLeader()
 		ended.Down = since
 		unrelatedElection := former != group.Holder && len(state.Nodes) > 2

@@ -96,7 +96,8 @@ func (d drbd) unproven(ctx context.Context) string {
 
 	primary := bytes.HasPrefix(role, []byte("Primary"))
 	peerKnown := !bytes.Contains(disks, []byte("DUnknown"))
-	if err == nil && (primary || peerKnown) {
+	trusted := primary || peerKnown
+	if err == nil && trusted {
 		return ""
 	}
 	return fmt.Sprintf("DRBD resource %s has not reached the other copy, which may be newer; "+

@@ -12,8 +12,12 @@ import (
 // canceled. Otherwise the clients of a moving group would also have to wait for the next regular
 // request.
 func (r *Runner) followEvents(ctx context.Context) {
+	if r.cfg.Events == nil {
+		return
+	}
+
 	var after uint64
-	for ctx.Err() == nil && r.cfg.Events != nil {
+	for ctx.Err() == nil {
 		events, err := r.cfg.Events(ctx, after, true /* wait */)
 		if err != nil || len(events) == 0 {
 			wait.Pause(ctx, askEvery)

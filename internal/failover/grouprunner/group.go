@@ -274,7 +274,8 @@ func (g *group) runUnmanaged(ctx context.Context, started func()) error {
 		healthy := state == up && err == nil
 		_, cloud := g.resources[i].(*cloudAddress)
 		_, floating := g.resources[i].(*floatingAddress)
-		if (floating || cloud) && !healthy {
+		isAddress := floating || cloud
+		if isAddress && !healthy {
 			_ = g.act(ctx, i, "start", g.resources[i].start) // act logs a failure
 		} else if state != up {
 			break

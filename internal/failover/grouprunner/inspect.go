@@ -210,7 +210,8 @@ func (in *inspection) agent(name string, with []string) {
 		given[name] = true
 	}
 	for _, parameter := range meta.Parameters {
-		if parameter.Required == "1" && parameter.Content.Default == "" && !given[parameter.Name] {
+		required := parameter.Required == "1" && parameter.Content.Default == ""
+		if required && !given[parameter.Name] {
 			in.add(api.FindingWarning, "Add it to `with`.", "The agent describes its parameter %s as required.",
 				parameter.Name)
 		}
@@ -440,12 +441,13 @@ func (in *inspection) watchdog(path string) {
 	}
 
 	options, err := strconv.ParseUint(watchdogAttribute(path, "options"), 0, 32)
+	lacksMagicClose := err == nil && options&unix.WDIOF_MAGICCLOSE == 0
 	switch {
 	case watchdogAttribute(path, "dev") == "":
 		in.add(api.FindingWarning, "If status says so after the switch, run `modprobe softdog` and give that device "+
 			"to `holdfast node run-groups --watchdog`.",
 			"The kernel does not describe %s, so it may be unusable. %s", path, then)
-	case err == nil && options&unix.WDIOF_MAGICCLOSE == 0 && !noWayOut(path):
+	case lacksMagicClose && !noWayOut(path):
 		in.add(api.FindingWarning,
 			"Run `modprobe softdog`, and give that device to `holdfast node run-groups --watchdog`.",
 			"%s stops when the process that feeds it dies, so it is unusable. %s", path, then)
@@ -457,8 +459,12 @@ func (in *inspection) watchdog(path string) {
 
 // serveInspections answers the node's questions about this machine until ctx is canceled.
 func (r *Runner) serveInspections(ctx context.Context) {
+	if r.cfg.Inspections == nil {
+		return
+	}
+
 	var last failover.Inspected
-	for ctx.Err() == nil && r.cfg.Inspections != nil {
+	for ctx.Err() == nil {
 		job, err := r.cfg.Inspections(ctx, last)
 		if err != nil || job.ID == 0 {
 			wait.Pause(ctx, askEvery)

@@ -74,10 +74,10 @@ func (in *inspection) predecessors(spec *config.Spec) {
 
 		advice := "Run `systemctl disable --now " + rival.unit + "`."
 		enabled, _ := in.output("systemctl", "is-enabled", rival.unit+".service")
-		inKernel := rival.process == ""
-		runs := slices.Contains(running, rival.process) || (inKernel && kernelServerRuns())
+		runsAsProcess := slices.Contains(running, rival.process)
+		runsInKernel := rival.process == "" && kernelServerRuns()
 		switch {
-		case runs:
+		case runsAsProcess || runsInKernel:
 			in.add(api.FindingPending, advice, FoundRunning)
 		case enabled == "enabled":
 			in.add(api.FindingPending, advice, "It starts at boot.")

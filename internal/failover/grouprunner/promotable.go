@@ -71,13 +71,15 @@ func (p promotable) runUnpromoted(ctx context.Context) (unfit string, err error)
 		return "", err
 	}
 
-	if code != ocfOK && code != ocfRunningPromoted {
-		if code != ocfNotRunning {
-			// The remains of a failed instance would block the next start.
-			if err := p.do(ctx, "stop"); err != nil {
-				return why, err
-			}
+	running := code == ocfOK || code == ocfRunningPromoted
+	failed := !running && code != ocfNotRunning
+	if failed {
+		// The remains of a failed instance would block the next start.
+		if err := p.do(ctx, "stop"); err != nil {
+			return why, err
 		}
+	}
+	if !running {
 		if err := p.do(ctx, "start"); err != nil {
 			return err.Error(), err
 		}

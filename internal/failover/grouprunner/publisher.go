@@ -127,7 +127,8 @@ func (p *publisher) keep(ctx context.Context, mayRun func() bool, tried func(err
 			continue
 		}
 
-		if state != up || err != nil {
+		healthy := state == up && err == nil
+		if !healthy {
 			if state == down && published {
 				p.log.Warn("the address was directed elsewhere; repairing it", "why", err)
 				published = false
@@ -140,10 +141,11 @@ func (p *publisher) keep(ctx context.Context, mayRun func() bool, tried func(err
 			elsewhere := state == down && started
 			started = true
 			err = p.do(ctx, "start", p.agent.start)
+			cannotLeadHere := elsewhere || isUnable(err)
 			if err == nil {
 				p.log.Info("the address is published")
 				changed = time.Now()
-			} else if !published && (elsewhere || isUnable(err)) {
+			} else if !published && cannotLeadHere {
 				p.misdirected()
 			}
 		}

@@ -75,7 +75,9 @@ func sgPersist(ctx context.Context, device string, args ...string) (string, erro
 			return out, err
 		case code == sgNoCommand:
 			return "", &unableError{device + " does not support persistent reservations"}
-		case code != sgAttention || retries == maxRetries:
+		case code == sgAttention && retries < maxRetries:
+			continue
+		default:
 			return "", exited("sg_persist "+args[1]+" on "+device, code, out)
 		}
 	}

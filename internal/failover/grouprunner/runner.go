@@ -384,10 +384,12 @@ func (r *Runner) feed(checked time.Duration) {
 		if err := r.watchdog.Feed(respite); err != nil {
 			r.cfg.Log.Error("failed to feed the watchdog", "err", err)
 		}
-		if r.leaseHolder.MayFeed(now() + respite - feedSlack) {
+		resetsInTime := r.leaseHolder.MayFeed(now() + respite - feedSlack)
+		if resetsInTime {
 			return
 		}
-		if !r.leaseHolder.MayFeed(now()) {
+		leaseExpired := !r.leaseHolder.MayFeed(now())
+		if leaseExpired {
 			break
 		}
 	}
@@ -465,7 +467,8 @@ func (r *Runner) finishRequest(asked time.Duration, final bool, answer failover.
 		if r.idleSince == 0 {
 			r.idleSince = asked
 		}
-		r.stopReported = err == nil || now()-r.idleSince > finalReportTimeout
+		gaveUp := now()-r.idleSince > finalReportTimeout
+		r.stopReported = err == nil || gaveUp
 	}
 
 	if err != nil {

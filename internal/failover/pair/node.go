@@ -423,16 +423,20 @@ func (n *Node) Status(view *View) Status {
 		status.FencingFor = members.silent
 	}
 	if !status.Lost {
-		aloneHere := slices.Concat(status.Alone, status.Waits)
-		notAloneThere := func(id uint32) bool { return !slices.Contains(n.lastResponse.Alone, id) }
-		status.Split = slices.DeleteFunc(aloneHere, notAloneThere)
+		for _, id := range slices.Concat(status.Alone, status.Waits) {
+			if slices.Contains(n.lastResponse.Alone, id) {
+				status.Split = append(status.Split, id)
+			}
+		}
 	}
 
+	runnerSilent := n.lastReportAt == 0 || view.Now-n.lastReportAt > view.Hold
+	otherwiseHealthy := status.Problem == "" && !status.Lost
 	switch {
-	case n.lastReportAt == 0 || view.Now-n.lastReportAt > view.Hold:
+	case runnerSilent:
 		status.Problem = "holdfast-groups.service is not running on that node; " +
 			"start it with `systemctl enable --now holdfast-groups`"
-	case status.Problem == "" && !status.Lost && !n.sameDisk(view):
+	case otherwiseHealthy && !n.sameDisk(view):
 		status.Problem = "the other node has no key on " + view.Device.Disk() +
 			"; both nodes must be configured with the same disk"
 	}

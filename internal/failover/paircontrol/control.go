@@ -202,7 +202,8 @@ func (c *Controller) Run(ctx context.Context) {
 			// A volume may have been left in the waiting state when the cluster stopped being a
 			// pair. A known cluster leader proves that this node is in contact with the cluster, so
 			// the volume can resume.
-			if waits := c.status.Load().Waits; len(waits) > 0 && view.Device.IsZero() && c.cfg.Cluster.Leader() != 0 {
+			leftWaiting := len(c.status.Load().Waits) > 0 && view.Device.IsZero()
+			if leftWaiting && c.cfg.Cluster.Leader() != 0 {
 				for _, member := range view.Members {
 					member.Resume()
 				}

@@ -82,7 +82,8 @@ func (o *Service) AdminCertificate(
 	nfsCAPEM := ""
 
 	bothAPIKinds := request.ReadOnly && request.Mirror
-	nfsWithAPIKind := request.NFS && (request.ReadOnly || request.Mirror)
+	anyAPIKind := request.ReadOnly || request.Mirror
+	nfsWithAPIKind := request.NFS && anyAPIKind
 	switch {
 	case bothAPIKinds || nfsWithAPIKind:
 		return api.CertificateResult{}, api.Errorf(http.StatusBadRequest,

@@ -182,8 +182,10 @@ func (o *Service) checkJoin(known *cluster.Token, request *join.Request) error {
 	if err := report.Check(); err != nil {
 		return err
 	}
-	if err := cluster.CheckName("zone", request.Zone); err != nil && request.Zone != "" {
-		return err
+	if request.Zone != "" {
+		if err := cluster.CheckName("zone", request.Zone); err != nil {
+			return err
+		}
 	}
 
 	if known.Role == cluster.RoleWitness && known.Replaces == "" {
@@ -260,7 +262,8 @@ func checkWitnessUseful(state *cluster.State, now time.Time) error {
 	invited := 0
 	for i := range state.Tokens {
 		token := &state.Tokens[i]
-		if token.Role == cluster.RoleData && token.Replaces == "" && token.Expires.After(now) {
+		addsDataNode := token.Role == cluster.RoleData && token.Replaces == ""
+		if addsDataNode && token.Expires.After(now) {
 			invited++
 		}
 	}

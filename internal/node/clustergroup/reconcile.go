@@ -88,17 +88,23 @@ func (g *Member) reconcileMembers(ctx context.Context, state *cluster.State) err
 	want := state.Voters()
 	slices.Sort(have)
 	status := g.replica.Status()
-	if slices.Equal(have, want) && !status.Joint && len(status.Learners) == 0 {
+	changing := status.Joint || len(status.Learners) > 0
+	if slices.Equal(have, want) && !changing {
 		return nil
 	}
 
 	limited, cancel := context.WithTimeout(ctx, memberTimeout+state.Timing.Slack())
 	defer cancel()
 
-	voters := slices.DeleteFunc(slices.Clone(want), func(node uint64) bool {
-		return !slices.Contains(have, node) && !g.cfg.Peers.Answers(limited, node)
-	})
-	if len(voters) == 1 && len(want) > 1 && g.replica.PairStatus().State == core.PairAlone {
+	voters := make([]uint64, 0, len(want))
+	for _, node := range want {
+		if slices.Contains(have, node) || g.cfg.Peers.Answers(limited, node) {
+			voters = append(voters, node)
+		}
+	}
+
+	othersMissing := len(voters) == 1 && len(want) > 1
+	if othersMissing && g.replica.PairStatus().State == core.PairAlone {
 		return nil // the other node of the pair stays a learner until it is back
 	}
 	return g.replica.SetMembers(limited, durable.MemberIDs(voters))

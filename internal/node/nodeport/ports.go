@@ -90,7 +90,8 @@ func (p *Ports) Serve(ctx context.Context, port uint16, proxyConfig forward.Prox
 		for ip, stop := range listeners {
 			// A listener stays while the machine has its address, because Addrs returns nothing
 			// when a name lookup fails.
-			if !slices.Contains(addrs, ip) && !isOwn(ctx, ip) {
+			stays := slices.Contains(addrs, ip) || isOwn(ctx, ip)
+			if !stays {
 				stop()
 				delete(listeners, ip)
 			}

@@ -182,10 +182,11 @@ func (p *plan) continueAlone() {
 			p.choose(own)
 		}
 
+		betterElsewhere := best != nil && best != own && best.Problem == ""
 		if status := p.status.Volume(name); status != nil && report.IsServed(status) {
 			p.addObjection("volume %s is served by node %s, which would be abandoned: "+
 				"instead, start enough nodes for the cluster to elect a leader", name, status.Leader)
-		} else if best != nil && best != own && best.Problem == "" {
+		} else if betterElsewhere {
 			p.addObjection("node %s has a newer or more complete copy of volume %s than this node: "+
 				"run this command there, or first back up that copy there with "+
 				"`holdfast backup run %s --repository DIR --as-is`", best.Node, name, name)
