@@ -607,11 +607,43 @@ var replicaFilesGone = eachVolume(func(_ *view, volume *api.VolumeStatus, found 
 // rolledBack reports volume replicas, and members of the cluster's Raft group, that were rolled
 // back.
 func rolledBack(status *view, found func(api.Alert)) {
-	findCopies := func(kind api.FaultKind, what string) {
-		find := eachFault(kind, func(volume *api.VolumeStatus, fault *api.Fault) api.Alert {
+	incompleteCopies(status, api.FaultRolledBack, " was rolled back and is missing data that it acknowledged", found)
+	incompleteCopies(status, api.FaultPowerLost, " lost power and may be missing data that it acknowledged from memory",
+		found)
+
+	for i := range status.Nodes {
+		node := &status.Nodes[i]
+		for _, fault := range node.Faults {
+			if fault.Kind != api.FaultRolledBack {
+				continue
+			}
+			found(api.Alert{
+				Node: node.Name,
+				For:  fault.For,
+				Text: "node " + fault.Node +
+					" was rolled back to an earlier cluster state, so its vote does not count",
+				Remedy: "Make sure that the other nodes are up so that it can catch up",
+			})
+		}
+	}
+}
+
+// incompleteCopies reports the copies that may lack acknowledged data because of one kind of fault.
+// whatHappened ends the text of each alert.
+func incompleteCopies(status *view, kind api.FaultKind, whatHappened string, found func(api.Alert)) {
+	for i := range status.Volumes {
+		volume := &status.Volumes[i]
+		for _, fault := range volume.Faults {
+			if fault.Kind != kind {
+				continue
+			}
+
 			alert := api.Alert{
+				Volume:   volume.Name,
+				Node:     fault.Node,
+				For:      fault.For,
 				Severity: severity(volume),
-				Text:     "the copy on node " + fault.Node + what,
+				Text:     "the copy on node " + fault.Node + whatHappened,
 				Remedy:   "Wait for it to catch up, after which it counts again",
 			}
 			if unserved(volume) {
@@ -620,20 +652,9 @@ func rolledBack(status *view, found func(api.Alert)) {
 				alert.Detail = sentences("The volume is waiting for a node that may have that data",
 					recoveryAdvice(status, volume))
 			}
-			return alert
-		})
-		find(status, found)
-	}
-	findCopies(api.FaultRolledBack, " was rolled back and is missing data that it acknowledged")
-	findCopies(api.FaultPowerLost, " lost power and may be missing data that it acknowledged from memory")
-
-	findNodes := eachNodeFault(api.FaultRolledBack, func(fault *api.Fault) api.Alert {
-		return api.Alert{
-			Text:   "node " + fault.Node + " was rolled back to an earlier cluster state, so its vote does not count",
-			Remedy: "Make sure that the other nodes are up so that it can catch up",
+			found(alert)
 		}
-	})
-	findNodes(status, found)
+	}
 }
 
 // replicaAhead reports replicas holding data that the other replicas are missing. Such replicas are
