@@ -88,12 +88,13 @@ func Audited(exports []schema.Export) bool {
 // noteCommand records an administrator's command if it has succeeded or was refused as a conflict.
 func (tx *Tx) noteCommand(command *dataset.Command, refusal *cause.Error) {
 	path, text := command.Describe()
-	if command.By == "" || text == "" || !Audited(tx.Exports()) {
-		// No administrator has sent the command, it only prepares another, or there is no audit
-		// log.
+	byAdministrator := command.By != ""
+	onlyPrepares := text == ""
+	if !byAdministrator || onlyPrepares || !Audited(tx.Exports()) {
 		return
 	}
-	if refusal != nil && refusal.Code != cause.Conflict {
+	worthRecording := refusal == nil || refusal.Code == cause.Conflict
+	if !worthRecording {
 		return
 	}
 

@@ -162,21 +162,22 @@ func (c *changes) inode(inode *schema.Inode, since uint64) error {
 		return err
 	}
 
-	// If Change has not risen, only the access time or records that clients cannot see have
-	// changed.
-	if since == 0 || inode.Change > since {
+	// Change rises with everything but the access time and the records that clients cannot see.
+	newToCopy := since == 0
+	visiblyChanged := inode.Change > since
+	if newToCopy || visiblyChanged {
 		if err := c.visibleRecords(inode, since); err != nil {
 			return err
 		}
 	}
 	if inode.Versioned() {
-		if err := c.replace(schema.PrefixVersion, inode.Ino, since, true /* mayHaveAny */); err != nil {
+		if err := c.replace(schema.PrefixVersion, inode.Ino, since); err != nil {
 			return err
 		}
 	}
 
 	// An inline file has no blocks, but a copy that has an earlier state of it may.
-	newInline := inode.Inline && since == 0
+	newInline := inode.Inline && newToCopy
 	if inode.Type != schema.TypeFile || newInline {
 		return nil
 	}
@@ -185,48 +186,80 @@ func (c *changes) inode(inode *schema.Inode, since uint64) error {
 
 // visibleRecords yields the extended attributes of an inode, and its names or inline content.
 func (c *changes) visibleRecords(inode *schema.Inode, since uint64) error {
-	// Even if the inode has no attributes left, the copy may still have the earlier ones.
-	if inode.Xattrs.Had {
-		if err := c.replace(schema.PrefixXattr, inode.Ino, since, inode.Xattrs.Bytes > 0); err != nil {
-			return err
-		}
+	if err := c.xattrRecords(inode, since); err != nil {
+		return err
 	}
 
 	switch inode.Type {
 	case schema.TypeDir:
-		return c.replace(schema.PrefixDirent, inode.Ino, since, true /* mayHaveAny */)
+		return c.replace(schema.PrefixDirent, inode.Ino, since)
 	case schema.TypeFile:
-		return c.replace(schema.PrefixInline, inode.Ino, since, inode.Inline && inode.Size > 0)
+		hasInlineContent := inode.Inline && inode.Size > 0
+		if hasInlineContent {
+			return c.replace(schema.PrefixInline, inode.Ino, since)
+		}
+		return c.deleteOld(schema.PrefixInline, inode.Ino, since)
 	}
 	return nil
 }
 
-// blockRecords yields the records that package content keeps for a file.
-func (c *changes) blockRecords(file *schema.Inode, since uint64) error {
-	if err := c.replace(content.PrefixAllocated, file.Ino, since, file.Unwritten > 0); err != nil {
-		return err
+// xattrRecords yields the extended attributes of an inode.
+func (c *changes) xattrRecords(inode *schema.Inode, since uint64) error {
+	if !inode.Xattrs.Had {
+		return nil
 	}
-	if err := c.replace(content.PrefixPatch, file.Ino, since, !file.Inline); err != nil {
-		return err
+	if inode.Xattrs.Bytes == 0 {
+		// The inode has no attributes left, but the copy may still have the earlier ones.
+		return c.deleteOld(schema.PrefixXattr, inode.Ino, since)
 	}
-	return content.Changes(c.meta, uint64(file.Ino), since, c.set, c.delete)
+	return c.replace(schema.PrefixXattr, inode.Ino, since)
 }
 
-// replace yields the pieces that replace an inode's records with a prefix. If since is 0, the copy
-// has none to delete. If mayHaveAny is false, there are none to look for.
-func (c *changes) replace(prefix byte, ino schema.Ino, since uint64, mayHaveAny bool) error {
-	lo := schema.NumberKey(prefix, uint64(ino))
-	hi := schema.NumberKey(prefix, uint64(ino)+1)
-	if since > 0 {
-		if err := c.delete(lo, hi); err != nil {
+// blockRecords yields the records that package content keeps for a file.
+func (c *changes) blockRecords(file *schema.Inode, since uint64) error {
+	if err := c.deleteOld(content.PrefixAllocated, file.Ino, since); err != nil {
+		return err
+	}
+	mayHaveAllocatedRanges := file.Unwritten > 0
+	if mayHaveAllocatedRanges {
+		if err := c.setCurrent(content.PrefixAllocated, file.Ino); err != nil {
 			return err
 		}
 	}
 
-	if !mayHaveAny {
+	if err := c.deleteOld(content.PrefixPatch, file.Ino, since); err != nil {
+		return err
+	}
+	mayHavePatches := !file.Inline
+	if mayHavePatches {
+		if err := c.setCurrent(content.PrefixPatch, file.Ino); err != nil {
+			return err
+		}
+	}
+
+	return content.Changes(c.meta, uint64(file.Ino), since, c.set, c.delete)
+}
+
+// replace yields the pieces that replace an inode's records with a prefix.
+func (c *changes) replace(prefix byte, ino schema.Ino, since uint64) error {
+	if err := c.deleteOld(prefix, ino, since); err != nil {
+		return err
+	}
+	return c.setCurrent(prefix, ino)
+}
+
+// deleteOld yields the piece that deletes an inode's records with a prefix from the copy. If since
+// is 0, the copy has none.
+func (c *changes) deleteOld(prefix byte, ino schema.Ino, since uint64) error {
+	if since == 0 {
 		return nil
 	}
-	return c.each(lo, hi)
+	return c.delete(schema.NumberKey(prefix, uint64(ino)), schema.NumberKey(prefix, uint64(ino)+1))
+}
+
+// setCurrent yields an inode's records with a prefix.
+func (c *changes) setCurrent(prefix byte, ino schema.Ino) error {
+	return c.each(schema.NumberKey(prefix, uint64(ino)), schema.NumberKey(prefix, uint64(ino)+1))
 }
 
 // scanInodes calls fn for every inode in order, until fn fails.

@@ -80,16 +80,7 @@ func (c *Cookies) Check(cookie, verifier uint64) nfsstatus.Status {
 		// The listing starts anew, or the mount does not date from the predecessor.
 		return nfsstatus.OK
 	case !c.Inherited:
-		// Without tags, only the verifier can tell. Linux before 5.12 forgets it, but not the
-		// cookie, whenever a directory changes, so a mismatch counts only in an unchanged
-		// directory.
-		if verifier == c.Verifier {
-			return nfsstatus.OK
-		}
-		if c.dir == nil || c.tx.unchangedSinceSwitch(c.dir) {
-			return nfsstatus.ErrBadCookie
-		}
-		return nfsstatus.OK
+		return c.checkVerifier(verifier)
 	case c.dir == nil || cookie == ext4EndCookie:
 		return nfsstatus.OK
 	case cookie >= schema.EndCookie:
@@ -109,6 +100,21 @@ func (c *Cookies) Check(cookie, verifier uint64) nfsstatus.Status {
 		return ErrForeignCookie
 	}
 	return status
+}
+
+// checkVerifier implements Check for a directory whose cookies have no tags.
+func (c *Cookies) checkVerifier(verifier uint64) nfsstatus.Status {
+	if verifier == c.Verifier {
+		return nfsstatus.OK
+	}
+
+	// Linux before 5.12 forgets the verifier, but not the cookie, whenever a directory changes, so
+	// a mismatch counts only in an unchanged directory.
+	pseudo := c.dir == nil
+	if pseudo || c.tx.unchangedSinceSwitch(c.dir) {
+		return nfsstatus.ErrBadCookie
+	}
+	return nfsstatus.OK
 }
 
 // mayBeOfRelease10 reports whether a leader of release 1.0, which does not tag cookies, may have

@@ -193,8 +193,9 @@ func (in *installer) begin(header []byte) error {
 
 	// The replica must have all that the image leaves out, and nothing newer than the image.
 	base, ok := decodeResumePoint(header[numbersBytes:])
-	fits := ok && own.includes(base)
-	if !fits || index == 0 || index < own.floor {
+	hasBase := ok && own.includes(base)
+	newEnough := index > 0 && index >= own.floor
+	if !hasBase || !newEnough {
 		return fmt.Errorf("%w: it was not made for the state of this replica", ErrBadImage)
 	}
 
@@ -254,14 +255,15 @@ func (in *installer) beginInode(ino schema.Ino, record []byte) error {
 	in.reserving = inode.Unwritten > 0
 
 	old, err := schema.LoadInode(in.store, ino)
-	if old != nil && in.base.since(ino) == 0 {
-		// The image takes the inode for new, so it does not say which of its records are gone.
-		err = in.removeInode(old)
-		old = nil
-	}
 	if old == nil {
 		in.reindex(ino, "" /* old */, inode.Former)
 		return err
+	}
+	if in.base.since(ino) == 0 {
+		// The image takes the inode for new, so it does not say which of its records are gone.
+		removeErr := in.removeInode(old)
+		in.reindex(ino, "" /* old */, inode.Former)
+		return removeErr
 	}
 
 	in.reindex(ino, old.Former, inode.Former)

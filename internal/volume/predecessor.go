@@ -91,17 +91,25 @@ func (tx *Tx) setPredecessor(command *dataset.SetPredecessor) *cause.Error {
 
 	former := tx.Predecessor()
 	name := tx.v.base.Name
-	switch {
-	case former.In(predecessor.Grace, predecessor.Switched) && command.Switch &&
-		former.Stopped == command.Server.Stopped:
-		// The command is being repeated, because its reply was lost.
+	switched := former.In(predecessor.Grace, predecessor.Switched)
+	repeatsSwitch := switched && command.Switch && former.Stopped == command.Server.Stopped
+	if repeatsSwitch {
+		// The reply to the first command was lost.
 		return nil
-	case former != nil && !former.In(predecessor.Copying, predecessor.Withdrawn):
+	}
+
+	replaceable := former == nil || former.In(predecessor.Copying, predecessor.Withdrawn)
+	if !replaceable {
 		return schema.Refuse(cause.Conflict, "volume %s has already taken over from %s", name, former.Name)
-	case former == nil && tx.holdsFiles():
+	}
+	if former == nil && tx.holdsFiles() {
 		return schema.Refuse(cause.Conflict, "volume %s has files of its own: copy into a new volume", name)
-	case command.Switch && (former == nil || tx.transferring()):
-		return schema.Refuse(cause.Busy, "the copy into volume %s is not complete", name)
+	}
+	if command.Switch {
+		copyComplete := former != nil && !tx.transferring()
+		if !copyComplete {
+			return schema.Refuse(cause.Busy, "the copy into volume %s is not complete", name)
+		}
 	}
 
 	// What was reclaimed in an earlier, withdrawn switch no longer applies.
@@ -172,7 +180,8 @@ func (tx *Tx) setStage(stage predecessor.Stage) *cause.Error {
 		}
 
 	case predecessor.Retired:
-		if tx.transferring() && former.Stage != predecessor.Switched {
+		stillCopying := tx.transferring() && former.Stage != predecessor.Switched
+		if stillCopying {
 			return schema.Refuse(cause.Conflict, "the copy into volume %s is not complete", name)
 		}
 		if former.Stage == predecessor.Grace {

@@ -71,7 +71,8 @@ func (tx *Tx) SpaceFor(req *Request, handle schema.Handle) FSStat {
 	if !exists || !admitted {
 		return stat
 	}
-	if auth := &req.Call.Auth; !auth.HasUser() || auth.UID == 0 {
+	rootOrMachine := !req.Call.Auth.HasUser() || req.Call.Auth.UID == 0
+	if rootOrMachine {
 		return stat
 	}
 

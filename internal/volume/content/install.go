@@ -13,6 +13,9 @@ type Scanner interface {
 // Changes describes how the chunk records of a file differ from those at the index since. It calls
 // set for each record that has changed, and gone for each range of keys without records.
 func Changes(records Scanner, file, since uint64, set, gone func(key, value []byte) error) error {
+	// At the index 0 there were no records, so none can be gone.
+	reportsGaps := since > 0
+
 	var failed error
 	var record chunk
 	next := uint64(0)
@@ -24,23 +27,27 @@ func Changes(records Scanner, file, since uint64, set, gone func(key, value []by
 			return false
 		}
 
-		// At the index 0 there were no records, so none can be gone.
-		if since > 0 && next < chunkNum {
+		if reportsGaps && next < chunkNum {
 			failed = gone(Key(PrefixChunk, file, next), key)
+			if failed != nil {
+				return false
+			}
 		}
 
 		next = chunkNum + 1
-		if failed == nil && record.version > since {
+		if record.version > since {
 			failed = set(key, value)
 		}
 		return failed == nil
 	})
-
-	switch {
-	case failed != nil:
+	if failed != nil {
 		return failed
-	case err != nil || since == 0:
+	}
+	if err != nil {
 		return err
+	}
+	if !reportsGaps {
+		return nil
 	}
 
 	// No chunk exists after the last one that was scanned.
@@ -178,20 +185,22 @@ func (t *Txn) Check(file *File) (records uint64, err error) {
 
 	var dataBlocks uint64
 	var patched []uint64
-	beyond := false
+	impossible := false
 	span := Range{File: file.ID, First: 0, End: MaxBlocks}
 	t.eachChunk(span, true /* whole */, func(chunkNum uint64, record *chunk) bool {
 		records++
 		dataBlocks += count(record.data)
-		if record.data&^maskOf(chunkNum, 0, end) != 0 || record.version > t.index {
-			beyond = true
+		beyondEnd := record.data&^maskOf(chunkNum, 0, end) != 0
+		fromFuture := record.version > t.index
+		if beyondEnd || fromFuture {
+			impossible = true
 		}
 		for i := range eachBit(record.patched) {
 			patched = append(patched, chunkNum*ChunkBlocks+i)
 		}
 		return true
 	})
-	if beyond {
+	if impossible {
 		return bad("blocks beyond its end, or from the future")
 	}
 

@@ -110,7 +110,8 @@ func (t *Txn) assertChecksums(changed changedChunks) {
 	changedLater := map[blockID]bool{}
 	for _, op := range slices.Backward(t.Ops) {
 		_, inPack := IsPack(op.object)
-		if inPack || (op.kind != opWrite && op.kind != opZero) {
+		onlyWrites := op.kind == opWrite || op.kind == opZero
+		if inPack || !onlyWrites {
 			return
 		}
 

@@ -182,8 +182,8 @@ func DecodeOps(encoded, entry []byte) (ops []Op, err error) {
 				ErrCorrupt, op.kind, op.length, op.off)
 		}
 
-		if op.kind != opWrite && op.kind != opShare {
-			// The other kinds have no data.
+		hasData := op.kind == opWrite || op.kind == opShare
+		if !hasData {
 			ops = append(ops, op)
 			continue
 		}

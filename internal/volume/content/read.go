@@ -195,7 +195,8 @@ func (p *Plan) readRun(objects store.Store, from Source, run place, buf []byte, 
 	part := p.slice(buf, run.first, run.end)
 	part = part[:min(uint64(len(part)), maxBytes-run.off)]
 	readErr := read(run.object, int64(run.off), part)
-	if readErr != nil && run.end-run.first > 1 && errors.Is(readErr, store.ErrUnreadable) {
+	severalBlocks := run.end-run.first > 1
+	if severalBlocks && errors.Is(readErr, store.ErrUnreadable) {
 		// One bad sector must not condemn its neighbors.
 		for block := run.first; block < run.end; block++ {
 			if err := p.readRun(objects, from, run.part(block, block+1), buf, faults); err != nil {
@@ -205,13 +206,16 @@ func (p *Plan) readRun(objects store.Store, from Source, run place, buf []byte, 
 		return nil
 	}
 
-	objectLength := int64(-1) // not known until an unsealed block needs it
+	const unknown = -1
+	objectLength := int64(unknown)
 	for block := run.first; block < run.end; block++ {
 		want := &p.blocks[block-p.First]
-		if want.unsealed && objectLength < 0 && readErr == nil {
+		needsLength := want.unsealed && objectLength == unknown
+		if needsLength && readErr == nil {
 			objectLength, readErr = objects.ObjectLength(run.object)
 		}
-		if readErr != nil && !errors.Is(readErr, store.ErrUnreadable) {
+		shortOfResources := readErr != nil && !errors.Is(readErr, store.ErrUnreadable)
+		if shortOfResources {
 			return readErr
 		}
 

@@ -92,9 +92,10 @@ func (t *Txn) Seal(seals []byte) (file uint64, changed bool, rest []byte, err er
 func (t *Txn) NoteLost(objects store.Store, from int) {
 	var object, length uint64
 	for _, op := range t.Ops[from:] {
-		// Adopted blocks are never in packs, and these two kinds do not make an object longer.
+		// Adopted blocks are never in packs.
 		_, isPack := IsPack(op.object)
-		if isPack || op.kind == opAllocate || op.kind == opRemove {
+		neverExtends := op.kind == opAllocate || op.kind == opRemove
+		if isPack || neverExtends {
 			continue
 		}
 

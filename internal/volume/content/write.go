@@ -65,11 +65,12 @@ func (t *Txn) writePart(file *File, off uint64, data []byte) {
 	isHole := !hasBit(record.data, i)
 	replacesAll := offInBlock == 0 && end >= file.Size
 	appends := off >= file.Size
+	sumIsCurrent := !hasBit(record.unsealed|record.patched, i)
 	switch {
 	case isHole || replacesAll:
 		// The rest of the block is known to be zero.
 		t.replaceBlock(file, block, offInBlock, data)
-	case appends && !hasBit(record.unsealed|record.patched, i):
+	case appends && sumIsCurrent:
 		// The new bytes replace zeros, and a CRC is linear. The block is not in a pack that the log
 		// holds, because such a block is full until it is patched.
 		record.sums[i] ^= sumAt(offInBlock, data) ^ zeroSum
@@ -297,11 +298,12 @@ func (t *Txn) drop(file *File, span Range) {
 		t.records.DeleteRange(Key(PrefixPatch, file.ID, lo*ChunkBlocks), Key(PrefixPatch, file.ID, hi*ChunkBlocks))
 	}
 
-	// The chunks at both ends may keep some blocks. If hi < lo, they are the same chunk.
+	// The chunks at both ends may keep some blocks.
+	insideOneChunk := hi < lo
 	if span.First%ChunkBlocks != 0 {
 		t.dropInChunk(span, lo-1)
 	}
-	if span.End%ChunkBlocks != 0 && hi >= lo {
+	if span.End%ChunkBlocks != 0 && !insideOneChunk {
 		t.dropInChunk(span, hi)
 	}
 

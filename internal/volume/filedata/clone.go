@@ -96,14 +96,17 @@ func (fd *Files) checkCloneRanges(
 	dst *schema.Inode, dstOff uint64, src *schema.Inode, srcOff, length uint64,
 ) nfsstatus.Status {
 	maxSize := max(fd.MaxFile(), dst.Size)
+	withinSource := srcOff <= src.Size && length <= src.Size-srcOff
+	overlaps := src.Ino == dst.Ino && srcOff < dstOff+length && dstOff < srcOff+length
+
 	switch {
 	case src.Type == schema.TypeDir:
 		return nfsstatus.ErrIsDir
-	case src.Type != schema.TypeFile || srcOff > src.Size || length > src.Size-srcOff:
+	case src.Type != schema.TypeFile || !withinSource:
 		return nfsstatus.ErrInval
 	case dstOff > maxSize || length > maxSize-dstOff:
 		return nfsstatus.ErrFBig
-	case src.Ino == dst.Ino && srcOff < dstOff+length && dstOff < srcOff+length:
+	case overlaps:
 		return nfsstatus.ErrInval
 	}
 	return nfsstatus.OK
@@ -121,8 +124,8 @@ func (fd *Files) admitClone(dst *schema.Inode, to uint64, src *schema.Inode, fro
 
 	gained := fd.usedIn(src, from, blocks)
 	lost := fd.usedIn(dst, to, blocks)
-	if dst.Inline && dst.Size > 0 && to > 0 {
-		// The inline content moves to a block.
+	inlineMovesToBlock := dst.Inline && dst.Size > 0 && to > 0
+	if inlineMovesToBlock {
 		gained += content.BlockBytes
 		lost = dst.Used
 	}
@@ -220,26 +223,22 @@ func (fd *Files) ShareBlocks(
 
 	inode = new(*inode)
 	status = fd.Remap(inode, func(mapper *Mapper) {
-		// The blocks of a whole file need not be counted, because its inode has their number.
-		wholeFile := entire(src, from, blocks)
-		if wholeFile {
-			inode.Used += src.Used
-		}
-
 		// Extents that have only holes are left out, because no quota would limit their records.
 		shared := extents[:0]
-		for _, extent := range extents {
-			if wholeFile && mapper.holdsData(extent) {
-				shared = append(shared, extent)
-				continue
+		if entire(src, from, blocks) {
+			// The blocks of a whole file need not be counted, because its inode has their number.
+			inode.Used += src.Used
+			for _, extent := range extents {
+				if mapper.holdsData(extent) || mapper.Taken(extent) > 0 {
+					shared = append(shared, extent)
+				}
 			}
-
-			taken := mapper.Taken(extent)
-			if !wholeFile {
-				inode.Used += taken * content.BlockBytes
-			}
-			if taken > 0 {
-				shared = append(shared, extent)
+		} else {
+			for _, extent := range extents {
+				if taken := mapper.Taken(extent); taken > 0 {
+					inode.Used += taken * content.BlockBytes
+					shared = append(shared, extent)
+				}
 			}
 		}
 

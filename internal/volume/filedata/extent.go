@@ -94,10 +94,14 @@ func (fd *Files) liveExtents(ino schema.Ino, first, end uint64, limit int) (foun
 	hi := schema.VersionKey{Ino: ino, Epoch: schema.LiveEpoch, Kind: schema.VersionExtent + 1}
 	fd.tx.ScanVersions(lo, hi, func(key schema.VersionKey, born uint64, body []byte) bool {
 		extent, ok := fd.DecodeExtent(key, born, body)
-		if ok && extent.First < end {
+		if !ok {
+			return false
+		}
+
+		if extent.First < end {
 			found = append(found, extent)
 		}
-		return ok && extent.End < end && len(found) < limit
+		return extent.End < end && len(found) < limit
 	})
 	return found
 }

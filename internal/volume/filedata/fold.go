@@ -120,8 +120,9 @@ func (fd *Files) patchedExtent(patch content.Patch) (*schema.Inode, Extent, bool
 	if status != nfsstatus.OK || !inode.Mapped {
 		return nil, Extent{}, false
 	}
-	if inode.Storage.Size > maxStorageBytes || patch.Block >= content.BlocksTo(inode.Size) {
-		// The storage can take no new block, or the extent lies beyond the end and awaits trimming.
+	storageFull := inode.Storage.Size > maxStorageBytes
+	awaitsTrimming := patch.Block >= content.BlocksTo(inode.Size)
+	if storageFull || awaitsTrimming {
 		return nil, Extent{}, false
 	}
 

@@ -371,8 +371,9 @@ func (m *Mapper) mayPark(part Extent) bool {
 	if cheapToFree {
 		return false
 	}
-	if part.Stored().End > parkedFrom || content.BlocksTo(m.N.Size) > parkedFrom {
-		// The place would lie beyond the largest file, or within this one.
+	placeBeyondLargestFile := part.Stored().End > parkedFrom
+	fileReachesPlace := content.BlocksTo(m.N.Size) > parkedFrom
+	if placeBeyondLargestFile || fileReachesPlace {
 		return false
 	}
 	if !m.N.Trimming {
@@ -692,16 +693,21 @@ func (m *Mapper) resize(size uint64) {
 // returns where to continue if the file is still being trimmed afterwards.
 func (m *Mapper) Trim(from uint64) (next uint64) {
 	next = m.cut(max(from, content.BlocksTo(m.N.Size)), content.MaxBlocks)
-	done := next >= content.MaxBlocks
-	if done && m.N.Interim && !m.N.Remnant {
-		// The file was mapped only for this job.
-		done = m.unmap()
+	if next < content.MaxBlocks {
+		m.N.Trimming = true
+		return next
 	}
 
-	m.N.Trimming = !done
-	if done {
-		m.N.Interim = false
+	mappedOnlyForJob := m.N.Interim && !m.N.Remnant
+	if mappedOnlyForJob {
+		if done := m.unmap(); !done {
+			m.N.Trimming = true
+			return next
+		}
 	}
+
+	m.N.Trimming = false
+	m.N.Interim = false
 	return next
 }
 

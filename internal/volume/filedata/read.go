@@ -65,7 +65,8 @@ func (fd *Files) Read(inode *schema.Inode, off uint64, buf []byte) (count int, e
 
 	fd.tx.RecordRead(inode)
 	count, eof, faults, status := fd.read(inode, off, buf)
-	if faults != nil && !fd.tx.Writable {
+	inApply := fd.tx.Writable
+	if faults != nil && !inApply {
 		// An entry may have changed the blocks during the read, so the second attempt holds off
 		// Apply.
 		reloaded := nfsstatus.OK
@@ -80,18 +81,16 @@ func (fd *Files) Read(inode *schema.Inode, off uint64, buf []byte) (count int, e
 		}
 	}
 
-	if status == nfsstatus.OK && faults != nil && faults.Any() {
-		if fd.Damage == nil {
-			fd.Damage = &BlockError{Faults: faults.Faults}
-		}
-		if !fd.tx.Writable {
-			// Only the bytes before the first failed block count, and that block may begin before
-			// off.
-			count = int(max(faults.off, off) - off)
-			eof = false
-			if count == 0 {
-				status = nfsstatus.ErrIO
-			}
+	metBadBlock := status == nfsstatus.OK && faults != nil && faults.Any()
+	if metBadBlock && fd.Damage == nil {
+		fd.Damage = &BlockError{Faults: faults.Faults}
+	}
+	if metBadBlock && !inApply {
+		// Only the bytes before the first failed block count, and that block may begin before off.
+		count = int(max(faults.off, off) - off)
+		eof = false
+		if count == 0 {
+			status = nfsstatus.ErrIO
 		}
 	}
 
@@ -274,8 +273,8 @@ func (bl *Blocks) tryBlocks(
 	if err != nil {
 		return plan, faults, true, err
 	}
-	if len(faults.Damaged) == 0 && !plan.Unsealed() {
-		// Every block that was read has matched its checksum.
+	allVerified := len(faults.Damaged) == 0 && !plan.Unsealed()
+	if allVerified {
 		return plan, faults, true, nil
 	}
 

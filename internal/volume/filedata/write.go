@@ -194,7 +194,8 @@ func (fd *Files) mayGrow(inode *schema.Inode, off, end uint64) nfsstatus.Status 
 	if status := fd.tx.Space.Admit(space, inode); status != nfsstatus.OK {
 		return status
 	}
-	if fd.tx.Space.Room.Full && inode.Inline && end > inode.Size {
+	extendsInline := inode.Inline && end > inode.Size
+	if extendsInline && fd.tx.Space.Room.Full {
 		// The record of an inline file grows even if Used, which is rounded up, does not.
 		return fd.tx.Space.Refuse(space)
 	}
@@ -267,14 +268,8 @@ func (fd *Files) Resize(inode *schema.Inode, size uint64) {
 		return
 	}
 
-	// Freeing blocks may be too much work for one entry, unless a simple file loses all of them.
 	file := inode.File()
-	inPlace := fd.inPlace(inode)
-	cheapRemoval := size == 0 && file.Simple()
-	if inPlace && size < inode.Size && !cheapRemoval {
-		inPlace = fd.freesInPlace(inode, size, inode.Size)
-	}
-
+	inPlace := fd.resizesInPlace(inode, size)
 	switch {
 	case !inPlace:
 		fd.remapToFree(inode, func(mapper *Mapper) { mapper.resize(size) })
@@ -288,6 +283,23 @@ func (fd *Files) Resize(inode *schema.Inode, size uint64) {
 		// The file grows by a hole, which has no records.
 		fd.changeBlocks(inode, func(file *content.File) { file.Size = size })
 	}
+}
+
+// resizesInPlace reports whether inode can get a new size without a Mapper. Like freesInPlace, it
+// charges the entry for the blocks that this will free.
+func (fd *Files) resizesInPlace(inode *schema.Inode, size uint64) bool {
+	if !fd.inPlace(inode) {
+		return false
+	}
+
+	// Freeing blocks may be too much work for one entry, unless a simple file loses all of them.
+	file := inode.File()
+	freesNothing := size >= inode.Size
+	cheapRemoval := size == 0 && file.Simple()
+	if freesNothing || cheapRemoval {
+		return true
+	}
+	return fd.freesInPlace(inode, size, inode.Size)
 }
 
 // Allocate implements ALLOCATE (RFC 7862 section 15.1). It reserves storage and extends the file to
@@ -314,7 +326,8 @@ func (fd *Files) Allocate(
 	}
 
 	if inode.Mapped {
-		if !inode.Trimming && inode.Used == schema.RoundUp(inode.Size, content.BlockBytes) {
+		dense := !inode.Trimming && inode.Used == schema.RoundUp(inode.Size, content.BlockBytes)
+		if dense {
 			// There are no holes to look for before the end of the file.
 			off = max(off, min(inode.Size, end-1))
 		}
@@ -328,20 +341,9 @@ func (fd *Files) Allocate(
 		}
 	}
 
-	bytes, _ := fd.Needs(inode, off, end) // Shared data stays in place, so only holes take space.
-	if status := fd.tx.Space.Admit(bytes, inode); status != nfsstatus.OK {
+	if status := fd.admitAllocation(inode, off, end); status != nfsstatus.OK {
 		return nil, status
 	}
-	charge := txn.Charge{N: inode, Usage: exportfs.Usage{Bytes: bytes}}
-	if status := fd.tx.Space.CheckQuota(charge); status != nfsstatus.OK {
-		return nil, status
-	}
-	if !txn.Within(fd.tx.Space.Room.Share, fd.tx.State.Used, bytes) {
-		// The space must first be claimed from the other volumes on the same disks.
-		fd.tx.Base.Claim.Store(bytes)
-		return nil, nfsstatus.ErrDelay
-	}
-
 	if status := fd.tx.Clients.BreakDelegations(inode); status != nfsstatus.OK {
 		return nil, status
 	}
@@ -360,6 +362,25 @@ func (fd *Files) Allocate(
 		return nil, status
 	}
 	return fd.markAllocated(cred, &updated, done)
+}
+
+// admitAllocation checks that there is space to allocate [off, end). If the space must first be
+// claimed from the other volumes on the same disks, it asks for that and returns ErrDelay.
+func (fd *Files) admitAllocation(inode *schema.Inode, off, end uint64) nfsstatus.Status {
+	bytes, _ := fd.Needs(inode, off, end) // Shared data stays in place, so only holes take space.
+	if status := fd.tx.Space.Admit(bytes, inode); status != nfsstatus.OK {
+		return status
+	}
+	charge := txn.Charge{N: inode, Usage: exportfs.Usage{Bytes: bytes}}
+	if status := fd.tx.Space.CheckQuota(charge); status != nfsstatus.OK {
+		return status
+	}
+
+	if !txn.Within(fd.tx.Space.Room.Share, fd.tx.State.Used, bytes) {
+		fd.tx.Base.Claim.Store(bytes)
+		return nfsstatus.ErrDelay
+	}
+	return nfsstatus.OK
 }
 
 // markAllocated updates the attributes of inode after ALLOCATE, DEALLOCATE or CLONE, in the same
@@ -429,19 +450,24 @@ func (fd *Files) admitHole(inode *schema.Inode, off, end uint64) nfsstatus.Statu
 		}
 	}
 
-	// Zeroing a part of a shared block takes a new block.
-	for _, edge := range [...]uint64{off, end} {
-		if edge%content.BlockBytes == 0 || edge >= inode.Size {
-			continue
-		}
+	if status := fd.admitEdge(inode, off); status != nfsstatus.OK {
+		return status
+	}
+	return fd.admitEdge(inode, end)
+}
 
-		used, space := fd.Needs(inode, edge, edge+1)
-		if shared := used == 0 && space > 0; !shared {
-			continue
-		}
-		if status := fd.tx.Space.Admit(space); status != nfsstatus.OK {
-			return status
-		}
+// admitEdge checks that there is space for a hole to begin or end at the offset edge. Zeroing a
+// part of a shared block takes a new block.
+func (fd *Files) admitEdge(inode *schema.Inode, edge uint64) nfsstatus.Status {
+	splitsBlock := edge%content.BlockBytes != 0 && edge < inode.Size
+	if !splitsBlock {
+		return nfsstatus.OK
+	}
+
+	used, space := fd.Needs(inode, edge, edge+1)
+	shared := used == 0 && space > 0
+	if shared {
+		return fd.tx.Space.Admit(space)
 	}
 	return nfsstatus.OK
 }

@@ -254,8 +254,9 @@ func (p *Predecessor) Settled() bool {
 	for i := range p.Clients {
 		// A client without a version is only known to have had a connection.
 		version := p.Clients[i].Version
+		mayStillReclaim := version != "" && !p.Finished.Has(i)
 		coveredByClaims := version == "3" && p.ClaimsKnown
-		if version != "" && !p.Finished.Has(i) && !coveredByClaims {
+		if mayStillReclaim && !coveredByClaims {
 			return false
 		}
 	}

@@ -103,7 +103,10 @@ func CheckID(id string) *cause.Error {
 // Public reports whether clients see the snapshot. One that a job takes for itself would give them
 // access that has been revoked since, although no administrator asked for a snapshot.
 func (s *Snapshot) Public() bool {
-	return !s.Hidden() && (s.Owner == "" || strings.HasPrefix(s.Owner, ScheduleOwner))
+	if s.Hidden() {
+		return false
+	}
+	return s.Owner == "" || strings.HasPrefix(s.Owner, ScheduleOwner)
 }
 
 // Hidden reports whether the snapshot exists only for a transfer.

@@ -110,7 +110,8 @@ func (tx *Tx) SetAtimes(payload []byte) error {
 			// tx.Err.
 			continue
 		}
-		if inode.Change > collectedIndex && inode.Ctime >= atime {
+		changedSinceRead := inode.Change > collectedIndex && inode.Ctime >= atime
+		if changedSinceRead {
 			// A SETATTR may have overtaken this entry, and must win.
 			continue
 		}

@@ -129,11 +129,12 @@ func (dirs *Dirents) Find(
 	dir schema.Ino, name string,
 ) (cookie uint64, dirent schema.Dirent, found bool, status nfsstatus.Status) {
 	first := dirs.tx.Base.FirstCookie(name)
-	dirent, ok, status := dirs.get(dir, first)
-	if !ok {
+	dirent, hasHead, status := dirs.get(dir, first)
+	if !hasHead {
 		return 0, schema.Dirent{}, false, status
 	}
-	if dirent.Ino != 0 && dirent.Name == name {
+	tombstone := dirent.Ino == 0
+	if !tombstone && dirent.Name == name {
 		return first, dirent, true, nfsstatus.OK
 	}
 	if !dirent.More {
@@ -269,15 +270,17 @@ func (dirs *Dirents) List(
 		return dirs.tx.listYielding(dir, cookie, readsInodes, fn)
 	}
 
-	eof = true
+	wantsMore := true
 	status = dirs.Scan(dir.Ino, cookie+1, schema.EndCookie, func(at uint64, dirent *schema.Dirent) bool {
 		if dirent.Ino == 0 {
 			return true // a tombstone
 		}
-		eof = fn(schema.DirEntry{Name: dirent.Name, Ino: dirent.Ino, Type: dirent.Typ, Cookie: at})
-		return eof
+		wantsMore = fn(schema.DirEntry{Name: dirent.Name, Ino: dirent.Ino, Type: dirent.Typ, Cookie: at})
+		return wantsMore
 	})
-	return eof && status == nfsstatus.OK, status
+
+	eof = wantsMore && status == nfsstatus.OK
+	return eof, status
 }
 
 // direntChange is a directory entry as a Tx knows it, or its absence.

@@ -169,7 +169,8 @@ func (tx *Tx) ChangeQuietly(inode *schema.Inode) {
 	// HasVersions comes before the cheaper tests on purpose. If only the last step of a job looked
 	// for versions, it would have to pass over all the records that the job has deleted.
 	bareRemnant := inode.Remnant && !tx.HasVersions(inode)
-	if bareRemnant && !inode.Trimming && inode.Storage.Refs == 0 {
+	storageInUse := inode.Trimming || inode.Storage.Refs > 0
+	if bareRemnant && !storageInUse {
 		tx.Erase(inode.Ino)
 		return
 	}

@@ -318,19 +318,25 @@ func (sp *Space) CheckQuota(charges ...Charge) nfsstatus.Status {
 		for _, charge := range charges {
 			// All charges to the same counter must fit together.
 			key := schema.CountersOf(charge.N)[i]
-			sum := exportfs.Usage{}
-			for _, other := range charges {
-				if schema.CountersOf(other.N)[i] == key {
-					sum = sum.Plus(other.Usage)
-				}
-			}
-
+			sum := chargedTo(key, i, charges)
 			if status := sp.CheckCounter(quota, key, sum, refusal); status != nfsstatus.OK {
 				return status
 			}
 		}
 	}
 	return nfsstatus.OK
+}
+
+// chargedTo adds up the charges to the counter key, which has the given position in
+// schema.CountersOf.
+func chargedTo(key schema.CounterKey, position int, charges []Charge) exportfs.Usage {
+	var sum exportfs.Usage
+	for _, charge := range charges {
+		if schema.CountersOf(charge.N)[position] == key {
+			sum = sum.Plus(charge.Usage)
+		}
+	}
+	return sum
 }
 
 // account updates all totals for an inode that changes from old to inode. Either may be nil.

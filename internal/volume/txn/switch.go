@@ -174,11 +174,14 @@ func (s *Switch) Via(from uint16, inode *schema.Inode) uint16 {
 		return 0
 	}
 
+	// Only the directories of the pseudo file system have a Handle.
+	export := s.Predecessor.Export(from)
+	fromPseudo := export == nil || len(export.Handle) > 0
+
 	via := from
-	if export := s.Predecessor.Export(from); export == nil || len(export.Handle) > 0 {
-		// The client comes from the pseudo file system, whose directories alone have a Handle.
-		// Unless the loop finds otherwise, it enters an export that the predecessor did not have,
-		// which is a file system of its own.
+	if fromPseudo {
+		// Unless the loop finds otherwise, the client enters an export that the predecessor did not
+		// have, which is a file system of its own.
 		via = 0
 	}
 

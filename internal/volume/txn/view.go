@@ -127,10 +127,8 @@ func (tx *Tx) virtualInode(ino schema.Ino, gen uint32) (*schema.Inode, nfsstatus
 	}
 	dataset := tx.Datasets.Get(record.Dataset)
 	snapshot := dataset.Find(func(s *schema.Snapshot) bool { return s.Number == ino.SnapshotNumber() })
-	if snapshot == nil {
-		return nil, tx.staleUnlessFailed()
-	}
-	if !snapshot.Public() && !tx.Internal {
+	visible := snapshot != nil && (snapshot.Public() || tx.Internal)
+	if !visible {
 		return nil, tx.staleUnlessFailed()
 	}
 
@@ -140,8 +138,9 @@ func (tx *Tx) virtualInode(ino schema.Ino, gen uint32) (*schema.Inode, nfsstatus
 	}
 
 	_, isInnerExport := tx.Handles().Inner(record.Ino)
-	if isInnerExport && record.Ino != record.Dataset && !tx.Internal {
-		// The directory has been exported since the snapshot, perhaps to fewer clients.
+	exportedSinceSnapshot := isInnerExport && record.Ino != record.Dataset
+	if exportedSinceSnapshot && !tx.Internal {
+		// The new export may admit fewer clients.
 		return nil, nfsstatus.ErrAccess
 	}
 
@@ -202,8 +201,9 @@ func (tx *Tx) SnapshotsOf(dataset *schema.Dataset, dir schema.Ino) []*schema.Sna
 	if status != nfsstatus.OK {
 		return nil
 	}
-	if record.Serial != 0 || record.Remnant {
-		// The directory was removed at some time, so any of the snapshots may lack it.
+	everRemoved := record.Serial != 0 || record.Remnant
+	if everRemoved {
+		// Any of the snapshots may lack the directory.
 		return slices.DeleteFunc(public, func(s *schema.Snapshot) bool { return tx.VersionIn(record, s) == nil })
 	}
 
@@ -220,8 +220,11 @@ func (tx *Tx) EntryPage(dir *schema.Inode, lo, hi uint64, limit int) (entries []
 
 	// The page ends at the lowest cookie at which any of the scans reaches its limit.
 	add := func(cookie uint64, dirent *schema.Dirent, seen int) (more bool) {
-		if cookie >= next || seen == limit {
-			next = min(next, cookie)
+		if cookie >= next {
+			return false
+		}
+		if seen == limit {
+			next = cookie
 			return false
 		}
 
