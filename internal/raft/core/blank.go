@@ -187,7 +187,8 @@ func (bl *blank) tryEnter() {
 		}
 	}
 
-	if 2*notIntact > len(bl.cfg.Peers) {
+	majorityLost := 2*notIntact > len(bl.cfg.Peers)
+	if majorityLost {
 		if !bl.lost {
 			bl.lost = true
 			bl.nextProbeAt = bl.now + blankRetry

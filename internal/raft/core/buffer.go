@@ -77,7 +77,8 @@ func (b *buffering) possible() bool {
 	if dataVoters < 2 || membersChanging {
 		return false
 	}
-	if len(b.witnesses) > 0 && len(b.insync.outNow()) > 0 {
+	outOfSync := len(b.witnesses) > 0 && len(b.insync.outNow()) > 0
+	if outOfSync {
 		return false
 	}
 
@@ -112,8 +113,9 @@ func (b *buffering) classify(entries []raftpb.Entry) {
 
 		// A membership change or an election suspends buffering. The first entry that is proposed
 		// after it has been applied becomes the proof.
+		suspends := entry.Type != raftpb.EntryNormal || entry.Index <= plan.change
 		switch {
-		case entry.Type != raftpb.EntryNormal || entry.Index <= plan.change:
+		case suspends:
 			plan.change = max(plan.change, entry.Index)
 			plan.proof = 0
 		case plan.proof == 0 && b.applied >= plan.change:
@@ -170,7 +172,8 @@ func (b *buffering) atRisk() bool {
 	}
 
 	// Buffered entries are durable once a barrier that follows them has been applied.
-	return b.plan.barrier < b.plan.buffered || b.applied < b.plan.barrier
+	barrierApplied := b.plan.barrier >= b.plan.buffered && b.applied >= b.plan.barrier
+	return !barrierApplied
 }
 
 // prepare sets the fields of work that concern buffering. newTermOrVote means that work must be

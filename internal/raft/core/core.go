@@ -233,9 +233,10 @@ func (c *Core) enter(meta durable.Meta, hardState raftpb.HardState) error {
 
 	c.applied = c.cfg.Applied
 	first := c.cfg.Log.FirstIndex()
-	if c.applied+1 < first || c.cfg.Invalid {
-		// There is a gap between the state machine and the log, so a snapshot is needed. Until it
-		// arrives, this replica participates in Raft but does not apply entries or serve as leader.
+	gapBeforeLog := c.applied+1 < first
+	if gapBeforeLog || c.cfg.Invalid {
+		// Until a snapshot arrives, this replica participates in Raft but does not apply entries or
+		// serve as leader.
 		c.install.needed = true
 		c.install.unfinished = meta.Installing
 	}
@@ -486,7 +487,8 @@ func (c *Core) admitTimeoutNow(msg *raftpb.Message) bool {
 
 	// A replica that cannot serve takes over only from a leader that has given up (detour.go).
 	resignations, _, _ := cutResignation(msg.Context)
-	if c.install.needed && resignations == 0 {
+	leaderGaveUp := resignations > 0
+	if c.install.needed && !leaderGaveUp {
 		return false
 	}
 
@@ -516,16 +518,18 @@ func (c *Core) stateChanged(before, after state) {
 
 	newLeader := after.lead != before.lead
 	newTerm := after.term != before.term
-	if newLeader && before.lead != 0 && before.lead != c.cfg.ID {
+	followedOther := before.lead != 0 && before.lead != c.cfg.ID
+	if newLeader && followedOther {
 		c.election.formerLeader = before.lead
 	}
 
 	wasLeader := before.role == raft.StateLeader
-	if after.role == raft.StateLeader {
-		if !wasLeader || newTerm {
-			c.startTerm()
-		}
-	} else if wasLeader {
+	isLeader := after.role == raft.StateLeader
+	alreadyLedTerm := wasLeader && !newTerm
+	switch {
+	case isLeader && !alreadyLedTerm:
+		c.startTerm()
+	case wasLeader && !isLeader:
 		c.endTerm()
 	}
 
@@ -603,8 +607,13 @@ func (c *Core) mayCampaign() bool {
 		return false
 	}
 
-	recoveryForbids := c.recoverTerm != 0 && !c.memory.powerLost
-	return !recoveryForbids && !c.install.active && !c.pair.waits()
+	if c.install.active {
+		return false
+	}
+
+	recovered := c.recoverTerm == 0
+	eligible := recovered || c.memory.powerLost
+	return eligible && !c.pair.waits()
 }
 
 // Propose appends each element of data to the log as one entry, and returns how many it accepted.
@@ -666,8 +675,9 @@ func (c *Core) admits(bytesAhead uint64, size int) bool {
 func (c *Core) ProposeConfChange(now int64, change raftpb.ConfChangeV2) error {
 	c.now = now
 
-	// A leader that is dropping the other voter of a pair, or has been removed, starts no change.
-	if !c.Leads() || c.pair.droppedVoter != 0 || !c.conf.Has(c.cfg.ID) {
+	droppingPartner := c.pair.droppedVoter != 0
+	removed := !c.conf.Has(c.cfg.ID)
+	if !c.Leads() || droppingPartner || removed {
 		return ErrNotLeader
 	}
 	if c.handover.active {

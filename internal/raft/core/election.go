@@ -238,7 +238,8 @@ func (el *election) admitVote(msg *raftpb.Message) bool {
 		// A vote or acknowledgement that this replica has forgotten may already have been counted.
 		return false
 	}
-	if string(msg.Context) == campaignTransfer && msg.Type == raftpb.MsgVote {
+	partOfTransfer := msg.Type == raftpb.MsgVote && string(msg.Context) == campaignTransfer
+	if partOfTransfer {
 		return true
 	}
 
@@ -339,17 +340,21 @@ func (el *election) step(msg raftpb.Message) {
 	status := el.rawNode.BasicStatus()
 	switch msg.Type {
 	case raftpb.MsgApp, raftpb.MsgHeartbeat, raftpb.MsgSnap:
-		if status.RaftState == raft.StateFollower && status.Term == msg.Term && status.Lead == msg.From {
+		followsSender := status.RaftState == raft.StateFollower && status.Term == msg.Term && status.Lead == msg.From
+		if followsSender {
 			el.onLeaderMessage(&msg)
 		}
 	case raftpb.MsgVote:
-		if status.Vote == msg.From && formerVote != msg.From {
+		justGranted := status.Vote == msg.From && formerVote != msg.From
+		if justGranted {
 			if invariants.Enabled && string(msg.Context) != campaignTransfer {
 				el.lease.assertMaySupport(msg.From)
 			}
 			el.reset() // give the candidate time
 		}
-		if status.RaftState == raft.StateCandidate && status.Term == msg.Term && el.outranks(&msg) {
+
+		fromRival := status.RaftState == raft.StateCandidate && status.Term == msg.Term
+		if fromRival && el.outranks(&msg) {
 			// The vote may be split. Random timeouts could split it again, so one of the rivals
 			// campaigns again before any of them expires.
 			el.campaignAt = min(el.campaignAt, el.now+el.electionTimeout()/2)

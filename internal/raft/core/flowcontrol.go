@@ -86,12 +86,13 @@ func (f *flowControl) resize(now, took int64) {
 	writeTime := 2 * f.minLatency
 	target := writeTime + f.queueTime(now)
 	grown := f.window + f.window/4
+	longQueue := took > writeTime+int64(QueueTime)
 
 	switch {
 	case took > target:
 		scaled := uint64(float64(f.window) * float64(target) / float64(took))
 		f.window = max(scaled, f.window/2, f.minWindow)
-	case f.filled && took > writeTime+int64(QueueTime):
+	case f.filled && longQueue:
 		// The longer queue must fit in the log's cache, or apply would read it from the disk again.
 		cached := min(grown, f.maxWindow*3/8)
 		f.window = max(cached, f.minWindow)

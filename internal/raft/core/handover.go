@@ -68,7 +68,8 @@ func (h *handover) start(to uint64, note string) (uint64, error) {
 		return 0, ErrNotLeader
 	}
 	// A leader whose disk is hung may never become ready, and must be able to leave anyway.
-	if !h.lease.appliedOwnEntry() && !h.diskHangs() {
+	mayLeave := h.lease.appliedOwnEntry() || h.diskHangs()
+	if !mayLeave {
 		return 0, ErrNotLeader
 	}
 	if h.active {
@@ -217,7 +218,8 @@ func (h *handover) tickStandIn() {
 		return
 	}
 	mayBeStuck := h.lowPriority && !h.lease.appliedOwnEntry()
-	if !h.install.needed && !mayBeStuck {
+	standingIn := h.install.needed || mayBeStuck
+	if !standingIn {
 		return
 	}
 

@@ -350,12 +350,13 @@ func (c *Core) KeepFrom(index, limit, hardLimit uint64) uint64 {
 			continue
 		}
 
-		next := progress.Match + 1
-		if next >= limit {
-			keep = min(keep, next)
+		firstUnacked := progress.Match + 1
+		if firstUnacked >= limit {
+			keep = min(keep, firstUnacked)
 		}
 
-		if next < first {
+		next := firstUnacked
+		if firstUnacked < first {
 			next = progress.Next // Match lags until the member has acknowledged a snapshot or a probe
 		}
 		getsHardLimit := c.install.responds(id) || c.lowPriority

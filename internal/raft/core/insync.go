@@ -178,7 +178,8 @@ func (s *insync) witnessActive() bool {
 func (s *insync) propose() {
 	// A step is a membership change. Raft accepts none while an earlier one may be unapplied, in a
 	// joint configuration, or during a transfer.
-	if s.applied < max(s.wait, s.lease.firstOwn) || s.conf.Joint() || s.handover.active {
+	changePending := s.applied < max(s.wait, s.lease.firstOwn)
+	if changePending || s.conf.Joint() || s.handover.active {
 		return
 	}
 
@@ -187,13 +188,14 @@ func (s *insync) propose() {
 		isSelf := id == s.cfg.ID
 		gates := peer != nil && peer.sync.gates
 		hasAll := isSelf || peer.inSync()
+		leftBehind := !isSelf && !gates
 		markedOut := slices.Contains(s.conf.Out, id)
 
 		switch {
 		case markedOut && hasAll:
 			s.proposeStep(id, false /* out */)
 			return
-		case !markedOut && !isSelf && !gates:
+		case leftBehind && !markedOut:
 			s.proposeStep(id, true /* out */)
 			return
 		}

@@ -26,7 +26,8 @@ func (l *lease) assertJustified() {
 		promises := 0
 		for _, id := range voters {
 			peer := l.peers[id]
-			if id == l.cfg.ID || (peer != nil && peer.echo >= sent) {
+			promised := peer != nil && peer.echo >= sent
+			if id == l.cfg.ID || promised {
 				promises++
 			}
 		}

@@ -175,7 +175,8 @@ func (l *lease) emitEvents() {
 	if l.ready && !stillLeads {
 		// A leader that has released a valid lease served until now. Any other is known to have
 		// served only until its last heartbeat that a majority answered.
-		if l.released && !l.lapsed {
+		releasedWhileValid := l.released && !l.lapsed
+		if releasedWhileValid {
 			l.succession.lost(l.now)
 		} else {
 			l.succession.lost(l.confirmed)

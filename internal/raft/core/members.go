@@ -173,7 +173,8 @@ func (m *MemberChange) learners() []raftpb.ConfChangeSingle {
 	var changes []raftpb.ConfChangeSingle
 	conf := &m.core.conf
 	for _, id := range m.want {
-		if !slices.Contains(conf.Voters, id) && !slices.Contains(conf.Learners, id) {
+		isMember := slices.Contains(conf.Voters, id) || slices.Contains(conf.Learners, id)
+		if !isMember {
 			changes = append(changes, raftpb.ConfChangeSingle{Type: raftpb.ConfChangeAddLearnerNode, NodeID: id})
 		}
 	}

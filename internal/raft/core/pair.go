@@ -147,7 +147,8 @@ func (p *pairTracker) halfInstalled() bool { return p.cfg.Invalid && p.install.n
 // earlier terms. The membership must be durable; otherwise this member could restart as the only
 // voter.
 func (p *pairTracker) voucher() Voucher {
-	if p.partner() == 0 || p.confStable < p.confIndex || p.memory.ahead {
+	membershipDurable := p.confStable >= p.confIndex
+	if p.partner() == 0 || !membershipDurable || p.memory.ahead {
 		return Voucher{}
 	}
 

@@ -132,10 +132,13 @@ func (q *quiescence) settled() bool {
 		return q.lease.follows()
 	}
 
-	if q.now >= q.lease.servingUntil() || q.conf.Joint() || !q.inVoters(q.cfg.ID) {
+	serving := q.now < q.lease.servingUntil()
+	membersChanging := q.conf.Joint() || !q.inVoters(q.cfg.ID)
+	if !serving || membersChanging {
 		return false
 	}
-	if len(q.witnesses) > 0 && len(q.insync.outNow()) > 0 {
+	outOfSync := len(q.witnesses) > 0 && len(q.insync.outNow()) > 0
+	if outOfSync {
 		return false
 	}
 
@@ -212,8 +215,9 @@ func (c *Core) stepQuietly(msg *raftpb.Message) bool {
 		return false
 	}
 
+	leaderHasNoNews := msg.From == c.state.lead && msg.Commit == c.last
 	switch {
-	case msg.Type == raftpb.MsgHeartbeat && msg.From == c.state.lead && msg.Commit == c.last:
+	case msg.Type == raftpb.MsgHeartbeat && leaderHasNoNews:
 		c.election.onLeaderMessage(msg)
 		c.outbox.emit(raftpb.Message{
 			Type:    raftpb.MsgHeartbeatResp,

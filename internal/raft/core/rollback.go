@@ -159,15 +159,18 @@ type denial struct {
 // deniesAck reports whether the MsgAppResp msg shows this leader that its sender has lost an
 // acknowledged entry. Raft never probes below such an entry, so only a new term helps.
 func (mem *memory) deniesAck(msg *raftpb.Message) bool {
-	if !msg.Reject || !mem.isLeader() || msg.Term != mem.state.term {
+	rejectsThisLeader := msg.Reject && mem.isLeader() && msg.Term == mem.state.term
+	if !rejectsThisLeader {
 		return false
 	}
-	if msg.Index == 0 || msg.Index != mem.rawNode.Status().Progress[msg.From].Match {
+	acknowledged := msg.Index != 0 && msg.Index == mem.rawNode.Status().Progress[msg.From].Match
+	if !acknowledged {
 		return false
 	}
 
 	denied := &mem.peer(msg.From).denial
-	if denied.term != msg.Term || denied.index != msg.Index {
+	repeated := denied.term == msg.Term && denied.index == msg.Index
+	if !repeated {
 		*denied = denial{term: msg.Term, index: msg.Index, since: mem.now}
 	}
 	return mem.now-denied.since >= denialTimeout
@@ -205,7 +208,8 @@ func (mem *memory) admitBallot(msg *raftpb.Message) bool {
 	msg.LogTerm = 0
 	msg.Vote = 0
 
-	if mem.state.role != raft.StateCandidate && mem.state.role != raft.StatePreCandidate {
+	campaigning := mem.state.role == raft.StateCandidate || mem.state.role == raft.StatePreCandidate
+	if !campaigning {
 		return true
 	}
 
@@ -219,9 +223,11 @@ func (mem *memory) admitBallot(msg *raftpb.Message) bool {
 		mem.sendRolledBack(msg.From)
 	}
 
+	countsNow := msg.Reject || mem.trusts(answer)
+
 	// A late response must not stand for the voter's present log.
 	if mem.isLate(msg) {
-		return msg.Reject || mem.trusts(answer)
+		return countsNow
 	}
 
 	if mem.ballots == nil {
@@ -229,11 +235,10 @@ func (mem *memory) admitBallot(msg *raftpb.Message) bool {
 	}
 	mem.ballots[msg.From] = answer
 
-	if msg.Reject || mem.trusts(answer) {
-		return true
+	if !countsNow {
+		mem.suspectVotes = append(mem.suspectVotes, *msg)
 	}
-	mem.suspectVotes = append(mem.suspectVotes, *msg)
-	return false
+	return countsNow
 }
 
 // trusts reports whether a vote counts without waiting for the responses of all other voters.
@@ -496,7 +501,8 @@ func (mem *memory) markStable(term uint64) {
 // forgetPeers drops the records of former members. The initial members keep their entries in peers.
 func (mem *memory) forgetPeers() {
 	for id := range mem.peers {
-		if !slices.Contains(mem.members, id) && !slices.Contains(mem.cfg.Peers, id) {
+		keep := slices.Contains(mem.members, id) || slices.Contains(mem.cfg.Peers, id)
+		if !keep {
 			delete(mem.peers, id)
 		}
 	}

@@ -240,7 +240,9 @@ func (c *Core) peerStatus(now int64, id uint64) PeerStatus {
 // its files were rolled back before it started (DESIGN.md, "The last copy").
 func HasAll(status *Status, log durable.LogReader, opened uint64) (bool, error) {
 	last := log.LastIndex()
-	if len(status.Voters) > 2 || status.ConfIndex > 0 || status.Term <= opened {
+	inEveryMajority := len(status.Voters) <= 2 && status.ConfIndex == 0
+	newTermSinceOpen := status.Term > opened
+	if !inEveryMajority || !newTermSinceOpen {
 		return false, nil
 	}
 	if term, err := log.Term(last); err != nil || term != status.Term {
@@ -253,7 +255,10 @@ func HasAll(status *Status, log durable.LogReader, opened uint64) (bool, error) 
 		changes = true
 		return nil
 	})
-	return err == nil && !changes, err
+	if err != nil {
+		return false, err
+	}
+	return !changes, nil
 }
 
 // Role returns this replica's role.

@@ -50,7 +50,9 @@ type succession struct {
 func (s *succession) heard(msg *raftpb.Message) {
 	if msg.Term != s.term {
 		// A leader that has committed nothing has not served, so the outage continues.
-		if term, err := s.log.Term(s.rawNode.BasicStatus().Commit); err != nil || term != msg.Term {
+		committedTerm, err := s.log.Term(s.rawNode.BasicStatus().Commit)
+		hasServed := err == nil && committedTerm == msg.Term
+		if !hasServed {
 			return
 		}
 		*s = succession{member: s.member, term: msg.Term, facts: Succession{From: transport.MemberID(msg.From)}}
@@ -171,7 +173,8 @@ func (s *succession) learn(msg *raftpb.Message) {
 	}
 
 	fromLatestLeader := firsthand && theirs.term >= lastTerm
-	if theirs.last != s.last && !fromLatestLeader {
+	upToDate := theirs.last == s.last || fromLatestLeader
+	if !upToDate {
 		return // the sender has missed entries, so the group has served since
 	}
 
@@ -180,7 +183,8 @@ func (s *succession) learn(msg *raftpb.Message) {
 
 	// The sender does not know of this replica's own election and campaign.
 	s.facts.Elected = own.Elected
-	if theirs.Campaigned == 0 && own.Campaigned >= theirs.LastServed {
+	campaignedFirst := theirs.Campaigned == 0 && own.Campaigned >= theirs.LastServed
+	if campaignedFirst {
 		s.facts.Campaigned = own.Campaigned
 	}
 }

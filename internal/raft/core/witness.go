@@ -21,12 +21,15 @@ func (s *insync) admitWitness(msg *raftpb.Message) bool {
 
 	switch msg.Type {
 	case raftpb.MsgAppResp:
-		// Reject an acknowledgement of an entry that the gate is still holding back. It would
-		// commit an entry that is only on the leader's disk.
-		if !s.isLeader() || msg.Reject || msg.Term > s.state.term {
+		mayCommit := s.isLeader() && !msg.Reject && msg.Term <= s.state.term
+		if !mayCommit {
 			return true
 		}
-		return msg.Index <= s.peer(msg.From).releasedIndex || msg.Index <= s.rawNode.BasicStatus().Commit
+
+		// Acknowledging an entry that the gate still holds would commit it while it is only on the
+		// leader's disk.
+		released := msg.Index <= s.peer(msg.From).releasedIndex
+		return released || msg.Index <= s.rawNode.BasicStatus().Commit
 	case raftpb.MsgVoteResp, raftpb.MsgPreVoteResp:
 		// A witness may not declare entries committed (learnCommit).
 		msg.Commit = 0

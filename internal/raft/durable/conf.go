@@ -75,7 +75,8 @@ func (c ConfState) WithChange(change raftpb.ConfChangeV2, result raftpb.ConfStat
 
 	for _, id := range members {
 		wasInSync := c.voter(id) && !slices.Contains(c.Out, id)
-		if next.voter(id) && !IsWitness(id) && !wasInSync {
+		dataVoter := next.voter(id) && !IsWitness(id)
+		if dataVoter && !wasInSync {
 			next.Out = append(next.Out, id)
 		}
 	}

@@ -211,12 +211,15 @@ func markPowerLost(log Log, meta *Meta) error {
 func finishInstall(cfg Config, meta *Meta) error {
 	snapshot := meta.Installing
 	applied := cfg.StateMachine.Applied()
-	if snapshot == nil || applied == 0 || applied != snapshot.Index {
+	stateInstalled := snapshot != nil && applied != 0 && applied == snapshot.Index
+	if !stateInstalled {
 		return nil
 	}
 
 	// A log that has the snapshot's last entry is kept, because its later entries are still valid.
-	if term, err := cfg.Log.Term(snapshot.Index); err != nil || term != snapshot.Term {
+	term, err := cfg.Log.Term(snapshot.Index)
+	logMatches := err == nil && term == snapshot.Term
+	if !logMatches {
 		if err := cfg.Log.Reset(snapshot.Index, snapshot.Term); err != nil {
 			return fmt.Errorf("reset the log to an installed full copy: %w", err)
 		}

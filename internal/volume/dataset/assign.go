@@ -1,7 +1,6 @@
 package dataset
 
 import (
-	"cmp"
 	"fmt"
 	"path"
 
@@ -108,7 +107,8 @@ func (dm *Manager) dissolve(dataset *schema.Dataset) {
 
 	// The outer snapshots that were taken while the dataset existed lack its files.
 	outer := dm.tx.Datasets.Get(parent.Dataset)
-	if outer.Latest() >= dataset.Created && root.Entries > 0 {
+	snapshotsLackFiles := outer.Latest() >= dataset.Created && root.Entries > 0
+	if snapshotsLackFiles {
 		outer = dm.tx.Datasets.Edit(outer)
 		if outer.MergedFrom == 0 || dataset.Created < outer.MergedFrom {
 			outer.MergedFrom = dataset.Created
@@ -151,8 +151,9 @@ func (dm *Manager) Reshape() {
 	problems := map[schema.Ino]schema.Problem{}
 	for _, export := range dm.tx.Exports() {
 		dataset := dm.Split(export.Root, export.Path)
-		if dataset != nil && dataset.Root != export.Root {
-			problems[dataset.Root] = cmp.Or(problems[dataset.Root], schema.Problem{Contains: export.Path})
+		insideOther := dataset != nil && dataset.Root != export.Root
+		if insideOther && problems[dataset.Root] == (schema.Problem{}) {
+			problems[dataset.Root] = schema.Problem{Contains: export.Path}
 		}
 	}
 
@@ -205,12 +206,14 @@ func (dm *Manager) Counting() map[string]bool {
 // Settled checks that a snapshot of dataset would have all its files and no others. It starts the
 // check for hard links to other datasets if that is due. counting comes from Manager.Counting.
 func (dm *Manager) Settled(dataset *schema.Dataset, counting map[string]bool) *cause.Error {
+	sweep := schema.JobKey{Kind: schema.JobSweep, Dataset: dataset.Root}
+	awaitsReshape := dataset.Problem.Exists() && len(dataset.Snapshots) == 0
 	switch {
 	case counting[dataset.Path]:
 		return schema.Refuse(cause.Busy, "the files of %s are still being counted", dataset.Path)
-	case dm.tx.Records.Get(schema.JobKey{Kind: schema.JobSweep, Dataset: dataset.Root}.Encode()) != nil:
+	case dm.tx.Records.Get(sweep.Encode()) != nil:
 		return schema.Refuse(cause.Busy, "a directory in %s is still being deleted", dataset.Path)
-	case dataset.Problem.Exists() && len(dataset.Snapshots) == 0 && dm.tx.Jobs.Has(schema.JobReclaim, dataset.Root):
+	case awaitsReshape && dm.tx.Jobs.Has(schema.JobReclaim, dataset.Root):
 		return schema.Refuse(cause.Busy, "the exports in %s are waiting for its deleted snapshots to be freed",
 			dataset.Path)
 	case dataset.Links == schema.LinksOwn:
@@ -221,7 +224,8 @@ func (dm *Manager) Settled(dataset *schema.Dataset, counting map[string]bool) *c
 	if link := dataset.Foreign; link != nil {
 		_, entry, found, _ := dm.tx.Dirents.Find(link.Dir, string(link.Name))
 		inode, status := dm.tx.Newest(entry.Ino)
-		if found && status == nfsstatus.OK && inode.Dataset != dataset.Root {
+		stillForeign := found && status == nfsstatus.OK && inode.Dataset != dataset.Root
+		if stillForeign {
 			return schema.Refuse(cause.Conflict,
 				"%q in %s (inode %d) is a hard link to a file of another export, and snapshots would lack it: "+
 					"replace it by a copy, for example with `cp -p --reflink`", link.Name, dataset.Path, entry.Ino)
@@ -241,12 +245,16 @@ func (dm *Manager) Settled(dataset *schema.Dataset, counting map[string]bool) *c
 // first one. It reads the directories in order of number, which renames cannot disturb.
 func (w *Worker) CheckLinks(root schema.Ino, position *txn.JobPosition) (done bool) {
 	dataset := w.tx.Datasets.Get(root)
-	for dataset != nil && dataset.Links == schema.LinksChecking {
+	if dataset == nil || dataset.Links != schema.LinksChecking {
+		return true
+	}
+
+	for {
 		next := w.nextDirectory(position)
 		if next == 0 {
 			// All directories have been read without finding such a link.
 			w.tx.Datasets.Edit(dataset).Links = schema.LinksOwn
-			break
+			return true
 		}
 
 		// The cookie in position.N is valid only for the directory that it came from.
@@ -254,20 +262,12 @@ func (w *Worker) CheckLinks(root schema.Ino, position *txn.JobPosition) (done bo
 			*position = txn.JobPosition{Ino: next}
 		}
 
-		var page []schema.DirEntry
-		dirDone := true
-		if dir, status := w.tx.Newest(next); status == nfsstatus.OK && dir.Dataset == root {
-			page, dirDone = w.entries(next, &position.N)
-		}
-		for _, entry := range page {
-			inode, status := w.tx.Newest(entry.Ino)
-			foreign := status == nfsstatus.OK && inode.Type != schema.TypeDir && inode.Dataset != root
-			if foreign {
-				dataset = w.tx.Datasets.Edit(dataset)
-				dataset.Links = schema.LinksSuspect
-				dataset.Foreign = &schema.ForeignLink{Dir: next, Name: []byte(entry.Name)}
-				return true
-			}
+		link, dirDone := w.findForeignLink(root, next, &position.N)
+		if link != nil {
+			dataset = w.tx.Datasets.Edit(dataset)
+			dataset.Links = schema.LinksSuspect
+			dataset.Foreign = link
+			return true
 		}
 
 		if dirDone {
@@ -277,7 +277,25 @@ func (w *Worker) CheckLinks(root schema.Ino, position *txn.JobPosition) (done bo
 			return false
 		}
 	}
-	return true
+}
+
+// findForeignLink reads the next page of the directory ino, if that is in the dataset root. It
+// returns the first entry that names a file of another dataset, or nil.
+func (w *Worker) findForeignLink(root, ino schema.Ino, cookie *uint64) (link *schema.ForeignLink, dirDone bool) {
+	dir, status := w.tx.Newest(ino)
+	if status != nfsstatus.OK || dir.Dataset != root {
+		return nil, true
+	}
+
+	page, dirDone := w.entries(ino, cookie)
+	for _, entry := range page {
+		inode, status := w.tx.Newest(entry.Ino)
+		foreign := status == nfsstatus.OK && inode.Type != schema.TypeDir && inode.Dataset != root
+		if foreign {
+			return &schema.ForeignLink{Dir: ino, Name: []byte(entry.Name)}, dirDone
+		}
+	}
+	return nil, dirDone
 }
 
 // nextDirectory returns the first directory that has an entry at or after position, or 0.

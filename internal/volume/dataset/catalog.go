@@ -168,7 +168,8 @@ func (cat *Catalog) CheckDatasets(exports []string) error {
 				continue
 			}
 			dir, refusal := dm.resolvePath(export)
-			if refusal != nil || dir.Type != schema.TypeDir || dm.splittable(dir) {
+			isDir := refusal == nil && dir.Type == schema.TypeDir
+			if !isDir || dm.splittable(dir) {
 				continue
 			}
 			if outer := tx.Datasets.Get(dir.Dataset); outer.Latest() != 0 {
@@ -235,13 +236,16 @@ func (cat *Catalog) DatasetsIn(dir string) (infos []Info, err error) {
 		return nil
 	})
 
-	all = slices.DeleteFunc(all, func(dataset *schema.Dataset) bool {
-		return dataset.Path != dir && !exportfs.IsBelow(dataset.Path, dir)
-	})
-	slices.SortFunc(all, func(a, b *schema.Dataset) int { return cmp.Compare(a.Path, b.Path) })
+	var selected []*schema.Dataset
+	for _, dataset := range all {
+		if dataset.Path == dir || exportfs.IsBelow(dataset.Path, dir) {
+			selected = append(selected, dataset)
+		}
+	}
+	slices.SortFunc(selected, func(a, b *schema.Dataset) int { return cmp.Compare(a.Path, b.Path) })
 
 	// Apply waits during inspect, so each call describes only some of the datasets.
-	for page := range slices.Chunk(all, txn.ListPage) {
+	for page := range slices.Chunk(selected, txn.ListPage) {
 		pageErr := cat.inspect(func(tx *txn.Tx, dm *Manager) error {
 			for _, dataset := range page {
 				infos = append(infos, dm.describe(dataset, counting))
@@ -317,17 +321,15 @@ func (cat *Catalog) Owners(path string, fn func(usage schema.OwnerUsage) bool) e
 // records. It may stop once it has found enough. It returns 0 if one cannot be deleted now.
 func (cat *Catalog) Frees(ctx context.Context, path string, names []string, enough uint64) (bytes uint64, err error) {
 	var dataset *schema.Dataset
+	var undeletable *schema.Snapshot
 	err = cat.inspect(func(tx *txn.Tx, dm *Manager) error {
 		dataset, _ = tx.Datasets.At(path)
-		undeletable := dataset.Find(func(snapshot *schema.Snapshot) bool {
+		undeletable = dataset.Find(func(snapshot *schema.Snapshot) bool {
 			return slices.Contains(names, snapshot.Name) && dm.mayDelete(dataset, snapshot) != nil
 		})
-		if undeletable != nil {
-			dataset = nil
-		}
 		return nil
 	})
-	if err != nil || dataset == nil {
+	if err != nil || dataset == nil || undeletable != nil {
 		return 0, err
 	}
 
@@ -399,7 +401,8 @@ func (s *freeScan) step(tx *txn.Tx, files *filedata.Files, epoch uint64) (done b
 		}
 
 		s.examined++
-		if s.examined%txn.ListPage == 0 || files.Effort() >= txn.ListPage {
+		stepFull := s.examined%txn.ListPage == 0 || files.Effort() >= txn.ListPage
+		if stepFull {
 			s.from = key
 			s.block = firstBlock
 			return false
@@ -440,25 +443,12 @@ func (cat *Catalog) Snapshots(path string) (all []Snapshot, err error) {
 
 	var previous, cumulative uint64
 	for _, snapshot := range dataset.Snapshots {
-		// These counters are for the versions that no later state sees. Those that the previous
-		// snapshot does not see either are unique to this one.
-		first := heldKey(dataset.Root, snapshot.Index, 1 /* oldest */)
-		end := heldKey(dataset.Root, snapshot.Index, math.MaxUint64 /* oldest */)
-		var unique uint64
-		err := cat.base.Inspect(func(tx *txn.Tx) error {
-			tx.Space.ScanCounters(first, end, func(key schema.CounterKey, usage exportfs.Usage) bool {
-				cumulative += usage.Bytes
-				if key.Oldest > previous {
-					unique += usage.Bytes
-				}
-				return true
-			})
-			return nil
-		})
+		held, unique, err := cat.heldBy(dataset.Root, snapshot.Index, previous)
 		if err != nil {
 			return nil, err
 		}
 
+		cumulative += held
 		previous = snapshot.Index
 		if !snapshot.Hidden() {
 			all = append(all, Snapshot{
@@ -471,4 +461,22 @@ func (cat *Catalog) Snapshots(path string) (all []Snapshot, err error) {
 		}
 	}
 	return all, nil
+}
+
+// heldBy returns the bytes of the versions that were last seen by the snapshot index. unique is the
+// part that was created after the snapshot previous, and so belongs to this snapshot alone.
+func (cat *Catalog) heldBy(root schema.Ino, index, previous uint64) (held, unique uint64, err error) {
+	first := heldKey(root, index, 1 /* oldest */)
+	end := heldKey(root, index, math.MaxUint64 /* oldest */)
+	err = cat.base.Inspect(func(tx *txn.Tx) error {
+		tx.Space.ScanCounters(first, end, func(key schema.CounterKey, usage exportfs.Usage) bool {
+			held += usage.Bytes
+			if key.Oldest > previous {
+				unique += usage.Bytes
+			}
+			return true
+		})
+		return nil
+	})
+	return held, unique, err
 }

@@ -88,7 +88,8 @@ func (dm *Manager) stampExports(table []schema.Export, firstNew schema.Ino) {
 	outer := map[string]bool{}
 	for _, export := range table {
 		isNew := export.Since == dm.tx.Index
-		if isNew && export.Root < firstNew {
+		dirExisted := export.Root < firstNew
+		if isNew && dirExisted {
 			for dir := range schema.Ancestors(export.Path) {
 				outer[dir] = true
 			}
@@ -188,9 +189,13 @@ func (dm *Manager) resolvePath(path string) (*schema.Inode, *cause.Error) {
 
 	inode, status := dm.tx.Newest(schema.RootIno)
 	for name := range strings.SplitSeq(path[1:], "/") {
-		if status == nfsstatus.OK && name != "" {
-			inode, status = dm.tree.Lookup(nil /* cred */, inode, name)
+		if status != nfsstatus.OK {
+			break
 		}
+		if name == "" {
+			continue // the path is "/"
+		}
+		inode, status = dm.tree.Lookup(nil /* cred */, inode, name)
 	}
 	if status != nfsstatus.OK {
 		return nil, schema.Refuse(cause.NotFound, "volume %s has no %s", dm.tx.Base.Name, path)

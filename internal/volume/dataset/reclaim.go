@@ -59,7 +59,8 @@ func (w *Worker) Reclaim(root schema.Ino, epoch uint64, position *txn.JobPositio
 func (w *Worker) reclaimInode(root schema.Ino, epoch, previous uint64, position *txn.JobPosition) (done bool) {
 	done = true
 	inode, status := w.tx.Record(position.Ino)
-	if status == nfsstatus.OK && inode.Dataset == root && inode.Versioned() {
+	hasVersions := status == nfsstatus.OK && inode.Dataset == root && inode.Versioned()
+	if hasVersions {
 		mapper := w.files.Mapper(new(*inode))
 		mapper.Budget = max(w.Budget, 1)
 		done = w.reclaimVersions(&mapper, epoch, previous, position)
@@ -71,9 +72,10 @@ func (w *Worker) reclaimInode(root schema.Ino, epoch, previous uint64, position 
 	// The inode now counts as changed after the previous snapshot, unless it was a remnant that has
 	// gone with its last version.
 	_, status = w.tx.Record(position.Ino)
+	remains := status == nfsstatus.OK
 	if previous != 0 {
 		key := schema.ChangedKey(root, previous, position.Ino)
-		if status == nfsstatus.OK {
+		if remains {
 			w.tx.Records.Set(key, schema.Present)
 		} else {
 			w.tx.Records.Delete(key)
@@ -125,8 +127,9 @@ func (w *Worker) reclaimVersions(
 		}
 
 		w.tx.Records.Delete(version.key.Encode())
+		seenByPrevious := previous != 0 && version.born <= previous
 		switch {
-		case previous != 0 && version.born <= previous:
+		case seenByPrevious:
 			version.key.Epoch = previous
 			header := schema.AppendUvarints(nil, version.born)
 			w.tx.Records.Set(version.key.Encode(), append(header, version.body...))

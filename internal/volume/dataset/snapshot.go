@@ -48,10 +48,11 @@ func (dm *Manager) CreateSnapshots(cmd *CreateSnapshot) *cause.Error {
 	for _, dataset := range all {
 		snapshot := dm.AddSnapshot(dataset, cmd.SnapshotSpec)
 
-		// A mirror stays at the snapshot that its source also has, so that it needs no rollback.
-		// An empty one needs none, and must be able to delete its snapshots for the first transfer.
-		empty := snapshot.Usage.Files <= 1 // the top directory counts as a file
-		if dataset.Mirror && dataset.Matches == 0 && !empty {
+		// A mirror that is at no snapshot yet is now at this one. An empty mirror is left as it is,
+		// because it must be able to delete its snapshots for the first transfer.
+		unmatchedMirror := dataset.Mirror && dataset.Matches == 0
+		hasFiles := snapshot.Usage.Files > 1 // the top directory counts as a file
+		if unmatchedMirror && hasFiles {
 			dm.tx.Datasets.Edit(dataset).Matches = snapshot.Index
 		}
 	}
@@ -118,7 +119,8 @@ func (dm *Manager) AddSnapshot(dataset *schema.Dataset, spec schema.SnapshotSpec
 	}
 	dataset = dm.tx.Datasets.Edit(dataset)
 
-	if snapshot.Public() && !dataset.HasPublic() {
+	firstPublic := snapshot.Public() && !dataset.HasPublic()
+	if firstPublic {
 		// Clients may have cached that there is no .snapshot.
 		if root, status := dm.tx.Newest(dataset.Root); status == nfsstatus.OK {
 			dm.tx.Touch(new(*root))
@@ -221,11 +223,9 @@ func (dm *Manager) mayDelete(dataset *schema.Dataset, snapshot *schema.Snapshot)
 	end := schema.JobKey{Kind: schema.JobTransfer + 1}
 	dm.tx.Jobs.Scan(first, end, func(key schema.JobKey, _ []byte) bool {
 		to := dm.tx.Datasets.Get(key.Dataset)
-		// A transfer into the snapshot's own dataset is not a clone of it.
-		if to == nil || to.Root == dataset.Root {
-			return true
-		}
-		if to.Transfer.Source != dataset.Root || to.Transfer.Target != snapshot.Index {
+		intoOther := to != nil && to.Root != dataset.Root
+		clonesSnapshot := intoOther && to.Transfer.Source == dataset.Root && to.Transfer.Target == snapshot.Index
+		if !clonesSnapshot {
 			return true
 		}
 
@@ -249,13 +249,11 @@ func (dm *Manager) DeleteSnapshot(cmd *DeleteSnapshot) *cause.Error {
 		return refusal
 	}
 
-	transfer := dataset.Transfer
-	rollingBack := transfer != nil && transfer.Kind == schema.TransferRollback
 	switch {
 	case snapshot.Index == dataset.Matches:
 		return schema.Refuse(cause.Conflict, "the mirror %s is at snapshot %s, and needs it for the next transfer",
 			dataset.Path, snapshot.Name)
-	case rollingBack && (transfer.Base == snapshot.Index || transfer.Target == snapshot.Index):
+	case rollbackNeeds(dataset.Transfer, snapshot):
 		return schema.Refuse(cause.Busy, "the rollback of %s needs snapshot %s", dataset.Path, snapshot.Name)
 	}
 	if refusal := dm.mayDelete(dataset, snapshot); refusal != nil {
@@ -264,6 +262,14 @@ func (dm *Manager) DeleteSnapshot(cmd *DeleteSnapshot) *cause.Error {
 
 	dm.DropSnapshot(dataset, snapshot)
 	return nil
+}
+
+// rollbackNeeds reports whether transfer, which may be nil, is a rollback from or to snapshot.
+func rollbackNeeds(transfer *schema.TransferRecord, snapshot *schema.Snapshot) bool {
+	if transfer == nil || transfer.Kind != schema.TransferRollback {
+		return false
+	}
+	return transfer.Base == snapshot.Index || transfer.Target == snapshot.Index
 }
 
 // DropSnapshot deletes a snapshot, and leaves its versions to a job.

@@ -366,7 +366,8 @@ func (a *auditor) checkCounters() error {
 		case schema.CountHeld:
 			imbalance[key.Dataset] += usage.Bytes
 			// What is left from a deleted snapshot is not recomputed.
-			if key.Oldest == 0 && a.tx.Jobs.Has(schema.JobReclaim, key.Dataset) {
+			beingReclaimed := key.Oldest == 0 && a.tx.Jobs.Has(schema.JobReclaim, key.Dataset)
+			if beingReclaimed {
 				return true
 			}
 			// If the oldest snapshot has been deleted since, the next one stands for it.

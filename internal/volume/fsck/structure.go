@@ -66,6 +66,8 @@ type dirSummary struct {
 	reached          bool // there is a path from the root
 }
 
+func (d *dirSummary) allEntriesSeen() bool { return d.entries == 0 && d.subdirs == 0 }
+
 // Structure verifies the metadata in s. It recomputes the totals in the state record and the
 // counters.
 func Structure(s store.Store, hash func(string) uint64) (*Checker, error) {
@@ -224,13 +226,16 @@ func (c *Checker) addInode(inode *schema.Inode) {
 
 // checkContents verifies that each record of inline content belongs to a file of that size.
 func (c *Checker) checkContents() error {
-	return c.scan(schema.PrefixInline, oneNumberKey, oneNumberKey, func(key, value []byte) error {
-		inode := c.inode(schema.InoOfKey(key))
-		if inode == nil || inode.inline == 0 || int(inode.inline) != len(value) {
-			return BadStructure("content of %d bytes does not match inode %d", len(value), schema.InoOfKey(key))
+	const minKeyBytes, maxKeyBytes = oneNumberKey, oneNumberKey
+	return c.scan(schema.PrefixInline, minKeyBytes, maxKeyBytes, func(key, value []byte) error {
+		ino := schema.InoOfKey(key)
+		inode := c.inode(ino)
+		expectsContent := inode != nil && inode.inline != 0
+		if !expectsContent || int(inode.inline) != len(value) {
+			return BadStructure("content of %d bytes does not match inode %d", len(value), ino)
 		}
 
-		// checkCounts reports the inodes whose size has not been cleared here.
+		// This marks the content as found, for checkCounts.
 		inode.inline = 0
 		return nil
 	})
@@ -314,10 +319,11 @@ func (c *Checker) checkEntries() error {
 
 		dir := c.dirs[dirIno]
 		inode := c.inode(entry.Ino)
+		tombstone := entry.Ino == 0 && isHead && entry.More
 		switch {
 		case dir == nil:
 			return BadStructure("inode %d has the entry %q, but is not a directory", dirIno, entry.Name)
-		case entry.Ino == 0 && isHead && entry.More: // a tombstone
+		case tombstone:
 			return nil
 		case schema.CheckName(entry.Name) != nfsstatus.OK || schema.IsDots(entry.Name):
 			return BadStructure("directory %d has the invalid name %.300q", dirIno, entry.Name)
@@ -390,7 +396,7 @@ func (c *Checker) checkCounts() error {
 			return BadStructure("the content of inode %d is missing", inode.ino)
 		case inode.names != 0:
 			return BadStructure("inode %d has fewer names than its link count, or none", inode.ino)
-		case dir != nil && (dir.entries != 0 || dir.subdirs != 0):
+		case dir != nil && !dir.allEntriesSeen():
 			return BadStructure("directory %d has a wrong entry or link count", inode.ino)
 		}
 	}

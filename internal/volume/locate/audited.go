@@ -188,7 +188,8 @@ func (r *Audited) located() [2]schema.Ino {
 
 // takesName reports whether the record's operation has taken a name from a file.
 func (r *Audited) takesName() bool {
-	return r.Status == nfsstatus.OK && (r.Op == schema.AuditRemove || r.Op == schema.AuditRename)
+	unlinks := r.Op == schema.AuditRemove || r.Op == schema.AuditRename
+	return unlinks && r.Status == nfsstatus.OK
 }
 
 // follow notes in given the name that the record gives to its file. If the record has no place, it
@@ -258,12 +259,17 @@ func (s *pathSearch) list(dir, ino schema.Ino) (found bool) {
 
 	s.listed[dir] = true
 	s.scan(schema.DirentKey(dir, 0), schema.DirentKey(dir+1, 0), func(at schema.DirentID, entry *schema.Dirent) bool {
-		found = found || entry.Ino == ino
-		alsoSought := firstTime && s.sought[entry.Ino] && s.names[entry.Ino].name == ""
-		if entry.Ino == ino || alsoSought {
+		switch {
+		case entry.Ino == ino:
+			found = true
 			s.record(at, entry)
+			return firstTime // the first reading goes on for the other sought inodes
+		case firstTime && s.sought[entry.Ino]:
+			if s.names[entry.Ino].name == "" {
+				s.record(at, entry)
+			}
 		}
-		return firstTime || !found
+		return true
 	})
 	return found
 }

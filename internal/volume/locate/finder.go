@@ -175,7 +175,8 @@ func (s *pathSearch) locate(ino schema.Ino) {
 
 	// Trail reads the whole parent of any file. Find tries only that of a directory, and only its
 	// beginning.
-	if s.sought != nil {
+	forTrail := s.sought != nil
+	if forTrail {
 		found = s.list(inode.Parent, ino)
 	} else if inode.Type == schema.TypeDir && s.search() {
 		siblings := 0

@@ -280,22 +280,21 @@ func (t *Tree) initAttributes(cred *schema.Cred, dir, inode *schema.Inode, attr 
 		inode.UID = cred.UID
 		inode.GID = cred.GID
 	}
-	privileged := isPrivileged(cred)
 	// A setgid directory passes its group on to new files, and the bit itself to new directories.
 	if dir.Mode&schema.ModeSetGID != 0 {
 		inode.GID = dir.GID
 	}
-	if attr.UID != nil && privileged {
+	if attr.UID != nil && isPrivileged(cred) {
 		inode.UID = *attr.UID
 	}
-	if attr.GID != nil && (privileged || cred.InGroup(*attr.GID)) {
+	if attr.GID != nil && mayUseGroup(cred, *attr.GID) {
 		inode.GID = *attr.GID
 	}
 
 	if attr.Mode != nil {
 		mode = *attr.Mode & schema.ModeBits
 	}
-	if mode&schema.ModeSetGID != 0 && !privileged && !cred.InGroup(inode.GID) {
+	if mode&schema.ModeSetGID != 0 && !mayUseGroup(cred, inode.GID) {
 		mode &^= schema.ModeSetGID
 	}
 	if inode.Type == schema.TypeDir {
@@ -317,6 +316,11 @@ func (t *Tree) initAttributes(cred *schema.Cred, dir, inode *schema.Inode, attr 
 	if attr.Btime != nil {
 		inode.Btime = *attr.Btime
 	}
+}
+
+// mayUseGroup reports whether the caller may give a file the group gid, or the setgid bit for it.
+func mayUseGroup(cred *schema.Cred, gid uint32) bool {
+	return isPrivileged(cred) || cred.InGroup(gid)
 }
 
 // Link creates a hard link to inode in dir.
@@ -461,8 +465,11 @@ func (t *Tree) lookupListing(cred *schema.Cred, dir *schema.Inode, name string) 
 		return nil, nfsstatus.ErrNoEnt
 	}
 
-	hiddenFromCaller := t.tx.Internal || (cred != nil && cred.NoSnapshotDir)
-	if hiddenFromCaller || !t.tx.Datasets.Get(dir.Dataset).HasPublic() {
+	hiddenFromClient := cred != nil && cred.NoSnapshotDir
+	if hiddenFromClient || t.tx.Internal {
+		return nil, nfsstatus.ErrNoEnt
+	}
+	if !t.tx.Datasets.Get(dir.Dataset).HasPublic() {
 		return nil, nfsstatus.ErrNoEnt
 	}
 	return t.tx.Listing(dir)

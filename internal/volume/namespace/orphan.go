@@ -39,7 +39,8 @@ func (t *Tree) inUse(inode *schema.Inode) bool {
 		return true
 	}
 	// The files of a destroyed dataset would otherwise all become orphans, which no client needs.
-	if t.tx.Internal && t.tx.Datasets.Get(inode.Dataset) == nil {
+	datasetDestroyed := t.tx.Internal && t.tx.Datasets.Get(inode.Dataset) == nil
+	if datasetDestroyed {
 		return false
 	}
 	return inode.Type == schema.TypeFile && t.tx.Clients.Retains(inode.Ino)
@@ -55,7 +56,8 @@ func (t *Tree) free(inode *schema.Inode) {
 	}
 
 	hasSnapshots := t.tx.Datasets.Get(freed.Dataset).Latest() != 0
-	if !freed.Versioned() && !hasSnapshots {
+	mayBeNeeded := freed.Versioned() || hasSnapshots
+	if !mayBeNeeded {
 		t.tx.Erase(freed.Ino)
 		return
 	}

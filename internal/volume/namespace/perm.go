@@ -145,7 +145,10 @@ func mayRemove(cred *schema.Cred, dir, inode *schema.Inode) nfsstatus.Status {
 	if status := checkPerm(cred, dir, schema.PermWrite|schema.PermExec); status != nfsstatus.OK {
 		return status
 	}
-	if dir.Mode&schema.ModeSticky != 0 && !owns(cred, dir) && !owns(cred, inode) {
+
+	sticky := dir.Mode&schema.ModeSticky != 0
+	ownsEither := owns(cred, dir) || owns(cred, inode)
+	if sticky && !ownsEither {
 		return nfsstatus.ErrPerm
 	}
 	return nfsstatus.OK

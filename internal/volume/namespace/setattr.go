@@ -155,19 +155,8 @@ func spills(inode *schema.Inode, size uint64) bool {
 // maySetAttr checks that inode can have the attributes, and that the caller may set them.
 func (t *Tree) maySetAttr(cred *schema.Cred, inode *schema.Inode, attr *SetAttr, canWrite bool) nfsstatus.Status {
 	if attr.Size != nil {
-		switch {
-		case inode.Type == schema.TypeDir:
-			return nfsstatus.ErrIsDir
-		case inode.Type != schema.TypeFile:
-			return nfsstatus.ErrInval
-		case *attr.Size > max(t.files.MaxFile(), inode.Size):
-			// A file that is already above the limit may still shrink.
-			return nfsstatus.ErrFBig
-		}
-		if !canWrite {
-			if status := t.MayOpen(cred, inode, false /* read */, true /* write */); status != nfsstatus.OK {
-				return status
-			}
+		if status := t.mayResize(cred, inode, *attr.Size, canWrite); status != nfsstatus.OK {
+			return status
 		}
 	}
 	if status := attr.checkACLs(inode); status != nfsstatus.OK {
@@ -200,6 +189,24 @@ func (t *Tree) maySetAttr(cred *schema.Cred, inode *schema.Inode, attr *SetAttr,
 	return nfsstatus.OK
 }
 
+// mayResize checks that inode can have the given size, and that the caller may write to it.
+func (t *Tree) mayResize(cred *schema.Cred, inode *schema.Inode, size uint64, canWrite bool) nfsstatus.Status {
+	switch {
+	case inode.Type == schema.TypeDir:
+		return nfsstatus.ErrIsDir
+	case inode.Type != schema.TypeFile:
+		return nfsstatus.ErrInval
+	case size > max(t.files.MaxFile(), inode.Size):
+		// A file that is already above the limit may still shrink.
+		return nfsstatus.ErrFBig
+	}
+
+	if canWrite {
+		return nfsstatus.OK
+	}
+	return t.MayOpen(cred, inode, false /* read */, true /* write */)
+}
+
 // modeAfter applies chmod, and the effects of chown, truncate and a new ACL on the setuid and
 // setgid bits. As in Linux, chown clears them for all users including the superuser, since NFS
 // clients leave that to the server. truncate clears them for all users except the superuser.
@@ -211,7 +218,7 @@ func modeAfter(cred *schema.Cred, inode *schema.Inode, attr *SetAttr) uint32 {
 
 	setsACL := attr.ACL != nil && *attr.ACL != ""
 	setsPermissions := attr.Mode != nil || setsACL
-	if setsPermissions && !isPrivileged(cred) && !cred.InGroup(inode.GID) {
+	if setsPermissions && !mayUseGroup(cred, inode.GID) {
 		mode &^= schema.ModeSetGID
 	}
 
@@ -260,10 +267,11 @@ func (attr *SetAttr) setACLs(inode *schema.Inode) {
 // checkACLs checks that inode can have the ACLs in attr.
 func (attr *SetAttr) checkACLs(inode *schema.Inode) nfsstatus.Status {
 	setsACL := attr.ACL != nil || attr.DefaultACL != nil
+	addsDefault := attr.DefaultACL != nil && *attr.DefaultACL != ""
 	switch {
 	case inode.Type == schema.TypeSymlink && setsACL:
 		return nfsstatus.ErrNotSupp
-	case inode.Type != schema.TypeDir && attr.DefaultACL != nil && *attr.DefaultACL != "":
+	case inode.Type != schema.TypeDir && addsDefault:
 		return nfsstatus.ErrAccess // as in Linux
 	}
 	return nfsstatus.OK

@@ -183,11 +183,9 @@ func sameAttributes(a, b FileAttr) bool {
 	samePermissions := a.Mode == b.Mode && a.ACL == b.ACL && a.DefaultACL == b.DefaultACL
 	// The mtime of a directory changes with its entries, which are reported themselves.
 	sameMtime := a.Type == schema.TypeDir || a.Mtime == b.Mtime
-	if !sameOwner || !samePermissions || !sameMtime || a.Size != b.Size {
-		return false
-	}
+	sameStat := sameOwner && samePermissions && sameMtime && a.Size == b.Size
 
-	return slices.EqualFunc(a.Xattrs, b.Xattrs, func(x, y schema.Xattr) bool {
+	return sameStat && slices.EqualFunc(a.Xattrs, b.Xattrs, func(x, y schema.Xattr) bool {
 		return x.Name == y.Name && bytes.Equal(x.Value, y.Value)
 	})
 }

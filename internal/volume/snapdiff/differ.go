@@ -358,7 +358,8 @@ func (d *differ) emitFile(before, after *schema.Inode) (done bool) {
 	switch {
 	case isFile && after.Inline:
 		// Inline content is one change, which the cursor counts as one block.
-		if fresh && len(inline) > 0 && d.at.pos == 0 {
+		contentDue := fresh && len(inline) > 0 && d.at.pos == 0
+		if contentDue {
 			if !d.emit(&Change{Kind: ChangeData, ID: id, Len: after.Size, Data: inline}) {
 				return false
 			}
@@ -526,20 +527,11 @@ func sameBlocks(a, b filedata.Extent) bool {
 func (d *differ) emitExtent(id schema.FileID, file *schema.Inode, from, to filedata.Extent) bool {
 	same := sameBlocks(from, to)
 
-	// A copy leaves out the holes within an extent, so it takes only the first hole or the first
-	// run of data.
-	copying := d.sent != nil
-	if copying && !same && to.File != 0 {
-		owner := d.files.StorageOf(to)
-		dataStart := d.files.SeekIn(owner, to, false /* hole */)
-		if dataStart > to.First {
-			to = filedata.Extent{First: to.First, End: dataStart}
-			same = from.File == 0
-		} else {
-			to = to.Clip(0, to.First+MaxBatchData/content.BlockBytes)
-			holeStart := d.files.SeekIn(owner, to, true /* hole */)
-			to = to.Clip(0, holeStart)
-		}
+	copiesData := d.sent != nil && to.File != 0
+	if copiesData && !same {
+		// A copy leaves out the holes within an extent, so it takes one run at a time.
+		to = d.firstRun(to)
+		same = from.File == 0 && to.File == 0 // both are gaps
 	}
 
 	start := to.First * content.BlockBytes
@@ -558,4 +550,18 @@ func (d *differ) emitExtent(id schema.FileID, file *schema.Inode, from, to filed
 	// The change may be shorter now than the extent; see differ.emit.
 	d.at.pos += content.BlocksTo(change.Len)
 	return true
+}
+
+// firstRun returns the hole with which an extent starts, as a gap. If it starts with data, it
+// returns the data up to the first hole, but no more than fits in a batch.
+func (d *differ) firstRun(extent filedata.Extent) filedata.Extent {
+	owner := d.files.StorageOf(extent)
+	dataStart := d.files.SeekIn(owner, extent, false /* hole */)
+	if dataStart > extent.First {
+		return filedata.Extent{First: extent.First, End: dataStart}
+	}
+
+	fitting := extent.Clip(0, extent.First+MaxBatchData/content.BlockBytes)
+	holeStart := d.files.SeekIn(owner, fitting, true /* hole */)
+	return fitting.Clip(0, holeStart)
 }

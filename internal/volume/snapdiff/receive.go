@@ -168,7 +168,8 @@ func (in *receiver) setInode(change *Change) *cause.Error {
 		inode = new(*inode)
 	}
 
-	if change.Fresh && inode.Type == schema.TypeFile && inode.Size > 0 {
+	dropsContent := change.Fresh && inode.Type == schema.TypeFile && inode.Size > 0
+	if dropsContent {
 		in.files.Resize(inode, 0)
 		// If a job has to drop the old blocks, the truncation is kept and the change is repeated
 		// later.

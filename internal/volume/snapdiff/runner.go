@@ -129,26 +129,25 @@ func (tr *Runner) sameParents(inner, dest *schema.Dataset, snapshot *schema.Snap
 	// without its Number shows the real inode numbers, which can be compared with the current ones.
 	then := tr.tx.VersionOf(dest.Root, dest.Root, &schema.Snapshot{Index: snapshot.Index})
 	now, status := tr.tx.Newest(dest.Root)
+	if status != nfsstatus.OK {
+		return false
+	}
 
 	relative := strings.TrimPrefix(inner.Path[len(dest.Path):], "/")
 	for name := range strings.SplitSeq(relative, "/") {
-		if status != nfsstatus.OK || then == nil {
+		if then == nil {
 			return false
 		}
 		if now, status = tr.tree.Lookup(nil /* cred */, now, name); status != nfsstatus.OK {
 			return false
 		}
 
-		// Names with the same hash have consecutive cookies, so one page has all candidates.
-		first := tr.tx.Base.FirstCookie(name)
-		entries, _ := tr.tx.EntryPage(then, first, first+schema.MaxOrdinal+1, schema.MaxOrdinal+2)
-		i := slices.IndexFunc(entries, func(e schema.DirEntry) bool { return e.Name == name })
-		existed := i >= 0
-
-		if now.Dataset != dest.Root { // the nested dataset itself
+		oldIno, existed := tr.lookupInSnapshot(then, name)
+		reachedNested := now.Dataset != dest.Root
+		if reachedNested {
 			return !existed
 		}
-		if !existed || entries[i].Ino != now.Ino {
+		if !existed || oldIno != now.Ino {
 			return false
 		}
 		then = tr.tx.VersionOf(dest.Root, now.Ino, then.View.Snapshot)
@@ -156,12 +155,28 @@ func (tr *Runner) sameParents(inner, dest *schema.Dataset, snapshot *schema.Snap
 	return true
 }
 
+// lookupInSnapshot returns the inode that has a name in dir, which is a directory in a snapshot.
+func (tr *Runner) lookupInSnapshot(dir *schema.Inode, name string) (ino schema.Ino, found bool) {
+	// Names with the same hash have consecutive cookies, so one page with room to spare has them
+	// all.
+	const cookiesPerHash = schema.MaxOrdinal + 1
+	first := tr.tx.Base.FirstCookie(name)
+	entries, _ := tr.tx.EntryPage(dir, first, first+cookiesPerHash, cookiesPerHash+1 /* limit */)
+
+	for _, entry := range entries {
+		if entry.Name == name {
+			return entry.Ino, true
+		}
+	}
+	return 0, false
+}
+
 // startRollback takes the snapshot undo of the current state, and starts a job that applies the
 // changes from there back to snapshot.
 func (tr *Runner) startRollback(dest *schema.Dataset, snapshot *schema.Snapshot, undo schema.SnapshotSpec) {
 	// The clients of a mirror have not seen the half of a transfer that is being undone, so their
 	// handles can stay valid.
-	unseen := dest.Receiving() && dest.Matches == snapshot.Index
+	keepsHandles := dest.Receiving() && dest.Matches == snapshot.Index
 
 	base := tr.datasets.AddSnapshot(dest, undo)
 	tr.tx.Datasets.Edit(dest).Transfer = &schema.TransferRecord{
@@ -171,14 +186,15 @@ func (tr *Runner) startRollback(dest *schema.Dataset, snapshot *schema.Snapshot,
 		Target:   snapshot.Index,
 	}
 	tr.tx.Jobs.Add(schema.JobKey{Kind: schema.JobTransfer, Dataset: dest.Root})
-	if unseen {
+	if keepsHandles {
 		return
 	}
 
 	// A new Since makes the handles of the dataset's exports stale.
 	table := slices.Clone(tr.tx.Exports())
 	for i, export := range table {
-		if export.Path != dest.Path && !exportfs.IsBelow(export.Path, dest.Path) {
+		inside := export.Path == dest.Path || exportfs.IsBelow(export.Path, dest.Path)
+		if !inside {
 			continue
 		}
 		if root, status := tr.tx.Newest(export.Root); status == nfsstatus.OK && root.Dataset == dest.Root {
@@ -216,7 +232,8 @@ func (tr *Runner) emptyDataset(path string, nesting bool) (*schema.Dataset, *cau
 
 	dest := tr.datasets.Split(root.Ino, path)
 	visible := func(snapshot *schema.Snapshot) bool { return !snapshot.Hidden() }
-	if dest == nil || dest.Root != root.Ino || dest.Find(visible) != nil {
+	ownDataset := dest != nil && dest.Root == root.Ino
+	if !ownDataset || dest.Find(visible) != nil {
 		return nil, schema.Refuse(cause.Conflict, "%s has snapshots or is part of one: choose another path", path)
 	}
 
@@ -356,7 +373,8 @@ func (tr *Runner) Begin(cmd *dataset.BeginTransfer) *cause.Error {
 // startingPoint returns the dataset for a new transfer, provided that it is in the state which the
 // changes start from. If they start from nothing, it may create the dataset.
 func (tr *Runner) startingPoint(cmd *dataset.BeginTransfer) (*schema.Dataset, *cause.Error) {
-	if cmd.Base == "" && !cmd.Copy {
+	startsFromNothing := cmd.Base == "" && !cmd.Copy
+	if startsFromNothing {
 		return tr.emptyDataset(cmd.Path, true /* nesting */)
 	}
 
@@ -370,7 +388,8 @@ func (tr *Runner) startingPoint(cmd *dataset.BeginTransfer) (*schema.Dataset, *c
 		if !dest.Mirror {
 			return nil, schema.Refuse(cause.Conflict, "%s is not a mirror", cmd.Path)
 		}
-		if dest.Matches == 0 || dest.WithIndex(dest.Matches).ID != cmd.Base {
+		atBase := dest.Matches != 0 && dest.WithIndex(dest.Matches).ID == cmd.Base
+		if !atBase {
 			return nil, schema.Refuse(cause.Conflict,
 				"the mirror %s is not at the snapshot that the changes start from", cmd.Path)
 		}
@@ -435,8 +454,9 @@ func (tr *Runner) ApplyBatch(payload []byte) *cause.Error {
 // Finish accepts the end of the batches, and leaves the rest to a job.
 func (tr *Runner) Finish(cmd *dataset.FinishTransfer) *cause.Error {
 	dest := tr.datasetAt(cmd.Path)
-	if cmd.ID != "" && dest.Repeats(cmd.ID) && !dest.Receiving() {
-		return nil // the command is a repetition
+	alreadyFinished := cmd.ID != "" && dest.Repeats(cmd.ID) && !dest.Receiving()
+	if alreadyFinished {
+		return nil
 	}
 	dest, refusal := tr.receivingAt(cmd.Path, cmd.ID, cmd.Cursor)
 	if refusal != nil {
@@ -456,7 +476,8 @@ func (tr *Runner) Finish(cmd *dataset.FinishTransfer) *cause.Error {
 
 	// The usage of a mirror or of a copy still includes the files that the transfer has removed,
 	// which only its end frees.
-	if !dest.Mirror && !tr.copying() {
+	usageOverstated := dest.Mirror || tr.copying()
+	if !usageOverstated {
 		used := tr.tx.Space.Counter(schema.CounterKey{Dataset: dest.Root})
 		if refusal := tr.tx.Space.CheckTotal(dest, exportfs.Usage{}, used); refusal != nil {
 			return refusal
@@ -547,7 +568,8 @@ func (tr *Runner) End(worker *dataset.Worker, root schema.Ino) {
 
 	dest = tr.tx.Datasets.Edit(dest)
 	transfer := dest.Transfer
-	if dest.Mirror && transfer.Kind == schema.TransferReceive && tr.exceedsQuota(dest) {
+	updatesMirror := dest.Mirror && transfer.Kind == schema.TransferReceive
+	if updatesMirror && tr.exceedsQuota(dest) {
 		// The transfer counts as unfinished again, so that its rollback keeps the clients' handles
 		// valid.
 		dest.Transfer = &schema.TransferRecord{Transfer: schema.Transfer{Kind: schema.TransferReceive, ID: transfer.ID}}

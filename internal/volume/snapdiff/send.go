@@ -144,8 +144,10 @@ type sender struct {
 // add takes a change from the differ, or returns false if the batch is full. It shortens data that
 // is yet to be read to the whole blocks that fit.
 func (s *sender) add(change *Change) bool {
-	if change.source != nil && change.Len > s.room && s.room >= content.BlockBytes {
-		change.Len = s.room / content.BlockBytes * content.BlockBytes
+	unread := change.source != nil
+	blocksLeft := s.room / content.BlockBytes
+	if unread && change.Len > s.room && blocksLeft > 0 {
+		change.Len = blocksLeft * content.BlockBytes
 	}
 
 	size := uint64(change.Attr.Bytes())
@@ -162,7 +164,7 @@ func (s *sender) add(change *Change) bool {
 	// The batch must not keep inodes of snapshots, which include their extended attributes.
 	change.before = nil
 	change.after = nil
-	if change.source != nil {
+	if unread {
 		change.source = &schema.Inode{Ino: change.source.Ino}
 	}
 	s.changes = append(s.changes, *change)
@@ -223,10 +225,11 @@ func (s *sender) readFull(ctx context.Context, ino schema.Ino, off uint64, buf [
 		tries++
 
 		if err == nil && damage != nil {
-			if s.Repair == nil || tries > filedata.RepairTries {
-				err = damage
-			} else {
+			mayRepair := s.Repair != nil && tries <= filedata.RepairTries
+			if mayRepair {
 				err = s.Repair(ctx, damage)
+			} else {
+				err = damage
 			}
 		}
 		if err != nil {
