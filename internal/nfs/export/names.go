@@ -226,7 +226,11 @@ func (s *names) knows(spec *exportfs.Match, addr netip.Addr) bool {
 		if !group.known {
 			return false
 		}
-		return namesKnown || !group.hasNames()
+		if namesKnown {
+			return true
+		}
+		onlyAddresses := !group.hasNames()
+		return onlyAddresses
 	}
 
 	if spec.Kind == exportfs.MatchPattern {
@@ -253,7 +257,8 @@ func (s *names) clientLookup(addr netip.Addr) *lookup[string] {
 	// Room is made by forgetting the clients whose names give them no access.
 	if len(s.clients) >= maxAddresses {
 		maps.DeleteFunc(s.clients, func(other netip.Addr, reverse *lookup[string]) bool {
-			return !reverse.inProgress && !s.admitsByName(other, reverse)
+			keep := reverse.inProgress || s.admitsByName(other, reverse)
+			return !keep
 		})
 	}
 	if len(s.clients) >= maxAddresses {
@@ -406,14 +411,15 @@ func (t *Table) nameDependencies(addr netip.Addr) (hosts []string, needsReverse,
 			}
 		}
 
-		// A host needs the lookup of its name, a pattern that of the client's names, and a netgroup
-		// both.
 		for _, entry := range overriding {
-			if entry.Match.Kind != exportfs.MatchHost {
-				needsReverse = true
-			}
-			if entry.Match.Kind != exportfs.MatchPattern {
+			switch entry.Match.Kind {
+			case exportfs.MatchHost:
 				hosts = append(hosts, entry.Match.Name)
+			case exportfs.MatchPattern:
+				needsReverse = true
+			default: // a netgroup
+				hosts = append(hosts, entry.Match.Name)
+				needsReverse = true
 			}
 		}
 	}
@@ -654,10 +660,14 @@ func (s *names) namesOf(ctx context.Context, addr netip.Addr) ([]string, error) 
 	var lookupErr error
 	for _, name := range claimed[:min(len(claimed), maxNames)] {
 		addrs, err := s.resolver.LookupNetIP(ctx, "ip", name)
-		if err != nil && !isNotFound(err) {
-			lookupErr = err
+		if isNotFound(err) {
+			continue
 		}
-		if err == nil && slices.ContainsFunc(addrs, isClient) {
+		if err != nil {
+			lookupErr = err
+			continue
+		}
+		if slices.ContainsFunc(addrs, isClient) {
 			confirmed = append(confirmed, strings.ToLower(strings.TrimSuffix(name, ".")))
 		}
 	}

@@ -79,15 +79,18 @@ func (s *names) membersOf(ctx context.Context, name string, group *netgroup) ([]
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
-	switch {
-	case err == nil:
+	if err == nil {
 		group.vanished = time.Time{}
-	case isNotFound(err) && len(group.answer) > 0:
-		// Unlike "not found", errVanished makes finish keep the previous members.
+		return hosts, nil
+	}
+
+	hadMembers := len(group.answer) > 0
+	if isNotFound(err) && hadMembers {
 		if group.vanished.IsZero() {
 			group.vanished = time.Now()
 		}
 		if time.Since(group.vanished) < vanishedFor {
+			// Unlike "not found", errVanished makes finish keep the previous members.
 			return nil, errVanished
 		}
 	}

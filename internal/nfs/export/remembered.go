@@ -61,7 +61,8 @@ func (t *Table) Remember(file string, log *slog.Logger) error {
 func (t *Table) save(spaced bool) time.Duration {
 	cache := t.names
 	cache.mu.Lock()
-	if cache.file == "" || !cache.unsaved || cache.saving {
+	needsWrite := cache.file != "" && cache.unsaved
+	if !needsWrite || cache.saving {
 		cache.mu.Unlock()
 		return 0
 	}

@@ -284,8 +284,10 @@ func (t *Table) expand(key []byte) answer {
 			rules.reservedUnresolved = append(rules.reservedUnresolved, rule)
 
 			// For an unprivileged port, the entry matters if it would grant access or take it away.
-			rule.Denied = !entry.Options.Insecure
-			if !rule.Denied || admitsAnyPort {
+			grants := entry.Options.Insecure
+			revokes := admitsAnyPort && !grants
+			if grants || revokes {
+				rule.Denied = revokes
 				rules.openUnresolved = append(rules.openUnresolved, rule)
 			}
 		}

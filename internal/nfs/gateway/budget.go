@@ -81,17 +81,19 @@ func (g *Gateway) logHasRoom(budget *Budget, size int, ahead uint64) bool {
 // frees the old space only later.
 func (g *Gateway) divide(req *Request, room txn.Room) (packed, omitted volume.Span) {
 	minPackBytes := cmp.Or(g.cfg.MinPackBytes, DefaultMinPackBytes)
-	// A short call cannot have enough data for a pack, so it need not be decoded.
-	if !room.Full && len(req.Call.Args) < int(minPackBytes) {
+	// Most calls are short, and are spared the decoding.
+	mayPack := !room.Full && len(req.Call.Args) >= int(minPackBytes)
+	mayOmit := room.Full
+	if !mayPack && !mayOmit {
 		return volume.Span{}, volume.Span{}
 	}
 
 	// The call is of NFSv4 or of NFSv3, so at most one of these is set.
 	bulk := cmp.Or(req.compound.Bulk, nfs3.Bulk(&req.Call))
 	switch {
-	case !room.Full && bulk.Len >= minPackBytes:
+	case mayPack && bulk.Len >= minPackBytes:
 		packed = bulk
-	case room.Full && bulk.Len > 0 && g.refusesWrite(req, room):
+	case mayOmit && bulk.Len > 0 && g.refusesWrite(req, room):
 		omitted = bulk
 	}
 	return packed, omitted

@@ -376,7 +376,9 @@ func (g *Gateway) DecodeVerified(conn Conn, call *rpc.Call, identified bool, req
 		return nil, nil
 	}
 	// The renewal of a lease must not depend on the name service.
-	if _, isV4 := req.program.(*nfs4.Program); isV4 && !req.compound.UsesFiles() {
+	_, isV4 := req.program.(*nfs4.Program)
+	onlyManagesState := isV4 && !req.compound.UsesFiles()
+	if onlyManagesState {
 		return nil, nil
 	}
 	return g.Postpone(req)
@@ -433,7 +435,8 @@ func (g *Gateway) route(conn Conn, req *Request) (reply []byte, err error) {
 	if req.Postponed {
 		return g.Postpone(req)
 	}
-	if len(req.Rules) == 0 && !allowedWithoutExport(&req.Call) {
+	admitted := len(req.Rules) > 0 || allowedWithoutExport(&req.Call)
+	if !admitted {
 		g.reportRefusal(Refusal{Client: req.Client})
 		return encodeRejection(&rpc.RejectError{XID: req.Call.XID, AuthStat: rpc.AuthTooWeak}), nil
 	}
@@ -637,7 +640,8 @@ func (g *Gateway) admit(conn Conn, req *Request, logged bool) (reply []byte, rel
 
 	// A request that bypasses the log works on the leader's unlogged opens directly. If it needs
 	// the log after all, it is admitted again and prepared then.
-	if !logged && req.Bypass {
+	bypassesLog := req.Bypass && !logged
+	if bypassesLog {
 		return nil, nil, nil
 	}
 
@@ -704,9 +708,10 @@ func (g *Gateway) Read(conn Conn, req *Request, reply *xdr.Encoder) error {
 		return fmt.Errorf("%w: %w", ErrDamaged, damage)
 	}
 
-	// The reply lacks an owner's name, so the read is repeated after the lookup. A mutating request
-	// has had its effect, and admit has looked up its names.
-	if !req.Mutates && req.awaitsNames() {
+	// Only a read can be repeated after the lookup. For a mutating request, which has had its
+	// effect, admit has looked up the names in advance.
+	replyLacksNames := !req.Mutates && req.awaitsNames()
+	if replyLacksNames {
 		reply.Truncate(start)
 		return AwaitIdentities
 	}
@@ -772,7 +777,8 @@ func (g *Gateway) Propose(conn Conn, req *Request, buf []byte, done func(reply [
 
 	// The call may repeat an executed one under a new XID; see retries.go.
 	current := g.current.Load()
-	if current != nil && req.FormerXID == nil && req.tracksRejections() {
+	mayBeRetry := current != nil && req.FormerXID == nil && req.tracksRejections()
+	if mayBeRetry {
 		current.rejections.findRetry(g.nfs3, g.cfg.Volume, &req.Request)
 	}
 

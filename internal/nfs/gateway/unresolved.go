@@ -31,7 +31,8 @@ func (g *Gateway) dependsOnUnresolved(req *Request, scope volume.Scope) bool {
 		// mount has no applications yet, so it should fail rather than hang until the name server
 		// recovers.
 		mounts := mount.Mounts(&req.Call) || req.compound.Mounts()
-		if mounts && g.cfg.Unresolvable != nil && g.cfg.Unresolvable(req.Client.Addr()) {
+		givesUp := mounts && g.cfg.Unresolvable != nil && g.cfg.Unresolvable(req.Client.Addr())
+		if givesUp {
 			return false
 		}
 
@@ -65,7 +66,8 @@ func (g *Gateway) dependsOnUnresolved(req *Request, scope volume.Scope) bool {
 // the candidate applied.
 func changesAccess(req *Request, program volume.Postponer, candidate *volume.UnresolvedRule) bool {
 	listed, ok := req.Listed(candidate.Export)
-	if ok && listed == candidate.Rule && !candidate.Denied {
+	alreadyInForce := ok && listed == candidate.Rule && !candidate.Denied
+	if alreadyInForce {
 		return false
 	}
 

@@ -246,7 +246,8 @@ func (c *call) acl(selected bool) (*acl.ACL, status) {
 		return nil, stInval
 	}
 	// A mask that is there only for the protocol's sake is dropped.
-	if len(entries) == minimalEntries && entries[minimalGroupIndex].Perm == entries[minimalMaskIndex].Perm {
+	redundantMask := len(entries) == minimalEntries && entries[minimalGroupIndex].Perm == entries[minimalMaskIndex].Perm
+	if redundantMask {
 		list = acl.FromMode(list.Mode())
 	}
 	return &list, stOK

@@ -154,10 +154,14 @@ func (c *call) write() bool {
 
 // mayWrite checks the arguments of a WRITE, and that obj is a file that the caller may write.
 func (c *call) mayWrite(obj *object, offset uint64, count uint32, data []byte) status {
-	switch {
-	case obj.inode.Type != schema.TypeFile || uint64(count) != uint64(len(data)):
+	if obj.inode.Type != schema.TypeFile {
 		return stInval
-	case offset > schema.MaxFileBytes || uint64(len(data)) > schema.MaxFileBytes-offset:
+	}
+	if uint64(count) != uint64(len(data)) {
+		return stInval
+	}
+	fitsInFile := offset <= schema.MaxFileBytes && uint64(len(data)) <= schema.MaxFileBytes-offset
+	if !fitsInFile {
 		return stFBig
 	}
 	return statusOf(c.tx.Tree.MayOpen(&obj.cred, obj.inode, false /* read */, true /* write */))

@@ -31,8 +31,10 @@ func (c *call) lookup() bool {
 	}
 
 	found := dir
-	if export, inner := c.tx.Handles().Inner(inode.Ino); inner && export.ID != dir.handle.Export {
-		// The directory is a separate export, so its rules apply however it was reached.
+	export, inner := c.tx.Handles().Inner(inode.Ino)
+	separateExport := inner && export.ID != dir.handle.Export
+	if separateExport {
+		// An export's rules apply however it was reached.
 		if _, usable := c.req.Rule(export.ID); !usable {
 			return c.fail(stAccess, &dir)
 		}

@@ -105,11 +105,12 @@ func (c *call) list(handle []byte, cookie, verifier uint64, dirCount, maxCount u
 	c.reply.Uint64(cookies.Verifier)
 
 	eof, errno := page.fill(cookie)
+	noEntryFits := page.full && page.count == 0
 	switch {
 	case errno != nfsstatus.OK:
 		c.reply.Truncate(replyStart)
 		return c.fail(statusOf(errno), &dir)
-	case page.full && page.count == 0:
+	case noEntryFits:
 		c.reply.Truncate(replyStart)
 		return c.fail(stTooSmall, &dir)
 	}
@@ -186,7 +187,8 @@ func (l *listing) add(entry schema.DirEntry) bool {
 	// The first entry may exceed dircount, which is only a hint, so that the client can always make
 	// progress.
 	exceedsDirCount := l.plus && l.count > 0 && dirBytes > l.dirBytesLeft
-	if l.call.reply.Len()+size > l.limit || exceedsDirCount {
+	exceedsMaxCount := l.call.reply.Len()+size > l.limit
+	if exceedsMaxCount || exceedsDirCount {
 		l.full = true
 		return false
 	}

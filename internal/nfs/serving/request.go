@@ -164,7 +164,8 @@ func (s *Server) admit(req *Request, driver Driver) gateway.Wait {
 		return req.awaitIdentities()
 	}
 
-	if !req.Mutates || req.Bypass {
+	triesLocalState := !req.Mutates || req.Bypass
+	if triesLocalState {
 		req.stage = reading
 		return gateway.AwaitSlots
 	}
@@ -249,7 +250,8 @@ func (s *Server) read(req *Request, driver Driver) gateway.Wait {
 		// leader.
 		req.deferred = true
 		req.Damage = err
-		if req.FaultyBlocks() != nil && req.repairs < maxRepairs {
+		repairable := req.FaultyBlocks() != nil && req.repairs < maxRepairs
+		if repairable {
 			s.releaseSlots(req)
 			req.stage = repairing
 			return gateway.AwaitRepair

@@ -117,7 +117,10 @@ func (w *Watch) Sample(now int64, able, queued bool) Stall {
 	if !able {
 		w.ableSince = now
 	}
-	if completed != w.completed || waiting == 0 || !able {
+
+	progressed := completed != w.completed
+	owesAnswers := able && waiting != 0
+	if progressed || !owesAnswers {
 		w.completed = completed
 		w.lastProgress = now
 	}

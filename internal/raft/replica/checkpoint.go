@@ -266,7 +266,8 @@ func (r *Replica) checkpointWorker() {
 		}
 
 		if err := r.checkpoint(r.ctx, r.do); err != nil {
-			if r.ctx.Err() != nil && errors.Is(err, context.Canceled) {
+			closing := r.ctx.Err() != nil && errors.Is(err, context.Canceled)
+			if closing {
 				return
 			}
 			r.fail(fmt.Errorf("%w: checkpoint: %w", ErrNotDurable, err))
@@ -369,6 +370,16 @@ func (r *Replica) checkpoint(ctx context.Context, withCore func(func(now int64))
 		return nil
 	}
 
+	if err := r.dropLog(upTo, &membership); err != nil {
+		return err
+	}
+	r.cfg.Logger.Debug("checkpoint", "index", index, "log from", upTo+1)
+	return nil
+}
+
+// dropLog drops the entries up to and including upTo, after saving in the Meta what must outlast
+// them. Only Conf and ConfIndex of membership are used.
+func (r *Replica) dropLog(upTo uint64, membership *durable.Meta) error {
 	if membership.ConfIndex > r.meta.confIndex() {
 		// The entries that changed the membership are about to be dropped from the log.
 		err := r.meta.update(func(m *durable.Meta) {
@@ -387,8 +398,6 @@ func (r *Replica) checkpoint(ctx context.Context, withCore func(func(now int64))
 		return fmt.Errorf("truncate the log at %d: %w", upTo, err)
 	}
 	r.sizes.forget(upTo)
-
-	r.cfg.Logger.Debug("checkpoint", "index", index, "log from", upTo+1)
 	return nil
 }
 

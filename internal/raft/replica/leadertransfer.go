@@ -55,7 +55,8 @@ func (r *Replica) handOver(call *transferCall) error {
 		// A transfer waits for the accepted entries, so new proposals are stopped. A resignation
 		// waits for nothing.
 		if !call.resign {
-			if !r.leading() && !r.core.LeadsHung() {
+			isLeader := r.leading() || r.core.LeadsHung()
+			if !isLeader {
 				call.result <- core.ErrNotLeader
 				return
 			}
@@ -99,8 +100,9 @@ func (t *transferCall) advance() bool {
 	replica := t.replica
 	// A leader with a hung disk cannot apply its entries first, so its transfer is a resignation.
 	resigning := t.resign || replica.core.LeadsHung()
+	mayBegin := resigning || replica.leading()
 	switch {
-	case !resigning && !replica.leading():
+	case !mayBegin:
 		return t.end(core.ErrNotLeader)
 	case t.ctx.Err() != nil:
 		return t.end(t.ctx.Err())

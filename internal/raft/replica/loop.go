@@ -174,17 +174,23 @@ func (r *Replica) work() {
 // iteration runs one loop iteration. It is called with loopMu held and releases it.
 func (r *Replica) iteration() {
 	seen := r.inbox.puts.Load()
-	func() {
-		defer r.loopMu.Unlock()
-		defer r.catch()
-		if r.open && r.ctx.Err() == nil {
-			r.processInbox()
-		}
-	}()
+	r.processAndUnlock()
 
 	// A goroutine that added input in the meantime could not acquire loopMu.
 	if r.inbox.puts.Load() != seen {
 		r.inbox.signal()
+	}
+}
+
+// processAndUnlock processes the inbox if the replica is running. It releases loopMu even after a
+// panic.
+func (r *Replica) processAndUnlock() {
+	defer r.loopMu.Unlock()
+	defer r.catch()
+
+	running := r.open && r.ctx.Err() == nil
+	if running {
+		r.processInbox()
 	}
 }
 
@@ -254,9 +260,26 @@ func (r *Replica) propose(now int64) {
 	r.queued.Store(r.fairQueue.Len() > 0)
 }
 
-// dispatch publishes state changes and then hands out work and sends messages. This order ensures
-// that other members never learn of a change before it is visible locally.
+// dispatch hands out the Core's output until there is none left, and then advances the waiters.
 func (r *Replica) dispatch(now int64) {
+	for {
+		done := r.dispatchOnce(now)
+		if len(done) == 0 {
+			break
+		}
+
+		// Reporting these may cause more output.
+		for i := range done {
+			r.core.AppendDone(now, &done[i])
+		}
+	}
+	r.advanceWaiters()
+}
+
+// dispatchOnce publishes state changes and then hands out work and sends messages. This order
+// ensures that other members never learn of a change before it is visible locally. It returns the
+// appends that are done already, because they needed no write.
+func (r *Replica) dispatchOnce(now int64) []core.AppendWork {
 	out := r.core.Take()
 	r.publishState()
 	r.publishEvents(out.Events)
@@ -268,7 +291,7 @@ func (r *Replica) dispatch(now int64) {
 		r.recordMilestone(entryCommitted, out.Applies[i].Entries, now)
 	}
 
-	unwritten := r.putAppends(out.Appends)
+	done := r.putAppends(out.Appends)
 	r.putApplies(out.Applies, r.core.Role() == core.RoleFollower)
 	if out.Flush {
 		r.flushes.put([]struct{}{{}}) // A request to flush has no content.
@@ -285,17 +308,7 @@ func (r *Replica) dispatch(now int64) {
 	for _, work := range out.Snapshots {
 		r.startSnapshot(work)
 	}
-
-	// Work items that needed no write are done already, and reporting them may cause more output.
-	if len(unwritten) > 0 {
-		for i := range unwritten {
-			r.core.AppendDone(now, &unwritten[i])
-		}
-		r.dispatch(now)
-		return
-	}
-
-	r.advanceWaiters()
+	return done
 }
 
 // publishState copies the Core's state to the fields that are read without loopMu.
@@ -406,15 +419,14 @@ func (r *Replica) putApplies(works []core.ApplyWork, follower bool) {
 	}
 	r.applies.add(works)
 
-	mayWait := follower && r.pendingAppends.Load() > 0
+	moreArriving := r.pendingAppends.Load() > 0
+	urgent := !follower || !moreArriving
 	for _, work := range works {
 		r.unapplied += len(work.Entries)
-		if mayWait && slices.ContainsFunc(work.Entries, isUrgent) {
-			mayWait = false
-		}
+		urgent = urgent || slices.ContainsFunc(work.Entries, isUrgent)
 	}
 
-	if !mayWait || r.unapplied >= applyBulk {
+	if urgent || r.unapplied >= applyBulk {
 		r.wakeApplies()
 	}
 }

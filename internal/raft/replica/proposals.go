@@ -34,7 +34,8 @@ func (p *proposals) add(ctx context.Context, data []byte) error {
 
 	for {
 		p.mu.Lock()
-		if !p.opened || p.closeCount != closesAtStart {
+		stayedOpen := p.opened && p.closeCount == closesAtStart
+		if !stayedOpen {
 			defer p.mu.Unlock()
 			if p.reason != nil {
 				return p.reason
@@ -43,7 +44,8 @@ func (p *proposals) add(ctx context.Context, data []byte) error {
 		}
 
 		// An empty queue accepts any entry, or one that exceeds the limit would wait forever.
-		if p.bytes == 0 || p.bytes+int64(len(data)) <= p.limit {
+		fits := p.bytes == 0 || p.bytes+int64(len(data)) <= p.limit
+		if fits {
 			p.bytes += int64(len(data))
 			p.list = append(p.list, data)
 			waiting := p.bytes

@@ -260,7 +260,8 @@ func (r *Replica) trySnapshot(
 
 // takeSnapshot captures the state needed by the receiver that gave the answer.
 func (r *Replica) takeSnapshot(work core.SnapshotWork, answer snapshotAnswer) (durable.Snapshot, error) {
-	if durable.IsWitness(work.To) && !r.cfg.WitnessState {
+	statelessWitness := durable.IsWitness(work.To) && !r.cfg.WitnessState
+	if statelessWitness {
 		return durable.SnapshotForWitness(work.Index), nil
 	}
 	if resumer, ok := r.cfg.StateMachine.(durable.Resumer); ok && len(answer.Resume) > 0 {
@@ -355,13 +356,10 @@ func (r *Replica) beginInstall(
 			return
 		}
 
-		// A replica cannot install while it sends, and its receiver may pause for minutes. So the
-		// snapshots that it began as the leader of an earlier term are aborted, but not for a
-		// witness's offer, which is refused anyway.
-		for _, send := range r.sends {
-			if send.term < offer.Term && !durable.IsWitness(from.Node()) {
-				send.stop()
-			}
+		// A replica cannot install while it sends, and its receiver may pause for minutes. A
+		// witness's offer is refused anyway, so it aborts nothing.
+		if !durable.IsWitness(from.Node()) {
+			r.abortSendsBefore(offer.Term)
 		}
 
 		if err := r.core.BeginInstall(now, uint64(from), offer.Term, offer.Index); err != nil {
@@ -387,6 +385,15 @@ func (r *Replica) beginInstall(
 		return err
 	case <-r.ctx.Done():
 		return ErrStopped
+	}
+}
+
+// abortSendsBefore aborts the snapshots that this replica began as the leader of an earlier term.
+func (r *Replica) abortSendsBefore(term uint64) {
+	for _, send := range r.sends {
+		if send.term < term {
+			send.stop()
+		}
 	}
 }
 
@@ -422,7 +429,8 @@ func (r *Replica) receive(from transport.MemberID, stream transport.Stream) (*du
 func (r *Replica) installStream(
 	snapshot durable.SnapshotMeta, since uint64, stream io.Reader, whole func() bool,
 ) (*durable.SnapshotMeta, error) {
-	if snapshot.Index <= since || snapshot.Term == 0 || len(snapshot.Conf.Voters) == 0 {
+	valid := snapshot.Index > since && snapshot.Term != 0 && len(snapshot.Conf.Voters) > 0
+	if !valid {
 		return nil, fmt.Errorf("%w: index %d, term %d, %d voters",
 			errSnapshotProtocol, snapshot.Index, snapshot.Term, len(snapshot.Conf.Voters))
 	}

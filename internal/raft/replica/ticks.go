@@ -89,7 +89,8 @@ func (t *Ticks) tick(interval time.Duration, previous, round uint64) bool {
 		missed := round - previous - 1
 		for _, r := range all {
 			// A quiescent replica gets only one tick in every core.QuietStride.
-			if !r.quiescent.Load() || !core.SameStride(previous, round) {
+			skipsTick := r.quiescent.Load() && core.SameStride(previous, round)
+			if !skipsTick {
 				r.tick(round, missed)
 			}
 		}

@@ -99,7 +99,9 @@ func (r *Replica) appendAll(works []core.AppendWork) error {
 		work := &works[i]
 
 		// Earlier items must reach the log before this one changes the Meta or resets the log.
-		if work.Meta != nil || work.Recover != 0 || work.Snapshot != nil {
+		changesMeta := work.Meta != nil || work.Recover != 0
+		resetsLog := work.Snapshot != nil
+		if changesMeta || resetsLog {
 			if err := r.write(&pending); err != nil {
 				return err
 			}

@@ -94,7 +94,8 @@ func (t *Transport) serve(conn *link.Conn) {
 		err = t.serveMessages(reader, sender, purpose)
 	}
 
-	if err != nil && !errors.Is(err, io.EOF) && sender.ctx.Err() == nil {
+	orderly := err == nil || errors.Is(err, io.EOF) || sender.ctx.Err() != nil
+	if !orderly {
 		t.cfg.Logger.Info("connection from a peer closed", "peer", sender.id, "kind", purpose.String(), "err", err)
 	}
 }
@@ -161,13 +162,17 @@ func (t *Transport) readBatch(reader *bufio.Reader, from uint64, received *batch
 // deliver hands messages to their groups, and empties received.
 func (t *Transport) deliver(received *batch) {
 	// Consecutive messages for the same group are delivered in one call.
-	for first, end := 0, 0; first < len(received.msgs); first = end {
-		for end < len(received.msgs) && received.groups[end] == received.groups[first] {
+	for first := 0; first < len(received.msgs); {
+		groupID := received.groups[first]
+		end := first + 1
+		for end < len(received.msgs) && received.groups[end] == groupID {
 			end++
 		}
-		if group := t.group(received.groups[first]); group != nil {
+
+		if group := t.group(groupID); group != nil {
 			group.handler.Receive(received.msgs[first:end])
 		}
+		first = end
 	}
 
 	clear(received.msgs)

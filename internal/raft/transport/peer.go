@@ -98,8 +98,12 @@ func (p *peer) recordAddr(where net.Addr) {
 // the log, which cannot advance until the peer is reached.
 func (p *peer) fallbackAddr(addr string) (string, bool) {
 	from := p.source.Load()
+	connectedToUs := from != nil && p.inbound.Load() != 0
+	if !connectedToUs {
+		return "", false
+	}
 	host, port, err := net.SplitHostPort(addr)
-	if from == nil || p.inbound.Load() == 0 || err != nil {
+	if err != nil {
 		return "", false
 	}
 
@@ -116,7 +120,8 @@ func (p *peer) fallbackAddr(addr string) (string, bool) {
 func (p *peer) onRefused(addr string) {
 	lastAddr := p.lastAddr.Load()
 	reachedThere := lastAddr != nil && *lastAddr == addr
-	if !reachedThere || p.inbound.Load() != 0 {
+	dead := reachedThere && p.inbound.Load() == 0
+	if !dead {
 		return
 	}
 
@@ -332,9 +337,8 @@ func (l *lane) run() {
 
 		if refused {
 			l.peer.onRefused(addr)
-		} else if why := rootCause(err); !logged[why] && len(logged) < maxReasons && ctx.Err() == nil {
-			logged[why] = true
-			t.cfg.Logger.Warn("cannot connect to a peer", "peer", l.peer.id, "kind", l.kind.String(), "err", err)
+		} else if ctx.Err() == nil {
+			l.logDialError(err, logged)
 		}
 
 		wait.Pause(ctx, pause)
@@ -342,6 +346,18 @@ func (l *lane) run() {
 		// rejects it forever, and a dead process is still detected soon enough.
 		pause = min(pause*3/2, t.cfg.RedialMax)
 	}
+}
+
+// logDialError logs err and adds its cause to logged, unless logged has that cause or is full.
+func (l *lane) logDialError(err error, logged map[string]bool) {
+	why := rootCause(err)
+	if logged[why] || len(logged) >= maxReasons {
+		return
+	}
+
+	logged[why] = true
+	logger := l.peer.transport.cfg.Logger
+	logger.Warn("cannot connect to a peer", "peer", l.peer.id, "kind", l.kind.String(), "err", err)
 }
 
 // rootCause returns the text of the innermost error. The wrapping text contains port numbers, which

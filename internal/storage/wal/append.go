@@ -156,7 +156,8 @@ func (l *Log) appendFrames(content frame, old raftpb.HardState, needSync bool) e
 
 		place, err := l.write(part, needSync && isLast)
 		if err != nil {
-			if i > 0 && l.Err() == nil {
+			partlyWritten := i > 0
+			if partlyWritten && l.Err() == nil {
 				// Publish the parts already written, because entries in the file must also be in
 				// the index. A retry of content replaces them.
 				part.entries = content.entries[:len(l.locs)]
@@ -267,7 +268,8 @@ func nextHardState(old, next raftpb.HardState) (raftpb.HardState, error) {
 	if next.Term < old.Term {
 		return old, fmt.Errorf("wal: term %d follows term %d", next.Term, old.Term)
 	}
-	if next.Term == old.Term && old.Vote != 0 && next.Vote != old.Vote {
+	alreadyVoted := next.Term == old.Term && old.Vote != 0
+	if alreadyVoted && next.Vote != old.Vote {
 		return old, fmt.Errorf("wal: vote for %d in term %d follows a vote for %d", next.Vote, next.Term, old.Vote)
 	}
 
@@ -315,11 +317,12 @@ func maxFrameBytes(size int64) int64 { return size - segmentHeaderBytes - tailRe
 func (l *Log) write(content frame, durable bool) (frameLocation, error) {
 	length := frameBytes(content.entries)
 	// The end of a segment is reserved for the frames that must be written even on a full disk.
-	reserve := int64(tailReserveBytes)
-	if content.freesSpace || content.flags&flagClosed != 0 {
-		reserve = 0
+	room := l.active.size - l.end
+	mayUseReserve := content.freesSpace || content.flags&flagClosed != 0
+	if !mayUseReserve {
+		room -= tailReserveBytes
 	}
-	if l.rotate || length > l.active.size-l.end-reserve {
+	if l.rotate || length > room {
 		if err := l.nextSegment(); err != nil {
 			return frameLocation{}, err
 		}
@@ -408,7 +411,8 @@ func (l *Log) expectsReads() bool {
 // put writes l.gather at the end of the log. It bypasses the page cache unless a follower lags far
 // enough to need the data from disk. writeMu must be held.
 func (l *Log) put(durable bool) (int64, error) {
-	if durable && !l.expectsReads() && !l.active.noDirectIO {
+	needsPageCache := !durable || l.expectsReads() || l.active.noDirectIO
+	if !needsPageCache {
 		if l.direct == nil {
 			l.direct = vfs.OpenDirect(l.active.file)
 		}

@@ -4,7 +4,9 @@ import "holdfast/internal/base/invariants"
 
 // assertAppended asserts the invariants of Log after an append. writeMu must be held.
 func assertAppended(l *Log, durable bool) {
-	if l.synced > l.end || (durable && l.synced < l.end) {
+	claimsTooMuch := l.synced > l.end
+	missedSync := durable && l.synced < l.end
+	if claimsTooMuch || missedSync {
 		invariants.Failf("wal: %s ends at %d, but is synced up to %d", l.active.name, l.end, l.synced)
 	}
 	if durable && l.unsynced().pack != nil {

@@ -44,7 +44,8 @@ func (l *Log) bulkOf(entry *raftpb.Entry) (off, size int) {
 	off, size = l.opts.Bulk(entry.Data)
 	inRange := off >= 0 && size > 0 && size <= len(entry.Data)-off
 	maxBytes := min(l.opts.SegmentBytes, math.MaxUint16*pageBytes) // A descriptor has 16 bits for the pages.
-	if !inRange || size%pageBytes != 0 || int64(size) > maxBytes {
+	packable := inRange && size%pageBytes == 0 && int64(size) <= maxBytes
+	if !packable {
 		return 0, 0
 	}
 	return off, size

@@ -154,8 +154,8 @@ func (l *Log) planReadsLocked(lo, hi, maxBytes uint64) ([]raftpb.Entry, []segmen
 		end := from
 		for ; end < limit; end++ {
 			size += uint64(seg.locs[end].size()) + entryOverhead
-			// The first entry is returned however large it is.
-			if size > maxBytes && seg.first+end > lo {
+			isFirst := seg.first+end == lo // The first entry is returned however large it is.
+			if size > maxBytes && !isFirst {
 				full = true
 				break
 			}

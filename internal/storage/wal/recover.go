@@ -40,7 +40,8 @@ func recoverLog(fsys vfs.FS, dir string, opts Options) (*Log, error) {
 		}
 
 		closeErr := l.closeFiles()
-		if closeErr != nil || !errors.Is(err, errCut) {
+		startAgain := errors.Is(err, errCut) && closeErr == nil
+		if !startAgain {
 			return nil, errors.Join(err, closeErr)
 		}
 	}
@@ -92,26 +93,40 @@ func (l *Log) openDir() error {
 	}
 
 	for _, name := range names {
-		full := path.Join(l.dir, name)
-		if seq, ok := parseName(name, segmentSuffix); ok {
-			if err := l.openSegment(full, seq); err != nil {
-				return err
-			}
-		} else if n, ok := parseName(name, spareSuffix); ok {
-			l.nextSpare = max(l.nextSpare, n+1)
-			if err := l.openSpare(full); err != nil {
-				return fmt.Errorf("wal: open spare segment: %w", err)
-			}
-		} else if id, ok := parseName(name, packSuffix); ok {
-			info, err := l.fs.Stat(full)
-			if err != nil {
-				return fmt.Errorf("wal: examine a pack: %w", err)
-			}
-			l.packs[id] = &pack{size: info.Size}
-		} else if name == prepareName {
-			if err := l.fs.Remove(full); err != nil {
-				return fmt.Errorf("wal: %w", err)
-			}
+		if err := l.openFile(name); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// openFile does openDir's work for one name in the directory. It ignores unknown names.
+func (l *Log) openFile(name string) error {
+	full := path.Join(l.dir, name)
+	if seq, ok := parseName(name, segmentSuffix); ok {
+		return l.openSegment(full, seq)
+	}
+
+	if number, ok := parseName(name, spareSuffix); ok {
+		l.nextSpare = max(l.nextSpare, number+1)
+		if err := l.openSpare(full); err != nil {
+			return fmt.Errorf("wal: open spare segment: %w", err)
+		}
+		return nil
+	}
+
+	if id, ok := parseName(name, packSuffix); ok {
+		info, err := l.fs.Stat(full)
+		if err != nil {
+			return fmt.Errorf("wal: examine a pack: %w", err)
+		}
+		l.packs[id] = &pack{size: info.Size}
+		return nil
+	}
+
+	if name == prepareName {
+		if err := l.fs.Remove(full); err != nil {
+			return fmt.Errorf("wal: %w", err)
 		}
 	}
 	return nil
@@ -274,7 +289,9 @@ func (r *recovery) applyEntries(seg *segment, header *frameHeader, descriptors [
 		r.lastKnown = true
 	}
 
-	if header.first > r.log.last+1 || header.first <= header.trunc.index {
+	leavesGap := header.first > r.log.last+1
+	alreadyTruncated := header.first <= header.trunc.index
+	if leavesGap || alreadyTruncated {
 		return corruptf(seg.name, header.offset, "entry %d follows entry %d", header.first, r.log.last)
 	}
 	if header.first <= r.log.last {
@@ -301,7 +318,9 @@ func (r *recovery) applyEntries(seg *segment, header *frameHeader, descriptors [
 // in the last non-empty segment.
 func (r *recovery) checkTail() (leftovers bool, err error) {
 	// Segments are released only after a durable frame in a later one, so that frame must exist.
-	if r.tail < 0 && len(r.log.segs) > 0 && r.log.segs[0].seq > firstSeq {
+	noFrames := r.tail < 0
+	releasedSegments := len(r.log.segs) > 0 && r.log.segs[0].seq > firstSeq
+	if noFrames && releasedSegments {
 		return false, corruptf(r.log.segs[0].name, segmentHeaderBytes,
 			"no intact frame found, but earlier segments have been released")
 	}
@@ -309,7 +328,8 @@ func (r *recovery) checkTail() (leftovers bool, err error) {
 	for i := max(r.tail, 0); i < len(r.log.segs); i++ {
 		reader := r.log.scannerOf(r.log.segs[i])
 		// Skip the bad frame at the end itself; the next frame written there replaces it.
-		for off := r.ends[i] + frameAlign; ; off += frameAlign {
+		off := r.ends[i] + frameAlign
+		for {
 			header, found, err := reader.find(off)
 			if err != nil {
 				return false, fmt.Errorf("wal: scan %s: %w", r.log.segs[i].name, err)
@@ -324,7 +344,7 @@ func (r *recovery) checkTail() (leftovers bool, err error) {
 			if i == r.tail {
 				leftovers = true
 			}
-			off = header.offset
+			off = header.offset + frameAlign
 		}
 	}
 	return leftovers, nil
@@ -339,11 +359,13 @@ func (r *recovery) checkLeftover(i int, header *frameHeader) error {
 	}
 
 	// A frame in a later segment proves that the segment before it was completely durable.
-	if i > r.tail+1 {
+	followsEmptySegment := i > r.tail+1
+	if followsEmptySegment {
 		return corruptf(r.log.segs[i-1].name, segmentHeaderBytes,
 			"no intact frame found, but the next segment has frames")
 	}
-	if i > r.tail && i > 0 {
+	followsTail := r.tail >= 0 && i == r.tail+1
+	if followsTail {
 		return r.checkChain(i, header)
 	}
 	return nil
@@ -404,13 +426,7 @@ func (r *recovery) checkPayloads() error {
 		// torn.
 		_, err := r.log.Entries(payload.index, payload.index+1, 0 /* maxBytes */)
 		if bad, ok := errors.AsType[*PayloadError](err); ok && !bad.Unreadable {
-			// The entry belongs to the last frame that starts before its data.
-			next, _ := slices.BinarySearch(r.packed, off)
-			frameStart := r.packed[next-1]
-			if _, err := seg.file.WriteVSync([][]byte{zeros[:frameHeaderBytes]}, frameStart); err != nil {
-				return fmt.Errorf("wal: erase a torn frame of %s: %w", seg.name, err)
-			}
-			return errCut
+			return r.eraseTornFrame(seg, off)
 		}
 		if err != nil {
 			return err
@@ -425,6 +441,17 @@ func (r *recovery) checkPayloads() error {
 		}
 	}
 	return nil
+}
+
+// eraseTornFrame erases the frame with bulk whose data includes offset off of seg, the last
+// non-empty segment. It returns errCut if it succeeds.
+func (r *recovery) eraseTornFrame(seg *segment, off int64) error {
+	nextFrame, _ := slices.BinarySearch(r.packed, off)
+	frameStart := r.packed[nextFrame-1]
+	if _, err := seg.file.WriteVSync([][]byte{zeros[:frameHeaderBytes]}, frameStart); err != nil {
+		return fmt.Errorf("wal: erase a torn frame of %s: %w", seg.name, err)
+	}
+	return errCut
 }
 
 // rewritePayload writes a payload back to its place, because it may exist only in the page cache

@@ -151,25 +151,22 @@ func (s *scanner) find(off int64) (frameHeader, bool, error) {
 // aligned offset off. It searches for the salt, with which every header starts.
 func (s *scanner) findInWindow(window []byte, off int64) (frameHeader, bool) {
 	salt := binary.LittleEndian.AppendUint64(nil, s.salt)
-	for pos := 0; pos+frameHeaderBytes <= len(window); pos += frameAlign {
-		distance := bytes.Index(window[pos:], salt)
+	for from := 0; from+frameHeaderBytes <= len(window); {
+		distance := bytes.Index(window[from:], salt)
 		if distance < 0 {
 			break
 		}
-		pos += distance
 
-		// No frame starts at an unaligned match. The search resumes at the next aligned position.
-		if pos%frameAlign != 0 {
-			pos -= pos % frameAlign
-			continue
+		match := int64(from + distance)
+		aligned := match%frameAlign == 0
+		complete := match+frameHeaderBytes <= int64(len(window))
+		if aligned && complete {
+			candidate := window[match : match+frameHeaderBytes]
+			if header, ok := decodeFrameHeader(candidate, s.salt, off+match, s.size); ok {
+				return header, true
+			}
 		}
-
-		if pos+frameHeaderBytes > len(window) {
-			break
-		}
-		if header, ok := decodeFrameHeader(window[pos:pos+frameHeaderBytes], s.salt, off+int64(pos), s.size); ok {
-			return header, true
-		}
+		from = int(roundUp(match+1, frameAlign))
 	}
 	return frameHeader{}, false
 }

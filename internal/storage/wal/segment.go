@@ -100,17 +100,21 @@ func (l *Log) takePrepared() (*segment, error) {
 	l.appendWaiting.Store(true)
 	defer l.appendWaiting.Store(false)
 
-	for {
-		result := <-l.prepared
-		l.requested = false
-		if result.err == nil || !requestedEarlier || l.Err() != nil {
-			return result.seg, result.err
-		}
-
-		// The failure may be old, and space may have become available since.
-		requestedEarlier = false
+	seg, err := l.awaitPrepared()
+	failureMayBeOld := err != nil && requestedEarlier
+	if failureMayBeOld && l.Err() == nil {
+		// Space may have become available since.
 		l.requestNext()
+		return l.awaitPrepared()
 	}
+	return seg, err
+}
+
+// awaitPrepared waits for the result of requestNext. writeMu is held.
+func (l *Log) awaitPrepared() (*segment, error) {
+	result := <-l.prepared
+	l.requested = false
+	return result.seg, result.err
 }
 
 // nextSegment syncs the active segment and switches to a new one. A failure to prepare the new
@@ -346,7 +350,9 @@ func (l *Log) retire(segs []*segment) error {
 	maxSpares := l.maxSpares()
 	for _, seg := range segs {
 		// Frames are split to fit new segments, so a smaller file cannot be reused.
-		if len(l.spares) >= maxSpares || seg.size < l.newSegmentBytes() {
+		enoughSpares := len(l.spares) >= maxSpares
+		tooSmall := seg.size < l.newSegmentBytes()
+		if enoughSpares || tooSmall {
 			removeErr := l.fs.Remove(seg.name)
 			closeErr := seg.file.Close()
 			if err := errors.Join(removeErr, closeErr); err != nil {

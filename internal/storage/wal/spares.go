@@ -66,9 +66,9 @@ func (l *Log) shrink(size int64) error {
 	}
 	l.requestNext()
 
-	// The active segment stays if it is small enough, or if it is empty and so may not be followed
-	// by another.
-	if l.active.size <= size || l.end == segmentHeaderBytes {
+	smallEnough := l.active.size <= size
+	empty := l.end == segmentHeaderBytes // No segment may follow an empty one.
+	if smallEnough || empty {
 		return nil
 	}
 	if err := l.nextSegment(); err != nil {

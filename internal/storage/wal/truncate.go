@@ -41,10 +41,11 @@ func (l *Log) truncateTo(index uint64) (packs []uint64, err error) {
 	}
 
 	to := point{index: index, term: l.terms.at(index)}
-	marker := frame{hard: l.hard, trunc: to, freesSpace: l.removableLocked(index) > 0}
-	if !marker.freesSpace && len(l.unusedPacksLocked(index)) == 0 {
-		// Nothing is released, so the truncation need not be durable yet. The next frame records
-		// it.
+	releasesSegments := l.removableLocked(index) > 0
+	releasesFiles := releasesSegments || len(l.unusedPacksLocked(index)) > 0
+	marker := frame{hard: l.hard, trunc: to, freesSpace: releasesSegments}
+	if !releasesFiles {
+		// The truncation need not be durable yet. The next frame records it.
 		l.beginAfterLocked(to)
 		l.mu.Unlock()
 		return nil, nil
@@ -52,9 +53,10 @@ func (l *Log) truncateTo(index uint64) (packs []uint64, err error) {
 	l.mu.Unlock()
 
 	_, err = l.write(marker, true /* durable */)
-	if isFull(err) && !marker.freesSpace && l.Err() == nil {
-		// The frame releases only packs. Unlike a segment, a pack does not become a spare in which
-		// the log could continue, so the frame uses the segment's reserve only as a last resort.
+	releasesOnlyPacks := !releasesSegments
+	if isFull(err) && releasesOnlyPacks && l.Err() == nil {
+		// Unlike a segment, a pack does not become a spare in which the log could continue, so the
+		// frame uses the segment's reserve only as a last resort.
 		marker.freesSpace = true
 		_, err = l.write(marker, true /* durable */)
 	}

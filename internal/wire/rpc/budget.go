@@ -106,7 +106,8 @@ type budgetWaiter struct {
 // nothing, if done is closed first. size must not exceed a share.
 func (b *budget) acquire(peer *host, size int, done <-chan struct{}) bool {
 	b.mu.Lock()
-	if len(b.waiters) == 0 && b.left >= size && b.withinShareLocked(peer, size) {
+	availableNow := len(b.waiters) == 0 && b.left >= size && b.withinShareLocked(peer, size)
+	if availableNow {
 		b.takeLocked(peer, size)
 		b.mu.Unlock()
 		return true
@@ -166,17 +167,21 @@ func (b *budget) wakeLocked() {
 		return
 	}
 
-	full := false
-	b.waiters = slices.DeleteFunc(b.waiters, func(waiter *budgetWaiter) bool {
-		if full || !b.withinShareLocked(waiter.host, waiter.size) {
-			return false
+	stillWaiting := b.waiters[:0]
+	for i, waiter := range b.waiters {
+		if !b.withinShareLocked(waiter.host, waiter.size) {
+			stillWaiting = append(stillWaiting, waiter)
+			continue
 		}
 		if waiter.size > b.left {
-			full = true
-			return false
+			stillWaiting = append(stillWaiting, b.waiters[i:]...)
+			break
 		}
+
 		b.takeLocked(waiter.host, waiter.size)
 		close(waiter.ready)
-		return true
-	})
+	}
+
+	clear(b.waiters[len(stillWaiting):])
+	b.waiters = stillWaiting
 }

@@ -86,7 +86,10 @@ type Auth struct {
 }
 
 // HasUser reports whether the IDs are those of a user. Otherwise the caller is anonymous.
-func (a *Auth) HasUser() bool { return a.Flavor == AuthSys || (a.Principal != "" && a.UID != NoID) }
+func (a *Auth) HasUser() bool {
+	kerberosUser := a.Principal != "" && a.UID != NoID
+	return a.Flavor == AuthSys || kerberosUser
+}
 
 // Caller returns two numbers that tell callers apart, for recognizing retries. They do not depend
 // on the mapping of a principal, which may differ on the node that gets the retry.

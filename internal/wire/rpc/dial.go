@@ -113,10 +113,13 @@ func DialReserved(ctx context.Context, from netip.Addr, address string, cfg Conn
 		port := firstReserved + int(platform.From(ctx).Random()%reservedPorts)
 		local := &net.TCPAddr{IP: from.AsSlice(), Port: port}
 		conn, err := connect(ctx, local, address, cfg)
-		switch {
-		case errors.Is(err, unix.EADDRINUSE) || errors.Is(err, unix.EADDRNOTAVAIL):
+
+		portTaken := errors.Is(err, unix.EADDRINUSE) || errors.Is(err, unix.EADDRNOTAVAIL)
+		if portTaken {
 			continue
-		case errors.Is(err, unix.EACCES) || errors.Is(err, unix.EPERM):
+		}
+		unprivileged := errors.Is(err, unix.EACCES) || errors.Is(err, unix.EPERM)
+		if unprivileged {
 			return DialFrom(ctx, from, address, cfg)
 		}
 		return conn, err

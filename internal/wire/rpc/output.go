@@ -147,8 +147,8 @@ func (o *output) send(record outRecord) error {
 	// limit are closed.
 	hostOverShare := o.conn.addOutput(size)
 	serverFull := o.conn.shared.addOutput(size)
-	backlogged := o.replies > o.conn.cfg.MaxQueued
-	tooSlow := hostOverShare || (serverFull && backlogged)
+	burdensFullServer := serverFull && o.replies > o.conn.cfg.MaxQueued
+	tooSlow := hostOverShare || burdensFullServer
 
 	o.queue = append(o.queue, record)
 	o.queuedBytes += size
@@ -244,7 +244,8 @@ func (o *output) takeLocked() {
 	for count < min(len(o.queue), maxBatch) {
 		record := &o.queue[count]
 		size := record.size()
-		if count > 0 && o.batchSize+size > maxBatchBytes {
+		batchFull := count > 0 && o.batchSize+size > maxBatchBytes
+		if batchFull {
 			break
 		}
 		o.batchSize += size

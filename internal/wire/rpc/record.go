@@ -68,21 +68,13 @@ func (r *recordReader) next() ([]byte, error) {
 		if taken+size > r.conn.cfg.MaxRecord {
 			return fail(fmt.Errorf("%w: %d bytes, limit %d", ErrTooLarge, taken+size, r.conn.cfg.MaxRecord))
 		}
-		if markBytes+max(size, r.buffer.Buffered()) >= firstBufferBytes {
+		outgrowsFirstBuffer := markBytes+max(size, r.buffer.Buffered()) >= firstBufferBytes
+		if outgrowsFirstBuffer {
 			r.widen()
 		}
 
-		// Only authorized peers may send large records.
 		if taken+size > maxUnauthorizedRecord {
-			if r.conn.isUnauthorized() {
-				if !r.conn.becomesAuthorized() {
-					return fail(ErrUnauthorized)
-				}
-			}
-
-			// Wait for data before charging the budget or allocating memory, so that a peer cannot
-			// tie up resources merely by announcing a large record.
-			if err := r.await(min(size, readBufferBytes)); err != nil {
+			if err := r.admitLarge(size); err != nil {
 				return fail(err)
 			}
 		}
@@ -100,6 +92,17 @@ func (r *recordReader) next() ([]byte, error) {
 			return buf, nil
 		}
 	}
+}
+
+// admitLarge checks that the peer may send a large record, and waits for the start of its next
+// fragment, so that a peer cannot tie up budget and memory merely by announcing one.
+func (r *recordReader) admitLarge(fragmentBytes int) error {
+	if r.conn.isUnauthorized() {
+		if authorized := r.conn.becomesAuthorized(); !authorized {
+			return ErrUnauthorized
+		}
+	}
+	return r.await(min(fragmentBytes, readBufferBytes))
 }
 
 // widen grows the read buffer to its full size.
