@@ -252,7 +252,8 @@ func (t *Table) countsTowardLimit(client *Client, addr string) bool {
 	case LimitLocks:
 		statesFull := len(t.Opens.lockStates) >= t.limits.Locks
 		rangesFull := t.index.ranges+maxRangesPerLock > t.limits.Locks
-		return (statesFull || rangesFull) && client.lockStates > 0
+		volumeFull := statesFull || rangesFull
+		return volumeFull && client.lockStates > 0
 	}
 	return client.protocol != nil && client.protocol.CountsToward(client.id, t.Budget.limitHit)
 }

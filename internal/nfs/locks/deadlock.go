@@ -40,27 +40,32 @@ func (t *Queue) deadlock(
 		return false, nil
 	}
 
-	// The first search follows only the NFSv4 waiters that have retried since lastRequest. The
-	// second follows all of them, including those that may have stopped waiting.
-	for _, since := range []uint64{lastRequest, 0} {
-		search := search{queue: t, from: owner, since: since, left: maxSearch, seen: make(map[*lockOwner]bool)}
-		if !search.blocked(file, owner, byteRange, write) {
-			continue
-		}
-
-		// Without NFSv4 waiters the cycle is certain too, because NFSv3 clients cancel their waits.
-		allRetried := since > 0
-		onlyV3 := len(search.path) == 0
-		if allRetried || onlyV3 {
+	// A cycle is certain if all of its NFSv4 waiters have retried since lastRequest.
+	if lastRequest > 0 {
+		recent := t.newSearch(owner, lastRequest)
+		if recent.blocked(file, owner, byteRange, write) {
 			return true, nil
 		}
-
-		for _, waiter := range search.path {
-			toNotify = append(toNotify, *waiter)
-		}
-		return false, toNotify
 	}
-	return false, nil
+
+	// This search also follows the NFSv4 waiters that may have stopped waiting.
+	all := t.newSearch(owner, 0 /* since */)
+	if !all.blocked(file, owner, byteRange, write) {
+		return false, nil
+	}
+
+	// Without NFSv4 waiters the cycle is certain too, because NFSv3 clients cancel their waits.
+	if len(all.path) == 0 {
+		return true, nil
+	}
+	for _, waiter := range all.path {
+		toNotify = append(toNotify, *waiter)
+	}
+	return false, toNotify
+}
+
+func (t *Queue) newSearch(from *lockOwner, since uint64) search {
+	return search{queue: t, from: from, since: since, left: maxSearch, seen: make(map[*lockOwner]bool)}
 }
 
 // blocked reports whether the holder of any lock that conflicts with owner's request is waiting for

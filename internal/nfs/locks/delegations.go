@@ -262,10 +262,13 @@ func (t *Delegations) renewRecalls(kv KV, client *Client) {
 // selects all clients.
 func (t *Delegations) Held(id ClientID) (ids []uint64) {
 	candidates := t.byID
-	if client := t.index.clients[id]; client != nil {
-		candidates = client.delegations
-	} else if id != 0 {
+	client := t.index.clients[id]
+	unknownClient := client == nil && id != 0
+	if unknownClient {
 		return nil
+	}
+	if client != nil {
+		candidates = client.delegations
 	}
 
 	for _, delegation := range candidates {

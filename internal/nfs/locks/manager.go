@@ -97,7 +97,8 @@ func (m *Manager) LockV3(tx *volume.Tx, request *V3Request) nfsstatus.Status {
 		for {
 			conflict, effects, status := m.Table.V3.LockV3(kv, request)
 			result.Add(effects)
-			if status != nfsstatus.ErrDenied && status != nfsstatus.ErrNoSpace {
+			conflicts := status == nfsstatus.ErrDenied || status == nfsstatus.ErrNoSpace
+			if !conflicts {
 				return result, status
 			}
 

@@ -114,7 +114,9 @@ func (t *Opens) checkOpen(args *OpenArgs) (*Client, *open, nfsstatus.Status) {
 	}
 
 	// Only a new open counts toward the limits.
-	if len(client.opens) >= t.limits.OpensPerClient || len(t.byID) >= t.limits.Opens {
+	clientFull := len(client.opens) >= t.limits.OpensPerClient
+	tableFull := len(t.byID) >= t.limits.Opens
+	if clientFull || tableFull {
 		t.budget.RecordLimit(LimitOpens)
 		return nil, nil, nfsstatus.ErrNoSpace
 	}

@@ -143,8 +143,10 @@ func (t *Opens) FreeStateID(kv KV, client ClientID, sid StateID) nfsstatus.Statu
 		return status
 	}
 
-	// An open stateid, which has no lock state, is freed only by CLOSE.
-	if state == nil || open.file.locks.Held(state.owner) {
+	if state == nil {
+		return nfsstatus.ErrLocksHeld // An open stateid is freed only by CLOSE.
+	}
+	if open.file.locks.Held(state.owner) {
 		return nfsstatus.ErrLocksHeld
 	}
 

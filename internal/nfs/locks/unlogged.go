@@ -236,7 +236,9 @@ func (t *Opens) Admits(id ClientID, ino schema.Ino, access uint32, ownerBytes, o
 		}
 	}
 
-	if len(client.opens)+others >= t.limits.OpensPerClient || len(t.byID)+others >= t.limits.Opens {
+	clientFull := len(client.opens)+others >= t.limits.OpensPerClient
+	tableFull := len(t.byID)+others >= t.limits.Opens
+	if clientFull || tableFull {
 		return false
 	}
 	size := (others + 1) * (openBytes + ownerBytes)

@@ -699,7 +699,8 @@ func (t *V3) cancelWait(kv KV, waiter *v3Waiter) DropResult {
 // notification is dropped, and the client retries if it is still waiting.
 func (t *Queue) supersedeGrants(kv KV, file *file, owner *lockOwner, byteRange rangelock.Range, write bool) {
 	for _, waiter := range file.waitsOf(owner) {
-		if !waiter.granted || !overlap(waiter.span(), byteRange) {
+		overlappingGrant := waiter.granted && overlap(waiter.span(), byteRange)
+		if !overlappingGrant {
 			continue
 		}
 
@@ -842,7 +843,9 @@ func (t *V3) clientV3(kv KV, process *V3Owner, need int) *Client {
 	if usage == nil {
 		usage = &host{}
 	}
-	if len(t.clients) >= t.limits.Clients || usage.clients >= t.limits.Clients/hostShare {
+	tableFull := len(t.clients) >= t.limits.Clients
+	hostFull := usage.clients >= t.limits.Clients/hostShare
+	if tableFull || hostFull {
 		t.budget.RecordLimit(LimitClients)
 		return nil
 	}

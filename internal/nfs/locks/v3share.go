@@ -34,18 +34,8 @@ func (t *V3) ShareV3(kv KV, args *V3Share) nfsstatus.Status {
 	defer t.pruneClient(kv, client)
 
 	previous := client.v3.shares[shareKey{ino: args.Ino, ownerHandle: string(args.OH)}]
-	if file := t.index.files[args.Ino]; file != nil {
-		// The reservation that is being replaced is left out of the test for conflicts.
-		if previous != nil {
-			file.count(previous.access, previous.deny, -1)
-		}
-		refused := file.shareConflict(args.Access, args.Deny)
-		if previous != nil {
-			file.count(previous.access, previous.deny, 1)
-		}
-		if refused {
-			return nfsstatus.ErrShareDenied
-		}
+	if file := t.index.files[args.Ino]; file != nil && file.shareConflictWithout(previous, args) {
+		return nfsstatus.ErrShareDenied
 	}
 
 	if previous != nil {
@@ -69,6 +59,15 @@ func (t *V3) ShareV3(kv KV, args *V3Share) nfsstatus.Status {
 	t.addShare(share)
 	t.mirror.putShare(kv, share)
 	return nfsstatus.OK
+}
+
+// shareConflictWithout is shareConflict, but ignores the reservation that args replaces, if any.
+func (f *file) shareConflictWithout(replaced *v3Share, args *V3Share) bool {
+	if replaced != nil {
+		f.count(replaced.access, replaced.deny, -1)
+		defer f.count(replaced.access, replaced.deny, 1)
+	}
+	return f.shareConflict(args.Access, args.Deny)
 }
 
 // UnshareV3 is NLM_UNSHARE. It is not an error if the reservation does not exist.

@@ -330,11 +330,12 @@ func (t *Queue) wakeOnce(kv KV, file *file, woken []Waiter) ([]Waiter, bool) {
 
 		offered := t.mayOffer(file, waiter, earlierOffers)
 		changed := t.setOffered(kv, waiter, offered)
-		if offered && changed {
-			woken = append(woken, *waiter)
+		if !offered {
+			continue
 		}
-		if offered {
-			earlierOffers = append(earlierOffers, waiter)
+		earlierOffers = append(earlierOffers, waiter)
+		if changed {
+			woken = append(woken, *waiter)
 		}
 	}
 	return woken, downgraded
@@ -389,17 +390,19 @@ func (t *Queue) SkipWaiter(kv KV, id uint64, told bool) (result DropResult) {
 	}
 
 	file := t.index.files[waiter.Ino]
-	missedOffer := !waiter.Skipped
+	alreadySkipped := waiter.Skipped
 	if told {
 		t.removeWaiters(kv, file, func(other *Waiter) bool { return other == waiter })
-	} else if missedOffer {
+	}
+	if alreadySkipped {
+		return result
+	}
+	if !told {
 		t.skip(kv, waiter)
 	}
 
 	// One unclaimed offer suggests that more of the queue is stale.
-	if missedOffer {
-		result.Notify = t.skipAll(kv, file)
-	}
+	result.Notify = t.skipAll(kv, file)
 	return result
 }
 

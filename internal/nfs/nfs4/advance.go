@@ -193,7 +193,8 @@ func (u *unloggedOpens) mayOffer(p *Program, client locks.ClientID, handle schem
 	}
 
 	// An earlier leader may have granted an unlogged open for writing.
-	if !u.knowsAll(handle.Ino) && !p.unwritable(handle.Export) {
+	knowsAllWriters := u.knowsAll(handle.Ino) || p.unwritable(handle.Export)
+	if !knowsAllWriters {
 		return false
 	}
 	writes := func(open *unloggedOpen) bool { return open.ID.Access()&locks.AccessWrite != 0 }
@@ -306,8 +307,13 @@ func (f *Leader) takeOffers(batch *settlement, found []begunOffer, nowNS int64) 
 	// A grant alone is not worth a command. It is recorded when there is one for another reason.
 	due := !batch.empty()
 	for _, offer := range offers.byFile {
-		offer.ending = offer.ending || withdraw || nowNS >= offer.until
-		due = due || offer.ending
+		expired := nowNS >= offer.until
+		if withdraw || expired {
+			offer.ending = true
+		}
+		if offer.ending {
+			due = true
+		}
 	}
 	if !due {
 		return
@@ -315,8 +321,8 @@ func (f *Leader) takeOffers(batch *settlement, found []begunOffer, nowNS int64) 
 
 	// A command may carry the reply that granted an offer, so it must record the grant too.
 	for key, offer := range offers.byFile {
-		offer.ending = offer.ending || offer.granted
-		if offer.ending {
+		if offer.ending || offer.granted {
+			offer.ending = true
 			batch.offers.ended = append(batch.offers.ended, endedOffer{clientFile: key, granted: offer.granted})
 		}
 	}

@@ -74,7 +74,8 @@ func (b *backSlot) call(
 			return nil, fmt.Errorf("%w: CB_SEQUENCE: %w", errCallbackRefused, seqStatus)
 		}
 
-		if sent == nil || seqStatus != nfsstatus.OK {
+		executed := sent != nil && seqStatus == nfsstatus.OK
+		if !executed {
 			continue
 		}
 		if overall != nfsstatus.OK {

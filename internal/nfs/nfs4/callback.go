@@ -145,7 +145,7 @@ func (f *Leader) call(ctx context.Context, client locks.ClientID, op []byte) ([]
 	f.mu.Unlock()
 
 	var info state.SessionInfo
-	status := nfsstatus.ErrBadSession
+	var status nfsstatus.Status
 	f.vol.View(func(*volume.Tx) {
 		info, status = f.program.sessions.Session(id)
 		if status == nfsstatus.OK {

@@ -203,7 +203,8 @@ func (u *unloggedOpens) takeCloses(batch *settlement, table *locks.Opens, nowNS 
 	}
 	if all || nowNS >= u.aging.until {
 		// Until this leader has begun a generation, provisional opens may be its predecessor's.
-		if u.generations(table) > 0 && table.AnyProvisional(u.aging.below) {
+		begun := u.generations(table) > 0
+		if begun && table.AnyProvisional(u.aging.below) {
 			batch.confirmBelow = u.aging.below
 			u.confirmedBelow = u.aging.below
 		}
@@ -214,7 +215,9 @@ func (u *unloggedOpens) takeCloses(batch *settlement, table *locks.Opens, nowNS 
 	if len(u.closes) == 0 {
 		return
 	}
-	if all || !batch.empty() || nowNS >= u.closes[0].due {
+	due := all || nowNS >= u.closes[0].due
+	commandAnyway := !batch.empty()
+	if due || commandAnyway {
 		batch.closes = u.listCloses(slotID{} /* superseded */, func(*unloggedClose) bool { return true })
 	}
 }

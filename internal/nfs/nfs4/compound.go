@@ -266,7 +266,8 @@ func (c *compound) runOp(i uint32) nfsstatus.Status {
 	}
 
 	bodyAt := statusAt + wordBytes
-	if c.reply.Len()-c.start > c.limit && !c.replay {
+	overLimit := c.reply.Len()-c.start > c.limit
+	if overLimit && !c.replay {
 		status = c.tooBig()
 		c.keepResult = false
 	}
@@ -298,7 +299,8 @@ func (c *compound) execute(op uint32, info *opInfo) nfsstatus.Status {
 	if c.cur.unprotected && !c.mayRunUnprotected(op) {
 		return c.wrongSecurity()
 	}
-	if c.cur.accessErr != nfsstatus.OK && info.flags&opReleases == 0 {
+	onlyReleases := info.flags&opReleases != 0
+	if c.cur.accessErr != nfsstatus.OK && !onlyReleases {
 		return c.cur.accessErr
 	}
 	if c.cur.absent && !c.mayRunAbsent(op) {
@@ -312,7 +314,8 @@ func (c *compound) execute(op uint32, info *opInfo) nfsstatus.Status {
 		}
 		// The space is checked in advance, because a change cannot be undone if its result does not
 		// fit.
-		if info.flags&opStatusOnly == 0 && !c.fits(mutatingResultBytes) {
+		hasResult := info.flags&opStatusOnly == 0
+		if hasResult && !c.fits(mutatingResultBytes) {
 			return c.tooBig()
 		}
 		if c.tx.Overloaded() {
@@ -322,7 +325,8 @@ func (c *compound) execute(op uint32, info *opInfo) nfsstatus.Status {
 	}
 
 	status := info.run(c)
-	if status == nfsstatus.OK && c.cur.unprotected && info.flags&opNavigates != 0 {
+	navigated := status == nfsstatus.OK && info.flags&opNavigates != 0
+	if navigated && c.cur.unprotected {
 		return c.checkSecurity(op)
 	}
 	return status
@@ -422,7 +426,8 @@ func (c *compound) checkIO(inode *schema.Inode, stateid locks.StateID, access ui
 	// The table does not have an unlogged open. Its stateid tells the access mode, and the rest is
 	// checked as for a request without an open.
 	id, unlogged := stateid.OpenIDOf(c.client, inode.Ino)
-	if unlogged && c.notes.Unlogged && !c.program.table.Opens.Knows(id) {
+	vouchedByLeader := unlogged && c.notes.Unlogged
+	if vouchedByLeader && !c.program.table.Opens.Knows(id) {
 		if access&^id.Access() != 0 {
 			return nfsstatus.ErrOpenMode
 		}

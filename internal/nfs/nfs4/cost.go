@@ -40,7 +40,9 @@ func (n *opCounter) starts(op uint32) bool {
 		part = mainPart
 	}
 
-	if n.seen == 0 || n.seen&part != 0 {
+	firstOnFile := n.seen == 0
+	repeated := n.seen&part != 0
+	if firstOnFile || repeated {
 		n.seen = part
 		return true
 	}

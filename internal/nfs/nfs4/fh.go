@@ -48,15 +48,12 @@ func (c *compound) resolve(encoded []byte) (filehandle, nfsstatus.Status) {
 		return filehandle{set: true, path: path, handle: handle}, nfsstatus.OK
 	}
 
-	listed, ok := c.req.Listed(handle.Export)
-	if !ok {
-		if _, exists := c.tx.Handles().Export(handle.Export); exists {
-			return filehandle{}, nfsstatus.ErrAccess
-		}
-		return filehandle{}, nfsstatus.ErrStale
-	}
+	listed, admitted := c.req.Listed(handle.Export)
 	if _, exists := c.tx.Handles().Export(handle.Export); !exists {
 		return filehandle{}, nfsstatus.ErrStale
+	}
+	if !admitted {
+		return filehandle{}, nfsstatus.ErrAccess
 	}
 
 	if _, status := c.tx.Resolve(handle, listed); status != nfsstatus.OK {

@@ -309,7 +309,9 @@ func (f *Leader) admitCreateSession(
 
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if _, ok := f.pendingSessions[id]; ok || len(f.pendingSessions) < maxPendingSessions {
+	_, tracked := f.pendingSessions[id]
+	hasRoom := len(f.pendingSessions) < maxPendingSessions
+	if tracked || hasRoom {
 		f.pendingSessions[id] = pendingSession{conn: conn, from: req.Client, next: next}
 	}
 	return nfsstatus.OK

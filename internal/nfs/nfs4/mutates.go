@@ -84,7 +84,7 @@ func (w *walker) walk(req *volume.Request, fn func(op uint32, info *opInfo, args
 	for i := range head.ops {
 		op := w.decoder.Uint32()
 		info := opOf(op, head.minor)
-		if w.decoder.Err() != nil || info.flags&opRefused != 0 || checkPosition(info, op, i, head.ops) != nfsstatus.OK {
+		if w.decoder.Err() != nil || certainToFail(info, op, i, head.ops) {
 			return
 		}
 
@@ -102,6 +102,11 @@ func (w *walker) walk(req *volume.Request, fn func(op uint32, info *opInfo, args
 			return
 		}
 	}
+}
+
+// certainToFail reports whether operation i of count is always refused, or is misplaced.
+func certainToFail(info *opInfo, op, i, count uint32) bool {
+	return info.flags&opRefused != 0 || checkPosition(info, op, i, count) != nfsstatus.OK
 }
 
 // significance ranks read-only operations by how likely they are to be the purpose of their

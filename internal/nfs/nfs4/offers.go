@@ -105,8 +105,8 @@ func (f *Leader) checkOffers(nowNS int64) (commands [][]byte) {
 		// A skipped waiter stays in the queue until its client has been notified, so a command
 		// would change nothing before that.
 		timedOut := nowNS-offer.since > claimTimeout
-		skippedUnnotified := waiter.Skipped && !offer.notified
-		if timedOut && !skippedUnnotified {
+		commandHasEffect := offer.notified || !waiter.Skipped
+		if timedOut && commandHasEffect {
 			commands = append(commands, skipWaiterCommand(waiter.ID, offer.notified))
 		}
 	}

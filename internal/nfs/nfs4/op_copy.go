@@ -94,12 +94,14 @@ func (c *compound) cloneRange(partial bool) (count uint64, status nfsstatus.Stat
 
 	source := c.notes.source
 	c.notes.source = sourceData{} // it is for the first COPY only
-	switch {
-	case status != nfsstatus.ErrNotSupp:
+	mustCopyData := status == nfsstatus.ErrNotSupp
+	if !mustCopyData {
 		return count, status
-	case !partial:
-		return 0, nfsstatus.ErrInval
-	case source.ino != src.Ino:
+	}
+	if !partial {
+		return 0, nfsstatus.ErrInval // CLONE can only share blocks.
+	}
+	if source.ino != src.Ino {
 		// The leader has read no data for this COPY. The status makes the client copy the range
 		// itself.
 		return 0, nfsstatus.ErrXDev
@@ -167,7 +169,8 @@ func (p *Program) readCopySource(tx *volume.Tx, req *volume.Request, limit int) 
 
 		asked := cmp.Or(c.args.length, src.Size) // A length of 0 means the rest of the file.
 		length := min(asked, src.Size-from)
-		if from%block == c.args.offset%block {
+		sameAlignment := from%block == c.args.offset%block
+		if sameAlignment {
 			// Only a partial first block is needed, because the next COPY can share the rest.
 			length = min(length, block-from%block)
 			if length == block {

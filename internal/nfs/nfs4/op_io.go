@@ -111,15 +111,17 @@ func (c *compound) beginRead(overhead int) (inode *schema.Inode, count uint64, s
 
 	remaining := inode.Size - min(inode.Size, c.args.offset)
 	count = min(uint64(c.args.count), MaxIOBytes, remaining)
-	switch {
-	case !c.fits(int(count) + overhead):
-		status = c.tooBig()
-	case count > 0 && !inode.Inline && !c.tx.ReadOnly():
-		// Inline content is part of the metadata, so only other files can fail to be read on a
-		// replica.
-		status = c.readInApply()
+	if !c.fits(int(count) + overhead) {
+		return inode, count, c.tooBig()
 	}
-	return inode, count, status
+
+	// Inline content is part of the metadata, so only other files can fail to be read on a replica.
+	readsBlocks := count > 0 && !inode.Inline
+	inApply := !c.tx.ReadOnly()
+	if readsBlocks && inApply {
+		return inode, count, c.readInApply()
+	}
+	return inode, count, nfsstatus.OK
 }
 
 // readData appends up to count bytes of a file as an opaque value.

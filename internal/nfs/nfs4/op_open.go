@@ -354,7 +354,8 @@ func (g *opener) openLogged(args *locks.OpenArgs, breaksDelegation bool) (locks.
 
 	// An OPEN that is going to fail must not truncate the file or recall its delegations. The check
 	// also revokes the conflicting state of courtesy clients.
-	if g.truncate || breaksDelegation || c.program.table.AnyCourtesy() {
+	destructive := g.truncate || breaksDelegation
+	if destructive || c.program.table.AnyCourtesy() {
 		check := *args
 		if g.truncate {
 			check.Access |= locks.AccessWrite // Truncation is a write, regardless of the access mode.

@@ -41,17 +41,20 @@ func opReaddir(c *compound) nfsstatus.Status {
 		return nfsstatus.ErrBadCookie
 	}
 
-	presented := binary.BigEndian.Uint64(args.verifier)
 	cookies := c.tx.Cookies(c.cur.handle, c.peekFile(&c.cur))
 	// In an inherited directory, the cookie may be one of the volume's predecessor. Checking that
 	// depends on the names, so it waits until list has checked the caller's permission.
-	if !cookies.Inherited {
-		if status := cookies.Check(args.cookie, presented); status != nfsstatus.OK {
-			return status
-		}
+	if cookies.Inherited {
+		return c.readdir(cookies)
 	}
+
+	presented := binary.BigEndian.Uint64(args.verifier)
+	if status := cookies.Check(args.cookie, presented); status != nfsstatus.OK {
+		return status
+	}
+	resumes := args.cookie != 0
 	otherVerifier := presented != cookies.Verifier && presented != 0
-	if args.cookie != 0 && otherVerifier && !cookies.Inherited {
+	if resumes && otherVerifier {
 		return nfsstatus.ErrNotSame
 	}
 	return c.readdir(cookies)
@@ -74,14 +77,14 @@ func (c *compound) readdir(cookies volume.Cookies) nfsstatus.Status {
 
 	c.reply.Uint64(cookies.Verifier)
 	eof, status := listing.list()
+	firstEntryTooBig := listing.full && listing.count == 0
+	emptyListTooBig := listing.limit < verifierBytes+readdirTail
 	switch {
 	case status != nfsstatus.OK:
 		return status
 	case listing.errStatus != nfsstatus.OK:
 		return listing.errStatus
-	case listing.full && listing.count == 0:
-		return nfsstatus.ErrTooSmall
-	case listing.limit < verifierBytes+readdirTail:
+	case firstEntryTooBig || emptyListTooBig:
 		return nfsstatus.ErrTooSmall
 	}
 
@@ -115,7 +118,8 @@ func (r *readdir) list() (eof bool, status nfsstatus.Status) {
 		return false, status
 	}
 
-	needsInodes := !c.args.bits.without(attrsFromEntry).and(c.supported()).empty()
+	inodeAttrs := c.args.bits.and(c.supported()).without(attrsFromEntry)
+	needsInodes := !inodeAttrs.empty()
 	if needsInodes && c.tx.Tree.Access(c.cred(c.cur.rule), dir, accessLookup) == 0 {
 		// The handles of the entries would let the caller bypass the permission check of LOOKUP.
 		return c.tx.Tree.ReadDir(dir, c.args.cookie, r.addBare)
@@ -237,9 +241,7 @@ func (r *readdir) listPseudo() {
 // add appends one entry4 and reports whether it fit.
 func (r *readdir) add(cookie uint64, name string, obj *object) bool {
 	want := r.c.args.bits
-	// A referral has only attrsAbsent. Asking for more is an error, unless the client also asks
-	// where the files are.
-	if obj.fh.absent && !want.has(attrFSLocations) && !want.without(attrsAbsent).empty() {
+	if obj.fh.absent && !referralAnswers(want) {
 		obj.attrError = nfsstatus.ErrMoved
 		if !want.has(attrRdattrError) { // RFC 8881 section 11.4.2
 			r.errStatus = nfsstatus.ErrMoved
@@ -252,6 +254,12 @@ func (r *readdir) add(cookie uint64, name string, obj *object) bool {
 	r.encodeHead(cookie, name)
 	r.c.encodeFattr(e, r.c.args.bits, obj)
 	return r.keep(mark, name)
+}
+
+// referralAnswers reports whether a referral can be asked for the attributes in want. It has only
+// attrsAbsent, but a client that asks where the files are may ask for others too.
+func referralAnswers(want bitmap) bool {
+	return want.has(attrFSLocations) || want.without(attrsAbsent).empty()
 }
 
 // addAttrError appends an entry whose attributes are unavailable. It uses rdattr_error if the

@@ -149,7 +149,6 @@ var fingerprintTable = crc32.MakeTable(crc32.Castagnoli)
 // opCreateSession is CREATE_SESSION (RFC 8881 section 18.36). Retries are recognized by
 // csa_sequence. The whole result is recorded, even if it is an error.
 func opCreateSession(c *compound) nfsstatus.Status {
-	const knownFlags = state.SessionPersist | state.SessionBackChan | state.SessionRDMA
 	create := &c.args.create
 	id := locks.ClientID(c.args.clientID)
 	if status := c.checkMachine(id); status != nfsstatus.OK {
@@ -165,17 +164,15 @@ func opCreateSession(c *compound) nfsstatus.Status {
 	// the same one, as knfsd expects. A true retry fails in the same way when it is executed again.
 	if verdict == state.Replay {
 		d := xdr.NewDecoder(recorded)
-		if status := nfsstatus.Status(d.Uint32()); status != nfsstatus.ErrTooSmall {
+		recordedStatus := nfsstatus.Status(d.Uint32())
+		if recordedStatus != nfsstatus.ErrTooSmall {
 			c.reply.Raw(d.Rest())
-			return status
+			return recordedStatus
 		}
 	}
 
 	resultAt := c.reply.Len()
-	status = nfsstatus.ErrInval
-	if create.flags&^uint32(knownFlags) == 0 {
-		status = c.createSession(id)
-	}
+	status = c.createSession(id)
 
 	// After NFS4ERR_DELAY the client retries with the same number, and must not get that status
 	// again from the record.
@@ -189,7 +186,12 @@ func opCreateSession(c *compound) nfsstatus.Status {
 
 // createSession executes a CREATE_SESSION that is not a retry, and appends its result.
 func (c *compound) createSession(id locks.ClientID) nfsstatus.Status {
+	const knownFlags = state.SessionPersist | state.SessionBackChan | state.SessionRDMA
 	create := &c.args.create
+	if create.flags&^uint32(knownFlags) != 0 {
+		return nfsstatus.ErrInval
+	}
+
 	flags := create.flags
 	if !create.sec.usable {
 		flags &^= state.SessionBackChan // none of the offered flavors is usable for callbacks
@@ -280,7 +282,9 @@ func (c *compound) addDropResult(dropped *locks.DropResult) {
 // opDestroySession is DESTROY_SESSION (RFC 8881 section 18.37). If it destroys the compound's own
 // session, it must be the last operation.
 func opDestroySession(c *compound) nfsstatus.Status {
-	if c.inSession && c.args.session == c.seq.session && c.decoder.Remaining() != 0 {
+	ownSession := c.inSession && c.args.session == c.seq.session
+	lastOp := c.decoder.Remaining() == 0
+	if ownSession && !lastOp {
 		return nfsstatus.ErrNotOnlyOp
 	}
 	if status := c.checkMachine(c.args.session.Client()); status != nfsstatus.OK {

@@ -76,7 +76,8 @@ func (f *Leader) MayDelegate(sum *Summary, nowNS int64) bool {
 	export := sum.Target.Export
 	var targetOnly volume.Scope
 	added := targetOnly.Add(export)
-	if !sum.Scoped || !added || targetOnly != sum.Scope {
+	staysInExport := sum.Scoped && added && targetOnly == sum.Scope
+	if !staysInExport {
 		export = 0 // Config.Delegates takes this for all exports.
 	}
 	return f.program.cfg.Delegates == nil || f.program.cfg.Delegates(export)

@@ -229,13 +229,12 @@ func opOf(op, minor uint32) *opInfo {
 // checkPosition checks whether an operation may appear at position i in a compound of count
 // operations (RFC 8881 section 2.10.6.1 and the descriptions of the individual operations).
 func checkPosition(info *opInfo, op uint32, i, count uint32) nfsstatus.Status {
+	// An illegal operation gets NFS4ERR_OP_ILLEGAL when it runs, rather than an error for its
+	// position.
 	first := i == 0
-	if first {
-		// An illegal operation gets NFS4ERR_OP_ILLEGAL when it runs, rather than an error for its
-		// position.
-		if op == opnumSequence || info == &illegalOp {
-			return nfsstatus.OK
-		}
+	mayLead := op == opnumSequence || info == &illegalOp
+	if first && mayLead {
+		return nfsstatus.OK
 	}
 
 	// NFSv4.0 has no sessions, and limits only the number of operations.
@@ -246,14 +245,21 @@ func checkPosition(info *opInfo, op uint32, i, count uint32) nfsstatus.Status {
 		return nfsstatus.OK
 	}
 
-	switch {
-	case first && info.flags&opAlone == 0:
-		return nfsstatus.ErrOpNotInSession
-	case first && count != 1:
+	if first {
+		// The compound has no SEQUENCE.
+		if info.flags&opAlone == 0 {
+			return nfsstatus.ErrOpNotInSession
+		}
+		if count != 1 {
+			return nfsstatus.ErrNotOnlyOp
+		}
+		return nfsstatus.OK
+	}
+
+	if info.flags&opNeverWithSequence != 0 {
 		return nfsstatus.ErrNotOnlyOp
-	case !first && info.flags&opNeverWithSequence != 0:
-		return nfsstatus.ErrNotOnlyOp
-	case !first && op == opnumSequence:
+	}
+	if op == opnumSequence {
 		return nfsstatus.ErrSequencePos
 	}
 	return nfsstatus.OK

@@ -74,7 +74,9 @@ func parseOwner(owners *Owners, owner []byte, group bool) (uint32, nfsstatus.Sta
 
 	// A special name such as SERVICE@ has no domain, and is not translated.
 	text := string(owner)
-	if at := bytes.LastIndexByte(owner, '@'); at > 0 && at < len(owner)-1 {
+	at := bytes.LastIndexByte(owner, '@')
+	hasNameAndDomain := at > 0 && at < len(owner)-1
+	if hasNameAndDomain {
 		text = owners.translate(Owner{Group: group, Text: text})
 	}
 

@@ -105,7 +105,7 @@ func (p *Program) Postpone(req *volume.Request, reply *xdr.Encoder) bool {
 	// An operation that is certain to fail is not worth a retry.
 	op := d.Uint32()
 	info := opOf(op, head.minor)
-	if d.Err() != nil || checkPosition(info, op, 0, head.ops) != nfsstatus.OK || info.flags&opRefused != 0 {
+	if d.Err() != nil || certainToFail(info, op, 0, head.ops) {
 		return false
 	}
 

@@ -117,7 +117,8 @@ func (f *Leader) Prepare(
 	if _, isNFS4 := program.(*Program); isNFS4 {
 		defer unlogged.carryCloses(sum, keys)
 	}
-	if len(keys) == 0 && len(sum.uses) == 0 && sum.destroys == 0 {
+	dependsOnOpens := len(keys) > 0 || len(sum.uses) > 0 || sum.destroys != 0
+	if !dependsOnOpens {
 		return nil, nil
 	}
 
@@ -137,7 +138,7 @@ func (f *Leader) Prepare(
 		}
 		sum.Notes.Unlogged = len(uses) > 0
 		for i := range uses {
-			if valid := f.prepareUse(sum.client(), &uses[i], adoptions, needs); !valid {
+			if bad := f.prepareUse(sum.client(), &uses[i], adoptions, needs); bad {
 				sum.Notes.Unlogged = false
 			}
 		}
@@ -231,9 +232,10 @@ func (u *unloggedOpens) listSettled(notes *Notes, keys []fenceKey, denies bool) 
 			continue
 		}
 
-		// A suspect (see suspects.go) is left out so that apply does not free it. It is listed
-		// after all if that would otherwise hold up a share reservation or a delegation.
-		if denies || notes.Delegate || !u.suspects[key.ino] {
+		// A suspect (see suspects.go) is normally left out, so that apply does not free it. But a
+		// share reservation or a delegation can be granted only on a settled file.
+		mustSettle := denies || notes.Delegate
+		if mustSettle || !u.suspects[key.ino] {
 			notes.Settled = append(notes.Settled, key.ino)
 		}
 	}
@@ -293,42 +295,46 @@ func (f *Leader) inspectUses(tx *volume.Tx, req *volume.Request, sum *Summary) (
 }
 
 // prepareUse adopts the open of a stateid if an earlier leader granted it, and calls needs if the
-// operation requires it to be in the table. It reports whether the stateid is valid or for the
-// table to judge. The caller holds the volume's lock and that of the opens.
+// operation requires it to be in the table. It reports whether the stateid is bad: its open is
+// unknown and cannot be an earlier leader's. The caller holds the volume's lock and that of the
+// opens.
 func (f *Leader) prepareUse(
 	client locks.ClientID, use *stateUse, adoptions map[locks.OpenID]adoption, needs func(*unloggedOpen),
-) bool {
+) (bad bool) {
 	unlogged := f.opens
 	table := f.program.table.Opens
 	id, _ := use.stateid.OpenID(client)
 	if table.Knows(id) {
-		return true
+		return false
 	}
 
+	needsOpen := !use.checks
 	key := clientOpen{client: client, id: id}
 	open := unlogged.byID[key]
 	if open == nil {
 		if !unlogged.adoptable(table, key) {
-			return false
+			return true
 		}
 		open = unlogged.adopt(table, key, use.stateid.Seqid, adoptions[id])
 		if open == nil {
-			// The stateid still allows what the anonymous one does. If that is not enough, it has
-			// to fail TEST_STATEID too, or the client would never open the file again.
-			if !use.checks {
+			// The adoption was refused, but the stateid still allows what the anonymous one does.
+			// If the operation needs the open, TEST_STATEID must fail too, so that the client
+			// reopens the file.
+			if needsOpen {
 				unlogged.noteClosed(table, key)
 			}
-			return true
+			return false
 		}
 	}
 
 	// Apply can check only the access mode without the table, so a wrong seqid needs the open there
 	// to be rejected. At the limit, waiting for the log keeps adopted opens from piling up.
+	wrongSeqid := open.CheckSeqid(use.stateid.Seqid) != nfsstatus.OK
 	overLimit := open.Adopted && unlogged.full(client)
-	if !use.checks || open.CheckSeqid(use.stateid.Seqid) != nfsstatus.OK || overLimit {
+	if needsOpen || wrongSeqid || overLimit {
 		needs(open)
 	}
-	return true
+	return false
 }
 
 // adopt adds an earlier leader's open. It returns nil if the open conflicts with what has been

@@ -124,7 +124,8 @@ func (f *Leader) recallFrom(ctx context.Context, client locks.ClientID, told map
 			// A client that denies having an offered delegation may still be processing the reply
 			// that granted it. It is believed if it does so again after denialTime.
 			since, deniedBefore := deniedAt[recall.ID]
-			if deniedBefore && recall.Offered && waited-since < denialTime {
+			recentlyDenied := deniedBefore && waited-since < denialTime
+			if recall.Offered && recentlyDenied {
 				failed = true
 				continue
 			}
@@ -212,9 +213,10 @@ func (f *Leader) RecallAll(ctx context.Context, nowNS int64, propose func(comman
 			break
 		}
 
-		if firstNew, _ := slices.BinarySearch(held, proposed+1); firstNew < len(held) {
+		firstNew, _ := slices.BinarySearch(held, proposed+1)
+		if unproposed := held[firstNew:]; len(unproposed) > 0 {
 			proposed = held[len(held)-1]
-			for _, command := range returnCommands(held[firstNew:]) {
+			for _, command := range returnCommands(unproposed) {
 				if err := propose(command); err != nil {
 					return err
 				}
@@ -252,8 +254,9 @@ func (f *Leader) outdatedCommands(handles *schema.Handles) [][]byte {
 	// Handles go stale only when the volume replaces its Handles, so one check that finds nothing
 	// is enough until then. nil makes Outdated skip the check.
 	if handles == f.checkedHandles {
-		handles = nil
+		return returnCommands(f.program.table.Delegations.Outdated(nil /* handles */, entitled))
 	}
+
 	ids := f.program.table.Delegations.Outdated(handles, entitled)
 	if handles != nil && len(ids) == 0 {
 		f.checkedHandles = handles

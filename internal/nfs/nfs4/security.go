@@ -73,15 +73,21 @@ func (c *compound) hidesAttributes() bool {
 // current one (RFC 8881 section 2.6.3.1). An operation that replaces the filehandle leaves the
 // error to the next operation, if that is allowed to report it.
 func (c *compound) checkSecurity(op uint32) nfsstatus.Status {
-	if replacesFH(op) {
-		d := xdr.NewDecoder(c.decoder.Rest())
-		next := d.Uint32()
-		// In NFSv4.0, an OPEN that fails this early would not advance its owner's sequence number.
-		openReports := next == opnumOpen && c.minor > 0
-		reports := next == opnumLookupP || openReports
-		if d.Err() != nil || reports || c.mayRunUnprotected(next) {
-			return nfsstatus.OK
-		}
+	if !replacesFH(op) {
+		return c.wrongSecurity()
+	}
+
+	d := xdr.NewDecoder(c.decoder.Rest())
+	next := d.Uint32()
+	if d.Err() != nil {
+		return nfsstatus.OK // No operation follows.
+	}
+
+	// In NFSv4.0, an OPEN that fails this early would not advance its owner's sequence number.
+	openReports := next == opnumOpen && c.minor > 0
+	nextReportsError := next == opnumLookupP || openReports
+	if nextReportsError || c.mayRunUnprotected(next) {
+		return nfsstatus.OK
 	}
 	return c.wrongSecurity()
 }

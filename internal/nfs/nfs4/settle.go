@@ -305,8 +305,11 @@ func (f *Leader) findOrphans(nowNS int64) {
 
 	unlogged.mu.Lock()
 	defer unlogged.mu.Unlock()
-	found = slices.DeleteFunc(found, func(ino schema.Ino) bool { return !unlogged.knowsAll(ino) })
-	unlogged.orphans = append(unlogged.orphans, found...)
+	for _, ino := range found {
+		if unlogged.knowsAll(ino) {
+			unlogged.orphans = append(unlogged.orphans, ino)
+		}
+	}
 }
 
 // advance starts the timers of new opens and CLOSEs, and drops the fences whose time is up.

@@ -199,7 +199,9 @@ func (s *Summary) recordFlags(op uint32, info *opInfo, args *opArgs) {
 	if info.flags&opLeavesExport != 0 {
 		s.Scoped = false
 	}
-	if op != opnumSequence && op != opnumPutFH && info.flags&opReleases == 0 {
+	prepares := op == opnumSequence || op == opnumPutFH
+	releases := info.flags&opReleases != 0
+	if !prepares && !releases {
 		s.acquires = true
 	}
 
@@ -215,7 +217,9 @@ func (s *Summary) recordFlags(op uint32, info *opInfo, args *opArgs) {
 // leader's unlogged opens. The leader keeps the reply of such a compound, so its other operations
 // must be brief.
 func (s *Summary) mayBypassLog(op uint32, args *opArgs) bool {
-	if s.first.op != opnumSequence || s.first.ops > maxUnloggedOps || len(s.first.tag) > maxUnloggedTagBytes {
+	inSession := s.first.op == opnumSequence
+	small := s.first.ops <= maxUnloggedOps && len(s.first.tag) <= maxUnloggedTagBytes
+	if !inSession || !small {
 		return false
 	}
 

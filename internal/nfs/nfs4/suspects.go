@@ -30,9 +30,13 @@ func (f *Leader) noteUse(sum *Summary, nowNS int64) {
 
 	unlogged.mu.Lock()
 	defer unlogged.mu.Unlock()
-	if _, ok := unlogged.kept[ino]; ok {
+	if _, removed := unlogged.kept[ino]; removed {
 		unlogged.kept[ino] = nowNS
-	} else if !unlogged.knowsAll(ino) && len(unlogged.suspects) < maxSuspects {
+		return
+	}
+
+	mayHaveInheritedOpens := !unlogged.knowsAll(ino)
+	if mayHaveInheritedOpens && len(unlogged.suspects) < maxSuspects {
 		unlogged.suspects[ino] = true
 	}
 }

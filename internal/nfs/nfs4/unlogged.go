@@ -347,11 +347,12 @@ func (b *bypass) claimSlot() bool {
 
 	last, known := b.opens.slots[c.seq.session][c.seq.slot]
 	retry := known && last.seq == c.seq.seqid
+	answered := last.reply != nil && last.fingerprint == c.requestFingerprint
 	late := known && state.IsLateDuplicate(last.seq, c.seq.seqid)
 	noRoom := !known && b.opens.slotCount >= maxSlotRecords
 
 	switch {
-	case retry && last.reply != nil && last.fingerprint == c.requestFingerprint:
+	case retry && answered:
 		c.replay = true
 		c.cachedReply = last.reply
 	case retry || late || noRoom:
@@ -367,9 +368,10 @@ func (b *bypass) claimSlot() bool {
 func (b *bypass) end(status nfsstatus.Status) {
 	c := b.c
 
-	// A compound that has failed before it could claim its slot does so now. The exception is a
-	// failed read, after which the compound is executed again.
-	if !b.locked && status != nfsstatus.ErrIO {
+	// A compound that has failed before it could claim its slot does so now.
+	failedEarly := !b.locked
+	willRunAgain := status == nfsstatus.ErrIO
+	if failedEarly && !willRunAgain {
 		// In the log, a CLOSE works even if its file handle no longer does; see resolveHeld.
 		if !b.opening {
 			c.req.NeedsLog = true

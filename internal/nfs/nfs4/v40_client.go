@@ -128,7 +128,8 @@ type summary40 struct {
 // record40 keeps the client or the stateid that an NFSv4.0 operation names, if any.
 func (s *Summary) record40(op uint32, info *opInfo, args *opArgs) {
 	namesState := info.flags&opNamesState != 0 && !args.stateid.Special()
-	if !namesState && info.flags&opNamesClient == 0 && op != opnumSetClientID {
+	namesClient := info.flags&opNamesClient != 0 || op == opnumSetClientID
+	if !namesState && !namesClient {
 		return
 	}
 	if s.v40 == nil {

@@ -182,7 +182,8 @@ func (v *compound40) sequenced(
 	if repeated && last.Status != nfsstatus.ErrDelay {
 		return v.replay(last)
 	}
-	if known && !repeated && c.args.seqid != last.Seqid+1 {
+	inOrder := repeated || c.args.seqid == last.Seqid+1
+	if known && !inOrder {
 		return nfsstatus.ErrBadSeqID
 	}
 

@@ -143,7 +143,8 @@ func (t *Tables) negotiateFore(requested ChannelAttrs) (ChannelAttrs, nfsstatus.
 // allow CB_SEQUENCE and one more operation. The attributes are checked even if the client has not
 // requested a back channel, because it may bind a connection later.
 func (t *Tables) negotiateBack(requested ChannelAttrs) (ChannelAttrs, nfsstatus.Status) {
-	if requested.MaxRequest < minChannelBytes || requested.MaxResponse < minChannelBytes || requested.MaxOps < 2 {
+	holdsSequence := requested.MaxRequest >= minChannelBytes && requested.MaxResponse >= minChannelBytes
+	if !holdsSequence || requested.MaxOps < 2 {
 		return requested, nfsstatus.ErrTooSmall
 	}
 	if requested.MaxRequests == 0 {

@@ -145,7 +145,8 @@ func (t *Tables) record(kv locks.KV, id SessionID, slot, seq, fingerprint, flags
 	client := session.client
 	recorded := session.slots[slot]
 	t.countReply(client, -len(recorded.reply()))
-	if len(reply) > int(t.limits.MaxCached) || !t.hasSpaceForReply(client, len(reply)) {
+	cacheable := len(reply) <= int(t.limits.MaxCached) && t.hasSpaceForReply(client, len(reply))
+	if !cacheable {
 		flags = slotUncached
 		reply = nil
 	}

@@ -207,7 +207,8 @@ func (f *SessionTracker[C]) Admit(
 	// the recorded number, the read was a probe that this leader admitted and this request is a
 	// late retry, which apply answers from the record.
 	info, status := recorder.Slot(args.Session, args.Slot)
-	if status == nfsstatus.OK && info.Used && info.Seq == args.Seq {
+	lateRetry := status == nfsstatus.OK && info.Used && info.Seq == args.Seq
+	if lateRetry {
 		return nfsstatus.OK
 	}
 	return nfsstatus.ErrSeqFalseRetry
@@ -308,7 +309,8 @@ func (s *trackedSession[C]) checkSeq(args SequenceArgs, mutating bool) (status n
 	}
 
 	// An unused slot has no last request that this one could repeat.
-	if args.Seq != slot.last || slot.seen == seenNewSession {
+	repeatsLast := args.Seq == slot.last && slot.seen != seenNewSession
+	if !repeatsLast {
 		return nfsstatus.ErrSeqMisordered, false
 	}
 
