@@ -591,20 +591,25 @@ func (b *backupJob) remaining(own map[string][]dataset.Snapshot, paths []string,
 	for _, path := range removed {
 		b.log.Info("an export was removed during the backup", "export", path)
 		for _, outer := range kept {
-			if !exportfs.IsBelow(path, outer) {
-				continue
-			}
-
-			// Once it is merged, clients can rename it, so a vacant path proves nothing.
-			if snapshot := findSnapshot(own[outer], id); snapshot != nil && snapshot.LacksMerged {
-				return nil
-			}
-			if err := b.Volume.CheckVacant(path); err != nil && !errors.Is(err, cause.NotFound) {
+			if exportfs.IsBelow(path, outer) && b.mayBeMerged(path, findSnapshot(own[outer], id)) {
 				return nil
 			}
 		}
 	}
 	return kept
+}
+
+// mayBeMerged reports whether a removed export may have become part of an enclosing one. outer is
+// the backup's snapshot of the enclosing export, or nil.
+func (b *backupJob) mayBeMerged(path string, outer *dataset.Snapshot) bool {
+	// Once it is merged, clients can rename it, so a vacant path proves nothing.
+	if outer != nil && outer.LacksMerged {
+		return true
+	}
+
+	err := b.Volume.CheckVacant(path)
+	vacant := err == nil || errors.Is(err, cause.NotFound)
+	return !vacant
 }
 
 // withRemaining calls attempt, and calls it again with fewer paths whenever it fails because

@@ -157,7 +157,9 @@ func (c *Copy) snapshot(ctx context.Context, id string) error {
 	spec := schema.SnapshotSpec{Name: "backup-" + id, ID: id, Owner: backupOwner}
 	create := &dataset.CreateSnapshot{SnapshotSpec: spec}
 	for _, info := range all {
-		if !info.Mirror && info.Transfer == nil && !strings.HasPrefix(info.Path, scratchPrefix) {
+		beingFilled := info.Mirror || info.Transfer != nil
+		scratch := strings.HasPrefix(info.Path, scratchPrefix)
+		if !beingFilled && !scratch {
 			create.Paths = append(create.Paths, info.Path)
 		}
 	}

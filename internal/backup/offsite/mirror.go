@@ -123,11 +123,11 @@ func (m *mirrorJob) send(ctx context.Context, other *peer, upToNow bool) error {
 	}
 
 	err = m.transfer(ctx, other, base, interrupted.SnapshotSpec)
-	if err == nil {
-		if !upToNow {
-			return nil
-		}
+	if err == nil && upToNow {
 		return m.sendNew(ctx, other, interrupted.ID)
+	}
+	if err == nil {
+		return nil
 	}
 
 	// A new snapshot may succeed where the old one has failed.

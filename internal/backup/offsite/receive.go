@@ -145,9 +145,12 @@ func (m *mirrorJob) whileReadOnly(ctx context.Context, command dataset.Command) 
 // begin starts or resumes a transfer to this side, and tells the sender where to continue.
 func (m *mirrorJob) begin(ctx context.Context, request *beginRequest) (beginResult, error) {
 	info, err := m.settled(ctx, request.Export)
-	hasTarget := info.Mirror && info.Matches == request.Target && request.Target != ""
-	if err != nil || hasTarget {
+	if err != nil {
 		return beginResult{Complete: true}, err
+	}
+	hasTarget := info.Mirror && info.Matches == request.Target && request.Target != ""
+	if hasTarget {
+		return beginResult{Complete: true}, nil
 	}
 
 	if err := m.checkQuota(&info, exportfs.Usage{Bytes: request.Bytes, Files: request.Files}); err != nil {
@@ -235,25 +238,43 @@ func (m *mirrorJob) noteRoom(err error) error {
 
 // rollBack returns the export to the snapshot with the given ID, and keeps what that would lose.
 func (m *mirrorJob) rollBack(ctx context.Context, info *dataset.Info, id string) error {
-	own, err := m.owned(info.Path, mirrorOwner)
+	base, own, err := m.findBase(info.Path, id)
 	if err != nil {
 		return err
 	}
-	base := findSnapshot(own, id)
-	if base == nil {
-		return conflict("the common snapshot of %s was deleted", info.Path)
-	}
 
-	if info.Transfer != nil && info.Matches != id && findSnapshot(own, info.Matches) != nil {
-		// The state before the unfinished transfer is the one to keep.
-		if err := m.rollBack(ctx, info, info.Matches); err != nil {
+	// The state before an unfinished transfer is the one to keep, so the transfer is undone first.
+	receivingOnOtherBase := info.Transfer != nil && info.Matches != id
+	if receivingOnOtherBase && findSnapshot(own, info.Matches) != nil {
+		beforeTransfer, _, err := m.findBase(info.Path, info.Matches)
+		if err != nil {
+			return err
+		}
+		if err := m.returnTo(ctx, info, beforeTransfer); err != nil {
 			return err
 		}
 	}
+	return m.returnTo(ctx, info, base)
+}
 
+// findBase returns the snapshot with the given ID, and all of the mirror's snapshots.
+func (m *mirrorJob) findBase(path, id string) (base *dataset.Snapshot, own []dataset.Snapshot, err error) {
+	own, err = m.owned(path, mirrorOwner)
+	if err != nil {
+		return nil, nil, err
+	}
+	base = findSnapshot(own, id)
+	if base == nil {
+		return nil, nil, conflict("the common snapshot of %s was deleted", path)
+	}
+	return base, own, nil
+}
+
+// returnTo performs one rollback, and waits for it. Changes since base are kept in a snapshot.
+func (m *mirrorJob) returnTo(ctx context.Context, info *dataset.Info, base *dataset.Snapshot) error {
 	// The rollback takes a snapshot of the present state, and keeps it only if it has a name.
 	undo := schema.SnapshotSpec{ID: rand.Text()}
-	if info.Matches != id {
+	if info.Matches != base.ID {
 		changed, err := m.changedSince(ctx, base)
 		if err != nil {
 			return err
@@ -273,7 +294,7 @@ func (m *mirrorJob) rollBack(ctx context.Context, info *dataset.Info, id string)
 			info.Path, timeText(timeOf(base)), undo.Name))
 	}
 
-	_, err = m.settled(ctx, info.Path)
+	_, err := m.settled(ctx, info.Path)
 	return err
 }
 
@@ -284,7 +305,8 @@ func (m *mirrorJob) receive(ctx context.Context, options *streamOptions, body io
 	if err != nil {
 		return err
 	}
-	if !info.Mirror || info.Transfer == nil || info.Transfer.ID != options.Target {
+	expected := info.Mirror && info.Transfer != nil && info.Transfer.ID == options.Target
+	if !expected {
 		return conflict("%s is not receiving this snapshot", options.Export)
 	}
 

@@ -544,8 +544,10 @@ func (js *Jobs) restore(ctx context.Context, reader *repository.Reader, piece *p
 		err = js.command(ctx, dataset.Command{Graft: graft})
 	}
 
-	// After any other failure, the scratch dataset stays for a repeated request to continue with.
-	if errors.Is(err, repository.ErrDamageChanged) || errors.Is(err, cause.NoSpace) || errors.Is(err, cause.Conflict) {
+	// The scratch dataset stays if a repeated request can continue with it.
+	mustStartOver := errors.Is(err, repository.ErrDamageChanged) || errors.Is(err, cause.NoSpace) ||
+		errors.Is(err, cause.Conflict)
+	if mustStartOver {
 		js.discard(ctx, piece)
 	}
 	return err

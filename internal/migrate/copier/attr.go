@@ -339,7 +339,8 @@ func (t *tree) fromNFS4(
 
 	// The translation is exact if translating it back gives the same entries.
 	restatesMode := !exceedsMode(access, defaults) && access.Mode() == mode&permissionBits
-	if !restatesMode && !slices.Equal(aces, acl.ToNFS4(access, defaults, isDir)) {
+	exact := restatesMode || slices.Equal(aces, acl.ToNFS4(access, defaults, isDir))
+	if !exact {
 		loss = narrowedACL
 	}
 	return access, defaults, loss

@@ -92,21 +92,23 @@ func Run(ctx context.Context, cfg Config, request api.CopyRequest) (result api.C
 		result, err = cfg.run(ctx, request, copying)
 		result.Changed += changedBefore
 
-		switch {
-		case lostSession(err) && restarts < maxRestarts:
+		if lostSession(err) && restarts < maxRestarts {
 			restarts++
-		case !errors.Is(err, cause.NoSpace):
+			continue
+		}
+		if !errors.Is(err, cause.NoSpace) {
 			return result, err
-		case pruned:
+		}
+		if pruned {
 			return result, fmt.Errorf("%w. What has been copied is kept: make room, and run the command again", err)
-		default:
-			// What the predecessor no longer has may be taking the space.
-			pruned = true
-			removed, err := cfg.run(ctx, request, pruning)
-			result.Changed += removed.Changed
-			if err != nil && !errors.Is(err, cause.NoSpace) {
-				return result, err
-			}
+		}
+
+		// What the predecessor no longer has may be taking the space.
+		pruned = true
+		removed, pruneErr := cfg.run(ctx, request, pruning)
+		result.Changed += removed.Changed
+		if pruneErr != nil && !errors.Is(pruneErr, cause.NoSpace) {
+			return result, pruneErr
 		}
 	}
 }

@@ -157,7 +157,8 @@ func (t *tree) former(source *file, progress stamp) snapdiff.Change {
 	identity := schema.FormerFile{Number: source.attr.FileID, Stamp: progress.encode()}
 	for i, route := range t.ways {
 		handle := string(source.handles[i])
-		if route.via != 0 && schema.CanInherit(handle) && t.inFileSystem(&source.attr) {
+		inheritable := route.via != 0 && schema.CanInherit(handle) && t.inFileSystem(&source.attr)
+		if inheritable {
 			kept := schema.FormerHandle{Via: route.via, Export: exportfs.ID(t.path), Bytes: handle}
 			identity.Handles = append(identity.Handles, kept)
 		}
@@ -287,13 +288,15 @@ func hasValidTarget(symlink *snapdiff.FileAttr) bool {
 // stamp.seen, so that the next pass reads the file again.
 func (c *fileCopy) awaitStable(ctx context.Context, stored stamp, version uint64) (seen uint64, err error) {
 	firstListed := c.source.listed
-	if stored.version == version && int64(stored.seen) < firstListed.UnixNano() {
+	listedBefore := stored.version == version && int64(stored.seen) < firstListed.UnixNano()
+	if listedBefore {
 		firstListed = time.Unix(0, int64(stored.seen))
 	}
 	pause := time.Until(firstListed.Add(c.readDelay(c.source)))
 
 	// It is cheaper to read a small file again in the next pass than to wait.
-	if pause > fineTick && c.size <= maxChunks*chunkBytes {
+	small := c.size <= maxChunks*chunkBytes
+	if small && pause > fineTick {
 		return uint64(firstListed.UnixNano()), nil
 	}
 	if !wait.Pause(ctx, pause) {

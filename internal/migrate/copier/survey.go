@@ -351,7 +351,8 @@ func (s *surveyor) mergeWay(known, route, above *way) {
 	known.v3 = known.v3 || route.v3
 	known.v4 = known.v4 || route.v4
 
-	if above == nil || known.via == 0 || known.via == above.via {
+	mayHaveParent := above != nil && known.via != 0 && known.via != above.via
+	if !mayHaveParent {
 		return
 	}
 	if record := s.recordOf(known); record.Parent == 0 {

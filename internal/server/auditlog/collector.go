@@ -185,8 +185,9 @@ func (c *Collector) admit(record *schema.AuditRecord) {
 		}
 	}
 
-	if record.Status != nfsstatus.OK {
-		if !c.admitRefusal(from) {
+	refused := record.Status != nfsstatus.OK
+	if refused {
+		if admitted := c.admitRefusal(from); !admitted {
 			c.omittedRefusals++
 			return
 		}
@@ -360,11 +361,12 @@ func (c *Collector) actions(logged uint64) (records []schema.AuditRecord, last u
 	}
 
 	last = max(logged, events[len(events)-1].Seq)
+	after := logged
 	if logged == 0 {
 		// The log starts with the change that has turned it on.
 		for _, e := range events {
 			if e.Kind == event.Config && e.Volume == name {
-				logged = e.Seq - 1
+				after = e.Seq - 1
 			}
 		}
 	} else if first := events[0].Seq; first > logged+1 {
@@ -373,14 +375,14 @@ func (c *Collector) actions(logged uint64) (records []schema.AuditRecord, last u
 	}
 
 	for _, e := range events {
-		if e.Seq > logged && isAction(&e, name) {
+		if e.Seq > after && isAction(&e, name) {
 			records = appendAction(records, &e)
 		}
 	}
 
 	if !audited {
 		// Auditing has just been turned off, and these are the last actions to record.
-		last = 0
+		return records, 0
 	}
 	return records, last
 }

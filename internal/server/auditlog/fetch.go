@@ -138,29 +138,12 @@ func (w *Writer) nextGap(
 	w.mu.Lock()
 	defer w.mu.Unlock()
 
-	// The files are read only if a gap is possible: an earlier search may have found none from here
-	// on, or they may be known to be whole up to their end.
-	whole := w.last
-	searched := w.gapless != 0 && w.gapless <= after+1
-	if !searched && max(after, w.whole) < w.last {
-		files, err := list(w.Dir)
-		if err != nil {
-			return gap, false, err
-		}
-
-		err = scanAfter(ctx, files, after, func(seq uint64, line []byte) bool {
-			gapStart := firstMissing(line)
-			if gapStart == 0 || gapStart > seq {
-				return true // the line is a record, or is damaged
-			}
-			found = json.Unmarshal(line, &gap) == nil
-			return !found
-		})
-		if err != nil {
-			return gap, false, err
-		}
+	gap, found, err = w.findGap(ctx, after)
+	if err != nil {
+		return gap, false, err
 	}
 
+	whole := w.last
 	if found {
 		whole = max(after, gap.FirstMissing-1)
 	} else {
@@ -170,6 +153,29 @@ func (w *Writer) nextGap(
 		w.whole = whole
 	}
 	return gap, found, nil
+}
+
+// findGap searches the files for the first gap that ends beyond after. w.mu must be held.
+func (w *Writer) findGap(ctx context.Context, after uint64) (gap api.AuditRecord, found bool, err error) {
+	searchedBefore := w.gapless != 0 && w.gapless <= after+1
+	nothingLeft := max(after, w.whole) >= w.last
+	if searchedBefore || nothingLeft {
+		return gap, false, nil
+	}
+
+	files, err := list(w.Dir)
+	if err != nil {
+		return gap, false, err
+	}
+	err = scanAfter(ctx, files, after, func(seq uint64, line []byte) bool {
+		gapStart := firstMissing(line)
+		if gapStart == 0 || gapStart > seq {
+			return true // the line is a record, or is damaged
+		}
+		found = json.Unmarshal(line, &gap) == nil
+		return !found
+	})
+	return gap, found, err
 }
 
 // ask combines what the peers have of the start of a range. It asks all of them, because one whose

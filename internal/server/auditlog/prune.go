@@ -38,7 +38,9 @@ func (w *Writer) Loss() *api.AuditLoss {
 	if latest == nil || time.Since(latest.At).Abs() >= lossReported {
 		return nil
 	}
-	if spec := w.Spec(); spec.AuditSize > latest.Size || spec.AuditAge() <= latest.Age {
+	spec := w.Spec()
+	adjusted := spec.AuditSize > latest.Size || spec.AuditAge() <= latest.Age
+	if adjusted {
 		return nil
 	}
 	return &latest.AuditLoss
@@ -184,20 +186,22 @@ func (p *pruning) thin(ctx context.Context, used *usage) error {
 			return err
 		}
 
-		// Small files are joined, or a long flood would leave thousands with a few records each.
-		joins := previous != nil && previous.size+file.size <= p.fileBytes/2
-		if !joins && file.size > 0 {
-			previous = file
-			continue
-		}
-
 		if file.size > 0 {
+			// Small files are joined, or a long flood would leave thousands with a few records
+			// each.
+			joins := previous != nil && previous.size+file.size <= p.fileBytes/2
+			if !joins {
+				previous = file
+				continue
+			}
+
 			if err := filter(ctx, previous.path, []logFile{*previous, *file}, everyLine); err != nil {
 				return err
 			}
 			previous.last = file.last
 			previous.size += file.size
 		}
+
 		if err := os.Remove(file.path); err != nil {
 			return err
 		}

@@ -253,8 +253,9 @@ func (m *matcher) matches(record *api.AuditRecord) bool {
 		return true
 	}
 
-	refused := record.Result != "ok" && m.wants("refused")
-	if !refused && !m.wants(record.Op) {
+	wantedRefusal := record.Result != "ok" && m.wants("refused")
+	wanted := wantedRefusal || m.wants(record.Op)
+	if !wanted {
 		return false
 	}
 

@@ -72,8 +72,12 @@ func (q *Query) Search(ctx context.Context, dir string) (Part, error) {
 	}
 
 	part, err := match.search(ctx, files)
-	if err != nil || !part.More || !slices.ContainsFunc(part.Records, match.isGuess) {
+	if err != nil {
 		return part, err
+	}
+	crowdedByGuesses := part.More && slices.ContainsFunc(part.Records, match.isGuess)
+	if !crowdedByGuesses {
+		return part, nil
 	}
 
 	// A user can cause any number of records without a path, which must not bury those with one.

@@ -477,7 +477,8 @@ func (w *Writer) saveProgress() {
 
 	// Whole grows with every record. It is saved only in large steps, because an old value merely
 	// costs a longer search for gaps.
-	if !changed && current.Whole < w.saved.Whole+keptBacklog {
+	largeStep := current.Whole >= w.saved.Whole+keptBacklog
+	if !changed && !largeStep {
 		return
 	}
 

@@ -217,7 +217,9 @@ func (r *Router) forward(
 
 	// There was no response. An operation that must not run twice may go to the next leader only if
 	// it was never sent.
-	if _, unsent := errors.AsType[*peers.UnreachableError](err); !unsent && op.Is(api.Once) {
+	_, unsent := errors.AsType[*peers.UnreachableError](err)
+	mayHaveRun := !unsent
+	if mayHaveRun && op.Is(api.Once) {
 		return api.Errorf(http.StatusServiceUnavailable,
 			"node %s stopped responding, so it is not known whether this took effect: "+
 				"see `holdfast status` before you repeat it", state.NodeName(leader))

@@ -352,7 +352,8 @@ func (c *comparison) add(node string, report peerreport.Report) {
 	}
 	c.result.Replicas = append(c.result.Replicas, entry)
 
-	if report.Unreadable || report.Lost > 0 || report.Digest != *c.first {
+	agrees := !report.Unreadable && report.Lost == 0 && report.Digest == *c.first
+	if !agrees {
 		c.result.Equal = false
 	}
 }
@@ -388,7 +389,8 @@ func (ch *checker) compare(
 			replicas.skip(ch.nodeName(node), incomplete)
 			continue
 		}
-		if ok && report.DigestIndex == own.DigestIndex && !report.Digesting {
+		finished := ok && report.DigestIndex == own.DigestIndex && !report.Digesting
+		if finished {
 			replicas.add(ch.nodeName(node), report)
 			continue
 		}

@@ -119,19 +119,25 @@ func (cs *connections) closed(conn *rpc.Conn, err error) {
 	cs.serving.Closed(connOf(conn))
 	cs.activity.end(conn.RemoteAddr().Addr(), connOf(conn).heardAt())
 
-	if !cs.serving.Admits() && cs.atMovingAddress(conn) && !cs.volume.HasClient(conn.RemoteAddr()) {
+	unrecorded := !cs.serving.Admits() && cs.atMovingAddress(conn) && !cs.volume.HasClient(conn.RemoteAddr())
+	if unrecorded {
 		// The client connected while the log was not accepting entries, for example during a
 		// transfer. The next leader does not know of it, so this node has to wake it.
 		cs.network.TickleOrphan(conn.LocalAddr(), conn.RemoteAddr())
 	}
 
-	// Do not record the close if the client has reconnected from the same port or is connected to
-	// another of the volume's addresses. When this server stops, its clients also stay recorded, so
-	// that the next leader wakes them.
-	if connOf(conn).noted && cs.ctx.Err() == nil && !cs.server.Connected(conn.RemoteAddr()) {
-		// If this fails, the next leader merely sends an unnecessary tickle.
-		_ = cs.noteClient(conn, volume.ClientClosed)
+	if !connOf(conn).noted {
+		return
 	}
+	if cs.ctx.Err() != nil {
+		return // the clients of a stopping server stay recorded, so that the next leader wakes them
+	}
+	if cs.server.Connected(conn.RemoteAddr()) {
+		return // it has reconnected from the same port, or uses another of the volume's addresses
+	}
+
+	// If this fails, the next leader merely sends an unnecessary tickle.
+	_ = cs.noteClient(conn, volume.ClientClosed)
 }
 
 // noteClient records an opened or closed connection in the replicated state, so that the next

@@ -28,21 +28,21 @@ func (s *Server) checkExports(ctx context.Context, change peerapi.ExportsChange)
 // awaitExport waits until a change to an export, which was made at query.Revision of the
 // configuration, is in effect for clients. If the path cannot be exported, problem says why.
 func (s *Server) awaitExport(ctx context.Context, query peerapi.ExportRevision) (problem string, err error) {
-	done := false
-	checkOrWait := func(ctx context.Context, _ *volume.Volume) error {
-		changed := s.changes.Next()
-		problem, done = s.exportInEffect(query)
-		if done {
-			return nil
-		}
-		return wait.For(ctx, changed)
-	}
-
 	// Each round checks anew that this node still leads.
-	for !done && err == nil {
-		err = s.readAsLeader(ctx, checkOrWait)
+	for {
+		done := false
+		err = s.readAsLeader(ctx, func(ctx context.Context, _ *volume.Volume) error {
+			changed := s.changes.Next()
+			problem, done = s.exportInEffect(query)
+			if done {
+				return nil
+			}
+			return wait.For(ctx, changed)
+		})
+		if done || err != nil {
+			return problem, err
+		}
 	}
-	return problem, err
 }
 
 // exportInEffect reports whether awaitExport is done, and with which problem, if any.
@@ -60,7 +60,9 @@ func (s *Server) exportInEffect(query peerapi.ExportRevision) (problem string, d
 	}
 
 	// The server's configuration, and with it the client lists, may lag behind the cluster's.
-	if own := s.spec.Load().Export(query.Path); own != want && len(s.spec.Load().DiffExport(query.Path, want)) > 0 {
+	own := s.spec.Load().Export(query.Path)
+	lagging := own != want && len(s.spec.Load().DiffExport(query.Path, want)) > 0
+	if lagging {
 		return "", false
 	}
 

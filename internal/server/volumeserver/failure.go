@@ -87,7 +87,8 @@ func (m Member) Failure() error {
 // storage, or with another path to the same storage, would then not fail.
 func DiskFailed(err error) bool {
 	_, fromKernel := errors.AsType[syscall.Errno](err)
-	return (fromKernel && !vfs.Exhausted(err)) || errors.Is(err, store.ErrUnreadable)
+	storageFault := fromKernel && !vfs.Exhausted(err)
+	return storageFault || errors.Is(err, store.ErrUnreadable)
 }
 
 // SyncFailed reports whether the disk has refused a write to the log or a checkpoint. The state of

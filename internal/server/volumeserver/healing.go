@@ -60,7 +60,8 @@ func (o *healOwner) Sources() []heal.Source {
 	var sources []heal.Source
 	for _, node := range slices.Sorted(maps.Keys(rank)) {
 		member := state.Node(node)
-		if durable.IsWitness(node) || node == o.node.Number || member == nil {
+		otherReplica := member != nil && node != o.node.Number && !durable.IsWitness(node)
+		if !otherReplica {
 			continue
 		}
 

@@ -39,20 +39,25 @@ func (h *activityTracker) end(addr netip.Addr, lastRequest time.Time) {
 		h.ended = make(map[netip.Addr]time.Time)
 	}
 	if _, known := h.ended[addr]; !known && len(h.ended) >= maxEnded {
-		// The address that has been silent the longest makes room. addr is not in the map, so it
-		// can stand for "none yet".
-		oldest := addr
-		for other, heard := range h.ended {
-			if oldest == addr || heard.Before(h.ended[oldest]) {
-				oldest = other
-			}
-		}
-		delete(h.ended, oldest)
+		delete(h.ended, h.longestSilent())
 	}
 
 	if lastRequest.After(h.ended[addr]) {
 		h.ended[addr] = lastRequest
 	}
+}
+
+// longestSilent returns the address in h.ended with the oldest last request. h.mu must be held.
+func (h *activityTracker) longestSilent() netip.Addr {
+	var oldest netip.Addr
+	first := true
+	for addr, heard := range h.ended {
+		if first || heard.Before(h.ended[oldest]) {
+			oldest = addr
+		}
+		first = false
+	}
+	return oldest
 }
 
 // last returns the time of the last request on a closed connection from addr, or the time at which

@@ -98,14 +98,16 @@ func (h *inheritance) answered(req *request, succeeded bool, when time.Time) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	client := h.clients[addr]
-	if client == nil && h.clients != nil && len(h.clients) < maxFormerClients {
+	if client == nil {
+		hasRoom := h.clients != nil && len(h.clients) < maxFormerClients
+		if !hasRoom {
+			return
+		}
 		client = &formerClient{FormerClient: api.FormerClient{Address: addr, First: when}}
 		h.clients[addr] = client
 	}
-	if client != nil {
-		client.Last = when
-		client.v3 = client.v3 || usesV3
-	}
+	client.Last = when
+	client.v3 = client.v3 || usesV3
 }
 
 // run ends each grace period, until ctx is done.
@@ -137,7 +139,8 @@ func (h *inheritance) superviseGrace(ctx context.Context) {
 			elapsed = 0
 		}
 		hasExports := previous.Index != 0
-		if !h.isServing() || !h.available() || !hasExports {
+		reachable := h.isServing() && h.available() && hasExports
+		if !reachable {
 			continue
 		}
 		if h.reached.Load() {

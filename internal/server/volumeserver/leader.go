@@ -15,7 +15,8 @@ func (s *Server) AwaitLeader(ctx context.Context, options peerapi.LeaderOptions)
 	for {
 		leader, changed := s.leader.Get()
 		result := peerapi.LeaderResult{ID: s.number, Node: leader, Term: s.replica.Status().Term}
-		if !options.Wait || leader != options.Known {
+		mustWait := options.Wait && leader == options.Known
+		if !mustWait {
 			return result, nil
 		}
 

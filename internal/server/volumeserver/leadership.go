@@ -164,7 +164,8 @@ func (ld *leadership) publishUntilKeyed(leading *tenure) {
 	const retryPause = 100 * time.Millisecond
 	for leading.ctx.Err() == nil {
 		err := ld.reconciler.publishExports(leading.term)
-		if err != nil && leading.ctx.Err() == nil && ld.replica.leads(leading.term) {
+		worthWarning := err != nil && leading.ctx.Err() == nil && ld.replica.leads(leading.term)
+		if worthWarning {
 			ld.log.Warn("failed to publish the exports; retrying", "err", err)
 		}
 

@@ -247,15 +247,22 @@ func (l *listeners) leave(old, spec *config.VolumeSpec) {
 		}
 	}
 
-	removed := func(m config.Mount) bool { return !slices.Contains(spec.Mounts(), m) }
+	var kept, removed []config.Mount
+	for _, mount := range old.Mounts() {
+		if slices.Contains(spec.Mounts(), mount) {
+			kept = append(kept, mount)
+		} else {
+			removed = append(removed, mount)
+		}
+	}
+
 	for _, conn := range l.server.Conns() {
-		cutOff := func(m config.Mount) bool { return removed(m) && m.Addr == conn.LocalAddr() }
-		if slices.ContainsFunc(old.Mounts(), cutOff) {
+		connectedTo := func(m config.Mount) bool { return m.Addr == conn.LocalAddr() }
+		if slices.ContainsFunc(removed, connectedTo) {
 			conn.Reset()
 		}
 	}
 
-	kept := slices.DeleteFunc(old.Mounts(), removed)
 	l.stopListening(kept)
 }
 

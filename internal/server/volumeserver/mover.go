@@ -241,7 +241,13 @@ func awaitElection(ctx context.Context, member movableMember, self uint64, timeo
 	var leader uint64
 	elected := func() bool {
 		leader = member.Status().Leader.Node()
-		return leader != 0 && (leader != self || member.Serving())
+		if leader == 0 {
+			return false
+		}
+		if leader == self {
+			return member.Serving()
+		}
+		return true
 	}
 	if err := member.News().Until(limited, elected); err != nil {
 		return 0

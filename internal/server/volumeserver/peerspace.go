@@ -239,30 +239,33 @@ func (ps *peerSpace) membersWithSpace(
 			continue
 		}
 
-		why, asked := ps.fullNodes.get(node)
-
-		// An active learner is not asked, because it reports a shortage itself.
-		for _, peer := range raft.Peers {
-			if peer.ID != id || !peer.Learner || !peer.Active {
-				continue
-			}
-			if report, ok := peerreport.Decode(peer.Report); ok && report.NoSpace {
-				why = ps.peerShortfall(&peer)
-				ps.note(node, why)
-			}
-		}
-
-		takesPart := slices.ContainsFunc(raft.Peers, func(p core.PeerStatus) bool { return p.ID == id && p.Active })
-		if !asked && !takesPart {
-			why = ps.ask(ctx, node)
-			ps.note(node, why)
-		}
-
-		if why != "" {
+		if ps.lacksSpace(ctx, raft, id) {
 			lacking = append(lacking, id)
 		}
 	}
 	return withSpace(raft.Voters, want, lacking)
+}
+
+// lacksSpace reports whether the node of a new member is known to have no space for a replica.
+func (ps *peerSpace) lacksSpace(ctx context.Context, raft *core.Status, id transport.MemberID) bool {
+	node := id.Node()
+	why, asked := ps.fullNodes.get(node)
+
+	active := slices.IndexFunc(raft.Peers, func(p core.PeerStatus) bool { return p.ID == id && p.Active })
+	switch {
+	case active >= 0:
+		// An active learner reports a shortage itself.
+		peer := &raft.Peers[active]
+		report, ok := peerreport.Decode(peer.Report)
+		if peer.Learner && ok && report.NoSpace {
+			why = ps.peerShortfall(peer)
+			ps.note(node, why)
+		}
+	case !asked:
+		why = ps.ask(ctx, node)
+		ps.note(node, why)
+	}
+	return why != ""
 }
 
 // withSpace returns the desired members minus those that have no space. If any have no space, it
@@ -314,7 +317,7 @@ func (ps *peerSpace) await(ctx context.Context, to transport.MemberID) error {
 		return nil
 	}
 
-	deadline := time.Now().Add(spaceTimeout)
+	began := time.Now()
 	waiting := false // this call holds waitMu
 	for {
 		news := ps.replica.News().Next()
@@ -325,7 +328,7 @@ func (ps *peerSpace) await(ctx context.Context, to transport.MemberID) error {
 		}
 
 		peer := raft.Peers[i]
-		reportOverdue := time.Until(deadline) <= spaceTimeout-reportTimeout
+		reportOverdue := time.Since(began) >= reportTimeout
 		if len(peer.Report) == 0 && !reportOverdue {
 			// The member has just started, and its report has not arrived yet.
 			if err := wait.For(ctx, news); err != nil {
@@ -346,11 +349,12 @@ func (ps *peerSpace) await(ctx context.Context, to transport.MemberID) error {
 
 			// If another snapshot is waiting already, this attempt fails at once; see waitMu.
 			waiting = ps.waitMu.TryLock()
-			if waiting {
-				defer ps.waitMu.Unlock()
+			if !waiting {
+				return fmt.Errorf("%w: %s", capacity.ErrNoSpace, why)
 			}
+			defer ps.waitMu.Unlock()
 		}
-		if !waiting || raft.Role != core.RoleLeader || time.Now().After(deadline) {
+		if raft.Role != core.RoleLeader || time.Since(began) > spaceTimeout {
 			return fmt.Errorf("%w: %s", capacity.ErrNoSpace, why)
 		}
 

@@ -74,5 +74,6 @@ func (s *Server) Observe() {
 
 // servesNone reports whether no node is serving the volume, as far as this node knows.
 func (s *Server) servesNone(raft *core.Status) bool {
-	return raft.Leader == 0 || (raft.Role == core.RoleLeader && !s.IsServing())
+	leadsWithoutServing := raft.Role == core.RoleLeader && !s.IsServing()
+	return raft.Leader == 0 || leadsWithoutServing
 }

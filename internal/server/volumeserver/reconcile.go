@@ -13,6 +13,7 @@ import (
 	"holdfast/internal/nfs/export"
 	"holdfast/internal/nfs/gateway"
 	"holdfast/internal/nfs/nfs4"
+	"holdfast/internal/raft/core"
 	"holdfast/internal/raft/transport"
 	"holdfast/internal/server/backing"
 	"holdfast/internal/server/heal"
@@ -111,15 +112,7 @@ func (rc *reconciler) adjustMembers(ctx context.Context, state *cluster.State, v
 
 	if stable && slices.Equal(have, want) {
 		// The group is as it should be. All that may remain is to give up the former replicas.
-		if len(vol.Former) == 0 || !raft.SelfSufficient {
-			return nil
-		}
-		if !rc.mayRetire(ctx, state, vol, preliminary) {
-			return nil
-		}
-		done := &cluster.MembersDone{Volume: vol.ID, Members: vol.Members, Changes: vol.Changes}
-		_, err := rc.host.Do(ctx, "volume "+rc.name, cluster.Command{MembersDone: done})
-		return err
+		return rc.releaseFormer(ctx, state, vol, &raft)
 	}
 
 	if !slices.Equal(have, want) {
@@ -143,6 +136,24 @@ func (rc *reconciler) adjustMembers(ctx context.Context, state *cluster.State, v
 
 	rc.startChange(ctx, have, want)
 	return nil
+}
+
+// releaseFormer tells the cluster that a change of the members is done, once the volume can do
+// without its former replicas.
+func (rc *reconciler) releaseFormer(
+	ctx context.Context, state *cluster.State, vol *cluster.Volume, raft *core.Status,
+) error {
+	if len(vol.Former) == 0 || !raft.SelfSufficient {
+		return nil
+	}
+	preliminary := newcomers(vol, raft) > 0
+	if !rc.mayRetire(ctx, state, vol, preliminary) {
+		return nil
+	}
+
+	done := &cluster.MembersDone{Volume: vol.ID, Members: vol.Members, Changes: vol.Changes}
+	_, err := rc.host.Do(ctx, "volume "+rc.name, cluster.Command{MembersDone: done})
+	return err
 }
 
 // startChange changes the group's members in the background.

@@ -44,10 +44,15 @@ type retirement struct {
 
 // retiring returns the former members whose replicas will be deleted rather than set aside.
 func retiring(state *cluster.State, vol *cluster.Volume) []uint64 {
-	return slices.DeleteFunc(slices.Clone(vol.Former), func(node uint64) bool {
+	var nodes []uint64
+	for _, node := range vol.Former {
+		hasReplica := state.Node(node) != nil && !durable.IsWitness(node)
 		setAside := slices.Contains(vol.Rebuild, node) && !vol.Discard
-		return state.Node(node) == nil || durable.IsWitness(node) || setAside
-	})
+		if hasReplica && !setAside {
+			nodes = append(nodes, node)
+		}
+	}
+	return nodes
 }
 
 // isGivenUp reports whether a retiring replica was declared lost or is to be rebuilt. The leader

@@ -240,8 +240,11 @@ func (sp *space) freePacks() {
 	enoughSpace := own.Free/2 > own.Reserve && !own.Below
 
 	// Parts of packs become free when entries are applied, or when the start of the log advances.
-	canWait := applied == sp.swept.applied || (busy && enoughSpace)
-	if first == sp.swept.first && canWait {
+	logTrimmed := first != sp.swept.first
+	newEntries := applied != sp.swept.applied
+	canWait := busy && enoughSpace
+	dueForEntries := newEntries && !canWait
+	if !logTrimmed && !dueForEntries {
 		return
 	}
 
@@ -288,10 +291,12 @@ func (sp *space) Lacks() uint64 {
 	verdict := sp.verdict.Load()
 	status := api.SpaceStatus{FreeBytes: verdict.Least.Free, ReserveBytes: verdict.Least.Reserve, Full: verdict.Full}
 
-	// A full disk comes first. Otherwise the volume's own size limit does, if that is nearly
-	// reached.
-	if excess := api.OverWarning(sp.volume.Usage()); excess > 0 && !verdict.Full {
-		return excess
+	overWarning := api.OverWarning(sp.volume.Usage())
+	if verdict.Full {
+		return status.Lacks()
+	}
+	if overWarning > 0 {
+		return overWarning // the volume has nearly reached its own size limit
 	}
 	return status.Lacks()
 }
