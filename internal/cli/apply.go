@@ -201,8 +201,11 @@ if the file is invalid or the changes were not confirmed, 1 otherwise.`,
 			if err != nil {
 				return err
 			}
-			if err := o.showPlan(planned, false /* last */); err != nil || len(planned.Changes) == 0 {
+			if err := o.showPlan(planned, false /* last */); err != nil {
 				return err
+			}
+			if len(planned.Changes) == 0 {
+				return nil
 			}
 
 			// Harmful changes get a dry run first, so that the user is not asked to confirm what

@@ -457,8 +457,11 @@ func (o *options) printVerification(result *api.Verification, args []string, all
 		}
 		return nil
 	})
-	if err != nil || result.Intact {
+	if err != nil {
 		return err
+	}
+	if result.Intact {
+		return nil
 	}
 
 	newestComplete := len(result.Backups) > 0 && result.Backups[len(result.Backups)-1].Complete

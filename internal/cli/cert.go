@@ -235,8 +235,11 @@ serial number, 1 otherwise.`,
 				}
 				return nil
 			})
-			if err != nil || res.Known {
+			if err != nil {
 				return err
+			}
+			if res.Known {
+				return nil
 			}
 
 			return withCode(ExitAttention, fmt.Errorf(

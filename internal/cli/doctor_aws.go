@@ -45,8 +45,11 @@ func (o *options) examineAWS(ctx context.Context, c *client.Client) ([]api.Findi
 	if api.HTTPStatus(err) == http.StatusServiceUnavailable { // the other findings may say why
 		return only(api.FindingSkipped, err.Error(), "")
 	}
-	if err != nil || !usesAWS(&cfg.Spec) {
+	if err != nil {
 		return nil, err
+	}
+	if !usesAWS(&cfg.Spec) {
+		return nil, nil
 	}
 	if o.node != "" {
 		return only(api.FindingSkipped, "they can be checked only on the node itself", "run `holdfast doctor` there")

@@ -70,8 +70,11 @@ Exit code: 0 if the node responded, 1 if it did not or if the name is unknown.`,
 				shown = shown[len(shown)-most:]
 			}
 
-			if err := o.printEvents(shown); err != nil || !follow {
+			if err := o.printEvents(shown); err != nil {
 				return err
+			}
+			if !follow {
+				return nil
 			}
 			return o.followEvents(cmd.Context(), lastSeq, &filter)
 		},
@@ -142,17 +145,18 @@ func (o *options) followEvents(ctx context.Context, lastSeq uint64, filter *even
 			return nil
 		}
 
-		// Only the first of a series of failures is reported.
-		if err != nil && !failing {
-			fmt.Fprintln(o.errOut, "holdfast:", err, "(retrying)")
-		}
-		failing = err != nil
-		if failing {
+		if err != nil {
+			// Only the first of a series of failures is reported.
+			if !failing {
+				fmt.Fprintln(o.errOut, "holdfast:", err, "(retrying)")
+			}
+			failing = true
 			if !wait.Pause(ctx, time.Second) {
 				return nil
 			}
 			continue
 		}
+		failing = false
 
 		var shown []event.Event
 		for _, e := range list {

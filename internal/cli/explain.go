@@ -54,7 +54,9 @@ Exit code: 0 if the node responded, 1 otherwise.`,
 func (o *options) explain(cmd *cobra.Command, status *api.Status, args, without []string) error {
 	volumes := namesOf(status.Volumes, func(v api.VolumeStatus) string { return v.Name })
 	groups := namesOf(status.Groups, func(g api.GroupStatus) string { return g.Name })
-	if len(without) > 0 && len(args) == 0 && len(volumes)+len(groups) > 1 {
+	simulates := len(without) > 0
+	aboutEverything := len(args) == 0 && len(volumes)+len(groups) > 1
+	if simulates && aboutEverything {
 		return o.whatIf(cmd, "" /* name */, without)
 	}
 
@@ -65,19 +67,20 @@ func (o *options) explain(cmd *cobra.Command, status *api.Status, args, without 
 	volume := status.Volume(name)
 	group := status.GroupNamed(name)
 	volumeOrGroup := volume != nil || group != nil
+	waitsForGroup := volume != nil && volume.Leader == "" && status.GroupOf(volume) != nil
 
 	switch {
-	case len(without) > 0 && volumeOrGroup:
+	case simulates && volumeOrGroup:
 		return o.whatIf(cmd, name, without)
 	case group != nil:
 		return o.explainGroup(cmd, status, group)
 	case volume == nil && status.NodeNamed(name) == nil:
 		nodes := namesOf(status.Nodes, func(n api.NodeStatus) string { return n.Name })
 		return api.NotFound("name", name, slices.Concat(volumes, groups, nodes))
-	case volume != nil && volume.Leader == "" && status.GroupOf(volume) != nil:
+	case waitsForGroup:
 		// A volume on a group's storage can be served only where the group runs.
 		return o.explainGroup(cmd, status, status.GroupOf(volume))
-	case len(without) > 0:
+	case simulates:
 		return usagef(
 			"%s is a node: to simulate the failure of several nodes, separate them with commas, as in --without a,b",
 			name)
@@ -102,9 +105,11 @@ func (o *options) whatIf(cmd *cobra.Command, name string, without []string) erro
 		return err
 	}
 
-	other := func(x api.Outcome) bool { return name != "" && x.Name != name }
-	outcomes.Volumes = slices.DeleteFunc(outcomes.Volumes, other)
-	outcomes.Groups = slices.DeleteFunc(outcomes.Groups, other)
+	if name != "" {
+		other := func(x api.Outcome) bool { return x.Name != name }
+		outcomes.Volumes = slices.DeleteFunc(outcomes.Volumes, other)
+		outcomes.Groups = slices.DeleteFunc(outcomes.Groups, other)
+	}
 
 	return o.print(outcomes, func() error {
 		o.sayf("without %s:", api.List(without))

@@ -149,7 +149,8 @@ Exit code: 0 if clients can mount the directory, 2 if the command line is wrong,
 // given paths. An empty setting would be inherited, so --audit none must be spelled out. Nodes of
 // release 1.0 refuse that word, so it is sent only if there is something to decline.
 func (o *options) requestedAudit(cmd *cobra.Command, audit, name string, paths ...string) (string, error) {
-	if audit != "" || !cmd.Flags().Changed("audit") {
+	declinesAudit := audit == "" && cmd.Flags().Changed("audit")
+	if !declinesAudit {
 		return audit, nil
 	}
 

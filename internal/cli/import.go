@@ -157,8 +157,11 @@ or the command line is wrong.`,
 				_, err := o.out.Write(text)
 				return err
 			})
-			if err != nil || undecided == 0 {
+			if err != nil {
 				return err
+			}
+			if undecided == 0 {
+				return nil
 			}
 
 			where := "look for \"!\" in the output"

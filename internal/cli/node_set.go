@@ -45,10 +45,12 @@ Exit code: 0 if the node was changed, 2 if the command line is wrong, 1 otherwis
 			node := settings.value()
 			node.Name = args[0]
 			// With --fence none, node.Fence stays zero, which removes the device.
-			if words := importer.Split(fence); len(words) > 0 && fence != config.Off {
+			if cmd.Flags().Changed("fence") && fence != config.Off {
+				words := importer.Split(fence)
+				if len(words) == 0 {
+					return usagef("--fence is empty: specify an agent, or none to remove the device")
+				}
 				node.Fence = config.Fence{Agent: words[0], With: words[1:]}
-			} else if cmd.Flags().Changed("fence") && fence != config.Off {
-				return usagef("--fence is empty: specify an agent, or none to remove the device")
 			}
 
 			var request api.NodeSettings
@@ -76,10 +78,13 @@ Exit code: 0 if the node was changed, 2 if the command line is wrong, 1 otherwis
 				return err
 			}
 
-			done := "was updated"
-			if request.Fence != nil && node.Fence.IsZero() {
+			var done string
+			switch {
+			case request.Fence == nil:
+				done = "was updated"
+			case node.Fence.IsZero():
 				done = "no longer has a fencing device"
-			} else if request.Fence != nil {
+			default:
 				done = "can be fenced by " + node.Fence.String()
 			}
 			return o.print(res, func() error {

@@ -18,12 +18,14 @@ func (m *machine) peer(given string) string {
 	}
 
 	host, port, _ := net.SplitHostPort(m.o.local().Listen)
-	ip, err := netip.ParseAddr(host)
-	listensEverywhere := err == nil && ip.IsUnspecified()
-	// No node can connect to a wildcard address, so the host then stays empty unless one is given,
-	// and package join chooses it. JoinHostPort adds the brackets of an IPv6 address itself.
-	if given != "" || listensEverywhere {
-		host = strings.Trim(given, "[]")
+	if given != "" {
+		// JoinHostPort adds the brackets of an IPv6 address itself.
+		return net.JoinHostPort(strings.Trim(given, "[]"), port)
+	}
+
+	if ip, err := netip.ParseAddr(host); err == nil && ip.IsUnspecified() {
+		// No node can connect to a wildcard address, so package join chooses the host.
+		return net.JoinHostPort("", port)
 	}
 	return net.JoinHostPort(host, port)
 }

@@ -116,15 +116,16 @@ func (o *options) await(
 	what := "the operation did not start"
 	for {
 		next, done, err := poll(ctx)
-		if done && err == nil {
-			return nil
-		}
 		// A poll that fails because ctx has ended is reported below, with what it was waiting for.
+		if err != nil && ctx.Err() == nil {
+			return err
+		}
 		if err == nil {
+			if done {
+				return nil
+			}
 			what = next
 			line.say(what)
-		} else if ctx.Err() == nil {
-			return err
 		}
 
 		if !wait.Pause(ctx, o.poll) {

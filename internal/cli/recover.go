@@ -274,7 +274,8 @@ func (o *options) awaitRecovered(cmd *cobra.Command, plan *api.Recovery) error {
 			// Until the recovery takes effect, the status shows the volume with its old ID.
 			volume := status.Volume(planned.Volume)
 			recovered := volume != nil && volume.ID != planned.Group
-			if !recovered || volume.Leader == "" || !volume.Serving {
+			served := recovered && volume.Leader != "" && volume.Serving
+			if !served {
 				waits = append(waits, planned.Volume)
 			}
 		}

@@ -535,10 +535,9 @@ func nodeCell(node api.NodeStatus) cell {
 	if node.Leaving {
 		state.text += ", being removed"
 	}
-	if node.Standby || node.Leaving {
-		if state.style == good {
-			state.style = warn
-		}
+	givingUpWork := node.Standby || node.Leaving
+	if givingUpWork && state.style == good {
+		state.style = warn
 	}
 	return state
 }

@@ -163,19 +163,27 @@ func (o *options) watchTop(ctx context.Context, top api.Top, request api.TopOpti
 // rowsThatFit returns the most rows for each list that fit on a screen of the given height, which
 // is 0 if it is unknown.
 func rowsThatFit(t *api.Top, lists []string, most, height int) int {
-	for ; most > 1 && height > 0; most-- {
-		lines := 2 // the title and the cursor's line
-		if len(t.Missing) > 0 {
-			lines++
-		}
-		for _, list := range lists {
-			lines += 2 + min(len(topRows(t, list)), most) // with a blank line and a heading
-		}
-		if lines <= height {
-			break
-		}
+	if height <= 0 {
+		return most
 	}
-	return most
+
+	rows := most
+	for rows > 1 && topHeight(t, lists, rows) > height {
+		rows--
+	}
+	return rows
+}
+
+// topHeight returns the lines that the screen needs to show up to most rows of each list.
+func topHeight(t *api.Top, lists []string, most int) int {
+	lines := 2 // the title and the cursor's line
+	if len(t.Missing) > 0 {
+		lines++
+	}
+	for _, list := range lists {
+		lines += 2 + min(len(topRows(t, list)), most) // with a blank line and a heading
+	}
+	return lines
 }
 
 // printTop prints up to most rows of each list. Unless width is 0, names are shortened to fit.
@@ -228,18 +236,19 @@ func printTop(w io.Writer, colors painter, top *api.Top, lists []string, most, w
 // shortenLastColumn cuts off the start of the last cells, so that rows fit in width.
 func (t *table) shortenLastColumn(width int) {
 	last := len(t.rows[0]) - 1
+	taken := 0
 	for c := range last {
 		widest := 0
 		for _, row := range t.rows {
 			widest = max(widest, len([]rune(row[c].text)))
 		}
-		width -= widest + columnGap
+		taken += widest + columnGap
 	}
 
-	width = max(width, 16) // rather wrap than show nothing
+	room := max(width-taken, 16) // rather wrap than show nothing
 	for _, row := range t.rows {
-		if text := []rune(row[last].text); len(text) > width {
-			row[last].text = "…" + string(text[len(text)-width+1:]) // the ellipsis takes one column
+		if text := []rune(row[last].text); len(text) > room {
+			row[last].text = "…" + string(text[len(text)-room+1:]) // the ellipsis takes one column
 		}
 	}
 }

@@ -25,7 +25,9 @@ const startTimeout = time.Minute
 // findSystemctl returns a function that runs systemctl, or nil if systemd is not running
 // (sd_booted(3)) or this process may not control it.
 func findSystemctl() func(ctx context.Context, args ...string) (string, error) {
-	if info, err := os.Lstat("/run/systemd/system"); err != nil || !info.IsDir() || os.Geteuid() != 0 {
+	info, err := os.Lstat("/run/systemd/system")
+	systemdRuns := err == nil && info.IsDir()
+	if !systemdRuns || os.Geteuid() != 0 {
 		return nil
 	}
 

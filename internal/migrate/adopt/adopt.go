@@ -431,8 +431,11 @@ func (a *Attempt) Offer() (err error) {
 func (a *Attempt) Withdraw() (err error) {
 	defer a.site.explain(&err)
 
-	if _, err := os.Lstat(a.dir(copyDir)); err == nil || a.OfferedAt == 0 {
-		return nil // already withdrawn, or never offered
+	_, statErr := os.Lstat(a.dir(copyDir))
+	alreadyWithdrawn := statErr == nil
+	neverOffered := a.OfferedAt == 0
+	if alreadyWithdrawn || neverOffered {
+		return nil
 	}
 
 	// A group's storage may have moved to a machine where the service has another UID. Forget needs

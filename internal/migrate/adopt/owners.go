@@ -52,9 +52,10 @@ func (a *Attempt) recordOwners(ctx context.Context, linked fingerprint) (err err
 				continue
 			}
 
-			// A file is recorded when its last name is seen. One more link is in the store.
+			// A file is recorded when its last name is seen.
+			names := entry.links - 1 // one link is in the store
 			linksSeen[entry.hostIno]++
-			if linksSeen[entry.hostIno]+1 != entry.links {
+			if linksSeen[entry.hostIno] != names {
 				continue
 			}
 			delete(linksSeen, entry.hostIno)
@@ -74,8 +75,8 @@ func (a *Attempt) recordOwners(ctx context.Context, linked fingerprint) (err err
 	if err != nil {
 		return err
 	}
-	// A file that remains in linksSeen has a link outside the directory.
-	if moved.sum != linked.sum || len(linksSeen) > 0 {
+	hasOutsideLinks := len(linksSeen) > 0
+	if moved.sum != linked.sum || hasOutsideLinks {
 		return a.options.errChanged()
 	}
 
@@ -235,8 +236,9 @@ func (a *Attempt) restoreOwner(parent *dir, name string, owner ownerRecord) erro
 
 	// This path leads to the file that was just checked, whatever happens to its name.
 	path := "/proc/self/fd/" + strconv.Itoa(fd)
-	if a.OfferedAt == 0 || !runsAsOwner(owner.Mode) {
-		// The service has never had access to the file, or the file grants no privileges.
+	serviceHadAccess := a.OfferedAt != 0
+	needsTamperCheck := serviceHadAccess && runsAsOwner(owner.Mode)
+	if !needsTamperCheck {
 		return setOwner(path, owner.UID, owner.GID, owner.Mode)
 	}
 

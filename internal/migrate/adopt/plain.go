@@ -231,6 +231,7 @@ func isName(name string) bool {
 // undecided.
 func (w *releaser) safeAttributes(path string, inode *schema.Inode) *schema.Inode {
 	safe := *inode
+	mayLookPrivate := isPrivate(inode.UID, inode.Mode) || inode.UID == sameOwner
 	switch {
 	case w.privileged == KeepPrivileged:
 		return inode
@@ -240,7 +241,7 @@ func (w *releaser) safeAttributes(path string, inode *schema.Inode) *schema.Inod
 		safe.UID = 0
 		safe.Mode = inode.Mode & 0o700
 		safe.ACL = ""
-	case inode.Type == schema.TypeDir && (isPrivate(inode.UID, inode.Mode) || inode.UID == sameOwner):
+	case inode.Type == schema.TypeDir && mayLookPrivate:
 		safe.Mode &^= unix.S_ISVTX // otherwise it could pass for the private work directory
 	default:
 		return inode
@@ -309,8 +310,12 @@ func (e *entry) read(tx *volume.Tx) (status nfsstatus.Status) {
 		}
 	}
 
+	if status != nfsstatus.OK {
+		return status
+	}
+
 	// An inline file has its data in the metadata, and no object that could be linked.
-	if status == nfsstatus.OK && e.inode.Type == schema.TypeFile && e.inode.Inline {
+	if e.inode.Type == schema.TypeFile && e.inode.Inline {
 		e.content = make([]byte, e.inode.Size)
 		_, _, status = tx.Files.Read(e.inode, 0, e.content)
 	}

@@ -218,10 +218,12 @@ func (s *Site) FindRelease(volume string) (_ *Release, err error) {
 		return release, nil
 	}
 
-	if errors.Is(err, os.ErrNotExist) {
-		// The node puts a marked replica there when its volume is deleted.
-		err = release.fetch(datadir.Released)
+	if !errors.Is(err, os.ErrNotExist) {
+		return nil, err
 	}
+
+	// The node puts a marked replica there when its volume is deleted.
+	err = release.fetch(datadir.Released)
 	switch {
 	case errors.Is(err, os.ErrNotExist):
 		return nil, nil

@@ -193,12 +193,12 @@ func seize(above *dir, name string, service uint32, check func(path string, f *f
 	}
 	defer top.close(&err)
 
-	// A private directory was seized by an earlier call.
 	stat, err := top.stat()
 	if err != nil {
 		return err
 	}
-	if stat.uid != service && !isPrivate(stat.uid, uint32(stat.mode)) {
+	alreadySeized := isPrivate(stat.uid, uint32(stat.mode))
+	if stat.uid != service && !alreadySeized {
 		return errNotServiceFile(top.name)
 	}
 

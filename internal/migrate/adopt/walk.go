@@ -179,9 +179,11 @@ func (f *file) data(path string) ([]volume.DataRange, error) {
 		if errors.Is(err, unix.ENXIO) { // no more data
 			return ranges, nil
 		}
-		if err == nil {
-			hole, err = unix.Seek(input, from, unix.SEEK_HOLE)
+		if err != nil {
+			return nil, &os.PathError{Op: "find holes in", Path: path, Err: err}
 		}
+
+		hole, err = unix.Seek(input, from, unix.SEEK_HOLE)
 		if err != nil {
 			return nil, &os.PathError{Op: "find holes in", Path: path, Err: err}
 		}

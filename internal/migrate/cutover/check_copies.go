@@ -175,7 +175,8 @@ func (c *copies) planGate(ctx context.Context, nodes []netip.Addr, own []netip.P
 	run.checkMounts(ctx, &run.record)
 	for _, conn := range run.env.Kernel.Connections() {
 		client := conn.Client.Addr()
-		if slices.Contains(nodes, client) || client.IsLoopback() || address.Has(own, client) {
+		passesGate := slices.Contains(nodes, client) || client.IsLoopback() || address.Has(own, client)
+		if passesGate {
 			run.report.add(FindingMounts, "client "+client.String(), api.FindingProblem,
 				"It cannot be held back, so what it writes after the last pass would be lost.", "Unmount it.")
 		}

@@ -209,9 +209,15 @@ func checkContent(volume *config.VolumeSpec, files *adopt.Options, exists, force
 		return fmt.Errorf("%s is empty. Run this on the machine that has the files, "+
 			"or add --force to create an empty volume", volume.Adopt)
 	}
+	return checkExportsLeadToFiles(volume, files)
+}
 
+// checkExportsLeadToFiles fails if an export lies outside the adopted directory, or behind a
+// symbolic link within it.
+func checkExportsLeadToFiles(volume *config.VolumeSpec, files *adopt.Options) error {
 	for _, path := range volume.StoredPaths() {
-		if path == volume.Adopt || exportfs.IsBelow(volume.Adopt, path) {
+		containsAllFiles := path == volume.Adopt || exportfs.IsBelow(volume.Adopt, path)
+		if containsAllFiles {
 			continue
 		}
 		below, inside := strings.CutPrefix(path, volume.Adopt+"/")
@@ -234,16 +240,20 @@ func isMounted(group *config.GroupSpec, dir string) bool {
 	// A file system is mounted after the one that it lies in, so the last match is the innermost.
 	for _, resource := range slices.Backward(group.Resources) {
 		at := resource.Mount.At
-		if at != "" && (dir == at || exportfs.IsBelow(dir, at)) {
+		if at == "" {
+			continue
+		}
+		if dir == at || exportfs.IsBelow(dir, at) {
 			// After an error, nothing matches.
 			mounts, _ := procfs.GetMounts()
-			at, _ = adopt.Resolve(at)
-			return slices.ContainsFunc(mounts, func(m *procfs.MountInfo) bool { return m.MountPoint == at })
+			resolved, _ := adopt.Resolve(at)
+			return slices.ContainsFunc(mounts, func(m *procfs.MountInfo) bool { return m.MountPoint == resolved })
 		}
 	}
 
 	// An agent or a program mounts it somewhere, so it counts as mounted unless the directory is
 	// empty or missing.
 	entries, err := os.ReadDir(dir)
-	return len(entries) > 0 || (err != nil && !errors.Is(err, os.ErrNotExist))
+	unreadable := err != nil && !errors.Is(err, os.ErrNotExist)
+	return len(entries) > 0 || unreadable
 }

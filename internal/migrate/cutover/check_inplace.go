@@ -155,10 +155,11 @@ func (p *inPlace) checkChanges(status *api.Status) {
 	}
 
 	for _, finding := range p.comparison.Findings {
+		coveredByInspect := finding.Node == status.Node && finding.ID != grouprunner.FindingWatchdog
 		if finding.Status == api.FindingSkipped {
 			finding.Status = api.FindingPending // the old cluster manager may be running there
-		} else if finding.Node == status.Node && finding.ID != grouprunner.FindingWatchdog {
-			continue // Machine.Inspect reports it
+		} else if coveredByInspect {
+			continue
 		}
 		run.report.Findings = append(run.report.Findings, finding)
 	}
@@ -183,9 +184,13 @@ func touchesService(old *config.Spec, status *api.Status, change config.Change) 
 		now := status.GroupNamed(group.Name)
 		down := now != nil && slices.Contains(notRunning, now.State)
 		failsToStart := down && !group.Stopped && !group.Unmanaged
+		if !failsToStart {
+			return true
+		}
+
 		// New resources count as harmful, but they are how such a group is corrected.
-		dangerous := change.Danger != "" && change.Key != "groups["+group.Name+"].resources"
-		return !failsToStart || dangerous
+		isCorrection := change.Key == "groups["+group.Name+"].resources"
+		return change.Danger != "" && !isCorrection
 	}
 	return change.Op != config.OpAdd
 }
@@ -202,7 +207,8 @@ func (p *inPlace) checkMajority(current *api.Config) {
 		}
 	}
 
-	if !fenced[current.Members[0].Name] || !fenced[current.Members[1].Name] {
+	bothFenced := fenced[current.Members[0].Name] && fenced[current.Members[1].Name]
+	if !bothFenced {
 		p.run.report.add("majority", "cluster", api.FindingWarning,
 			"The cluster has two nodes that cannot fence each other, so the loss of either stops the service.",
 			"Add a witness with `holdfast node add --role witness`, "+
@@ -305,9 +311,15 @@ func (p *inPlace) planStop(planned *record) {
 
 	// The server alone does not give up an address.
 	removesAddress := run.options.Stop != "" || hasManager
+	run.report.Findings = findingsAfterStop(run.report.Findings, removesAddress)
+}
+
+// findingsAfterStop returns the findings that remain once this machine's old server is stopped.
+func findingsAfterStop(findings []api.Finding, removesAddress bool) []api.Finding {
 	remaining := []api.Finding{}
-	for _, finding := range run.report.Findings {
-		if finding.Node != "" || finding.Status != api.FindingPending {
+	for _, finding := range findings {
+		pendingHere := finding.Node == "" && finding.Status == api.FindingPending
+		if !pendingHere {
 			remaining = append(remaining, finding)
 			continue
 		}
@@ -323,5 +335,5 @@ func (p *inPlace) planStop(planned *record) {
 		}
 		remaining = append(remaining, finding)
 	}
-	run.report.Findings = remaining
+	return remaining
 }

@@ -111,7 +111,8 @@ func (s *Switch) checkIdleClients(volume *config.VolumeSpec, own []netip.Prefix)
 // checkV3Locks names the clients that will find no lock manager, because only a floating address
 // has a port mapper.
 func (s *Switch) checkV3Locks(ctx context.Context, planned *record) {
-	if !slices.ContainsFunc(planned.Volumes, func(v volumeRecord) bool { return !v.Spec.Address.Floats() }) {
+	hasFixedAddress := func(v volumeRecord) bool { return !v.Spec.Address.Floats() }
+	if !slices.ContainsFunc(planned.Volumes, hasFixedAddress) {
 		return
 	}
 	holdings, err := s.env.Kernel.ReadHoldings(ctx)
@@ -147,9 +148,17 @@ func deniedExports(
 		// Whichever export the client uses, it will be denied.
 		return volume.ExportPaths()
 	}
-	return slices.DeleteFunc(knfsd.UsedBy(client.Addr()), func(path string) bool {
-		return admitted[exportfs.ID(path)] || !planned.exports(path)
-	})
+
+	var denied []string
+	for _, path := range knfsd.UsedBy(client.Addr()) {
+		if admitted[exportfs.ID(path)] {
+			continue
+		}
+		if planned.exports(path) {
+			denied = append(denied, path)
+		}
+	}
+	return denied
 }
 
 // servesAt reports whether a volume will accept connections at an address that this machine has.
@@ -159,6 +168,7 @@ func servesAt(volume *config.VolumeSpec, at netip.AddrPort) bool {
 		return true
 	}
 	return slices.ContainsFunc(volume.MountAddrs(), func(mount netip.AddrPort) bool {
-		return mount == at || (mount.Port() == at.Port() && mount.Addr().IsUnspecified())
+		coveredByWildcard := mount.Port() == at.Port() && mount.Addr().IsUnspecified()
+		return mount == at || coveredByWildcard
 	})
 }

@@ -81,7 +81,8 @@ func (s *Switch) awaitReclaims(ctx context.Context, volume string) (*api.Predece
 
 		someIdle := slices.ContainsFunc(status.Clients, func(c api.FormerClient) bool { return c.First.IsZero() })
 		allBack := status.ClaimsKnown && !someIdle
-		done = status.Pending == 0 && (allBack || time.Since(began) > clientTimeout)
+		waitedEnough := allBack || time.Since(began) > clientTimeout
+		done = status.Pending == 0 && waitedEnough
 		locks := count(status.Pending, "lock", "locks")
 		return "volume " + volume + " is served; waiting for clients to reclaim " + locks, done, nil
 	})
@@ -173,8 +174,13 @@ func (s *Switch) giveUpUndo(ctx context.Context) error {
 // turnForward lets the switch continue if a write to one volume has overtaken the undo of another.
 // The old server has not been started, because that follows the withdrawal of all volumes.
 func (s *Switch) turnForward(ctx context.Context, serving map[string]api.PredecessorStatus) error {
+	if !s.record.in(stageUndoing) {
+		return nil
+	}
+
 	for _, status := range serving {
-		if status.Written && status.Stage != predecessor.Retired && s.record.in(stageUndoing) {
+		overtookUndo := status.Written && status.Stage != predecessor.Retired
+		if overtookUndo {
 			s.env.Console.Warn("the undo has already stopped a volume, whose clients wait until the switch is " +
 				"run again. They may lose their locks: check the programs that hold any")
 			s.record.forgetLocks()
@@ -202,7 +208,8 @@ func (s *Switch) servingVolumes(ctx context.Context) (serving map[string]api.Pre
 		if err != nil {
 			return nil, false
 		}
-		if isFinal(&status) || (!volume.Parked() && status.Stage != predecessor.Withdrawn) {
+		outOfService := volume.Parked() || status.Stage == predecessor.Withdrawn
+		if isFinal(&status) || !outOfService {
 			serving[name] = status
 		}
 	}

@@ -51,18 +51,28 @@ func (c *copies) prepare(ctx context.Context) (stage, error) {
 		return stageNone, fmt.Errorf("open the record of the switch in the data directory: %w", err)
 	}
 
-	sameFile := run.record.Copy && slices.Equal(run.record.volumeNames(), planned.volumeNames())
-	switch {
-	case run.record.in(stageUndoing):
+	if run.record.in(stageUndoing) {
 		return stageNone, errUndoUnfinished
-	case !run.record.unfinished() && c.allHaveAddresses(planned):
+	}
+	if run.record.unfinished() {
+		return c.resume(ctx, planned)
+	}
+
+	if c.allHaveAddresses(planned) {
 		// The switch is complete. Its gate is kept for checkDisabled.
 		planned.Gate = run.record.Gate
 		run.record = *planned
 		return stageServed, nil // only the report is left
-	case !run.record.unfinished():
-		run.record = *planned
-		return stageHolding, c.prepareNew(ctx)
+	}
+	run.record = *planned
+	return stageHolding, c.prepareNew(ctx)
+}
+
+// resume returns the stage at which an unfinished switch continues. It must be the planned one.
+func (c *copies) resume(ctx context.Context, planned *record) (stage, error) {
+	run := c.run
+	sameFile := run.record.Copy && slices.Equal(run.record.volumeNames(), planned.volumeNames())
+	switch {
 	case !sameFile:
 		return stageNone, run.record.errOtherFile()
 	case run.record.in(stageHolding):
@@ -70,7 +80,7 @@ func (c *copies) prepare(ctx context.Context) (stage, error) {
 		return stageHolding, nil
 	}
 
-	err = c.recheck(ctx)
+	err := c.recheck(ctx)
 	return run.record.Stage, err
 }
 
@@ -107,7 +117,8 @@ func (c *copies) prepareNew(ctx context.Context) error {
 	}
 
 	canHold := run.record.Gate != nil || run.options.Block != ""
-	if run.options.Yes && (!canHold || run.options.Stop == "") {
+	canRunUnattended := canHold && run.options.Stop != ""
+	if run.options.Yes && !canRunUnattended {
 		return console.Usagef("--yes needs --stop, and on another machine than the old server --block; " +
 			"without --yes, you are told when to do these by hand")
 	}
@@ -192,7 +203,8 @@ func (c *copies) recheck(ctx context.Context) error {
 	}
 
 	// The clients can reach such a server even if the nodes cannot.
-	if run.record.Gate != nil && !run.env.Gate.Closed() && run.kernelIsReady(ctx, &run.record) {
+	gateOpen := run.record.Gate != nil && !run.env.Gate.Closed()
+	if gateOpen && run.kernelIsReady(ctx, &run.record) {
 		return run.advance(ctx, stageHolding)
 	}
 
@@ -201,9 +213,10 @@ func (c *copies) recheck(ctx context.Context) error {
 		if err == nil {
 			return run.advance(ctx, stageHolding)
 		}
-		// These two statuses mean that the old server cannot be reached or no longer offers its
-		// exports, as is expected once it has been stopped.
-		if status := api.HTTPStatus(err); status != http.StatusBadGateway && status != http.StatusConflict {
+		// A server that has been stopped is unreachable, or no longer offers its exports.
+		status := api.HTTPStatus(err)
+		looksStopped := status == http.StatusBadGateway || status == http.StatusConflict
+		if !looksStopped {
 			return err
 		}
 

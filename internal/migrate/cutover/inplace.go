@@ -118,7 +118,8 @@ func (p *inPlace) resume(ctx context.Context) error {
 
 	earlier := &run.record
 	gateOpen := earlier.Gate != nil && !run.env.Gate.Closed()
-	filesUntouched := earlier.in(stageHeld) || (earlier.in(stageStopped) && earlier.Copy)
+	copyAfterStop := earlier.Copy && earlier.in(stageStopped)
+	filesUntouched := earlier.in(stageHeld) || copyAfterStop
 
 	switch {
 	case earlier.in(stageUndoing):
@@ -315,7 +316,8 @@ func (p *inPlace) adopt(ctx context.Context, volume *config.VolumeSpec) error {
 	}
 
 	old := run.record.identity(volume.Name)
-	if exists && old != nil && run.record.in(stageStopped) {
+	mayBeWithdrawn := exists && old != nil && run.record.in(stageStopped)
+	if mayBeWithdrawn {
 		if err := p.reinstate(ctx, volume.Name, old); err != nil {
 			return err
 		}
@@ -362,7 +364,8 @@ func (p *inPlace) reinstate(ctx context.Context, volume string, old *knfsd.Ident
 		return err
 	}
 	now := status.Volume(volume)
-	if now == nil || now.Predecessor == nil || now.Predecessor.Stage != predecessor.Withdrawn {
+	withdrawn := now != nil && now.Predecessor != nil && now.Predecessor.Stage == predecessor.Withdrawn
+	if !withdrawn {
 		return nil
 	}
 

@@ -174,7 +174,8 @@ func (o *observation) chooseSubject() {
 		}
 	}
 	sameFile := slices.Equal(fromFile.volumeNames(), o.stored.volumeNames())
-	alreadyServed := o.stored.in(stageServed) && (noFile || sameFile)
+	superseded := !noFile && !sameFile
+	alreadyServed := o.stored.in(stageServed) && !superseded
 
 	switch {
 	case o.stored.unfinished() || alreadyServed:
@@ -258,10 +259,11 @@ func (o *observation) service(ctx context.Context, volume *config.VolumeSpec) Se
 	// Without the cluster, only the journal or the kernel can rule out that the volume serves.
 	server := o.askOldServer(ctx, volume)
 	kernelServes := server == ByOld && o.isLocal()
-	if !kernelServes && !o.subject.in(stageHolding, stageHeld) {
-		server = ByUnknown
+	beforeHandOver := o.subject.in(stageHolding, stageHeld)
+	if kernelServes || beforeHandOver {
+		return Service{Volume: volume.Name, Server: server}
 	}
-	return Service{Volume: volume.Name, Server: server}
+	return Service{Volume: volume.Name, Server: ByUnknown}
 }
 
 // askVolume examines a volume that has the clients' address.
@@ -345,12 +347,13 @@ func (o *observation) hold() Hold {
 // advice chooses what to do next. Anything that may leave clients waiting comes first.
 func (o *observation) advice() Advice {
 	final := slices.ContainsFunc(o.services, func(s Service) bool { return s.final })
+	gateLacksRecord := o.gateClosed && !o.stored.unfinished()
 	switch {
 	case o.run.journal.locked:
 		return NextWait
 	case o.needsRoot:
 		return NextAsRoot
-	case o.unreadable || (o.gateClosed && !o.stored.unfinished()):
+	case o.unreadable || gateLacksRecord:
 		return NextFindRecord
 	case o.heldElsewhere():
 		return NextElsewhere

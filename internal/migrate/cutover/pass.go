@@ -56,10 +56,14 @@ func (e *Env) park(ctx context.Context, current *api.Config, volume *config.Volu
 		}
 		return e.Cluster.UpdateVolume(ctx, volume.Name, request)
 	})
-	if err != nil || !slices.Contains(change.NewAddresses, volume.Name) {
+	if err != nil {
 		return err
 	}
-	return e.awaitServed(ctx, volume.Name, "volume "+volume.Name+" exists")
+
+	if slices.Contains(change.NewAddresses, volume.Name) {
+		return e.awaitServed(ctx, volume.Name, "volume "+volume.Name+" exists")
+	}
+	return nil
 }
 
 // passOnce makes one pass: the volume's leader walks the old server's exports, and copies what has

@@ -177,7 +177,8 @@ func (g *Gate) drop(direction netlink.Dir) error {
 			for _, proto := range []netlink.Proto{unix.IPPROTO_TCP, unix.IPPROTO_UDP} {
 				err := netlink.XfrmPolicyAdd(newPolicy(direction, peer, proto, port))
 				lacksIPv6 := peer.Is6() && errors.Is(err, unix.EAFNOSUPPORT)
-				if err != nil && !errors.Is(err, os.ErrExist) && !lacksIPv6 {
+				tolerable := errors.Is(err, os.ErrExist) || lacksIPv6
+				if err != nil && !tolerable {
 					return fmt.Errorf("drop the packets of port %d: %w", port, err)
 				}
 			}
@@ -242,9 +243,11 @@ func (g *Gate) Close(ctx context.Context) (drained bool, err error) {
 		if err := g.drop(netlink.XFRM_DIR_IN); err != nil {
 			return false, err
 		}
-		idle := awaitIdle(ctx)
-		drained = idle && !slices.ContainsFunc(Connections(), func(c Connection) bool { return c.unsent })
-		if drained || !idle || attempt == drainAttempts {
+		if idle := awaitIdle(ctx); !idle {
+			break
+		}
+		drained = !slices.ContainsFunc(Connections(), func(c Connection) bool { return c.unsent })
+		if drained || attempt == drainAttempts {
 			break
 		}
 
@@ -298,14 +301,17 @@ func awaitIdle(ctx context.Context) bool {
 	const quietPolls = 3
 	all := threads()
 	lastCalls := ""
-	for quiet := 0; quiet < quietPolls; quiet++ {
+	quiet := 0 // polls in a row that saw the same count of calls, from the last busy one on
+	for quiet < quietPolls {
 		if !wait.Pause(ctx, drainPoll) {
 			return false
 		}
 		calls := fmt.Sprint(counters("rpc"))
 		if calls != lastCalls || slices.ContainsFunc(all, isBusy) {
-			quiet = 0
+			quiet = 1
 			lastCalls = calls
+		} else {
+			quiet++
 		}
 	}
 	return true

@@ -79,8 +79,11 @@ func parseExports(etab string) (entries []Entry) {
 	for line := range strings.SplitSeq(etab, "\n") {
 		path, rest, _ := strings.Cut(line, "\t")
 		client, options, ok := strings.Cut(strings.TrimSuffix(rest, ")"), "(")
-		if plain, err := strconv.Unquote(`"` + path + `"`); err == nil && strings.Contains(path, `\`) {
-			path = plain // it has octal escapes
+		hasOctalEscapes := strings.Contains(path, `\`)
+		if hasOctalEscapes {
+			if plain, err := strconv.Unquote(`"` + path + `"`); err == nil {
+				path = plain
+			}
 		}
 		if ok && strings.HasPrefix(path, "/") {
 			entries = append(entries, Entry{Path: path, Client: client, Options: strings.Split(options, ",")})
