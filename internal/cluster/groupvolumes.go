@@ -208,9 +208,13 @@ const maxDeleted = 256
 func (c *change) recordDeleted(before *State) {
 	for i := range before.Volumes {
 		volume := &before.Volumes[i]
+		if !volume.OnGroup() {
+			continue
+		}
+
 		// VolumeLeft also makes an ID disappear, but the volume continues under a new one.
 		deleted := c.state.VolumeByID(volume.ID) == nil && c.cmd.VolumeLeft == nil
-		if deleted && volume.OnGroup() {
+		if deleted {
 			c.state.Deleted = append(slices.Clip(c.state.Deleted), volume.Stamp())
 		}
 	}
