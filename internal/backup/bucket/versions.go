@@ -59,7 +59,8 @@ func (b *s3) lock(ctx context.Context, name string, mode *minio.RetentionMode, u
 
 	// The server refuses to shorten a lock, but a longer one serves just as well.
 	_, lockedUntil, getErr := b.client.GetObjectRetention(ctx, b.bucket, b.prefix+name, "" /* versionID */)
-	if getErr == nil && lockedUntil != nil && !lockedUntil.Before(until) {
+	lockedLongEnough := getErr == nil && lockedUntil != nil && !lockedUntil.Before(until)
+	if lockedLongEnough {
 		return nil
 	}
 	return b.explain("lock", name, err)

@@ -296,16 +296,21 @@ func (f *frameReader) read(ctx context.Context, start place, guess int) ([]byte,
 func (f *frameReader) readFrom(ctx context.Context, name string, off, guess int) ([]byte, error) {
 	var raw []byte
 	last, ok := f.windows.get(name)
-	if ok && off >= last.off && off <= last.off+len(last.data) {
-		// The pack seems to be read in order, so the next window is twice as large.
+	sequential := ok && off >= last.off && off <= last.off+len(last.data)
+	if sequential {
+		// Each window is twice as large as the last.
 		raw = last.data[off-last.off:]
 		readAhead := min(2*len(last.data), readAheadBytes)
 		guess = max(guess, readAhead)
 	}
 
-	// The first request finds the length, if the frame is longer than guessed.
-	for try := 0; try < 2 && frameBytes(raw) > len(raw); try++ {
+	// If the frame is longer than guessed, the first request only finds its length.
+	const maxRequests = 2
+	for range maxRequests {
 		need := frameBytes(raw)
+		if len(raw) >= need {
+			break
+		}
 		want := max(guess+frameOverhead, need)
 
 		var err error

@@ -37,11 +37,7 @@ func (r *Repository) Read(ctx context.Context, name string) (*Reader, error) {
 	}
 
 	for i, backup := range slices.Backward(backups) {
-		// Only a backup of an out-of-date copy is judged by its time. Among the others the order
-		// decides, because a clock may have been wrong.
-		hasNewerData := func(other Backup) bool { return other.Time.After(backup.Time) }
-		outdated := backup.AsIs && slices.ContainsFunc(backups[:i], hasNewerData)
-		isDefault := name == "" && !outdated
+		isDefault := name == "" && !isOutdated(backup, backups[:i])
 		if isDefault || backup.Name == name {
 			contents, err := r.readManifest(ctx, backup.Manifest)
 			return &Reader{
@@ -53,6 +49,16 @@ func (r *Repository) Read(ctx context.Context, name string) (*Reader, error) {
 		}
 	}
 	return nil, r.errNoBackup(name)
+}
+
+// isOutdated reports whether one of the earlier backups has newer data than backup.
+func isOutdated(backup Backup, earlier []Backup) bool {
+	// Only a backup of an out-of-date copy is judged by its time. Among the others the order
+	// decides, because a clock may have been wrong.
+	if !backup.AsIs {
+		return false
+	}
+	return slices.ContainsFunc(earlier, func(other Backup) bool { return other.Time.After(backup.Time) })
 }
 
 func (r *Repository) errNoBackup(name string) error {
@@ -455,8 +461,10 @@ func (w *walker) nextPage(ctx context.Context, dir *directory) error {
 			if err := w.lose(Loss{Kind: LostEntries, Err: readErr}); err != nil {
 				return err
 			}
+			dir.records = nil
+			break
 		}
-		if readErr != nil || rec == nil {
+		if rec == nil {
 			dir.records = nil
 			break
 		}
@@ -482,7 +490,8 @@ func (w *walker) hold(dir *directory) {
 	}
 	w.held += dir.bytes
 
-	for w.held > w.frames.repo.limits.memory && w.unloaded < len(w.dirs)-1 {
+	outerDirs := len(w.dirs) - 1
+	for w.held > w.frames.repo.limits.memory && w.unloaded < outerDirs {
 		w.unload(&w.dirs[w.unloaded])
 		w.unloaded++
 	}
@@ -513,8 +522,9 @@ func (w *walker) unload(dir *directory) {
 // reload undoes unload. It reads the current page of entries again, and skips those already
 // visited.
 func (w *walker) reload(ctx context.Context, dir *directory) error {
-	if dir.records == nil && dir.visited == dir.count {
-		// Nothing remains to be visited.
+	morePages := dir.records != nil
+	pageFinished := dir.visited == dir.count
+	if pageFinished && !morePages {
 		return nil
 	}
 
@@ -537,8 +547,8 @@ func (w *walker) reload(ctx context.Context, dir *directory) error {
 		}
 	}
 
-	// If more pages follow, the new source replaces the empty one that unload has left.
-	if dir.records != nil {
+	if morePages {
+		// The new source replaces the empty one that unload has left.
 		dir.records = records
 	}
 	w.hold(dir)
@@ -552,7 +562,8 @@ func (w *walker) emit(ctx context.Context, change snapdiff.Change, extent *recor
 	applied := w.done.Changes < w.after.Changes
 
 	// Data that has been applied is read only to find the losses in it again.
-	needsData := !applied || w.losses < w.after.Losses
+	lossesToFind := w.losses < w.after.Losses
+	needsData := !applied || lossesToFind
 	if extent != nil && needsData && !w.verified(extent.at) {
 		if change.Data, err = w.frames.data(ctx, extent); err != nil {
 			return err
@@ -569,7 +580,8 @@ func (w *walker) emit(ctx context.Context, change snapdiff.Change, extent *recor
 	}
 
 	size := len(change.Data) + change.Attr.Bytes()
-	if len(w.batch) == snapdiff.MaxBatchChanges || w.batchBytes+size > snapdiff.MaxBatchData {
+	batchFull := len(w.batch) == snapdiff.MaxBatchChanges || w.batchBytes+size > snapdiff.MaxBatchData
+	if batchFull {
 		if err := w.flush(); err != nil {
 			return err
 		}

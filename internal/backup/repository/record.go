@@ -332,9 +332,12 @@ func (o *overlay) prepare() (err error) {
 func (o *overlay) takeOld() (_ *record, err error) {
 	old := o.old
 	sameFile := o.new != nil && o.new.id == old.id
-	if sameFile && old.kind == kindExtent && old.end() > o.new.off {
-		o.old = new(old.clip(o.new.off, math.MaxUint64))
-		return new(old.clip(0, o.new.off)), nil
+	reachesNewer := sameFile && old.kind == kindExtent && old.end() > o.new.off
+	if reachesNewer {
+		head := old.clip(0, o.new.off)
+		tail := old.clip(o.new.off, math.MaxUint64)
+		o.old = &tail
+		return &head, nil
 	}
 
 	o.old, err = o.older()
@@ -392,7 +395,8 @@ func (o *overlay) trimOld() bool {
 		return o.wipe
 	}
 
-	if o.old.off < o.covered || o.old.end() > o.cut {
+	hasHiddenPart := o.old.off < o.covered || o.old.end() > o.cut
+	if hasHiddenPart {
 		o.old = new(o.old.clip(o.covered, o.cut))
 	}
 	return o.old.len == 0

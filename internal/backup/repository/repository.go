@@ -143,8 +143,8 @@ func readFormat(ctx context.Context, location bucket.Bucket) (good format, bad [
 
 		switch {
 		case found:
-			// A format without a sum is from an early build, which wrote no spare copy.
-			if good.Sum != nil && !bytes.Equal(text, good.encode(true /* withSum */)) {
+			expectsSpare := good.Sum != nil // early builds wrote neither a sum nor a spare copy
+			if expectsSpare && !bytes.Equal(text, good.encode(true /* withSum */)) {
 				bad = append(bad, name)
 			}
 		case intact:
@@ -267,7 +267,8 @@ func errNoFormat(ctx context.Context, location bucket.Bucket, names []string) er
 
 	for _, name := range names {
 		// The prefix is that of probes, and of the remains of an interrupted write of the format.
-		if name != "lost+found" && !strings.HasPrefix(name, formatObject+".") {
+		ignorable := name == "lost+found" || strings.HasPrefix(name, formatObject+".")
+		if !ignorable {
 			return fmt.Errorf("%s is neither empty nor a repository of backups: check the location", location)
 		}
 	}
@@ -463,10 +464,9 @@ type tree struct {
 // Backups returns the complete backups, oldest first.
 func (r *Repository) Backups(ctx context.Context) ([]Backup, error) {
 	current, catalogErr := r.readCatalog(ctx)
-	if catalogErr != nil && !errors.Is(catalogErr, ErrDamaged) {
-		return current.Backups, catalogErr
-	}
-	if len(current.Backups) > 0 || current.Pending != nil {
+	readFailed := catalogErr != nil && !errors.Is(catalogErr, ErrDamaged)
+	hasContent := len(current.Backups) > 0 || current.Pending != nil
+	if readFailed || hasContent {
 		return current.Backups, catalogErr
 	}
 

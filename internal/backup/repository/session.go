@@ -76,7 +76,8 @@ func (r *Repository) Claim(ctx context.Context) (*Session, error) {
 	session.catalog, err = r.readCatalog(ctx)
 	catalogDamaged := errors.Is(err, ErrDamaged)
 	catalogMissing := err == nil && wrote == 0
-	if !catalogDamaged && !catalogMissing {
+	needsNewCatalog := catalogDamaged || catalogMissing
+	if !needsNewCatalog {
 		return session, err
 	}
 
@@ -254,7 +255,8 @@ func (s *Session) Save(ctx context.Context, backup Backup, source *Source, expor
 	}
 
 	pending := s.catalog.Pending
-	if pending == nil || pending.Backup.ID != backup.ID {
+	resuming := pending != nil && pending.Backup.ID == backup.ID
+	if !resuming {
 		backup.Full = len(baseTrees) == 0
 		pending = &progress{Backup: backup}
 		s.catalog.Pending = pending
@@ -299,7 +301,8 @@ func (s *Session) Save(ctx context.Context, backup Backup, source *Source, expor
 func (s *Session) base(ctx context.Context, exports []Export) (id string, trees []tree, err error) {
 	backups := s.catalog.Backups
 	hasBase := slices.ContainsFunc(exports, func(export Export) bool { return export.HasBase })
-	if len(backups) == 0 || s.catalog.Damage != "" || !hasBase {
+	newestIntact := len(backups) > 0 && s.catalog.Damage == ""
+	if !newestIntact || !hasBase {
 		return "", nil, nil
 	}
 
@@ -635,8 +638,11 @@ func (s *Session) sweep(ctx context.Context, dir string, spared uint64, needed m
 	for _, name := range names {
 		object := dir + "/" + name
 		session, ok := sessionOf(name)
-		deletable := ok && session > spared && session <= s.last.Session
-		if !deletable || needed[object] {
+		if !ok || needed[object] {
+			continue
+		}
+		fromLaterWriter := session > s.last.Session
+		if fromLaterWriter || session <= spared {
 			continue
 		}
 		if err := s.repo.bucket.Delete(ctx, object); err != nil {

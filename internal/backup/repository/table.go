@@ -273,7 +273,8 @@ func (s *Session) merge(ctx context.Context, tree *tree, from int, move func(obj
 			if from == 0 && rec.isTombstone() {
 				return nil
 			}
-			if move == nil || rec.skip == skipLost || !move(rec.at.Pack) {
+			mustMove := move != nil && rec.skip != skipLost && move(rec.at.Pack)
+			if !mustMove {
 				return add(rec)
 			}
 
@@ -306,7 +307,8 @@ func (s *Session) mergeSimilar(ctx context.Context, tree *tree) error {
 	var newerRecords uint64
 	for from > 1 {
 		records := tree.Tables[from-1].Records
-		if newerRecords > 0 && records > 2*newerRecords {
+		dwarfsNewer := newerRecords > 0 && records > 2*newerRecords
+		if dwarfsNewer {
 			break
 		}
 		newerRecords += records
@@ -352,7 +354,8 @@ func (s *Session) compact(ctx context.Context, tree *tree, usage uint64) error {
 			dead += use.total - use.live
 		}
 	}
-	if dead <= live/10+uint64(slack) {
+	tolerated := live/10 + uint64(slack)
+	if dead <= tolerated {
 		return nil
 	}
 	_, err = s.merge(ctx, tree, 0 /* from */, mostlyDead)

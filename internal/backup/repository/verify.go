@@ -136,13 +136,17 @@ func (v *verifier) checkCatalog(ctx context.Context) error {
 	last := before[len(before)-1]
 	for _, suffix := range []string{firstSuffix, spareSuffix} {
 		err := v.checkOnce(ctx, last+suffix)
-		if err != nil && !errors.Is(err, ErrDamaged) {
+		if err == nil {
+			continue
+		}
+		if !errors.Is(err, ErrDamaged) {
 			return err
 		}
 
 		// A writer deletes the previous catalog only after it has written both copies.
-		mayBeUnwritten := suffix == spareSuffix && len(before) > 1
-		if err != nil && !mayBeUnwritten {
+		writerFinished := len(before) == 1
+		mustExist := suffix == firstSuffix || writerFinished
+		if mustExist {
 			found = append(found, err)
 		}
 	}

@@ -134,9 +134,11 @@ func (t *Table) answerLocked(client netip.Addr, key query) (numbers []uint32, se
 		t.users[key] = entry
 	}
 
-	if !entry.inProgress && !time.Now().Before(entry.due) {
-		entry.inProgress = t.fairQueue.add(client, key)
-		if !entry.inProgress {
+	lookupDue := !entry.inProgress && !time.Now().Before(entry.due)
+	if lookupDue {
+		queued := t.fairQueue.add(client, key)
+		entry.inProgress = queued
+		if !queued {
 			// The queue is full, so this lookup is skipped.
 			if entry.groups == nil {
 				delete(t.users, key)

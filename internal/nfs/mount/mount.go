@@ -218,28 +218,31 @@ func walk(
 ) (inode *schema.Inode, instead string, stat status) {
 	const anyGeneration = 0
 	inode, errno := tx.Inode(export.Root, anyGeneration)
-	for rest := below; errno == nfsstatus.OK && rest != ""; {
-		passed := below[:len(below)-len(rest)]
+	if errno != nfsstatus.OK {
+		return inode, "", statusOf(errno)
+	}
+
+	for rest := below; rest != ""; {
+		passed := strings.TrimSuffix(below, rest)
 		var name string
 		name, rest, _ = strings.Cut(rest, "/")
 
 		inode, errno = lookup(tx, req, rule, inode, name)
 		if errno != nfsstatus.OK {
-			break
+			return inode, "", statusOf(errno)
 		}
 
-		switch {
-		case inode.Type == schema.TypeDir:
-			continue
-		case inode.Type != schema.TypeSymlink:
-			errno = nfsstatus.ErrNotDir
-		case path.IsAbs(inode.Target):
-			return nil, path.Join(inode.Target, rest), stOK
-		default:
+		if inode.Type == schema.TypeSymlink {
+			if path.IsAbs(inode.Target) {
+				return nil, path.Join(inode.Target, rest), stOK
+			}
 			return nil, path.Join(export.Path, passed, inode.Target, rest), stOK
 		}
+		if inode.Type != schema.TypeDir {
+			return inode, "", stNotDir
+		}
 	}
-	return inode, "", statusOf(errno)
+	return inode, "", stOK
 }
 
 // lookup finds a name in dir. If root on a client is denied, lookup tries again as the owner of
@@ -249,9 +252,14 @@ func lookup(
 	tx *volume.Tx, req *volume.Request, rule exportfs.Rule, dir *schema.Inode, name string,
 ) (*schema.Inode, nfsstatus.Status) {
 	inode, errno := tx.Tree.Lookup(new(req.Cred(rule)), dir, name)
+	if errno != nfsstatus.ErrAccess {
+		return inode, errno
+	}
+
 	auth := &req.Call.Auth
+	usesKerberos := auth.Principal != ""
 	ordinaryUser := auth.HasUser() && auth.UID != 0
-	if errno != nfsstatus.ErrAccess || auth.Principal != "" || ordinaryUser {
+	if usesKerberos || ordinaryUser {
 		return inode, errno
 	}
 

@@ -38,7 +38,9 @@ func (a *args) decode(proc uint32, b []byte) bool {
 	if proc == procLock || proc == procCancel || proc == procNMLock {
 		a.block = d.Bool()
 	}
-	if proc != procUnlock && proc != procShare && proc != procUnshare {
+	isShare := proc == procShare || proc == procUnshare
+	omitsLockType := isShare || proc == procUnlock
+	if !omitsLockType {
 		a.exclusive = d.Bool()
 	}
 
@@ -47,7 +49,7 @@ func (a *args) decode(proc uint32, b []byte) bool {
 	a.handle = d.Opaque(maxHandleBytes)
 	a.ownerHandle = d.Opaque(maxObjectBytes)
 
-	if proc == procShare || proc == procUnshare {
+	if isShare {
 		a.deny = d.Uint32()
 		a.access = d.Uint32()
 		if d.Remaining() > 0 {

@@ -362,12 +362,17 @@ func (c *Caller) notifyGranted(ctx, reachCtx context.Context, grant *locks.V3Gra
 	// The outcome closest to delivery counts: accepted, then uncertain, then refused.
 	best := undelivered
 	for _, via := range c.routes(to) {
-		result := notify(ctx, reachCtx, via, e.Bytes())
-		if result == accepted {
-			return result
-		}
-		if best != uncertain && result != undelivered {
-			best = result
+		switch notify(ctx, reachCtx, via, e.Bytes()) {
+		case accepted:
+			return accepted
+		case uncertain:
+			best = uncertain
+		case refused:
+			if best == undelivered {
+				best = refused
+			}
+		case undelivered:
+			continue
 		}
 	}
 	return best

@@ -131,16 +131,17 @@ func (p *Program) Mutates(req *volume.Request) bool {
 		return fromPrivilegedPort(req)
 	case procCancel, procUnlock, procUnshare:
 		// Root may release its machine's locks even after it has lost access: see fileToRelease.
-		if fromRoot(req) {
-			return true
-		}
+		return fromRoot(req) || hasExportAccess(req, proc)
 	case procLock, procNMLock, procShare:
-		// These depend on the client's access, which is checked below.
+		return hasExportAccess(req, proc)
 	default:
 		return false
 	}
+}
 
-	// A client without access is refused regardless of the state.
+// hasExportAccess reports whether a call is for a file in an export that its client may use. Any
+// other call is refused regardless of the state.
+func hasExportAccess(req *volume.Request, proc uint32) bool {
 	var args args
 	if !args.decode(proc, req.Call.Args) {
 		return false
@@ -464,7 +465,8 @@ func (c *call) release(apply func(*volume.Tx, *locks.V3Lock) nfsstatus.Status) s
 	unlocksToEnd := c.proc == procUnlock && lock.Length == 0
 
 	// An unknown owner that unlocks in the grace period gives up a lock that it has not reclaimed.
-	if unlocksToEnd && c.tx.Grace.Active() && !c.program.locks.Table.V3.KnowsV3(&lock.V3Owner) {
+	abandonsReclaim := unlocksToEnd && c.tx.Grace.Active() && !c.program.locks.Table.V3.KnowsV3(&lock.V3Owner)
+	if abandonsReclaim {
 		inode, errno := c.tx.Inode(ino, anyGeneration)
 		if errno == nfsstatus.OK && c.tx.Grace.Covers(inode) && fromRoot(c.req) {
 			c.tx.Grace.Released(inode, clientAddr(c.req), lock.Offset)

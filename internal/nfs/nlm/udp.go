@@ -45,8 +45,11 @@ func HasValidHandle(vol *volume.Volume, c *rpc.Call) (valid bool) {
 	}
 
 	vol.View(func(tx *volume.Tx) { valid = args.validHandle(tx) })
-	if valid || vol.Predecessor() == nil {
-		return valid
+	if valid {
+		return true
+	}
+	if vol.Predecessor() == nil {
+		return false
 	}
 
 	// An inherited handle must belong to a regular file, because the handle of an export's

@@ -73,22 +73,35 @@ func (v *NotifyVerifier) Check(ctx context.Context, req *volume.Request, accept 
 		return
 	}
 
-	// SM_NOTIFY spares the locks with the state number that it reports, so it is harmless if that
-	// is the current one. NLM_FREE_ALL spares nothing.
-	suspect := current != restart.state || req.Call.Prog == rpc.ProgNLM
-	if err == nil && suspect {
-		// Do not reject on the mismatch alone, because behind a NAT a different machine may have
-		// answered. Reject if the locks were acquired under the reported number, or if the client
-		// has only share reservations, which carry no state number.
-		states := v.monitor.locks.StatesV3(v.cfg.Volume, addr.String(), restart.name)
-		if len(states) == 0 || slices.Contains(states, current) {
-			v.warn(addr, restart.name)
-			return
-		}
+	if err != nil {
+		// A machine that does not answer is believed, because a firewall may block the query.
+		accept()
+		return
 	}
 
-	// A machine that does not answer is believed, because a firewall may block the query.
+	if v.seemsForged(req, restart, current) {
+		v.warn(addr, restart.name)
+		return
+	}
 	accept()
+}
+
+// seemsForged reports whether a notification must be rejected, given the state number that its
+// machine has just reported as the current one.
+func (v *NotifyVerifier) seemsForged(req *volume.Request, restart notice, current int32) bool {
+	// SM_NOTIFY spares the locks with the state number that it carries. NLM_FREE_ALL spares
+	// nothing.
+	isFreeAll := req.Call.Prog == rpc.ProgNLM
+	sparesCurrentLocks := !isFreeAll && restart.state == current
+	if sparesCurrentLocks {
+		return false
+	}
+
+	// A mismatch alone proves nothing, because behind a NAT a different machine may have answered.
+	states := v.monitor.locks.StatesV3(v.cfg.Volume, clientAddr(req).String(), restart.name)
+	onlyShares := len(states) == 0 // share reservations carry no state number
+	lockedSinceLastStart := slices.Contains(states, current)
+	return onlyShares || lockedSinceLastStart
 }
 
 // isLocalError reports whether a query failed because this node ran out of a resource.

@@ -40,12 +40,14 @@ func (d *Dir) Claim(data *Dir, owner, name string) (mark string, err error) {
 	_, err = os.Lstat(d.Join(NewDisk))
 	replaced := err == nil
 	firstUse := recorded == "" && mark == ""
+	firstUseInterrupted := recorded == "" && strings.HasPrefix(mark, prefix)
+	recognized := recorded != "" && mark == recorded
 
 	switch {
-	case recorded != "" && mark == recorded:
+	case recognized:
 		return mark, d.removeNewDisk()
-	case recorded == "" && strings.HasPrefix(mark, prefix):
-	// A crash interrupted the first use after the disk was marked. Only the record is missing.
+	case firstUseInterrupted:
+		// The disk has its mark already. Only the record is missing.
 	case replaced || firstUse:
 		mark = prefix + clock.ID()
 		if err := d.writeMark(mark); err != nil {

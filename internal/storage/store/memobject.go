@@ -151,8 +151,9 @@ const (
 func (op *objectOp) apply(objects map[uint64]*memObject) {
 	object := objects[op.id]
 	if object == nil {
-		empties := op.kind == objectTruncate && op.end == 0
-		if op.kind == objectPunch || op.kind == objectRemove || empties {
+		onlyRemovesData := op.kind == objectPunch || op.kind == objectRemove
+		truncatesToZero := op.kind == objectTruncate && op.end == 0
+		if onlyRemovesData || truncatesToZero {
 			return
 		}
 		object = newMemObject()

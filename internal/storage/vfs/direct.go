@@ -105,7 +105,8 @@ func (d *Direct) WriteVSync(bufs [][]byte, off int64) (int64, error) {
 func (d *Direct) write(bufs [][]byte, off int64, flags int) (int64, error) {
 	size := total(bufs)
 	headBytes := off % pageBytes
-	if d == nil || (off+size)%pageBytes != 0 {
+	endsAtPageBoundary := (off+size)%pageBytes == 0
+	if d == nil || !endsAtPageBoundary {
 		return 0, ErrNotDirect
 	}
 
@@ -144,8 +145,11 @@ func (d *Direct) write(bufs [][]byte, off int64, flags int) (int64, error) {
 			buf = buf[n:]
 		}
 	}
-	if err := d.put(piece, pieceOff, flags); err != nil || size == 0 {
+	if err := d.put(piece, pieceOff, flags); err != nil {
 		return 0, err
+	}
+	if size == 0 {
+		return 0, nil
 	}
 
 	// The next write may start within the last page, and then need not read it from the disk.

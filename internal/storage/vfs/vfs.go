@@ -166,8 +166,12 @@ func MkdirDurable(fsys FS, dir string) error {
 		// /proc/self/fd.
 		err := fsys.SyncDir(parent)
 		unreadable := errors.Is(err, fs.ErrPermission)
-		unsupported := i > 0 && errors.Is(err, syscall.EINVAL)
-		if err != nil && !unreadable && !unsupported {
+		aboveParent := i > 0
+		unsupported := aboveParent && errors.Is(err, syscall.EINVAL)
+		if unreadable || unsupported {
+			continue
+		}
+		if err != nil {
 			return err
 		}
 	}

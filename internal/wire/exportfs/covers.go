@@ -12,7 +12,8 @@ func (o Options) Covers(other Options) bool {
 		mine, accepted := o.Rule(noExport).For(flavor.Number())
 		theirs, _ := other.Rule(noExport).For(flavor.Number())
 		deniesWrites := mine.ReadOnly && !theirs.ReadOnly
-		if !accepted || deniesWrites || squashRank(mine.Squash) > squashRank(theirs.Squash) {
+		squashesMore := squashRank(mine.Squash) > squashRank(theirs.Squash)
+		if !accepted || deniesWrites || squashesMore {
 			return false
 		}
 

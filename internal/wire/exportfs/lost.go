@@ -9,7 +9,8 @@ func (o Options) LostIn(other Options) []string {
 	for _, flavor := range other.Security.Flavors() {
 		theirs, _ := other.Rule(noExport).For(flavor.Number())
 		mine, accepted := o.Rule(noExport).For(flavor.Number())
-		if !accepted && flavor < weakest {
+		admitsWeakerFlavor := !accepted && flavor < weakest
+		if admitsWeakerFlavor {
 			lost = append(lost, "sec="+flavorNames[weakest])
 		}
 		if mine.ReadOnly && !theirs.ReadOnly {

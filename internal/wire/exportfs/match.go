@@ -175,10 +175,13 @@ func checkHostName(name string) error {
 		for _, r := range label {
 			isLetter := r >= 'a' && r <= 'z'
 			isDigit := r >= '0' && r <= '9'
+			isWildcard := r == '*' || r == '?'
 			switch {
-			case isLetter || r == '*' || r == '?':
+			case isLetter || isWildcard:
 				hasLetter = true
-			case !isDigit && r != '-' && r != '_':
+			case isDigit || r == '-' || r == '_':
+				continue
+			default:
 				return fmt.Errorf("%q is neither an address nor a host name: invalid character %q", name, r)
 			}
 		}
@@ -220,7 +223,7 @@ func MatchesPattern(pattern, name string) bool {
 			lastStar = patternPos
 			starEnd = namePos
 			patternPos++
-		case inPattern && (pattern[patternPos] == '?' || pattern[patternPos] == name[namePos]):
+		case inPattern && matchesByte(pattern[patternPos], name[namePos]):
 			patternPos++
 			namePos++
 		case lastStar >= 0:
@@ -235,6 +238,11 @@ func MatchesPattern(pattern, name string) bool {
 
 	// The name is used up, so only stars may remain.
 	return strings.TrimLeft(pattern[patternPos:], "*") == ""
+}
+
+// matchesByte reports whether a byte of a pattern, other than *, matches a byte of a name.
+func matchesByte(inPattern, inName byte) bool {
+	return inPattern == '?' || inPattern == inName
 }
 
 var netgroupName = regexp.MustCompile(`^@\w[\w.+-]{0,253}$`)

@@ -119,25 +119,29 @@ func (r Rule) For(flavor uint32) (Rule, bool) {
 		return r, unproved // no grants means sec=sys
 	}
 
-	found := false
+	hasStandIn := false
 	for _, grant := range r.Security.Grants {
 		exact := grant.Flavor != 0 && grant.Flavor.Number() == flavor
-		grantUnproved := grant.Flavor == FlavorSys || grant.Flavor == FlavorNone
-		standsIn := unproved && grantUnproved
-		if !exact && !standsIn {
-			continue
+		if exact {
+			return r.withGrant(grant), true
 		}
 
-		r.ReadOnly = grant.ReadOnly
-		r.Squash = grant.Squash
-		found = true
-		if grant.Flavor == FlavorNone {
-			r.Squash = SquashAll
-		}
 		// After a stand-in the search goes on, because the flavor's own grant takes precedence.
-		if exact {
-			break
+		grantUnproved := grant.Flavor == FlavorSys || grant.Flavor == FlavorNone
+		if unproved && grantUnproved {
+			r = r.withGrant(grant)
+			hasStandIn = true
 		}
 	}
-	return r, found
+	return r, hasStandIn
+}
+
+// withGrant returns r with the rights of grant. With sec=none, every caller is anonymous.
+func (r Rule) withGrant(grant Grant) Rule {
+	r.ReadOnly = grant.ReadOnly
+	r.Squash = grant.Squash
+	if grant.Flavor == FlavorNone {
+		r.Squash = SquashAll
+	}
+	return r
 }

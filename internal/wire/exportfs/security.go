@@ -86,7 +86,8 @@ func (o *Options) SetGrants(grants []Grant) {
 	}
 
 	// The default, sec=sys, is always stored as no grants, so that options can be compared.
-	if len(grants) > 1 || grants[0].Flavor != FlavorSys {
+	isDefault := len(grants) == 1 && grants[0].Flavor == FlavorSys
+	if !isDefault {
 		copy(o.Security.Grants[:], grants)
 	}
 }
@@ -139,10 +140,14 @@ func rightsStrings(readOnly bool, squash SquashMode) []string {
 func transportOption(refused TransportSet) string {
 	var names []string
 	for transport, name := range transportNames {
-		impliedByTLS := name == "mtls" && !refused.Has(TransportTLS)
-		if !refused.Has(Transport(transport)) && !impliedByTLS {
-			names = append(names, name)
+		if refused.Has(Transport(transport)) {
+			continue
 		}
+		impliedByTLS := name == "mtls" && !refused.Has(TransportTLS)
+		if impliedByTLS {
+			continue
+		}
+		names = append(names, name)
 	}
 	return "xprtsec=" + strings.Join(names, ":")
 }

@@ -39,29 +39,32 @@ func (r *Request) unwrap(record []byte, start int) error {
 
 	d := xdr.NewDecoder(record[start:])
 	body := d.Opaque(math.MaxUint32)
-	start += 4 // the length of the opaque
+	const lengthBytes = 4
+	bodyStart := start + lengthBytes
 
-	var plainBytes int
+	var plainStart, plainBytes int
 	var err error
 	if r.service == serviceIntegrity {
 		checksum := d.Opaque(maxAuthBytes)
+		plainStart = bodyStart
 		plainBytes = len(body)
 		err = r.context.VerifyMIC(checksum, body)
 	} else {
+		plainStart = bodyStart + krb5.SealOffset
 		plainBytes, err = r.context.Unseal(body)
-		start += krb5.SealOffset
 	}
 	if err != nil {
 		return ErrBadChecksum
 	}
 
 	// The body repeats the header's sequence number, so that it cannot be moved to another call.
-	if plainBytes < seqBytes || binary.BigEndian.Uint32(record[start:]) != r.seq {
+	repeatsSeq := plainBytes >= seqBytes && binary.BigEndian.Uint32(record[plainStart:]) == r.seq
+	if !repeatsSeq {
 		return fmt.Errorf("%w: its arguments are those of another call", ErrReplay)
 	}
 
-	r.Call.Args = record[start+seqBytes : start+plainBytes]
-	r.End = start + plainBytes
+	r.End = plainStart + plainBytes
+	r.Call.Args = record[plainStart+seqBytes : r.End]
 	return nil
 }
 

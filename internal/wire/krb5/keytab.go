@@ -133,9 +133,8 @@ func (k *Keytab) Succeeding(old *Keytab) *Keytab {
 	merged.Entries = slices.Clone(k.file.Entries)
 	for i, entry := range old.file.Entries {
 		key := old.describe(i)
-		principal := key.Principal()
-		// The second test keeps out a version 0 that only matches a missing entry of preceding.
-		if key.Version == preceding[principal] && key.Version < oldest[principal] {
+		version, ok := preceding[key.Principal()]
+		if ok && key.Version == version {
 			merged.Entries = append(merged.Entries, entry)
 		}
 	}

@@ -87,12 +87,14 @@ func listAll(fn func(DirEntry) error, read func(cookie uint64) (batch []DirEntry
 			}
 		}
 
+		stuck := len(batch) == 0 || cookie == mark
+		atPowerOfTwo := bits.OnesCount(uint(pages)) == 1
 		switch {
 		case eof:
 			return nil
-		case len(batch) == 0 || cookie == mark || pages == maxPages:
+		case stuck || pages == maxPages:
 			return ErrEndless
-		case bits.OnesCount(uint(pages)) == 1:
+		case atPowerOfTwo:
 			mark = cookie
 		}
 	}

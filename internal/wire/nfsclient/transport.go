@@ -143,12 +143,12 @@ func (t *transport) connect(ctx context.Context) (*rpc.Conn, error) {
 		if !hasEnded(ctx) {
 			t.dialErr = err
 		}
-		err = t.dialErr
+		lastErr := t.dialErr
 		t.mu.Unlock()
 		close(done)
 
 		if ctx.Err() != nil {
-			return nil, fmt.Errorf("nfsclient: connecting to %s: %w (last error: %v)", t.address, ctx.Err(), err)
+			return nil, fmt.Errorf("nfsclient: connecting to %s: %w (last error: %v)", t.address, ctx.Err(), lastErr)
 		}
 	}
 }

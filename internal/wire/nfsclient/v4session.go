@@ -134,7 +134,8 @@ func (s *session) doSessionless(ctx context.Context, build func(c *compound), pa
 		reply := parseCompound(body)
 		parse(reply)
 		err = reply.check()
-		if !errors.Is(err, nfsstatus.ErrDelay) && !errors.Is(err, nfsstatus.ErrGrace) {
+		postponed := errors.Is(err, nfsstatus.ErrDelay) || errors.Is(err, nfsstatus.ErrGrace)
+		if !postponed {
 			return s.countLostState(err)
 		}
 
@@ -307,7 +308,8 @@ func (s *session) doSlot(ctx context.Context, slot *slot, req *request) (again b
 	call := s.newInflightCall(xid, e.Bytes())
 	body, err := call.await(ctx)
 	if err != nil {
-		if ctx.Err() != nil && call.sent > 0 {
+		abandonedInFlight := ctx.Err() != nil && call.sent > 0
+		if abandonedInFlight {
 			// The server may have executed the request. The slot's next user must find out: see
 			// resolve.
 			slot.unresolved = call
@@ -317,7 +319,8 @@ func (s *session) doSlot(ctx context.Context, slot *slot, req *request) (again b
 	defer call.done()
 
 	reply := parseCompound(body)
-	if again, err := s.parseSequence(slot, reply, !req.mutates); err != nil || again {
+	repeatable := !req.mutates
+	if again, err := s.parseSequence(slot, reply, repeatable); err != nil || again {
 		return again, err
 	}
 	req.parse(reply)
@@ -329,7 +332,7 @@ func (s *session) doSlot(ctx context.Context, slot *slot, req *request) (again b
 
 	// A request must not be repeated once its change has been made.
 	postponed := failed.Status == nfsstatus.ErrDelay || failed.Status == nfsstatus.ErrGrace
-	changedNothing := !req.mutates || failed.index <= args.main
+	changedNothing := repeatable || failed.index <= args.main
 	if postponed && changedNothing {
 		s.delays.Add(1)
 		return true, nil

@@ -162,7 +162,8 @@ func (r *results) expect(ops ...uint32) {
 		r.index++
 
 		// A server that does not know an operation answers with the opcode ILLEGAL in its place.
-		if got != want && status != nfsstatus.ErrOpIllegal {
+		answersWanted := got == want || status == nfsstatus.ErrOpIllegal
+		if !answersWanted {
 			r.Fail(fmt.Errorf("operation %d instead of %s", got, opNames[want]))
 		} else if status != nfsstatus.OK {
 			r.Fail(&Error{Op: opNames[want], Status: status, index: r.index})

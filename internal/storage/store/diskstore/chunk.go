@@ -40,13 +40,20 @@ func chooseChunkBits(dir, root string) (uint, error) {
 	if err != nil {
 		return 0, err
 	}
-	if shards, err := vfs.OS().List(root); err != nil || len(shards) > 0 {
+	usedShards, err := vfs.OS().List(root)
+	if err != nil {
 		return bits, err
+	}
+	if len(usedShards) > 0 {
+		return bits, nil
 	}
 
 	fitted, err := hostBits(dir, bits)
-	if err != nil || fitted == bits {
+	if err != nil {
 		return bits, err
+	}
+	if fitted == bits {
+		return bits, nil
 	}
 	err = vfs.WriteFile(vfs.OS(), filepath.Join(dir, chunksFile), fmt.Appendln(nil, fitted))
 	return fitted, err

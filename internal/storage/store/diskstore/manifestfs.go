@@ -36,9 +36,10 @@ func (m *manifestFS) change(fn func() error) bool {
 		if err == nil {
 			return true
 		}
-		if !IsFull(err) || !m.db.mayWait() {
-			m.freeze(err)
+		if IsFull(err) && m.db.mayWait() {
+			continue
 		}
+		m.freeze(err)
 	}
 	return false
 }

@@ -375,7 +375,9 @@ func punchHole(fd int, off, length int64) error {
 		return err
 	}
 
-	if end := off + length; end > stat.Size && stat.Blocks > 0 {
+	end := off + length
+	mayReachReservation := end > stat.Size && stat.Blocks > 0
+	if mayReachReservation {
 		if err := vfs.IgnoringEINTR(func() error { return unix.Ftruncate(fd, end) }); err != nil {
 			return err
 		}

@@ -23,8 +23,9 @@ func (d *Disk) ShareObject(id uint64, off int64, data []byte, path string) error
 	if IsFull(err) {
 		return err
 	}
-	// Linking also fails if an earlier call has made the link.
-	if err != nil && !sameFile(path, d.base(id)) {
+
+	linkExists := err == nil || sameFile(path, d.base(id)) // an earlier call may have made it
+	if !linkExists {
 		return d.WriteObject(id, off, data)
 	}
 

@@ -138,10 +138,13 @@ func (d *Disk) Collect(ctx context.Context, fraction float64) (more bool, err er
 
 	db.estimateGarbage()
 	tolerated := fraction * float64(usage.tables.Load())
-	if usage.garbage < minGarbage || float64(usage.garbage) <= tolerated {
+	littleGarbage := usage.garbage < minGarbage || float64(usage.garbage) <= tolerated
+	if littleGarbage {
 		return false, nil
 	}
-	if db.damage.Load() != nil || db.check() != nil {
+
+	healthy := db.damage.Load() == nil && db.check() == nil
+	if !healthy {
 		return false, nil
 	}
 	return db.compactStep(ctx)
@@ -250,7 +253,8 @@ func (s spaceFS) yield() {
 		return
 	}
 	farBehind := s.db.Metrics().Levels[0].Sublevels >= stallSublevels
-	if !farBehind && !s.freeBelow(s.meta.opt.KeptFree()) {
+	compactionGoesFirst := farBehind || s.freeBelow(s.meta.opt.KeptFree())
+	if !compactionGoesFirst {
 		return
 	}
 

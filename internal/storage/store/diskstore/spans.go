@@ -231,23 +231,25 @@ type spanScan struct {
 
 // run scans [lo, hi), and reports whether it has reached the end.
 func (sc *spanScan) run(view *spanView, lo, hi []byte) bool {
+	pos := lo // everything before it has been scanned
 	more := true
 	view.spans.Ascend(span{to: lo}, func(cached span) bool {
 		if bytes.Compare(cached.from, hi) >= 0 {
 			return false
 		}
-		if bytes.Equal(cached.to, lo) {
+		if bytes.Equal(cached.to, pos) {
 			return true // a span does not contain its end
 		}
 
 		// Only Pebble knows the gap before the span.
-		if bytes.Compare(lo, cached.from) < 0 {
-			more = sc.iterate(lo, cached.from)
+		if bytes.Compare(pos, cached.from) < 0 {
+			more = sc.iterate(pos, cached.from)
 			sc.waste += minWaste // the extra seek is costly too, so the next gap is worth recording
 		}
 
-		lo = cached.to
-		if more && cached.live && bytes.Compare(cached.to, hi) <= 0 {
+		pos = cached.to
+		hasKeyInRange := cached.live && bytes.Compare(cached.to, hi) <= 0
+		if more && hasKeyInRange {
 			more = sc.fn(cached.key(), cached.value)
 		}
 		return more
@@ -256,10 +258,10 @@ func (sc *spanScan) run(view *spanView, lo, hi []byte) bool {
 		return false
 	}
 
-	if bytes.Compare(lo, hi) >= 0 {
+	if bytes.Compare(pos, hi) >= 0 {
 		return true
 	}
-	return sc.iterate(lo, hi)
+	return sc.iterate(pos, hi)
 }
 
 // iterate is like run for a range that is not cached.

@@ -239,9 +239,11 @@ func (s *Disk) Rename(oldName, newName string) error {
 	if source == nil {
 		return pathError("rename", oldName, fs.ErrNotExist)
 	}
-	target := to.entries[newBase]
-	if target != nil && (target.dir || source.dir) {
-		return pathError("rename", newName, syscall.EEXIST)
+	if target := to.entries[newBase]; target != nil {
+		// Only a file can replace another, and only a file can be replaced.
+		if target.dir || source.dir {
+			return pathError("rename", newName, syscall.EEXIST)
+		}
 	}
 
 	if clean(oldName) == clean(newName) {

@@ -61,38 +61,35 @@ func (f *simFile) WriteVAt(bufs [][]byte, off int64) (int64, error) {
 	defer f.sim.mu.Unlock()
 
 	f.sim.counters.Writes++
-	// An injected fault or a power failure does not end the call yet: a random part is still
-	// written.
-	err := f.begin(OpWrite, "write")
-	if err != nil && !isFault(err) {
-		return 0, err
-	}
-	if err == nil && off < 0 {
-		return 0, pathError("write", f.name, syscall.EINVAL)
-	}
-	if err == nil {
-		if interrupted := f.sim.powerFails(); interrupted {
-			err = pathError("write", f.name, ErrStopped)
-		}
-	}
-
 	var want int64
 	for _, buf := range bufs {
 		want += int64(len(buf))
 	}
-	limit := want
-	if err != nil {
-		limit = f.sim.rand.Int64N(want + 1)
+
+	if err := f.begin(OpWrite, "write"); err != nil {
+		if isFault(err) {
+			return f.writeRandomPrefix(bufs, off, want), err
+		}
+		return 0, err
+	}
+	if off < 0 {
+		return 0, pathError("write", f.name, syscall.EINVAL)
+	}
+	if interrupted := f.sim.powerFails(); interrupted {
+		return f.writeRandomPrefix(bufs, off, want), pathError("write", f.name, ErrStopped)
 	}
 
-	done := f.write(bufs, off, limit)
-	if err != nil {
-		return done, err
-	}
+	done := f.write(bufs, off, want)
 	if done < want {
 		return done, pathError("write", f.name, syscall.ENOSPC)
 	}
 	return done, nil
+}
+
+// writeRandomPrefix simulates an interrupted write of size bytes, and returns how many it wrote.
+func (f *simFile) writeRandomPrefix(bufs [][]byte, off, size int64) int64 {
+	limit := f.sim.rand.Int64N(size + 1)
+	return f.write(bufs, off, limit)
 }
 
 // WriteVSync implements File.
