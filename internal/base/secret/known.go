@@ -43,10 +43,9 @@ func (k Known) Parameters(all ...string) Known {
 		}
 		k.Add(parameter, redacted)
 
-		// The value alone is hidden too, unless it may be harmless and is short enough to occur by
-		// chance.
 		name, value, _ := strings.Cut(parameter, "=")
-		if secretName.MatchString(name) || len(value) >= minUnknown {
+		tooLongForChance := len(value) >= minUnknown
+		if secretName.MatchString(name) || tooLongForChance {
 			k.Add(value, Hidden)
 		}
 

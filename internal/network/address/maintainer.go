@@ -251,15 +251,18 @@ func (k *maintainer) take(ctx context.Context) error {
 	if err != nil {
 		err = fmt.Errorf("take over %s: %w", k.manager.cfg.Prefix, err)
 		k.drop(err)
-		k.renewTimer.Reset(takeEvery)
+
+		retryAfter := takeEvery
 		if errors.Is(err, errMayNotHold) {
-			k.renewTimer.Reset(mayHoldPollInterval)
+			retryAfter = mayHoldPollInterval
 		}
+		k.renewTimer.Reset(retryAfter)
 		return err
 	}
 
 	former, wasUp := k.hold.set(place, nil)
-	if wasUp && !former.same(place) {
+	moved := wasUp && !former.same(place)
+	if moved {
 		if err := k.manager.removeAddress(former); err != nil {
 			k.manager.cfg.Logger.Debug("cannot remove the address from its previous interface",
 				"device", former.carrier.name, "err", err)
@@ -311,9 +314,10 @@ func (k *maintainer) put(ctx context.Context) (placement, error) {
 		return place, errMayNotHold
 	}
 
-	if !place.guarded() && manager.cfg.Prefix.Addr().Is6() {
-		// The address is not on a carrier, so remove any guard, possibly left by an earlier
-		// process. The guard would drop all packets sent from the address.
+	ipv6WithoutCarrier := !place.guarded() && manager.cfg.Prefix.Addr().Is6()
+	if ipv6WithoutCarrier {
+		// A guard, possibly left by an earlier process, would drop all packets sent from the
+		// address.
 		if err := manager.host.net.unguard(manager.cfg.Prefix.Addr()); err != nil {
 			manager.cfg.Logger.Debug("cannot remove a guard", "err", err)
 		}

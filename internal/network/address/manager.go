@@ -130,8 +130,12 @@ func (m *Manager) Probe() {
 		return
 	}
 
-	// A probe that is still valid for half of probeTTL is not repeated.
-	if m.registration != nil && time.Since(m.registration.probeStarted) > probeTTL/2 {
+	if m.registration == nil {
+		return // there is nobody to ask
+	}
+
+	probeExpiresSoon := time.Since(m.registration.probeStarted) > probeTTL/2
+	if probeExpiresSoon {
 		m.registration.startProbe()
 	}
 }

@@ -104,7 +104,8 @@ func (n *Neighbors) Ask(ip netip.Addr) {
 // handleClaim remembers the MAC address of another machine that claims an address, and reports the
 // claim.
 func (n *Neighbors) handleClaim(msg *message) {
-	if !msg.claim.IsValid() || string(msg.mac[:]) == string(n.dev.mac) {
+	fromSelf := string(msg.mac[:]) == string(n.dev.mac)
+	if fromSelf || !msg.claim.IsValid() {
 		return
 	}
 

@@ -40,20 +40,29 @@ func (m *Manager) find() (device, error) {
 	}
 
 	link, member, ok := find(links, m.cfg.Device, m.cfg.Prefix)
-	if last := int(m.lastIfIndex.Load()); !ok && last != 0 {
-		for i := range links {
-			if links[i].index == last {
-				link = &links[i]
-				ok = true
-				member, _ = link.member(m.cfg.Prefix)
-			}
-		}
-	}
-
 	if !ok {
-		return device{}, newDeviceError(links, m.cfg.Device, m.cfg.Prefix)
+		link = m.lastUsed(links)
+		if link == nil {
+			return device{}, newDeviceError(links, m.cfg.Device, m.cfg.Prefix)
+		}
+		member, _ = link.member(m.cfg.Prefix)
 	}
 	return device{index: link.index, name: link.name, mac: link.mac, member: member, up: link.up}, nil
+}
+
+// lastUsed returns the interface on which the address was last announced, or nil.
+func (m *Manager) lastUsed(links []iface) *iface {
+	last := int(m.lastIfIndex.Load())
+	if last == 0 {
+		return nil
+	}
+
+	for i := range links {
+		if links[i].index == last {
+			return &links[i]
+		}
+	}
+	return nil
 }
 
 // placement selects the devices for the address, and creates the carrier if it is useful.

@@ -261,7 +261,8 @@ func (s *sentry) handleMessage(msg *message) {
 	s.mu.Unlock()
 
 	// A claim to a floating address does not show that the sender is a node.
-	if len(claimed) == 0 && fromNode {
+	claimsFloating := len(claimed) > 0
+	if fromNode && !claimsFloating {
 		s.nodeMACs.learn(msg.mac)
 	}
 	if mustAnswer {

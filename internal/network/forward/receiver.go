@@ -85,25 +85,28 @@ func (r *Receiver) admit(
 		return nil, header, fmt.Errorf("set socket options: %w", deadlineErr)
 	}
 
-	header, headerErr := readHeader(stream)
-	answer := statusServing
-	if headerErr != nil {
-		answer = statusBadHeader
-	} else {
-		serve = r.cfg.Server(header.Volume)
-		if serve == nil {
-			answer = statusNotServing
-		}
+	header, err = readHeader(stream)
+	if err != nil {
+		// A bad header is answered too, so that the other node can report why it was refused.
+		_ = answerHeader(stream, statusBadHeader)
+		return nil, header, err
 	}
 
-	// A bad header is answered too, so that the other node can report why it was refused.
+	serve = r.cfg.Server(header.Volume)
+	answer := statusServing
+	if serve == nil {
+		answer = statusNotServing
+	}
+	err = answerHeader(stream, answer)
+	return serve, header, err
+}
+
+// answerHeader sends the reply to a header, and lifts the deadline for reading that header.
+func answerHeader(stream net.Conn, answer status) error {
 	_, sendErr := stream.Write([]byte{byte(answer)})
-	deadlineErr = stream.SetReadDeadline(time.Time{})
-	if headerErr != nil {
-		return nil, header, headerErr
-	}
+	deadlineErr := stream.SetReadDeadline(time.Time{})
 	if sendErr != nil {
-		return serve, header, sendErr
+		return sendErr
 	}
-	return serve, header, deadlineErr
+	return deadlineErr
 }

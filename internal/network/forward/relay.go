@@ -51,25 +51,7 @@ func (p *Proxy) relay(ctx context.Context, client, stream net.Conn, target Targe
 		close(repliesEnded)
 	})
 
-	orderly := false
-	for ended := false; !ended; {
-		select {
-		case <-broken:
-			ended = true
-		case <-repliesEnded:
-			ended = true
-			orderly = clientClosed.Load()
-		case <-ctx.Done():
-			ended = true
-		case <-target.Changed:
-			current := p.cfg.Target()
-			// Keep relaying while no serving node is known, because the previous node may resume.
-			// If it does not, either the stream breaks or a successor appears.
-			moved := current.Node != 0 && current.Node != target.Node
-			ended = current.Local || moved
-			target.Changed = current.Changed
-		}
-	}
+	orderly := p.awaitEnd(ctx, target, broken, repliesEnded, &clientClosed)
 
 	// Unless the client itself ended the connection, it must see a reset. After a graceful close, a
 	// Linux client would wait 3 s before it reconnects.
@@ -81,6 +63,33 @@ func (p *Proxy) relay(ctx context.Context, client, stream net.Conn, target Targe
 	}
 	resetConn(stream)
 	wg.Wait()
+}
+
+// awaitEnd waits until a relay to target must end. The end is orderly if the replies have ended
+// after the client closed its side.
+func (p *Proxy) awaitEnd(
+	ctx context.Context, target Target, broken, repliesEnded <-chan struct{}, clientClosed *atomic.Bool,
+) (orderly bool) {
+	for {
+		select {
+		case <-broken:
+			return false
+		case <-repliesEnded:
+			return clientClosed.Load()
+		case <-ctx.Done():
+			return false
+		case <-target.Changed:
+		}
+
+		// Keep relaying while no serving node is known, because the previous node may resume.
+		// If it does not, either the stream breaks or a successor appears.
+		current := p.cfg.Target()
+		moved := current.Node != 0 && current.Node != target.Node
+		if current.Local || moved {
+			return false
+		}
+		target.Changed = current.Changed
+	}
 }
 
 // closeWrite closes the sending side of a stream, and reports whether that was possible.

@@ -191,7 +191,9 @@ func (c *Credentials) server(proto string, access Access) *tls.Config {
 			if err != nil {
 				return err
 			}
-			if peer.Kind != KindNode && access != Members {
+
+			allowed := peer.Kind == KindNode || access == Members
+			if !allowed {
 				return fmt.Errorf("%w: it belongs to %v", ErrNotNode, peer)
 			}
 			return nil

@@ -181,7 +181,8 @@ func (c *Conn) encrypt(bufs [][]byte, flush func() error) error {
 	record := c.record[:0]
 	for _, rest := range bufs {
 		for len(rest) > 0 {
-			if len(record) == 0 && len(rest) >= recordBytes {
+			wholeRecord := len(record) == 0 && len(rest) >= recordBytes
+			if wholeRecord {
 				// Skip the record buffer, since TLS copies the data as it encrypts.
 				if err := writeRecord(rest[:recordBytes]); err != nil {
 					return err

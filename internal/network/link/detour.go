@@ -85,7 +85,8 @@ func firstRoute(ctx context.Context, routes []route) (*Conn, error) {
 	next := time.NewTimer(detourAfter)
 	defer next.Stop()
 	for {
-		if begun < len(routes) && !directResponded.Load() {
+		tryAnother := begun < len(routes) && !directResponded.Load()
+		if tryAnother {
 			next.Reset(detourAfter)
 			go try(begun)
 			begun++

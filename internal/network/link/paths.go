@@ -229,20 +229,29 @@ func (s *pathState) poll(now time.Time) (late, largeLost bool, toAbort []*Conn) 
 	s.allStuck = !s.passing && anyStuck
 
 	stuckIndexes := stuck(steps, s.losses.share())
+	return late, stuckDueToSize(steps, stuckIndexes), connsToAbort(conns, steps, stuckIndexes)
+}
+
+// connsToAbort returns the stuck connections and, if there are any, the idle ones, which would get
+// stuck as soon as they are used. steps is in the same order as conns.
+func connsToAbort(conns []*Conn, steps []step, stuckIndexes []int) []*Conn {
+	if len(stuckIndexes) == 0 {
+		return nil
+	}
+
+	var toAbort []*Conn
 	for _, i := range stuckIndexes {
 		toAbort = append(toAbort, conns[i])
 	}
-	if len(stuckIndexes) > 0 {
-		// Also abort the idle connections, which would get stuck as soon as they are used. Those on
-		// which only the peer sends stay: it would reconnect with large segments and lose more
-		// time, while its short acknowledgments of entries get through.
-		for i := range steps {
-			if steps[i].idle() && !steps[i].receiveOnly {
-				toAbort = append(toAbort, conns[i])
-			}
+
+	// A connection on which only the peer sends stays. The peer would reconnect with large segments
+	// and lose more time, while its short acknowledgments of entries get through.
+	for i := range steps {
+		if steps[i].idle() && !steps[i].receiveOnly {
+			toAbort = append(toAbort, conns[i])
 		}
 	}
-	return late, stuckDueToSize(steps, stuckIndexes), toAbort
+	return toAbort
 }
 
 // shrink makes new connections to a node use segments[size], unless their segments are already that

@@ -155,7 +155,8 @@ func Compare(leader *Leader, others []Member) (better []uint64, why Reason) {
 
 	// A silent address counts against the leader only once the others have had time to probe it,
 	// and only if no conflict explains it. A conflict would follow the address to the next leader.
-	if leader.Settled && !leader.Contested && leader.unresponsive(others) {
+	accountable := leader.Settled && !leader.Contested
+	if accountable && leader.unresponsive(others) {
 		return sortByReach(leader.membersOnSameNetwork(eligible)), Unresponsive
 	}
 	return leader.compareClientPaths(eligible)
@@ -172,7 +173,8 @@ func (l *Leader) compareClientPaths(eligible []Member) (better []uint64, why Rea
 	// If another machine has the address too, that may explain the clients' silence, and the next
 	// leader would have the same conflict.
 	neighbors := l.membersOnSameNetwork(eligible)
-	if l.Clients == ClientsBlocked && !l.Contested && len(neighbors) > 0 {
+	blockedHere := l.Clients == ClientsBlocked && !l.Contested
+	if blockedHere && len(neighbors) > 0 {
 		return sortByReach(neighbors), Blocked
 	}
 	return nil, Stay
@@ -269,7 +271,7 @@ func (l *Leader) unresponsive(others []Member) bool {
 	}
 
 	if failureReports == 1 {
-		return l.Clients >= ClientsSilent // or ClientsBlocked
+		return l.Clients == ClientsSilent || l.Clients == ClientsBlocked
 	}
 	return failureReports > 1
 }

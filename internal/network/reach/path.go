@@ -99,20 +99,26 @@ func (p *Pings) Path() Path {
 	const lastTwo = 0b11
 	smallAnswered := p.answeredSmall&lastTwo == lastTwo
 
+	largeFailing := missedInARow >= missLost
+	steady := gaps <= 1 && answeredInARow >= clearPings
 	switch {
-	case missedInARow >= missLost && p.unrouted:
+	case largeFailing && p.unrouted:
 		return PathNoRoute
 	case !p.everAnswered:
 		return PathUnknown
 	case gaps >= lossyGaps:
 		return PathLossy
-	case gaps <= 1 && answeredInARow >= clearPings:
+	case steady:
 		return PathClear
-	case missedInARow < missLost:
+	case !largeFailing:
 		return PathUnsure
-	case !smallAnswered:
+	}
+
+	// Large pings are failing. The small ones show whether their size is the cause.
+	if !smallAnswered {
 		return PathSilent
-	case p.everLarge:
+	}
+	if p.everLarge {
 		return PathLargeLost
 	}
 	return PathNarrow

@@ -147,7 +147,9 @@ func (d *Disk) settleClaims(own *Account, now time.Time, spare uint64) (unclaime
 	}
 
 	wanted := own.wanted.Swap(0)
-	if wanted > own.claim.bytes && wanted <= unclaimed {
+	needsMore := wanted > own.claim.bytes
+	fits := wanted <= unclaimed
+	if needsMore && fits {
 		// The claim takes effect after a delay, in which the other volumes learn of it.
 		own.claim = claim{bytes: wanted, used: own.load.Used, from: now.Add(claimDelay), until: now.Add(claimTime)}
 		for _, account := range d.accounts {
@@ -159,7 +161,8 @@ func (d *Disk) settleClaims(own *Account, now time.Time, spare uint64) (unclaime
 	}
 
 	var granted uint64
-	if !now.Before(own.claim.from) {
+	inEffect := !now.Before(own.claim.from)
+	if inEffect {
 		granted = min(own.claim.bytes, unclaimed)
 	}
 	equalShare := (unclaimed - granted) / uint64(len(d.accounts))
@@ -290,14 +293,18 @@ func (a *Account) assess(now time.Time, usage Usage, need needs) peerreport.Spac
 		space.Reserve += fullBallast - ballast
 	}
 
-	// The disk may be below its floor for floorGrace, counted from the first check at the earliest,
-	// because the space that a compaction frees comes back with a delay.
+	// The disk may be below its floor for floorGrace, because the space that a compaction frees
+	// comes back with a delay.
 	obtainable := usage.Free + ballast
-	if obtainable >= need.floor || a.aboveFloor.IsZero() {
+	firstCheck := a.aboveFloor.IsZero()
+	if firstCheck || obtainable >= need.floor {
 		a.aboveFloor = now
 	}
+
 	longBelowFloor := now.Sub(a.aboveFloor) > floorGrace
-	space.Exhausted = a.disk.waiting.Load() > 0 || obtainable < floorBytes/2 || longBelowFloor
+	farBelowFloor := obtainable < floorBytes/2
+	writesWaiting := a.disk.waiting.Load() > 0
+	space.Exhausted = writesWaiting || farBelowFloor || longBelowFloor
 	space.Below = space.Exhausted || usage.Below(space.Reserve)
 	return space
 }

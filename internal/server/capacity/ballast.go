@@ -149,7 +149,8 @@ func (d *Disk) KeepBallast() error {
 	// share is how much must be free, in multiples of the smallest ballast. Ballast is recreated
 	// sooner than it is first created, because volumes cannot grow without it.
 	share := uint64(ballastShare)
-	if d.ballastUsed.Load() || parts > 0 {
+	recreating := d.ballastUsed.Load() || parts > 0
+	if recreating {
 		share = 2
 	}
 
@@ -161,7 +162,8 @@ func (d *Disk) KeepBallast() error {
 	missingBytes := uint64(ballastParts-parts) * partBytes
 	headroom := (share - 1) * minBallast // missingBytes stands for one of the multiples
 	files := usage.Inodes.scaled(ballastFiles)
-	if usage.Free < missingBytes+headroom || !usage.Inodes.Enough(share*files) {
+	fits := usage.Free >= missingBytes+headroom && usage.Inodes.Enough(share*files)
+	if !fits {
 		return nil
 	}
 

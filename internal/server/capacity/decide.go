@@ -86,13 +86,13 @@ func Decide(own NodeSpace, footprint volume.Footprint, status *core.Status) Verd
 
 		// A replica that needs a snapshot sets no limit, because it gets one only if that fits.
 		nextIndex := max(peer.Match, peer.Applied) + 1
-		if peer.NeedsSnapshot || nextIndex < status.First {
+		needsSnapshot := peer.NeedsSnapshot || nextIndex < status.First
+		if needsSnapshot {
 			continue
 		}
 
-		// Clients do not wait for a replica whose disk hangs, or that is catching up after an
-		// absence.
-		paced := !peer.DiskHangs && replica.LogEnd+pacedLag > footprint.Logged
+		catchingUp := replica.LogEnd+pacedLag <= footprint.Logged
+		paced := !peer.DiskHangs && !catchingUp
 		verdict.add(replica, footprint, paced)
 	}
 

@@ -53,7 +53,8 @@ func (w *Waiter) Meta(store durable.MetaStore) Meta { return Meta{MetaStore: sto
 func (w *Waiter) retry(write func() error) error {
 	for {
 		err := write()
-		if !diskstore.IsFull(err) || errors.Is(err, wal.ErrFailed) {
+		retriable := diskstore.IsFull(err) && !errors.Is(err, wal.ErrFailed)
+		if !retriable {
 			return err
 		}
 		if stopErr := w.HandleRefusal(err); stopErr != nil {

@@ -150,9 +150,10 @@ func (h *Healer) failed(err error) error {
 		return nil
 	}
 
-	// ErrInvalid says nothing about the disk: the replica's state is incomplete, and awaits a copy.
 	interrupted := errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded)
-	if !interrupted && !errors.Is(err, txn.ErrInvalid) {
+	awaitsCopy := errors.Is(err, txn.ErrInvalid) // the replica's state is incomplete
+	diskRefused := !interrupted && !awaitsCopy
+	if diskRefused {
 		h.Owner.Fail(err)
 	}
 	return err
@@ -178,15 +179,18 @@ func (h *Healer) Repair(ctx context.Context, blockErr *filedata.BlockError) erro
 	}
 
 	first := content.Range{File: uint64(blockErr.Ino()), First: blockErr.First(), End: blockErr.First() + 1}
-	var failure error
-	for _, missing := range []bool{false, true} {
-		ranges := blockErr.Damaged
-		if missing {
-			ranges = blockErr.Missing
-		}
+	kinds := []struct {
+		ranges  []content.Range
+		missing bool
+	}{
+		{ranges: blockErr.Damaged},
+		{ranges: blockErr.Missing, missing: true},
+	}
 
-		for _, batch := range batches(ranges) {
-			_, rest, err := h.repair(ctx, batch, missing)
+	var failure error
+	for _, kind := range kinds {
+		for _, batch := range batches(kind.ranges) {
+			_, rest, err := h.repair(ctx, batch, kind.missing)
 			if err != nil {
 				return err
 			}
@@ -194,7 +198,8 @@ func (h *Healer) Repair(ctx context.Context, blockErr *filedata.BlockError) erro
 				continue
 			}
 
-			if missing && rest.mayArrive() {
+			onlyUnavailable := kind.missing && rest.mayArrive()
+			if onlyUnavailable {
 				failure = fmt.Errorf("%w: %w", blockErr, ErrUnavailable)
 				h.Log.Warn("a read is waiting for a node that has the data", "err", blockErr)
 			} else {
@@ -238,13 +243,8 @@ func (h *Healer) repair(
 		}
 		written += content.Bytes(got) / content.BlockBytes
 
-		if len(got) > 0 {
-			// Blocks that were missing cannot be read until Settle has recorded their arrival.
-			if !missing {
-				h.noteRepaired(got)
-			} else if err := h.Blocks.Settle(ctx); err != nil {
-				return written, rest, h.failed(err)
-			}
+		if err := h.recordArrival(ctx, got, missing); err != nil {
+			return written, rest, h.failed(err)
 		}
 
 		// Clients may have overwritten or deleted some of the blocks meanwhile.
@@ -252,7 +252,9 @@ func (h *Healer) repair(
 		if err != nil || len(rest.ranges) == 0 {
 			return written, rest, err
 		}
-		if !rest.mayArrive() || deadline.Sub(h.now()) < pause {
+
+		worthRetrying := rest.mayArrive() && deadline.Sub(h.now()) >= pause
+		if !worthRetrying {
 			break
 		}
 		h.Scheduler.Pause(ctx, pause)
@@ -264,6 +266,20 @@ func (h *Healer) repair(
 		h.noteLost(rest.ranges)
 	}
 	return written, rest, nil
+}
+
+// recordArrival records that a repair has written blocks, which were all missing or all damaged.
+func (h *Healer) recordArrival(ctx context.Context, written []content.Range, missing bool) error {
+	if len(written) == 0 {
+		return nil
+	}
+	if missing {
+		// Blocks that were missing cannot be read until Settle has recorded their arrival.
+		return h.Blocks.Settle(ctx)
+	}
+
+	h.noteRepaired(written)
+	return nil
 }
 
 // stillFaulty returns the blocks of ranges that this replica cannot deliver now. Clients may have

@@ -226,7 +226,8 @@ func (h *Healer) Tick() {
 	retryDue := len(h.state.Lost) > 0 && !now.Before(h.retryAt)
 	missing := h.Blocks.Missing()
 	retryMissing := missing > 0 && retryDue
-	if missing > h.unobtainable.Load() || retryMissing {
+	someObtainable := missing > h.unobtainable.Load()
+	if someObtainable || retryMissing {
 		h.rebuilds.send()
 	}
 

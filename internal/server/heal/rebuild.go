@@ -113,14 +113,20 @@ func (h *Healer) rebuildRanges(ctx context.Context, pass *rebuildPass, ranges []
 		return err
 	}
 
-	switch {
-	case rest.silent && len(h.unknown(rest.ranges)) == 0:
-		// The silent replica did not have these blocks when it last answered.
-		pass.unobtainable.Add(content.Bytes(rest.ranges))
-	case rest.silent:
-		// Go on while some replica supplies blocks, but do not ask in vain for all the others.
-		pass.silent.Store(len(written) == 0 && h.allSilent())
-	case !rest.behind:
+	if rest.silent {
+		knownLost := len(h.unknown(rest.ranges)) == 0
+		if knownLost {
+			// The silent replica did not have these blocks when it last answered.
+			pass.unobtainable.Add(content.Bytes(rest.ranges))
+			return nil
+		}
+
+		nobodyAnswers := len(written) == 0 && h.allSilent()
+		pass.silent.Store(nobodyAnswers)
+		return nil
+	}
+
+	if !rest.behind {
 		// No replica is silent or behind, so asking again would not help.
 		pass.unobtainable.Add(content.Bytes(rest.ranges))
 		h.noteLost(rest.ranges)

@@ -122,13 +122,17 @@ func (h *Healer) scrub(ctx context.Context) error {
 	position := h.state.Position
 	h.mu.Unlock()
 
-	if !scrubDue {
-		if sealDue {
-			return h.seal(ctx)
-		}
-		return nil
+	switch {
+	case scrubDue:
+		return h.scrubFrom(ctx, position, now)
+	case sealDue:
+		return h.seal(ctx)
 	}
+	return nil
+}
 
+// scrubFrom continues the periodic pass at position, or starts a pass if position is nil.
+func (h *Healer) scrubFrom(ctx context.Context, position []byte, now time.Time) error {
 	// The rebuild needs the disk, and verifies what it writes.
 	if h.Incomplete() {
 		return nil
@@ -153,11 +157,12 @@ func (h *Healer) scrub(ctx context.Context) error {
 		}
 		h.state.Position = next
 		h.state.ScrubBytes += bytes
-		if next == nil {
+
+		finished := next == nil
+		if finished {
 			h.state.Scrubbed = h.now()
 		}
-
-		if next == nil || h.since(savedAt) > saveInterval {
+		if finished || h.since(savedAt) > saveInterval {
 			h.dirty = true
 			savedAt = h.now()
 		}
@@ -182,13 +187,14 @@ func (h *Healer) seal(ctx context.Context) error {
 		return err
 	}
 
+	noneLeft := !findings.unsealed
+	fruitless := !findings.sealed
 	switch {
-	case !findings.unsealed:
-		// An empty entry says that no unsealed blocks are left. If the proposal fails, the next
-		// leader repeats the search.
+	case noneLeft:
+		// An empty entry says that all blocks are sealed. If the proposal fails, the next leader
+		// repeats the search.
 		_ = h.Owner.Propose(volume.EntrySeal, nil)
-	case !findings.sealed:
-		// Such blocks remain, but none could be sealed, so the next search is delayed.
+	case fruitless:
 		h.mu.Lock()
 		h.state.sealAt = h.now().Add(sealRetry)
 		h.mu.Unlock()

@@ -238,7 +238,8 @@ func (n *clientNetwork) probe(ctx context.Context, prober *reach.Prober) bool {
 	reachedBefore := n.reaches.Load()
 	prober.Device = *n.link.Load()
 	err := prober.Probe(ctx)
-	if err != nil && ctx.Err() == nil && n.monitor.Neighbors.hasKernel() {
+	failed := err != nil && ctx.Err() == nil
+	if failed && n.monitor.Neighbors.hasKernel() {
 		// Drop this machine's neighbor entry for the address, because it may be older than the
 		// clients' entries.
 		if err := address.ForgetNeighbor(prober.Device, prober.Address.Addr()); err != nil {

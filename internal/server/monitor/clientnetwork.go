@@ -82,13 +82,12 @@ func (n *clientNetwork) assess() (observed reach.Leader, obstacles placement.Rea
 	}
 	if !observed.Up {
 		n.leaveNetwork()
+		n.everReached = false
 	}
 
 	reachesAny := len(observed.Reached) > 0
 	n.reaches.Store(reachesAny)
-	if !observed.Up {
-		n.everReached = false
-	} else if reachesAny {
+	if reachesAny {
 		n.everReached = true
 	}
 	n.wakeClients(reachesAny)

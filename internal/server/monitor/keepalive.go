@@ -52,19 +52,20 @@ type probedConn struct {
 // node's reachability, in which case several clients are probed instead of one.
 func (k *keepalive) assess(clients func() []*rpc.Conn, uncertain bool, alive func(netip.Addr) bool) reach.Clients {
 	k.conns = slices.DeleteFunc(k.conns, func(c probedConn) bool { return c.Err() != nil })
-	heard := k.poll(alive) // the index of an active connection, or -1
+	active := k.poll(alive) // the index of an active connection, or -1
+	heard := active >= 0
 
 	switch {
-	case heard >= 0 && !uncertain:
+	case heard && !uncertain:
 		// One active client is enough evidence, so only that one is probed from now on.
-		k.conns[0], k.conns[heard] = k.conns[heard], k.conns[0]
+		k.conns[0], k.conns[active] = k.conns[active], k.conns[0]
 		k.keep(1)
 	case len(k.conns) < evidenceClients:
 		k.ask(clients(), alive)
 	}
 
 	switch {
-	case heard >= 0:
+	case heard:
 		return reach.ClientsHeard
 	case len(k.conns) == 0:
 		return reach.NoClients

@@ -254,11 +254,14 @@ func (m *Monitor) follow(ctx context.Context, spec *config.VolumeSpec) []*client
 	}
 	m.networksSpec = spec
 
+	// Only an address that is on link has neighbors to probe.
+	var mounts []config.Mount
+	if spec.Address.OnLink() {
+		mounts = spec.FloatingMounts()
+	}
+
 	var next []*clientNetwork
-	for _, mount := range spec.FloatingMounts() {
-		if !spec.Address.OnLink() {
-			break // there are no neighbors to probe
-		}
+	for _, mount := range mounts {
 		if i := slices.IndexFunc(old, func(network *clientNetwork) bool { return network.mount == mount }); i >= 0 {
 			next = append(next, old[i])
 		} else {
@@ -325,8 +328,10 @@ func (m *Monitor) portTaken(ctx context.Context, spec *config.VolumeSpec) bool {
 	if since == 0 || m.Clock.MonotonicNS()-since < int64(portTimeout) {
 		return false
 	}
-	if spec.Address.Floats() || m.server.IsServing() {
-		// This node keeps trying to bind, and Bound will record a success.
+
+	keepsTrying := spec.Address.Floats() || m.server.IsServing()
+	if keepsTrying {
+		// Bound will record a success.
 		return true
 	}
 
@@ -390,7 +395,7 @@ func (m *Monitor) observe(observed *reach.Leader, obstacles placement.Reasons) {
 	observed.Contested = m.server.Contested()
 
 	// At any sign of trouble, more clients are probed for evidence.
-	addressSilent, nonMember := m.members()
+	addressSilent, isMember := m.members()
 	lossy := observed.Paths.Near == reach.PathUnsure || observed.Paths.Near == reach.PathLossy
 	hostsSilent := len(observed.Lost) > 0 || len(observed.Doubtful) > 0
 	addressInDoubt := m.suspect() || addressSilent
@@ -400,7 +405,7 @@ func (m *Monitor) observe(observed *reach.Leader, obstacles placement.Reasons) {
 		first := networks[0]
 
 		// The other members connect as clients do, but say nothing about the real ones.
-		irrelevant := func(conn *rpc.Conn) bool { return m.networkOf(conn) != first || !nonMember(machineOf(conn)) }
+		irrelevant := func(conn *rpc.Conn) bool { return m.networkOf(conn) != first || isMember(machineOf(conn)) }
 		clients := func() []*rpc.Conn { return slices.DeleteFunc(m.server.Conns(), irrelevant) }
 		observed.Clients = m.keepalive.assess(clients, uncertain, first.alive)
 	}
@@ -411,7 +416,8 @@ func (m *Monitor) observe(observed *reach.Leader, obstacles placement.Reasons) {
 
 	// The status shows blocked clients after one missed probe, although a transfer takes two.
 	path := describePaths(m.Name, observed.Paths)
-	if observed.Clients != reach.NoClients && m.keepalive.blockedFor > missedOne {
+	seemBlocked := observed.Clients != reach.NoClients && m.keepalive.blockedFor > missedOne
+	if seemBlocked {
 		m.notePath(reach.DescribeBlocked(m.Name, m.keepalive.blocked))
 	} else {
 		m.notePath(path)
@@ -441,9 +447,8 @@ func (m *Monitor) observe(observed *reach.Leader, obstacles placement.Reasons) {
 }
 
 // members examines the other members' reports. silent reports whether any member gets no response
-// from the volume's address. nonMember reports whether an IP address belongs to none of the
-// members.
-func (m *Monitor) members() (silent bool, nonMember func(netip.Addr) bool) {
+// from the volume's address. isMember reports whether an IP address belongs to one of the members.
+func (m *Monitor) members() (silent bool, isMember func(netip.Addr) bool) {
 	var memberIDs []reach.ID
 	for _, peer := range m.server.Status().Peers {
 		report, _ := peerreport.Decode(peer.Report)
@@ -453,12 +458,12 @@ func (m *Monitor) members() (silent bool, nonMember func(netip.Addr) bool) {
 		}
 	}
 
-	return silent, func(ip netip.Addr) bool { return !slices.Contains(memberIDs, reach.IDOf(ip)) }
+	return silent, func(ip netip.Addr) bool { return slices.Contains(memberIDs, reach.IDOf(ip)) }
 }
 
 // ClientNode reports whether an address belongs to another member, which probes this node as a
 // client would.
 func (m *Monitor) ClientNode(ip netip.Addr) bool {
-	_, nonMember := m.members()
-	return !nonMember(ip)
+	_, isMember := m.members()
+	return isMember(ip)
 }

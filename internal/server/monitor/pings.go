@@ -50,24 +50,34 @@ func (p *pings) path(targets ...pingTarget) (best reach.Path) {
 	defer p.mu.Unlock()
 
 	for _, target := range targets {
-		state := p.all[target]
-		if state == nil && len(p.all) < maxPingTargets {
-			pinger, err := address.NewPinger(target.ip, target.bytes)
-			if err != nil {
-				p.log.Debug("cannot determine whether large packets reach a client", "err", err)
-			}
-
-			// A target without a pinger is stored too, so that the attempt is not repeated.
-			state = &pingState{pinger: pinger}
-			p.all[target] = state
-		}
-
+		state := p.trackLocked(target)
 		if state != nil {
 			state.ping()
 			best = max(best, state.pings.Path())
 		}
 	}
 	return best
+}
+
+// trackLocked returns the state of a target, which it creates if necessary. It returns nil if there
+// are too many targets. p.mu must be held.
+func (p *pings) trackLocked(target pingTarget) *pingState {
+	if state := p.all[target]; state != nil {
+		return state
+	}
+	if len(p.all) >= maxPingTargets {
+		return nil
+	}
+
+	pinger, err := address.NewPinger(target.ip, target.bytes)
+	if err != nil {
+		p.log.Debug("cannot determine whether large packets reach a client", "err", err)
+	}
+
+	// A target without a pinger is stored too, so that the attempt is not repeated.
+	state := &pingState{pinger: pinger}
+	p.all[target] = state
+	return state
 }
 
 // ping records the result of the last round and starts the next round, if it is due.

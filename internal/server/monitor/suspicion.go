@@ -45,15 +45,17 @@ func (s *suspicion) silentClients() []string {
 func (s *suspicion) review(past placement.Reasons, connections func() []netip.AddrPort) placement.Reasons {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if past&placement.Shunned == 0 || len(s.clients) == 0 {
+
+	shunnedForSilence := past&placement.Shunned != 0 && len(s.clients) > 0
+	if !shunnedForSilence {
 		return past
 	}
 
 	// The result is final, because clients that return later prove nothing about this node.
 	if !s.refuted {
-		s.refuted = !slices.ContainsFunc(connections(), func(from netip.AddrPort) bool {
-			return slices.Contains(s.clients, from.Addr().Unmap())
-		})
+		wasSilent := func(from netip.AddrPort) bool { return slices.Contains(s.clients, from.Addr().Unmap()) }
+		reconnected := slices.ContainsFunc(connections(), wasSilent)
+		s.refuted = !reconnected
 	}
 	if s.refuted {
 		return past &^ placement.Shunned

@@ -68,7 +68,8 @@ func Describe(succession *core.Succession, now int64, from, self string) event.F
 	}
 
 	// Only the failure of a known leader takes time to detect.
-	if !report.Planned && succession.From != 0 {
+	knownLeaderFailed := !report.Planned && succession.From != 0
+	if knownLeaderFailed {
 		report.Extend(event.PhaseDetection, stalled+time.Duration(succession.Campaigned-succession.LastServed))
 		report.Extend(event.PhaseElection, time.Duration(succession.Elected-succession.Campaigned))
 	} else {

@@ -161,12 +161,13 @@ func (t *Tracker) report(end time.Time) cluster.Report {
 
 	// Clients that use another address can return as soon as they are admitted. The period for
 	// pending requests therefore begins twice: then, and at the end of the outage.
-	opened := t.admitted
-	pendingUntil := opened.Add(prompt)
+	pendingUntil := t.admitted.Add(prompt)
+	inOutage := t.admitted.Before(end)
 	var waits []event.ClientWait
 	for _, visit := range visits {
-		if opened.Before(end) && !visit.asked.Before(end) {
-			opened = end
+		firstAfterOutage := inOutage && !visit.asked.Before(end)
+		if firstAfterOutage {
+			inOutage = false
 			pendingUntil = end.Add(prompt)
 		}
 

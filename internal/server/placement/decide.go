@@ -103,7 +103,9 @@ func Decide(facts *Facts, history *History) Decision {
 	var stay Decision
 	for _, consider := range rules {
 		decision := consider(facts, history)
-		if pause := history.pause(facts.Now, decision.Cause); decision.To != 0 && pause > 0 {
+		pause := history.pause(facts.Now, decision.Cause)
+		movesTooSoon := decision.To != 0 && pause > 0
+		if movesTooSoon {
 			decision.To = 0
 			decision.Why += fmt.Sprintf(", but leadership has moved too often for that reason and stays for another %v",
 				pause.Round(time.Second))

@@ -120,7 +120,9 @@ func (f *Facts) peer(status *core.PeerStatus) Member {
 
 	// A partial view of the networks counts against a member only if the leader does better.
 	member.partial = member.Reasons&Partial != 0
-	member.Reasons &^= f.Leader.Reasons & Partial
+	if f.Leader.Reasons&Partial != 0 {
+		member.Reasons &^= Partial
+	}
 
 	switch {
 	case status.DiskHangs:

@@ -113,8 +113,9 @@ func (h *History) Observe(facts *Facts) {
 	}
 	h.eligibleSince = eligibleSince
 
+	outlinked := slices.ContainsFunc(facts.Others, facts.betterConnected)
 	switch {
-	case !slices.ContainsFunc(facts.Others, facts.betterConnected):
+	case !outlinked:
 		h.outlinkedSince = time.Time{}
 	case h.outlinkedSince.IsZero():
 		h.outlinkedSince = facts.Now

@@ -295,7 +295,9 @@ func (l *Limiter) Enter(request *Request) (ticket *Ticket, retryIn time.Duration
 	l.findLimits(request)
 
 	// A request must not overtake those that wait in its lane.
-	if lane := l.lanes[id]; lane == nil || lane.last == nil {
+	existing := l.lanes[id]
+	firstInLine := existing == nil || existing.last == nil
+	if firstInLine {
 		l.tryPass(request, now)
 	}
 	if request.passed {
@@ -503,9 +505,9 @@ func (l *Limiter) Sweep() {
 		if lane.bytes > 0 || lane.retryAt.After(now) {
 			continue
 		}
-		lane.visited = slices.DeleteFunc(lane.visited, func(export uint32) bool {
-			return l.pauseFor(l.exportLimit(export), id, now).length == 0
-		})
+
+		debtPaid := func(export uint32) bool { return l.pauseFor(l.exportLimit(export), id, now).length == 0 }
+		lane.visited = slices.DeleteFunc(lane.visited, debtPaid)
 		if len(lane.visited) == 0 {
 			delete(l.lanes, id)
 		}

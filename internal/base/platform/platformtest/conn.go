@@ -122,10 +122,11 @@ func (c *conn) send(seg segment) {
 	c.info.Rtt = uint32(2 * delay.Microseconds())
 	c.queue = append(c.queue, seg)
 
+	revealsLoss := c.queue[0].to == nil && to != nil && c.stalled == 0
 	switch {
 	case len(c.queue) == 1:
 		c.pump.Reset(delay)
-	case c.queue[0].to == nil && to != nil && c.stalled == 0:
+	case revealsLoss:
 		// The peer's acknowledgment of this segment reveals the loss at once (RFC 8985).
 		c.retransmit(2 * delay)
 	}

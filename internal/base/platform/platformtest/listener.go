@@ -161,8 +161,11 @@ func (p *Process) handshake(server *Machine, from, to netip.AddrPort) (net.Conn,
 	defer p.net.lock()()
 
 	from, err := bind(p, p.listeners, from, false /* freeBind */)
-	if err != nil || server == nil {
+	if err != nil {
 		return nil, err
+	}
+	if server == nil {
+		return nil, nil // the request was lost
 	}
 	if p.conns[[2]netip.AddrPort{from, to}] != nil {
 		return nil, syscall.EADDRINUSE

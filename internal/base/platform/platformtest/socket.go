@@ -126,10 +126,11 @@ func bind[S any](
 		local = netip.AddrPortFrom(local.Addr(), process.lastPort|firstEphemeralPort)
 	}
 
+	mustHaveAddress := !freeBind && !local.Addr().IsUnspecified()
 	switch {
 	case process.dead:
 		return local, net.ErrClosed
-	case !freeBind && !local.Addr().IsUnspecified() && !process.has(local.Addr()):
+	case mustHaveAddress && !process.has(local.Addr()):
 		return local, syscall.EADDRNOTAVAIL
 	case bound(sockets, local) != nil:
 		return local, syscall.EADDRINUSE
