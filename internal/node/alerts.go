@@ -53,7 +53,8 @@ func (a *alerts) watch() {
 func (a *alerts) check(last []cluster.AlertKey) []cluster.AlertKey {
 	state := a.cluster.State()
 	leads := a.cluster.Leads()
-	if !leads && !a.notifiesWithoutLeader(state) {
+	notifies := leads || a.notifiesWithoutLeader(state)
+	if !notifies {
 		// Without a status, the notifier leaves the notifications to another node.
 		a.notifier.Observe(a.ctx, nil /* status */, nil /* failovers */)
 		return nil

@@ -110,11 +110,8 @@ func (n *Node) recover(w http.ResponseWriter, r *http.Request, request api.Recov
 		return
 	}
 
-	// Locked snapshots forbid a recovery from outside the nodes. At the zero time no lock has
-	// ended, so the first check finds any lock. Only then are the other nodes' clocks needed.
-	if request.Do && caller.Party.Remote() && n.state().CheckRemoteRecovery(time.Time{}) != nil {
-		agreed, _ := n.agreedTime(r.Context()) // without a majority, no lock has ended
-		if err := n.state().CheckRemoteRecovery(agreed); err != nil {
+	if request.Do && caller.Party.Remote() {
+		if err := n.checkRemoteRecovery(r.Context()); err != nil {
 			apiserver.Answer(w, nil, err)
 			return
 		}
@@ -125,6 +122,19 @@ func (n *Node) recover(w http.ResponseWriter, r *http.Request, request api.Recov
 
 	// The node may be about to restart and close its connections.
 	_ = http.NewResponseController(w).Flush()
+}
+
+// checkRemoteRecovery returns an error if locked snapshots forbid a recovery from outside the
+// nodes.
+func (n *Node) checkRemoteRecovery(ctx context.Context) error {
+	// At the zero time, every lock is in effect.
+	hasLocks := n.state().CheckRemoteRecovery(time.Time{}) != nil
+	if !hasLocks {
+		return nil
+	}
+
+	agreed, _ := n.agreedTime(ctx) // without a majority, no lock has ended
+	return n.state().CheckRemoteRecovery(agreed)
 }
 
 // command implements peerapi.OpCommand.
@@ -266,7 +276,8 @@ func (n *Node) checkExpiries(ctx context.Context) error {
 	if err != nil && state.IsPair() {
 		return nil // a node of a pair may continue alone, and then has the only clock
 	}
-	if err == nil && state.ExpiredCertificates(agreed.Add(expirySlack)) >= expired {
+	confirmed := err == nil && state.ExpiredCertificates(agreed.Add(expirySlack)) >= expired
+	if confirmed {
 		return nil
 	}
 	return api.Errorf(http.StatusConflict,

@@ -34,7 +34,8 @@ func (n *Node) checkListeners(cmd *cluster.Command) error {
 // the local configuration file, but the nodes of a cluster are usually configured alike.
 func (n *Node) checkHealthPort(spec *config.VolumeSpec) error {
 	host, port, err := net.SplitHostPort(n.local.Health)
-	if err != nil || spec.NodePort == 0 || port != strconv.Itoa(int(spec.NodePort)) {
+	samePort := spec.NodePort != 0 && port == strconv.Itoa(int(spec.NodePort))
+	if err != nil || !samePort {
 		return nil
 	}
 	if addr, err := netip.ParseAddr(host); err == nil && addr.IsLoopback() {

@@ -46,7 +46,8 @@ func (n *Node) diagnostic(ctx context.Context, request api.DiagnosticRequest) (a
 	request.Node = ""
 	for attempt := 1; ; attempt++ {
 		file, err := client.Diagnostic(ctx, request)
-		if !dialTimedOut(err) || attempt == diagnosticDials || ctx.Err() != nil {
+		retry := dialTimedOut(err) && attempt < diagnosticDials && ctx.Err() == nil
+		if !retry {
 			return file, err
 		}
 	}

@@ -275,11 +275,13 @@ func (ds *disks) contain(disk *dataDisk, err error) error {
 		return err
 	}
 
-	if capacity.IsFull(err) {
-		disk.dir.Log.Warn("the disk is too full to move a copy aside; retrying", "err", err)
-		_, err = disk.space.DropBallast()
+	if !capacity.IsFull(err) {
+		ds.fail(disk, err)
+		return nil
 	}
-	if err != nil {
+
+	disk.dir.Log.Warn("the disk is too full to move a copy aside; retrying", "err", err)
+	if _, err := disk.space.DropBallast(); err != nil {
 		ds.fail(disk, err)
 	}
 	return nil

@@ -112,20 +112,20 @@ func (n *Node) diskFaults() []api.Fault {
 		latency = max(latency, status.DiskLatencyNS)
 	}
 
-	fault := n.fault(api.FaultDiskHangs, "" /* detail */)
 	switch {
 	case vfs.Awaiting():
 		// Storage is waiting for file descriptors or memory, so the disk is not the cause.
 		return nil
 	case hungFor >= int64(core.DefaultDiskTimeout):
+		fault := n.fault(api.FaultDiskHangs, "" /* detail */)
 		fault.For = time.Duration(hungFor)
+		return []api.Fault{fault}
 	case latency >= int64(monitor.DiskSlow):
-		fault.Kind = api.FaultDiskSlow
-		fault.Detail = time.Duration(latency).Round(10 * time.Millisecond).String()
+		rounded := time.Duration(latency).Round(10 * time.Millisecond)
+		return []api.Fault{n.fault(api.FaultDiskSlow, rounded.String())}
 	default:
 		return nil
 	}
-	return []api.Fault{fault}
 }
 
 // crowdFaults reports a fault if this node holds too many volumes.

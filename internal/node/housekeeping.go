@@ -183,7 +183,8 @@ func (h *housekeeper) reportDropped(ctx context.Context) error {
 		_, stillHeld := h.ledger.Get(uint64(vol.ID))
 		dropAwaited := slices.Contains(vol.Rebuild, h.id.Node) || slices.Contains(vol.Excluded, h.id.Node)
 		stillInGroup := slices.Contains(vol.ReplicaNodes(), h.id.Node)
-		if stillHeld || !dropAwaited || stillInGroup {
+		dropped := !stillHeld && !stillInGroup
+		if mustReport := dropped && dropAwaited; !mustReport {
 			continue
 		}
 

@@ -64,18 +64,9 @@ func (n *Node) checkSpaceToKeep(ctx context.Context, rebuild *cluster.RebuildCop
 	limited, cancel := context.WithTimeout(ctx, peers.AnswerTimeout)
 	defer cancel()
 
-	var status api.Status
-	if node.Number == n.id.Node {
-		status = n.Status(limited, true /* local */)
-	} else {
-		// The check is skipped for a node that does not respond.
-		client, err := n.peers.Client(node.Number, "" /* by */)
-		if err != nil {
-			return nil
-		}
-		if status, err = client.Status(limited, true /* local */); err != nil {
-			return nil
-		}
+	status, err := n.localStatusOf(limited, node.Number)
+	if err != nil {
+		return nil // the check is skipped for a node that does not respond
 	}
 
 	vol := status.Volume(rebuild.Volume)
@@ -88,13 +79,27 @@ func (n *Node) checkSpaceToKeep(ctx context.Context, rebuild *cluster.RebuildCop
 		return nil
 	}
 
-	if vol.UsedBytes > 0 && disk.FreeBytes < vol.UsedBytes+capacity.KeptFree {
+	secondCopyFits := vol.UsedBytes == 0 || disk.FreeBytes >= vol.UsedBytes+capacity.KeptFree
+	if !secondCopyFits {
 		return api.Errorf(http.StatusConflict,
 			"node %s has %s free, which is not enough for a second copy of volume %s (%s) next to the copy being "+
 				"replaced: free space there, or delete the old copy immediately with --discard",
 			node.Name, humanize.IBytes(disk.FreeBytes), rebuild.Volume, humanize.IBytes(vol.UsedBytes))
 	}
 	return nil
+}
+
+// localStatusOf returns the status as the given node sees it.
+func (n *Node) localStatusOf(ctx context.Context, node uint64) (api.Status, error) {
+	if node == n.id.Node {
+		return n.Status(ctx, true /* local */), nil
+	}
+
+	client, err := n.peers.Client(node, "" /* by */)
+	if err != nil {
+		return api.Status{}, err
+	}
+	return client.Status(ctx, true /* local */)
 }
 
 // whyKept returns the reason, if any, to preserve a node's replica files when the node leaves a

@@ -89,9 +89,11 @@ func (n *Node) applyMembership(state *cluster.State) {
 		return
 	}
 
+	willingToLead := !self.Standby && !self.Leaving
 	for _, member := range n.replicas.all() {
 		raft := member.Raft()
-		if raft.Status().Leader == 0 && !self.Standby && !self.Leaving {
+		leaderless := raft.Status().Leader == 0
+		if leaderless && willingToLead {
 			// Until a leader is elected, keep the low priority that ensureReplica gives to nodes
 			// other than the volume's home.
 			continue

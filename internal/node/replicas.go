@@ -102,7 +102,8 @@ func (rs *replicas) saveAndDrop(state *cluster.State) error {
 
 	// In a series of changes, a large state is not saved after each. The log has them all.
 	savedRecently := time.Since(rs.stateSaved) < reconcileRetry/2
-	if exports >= manyExports && savedRecently && len(rs.unassignedVolumes(state)) == 0 {
+	mayPostpone := exports >= manyExports && savedRecently
+	if mayPostpone && len(rs.unassignedVolumes(state)) == 0 {
 		return nil
 	}
 	rs.stateSaved = time.Now()
@@ -113,19 +114,20 @@ func (rs *replicas) saveAndDrop(state *cluster.State) error {
 	if err != nil {
 		return err
 	}
-	if savedIndex == 0 && len(rs.unassignedVolumes(state)) > 0 {
-		// The disk is full. The space reserved for the next start may be used, because the deletion
-		// will free more.
+	diskFull := savedIndex == 0
+	if diskFull && len(rs.unassignedVolumes(state)) > 0 {
+		// The space reserved for the next start may be used, because the deletion will free more.
 		if err := rs.disks.data.space.DropStart(); err != nil {
 			return err
 		}
 		if savedIndex, err = rs.cluster.Checkpoint(rs.ctx); err != nil {
 			return err
 		}
+		diskFull = savedIndex == 0
 	}
 
-	if savedIndex == 0 {
-		return rs.emptyTrash() // the disk is full
+	if diskFull {
+		return rs.emptyTrash()
 	}
 	return rs.dropUnassigned(state)
 }
@@ -235,8 +237,8 @@ func (rs *replicas) ensureReplica(vol *cluster.Volume) error {
 
 	state := rs.cluster.State()
 	// The first leader of a new volume is its home node, if that node is up.
-	away := !begun && state.Home(vol.Resource()) != rs.id.Node
-	member.Raft().SetLowPriority(away || member.LowPriority())
+	yieldsToHome := !begun && state.Home(vol.Resource()) != rs.id.Node
+	member.Raft().SetLowPriority(yieldsToHome || member.LowPriority())
 
 	rs.log.Info("this node holds the volume", "volume", vol.Spec.Name, "id", vol.ID)
 	rs.cluster.Changes.Signal()
@@ -300,7 +302,8 @@ func (rs *replicas) unassignedVolumes(state *cluster.State) (ids []uint32) {
 		// A replica of an earlier generation must go even if the node has been assigned a new one.
 		vol := state.VolumeByID(uint32(id))
 		assigned := vol != nil && slices.Contains(vol.ReplicaNodes(), rs.id.Node)
-		if !assigned || vol.Generations[rs.id.Node] != entry.Generation {
+		current := assigned && vol.Generations[rs.id.Node] == entry.Generation
+		if !current {
 			ids = append(ids, uint32(id))
 		}
 	}
@@ -493,8 +496,9 @@ func (rs *replicas) close() error {
 	var errs []error
 	for _, member := range groups {
 		err := member.Close()
-		// A replica that has just failed does not count as a node failure.
-		if member.Raft().Failure() == nil || rs.isFatal(rs.disks.holding(member), err) {
+		// The error of a replica that has already failed counts only if it is fatal to the node.
+		healthy := member.Raft().Failure() == nil
+		if healthy || rs.isFatal(rs.disks.holding(member), err) {
 			errs = append(errs, err)
 		}
 	}

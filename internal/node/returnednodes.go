@@ -53,8 +53,9 @@ func (rn *returnedNodes) find(ctx context.Context) []api.Fault {
 	state := rn.cluster.State()
 	for _, revoked := range state.Revoked {
 		// Of all revocations, only those of abandoned nodes have an address.
+		abandoned := revoked.Peer != ""
 		rejoined := slices.ContainsFunc(state.Nodes, func(node cluster.Node) bool { return node.Peer == revoked.Peer })
-		if revoked.Peer == "" || rejoined {
+		if !abandoned || rejoined {
 			continue
 		}
 

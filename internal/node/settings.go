@@ -45,7 +45,9 @@ func (n *Node) settingFaults(state *cluster.State) []api.Fault {
 			have, want)
 	}
 
-	if self := state.Node(n.id.Node); self != nil && self.Fence.Disk() != "" && !state.IsPair() {
+	self := state.Node(n.id.Node)
+	fencedByReservation := self != nil && self.Fence.Disk() != ""
+	if fencedByReservation && !state.IsPair() {
 		add(api.FaultNotInEffect, "fencing by reservation",
 			"it works only between two data nodes that both use it and have no witness")
 	}

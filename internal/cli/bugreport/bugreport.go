@@ -230,17 +230,7 @@ func (r *Report) localState(ctx context.Context, options Options, responds bool)
 			defer c.Close()
 			return c.State(ctx)
 		}
-
-		machine, err := cluster.OpenMachine(vfs.OS(), cluster.Name(join.Dir(options.Data)), nil /* changed */)
-		if err != nil {
-			return nil, err
-		}
-		if len(machine.State().Nodes) == 0 {
-			return nil, fmt.Errorf(
-				"%s holds no saved state, so the other nodes are unknown; run this command on one of them",
-				options.Data)
-		}
-		return machine.State(), nil
+		return savedState(options.Data)
 	})
 
 	const name = "local/" + diagnostics.StateFile
@@ -253,6 +243,19 @@ func (r *Report) localState(ctx context.Context, options Options, responds bool)
 		r.add(name, content, err)
 	}
 	return state
+}
+
+// savedState returns the last checkpoint of the cluster state in a data directory.
+func savedState(data string) (*cluster.State, error) {
+	machine, err := cluster.OpenMachine(vfs.OS(), cluster.Name(join.Dir(data)), nil /* changed */)
+	if err != nil {
+		return nil, err
+	}
+	if len(machine.State().Nodes) == 0 {
+		return nil, fmt.Errorf(
+			"%s holds no saved state, so the other nodes are unknown; run this command on one of them", data)
+	}
+	return machine.State(), nil
 }
 
 // collectMachine adds what needs no running node. Unlike the node's own log, the journal also tells

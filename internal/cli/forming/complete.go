@@ -126,12 +126,14 @@ func (c *completer) advance(ctx context.Context, status *api.Status, machine Mac
 
 	// A node reports its certificate when it first runs. A node that never did so was interrupted
 	// while it joined, and has nothing to lose.
-	established := node != nil && !node.Expires.IsZero() && !slices.Contains(c.replace, machine.Name)
+	hasRun := node != nil && !node.Expires.IsZero()
+	established := hasRun && !slices.Contains(c.replace, machine.Name)
 
 	// Only a blank machine answers with a greeting.
 	greeting, err := c.Key.greet(ctx, machine)
+	isBlank := err == nil
 	switch {
-	case established && err == nil:
+	case established && isBlank:
 		return permanentError{
 			fmt.Errorf("the machine at %s has lost the data of node %s. If its disk is only not mounted, mount it. "+
 				"Otherwise add --replace %[2]s on a data node, which rebuilds its copies from the other nodes",

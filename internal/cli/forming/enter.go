@@ -150,7 +150,11 @@ func (r *Run) awaitTurn(ctx context.Context, self greeting) (*invitation, error)
 	}
 	defer stop()
 
+	// A machine that has failed to join was invited, so it knows that a cluster exists.
+	failedToJoin := self.Failure != ""
 	founder := r.Plan.Machines[0]
+	mayFound := r.Self == founder && !failedToJoin
+
 	for {
 		runs, obstacle := r.survey(ctx)
 		if inviter := local.refused.Load(); inviter != nil {
@@ -158,15 +162,14 @@ func (r *Run) awaitTurn(ctx context.Context, self greeting) (*invitation, error)
 				"list: use the same list on all machines", *inviter)
 		}
 
-		// A machine that has failed to join was invited, so it knows that a cluster exists.
-		if obstacle == "" && r.Self == founder && self.Failure == "" {
+		if mayFound && obstacle == "" {
 			if founds := r.decideToFound(ctx, local, runs); founds {
 				return nil, r.checkWitness()
 			}
 		}
 
 		switch {
-		case self.Failure != "":
+		case failedToJoin:
 			obstacle = "joining failed: " + self.Failure
 		case obstacle == "":
 			obstacle = "waiting for " + founder.Name + " to create the cluster"

@@ -80,7 +80,8 @@ func repeat(ctx context.Context, pause time.Duration, log *slog.Logger, step fun
 	last := ""
 	for ctx.Err() == nil {
 		err := step()
-		if err != nil && err.Error() != last && ctx.Err() == nil {
+		isNewError := err != nil && err.Error() != last
+		if isNewError && ctx.Err() == nil {
 			log.Warn("failed to set up the cluster; retrying", "err", err)
 		}
 		last = fmt.Sprint(err)

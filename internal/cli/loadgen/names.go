@@ -114,9 +114,11 @@ func (n *names) verify(ctx context.Context, fresh Client) error {
 		}
 	}
 
-	failures, _ := n.workload.findings.counts()
+	if failures, _ := n.workload.findings.counts(); failures != 0 {
+		return nil
+	}
 	for name := range found {
-		if !n.present[name] && failures == 0 {
+		if !n.present[name] {
 			n.workload.findings.addDuplicate(1, "%s is in %s although it was renamed or removed", name, namesDir)
 		}
 	}

@@ -126,13 +126,15 @@ func (r *Resource) Address(ip, bits, device, broadcast string) {
 	if addr.Is6() {
 		length = 64
 	}
-	if p, err := netip.ParsePrefix(network(ip + "/" + bits)); err == nil {
-		length = p.Bits()
-	} else {
-		r.guessedLength = bits == ""
-		if !r.guessedLength {
-			r.Ask("%q is neither a prefix length nor a netmask; check that /%d is correct", bits, length)
-		}
+	given, err := netip.ParsePrefix(network(ip + "/" + bits))
+	switch {
+	case err == nil:
+		length = given.Bits()
+	case bits == "":
+		r.guessedLength = true
+	default:
+		r.guessedLength = false
+		r.Ask("%q is neither a prefix length nor a netmask; check that /%d is correct", bits, length)
 	}
 
 	prefix := netip.PrefixFrom(addr, length)
@@ -246,7 +248,12 @@ func (s *Setup) addNode(node Node) {
 // needsDecision reports whether the whole group is waiting for a decision. One held resource is
 // enough, because later resources may depend on it, as a file system depends on its disk.
 func (g *Group) needsDecision() bool {
-	return g.Held || slices.ContainsFunc(g.Resources, func(r Resource) bool { return r.Held && !r.Optional })
+	return g.Held || slices.ContainsFunc(g.Resources, holdsGroup)
+}
+
+// holdsGroup reports whether a resource that its group needs is waiting for a decision.
+func holdsGroup(r Resource) bool {
+	return r.Held && !r.Optional
 }
 
 // spec returns the group's specification without the held resources. It has no resources at all if
@@ -278,16 +285,27 @@ func (s *Setup) checkGroups() error {
 			return err
 		}
 
-		// Handle one error at a time, because commenting out an entry shifts the indexes in the
-		// other errors.
-		progressed := slices.ContainsFunc(problems, s.holdGroup)
-		if !progressed {
-			progressed = slices.ContainsFunc(problems, s.holdByName)
-		}
-		if !progressed {
+		if held := s.holdOneGroupEntry(problems); !held {
 			return err
 		}
 	}
+}
+
+// holdOneGroupEntry holds an entry that one of the problems refers to, and reports whether it found
+// one. It holds only one, because commenting out an entry shifts the indexes in the other problems.
+func (s *Setup) holdOneGroupEntry(problems config.Errors) bool {
+	for _, problem := range problems {
+		if held := s.holdGroup(problem); held {
+			return true
+		}
+	}
+
+	for _, problem := range problems {
+		if held := s.holdByName(problem); held {
+			return true
+		}
+	}
+	return false
 }
 
 // groupSpec returns a specification that contains only the groups and nodes that are not held.

@@ -44,19 +44,29 @@ func (s *Setup) ReadKernelSettings(etc string, open Open) {
 	// These are the files of distributions that have no nfs.conf yet.
 	legacy := []string{filepath.Join(etc, "default/nfs-kernel-server"), filepath.Join(etc, "sysconfig/nfs")}
 
-	// The legacy files count only if none of the current ones exists.
-	for _, files := range [][]string{current, legacy} {
-		if s.kernel != nil {
-			return
-		}
-		settings := new(kernelSettings)
-		for _, name := range files {
-			if text, err := open(name); err == nil {
-				s.kernel = settings
-				settings.read(name, string(text))
-			}
-		}
+	if s.kernel == nil {
+		s.kernel = readKernelFiles(current, open)
 	}
+	if s.kernel == nil {
+		s.kernel = readKernelFiles(legacy, open)
+	}
+}
+
+// readKernelFiles returns the settings in the given files, or nil if none can be read.
+func readKernelFiles(files []string, open Open) *kernelSettings {
+	var settings *kernelSettings
+	for _, name := range files {
+		text, err := open(name)
+		if err != nil {
+			continue
+		}
+
+		if settings == nil {
+			settings = new(kernelSettings)
+		}
+		settings.read(name, string(text))
+	}
+	return settings
 }
 
 // read adds the settings in one file, which override those that were read before.
@@ -96,10 +106,12 @@ func (v *importedVolume) checkServerSetting(setting serverSetting) {
 	}
 
 	enabled := !slices.Contains(falseInNFSConf, setting.value)
+	isCustomPort := setting.name == "port" && !slices.Contains([]string{"0", "2049", "nfs"}, setting.value)
+	isOtherTransport := setting.name == "udp" || setting.name == "rdma"
 	switch {
-	case setting.name == "port" && !slices.Contains([]string{"0", "2049", "nfs"}, setting.value):
+	case isCustomPort:
 		ask("clients mount with this port; remove their mount option, or set the volume's listen")
-	case enabled && (setting.name == "udp" || setting.name == "rdma"):
+	case enabled && isOtherTransport:
 		ask("Holdfast serves only TCP; change any clients that mount with this transport")
 	case enabled && setting.name == "vers2":
 		ask("Holdfast does not serve NFSv2; change any clients that mount with it")
@@ -131,18 +143,14 @@ func (v *importedVolume) checkKernel(settings *kernelSettings) {
 
 			other := pathByFSID[client.fsid]
 			hasNonRootFSID := client.fsid != "" && client.fsid != "0"
-			if hasNonRootFSID && other != "" && other != export.Path {
+			usedByOtherPath := other != "" && other != export.Path
+			if hasNonRootFSID && usedByOtherPath {
 				export.Ask("%s also has fsid=%s, so a client of both got the files of one for the other; "+
 					"check which files it expects", other, client.fsid)
 			}
 			pathByFSID[client.fsid] = export.Path
 
-			// The kernel chooses the NFSv4 root for each client, by the entry that matches it.
-			match, err := exportfs.ParseMatch(client.Match)
-			if err != nil || root == nil || client.fsid == "0" {
-				continue
-			}
-			if rootEntry := root.entryFor(match); rootEntry == nil || rootEntry.fsid != "0" {
+			if root != nil && mayLackRoot(client, root) {
 				rootless = append(rootless, client.Match)
 			}
 		}
@@ -156,6 +164,21 @@ func (v *importedVolume) checkKernel(settings *kernelSettings) {
 	if hasKernelEntries {
 		v.checkKernelSettings(settings)
 	}
+}
+
+// mayLackRoot reports whether the old server may have given a client no NFSv4 root. The kernel
+// chooses the root for each client, by the entry that matches it.
+func mayLackRoot(client *Client, root *Export) bool {
+	if client.fsid == "0" {
+		return false
+	}
+	match, err := exportfs.ParseMatch(client.Match)
+	if err != nil {
+		return false
+	}
+
+	rootEntry := root.entryFor(match)
+	return rootEntry == nil || rootEntry.fsid != "0"
 }
 
 // checkKernelSettings adds remarks about the settings of the kernel's server, which are nil if none

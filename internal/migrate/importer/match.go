@@ -79,8 +79,9 @@ func parseWildcardNetwork(clients string) (netip.Prefix, bool) {
 		known--
 	}
 
+	partlyWild := 0 < known && known < len(octets)
 	addr, err := netip.ParseAddr(strings.Join(octets, "."))
-	if err != nil || known == 0 || known == len(octets) {
+	if err != nil || !partlyWild {
 		return netip.Prefix{}, false
 	}
 	return netip.PrefixFrom(addr, 8*known), true

@@ -129,7 +129,11 @@ func (e *Export) compareAccess(outer *Export) (denied, less, more []string) {
 		// e may also have entries for just some of the clients to which the outer entry applied.
 		for _, inner := range e.Clients {
 			subset, err := exportfs.ParseMatch(inner.Match)
-			if err != nil || !clients.Covers(subset) || outer.entryFor(subset).Match != outerEntry.Match {
+			if err != nil {
+				continue
+			}
+			outerEntryApplied := clients.Covers(subset) && outer.entryFor(subset).Match == outerEntry.Match
+			if !outerEntryApplied {
 				continue
 			}
 			switch {

@@ -179,10 +179,12 @@ func readFlavors(client *Client, lists [][]string) (common []string, grants []ex
 		insecure = []bool{rightsOf(optionsOf[flavors[0]]).Insecure}
 	}
 
+	allInsecure := !slices.Contains(insecure, false)
+	someInsecure := slices.Contains(insecure, true)
 	switch {
-	case !slices.Contains(insecure, false):
+	case allInsecure:
 		common = append(common, "insecure")
-	case slices.Contains(insecure, true):
+	case someInsecure:
 		client.Ask(
 			"only one of sec=sys and sec=none is insecure, but here that option applies to both; it was left out")
 	}

@@ -144,11 +144,12 @@ var oldServerParams = map[string]string{
 // removeOldServer removes the resources of the old NFS server from a group, and adds the exports
 // that they define to s. It returns the position of the first, or the zero Position.
 func (s *Setup) removeOldServer(group *Group) (first Position) {
-	group.Resources = slices.DeleteFunc(group.Resources, func(resource Resource) bool {
+	var kept []Resource
+	for _, resource := range group.Resources {
 		// A resource that needs a decision stays, so that its group remains commented out.
-		holdsGroup := resource.Held && !resource.Optional
-		if !isOldServer(resource) || holdsGroup {
-			return false
+		if !isOldServer(resource) || holdsGroup(resource) {
+			kept = append(kept, resource)
+			continue
 		}
 		if first == (Position{}) {
 			first = resource.Position
@@ -161,8 +162,9 @@ func (s *Setup) removeOldServer(group *Group) (first Position) {
 		if resource.isAgent("exportfs") {
 			s.readExportfs(resource.Position, params)
 		}
-		return true
-	})
+	}
+
+	group.Resources = kept
 	return first
 }
 
@@ -269,7 +271,8 @@ func (s *Setup) takeOver(template config.VolumeSpec, spare []config.Prefix) []co
 		// The group's home is the file system that will hold its volume.
 		home := exportedMount(group, mounts, exports)
 		if home < 0 {
-			if oldServers[group] != (Position{}) && len(group.Resources) > 0 {
+			ranServer := oldServers[group] != (Position{})
+			if ranServer && len(group.Resources) > 0 {
 				group.Held = true
 				group.Ask(oldServers[group], "this group ran an NFS server, but no known export is on a file system "+
 					"that it mounts; also pass /etc/exports or ganesha.conf to `holdfast config import`, "+
@@ -399,9 +402,9 @@ func (v *importedVolume) adoptFrom(mounts []mounted, home int) {
 	v.spec.Adopt = mount.dir
 	if len(dirs) > 0 {
 		v.spec.Adopt = commonDir(dirs)
-	}
-	if len(dirs) > 0 && !slices.Contains(dirs, v.spec.Adopt) {
-		v.note("everything in %s becomes part of the volume, including files that no export contains", v.spec.Adopt)
+		if exported := slices.Contains(dirs, v.spec.Adopt); !exported {
+			v.note("everything in %s becomes part of the volume, including files that no export contains", v.spec.Adopt)
+		}
 	}
 	v.checkPaths()
 
@@ -454,12 +457,7 @@ const unusedListen = "127.0.0.1:12049"
 // may need them.
 func (v *importedVolume) takeAddresses(group *Group, spare []config.Prefix) []config.Prefix {
 	var addresses []config.ExtraAddress
-	othersNeedAddress := false
 	for _, r := range group.Resources {
-		mayNeedAddress := r.Held || (!isAddress(r) && !isStorage(r))
-		if mayNeedAddress {
-			othersNeedAddress = true
-		}
 		if ip, err := netip.ParseAddr(r.param("ip")); err == nil && r.isAgent(addressAgents...) {
 			addresses = append(addresses, config.ExtraAddress{IP: config.Prefix(netip.PrefixFrom(ip, ip.BitLen()))})
 		} else if r.Spec.Address != (config.Prefix{}) {
@@ -467,6 +465,7 @@ func (v *importedVolume) takeAddresses(group *Group, spare []config.Prefix) []co
 		}
 	}
 
+	othersNeedAddress := slices.ContainsFunc(group.Resources, mayNeedAddress)
 	address := &v.spec.Address
 	switch {
 	case len(addresses) > 0 && othersNeedAddress:
@@ -502,4 +501,10 @@ func (v *importedVolume) takeAddresses(group *Group, spare []config.Prefix) []co
 			"(node_port). No client uses the listen address")
 	}
 	return spare
+}
+
+// mayNeedAddress reports whether a resource may depend on its group's address.
+func mayNeedAddress(r Resource) bool {
+	isService := !isAddress(r) && !isStorage(r)
+	return isService || r.Held
 }

@@ -25,7 +25,8 @@ func (s *Setup) applyPrerequisites() {
 	for i := range s.Groups {
 		group := &s.Groups[i]
 		for _, needed := range group.Prerequisites {
-			if !s.OwnServer || !isOldServer(needed.Resource) {
+			obsolete := s.OwnServer && isOldServer(needed.Resource)
+			if !obsolete {
 				group.require(needed)
 				continue
 			}

@@ -282,14 +282,21 @@ func (s *Setup) checkVolumes() error {
 			return err
 		}
 
-		progressed := slices.ContainsFunc(problems, s.holdVolume)
-		if !progressed {
-			progressed = s.holdLastVolume(problems[0])
-		}
-		if !progressed {
+		if held := s.holdOneVolumeEntry(problems); !held {
 			return err
 		}
 	}
+}
+
+// holdOneVolumeEntry holds an export or volume that one of the problems refers to or, failing that,
+// the last volume. It reports whether it held anything.
+func (s *Setup) holdOneVolumeEntry(problems config.Errors) bool {
+	for _, problem := range problems {
+		if held := s.holdVolume(problem); held {
+			return true
+		}
+	}
+	return s.holdLastVolume(problems[0])
 }
 
 // checkExports adds remarks about client entries and exports that affect each other.

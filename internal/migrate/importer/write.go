@@ -79,7 +79,8 @@ func (w *writer) head(setup *Setup, asks int) {
 			"in Holdfast. Entries that need a decision are commented out; until you uncomment a client, "+
 			"any broader entry applies to it.")
 	}
-	if slices.ContainsFunc(setup.volumes, func(v importedVolume) bool { return v.spec.Address.Kind == "" && !v.held }) {
+	needsAddress := func(v importedVolume) bool { return v.spec.Address.Kind == "" && !v.held }
+	if slices.ContainsFunc(setup.volumes, needsAddress) {
 		steps = append(steps, "Fill in the address.")
 	}
 	steps = append(steps, setup.steps()...)
@@ -233,8 +234,9 @@ func (w *writer) suggestDurability(volume *importedVolume) {
 		return
 	}
 
+	hasOneCopy := volume.spec.Group != "" || volume.spec.Copies == 1
 	switch {
-	case volume.spec.Group != "" || volume.spec.Copies == 1:
+	case hasOneCopy:
 		w.comment("    ", "durability: memory # like async, once Holdfast keeps several copies; %s", config.MemoryRisk)
 	case slices.ContainsFunc(volume.exports, func(e Export) bool { return !e.Async }):
 		w.comment("    ", "durability: memory # like async, but also for this volume's sync exports; %s",
@@ -309,7 +311,7 @@ func (w *writer) export(export *Export) {
 	w.line("%s  clients:", indent+commentMark)
 	for _, client := range export.Clients {
 		clientIndent := indent + commentMark + "    "
-		if commentMark == "" {
+		if !export.needsDecision() {
 			w.remarks(clientIndent, client.Remarks)
 			if client.Held {
 				clientIndent += "# "
@@ -379,20 +381,20 @@ func (w *writer) omissions(setup *Setup) {
 		return
 	}
 
+	var reasons []string // in the order of their first use
 	namesByReason := map[string][]string{}
 	for _, o := range all {
+		if !slices.Contains(reasons, o.Why) {
+			reasons = append(reasons, o.Why)
+		}
 		if !slices.Contains(namesByReason[o.Why], o.Name) {
 			namesByReason[o.Why] = append(namesByReason[o.Why], o.Name)
 		}
 	}
 
-	// The reasons appear in the order of their first use.
 	w.line("\n# Omitted because they have no effect in Holdfast:")
-	for _, o := range all {
-		if list := namesByReason[o.Why]; list != nil {
-			w.comment("", "  %s: %s", strings.Join(list, ", "), o.Why)
-			delete(namesByReason, o.Why)
-		}
+	for _, reason := range reasons {
+		w.comment("", "  %s: %s", strings.Join(namesByReason[reason], ", "), reason)
 	}
 }
 
@@ -414,8 +416,9 @@ func (w *writer) groups(setup *Setup) {
 // group writes a group, which is commented out if it has no usable resources.
 func (w *writer) group(group *Group) {
 	spec := group.spec()
+	groupHeld := len(spec.Resources) == 0
 	commentMark := ""
-	if len(spec.Resources) == 0 {
+	if groupHeld {
 		commentMark = "# "
 	}
 	w.remarks("  ", group.Remarks)
@@ -462,7 +465,7 @@ func (w *writer) group(group *Group) {
 	for _, resource := range group.Resources {
 		w.remarks("      "+commentMark, resource.Remarks)
 		indent := "      " + commentMark
-		if resource.Held && commentMark == "" {
+		if resource.Held && !groupHeld {
 			indent += "# "
 		}
 		w.entry(indent, "- "+cmp.Or(resource.RawText, resource.Spec.Text()), resource.Position, resource.Omitted)
@@ -503,7 +506,7 @@ func (w *writer) nodes(setup *Setup) {
 		}
 		if fence := node.Spec.Fence; !fence.IsZero() {
 			line := fmt.Sprintf("fence: {agent: %s, with: %s}", config.Quote(fence.Agent), quoteList(fence.With))
-			if commentMark != "" {
+			if node.Held {
 				line = api.Printable(line)
 			}
 			w.line("  %s  %s", commentMark, line)

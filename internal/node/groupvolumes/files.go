@@ -275,8 +275,9 @@ func (s *storage) dropDeleted(state *cluster.State) []api.Fault {
 		// A stamp starts with the name of the volume's directory. That must match, so that an
 		// administrator's copy under another name is not deleted.
 		deleted := slices.Contains(state.Deleted, stamp) && strings.HasPrefix(stamp, name+" ")
+		movedOff := stamp != "" && left[stamp]
 		switch {
-		case left[stamp] && stamp != "":
+		case movedOff:
 			_, err = s.dir.Keep(dir, time.Now())
 		case deleted:
 			err = s.drop(dir)

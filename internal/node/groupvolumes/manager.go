@@ -88,7 +88,8 @@ func (m *Manager) Order(ctx context.Context, group string, order api.StorageOrde
 			status.Problem = (*err).Error()
 		}
 		onlyQuery := order.Want == ""
-		if onlyQuery || status.State == order.Want || status.State == api.StorageClosed {
+		settled := status.State == order.Want || status.State == api.StorageClosed
+		if onlyQuery || settled {
 			return status
 		}
 
@@ -115,16 +116,21 @@ func (m *Manager) startOrder(group string, order api.StorageOrder) *storage {
 	m.lastOrderAt[group] = order.At
 
 	// Storage that is open for another epoch must close first. A repeated order then opens it anew.
-	if storage != nil && storage.state() != api.StorageClosed {
-		if order.Want == api.StorageClosed || order.Epoch != storage.epoch {
+	active := storage != nil && storage.state() != api.StorageClosed
+	if active {
+		mustClose := order.Want == api.StorageClosed || order.Epoch != storage.epoch
+		if mustClose {
 			storage.stop()
 		}
 		return storage
 	}
-	if order.Want != api.StorageOpen || m.ctx.Err() != nil {
+
+	nodeStopping := m.ctx.Err() != nil
+	if order.Want != api.StorageOpen || nodeStopping {
 		return storage
 	}
-	if storage != nil && storage.epoch == order.Epoch && storage.failure.Load() != nil {
+	failedInThisEpoch := storage != nil && storage.epoch == order.Epoch && storage.failure.Load() != nil
+	if failedInThisEpoch {
 		// After a failed sync, the contents of the page cache are unknown until the storage is
 		// remounted.
 		return storage

@@ -252,7 +252,8 @@ func (s *storage) reconcile(state *cluster.State) {
 
 		if err := s.open(vol, previousErr); err != nil && s.ctx.Err() == nil {
 			broken[vol.ID] = err
-			if previousErr == nil || previousErr.Error() != err.Error() {
+			isNewError := previousErr == nil || previousErr.Error() != err.Error()
+			if isNewError {
 				s.log.Error("failed to open a volume", "volume", vol.Spec.Name, "err", err)
 			}
 		}

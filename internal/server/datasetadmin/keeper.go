@@ -291,7 +291,8 @@ func (s *scheduler) lockTime(ctx context.Context, exports []*config.Export, now 
 	}
 
 	agreed, err := s.AgreedTime(ctx)
-	if err == nil && agreed.Sub(now).Abs() > time.Minute {
+	ownClockIsWrong := err == nil && agreed.Sub(now).Abs() > time.Minute
+	if ownClockIsWrong {
 		return agreed
 	}
 	return now

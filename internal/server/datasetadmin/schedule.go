@@ -35,8 +35,13 @@ func plan(
 			Owner: schema.ScheduleOwner + period,
 			Name:  period + "." + start.Format("2006-01-02_1504"),
 		}
-		hasOtherOwner := func(snapshot dataset.Snapshot) bool { return snapshot.Owner != next.Owner }
-		own := slices.DeleteFunc(slices.Clone(existing), hasOtherOwner)
+
+		var own []dataset.Snapshot
+		for _, snapshot := range existing {
+			if snapshot.Owner == next.Owner {
+				own = append(own, snapshot)
+			}
+		}
 
 		if !alreadyTaken(own, next.Name, now) {
 			// The lock ends when the schedule would delete the snapshot, or when the schedule's own

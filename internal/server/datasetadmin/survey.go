@@ -147,7 +147,8 @@ func findReclaim(ctx context.Context, vol Volume, all []dataset.Info, lacks uint
 // Its clients wait for it as they do for one that has stalled.
 func runningTransfer(info *dataset.Info) error {
 	progressing := info.Transfer != nil && info.Stall() == nil
-	if !progressing || !info.Exported || info.Mirror {
+	ordinaryExport := info.Exported && !info.Mirror
+	if !progressing || !ordinaryExport {
 		return nil
 	}
 

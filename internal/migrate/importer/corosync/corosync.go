@@ -166,9 +166,10 @@ func (Source) Read(name string, text []byte, _ importer.Open) *importer.Setup {
 		section.Use()
 	}
 
-	// Link 1 has become second_peer if the nodes have addresses on it (ring1_addr).
+	// Only the nodes with an address on link 1 (ring1_addr) are in setup.Nodes.
 	for _, link := range otherLinks {
-		if link.Value != "1" || len(setup.Nodes) == 0 {
+		becameSecondPeer := link.Value == "1" && len(setup.Nodes) > 0
+		if !becameSecondPeer {
 			link.Ask("a node can have one additional link; set its address on that network as second_peer")
 		}
 	}

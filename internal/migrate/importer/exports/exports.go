@@ -74,7 +74,8 @@ func readClients(export *importer.Export, words []word) {
 
 		match, optionList, hasOptions := strings.Cut(text, "(")
 		optionList, rest, closed := strings.Cut(optionList, ")")
-		if hasOptions && (!closed || rest != "") {
+		endsAtParenthesis := closed && rest == ""
+		if hasOptions && !endsAtParenthesis {
 			client.Hold("%q is not of the form CLIENT(OPTIONS), so exportfs rejects this line", text)
 		}
 		if match == "" {

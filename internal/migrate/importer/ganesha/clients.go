@@ -54,7 +54,7 @@ func (r *reader) add(export *importer.Export, client importer.Client, blocks ...
 			return
 		case disjoint(theirs, mine):
 			// The order of the two entries makes no difference.
-		case earlier.Denies && !denies:
+		case earlier.Denies && grantsAccess:
 			client.Hold("this entry admits %s, which %v denies. Holdfast has no deny entries; "+
 				"list the allowed clients instead", earlier.Match, earlier.Position)
 		case mine.Kind < theirs.Kind && earlier.Options != client.Options: // a lower kind is more specific
@@ -117,8 +117,9 @@ func readRights(export *importer.Export, client *importer.Client, blocks []*bloc
 		}
 	}
 
-	client.Options.NamedGroups = !isTrue(first("manage_gids", blocks...))
-	if !client.Options.NamedGroups {
+	managesGIDs := isTrue(first("manage_gids", blocks...))
+	client.Options.NamedGroups = !managesGIDs
+	if managesGIDs {
 		export.Ask("Manage_Gids: %s", importer.ManagedGroups)
 	}
 
@@ -138,7 +139,9 @@ func readRights(export *importer.Export, client *importer.Client, blocks []*bloc
 
 	// Ganesha's anonymous IDs differ from Holdfast's, which matters only if users are mapped to
 	// them.
-	if client.Options.Squash != exportfs.SquashNone || slices.Equal(flavors, []exportfs.Flavor{exportfs.FlavorNone}) {
+	squashesUsers := client.Options.Squash != exportfs.SquashNone
+	onlyAnonymous := slices.Equal(flavors, []exportfs.Flavor{exportfs.FlavorNone})
+	if squashesUsers || onlyAnonymous {
 		client.Options.AnonUID = anonymousID
 		client.Options.AnonGID = anonymousID
 	}

@@ -122,19 +122,15 @@ func (b *block) omit(reasons map[string]string) {
 func (r *reader) checkValues(section *block) {
 	for i := range section.settings {
 		setting := &section.settings[i]
-		hasOnly := func(allowed ...string) bool {
-			return !slices.ContainsFunc(list(setting), func(v string) bool { return !slices.Contains(allowed, v) })
-		}
-
 		switch setting.name {
 		case "protocols":
 			setting.Omit(versions)
-			if !hasOnly("3", "4", "v3", "v4", "nfs3", "nfs4", "nfsv3", "nfsv4") {
+			if !hasOnly(setting, "3", "4", "v3", "v4", "nfs3", "nfs4", "nfsv3", "nfsv4") {
 				setting.Ask("Holdfast serves only NFS 3, 4.0, 4.1 and 4.2")
 			}
 		case "transports":
 			setting.Omit("Holdfast serves TCP")
-			if !hasOnly("tcp") {
+			if !hasOnly(setting, "tcp") {
 				setting.Ask("Holdfast serves only TCP; clients that mount with another transport must be changed")
 			}
 		case "disable_acl":
@@ -157,6 +153,16 @@ func (r *reader) checkValues(section *block) {
 			}
 		}
 	}
+}
+
+// hasOnly reports whether all values of a setting are among the allowed ones.
+func hasOnly(s *setting, allowed ...string) bool {
+	for _, value := range list(s) {
+		if !slices.Contains(allowed, value) {
+			return false
+		}
+	}
+	return true
 }
 
 // export converts an EXPORT block into an export.
@@ -210,7 +216,8 @@ func (r *reader) readClientBlocks(export *importer.Export, exportBlock *block) {
 		r.clients(export, exportBlock, client)
 
 		for _, version := range []string{"3", "4"} {
-			if r.serves(version, exportBlock) && !r.serves(version, client, exportBlock) {
+			deniedByEntry := r.serves(version, exportBlock) && !r.serves(version, client, exportBlock)
+			if deniedByEntry {
 				export.Ask("the entry in line %d denied NFSv%s to its clients, but Holdfast gives them the same "+
 					"access with every version", client.place.Line, version)
 			}
@@ -316,10 +323,11 @@ func (r *reader) paths(export *importer.Export, exportBlock *block) bool {
 	serves := func(version string) bool { return r.serves(version, exportBlock) }
 	v3MountsPseudo := isTrue(r.core.get("mount_path_pseudo"))
 
-	export.Path = pseudo
-	mountsPseudo := path.IsAbs(pseudo) && (serves("4") || v3MountsPseudo)
-	if !mountsPseudo {
-		export.Path = dir
+	export.Path = dir
+	if path.IsAbs(pseudo) {
+		if mountsPseudo := serves("4") || v3MountsPseudo; mountsPseudo {
+			export.Path = pseudo
+		}
 	}
 	if !path.IsAbs(export.Path) {
 		return false
@@ -335,10 +343,12 @@ func (r *reader) paths(export *importer.Export, exportBlock *block) bool {
 		}
 	}
 
-	if tag := exportBlock.get("tag"); tag != nil && serves("3") {
-		tag.Ask("change any NFSv3 clients that mount this tag to mount %s", export.Path)
-	} else if tag != nil {
-		tag.Omit("only NFSv3 clients use tags")
+	if tag := exportBlock.get("tag"); tag != nil {
+		if serves("3") {
+			tag.Ask("change any NFSv3 clients that mount this tag to mount %s", export.Path)
+		} else {
+			tag.Omit("only NFSv3 clients use tags")
+		}
 	}
 	if pseudo != "" && path.Clean(pseudo) != export.Path {
 		export.Note("the pseudo path %s is not used; clients mount %s", pseudo, export.Path)

@@ -77,7 +77,8 @@ func (p *parser) read(name, text string) {
 			continue
 		}
 
-		if head.sign != noSign || source.peek().sign != '{' {
+		startsBlock := head.sign == noSign && source.peek().sign == '{'
+		if !startsBlock {
 			p.setup.Ask(source.place(head),
 				"could not parse %q or the rest of the file; expected a block such as EXPORT { ... }", head.String())
 			return
@@ -255,10 +256,12 @@ func unquote(text string) (inner string, size int) {
 	quote := text[0]
 	var content strings.Builder
 	for i := 1; i < len(text); i++ {
-		switch {
-		case text[i] == quote:
+		if text[i] == quote {
 			return content.String(), i + 1
-		case text[i] == '\\' && quote == '"' && i+1 < len(text):
+		}
+
+		escapesNext := text[i] == '\\' && quote == '"' && i+1 < len(text)
+		if escapesNext {
 			i++
 		}
 		content.WriteByte(text[i])

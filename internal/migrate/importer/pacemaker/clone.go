@@ -58,8 +58,9 @@ func (t *translation) orderWithClones(order constraint) {
 	if !slices.ContainsFunc(order.members, t.isClone) {
 		return
 	}
-	// An order is mandatory if it has a positive score, or none at all.
-	if score, _ := parseScore(order.score); order.score != "" && score <= 0 {
+	score, _ := parseScore(order.score)
+	mandatory := score > 0 || order.score == ""
+	if !mandatory {
 		order.Ask("groups do not wait for clones; if one must, give it a monitor with `always: true`")
 		return
 	}

@@ -66,7 +66,8 @@ func (c *cib) command(position importer.Position, line string) {
 	if i := slices.Index(words, "#"); i >= 0 {
 		words = words[:i]
 	}
-	for len(words) > 0 && (words[0] == "sudo" || words[0] == "watch") {
+	wrappers := []string{"sudo", "watch"}
+	for len(words) > 0 && slices.Contains(wrappers, words[0]) {
 		words = words[1:]
 	}
 	if len(words) == 0 {

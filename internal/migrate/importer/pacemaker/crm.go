@@ -87,13 +87,15 @@ func (c *cib) crmCommand(cmd command) {
 
 	cmd.words.Take("configure")
 	changesNothing := oneOf(cmd.words.Peek(), "show", "status", "commit", "quit", "exit", "verify", "end", "bye", "up")
-	if len(cmd.words) == 0 || changesNothing {
-		if len(cmd.words) <= 1 {
-			cmd.Omit(onlyRuns)
-		}
+	hasArguments := len(cmd.words) > 1
+	switch {
+	case changesNothing && hasArguments:
 		return
+	case changesNothing || len(cmd.words) == 0:
+		cmd.Omit(onlyRuns)
+	default:
+		c.crmStatement(cmd)
 	}
-	c.crmStatement(cmd)
 }
 
 // clusterSettings returns the cluster-wide settings that a kind of statement changes, or nil.
@@ -212,7 +214,8 @@ func crmConstraint(cmd command, words importer.Tokens, isOrder bool) constraint 
 		}
 
 		text := strings.Trim(word.Use(), "()[]")
-		isSetInColocation := !isOrder && text != word.Name
+		hasBracket := text != word.Name
+		isSetInColocation := hasBracket && !isOrder
 		if strings.ContainsAny(word.Name, "[]") || isSetInColocation {
 			cmd.Ask("resource sets are not supported; all of these resources now depend on each other")
 		}

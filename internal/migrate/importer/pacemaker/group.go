@@ -76,15 +76,14 @@ func (t *translation) defineUnits() {
 	}
 
 	// Groups come first, because a clone may contain a group.
-	for _, clones := range []bool{false, true} {
-		for i := range t.sets {
-			set := &t.sets[i]
-			if set.clone != clones {
-				continue
-			}
-			if isNew := t.define(set.Token, set.id); isNew {
-				t.applySet(set)
-			}
+	for i := range t.sets {
+		if !t.sets[i].clone {
+			t.defineSet(&t.sets[i])
+		}
+	}
+	for i := range t.sets {
+		if t.sets[i].clone {
+			t.defineSet(&t.sets[i])
 		}
 	}
 
@@ -93,6 +92,13 @@ func (t *translation) defineUnits() {
 		checkMeta(t.units[i].meta)
 	}
 	checkMeta(t.defaults)
+}
+
+// defineSet defines and applies a group or clone, unless its ID is taken.
+func (t *translation) defineSet(set *set) {
+	if isNew := t.define(set.Token, set.id); isNew {
+		t.applySet(set)
+	}
 }
 
 // define claims the definition of a resource, and reports whether its ID is valid and new.
@@ -246,9 +252,10 @@ func (t *translation) order(ordering constraint) {
 	// The kinds Optional and Serialize parse as the score 0. No score at all means mandatory.
 	score, isScore := parseScore(ordering.score)
 	isKnown := isScore || oneOf(ordering.score, "", "optional", "serialize")
+	wasOptional := ordering.score != "" && score == 0
 	if score < 0 || !isKnown {
 		ordering.Ask("invalid kind or score %q", ordering.score)
-	} else if ordering.score != "" && score == 0 && len(units) > 1 {
+	} else if wasOptional && len(units) > 1 {
 		t.setup.Note(ordering.Position, "%v is now mandatory: when a resource restarts, so do those after it",
 			ordering.Token)
 	}
@@ -279,14 +286,18 @@ func (t *translation) order(ordering constraint) {
 // constraints. Where the order is free, promotable units come first, since they are usually
 // storage, and the others keep their source order.
 func (t *translation) startOrder(group int) (order []int, ok bool) {
-	var left []int
-	for _, promotable := range []bool{true, false} {
-		for index, u := range t.units {
-			if u.group == group && u.promotable == promotable {
-				left = append(left, index)
-			}
+	var promotable, others []int
+	for index, u := range t.units {
+		if u.group != group {
+			continue
+		}
+		if u.promotable {
+			promotable = append(promotable, index)
+		} else {
+			others = append(others, index)
 		}
 	}
+	left := slices.Concat(promotable, others)
 
 	canStart := func(candidate int) bool {
 		precedes := func(other int) bool { return other != candidate && t.before[[2]int{other, candidate}] }
@@ -366,7 +377,9 @@ func (t *translation) checkCloneLimits(members []int, nodeCount int) {
 		// Ask does nothing if the limit is absent. nodeCount is 0 if the source names no nodes, but
 		// a cluster has at least two.
 		limit := set.meta.Find("clone-max")
-		if n, err := strconv.Atoi(limit.Use()); err != nil || n < max(nodeCount, 2) {
+		instances, err := strconv.Atoi(limit.Use())
+		coversAllNodes := err == nil && instances >= max(nodeCount, 2)
+		if !coversAllNodes {
 			limit.Ask(
 				"Holdfast runs this resource on all nodes of the group; list only the nodes that can run it (nodes)")
 		}

@@ -233,7 +233,8 @@ func fence(device *primitive, name, plug string) importer.Node {
 				continue
 			}
 		}
-		if strings.Contains(param.Name, "passw") && !strings.HasSuffix(param.Name, "_script") {
+		isPassword := strings.Contains(param.Name, "passw") && !strings.HasSuffix(param.Name, "_script")
+		if isPassword {
 			node.Remarks = append(node.Remarks, importer.Remark{
 				Position:      device.Position,
 				NeedsDecision: true,

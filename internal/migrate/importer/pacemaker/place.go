@@ -87,7 +87,8 @@ func (t *translation) scores(group *importer.Group, members []int) (scores map[s
 			// A ban on the promoted role, or on what is colocated with it, leaves the other
 			// instance running.
 			stopsCopy := oneOf(location.role, "", "started") && slices.ContainsFunc(units, t.isPromotable)
-			if score < 0 && !stopsCopy && slices.ContainsFunc(members, t.isPromotable) {
+			keptReplicating := slices.ContainsFunc(members, t.isPromotable) && !stopsCopy
+			if banned := score < 0; banned && keptReplicating {
 				location.Ask("Pacemaker kept replicating to %s, but a node that may not run a group gets no copy of "+
 					"its data either. To keep that copy, add the node to the group's nodes and put it in standby",
 					location.node)
@@ -116,7 +117,8 @@ func (t *translation) isPromotable(u int) bool { return t.units[u].promotable }
 // is the total stickiness of the group's members.
 func (t *translation) place(group *importer.Group, members []int, stickiness int) {
 	scores, nodes := t.scores(group, members)
-	if len(t.nodes) == 0 && !t.optIn {
+	allowsUnnamedNodes := len(t.nodes) == 0 && !t.optIn
+	if allowsUnnamedNodes {
 		nodes = append(nodes, "") // stands for the nodes that the source does not name
 	} else {
 		group.Spec.Nodes = slices.Clone(nodes)
@@ -132,13 +134,14 @@ func (t *translation) place(group *importer.Group, members []int, stickiness int
 	slices.SortStableFunc(nodes, func(a, b string) int { return scores[b] - scores[a] })
 	var returns, stays bool
 	for i, better := range nodes {
-		if scores[better] > 0 {
+		preferred := scores[better] > 0
+		if preferred {
 			group.Spec.Prefer = append(group.Spec.Prefer, better)
 		}
 		for _, worse := range nodes[i+1:] {
 			if scores[better] > addScores(scores[worse], stickiness) {
 				returns = true
-			} else if scores[better] > 0 {
+			} else if preferred {
 				stays = true
 			}
 		}

@@ -82,7 +82,8 @@ func (t *translation) resource(unit *unit) importer.Resource {
 			unit.id, unit.class)
 	}
 
-	if unit.promotable && !resource.Spec.Promotable && resource.Spec.DRBD == "" {
+	canPromote := resource.Spec.Promotable || resource.Spec.DRBD != ""
+	if unit.promotable && !canPromote {
 		resource.Ask("%s is in a promotable clone, but this kind of resource runs only on the group's node", unit.id)
 	}
 	if unit.isPing() {
@@ -156,7 +157,8 @@ func (t *translation) operations(resource *importer.Resource, ops []operation) {
 	// the resource gets none either.
 	clusterDefault := duration(t.opDefaults.Find("timeout"))
 	usesDefault := !hasTimeout["start"] || !hasTimeout["stop"]
-	if usesDefault && longestTimeout+clusterDefault > 0 {
+	setsAnyTimeout := longestTimeout+clusterDefault > 0
+	if usesDefault && setsAnyTimeout {
 		longestTimeout = max(longestTimeout, cmp.Or(clusterDefault, defaultTimeout))
 	}
 
