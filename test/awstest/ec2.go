@@ -291,8 +291,9 @@ func (c *Cloud) changeRoute(req *call, instance *Instance) *refusal {
 
 	destination := req.params.Get("DestinationCidrBlock")
 	prefix, err := netip.ParsePrefix(destination)
+	routable := err == nil && !table.gateway && !netip.MustParsePrefix(c.Range).Overlaps(prefix)
 	switch {
-	case err != nil || table.gateway || netip.MustParsePrefix(c.Range).Overlaps(prefix):
+	case !routable:
 		return refuse("InvalidParameterValue", "Route destination doesn't match any subnet CIDR blocks")
 	case req.action == "ReplaceRoute" && table.routes[destination] == nil:
 		return refuse("InvalidParameterValue",
@@ -316,8 +317,9 @@ func (c *Cloud) route(table *table, destination string, instance *Instance) {
 	table.routes[destination] = instance
 
 	c.later("" /* zone */, func() {
-		// No traffic arrives if the route has changed again, or the source/destination check is on.
-		if table.routes[destination] == instance && !instance.Filtered {
+		// The route may have changed again, or the source/destination check may be on.
+		trafficArrives := table.routes[destination] == instance && !instance.Filtered
+		if trafficArrives {
 			c.effect("route", instance, destination, table.id)
 		}
 	})
@@ -375,7 +377,8 @@ func (c *Cloud) power(req *call, instance *Instance) *refusal {
 	}
 
 	instance.State = through
-	if to == "stopped" && req.params.Get("Force") != "true" {
+	gracefulStop := to == "stopped" && req.params.Get("Force") != "true"
+	if gracefulStop {
 		return nil // The instances of these tests hang, and never finish a shutdown.
 	}
 	c.later(instance.Zone, func() {

@@ -131,10 +131,8 @@ func (c *Cloud) fault(action string, caller *Instance) Fault {
 
 	for _, key := range []string{action, "*"} {
 		fault := c.faults[key]
-		if fault == nil {
-			continue
-		}
-		if fault.From != nil && fault.From != caller {
+		applies := fault != nil && (fault.From == nil || fault.From == caller)
+		if !applies {
 			continue
 		}
 

@@ -244,13 +244,19 @@ func (c *Cluster) PowerOff(nodes ...*Node) {
 // crash kills the running ones among the nodes, and then waits for their end.
 func (c *Cluster) crash(nodes []*Node, beforeKill func(*Node)) {
 	c.T.Helper()
-	nodes = slices.DeleteFunc(slices.Clone(nodes), func(member *Node) bool { return !member.Running() })
+	var running []*Node
 	for _, member := range nodes {
+		if member.Running() {
+			running = append(running, member)
+		}
+	}
+
+	for _, member := range running {
 		beforeKill(member)
 		member.run.kill <- errKilled
 	}
 
-	for _, member := range nodes {
+	for _, member := range running {
 		// PowerOff closes a node's ports, which may end it before the kill does.
 		err := c.Ended(member)
 		crashed := errors.Is(err, errKilled) || errors.Is(err, net.ErrClosed)

@@ -92,10 +92,15 @@ func (n *node) client() (*client.Client, error) {
 
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	switch {
-	case err != nil && n.api == nil:
+
+	if err != nil {
+		if n.api != nil {
+			return n.api, nil
+		}
 		return nil, err
-	case err == nil && token != n.token:
+	}
+
+	if token != n.token {
 		// The connections of the previous client close when they have been idle for a minute.
 		n.token = token
 		n.api = client.WebVia(n.address, token, n.dial)

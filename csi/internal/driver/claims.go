@@ -105,12 +105,14 @@ func (v volume) create(ctx context.Context, want client.Export, sizes *csi.Capac
 	}
 
 	have := found.config.Export
+	asRequested := have.Claim == want.Claim && fits(have.Quota.Size, sizes)
+	inEffect := found.dataset != nil && found.dataset.Exported
 	switch {
-	case have.Claim != want.Claim || !fits(have.Quota.Size, sizes):
+	case !asRequested:
 		return want, status.Errorf(codes.AlreadyExists,
 			"%s exists with another size or source (%v, %v): choose another name",
 			have.Path, have.Quota.Size, have.Claim)
-	case found.dataset == nil || !found.dataset.Exported:
+	case !inEffect:
 		return want, again("%s is not in effect yet: see `holdfast status`", want.Path)
 	case found.dataset.Operation != nil:
 		cloning := found.dataset.Operation
@@ -292,19 +294,20 @@ func (v volume) delete(ctx context.Context, id string) error {
 		return err
 	}
 
+	keepsFiles := slices.ContainsFunc(held, isOwn) // for the snapshots that Kubernetes knows
+	hasTombstone := slices.ContainsFunc(held, isTombstone)
+	stillExported := found.config != nil
 	switch {
-	case !slices.ContainsFunc(held, isOwn):
-		// Kubernetes has no snapshot of the claim, so the files go too.
+	case !keepsFiles:
 		_, err := v.api.DestroyExport(ctx, v.name, id)
 		return ignoreStatus(http.StatusNotFound, err)
-	case !slices.ContainsFunc(held, isTombstone):
-		// The files must stay. The tombstone tells deleteSnapshot to delete them with the last
-		// snapshot.
+	case !hasTombstone:
+		// The tombstone tells deleteSnapshot to delete the files with the last snapshot.
 		if _, err := v.api.CreateSnapshot(ctx, v.name, api.SnapshotRequest{Path: id, Name: tombstone}); err != nil {
 			return ignoreStatus(http.StatusNotFound, err)
 		}
 		return again("%s is being deleted", id)
-	case found.config != nil:
+	case stillExported:
 		_, err := v.api.DeleteExport(ctx, v.name, id)
 		if err := ignoreStatus(http.StatusNotFound, err); err != nil {
 			return err

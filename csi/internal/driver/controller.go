@@ -85,26 +85,34 @@ func (c *Controller) CreateVolume(
 
 	var have client.Export
 	err = c.changes.do(want.Path, func() (err error) {
-		have, err = call(ctx, c, func(ctx context.Context, v volume) (client.Export, error) {
-			return v.create(ctx, want, req.GetCapacityRange())
-		})
-		code := status.Code(err)
-		willBeRepeated := code == codes.Aborted || code == codes.Unavailable
-		if code == codes.OK || willBeRepeated {
-			return err
-		}
-
-		// A failure to clean up takes precedence, because no further call follows a final refusal.
-		abandon := func(ctx context.Context, v volume) (any, error) { return nil, v.abandon(ctx, want) }
-		if _, abandonErr := call(ctx, c, abandon); abandonErr != nil {
-			return abandonErr
-		}
+		have, err = c.createOrAbandon(ctx, want, req.GetCapacityRange())
 		return err
 	})
 
 	created := describeClaim(have)
 	created.ContentSource = req.GetVolumeContentSource()
 	return &csi.CreateVolumeResponse{Volume: created}, err
+}
+
+// createOrAbandon creates a claim. After a final refusal, it cleans up what the attempt has left.
+func (c *Controller) createOrAbandon(
+	ctx context.Context, want client.Export, sizes *csi.CapacityRange,
+) (client.Export, error) {
+	have, err := call(ctx, c, func(ctx context.Context, v volume) (client.Export, error) {
+		return v.create(ctx, want, sizes)
+	})
+	code := status.Code(err)
+	willBeRepeated := code == codes.Aborted || code == codes.Unavailable
+	if code == codes.OK || willBeRepeated {
+		return have, err
+	}
+
+	// A failure to clean up takes precedence, because no further call follows a final refusal.
+	abandon := func(ctx context.Context, v volume) (any, error) { return nil, v.abandon(ctx, want) }
+	if _, abandonErr := call(ctx, c, abandon); abandonErr != nil {
+		return have, abandonErr
+	}
+	return have, err
 }
 
 // DeleteVolume implements csi.ControllerServer.

@@ -91,18 +91,19 @@ func parseMountOptions(options []string) (mountOptions, error) {
 		key, value, _ := strings.Cut(option, "=")
 		flag, isFlag := mountFlags[option]
 		isVersion := key == "vers" || key == "nfsvers"
+		supportedVersion := isVersion && (value == "4.1" || value == "4.2")
 
 		switch {
 		case isFlag || option == "":
 			parsed.flags |= flag
 		case slices.Contains(relayOptions, key):
 			return parsed, invalid("remove the mount option %s: the driver makes and secures the connection", option)
-		case !isVersion:
-			parsed.data = append(parsed.data, option)
-		case value == "4.1" || value == "4.2":
+		case supportedVersion:
 			parsed.data[0] = option // It replaces the default version.
-		default:
+		case isVersion:
 			return parsed, invalid("remove the mount option %s: claims are mounted with NFS 4.2 or 4.1", option)
+		default:
+			parsed.data = append(parsed.data, option)
 		}
 	}
 	return parsed, nil

@@ -113,7 +113,8 @@ func (n *Node) NodePublishVolume(
 		if err != nil {
 			return err
 		}
-		if group == "" || options.readOnly() {
+		appliesGroup := group != "" && !options.readOnly()
+		if !appliesGroup {
 			return nil
 		}
 

@@ -84,24 +84,15 @@ func exportFor(req *csi.CreateVolumeRequest) (client.Export, error) {
 
 // setParameter applies a parameter of a StorageClass, or says how to correct it.
 func setParameter(export *client.Export, key, value string) (remedy string) {
-	// number parses the value, and sets the remedy if that fails.
-	number := func(bits int) uint64 {
-		n, err := strconv.ParseUint(value, 10, bits)
-		if err != nil {
-			remedy = `write a number, such as "1000"`
-		}
-		return n
-	}
-
 	switch key {
 	case "uid":
-		export.Owner = uint32(number(32))
+		export.Owner, remedy = parseNumber[uint32](value, 32 /* bits */)
 	case "gid":
-		export.Group = uint32(number(32))
+		export.Group, remedy = parseNumber[uint32](value, 32 /* bits */)
 	case "files":
-		export.Quota.Files = number(63)
+		export.Quota.Files, remedy = parseNumber[uint64](value, 63 /* bits */)
 	case "opsPerSecond":
-		export.Limit.Ops = uint32(number(32))
+		export.Limit.Ops, remedy = parseNumber[uint32](value, 32 /* bits */)
 	case "bytesPerSecond":
 		if err := export.Limit.Bytes.UnmarshalText([]byte(value)); err != nil {
 			return `write a size, such as "50MiB"`
@@ -134,6 +125,15 @@ func setParameter(export *client.Export, key, value string) (remedy string) {
 		}
 	}
 	return remedy
+}
+
+// parseNumber parses the value of a numeric parameter, or says how to correct it.
+func parseNumber[T uint32 | uint64](value string, bits int) (number T, remedy string) {
+	n, err := strconv.ParseUint(value, 10, bits)
+	if err != nil {
+		return T(n), `write a number, such as "1000"`
+	}
+	return T(n), ""
 }
 
 // sizeFor returns the quota for a range of sizes, in which 0 means that a bound is not specified.

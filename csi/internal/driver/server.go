@@ -84,9 +84,10 @@ func (s *Server) logged(
 		subject = r.GetSnapshotId()
 	}
 
+	isChange := subject != "" && !strings.Contains(method, "Get")
 	if err != nil {
 		s.Log.Warn("a call failed", "method", method, "subject", subject, "err", err)
-	} else if subject != "" && !strings.Contains(method, "Get") {
+	} else if isChange {
 		s.Log.Info("a call succeeded", "method", method, "subject", subject, "took", time.Since(began).String())
 	}
 	return resp, err

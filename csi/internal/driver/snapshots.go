@@ -109,14 +109,20 @@ func (v volume) deleteSnapshot(ctx context.Context, id snapshotID) error {
 
 	// A tombstone marks a deleted claim whose files were kept only for its snapshots.
 	tombstones, err := v.snapshots(ctx, snapshotID{path: id.path, name: tombstone})
-	if err != nil || len(tombstones) == 0 {
+	if err != nil {
 		return err
 	}
+	if len(tombstones) == 0 {
+		return nil
+	}
 
-	// If the export exists, delete is still at work, or an administrator has rescued the files.
 	found, err := v.lookup(ctx, id.path)
-	if err != nil || found.config != nil {
+	if err != nil {
 		return err
+	}
+	if found.config != nil {
+		// The export exists: delete is still at work, or an administrator has rescued the files.
+		return nil
 	}
 	return v.delete(ctx, id.path)
 }
@@ -182,14 +188,8 @@ func (c *Controller) GetSnapshot(ctx context.Context, req *csi.GetSnapshotReques
 func (c *Controller) ListSnapshots(
 	ctx context.Context, req *csi.ListSnapshotsRequest,
 ) (*csi.ListSnapshotsResponse, error) {
-	source := req.GetSourceVolumeId()
-	filter := snapshotID{path: source}
-	valid := source == "" || isPath(source)
-	if req.GetSnapshotId() != "" {
-		filter, valid = parseSnapshotID(req.GetSnapshotId())
-	}
-	otherSource := source != "" && source != filter.path
-	if !valid || otherSource {
+	filter, canMatch := snapshotFilter(req.GetSourceVolumeId(), req.GetSnapshotId())
+	if !canMatch {
 		// No snapshot can match, and CSI asks for an empty list then, not an error.
 		return &csi.ListSnapshotsResponse{}, nil
 	}
@@ -210,4 +210,16 @@ func (c *Controller) ListSnapshots(
 		resp.Entries = append(resp.Entries, &csi.ListSnapshotsResponse_Entry{Snapshot: describeSnapshot(snapshot)})
 	}
 	return resp, err
+}
+
+// snapshotFilter returns the filter for a source claim and a snapshot ID, which are both optional.
+func snapshotFilter(source, id string) (filter snapshotID, canMatch bool) {
+	anySource := source == ""
+	if id == "" {
+		return snapshotID{path: source}, anySource || isPath(source)
+	}
+
+	filter, valid := parseSnapshotID(id)
+	rightSource := anySource || source == filter.path
+	return filter, valid && rightSource
 }

@@ -104,7 +104,8 @@ func (r *Relay) relay(ctx context.Context, local net.Conn) {
 
 	// From an unprivileged port, any user could claim to be root.
 	from, _ := netip.ParseAddrPort(local.RemoteAddr().String())
-	if from.Port() >= firstUnprivileged && !r.Unprivileged {
+	admitted := from.Port() < firstUnprivileged || r.Unprivileged
+	if !admitted {
 		return
 	}
 	// Closing must reset the connection, so that the kernel reconnects at once.

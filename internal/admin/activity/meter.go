@@ -5,7 +5,6 @@ import (
 	"encoding/binary"
 	"log/slog"
 	"net/netip"
-	"slices"
 	"strconv"
 	"sync"
 	"sync/atomic"
@@ -224,26 +223,19 @@ func (r *Recorder) endStep() map[uint32]Step {
 	steps := map[uint32]Step{}
 
 	r.mu.Lock()
-	r.meters = slices.DeleteFunc(r.meters, func(meter *Meter) bool {
-		meter.mu.Lock()
-		defer meter.mu.Unlock()
-
-		// Bring meter.led up to date.
-		stillLeads := !meter.leading.IsZero()
-		meter.lead(time.Now(), stillLeads)
-		if meter.step.Ops > 0 || meter.led > 0 {
+	var open []*Meter
+	for _, meter := range r.meters {
+		step, closed := meter.endStep(&r.budget)
+		active := step.Ops > 0 || step.Led > 0
+		if active {
 			// A volume that was reopened has two meters.
-			steps[meter.id] = steps[meter.id].plus(Step{Led: meter.led, Counts: meter.step})
+			steps[meter.id] = steps[meter.id].plus(step)
 		}
-		meter.step = Counts{}
-		meter.led = 0
-
-		if meter.closed {
-			meter.previous.release(&r.budget)
-			meter.current.release(&r.budget)
+		if !closed {
+			open = append(open, meter)
 		}
-		return meter.closed
-	})
+	}
+	r.meters = open
 
 	// MayLogSlow has counted all slow requests, but admitted only the first slowLines.
 	omitted := r.slow - slowLines
@@ -254,6 +246,27 @@ func (r *Recorder) endStep() map[uint32]Step {
 		r.log.Warn("more requests were slow; `holdfast top --sort latency` shows their sources", "omitted", omitted)
 	}
 	return steps
+}
+
+// endStep returns the meter's totals and resets them. A closed meter also returns its tables to
+// the budget.
+func (m *Meter) endStep(budget *budget) (step Step, closed bool) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+
+	// Bring m.led up to date.
+	stillLeads := !m.leading.IsZero()
+	m.lead(time.Now(), stillLeads)
+
+	step = Step{Led: m.led, Counts: m.step}
+	m.step = Counts{}
+	m.led = 0
+
+	if m.closed {
+		m.previous.release(budget)
+		m.current.release(budget)
+	}
+	return step, m.closed
 }
 
 const (

@@ -77,22 +77,27 @@ func (r *Recorder) takeSample() *sample {
 	for i, volume := range result.volumes {
 		previous := &periods[i][0]
 		current := &periods[i][1]
-		current.total.add(&previous.total)
-		volume.load = current.total.load(result.window)
-
-		for list := range lists {
-			clear(sums)
-			previous.tables[list].sum(sums)
-			current.tables[list].sum(sums)
-			for source, counts := range sums {
-				load := counts.load(result.window)
-				volume.lists[list] = append(volume.lists[list], entry{volume: volume, key: source, load: load})
-			}
-		}
+		volume.fill(previous, current, result.window, sums)
 	}
 
 	result.taken = time.Now()
 	return result
+}
+
+// fill sets the volume's load and lists to the sum of two periods. sums is scratch space.
+func (v *volumeSample) fill(previous, current *period, window time.Duration, sums map[key]Counts) {
+	total := current.total
+	total.add(&previous.total)
+	v.load = total.load(window)
+
+	for list := range lists {
+		clear(sums)
+		previous.tables[list].sum(sums)
+		current.tables[list].sum(sums)
+		for source, counts := range sums {
+			v.lists[list] = append(v.lists[list], entry{volume: v, key: source, load: counts.load(window)})
+		}
+	}
 }
 
 // findPaths seeks the paths that have not been sought yet. It asks the volumes concurrently,

@@ -108,7 +108,8 @@ func (t *table) add(key key, counts *Counts, weight uint64, budget *budget) {
 	for {
 		bucket := t.bucket(key)
 		for i := range ways {
-			if bucket.weights[i] == 0 || bucket.keys[i] == key {
+			free := bucket.weights[i] == 0
+			if free || bucket.keys[i] == key {
 				bucket.keys[i] = key
 				bucket.weights[i] += weight
 				bucket.counts[i].add(counts)

@@ -91,7 +91,8 @@ func (r *Recorder) top(ctx context.Context, query query) (api.Top, error) {
 	top := api.Top{Window: sample.window}
 	var busiest [lists][]*entry
 	for _, volume := range sample.volumes {
-		if query.volume != "" && query.volume != volume.name {
+		selected := query.volume == "" || query.volume == volume.name
+		if !selected {
 			continue
 		}
 		top.Volumes = append(top.Volumes, api.TopRow{Volume: volume.name, Name: volume.name, Load: volume.load})

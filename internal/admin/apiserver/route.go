@@ -89,19 +89,27 @@ func decode(op *api.Operation, r *http.Request, options any) error {
 		return api.Errorf(http.StatusBadRequest, "the options of a %s request belong in its body", r.Method)
 	}
 
-	// Reading to the end also lets net/http notice when the caller has gone.
-	body, err := io.ReadAll(r.Body)
-	if err == nil && len(bytes.TrimSpace(body)) > 0 {
-		if op.Is(api.Report) {
-			err = json.Unmarshal(body, options)
-		} else {
-			err = strictjson.Unmarshal(body, options)
-		}
-	}
-	if err != nil {
+	if err := decodeBody(op, r, options); err != nil {
 		return api.Errorf(http.StatusBadRequest, "read the request: %v", err)
 	}
 	return nil
+}
+
+// decodeBody reads the options in a request's body, if it has one.
+func decodeBody(op *api.Operation, r *http.Request, options any) error {
+	// Reading to the end also lets net/http notice when the caller has gone.
+	body, err := io.ReadAll(r.Body)
+	if err != nil {
+		return err
+	}
+	if len(bytes.TrimSpace(body)) == 0 {
+		return nil
+	}
+
+	if op.Is(api.Report) {
+		return json.Unmarshal(body, options)
+	}
+	return strictjson.Unmarshal(body, options)
 }
 
 type progressKey struct{}
@@ -193,9 +201,11 @@ func (rt Route) authorized(w http.ResponseWriter, r *http.Request) {
 	}
 
 	// Only a node can forward a request, and only a data node is trusted to name its origin.
-	if originalCaller := r.Header.Get(api.HeaderBy); originalCaller != "" && caller.Node != 0 {
+	isNode := caller.Node != 0
+	if originalCaller := r.Header.Get(api.HeaderBy); originalCaller != "" && isNode {
 		caller.forwarded = true
-		if caller.Party != cluster.PartyWitness {
+		isDataNode := caller.Party != cluster.PartyWitness
+		if isDataNode {
 			caller.Name = originalCaller
 		}
 	}

@@ -270,11 +270,12 @@ func evaluateSpace(free, total, reserve uint64) []finding {
 
 	result := fine("%s of %s are free; %s are kept in reserve.",
 		humanize.IBytes(free), humanize.IBytes(total), humanize.IBytes(reserve))
+	nearReserve := free >= reserve && free-reserve < reserve
 	switch {
 	case free < reserve:
 		result.status = api.FindingProblem
 		result.advice = "Free up space: clients cannot write new data while a node is below its reserve."
-	case free-reserve < reserve || percentFree < spaceWarningPercent:
+	case nearReserve || percentFree < spaceWarningPercent:
 		result.status = api.FindingWarning
 		result.advice = "Free up space: clients cannot write new data once the reserve is reached."
 	}

@@ -87,7 +87,8 @@ func (h *host) rules(ctx context.Context) (all ruleset, found bool, failed error
 	// nft prints "xt" for an extension of iptables that it cannot translate, and does not see the
 	// tables of legacy iptables at all.
 	untranslated := strings.Contains(nft, " xt ")
-	if !found || untranslated || h.read("/proc/net/ip_tables_names") != "" {
+	hasLegacyTables := h.read("/proc/net/ip_tables_names") != ""
+	if !found || untranslated || hasLegacyTables {
 		ask(parseIptables, "iptables", "-S")
 	}
 	return all, found, failed
@@ -240,9 +241,9 @@ func parseNftRule(line string) (parsed rule, dropsAll bool) {
 
 		tcp := slices.Contains(match[:i], "tcp")
 		udp := slices.Contains(match[:i], "udp")
-		both := !tcp && !udp && slices.Contains(match[:i], "th") // any transport header
-		parsed.tcp = tcp || both
-		parsed.udp = udp || both
+		anyTransport := !tcp && !udp && slices.Contains(match[:i], "th") // "transport header"
+		parsed.tcp = tcp || anyTransport
+		parsed.udp = udp || anyTransport
 		parsed.ports, parsed.named = parsePorts(match[i+1:])
 	}
 	return parsed, parsed.drop && unconditional(match)
@@ -270,7 +271,8 @@ func parseIptables(output string) ruleset {
 		}
 
 		command, chain := words[0], words[1]
-		if command == "-P" && chain == "INPUT" && words[2] == "DROP" {
+		dropsByPolicy := command == "-P" && chain == "INPUT" && words[2] == "DROP"
+		if dropsByPolicy {
 			firewall.closed = true
 		}
 
@@ -294,7 +296,8 @@ func parseIptables(output string) ruleset {
 		}
 
 		noConditions := jump == 2 // "-j" directly follows the chain
-		if parsed.drop && chain == "INPUT" && noConditions {
+		dropsAllInput := parsed.drop && chain == "INPUT" && noConditions
+		if dropsAllInput {
 			firewall.closed = true
 		}
 		if parsed.ports != nil {

@@ -135,12 +135,12 @@ func evaluateSync(times []time.Duration, device disk) []finding {
 		"writethrough, never unsafe). A controller with a battery-backed cache is safe."
 
 	virtualWithCache := device.virtual && device.cached
-	cannotBeFast := device.rotational || virtualWithCache
+	impossiblyFast := median < syncFast && (device.rotational || virtualWithCache)
 	fastForCache := median < syncFast && device.cached
 	fastForPlatter := median < syncPlatter && device.rotational
 
 	switch {
-	case median < syncFast && cannotBeFast:
+	case impossiblyFast:
 		result.status = api.FindingProblem
 		result.advice = cacheAdvice
 		result.found += " No disk of this kind is that fast: it acknowledges data that it has not written."

@@ -184,8 +184,11 @@ func checkTun(path string, nodeUser *user.User) error {
 	defer device.Close()
 
 	info, err := device.Stat()
-	if err != nil || nodeUser == nil {
+	if err != nil {
 		return err
+	}
+	if nodeUser == nil {
+		return nil
 	}
 	stat, ok := info.Sys().(*syscall.Stat_t)
 	if !ok {

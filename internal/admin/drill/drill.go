@@ -126,8 +126,8 @@ func rehearse(ctx context.Context, cfg *Config, probe *probe, result *api.DrillR
 		from, to, err := move(ctx)
 		took := time.Since(begin)
 		if err != nil {
-			// If the first move fails and nothing else has, the drill did not take place.
-			if i == 0 && len(probe.failures()) == 0 {
+			nothingHappened := i == 0 && len(probe.failures()) == 0
+			if nothingHappened {
 				_ = probe.stop()
 				return fmt.Errorf("move the volume: %w", err)
 			}

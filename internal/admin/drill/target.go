@@ -34,7 +34,9 @@ func (cfg *Config) Aim(ctx context.Context, spec *config.Spec, volume *config.Vo
 	}
 	server := volume.MountAddr()
 	cfg.Address = server.String()
-	if peer == "" || volume.Address.Kind != config.AddressIP {
+	runsOnNode := peer != ""
+	addressFloats := volume.Address.Kind == config.AddressIP
+	if !runsOnNode || !addressFloats {
 		return nil
 	}
 
@@ -64,18 +66,14 @@ func (cfg *Config) chooseExport(volume *config.VolumeSpec) error {
 		return api.Errorf(http.StatusConflict, "volume %s has no exports to mount: see `holdfast export add --help`",
 			volume.Name)
 	case cfg.Export == "":
-		cfg.Export = cmp.Or(volume.NFS4Root, paths[0])
-		// An export outside the NFSv4 root has no NFSv4 path.
-		reachable := slices.IndexFunc(plain, func(path string) bool { return volume.NFS4Path(path) != "" })
-		if !slices.Contains(plain, cfg.Export) && reachable >= 0 {
-			cfg.Export = plain[reachable]
-		}
+		cfg.Export = defaultExport(volume, plain)
 	case !slices.Contains(paths, cfg.Export):
 		return api.NotFound("export", cfg.Export, paths)
 	}
 
 	// The NFSv4 root need not be an export itself, and is then in neither list.
-	if slices.Contains(paths, cfg.Export) && !slices.Contains(plain, cfg.Export) {
+	protected := slices.Contains(paths, cfg.Export) && !slices.Contains(plain, cfg.Export)
+	if protected {
 		return api.Errorf(http.StatusConflict, "export %s demands Kerberos or TLS, but %s", cfg.Export, plainOnly)
 	}
 
@@ -85,6 +83,23 @@ func (cfg *Config) chooseExport(volume *config.VolumeSpec) error {
 			"the drill uses NFSv4, so choose an export within the volume's NFSv4 root, %s", volume.NFS4Root)
 	}
 	return nil
+}
+
+// defaultExport returns the NFSv4 root or, without one, the first export. If that is not among the
+// plain exports, it prefers a plain one that NFSv4 can reach.
+func defaultExport(volume *config.VolumeSpec, plain []string) string {
+	first := cmp.Or(volume.NFS4Root, volume.Exports[0].Path)
+	if slices.Contains(plain, first) {
+		return first
+	}
+
+	for _, path := range plain {
+		withinRoot := volume.NFS4Path(path) != ""
+		if withinRoot {
+			return path
+		}
+	}
+	return first
 }
 
 // plainOnly is the advice for an export that demands Kerberos or TLS.

@@ -192,11 +192,14 @@ func (a *Authenticator) HashToken(user, token string) (string, error) {
 func (a *Authenticator) Token(token string) (apiserver.Caller, error) {
 	name, _ := UserOfToken(token) // no user has the empty name
 	user := a.state().User(name)
-	switch {
-	case user == nil || !user.Token || !equal(a.mac("token", token), user.Hash):
+	genuine := user != nil && user.Token && equal(a.mac("token", token), user.Hash)
+	if !genuine {
 		return apiserver.Caller{}, denied(
 			"the token is unknown, or was replaced: create one with `holdfast user add NAME --token`")
-	case !user.Expires.IsZero() && !time.Now().Before(user.Expires):
+	}
+
+	current := user.Expires.IsZero() || time.Now().Before(user.Expires)
+	if !current {
 		return apiserver.Caller{}, denied(
 			"the token has expired: replace it with `holdfast user set " + user.Name + " --token`")
 	}

@@ -80,14 +80,18 @@ func (a *Authenticator) check(session *Session) error {
 		return errEnded
 	}
 
-	// A node whose state is behind must still accept a session of a later epoch.
-	if !now.Before(session.Expires) || session.Epoch < state.SessionEpoch {
+	expired := !now.Before(session.Expires)
+	// A later epoch is accepted, because this node's state may be behind.
+	ofEarlierEpoch := session.Epoch < state.SessionEpoch
+	if expired || ofEarlierEpoch {
 		return errEnded
 	}
 
 	// A session lasts no longer than the password or the certificate that started it.
 	if session.Secret != "" {
-		if user := state.User(session.Name); user == nil || !equal(a.stamp(user), session.Secret) {
+		user := state.User(session.Name)
+		samePassword := user != nil && equal(a.stamp(user), session.Secret)
+		if !samePassword {
 			return errEnded
 		}
 	}
@@ -212,20 +216,9 @@ func (a *Authenticator) NewLink(
 
 // Redeem returns the session of a link or a ticket, once.
 func (a *Authenticator) Redeem(secret string) (Session, error) {
-	// The secret is tried first as that of a link, and then as a ticket.
-	id := a.mac("link", secret)
-	a.mu.Lock()
-	claimed := a.links[id]
-	delete(a.links, id)
-	a.mu.Unlock()
-
-	var presented ticket
-	isTicket := a.open("ticket", secret, &presented)
-	if isTicket && time.Now().Before(presented.Expires) {
-		firstUse := a.spend(presented.Session.Caller().Name, presented.ID, presented.Expires)
-		if firstUse {
-			claimed = link{session: presented.Session, expires: presented.Expires}
-		}
+	claimed := a.takeLink(secret)
+	if fromTicket, ok := a.takeTicket(secret); ok {
+		claimed = fromTicket
 	}
 
 	// An unknown secret leaves the zero link, which has expired.
@@ -234,4 +227,29 @@ func (a *Authenticator) Redeem(secret string) (Session, error) {
 			"log in, or run `holdfast web` for a new link")
 	}
 	return claimed.session, a.check(&claimed.session)
+}
+
+// takeLink removes and returns the link with the given secret, or the zero link if there is none.
+func (a *Authenticator) takeLink(secret string) link {
+	id := a.mac("link", secret)
+
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	taken := a.links[id]
+	delete(a.links, id)
+	return taken
+}
+
+// takeTicket spends a ticket and returns its session as a link. It returns false unless the secret
+// is a valid, unused ticket.
+func (a *Authenticator) takeTicket(secret string) (link, bool) {
+	var presented ticket
+	isTicket := a.open("ticket", secret, &presented)
+	valid := isTicket && time.Now().Before(presented.Expires)
+	if !valid {
+		return link{}, false
+	}
+
+	firstUse := a.spend(presented.Session.Caller().Name, presented.ID, presented.Expires)
+	return link{session: presented.Session, expires: presented.Expires}, firstUse
 }

@@ -126,11 +126,12 @@ func emitDisk(emit emitFunc, own *api.Status) {
 	emit(diskFree, float64(own.DiskFreeBytes))
 	emit(diskTotal, float64(own.DiskTotalBytes))
 
-	// The volume with the largest reserve is the first that refuses to grow. Volumes on a named
-	// disk or on a failover group's storage are not in the data directory.
+	// The volume with the largest reserve is the first that refuses to grow.
 	var reserve uint64
 	for i := range own.Volumes {
-		if volume := &own.Volumes[i]; volume.Disk == "" && volume.Group == "" {
+		volume := &own.Volumes[i]
+		inDataDir := volume.Disk == "" && volume.Group == ""
+		if inDataDir {
 			reserve = max(reserve, volume.Space.ReserveBytes)
 		}
 	}

@@ -59,7 +59,8 @@ func responding(status *api.Status) []uint64 {
 // sends reports whether the queried node is responsible for notifications. It defers only to a
 // leader that has responded itself, so that a witness cannot silence it by naming one.
 func sends(status *api.Status) bool {
-	if status.Role != string(cluster.RoleData) || status.Verdict.Severity == api.SeverityRemoved {
+	eligible := status.Role == string(cluster.RoleData) && status.Verdict.Severity != api.SeverityRemoved
+	if !eligible {
 		return false
 	}
 	if status.Quorum.Serving {
@@ -162,14 +163,8 @@ func (a attempts) backingOff() bool {
 // checks. A message is due when both agree on some news. It then includes all alerts of the second,
 // so that alerts with one cause arrive together.
 func decide(channel *cluster.Channel, last, now check, past attempts) (*api.Notification, *cluster.Notified) {
-	// Even without a message, the channel's record advances past the new failovers, so that those
-	// during maintenance, for example, are not sent later.
-	var skipped *cluster.Notified
-	if newest := now.newestFailover(); newest > channel.Failover {
-		skipped = &cluster.Notified{Channel: channel.Spec.Name, Failover: newest}
-	}
 	if now.Maintenance != "" {
-		return nil, skipped
+		return nil, skipFailovers(channel, now)
 	}
 
 	draft := newDraft(channel, last, now)
@@ -178,26 +173,26 @@ func decide(channel *cluster.Channel, last, now check, past attempts) (*api.Noti
 	draft.addUndelivered(past.undelivered)
 	draft.addFailovers()
 	message := draft.message
+
+	if draft.due(past) {
+		compose(message)
+		return message, draft.record
+	}
 	if len(message.Failovers) > 0 {
-		// If the message has to wait, a later one must still include these failovers.
-		skipped = nil
+		// Nothing is recorded, so that a later message still includes these failovers.
+		return nil, nil
 	}
+	return nil, skipFailovers(channel, now)
+}
 
-	// The news of a failed message was confirmed before its first attempt.
-	due := draft.confirmed || past.failures > 0
-	empty := len(message.Begun)+len(message.Ended)+len(message.Failovers) == 0
-	if !due || empty {
-		return nil, skipped
+// skipFailovers returns a record that advances the channel past the new failovers, so that those
+// during maintenance, for example, are not sent later. It returns nil if there are none.
+func skipFailovers(channel *cluster.Channel, now check) *cluster.Notified {
+	newest := now.newestFailover()
+	if newest <= channel.Failover {
+		return nil
 	}
-
-	justSent := past.failures == 0 && past.sinceLast > 0 && past.sinceLast < minGap
-	tooSoon := justSent && draft.worstAfter == draft.worstBefore
-	if tooSoon || past.backingOff() {
-		return nil, skipped
-	}
-
-	compose(message)
-	return message, draft.record
+	return &cluster.Notified{Channel: channel.Spec.Name, Failover: newest}
 }
 
 // draft collects the news for one channel.
@@ -246,19 +241,8 @@ func newDraft(channel *cluster.Channel, last, now check) *draft {
 // addEnded adds the alerts that the channel knows to be open, but that are over.
 func (d *draft) addEnded() {
 	mayLast := alert.MayLast(d.now.Status)
-	staysOpen := func(key cluster.AlertKey) bool {
-		// An alert is over only if it is absent from both checks, and not merely hidden.
-		seen := d.nowRank[key] > 0 || d.lastRank[key] > 0
-		if seen || !d.now.wouldShow(key) {
-			return true
-		}
-		// An alert that is not listed may be covered by another one. One that is still listed has
-		// fallen below the channel's severity, which ends it.
-		return mayLast(key) && !d.now.lists(key)
-	}
-
 	for _, open := range d.channel.Open {
-		if staysOpen(open.AlertKey) {
+		if d.staysOpen(open.AlertKey, mayLast) {
 			d.worstAfter = max(d.worstAfter, rank(open.Severity))
 			continue
 		}
@@ -273,6 +257,22 @@ func (d *draft) addEnded() {
 		})
 		d.record.Ended = append(d.record.Ended, open.AlertKey)
 		d.confirmed = true
+	}
+}
+
+// staysOpen reports whether an open alert is still raised, or may merely be hidden. mayLast is the
+// result of alert.MayLast.
+func (d *draft) staysOpen(key cluster.AlertKey, mayLast func(cluster.AlertKey) bool) bool {
+	inEitherCheck := d.nowRank[key] > 0 || d.lastRank[key] > 0
+	switch {
+	case inEitherCheck:
+		return true
+	case !d.now.wouldShow(key):
+		return true
+	case d.now.lists(key):
+		return false // It has fallen below the channel's severity.
+	default:
+		return mayLast(key) // Another alert may cover it.
 	}
 }
 
@@ -339,7 +339,8 @@ func (d *draft) addFailovers() {
 	}
 
 	for _, failover := range d.now.failovers {
-		if failover.ID <= d.channel.Failover || failover.Planned {
+		alreadyKnown := failover.ID <= d.channel.Failover
+		if alreadyKnown || failover.Planned {
 			continue
 		}
 
@@ -349,4 +350,20 @@ func (d *draft) addFailovers() {
 			d.confirmed = true
 		}
 	}
+}
+
+// due reports whether the message should be sent now.
+func (d *draft) due(past attempts) bool {
+	empty := len(d.message.Begun)+len(d.message.Ended)+len(d.message.Failovers) == 0
+	if empty || past.backingOff() {
+		return false
+	}
+	if past.failures > 0 {
+		// The news of a failed message was confirmed before its first attempt.
+		return true
+	}
+
+	justSent := past.sinceLast > 0 && past.sinceLast < minGap
+	tooSoon := justSent && d.worstAfter == d.worstBefore
+	return d.confirmed && !tooSoon
 }

@@ -86,10 +86,13 @@ func (n *Notifier) Observe(ctx context.Context, status *api.Status, failovers []
 	responsible := status != nil && len(state.Channels) > 0 && sends(status)
 
 	// An outlet is forgotten once it has no delivery in progress and can get no more.
-	maps.DeleteFunc(n.outlets, func(name string, out *outlet) bool {
-		needed := responsible && state.Channel(name) != nil
-		return !out.busy && !needed
-	})
+	for name, out := range n.outlets {
+		mayGetMore := responsible && state.Channel(name) != nil
+		needed := out.busy || mayGetMore
+		if !needed {
+			delete(n.outlets, name)
+		}
+	}
 	if !responsible {
 		n.last = check{}
 		return
@@ -134,6 +137,7 @@ func (n *Notifier) notifyLocked(ctx context.Context, channel cluster.Channel, la
 	out.sinceLast = time.Since(out.ended)
 
 	message, record := decide(&channel, last, now, out.attempts)
+	heldBack := out.backingOff() || now.Maintenance != ""
 	switch {
 	case message != nil:
 		// The nodes take turns, because the cause of a failure may be this machine.
@@ -146,7 +150,7 @@ func (n *Notifier) notifyLocked(ctx context.Context, channel cluster.Channel, la
 		})
 	case record != nil:
 		n.sentLocked(record)
-	case !out.backingOff() && now.Maintenance == "":
+	case !heldBack:
 		out.failures = 0 // nothing is left to deliver
 	}
 }
@@ -201,21 +205,28 @@ func (n *Notifier) Run(ctx context.Context) {
 		}
 
 		retry = nil
-		for _, record := range n.pending() {
-			if err := n.cfg.Record(ctx, record); err != nil {
-				retry = time.After(recordRetry)
-				break
-			}
-
-			// If another delivery has replaced the record meanwhile, that one is still unrecorded.
-			n.mu.Lock()
-			if n.unrecorded[record.Channel] == record {
-				delete(n.unrecorded, record.Channel)
-			}
-			n.mu.Unlock()
-			n.save()
+		if err := n.recordPending(ctx); err != nil {
+			retry = time.After(recordRetry)
 		}
 	}
+}
+
+// recordPending commits the unrecorded deliveries to the cluster state, up to the first failure.
+func (n *Notifier) recordPending(ctx context.Context) error {
+	for _, record := range n.pending() {
+		if err := n.cfg.Record(ctx, record); err != nil {
+			return err
+		}
+
+		// If another delivery has replaced the record meanwhile, that one is still unrecorded.
+		n.mu.Lock()
+		if n.unrecorded[record.Channel] == record {
+			delete(n.unrecorded, record.Channel)
+		}
+		n.mu.Unlock()
+		n.save()
+	}
+	return nil
 }
 
 // Close waits for the deliveries in progress, whose contexts must be done, and saves their outcome.

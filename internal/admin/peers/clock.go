@@ -42,7 +42,8 @@ func (p *Peers) AgreedTime(ctx context.Context, nodes []cluster.Node, own time.T
 	// With the latest clock first, a majority has reached the time of its last member.
 	slices.SortFunc(clocks, func(a, b time.Time) int { return b.Compare(a) })
 	majority := len(nodes)/2 + 1
-	if len(clocks) == 0 || clocks[majority-1].IsZero() {
+	majorityResponds := len(clocks) >= majority && !clocks[majority-1].IsZero()
+	if !majorityResponds {
 		return time.Time{}, fmt.Errorf("the time must be confirmed by %d of the %d nodes, but fewer respond",
 			majority, len(nodes))
 	}

@@ -29,7 +29,8 @@ func (p *Peers) Detours(number uint64) link.Detours {
 	}
 
 	detours := link.Detours{Second: target.SecondAddress()}
-	if self.Role != cluster.RoleData || target.Role != cluster.RoleData {
+	betweenDataNodes := self.Role == cluster.RoleData && target.Role == cluster.RoleData
+	if !betweenDataNodes {
 		return detours
 	}
 
@@ -110,7 +111,8 @@ func (p *Peers) checkLinks(ctx context.Context, state *cluster.State, node *clus
 	self := state.Node(p.cfg.Self)
 	twoLinks := node.SecondPeer != "" && self != nil && self.SecondPeer != ""
 	detoured := p.cfg.Dialer.Detoured(node.Number)
-	if !twoLinks && len(detoured) == 0 {
+	needsProbe := twoLinks || len(detoured) > 0
+	if !needsProbe {
 		return ""
 	}
 

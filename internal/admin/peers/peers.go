@@ -5,7 +5,6 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
-	"maps"
 	"net"
 	"net/http"
 	"net/netip"
@@ -244,8 +243,12 @@ func (p *Peers) Resolve(ctx context.Context) {
 	resolved := map[string][]netip.Addr{}
 	names := p.names()
 	if old := p.hosts.Load(); old != nil {
-		maps.Copy(resolved, *old) // if a lookup fails, the old address is probably still valid
-		maps.DeleteFunc(resolved, func(host string, _ []netip.Addr) bool { return !slices.Contains(names, host) })
+		// If a lookup fails, the old address is probably still valid.
+		for host, addrs := range *old {
+			if slices.Contains(names, host) {
+				resolved[host] = addrs
+			}
+		}
 	}
 
 	for _, host := range names {

@@ -39,22 +39,28 @@ func (s *sharedStatus) get(ctx context.Context) api.Status {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
-	// A status without nodes is never reused: the node may have no cluster state yet, and the call
-	// to State below would wait for one.
-	stale := len(s.last.Nodes) == 0 || time.Since(s.collected) >= sharedAge
-	if !stale {
-		// A caller that waits for the effect of a change must not get a status from before it.
-		state, err := s.State(ctx)
-		stale = err != nil || state.Revision != s.last.Revision
-	}
-
-	if stale {
+	if s.staleLocked(ctx) {
 		// The queries outlast this caller. If they were canceled, the next caller would get a
 		// status in which the other nodes do not respond.
 		s.last = s.Cluster.Status(context.WithoutCancel(ctx), false /* local */)
 		s.collected = time.Now()
 	}
 	return s.last
+}
+
+// staleLocked reports whether the status must be collected again.
+func (s *sharedStatus) staleLocked(ctx context.Context) bool {
+	// The node may have no cluster state yet, and the call to State below would wait for one.
+	if len(s.last.Nodes) == 0 {
+		return true
+	}
+	if time.Since(s.collected) >= sharedAge {
+		return true
+	}
+
+	// A caller that waits for the effect of a change must not get a status from before it.
+	state, err := s.State(ctx)
+	return err != nil || state.Revision != s.last.Revision
 }
 
 // status handles api.OpStatus.

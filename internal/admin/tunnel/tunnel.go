@@ -55,21 +55,23 @@ type Lookup func(volume string) (Server, error)
 func Handler(node string, limit int, lookup Lookup) http.HandlerFunc {
 	var open atomic.Int64
 	return func(w http.ResponseWriter, r *http.Request) {
-		// If there are several reasons to refuse the request, the last one is reported.
 		volume := r.PathValue("volume")
-		_, err := lookup(volume)
+		_, lookupErr := lookup(volume)
 		tunnels := open.Add(1)
 		defer open.Add(-1)
-		if tunnels > int64(limit) {
-			err = api.Errorf(http.StatusServiceUnavailable,
-				"node %s has too many tunnels: raise `limits.connections` in its configuration file", node)
-		}
-		if r.TLS == nil || !strings.EqualFold(r.Header.Get("Upgrade"), api.TunnelProtocol) {
-			err = api.Errorf(http.StatusBadRequest,
-				"a tunnel needs the port of the web page, and the header `Upgrade: %s`", api.TunnelProtocol)
-		}
-		if err != nil {
-			apiserver.Answer(w, nil, err)
+
+		asksForTunnel := r.TLS != nil && strings.EqualFold(r.Header.Get("Upgrade"), api.TunnelProtocol)
+		switch {
+		case !asksForTunnel:
+			apiserver.Answer(w, nil, api.Errorf(http.StatusBadRequest,
+				"a tunnel needs the port of the web page, and the header `Upgrade: %s`", api.TunnelProtocol))
+			return
+		case tunnels > int64(limit):
+			apiserver.Answer(w, nil, api.Errorf(http.StatusServiceUnavailable,
+				"node %s has too many tunnels: raise `limits.connections` in its configuration file", node))
+			return
+		case lookupErr != nil:
+			apiserver.Answer(w, nil, lookupErr)
 			return
 		}
 

@@ -98,7 +98,8 @@ func (c *Certificates) For(host, ip string) (*tls.Certificate, error) {
 	}
 
 	names := c.Names
-	if !slices.Contains(names, host) && !slices.Contains(names, ip) {
+	asksForNode := slices.Contains(names, host) || slices.Contains(names, ip)
+	if !asksForNode {
 		names = []string{ip}
 	}
 	// A certificate is valid for two periods, but is replaced after the first.

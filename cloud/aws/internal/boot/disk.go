@@ -162,17 +162,18 @@ func (s *Server) fileSystem(ctx context.Context, volume *ebs.Volume, name string
 
 	knownUUID := volume.Tag(ebs.TagFileSystem)
 	supported := withoutReplay[fsys.kind] != "" // The map has every supported type.
+	mayHoldData := fsys.table != "" || aws.ToString(volume.SnapshotId) != ""
 	switch {
 	case knownUUID != "" && fsys.uuid != knownUUID:
 		return fsys, amazon.Refuse("%s should have the file system %s, according to its tag %s, but %s has %q",
 			volume.ID(), knownUUID, ebs.TagFileSystem, fsys.device, fsys.uuid)
-	case fsys.kind != "" && !supported:
-		return fsys, amazon.Refuse("%s holds %s, not an ext4, XFS or Btrfs file system", volume.ID(), fsys.kind)
-	case fsys.kind != "":
+	case supported:
 		return fsys, nil
+	case fsys.kind != "":
+		return fsys, amazon.Refuse("%s holds %s, not an ext4, XFS or Btrfs file system", volume.ID(), fsys.kind)
 	case !s.Format:
 		return fsys, amazon.Refuse("%s has no file system; if it is a new disk, add --format", volume.ID())
-	case fsys.table != "" || aws.ToString(volume.SnapshotId) != "":
+	case mayHoldData:
 		return fsys, amazon.Refuse("%s has no file system, but it is partitioned or was made from a snapshot; "+
 			"--format applies only to a new, blank volume", volume.ID())
 	}
@@ -278,7 +279,9 @@ func (s *Server) mount(ctx context.Context, volume *ebs.Volume, fsys fileSystem)
 	}
 
 	if strings.HasPrefix(fsys.kind, "ext") {
-		if _, err := run(ctx, "e2fsck", "-p", fsys.device); err != nil && exitCode(err) != e2fsckCorrected {
+		_, err := run(ctx, "e2fsck", "-p", fsys.device)
+		consistent := err == nil || exitCode(err) == e2fsckCorrected
+		if !consistent {
 			return amazon.Refuse("the file system needs a manual repair: %w", err)
 		}
 	}
@@ -357,8 +360,11 @@ func chownTree(dir string, uid, gid int) error {
 	}
 
 	err := filepath.WalkDir(dir, func(path string, entry fs.DirEntry, err error) error {
-		if err != nil || path == dir {
+		if err != nil {
 			return err
+		}
+		if path == dir {
+			return nil
 		}
 
 		info, err := entry.Info()

@@ -57,7 +57,8 @@ func (r *reporter) report(ctx context.Context, now time.Time, current health) {
 	if now.Sub(r.reportedAt) >= metricEvery {
 		r.sendMetric(ctx, now, current)
 	}
-	if current.replaceable && !r.condemned && now.Sub(r.failingSince) >= r.after {
+	failedTooLong := current.replaceable && now.Sub(r.failingSince) >= r.after
+	if failedTooLong && !r.condemned {
 		r.requestReplacement(ctx)
 	}
 }

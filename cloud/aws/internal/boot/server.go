@@ -68,9 +68,9 @@ func (s *Server) Start(ctx context.Context) error {
 	}
 
 	if err := s.openDisk(ctx, volume); err != nil {
-		// A disk that turns out to be the wrong one is given back.
 		mounted, _ := mountedAt(s.Mount, "" /* device */)
-		if claim.Attached && amazon.Refused(err) && !mounted {
+		wrongDisk := amazon.Refused(err) && !mounted
+		if wrongDisk && claim.Attached {
 			err = errors.Join(err, claim.Detach(ctx, volume.ID()))
 		}
 		return err
@@ -101,19 +101,20 @@ func (s *Server) Start(ctx context.Context) error {
 // preflight finds the problems that can be found before anything is changed. Only a definite
 // refusal counts, because an API that is failing now may work a moment later.
 func (s *Server) preflight(ctx context.Context) error {
-	if exists(s.Data, identityName) && !s.bound() {
-		return amazon.Refuse("this machine is already a node, with its data in %s; "+
-			"use an image on which `holdfast init` and `holdfast join` have not run", s.Data)
-	}
 	if s.bound() {
 		return nil // An earlier attempt has attached and mounted the disk already.
+	}
+	if exists(s.Data, identityName) {
+		return amazon.Refuse("this machine is already a node, with its data in %s; "+
+			"use an image on which `holdfast init` and `holdfast join` have not run", s.Data)
 	}
 
 	// A volume that cannot come to this zone is left for the claim to report. That must not be a
 	// refusal, because an instance in another zone may succeed.
 	volume, err := s.Selector().Find(ctx, s.Client)
 	inOtherZone := err == nil && *volume.AvailabilityZone != s.Client.Zone
-	if inOtherZone && s.OtherZone == 0 {
+	mayCopy := s.OtherZone != 0
+	if inOtherZone && !mayCopy {
 		return nil
 	}
 
@@ -128,7 +129,8 @@ func (s *Server) preflight(ctx context.Context) error {
 
 	for _, permission := range needs {
 		// Taking the volume from another instance is not always necessary.
-		if permission.Try == nil || permission.Action == "ec2:StopInstances" {
+		optional := permission.Action == "ec2:StopInstances"
+		if optional || permission.Try == nil {
 			continue
 		}
 		if err := permission.Verify(ctx, s.Client); amazon.Refused(err) {
@@ -206,7 +208,8 @@ func (s *Server) startNode(ctx context.Context, node *client.Client, volume *ebs
 	// is new or a copy.
 	initialized := exists(s.Data, identityName)
 	if markedID != volume.ID() {
-		if initialized && !volume.CompleteCopyOf(markedID) {
+		mayMissWrites := initialized && !volume.CompleteCopyOf(markedID)
+		if mayMissWrites {
 			s.Say(fmt.Sprintf(
 				"%s was restored from a snapshot and may be missing writes; clients must reopen their files",
 				volume.ID()))
@@ -286,11 +289,12 @@ func (s *Server) newEpoch(ctx context.Context, node *client.Client) error {
 // adopt turns the disk's files into the volume, or finishes an interrupted attempt to do so.
 // created says whether the volume exists already.
 func (s *Server) adopt(ctx context.Context, created bool, primaryIP netip.Addr) error {
-	// The adoption moves the files, so it is unfinished if the one that --adopt names is still
-	// there.
-	interrupted := created && s.Adopt != "" && exists(s.Mount, s.Adopt)
-	if created && !interrupted {
-		return nil
+	if created {
+		// The adoption moves the files, including the one that --adopt names.
+		interrupted := s.Adopt != "" && exists(s.Mount, s.Adopt)
+		if !interrupted {
+			return nil
+		}
 	}
 	if len(s.Clients) == 0 {
 		return amazon.Refuse("the disk has no volume named %s; to create it, add --adopt or --format, and --client",
@@ -417,9 +421,9 @@ func (s *Server) Run(ctx context.Context) error {
 
 		pause := checkEvery
 		if startErr != nil {
-			// An earlier process may have started the node. If the mark cannot be read, the next
-			// round tries again.
-			if s.volume == "" && current.problem == "" && s.bound() {
+			startedByEarlierProcess := s.volume == "" && current.problem == "" && s.bound()
+			if startedByEarlierProcess {
+				// If the mark cannot be read, the next round tries again.
 				s.volume, _ = s.readMark()
 			}
 			current = afterFailedStart(startErr, current)

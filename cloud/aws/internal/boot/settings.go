@@ -41,18 +41,20 @@ type Settings struct {
 
 // Validate returns an error that names the flag to correct.
 func (s *Settings) Validate() error {
+	namesVolumeOnce := (s.Volume != "") != (s.VolumeTag != "")
+	validMount := filepath.IsAbs(s.Mount) && filepath.Clean(s.Mount) == s.Mount && s.Mount != "/"
 	adoptsFileOnDisk := filepath.IsLocal(s.Adopt) && filepath.Clean(s.Adopt) != "."
 	allowsFirstUse := s.Adopt != "" || s.Format
 	hasClients := len(s.Clients) > 0
 
 	switch {
-	case (s.Volume == "") == (s.VolumeTag == ""):
+	case !namesVolumeOnce:
 		return errors.New("specify the EBS volume with either --volume or --volume-tag")
 	case s.Volume != "" && !amazon.IsID("vol", s.Volume):
 		return fmt.Errorf("--volume: %q is not the ID of a volume, such as vol-0123456789abcdef0", s.Volume)
 	case s.VolumeTag != "" && !validTag(s.VolumeTag):
 		return errors.New("--volume-tag: write KEY=VALUE without wildcards, such as Name=nfs-master-volume")
-	case !filepath.IsAbs(s.Mount) || filepath.Clean(s.Mount) != s.Mount || s.Mount == "/":
+	case !validMount:
 		return errors.New("--mount: specify the absolute path of a directory, such as /mnt/nfs")
 	case s.Adopt != "" && s.Format:
 		return errors.New("--adopt is for a disk with files, and --format for a blank one; use one of them")

@@ -179,7 +179,9 @@ func (c *Claim) step(ctx context.Context) (*Volume, progress, error) {
 	// A volume is tagged as replaced after its copy has proved usable, and before anything is
 	// written to the copy.
 	for _, old := range all {
-		if next := successor(all, old); next != "" && old.Tag(tagReplacedBy) == "" {
+		next := successor(all, old)
+		needsTag := next != "" && old.Tag(tagReplacedBy) == ""
+		if needsTag {
 			if err := SetTag(ctx, c.Client, old.ID(), tagReplacedBy, next); err != nil {
 				return nil, progress{}, err
 			}
@@ -223,20 +225,24 @@ func (c *Claim) advance(ctx context.Context, volume *Volume) (progress, error) {
 		if why, err = c.whyDead(ctx, holder); err != nil {
 			return progress{}, err
 		}
-		if why == "" {
+		healthy := why == ""
+		if healthy {
 			c.snapshot = "" // The holder may have written since the snapshot.
 			return phaseInUse.because("%s is in use by %s; waiting until that instance fails or is stopped",
 				volume.ID(), *attachment.InstanceId), nil
 		}
 	}
 
-	if c.elsewhere(volume) && c.MaxLoss == 0 {
+	mayCopy := c.MaxLoss != 0
+	if c.elsewhere(volume) && !mayCopy {
 		return progress{}, fmt.Errorf("%s is in %s and this instance is in %s, but %w. "+
 			"Start instances only in the volume's zone, or allow a copy with --other-zone",
 			volume.ID(), aws.ToString(volume.AvailabilityZone), c.Client.Zone, ErrOtherZone)
 	}
 	if holder != nil {
-		if outcome, err := c.stop(ctx, volume, holder, why); err != nil || outcome.phase != phaseDone {
+		outcome, err := c.stop(ctx, volume, holder, why)
+		holderIsOff := err == nil && outcome.phase == phaseDone
+		if !holderIsOff {
 			return outcome, err
 		}
 	}
@@ -273,7 +279,8 @@ func (c *Claim) advance(ctx context.Context, volume *Volume) (progress, error) {
 // AWS's own verdict counts: that this instance cannot reach the other one proves nothing.
 func (c *Claim) whyDead(ctx context.Context, instance *types.Instance) (string, error) {
 	state := instance.State.Name
-	if state != types.InstanceStateNameRunning && state != types.InstanceStateNamePending {
+	on := state == types.InstanceStateNameRunning || state == types.InstanceStateNamePending
+	if !on {
 		return "it is " + string(state), nil
 	}
 
@@ -322,13 +329,14 @@ func (c *Claim) stop(ctx context.Context, volume *Volume, holder *types.Instance
 
 	// Even an instance that is described as stopped may have been started since.
 	off, err := c.Client.PowerOff(ctx, id)
+	failsInVolumeZone := amazon.Broken(err) && c.elsewhere(volume)
 	switch {
 	case off:
 		return progress{phase: phaseDone}, nil
-	case amazon.Broken(err) && c.elsewhere(volume):
-		// AWS fails in the volume's zone. That alone counts as a failure of the zone only if the
-		// holder may still run; otherwise the volume must be impaired too.
+	case failsInVolumeZone:
 		c.snapshot = ""
+		// With a holder that seems to be off, the zone counts as failed only if the volume is
+		// impaired too.
 		if amazon.IsOff(holder) {
 			return c.unlessImpaired(ctx, volume,
 				phaseStopping.because("AWS cannot confirm that %s is still stopped", id))

@@ -15,13 +15,15 @@ import (
 
 // Permissions lists the calls of this package for a selector and a Claim.MaxLoss.
 func (s Selector) Permissions(scope amazon.Scope, maxLoss time.Duration) []amazon.Permission {
-	// The original volume may be named by its ID. Its copies, which only a maxLoss above 0 allows,
-	// are known only by a tag.
+	namedByID := s.ID != ""
+	mayCopy := maxLoss > 0
+
+	// Copies are known only by a tag, even if the original is named by its ID.
 	var volumes []amazon.Grant
-	if s.ID != "" {
+	if namedByID {
 		volumes = append(volumes, amazon.Grant{Resource: amazon.EC2("volume", s.ID)})
 	}
-	if s.ID == "" || maxLoss > 0 {
+	if !namedByID || mayCopy {
 		key, value := s.inherited()
 		volumes = append(volumes, amazon.Grant{
 			Resource:  amazon.EC2("volume", "*"),

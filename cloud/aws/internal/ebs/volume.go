@@ -148,7 +148,9 @@ func (s Selector) list(ctx context.Context, client *amazon.Client) (all []*Volum
 // failed later has newer data than its predecessor, which therefore must not take its place.
 func failedCopy(all []*Volume, volume *Volume) bool {
 	predecessor := volume.Tag(tagReplaces)
-	if volume.State != types.VolumeStateError || predecessor == "" {
+	isCopy := predecessor != ""
+	failed := volume.State == types.VolumeStateError
+	if !isCopy || !failed {
 		return false
 	}
 

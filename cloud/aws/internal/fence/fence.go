@@ -161,12 +161,14 @@ func (r *Request) await(ctx context.Context, client *amazon.Client, step powerSt
 		// These codes mean that the instance is protected, or of a kind that cannot be stopped. A
 		// retry would not help.
 		code := amazon.Code(err)
-		if amazon.Refused(err) || code == "OperationNotPermitted" || code == "UnsupportedOperation" {
+		unstoppable := code == "OperationNotPermitted" || code == "UnsupportedOperation"
+		if amazon.Refused(err) || unstoppable {
 			return err
 		}
 
 		// An attempt that the timeout has cut short says less than the one before it.
-		if last == nil || ctx.Err() == nil {
+		cutShort := ctx.Err() != nil
+		if last == nil || !cutShort {
 			last = err
 		}
 		if amazon.Sleep(ctx, r.Poll) != nil {

@@ -99,7 +99,8 @@ func (r *record) Check(ctx context.Context, client *amazon.Client) (string, erro
 	// The list starts at the next record if this one does not exist.
 	for _, set := range out.ResourceRecordSets {
 		sameRecord := strings.TrimSuffix(aws.ToString(set.Name), ".") == r.name && set.Type == r.kind()
-		if !sameRecord || aws.ToInt64(set.TTL) != r.ttl || len(set.ResourceRecords) != 1 {
+		rightForm := aws.ToInt64(set.TTL) == r.ttl && len(set.ResourceRecords) == 1
+		if !sameRecord || !rightForm {
 			continue
 		}
 		if has, err := netip.ParseAddr(aws.ToString(set.ResourceRecords[0].Value)); err == nil && has == want {

@@ -80,28 +80,37 @@ func (r *route) listTables(ctx context.Context, client *amazon.Client, nic NIC) 
 		if err != nil {
 			return nil, err
 		}
-		all = append(all, page.RouteTables...)
-	}
-
-	all = slices.DeleteFunc(all, func(table types.RouteTable) bool {
-		if len(r.tables) > 0 {
-			return !slices.Contains(r.tables, aws.ToString(table.RouteTableId))
+		for _, table := range page.RouteTables {
+			if r.belongsIn(table) {
+				all = append(all, table)
+			}
 		}
-		// A gateway's table accepts only destinations within the VPC.
-		return slices.ContainsFunc(table.Associations, func(a types.RouteTableAssociation) bool {
-			return a.GatewayId != nil
-		})
-	})
+	}
 
 	// It is enough that one of the named tables exists. A table that was deleted has no clients,
 	// and must not keep those of the others waiting.
-	if len(all) == 0 && len(r.tables) > 0 {
+	if len(all) > 0 {
+		return all, nil
+	}
+	if len(r.tables) > 0 {
 		return nil, noTable(nic, r.tables...)
 	}
-	if len(all) == 0 {
-		return nil, fmt.Errorf("AWS lists no route table for %s", nic.VPC)
+	return nil, fmt.Errorf("AWS lists no route table for %s", nic.VPC)
+}
+
+// belongsIn reports whether a table should have the route.
+func (r *route) belongsIn(table types.RouteTable) bool {
+	if len(r.tables) > 0 {
+		return slices.Contains(r.tables, aws.ToString(table.RouteTableId))
 	}
-	return all, nil
+
+	// A gateway's table accepts only destinations within the VPC.
+	for _, association := range table.Associations {
+		if association.GatewayId != nil {
+			return false
+		}
+	}
+	return true
 }
 
 func noTable(nic NIC, ids ...string) error {
