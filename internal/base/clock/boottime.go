@@ -16,15 +16,15 @@ type bootTime struct {
 	boot   func() int64              // reads CLOCK_BOOTTIME with a system call
 	clocks func() (mono, wall int64) // needs no system call
 
-	checking sync.Mutex
-	last     atomic.Pointer[check]
+	checking  sync.Mutex
+	lastCheck atomic.Pointer[check]
 }
 
 // check records the state of the clocks when CLOCK_BOOTTIME was read.
 type check struct {
-	at    int64 // monotonic time
-	wall  int64 // offset of the wall clock from the monotonic clock
-	ahead int64 // offset of CLOCK_BOOTTIME; never overestimated
+	monotonicNS  int64 // monotonic time
+	wallOffsetNS int64 // offset of the wall clock from the monotonic clock
+	bootOffsetNS int64 // offset of CLOCK_BOOTTIME; never overestimated
 }
 
 const (
@@ -41,18 +41,18 @@ const (
 // outdated reports whether the check is too old, or the machine may have been suspended since.
 func (c *check) outdated(mono, wall int64) bool {
 	// During a suspend, the wall clock advances and the monotonic clock does not.
-	drift := wall - mono - c.wall
-	return mono-c.at > checkEvery || max(drift, -drift) > maxWallDrift
+	drift := wall - mono - c.wallOffsetNS
+	return mono-c.monotonicNS > checkEvery || max(drift, -drift) > maxWallDrift
 }
 
 // now returns CLOCK_BOOTTIME in nanoseconds, as the monotonic time plus the cached offset.
 func (b *bootTime) now() int64 {
 	mono, wall := b.clocks()
-	last := b.last.Load()
+	last := b.lastCheck.Load()
 	if last == nil || last.outdated(mono, wall) {
 		last = b.check(last)
 	}
-	return mono + last.ahead
+	return mono + last.bootOffsetNS
 }
 
 // check replaces old with a new check, unless another goroutine has already done so.
@@ -60,14 +60,14 @@ func (b *bootTime) check(old *check) *check {
 	b.checking.Lock()
 	defer b.checking.Unlock()
 
-	if last := b.last.Load(); last != old {
+	if last := b.lastCheck.Load(); last != old {
 		return last
 	}
 
 	// The offset must never shrink, or the time would step back.
 	fresh := new(check)
 	if old != nil {
-		fresh.ahead = old.ahead
+		fresh.bootOffsetNS = old.bootOffsetNS
 	}
 
 	// CLOCK_BOOTTIME is read first, so a delay between the readings can only make the offset look
@@ -75,12 +75,12 @@ func (b *bootTime) check(old *check) *check {
 	for range checkTries {
 		boot := b.boot()
 		mono, wall := b.clocks()
-		fresh.at = mono
-		fresh.wall = wall - mono
-		fresh.ahead = max(fresh.ahead, boot-mono)
+		fresh.monotonicNS = mono
+		fresh.wallOffsetNS = wall - mono
+		fresh.bootOffsetNS = max(fresh.bootOffsetNS, boot-mono)
 	}
 
-	b.last.Store(fresh)
+	b.lastCheck.Store(fresh)
 	return fresh
 }
 

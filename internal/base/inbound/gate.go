@@ -20,8 +20,8 @@ import (
 
 // Back-off after a failed accept.
 const (
-	backoffMin = 5 * time.Millisecond
-	backoffMax = time.Second
+	minBackoff = 5 * time.Millisecond
+	maxBackoff = time.Second
 )
 
 // Limits bound the connections of a port.
@@ -93,7 +93,7 @@ func NewGate(limits Limits, log *slog.Logger) *Gate {
 
 // Open returns the number of connections that count against the limit.
 func (g *Gate) Open() int {
-	if g.slots != nil {
+	if g.limits.EvictOldest {
 		return g.slots.Taken()
 	}
 
@@ -138,7 +138,7 @@ func (g *Gate) Serve(ctx context.Context, listener net.Listener, serve func(cont
 // accept returns the next admitted connection and a function that releases its slot. It fails only
 // if listener is closed or ctx is done; all other errors, such as EMFILE, are retried.
 func (g *Gate) accept(ctx context.Context, listener net.Listener) (net.Conn, func(), error) {
-	backoff := backoffMin
+	backoff := minBackoff
 	for {
 		conn, err := listener.Accept()
 		if err == nil && usesReservedDescriptor(conn, g.limits.Essential) {
@@ -161,7 +161,7 @@ func (g *Gate) accept(ctx context.Context, listener net.Listener) (net.Conn, fun
 			g.log.Error("cannot accept a connection",
 				"for", g.limits.Name, "addr", listener.Addr().String(), "err", err, "retry", backoff)
 			wait.Pause(ctx, backoff)
-			backoff = min(2*backoff, backoffMax)
+			backoff = min(2*backoff, maxBackoff)
 		}
 	}
 }
@@ -172,8 +172,8 @@ func (g *Gate) admit(conn net.Conn) (leave func()) {
 	if g.limits.Screen != nil && !g.limits.Screen(conn) {
 		return nil
 	}
-	if g.slots != nil {
-		// With EvictOldest, a new connection always gets a slot.
+	if g.limits.EvictOldest {
+		// A new connection always gets a slot.
 		return g.slots.Take(conn)
 	}
 

@@ -117,12 +117,12 @@ func (l *gatedListener) onStateChange(conn net.Conn, state http.ConnState) {
 // write reports that.
 func stallHandler(next http.Handler, stall time.Duration) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		out := &stallWriter{ResponseWriter: w, control: http.NewResponseController(w), stall: stall}
+		out := &stallWriter{ResponseWriter: w, control: http.NewResponseController(w), stallTimeout: stall}
 		// This covers the data that net/http flushes after the handler returns.
 		defer out.renew()
 
 		if r.Body != http.NoBody {
-			in := &stallReader{ReadCloser: r.Body, control: out.control, stall: stall}
+			in := &stallReader{ReadCloser: r.Body, control: out.control, stallTimeout: stall}
 			// This covers the body that net/http discards if the handler does not read it.
 			in.renew()
 
@@ -139,11 +139,11 @@ func stallHandler(next http.Handler, stall time.Duration) http.Handler {
 // stallWriter fails a response that makes no progress for the duration stall.
 type stallWriter struct {
 	http.ResponseWriter
-	control *http.ResponseController
-	stall   time.Duration
+	control      *http.ResponseController
+	stallTimeout time.Duration
 }
 
-func (w *stallWriter) renew() { _ = w.control.SetWriteDeadline(time.Now().Add(w.stall)) }
+func (w *stallWriter) renew() { _ = w.control.SetWriteDeadline(time.Now().Add(w.stallTimeout)) }
 
 // WriteHeader renews the deadline because an informational response is sent immediately.
 func (w *stallWriter) WriteHeader(code int) {
@@ -162,12 +162,12 @@ func (w *stallWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }
 // stallReader fails a request body that makes no progress for the duration stall.
 type stallReader struct {
 	io.ReadCloser
-	control *http.ResponseController
-	stall   time.Duration
-	ended   bool
+	control      *http.ResponseController
+	stallTimeout time.Duration
+	ended        bool
 }
 
-func (r *stallReader) renew() { _ = r.control.SetReadDeadline(time.Now().Add(r.stall)) }
+func (r *stallReader) renew() { _ = r.control.SetReadDeadline(time.Now().Add(r.stallTimeout)) }
 
 func (r *stallReader) Read(p []byte) (int, error) {
 	// Do not set a deadline once the body has been read: net/http keeps reading to detect a closed

@@ -38,7 +38,7 @@ type rejectionKey struct {
 }
 
 type rejectionState struct {
-	at         time.Time
+	loggedAt   time.Time
 	suppressed int // rejections suppressed since the last log message
 }
 
@@ -104,7 +104,7 @@ func (r *RejectionLog) take(key rejectionKey) (suppressed int, ok bool) {
 	if len(r.seen) >= maxRejectionKeys && r.seen[key] == nil {
 		// The map is full. If no entry has expired, a new source is not logged at all, so that many
 		// sources together can flood neither the log nor the memory.
-		expired := func(_ rejectionKey, state *rejectionState) bool { return now.Sub(state.at) >= logInterval }
+		expired := func(_ rejectionKey, state *rejectionState) bool { return now.Sub(state.loggedAt) >= logInterval }
 		maps.DeleteFunc(r.seen, expired)
 		if len(r.seen) >= maxRejectionKeys {
 			return 0, false
@@ -113,15 +113,15 @@ func (r *RejectionLog) take(key rejectionKey) (suppressed int, ok bool) {
 
 	last := r.seen[key]
 	if last == nil {
-		r.seen[key] = &rejectionState{at: now}
+		r.seen[key] = &rejectionState{loggedAt: now}
 		return 0, true
 	}
-	if now.Sub(last.at) < logInterval {
+	if now.Sub(last.loggedAt) < logInterval {
 		last.suppressed++
 		return 0, false
 	}
 
 	suppressed = last.suppressed
-	*last = rejectionState{at: now}
+	*last = rejectionState{loggedAt: now}
 	return suppressed, true
 }

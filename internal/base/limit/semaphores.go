@@ -12,7 +12,7 @@ import (
 // order. An address uses memory only while it has running or waiting operations. Semaphores is safe
 // for concurrent use.
 type Semaphores struct {
-	each int
+	slotsPerAddr int
 
 	mu     sync.Mutex
 	byAddr map[netip.Addr]*addrSemaphore
@@ -25,7 +25,7 @@ type addrSemaphore struct {
 
 // NewSemaphores returns semaphores with the given number of slots for each address.
 func NewSemaphores(each int) *Semaphores {
-	return &Semaphores{each: each, byAddr: make(map[netip.Addr]*addrSemaphore)}
+	return &Semaphores{slotsPerAddr: each, byAddr: make(map[netip.Addr]*addrSemaphore)}
 }
 
 // use adds n, which may be negative, to the slots that an address holds or waits for, and returns
@@ -36,7 +36,7 @@ func (s *Semaphores) use(addr netip.Addr, n int) *semaphore.Weighted {
 
 	sem := s.byAddr[addr]
 	if sem == nil {
-		sem = &addrSemaphore{slots: semaphore.NewWeighted(int64(s.each))}
+		sem = &addrSemaphore{slots: semaphore.NewWeighted(int64(s.slotsPerAddr))}
 		s.byAddr[addr] = sem
 	}
 
@@ -52,7 +52,7 @@ func (s *Semaphores) Available(addr netip.Addr, n int) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	sem := s.byAddr[addr]
-	return sem == nil || sem.users+n <= s.each
+	return sem == nil || sem.users+n <= s.slotsPerAddr
 }
 
 // Acquire waits for n slots. It returns false if ctx is done first.

@@ -60,6 +60,8 @@ type slot struct {
 	inAll, inSource *list.Element // nil once released
 }
 
+func (s *slot) isReleased() bool { return s.inAll == nil }
+
 // Take assigns a slot to conn and closes the connection that it evicts, if any. The caller must
 // call leave when it no longer needs the slot; leave is idempotent.
 func (s *Slots) Take(conn net.Conn) (leave func()) {
@@ -106,7 +108,7 @@ func (s *Slots) take(conn net.Conn) (taken, evicted *slot) {
 
 // removeLocked releases a slot, which may be nil or released already.
 func (s *Slots) removeLocked(entry *slot) {
-	if entry == nil || entry.inAll == nil {
+	if entry == nil || entry.isReleased() {
 		return
 	}
 

@@ -216,7 +216,7 @@ func TestReassert(t *testing.T) {
 func TestAnswers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		manager, fake := newPeerManager(t, "fd00::64/64", func(c *Config, _ *fakeNetwork) { c.Peers = nil })
-		client := message{mac: macAddr(foreignMAC), from: netip.MustParseAddr("fd00::33")}
+		client := message{mac: macAddr(foreignMAC), source: netip.MustParseAddr("fd00::33")}
 		probeFrame := solicitationFrame(foreignMAC, manager.cfg.Prefix.Addr())
 		if err := manager.Acquire(t.Context()); err != nil {
 			t.Fatal(err)
@@ -230,7 +230,7 @@ func TestAnswers(t *testing.T) {
 		fake.sent = nil
 		fake.mu.Unlock()
 		fake.arrive(probeFrame)
-		fake.arrive(solicitationFrame(foreignMAC, client.from)) // a query for another address
+		fake.arrive(solicitationFrame(foreignMAC, client.source)) // a query for another address
 		synctest.Wait()
 
 		fake.mu.Lock()
@@ -291,7 +291,7 @@ func FuzzParseFrame(f *testing.F) {
 	for _, frame := range [][]byte{
 		arpFrame(testMAC, v4, arpRequest), arpProbe(testMAC, v4), advertisementFrame(testMAC, v6),
 		solicitationFrame(testMAC, v6),
-		answerFrame(testMAC, &message{target: v6, from: netip.MustParseAddr("fe80::1")}),
+		answerFrame(testMAC, &message{target: v6, source: netip.MustParseAddr("fe80::1")}),
 	} {
 		f.Add(frame)
 	}

@@ -68,7 +68,7 @@ func (m *Manager) Describe() Description {
 // has the address. It does not take the address, and any node may call it at any time.
 func (m *Manager) Check(ctx context.Context) (Description, error) {
 	description := m.Describe()
-	if description.Err != nil || description.Held || m.cfg.Peers == nil {
+	if description.Err != nil || description.Held || !m.detectsConflicts() {
 		return description, nil // the holder probes continuously
 	}
 

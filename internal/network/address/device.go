@@ -16,9 +16,9 @@ type device struct {
 	index int
 	name  string
 	mac   net.HardwareAddr // empty if the interface has none, as with loopback
-	// member reports whether the interface can reach the floating address's network on its own,
-	// through another address or a route.
-	member bool
+	// reachesNetwork reports whether the interface can reach the floating address's network on its
+	// own, through another address or a route.
+	reachesNetwork bool
 	// isCarrier reports whether the interface was created to carry floating addresses.
 	isCarrier bool
 	up        bool // administratively up, with a link
@@ -38,8 +38,8 @@ type iface struct {
 
 // route is a route without a gateway that is neither a host route nor a default route.
 type route struct {
-	to     netip.Prefix
-	origin int // creator of the route, an RTPROT_ value of rtnetlink(7)
+	destination netip.Prefix
+	origin      int // creator of the route, an RTPROT_ value of rtnetlink(7)
 }
 
 func (l *iface) has(p netip.Prefix) bool { return slices.Contains(l.networks, p) }
@@ -64,7 +64,7 @@ func (l *iface) member(prefix netip.Prefix) (member, direct bool) {
 
 	routed := slices.ContainsFunc(l.routes, func(r route) bool {
 		mayStemFromFloating := hasFloating && r.origin == unix.RTPROT_KERNEL
-		return r.to.Contains(floating) && !mayStemFromFloating
+		return r.destination.Contains(floating) && !mayStemFromFloating
 	})
 	return routed, false
 }

@@ -38,7 +38,7 @@ func NewPinger(to netip.Addr, packetBytes int) (*Pinger, error) {
 	pinger := &Pinger{to: &unix.SockaddrInet6{Addr: to.As16()}}
 	family := unix.AF_INET6
 	protocol := unix.IPPROTO_ICMPV6
-	ipHeaderBytes := ipv6HeaderSz
+	ipHeaderBytes := ipv6HeaderBytes
 	requestType := byte(icmpv6EchoRequest)
 	replyType := uint32(icmpv6EchoReply)
 	icmpOffset := uint32(0) // only IPv4 sockets receive the IP header
@@ -46,10 +46,10 @@ func NewPinger(to netip.Addr, packetBytes int) (*Pinger, error) {
 		pinger.to = &unix.SockaddrInet4{Addr: to.As4()}
 		family = unix.AF_INET
 		protocol = unix.IPPROTO_ICMP
-		ipHeaderBytes = ipv4HeaderSz
+		ipHeaderBytes = ipv4HeaderBytes
 		requestType = icmpv4EchoRequest
 		replyType = icmpv4EchoReply
-		icmpOffset = ipv4HeaderSz
+		icmpOffset = ipv4HeaderBytes
 	}
 
 	// The identifier and the sequence number together distinguish our replies from all others.

@@ -12,8 +12,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// eventBuffer is the size of the buffer for one batch of kernel messages.
-const eventBuffer = 32 << 10
+// eventBufferBytes is the size of the buffer for one batch of kernel messages.
+const eventBufferBytes = 32 << 10
 
 // subscribe opens a single socket for interface, address and route changes (rtnetlink(7)).
 func (*kernel) subscribe() (events, error) {
@@ -32,7 +32,7 @@ func (*kernel) subscribe() (events, error) {
 		unix.Close(fd)
 		return nil, fmt.Errorf("subscribe to network changes: %w", err)
 	}
-	return &netlinkEvents{file: os.NewFile(uintptr(fd), "netlink socket"), buf: make([]byte, eventBuffer)}, nil
+	return &netlinkEvents{file: os.NewFile(uintptr(fd), "netlink socket"), buf: make([]byte, eventBufferBytes)}, nil
 }
 
 // parseEvents parses the kernel's messages, skipping routes that are not on-link.
@@ -50,7 +50,7 @@ func parseEvents(b []byte) ([]event, error) {
 		case unix.RTM_NEWLINK, unix.RTM_DELLINK:
 			if len(msg.Data) >= unix.SizeofIfInfomsg {
 				index := int32(binary.NativeEndian.Uint32(msg.Data[4:])) // ifi_index
-				changes = append(changes, event{link: int(index)})
+				changes = append(changes, event{linkIndex: int(index)})
 			}
 		case unix.RTM_NEWADDR, unix.RTM_DELADDR:
 			if e, ok := parseAddressEvent(msg); ok {
@@ -92,9 +92,9 @@ func parseAddressEvent(msg *syscall.NetlinkMessage) (event, bool) {
 	index := int(binary.NativeEndian.Uint32(msg.Data[4:])) // ifa_index
 	prefix := netip.PrefixFrom(ip, int(msg.Data[1]))       // ifa_prefixlen
 	if msg.Header.Type == unix.RTM_NEWADDR {
-		return event{link: index, added: prefix}, true
+		return event{linkIndex: index, added: prefix}, true
 	}
-	return event{link: index, removed: prefix}, true
+	return event{linkIndex: index, removed: prefix}, true
 }
 
 // leadsToNeighbors reports whether a route message may affect iface.routes. Other routes must be
@@ -217,5 +217,5 @@ func onLinkRoute(entry *netlink.Route) (route, bool) {
 	if !ok || dst.IsSingleIP() || dst.Bits() <= 0 {
 		return route{}, false
 	}
-	return route{to: dst, origin: int(entry.Protocol)}, true
+	return route{destination: dst, origin: int(entry.Protocol)}, true
 }

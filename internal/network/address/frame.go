@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"net"
 	"net/netip"
+	"slices"
 )
 
 // Protocol numbers used in frames and packets.
@@ -39,8 +40,8 @@ const (
 	neighborHopLimit = 255
 )
 
-// minFrame is the length of the shortest Ethernet frame, without its checksum.
-const minFrame = 60
+// minFrameBytes is the length of the shortest Ethernet frame, without its checksum.
+const minFrameBytes = 60
 
 // macAddr is an Ethernet address that can serve as a map key.
 type macAddr [6]byte
@@ -74,7 +75,7 @@ func arpProbe(mac net.HardwareAddr, ip netip.Addr) []byte {
 func arp(
 	to macAddr, op uint16, senderMAC net.HardwareAddr, sender netip.Addr, targetMAC net.HardwareAddr, target netip.Addr,
 ) []byte {
-	frame := make([]byte, 0, minFrame)
+	frame := make([]byte, 0, minFrameBytes)
 	frame = append(frame, to[:]...)
 	frame = append(frame, senderMAC...)
 	frame = binary.BigEndian.AppendUint16(frame, etherTypeARP)
@@ -85,7 +86,7 @@ func arp(
 	frame = append(frame, sender.AsSlice()...)
 	frame = append(frame, targetMAC...)
 	frame = append(frame, target.AsSlice()...)
-	return frame[:minFrame] // padded with zeros
+	return frame[:minFrameBytes] // padded with zeros
 }
 
 // Neighbor advertisement flags (RFC 4861 section 4.4).
@@ -105,12 +106,12 @@ func advertisementFrame(mac net.HardwareAddr, ip netip.Addr) []byte {
 // reply goes to all nodes.
 func answerFrame(mac net.HardwareAddr, query *message) []byte {
 	if query.target.Is4() {
-		return arp(query.mac, arpReply, mac, query.target, query.mac[:], query.from)
+		return arp(query.mac, arpReply, mac, query.target, query.mac[:], query.source)
 	}
-	if query.from.IsUnspecified() {
+	if query.source.IsUnspecified() {
 		return advertisementFrame(mac, query.target)
 	}
-	return advertisement(mac, query.target, query.mac, query.from, flagSolicited|flagOverride)
+	return advertisement(mac, query.target, query.mac, query.source, flagSolicited|flagOverride)
 }
 
 // advertisement builds a neighbor advertisement that ip is at mac (RFC 4861 section 4.4).
@@ -175,7 +176,7 @@ func neighborFrame(mac net.HardwareAddr, from netip.Addr, toMAC macAddr, to neti
 	sum := checksum(pseudoHeader(from, to, protoICMPv6, len(icmp)), icmp)
 	binary.BigEndian.PutUint16(icmp[2:], sum)
 
-	frame := append(toMAC[:], mac...)
+	frame := slices.Concat(toMAC[:], []byte(mac))
 	frame = binary.BigEndian.AppendUint16(frame, etherTypeIPv6)
 	frame = append(frame, ipv6Header(from, to, protoICMPv6, neighborHopLimit, len(icmp))...)
 	return append(frame, icmp...)

@@ -25,8 +25,8 @@ func unhex(t *testing.T, s string) []byte {
 func TestFrames(t *testing.T) {
 	v4 := netip.MustParseAddr("10.94.0.100")
 	v6 := netip.MustParseAddr("fd00::64")
-	query4 := &message{mac: macAddr{2, 0, 0, 0, 0, 9}, target: v4, from: netip.MustParseAddr("10.94.0.51")}
-	query6 := &message{mac: macAddr{2, 0, 0, 0, 0, 9}, target: v6, from: netip.MustParseAddr("fd00::33")}
+	query4 := &message{mac: macAddr{2, 0, 0, 0, 0, 9}, target: v4, source: netip.MustParseAddr("10.94.0.51")}
+	query6 := &message{mac: macAddr{2, 0, 0, 0, 0, 9}, target: v6, source: netip.MustParseAddr("fd00::33")}
 
 	for _, tt := range []struct {
 		name string

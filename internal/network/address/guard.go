@@ -28,7 +28,7 @@ const (
 	carrierGroup    = 0x4864     // interface group
 	guardMetric     = 1          // metric of the route to the carrier
 	blackholeMetric = 1 << 16    // metric of the blackhole route
-	guardTables     = 0x48000000 // base table number, to which a hash of the address is added
+	guardTableBase  = 0x48000000 // base table number, to which a hash of the address is added
 )
 
 // rtaExpires is RTA_EXPIRES of linux/rtnetlink.h: the lifetime of a route, in seconds.
@@ -38,7 +38,7 @@ const rtaExpires = 23
 func guardTable(ip netip.Addr) int {
 	h := fnv.New32a()
 	_, _ = h.Write(ip.AsSlice()) // hashing cannot fail
-	return guardTables | int(h.Sum32()&0xffffff)
+	return guardTableBase | int(h.Sum32()&0xffffff)
 }
 
 // guard sets up or renews the guard of an address for the given lifetime.

@@ -73,7 +73,7 @@ func TestHostShares(t *testing.T) {
 
 // TestFrameFilterFits checks that filters stay within the kernel's limit of 4096 instructions.
 func TestFrameFilterFits(t *testing.T) {
-	for _, n := range []int{0, 1, maxFiltered / 2, maxFiltered, 10 * maxFiltered} {
+	for _, n := range []int{0, 1, maxFilteredAddrs / 2, maxFilteredAddrs, 10 * maxFilteredAddrs} {
 		ips := make([]netip.Addr, n)
 		for i := range ips {
 			ips[i] = netip.AddrFrom4([4]byte{10, 0, byte(i >> 8), byte(i)})

@@ -48,18 +48,18 @@ type hold struct {
 	lost       chan struct{} // signaled when the address has been removed externally
 	handedOver atomic.Bool   // leave the address in place when the maintainer exits
 
-	mu        sync.Mutex
-	placement placement // current or most recent placement
-	up        bool      // the address is present
-	goneAt    time.Time
-	err       error // why the address is absent
+	mu             sync.Mutex
+	placement      placement // current or most recent placement
+	addressPresent bool      // the address is present
+	goneAt         time.Time
+	err            error // why the address is absent
 }
 
 // state returns the address's placement, whether it is present, and if not, why.
 func (h *hold) state() (place placement, up bool, err error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return h.placement, h.up && !wait.Ended(h.done), h.err
+	return h.placement, h.addressPresent && !wait.Ended(h.done), h.err
 }
 
 func (h *hold) lastPlacement() placement {
@@ -74,11 +74,11 @@ func (h *hold) set(place placement, err error) (former placement, wasUp bool) {
 	defer h.mu.Unlock()
 
 	former = h.placement
-	wasUp = h.up
+	wasUp = h.addressPresent
 
-	h.up = err == nil
+	h.addressPresent = err == nil
 	h.err = err
-	if h.up {
+	if h.addressPresent {
 		h.placement = place
 	} else if wasUp {
 		h.goneAt = time.Now()
@@ -91,18 +91,18 @@ func (h *hold) set(place placement, err error) (former placement, wasUp bool) {
 func (h *hold) longAbsent() bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return !h.up && time.Since(h.goneAt) > probeTTL
+	return !h.addressPresent && time.Since(h.goneAt) > probeTTL
 }
 
 // maintainer keeps one address configured for the duration of a hold.
 type maintainer struct {
-	manager     *Manager
-	hold        *hold
-	defense     *defense
-	unwatch     func()
-	changed     <-chan struct{} // closed when the interfaces change
-	renewTimer  *time.Timer     // next renewal, or next attempt to take the address
-	repeatTimer *time.Timer     // next repeated announcement
+	manager      *Manager
+	hold         *hold
+	defense      *defense
+	unwatch      func()
+	linksChanged <-chan struct{} // closed when the interfaces change
+	renewTimer   *time.Timer     // next renewal, or next attempt to take the address
+	repeatTimer  *time.Timer     // next repeated announcement
 
 	takenAt       time.Time
 	repeats       int // number of repeated announcements so far
@@ -121,7 +121,7 @@ func newMaintainer(manager *Manager, h *hold) *maintainer {
 
 	k.defense = &defense{manager: manager, hold: h, timer: time.NewTimer(watchEvery)}
 	k.unwatch = manager.host.monitor.watch(manager.cfg.Prefix.Addr(), h.lost)
-	_, k.changed, _ = manager.host.monitor.view()
+	_, k.linksChanged, _ = manager.host.monitor.view()
 	return k
 }
 
@@ -150,8 +150,8 @@ func (k *maintainer) run(ctx context.Context) {
 			return
 		case <-k.hold.lost:
 			k.restore(ctx)
-		case <-k.changed:
-			_, k.changed, _ = k.manager.host.monitor.view()
+		case <-k.linksChanged:
+			_, k.linksChanged, _ = k.manager.host.monitor.view()
 			if k.needsRetake() {
 				k.restore(ctx)
 			}
@@ -195,7 +195,7 @@ func (k *maintainer) renew(ctx context.Context) {
 		return
 	}
 
-	k.renewTimer.Reset(wait.UntilBeat(k.manager.cfg.Lifetime / renewals))
+	k.renewTimer.Reset(wait.UntilBeat(k.manager.cfg.Lifetime / renewalsPerLifetime))
 	if !k.manager.cfg.MayHold() {
 		k.manager.cfg.Logger.Warn("releasing the address because another node may hold it",
 			"address", k.manager.cfg.Prefix)
@@ -269,7 +269,7 @@ func (k *maintainer) take(ctx context.Context) error {
 		}
 	}
 	k.manager.lastIfIndex.Store(int64(place.facing.index))
-	k.renewTimer.Reset(k.manager.cfg.Lifetime / renewals)
+	k.renewTimer.Reset(k.manager.cfg.Lifetime / renewalsPerLifetime)
 
 	// Remember the clients, because repeat tickles them again.
 	k.server = netip.AddrPort{}
@@ -299,7 +299,7 @@ func (k *maintainer) put(ctx context.Context) (placement, error) {
 
 	if err := manager.register(place); err != nil {
 		manager.cfg.Logger.Warn("cannot check for address conflicts", "address", manager.cfg.Prefix, "err", err)
-		if place.silent {
+		if place.kernelSilent {
 			// Without a sentry, nothing would answer for an address on the carrier.
 			place = manager.directPlacement(place.facing)
 		}
@@ -338,7 +338,7 @@ func (k *maintainer) put(ctx context.Context) (placement, error) {
 
 	// Now that the address is here, the sentry answers queries for it if the kernel does not.
 	if manager.registration != nil {
-		manager.registration.answers.Store(place.silent)
+		manager.registration.sentryAnswers.Store(place.kernelSilent)
 	}
 	return place, nil
 }
@@ -368,7 +368,7 @@ func (k *maintainer) checkConflict(ctx context.Context, place placement) error {
 func (k *maintainer) drop(why error) {
 	// The sentry must stop answering queries for the address.
 	if k.manager.registration != nil {
-		k.manager.registration.answers.Store(false)
+		k.manager.registration.sentryAnswers.Store(false)
 	}
 	k.repeatTimer.Stop()
 

@@ -23,8 +23,9 @@ const (
 	// MinLifetime is the shortest possible lifetime, because the kernel counts lifetimes in
 	// seconds.
 	MinLifetime = time.Second
-	// renewals is the number of renewals per lifetime, chosen so that two in a row may fail.
-	renewals = 3
+	// renewalsPerLifetime is the number of renewals per lifetime, chosen so that two in a row may
+	// fail.
+	renewalsPerLifetime = 3
 )
 
 // Config describes a floating address.
@@ -109,6 +110,9 @@ func New(cfg Config) (*Manager, error) {
 // Address returns the floating address.
 func (m *Manager) Address() netip.Prefix { return m.cfg.Prefix }
 
+// detectsConflicts reports whether the manager probes for foreign hosts that use the address.
+func (m *Manager) detectsConflicts() bool { return m.cfg.Peers != nil }
+
 // Probe sends a query for the address, in preparation for an Acquire within the next second, and
 // returns immediately. A node calls it when it starts to campaign, so that the replies have arrived
 // by the time it is leader and Acquire need not wait.
@@ -117,7 +121,7 @@ func (m *Manager) Probe() {
 	defer m.mu.Unlock()
 
 	maintained := m.hold != nil && !wait.Ended(m.hold.done)
-	if maintained || m.cfg.Peers == nil {
+	if maintained || !m.detectsConflicts() {
 		return
 	}
 
@@ -151,12 +155,12 @@ func (m *Manager) register(place placement) error {
 	// A sentry has two jobs: to detect conflicts, which requires the peers, and to answer queries
 	// when the kernel does not.
 	hasNeighbors := len(place.facing.mac) > 0
-	needsSentry := m.cfg.Peers != nil || place.silent
+	needsSentry := m.detectsConflicts() || place.kernelSilent
 	if !hasNeighbors || !needsSentry {
 		return nil
 	}
 
-	reg := newRegistration(m.cfg.Prefix.Addr(), m.cfg.Peers, place.silent)
+	reg := newRegistration(m.cfg.Prefix.Addr(), m.cfg.Peers, place.kernelSilent)
 	if err := m.host.register(place.facing, reg); err != nil {
 		return err
 	}
@@ -199,7 +203,7 @@ func (m *Manager) Acquire(ctx context.Context) error {
 		former.handedOver.Store(true)
 		m.stopLocked()
 		next.placement = former.placement
-		next.up = former.up
+		next.addressPresent = former.addressPresent
 		next.goneAt = former.goneAt
 	}
 	m.hold = next

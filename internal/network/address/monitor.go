@@ -48,9 +48,9 @@ var errOverrun = errors.New("network changes were missed")
 
 // event is one network change. If neither added nor removed is set, anything may have changed.
 type event struct {
-	link    int          // interface index
-	added   netip.Prefix // added or renewed
-	removed netip.Prefix
+	linkIndex int          // interface index
+	added     netip.Prefix // added or renewed
+	removed   netip.Prefix
 }
 
 // monitor tracks this machine's interfaces with their addresses and routes. It lists them once, and
@@ -62,12 +62,12 @@ type monitor struct {
 	ctx    context.Context // ends at close
 	cancel context.CancelFunc
 
-	mu      sync.Mutex
-	running bool
-	links   []iface
-	err     error                                   // why the interfaces could not be listed
-	changed wait.Changes                            // of links
-	watched map[netip.Addr]map[chan<- struct{}]bool // channels to notify when an address is removed
+	mu              sync.Mutex
+	running         bool
+	links           []iface
+	err             error                                   // why the interfaces could not be listed
+	changed         wait.Changes                            // of links
+	removalWatchers map[netip.Addr]map[chan<- struct{}]bool // channels to notify when an address is removed
 
 	dirty chan struct{} // something has changed since the last listing
 	work  sync.WaitGroup
@@ -76,12 +76,12 @@ type monitor struct {
 func newMonitor(kernel tables, log *slog.Logger) *monitor {
 	ctx, cancel := context.WithCancel(context.Background())
 	return &monitor{
-		kernel:  kernel,
-		log:     log,
-		ctx:     ctx,
-		cancel:  cancel,
-		watched: make(map[netip.Addr]map[chan<- struct{}]bool),
-		dirty:   make(chan struct{}, 1),
+		kernel:          kernel,
+		log:             log,
+		ctx:             ctx,
+		cancel:          cancel,
+		removalWatchers: make(map[netip.Addr]map[chan<- struct{}]bool),
+		dirty:           make(chan struct{}, 1),
 	}
 }
 
@@ -124,17 +124,17 @@ func (m *monitor) watch(ip netip.Addr, watcher chan<- struct{}) (stop func()) {
 	defer m.mu.Unlock()
 
 	m.startLocked()
-	if m.watched[ip] == nil {
-		m.watched[ip] = make(map[chan<- struct{}]bool)
+	if m.removalWatchers[ip] == nil {
+		m.removalWatchers[ip] = make(map[chan<- struct{}]bool)
 	}
-	m.watched[ip][watcher] = true
+	m.removalWatchers[ip][watcher] = true
 
 	return func() {
 		m.mu.Lock()
 		defer m.mu.Unlock()
-		delete(m.watched[ip], watcher)
-		if len(m.watched[ip]) == 0 {
-			delete(m.watched, ip)
+		delete(m.removalWatchers[ip], watcher)
+		if len(m.removalWatchers[ip]) == 0 {
+			delete(m.removalWatchers, ip)
 		}
 	}
 }
@@ -190,7 +190,7 @@ func (m *monitor) replace(links []iface, err error) {
 
 // notifyLocked tells the watchers of ip that it may have been removed. m.mu must be held.
 func (m *monitor) notifyLocked(ip netip.Addr) {
-	for watcher := range m.watched[ip] {
+	for watcher := range m.removalWatchers[ip] {
 		wait.Notify(watcher)
 	}
 }
@@ -239,7 +239,7 @@ func (m *monitor) resync() {
 
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	for ip := range m.watched {
+	for ip := range m.removalWatchers {
 		m.notifyLocked(ip)
 	}
 }
@@ -263,7 +263,7 @@ func (m *monitor) handleEvents(changes []event) {
 func (m *monitor) mattersLocked(change *event) bool {
 	for i := range m.links {
 		link := &m.links[i]
-		if link.index != change.link {
+		if link.index != change.linkIndex {
 			continue
 		}
 

@@ -67,14 +67,14 @@ func TestMonitorListsWhenNeeded(t *testing.T) {
 		}
 
 		for range 100 {
-			fake.events <- []event{{link: 2, added: own}, {link: 3, added: moving}}
+			fake.events <- []event{{linkIndex: 2, added: own}, {linkIndex: 3, added: moving}}
 		}
 		time.Sleep(time.Second)
 		if n := fake.listed.Load(); n != 1 || len(told) > 0 {
 			t.Errorf("after renewals: listed %d times and told %d times, want 1 and 0", n, len(told))
 		}
 
-		fake.events <- []event{{link: 3, removed: moving}}
+		fake.events <- []event{{linkIndex: 3, removed: moving}}
 		synctest.Wait()
 		if n := fake.listed.Load(); n != 1 || len(told) != 1 {
 			t.Errorf("after the address was lost: listed %d times and told %d times, want 1 and 1", n, len(told))
@@ -93,7 +93,7 @@ func TestMonitorListsWhenNeeded(t *testing.T) {
 		// A burst of changes is coalesced.
 		before := fake.listed.Load()
 		for range 100 {
-			fake.events <- []event{{link: 2}}
+			fake.events <- []event{{linkIndex: 2}}
 		}
 		time.Sleep(time.Second)
 		if n := fake.listed.Load() - before; n > 2 {

@@ -29,8 +29,8 @@ type Neighbors struct {
 }
 
 type knownNeighbor struct {
-	mac    macAddr
-	missed int // queries since the last reply
+	mac           macAddr
+	missedQueries int // queries since the last reply
 }
 
 // maxUnicastProbes is the number of unanswered unicast queries sent to an address's last known MAC
@@ -83,7 +83,7 @@ func (n *Neighbors) listen(protocol uint16) error {
 func (n *Neighbors) Ask(ip netip.Addr) {
 	n.mu.Lock()
 	neighbor, known := n.macs[ip]
-	neighbor.missed++
+	neighbor.missedQueries++
 	if known {
 		n.macs[ip] = neighbor
 	}
@@ -94,7 +94,7 @@ func (n *Neighbors) Ask(ip netip.Addr) {
 		buildQuery = arpProbe
 	}
 	query := buildQuery(n.dev.mac, ip)
-	if known && neighbor.missed <= maxUnicastProbes {
+	if known && neighbor.missedQueries <= maxUnicastProbes {
 		// A frame starts with its destination. Unicast spares the other machines.
 		copy(query, neighbor.mac[:])
 	}
@@ -111,7 +111,7 @@ func (n *Neighbors) handleClaim(msg *message) {
 
 	// The map is bounded, because a hostile neighbor can forge any number of claims.
 	n.mu.Lock()
-	if _, ok := n.macs[msg.claim]; ok || len(n.macs) < maxKnown {
+	if _, ok := n.macs[msg.claim]; ok || len(n.macs) < maxKnownMACs {
 		n.macs[msg.claim] = knownNeighbor{mac: msg.mac}
 	}
 	n.mu.Unlock()

@@ -37,7 +37,8 @@ func (o *orphans) add(server, client netip.AddrPort) {
 		return
 	}
 
-	if o.batch == nil {
+	opensBatch := o.batch == nil
+	if opensBatch {
 		o.batch = make(map[netip.AddrPort][]netip.AddrPort)
 		o.work.Go(o.run)
 	}
@@ -51,7 +52,8 @@ func (o *orphans) run() {
 	var batch map[netip.AddrPort][]netip.AddrPort
 	for _, after := range announceAfter {
 		time.Sleep(time.Until(began.Add(after)))
-		if batch == nil {
+		firstRound := batch == nil
+		if firstRound {
 			o.mu.Lock()
 			batch = o.batch
 			o.batch = nil

@@ -10,29 +10,29 @@ type message struct {
 	mac    macAddr    // the sender's MAC address
 	claim  netip.Addr // the address that the sender claims; invalid if none
 	target netip.Addr // the address queried by a request or solicitation; invalid otherwise
-	from   netip.Addr // source address of the query; unspecified for a probe
+	source netip.Addr // source address of the query; unspecified for a probe
 }
 
 // Offsets in frames, and the minimum length of a neighbor discovery message.
 const (
-	etherHeader  = 14
-	arpLength    = 28
-	ipv4HeaderSz = 20
-	ipv6HeaderSz = 40
-	neighborMin  = 24
+	etherHeaderBytes = 14
+	arpBytes         = 28
+	ipv4HeaderBytes  = 20
+	ipv6HeaderBytes  = 40
+	minNeighborBytes = 24
 )
 
 // parseFrame parses an Ethernet frame. It returns false if the frame neither claims nor queries an
 // address.
 func parseFrame(frame []byte) (message, bool) {
-	if len(frame) < etherHeader {
+	if len(frame) < etherHeaderBytes {
 		return message{}, false
 	}
 
 	// The header holds the destination, the source and the EtherType.
 	sender := macAddr(frame[6:12])
 	protocol := binary.BigEndian.Uint16(frame[12:])
-	packet := frame[etherHeader:]
+	packet := frame[etherHeaderBytes:]
 	switch protocol {
 	case etherTypeARP:
 		return parseARP(packet)
@@ -46,7 +46,7 @@ func parseFrame(frame []byte) (message, bool) {
 // parseARP parses an ARP packet. A request with a sender address is a claim, just like a reply (RFC
 // 5227 section 2.4). A request without a sender address is a probe.
 func parseARP(packet []byte) (message, bool) {
-	if len(packet) < arpLength || string(packet[:6]) != arpEthernetIPv4 {
+	if len(packet) < arpBytes || string(packet[:6]) != arpEthernetIPv4 {
 		return message{}, false
 	}
 
@@ -55,7 +55,7 @@ func parseARP(packet []byte) (message, bool) {
 	sender := netip.AddrFrom4([4]byte(packet[14:18]))
 	target := netip.AddrFrom4([4]byte(packet[24:28]))
 
-	msg := message{mac: senderMAC, from: sender}
+	msg := message{mac: senderMAC, source: sender}
 	if !sender.IsUnspecified() {
 		msg.claim = sender
 	}
@@ -69,7 +69,7 @@ func parseARP(packet []byte) (message, bool) {
 // parseNeighbor parses an IPv6 solicitation or advertisement, with the checks that RFC 4861 section
 // 7.1 requires.
 func parseNeighbor(sender macAddr, packet []byte) (message, bool) {
-	if len(packet) < ipv6HeaderSz+neighborMin {
+	if len(packet) < ipv6HeaderBytes+minNeighborBytes {
 		return message{}, false
 	}
 
@@ -82,13 +82,13 @@ func parseNeighbor(sender macAddr, packet []byte) (message, bool) {
 
 	// The length must be even for checksum. That of a valid message is a multiple of 8.
 	length := int(binary.BigEndian.Uint16(packet[4:]))
-	if length < neighborMin || length > len(packet)-ipv6HeaderSz || length%2 != 0 {
+	if length < minNeighborBytes || length > len(packet)-ipv6HeaderBytes || length%2 != 0 {
 		return message{}, false
 	}
 
 	from := netip.AddrFrom16([16]byte(packet[8:24]))
 	to := netip.AddrFrom16([16]byte(packet[24:40]))
-	icmp := packet[ipv6HeaderSz : ipv6HeaderSz+length]
+	icmp := packet[ipv6HeaderBytes : ipv6HeaderBytes+length]
 	kind := icmp[0]
 	code := icmp[1]
 
@@ -102,10 +102,10 @@ func parseNeighbor(sender macAddr, packet []byte) (message, bool) {
 		return message{}, false
 	}
 
-	options := icmp[neighborMin:]
+	options := icmp[minNeighborBytes:]
 	switch kind {
 	case icmpSolicitation:
-		msg := message{mac: linkOption(options, optSourceMAC, sender), target: target, from: from}
+		msg := message{mac: linkOption(options, optSourceMAC, sender), target: target, source: from}
 		if !from.IsUnspecified() {
 			msg.claim = from
 		}

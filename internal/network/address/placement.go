@@ -14,15 +14,18 @@ type placement struct {
 	prefix  netip.Prefix
 	// network is the clients' network, if a route to it must be added with the address. It is
 	// invalid if the network is reachable anyway.
-	network netip.Prefix
-	silent  bool // the kernel does not answer neighbors' queries for the address
+	network      netip.Prefix
+	kernelSilent bool // the kernel does not answer neighbors' queries for the address
 }
+
+// needsRoute reports whether a route to the clients' network accompanies the address.
+func (p placement) needsRoute() bool { return p.network.IsValid() }
 
 // same reports whether two placements are equal, ignoring device names.
 func (p placement) same(other placement) bool {
 	sameFacing := p.facing.index == other.facing.index && string(p.facing.mac) == string(other.facing.mac)
 	sameDevices := sameFacing && p.carrier.index == other.carrier.index
-	sameSettings := p.prefix == other.prefix && p.network == other.network && p.silent == other.silent
+	sameSettings := p.prefix == other.prefix && p.network == other.network && p.kernelSilent == other.kernelSilent
 	return sameDevices && sameSettings
 }
 
@@ -47,7 +50,7 @@ func (m *Manager) find() (device, error) {
 		}
 		member, _ = link.member(m.cfg.Prefix)
 	}
-	return device{index: link.index, name: link.name, mac: link.mac, member: member, up: link.up}, nil
+	return device{index: link.index, name: link.name, mac: link.mac, reachesNetwork: member, up: link.up}, nil
 }
 
 // lastUsed returns the interface on which the address was last announced, or nil.
@@ -99,7 +102,7 @@ func (m *Manager) plannedPlacement() (placement, error) {
 // carriable reports whether clients on dev can reach the address if it is on a carrier.
 func (m *Manager) carriable(dev device) bool {
 	needsNoRoute := m.cfg.Routed && m.cfg.Prefix.IsSingleIP()
-	return dev.member || needsNoRoute
+	return dev.reachesNetwork || needsNoRoute
 }
 
 // carriedPlacement returns the placement of the address on a carrier, when its neighbors are on
@@ -108,7 +111,7 @@ func (m *Manager) carriedPlacement(dev, carrier device) placement {
 	// For an address on another device, Linux answers no IPv6 solicitations, and ARP requests only
 	// if arp_ignore is not set.
 	silent := m.cfg.Prefix.Addr().Is6() || !m.host.net.answersForAll(dev)
-	return placement{facing: dev, carrier: carrier, prefix: hostPrefix(m.cfg.Prefix), silent: silent}
+	return placement{facing: dev, carrier: carrier, prefix: hostPrefix(m.cfg.Prefix), kernelSilent: silent}
 }
 
 // directPlacement returns a placement without a carrier: the address goes directly on dev, where it
@@ -120,7 +123,7 @@ func (m *Manager) directPlacement(dev device) placement {
 	place := placement{facing: dev, carrier: dev, prefix: m.cfg.Prefix}
 	if m.cfg.Prefix.Addr().Is4() && !m.cfg.Prefix.IsSingleIP() {
 		place.prefix = hostPrefix(m.cfg.Prefix)
-		if !dev.member {
+		if !dev.reachesNetwork {
 			place.network = m.cfg.Prefix.Masked()
 		}
 	}
@@ -133,7 +136,7 @@ func (m *Manager) put(place placement) error {
 		return m.handleCarrierError(place, err)
 	}
 
-	if place.network.IsValid() {
+	if place.needsRoute() {
 		return m.host.net.route(place.carrier, place.network, place.prefix.Addr())
 	}
 	if !place.guarded() {
@@ -175,7 +178,7 @@ func (m *Manager) removeAddress(place placement) error {
 	defer m.host.sweeper.schedule(place.prefix.Addr())
 
 	var err error
-	if place.network.IsValid() {
+	if place.needsRoute() {
 		err = m.host.net.unroute(place.carrier, place.network)
 	}
 	if place.guarded() {

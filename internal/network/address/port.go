@@ -44,9 +44,9 @@ func (*kernel) listen(dev device, etherType uint16) (port, error) {
 	return socket, nil
 }
 
-// maxFiltered is the maximum number of addresses in a filter, because the kernel limits filter
+// maxFilteredAddrs is the maximum number of addresses in a filter, because the kernel limits filter
 // length. With more addresses, the filter passes messages for all addresses.
-const maxFiltered = 1000
+const maxFilteredAddrs = 1000
 
 // anyAddress stands for all addresses in a filter.
 var anyAddress = []netip.Addr{{}}
@@ -54,10 +54,10 @@ var anyAddress = []netip.Addr{{}}
 // Frame offsets of the words that the filter compares: an IPv4 address, or the last four bytes of
 // an IPv6 address.
 const (
-	arpSenderWord  = etherHeader + 14
-	arpTargetWord  = etherHeader + 24
-	ipv6FromWord   = etherHeader + 20
-	icmpTargetWord = etherHeader + ipv6HeaderSz + 20
+	arpSenderWord  = etherHeaderBytes + 14
+	arpTargetWord  = etherHeaderBytes + 24
+	ipv6FromWord   = etherHeaderBytes + 20
+	icmpTargetWord = etherHeaderBytes + ipv6HeaderBytes + 20
 )
 
 // Instructions of classic BPF. K is the offset to load from, the value to compare with, or the
@@ -109,16 +109,16 @@ func frameFilter(etherType uint16, claimed, asked []netip.Addr) []unix.SockFilte
 	var program []unix.SockFilter
 	if etherType == etherTypeIPv6 {
 		program = []unix.SockFilter{
-			{Code: bpfLoadByte, K: etherHeader + 6}, // next header
+			{Code: bpfLoadByte, K: etherHeaderBytes + 6}, // next header
 			{Code: bpfJumpIfEqual, K: protoICMPv6, Jt: 1},
 			drop,
-			{Code: bpfLoadByte, K: etherHeader + ipv6HeaderSz}, // type
+			{Code: bpfLoadByte, K: etherHeaderBytes + ipv6HeaderBytes}, // type
 			{Code: bpfJumpIfEqual, K: icmpSolicitation, Jt: 2},
 			{Code: bpfJumpIfEqual, K: icmpAdvertisement, Jt: 1},
 			drop,
 		}
 	}
-	if len(claimed)+len(asked) > maxFiltered || slices.Equal(claimed, anyAddress) {
+	if len(claimed)+len(asked) > maxFilteredAddrs || slices.Equal(claimed, anyAddress) {
 		return append(program, accept)
 	}
 

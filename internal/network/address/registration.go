@@ -14,30 +14,34 @@ import (
 type registration struct {
 	sentry *sentry
 	ip     netip.Addr
-	peers  func() []netip.Addr // addresses of the other nodes; if nil, foreign hosts cannot be distinguished from nodes
-	silent bool                // the kernel does not answer neighbors' queries for the address
-	group  io.Closer           // membership in the solicited-node multicast group; nil for IPv4
+	// addresses of the other nodes; if nil, foreign hosts cannot be distinguished from nodes
+	peers        func() []netip.Addr
+	kernelSilent bool      // the kernel does not answer neighbors' queries for the address
+	group        io.Closer // membership in the solicited-node multicast group; nil for IPv4
 
-	probeStarted time.Time    // time of the last startProbe; accessed only by the owner
-	answers      atomic.Bool  // the sentry should answer solicitations
-	claims       chan macAddr // other machines that have claimed the address
+	probeStarted  time.Time    // time of the last startProbe; accessed only by the owner
+	sentryAnswers atomic.Bool  // the sentry should answer solicitations
+	claims        chan macAddr // other machines that have claimed the address
 }
 
+// detectsConflicts reports whether foreign hosts can be told from nodes, which requires the peers.
+func (r *registration) detectsConflicts() bool { return r.peers != nil }
+
 func newRegistration(ip netip.Addr, peers func() []netip.Addr, silent bool) *registration {
-	return &registration{ip: ip, peers: peers, silent: silent, claims: make(chan macAddr, 64)}
+	return &registration{ip: ip, peers: peers, kernelSilent: silent, claims: make(chan macAddr, 64)}
 }
 
 // fits reports whether the registration can be kept for a placement.
 func (r *registration) fits(place placement) bool {
 	dev := &r.sentry.dev
 	sameDevice := dev.index == place.facing.index && string(dev.mac) == string(place.facing.mac)
-	return sameDevice && r.silent == place.silent
+	return sameDevice && r.kernelSilent == place.kernelSilent
 }
 
 // currentPeers returns the addresses at which to probe the other nodes, sorted and without
 // duplicates.
 func (r *registration) currentPeers() []netip.Addr {
-	if r.peers == nil {
+	if !r.detectsConflicts() {
 		return nil
 	}
 
@@ -56,7 +60,7 @@ func (r *registration) currentPeers() []netip.Addr {
 // askPeers probes the nodes' own addresses, unless they were already probed, for any volume, within
 // the given duration.
 func (r *registration) askPeers(within time.Duration) {
-	if r.peers != nil {
+	if r.detectsConflicts() {
 		r.sentry.askPeers(r.currentPeers(), within)
 	}
 }
@@ -76,7 +80,7 @@ func (r *registration) startProbe() {
 
 // ask sends a probe for the address.
 func (r *registration) ask() {
-	if r.peers != nil {
+	if r.detectsConflicts() {
 		r.sentry.send(r.sentry.probeFrame(r.ip))
 	}
 }
@@ -84,7 +88,7 @@ func (r *registration) ask() {
 // watch probes for the address while this node holds it. Unlike ask, it requests a unicast reply,
 // because an IPv6 host would otherwise advertise the address to all nodes.
 func (r *registration) watch() {
-	if r.peers == nil {
+	if !r.detectsConflicts() {
 		return
 	}
 
@@ -100,7 +104,7 @@ func (r *registration) watch() {
 // address by then, it returns that host's MAC address. If a cluster node claims the address, it
 // immediately reports no conflict, because the cluster never yields an address to a foreign host.
 func (r *registration) awaitConflict(ctx context.Context, timeout time.Duration) (_ macAddr, found bool, err error) {
-	if r.peers == nil {
+	if !r.detectsConflicts() {
 		return macAddr{}, false, nil
 	}
 

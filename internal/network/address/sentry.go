@@ -12,8 +12,9 @@ import (
 	"time"
 )
 
-// maxFrame is the size of the read buffer. Neighbor discovery and ARP messages are far shorter.
-const maxFrame = 2048
+// maxFrameBytes is the size of the read buffer. Neighbor discovery and ARP messages are far
+// shorter.
+const maxFrameBytes = 2048
 
 // readPause is how long a sentry waits after a read error.
 const readPause = 100 * time.Millisecond
@@ -24,9 +25,9 @@ type nodes struct {
 	macs map[macAddr]bool
 }
 
-// maxKnown limits the number of MAC addresses remembered, because a hostile neighbor can forge any
-// number of them.
-const maxKnown = 1024
+// maxKnownMACs limits the number of MAC addresses remembered, because a hostile neighbor can forge
+// any number of them.
+const maxKnownMACs = 1024
 
 func (n *nodes) learn(mac macAddr) {
 	n.mu.Lock()
@@ -35,7 +36,7 @@ func (n *nodes) learn(mac macAddr) {
 	if n.macs == nil {
 		n.macs = make(map[macAddr]bool)
 	}
-	if len(n.macs) < maxKnown {
+	if len(n.macs) < maxKnownMACs {
 		n.macs[mac] = true
 	}
 }
@@ -61,7 +62,7 @@ type sentry struct {
 	log      *slog.Logger
 	dev      device
 	nodeMACs *nodes
-	own      []net.HardwareAddr // this machine's MAC addresses
+	ownMACs  []net.HardwareAddr // this machine's MAC addresses
 
 	ended chan struct{}
 	work  sync.WaitGroup
@@ -84,7 +85,7 @@ func newSentry(n network, log *slog.Logger, dev device, nodeMACs *nodes) (*sentr
 		log:           log,
 		dev:           dev,
 		nodeMACs:      nodeMACs,
-		own:           append(own, dev.mac),
+		ownMACs:       append(own, dev.mac),
 		ended:         make(chan struct{}),
 		registrations: make(map[netip.Addr][]*registration),
 		ports:         make(map[uint16]port),
@@ -107,7 +108,7 @@ func (s *sentry) add(reg *registration) error {
 
 	reg.sentry = s
 	s.registrations[reg.ip] = append(s.registrations[reg.ip], reg)
-	if reg.peers != nil {
+	if reg.detectsConflicts() {
 		s.peerAddrs = reg.currentPeers()
 	}
 
@@ -163,7 +164,7 @@ func (s *sentry) filterLocked() error {
 	for ip, registrations := range s.registrations {
 		protocol := etherType(ip)
 		claimed[protocol] = append(claimed[protocol], ip)
-		if slices.ContainsFunc(registrations, func(reg *registration) bool { return reg.silent }) {
+		if slices.ContainsFunc(registrations, func(reg *registration) bool { return reg.kernelSilent }) {
 			asked[protocol] = append(asked[protocol], ip)
 		}
 	}
@@ -240,7 +241,7 @@ func (s *sentry) send(frame []byte) {
 func (s *sentry) handleMessage(msg *message) {
 	// A frame from one of this machine's own interfaces is not another machine's claim.
 	isSender := func(mac net.HardwareAddr) bool { return string(mac) == string(msg.mac[:]) }
-	if slices.ContainsFunc(s.own, isSender) {
+	if slices.ContainsFunc(s.ownMACs, isSender) {
 		return
 	}
 
@@ -248,10 +249,9 @@ func (s *sentry) handleMessage(msg *message) {
 	claimed := s.registrations[msg.claim]
 	asked := s.registrations[msg.target]
 	fromNode := msg.claim.IsValid() && slices.Contains(s.peerAddrs, msg.claim)
-	mustAnswer := slices.ContainsFunc(asked, func(reg *registration) bool { return reg.answers.Load() })
+	mustAnswer := slices.ContainsFunc(asked, func(reg *registration) bool { return reg.sentryAnswers.Load() })
 	for _, reg := range claimed {
-		// A registration without peers does not look for conflicts.
-		if reg.peers != nil {
+		if reg.detectsConflicts() {
 			select {
 			case reg.claims <- msg.mac:
 			default: // enough claims are already queued
@@ -289,7 +289,7 @@ func (s *sentry) close() {
 
 // readFrames processes the frames from one port until the port is closed.
 func readFrames(from io.Reader, ended <-chan struct{}, handle func(*message)) {
-	buf := make([]byte, maxFrame)
+	buf := make([]byte, maxFrameBytes)
 	for {
 		n, err := from.Read(buf)
 		if err == nil {

@@ -340,7 +340,7 @@ func TestDevices(t *testing.T) {
 	} {
 		d, err := locate(c.device, netip.MustParsePrefix(c.prefix))
 		if c.want != "" {
-			if err != nil || d.name != c.want || d.member != c.member {
+			if err != nil || d.name != c.want || d.reachesNetwork != c.member {
 				t.Errorf("%s on %q: got %+v, %v; want %s with member=%v", c.prefix, c.device, d, err, c.want, c.member)
 			}
 			continue
@@ -358,7 +358,7 @@ func TestDevices(t *testing.T) {
 	if err := (&kernel{}).add(device{index: veth.Index, name: "v0"}, alone, time.Minute); err != nil {
 		t.Fatal(err)
 	}
-	if d, err := locate("v0", alone); err != nil || d.member {
+	if d, err := locate("v0", alone); err != nil || d.reachesNetwork {
 		t.Errorf("with only the floating address: got %+v, %v; want member=false", d, err)
 	}
 }

@@ -11,7 +11,7 @@ type Conn struct {
 	net.Conn // the stream
 
 	client, local *net.TCPAddr
-	abrupt        atomic.Bool // Close resets the stream; see SetLinger
+	resetOnClose  atomic.Bool // Close resets the stream; see SetLinger
 }
 
 // newConn returns a *Conn, or a wrapper around it that supports vectored writes.
@@ -53,14 +53,14 @@ func (c *Conn) NetConn() net.Conn { return c.Conn }
 // stream immediately, without a shutdown message. The client sees a reset regardless of this
 // setting.
 func (c *Conn) SetLinger(seconds int) error {
-	c.abrupt.Store(seconds == 0)
+	c.resetOnClose.Store(seconds == 0)
 	setLinger(c.Conn, seconds)
 	return nil
 }
 
 // Close closes the stream.
 func (c *Conn) Close() error {
-	if c.abrupt.Load() {
+	if c.resetOnClose.Load() {
 		resetConn(c.Conn)
 		return nil
 	}

@@ -27,18 +27,18 @@ const (
 )
 
 const (
-	// maxBuffered limits the total bytes that all connections may buffer on their way to the
+	// maxBufferedBytes limits the total bytes that all connections may buffer on their way to the
 	// leader. Each connection may also use 16 KiB in each direction.
-	maxBuffered = 64 << 20
+	maxBufferedBytes = 64 << 20
 	// logInterval is the least time between two log lines of one kind.
 	logInterval = 10 * time.Second
 	// openTimeout bounds one attempt to open a stream, because the node may have just died without
 	// being detected yet.
 	openTimeout = 3 * time.Second
-	// retryMin and retryMax bound the delay between attempts to reach the same leader, which may be
-	// about to start serving or may have stopped.
-	retryMin = 10 * time.Millisecond
-	retryMax = 250 * time.Millisecond
+	// minRetryDelay and maxRetryDelay bound the delay between attempts to reach the same leader,
+	// which may be about to start serving or may have stopped.
+	minRetryDelay = 10 * time.Millisecond
+	maxRetryDelay = 250 * time.Millisecond
 )
 
 // Target identifies the node that serves a volume, as far as this node knows.
@@ -95,7 +95,7 @@ func NewProxy(cfg ProxyConfig) *Proxy {
 	cfg.Log = cmp.Or(cfg.Log, slog.Default())
 
 	p := &Proxy{cfg: cfg, gate: rpc.NewGate("a node port", cfg.MaxConns, cfg.Log)}
-	p.buffers.limit = maxBuffered
+	p.buffers.limit = maxBufferedBytes
 	p.failureLog.Interval = logInterval
 	p.badHeaderLog.Interval = logInterval
 	return p
@@ -110,8 +110,8 @@ func (p *Proxy) Serve(ctx context.Context, ln net.Listener) error {
 
 // refusal is a connection that was reset.
 type refusal struct {
-	from netip.Addr
-	at   time.Time
+	balancer netip.Addr
+	at       time.Time
 }
 
 // refusalRetention is how long ConfigError remembers a refusal. Clients retry sooner than that.
@@ -125,7 +125,7 @@ func (p *Proxy) ConfigError() error {
 		return nil
 	}
 	return fmt.Errorf("%s is listed in balancers but sends no PROXY header; "+
-		"add send-proxy-v2 to haproxy's server line, or remove the address from the list", last.from)
+		"add send-proxy-v2 to haproxy's server line, or remove the address from the list", last.balancer)
 }
 
 // serveConn serves a client on this node, or relays its connection to the serving node.
@@ -166,7 +166,7 @@ func (p *Proxy) refuseUnidentified(ctx context.Context, client net.Conn, err err
 	if errors.Is(err, errNoProxyHeader) {
 		// Remember the balancer for ConfigError.
 		from := platform.AddrPort(client.RemoteAddr()).Addr()
-		p.lastHeaderless.Store(&refusal{from: from, at: time.Now()})
+		p.lastHeaderless.Store(&refusal{balancer: from, at: time.Now()})
 	}
 	resetConn(client)
 
@@ -197,7 +197,7 @@ func (p *Proxy) connect(ctx context.Context, client net.Conn) (net.Conn, Target,
 	defer cancel()
 
 	lastErr := errors.New("no node is known to serve the volume")
-	backoff := retryMin
+	backoff := minRetryDelay
 	for {
 		target := p.cfg.Target()
 		if target.Local {
@@ -213,7 +213,7 @@ func (p *Proxy) connect(ctx context.Context, client net.Conn) (net.Conn, Target,
 			}
 			lastErr = err
 			delay = backoff
-			backoff = min(2*backoff, retryMax)
+			backoff = min(2*backoff, maxRetryDelay)
 		}
 
 		if !wait.AtMost(ctx, delay, target.Changed) {

@@ -290,23 +290,23 @@ func TestMaxConns(t *testing.T) {
 
 // TestBuffers checks that the big buffers are bounded and that a small buffer is always available.
 func TestBuffers(t *testing.T) {
-	b := buffers{limit: 2 * bufferBytes}
+	b := buffers{limit: 2 * bigBufferBytes}
 	one, two, three := b.get(), b.get(), b.get()
-	if len(*one) != bufferBytes || len(*two) != bufferBytes || len(*three) != smallBytes {
+	if len(*one) != bigBufferBytes || len(*two) != bigBufferBytes || len(*three) != smallBufferBytes {
 		t.Errorf("got buffers of %d, %d and %d bytes, want two of %d and one of %d",
-			len(*one), len(*two), len(*three), bufferBytes, smallBytes)
+			len(*one), len(*two), len(*three), bigBufferBytes, smallBufferBytes)
 	}
 
 	b.put(one)
 	four := b.get()
-	if len(*four) != bufferBytes {
-		t.Errorf("after a buffer was given back: got %d bytes, want %d", len(*four), bufferBytes)
+	if len(*four) != bigBufferBytes {
+		t.Errorf("after a buffer was given back: got %d bytes, want %d", len(*four), bigBufferBytes)
 	}
 
 	b.put(two)
 	b.put(three)
-	if b.used.Load() != bufferBytes {
-		t.Errorf("%d bytes are in use, want %d", b.used.Load(), bufferBytes)
+	if b.usedBytes.Load() != bigBufferBytes {
+		t.Errorf("%d bytes are in use, want %d", b.usedBytes.Load(), bigBufferBytes)
 	}
 }
 
@@ -321,7 +321,7 @@ func TestIdle(t *testing.T) {
 	}
 
 	// The last buffer is released soon after its bytes have arrived.
-	until(t, "no buffer is in use", func() bool { return proxy.buffers.used.Load() == 0 })
+	until(t, "no buffer is in use", func() bool { return proxy.buffers.usedBytes.Load() == 0 })
 }
 
 func BenchmarkForward(b *testing.B) {

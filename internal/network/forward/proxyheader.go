@@ -21,8 +21,8 @@ import (
 // balancers support it.
 const (
 	signatureV2 = "\r\n\r\n\x00\r\nQUIT\n"
-	maxV1       = 107 // maximum length of a version 1 line, including CRLF
-	maxV2       = 2048
+	maxV1Bytes  = 107 // maximum length of a version 1 line, including CRLF
+	maxV2Bytes  = 2048
 )
 
 // Fields of a version 2 header. The version and the command share a byte.
@@ -143,7 +143,7 @@ func readV2(r io.Reader) (client, local netip.AddrPort, err error) {
 	command := fixed[0] & 0xf
 	transport := fixed[1]
 	length := int(binary.BigEndian.Uint16(fixed[2:]))
-	if version != proxyVersion2 || length > maxV2 {
+	if version != proxyVersion2 || length > maxV2Bytes {
 		return client, local, fmt.Errorf("%w: version %d, %d bytes", errProxyHeader, version, length)
 	}
 
@@ -190,9 +190,9 @@ func parseV2Addresses(transport byte, body []byte) (client, local netip.AddrPort
 // readV1 reads a line such as "PROXY TCP4 192.0.2.1 192.0.2.2 1023 2049\r\n" or "PROXY UNKNOWN
 // ...\r\n". start holds the bytes already read.
 func readV1(r io.Reader, start []byte) (client, local netip.AddrPort, err error) {
-	line := append(make([]byte, 0, maxV1), start...)
+	line := append(make([]byte, 0, maxV1Bytes), start...)
 	for !bytes.HasSuffix(line, []byte("\r\n")) {
-		if len(line) == maxV1 {
+		if len(line) == maxV1Bytes {
 			return client, local, fmt.Errorf("%w: line too long", errProxyHeader)
 		}
 

@@ -14,10 +14,10 @@ import (
 )
 
 const (
-	// bufferBytes is the maximum size of one read from a client. smallBytes, the size of a TLS
-	// record, is the buffer size that is always available for each direction of a connection.
-	bufferBytes = 256 << 10
-	smallBytes  = 16 << 10
+	// bigBufferBytes is the maximum size of one read from a client. smallBufferBytes, the size of a
+	// TLS record, is the buffer size that is always available for each direction of a connection.
+	bigBufferBytes   = 256 << 10
+	smallBufferBytes = 16 << 10
 	// halfCloseTimeout is the time allowed for the remaining replies after the client has closed
 	// its side.
 	halfCloseTimeout = 15 * time.Second
@@ -150,8 +150,8 @@ func (p *Proxy) copyDown(client, stream net.Conn) {
 }
 
 var (
-	bigPool   = sync.Pool{New: func() any { return newBuffer(bufferBytes) }}
-	smallPool = sync.Pool{New: func() any { return newBuffer(smallBytes) }}
+	bigPool   = sync.Pool{New: func() any { return newBuffer(bigBufferBytes) }}
+	smallPool = sync.Pool{New: func() any { return newBuffer(smallBufferBytes) }}
 )
 
 func newBuffer(size int) *[]byte {
@@ -163,16 +163,16 @@ func newBuffer(size int) *[]byte {
 // connection therefore never waits for a buffer, even if other connections are blocked on a slow
 // node.
 type buffers struct {
-	limit int64
-	used  atomic.Int64 // bytes in big buffers
+	limit     int64
+	usedBytes atomic.Int64 // bytes in big buffers
 }
 
 // get returns a big buffer if the limit allows one more, and a small buffer otherwise.
 func (b *buffers) get() *[]byte {
-	if used := b.used.Add(bufferBytes); used <= b.limit {
+	if used := b.usedBytes.Add(bigBufferBytes); used <= b.limit {
 		return bigPool.Get().(*[]byte)
 	}
-	b.used.Add(-bufferBytes)
+	b.usedBytes.Add(-bigBufferBytes)
 	return smallPool.Get().(*[]byte)
 }
 
@@ -182,9 +182,9 @@ func (b *buffers) put(buf *[]byte) {
 		return
 	}
 
-	if len(*buf) == bufferBytes {
+	if len(*buf) == bigBufferBytes {
 		bigPool.Put(buf)
-		b.used.Add(-bufferBytes)
+		b.usedBytes.Add(-bigBufferBytes)
 	} else {
 		smallPool.Put(buf)
 	}

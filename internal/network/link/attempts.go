@@ -17,9 +17,9 @@ const (
 
 // attempt is the outcome of one of the parallel connection attempts.
 type attempt struct {
-	conn *Conn
-	err  error
-	size int // index into segments
+	conn      *Conn
+	err       error
+	sizeIndex int // index into segments
 }
 
 // connect connects to a node with the largest segment size that works. Whenever attemptTimeout
@@ -38,7 +38,7 @@ func (p *Paths) connect(
 		running++
 		go func() {
 			conn, err := dial(ctx, segments[size], func() { connected <- struct{}{} })
-			outcomes <- attempt{conn: conn, err: err, size: size}
+			outcomes <- attempt{conn: conn, err: err, sizeIndex: size}
 		}()
 	}
 
@@ -79,8 +79,8 @@ func (p *Paths) connect(
 		case outcome := <-outcomes:
 			running--
 			if outcome.err == nil {
-				if outcome.size > firstSize {
-					p.recordFallback(node, outcome.size)
+				if outcome.sizeIndex > firstSize {
+					p.recordFallback(node, outcome.sizeIndex)
 				}
 				return outcome.conn, nil
 			}

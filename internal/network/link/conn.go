@@ -15,8 +15,8 @@ type Conn struct {
 	wire  *wire
 	peer  identity.Peer
 	proto string
-	// detour means that a Dialer did not reach the peer at its own address.
-	detour bool
+	// tookDetour means that a Dialer did not reach the peer at its own address.
+	tookDetour bool
 
 	userTimeout time.Duration // 0: the default
 	watchdog    *watchdog     // nil unless the connection allows pauses
@@ -44,7 +44,7 @@ func (c *Conn) PeerName() string {
 
 // UsesSmallSegments reports whether the connection uses small segments because large segments were
 // lost.
-func (c *Conn) UsesSmallSegments() bool { return c.wire.segment != 0 }
+func (c *Conn) UsesSmallSegments() bool { return c.wire.smallSegmentBytes != 0 }
 
 // Proto returns the connection's protocol.
 func (c *Conn) Proto() string { return c.proto }

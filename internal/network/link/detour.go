@@ -106,7 +106,7 @@ func firstRoute(ctx context.Context, routes []route) (*Conn, error) {
 
 		isDetour := result.index > 0
 		if result.err == nil {
-			result.conn.detour = isDetour
+			result.conn.tookDetour = isDetour
 			return result.conn, nil
 		}
 		if isDetour {
@@ -129,7 +129,7 @@ func firstRoute(ctx context.Context, routes []route) (*Conn, error) {
 
 // trackDetour remembers a connection that took a detour until it is closed.
 func (d *Dialer) trackDetour(conn *Conn) {
-	if !conn.detour {
+	if !conn.tookDetour {
 		return
 	}
 

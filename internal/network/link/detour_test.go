@@ -71,8 +71,8 @@ func TestFirstRoute(t *testing.T) {
 				if !errors.Is(err, tt.err) || took != tt.took {
 					t.Errorf("got %v after %v, want %v after %v", err, took, tt.err, tt.took)
 				}
-				if err == nil && c.detour != tt.detour {
-					t.Errorf("got detour=%v, want %v", c.detour, tt.detour)
+				if err == nil && c.tookDetour != tt.detour {
+					t.Errorf("got detour=%v, want %v", c.tookDetour, tt.detour)
 				}
 			})
 		})

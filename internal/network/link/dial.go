@@ -89,7 +89,7 @@ func (d *Dialer) DialFullSize(ctx context.Context, addr string, node uint64, pro
 func (d *Dialer) dial(
 	ctx context.Context, addr string, node uint64, proto string, segment int, connected func(),
 ) (*Conn, error) {
-	opts := dialOptions{proto: proto, userTimeout: d.UserTimeout, segment: segment, connected: connected}
+	opts := dialOptions{proto: proto, userTimeout: d.UserTimeout, maxSegmentBytes: segment, onConnect: connected}
 	conn, err := dial(ctx, addr, d.Creds.Client(node, proto), opts)
 	switch {
 	case err == nil:
@@ -113,22 +113,22 @@ func DialJoin(ctx context.Context, addr string, pin [sha256.Size]byte) (*Conn, e
 
 // dialOptions holds the options for opening a connection.
 type dialOptions struct {
-	proto       string
-	userTimeout time.Duration
-	segment     int    // maximum TCP segment size in both directions; 0 uses the interfaces' own limit
-	connected   func() // called once TCP has connected; may be nil
+	proto           string
+	userTimeout     time.Duration
+	maxSegmentBytes int    // maximum TCP segment size in both directions; 0 uses the interfaces' own limit
+	onConnect       func() // called once TCP has connected; may be nil
 }
 
 // control sets the maximum segment size. It must run before the socket connects, because TCP sends
 // that size to the peer only during the handshake.
 func (o *dialOptions) control(_, _ string, raw syscall.RawConn) error {
-	if o.segment == fullSegments {
+	if o.maxSegmentBytes == fullSegments {
 		return nil
 	}
 
 	var setErr error
 	controlErr := raw.Control(func(fd uintptr) {
-		setErr = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_MAXSEG, o.segment)
+		setErr = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_MAXSEG, o.maxSegmentBytes)
 	})
 	return errors.Join(controlErr, setErr)
 }
@@ -143,8 +143,8 @@ func dial(ctx context.Context, addr string, cfg *tls.Config, opts dialOptions) (
 	if err != nil {
 		return nil, err
 	}
-	if opts.connected != nil {
-		opts.connected()
+	if opts.onConnect != nil {
+		opts.onConnect()
 	}
 
 	tune(conn, opts.userTimeout)

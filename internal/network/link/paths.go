@@ -58,26 +58,26 @@ type pathState struct {
 	conns  map[*Conn]step // as of the last poll
 	losses losses
 	rtt    time.Duration
-	// arrivedAt is when sent data was last known to arrive, and passing reports whether data was
-	// arriving at the last poll.
-	arrivedAt time.Time
-	passing   bool
+	// arrivedAt is when sent data was last known to arrive, and dataArriving reports whether data
+	// was arriving at the last poll.
+	arrivedAt    time.Time
+	dataArriving bool
 
 	// allStuck is set if no connection is making progress. probeAt is the earliest time to test
 	// whether a new connection would get through.
 	allStuck bool
 	probeAt  time.Time
 
-	size          int  // index into segments
+	sizeIndex     int  // index into segments
 	lossConfirmed bool // trials have confirmed that larger segments are lost
 	trial         trial
 }
 
 // trial schedules the next test of whether full-size segments get through.
 type trial struct {
-	at       time.Time
+	dueAt    time.Time
 	pause    time.Duration
-	relapse  time.Duration // minimum pause, raised by relapses
+	minPause time.Duration // minimum pause, raised by relapses
 	passedAt time.Time     // time of the last successful trial
 }
 
@@ -154,7 +154,7 @@ func (p *Paths) Poll() time.Duration {
 			pause = stuckPause
 		}
 		if largeLost {
-			p.shrink(node, path, smallerSize(path.size))
+			p.shrink(node, path, smallerSize(path.sizeIndex))
 		}
 		toAbort = append(toAbort, stuck...)
 	}
@@ -194,7 +194,7 @@ func (s *pathState) poll(now time.Time) (late, largeLost bool, toAbort []*Conn) 
 	var sent, resent uint64
 	anyFullyAcked := false
 
-	s.passing = false
+	s.dataArriving = false
 	for conn, history := range s.conns {
 		stats, ok := conn.tcpStats()
 		if !ok {
@@ -206,10 +206,10 @@ func (s *pathState) poll(now time.Time) (late, largeLost bool, toAbort []*Conn) 
 		conns = append(conns, conn)
 		steps = append(steps, history)
 		late = late || stats.late() || stats.stalled()
-		anyFullyAcked = anyFullyAcked || !stats.waiting
+		anyFullyAcked = anyFullyAcked || !stats.awaitingAck
 
 		if history.progressed() {
-			s.passing = true
+			s.dataArriving = true
 			s.rtt = stats.rtt
 			// Repeated retransmissions on a stuck connection are no evidence of random loss.
 			sent += stats.sent - history.lastProgress.sent
@@ -221,12 +221,12 @@ func (s *pathState) poll(now time.Time) (late, largeLost bool, toAbort []*Conn) 
 
 	// A path without traffic counts as working, because keepalives would be overdue otherwise.
 	quiet := anyFullyAcked && !late
-	if s.passing || quiet {
+	if s.dataArriving || quiet {
 		s.arrivedAt = now
 	}
 	s.losses.add(sent, resent)
 	anyStuck := slices.ContainsFunc(steps, func(history step) bool { return history.stalledSamples >= stuckSamples })
-	s.allStuck = !s.passing && anyStuck
+	s.allStuck = !s.dataArriving && anyStuck
 
 	stuckIndexes := stuck(steps, s.losses.share())
 	return late, stuckDueToSize(steps, stuckIndexes), connsToAbort(conns, steps, stuckIndexes)
@@ -257,27 +257,27 @@ func connsToAbort(conns []*Conn, steps []step, stuckIndexes []int) []*Conn {
 // shrink makes new connections to a node use segments[size], unless their segments are already that
 // small, and schedules a trial of full-size segments. p.mu must be held.
 func (p *Paths) shrink(node uint64, path *pathState, size int) {
-	if size <= path.size {
+	if size <= path.sizeIndex {
 		return
 	}
 
 	now := p.now()
 	trial := &path.trial
-	if path.size == fullSizeIndex {
+	if path.sizeIndex == fullSizeIndex {
 		// If large segments are lost again soon after a trial has passed, wait longer for the next
 		// trial, because each relapse stalls connections.
 		relapsed := !trial.passedAt.IsZero() && now.Sub(trial.passedAt) <= maxRelapsePause
 		if relapsed {
-			doubled := 2 * max(trial.relapse, trialPause)
-			trial.relapse = min(doubled, maxRelapsePause)
+			doubled := 2 * max(trial.minPause, trialPause)
+			trial.minPause = min(doubled, maxRelapsePause)
 		} else {
-			trial.relapse = 0
+			trial.minPause = 0
 		}
 	}
-	trial.pause = max(trialPause, trial.relapse)
-	trial.at = now.Add(trial.pause)
+	trial.pause = max(trialPause, trial.minPause)
+	trial.dueAt = now.Add(trial.pause)
 
-	path.size = size
+	path.sizeIndex = size
 	p.log.Info("large packets appear to be lost on the path to a node; switching to smaller packets",
 		"peer", node, "segment", segments[size])
 }
@@ -287,7 +287,7 @@ func (p *Paths) size(node uint64) int {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if path := p.states[node]; path != nil {
-		return path.size
+		return path.sizeIndex
 	}
 	return fullSizeIndex
 }
@@ -358,11 +358,11 @@ func (p *Paths) TrialDue(node uint64) bool {
 	defer p.mu.Unlock()
 
 	path := p.states[node]
-	if path == nil || path.size == fullSizeIndex || p.now().Before(path.trial.at) {
+	if path == nil || path.sizeIndex == fullSizeIndex || p.now().Before(path.trial.dueAt) {
 		return false
 	}
 
-	path.trial.at = p.now().Add(maxTrialPause) // prevent another trial while this trial runs
+	path.trial.dueAt = p.now().Add(maxTrialPause) // prevent another trial while this trial runs
 	return true
 }
 
@@ -372,13 +372,13 @@ func (p *Paths) RecordTrial(node uint64, passed bool) {
 	defer p.mu.Unlock()
 
 	path := p.states[node]
-	if path == nil || path.size == fullSizeIndex {
+	if path == nil || path.sizeIndex == fullSizeIndex {
 		return
 	}
 
 	now := p.now()
 	if passed {
-		path.size = fullSizeIndex
+		path.sizeIndex = fullSizeIndex
 		path.lossConfirmed = false
 		path.trial.passedAt = now
 		p.log.Info("large packets reach a node again; new connections will use them", "peer", node)
@@ -386,15 +386,15 @@ func (p *Paths) RecordTrial(node uint64, passed bool) {
 	}
 
 	// A failed trial points to the packet size only if small packets are getting through.
-	if path.passing && !path.lossConfirmed {
+	if path.dataArriving && !path.lossConfirmed {
 		path.lossConfirmed = true
 		p.log.Warn("large packets are lost on the path to a node, but small packets are not: "+
 			"set the same MTU on all devices, switches and tunnels between the nodes", "peer", node)
 	}
 
 	doubled := min(2*path.trial.pause, maxTrialPause)
-	path.trial.pause = max(doubled, path.trial.relapse)
-	path.trial.at = now.Add(path.trial.pause)
+	path.trial.pause = max(doubled, path.trial.minPause)
+	path.trial.dueAt = now.Add(path.trial.pause)
 }
 
 // SkipTrial records that a trial could not be run, and schedules another after the same pause.
@@ -402,7 +402,7 @@ func (p *Paths) SkipTrial(node uint64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if path := p.states[node]; path != nil {
-		path.trial.at = p.now().Add(path.trial.pause)
+		path.trial.dueAt = p.now().Add(path.trial.pause)
 	}
 }
 

@@ -10,10 +10,10 @@ import (
 
 func TestStuck(t *testing.T) {
 	const large = 1
-	passing := step{now: sample{acked: 100}}
+	passing := step{now: sample{ackedBytes: 100}}
 	late := func(looks int) (s step) {
 		for range looks {
-			s = s.next(sample{waiting: true, timeouts: 1})
+			s = s.next(sample{awaitingAck: true, timeouts: 1})
 		}
 		return s
 	}
@@ -42,7 +42,7 @@ func TestStuck(t *testing.T) {
 func TestMoved(t *testing.T) {
 	was := endpoints{netip.MustParseAddr("10.0.0.11"), netip.MustParseAddr("10.0.0.99")}
 	is := endpoints{was.local, netip.MustParseAddr("10.0.0.12")}
-	steps := []step{{now: sample{acked: 100}, addrs: is}, {addrs: was}, {addrs: is}}
+	steps := []step{{now: sample{ackedBytes: 100}, addrs: is}, {addrs: was}, {addrs: is}}
 
 	if stuckDueToSize(steps, nil) {
 		t.Error("packet size is blamed although no connection is stuck")

@@ -23,7 +23,8 @@ const (
 // unless it does so during a pause. AllowPauses must not be called concurrently with a write.
 // Connections for ProtoAPI allow pauses from the start.
 func (c *Conn) AllowPauses() {
-	if c.watchdog != nil || c.wire.raw == nil {
+	alreadyAllowed := c.watchdog != nil
+	if alreadyAllowed || !c.wire.isKernelSocket() {
 		return
 	}
 
@@ -44,12 +45,12 @@ type watchdog struct {
 	conn     *Conn
 	interval time.Duration
 
-	mu      sync.Mutex
-	writing int // number of writes in progress
-	running bool
-	acked   uint64        // bytes acknowledged at the last sample
-	paused  time.Duration // time without progress
-	overdue int           // consecutive samples with retransmissions but no progress
+	mu             sync.Mutex
+	activeWrites   int // number of writes in progress
+	running        bool
+	ackedBytes     uint64        // bytes acknowledged at the last sample
+	pausedFor      time.Duration // time without progress
+	stalledSamples int           // consecutive samples with retransmissions but no progress
 }
 
 // beginWrite starts the watchdog, and keeps it running until endWrite. w may be nil.
@@ -61,7 +62,7 @@ func (w *watchdog) beginWrite() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 
-	w.writing++
+	w.activeWrites++
 	if !w.running {
 		w.running = true
 		time.AfterFunc(w.interval, w.check)
@@ -75,7 +76,7 @@ func (w *watchdog) endWrite() {
 
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.writing--
+	w.activeWrites--
 }
 
 // check samples the connection and aborts it if it has expired. Otherwise it schedules the next
@@ -88,7 +89,7 @@ func (w *watchdog) check() {
 		expired = w.expiredLocked(stats)
 	}
 
-	busy := w.writing > 0 || stats.outstanding()
+	busy := w.activeWrites > 0 || stats.outstanding()
 	w.running = open && !expired && busy
 	if w.running {
 		time.AfterFunc(w.interval, w.check)
@@ -103,23 +104,23 @@ func (w *watchdog) check() {
 // expiredLocked takes a sample into account, and reports whether the peer is dead or has paused for
 // too long. w.mu must be held.
 func (w *watchdog) expiredLocked(stats sample) bool {
-	progressed := stats.acked != w.acked
+	progressed := stats.ackedBytes != w.ackedBytes
 	if progressed || !stats.outstanding() {
-		w.acked = stats.acked
-		w.paused = 0
-		w.overdue = 0
+		w.ackedBytes = stats.ackedBytes
+		w.pausedFor = 0
+		w.stalledSamples = 0
 		return false
 	}
 
 	// A peer that has only paused closes its window and answers the window probes, so nothing is
 	// retransmitted. Retransmissions for watchSamples samples amount to the user timeout.
-	w.paused += w.interval
+	w.pausedFor += w.interval
 	if stats.timeouts == 0 {
-		w.overdue = 0
+		w.stalledSamples = 0
 	} else {
-		w.overdue++
+		w.stalledSamples++
 	}
 
-	dead := w.overdue >= watchSamples || stats.probes > deadProbes
-	return dead || w.paused > maxPause
+	dead := w.stalledSamples >= watchSamples || stats.probes > deadProbes
+	return dead || w.pausedFor > maxPause
 }

@@ -61,10 +61,10 @@ func TestWatchdog(t *testing.T) {
 		after  time.Duration // 0: never
 	}{
 		{"idle", sample{}, 0},
-		{"full window", sample{unsent: true}, maxPause + time.Second},
-		{"one lost probe", sample{unsent: true, probes: 1}, maxPause + time.Second},
-		{"dead during a pause", sample{unsent: true, probes: deadProbes + 1}, time.Second},
-		{"dead", sample{waiting: true, timeouts: 1}, watchSamples * time.Second},
+		{"full window", sample{hasUnsent: true}, maxPause + time.Second},
+		{"one lost probe", sample{hasUnsent: true, probes: 1}, maxPause + time.Second},
+		{"dead during a pause", sample{hasUnsent: true, probes: deadProbes + 1}, time.Second},
+		{"dead", sample{awaitingAck: true, timeouts: 1}, watchSamples * time.Second},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			w := watchdog{interval: time.Second}

@@ -14,23 +14,23 @@ import (
 // sample holds the kernel's statistics for one connection at one point in time.
 type sample struct {
 	// sent and resent count data segments. Both include retransmissions.
-	sent, resent    uint64
-	acked, received uint64 // bytes
-	// waiting reports whether sent data is unacknowledged. timeouts counts consecutive unsuccessful
-	// retransmissions, and probes counts consecutive unanswered keepalives.
-	waiting          bool
+	sent, resent              uint64
+	ackedBytes, receivedBytes uint64 // bytes
+	// awaitingAck reports whether sent data is unacknowledged. timeouts counts consecutive
+	// unsuccessful retransmissions, and probes counts consecutive unanswered keepalives.
+	awaitingAck      bool
 	timeouts, probes int
 	// recovering reports whether a segment is known to be lost. While later, smaller segments
 	// arrive, the kernel keeps resending it without any timeout (RFC 8985).
 	recovering bool
-	unsent     bool // data is waiting for its first transmission
+	hasUnsent  bool // data is waiting for its first transmission
 	rtt        time.Duration
 }
 
 // tcpInfo returns the statistics of the socket, or of a simulated connection. It returns nil if the
 // connection is closed or is not TCP.
 func (w *wire) tcpInfo() (info *unix.TCPInfo) {
-	if w.raw != nil {
+	if w.isKernelSocket() {
 		_ = w.raw.Control(func(fd uintptr) {
 			if got, err := unix.GetsockoptTCPInfo(int(fd), unix.IPPROTO_TCP, unix.TCP_INFO); err == nil {
 				info = got
@@ -50,16 +50,16 @@ func (c *Conn) tcpStats() (sample, bool) {
 	}
 
 	return sample{
-		sent:       uint64(info.Data_segs_out),
-		resent:     uint64(info.Total_retrans),
-		acked:      info.Bytes_acked,
-		received:   info.Bytes_received,
-		recovering: info.Lost > 0 || info.Retrans > 0,
-		waiting:    info.Unacked > 0,
-		timeouts:   int(info.Retransmits),
-		probes:     int(info.Probes),
-		unsent:     info.Notsent_bytes > 0,
-		rtt:        time.Duration(info.Rtt) * time.Microsecond,
+		sent:          uint64(info.Data_segs_out),
+		resent:        uint64(info.Total_retrans),
+		ackedBytes:    info.Bytes_acked,
+		receivedBytes: info.Bytes_received,
+		recovering:    info.Lost > 0 || info.Retrans > 0,
+		awaitingAck:   info.Unacked > 0,
+		timeouts:      int(info.Retransmits),
+		probes:        int(info.Probes),
+		hasUnsent:     info.Notsent_bytes > 0,
+		rtt:           time.Duration(info.Rtt) * time.Microsecond,
 	}, true
 }
 
@@ -91,7 +91,7 @@ func (s step) next(now sample) step {
 	s.now = now
 
 	// Progress restarts the count, even if the connection has stalled again since.
-	if now.acked != s.before.acked {
+	if now.ackedBytes != s.before.ackedBytes {
 		s.stalledSamples = 0
 	}
 	if now.stalled() {
@@ -126,20 +126,20 @@ func (c *Conn) AwaitArrival(ctx context.Context) error {
 func (s *sample) late() bool { return s.timeouts > 0 || s.probes > 0 }
 
 // outstanding reports whether any written data has yet to be sent or acknowledged.
-func (s *sample) outstanding() bool { return s.waiting || s.unsent }
+func (s *sample) outstanding() bool { return s.awaitingAck || s.hasUnsent }
 
 // stalled reports whether sent data is waiting for a segment that was lost.
 func (s *sample) stalled() bool {
 	retransmitting := s.timeouts > 0 || s.recovering
-	return s.waiting && retransmitting
+	return s.awaitingAck && retransmitting
 }
 
 // progressed reports whether data was acknowledged between the two samples and nothing is overdue.
-func (s *step) progressed() bool { return s.now.acked > s.before.acked && !s.now.late() }
+func (s *step) progressed() bool { return s.now.ackedBytes > s.before.ackedBytes && !s.now.late() }
 
 // idle reports whether nothing was sent in either direction between the two samples.
 func (s *step) idle() bool {
-	return !s.now.outstanding() && s.now.sent == s.before.sent && s.now.received == s.before.received
+	return !s.now.outstanding() && s.now.sent == s.before.sent && s.now.receivedBytes == s.before.receivedBytes
 }
 
 const (
@@ -204,14 +204,14 @@ const (
 // losses counts segments over the most recent samples.
 type losses struct {
 	sent, resent [lossWindow]uint64
-	newest       int
+	newestIndex  int
 }
 
 // add replaces the oldest sample in the window.
 func (l *losses) add(sent, resent uint64) {
-	l.newest = (l.newest + 1) % lossWindow
-	l.sent[l.newest] = sent
-	l.resent[l.newest] = resent
+	l.newestIndex = (l.newestIndex + 1) % lossWindow
+	l.sent[l.newestIndex] = sent
+	l.resent[l.newestIndex] = resent
 }
 
 // share returns the fraction of segments that were retransmitted, or 0 if too few were sent to

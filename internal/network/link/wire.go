@@ -16,8 +16,8 @@ type wire struct {
 	net.Conn
 	raw    syscall.RawConn // nil if the connection does not support nonblocking writes
 	reader *bufio.Reader   // nil if reads are not buffered
-	// segment is nonzero if the connection uses small segments; see put.
-	segment int
+	// smallSegmentBytes is nonzero if the connection uses small segments; see put.
+	smallSegmentBytes int
 
 	mu sync.Mutex
 	// gather means that writes are buffered in out until flush or tryFlush.
@@ -36,11 +36,16 @@ func newWire(conn net.Conn) *wire {
 	if tcp, ok := conn.(*net.TCPConn); ok {
 		if raw, err := tcp.SyscallConn(); err == nil {
 			w.raw = raw
-			w.segment = smallSegment(raw)
+			w.smallSegmentBytes = smallSegment(raw)
 		}
 	}
 	return w
 }
+
+// isKernelSocket reports whether the connection has a descriptor for system calls.
+func (w *wire) isKernelSocket() bool { return w.raw != nil }
+
+func (w *wire) usesSmallSegments() bool { return w.smallSegmentBytes != 0 }
 
 // smallSegment returns the payload size of a segment if either side opened the connection with
 // small segments, and 0 otherwise.
@@ -61,7 +66,7 @@ func smallSegment(raw syscall.RawConn) (size int) {
 // segments to a device as one packet, which software along the path may treat as oversized and
 // drop.
 func (w *wire) put(data []byte) (written int, err error) {
-	if w.segment == 0 {
+	if !w.usesSmallSegments() {
 		return w.Conn.Write(data)
 	}
 
@@ -81,13 +86,13 @@ func (w *wire) put(data []byte) (written int, err error) {
 // send writes as much as the socket has space for. It writes small segments one at a time, so that
 // the kernel does not merge them (see put).
 func (w *wire) send(fd int, data []byte) (sent int, err error) {
-	if w.segment == 0 {
+	if !w.usesSmallSegments() {
 		sent, err = unix.Write(fd, data)
 		return max(sent, 0), err // a failed write(2) returns -1
 	}
 
 	for sent < len(data) {
-		end := min(len(data), sent+w.segment)
+		end := min(len(data), sent+w.smallSegmentBytes)
 		n, err := unix.SendmsgN(fd, data[sent:end], nil /* oob */, nil /* to */, unix.MSG_EOR|unix.MSG_NOSIGNAL)
 		if errors.Is(err, unix.EINTR) {
 			continue
@@ -161,7 +166,7 @@ func (w *wire) tryFlush() bool {
 // tryFlushLocked writes as much of the buffer as the socket accepts now. w.mu must be held.
 func (w *wire) tryFlushLocked() {
 	// Writing during a flush would put these bytes ahead of older ones.
-	if w.raw == nil || w.flushing || len(w.out) == 0 {
+	if !w.isKernelSocket() || w.flushing || len(w.out) == 0 {
 		return
 	}
 

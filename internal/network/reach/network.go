@@ -46,8 +46,8 @@ type Network struct {
 
 // target is the probe history of one address.
 type target struct {
-	heard  bool // the address has replied at least once
-	missed int  // probes since the last reply
+	everReplied  bool // the address has replied at least once
+	missedProbes int  // probes since the last reply
 	// probation is the number of further probes for which a previously lost address stays doubtful.
 	probation int
 }
@@ -94,7 +94,7 @@ func (n *Network) NextProbes() []netip.Addr {
 	var ips []netip.Addr
 	for ip, history := range n.targets {
 		// A probe counts as missed until its reply arrives.
-		history.missed++
+		history.missedProbes++
 		history.probation = max(history.probation-1, 0)
 		ips = append(ips, ip)
 	}
@@ -115,11 +115,11 @@ func (n *Network) RecordReply(ip netip.Addr) {
 
 	// A lost address stays doubtful for a while, so that this member does not report it as reached
 	// while the leader still considers it lost.
-	if history.missed >= missLost {
+	if history.missedProbes >= missLost {
 		history.probation = probation
 	}
-	history.heard = true
-	history.missed = 0
+	history.everReplied = true
+	history.missedProbes = 0
 }
 
 // State reports whether an address is reachable.
@@ -131,11 +131,11 @@ func (n *Network) State(ip netip.Addr) State {
 	switch {
 	case history == nil:
 		return Unknown
-	case history.missed >= missLost:
+	case history.missedProbes >= missLost:
 		return Lost
-	case !history.heard:
+	case !history.everReplied:
 		return Unknown
-	case history.missed <= missReached && history.probation == 0:
+	case history.missedProbes <= missReached && history.probation == 0:
 		return Reached
 	}
 	return Doubtful

@@ -64,9 +64,9 @@ type Pings struct {
 	missedLarge   uint32 // one bit per missed large ping, the latest in the lowest bit
 	answeredSmall uint32 // likewise for answered small pings
 
-	everLarge    bool // a large ping was ever answered
-	everAnswered bool // a ping of either size was ever answered
-	unrouted     bool // there was no route for the last ping
+	everAnsweredLarge bool // a large ping was ever answered
+	everAnswered      bool // a ping of either size was ever answered
+	unrouted          bool // there was no route for the last ping
 }
 
 // Record records the outcome of one round: whether there was a route, and which pings were
@@ -82,7 +82,7 @@ func (p *Pings) Record(routed, large, small bool) {
 		p.answeredSmall |= 1
 	}
 
-	p.everLarge = p.everLarge || large
+	p.everAnsweredLarge = p.everAnsweredLarge || large
 	p.everAnswered = p.everAnswered || large || small
 	p.unrouted = !routed
 }
@@ -118,7 +118,7 @@ func (p *Pings) Path() Path {
 	if !smallAnswered {
 		return PathSilent
 	}
-	if p.everLarge {
+	if p.everAnsweredLarge {
 		return PathLargeLost
 	}
 	return PathNarrow

@@ -22,9 +22,9 @@ const ProbeInterval = 500 * time.Millisecond
 const (
 	// probeTimeout is the time limit for one probe.
 	probeTimeout = 600 * time.Millisecond
-	// renewAfter is the number of probes after which the Prober reconnects, to check that new
+	// probesPerConn is the number of probes after which the Prober reconnects, to check that new
 	// clients can still connect.
-	renewAfter = 30
+	probesPerConn = 30
 	// nfsVersion is an NFS version that every volume supports.
 	nfsVersion = 4
 	// procNull is the procedure that does nothing.
@@ -53,7 +53,7 @@ func (p *Prober) Probe(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, cmp.Or(p.timeout, probeTimeout))
 	defer cancel()
 
-	if p.conn == nil || p.conn.Err() != nil || p.probeCount >= renewAfter {
+	if p.conn == nil || p.conn.Err() != nil || p.probeCount >= probesPerConn {
 		p.Close()
 		if err := p.dial(ctx); err != nil {
 			return err
@@ -109,26 +109,26 @@ func (p *Prober) Close() {
 
 // ProbeHistory counts probe outcomes, from which a member derives its report about the address.
 type ProbeHistory struct {
-	answered, failed int // consecutive outcomes
+	answeredInRow, failedInRow int // consecutive outcomes
 }
 
 // Record records the outcome of one probe.
 func (h *ProbeHistory) Record(ok bool) {
 	if ok {
-		h.answered++
-		h.failed = 0
+		h.answeredInRow++
+		h.failedInRow = 0
 	} else {
-		h.answered = 0
-		h.failed++
+		h.answeredInRow = 0
+		h.failedInRow++
 	}
 }
 
 // Answer summarizes the recorded outcomes.
 func (h *ProbeHistory) Answer() Answer {
 	switch {
-	case h.answered > 0:
+	case h.answeredInRow > 0:
 		return Answered
-	case h.failed >= silentAfter:
+	case h.failedInRow >= silentAfter:
 		return Silent
 	}
 	return NotAsked

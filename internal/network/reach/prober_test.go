@@ -53,13 +53,13 @@ func TestAsk(t *testing.T) {
 		return history.Answer()
 	}
 
-	for range renewAfter + 1 {
+	for range probesPerConn + 1 {
 		if got := ask(); got != Answered {
 			t.Fatalf("a responsive server: got %d, want Answered", got)
 		}
 	}
 	if n := opened.Load(); n != 2 {
-		t.Errorf("got %d connections for %d probes, want 2", n, renewAfter+1)
+		t.Errorf("got %d connections for %d probes, want 2", n, probesPerConn+1)
 	}
 
 	silent.Store(true)

@@ -70,21 +70,21 @@ type Account struct {
 	// Due is signaled when Check should be called before its next regular time.
 	Due chan struct{}
 
-	disk    *Disk
-	replica Replica
-	credit  atomic.Int64 // the bytes that may be applied until the next check
-	used    atomic.Uint64
-	wanted  atomic.Uint64 // see Claim
-	idle    atomic.Bool
+	disk        *Disk
+	replica     Replica
+	creditBytes atomic.Int64 // the bytes that may be applied until the next check
+	usedBytes   atomic.Uint64
+	wantedBytes atomic.Uint64 // see Claim
+	idle        atomic.Bool
 
 	// These fields are guarded by Disk.mu. The account is woken if less than wakeBelow is free.
 	load      Load
 	wakeBelow uint64
 	claim     claim
 
-	aboveFloor  time.Time // when the disk was last seen above its floor
-	quietSince  time.Time
-	quietLogged uint64 // Load.Logged at quietSince
+	aboveFloorAt time.Time // when the disk was last seen above its floor
+	quietSince   time.Time
+	quietLogged  uint64 // Load.Logged at quietSince
 }
 
 // NewAccount returns an account that counts from its first Check until it is closed.
@@ -106,25 +106,25 @@ func (a *Account) Wake() { wait.Notify(a.Due) }
 // Applied counts an applied entry of the given size, and asks for a Check once the entries have
 // used up the credit that the last one granted. used is the volume's usage after the entry.
 func (a *Account) Applied(bytes int, used uint64) {
-	usedBefore := a.used.Swap(used)
+	usedBefore := a.usedBytes.Swap(used)
 	growth := int64(used - usedBefore) // negative if the entry has freed space
 	cost := max(int64(bytes), growth, entryBytes)
-	if left := a.credit.Add(-cost); left <= 0 {
+	if left := a.creditBytes.Add(-cost); left <= 0 {
 		a.Wake()
 	}
 }
 
 // claim is space that is set aside for one volume.
 type claim struct {
-	bytes       uint64
-	used        uint64 // the volume's usage when it was made
-	from, until time.Time
+	bytes            uint64
+	usedAtStart      uint64 // the volume's usage when it was made
+	startsAt, endsAt time.Time
 }
 
 // Claim asks to set bytes aside for an ALLOCATE. If they fit, they become part of the replica's
 // txn.Room.Share, and the other replicas no longer count on them.
 func (a *Account) Claim(bytes uint64) {
-	a.wanted.Store(bytes)
+	a.wantedBytes.Store(bytes)
 	a.Wake()
 }
 
@@ -138,30 +138,35 @@ func (d *Disk) settleClaims(own *Account, now time.Time, spare uint64) (unclaime
 	unclaimed = spare
 	for _, account := range d.accounts {
 		// Half of the growth counts as proof of use, because files may have been removed meanwhile.
-		spent := account.load.Used >= account.claim.used+account.claim.bytes/2
-		if spent || now.After(account.claim.until) {
+		spent := account.load.Used >= account.claim.usedAtStart+account.claim.bytes/2
+		if spent || now.After(account.claim.endsAt) {
 			account.claim = claim{}
 		} else if account != own {
 			unclaimed -= min(unclaimed, account.claim.bytes)
 		}
 	}
 
-	wanted := own.wanted.Swap(0)
+	wanted := own.wantedBytes.Swap(0)
 	needsMore := wanted > own.claim.bytes
 	fits := wanted <= unclaimed
 	if needsMore && fits {
 		// The claim takes effect after a delay, in which the other volumes learn of it.
-		own.claim = claim{bytes: wanted, used: own.load.Used, from: now.Add(claimDelay), until: now.Add(claimTime)}
+		own.claim = claim{
+			bytes:       wanted,
+			usedAtStart: own.load.Used,
+			startsAt:    now.Add(claimDelay),
+			endsAt:      now.Add(claimTime),
+		}
 		for _, account := range d.accounts {
 			account.Wake()
 		}
 	} else if wanted > 0 {
 		// The client is still asking, so any claim that it has must not lapse.
-		own.claim.until = now.Add(claimTime)
+		own.claim.endsAt = now.Add(claimTime)
 	}
 
 	var granted uint64
-	inEffect := !now.Before(own.claim.from)
+	inEffect := !now.Before(own.claim.startsAt)
 	if inEffect {
 		granted = min(own.claim.bytes, unclaimed)
 	}
@@ -174,10 +179,10 @@ func (a *Account) Idle() bool { return a.idle.Load() }
 
 // needs holds the sums over all replicas on a disk, in bytes.
 type needs struct {
-	replicas int64  // those whose logs are growing
-	logs     int64  // what those logs have now
-	floor    uint64 // for the next checkpoint of each replica, and for one compaction
-	reserve  uint64 // the least that works: also for the logs' growth, and to remove all files
+	growingLogs int64  // those whose logs are growing
+	logBytes    int64  // what those logs have now
+	floor       uint64 // for the next checkpoint of each replica, and for one compaction
+	reserve     uint64 // the least that works: also for the logs' growth, and to remove all files
 }
 
 // record stores a replica's load, and returns what all replicas need. It wakes the other accounts
@@ -196,8 +201,8 @@ func (d *Disk) record(own *Account, load Load, free, reserve uint64) needs {
 	for _, account := range d.accounts {
 		// Idle replicas keep the smallest log, so they take no part in sharing the space for logs.
 		if account == own || !account.Idle() {
-			need.replicas++
-			need.logs += account.load.Log.DiskBytes()
+			need.growingLogs++
+			need.logBytes += account.load.Log.DiskBytes()
 		}
 
 		// There must be room for all replicas to flush, but only for one compaction.
@@ -211,7 +216,7 @@ func (d *Disk) record(own *Account, load Load, free, reserve uint64) needs {
 	}
 
 	// Kept depends on metadata, so that is stored first.
-	d.metadata.Store(flushes + compaction)
+	d.metadataBytes.Store(flushes + compaction)
 	need.floor = floorBytes + flushes + compaction
 	need.reserve = max(reserve, logsAndRemovals+d.Kept())
 
@@ -225,7 +230,7 @@ func (d *Disk) record(own *Account, load Load, free, reserve uint64) needs {
 
 // Kept returns the free bytes that copies and reservations must leave, so that the replicas on the
 // disk can go on working.
-func (d *Disk) Kept() uint64 { return KeptFree + d.metadata.Load() }
+func (d *Disk) Kept() uint64 { return KeptFree + d.metadataBytes.Load() }
 
 // Check measures the disk, passes what the replica has room for to report, and then fits the
 // replica's log into its share. reserve is the volume's setting. It must be called about every
@@ -245,8 +250,8 @@ func (a *Account) Check(now time.Time, reserve uint64, report func(peerreport.Sp
 	// The logs get half of what is not needed, so they shrink as the disk fills. Even on a full
 	// disk they get a part of the reserve, or overwriting would be slow.
 	withheld := int64(min(need.reserve-need.reserve/8, math.MaxInt64))
-	spare := int64(usage.Free) + need.logs - withheld
-	logShare := max(spare/2/need.replicas, load.minLog())
+	spare := int64(usage.Free) + need.logBytes - withheld
+	logShare := max(spare/2/need.growingLogs, load.minLog())
 	entryShare := logShare / 2 // the rest is for segments that are partly used or prepared
 
 	// A checkpoint starts halfway to LogEnd, where clients would have to wait for it.
@@ -254,7 +259,7 @@ func (a *Account) Check(now time.Time, reserve uint64, report func(peerreport.Sp
 	if load.Logged-load.Checkpointed > uint64(entryShare/4) {
 		a.replica.Checkpoint(false /* trim */)
 	}
-	a.credit.Store(creditFor(entryShare, usage.Inodes))
+	a.creditBytes.Store(creditFor(entryShare, usage.Inodes))
 	report(space)
 
 	// An idle replica gives back the log space that only makes it faster.
@@ -296,14 +301,14 @@ func (a *Account) assess(now time.Time, usage Usage, need needs) peerreport.Spac
 	// The disk may be below its floor for floorGrace, because the space that a compaction frees
 	// comes back with a delay.
 	obtainable := usage.Free + ballast
-	firstCheck := a.aboveFloor.IsZero()
+	firstCheck := a.aboveFloorAt.IsZero()
 	if firstCheck || obtainable >= need.floor {
-		a.aboveFloor = now
+		a.aboveFloorAt = now
 	}
 
-	longBelowFloor := now.Sub(a.aboveFloor) > floorGrace
+	longBelowFloor := now.Sub(a.aboveFloorAt) > floorGrace
 	farBelowFloor := obtainable < floorBytes/2
-	writesWaiting := a.disk.waiting.Load() > 0
+	writesWaiting := a.disk.waitingWrites.Load() > 0
 	space.Exhausted = writesWaiting || farBelowFloor || longBelowFloor
 	space.Below = space.Exhausted || usage.Below(space.Reserve)
 	return space
@@ -363,7 +368,8 @@ func idlePeriod(space *peerreport.Space, load *Load, logShare int64) time.Durati
 
 // trackIdleness updates Idle, and reports whether the replica has just completed a quiet period.
 func (a *Account) trackIdleness(now time.Time, logged uint64, period time.Duration) bool {
-	busy := logged-a.quietLogged >= idleBytes || a.quietSince.IsZero()
+	firstCheck := a.quietSince.IsZero()
+	busy := logged-a.quietLogged >= idleBytes || firstCheck
 	rested := !busy && now.Sub(a.quietSince) >= period
 	if busy || rested {
 		a.quietSince = now

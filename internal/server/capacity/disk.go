@@ -64,13 +64,13 @@ type Disk struct {
 	MeasureSpace  func(data string) (free, total uint64, err error)
 	MeasureInodes func(data string) (free, total uint64)
 
-	Shortages    Shortages                 // copies that did not fit
-	ballastUsed  atomic.Bool               // the ballast was released and has not been recreated
-	ballastParts atomic.Uint64             // those that DropBallast can still release
-	ballastMu    wait.Mutex                // held while the ballast changes
-	waiting      atomic.Int32              // writes that are waiting for space
-	refusedAt    atomic.Pointer[time.Time] // when the host last refused a required write; nil if never
-	metadata     atomic.Uint64             // the bytes that the replicas need for flushes and a compaction
+	Shortages     Shortages                 // copies that did not fit
+	ballastUsed   atomic.Bool               // the ballast was released and has not been recreated
+	ballastParts  atomic.Uint64             // those that DropBallast can still release
+	ballastMu     wait.Mutex                // held while the ballast changes
+	waitingWrites atomic.Int32              // writes that are waiting for space
+	refusedAt     atomic.Pointer[time.Time] // when the host last refused a required write; nil if never
+	metadataBytes atomic.Uint64             // the bytes that the replicas need for flushes and a compaction
 
 	mu       sync.Mutex
 	accounts []*Account
@@ -167,16 +167,16 @@ const guardBytes = 1 << 20
 
 // Guard admits data that reaches a disk without a volume's log, such as a restored volume.
 type Guard struct {
-	Disk    *Disk
-	Reserve uint64 // the bytes to leave free, if that is more than Disk.Kept
-	credit  int    // the bytes that may pass until the disk is measured again
+	Disk        *Disk
+	Reserve     uint64 // the bytes to leave free, if that is more than Disk.Kept
+	creditBytes int    // the bytes that may pass until the disk is measured again
 }
 
 // Admit returns an error that wraps ErrNoSpace unless the disk has room for more bytes.
 func (g *Guard) Admit(bytes int) error {
 	// The disk is measured only once for every guardBytes.
-	g.credit -= bytes
-	if g.credit > 0 {
+	g.creditBytes -= bytes
+	if g.creditBytes > 0 {
 		return nil
 	}
 
@@ -193,7 +193,7 @@ func (g *Guard) Admit(bytes int) error {
 		return fmt.Errorf("%w: only %d inodes are free", ErrNoSpace, usage.Inodes.Free)
 	}
 
-	g.credit = guardBytes
+	g.creditBytes = guardBytes
 	return nil
 }
 

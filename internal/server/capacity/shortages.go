@@ -20,10 +20,10 @@ type Shortages struct {
 }
 
 type shortage struct {
-	why   string
-	pause time.Duration
-	until time.Time // time of the next attempt
-	total uint64    // disk size; an enlarged disk warrants an immediate retry
+	why       string
+	pause     time.Duration
+	retryAt   time.Time // time of the next attempt
+	diskBytes uint64    // disk size; an enlarged disk warrants an immediate retry
 	// discard is set if the received data must be discarded.
 	discard bool
 }
@@ -42,7 +42,13 @@ func (s *Shortages) Note(volume uint32, why string, total uint64, discard bool) 
 	if s.known == nil {
 		s.known = map[uint32]*shortage{}
 	}
-	s.known[volume] = &shortage{why: why, pause: pause, until: time.Now().Add(pause), total: total, discard: discard}
+	s.known[volume] = &shortage{
+		why:       why,
+		pause:     pause,
+		retryAt:   time.Now().Add(pause),
+		diskBytes: total,
+		discard:   discard,
+	}
 }
 
 // Forget clears the shortage recorded for a volume.
@@ -59,10 +65,10 @@ func (s *Shortages) WaitReason(volume uint32, total uint64) string {
 	defer s.mu.Unlock()
 
 	last := s.known[volume]
-	if last == nil || time.Now().After(last.until) || total > last.total {
+	if last == nil || time.Now().After(last.retryAt) || total > last.diskBytes {
 		return ""
 	}
-	return fmt.Sprintf("%s; the next attempt is at %s", last.why, last.until.Local().Format(time.TimeOnly))
+	return fmt.Sprintf("%s; the next attempt is at %s", last.why, last.retryAt.Local().Format(time.TimeOnly))
 }
 
 // TakeDiscard reports whether a partial copy must be discarded, and clears the flag.

@@ -27,9 +27,9 @@ func TestShortages(t *testing.T) {
 	for range 10 {
 		s.Note(1, "too small", 100, true)
 	}
-	if k := s.known[1]; k.pause != maxRetryPause || time.Until(k.until) < maxRetryPause/2 {
+	if k := s.known[1]; k.pause != maxRetryPause || time.Until(k.retryAt) < maxRetryPause/2 {
 		t.Errorf("after ten more copies: got a pause of %v with %v left, want %v with at least half left",
-			k.pause, time.Until(k.until), maxRetryPause)
+			k.pause, time.Until(k.retryAt), maxRetryPause)
 	}
 
 	s.Forget(1)

@@ -25,22 +25,22 @@ const refusedPause = 500 * time.Millisecond
 
 // Waiter writes one group's files to a disk that may be full, waiting for space if necessary.
 type Waiter struct {
-	disk *Disk
-	end  func(error)     // stops the node after a failure
-	ctx  context.Context // canceled when the group is closed
-	// working is set once the group is running. Until then a write fails instead of waiting, and
-	// the caller retries opening the group.
-	working atomic.Bool
+	disk     *Disk
+	stopNode func(error)     // stops the node after a failure
+	ctx      context.Context // canceled when the group is closed
+	// groupRunning is set once the group is running. Until then a write fails instead of waiting,
+	// and the caller retries opening the group.
+	groupRunning atomic.Bool
 }
 
 // NewWaiter returns a Waiter for a group that runs until ctx is done. end is called with errors
 // that must stop the node.
 func NewWaiter(ctx context.Context, disk *Disk, end func(error)) *Waiter {
-	return &Waiter{disk: disk, ctx: ctx, end: end}
+	return &Waiter{disk: disk, ctx: ctx, stopNode: end}
 }
 
 // Begin marks the group as running.
-func (w *Waiter) Begin() { w.working.Store(true) }
+func (w *Waiter) Begin() { w.groupRunning.Store(true) }
 
 // Log wraps a log so that its writes wait for space.
 func (w *Waiter) Log(log *wal.Log) Log { return Log{Log: log, waiter: w} }
@@ -75,14 +75,14 @@ func (w *Waiter) HandleRefusal(err error) error {
 		disk.Log.Warn(
 			"the disk is full: this node is now using the space it reserved for this case, and growth is refused",
 			"data", disk.Data, "err", err)
-		if w.working.Load() {
+		if w.groupRunning.Load() {
 			disk.compactLogs() // compaction also needs some space
 		}
 		return nil
 	}
 
 	// A group that is still being opened does not wait. The caller tries to open it again later.
-	if !w.working.Load() {
+	if !w.groupRunning.Load() {
 		return ErrNoSpace
 	}
 
@@ -94,8 +94,8 @@ func (w *Waiter) HandleRefusal(err error) error {
 	}
 
 	// While a write waits, the accounts report the disk as exhausted.
-	disk.waiting.Add(1)
-	defer disk.waiting.Add(-1)
+	disk.waitingWrites.Add(1)
+	defer disk.waitingWrites.Add(-1)
 	disk.compactLogs()
 	if disk.Pause != nil {
 		disk.Pause(w.ctx, refusedPause)
@@ -109,7 +109,7 @@ func (w *Waiter) HandleRefusal(err error) error {
 func (w *Waiter) Fail(err error) {
 	closed := w.ctx.Err() != nil && errors.Is(err, context.Canceled)
 	if !closed {
-		w.end(err)
+		w.stopNode(err)
 	}
 }
 

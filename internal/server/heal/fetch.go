@@ -40,26 +40,26 @@ func (h *Healer) noteAnswer(node uint64, answered bool) {
 	defer h.mu.Unlock()
 
 	if answered {
-		delete(h.avoided, node)
+		delete(h.avoidedSources, node)
 		return
 	}
 
-	if previous := h.avoided[node]; !previous.active(h.now()) {
+	if previous := h.avoidedSources[node]; !previous.active(h.now()) {
 		span := max(2*previous.span, minAvoid)
-		h.avoided[node] = avoidance{since: h.now(), span: min(span, maxAvoid)}
+		h.avoidedSources[node] = avoidance{since: h.now(), span: min(span, maxAvoid)}
 	}
 }
 
 // remainder describes the blocks that no replica has supplied.
 type remainder struct {
 	ranges []content.Range
-	// behind is set if a replica has another version of a block, and silent if a replica that is
-	// not lost has not answered. Asking again may then succeed.
-	behind, silent bool
+	// replicaBehind is set if a replica has another version of a block, and replicaSilent if a
+	// replica that is not lost has not answered. Asking again may then succeed.
+	replicaBehind, replicaSilent bool
 }
 
 // mayArrive reports whether asking again may succeed.
-func (r remainder) mayArrive() bool { return r.behind || r.silent }
+func (r remainder) mayArrive() bool { return r.replicaBehind || r.replicaSilent }
 
 // sources returns the other replicas in the order in which to ask them. Those that have recently
 // failed to answer come last.
@@ -71,7 +71,7 @@ func (h *Healer) sources() []Source {
 
 	var good, failed []Source
 	for _, source := range all {
-		if h.avoided[source.Node].active(h.now()) {
+		if h.avoidedSources[source.Node].active(h.now()) {
 			failed = append(failed, source)
 		} else {
 			good = append(good, source)
@@ -114,7 +114,7 @@ func (h *Healer) fetch(
 			// Another version of a block means that one of the two replicas is behind, so asking
 			// again may help. A former member never catches up, though.
 			if len(outcome.Other) > 0 && !source.Former {
-				rest.behind = true
+				rest.replicaBehind = true
 			}
 			return nil
 		}
@@ -129,14 +129,15 @@ func (h *Healer) fetch(
 			return written, rest, h.failed(writeErr)
 		}
 
-		rest.ranges = append(unsupplied, unanswered...)
+		unsupplied = append(unsupplied, unanswered...)
+		rest.ranges = unsupplied
 		answered := len(unanswered) == 0
 		if !answered {
 			h.Log.Debug("a replica did not supply blocks", "node", source.Node, "err", fetchErr)
 
 			// A replica that the administrator has given up is not worth waiting for.
 			if !source.Lost {
-				rest.silent = true
+				rest.replicaSilent = true
 			}
 		}
 		h.noteAnswer(source.Node, answered)

@@ -103,27 +103,27 @@ type Healer struct {
 	started                         time.Time
 	rebuilds, scrubs, folds, chores signal
 
-	// unobtainable is the number of missing bytes that no replica could supply in the last pass of
-	// the rebuild.
-	unobtainable atomic.Uint64
-	// unsynced is set if repaired blocks may not be durable yet.
-	unsynced atomic.Bool
+	// unobtainableBytes is the number of missing bytes that no replica could supply in the last
+	// pass of the rebuild.
+	unobtainableBytes atomic.Uint64
+	// repairsUnsynced is set if repaired blocks may not be durable yet.
+	repairsUnsynced atomic.Bool
 
 	retryMu wait.Mutex // held by retryLost
 
-	mu      sync.Mutex
-	state   state
-	dirty   bool                 // state differs from the file
-	avoided map[uint64]avoidance // the sources that have failed to answer
-	meter   meter
-	// unreported counts the blocks that were repaired since the last event, which was at
+	mu             sync.Mutex
+	state          state
+	stateDirty     bool                 // state differs from the file
+	avoidedSources map[uint64]avoidance // the sources that have failed to answer
+	meter          meter
+	// unreportedBlocks counts the blocks that were repaired since the last event, which was at
 	// reportedAt.
-	unreported uint64
-	reportedAt time.Time
-	retryAt    time.Time      // when to look at the lost blocks again
-	recent     []recentRepair // see noteRepaired
-	// suspect lists blocks that failed when another replica asked for them.
-	suspect []content.Range
+	unreportedBlocks uint64
+	reportedAt       time.Time
+	retryAt          time.Time      // when to look at the lost blocks again
+	recentRepairs    []recentRepair // see noteRepaired
+	// suspectRanges lists blocks that failed when another replica asked for them.
+	suspectRanges []content.Range
 }
 
 // signal wakes a goroutine.
@@ -138,13 +138,13 @@ func New(cfg Config) *Healer {
 	}
 
 	h := &Healer{
-		Config:   cfg,
-		started:  cfg.Scheduler.Now(),
-		avoided:  map[uint64]avoidance{},
-		rebuilds: make(signal, 1),
-		scrubs:   make(signal, 1),
-		folds:    make(signal, 1),
-		chores:   make(signal, 1),
+		Config:         cfg,
+		started:        cfg.Scheduler.Now(),
+		avoidedSources: map[uint64]avoidance{},
+		rebuilds:       make(signal, 1),
+		scrubs:         make(signal, 1),
+		folds:          make(signal, 1),
+		chores:         make(signal, 1),
 	}
 	h.load()
 	return h
@@ -226,7 +226,7 @@ func (h *Healer) Tick() {
 	retryDue := len(h.state.Lost) > 0 && !now.Before(h.retryAt)
 	missing := h.Blocks.Missing()
 	retryMissing := missing > 0 && retryDue
-	someObtainable := missing > h.unobtainable.Load()
+	someObtainable := missing > h.unobtainableBytes.Load()
 	if someObtainable || retryMissing {
 		h.rebuilds.send()
 	}
@@ -241,8 +241,8 @@ func (h *Healer) Tick() {
 		}
 	}
 
-	repairsDue := retryDue || len(h.suspect) > 0
-	unrecorded := h.dirty || h.unreported > 0 || h.unsynced.Load()
+	repairsDue := retryDue || len(h.suspectRanges) > 0
+	unrecorded := h.stateDirty || h.unreportedBlocks > 0 || h.repairsUnsynced.Load()
 	if repairsDue || unrecorded {
 		h.chores.send()
 	}
@@ -251,12 +251,12 @@ func (h *Healer) Tick() {
 // Installing must be called before a snapshot is installed, which may bring new versions of the
 // blocks that were lost.
 func (h *Healer) Installing() {
-	h.unobtainable.Store(0)
+	h.unobtainableBytes.Store(0)
 
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.state.Lost = nil
-	h.dirty = true
+	h.stateDirty = true
 
 	// A scrub of the empty replica says nothing about the data to come, so the next one is due at
 	// once.
@@ -267,7 +267,7 @@ func (h *Healer) Installing() {
 }
 
 // Incomplete reports whether the replica lacks data that another replica may have. It is cheap.
-func (h *Healer) Incomplete() bool { return h.Blocks.Missing() > h.unobtainable.Load() }
+func (h *Healer) Incomplete() bool { return h.Blocks.Missing() > h.unobtainableBytes.Load() }
 
 // Status describes the file data of a replica.
 type Status struct {
@@ -302,7 +302,7 @@ func (h *Healer) Status() Status {
 	}
 	if h.Incomplete() {
 		status.Missing = h.Blocks.Missing()
-		status.Fetched = h.meter.total
+		status.Fetched = h.meter.totalBytes
 		status.Rate = h.meter.rate()
 	}
 	return status
@@ -336,8 +336,9 @@ func (h *Healer) fold(ctx context.Context) error {
 		}
 
 		position = folding.Next
-		if position == (content.Patch{}) {
-			break // that was the last step
+		wasLastStep := position == (content.Patch{})
+		if wasLastStep {
+			break
 		}
 	}
 

@@ -19,8 +19,8 @@ const (
 
 // rebuildPass is what the concurrent requests of one pass have found.
 type rebuildPass struct {
-	unobtainable atomic.Uint64 // the bytes that no replica can supply
-	silent       atomic.Bool   // no replica answers, which ends the pass
+	unobtainableBytes atomic.Uint64 // the bytes that no replica can supply
+	allReplicasSilent atomic.Bool   // no replica answers, which ends the pass
 }
 
 // rebuild makes one pass over the missing blocks.
@@ -36,12 +36,12 @@ func (h *Healer) rebuild(ctx context.Context) error {
 
 	// The rebuild ends once only unobtainable blocks are missing. Later passes that retry those do
 	// not report the end again.
-	unobtainableBefore := h.unobtainable.Swap(unobtainable)
+	unobtainableBefore := h.unobtainableBytes.Swap(unobtainable)
 	wasIncomplete := missingBefore > unobtainableBefore
 	if !h.Incomplete() && wasIncomplete {
 		h.mu.Lock()
 		h.Log.Info("this copy has received all file data that the others have",
-			"bytes", h.meter.total, "lost_bytes", unobtainable)
+			"bytes", h.meter.totalBytes, "lost_bytes", unobtainable)
 		h.meter = meter{}
 		h.mu.Unlock()
 
@@ -67,7 +67,7 @@ func (h *Healer) fetchMissing(ctx context.Context) (unobtainable uint64, err err
 	pace := pacer{clock: h.Scheduler}
 	requests, running := h.Scheduler.Group(ctx, rebuildRequests)
 
-	for running.Err() == nil && !pass.silent.Load() && h.Owner.HasSpace() {
+	for running.Err() == nil && !pass.allReplicasSilent.Load() && h.Owner.HasSpace() {
 		var ranges []content.Range
 		ranges, localErr = h.Blocks.NextMissing(position)
 		if len(ranges) == 0 {
@@ -95,7 +95,7 @@ func (h *Healer) fetchMissing(ctx context.Context) (unobtainable uint64, err err
 	if localErr != nil {
 		return 0, localErr
 	}
-	return pass.unobtainable.Load(), ctx.Err()
+	return pass.unobtainableBytes.Load(), ctx.Err()
 }
 
 // rebuildRanges fetches one batch of missing blocks, and records in pass why any are left.
@@ -104,31 +104,31 @@ func (h *Healer) rebuildRanges(ctx context.Context, pass *rebuildPass, ranges []
 
 	// Blocks may have been written even if there is an error.
 	h.mu.Lock()
-	h.meter.total += content.Bytes(written)
+	h.meter.totalBytes += content.Bytes(written)
 	h.mu.Unlock()
 	if len(written) > 0 {
-		h.unobtainable.Store(0) // the last pass has given up too early
+		h.unobtainableBytes.Store(0) // the last pass has given up too early
 	}
 	if err != nil || len(rest.ranges) == 0 {
 		return err
 	}
 
-	if rest.silent {
+	if rest.replicaSilent {
 		knownLost := len(h.unknown(rest.ranges)) == 0
 		if knownLost {
 			// The silent replica did not have these blocks when it last answered.
-			pass.unobtainable.Add(content.Bytes(rest.ranges))
+			pass.unobtainableBytes.Add(content.Bytes(rest.ranges))
 			return nil
 		}
 
 		nobodyAnswers := len(written) == 0 && h.allSilent()
-		pass.silent.Store(nobodyAnswers)
+		pass.allReplicasSilent.Store(nobodyAnswers)
 		return nil
 	}
 
-	if !rest.behind {
+	if !rest.replicaBehind {
 		// No replica is silent or behind, so asking again would not help.
-		pass.unobtainable.Add(content.Bytes(rest.ranges))
+		pass.unobtainableBytes.Add(content.Bytes(rest.ranges))
 		h.noteLost(rest.ranges)
 	}
 	return nil
@@ -141,7 +141,7 @@ func (h *Healer) allSilent() bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for _, source := range sources {
-		if !h.avoided[source.Node].active(h.now()) {
+		if !h.avoidedSources[source.Node].active(h.now()) {
 			return false
 		}
 	}
@@ -176,22 +176,22 @@ const meterWindow = 30 * time.Second
 
 // meter measures the progress of a rebuild.
 type meter struct {
-	total   uint64
-	samples []sample // oldest first
+	totalBytes uint64
+	samples    []sample // oldest first
 }
 
 type sample struct {
-	at    time.Time
-	total uint64
+	at         time.Time
+	totalBytes uint64
 }
 
 // sample records the current total. The time before the first byte does not count toward the rate.
 func (m *meter) sample(now time.Time) {
-	if m.total == 0 {
+	if m.totalBytes == 0 {
 		m.samples = m.samples[:0]
 	}
 	m.samples = slices.DeleteFunc(m.samples, func(s sample) bool { return now.Sub(s.at) > meterWindow })
-	m.samples = append(m.samples, sample{at: now, total: m.total})
+	m.samples = append(m.samples, sample{at: now, totalBytes: m.totalBytes})
 }
 
 // rate returns the recent rate in bytes per second.
@@ -203,5 +203,5 @@ func (m *meter) rate() uint64 {
 	first := m.samples[0]
 	last := m.samples[len(m.samples)-1]
 	seconds := max(last.at.Sub(first.at).Seconds(), 1) // the samples may be from the same moment
-	return uint64(float64(last.total-first.total) / seconds)
+	return uint64(float64(last.totalBytes-first.totalBytes) / seconds)
 }

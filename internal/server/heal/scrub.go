@@ -163,7 +163,7 @@ func (h *Healer) scrubFrom(ctx context.Context, position []byte, now time.Time) 
 			h.state.Scrubbed = h.now()
 		}
 		if finished || h.since(savedAt) > saveInterval {
-			h.dirty = true
+			h.stateDirty = true
 			savedAt = h.now()
 		}
 		return h.scrubRate() > 0 // a rate of 0 turns the scrub off
@@ -230,7 +230,7 @@ func (h *Healer) Check(ctx context.Context, progress func(findings Findings)) (F
 	// The pass has counted only damaged blocks, while the list includes missing ones.
 	findings.Lost = max(findings.Lost, content.Bytes(h.state.Lost)/content.BlockBytes)
 	h.state.Scrubbed = h.now()
-	h.dirty = true
+	h.stateDirty = true
 
 	// The next periodic pass is scheduled from Began. One that is under way keeps its own start.
 	if h.state.Position == nil {

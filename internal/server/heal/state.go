@@ -90,8 +90,8 @@ func (h *Healer) load() {
 func (h *Healer) save() {
 	h.mu.Lock()
 	encoded, err := json.Marshal(&h.state)
-	needed := h.dirty || h.state.Position != nil
-	h.dirty = false
+	needed := h.stateDirty || h.state.Position != nil
+	h.stateDirty = false
 	h.mu.Unlock()
 
 	if err == nil && needed {
@@ -157,12 +157,14 @@ const maxRecent = 256
 // noteRepaired counts repaired blocks. Readers and the scrub may find and repair the same damage at
 // the same time, which counts once.
 func (h *Healer) noteRepaired(ranges []content.Range) {
-	h.unsynced.Store(true) // tidy makes the blocks durable
+	h.repairsUnsynced.Store(true) // tidy makes the blocks durable
 
 	h.mu.Lock()
 	defer h.mu.Unlock()
 
-	h.recent = slices.DeleteFunc(h.recent, func(r recentRepair) bool { return h.since(r.at) > repairTimeout })
+	h.recentRepairs = slices.DeleteFunc(h.recentRepairs, func(r recentRepair) bool {
+		return h.since(r.at) > repairTimeout
+	})
 	var blocks uint64
 	for _, repaired := range ranges {
 		for block := repaired.First; block < repaired.End; block++ {
@@ -172,18 +174,18 @@ func (h *Healer) noteRepaired(ranges []content.Range) {
 		}
 
 		// The oldest entry makes room for the new one if the list is full.
-		excess := max(len(h.recent)+1-maxRecent, 0)
-		h.recent = append(h.recent[excess:], recentRepair{Range: repaired, at: h.now()})
+		excess := max(len(h.recentRepairs)+1-maxRecent, 0)
+		h.recentRepairs = append(h.recentRepairs[excess:], recentRepair{Range: repaired, at: h.now()})
 	}
 
 	h.state.Repaired += blocks
 	h.state.RepairedAt = h.now()
-	h.unreported += blocks
-	h.dirty = true
+	h.unreportedBlocks += blocks
+	h.stateDirty = true
 }
 
 func (h *Healer) recentlyRepairedLocked(file, block uint64) bool {
-	return slices.ContainsFunc(h.recent, func(r recentRepair) bool {
+	return slices.ContainsFunc(h.recentRepairs, func(r recentRepair) bool {
 		return r.File == file && r.First <= block && block < r.End
 	})
 }
@@ -211,7 +213,7 @@ func (h *Healer) noteLost(ranges []content.Range) {
 	}
 
 	h.state.Lost = merged(slices.Concat(h.state.Lost, ranges))
-	h.dirty = true
+	h.stateDirty = true
 	h.chores.send()
 }
 
@@ -221,7 +223,7 @@ func (h *Healer) noteSuspect(ranges []content.Range) {
 	if len(ranges) > 0 {
 		h.mu.Lock()
 		defer h.mu.Unlock()
-		h.suspect = merged(slices.Concat(h.suspect, ranges))
+		h.suspectRanges = merged(slices.Concat(h.suspectRanges, ranges))
 	}
 }
 
@@ -233,13 +235,13 @@ func (h *Healer) tidy(ctx context.Context) error {
 	h.nameLost(ctx)
 
 	h.mu.Lock()
-	suspect := h.suspect
-	h.suspect = nil
+	suspect := h.suspectRanges
+	h.suspectRanges = nil
 	retryDue := len(h.state.Lost) > 0 && !h.now().Before(h.retryAt)
 	var repaired uint64
-	if h.unreported > 0 && h.since(h.reportedAt) >= eventInterval {
-		repaired = h.unreported
-		h.unreported = 0
+	if h.unreportedBlocks > 0 && h.since(h.reportedAt) >= eventInterval {
+		repaired = h.unreportedBlocks
+		h.unreportedBlocks = 0
 		h.reportedAt = h.now()
 	}
 	h.mu.Unlock()
@@ -258,7 +260,7 @@ func (h *Healer) tidy(ctx context.Context) error {
 		}
 	}
 
-	if unsynced := h.unsynced.Swap(false); unsynced {
+	if unsynced := h.repairsUnsynced.Swap(false); unsynced {
 		if err := h.Blocks.Settle(ctx); err != nil {
 			return h.failed(err)
 		}
@@ -306,8 +308,8 @@ func (h *Healer) retryLost(ctx context.Context) error {
 	stillLost = merged(stillLost)
 	if !slices.Equal(stillLost, h.state.Lost) {
 		h.state.Lost = stillLost
-		h.dirty = true
-		h.unobtainable.Store(0) // the next pass of the rebuild counts again
+		h.stateDirty = true
+		h.unobtainableBytes.Store(0) // the next pass of the rebuild counts again
 	}
 
 	// The longer the attempt took, the longer a failing disk and the network are left alone.
@@ -356,6 +358,6 @@ func (h *Healer) nameLost(ctx context.Context) {
 	defer h.mu.Unlock()
 	h.state.Paths = paths
 	if len(unnamed) > 0 {
-		h.dirty = true
+		h.stateDirty = true
 	}
 }

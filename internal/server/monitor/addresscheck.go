@@ -24,14 +24,17 @@ const suspicionTimeout = 3 * time.Second
 type addressCheck struct {
 	mu      sync.Mutex
 	history reach.ProbeHistory
-	// since is the start of the current run of answered or unanswered probes.
-	since        time.Time
-	answered     bool // the last probe was answered
+	// streakSince is the start of the current run of answered or unanswered probes.
+	streakSince  time.Time
+	lastAnswered bool // the last probe was answered
 	everAnswered bool // at least one probe was answered
 	lastProbe    time.Time
 	problem      string
 	leaderSince  time.Time // when this node became leader; zero if it is not the leader
 }
+
+// isLeaderLocked reports whether this node is the leader. c.mu must be held.
+func (c *addressCheck) isLeaderLocked() bool { return !c.leaderSince.IsZero() }
 
 // reset discards earlier results, because they were inconclusive or because probing is starting.
 func (c *addressCheck) reset() {
@@ -39,9 +42,9 @@ func (c *addressCheck) reset() {
 	defer c.mu.Unlock()
 
 	c.history = reach.ProbeHistory{}
-	c.since = time.Now()
+	c.streakSince = time.Now()
 	c.leaderSince = time.Time{}
-	c.answered = false
+	c.lastAnswered = false
 	c.everAnswered = false
 }
 
@@ -49,7 +52,7 @@ func (c *addressCheck) reset() {
 func (c *addressCheck) lead() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.leaderSince.IsZero() {
+	if !c.isLeaderLocked() {
 		c.leaderSince = time.Now()
 	}
 }
@@ -63,14 +66,14 @@ func (c *addressCheck) record(err error) bool {
 	now := time.Now()
 	answered := err == nil
 	switch {
-	case !answered && c.answered:
-		c.since = c.lastProbe // clients may have been waiting since then
-	case answered && !c.answered:
-		c.since = now
+	case !answered && c.lastAnswered:
+		c.streakSince = c.lastProbe // clients may have been waiting since then
+	case answered && !c.lastAnswered:
+		c.streakSince = now
 	}
 
 	c.history.Record(answered)
-	c.answered = answered
+	c.lastAnswered = answered
 	c.lastProbe = now
 	if answered {
 		c.everAnswered = true
@@ -86,7 +89,7 @@ func (c *addressCheck) record(err error) bool {
 func (c *addressCheck) get() reach.Answer {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if !c.leaderSince.IsZero() {
+	if c.isLeaderLocked() {
 		return reach.NotAsked
 	}
 	return c.history.Answer()
@@ -97,7 +100,7 @@ func (c *addressCheck) get() reach.Answer {
 func (c *addressCheck) suspect() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	justTookOver := !c.leaderSince.IsZero() && time.Since(c.leaderSince) < suspicionTimeout
+	justTookOver := c.isLeaderLocked() && time.Since(c.leaderSince) < suspicionTimeout
 	return justTookOver && c.history.Answer() == reach.Silent
 }
 
@@ -108,8 +111,8 @@ func (c *addressCheck) status(by, address string) api.Answer {
 	return api.Answer{
 		By:             by,
 		Address:        address,
-		OK:             c.answered,
-		For:            time.Since(c.since),
+		OK:             c.lastAnswered,
+		For:            time.Since(c.streakSince),
 		NeverResponded: !c.everAnswered,
 		Detail:         c.problem,
 	}
@@ -219,7 +222,7 @@ func (n *clientNetwork) askLeader(ctx context.Context) {
 	for ctx.Err() == nil {
 		asked := time.Now()
 		pause := wait.UntilBeat(reach.ProbeInterval)
-		if !n.inside.Load() {
+		if !n.hasOwnAddress.Load() {
 			// Without an address of its own on the network, this node cannot probe as a client
 			// would.
 			n.check.reset()
@@ -235,7 +238,7 @@ func (n *clientNetwork) askLeader(ctx context.Context) {
 // reach other hosts on the network. Otherwise its own cable may be unplugged, or may just have been
 // plugged in.
 func (n *clientNetwork) probe(ctx context.Context, prober *reach.Prober) bool {
-	reachedBefore := n.reaches.Load()
+	reachedBefore := n.hostResponded.Load()
 	prober.Device = *n.link.Load()
 	err := prober.Probe(ctx)
 	failed := err != nil && ctx.Err() == nil
@@ -252,7 +255,7 @@ func (n *clientNetwork) probe(ctx context.Context, prober *reach.Prober) bool {
 		return err == nil
 	}
 
-	connected := reachedBefore && n.reaches.Load()
+	connected := reachedBefore && n.hostResponded.Load()
 	if err != nil && !connected {
 		n.check.reset()
 		return false

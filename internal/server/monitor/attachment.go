@@ -11,8 +11,8 @@ import (
 
 // attachment describes how an interface is attached to a network.
 type attachment struct {
-	own, gateways []netip.Addr
-	mtu           int
+	ownAddrs, gateways []netip.Addr
+	mtu                int
 }
 
 type attachmentKey struct {
@@ -52,7 +52,7 @@ func (n *Neighbors) findAttachment(device string, network netip.Prefix) attachme
 	addrs, _ := n.platform.Addrs(&links[i])
 	for _, prefix := range addrs {
 		if network.Contains(prefix.Addr()) {
-			found.own = append(found.own, prefix.Addr())
+			found.ownAddrs = append(found.ownAddrs, prefix.Addr())
 		}
 	}
 

@@ -25,24 +25,24 @@ type clientNetwork struct {
 	stop      context.CancelFunc     // stops the goroutine that runs clientNetwork.ask
 	obstacles atomic.Uint64          // obstacles on this network
 	link      atomic.Pointer[string] // the interface facing the clients
-	// inside is set if the node has its own address on the network, so that it can probe as a
-	// client would.
-	inside   atomic.Bool
-	required requiredHosts
+	// hasOwnAddress is set if the node has its own address on the network, so that it can probe as
+	// a client would.
+	hasOwnAddress atomic.Bool
+	required      requiredHosts
 
-	// reaches is set if a host on the network responded recently.
-	reaches atomic.Bool
+	// hostResponded is set if a host on the network responded recently.
+	hostResponded atomic.Bool
 
 	// The remaining fields are owned by Monitor.Run.
-	network     *reach.Network
-	targets     []netip.Addr
-	near, far   []pingTarget
-	jumbo       bool
-	own         []reach.ID
-	refreshBeat uint64    // the refreshInterval period in which the targets were last refreshed
-	device      string    // the interface for which the targets were found
-	everReached bool      // a host has responded since the interface came up
-	cutOffSince time.Time // when hosts stopped responding; zero while any host responds
+	network                 *reach.Network
+	targets                 []netip.Addr
+	nearTargets, farTargets []pingTarget
+	jumbo                   bool
+	ownIDs                  []reach.ID
+	refreshBeat             uint64    // the refreshInterval period in which the targets were last refreshed
+	device                  string    // the interface for which the targets were found
+	everReached             bool      // a host has responded since the interface came up
+	cutOffSince             time.Time // when hosts stopped responding; zero while any host responds
 	// onlyPartner caches the result of asksOnlyPartner for the targets.
 	onlyPartner bool
 }
@@ -86,7 +86,7 @@ func (n *clientNetwork) assess() (observed reach.Leader, obstacles placement.Rea
 	}
 
 	reachesAny := len(observed.Reached) > 0
-	n.reaches.Store(reachesAny)
+	n.hostResponded.Store(reachesAny)
 	if reachesAny {
 		n.everReached = true
 	}
@@ -142,7 +142,7 @@ func (n *clientNetwork) survey(device string, observed *reach.Leader) {
 		n.refresh(n.monitor.Neighbors.attachment(device, n.mount.Prefix, changed))
 	}
 
-	observed.Own = n.own
+	observed.Own = n.ownIDs
 	for _, ip := range n.mustAnswer() {
 		observed.Required = append(observed.Required, reach.IDOf(ip))
 	}
@@ -168,9 +168,9 @@ func (n *clientNetwork) refresh(attached attachment) {
 	volumeAddr := prefix.Addr()
 
 	// The volume's address moves between the nodes, so it does not count as this node's own.
-	own := slices.Clone(attached.own)
+	own := slices.Clone(attached.ownAddrs)
 	own = slices.DeleteFunc(own, func(ip netip.Addr) bool { return ip == volumeAddr })
-	n.inside.Store(len(own) > 0)
+	n.hasOwnAddress.Store(len(own) > 0)
 
 	// The other members probe this node at its peer address, so that counts as its own too.
 	if ip, ok := monitor.ownPeerAddr(); ok {
@@ -178,9 +178,9 @@ func (n *clientNetwork) refresh(attached attachment) {
 	}
 
 	// Published views share the old list, so its memory must not be reused.
-	n.own = n.own[:0:0]
+	n.ownIDs = n.ownIDs[:0:0]
 	for _, ip := range own {
-		n.own = append(n.own, reach.IDOf(ip))
+		n.ownIDs = append(n.ownIDs, reach.IDOf(ip))
 	}
 
 	targets := slices.Concat(n.mustAnswer(), monitor.PeerAddresses(), attached.gateways)

@@ -59,7 +59,7 @@ func (m *Monitor) Faults() []api.Fault {
 		Kind:   api.FaultCannotServe,
 		Node:   m.Name,
 		Detail: m.describe(obstacles),
-		For:    time.Duration(m.Clock.MonotonicNS() - m.since.Load()),
+		For:    time.Duration(m.Clock.MonotonicNS() - m.obstaclesSinceNS.Load()),
 	}
 
 	// If silent clients are the only evidence, the fault may be on their side; see suspicion.
@@ -109,13 +109,13 @@ func (c *ownerCache) get(fallback string, search func() string) string {
 
 // notePath records the network fault between this leader and its clients, or "" if there is none.
 func (m *Monitor) notePath(fault string) {
-	m.path.Store(&fault)
+	m.pathFaultText.Store(&fault)
 	m.pathLasts.Observe(fault != "")
 }
 
 // PathFaults reports network faults between this leader and its clients.
 func (m *Monitor) PathFaults() []api.Fault {
-	fault := m.path.Load()
+	fault := m.pathFaultText.Load()
 	if fault == nil || *fault == "" {
 		return nil
 	}

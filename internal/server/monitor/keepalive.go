@@ -35,16 +35,16 @@ type keepalive struct {
 	// blockedFor is how long all client connections have been silent even though at least one
 	// client machine kept responding.
 	blockedFor time.Duration
-	// blocked lists those machines.
-	blocked []netip.Addr
+	// blockedClients lists those machines.
+	blockedClients []netip.Addr
 }
 
 // probedConn is a client connection that is being probed.
 type probedConn struct {
 	*rpc.Conn
-	since time.Time // when probing started
-	acked uint64    // bytes acknowledged at the last check
-	away  bool      // its machine failed to respond at some point since the connection was last active
+	since          time.Time // when probing started
+	ackedBytes     uint64    // bytes acknowledged at the last check
+	machineWasAway bool      // its machine failed to respond at some point since the connection was last active
 }
 
 // assess determines the state of the clients. clients returns their connections, and alive reports
@@ -117,7 +117,7 @@ func machineOf(c *rpc.Conn) netip.Addr { return c.RemoteAddr().Addr().Unmap() }
 func (k *keepalive) poll(alive func(netip.Addr) bool) (heard int) {
 	heard = -1
 	k.blockedFor = 0
-	k.blocked = nil
+	k.blockedClients = nil
 
 	for i := range k.conns {
 		conn := &k.conns[i]
@@ -127,23 +127,23 @@ func (k *keepalive) poll(alive func(netip.Addr) bool) (heard int) {
 			// Nothing is known about this connection.
 		case progress.Silence < heardWithin:
 			heard = i
-			conn.away = false
-			if progress.AllAcknowledged || progress.Acknowledged > conn.acked {
+			conn.machineWasAway = false
+			if progress.AllAcknowledged || progress.Acknowledged > conn.ackedBytes {
 				k.lastServed = time.Now()
 			}
-		case conn.away || !alive(machineOf(conn.Conn)):
+		case conn.machineWasAway || !alive(machineOf(conn.Conn)):
 			// A machine that was down or unreachable explains the silence, even once it is back.
-			conn.away = true
+			conn.machineWasAway = true
 		case progress.Unanswered:
 			// The machine responds, but its connection does not. Silence from long before the first
 			// probe only shows that the client was idle.
 			silence := min(progress.Silence, time.Since(conn.since)+time.Second)
 			k.blockedFor = max(k.blockedFor, silence)
-			if machine := machineOf(conn.Conn); !slices.Contains(k.blocked, machine) {
-				k.blocked = append(k.blocked, machine)
+			if machine := machineOf(conn.Conn); !slices.Contains(k.blockedClients, machine) {
+				k.blockedClients = append(k.blockedClients, machine)
 			}
 		}
-		conn.acked = progress.Acknowledged
+		conn.ackedBytes = progress.Acknowledged
 	}
 
 	// One active client shows that this node is not blocked.

@@ -95,20 +95,20 @@ type Monitor struct {
 	woken  chan struct{}
 	work   sync.WaitGroup // the goroutines that probe the addresses
 
-	// unboundSince is the monotonic time, in nanoseconds, at which binding one of the volume's
+	// unboundSinceNS is the monotonic time, in nanoseconds, at which binding one of the volume's
 	// ports first failed. It is 0 if the port is bound or not needed.
-	unboundSince atomic.Int64
-	obstacles    atomic.Uint64 // current obstacles
-	since        atomic.Int64  // monotonic time, in nanoseconds, at which the obstacles first appeared
+	unboundSinceNS   atomic.Int64
+	obstacles        atomic.Uint64 // current obstacles
+	obstaclesSinceNS atomic.Int64  // monotonic time, in nanoseconds, at which the obstacles first appeared
 	// clientsHeard is set if this node leads and a client was recently active. clientsServed is set
 	// if a client is also getting responses while reachability is uncertain.
 	clientsHeard, clientsServed atomic.Bool
 	view                        atomic.Pointer[reach.View]
 	observation                 atomic.Pointer[reach.Observation]
-	// path describes the network fault between this leader and its clients.
-	path      atomic.Pointer[string]
-	pathLasts clock.Condition
-	suspicion suspicion
+	// pathFaultText describes the network fault between this leader and its clients.
+	pathFaultText atomic.Pointer[string]
+	pathLasts     clock.Condition
+	suspicion     suspicion
 	// networks lists the networks of the moving addresses, in address order. Only Run changes the
 	// list, by replacing it.
 	networks atomic.Pointer[[]*clientNetwork]
@@ -159,10 +159,10 @@ func (m *Monitor) Wake() { wait.Notify(m.woken) }
 // Bound records the result of binding the volume's port.
 func (m *Monitor) Bound(err error) {
 	if err == nil {
-		m.unboundSince.Store(0)
+		m.unboundSinceNS.Store(0)
 	} else {
 		// Only the first of a series of failures sets the time.
-		m.unboundSince.CompareAndSwap(0, m.Clock.MonotonicNS())
+		m.unboundSinceNS.CompareAndSwap(0, m.Clock.MonotonicNS())
 	}
 }
 
@@ -324,7 +324,7 @@ func (m *Monitor) missingListenAddress(ctx context.Context, spec *config.VolumeS
 func (m *Monitor) portTaken(ctx context.Context, spec *config.VolumeSpec) bool {
 	// A brief failure to bind does not count, because an exiting predecessor may still have the
 	// port.
-	since := m.unboundSince.Load()
+	since := m.unboundSinceNS.Load()
 	if since == 0 || m.Clock.MonotonicNS()-since < int64(portTimeout) {
 		return false
 	}
@@ -342,7 +342,7 @@ func (m *Monitor) portTaken(ctx context.Context, spec *config.VolumeSpec) bool {
 			return true
 		}
 	}
-	m.unboundSince.Store(0)
+	m.unboundSinceNS.Store(0)
 	return false
 }
 
@@ -357,7 +357,7 @@ func (m *Monitor) publish(obstacles placement.Reasons, view *reach.View) {
 	m.view.Store(view)
 	m.obstacles.Store(uint64(obstacles))
 	if oldObstacles == 0 {
-		m.since.Store(m.Clock.MonotonicNS())
+		m.obstaclesSinceNS.Store(m.Clock.MonotonicNS())
 	}
 
 	obstaclesChanged := obstacles != oldObstacles
@@ -388,7 +388,8 @@ func (m *Monitor) observe(observed *reach.Leader, obstacles placement.Reasons) {
 		return
 	}
 
-	if m.servingSince.IsZero() {
+	justStartedServing := m.servingSince.IsZero()
+	if justStartedServing {
 		m.servingSince = time.Now()
 	}
 	observed.Settled = time.Since(m.servingSince) > settleTime
@@ -418,7 +419,7 @@ func (m *Monitor) observe(observed *reach.Leader, obstacles placement.Reasons) {
 	path := describePaths(m.Name, observed.Paths)
 	seemBlocked := observed.Clients != reach.NoClients && m.keepalive.blockedFor > missedOne
 	if seemBlocked {
-		m.notePath(reach.DescribeBlocked(m.Name, m.keepalive.blocked))
+		m.notePath(reach.DescribeBlocked(m.Name, m.keepalive.blockedClients))
 	} else {
 		m.notePath(path)
 	}
@@ -427,7 +428,7 @@ func (m *Monitor) observe(observed *reach.Leader, obstacles placement.Reasons) {
 	// not connect to the next leader either.
 	onlyClientsSilent := observed.Clients == reach.ClientsBlocked && !addressSilent && path == ""
 	if onlyClientsSilent {
-		m.suspicion.set(m.keepalive.blocked)
+		m.suspicion.set(m.keepalive.blockedClients)
 	} else {
 		m.suspicion.set(nil)
 	}
@@ -436,7 +437,7 @@ func (m *Monitor) observe(observed *reach.Leader, obstacles placement.Reasons) {
 		Leader:    *observed,
 		Obstacles: m.describe(obstacles),
 		Path:      path,
-		Silent:    m.keepalive.blocked,
+		Silent:    m.keepalive.blockedClients,
 	})
 
 	// Have the server consider at once whether another node should lead.

@@ -34,7 +34,7 @@ type pingState struct {
 	pinger *address.Pinger // nil if it could not be created
 	pings  reach.Pings
 	routed bool
-	sent   time.Time
+	sentAt time.Time
 }
 
 // pings holds the pings of all volumes of a node, so that each client is pinged only once.
@@ -84,14 +84,14 @@ func (p *pings) trackLocked(target pingTarget) *pingState {
 func (t *pingState) ping() {
 	// Several volumes may ask in each interval, and share one round. The margin keeps a call that
 	// comes slightly early from skipping a round.
-	if time.Since(t.sent) < reach.Interval*3/4 {
+	if time.Since(t.sentAt) < reach.Interval*3/4 {
 		return
 	}
 
-	first := t.sent.IsZero()
+	first := t.sentAt.IsZero()
 
 	// The time is set even without a pinger, because forget takes it as the time of the last use.
-	t.sent = time.Now()
+	t.sentAt = time.Now()
 	if t.pinger == nil {
 		return
 	}
@@ -114,7 +114,7 @@ func (p *pings) forget(idle time.Duration) {
 	defer p.mu.Unlock()
 
 	for target, state := range p.all {
-		if time.Since(state.sent) < idle {
+		if time.Since(state.sentAt) < idle {
 			continue
 		}
 		delete(p.all, target)
@@ -127,8 +127,8 @@ func (p *pings) forget(idle time.Duration) {
 // choosePingTargets selects the clients to ping. All members select the same clients, because they
 // share the client list.
 func (n *clientNetwork) choosePingTargets(mtu int, clients []netip.AddrPort, own []netip.Addr) {
-	n.near = nil
-	n.far = nil
+	n.nearTargets = nil
+	n.farTargets = nil
 	n.jumbo = mtu > usualMTU
 
 	for _, client := range clients {
@@ -137,11 +137,11 @@ func (n *clientNetwork) choosePingTargets(mtu int, clients []netip.AddrPort, own
 			continue
 		}
 
-		list := &n.near
+		list := &n.nearTargets
 		target := pingTarget{ip: ip, bytes: mtu}
 		if !n.mount.Prefix.Contains(ip) {
 			// The client is behind a router, which may not pass jumbo frames.
-			list = &n.far
+			list = &n.farTargets
 			target.bytes = min(mtu, usualMTU)
 		}
 		if len(*list) < pingedClients && !slices.Contains(*list, target) {
@@ -152,16 +152,16 @@ func (n *clientNetwork) choosePingTargets(mtu int, clients []netip.AddrPort, own
 
 // paths pings the selected clients.
 func (n *clientNetwork) paths() reach.Paths {
-	near := n.monitor.Neighbors.pings.path(n.near...)
-	far := n.monitor.Neighbors.pings.path(n.far...)
+	near := n.monitor.Neighbors.pings.path(n.nearTargets...)
+	far := n.monitor.Neighbors.pings.path(n.farTargets...)
 	return reach.Paths{Near: near, Far: far, Jumbo: n.jumbo}
 }
 
 // alive reports whether a client's machine is responding, even if its NFS client is not.
 func (n *clientNetwork) alive(ip netip.Addr) bool {
 	// A machine behind a router answers no neighbor probes, so only pings can tell.
-	if i := slices.IndexFunc(n.far, func(t pingTarget) bool { return t.ip == ip }); i >= 0 {
-		return n.monitor.Neighbors.pings.path(n.far[i]) == reach.PathClear
+	if i := slices.IndexFunc(n.farTargets, func(t pingTarget) bool { return t.ip == ip }); i >= 0 {
+		return n.monitor.Neighbors.pings.path(n.farTargets[i]) == reach.PathClear
 	}
 	return n.network != nil && n.network.State(ip) == reach.Reached
 }

@@ -13,7 +13,7 @@ import (
 // requiredHosts tracks the required addresses that are not responding. A required address is one
 // that the leader must be able to reach.
 type requiredHosts struct {
-	silent atomic.Pointer[string]
+	silenceText atomic.Pointer[string]
 	clock.Condition
 }
 
@@ -27,7 +27,7 @@ func (r *requiredHosts) update(network *reach.Network, required []netip.Addr) {
 	}
 
 	text := strings.Join(silent, ", ")
-	r.silent.Store(&text)
+	r.silenceText.Store(&text)
 	r.Observe(text != "")
 }
 
@@ -36,7 +36,7 @@ func (r *requiredHosts) update(network *reach.Network, required []netip.Addr) {
 func (m *Monitor) RequiredFaults() []api.Fault {
 	var all []api.Fault
 	for _, network := range *m.networks.Load() {
-		if silent := network.required.silent.Load(); silent != nil && *silent != "" {
+		if silent := network.required.silenceText.Load(); silent != nil && *silent != "" {
 			lasted := network.required.Observe(true /* holds */)
 			all = append(all, api.Fault{Kind: api.FaultMustAnswer, Node: m.Name, Detail: *silent, For: lasted})
 		}

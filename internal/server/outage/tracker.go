@@ -47,18 +47,18 @@ const (
 // Tracker follows one takeover from the moment at which the new leader admits clients. It is safe
 // for concurrent use.
 type Tracker struct {
-	head     cluster.Report // the phases before admitted
-	admitted time.Time
+	head       cluster.Report // the phases before admittedAt
+	admittedAt time.Time
 
-	mu      sync.Mutex
-	visits  map[netip.Addr]visit
-	reached time.Time // when the first request arrived at the volume's address, if any has
+	mu             sync.Mutex
+	visits         map[netip.Addr]visit
+	firstRequestAt time.Time // when the first request arrived at the volume's address, if any has
 }
 
 // visit is a client's first request that was answered.
 type visit struct {
-	client          netip.Addr
-	asked, answered time.Time
+	client              netip.Addr
+	askedAt, answeredAt time.Time
 }
 
 // Reply describes a request that has just been answered.
@@ -72,7 +72,7 @@ type Reply struct {
 // NewTracker returns a Tracker for a leader that begins to admit clients now. head is the report of
 // the outage up to this moment.
 func NewTracker(head cluster.Report) *Tracker {
-	return &Tracker{head: head, admitted: time.Now(), visits: make(map[netip.Addr]visit)}
+	return &Tracker{head: head, admittedAt: time.Now(), visits: make(map[netip.Addr]visit)}
 }
 
 // Replied records a reply. Only each connection's first reply matters.
@@ -83,19 +83,19 @@ func (t *Tracker) Replied(reply Reply) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 
-	earliest := t.reached.IsZero() || reply.Asked.Before(t.reached)
+	earliest := t.firstRequestAt.IsZero() || reply.Asked.Before(t.firstRequestAt)
 	if reply.AtAddress && earliest {
-		t.reached = reply.Asked
+		t.firstRequestAt = reply.Asked
 	}
 	if _, known := t.visits[client]; !known && len(t.visits) < maxClients {
-		t.visits[client] = visit{client: client, asked: reply.Asked, answered: now}
+		t.visits[client] = visit{client: client, askedAt: reply.Asked, answeredAt: now}
 	}
 }
 
 func (t *Tracker) wasReached() bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return !t.reached.IsZero()
+	return !t.firstRequestAt.IsZero()
 }
 
 // Run passes the report to record, and again when it has changed, until no more clients are
@@ -105,7 +105,7 @@ func (t *Tracker) wasReached() bool {
 func (t *Tracker) Run(ctx context.Context, available func() bool, record func(cluster.Report)) {
 	due := firstUnfinished
 	for !t.wasReached() && !available() {
-		waited := time.Since(t.admitted)
+		waited := time.Since(t.admittedAt)
 		if waited >= due || ctx.Err() != nil {
 			// The outage may never end under this leader, so what is known so far is recorded.
 			report := t.head
@@ -149,30 +149,31 @@ func (t *Tracker) followClients(ctx context.Context, end time.Time, record func(
 func (t *Tracker) report(end time.Time) cluster.Report {
 	t.mu.Lock()
 	visits := slices.Collect(maps.Values(t.visits))
-	if !t.reached.IsZero() && t.reached.Before(end) {
+	requestArrived := !t.firstRequestAt.IsZero()
+	if requestArrived && t.firstRequestAt.Before(end) {
 		// A request has arrived before polling noticed that the volume was available.
-		end = t.reached
+		end = t.firstRequestAt
 	}
 	t.mu.Unlock()
 
-	slices.SortFunc(visits, func(a, b visit) int { return a.asked.Compare(b.asked) })
+	slices.SortFunc(visits, func(a, b visit) int { return a.askedAt.Compare(b.askedAt) })
 	report := t.head
-	report.Extend(event.PhaseAddress, end.Sub(t.admitted))
+	report.Extend(event.PhaseAddress, end.Sub(t.admittedAt))
 
 	// Clients that use another address can return as soon as they are admitted. The period for
 	// pending requests therefore begins twice: then, and at the end of the outage.
-	pendingUntil := t.admitted.Add(prompt)
-	inOutage := t.admitted.Before(end)
+	pendingUntil := t.admittedAt.Add(prompt)
+	inOutage := t.admittedAt.Before(end)
 	var waits []event.ClientWait
 	for _, visit := range visits {
-		firstAfterOutage := inOutage && !visit.asked.Before(end)
+		firstAfterOutage := inOutage && !visit.askedAt.Before(end)
 		if firstAfterOutage {
 			inOutage = false
 			pendingUntil = end.Add(prompt)
 		}
 
-		waited := t.head.Outage + visit.answered.Sub(t.admitted)
-		if visit.asked.After(pendingUntil) {
+		waited := t.head.Outage + visit.answeredAt.Sub(t.admittedAt)
+		if visit.askedAt.After(pendingUntil) {
 			report.LateClients++
 			report.LastReturn = max(report.LastReturn, waited)
 			continue
@@ -182,7 +183,7 @@ func (t *Tracker) report(end time.Time) cluster.Report {
 
 		// The period is extended while clients keep arriving, because thousands of them cannot all
 		// reconnect at once.
-		if next := visit.asked.Add(burstGap); next.After(pendingUntil) {
+		if next := visit.askedAt.Add(burstGap); next.After(pendingUntil) {
 			pendingUntil = next
 		}
 	}

@@ -1,6 +1,7 @@
 package peerreport
 
 import (
+	"slices"
 	"testing"
 
 	"holdfast/internal/raft/core"
@@ -41,7 +42,7 @@ func TestReport(t *testing.T) {
 		t.Errorf("a report has %d bytes, want at most %d", len(b), core.MaxReportBytes)
 	}
 
-	later := append(b, "of a later release"...)
+	later := slices.Concat(b, []byte("of a later release"))
 	if got, ok := Decode(later); !ok || got != want {
 		t.Errorf("with an unknown field: got %+v, %t; want %+v, true", got, ok, want)
 	}

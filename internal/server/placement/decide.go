@@ -175,7 +175,7 @@ func network(facts *Facts, _ *History) Decision {
 		others[i] = reach.Member{
 			Node:     member.Node,
 			Eligible: eligible,
-			Partial:  member.partial,
+			Partial:  member.missesNetwork,
 			Known:    member.View != nil,
 		}
 		if member.View != nil {

@@ -28,9 +28,9 @@ type Member struct {
 	// View is the member's view of the clients' network, or nil if it is unknown.
 	View *reach.View
 
-	// partial is set if the member cannot reach an additional network, whether or not the leader
-	// can.
-	partial bool
+	// missesNetwork is set if the member cannot reach an additional network, whether or not the
+	// leader can.
+	missesNetwork bool
 }
 
 // Facts is a snapshot of a volume leader's knowledge.
@@ -119,7 +119,7 @@ func (f *Facts) peer(status *core.PeerStatus) Member {
 	member.Match = status.Match
 
 	// A partial view of the networks counts against a member only if the leader does better.
-	member.partial = member.Reasons&Partial != 0
+	member.missesNetwork = member.Reasons&Partial != 0
 	if f.Leader.Reasons&Partial != 0 {
 		member.Reasons &^= Partial
 	}

@@ -17,10 +17,10 @@ type History struct {
 	// outlinkedSince is when an eligible member became better connected than the leader, or zero if
 	// there is no such member.
 	outlinkedSince time.Time
-	// moves holds a separate back-off for each cause, so that a client that provokes moves for one
-	// cause cannot delay the reaction to another, such as a pulled cable.
-	moves            [causes]backoff
-	shunned, stalled backoff
+	// moveBackoffs holds a separate back-off for each cause, so that a client that provokes moves
+	// for one cause cannot delay the reaction to another, such as a pulled cable.
+	moveBackoffs              [causes]backoff
+	shunBackoff, stallBackoff backoff
 }
 
 // backoffKind determines how soon a cause may move leadership again.
@@ -90,7 +90,7 @@ func (h *History) begin(now time.Time, term uint64) {
 
 	// Clear the obstacles from past failures. Either an administrator chose this member or no other
 	// member could lead, so its current observations take precedence.
-	for _, b := range []*backoff{&h.shunned, &h.stalled} {
+	for _, b := range []*backoff{&h.shunBackoff, &h.stallBackoff} {
 		if b.until.After(now) {
 			b.until = now
 		}
@@ -125,7 +125,7 @@ func (h *History) Observe(facts *Facts) {
 // Moved records that the leader has carried out a decision, or has disrupted its clients in the
 // attempt.
 func (h *History) Moved(now time.Time, decision Decision) {
-	moves := &h.moves[decision.Cause]
+	moves := &h.moveBackoffs[decision.Cause]
 	switch policies[decision.Cause].backoff {
 	case afterFault:
 		// After a stable time as the leader, this fault starts a new series.
@@ -143,24 +143,24 @@ func (h *History) Moved(now time.Time, decision Decision) {
 	// A leader that has failed its clients asks not to be chosen for a while; see Obstacles.
 	switch {
 	case decision.shun:
-		h.shunned.record(now, whileShunned, 0 /* free */)
+		h.shunBackoff.record(now, whileShunned, 0 /* free */)
 	case decision.Cause == Frozen || decision.Cause == Slow:
-		h.stalled.record(now, whileStalled, 0 /* free */)
+		h.stallBackoff.record(now, whileStalled, 0 /* free */)
 	}
 }
 
 // pause returns how much longer a move for a cause must wait. The result is zero or negative if the
 // move is allowed.
 func (h *History) pause(now time.Time, cause Cause) time.Duration {
-	return h.moves[cause].until.Sub(now)
+	return h.moveBackoffs[cause].until.Sub(now)
 }
 
 // Obstacles returns the obstacles that the member reports because it recently failed its clients.
 func (h *History) Obstacles(now time.Time) (reasons Reasons) {
-	if now.Before(h.shunned.until) {
+	if now.Before(h.shunBackoff.until) {
 		reasons |= Shunned
 	}
-	if now.Before(h.stalled.until) {
+	if now.Before(h.stallBackoff.until) {
 		reasons |= Stalled
 	}
 	return reasons

@@ -71,8 +71,9 @@ type Config struct {
 // Guard watches the jobs of one node. It is safe for concurrent use.
 type Guard struct {
 	cfg Config
-	// off lists the jobs that are turned off. The status reads it, and must not wait for the disk.
-	off atomic.Pointer[[]string]
+	// disabledJobs lists the jobs that are turned off. The status reads it, and must not wait for
+	// the disk.
+	disabledJobs atomic.Pointer[[]string]
 
 	mu      sync.Mutex
 	file    *os.File // nil if it could not be opened
@@ -84,16 +85,16 @@ type Guard struct {
 type run struct {
 	job   string
 	timer *time.Timer
-	// memory and cached are the measurements at its start.
-	memory, cached uint64
+	// memoryAtStart and cachedAtStart are the measurements at its start.
+	memoryAtStart, cachedAtStart uint64
 	// mostCached is the peak since then, because memory is returned long after a cache shrinks.
 	mostCached uint64
 }
 
 // hasGrownSteeply reports whether memory is far more than the filling of the caches explains.
 func (r *run) hasGrownSteeply(memory uint64) bool {
-	explained := r.memory + cacheOverhead*(r.mostCached-r.cached)
-	return memory > explained+max(minGrowth, r.memory/2)
+	explained := r.memoryAtStart + cacheOverhead*(r.mostCached-r.cachedAtStart)
+	return memory > explained+max(minGrowth, r.memoryAtStart/2)
 }
 
 // Open judges how the node's previous process ended, and starts to collect evidence. A node must
@@ -127,7 +128,7 @@ func (g *Guard) Close() {
 func (g *Guard) Path() string { return g.cfg.Path }
 
 // Off returns the sorted names of the jobs that are turned off. The caller must not modify them.
-func (g *Guard) Off() []string { return *g.off.Load() }
+func (g *Guard) Off() []string { return *g.disabledJobs.Load() }
 
 // CheckFile turns all jobs on again if the file has been deleted. It must be called regularly.
 func (g *Guard) CheckFile() {
@@ -194,7 +195,7 @@ func Run(ctx context.Context, job string, work func() error) (err error) {
 // begin registers a run of a job, and starts to sample the memory.
 func (g *Guard) begin(job string) *run {
 	cached := g.cfg.Cached()
-	current := &run{job: job, memory: g.cfg.Memory(), cached: cached, mostCached: cached}
+	current := &run{job: job, memoryAtStart: g.cfg.Memory(), cachedAtStart: cached, mostCached: cached}
 
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -280,5 +281,5 @@ func (g *Guard) publish() {
 	}
 
 	slices.Sort(off)
-	g.off.Store(&off)
+	g.disabledJobs.Store(&off)
 }

@@ -29,10 +29,10 @@ type allowance struct {
 }
 
 type debt struct {
-	lane    laneID
-	until   time.Duration // the value of allowance.paid at which it ends
-	index   int           // in allowance.queue
-	reduced chan struct{} // closed by a refund; nil unless a request has waited for the debt
+	lane       laneID
+	endsAtPaid time.Duration // the value of allowance.paid at which it ends
+	index      int           // in allowance.queue
+	reduced    chan struct{} // closed by a refund; nil unless a request has waited for the debt
 }
 
 func newAllowance(burst time.Duration) allowance {
@@ -55,14 +55,14 @@ func (a *allowance) earn(amount time.Duration) {
 	for len(a.queue) > 0 {
 		debtors := time.Duration(len(a.queue))
 		smallest := a.queue[0]
-		needed := (smallest.until - a.paid) * debtors
+		needed := (smallest.endsAtPaid - a.paid) * debtors
 		if amount < needed {
 			a.paid += amount / debtors
 			return
 		}
 
 		amount -= needed
-		a.paid = smallest.until
+		a.paid = smallest.endsAtPaid
 		heap.Pop(&a.queue)
 		delete(a.debts, smallest.lane)
 	}
@@ -81,20 +81,20 @@ func (a *allowance) spend(lane laneID, amount time.Duration) {
 	owed := a.debts[lane]
 	if owed == nil {
 		// A debt that ends at the current value of paid is empty.
-		owed = &debt{lane: lane, until: a.paid}
+		owed = &debt{lane: lane, endsAtPaid: a.paid}
 		a.debts[lane] = owed
 		heap.Push(&a.queue, owed)
 	}
-	owed.until += amount - covered
+	owed.endsAtPaid += amount - covered
 	heap.Fix(&a.queue, owed.index)
 }
 
 // refund undoes spend.
 func (a *allowance) refund(lane laneID, amount time.Duration) {
 	if owed := a.debts[a.debtor(lane)]; owed != nil {
-		canceled := min(amount, owed.until-a.paid)
+		canceled := min(amount, owed.endsAtPaid-a.paid)
 		amount -= canceled
-		owed.until -= canceled
+		owed.endsAtPaid -= canceled
 		heap.Fix(&a.queue, owed.index)
 
 		// Wake the requests that wait for the debt.
@@ -126,7 +126,7 @@ func (a *allowance) pauseFor(lane laneID) pause {
 
 	// The debt takes between alone and shared to pay, because the other debts may end at any moment
 	// or outlast it. The pause exceeds the shorter time by at most maxOversleep.
-	alone := owed.until - a.paid
+	alone := owed.endsAtPaid - a.paid
 	shared := alone * time.Duration(len(a.queue))
 	return pause{length: min(shared, alone+maxOversleep), ended: owed.reduced}
 }
@@ -138,7 +138,7 @@ type debtQueue []*debt
 func (q *debtQueue) Len() int { return len(*q) }
 
 // Less implements heap.Interface.
-func (q *debtQueue) Less(i, j int) bool { return (*q)[i].until < (*q)[j].until }
+func (q *debtQueue) Less(i, j int) bool { return (*q)[i].endsAtPaid < (*q)[j].endsAtPaid }
 
 // Swap implements heap.Interface.
 func (q *debtQueue) Swap(i, j int) {

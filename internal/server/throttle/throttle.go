@@ -60,10 +60,10 @@ type Limiter struct {
 	cfg      Config
 	settings atomic.Pointer[settings] // nil if there are no limits
 
-	mu      sync.Mutex
-	buckets map[limit]*bucket
-	lanes   map[laneID]*lane
-	bytes   int // of all waiting requests
+	mu           sync.Mutex
+	buckets      map[limit]*bucket
+	lanes        map[laneID]*lane
+	waitingBytes int // of all waiting requests
 }
 
 type settings struct {
@@ -85,18 +85,18 @@ const (
 
 // bucket is the state of a limit.
 type bucket struct {
-	allowances [2]allowance // for operations and for bytes
-	earned     time.Time    // up to when they have received their earnings
-	used       time.Time
-	delayed    bool
+	allowances  [2]allowance // for operations and for bytes
+	earnedUntil time.Time    // up to when they have received their earnings
+	usedAt      time.Time
+	hasDelayed  bool
 }
 
 // advance gives the allowances their earnings up to now.
 func (b *bucket) advance(now time.Time) {
 	for i := range b.allowances {
-		b.allowances[i].earn(now.Sub(b.earned))
+		b.allowances[i].earn(now.Sub(b.earnedUntil))
 	}
-	b.earned = now
+	b.earnedUntil = now
 }
 
 // full reports whether the bucket is as good as new.
@@ -114,11 +114,11 @@ type laneID struct {
 }
 
 type lane struct {
-	last    *Ticket // nil if no request is waiting for its turn
-	bytes   int
-	retryAt time.Time // when the last request that did not fit is told to try again
-	// visited lists the other limited exports in which its requests have recently done work.
-	visited []uint32
+	lastWaiting  *Ticket // nil if no request is waiting for its turn
+	waitingBytes int
+	retryAt      time.Time // when the last request that did not fit is told to try again
+	// visitedExports lists the other limited exports in which its requests have recently done work.
+	visitedExports []uint32
 }
 
 // New returns a Limiter without limits.
@@ -195,7 +195,7 @@ func (l *Limiter) findLimits(request *Request) {
 	own := limit{Subject: Subject{Client: request.Client}, RateLimit: current.spec.ClientLimit(request.Client)}
 	request.limits = append(request.limits, own, current.exports[request.Demand.Export])
 	if lane := l.lanes[request.laneID()]; lane != nil {
-		for _, export := range lane.visited {
+		for _, export := range lane.visitedExports {
 			request.limits = append(request.limits, current.exports[export])
 		}
 	}
@@ -233,11 +233,11 @@ func (l *Limiter) charge(rule limit, id laneID, cost volume.Cost, now time.Time)
 	state := l.buckets[rule]
 	if state == nil {
 		burst := time.Duration(rule.EffectiveBurst())
-		state = &bucket{allowances: [2]allowance{newAllowance(burst), newAllowance(burst)}, earned: now}
+		state = &bucket{allowances: [2]allowance{newAllowance(burst), newAllowance(burst)}, earnedUntil: now}
 		l.buckets[rule] = state
 	}
 	state.advance(now)
-	state.used = now
+	state.usedAt = now
 
 	for i, amount := range rule.times(cost) {
 		if amount < 0 {
@@ -296,7 +296,7 @@ func (l *Limiter) Enter(request *Request) (ticket *Ticket, retryIn time.Duration
 
 	// A request must not overtake those that wait in its lane.
 	existing := l.lanes[id]
-	firstInLine := existing == nil || existing.last == nil
+	firstInLine := existing == nil || existing.lastWaiting == nil
 	if firstInLine {
 		l.tryPass(request, now)
 	}
@@ -318,24 +318,24 @@ func (l *Limiter) Enter(request *Request) (ticket *Ticket, retryIn time.Duration
 		deadline: now.Add(MaxDelay),
 		passed:   make(chan struct{}),
 	}
-	if lane.last != nil {
-		ticket.after = lane.last.passed
+	if lane.lastWaiting != nil {
+		ticket.previousPassed = lane.lastWaiting.passed
 	}
-	lane.last = ticket
-	lane.bytes += size
-	l.bytes += size
+	lane.lastWaiting = ticket
+	lane.waitingBytes += size
+	l.waitingBytes += size
 	return ticket, 0
 }
 
 // hasRoom reports whether there is memory for a request of the given size to wait in a lane.
 func (l *Limiter) hasRoom(lane *lane, size int) bool {
-	if lane.bytes > 0 {
-		return lane.bytes+size <= l.cfg.MaxBytes/laneShare && l.bytes+size <= l.cfg.MaxBytes
+	if lane.waitingBytes > 0 {
+		return lane.waitingBytes+size <= l.cfg.MaxBytes/laneShare && l.waitingBytes+size <= l.cfg.MaxBytes
 	}
 
 	// Every lane gets a request in, up to twice the usual memory, so that a few clients cannot take
 	// the turns of all others.
-	return l.bytes+size <= 2*l.cfg.MaxBytes
+	return l.waitingBytes+size <= 2*l.cfg.MaxBytes
 }
 
 // scheduleRetry returns the time after which a dropped request should be sent again. The retries of
@@ -387,8 +387,8 @@ func (l *Limiter) Settle(request *Request, costs volume.Costs) {
 		}
 
 		lane := l.openLane(id)
-		if !slices.Contains(lane.visited, cost.Export) {
-			lane.visited = append(lane.visited, cost.Export)
+		if !slices.Contains(lane.visitedExports, cost.Export) {
+			lane.visitedExports = append(lane.visitedExports, cost.Export)
 		}
 	}
 }
@@ -417,8 +417,9 @@ type Ticket struct {
 	size      int
 	deadline  time.Time
 	delayedBy []Subject // the limits that have counted it as delayed
-	// after is closed when the previous request of the lane has passed, and passed when this has.
-	after, passed chan struct{}
+	// previousPassed is closed when the previous request of the lane has passed, and passed when
+	// this has.
+	previousPassed, passed chan struct{}
 }
 
 // Wait waits until the request is within its limits. It returns false if that would take longer
@@ -431,14 +432,14 @@ func (t *Ticket) Wait(gone <-chan struct{}) bool {
 		limiter.mu.Lock()
 		defer limiter.mu.Unlock()
 		close(t.passed)
-		if t.lane.last == t {
-			t.lane.last = nil
+		if t.lane.lastWaiting == t {
+			t.lane.lastWaiting = nil
 		}
 	}()
 
 	// This wait needs no timeout, because the previous request has an earlier deadline.
-	if t.after != nil {
-		<-t.after
+	if t.previousPassed != nil {
+		<-t.previousPassed
 	}
 
 	for {
@@ -480,7 +481,7 @@ func (t *Ticket) tryPass() pause {
 	// The metrics count a request once for each limit that delays it.
 	if !t.request.passed && !slices.Contains(t.delayedBy, rule.Subject) {
 		t.delayedBy = append(t.delayedBy, rule.Subject)
-		limiter.buckets[rule].delayed = true
+		limiter.buckets[rule].hasDelayed = true
 		limiter.cfg.Delayed(rule.Subject)
 	}
 	return delay
@@ -490,8 +491,8 @@ func (t *Ticket) tryPass() pause {
 func (t *Ticket) Release() {
 	t.limiter.mu.Lock()
 	defer t.limiter.mu.Unlock()
-	t.lane.bytes -= t.size
-	t.limiter.bytes -= t.size
+	t.lane.waitingBytes -= t.size
+	t.limiter.waitingBytes -= t.size
 }
 
 // Sweep drops what is no longer needed. It must be called regularly.
@@ -502,13 +503,13 @@ func (l *Limiter) Sweep() {
 
 	// A lane is needed while it has requests, scheduled retries, or debts in other exports.
 	for id, lane := range l.lanes {
-		if lane.bytes > 0 || lane.retryAt.After(now) {
+		if lane.waitingBytes > 0 || lane.retryAt.After(now) {
 			continue
 		}
 
 		debtPaid := func(export uint32) bool { return l.pauseFor(l.exportLimit(export), id, now).length == 0 }
-		lane.visited = slices.DeleteFunc(lane.visited, debtPaid)
-		if len(lane.visited) == 0 {
+		lane.visitedExports = slices.DeleteFunc(lane.visitedExports, debtPaid)
+		if len(lane.visitedExports) == 0 {
 			delete(l.lanes, id)
 		}
 	}
@@ -516,12 +517,12 @@ func (l *Limiter) Sweep() {
 	// A full bucket equals the new one that charge would create.
 	for rule, state := range l.buckets {
 		state.advance(now)
-		inMetrics := state.delayed && now.Sub(state.used) <= forgetAfter
+		inMetrics := state.hasDelayed && now.Sub(state.usedAt) <= forgetAfter
 		if inMetrics || !state.full() {
 			continue
 		}
 		delete(l.buckets, rule)
-		if state.delayed {
+		if state.hasDelayed {
 			l.cfg.Forget(rule.Subject)
 		}
 	}

@@ -147,9 +147,9 @@ func TestClientLimits(t *testing.T) {
 
 		time.Sleep(forgetAfter + 3*time.Second)
 		r.Sweep()
-		if len(r.delayed)+len(r.buckets)+len(r.lanes)+r.bytes != 0 {
+		if len(r.delayed)+len(r.buckets)+len(r.lanes)+r.waitingBytes != 0 {
 			t.Errorf("the sweep left the counts %v, the buckets %v, the lanes %v and %d bytes; want nothing",
-				r.delayed, r.buckets, r.lanes, r.bytes)
+				r.delayed, r.buckets, r.lanes, r.waitingBytes)
 		}
 	})
 }

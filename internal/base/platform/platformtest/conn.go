@@ -22,30 +22,35 @@ type conn struct {
 	socket
 	peer *conn
 
-	inbox       net.Buffers
-	finReceived bool
-	finSent     bool
-	small       bool  // it uses small segments, which are not subject to Link.MTU
-	abort       bool  // Close resets the connection
-	err         error // set once the machine has forgotten the connection
-	info        unix.TCPInfo
-	tickled     time.Time
+	inbox         net.Buffers
+	finReceived   bool
+	finSent       bool
+	smallSegments bool  // it uses small segments, which are not subject to Link.MTU
+	resetOnClose  bool  // Close resets the connection
+	err           error // set once the machine has forgotten the connection
+	info          unix.TCPInfo
+	tickledAt     time.Time
 
-	queue   []segment     // sent, but not received yet
-	pump    *time.Timer   // calls deliver when the first segment is due
-	stalled time.Duration // how long the first segment has been retransmitted
+	queue         []segment     // sent, but not received yet
+	deliveryTimer *time.Timer   // calls deliver when the first segment is due
+	stalledFor    time.Duration // how long the first segment has been retransmitted
 
-	keepAlive net.KeepAliveConfig // Interval times Count also limits stalled
+	keepAlive net.KeepAliveConfig // Interval times Count also limits stalledFor
 	prober    *time.Timer         // sends the keepalive probes
 }
 
+// hasEnded reports whether the machine has forgotten the connection.
+func (c *conn) hasEnded() bool { return c.err != nil }
+
 // segment is the data of one write. An empty segment is a probe.
 type segment struct {
-	data []byte
-	fin  bool
-	to   *Machine // nil if the segment is lost
-	due  time.Time
+	data        []byte
+	fin         bool
+	destination *Machine // nil if the segment is lost
+	due         time.Time
 }
+
+func (s segment) isLost() bool { return s.destination == nil }
 
 // newConn registers one end of a connection, and resets any older one with the same addresses.
 func (p *Process) newConn(local, remote netip.AddrPort) *conn {
@@ -56,9 +61,9 @@ func (p *Process) newConn(local, remote netip.AddrPort) *conn {
 	p.conns[created.key()] = created
 
 	// The delay is arbitrary, because send resets the timer.
-	created.pump = p.net.after(time.Hour, created.deliver)
+	created.deliveryTimer = p.net.after(time.Hour, created.deliver)
 	created.prober = p.net.after(created.keepAlive.Idle, func() {
-		if created.err == nil {
+		if !created.hasEnded() {
 			created.send(segment{})
 			created.prober.Reset(created.keepAlive.Idle)
 		}
@@ -74,7 +79,7 @@ func (c *conn) route() (*Machine, time.Duration) { return c.owner.routeFrom(c.lo
 // because it is too large for the link.
 func (c *conn) carry(seg *segment, to *Machine) *Machine {
 	mtu := c.owner.net.links[[2]*Machine{c.owner.Machine, to}].MTU
-	if mtu > 0 && len(seg.data) > mtu && !c.small {
+	if mtu > 0 && len(seg.data) > mtu && !c.smallSegments {
 		return nil
 	}
 	return to
@@ -100,13 +105,13 @@ func (c *conn) configure(options *net.Dialer) {
 	}
 
 	defer c.lock()()
-	c.small = probe.used
-	c.peer.small = probe.used
+	c.smallSegments = probe.used
+	c.peer.smallSegments = probe.used
 }
 
 // end makes the machine forget the connection.
 func (c *conn) end(why error) {
-	if c.err == nil {
+	if !c.hasEnded() {
 		c.err = why
 		delete(c.owner.conns, c.key())
 		c.prober.Stop()
@@ -117,15 +122,15 @@ func (c *conn) end(why error) {
 // send queues a segment for delivery.
 func (c *conn) send(seg segment) {
 	to, delay := c.route()
-	seg.to = c.carry(&seg, to)
+	seg.destination = c.carry(&seg, to)
 	seg.due = time.Now().Add(delay)
 	c.info.Rtt = uint32(2 * delay.Microseconds())
 	c.queue = append(c.queue, seg)
 
-	revealsLoss := c.queue[0].to == nil && to != nil && c.stalled == 0
+	revealsLoss := c.queue[0].isLost() && to != nil && c.stalledFor == 0
 	switch {
 	case len(c.queue) == 1:
-		c.pump.Reset(delay)
+		c.deliveryTimer.Reset(delay)
 	case revealsLoss:
 		// The peer's acknowledgment of this segment reveals the loss at once (RFC 8985).
 		c.retransmit(2 * delay)
@@ -141,10 +146,10 @@ func (c *conn) retransmit(pause time.Duration) {
 	to, delay := c.route()
 	for i := range c.queue {
 		seg := &c.queue[i]
-		seg.to = c.carry(seg, to)
+		seg.destination = c.carry(seg, to)
 		seg.due = time.Now().Add(pause + delay)
 	}
-	c.pump.Reset(pause + delay)
+	c.deliveryTimer.Reset(pause + delay)
 }
 
 // deliver passes on the segments that are due, and handles retransmission timeouts.
@@ -152,25 +157,25 @@ func (c *conn) deliver() {
 	for len(c.queue) > 0 {
 		seg := &c.queue[0]
 
-		// A lost segment (to is nil) is noticed only after the retransmission timeout. Adding the
+		// A lost segment is noticed only after the retransmission timeout. Adding the
 		// time that it has been stalled doubles that timeout with each attempt.
-		timeout := retransmitAfter + c.stalled
+		timeout := retransmitAfter + c.stalledFor
 		left := time.Until(seg.due)
-		if seg.to == nil {
+		if seg.isLost() {
 			left += timeout
 		}
 		if left > 0 {
-			c.pump.Reset(left)
+			c.deliveryTimer.Reset(left)
 			return
 		}
 
-		if seg.to == nil {
+		if seg.isLost() {
 			c.timeOut(timeout)
 			continue
 		}
 		if accepted := c.arrive(*seg); !accepted {
 			// The sender gets no acknowledgment, just as if the segment had been lost.
-			seg.to = nil
+			seg.destination = nil
 			continue
 		}
 		c.acknowledgeFirst()
@@ -188,7 +193,7 @@ func (c *conn) acknowledgeFirst() {
 	c.queue[0] = segment{} // lets the garbage collector free the data
 	c.queue = c.queue[1:]
 
-	c.stalled = 0
+	c.stalledFor = 0
 	c.info.Retransmits = 0
 	c.info.Retrans = 0
 }
@@ -196,13 +201,13 @@ func (c *conn) acknowledgeFirst() {
 // timeOut handles an expired retransmission timeout: it retransmits, or gives up the connection.
 func (c *conn) timeOut(timeout time.Duration) {
 	giveUpAfter := c.keepAlive.Interval * time.Duration(c.keepAlive.Count)
-	if c.err != nil || c.stalled+timeout >= giveUpAfter {
+	if c.hasEnded() || c.stalledFor+timeout >= giveUpAfter {
 		c.queue = nil
 		c.end(syscall.ETIMEDOUT)
 		return
 	}
 
-	c.stalled += timeout
+	c.stalledFor += timeout
 	c.info.Retransmits++
 	c.retransmit(0 /* pause */)
 }
@@ -212,14 +217,14 @@ func (c *conn) arrive(seg segment) bool {
 	peer := c.peer
 
 	// The machine may have lost the address or its power while the segment was on its way.
-	if !seg.to.has(c.remote.Addr()) {
+	if !seg.destination.has(c.remote.Addr()) {
 		return false
 	}
 
-	unknownConn := seg.to != peer.owner.Machine || peer.err != nil
+	unknownConn := seg.destination != peer.owner.Machine || peer.hasEnded()
 	dataAfterClose := peer.closed && len(seg.data) > 0
 	if unknownConn || dataAfterClose {
-		c.resetBy(seg.to)
+		c.resetBy(seg.destination)
 		return false
 	}
 
@@ -249,7 +254,7 @@ func (c *conn) resetBy(sender *Machine) {
 func (c *conn) Read(b []byte) (int, error) {
 	defer c.lock()()
 
-	err := c.await(func() bool { return len(c.inbox) > 0 || c.finReceived || c.err != nil })
+	err := c.await(func() bool { return len(c.inbox) > 0 || c.finReceived || c.hasEnded() })
 	switch {
 	case err != nil:
 		return 0, opError("read", "tcp", c.remote, err)
@@ -279,7 +284,7 @@ func (c *conn) checkWritable() error {
 	if err := c.check(c.writeDeadline); err != nil {
 		return err
 	}
-	if c.err != nil {
+	if c.hasEnded() {
 		return c.err
 	}
 	if c.finSent {
@@ -289,7 +294,7 @@ func (c *conn) checkWritable() error {
 }
 
 func (c *conn) sendFin() {
-	if !c.finSent && c.err == nil {
+	if !c.finSent && !c.hasEnded() {
 		c.finSent = true
 		c.send(segment{fin: true})
 	}
@@ -309,8 +314,8 @@ func (c *conn) Close() error {
 func (c *conn) close() error {
 	return c.closeOnce(func() {
 		// Linux also resets a connection that is closed with unread data.
-		resets := c.abort || len(c.inbox) > 0
-		if c.err == nil && resets {
+		resets := c.resetOnClose || len(c.inbox) > 0
+		if !c.hasEnded() && resets {
 			c.peer.resetBy(c.owner.Machine)
 			c.end(net.ErrClosed)
 		}
@@ -320,7 +325,7 @@ func (c *conn) close() error {
 
 func (c *conn) SetLinger(seconds int) error {
 	defer c.lock()()
-	c.abort = seconds == 0
+	c.resetOnClose = seconds == 0
 	return nil
 }
 

@@ -81,7 +81,8 @@ func (l *listener) Addr() net.Addr { return net.TCPAddrFromAddrPort(l.local) }
 
 func (l *listener) Close() error {
 	defer l.lock()()
-	if l.path != "" && !l.closed {
+	isUnixSocket := l.path != ""
+	if isUnixSocket && !l.closed {
 		_ = os.Remove(l.path) // as in package net
 	}
 	return l.close()
@@ -94,7 +95,7 @@ func (l *listener) close() error {
 
 		// Connections that were never accepted are reset.
 		for _, c := range l.backlog {
-			c.abort = true
+			c.resetOnClose = true
 			_ = c.close()
 		}
 	})

@@ -35,7 +35,7 @@ type Machine struct {
 
 // claim is a machine's hold on a floating address.
 type claim struct {
-	by           *Process
+	holder       *Process
 	since, until time.Time
 }
 
@@ -171,7 +171,7 @@ func (p *Process) Kill() {
 
 func (p *Process) kill() {
 	p.dead = true
-	maps.DeleteFunc(p.floating, func(_ netip.Addr, c claim) bool { return c.by == p })
+	maps.DeleteFunc(p.floating, func(_ netip.Addr, c claim) bool { return c.holder == p })
 
 	for _, l := range p.listeners {
 		if l.owner == p {
@@ -211,7 +211,7 @@ func (p *Process) Command(ctx context.Context, name string, args ...string) *exe
 func (p *Process) AddAddress(ip netip.Addr, lifetime time.Duration) {
 	defer p.net.lock()()
 
-	held := claim{by: p, since: time.Now(), until: time.Now().Add(lifetime)}
+	held := claim{holder: p, since: time.Now(), until: time.Now().Add(lifetime)}
 	if p.has(ip) {
 		// A renewal is not a new announcement, so it does not win traffic back (see route).
 		held.since = p.floating[ip].since
@@ -236,15 +236,15 @@ func (p *Process) Tickle(server netip.AddrPort, clients []netip.AddrPort) {
 
 		p.net.after(delay, func() {
 			clientEnd := to.conns[[2]netip.AddrPort{client, server}]
-			if clientEnd == nil || time.Since(clientEnd.tickled) < tickleInterval {
+			if clientEnd == nil || time.Since(clientEnd.tickledAt) < tickleInterval {
 				return
 			}
 
 			// The client answers with an empty segment, which provokes a reset from a machine that
 			// does not know the connection.
-			clientEnd.tickled = time.Now()
+			clientEnd.tickledAt = time.Now()
 			if holder, delay := clientEnd.route(); holder != nil {
-				p.net.after(delay, func() { clientEnd.arrive(segment{to: holder}) })
+				p.net.after(delay, func() { clientEnd.arrive(segment{destination: holder}) })
 			}
 		})
 	}

@@ -46,13 +46,13 @@ var epoch = time.Date(2026, time.June, 1, 0, 0, 0, 0, time.UTC)
 // Network is a set of machines that can all reach each other, and a name server.
 type Network struct {
 	// mu guards the network and all its machines, processes and sockets.
-	mu       sync.Mutex
-	rand     *rand.Rand
-	machines []*Machine
-	links    map[[2]*Machine]Link
-	unix     map[string]*listener // by path; the machines share a file system
-	names    map[string][]netip.Addr
-	silent   bool // the name server does not respond
+	mu        sync.Mutex
+	rand      *rand.Rand
+	machines  []*Machine
+	links     map[[2]*Machine]Link
+	unix      map[string]*listener // by path; the machines share a file system
+	names     map[string][]netip.Addr
+	dnsSilent bool // the name server does not respond
 }
 
 // NewNetwork returns an empty network, whose random choices come from the test's seed. In virtual
@@ -153,7 +153,7 @@ func (n *Network) SetName(name string, addrs ...netip.Addr) {
 // SilenceNames makes lookups time out, or work again.
 func (n *Network) SilenceNames(silent bool) {
 	defer n.lock()()
-	n.silent = silent
+	n.dnsSilent = silent
 }
 
 // lookupTimeout is the default of resolv.conf(5).
@@ -163,7 +163,7 @@ const lookupTimeout = 5 * time.Second
 func lookup[T any](ctx context.Context, n *Network, query string, find func() []T) ([]T, error) {
 	n.mu.Lock()
 	found := find()
-	silent := n.silent
+	silent := n.dnsSilent
 	n.mu.Unlock()
 
 	switch {
