@@ -36,8 +36,8 @@ const (
 	dialTimeout = 30 * time.Second
 	// requestTimeout ends a transfer that has stalled. It lets a 16 MiB object pass at 30 KiB/s.
 	requestTimeout = 10 * time.Minute
-	// attempts is low so that an outage is reported soon. Callers resume their work later.
-	attempts = 4
+	// maxAttempts is low so that an outage is reported soon. Callers resume their work later.
+	maxAttempts = 4
 )
 
 // transport is shared, so that buckets need not be closed.
@@ -81,7 +81,7 @@ func S3(config S3Config) (Bucket, error) {
 		Secure:     endpoint.Scheme != "http",
 		Region:     config.Region,
 		Transport:  shared,
-		MaxRetries: attempts,
+		MaxRetries: maxAttempts,
 	})
 	if err != nil {
 		return nil, fmt.Errorf("the S3 endpoint: %w", err)

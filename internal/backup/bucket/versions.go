@@ -70,7 +70,7 @@ func (b *s3) lock(ctx context.Context, name string, mode *minio.RetentionMode, u
 // Delete markers are ignored, because no lock protects them, nor the versions that came between.
 type past struct {
 	*s3
-	at       time.Time
+	asOf     time.Time
 	versions map[string]string // IDs by name
 }
 
@@ -84,7 +84,7 @@ func AsOf(ctx context.Context, location Bucket, when time.Time) (Bucket, error) 
 		return nil, fmt.Errorf("%s keeps no versions: omit --as-of", location)
 	}
 
-	view := &past{s3: remote, at: when, versions: map[string]string{}}
+	view := &past{s3: remote, asOf: when, versions: map[string]string{}}
 	options := minio.ListObjectsOptions{Prefix: remote.prefix, Recursive: true, WithVersions: true}
 	for object := range remote.client.ListObjectsIter(ctx, remote.bucket, options) {
 		if object.Err != nil {
@@ -103,7 +103,7 @@ func AsOf(ctx context.Context, location Bucket, when time.Time) (Bucket, error) 
 	return view, context.Cause(ctx) // the iterator may end silently
 }
 
-func (p *past) String() string { return p.url + " as of " + p.at.Format(time.RFC3339) }
+func (p *past) String() string { return p.url + " as of " + p.asOf.Format(time.RFC3339) }
 
 func (p *past) Put(context.Context, string, []byte) error { return errPast }
 

@@ -144,7 +144,7 @@ func (p *packer) next() place {
 func (p *packer) add(ctx context.Context, plain []byte) error {
 	name := p.next().Pack.in(packsDir)
 	p.object = p.session.repo.appendFrame(p.object, name, plain)
-	if len(p.object) < p.session.repo.limits.pack {
+	if len(p.object) < p.session.repo.limits.packBytes {
 		return nil
 	}
 	return p.send(ctx)
@@ -166,9 +166,9 @@ func (p *packer) send(ctx context.Context) error {
 	p.object = nil
 	p.upload = done
 
-	p.session.added += uint64(len(object))
+	p.session.addedBytes += uint64(len(object))
 	if p.spare {
-		p.session.added += uint64(len(object))
+		p.session.addedBytes += uint64(len(object))
 	}
 
 	go func() {
@@ -240,11 +240,11 @@ func (c *cache[K, V]) put(key K, value V, bytes int) {
 
 // frameReader reads frames, and reads ahead in the packs that are read in order.
 type frameReader struct {
-	repo    *Repository
-	windows cache[string, window]
-	bad     cache[place, error] // thousands of files may need one damaged frame
-	frames  cache[place, []byte]
-	blocks  cache[place, []record]
+	repo        *Repository
+	windows     cache[string, window]
+	frameErrors cache[place, error] // thousands of files may need one damaged frame
+	frames      cache[place, []byte]
+	blocks      cache[place, []record]
 }
 
 // window is a part of a pack.
@@ -262,7 +262,7 @@ const (
 
 func (r *Repository) newFrameReader() *frameReader {
 	f := &frameReader{repo: r}
-	f.bad.limit = cacheBytes
+	f.frameErrors.limit = cacheBytes
 	f.windows.limit = cacheBytes
 	f.frames.limit = cacheBytes
 	f.blocks.limit = 2 * cacheBytes
@@ -272,7 +272,7 @@ func (r *Repository) newFrameReader() *frameReader {
 // read returns the content of a frame, from the pack's spare copy if need be. guess is the length
 // that the frame probably does not exceed.
 func (f *frameReader) read(ctx context.Context, start place, guess int) ([]byte, error) {
-	if err, ok := f.bad.get(start); ok {
+	if err, ok := f.frameErrors.get(start); ok {
 		return nil, err
 	}
 
@@ -288,7 +288,7 @@ func (f *frameReader) read(ctx context.Context, start place, guess int) ([]byte,
 	}
 
 	// The error is about the first copy, because packs of file data have no spare.
-	f.bad.put(start, err, len(err.Error()))
+	f.frameErrors.put(start, err, len(err.Error()))
 	return nil, err
 }
 
@@ -329,16 +329,16 @@ func (f *frameReader) readFrom(ctx context.Context, name string, off, guess int)
 
 // data returns the bytes of an extent.
 func (f *frameReader) data(ctx context.Context, extent *record) (_ []byte, err error) {
-	frame, ok := f.frames.get(extent.at)
+	frame, ok := f.frames.get(extent.frame)
 	if !ok {
-		if frame, err = f.read(ctx, extent.at, f.repo.limits.frame); err != nil {
+		if frame, err = f.read(ctx, extent.frame, f.repo.limits.frameBytes); err != nil {
 			return nil, err
 		}
-		f.frames.put(extent.at, frame, len(frame))
+		f.frames.put(extent.frame, frame, len(frame))
 	}
 
 	if uint64(extent.skip)+extent.len > uint64(len(frame)) {
-		return nil, damaged("an extent exceeds its frame in %s", extent.at.Pack.in(packsDir))
+		return nil, damaged("an extent exceeds its frame in %s", extent.frame.Pack.in(packsDir))
 	}
 	return frame[extent.skip:][:extent.len], nil
 }
@@ -358,9 +358,9 @@ func (s *Session) newDataWriter() *dataWriter {
 // write stores the data at an offset of a file, and yields its extents.
 func (w *dataWriter) write(ctx context.Context, start key, data []byte, yield func(record) error) error {
 	for len(data) > 0 {
-		n := min(len(data), w.session.repo.limits.frame-len(w.frame))
-		extent := record{key: start, len: uint64(n), at: w.next(), skip: uint32(len(w.frame))}
-		w.totals[extent.at.Pack] += extent.len
+		n := min(len(data), w.session.repo.limits.frameBytes-len(w.frame))
+		extent := record{key: start, len: uint64(n), frame: w.next(), skip: uint32(len(w.frame))}
+		w.totals[extent.frame.Pack] += extent.len
 		w.frame = append(w.frame, data[:n]...)
 		data = data[n:]
 		start.off += extent.len
@@ -368,7 +368,7 @@ func (w *dataWriter) write(ctx context.Context, start key, data []byte, yield fu
 		if err := yield(extent); err != nil {
 			return err
 		}
-		if len(w.frame) == w.session.repo.limits.frame {
+		if len(w.frame) == w.session.repo.limits.frameBytes {
 			if err := w.endFrame(ctx); err != nil {
 				return err
 			}

@@ -140,7 +140,7 @@ func (rd *Reader) Changes(
 		return err
 	}
 
-	if walk.done.Changes < walk.after.Changes {
+	if walk.position.Changes < walk.resumeAfter.Changes {
 		// The walk has yielded fewer changes than the interrupted restore had already applied.
 		return ErrDamageChanged
 	}
@@ -168,14 +168,14 @@ func (rd *Reader) find(ctx context.Context, sel Selection) (*walker, schema.File
 		return nil, 0, err
 	}
 	walk := &walker{
-		frames: rd.frames,
-		stack:  stack,
-		intact: rd.intact,
-		after:  sel.After,
-		lost:   sel.Lost,
-		holes:  map[schema.FileID][]Loss{},
-		seen:   map[schema.FileID]uint64{},
-		above:  map[schema.FileID]bool{},
+		frames:      rd.frames,
+		stack:       stack,
+		intact:      rd.intact,
+		resumeAfter: sel.After,
+		onLoss:      sel.Lost,
+		holes:       map[schema.FileID][]Loss{},
+		seen:        map[schema.FileID]uint64{},
+		ancestors:   map[schema.FileID]bool{},
 	}
 
 	id := schema.RootID
@@ -209,40 +209,42 @@ const (
 
 // walker visits a tree depth first. It does not recurse, because a tree can have any depth.
 type walker struct {
-	frames *frameReader
-	stack  []*index
-	shift  schema.FileID            // is added to the IDs
-	seen   map[schema.FileID]uint64 // a bitmap of the files that were sent
-	dirs   []directory              // the directories that are being visited, outermost first
-	above  map[schema.FileID]bool   // their IDs
-	path   []string
-	// held is the memory that the entries in dirs take.
-	held int
-	// unloaded is the number of outermost dirs whose entries were dropped; see unload.
-	unloaded int
+	frames    *frameReader
+	stack     []*index
+	idShift   schema.FileID            // is added to the IDs
+	seen      map[schema.FileID]uint64 // a bitmap of the files that were sent
+	dirs      []directory              // the directories that are being visited, outermost first
+	ancestors map[schema.FileID]bool   // their IDs
+	path      []string
+	// heldBytes is the memory that the entries in dirs take.
+	heldBytes int
+	// unloadedDirs is the number of outermost dirs whose entries were dropped; see unload.
+	unloadedDirs int
 
 	intact map[string]int
-	lost   func(Loss)
+	onLoss func(Loss)
 	losses uint64
 	holes  map[schema.FileID][]Loss // for the other names of the files that have lost data
 
-	after, done Position
-	batch       []snapdiff.Change
-	batchBytes  int
-	yield       func([]snapdiff.Change, Position) error
+	resumeAfter, position Position
+	batch                 []snapdiff.Change
+	batchBytes            int
+	yield                 func([]snapdiff.Change, Position) error
 }
 
 // directory is what remains to be visited of a directory.
 type directory struct {
-	id      schema.FileID
-	depth   int     // the length of its walker.path
-	entries []entry // the rest of the current page
-	records source  // nil after the last
-	before  int     // entries before the current page
-	count   int     // entries in the page
-	visited int     // entries of the page that were visited
-	bytes   int     // the memory of the page
+	id        schema.FileID
+	depth     int     // the length of its walker.path
+	entries   []entry // the rest of the current page
+	records   source  // nil after the last
+	pageStart int     // entries before the current page
+	pageLen   int     // entries in the page
+	visited   int     // entries of the page that were visited
+	bytes     int     // the memory of the page
 }
+
+func (d *directory) hasMorePages() bool { return d.records != nil }
 
 type entry struct {
 	name  string
@@ -278,10 +280,10 @@ func (w *walker) run(ctx context.Context, top schema.FileID, name string) error 
 			return err
 		}
 		parent = schema.RootID
-		w.shift = 1 // frees the ID that the new root has taken
+		w.idShift = 1 // frees the ID that the new root has taken
 	}
 
-	if err := w.file(ctx, top, parent, name); err != nil {
+	if err := w.sendFile(ctx, top, parent, name); err != nil {
 		return err
 	}
 	for len(w.dirs) > 0 {
@@ -292,20 +294,20 @@ func (w *walker) run(ctx context.Context, top schema.FileID, name string) error 
 	return nil
 }
 
-// file sends a file and its name in the directory parent, if there is one. It leaves a directory's
-// entries to step.
-func (w *walker) file(ctx context.Context, id, parent schema.FileID, name string) error {
+// sendFile sends a file and its name in the directory parent, if there is one. It leaves a
+// directory's entries to step.
+func (w *walker) sendFile(ctx context.Context, id, parent schema.FileID, name string) error {
 	inode, records, err := w.inode(ctx, id)
 	if err != nil {
 		return w.lose(Loss{Kind: LostFile, Err: err})
 	}
 	attr := inode.attr
-	link := snapdiff.Change{Kind: snapdiff.ChangeLink, ID: parent, Name: name, Child: id + w.shift}
+	link := snapdiff.Change{Kind: snapdiff.ChangeLink, ID: parent, Name: name, Child: id + w.idShift}
 
-	// The bitmap can forget files, so only w.above is sure to catch a cycle.
+	// The bitmap can forget files, so only w.ancestors is sure to catch a cycle.
 	seen := w.visit(id)
 	repeatedDir := seen && attr.Type == schema.TypeDir
-	if w.above[id] || repeatedDir {
+	if w.ancestors[id] || repeatedDir {
 		return w.lose(Loss{Kind: LostFile, Err: damaged("the directory has two names")})
 	}
 	if seen {
@@ -318,14 +320,15 @@ func (w *walker) file(ctx context.Context, id, parent schema.FileID, name string
 
 	creation := snapdiff.Change{
 		Kind:  snapdiff.ChangeInode,
-		ID:    id + w.shift,
+		ID:    id + w.idShift,
 		Attr:  *attr,
 		Fresh: attr.Type == schema.TypeFile,
 	}
 	if err := w.emit(ctx, creation, nil); err != nil {
 		return err
 	}
-	if parent != 0 {
+	hasParent := parent != 0
+	if hasParent {
 		if err := w.emit(ctx, link, nil); err != nil {
 			return err
 		}
@@ -333,14 +336,14 @@ func (w *walker) file(ctx context.Context, id, parent schema.FileID, name string
 
 	if attr.Type == schema.TypeDir {
 		w.dirs = append(w.dirs, directory{id: id, depth: len(w.path), records: records})
-		w.above[id] = true
+		w.ancestors[id] = true
 		return nil
 	}
-	return w.extents(ctx, id, attr.Size, records)
+	return w.sendExtents(ctx, id, attr.Size, records)
 }
 
-// extents sends the data of a file, given the records that follow its inode.
-func (w *walker) extents(ctx context.Context, id schema.FileID, size uint64, records source) error {
+// sendExtents sends the data of a file, given the records that follow its inode.
+func (w *walker) sendExtents(ctx context.Context, id schema.FileID, size uint64, records source) error {
 	var end uint64
 	err := records.each(func(rec *record) error {
 		if rec.isTombstone() {
@@ -354,7 +357,7 @@ func (w *walker) extents(ctx context.Context, id schema.FileID, size uint64, rec
 		if rec.skip == skipLost {
 			return w.loseData(id, rec.off, end, errLostInVolume)
 		}
-		change := snapdiff.Change{Kind: snapdiff.ChangeData, ID: id + w.shift, Off: rec.off, Len: rec.len}
+		change := snapdiff.Change{Kind: snapdiff.ChangeData, ID: id + w.idShift, Off: rec.off, Len: rec.len}
 		if err := w.emit(ctx, change, rec); err != nil {
 			return w.loseData(id, rec.off, end, err)
 		}
@@ -392,7 +395,7 @@ func (w *walker) inode(ctx context.Context, id schema.FileID) (*record, source, 
 // lose records a loss at the current path if loss.Err is damage that the caller accepts. Otherwise
 // it returns loss.Err.
 func (w *walker) lose(loss Loss) error {
-	if w.lost == nil || !errors.Is(loss.Err, ErrDamaged) {
+	if w.onLoss == nil || !errors.Is(loss.Err, ErrDamaged) {
 		return loss.Err
 	}
 	w.report(loss)
@@ -409,7 +412,7 @@ func (w *walker) report(loss Loss) {
 	loss.Path = abridge.Path(path.Join(names...))
 
 	w.losses++
-	w.lost(loss)
+	w.onLoss(loss)
 }
 
 // visit marks a file as seen, and reports whether it already was.
@@ -431,19 +434,19 @@ func (w *walker) step(ctx context.Context) error {
 	w.path = w.path[:dir.depth]
 
 	switch {
-	case w.unloaded == len(w.dirs):
+	case w.unloadedDirs == len(w.dirs):
 		// The walk has returned to a directory whose entries were dropped to save memory.
-		w.unloaded--
+		w.unloadedDirs--
 		return w.reload(ctx, dir)
 	case len(dir.entries) > 0:
 		next := dir.entries[0]
 		dir.visited++
 		dir.entries = dir.entries[1:]
 		w.path = append(w.path, next.name)
-		return w.file(ctx, next.child, dir.id+w.shift, next.name)
-	case dir.records == nil:
+		return w.sendFile(ctx, next.child, dir.id+w.idShift, next.name)
+	case !dir.hasMorePages():
 		w.release(dir)
-		delete(w.above, dir.id)
+		delete(w.ancestors, dir.id)
 		w.dirs = w.dirs[:len(w.dirs)-1]
 		return nil
 	default:
@@ -474,8 +477,8 @@ func (w *walker) nextPage(ctx context.Context, dir *directory) error {
 		}
 	}
 
-	dir.before += dir.count
-	dir.count = len(dir.entries)
+	dir.pageStart += dir.pageLen
+	dir.pageLen = len(dir.entries)
 	dir.visited = 0
 	w.hold(dir)
 	return context.Cause(ctx)
@@ -488,18 +491,18 @@ func (w *walker) hold(dir *directory) {
 	for _, item := range dir.entries {
 		dir.bytes += entryBytes + len(item.name)
 	}
-	w.held += dir.bytes
+	w.heldBytes += dir.bytes
 
 	outerDirs := len(w.dirs) - 1
-	for w.held > w.frames.repo.limits.memory && w.unloaded < outerDirs {
-		w.unload(&w.dirs[w.unloaded])
-		w.unloaded++
+	for w.heldBytes > w.frames.repo.limits.memoryBytes && w.unloadedDirs < outerDirs {
+		w.unload(&w.dirs[w.unloadedDirs])
+		w.unloadedDirs++
 	}
 }
 
 // release drops the entries that a directory holds in memory.
 func (w *walker) release(dir *directory) {
-	w.held -= dir.bytes
+	w.heldBytes -= dir.bytes
 	dir.entries = nil
 	dir.bytes = 0
 }
@@ -522,15 +525,15 @@ func (w *walker) unload(dir *directory) {
 // reload undoes unload. It reads the current page of entries again, and skips those already
 // visited.
 func (w *walker) reload(ctx context.Context, dir *directory) error {
-	morePages := dir.records != nil
-	pageFinished := dir.visited == dir.count
+	morePages := dir.hasMorePages()
+	pageFinished := dir.visited == dir.pageLen
 	if pageFinished && !morePages {
 		return nil
 	}
 
 	records := w.frames.scan(ctx, w.stack, dir.id, dir.id)
-	skip := dir.before
-	for len(dir.entries) < dir.count {
+	skip := dir.pageStart
+	for len(dir.entries) < dir.pageLen {
 		rec, err := records()
 		switch {
 		case err != nil:
@@ -559,12 +562,12 @@ func (w *walker) reload(ctx context.Context, dir *directory) error {
 // emit adds a change to the batch, with the data of an extent if there is one. A change that an
 // interrupted restore has already applied is only counted.
 func (w *walker) emit(ctx context.Context, change snapdiff.Change, extent *record) (err error) {
-	applied := w.done.Changes < w.after.Changes
+	applied := w.position.Changes < w.resumeAfter.Changes
 
 	// Data that has been applied is read only to find the losses in it again.
-	lossesToFind := w.losses < w.after.Losses
+	lossesToFind := w.losses < w.resumeAfter.Losses
 	needsData := !applied || lossesToFind
-	if extent != nil && needsData && !w.verified(extent.at) {
+	if extent != nil && needsData && !w.verified(extent.frame) {
 		if change.Data, err = w.frames.data(ctx, extent); err != nil {
 			return err
 		}
@@ -572,8 +575,8 @@ func (w *walker) emit(ctx context.Context, change snapdiff.Change, extent *recor
 
 	if applied {
 		w.advance()
-		caughtUp := w.done.Changes == w.after.Changes
-		if caughtUp && w.done.Losses != w.after.Losses {
+		caughtUp := w.position.Changes == w.resumeAfter.Changes
+		if caughtUp && w.position.Losses != w.resumeAfter.Losses {
 			return ErrDamageChanged
 		}
 		return nil
@@ -593,7 +596,7 @@ func (w *walker) emit(ctx context.Context, change snapdiff.Change, extent *recor
 }
 
 // advance counts a change as done.
-func (w *walker) advance() { w.done = Position{Changes: w.done.Changes + 1, Losses: w.losses} }
+func (w *walker) advance() { w.position = Position{Changes: w.position.Changes + 1, Losses: w.losses} }
 
 // verified reports whether a frame lies in a pack that Verify has found intact.
 func (w *walker) verified(frame place) bool {
@@ -608,5 +611,5 @@ func (w *walker) flush() error {
 	if len(batch) == 0 {
 		return nil
 	}
-	return w.yield(batch, w.done)
+	return w.yield(batch, w.position)
 }

@@ -49,11 +49,11 @@ type record struct {
 	// child is 0 for a removed entry.
 	child schema.FileID
 
-	// An extent's len bytes follow the first skip bytes of the frame that starts at the place at. A
+	// An extent's len bytes follow the first skip bytes of its frame. A
 	// hole has no frame. Nor does data that was unreadable in the volume, whose skip is skipLost.
-	len  uint64
-	at   place
-	skip uint32
+	len   uint64
+	frame place
+	skip  uint32
 }
 
 // skipLost marks an extent as lost.
@@ -64,7 +64,7 @@ const recordBytes = 128
 
 // isTombstone reports whether a record does nothing but hide older ones.
 func (r *record) isTombstone() bool {
-	isData := r.at != (place{}) || r.skip == skipLost
+	isData := r.frame != (place{}) || r.skip == skipLost
 	return r.attr == nil && r.child == 0 && !isData
 }
 
@@ -79,7 +79,7 @@ func (r record) clip(from, to uint64) record {
 	}
 
 	// Only stored data has a position in a frame. A lost extent must keep its skipLost.
-	if r.at != (place{}) {
+	if r.frame != (place{}) {
 		r.skip += uint32(from - r.off)
 	}
 	r.off = from
@@ -140,7 +140,7 @@ func (r *record) encode(e *xdr.Encoder) {
 		e.Uint64(uint64(r.child))
 	case kindExtent:
 		e.Uint64(r.len)
-		r.at.encode(e)
+		r.frame.encode(e)
 		e.Uint32(r.skip)
 	}
 }
@@ -242,7 +242,7 @@ func decodeRecord(d *xdr.Decoder) record {
 		rec.child = schema.FileID(d.Uint64())
 	case kindExtent:
 		rec.len = d.Uint64()
-		rec.at = decodePlace(d)
+		rec.frame = decodePlace(d)
 		rec.skip = d.Uint32()
 	}
 	return rec
@@ -275,9 +275,9 @@ type source func() (*record, error)
 
 // overlay merges the records of two tables into those of a table that has the effect of both.
 type overlay struct {
-	older, newer source
-	old, new     *record // the next record of each
-	begun        bool
+	older, newer     source
+	nextOld, nextNew *record // the next record of each
+	begun            bool
 
 	// The newer table hides these parts of the file id: its data outside [covered, cut), and with
 	// wipe its entries.
@@ -293,11 +293,11 @@ func (o *overlay) next() (*record, error) {
 	}
 
 	switch {
-	case o.old == nil && o.new == nil:
+	case o.nextOld == nil && o.nextNew == nil:
 		return nil, nil
-	case o.old == nil:
+	case o.nextOld == nil:
 		return o.takeNew()
-	case o.new == nil || o.old.compare(&o.new.key) < 0:
+	case o.nextNew == nil || o.nextOld.compare(&o.nextNew.key) < 0:
 		return o.takeOld()
 	default:
 		return o.takeNew()
@@ -308,19 +308,19 @@ func (o *overlay) next() (*record, error) {
 func (o *overlay) prepare() (err error) {
 	if !o.begun {
 		o.begun = true
-		if o.old, err = o.older(); err != nil {
+		if o.nextOld, err = o.older(); err != nil {
 			return err
 		}
-		if o.new, err = o.newer(); err != nil {
+		if o.nextNew, err = o.newer(); err != nil {
 			return err
 		}
 	}
 
-	for o.old != nil {
+	for o.nextOld != nil {
 		if hidden := o.trimOld(); !hidden {
 			break
 		}
-		if o.old, err = o.older(); err != nil {
+		if o.nextOld, err = o.older(); err != nil {
 			return err
 		}
 	}
@@ -330,40 +330,40 @@ func (o *overlay) prepare() (err error) {
 // takeOld consumes the next older record. Of an extent, it consumes only what precedes the next
 // newer one.
 func (o *overlay) takeOld() (_ *record, err error) {
-	old := o.old
-	sameFile := o.new != nil && o.new.id == old.id
-	reachesNewer := sameFile && old.kind == kindExtent && old.end() > o.new.off
+	old := o.nextOld
+	sameFile := o.nextNew != nil && o.nextNew.id == old.id
+	reachesNewer := sameFile && old.kind == kindExtent && old.end() > o.nextNew.off
 	if reachesNewer {
-		head := old.clip(0, o.new.off)
-		tail := old.clip(o.new.off, math.MaxUint64)
-		o.old = &tail
+		head := old.clip(0, o.nextNew.off)
+		tail := old.clip(o.nextNew.off, math.MaxUint64)
+		o.nextOld = &tail
 		return &head, nil
 	}
 
-	o.old, err = o.older()
+	o.nextOld, err = o.older()
 	return old, err
 }
 
 // takeNew consumes the next newer record, and the older inode or entry that it replaces.
 func (o *overlay) takeNew() (_ *record, err error) {
-	rec := o.new
+	rec := o.nextNew
 	o.noteHidden(rec)
 
 	// An older extent is not replaced as a whole: trimOld cuts away the part that is hidden.
-	replaces := o.old != nil && rec.kind != kindExtent && o.old.key == rec.key
+	replaces := o.nextOld != nil && rec.kind != kindExtent && o.nextOld.key == rec.key
 	if replaces {
 		if rec.kind == kindInode {
 			// In still older tables, the merged inode must hide what either of the two hides.
 			rec = new(*rec)
-			rec.cut = min(rec.cut, o.old.cut)
-			rec.wipe = rec.wipe || o.old.wipe
+			rec.cut = min(rec.cut, o.nextOld.cut)
+			rec.wipe = rec.wipe || o.nextOld.wipe
 		}
-		if o.old, err = o.older(); err != nil {
+		if o.nextOld, err = o.older(); err != nil {
 			return nil, err
 		}
 	}
 
-	o.new, err = o.newer()
+	o.nextNew, err = o.newer()
 	return rec, err
 }
 
@@ -388,18 +388,18 @@ func (o *overlay) noteHidden(rec *record) {
 
 // trimOld removes the hidden parts of the next older record, and reports whether nothing is left.
 func (o *overlay) trimOld() bool {
-	if o.old.id != o.id {
+	if o.nextOld.id != o.id {
 		return false
 	}
-	if o.old.kind != kindExtent {
+	if o.nextOld.kind != kindExtent {
 		return o.wipe
 	}
 
-	hasHiddenPart := o.old.off < o.covered || o.old.end() > o.cut
+	hasHiddenPart := o.nextOld.off < o.covered || o.nextOld.end() > o.cut
 	if hasHiddenPart {
-		o.old = new(o.old.clip(o.covered, o.cut))
+		o.nextOld = new(o.nextOld.clip(o.covered, o.cut))
 	}
-	return o.old.len == 0
+	return o.nextOld.len == 0
 }
 
 // merged returns the records of a stack of tables, without what newer tables hide. The oldest table

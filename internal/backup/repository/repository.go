@@ -200,21 +200,21 @@ func newRepository(location bucket.Bucket, f format, aead cipher.AEAD) (*Reposit
 
 // limits holds the sizes that only tests change.
 type limits struct {
-	frame      int           // bytes of data in a frame
-	block      int           // bytes of records in a frame
-	pack       int           // bytes of a pack
-	memory     int           // bytes of records that a writer collects for a table, or a walker holds
-	slack      int64         // bytes of hidden data that are not worth a merge
-	checkpoint time.Duration // how often the progress of a backup is saved
+	frameBytes  int           // bytes of data in a frame
+	blockBytes  int           // bytes of records in a frame
+	packBytes   int           // bytes of a pack
+	memoryBytes int           // bytes of records that a writer collects for a table, or a walker holds
+	slackBytes  int64         // bytes of hidden data that are not worth a merge
+	checkpoint  time.Duration // how often the progress of a backup is saved
 }
 
 var defaultLimits = limits{
-	frame:      256 << 10,
-	block:      64 << 10,
-	pack:       16 << 20,
-	memory:     32 << 20,
-	slack:      1 << 20,
-	checkpoint: 30 * time.Second,
+	frameBytes:  256 << 10,
+	blockBytes:  64 << 10,
+	packBytes:   16 << 20,
+	memoryBytes: 32 << 20,
+	slackBytes:  1 << 20,
+	checkpoint:  30 * time.Second,
 }
 
 func hasFormat(names []string) bool {
@@ -232,12 +232,13 @@ func Open(ctx context.Context, location bucket.Bucket, key []byte) (*Repository,
 	}
 
 	stored, bad, err := readFormat(ctx, location)
+	encrypted := stored.KeyCheck != nil
 	switch {
 	case err != nil:
 		return nil, err
-	case stored.KeyCheck != nil && key == nil:
+	case encrypted && key == nil:
 		return nil, fmt.Errorf("%s is encrypted: specify its key file", location)
-	case stored.KeyCheck == nil && key != nil:
+	case !encrypted && key != nil:
 		return nil, fmt.Errorf("%s is not encrypted: omit the key file, or use a new location for encrypted backups",
 			location)
 	}

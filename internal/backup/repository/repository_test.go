@@ -321,7 +321,7 @@ func (h *history) export(id string) Export {
 func openSmall(ctx context.Context, b bucket.Bucket, key []byte) (*Repository, error) {
 	r, err := OpenAs(ctx, b, key, testOwner)
 	if err == nil {
-		r.limits = limits{frame: 700, block: 600, pack: 3000, memory: 6000, checkpoint: time.Hour}
+		r.limits = limits{frameBytes: 700, blockBytes: 600, packBytes: 3000, memoryBytes: 6000, checkpoint: time.Hour}
 	}
 	return r, err
 }

@@ -23,11 +23,11 @@ var ErrSuperseded = errors.New("another node has started to write to the reposit
 // Session is the right to write to a repository until the next call of Claim by anyone. It is not
 // safe for concurrent use, and must be dropped after an error other than that of Export.Send.
 type Session struct {
-	repo    *Repository
-	last    objectID
-	catalog catalog
-	saved   time.Time // when the catalog was last read or written
-	added   uint64    // bytes that the catalog does not count yet
+	repo       *Repository
+	lastID     objectID
+	catalog    catalog
+	savedAt    time.Time // when the catalog was last read or written
+	addedBytes uint64    // bytes that the catalog does not count yet
 }
 
 // sessionOf returns the session that wrote an object, given its name within its directory.
@@ -57,17 +57,21 @@ func (r *Repository) lastSession(ctx context.Context, dir string) (last uint64, 
 
 // Claim starts a session.
 func (r *Repository) Claim(ctx context.Context) (*Session, error) {
-	claimed, err := r.lastSession(ctx, sessionsDir)
+	lastClaimant, err := r.lastSession(ctx, sessionsDir)
 	if err != nil {
 		return nil, err
 	}
 	// A copy of the repository may have lost the claims, which are empty objects.
-	wrote, err := r.lastSession(ctx, catalogsDir)
+	lastCatalogWriter, err := r.lastSession(ctx, catalogsDir)
 	if err != nil {
 		return nil, err
 	}
 
-	session := &Session{repo: r, last: objectID{Session: nextSession(max(claimed, wrote))}, saved: time.Now()}
+	session := &Session{
+		repo:    r,
+		lastID:  objectID{Session: nextSession(max(lastClaimant, lastCatalogWriter))},
+		savedAt: time.Now(),
+	}
 	if err := r.bucket.Put(ctx, session.claim(), nil); err != nil {
 		return nil, err
 	}
@@ -75,7 +79,7 @@ func (r *Repository) Claim(ctx context.Context) (*Session, error) {
 	// The catalog must be read after the claim: see "Writers" in the package's documentation.
 	session.catalog, err = r.readCatalog(ctx)
 	catalogDamaged := errors.Is(err, ErrDamaged)
-	catalogMissing := err == nil && wrote == 0
+	catalogMissing := err == nil && lastCatalogWriter == 0
 	needsNewCatalog := catalogDamaged || catalogMissing
 	if !needsNewCatalog {
 		return session, err
@@ -92,11 +96,11 @@ func (r *Repository) Claim(ctx context.Context) (*Session, error) {
 
 	// The repository seems to be new. Without this check, the packs of backups whose catalog was
 	// lost would be deleted.
-	wrotePacks, err := r.lastSession(ctx, packsDir)
+	lastPackWriter, err := r.lastSession(ctx, packsDir)
 	if err != nil {
 		return nil, err
 	}
-	if wrotePacks != 0 {
+	if lastPackWriter != 0 {
 		return nil, damaged("%s has data but no catalog: restore its directory %q, or use a new location",
 			r.bucket, catalogsDir)
 	}
@@ -123,18 +127,18 @@ func (r *Repository) recoverList(ctx context.Context) []Backup {
 }
 
 // claim returns the name of the object by which s has claimed the repository.
-func (s *Session) claim() string { return fmt.Sprintf("%s/%016x", sessionsDir, s.last.Session) }
+func (s *Session) claim() string { return fmt.Sprintf("%s/%016x", sessionsDir, s.lastID.Session) }
 
 func (s *Session) newID() objectID {
-	s.last.Number++
-	return s.last
+	s.lastID.Number++
+	return s.lastID
 }
 
 // commit writes the catalog, and deletes the earlier ones.
 func (s *Session) commit(ctx context.Context) error {
 	if pending := s.catalog.Pending; pending != nil {
-		pending.Backup.AddedBytes += s.added
-		s.added = 0
+		pending.Backup.AddedBytes += s.addedBytes
+		s.addedBytes = 0
 	}
 
 	name := s.newID().in(catalogsDir)
@@ -143,14 +147,14 @@ func (s *Session) commit(ctx context.Context) error {
 			return err
 		}
 	}
-	s.saved = time.Now()
+	s.savedAt = time.Now()
 
 	// Deleting is safe only if every later writer will start from this catalog or a successor.
 	last, err := s.repo.lastSession(ctx, sessionsDir)
 	if err != nil {
 		return err
 	}
-	if last != s.last.Session {
+	if last != s.lastID.Session {
 		return ErrSuperseded
 	}
 
@@ -279,8 +283,8 @@ func (s *Session) Save(ctx context.Context, backup Backup, source *Source, expor
 	}
 
 	backup.Manifest = s.newID().in(manifestsDir)
-	backup.AddedBytes = s.catalog.Pending.Backup.AddedBytes + s.added
-	s.added = 0
+	backup.AddedBytes = s.catalog.Pending.Backup.AddedBytes + s.addedBytes
+	s.addedBytes = 0
 	contents := &manifest{Backup: backup, Exports: trees, Source: source}
 	for _, name := range []string{backup.Manifest, backup.Manifest + spareSuffix} {
 		if err := s.repo.putJSON(ctx, name, contents); err != nil {
@@ -343,7 +347,7 @@ func findTree(all []tree, path string) *tree {
 }
 
 // checkpointDue reports whether it is time to save the progress of a backup in the catalog.
-func (s *Session) checkpointDue() bool { return time.Since(s.saved) >= s.repo.limits.checkpoint }
+func (s *Session) checkpointDue() bool { return time.Since(s.savedAt) >= s.repo.limits.checkpoint }
 
 // saveTree brings a tree up to the export's snapshot.
 func (s *Session) saveTree(ctx context.Context, tree *tree, export *Export) error {
@@ -390,7 +394,7 @@ func (w *treeWriter) add(ctx context.Context, changes []snapdiff.Change, cursor 
 			return err
 		}
 	}
-	if w.records.bytes < w.session.repo.limits.memory && !w.session.checkpointDue() {
+	if w.records.bytes < w.session.repo.limits.memoryBytes && !w.session.checkpointDue() {
 		return nil
 	}
 
@@ -480,8 +484,8 @@ func (s *Session) MakeRoom(ctx context.Context, keep func(backup Backup) bool) e
 		err := needs.markBackup(ctx, backup)
 		if errors.Is(err, ErrDamaged) {
 			// What remains of it may be worth salvaging, and is among the objects that precede it.
-			wrote, _ := sessionOf(strings.TrimPrefix(backup.Manifest, manifestsDir+"/"))
-			spared = max(spared, wrote)
+			writerSession, _ := sessionOf(strings.TrimPrefix(backup.Manifest, manifestsDir+"/"))
+			spared = max(spared, writerSession)
 		} else if err != nil {
 			return fmt.Errorf("backup %s: %w", backup.Name, err)
 		}
@@ -584,7 +588,7 @@ func (m *marker) mark(ctx context.Context, trees []tree) error {
 			m.tables[table.Index] = true
 			m.add(table.Index.Pack.in(packsDir), table.Spare)
 			for _, block := range index.blocks {
-				m.add(block.at.Pack.in(packsDir), table.Spare)
+				m.add(block.frame.Pack.in(packsDir), table.Spare)
 			}
 			for id := range index.packs {
 				m.add(id.in(packsDir), false /* spare */)
@@ -641,7 +645,7 @@ func (s *Session) sweep(ctx context.Context, dir string, spared uint64, needed m
 		if !ok || needed[object] {
 			continue
 		}
-		fromLaterWriter := session > s.last.Session
+		fromLaterWriter := session > s.lastID.Session
 		if fromLaterWriter || session <= spared {
 			continue
 		}

@@ -32,7 +32,7 @@ type index struct {
 // block refers to a frame of records.
 type block struct {
 	first key
-	at    place
+	frame place
 }
 
 // packUse says how many of a pack's bytes of file data a table refers to.
@@ -43,7 +43,7 @@ func (x *index) encode() []byte {
 	e.Uint32(uint32(len(x.blocks)))
 	for i := range x.blocks {
 		x.blocks[i].first.encode(e)
-		x.blocks[i].at.encode(e)
+		x.blocks[i].frame.encode(e)
 	}
 
 	// The packs need no count, because they take the rest of the frame.
@@ -60,7 +60,7 @@ func decodeIndex(b []byte) (*index, error) {
 	decoded := &index{packs: map[objectID]packUse{}}
 
 	for n := d.Uint32(); n > 0 && d.Err() == nil; n-- {
-		decoded.blocks = append(decoded.blocks, block{first: decodeKey(d), at: decodePlace(d)})
+		decoded.blocks = append(decoded.blocks, block{first: decodeKey(d), frame: decodePlace(d)})
 	}
 	for d.Remaining() > 0 && d.Err() == nil {
 		id := decodeID(d)
@@ -74,7 +74,7 @@ func decodeIndex(b []byte) (*index, error) {
 }
 
 func (f *frameReader) index(ctx context.Context, t table) (*index, error) {
-	frame, err := f.read(ctx, t.Index, f.repo.limits.block)
+	frame, err := f.read(ctx, t.Index, f.repo.limits.blockBytes)
 	if err != nil {
 		return nil, err
 	}
@@ -100,7 +100,7 @@ func (f *frameReader) block(ctx context.Context, start place) ([]record, error) 
 	}
 
 	// The length is only a guess for the first request. The frame is compressed.
-	frame, err := f.read(ctx, start, f.repo.limits.block/2)
+	frame, err := f.read(ctx, start, f.repo.limits.blockBytes/2)
 	if err != nil {
 		return nil, err
 	}
@@ -148,7 +148,7 @@ func (f *frameReader) scanTable(ctx context.Context, index *index, first, last s
 			if len(blocks) == 0 || blocks[0].first.id > last {
 				return nil, nil
 			}
-			records, err := f.block(ctx, blocks[0].at)
+			records, err := f.block(ctx, blocks[0].frame)
 			if err != nil {
 				return nil, err
 			}
@@ -177,20 +177,20 @@ type tableWriter struct {
 // add appends a record, which must follow the previous one in order.
 func (w *tableWriter) add(ctx context.Context, rec *record) error {
 	if len(w.block.Bytes()) == 0 {
-		w.index.blocks = append(w.index.blocks, block{first: rec.key, at: w.packer.next()})
+		w.index.blocks = append(w.index.blocks, block{first: rec.key, frame: w.packer.next()})
 	}
 
 	w.table.Records++
 	// Only an extent with data refers to a pack.
-	if rec.at != (place{}) {
+	if rec.frame != (place{}) {
 		w.table.Bytes += rec.len
-		use := w.index.packs[rec.at.Pack]
+		use := w.index.packs[rec.frame.Pack]
 		use.live += rec.len
-		w.index.packs[rec.at.Pack] = use
+		w.index.packs[rec.frame.Pack] = use
 	}
 
 	rec.encode(w.block)
-	if len(w.block.Bytes()) < w.packer.session.repo.limits.block {
+	if len(w.block.Bytes()) < w.packer.session.repo.limits.blockBytes {
 		return nil
 	}
 	return w.endBlock(ctx)
@@ -273,7 +273,7 @@ func (s *Session) merge(ctx context.Context, tree *tree, from int, move func(obj
 			if from == 0 && rec.isTombstone() {
 				return nil
 			}
-			mustMove := move != nil && rec.skip != skipLost && move(rec.at.Pack)
+			mustMove := move != nil && rec.skip != skipLost && move(rec.frame.Pack)
 			if !mustMove {
 				return add(rec)
 			}
@@ -333,7 +333,7 @@ func (s *Session) compact(ctx context.Context, tree *tree, usage uint64) error {
 		tree.Excess = int64(tree.Tables[0].Bytes - usage)
 		return nil
 	}
-	slack := s.repo.limits.slack
+	slack := s.repo.limits.slackBytes
 	if !tree.worthMerging(usage, slack) {
 		return nil
 	}

@@ -56,7 +56,7 @@ func TestNestedLargeDirectories(t *testing.T) {
 			return nil
 		}
 
-		check(t, w.file(ctx, top, 0, ""))
+		check(t, w.sendFile(ctx, top, 0, ""))
 		for len(w.dirs) > 0 {
 			check(t, w.step(ctx))
 			pages := 0
@@ -70,7 +70,7 @@ func TestNestedLargeDirectories(t *testing.T) {
 	}
 
 	want, _ := walk()
-	repo.limits.memory = width * entryBytes
+	repo.limits.memoryBytes = width * entryBytes
 	got, pages := walk()
 	if !slices.Equal(got, want) {
 		t.Errorf("the order differs; there are %d changes, want %d", len(got), len(want))

@@ -32,11 +32,11 @@ type VerifiedBackup struct {
 // verifier reads each object once, however many backups share it.
 type verifier struct {
 	Verification
-	repo     *Repository
-	intact   map[string]int // sizes
-	bad      map[string]error
-	progress func(b *Backup, bytes uint64)
-	lost     func(b *Backup, l Loss)
+	repo         *Repository
+	intactSizes  map[string]int // sizes
+	objectErrors map[string]error
+	progress     func(b *Backup, bytes uint64)
+	onLoss       func(b *Backup, l Loss)
 }
 
 // Verify checks the format, the catalog, and all objects and the structure of the named backup, or
@@ -45,7 +45,13 @@ type verifier struct {
 func (r *Repository) Verify(
 	ctx context.Context, name string, progress func(b *Backup, bytes uint64), lost func(b *Backup, l Loss),
 ) (Verification, error) {
-	v := verifier{repo: r, intact: map[string]int{}, bad: map[string]error{}, progress: progress, lost: lost}
+	v := verifier{
+		repo:         r,
+		intactSizes:  map[string]int{},
+		objectErrors: map[string]error{},
+		progress:     progress,
+		onLoss:       lost,
+	}
 	err := v.run(ctx, name)
 	return v.Verification, err
 }
@@ -110,17 +116,17 @@ func (r *Repository) checkObject(ctx context.Context, name string) (int, error) 
 
 // checkOnce checks an object, or returns the result of an earlier check.
 func (v *verifier) checkOnce(ctx context.Context, name string) error {
-	if v.intact[name] > 0 || v.bad[name] != nil {
-		return v.bad[name]
+	if v.intactSizes[name] > 0 || v.objectErrors[name] != nil {
+		return v.objectErrors[name]
 	}
 
 	size, err := v.repo.checkObject(ctx, name)
 	v.Objects++
 	v.Bytes += uint64(size)
 	if err == nil {
-		v.intact[name] = size
+		v.intactSizes[name] = size
 	}
-	v.bad[name] = err
+	v.objectErrors[name] = err
 	return err
 }
 
@@ -168,7 +174,7 @@ func (v *verifier) checkBackup(ctx context.Context, backup *Backup) error {
 			if firstLoss == nil {
 				firstLoss = loss.Err
 			}
-			v.lost(backup, loss)
+			v.onLoss(backup, loss)
 		} else if failure == nil {
 			failure = loss.Err
 		}
@@ -184,7 +190,7 @@ func (v *verifier) checkBackup(ctx context.Context, backup *Backup) error {
 		return err
 	}
 
-	reader := &Reader{Backup: *backup, trees: contents.Exports, frames: needs.frames, intact: v.intact}
+	reader := &Reader{Backup: *backup, trees: contents.Exports, frames: needs.frames, intact: v.intactSizes}
 	result := VerifiedBackup{Backup: *backup, Exports: reader.Exports()}
 	for _, export := range result.Exports {
 		result.walkExport(ctx, reader, export, lose)

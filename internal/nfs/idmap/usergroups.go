@@ -26,20 +26,21 @@ import (
 )
 
 const (
-	// processes is the number of concurrent lookups.
-	processes = 4
+	// lookupWorkers is the number of concurrent lookups.
+	lookupWorkers = 4
 	// maxQueued limits the queued lookups in total, and maxPerClient limits them per client.
 	// maxUsers limits the number of cached users.
 	maxQueued    = 1 << 13
 	maxPerClient = 1 << 10
 	maxUsers     = 1 << 14
 
-	// timeout is how long a call waits for an answer. An id process that takes longer is killed.
-	timeout = 3 * time.Second
-	// refresh is the age at which an answer is looked up again; the old answer is used in the
-	// meantime. retry is the delay before a failed lookup is repeated.
-	refresh = 5 * time.Minute
-	retry   = 30 * time.Second
+	// lookupTimeout is how long a call waits for an answer. An id process that takes longer is
+	// killed.
+	lookupTimeout = 3 * time.Second
+	// refreshAge is the age at which an answer is looked up again; the old answer is used in the
+	// meantime. retryDelay is the delay before a failed lookup is repeated.
+	refreshAge = 5 * time.Minute
+	retryDelay = 30 * time.Second
 	// MaxGroups is the maximum number of groups used for a user. It is limited because every log
 	// entry for the user's changes lists all of the groups.
 	MaxGroups = 4096
@@ -59,11 +60,11 @@ type Table struct {
 	log    *slog.Logger
 	lookup func(ctx context.Context, key query) ([]uint32, error)
 
-	mu        sync.Mutex // guards the fields below
-	fairQueue fairQueue
-	users     map[query]*user
-	lastErr   error // error of the last lookup
-	failedAt  time.Time
+	mu           sync.Mutex // guards the fields below
+	fairQueue    fairQueue
+	users        map[query]*user
+	lastErr      error // error of the last lookup
+	lastLookupAt time.Time
 }
 
 // query asks for a user's groups, for an owner in a getent(1) database, or for an account.
@@ -79,13 +80,15 @@ type query struct {
 // because the name service may report a user as unknown merely because it has lost contact with its
 // directory server.
 type user struct {
-	groups     []uint32 // nil if unknown
-	owner      string   // the answer to a query with a database, whose groups are empty
-	due        time.Time
-	inProgress bool
-	absent     bool          // the last lookup succeeded, and found nothing
-	settled    chan struct{} // closed when the first lookup finishes, even if it fails
+	groups       []uint32 // nil if unknown
+	owner        string   // the answer to a query with a database, whose groups are empty
+	nextLookupAt time.Time
+	inProgress   bool
+	absent       bool          // the last lookup succeeded, and found nothing
+	settled      chan struct{} // closed when the first lookup finishes, even if it fails
 }
+
+func (u *user) hasAnswer() bool { return u.groups != nil }
 
 // New returns a table that performs no lookups until Run is called.
 func New(log *slog.Logger) *Table {
@@ -95,7 +98,7 @@ func New(log *slog.Logger) *Table {
 // Run performs lookups until ctx is done.
 func (t *Table) Run(ctx context.Context) {
 	var work sync.WaitGroup
-	for range processes {
+	for range lookupWorkers {
 		wait.Go(ctx, &work, func() {
 			for {
 				key, ok := t.next(ctx)
@@ -134,13 +137,13 @@ func (t *Table) answerLocked(client netip.Addr, key query) (numbers []uint32, se
 		t.users[key] = entry
 	}
 
-	lookupDue := !entry.inProgress && !time.Now().Before(entry.due)
+	lookupDue := !entry.inProgress && !time.Now().Before(entry.nextLookupAt)
 	if lookupDue {
 		queued := t.fairQueue.add(client, key)
 		entry.inProgress = queued
 		if !queued {
 			// The queue is full, so this lookup is skipped.
-			if entry.groups == nil {
+			if !entry.hasAnswer() {
 				delete(t.users, key)
 			}
 			return entry.groups, nil
@@ -157,7 +160,7 @@ func (t *Table) answerLocked(client netip.Addr, key query) (numbers []uint32, se
 
 // Wait blocks until settled, a channel returned by Groups, is closed, the lookup timeout elapses,
 // or ctx is done.
-func Wait(ctx context.Context, settled <-chan struct{}) { wait.AtMost(ctx, timeout, settled) }
+func Wait(ctx context.Context, settled <-chan struct{}) { wait.AtMost(ctx, lookupTimeout, settled) }
 
 // evict first drops the users unknown to the name service, which any client can make up. If that is
 // not enough, it drops the users that are due for a refresh, and then all users without a pending
@@ -165,8 +168,8 @@ func Wait(ctx context.Context, settled <-chan struct{}) { wait.AtMost(ctx, timeo
 func (t *Table) evict() {
 	now := time.Now()
 	rounds := []func(u *user) bool{
-		func(u *user) bool { return u.groups == nil },
-		func(u *user) bool { return now.After(u.due) },
+		func(u *user) bool { return !u.hasAnswer() },
+		func(u *user) bool { return now.After(u.nextLookupAt) },
 		func(*user) bool { return true },
 	}
 
@@ -180,13 +183,14 @@ func (t *Table) evict() {
 
 // resolve performs a queued lookup, caches its result, and wakes the callers that wait for it.
 func (t *Table) resolve(ctx context.Context, key query) {
-	lookupCtx, cancel := context.WithTimeout(ctx, timeout)
+	lookupCtx, cancel := context.WithTimeout(ctx, lookupTimeout)
 	defer cancel()
 
 	var groups []uint32
 	var owner string
 	var err error
-	if key.database == "" {
+	asksForOwner := key.database != ""
+	if !asksForOwner {
 		groups, err = t.lookup(lookupCtx, key)
 	} else {
 		owner, err = lookupOwner(lookupCtx, key)
@@ -199,7 +203,7 @@ func (t *Table) resolve(ctx context.Context, key query) {
 	defer t.mu.Unlock()
 	entry := t.users[key] // it is never evicted while its lookup is in progress
 	entry.inProgress = false
-	entry.due = time.Now().Add(refresh)
+	entry.nextLookupAt = time.Now().Add(refreshAge)
 	entry.absent = groups == nil && err == nil
 	if groups != nil {
 		entry.groups = groups
@@ -207,7 +211,7 @@ func (t *Table) resolve(ctx context.Context, key query) {
 	} else {
 		// Any earlier answer stays, because the name service may only have lost its directory
 		// server.
-		entry.due = time.Now().Add(retry)
+		entry.nextLookupAt = time.Now().Add(retryDelay)
 	}
 
 	select {
@@ -233,7 +237,7 @@ func (t *Table) recordResult(err error) {
 	}
 
 	t.lastErr = err
-	t.failedAt = time.Now()
+	t.lastLookupAt = time.Now()
 }
 
 // Failure returns the error of the last lookup. It returns nil if that lookup succeeded, or if the
@@ -241,7 +245,7 @@ func (t *Table) recordResult(err error) {
 func (t *Table) Failure() error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if time.Since(t.failedAt) > 2*retry {
+	if time.Since(t.lastLookupAt) > 2*retryDelay {
 		return nil
 	}
 	return t.lastErr
@@ -271,7 +275,7 @@ func run(ctx context.Context, notFoundCode int, name string, args ...string) (st
 	out, err := cmd.Output()
 
 	if ctx.Err() != nil {
-		return "", fmt.Errorf("%s: timed out after %s: %w", name, timeout, ctx.Err())
+		return "", fmt.Errorf("%s: timed out after %s: %w", name, lookupTimeout, ctx.Err())
 	}
 	exit, exited := errors.AsType[*exec.ExitError](err)
 	notFound := exited && exit.ExitCode() == notFoundCode

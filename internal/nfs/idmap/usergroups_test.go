@@ -78,13 +78,13 @@ func TestAnswersAreKept(t *testing.T) {
 		s.groups = []uint32{3}
 		check("again", []uint32{1, 2}, 1)
 
-		time.Sleep(refresh)
+		time.Sleep(refreshAge)
 		check("the old answer while a new one is had", []uint32{1, 2}, 2)
 		check("the new one", []uint32{3}, 2)
 
 		s.groups = nil
 		s.err = errors.New("no id here")
-		time.Sleep(refresh)
+		time.Sleep(refreshAge)
 		check("while the service fails", []uint32{3}, 3)
 		check("and does not answer", []uint32{3}, 3)
 		if got := strings.Count(log.String(), "no id here"); got != 1 {
@@ -103,8 +103,8 @@ func TestServiceHangs(t *testing.T) {
 		defer stop()
 
 		began := time.Now()
-		if groups := settle(table, 7); groups != nil || time.Since(began) != timeout {
-			t.Errorf("got the groups %d after %s, want none after %s", groups, time.Since(began), timeout)
+		if groups := settle(table, 7); groups != nil || time.Since(began) != lookupTimeout {
+			t.Errorf("got the groups %d after %s, want none after %s", groups, time.Since(began), lookupTimeout)
 		}
 
 		for uid := range uint32(2 * maxQueued) {
@@ -135,7 +135,7 @@ func TestFailure(t *testing.T) {
 			uid   uint32
 			after time.Duration
 			want  error
-		}{{1, retry, broken}, {0, 0, nil}, {2, 3 * retry, nil}} {
+		}{{1, retryDelay, broken}, {0, 0, nil}, {2, 3 * retryDelay, nil}} {
 			table.Groups(netip.Addr{}, step.uid)
 			time.Sleep(step.after)
 			synctest.Wait()

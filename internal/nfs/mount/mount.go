@@ -184,7 +184,8 @@ func (p *Program) resolve(tx *volume.Tx, req *volume.Request, dir string) (schem
 		if stat != stOK {
 			return schema.Handle{}, stat
 		}
-		if inode != nil {
+		reachedLink := inode == nil
+		if !reachedLink {
 			return schema.Handle{Export: export.ID, Ino: inode.Ino, Gen: inode.Gen}, stOK
 		}
 		dir = linkTarget

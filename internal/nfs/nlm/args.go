@@ -19,13 +19,13 @@ type args struct {
 	block       bool
 	exclusive   bool
 	reclaim     bool
-	name        string // caller_name
+	callerName  string // caller_name
 	handle      []byte
 	ownerHandle []byte
 	svid        int32 // identifies the process on the client
 	offset      uint64
 	length      uint64 // 0 means to the end of the file
-	state       int32  // the client's NSM state number, which changes when it restarts
+	nsmState    int32  // the client's NSM state number, which changes when it restarts
 	deny        uint32 // deny mode of a share reservation
 	access      uint32
 }
@@ -45,7 +45,7 @@ func (a *args) decode(proc uint32, b []byte) bool {
 	}
 
 	// nlm4_lock and nlm4_share start with the same fields.
-	a.name = d.String(maxStringBytes)
+	a.callerName = d.String(maxStringBytes)
 	a.handle = d.Opaque(maxHandleBytes)
 	a.ownerHandle = d.Opaque(maxObjectBytes)
 
@@ -63,7 +63,7 @@ func (a *args) decode(proc uint32, b []byte) bool {
 	a.length = d.Uint64()
 	if proc == procLock || proc == procNMLock {
 		a.reclaim = d.Bool()
-		a.state = int32(d.Uint32())
+		a.nsmState = int32(d.Uint32())
 	}
 	return d.Err() == nil
 }
@@ -71,7 +71,7 @@ func (a *args) decode(proc uint32, b []byte) bool {
 // lock returns the lock on ino that the arguments describe.
 func (a *args) lock(addr string, ino schema.Ino) locks.V3Lock {
 	return locks.V3Lock{
-		V3Owner: locks.V3Owner{Addr: addr, Name: a.name, Svid: a.svid},
+		V3Owner: locks.V3Owner{Addr: addr, Name: a.callerName, Svid: a.svid},
 		Ino:     ino,
 		Write:   a.exclusive,
 		Offset:  a.offset,
@@ -81,7 +81,7 @@ func (a *args) lock(addr string, ino schema.Ino) locks.V3Lock {
 
 // share returns the share reservation that the arguments describe.
 func (a *args) share(addr string, ino schema.Ino) *locks.V3Share {
-	return &locks.V3Share{Addr: addr, Name: a.name, Ino: ino, OH: a.ownerHandle, Access: a.access, Deny: a.deny}
+	return &locks.V3Share{Addr: addr, Name: a.callerName, Ino: ino, OH: a.ownerHandle, Access: a.access, Deny: a.deny}
 }
 
 // notice is a client's restart notification. NLM_FREE_ALL and SM_NOTIFY have the same arguments.

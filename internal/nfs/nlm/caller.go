@@ -34,14 +34,14 @@ const (
 	// contestedPoll is the interval between checks for such a request.
 	contestedTimeout = 400 * time.Millisecond
 	contestedPoll    = 100 * time.Millisecond
-	// maxCalls and maxAnswers limit the grants and replies in flight to one address, so that a
-	// client that accepts connections but never responds does not delay others. Grants are few,
-	// because lock waits are limited.
-	maxCalls   = 2
-	maxAnswers = 64
-	// maxMessages limits the replies in flight to all clients. A client that misses a reply
+	// maxGrantsPerClient and maxRepliesPerClient limit the grants and replies in flight to one
+	// address, so that a client that accepts connections but never responds does not delay others.
+	// Grants are few, because lock waits are limited.
+	maxGrantsPerClient  = 2
+	maxRepliesPerClient = 64
+	// maxReplies limits the replies in flight to all clients. A client that misses a reply
 	// retries.
-	maxMessages = 1024
+	maxReplies = 1024
 	// idleTimeout is the time after which unused connections are closed.
 	idleTimeout = time.Minute
 )
@@ -66,11 +66,12 @@ type Caller struct {
 	newGrants    chan struct{}
 	messages     chan message
 	inFlight     chan struct{} // holds a token for each reply in flight
-	calls        *limit.Semaphores
-	answers      *limit.Semaphores
+	grantSlots   *limit.Semaphores
+	replySlots   *limit.Semaphores
 	grantTimeout time.Duration
-	// inherited holds the IDs of the grants that an earlier leader may already have delivered.
-	inherited map[uint64]bool
+	// inheritedGrants holds the IDs of the grants that an earlier leader may already have
+	// delivered.
+	inheritedGrants map[uint64]bool
 
 	conns sync.WaitGroup // open connections
 	mu    sync.Mutex
@@ -105,21 +106,21 @@ func (p *peer) release() { <-p.busy }
 func NewCaller(program *Program, cfg CallerConfig) *Caller {
 	cfg.MapperPort = cmp.Or(cfg.MapperPort, portmap.DefaultPort)
 	caller := &Caller{
-		cfg:          cfg,
-		program:      program,
-		newGrants:    make(chan struct{}, 1),
-		messages:     make(chan message, maxMessages),
-		inFlight:     make(chan struct{}, maxMessages),
-		calls:        limit.NewSemaphores(maxCalls),
-		answers:      limit.NewSemaphores(maxAnswers),
-		grantTimeout: defaultGrantTimeout,
-		inherited:    make(map[uint64]bool),
-		peers:        make(map[route]*peer),
-		missedGrants: make(map[request]time.Time),
+		cfg:             cfg,
+		program:         program,
+		newGrants:       make(chan struct{}, 1),
+		messages:        make(chan message, maxReplies),
+		inFlight:        make(chan struct{}, maxReplies),
+		grantSlots:      limit.NewSemaphores(maxGrantsPerClient),
+		replySlots:      limit.NewSemaphores(maxRepliesPerClient),
+		grantTimeout:    defaultGrantTimeout,
+		inheritedGrants: make(map[uint64]bool),
+		peers:           make(map[route]*peer),
+		missedGrants:    make(map[request]time.Time),
 	}
 
 	for _, grant := range program.locks.GrantsV3(cfg.Volume) {
-		caller.inherited[grant.ID] = true
+		caller.inheritedGrants[grant.ID] = true
 	}
 	return caller
 }
@@ -148,17 +149,17 @@ func (c *Caller) Run(ctx context.Context) {
 	}()
 
 	// known holds the IDs of the current grants whose delivery has been started.
-	known := make(map[uint64]bool)
+	startedGrants := make(map[uint64]bool)
 	idle := time.NewTicker(idleTimeout)
 	defer idle.Stop()
 
 	for {
-		before := known
-		known = make(map[uint64]bool)
+		startedEarlier := startedGrants
+		startedGrants = make(map[uint64]bool)
 		for _, grant := range c.program.locks.GrantsV3(c.cfg.Volume) {
-			known[grant.ID] = true
-			if !before[grant.ID] {
-				wait.Go(ctx, &work, func() { c.deliver(ctx, &grant, c.inherited[grant.ID]) })
+			startedGrants[grant.ID] = true
+			if !startedEarlier[grant.ID] {
+				wait.Go(ctx, &work, func() { c.deliver(ctx, &grant, c.inheritedGrants[grant.ID]) })
 			}
 		}
 
@@ -207,20 +208,20 @@ func (c *Caller) forgetRemoved(now time.Time) {
 // and the client retries.
 func (c *Caller) sendAsync(ctx context.Context, work *sync.WaitGroup, msg *message) {
 	// A reply counts against the limit for its client and against that for all clients.
-	if !c.answers.TryAcquire(msg.to, 1) {
+	if !c.replySlots.TryAcquire(msg.to, 1) {
 		return
 	}
 	select {
 	case c.inFlight <- struct{}{}:
 	default:
-		c.answers.Release(msg.to, 1)
+		c.replySlots.Release(msg.to, 1)
 		return
 	}
 
 	wait.Go(ctx, work, func() {
 		defer func() {
 			<-c.inFlight
-			c.answers.Release(msg.to, 1)
+			c.replySlots.Release(msg.to, 1)
 		}()
 		c.send(ctx, msg)
 	})
@@ -329,10 +330,10 @@ func (c *Caller) notifyGranted(ctx, reachCtx context.Context, grant *locks.V3Gra
 		return undelivered
 	}
 
-	if !c.calls.Acquire(reachCtx, to, 1) {
+	if !c.grantSlots.Acquire(reachCtx, to, 1) {
 		return undelivered
 	}
-	defer c.calls.Release(to, 1)
+	defer c.grantSlots.Release(to, 1)
 
 	// The client may have polled in the meantime.
 	if !c.program.locks.GrantedV3(c.cfg.Volume, grant.ID) {
@@ -547,6 +548,7 @@ func (c *Caller) connect(ctx context.Context, via route) (*rpc.Conn, error) {
 func (c *Caller) closeIdle(since time.Time) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	closeAll := since.IsZero()
 	for via, client := range c.peers {
 		select {
 		case client.busy <- struct{}{}:
@@ -554,7 +556,7 @@ func (c *Caller) closeIdle(since time.Time) {
 			continue // a call is connecting
 		}
 
-		if since.IsZero() || client.lastUsed.Before(since) {
+		if closeAll || client.lastUsed.Before(since) {
 			if client.conn != nil {
 				client.conn.Close()
 			}

@@ -281,7 +281,7 @@ func TestSilentClient(t *testing.T) {
 			wantStat(t, "a wait", server.reads("silent", svid), nlm.NLM4_BLOCKED)
 		}
 		wantStat(t, "one too many", server.reads("silent", -1), nlm.NLM4_DENIED_NOLOCKS)
-		for range maxAnswers { // plus the maximum number of replies, which it does not read
+		for range maxRepliesPerClient { // plus the maximum number of replies, which it does not read
 			server.read(procTestMsg, encode(t, &nlm.Nlm4Testargs{
 				Cookie: []byte("cookie"),
 				Alock:  server.lock("silent", 1),

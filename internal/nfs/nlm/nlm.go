@@ -270,7 +270,7 @@ func (p *Program) Execute(tx *volume.Tx, req *volume.Request, reply *xdr.Encoder
 		return rpc.GarbageArgs
 	}
 	if overUDP(req) {
-		op.args.name += locks.UDPSuffix
+		op.args.callerName += locks.UDPSuffix
 	}
 
 	// The results of a _MSG call go into a call to the client instead of the reply.
@@ -410,7 +410,7 @@ func (c *call) lock() status {
 
 	result := c.program.locks.LockV3(c.tx, &locks.V3Request{
 		V3Lock: lock,
-		State:  c.args.state,
+		State:  c.args.nsmState,
 		Wait:   c.args.block,
 		Handle: c.args.handle,
 		OH:     c.args.ownerHandle,

@@ -88,19 +88,20 @@ func (v *NotifyVerifier) Check(ctx context.Context, req *volume.Request, accept 
 
 // seemsForged reports whether a notification must be rejected, given the state number that its
 // machine has just reported as the current one.
-func (v *NotifyVerifier) seemsForged(req *volume.Request, restart notice, current int32) bool {
+func (v *NotifyVerifier) seemsForged(req *volume.Request, restart notice, currentState int32) bool {
 	// SM_NOTIFY spares the locks with the state number that it carries. NLM_FREE_ALL spares
 	// nothing.
 	isFreeAll := req.Call.Prog == rpc.ProgNLM
-	sparesCurrentLocks := !isFreeAll && restart.state == current
+	sparesCurrentLocks := !isFreeAll && restart.state == currentState
 	if sparesCurrentLocks {
 		return false
 	}
 
 	// A mismatch alone proves nothing, because behind a NAT a different machine may have answered.
-	states := v.monitor.locks.StatesV3(v.cfg.Volume, clientAddr(req).String(), restart.name)
-	onlyShares := len(states) == 0 // share reservations carry no state number
-	lockedSinceLastStart := slices.Contains(states, current)
+	// A lock with the current state number shows that its holder has not restarted since.
+	lockStates := v.monitor.locks.StatesV3(v.cfg.Volume, clientAddr(req).String(), restart.name)
+	onlyShares := len(lockStates) == 0 // share reservations carry no state number
+	lockedSinceLastStart := slices.Contains(lockStates, currentState)
 	return onlyShares || lockedSinceLastStart
 }
 
@@ -115,9 +116,9 @@ func (v *NotifyVerifier) begin(addr netip.Addr) bool {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 
-	// The zero time marks a query in flight, which does not expire.
 	maps.DeleteFunc(v.checkedAt, func(_ netip.Addr, at time.Time) bool {
-		return !at.IsZero() && time.Since(at) > recheckInterval
+		inFlight := at.IsZero()
+		return !inFlight && time.Since(at) > recheckInterval
 	})
 	if _, ok := v.checkedAt[addr]; ok || v.inFlight >= maxChecks {
 		return false

@@ -18,7 +18,7 @@ var ErrNotRegistered = errors.New("portmap: the program is not registered")
 // Lookup queries the port mapper at the given address for a program's TCP port. from is the local
 // source address; the zero value lets the kernel choose.
 func Lookup(ctx context.Context, from netip.Addr, mapper netip.AddrPort, prog, vers uint32) (uint16, error) {
-	conn, err := rpc.DialFrom(ctx, from, mapper.String(), rpc.ConnConfig{MaxRecord: maxRecord})
+	conn, err := rpc.DialFrom(ctx, from, mapper.String(), rpc.ConnConfig{MaxRecord: maxRecordBytes})
 	if err != nil {
 		return 0, fmt.Errorf("connect to the port mapper: %w", err)
 	}
@@ -71,7 +71,7 @@ func lookup(
 	if mapperVers == versPortmap {
 		port = uint16(d.Uint32())
 	} else {
-		port = portOf(d.String(maxString))
+		port = portOf(d.String(maxStringBytes))
 	}
 	if d.Err() != nil {
 		return 0, fmt.Errorf("read the port mapper's reply: %w", d.Err())

@@ -33,10 +33,10 @@ const (
 	// each. A client normally sends one query and disconnects.
 	maxConns     = 256
 	connLifetime = 30 * time.Second
-	// maxRecord is the maximum size of a TCP request, and maxInflight is the number of requests
-	// read ahead per connection.
-	maxRecord   = 4 << 10
-	maxInflight = 4
+	// maxRecordBytes is the maximum size of a TCP request, and maxInflight is the number of
+	// requests read ahead per connection.
+	maxRecordBytes = 4 << 10
+	maxInflight    = 4
 	// inflightBytes limits the request bytes across all connections.
 	inflightBytes = 1 << 20
 )
@@ -104,10 +104,10 @@ type Server struct {
 
 	changed chan struct{} // signaled by Set
 
-	mu       sync.Mutex
-	mappings map[netip.Addr][]Service
-	status   map[netip.Addr]error // never modified, only replaced
-	occupied []uint32
+	mu            sync.Mutex
+	mappings      map[netip.Addr][]Service
+	status        map[netip.Addr]error // never modified, only replaced
+	occupiedProgs []uint32
 
 	// Owned by Run.
 	endpoints map[netip.Addr]*endpoint
@@ -137,7 +137,12 @@ func New(cfg Config) *Server {
 	}
 
 	server.rpc = rpc.NewServer(rpc.ServerConfig{
-		Conn:             rpc.ConnConfig{MaxRecord: maxRecord, MaxInflight: maxInflight, Handler: server, Log: cfg.Log},
+		Conn: rpc.ConnConfig{
+			MaxRecord:   maxRecordBytes,
+			MaxInflight: maxInflight,
+			Handler:     server,
+			Log:         cfg.Log,
+		},
 		MaxConns:         maxConns,
 		MaxInflightBytes: inflightBytes,
 		MaxOutputBytes:   inflightBytes,
@@ -184,7 +189,7 @@ func (s *Server) Status() map[netip.Addr]error {
 func (s *Server) Occupied() []uint32 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.occupied
+	return s.occupiedProgs
 }
 
 // Run answers queries until ctx is canceled, then removes its registrations and returns nil.
@@ -268,7 +273,7 @@ func (s *Server) reconcile(ctx context.Context) bool {
 
 	s.mu.Lock()
 	s.status = status
-	s.occupied = s.registrar.occupied
+	s.occupiedProgs = s.registrar.occupiedProgs
 	s.mu.Unlock()
 	return !listenFailed && err == nil
 }
@@ -320,7 +325,7 @@ func (s *Server) open(ctx context.Context, ip netip.Addr) error {
 	})
 	opened.work.Go(func() {
 		handle := func(datagram inbound.Datagram) { s.answerUDP(conn, ip, datagram) }
-		if err := inbound.ServeDatagrams(ctx, conn, maxDatagram, handle); err != nil {
+		if err := inbound.ServeDatagrams(ctx, conn, maxDatagramBytes, handle); err != nil {
 			s.log.Error("stopped answering port mapper queries over UDP", "address", addr, "err", err)
 		}
 	})

@@ -42,8 +42,8 @@ const (
 )
 
 const (
-	maxString = 255 // limit on the strings in a request; RFC 1833 sets none
-	owner     = "holdfast"
+	maxStringBytes = 255 // limit on the strings in a request; RFC 1833 sets none
+	owner          = "holdfast"
 )
 
 // entry maps a program to a port, as reported in replies.
@@ -202,9 +202,9 @@ func lookupAddr(e *xdr.Encoder, req *request, call *rpc.Call) rpc.AcceptStat {
 	d := xdr.NewDecoder(call.Args)
 	prog := d.Uint32()
 	vers := d.Uint32()
-	transport := d.String(maxString)
-	d.Opaque(maxString) // address
-	d.Opaque(maxString) // owner
+	transport := d.String(maxStringBytes)
+	d.Opaque(maxStringBytes) // address
+	d.Opaque(maxStringBytes) // owner
 	if d.Err() != nil {
 		return rpc.GarbageArgs
 	}

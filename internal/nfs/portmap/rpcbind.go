@@ -36,14 +36,14 @@ type registrar struct {
 	socket     string
 	port       uint16
 	registered map[registration]uint16 // current registrations and their ports
-	// occupied lists the locking programs that rpcbind maps to ports of this machine's kernel.
-	occupied []uint32
+	// occupiedProgs lists the locking programs that rpcbind maps to ports of this machine's kernel.
+	occupiedProgs []uint32
 }
 
 // set registers the given services and removes any others that it registered earlier. Existing
 // registrations are repeated, in case rpcbind has forgotten them.
 func (r *registrar) set(ctx context.Context, services map[netip.Addr][]Service) error {
-	r.occupied = nil
+	r.occupiedProgs = nil
 	want, wantErr := desiredRegistrations(services)
 	if len(want) == 0 && len(r.registered) == 0 {
 		return wantErr
@@ -97,8 +97,8 @@ func (r *registrar) register(ctx context.Context, conn *bindConn, reg registrati
 	switch reg.prog {
 	case rpc.ProgNLM, rpc.ProgNSM:
 		// The host's kernel has a lock manager of its own. Server.Occupied reports that.
-		if !slices.Contains(r.occupied, reg.prog) {
-			r.occupied = append(r.occupied, reg.prog)
+		if !slices.Contains(r.occupiedProgs, reg.prog) {
+			r.occupiedProgs = append(r.occupiedProgs, reg.prog)
 		}
 	case rpc.ProgRquota:
 	// The host has its own rpc.rquotad. Mounts work regardless.
@@ -158,7 +158,7 @@ func (r *registrar) dial(ctx context.Context) (*bindConn, error) {
 		}
 	}
 
-	c := &bindConn{rpc: rpc.NewConn(conn, rpc.ConnConfig{MaxRecord: maxRecord}), useV2: noSocket}
+	c := &bindConn{rpc: rpc.NewConn(conn, rpc.ConnConfig{MaxRecord: maxRecordBytes}), useV2: noSocket}
 	c.close = c.rpc.Go()
 	return c, nil
 }

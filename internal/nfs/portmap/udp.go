@@ -14,9 +14,9 @@ import (
 	"holdfast/internal/base/platform"
 )
 
-// maxDatagram is the maximum request size: headers with the largest credentials that RFC 5531
+// maxDatagramBytes is the maximum request size: headers with the largest credentials that RFC 5531
 // allows, plus three strings.
-const maxDatagram = 2 << 10
+const maxDatagramBytes = 2 << 10
 
 // maxAmplification is the maximum size of a UDP reply, as a multiple of the request size.
 const maxAmplification = 2

@@ -21,10 +21,10 @@ type Mem struct {
 	// followed by some of the states after later commits. The current state is last.
 	crashRoots []tree
 
-	objects      map[uint64]*memObject
-	synced       map[uint64]*memObject // state at the last SyncObjects, excluding the pending changes
-	pending      []objectOp            // changes since then, oldest first
-	pendingBytes int
+	objects       map[uint64]*memObject
+	syncedObjects map[uint64]*memObject // state at the last SyncObjects, excluding the pending changes
+	pendingOps    []objectOp            // changes since then, oldest first
+	pendingBytes  int
 }
 
 const (
@@ -42,7 +42,7 @@ var _ Store = (*Mem)(nil)
 
 // NewMem returns an empty store.
 func NewMem() *Mem {
-	return &Mem{crashRoots: []tree{{}}, objects: map[uint64]*memObject{}, synced: map[uint64]*memObject{}}
+	return &Mem{crashRoots: []tree{{}}, objects: map[uint64]*memObject{}, syncedObjects: map[uint64]*memObject{}}
 }
 
 // Crash simulates a power failure. It leaves the metadata of some commit at or after the last
@@ -55,7 +55,7 @@ func (m *Mem) Crash(rnd *rand.Rand) {
 	m.root = m.crashRoots[rnd.IntN(len(m.crashRoots))]
 	m.crashRoots = []tree{m.root}
 
-	for _, op := range m.pending {
+	for _, op := range m.pendingOps {
 		// One change in four is lost, one is torn if it can be, and the others survive.
 		const lost, torn = 0, 1
 		switch rnd.IntN(4) {
@@ -67,14 +67,14 @@ func (m *Mem) Crash(rnd *rand.Rand) {
 				op.data = op.data[:keptBytes]
 			}
 		}
-		op.apply(m.synced)
+		op.apply(m.syncedObjects)
 	}
 
-	m.objects = make(map[uint64]*memObject, len(m.synced))
-	for id, object := range m.synced {
+	m.objects = make(map[uint64]*memObject, len(m.syncedObjects))
+	for id, object := range m.syncedObjects {
 		m.objects[id] = object.clone()
 	}
-	m.pending = nil
+	m.pendingOps = nil
 	m.pendingBytes = 0
 }
 
@@ -138,16 +138,16 @@ func (m *Mem) change(op objectOp) error {
 	// The caller may reuse its buffer while the change is still pending.
 	op.data = append([]byte(nil), op.data...)
 	op.apply(m.objects)
-	m.pending = append(m.pending, op)
+	m.pendingOps = append(m.pendingOps, op)
 	m.pendingBytes += len(op.data) + memOpOverhead
 
 	if m.pendingBytes > memPendingBytes {
-		half := len(m.pending)/2 + 1 // at least one change
-		for i := range m.pending[:half] {
-			m.pending[i].apply(m.synced)
-			m.pendingBytes -= len(m.pending[i].data) + memOpOverhead
+		half := len(m.pendingOps)/2 + 1 // at least one change
+		for i := range m.pendingOps[:half] {
+			m.pendingOps[i].apply(m.syncedObjects)
+			m.pendingBytes -= len(m.pendingOps[i].data) + memOpOverhead
 		}
-		m.pending = append([]objectOp(nil), m.pending[half:]...)
+		m.pendingOps = append([]objectOp(nil), m.pendingOps[half:]...)
 	}
 	return nil
 }
@@ -168,7 +168,7 @@ func (m *Mem) PunchObject(id uint64, off, length int64) error {
 }
 
 // AllocateObject implements Store. It is a no-op, since memory need not be reserved.
-func (m *Mem) AllocateObject(id uint64, off, length int64) error { return nil }
+func (m *Mem) AllocateObject(_ uint64, _, _ int64) error { return nil }
 
 // RemoveObject implements Store.
 func (m *Mem) RemoveObject(id uint64) error {
@@ -259,7 +259,7 @@ func (m *Mem) ObjectLength(id uint64) (int64, error) {
 func (m *Mem) FlipObject(id uint64, off int64, bit uint) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.synced[id].flip(off, bit)
+	m.syncedObjects[id].flip(off, bit)
 	return m.objects[id].flip(off, bit)
 }
 
@@ -268,10 +268,10 @@ func (m *Mem) SyncObjects(context.Context) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 
-	for i := range m.pending {
-		m.pending[i].apply(m.synced)
+	for i := range m.pendingOps {
+		m.pendingOps[i].apply(m.syncedObjects)
 	}
-	m.pending = nil
+	m.pendingOps = nil
 	m.pendingBytes = 0
 	return nil
 }

@@ -10,9 +10,9 @@ func (m *Mem) Copy() *Mem {
 	copied := NewMem()
 	copied.root = m.crashRoots[0]
 	copied.crashRoots = []tree{copied.root}
-	for id, object := range m.synced {
+	for id, object := range m.syncedObjects {
 		copied.objects[id] = object.deepCopy()
-		copied.synced[id] = object.deepCopy()
+		copied.syncedObjects[id] = object.deepCopy()
 	}
 	return copied
 }

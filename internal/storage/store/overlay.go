@@ -18,16 +18,16 @@ type Reader interface {
 // Many changes should come in the order of their keys, or else inserting them takes quadratic time.
 // An Overlay is not safe for concurrent use.
 type Overlay struct {
-	base   Reader
-	points []Op // OpSet and OpDelete, sorted by key
-	ranges []Op // OpDeleteRange; points take precedence
-	err    error
+	base           Reader
+	pointOps       []Op // OpSet and OpDelete, sorted by key
+	rangeDeletions []Op // OpDeleteRange; pointOps take precedence
+	err            error
 }
 
 // Reset drops all changes, and makes o read from base.
 func (o *Overlay) Reset(base Reader) {
-	clear(o.points)
-	*o = Overlay{base: base, points: o.points[:0]}
+	clear(o.pointOps)
+	*o = Overlay{base: base, pointOps: o.pointOps[:0]}
 }
 
 // Err returns the first error.
@@ -41,26 +41,26 @@ func (o *Overlay) Fail(err error) {
 }
 
 // Len returns the number of changes.
-func (o *Overlay) Len() int { return len(o.points) + len(o.ranges) }
+func (o *Overlay) Len() int { return len(o.pointOps) + len(o.rangeDeletions) }
 
 // Publish appends the changes to b.
 func (o *Overlay) Publish(b *Batch) {
 	// The points come last, because they take precedence.
-	b.Ops = append(b.Ops, o.ranges...)
-	b.Ops = append(b.Ops, o.points...)
+	b.Ops = append(b.Ops, o.rangeDeletions...)
+	b.Ops = append(b.Ops, o.pointOps...)
 }
 
 // find returns the index in points at which key is or would be, and whether it is there.
 func (o *Overlay) find(key []byte) (int, bool) {
-	return slices.BinarySearchFunc(o.points, key, func(op Op, key []byte) int { return bytes.Compare(op.Key, key) })
+	return slices.BinarySearchFunc(o.pointOps, key, func(op Op, key []byte) int { return bytes.Compare(op.Key, key) })
 }
 
 // change records an OpSet or an OpDelete, in place of any earlier one for the same key.
 func (o *Overlay) change(op Op) {
 	if i, ok := o.find(op.Key); ok {
-		o.points[i] = op
+		o.pointOps[i] = op
 	} else {
-		o.points = slices.Insert(o.points, i, op)
+		o.pointOps = slices.Insert(o.pointOps, i, op)
 	}
 }
 
@@ -70,19 +70,19 @@ func (o *Overlay) Set(key, value []byte) { o.change(Op{Kind: OpSet, Key: key, Va
 // Delete removes a key. It retains the slice.
 func (o *Overlay) Delete(key []byte) { o.change(Op{Kind: OpDelete, Key: key}) }
 
-// fewKeys is the number of keys up to which DeleteRange deletes them one by one. A range deletion
-// slows down all reads until it is compacted away.
-const fewKeys = 64
+// maxPointDeletions is the number of keys up to which DeleteRange deletes them one by one. A range
+// deletion slows down all reads until it is compacted away.
+const maxPointDeletions = 64
 
 // DeleteRange deletes the keys in [lo, hi).
 func (o *Overlay) DeleteRange(lo, hi []byte) {
 	var keys [][]byte
 	o.Scan(lo, hi, func(key, _ []byte) bool {
 		keys = append(keys, bytes.Clone(key))
-		return len(keys) <= fewKeys
+		return len(keys) <= maxPointDeletions
 	})
 
-	if len(keys) <= fewKeys {
+	if len(keys) <= maxPointDeletions {
 		for _, key := range keys {
 			o.Delete(key)
 		}
@@ -92,13 +92,13 @@ func (o *Overlay) DeleteRange(lo, hi []byte) {
 	// Earlier changes of single keys in the range must go, because they would take precedence.
 	from, _ := o.find(lo)
 	to, _ := o.find(hi)
-	o.points = slices.Delete(o.points, from, to)
-	o.ranges = append(o.ranges, Op{Kind: OpDeleteRange, Key: lo, Value: hi})
+	o.pointOps = slices.Delete(o.pointOps, from, to)
+	o.rangeDeletions = append(o.rangeDeletions, Op{Kind: OpDeleteRange, Key: lo, Value: hi})
 }
 
-// deleted reports whether key lies in a deleted range.
-func (o *Overlay) deleted(key []byte) bool {
-	return slices.ContainsFunc(o.ranges, func(op Op) bool {
+// inDeletedRange reports whether key lies in a deleted range.
+func (o *Overlay) inDeletedRange(key []byte) bool {
+	return slices.ContainsFunc(o.rangeDeletions, func(op Op) bool {
 		return bytes.Compare(op.Key, key) <= 0 && bytes.Compare(key, op.Value) < 0
 	})
 }
@@ -106,9 +106,9 @@ func (o *Overlay) deleted(key []byte) bool {
 // Get returns the value of a key, or nil. The caller must not change it.
 func (o *Overlay) Get(key []byte) []byte {
 	if i, ok := o.find(key); ok {
-		return o.points[i].Value // nil for a deletion
+		return o.pointOps[i].Value // nil for a deletion
 	}
-	if o.err != nil || o.deleted(key) {
+	if o.err != nil || o.inDeletedRange(key) {
 		return nil
 	}
 
@@ -128,7 +128,7 @@ func (o *Overlay) Scan(lo, hi []byte, fn func(key, value []byte) bool) {
 	// The overlay's changes are merged into the scan of the base. newer holds those still to come.
 	from, _ := o.find(lo)
 	to, _ := o.find(hi)
-	newer := o.points[from:to]
+	newer := o.pointOps[from:to]
 	more := true
 	emitNewer := func() {
 		op := newer[0]
@@ -149,7 +149,7 @@ func (o *Overlay) Scan(lo, hi []byte, fn func(key, value []byte) bool) {
 		superseded := len(newer) > 0 && bytes.Equal(newer[0].Key, key)
 		if superseded {
 			emitNewer()
-		} else if !o.deleted(key) {
+		} else if !o.inDeletedRange(key) {
 			more = fn(key, value)
 		}
 		return more

@@ -39,8 +39,8 @@ type WriteAhead struct {
 	log Log
 
 	drainMu wait.Mutex // held while changes are made; taken before mu
-	// busy is set while changes are waiting, and after one has failed.
-	busy atomic.Bool
+	// needsDrain is set while changes are waiting, and after one has failed.
+	needsDrain atomic.Bool
 
 	mu      sync.Mutex
 	waiting []change // in order; each stays here until it is made
@@ -49,10 +49,10 @@ type WriteAhead struct {
 
 // change is a change of the range [off, end) of an object.
 type change struct {
-	id       uint64
-	off, end int64
-	after    int64 // the position up to which the log must be durable first
-	do       func() error
+	id          uint64
+	off, end    int64
+	logPosition int64 // the position up to which the log must be durable first
+	do          func() error
 }
 
 // NewWriteAhead returns s with its changes ordered after log.
@@ -61,7 +61,7 @@ func NewWriteAhead(s Store, log Log) *WriteAhead { return &WriteAhead{Store: s, 
 // passes reports whether a change may be made right away.
 func (w *WriteAhead) passes() bool {
 	written, synced := w.log.Backlog()
-	return written == synced && !w.busy.Load()
+	return written == synced && !w.needsDrain.Load()
 }
 
 // change runs do, which changes the range [off, end) of an object, as soon as everything that is
@@ -73,8 +73,8 @@ func (w *WriteAhead) change(id uint64, off, end int64, do func() error) error {
 
 	after, _ := w.log.Backlog()
 	w.mu.Lock()
-	w.waiting = append(w.waiting, change{id: id, off: off, end: end, after: after, do: do})
-	w.busy.Store(true)
+	w.waiting = append(w.waiting, change{id: id, off: off, end: end, logPosition: after, do: do})
+	w.needsDrain.Store(true)
 	w.mu.Unlock()
 
 	// The log may have been synced before the change was queued.
@@ -84,7 +84,7 @@ func (w *WriteAhead) change(id uint64, off, end int64, do func() error) error {
 // Drain makes the changes whose entries are durable. It should be called after each sync of the
 // log. An error means that the disk has failed, and is returned by all later changes too.
 func (w *WriteAhead) Drain() error {
-	if !w.busy.Load() {
+	if !w.needsDrain.Load() {
 		return nil
 	}
 
@@ -94,7 +94,7 @@ func (w *WriteAhead) Drain() error {
 
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	for w.err == nil && len(w.waiting) > 0 && w.waiting[0].after <= synced {
+	for w.err == nil && len(w.waiting) > 0 && w.waiting[0].logPosition <= synced {
 		// The change stays in the queue while it is made, so that await holds back reads of its
 		// range.
 		do := w.waiting[0].do
@@ -107,7 +107,7 @@ func (w *WriteAhead) Drain() error {
 		w.err = err
 	}
 
-	w.busy.Store(len(w.waiting) > 0 || w.err != nil)
+	w.needsDrain.Store(len(w.waiting) > 0 || w.err != nil)
 	return w.err
 }
 
@@ -122,7 +122,7 @@ func (w *WriteAhead) settle() error {
 // await returns once no change of the range [off, end) of an object is waiting, so that a read sees
 // all earlier changes. It syncs the log if need be.
 func (w *WriteAhead) await(id uint64, off, end int64) error {
-	if !w.busy.Load() {
+	if !w.needsDrain.Load() {
 		return nil
 	}
 

@@ -12,7 +12,7 @@ import (
 // pageBytes is the unit of direct writes. No common disk has larger blocks.
 const pageBytes = 4096
 
-// noPage is the value of Direct.lastAt while no page is cached.
+// noPage is the value of Direct.lastPageOff while no page is cached.
 const noPage = -1
 
 // ErrNotDirect means that a write must go through the page cache. Part of it may already have been
@@ -24,9 +24,9 @@ var ErrNotDirect = errors.New("vfs: direct I/O is not possible")
 // read. The file may be read concurrently, but a Direct is not safe for concurrent use.
 type Direct struct {
 	fd int
-	// last is a copy of the final page of the last write. lastAt is its offset, or noPage.
-	last   [pageBytes]byte
-	lastAt int64
+	// lastPage is a copy of the final page of the last write. lastPageOff is its offset, or noPage.
+	lastPage    [pageBytes]byte
+	lastPageOff int64
 }
 
 // OpenDirect reopens f, which must come from OS, for direct I/O. It returns nil on failure. It also
@@ -54,7 +54,7 @@ func openDirect(fd int) *Direct {
 	if err != nil {
 		return nil
 	}
-	return &Direct{fd: direct, lastAt: noPage}
+	return &Direct{fd: direct, lastPageOff: noPage}
 }
 
 // Close closes the descriptor. d may be nil.
@@ -71,9 +71,9 @@ func (d *Direct) WriteZeros(off, length int64) error {
 		return ErrNotDirect
 	}
 
-	d.lastAt = noPage // the zeros may overwrite it
-	for end := off + length; off < end; off += largeStage {
-		zeros := zeroStage().bytes[:min(end-off, largeStage)]
+	d.lastPageOff = noPage // the zeros may overwrite it
+	for end := off + length; off < end; off += largeStageBytes {
+		zeros := zeroStage().bytes[:min(end-off, largeStageBytes)]
 		if err := d.put(zeros, off, 0 /* flags */); err != nil {
 			return err
 		}
@@ -86,7 +86,7 @@ func (d *Direct) WriteZeros(off, length int64) error {
 // that page is rewritten, so the page must not have been changed other than through d since d was
 // opened.
 func (d *Direct) WriteVSync(bufs [][]byte, off int64) (int64, error) {
-	if off%pageBytes+total(bufs) <= largeStage {
+	if off%pageBytes+total(bufs) <= largeStageBytes {
 		return d.write(bufs, off, unix.RWF_DSYNC)
 	}
 
@@ -111,7 +111,7 @@ func (d *Direct) write(bufs [][]byte, off int64, flags int) (int64, error) {
 	}
 
 	pool := &smallStages
-	if headBytes+size > smallStage {
+	if headBytes+size > smallStageBytes {
 		pool = &largeStages
 	}
 	staging := pool.Get().(*stage)
@@ -130,7 +130,7 @@ func (d *Direct) write(bufs [][]byte, off int64, flags int) (int64, error) {
 		}
 	}
 
-	d.lastAt = noPage // its content is unknown if the write fails
+	d.lastPageOff = noPage // its content is unknown if the write fails
 	for _, buf := range bufs {
 		for len(buf) > 0 {
 			if len(piece) == cap(piece) {
@@ -153,15 +153,15 @@ func (d *Direct) write(bufs [][]byte, off int64, flags int) (int64, error) {
 	}
 
 	// The next write may start within the last page, and then need not read it from the disk.
-	copy(d.last[:], piece[len(piece)-pageBytes:])
-	d.lastAt = off + size - pageBytes
+	copy(d.lastPage[:], piece[len(piece)-pageBytes:])
+	d.lastPageOff = off + size - pageBytes
 	return size, nil
 }
 
 // readPage reads the page at off, from memory if the last write ended with it.
 func (d *Direct) readPage(page []byte, off int64) error {
-	if off == d.lastAt {
-		copy(page, d.last[:])
+	if off == d.lastPageOff {
+		copy(page, d.lastPage[:])
 		return nil
 	}
 

@@ -13,17 +13,17 @@ import (
 type stage struct{ bytes []byte }
 
 const (
-	smallStage = 64 << 10
-	// largeStage is the size of a huge page. If the kernel provides one, the disk receives one
+	smallStageBytes = 64 << 10
+	// largeStageBytes is the size of a huge page. If the kernel provides one, the disk receives one
 	// contiguous segment instead of 512.
-	largeStage = 2 << 20
+	largeStageBytes = 2 << 20
 )
 
 var (
-	smallStages = sync.Pool{New: func() any { return newStage(smallStage) }}
-	largeStages = sync.Pool{New: func() any { return newStage(largeStage) }}
+	smallStages = sync.Pool{New: func() any { return newStage(smallStageBytes) }}
+	largeStages = sync.Pool{New: func() any { return newStage(largeStageBytes) }}
 	// zeroStage is never written to, and so takes no memory.
-	zeroStage = sync.OnceValue(func() *stage { return newStage(largeStage) })
+	zeroStage = sync.OnceValue(func() *stage { return newStage(largeStageBytes) })
 )
 
 // newStage returns a zeroed stage, or nil if there is no memory.
@@ -37,7 +37,7 @@ func newStage(size int) *stage {
 	address := uintptr(unsafe.Pointer(&mapped[0]))
 	padding := -address % uintptr(size) // the distance to the next multiple of size
 	s := &stage{bytes: mapped[padding:][:size:size]}
-	if size == largeStage {
+	if size == largeStageBytes {
 		_ = unix.Madvise(s.bytes, unix.MADV_HUGEPAGE) // optional
 	}
 	runtime.AddCleanup(s, func(b []byte) { _ = unix.Munmap(b) }, mapped)

@@ -81,9 +81,14 @@ var OptionNames = func() []string {
 // switches lists the boolean options. Parsing, printing, comparison and the option lists in
 // messages and help texts are all driven by this table.
 var switches = []optionSwitch{
-	{off: "secure", on: "insecure", field: func(o *Options) *bool { return &o.Insecure }, grants: more},
-	{off: "manage_gids", on: "no_manage_gids", field: func(o *Options) *bool { return &o.NamedGroups }, grants: less},
-	{off: "snapdir", on: "no_snapdir", field: func(o *Options) *bool { return &o.NoSnapshotDir }, grants: less},
+	{off: "secure", on: "insecure", field: func(o *Options) *bool { return &o.Insecure }, grants: moreRights},
+	{
+		off:    "manage_gids",
+		on:     "no_manage_gids",
+		field:  func(o *Options) *bool { return &o.NamedGroups },
+		grants: fewerRights,
+	},
+	{off: "snapdir", on: "no_snapdir", field: func(o *Options) *bool { return &o.NoSnapshotDir }, grants: fewerRights},
 }
 
 type optionSwitch struct {
@@ -96,8 +101,8 @@ type optionSwitch struct {
 type grant int
 
 const (
-	less grant = iota
-	more
+	fewerRights grant = iota
+	moreRights
 )
 
 // setSwitch applies opt if it is listed in switches, and reports whether it was listed.
@@ -116,7 +121,7 @@ func (o Options) grantsLess(other Options) bool {
 	return slices.ContainsFunc(switches, func(s optionSwitch) bool {
 		mine := *s.field(&o)
 		theirs := *s.field(&other)
-		if s.grants == less {
+		if s.grants == fewerRights {
 			return mine && !theirs
 		}
 		return theirs && !mine
@@ -143,8 +148,8 @@ func ParseOptions(options []string) (Options, error) {
 // parser holds the options so far.
 type parser struct {
 	Options
-	grants  []Grant
-	current []Flavor // those of the last sec=
+	grants         []Grant
+	currentFlavors []Flavor // those of the last sec=
 }
 
 // set applies one option.
@@ -172,7 +177,7 @@ func (p *parser) set(opt string) error {
 	if applied := setRights(opt, &p.ReadOnly, &p.Squash); applied {
 		for i := range p.grants {
 			grant := &p.grants[i]
-			if slices.Contains(p.current, grant.Flavor) {
+			if slices.Contains(p.currentFlavors, grant.Flavor) {
 				setRights(opt, &grant.ReadOnly, &grant.Squash)
 			}
 		}

@@ -86,6 +86,9 @@ type Grant struct {
 	Squash   SquashMode
 }
 
+// isSet reports whether g is a used element of Security.Grants.
+func (g Grant) isSet() bool { return g.Flavor != 0 }
+
 // Security is the protection that an export demands of a client's requests. The zero value stands
 // for sec=sys on any connection.
 type Security struct {
@@ -115,13 +118,13 @@ func (s Security) Flavors() []Flavor {
 // the other, as the anonymous user.
 func (r Rule) For(flavor uint32) (Rule, bool) {
 	unproved := flavor == FlavorSys.Number() || flavor == FlavorNone.Number()
-	if r.Security.Grants[0].Flavor == 0 {
+	if !r.Security.Grants[0].isSet() {
 		return r, unproved // no grants means sec=sys
 	}
 
 	hasStandIn := false
 	for _, grant := range r.Security.Grants {
-		exact := grant.Flavor != 0 && grant.Flavor.Number() == flavor
+		exact := grant.isSet() && grant.Flavor.Number() == flavor
 		if exact {
 			return r.withGrant(grant), true
 		}

@@ -30,7 +30,7 @@ func ParseFlavor(name string) (Flavor, bool) {
 
 // setFlavors applies the value of sec=. A flavor that is new starts with the rights so far.
 func (p *parser) setFlavors(list string) error {
-	p.current = nil
+	p.currentFlavors = nil
 	for name := range strings.SplitSeq(list, ":") {
 		flavor, ok := ParseFlavor(name)
 		if !ok {
@@ -38,7 +38,7 @@ func (p *parser) setFlavors(list string) error {
 				list, name, strings.Join(flavorNames[1:], ", "))
 		}
 
-		p.current = append(p.current, flavor)
+		p.currentFlavors = append(p.currentFlavors, flavor)
 		if !slices.ContainsFunc(p.grants, func(g Grant) bool { return g.Flavor == flavor }) {
 			p.grants = append(p.grants, Grant{Flavor: flavor, ReadOnly: p.ReadOnly, Squash: p.Squash})
 		}
@@ -98,13 +98,13 @@ func (o Options) securityStrings() []string {
 	var previous Grant
 	secIndex := 0 // the index of the last sec= in options
 	for _, grant := range o.Security.Grants {
-		if grant.Flavor == 0 {
+		if !grant.isSet() {
 			continue
 		}
 
 		// Adjacent flavors with the same rights share one sec=.
 		sameRights := grant.ReadOnly == previous.ReadOnly && grant.Squash == previous.Squash
-		if previous.Flavor != 0 && sameRights {
+		if previous.isSet() && sameRights {
 			options[secIndex] += ":" + flavorNames[grant.Flavor]
 		} else {
 			secIndex = len(options)

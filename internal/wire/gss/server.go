@@ -142,7 +142,7 @@ type message struct {
 	header         []byte // the part of the record that the verifier covers
 	verifierFlavor uint32
 	verifier       []byte
-	body           int // the offset of the arguments
+	argsOffset     int // the offset of the arguments
 }
 
 // parse decodes the header of a call, and reports whether it is well-formed.
@@ -160,7 +160,7 @@ func (m *message) parse(record []byte) (ok bool) {
 
 	m.verifierFlavor = d.Uint32()
 	m.verifier = d.Opaque(maxAuthBytes)
-	m.body = d.Offset()
+	m.argsOffset = d.Offset()
 
 	m.cred.version = cred.Uint32()
 	m.cred.proc = cred.Uint32()
@@ -234,7 +234,7 @@ func (s *Server) Open(record []byte, now time.Time) Outcome {
 		s.mu.Unlock()
 		return Outcome{Reply: req.appendHeader(nil, rpc.Success)}
 	}
-	if err := req.unwrap(record, msg.body); err != nil {
+	if err := req.unwrap(record, msg.argsOffset); err != nil {
 		return Outcome{Reply: req.appendHeader(nil, rpc.GarbageArgs), Err: err}
 	}
 	return Outcome{Request: req}
@@ -263,7 +263,7 @@ func (s *Server) establish(msg *message, now time.Time) Outcome {
 		return msg.refuse(majorNoContext, ErrBadRequest)
 	}
 
-	token := xdr.NewDecoder(msg.record[msg.body:]).Opaque(maxTokenBytes)
+	token := xdr.NewDecoder(msg.record[msg.argsOffset:]).Opaque(maxTokenBytes)
 	session, err := keytab.Establish(token, now)
 	skew, skewed := errors.AsType[*krb5.SkewError](err)
 	switch {

@@ -26,7 +26,7 @@ func FuzzResults(f *testing.F) {
 	encodeSetAttr(e, &SetAttr{Mode: &mode})
 	f.Add(e.Bytes())
 
-	f.Fuzz(func(t *testing.T, reply []byte) {
+	f.Fuzz(func(_ *testing.T, reply []byte) {
 		var a Attr
 		r := parseCompound(reply)
 		r.expect(opPutFH)

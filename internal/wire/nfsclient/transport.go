@@ -18,8 +18,8 @@ import (
 
 // Back-off between connection attempts. The first attempt after a loss is immediate.
 const (
-	reconnectMin = time.Millisecond
-	reconnectMax = 20 * time.Millisecond
+	minReconnectDelay = time.Millisecond
+	maxReconnectDelay = 20 * time.Millisecond
 )
 
 // The versions of the NFS program.
@@ -78,8 +78,9 @@ func newTransport(ctx context.Context, cfg Config, address string) *transport {
 	return &transport{cfg: cfg, platform: platform.From(ctx), address: address}
 }
 
-// limit applies Config.CallTimeout to a call, which must defer done with the address of its error.
-func (t *transport) limit(ctx context.Context) (_ context.Context, done func(err *error)) {
+// withCallTimeout applies Config.CallTimeout to a call, which must defer done with the address of
+// its error.
+func (t *transport) withCallTimeout(ctx context.Context) (_ context.Context, done func(err *error)) {
 	if t.cfg.CallTimeout == 0 {
 		return ctx, func(*error) {}
 	}
@@ -173,7 +174,7 @@ func (t *transport) backoffLocked() time.Duration {
 
 	// The delay grows linearly. If it doubled, it could add as much to the pause of a planned
 	// failover as the failover itself takes.
-	return min(reconnectMin*time.Duration(earlier), reconnectMax)
+	return min(minReconnectDelay*time.Duration(earlier), maxReconnectDelay)
 }
 
 // dial waits and then makes one connection attempt.
@@ -237,8 +238,10 @@ type inflightCall struct {
 	record    []byte
 	conn      *rpc.Conn
 	pending   *rpc.PendingCall // nil: to be sent
-	sent      int
+	sendCount int
 }
+
+func (f *inflightCall) needsSending() bool { return f.pending == nil }
 
 func (t *transport) newInflightCall(xid uint32, record []byte) *inflightCall {
 	return &inflightCall{transport: t, xid: xid, record: record}
@@ -248,11 +251,11 @@ func (t *transport) newInflightCall(xid uint32, record []byte) *inflightCall {
 // again after a context error. Other errors (*rpc.ReplyError or a malformed reply) are final.
 func (f *inflightCall) await(ctx context.Context) ([]byte, error) {
 	for {
-		if f.pending == nil {
+		if f.needsSending() {
 			if err := f.send(ctx); err != nil {
 				return nil, err
 			}
-			if f.pending == nil {
+			if f.needsSending() {
 				continue // the connection was lost during the send
 			}
 		}
@@ -290,10 +293,10 @@ func (f *inflightCall) send(ctx context.Context) error {
 		return err
 	}
 
-	if f.sent > 0 {
+	if f.sendCount > 0 {
 		f.transport.retries.Add(1)
 	}
-	f.sent++
+	f.sendCount++
 	f.conn = conn
 	f.pending, err = conn.Start(f.xid, net.Buffers{f.record})
 	if err != nil && conn.Err() == nil {
@@ -310,7 +313,7 @@ func (f *inflightCall) done() {
 
 	// If the request was resent, an earlier connection may still be reading the record, so its
 	// buffer cannot be reused.
-	if f.sent == 1 {
+	if f.sendCount == 1 {
 		buffers.Put(f.record)
 	}
 	f.record = nil

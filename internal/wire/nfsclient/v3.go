@@ -54,7 +54,7 @@ func (v *V3) mount(ctx context.Context) error {
 
 // mnt asks the MOUNT program for the handle of a directory.
 func (t *transport) mnt(ctx context.Context, path string) (_ Handle, err error) {
-	ctx, done := t.limit(ctx)
+	ctx, done := t.withCallTimeout(ctx)
 	defer done(&err)
 
 	xid := xids.Add(1)
@@ -92,8 +92,8 @@ func (v *V3) fsInfo(ctx context.Context) error {
 
 	err := v.call(ctx, proc3FSInfo, noPayload, args, parse)
 
-	v.readSize = ioSize(v.cfg.IOBytes, noChannel, uint64(maxRead))
-	v.writeSize = ioSize(v.cfg.IOBytes, noChannel, uint64(maxWrite))
+	v.readSize = ioSize(v.cfg.IOBytes, noChannelLimit, uint64(maxRead))
+	v.writeSize = ioSize(v.cfg.IOBytes, noChannelLimit, uint64(maxWrite))
 	return err
 }
 
@@ -112,7 +112,7 @@ func (v *V3) call(
 	}
 	defer func() { <-v.slots }()
 
-	ctx, done := v.limit(ctx)
+	ctx, done := v.withCallTimeout(ctx)
 	defer done(&err)
 
 	for {

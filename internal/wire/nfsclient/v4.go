@@ -16,16 +16,16 @@ const readDirBytes = 128 << 10
 
 // V4 is a Client of version 4.1.
 type V4 struct {
-	session   *session
-	root      Handle
-	readSize  int
-	writeSize int
-	attrs     bitmap // those that GetAttr and Lookup ask for
-	lease     time.Duration
-	owners    atomic.Uint64 // number of open owners allocated
+	session    *session
+	root       Handle
+	readSize   int
+	writeSize  int
+	attrs      bitmap // those that GetAttr and Lookup ask for
+	lease      time.Duration
+	ownerCount atomic.Uint64 // number of open owners allocated
 
-	stop     context.CancelFunc // stops lease renewal
-	renewing sync.WaitGroup
+	stopRenewal context.CancelFunc // stops lease renewal
+	renewing    sync.WaitGroup
 }
 
 var _ Client = (*V4)(nil)
@@ -76,14 +76,14 @@ func mountV4(ctx context.Context, t *transport, minor uint32) (*V4, error) {
 
 	// The renewal outlives the mount call, and ends with Close.
 	renewCtx, stop := context.WithCancel(context.WithoutCancel(ctx))
-	client.stop = stop
+	client.stopRenewal = stop
 	client.lease = time.Duration(max(limits.leaseSeconds, 1)) * time.Second
 	client.renewing.Go(func() { session.renew(renewCtx, client.lease) })
 	return client, nil
 }
 
-// noChannel stands for the size limit of a session's channel where there is no session.
-const noChannel = 1 << 30
+// noChannelLimit stands for the size limit of a session's channel where there is no session.
+const noChannelLimit = 1 << 30
 
 // ioSize returns the largest payload that the client's configuration (want), the session (channel)
 // and the server (limit, or 0 if it has none) all allow.
@@ -143,7 +143,7 @@ func (v *V4) Stats() Stats { return v.session.snapshot() }
 
 // Close destroys the session and the client id.
 func (v *V4) Close(ctx context.Context) error {
-	v.stop()
+	v.stopRenewal()
 	v.renewing.Wait()
 	err := v.session.destroy(ctx)
 	v.session.close()

@@ -26,9 +26,9 @@ const (
 
 // V4File is an open file of version 4.1.
 type V4File struct {
-	client *V4
-	handle Handle
-	open   stateID
+	client    *V4
+	handle    Handle
+	openState stateID
 
 	mu    wait.Mutex // guards the map and serializes the first lock of each owner
 	locks map[string]stateID
@@ -49,7 +49,7 @@ func (v *V4) Open(ctx context.Context, dir Handle, name string, opts OpenOptions
 // OpenFile is like Open, for callers that need locks.
 func (v *V4) OpenFile(ctx context.Context, dir Handle, name string, opts OpenOptions) (*V4File, error) {
 	file := &V4File{client: v, locks: make(map[string]stateID)}
-	owner := binary.BigEndian.AppendUint64([]byte("open"), v.owners.Add(1))
+	owner := binary.BigEndian.AppendUint64([]byte("open"), v.ownerCount.Add(1))
 
 	err := v.session.do(ctx, request{
 		mutates: true,
@@ -100,7 +100,7 @@ func (o *OpenOptions) attributes() *SetAttr {
 // parseOpen reads the results of OpenFile's compound into f.
 func (f *V4File) parseOpen(reply *results) {
 	reply.expect(opPutFH, opOpen)
-	f.open = decodeStateID(reply.Decoder)
+	f.openState = decodeStateID(reply.Decoder)
 	reply.skipChangeInfo()
 	reply.Uint32()              // rflags
 	decodeBitmap(reply.Decoder) // the attributes that were set
@@ -129,7 +129,7 @@ func (f *V4File) Close(ctx context.Context) error {
 			c.putFH(f.handle)
 			c.mainOp(opClose)
 			c.Uint32(0) // seqid: unused in 4.1
-			f.open.encode(c.Encoder)
+			f.openState.encode(c.Encoder)
 		},
 		parse: func(r *results) { r.expect(opPutFH, opClose) },
 	})
@@ -142,7 +142,7 @@ func (f *V4File) Read(ctx context.Context, p []byte, off uint64) (n int, eof boo
 			build: func(c *compound) {
 				c.putFH(f.handle)
 				c.op(opRead)
-				f.open.encode(c.Encoder)
+				f.openState.encode(c.Encoder)
 				c.Uint64(off)
 				c.Uint32(uint32(len(part)))
 			},
@@ -160,12 +160,12 @@ func (f *V4File) Read(ctx context.Context, p []byte, off uint64) (n int, eof boo
 func (f *V4File) Write(ctx context.Context, p []byte, off uint64) error {
 	return writeAll(p, off, f.client.writeSize, func(part []byte, off uint64) (result writeResult, err error) {
 		err = f.client.session.do(ctx, request{
-			mutates: true,
-			bytes:   len(part),
+			mutates:      true,
+			payloadBytes: len(part),
 			build: func(c *compound) {
 				c.putFH(f.handle)
 				c.mainOp(opWrite)
-				f.open.encode(c.Encoder)
+				f.openState.encode(c.Encoder)
 				c.Uint64(off)
 				c.Uint32(fileSync)
 				c.Opaque(part)
@@ -217,7 +217,7 @@ func (f *V4File) Lock(ctx context.Context, owner string, typ LockType, off, leng
 				return
 			}
 			c.Uint32(0) // open seqid
-			f.open.encode(c.Encoder)
+			f.openState.encode(c.Encoder)
 			c.Uint32(0) // lock seqid
 			c.Uint64(f.client.session.clientID)
 			c.String(owner)

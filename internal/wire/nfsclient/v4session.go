@@ -54,6 +54,9 @@ type session struct {
 	lostStateOnce sync.Once // counts a lost-state flag only once
 }
 
+// isSessionless reports whether the version is 4.0, which has no sessions.
+func (s *session) isSessionless() bool { return s.minor == 0 }
+
 // slot is one slot of the session (RFC 8881 section 2.10.6.1). It is owned by the goroutine that
 // acquired it.
 type slot struct {
@@ -69,7 +72,7 @@ func newSession(ctx context.Context, t *transport, minor uint32) (*session, serv
 	sess := &session{transport: t, minor: minor}
 	if minor == 0 {
 		// Version 4.0 has no sessions, and a Reader needs no client ID.
-		return sess, serverChannel{maxReplyBytes: noChannel}, nil
+		return sess, serverChannel{maxReplyBytes: noChannelLimit}, nil
 	}
 
 	// An EXCHANGE_ID that was sent twice replaces its own client ID if the first copy arrives late
@@ -118,7 +121,7 @@ type serverChannel struct {
 
 // doSessionless sends a COMPOUND without SEQUENCE. The request must be safe to execute twice.
 func (s *session) doSessionless(ctx context.Context, build func(c *compound), parse func(r *results)) (err error) {
-	ctx, done := s.limit(ctx)
+	ctx, done := s.withCallTimeout(ctx)
 	defer done(&err)
 
 	for {
@@ -247,19 +250,19 @@ func (s *session) release(slot *slot) {
 
 // request is one COMPOUND for a slot.
 type request struct {
-	mutates bool // ask the server to cache the reply
-	bytes   int  // payload size, used to size the record
-	build   func(c *compound)
-	parse   func(r *results) // parses the results after SEQUENCE; must not retain them
+	mutates      bool // ask the server to cache the reply
+	payloadBytes int  // payload size, used to size the record
+	build        func(c *compound)
+	parse        func(r *results) // parses the results after SEQUENCE; must not retain them
 }
 
 // do executes a request. It resends the request if the server asks for a retry.
 func (s *session) do(ctx context.Context, req request) (err error) {
-	if s.minor == 0 {
+	if s.isSessionless() {
 		return s.doSessionless(ctx, req.build, req.parse)
 	}
 
-	ctx, done := s.limit(ctx)
+	ctx, done := s.withCallTimeout(ctx)
 	defer done(&err)
 
 	for {
@@ -294,7 +297,7 @@ func (s *session) doSlot(ctx context.Context, slot *slot, req *request) (again b
 	}
 
 	xid := xids.Add(1)
-	e := xdr.NewEncoder(buffers.Get(callBytes + req.bytes)[:0])
+	e := xdr.NewEncoder(buffers.Get(callBytes + req.payloadBytes)[:0])
 	rpc.AppendCall(e, xid, rpc.ProgNFS, nfsVersion4, procCompound, s.cfg.Auth)
 	args := newCompound(e, s.minor)
 	args.op(opSequence)
@@ -308,7 +311,7 @@ func (s *session) doSlot(ctx context.Context, slot *slot, req *request) (again b
 	call := s.newInflightCall(xid, e.Bytes())
 	body, err := call.await(ctx)
 	if err != nil {
-		abandonedInFlight := ctx.Err() != nil && call.sent > 0
+		abandonedInFlight := ctx.Err() != nil && call.sendCount > 0
 		if abandonedInFlight {
 			// The server may have executed the request. The slot's next user must find out: see
 			// resolve.
@@ -332,7 +335,7 @@ func (s *session) doSlot(ctx context.Context, slot *slot, req *request) (again b
 
 	// A request must not be repeated once its change has been made.
 	postponed := failed.Status == nfsstatus.ErrDelay || failed.Status == nfsstatus.ErrGrace
-	changedNothing := repeatable || failed.index <= args.main
+	changedNothing := repeatable || failed.index <= args.mainOpIndex
 	if postponed && changedNothing {
 		s.delays.Add(1)
 		return true, nil
@@ -425,7 +428,7 @@ func (s *session) renew(ctx context.Context, lease time.Duration) {
 
 // destroy destroys the session and the client ID. A busy client ID remains until its lease expires.
 func (s *session) destroy(ctx context.Context) error {
-	if s.minor == 0 {
+	if s.isSessionless() {
 		return nil // there is neither a session nor a client ID
 	}
 

@@ -89,9 +89,9 @@ type compound struct {
 	*xdr.Encoder
 	opsAt int // the offset at which ops is encoded
 	ops   uint32
-	// main is the index of the operation that must not be executed twice. After a DELAY at or
-	// before it, the whole compound can be repeated.
-	main int
+	// mainOpIndex is the index of the operation that must not be executed twice. After a DELAY at
+	// or before it, the whole compound can be repeated.
+	mainOpIndex int
 }
 
 // newCompound appends the start of an empty COMPOUND to e.
@@ -112,7 +112,7 @@ func (c *compound) op(opcode uint32) {
 
 // mainOp is like op, for the operation that makes the change and must not be executed twice.
 func (c *compound) mainOp(opcode uint32) {
-	c.main = int(c.ops)
+	c.mainOpIndex = int(c.ops)
 	c.op(opcode)
 }
 
@@ -129,9 +129,9 @@ func (c *compound) getAttr(mask bitmap) {
 // results decodes the reply to a COMPOUND.
 type results struct {
 	*xdr.Decoder
-	left   int // operations left
-	index  int // of the operation last read, or -1 before the first
-	status nfsstatus.Status
+	opsLeft int // operations left
+	index   int // of the operation last read, or -1 before the first
+	status  nfsstatus.Status
 }
 
 // parseCompound reads the header of a COMPOUND's results. The status matters only if there are
@@ -141,7 +141,7 @@ func parseCompound(b []byte) *results {
 	r := &results{Decoder: xdr.NewDecoder(b), index: -1}
 	r.status = nfsstatus.Status(r.Uint32())
 	r.Opaque(maxOpaqueLimit) // tag
-	r.left = r.Count(maxResults, minResultBytes)
+	r.opsLeft = r.Count(maxResults, minResultBytes)
 	return r
 }
 
@@ -149,16 +149,16 @@ func parseCompound(b []byte) *results {
 // empty. Any failure, including a status other than OK, stops the decoder; check reports it.
 func (r *results) expect(ops ...uint32) {
 	for _, want := range ops {
-		noResults := r.left == 0 && r.index < 0
+		noResults := r.opsLeft == 0 && r.index < 0
 		if noResults && r.status != nfsstatus.OK {
 			r.Fail(&Error{Op: "COMPOUND", Status: r.status})
-		} else if r.left == 0 {
+		} else if r.opsLeft == 0 {
 			r.Fail(fmt.Errorf("it ends before %s", opNames[want]))
 		}
 
 		got := r.Uint32()
 		status := nfsstatus.Status(r.Uint32())
-		r.left--
+		r.opsLeft--
 		r.index++
 
 		// A server that does not know an operation answers with the opcode ILLEGAL in its place.

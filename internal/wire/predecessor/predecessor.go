@@ -13,12 +13,12 @@ import (
 
 // Limits of a Server. If a list is longer, leave it out and mark it as unknown.
 const (
-	MaxExports     = 1<<16 - 1
-	MaxClients     = 4096
-	MaxClaims      = 4096
-	MaxHandleBytes = 128 // NFS4_FHSIZE
-	maxOpaqueBytes = 1024
-	maxGrace       = 3600
+	MaxExports      = 1<<16 - 1
+	MaxClients      = 4096
+	MaxClaims       = 4096
+	MaxHandleBytes  = 128 // NFS4_FHSIZE
+	maxOpaqueBytes  = 1024
+	maxGraceSeconds = 3600
 )
 
 // Server is what a volume must know of its predecessor, apart from the identity of each file.
@@ -142,8 +142,8 @@ func (s *Server) Check() error {
 			MaxExports, MaxClients, MaxClaims)
 	case len(s.Scope) > maxOpaqueBytes || len(s.Name) > maxOpaqueBytes:
 		return errors.New("the old server's name or scope is too long")
-	case s.GraceSeconds > maxGrace:
-		return fmt.Errorf("the grace period may last at most %d seconds", maxGrace)
+	case s.GraceSeconds > maxGraceSeconds:
+		return fmt.Errorf("the grace period may last at most %d seconds", maxGraceSeconds)
 	}
 
 	for i := range s.Exports {

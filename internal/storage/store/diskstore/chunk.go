@@ -26,11 +26,11 @@ const (
 )
 
 // chunkSize returns the chunk size in bytes.
-func (o *objects) chunkSize() int64 { return 1 << o.bits }
+func (o *objects) chunkSize() int64 { return 1 << o.offsetBits }
 
 // locate returns the host file that holds an offset of an object, and the offset within that file.
 func (o *objects) locate(id uint64, off int64) (key fileKey, fileOff int64) {
-	return fileKey{id: id, chunk: uint32(off >> o.bits)}, off & (o.chunkSize() - 1)
+	return fileKey{id: id, chunk: uint32(off >> o.offsetBits)}, off & (o.chunkSize() - 1)
 }
 
 // chooseChunkBits returns log2 of a store's chunk size. The size is fitted to the host while the

@@ -1,3 +1,5 @@
+// Package diskstore implements store.Store on disk, with metadata in Pebble and objects in sparse
+// host files.
 package diskstore
 
 import (

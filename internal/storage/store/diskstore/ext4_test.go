@@ -55,8 +55,8 @@ func TestChunksStay(t *testing.T) {
 		dir := vfstest.Ext4(t)
 		d, err := Open(dir, Options{})
 		check(t, err)
-		if d.bits != chunkBits {
-			t.Fatalf("got chunks of %d bits, want %d: the test needs files of 8 TiB", d.bits, chunkBits)
+		if d.offsetBits != chunkBits {
+			t.Fatalf("got chunks of %d bits, want %d: the test needs files of 8 TiB", d.offsetBits, chunkBits)
 		}
 		check(t, d.WriteObject(1, off, []byte("x")))
 		check(t, d.Close())
@@ -82,7 +82,7 @@ func TestChunksStay(t *testing.T) {
 func TestLinkedObject(t *testing.T) {
 	dir := vfstest.Ext4(t)
 	name := filepath.Join(dir, "theirs")
-	const size = trashStep + 1<<20
+	const size = trashStepBytes + 1<<20
 	f, err := os.Create(name)
 	check(t, err)
 	_, err = f.WriteString("hello")

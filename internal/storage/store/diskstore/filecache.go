@@ -19,17 +19,17 @@ type fileKey struct {
 
 // file is an open host file.
 type file struct {
-	fd      int
-	key     fileKey
-	users   int
-	dropped bool          // no longer in the cache: the last user closes it
-	idle    *list.Element // element of fileCache.idle while the file is unused
+	fd          int
+	key         fileKey
+	users       int
+	dropped     bool          // no longer in the cache: the last user closes it
+	idleElement *list.Element // element of fileCache.idle while the file is unused
 }
 
-// fileCache keeps up to max files open, in addition to the files in use.
+// fileCache keeps up to maxOpen files open, in addition to the files in use.
 type fileCache struct {
-	max  int
-	path func(fileKey) string
+	maxOpen int
+	path    func(fileKey) string
 
 	mu    sync.Mutex
 	files map[fileKey]*file
@@ -41,7 +41,7 @@ type fileCache struct {
 }
 
 func newFileCache(limit int, path func(fileKey) string) *fileCache {
-	return &fileCache{max: limit, path: path, files: map[fileKey]*file{}, idle: list.New()}
+	return &fileCache{maxOpen: limit, path: path, files: map[fileKey]*file{}, idle: list.New()}
 }
 
 // get returns a cached file or opens it. The caller must release it with put.
@@ -105,7 +105,7 @@ func (c *fileCache) add(key fileKey, fd int, forgetCount uint64) *file {
 
 	f := &file{fd: fd, key: key, users: 1}
 	c.files[key] = f
-	for len(c.files) > c.max && c.idle.Len() > 0 {
+	for len(c.files) > c.maxOpen && c.idle.Len() > 0 {
 		c.dropLocked(c.idle.Front().Value.(*file))
 	}
 	return f
@@ -114,9 +114,9 @@ func (c *fileCache) add(key fileKey, fd int, forgetCount uint64) *file {
 // useLocked adds a user to f, which keeps it open until put.
 func (c *fileCache) useLocked(f *file) {
 	f.users++
-	if f.idle != nil {
-		c.idle.Remove(f.idle)
-		f.idle = nil
+	if f.idleElement != nil {
+		c.idle.Remove(f.idleElement)
+		f.idleElement = nil
 	}
 }
 
@@ -133,11 +133,11 @@ func (c *fileCache) put(used *file) {
 	switch {
 	case used.dropped:
 		c.closeLocked(used)
-	case len(c.files) > c.max:
+	case len(c.files) > c.maxOpen:
 		// add exceeds the limit if all files are in use.
 		c.dropLocked(used)
 	default:
-		used.idle = c.idle.PushBack(used)
+		used.idleElement = c.idle.PushBack(used)
 	}
 }
 
@@ -145,9 +145,9 @@ func (c *fileCache) put(used *file) {
 func (c *fileCache) dropLocked(f *file) {
 	delete(c.files, f.key)
 	f.dropped = true
-	if f.idle != nil {
-		c.idle.Remove(f.idle)
-		f.idle = nil
+	if f.idleElement != nil {
+		c.idle.Remove(f.idleElement)
+		f.idleElement = nil
 	}
 	if f.users == 0 {
 		c.closeLocked(f)

@@ -41,7 +41,7 @@ type database struct {
 
 	commitBuffer commitBuffer
 	spans        spanCache
-	scanned      atomic.Uint64 // see Scanned
+	scannedKeys  atomic.Uint64 // see Scanned
 	space        footprint
 
 	failOnce sync.Once
@@ -326,7 +326,7 @@ func (m *metadata) Scan(lo, hi []byte, fn func(key, value []byte) bool) error {
 		}
 	}
 
-	db.scanned.Add(iterator.Stats().InternalStats.PointCount)
+	db.scannedKeys.Add(iterator.Stats().InternalStats.PointCount)
 	if err := closeIterator(iterator); err != nil {
 		return err
 	}
@@ -338,7 +338,7 @@ func (m *metadata) Scan(lo, hi []byte, fn func(key, value []byte) bool) error {
 
 // Scanned returns the number of keys that calls of Scan have visited in Pebble, including deleted
 // and overwritten ones.
-func (m *metadata) Scanned() uint64 { return m.db.scanned.Load() }
+func (m *metadata) Scanned() uint64 { return m.db.scannedKeys.Load() }
 
 // iterate calls fn for each pair of an iterator, and reports whether it has reached the end.
 func iterate(iterator *pebble.Iterator, fn func(key, value []byte) bool) bool {
@@ -395,7 +395,7 @@ func commit(db *database, ops []store.Op) error {
 		}
 	}
 
-	db.space.committed.Add(uint64(batch.Len() + len(ops)*opOverhead))
+	db.space.committedPos.Add(uint64(batch.Len() + len(ops)*opOverhead))
 	if err := db.Apply(batch, pebble.NoSync); err != nil {
 		return err
 	}

@@ -20,21 +20,22 @@ import (
 // where ID has 16 hex digits and XX are the last two. Few host file systems support files of 8 EiB,
 // so data beyond the first chunk goes into additional files objects/XX/ID.d/N.
 type objects struct {
-	bits   uint   // number of bits in a chunk offset
-	root   string // objects/
-	files  *fileCache
-	trash  *trash
-	caches func() bool // Options.Caches
+	offsetBits uint   // number of bits in a chunk offset
+	root       string // objects/
+	files      *fileCache
+	trash      *trash
+	caches     func() bool // Options.Caches
 
 	writeback writeback
 
 	syncMu sync.Mutex // held by SyncObjects, so that no call returns while another has its files
 
-	mu        sync.Mutex
-	shared    uint64               // the object that ShareObject has last found to be a link to its file, or noObject
-	dirty     map[fileKey]struct{} // written since they were last synced
-	dirtyDirs map[string]struct{}
-	syncErr   error // first sync error; the state of the page cache is unknown after it
+	mu sync.Mutex
+	// the object that ShareObject has last found to be a link to its file, or noObject
+	lastLinkedID uint64
+	dirtyFiles   map[fileKey]struct{} // written since they were last synced
+	dirtyDirs    map[string]struct{}
+	syncErr      error // first sync error; the state of the page cache is unknown after it
 }
 
 const (
@@ -47,16 +48,17 @@ const (
 	syncWorkers = 4
 )
 
-// noObject is the value of objects.shared that makes the next ShareObject check its link again.
+// noObject is the value of objects.lastLinkedID that makes the next ShareObject check its link
+// again.
 const noObject = 0
 
 func isNotExist(err error) bool { return errors.Is(err, os.ErrNotExist) }
 
 func openObjects(dir string, openFiles int) (*objects, error) {
 	objs := &objects{
-		root:      filepath.Join(dir, "objects"),
-		dirty:     map[fileKey]struct{}{},
-		dirtyDirs: map[string]struct{}{},
+		root:       filepath.Join(dir, "objects"),
+		dirtyFiles: map[fileKey]struct{}{},
+		dirtyDirs:  map[string]struct{}{},
 	}
 	if err := os.MkdirAll(objs.root, 0o700); err != nil {
 		return nil, fmt.Errorf("store: %w", err)
@@ -65,7 +67,7 @@ func openObjects(dir string, openFiles int) (*objects, error) {
 	objs.writeback.start = objs.startWriteback
 
 	var err error
-	if objs.bits, err = chooseChunkBits(dir, objs.root); err != nil {
+	if objs.offsetBits, err = chooseChunkBits(dir, objs.root); err != nil {
 		return nil, err
 	}
 	if objs.trash, err = openTrash(filepath.Join(dir, "trash")); err != nil {
@@ -149,9 +151,9 @@ func (o *objects) create(key fileKey) (*file, error) {
 	}
 
 	o.mu.Lock()
-	if o.shared == key.id {
+	if o.lastLinkedID == key.id {
 		// The link that ShareObject made has been lost, and the new file shares nothing.
-		o.shared = noObject
+		o.lastLinkedID = noObject
 	}
 	o.mu.Unlock()
 
@@ -174,7 +176,7 @@ func (o *objects) create(key fileKey) (*file, error) {
 // markFile makes the next SyncObjects sync a file.
 func (o *objects) markFile(key fileKey) {
 	o.mu.Lock()
-	o.dirty[key] = struct{}{}
+	o.dirtyFiles[key] = struct{}{}
 	o.mu.Unlock()
 }
 
@@ -341,7 +343,7 @@ func (o *objects) PunchObject(id uint64, off, length int64) error {
 	}
 
 	for _, chunk := range append([]uint32{0}, chunks...) {
-		base := int64(chunk) << o.bits
+		base := int64(chunk) << o.offsetBits
 		from := max(off-base, 0)
 		to := min(off+length-base, o.chunkSize())
 		if from >= to {
@@ -514,8 +516,8 @@ func (o *objects) discard(key fileKey) error {
 
 	o.files.forget(key)
 	o.mu.Lock()
-	o.shared = noObject
-	delete(o.dirty, key)
+	o.lastLinkedID = noObject
+	delete(o.dirtyFiles, key)
 	o.dirtyDirs[filepath.Dir(path)] = struct{}{}
 	o.dirtyDirs[o.trash.dir] = struct{}{}
 	o.mu.Unlock()

@@ -55,7 +55,7 @@ func TestRefused(t *testing.T) {
 			// The first refusal frees the ballast. Later ones have nothing to free.
 			var refused atomic.Int32
 			end := errors.New("closing")
-			disk, err := Open(filepath.Join(dir, "store"), Options{OnFull: func(err error) error {
+			disk, err := Open(filepath.Join(dir, "store"), Options{OnFull: func(error) error {
 				if refused.Add(1) > 1 {
 					return end
 				}

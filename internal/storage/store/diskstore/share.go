@@ -9,7 +9,7 @@ import (
 // object was created by a repair after its link had been lost.
 func (d *Disk) ShareObject(id uint64, off int64, data []byte, path string) error {
 	d.mu.Lock()
-	linked := d.shared == id
+	linked := d.lastLinkedID == id
 	d.mu.Unlock()
 	if linked {
 		// The object is the file at path, which already holds the data.
@@ -32,7 +32,7 @@ func (d *Disk) ShareObject(id uint64, off int64, data []byte, path string) error
 	// A killed process may have made the link without syncing its directory.
 	d.markDir(filepath.Dir(d.base(id)))
 	d.mu.Lock()
-	d.shared = id
+	d.lastLinkedID = id
 	d.mu.Unlock()
 	return nil
 }

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"os"
 	"path/filepath"
+	"slices"
 	"testing"
 )
 
@@ -35,7 +36,7 @@ func TestShareObject(t *testing.T) {
 			dir := t.TempDir()
 			pack := filepath.Join(t.TempDir(), "pack")
 			d := openDisk(t, dir)
-			want := append(first, second...)
+			want := slices.Concat(first, second)
 			check(t, os.WriteFile(pack, want, 0o600))
 
 			check(t, d.ShareObject(id, 0, first, pack))

@@ -20,8 +20,8 @@ import (
 // compaction gives up instead: while it waited, its output would hold the space that it waits for.
 
 const (
-	// compactionLeaves is the free space that a compaction leaves for flushes.
-	compactionLeaves = 4 << 20
+	// flushReserveBytes is the free space that a compaction leaves for flushes.
+	flushReserveBytes = 4 << 20
 	// checkBytes is how much a compaction writes between two checks of the free space.
 	checkBytes = 1 << 20
 	// starvedPause is the time after which a compaction that did not fit is tried again.
@@ -42,21 +42,21 @@ var errStarved = errors.New("no space for a compaction")
 
 // footprint tracks the disk space of a database. Pebble's own figures may wait for the disk.
 type footprint struct {
-	committed, flushing, flushed atomic.Uint64 // positions in the stream of changes, in bytes
-	tables                       atomic.Uint64 // bytes, as of the last Collect
-	output                       atomic.Uint64 // bytes that the running compaction has written
-	waiting                      atomic.Int32  // writes that are waiting
+	committedPos, flushingPos, flushedPos atomic.Uint64 // positions in the stream of changes, in bytes
+	tableBytes                            atomic.Uint64 // bytes, as of the last Collect
+	outputBytes                           atomic.Uint64 // bytes that the running compaction has written
+	waitingWrites                         atomic.Int32  // writes that are waiting
 	// when a compaction ran out of space; nil once they may run again
 	starvedAt atomic.Pointer[time.Time]
 	// when the tables last changed, in Unix nanoseconds; 0 once they have been measured
-	changedAt    atomic.Int64
-	garbage      uint64        // owned by Collect
-	begun, ended atomic.Uint64 // compactions
-	changes      wait.Changes  // signaled when a flush, a compaction or a wait ends
+	changedAt                          atomic.Int64
+	garbageBytes                       uint64        // owned by Collect
+	compactionsBegun, compactionsEnded atomic.Uint64 // compactions
+	changes                            wait.Changes  // signaled when a flush, a compaction or a wait ends
 }
 
 func (f *footprint) stopWaiting() {
-	f.waiting.Add(-1)
+	f.waitingWrites.Add(-1)
 	f.changes.Signal()
 }
 
@@ -66,33 +66,33 @@ func (f *footprint) listen(listener *pebble.EventListener) {
 	changed() // so that the first Collect measures the tables
 	listener.TableStatsLoaded = func(pebble.TableStatsInfo) { changed() }
 
-	listener.CompactionBegin = func(pebble.CompactionInfo) { f.begun.Add(1) }
+	listener.CompactionBegin = func(pebble.CompactionInfo) { f.compactionsBegun.Add(1) }
 	listener.CompactionEnd = func(pebble.CompactionInfo) {
-		f.output.Store(0)
+		f.outputBytes.Store(0)
 		changed()
-		f.ended.Add(1)
+		f.compactionsEnded.Add(1)
 		f.changes.Signal()
 	}
 
-	listener.FlushBegin = func(pebble.FlushInfo) { f.flushing.Store(f.committed.Load()) }
+	listener.FlushBegin = func(pebble.FlushInfo) { f.flushingPos.Store(f.committedPos.Load()) }
 	listener.FlushEnd = func(info pebble.FlushInfo) {
 		changed()
 		// After a flush that found no space, the changes are still in the memtables.
 		if !IsFull(info.Err) {
-			f.flushed.Store(f.flushing.Load())
+			f.flushedPos.Store(f.flushingPos.Load())
 			f.changes.Signal()
 		}
 		for _, table := range info.Output {
-			f.tables.Add(table.Size)
+			f.tableBytes.Add(table.Size)
 		}
 	}
 }
 
 // unflushed returns the size of the changes that are only in memtables.
 func (f *footprint) unflushed() uint64 {
-	// flushed is loaded first, so that it cannot overtake committed between the loads.
-	flushed := f.flushed.Load()
-	return f.committed.Load() - flushed
+	// flushedPos is loaded first, so that it cannot overtake committedPos between the loads.
+	flushed := f.flushedPos.Load()
+	return f.committedPos.Load() - flushed
 }
 
 // Needs returns the free bytes that the metadata needs for its next flush, and for a compaction. It
@@ -100,9 +100,9 @@ func (f *footprint) unflushed() uint64 {
 func (d *Disk) Needs() (flush, compaction uint64) {
 	usage := &d.db.space
 	// A compaction rewrites level 0 and the base level, or one table and those beneath it.
-	tables := usage.tables.Load()
+	tables := usage.tableBytes.Load()
 	compaction = min(tables, 192<<20+tables/32)
-	written := min(compaction, usage.output.Load())
+	written := min(compaction, usage.outputBytes.Load())
 	return usage.unflushed(), compaction - written
 }
 
@@ -111,7 +111,7 @@ func (d *Disk) Needs() (flush, compaction uint64) {
 func (d *Disk) AwaitFlush(ctx context.Context) {
 	usage := &d.db.space
 	limit := stallMemTables / 2 * d.opt.MemTableBytes
-	mayCommit := func() bool { return usage.waiting.Load() == 0 || usage.unflushed() <= limit }
+	mayCommit := func() bool { return usage.waitingWrites.Load() == 0 || usage.unflushed() <= limit }
 	_ = usage.changes.Until(ctx, mayCommit) // it fails only if ctx has ended
 }
 
@@ -137,8 +137,8 @@ func (d *Disk) Collect(ctx context.Context, fraction float64) (more bool, err er
 	}
 
 	db.estimateGarbage()
-	tolerated := fraction * float64(usage.tables.Load())
-	littleGarbage := usage.garbage < minGarbage || float64(usage.garbage) <= tolerated
+	tolerated := fraction * float64(usage.tableBytes.Load())
+	littleGarbage := usage.garbageBytes < minGarbage || float64(usage.garbageBytes) <= tolerated
 	if littleGarbage {
 		return false, nil
 	}
@@ -165,13 +165,13 @@ func (d *database) estimateGarbage() {
 	}
 
 	metrics := d.Metrics()
-	usage.tables.Store(metrics.Table.Local.LiveSize)
+	usage.tableBytes.Store(metrics.Table.Local.LiveSize)
 	deleted := metrics.Table.Garbage
-	usage.garbage = deleted.PointDeletionsBytesEstimate + deleted.RangeDeletionsBytesEstimate
+	usage.garbageBytes = deleted.PointDeletionsBytesEstimate + deleted.RangeDeletionsBytesEstimate
 
 	// Anything above the bottom level may replace older records.
 	for _, level := range metrics.Levels[:len(metrics.Levels)-1] {
-		usage.garbage += uint64(level.TablesSize)
+		usage.garbageBytes += uint64(level.TablesSize)
 	}
 }
 
@@ -193,7 +193,7 @@ func (d *database) compactStep(ctx context.Context) (bool, error) {
 
 	// A single key takes one table down from each level, which bounds the space for the output.
 	key := slices.Clip(levels[top][0].Smallest.UserKey)
-	err = d.Compact(ctx, key, after(key), false /* parallelize */)
+	err = d.Compact(ctx, key, keyAfter(key), false /* parallelize */)
 	if ctx.Err() != nil {
 		return false, nil
 	}
@@ -215,7 +215,7 @@ func (s spaceFS) retry(fn func() error) error {
 		return err
 	}
 
-	s.db.space.waiting.Add(1)
+	s.db.space.waitingWrites.Add(1)
 	defer s.db.space.stopWaiting()
 	err = s.meta.opt.retryIfFull(fn)
 	s.meta.opt.abandoned.Store(IsFull(err))
@@ -233,7 +233,7 @@ func (s spaceFS) Create(name string, category vfs.DiskWriteCategory) (vfs.File, 
 		}
 		return outputFile{File: f, fs: s}, nil
 	case "pebble-memtable-flush":
-		s.yield()
+		s.yieldToCompaction()
 	}
 
 	var f vfs.File
@@ -247,8 +247,9 @@ func (s spaceFS) Create(name string, category vfs.DiskWriteCategory) (vfs.File, 
 	return waitingFile{File: f, fs: s}, nil
 }
 
-// yield lets the running compaction finish before a flush, if it is far behind or needs the space.
-func (s spaceFS) yield() {
+// yieldToCompaction lets the running compaction finish before a flush, if it is far behind or needs
+// the space.
+func (s spaceFS) yieldToCompaction() {
 	if !s.db.opened.Load() {
 		return
 	}
@@ -259,13 +260,13 @@ func (s spaceFS) yield() {
 	}
 
 	usage := &s.db.space
-	usage.waiting.Add(1)
+	usage.waitingWrites.Add(1)
 	defer usage.stopWaiting()
 
-	endedBefore := usage.ended.Load()
+	endedBefore := usage.compactionsEnded.Load()
 	_ = usage.changes.Until(context.Background(), func() bool {
-		noneRunning := usage.begun.Load() == endedBefore
-		return noneRunning || usage.ended.Load() > endedBefore
+		noneRunning := usage.compactionsBegun.Load() == endedBefore
+		return noneRunning || usage.compactionsEnded.Load() > endedBefore
 	})
 }
 
@@ -306,9 +307,9 @@ type outputFile waitingFile
 // Write ends the compaction with errStarved rather than take the space that flushes need.
 func (f outputFile) Write(b []byte) (int, error) {
 	size := uint64(len(b))
-	total := f.fs.db.space.output.Add(size)
+	total := f.fs.db.space.outputBytes.Add(size)
 	checkDue := total%checkBytes < size // the total has crossed a multiple of checkBytes
-	if checkDue && f.fs.freeBelow(compactionLeaves) {
+	if checkDue && f.fs.freeBelow(flushReserveBytes) {
 		return 0, starved(unix.ENOSPC)
 	}
 

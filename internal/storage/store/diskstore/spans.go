@@ -21,33 +21,33 @@ type spanCache struct {
 	limit int // in bytes
 	view  atomic.Pointer[spanView]
 
-	mu   sync.Mutex // held while view is replaced
-	hand []byte     // where eviction continues
+	mu             sync.Mutex // held while view is replaced
+	evictionCursor []byte     // where eviction continues
 }
 
-// span is a range of keys [from, to) whose content is known. If live is set, Pebble has exactly one
-// key in it, which is the last possible one (see key) and has the given value. Otherwise it has
+// span is a range of keys [start, end) whose content is known. If live is set, Pebble has exactly
+// one key in it, which is the last possible one (see key) and has the given value. Otherwise it has
 // none.
 type span struct {
-	from, to []byte
-	live     bool
-	value    []byte
+	start, end []byte
+	live       bool
+	value      []byte
 }
 
-// after returns the key that directly follows key.
-func after(key []byte) []byte {
+// keyAfter returns the key that directly follows key.
+func keyAfter(key []byte) []byte {
 	next := make([]byte, 0, len(key)+1)
 	next = append(next, key...)
 	return append(next, 0)
 }
 
 // key returns the key of a live span, which ends at after(key).
-func (s span) key() []byte { return s.to[: len(s.to)-1 : len(s.to)-1] }
+func (s span) key() []byte { return s.end[: len(s.end)-1 : len(s.end)-1] }
 
 // size estimates the memory that s takes.
 func (s span) size() int {
 	const overhead = 128
-	return overhead + len(s.to) + len(s.value)
+	return overhead + len(s.end) + len(s.value)
 }
 
 // spanView is a state of a spanCache. It does not change once it is published.
@@ -65,7 +65,7 @@ type commitLink struct {
 }
 
 func (c *spanCache) init(limit int) {
-	less := func(a, b span) bool { return bytes.Compare(a.to, b.to) < 0 }
+	less := func(a, b span) bool { return bytes.Compare(a.end, b.end) < 0 }
 	spans := btree.NewBTreeGOptions(less, btree.Options{Degree: 8, NoLocks: true})
 	c.limit = limit
 	c.view.Store(&spanView{spans: spans, next: new(commitLink)})
@@ -109,8 +109,8 @@ func (c *spanCache) update(change func(v *spanView)) {
 	// Spans are evicted in the order of keys, so that what remains is contiguous. After the last
 	// span the hand becomes nil, and so starts over.
 	for view.bytes > c.limit {
-		victim, ok := view.first(c.hand)
-		c.hand = victim.to
+		victim, ok := view.first(c.evictionCursor)
+		c.evictionCursor = victim.end
 		if ok {
 			view.remove(victim)
 		}
@@ -121,8 +121,8 @@ func (c *spanCache) update(change func(v *spanView)) {
 
 // first returns the span that contains key, or else the next one.
 func (v *spanView) first(key []byte) (first span, ok bool) {
-	v.spans.Ascend(span{to: key}, func(s span) bool {
-		if bytes.Equal(s.to, key) {
+	v.spans.Ascend(span{end: key}, func(s span) bool {
+		if bytes.Equal(s.end, key) {
 			return true // a span does not contain its end
 		}
 		first = s
@@ -141,9 +141,14 @@ func (v *spanView) apply(ops []store.Op) {
 		}
 
 		s, ok := v.first(op.Key)
-		if ok && bytes.Compare(s.from, op.Key) <= 0 {
+		if ok && bytes.Compare(s.start, op.Key) <= 0 {
 			// A key can only be at the end of a span, so put splits s after it.
-			v.put(span{from: s.from, to: after(op.Key), live: op.Kind == store.OpSet, value: bytes.Clone(op.Value)})
+			v.put(span{
+				start: s.start,
+				end:   keyAfter(op.Key),
+				live:  op.Kind == store.OpSet,
+				value: bytes.Clone(op.Value),
+			})
 		}
 	}
 }
@@ -152,7 +157,7 @@ func (v *spanView) apply(ops []store.Op) {
 func (v *spanView) evictRange(lo, hi []byte) {
 	for {
 		s, ok := v.first(lo)
-		if !ok || bytes.Compare(s.from, hi) >= 0 {
+		if !ok || bytes.Compare(s.start, hi) >= 0 {
 			return
 		}
 		v.remove(s)
@@ -163,12 +168,12 @@ func (v *spanView) evictRange(lo, hi []byte) {
 // successors.
 func (v *spanView) put(added span) {
 	touched := make([]span, 0, 4)
-	v.spans.Ascend(span{to: added.from}, func(old span) bool {
-		if bytes.Compare(old.from, added.to) > 0 {
+	v.spans.Ascend(span{end: added.start}, func(old span) bool {
+		if bytes.Compare(old.start, added.end) > 0 {
 			return false
 		}
 		// A live span cannot merge with its successor, because its key must remain its last.
-		livePredecessor := old.live && bytes.Equal(old.to, added.from)
+		livePredecessor := old.live && bytes.Equal(old.end, added.start)
 		if !livePredecessor {
 			touched = append(touched, old)
 		}
@@ -177,19 +182,19 @@ func (v *spanView) put(added span) {
 
 	for _, old := range touched {
 		v.remove(old)
-		if bytes.Compare(old.from, added.from) < 0 {
-			added.from = old.from
+		if bytes.Compare(old.start, added.start) < 0 {
+			added.start = old.start
 		}
-		if bytes.Compare(old.to, added.to) <= 0 {
+		if bytes.Compare(old.end, added.end) <= 0 {
 			continue
 		}
 
 		// The rest of old stays separate after a live span, and merges with an empty one.
 		if added.live {
-			old.from = added.to
+			old.start = added.end
 			v.add(old)
 		} else {
-			added.to = old.to
+			added.end = old.end
 			added.live = old.live
 			added.value = old.value
 		}
@@ -223,7 +228,7 @@ type spanScan struct {
 	iterator *pebble.Iterator
 	fn       func(key, value []byte) bool
 
-	points       uint64 // the keys that it has visited, dead or live
+	visitedKeys  uint64 // the keys that it has visited, dead or live
 	waste        int
 	learned      []span
 	learnedBytes int
@@ -233,22 +238,22 @@ type spanScan struct {
 func (sc *spanScan) run(view *spanView, lo, hi []byte) bool {
 	pos := lo // everything before it has been scanned
 	more := true
-	view.spans.Ascend(span{to: lo}, func(cached span) bool {
-		if bytes.Compare(cached.from, hi) >= 0 {
+	view.spans.Ascend(span{end: lo}, func(cached span) bool {
+		if bytes.Compare(cached.start, hi) >= 0 {
 			return false
 		}
-		if bytes.Equal(cached.to, pos) {
+		if bytes.Equal(cached.end, pos) {
 			return true // a span does not contain its end
 		}
 
 		// Only Pebble knows the gap before the span.
-		if bytes.Compare(pos, cached.from) < 0 {
-			more = sc.iterate(pos, cached.from)
+		if bytes.Compare(pos, cached.start) < 0 {
+			more = sc.iterate(pos, cached.start)
 			sc.waste += minWaste // the extra seek is costly too, so the next gap is worth recording
 		}
 
-		pos = cached.to
-		hasKeyInRange := cached.live && bytes.Compare(cached.to, hi) <= 0
+		pos = cached.end
+		hasKeyInRange := cached.live && bytes.Compare(cached.end, hi) <= 0
 		if more && hasKeyInRange {
 			more = sc.fn(cached.key(), cached.value)
 		}
@@ -279,7 +284,7 @@ func (sc *spanScan) iterate(lo, hi []byte) bool {
 		}
 
 		if record := sc.wasteful(1 /* live */); record {
-			sc.learn(span{from: bytes.Clone(from), to: after(key), live: true, value: bytes.Clone(value)})
+			sc.learn(span{start: bytes.Clone(from), end: keyAfter(key), live: true, value: bytes.Clone(value)})
 		}
 		if !sc.fn(key, value) {
 			return false
@@ -294,7 +299,7 @@ func (sc *spanScan) iterate(lo, hi []byte) bool {
 	// The rest of the range has no live key, and is recorded as an empty span.
 	record := sc.wasteful(0 /* live */)
 	if record && bytes.Compare(from, hi) < 0 {
-		sc.learn(span{from: bytes.Clone(from), to: bytes.Clone(hi)})
+		sc.learn(span{start: bytes.Clone(from), end: bytes.Clone(hi)})
 	}
 	return true
 }
@@ -303,8 +308,8 @@ func (sc *spanScan) iterate(lo, hi []byte) bool {
 // reports whether to record the range that it has passed.
 func (sc *spanScan) wasteful(live int) bool {
 	points := sc.iterator.Stats().InternalStats.PointCount
-	dead := int(points-sc.points) - live
-	sc.points = points
+	dead := int(points-sc.visitedKeys) - live
+	sc.visitedKeys = points
 
 	sc.waste += dead*deadWaste - live
 	sc.waste = min(max(sc.waste, 0), maxWaste)

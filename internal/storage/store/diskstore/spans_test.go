@@ -128,7 +128,7 @@ func TestSpansSeeWholeCommits(t *testing.T) {
 		}
 	})
 
-	disk.db.spans.learn([]span{{from: []byte("b"), to: []byte("c")}}, disk.db.spans.view.Load().next)
+	disk.db.spans.learn([]span{{start: []byte("b"), end: []byte("c")}}, disk.db.spans.view.Load().next)
 	for i := range 3000 {
 		var b store.Batch
 		b.DeleteRange([]byte("x"), []byte("y")) // bypasses the buffer

@@ -22,8 +22,8 @@ func (o *objects) SyncObjects(ctx context.Context) error {
 		defer o.mu.Unlock()
 		return o.syncErr
 	}
-	files, dirs := o.dirty, o.dirtyDirs
-	o.dirty = map[fileKey]struct{}{}
+	files, dirs := o.dirtyFiles, o.dirtyDirs
+	o.dirtyFiles = map[fileKey]struct{}{}
 	o.dirtyDirs = map[string]struct{}{}
 	o.mu.Unlock()
 
@@ -55,7 +55,7 @@ func (o *objects) SyncObjects(ctx context.Context) error {
 	}
 	if ctxErr != nil {
 		// Files may have been skipped, so the next sync must redo everything.
-		maps.Copy(o.dirty, files)
+		maps.Copy(o.dirtyFiles, files)
 		maps.Copy(o.dirtyDirs, dirs)
 	}
 	return ctxErr

@@ -24,9 +24,9 @@ type trash struct {
 	done chan struct{}
 }
 
-// trashStep is the number of bytes freed per step when deleting a large file, to avoid stalling the
-// host's journal.
-const trashStep = 1 << 30
+// trashStepBytes is the number of bytes freed per step when deleting a large file, to avoid
+// stalling the host's journal.
+const trashStepBytes = 1 << 30
 
 func openTrash(dir string) (*trash, error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
@@ -110,12 +110,12 @@ func (t *trash) delete(path string) bool {
 	const statBlockBytes = 512
 	var stat unix.Stat_t
 	err := unix.Lstat(path, &stat)
-	large := err == nil && stat.Blocks*statBlockBytes > trashStep
+	large := err == nil && stat.Blocks*statBlockBytes > trashStepBytes
 
 	// Do not truncate a file that has another hard link, because its content is shared (see
 	// LinkObject).
 	if large && stat.Nlink == 1 {
-		for size := stat.Size - trashStep; size > 0; size -= trashStep {
+		for size := stat.Size - trashStepBytes; size > 0; size -= trashStepBytes {
 			if t.stopped() {
 				return false
 			}

@@ -52,7 +52,7 @@ func (o *objects) ReadObjectUncached(id uint64, off int64, buf []byte) error {
 func (o *objects) forgetLost(key fileKey) {
 	o.files.forget(key)
 	o.mu.Lock()
-	o.shared = noObject
+	o.lastLinkedID = noObject
 	o.mu.Unlock()
 }
 
@@ -75,6 +75,6 @@ func (o *objects) ObjectLength(id uint64) (int64, error) {
 		return 0, store.Unreadable(fmt.Sprintf("get the length of object %x", id), err)
 	}
 
-	lastStart := int64(last.chunk) << o.bits
+	lastStart := int64(last.chunk) << o.offsetBits
 	return lastStart + info.Size(), nil
 }

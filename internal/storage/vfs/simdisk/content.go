@@ -31,9 +31,9 @@ type content struct {
 	// marks such sectors clean. Reads return the new data, but later Syncs skip the sectors, so the
 	// disk may keep the old content forever (known as fsyncgate).
 	doomed map[int64][]byte
-	// sizes holds the earlier lengths since the last Sync, starting with the durable one. It is
-	// empty if the current length is durable.
-	sizes []int64
+	// earlierSizes holds the earlier lengths since the last Sync, starting with the durable one. It
+	// is empty if the current length is durable.
+	earlierSizes []int64
 }
 
 func newContent() content {
@@ -72,7 +72,7 @@ func (c *content) remember(sector int64) {
 // setSize changes the length, and remembers the old one for a crash.
 func (c *content) setSize(size int64) {
 	if size != c.size {
-		c.sizes = append(c.sizes, c.size)
+		c.earlierSizes = append(c.earlierSizes, c.size)
 		c.size = size
 	}
 }
@@ -165,7 +165,7 @@ func (c *content) clearRange(disk *Disk, off, end int64) {
 		}
 		if hi-lo == pageBytes {
 			delete(c.pages, number)
-			disk.used -= pageBytes
+			disk.usedBytes -= pageBytes
 		}
 	}
 }
@@ -181,7 +181,7 @@ func (c *content) truncate(disk *Disk, size int64) {
 // settle makes everything durable except doomed sectors.
 func (c *content) settle() {
 	clear(c.dirty)
-	c.sizes = c.sizes[:0]
+	c.earlierSizes = c.earlierSizes[:0]
 }
 
 // settleRange makes the length and the sectors in [off, end) durable, except doomed sectors.
@@ -189,7 +189,7 @@ func (c *content) settleRange(off, end int64) {
 	for n := off / sectorBytes; n*sectorBytes < end; n++ {
 		delete(c.dirty, n)
 	}
-	c.sizes = c.sizes[:0]
+	c.earlierSizes = c.earlierSizes[:0]
 }
 
 // doom simulates a failed Sync. The dirty sectors become doomed: later Syncs skip them, and a crash
@@ -223,8 +223,8 @@ func (c *content) revert(disk *Disk, rnd *rand.Rand, keep float64, torn bool) {
 		c.restore(disk, sector, old, sectorBytes-lost)
 	}
 
-	if len(c.sizes) > 0 && rnd.Float64() >= keep {
-		c.size = c.sizes[rnd.IntN(len(c.sizes))]
+	if len(c.earlierSizes) > 0 && rnd.Float64() >= keep {
+		c.size = c.earlierSizes[rnd.IntN(len(c.earlierSizes))]
 	}
 	c.settle()
 	clear(c.doomed)
@@ -245,7 +245,7 @@ func (c *content) restore(disk *Disk, sector int64, old []byte, from int) {
 		}
 		if !reserved {
 			// A truncation has freed the page. It comes back even if the disk is full.
-			disk.used += pageBytes
+			disk.usedBytes += pageBytes
 		}
 		c.pages[number] = new([pageBytes]byte)
 	}

@@ -9,7 +9,7 @@ func (s *Disk) Copy(seed uint64) *Disk {
 	copied := New(seed)
 	copied.torn = s.torn
 	copied.capacity = s.capacity
-	copied.root = copyDurable(s.root, map[*node]*node{}, &copied.used)
+	copied.root = copyDurable(s.root, map[*node]*node{}, &copied.usedBytes)
 	return copied
 }
 
@@ -20,21 +20,21 @@ func copyDurable(original *node, copies map[*node]*node, used *int64) *node {
 		copied.links++
 		return copied
 	}
-	copied := &node{dir: original.dir, name: original.name, links: 1}
+	copied := &node{isDir: original.isDir, name: original.name, links: 1}
 	copies[original] = copied
 
-	if !original.dir {
+	if !original.isDir {
 		copied.content = original.durableContent()
 		*used += copied.allocated()
 		return copied
 	}
 
 	copied.entries = map[string]*node{}
-	copied.durable = map[string]*node{}
-	for name, child := range original.durable {
+	copied.durableEntries = map[string]*node{}
+	for name, child := range original.durableEntries {
 		childCopy := copyDurable(child, copies, used)
 		copied.entries[name] = childCopy
-		copied.durable[name] = childCopy
+		copied.durableEntries[name] = childCopy
 	}
 	return copied
 }
@@ -43,8 +43,8 @@ func copyDurable(original *node, copies map[*node]*node, used *int64) *node {
 func (c *content) durableContent() content {
 	copied := newContent()
 	copied.size = c.size
-	if len(c.sizes) > 0 {
-		copied.size = c.sizes[0]
+	if len(c.earlierSizes) > 0 {
+		copied.size = c.earlierSizes[0]
 	}
 
 	for number, page := range c.pages {

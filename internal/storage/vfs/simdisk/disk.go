@@ -38,7 +38,7 @@ type Disk struct {
 
 	capacity      int64 // bytes; 0: no limit
 	noFiles       bool  // no more files can be created
-	used          int64 // bytes of pages held
+	usedBytes     int64 // bytes of pages held
 	externalBytes int64 // bytes used by other consumers of the disk; see Take
 	counters      Counters
 }
@@ -52,9 +52,9 @@ type Counters struct {
 
 // node is a file or directory, independent of its names.
 type node struct {
-	dir     bool
-	entries map[string]*node // a directory's entries
-	durable map[string]*node // the entries that would survive a crash now
+	isDir          bool
+	entries        map[string]*node // a directory's entries
+	durableEntries map[string]*node // the entries that would survive a crash now
 
 	content        // a file's data
 	name    string // base name, for matching faults
@@ -65,11 +65,11 @@ type node struct {
 // dirOp is a set of directory entry changes that take effect atomically.
 type dirOp []dirChange
 
-// dirChange sets a directory entry, or removes it if to is nil.
+// dirChange sets a directory entry, or removes it if target is nil.
 type dirChange struct {
-	dir  *node
-	name string
-	to   *node
+	dir    *node
+	name   string
+	target *node
 }
 
 // New returns an empty disk without limits. seed determines its random choices.
@@ -82,7 +82,7 @@ func New(seed uint64) *Disk {
 }
 
 func newDir() *node {
-	return &node{dir: true, entries: map[string]*node{}, durable: map[string]*node{}, links: 1}
+	return &node{isDir: true, entries: map[string]*node{}, durableEntries: map[string]*node{}, links: 1}
 }
 
 func newFile() *node { return &node{content: newContent()} }
@@ -103,7 +103,7 @@ func pathError(op, name string, err error) error {
 func (s *Disk) lookup(name string) *node {
 	current := s.root
 	for part := range components(name) {
-		if current == nil || !current.dir {
+		if current == nil || !current.isDir {
 			return nil
 		}
 		current = current.entries[part]
@@ -118,7 +118,7 @@ func (s *Disk) parent(op, name string) (*node, string, error) {
 	if parent == nil || base == "" {
 		return nil, "", pathError(op, name, fs.ErrNotExist)
 	}
-	if !parent.dir {
+	if !parent.isDir {
 		return nil, "", pathError(op, name, syscall.ENOTDIR)
 	}
 	return parent, base, nil
@@ -128,8 +128,8 @@ func (s *Disk) parent(op, name string) (*node, string, error) {
 func (s *Disk) change(op dirOp) {
 	// The new links are counted first, so that a file that is renamed is not released on the way.
 	for _, change := range op {
-		if change.to != nil {
-			change.to.links++
+		if change.target != nil {
+			change.target.links++
 		}
 	}
 
@@ -138,12 +138,12 @@ func (s *Disk) change(op dirOp) {
 			old.links--
 			s.release(old)
 		}
-		if change.to == nil {
+		if change.target == nil {
 			delete(change.dir.entries, change.name)
 			continue
 		}
-		change.dir.entries[change.name] = change.to
-		change.to.name = change.name
+		change.dir.entries[change.name] = change.target
+		change.target.name = change.name
 	}
 
 	s.pending = append(s.pending, op)
@@ -151,8 +151,8 @@ func (s *Disk) change(op dirOp) {
 
 // release frees a file's space once it has no links and no open handles.
 func (s *Disk) release(n *node) {
-	if !n.dir && n.links == 0 && n.handles == 0 {
-		s.used -= n.allocated()
+	if !n.isDir && n.links == 0 && n.handles == 0 {
+		s.usedBytes -= n.allocated()
 	}
 }
 
@@ -191,10 +191,10 @@ func (s *Disk) open(op, name string, create, truncate bool) (vfs.File, error) {
 		return nil, pathError(op, name, syscall.ENOSPC)
 	case file == nil:
 		file = newFile()
-		if err := s.changeNames(op, name, dirOp{{dir: dir, name: base, to: file}}); err != nil {
+		if err := s.changeNames(op, name, dirOp{{dir: dir, name: base, target: file}}); err != nil {
 			return nil, err
 		}
-	case file.dir:
+	case file.isDir:
 		return nil, pathError(op, name, syscall.EISDIR)
 	case truncate:
 		file.truncate(s, 0)
@@ -241,7 +241,7 @@ func (s *Disk) Rename(oldName, newName string) error {
 	}
 	if target := to.entries[newBase]; target != nil {
 		// Only a file can replace another, and only a file can be replaced.
-		if target.dir || source.dir {
+		if target.isDir || source.isDir {
 			return pathError("rename", newName, syscall.EEXIST)
 		}
 	}
@@ -251,7 +251,7 @@ func (s *Disk) Rename(oldName, newName string) error {
 		return s.check(OpNames, "rename", oldName)
 	}
 	unlink := dirChange{dir: from, name: oldBase}
-	link := dirChange{dir: to, name: newBase, to: source}
+	link := dirChange{dir: to, name: newBase, target: source}
 	return s.changeNames("rename", oldName, dirOp{unlink, link})
 }
 
@@ -286,11 +286,11 @@ func (s *Disk) MkdirAll(dir string) error {
 		if next == nil {
 			next = newDir()
 			next.links = 0 // change counts the link
-			if err := s.changeNames("mkdir", dir, dirOp{{dir: parent, name: part, to: next}}); err != nil {
+			if err := s.changeNames("mkdir", dir, dirOp{{dir: parent, name: part, target: next}}); err != nil {
 				return err
 			}
 		}
-		if !next.dir {
+		if !next.isDir {
 			return pathError("mkdir", dir, syscall.ENOTDIR)
 		}
 		parent = next
@@ -310,7 +310,7 @@ func (s *Disk) List(dir string) ([]string, error) {
 	if target == nil {
 		return nil, pathError("list", dir, fs.ErrNotExist)
 	}
-	if !target.dir {
+	if !target.isDir {
 		return nil, pathError("list", dir, syscall.ENOTDIR)
 	}
 	return sortedKeys(target.entries), nil
@@ -328,7 +328,7 @@ func (s *Disk) Stat(name string) (vfs.Info, error) {
 	if target == nil {
 		return vfs.Info{}, pathError("stat", name, fs.ErrNotExist)
 	}
-	if target.dir {
+	if target.isDir {
 		return vfs.Info{Dir: true}, nil
 	}
 	return vfs.Info{Size: target.size, Allocated: target.allocated()}, nil
@@ -344,7 +344,7 @@ func (s *Disk) SyncDir(dir string) error {
 		return err
 	}
 	target := s.lookup(dir)
-	if target == nil || !target.dir {
+	if target == nil || !target.isDir {
 		return pathError("syncdir", dir, fs.ErrNotExist)
 	}
 
@@ -394,10 +394,10 @@ func (op dirOp) touches(dirs map[*node]bool) bool {
 // settle makes op durable.
 func (op dirOp) settle() {
 	for _, change := range op {
-		if change.to == nil {
-			delete(change.dir.durable, change.name)
+		if change.target == nil {
+			delete(change.dir.durableEntries, change.name)
 		} else {
-			change.dir.durable[change.name] = change.to
+			change.dir.durableEntries[change.name] = change.target
 		}
 	}
 }
@@ -415,7 +415,7 @@ func (s *Disk) Space(dir string) (free, total uint64, err error) {
 	if capacity == 0 {
 		capacity = 1 << 40
 	}
-	available := max(capacity-s.used-s.externalBytes, 0)
+	available := max(capacity-s.usedBytes-s.externalBytes, 0)
 	return uint64(available), uint64(capacity), nil
 }
 
@@ -441,7 +441,7 @@ func (s *Disk) Excess() int64 {
 	if s.capacity == 0 {
 		return 0
 	}
-	return max(s.used+s.externalBytes-s.capacity, 0)
+	return max(s.usedBytes+s.externalBytes-s.capacity, 0)
 }
 
 // Files returns the number of files and directories.
@@ -477,7 +477,7 @@ func (s *Disk) String() string {
 
 // walk calls fn for every file below n in order of names.
 func (s *Disk) walk(name string, n *node, fn func(string, *node)) {
-	if !n.dir {
+	if !n.isDir {
 		fn(name, n)
 		return
 	}

@@ -43,7 +43,7 @@ type Fault struct {
 
 type fault struct {
 	Fault
-	seen, triggerCount int
+	matchCount, triggerCount int
 }
 
 // faultError marks an error as injected, as opposed to one that follows from the state of the disk.
@@ -82,8 +82,8 @@ func (f *fault) triggers(disk *Disk, op Op, name string) bool {
 		}
 	}
 
-	f.seen++
-	if f.seen < f.Nth {
+	f.matchCount++
+	if f.matchCount < f.Nth {
 		return false
 	}
 	if f.Rate > 0 && disk.rand.Float64() >= f.Rate {
@@ -168,7 +168,7 @@ func (s *Disk) SetFree(free int64) {
 	s.capacity = 0
 	if free >= 0 {
 		// A capacity of 0 would mean no limit.
-		s.capacity = max(s.used+s.externalBytes+roundUpToPage(free), 1)
+		s.capacity = max(s.usedBytes+s.externalBytes+roundUpToPage(free), 1)
 	}
 }
 
@@ -182,10 +182,10 @@ func (s *Disk) SetNoFiles(none bool) {
 
 // allocate allocates one page and reports whether it succeeded.
 func (s *Disk) allocate() bool {
-	if s.capacity > 0 && s.used+s.externalBytes+pageBytes > s.capacity {
+	if s.capacity > 0 && s.usedBytes+s.externalBytes+pageBytes > s.capacity {
 		return false
 	}
-	s.used += pageBytes
+	s.usedBytes += pageBytes
 	return true
 }
 
@@ -196,7 +196,7 @@ func (s *Disk) FlipBit(name string, off int64, bit uint) error {
 	defer s.mu.Unlock()
 
 	file := s.lookup(name)
-	if file == nil || file.dir {
+	if file == nil || file.isDir {
 		return pathError("flip", name, fs.ErrNotExist)
 	}
 	if off < 0 || off >= file.size || file.sector(off/sectorBytes) == nil {
@@ -254,10 +254,10 @@ func (s *Disk) crashNames() {
 
 // restoreNames resets the entries of n and all directories below it to their durable state.
 func restoreNames(n *node) {
-	if !n.dir {
+	if !n.isDir {
 		return
 	}
-	n.entries = maps.Clone(n.durable)
+	n.entries = maps.Clone(n.durableEntries)
 	for name, child := range n.entries {
 		child.name = name
 		restoreNames(child)
@@ -266,6 +266,6 @@ func restoreNames(n *node) {
 
 // recount recomputes the used space from the remaining files.
 func (s *Disk) recount() {
-	s.used = 0
-	s.walk("/", s.root, func(_ string, n *node) { s.used += n.allocated() })
+	s.usedBytes = 0
+	s.walk("/", s.root, func(_ string, n *node) { s.usedBytes += n.allocated() })
 }
