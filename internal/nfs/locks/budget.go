@@ -21,10 +21,10 @@ const DefaultBudget = 512 << 20
 
 // host is the combined usage of the clients at one address.
 type host struct {
-	addr    string
-	clients int
-	bytes   int
-	waits   int // NFSv3 lock waits
+	addr        string
+	clientCount int
+	bytes       int
+	waitCount   int // NFSv3 lock waits
 }
 
 // Limit names a limit that a client has hit.
@@ -43,12 +43,12 @@ const (
 
 // Set sets the memory budget for client state, in bytes.
 func (t *Budget) Set(kv KV, bytes uint64) {
-	t.limit = int(bytes)
+	t.limitBytes = int(bytes)
 	t.putBudget(kv)
 }
 
 // Usage returns the memory budget for client state and the amount in use, in bytes.
-func (t *Budget) Usage() (limit, used uint64) { return uint64(t.limit), uint64(t.bytes) }
+func (t *Budget) Usage() (limit, used uint64) { return uint64(t.limitBytes), uint64(t.usedBytes) }
 
 // TakeLimit returns and clears the limit that caused the last request to be refused.
 func (t *Budget) TakeLimit() Limit {
@@ -78,7 +78,7 @@ func (t *Budget) hostOf(addr string) *host {
 
 // Charge adds n bytes to a client's usage. n may be negative.
 func (t *Budget) Charge(client *Client, n int) {
-	t.bytes += n
+	t.usedBytes += n
 	client.bytes += n
 	client.host.bytes += n
 }
@@ -88,12 +88,12 @@ func (t *Budget) attachHost(client *Client) {
 	t.detachHost(client)
 
 	addr := client.addr
-	if client.v3 != nil {
+	if client.isV3() {
 		addr = budgetKey(addr, client.owner)
 	}
 
 	client.host = t.hostOf(addr)
-	client.host.clients++
+	client.host.clientCount++
 	client.host.bytes += client.bytes
 }
 
@@ -104,10 +104,10 @@ func (t *Budget) detachHost(client *Client) {
 		return
 	}
 
-	host.clients--
+	host.clientCount--
 	host.bytes -= client.bytes
 	client.host = nil
-	if host.clients == 0 {
+	if host.clientCount == 0 {
 		delete(t.hosts, host.addr)
 	}
 }
@@ -126,9 +126,9 @@ func (t *Budget) hasSpace(host *host, n int) bool {
 // exceededLimit returns the limit that n more bytes for an address would exceed, or "".
 func (t *Budget) exceededLimit(host *host, n int) Limit {
 	switch {
-	case t.bytes+n > t.limit:
+	case t.usedBytes+n > t.limitBytes:
 		return LimitBytes
-	case host.bytes+n > t.limit/hostShare:
+	case host.bytes+n > t.limitBytes/hostShare:
 		return LimitHostBytes
 	}
 	return ""

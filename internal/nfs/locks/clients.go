@@ -29,6 +29,9 @@ func (c *Client) Addr() string { return c.addr }
 // Lapsed reports whether the client is a courtesy client.
 func (c *Client) Lapsed() bool { return c.lapsedAt != 0 }
 
+// isV3 reports whether the client uses NFSv3.
+func (c *Client) isV3() bool { return c.v3 != nil }
+
 // HoldsFiles reports whether the client has opens or delegations, other than those that it may not
 // know of and so cannot release.
 func (c *Client) HoldsFiles() bool {
@@ -56,7 +59,7 @@ func (t *Table) LimitForNewClient(addr string, ownerBytes int) (limit Limit, hel
 	if usage == nil {
 		usage = &host{}
 	}
-	if usage.clients >= t.limits.Clients/hostShare {
+	if usage.clientCount >= t.limits.Clients/hostShare {
 		return LimitClients, func(client *Client) bool { return client.host == usage }
 	}
 

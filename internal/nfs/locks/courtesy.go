@@ -98,7 +98,7 @@ func (t *Table) courtesyOpens(args *OpenArgs) (opens []*open) {
 	}
 
 	for _, client := range t.courtesyClients() {
-		hasOpen := t.index.users[clientOnFile{file: file, client: client}] > 0
+		hasOpen := t.index.openCounts[clientOnFile{file: file, client: client}] > 0
 		if client.id == args.Client || !hasOpen {
 			continue
 		}
@@ -121,7 +121,7 @@ func (t *Table) OnlyCourtesyConflicts(args *OpenArgs) bool {
 
 	// The test is repeated on a copy of the file's counters from which those opens are subtracted.
 	current := t.index.files[args.Ino]
-	rest := file{access: current.access, deny: current.deny}
+	rest := file{accessCounts: current.accessCounts, denyCounts: current.denyCounts}
 	for _, open := range opens {
 		rest.count(open.access, open.deny, -1)
 	}
@@ -139,7 +139,7 @@ func (t *Table) RevokeOpens(kv KV, args *OpenArgs) (result DropResult, revoked b
 	file := t.index.files[args.Ino]
 	for _, open := range t.courtesyOpens(args) {
 		t.index.recordRevocation(open.client, file.ino, RevokedOpen)
-		for _, state := range slices.SortedFunc(slices.Values(open.locks), compareLockStates) {
+		for _, state := range slices.SortedFunc(slices.Values(open.lockStates), compareLockStates) {
 			t.Delegations.expire(kv, open.client, state.id)
 		}
 		t.Delegations.expire(kv, open.client, open.id)
@@ -207,7 +207,7 @@ func (t *Delegations) expire(kv KV, client *Client, id uint64) {
 
 // mayHoldLocks reports whether a client holds locks, or holds delegations under which it may have
 // locked files locally.
-func (c *Client) mayHoldLocks() bool { return c.ranges > 0 || c.delegationCount() > 0 }
+func (c *Client) mayHoldLocks() bool { return c.rangeCount > 0 || c.delegationCount() > 0 }
 
 // EvictCourtesyClient drops a courtesy client to free capacity after a request from addr has hit a
 // limit. It does nothing if that would not help, as with per-client limits. It prefers clients
@@ -243,7 +243,7 @@ func (t *Table) countsTowardLimit(client *Client, addr string) bool {
 		return client.host.addr == addr
 	case LimitClients:
 		host := t.Budget.hosts[addr]
-		if host != nil && host.clients >= t.limits.Clients/hostShare {
+		if host != nil && host.clientCount >= t.limits.Clients/hostShare {
 			return client.host == host
 		}
 		return len(t.index.clients) >= t.limits.Clients
@@ -251,9 +251,9 @@ func (t *Table) countsTowardLimit(client *Client, addr string) bool {
 		return len(t.Opens.byID) >= t.limits.Opens && len(client.opens) > 0
 	case LimitLocks:
 		statesFull := len(t.Opens.lockStates) >= t.limits.Locks
-		rangesFull := t.index.ranges+maxRangesPerLock > t.limits.Locks
+		rangesFull := t.index.rangeCount+maxRangesPerLock > t.limits.Locks
 		volumeFull := statesFull || rangesFull
-		return volumeFull && client.lockStates > 0
+		return volumeFull && client.lockStateCount > 0
 	}
 	return client.protocol != nil && client.protocol.CountsToward(client.id, t.Budget.limitHit)
 }

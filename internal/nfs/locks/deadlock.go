@@ -18,13 +18,13 @@ const maxSearch = 200
 
 // search is the state of a deadlock search for an owner that requests a lock.
 type search struct {
-	queue *Queue
-	from  *lockOwner
-	// since is a counter value. An NFSv4 waiter is considered only if its last request came after
-	// it.
-	since uint64
-	left  int // the number of locks that may still be examined
-	seen  map[*lockOwner]bool
+	queue     *Queue
+	requester *lockOwner
+	// sinceCounter is a counter value. An NFSv4 waiter is considered only if its last request came
+	// after it.
+	sinceCounter uint64
+	locksLeft    int // the number of locks that may still be examined
+	seenOwners   map[*lockOwner]bool
 	// path holds the NFSv4 waiters in the cycle, once it is found.
 	path []*Waiter
 }
@@ -43,14 +43,14 @@ func (t *Queue) deadlock(
 	// A cycle is certain if all of its NFSv4 waiters have retried since lastRequest.
 	if lastRequest > 0 {
 		recent := t.newSearch(owner, lastRequest)
-		if recent.blocked(file, owner, byteRange, write) {
+		if recent.holderWaitsForRequester(file, owner, byteRange, write) {
 			return true, nil
 		}
 	}
 
 	// This search also follows the NFSv4 waiters that may have stopped waiting.
 	all := t.newSearch(owner, 0 /* since */)
-	if !all.blocked(file, owner, byteRange, write) {
+	if !all.holderWaitsForRequester(file, owner, byteRange, write) {
 		return false, nil
 	}
 
@@ -65,53 +65,59 @@ func (t *Queue) deadlock(
 }
 
 func (t *Queue) newSearch(from *lockOwner, since uint64) search {
-	return search{queue: t, from: from, since: since, left: maxSearch, seen: make(map[*lockOwner]bool)}
+	return search{
+		queue:        t,
+		requester:    from,
+		sinceCounter: since,
+		locksLeft:    maxSearch,
+		seenOwners:   make(map[*lockOwner]bool),
+	}
 }
 
-// blocked reports whether the holder of any lock that conflicts with owner's request is waiting for
-// s.from.
-func (s *search) blocked(file *file, owner *lockOwner, byteRange rangelock.Range, write bool) bool {
+// holderWaitsForRequester reports whether the holder of any lock that conflicts with owner's
+// request is waiting for s.requester.
+func (s *search) holderWaitsForRequester(file *file, owner *lockOwner, byteRange rangelock.Range, write bool) bool {
 	for held := range file.locks.Conflicts(owner, byteRange, write) {
-		if s.left == 0 {
+		if s.locksLeft == 0 {
 			return false
 		}
-		s.left--
-		if s.waits(held.Owner) {
+		s.locksLeft--
+		if s.waitsForRequester(held.Owner) {
 			return true
 		}
 	}
 	return false
 }
 
-// waits reports whether an owner is waiting for s.from, directly or indirectly.
-func (s *search) waits(owner *lockOwner) bool {
-	if owner == s.from {
+// waitsForRequester reports whether an owner is waiting for s.requester, directly or indirectly.
+func (s *search) waitsForRequester(owner *lockOwner) bool {
+	if owner == s.requester {
 		return true
 	}
 
 	// A courtesy client cannot be part of a deadlock, because its locks can be revoked.
-	if s.seen[owner] || owner.client.Lapsed() {
+	if s.seenOwners[owner] || owner.client.Lapsed() {
 		return false
 	}
-	s.seen[owner] = true
+	s.seenOwners[owner] = true
 
 	// An NFSv3 owner has its own list of waits.
 	for _, waiter := range owner.waits {
 		if waiter.granted {
 			continue
 		}
-		if s.blocked(waiter.file, owner, waiter.span(), waiter.write) {
+		if s.holderWaitsForRequester(waiter.file, owner, waiter.span(), waiter.write) {
 			return true
 		}
 	}
 
 	// The waits of an NFSv4 owner are kept by name.
 	for _, waiter := range s.queue.waits[waiterName{client: owner.client.id, owner: owner.name}] {
-		if waiter.lastRequest <= s.since {
+		if waiter.lastRequest <= s.sinceCounter {
 			continue
 		}
 		file := s.queue.index.files[waiter.Ino]
-		if s.blocked(file, owner, waiter.byteRange, waiter.Type.write()) {
+		if s.holderWaitsForRequester(file, owner, waiter.byteRange, waiter.Type.write()) {
 			s.path = append(s.path, waiter)
 			return true
 		}

@@ -162,8 +162,8 @@ func (t *Delegations) mayDelegate(client *Client, file *file, handleBytes int) b
 
 	// Delegations are only an optimization, so they leave a part of each budget to opens and locks.
 	size := delegationBytes + handleBytes
-	fitsTotal := t.budget.bytes+size <= t.budget.limit/delegationShare
-	fitsHost := client.host.bytes+size <= t.budget.limit/hostShare/delegationShare
+	fitsTotal := t.budget.usedBytes+size <= t.budget.limitBytes/delegationShare
+	fitsHost := client.host.bytes+size <= t.budget.limitBytes/hostShare/delegationShare
 	return fitsTotal && fitsHost
 }
 
@@ -249,7 +249,7 @@ func (t *Delegations) renewRecalls(kv KV, client *Client) {
 	for _, delegation := range slices.SortedFunc(maps.Values(client.delegations), compareDelegations) {
 		// The leader sends no recalls to a courtesy client, so it must be told to resume.
 		if delegation.phase == recalled {
-			t.recalling = true
+			t.hasNewRecalls = true
 		}
 		if delegation.overdue {
 			delegation.overdue = false
@@ -365,10 +365,10 @@ func (t *Delegations) penalizeHost(kv KV, host *host, now int64) {
 		return
 	}
 
-	if len(t.overdue) >= maxOverdue {
-		t.clearOverdue(kv, oldest(t.overdue))
+	if len(t.overdueAtByAddr) >= maxOverdue {
+		t.clearOverdue(kv, oldest(t.overdueAtByAddr))
 	}
-	t.overdue[host.addr] = now
+	t.overdueAtByAddr[host.addr] = now
 	t.mirror.resetValue().Int64(now)
 	kv.Put(t.mirror.overdueKey(host.addr), t.mirror.value.Bytes())
 
@@ -382,7 +382,7 @@ func (t *Delegations) penalizeHost(kv KV, host *host, now int64) {
 // isOverdue reports whether an address has recently failed to return a delegation in time. It
 // deletes the record of a penalty that has ended.
 func (t *Delegations) isOverdue(kv KV, host *host, now int64) bool {
-	since, ok := t.overdue[host.addr]
+	since, ok := t.overdueAtByAddr[host.addr]
 	if ok && periodOver(since, overduePenalty, now) {
 		t.clearOverdue(kv, host.addr)
 		return false
@@ -397,7 +397,7 @@ func periodOver(start, length, now int64) bool {
 }
 
 func (t *Delegations) clearOverdue(kv KV, addr string) {
-	delete(t.overdue, addr)
+	delete(t.overdueAtByAddr, addr)
 	kv.Del(t.mirror.overdueKey(addr))
 }
 
@@ -558,7 +558,7 @@ func (t *Delegations) setPhase(delegation *delegation, to phase) {
 	case recalled:
 		delegation.file.recallCount++
 		t.recalls[delegation.id] = delegation
-		t.recalling = true
+		t.hasNewRecalls = true
 	case revoked:
 		delegation.client.revokedCount++
 		t.recalls[delegation.id] = delegation
@@ -578,7 +578,7 @@ func (t *Delegations) revoke(kv KV, delegation *delegation) DropResult {
 	t.setPhase(delegation, revoked)
 	delete(file.delegations, delegation.client)
 	delegation.file = nil
-	t.returned = true
+	t.anyEnded = true
 
 	t.mirror.putDelegation(kv, delegation)
 	closed := t.index.releaseFile(file)
@@ -598,7 +598,7 @@ func (t *Delegations) dropDelegation(kv KV, delegation *delegation) (result Drop
 		// This takes a recalled delegation out of the file's recallCount.
 		t.setPhase(delegation, held)
 		delete(file.delegations, delegation.client)
-		t.returned = true
+		t.anyEnded = true
 		result.Closed = t.index.releaseFile(file)
 	}
 
@@ -634,15 +634,15 @@ func (c *Client) knownDelegations() (n int) {
 
 // TakeRecalling reports whether any recall has started since the last call.
 func (t *Delegations) TakeRecalling() bool {
-	begun := t.recalling
-	t.recalling = false
+	begun := t.hasNewRecalls
+	t.hasNewRecalls = false
 	return begun
 }
 
 // TakeReturned reports whether any delegation has ended since the last call.
 func (t *Delegations) TakeReturned() bool {
-	ended := t.returned
-	t.returned = false
+	ended := t.anyEnded
+	t.anyEnded = false
 	return ended
 }
 

@@ -73,7 +73,7 @@ func TestDelegationEligibility(t *testing.T) {
 		{"with too many", func(w *world, _, _ ClientID) { w.limits.DelegationsPerClient = 0 }, false},
 		{
 			"with half of the budget taken",
-			func(w *world, _, _ ClientID) { w.Budget.Set(w.kv, uint64(w.Budget.bytes*2)) },
+			func(w *world, _, _ ClientID) { w.Budget.Set(w.kv, uint64(w.Budget.usedBytes*2)) },
 			false,
 		},
 	} {

@@ -59,9 +59,9 @@ func (d *discard) Del(_ []byte)          {}
 func dump(t testing.TB, table *Table) string {
 	t.Helper()
 	var out strings.Builder
-	fmt.Fprintf(&out, "next %d\n", table.mirror.next)
+	fmt.Fprintf(&out, "next %d\n", table.mirror.nextCounter)
 	if o := table.Opens; o.generation > 0 {
-		fmt.Fprintf(&out, "unlogged %v, generation %d, unfinished %v\n", o.unlogged, o.generation, o.unfinished)
+		fmt.Fprintf(&out, "unlogged %v, generation %d, unfinished %v\n", o.unloggedAllowed, o.generation, o.unfinished)
 	}
 
 	dumpClients(t, table, &out)
@@ -81,14 +81,14 @@ func dumpClients(t testing.TB, table *Table, out *strings.Builder) {
 
 		states := 0
 		for _, owner := range client.lockOwners {
-			states += owner.states
-			if owner.states == 0 || owner.client != client {
+			states += owner.stateCount
+			if owner.stateCount == 0 || owner.client != client {
 				t.Errorf("client %x keeps lock owner %q, which has no state or is another client's",
 					client.id, owner.name)
 			}
 		}
-		if states != client.lockStates {
-			t.Errorf("client %x counts %d lock states, want its owners' %d", client.id, client.lockStates, states)
+		if states != client.lockStateCount {
+			t.Errorf("client %x counts %d lock states, want its owners' %d", client.id, client.lockStateCount, states)
 		}
 
 		opens += len(client.opens)
@@ -152,8 +152,8 @@ func dumpDelegations(t testing.TB, table *Table, out *strings.Builder) {
 	for _, ino := range slices.Sorted(maps.Keys(delegations.recentRecalls)) {
 		fmt.Fprintf(out, "disturbed %d at %d\n", ino, delegations.recentRecalls[ino])
 	}
-	for _, addr := range slices.Sorted(maps.Keys(delegations.overdue)) {
-		fmt.Fprintf(out, "%s overdue at %d\n", addr, delegations.overdue[addr])
+	for _, addr := range slices.Sorted(maps.Keys(delegations.overdueAtByAddr)) {
+		fmt.Fprintf(out, "%s overdue at %d\n", addr, delegations.overdueAtByAddr[addr])
 	}
 }
 
@@ -280,8 +280,8 @@ func dumpV3Waiters(t testing.TB, table *Table, file *file, out *strings.Builder)
 		blocked := locked || anyConflicting(earlierOffers, 0, "", wanted, waiter.write)
 
 		// A lock in the middle of another one adds two ranges.
-		volumeHasRoom := table.index.ranges+2 <= table.limits.Locks
-		clientHasRoom := waiter.owner.client.ranges+2 <= table.limits.LocksPerClient
+		volumeHasRoom := table.index.rangeCount+2 <= table.limits.Locks
+		clientHasRoom := waiter.owner.client.rangeCount+2 <= table.limits.LocksPerClient
 		if !blocked && volumeHasRoom && clientHasRoom {
 			t.Errorf("waiter %d still waits for a free lock, want it granted", waiter.id)
 		}
@@ -347,19 +347,19 @@ func dumpFiles(t testing.TB, table *Table, out *strings.Builder) {
 
 	totalRanges := 0
 	for _, client := range everyClient(table) {
-		totalRanges += client.ranges
+		totalRanges += client.rangeCount
 	}
-	if waiting != table.Queue.v4Waits || totalRanges != table.index.ranges {
+	if waiting != table.Queue.v4Waits || totalRanges != table.index.rangeCount {
 		t.Errorf("the table counts %d waiters and %d ranges, want %d and %d",
-			table.Queue.v4Waits, table.index.ranges, waiting, totalRanges)
+			table.Queue.v4Waits, table.index.rangeCount, waiting, totalRanges)
 	}
 
 	if opens != len(table.Opens.byID) {
 		t.Errorf("the index holds %d opens, want the files' %d", len(table.Opens.byID), opens)
 	}
 	for _, client := range everyClient(table) {
-		if ranges[client.id] != client.ranges {
-			t.Errorf("client %x counts %d ranges, want %d", client.id, client.ranges, ranges[client.id])
+		if ranges[client.id] != client.rangeCount {
+			t.Errorf("client %x counts %d ranges, want %d", client.id, client.rangeCount, ranges[client.id])
 		}
 	}
 }
@@ -367,7 +367,7 @@ func dumpFiles(t testing.TB, table *Table, out *strings.Builder) {
 // dumpFile formats a file's opens and ranges, and checks its counts.
 func dumpFile(t testing.TB, table *Table, got *file, out *strings.Builder) {
 	t.Helper()
-	fmt.Fprintf(out, "file %d access %v deny %v\n", got.ino, got.access, got.deny)
+	fmt.Fprintf(out, "file %d access %v deny %v\n", got.ino, got.accessCounts, got.denyCounts)
 
 	want := file{}
 	opens := table.opensOf(got)
@@ -382,8 +382,8 @@ func dumpFile(t testing.TB, table *Table, got *file, out *strings.Builder) {
 			}
 		}
 	}
-	if want.access != got.access || want.deny != got.deny {
-		t.Errorf("file %d: share counts %v %v, want %v %v", got.ino, got.access, got.deny, want.access, want.deny)
+	if want.accessCounts != got.accessCounts || want.denyCounts != got.denyCounts {
+		t.Errorf("file %d: share counts %v %v, want %v %v", got.ino, got.accessCounts, got.denyCounts, want.accessCounts, want.denyCounts)
 	}
 
 	for lock := range got.locks.All() {
@@ -396,8 +396,8 @@ func dumpFile(t testing.TB, table *Table, got *file, out *strings.Builder) {
 	if len(opens) == 0 && got.v3Refs == 0 && len(got.delegations) == 0 {
 		t.Errorf("file %d has no state, want it dropped", got.ino)
 	}
-	if len(opens) != got.opens {
-		t.Errorf("file %d counts %d opens, want %d", got.ino, got.opens, len(opens))
+	if len(opens) != got.openCount {
+		t.Errorf("file %d counts %d opens, want %d", got.ino, got.openCount, len(opens))
 	}
 }
 
@@ -407,7 +407,7 @@ func dumpOpen(t testing.TB, table *Table, file *file, open *open, out *strings.B
 	opens := table.Opens
 	client := open.client
 	fmt.Fprintf(out, " open %d of %x %q seqid %d combos %x access %d deny %d adopted %v certainty %d\n",
-		open.id, client.id, open.owner, open.seqid, open.combos, open.access, open.deny, open.adopted, open.certainty)
+		open.id, client.id, open.owner, open.seqid, open.shareModeBits, open.access, open.deny, open.adopted, open.certainty)
 
 	indexed := opens.byID[open.id] == open && opens.HasOwner(client.id, file.ino, open.tag())
 	linked := client.opens[open.key(file.ino)] == open && open.file == file
@@ -416,14 +416,14 @@ func dumpOpen(t testing.TB, table *Table, file *file, open *open, out *strings.B
 	}
 
 	byID := func(a, b *lockState) int { return cmp.Compare(a.id, b.id) }
-	for _, state := range slices.SortedFunc(slices.Values(open.locks), byID) {
+	for _, state := range slices.SortedFunc(slices.Values(open.lockStates), byID) {
 		owner := state.owner
 		fmt.Fprintf(out, "  lock state %d owner %d %q seqid %d\n", state.id, owner.id, owner.name, state.seqid)
 
 		indexed := opens.lockStates[state.id] == state &&
 			opens.lockOf[ownerOnOpen{open, owner}] == state &&
-			opens.holders[ownerOnFile{file, owner}] != 0
-		linkedToOpen := open.locks[state.position] == state && state.open == open
+			opens.lockStateCounts[ownerOnFile{file, owner}] != 0
+		linkedToOpen := open.lockStates[state.position] == state && state.open == open
 		linkedToClient := owner.client == client && client.lockOwners[owner.name] == owner
 		if !indexed || !linkedToOpen || !linkedToClient {
 			t.Errorf("lock state %d: indexed %v, linked to its open %v, to its client %v; want all",
@@ -453,7 +453,7 @@ func dumpV4Waiters(t testing.TB, table *Table, out *strings.Builder) int {
 			if waiter.offered && waiter.Skipped {
 				t.Errorf("waiter %d is both offered and skipped, want at most one", waiter.ID)
 			}
-			if table.index.users[clientOnFile{file, table.index.clients[waiter.Client]}] == 0 {
+			if table.index.openCounts[clientOnFile{file, table.index.clients[waiter.Client]}] == 0 {
 				t.Errorf("waiter %d has no open of the file, want it dropped", waiter.ID)
 			}
 		}
@@ -492,13 +492,13 @@ func checkBudgetTotals(t testing.TB, table *Table) {
 	}
 
 	for _, host := range table.Budget.hosts {
-		if host.bytes != byHost[host] || host.clients == 0 {
+		if host.bytes != byHost[host] || host.clientCount == 0 {
 			t.Errorf("address %s counts %d bytes of %d clients, want %d bytes of at least one",
-				host.addr, host.bytes, host.clients, byHost[host])
+				host.addr, host.bytes, host.clientCount, byHost[host])
 		}
 	}
-	if total != table.Budget.bytes {
-		t.Errorf("the budget counts %d bytes, want the clients' %d", table.Budget.bytes, total)
+	if total != table.Budget.usedBytes {
+		t.Errorf("the budget counts %d bytes, want the clients' %d", table.Budget.usedBytes, total)
 	}
 }
 
@@ -506,7 +506,7 @@ func checkBudgetTotals(t testing.TB, table *Table) {
 func checkOpenIndexSizes(t testing.TB, table *Table) {
 	t.Helper()
 	byFile := 0
-	for _, n := range table.Opens.holders {
+	for _, n := range table.Opens.lockStateCounts {
 		byFile += int(n)
 	}
 	byOpen := len(table.Opens.lockOf)
@@ -515,7 +515,7 @@ func checkOpenIndexSizes(t testing.TB, table *Table) {
 	}
 
 	opens := 0
-	for _, n := range table.index.users {
+	for _, n := range table.index.openCounts {
 		opens += int(n)
 	}
 	if opens != len(table.Opens.byID) {

@@ -23,7 +23,7 @@ const MaxStoredBytes = 1 << 20
 func (t *Table) Load(scan func(fn func(key, value []byte) error) error) error {
 	*t = *NewTable(*t.limits)
 
-	loader := loader{table: t, owners: make(map[uint64]*lockOwner), v3: make(map[ClientID]*Client)}
+	loader := loader{table: t, owners: make(map[uint64]*lockOwner), v3Clients: make(map[ClientID]*Client)}
 	if err := scan(loader.record); err != nil {
 		*t = *NewTable(*t.limits)
 		return fmt.Errorf("load locks: %w", err)
@@ -33,10 +33,10 @@ func (t *Table) Load(scan func(fn func(key, value []byte) error) error) error {
 
 // loader holds Load's temporary state.
 type loader struct {
-	table  *Table
-	owners map[uint64]*lockOwner // by ID
-	v3     map[ClientID]*Client  // NFSv3 clients
-	last   []byte                // the previous key
+	table       *Table
+	owners      map[uint64]*lockOwner // by ID
+	v3Clients   map[ClientID]*Client  // NFSv3 clients
+	previousKey []byte                // the previous key
 }
 
 // Corrupt returns an ErrCorrupt that says what is wrong with a record.
@@ -65,10 +65,10 @@ func keyNumber(key []byte) uint64 { return binary.BigEndian.Uint64(key[1:]) }
 
 // record loads one key and value.
 func (l *loader) record(key, value []byte) error {
-	if bytes.Compare(key, l.last) <= 0 {
+	if bytes.Compare(key, l.previousKey) <= 0 {
 		return Corrupt(key, "out of order")
 	}
-	l.last = append(l.last[:0], key...)
+	l.previousKey = append(l.previousKey[:0], key...)
 
 	// These records belong to a Protocol, which loads them itself.
 	if key[0] >= ProtocolKeys {
@@ -82,9 +82,9 @@ func (l *loader) record(key, value []byte) error {
 	var err error
 	switch key[0] {
 	case keyMeta:
-		l.table.mirror.next = d.Uint64()
+		l.table.mirror.nextCounter = d.Uint64()
 	case keyUnlogged:
-		l.table.Opens.unlogged = d.Bool()
+		l.table.Opens.unloggedAllowed = d.Bool()
 		l.table.Opens.generation = d.Uint32()
 		for i := range l.table.Opens.unfinished {
 			l.table.Opens.unfinished[i] = d.Bool()
@@ -112,9 +112,9 @@ func (l *loader) record(key, value []byte) error {
 	case keyRecentRecall:
 		l.table.Delegations.recentRecalls[schema.Ino(keyNumber(key))] = d.Int64()
 	case keyOverdue:
-		l.table.Delegations.overdue[string(key[1:])] = d.Int64()
+		l.table.Delegations.overdueAtByAddr[string(key[1:])] = d.Int64()
 	case keyBudget:
-		l.table.Budget.limit = int(d.Uint64())
+		l.table.Budget.limitBytes = int(d.Uint64())
 	default:
 		return Corrupt(key, "unknown table")
 	}
@@ -147,13 +147,13 @@ func (l *loader) open(key []byte, d *xdr.Decoder) error {
 	client := l.table.index.clients[ClientID(d.Uint64())]
 	ino := schema.Ino(d.Uint64())
 	open := &open{
-		id:        keyNumber(key),
-		client:    client,
-		seqid:     d.Uint32(),
-		combos:    uint16(d.Uint32()),
-		owner:     d.String(MaxStoredBytes),
-		adopted:   d.Bool(),
-		certainty: certainty(d.Uint32()),
+		id:            keyNumber(key),
+		client:        client,
+		seqid:         d.Uint32(),
+		shareModeBits: uint16(d.Uint32()),
+		owner:         d.String(MaxStoredBytes),
+		adopted:       d.Bool(),
+		certainty:     certainty(d.Uint32()),
 	}
 	if client == nil || open.certainty > doubtful || d.Err() != nil {
 		return Corrupt(key, "client not found, or invalid value")
@@ -191,7 +191,7 @@ func (l *loader) lockRange(key []byte, d *xdr.Decoder) error {
 
 	// An NFSv3 lock needs no open, so it may be the first record that refers to its file.
 	file := l.table.index.files[ino]
-	isV3 := owner != nil && owner.client.v3 != nil
+	isV3 := owner != nil && owner.client.isV3()
 	if file == nil && isV3 {
 		file = l.table.index.fileFor(ino)
 	}

@@ -156,14 +156,16 @@ func (m *Manager) ShareV3(tx *volume.Tx, share *V3Share) nfsstatus.Status {
 
 // UnshareV3 releases a share reservation.
 func (m *Manager) UnshareV3(tx *volume.Tx, share *V3Share) {
-	m.serveV3(tx, share.Addr, func(kv KV) (DropResult, nfsstatus.Status) {
+	// The status is always OK.
+	_ = m.serveV3(tx, share.Addr, func(kv KV) (DropResult, nfsstatus.Status) {
 		return m.Table.V3.UnshareV3(kv, share), nfsstatus.OK
 	})
 }
 
 // RestartedV3 releases the state that a client held before it restarted.
 func (m *Manager) RestartedV3(tx *volume.Tx, addr, name string, nsmState int32) {
-	m.serveV3(tx, addr, func(kv KV) (DropResult, nfsstatus.Status) {
+	// The status is always OK.
+	_ = m.serveV3(tx, addr, func(kv KV) (DropResult, nfsstatus.Status) {
 		return m.Table.V3.RestartedV3(kv, addr, name, nsmState), nfsstatus.OK
 	})
 }
@@ -173,7 +175,8 @@ func (m *Manager) AckGrantV3(tx *volume.Tx, id uint64) { m.Table.Queue.AckGrant(
 
 // RevokeGrantV3 revokes a granted lock whose notification cannot have reached the client.
 func (m *Manager) RevokeGrantV3(tx *volume.Tx, id uint64) {
-	m.serveV3(tx, "" /* client */, func(kv KV) (DropResult, nfsstatus.Status) {
+	// The status is always OK.
+	_ = m.serveV3(tx, "" /* client */, func(kv KV) (DropResult, nfsstatus.Status) {
 		return m.Table.V3.RevokeGrant(kv, id), nfsstatus.OK
 	})
 }
@@ -203,7 +206,8 @@ func (m *Manager) removedV3(tx *volume.Tx, ino schema.Ino, since int64) bool {
 // ForgetRemovedV3 releases a file returned by RemovedV3.
 func (m *Manager) ForgetRemovedV3(tx *volume.Tx, ino schema.Ino, since int64) {
 	if m.removedV3(tx, ino, since) {
-		m.serveV3(tx, "" /* client */, func(kv KV) (DropResult, nfsstatus.Status) {
+		// The status is always OK.
+		_ = m.serveV3(tx, "" /* client */, func(kv KV) (DropResult, nfsstatus.Status) {
 			return m.Table.V3.ForgetFileV3(kv, ino), nfsstatus.OK
 		})
 	}

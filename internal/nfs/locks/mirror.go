@@ -58,13 +58,13 @@ func (t *mirror) rangeKey(ino schema.Ino, owner, start uint64) []byte {
 // putMeta stores the counter behind nextID.
 func (t *mirror) putMeta(kv KV) {
 	e := t.resetValue()
-	e.Uint64(t.next)
+	e.Uint64(t.nextCounter)
 	kv.Put(t.metaKey(), e.Bytes())
 }
 
 func (t *Budget) putBudget(kv KV) {
 	e := t.mirror.resetValue()
-	e.Uint64(uint64(t.limit))
+	e.Uint64(uint64(t.limitBytes))
 
 	t.mirror.key = append(t.mirror.key[:0], keyBudget)
 	kv.Put(t.mirror.key, e.Bytes())
@@ -72,7 +72,7 @@ func (t *Budget) putBudget(kv KV) {
 
 func (t *mirror) putUnlogged(kv KV, opens *Opens) {
 	e := t.resetValue()
-	e.Bool(opens.unlogged)
+	e.Bool(opens.unloggedAllowed)
 	e.Uint32(opens.generation)
 	for _, unfinished := range opens.unfinished {
 		e.Bool(unfinished)
@@ -97,7 +97,7 @@ func (t *mirror) putOpen(kv KV, open *open) {
 	e.Uint64(uint64(open.client.id))
 	e.Uint64(uint64(open.file.ino))
 	e.Uint32(open.seqid)
-	e.Uint32(uint32(open.combos))
+	e.Uint32(uint32(open.shareModeBits))
 	e.String(open.owner)
 	e.Bool(open.adopted)
 	e.Uint32(uint32(open.certainty))

@@ -6,13 +6,14 @@ import (
 )
 
 // A pair of share access and deny modes has a number below comboCount, in which the deny mode takes
-// the lowest denyBits bits. open.combos is a set of such numbers, with one bit for each.
+// the lowest denyBits bits. open.shareModeBits is a set of such numbers, with one bit for each.
 const (
 	denyBits   = 2
 	comboCount = 16
 )
 
-// combo returns the bit that represents a pair of share access and deny modes in open.combos.
+// combo returns the bit that represents a pair of share access and deny modes in
+// open.shareModeBits.
 func combo(access, deny uint32) uint16 { return 1 << (access<<denyBits | deny) }
 
 // comboModes returns the pair of modes that has the given number.
@@ -54,26 +55,27 @@ func validShare(access, deny uint32) bool {
 func (f *file) count(access, deny uint32, n int) {
 	for bit := range 2 {
 		if access&(1<<bit) != 0 {
-			f.access[bit] += n
+			f.accessCounts[bit] += n
 		}
 		if deny&(1<<bit) != 0 {
-			f.deny[bit] += n
+			f.denyCounts[bit] += n
 		}
 	}
 }
 
 // denies reports whether any open or share reservation denies part of access. The owner's own opens
 // count too (RFC 8881 section 9.7).
-func (f *file) denies(access uint32) bool { return anyCounted(f.deny, access) }
+func (f *file) denies(access uint32) bool { return anyCounted(f.denyCounts, access) }
 
 // hasAccess reports whether any open or share reservation has access that deny forbids.
-func (f *file) hasAccess(deny uint32) bool { return anyCounted(f.access, deny) }
+func (f *file) hasAccess(deny uint32) bool { return anyCounted(f.accessCounts, deny) }
 
 // shareConflict reports whether any open or share reservation conflicts with a new one that has the
 // given modes.
 func (f *file) shareConflict(access, deny uint32) bool { return f.denies(access) || f.hasAccess(deny) }
 
-// anyCounted reports whether file.access or file.deny has a count for any bit of a mode.
+// anyCounted reports whether file.accessCounts or file.denyCounts has a count for any bit of a
+// mode.
 func anyCounted(counts [2]int, mode uint32) bool {
 	read := mode&AccessRead != 0 && counts[0] > 0
 	write := mode&AccessWrite != 0 && counts[1] > 0
@@ -139,12 +141,12 @@ func (t *Opens) Open(kv KV, args *OpenArgs) (StateID, nfsstatus.Status) {
 	switch {
 	case existing == nil:
 		open = t.newOpen(kv, client, args)
-	case existing.seqid == 0 && len(existing.locks) == 0:
+	case existing.seqid == 0 && len(existing.lockStates) == 0:
 		// The open was adopted and its seqid is unknown, so a new stateid replaces it. A client
 		// cannot order the replies to its OPENs without consecutive seqids, and Linux waits 5 s for
 		// a missing one.
 		open = t.newOpen(kv, client, args)
-		open.reserve(open.combos | existing.combos)
+		open.reserve(open.shareModeBits | existing.shareModeBits)
 		t.dropOpen(kv, existing)
 	default:
 		t.upgrade(kv, existing, args)
@@ -157,16 +159,16 @@ func (t *Opens) Open(kv KV, args *OpenArgs) (StateID, nfsstatus.Status) {
 // newOpen creates an open and adds it to the indexes. The caller mirrors it with putOpen.
 func (t *Opens) newOpen(kv KV, client *Client, args *OpenArgs) *open {
 	open := &open{
-		id:     t.mirror.nextID(),
-		client: client,
-		owner:  string(args.Owner),
-		seqid:  1,
-		combos: combo(args.Access, args.Deny),
+		id:            t.mirror.nextID(),
+		client:        client,
+		owner:         string(args.Owner),
+		seqid:         1,
+		shareModeBits: combo(args.Access, args.Deny),
 	}
 
 	// The leader answers a CLOSE from its memory only while unlogged opens are allowed, and never
 	// for a share reservation, which would go on denying others.
-	if args.Provisional && args.Deny == 0 && t.unlogged {
+	if args.Provisional && args.Deny == 0 && t.unloggedAllowed {
 		open.certainty = provisional
 	}
 
@@ -186,28 +188,28 @@ func (t *Opens) upgrade(kv KV, open *open, args *OpenArgs) {
 	}
 
 	t.setCertainty(open, confirmed)
-	open.reserve(open.combos | combo(args.Access, args.Deny))
+	open.reserve(open.shareModeBits | combo(args.Access, args.Deny))
 }
 
-// addOpen adds an open to the indexes. open.combos must be set.
+// addOpen adds an open to the indexes. open.shareModeBits must be set.
 func (t *Opens) addOpen(open *open, ino schema.Ino) {
 	open.file = t.index.fileFor(ino)
-	open.file.opens++
+	open.file.openCount++
 
-	t.index.users[clientOnFile{file: open.file, client: open.client}]++
+	t.index.openCounts[clientOnFile{file: open.file, client: open.client}]++
 	open.client.opens[open.key(ino)] = open
-	t.tags[tagOnFile{client: open.client, ino: ino, tag: open.tag()}]++
+	t.opensPerTag[tagOnFile{client: open.client, ino: ino, tag: open.tag()}]++
 	t.byID[open.id] = open
 	t.setCertainty(open, open.certainty) // updates t.provisional
 
 	t.budget.Charge(open.client, openBytes+len(open.owner))
-	open.reserve(open.combos)
+	open.reserve(open.shareModeBits)
 }
 
 // reserve replaces the open's share reservations with combos.
 func (o *open) reserve(combos uint16) {
 	o.file.count(o.access, o.deny, -1)
-	o.combos = combos
+	o.shareModeBits = combos
 	o.access, o.deny = union(combos)
 	o.file.count(o.access, o.deny, 1)
 }
@@ -225,7 +227,7 @@ func (t *Opens) Downgrade(
 		return StateID{}, nfsstatus.ErrInval
 	}
 
-	remaining := within(open.combos, access, deny)
+	remaining := within(open.shareModeBits, access, deny)
 	remainingAccess, remainingDeny := union(remaining)
 	if remainingAccess != access || remainingDeny != deny {
 		return StateID{}, nfsstatus.ErrInval
@@ -255,14 +257,14 @@ func (t *Opens) Close(kv KV, client ClientID, ino schema.Ino, sid StateID) (Clos
 // once, after dropping all opens.
 func (t *Opens) dropOpen(kv KV, open *open) {
 	file := open.file
-	for len(open.locks) > 0 {
-		t.dropLockState(kv, open.locks[len(open.locks)-1])
+	for len(open.lockStates) > 0 {
+		t.dropLockState(kv, open.lockStates[len(open.lockStates)-1])
 	}
 
 	file.count(open.access, open.deny, -1)
-	file.opens--
+	file.openCount--
 	delete(open.client.opens, open.key(file.ino))
-	decrement(t.tags, tagOnFile{client: open.client, ino: file.ino, tag: open.tag()})
+	decrement(t.opensPerTag, tagOnFile{client: open.client, ino: file.ino, tag: open.tag()})
 	delete(t.byID, open.id)
 	delete(t.provisional, open.id)
 
@@ -270,7 +272,7 @@ func (t *Opens) dropOpen(kv KV, open *open) {
 	kv.Del(t.mirror.openKey(open.id))
 
 	// A client that no longer has the file open cannot lock it, so its waits end.
-	lastOfClient := decrement(t.index.users, clientOnFile{file: file, client: open.client})
+	lastOfClient := decrement(t.index.openCounts, clientOnFile{file: file, client: open.client})
 	if lastOfClient && len(file.v4Waiters) > 0 {
 		t.queue.removeWaiters(kv, file, func(w *Waiter) bool { return w.Client == open.client.id })
 	}

@@ -30,7 +30,7 @@ func (t *Opens) OwnerOf(client ClientID, sid StateID) (Owner, nfsstatus.Status) 
 // LockOwnersOf returns the owners that have a lock stateid under an open stateid.
 func (t *Opens) LockOwnersOf(sid StateID) (owners []Owner) {
 	if open := t.byID[sid.Counter()]; open != nil {
-		for _, state := range open.locks {
+		for _, state := range open.lockStates {
 			owners = append(owners, Owner{Name: state.owner.name, Lock: true})
 		}
 	}
@@ -74,14 +74,14 @@ func (t *Opens) ReleaseLockOwner(kv KV, client *Client, name string) nfsstatus.S
 		return nfsstatus.OK
 	}
 
-	for state := owner.newest; state != nil; state = state.older {
+	for state := owner.newestState; state != nil; state = state.older {
 		if state.open.file.locks.Held(owner) {
 			return nfsstatus.ErrLocksHeld
 		}
 	}
 
-	for owner.newest != nil {
-		t.dropLockState(kv, owner.newest)
+	for owner.newestState != nil {
+		t.dropLockState(kv, owner.newestState)
 	}
 	return nfsstatus.OK
 }

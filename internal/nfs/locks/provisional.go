@@ -26,7 +26,7 @@ const (
 
 // is reports whether the open has the given certainty, and has not been upgraded or locked.
 func (o *open) is(certainty certainty) bool {
-	return o.certainty == certainty && o.seqid == 1 && len(o.locks) == 0
+	return o.certainty == certainty && o.seqid == 1 && len(o.lockStates) == 0
 }
 
 // setCertainty sets an open's certainty, and keeps the index of provisional opens in step.
@@ -52,7 +52,7 @@ func (t *Opens) endProvisional(kv KV, below uint64, certainty certainty) {
 }
 
 // NextCounter returns a number above the StateID.Counter of all opens so far, except unlogged ones.
-func (t *Opens) NextCounter() uint64 { return t.mirror.next }
+func (t *Opens) NextCounter() uint64 { return t.mirror.nextCounter }
 
 // Provisional returns the tag of the owner, if sid is a client's provisional open of a file.
 func (t *Opens) Provisional(client ClientID, ino schema.Ino, sid StateID) (Tag, bool) {

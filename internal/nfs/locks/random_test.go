@@ -310,7 +310,7 @@ func TestReplicasAgree(t *testing.T) {
 			one.step()
 			if step%37 == 36 { // the second replica restarts
 				two.Table = checkLoad(t, two.Table, two.kv)
-				two.Delegations.recalling = one.Delegations.recalling
+				two.Delegations.hasNewRecalls = one.Delegations.hasNewRecalls
 			}
 			two.step()
 
@@ -361,7 +361,7 @@ func TestNothingLeaks(t *testing.T) {
 		for ino := range r.Delegations.recentRecalls {
 			r.Delegations.clearRecentRecall(r.kv, ino)
 		}
-		for addr := range r.Delegations.overdue {
+		for addr := range r.Delegations.overdueAtByAddr {
 			r.Delegations.clearOverdue(r.kv, addr)
 		}
 

@@ -119,7 +119,7 @@ func (t *Opens) checkLock(args *LockArgs) (*open, *lockState, nfsstatus.Status) 
 // hasSpaceForLock reports whether the limits allow a client another lock and, if needsState is set,
 // a lock state for the named owner. If not, it records which limit was hit.
 func (t *Opens) hasSpaceForLock(client *Client, owner string, needsState bool) bool {
-	statesFull := client.lockStates >= t.limits.LocksPerClient || len(t.lockStates) >= t.limits.Locks
+	statesFull := client.lockStateCount >= t.limits.LocksPerClient || len(t.lockStates) >= t.limits.Locks
 	if needsState && statesFull {
 		t.budget.RecordLimit(LimitLocks)
 		return false
@@ -242,25 +242,25 @@ func (t *Opens) newLockState(kv KV, open *open, owner *lockOwner, name string) *
 func (t *Opens) addLockState(state *lockState) {
 	client := state.open.client
 	client.lockOwners[state.owner.name] = state.owner
-	client.lockStates++
-	state.owner.states++
+	client.lockStateCount++
+	state.owner.stateCount++
 	// An owner is charged for as long as it has any lock state.
-	if state.owner.states == 1 {
+	if state.owner.stateCount == 1 {
 		t.budget.Charge(client, lockOwnerBytes+len(state.owner.name))
 	}
 	t.budget.Charge(client, lockStateBytes)
 
-	state.older = state.owner.newest
-	state.owner.newest = state
+	state.older = state.owner.newestState
+	state.owner.newestState = state
 	if state.older != nil {
 		state.older.newer = state
 	}
 
-	state.position = len(state.open.locks)
-	state.open.locks = append(state.open.locks, state)
+	state.position = len(state.open.lockStates)
+	state.open.lockStates = append(state.open.lockStates, state)
 	t.lockStates[state.id] = state
 	t.lockOf[ownerOnOpen{open: state.open, owner: state.owner}] = state
-	t.holders[ownerOnFile{file: state.open.file, owner: state.owner}]++
+	t.lockStateCounts[ownerOnFile{file: state.open.file, owner: state.owner}]++
 }
 
 // dropLockState removes a lock state and the owner's locks on the file. If the owner has another
@@ -273,13 +273,13 @@ func (t *Opens) dropLockState(kv KV, state *lockState) {
 	client := state.open.client
 
 	state.unlink()
-	owner.states--
-	client.lockStates--
+	owner.stateCount--
+	client.lockStateCount--
 	delete(t.lockStates, state.id)
 	delete(t.lockOf, ownerOnOpen{open: open, owner: owner})
 	kv.Del(t.mirror.lockKey(state.id))
 
-	lastOnFile := decrement(t.holders, ownerOnFile{file: open.file, owner: owner})
+	lastOnFile := decrement(t.lockStateCounts, ownerOnFile{file: open.file, owner: owner})
 	if lastOnFile {
 		t.index.changes.Reset()
 		open.file.locks.Drop(owner, &t.index.changes)
@@ -287,7 +287,7 @@ func (t *Opens) dropLockState(kv KV, state *lockState) {
 	}
 
 	t.budget.Charge(client, -lockStateBytes)
-	if owner.states == 0 {
+	if owner.stateCount == 0 {
 		t.budget.Charge(client, -lockOwnerBytes-len(owner.name))
 		delete(client.lockOwners, owner.name)
 	}
@@ -296,12 +296,12 @@ func (t *Opens) dropLockState(kv KV, state *lockState) {
 // unlink removes a lock state from the lists of its open and its owner, in constant time.
 func (l *lockState) unlink() {
 	// The open's list is unordered, so its last element can fill the gap.
-	states := l.open.locks
+	states := l.open.lockStates
 	last := len(states) - 1
 	states[last].position = l.position
 	states[l.position] = states[last]
 	states[last] = nil
-	l.open.locks = states[:last]
+	l.open.lockStates = states[:last]
 
 	if l.older != nil {
 		l.older.newer = l.newer
@@ -309,7 +309,7 @@ func (l *lockState) unlink() {
 	if l.newer != nil {
 		l.newer.older = l.older
 	} else {
-		l.owner.newest = l.older
+		l.owner.newestState = l.older
 	}
 }
 
@@ -337,14 +337,14 @@ func (t *index) mirrorRanges(kv KV, file *file, client *Client) {
 // countRanges accounts for n more locked ranges of a client. n may be negative.
 func (t *index) countRanges(client *Client, n int) {
 	t.budget.Charge(client, n*rangeBytes)
-	client.ranges += n
-	t.ranges += n
+	client.rangeCount += n
+	t.rangeCount += n
 }
 
 // hasSpaceForRanges reports whether a client may lock n more ranges. If not, it records which limit
 // was hit.
 func (t *index) hasSpaceForRanges(client *Client, n int) bool {
-	if client.ranges+n > t.limits.LocksPerClient || t.ranges+n > t.limits.Locks {
+	if client.rangeCount+n > t.limits.LocksPerClient || t.rangeCount+n > t.limits.Locks {
 		t.budget.RecordLimit(LimitLocks)
 		return false
 	}

@@ -95,7 +95,7 @@ func largeState(t testing.TB, many int) {
 
 		_, ok := world.ExpireClient(mirror, id)
 		left := len(world.Opens.byID) + len(world.Opens.lockStates) + len(world.Opens.lockOf) +
-			len(world.Opens.holders) + len(world.index.users) + world.index.ranges
+			len(world.Opens.lockStateCounts) + len(world.index.openCounts) + world.index.rangeCount
 		if !ok || left != 0 {
 			t.Errorf("%s: ExpireClient returns %v and leaves %d entries, want true and 0", shape.name, ok, left)
 		}

@@ -44,18 +44,19 @@ type Opens struct {
 
 	byID       map[uint64]*open
 	lockStates map[uint64]*lockState
-	// lockOf maps an open and a lock owner to their lock state, and holders counts an owner's lock
-	// states on a file. These maps avoid list scans when state is removed. One client may have a
-	// hundred thousand opens and lock states, and applying an entry blocks the whole volume.
-	lockOf  map[ownerOnOpen]*lockState
-	holders map[ownerOnFile]int32
-	tags    map[tagOnFile]int32 // the number of opens
+	// lockOf maps an open and a lock owner to their lock state, and lockStateCounts counts an
+	// owner's lock states on a file. These maps avoid list scans when state is removed. One client
+	// may have a hundred thousand opens and lock states, and applying an entry blocks the whole
+	// volume.
+	lockOf          map[ownerOnOpen]*lockState
+	lockStateCounts map[ownerOnFile]int32
+	opensPerTag     map[tagOnFile]int32 // the number of opens
 
-	// unlogged is set while a leader may have unlogged opens. generation counts the times it was
-	// set.
-	unlogged   bool
-	generation uint32
-	unfinished [generationMask + 1]bool // by generation; see Unfinished
+	// unloggedAllowed is set while a leader may have unlogged opens. generation counts the times it
+	// was set.
+	unloggedAllowed bool
+	generation      uint32
+	unfinished      [generationMask + 1]bool // by generation; see Unfinished
 	// provisional holds the opens in byID that have this certainty.
 	provisional map[uint64]*open
 }
@@ -63,12 +64,12 @@ type Opens struct {
 // Delegations holds the delegations, and the stateids that were revoked.
 type Delegations struct {
 	parts
-	byID          map[uint64]*delegation
-	recalls       map[uint64]*delegation // recalled or revoked
-	recentRecalls map[schema.Ino]int64   // the time of each file's last recall
-	overdue       map[string]int64       // when each address failed to return a delegation in time
-	recalling     bool                   // there are new recalls
-	returned      bool                   // delegations have ended
+	byID            map[uint64]*delegation
+	recalls         map[uint64]*delegation // recalled or revoked
+	recentRecalls   map[schema.Ino]int64   // the time of each file's last recall
+	overdueAtByAddr map[string]int64       // when each address failed to return a delegation in time
+	hasNewRecalls   bool                   // there are new recalls
+	anyEnded        bool                   // delegations have ended
 }
 
 // Queue holds the requests of all protocols that wait for a lock.
@@ -80,9 +81,9 @@ type Queue struct {
 	offers  map[uint64]*Waiter // see Offers
 	waits   map[waiterName][]*Waiter
 
-	v3Waits int                  // NFSv3 waiters, including those with a grant
-	grants  map[uint64]*v3Waiter // granted locks whose clients may not have been notified
-	granted bool                 // there are new grants
+	v3Waits      int                  // NFSv3 waiters, including those with a grant
+	grants       map[uint64]*v3Waiter // hasNewGrants locks whose clients may not have been notified
+	hasNewGrants bool                 // there are new grants
 }
 
 // index holds the files that are in use and the clients that have a lease.
@@ -91,10 +92,10 @@ type index struct {
 	budget *Budget
 	mirror *mirror
 
-	files   map[schema.Ino]*file
-	clients map[ClientID]*Client
-	users   map[clientOnFile]int32 // the number of a client's opens of a file
-	ranges  int                    // locked byte ranges in all files
+	files      map[schema.Ino]*file
+	clients    map[ClientID]*Client
+	openCounts map[clientOnFile]int32 // the number of a client's opens of a file
+	rangeCount int                    // locked byte ranges in all files
 	// revocations lists the revocations since the last TakeRevocations. It is not replicated.
 	revocations []Revocation
 	changes     rangelock.Changes[*lockOwner] // scratch space
@@ -102,16 +103,16 @@ type index struct {
 
 // Budget accounts for the memory that clients use.
 type Budget struct {
-	mirror   *mirror
-	limit    int
-	bytes    int
-	hosts    map[string]*host
-	limitHit Limit // the limit that the last request hit
+	mirror     *mirror
+	limitBytes int
+	usedBytes  int
+	hosts      map[string]*host
+	limitHit   Limit // the limit that the last request hit
 }
 
 // mirror encodes records for a KV.
 type mirror struct {
-	next uint64 // counter for stateids, lock owners and waiters
+	nextCounter uint64 // counter for stateids, lock owners and waiters
 
 	// Scratch space.
 	key   []byte
@@ -120,15 +121,15 @@ type mirror struct {
 
 // NewTable returns an empty table.
 func NewTable(limits Limits) *Table {
-	mirror := &mirror{next: 1}
-	budget := &Budget{mirror: mirror, limit: DefaultBudget, hosts: make(map[string]*host)}
+	mirror := &mirror{nextCounter: 1}
+	budget := &Budget{mirror: mirror, limitBytes: DefaultBudget, hosts: make(map[string]*host)}
 	index := &index{
-		limits:  &limits,
-		budget:  budget,
-		mirror:  mirror,
-		files:   make(map[schema.Ino]*file),
-		clients: make(map[ClientID]*Client),
-		users:   make(map[clientOnFile]int32),
+		limits:     &limits,
+		budget:     budget,
+		mirror:     mirror,
+		files:      make(map[schema.Ino]*file),
+		clients:    make(map[ClientID]*Client),
+		openCounts: make(map[clientOnFile]int32),
 	}
 	shared := parts{limits: &limits, budget: budget, mirror: mirror, index: index}
 
@@ -139,22 +140,22 @@ func NewTable(limits Limits) *Table {
 		grants: make(map[uint64]*v3Waiter),
 	}
 	delegations := &Delegations{
-		parts:         shared,
-		byID:          make(map[uint64]*delegation),
-		recalls:       make(map[uint64]*delegation),
-		recentRecalls: make(map[schema.Ino]int64),
-		overdue:       make(map[string]int64),
+		parts:           shared,
+		byID:            make(map[uint64]*delegation),
+		recalls:         make(map[uint64]*delegation),
+		recentRecalls:   make(map[schema.Ino]int64),
+		overdueAtByAddr: make(map[string]int64),
 	}
 	opens := &Opens{
-		parts:       shared,
-		queue:       queue,
-		delegations: delegations,
-		byID:        make(map[uint64]*open),
-		provisional: make(map[uint64]*open),
-		lockStates:  make(map[uint64]*lockState),
-		lockOf:      make(map[ownerOnOpen]*lockState),
-		holders:     make(map[ownerOnFile]int32),
-		tags:        make(map[tagOnFile]int32),
+		parts:           shared,
+		queue:           queue,
+		delegations:     delegations,
+		byID:            make(map[uint64]*open),
+		provisional:     make(map[uint64]*open),
+		lockStates:      make(map[uint64]*lockState),
+		lockOf:          make(map[ownerOnOpen]*lockState),
+		lockStateCounts: make(map[ownerOnFile]int32),
+		opensPerTag:     make(map[tagOnFile]int32),
 	}
 
 	return &Table{
@@ -189,13 +190,13 @@ type Client struct {
 	// lapsedAt is the Unix time in nanoseconds at which the lease expired, or 0 if it has not.
 	lapsedAt int64
 
-	opens      map[openKey]*open
-	lockOwners map[string]*lockOwner
-	lockStates int
-	ranges     int
-	host       *host
-	bytes      int // total charged to the budget
-	v3         *v3Client
+	opens          map[openKey]*open
+	lockOwners     map[string]*lockOwner
+	lockStateCount int
+	rangeCount     int
+	host           *host
+	bytes          int // total charged to the budget
+	v3             *v3Client
 
 	delegations   map[uint64]*delegation // nil until there are any
 	revokedCount  int                    // number of revoked entries in delegations
@@ -229,12 +230,12 @@ type openKey struct {
 // file is an inode that is open, delegated, or locked by an NFSv3 client. It is removed when none
 // of these applies.
 type file struct {
-	ino       schema.Ino
-	opens     int
-	access    [2]int // number of opens with read access and with write access
-	deny      [2]int // number of opens that deny reading and that deny writing
-	locks     *rangelock.Set[*lockOwner]
-	v4Waiters []*Waiter // NFSv4 waiters, in arrival order
+	ino          schema.Ino
+	openCount    int
+	accessCounts [2]int // number of opens with read access and with write access
+	denyCounts   [2]int // number of opens that deny reading and that deny writing
+	locks        *rangelock.Set[*lockOwner]
+	v4Waiters    []*Waiter // NFSv4 waiters, in arrival order
 	// v3Refs is the number of NFSv3 references to the file (locks, waits and share reservations).
 	// v3Waiters holds the NFSv3 waiters, in arrival order.
 	v3Refs    int
@@ -247,27 +248,27 @@ type file struct {
 // open is the state behind an open stateid. It merges all opens of one file by one open-owner (RFC
 // 8881 section 9.8).
 type open struct {
-	id      uint64
-	client  *Client
-	owner   string
-	file    *file
-	seqid   uint32
-	combos  uint16 // share reservations in effect: bit access<<2|deny, see OPEN_DOWNGRADE
-	access  uint32 // union over combos
-	deny    uint32
-	locks   []*lockState // unordered
-	adopted bool         // see UnloggedOpen
+	id            uint64
+	client        *Client
+	owner         string
+	file          *file
+	seqid         uint32
+	shareModeBits uint16 // share reservations in effect: bit access<<2|deny, see OPEN_DOWNGRADE
+	access        uint32 // union over combos
+	deny          uint32
+	lockStates    []*lockState // unordered
+	adopted       bool         // see UnloggedOpen
 
 	certainty certainty
 }
 
 // lockOwner is an owner of byte-range locks. Its id is used to order the locks on a file.
 type lockOwner struct {
-	id     uint64
-	client *Client
-	name   string
-	states int        // number of lock states
-	newest *lockState // the start of their list
+	id          uint64
+	client      *Client
+	name        string
+	stateCount  int        // number of lock states
+	newestState *lockState // the start of their list
 	// For NFSv3 clients only: the NSM state, the files that the owner has locked or waits for, and
 	// its waits in arrival order.
 	nsmState int32
@@ -281,7 +282,7 @@ type lockState struct {
 	open     *open
 	owner    *lockOwner
 	seqid    uint32
-	position int // index in open.locks
+	position int // index in open.lockStates
 	// older and newer link the owner's lock states.
 	older, newer *lockState
 }
@@ -289,13 +290,13 @@ type lockState struct {
 // HasOpen reports whether a client has the inode open.
 func (t *Opens) HasOpen(id ClientID, ino schema.Ino) bool {
 	key := clientOnFile{file: t.index.files[ino], client: t.index.clients[id]}
-	return t.index.users[key] > 0
+	return t.index.openCounts[key] > 0
 }
 
 // nextID returns the next counter value. The caller mirrors the counter with putMeta.
 func (t *mirror) nextID() uint64 {
-	n := t.next
-	t.next++
+	n := t.nextCounter
+	t.nextCounter++
 	return n
 }
 

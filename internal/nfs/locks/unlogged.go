@@ -142,14 +142,14 @@ func compareOpenSeqid(presented, current uint32, adopted bool) nfsstatus.Status 
 }
 
 // Unlogged reports whether unlogged opens may exist, and the generation of the newest ones.
-func (t *Opens) Unlogged() (allowed bool, generation uint32) { return t.unlogged, t.generation }
+func (t *Opens) Unlogged() (allowed bool, generation uint32) { return t.unloggedAllowed, t.generation }
 
 // BeginUnlogged starts a new generation of unlogged opens. All provisional opens become doubtful,
 // because an earlier leader may have closed them.
 func (t *Opens) BeginUnlogged(kv KV) {
 	t.DoubtBelow(kv, math.MaxUint64)
 
-	t.unlogged = true
+	t.unloggedAllowed = true
 	t.generation++
 	t.unfinished[t.generation&generationMask] = true
 	t.mirror.putUnlogged(kv, t)
@@ -159,7 +159,7 @@ func (t *Opens) BeginUnlogged(kv KV) {
 // those of the newest generation are all logged or closed, which only the leader that granted them
 // can know.
 func (t *Opens) EndUnlogged(kv KV, finished bool) {
-	t.unlogged = false
+	t.unloggedAllowed = false
 	if finished {
 		t.unfinished[t.generation&generationMask] = false
 	}
@@ -173,7 +173,7 @@ func (t *Opens) Unfinished(id OpenID) bool { return t.unfinished[id.generation()
 func (t *Opens) Settled(tx *volume.Tx, ino schema.Ino) bool {
 	// NextIno dates from before this entry. A file that the entry itself has created cannot have an
 	// unlogged open.
-	if !t.unlogged || ino.CreatedSince(tx.NextIno()) {
+	if !t.unloggedAllowed || ino.CreatedSince(tx.NextIno()) {
 		return true
 	}
 
@@ -217,7 +217,7 @@ func (t *Opens) Knows(id OpenID) bool {
 
 // HasOwner reports whether an owner with the given tag has the file open.
 func (t *Opens) HasOwner(client ClientID, ino schema.Ino, owner Tag) bool {
-	return t.tags[tagOnFile{client: t.index.clients[client], ino: ino, tag: owner}] > 0
+	return t.opensPerTag[tagOnFile{client: t.index.clients[client], ino: ino, tag: owner}] > 0
 }
 
 // Admits reports whether a client may have an unlogged open of a file: nothing conflicts with it,
@@ -271,7 +271,7 @@ func (t *Opens) Log(kv KV, unlogged *UnloggedOpen) {
 
 	for access := AccessRead; access <= AccessBoth; access++ {
 		if unlogged.Modes&(1<<access) != 0 {
-			open.combos |= combo(access, 0 /* deny */)
+			open.shareModeBits |= combo(access, 0 /* deny */)
 		}
 	}
 

@@ -65,9 +65,9 @@ func TestAdoptedOpen(t *testing.T) {
 
 			res, st := world.Opens.Close(world.kv, adopted.Client, ino, sid)
 			world.want("CLOSE", st, nfsstatus.OK)
-			if !res.LastClose || len(world.Opens.tags) > 0 {
+			if !res.LastClose || len(world.Opens.opensPerTag) > 0 {
 				t.Errorf("CLOSE: got LastClose %v and %d tags left, want true and 0",
-					res.LastClose, len(world.Opens.tags))
+					res.LastClose, len(world.Opens.opensPerTag))
 			}
 		})
 	}

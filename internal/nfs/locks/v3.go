@@ -244,7 +244,7 @@ func (t *V3) TestV3(lock *V3Lock) (conflict LockConflict, svid int32, status nfs
 		return LockConflict{}, 0, nfsstatus.OK
 	}
 
-	if held.Owner.client.v3 != nil {
+	if held.Owner.client.isV3() {
 		svid = held.Owner.v3Owner().Svid
 	}
 	return conflictFrom(held), svid, nfsstatus.ErrDenied
@@ -322,8 +322,8 @@ func (t *Queue) Granted(id uint64) bool { return t.grants[id] != nil }
 
 // TakeGranted reports whether a waiter has been granted a lock since the last call.
 func (t *Queue) TakeGranted() bool {
-	granted := t.granted
-	t.granted = false
+	granted := t.hasNewGrants
+	t.hasNewGrants = false
 	return granted
 }
 
@@ -536,7 +536,7 @@ func (t *V3) dropLocksV3(kv KV, owner *lockOwner, file *file) {
 // OnlyV3 reports whether a file is held by NFSv3 clients and no others.
 func (t *V3) OnlyV3(ino schema.Ino) bool {
 	file := t.index.files[ino]
-	return file != nil && file.opens == 0 && file.v3Refs > 0
+	return file != nil && file.openCount == 0 && file.v3Refs > 0
 }
 
 // ForgetFileV3 removes all NFSv3 state on a file, unless other clients also hold the file.
@@ -611,7 +611,7 @@ func (t *V3) enqueue(kv KV, file *file, request *V3Request) bool {
 	}
 
 	host := t.budget.hosts[budgetKey(request.Addr, request.Name)]
-	hostFull := host != nil && host.waits >= t.limits.V3WaitsPerHost
+	hostFull := host != nil && host.waitCount >= t.limits.V3WaitsPerHost
 	if hostFull || t.queue.v3Waits >= t.limits.V3Waits {
 		t.budget.RecordLimit(LimitWaits)
 		return false
@@ -674,7 +674,7 @@ func (t *Queue) dequeue(kv KV, waiter *v3Waiter) {
 func (t *Queue) countWait(waiter *v3Waiter, n int) {
 	client := waiter.owner.client
 	t.v3Waits += n
-	client.host.waits += n
+	client.host.waitCount += n
 	t.index.hold(waiter.owner, waiter.file, n)
 	t.budget.Charge(client, n*(waiterBytes+len(waiter.handle)+len(waiter.ownerHandle)))
 }
@@ -726,8 +726,8 @@ func (t *V3) afterRelease(kv KV, owner *lockOwner, file *file) DropResult {
 // grant gives a waiter its lock if nothing conflicts with it. It reports whether that may unblock
 // other waiters, which happens if the grant downgrades a lock that the owner held.
 func (t *Queue) grant(kv KV, file *file, waiter *v3Waiter) bool {
-	clientFull := waiter.owner.client.ranges+maxRangesPerLock > t.limits.LocksPerClient
-	tableFull := t.index.ranges+maxRangesPerLock > t.limits.Locks
+	clientFull := waiter.owner.client.rangeCount+maxRangesPerLock > t.limits.LocksPerClient
+	tableFull := t.index.rangeCount+maxRangesPerLock > t.limits.Locks
 	if waiter.granted || clientFull || tableFull {
 		return false
 	}
@@ -746,7 +746,7 @@ func (t *Queue) grant(kv KV, file *file, waiter *v3Waiter) bool {
 	})
 
 	t.grants[waiter.id] = waiter
-	t.granted = true
+	t.hasNewGrants = true
 	t.mirror.putV3Waiter(kv, waiter)
 	return shrunk
 }
@@ -794,7 +794,7 @@ func (t *index) hold(owner *lockOwner, file *file, n int) {
 // releaseFile removes a file that is no longer open, delegated or locked, and returns its inode if
 // it did.
 func (t *index) releaseFile(file *file) []schema.Ino {
-	inUse := file.opens > 0 || file.v3Refs > 0 || len(file.delegations) > 0
+	inUse := file.openCount > 0 || file.v3Refs > 0 || len(file.delegations) > 0
 	alreadyReleased := t.files[file.ino] != file
 	if inUse || alreadyReleased {
 		return nil
@@ -844,7 +844,7 @@ func (t *V3) clientV3(kv KV, process *V3Owner, need int) *Client {
 		usage = &host{}
 	}
 	tableFull := len(t.clients) >= t.limits.Clients
-	hostFull := usage.clients >= t.limits.Clients/hostShare
+	hostFull := usage.clientCount >= t.limits.Clients/hostShare
 	if tableFull || hostFull {
 		t.budget.RecordLimit(LimitClients)
 		return nil

@@ -127,7 +127,7 @@ func TestV3Restart(t *testing.T) {
 	world := newWorld(t)
 	lock := func(addr, host string, svid, state int32) {
 		t.Helper()
-		l := v3Lock(host, svid, true, uint64(world.index.ranges)*10, 5)
+		l := v3Lock(host, svid, true, uint64(world.index.rangeCount)*10, 5)
 		l.Addr = addr
 		_, _, st := world.V3.LockV3(world.kv, &V3Request{V3Lock: l, State: state})
 		world.want("lock", st, nfsstatus.OK)
@@ -140,14 +140,14 @@ func TestV3Restart(t *testing.T) {
 
 	for range 2 { // the notification is sent twice
 		world.V3.RestartedV3(world.kv, "10.0.0.7", "WS1.example.org", 5)
-		if world.index.ranges != 3 {
-			t.Fatalf("%d locks are left, want 3", world.index.ranges)
+		if world.index.rangeCount != 3 {
+			t.Fatalf("%d locks are left, want 3", world.index.rangeCount)
 		}
 	}
 
 	world.V3.RestartedV3(world.kv, "10.0.0.7", "ws1", 0)
-	if world.index.ranges != 2 {
-		t.Errorf("%d locks are left after all were freed, want 2", world.index.ranges)
+	if world.index.rangeCount != 2 {
+		t.Errorf("%d locks are left after all were freed, want 2", world.index.rangeCount)
 	}
 
 	for _, c := range world.Clients() {
@@ -155,9 +155,9 @@ func TestV3Restart(t *testing.T) {
 			t.Errorf("ExpireClient of %+v: got %v, want true for an NFSv3 client", c, ok)
 		}
 	}
-	if world.index.ranges != 0 || world.Budget.bytes != 0 || len(world.kv.m) != 1 {
+	if world.index.rangeCount != 0 || world.Budget.usedBytes != 0 || len(world.kv.m) != 1 {
 		t.Errorf("%d ranges, %d bytes, %d records are left; want 0, 0, 1",
-			world.index.ranges, world.Budget.bytes, len(world.kv.m))
+			world.index.rangeCount, world.Budget.usedBytes, len(world.kv.m))
 	}
 }
 
@@ -240,7 +240,7 @@ func TestV3Limits(t *testing.T) {
 		t.Errorf("met limit %q, want %q", l, LimitClients)
 	}
 
-	w.Budget.Set(w.kv, uint64(w.Budget.bytes)*hostShare)
+	w.Budget.Set(w.kv, uint64(w.Budget.usedBytes)*hostShare)
 	w.want("beyond the budget", w.lockV3(v3Lock("b", 1, true, 100, 5)), nfsstatus.ErrDelay)
 	if l := w.Budget.TakeLimit(); l != LimitHostBytes {
 		t.Errorf("met limit %q, want %q", l, LimitHostBytes)

@@ -66,13 +66,13 @@ func (l *loader) v3Client(key []byte, d *xdr.Decoder) {
 		owner: d.String(MaxStoredBytes),
 	}
 	l.table.V3.addV3Client(client)
-	l.v3[client.id] = client
+	l.v3Clients[client.id] = client
 }
 
 func (l *loader) v3Owner(key []byte, d *xdr.Decoder) error {
 	owner := &lockOwner{
 		id:       keyNumber(key),
-		client:   l.v3[ClientID(d.Uint64())],
+		client:   l.v3Clients[ClientID(d.Uint64())],
 		name:     d.String(MaxStoredBytes),
 		nsmState: int32(d.Uint32()),
 	}
@@ -88,7 +88,7 @@ func (l *loader) v3Owner(key []byte, d *xdr.Decoder) error {
 func (l *loader) share(key []byte, d *xdr.Decoder) error {
 	share := &v3Share{
 		id:          keyNumber(key),
-		client:      l.v3[ClientID(d.Uint64())],
+		client:      l.v3Clients[ClientID(d.Uint64())],
 		file:        l.table.index.fileFor(schema.Ino(d.Uint64())),
 		ownerHandle: d.String(MaxStoredBytes),
 		access:      d.Uint32(),

@@ -33,7 +33,7 @@ func (t *Table) Clients() []ClientView {
 			Owner:       client.owner,
 			Addr:        client.addr,
 			Opens:       len(client.opens),
-			Locks:       client.ranges,
+			Locks:       client.rangeCount,
 			Delegations: client.knownDelegations(),
 			Lapsed:      client.lapsedAt,
 		})
@@ -45,7 +45,7 @@ func (t *Table) Clients() []ClientView {
 			Owner: client.owner,
 			Addr:  client.addr,
 			Opens: len(client.v3.shares),
-			Locks: client.ranges,
+			Locks: client.rangeCount,
 			V3:    true,
 		})
 	}

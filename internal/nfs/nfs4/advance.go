@@ -17,11 +17,12 @@ import (
 // DESIGN.md has the rules and the reasons.
 
 const (
-	// offerTime is how long an offer lasts. It bounds what a failover leaves in doubt.
-	offerTime = int64(5 * time.Second)
+	// offerLifetimeNS is how long an offer lasts. It bounds what a failover leaves in doubt.
+	offerLifetimeNS = int64(5 * time.Second)
 	// defaultNeighborhood is the default of Config.Neighborhood.
 	defaultNeighborhood = 256
-	// These bound the work for offers that no client takes. maxScans applies to each offerTime.
+	// These bound the work for offers that no client takes. maxScans applies to each
+	// offerLifetimeNS.
 	maxScans  = 8
 	maxWishes = 256
 	maxOffers = 1 << 13
@@ -32,13 +33,13 @@ const (
 // delegationOffers is the leader's record of its offers. unloggedOpens.mu guards it.
 type delegationOffers struct {
 	byFile map[clientFile]*delegationOffer
-	// proposed holds the files whose offers are on their way through the log.
-	proposed map[schema.Ino]bool
-	wishes   []wish
+	// proposedFiles holds the files whose offers are on their way through the log.
+	proposedFiles map[schema.Ino]bool
+	wishes        []wish
 	// contended is set when a delegation has been in the way of a change.
 	contended bool
-	// scans is the number of neighborhoods that may still be offered before scansUntil.
-	scans      int
+	// scansLeft is the number of neighborhoods that may still be offered before scansUntil.
+	scansLeft  int
 	scansUntil int64
 }
 
@@ -48,18 +49,18 @@ type clientFile struct {
 }
 
 type delegationOffer struct {
-	until   int64
-	granted bool
-	ending  bool // it is about to leave the table, and must not be granted
+	expiresAt int64
+	granted   bool
+	ending    bool // it is about to leave the table, and must not be granted
 }
 
-// wish is a request for offers, made by an OPEN that found none. If neighbors is set, it also asks
-// for the files with nearby inode numbers, which tend to be read together.
+// wish is a request for offers, made by an OPEN that found none. If wantsNeighbors is set, it also
+// asks for the files with nearby inode numbers, which tend to be read together.
 type wish struct {
-	client    locks.ClientID
-	handle    schema.Handle
-	cred      schema.Cred
-	neighbors bool
+	client         locks.ClientID
+	handle         schema.Handle
+	cred           schema.Cred
+	wantsNeighbors bool
 }
 
 // offerList is the part of a settlement that begins and ends offers.
@@ -167,9 +168,9 @@ func (b *bypass) wishForOffer(fh *filehandle) {
 
 	coversFile := func(w wish) bool {
 		near := w.handle.Ino < fh.handle.Ino+neighborhood && fh.handle.Ino < w.handle.Ino+neighborhood
-		return w.neighbors && w.client == c.client && near
+		return w.wantsNeighbors && w.client == c.client && near
 	}
-	neighbors := offers.scans > 0 && !slices.ContainsFunc(offers.wishes, coversFile)
+	neighbors := offers.scansLeft > 0 && !slices.ContainsFunc(offers.wishes, coversFile)
 	if !neighbors && !c.notes.Delegate {
 		return
 	}
@@ -179,9 +180,14 @@ func (b *bypass) wishForOffer(fh *filehandle) {
 
 	cred := *c.cred(fh.rule)
 	cred.Groups = slices.Clone(cred.Groups) // The wish outlives the request.
-	offers.wishes = append(offers.wishes, wish{client: c.client, handle: fh.handle, cred: cred, neighbors: neighbors})
+	offers.wishes = append(offers.wishes, wish{
+		client:         c.client,
+		handle:         fh.handle,
+		cred:           cred,
+		wantsNeighbors: neighbors,
+	})
 	if neighbors {
-		offers.scans--
+		offers.scansLeft--
 	}
 }
 
@@ -193,7 +199,7 @@ func (u *unloggedOpens) mayOffer(p *Program, client locks.ClientID, handle schem
 	}
 
 	// An earlier leader may have granted an unlogged open for writing.
-	knowsAllWriters := u.knowsAll(handle.Ino) || p.unwritable(handle.Export)
+	knowsAllWriters := u.knowsAllOpens(handle.Ino) || p.unwritable(handle.Export)
 	if !knowsAllWriters {
 		return false
 	}
@@ -219,7 +225,7 @@ func (f *Leader) findOffers() (found []begunOffer) {
 
 	for _, w := range wishes {
 		found = append(found, begunOffer{client: w.client, handle: w.handle})
-		if w.neighbors {
+		if w.wantsNeighbors {
 			// Peek may call the function again, which must then drop what it has appended.
 			before := len(found)
 			f.vol.Peek(func(tx *volume.Tx) {
@@ -287,18 +293,18 @@ func (f *Leader) takeOffers(batch *settlement, found []begunOffer, nowNS int64) 
 	if offers.contended {
 		// Guessing costs the writers more than it saves the readers, so it pauses.
 		offers.contended = false
-		offers.scans = 0
+		offers.scansLeft = 0
 		offers.scansUntil = nowNS + f.program.cfg.Limits.RecallBackoff
 	} else if nowNS >= offers.scansUntil {
-		offers.scans = maxScans
-		offers.scansUntil = nowNS + offerTime
+		offers.scansLeft = maxScans
+		offers.scansUntil = nowNS + offerLifetimeNS
 	}
 
 	for _, offer := range found {
 		if !withdraw && unlogged.mayOffer(f.program, offer.client, offer.handle) {
 			key := clientFile{client: offer.client, ino: offer.handle.Ino}
-			offers.byFile[key] = &delegationOffer{until: nowNS + offerTime}
-			offers.proposed[offer.handle.Ino] = true
+			offers.byFile[key] = &delegationOffer{expiresAt: nowNS + offerLifetimeNS}
+			offers.proposedFiles[offer.handle.Ino] = true
 			unlogged.offering.Store(true)
 			batch.offers.begun = append(batch.offers.begun, offer)
 		}
@@ -307,7 +313,7 @@ func (f *Leader) takeOffers(batch *settlement, found []begunOffer, nowNS int64) 
 	// A grant alone is not worth a command. It is recorded when there is one for another reason.
 	due := !batch.empty()
 	for _, offer := range offers.byFile {
-		expired := nowNS >= offer.until
+		expired := nowNS >= offer.expiresAt
 		if withdraw || expired {
 			offer.ending = true
 		}
@@ -334,10 +340,10 @@ func (f *Leader) takeOffers(batch *settlement, found []begunOffer, nowNS int64) 
 // offersSettled is called when the command with offers has been applied or never will be.
 func (f *Leader) offersSettled(offers *offerList, applied bool) {
 	unlogged := f.opens
-	clear(unlogged.offers.proposed)
+	clear(unlogged.offers.proposedFiles)
 	// Conflict.Wait may be waiting for the proposed offers to reach the table.
 	if unlogged.offering.Swap(false) {
-		f.returns.Signal()
+		f.delegationsEnded.Signal()
 	}
 
 	for _, offer := range offers.ended {
@@ -355,7 +361,7 @@ func (u *unloggedOpens) proposesOffer(ino schema.Ino) bool {
 
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	return u.offers.proposed[ino]
+	return u.offers.proposedFiles[ino]
 }
 
 // withdrawOffers ends the offers, because a delegation is in the way of a change.

@@ -14,33 +14,33 @@ import (
 // does not allocate. A run function may use only the fields that its decode function sets. Slices
 // alias the request.
 type opArgs struct {
-	fh       []byte
-	name     []byte // component; the old name of RENAME
-	newName  []byte
-	link     []byte
-	data     []byte
-	verifier []byte
-	attrs    fattr
-	bits     bitmap
-	stateid  locks.StateID
-	offset   uint64
-	length   uint64
-	cookie   uint64 // of READDIR and LISTXATTRS
-	count    uint32 // also access bits, direction or style, for operations with a single numeric argument
-	dirCount uint32
-	clientID uint64
-	seqid    uint32 // of the state-owner, in NFSv4.0
-	session  state.SessionID
-	flag     bool
-	typ      uint32
-	rdev     uint64
-	seq      sequenceArgs
-	open     openArgs
-	lock     lockArgs
-	source   copyArgs
-	exchange exchangeArgs
-	create   createSessionArgs
-	stateids []locks.StateID
+	fh            []byte
+	name          []byte // component; the old name of RENAME
+	newName       []byte
+	linkTarget    []byte
+	data          []byte
+	verifier      []byte
+	attrs         fattr
+	attrMask      bitmap
+	stateid       locks.StateID
+	offset        uint64
+	length        uint64
+	cookie        uint64 // of READDIR and LISTXATTRS
+	count         uint32 // also access bits, direction or style, for operations with a single numeric argument
+	dirCount      uint32
+	clientID      uint64
+	seqid         uint32 // of the state-owner, in NFSv4.0
+	session       state.SessionID
+	flag          bool
+	typ           uint32
+	rdev          uint64
+	seq           sequenceArgs
+	open          openArgs
+	lock          lockArgs
+	source        copyArgs
+	exchange      exchangeArgs
+	createSession createSessionArgs
+	stateids      []locks.StateID
 }
 
 // fattr is a fattr4 (RFC 8881 section 3.3.10) whose values are not decoded yet.
@@ -74,7 +74,7 @@ func decodeStateidOnly(args *opArgs, d *xdr.Decoder)  { args.stateid = decodeSta
 func decodeSessionOnly(args *opArgs, d *xdr.Decoder)  { args.session = decodeSessionID(d) }
 func decodeFlagOnly(args *opArgs, d *xdr.Decoder)     { args.flag = d.Bool() }
 func decodeAttrsOnly(args *opArgs, d *xdr.Decoder)    { args.attrs = args.decodeFattr(d) }
-func decodeBitsOnly(args *opArgs, d *xdr.Decoder)     { args.bits = decodeBitmap(d) }
+func decodeBitsOnly(args *opArgs, d *xdr.Decoder)     { args.attrMask = decodeBitmap(d) }
 func decodePutFH(args *opArgs, d *xdr.Decoder)        { args.fh = d.Opaque(maxHandleBytes) }
 
 func decodeRead(args *opArgs, d *xdr.Decoder) {
@@ -104,7 +104,7 @@ func decodeReaddir(args *opArgs, d *xdr.Decoder) {
 	args.verifier = d.Fixed(verifierBytes)
 	args.dirCount = d.Uint32()
 	args.count = d.Uint32()
-	args.bits = decodeBitmap(d)
+	args.attrMask = decodeBitmap(d)
 }
 
 func decodeRename(args *opArgs, d *xdr.Decoder) {
@@ -117,15 +117,15 @@ func decodeSetattr(args *opArgs, d *xdr.Decoder) {
 	args.attrs = args.decodeFattr(d)
 }
 
-// decodeCreate reads CREATE4args. It clears link and rdev because opCreate uses them for all types,
-// and args may still hold the arguments of an earlier operation.
+// decodeCreate reads CREATE4args. It clears linkTarget and rdev because opCreate uses them for all
+// types, and args may still hold the arguments of an earlier operation.
 func decodeCreate(args *opArgs, d *xdr.Decoder) {
 	args.typ = d.Uint32()
-	args.link = nil
+	args.linkTarget = nil
 	args.rdev = 0
 	switch schema.FileType(args.typ) {
 	case schema.TypeSymlink:
-		args.link = d.Opaque(maxLinkOnWire)
+		args.linkTarget = d.Opaque(maxLinkOnWire)
 	case schema.TypeBlock, schema.TypeChar:
 		args.rdev = d.Uint64() // specdata1 (major), specdata2 (minor)
 	}
@@ -177,7 +177,7 @@ func decodeSeek(args *opArgs, d *xdr.Decoder) {
 
 func decodeIOAdvise(args *opArgs, d *xdr.Decoder) {
 	decodeIO(args, d)
-	args.bits = decodeBitmap(d)
+	args.attrMask = decodeBitmap(d)
 }
 
 func decodeSecinfoNoName(args *opArgs, d *xdr.Decoder) {

@@ -9,19 +9,19 @@ import (
 
 // sequenceArgs is SEQUENCE4args (RFC 8881 section 18.46.1).
 type sequenceArgs struct {
-	session state.SessionID
-	seqid   uint32
-	slot    uint32
-	highest uint32
-	cache   bool
+	session     state.SessionID
+	seqid       uint32
+	slot        uint32
+	highestSlot uint32
+	cacheThis   bool
 }
 
 func (s *sequenceArgs) decode(d *xdr.Decoder) {
 	s.session = decodeSessionID(d)
 	s.seqid = d.Uint32()
 	s.slot = d.Uint32()
-	s.highest = d.Uint32()
-	s.cache = d.Bool()
+	s.highestSlot = d.Uint32()
+	s.cacheThis = d.Bool()
 }
 
 func decodeSequence(args *opArgs, d *xdr.Decoder) { args.seq.decode(d) }
@@ -51,7 +51,7 @@ type openArgs struct {
 	access, deny uint32
 	owner        []byte
 	create       bool
-	mode         uint32 // createmode4
+	createMode   uint32 // createmode4
 	attrs        fattr
 	verifier     []byte
 	claim        uint32
@@ -96,8 +96,8 @@ func decodeOpen(args *opArgs, d *xdr.Decoder) {
 
 // decodeHow reads a createhow4.
 func (o *openArgs) decodeHow(args *opArgs, d *xdr.Decoder) {
-	o.mode = d.Uint32()
-	switch o.mode {
+	o.createMode = d.Uint32()
+	switch o.createMode {
 	case createUnchecked, createGuarded:
 		o.attrs = args.decodeFattr(d)
 	case createExclusive:
@@ -253,7 +253,7 @@ type createSessionArgs struct {
 }
 
 func decodeCreateSession(args *opArgs, d *xdr.Decoder) {
-	create := &args.create
+	create := &args.createSession
 	*create = createSessionArgs{}
 	args.clientID = d.Uint64()
 	create.sequence = d.Uint32()
@@ -265,8 +265,8 @@ func decodeCreateSession(args *opArgs, d *xdr.Decoder) {
 }
 
 func decodeBackchannelCtl(args *opArgs, d *xdr.Decoder) {
-	args.create.cbProgram = d.Uint32()
-	args.create.sec.decode(d)
+	args.createSession.cbProgram = d.Uint32()
+	args.createSession.sec.decode(d)
 }
 
 // decodeChannel reads a channel_attrs4 (RFC 8881 section 18.36.1).

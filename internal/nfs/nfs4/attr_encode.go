@@ -24,7 +24,7 @@ type object struct {
 
 // object returns the source of attribute values for fh.
 func (c *compound) object(fh *filehandle, want bitmap) (object, nfsstatus.Status) {
-	if !fh.set {
+	if !fh.isSet {
 		return object{}, nfsstatus.ErrNoFileHandle
 	}
 

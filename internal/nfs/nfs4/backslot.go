@@ -29,11 +29,11 @@ const (
 // Callbacks are not logged, so only the client knows the exact sequence number at which an earlier
 // leader left the slot. The tables hold a slightly older number (see Leader.callbackSeqCommand).
 type backSlot struct {
-	busy chan struct{} // holds a token while a callback is in flight; guards exact
-	// last is a sequence number that the client has seen. exact is true if last is known to be the
-	// highest such number.
-	last  atomic.Uint32
-	exact bool
+	busy chan struct{} // holds a token while a callback is in flight; guards seqIsExact
+	// lastSeq is a sequence number that the client has seen. seqIsExact is true if lastSeq is known
+	// to be the highest such number.
+	lastSeq    atomic.Uint32
+	seqIsExact bool
 }
 
 // call sends a CB_COMPOUND consisting of CB_SEQUENCE and op. If the slot's sequence number is
@@ -53,12 +53,12 @@ func (b *backSlot) call(
 	for range maxSeqProbes {
 		// Without op, the compound is a probe.
 		var sent []byte
-		if b.exact {
+		if b.seqIsExact {
 			sent = op
 		}
 
 		// If no reply arrives, there is no telling whether the client has used up the number.
-		b.exact = false
+		b.seqIsExact = false
 		seqStatus, overall, result, err := b.try(ctx, conn, id, info, sent)
 		if err != nil {
 			return nil, err
@@ -68,13 +68,14 @@ func (b *backSlot) call(
 		// is still ahead. The other three statuses show that the number just sent is its latest.
 		switch seqStatus {
 		case nfsstatus.OK, nfsstatus.ErrSeqFalseRetry, nfsstatus.ErrRetryUncachedRep, nfsstatus.ErrSeqMisordered:
-			b.last.Add(1)
-			b.exact = seqStatus != nfsstatus.ErrSeqMisordered
+			b.lastSeq.Add(1)
+			b.seqIsExact = seqStatus != nfsstatus.ErrSeqMisordered
 		default:
 			return nil, fmt.Errorf("%w: CB_SEQUENCE: %w", errCallbackRefused, seqStatus)
 		}
 
-		executed := sent != nil && seqStatus == nfsstatus.OK
+		wasProbe := sent == nil
+		executed := !wasProbe && seqStatus == nfsstatus.OK
 		if !executed {
 			continue
 		}
@@ -104,11 +105,11 @@ func (b *backSlot) try(
 	e.Uint32(ops)
 	e.Uint32(opnumCBSequence)
 	e.Fixed(id[:])
-	e.Uint32(b.last.Load() + 1) // csa_sequenceid
-	e.Uint32(0)                 // csa_slotid
-	e.Uint32(0)                 // csa_highest_slotid
-	e.Bool(false)               // csa_cachethis
-	e.Uint32(0)                 // csa_referring_call_lists
+	e.Uint32(b.lastSeq.Load() + 1) // csa_sequenceid
+	e.Uint32(0)                    // csa_slotid
+	e.Uint32(0)                    // csa_highest_slotid
+	e.Bool(false)                  // csa_cachethis
+	e.Uint32(0)                    // csa_referring_call_lists
 	e.Raw(op)
 
 	reply, err := conn.Call(ctx, info.CBProgram, callbackVersion, cbProcCompound, &auth, e.Bytes())
@@ -145,7 +146,7 @@ func (f *Leader) callbackSeqCommand() (command []byte) {
 	var busy []state.SessionID
 	for id, session := range f.sessions {
 		info, status := f.program.sessions.Session(id)
-		if status == nfsstatus.OK && session.back.last.Load()-info.CBSeq >= callbackSeqInterval {
+		if status == nfsstatus.OK && session.back.lastSeq.Load()-info.CBSeq >= callbackSeqInterval {
 			busy = append(busy, id)
 		}
 	}
@@ -157,7 +158,7 @@ func (f *Leader) callbackSeqCommand() (command []byte) {
 	command = []byte{commandCallbackSeq}
 	for _, id := range busy {
 		command = append(command, id[:]...)
-		command = binary.BigEndian.AppendUint32(command, f.sessions[id].back.last.Load())
+		command = binary.BigEndian.AppendUint32(command, f.sessions[id].back.lastSeq.Load())
 	}
 	return command
 }

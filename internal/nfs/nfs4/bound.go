@@ -11,8 +11,8 @@ import (
 // sessionConns holds the remote addresses of the connections that most recently used a session
 // under this leader. Only these connections may destroy the session (RFC 8881 section 18.37.3).
 type sessionConns struct {
-	mu   sync.Mutex
-	from []netip.AddrPort
+	mu    sync.Mutex
+	addrs []netip.AddrPort
 }
 
 // maxSessionConns is twice the maximum number of connections that Linux opens for a mount.
@@ -22,16 +22,16 @@ const maxSessionConns = 32
 func (u *sessionConns) add(from netip.AddrPort) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	if !slices.Contains(u.from, from) {
-		excess := max(0, len(u.from)+1-maxSessionConns)
-		u.from = append(u.from[excess:], from)
+	if !slices.Contains(u.addrs, from) {
+		excess := max(0, len(u.addrs)+1-maxSessionConns)
+		u.addrs = append(u.addrs[excess:], from)
 	}
 }
 
 func (u *sessionConns) contains(from netip.AddrPort) bool {
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	return slices.Contains(u.from, from)
+	return slices.Contains(u.addrs, from)
 }
 
 // mayDestroy reports whether a connection is in the set. An empty set matches every connection,
@@ -39,7 +39,7 @@ func (u *sessionConns) contains(from netip.AddrPort) bool {
 func (u *sessionConns) mayDestroy(from netip.AddrPort) bool {
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	return len(u.from) == 0 || slices.Contains(u.from, from)
+	return len(u.addrs) == 0 || slices.Contains(u.addrs, from)
 }
 
 // recordNewSession records the result of a CREATE_SESSION. It is called in apply.

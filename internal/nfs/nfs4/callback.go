@@ -26,8 +26,9 @@ const (
 )
 
 const (
-	// notifyQueue limits the number of queued notifications. Any that do not fit are sent later.
-	notifyQueue = 1024
+	// maxQueuedNotifications limits the number of queued notifications. Any that do not fit are
+	// sent later.
+	maxQueuedNotifications = 1024
 	// callbackTimeout is how long a client may take to answer.
 	callbackTimeout = 3 * time.Second
 )
@@ -76,13 +77,13 @@ func (f *Leader) notifyAll(ctx context.Context) {
 		select {
 		case <-ctx.Done():
 			return
-		case waiter := <-f.notify:
+		case waiter := <-f.waitersToNotify:
 			waiters, busy := queued[waiter.Client]
 			sameWaiter := func(other locks.Waiter) bool { return other.ID == waiter.ID }
 			switch {
 			case !busy:
 				tell(waiter.Client, []locks.Waiter{waiter})
-			case len(waiters) < notifyQueue && !slices.ContainsFunc(waiters, sameWaiter):
+			case len(waiters) < maxQueuedNotifications && !slices.ContainsFunc(waiters, sameWaiter):
 				queued[waiter.Client] = append(waiters, waiter)
 			}
 		case id := <-done:
@@ -114,7 +115,7 @@ func (f *Leader) notifyLocks(ctx context.Context, waiters []locks.Waiter) {
 func (f *Leader) enqueue(waiters []locks.Waiter) {
 	for _, waiter := range waiters {
 		select {
-		case f.notify <- waiter:
+		case f.waitersToNotify <- waiter:
 		default:
 			return
 		}
@@ -162,8 +163,8 @@ func (f *Leader) call(ctx context.Context, client locks.ClientID, op []byte) ([]
 	return session.back.call(ctx, conn, id, &info, op)
 }
 
-// null calls a client's CB_NULL procedure.
-func (f *Leader) null(ctx context.Context, client locks.ClientID) error {
+// callNull calls a client's CB_NULL procedure.
+func (f *Leader) callNull(ctx context.Context, client locks.ClientID) error {
 	id, conn, ok := f.leases.BackChannelOf(client)
 	if !ok {
 		return errNoBackChannel

@@ -14,9 +14,9 @@ import (
 // reaches the log with a later entry. DESIGN.md has the rules and the reasons.
 
 const (
-	// provisionalTime is the least time for which a new file can be closed without the log. Beyond
+	// provisionalNS is the least time for which a new file can be closed without the log. Beyond
 	// it, a flush is a small share of the time for which the file is open.
-	provisionalTime = int64(time.Second)
+	provisionalNS = int64(time.Second)
 	// Beyond these limits, a CLOSE goes through the log. They bound what an entry carries.
 	maxCloses          = 1 << 10
 	maxClosesPerClient = 32
@@ -28,7 +28,7 @@ type unloggedClose struct {
 	counter  uint64
 	slot     slotID
 	seq      uint32
-	due      int64 // as in unloggedOpen
+	dueAt    int64 // as in unloggedOpen
 }
 
 // closeList is the form in which unlogged CLOSEs enter the log. Applying it again has no effect.
@@ -178,7 +178,7 @@ func (u *unloggedOpens) carryCloses(sum *Summary, keys []fenceKey) {
 	client := sum.client()
 	slot := sum.first.seq.slotID()
 	sum.Notes.closes = u.listCloses(slot, func(closed *unloggedClose) bool {
-		return closed.client == client || closed.client == sum.destroys ||
+		return closed.client == client || closed.client == sum.destroyedClient ||
 			slices.Contains(keys, fenceKey{ino: closed.ino})
 	})
 
@@ -189,7 +189,7 @@ func (u *unloggedOpens) carryCloses(sum *Summary, keys []fenceKey) {
 }
 
 // takeCloses adds to batch the confirmation of the provisional opens that are older than
-// provisionalTime. It adds the unlogged CLOSEs if one is due or there is a command anyway. If all
+// provisionalNS. It adds the unlogged CLOSEs if one is due or there is a command anyway. If all
 // is set, everything is due. The caller holds the volume's lock.
 func (u *unloggedOpens) takeCloses(batch *settlement, table *locks.Opens, nowNS int64, all bool) {
 	// Once no provisional open of an earlier leader is left, entries need not mark any as doubtful.
@@ -209,13 +209,13 @@ func (u *unloggedOpens) takeCloses(batch *settlement, table *locks.Opens, nowNS 
 			u.confirmedBelow = u.aging.below
 		}
 		u.aging.below = table.NextCounter()
-		u.aging.until = nowNS + provisionalTime
+		u.aging.until = nowNS + provisionalNS
 	}
 
 	if len(u.closes) == 0 {
 		return
 	}
-	due := all || nowNS >= u.closes[0].due
+	due := all || nowNS >= u.closes[0].dueAt
 	commandAnyway := !batch.empty()
 	if due || commandAnyway {
 		batch.closes = u.listCloses(slotID{} /* superseded */, func(*unloggedClose) bool { return true })

@@ -40,11 +40,11 @@ type compound struct {
 	ownNotes Notes
 	steps    []step // the remaining operations, if they are decoded already
 
-	minor uint32
-	ops   uint32 // number of operations in the request
-	start int    // offset of COMPOUND4res in reply
-	limit int    // maximum size of COMPOUND4res in bytes
-	cache bool   // true if limit is the reply cache's size limit
+	minor          uint32
+	opCount        uint32 // number of operations in the request
+	replyStart     int    // offset of COMPOUND4res in reply
+	maxReplyBytes  int    // maximum size of COMPOUND4res in bytes
+	limitedByCache bool   // true if maxReplyBytes is the reply cache's size limit
 
 	args     opArgs
 	newAttrs setAttrs
@@ -65,23 +65,23 @@ type compound struct {
 	inSession          bool
 	client             locks.ClientID
 	fromMachine        bool // the request has the machine credential of a client with state protection
-	callable           bool // the client can receive callbacks
+	acceptsCallbacks   bool // the client can receive callbacks
 	seq                sequenceArgs
 	requestFingerprint uint32
 	fingerprintBuf     [12]byte // scratch space for fingerprint, kept here to avoid an allocation
-	record             bool     // the reply is to be stored in the slot
-	replay             bool     // the request is a retry that gets cachedReply
+	recordsReply       bool     // the reply is to be stored in the slot
+	isReplay           bool     // the request is a retry that gets cachedReply
 	cachedReply        []byte   // the reply to replay; aliases the tables
 
 	keepResult   bool // the failed operation has a result besides its status
 	unrepeatable bool // the reply may differ between replicas; see readInApply
 
-	counter     opCounter
-	bypass      bypass
-	v40         compound40
-	kv          locks.TxKV
-	notify      []locks.Waiter
-	closedFiles []schema.Ino
+	counter         opCounter
+	bypass          bypass
+	v40             compound40
+	kv              locks.TxKV
+	waitersToNotify []locks.Waiter
+	closedFiles     []schema.Ino
 }
 
 var compoundPool = sync.Pool{New: func() any { return new(compound) }}
@@ -105,12 +105,12 @@ func newCompound(p *Program, tx *volume.Tx, req *volume.Request, e *xdr.Encoder)
 		c.notes = &sum.Notes
 		c.steps = sum.decoded.all()
 	} else {
-		c.notes.Owners.named = req.Call.Auth.Principal != ""
+		c.notes.Owners.usesNames = req.Call.Auth.Principal != ""
 	}
 
 	c.decoder.Reset(req.Call.Args)
-	c.start = e.Len()
-	c.limit = unboundReplyBytes
+	c.replyStart = e.Len()
+	c.maxReplyBytes = unboundReplyBytes
 	return c
 }
 
@@ -129,12 +129,12 @@ func (c *compound) release() {
 
 // header is the part of COMPOUND4args that precedes the operations (RFC 8881 section 16.2.1).
 type header struct {
-	tag        []byte
-	minor, ops uint32
+	tag            []byte
+	minor, opCount uint32
 }
 
 func decodeHeader(d *xdr.Decoder) (header, bool) {
-	head := header{tag: d.Opaque(maxTagBytes), minor: d.Uint32(), ops: d.Uint32()}
+	head := header{tag: d.Opaque(maxTagBytes), minor: d.Uint32(), opCount: d.Uint32()}
 	return head, d.Err() == nil
 }
 
@@ -159,7 +159,7 @@ func (c *compound) run() rpc.AcceptStat {
 		return rpc.GarbageArgs
 	}
 	c.minor = head.minor
-	c.ops = head.ops
+	c.opCount = head.opCount
 	if head.minor == 0 {
 		c.v40.run(head.tag)
 		return rpc.Success
@@ -176,16 +176,16 @@ func (c *compound) run() rpc.AcceptStat {
 	if servedMinor(head.minor) {
 		status, done = c.runOps()
 	}
-	c.reply.PutUint32(c.start, uint32(status))
+	c.reply.PutUint32(c.replyStart, uint32(status))
 	c.reply.PutUint32(countAt, done)
 
-	if c.bypass.opens != nil {
+	if c.bypass.active() {
 		c.bypass.end(status)
 	}
 
 	// A retry gets the recorded reply in place of all that has been encoded so far.
-	if c.replay {
-		c.reply.Truncate(c.start)
+	if c.isReplay {
+		c.reply.Truncate(c.replyStart)
 		c.reply.Raw(c.cachedReply)
 		c.refreshFlags()
 		return rpc.Success
@@ -193,7 +193,7 @@ func (c *compound) run() rpc.AcceptStat {
 
 	// A failed SEQUENCE leaves its slot unchanged.
 	sequenced := status == nfsstatus.OK || done > 1
-	if c.record && sequenced {
+	if c.recordsReply && sequenced {
 		c.recordReply()
 	}
 	c.finish()
@@ -207,7 +207,8 @@ func (c *compound) recordReply() {
 		c.program.sessions.RecordUncached(&c.kv, seq.session, seq.slot, seq.seqid, c.requestFingerprint)
 		return
 	}
-	c.program.sessions.Record(&c.kv, seq.session, seq.slot, seq.seqid, c.requestFingerprint, c.reply.Bytes()[c.start:])
+	c.program.sessions.Record(&c.kv, seq.session, seq.slot, seq.seqid, c.requestFingerprint,
+		c.reply.Bytes()[c.replyStart:])
 }
 
 // finish releases orphans and notifies waiters. Both are deferred until the compound has made all
@@ -216,17 +217,17 @@ func (c *compound) finish() {
 	for _, ino := range c.closedFiles {
 		c.tx.Tree.ReleaseOrphan(ino)
 	}
-	if len(c.notify) > 0 {
-		c.program.notifyWaiters(c.notify)
+	if len(c.waitersToNotify) > 0 {
+		c.program.notifyWaiters(c.waitersToNotify)
 	}
 }
 
 // runOps executes operations until one fails, and returns its status and how many results were
 // appended.
 func (c *compound) runOps() (status nfsstatus.Status, done uint32) {
-	for i := range c.ops {
+	for i := range c.opCount {
 		status = c.runOp(i)
-		if c.replay {
+		if c.isReplay {
 			// The results do not matter, because run replaces the whole reply.
 			return nfsstatus.OK, 0
 		}
@@ -234,7 +235,7 @@ func (c *compound) runOps() (status nfsstatus.Status, done uint32) {
 			return status, i + 1
 		}
 	}
-	return nfsstatus.OK, c.ops
+	return nfsstatus.OK, c.opCount
 }
 
 // runOp executes operation i and appends its nfs_resop4.
@@ -253,7 +254,7 @@ func (c *compound) runOp(i uint32) nfsstatus.Status {
 	statusAt := c.reply.Len()
 	c.reply.Uint32(uint32(nfsstatus.OK))
 
-	status := checkPosition(info, op, i, c.ops)
+	status := checkPosition(info, op, i, c.opCount)
 	if status == nfsstatus.OK {
 		if c.req.Metered {
 			status = c.executeMetered(op, info)
@@ -266,8 +267,8 @@ func (c *compound) runOp(i uint32) nfsstatus.Status {
 	}
 
 	bodyAt := statusAt + wordBytes
-	overLimit := c.reply.Len()-c.start > c.limit
-	if overLimit && !c.replay {
+	overLimit := c.reply.Len()-c.replyStart > c.maxReplyBytes
+	if overLimit && !c.isReplay {
 		status = c.tooBig()
 		c.keepResult = false
 	}
@@ -309,7 +310,7 @@ func (c *compound) execute(op uint32, info *opInfo) nfsstatus.Status {
 
 	if info.flags&opMutates != 0 {
 		// Outside apply, only an OPEN or a CLOSE that bypasses the log may go on.
-		if c.tx.ReadOnly() && c.bypass.opens == nil {
+		if c.tx.ReadOnly() && !c.bypass.active() {
 			return c.needsLog()
 		}
 		// The space is checked in advance, because a change cannot be undone if its result does not
@@ -365,11 +366,11 @@ func (c *compound) result(op uint32, status nfsstatus.Status) nfsstatus.Status {
 // fits reports whether n more bytes fit in the reply.
 func (c *compound) fits(n int) bool { return n <= c.spaceLeft() }
 
-func (c *compound) spaceLeft() int { return c.limit - (c.reply.Len() - c.start) }
+func (c *compound) spaceLeft() int { return c.maxReplyBytes - (c.reply.Len() - c.replyStart) }
 
 // tooBig returns the error for a result that does not fit (RFC 8881 section 2.10.6.4).
 func (c *compound) tooBig() nfsstatus.Status {
-	if c.cache {
+	if c.limitedByCache {
 		return nfsstatus.ErrRepTooBigToCache
 	}
 	return nfsstatus.ErrRepTooBig

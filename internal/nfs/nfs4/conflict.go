@@ -78,7 +78,7 @@ func (c *Conflict) Wait(ctx context.Context) {
 
 	for {
 		// The channel is taken before the check, so that a return in between is not missed.
-		next := c.leader.returns.Next()
+		next := c.leader.delegationsEnded.Next()
 		if !c.Remains() {
 			return
 		}
@@ -122,6 +122,6 @@ func (p *Program) signalDelegations() {
 		leader.opens.withdrawOffers()
 	}
 	if returned {
-		leader.returns.Signal()
+		leader.delegationsEnded.Signal()
 	}
 }

@@ -15,12 +15,12 @@ const recordBytes = 256
 // Each of those has one main operation, and may also report its file's attributes and permissions.
 // An ordinary compound therefore counts once, and packing many into one gains nothing.
 type opCounter struct {
-	seen uint8 // the parts that the current request already has
+	seenParts uint8 // the parts that the current request already has
 }
 
-// starts counts the next operation, and reports whether NFSv3 would need another request for it.
-// That is so for the first operation on a file, and for a second one of the same kind.
-func (n *opCounter) starts(op uint32) bool {
+// startsRequest counts the next operation, and reports whether NFSv3 would need another request for
+// it. That is so for the first operation on a file, and for a second one of the same kind.
+func (n *opCounter) startsRequest(op uint32) bool {
 	const mainPart, attributesPart, accessPart, commitPart = 1, 2, 4, 8
 
 	var part uint8
@@ -28,7 +28,7 @@ func (n *opCounter) starts(op uint32) bool {
 	case opnumSequence, opnumGetFH, opnumSaveFH, opnumRestoreFH:
 		return false
 	case opnumPutFH, opnumPutRootFH, opnumPutPubFH:
-		n.seen = 0
+		n.seenParts = 0
 		return false
 	case opnumGetAttr:
 		part = attributesPart
@@ -40,30 +40,30 @@ func (n *opCounter) starts(op uint32) bool {
 		part = mainPart
 	}
 
-	firstOnFile := n.seen == 0
-	repeated := n.seen&part != 0
+	firstOnFile := n.seenParts == 0
+	repeated := n.seenParts&part != 0
 	if firstOnFile || repeated {
-		n.seen = part
+		n.seenParts = part
 		return true
 	}
-	n.seen |= part
+	n.seenParts |= part
 	return false
 }
 
 // estimator derives a volume.Demand from the arguments of a compound.
 type estimator struct {
 	volume.Demand
-	counter opCounter
-	carried int  // the bytes of file data and extended attributes in the arguments
-	walked  bool // a lookup may have led into another export
+	counter      opCounter
+	payloadBytes int  // the bytes of file data and extended attributes in the arguments
+	sawLookup    bool // a lookup may have led into another export
 }
 
 // add adds the next operation to the estimate. export is that of the compound's last file handle so
 // far, or 0 for the root and the pseudo file system.
 func (e *estimator) add(op uint32, args *opArgs, export uint32) {
-	if e.counter.starts(op) {
+	if e.counter.startsRequest(op) {
 		e.Ops++
-		e.Crosses = e.Crosses || e.walked
+		e.Crosses = e.Crosses || e.sawLookup
 	}
 
 	switch op {
@@ -72,17 +72,17 @@ func (e *estimator) add(op uint32, args *opArgs, export uint32) {
 		e.Export = cmp.Or(e.Export, export)
 		e.Crosses = e.Crosses || export == 0 || export != e.Export
 	case opnumLookup, opnumLookupP:
-		e.walked = true
+		e.sawLookup = true
 	case opnumRead, opnumReadPlus:
 		e.expect(volume.ClassData, uint64(args.count))
 	case opnumCopy:
 		// A length of 0 means the rest of the file.
 		e.expect(volume.ClassData, cmp.Or(args.length, MaxIOBytes))
 	case opnumWrite:
-		e.carried += len(args.data)
+		e.payloadBytes += len(args.data)
 		e.expect(volume.ClassData, uint64(len(args.data)))
 	case opnumSetXattr:
-		e.carried += len(args.data)
+		e.payloadBytes += len(args.data)
 		e.expect(volume.ClassMetadata, uint64(len(args.data)))
 	case opnumReaddir, opnumGetXattr, opnumListXattrs, opnumClone, opnumAllocate, opnumDeallocate:
 		e.expect(volume.ClassMetadata, volume.TypicalMetadataBytes)
@@ -111,14 +111,14 @@ func (s *Summary) Demand() volume.Demand {
 }
 
 // CarriedBytes returns the file data and extended attributes in the compound's log entry.
-func (s *Summary) CarriedBytes() int { return s.estimate.carried + len(s.Notes.source.data) }
+func (s *Summary) CarriedBytes() int { return s.estimate.payloadBytes + len(s.Notes.source.data) }
 
 // executeMetered is execute, and adds the work of the operation to the request's costs.
 func (c *compound) executeMetered(op uint32, info *opInfo) nfsstatus.Status {
 	files := &c.tx.Files
 	costs := &c.req.Costs
 	export := c.cur.handle.Export
-	if c.counter.starts(op) {
+	if c.counter.startsRequest(op) {
 		costs.Add(volume.Cost{Export: export, Ops: 1})
 	}
 

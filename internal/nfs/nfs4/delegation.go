@@ -66,8 +66,8 @@ func (g *opener) newDelegation() (locks.StateID, bool) {
 	return c.program.table.Delegations.Delegate(&c.kv, c.client, g.inode.Ino, handle, c.tx.Now())
 }
 
-// insists reports whether the client asks for a delegation that only the log can grant.
-func (g *opener) insists() bool {
+// insistsOnDelegation reports whether the client asks for a delegation that only the log can grant.
+func (g *opener) insistsOnDelegation() bool {
 	c := g.c
 	wanted := g.args.wantsDelegation() && c.notes.Delegate
 	return wanted && g.mayDelegate() && !c.program.table.Delegations.Delegated(c.client, g.inode.Ino)
@@ -88,7 +88,7 @@ func (o *openArgs) wantsDelegation() bool {
 func (g *opener) mayDelegate() bool {
 	// Nothing recalls a delegation when a snapshot is deleted. In the grace period, its holder
 	// could take locks that another client has yet to reclaim.
-	if !g.c.callable || g.c.tx.Immutable(g.inode) || g.c.tx.Grace.Active() {
+	if !g.c.acceptsCallbacks || g.c.tx.Immutable(g.inode) || g.c.tx.Grace.Active() {
 		return false
 	}
 
@@ -116,7 +116,7 @@ func (p *Program) leaseOf(id locks.ClientID) time.Duration {
 
 // opDelegReturn is DELEGRETURN (RFC 8881 section 18.6).
 func opDelegReturn(c *compound) nfsstatus.Status {
-	if !c.cur.set {
+	if !c.cur.isSet {
 		return nfsstatus.ErrNoFileHandle
 	}
 	stateid, status := c.stateidArg()

@@ -45,10 +45,10 @@ type DuplicateOwners struct {
 // owner is the Leader's history of a client owner whose record was replaced. A machine gets a new
 // verifier at each reboot, so if an old verifier reappears, the replaced machine is still running.
 type owner struct {
-	name     string
-	machines []state.Machine // most recently seen last, one entry per verifier
-	returns  int
-	last     int64
+	name          string
+	machines      []state.Machine // most recently seen last, one entry per verifier
+	reappearances int
+	replacedAt    int64
 }
 
 // recordReplacement records that a machine's client record was replaced, by another machine or by a
@@ -61,21 +61,23 @@ func (f *Leader) recordReplacement(replacement *state.Replacement, now int64) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 
-	f.owners = slices.DeleteFunc(f.owners, func(o owner) bool { return now-o.last > int64(replacedOwnerTTL) })
-	at := slices.IndexFunc(f.owners, func(o owner) bool { return o.name == replacement.Owner })
+	f.replacedOwners = slices.DeleteFunc(f.replacedOwners, func(o owner) bool {
+		return now-o.replacedAt > int64(replacedOwnerTTL)
+	})
+	at := slices.IndexFunc(f.replacedOwners, func(o owner) bool { return o.name == replacement.Owner })
 	if at < 0 {
-		if len(f.owners) == maxReplacedOwners {
-			f.owners = slices.Delete(f.owners, 0, 1)
+		if len(f.replacedOwners) == maxReplacedOwners {
+			f.replacedOwners = slices.Delete(f.replacedOwners, 0, 1)
 		}
-		f.owners = append(f.owners, owner{name: replacement.Owner})
-		at = len(f.owners) - 1
+		f.replacedOwners = append(f.replacedOwners, owner{name: replacement.Owner})
+		at = len(f.replacedOwners) - 1
 	}
 
-	history := &f.owners[at]
-	history.last = now
+	history := &f.replacedOwners[at]
+	history.replacedAt = now
 	history.addMachine(replacement.Old)
 	if returned := history.addMachine(replacement.New); returned {
-		history.returns++
+		history.reappearances++
 	}
 }
 
@@ -97,8 +99,8 @@ const (
 
 // probeState is the state of the liveness probes of one client.
 type probeState struct {
-	at      int64 // monotonic time of the last probe
-	pending bool
+	startedAt int64 // monotonic time of the last probe
+	pending   bool
 	// answered and failed give the result of the last completed probe.
 	answered, failed bool
 }
@@ -155,14 +157,14 @@ func (f *Leader) probeClient(id locks.ClientID, nowNS int64) (mustRetry, running
 	probe := f.probes[id]
 	if probe == nil {
 		// A client without a probe is treated like one whose last result has expired.
-		probe = &probeState{at: nowNS - probeFailureTTL}
+		probe = &probeState{startedAt: nowNS - probeFailureTTL}
 		f.probes[id] = probe
 	}
 
 	if probe.pending {
 		return true, probe.answered
 	}
-	age := nowNS - probe.at
+	age := nowNS - probe.startedAt
 	if probe.failed && age < probeFailureTTL {
 		return false, false
 	}
@@ -172,7 +174,7 @@ func (f *Leader) probeClient(id locks.ClientID, nowNS int64) (mustRetry, running
 
 	select {
 	case f.probeQueue <- id:
-		probe.at = nowNS
+		probe.startedAt = nowNS
 		probe.pending = true
 	default:
 		// The queue is full. The other machine's next request tries again.
@@ -190,7 +192,7 @@ func (f *Leader) runProbes(ctx context.Context) {
 			return
 		case id := <-f.probeQueue:
 			wait.Go(ctx, &calls, func() {
-				err := f.null(ctx, id)
+				err := f.callNull(ctx, id)
 
 				f.mu.Lock()
 				defer f.mu.Unlock()
@@ -234,12 +236,16 @@ func (p *Program) DuplicateOwners() []DuplicateOwners {
 	defer leader.mu.Unlock()
 
 	var all []DuplicateOwners
-	for _, history := range leader.owners {
-		if history.returns < duplicateThreshold {
+	for _, history := range leader.replacedOwners {
+		if history.reappearances < duplicateThreshold {
 			continue
 		}
 
-		duplicate := DuplicateOwners{Owner: history.name, Returns: history.returns, Last: time.Unix(0, history.last)}
+		duplicate := DuplicateOwners{
+			Owner:   history.name,
+			Returns: history.reappearances,
+			Last:    time.Unix(0, history.replacedAt),
+		}
 		for _, machine := range history.machines {
 			if at, err := netip.ParseAddrPort(machine.Addr); err == nil {
 				duplicate.Addresses = append(duplicate.Addresses, at.Addr().Unmap())

@@ -11,7 +11,7 @@ import (
 // the export's rule but not the inode. Each operation looks up the inode itself, because another
 // request may replace the inode while file data is being read.
 type filehandle struct {
-	set    bool
+	isSet  bool
 	path   string // path of a pseudo node; "" otherwise
 	handle schema.Handle
 	rule   exportfs.Rule
@@ -39,13 +39,13 @@ func (c *compound) resolve(encoded []byte) (filehandle, nfsstatus.Status) {
 		return filehandle{}, status
 	}
 
-	// Export 0 is the pseudo file system.
-	if handle.Export == 0 {
+	inPseudoFS := handle.Export == 0
+	if inPseudoFS {
 		path, ok := c.pseudo.path(handle.Ino)
 		if !ok {
 			return filehandle{}, nfsstatus.ErrStale
 		}
-		return filehandle{set: true, path: path, handle: handle}, nfsstatus.OK
+		return filehandle{isSet: true, path: path, handle: handle}, nfsstatus.OK
 	}
 
 	listed, admitted := c.req.Listed(handle.Export)
@@ -99,7 +99,7 @@ func (c *compound) enter(root *schema.Inode, listed exportfs.Rule) filehandle {
 
 // atPseudo returns the filehandle of a pseudo node that is reached from the current one.
 func (c *compound) atPseudo(path string) filehandle {
-	fh := filehandle{set: true, path: path, handle: schema.Handle{Ino: schema.PseudoIno(path)}}
+	fh := filehandle{isSet: true, path: path, handle: schema.Handle{Ino: schema.PseudoIno(path)}}
 	// A client that mounted the volume's predecessor goes on getting that server's handles.
 	if c.cur.handle.Via != 0 {
 		fh.handle.Via = c.tx.Predecessor().PseudoVia(path)
@@ -110,7 +110,7 @@ func (c *compound) atPseudo(path string) filehandle {
 // atInode returns the filehandle of an inode in the export of rule, for a client that comes from
 // the current filehandle.
 func (c *compound) atInode(inode *schema.Inode, rule exportfs.Rule) filehandle {
-	return filehandle{set: true, rule: rule, handle: c.tx.HandleIn(rule.Export, c.cur.handle, inode)}
+	return filehandle{isSet: true, rule: rule, handle: c.tx.HandleIn(rule.Export, c.cur.handle, inode)}
 }
 
 // childHandle returns the filehandle of inode, a directory entry found under the given rule. If
@@ -134,7 +134,7 @@ func (c *compound) childHandle(inode *schema.Inode, rule exportfs.Rule) (filehan
 
 // inodeOf returns the inode of fh, which must not be a pseudo node.
 func (c *compound) inodeOf(fh *filehandle) (*schema.Inode, nfsstatus.Status) {
-	if !fh.set {
+	if !fh.isSet {
 		return nil, nfsstatus.ErrNoFileHandle
 	}
 	return c.tx.Inode(fh.handle.Ino, fh.handle.Gen)
@@ -142,7 +142,7 @@ func (c *compound) inodeOf(fh *filehandle) (*schema.Inode, nfsstatus.Status) {
 
 // writableDir returns the directory fh for an operation that changes it.
 func (c *compound) writableDir(fh *filehandle) (*schema.Inode, nfsstatus.Status) {
-	if !fh.set {
+	if !fh.isSet {
 		return nil, nfsstatus.ErrNoFileHandle
 	}
 	if fh.pseudo() {
@@ -165,7 +165,7 @@ func (c *compound) writableDir(fh *filehandle) (*schema.Inode, nfsstatus.Status)
 // regularFile returns the inode of the current filehandle, which must be a regular file. Other
 // types result in the errors of RFC 8881 sections 18.22.3 and 18.32.3.
 func (c *compound) regularFile() (*schema.Inode, nfsstatus.Status) {
-	if !c.cur.set {
+	if !c.cur.isSet {
 		return nil, nfsstatus.ErrNoFileHandle
 	}
 	if c.cur.pseudo() {

@@ -25,5 +25,5 @@ func (c *compound) resolveHeld(encoded []byte, why nfsstatus.Status) (filehandle
 	if !held {
 		return filehandle{}, why
 	}
-	return filehandle{set: true, handle: schema.Handle{Ino: ino}, accessErr: why}, nfsstatus.OK
+	return filehandle{isSet: true, handle: schema.Handle{Ino: ino}, accessErr: why}, nfsstatus.OK
 }

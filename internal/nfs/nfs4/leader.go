@@ -35,22 +35,23 @@ type BackChannel interface {
 // after a successful Admit, Expired every few seconds, and ConnClosed for each closed connection.
 // It runs Run, WatchOffers and RunSettle for as long as it is the leader.
 type Leader struct {
-	program *Program
-	vol     *volume.Volume
-	leases  *state.SessionTracker[BackChannel]
-	notify  chan locks.Waiter
-	// recalls is signaled when there are new delegations to recall.
-	recalls chan struct{}
+	program         *Program
+	vol             *volume.Volume
+	leases          *state.SessionTracker[BackChannel]
+	waitersToNotify chan locks.Waiter
+	// recallStarted is signaled when there are new delegations to recall.
+	recallStarted chan struct{}
 	// probeQueue holds the clients to probe for liveness.
 	probeQueue chan locks.ClientID
-	// returns is signaled when delegations are returned or revoked.
-	returns wait.Changes
+	// delegationsEnded is signaled when delegations are returned or revoked.
+	delegationsEnded wait.Changes
 	// leasesEnded is signaled when the expiry of a lease may have been completed.
 	leasesEnded wait.Changes
 	openHistory openHistory
 	opens       *unloggedOpens
-	// holdUntil is the monotonic time before which no delegation is granted; see RecallAll.
-	holdUntil atomic.Int64
+	// noDelegationsUntil is the monotonic time before which no delegation is granted; see
+	// RecallAll.
+	noDelegationsUntil atomic.Int64
 	// offerStarted is signaled when a lock is offered to a waiter; see WatchOffers.
 	offerStarted chan struct{}
 
@@ -61,30 +62,33 @@ type Leader struct {
 	lastOverdueCheck int64
 	checkedHandles   *schema.Handles // under which no delegation's handle was stale
 	refusals         []Refusal
-	owners           []owner // owners whose records were replaced, most recent last
+	replacedOwners   []owner // owners whose records were replaced, most recent last
 	probes           map[locks.ClientID]*probeState
-	offers           map[uint64]lockOffer
+	lockOffers       map[uint64]lockOffer
 }
 
 // leaderSession is the Leader's state for a session that it has seen.
 type leaderSession struct {
-	wantsBack bool
-	fore      state.ChannelAttrs
-	back      backSlot
-	conns     sessionConns
-	machine   *state.Principal // nil without state protection
+	wantsBackChannel bool
+	fore             state.ChannelAttrs
+	back             backSlot
+	conns            sessionConns
+	machineCred      *state.Principal // nil without state protection
 }
+
+// hasStateProtection reports whether the session's client has a machine credential (SP4_MACH_CRED).
+func (s *leaderSession) hasStateProtection() bool { return s.machineCred != nil }
 
 // sequenceResultBytes is the size of a COMPOUND4res that ends with the SEQUENCE result, excluding
 // the tag. It covers the status, tag length and result count, followed by the opcode, status,
 // session ID and five more numbers.
 const sequenceResultBytes = 3*4 + 2*4 + 16 + 5*4
 
-// fits checks a compound against the limits of its session. A compound that exceeds them must leave
-// the slot unchanged (RFC 8881 section 18.46.3), so this check precedes the slot check.
-func (s *leaderSession) fits(op *firstOp, argBytes int) nfsstatus.Status {
+// checkLimits checks a compound against the limits of its session. A compound that exceeds them
+// must leave the slot unchanged (RFC 8881 section 18.46.3), so this check precedes the slot check.
+func (s *leaderSession) checkLimits(op *firstOp, argBytes int) nfsstatus.Status {
 	switch {
-	case op.ops > s.fore.MaxOps:
+	case op.opCount > s.fore.MaxOps:
 		return nfsstatus.ErrTooManyOps
 	case argBytes > int(s.fore.MaxRequest):
 		return nfsstatus.ErrReqTooBig
@@ -104,10 +108,10 @@ func (s *leaderSession) fits(op *firstOp, argBytes int) nfsstatus.Status {
 // the new session, but the session ID is not known until the request is applied. The connection is
 // therefore bound when the session is first used, or by Expired.
 type pendingSession struct {
-	conn    BackChannel
-	from    netip.AddrPort
-	next    uint64           // lower bound for the session's counter
-	session *state.SessionID // set once the request is applied
+	conn       BackChannel
+	clientAddr netip.AddrPort
+	minCounter uint64           // lower bound for the session's counter
+	session    *state.SessionID // set once the request is applied
 }
 
 // maxPendingSessions limits the connections tracked for sessions that have not been used yet. A
@@ -120,17 +124,17 @@ func NewLeader(program *Program, vol *volume.Volume, nowNS int64) *Leader {
 	leader := &Leader{
 		program:          program,
 		vol:              vol,
-		notify:           make(chan locks.Waiter, notifyQueue),
-		recalls:          make(chan struct{}, 1),
+		waitersToNotify:  make(chan locks.Waiter, maxQueuedNotifications),
+		recallStarted:    make(chan struct{}, 1),
 		offerStarted:     make(chan struct{}, 1),
 		probeQueue:       make(chan locks.ClientID, maxProbes),
 		probes:           make(map[locks.ClientID]*probeState),
 		lastOverdueCheck: nowNS,
 		sessions:         make(map[state.SessionID]*leaderSession),
 		pendingSessions:  make(map[locks.ClientID]pendingSession),
-		offers:           make(map[uint64]lockOffer),
+		lockOffers:       make(map[uint64]lockOffer),
 	}
-	leader.holdUntil.Store(nowNS)
+	leader.noDelegationsUntil.Store(nowNS)
 
 	vol.View(func(tx *volume.Tx) {
 		leader.opens = newUnloggedOpens(program, tx, nowNS)
@@ -168,7 +172,7 @@ func (f *Leader) Admit(
 
 // admit implements Admit. A status other than OK is that of the compound's first operation.
 func (f *Leader) admit(conn BackChannel, req *volume.Request, sum *Summary, logged bool, nowNS int64) nfsstatus.Status {
-	if sum.v40 != nil {
+	if sum.namesV40Client() {
 		return f.admit40(req, sum.v40, logged, nowNS)
 	}
 
@@ -182,7 +186,7 @@ func (f *Leader) admit(conn BackChannel, req *volume.Request, sum *Summary, logg
 		// Only a connection of the session may destroy it. A longer compound is left for execution
 		// to reject, because it does not start with SEQUENCE.
 		session := f.session(op.session, nowNS)
-		if session != nil && op.ops == 1 && !session.conns.mayDestroy(req.Client) {
+		if session != nil && op.opCount == 1 && !session.conns.mayDestroy(req.Client) {
 			return nfsstatus.ErrConnNotBound
 		}
 	case opnumExchangeID:
@@ -209,16 +213,16 @@ func (f *Leader) admitSequence(req *volume.Request, sum *Summary, logged bool, n
 			return status
 		}
 		// Without state protection, using a connection is enough to bind it.
-		if session.machine == nil {
+		if !session.hasStateProtection() {
 			session.conns.add(req.Client)
 		}
-		if status := session.fits(op, len(req.Call.Args)); status != nfsstatus.OK {
+		if status := session.checkLimits(op, len(req.Call.Args)); status != nfsstatus.OK {
 			return status
 		}
 	}
 
 	slots := slotRecorder{leader: f}
-	args := state.SequenceArgs{Session: seq.session, Slot: seq.slot, Highest: seq.highest, Seq: seq.seqid}
+	args := state.SequenceArgs{Session: seq.session, Slot: seq.slot, Highest: seq.highestSlot, Seq: seq.seqid}
 	if status := f.leases.Admit(slots, args, nowNS, sum.Mutates, logged); status != nfsstatus.OK {
 		// NFS4ERR_BADSESSION takes precedence over errors of the slot, because only that status
 		// makes the client create a new session.
@@ -278,7 +282,7 @@ func (f *Leader) FromCourtesyClient(sum *Summary) bool {
 	switch {
 	case !f.leases.AnyCourtesy():
 		return false
-	case sum.v40 != nil:
+	case sum.namesV40Client():
 		return slices.ContainsFunc(f.clients40(sum.v40), f.leases.IsCourtesy)
 	}
 	return sum.first.op == opnumSequence && f.leases.IsCourtesy(sum.client())
@@ -312,7 +316,7 @@ func (f *Leader) admitCreateSession(
 	_, tracked := f.pendingSessions[id]
 	hasRoom := len(f.pendingSessions) < maxPendingSessions
 	if tracked || hasRoom {
-		f.pendingSessions[id] = pendingSession{conn: conn, from: req.Client, next: next}
+		f.pendingSessions[id] = pendingSession{conn: conn, clientAddr: req.Client, minCounter: next}
 	}
 	return nfsstatus.OK
 }
@@ -341,24 +345,25 @@ func (f *Leader) session(id state.SessionID, nowNS int64) *leaderSession {
 	}
 
 	session = &leaderSession{
-		wantsBack: info.Flags&state.SessionBackChan != 0,
-		fore:      info.Fore,
-		back:      backSlot{busy: make(chan struct{}, 1)},
+		wantsBackChannel: info.Flags&state.SessionBackChan != 0,
+		fore:             info.Fore,
+		back:             backSlot{busy: make(chan struct{}, 1)},
 	}
 	if info.Protected {
-		session.machine = new(info.Principal)
+		session.machineCred = new(info.Principal)
 	}
-	session.back.last.Store(info.CBSeq)
+	session.back.lastSeq.Store(info.CBSeq)
 	f.sessions[id] = session
 
-	// The second half of a session ID is a counter. If it is below pending.next, the session is
-	// older than the pending CREATE_SESSION, and that request's connection is not this session's.
+	// The second half of a session ID is a counter. If it is below pending.minCounter, the session
+	// is older than the pending CREATE_SESSION, and that request's connection is not this
+	// session's.
 	counter := binary.BigEndian.Uint64(id[8:])
-	if pending, ok := f.pendingSessions[info.Client]; ok && counter >= pending.next {
+	if pending, ok := f.pendingSessions[info.Client]; ok && counter >= pending.minCounter {
 		delete(f.pendingSessions, info.Client)
-		session.conns.add(pending.from)
-		session.back.exact = true // no earlier leader has sent callbacks on it
-		if session.wantsBack {
+		session.conns.add(pending.clientAddr)
+		session.back.seqIsExact = true // no earlier leader has sent callbacks on it
+		if session.wantsBackChannel {
 			f.leases.Bind(id, pending.conn, nowNS)
 		}
 	}
@@ -407,7 +412,7 @@ func (f *Leader) SeqFlags(sum *Summary) uint32 {
 	if session == nil {
 		return 0
 	}
-	return f.leases.StatusFlags(op.seq.session, session.wantsBack)
+	return f.leases.StatusFlags(op.seq.session, session.wantsBackChannel)
 }
 
 // Expired returns the command payloads (Program.Command) to propose for clients whose leases have
@@ -446,7 +451,7 @@ func (f *Leader) Expired(nowNS int64) [][]byte {
 			}
 		}
 		maps.DeleteFunc(f.probes, func(_ locks.ClientID, probe *probeState) bool {
-			return !probe.pending && nowNS-probe.at >= probeFailureTTL
+			return !probe.pending && nowNS-probe.startedAt >= probeFailureTTL
 		})
 	})
 	return commands

@@ -43,7 +43,7 @@ func (w *walker) release() {
 
 // all returns the operations of the compound, or nil unless w has them all. w may be nil.
 func (w *walker) all() []step {
-	if w == nil || w.count != w.header.ops || w.count > maxSteps {
+	if w == nil || w.count != w.header.opCount || w.count > maxSteps {
 		return nil
 	}
 	return w.steps[:w.count]
@@ -81,10 +81,10 @@ func (w *walker) walk(req *volume.Request, fn func(op uint32, info *opInfo, args
 	}
 	w.header = head
 
-	for i := range head.ops {
+	for i := range head.opCount {
 		op := w.decoder.Uint32()
 		info := opOf(op, head.minor)
-		if w.decoder.Err() != nil || certainToFail(info, op, i, head.ops) {
+		if w.decoder.Err() != nil || certainToFail(info, op, i, head.opCount) {
 			return
 		}
 
@@ -193,7 +193,7 @@ func (p *Program) peekFiles(
 ) {
 	c := newCompound(p, tx, req, &noReply)
 	defer c.release()
-	if head, _ := decodeHeader(&c.decoder); head.ops > p.cfg.Limits.MaxOps {
+	if head, _ := decodeHeader(&c.decoder); head.opCount > p.cfg.Limits.MaxOps {
 		return // SEQUENCE will refuse it
 	}
 

@@ -39,7 +39,7 @@ type sourceData struct {
 
 // empty reports whether there is nothing to log.
 func (n *Notes) empty() bool {
-	items := len(n.Settled) + len(n.Owners.known) + len(n.source.data)
+	items := len(n.Settled) + len(n.Owners.translations) + len(n.source.data)
 	noCloses := len(n.closes.counters) == 0 && len(n.closes.replies) == 0 && n.closes.doubtBelow == 0
 	noFlags := n.SeqFlags == 0 && !n.Delegate && !n.Unlogged
 	return items == 0 && noCloses && noFlags
@@ -63,11 +63,11 @@ func (n *Notes) Encode() []byte {
 	}
 
 	// Sorting allocates even if there is nothing to sort.
-	if len(n.Owners.known) > 0 {
-		for _, owner := range slices.SortedFunc(maps.Keys(n.Owners.known), Owner.compare) {
+	if len(n.Owners.translations) > 0 {
+		for _, owner := range slices.SortedFunc(maps.Keys(n.Owners.translations), Owner.compare) {
 			e.Bool(owner.Group)
 			e.String(owner.Text)
-			e.String(n.Owners.known[owner])
+			e.String(n.Owners.translations[owner])
 		}
 	}
 	return e.Bytes()

@@ -25,7 +25,7 @@ type lockOffer struct {
 func (f *Leader) startOffers(waiters []locks.Waiter) {
 	f.mu.Lock()
 	for _, waiter := range waiters {
-		delete(f.offers, waiter.ID) // discard any earlier offer
+		delete(f.lockOffers, waiter.ID) // discard any earlier offer
 	}
 	f.mu.Unlock()
 
@@ -79,7 +79,7 @@ func skipWaiterCommand(waiter uint64, notified bool) []byte {
 func (f *Leader) markNotified(id uint64) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.offers[id] = lockOffer{notified: true}
+	f.lockOffers[id] = lockOffer{notified: true}
 }
 
 // checkOffers resends undelivered offer notifications, including those for offers made under an
@@ -87,8 +87,8 @@ func (f *Leader) markNotified(id uint64) {
 // caller holds the volume's lock and f.mu.
 func (f *Leader) checkOffers(nowNS int64) (commands [][]byte) {
 	// Rebuilding the map drops the offers that have ended.
-	known := f.offers
-	f.offers = make(map[uint64]lockOffer)
+	known := f.lockOffers
+	f.lockOffers = make(map[uint64]lockOffer)
 
 	var unnotified []locks.Waiter
 	for _, waiter := range f.program.table.Queue.Offers() {
@@ -96,7 +96,7 @@ func (f *Leader) checkOffers(nowNS int64) (commands [][]byte) {
 		if offer.since == 0 {
 			offer.since = max(nowNS, 1) // 0 would mean that the timeout has not started.
 		}
-		f.offers[waiter.ID] = offer
+		f.lockOffers[waiter.ID] = offer
 
 		if !offer.notified {
 			unnotified = append(unnotified, waiter)

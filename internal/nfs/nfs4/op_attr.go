@@ -24,7 +24,7 @@ const (
 
 // opAccess is ACCESS (RFC 8881 section 18.1).
 func opAccess(c *compound) nfsstatus.Status {
-	if !c.cur.set {
+	if !c.cur.isSet {
 		return nfsstatus.ErrNoFileHandle
 	}
 
@@ -57,7 +57,7 @@ func opAccess(c *compound) nfsstatus.Status {
 
 // opGetattr is GETATTR (RFC 8881 section 18.7).
 func opGetattr(c *compound) nfsstatus.Status {
-	want := c.args.bits
+	want := c.args.attrMask
 	if !want.and(attrsWriteOnly).empty() {
 		return nfsstatus.ErrInval
 	}
@@ -77,7 +77,7 @@ func opGetattr(c *compound) nfsstatus.Status {
 // opSetattr is SETATTR (RFC 8881 section 18.30). The result always carries the attributes that were
 // set: all of them or none.
 func opSetattr(c *compound) nfsstatus.Status {
-	if !c.cur.set {
+	if !c.cur.isSet {
 		return nfsstatus.ErrNoFileHandle
 	}
 	if c.cur.pseudo() || c.cur.rule.ReadOnly {

@@ -143,7 +143,7 @@ func opDestroyClientID(c *compound) nfsstatus.Status {
 // another server, so the rca_one_fs form does nothing.
 func opReclaimComplete(c *compound) nfsstatus.Status {
 	if oneFS := c.args.flag; oneFS {
-		if !c.cur.set {
+		if !c.cur.isSet {
 			return nfsstatus.ErrNoFileHandle
 		}
 		return nfsstatus.OK

@@ -159,27 +159,27 @@ func (p *Program) readCopySource(tx *volume.Tx, req *volume.Request, limit int) 
 
 		src := c.peekFile(&c.saved)
 		dst := c.peekFile(&c.cur)
-		from := c.args.source.offset
+		srcOffset := c.args.source.offset
 		if src == nil || dst == nil {
 			return
 		}
-		if from >= src.Size || !c.mayCopy(dst, src) {
+		if srcOffset >= src.Size || !c.mayCopy(dst, src) {
 			return
 		}
 
 		asked := cmp.Or(c.args.length, src.Size) // A length of 0 means the rest of the file.
-		length := min(asked, src.Size-from)
-		sameAlignment := from%block == c.args.offset%block
+		length := min(asked, src.Size-srcOffset)
+		sameAlignment := srcOffset%block == c.args.offset%block
 		if sameAlignment {
 			// Only a partial first block is needed, because the next COPY can share the rest.
-			length = min(length, block-from%block)
+			length = min(length, block-srcOffset%block)
 			if length == block {
 				return // The range starts with a whole block, which can be shared.
 			}
 		}
 
 		data := make([]byte, min(length, uint64(limit)))
-		count, _, status := tx.Files.Read(src, from, data)
+		count, _, status := tx.Files.Read(src, srcOffset, data)
 		if status == nfsstatus.OK && count > 0 {
 			source = sourceData{ino: src.Ino, data: data[:count]}
 		}

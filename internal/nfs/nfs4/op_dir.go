@@ -36,7 +36,7 @@ func opCreate(c *compound) nfsstatus.Status {
 		return status
 	}
 	if typ == schema.TypeSymlink {
-		if status := checkTarget(c.args.link); status != nfsstatus.OK {
+		if status := checkTarget(c.args.linkTarget); status != nfsstatus.OK {
 			return status
 		}
 	}
@@ -61,7 +61,7 @@ func opCreate(c *compound) nfsstatus.Status {
 		attr := namespace.CreateAttr{
 			SetAttr: c.newAttrs.toSetAttr(0 /* mode */),
 			Rdev:    c.args.rdev,
-			Target:  string(c.args.link),
+			Target:  string(c.args.linkTarget),
 		}
 		inode, status = c.tx.Tree.Create(cred, dir, string(c.args.name), typ, attr)
 	}
@@ -123,14 +123,14 @@ func opRemove(c *compound) nfsstatus.Status {
 
 // opRename is RENAME (RFC 8881 section 18.26): from the saved directory to the current one.
 func opRename(c *compound) nfsstatus.Status {
-	if !c.saved.set || !c.cur.set {
+	if !c.saved.isSet || !c.cur.isSet {
 		return nfsstatus.ErrNoFileHandle
 	}
-	from, status := c.writableDir(&c.saved)
+	oldDir, status := c.writableDir(&c.saved)
 	if status != nfsstatus.OK {
 		return status
 	}
-	to, status := c.writableDir(&c.cur)
+	newDir, status := c.writableDir(&c.cur)
 	if status != nfsstatus.OK {
 		return status
 	}
@@ -145,18 +145,18 @@ func opRename(c *compound) nfsstatus.Status {
 		return status
 	}
 
-	status = c.tx.Tree.Rename(c.cred(c.cur.rule), from, string(c.args.name), to, string(c.args.newName))
+	status = c.tx.Tree.Rename(c.cred(c.cur.rule), oldDir, string(c.args.name), newDir, string(c.args.newName))
 	if status != nfsstatus.OK {
 		return status
 	}
-	c.changeInfo(from)
-	c.changeInfo(to)
+	c.changeInfo(oldDir)
+	c.changeInfo(newDir)
 	return nfsstatus.OK
 }
 
 // opLink is LINK (RFC 8881 section 18.9): the saved object gets a name in the current directory.
 func opLink(c *compound) nfsstatus.Status {
-	if !c.saved.set || !c.cur.set {
+	if !c.saved.isSet || !c.cur.isSet {
 		return nfsstatus.ErrNoFileHandle
 	}
 	dir, status := c.writableDir(&c.cur)

@@ -49,7 +49,7 @@ func opPutRootFH(c *compound) nfsstatus.Status {
 
 // opGetFH is GETFH (RFC 8881 section 18.8).
 func opGetFH(c *compound) nfsstatus.Status {
-	if !c.cur.set {
+	if !c.cur.isSet {
 		return nfsstatus.ErrNoFileHandle
 	}
 	c.putHandle(c.reply, &c.cur)
@@ -58,7 +58,7 @@ func opGetFH(c *compound) nfsstatus.Status {
 
 // opSaveFH is SAVEFH (RFC 8881 section 18.28).
 func opSaveFH(c *compound) nfsstatus.Status {
-	if !c.cur.set {
+	if !c.cur.isSet {
 		return nfsstatus.ErrNoFileHandle
 	}
 	c.saved = c.cur
@@ -69,7 +69,7 @@ func opSaveFH(c *compound) nfsstatus.Status {
 
 // opRestoreFH is RESTOREFH (RFC 8881 section 18.27).
 func opRestoreFH(c *compound) nfsstatus.Status {
-	if !c.saved.set {
+	if !c.saved.isSet {
 		return nfsstatus.ErrRestoreFH
 	}
 	c.cur = c.saved
@@ -89,7 +89,7 @@ func opLookup(c *compound) nfsstatus.Status {
 
 // lookup finds name in the current directory, which may be a pseudo node.
 func (c *compound) lookup(name []byte) (filehandle, nfsstatus.Status) {
-	if !c.cur.set {
+	if !c.cur.isSet {
 		return filehandle{}, nfsstatus.ErrNoFileHandle
 	}
 
@@ -146,7 +146,7 @@ func opLookupP(c *compound) nfsstatus.Status {
 // parent returns the parent of the current directory. The parent of an export's root is in the
 // enclosing export or in the pseudo file system.
 func (c *compound) parent() (filehandle, nfsstatus.Status) {
-	if !c.cur.set {
+	if !c.cur.isSet {
 		return filehandle{}, nfsstatus.ErrNoFileHandle
 	}
 	if c.cur.pseudo() {

@@ -145,7 +145,7 @@ func (c *compound) readData(inode *schema.Inode, off, count uint64) (eof bool, s
 // replies would differ between replicas. A client that requires the reply to be cached gets
 // NFS4ERR_REP_TOO_BIG_TO_CACHE regardless of the file's state, so that all replicas agree.
 func (c *compound) readInApply() nfsstatus.Status {
-	if c.seq.cache {
+	if c.seq.cacheThis {
 		return nfsstatus.ErrRepTooBigToCache
 	}
 	c.unrepeatable = true
@@ -271,7 +271,7 @@ func opIOAdvise(c *compound) nfsstatus.Status {
 
 // opReadlink is READLINK (RFC 8881 section 18.24).
 func opReadlink(c *compound) nfsstatus.Status {
-	if !c.cur.set {
+	if !c.cur.isSet {
 		return nfsstatus.ErrNoFileHandle
 	}
 	if c.cur.pseudo() {

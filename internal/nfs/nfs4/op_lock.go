@@ -63,7 +63,7 @@ func opLock(c *compound) nfsstatus.Status {
 func (c *compound) acquireLock(args *locks.LockArgs) (locks.LockResult, nfsstatus.Status) {
 	for {
 		res, status := c.program.table.Opens.Lock(&c.kv, args)
-		c.notify = append(c.notify, res.Notify...)
+		c.waitersToNotify = append(c.waitersToNotify, res.Notify...)
 
 		again := false
 		switch status {
@@ -124,7 +124,7 @@ func opLockU(c *compound) nfsstatus.Status {
 		return status
 	}
 
-	c.notify = append(c.notify, notify...)
+	c.waitersToNotify = append(c.waitersToNotify, notify...)
 	c.returnStateid(stateid)
 	return nfsstatus.OK
 }

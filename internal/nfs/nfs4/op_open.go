@@ -54,11 +54,11 @@ type opener struct {
 // opOpen is OPEN (RFC 8881 section 18.16).
 func opOpen(c *compound) nfsstatus.Status {
 	open := &c.args.open
-	c.bypass.opening = true // From here on, bypass.end does not send a failure through the log.
+	c.bypass.reachedOpen = true // From here on, bypass.end does not send a failure through the log.
 	if !open.valid() {
 		return nfsstatus.ErrInval
 	}
-	if !c.cur.set {
+	if !c.cur.isSet {
 		return nfsstatus.ErrNoFileHandle
 	}
 
@@ -88,7 +88,8 @@ func opOpen(c *compound) nfsstatus.Status {
 	c.setCurrent(opening.fh)
 
 	c.returnStateid(stateid)
-	if opening.dir != nil {
+	openedByName := opening.dir != nil
+	if openedByName {
 		c.changeInfo(opening.dir)
 	} else {
 		// No directory is involved, so the change_info4 is empty.
@@ -184,7 +185,7 @@ func (g *opener) decodeCreateAttrs() nfsstatus.Status {
 	c := g.c
 	open := g.args
 	allowed := attrsCreatable
-	if open.mode == createExclusive41 {
+	if open.createMode == createExclusive41 {
 		allowed = exclcreat(c.minor)
 	}
 	return c.newAttrs.decode(&c.notes.Owners, open.attrs, c.minor, allowed, schema.TypeFile)
@@ -193,7 +194,7 @@ func (g *opener) decodeCreateAttrs() nfsstatus.Status {
 // openExisting applies the create mode to an existing file.
 func (g *opener) openExisting() nfsstatus.Status {
 	open := g.args
-	switch open.mode {
+	switch open.createMode {
 	case createUnchecked: // all attributes are ignored except a size of zero
 		g.truncate = g.c.newAttrs.mask.has(attrSize) && g.c.newAttrs.size == 0 && g.inode.Type == schema.TypeFile
 		if g.truncate {
@@ -229,7 +230,7 @@ func (g *opener) createFile() nfsstatus.Status {
 	}
 
 	attr := namespace.CreateAttr{SetAttr: c.newAttrs.toSetAttr(0 /* mode */)}
-	if open.mode == createExclusive || open.mode == createExclusive41 {
+	if open.createMode == createExclusive || open.createMode == createExclusive41 {
 		verifier := [8]byte(open.verifier)
 		attr.Verifier = &verifier
 	}
@@ -306,7 +307,7 @@ func (g *opener) openFile() (locks.StateID, nfsstatus.Status) {
 
 	// Truncating, recalling a delegation and granting one that was not offered all change
 	// replicated state.
-	if g.truncate || breaksDelegation || g.insists() {
+	if g.truncate || breaksDelegation || g.insistsOnDelegation() {
 		return locks.StateID{}, c.needsLog()
 	}
 	return c.bypass.open(g.inode, args)
@@ -521,7 +522,7 @@ func (c *compound) closeLogged(ino schema.Ino, stateid locks.StateID) nfsstatus.
 	if res.LastClose {
 		c.closedFiles = append(c.closedFiles, ino)
 	}
-	c.notify = append(c.notify, res.Notify...)
+	c.waitersToNotify = append(c.waitersToNotify, res.Notify...)
 	c.noteClosed(stateid)
 	return nfsstatus.OK
 }

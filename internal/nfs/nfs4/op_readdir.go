@@ -12,28 +12,29 @@ import (
 
 // readdir is a READDIR being answered.
 type readdir struct {
-	c         *compound
-	start     int // offset of READDIR4resok in the reply
-	limit     int // maximum size of READDIR4resok in bytes
-	cookies   volume.Cookies
-	dirLimit  int // maximum bytes of names and cookies; 0 means no limit
-	dirBytes  int
-	count     int
-	full      bool
-	errStatus nfsstatus.Status
-	space     volume.FSStat
+	c           *compound
+	start       int // offset of READDIR4resok in the reply
+	maxBytes    int // maximum size of READDIR4resok in bytes
+	cookies     volume.Cookies
+	maxDirBytes int // maximum bytes of names and cookies; 0 means no limit
+	dirBytes    int
+	entryCount  int
+	full        bool
+	errStatus   nfsstatus.Status
+	space       volume.FSStat
 }
 
-// readdirTail is the size of the end-of-list marker and the eof flag that follow the last entry.
-const readdirTail = 8
+// readdirTailBytes is the size of the end-of-list marker and the eof flag that follow the last
+// entry.
+const readdirTailBytes = 8
 
 // opReaddir is READDIR (RFC 8881 section 18.23).
 func opReaddir(c *compound) nfsstatus.Status {
 	args := &c.args
-	if !c.cur.set {
+	if !c.cur.isSet {
 		return nfsstatus.ErrNoFileHandle
 	}
-	if !args.bits.and(attrsWriteOnly).empty() {
+	if !args.attrMask.and(attrsWriteOnly).empty() {
 		return nfsstatus.ErrInval
 	}
 	// RFC 8881 section 18.23.3 reserves these cookies.
@@ -64,21 +65,21 @@ func opReaddir(c *compound) nfsstatus.Status {
 func (c *compound) readdir(cookies volume.Cookies) nfsstatus.Status {
 	args := &c.args
 	listing := readdir{
-		c:        c,
-		start:    c.reply.Len(),
-		limit:    int(min(args.count, MaxIOBytes)),
-		dirLimit: int(min(args.dirCount, MaxIOBytes)),
+		c:           c,
+		start:       c.reply.Len(),
+		maxBytes:    int(min(args.count, MaxIOBytes)),
+		maxDirBytes: int(min(args.dirCount, MaxIOBytes)),
 	}
-	listing.limit = min(listing.limit, c.spaceLeft())
-	if !args.bits.and(attrsSpace).empty() {
+	listing.maxBytes = min(listing.maxBytes, c.spaceLeft())
+	if !args.attrMask.and(attrsSpace).empty() {
 		listing.space = c.tx.SpaceFor(c.req, c.cur.handle)
 	}
 	listing.cookies = cookies
 
 	c.reply.Uint64(cookies.Verifier)
 	eof, status := listing.list()
-	firstEntryTooBig := listing.full && listing.count == 0
-	emptyListTooBig := listing.limit < verifierBytes+readdirTail
+	firstEntryTooBig := listing.full && listing.entryCount == 0
+	emptyListTooBig := listing.maxBytes < verifierBytes+readdirTailBytes
 	switch {
 	case status != nfsstatus.OK:
 		return status
@@ -118,7 +119,7 @@ func (r *readdir) list() (eof bool, status nfsstatus.Status) {
 		return false, status
 	}
 
-	inodeAttrs := c.args.bits.and(c.supported()).without(attrsFromEntry)
+	inodeAttrs := c.args.attrMask.and(c.supported()).without(attrsFromEntry)
 	needsInodes := !inodeAttrs.empty()
 	if needsInodes && c.tx.Tree.Access(c.cred(c.cur.rule), dir, accessLookup) == 0 {
 		// The handles of the entries would let the caller bypass the permission check of LOOKUP.
@@ -180,7 +181,7 @@ func (r *readdir) addInode(entry schema.DirEntry) bool {
 // addInaccessible appends an entry for an export that does not admit the client. Such an entry must
 // not make the whole listing fail, even if the client did not request rdattr_error.
 func (r *readdir) addInaccessible(entry schema.DirEntry, status nfsstatus.Status) bool {
-	if r.c.args.bits.has(attrRdattrError) {
+	if r.c.args.attrMask.has(attrRdattrError) {
 		return r.addAttrError(entry.Cookie, entry.Name, status)
 	}
 	return r.addBare(entry)
@@ -190,9 +191,9 @@ func (r *readdir) addInaccessible(entry schema.DirEntry, status nfsstatus.Status
 func (r *readdir) addBare(entry schema.DirEntry) bool {
 	// addEntry encodes the attributes that the request asks for, so the request is narrowed
 	// meanwhile.
-	want := r.c.args.bits
-	defer func() { r.c.args.bits = want }()
-	r.c.args.bits = want.and(attrsFromEntry)
+	want := r.c.args.attrMask
+	defer func() { r.c.args.attrMask = want }()
+	r.c.args.attrMask = want.and(attrsFromEntry)
 	return r.addEntry(entry)
 }
 
@@ -215,9 +216,9 @@ func (r *readdir) listPseudo() {
 			// entry if it can take one, and otherwise the attributes of the mount point, but never
 			// a handle.
 			fh = r.c.atPseudo(entry.path)
-			if r.c.args.bits.has(attrRdattrError) {
+			if r.c.args.attrMask.has(attrRdattrError) {
 				status = nfsstatus.ErrWrongSec
-			} else if r.c.args.bits.has(attrFilehandle) {
+			} else if r.c.args.attrMask.has(attrFilehandle) {
 				continue
 			}
 		}
@@ -228,7 +229,7 @@ func (r *readdir) listPseudo() {
 			continue
 		}
 
-		obj, status := r.c.object(&fh, r.c.args.bits)
+		obj, status := r.c.object(&fh, r.c.args.attrMask)
 		if status != nfsstatus.OK {
 			return
 		}
@@ -240,7 +241,7 @@ func (r *readdir) listPseudo() {
 
 // add appends one entry4 and reports whether it fit.
 func (r *readdir) add(cookie uint64, name string, obj *object) bool {
-	want := r.c.args.bits
+	want := r.c.args.attrMask
 	if obj.fh.absent && !referralAnswers(want) {
 		obj.attrError = nfsstatus.ErrMoved
 		if !want.has(attrRdattrError) { // RFC 8881 section 11.4.2
@@ -252,7 +253,7 @@ func (r *readdir) add(cookie uint64, name string, obj *object) bool {
 	e := r.c.reply
 	mark := e.Len()
 	r.encodeHead(cookie, name)
-	r.c.encodeFattr(e, r.c.args.bits, obj)
+	r.c.encodeFattr(e, r.c.args.attrMask, obj)
 	return r.keep(mark, name)
 }
 
@@ -265,7 +266,7 @@ func referralAnswers(want bitmap) bool {
 // addAttrError appends an entry whose attributes are unavailable. It uses rdattr_error if the
 // client requested that attribute. Otherwise the whole READDIR fails (RFC 8881 section 5.8.1.12).
 func (r *readdir) addAttrError(cookie uint64, name string, status nfsstatus.Status) bool {
-	if !r.c.args.bits.has(attrRdattrError) {
+	if !r.c.args.attrMask.has(attrRdattrError) {
 		r.errStatus = status
 		return false
 	}
@@ -293,15 +294,15 @@ func (r *readdir) encodeHead(cookie uint64, name string) {
 func (r *readdir) keep(mark int, name string) bool {
 	const cookieBytes = 8
 	r.dirBytes += cookieBytes + opaqueBytes(len(name))
-	tooBig := r.c.reply.Len()-r.start+readdirTail > r.limit
-	exceedsHint := r.dirLimit != 0 && r.dirBytes > r.dirLimit && r.count > 0
+	tooBig := r.c.reply.Len()-r.start+readdirTailBytes > r.maxBytes
+	exceedsHint := r.maxDirBytes != 0 && r.dirBytes > r.maxDirBytes && r.entryCount > 0
 	if tooBig || exceedsHint {
 		r.c.reply.Truncate(mark)
 		r.full = true
 		return false
 	}
 
-	r.count++
+	r.entryCount++
 	return true
 }
 

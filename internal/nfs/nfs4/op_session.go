@@ -24,7 +24,7 @@ func opSequence(c *compound) nfsstatus.Status {
 	if seq.slot >= info.Fore.MaxRequests {
 		return nfsstatus.ErrBadSlot
 	}
-	if c.ops > info.Fore.MaxOps {
+	if c.opCount > info.Fore.MaxOps {
 		return nfsstatus.ErrTooManyOps
 	}
 	if len(c.req.Call.Args) > int(info.Fore.MaxRequest) {
@@ -44,11 +44,11 @@ func opSequence(c *compound) nfsstatus.Status {
 			return status
 		}
 		if verdict == state.Replay {
-			c.replay = true
+			c.isReplay = true
 			c.cachedReply = reply
 			return nfsstatus.OK
 		}
-		c.record = true
+		c.recordsReply = true
 	} else if c.req.Bypass {
 		c.beginBypass()
 	}
@@ -56,9 +56,9 @@ func opSequence(c *compound) nfsstatus.Status {
 	c.inSession = true
 	c.client = info.Client
 	c.fromMachine = info.Protected && info.Principal == c.principal()
-	c.callable = info.Flags&state.SessionBackChan != 0 && c.notes.SeqFlags&state.StatusCBPathDown == 0
+	c.acceptsCallbacks = info.Flags&state.SessionBackChan != 0 && c.notes.SeqFlags&state.StatusCBPathDown == 0
 	c.tx.SetClient(uint64(info.Client))
-	c.limit, c.cache = seq.replyLimit(&info.Fore)
+	c.maxReplyBytes, c.limitedByCache = seq.replyLimit(&info.Fore)
 
 	lastSlot := info.Fore.MaxRequests - 1
 	c.reply.Fixed(seq.session[:])
@@ -90,7 +90,7 @@ func (c *compound) refreshFlags() {
 // from the reply cache (RFC 8881 section 2.10.6.4).
 func (s *sequenceArgs) replyLimit(fore *state.ChannelAttrs) (limit int, cache bool) {
 	limit = int(fore.MaxResponse)
-	cache = s.cache && fore.MaxCached < fore.MaxResponse
+	cache = s.cacheThis && fore.MaxCached < fore.MaxResponse
 	if cache {
 		limit = int(fore.MaxCached)
 	}
@@ -114,7 +114,7 @@ const (
 func (c *compound) fingerprint() uint32 {
 	rest := c.decoder.Rest()
 	fixed := &c.fingerprintBuf
-	binary.BigEndian.PutUint32(fixed[0:], c.ops)
+	binary.BigEndian.PutUint32(fixed[0:], c.opCount)
 	binary.BigEndian.PutUint32(fixed[4:], uint32(len(rest)))
 	user, _ := c.req.Call.Auth.Caller()
 	binary.BigEndian.PutUint32(fixed[8:], user)
@@ -149,7 +149,7 @@ var fingerprintTable = crc32.MakeTable(crc32.Castagnoli)
 // opCreateSession is CREATE_SESSION (RFC 8881 section 18.36). Retries are recognized by
 // csa_sequence. The whole result is recorded, even if it is an error.
 func opCreateSession(c *compound) nfsstatus.Status {
-	create := &c.args.create
+	create := &c.args.createSession
 	id := locks.ClientID(c.args.clientID)
 	if status := c.checkMachine(id); status != nfsstatus.OK {
 		return status
@@ -187,7 +187,7 @@ func opCreateSession(c *compound) nfsstatus.Status {
 // createSession executes a CREATE_SESSION that is not a retry, and appends its result.
 func (c *compound) createSession(id locks.ClientID) nfsstatus.Status {
 	const knownFlags = state.SessionPersist | state.SessionBackChan | state.SessionRDMA
-	create := &c.args.create
+	create := &c.args.createSession
 	if create.flags&^uint32(knownFlags) != 0 {
 		return nfsstatus.ErrInval
 	}
@@ -221,7 +221,8 @@ func (c *compound) createSession(id locks.ClientID) nfsstatus.Status {
 	c.addDropResult(&res.Dropped)
 	if leader := c.program.leader.Load(); leader != nil {
 		leader.recordNewSession(res.Session)
-		if res.Replacement.Owner != "" {
+		replacedClient := res.Replacement.Owner != ""
+		if replacedClient {
 			leader.recordReplacement(&res.Replacement, c.tx.Now())
 		}
 	}
@@ -276,7 +277,7 @@ func decodeCallbackSec(sec []byte) (minor uint32, auth rpc.Auth) {
 // addDropResult records the closed files and woken waiters that result from dropping state.
 func (c *compound) addDropResult(dropped *locks.DropResult) {
 	c.closedFiles = append(c.closedFiles, dropped.Closed...)
-	c.notify = append(c.notify, dropped.Notify...)
+	c.waitersToNotify = append(c.waitersToNotify, dropped.Notify...)
 }
 
 // opDestroySession is DESTROY_SESSION (RFC 8881 section 18.37). If it destroys the compound's own
@@ -323,9 +324,9 @@ func opBindConn(c *compound) nfsstatus.Status {
 
 // opBackchannelCtl is BACKCHANNEL_CTL (RFC 8881 section 18.33).
 func opBackchannelCtl(c *compound) nfsstatus.Status {
-	sec := &c.args.create.sec
+	sec := &c.args.createSession.sec
 	if sec.offered && !sec.usable {
 		return nfsstatus.ErrInval
 	}
-	return c.program.sessions.BackChannel(&c.kv, c.seq.session, c.args.create.cbProgram, sec.encode(c.minor))
+	return c.program.sessions.BackChannel(&c.kv, c.seq.session, c.args.createSession.cbProgram, sec.encode(c.minor))
 }

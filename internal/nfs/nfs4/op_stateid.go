@@ -35,7 +35,7 @@ func opFreeStateid(c *compound) nfsstatus.Status {
 func opGetDirDelegation(c *compound) nfsstatus.Status {
 	const unavailable = 1 // GDD4_UNAVAIL
 
-	if !c.cur.set {
+	if !c.cur.isSet {
 		return nfsstatus.ErrNoFileHandle
 	}
 	if !c.cur.pseudo() {

@@ -31,7 +31,7 @@ func decodeListXattrs(args *opArgs, d *xdr.Decoder) {
 // xattrInode returns the inode whose extended attributes an operation accesses.
 func (c *compound) xattrInode(changes bool) (*schema.Inode, nfsstatus.Status) {
 	switch {
-	case !c.cur.set:
+	case !c.cur.isSet:
 		return nil, nfsstatus.ErrNoFileHandle
 	case c.cur.pseudo():
 		return nil, nfsstatus.ErrNotSupp

@@ -68,7 +68,7 @@ func (o *openHistory) seenRecently(key *openHistoryKey, nowNS int64) bool {
 // MayDelegate reports whether a request is an OPEN that may get a delegation. The caller stores the
 // result in Notes.Offer.
 func (f *Leader) MayDelegate(sum *Summary, nowNS int64) bool {
-	if !sum.opensToRead || nowNS < f.holdUntil.Load() {
+	if !sum.opensToRead || nowNS < f.noDelegationsUntil.Load() {
 		return false
 	}
 

@@ -35,14 +35,14 @@ func (o Owner) compare(other Owner) int {
 type Owners struct {
 	// LookUp translates an owner that is not known yet, or returns "". It must not block, and is
 	// nil in apply.
-	LookUp func(Owner) string
-	known  map[Owner]string
-	named  bool // the reply has names; see ownerName
+	LookUp       func(Owner) string
+	translations map[Owner]string
+	usesNames    bool // the reply has names; see ownerName
 }
 
 // translate returns the number of a name or the name of a number, or "" if there is none.
 func (m *Owners) translate(o Owner) string {
-	other, known := m.known[o]
+	other, known := m.translations[o]
 	if !known && m.LookUp != nil {
 		other = m.LookUp(o)
 		if other != "" {
@@ -53,10 +53,10 @@ func (m *Owners) translate(o Owner) string {
 }
 
 func (m *Owners) add(o Owner, other string) {
-	if m.known == nil {
-		m.known = map[Owner]string{}
+	if m.translations == nil {
+		m.translations = map[Owner]string{}
 	}
-	m.known[o] = other
+	m.translations[o] = other
 }
 
 // attrsOwners are the attributes that have users or groups.
@@ -93,7 +93,7 @@ func parseOwner(owners *Owners, owner []byte, group bool) (uint32, nfsstatus.Sta
 // ownerName returns the name for an ID in a reply, or "" to send the number. Only with Kerberos may
 // a client's IDs differ from the server's.
 func ownerName(owners *Owners, id uint32, group bool) string {
-	if !owners.named {
+	if !owners.usesNames {
 		return ""
 	}
 	return owners.translate(Owner{Group: group, Text: strconv.FormatUint(uint64(id), 10)})
@@ -151,7 +151,7 @@ func (f *Leader) NameOwners(req *volume.Request, sum *Summary) {
 			cred := c.cred(c.cur.rule)
 			ownerName(owners, cred.UID, false /* group */)
 			ownerName(owners, cred.GID, true /* group */)
-			c.encodeAttrs(new(xdr.Encoder), sum.asked.and(attrsOwners), &object{fh: &c.cur, inode: inode})
+			c.encodeAttrs(new(xdr.Encoder), sum.askedAttrs.and(attrsOwners), &object{fh: &c.cur, inode: inode})
 		})
 	})
 }

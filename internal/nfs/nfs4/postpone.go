@@ -18,23 +18,23 @@ var _ volume.Postponer = (*Program)(nil)
 // a handle, through the pseudo file system or from another export.
 func (p *Program) Enters(req *volume.Request, exports []schema.Export, target schema.Export) bool {
 	enters := false
-	var from, saved uint32 // the compound's current export; 0 is the pseudo file system
+	var current, saved uint32 // the compound's current export; 0 is the pseudo file system
 	walk(req, func(op uint32, _ *opInfo, args *opArgs) bool {
 		switch op {
 		case opnumPutFH:
-			from, _ = schema.HandleExport(args.fh)
-			enters = from == target.ID
+			current, _ = schema.HandleExport(args.fh)
+			enters = current == target.ID
 		case opnumSaveFH:
-			saved = from
+			saved = current
 		case opnumRestoreFH:
-			from = saved
+			current = saved
 		case opnumPutRootFH, opnumPutPubFH:
-			from = 0
+			current = 0
 			enters = target.Path == "/" || target.NFS4Root
 		case opnumLookupP: // may lead into the enclosing export
-			enters = from != target.ID && from != 0
+			enters = current != target.ID && current != 0
 		case opnumLookup:
-			above := from == 0 || volume.Within(exports, from, target)
+			above := current == 0 || volume.Within(exports, current, target)
 			enters = above && string(args.name) == decidingComponent(req, exports, target)
 		}
 		return !enters
@@ -98,14 +98,14 @@ func (p *Program) Postpone(req *volume.Request, reply *xdr.Encoder) bool {
 	}
 	d := xdr.NewDecoder(req.Call.Args)
 	head, ok := decodeHeader(d)
-	if !ok || !servedMinor(head.minor) || head.ops == 0 {
+	if !ok || !servedMinor(head.minor) || head.opCount == 0 {
 		return false
 	}
 
 	// An operation that is certain to fail is not worth a retry.
 	op := d.Uint32()
 	info := opOf(op, head.minor)
-	if d.Err() != nil || certainToFail(info, op, 0, head.ops) {
+	if d.Err() != nil || certainToFail(info, op, 0, head.opCount) {
 		return false
 	}
 

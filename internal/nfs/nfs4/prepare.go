@@ -34,11 +34,11 @@ type fence struct {
 }
 
 const (
-	// fenceTime is how long a fence waits for its request.
-	fenceTime = int64(time.Second)
-	// strictTime is how long all opens are logged after a client has asked for a share reservation.
+	// fenceWaitNS is how long a fence waits for its request.
+	fenceWaitNS = int64(time.Second)
+	// logAllNS is how long all opens are logged after a client has asked for a share reservation.
 	// A leader can grant those at once only if its predecessor left no unlogged opens.
-	strictTime = int64(time.Hour)
+	logAllNS = int64(time.Hour)
 )
 
 // fenced reports whether an owner's opens of a file must go through the log.
@@ -48,27 +48,28 @@ func (u *unloggedOpens) fenced(client locks.ClientID, ino schema.Ino, owner lock
 	return file || own
 }
 
-// hold raises fences until release is called. It clears the deadline of holdUntil, because the
-// request no longer waits.
-func (u *unloggedOpens) hold(keys []fenceKey) {
+// holdFences raises fences until releaseFences is called. It clears the deadline of
+// holdFencesUntil, because the request no longer waits.
+func (u *unloggedOpens) holdFences(keys []fenceKey) {
 	for _, key := range keys {
 		u.fences[key] = fence{holders: u.fences[key].holders + 1}
 	}
 }
 
-// holdUntil raises fences for a request that has to wait.
-func (u *unloggedOpens) holdUntil(keys []fenceKey, until int64) {
+// holdFencesUntil raises fences for a request that has to wait.
+func (u *unloggedOpens) holdFencesUntil(keys []fenceKey, until int64) {
 	for _, key := range keys {
 		u.fences[key] = fence{holders: u.fences[key].holders, until: until}
 	}
 }
 
-// release undoes hold. A fence stays up while another request holds it or waits behind it.
-func (u *unloggedOpens) release(keys []fenceKey) {
+// releaseFences undoes hold. A fence stays up while another request holds it or waits behind it.
+func (u *unloggedOpens) releaseFences(keys []fenceKey) {
 	for _, key := range keys {
 		f := u.fences[key]
 		f.holders--
-		if f == (fence{}) {
+		unused := f == fence{}
+		if unused {
 			delete(u.fences, key)
 		} else {
 			u.fences[key] = f
@@ -79,8 +80,8 @@ func (u *unloggedOpens) release(keys []fenceKey) {
 // stateUse is an operation's stateid that has the form of an unlogged open.
 type stateUse struct {
 	stateid locks.StateID
-	// checks is set if the operation only checks that the open permits it.
-	checks bool
+	// onlyChecks is set if the operation only checks that the open permits it.
+	onlyChecks bool
 }
 
 // Prepare makes sure that an admitted request, of any program, gets the right result although the
@@ -100,8 +101,9 @@ func (f *Leader) Prepare(
 
 	var keys []fenceKey
 	denies := false
-	if program != nil {
-		if sum.v40 != nil {
+	willBeProposed := program != nil
+	if willBeProposed {
+		if sum.namesV40Client() {
 			if retry := f.prepare40(sum.v40, nowNS); retry != nil {
 				return nil, retry
 			}
@@ -117,7 +119,7 @@ func (f *Leader) Prepare(
 	if _, isNFS4 := program.(*Program); isNFS4 {
 		defer unlogged.carryCloses(sum, keys)
 	}
-	dependsOnOpens := len(keys) > 0 || len(sum.uses) > 0 || sum.destroys != 0
+	dependsOnOpens := len(keys) > 0 || len(sum.stateUses) > 0 || sum.destroyedClient != 0
 	if !dependsOnOpens {
 		return nil, nil
 	}
@@ -142,21 +144,21 @@ func (f *Leader) Prepare(
 				sum.Notes.Unlogged = false
 			}
 		}
-		unlogged.eachOfClient(sum.destroys, needs)
+		unlogged.eachOfClient(sum.destroyedClient, needs)
 		unlogged.eachCovered(keys, needs)
 
 		if denies {
-			unlogged.beStrict(nowNS + strictTime)
+			unlogged.requireLoggingUntil(nowNS + logAllNS)
 			// The unlogged CLOSEs need a command, because the entries of other programs carry none.
 			ready = ready && len(unlogged.closes) == 0
 		}
 		if !ready {
-			unlogged.holdUntil(keys, nowNS+fenceTime)
+			unlogged.holdFencesUntil(keys, nowNS+fenceWaitNS)
 			retry = unlogged.changed.Next()
 			return
 		}
 
-		unlogged.hold(keys)
+		unlogged.holdFences(keys)
 		unlogged.listSettled(&sum.Notes, keys, denies)
 	})
 	if !ready || len(keys) == 0 {
@@ -166,7 +168,7 @@ func (f *Leader) Prepare(
 	release = func() {
 		unlogged.mu.Lock()
 		defer unlogged.mu.Unlock()
-		unlogged.release(keys)
+		unlogged.releaseFences(keys)
 	}
 	return release, nil
 }
@@ -203,7 +205,7 @@ func (f *Leader) predictFences(
 
 // eachOfClient calls fn for each unlogged open of a client.
 func (u *unloggedOpens) eachOfClient(client locks.ClientID, fn func(*unloggedOpen)) {
-	if u.perClient[client] == 0 {
+	if u.countByClient[client] == 0 {
 		return
 	}
 	for _, open := range u.byID {
@@ -228,7 +230,7 @@ func (u *unloggedOpens) eachCovered(keys []fenceKey, fn func(*unloggedOpen)) {
 func (u *unloggedOpens) listSettled(notes *Notes, keys []fenceKey, denies bool) {
 	for _, key := range keys {
 		wholeFile := key.client == 0
-		if !wholeFile || !u.knowsAll(key.ino) {
+		if !wholeFile || !u.knowsAllOpens(key.ino) {
 			continue
 		}
 
@@ -257,8 +259,8 @@ func (f *Leader) inspectUses(tx *volume.Tx, req *volume.Request, sum *Summary) (
 		id, _ := use.stateid.OpenID(client)
 		return !table.Knows(id) && !id.Within(f.opens.firstGeneration, f.opens.generations(table))
 	}
-	if !slices.ContainsFunc(sum.uses, foreign) {
-		return sum.uses, nil
+	if !slices.ContainsFunc(sum.stateUses, foreign) {
+		return sum.stateUses, nil
 	}
 	if f.program.recorded(&sum.first.seq) {
 		// The request is a retry, perhaps of the CLOSE, and must not revive the open.
@@ -291,7 +293,7 @@ func (f *Leader) inspectUses(tx *volume.Tx, req *volume.Request, sum *Summary) (
 			inspect(c, &c.saved, c.args.source.stateid)
 		}
 	})
-	return sum.uses, adoptions
+	return sum.stateUses, adoptions
 }
 
 // prepareUse adopts the open of a stateid if an earlier leader granted it, and calls needs if the
@@ -308,7 +310,7 @@ func (f *Leader) prepareUse(
 		return false
 	}
 
-	needsOpen := !use.checks
+	needsOpen := !use.onlyChecks
 	key := clientOpen{client: client, id: id}
 	open := unlogged.byID[key]
 	if open == nil {
@@ -348,10 +350,10 @@ func (u *unloggedOpens) adopt(table *locks.Opens, key clientOpen, seqid uint32, 
 		return nil
 	}
 	// An entry on its way through the log may list the file as settled.
-	if _, fenced := u.fences[fenceKey{ino: proof.ino}]; fenced && u.knowsAll(proof.ino) {
+	if _, fenced := u.fences[fenceKey{ino: proof.ino}]; fenced && u.knowsAllOpens(proof.ino) {
 		return nil
 	}
-	if !table.Admits(client, proof.ino, proof.access, 0 /* ownerBytes */, u.perClient[client]) {
+	if !table.Admits(client, proof.ino, proof.access, 0 /* ownerBytes */, u.countByClient[client]) {
 		return nil
 	}
 	if table.HasOwner(client, proof.ino, owner) || u.ofOwner(client, proof.ino, owner) != nil {

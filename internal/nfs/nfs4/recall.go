@@ -35,13 +35,14 @@ const (
 	forgetLeases = 3
 	// maxReturns bounds the delegations that one command recalls.
 	maxReturns = 4096
-	// moveHold is how long new delegations are suspended after RecallAll starts, in nanoseconds. It
-	// is longer than a planned move takes, and delegations resume automatically if the move fails.
-	moveHold = int64(15 * time.Second)
+	// moveHoldNS is how long new delegations are suspended after RecallAll starts, in nanoseconds.
+	// It is longer than a planned move takes, and delegations resume automatically if the move
+	// fails.
+	moveHoldNS = int64(15 * time.Second)
 )
 
 // signalRecalls makes Run check for delegations to recall. It is called in apply.
-func (f *Leader) signalRecalls() { wait.Notify(f.recalls) }
+func (f *Leader) signalRecalls() { wait.Notify(f.recallStarted) }
 
 // runRecalls sends recalls to clients until ctx is done. It repeats an earlier leader's recalls,
 // because there is no record of which were delivered. Each client with pending recalls gets its own
@@ -86,7 +87,7 @@ func (f *Leader) runRecalls(ctx context.Context) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-f.recalls:
+		case <-f.recallStarted:
 		case result := <-done:
 			delete(busy, result.client)
 			maps.Copy(told, result.notified)
@@ -194,11 +195,11 @@ func returnCommands(ids []uint64) (commands [][]byte) {
 // exports that no client can write stay, because no client will wait for them. propose submits a
 // command.
 func (f *Leader) RecallAll(ctx context.Context, nowNS int64, propose func(command []byte) error) error {
-	f.holdUntil.Store(nowNS + moveHold)
+	f.noDelegationsUntil.Store(nowNS + moveHoldNS)
 	var proposed uint64 // IDs increase, so any delegation above this one is new
 
 	for f.program.delegated.Load() {
-		returned := f.returns.Next()
+		returned := f.delegationsEnded.Next()
 		var held []uint64
 		f.vol.View(func(*volume.Tx) {
 			delegations := f.program.table.Delegations

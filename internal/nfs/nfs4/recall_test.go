@@ -62,7 +62,7 @@ func TestRecallBeforeAMove(t *testing.T) {
 					server.elapse(10 * time.Minute)
 					holder.ok(putfh(fh), read(sid, 0, 1))
 				}
-				if !worthwhile(moveHold) {
+				if !worthwhile(moveHoldNS) {
 					t.Error("no delegations are granted after a move that failed")
 				}
 			})

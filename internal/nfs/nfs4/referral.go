@@ -14,7 +14,7 @@ var attrsAbsent = bitmapOf(attrFSID, attrFSLocations, attrMountedOnFileID, attrR
 // mayRunAbsent reports whether an operation may run although the current filehandle is in an absent
 // file system (RFC 8881 section 11.3).
 func (c *compound) mayRunAbsent(op uint32) bool {
-	asksLocations := op == opnumGetAttr && c.args.bits.has(attrFSLocations)
+	asksLocations := op == opnumGetAttr && c.args.attrMask.has(attrFSLocations)
 	return replacesFH(op) || asksLocations
 }
 

@@ -28,7 +28,7 @@ func (c *compound) inExport(handle schema.Handle, listed exportfs.Rule) filehand
 			Security: listed.Security,
 		}
 	}
-	return filehandle{set: true, handle: handle, rule: rule, unprotected: !ok}
+	return filehandle{isSet: true, handle: handle, rule: rule, unprotected: !ok}
 }
 
 // replacesFH reports whether an operation sets the current filehandle without using it.
@@ -135,7 +135,7 @@ const styleParent = 1
 
 // opSecinfoNoName is SECINFO_NO_NAME (RFC 8881 section 18.45).
 func opSecinfoNoName(c *compound) nfsstatus.Status {
-	if !c.cur.set {
+	if !c.cur.isSet {
 		return nfsstatus.ErrNoFileHandle
 	}
 
@@ -235,13 +235,13 @@ func (c *compound) checkMachine(id locks.ClientID) nfsstatus.Status {
 // admitProtected checks the first operation of a request against the state protection of its
 // client, before the request can disturb the client's slots or connections.
 func (f *Leader) admitProtected(req *volume.Request, op *firstOp, session *leaderSession) nfsstatus.Status {
-	if session == nil || session.machine == nil {
+	if session == nil || !session.hasStateProtection() {
 		return nfsstatus.OK
 	}
 
 	// Only the machine credential may bind a connection. SEQUENCE then needs a bound one.
 	if op.op != opnumSequence {
-		if *session.machine != principalOf(&req.Call.Auth) {
+		if *session.machineCred != principalOf(&req.Call.Auth) {
 			return nfsstatus.ErrWrongCred
 		}
 		return nfsstatus.OK

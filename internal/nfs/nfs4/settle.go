@@ -20,9 +20,9 @@ import (
 const (
 	// SettleInterval is how often Leader.Settle must be called while there are unlogged opens.
 	SettleInterval = 25 * time.Millisecond
-	// unloggedTime is how long an open may stay unlogged. It is long enough to read a small file,
+	// maxUnloggedNS is how long an open may stay unlogged. It is long enough to read a small file,
 	// and beyond it the log's cost is a small share of the time for which the file is open.
-	unloggedTime = int64(100 * time.Millisecond)
+	maxUnloggedNS = int64(100 * time.Millisecond)
 	// These bound the size of a command and the time to apply it.
 	maxSettledOpens = 512
 	maxSettledBytes = 512 << 10 // of replies
@@ -183,10 +183,11 @@ func (p *Program) applySettlement(tx *volume.Tx, d *xdr.Decoder) {
 	}
 }
 
-// beStrict sends all new opens through the log until the given time, and has the others logged.
-func (u *unloggedOpens) beStrict(until int64) {
+// requireLoggingUntil sends all new opens through the log until the given time, and has the others
+// logged.
+func (u *unloggedOpens) requireLoggingUntil(until int64) {
 	u.granting = false
-	u.strictUntil = max(u.strictUntil, until)
+	u.logAllUntil = max(u.logAllUntil, until)
 	u.wake()
 }
 
@@ -208,7 +209,7 @@ func (f *Leader) Settle(nowNS int64) (payload []byte, done func(applied bool)) {
 		unlogged.mu.Lock()
 		defer unlogged.mu.Unlock()
 
-		unlogged.advance(nowNS)
+		unlogged.advanceTimers(nowNS)
 		unlogged.releaseSuspects(nowNS, int64(f.program.cfg.Lease))
 		if unlogged.settling {
 			return
@@ -221,7 +222,7 @@ func (f *Leader) Settle(nowNS int64) (payload []byte, done func(applied bool)) {
 		for _, ino := range batch.released {
 			fences = append(fences, fenceKey{ino: ino})
 		}
-		unlogged.hold(fences)
+		unlogged.holdFences(fences)
 
 		unlogged.settling = !batch.empty()
 		if unlogged.settling {
@@ -242,7 +243,7 @@ func (f *Leader) Settle(nowNS int64) (payload []byte, done func(applied bool)) {
 			}
 			open.logging = false
 		}
-		unlogged.release(fences)
+		unlogged.releaseFences(fences)
 		f.offersSettled(&batch.offers, applied)
 
 		unlogged.settling = false
@@ -265,12 +266,12 @@ func (f *Leader) fillSettlement(batch *settlement, offers []begunOffer, nowNS in
 	// Unlogged opens are granted only once the table says that this leader may have some.
 	allowed, _ := table.Unlogged()
 	begun := unlogged.generations(table) > 0
-	wanted := f.program.sessions.AnySessionClient() && nowNS >= unlogged.strictUntil
+	wanted := f.program.sessions.AnySessionClient() && nowNS >= unlogged.logAllUntil
 	unlogged.granting = wanted && allowed && begun
 
 	logAll := !wanted
 	opens := unlogged.takeDue(batch, nowNS, logAll)
-	noneLeft := !unlogged.inherited && len(opens) == len(unlogged.byID)
+	noneLeft := !unlogged.mayHaveInherited && len(opens) == len(unlogged.byID)
 	batch.begin = wanted && !unlogged.granting
 	batch.end = !wanted && allowed && noneLeft
 	batch.finished = begun
@@ -287,13 +288,13 @@ func (f *Leader) fillSettlement(batch *settlement, offers []begunOffer, nowNS in
 func (f *Leader) findOrphans(nowNS int64) {
 	unlogged := f.opens
 	unlogged.mu.Lock()
-	if unlogged.inherited && nowNS >= unlogged.inheritedUntil {
-		unlogged.inherited = false
-		unlogged.findOrphans = true
+	if unlogged.mayHaveInherited && nowNS >= unlogged.inheritedUntil {
+		unlogged.mayHaveInherited = false
+		unlogged.needsOrphanScan = true
 	}
-	scan := unlogged.findOrphans && len(unlogged.orphans) == 0
+	scan := unlogged.needsOrphanScan && len(unlogged.orphans) == 0
 	if scan {
-		unlogged.findOrphans = false
+		unlogged.needsOrphanScan = false
 	}
 	unlogged.mu.Unlock()
 	if !scan {
@@ -306,19 +307,19 @@ func (f *Leader) findOrphans(nowNS int64) {
 	unlogged.mu.Lock()
 	defer unlogged.mu.Unlock()
 	for _, ino := range found {
-		if unlogged.knowsAll(ino) {
+		if unlogged.knowsAllOpens(ino) {
 			unlogged.orphans = append(unlogged.orphans, ino)
 		}
 	}
 }
 
-// advance starts the timers of new opens and CLOSEs, and drops the fences whose time is up.
-func (u *unloggedOpens) advance(nowNS int64) {
+// advanceTimers starts the timers of new opens and CLOSEs, and drops the fences whose time is up.
+func (u *unloggedOpens) advanceTimers(nowNS int64) {
 	for _, open := range u.byID {
-		open.due = cmp.Or(open.due, nowNS+unloggedTime)
+		open.dueAt = cmp.Or(open.dueAt, nowNS+maxUnloggedNS)
 	}
 	for i := range u.closes {
-		u.closes[i].due = cmp.Or(u.closes[i].due, nowNS+unloggedTime)
+		u.closes[i].dueAt = cmp.Or(u.closes[i].dueAt, nowNS+maxUnloggedNS)
 	}
 	maps.DeleteFunc(u.fences, func(_ fenceKey, f fence) bool { return f.holders == 0 && nowNS >= f.until })
 }
@@ -327,7 +328,7 @@ func (u *unloggedOpens) advance(nowNS int64) {
 func (u *unloggedOpens) takeDue(batch *settlement, nowNS int64, all bool) []*unloggedOpen {
 	var opens []*unloggedOpen
 	for _, open := range u.byID {
-		if all || open.urgent || nowNS >= open.due {
+		if all || open.urgent || nowNS >= open.dueAt {
 			opens = append(opens, open)
 		}
 	}
@@ -336,7 +337,7 @@ func (u *unloggedOpens) takeDue(batch *settlement, nowNS int64, all bool) []*unl
 		if open.urgent {
 			return 0
 		}
-		return open.due
+		return open.dueAt
 	}
 	slices.SortFunc(opens, func(a, b *unloggedOpen) int {
 		return cmp.Or(cmp.Compare(priority(a), priority(b)), cmp.Compare(a.ID, b.ID), cmp.Compare(a.Client, b.Client))
@@ -353,7 +354,7 @@ func (u *unloggedOpens) takeDue(batch *settlement, nowNS int64, all bool) []*unl
 		open.logging = true
 		batch.opens = append(batch.opens, open.UnloggedOpen)
 		for _, id := range open.slots {
-			if record := u.slots[id.session][id.slot]; record.reply != nil && !carried[id] {
+			if record := u.slots[id.session][id.slot]; record.hasReply() && !carried[id] {
 				carried[id] = true
 				replyBytes += len(record.reply)
 				batch.replies = append(batch.replies, settledReply{slotID: id, slotRecord: record})
@@ -375,7 +376,7 @@ func (u *unloggedOpens) takeOrphans(nowNS int64) (released []schema.Ino) {
 			u.orphans = append(u.orphans, ino)
 			continue
 		}
-		if kept := u.keep(ino, nowNS); !kept {
+		if kept := u.keepIfSuspect(ino, nowNS); !kept {
 			released = append(released, ino)
 		}
 	}
@@ -415,15 +416,15 @@ func (u *unloggedOpens) awaitWork(ctx context.Context, timed bool) {
 	_ = wait.For(ctx, u.work) // The caller settles after a timeout as it does after a signal.
 }
 
-// handoverTime is how long all opens are logged after LogOpens, in case the transfer fails.
-const handoverTime = int64(5 * time.Second)
+// handoverNS is how long all opens are logged after LogOpens, in case the transfer fails.
+const handoverNS = int64(5 * time.Second)
 
 // LogOpens prepares a transfer of leadership. It returns when all opens are in the log, so that the
 // successor need not allow for unknown ones. settle proposes the command of Settle.
 func (f *Leader) LogOpens(ctx context.Context, nowNS int64, settle func() error) error {
 	unlogged := f.opens
 	unlogged.mu.Lock()
-	unlogged.beStrict(nowNS + handoverTime)
+	unlogged.requireLoggingUntil(nowNS + handoverNS)
 	unlogged.mu.Unlock()
 
 	for {
@@ -440,7 +441,7 @@ func (f *Leader) LogOpens(ctx context.Context, nowNS int64, settle func() error)
 
 			pending := len(unlogged.byID) + len(unlogged.closes) + len(unlogged.offers.byFile)
 			// While an earlier leader's opens may exist, the table has to go on allowing for them.
-			tableUpToDate := !allowed || unlogged.inherited
+			tableUpToDate := !allowed || unlogged.mayHaveInherited
 			logged = pending == 0 && tableUpToDate
 		})
 		if logged {

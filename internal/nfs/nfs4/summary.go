@@ -39,35 +39,35 @@ type Summary struct {
 	v40 *summary40
 	// ownerAttrs holds the attribute lists in the request that set users or groups.
 	ownerAttrs []fattr
-	// asked holds the attributes that the compound reads or compares, and repliesNames is set if
-	// they have users or groups by name.
-	asked        bitmap
+	// askedAttrs holds the attributes that the compound reads or compares, and repliesNames is set
+	// if they have users or groups by name.
+	askedAttrs   bitmap
 	repliesNames bool
 	// opensToRead is set if the main operation is an OPEN without write access. open then
 	// describes its file, and wantsDelegation is set if it asks for a delegation.
 	opensToRead     bool
 	open            openHistoryKey
 	wantsDelegation bool
-	// uses lists the stateids that may be those of unlogged opens.
-	uses []stateUse
-	// destroys is the client of a DESTROY_CLIENTID.
-	destroys locks.ClientID
+	// stateUses lists the stateids that may be those of unlogged opens.
+	stateUses []stateUse
+	// destroyedClient is the client of a DESTROY_CLIENTID.
+	destroyedClient locks.ClientID
 	// copyBytes is the result of LimitCopy.
 	copyBytes int
 	// acquires is set if an operation on a file does more than release state or accompany that.
 	acquires bool
 	// estimate is for Demand.
 	estimate estimator
-	// lists and cookie are for Listing.
-	lists  bool
-	cookie uint64
+	// listsDir and cookie are for Listing.
+	listsDir bool
+	cookie   uint64
 }
 
 // firstOp is the first operation of a compound, which determines the leader's admission checks.
 type firstOp struct {
-	op  uint32 // 0 if the compound has no valid first operation
-	ops uint32 // number of operations in the compound
-	tag []byte
+	op      uint32 // 0 if the compound has no valid first operation
+	opCount uint32 // number of operations in the compound
+	tag     []byte
 
 	seq      sequenceArgs    // SEQUENCE
 	session  state.SessionID // BIND_CONN_TO_SESSION, DESTROY_SESSION
@@ -103,15 +103,16 @@ func (s *Summary) Release() {
 // fill replaces s with the summary of a request, which it decodes with w.
 func (s *Summary) fill(w *walker, req *volume.Request) {
 	*s = Summary{Scoped: true}
-	s.Notes.Owners.named = req.Call.Auth.Principal != ""
+	s.Notes.Owners.usesNames = req.Call.Auth.Principal != ""
 
 	var current volume.Target
 	brief := true // All operations so far have short results.
 	w.walk(req, func(op uint32, info *opInfo, args *opArgs) bool {
-		if s.first.op == 0 {
+		isFirst := s.first.op == 0
+		if isFirst {
 			s.first = firstOp{
 				op:       op,
-				ops:      w.header.ops,
+				opCount:  w.header.opCount,
 				tag:      w.header.tag,
 				seq:      args.seq,
 				session:  args.session,
@@ -138,7 +139,7 @@ func (s *Summary) fill(w *walker, req *volume.Request) {
 		s.recordFlags(op, info, args)
 
 		// A compound can bypass the log only if all operations around its OPEN or CLOSE are brief.
-		readsACL := op == opnumGetAttr && args.bits.has(attrACL)
+		readsACL := op == opnumGetAttr && args.attrMask.has(attrACL)
 		briefReport := info.flags&opReports != 0 && !readsACL
 		if s.Mutates {
 			s.Unlogged = s.Unlogged && briefReport
@@ -155,7 +156,7 @@ func (s *Summary) fill(w *walker, req *volume.Request) {
 		return true
 	})
 
-	s.repliesNames = s.Notes.Owners.named && !s.asked.and(attrsOwners).empty()
+	s.repliesNames = s.Notes.Owners.usesNames && !s.askedAttrs.and(attrsOwners).empty()
 }
 
 // addToScope records the export of a file handle. Export 0 is the pseudo file system, from which
@@ -174,15 +175,15 @@ func (s *Summary) recordArgs(op uint32, args *opArgs) {
 	case opnumCopy, opnumClone:
 		s.recordUse(args.source.stateid, true /* checks */)
 	case opnumReaddir:
-		s.lists = true
+		s.listsDir = true
 		s.cookie = max(s.cookie, args.cookie)
-		s.asked = s.asked.or(args.bits)
+		s.askedAttrs = s.askedAttrs.or(args.attrMask)
 	case opnumGetAttr:
-		s.asked = s.asked.or(args.bits)
+		s.askedAttrs = s.askedAttrs.or(args.attrMask)
 	case opnumVerify, opnumNverify:
-		s.asked = s.asked.or(args.attrs.mask)
+		s.askedAttrs = s.askedAttrs.or(args.attrs.mask)
 	case opnumDestroyClientID:
-		s.destroys = locks.ClientID(args.clientID)
+		s.destroyedClient = locks.ClientID(args.clientID)
 	case opnumRead, opnumReadPlus:
 		s.Target.Reads += min(args.count, MaxIOBytes)
 	case opnumWrite:
@@ -218,7 +219,7 @@ func (s *Summary) recordFlags(op uint32, info *opInfo, args *opArgs) {
 // must be brief.
 func (s *Summary) mayBypassLog(op uint32, args *opArgs) bool {
 	inSession := s.first.op == opnumSequence
-	small := s.first.ops <= maxUnloggedOps && len(s.first.tag) <= maxUnloggedTagBytes
+	small := s.first.opCount <= maxUnloggedOps && len(s.first.tag) <= maxUnloggedTagBytes
 	if !inSession || !small {
 		return false
 	}
@@ -226,7 +227,7 @@ func (s *Summary) mayBypassLog(op uint32, args *opArgs) bool {
 	switch op {
 	case opnumOpen:
 		open := &args.open
-		acceptsExisting := !open.create || open.mode == createUnchecked
+		acceptsExisting := !open.create || open.createMode == createUnchecked
 		return open.deny == 0 && open.ordinaryClaim() && acceptsExisting
 	case opnumClose:
 		_, unlogged := args.stateid.OpenID(s.client())
@@ -241,7 +242,7 @@ func (s *Summary) mayBypassLog(op uint32, args *opArgs) bool {
 // that the operation only checks what the open permits.
 func (s *Summary) recordUse(stateid locks.StateID, checks bool) {
 	if _, ok := stateid.OpenID(s.client()); ok && !stateid.Special() {
-		s.uses = append(s.uses, stateUse{stateid: stateid, checks: checks})
+		s.stateUses = append(s.stateUses, stateUse{stateid: stateid, onlyChecks: checks})
 	}
 }
 
@@ -287,7 +288,7 @@ func (s *Summary) UsesFiles() bool { return !s.Scoped || s.Scope != volume.Scope
 func (s *Summary) OnlyReleases() bool { return s.Mutates && !s.acquires }
 
 // Listing reports whether the compound has a READDIR, and its cookie.
-func (s *Summary) Listing() (cookie uint64, ok bool) { return s.cookie, s.lists }
+func (s *Summary) Listing() (cookie uint64, ok bool) { return s.cookie, s.listsDir }
 
 // Mounts reports whether the compound is the EXCHANGE_ID or SETCLIENTID with which a mount starts.
 func (s *Summary) Mounts() bool {

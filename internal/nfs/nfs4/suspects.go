@@ -23,29 +23,29 @@ const (
 func (f *Leader) noteUse(sum *Summary, nowNS int64) {
 	unlogged := f.opens
 	ino := sum.Target.Ino
-	presentsOpen := len(sum.uses) > 0 || sum.Operation == opnumClose
+	presentsOpen := len(sum.stateUses) > 0 || sum.Operation == opnumClose
 	if !unlogged.suspecting.Load() || ino == 0 || presentsOpen {
 		return
 	}
 
 	unlogged.mu.Lock()
 	defer unlogged.mu.Unlock()
-	if _, removed := unlogged.kept[ino]; removed {
-		unlogged.kept[ino] = nowNS
+	if _, removed := unlogged.removedSuspects[ino]; removed {
+		unlogged.removedSuspects[ino] = nowNS
 		return
 	}
 
-	mayHaveInheritedOpens := !unlogged.knowsAll(ino)
+	mayHaveInheritedOpens := !unlogged.knowsAllOpens(ino)
 	if mayHaveInheritedOpens && len(unlogged.suspects) < maxSuspects {
 		unlogged.suspects[ino] = true
 	}
 }
 
-// keep reports whether a removed file must not be freed yet, because it is a suspect. The first
-// call starts the time after which releaseSuspects lets it go.
-func (u *unloggedOpens) keep(ino schema.Ino, nowNS int64) bool {
-	if _, ok := u.kept[ino]; !ok && u.suspects[ino] {
-		u.kept[ino] = nowNS
+// keepIfSuspect reports whether a removed file must not be freed yet, because it is a suspect. The
+// first call starts the time after which releaseSuspects lets it go.
+func (u *unloggedOpens) keepIfSuspect(ino schema.Ino, nowNS int64) bool {
+	if _, ok := u.removedSuspects[ino]; !ok && u.suspects[ino] {
+		u.removedSuspects[ino] = nowNS
 		u.suspecting.Store(true)
 	}
 	return u.suspects[ino]
@@ -54,20 +54,20 @@ func (u *unloggedOpens) keep(ino schema.Ino, nowNS int64) bool {
 // releaseSuspects returns to the list of orphans the removed suspects that were unused for a lease
 // period.
 func (u *unloggedOpens) releaseSuspects(nowNS, lease int64) {
-	if !u.suspecting.Load() || nowNS < u.keptUntil {
+	if !u.suspecting.Load() || nowNS < u.nextSuspectCheck {
 		return
 	}
-	u.keptUntil = nowNS + min(suspectInterval, lease/8)
+	u.nextSuspectCheck = nowNS + min(suspectInterval, lease/8)
 
-	from := len(u.orphans)
-	for ino, lastUse := range u.kept {
+	firstNew := len(u.orphans)
+	for ino, lastUse := range u.removedSuspects {
 		if nowNS-lastUse >= lease {
-			delete(u.kept, ino)
+			delete(u.removedSuspects, ino)
 			delete(u.suspects, ino)
 			u.orphans = append(u.orphans, ino)
 		}
 	}
-	slices.Sort(u.orphans[from:]) // The order of the map is random.
+	slices.Sort(u.orphans[firstNew:]) // The order of the map is random.
 
-	u.suspecting.Store(u.inherited || len(u.kept) > 0)
+	u.suspecting.Store(u.mayHaveInherited || len(u.removedSuspects) > 0)
 }

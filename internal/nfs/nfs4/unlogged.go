@@ -43,35 +43,37 @@ type unloggedOpens struct {
 	changed wait.Changes
 	// suspecting is set while Leader.noteUse has anything to do.
 	suspecting atomic.Bool
-	// offering is set while delegationOffers.proposed is not empty.
+	// offering is set while delegationOffers.proposedFiles is not empty.
 	offering atomic.Bool
 
 	// mu guards the following fields. It is acquired after the volume's lock.
 	mu sync.Mutex
 	// granting is false while this leader wants all opens to be logged, which is at least until
-	// strictUntil.
+	// logAllUntil.
 	granting    bool
-	strictUntil int64
-	// inherited is set until inheritedUntil if an earlier leader may have left unlogged opens.
-	inherited      bool
-	inheritedUntil int64
-	settling       bool // a command of Leader.Settle is on its way through the log
-	serial         uint32
+	logAllUntil int64
+	// mayHaveInherited is set until inheritedUntil if an earlier leader may have left unlogged
+	// opens.
+	mayHaveInherited bool
+	inheritedUntil   int64
+	settling         bool // a command of Leader.Settle is on its way through the log
+	serial           uint32
 
-	byID      map[clientOpen]*unloggedOpen
-	byFile    map[schema.Ino][]*unloggedOpen
-	perClient map[locks.ClientID]int
-	// closed holds the opens of earlier leaders that were closed, so that they are not adopted.
-	closed map[clientOpen]bool
-	fences map[fenceKey]fence
-	slots  map[state.SessionID]map[uint32]slotRecord
+	byID          map[clientOpen]*unloggedOpen
+	byFile        map[schema.Ino][]*unloggedOpen
+	countByClient map[locks.ClientID]int
+	// closedInherited holds the opens of earlier leaders that were closed, so that they are not
+	// adopted.
+	closedInherited map[clientOpen]bool
+	fences          map[fenceKey]fence
+	slots           map[state.SessionID]map[uint32]slotRecord
 	// slotCount is the number of records in slots.
 	slotCount int
 	agedAt    int64 // when the records were last marked as stale
 	// orphans lists the files that were retained because they might have unlogged opens. If
-	// findOrphans is set, the list is incomplete.
-	orphans     []schema.Ino
-	findOrphans bool
+	// needsOrphanScan is set, the list is incomplete.
+	orphans         []schema.Ino
+	needsOrphanScan bool
 
 	// closes holds the unlogged CLOSEs, oldest first. No open with a counter below confirmedBelow
 	// joins them, and aging has its next value.
@@ -84,11 +86,11 @@ type unloggedOpens struct {
 	// doubtBelow is above the provisional opens of earlier leaders, or 0 if none is left.
 	doubtBelow uint64
 
-	// suspects is described in suspects.go. kept has the time of the last use of those that were
-	// removed, and is not checked again before keptUntil.
-	suspects  map[schema.Ino]bool
-	kept      map[schema.Ino]int64
-	keptUntil int64
+	// suspects is described in suspects.go. removedSuspects has the time of the last use of those
+	// that were removed, and is not checked again before nextSuspectCheck.
+	suspects         map[schema.Ino]bool
+	removedSuspects  map[schema.Ino]int64
+	nextSuspectCheck int64
 
 	offers delegationOffers
 }
@@ -100,8 +102,8 @@ type clientOpen struct {
 
 type unloggedOpen struct {
 	locks.UnloggedOpen
-	// due is the time at which to log the open. It is 0 until Leader.Settle has first seen it.
-	due     int64
+	// dueAt is the time at which to log the open. It is 0 until Leader.Settle has first seen it.
+	dueAt   int64
 	urgent  bool // a request waits until it is logged
 	logging bool // it is part of the command that is on its way, and must not change
 	// slots are those on which the OPENs arrived.
@@ -123,6 +125,9 @@ type slotRecord struct {
 	stale            bool   // it is older than unloggedOpens.agedAt
 }
 
+// hasReply reports whether the leader answered the request, instead of leaving it to the log.
+func (r slotRecord) hasReply() bool { return r.reply != nil }
+
 // answers reports whether r has the reply to the request with the given sequence number.
 func (r slotRecord) answers(seq uint32) bool { return r.reply != nil && r.seq == seq }
 
@@ -131,29 +136,29 @@ func (r slotRecord) answers(seq uint32) bool { return r.reply != nil && r.seq ==
 func newUnloggedOpens(program *Program, tx *volume.Tx, nowNS int64) *unloggedOpens {
 	inherited, generation := program.table.Opens.Unlogged()
 	unlogged := &unloggedOpens{
-		firstGeneration: generation + 1,
-		firstIno:        tx.NextIno(),
-		work:            make(chan struct{}, 1),
-		strictUntil:     nowNS,
-		inherited:       inherited,
-		inheritedUntil:  nowNS + int64(program.cfg.Lease),
-		byID:            make(map[clientOpen]*unloggedOpen),
-		byFile:          make(map[schema.Ino][]*unloggedOpen),
-		perClient:       make(map[locks.ClientID]int),
-		closed:          make(map[clientOpen]bool),
-		fences:          make(map[fenceKey]fence),
-		slots:           make(map[state.SessionID]map[uint32]slotRecord),
-		findOrphans:     true,
-		suspects:        make(map[schema.Ino]bool),
-		kept:            make(map[schema.Ino]int64),
+		firstGeneration:  generation + 1,
+		firstIno:         tx.NextIno(),
+		work:             make(chan struct{}, 1),
+		logAllUntil:      nowNS,
+		mayHaveInherited: inherited,
+		inheritedUntil:   nowNS + int64(program.cfg.Lease),
+		byID:             make(map[clientOpen]*unloggedOpen),
+		byFile:           make(map[schema.Ino][]*unloggedOpen),
+		countByClient:    make(map[locks.ClientID]int),
+		closedInherited:  make(map[clientOpen]bool),
+		fences:           make(map[fenceKey]fence),
+		slots:            make(map[state.SessionID]map[uint32]slotRecord),
+		needsOrphanScan:  true,
+		suspects:         make(map[schema.Ino]bool),
+		removedSuspects:  make(map[schema.Ino]int64),
 	}
 	unlogged.offers = delegationOffers{
-		byFile:     make(map[clientFile]*delegationOffer),
-		proposed:   make(map[schema.Ino]bool),
-		scansUntil: nowNS,
+		byFile:        make(map[clientFile]*delegationOffer),
+		proposedFiles: make(map[schema.Ino]bool),
+		scansUntil:    nowNS,
 	}
 	unlogged.aging.until = nowNS
-	unlogged.keptUntil = nowNS
+	unlogged.nextSuspectCheck = nowNS
 
 	// An earlier leader may have closed any open that is provisional now.
 	if next := program.table.Opens.NextCounter(); program.table.Opens.AnyProvisional(next) {
@@ -169,7 +174,7 @@ func (u *unloggedOpens) wake() { wait.Notify(u.work) }
 func (u *unloggedOpens) add(open *unloggedOpen) {
 	u.byID[clientOpen{client: open.Client, id: open.ID}] = open
 	u.byFile[open.Ino] = append(u.byFile[open.Ino], open)
-	u.perClient[open.Client]++
+	u.countByClient[open.Client]++
 	u.wake()
 }
 
@@ -181,9 +186,9 @@ func (u *unloggedOpens) remove(open *unloggedOpen) {
 		delete(u.byFile, open.Ino)
 	}
 
-	u.perClient[open.Client]--
-	if u.perClient[open.Client] == 0 {
-		delete(u.perClient, open.Client)
+	u.countByClient[open.Client]--
+	if u.countByClient[open.Client] == 0 {
+		delete(u.countByClient, open.Client)
 	}
 
 	// A request is waiting for this open to be logged, and no command is going to wake it.
@@ -194,7 +199,7 @@ func (u *unloggedOpens) remove(open *unloggedOpen) {
 
 // full reports whether the client may have no more unlogged opens.
 func (u *unloggedOpens) full(client locks.ClientID) bool {
-	return len(u.byID) >= maxUnlogged || u.perClient[client] >= maxUnloggedPerClient
+	return len(u.byID) >= maxUnlogged || u.countByClient[client] >= maxUnloggedPerClient
 }
 
 // ofOwner returns the open of a file by an owner with the given tag, or nil.
@@ -217,7 +222,8 @@ func (u *unloggedOpens) generations(table *locks.Opens) uint32 {
 // adoptable reports whether an open that neither the table nor u has may still be in effect,
 // because an earlier leader granted it.
 func (u *unloggedOpens) adoptable(table *locks.Opens, key clientOpen) bool {
-	return table.Unfinished(key.id) && !key.id.Within(u.firstGeneration, u.generations(table)) && !u.closed[key]
+	return table.Unfinished(key.id) && !key.id.Within(u.firstGeneration, u.generations(table)) &&
+		!u.closedInherited[key]
 }
 
 // noteClosed records that an earlier leader's open has been closed, so that a late request does not
@@ -226,15 +232,15 @@ func (u *unloggedOpens) noteClosed(table *locks.Opens, key clientOpen) {
 	if !u.adoptable(table, key) {
 		return
 	}
-	if len(u.closed) >= maxClosed {
-		clear(u.closed)
+	if len(u.closedInherited) >= maxClosed {
+		clear(u.closedInherited)
 	}
-	u.closed[key] = true
+	u.closedInherited[key] = true
 }
 
-// knowsAll reports whether this leader has all unlogged opens of a file.
-func (u *unloggedOpens) knowsAll(ino schema.Ino) bool {
-	return !u.inherited || ino.CreatedSince(u.firstIno)
+// knowsAllOpens reports whether this leader has all unlogged opens of a file.
+func (u *unloggedOpens) knowsAllOpens(ino schema.Ino) bool {
+	return !u.mayHaveInherited || ino.CreatedSince(u.firstIno)
 }
 
 // maxOrphans bounds unloggedOpens.orphans, which also grows after this node's term has ended.
@@ -254,8 +260,8 @@ func (p *Program) Retains(tx *volume.Tx, ino schema.Ino) bool {
 
 		// A file that is not listed here is found by a later scan of Leader.findOrphans.
 		if len(unlogged.orphans) >= maxOrphans {
-			unlogged.findOrphans = true
-		} else if unlogged.knowsAll(ino) {
+			unlogged.needsOrphanScan = true
+		} else if unlogged.knowsAllOpens(ino) {
 			unlogged.orphans = append(unlogged.orphans, ino)
 			unlogged.wake()
 		}
@@ -306,10 +312,13 @@ type bypass struct {
 	opens *unloggedOpens // nil for any other compound
 	// locked is set once the compound holds opens.mu. It keeps the lock until its reply is
 	// recorded, so that neither a retry nor Leader.Settle sees its effect without the reply.
-	locked  bool
-	claimed bool // see claimSlot
-	opening bool // it has reached an OPEN
+	locked      bool
+	slotClaimed bool // see claimSlot
+	reachedOpen bool // it has reached an OPEN
 }
+
+// active reports whether the compound is trying to bypass the log.
+func (b *bypass) active() bool { return b.opens != nil }
 
 // recorded reports whether the replicated state has the reply to a request, or to a later one on
 // its slot.
@@ -347,21 +356,21 @@ func (b *bypass) claimSlot() bool {
 
 	last, known := b.opens.slots[c.seq.session][c.seq.slot]
 	retry := known && last.seq == c.seq.seqid
-	answered := last.reply != nil && last.fingerprint == c.requestFingerprint
+	answered := last.hasReply() && last.fingerprint == c.requestFingerprint
 	late := known && state.IsLateDuplicate(last.seq, c.seq.seqid)
 	noRoom := !known && b.opens.slotCount >= maxSlotRecords
 
 	switch {
 	case retry && answered:
-		c.replay = true
+		c.isReplay = true
 		c.cachedReply = last.reply
 	case retry || late || noRoom:
 		// The checks of a logged request tell these cases apart.
 		c.req.NeedsLog = true
 	default:
-		b.claimed = true
+		b.slotClaimed = true
 	}
-	return b.claimed
+	return b.slotClaimed
 }
 
 // end records the compound's reply, or that it is left to the log.
@@ -373,23 +382,23 @@ func (b *bypass) end(status nfsstatus.Status) {
 	willRunAgain := status == nfsstatus.ErrIO
 	if failedEarly && !willRunAgain {
 		// In the log, a CLOSE works even if its file handle no longer does; see resolveHeld.
-		if !b.opening {
+		if !b.reachedOpen {
 			c.req.NeedsLog = true
 		}
 		b.claimSlot()
 	}
 
 	// A retry is answered with the recorded reply, whatever this execution has run into.
-	if c.replay {
+	if c.isReplay {
 		c.req.NeedsLog = false
 	}
-	if !b.claimed {
+	if !b.slotClaimed {
 		return
 	}
 
 	record := slotRecord{seq: c.seq.seqid, fingerprint: c.requestFingerprint}
 	if !c.req.NeedsLog {
-		record.reply = bytes.Clone(c.reply.Bytes()[c.start:])
+		record.reply = bytes.Clone(c.reply.Bytes()[c.replyStart:])
 	}
 	b.opens.record(c.seq.slotID(), record)
 }
@@ -469,10 +478,10 @@ func (u *unloggedOpens) mayGrant(table *locks.Opens, args *locks.OpenArgs, owner
 	}
 
 	// A writer conflicts with an offer that has not reached the table yet.
-	if args.Access&locks.AccessWrite != 0 && u.offers.proposed[args.Ino] {
+	if args.Access&locks.AccessWrite != 0 && u.offers.proposedFiles[args.Ino] {
 		return false
 	}
-	return table.Admits(args.Client, args.Ino, args.Access, len(args.Owner), u.perClient[args.Client])
+	return table.Admits(args.Client, args.Ino, args.Access, len(args.Owner), u.countByClient[args.Client])
 }
 
 // mayReopen reports whether another OPEN with the same owner tag can be added to the open in

@@ -97,7 +97,7 @@ func (v *compound40) run(tag []byte) {
 // retransmission, or nil if the compound can be executed again.
 func (v *compound40) runOps(tag []byte) (recorded []byte) {
 	c := v.c
-	c.limit = maxReplyBytes40
+	c.maxReplyBytes = maxReplyBytes40
 
 	// The status and the number of results are filled in once they are known.
 	c.reply.Uint32(uint32(nfsstatus.OK))
@@ -108,7 +108,7 @@ func (v *compound40) runOps(tag []byte) (recorded []byte) {
 	status := nfsstatus.OK
 	done := uint32(0)
 	mutated := false
-	for status == nfsstatus.OK && done < c.ops {
+	for status == nfsstatus.OK && done < c.opCount {
 		resultAt := c.reply.Len()
 		status = status40(c.runOp(done))
 		c.reply.PutUint32(resultAt+wordBytes, uint32(status)) // The status follows the opcode.
@@ -118,17 +118,17 @@ func (v *compound40) runOps(tag []byte) (recorded []byte) {
 		mutated = mutated || opOf(op, 0 /* minor */).flags&opMutates != 0
 
 		// A retransmission gets the results that can be recorded, and then an error.
-		unrecordable := c.unrepeatable || c.reply.Len()-c.start > maxRecordedBytes40
+		unrecordable := c.unrepeatable || c.reply.Len()-c.replyStart > maxRecordedBytes40
 		if recorded == nil && !c.tx.ReadOnly() && unrecordable {
 			e := xdr.NewEncoder(nil)
-			e.Raw(c.reply.Bytes()[c.start:resultAt])
+			e.Raw(c.reply.Bytes()[c.replyStart:resultAt])
 			failOp(e, op, nfsstatus.ErrResource)
 			e.PutUint32(0, uint32(nfsstatus.ErrResource)) // the status of the compound
-			e.PutUint32(countAt-c.start, done)
+			e.PutUint32(countAt-c.replyStart, done)
 			recorded = e.Bytes()
 		}
 	}
-	c.reply.PutUint32(c.start, uint32(status))
+	c.reply.PutUint32(c.replyStart, uint32(status))
 	c.reply.PutUint32(countAt, done)
 
 	switch {
@@ -137,7 +137,7 @@ func (v *compound40) runOps(tag []byte) (recorded []byte) {
 	case recorded != nil:
 		return recorded
 	}
-	return c.reply.Bytes()[c.start:]
+	return c.reply.Bytes()[c.replyStart:]
 }
 
 // status40 replaces the statuses that later minor versions introduced.

@@ -120,10 +120,14 @@ type summary40 struct {
 	// clients and stateids are those whose leases the compound renews (RFC 7530 section 9.5).
 	clients  []locks.ClientID
 	stateids []locks.StateID
-	// sets and confirms hold the arguments of SETCLIENTID and SETCLIENTID_CONFIRM.
-	sets     []exchangeArgs
-	confirms []locks.ClientID
+	// setClientIDs and clientsToConfirm hold the arguments of SETCLIENTID and SETCLIENTID_CONFIRM.
+	setClientIDs     []exchangeArgs
+	clientsToConfirm []locks.ClientID
 }
+
+// namesV40Client reports whether the compound names an NFSv4.0 client or stateid, or sets a client
+// ID.
+func (s *Summary) namesV40Client() bool { return s.v40 != nil }
 
 // record40 keeps the client or the stateid that an NFSv4.0 operation names, if any.
 func (s *Summary) record40(op uint32, info *opInfo, args *opArgs) {
@@ -141,9 +145,9 @@ func (s *Summary) record40(op uint32, info *opInfo, args *opArgs) {
 	case namesState:
 		summary.stateids = append(summary.stateids, args.stateid)
 	case op == opnumSetClientID:
-		summary.sets = append(summary.sets, args.exchange)
+		summary.setClientIDs = append(summary.setClientIDs, args.exchange)
 	case op == opnumConfirmClientID:
-		summary.confirms = append(summary.confirms, locks.ClientID(args.clientID))
+		summary.clientsToConfirm = append(summary.clientsToConfirm, locks.ClientID(args.clientID))
 		summary.clients = append(summary.clients, locks.ClientID(args.clientID))
 	default:
 		summary.clients = append(summary.clients, locks.ClientID(args.clientID))
@@ -165,12 +169,12 @@ func (f *Leader) clients40(summary *summary40) []locks.ClientID {
 // admit40 is Admit for NFSv4.0. If the result is not OK, it is that of the compound's first
 // operation, so that no owner's sequence number advances.
 func (f *Leader) admit40(req *volume.Request, summary *summary40, logged bool, nowNS int64) nfsstatus.Status {
-	for i := range summary.sets {
-		if status := f.admitOwner(req, &summary.sets[i], nowNS); status != nfsstatus.OK {
+	for i := range summary.setClientIDs {
+		if status := f.admitOwner(req, &summary.setClientIDs[i], nowNS); status != nfsstatus.OK {
 			return status
 		}
 	}
-	for _, id := range summary.confirms {
+	for _, id := range summary.clientsToConfirm {
 		if f.wouldReplaceLiveClient(id, req.Time, nowNS) {
 			return nfsstatus.ErrDelay
 		}

@@ -23,7 +23,7 @@ const (
 // decodeOpen40 is like decodeOpen, but rejects the create mode and the claims that NFSv4.1 added.
 func decodeOpen40(args *opArgs, d *xdr.Decoder) {
 	decodeOpen(args, d)
-	if args.open.mode == createExclusive41 || args.open.claim > claimDelegatePrev {
+	if args.open.createMode == createExclusive41 || args.open.claim > claimDelegatePrev {
 		d.Fail(errBadEnum)
 	}
 }
@@ -40,7 +40,7 @@ func decodeReleaseOwner(args *opArgs, d *xdr.Decoder) { args.lock.owner = args.d
 // closed is the one that closed it.
 func (v *compound40) useStateid() (*state.Client40, *state.Owner, nfsstatus.Status) {
 	c := v.c
-	if !c.cur.set {
+	if !c.cur.isSet {
 		return nil, nil, nfsstatus.ErrNoFileHandle
 	}
 	if other := c.args.stateid.Other; other == locks.AnonymousStateID.Other || other == locks.BypassStateID.Other {
@@ -239,7 +239,7 @@ func (v *compound40) replay(last *state.Owner) nfsstatus.Status {
 // open is OPEN (RFC 7530 section 16.16).
 func (v *compound40) open(run func(*compound) nfsstatus.Status) nfsstatus.Status {
 	c := v.c
-	if !c.cur.set {
+	if !c.cur.isSet {
 		return nfsstatus.ErrNoFileHandle
 	}
 	client, status := v.useClient(locks.ClientID(c.args.clientID))

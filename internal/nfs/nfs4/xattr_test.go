@@ -76,7 +76,7 @@ func hasXattrs(compound []byte) bool {
 	}
 
 	var args opArgs
-	for i := uint32(0); i < header.ops && d.Err() == nil; i++ {
+	for i := uint32(0); i < header.opCount && d.Err() == nil; i++ {
 		op := d.Uint32()
 		opOf(op, header.minor).decode(&args, d)
 		if op >= opnumGetXattr && op <= lastOpnum {

@@ -37,7 +37,7 @@ func (t *Tables) ExchangeID(kv locks.KV, args *ExchangeArgs) (ExchangeResult, nf
 				return ExchangeResult{}, nfsstatus.ErrClientInUse
 			}
 			dropped = t.drop(kv, confirmed)
-		case confirmed.verifier == args.Verifier && confirmed.v40 == nil:
+		case confirmed.verifier == args.Verifier && !confirmed.isV40():
 			// Case 2: a retry, or trunking.
 			return confirmed.exchangeResult(), nfsstatus.OK
 		default:
@@ -65,7 +65,7 @@ func (t *Tables) ExchangeID(kv locks.KV, args *ExchangeArgs) (ExchangeResult, nf
 // section 18.35.4.
 func (t *Tables) updateClient(kv locks.KV, confirmed *client, args *ExchangeArgs) (ExchangeResult, nfsstatus.Status) {
 	switch {
-	case confirmed == nil || confirmed.v40 != nil:
+	case confirmed == nil || confirmed.isV40():
 		return ExchangeResult{}, nfsstatus.ErrNoEnt // case 7
 	case confirmed.verifier != args.Verifier:
 		return ExchangeResult{}, nfsstatus.ErrNotSame // case 8
@@ -128,21 +128,21 @@ func (t *Tables) confirm(kv locks.KV, client *client) {
 // client has sessions, opens or locks.
 func (t *Tables) DestroyClientID(kv locks.KV, id locks.ClientID) (locks.DropResult, nfsstatus.Status) {
 	client := t.clients[id]
-	if client == nil || client.v40 != nil {
+	if client == nil || client.isV40() {
 		return locks.DropResult{}, nfsstatus.ErrStaleClientID
 	}
-	if client.busy() {
+	if client.hasState() {
 		return locks.DropResult{}, nfsstatus.ErrClientIDBusy
 	}
 	return t.drop(kv, client), nfsstatus.OK
 }
 
-// busy reports whether the client has state in the sense of NFS4ERR_CLID_INUSE and
+// hasState reports whether the client has state in the sense of NFS4ERR_CLID_INUSE and
 // NFS4ERR_CLIENTID_BUSY.
-func (c *client) busy() bool { return len(c.sessions) > 0 || c.HoldsFiles() }
+func (c *client) hasState() bool { return len(c.sessions) > 0 || c.HoldsFiles() }
 
 // active reports whether the client has state and a valid lease.
-func (c *client) active() bool { return c.busy() && !c.Lapsed() }
+func (c *client) active() bool { return c.hasState() && !c.Lapsed() }
 
 // evictForNewClient drops an unconfirmed record if that is needed to stay within the limits. The
 // evicted client can recreate its record with one EXCHANGE_ID. An address that has used up its
@@ -223,7 +223,7 @@ func (t *Tables) Forget(kv locks.KV, id locks.ClientID) {
 	for _, session := range slices.Clone(client.sessions) {
 		t.dropSession(kv, session)
 	}
-	if client.v40 != nil {
+	if client.isV40() {
 		client.v40.forget(kv)
 	}
 
@@ -234,7 +234,8 @@ func (t *Tables) Forget(kv locks.KV, id locks.ClientID) {
 	if ownerRecords.unconfirmed == client {
 		ownerRecords.unconfirmed = nil
 	}
-	if ownerRecords == (records{}) {
+	noneLeft := ownerRecords == records{}
+	if noneLeft {
 		delete(t.owners, client.Owner())
 	} else {
 		t.owners[client.Owner()] = ownerRecords
@@ -276,7 +277,7 @@ func (t *Tables) ReclaimComplete(kv locks.KV, id locks.ClientID) nfsstatus.Statu
 // NFSv4.0 client without open files, which has no way to say that it has unmounted.
 func (t *Tables) Lapse(kv locks.KV, id locks.ClientID, now int64) {
 	if client := t.clients[id]; client != nil {
-		idleV40 := client.v40 != nil && !client.busy()
+		idleV40 := client.isV40() && !client.hasState()
 		if !client.confirmed || idleV40 {
 			t.drop(kv, client)
 			return

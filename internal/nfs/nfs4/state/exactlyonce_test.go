@@ -59,7 +59,7 @@ func newExactlyOnce(t *testing.T, seed uint64, slots int) *exactlyOnce {
 
 	model.lead(int(start % 2))
 	if start != 0 { // reads advanced the slots under an earlier leader
-		model.tracker.next = ^uint64(0)
+		model.tracker.firstOwnCounter = ^uint64(0)
 	}
 	return model
 }

@@ -61,7 +61,7 @@ func dump(t testing.TB, tables *Tables) string {
 	t.Helper()
 	var out strings.Builder
 	_, used := tables.locks.Budget.Usage()
-	fmt.Fprintf(&out, "next %d, %d bytes, %+v\n", tables.next, used, tables.Clients())
+	fmt.Fprintf(&out, "next %d, %d bytes, %+v\n", tables.nextCounter, used, tables.Clients())
 
 	var sessions, replyBytes int
 	for _, id := range slices.Sorted(maps.Keys(tables.clients)) {

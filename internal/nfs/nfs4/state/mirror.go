@@ -45,9 +45,9 @@ func (t *Tables) clientKey(id locks.ClientID) []byte {
 
 // nextID returns the counter for a new session ID, and stores the following one.
 func (t *Tables) nextID(kv locks.KV) uint64 {
-	id := t.next
-	t.next++
-	kv.Put([]byte{keyCounter}, binary.BigEndian.AppendUint64(nil, t.next))
+	id := t.nextCounter
+	t.nextCounter++
+	kv.Put([]byte{keyCounter}, binary.BigEndian.AppendUint64(nil, t.nextCounter))
 	return id
 }
 
@@ -127,7 +127,7 @@ func (t *Tables) load(key, value []byte) error {
 	var err error
 	switch {
 	case table == keyCounter && len(key) == counterKeyBytes:
-		t.next = d.Uint64()
+		t.nextCounter = d.Uint64()
 	case table == keyClient && len(key) == clientKeyBytes:
 		err = t.loadClient(key, d)
 	case table == keySession && len(key) == sessionKeyBytes:

@@ -41,7 +41,7 @@ type session struct {
 func (t *Tables) BeginCreateSession(id locks.ClientID, seq uint32) (Verdict, []byte, nfsstatus.Status) {
 	client := t.clients[id]
 	switch {
-	case client == nil || client.v40 != nil:
+	case client == nil || client.isV40():
 		return New, nil, nfsstatus.ErrStaleClientID
 	case seq == client.createSeq && client.createUsed:
 		return Replay, client.createResult, nfsstatus.OK

@@ -10,12 +10,12 @@ type Tables struct {
 	limits Limits
 	locks  *locks.Table
 
-	next     uint64 // counter for session IDs
-	clients  map[locks.ClientID]*client
-	owners   map[string]records
-	sessions map[SessionID]*session
-	// clients40 is the number of NFSv4.0 clients.
-	clients40 int
+	nextCounter uint64 // counter for session IDs
+	clients     map[locks.ClientID]*client
+	owners      map[string]records
+	sessions    map[SessionID]*session
+	// v40ClientCount is the number of NFSv4.0 clients.
+	v40ClientCount int
 	// replyBytes is the total size of the recorded replies.
 	replyBytes int
 
@@ -67,17 +67,17 @@ const LimitSessions locks.Limit = "sessions"
 // NewTables returns empty tables whose clients keep their opens and locks in table.
 func NewTables(limits Limits, table *locks.Table) *Tables {
 	return &Tables{
-		limits:   limits,
-		locks:    table,
-		next:     1,
-		clients:  make(map[locks.ClientID]*client),
-		owners:   make(map[string]records),
-		sessions: make(map[SessionID]*session),
+		limits:      limits,
+		locks:       table,
+		nextCounter: 1,
+		clients:     make(map[locks.ClientID]*client),
+		owners:      make(map[string]records),
+		sessions:    make(map[SessionID]*session),
 	}
 }
 
 // NextCounter returns the counter value that the next session's ID will contain.
-func (t *Tables) NextCounter() uint64 { return t.next }
+func (t *Tables) NextCounter() uint64 { return t.nextCounter }
 
 // ClientView describes one client for a status display.
 type ClientView struct {

@@ -41,10 +41,10 @@ type TrackerConfig struct {
 // SessionTracker is the leader's in-memory view of the sessions. C identifies a connection. All
 // methods may be called concurrently.
 type SessionTracker[C comparable] struct {
-	lease int64
+	leaseNS int64
 	// courtesyTimeout is TrackerConfig.Courtesy.
 	courtesyTimeout int64
-	next            uint64 // sessions whose counter is at least next were created under this leader
+	firstOwnCounter uint64 // sessions whose counter is at least firstOwnCounter were created under this leader
 
 	// courtesyCount is the number of tracked courtesy clients.
 	courtesyCount atomic.Int32
@@ -89,7 +89,7 @@ const (
 )
 
 // leaseWithMargin returns how long a client may be silent before its lease expires; see Expired.
-func (f *SessionTracker[C]) leaseWithMargin() int64 { return f.lease + f.lease/2 }
+func (f *SessionTracker[C]) leaseWithMargin() int64 { return f.leaseNS + f.leaseNS/2 }
 
 // renew renews the lease unless it has expired. logged is true if the request goes through the log.
 func (f *SessionTracker[C]) renew(client *trackedClient, now int64, logged bool) nfsstatus.Status {
@@ -107,8 +107,8 @@ func (f *SessionTracker[C]) renew(client *trackedClient, now int64, logged bool)
 
 // trackedSlot is this leader's view of a slot.
 type trackedSlot struct {
-	last uint32
-	seen slotSeen
+	lastSeq uint32
+	seen    slotSeen
 	// adopted is true if the slot's first sequence number was accepted without verification. That
 	// number, and the next one too, may have come from a stale request left in a socket buffer
 	// since an earlier term. Forward jumps therefore remain allowed. Only going backward is unsafe,
@@ -133,9 +133,9 @@ const maxBackConns = 16
 // now is monotonic time in nanoseconds. All leases restart.
 func NewSessionTracker[C comparable](cfg TrackerConfig, next uint64, now int64) *SessionTracker[C] {
 	return &SessionTracker[C]{
-		lease:           cmp.Or(cfg.Lease, DefaultLease),
+		leaseNS:         cmp.Or(cfg.Lease, DefaultLease),
 		courtesyTimeout: cmp.Or(cfg.Courtesy, DefaultCourtesy),
-		next:            next,
+		firstOwnCounter: next,
 		sessions:        make(map[SessionID]*trackedSession[C]),
 		clients:         make(map[locks.ClientID]*trackedClient),
 		conns:           make(map[C][]SessionID),
@@ -236,7 +236,7 @@ func (f *SessionTracker[C]) loadSession(args SequenceArgs, info SlotInfo, now in
 
 	// No earlier leader has used the slots of a new session, so their numbers are known to start at
 	// 1.
-	createdByThisLeader := args.Session.counter() >= f.next
+	createdByThisLeader := args.Session.counter() >= f.firstOwnCounter
 	if createdByThisLeader {
 		for i := range session.slots {
 			session.slots[i].seen = seenNewSession
@@ -276,14 +276,14 @@ func (sl *trackedSlot) adopt(args SequenceArgs, info SlotInfo, mutating bool) nf
 		return nfsstatus.ErrSeqMisordered
 	}
 
-	sl.see(args.Seq, mutating)
+	sl.recordRequest(args.Seq, mutating)
 	sl.adopted = true
 	return nfsstatus.OK
 }
 
-// see records the latest request on the slot.
-func (sl *trackedSlot) see(seq uint32, mutating bool) {
-	sl.last = seq
+// recordRequest records the latest request on the slot.
+func (sl *trackedSlot) recordRequest(seq uint32, mutating bool) {
+	sl.lastSeq = seq
 	sl.seen = seenRead
 	if mutating {
 		sl.seen = seenMutating
@@ -301,15 +301,15 @@ func (s *trackedSession[C]) checkSeq(args SequenceArgs, mutating bool) (status n
 	}
 
 	slot := &s.slots[args.Slot]
-	isNext := args.Seq == slot.last+1
-	permittedJump := slot.adopted && int32(args.Seq-slot.last) > 0
+	isNext := args.Seq == slot.lastSeq+1
+	permittedJump := slot.adopted && int32(args.Seq-slot.lastSeq) > 0
 	if isNext || permittedJump {
-		slot.see(args.Seq, mutating)
+		slot.recordRequest(args.Seq, mutating)
 		return nfsstatus.OK, false
 	}
 
 	// An unused slot has no last request that this one could repeat.
-	repeatsLast := args.Seq == slot.last && slot.seen != seenNewSession
+	repeatsLast := args.Seq == slot.lastSeq && slot.seen != seenNewSession
 	if !repeatsLast {
 		return nfsstatus.ErrSeqMisordered, false
 	}
@@ -360,5 +360,5 @@ func (f *SessionTracker[C]) IsProposed(id SessionID, slot, seq uint32) bool {
 	if session == nil || !session.hasSlot(slot) {
 		return false
 	}
-	return session.slots[slot].seen == seenMutating && session.slots[slot].last == seq
+	return session.slots[slot].seen == seenMutating && session.slots[slot].lastSeq == seq
 }

@@ -40,7 +40,7 @@ func (f *SessionTracker[C]) Expired(tables *Tables, now int64) []Expiry {
 	defer f.mu.Unlock()
 
 	f.prune(tables)
-	suspended := now-f.lastSweep >= f.lease/2
+	suspended := now-f.lastSweep >= f.leaseNS/2
 	f.lastSweep = now
 
 	var expiries []Expiry

@@ -13,13 +13,14 @@ import (
 type Client40 struct {
 	*locks.Client
 	tables *Tables
-	// confirm is the verifier that confirms the record, or has confirmed it. update is that of a
-	// later SETCLIENTID by the same incarnation, and otherwise equal to confirm.
-	confirm, update uint64
+	// confirmVerifier is the verifier that confirms the record, or has confirmed it. updateVerifier
+	// is that of a later SETCLIENTID by the same incarnation, and otherwise equal to
+	// confirmVerifier.
+	confirmVerifier, updateVerifier uint64
 
-	owners map[locks.Owner]*Owner
-	closed map[[12]byte]*Owner // by the stateid that the owner's last request closed
-	idle   []*Owner            // the open-owners without opens, in no order
+	owners     map[locks.Owner]*Owner
+	closers    map[[12]byte]*Owner // by the stateid that the owner's last request closed
+	idleOwners []*Owner            // the open-owners without opens, in no order
 }
 
 // SetClientIDArgs holds the arguments of SETCLIENTID (RFC 7530 section 16.33). There are no
@@ -60,7 +61,7 @@ func (t *Tables) SetClientID(kv locks.KV, args *SetClientIDArgs) (locks.ClientID
 
 	// The same incarnation keeps its ID, unless it has lost state: that ID ends with its next use.
 	if confirmed.sameIncarnation40(args) && !confirmed.LostState() {
-		confirmed.v40.update = args.Confirm
+		confirmed.v40.updateVerifier = args.Confirm
 		confirmed.v40.put(kv)
 		return confirmed.ID(), nfsstatus.OK
 	}
@@ -78,11 +79,14 @@ func (t *Tables) SetClientID(kv locks.KV, args *SetClientIDArgs) (locks.ClientID
 // sameIncarnation40 reports whether c, which may be nil, is the NFSv4.0 client that has sent args,
 // and has not restarted.
 func (c *client) sameIncarnation40(args *SetClientIDArgs) bool {
-	if c == nil || c.v40 == nil {
+	if c == nil || !c.isV40() {
 		return false
 	}
 	return c.verifier == args.Verifier && c.principal == args.Principal
 }
+
+// isV40 reports whether the client uses NFSv4.0.
+func (c *client) isV40() bool { return c.v40 != nil }
 
 // refuses reports whether c, which may be nil, has state that an NFSv4.0 client with the same
 // client owner and the given principal must not replace.
@@ -90,20 +94,20 @@ func (c *client) refuses(principal Principal) bool {
 	if c == nil || !c.active() {
 		return false
 	}
-	return c.principal != principal || c.v40 == nil
+	return c.principal != principal || !c.isV40()
 }
 
 // addClient40 makes a client record that of an NFSv4.0 client.
 func (t *Tables) addClient40(client *client, confirm, update uint64) *Client40 {
 	client.v40 = &Client40{
-		Client:  client.Client,
-		tables:  t,
-		confirm: confirm,
-		update:  update,
-		owners:  make(map[locks.Owner]*Owner),
-		closed:  make(map[[12]byte]*Owner),
+		Client:          client.Client,
+		tables:          t,
+		confirmVerifier: confirm,
+		updateVerifier:  update,
+		owners:          make(map[locks.Owner]*Owner),
+		closers:         make(map[[12]byte]*Owner),
 	}
-	t.clients40++
+	t.v40ClientCount++
 	return client.v40
 }
 
@@ -114,18 +118,18 @@ func (t *Tables) ConfirmClientID(
 ) (dropped locks.DropResult, replaced Replacement, status nfsstatus.Status) {
 	client := t.clients[id]
 	switch {
-	case client == nil || client.v40 == nil:
+	case client == nil || !client.isV40():
 		return dropped, replaced, nfsstatus.ErrStaleClientID
 	case client.principal != principal:
 		return dropped, replaced, nfsstatus.ErrClientInUse
-	case confirm != client.v40.confirm && confirm != client.v40.update:
+	case confirm != client.v40.confirmVerifier && confirm != client.v40.updateVerifier:
 		return dropped, replaced, nfsstatus.ErrStaleClientID
 	}
 
 	// For a confirmed client, the request is either a retry or confirms a later SETCLIENTID.
 	if client.confirmed {
-		if confirm != client.v40.confirm {
-			client.v40.confirm = confirm
+		if confirm != client.v40.confirmVerifier {
+			client.v40.confirmVerifier = confirm
 			client.v40.put(kv)
 			t.locks.SetAddr(kv, client.Client, truncate(addr, maxAddrBytes))
 		}
@@ -156,7 +160,7 @@ func (t *Tables) Client40(id locks.ClientID) *Client40 {
 }
 
 // AnySessionClient reports whether there is a client of NFSv4.1 or later.
-func (t *Tables) AnySessionClient() bool { return len(t.clients) > t.clients40 }
+func (t *Tables) AnySessionClient() bool { return len(t.clients) > t.v40ClientCount }
 
 func (c *Client40) key(table byte) []byte {
 	c.tables.key = append(c.tables.key[:0], table)
@@ -166,8 +170,8 @@ func (c *Client40) key(table byte) []byte {
 
 func (c *Client40) put(kv locks.KV) {
 	e := c.tables.resetValue()
-	e.Uint64(c.confirm)
-	e.Uint64(c.update)
+	e.Uint64(c.confirmVerifier)
+	e.Uint64(c.updateVerifier)
 	kv.Put(c.key(keyClient40), e.Bytes())
 }
 
@@ -176,7 +180,7 @@ func (c *Client40) forget(kv locks.KV) {
 	for _, owner := range c.sortedOwners() {
 		c.DropOwner(kv, owner)
 	}
-	c.tables.clients40--
+	c.tables.v40ClientCount--
 	kv.Del(c.key(keyClient40))
 }
 

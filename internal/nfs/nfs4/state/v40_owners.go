@@ -73,7 +73,7 @@ func compareOwners(a, b *Owner) int {
 func (c *Client40) StateOwner(name locks.Owner) *Owner { return c.owners[name] }
 
 // Closer returns the open-owner whose last request closed a stateid, or nil.
-func (c *Client40) Closer(sid locks.StateID) *Owner { return c.closed[sid.Other] }
+func (c *Client40) Closer(sid locks.StateID) *Owner { return c.closers[sid.Other] }
 
 // PutOwner adds or replaces an owner. It cannot fail: a new owner comes with a new stateid, for
 // which the budget was checked. If the client then has too many idle owners, the one that has been
@@ -102,8 +102,8 @@ func (c *Client40) PutOwner(kv locks.KV, owner Owner) {
 	if limit, used := c.tables.locks.Budget.Usage(); used > limit/2 {
 		keep = 1
 	}
-	for len(c.idle) > keep {
-		oldest := slices.MinFunc(c.idle, compareOwners)
+	for len(c.idleOwners) > keep {
+		oldest := slices.MinFunc(c.idleOwners, compareOwners)
 		c.DropOwner(kv, oldest)
 	}
 }
@@ -125,10 +125,10 @@ func (c *Client40) PruneLockOwner(kv locks.KV, name locks.Owner) {
 func (c *Client40) index(owner *Owner) {
 	c.owners[owner.Owner] = owner
 	if owner.Closed != [12]byte{} {
-		c.closed[owner.Closed] = owner
+		c.closers[owner.Closed] = owner
 	}
 	if owner.idle() {
-		c.idle = append(c.idle, owner)
+		c.idleOwners = append(c.idleOwners, owner)
 	}
 	c.tables.locks.Budget.Charge(c.Client, owner.bytes())
 }
@@ -136,9 +136,9 @@ func (c *Client40) index(owner *Owner) {
 // unindex undoes index.
 func (c *Client40) unindex(owner *Owner) {
 	delete(c.owners, owner.Owner)
-	delete(c.closed, owner.Closed)
+	delete(c.closers, owner.Closed)
 	if owner.idle() {
-		c.idle = slices.DeleteFunc(c.idle, func(other *Owner) bool { return other == owner })
+		c.idleOwners = slices.DeleteFunc(c.idleOwners, func(other *Owner) bool { return other == owner })
 	}
 	c.tables.locks.Budget.Charge(c.Client, -owner.bytes())
 }
