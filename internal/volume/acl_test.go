@@ -1,6 +1,7 @@
 package volume
 
 import (
+	"slices"
 	"testing"
 
 	"holdfast/internal/volume/acl"
@@ -12,9 +13,8 @@ import (
 // aclWith returns an ACL for a mode, whose owning group has no permissions.
 func aclWith(t testing.TB, mode uint32, named ...acl.Entry) *acl.ACL {
 	t.Helper()
-	entries := append(named,
-		acl.Entry{Tag: acl.Owner}, acl.Entry{Tag: acl.OwningGroup},
-		acl.Entry{Tag: acl.Mask}, acl.Entry{Tag: acl.Other})
+	required := []acl.Entry{{Tag: acl.Owner}, {Tag: acl.OwningGroup}, {Tag: acl.Mask}, {Tag: acl.Other}}
+	entries := slices.Concat(named, required)
 	list, err := acl.New(entries)
 	check(t, err)
 	return new(list.WithMode(mode))

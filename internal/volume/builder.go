@@ -23,11 +23,11 @@ import (
 // Finish has returned.
 type Builder struct {
 	metaWriter
-	epoch    Epoch
-	state    schema.State
-	taken    schema.State             // its NextIno exceeds the inherited numbers
-	hash     func(name string) uint64 // see txn.Base.Hash
-	unsealed bool                     // KeyUnsealed has been set
+	epoch            Epoch
+	state            schema.State
+	inheritedNumbers schema.State             // its NextIno exceeds the inherited numbers
+	hash             func(name string) uint64 // see txn.Base.Hash
+	markedUnsealed   bool                     // KeyUnsealed has been set
 }
 
 // DataRange is a part of a file that holds data.
@@ -135,7 +135,7 @@ func (b *Builder) Put(source *schema.Inode, data []DataRange, xattrs map[string]
 		return errors.New("its handles on the old server cannot be kept")
 	}
 	b.reindex(inode.Ino, "" /* old */, inode.Former)
-	b.taken.Avoid(inode.Former)
+	b.inheritedNumbers.Avoid(inode.Former)
 
 	return b.set(schema.InodeKey(inode.Ino), schema.EncodeInode(&inode))
 }
@@ -210,8 +210,8 @@ func (b *Builder) PutNames(dir schema.Ino, entries []schema.DirEntry) error {
 	return nil
 }
 
-// adoptStep is the amount of data whose records are committed together.
-const adoptStep = 256 << 20
+// adoptStepBytes is the amount of data whose records are committed together.
+const adoptStepBytes = 256 << 20
 
 // adopt records that the object of inode holds data in the given ranges, which must be sorted.
 func (b *Builder) adopt(inode *schema.Inode, data []DataRange) error {
@@ -224,16 +224,16 @@ func (b *Builder) adopt(inode *schema.Inode, data []DataRange) error {
 		before := len(b.batch.Ops)
 		blocks.Publish(&b.batch)
 		for _, op := range b.batch.Ops[before:] {
-			b.bytes += len(op.Key) + len(op.Value)
+			b.batchBytes += len(op.Key) + len(op.Value)
 		}
 		return blocks.Err()
 	}
 
 	for _, span := range data {
 		end := min(span.To, inode.Size)
-		for from := span.From; from < end; from += adoptStep {
-			blocks.Adopt(&file, from, min(from+adoptStep, end))
-			if blocks.Changes() < installChanges {
+		for from := span.From; from < end; from += adoptStepBytes {
+			blocks.Adopt(&file, from, min(from+adoptStepBytes, end))
+			if blocks.Changes() < recordsPerCommit {
 				continue
 			}
 
@@ -251,9 +251,9 @@ func (b *Builder) adopt(inode *schema.Inode, data []DataRange) error {
 	}
 
 	inode.SetFile(&file)
-	if !b.unsealed && file.Blocks > 0 {
+	if !b.markedUnsealed && file.Blocks > 0 {
 		// The data was not read, so it has no checksums. This flag has the leader compute them.
-		b.unsealed = true
+		b.markedUnsealed = true
 		b.batch.Set(schema.KeyUnsealed, []byte{1})
 	}
 	return publish()
@@ -283,7 +283,7 @@ func (b *Builder) Finish(cfg Config) (*Volume, error) {
 // countUsage checks the records, and stores their totals.
 func (b *Builder) countUsage() error {
 	// New files must not get the numbers that inherited files show to clients.
-	b.state.NextIno = max(b.state.NextIno, b.taken.NextIno)
+	b.state.NextIno = max(b.state.NextIno, b.inheritedNumbers.NextIno)
 	if err := b.commitWithState(b.state.Encode()); err != nil {
 		return err
 	}

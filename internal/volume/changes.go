@@ -70,12 +70,12 @@ type changes struct {
 	ctx   context.Context
 	meta  content.Scanner
 	yield func(p *Piece) error
-	// alive, if not nil, is called now and then while unchanged inodes are skipped.
-	alive func() error
+	// keepAlive, if not nil, is called now and then while unchanged inodes are skipped.
+	keepAlive func() error
 }
 
-// aliveInodes is the number of inodes between calls of changes.alive.
-const aliveInodes = 1 << 14
+// inodesPerKeepAlive is the number of inodes between calls of changes.keepAlive.
+const inodesPerKeepAlive = 1 << 14
 
 // each yields a PieceSet for each replicated record with a key in [lo, hi).
 func (c *changes) each(lo, hi []byte) error {
@@ -100,8 +100,8 @@ func (c *changes) delete(lo, hi []byte) error {
 	return c.yield(&Piece{Kind: PieceDelete, Key: lo, Data: hi})
 }
 
-// gone yields the piece which says that count inodes, starting at first, do not exist.
-func (c *changes) gone(first schema.Ino, count uint64) error {
+// yieldGone yields the piece which says that count inodes, starting at first, do not exist.
+func (c *changes) yieldGone(first schema.Ino, count uint64) error {
 	return c.yield(&Piece{Kind: PieceGone, Ino: first, Length: count})
 }
 
@@ -119,27 +119,27 @@ func (c *changes) replaceAll(prefixes ...byte) error {
 	return nil
 }
 
-// all yields the changes. since returns the index at which the copy has an inode, or 0 if it does
-// not have it. The changes are found by scanning the inodes, because every change to an inode's
-// records is noted in the inode. The remaining metadata is yielded in full.
-func (c *changes) all(since func(ino schema.Ino) uint64) error {
+// yieldAll yields the changes. since returns the index at which the copy has an inode, or 0 if it
+// does not have it. The changes are found by scanning the inodes, because every change to an
+// inode's records is noted in the inode. The remaining metadata is yielded in full.
+func (c *changes) yieldAll(since func(ino schema.Ino) uint64) error {
 	next := schema.Ino(0) // the first number that no piece has covered yet
 	skipped := 0
 	err := scanInodes(c.meta, func(inode *schema.Inode) error {
 		if inode.Ino > next {
-			if err := c.gone(next, uint64(inode.Ino-next)); err != nil {
+			if err := c.yieldGone(next, uint64(inode.Ino-next)); err != nil {
 				return err
 			}
 		}
 		next = inode.Ino + 1
 
 		if index := since(inode.Ino); inode.ChangedAfter(index) {
-			return c.inode(inode, index)
+			return c.yieldInode(inode, index)
 		}
 
 		skipped++
-		if skipped%aliveInodes == 0 && c.alive != nil {
-			return c.alive()
+		if skipped%inodesPerKeepAlive == 0 && c.keepAlive != nil {
+			return c.keepAlive()
 		}
 		return c.ctx.Err()
 	})
@@ -148,7 +148,7 @@ func (c *changes) all(since func(ino schema.Ino) uint64) error {
 	}
 
 	// No inode exists after the last one that was scanned.
-	if err := c.gone(next, math.MaxUint64-uint64(next)); err != nil {
+	if err := c.yieldGone(next, math.MaxUint64-uint64(next)); err != nil {
 		return err
 	}
 	return c.replaceAll(schema.PrefixClient, schema.PrefixJob, schema.PrefixOrigin, schema.PrefixDataset,
@@ -156,8 +156,8 @@ func (c *changes) all(since func(ino schema.Ino) uint64) error {
 		schema.PrefixCounter)
 }
 
-// inode yields an inode, followed by its records that may have changed after since.
-func (c *changes) inode(inode *schema.Inode, since uint64) error {
+// yieldInode yields an inode, followed by its records that may have changed after since.
+func (c *changes) yieldInode(inode *schema.Inode, since uint64) error {
 	if err := c.set(schema.InodeKey(inode.Ino), schema.EncodeInode(inode)); err != nil {
 		return err
 	}

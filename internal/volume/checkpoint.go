@@ -33,7 +33,7 @@ func (v *Volume) Checkpoint(ctx context.Context) (index uint64, err error) {
 	var previous, logged uint64
 	err = v.Blocks.ViewBlocks(func(*content.Txn) {
 		logged = v.base.State.Logged
-		previous = v.checkpoint
+		previous = v.checkpointIndex
 		// All object writes up to this index have completed.
 		index = v.base.State.Applied
 	})
@@ -60,8 +60,8 @@ func (v *Volume) Checkpoint(ctx context.Context) (index uint64, err error) {
 	}
 
 	v.base.UpdateLocal(func() {
-		v.checkpoint = index
-		v.checkpointed.Store(logged)
+		v.checkpointIndex = index
+		v.checkpointedBytes.Store(logged)
 	})
 
 	err = v.sweep(ctx, sweeps)

@@ -22,9 +22,9 @@ const clientBytes = 18
 
 // clientSet is the replicated set of open client connections. Its mutex is held only briefly.
 type clientSet struct {
-	mu    sync.Mutex
-	order *list.List // of client, the oldest first
-	at    map[netip.AddrPort]*list.Element
+	mu     sync.Mutex
+	order  *list.List // of client, the oldest first
+	byAddr map[netip.AddrPort]*list.Element
 }
 
 // client is a connection in the set.
@@ -61,7 +61,7 @@ func (c *clientSet) clear() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.order = list.New()
-	c.at = make(map[netip.AddrPort]*list.Element)
+	c.byAddr = make(map[netip.AddrPort]*list.Element)
 }
 
 // load replaces the set by the connections that a store has recorded.
@@ -91,7 +91,7 @@ func (c *clientSet) load(source store.Store) error {
 func (c *clientSet) add(sequence uint64, addr netip.AddrPort) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.at[addr] = c.order.PushBack(client{sequence: sequence, addr: addr})
+	c.byAddr[addr] = c.order.PushBack(client{sequence: sequence, addr: addr})
 }
 
 func (c *clientSet) remove(element *list.Element) {
@@ -101,7 +101,7 @@ func (c *clientSet) remove(element *list.Element) {
 }
 
 func (c *clientSet) removeLocked(element *list.Element) {
-	delete(c.at, element.Value.(client).addr)
+	delete(c.byAddr, element.Value.(client).addr)
 	c.order.Remove(element)
 }
 
@@ -128,7 +128,7 @@ func (c *clientSet) len() int {
 func (c *clientSet) has(addr netip.AddrPort) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.at[addr] != nil
+	return c.byAddr[addr] != nil
 }
 
 func (c *clientSet) list() []netip.AddrPort {
@@ -148,7 +148,7 @@ func (tx *Tx) applyClient(entry *Entry) error {
 	case len(entry.Payload) == 1 && entry.Payload[0] != 0: // ClientOpened
 		tx.clientOpened(entry.Client)
 	case len(entry.Payload) == 1: // ClientClosed
-		if known := tx.v.clients.at[entry.Client]; known != nil {
+		if known := tx.v.clients.byAddr[entry.Client]; known != nil {
 			tx.dropClient(known)
 		}
 	case len(entry.Payload) == 1+8 && entry.Payload[0] == clientsFormer: // FormerClients
@@ -162,7 +162,7 @@ func (tx *Tx) applyClient(entry *Entry) error {
 // clientOpened records a connection as the newest. If the set is full, the oldest is dropped.
 func (tx *Tx) clientOpened(addr netip.AddrPort) {
 	clients := &tx.v.clients
-	if known := clients.at[addr]; known != nil {
+	if known := clients.byAddr[addr]; known != nil {
 		// Clients reconnect from the same port, so this is a new connection, possibly to another
 		// leader.
 		tx.dropClient(known)

@@ -49,9 +49,9 @@ type Cookies struct {
 
 	tx  *Tx
 	dir *schema.Inode
-	// last is the cookie of the entry that was encoded last, at the offset lastAt.
-	last   uint64
-	lastAt int
+	// lastCookie is the cookie of the entry that was encoded last, at the offset lastOffset.
+	lastCookie uint64
+	lastOffset int
 }
 
 // Cookies starts a READDIR of the directory h. dir is nil in the pseudo file system.
@@ -66,7 +66,7 @@ func (tx *Tx) Cookies(h schema.Handle, dir *schema.Inode) Cookies {
 	// release's until the cluster version allows it.
 	mayTag := tx.ReadOnly() || tx.Version() >= clusterversion.ForeignCookies
 	pseudo := dir == nil
-	inheritedDir := !pseudo && dir.Former != "" && dir.View == nil
+	inheritedDir := !pseudo && dir.Former != "" && dir.IsCurrent()
 	cookies.Verifier = inheritedVerifier
 	cookies.Inherited = mayTag && (pseudo || inheritedDir)
 	return cookies
@@ -128,8 +128,8 @@ func (c *Cookies) mayBeOfRelease10(cookie uint64) bool {
 // Advance must be called for each entry before it is encoded, even if it then does not fit. It
 // takes the tag off the previous cookie if a listing that continued there would skip this entry.
 func (c *Cookies) Advance(reply *xdr.Encoder, cookie uint64) {
-	if c.last != 0 && cookie <= tagCookie(c.last) {
-		binary.BigEndian.PutUint64(reply.Bytes()[c.lastAt:], c.last)
+	if c.lastCookie != 0 && cookie <= tagCookie(c.lastCookie) {
+		binary.BigEndian.PutUint64(reply.Bytes()[c.lastOffset:], c.lastCookie)
 	}
 }
 
@@ -142,8 +142,8 @@ func (c *Cookies) Encode(reply *xdr.Encoder, cookie uint64) {
 	}
 
 	// Advance may have to take the tag off again.
-	c.last = cookie
-	c.lastAt = reply.Len()
+	c.lastCookie = cookie
+	c.lastOffset = reply.Len()
 	reply.Uint64(tagCookie(cookie))
 }
 

@@ -112,9 +112,9 @@ const (
 	callBytes        = 4 * wordBytes
 	callerFixedBytes = 3 * wordBytes // without the supplementary GIDs
 	ruleBytes        = 24
-	bulkBytes        = 8
-	// maxOmitted exceeds the size of any call.
-	maxOmitted = 4 << 20
+	encodedSpanBytes = 8
+	// maxOmittedBytes exceeds the size of any call.
+	maxOmittedBytes = 4 << 20
 )
 
 // The offsets in the fixed part of the header.
@@ -146,7 +146,7 @@ const (
 // the call need no extra space, because they are never longer than the RPC header.
 func HeadroomBytes(rules int) int {
 	const usualNotes = 32
-	return entryFixedBytes + rules*ruleBytes + fieldBytes(bulkBytes) + fieldBytes(usualNotes)
+	return entryFixedBytes + rules*ruleBytes + fieldBytes(encodedSpanBytes) + fieldBytes(usualNotes)
 }
 
 // HeaderBytes returns the length of the header that AppendHeader writes.
@@ -157,10 +157,10 @@ func (e *Entry) HeaderBytes() int {
 	size += fieldBytes(len(e.Notes))
 
 	if e.Bulk.Len > 0 {
-		size += fieldBytes(bulkBytes)
+		size += fieldBytes(encodedSpanBytes)
 	}
 	if e.Omitted.Len > 0 {
-		size += fieldBytes(bulkBytes)
+		size += fieldBytes(encodedSpanBytes)
 	}
 	if e.FormerXID != nil {
 		size += fieldBytes(wordBytes)
@@ -295,11 +295,11 @@ func (e *Entry) appendFixedPart(buf []byte) []byte {
 func (e *Entry) appendFields(buf []byte) []byte {
 	// This field must be the first, because BulkIn looks nowhere else.
 	if e.Bulk.Len > 0 {
-		buf = appendTag(buf, fieldBulk, bulkBytes)
+		buf = appendTag(buf, fieldBulk, encodedSpanBytes)
 		buf = appendWords(buf, e.Bulk.Off, e.Bulk.Len)
 	}
 	if e.Omitted.Len > 0 {
-		buf = appendTag(buf, fieldOmitted, bulkBytes)
+		buf = appendTag(buf, fieldOmitted, encodedSpanBytes)
 		buf = appendWords(buf, e.Omitted.Off, e.Omitted.Len)
 	}
 
@@ -457,7 +457,7 @@ func (e *Entry) decodeCallField(tag byte, value []byte) error {
 	case tag == fieldPrincipal:
 		call.Auth.Principal = string(value)
 
-	case tag == fieldBulk && len(value) == bulkBytes && e.Omitted.Len == 0:
+	case tag == fieldBulk && len(value) == encodedSpanBytes && e.Omitted.Len == 0:
 		// The range refers to the encoded arguments, so it must come before zeros are inserted.
 		bulk := Span{Off: word(0), Len: word(1)}
 		if uint64(bulk.Off)+uint64(bulk.Len) > uint64(len(call.Args)) {
@@ -465,9 +465,9 @@ func (e *Entry) decodeCallField(tag byte, value []byte) error {
 		}
 		e.Bulk = bulk
 
-	case tag == fieldOmitted && len(value) == bulkBytes && e.Omitted.Len == 0:
+	case tag == fieldOmitted && len(value) == encodedSpanBytes && e.Omitted.Len == 0:
 		omitted := Span{Off: word(0), Len: word(1)}
-		if int(omitted.Off) > len(call.Args) || omitted.Len == 0 || omitted.Len > maxOmitted {
+		if int(omitted.Off) > len(call.Args) || omitted.Len == 0 || omitted.Len > maxOmittedBytes {
 			return badField(tag, len(value))
 		}
 		e.Omitted = omitted
@@ -544,10 +544,10 @@ func BulkOf(args, data []byte, off uint64) Span {
 func BulkIn(entry []byte) (off, n int) {
 	// If the entry has the field, it is the first after the fixed part.
 	const (
-		bulkTag     = fieldBulk<<fieldLengthBits | bulkBytes
-		offsetValue = entryFixedBytes + fieldTagBytes
+		bulkTag   = fieldBulk<<fieldLengthBits | encodedSpanBytes
+		spanStart = entryFixedBytes + fieldTagBytes
 	)
-	if len(entry) < offsetValue+bulkBytes {
+	if len(entry) < spanStart+encodedSpanBytes {
 		return 0, 0
 	}
 
@@ -558,5 +558,7 @@ func BulkIn(entry []byte) (off, n int) {
 	}
 
 	// Bulk.Off counts from the start of the arguments, which follow the header.
-	return headerBytes + word(offsetValue), word(offsetValue + wordBytes)
+	bulkOff := word(spanStart)
+	bulkLen := word(spanStart + wordBytes)
+	return headerBytes + bulkOff, bulkLen
 }

@@ -37,8 +37,9 @@ type Image struct {
 	version uint32
 	base    resumePoint
 	meta    store.MetaSnapshot
-	// replaces means that the receiver has a valid state, which it gives up for the image.
-	replaces bool
+	// replacesValidState means that the receiver has a valid state, which it gives up for the
+	// image.
+	replacesValidState bool
 }
 
 // Image captures the volume at its applied index, for a replica that has applied all entries up to
@@ -48,7 +49,7 @@ func (v *Volume) Image(since uint64) (*Image, error) {
 	if err != nil {
 		return nil, err
 	}
-	image.replaces = since > 0
+	image.replacesValidState = since > 0
 	return image, nil
 }
 
@@ -118,7 +119,7 @@ func (s *Image) WriteTo(w io.Writer) (int64, error) {
 		return 0, fmt.Errorf("volume %s: send full copy: %w", s.v.base.Name, err)
 	}
 
-	if s.replaces {
+	if s.replacesValidState {
 		if err := s.checkReadable(w); err != nil {
 			err = fmt.Errorf("volume %s: send full copy: %w", s.v.base.Name, err)
 			return 0, s.v.base.ReportDamage(err, false /* stops */)
@@ -161,7 +162,7 @@ func (s *Image) writePairs(out *store.StreamWriter, destination io.Writer) error
 	scan := changes{ctx: context.Background(), meta: s.meta, yield: addPiece}
 	if flusher, ok := destination.(interface{ Flush() error }); ok {
 		// A long run of unchanged inodes yields no pieces, and must not look like a stalled sender.
-		scan.alive = func() error {
+		scan.keepAlive = func() error {
 			addErr := add(imageAlive, nil, nil)
 			out.Flush()
 			flushErr := flusher.Flush()
@@ -177,7 +178,7 @@ func (s *Image) writePairs(out *store.StreamWriter, destination io.Writer) error
 	if err := add(imageHeader, nil, header); err != nil {
 		return err
 	}
-	return scan.all(s.base.since)
+	return scan.yieldAll(s.base.indexOf)
 }
 
 // checkReadable reads the image without sending it. The receiver's state is invalid from the first
@@ -200,8 +201,8 @@ func (s *Image) checkReadable(w io.Writer) error {
 		}
 		return nil
 	}
-	scan := changes{ctx: context.Background(), meta: s.meta, yield: discard, alive: alive}
-	return scan.all(s.base.since)
+	scan := changes{ctx: context.Background(), meta: s.meta, yield: discard, keepAlive: alive}
+	return scan.yieldAll(s.base.indexOf)
 }
 
 // resumePoint describes the state of a replica that may have installed parts of several images.
@@ -224,8 +225,8 @@ func pointAt(index uint64) resumePoint {
 	return resumePoint{floor: index, steps: []resumeStep{{end: schema.AllInodes, index: index}}}
 }
 
-// since returns the index at which the replica has an inode. Some of its records may be newer.
-func (p resumePoint) since(ino schema.Ino) uint64 {
+// indexOf returns the index at which the replica has an inode. Some of its records may be newer.
+func (p resumePoint) indexOf(ino schema.Ino) uint64 {
 	// The inode belongs to the first step that ends after it.
 	i, _ := slices.BinarySearchFunc(p.steps, ino+1, func(step resumeStep, end schema.Ino) int {
 		return cmp.Compare(step.end, end)
@@ -291,8 +292,8 @@ func (v *Volume) ResumePoint() []byte {
 	return point
 }
 
-// point returns what this replica has, and thus the state that an image must be made for.
-func (v *Volume) point() (resumePoint, error) {
+// ownResumePoint returns what this replica has, and thus the state that an image must be made for.
+func (v *Volume) ownResumePoint() (resumePoint, error) {
 	if v.Valid() {
 		return pointAt(v.Applied()), nil
 	}

@@ -19,7 +19,7 @@ type pair struct{ key, value []byte }
 // imageFor returns the pairs of the image that a receiver needs.
 func imageFor(t testing.TB, from, to *Volume) (pairs []pair) {
 	t.Helper()
-	point, err := to.point()
+	point, err := to.ownResumePoint()
 	check(t, err)
 	img, err := from.ResumeImage(point.encode())
 	check(t, err)
@@ -262,7 +262,7 @@ func FuzzResumePoint(f *testing.F) {
 		}
 
 		_, ok = decodeResumePoint(point.advanced(schema.Ino(ino), point.floor).encode())
-		if !ok || !bytes.Equal(point.encode(), encoded) || point.since(schema.Ino(ino)) > point.floor {
+		if !ok || !bytes.Equal(point.encode(), encoded) || point.indexOf(schema.Ino(ino)) > point.floor {
 			t.Fatalf(
 				"%x became %+v, valid when advanced %t; want the same encoding, valid, and no index above the floor",
 				encoded, point, ok)

@@ -39,18 +39,18 @@ type installer struct {
 	blocks content.Txn
 	index  uint64 // of the image; 0 before its header
 	base   resumePoint
-	// All inodes before done are installed. reserving is set if the inode at done has allocated
+	// All inodes before currentIno are installed. mustReserve is set if that inode has allocated
 	// blocks.
-	done      schema.Ino
-	reserving bool
-	flushed   int // bytes since the last flush
+	currentIno     schema.Ino
+	mustReserve    bool
+	unflushedBytes int // bytes since the last flush
 }
 
 const (
 	// installBufferBytes is the size of the buffer through which an image is read.
 	installBufferBytes = 256 << 10
-	// installChanges is the number of content records per commit.
-	installChanges = 1024
+	// recordsPerCommit is the number of content records per commit.
+	recordsPerCommit = 1024
 	// installFlushBytes bounds the progress that a crash can undo.
 	installFlushBytes = 64 << 20
 )
@@ -66,8 +66,7 @@ func (in *installer) run(stream io.Reader) error {
 		return in.v.base.ReportDamage(putErr, true /* stops */)
 	}
 
-	// The header sets the index, and never to 0.
-	if in.index == 0 {
+	if !in.hasHeader() {
 		if streamErr == nil {
 			streamErr = io.ErrUnexpectedEOF
 		}
@@ -78,6 +77,9 @@ func (in *installer) run(stream io.Reader) error {
 	}
 	return in.finish()
 }
+
+// hasHeader reports whether the image's header has arrived. It sets the index, and never to 0.
+func (in *installer) hasHeader() bool { return in.index != 0 }
 
 // suspend keeps what has arrived of a broken stream, so that the next image can leave it out. It
 // returns streamErr together with its own errors.
@@ -106,7 +108,7 @@ func (in *installer) finish() error {
 
 // put handles the next pair of the stream. The first, and no other, must be the header.
 func (in *installer) put(key, value []byte) error {
-	isFirst := in.index == 0
+	isFirst := !in.hasHeader()
 	isHeader := len(key) > 0 && PieceKind(key[0]) == imageHeader
 	if len(key) == 0 || isHeader != isFirst {
 		return fmt.Errorf("%w: a piece is out of place", ErrBadImage)
@@ -119,7 +121,7 @@ func (in *installer) put(key, value []byte) error {
 		return err
 	}
 
-	in.bytes += len(key) + len(value)
+	in.batchBytes += len(key) + len(value)
 	if in.full() {
 		return in.commit()
 	}
@@ -171,12 +173,12 @@ func (in *installer) setRecord(key, value []byte) error {
 
 // full reports whether enough changes are pending for a commit.
 func (in *installer) full() bool {
-	return in.bytes >= metaBatchBytes || in.blocks.Changes()+len(in.blocks.Ops) >= installChanges
+	return in.batchBytes >= metaBatchBytes || in.blocks.Changes()+len(in.blocks.Ops) >= recordsPerCommit
 }
 
 // begin checks the header, and marks the state as invalid.
 func (in *installer) begin(header []byte) error {
-	own, err := in.v.point()
+	own, err := in.v.ownResumePoint()
 	if err != nil {
 		return err
 	}
@@ -216,7 +218,7 @@ func (p resumePoint) includes(other resumePoint) bool {
 	// The indexes change only where a step of either point ends.
 	for _, step := range slices.Concat(other.steps, p.steps) {
 		last := step.end - 1
-		if other.since(last) > p.since(last) {
+		if other.indexOf(last) > p.indexOf(last) {
 			return false
 		}
 	}
@@ -225,21 +227,21 @@ func (p resumePoint) includes(other resumePoint) bool {
 
 // advance records that all inodes before ino are installed.
 func (in *installer) advance(ino schema.Ino) error {
-	if ino < in.done {
-		return fmt.Errorf("%w: inode %d follows inode %d", ErrBadImage, ino, in.done)
+	if ino < in.currentIno {
+		return fmt.Errorf("%w: inode %d follows inode %d", ErrBadImage, ino, in.currentIno)
 	}
 
-	if in.reserving {
+	if in.mustReserve {
 		// The inode that ends here has allocated ranges, which need space on this host. Reserve can
 		// read them only once they are committed.
 		if err := in.commit(); err != nil {
 			return err
 		}
-		in.blocks.Reserve(uint64(in.done))
+		in.blocks.Reserve(uint64(in.currentIno))
 	}
 
-	in.done = ino
-	in.reserving = false
+	in.currentIno = ino
+	in.mustReserve = false
 	return nil
 }
 
@@ -252,14 +254,14 @@ func (in *installer) beginInode(ino schema.Ino, record []byte) error {
 	if err := in.advance(ino); err != nil {
 		return err
 	}
-	in.reserving = inode.Unwritten > 0
+	in.mustReserve = inode.Unwritten > 0
 
 	old, err := schema.LoadInode(in.store, ino)
 	if old == nil {
 		in.reindex(ino, "" /* old */, inode.Former)
 		return err
 	}
-	if in.base.since(ino) == 0 {
+	if in.base.indexOf(ino) == 0 {
 		// The image takes the inode for new, so it does not say which of its records are gone.
 		removeErr := in.removeInode(old)
 		in.reindex(ino, "" /* old */, inode.Former)
@@ -291,7 +293,7 @@ func (in *installer) removeInode(inode *schema.Inode) error {
 
 	// When beginInode is the caller, new records of this inode follow. They must not be overtaken
 	// by these deletions.
-	if inode.Ino == in.done {
+	if inode.Ino == in.currentIno {
 		return in.commit()
 	}
 	return nil
@@ -340,18 +342,18 @@ func (in *installer) commit() error {
 	}
 
 	in.blocks.Publish(&in.batch)
-	in.batch.Set(schema.KeyResume, in.base.advanced(in.done, in.index).encode())
-	in.flushed += in.bytes
+	in.batch.Set(schema.KeyResume, in.base.advanced(in.currentIno, in.index).encode())
+	in.unflushedBytes += in.batchBytes
 	if err := in.metaWriter.commit(); err != nil {
 		return err
 	}
 	in.blocks.Begin(in.store, in.v.base.Packs, in.index, in.blocks.Missing)
 
 	// An occasional flush bounds the progress that a crash can undo.
-	if in.flushed < installFlushBytes {
+	if in.unflushedBytes < installFlushBytes {
 		return nil
 	}
-	in.flushed = 0
+	in.unflushedBytes = 0
 	return in.store.FlushMeta(context.Background())
 }
 

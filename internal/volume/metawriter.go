@@ -12,9 +12,9 @@ import (
 
 // metaWriter writes metadata in batches of a bounded size.
 type metaWriter struct {
-	store store.Store
-	batch store.Batch
-	bytes int
+	store      store.Store
+	batch      store.Batch
+	batchBytes int
 }
 
 // metaBatchBytes is the amount of metadata per commit.
@@ -28,8 +28,8 @@ func (w *metaWriter) set(key, value []byte) error {
 
 // commitIfFull adds size to that of the batch, and commits the batch once it is large enough.
 func (w *metaWriter) commitIfFull(size int) error {
-	w.bytes += size
-	if w.bytes < metaBatchBytes {
+	w.batchBytes += size
+	if w.batchBytes < metaBatchBytes {
 		return nil
 	}
 	return w.commit()
@@ -40,7 +40,7 @@ func (w *metaWriter) commit() error {
 		return fmt.Errorf("write metadata: %w", err)
 	}
 	w.batch.Reset()
-	w.bytes = 0
+	w.batchBytes = 0
 	return nil
 }
 
@@ -55,7 +55,7 @@ func (w *metaWriter) deleteRange(lo, hi []byte) error {
 	before := len(w.batch.Ops)
 	err := w.store.Scan(lo, hi, func(key, _ []byte) bool {
 		w.batch.Delete(bytes.Clone(key))
-		w.bytes += len(key)
+		w.batchBytes += len(key)
 		return len(w.batch.Ops)-before <= few
 	})
 
@@ -70,13 +70,13 @@ func (w *metaWriter) deleteRange(lo, hi []byte) error {
 // reindex updates the index of the predecessor's handles for an inode whose Former changes.
 func (w *metaWriter) reindex(ino schema.Ino, old, now schema.Former) {
 	schema.Reindex(ino, old, now, w.batch.Set, w.batch.Delete)
-	w.bytes += len(old) + len(now)
+	w.batchBytes += len(old) + len(now)
 }
 
 // deleteInode deletes an inode and its records with the given prefixes.
 func (w *metaWriter) deleteInode(ino schema.Ino, prefixes ...byte) error {
 	w.batch.Delete(schema.InodeKey(ino))
-	w.bytes += schema.InodeFixedBytes
+	w.batchBytes += schema.InodeFixedBytes
 
 	for _, prefix := range prefixes {
 		lo := schema.NumberKey(prefix, uint64(ino))
@@ -88,8 +88,8 @@ func (w *metaWriter) deleteInode(ino schema.Ino, prefixes ...byte) error {
 	return nil
 }
 
-// inodePage is the number of inodes that eachInode reads at once.
-const inodePage = 512
+// inodesPerPage is the number of inodes that eachInode reads at once.
+const inodesPerPage = 512
 
 // inodeKeyBytes is the length of a schema.InodeKey: the prefix and the number.
 const inodeKeyBytes = 1 + 8
@@ -107,15 +107,15 @@ func eachInode(source store.Store, first, end schema.Ino, fn func(inode *schema.
 			}
 		}
 
-		if len(page) < inodePage {
+		if len(page) < inodesPerPage {
 			break
 		}
-		first = page[inodePage-1].Ino + 1
+		first = page[inodesPerPage-1].Ino + 1
 	}
 	return nil
 }
 
-// readInodePage returns the first inodes in [first, end), at most inodePage of them.
+// readInodePage returns the first inodes in [first, end), at most inodesPerPage of them.
 func readInodePage(source store.Store, first, end schema.Ino) ([]*schema.Inode, error) {
 	var page []*schema.Inode
 	var corrupt error
@@ -131,7 +131,7 @@ func readInodePage(source store.Store, first, end schema.Ino) ([]*schema.Inode, 
 		}
 
 		page = append(page, inode)
-		return len(page) < inodePage
+		return len(page) < inodesPerPage
 	})
 	return page, errors.Join(corrupt, err)
 }

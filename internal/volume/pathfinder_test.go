@@ -3,6 +3,7 @@ package volume
 import (
 	"fmt"
 	"maps"
+	"slices"
 	"testing"
 
 	"holdfast/internal/storage/store"
@@ -50,7 +51,7 @@ func TestPathFinder(t *testing.T) {
 		return got, steps < 0
 	}
 
-	all := append(files, schema.RootIno, gone.Ino)
+	all := slices.Concat(files, []schema.Ino{schema.RootIno, gone.Ino})
 	calls := 0
 	for more := true; more; calls++ {
 		_, more = find(2, all...)

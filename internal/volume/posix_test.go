@@ -552,7 +552,7 @@ func TestOrphans(t *testing.T) {
 func TestTimesAndChange(t *testing.T) {
 	tree := newWorld(t)
 	var before, after *schema.Inode
-	tree.run(func(tx *Tx) { before = tree.at("open/file") })
+	tree.run(func(*Tx) { before = tree.at("open/file") })
 	tree.run(func(tx *Tx) { after = must(t)(tx.Files.Write(nil, before, 0, []byte("x"))) })
 	if after.Change != tree.v.Applied() || after.Mtime != tree.now || after.Ctime != tree.now ||
 		after.Atime != before.Atime {

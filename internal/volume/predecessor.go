@@ -287,14 +287,14 @@ func (g *Grace) Reclaimed(inode *schema.Inode, got predecessor.Claim) {
 	}
 }
 
-// Released records that a client has unlocked inode from an offset on, for an owner that has
+// Released records that a client has unlocked inode from offset on, for an owner that has
 // reclaimed nothing of it. A client does not reclaim a lock that a program released while it was
 // waiting. The claim is dropped only if it cannot be another's.
-func (g *Grace) Released(inode *schema.Inode, client netip.Addr, from uint64) {
+func (g *Grace) Released(inode *schema.Inode, client netip.Addr, offset uint64) {
 	former := g.tx.Switch.Predecessor
 	isOwnLock := func(claim *predecessor.Claim) bool { return claim.Kind.IsLock() && claim.Client == client }
 	i := former.PendingClaim(inode.Number(), isOwnLock)
-	if i < 0 || former.Claims[i].Offset < from {
+	if i < 0 || former.Claims[i].Offset < offset {
 		return
 	}
 
@@ -331,7 +331,7 @@ func (v *Volume) Reclaims() (all []Reclaim, err error) {
 		tx.Records.Scan(schema.ReclaimKey(0), schema.ReclaimKey(predecessor.MaxClaims), func(key, value []byte) bool {
 			var reclaim Reclaim
 			if err := json.Unmarshal(value, &reclaim); err != nil {
-				tx.Corrupt("a reclaimed lock", key)
+				_ = tx.Corrupt("a reclaimed lock", key) // The Tx keeps the error.
 			}
 			all = append(all, reclaim)
 			return true

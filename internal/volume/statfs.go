@@ -109,12 +109,12 @@ func (v *Volume) WriteGrows(program Previewer, req *Request) (grows bool) {
 	// Apply reports any damage.
 	_ = v.readYielding(0 /* now */, func(tx *Tx) {
 		// The preview only serves to find the call's WRITEs, for each of which it calls OnWrite.
-		seen := false
+		sawWrite := false
 		tx.Files.OnWrite = func(inode *schema.Inode, off, end uint64) {
-			if !seen {
+			if !sawWrite {
 				grows = !tx.overwritesInPlace(inode, off, end)
 			}
-			seen = true
+			sawWrite = true
 		}
 		program.Preview(tx, req, func(*schema.Inode, bool) {})
 	})
@@ -123,7 +123,7 @@ func (v *Volume) WriteGrows(program Previewer, req *Request) (grows bool) {
 
 // overwritesInPlace reports whether a write to the bytes [off, end) is valid and needs no space.
 func (tx *Tx) overwritesInPlace(inode *schema.Inode, off, end uint64) bool {
-	currentFile := inode.Type == schema.TypeFile && inode.View == nil
+	currentFile := inode.Type == schema.TypeFile && inode.IsCurrent()
 	validRange := off < end && end <= schema.MaxFileBytes
 	if !currentFile || !validRange {
 		return false
@@ -144,7 +144,7 @@ func (v *Volume) Footprint() Footprint {
 		Used:         state.Used,
 		Files:        state.Inodes,
 		Logged:       state.Logged,
-		Checkpointed: min(v.checkpointed.Load(), state.Logged),
+		Checkpointed: min(v.checkpointedBytes.Load(), state.Logged),
 	}
 }
 

@@ -10,8 +10,8 @@ import (
 	"holdfast/internal/volume/schema"
 )
 
-// unpackStep is the amount of data that Unpack copies before it frees the originals.
-const unpackStep = 16 << 20
+// unpackStepBytes is the amount of data that Unpack copies before it frees the originals.
+const unpackStepBytes = 16 << 20
 
 // Unpack verifies all file data, and moves it so that the object with a Plain file's number is a
 // copy of the file, apart from its patches and from zeros after its end. It returns the blocks that
@@ -30,11 +30,11 @@ func (v *Volume) Unpack(
 
 // unpacker holds the state of one call of Unpack.
 type unpacker struct {
-	v        *Volume
-	buf      *filedata.RangeBuffer
-	lost     map[schema.Ino][]content.Range
-	copied   []content.Range // since the last call of free
-	verified uint64
+	v             *Volume
+	buf           *filedata.RangeBuffer
+	lost          map[schema.Ino][]content.Range
+	copied        []content.Range // since the last call of free
+	verifiedBytes uint64
 }
 
 func (u *unpacker) run(ctx context.Context, progress func(bytes uint64)) error {
@@ -47,7 +47,7 @@ func (u *unpacker) run(ctx context.Context, progress func(bytes uint64)) error {
 		if !inode.HasBlocks() {
 			return nil
 		}
-		return u.file(ctx, inode, progress)
+		return u.unpackFile(ctx, inode, progress)
 	})
 	if err != nil {
 		return err
@@ -55,8 +55,8 @@ func (u *unpacker) run(ctx context.Context, progress func(bytes uint64)) error {
 	return u.free(ctx)
 }
 
-// file copies the written blocks of a file to its own object, and then trims that object.
-func (u *unpacker) file(ctx context.Context, inode *schema.Inode, progress func(bytes uint64)) error {
+// unpackFile copies the written blocks of a file to its own object, and then trims that object.
+func (u *unpacker) unpackFile(ctx context.Context, inode *schema.Inode, progress func(bytes uint64)) error {
 	file := inode.File()
 	rest := content.Range{File: file.ID, End: content.BlocksTo(file.Size)}
 	for rest.First < rest.End {
@@ -72,8 +72,8 @@ func (u *unpacker) file(ctx context.Context, inode *schema.Inode, progress func(
 			if err := u.copyHome(ctx, inode.Ino, written); err != nil {
 				return err
 			}
-			u.verified += written.Blocks() * content.BlockBytes
-			progress(u.verified)
+			u.verifiedBytes += written.Blocks() * content.BlockBytes
+			progress(u.verifiedBytes)
 		}
 	}
 
@@ -110,7 +110,7 @@ func (u *unpacker) copyHome(ctx context.Context, ino schema.Ino, blocks content.
 	}
 
 	// Freeing the originals as it goes keeps Unpack from needing the space twice.
-	if content.Bytes(u.copied) >= unpackStep {
+	if content.Bytes(u.copied) >= unpackStepBytes {
 		return u.free(ctx)
 	}
 	return nil

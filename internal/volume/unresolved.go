@@ -35,24 +35,24 @@ type Postponer interface {
 }
 
 // Affects reports whether the outcome of a request could differ if d replaced the client's current
-// rule. The now argument is the result of Request.Rule, and writes is that of Postponer.Writes.
-func (d *UnresolvedRule) Affects(req *Request, now exportfs.Rule, writes bool) bool {
-	then, ok := req.Apply(d.Rule)
+// rule. The current argument is the result of Request.Rule, and writes is that of Postponer.Writes.
+func (d *UnresolvedRule) Affects(req *Request, current exportfs.Rule, writes bool) bool {
+	resolved, ok := req.Apply(d.Rule)
 	if d.Denied || !ok {
 		return true
 	}
-	if writes && then.ReadOnly != now.ReadOnly {
+	if writes && resolved.ReadOnly != current.ReadOnly {
 		return true
 	}
 
 	// NamedGroups decides whether the leader adds the groups for which a call has no room.
 	groupsMayBeTruncated := len(req.Call.Auth.Groups) >= rpc.MaxGroups
-	if d.NamedGroups != now.NamedGroups && groupsMayBeTruncated {
+	if d.NamedGroups != current.NamedGroups && groupsMayBeTruncated {
 		return true
 	}
 
-	before := req.Cred(now)
-	after := req.Cred(then)
+	before := req.Cred(current)
+	after := req.Cred(resolved)
 	sameIdentity := before.UID == after.UID && before.GID == after.GID && slices.Equal(before.Groups, after.Groups)
 	return !sameIdentity || before.NoSnapshotDir != after.NoSnapshotDir
 }

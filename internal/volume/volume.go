@@ -62,7 +62,7 @@ type Volume struct {
 	guard    Guard // the program that is a Guard, or nil
 	onAudit  func([]schema.AuditRecord)
 
-	checkpointed atomic.Uint64 // see Footprint
+	checkpointedBytes atomic.Uint64 // see Footprint
 
 	// checkpointMu serializes Checkpoint and Install.
 	checkpointMu wait.Mutex
@@ -71,11 +71,11 @@ type Volume struct {
 
 	// The following fields are read within base.View, and change within base.Update or
 	// base.UpdateLocal.
-	checkpoint uint64
-	space      FSStat
-	clients    clientSet
-	tx         Tx // transaction for the entry being applied
-	waiters    []applyWaiter
+	checkpointIndex uint64
+	space           FSStat
+	clients         clientSet
+	tx              Tx // transaction for the entry being applied
+	waiters         []applyWaiter
 }
 
 // cachedStatus is the part of the state that can be read without base.View, which waits for
@@ -160,7 +160,7 @@ func (v *Volume) load(restoring bool) error {
 	defer v.updateStatus()
 
 	v.base.Reset()
-	v.checkpoint = 0
+	v.checkpointIndex = 0
 	v.space = FSStat{}
 	v.clients.clear()
 
@@ -222,9 +222,9 @@ func (v *Volume) loadRecords() error {
 	}
 	// There is no record before the first checkpoint.
 	if len(checkpoint) == 8 {
-		v.checkpoint = binary.BigEndian.Uint64(checkpoint)
+		v.checkpointIndex = binary.BigEndian.Uint64(checkpoint)
 	}
-	v.checkpointed.Store(v.base.State.Logged)
+	v.checkpointedBytes.Store(v.base.State.Logged)
 
 	space, err := schema.Get(v.base.Store, schema.KeySpace)
 	if err != nil {
@@ -266,7 +266,7 @@ func (v *Volume) Applied() uint64 {
 // ReplayFrom returns the first log index whose object writes may be missing after a crash. The log
 // must still hold the entries from there up to Applied.
 func (v *Volume) ReplayFrom() (index uint64) {
-	v.base.View(func() { index = v.checkpoint + 1 })
+	v.base.View(func() { index = v.checkpointIndex + 1 })
 	return index
 }
 

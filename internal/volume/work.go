@@ -10,11 +10,11 @@ import (
 
 // scheduler divides the budget of one EntryWork among the jobs.
 type scheduler struct {
-	tx       *Tx
-	worker   *dataset.Worker
-	progress bool
-	// refused is why a job could not continue.
-	refused *cause.Error
+	tx           *Tx
+	worker       *dataset.Worker
+	madeProgress bool
+	// firstRefusal is why a job could not continue.
+	firstRefusal *cause.Error
 }
 
 // HasWork reports whether an EntryWork would do anything. It never waits for the disk.
@@ -50,26 +50,26 @@ func (tx *Tx) work() *cause.Error {
 	}
 
 	_ = tx.meta.Status() // It records any failed read in tx.meta.Err.
-	if jobs.progress {
+	if jobs.madeProgress {
 		return nil
 	}
-	return jobs.refused
+	return jobs.firstRefusal
 }
 
-// takeTurns runs the jobs in [lo, hi), starting at from, and returns where to start next time. The
-// datasets take turns, so that none waits for all the work of another.
-func (s *scheduler) takeTurns(lo, from, hi schema.JobKey) schema.JobKey {
+// takeTurns runs the jobs in [lo, hi), beginning at start, and returns where to begin next time.
+// The datasets take turns, so that none waits for all the work of another.
+func (s *scheduler) takeTurns(lo, start, hi schema.JobKey) schema.JobKey {
 	tx := s.tx
 	worker := s.worker
-	if from.Kind < lo.Kind {
-		// No turn was recorded, so from is the zero key.
-		from = lo
+	if start.Kind < lo.Kind {
+		// No turn was recorded, so start is the zero key.
+		start = lo
 	}
 
 	// Next wraps around, so the round ends when it comes back to a job that could not finish.
 	unfinished := map[schema.JobKey]bool{}
 	for worker.Budget > 0 && tx.meta.Status() == nfsstatus.OK {
-		job, position, found := tx.meta.Jobs.Next(lo, from, hi)
+		job, position, found := tx.meta.Jobs.Next(lo, start, hi)
 		if !found || unfinished[job.Group()] {
 			break
 		}
@@ -77,9 +77,9 @@ func (s *scheduler) takeTurns(lo, from, hi schema.JobKey) schema.JobKey {
 		worker.Budget-- // for the job's own record
 		done, refusal := s.run(job, &position)
 		if refusal == nil {
-			s.progress = true
-		} else if s.refused == nil {
-			s.refused = refusal
+			s.madeProgress = true
+		} else if s.firstRefusal == nil {
+			s.firstRefusal = refusal
 		}
 
 		if done {
@@ -88,9 +88,9 @@ func (s *scheduler) takeTurns(lo, from, hi schema.JobKey) schema.JobKey {
 			tx.meta.Jobs.Put(job, position)
 			unfinished[job.Group()] = true
 		}
-		from = job.NextGroup()
+		start = job.NextGroup()
 	}
-	return from
+	return start
 }
 
 // run continues a job. Each kind makes some progress even if the budget is used up.
@@ -128,6 +128,6 @@ func (s *scheduler) run(job schema.JobKey, position *txn.JobPosition) (done bool
 		return done, nil
 	}
 
-	tx.meta.Corrupt("a job", job.Encode())
+	_ = tx.meta.Corrupt("a job", job.Encode()) // The Tx keeps the error.
 	return true, nil
 }

@@ -8,10 +8,10 @@ import (
 
 // chunk describes ChunkBlocks consecutive blocks of a file. Bit i of each mask stands for block i.
 type chunk struct {
-	version  uint64 // index of the last entry that changed the record
-	data     uint64 // the blocks that are not holes
-	unsealed uint64 // adopted blocks that have no checksum yet
-	patched  uint64 // the blocks that have a patch
+	version      uint64 // index of the last entry that changed the record
+	dataMask     uint64 // the blocks that are not holes
+	unsealedMask uint64 // adopted blocks that have no checksum yet
+	patchedMask  uint64 // the blocks that have a patch
 	// sums holds the checksum of each block, without its patch and padded with zeros. For an
 	// unsealed block it holds the number of bytes that the host file had in the block.
 	sums [ChunkBlocks]uint32
@@ -35,8 +35,8 @@ func maskOf(chunkNum, first, end uint64) uint64 {
 // chunksTo returns the number of chunks that the blocks before end touch.
 func chunksTo(end uint64) uint64 { return (end + ChunkBlocks - 1) / ChunkBlocks }
 
-// count returns the number of blocks that mask selects.
-func count(mask uint64) uint64 { return uint64(bits.OnesCount64(mask)) }
+// countBlocks returns the number of blocks that mask selects.
+func countBlocks(mask uint64) uint64 { return uint64(bits.OnesCount64(mask)) }
 
 // hasBit reports whether mask selects block i of its chunk.
 func hasBit(mask, i uint64) bool { return (mask>>i)&1 != 0 }
@@ -73,12 +73,12 @@ func eachRun(chunkNum, mask uint64) func(yield func(first, end uint64) bool) {
 // encode returns the record: the version and the three masks as uvarints, then for each block that
 // holds data its sum (u32) and its age, the uvarint difference between the two versions.
 func (c *chunk) encode() []byte {
-	b := make([]byte, 0, 32+8*count(c.data))
-	for _, v := range [...]uint64{c.version, c.data, c.unsealed, c.patched} {
+	b := make([]byte, 0, 32+8*countBlocks(c.dataMask))
+	for _, v := range [...]uint64{c.version, c.dataMask, c.unsealedMask, c.patchedMask} {
 		b = binary.AppendUvarint(b, v)
 	}
 
-	for i := range eachBit(c.data) {
+	for i := range eachBit(c.dataMask) {
 		b = binary.BigEndian.AppendUint32(b, c.sums[i])
 		b = binary.AppendUvarint(b, c.version-c.versions[i])
 	}
@@ -87,7 +87,7 @@ func (c *chunk) encode() []byte {
 
 // decodeMasks decodes the fields before the blocks, and returns the rest of the record.
 func (c *chunk) decodeMasks(value []byte) (rest []byte, ok bool) {
-	for _, field := range [...]*uint64{&c.version, &c.data, &c.unsealed, &c.patched} {
+	for _, field := range [...]*uint64{&c.version, &c.dataMask, &c.unsealedMask, &c.patchedMask} {
 		v, n := binary.Uvarint(value)
 		if n <= 0 {
 			return nil, false
@@ -97,8 +97,8 @@ func (c *chunk) decodeMasks(value []byte) (rest []byte, ok bool) {
 	}
 
 	// A chunk without data is not stored, and a hole can be neither unsealed nor patched.
-	markedHoles := (c.unsealed | c.patched) &^ c.data
-	return value, c.data != 0 && markedHoles == 0
+	markedHoles := (c.unsealedMask | c.patchedMask) &^ c.dataMask
+	return value, c.dataMask != 0 && markedHoles == 0
 }
 
 // decode decodes a record and reports whether it is valid.
@@ -108,7 +108,7 @@ func (c *chunk) decode(value []byte) bool {
 		return false
 	}
 
-	for rest := c.data; rest != 0; rest = withoutLowestBit(rest) {
+	for rest := c.dataMask; rest != 0; rest = withoutLowestBit(rest) {
 		if len(value) < sumBytes {
 			return false
 		}
@@ -125,7 +125,7 @@ func (c *chunk) decode(value []byte) bool {
 		c.versions[i] = c.version - age
 
 		// An unsealed block has a length in place of its checksum.
-		if hasBit(c.unsealed, i) {
+		if hasBit(c.unsealedMask, i) {
 			if sum == 0 || sum > BlockBytes {
 				return false
 			}
@@ -136,13 +136,13 @@ func (c *chunk) decode(value []byte) bool {
 
 // reset makes all blocks holes. The sums and versions of holes mean nothing, and are left alone.
 func (c *chunk) reset() {
-	c.data = 0
-	c.unsealed = 0
-	c.patched = 0
+	c.dataMask = 0
+	c.unsealedMask = 0
+	c.patchedMask = 0
 }
 
-// chunk reads a chunk into record. A chunk that is not stored is all holes.
-func (t *Txn) chunk(file, chunkNum uint64, record *chunk) {
+// loadChunk reads a chunk into record. A chunk that is not stored is all holes.
+func (t *Txn) loadChunk(file, chunkNum uint64, record *chunk) {
 	key := putKey(&t.keyBuf, PrefixChunk, file, chunkNum)
 	value := t.records.Get(key)
 	if value == nil {
@@ -158,7 +158,7 @@ func (t *Txn) chunk(file, chunkNum uint64, record *chunk) {
 
 // putChunk stores record as changed by the current entry. A chunk that is all holes is deleted.
 func (t *Txn) putChunk(file, chunkNum uint64, record *chunk) {
-	if record.data == 0 {
+	if record.dataMask == 0 {
 		t.records.Delete(Key(PrefixChunk, file, chunkNum))
 		return
 	}
@@ -167,7 +167,7 @@ func (t *Txn) putChunk(file, chunkNum uint64, record *chunk) {
 	t.records.Set(Key(PrefixChunk, file, chunkNum), record.encode())
 }
 
-var chunks = sync.Pool{New: func() any { return new(chunk) }}
+var chunkPool = sync.Pool{New: func() any { return new(chunk) }}
 
 // eachChunk calls fn for the records that touch span, until it returns false. The sums and versions
 // are decoded only if whole is set. fn must not change the Txn.
@@ -176,16 +176,16 @@ func (t *Txn) eachChunk(span Range, whole bool, fn func(chunkNum uint64, record 
 		return
 	}
 
-	record := chunks.Get().(*chunk)
-	defer chunks.Put(record)
+	record := chunkPool.Get().(*chunk)
+	defer chunkPool.Put(record)
 
 	lo := span.First / ChunkBlocks
 	hi := chunksTo(span.End)
 	if hi-lo <= 2 {
 		// A lookup costs far less than an iterator.
 		for chunkNum := lo; chunkNum < hi; chunkNum++ {
-			t.chunk(span.File, chunkNum, record)
-			if record.data == 0 {
+			t.loadChunk(span.File, chunkNum, record)
+			if record.dataMask == 0 {
 				continue
 			}
 			if !fn(chunkNum, record) {
@@ -227,7 +227,7 @@ func (t *Txn) countData(file *File, first, end uint64) (blocks uint64) {
 
 	span := Range{File: file.ID, First: first, End: end}
 	t.eachChunk(span, false /* whole */, func(chunkNum uint64, record *chunk) bool {
-		blocks += count(record.data & maskOf(chunkNum, first, end))
+		blocks += countBlocks(record.dataMask & maskOf(chunkNum, first, end))
 		return true
 	})
 	return blocks
@@ -259,8 +259,8 @@ func (t *Txn) Weigh(file *File, span Range, free bool, limit uint64) (end, work 
 		if free {
 			// The host has an extent for each further run of blocks in a chunk.
 			const runWork = 16
-			runStarts := record.data &^ (record.data << 1)
-			work += runWork * (count(runStarts) - 1)
+			runStarts := record.dataMask &^ (record.dataMask << 1)
+			work += runWork * (countBlocks(runStarts) - 1)
 		}
 		return true
 	})
@@ -301,7 +301,7 @@ func (t *Txn) weighAllocated(file *File, span Range, limit uint64) (end, work ui
 func (t *Txn) holes(span Range) (holes []Range) {
 	next := span.First
 	t.eachChunk(span, false /* whole */, func(chunkNum uint64, record *chunk) bool {
-		for first, end := range eachRun(chunkNum, record.data&maskOf(chunkNum, span.First, span.End)) {
+		for first, end := range eachRun(chunkNum, record.dataMask&maskOf(chunkNum, span.First, span.End)) {
 			if next < first {
 				holes = append(holes, Range{File: span.File, First: next, End: first})
 			}

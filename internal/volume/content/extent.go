@@ -7,8 +7,8 @@ import "encoding/binary"
 // finds the extent that contains a block.
 type extent struct {
 	first, end uint64
-	// pack and at are the pack that holds a placed extent, and its first block there.
-	pack, at uint64
+	// pack and packBlock are the pack that holds a placed extent, and its first block there.
+	pack, packBlock uint64
 }
 
 func (e extent) blocks() uint64 { return e.end - e.first }
@@ -17,7 +17,7 @@ func (e extent) blocks() uint64 { return e.end - e.first }
 func (e extent) clip(first, end uint64) extent {
 	if first > e.first {
 		if e.pack != 0 {
-			e.at += first - e.first
+			e.packBlock += first - e.first
 		}
 		e.first = first
 	}
@@ -29,7 +29,7 @@ func (e extent) clip(first, end uint64) extent {
 func (e extent) encode() []byte {
 	b := binary.AppendUvarint(make([]byte, 0, 20), e.blocks())
 	b = binary.AppendUvarint(b, e.pack)
-	return binary.AppendUvarint(b, e.at)
+	return binary.AppendUvarint(b, e.packBlock)
 }
 
 // decodeExtent returns the extent in a record, and the file or pack that it belongs to.
@@ -40,7 +40,7 @@ func decodeExtent(key, value []byte) (id uint64, decoded extent, err error) {
 	}
 
 	var blocks uint64
-	for _, field := range [...]*uint64{&blocks, &decoded.pack, &decoded.at} {
+	for _, field := range [...]*uint64{&blocks, &decoded.pack, &decoded.packBlock} {
 		v, n := binary.Uvarint(value)
 		if n <= 0 {
 			return 0, decoded, corrupt("extent", key)
@@ -110,9 +110,9 @@ func (t *Txn) cut(prefix byte, span Range) []extent {
 	return found
 }
 
-// add adds an extent that overlaps no other to a map. It extends the preceding extent if it can, so
-// that a file that is written in order needs one record for each pack.
-func (t *Txn) add(prefix byte, id uint64, added extent) {
+// addExtent adds an extent that overlaps no other to a map. It extends the preceding extent if it
+// can, so that a file that is written in order needs one record for each pack.
+func (t *Txn) addExtent(prefix byte, id uint64, added extent) {
 	// Extents are stored under their ends, so this is the key of one that ends where added begins.
 	key := Key(prefix, id, added.first)
 	if value := t.records.Get(key); value != nil {
@@ -120,11 +120,11 @@ func (t *Txn) add(prefix byte, id uint64, added extent) {
 		t.records.Fail(err) // A nil error has no effect.
 
 		// Placed extents must be adjacent in their pack too.
-		adjacent := added.pack == 0 || before.at+before.blocks() == added.at
+		adjacent := added.pack == 0 || before.packBlock+before.blocks() == added.packBlock
 		if err == nil && before.pack == added.pack && adjacent {
 			t.records.Delete(key)
 			added.first = before.first
-			added.at = before.at
+			added.packBlock = before.packBlock
 		}
 	}
 

@@ -8,8 +8,8 @@ import (
 )
 
 func FuzzChunk(f *testing.F) {
-	c := chunk{version: 9, data: 1<<63 | 5, unsealed: 4, patched: 1}
-	for i := range eachBit(c.data) {
+	c := chunk{version: 9, dataMask: 1<<63 | 5, unsealedMask: 4, patchedMask: 1}
+	for i := range eachBit(c.dataMask) {
 		c.sums[i] = 100
 		c.versions[i] = 1 + i%8
 	}
@@ -24,7 +24,7 @@ func FuzzChunk(f *testing.F) {
 		if !again.decode(c.encode()) || again != c {
 			t.Fatalf("%+v became %+v, want it unchanged", c, again)
 		}
-		for i := range eachBit(c.data) {
+		for i := range eachBit(c.dataMask) {
 			if c.versions[i] == 0 || c.versions[i] > c.version {
 				t.Fatalf("block %d has version %d, want 1 to the chunk's version %d", i, c.versions[i], c.version)
 			}
@@ -84,7 +84,7 @@ func FuzzDecodeOps(f *testing.F) {
 		same := func(a, b Op) bool {
 			sameRange := a.object == b.object && a.off == b.off && a.length == b.length
 			equal := a.kind == b.kind && sameRange && bytes.Equal(a.data, b.data)
-			return equal && a.off+a.length <= maxBytes
+			return equal && a.off+a.length <= maxObjectBytes
 		}
 		if again, err := DecodeOps(EncodeOps(ops, entry), entry); err != nil || !slices.EqualFunc(ops, again, same) {
 			t.Fatalf("%+v became %+v (error %v), want them unchanged and within maxBytes", ops, again, err)

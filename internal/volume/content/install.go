@@ -16,32 +16,32 @@ func Changes(records Scanner, file, since uint64, set, gone func(key, value []by
 	// At the index 0 there were no records, so none can be gone.
 	reportsGaps := since > 0
 
-	var failed error
+	var stopErr error
 	var record chunk
 	next := uint64(0)
 	err := records.Scan(Key(PrefixChunk, file, 0), Key(PrefixChunk, file+1, 0), func(key, value []byte) bool {
 		_, chunkNum, err := splitKey(key)
 		_, ok := record.decodeMasks(value)
 		if err != nil || !ok {
-			failed = corrupt("chunk", key)
+			stopErr = corrupt("chunk", key)
 			return false
 		}
 
 		if reportsGaps && next < chunkNum {
-			failed = gone(Key(PrefixChunk, file, next), key)
-			if failed != nil {
+			stopErr = gone(Key(PrefixChunk, file, next), key)
+			if stopErr != nil {
 				return false
 			}
 		}
 
 		next = chunkNum + 1
 		if record.version > since {
-			failed = set(key, value)
+			stopErr = set(key, value)
 		}
-		return failed == nil
+		return stopErr == nil
 	})
-	if failed != nil {
-		return failed
+	if stopErr != nil {
+		return stopErr
 	}
 	if err != nil {
 		return err
@@ -65,27 +65,27 @@ func (t *Txn) Install(key, value []byte) {
 	}
 
 	// A block has changed if it was a hole, or had another version.
-	t.chunk(file, chunkNum, &old)
-	changed := record.data &^ old.data
-	for i := range eachBit(record.data & old.data) {
+	t.loadChunk(file, chunkNum, &old)
+	changed := record.dataMask &^ old.dataMask
+	for i := range eachBit(record.dataMask & old.dataMask) {
 		if record.versions[i] != old.versions[i] {
 			changed |= 1 << i
 		}
 	}
 
 	// These blocks have become holes.
-	for first, end := range eachRun(chunkNum, old.data&^record.data) {
+	for first, end := range eachRun(chunkNum, old.dataMask&^record.dataMask) {
 		t.free(Range{File: file, First: first, End: end})
 	}
 
 	for first, end := range eachRun(chunkNum, changed) {
 		span := Range{File: file, First: first, End: end}
-		if old.data&maskOf(chunkNum, first, end) != 0 {
+		if old.dataMask&maskOf(chunkNum, first, end) != 0 {
 			// The new blocks must go to the home object, because the log may hold the old ones'
 			// pack.
 			t.unplace(span)
 		}
-		t.lack(span)
+		t.markMissing(span)
 	}
 	t.records.Set(key, value)
 }
@@ -124,7 +124,7 @@ func (t *Txn) free(span Range) {
 	t.Received(span) // A hole need not be fetched.
 	t.unplace(span)
 	if span.End == MaxBlocks {
-		t.Ops = append(t.Ops, Op{kind: opShorten, object: span.File, off: min(span.First*BlockBytes, maxBytes)})
+		t.Ops = append(t.Ops, Op{kind: opShorten, object: span.File, off: min(span.First*BlockBytes, maxObjectBytes)})
 	} else {
 		t.opBlocks(opPunch, span)
 	}
@@ -169,7 +169,7 @@ func (t *Txn) Trim(file *File) {
 		}
 	}
 
-	t.Ops = append(t.Ops, Op{kind: opShorten, object: file.ID, off: min(end*BlockBytes, maxBytes)})
+	t.Ops = append(t.Ops, Op{kind: opShorten, object: file.ID, off: min(end*BlockBytes, maxObjectBytes)})
 	if file.Unwritten > 0 {
 		t.Reserve(file.ID)
 	}
@@ -189,13 +189,13 @@ func (t *Txn) Check(file *File) (records uint64, err error) {
 	span := Range{File: file.ID, First: 0, End: MaxBlocks}
 	t.eachChunk(span, true /* whole */, func(chunkNum uint64, record *chunk) bool {
 		records++
-		dataBlocks += count(record.data)
-		beyondEnd := record.data&^maskOf(chunkNum, 0, end) != 0
+		dataBlocks += countBlocks(record.dataMask)
+		beyondEnd := record.dataMask&^maskOf(chunkNum, 0, end) != 0
 		fromFuture := record.version > t.index
 		if beyondEnd || fromFuture {
 			impossible = true
 		}
-		for i := range eachBit(record.patched) {
+		for i := range eachBit(record.patchedMask) {
 			patched = append(patched, chunkNum*ChunkBlocks+i)
 		}
 		return true

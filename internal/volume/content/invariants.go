@@ -73,7 +73,7 @@ func assertPatches(changes []store.Op, changed changedChunks) {
 		}
 
 		record, i := changed.of(file, block)
-		marked := record != nil && hasBit(record.patched, i)
+		marked := record != nil && hasBit(record.patchedMask, i)
 		if stored := change.Kind == store.OpSet; stored != marked {
 			invariants.Failf("content: block %d of file %d has a patch: %t, but its chunk says %t",
 				block, file, stored, marked)
@@ -129,7 +129,7 @@ func (t *Txn) assertChecksums(changed changedChunks) {
 
 func (c changedChunks) assertChecksum(id blockID, data []byte) {
 	record, i := c.of(id.file, id.block)
-	if record == nil || !hasBit(record.data, i) || record.sums[i] != sumAt(0, data) {
+	if record == nil || !hasBit(record.dataMask, i) || record.sums[i] != sumAt(0, data) {
 		invariants.Failf("content: block %d of file %d is written without its checksum", id.block, id.file)
 	}
 }

@@ -33,7 +33,7 @@ func TestAssertionsFire(t *testing.T) {
 		},
 		{
 			name:    "range added twice",
-			corrupt: func(txn *Txn) { txn.add(PrefixAllocated, 1, extent{first: 5, end: 9}) },
+			corrupt: func(txn *Txn) { txn.addExtent(PrefixAllocated, 1, extent{first: 5, end: 9}) },
 			want:    "overlap",
 		},
 		{
@@ -49,7 +49,7 @@ func TestAssertionsFire(t *testing.T) {
 			file := File{ID: 1}
 			txn.Write(&file, 0, make([]byte, 2*BlockBytes), nil /* bulk */)
 			txn.Write(&file, BlockBytes+1, []byte("patch"), nil /* bulk */)
-			txn.add(PrefixAllocated, file.ID, extent{first: 4, end: 8})
+			txn.addExtent(PrefixAllocated, file.ID, extent{first: 4, end: 8})
 			txn.AssertEntry()
 
 			test.corrupt(&txn)

@@ -21,8 +21,8 @@ const (
 	opShare    opKind = 7 // the log's pack holds data at off
 	opShorten  opKind = 8 // to off, if the object is longer; never part of an entry's effects
 
-	// inEntry is set in the kind of an encoded Op whose data is part of the log entry.
-	inEntry = 0x80
+	// dataInEntryBit is set in the kind of an encoded Op whose data is part of the log entry.
+	dataInEntryBit = 0x80
 )
 
 // Op is one change of an object.
@@ -68,12 +68,12 @@ func (t *Txn) op(kind opKind, object, off, length uint64) {
 func (t *Txn) opBlocks(kind opKind, span Range) {
 	off := span.First * BlockBytes
 	// The last block of the largest file ends beyond the largest object.
-	end := min(span.End*BlockBytes, maxBytes)
+	end := min(span.End*BlockBytes, maxObjectBytes)
 	t.op(kind, span.File, off, end-off)
 }
 
-// maxBytes is the size of the largest object.
-const maxBytes = 1<<63 - 1
+// maxObjectBytes is the size of the largest object.
+const maxObjectBytes = 1<<63 - 1
 
 // Run carries out the change. A reservation that the host refuses gives store.ErrNotReserved.
 func (op *Op) Run(objects store.Store, packs Packs) error {
@@ -142,7 +142,7 @@ func EncodeOps(ops []Op, entry []byte) []byte {
 		kind := op.kind
 		offInEntry, dataInEntry := OffsetIn(entry, op.data)
 		if dataInEntry {
-			kind |= inEntry
+			kind |= dataInEntryBit
 		}
 
 		encoded = append(encoded, byte(kind))
@@ -171,8 +171,8 @@ func DecodeOps(encoded, entry []byte) (ops []Op, err error) {
 	}
 
 	for len(encoded) > 0 && err == nil {
-		op := Op{kind: opKind(encoded[0] &^ inEntry)}
-		dataInEntry := encoded[0]&inEntry != 0
+		op := Op{kind: opKind(encoded[0] &^ dataInEntryBit)}
+		dataInEntry := encoded[0]&dataInEntryBit != 0
 		encoded = encoded[1:]
 		op.object = readUvarint()
 		op.off = readUvarint()
@@ -215,5 +215,5 @@ func (op *Op) validEffect() bool {
 	if op.kind == opZero && op.length > BlockBytes {
 		return false
 	}
-	return op.off <= maxBytes && op.length <= maxBytes-op.off
+	return op.off <= maxObjectBytes && op.length <= maxObjectBytes-op.off
 }

@@ -9,32 +9,32 @@ import (
 type patch struct {
 	version uint64 // index of the last entry that changed it
 	data    [BlockBytes]byte
-	set     [BlockBytes]byte // 1 for each byte of data that is part of the patch
+	covered [BlockBytes]byte // 1 for each byte of data that is part of the patch
 }
 
 // put adds data at an offset in the block to the patch.
 func (p *patch) put(at int, data []byte) {
 	copy(p.data[at:], data)
 	for i := range data {
-		p.set[at+i] = 1
+		p.covered[at+i] = 1
 	}
 }
 
 // covers reports whether the patch replaces all of the first size bytes of its block.
-func (p *patch) covers(size uint64) bool { return bytes.IndexByte(p.set[:size], 0) < 0 }
+func (p *patch) covers(size uint64) bool { return bytes.IndexByte(p.covered[:size], 0) < 0 }
 
 // encode returns the record: the version (u64), then for each run of bytes its offset (u16), its
 // length (u16) and the bytes.
 func (p *patch) encode() []byte {
 	record := binary.BigEndian.AppendUint64(nil, p.version)
 	for off := 0; ; {
-		skip := bytes.IndexByte(p.set[off:], 1)
+		skip := bytes.IndexByte(p.covered[off:], 1)
 		if skip < 0 {
 			return record
 		}
 		off += skip
 
-		length := bytes.IndexByte(p.set[off:], 0)
+		length := bytes.IndexByte(p.covered[off:], 0)
 		if length < 0 {
 			length = BlockBytes - off
 		}
@@ -94,10 +94,10 @@ func (t *Txn) patch(file *File, off uint64, data []byte, size uint64) {
 	chunkNum := block / ChunkBlocks
 	bit := uint64(1) << (block % ChunkBlocks)
 	var record chunk
-	t.chunk(file.ID, chunkNum, &record)
+	t.loadChunk(file.ID, chunkNum, &record)
 
 	merged := &patch{version: t.index}
-	if record.patched&bit != 0 {
+	if record.patchedMask&bit != 0 {
 		earlier, _ := t.patchOf(file.ID, block)
 		walkPatch(earlier, merged.put)
 	}
@@ -110,7 +110,7 @@ func (t *Txn) patch(file *File, off uint64, data []byte, size uint64) {
 		return
 	}
 
-	record.patched |= bit
+	record.patchedMask |= bit
 	t.putChunk(file.ID, chunkNum, &record)
 	t.records.Set(Key(PrefixPatch, file.ID, block), merged.encode())
 	t.Patched = true
@@ -118,10 +118,10 @@ func (t *Txn) patch(file *File, off uint64, data []byte, size uint64) {
 
 // dropPatches deletes the patches of the blocks of record that mask selects.
 func (t *Txn) dropPatches(file, chunkNum uint64, record *chunk, mask uint64) {
-	for i := range eachBit(record.patched & mask) {
+	for i := range eachBit(record.patchedMask & mask) {
 		t.records.Delete(Key(PrefixPatch, file, chunkNum*ChunkBlocks+i))
 	}
-	record.patched &^= mask
+	record.patchedMask &^= mask
 }
 
 // Patch identifies one state of the patch of a block.

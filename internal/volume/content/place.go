@@ -47,7 +47,7 @@ func (t *Txn) appendPlaces(all []place, packed bool, span Range) []place {
 			first:  inPack.first,
 			end:    inPack.end,
 			object: inPack.pack | packBit,
-			off:    inPack.at * BlockBytes,
+			off:    inPack.packBlock * BlockBytes,
 		})
 		next = inPack.end
 	}
@@ -55,9 +55,10 @@ func (t *Txn) appendPlaces(all []place, packed bool, span Range) []place {
 	return all
 }
 
-// writable returns where to write all of span. A pack that the log still holds must not change, so
-// its blocks move to the home object. occupied is false if span was a hole, which no pack has.
-func (t *Txn) writable(file *File, span Range, occupied bool) []place {
+// placesToWrite returns where to write all of span. A pack that the log still holds must not
+// change, so its blocks move to the home object. occupied is false if span was a hole, which no
+// pack has.
+func (t *Txn) placesToWrite(file *File, span Range, occupied bool) []place {
 	all := t.places(file.Packed && occupied, span)
 	for i, where := range all {
 		if pack, ok := IsPack(where.object); ok && t.packs.Holds(pack) {
@@ -83,15 +84,15 @@ func (t *Txn) share(span Range, inPack extent, data []byte, occupied, packed boo
 		}
 	}
 
-	t.add(prefixPlaced, span.File, inPack)
-	t.add(prefixLive, inPack.pack, extent{first: inPack.at, end: inPack.at + inPack.blocks()})
+	t.addExtent(prefixPlaced, span.File, inPack)
+	t.addExtent(prefixLive, inPack.pack, extent{first: inPack.packBlock, end: inPack.packBlock + inPack.blocks()})
 
 	// The pack may also hold data that no file refers to, so it needs a sweep.
 	t.setNumber(Key(prefixUnswept, inPack.pack, 0), t.index)
 	t.Ops = append(t.Ops, Op{
 		kind:   opShare,
 		object: inPack.pack | packBit,
-		off:    inPack.at * BlockBytes,
+		off:    inPack.packBlock * BlockBytes,
 		length: uint64(len(data)),
 		data:   data,
 	})
@@ -104,10 +105,10 @@ func (t *Txn) unplace(span Range) []extent {
 	// A Txn takes many changes in linear time only if they come in the order of their keys.
 	byPack := slices.Clone(placed)
 	slices.SortFunc(byPack, func(a, b extent) int {
-		return cmp.Or(cmp.Compare(a.pack, b.pack), cmp.Compare(a.at, b.at))
+		return cmp.Or(cmp.Compare(a.pack, b.pack), cmp.Compare(a.packBlock, b.packBlock))
 	})
 	for _, e := range byPack {
-		t.cut(prefixLive, Range{File: e.pack, First: e.at, End: e.at + e.blocks()})
+		t.cut(prefixLive, Range{File: e.pack, First: e.packBlock, End: e.packBlock + e.blocks()})
 	}
 
 	// A later sweep frees the space.

@@ -17,12 +17,12 @@ type Plan struct {
 	patches []plannedPatch
 }
 
-var plans = sync.Pool{New: func() any { return new(Plan) }}
+var planPool = sync.Pool{New: func() any { return new(Plan) }}
 
 // Release allows the plan's memory to be reused. Calling it is optional.
 func (p *Plan) Release() {
 	clear(p.patches) // The pool must not keep their records alive.
-	plans.Put(p)
+	planPool.Put(p)
 }
 
 // block is the state of one block in a Plan.
@@ -41,21 +41,21 @@ type plannedPatch struct {
 // Plan returns the plan for reading span, which must be short. packed is File.Packed, or true if
 // that is not known.
 func (t *Txn) Plan(span Range, packed bool) *Plan {
-	plan := plans.Get().(*Plan)
+	plan := planPool.Get().(*Plan)
 	plan.Range = span
 	plan.places = t.appendPlaces(plan.places[:0], packed, span)
 	plan.patches = plan.patches[:0]
 	plan.blocks = append(plan.blocks[:0], make([]block, span.Blocks())...)
 
 	t.eachChunk(span, true /* whole */, func(chunkNum uint64, record *chunk) bool {
-		for i := range eachBit(record.data & maskOf(chunkNum, span.First, span.End)) {
+		for i := range eachBit(record.dataMask & maskOf(chunkNum, span.First, span.End)) {
 			blockNum := chunkNum*ChunkBlocks + i
 			plan.blocks[blockNum-span.First] = block{
 				version:  record.versions[i],
 				sum:      record.sums[i],
-				unsealed: hasBit(record.unsealed, i),
+				unsealed: hasBit(record.unsealedMask, i),
 			}
-			if hasBit(record.patched, i) {
+			if hasBit(record.patchedMask, i) {
 				plan.patches = append(plan.patches, plannedPatch{block: blockNum})
 			}
 		}
@@ -89,7 +89,7 @@ func (p *Plan) Unsealed() bool {
 // Stored returns the number of blocks that Read reads from the disk.
 func (p *Plan) Stored() (blocks uint64) {
 	for block := p.First; block < p.End; block++ {
-		if p.stored(block) {
+		if p.isStored(block) {
 			blocks++
 		}
 	}
@@ -143,9 +143,9 @@ func (p *Plan) Read(objects store.Store, from Source, buf []byte) (faults Faults
 	for _, where := range p.places {
 		for first := where.first; first < where.end; {
 			// In a run, either all blocks are stored or none is.
-			stored := p.stored(first)
+			stored := p.isStored(first)
 			end := first + 1
-			for end < where.end && p.stored(end) == stored {
+			for end < where.end && p.isStored(end) == stored {
 				end++
 			}
 
@@ -172,9 +172,9 @@ func (p *Plan) zeroRun(first, end uint64, buf []byte, faults *Faults) {
 	}
 }
 
-// stored reports whether this replica should have a block on its disk: it is no hole and not
+// isStored reports whether this replica should have a block on its disk: it is no hole and not
 // missing.
-func (p *Plan) stored(block uint64) bool {
+func (p *Plan) isStored(block uint64) bool {
 	b := &p.blocks[block-p.First]
 	return b.version != 0 && !b.missing
 }
@@ -193,7 +193,7 @@ func (p *Plan) readRun(objects store.Store, from Source, run place, buf []byte, 
 
 	// The last block of the largest file ends beyond the largest object.
 	part := p.slice(buf, run.first, run.end)
-	part = part[:min(uint64(len(part)), maxBytes-run.off)]
+	part = part[:min(uint64(len(part)), maxObjectBytes-run.off)]
 	readErr := read(run.object, int64(run.off), part)
 	severalBlocks := run.end-run.first > 1
 	if severalBlocks && errors.Is(readErr, store.ErrUnreadable) {
@@ -272,7 +272,7 @@ func (t *Txn) Seek(file *File, first, end uint64, hole bool) uint64 {
 func (t *Txn) firstHole(span Range) uint64 {
 	dataEnd := span.First
 	t.eachChunk(span, false /* whole */, func(chunkNum uint64, record *chunk) bool {
-		for first, end := range eachRun(chunkNum, record.data&maskOf(chunkNum, span.First, span.End)) {
+		for first, end := range eachRun(chunkNum, record.dataMask&maskOf(chunkNum, span.First, span.End)) {
 			if first > dataEnd {
 				return false
 			}
@@ -287,7 +287,7 @@ func (t *Txn) firstHole(span Range) uint64 {
 func (t *Txn) firstData(span Range) uint64 {
 	found := span.End
 	t.eachChunk(span, false /* whole */, func(chunkNum uint64, record *chunk) bool {
-		data := record.data & maskOf(chunkNum, span.First, span.End)
+		data := record.dataMask & maskOf(chunkNum, span.First, span.End)
 		if data == 0 {
 			return true
 		}
@@ -306,7 +306,7 @@ func (t *Txn) Written(span Range, since, maxBlocks uint64) (found []Range, next 
 	next = span.End
 	seen := 0
 	t.eachChunk(span, true /* whole */, func(chunkNum uint64, record *chunk) bool {
-		for i := range eachBit(record.data & maskOf(chunkNum, span.First, span.End)) {
+		for i := range eachBit(record.dataMask & maskOf(chunkNum, span.First, span.End)) {
 			if record.versions[i] <= since {
 				continue
 			}
@@ -341,13 +341,13 @@ func DataOf(key, value []byte, unsealedOnly bool) (Range, bool) {
 	var record chunk
 	if _, ok := record.decodeMasks(value); !ok {
 		// The caller gets one block to read, so that its Plan reports the invalid record.
-		record.data = 1
-	} else if unsealedOnly && record.unsealed == 0 {
+		record.dataMask = 1
+	} else if unsealedOnly && record.unsealedMask == 0 {
 		return Range{}, false
 	}
 
 	span := Range{File: file, First: MaxBlocks}
-	for first, end := range eachRun(chunkNum, record.data) {
+	for first, end := range eachRun(chunkNum, record.dataMask) {
 		span.First = min(span.First, first)
 		span.End = end
 	}

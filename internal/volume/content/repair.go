@@ -35,7 +35,7 @@ func (p *Plan) Answer(data []byte, faults *Faults) Blocks {
 	}
 	for i := range p.blocks {
 		answer.Versions[i] = p.blocks[i].version
-		answer.Intact[i] = p.stored(p.First + uint64(i))
+		answer.Intact[i] = p.isStored(p.First + uint64(i))
 	}
 
 	for _, span := range faults.Damaged {
@@ -64,8 +64,8 @@ func (t *Txn) Take(answer *Blocks) (outcome Outcome) {
 		for block := where.first; block < where.end; block++ {
 			i := block - plan.First
 			own := &plan.blocks[i]
-			if own.version == 0 {
-				continue // a hole
+			if isHole := own.version == 0; isHole {
+				continue
 			}
 			if own.version != answer.Versions[i] {
 				outcome.Other = appendBlock(outcome.Other, plan.File, block)
@@ -86,7 +86,7 @@ func (t *Txn) Take(answer *Blocks) (outcome Outcome) {
 
 			// The last block of the largest file ends beyond the largest object.
 			off := where.offsetOf(block)
-			t.write(where.object, off, data[:min(BlockBytes, maxBytes-off)])
+			t.write(where.object, off, data[:min(BlockBytes, maxObjectBytes-off)])
 		}
 	}
 	return outcome
@@ -113,12 +113,12 @@ func (t *Txn) Received(span Range) {
 	}
 }
 
-// lack records that the blocks of span are missing.
-func (t *Txn) lack(span Range) {
+// markMissing records that the blocks of span are missing.
+func (t *Txn) markMissing(span Range) {
 	// The blocks that are missing already are taken out first, because extents must not overlap.
 	t.Received(span)
 
-	t.add(prefixMissing, span.File, extent{first: span.First, end: span.End})
+	t.addExtent(prefixMissing, span.File, extent{first: span.First, end: span.End})
 	t.Missing += span.Blocks()
 	t.setNumber(Key(prefixCount, 0, 0), t.Missing)
 }

@@ -18,17 +18,17 @@ func (t *Txn) Adopt(file *File, from, to uint64) {
 	end := BlocksTo(to)
 	var record chunk
 	for chunkNum := first / ChunkBlocks; chunkNum < chunksTo(end); chunkNum++ {
-		record.data = 0
-		record.unsealed = 0
+		record.dataMask = 0
+		record.unsealedMask = 0
 		if chunkNum == first/ChunkBlocks && file.Blocks > 0 {
 			// Only the first chunk can have blocks from an earlier call.
-			t.chunk(file.ID, chunkNum, &record)
+			t.loadChunk(file.ID, chunkNum, &record)
 		}
 
 		mask := maskOf(chunkNum, first, end)
-		file.Blocks += count(mask &^ record.data)
-		record.data |= mask
-		record.unsealed |= mask
+		file.Blocks += countBlocks(mask &^ record.dataMask)
+		record.dataMask |= mask
+		record.unsealedMask |= mask
 		for i := range eachBit(mask) {
 			// An unsealed block has its length in place of a checksum.
 			block := chunkNum*ChunkBlocks + i
@@ -70,8 +70,8 @@ func (t *Txn) Seal(seals []byte) (file uint64, changed bool, rest []byte, err er
 
 	var record chunk
 	for chunkNum := span.First / ChunkBlocks; chunkNum < chunksTo(span.End); chunkNum++ {
-		t.chunk(span.File, chunkNum, &record)
-		mask := record.unsealed & maskOf(chunkNum, span.First, span.End)
+		t.loadChunk(span.File, chunkNum, &record)
+		mask := record.unsealedMask & maskOf(chunkNum, span.First, span.End)
 		if mask == 0 {
 			continue
 		}
@@ -80,18 +80,18 @@ func (t *Txn) Seal(seals []byte) (file uint64, changed bool, rest []byte, err er
 			block := chunkNum*ChunkBlocks + i
 			record.sums[i] = binary.BigEndian.Uint32(sums[sumBytes*(block-span.First):])
 		}
-		record.unsealed &^= mask
+		record.unsealedMask &^= mask
 		t.putChunk(span.File, chunkNum, &record)
 		changed = true
 	}
 	return span.File, changed, sums[sumBytes*span.Blocks():], nil
 }
 
-// NoteLost marks as missing the unsealed blocks that their home object has lost, if t.Ops[from:]
+// NoteLost marks as missing the unsealed blocks that their home object has lost, if t.Ops[firstOp:]
 // would extend the object over them. They would otherwise read as zeros, and be sealed as such.
-func (t *Txn) NoteLost(objects store.Store, from int) {
+func (t *Txn) NoteLost(objects store.Store, firstOp int) {
 	var object, length uint64
-	for _, op := range t.Ops[from:] {
+	for _, op := range t.Ops[firstOp:] {
 		// Adopted blocks are never in packs.
 		_, isPack := IsPack(op.object)
 		neverExtends := op.kind == opAllocate || op.kind == opRemove
@@ -107,7 +107,7 @@ func (t *Txn) NoteLost(objects store.Store, from int) {
 		}
 
 		for _, lost := range t.lostBlocks(object, length, op.off/BlockBytes) {
-			t.lack(lost)
+			t.markMissing(lost)
 		}
 		if op.kind == opWrite {
 			// The Ops have not run yet, so the later ones will find the object this long.
@@ -121,7 +121,7 @@ func (t *Txn) NoteLost(objects store.Store, from int) {
 func (t *Txn) lostBlocks(file, objectLength, end uint64) (lost []Range) {
 	span := Range{File: file, First: objectLength / BlockBytes, End: end}
 	t.eachChunk(span, true /* whole */, func(chunkNum uint64, record *chunk) bool {
-		for i := range eachBit(record.unsealed & maskOf(chunkNum, span.First, span.End)) {
+		for i := range eachBit(record.unsealedMask & maskOf(chunkNum, span.First, span.End)) {
 			block := chunkNum*ChunkBlocks + i
 			adoptedBytes := uint64(record.sums[i])
 			if block*BlockBytes+adoptedBytes > objectLength {

@@ -45,7 +45,7 @@ func (NoPacks) PackPath(uint64) string { return "" }
 //  4. The extents of one map do not overlap, so a block has one place. A range is cut before it is
 //     added again.
 //  5. No entry changes a pack that the log holds, because the log may still send or replay those
-//     bytes. writable moves the blocks to the home object instead.
+//     bytes. placesToWrite moves the blocks to the home object instead.
 //
 // The usual way to change part of a block is to read it, merge, and compute a new checksum. That
 // would break the first invariant, and could give damaged bytes a valid checksum. Hence patches.

@@ -38,13 +38,13 @@ func (t *Txn) writeBlocks(file *File, first uint64, data, bulk []byte) {
 
 		if pack, bulkOff, ok := t.packs.Locate(t.index); ok {
 			offInPack := uint64(bulkOff + int64(offInBulk))
-			inPack := extent{first: span.First, end: span.End, pack: pack, at: offInPack / BlockBytes}
+			inPack := extent{first: span.First, end: span.End, pack: pack, packBlock: offInPack / BlockBytes}
 			t.share(span, inPack, data, occupied, wasPacked)
 			return
 		}
 	}
 
-	for _, where := range t.writable(file, span, occupied) {
+	for _, where := range t.placesToWrite(file, span, occupied) {
 		t.write(where.object, where.off, data[(where.first-first)*BlockBytes:(where.end-first)*BlockBytes])
 	}
 }
@@ -59,13 +59,13 @@ func (t *Txn) writePart(file *File, off uint64, data []byte) {
 	i := block % ChunkBlocks
 	var record chunk
 	if block < BlocksTo(file.Size) {
-		t.chunk(file.ID, chunkNum, &record)
+		t.loadChunk(file.ID, chunkNum, &record)
 	}
 
-	isHole := !hasBit(record.data, i)
+	isHole := !hasBit(record.dataMask, i)
 	replacesAll := offInBlock == 0 && end >= file.Size
 	appends := off >= file.Size
-	sumIsCurrent := !hasBit(record.unsealed|record.patched, i)
+	sumIsCurrent := !hasBit(record.unsealedMask|record.patchedMask, i)
 	switch {
 	case isHole || replacesAll:
 		// The rest of the block is known to be zero.
@@ -92,11 +92,11 @@ func (t *Txn) replaceBlock(file *File, block, offInBlock uint64, data []byte) {
 	end := offInBlock + uint64(len(data))
 	occupied := t.renew(file, span, func(uint64) uint32 { return sumAt(offInBlock, data) })
 
-	where := t.writable(file, span, occupied)[0]
+	where := t.placesToWrite(file, span, occupied)[0]
 
 	// The zeros are written too, because an object may hold old bytes even where the file has a
 	// hole. The last block of the largest file ends beyond the largest object.
-	rest := min(BlockBytes, maxBytes-where.off) - end
+	rest := min(BlockBytes, maxObjectBytes-where.off) - end
 	t.op(opZero, where.object, where.off, offInBlock)
 	t.write(where.object, where.off+offInBlock, data)
 	t.op(opZero, where.object, where.off+end, rest)
@@ -111,7 +111,7 @@ func (t *Txn) renew(file *File, span Range, sum func(block uint64) uint32) (occu
 		// A chunk beyond the end of the file has no record to read.
 		record.reset()
 		if chunkNum*ChunkBlocks < BlocksTo(file.Size) {
-			t.chunk(file.ID, chunkNum, &record)
+			t.loadChunk(file.ID, chunkNum, &record)
 		}
 
 		// Only blocks that neither held data nor were allocated take new space.
@@ -120,16 +120,16 @@ func (t *Txn) renew(file *File, span Range, sum func(block uint64) uint32) (occu
 		for _, e := range allocated {
 			reserved |= maskOf(chunkNum, e.first, e.end)
 		}
-		taken := record.data | reserved
+		taken := record.dataMask | reserved
 		if taken&mask != 0 {
 			occupied = true
 		}
-		file.Blocks += count(mask &^ taken)
-		file.Unwritten -= count(reserved &^ record.data)
+		file.Blocks += countBlocks(mask &^ taken)
+		file.Unwritten -= countBlocks(reserved &^ record.dataMask)
 
 		t.dropPatches(file.ID, chunkNum, &record, mask)
-		record.data |= mask
-		record.unsealed &^= mask
+		record.dataMask |= mask
+		record.unsealedMask &^= mask
 		for i := range eachBit(mask) {
 			record.sums[i] = sum(chunkNum*ChunkBlocks + i)
 			record.versions[i] = t.index
@@ -179,7 +179,7 @@ func (t *Txn) Allocate(file *File, off, end uint64) {
 	blocks := t.Needs(file, off, end)
 	if blocks > 0 {
 		for _, gap := range gaps(span, t.allocated(file, span)) {
-			t.add(PrefixAllocated, file.ID, extent{first: gap.First, end: gap.End})
+			t.addExtent(PrefixAllocated, file.ID, extent{first: gap.First, end: gap.End})
 			t.reserve(gap, file.Packed)
 		}
 	}
@@ -268,8 +268,8 @@ func (t *Txn) zeroPart(file *File, off, end uint64) {
 
 	var record chunk
 	block := off / BlockBytes
-	t.chunk(file.ID, block/ChunkBlocks, &record)
-	if hasBit(record.data, block%ChunkBlocks) {
+	t.loadChunk(file.ID, block/ChunkBlocks, &record)
+	if hasBit(record.dataMask, block%ChunkBlocks) {
 		t.patch(file, off, zeros[:end-off], file.Size)
 	}
 }
@@ -316,11 +316,11 @@ func (t *Txn) drop(file *File, span Range) {
 // dropInChunk turns the blocks of span that lie in one chunk into holes.
 func (t *Txn) dropInChunk(span Range, chunkNum uint64) {
 	var record chunk
-	t.chunk(span.File, chunkNum, &record)
-	if mask := maskOf(chunkNum, span.First, span.End); record.data&mask != 0 {
+	t.loadChunk(span.File, chunkNum, &record)
+	if mask := maskOf(chunkNum, span.First, span.End); record.dataMask&mask != 0 {
 		t.dropPatches(span.File, chunkNum, &record, mask)
-		record.data &^= mask
-		record.unsealed &^= mask
+		record.dataMask &^= mask
+		record.unsealedMask &^= mask
 		t.putChunk(span.File, chunkNum, &record)
 	}
 }

@@ -59,29 +59,29 @@ func (fd *Files) CloneRange(
 		return nil, 0, status
 	}
 
-	from := srcOff / content.BlockBytes
-	to := dstOff / content.BlockBytes
+	srcBlock := srcOff / content.BlockBytes
+	dstBlock := dstOff / content.BlockBytes
 	blocks := length / content.BlockBytes
 	if srcOff+length == src.Size && dstOff+length >= dst.Size {
 		// Neither file has data after the range, so a partly filled last block can be shared too.
 		blocks = content.BlocksTo(length)
 	}
 
-	blocks = fd.Shareable(dst, to, src, from, blocks, RequestExtents)
+	blocks = fd.Shareable(dst, dstBlock, src, srcBlock, blocks, RequestExtents)
 	count = min(length, blocks*content.BlockBytes)
 	tooShort := count < length && !partial
 	if count == 0 || tooShort {
 		return nil, 0, nfsstatus.ErrNotSupp
 	}
 
-	if status := fd.admitClone(dst, to, src, from, blocks); status != nfsstatus.OK {
+	if status := fd.admitClone(dst, dstBlock, src, srcBlock, blocks); status != nfsstatus.OK {
 		return nil, 0, status
 	}
 	if status := fd.tx.Clients.BreakDelegations(dst); status != nfsstatus.OK {
 		return nil, 0, status
 	}
 
-	updated, status := fd.ShareBlocks(dst.Ino, to, src, from, blocks)
+	updated, status := fd.ShareBlocks(dst.Ino, dstBlock, src, srcBlock, blocks)
 	if status != nfsstatus.OK {
 		return nil, 0, status
 	}
@@ -113,18 +113,21 @@ func (fd *Files) checkCloneRanges(
 }
 
 // admitClone checks that there is room for ShareBlocks. The volume grows only by the extents, which
-// Shareable has counted in fd.effort, but a quota counts shared blocks for each file that has them.
-func (fd *Files) admitClone(dst *schema.Inode, to uint64, src *schema.Inode, from, blocks uint64) nfsstatus.Status {
-	if status := fd.tx.Space.Admit(schema.ExtentCost*uint64(1+fd.effort), dst); status != nfsstatus.OK {
+// Shareable has counted in fd.recordsTouched, but a quota counts shared blocks for each file that
+// has them.
+func (fd *Files) admitClone(
+	dst *schema.Inode, dstBlock uint64, src *schema.Inode, srcBlock, blocks uint64,
+) nfsstatus.Status {
+	if status := fd.tx.Space.Admit(schema.ExtentCost*uint64(1+fd.recordsTouched), dst); status != nfsstatus.OK {
 		return status
 	}
 	if fd.tx.Space.Quota(dst) == nil {
 		return nfsstatus.OK
 	}
 
-	gained := fd.usedIn(src, from, blocks)
-	lost := fd.usedIn(dst, to, blocks)
-	inlineMovesToBlock := dst.Inline && dst.Size > 0 && to > 0
+	gained := fd.usedIn(src, srcBlock, blocks)
+	lost := fd.usedIn(dst, dstBlock, blocks)
+	inlineMovesToBlock := dst.Inline && dst.Size > 0 && dstBlock > 0
 	if inlineMovesToBlock {
 		gained += content.BlockBytes
 		lost = dst.Used
@@ -137,26 +140,26 @@ func (fd *Files) admitClone(dst *schema.Inode, to uint64, src *schema.Inode, fro
 // Shareable returns how many of the given blocks ShareBlocks can share by changing about budget
 // records of each file. to and from are the first blocks in dst and src.
 func (fd *Files) Shareable(dst *schema.Inode, to uint64, src *schema.Inode, from, blocks uint64, budget int) uint64 {
-	blocks = fd.reach(dst, to, blocks, budget, Count)
+	blocks = fd.affordableBlocks(dst, to, blocks, budget, Count)
 
 	// The blocks of a whole file need not be counted, because its inode has their number.
-	if entire(src, from, blocks) {
-		if reached := fd.reach(src, from, blocks, budget, Refer); reached == blocks {
+	if coversWholeFile(src, from, blocks) {
+		if reached := fd.affordableBlocks(src, from, blocks, budget, Refer); reached == blocks {
 			return blocks
 		}
 	}
-	return fd.reach(src, from, blocks, budget, Count)
+	return fd.affordableBlocks(src, from, blocks, budget, Count)
 }
 
-// entire reports whether the given blocks of inode are all that inode.Used accounts for. A file
-// that is being trimmed has more beyond its end.
-func entire(inode *schema.Inode, first, blocks uint64) bool {
+// coversWholeFile reports whether the given blocks of inode are all that inode.Used accounts for. A
+// file that is being trimmed has more beyond its end.
+func coversWholeFile(inode *schema.Inode, first, blocks uint64) bool {
 	return first == 0 && blocks >= content.BlocksTo(inode.Size) && !inode.Trimming
 }
 
-// reach returns how many of the given blocks of inode, from first on, can be used by changing about
-// budget records. The range may extend beyond the file.
-func (fd *Files) reach(inode *schema.Inode, first, blocks uint64, budget int, use Use) uint64 {
+// affordableBlocks returns how many of the given blocks of inode, from first on, can be used by
+// changing about budget records. The range may extend beyond the file.
+func (fd *Files) affordableBlocks(inode *schema.Inode, first, blocks uint64, budget int, use Use) uint64 {
 	if inode.Inline {
 		// An inline file has no extents that would cost anything.
 		return blocks
@@ -180,7 +183,7 @@ func (fd *Files) usedIn(inode *schema.Inode, first, blocks uint64) (bytes uint64
 	switch {
 	case first >= end:
 		return 0
-	case entire(inode, first, blocks):
+	case coversWholeFile(inode, first, blocks):
 		return inode.Used
 	}
 
@@ -192,10 +195,10 @@ func (fd *Files) usedIn(inode *schema.Inode, first, blocks uint64) (bytes uint64
 	return bytes
 }
 
-// ShareBlocks replaces blocks of the file dst by those of src. to and from are the first blocks in
-// each. It returns an unpublished copy of dst.
+// ShareBlocks replaces blocks of the file dst by those of src. dstBlock and srcBlock are the first
+// in each. It returns an unpublished copy of dst.
 func (fd *Files) ShareBlocks(
-	dst schema.Ino, to uint64, src *schema.Inode, from, blocks uint64,
+	dst schema.Ino, dstBlock uint64, src *schema.Inode, srcBlock, blocks uint64,
 ) (*schema.Inode, nfsstatus.Status) {
 	record, status := fd.tx.Record(src.Ino.Real())
 	if status != nfsstatus.OK {
@@ -206,14 +209,14 @@ func (fd *Files) ShareBlocks(
 	// maps the file.
 	if !record.Mapped {
 		record = new(*record)
-		fd.Remap(record, func(*Mapper) {})
+		_ = fd.Remap(record, func(*Mapper) {}) // The Tx keeps the error.
 		fd.tx.ChangeQuietly(record)
 	}
-	if src.View == nil {
+	if src.IsCurrent() {
 		// The caller's copy of a current file may date from before the mapping.
 		src = record
 	}
-	extents := slices.Collect(fd.eachExtent(src, from, from+blocks))
+	extents := slices.Collect(fd.eachExtent(src, srcBlock, srcBlock+blocks))
 
 	// The destination is read only now, because it may be the source, which has just been mapped.
 	inode, status := fd.tx.Newest(dst)
@@ -225,7 +228,7 @@ func (fd *Files) ShareBlocks(
 	status = fd.Remap(inode, func(mapper *Mapper) {
 		// Extents that have only holes are left out, because no quota would limit their records.
 		shared := extents[:0]
-		if entire(src, from, blocks) {
+		if coversWholeFile(src, srcBlock, blocks) {
 			// The blocks of a whole file need not be counted, because its inode has their number.
 			inode.Used += src.Used
 			for _, extent := range extents {
@@ -249,11 +252,11 @@ func (fd *Files) ShareBlocks(
 
 		// Shared blocks do not lie at their own offsets, so the file must stay mapped.
 		inode.Interim = false
-		mapper.parks = true // A job frees the old blocks if they are too many.
-		mapper.cut(to, to+blocks)
+		mapper.parkingAllowed = true // A job frees the old blocks if they are too many.
+		mapper.cut(dstBlock, dstBlock+blocks)
 		for _, extent := range shared {
-			extent.First = extent.First - from + to
-			extent.End = extent.End - from + to
+			extent.First = extent.First - srcBlock + dstBlock
+			extent.End = extent.End - srcBlock + dstBlock
 			mapper.add(extent)
 		}
 	})

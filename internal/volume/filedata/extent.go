@@ -27,6 +27,9 @@ type Extent struct {
 	Patch []byte
 }
 
+// isGap reports whether e stands for blocks that no extent maps.
+func (e Extent) isGap() bool { return e.File == 0 }
+
 func (e Extent) blocks() uint64 { return e.End - e.First }
 
 // Stored returns the blocks of the storage that e refers to.
@@ -73,7 +76,7 @@ func (fd *Files) DecodeExtent(key schema.VersionKey, born uint64, body []byte) (
 	fitsPatch := len(patch) == 0 || blocks == 1
 	valid := fitsFile && fitsStorage && fitsPatch
 	if !ok || !valid {
-		fd.tx.Corrupt("an extent", key.Encode())
+		_ = fd.tx.Corrupt("an extent", key.Encode()) // The Tx keeps the error.
 		return extent, false
 	}
 
@@ -113,7 +116,7 @@ func (fd *Files) ExtentPage(inode *schema.Inode, first, end uint64, limit int) (
 	ino := inode.Ino.Real()
 	mapped := inode.Mapped
 	index := uint64(schema.LiveEpoch) // The current file sees extents of any age.
-	if inode.View != nil {
+	if !inode.IsCurrent() {
 		record, status := fd.tx.Record(ino)
 		if status != nfsstatus.OK {
 			return nil, end
@@ -199,7 +202,7 @@ func (fd *Files) SeekIn(owner *schema.Inode, extent Extent, hole bool) uint64 {
 func (fd *Files) StorageOf(extent Extent) *schema.Inode {
 	inode, status := fd.tx.Record(extent.File)
 	if status != nfsstatus.OK || !inode.HasBlocks() {
-		fd.tx.Corrupt("the storage of an extent", schema.InodeKey(extent.File))
+		_ = fd.tx.Corrupt("the storage of an extent", schema.InodeKey(extent.File)) // The Tx keeps the error.
 		return &schema.Inode{Ino: extent.File, Type: schema.TypeFile, Mapped: true}
 	}
 	return inode
@@ -209,7 +212,7 @@ func (fd *Files) StorageOf(extent Extent) *schema.Inode {
 // storages that have holes. The rest of the file counts as data, which is always allowed.
 const (
 	maxSeekExtents = 4096
-	maxSeekBlocks  = RequestExtents * countBlocks
+	maxSeekBlocks  = RequestExtents * blocksCountedPerRecord
 )
 
 // seekData returns the first block of a file from first on that holds data, or else the end of the
@@ -242,7 +245,7 @@ func (fd *Files) seekHole(inode *schema.Inode, first uint64) uint64 {
 	}
 
 	dataEnd := first
-	seen := 0
+	extentsSeen := 0
 	blocksLeft := uint64(maxSeekBlocks)
 	for extent := range fd.eachExtent(inode, first, end) {
 		owner := fd.StorageOf(extent)
@@ -253,15 +256,15 @@ func (fd *Files) seekHole(inode *schema.Inode, first uint64) uint64 {
 			blocksLeft -= extent.blocks()
 		}
 
-		found := fd.SeekIn(owner, extent, true /* hole */)
-		seen++
+		firstHole := fd.SeekIn(owner, extent, true /* hole */)
+		extentsSeen++
 		switch {
 		case dataEnd < extent.First:
 			// There is a gap before this extent.
 			return dataEnd
-		case found < extent.End:
-			return found
-		case seen == maxSeekExtents || blocksLeft == 0:
+		case firstHole < extent.End:
+			return firstHole
+		case extentsSeen == maxSeekExtents || blocksLeft == 0:
 			// The search has cost enough. The rest of the file counts as data, which is always
 			// allowed.
 			return end
@@ -272,16 +275,16 @@ func (fd *Files) seekHole(inode *schema.Inode, first uint64) uint64 {
 	return dataEnd
 }
 
-// share says that Count+1 extents refer to each of the blocks [First, End) of a storage.
-type share struct{ First, End, Count uint64 }
+// Share says that Count+1 extents refer to each of the blocks [First, End) of a storage.
+type Share struct{ First, End, Count uint64 }
 
-func (s share) key(ino schema.Ino) []byte {
+func (s Share) key(ino schema.Ino) []byte {
 	return schema.VersionKey{Ino: ino, Epoch: schema.LiveEpoch, Kind: schema.VersionShare, N: s.End}.Encode()
 }
 
 // Shares returns up to limit shares of the storage of owner that overlap the given blocks. They are
 // not clipped to that range.
-func (fd *Files) Shares(owner *schema.Inode, stored content.Range, limit int) (found []share) {
+func (fd *Files) Shares(owner *schema.Inode, stored content.Range, limit int) (found []Share) {
 	if owner.Storage.Extra == 0 {
 		// No block of the storage has more than one reference.
 		return nil
@@ -295,12 +298,12 @@ func (fd *Files) Shares(owner *schema.Inode, stored content.Range, limit int) (f
 		_, ok := schema.CutUvarints(body, &blocks, &count)
 		valid := blocks > 0 && blocks <= key.N && count > 0
 		if !ok || !valid {
-			fd.tx.Corrupt("a share", key.Encode())
+			_ = fd.tx.Corrupt("a share", key.Encode()) // The Tx keeps the error.
 			return false
 		}
 
 		if first := key.N - blocks; first < stored.End {
-			found = append(found, share{First: first, End: key.N, Count: count})
+			found = append(found, Share{First: first, End: key.N, Count: count})
 		}
 		return key.N < stored.End && len(found) < limit
 	})
@@ -309,7 +312,7 @@ func (fd *Files) Shares(owner *schema.Inode, stored content.Range, limit int) (f
 
 // appendShare appends a share to a sorted list, or extends the last one. An empty range needs no
 // share, and neither do blocks with only one reference.
-func appendShare(shares []share, first, end, count uint64) []share {
+func appendShare(shares []Share, first, end, count uint64) []Share {
 	if first >= end || count == 0 {
 		return shares
 	}
@@ -318,14 +321,14 @@ func appendShare(shares []share, first, end, count uint64) []share {
 		shares[last].End = end
 		return shares
 	}
-	return append(shares, share{First: first, End: end, Count: count})
+	return append(shares, Share{First: first, End: end, Count: count})
 }
 
 // recount adds one reference to each of the given blocks if add is set, and otherwise removes one.
 // It returns the blocks that have none left. owner must be an unpublished copy.
 func (fd *Files) recount(owner *schema.Inode, stored content.Range, add bool) (unused []content.Range) {
 	// A share counts the references beyond the first, so the count 0 means one reference.
-	var after []share
+	var after []Share
 	change := func(first, end, oldCount uint64) {
 		if first >= end {
 			return
@@ -377,10 +380,10 @@ func (fd *Files) recount(owner *schema.Inode, stored content.Range, add bool) (u
 }
 
 // Unshared returns the bytes that dropping a version would free: those of its record, and of the
-// blocks to which nothing else refers. It counts the blocks of an extent from the block from on,
+// blocks to which nothing else refers. It counts the blocks of an extent from firstBlock on,
 // until the transaction's Effort reaches budget. next is where to continue, or 0 at the end.
 func (fd *Files) Unshared(
-	key schema.VersionKey, born uint64, body []byte, from uint64, budget int,
+	key schema.VersionKey, born uint64, body []byte, firstBlock uint64, budget int,
 ) (bytes, next uint64) {
 	if key.Kind != schema.VersionExtent {
 		return schema.VersionCost(body), 0
@@ -388,12 +391,12 @@ func (fd *Files) Unshared(
 
 	extent, ok := fd.DecodeExtent(key, born, body)
 	owner, status := fd.tx.Record(extent.File)
-	if !ok || status != nfsstatus.OK || from >= extent.End {
+	if !ok || status != nfsstatus.OK || firstBlock >= extent.End {
 		return 0, 0
 	}
 
-	mapper := Mapper{tx: fd.tx, files: fd, N: owner, Budget: budget - fd.effort}
-	extent = mapper.Afford(extent.Clip(from, extent.End), Count)
+	mapper := Mapper{tx: fd.tx, files: fd, N: owner, Budget: budget - fd.recordsTouched}
+	extent = mapper.Afford(extent.Clip(firstBlock, extent.End), Count)
 	if extent.End < key.N {
 		next = extent.End
 	} else {

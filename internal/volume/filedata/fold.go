@@ -18,8 +18,8 @@ const (
 	// the version of the patch, each a u64.
 	foldHeaderBytes = 24
 	foldBytes       = foldHeaderBytes + content.BlockBytes
-	// extentFold is set in the file of a fold if the patch is part of an extent.
-	extentFold = 1 << 63
+	// extentFoldBit is set in the file of a fold if the patch is part of an extent.
+	extentFoldBit = 1 << 63
 )
 
 // Folding is one step of writing patches into their blocks.
@@ -43,8 +43,8 @@ func (bl *Blocks) Folds(after content.Patch) (folding Folding, err error) {
 	err = Inspect(bl.base, func(tx *txn.Tx, files *Files) error {
 		patches = tx.Blocks.Patches(after, maxFolds)
 		patches = files.appendExtentPatches(patches, after)
-		if len(patches) == 0 && after == (content.Patch{}) {
-			// A search from the very start has found nothing.
+		searchedFromStart := after == (content.Patch{})
+		if searchedFromStart && len(patches) == 0 {
 			bl.base.Patched.Store(false)
 		}
 		return nil
@@ -59,7 +59,7 @@ func (bl *Blocks) Folds(after content.Patch) (folding Folding, err error) {
 	var block [content.BlockBytes]byte
 	for _, patch := range patches {
 		read := bl.readPatched
-		if patch.File&extentFold != 0 {
+		if patch.File&extentFoldBit != 0 {
 			if room := bl.base.Capacity.Load(); room != nil && room.Available == 0 {
 				// The disks are full. All remaining patches are those of extents, and each would
 				// take a new block, so the pass ends here.
@@ -70,12 +70,12 @@ func (bl *Blocks) Folds(after content.Patch) (folding Folding, err error) {
 
 		version, damaged, err := read(patch, block[:])
 		if err != nil {
-			ino := patch.File &^ extentFold
+			ino := patch.File &^ extentFoldBit
 			return folding, fmt.Errorf("volume %s: read a patched block of inode %d: %w", bl.base.Name, ino, err)
 		}
 
 		folding.Damaged = append(folding.Damaged, damaged...)
-		if version != 0 {
+		if foldable := version != 0; foldable {
 			folding.Payload = schema.AppendNumbers(folding.Payload, patch.File, patch.Block, version)
 			folding.Payload = append(folding.Payload, block[:]...)
 		}
@@ -100,14 +100,14 @@ func (bl *Blocks) readPatched(patch content.Patch, block []byte) (version uint64
 func (fd *Files) appendExtentPatches(patches []content.Patch, after content.Patch) []content.Patch {
 	from := schema.JobKey{Kind: schema.QueuePatch}
 	// The patches of extents follow all others, so after matters only if it is one of them.
-	if after.File&extentFold != 0 {
-		from.ID = schema.Ino(after.File &^ extentFold)
+	if after.File&extentFoldBit != 0 {
+		from.ID = schema.Ino(after.File &^ extentFoldBit)
 		from.N = after.Block + 1
 	}
 
 	fd.tx.Jobs.Scan(from, schema.JobKey{Kind: schema.QueuePatch + 1}, func(item schema.JobKey, _ []byte) bool {
 		if len(patches) < maxFolds {
-			patches = append(patches, content.Patch{File: uint64(item.ID) | extentFold, Block: item.N})
+			patches = append(patches, content.Patch{File: uint64(item.ID) | extentFoldBit, Block: item.N})
 		}
 		return len(patches) < maxFolds
 	})
@@ -116,7 +116,7 @@ func (fd *Files) appendExtentPatches(patches []content.Patch, after content.Patc
 
 // patchedExtent returns the file and the extent of a patch, unless they are gone.
 func (fd *Files) patchedExtent(patch content.Patch) (*schema.Inode, Extent, bool) {
-	inode, status := fd.tx.Newest(schema.Ino(patch.File &^ extentFold))
+	inode, status := fd.tx.Newest(schema.Ino(patch.File &^ extentFoldBit))
 	if status != nfsstatus.OK || !inode.Mapped {
 		return nil, Extent{}, false
 	}
@@ -137,7 +137,7 @@ func (fd *Files) patchedExtent(patch content.Patch) (*schema.Inode, Extent, bool
 func (bl *Blocks) readPatchedExtent(
 	patch content.Patch, block []byte,
 ) (version uint64, damaged []content.Range, err error) {
-	err = Inspect(bl.base, func(tx *txn.Tx, files *Files) error {
+	err = Inspect(bl.base, func(_ *txn.Tx, files *Files) error {
 		inode, extent, ok := files.patchedExtent(patch)
 		if !ok {
 			return nil
@@ -168,7 +168,7 @@ func (fd *Files) ApplyFolds(payload []byte) error {
 			Block:   binary.BigEndian.Uint64(fold[8:]),
 			Version: binary.BigEndian.Uint64(fold[16:]),
 		}
-		if patch.File&extentFold != 0 {
+		if patch.File&extentFoldBit != 0 {
 			fd.foldExtent(patch, fold[foldHeaderBytes:])
 		} else {
 			fd.foldInPlace(patch, fold[foldHeaderBytes:])
@@ -186,7 +186,7 @@ func (fd *Files) foldExtent(patch content.Patch, block []byte) {
 	}
 
 	updated := *inode
-	fd.Remap(&updated, func(mapper *Mapper) { mapper.writeBlocks(patch.Block, block) })
+	_ = fd.Remap(&updated, func(mapper *Mapper) { mapper.writeBlocks(patch.Block, block) }) // The Tx keeps the error.
 	fd.tx.ChangeQuietly(&updated)
 }
 

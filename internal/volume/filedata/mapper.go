@@ -15,33 +15,34 @@ const (
 	Unlimited = math.MaxInt32
 	// RequestExtents is the number of extents and shares that a client's request may change.
 	RequestExtents = 2048
-	// allocateExtents is the number that an ALLOCATE may look at.
-	allocateExtents = 16 * RequestExtents
+	// maxAllocateExtents is the number that an ALLOCATE may look at.
+	maxAllocateExtents = 16 * RequestExtents
 	// TrimExtents is the number that a truncation drops at once. A job drops the others.
 	TrimExtents = 64
-	// countBlocks is the number of blocks that cost about as much to count, in a storage that has
-	// holes, as it costs to change one extent.
-	countBlocks = 2048
+	// blocksCountedPerRecord is the number of blocks that cost about as much to count, in a storage
+	// that has holes, as it costs to change one extent.
+	blocksCountedPerRecord = 2048
 
 	// An extent that is too expensive to free at once is parked: it moves beyond the end of its
-	// file, to parkedFrom plus its address in the storage, where the job that trims files finds it.
-	// It is born at parkedBorn, so that no snapshot ever sees it.
-	parkedFrom = maxStorageBytes / content.BlockBytes
-	parkedBorn = math.MaxUint64
+	// file, to firstParkedBlock plus its address in the storage, where the job that trims files
+	// finds it. It is born at parkedBorn, so that no snapshot ever sees it.
+	firstParkedBlock = maxStorageBytes / content.BlockBytes
+	parkedBorn       = math.MaxUint64
 )
 
-// freeBlocks returns the number of blocks that cost about as much to free as it costs to change one
-// extent. That is 2 MiB, and less in tests.
-func (fd *Files) freeBlocks() uint64 { return 2 * uint64(fd.tx.Base.StepRecords) }
+// blocksFreedPerRecord returns the number of blocks that cost about as much to free as it costs to
+// change one extent. That is 2 MiB, and less in tests.
+func (fd *Files) blocksFreedPerRecord() uint64 { return 2 * uint64(fd.tx.Base.StepRecords) }
 
 // freeable returns up to which block of span the entry can still afford to free, and the
-// work that the caller must then add to fd.freed. An entry may free as much as a step of a job.
+// work that the caller must then add to fd.freeingWork. An entry may free as much as a step of a
+// job.
 func (fd *Files) freeable(file *content.File, span content.Range) (end, work uint64) {
-	limit := fd.freeBlocks() * uint64(fd.tx.Base.StepRecords) / 2
-	if fd.freed >= limit {
+	limit := fd.blocksFreedPerRecord() * uint64(fd.tx.Base.StepRecords) / 2
+	if fd.freeingWork >= limit {
 		return span.First, 0
 	}
-	return fd.tx.Blocks.Weigh(file, span, true /* free */, limit-fd.freed)
+	return fd.tx.Blocks.Weigh(file, span, true /* free */, limit-fd.freeingWork)
 }
 
 // removable reports whether freeing extent removes the whole storage of owner, which takes the same
@@ -58,13 +59,13 @@ type Mapper struct {
 	files   *Files
 	N       *schema.Inode
 	dataset *schema.Dataset
-	// others holds copies of the other inodes whose storage was used.
-	others []*schema.Inode
+	// otherOwners holds copies of the other inodes whose storage was used.
+	otherOwners []*schema.Inode
 	// Budget is the number of records that may still be changed. Counting and freeing many blocks
 	// takes from it too.
-	Budget  int
-	parks   bool // cut parks the extents that the entry cannot afford to free
-	changes int  // counts the calls of unset
+	Budget         int
+	parkingAllowed bool // cut parks the extents that the entry cannot afford to free
+	changeCount    int  // counts the calls of unset
 }
 
 // Mapper returns a Mapper without a limit for inode, which must be mapped.
@@ -109,7 +110,7 @@ func (m *Mapper) begin() {
 	inode := m.N
 	if inode.Inline {
 		// Even an empty change moves the inline content to a block.
-		m.files.changeBlocks(inode, func(*content.File) {})
+		_ = m.files.changeBlocks(inode, func(*content.File) {}) // The Tx keeps the error.
 	}
 
 	file := inode.File()
@@ -166,7 +167,7 @@ func (m *Mapper) unmap() (done bool) {
 
 // End records the changes to the other inodes whose storage the mapper has used.
 func (m *Mapper) End() {
-	for _, other := range m.others {
+	for _, other := range m.otherOwners {
 		m.tx.ChangeQuietly(other)
 	}
 }
@@ -176,21 +177,21 @@ func (m *Mapper) owner(extent Extent) *schema.Inode {
 	if extent.File == m.N.Ino {
 		return m.N
 	}
-	for _, other := range m.others {
+	for _, other := range m.otherOwners {
 		if other.Ino == extent.File {
 			return other
 		}
 	}
 
 	owner := new(*m.files.StorageOf(extent))
-	m.others = append(m.others, owner)
+	m.otherOwners = append(m.otherOwners, owner)
 	return owner
 }
 
 // Taken returns the number of blocks of extent that count as used.
 func (m *Mapper) Taken(extent Extent) uint64 {
 	switch {
-	case extent.File == 0:
+	case extent.isGap():
 		return 0 // a gap
 	case extent.Patch != nil:
 		return 1 // The patch is data, even if it lies over a hole.
@@ -224,7 +225,7 @@ func (m *Mapper) set(extent Extent) {
 // unset is the inverse of set.
 func (m *Mapper) unset(extent Extent) {
 	tx := m.tx
-	m.changes++
+	m.changeCount++
 	tx.Records.Delete(extent.key(m.N.Ino, schema.LiveEpoch).Encode())
 	tx.State.Used -= extent.Cost()
 
@@ -237,7 +238,7 @@ func (m *Mapper) unset(extent Extent) {
 func (m *Mapper) add(extent Extent) {
 	// The index matters only to existing snapshots, and as the version of a patch.
 	extent.born = 0
-	if extent.Patch != nil || m.dataset.Latest() != 0 {
+	if extent.Patch != nil || m.dataset.HasSnapshots() {
 		extent.born = m.tx.Index
 	}
 
@@ -290,7 +291,7 @@ func (m *Mapper) Afford(extent Extent, use Use) Extent {
 
 	// A cheap use takes the same time for any number of blocks.
 	var cheap bool
-	blocksPerRecord := uint64(countBlocks)
+	blocksPerRecord := uint64(blocksCountedPerRecord)
 	switch use {
 	case Refer:
 		cheap = true
@@ -299,7 +300,7 @@ func (m *Mapper) Afford(extent Extent, use Use) Extent {
 		cheap = file.Dense() || countedByInode
 	case Free:
 		cheap = removable(owner, extent)
-		blocksPerRecord = m.files.freeBlocks()
+		blocksPerRecord = m.files.blocksFreedPerRecord()
 	}
 
 	if !cheap && extent.blocks() > blocksPerRecord {
@@ -318,7 +319,7 @@ func (m *Mapper) Afford(extent Extent, use Use) Extent {
 		extent = extent.untilStored(shares[limit-1].End)
 	}
 
-	m.files.effort += budgetBefore - m.Budget
+	m.files.recordsTouched += budgetBefore - m.Budget
 	return extent
 }
 
@@ -338,7 +339,7 @@ func (m *Mapper) cut(first, end uint64) (next uint64) {
 				// A snapshot takes over the blocks, so they are only counted.
 				part = m.Afford(part, Count)
 				m.cutPart(extent, part)
-			case m.parks && m.mayPark(part):
+			case m.parkingAllowed && m.mayPark(part):
 				m.freeOrPark(extent, part)
 			default:
 				part = m.Afford(part, Free)
@@ -359,9 +360,10 @@ func (m *Mapper) cut(first, end uint64) (next uint64) {
 	return end
 }
 
-// parked returns e moved beyond the end of its file, where it waits to be freed; see parkedFrom.
+// parked returns e moved beyond the end of its file, where it waits to be freed; see
+// firstParkedBlock.
 func (e Extent) parked() Extent {
-	first := parkedFrom + e.At
+	first := firstParkedBlock + e.At
 	return Extent{First: first, End: first + e.blocks(), File: e.File, At: e.At, born: parkedBorn}
 }
 
@@ -371,8 +373,8 @@ func (m *Mapper) mayPark(part Extent) bool {
 	if cheapToFree {
 		return false
 	}
-	placeBeyondLargestFile := part.Stored().End > parkedFrom
-	fileReachesPlace := content.BlocksTo(m.N.Size) > parkedFrom
+	placeBeyondLargestFile := part.Stored().End > firstParkedBlock
+	fileReachesPlace := content.BlocksTo(m.N.Size) > firstParkedBlock
 	if placeBeyondLargestFile || fileReachesPlace {
 		return false
 	}
@@ -391,7 +393,7 @@ func (m *Mapper) mayPark(part Extent) bool {
 func (m *Mapper) freeOrPark(extent, part Extent) {
 	file := m.owner(part).File()
 	end, work := m.files.freeable(&file, part.Stored())
-	m.files.freed += max(work, m.files.freeBlocks()) // Even a short part costs one record.
+	m.files.freeingWork += max(work, m.files.blocksFreedPerRecord()) // Even a short part costs one record.
 
 	freeNow := part.untilStored(end)
 	if freeNow.blocks() > 0 {
@@ -400,7 +402,7 @@ func (m *Mapper) freeOrPark(extent, part Extent) {
 	} else {
 		// Parking alone still changes a record.
 		m.Budget--
-		m.files.effort++
+		m.files.recordsTouched++
 	}
 
 	m.remove(extent, part)
@@ -472,8 +474,8 @@ type piece struct {
 	own bool
 	// whole is the extent that the piece lay in when the mapper had made that many changes. It
 	// saves most writes a second lookup.
-	whole   Extent
-	changes int
+	whole       Extent
+	changeCount int
 }
 
 // pieces divides the blocks from first on into pieces. They reach end unless there are more than
@@ -483,7 +485,7 @@ func (m *Mapper) pieces(first, end uint64, limit int) (all []piece) {
 	for _, whole := range extents {
 		add := func(extent Extent, own bool) {
 			if extent.blocks() > 0 {
-				all = append(all, piece{Extent: extent, own: own, whole: whole, changes: m.changes})
+				all = append(all, piece{Extent: extent, own: own, whole: whole, changeCount: m.changeCount})
 			}
 		}
 
@@ -547,8 +549,8 @@ func (m *Mapper) change(part piece, fn func(file *content.File, off uint64)) {
 // relocate maps a piece that is not the file's own to new blocks of the file's storage, and returns
 // the first of them.
 func (m *Mapper) relocate(part piece) uint64 {
-	if gap := part.File == 0; !gap {
-		if m.changes == part.changes {
+	if !part.isGap() {
+		if m.changeCount == part.changeCount {
 			m.cutPart(part.whole, part.Extent)
 		} else {
 			// part.whole may be out of date, so the extent is looked up again.
@@ -561,7 +563,7 @@ func (m *Mapper) relocate(part piece) uint64 {
 	if inode.Interim {
 		// Each block must stay at its own offset, where the job may not have freed the old one yet.
 		address = part.First
-		m.cut(parkedFrom+part.First, parkedFrom+part.End)
+		m.cut(firstParkedBlock+part.First, firstParkedBlock+part.End)
 	}
 
 	inode.Storage.Refs += part.blocks()
@@ -602,7 +604,7 @@ func (m *Mapper) writeBlocks(first uint64, data []byte) {
 
 // writePart writes less than a block to part, which consists of one block.
 func (m *Mapper) writePart(part piece, offInBlock uint64, data []byte) {
-	if gap := part.File == 0; gap || part.own {
+	if part.isGap() || part.own {
 		m.change(part, func(file *content.File, off uint64) {
 			m.tx.Blocks.Write(file, off+offInBlock, data, nil /* bulk */)
 		})
@@ -642,7 +644,7 @@ func (m *Mapper) zeroPart(off, end uint64) {
 
 	// Gaps and holes read as zeros already.
 	part := m.block(off / content.BlockBytes)
-	if part.File != 0 && m.holdsData(part.Extent) {
+	if !part.isGap() && m.holdsData(part.Extent) {
 		m.writePart(part, off%content.BlockBytes, make([]byte, end-off))
 	}
 }
@@ -665,7 +667,7 @@ func (m *Mapper) punch(off, end uint64) (done bool) {
 	m.zeroPart(endWhole*content.BlockBytes, end)
 
 	m.Budget = RequestExtents
-	m.parks = true
+	m.parkingAllowed = true
 	reached := m.cut(firstWhole, endWhole)
 	return reached == endWhole
 }
@@ -683,16 +685,16 @@ func (m *Mapper) resize(size uint64) {
 
 	end := content.BlocksTo(old)
 	m.Budget = TrimExtents
-	m.parks = end <= parkedFrom // A larger file has its own extents where they would be parked.
+	m.parkingAllowed = end <= firstParkedBlock // A larger file has its own extents where they would be parked.
 	if reached := m.cut(content.BlocksTo(size), end); reached < end {
 		m.startTrim()
 	}
 }
 
-// Trim drops extents beyond the end of the file, which has none there before the block from. It
+// Trim drops extents beyond the end of the file, which has none there before firstBlock. It
 // returns where to continue if the file is still being trimmed afterwards.
-func (m *Mapper) Trim(from uint64) (next uint64) {
-	next = m.cut(max(from, content.BlocksTo(m.N.Size)), content.MaxBlocks)
+func (m *Mapper) Trim(firstBlock uint64) (next uint64) {
+	next = m.cut(max(firstBlock, content.BlocksTo(m.N.Size)), content.MaxBlocks)
 	if next < content.MaxBlocks {
 		m.N.Trimming = true
 		return next
@@ -736,7 +738,7 @@ func (m *Mapper) allocate(off, end uint64) (done bool) {
 			// The piece still has holes for as long as some of its blocks take no space.
 			for m.Taken(part.Extent) < part.blocks() {
 				changes++
-				m.files.effort++
+				m.files.recordsTouched++
 				if changes > RequestExtents {
 					return false
 				}
@@ -752,7 +754,7 @@ func (m *Mapper) allocate(off, end uint64) (done bool) {
 // allocateStep reserves space for a piece, and returns the block that it has reached. Shared data
 // stays where it is, so in a shared piece it reserves only the first hole.
 func (m *Mapper) allocateStep(part piece) (reached uint64) {
-	if shared := !part.own && part.File != 0; shared {
+	if shared := !part.own && !part.isGap(); shared {
 		owner := m.owner(part.Extent)
 		holeFirst := m.files.SeekIn(owner, part.Extent, true /* hole */)
 		part.Extent = part.Clip(holeFirst, part.End)

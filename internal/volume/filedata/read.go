@@ -69,15 +69,15 @@ func (fd *Files) Read(inode *schema.Inode, off uint64, buf []byte) (count int, e
 	if faults != nil && !inApply {
 		// An entry may have changed the blocks during the read, so the second attempt holds off
 		// Apply.
-		reloaded := nfsstatus.OK
+		reloadStatus := nfsstatus.OK
 		fd.tx.BetweenEntries(func() {
-			inode, reloaded = fd.reload(inode)
-			if reloaded == nfsstatus.OK {
+			inode, reloadStatus = fd.reload(inode)
+			if reloadStatus == nfsstatus.OK {
 				count, eof, faults, status = fd.read(inode, off, buf)
 			}
 		})
-		if reloaded != nfsstatus.OK {
-			return 0, false, reloaded
+		if reloadStatus != nfsstatus.OK {
+			return 0, false, reloadStatus
 		}
 	}
 
@@ -177,7 +177,7 @@ type readPart struct {
 // planRead appends the parts of the blocks [first, end) of inode. Blocks between the parts are
 // holes. unsealed reports whether some of the blocks have no checksum.
 func (fd *Files) planRead(parts []readPart, inode *schema.Inode, first, end uint64) (_ []readPart, unsealed bool) {
-	if !inode.Mapped && inode.View == nil {
+	if !inode.Mapped && inode.IsCurrent() {
 		// Each block is at its own offset in the file's storage.
 		span := content.Range{File: uint64(inode.Ino), First: first, End: end}
 		parts = append(parts, readPart{first: first, plan: fd.tx.Blocks.Plan(span, inode.Packed)})
@@ -185,7 +185,7 @@ func (fd *Files) planRead(parts []readPart, inode *schema.Inode, first, end uint
 		for extent := range fd.eachExtent(inode, first, end) {
 			// inode.Packed says nothing of another file's storage, and may be out of date in a
 			// snapshot.
-			maybePacked := inode.Packed || extent.File != inode.Ino || inode.View != nil
+			maybePacked := inode.Packed || extent.File != inode.Ino || !inode.IsCurrent()
 			plan := fd.tx.Blocks.Plan(extent.Stored(), maybePacked)
 			parts = append(parts, readPart{first: extent.First, plan: plan, patch: extent.Patch})
 		}

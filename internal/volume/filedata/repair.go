@@ -18,14 +18,15 @@ import (
 // concurrent use.
 type Blocks struct {
 	base *txn.Base
-	// received lists the missing blocks that Take has written since the last Settle, and installs
-	// counts the calls to Install. Both are used only within base.BetweenEntries.
-	received []content.Range
-	installs uint64
+	// received lists the missing blocks that Take has written since the last Settle, and
+	// installCount counts the calls to Install. Both are used only within base.BetweenEntries.
+	received     []content.Range
+	installCount uint64
 	// settleMu serializes Settle, so that no call returns before its blocks are recorded.
 	settleMu wait.Mutex
-	// unsaved is set, under settleMu, while a crash could make received blocks missing again.
-	unsaved atomic.Bool
+	// hasUnsavedProgress is set, under settleMu, while a crash could make received blocks missing
+	// again.
+	hasUnsavedProgress atomic.Bool
 }
 
 // NewBlocks returns the Blocks of a volume, of which there must be only one.
@@ -41,7 +42,7 @@ const MaxSupplyBlocks = 4 * content.MaxRangeBlocks
 // result is at least one block until Settle has made the record of all received blocks durable.
 func (bl *Blocks) Missing() uint64 {
 	blocks := bl.base.Missing.Load()
-	if bl.unsaved.Load() {
+	if bl.hasUnsavedProgress.Load() {
 		blocks = max(blocks, 1)
 	}
 	return blocks * content.BlockBytes
@@ -168,7 +169,7 @@ func (bl *Blocks) settleReceived(ctx context.Context, save bool) error {
 	var installs uint64
 	bl.base.BetweenEntries(func() {
 		received = bl.received
-		installs = bl.installs
+		installs = bl.installCount
 		bl.received = nil
 	})
 
@@ -188,24 +189,25 @@ func (bl *Blocks) settleReceived(ctx context.Context, save bool) error {
 
 	// A replica that misses nothing counts as a copy, and must still be one after a crash.
 	mustSave := save || bl.base.Missing.Load() == 0
-	if mustSave && bl.unsaved.Load() {
+	if mustSave && bl.hasUnsavedProgress.Load() {
 		if err := bl.base.Store.FlushMeta(ctx); err != nil {
 			return failed(err)
 		}
-		bl.unsaved.Store(false)
+		bl.hasUnsavedProgress.Store(false)
 	}
 	return nil
 }
 
-// recordReceived records that ranges are no longer missing. installs is the value of bl.installs
-// when they were written. It runs within base.BetweenEntries, and settleMu must be held.
+// recordReceived records that ranges are no longer missing. installs is the value of
+// bl.installCount when they were written. It runs within base.BetweenEntries, and settleMu must be
+// held.
 func (bl *Blocks) recordReceived(ranges []content.Range, installs uint64) error {
-	if bl.installs != installs {
+	if bl.installCount != installs {
 		// An image has been installed since, which may call for other versions of these blocks.
 		return nil
 	}
 
-	bl.unsaved.Store(true)
+	bl.hasUnsavedProgress.Store(true)
 	return bl.changeLocal(func(records *content.Txn) {
 		for _, span := range ranges {
 			records.Received(span)
@@ -263,7 +265,7 @@ func (bl *Blocks) Fill(ctx context.Context, from *Blocks, step func(bytes uint64
 // within txn.Base.BetweenEntries, before an image changes which blocks are missing.
 func (bl *Blocks) ForgetReceived() {
 	bl.received = nil
-	bl.installs++
+	bl.installCount++
 }
 
 // ChangeLocal commits the changes that fn makes to the records that differ between replicas.

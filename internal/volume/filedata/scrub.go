@@ -22,8 +22,8 @@ type ScrubStep struct {
 	Seals []byte
 }
 
-// scrubRecords bounds the number of records in one step.
-const scrubRecords = 1024
+// maxScrubRecords bounds the number of records in one step.
+const maxScrubRecords = 1024
 
 // Scrub verifies the records from a position on, and up to about 1 MiB of the file data that they
 // describe, bypassing the page cache. A nil position is the beginning. Positions stay valid across
@@ -57,7 +57,7 @@ func (bl *Blocks) scrubMetadata(from []byte, unsealedOnly bool) (step ScrubStep,
 	err = bl.base.Store.Scan(from, end, func(key, value []byte) bool {
 		span, isData := content.DataOf(key, value, unsealedOnly)
 		records++
-		if records > scrubRecords || blocks+span.Blocks() > content.MaxRangeBlocks {
+		if records > maxScrubRecords || blocks+span.Blocks() > content.MaxRangeBlocks {
 			step.Next = bytes.Clone(key)
 			return false
 		}

@@ -20,10 +20,10 @@ type Files struct {
 	// BytesRead and BytesWritten count the data of Read and Write.
 	BytesRead, BytesWritten uint32
 	// Damage is the first read that met damaged or missing blocks.
-	Damage  *BlockError
-	effort  int    // the records that mappers have changed or looked at
-	freed   uint64 // see freeable
-	opsDone int    // tx.Blocks.Ops[:opsDone] have run
+	Damage         *BlockError
+	recordsTouched int    // the records that mappers have changed or looked at
+	freeingWork    uint64 // see freeable
+	opsDone        int    // tx.Blocks.Ops[:opsDone] have run
 }
 
 // NewFiles returns the Files of a transaction, of which there must be only one.
@@ -54,13 +54,15 @@ func InlineUsed(size uint64) uint64 {
 	return schema.RoundUp(size, sectorBytes)
 }
 
-// frozen reports whether a snapshot sees the blocks of inode, which must not be mapped.
-func (fd *Files) frozen(inode *schema.Inode) bool {
+// snapshotSeesBlocks reports whether a snapshot sees the blocks of inode, which must not be mapped.
+func (fd *Files) snapshotSeesBlocks(inode *schema.Inode) bool {
 	return !inode.Inline && inode.Size > 0 && fd.tx.Datasets.Get(inode.Dataset).Sees(inode.Written)
 }
 
 // inPlace reports whether the blocks of inode can be changed without a mapper.
-func (fd *Files) inPlace(inode *schema.Inode) bool { return !inode.Mapped && !fd.frozen(inode) }
+func (fd *Files) inPlace(inode *schema.Inode) bool {
+	return !inode.Mapped && !fd.snapshotSeesBlocks(inode)
+}
 
 // freesInPlace reports whether the blocks of inode that [off, end) touches can be freed without a
 // mapper, and if so charges that work to the entry. A mapper leaves them to a job if they are too
@@ -77,7 +79,7 @@ func (fd *Files) freesInPlace(inode *schema.Inode, off, end uint64) bool {
 		return false
 	}
 
-	fd.freed += work
+	fd.freeingWork += work
 	return true
 }
 
@@ -93,10 +95,10 @@ func (fd *Files) MayExtend(inode *schema.Inode, size uint64) nfsstatus.Status {
 }
 
 // Effort returns about the number of records that the transaction has spent on extents.
-func (fd *Files) Effort() int { return fd.effort }
+func (fd *Files) Effort() int { return fd.recordsTouched }
 
 // Records is like Effort, but includes the records of the blocks themselves.
-func (fd *Files) Records() int { return fd.effort + fd.tx.Blocks.Changes() }
+func (fd *Files) Records() int { return fd.recordsTouched + fd.tx.Blocks.Changes() }
 
 // changeBlocks calls change with the blocks of inode, which must be an unpublished copy that can be
 // changed in place. The content of an inline file is first moved to a block.
@@ -113,7 +115,7 @@ func (fd *Files) changeBlocks(inode *schema.Inode, change func(file *content.Fil
 
 	change(&file)
 	inode.SetFile(&file)
-	if fd.tx.Datasets.Get(inode.Dataset).Latest() != 0 {
+	if fd.tx.Datasets.Get(inode.Dataset).HasSnapshots() {
 		// No existing snapshot sees these blocks, so the next change can be in place too.
 		inode.Written = fd.tx.Index
 	}
@@ -217,7 +219,7 @@ func (fd *Files) WritableFile(inode *schema.Inode) (*schema.Inode, nfsstatus.Sta
 		return nil, nfsstatus.ErrIsDir
 	case inode.Type != schema.TypeFile:
 		return nil, nfsstatus.ErrInval
-	case fd.effort > RequestExtents && !fd.tx.Internal:
+	case fd.recordsTouched > RequestExtents && !fd.tx.Internal:
 		// Earlier operations of the compound have used up the entry's budget.
 		return nil, nfsstatus.ErrDelay
 	case !fd.inPlace(inode) && inode.File().Size > maxStorageBytes:
@@ -272,16 +274,17 @@ func (fd *Files) Resize(inode *schema.Inode, size uint64) {
 	inPlace := fd.resizesInPlace(inode, size)
 	switch {
 	case !inPlace:
-		fd.remapToFree(inode, func(mapper *Mapper) { mapper.resize(size) })
+		_ = fd.remapToFree(inode, func(mapper *Mapper) { mapper.resize(size) }) // The Tx keeps the error.
 	case size == 0:
 		fd.tx.Blocks.Remove(&file)
 		inode.SetFile(&file)
 		inode.Inline = true
 	case size < inode.Size:
-		fd.changeBlocks(inode, func(file *content.File) { fd.tx.Blocks.Truncate(file, size) })
+		// The Tx keeps the error.
+		_ = fd.changeBlocks(inode, func(file *content.File) { fd.tx.Blocks.Truncate(file, size) })
 	default:
 		// The file grows by a hole, which has no records.
-		fd.changeBlocks(inode, func(file *content.File) { file.Size = size })
+		_ = fd.changeBlocks(inode, func(file *content.File) { file.Size = size }) // The Tx keeps the error.
 	}
 }
 
@@ -334,7 +337,7 @@ func (fd *Files) Allocate(
 
 		first := off / content.BlockBytes
 		blocks := content.BlocksTo(end) - first
-		if reached := fd.reach(inode, first, blocks, allocateExtents, Refer); reached < blocks {
+		if reached := fd.affordableBlocks(inode, first, blocks, maxAllocateExtents, Refer); reached < blocks {
 			// The range has too many extents. ErrNotSupp would not do, because Linux would then
 			// never try ALLOCATE again on that mount.
 			return nil, nfsstatus.ErrInval
@@ -440,7 +443,7 @@ func (fd *Files) admitHole(inode *schema.Inode, off, end uint64) nfsstatus.Statu
 
 	// A hole in shared blocks frees nothing, and takes extents. Without space for those, it is
 	// allowed only if it also frees some of the file's own blocks.
-	mayBeShared := !inode.Interim || fd.frozen(inode)
+	mayBeShared := !inode.Interim || fd.snapshotSeesBlocks(inode)
 	if mayBeShared {
 		if status := fd.tx.Space.AdmitTrim(2 * schema.ExtentCost); status != nfsstatus.OK {
 			mapper := fd.Mapper(inode)
@@ -574,7 +577,7 @@ func (fd *Files) FlushObjects() {
 	var err error
 	fd.tx.Unlocked(func() { err = content.Apply(ops, fd.tx.Base.Store, fd.tx.Base.Packs) })
 	if err != nil {
-		fd.tx.Fail("change", err)
+		_ = fd.tx.Fail("change", err) // The Tx keeps the error.
 	}
 }
 
@@ -588,7 +591,7 @@ func (fd *Files) Needs(inode *schema.Inode, off, end uint64) (used, space uint64
 	}
 
 	used = fd.needsInPlace(inode, off, end)
-	if fd.frozen(inode) {
+	if fd.snapshotSeesBlocks(inode) {
 		// A snapshot keeps the old blocks, so each block that is touched needs a new one.
 		touched := content.BlocksTo(end) - off/content.BlockBytes
 		return used, touched * content.BlockBytes

@@ -88,14 +88,14 @@ func AuditKey(seq uint64) []byte {
 	return AppendNumbers(key, seq)
 }
 
-// auditEpoch is more than the records of any epoch.
-const auditEpoch = 1 << 40
+// auditRecordsPerEpoch is more than the records of any epoch.
+const auditRecordsPerEpoch = 1 << 40
 
 // SkipAudit leaves a gap in the numbers of the audit log, because entries may have been lost whose
 // records some replica has.
 func (s *State) SkipAudit() {
 	if s.Audited > 0 {
-		// The numbers continue after the next multiple of auditEpoch.
-		s.Audited += auditEpoch - s.Audited%auditEpoch
+		// The numbers continue after the next multiple of auditRecordsPerEpoch.
+		s.Audited += auditRecordsPerEpoch - s.Audited%auditRecordsPerEpoch
 	}
 }

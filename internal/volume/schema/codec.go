@@ -521,6 +521,9 @@ type Dirent struct {
 	Born uint64 // see Inode.Born
 }
 
+// IsTombstone reports whether the record names no file, and only leads to the higher ordinals.
+func (d *Dirent) IsTombstone() bool { return d.Ino == 0 }
+
 // The flags of a directory entry.
 const (
 	direntMore = 1

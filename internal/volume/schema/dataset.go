@@ -133,6 +133,9 @@ func (ds *Dataset) Latest() uint64 {
 	return ds.Snapshots[len(ds.Snapshots)-1].Index
 }
 
+// HasSnapshots reports whether the dataset has any snapshot. ds may be nil.
+func (ds *Dataset) HasSnapshots() bool { return ds.Latest() != 0 }
+
 // Sees reports whether a snapshot sees a current record that dates from the index born. ds may be
 // nil.
 func (ds *Dataset) Sees(born uint64) bool {

@@ -55,22 +55,22 @@ func (f *FormerFile) Encode() Former {
 
 // The sizes of the fixed parts of a Former and of each of its handles.
 const (
-	formerFixed       = 9
-	formerHandleFixed = 7
+	formerFixedBytes       = 9
+	formerHandleFixedBytes = 7
 )
 
 // stampBytes returns the length of the stamp, which is the last byte of the fixed part.
-func (f Former) stampBytes() int { return int(f[formerFixed-1]) }
+func (f Former) stampBytes() int { return int(f[formerFixedBytes-1]) }
 
 // handlesOffset returns where the stamp ends and the handles start.
-func (f Former) handlesOffset() int { return formerFixed + f.stampBytes() }
+func (f Former) handlesOffset() int { return formerFixedBytes + f.stampBytes() }
 
 // Valid reports whether f is empty or well-formed. The other methods require that.
 func (f Former) Valid() bool {
 	if f == "" {
 		return true
 	}
-	if len(f) < formerFixed || len(f) > MaxFormerBytes {
+	if len(f) < formerFixedBytes || len(f) > MaxFormerBytes {
 		return false
 	}
 	if f.stampBytes() > MaxFormerStamp || len(f) < f.handlesOffset() {
@@ -83,7 +83,7 @@ func (f Former) Valid() bool {
 		if handle.Via == 0 || handle.Export == 0 || !CanInherit(handle.Bytes) {
 			return false
 		}
-		rest = rest[formerHandleFixed+len(handle.Bytes):]
+		rest = rest[formerHandleFixedBytes+len(handle.Bytes):]
 	}
 	return rest == ""
 }
@@ -105,10 +105,10 @@ func (f Former) Handles() iter.Seq[FormerHandle] {
 		}
 
 		rest := f[f.handlesOffset():]
-		for len(rest) >= formerHandleFixed {
+		for len(rest) >= formerHandleFixedBytes {
 			// The fixed part is via (u16), the export (u32) and the length (u8).
-			length := int(rest[formerHandleFixed-1])
-			end := formerHandleFixed + length
+			length := int(rest[formerHandleFixedBytes-1])
+			end := formerHandleFixedBytes + length
 			if end > len(rest) {
 				return
 			}
@@ -116,7 +116,7 @@ func (f Former) Handles() iter.Seq[FormerHandle] {
 			handle := FormerHandle{
 				Via:    binary.BigEndian.Uint16([]byte(rest[:2])),
 				Export: binary.BigEndian.Uint32([]byte(rest[2:6])),
-				Bytes:  string(rest[formerHandleFixed:end]),
+				Bytes:  string(rest[formerHandleFixedBytes:end]),
 			}
 			if !yield(handle) {
 				return
@@ -133,7 +133,7 @@ func (f Former) HasHandles() bool { return f != "" && len(f) > f.handlesOffset()
 func (f Former) Decode() (file FormerFile) {
 	if f != "" {
 		file.Number = f.Number()
-		file.Stamp = string(f[formerFixed:f.handlesOffset()])
+		file.Stamp = string(f[formerFixedBytes:f.handlesOffset()])
 	}
 	for handle := range f.Handles() {
 		file.Handles = append(file.Handles, handle)
@@ -159,18 +159,18 @@ func FormerPrefix[B string | []byte](handle B) []byte {
 }
 
 // Reindex updates the index from old handles to inodes (PrefixFormer) for an inode whose Former
-// changes from old to now.
-func Reindex(ino Ino, old, now Former, set func(key, value []byte), remove func(key []byte)) {
-	if old == now {
+// changes from old to updated.
+func Reindex(ino Ino, old, updated Former, set func(key, value []byte), remove func(key []byte)) {
+	if old == updated {
 		return
 	}
 
 	for handle := range old.Handles() {
-		if !now.hasHandle(handle.Bytes) {
+		if !updated.hasHandle(handle.Bytes) {
 			remove(AppendNumbers(FormerPrefix(handle.Bytes), uint64(ino)))
 		}
 	}
-	for handle := range now.Handles() {
+	for handle := range updated.Handles() {
 		if !old.hasHandle(handle.Bytes) {
 			set(AppendNumbers(FormerPrefix(handle.Bytes), uint64(ino)), Present)
 		}

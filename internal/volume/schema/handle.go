@@ -45,9 +45,9 @@ type Secret [16]byte
 // The seal of an export's root handle omits Export.Since, so that mounts survive such changes. This
 // is safe because that handle grants no more than a new mount would grant the same client.
 type Handles struct {
-	keyed   bool
-	k0, k1  uint64
-	exports []Export // sorted by ID
+	hasSecret bool
+	k0, k1    uint64
+	exports   []Export // sorted by ID
 	// inner holds the nested exports, keyed by the inode of their directory.
 	inner map[Ino]Export
 	// Quotas holds the quotas of the exports that have one, keyed by the inode of their directory.
@@ -60,7 +60,7 @@ type Handles struct {
 func NewHandles(secret *Secret, exports []Export) *Handles {
 	handles := &Handles{}
 	if secret != nil {
-		handles.keyed = true
+		handles.hasSecret = true
 		handles.k0 = binary.LittleEndian.Uint64(secret[:])
 		handles.k1 = binary.LittleEndian.Uint64(secret[8:])
 	}
@@ -69,7 +69,7 @@ func NewHandles(secret *Secret, exports []Export) *Handles {
 
 // Keyed reports whether the volume has its secret. A new volume gets it from its first
 // EntryVersion, which the leader must propose before it serves clients.
-func (s *Handles) Keyed() bool { return s.keyed }
+func (s *Handles) Keyed() bool { return s.hasSecret }
 
 // With returns the Handles for another export table.
 func (s *Handles) With(exports []Export) *Handles {

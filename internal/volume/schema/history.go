@@ -9,16 +9,16 @@ import (
 	"holdfast/internal/volume/content"
 )
 
-// epochStart records the start of a new epoch. The indexes from Backup+1 to Restored-1 are not part
+// EpochStart records the start of a new epoch. The indexes from Backup+1 to Restored-1 are not part
 // of this volume's history. If a client or a backup has seen entries with those indexes, they came
 // from an earlier epoch and were lost.
-type epochStart struct {
+type EpochStart struct {
 	Backup   uint64 // the last entry of the previous epoch that the state includes
 	Restored uint64 // the first index of the new epoch
 }
 
 // LoadHistory returns the start of each recorded epoch, oldest first.
-func LoadHistory(s store.Store) ([]epochStart, error) {
+func LoadHistory(s store.Store) ([]EpochStart, error) {
 	const startBytes = 2 * 8
 
 	record, err := Get(s, KeyHistory)
@@ -29,9 +29,9 @@ func LoadHistory(s store.Store) ([]epochStart, error) {
 		return nil, fmt.Errorf("%w: history of %d bytes", content.ErrCorrupt, len(record))
 	}
 
-	var all []epochStart
+	var all []EpochStart
 	for start := range slices.Chunk(record, startBytes) {
-		all = append(all, epochStart{
+		all = append(all, EpochStart{
 			Backup:   binary.BigEndian.Uint64(start),
 			Restored: binary.BigEndian.Uint64(start[8:]),
 		})

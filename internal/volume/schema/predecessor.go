@@ -18,8 +18,8 @@ type Predecessor struct {
 	*predecessor.Server // the record under KeyPredecessor
 	Switch              // the record under KeySwitch
 
-	claims map[uint64][]int  // positions in Claims, by the number of their file
-	pseudo map[string]uint16 // Handle.Via of the directories of the pseudo file system, by old handle
+	claimsByFile      map[uint64][]int  // positions in Claims, by the number of their file
+	pseudoViaByHandle map[string]uint16 // Handle.Via of the directories of the pseudo file system, by old handle
 }
 
 // Switch is the part of a Predecessor that changes.
@@ -58,15 +58,20 @@ func ReclaimKey(i uint32) []byte { return AppendNumbers([]byte("mreclaim"), uint
 
 // NewPredecessor returns the Predecessor with the given records.
 func NewPredecessor(server *predecessor.Server, state Switch) *Predecessor {
-	p := &Predecessor{Server: server, Switch: state, claims: map[uint64][]int{}, pseudo: map[string]uint16{}}
+	p := &Predecessor{
+		Server:            server,
+		Switch:            state,
+		claimsByFile:      map[uint64][]int{},
+		pseudoViaByHandle: map[string]uint16{},
+	}
 
 	for i, claim := range server.Claims {
-		p.claims[claim.Number] = append(p.claims[claim.Number], i)
+		p.claimsByFile[claim.Number] = append(p.claimsByFile[claim.Number], i)
 	}
 	for i := range server.Exports {
 		// Only a directory of the pseudo file system has a Handle. Positions count from 1.
 		if export := &server.Exports[i]; len(export.Handle) > 0 {
-			p.pseudo[string(export.Handle)] = uint16(i + 1)
+			p.pseudoViaByHandle[string(export.Handle)] = uint16(i + 1)
 		}
 	}
 	return p
@@ -125,7 +130,7 @@ func (p *Predecessor) Adjacent(a, b uint16) bool {
 // PseudoHandle translates the predecessor's handle of a directory of the pseudo file system to the
 // volume's own. It returns false for any other handle.
 func (p *Predecessor) PseudoHandle(old []byte) (Handle, bool) {
-	via, ok := p.pseudo[string(old)]
+	via, ok := p.pseudoViaByHandle[string(old)]
 	if !ok {
 		return Handle{}, false
 	}
@@ -240,7 +245,7 @@ func (p *Predecessor) MayBeOpen(inode *Inode) bool {
 
 // PendingClaim returns the position of a pending claim on a file that matches, or -1.
 func (p *Predecessor) PendingClaim(number uint64, match func(c *predecessor.Claim) bool) int {
-	for _, i := range p.claims[number] {
+	for _, i := range p.claimsByFile[number] {
 		if match(&p.Claims[i]) && p.Pending(i) {
 			return i
 		}

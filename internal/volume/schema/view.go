@@ -107,6 +107,9 @@ func (ino Ino) DirectoryNumber() uint64 {
 // Preserved reports whether n is a snapshot's version of an inode that has changed since.
 func (n *Inode) Preserved() bool { return n.View != nil && n.View.Preserved }
 
+// IsCurrent reports whether n is the file itself, rather than a view that a snapshot gives of it.
+func (n *Inode) IsCurrent() bool { return n.View == nil }
+
 // AnchorFor returns the generation under which the directory n refers to its entry or its parent. A
 // directory in a snapshot gets that of n (see AnchorOf). All else gets 0, which matches any.
 func (n *Inode) AnchorFor(ino Ino, typ FileType) uint32 {

@@ -48,7 +48,7 @@ func needsAtimeUpdate(inode *schema.Inode, now int64) bool {
 
 // RecordRead records that a client has read inode.
 func (tx *Tx) RecordRead(inode *schema.Inode) {
-	if !tx.UpdatesAtime || inode.View != nil || !needsAtimeUpdate(inode, tx.Now) {
+	if !tx.UpdatesAtime || !inode.IsCurrent() || !needsAtimeUpdate(inode, tx.Now) {
 		return
 	}
 

@@ -13,8 +13,8 @@ import (
 // Inodes is a cache of decoded inodes, which several volumes may share (Config.Inodes). Inodes that
 // have not been used recently are evicted first.
 type Inodes struct {
-	shards [cacheShards]cacheShard
-	views  atomic.Uint32 // last view number assigned
+	shards   [cacheShards]cacheShard
+	lastView atomic.Uint32 // last view number assigned
 }
 
 const (
@@ -29,7 +29,7 @@ const (
 func NewInodes(bytes int64) *Inodes {
 	c := new(Inodes)
 	for i := range c.shards {
-		c.shards[i].limit = bytes / cacheShards
+		c.shards[i].maxBytes = bytes / cacheShards
 	}
 	return c
 }
@@ -57,7 +57,7 @@ type inodeCache struct {
 // since its last visit and evicts the others. It is not a Go map because CPU cache misses dominate
 // a large listing, and here an inode's slot can be computed without incurring one.
 type cacheShard struct {
-	limit int64
+	maxBytes int64
 
 	mu    sync.Mutex
 	bytes int64
@@ -67,11 +67,13 @@ type cacheShard struct {
 }
 
 type cacheSlot struct {
-	inode *schema.Inode // nil: empty
-	ino   schema.Ino
-	view  uint32
-	used  bool
+	inode        *schema.Inode // nil: empty
+	ino          schema.Ino
+	view         uint32
+	recentlyUsed bool
 }
+
+func (s *cacheSlot) isEmpty() bool { return s.inode == nil }
 
 // golden is 2^64 divided by the golden ratio. Its consecutive multiples are evenly distributed
 // modulo 2^64 (Knuth, TAOCP 3, section 6.4).
@@ -94,7 +96,7 @@ func (s *cacheShard) find(view uint32, ino schema.Ino) int {
 	mask := len(s.slots) - 1
 	for i := s.home(view, ino); ; i = (i + 1) & mask {
 		slot := &s.slots[i]
-		if slot.inode == nil {
+		if slot.isEmpty() {
 			return i
 		}
 		if slot.ino == ino && slot.view == view {
@@ -120,7 +122,7 @@ func (c *inodeCache) get(ino schema.Ino) *schema.Inode {
 		return nil
 	}
 	slot := &shard.slots[shard.find(c.view, ino)]
-	slot.used = true
+	slot.recentlyUsed = true
 	return slot.inode
 }
 
@@ -159,7 +161,7 @@ func (c *inodeCache) put(inode *schema.Inode) {
 
 	wasCached := shard.remove(c.view, inode.Ino)
 	shard.bytes += cachedBytes(inode)
-	for shard.bytes > shard.limit && shard.count > 0 {
+	for shard.bytes > shard.maxBytes && shard.count > 0 {
 		shard.evict()
 	}
 
@@ -168,7 +170,12 @@ func (c *inodeCache) put(inode *schema.Inode) {
 	if shard.count > len(shard.slots)/4*3 {
 		shard.grow()
 	}
-	shard.slots[shard.find(c.view, inode.Ino)] = cacheSlot{inode: inode, ino: inode.Ino, view: c.view, used: wasCached}
+	shard.slots[shard.find(c.view, inode.Ino)] = cacheSlot{
+		inode:        inode,
+		ino:          inode.Ino,
+		view:         c.view,
+		recentlyUsed: wasCached,
+	}
 }
 
 // grow doubles the number of slots.
@@ -176,7 +183,7 @@ func (s *cacheShard) grow() {
 	old := s.slots
 	s.slots = make([]cacheSlot, max(2*len(old), 16))
 	for _, slot := range old {
-		if slot.inode != nil {
+		if !slot.isEmpty() {
 			s.slots[s.find(slot.view, slot.ino)] = slot
 		}
 	}
@@ -190,15 +197,15 @@ func (s *cacheShard) evict() {
 		s.hand += golden
 		i := s.slotFor(s.hand)
 		slot := &s.slots[i]
-		if slot.inode == nil {
+		if slot.isEmpty() {
 			continue
 		}
 
-		if !slot.used {
+		if !slot.recentlyUsed {
 			s.clearSlot(i)
 			return
 		}
-		slot.used = false
+		slot.recentlyUsed = false
 	}
 }
 
@@ -208,7 +215,7 @@ func (s *cacheShard) remove(view uint32, ino schema.Ino) bool {
 		return false
 	}
 	i := s.find(view, ino)
-	if s.slots[i].inode == nil {
+	if s.slots[i].isEmpty() {
 		return false
 	}
 
@@ -222,7 +229,7 @@ func (s *cacheShard) clearSlot(gap int) {
 	s.count--
 
 	mask := len(s.slots) - 1
-	for i := (gap + 1) & mask; s.slots[i].inode != nil; i = (i + 1) & mask {
+	for i := (gap + 1) & mask; !s.slots[i].isEmpty(); i = (i + 1) & mask {
 		slot := s.slots[i]
 		distanceFromHome := (i - s.home(slot.view, slot.ino)) & mask
 		distanceFromGap := (i - gap) & mask
@@ -243,4 +250,4 @@ func (c *inodeCache) remove(ino schema.Ino) {
 
 // Clear invalidates the volume's inodes. Entries under the old view number are never used again and
 // are eventually evicted.
-func (c *inodeCache) Clear() { c.view = c.views.Add(1) }
+func (c *inodeCache) Clear() { c.view = c.lastView.Add(1) }

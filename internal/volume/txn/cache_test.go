@@ -56,10 +56,10 @@ func TestInodeCache(t *testing.T) {
 			for i := range room.shards {
 				shard := &room.shards[i]
 				wantBytes := int64(shard.count) * cachedBytes(&schema.Inode{})
-				overfull := shard.bytes > shard.limit && shard.count > 1
+				overfull := shard.bytes > shard.maxBytes && shard.count > 1
 				if shard.bytes != wantBytes || overfull {
 					t.Errorf("%d inodes count as %d bytes, want %d and at most %d",
-						shard.count, shard.bytes, wantBytes, shard.limit)
+						shard.count, shard.bytes, wantBytes, shard.maxBytes)
 				}
 			}
 		})

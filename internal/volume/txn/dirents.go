@@ -65,7 +65,7 @@ func (dirs *Dirents) Scan(
 	}
 
 	// The stored records and the transaction's changes are merged in order of their cookies.
-	changes := dirs.changes(dir, lo, hi)
+	changes := dirs.changedCookies(dir, lo, hi)
 	var decodeErr error
 	var stored schema.Dirent // reused, since fn does not retain it
 	err := dirs.tx.Store.Scan(schema.DirentKey(dir, lo), schema.DirentKey(dir, hi), func(key, value []byte) bool {
@@ -107,9 +107,9 @@ func (dirs *Dirents) Scan(
 	return nfsstatus.OK
 }
 
-// changes returns the sorted cookies of dir's records in [lo, hi) that the current log entry
+// changedCookies returns the sorted cookies of dir's records in [lo, hi) that the current log entry
 // has changed.
-func (dirs *Dirents) changes(dir schema.Ino, lo, hi uint64) []uint64 {
+func (dirs *Dirents) changedCookies(dir schema.Ino, lo, hi uint64) []uint64 {
 	if len(dirs.changed) == 0 {
 		return nil
 	}
@@ -133,8 +133,7 @@ func (dirs *Dirents) Find(
 	if !hasHead {
 		return 0, schema.Dirent{}, false, status
 	}
-	tombstone := dirent.Ino == 0
-	if !tombstone && dirent.Name == name {
+	if !dirent.IsTombstone() && dirent.Name == name {
 		return first, dirent, true, nfsstatus.OK
 	}
 	if !dirent.More {
@@ -179,8 +178,7 @@ func (dirs *Dirents) Add(dir schema.Ino, name string, ino schema.Ino, typ schema
 		dirs.set(dir, first, dirent)
 		return nfsstatus.OK
 	}
-	if head.Ino == 0 {
-		// The head is a tombstone, whose place the name can take.
+	if head.IsTombstone() {
 		dirent.More = head.More
 		dirs.set(dir, first, dirent)
 		return nfsstatus.OK
@@ -239,7 +237,7 @@ func (dirs *Dirents) Remove(dir schema.Ino, cookie uint64) nfsstatus.Status {
 
 	// Only the head is left, and if it is a tombstone, it has no purpose any more.
 	head.More = false
-	if head.Ino == 0 {
+	if head.IsTombstone() {
 		dirs.delete(dir, first)
 	} else {
 		dirs.set(dir, first, head)
@@ -265,15 +263,15 @@ func (dirs *Dirents) List(
 ) (eof bool, status nfsstatus.Status) {
 	// A client's read lets entries be applied during the listing, unless it has called Hold.
 	yielder := &dirs.tx.yielder
-	mayYield := dirs.tx.Store == yielder && !yielder.holding && !yielder.interrupted
+	mayYield := dirs.tx.Store == yielder && !yielder.keepsLock && !yielder.interrupted
 	if mayYield {
 		return dirs.tx.listYielding(dir, cookie, readsInodes, fn)
 	}
 
 	wantsMore := true
 	status = dirs.Scan(dir.Ino, cookie+1, schema.EndCookie, func(at uint64, dirent *schema.Dirent) bool {
-		if dirent.Ino == 0 {
-			return true // a tombstone
+		if dirent.IsTombstone() {
+			return true
 		}
 		wantsMore = fn(schema.DirEntry{Name: dirent.Name, Ino: dirent.Ino, Type: dirent.Typ, Cookie: at})
 		return wantsMore

@@ -24,7 +24,7 @@ func (tx *Tx) Inode(ino schema.Ino, gen uint32) (*schema.Inode, nfsstatus.Status
 	}
 
 	// A mirror that is receiving changes shows its last complete state.
-	if snapshot := tx.shown(inode); snapshot != nil {
+	if snapshot := tx.shownSnapshot(inode); snapshot != nil {
 		inode = tx.VersionIn(inode, snapshot)
 		if inode == nil {
 			return nil, tx.staleUnlessFailed()
@@ -101,7 +101,7 @@ func (tx *Tx) Record(ino schema.Ino) (*schema.Inode, nfsstatus.Status) {
 // Current returns the latest version of inode, including any changes made in this Tx. It returns
 // ErrDelay while a transfer has the dataset in an intermediate state.
 func (tx *Tx) Current(inode *schema.Inode) (*schema.Inode, nfsstatus.Status) {
-	if inode.View != nil {
+	if !inode.IsCurrent() {
 		// A snapshot's version never changes.
 		return inode, nfsstatus.OK
 	}

@@ -31,7 +31,7 @@ func (jobs *Jobs) Scan(lo, hi schema.JobKey, fn func(job schema.JobKey, value []
 	jobs.tx.Records.Scan(lo.Encode(), hi.Encode(), func(key, value []byte) bool {
 		job, ok := schema.DecodeJobKey(key)
 		if !ok {
-			jobs.tx.Corrupt("a job", key)
+			_ = jobs.tx.Corrupt("a job", key) // The Tx keeps the error.
 			return false
 		}
 		return fn(job, value)
@@ -43,7 +43,7 @@ func (jobs *Jobs) First(lo, hi schema.JobKey) (first schema.JobKey, position Job
 	jobs.Scan(lo, hi, func(job schema.JobKey, value []byte) bool {
 		_, found = schema.CutUvarints(value, (*uint64)(&position.Ino), &position.Kind, &position.N)
 		if !found {
-			jobs.tx.Corrupt("a job", job.Encode())
+			_ = jobs.tx.Corrupt("a job", job.Encode()) // The Tx keeps the error.
 		}
 		first = job
 		return false

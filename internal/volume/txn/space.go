@@ -86,7 +86,7 @@ func (sp *Space) Refuse(bytes uint64) nfsstatus.Status {
 
 // refuse is like Refuse, for the given limits on the volume's usage. 0 means no limit.
 func (sp *Space) refuse(bytes, diskLimit, volumeLimit uint64) nfsstatus.Status {
-	pending := sp.pending(func(*schema.Inode) bool { return true }) // the bytes that jobs are about to free
+	pending := sp.bytesBeingFreed(func(*schema.Inode) bool { return true }) // the bytes that jobs are about to free
 	usedAfterJobs := sp.tx.State.Used - min(pending, sp.tx.State.Used)
 	if pending > 0 && Within(diskLimit, usedAfterJobs, bytes) && Within(volumeLimit, usedAfterJobs, bytes) {
 		return nfsstatus.ErrDelay
@@ -94,8 +94,9 @@ func (sp *Space) refuse(bytes, diskLimit, volumeLimit uint64) nfsstatus.Status {
 	return nfsstatus.ErrNoSpace
 }
 
-// pending returns an upper bound on the bytes that jobs are about to free in the files that match.
-func (sp *Space) pending(match func(inode *schema.Inode) bool) (bytes uint64) {
+// bytesBeingFreed returns an upper bound on the bytes that jobs are about to free in the files that
+// match.
+func (sp *Space) bytesBeingFreed(match func(inode *schema.Inode) bool) (bytes uint64) {
 	var files []schema.Ino
 	lo := schema.JobKey{Kind: schema.JobTrim}
 	hi := schema.JobKey{Kind: schema.JobTrim + 1}
@@ -141,9 +142,9 @@ func (sp *Space) AdmitTrim(bytes uint64, changing ...*schema.Inode) nfsstatus.St
 	return nfsstatus.OK
 }
 
-// removalSlack is the space beyond Room.Brim that only removals may use, so that truncations and
-// rebuilds cannot take it from them.
-const removalSlack = 16 << 20
+// removalSlackBytes is the space beyond Room.Brim that only removals may use, so that truncations
+// and rebuilds cannot take it from them.
+const removalSlackBytes = 16 << 20
 
 // AdmitRemoval admits the removal of a name. What goes away only moves to the snapshots, and the
 // reserve allows for the records. The inodes that stay are copied with their extended attributes
@@ -151,7 +152,7 @@ const removalSlack = 16 << 20
 func (sp *Space) AdmitRemoval(staying ...*schema.Inode) nfsstatus.Status {
 	bytes := sp.versionBytes(staying...)
 	coveredByReserve := bytes <= 2*schema.InodeCost*uint64(len(staying))
-	fitsInSlack := !sp.Room.Exhausted && sp.tx.State.Used+bytes <= sp.Room.Brim+removalSlack
+	fitsInSlack := !sp.Room.Exhausted && sp.tx.State.Used+bytes <= sp.Room.Brim+removalSlackBytes
 	if coveredByReserve || fitsInSlack {
 		return nfsstatus.OK
 	}
@@ -206,7 +207,7 @@ func (sp *Space) Counter(key schema.CounterKey) (usage exportfs.Usage) {
 
 	if value := sp.tx.Records.Get(key.Encode()); value != nil {
 		if _, ok := schema.CutUvarints(value, &usage.Bytes, &usage.Files); !ok {
-			sp.tx.Corrupt("a counter", key.Encode())
+			_ = sp.tx.Corrupt("a counter", key.Encode()) // The Tx keeps the error.
 		}
 	}
 	return usage
@@ -219,7 +220,7 @@ func (sp *Space) ScanCounters(lo, hi schema.CounterKey, fn func(key schema.Count
 		var usage exportfs.Usage
 		_, valueOK := schema.CutUvarints(value, &usage.Bytes, &usage.Files)
 		if !keyOK || !valueOK {
-			sp.tx.Corrupt("a counter", key)
+			_ = sp.tx.Corrupt("a counter", key) // The Tx keeps the error.
 			return false
 		}
 		return fn(counter, usage)
@@ -262,7 +263,7 @@ func (sp *Space) CheckCounter(
 	quota *exportfs.Quota, key schema.CounterKey, more exportfs.Usage, refusal nfsstatus.Status,
 ) nfsstatus.Status {
 	limit := schema.LimitOf(quota, key)
-	if limit == (exportfs.Usage{}) {
+	if unlimited := limit == (exportfs.Usage{}); unlimited {
 		return nfsstatus.OK
 	}
 
@@ -275,7 +276,7 @@ func (sp *Space) CheckCounter(
 	}
 
 	// The bytes do not fit now, but they may once the jobs that trim files have ended.
-	pending := sp.pending(func(inode *schema.Inode) bool {
+	pending := sp.bytesBeingFreed(func(inode *schema.Inode) bool {
 		// A removed file has left its counters already.
 		keys := schema.CountersOf(inode)
 		return !inode.Remnant && slices.Contains(keys[:], key)

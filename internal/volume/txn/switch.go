@@ -167,18 +167,18 @@ func (s *Switch) OldHandle(handle schema.Handle) string {
 	return ""
 }
 
-// Via returns Handle.Via for a file that a client reaches from a directory whose handle has from.
+// Via returns Handle.Via for a file that a client reaches from a directory whose handle has dirVia.
 // The two differ only where the predecessor led its clients into another of its exports.
-func (s *Switch) Via(from uint16, inode *schema.Inode) uint16 {
-	if from == 0 {
+func (s *Switch) Via(dirVia uint16, inode *schema.Inode) uint16 {
+	if dirVia == 0 {
 		return 0
 	}
 
 	// Only the directories of the pseudo file system have a Handle.
-	export := s.Predecessor.Export(from)
+	export := s.Predecessor.Export(dirVia)
 	fromPseudo := export == nil || len(export.Handle) > 0
 
-	via := from
+	via := dirVia
 	if fromPseudo {
 		// Unless the loop finds otherwise, the client enters an export that the predecessor did not
 		// have, which is a file system of its own.
@@ -186,10 +186,10 @@ func (s *Switch) Via(from uint16, inode *schema.Inode) uint16 {
 	}
 
 	for former := range inode.Former.Handles() {
-		if former.Via == from {
-			return from
+		if former.Via == dirVia {
+			return dirVia
 		}
-		if s.Predecessor.Adjacent(from, former.Via) {
+		if s.Predecessor.Adjacent(dirVia, former.Via) {
 			via = former.Via
 		}
 	}

@@ -21,7 +21,7 @@ func (tx *Tx) ScanVersions(
 		var born uint64
 		body, valueOK := schema.CutUvarints(value, &born)
 		if !keyOK || !valueOK {
-			tx.Corrupt("a version", key)
+			_ = tx.Corrupt("a version", key) // The Tx keeps the error.
 			return false
 		}
 		return fn(version, born, body)
@@ -117,7 +117,7 @@ func (tx *Tx) Keep(dataset *schema.Dataset, version schema.VersionKey, born uint
 
 // Supersede records inode as the current version, and keeps the previous one if a snapshot sees it.
 func (tx *Tx) Supersede(inode *schema.Inode) {
-	if dataset := tx.Datasets.Get(inode.Dataset); dataset.Latest() != 0 {
+	if dataset := tx.Datasets.Get(inode.Dataset); dataset.HasSnapshots() {
 		old, _ := tx.Record(inode.Ino) // disk errors are in tx.Err
 		newInDataset := old == nil || old.Dataset != inode.Dataset || old.Remnant
 		switch {
@@ -167,7 +167,7 @@ func (tx *Tx) preserveInode(dataset *schema.Dataset, old *schema.Inode) {
 	encoder.Opaque(inline)
 	schema.EncodeXattrs(&encoder, published.AllXattrs(old))
 	if published.Err != nil {
-		tx.Fail("keep an inode for a snapshot", published.Err)
+		_ = tx.Fail("keep an inode for a snapshot", published.Err) // The Tx keeps the error.
 	}
 
 	body := encoder.Bytes()
@@ -201,12 +201,12 @@ func (tx *Tx) preserveDirent(dir schema.Ino, cookie uint64) (born uint64) {
 		return 0
 	}
 	dataset := tx.Datasets.Get(inode.Dataset)
-	if dataset.Latest() == 0 {
+	if !dataset.HasSnapshots() {
 		return 0
 	}
 
 	old, found, _ := tx.Dirents.get(dir, cookie) // disk errors are in tx.Err
-	isName := found && old.Ino != 0              // A tombstone need not be kept.
+	isName := found && !old.IsTombstone()
 	if isName && dataset.Sees(old.Born) {
 		body := old.Encode()
 		cost := schema.VersionCost(body)
@@ -225,7 +225,7 @@ func (tx *Tx) ChangedPage(root schema.Ino, epoch uint64, first schema.Ino, limit
 	hi := schema.ChangedKey(root, epoch+1, 0 /* ino */)
 	tx.Records.Scan(lo, hi, func(key, _ []byte) bool {
 		if len(key) != inoOffset+8 {
-			tx.Corrupt("a changed inode", key)
+			_ = tx.Corrupt("a changed inode", key) // The Tx keeps the error.
 			return false
 		}
 

@@ -13,7 +13,7 @@ import (
 // Immutable reports whether clients cannot change inode, because it is in a snapshot, in a
 // mirror, or in a copy of the predecessor that is still being made.
 func (tx *Tx) Immutable(inode *schema.Inode) bool {
-	if inode.View != nil {
+	if !inode.IsCurrent() {
 		return true
 	}
 	if tx.Internal {
@@ -25,9 +25,10 @@ func (tx *Tx) Immutable(inode *schema.Inode) bool {
 	return inMirror || tx.Switch.Predecessor.In(predecessor.Copying)
 }
 
-// shown returns the snapshot that clients see in place of the current state of inode, or nil. A
-// mirror shows its last complete state, under the real inode numbers, while it receives the next.
-func (tx *Tx) shown(inode *schema.Inode) *schema.Snapshot {
+// shownSnapshot returns the snapshot that clients see in place of the current state of inode, or
+// nil. A mirror shows its last complete state, under the real inode numbers, while it receives the
+// next.
+func (tx *Tx) shownSnapshot(inode *schema.Inode) *schema.Snapshot {
 	dataset := tx.Datasets.Get(inode.Dataset)
 	if tx.Internal || dataset == nil || !dataset.Mirror {
 		return nil
@@ -90,7 +91,7 @@ func (tx *Tx) preservedInode(ino schema.Ino, index uint64) *schema.Inode {
 
 			decoded, ok := decodeInodeVersion(version.Ino, body)
 			if !ok {
-				tx.Corrupt("a version", version.Encode())
+				_ = tx.Corrupt("a version", version.Encode()) // The Tx keeps the error.
 				return false
 			}
 			inode = decoded
@@ -228,8 +229,7 @@ func (tx *Tx) EntryPage(dir *schema.Inode, lo, hi uint64, limit int) (entries []
 			return false
 		}
 
-		tombstone := dirent.Ino == 0
-		if !tombstone && dirent.Born <= snapshot.Index {
+		if !dirent.IsTombstone() && dirent.Born <= snapshot.Index {
 			ino := snapshot.Ino(dirent.Ino)
 			entries = append(entries, schema.DirEntry{
 				Name:   dirent.Name,
@@ -242,9 +242,10 @@ func (tx *Tx) EntryPage(dir *schema.Inode, lo, hi uint64, limit int) (entries []
 		return true
 	}
 
-	// The entries that have not changed since the snapshot are among the current ones.
+	// The entries that have not changed since the snapshot are among the current ones. The Tx keeps
+	// any error of the scan.
 	seenCurrent := 0
-	tx.Dirents.Scan(dir.Ino.Real(), lo, hi, func(cookie uint64, dirent *schema.Dirent) bool {
+	_ = tx.Dirents.Scan(dir.Ino.Real(), lo, hi, func(cookie uint64, dirent *schema.Dirent) bool {
 		more := add(cookie, dirent, seenCurrent)
 		seenCurrent++
 		return more
@@ -256,7 +257,7 @@ func (tx *Tx) EntryPage(dir *schema.Inode, lo, hi uint64, limit int) (entries []
 		tx.ScanEpochs(from, func(version schema.VersionKey, _ uint64, body []byte, seen int) bool {
 			dirent, err := schema.DecodeDirent(body)
 			if err != nil {
-				tx.Corrupt("a version", version.Encode())
+				_ = tx.Corrupt("a version", version.Encode()) // The Tx keeps the error.
 				return false
 			}
 			return add(version.N, &dirent, seen)

@@ -12,13 +12,13 @@ import (
 // stateLock is a reader/writer lock that lets a reader tell whether a writer has held it.
 type stateLock struct {
 	wait.RWMutex
-	writers uint64 // calls of Lock so far
+	writeLocks uint64 // calls of Lock so far
 }
 
 // Lock acquires the lock exclusively.
 func (l *stateLock) Lock() {
 	l.RWMutex.Lock()
-	l.writers++
+	l.writeLocks++
 }
 
 // errStateChanged ends an attempt at a read during which the state has changed.
@@ -32,17 +32,17 @@ var errStateChanged = errors.New("volume: the state changed during a read")
 // their records are in memory now. Each attempt thus gets further than the last.
 type yielder struct {
 	store.Store
-	tx          *Tx
-	accesses    int  // so far in this attempt
-	warm        int  // the number of initial accesses that keep the lock
-	holding     bool // see Tx.Hold
-	interrupted bool
+	tx           *Tx
+	accesses     int  // so far in this attempt
+	warmAccesses int  // the number of initial accesses that keep the lock
+	keepsLock    bool // see Tx.Hold
+	interrupted  bool
 }
 
 // Yield makes a read-only Tx release the lock while it accesses the store. warm is the number of
 // initial accesses that keep the lock.
 func (tx *Tx) Yield(warm int) {
-	tx.yielder = yielder{Store: tx.Store, tx: tx, warm: warm}
+	tx.yielder = yielder{Store: tx.Store, tx: tx, warmAccesses: warm}
 	if tx.Base.Valid {
 		tx.readFrom(&tx.yielder)
 	}
@@ -56,14 +56,14 @@ func (tx *Tx) Yielded() (accesses int, consistent bool) {
 // beginAccess counts an access, and reports whether to release the lock for it.
 func (y *yielder) beginAccess() (release bool) {
 	y.accesses++
-	return y.accesses > y.warm && !y.holding
+	return y.accesses > y.warmAccesses && !y.keepsLock
 }
 
 // changedDuring calls wait without the lock, and reports whether the state may have changed.
 func (tx *Tx) changedDuring(wait func()) bool {
-	before := tx.Base.mu.writers
+	before := tx.Base.mu.writeLocks
 	tx.Unlocked(wait)
-	return tx.Base.mu.writers != before
+	return tx.Base.mu.writeLocks != before
 }
 
 // Get implements store.Store.
@@ -94,7 +94,7 @@ func (y *yielder) Scan(lo, hi []byte, fn func(key, value []byte) bool) error {
 	release := func() {
 		released = y.beginAccess()
 		if released {
-			writersBefore = mu.writers
+			writersBefore = mu.writeLocks
 			mu.RUnlock()
 		}
 	}
@@ -102,7 +102,7 @@ func (y *yielder) Scan(lo, hi []byte, fn func(key, value []byte) bool) error {
 		if released {
 			mu.RLock()
 			released = false
-			y.interrupted = mu.writers != writersBefore
+			y.interrupted = mu.writeLocks != writersBefore
 		}
 	}
 
@@ -136,7 +136,7 @@ func (y *yielder) Scan(lo, hi []byte, fn func(key, value []byte) bool) error {
 // the request has been interrupted and will be executed again. Otherwise it will not, and no entry
 // is applied until it ends or reads file data.
 func (tx *Tx) Hold() bool {
-	tx.yielder.holding = true
+	tx.yielder.keepsLock = true
 	return !tx.yielder.interrupted
 }
 
@@ -148,11 +148,11 @@ func (tx *Tx) listYielding(
 	dir *schema.Inode, cookie uint64, readsInodes bool, fn func(entry schema.DirEntry) bool,
 ) (eof bool, status nfsstatus.Status) {
 	list := yieldingList{
-		tx:          tx,
-		dir:         dir,
-		readsInodes: readsInodes,
-		writers:     tx.Base.mu.writers,
-		cacheView:   tx.Base.Cache.view,
+		tx:             tx,
+		dir:            dir,
+		readsInodes:    readsInodes,
+		writersAtStart: tx.Base.mu.writeLocks,
+		viewAtStart:    tx.Base.Cache.view,
 	}
 	lo := schema.DirentKey(dir.Ino, cookie+1)
 	hi := schema.DirentKey(dir.Ino, schema.EndCookie)
@@ -168,7 +168,7 @@ func (tx *Tx) listYielding(
 				return false
 			}
 
-			if tombstone := dirent.Ino == 0; !tombstone {
+			if !dirent.IsTombstone() {
 				batch = append(batch, schema.DirEntry{
 					Name:   dirent.Name,
 					Ino:    dirent.Ino,
@@ -202,10 +202,10 @@ type yieldingList struct {
 	tx          *Tx
 	dir         *schema.Inode
 	readsInodes bool
-	// writers and cacheView are stateLock.writers and inodeCache.view when the listing began. The
-	// view changes whenever the Base is reset.
-	writers   uint64
-	cacheView uint32
+	// writersAtStart and viewAtStart are stateLock.writeLocks and inodeCache.view when the listing
+	// began. The view changes whenever the Base is reset.
+	writersAtStart uint64
+	viewAtStart    uint32
 }
 
 // deliver takes the lock, and calls fn for entries that were read without it. It reports whether
@@ -217,13 +217,13 @@ func (l yieldingList) deliver(batch []schema.DirEntry, fn func(entry schema.DirE
 	defer base.mu.RUnlock()
 
 	// This may release the lock, so it comes before the look at what has changed.
-	if l.readsInodes && base.Cache.view == l.cacheView {
+	if l.readsInodes && base.Cache.view == l.viewAtStart {
 		tx.warmInodes(batch)
 	}
 
-	changed := base.mu.writers != l.writers
+	changed := base.mu.writeLocks != l.writersAtStart
 	if changed {
-		wasReset := base.Cache.view != l.cacheView || !base.Valid
+		wasReset := base.Cache.view != l.viewAtStart || !base.Valid
 		dataset := tx.Datasets.Get(l.dir.Dataset)
 		inTransfer := dataset != nil && dataset.Transfer != nil
 		if wasReset || inTransfer {
@@ -234,8 +234,8 @@ func (l yieldingList) deliver(batch []schema.DirEntry, fn func(entry schema.DirE
 	}
 
 	// The reads of fn keep the lock, so that they cannot be interrupted and restart the listing.
-	tx.yielder.holding = true
-	defer func() { tx.yielder.holding = false }()
+	tx.yielder.keepsLock = true
+	defer func() { tx.yielder.keepsLock = false }()
 	for _, entry := range batch {
 		if l.readsInodes && changed {
 			if exists := tx.refresh(l.dir.Ino, &entry); !exists {
