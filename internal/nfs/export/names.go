@@ -26,16 +26,16 @@ type Resolver interface {
 
 // Name resolution parameters.
 const (
-	refreshHosts   = time.Minute      // refresh interval for the addresses of hosts in client lists
-	refreshClients = 10 * time.Minute // refresh interval for the names of clients
-	retryEvery     = 5 * time.Second  // after a failed lookup
-	lookupTimeout  = 5 * time.Second  // per lookup
-	maxLookups     = 8                // concurrent lookups
-	maxNames       = 8                // names considered per address
-	maxAddresses   = 1 << 16          // addresses for which names are cached
-	// silentAfter is the number of unanswered lookups after which callers stop waiting for lookups.
-	// A single timeout may be due to a distant name server.
-	silentAfter = 2
+	hostRefreshInterval   = time.Minute      // refresh interval for the addresses of hosts in client lists
+	clientRefreshInterval = 10 * time.Minute // refresh interval for the names of clients
+	retryEvery            = 5 * time.Second  // after a failed lookup
+	lookupTimeout         = 5 * time.Second  // per lookup
+	maxLookups            = 8                // concurrent lookups
+	maxNames              = 8                // names considered per address
+	maxAddresses          = 1 << 16          // addresses for which names are cached
+	// silentAfterTimeouts is the number of unanswered lookups after which callers stop waiting for
+	// lookups. A single timeout may be due to a distant name server.
+	silentAfterTimeouts = 2
 	// firstLookupWait limits the wait of a client that another entry already admits, but whose
 	// rights an unresolved name could change. It is measured from the start of the name's first
 	// lookup.
@@ -50,7 +50,7 @@ const (
 type names struct {
 	resolver Resolver
 	netgroup func(ctx context.Context, name string) (hosts []string, err error)
-	changed  func()        // called without mu whenever an answer changes
+	onChange func()        // called without mu whenever an answer changes
 	wake     chan struct{} // signals Run that a lookup may be due
 	file     string        // see Remember; "" for none
 	log      *slog.Logger
@@ -59,31 +59,31 @@ type names struct {
 	mu sync.Mutex // guards all following fields
 	// hosts includes the domains of patterns, because resolving them reveals an unresponsive name
 	// server early.
-	hosts    map[string]*lookup[netip.Addr]
-	clients  map[netip.Addr]*lookup[string]
-	groups   map[string]*netgroup // by Match.Name
-	patterns []string             // patterns in the client lists
-	inFlight int
-	unsaved  bool      // an answer has not been written to the file yet
-	saving   bool      // the file is being written
-	failed   bool      // the last write failed and will be retried
-	lastSave time.Time // when the last write started
-	// unanswered is the number of lookups that have timed out after the last answer. The since
-	// field is the time of the first of these timeouts.
-	unanswered int
-	since      time.Time
-	finished   wait.Changes // signaled whenever a lookup finishes
+	hosts      map[string]*lookup[netip.Addr]
+	clients    map[netip.Addr]*lookup[string]
+	groups     map[string]*netgroup // by Match.Name
+	patterns   []string             // patterns in the client lists
+	inFlight   int
+	unsaved    bool      // an answer has not been written to the file yet
+	saving     bool      // the file is being written
+	saveFailed bool      // the last write failed and will be retried
+	lastSave   time.Time // when the last write started
+	// unanswered is the number of lookups that have timed out after the last answer. The
+	// unansweredSince field is the time of the first of these timeouts.
+	unanswered      int
+	unansweredSince time.Time
+	lookupFinished  wait.Changes // signaled whenever a lookup finishes
 }
 
 // lookup is a name server query and its last answer.
 type lookup[T comparable] struct {
-	answer     []T
-	due        time.Time // when to query again; zero means immediately
-	firstQuery time.Time // time of the first query; zero if there was none yet
-	inProgress bool      // a lookup is in progress
-	settled    bool      // a lookup has finished, successfully or not
-	known      bool      // there was an answer, even if it was "no such name"
-	missing    bool      // the name does not exist, or the query cannot be made
+	answer       []T
+	due          time.Time // when to query again; zero means immediately
+	firstQuery   time.Time // time of the first query; zero if there was none yet
+	inProgress   bool      // a lookup is in progress
+	finishedOnce bool      // a lookup has finished, successfully or not
+	hasAnswer    bool      // there was an answer, even if it was "no such name"
+	missing      bool      // the name does not exist, or the query cannot be made
 }
 
 func newNames(resolver Resolver, changed func()) *names {
@@ -91,7 +91,7 @@ func newNames(resolver Resolver, changed func()) *names {
 		resolver: resolver,
 		netgroup: getentNetgroup,
 		groups:   make(map[string]*netgroup),
-		changed:  changed,
+		onChange: changed,
 		wake:     make(chan struct{}, 1),
 		hosts:    make(map[string]*lookup[netip.Addr]),
 		clients:  make(map[netip.Addr]*lookup[string]),
@@ -161,7 +161,7 @@ func domainOf(pattern string) string {
 func (s *names) silent() (since time.Time, ok bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.since, s.unanswered >= silentAfter
+	return s.unansweredSince, s.unanswered >= silentAfterTimeouts
 }
 
 // recordResultLocked records whether a lookup was answered in time. s.mu must be held.
@@ -169,13 +169,13 @@ func (s *names) recordResultLocked(err error) {
 	if !timedOut(err) {
 		// A refusal is an answer too.
 		s.unanswered = 0
-		s.since = time.Time{}
+		s.unansweredSince = time.Time{}
 		return
 	}
 
 	s.unanswered++
 	if s.unanswered == 1 {
-		s.since = time.Now()
+		s.unansweredSince = time.Now()
 	}
 }
 
@@ -214,16 +214,16 @@ func (s *names) client(addr netip.Addr) client {
 	return info
 }
 
-// knows reports whether enough has been resolved to decide if the name-based entry spec matches
+// canDecide reports whether enough has been resolved to decide if the name-based entry spec matches
 // addr. A lookup that does not exist counts as answered, because there is nothing to wait for.
-func (s *names) knows(spec *exportfs.Match, addr netip.Addr) bool {
+func (s *names) canDecide(spec *exportfs.Match, addr netip.Addr) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
 	if group := s.groups[spec.Name]; group != nil {
 		reverse := s.clientLookup(addr)
-		namesKnown := reverse == nil || reverse.known
-		if !group.known {
+		namesKnown := reverse == nil || reverse.hasAnswer
+		if !group.hasAnswer {
 			return false
 		}
 		if namesKnown {
@@ -235,11 +235,11 @@ func (s *names) knows(spec *exportfs.Match, addr netip.Addr) bool {
 
 	if spec.Kind == exportfs.MatchPattern {
 		reverse := s.clientLookup(addr)
-		return reverse == nil || reverse.known
+		return reverse == nil || reverse.hasAnswer
 	}
 
 	host := s.hosts[spec.Name]
-	return host == nil || host.known
+	return host == nil || host.hasAnswer
 }
 
 // clientLookup returns the lookup for an address, or nil if its names are not needed. s.mu must be
@@ -286,9 +286,9 @@ func (t *Table) Prepare(ctx context.Context, addr netip.Addr) error {
 	for {
 		// The channel is taken first, so that a lookup that finishes during the checks is not
 		// missed.
-		lookupDone := t.names.finished.Next()
+		lookupDone := t.names.lookupFinished.Next()
 		hosts, needsReverse, entitled := t.nameDependencies(addr)
-		asked, pending := t.names.unsettled(addr, hosts, needsReverse)
+		lastStart, pending := t.names.pendingFirstLookups(addr, hosts, needsReverse)
 		if !pending {
 			return nil
 		}
@@ -298,7 +298,7 @@ func (t *Table) Prepare(ctx context.Context, addr netip.Addr) error {
 
 		var waitedEnough <-chan time.Time // never fires if no other entry admits the client
 		if entitled {
-			left := firstLookupWait - time.Since(asked)
+			left := firstLookupWait - time.Since(lastStart)
 			if left <= 0 {
 				return nil
 			}
@@ -341,7 +341,7 @@ func (t *Table) Unresolvable(addr netip.Addr) bool {
 
 // worthAwaiting reports whether the lookup has had no answer yet, and for less than giveUpAfter.
 func (l *lookup[T]) worthAwaiting() bool {
-	if l.known {
+	if l.hasAnswer {
 		return false
 	}
 	return l.firstQuery.IsZero() || time.Since(l.firstQuery) < giveUpAfter
@@ -371,7 +371,8 @@ func (t *Table) UnknownHosts() []string {
 	}
 
 	for name, group := range t.names.groups {
-		if group.missing || !group.vanished.IsZero() {
+		vanished := !group.vanishedAt.IsZero()
+		if group.missing || vanished {
 			unknown = append(unknown, name)
 		}
 	}
@@ -403,7 +404,8 @@ func (t *Table) nameDependencies(addr netip.Addr) (hosts []string, needsReverse,
 		list := &t.lists[i]
 		matched := match(list, &info)
 		overriding := candidates(list, matched)
-		if matched >= 0 {
+		listAdmits := matched >= 0
+		if listAdmits {
 			entitled = true
 			differs := func(entry *exportfs.Client) bool { return entry.Options != list.Clients[matched].Options }
 			if !slices.ContainsFunc(overriding, differs) {
@@ -454,9 +456,11 @@ func overrides(list *exportfs.Export, index, other int) bool {
 	return index < other
 }
 
-// unsettled reports whether the first lookup of any of these names is still pending, and when the
-// latest such lookup started. A lookup that has not started counts as starting now.
-func (s *names) unsettled(addr netip.Addr, hosts []string, needsReverse bool) (asked time.Time, pending bool) {
+// pendingFirstLookups reports whether the first lookup of any of these names is still pending, and
+// when the latest such lookup started. A lookup that has not started counts as starting now.
+func (s *names) pendingFirstLookups(
+	addr netip.Addr, hosts []string, needsReverse bool,
+) (lastStart time.Time, pending bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
@@ -468,31 +472,31 @@ func (s *names) unsettled(addr netip.Addr, hosts []string, needsReverse bool) (a
 		if started.IsZero() {
 			started = time.Now()
 		}
-		if started.After(asked) {
-			asked = started
+		if started.After(lastStart) {
+			lastStart = started
 		}
 	}
 
 	for _, hostName := range hosts {
 		if host := s.hosts[hostName]; host != nil {
-			note(host.settled, host.firstQuery)
+			note(host.finishedOnce, host.firstQuery)
 		}
 		if group := s.groups[hostName]; group != nil {
-			note(group.settled, group.firstQuery)
+			note(group.finishedOnce, group.firstQuery)
 		}
 	}
 
 	if !needsReverse {
-		return asked, pending
+		return lastStart, pending
 	}
 	if reverse := s.clientLookup(addr); reverse != nil {
-		note(reverse.settled, reverse.firstQuery)
+		note(reverse.finishedOnce, reverse.firstQuery)
 	}
-	return asked, pending
+	return lastStart, pending
 }
 
 // NextLookupDone returns a channel that is closed when the next lookup finishes.
-func (t *Table) NextLookupDone() <-chan struct{} { return t.names.finished.Next() }
+func (t *Table) NextLookupDone() <-chan struct{} { return t.names.lookupFinished.Next() }
 
 // Run resolves names until ctx is done. Exactly one Run must be running for host names in client
 // lists to take effect.
@@ -533,25 +537,25 @@ func (s *names) start(ctx context.Context, lookups *sync.WaitGroup) time.Duratio
 	defer s.mu.Unlock()
 
 	now := time.Now()
-	next := refreshHosts
+	next := hostRefreshInterval
 	for name, host := range s.hosts {
 		if begin(s, host, now, &next) {
 			ask := func() ([]netip.Addr, error) { return s.addressesOf(ctx, name) }
-			wait.Go(ctx, lookups, func() { finish(s, host, refreshHosts, ask) })
+			wait.Go(ctx, lookups, func() { finish(s, host, hostRefreshInterval, ask) })
 		}
 	}
 
 	for name, group := range s.groups {
 		if begin(s, &group.lookup, now, &next) {
 			ask := func() ([]string, error) { return s.membersOf(ctx, name, group) }
-			wait.Go(ctx, lookups, func() { finish(s, &group.lookup, refreshHosts, ask) })
+			wait.Go(ctx, lookups, func() { finish(s, &group.lookup, hostRefreshInterval, ask) })
 		}
 	}
 
 	for addr, reverse := range s.clients {
 		if begin(s, reverse, now, &next) {
 			ask := func() ([]string, error) { return s.namesOf(ctx, addr) }
-			wait.Go(ctx, lookups, func() { finish(s, reverse, refreshClients, ask) })
+			wait.Go(ctx, lookups, func() { finish(s, reverse, clientRefreshInterval, ask) })
 		}
 	}
 	return next
@@ -597,10 +601,10 @@ func finish[T comparable](cache *names, query *lookup[T], refresh time.Duration,
 	changed := false
 	if err == nil {
 		query.due = time.Now().Add(refresh)
-		changed = !query.known || !slices.Equal(answer, query.answer)
+		changed = !query.hasAnswer || !slices.Equal(answer, query.answer)
 		query.answer = answer
 		query.missing = missing
-		query.known = true
+		query.hasAnswer = true
 		cache.unsaved = cache.unsaved || changed
 	} else {
 		query.due = time.Now().Add(retryEvery)
@@ -610,13 +614,13 @@ func finish[T comparable](cache *names, query *lookup[T], refresh time.Duration,
 	cache.mu.Unlock()
 
 	if changed {
-		cache.changed()
+		cache.onChange()
 	}
 
 	// Do this last, so that waiting callers see the rules that follow from the answer.
 	cache.mu.Lock()
-	query.settled = true
-	cache.finished.Signal()
+	query.finishedOnce = true
+	cache.lookupFinished.Signal()
 	cache.mu.Unlock()
 	wait.Notify(cache.wake)
 }

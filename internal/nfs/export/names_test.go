@@ -237,14 +237,14 @@ func TestUnknown(t *testing.T) {
 		}
 
 		r.set(func() { r.err = errors.New("the network is unreachable") })
-		time.Sleep(refreshHosts + 2*time.Second)
+		time.Sleep(hostRefreshInterval + 2*time.Second)
 		if got := table.UnknownHosts(); len(got) != 1 {
 			t.Errorf("unknown hosts while the resolver is unreachable: got %q, want one", got)
 		}
 
 		r.set(func() { r.err = nil })
 		r.set(func() { r.hosts["cleint.example.com"] = []string{"10.0.0.2"} })
-		time.Sleep(refreshHosts + 2*time.Second)
+		time.Sleep(hostRefreshInterval + 2*time.Second)
 		if got := table.UnknownHosts(); len(got) > 0 {
 			t.Errorf("unknown hosts after the name was entered: got %q, want none", got)
 		}
@@ -272,13 +272,13 @@ func TestHostName(t *testing.T) {
 			}
 
 			resolver.set(func() { resolver.hosts["client.example.com"] = []string{"10.0.0.3"} })
-			time.Sleep(refreshHosts + 2*time.Second)
+			time.Sleep(hostRefreshInterval + 2*time.Second)
 			if table.allows("10.0.0.1") || !table.allows("10.0.0.3") {
 				t.Error("the name's new address was not noticed")
 			}
 
 			resolver.set(func() { resolver.err = errors.New("server failure") })
-			time.Sleep(10 * refreshHosts)
+			time.Sleep(10 * hostRefreshInterval)
 			if !table.allows("10.0.0.3") {
 				t.Error("a known client was refused while the name server fails, want it allowed")
 			}
@@ -317,7 +317,7 @@ func TestHostPattern(t *testing.T) {
 			r.names["10.0.0.9"] = []string{"a.example.com."}
 			r.hosts["a.example.com."] = []string{"10.0.0.9"}
 		})
-		time.Sleep(refreshClients + 10*time.Second)
+		time.Sleep(clientRefreshInterval + 10*time.Second)
 		if table.allows("10.0.0.1") || !table.allows("10.0.0.9") {
 			t.Error("the names' new addresses were not noticed")
 		}

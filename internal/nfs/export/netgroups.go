@@ -16,10 +16,10 @@ import (
 	"holdfast/internal/base/platform"
 )
 
-// vanishedFor is how long a netgroup keeps its members after the name service has stopped knowing
+// vanishedGrace is how long a netgroup keeps its members after the name service has stopped knowing
 // it. The C library reports an unreachable server in the same way as an unknown netgroup. The
 // kernel's server caches its decisions for as long.
-const vanishedFor = 30 * time.Minute
+const vanishedGrace = 30 * time.Minute
 
 // anyHost is the member that an empty host field stands for.
 const anyHost = ""
@@ -35,7 +35,7 @@ var (
 // netgroup is the lookup of a netgroup's hosts, which are sorted.
 type netgroup struct {
 	lookup[string]
-	vanished time.Time // since when the name service has not known it; zero if it does
+	vanishedAt time.Time // since when the name service has not known it; zero if it does
 }
 
 // has reports whether a client is a member. Like rpc.mountd, it tries the address, the host names,
@@ -80,16 +80,16 @@ func (s *names) membersOf(ctx context.Context, name string, group *netgroup) ([]
 	defer s.mu.Unlock()
 
 	if err == nil {
-		group.vanished = time.Time{}
+		group.vanishedAt = time.Time{}
 		return hosts, nil
 	}
 
 	hadMembers := len(group.answer) > 0
 	if isNotFound(err) && hadMembers {
-		if group.vanished.IsZero() {
-			group.vanished = time.Now()
+		if group.vanishedAt.IsZero() {
+			group.vanishedAt = time.Now()
 		}
-		if time.Since(group.vanished) < vanishedFor {
+		if time.Since(group.vanishedAt) < vanishedGrace {
 			// Unlike "not found", errVanished makes finish keep the previous members.
 			return nil, errVanished
 		}

@@ -132,7 +132,7 @@ func TestNetgroups(t *testing.T) {
 			t.Errorf("unknown names: got %q, want only @Desks", got)
 		}
 
-		time.Sleep(vanishedFor)
+		time.Sleep(vanishedGrace)
 		expect(table, "10.0.0.1", 0, 0)
 	})
 }

@@ -45,13 +45,18 @@ func (t *Table) Remember(file string, log *slog.Logger) error {
 	defer cache.mu.Unlock()
 
 	for name, addrs := range saved.Hosts {
-		cache.hosts[name] = &lookup[netip.Addr]{answer: addrs, known: true, settled: true, missing: len(addrs) == 0}
+		cache.hosts[name] = &lookup[netip.Addr]{
+			answer:       addrs,
+			hasAnswer:    true,
+			finishedOnce: true,
+			missing:      len(addrs) == 0,
+		}
 	}
 	for name, hosts := range saved.Netgroups {
-		cache.groups[name] = &netgroup{lookup: lookup[string]{answer: hosts, known: true, settled: true}}
+		cache.groups[name] = &netgroup{lookup: lookup[string]{answer: hosts, hasAnswer: true, finishedOnce: true}}
 	}
 	for addr, names := range saved.Clients {
-		cache.clients[addr] = &lookup[string]{answer: names, known: true, settled: true}
+		cache.clients[addr] = &lookup[string]{answer: names, hasAnswer: true, finishedOnce: true}
 	}
 	return nil
 }
@@ -91,12 +96,12 @@ func (s *names) answersLocked() *savedAnswers {
 	}
 
 	for name, host := range s.hosts {
-		if host.known {
+		if host.hasAnswer {
 			saved.Hosts[name] = host.answer
 		}
 	}
 	for name, group := range s.groups {
-		if group.known {
+		if group.hasAnswer {
 			saved.Netgroups[name] = group.answer
 		}
 	}
@@ -114,9 +119,9 @@ func (s *names) write(saved *savedAnswers) {
 	failed := err != nil
 
 	s.mu.Lock()
-	firstFailure := failed && !s.failed
+	firstFailure := failed && !s.saveFailed
 	s.saving = false
-	s.failed = failed
+	s.saveFailed = failed
 	if failed {
 		s.unsaved = true
 	}

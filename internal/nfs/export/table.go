@@ -30,22 +30,22 @@ type Table struct {
 	// answers caches the rules of the clients seen so far. It is replaced whenever any of its
 	// inputs changes. The slices are never modified.
 	answers map[netip.Addr]answer
-	// shared holds the same answers by the entries that they follow from, so that thousands of
-	// clients of thousands of exports need only a few.
-	shared map[string]answer
+	// sharedAnswers holds the same answers by the entries that they follow from, so that thousands
+	// of clients of thousands of exports need only a few.
+	sharedAnswers map[string]answer
 }
 
 // member is an export's ID and the index of its client list in Table.lists.
 type member struct {
-	id   uint32
-	list int
+	id        uint32
+	listIndex int
 }
 
-// answer holds a client's rules for ports below firstUnprivilegedPort (reserved) and for any port
-// (open). The unresolved rules may apply instead, depending on names that have not been resolved.
+// answer holds a client's rules for ports below firstUnprivilegedPort and for any port
+// at all. The unresolved rules may apply instead, depending on names that have not been resolved.
 type answer struct {
-	reserved, open                     []exportfs.Rule
-	reservedUnresolved, openUnresolved []volume.UnresolvedRule
+	reservedPort, anyPort                     []exportfs.Rule
+	reservedPortUnresolved, anyPortUnresolved []volume.UnresolvedRule
 }
 
 // firstUnprivilegedPort is the first unprivileged port, IPPORT_RESERVED.
@@ -81,7 +81,7 @@ func (t *Table) Set(exports []exportfs.Export) error {
 	t.lists = lists
 	t.members = members
 	t.answers = map[netip.Addr]answer{}
-	t.shared = map[string]answer{}
+	t.sharedAnswers = map[string]answer{}
 	return nil
 }
 
@@ -103,7 +103,7 @@ func groupByList(exports []exportfs.Export) (lists []exportfs.Export, members []
 			}
 			listIndex = indexByKey[key]
 		}
-		members[i] = member{id: exportfs.ID(export.Path), list: listIndex}
+		members[i] = member{id: exportfs.ID(export.Path), listIndex: listIndex}
 	}
 
 	slices.SortFunc(members, func(a, b member) int { return cmp.Compare(a.id, b.id) })
@@ -142,16 +142,16 @@ func (t *Table) ClientList(path string) []string {
 
 // Rules returns one rule for each export that the client at addr may use from a port below 1024,
 // sorted by export. It never blocks. The caller must not modify the result.
-func (t *Table) Rules(addr netip.Addr) []exportfs.Rule { return t.answer(addr).reserved }
+func (t *Table) Rules(addr netip.Addr) []exportfs.Rule { return t.answer(addr).reservedPort }
 
 // RulesFrom is like Rules, but takes the client's port into account. Only exports marked "insecure"
 // admit requests from unprivileged ports.
 func (t *Table) RulesFrom(client netip.AddrPort) []exportfs.Rule {
 	rules := t.answer(client.Addr())
 	if isUnprivileged(client) {
-		return rules.open
+		return rules.anyPort
 	}
-	return rules.reserved
+	return rules.reservedPort
 }
 
 // UnresolvedRules returns the rules that may replace the result of RulesFrom once all names in
@@ -161,9 +161,9 @@ func (t *Table) RulesFrom(client netip.AddrPort) []exportfs.Rule {
 func (t *Table) UnresolvedRules(client netip.AddrPort) []volume.UnresolvedRule {
 	rules := t.answer(client.Addr())
 	if isUnprivileged(client) {
-		return rules.openUnresolved
+		return rules.anyPortUnresolved
 	}
-	return rules.reservedUnresolved
+	return rules.reservedPortUnresolved
 }
 
 // isUnprivileged reports whether the client's port is unprivileged. Port 0 is not a real port, and
@@ -197,26 +197,26 @@ func (t *Table) compute(addr netip.Addr) answer {
 
 	if len(t.answers) >= maxCached {
 		clear(t.answers)
-		clear(t.shared)
+		clear(t.sharedAnswers)
 	}
 
-	rules, ok := t.shared[string(key)]
+	rules, ok := t.sharedAnswers[string(key)]
 	if !ok {
 		rules = t.expand(key)
-		t.shared[string(key)] = rules
+		t.sharedAnswers[string(key)] = rules
 	}
 	t.answers[addr] = rules
 	return rules
 }
 
-// The states of a candidate in a key of Table.shared.
+// The states of a candidate in a key of Table.sharedAnswers.
 const (
 	candidateDecided    = 0
 	candidateUnresolved = 1
 )
 
-// sharedKey returns a client's key in Table.shared. The key lists the entries that apply or may
-// apply: in each list, the index of the matching entry plus one, and then for each candidate
+// sharedKey returns a client's key in Table.sharedAnswers. The key lists the entries that apply or
+// may apply: in each list, the index of the matching entry plus one, and then for each candidate
 // whether its name is unresolved. t.mu must be held.
 func (t *Table) sharedKey(info *client) []byte {
 	var key []byte
@@ -227,7 +227,7 @@ func (t *Table) sharedKey(info *client) []byte {
 
 		for _, entry := range candidates(list, matched) {
 			sameOptions := matched >= 0 && entry.Options == list.Clients[matched].Options
-			if sameOptions || t.names.knows(&entry.Match, info.addr) {
+			if sameOptions || t.names.canDecide(&entry.Match, info.addr) {
 				key = append(key, candidateDecided)
 			} else {
 				key = append(key, candidateUnresolved)
@@ -239,8 +239,8 @@ func (t *Table) sharedKey(info *client) []byte {
 
 // listOutcome is what one client list says about a client.
 type listOutcome struct {
-	matched    int                // the index of the entry that applies, or -1
-	unresolved []*exportfs.Client // the entries that may apply instead
+	matchedIndex int                // the index of the entry that applies, or -1
+	unresolved   []*exportfs.Client // the entries that may apply instead
 }
 
 // parseSharedKey decodes a result of sharedKey into one outcome for each of t.lists.
@@ -249,10 +249,10 @@ func (t *Table) parseSharedKey(key []byte) []listOutcome {
 	for i := range t.lists {
 		outcome := &outcomes[i]
 		number, size := binary.Uvarint(key)
-		outcome.matched = int(number) - 1 // sharedKey has added one, so that it can encode -1.
+		outcome.matchedIndex = int(number) - 1 // sharedKey has added one, so that it can encode -1.
 		key = key[size:]
 
-		for _, entry := range candidates(&t.lists[i], outcome.matched) {
+		for _, entry := range candidates(&t.lists[i], outcome.matchedIndex) {
 			if key[0] == candidateUnresolved {
 				outcome.unresolved = append(outcome.unresolved, entry)
 			}
@@ -268,27 +268,27 @@ func (t *Table) expand(key []byte) answer {
 
 	var rules answer
 	for _, export := range t.members {
-		outcome := &outcomes[export.list]
+		outcome := &outcomes[export.listIndex]
 		admitsAnyPort := false
-		if outcome.matched >= 0 {
-			options := t.lists[export.list].Clients[outcome.matched].Options
-			rules.reserved = append(rules.reserved, options.Rule(export.id))
+		if outcome.matchedIndex >= 0 {
+			options := t.lists[export.listIndex].Clients[outcome.matchedIndex].Options
+			rules.reservedPort = append(rules.reservedPort, options.Rule(export.id))
 			if options.Insecure {
 				admitsAnyPort = true
-				rules.open = append(rules.open, options.Rule(export.id))
+				rules.anyPort = append(rules.anyPort, options.Rule(export.id))
 			}
 		}
 
 		for _, entry := range outcome.unresolved {
 			rule := volume.UnresolvedRule{Rule: entry.Options.Rule(export.id)}
-			rules.reservedUnresolved = append(rules.reservedUnresolved, rule)
+			rules.reservedPortUnresolved = append(rules.reservedPortUnresolved, rule)
 
 			// For an unprivileged port, the entry matters if it would grant access or take it away.
 			grants := entry.Options.Insecure
 			revokes := admitsAnyPort && !grants
 			if grants || revokes {
 				rule.Denied = revokes
-				rules.openUnresolved = append(rules.openUnresolved, rule)
+				rules.anyPortUnresolved = append(rules.anyPortUnresolved, rule)
 			}
 		}
 	}
@@ -300,7 +300,7 @@ func (t *Table) clearCache() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.answers = map[netip.Addr]answer{}
-	t.shared = map[string]answer{}
+	t.sharedAnswers = map[string]answer{}
 }
 
 // client holds the known information about a client.

@@ -37,7 +37,7 @@ const (
 // volume.Footprint.Logged.
 func (g *Gateway) reserve(budget *Budget, size int) error {
 	// Adding before comparing keeps concurrent requests from each taking the same space.
-	admitted := g.admitted.Add(int64(size))
+	admitted := g.reservedBytes.Add(int64(size))
 	ahead := uint64(admitted - int64(size))
 	if g.logHasRoom(budget, size, ahead) {
 		return nil
@@ -45,7 +45,7 @@ func (g *Gateway) reserve(budget *Budget, size int) error {
 
 	g.unreserve(size)
 	// Waiting for space is pointless on a node that could not propose the entry anyway.
-	if g.serving() == nil {
+	if g.servingLeadership() == nil {
 		return ErrNotServing
 	}
 	return AwaitLog
@@ -53,7 +53,7 @@ func (g *Gateway) reserve(budget *Budget, size int) error {
 
 // unreserve gives back the log space that reserve has taken.
 func (g *Gateway) unreserve(size int) {
-	left := g.admitted.Add(-int64(size))
+	left := g.reservedBytes.Add(-int64(size))
 	if invariants.Enabled && left < 0 {
 		invariants.Failf("gateway: %d bytes of log space were given back that were not reserved", -left)
 	}
@@ -76,10 +76,10 @@ func (g *Gateway) logHasRoom(budget *Budget, size int, ahead uint64) bool {
 	return g.cfg.Volume.Footprint().Logged+ahead < end
 }
 
-// divide decides where the data of a WRITE goes: into a pack, nowhere because the WRITE will be
-// refused, or else into the entry. On a full disk data is overwritten in place, because a pack
-// frees the old space only later.
-func (g *Gateway) divide(req *Request, room txn.Room) (packed, omitted volume.Span) {
+// placeWriteData decides where the data of a WRITE goes: into a pack, nowhere because the WRITE
+// will be refused, or else into the entry. On a full disk data is overwritten in place, because a
+// pack frees the old space only later.
+func (g *Gateway) placeWriteData(req *Request, room txn.Room) (packed, omitted volume.Span) {
 	minPackBytes := cmp.Or(g.cfg.MinPackBytes, DefaultMinPackBytes)
 	// Most calls are short, and are spared the decoding.
 	mayPack := !room.Full && len(req.Call.Args) >= int(minPackBytes)

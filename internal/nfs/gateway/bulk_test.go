@@ -101,7 +101,7 @@ func TestLogBudget(t *testing.T) {
 	h.must(write(10000))
 
 	h.g.Follow()
-	if h.g.admitted.Load() != 0 {
-		t.Errorf("%d bytes remain reserved after Follow, want 0", h.g.admitted.Load())
+	if h.g.reservedBytes.Load() != 0 {
+		t.Errorf("%d bytes remain reserved after Follow, want 0", h.g.reservedBytes.Load())
 	}
 }

@@ -43,11 +43,11 @@ func (g *Gateway) Exec(ctx context.Context, kind volume.EntryKind, payload []byt
 
 	replied := make(chan []byte, 1)
 	done := func(reply []byte) { replied <- bytes.Clone(reply) }
-	g.register(entry.Proposal, waiter{bytes: reserved, done: done})
-	defer g.take(entry.Proposal)
+	g.register(entry.Proposal, waiter{reservedBytes: reserved, done: done})
+	defer g.takeWaiter(entry.Proposal)
 
 	// The waiter is registered first, so that no Follow after this check can miss it.
-	if g.serving() == nil {
+	if g.servingLeadership() == nil {
 		return ErrNotServing
 	}
 	if err := g.cfg.Raft.Propose(entry.Encode()); err != nil {

@@ -213,7 +213,8 @@ func supportedVersion(call *rpc.Call) bool {
 //  1. A read reflects every change that was acknowledged before it began. Read checks the lease
 //     before it executes the request, and again afterward, because it may have waited for the disk.
 //  2. What a leader keeps in memory (slots, client leases, unlogged opens) decides requests only in
-//     its own term. All of it is in a leadership, whose term serving compares with Raft's.
+//     its own term. All of it is in a leadership, whose term servingLeadership compares with
+//     Raft's.
 //  3. An entry holds everything that its outcome depends on, other than the replicated state: the
 //     time, a random number, the client's rules and groups, the room on the disks and the leader's
 //     notes. Propose collects them, and frame must deliver them unchanged although it overwrites
@@ -221,9 +222,10 @@ func supportedVersion(call *rpc.Call) bool {
 //  4. The reply to an entry goes to the request that proposed it, once, and only after it has been
 //     applied. Proposal numbers are unique among nodes, and start at random after a restart. A
 //     waiter is registered before Raft sees its entry, and is completed by the caller that removes
-//     it from the map: take or Follow.
-//  5. The log space of every waiter is counted in admitted, and is given back once. It is reserved
-//     before the waiter is registered, and returned after the waiter is removed. See Budget.
+//     it from the map: takeWaiter or Follow.
+//  5. The log space of every waiter is counted in reservedBytes, and is given back once. It is
+//     reserved before the waiter is registered, and returned after the waiter is removed. See
+//     Budget.
 //
 // Logging every request would make the first two unnecessary, but reading would then cost a flush
 // on a majority, and space on disks that may be full. Even logging only the opens, in the
@@ -235,30 +237,30 @@ type Gateway struct {
 	current atomic.Pointer[leadership] // nil while not leading
 	nfs3    *nfs3.Program              // nil if Config.Programs has none
 
-	counter  atomic.Uint64
-	mu       sync.Mutex
-	waiters  map[uint64]waiter // by proposal number
-	admitted atomic.Int64      // the bytes of entries that are not applied yet; see reserve
+	proposalCounter atomic.Uint64
+	mu              sync.Mutex
+	waiters         map[uint64]waiter // by proposal number
+	reservedBytes   atomic.Int64      // the bytes of entries that are not applied yet; see reserve
 
-	queued []queuer // connections with unflushed replies; owned by Applied
+	unflushedConns []queuer // connections with unflushed replies; owned by Applied
 }
 
 // leadership is the state of one term as leader, created by Lead.
 type leadership struct {
 	term       uint64
 	leader     *nfs4.Leader
-	replies    nfs3.ReplyAges // owned by Tick
+	replyAges  nfs3.ReplyAges // owned by Tick
 	rejections rejections
 }
 
 // waiter holds what must be done when a proposed entry has been applied.
 type waiter struct {
-	conn      Conn
-	done      func(reply []byte) // releases the request's resources; may be nil
-	protector Protector          // may be nil
-	release   func()             // that of nfs4.Leader.Prepare; may be nil
-	bytes     int                // taken by reserve
-	costs     *volume.Costs      // receives those of the entry; nil unless the request is metered
+	conn          Conn
+	done          func(reply []byte) // releases the request's resources; may be nil
+	protector     Protector          // may be nil
+	release       func()             // that of nfs4.Leader.Prepare; may be nil
+	reservedBytes int                // taken by reserve
+	costs         *volume.Costs      // receives those of the entry; nil unless the request is metered
 }
 
 // New returns a gateway in the follower state.
@@ -269,7 +271,7 @@ func New(cfg Config) *Gateway {
 	// Entries proposed before this node restarted may still be applied, so their numbers must not
 	// match new waiters. The counter therefore starts at a random point in the lower half of its
 	// range.
-	g.counter.Store((cfg.Clock.Random() & counterMask) / 2)
+	g.proposalCounter.Store((cfg.Clock.Random() & counterMask) / 2)
 	return g
 }
 
@@ -323,9 +325,9 @@ type Request struct {
 	// Target is the call's file, for statistics.
 	Target volume.Target
 	// Inherited means that the call comes from a mount of the volume's predecessor. If it had one
-	// of that server's handles, translated ends with Call.Args, in place of the caller's buffer.
-	Inherited  bool
-	translated []byte
+	// of that server's handles, translatedBuf ends with Call.Args, in place of the caller's buffer.
+	Inherited     bool
+	translatedBuf []byte
 	// compound has only Notes unless the call is an NFSv4 compound.
 	compound nfs4.Summary
 }
@@ -544,10 +546,10 @@ func (g *Gateway) resolveGroups(req *Request) {
 		return
 	}
 
-	known, resolved := g.cfg.Groups(req.Client.Addr(), auth.UID)
+	allGroups, resolved := g.cfg.Groups(req.Client.Addr(), auth.UID)
 	req.PendingLookup = resolved
-	if known != nil {
-		req.Groups = union(known, auth.Groups)
+	if allGroups != nil {
+		req.Groups = union(allGroups, auth.Groups)
 	}
 }
 
@@ -588,11 +590,11 @@ func (g *Gateway) program(prog, vers uint32) volume.Program {
 	return nil
 }
 
-// serving returns the leadership created by the last call to Lead if the node is still serving in
-// that term, and nil otherwise. The node may have lost and regained leadership before Follow and
-// Lead report it. Slot and lease state from the earlier term does not reflect what clients did
-// under the leaders in between.
-func (g *Gateway) serving() *leadership {
+// servingLeadership returns the leadership created by the last call to Lead if the node is still
+// serving in that term, and nil otherwise. The node may have lost and regained leadership before
+// Follow and Lead report it. Slot and lease state from the earlier term does not reflect what
+// clients did under the leaders in between.
+func (g *Gateway) servingLeadership() *leadership {
 	if current := g.current.Load(); current != nil && g.cfg.Raft.ServingTerm() == current.term {
 		return current
 	}
@@ -614,7 +616,7 @@ func (g *Gateway) serving() *leadership {
 //  5. Prepare comes last, because it holds off unlogged opens of the request's files until release
 //     is called (../nfs4/DESIGN.md). Only a second check of the lease follows.
 func (g *Gateway) admit(conn Conn, req *Request, logged bool) (reply []byte, release func(), err error) {
-	current := g.serving()
+	current := g.servingLeadership()
 	if current == nil {
 		return nil, nil, ErrNotServing
 	}
@@ -650,8 +652,8 @@ func (g *Gateway) admit(conn Conn, req *Request, logged bool) (reply []byte, rel
 		previewer, _ = req.program.(volume.Previewer)
 	}
 	release, req.OpensLogged = current.leader.Prepare(&req.Request, &req.compound, previewer, now)
-	if req.OpensLogged != nil {
-		// The request needs state that is not in the log yet.
+	needsUnloggedOpens := req.OpensLogged != nil
+	if needsUnloggedOpens {
 		if err := g.settle(current); err != nil {
 			return nil, nil, err
 		}
@@ -659,7 +661,7 @@ func (g *Gateway) admit(conn Conn, req *Request, logged bool) (reply []byte, rel
 	}
 
 	// Prepare may have waited for the disk, and what it has decided holds only for its own term.
-	if logged && g.serving() != current {
+	if logged && g.servingLeadership() != current {
 		if release != nil {
 			release()
 		}
@@ -694,7 +696,7 @@ func (g *Gateway) Read(conn Conn, req *Request, reply *xdr.Encoder) error {
 	// The data just read is current only if the lease is still held afterward. Also check for
 	// failure: an entry that fails partway stops the replica, but readers may see its partial
 	// effects first.
-	if g.cfg.Volume.Failed() || g.serving() == nil {
+	if g.cfg.Volume.Failed() || g.servingLeadership() == nil {
 		reply.Truncate(start)
 		return ErrNotServing
 	}
@@ -728,7 +730,8 @@ func (g *Gateway) reportRead(req *Request, reply []byte) {
 		g.cfg.OnAudit(req.Audit)
 	}
 
-	if req.Unprotected != 0 {
+	refusedAsUnprotected := req.Unprotected != noExport
+	if refusedAsUnprotected {
 		rule, _ := req.Listed(req.Unprotected)
 		g.reportRefusal(Refusal{
 			Client:      req.Client,
@@ -753,7 +756,7 @@ func (g *Gateway) reportRead(req *Request, reply []byte) {
 // called.
 func (g *Gateway) Propose(conn Conn, req *Request, buf []byte, done func(reply []byte)) error {
 	budget := g.cfg.Budget()
-	packed, omitted := g.divide(req, budget.Room)
+	packed, omitted := g.placeWriteData(req, budget.Room)
 	// The entry of a COPY also holds data, which admit adds later.
 	copyBytes := req.compound.LimitCopy(len(req.Call.Args), budget.Room.Full)
 	size := len(req.Call.Args) - int(omitted.Len) + copyBytes
@@ -800,16 +803,17 @@ func (g *Gateway) Propose(conn Conn, req *Request, buf []byte, done func(reply [
 	}
 	req.compound.Release()
 
-	waiting := waiter{conn: conn, done: done, release: release, protector: req.Protector, bytes: size}
+	waiting := waiter{conn: conn, done: done, release: release, protector: req.Protector, reservedBytes: size}
 	if req.Metered {
 		waiting.costs = &req.Costs
 	}
-	if req.translated == nil {
+	argsInCallersBuffer := req.translatedBuf == nil
+	if argsInCallersBuffer {
 		return g.propose(entry.Proposal, frame(&entry, buf), waiting)
 	}
 
 	// The log gets the translated copy and recycles it, so the caller's buffer is recycled here.
-	if err := g.propose(entry.Proposal, frame(&entry, req.translated), waiting); err != nil {
+	if err := g.propose(entry.Proposal, frame(&entry, req.translatedBuf), waiting); err != nil {
 		return err
 	}
 	buffers.Put(buf)
@@ -822,7 +826,7 @@ func (g *Gateway) propose(proposal uint64, entry []byte, waiting waiter) error {
 	g.register(proposal, waiting)
 
 	if err := g.cfg.Raft.Propose(entry); err != nil {
-		if _, ours := g.take(proposal); !ours {
+		if _, ours := g.takeWaiter(proposal); !ours {
 			// A concurrent Follow has dropped all waiters, including this one: done was called, and
 			// the connection is being closed.
 			return nil
@@ -849,7 +853,7 @@ func (g *Gateway) proposeNFS4(command []byte, done func()) error {
 // Settle proposes a command that logs what only the leader's memory holds so far, such as opens
 // that have lasted (see nfs4.Leader.Settle). It does nothing unless this node is serving.
 func (g *Gateway) Settle() {
-	if current := g.serving(); current != nil {
+	if current := g.servingLeadership(); current != nil {
 		_ = g.settle(current) // the next call tries again
 	}
 }
@@ -862,7 +866,7 @@ func (g *Gateway) settle(current *leadership) error {
 		return nil
 	}
 
-	if g.serving() != current {
+	if g.servingLeadership() != current {
 		done(false /* applied */)
 		return ErrNotServing
 	}
@@ -876,7 +880,7 @@ func (g *Gateway) settle(current *leadership) error {
 
 // LogOpens calls nfs4.Leader.LogOpens if this node is serving the volume.
 func (g *Gateway) LogOpens(ctx context.Context) error {
-	current := g.serving()
+	current := g.servingLeadership()
 	if current == nil {
 		return nil
 	}
@@ -888,7 +892,7 @@ func (g *Gateway) LogOpens(ctx context.Context) error {
 // told to retry.
 func (g *Gateway) Conflict(req *Request) *nfs4.Conflict {
 	changer, ok := req.program.(volume.Changer)
-	current := g.serving()
+	current := g.servingLeadership()
 	if !ok || current == nil {
 		return nil
 	}
@@ -903,7 +907,7 @@ func (g *Gateway) Conflict(req *Request) *nfs4.Conflict {
 
 // nextProposal returns a new proposal number.
 func (g *Gateway) nextProposal() uint64 {
-	count := g.counter.Add(1) & counterMask
+	count := g.proposalCounter.Add(1) & counterMask
 	return g.cfg.Node<<counterBits | count
 }
 
@@ -927,7 +931,8 @@ func frame(entry *volume.Entry, buf []byte) []byte {
 
 // Command proposes an entry that no client waits for.
 func (g *Gateway) Command(kind volume.EntryKind, client netip.AddrPort, payload []byte) error {
-	if g.cfg.Raft.ServingTerm() == 0 {
+	isServing := g.cfg.Raft.ServingTerm() != 0
+	if !isServing {
 		return ErrNotServing
 	}
 
@@ -955,7 +960,7 @@ func (g *Gateway) Command(kind volume.EntryKind, client netip.AddrPort, payload 
 
 	entry.Room = budget.Room
 	entry.Proposal = g.nextProposal()
-	return g.propose(entry.Proposal, entry.Encode(), waiter{bytes: len(payload)})
+	return g.propose(entry.Proposal, entry.Encode(), waiter{reservedBytes: len(payload)})
 }
 
 // CommandNFS4 proposes a command of nfs4.Program.
@@ -966,7 +971,7 @@ func (g *Gateway) CommandNFS4(command []byte) error {
 
 // RecallDelegations calls nfs4.Leader.RecallAll if this node is serving the volume.
 func (g *Gateway) RecallDelegations(ctx context.Context) error {
-	current := g.serving()
+	current := g.servingLeadership()
 	if current == nil {
 		return nil
 	}
@@ -984,14 +989,14 @@ func (g *Gateway) register(proposal uint64, waiting waiter) {
 	g.waiters[proposal] = waiting
 }
 
-// take removes the waiter of an entry that has been applied or never will be.
-func (g *Gateway) take(proposal uint64) (waiter, bool) {
+// takeWaiter removes the waiter of an entry that has been applied or never will be.
+func (g *Gateway) takeWaiter(proposal uint64) (waiter, bool) {
 	g.mu.Lock()
 	waiting, ok := g.waiters[proposal]
 	delete(g.waiters, proposal)
 	g.mu.Unlock()
 
-	g.unreserve(waiting.bytes)
+	g.unreserve(waiting.reservedBytes)
 	if waiting.release != nil {
 		waiting.release()
 	}
@@ -1007,11 +1012,11 @@ func (g *Gateway) Applied(entry, reply []byte, more bool) {
 		return
 	}
 
-	for _, conn := range g.queued {
+	for _, conn := range g.unflushedConns {
 		conn.Flush()
 	}
-	clear(g.queued)
-	g.queued = g.queued[:0]
+	clear(g.unflushedConns)
+	g.unflushedConns = g.unflushedConns[:0]
 }
 
 // answer completes the waiter of an applied entry, if this node has one. It sends the reply, or
@@ -1026,7 +1031,7 @@ func (g *Gateway) answer(entry, reply []byte, more bool) {
 		return // This node has not proposed the entry, or does not wait for it.
 	}
 
-	waiting, ok := g.take(proposal)
+	waiting, ok := g.takeWaiter(proposal)
 	if !ok {
 		return
 	}
@@ -1049,7 +1054,7 @@ func (g *Gateway) answer(entry, reply []byte, more bool) {
 		return
 	}
 	if err := conn.Queue(reply); err == nil {
-		g.queued = append(g.queued, conn)
+		g.unflushedConns = append(g.unflushedConns, conn)
 	}
 }
 
@@ -1077,7 +1082,7 @@ func (g *Gateway) Follow() {
 	g.mu.Unlock()
 
 	for _, waiting := range dropped {
-		g.unreserve(waiting.bytes)
+		g.unreserve(waiting.reservedBytes)
 		if waiting.done != nil {
 			waiting.done(nil)
 		}
@@ -1088,7 +1093,7 @@ func (g *Gateway) Follow() {
 // cached replies, and update the access times of files that were read. It must be called from a
 // single goroutine.
 func (g *Gateway) Tick() {
-	current := g.serving()
+	current := g.servingLeadership()
 	if current == nil {
 		return
 	}
@@ -1097,7 +1102,7 @@ func (g *Gateway) Tick() {
 	current.rejections.expire(g.cfg.Clock.MonotonicNS())
 
 	if g.nfs3 != nil {
-		if command := current.replies.Expired(g.nfs3, g.cfg.Volume, g.cfg.Clock.MonotonicNS()); command != nil {
+		if command := current.replyAges.Expired(g.nfs3, g.cfg.Volume, g.cfg.Clock.MonotonicNS()); command != nil {
 			payload := volume.CommandPayload(rpc.ProgNFS, nfs3.Version, command)
 			// If the proposal fails, the next call returns the command again.
 			_ = g.Command(volume.EntryCommand, netip.AddrPort{}, payload)
@@ -1111,7 +1116,7 @@ func (g *Gateway) Tick() {
 
 	for _, command := range current.leader.Expired(g.cfg.Clock.MonotonicNS()) {
 		// The next leader restarts the leases, even if it is this node.
-		if g.serving() != current {
+		if g.servingLeadership() != current {
 			return
 		}
 		// If the proposal fails, the next call returns the command again.

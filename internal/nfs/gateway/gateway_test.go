@@ -568,7 +568,7 @@ func TestHeader(t *testing.T) {
 // wraps.
 func TestProposalNumbers(t *testing.T) {
 	h := newHarness(t)
-	h.g.counter.Store(1<<counterBits - 2)
+	h.g.proposalCounter.Store(1<<counterBits - 2)
 	seen := map[uint64]bool{}
 	for _, name := range []string{"a", "b", "c"} {
 		_, err := h.propose(h.mkdir(name))

@@ -13,11 +13,11 @@ func (g *Gateway) assertNewWaiterLocked(proposal uint64, added waiter) {
 	}
 
 	// More may be reserved, by requests that are not registered yet or have just been removed.
-	held := int64(added.bytes)
+	held := int64(added.reservedBytes)
 	for _, waiting := range g.waiters {
-		held += int64(waiting.bytes)
+		held += int64(waiting.reservedBytes)
 	}
-	if reserved := g.admitted.Load(); reserved < held {
+	if reserved := g.reservedBytes.Load(); reserved < held {
 		invariants.Failf("gateway: the waiters hold %d bytes of log space, but %d are reserved", held, reserved)
 	}
 }

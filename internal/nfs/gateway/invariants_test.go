@@ -18,12 +18,12 @@ func TestAssertionsFire(t *testing.T) {
 	}{
 		{
 			name:    "proposal number reused",
-			corrupt: func(g *Gateway, _ []byte) { g.counter.Store(g.counter.Load() - 1) },
+			corrupt: func(g *Gateway, _ []byte) { g.proposalCounter.Store(g.proposalCounter.Load() - 1) },
 			want:    "already has a waiter",
 		},
 		{
 			name:    "reservation lost",
-			corrupt: func(g *Gateway, _ []byte) { g.admitted.Store(0) },
+			corrupt: func(g *Gateway, _ []byte) { g.reservedBytes.Store(0) },
 			want:    "the waiters hold",
 		},
 		{

@@ -459,7 +459,7 @@ func TestUnloggedOpens(t *testing.T) {
 			o.close(ok)
 			h.loggedOpens(0)
 		},
-		"files are predicted by path too": func(h *harness, a, b *session4) {
+		"files are predicted by path too": func(_ *harness, a, b *session4) {
 			root := &nfsv4.NfsArgop4_OP_PUTROOTFH{}
 			export := &nfsv4.NfsArgop4_OP_LOOKUP{Oplookup: nfsv4.Lookup4args{Objname: testExport[1:]}}
 			o := a.open("f", read)
@@ -566,7 +566,7 @@ func TestUnloggedCloses(t *testing.T) {
 			})
 			h.entries(1, func() { h.loggedOpens(0) })
 		},
-		"the stateid ends at once": func(h *harness, _, _ *session4, o *opened) {
+		"the stateid ends at once": func(_ *harness, _, _ *session4, o *opened) {
 			o.close(ok)
 			o.read(bad)
 			o.test(bad)

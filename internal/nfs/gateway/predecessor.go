@@ -9,8 +9,8 @@ import (
 	"holdfast/internal/wire/xdr"
 )
 
-// maxTranslated bounds the lookups for one call. No call that can succeed has more handles.
-const maxTranslated = 64
+// maxTranslatedHandles bounds the lookups for one call. No call that can succeed has more handles.
+const maxTranslatedHandles = 64
 
 // translate replaces the predecessor's handles in a call by the volume's own, so that rules, limits
 // and the log treat them like any other. Those that were never recorded stay, and are stale. It
@@ -23,53 +23,55 @@ func (g *Gateway) translate(req *Request, former *schema.Predecessor) bool {
 
 	canAnswer := former.Stage != predecessor.Withdrawn
 	args := req.Call.Args
-	headroom := volume.HeadroomBytes(len(req.Rules)) + usualCallHeader
+	headroom := volume.HeadroomBytes(len(req.Rules)) + usualCallHeaderBytes
 	var translated xdr.Encoder
-	copied := 0 // the bytes of args that translated covers
+	copiedBytes := 0 // the bytes of args that translated covers
 	handles := 0
 
-	program.EachHandle(&req.Request, func(old []byte) {
+	program.EachHandle(&req.Request, func(oldHandle []byte) {
 		// A handle of the volume's own may have been obtained through a mount of the predecessor.
-		if schema.HandleVia(old) != 0 {
+		if schema.HandleVia(oldHandle) != 0 {
 			req.Inherited = true
 		}
 		handles++
-		if !canAnswer || handles > maxTranslated {
+		if !canAnswer || handles > maxTranslatedHandles {
 			return
 		}
-		offset, within := content.OffsetIn(args, old)
-		if !within || schema.IsNative(old) {
+		offset, within := content.OffsetIn(args, oldHandle)
+		if !within || schema.IsNative(oldHandle) {
 			return
 		}
 
 		// While the files are being copied, no handle can be translated yet, and the client must
 		// not be told that it is stale.
-		own, err := g.cfg.Volume.Translate(old)
+		ownHandle, err := g.cfg.Volume.Translate(oldHandle)
 		canAnswer = err == nil && former.Stage != predecessor.Copying
-		if own == nil || !canAnswer {
+		if ownHandle == nil || !canAnswer {
 			return
 		}
 		req.Inherited = true
 
 		// The copy is started at the first replacement. Its headroom lets frame encode the entry in
 		// place.
-		if copied == 0 {
+		firstReplacement := copiedBytes == 0
+		if firstReplacement {
 			buf := buffers.Get(headroom + len(args) + 2*schema.HandleBytes)
 			translated.Reset(buf[:headroom])
 		}
 		const lengthBytes = 4 // the handle's length precedes it, and is replaced too
-		translated.Raw(args[copied : offset-lengthBytes])
-		translated.Opaque(own)
-		copied = offset + len(old) + xdr.Pad(len(old))
+		translated.Raw(args[copiedBytes : offset-lengthBytes])
+		translated.Opaque(ownHandle)
+		copiedBytes = offset + len(oldHandle) + xdr.Pad(len(oldHandle))
 	})
 
-	if canAnswer && copied > 0 {
-		translated.Raw(args[copied:])
-		req.translated = translated.Bytes()
-		req.Call.Args = req.translated[headroom:]
+	replacedAny := copiedBytes > 0
+	if canAnswer && replacedAny {
+		translated.Raw(args[copiedBytes:])
+		req.translatedBuf = translated.Bytes()
+		req.Call.Args = req.translatedBuf[headroom:]
 	}
 	return canAnswer
 }
 
-// usualCallHeader is the room for the fields of an entry that replace the RPC header.
-const usualCallHeader = 192
+// usualCallHeaderBytes is the room for the fields of an entry that replace the RPC header.
+const usualCallHeaderBytes = 192

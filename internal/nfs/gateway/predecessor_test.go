@@ -455,7 +455,7 @@ func BenchmarkOldHandles(b *testing.B) {
 			})
 			b.ReportAllocs()
 			for b.Loop() {
-				buffers.Put(s.decode(record, true /* mutates */).translated)
+				buffers.Put(s.decode(record, true /* mutates */).translatedBuf)
 			}
 		})
 	}

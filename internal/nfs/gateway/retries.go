@@ -34,8 +34,8 @@ type rejections struct {
 }
 
 type rejection struct {
-	xid uint32
-	at  int64 // monotonic nanoseconds
+	xid  uint32
+	atNS int64 // monotonic nanoseconds
 }
 
 // tracksRejections reports whether a retry of the request is recognized through rejections. A
@@ -68,7 +68,7 @@ func (r *rejections) add(client netip.Addr, xid uint32, now int64) {
 
 	list := r.byClient[client]
 	excess := max(0, len(list)+1-maxRejected)
-	r.byClient[client] = append(list[excess:], rejection{xid: xid, at: now})
+	r.byClient[client] = append(list[excess:], rejection{xid: xid, atNS: now})
 }
 
 // takeLocked removes a rejection, and reports whether there was one.
@@ -86,7 +86,7 @@ func (r *rejections) expire(now int64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 
-	expired := func(rejected rejection) bool { return now-rejected.at > rejectionTTL }
+	expired := func(rejected rejection) bool { return now-rejected.atNS > rejectionTTL }
 	for client, list := range r.byClient {
 		r.byClient[client] = slices.DeleteFunc(list, expired)
 		if len(r.byClient[client]) == 0 {

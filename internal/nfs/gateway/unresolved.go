@@ -26,7 +26,8 @@ func (g *Gateway) dependsOnUnresolved(req *Request, scope volume.Scope) bool {
 		return false
 	}
 
-	if len(req.Rules) == 0 {
+	admittedNowhere := len(req.Rules) == 0
+	if admittedNowhere {
 		// Refusing a client that has already mounted would cause errors in its applications. A new
 		// mount has no applications yet, so it should fail rather than hang until the name server
 		// recovers.

@@ -40,9 +40,9 @@ const (
 )
 
 const (
-	// defaultTag is added to the tags of a default ACL.
-	defaultTag    = 0x1000
-	aclEntryBytes = 12
+	// defaultACLFlag is added to the tags of a default ACL.
+	defaultACLFlag = 0x1000
+	aclEntryBytes  = 12
 )
 
 // On the wire, an ACL that says no more than a mode has entries for the owner, the owning group,
@@ -151,7 +151,7 @@ func (c *call) getACL() bool {
 	c.postOp(&obj, obj.inode)
 	c.reply.Uint32(parts)
 	c.putACL(obj.inode, obj.inode.AccessACL(), 0 /* tagFlag */, parts&aclEntries != 0, parts&aclCount != 0)
-	c.putACL(obj.inode, obj.inode.DefaultACL, defaultTag, parts&defaultEntries != 0, parts&defaultCount != 0)
+	c.putACL(obj.inode, obj.inode.DefaultACL, defaultACLFlag, parts&defaultEntries != 0, parts&defaultCount != 0)
 	return true
 }
 
@@ -195,8 +195,8 @@ func (c *call) putACL(inode *schema.Inode, list acl.ACL, tagFlag uint32, wantEnt
 func (c *call) setACL() bool {
 	handle := c.handle()
 	parts := c.args.Uint32()
-	access, accessStatus := c.acl(parts&aclEntries != 0)
-	defaults, defaultsStatus := c.acl(parts&defaultEntries != 0)
+	access, accessStatus := c.decodeACL(parts&aclEntries != 0)
+	defaults, defaultsStatus := c.decodeACL(parts&defaultEntries != 0)
 	if c.args.Err() != nil || parts&^aclParts != 0 {
 		return false
 	}
@@ -225,8 +225,8 @@ func (c *call) setACL() bool {
 
 var errACLCount = errors.New("nfs3: an ACL does not have as many entries as it claims")
 
-// acl is the inverse of putACL. It returns nil unless the client has selected this ACL.
-func (c *call) acl(selected bool) (*acl.ACL, status) {
+// decodeACL is the inverse of putACL. It returns nil unless the client has selected this ACL.
+func (c *call) decodeACL(selected bool) (*acl.ACL, status) {
 	claimed := c.args.Uint32()
 	count := c.args.Count(acl.MaxEntries, aclEntryBytes)
 	entries := make([]acl.Entry, count)
@@ -256,7 +256,7 @@ func (c *call) acl(selected bool) (*acl.ACL, status) {
 // aclEntry reads one entry of an ACL. Values that are too large are capped, so that they stay
 // invalid.
 func (c *call) aclEntry() acl.Entry {
-	wireTag := c.args.Uint32() &^ defaultTag
+	wireTag := c.args.Uint32() &^ defaultACLFlag
 	id := c.args.Uint32()
 	perm := c.args.Uint32()
 

@@ -26,19 +26,19 @@ type ReplyAges struct {
 
 // ageMark records the last applied log index at a time on the leader's monotonic clock.
 type ageMark struct {
-	at    int64
+	atNS  int64
 	index uint64
 }
 
 // Expired returns the command that drops the replies that have expired at nowNS, or nil if there
 // are none. It keeps returning the command until the command is applied.
 func (a *ReplyAges) Expired(program *Program, vol *volume.Volume, nowNS int64) []byte {
-	markDue := len(a.marks) == 0 || nowNS-a.marks[len(a.marks)-1].at >= drcMarkInterval
+	markDue := len(a.marks) == 0 || nowNS-a.marks[len(a.marks)-1].atNS >= drcMarkInterval
 	if markDue {
-		a.marks = append(a.marks, ageMark{at: nowNS, index: vol.Applied()})
+		a.marks = append(a.marks, ageMark{atNS: nowNS, index: vol.Applied()})
 	}
 
-	for len(a.marks) > 0 && nowNS-a.marks[0].at >= drcRetention {
+	for len(a.marks) > 0 && nowNS-a.marks[0].atNS >= drcRetention {
 		a.expiredUpTo = a.marks[0].index
 		a.marks = a.marks[1:]
 	}

@@ -11,17 +11,17 @@ import (
 // fattrBytes is the length of an encoded fattr3 (RFC 1813 section 2.6).
 const fattrBytes = 84
 
-// second is one second in nanoseconds, the volume's unit of time.
-const second = 1_000_000_000
+// nsPerSecond is one second in nanoseconds, the volume's unit of time.
+const nsPerSecond = 1_000_000_000
 
 // putTime encodes nanoseconds since the epoch as nfstime3. Its seconds are unsigned, so times
 // before 1970 and after 2106 wrap, as on every server.
 func putTime(buf []byte, ns int64) {
-	sec := ns / second
-	nsec := ns % second
+	sec := ns / nsPerSecond
+	nsec := ns % nsPerSecond
 	if nsec < 0 {
 		sec--
-		nsec += second
+		nsec += nsPerSecond
 	}
 
 	binary.BigEndian.PutUint32(buf, uint32(sec))
@@ -134,8 +134,8 @@ func (c *call) sattr(attr *namespace.SetAttr) status {
 	}
 
 	var atimeStatus, mtimeStatus status
-	attr.AtimeNow, attr.Atime, atimeStatus = c.setTime()
-	attr.MtimeNow, attr.Mtime, mtimeStatus = c.setTime()
+	attr.AtimeNow, attr.Atime, atimeStatus = c.decodeSetTime()
+	attr.MtimeNow, attr.Mtime, mtimeStatus = c.decodeSetTime()
 	if atimeStatus != stOK {
 		return atimeStatus
 	}
@@ -151,9 +151,9 @@ func (c *call) optional32() *uint32 {
 	return &value
 }
 
-// setTime reads set_atime or set_mtime, which asks for the server's time, for a time of the
+// decodeSetTime reads set_atime or set_mtime, which asks for the server's time, for a time of the
 // client's choice, or for no change.
-func (c *call) setTime() (useServerTime bool, clientTime *int64, st status) {
+func (c *call) decodeSetTime() (useServerTime bool, clientTime *int64, st status) {
 	switch c.args.Uint32() {
 	case timeDontChange:
 		return false, nil, stOK
@@ -162,10 +162,10 @@ func (c *call) setTime() (useServerTime bool, clientTime *int64, st status) {
 	case timeClient:
 		sec := c.args.Uint32()
 		nsec := c.args.Uint32()
-		if nsec >= second {
+		if nsec >= nsPerSecond {
 			return false, nil, stInval
 		}
-		ns := int64(sec)*second + int64(nsec)
+		ns := int64(sec)*nsPerSecond + int64(nsec)
 		return false, &ns, stOK
 	default:
 		c.args.Fail(errBadUnion)

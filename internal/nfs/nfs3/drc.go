@@ -16,19 +16,19 @@ import (
 // eviction depends only on the order of the log. Its limits are therefore part of the state
 // machine, and changing a limit requires a new cluster version.
 const (
-	// drcEntries bounds the cache of a volume. With replies of about 300 bytes, that is about 10
+	// drcMaxEntries bounds the cache of a volume. With replies of about 300 bytes, that is about 10
 	// MiB. Those of NFSv4.0 may have up to 2 KiB.
-	drcEntries = 16384
-	// drcClientEntries limits the entries per client address. A Linux client can have 16
+	drcMaxEntries = 16384
+	// drcMaxClientEntries limits the entries per client address. A Linux client can have 16
 	// connections (nconnect) to a node, each with rpc.DefaultMaxInflight calls in flight. The limit
 	// covers them all, so that even the oldest call is recognized after a failover. WRITEs are
 	// cached too, and a client can really have that many in flight.
-	drcClientEntries = 4096
+	drcMaxClientEntries = 4096
 	// drcFairClients limits the cost of fair eviction. With more clients than this, a full cache
 	// evicts its oldest entry instead of searching for the client with the most entries.
 	drcFairClients = 256
-	// drcProgram is the prefix of the cache's keys in the volume's protocol state.
-	drcProgram = 3
+	// drcKeyPrefix is the prefix of the cache's keys in the volume's protocol state.
+	drcKeyPrefix = 3
 )
 
 // drcKey identifies a call. It omits the client's port, which may change when the client
@@ -50,7 +50,7 @@ const logIndexBytes = 8
 const drcKeyBytes = 32
 
 // datagramClient, a multicast address, stands for the clients of all calls over UDP. Their sources
-// can be forged, so their entries do not count toward drcEntries, and evict only each other.
+// can be forged, so their entries do not count toward drcMaxEntries, and evict only each other.
 var datagramClient = [16]byte{0: 0xff}
 
 // drcEntry is a recorded reply. Each entry is in a global list and in its client's list, both in
@@ -133,7 +133,7 @@ func (rc *replyCache) expire(tx *volume.Tx, index uint64) {
 // drop removes an entry, which must be its client's oldest.
 func (rc *replyCache) drop(tx *volume.Tx, entry *drcEntry) {
 	rc.unlink(entry)
-	tx.Del(drcProgram, entry.recordKey())
+	tx.Del(drcKeyPrefix, entry.recordKey())
 }
 
 // add records the reply to the call in the log entry at tx.Index.
@@ -144,7 +144,7 @@ func (rc *replyCache) add(tx *volume.Tx, key *drcKey, reply []byte) {
 
 	entry := &drcEntry{key: *key, index: tx.Index(), reply: value[drcKeyBytes:]}
 	rc.link(entry)
-	tx.Put(drcProgram, entry.recordKey(), value)
+	tx.Put(drcKeyPrefix, entry.recordKey(), value)
 
 	for victim := rc.victim(key.client); victim != nil; victim = rc.victim(key.client) {
 		rc.drop(tx, victim)
@@ -155,7 +155,7 @@ func (rc *replyCache) add(tx *volume.Tx, key *drcKey, reply []byte) {
 // be evicted. When the whole cache is full, it picks the client with the most entries, so that busy
 // clients cannot push out replies that a quiet client may still need.
 func (rc *replyCache) victim(client [16]byte) *drcEntry {
-	// Calls over UDP do not count toward drcEntries; see datagramClient.
+	// Calls over UDP do not count toward drcMaxEntries; see datagramClient.
 	datagrams := 0
 	if list := rc.clients[datagramClient]; list != nil {
 		datagrams = list.count
@@ -163,9 +163,9 @@ func (rc *replyCache) victim(client [16]byte) *drcEntry {
 
 	own := rc.clients[client]
 	switch {
-	case own.count > drcClientEntries:
+	case own.count > drcMaxClientEntries:
 		return own.oldest
-	case len(rc.entries)-datagrams <= drcEntries:
+	case len(rc.entries)-datagrams <= drcMaxEntries:
 		return nil
 	case len(rc.clients) > drcFairClients:
 		// Searching so many clients for each call would cost too much.
@@ -241,7 +241,7 @@ func (rc *replyCache) load(tx *volume.Tx) error {
 	rc.reset()
 
 	var last uint64
-	return tx.ScanState(drcProgram, func(key, value []byte) error {
+	return tx.ScanState(drcKeyPrefix, func(key, value []byte) error {
 		if len(key) != logIndexBytes || len(value) < drcKeyBytes+statusBytes {
 			return fmt.Errorf("nfs3: recorded reply %x is malformed", key)
 		}

@@ -239,9 +239,9 @@ func checkCache(t *testing.T, cache *replyCache) {
 		total++
 	}
 
-	if total != len(cache.entries) || total > drcEntries {
+	if total != len(cache.entries) || total > drcMaxEntries {
 		t.Fatalf("%d entries in the list and %d in the map, want the same number, at most %d",
-			total, len(cache.entries), drcEntries)
+			total, len(cache.entries), drcMaxEntries)
 	}
 	if len(perClient) != len(cache.clients) {
 		t.Fatalf("%d clients in the list and %d in the map, want the same number", len(perClient), len(cache.clients))
@@ -259,9 +259,9 @@ func checkCache(t *testing.T, cache *replyCache) {
 			count++
 		}
 
-		if count != client.count || count != perClient[addr] || count > drcClientEntries {
+		if count != client.count || count != perClient[addr] || count > drcMaxClientEntries {
 			t.Fatalf("a client lists %d entries, counts %d and has %d in the cache; want the same number, at most %d",
-				count, client.count, perClient[addr], drcClientEntries)
+				count, client.count, perClient[addr], drcMaxClientEntries)
 		}
 		if client.newest.index != last {
 			t.Fatalf("a client's list ends with entry %d, want its newest, %d", last, client.newest.index)
@@ -302,20 +302,20 @@ func TestAllInFlightCallsAreRecognized(t *testing.T) {
 
 func TestCacheLimits(t *testing.T) {
 	s := newServer(t)
-	s.fill("10.0.0.1:1", drcClientEntries+10)
+	s.fill("10.0.0.1:1", drcMaxClientEntries+10)
 	checkCache(t, &s.p.drc)
-	if n := len(s.p.drc.entries); n != drcClientEntries {
-		t.Errorf("one client holds %d entries, want the limit of %d", n, drcClientEntries)
+	if n := len(s.p.drc.entries); n != drcMaxClientEntries {
+		t.Errorf("one client holds %d entries, want the limit of %d", n, drcMaxClientEntries)
 	}
 
 	s.fill("10.0.0.2:1", 3)
 	quiet := netip.MustParseAddr("10.0.0.2").As16()
 	for i := range 5 {
-		s.fill(fmt.Sprintf("10.0.1.%d:1", i), drcClientEntries+1)
+		s.fill(fmt.Sprintf("10.0.1.%d:1", i), drcMaxClientEntries+1)
 		checkCache(t, &s.p.drc)
 	}
-	if n := len(s.p.drc.entries); n != drcEntries {
-		t.Errorf("%d entries, want %d", n, drcEntries)
+	if n := len(s.p.drc.entries); n != drcMaxEntries {
+		t.Errorf("%d entries, want %d", n, drcMaxEntries)
 	}
 	if cl := s.p.drc.clients[quiet]; cl == nil || cl.count != 3 {
 		t.Errorf("the quiet client has %+v, want its 3 entries", cl)
@@ -337,13 +337,13 @@ func TestCacheLimits(t *testing.T) {
 // TestCacheOfManyClients exceeds the number of clients among which the cache is shared fairly.
 func TestCacheOfManyClients(t *testing.T) {
 	s := newServer(t)
-	for i := range drcEntries + 50 {
+	for i := range drcMaxEntries + 50 {
 		s.fill(fmt.Sprintf("10.1.%d.%d:1", i/256, i%256), 1)
 	}
 
 	checkCache(t, &s.p.drc)
-	if n := len(s.p.drc.clients); n != drcEntries {
-		t.Errorf("%d clients, want %d", n, drcEntries)
+	if n := len(s.p.drc.clients); n != drcMaxEntries {
+		t.Errorf("%d clients, want %d", n, drcMaxEntries)
 	}
 	if _, there := s.p.drc.clients[netip.MustParseAddr("10.1.0.49").As16()]; there {
 		t.Error("the 50th oldest client is still cached, want it evicted")
@@ -483,7 +483,7 @@ func TestDatagramsEvictOnlyEachOther(t *testing.T) {
 
 	args := encode(t, &nfsv3.Remove3args{Object: in(s.root("/data"), "nothing")})
 	call := rpctest.MustParse(s.record(s.xid, procRemove, args))
-	for range drcClientEntries + 1 {
+	for range drcMaxClientEntries + 1 {
 		s.apply(&volume.Entry{
 			Kind:      volume.EntryCall,
 			Client:    s.client,
@@ -495,8 +495,8 @@ func TestDatagramsEvictOnlyEachOther(t *testing.T) {
 	}
 
 	checkCache(t, &s.p.drc)
-	if s.p.drc.oldest != first || len(s.p.drc.entries) != 1+drcClientEntries {
+	if s.p.drc.oldest != first || len(s.p.drc.entries) != 1+drcMaxClientEntries {
 		t.Errorf("got %d entries, with that of TCP: %t; want %d, with it",
-			len(s.p.drc.entries), s.p.drc.oldest == first, 1+drcClientEntries)
+			len(s.p.drc.entries), s.p.drc.oldest == first, 1+drcMaxClientEntries)
 	}
 }

@@ -264,13 +264,13 @@ func (p *Program) Executed(vol *volume.Volume, req *volume.Request, xids []uint3
 	return found
 }
 
-// calls pools *call values, which escape through the procedure table and would otherwise cost an
+// callPool pools *call values, which escape through the procedure table and would otherwise cost an
 // allocation per call.
-var calls = sync.Pool{New: func() any { return new(call) }}
+var callPool = sync.Pool{New: func() any { return new(call) }}
 
 // run runs a procedure, and notes its failure for the audit log.
 func (p *Program) run(proc *procedure, tx *volume.Tx, req *volume.Request, reply *xdr.Encoder) rpc.AcceptStat {
-	current := calls.Get().(*call)
+	current := callPool.Get().(*call)
 	current.program = p
 	current.tx = tx
 	current.req = req
@@ -288,7 +288,7 @@ func (p *Program) run(proc *procedure, tx *volume.Tx, req *volume.Request, reply
 
 	// The pool must not keep the request's buffers alive.
 	*current = call{}
-	calls.Put(current)
+	callPool.Put(current)
 
 	if !wellFormed {
 		return rpc.GarbageArgs

@@ -39,15 +39,15 @@ const _ = uint(maxReaddirBytes - listingHeadBytes - listingTailBytes - plusFixed
 
 // listing is a READDIR or READDIRPLUS reply under construction.
 type listing struct {
-	call         *call
-	dir          *object
-	plus         bool
-	mayLookUp    bool // the caller may search the directory, and so have handles and attributes
-	limit        int  // offset in the reply that the listing may not exceed
-	cookies      volume.Cookies
-	dirBytesLeft int  // READDIRPLUS: bytes of names, ids and cookies that may still be added
-	count        int  // entries so far
-	full         bool // an entry did not fit
+	call           *call
+	dir            *object
+	plus           bool
+	mayLookUp      bool // the caller may search the directory, and so have handles and attributes
+	maxReplyOffset int  // offset in the reply that the listing may not exceed
+	cookies        volume.Cookies
+	dirBytesLeft   int  // READDIRPLUS: bytes of names, ids and cookies that may still be added
+	entryCount     int  // entries so far
+	full           bool // an entry did not fit
 }
 
 // readdir is NFSPROC3_READDIR (RFC 1813 section 3.3.16).
@@ -93,19 +93,19 @@ func (c *call) list(handle []byte, cookie, verifier uint64, dirCount, maxCount u
 	replyStart := c.reply.Len()
 	c.reply.Uint32(uint32(stOK))
 	page := listing{
-		call:         c,
-		dir:          &dir,
-		plus:         plus,
-		mayLookUp:    c.tx.Tree.Access(&dir.cred, dir.inode, namespace.AccessLookup) != 0,
-		limit:        c.reply.Len() + int(min(maxCount, maxReaddirBytes)) - listingTailBytes,
-		cookies:      cookies,
-		dirBytesLeft: int(min(dirCount, maxReaddirBytes)),
+		call:           c,
+		dir:            &dir,
+		plus:           plus,
+		mayLookUp:      c.tx.Tree.Access(&dir.cred, dir.inode, namespace.AccessLookup) != 0,
+		maxReplyOffset: c.reply.Len() + int(min(maxCount, maxReaddirBytes)) - listingTailBytes,
+		cookies:        cookies,
+		dirBytesLeft:   int(min(dirCount, maxReaddirBytes)),
 	}
 	c.postOp(&dir, dir.inode)
 	c.reply.Uint64(cookies.Verifier)
 
 	eof, errno := page.fill(cookie)
-	noEntryFits := page.full && page.count == 0
+	noEntryFits := page.full && page.entryCount == 0
 	switch {
 	case errno != nfsstatus.OK:
 		c.reply.Truncate(replyStart)
@@ -186,14 +186,14 @@ func (l *listing) add(entry schema.DirEntry) bool {
 
 	// The first entry may exceed dircount, which is only a hint, so that the client can always make
 	// progress.
-	exceedsDirCount := l.plus && l.count > 0 && dirBytes > l.dirBytesLeft
-	exceedsMaxCount := l.call.reply.Len()+size > l.limit
+	exceedsDirCount := l.plus && l.entryCount > 0 && dirBytes > l.dirBytesLeft
+	exceedsMaxCount := l.call.reply.Len()+size > l.maxReplyOffset
 	if exceedsMaxCount || exceedsDirCount {
 		l.full = true
 		return false
 	}
 	l.dirBytesLeft -= dirBytes
-	l.count++
+	l.entryCount++
 
 	l.call.reply.Bool(true) // an entry follows
 	l.call.reply.Uint64(l.call.tx.Tree.EntryNumber(entry))

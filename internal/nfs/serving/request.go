@@ -23,13 +23,13 @@ type Request struct {
 	RepairErr error
 	Stranded  bool
 
-	stage    stage
-	begun    bool        // Driver.Begin has been called
-	deferred bool        // an earlier attempt to serve it failed
-	lookups  uint8       // waits for users and groups so far
-	repairs  uint8       // repairs of blocks so far
-	slots    int         // the read slots that it holds
-	reply    xdr.Encoder // has a pooled buffer once it is being read
+	stage     stage
+	begun     bool        // Driver.Begin has been called
+	isRetry   bool        // an earlier attempt to serve it failed
+	lookups   uint8       // waits for users and groups so far
+	repairs   uint8       // repairs of blocks so far
+	heldSlots int         // the read slots that it holds
+	reply     xdr.Encoder // has a pooled buffer once it is being read
 }
 
 // Driver connects one request with the node that serves it.
@@ -86,8 +86,8 @@ const (
 	resolving       // after AwaitIdentities
 	proposing
 	reading
-	repairing // after AwaitRepair
-	escaping  // after AwaitSuccessor
+	repairing        // after AwaitRepair
+	seekingSuccessor // after AwaitSuccessor
 	replying
 	dropping
 )
@@ -137,7 +137,7 @@ func (s *Server) Step(req *Request, driver Driver) gateway.Wait {
 		return s.attempt(req, driver)
 	case repairing:
 		return req.afterRepair(driver)
-	case escaping:
+	case seekingSuccessor:
 		if !req.Stranded {
 			// Leadership is being transferred. If it has moved by the next attempt, that drops the
 			// request, and the client repeats it on the successor.
@@ -195,7 +195,7 @@ func (r *Request) awaitIdentities() gateway.Wait {
 // Losing leadership resets all connections, so the request may date from an earlier term, and its
 // client may have received the answer from another leader and moved on.
 func (s *Server) attempt(req *Request, driver Driver) gateway.Wait {
-	if req.deferred {
+	if req.isRetry {
 		phase := s.Phase()
 		switch {
 		case phase == Following || driver.Conn().Ended():
@@ -248,7 +248,7 @@ func (s *Server) read(req *Request, driver Driver) gateway.Wait {
 	case errors.Is(err, gateway.ErrDamaged):
 		// Damaged blocks can be fetched from another replica. Any other damage needs another
 		// leader.
-		req.deferred = true
+		req.isRetry = true
 		req.Damage = err
 		repairable := req.FaultyBlocks() != nil && req.repairs < maxRepairs
 		if repairable {
@@ -256,7 +256,7 @@ func (s *Server) read(req *Request, driver Driver) gateway.Wait {
 			req.stage = repairing
 			return gateway.AwaitRepair
 		}
-		req.stage = escaping
+		req.stage = seekingSuccessor
 		return gateway.AwaitSuccessor
 	case errors.Is(err, gateway.ErrNeedsLog):
 		// Read has cleared Bypass, so this time admit directs the request to the log.
@@ -291,7 +291,7 @@ func (r *Request) afterRepair(driver Driver) gateway.Wait {
 
 // postpone decides when to retry a request that the gateway has just rejected.
 func (s *Server) postpone(req *Request, err error) gateway.Wait {
-	req.deferred = true
+	req.isRetry = true
 
 	if reason, ok := errors.AsType[gateway.Wait](err); ok {
 		if reason == gateway.AwaitIdentities {

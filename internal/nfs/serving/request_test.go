@@ -64,8 +64,8 @@ func (d *driver) expect(calls string, want gateway.Wait) {
 		d.t.Fatalf("got %q and wait %d, want %q and wait %d", got, next, calls, want)
 	}
 	mustRelease := next == gateway.Finished || next == gateway.AwaitRepair || next == gateway.AwaitDelegations
-	if d.slots > 0 && mustRelease {
-		d.t.Errorf("during wait %d, the request keeps %d slots, want none", next, d.slots)
+	if d.heldSlots > 0 && mustRelease {
+		d.t.Errorf("during wait %d, the request keeps %d slots, want none", next, d.heldSlots)
 	}
 }
 

@@ -73,10 +73,10 @@ type Server struct {
 	phase atomic.Uint32
 	slots *limit.Semaphores // see newReadSlots
 
-	term    uint64 // the term in which this node is the leader; 0 if it is not
-	leads   bool   // preparation is complete and the gateway is leading
-	lapsed  bool   // the lease has expired
-	stopped bool
+	term        uint64 // the term in which this node is the leader; 0 if it is not
+	leads       bool   // preparation is complete and the gateway is leading
+	leaseLapsed bool   // the lease has expired
+	stopped     bool
 }
 
 // New returns a Server in the Following phase, for a node with that many processors.
@@ -100,15 +100,15 @@ func (s *Server) Event(event core.Event) {
 	switch event.Kind {
 	case core.LeaderReady:
 		s.term = event.Term
-		s.lapsed = false
+		s.leaseLapsed = false
 		s.host.Prepare(event.Term)
 	case core.LeaderLost:
 		s.follow()
 	case core.LeaseLapsed:
-		s.lapsed = true
+		s.leaseLapsed = true
 		s.updatePhase()
 	case core.LeaseRegained:
-		s.lapsed = false
+		s.leaseLapsed = false
 		s.updatePhase()
 		if s.leads {
 			// The address may have been released while the lease was expired, or may be about to be
@@ -165,7 +165,7 @@ func (s *Server) updatePhase() {
 	switch {
 	case !s.leads:
 		phase = Following
-	case s.lapsed:
+	case s.leaseLapsed:
 		phase = Pausing
 	}
 

@@ -9,10 +9,10 @@ import (
 // A request takes read slots according to the processor time that it needs.
 const (
 	bytesPerSlot = 128 << 10 // of file data; every request takes at least one slot
-	// shortListing is for the first part of a listing, which is all of most directories.
-	shortListing = 8
-	// longListing is for any further part, and stands for a whole processor.
-	longListing = 32
+	// shortListingSlots is for the first part of a listing, which is all of most directories.
+	shortListingSlots = 8
+	// longListingSlots is for any further part, and stands for a whole processor.
+	longListingSlots = 32
 )
 
 // newReadSlots limits the concurrent read requests of each address. An address gets many small
@@ -22,7 +22,7 @@ const (
 func newReadSlots(processors int) *limit.Semaphores {
 	// With one slot less, there is no room for a long listing on the last processor. A machine with
 	// only one processor must still allow one.
-	return limit.NewSemaphores(longListing*max(2, processors) - 1)
+	return limit.NewSemaphores(longListingSlots*max(2, processors) - 1)
 }
 
 // weight returns the number of read slots that a request needs.
@@ -30,11 +30,11 @@ func (r *Request) weight() int {
 	cookie, lists := r.Listing()
 	switch {
 	case !lists:
-		return min(1+int(r.Target.Reads/bytesPerSlot), longListing)
+		return min(1+int(r.Target.Reads/bytesPerSlot), longListingSlots)
 	case cookie == 0: // The listing starts at the beginning.
-		return shortListing
+		return shortListingSlots
 	}
-	return longListing
+	return longListingSlots
 }
 
 // SlotsFree reports whether AcquireSlots would return at once.
@@ -46,13 +46,13 @@ func (s *Server) SlotsFree(req *Request) bool {
 func (s *Server) AcquireSlots(ctx context.Context, req *Request) {
 	weight := req.weight()
 	if s.slots.Acquire(ctx, req.Client.Addr(), weight) {
-		req.slots = weight
+		req.heldSlots = weight
 	}
 }
 
 func (s *Server) releaseSlots(req *Request) {
-	if req.slots > 0 {
-		s.slots.Release(req.Client.Addr(), req.slots)
-		req.slots = 0
+	if req.heldSlots > 0 {
+		s.slots.Release(req.Client.Addr(), req.heldSlots)
+		req.heldSlots = 0
 	}
 }

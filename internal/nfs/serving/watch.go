@@ -14,9 +14,9 @@ type Watch struct {
 	slots   [watchSlots]slot
 
 	// The following fields are owned by Sample, which is called by one goroutine at a time.
-	completed    int64 // total number of completed requests at the last sample
-	base         int64 // completed requests carried over from slots that have been reused
-	lastProgress int64 // the last time that a request had completed or none was waiting
+	completedAtLastSample  int64 // total number of completed requests at the last sample
+	completedInReusedSlots int64 // completed requests carried over from slots that have been reused
+	lastProgress           int64 // the last time that a request had completed or none was waiting
 	// ableSince is the time at which this node last became able to answer requests.
 	ableSince int64
 	// lastQueued is the last time that requests were queued while others were being answered.
@@ -33,7 +33,7 @@ const WatchInterval = 100 * time.Millisecond
 // slot counts the requests that started while it was the current slot.
 type slot struct {
 	counts atomic.Uint64 // started requests in the upper half, completed requests in the lower half
-	until  int64         // when it stopped being the current slot
+	endNS  int64         // when it stopped being the current slot
 }
 
 // Adding these to slot.counts changes the number of started requests.
@@ -107,36 +107,36 @@ func (s Stall) String() string {
 	return fmt.Sprintf("%s waited for up to %v, and none was answered", requests, waited)
 }
 
-// Sample returns the state of the waiting requests at now, in monotonic nanoseconds. able is true
-// if this node believes that it can answer them. Time during which it cannot, because its lease has
-// expired, does not count against it. queued is true if requests are in the fair queue because a
-// client has sent more than the disks can handle at a time. The age of that client's last requests
-// is then ignored as long as other requests make progress.
-func (w *Watch) Sample(now int64, able, queued bool) Stall {
-	waiting, completed, oldest := w.count(now)
-	if !able {
+// Sample returns the state of the waiting requests at now, in monotonic nanoseconds. canAnswer is
+// true if this node believes that it can answer them. Time during which it cannot, because its
+// lease has expired, does not count against it. queued is true if requests are in the fair queue
+// because a client has sent more than the disks can handle at a time. The age of that client's last
+// requests is then ignored as long as other requests make progress.
+func (w *Watch) Sample(now int64, canAnswer, queued bool) Stall {
+	waiting, completed, oldestStartNS := w.count(now)
+	if !canAnswer {
 		w.ableSince = now
 	}
 
-	progressed := completed != w.completed
-	owesAnswers := able && waiting != 0
+	progressed := completed != w.completedAtLastSample
+	owesAnswers := canAnswer && waiting != 0
 	if progressed || !owesAnswers {
-		w.completed = completed
+		w.completedAtLastSample = completed
 		w.lastProgress = now
 	}
 
 	stall := Stall{Waiting: waiting}
-	stall.NoProgress = time.Duration(now - max(oldest, w.ableSince, w.lastProgress))
+	stall.NoProgress = time.Duration(now - max(oldestStartNS, w.ableSince, w.lastProgress))
 	if stall.NoProgress < NoProgressTimeout {
 		// Requests are being answered, so the time that they have spent in the fair queue does not
 		// count.
 		if queued {
 			w.lastQueued = now
 		}
-		oldest = max(oldest, w.lastQueued)
+		oldestStartNS = max(oldestStartNS, w.lastQueued)
 	}
-	stall.TotalWait = time.Duration(now - oldest)
-	stall.Oldest = time.Duration(now - max(oldest, w.ableSince))
+	stall.TotalWait = time.Duration(now - oldestStartNS)
+	stall.Oldest = time.Duration(now - max(oldestStartNS, w.ableSince))
 
 	w.rotate(now)
 	return stall
@@ -146,7 +146,7 @@ func (w *Watch) Sample(now int64, able, queued bool) Stall {
 // oldest waiting request can have started.
 func (w *Watch) count(now int64) (waiting int, completed, oldest int64) {
 	current := w.current.Load()
-	completed = w.base
+	completed = w.completedInReusedSlots
 	oldest = now
 
 	for i := range w.slots {
@@ -159,7 +159,7 @@ func (w *Watch) count(now int64) (waiting int, completed, oldest int64) {
 		waiting += int(begun - ended)
 		// A request in the current slot may have started just now.
 		if uint32(i) != current {
-			oldest = min(oldest, w.slots[i].until)
+			oldest = min(oldest, w.slots[i].endNS)
 		}
 	}
 	return waiting, completed, oldest
@@ -181,8 +181,8 @@ func (w *Watch) rotate(now int64) {
 		// The swap fails if a delayed Begin, which chose this slot long ago, has just incremented
 		// it.
 		if candidate.counts.CompareAndSwap(counts, 0) {
-			w.base += ended
-			w.slots[current].until = now
+			w.completedInReusedSlots += ended
+			w.slots[current].endNS = now
 			w.current.Store(index)
 			return
 		}

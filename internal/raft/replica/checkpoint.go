@@ -90,8 +90,8 @@ func (k *metaManager) installing() *durable.SnapshotMeta {
 
 // logSizes estimates how many bytes of log follow an index.
 type logSizes struct {
-	// every is the distance between marks in bytes; 0 means sizeMarkBytes. It is set once.
-	every int64
+	// bytesPerMark is the distance between marks in bytes; 0 means sizeMarkBytes. It is set once.
+	bytesPerMark int64
 
 	mu    sync.Mutex
 	marks []sizeMark
@@ -149,7 +149,7 @@ func (s *logSizes) add(last uint64, bytes int64) {
 		s.marks = s.marks[:len(s.marks)-1]
 	}
 
-	distance := cmp.Or(s.every, sizeMarkBytes)
+	distance := cmp.Or(s.bytesPerMark, sizeMarkBytes)
 	if n := len(s.marks); n == 0 || s.total-s.marks[n-1].total >= distance {
 		s.marks = append(s.marks, sizeMark{index: last, total: s.total})
 	}
@@ -198,9 +198,9 @@ const (
 // burst counts the bytes of large entries, so that a checkpoint can follow the last of them. Until
 // then, the replica must be rebuilt if one of them is damaged and has to be replayed.
 type burst struct {
-	total        atomic.Int64
-	checkpointed atomic.Int64  // total as of the last checkpoint
-	began        chan struct{} // holds at most one token
+	totalBytes        atomic.Int64
+	checkpointedBytes atomic.Int64  // totalBytes as of the last checkpoint
+	began             chan struct{} // holds at most one token
 }
 
 // add counts the large ones among entries, and wakes the checkpoint worker once they amount to a
@@ -216,14 +216,16 @@ func (b *burst) add(entries []raftpb.Entry) {
 		return
 	}
 
-	b.total.Add(bytes)
+	b.totalBytes.Add(bytes)
 	if b.pending() {
 		wait.Notify(b.began)
 	}
 }
 
 // pending reports whether enough was logged since the last checkpoint to count as a burst.
-func (b *burst) pending() bool { return b.total.Load()-b.checkpointed.Load() >= minBurstBytes }
+func (b *burst) pending() bool {
+	return b.totalBytes.Load()-b.checkpointedBytes.Load() >= minBurstBytes
+}
 
 // checkpointWorker periodically checkpoints the state machine and drops the part of the log that is
 // no longer needed.
@@ -234,7 +236,7 @@ func (r *Replica) checkpointWorker() {
 	// While a burst lasts, it is polled instead of waking this worker for each write.
 	began := r.burst.began
 	var poll <-chan time.Time
-	var seen int64
+	var bytesAtLastPoll int64
 
 	for {
 		select {
@@ -243,12 +245,12 @@ func (r *Replica) checkpointWorker() {
 		case <-began:
 			began = nil
 			poll = time.After(r.cfg.BurstPause)
-			seen = r.burst.total.Load()
+			bytesAtLastPoll = r.burst.totalBytes.Load()
 			continue
 		case <-poll:
-			if total := r.burst.total.Load(); total != seen {
+			if total := r.burst.totalBytes.Load(); total != bytesAtLastPoll {
 				poll = time.After(r.cfg.BurstPause)
-				seen = total
+				bytesAtLastPoll = total
 				continue
 			}
 
@@ -260,7 +262,7 @@ func (r *Replica) checkpointWorker() {
 			}
 		case <-r.checkpointNow:
 		case <-ticker.C:
-			if r.uncheckpointed.Load() == 0 {
+			if r.uncheckpointedBytes.Load() == 0 {
 				continue
 			}
 		}
@@ -287,7 +289,7 @@ func (r *Replica) RequestCheckpoint() { wait.Notify(r.checkpointNow) }
 // TrimLog is like RequestCheckpoint, and also drops the entries that are kept only in case another
 // member needs them after a failover. It is for a quiet group, whose members have them all.
 func (r *Replica) TrimLog() {
-	r.trim.Store(true)
+	r.trimRequested.Store(true)
 	r.RequestCheckpoint()
 }
 
@@ -323,26 +325,26 @@ func (r *Replica) catchUpBytes() int64 {
 func (r *Replica) checkpoint(ctx context.Context, withCore func(func(now int64)) error) error {
 	// The counters are read first, so that entries logged meanwhile count toward the next
 	// checkpoint.
-	logged := r.uncheckpointed.Load()
-	large := r.burst.total.Load()
-	trim := r.trim.Swap(false)
+	loggedBytes := r.uncheckpointedBytes.Load()
+	burstBytes := r.burst.totalBytes.Load()
+	trim := r.trimRequested.Swap(false)
 	index, err := r.checkpointState(ctx)
 	if err != nil || index == 0 {
 		return err
 	}
-	r.uncheckpointed.Add(-logged)
-	r.burst.checkpointed.Store(large)
+	r.uncheckpointedBytes.Add(-loggedBytes)
+	r.burst.checkpointedBytes.Store(burstBytes)
 
-	// Entries are kept for lagging members back to the index laggards, and for those that are
-	// catching up back to catchingUp. keepForSelf is the first entry needed if none are kept for
+	// Entries are kept for lagging members back to the index laggingFloor, and for those that are
+	// catching up back to catchUpFloor. keepForSelf is the first entry needed if none are kept for
 	// others.
-	laggards := r.sizes.before(r.capToLogLimit(r.cfg.RetainMaxBytes, halfOfLimit))
-	catchingUp := r.sizes.before(r.catchUpBytes())
+	laggingFloor := r.sizes.before(r.capToLogLimit(r.cfg.RetainMaxBytes, halfOfLimit))
+	catchUpFloor := r.sizes.before(r.catchUpBytes())
 	var keepForAll, keepForSelf uint64
 	var membership durable.Meta
 	var acked map[uint64]uint64
 	err = withCore(func(int64) {
-		keepForAll = r.core.KeepFrom(index, laggards, catchingUp)
+		keepForAll = r.core.KeepFrom(index, laggingFloor, catchUpFloor)
 		keepForSelf = r.core.KeepFrom(index, math.MaxUint64, math.MaxUint64)
 		membership.Conf, membership.ConfIndex = r.core.Conf()
 		acked = r.core.Acked()
@@ -364,7 +366,7 @@ func (r *Replica) checkpoint(ctx context.Context, withCore func(func(now int64))
 	}
 
 	// A member that needs a damaged entry gets a snapshot only once that entry is gone.
-	damaged := min(r.damaged.Load(), keepForSelf-1)
+	damaged := min(r.damagedIndex.Load(), keepForSelf-1)
 	upTo = max(upTo, damaged)
 	if upTo < r.cfg.Log.FirstIndex() {
 		return nil
@@ -404,8 +406,8 @@ func (r *Replica) dropLog(upTo uint64, membership *durable.Meta) error {
 // checkpointState checkpoints the state machine. It returns 0 without a checkpoint if the state is
 // empty or invalid.
 func (r *Replica) checkpointState(ctx context.Context) (uint64, error) {
-	r.exclusive.Lock()
-	defer r.exclusive.Unlock()
+	r.checkpointInstallMu.Lock()
+	defer r.checkpointInstallMu.Unlock()
 
 	if r.cfg.StateMachine.Applied() == 0 {
 		return 0, nil

@@ -4,6 +4,8 @@ import (
 	"context"
 	"fmt"
 
+	"go.etcd.io/raft/v3"
+
 	"holdfast/internal/raft/core"
 	"holdfast/internal/raft/transport"
 )
@@ -126,7 +128,7 @@ func (t *transferCall) finish() bool {
 		return false
 	case err != nil:
 		return t.end(err)
-	case leader == 0:
+	case leader == raft.None:
 		return false // The outcome is open until a leader is known.
 	case leader == uint64(t.replica.cfg.ID):
 		return t.end(core.ErrNotTakenOver)

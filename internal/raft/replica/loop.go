@@ -196,7 +196,7 @@ func (r *Replica) processAndUnlock() {
 
 // processInbox feeds all pending input to the Core and dispatches its output.
 func (r *Replica) processInbox() {
-	input := r.inbox.take(r.spare)
+	input := r.inbox.take(r.spareMessages)
 	// Read the time after taking the messages, so that no promise starts before its heartbeat
 	// arrived.
 	now := r.cfg.Clock.MonotonicNS()
@@ -222,7 +222,7 @@ func (r *Replica) processInbox() {
 		}
 		r.core.Step(now, input.messages[i])
 	}
-	r.spare = resetForReuse(input.messages)
+	r.spareMessages = resetForReuse(input.messages)
 
 	if input.tick {
 		r.wakeApplies()
@@ -257,7 +257,7 @@ func (r *Replica) propose(now int64) {
 
 	freed := r.fairQueue.Propose(r.core, now, entries)
 	r.proposals.release(freed)
-	r.queued.Store(r.fairQueue.Len() > 0)
+	r.hasQueuedProposals.Store(r.fairQueue.Len() > 0)
 }
 
 // dispatch hands out the Core's output until there is none left, and then advances the waiters.
@@ -341,7 +341,7 @@ func (r *Replica) publishEvents(events []core.Event) {
 			r.proposals.close(core.ErrNotLeader)
 			r.fairQueue.Drop()
 			r.timeline.forget(math.MaxUint64)
-			r.queued.Store(false)
+			r.hasQueuedProposals.Store(false)
 		}
 		r.cfg.Logger.Debug("raft", "event", event.Kind.String(), "term", event.Term, "leader", event.Leader)
 		r.news.Signal()
@@ -354,7 +354,7 @@ func (r *Replica) publishEvents(events []core.Event) {
 func (r *Replica) startSnapshot(work core.SnapshotWork) {
 	ctx, stop := context.WithCancel(r.ctx)
 	send := &snapshotSend{term: work.Term, stop: stop}
-	r.sends[work.To] = send
+	r.snapshotSends[work.To] = send
 
 	r.goRun(func() {
 		defer stop()
@@ -386,7 +386,7 @@ func (r *Replica) recordMilestone(milestone int, entries []raftpb.Entry, now int
 func (r *Replica) putAppends(works []core.AppendWork) (done []core.AppendWork) {
 	for len(works) > 0 && works[0].CommitOnly() && r.pendingAppends.Load() == 0 {
 		if state := works[0].HardState; !raft.IsEmptyHardState(state) {
-			r.commit = state
+			r.heldCommitState = state
 		}
 		done = append(done, works[0])
 		works = works[1:]
@@ -398,21 +398,21 @@ func (r *Replica) putAppends(works []core.AppendWork) (done []core.AppendWork) {
 
 	// The commit index that was held back goes out with this write, unless that has a newer state.
 	if raft.IsEmptyHardState(works[0].HardState) {
-		works[0].HardState = r.commit
+		works[0].HardState = r.heldCommitState
 	}
-	r.commit = raftpb.HardState{}
+	r.heldCommitState = raftpb.HardState{}
 
 	r.pendingAppends.Add(int64(len(works)))
 	r.appends.put(works)
 	return done
 }
 
-// applyBulk is the number of small entries that a follower batches before it applies them.
-const applyBulk = 64
+// applyBatchEntries is the number of small entries that a follower batches before it applies them.
+const applyBatchEntries = 64
 
 // putApplies passes work items to the apply worker. A follower can batch them, because no client
 // waits for it to apply entries. While more entries are arriving, it wakes its worker only once per
-// applyBulk entries, or at the next tick at the latest.
+// applyBatchEntries entries, or at the next tick at the latest.
 func (r *Replica) putApplies(works []core.ApplyWork, follower bool) {
 	if len(works) == 0 {
 		return
@@ -422,11 +422,11 @@ func (r *Replica) putApplies(works []core.ApplyWork, follower bool) {
 	moreArriving := r.pendingAppends.Load() > 0
 	urgent := !follower || !moreArriving
 	for _, work := range works {
-		r.unapplied += len(work.Entries)
+		r.entriesSinceWake += len(work.Entries)
 		urgent = urgent || slices.ContainsFunc(work.Entries, isUrgent)
 	}
 
-	if urgent || r.unapplied >= applyBulk {
+	if urgent || r.entriesSinceWake >= applyBatchEntries {
 		r.wakeApplies()
 	}
 }
@@ -438,8 +438,8 @@ func isUrgent(entry raftpb.Entry) bool {
 
 // wakeApplies wakes the apply worker if putApplies has batched entries for it.
 func (r *Replica) wakeApplies() {
-	if r.unapplied > 0 {
-		r.unapplied = 0
+	if r.entriesSinceWake > 0 {
+		r.entriesSinceWake = 0
 		r.applies.signal()
 	}
 }

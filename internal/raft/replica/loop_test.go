@@ -21,7 +21,7 @@ func TestFollowersApplyInBulk(t *testing.T) {
 		{"more is coming", true, 1, small, false},
 		{"the last one", true, 0, small, true},
 		{"a leader", false, 1, small, true},
-		{"many", true, 1, slices.Repeat(small, applyBulk), true},
+		{"many", true, 1, slices.Repeat(small, applyBatchEntries), true},
 		{"large", true, 1, []raftpb.Entry{{Data: make([]byte, 1<<20)}}, true},
 		{"members change", true, 1, []raftpb.Entry{{Type: raftpb.EntryConfChangeV2}}, true},
 	} {

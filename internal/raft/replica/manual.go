@@ -55,7 +55,7 @@ func (m *Manual) Apply(entries []raftpb.Entry) error { return m.replica.apply(en
 
 // Complete loads the entry data of msg from the log, and must be called before msg is sent. If it
 // returns false, msg must be dropped.
-func (m *Manual) Complete(msg *raftpb.Message) (bool, error) { return m.replica.complete(msg) }
+func (m *Manual) Complete(msg *raftpb.Message) (bool, error) { return m.replica.loadEntries(msg) }
 
 // Checkpoint checkpoints the state machine and drops the part of the log that is no longer needed.
 func (m *Manual) Checkpoint(ctx context.Context, now int64) error {

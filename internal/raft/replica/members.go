@@ -47,13 +47,14 @@ type memberCall struct {
 	change  *core.MemberChange
 	result  chan error
 	// transfer is the leadership transfer that must complete first, if any.
-	transfer *transferCall
-	to       uint64 // the transferee
+	transfer   *transferCall
+	transferee uint64 // the transferee
 }
 
 // advance performs the steps that are possible now, and reports whether the call is finished.
 func (m *memberCall) advance() bool {
-	if m.transfer != nil {
+	handingOver := m.transfer != nil
+	if handingOver {
 		return m.handOver()
 	}
 	if m.ctx.Err() != nil {
@@ -70,7 +71,7 @@ func (m *memberCall) advance() bool {
 	case state.HandTo != 0:
 		// The leader itself is being removed, so another member must finish the change.
 		m.transfer = m.replica.transferCall(m.ctx, state.HandTo, "" /* note */)
-		m.to = state.HandTo
+		m.transferee = state.HandTo
 		m.replica.proposals.pause()
 		return m.handOver()
 	case m.replica.core.LastIndex() != last:
@@ -89,7 +90,7 @@ func (m *memberCall) handOver() bool {
 
 	err := <-m.transfer.result
 	if err == nil {
-		successor := m.replica.cfg.Name(transport.MemberID(m.to))
+		successor := m.replica.cfg.Name(transport.MemberID(m.transferee))
 		err = fmt.Errorf("%w anymore: transferred leadership to %s because this member is being removed",
 			core.ErrNotLeader, successor)
 	}

@@ -92,7 +92,7 @@ func (n noticed) Done() <-chan struct{} {
 // leadership. By then the client may have received its reply from another leader and moved on.
 func TestProposalsKeepToOneLeadership(t *testing.T) {
 	for range 20 { // the waiter may also wake up between the two calls
-		queue := proposals{limit: 1, wake: func(int64) {}, space: make(chan struct{})}
+		queue := proposals{limit: 1, wake: func(int64) {}, spaceFreed: make(chan struct{})}
 		queue.open()
 		if err := queue.add(context.Background(), make([]byte, 1)); err != nil {
 			t.Fatal(err)
@@ -112,7 +112,7 @@ func TestProposalsKeepToOneLeadership(t *testing.T) {
 }
 
 func TestProposalsWaitForSpace(t *testing.T) {
-	queue := proposals{limit: 10, wake: func(int64) {}, space: make(chan struct{})}
+	queue := proposals{limit: 10, wake: func(int64) {}, spaceFreed: make(chan struct{})}
 	ctx := context.Background()
 	if err := queue.add(ctx, make([]byte, 1)); !errors.Is(err, core.ErrNotLeader) {
 		t.Fatalf("add before open: got %v, want ErrNotLeader", err)

@@ -13,15 +13,15 @@ type proposals struct {
 	limit int64
 	wake  func(waiting int64) // called with the number of bytes that Raft has not accepted yet
 
-	mu     sync.Mutex
-	opened bool
-	reason error // why it is closed; ErrNotLeader if nil
+	mu          sync.Mutex
+	isOpen      bool
+	closeReason error // why it is closed; ErrNotLeader if nil
 	// closeCount is the number of times that the queue was closed. It keeps a proposal that is
 	// waiting for space from being accepted in a later term.
 	closeCount uint64
 	list       [][]byte
 	bytes      int64         // accepted and not yet released, including entries already taken from list
-	space      chan struct{} // closed, and replaced, when bytes shrinks or the queue closes
+	spaceFreed chan struct{} // closed, and replaced, when bytes shrinks or the queue closes
 }
 
 // add queues data; it waits while the queue is full.
@@ -34,11 +34,11 @@ func (p *proposals) add(ctx context.Context, data []byte) error {
 
 	for {
 		p.mu.Lock()
-		stayedOpen := p.opened && p.closeCount == closesAtStart
+		stayedOpen := p.isOpen && p.closeCount == closesAtStart
 		if !stayedOpen {
 			defer p.mu.Unlock()
-			if p.reason != nil {
-				return p.reason
+			if p.closeReason != nil {
+				return p.closeReason
 			}
 			return core.ErrNotLeader
 		}
@@ -54,7 +54,7 @@ func (p *proposals) add(ctx context.Context, data []byte) error {
 			return nil
 		}
 
-		space := p.space
+		space := p.spaceFreed
 		p.mu.Unlock()
 		select {
 		case <-space:
@@ -88,9 +88,9 @@ func (p *proposals) release(n int64) {
 func (p *proposals) open() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.reason != ErrStopped {
-		p.opened = true
-		p.reason = nil
+	if p.closeReason != ErrStopped {
+		p.isOpen = true
+		p.closeReason = nil
 	}
 }
 
@@ -98,9 +98,9 @@ func (p *proposals) open() {
 func (p *proposals) pause() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.opened {
-		p.opened = false
-		p.reason = core.ErrTransferring
+	if p.isOpen {
+		p.isOpen = false
+		p.closeReason = core.ErrTransferring
 		p.wakeWaitersLocked()
 	}
 }
@@ -111,10 +111,10 @@ func (p *proposals) close(reason error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 
-	p.opened = false
+	p.isOpen = false
 	p.closeCount++
-	if p.reason != ErrStopped {
-		p.reason = reason
+	if p.closeReason != ErrStopped {
+		p.closeReason = reason
 	}
 
 	p.list = nil
@@ -123,6 +123,6 @@ func (p *proposals) close(reason error) {
 }
 
 func (p *proposals) wakeWaitersLocked() {
-	close(p.space)
-	p.space = make(chan struct{})
+	close(p.spaceFreed)
+	p.spaceFreed = make(chan struct{})
 }

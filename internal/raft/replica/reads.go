@@ -67,7 +67,7 @@ func (r *Replica) readWorker() {
 				return false
 			}
 
-			loaded, err := r.complete(&msg)
+			loaded, err := r.loadEntries(&msg)
 			if err != nil {
 				r.fail(err)
 				return false
@@ -93,9 +93,9 @@ func (r *Replica) readWorker() {
 	})
 }
 
-// complete loads the entry data of msg from the log. It returns false if the log no longer has the
-// entries, or is about to drop them because they are damaged.
-func (r *Replica) complete(msg *raftpb.Message) (bool, error) {
+// loadEntries loads the entry data of msg from the log. It returns false if the log no longer has
+// the entries, or is about to drop them because they are damaged.
+func (r *Replica) loadEntries(msg *raftpb.Message) (bool, error) {
 	entries, err := r.cfg.Log.Complete(msg.Entries)
 	if errors.Is(err, raft.ErrCompacted) || errors.Is(err, raft.ErrUnavailable) {
 		return false, nil
@@ -127,8 +127,8 @@ func (r *Replica) dropDamaged(entries []raftpb.Entry, cause error) bool {
 			return false
 		}
 
-		if index > r.damaged.Load() {
-			r.damaged.Store(index)
+		if index > r.damagedIndex.Load() {
+			r.damagedIndex.Store(index)
 			r.cfg.Logger.Warn("dropping a damaged part of the log", "index", index, "err", cause)
 		}
 		r.RequestCheckpoint()

@@ -213,15 +213,15 @@ type Replica struct {
 	reads     queue[raftpb.Message]
 	meta      metaManager
 	timeline  timeline
-	// unwritten is a hard state that is waiting to be saved with the next write. Only the appending
-	// goroutine uses it.
-	unwritten raftpb.HardState
-	// exclusive makes Checkpoint and Install mutually exclusive. Workers hold it across I/O; the
-	// run loop never takes it.
-	exclusive wait.Mutex
-	sizes     logSizes
-	trim      atomic.Bool  // see TrimLog
-	logLimit  atomic.Int64 // see LimitLog; 0: none
+	// unwrittenState is a hard state that is waiting to be saved with the next write. Only the
+	// appending goroutine uses it.
+	unwrittenState raftpb.HardState
+	// checkpointInstallMu makes Checkpoint and Install mutually exclusive. Workers hold it across
+	// I/O; the run loop never takes it.
+	checkpointInstallMu wait.Mutex
+	sizes               logSizes
+	trimRequested       atomic.Bool  // see TrimLog
+	logLimit            atomic.Int64 // see LimitLog; 0: none
 
 	// servingUntil is Core.ServingUntil as of the last loop iteration. It is stored before that
 	// iteration's messages are sent.
@@ -237,21 +237,22 @@ type Replica struct {
 	// modified in place.
 	voters atomic.Pointer[[]transport.MemberID]
 	// checkpointNow is signaled when enough has been logged for a checkpoint.
-	checkpointNow  chan struct{}
-	uncheckpointed atomic.Int64
-	burst          burst
-	// damaged is the highest applied entry that could not be read. Only the read worker stores it.
-	damaged atomic.Uint64
+	checkpointNow       chan struct{}
+	uncheckpointedBytes atomic.Int64
+	burst               burst
+	// damagedIndex is the highest applied entry that could not be read. Only the read worker stores
+	// it.
+	damagedIndex atomic.Uint64
 	// installedBytes counts the bytes received of the current snapshot.
 	installedBytes atomic.Int64
 	// installedFrames counts the data frames of all snapshots, including empty frames.
 	installedFrames atomic.Uint64
-	// written is the number of writes that the workers have finished, and executed is the number of
-	// entries that they have applied.
-	written, executed atomic.Uint64
+	// finishedWrites is the number of writes that the workers have finished, and appliedEntries is
+	// the number of entries that they have applied.
+	finishedWrites, appliedEntries atomic.Uint64
 
-	// queued is set while proposals are waiting in the fair queue.
-	queued atomic.Bool
+	// hasQueuedProposals is set while proposals are waiting in the fair queue.
+	hasQueuedProposals atomic.Bool
 
 	// pendingAppends counts the work items given to the append worker and not yet reported to the
 	// Core as done.
@@ -259,17 +260,17 @@ type Replica struct {
 
 	// loopMu is held during a loop iteration; see loop.go. It guards the fields below, and is never
 	// held across I/O other than non-blocking sends.
-	loopMu       sync.Mutex
-	open         bool // between Start and Close
-	core         *core.Core
-	commit       raftpb.HardState         // from commit-only work items; goes out with the next write
-	fairQueue    core.FairQueue           // proposals that Raft has no capacity for yet
-	spare        []raftpb.Message         // buffer for the inbox
-	unapplied    int                      // entries for which the apply worker has not been woken
-	pendingReads map[uint64]int           // how many messages the read worker has for each member
-	waiters      []func() bool            // called after each dispatch until they return true
-	sends        map[uint64]*snapshotSend // outgoing snapshots, by receiver
-	lastProgress progress
+	loopMu           sync.Mutex
+	open             bool // between Start and Close
+	core             *core.Core
+	heldCommitState  raftpb.HardState         // from commit-only work items; goes out with the next write
+	fairQueue        core.FairQueue           // proposals that Raft has no capacity for yet
+	spareMessages    []raftpb.Message         // buffer for the inbox
+	entriesSinceWake int                      // entries for which the apply worker has not been woken
+	pendingReads     map[uint64]int           // how many messages the read worker has for each member
+	waiters          []func() bool            // called after each dispatch until they return true
+	snapshotSends    map[uint64]*snapshotSend // outgoing snapshots, by receiver
+	lastProgress     progress
 	// stopInstall aborts the installation in progress.
 	stopInstall context.CancelFunc
 	// votersIndex is the Core's confIndex at the time voters was published.
@@ -340,12 +341,12 @@ func newReplica(cfg Config, protocol *core.Core, start core.Config) *Replica {
 		core:          protocol,
 		checkpointNow: make(chan struct{}, 1),
 		pendingReads:  make(map[uint64]int),
-		sends:         make(map[uint64]*snapshotSend),
+		snapshotSends: make(map[uint64]*snapshotSend),
 	}
 	r.ctx, r.cancel = context.WithCancel(context.Background())
 	r.burst.began = make(chan struct{}, 1)
 	r.inbox.wake = make(chan struct{}, 1)
-	r.proposals = proposals{limit: cfg.QueueBytes, wake: r.onProposal, space: make(chan struct{})}
+	r.proposals = proposals{limit: cfg.QueueBytes, wake: r.onProposal, spaceFreed: make(chan struct{})}
 
 	r.appends.init()
 	r.flushes.init()
@@ -362,7 +363,7 @@ func newReplica(cfg Config, protocol *core.Core, start core.Config) *Replica {
 
 	// The log is cut only at marks, so they must be close together compared with what is retained.
 	const minRetainedMarks = 16
-	r.sizes.every = min(sizeMarkBytes, cfg.RetainBytes/minRetainedMarks)
+	r.sizes.bytesPerMark = min(sizeMarkBytes, cfg.RetainBytes/minRetainedMarks)
 	r.sizes.start(cfg.Log)
 	return r
 }
@@ -497,7 +498,7 @@ func (r *Replica) Propose(ctx context.Context, data []byte) error {
 
 // Queued reports whether proposals are waiting because more was proposed than the disks can
 // currently absorb. It is cheap.
-func (r *Replica) Queued() bool { return r.queued.Load() }
+func (r *Replica) Queued() bool { return r.hasQueuedProposals.Load() }
 
 // onProposal decides when to process a new proposal. waiting is the total size of the waiting
 // proposals. If no append is in progress, running an iteration immediately is fastest. Otherwise
@@ -593,7 +594,7 @@ func (r *Replica) status(now int64) core.Status {
 	status.InstalledBytes = r.installedBytes.Load()
 
 	for i := range status.Peers {
-		if send := r.sends[uint64(status.Peers[i].ID)]; send != nil {
+		if send := r.snapshotSends[uint64(status.Peers[i].ID)]; send != nil {
 			status.Peers[i].SnapshotBytes = send.bytes.Load()
 		}
 	}

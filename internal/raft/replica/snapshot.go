@@ -82,10 +82,10 @@ func receiveFrame(stream transport.Stream, kind byte, v any) error {
 
 // snapshotWriter turns a stream into data frames.
 type snapshotWriter struct {
-	stream transport.Stream
-	buf    []byte
-	sent   *atomic.Int64
-	broken bool // the connection has failed
+	stream    transport.Stream
+	buf       []byte
+	sentBytes *atomic.Int64
+	broken    bool // the connection has failed
 }
 
 // Write buffers data, and sends each frame when it is full.
@@ -130,18 +130,18 @@ func (w *snapshotWriter) flush() error {
 		return err
 	}
 
-	w.sent.Add(int64(len(w.buf) - 1)) // without the type byte
+	w.sentBytes.Add(int64(len(w.buf) - 1)) // without the type byte
 	w.buf = w.buf[:0]
 	return nil
 }
 
 // snapshotReader turns data frames into a stream, which ends with the end frame.
 type snapshotReader struct {
-	stream   transport.Stream
-	rest     []byte
-	received *atomic.Int64 // bytes
-	frames   *atomic.Uint64
-	err      error // why the stream ended; io.EOF at its proper end
+	stream        transport.Stream
+	rest          []byte
+	receivedBytes *atomic.Int64 // bytes
+	frames        *atomic.Uint64
+	err           error // why the stream ended; io.EOF at its proper end
 }
 
 // Read returns the data of the current frame, or waits for the next frame that has any.
@@ -153,7 +153,7 @@ func (r *snapshotReader) Read(dst []byte) (int, error) {
 			r.err = fmt.Errorf("receive a full copy: %w", err)
 		case len(frame) > 0 && frame[0] == frameData:
 			r.rest = frame[1:]
-			r.received.Add(int64(len(r.rest)))
+			r.receivedBytes.Add(int64(len(r.rest)))
 			r.frames.Add(1)
 		case len(frame) == 1 && frame[0] == frameEnd:
 			r.err = io.EOF
@@ -192,7 +192,7 @@ func (r *Replica) sendSnapshot(ctx context.Context, work core.SnapshotWork, sent
 	}
 
 	r.call(func(now int64) {
-		delete(r.sends, work.To)
+		delete(r.snapshotSends, work.To)
 		if errors.Is(err, errTakeSnapshot) {
 			r.core.SnapshotUnreadable(now, work.To)
 		}
@@ -237,7 +237,7 @@ func (r *Replica) trySnapshot(
 		return 0, err
 	}
 
-	out := &snapshotWriter{stream: stream, sent: sent}
+	out := &snapshotWriter{stream: stream, sentBytes: sent}
 	if _, err := snap.WriteTo(out); err != nil {
 		// If the connection is intact, the failure is that of this replica's state machine.
 		if !out.broken {
@@ -319,7 +319,7 @@ func (r *Replica) ReceiveSnapshot(ctx context.Context, from transport.MemberID, 
 		return err
 	}
 
-	refused := r.beginInstall(ctx, cancel, from, offer)
+	refused := r.beginInstall(cancel, from, offer)
 	if refused != nil {
 		return sendRefusal(stream, refused)
 	}
@@ -347,7 +347,7 @@ func sendRefusal(stream transport.Stream, reason error) error {
 // beginInstall asks the Core for permission to install, and waits until no entries are being
 // applied. stop is called if the installation stalls later.
 func (r *Replica) beginInstall(
-	ctx context.Context, stop context.CancelFunc, from transport.MemberID, offer snapshotOffer,
+	stop context.CancelFunc, from transport.MemberID, offer snapshotOffer,
 ) error {
 	result := make(chan error, 1)
 	err := r.do(func(now int64) {
@@ -390,7 +390,7 @@ func (r *Replica) beginInstall(
 
 // abortSendsBefore aborts the snapshots that this replica began as the leader of an earlier term.
 func (r *Replica) abortSendsBefore(term uint64) {
-	for _, send := range r.sends {
+	for _, send := range r.snapshotSends {
 		if send.term < term {
 			send.stop()
 		}
@@ -416,20 +416,20 @@ func (r *Replica) receive(from transport.MemberID, stream transport.Stream) (*du
 		return nil, err
 	}
 
-	reader := &snapshotReader{stream: stream, received: &r.installedBytes, frames: &r.installedFrames}
+	reader := &snapshotReader{stream: stream, receivedBytes: &r.installedBytes, frames: &r.installedFrames}
 	// Compare with ==, because a broken connection may end in a wrapped io.EOF.
 	whole := func() bool { return reader.err == nil || reader.err == io.EOF }
 	return r.installStream(snapshot, since, reader, whole)
 }
 
-// installStream replaces the state machine's state, which is at index since, with the contents of
-// stream. If the installation fails, whole is called to learn whether the stream arrived intact. If
-// it did, the failure is fatal to the replica, because either local storage is faulty or no member
-// could install the snapshot.
+// installStream replaces the state machine's state, which is at appliedIndex, with the contents of
+// stream. If the installation fails, arrivedIntact is called to learn whether the stream arrived
+// intact. If it did, the failure is fatal to the replica, because either local storage is faulty or
+// no member could install the snapshot.
 func (r *Replica) installStream(
-	snapshot durable.SnapshotMeta, since uint64, stream io.Reader, whole func() bool,
+	snapshot durable.SnapshotMeta, appliedIndex uint64, stream io.Reader, arrivedIntact func() bool,
 ) (*durable.SnapshotMeta, error) {
-	valid := snapshot.Index > since && snapshot.Term != 0 && len(snapshot.Conf.Voters) > 0
+	valid := snapshot.Index > appliedIndex && snapshot.Term != 0 && len(snapshot.Conf.Voters) > 0
 	if !valid {
 		return nil, fmt.Errorf("%w: index %d, term %d, %d voters",
 			errSnapshotProtocol, snapshot.Index, snapshot.Term, len(snapshot.Conf.Voters))
@@ -446,11 +446,11 @@ func (r *Replica) installStream(
 		return nil, err
 	}
 
-	r.exclusive.Lock()
-	defer r.exclusive.Unlock()
+	r.checkpointInstallMu.Lock()
+	defer r.checkpointInstallMu.Unlock()
 	if err := r.cfg.StateMachine.Install(stream); err != nil {
 		err = fmt.Errorf("install a full copy: %w", err)
-		if whole() {
+		if arrivedIntact() {
 			r.fail(err)
 		}
 		return nil, err

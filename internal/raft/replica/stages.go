@@ -41,7 +41,7 @@ type timeline struct {
 // mark says that the entries up to last had reached a milestone at a time.
 type mark struct {
 	last uint64
-	at   int64
+	atNS int64
 }
 
 // reach records that entries have reached a milestone.
@@ -52,7 +52,7 @@ func (t *timeline) reach(milestone int, entries []raftpb.Entry, now int64) {
 
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.marks[milestone] = append(t.marks[milestone], mark{last: entries[len(entries)-1].Index, at: now})
+	t.marks[milestone] = append(t.marks[milestone], mark{last: entries[len(entries)-1].Index, atNS: now})
 }
 
 // forget drops the marks of the entries up to last.
@@ -73,7 +73,7 @@ func (t *timeline) stages(index uint64, now int64) Stages {
 	reached := func(milestone int, latest int64) int64 {
 		for _, m := range t.marks[milestone] {
 			if m.last >= index {
-				return min(m.at, latest)
+				return min(m.atNS, latest)
 			}
 		}
 		return latest

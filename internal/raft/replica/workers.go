@@ -32,12 +32,12 @@ const maxWriteBytes = 8 << 20
 
 // pendingWrite collects the work items that go to the log in one write.
 type pendingWrite struct {
-	entries []raftpb.Entry
-	sums    wal.Sums
-	bytes   int  // total size of the entries' data
-	needed  bool // an item has Sync set; without one, nothing is written
-	strict  bool // an item must be durable before it is acknowledged
-	cached  bool // see wal.Batch.Cached
+	entries       []raftpb.Entry
+	sums          wal.Sums
+	bytes         int  // total size of the entries' data
+	mustWrite     bool // an item has Sync set; without one, nothing is written
+	mustBeDurable bool // an item must be durable before it is acknowledged
+	cached        bool // see wal.Batch.Cached
 }
 
 // add adds a work item. buffered says whether it may be acknowledged before it is durable.
@@ -52,10 +52,10 @@ func (p *pendingWrite) add(work *core.AppendWork, buffered bool) {
 	p.bytes += dataBytes(work.Entries)
 
 	if work.Sync {
-		p.needed = true
+		p.mustWrite = true
 	}
 	if work.Sync && !buffered {
-		p.strict = true
+		p.mustBeDurable = true
 	}
 	if work.Cached {
 		p.cached = true
@@ -65,24 +65,24 @@ func (p *pendingWrite) add(work *core.AppendWork, buffered bool) {
 // write appends the pending entries and the unwritten hard state to the log, and empties pending.
 // It does nothing unless an item needs the write.
 func (r *Replica) write(pending *pendingWrite) error {
-	if !pending.needed {
+	if !pending.mustWrite {
 		return nil
 	}
 
 	batch := wal.Batch{
 		Entries:   pending.entries,
 		Sums:      pending.sums,
-		HardState: r.unwritten,
+		HardState: r.unwrittenState,
 		Cached:    pending.cached,
-		Buffered:  !pending.strict,
+		Buffered:  !pending.mustBeDurable,
 	}
 	if err := r.cfg.Log.Append(batch); err != nil {
 		return r.logFailed(fmt.Errorf("append: %w", err))
 	}
 
 	r.recordAppended(pending.entries)
-	r.written.Add(1)
-	r.unwritten = raftpb.HardState{}
+	r.finishedWrites.Add(1)
+	r.unwrittenState = raftpb.HardState{}
 
 	// Once an item has asked for the page cache, that holds for the remaining writes too.
 	*pending = pendingWrite{cached: pending.cached}
@@ -123,7 +123,7 @@ func (r *Replica) appendAll(works []core.AppendWork) error {
 		}
 
 		if !raft.IsEmptyHardState(work.HardState) {
-			r.unwritten = work.HardState
+			r.unwrittenState = work.HardState
 		}
 		pending.add(work, buffered)
 
@@ -202,7 +202,7 @@ func (r *Replica) recordAppended(entries []raftpb.Entry) {
 	r.burst.add(entries)
 	r.sizes.add(entries[len(entries)-1].Index, bytes)
 
-	uncheckpointed := r.uncheckpointed.Add(bytes)
+	uncheckpointed := r.uncheckpointedBytes.Add(bytes)
 	if uncheckpointed >= r.capToLogLimit(r.cfg.CheckpointBytes, quarterOfLimit) {
 		r.RequestCheckpoint()
 	}
@@ -224,8 +224,8 @@ func (r *Replica) doApplies(works []core.ApplyWork) (ok bool) {
 	return true
 }
 
-// replyBulk is the maximum number of replies that are sent together.
-const replyBulk = 16
+// maxBatchedReplies is the maximum number of replies that are sent together.
+const maxBatchedReplies = 16
 
 // apply applies entries to the state machine, and passes the replies to Config.Applied.
 func (r *Replica) apply(entries []raftpb.Entry) error {
@@ -250,11 +250,11 @@ func (r *Replica) apply(entries []raftpb.Entry) error {
 		if entry.Type == raftpb.EntryNormal && len(entry.Data) > 0 {
 			// A reply may wait to be sent with the next one only if that will follow quickly.
 			next := i + 1
-			batchFull := next%replyBulk == 0
+			batchFull := next%maxBatchedReplies == 0
 			more := !batchFull && next < len(entries) && isSmall(&entries[next])
 			r.cfg.Applied(entry.Index, entry.Data, reply, more)
 		}
-		r.executed.Add(1)
+		r.appliedEntries.Add(1)
 	}
 	return nil
 }
@@ -274,20 +274,24 @@ func dataBytes(entries []raftpb.Entry) (n int) {
 
 // progress holds the workers' counters as last reported to the Core.
 type progress struct {
-	written, executed, installed uint64
+	finishedWrites, appliedEntries, installedFrames uint64
 }
 
 // reportProgress reports the workers' partial progress on unfinished work to the Core.
 func (r *Replica) reportProgress(now int64) {
-	current := progress{written: r.written.Load(), executed: r.executed.Load(), installed: r.installedFrames.Load()}
+	current := progress{
+		finishedWrites:  r.finishedWrites.Load(),
+		appliedEntries:  r.appliedEntries.Load(),
+		installedFrames: r.installedFrames.Load(),
+	}
 
-	if current.written != r.lastProgress.written {
+	if current.finishedWrites != r.lastProgress.finishedWrites {
 		r.core.AppendProgressed(now)
 	}
-	if current.executed != r.lastProgress.executed {
+	if current.appliedEntries != r.lastProgress.appliedEntries {
 		r.core.ApplyProgressed(now)
 	}
-	if current.installed != r.lastProgress.installed {
+	if current.installedFrames != r.lastProgress.installedFrames {
 		r.core.InstallProgressed(now)
 	}
 

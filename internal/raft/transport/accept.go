@@ -52,7 +52,8 @@ const recordBytes = 16 << 10
 func (t *Transport) serve(conn *link.Conn) {
 	ctx := t.ctx
 	sender := t.peer(conn.Peer().Node)
-	if sender != nil {
+	isPeer := sender != nil
+	if isPeer {
 		ctx = sender.ctx
 	} else {
 		t.rejectedUnknown.Store(true)
@@ -60,7 +61,7 @@ func (t *Transport) serve(conn *link.Conn) {
 	stopClose := context.AfterFunc(ctx, func() { _ = conn.Close() })
 	defer stopClose()
 
-	purpose, err := welcome(conn, sender != nil /* known */)
+	purpose, err := welcome(conn, isPeer)
 	if err != nil {
 		level := slog.LevelWarn
 		if errors.Is(err, refusedUnknown) || errors.Is(err, io.EOF) {
@@ -77,10 +78,10 @@ func (t *Transport) serve(conn *link.Conn) {
 	// The source is where to look for a peer that is not at its configured address (fallbackAddr).
 	// The count keeps a peer that is still connected from being reported as dead (onRefused).
 	if from := platform.AddrPort(conn.RemoteAddr()).Addr(); from.IsValid() {
-		sender.source.Store(&from)
+		sender.sourceIP.Store(&from)
 	}
-	sender.inbound.Add(1)
-	defer sender.inbound.Add(-1)
+	sender.inboundConns.Add(1)
+	defer sender.inboundConns.Add(-1)
 
 	reader := bufio.NewReaderSize(conn, recordBytes)
 	if purpose == kindSnapshot {

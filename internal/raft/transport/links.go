@@ -146,8 +146,8 @@ func (t *Transport) AbsentFor(node uint64) time.Duration {
 	return 0
 }
 
-// small reports whether the lane sends small packets only.
-func (l *lane) small() bool {
+// usesSmallPackets reports whether the lane sends small packets only.
+func (l *lane) usesSmallPackets() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.conn != nil && l.conn.UsesSmallSegments()

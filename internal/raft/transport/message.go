@@ -23,9 +23,9 @@ import (
 //
 // There is no checksum, because TLS detects any corruption.
 const (
-	frameHeaderBytes = 4
-	messageBytes     = 8 + 8 + 8*8
-	descriptorBytes  = 16
+	frameHeaderBytes   = 4
+	messageHeaderBytes = 8 + 8 + 8*8
+	descriptorBytes    = 16
 
 	flagReject = 1
 )
@@ -53,7 +53,7 @@ func AppendFrame(bufs [][]byte, group uint64, msg *raftpb.Message) ([][]byte, in
 
 	// The frame's length comes first, and is filled in at the end.
 	head := make([]byte, frameHeaderBytes,
-		frameHeaderBytes+messageBytes+len(msg.Context)+len(msg.Entries)*descriptorBytes)
+		frameHeaderBytes+messageHeaderBytes+len(msg.Context)+len(msg.Entries)*descriptorBytes)
 	head = appendMessage(head, group, msg)
 	size := len(head) - frameHeaderBytes
 	for i := range msg.Entries {
@@ -104,7 +104,7 @@ func appendMessage(buf []byte, group uint64, msg *raftpb.Message) []byte {
 // DecodeMessage decodes the content of a frame. The entries and the context alias frame, and the
 // last entry's data gets the remaining capacity of frame.
 func DecodeMessage(frame []byte) (group uint64, msg raftpb.Message, err error) {
-	if len(frame) < messageBytes {
+	if len(frame) < messageHeaderBytes {
 		return 0, msg, fmt.Errorf("%w: %d bytes", ErrBadFrame, len(frame))
 	}
 
@@ -129,7 +129,7 @@ func DecodeMessage(frame []byte) (group uint64, msg raftpb.Message, err error) {
 		*field = binary.BigEndian.Uint64(frame[fieldsOffset+8*i:])
 	}
 
-	rest := frame[messageBytes:]
+	rest := frame[messageHeaderBytes:]
 	truncated := len(rest) < contextBytes+int(entries)*descriptorBytes
 	indexMayOverflow := msg.Index > math.MaxUint64-maxEntries
 	if truncated || indexMayOverflow {

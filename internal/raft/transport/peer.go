@@ -27,12 +27,12 @@ type peer struct {
 	addr   atomic.Pointer[string]
 
 	control, bulk *lane
-	// inbound counts the connections accepted from the peer.
-	inbound atomic.Int32
+	// inboundConns counts the connections accepted from the peer.
+	inboundConns atomic.Int32
 	// acceptedLanes counts the accepted connections that carry messages.
 	acceptedLanes atomic.Int32
-	// source is the address that the peer's connections come from.
-	source atomic.Pointer[netip.Addr]
+	// sourceIP is the address that the peer's connections come from.
+	sourceIP atomic.Pointer[netip.Addr]
 	// lastAddr is the address of the last connection to the peer. It is reset to nil when the peer
 	// is reported gone.
 	lastAddr atomic.Pointer[string]
@@ -63,8 +63,8 @@ func (p *peer) move(addr string) {
 
 	p.addr.Store(&addr)
 	p.lastIP.Store(nil)
-	p.control.drop()
-	p.bulk.drop()
+	p.control.disconnect()
+	p.bulk.disconnect()
 }
 
 // Limits of the queues for one peer. Raft has at most Config.InflightBytes of a group's entries in
@@ -97,8 +97,8 @@ func (p *peer) recordAddr(where net.Addr) {
 // address. The fallback avoids a deadlock, because the peer can correct its address only through
 // the log, which cannot advance until the peer is reached.
 func (p *peer) fallbackAddr(addr string) (string, bool) {
-	from := p.source.Load()
-	connectedToUs := from != nil && p.inbound.Load() != 0
+	from := p.sourceIP.Load()
+	connectedToUs := from != nil && p.inboundConns.Load() != 0
 	if !connectedToUs {
 		return "", false
 	}
@@ -120,7 +120,7 @@ func (p *peer) fallbackAddr(addr string) (string, bool) {
 func (p *peer) onRefused(addr string) {
 	lastAddr := p.lastAddr.Load()
 	reachedThere := lastAddr != nil && *lastAddr == addr
-	dead := reachedThere && p.inbound.Load() == 0
+	dead := reachedThere && p.inboundConns.Load() == 0
 	if !dead {
 		return
 	}
@@ -136,23 +136,26 @@ func (p *peer) onRefused(addr string) {
 
 // lane is an outgoing connection to a peer that reconnects automatically.
 type lane struct {
-	peer  *peer
-	kind  kind
-	limit int
-	wake  chan struct{} // holds at most one token
+	peer           *peer
+	kind           kind
+	maxQueuedBytes int
+	wake           chan struct{} // holds at most one token
 
-	mu    sync.Mutex
-	conn  *link.Conn // nil: not connected
-	queue []queuedMessage
-	bytes int
-	// busy means that a goroutine is writing and will check the queue again afterwards. held means
-	// that conn has buffered data that did not fit in the socket, which must be sent before the
-	// queue.
-	busy, held bool
+	mu          sync.Mutex
+	conn        *link.Conn // nil: not connected
+	queue       []queuedMessage
+	queuedBytes int
+	// writing means that a goroutine is writing and will check the queue again afterwards.
+	// hasUnsentData means that conn has buffered data that did not fit in the socket, which must be
+	// sent before the queue.
+	writing, hasUnsentData bool
 	// reportedAt is when Unreachable was last called. It limits the calls to one per tick instead
 	// of one per message.
 	reportedAt time.Time
 }
+
+// connectedLocked reports whether the lane has a connection. l.mu must be held.
+func (l *lane) connectedLocked() bool { return l.conn != nil }
 
 type queuedMessage struct {
 	group *Group
@@ -160,7 +163,7 @@ type queuedMessage struct {
 }
 
 func newLane(p *peer, purpose kind, limit int) *lane {
-	return &lane{peer: p, kind: purpose, limit: limit, wake: make(chan struct{}, 1)}
+	return &lane{peer: p, kind: purpose, maxQueuedBytes: limit, wake: make(chan struct{}, 1)}
 }
 
 // unreachableInterval is the minimum time between reports that a peer is unreachable.
@@ -169,18 +172,18 @@ const unreachableInterval = 20 * time.Millisecond
 // put queues a message, or drops it if there is no connection or the queue is full. The caller must
 // then call flush.
 func (l *lane) put(group *Group, msg *raftpb.Message) {
-	size := messageBytes + len(msg.Context)
+	size := messageHeaderBytes + len(msg.Context)
 	for i := range msg.Entries {
 		size += descriptorBytes + len(msg.Entries[i].Data)
 	}
 
 	l.mu.Lock()
 	// An empty queue accepts any message, or one that exceeds the limit could never be sent.
-	fits := l.bytes == 0 || l.bytes+size <= l.limit
-	if l.conn != nil && fits {
+	fits := l.queuedBytes == 0 || l.queuedBytes+size <= l.maxQueuedBytes
+	if l.connectedLocked() && fits {
 		l.queue = append(l.queue, queuedMessage{group: group, msg: *msg})
-		l.bytes += size
-		large := l.kind == kindBulk && l.bytes > smallBytes
+		l.queuedBytes += size
+		large := l.kind == kindBulk && l.queuedBytes > smallPacketBytes
 		l.mu.Unlock()
 
 		if large {
@@ -212,11 +215,11 @@ const inlineBytes = 64 << 10
 // goroutine for each message.
 func (l *lane) flush() {
 	l.mu.Lock()
-	if l.conn == nil || l.busy || len(l.queue) == 0 {
+	if !l.connectedLocked() || l.writing || len(l.queue) == 0 {
 		l.mu.Unlock()
 		return
 	}
-	if l.held || l.bytes > inlineBytes {
+	if l.hasUnsentData || l.queuedBytes > inlineBytes {
 		l.mu.Unlock()
 		wait.Notify(l.wake)
 		return
@@ -225,8 +228,8 @@ func (l *lane) flush() {
 	conn := l.conn
 	msgs := l.queue
 	l.queue = nil
-	l.bytes = 0
-	l.busy = true
+	l.queuedBytes = 0
+	l.writing = true
 	l.mu.Unlock()
 
 	done, err := conn.TryWrite(l.encode(msgs))
@@ -236,17 +239,17 @@ func (l *lane) flush() {
 	}
 
 	l.mu.Lock()
-	l.busy = false
+	l.writing = false
 	if l.queue == nil {
 		// Nothing was queued during the write, so the old array can be reused.
 		l.queue = msgs[:0]
 	}
 	// The lane may have reconnected during the write.
 	if l.conn == conn {
-		l.held = !done
+		l.hasUnsentData = !done
 	}
-	waiting := l.held || len(l.queue) > 0
-	more := l.conn != nil && waiting
+	waiting := l.hasUnsentData || len(l.queue) > 0
+	more := l.connectedLocked() && waiting
 	l.mu.Unlock()
 
 	if more {
@@ -260,16 +263,16 @@ func (l *lane) begin() (msgs []queuedMessage, ok bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 
-	idle := !l.held && len(l.queue) == 0
-	if l.busy || idle {
+	idle := !l.hasUnsentData && len(l.queue) == 0
+	if l.writing || idle {
 		return nil, false
 	}
 
 	msgs = l.queue
-	l.held = false
+	l.hasUnsentData = false
 	l.queue = nil
-	l.bytes = 0
-	l.busy = true
+	l.queuedBytes = 0
+	l.writing = true
 	return msgs, true
 }
 
@@ -277,7 +280,7 @@ func (l *lane) begin() (msgs []queuedMessage, ok bool) {
 func (l *lane) end() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.busy = false
+	l.writing = false
 }
 
 // setConn replaces the connection. It drops the queue, so that a restarted peer receives nothing
@@ -287,13 +290,13 @@ func (l *lane) setConn(conn *link.Conn) {
 	defer l.mu.Unlock()
 
 	l.conn = conn
-	l.held = false
+	l.hasUnsentData = false
 	l.queue = nil
-	l.bytes = 0
+	l.queuedBytes = 0
 }
 
-// drop closes the connection so that run reconnects.
-func (l *lane) drop() {
+// disconnect closes the connection so that run reconnects.
+func (l *lane) disconnect() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.conn != nil {
@@ -301,9 +304,9 @@ func (l *lane) drop() {
 	}
 }
 
-// maxReasons is the maximum number of distinct connection errors that a lane logs between
+// maxLoggedDialErrors is the maximum number of distinct connection errors that a lane logs between
 // successful connections.
-const maxReasons = 8
+const maxLoggedDialErrors = 8
 
 // run keeps the connection up until the peer's context ends.
 func (l *lane) run() {
@@ -351,7 +354,7 @@ func (l *lane) run() {
 // logDialError logs err and adds its cause to logged, unless logged has that cause or is full.
 func (l *lane) logDialError(err error, logged map[string]bool) {
 	why := rootCause(err)
-	if logged[why] || len(logged) >= maxReasons {
+	if logged[why] || len(logged) >= maxLoggedDialErrors {
 		return
 	}
 

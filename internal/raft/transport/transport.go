@@ -84,9 +84,9 @@ type Transport struct {
 
 	rejectedUnknown atomic.Bool  // see RejectedUnknown
 	batchCalls      atomic.Int32 // calls of Together in progress
-	// sentLarge is set, and largeSent signaled, when a message needs a large packet; see watch.
+	// sentLarge is set, and wakeWatch signaled, when a message needs a large packet; see watch.
 	sentLarge atomic.Bool
-	largeSent chan struct{}
+	wakeWatch chan struct{}
 
 	mu     sync.Mutex
 	groups map[uint64]*Group
@@ -110,7 +110,7 @@ func New(cfg Config, ln net.Listener) (*Transport, error) {
 	t := &Transport{
 		cfg:       cfg,
 		listener:  ln,
-		largeSent: make(chan struct{}, 1),
+		wakeWatch: make(chan struct{}, 1),
 		groups:    make(map[uint64]*Group),
 	}
 	t.ctx, t.cancel = context.WithCancel(context.Background())

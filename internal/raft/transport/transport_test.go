@@ -605,7 +605,7 @@ func TestPeersAreAddedAndRemoved(t *testing.T) {
 		if _, err := stream.Receive(); err == nil {
 			t.Error("a snapshot outlives the peer that it is for")
 		}
-		eventually(t, func() bool { return p.inbound.Load() == 0 && q.inbound.Load() == 0 })
+		eventually(t, func() bool { return p.inboundConns.Load() == 0 && q.inboundConns.Load() == 0 })
 
 		drain(third.unreachable)
 		eventually(t, func() bool {
@@ -647,7 +647,7 @@ func TestPeerMoves(t *testing.T) {
 		silent.Close()
 		p := again.peer(1)
 		first.SetPeers(map[uint64]string{2: silent.Addr().String()})
-		eventually(t, func() bool { return p.inbound.Load() == 0 })
+		eventually(t, func() bool { return p.inboundConns.Load() == 0 })
 		if len(first.gone) > 0 {
 			t.Error("a peer that moves counts as dead")
 		}

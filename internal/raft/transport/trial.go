@@ -18,11 +18,11 @@ const (
 	trialBytes = 48 << 10
 	// trialTimeout bounds a trial, including the time to connect.
 	trialTimeout = 2 * time.Second
-	// smallBytes fits in a packet on any path. After more was sent, watch looks for an overdue
-	// acknowledgment every glanceInterval, glances times.
-	smallBytes     = 1000
-	glanceInterval = 50 * time.Millisecond
-	glances        = 10
+	// smallPacketBytes fits in a packet on any path. After more was sent, watch looks for an
+	// overdue acknowledgment every glanceInterval, glances times.
+	smallPacketBytes = 1000
+	glanceInterval   = 50 * time.Millisecond
+	glances          = 10
 	// discardGroup is the ID of a nonexistent group. The receiver drops the messages sent to it.
 	discardGroup = math.MaxUint64
 )
@@ -35,7 +35,7 @@ func (t *Transport) noteLargeSend() {
 		return
 	}
 	if already := t.sentLarge.Swap(true); !already {
-		wait.Notify(t.largeSent)
+		wait.Notify(t.wakeWatch)
 	}
 }
 
@@ -54,9 +54,10 @@ func (t *Transport) watch() {
 		select {
 		case <-t.ctx.Done():
 			return
-		case <-t.largeSent:
+		case <-t.wakeWatch:
 			glancesLeft = glances
-			if glance == nil {
+			glanceScheduled := glance != nil
+			if !glanceScheduled {
 				glance = time.After(glanceInterval)
 			}
 			continue
@@ -123,9 +124,9 @@ func (p *peer) runTrial() {
 
 	passed := err == nil
 	p.transport.cfg.Paths.RecordTrial(p.id, passed)
-	if passed && p.bulk.small() {
+	if passed && p.bulk.usesSmallPackets() {
 		// The lane reconnects, and its new connection uses large packets.
-		p.bulk.drop()
+		p.bulk.disconnect()
 	}
 }
 

@@ -34,15 +34,15 @@ type Batch struct {
 
 // frame is the content of one frame to be written.
 type frame struct {
-	// entries are as the frame stores them, with references in place of the bulks. whole are the
-	// same entries as they were appended.
-	entries []raftpb.Entry
-	whole   []raftpb.Entry
-	bulks   bulks
-	sums    Sums
-	hard    raftpb.HardState
-	trunc   point
-	flags   uint32
+	// entries are as the frame stores them, with references in place of the bulks. wholeEntries are
+	// the same entries as they were appended.
+	entries      []raftpb.Entry
+	wholeEntries []raftpb.Entry
+	bulks        bulks
+	sums         Sums
+	hard         raftpb.HardState
+	trunc        point
+	flags        uint32
 	// freesSpace is set if the frame may use the reserve at the end of the segment.
 	freesSpace bool
 }
@@ -70,7 +70,7 @@ func (l *Log) Append(batch Batch) error {
 		return err
 	}
 
-	l.cached = batch.Cached
+	l.batchWantsCache = batch.Cached
 	entries, err := consecutive(batch.Entries)
 	if err != nil {
 		return err
@@ -79,7 +79,7 @@ func (l *Log) Append(batch Batch) error {
 	l.mu.RLock()
 	old := l.hard
 	trunc := l.trunc
-	last := l.last
+	last := l.lastIndex
 	l.mu.RUnlock()
 
 	hard, err := nextHardState(old, batch.HardState)
@@ -108,7 +108,7 @@ func (l *Log) Append(batch Batch) error {
 	needSync := !l.buffering && !syncWaived
 
 	if hasEntries || hard != old {
-		content := frame{entries: entries, whole: entries, sums: batch.Sums, hard: hard, trunc: trunc}
+		content := frame{entries: entries, wholeEntries: entries, sums: batch.Sums, hard: hard, trunc: trunc}
 		defer l.dropPending()
 		if err := l.packEntries(&content); err != nil {
 			return err
@@ -145,7 +145,7 @@ func (l *Log) appendFrames(content frame, old raftpb.HardState, needSync bool) e
 	}
 
 	l.locs = l.locs[:0]
-	where := onePlace[:0]
+	places := onePlace[:0]
 	for i, entries := range parts {
 		part := content
 		part.entries = entries
@@ -162,14 +162,14 @@ func (l *Log) appendFrames(content frame, old raftpb.HardState, needSync bool) e
 				// the index. A retry of content replaces them.
 				part.entries = content.entries[:len(l.locs)]
 				part.hard.Commit = old.Commit
-				l.publish(part, where)
+				l.publish(part, places)
 			}
 			return err
 		}
-		where = append(where, place)
+		places = append(places, place)
 	}
 
-	l.publish(content, where)
+	l.publish(content, places)
 	if invariants.Enabled {
 		assertAppended(l, needSync)
 	}
@@ -180,9 +180,9 @@ func (l *Log) appendFrames(content frame, old raftpb.HardState, needSync bool) e
 	return nil
 }
 
-// publish makes written entries and their hard state visible to readers. where has the place of
+// publish makes written entries and their hard state visible to readers. places has the place of
 // each part, and l.locs the location of each entry.
-func (l *Log) publish(content frame, where []frameLocation) {
+func (l *Log) publish(content frame, places []frameLocation) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 
@@ -192,24 +192,25 @@ func (l *Log) publish(content frame, where []frameLocation) {
 		return
 	}
 
-	if first := content.entries[0].Index; first <= l.last {
+	if first := content.entries[0].Index; first <= l.lastIndex {
 		l.truncateLocked(first)
 	}
 
 	locs := l.locs
-	for _, place := range where {
+	for _, place := range places {
 		if place.count > 0 {
 			l.indexLocked(place.seg, place.first, locs[:place.count])
 			locs = locs[place.count:]
 		}
 	}
 
-	// After a failed write, content.entries is only a prefix of what bulks and whole describe.
-	writtenBulks := content.bulks[:content.bulks.search(l.last+1)]
+	// After a failed write, content.entries is only a prefix of what bulks and wholeEntries
+	// describe.
+	writtenBulks := content.bulks[:content.bulks.search(l.lastIndex+1)]
 	for _, b := range writtenBulks {
 		l.addBulkLocked(b)
 	}
-	for _, e := range content.whole[:len(content.entries)] {
+	for _, e := range content.wholeEntries[:len(content.entries)] {
 		l.terms.add(e.Index, e.Term)
 		l.cache.add(e)
 	}
@@ -262,7 +263,8 @@ func checkEntries(entries []raftpb.Entry, hard raftpb.HardState, trunc point, la
 // nextHardState returns the hard state after applying next. It rejects a lower term or a changed
 // vote.
 func nextHardState(old, next raftpb.HardState) (raftpb.HardState, error) {
-	if next == (raftpb.HardState{}) {
+	unchanged := next == raftpb.HardState{}
+	if unchanged {
 		return old, nil
 	}
 	if next.Term < old.Term {
@@ -322,7 +324,7 @@ func (l *Log) write(content frame, durable bool) (frameLocation, error) {
 	if !mayUseReserve {
 		room -= tailReserveBytes
 	}
-	if l.rotate || length > room {
+	if l.needsNewSegment || length > room {
 		if err := l.nextSegment(); err != nil {
 			return frameLocation{}, err
 		}
@@ -337,7 +339,7 @@ func (l *Log) write(content frame, durable bool) (frameLocation, error) {
 	l.gatherData(content.entries, length)
 
 	start := l.opts.Now()
-	syncWithWrite := durable && l.synced == l.end // no earlier data is waiting for a sync
+	syncWithWrite := durable && l.syncedEnd == l.end // no earlier data is waiting for a sync
 	finishPack := l.beginPackWrite(syncWithWrite)
 	written, err := l.put(syncWithWrite)
 	clear(l.gather)
@@ -350,7 +352,7 @@ func (l *Log) write(content frame, durable bool) (frameLocation, error) {
 	}
 
 	// The pack's write may be in progress, so it is awaited even if the frame's write has failed.
-	packed, packErr := finishPack()
+	packedBytes, packErr := finishPack()
 	if err == nil {
 		err = packErr
 	}
@@ -368,12 +370,12 @@ func (l *Log) write(content frame, durable bool) (frameLocation, error) {
 	}
 
 	if l.buffering {
-		l.backlog.add(written+packed, start)
+		l.backlog.add(written+packedBytes, start)
 	}
 	l.partialFrame = false
 	l.end += length
-	l.bufferedBytesLeft.Add(-length)
-	l.closed = false
+	l.pageCacheBytesLeft.Add(-length)
+	l.endsWithCloseFrame = false
 
 	l.mu.Lock()
 	l.stats.AppendedBytes += uint64(written)
@@ -405,7 +407,7 @@ func (l *Log) gatherData(entries []raftpb.Entry, length int64) {
 // expectsReads reports whether the data that is written now is likely to be read, and so belongs in
 // the page cache. writeMu must be held.
 func (l *Log) expectsReads() bool {
-	return l.cached || l.bufferedBytesLeft.Load() > 0
+	return l.batchWantsCache || l.pageCacheBytesLeft.Load() > 0
 }
 
 // put writes l.gather at the end of the log. It bypasses the page cache unless a follower lags far
@@ -442,7 +444,7 @@ func (l *Log) encode(content frame, length int64) {
 	header := frameHeader{
 		salt:    l.active.salt,
 		offset:  l.end,
-		synced:  l.synced,
+		synced:  l.syncedEnd,
 		prevEnd: l.prevEnd,
 		hard:    content.hard,
 		trunc:   content.trunc,
@@ -464,11 +466,11 @@ func (l *Log) encode(content frame, length int64) {
 	for i := range content.entries {
 		entry := &content.entries[i]
 		desc := descriptor{
-			term:     entry.Term,
-			length:   uint32(len(entry.Data)),
-			checksum: content.sums.sum(entry.Data),
-			kind:     entry.Type,
-			pages:    content.bulks.of(entry.Index).pages,
+			term:      entry.Term,
+			length:    uint32(len(entry.Data)),
+			checksum:  content.sums.sum(entry.Data),
+			kind:      entry.Type,
+			bulkPages: content.bulks.of(entry.Index).pages,
 		}
 		desc.encode(l.header[frameHeaderBytes+i*descriptorBytes:])
 		l.locs = append(l.locs, desc.locAt(off))

@@ -176,17 +176,20 @@ func (h *frameHeader) dataOffset() int64 { return frameHeaderBytes + int64(h.cou
 
 // descriptor describes one entry of a frame.
 type descriptor struct {
-	term     uint64
-	length   uint32
-	checksum uint32
-	kind     raftpb.EntryType
-	pages    uint16    // size of the bulk; if not 0, the stored data starts with a reference
-	ref      reference // set by scanner.frame
+	term      uint64
+	length    uint32
+	checksum  uint32
+	kind      raftpb.EntryType
+	bulkPages uint16    // size of the bulk; if not 0, the stored data starts with a reference
+	ref       reference // set by scanner.frame
 }
+
+// hasBulk reports whether a part of the entry is in a pack.
+func (d descriptor) hasBulk() bool { return d.bulkPages > 0 }
 
 // locAt returns the location of the entry if its stored data is at off.
 func (d *descriptor) locAt(off int64) loc {
-	return loc{off: uint32(off), length: d.length, checksum: d.checksum, kind: uint16(d.kind), pages: d.pages}
+	return loc{off: uint32(off), length: d.length, checksum: d.checksum, kind: uint16(d.kind), bulkPages: d.bulkPages}
 }
 
 // encode writes the descriptor to the start of buf. The package documentation has the layout.
@@ -196,34 +199,34 @@ func (d *descriptor) encode(buf []byte) {
 	order.PutUint32(buf[8:], d.length)
 	order.PutUint32(buf[12:], d.checksum)
 	order.PutUint32(buf[16:], uint32(d.kind))
-	order.PutUint32(buf[20:], uint32(d.pages)) // with the two zero bytes that follow
+	order.PutUint32(buf[20:], uint32(d.bulkPages)) // with the two zero bytes that follow
 }
 
 func decodeDescriptor(buf []byte) descriptor {
 	order := binary.LittleEndian
 	return descriptor{
-		term:     order.Uint64(buf[0:]),
-		length:   order.Uint32(buf[8:]),
-		checksum: order.Uint32(buf[12:]),
-		kind:     raftpb.EntryType(order.Uint32(buf[16:])),
-		pages:    order.Uint16(buf[20:]),
+		term:      order.Uint64(buf[0:]),
+		length:    order.Uint32(buf[8:]),
+		checksum:  order.Uint32(buf[12:]),
+		kind:      raftpb.EntryType(order.Uint32(buf[16:])),
+		bulkPages: order.Uint16(buf[20:]),
 	}
 }
 
 // reference stands for the bulk of an entry in a frame.
 type reference struct {
-	pack     uint64
-	off      uint32 // of the bulk in the pack
-	at       uint32 // of the bulk in the entry's data
-	checksum uint32 // of the whole entry's data
+	pack        uint64
+	packOffset  uint32 // of the bulk in the pack
+	entryOffset uint32 // of the bulk in the entry's data
+	checksum    uint32 // of the whole entry's data
 }
 
 func (r *reference) encode() []byte {
 	buf := make([]byte, referenceBytes)
 	order := binary.LittleEndian
 	order.PutUint64(buf[0:], r.pack)
-	order.PutUint32(buf[8:], r.off)
-	order.PutUint32(buf[12:], r.at)
+	order.PutUint32(buf[8:], r.packOffset)
+	order.PutUint32(buf[12:], r.entryOffset)
 	order.PutUint32(buf[16:], r.checksum)
 	return buf
 }
@@ -231,10 +234,10 @@ func (r *reference) encode() []byte {
 func decodeReference(buf []byte) reference {
 	order := binary.LittleEndian
 	return reference{
-		pack:     order.Uint64(buf[0:]),
-		off:      order.Uint32(buf[8:]),
-		at:       order.Uint32(buf[12:]),
-		checksum: order.Uint32(buf[16:]),
+		pack:        order.Uint64(buf[0:]),
+		packOffset:  order.Uint32(buf[8:]),
+		entryOffset: order.Uint32(buf[12:]),
+		checksum:    order.Uint32(buf[16:]),
 	}
 }
 

@@ -70,7 +70,7 @@ func fuzzSegment(spec, raw []byte) []byte {
 		frame := make([]byte, header.length)
 		for i := range count {
 			d := descriptor{term: uint64(spec[4]), length: size, checksum: checksum(make([]byte, size))}
-			d.pages = uint16(spec[11] / 64) // refers to a pack that does not exist
+			d.bulkPages = uint16(spec[11] / 64) // refers to a pack that does not exist
 			d.encode(frame[frameHeaderBytes+i*descriptorBytes:])
 		}
 		header.descriptorSum = checksum(frame[frameHeaderBytes:header.dataOffset()])

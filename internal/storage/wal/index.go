@@ -1,25 +1,28 @@
 package wal
 
-import "sort"
+import (
+	"slices"
+	"sort"
+)
 
 // loc is the location of an entry's data in a segment. It takes 16 bytes, so a million entries cost
 // 16 MB. Terms are stored separately, in runs.
 type loc struct {
-	off      uint32
-	length   uint32
-	checksum uint32
-	kind     uint16 // a raftpb.EntryType
-	pages    uint16 // size of the entry's bulk
+	off       uint32
+	length    uint32
+	checksum  uint32
+	kind      uint16 // a raftpb.EntryType
+	bulkPages uint16 // size of the entry's bulk
 }
 
 // size returns the length of the entry's data, including its bulk.
 func (at loc) size() int64 {
-	if at.pages == 0 {
+	if at.bulkPages == 0 {
 		return int64(at.length)
 	}
 
 	// The segment stores a reference in place of the bulk.
-	return int64(at.length) - referenceBytes + int64(at.pages)*pageBytes
+	return int64(at.length) - referenceBytes + int64(at.bulkPages)*pageBytes
 }
 
 // end returns the offset in the segment at which the entry's stored data ends.
@@ -48,7 +51,7 @@ func (t *termRuns) forget(index uint64) {
 	runs := *t
 	keep := sort.Search(len(runs), func(i int) bool { return runs[i].index > index+1 }) - 1
 	if keep > 0 {
-		*t = append(runs[:0], runs[keep:]...)
+		*t = slices.Delete(runs, 0, keep)
 	}
 }
 
@@ -68,8 +71,8 @@ func (l *Log) truncateLocked(index uint64) {
 		if len(seg.locs) == 0 {
 			continue
 		}
-		if seg.first < index {
-			keep := min(uint64(len(seg.locs)), index-seg.first)
+		if seg.firstIndex < index {
+			keep := min(uint64(len(seg.locs)), index-seg.firstIndex)
 			seg.locs = seg.locs[:keep]
 			break
 		}
@@ -79,23 +82,23 @@ func (l *Log) truncateLocked(index uint64) {
 	l.cutBulksLocked(index)
 	l.terms.cut(index)
 	l.cache.cut(index)
-	l.last = index - 1
+	l.lastIndex = index - 1
 }
 
 // indexLocked adds the entries of a frame in seg to the index. l.mu is held.
 func (l *Log) indexLocked(seg *segment, first uint64, locs []loc) {
 	if len(seg.locs) == 0 {
-		seg.first = first
+		seg.firstIndex = first
 	}
 	seg.locs = append(seg.locs, locs...)
-	l.last = first + uint64(len(locs)) - 1
+	l.lastIndex = first + uint64(len(locs)) - 1
 }
 
 // findLocked returns the segment that holds the entry at index, which must be in the log. l.mu is
 // held.
 func (l *Log) findLocked(index uint64) *segment {
 	for i := len(l.segs) - 1; i >= 0; i-- {
-		if seg := l.segs[i]; len(seg.locs) > 0 && seg.first <= index {
+		if seg := l.segs[i]; len(seg.locs) > 0 && seg.firstIndex <= index {
 			return seg
 		}
 	}

@@ -4,10 +4,10 @@ import "holdfast/internal/base/invariants"
 
 // assertAppended asserts the invariants of Log after an append. writeMu must be held.
 func assertAppended(l *Log, durable bool) {
-	claimsTooMuch := l.synced > l.end
-	missedSync := durable && l.synced < l.end
+	claimsTooMuch := l.syncedEnd > l.end
+	missedSync := durable && l.syncedEnd < l.end
 	if claimsTooMuch || missedSync {
-		invariants.Failf("wal: %s ends at %d, but is synced up to %d", l.active.name, l.end, l.synced)
+		invariants.Failf("wal: %s ends at %d, but is synced up to %d", l.active.name, l.end, l.syncedEnd)
 	}
 	if durable && l.unsynced().pack != nil {
 		invariants.Failf("wal: a durable append has left pack %x unsynced", l.packer.id)
@@ -16,7 +16,7 @@ func assertAppended(l *Log, durable bool) {
 	// A long log is walked less often, so that the cost of an append stays constant.
 	const entriesPerAppend = 128
 	l.mu.RLock()
-	interval := 1 + (l.last-l.trunc.index)/entriesPerAppend
+	interval := 1 + (l.lastIndex-l.trunc.index)/entriesPerAppend
 	due := l.stats.Appends%interval == 0
 	l.mu.RUnlock()
 	if due {
@@ -32,14 +32,14 @@ func assertIndex(l *Log) {
 		return
 	}
 
-	if l.hard.Commit > l.last {
-		invariants.Failf("wal: the commit index %d is beyond the last entry %d", l.hard.Commit, l.last)
+	if l.hard.Commit > l.lastIndex {
+		invariants.Failf("wal: the commit index %d is beyond the last entry %d", l.hard.Commit, l.lastIndex)
 	}
 	assertSegmentsLocked(l)
 	assertCacheLocked(l)
 
 	for _, payload := range l.bulks {
-		if held := l.packs[payload.pack]; held == nil || held.last < payload.index {
+		if held := l.packs[payload.pack]; held == nil || held.lastIndex < payload.index {
 			invariants.Failf("wal: pack %x is not held for entry %d", payload.pack, payload.index)
 		}
 	}
@@ -53,29 +53,30 @@ func assertSegmentsLocked(l *Log) {
 		if seg.lastLocked() <= l.trunc.index {
 			continue
 		}
-		if first := max(seg.first, l.trunc.index+1); first != last+1 {
+		if first := max(seg.firstIndex, l.trunc.index+1); first != last+1 {
 			invariants.Failf("wal: entry %d in %s follows entry %d", first, seg.name, last)
 		}
 		last = seg.lastLocked()
 	}
 
-	if last != l.last {
-		invariants.Failf("wal: the segments end with entry %d, but the log with %d", last, l.last)
+	if last != l.lastIndex {
+		invariants.Failf("wal: the segments end with entry %d, but the log with %d", last, l.lastIndex)
 	}
 }
 
 // assertCacheLocked asserts that the cache is a suffix of the log and agrees with the index.
 func assertCacheLocked(l *Log) {
-	first := l.last + 1 - uint64(len(l.cache.entries))
+	first := l.lastIndex + 1 - uint64(len(l.cache.entries))
 	var bytes int64
 	for i := range l.cache.entries {
 		entry := &l.cache.entries[i]
 		if entry.Index != first+uint64(i) || entry.Index <= l.trunc.index {
-			invariants.Failf("wal: cached entry %d is out of place in (%d, %d]", entry.Index, l.trunc.index, l.last)
+			invariants.Failf("wal: cached entry %d is out of place in (%d, %d]",
+				entry.Index, l.trunc.index, l.lastIndex)
 		}
 
 		seg := l.findLocked(entry.Index)
-		size := seg.locs[entry.Index-seg.first].size()
+		size := seg.locs[entry.Index-seg.firstIndex].size()
 		term := l.terms.at(entry.Index)
 		if entry.Term != term || int64(len(entry.Data)) != size {
 			invariants.Failf("wal: cached entry %d has term %d and %d bytes, but the index says %d and %d",

@@ -18,7 +18,7 @@ func TestAssertionsFire(t *testing.T) {
 	}{
 		{
 			name:    "false claim of durability",
-			corrupt: func(l *Log) { l.synced = l.active.size },
+			corrupt: func(l *Log) { l.syncedEnd = l.active.size },
 			want:    "is synced up to",
 		},
 		{
@@ -33,7 +33,7 @@ func TestAssertionsFire(t *testing.T) {
 		},
 		{
 			name:    "pack released early",
-			corrupt: func(l *Log) { l.packs[l.bulks[0].pack].last = 0 },
+			corrupt: func(l *Log) { l.packs[l.bulks[0].pack].lastIndex = 0 },
 			want:    "is not held",
 		},
 	}

@@ -86,15 +86,15 @@ func (o *Options) setDefaults() error {
 //
 //  1. When Append returns nil, its batch and all earlier ones are durable, payloads included,
 //     unless the batch waives that. A new term or vote cannot waive it.
-//  2. The log has exactly the entries in (trunc, last], each at one place in one segment, and the
-//     commit index does not exceed last. checkEntries rejects gaps and the replacement of committed
-//     entries. publish changes the index in one step, after the write.
+//  2. The log has exactly the entries in (trunc, lastIndex], each at one place in one segment, and
+//     the commit index does not exceed lastIndex. checkEntries rejects gaps and the replacement of
+//     committed entries. publish changes the index in one step, after the write.
 //  3. The cache is a suffix of those entries, so a reader gets the same from memory as from disk.
 //     Whatever cuts the index cuts the cache while it still holds mu.
 //  4. The log holds every pack that one of its entries refers to. A pack or segment is released
 //     only after the frame that makes it unnecessary is durable (truncateTo, resetTo).
-//  5. No frame claims that more is durable than is: synced moves only in recordSync. Recovery tells
-//     a torn write from damage by that claim; see "What recovery may conclude" in doc.go.
+//  5. No frame claims that more is durable than is: syncedEnd moves only in recordSync. Recovery
+//     tells a torn write from damage by that claim; see "What recovery may conclude" in doc.go.
 //
 // Two ways to keep going after trouble would break the first. A failed sync is not retried, because
 // the retry can succeed without the data (see fail). And recovery does not end the log at the first
@@ -116,23 +116,23 @@ type Log struct {
 	opts Options
 
 	// writeMu is held while a frame is written.
-	writeMu      sync.Mutex
-	active       *segment    // the last of segs; frames go here
-	direct       *vfs.Direct // direct writer for active; nil after any other kind of write
-	end          int64       // end of the frames in active
-	synced       int64       // active is durable up to this offset
-	prevEnd      int64       // end of the frames in the segment before active
-	rotate       bool        // the next frame goes to a new segment
-	partialFrame bool        // a write failed for lack of space and may have left a partial frame at offset end
-	closed       bool        // the last frame on disk has flagClosed
-	cached       bool        // Batch.Cached of the last append
-	buffering    bool        // the append in progress is left for Sync
-	backlog      backlog
-	header       []byte   // scratch: frame header and descriptors
-	gather       [][]byte // scratch: the buffers of a write
-	locs         []loc    // scratch: the entries of a frame
-	requested    bool     // the next segment has been requested
-	packer       *packer  // the active pack, or nil
+	writeMu            sync.Mutex
+	active             *segment    // the last of segs; frames go here
+	direct             *vfs.Direct // direct writer for active; nil after any other kind of write
+	end                int64       // end of the frames in active
+	syncedEnd          int64       // active is durable up to this offset
+	prevEnd            int64       // end of the frames in the segment before active
+	needsNewSegment    bool        // the next frame goes to a new segment
+	partialFrame       bool        // a write failed for lack of space and may have left a partial frame at offset end
+	endsWithCloseFrame bool        // the last frame on disk has flagClosed
+	batchWantsCache    bool        // Batch.Cached of the last append
+	buffering          bool        // the append in progress is left for Sync
+	backlog            backlog
+	header             []byte   // scratch: frame header and descriptors
+	gather             [][]byte // scratch: the buffers of a write
+	locs               []loc    // scratch: the entries of a frame
+	nextRequested      bool     // the next segment has been requested
+	packer             *packer  // the active pack, or nil
 
 	flushMu sync.Mutex // serializes Sync, so that a second caller does not hold up appends
 	syncMu  sync.Mutex // held while the active segment and pack are synced
@@ -145,14 +145,14 @@ type Log struct {
 	nextSpare      uint64 // number for the next spare's name; never in use
 	reservedSpares int    // number of spares reserved for the append in progress
 
-	limit atomic.Int64 // see LimitBytes; 0: none
-	grown atomic.Int64 // see newSegmentBytes; changed with writeMu and dirMu held
+	limit             atomic.Int64 // see LimitBytes; 0: none
+	grownSegmentBytes atomic.Int64 // see newSegmentBytes; changed with writeMu and dirMu held
 
 	spareCount atomic.Int32 // len(spares), for Stats, which must not wait for a disk
 
-	// bufferedBytesLeft is the number of bytes that must still be written through the page cache
+	// pageCacheBytesLeft is the number of bytes that must still be written through the page cache
 	// rather than directly. Complete resets it whenever it has to read from disk.
-	bufferedBytesLeft atomic.Int64
+	pageCacheBytesLeft atomic.Int64
 
 	appendWaiting atomic.Bool // an append is waiting for the segment that is being prepared
 
@@ -163,17 +163,17 @@ type Log struct {
 	accountedBytes int64 // bytes accounted in Options.Memory; guarded by Memory.mu
 
 	// mu guards the following fields; it is never held across I/O.
-	mu    sync.RWMutex
-	err   error // the Log is unusable
-	segs  []*segment
-	trunc point // the log starts after this point
-	last  uint64
-	terms termRuns
-	bulks bulks
-	packs map[uint64]*pack // the packs that the log holds, by ID
-	hard  raftpb.HardState
-	cache cache
-	stats Stats
+	mu        sync.RWMutex
+	err       error // the Log is unusable
+	segs      []*segment
+	trunc     point // the log starts after this point
+	lastIndex uint64
+	terms     termRuns
+	bulks     bulks
+	packs     map[uint64]*pack // the packs that the log holds, by ID
+	hard      raftpb.HardState
+	cache     cache
+	stats     Stats
 }
 
 // Stats holds statistics for status and metrics.
@@ -268,7 +268,7 @@ func (l *Log) stopPreparing() *segment {
 	close(l.requests)
 	<-l.done
 
-	if !l.requested {
+	if !l.nextRequested {
 		return nil
 	}
 	result := <-l.prepared
@@ -282,7 +282,7 @@ func (l *Log) writeClosed() error {
 	if err := l.sync(); err != nil {
 		return err
 	}
-	if l.closed {
+	if l.endsWithCloseFrame {
 		return nil // Nothing was written since the log was last closed.
 	}
 
@@ -292,7 +292,7 @@ func (l *Log) writeClosed() error {
 	if _, err := l.write(final, true /* durable */); err != nil {
 		return err
 	}
-	l.closed = true
+	l.endsWithCloseFrame = true
 	return nil
 }
 
@@ -341,7 +341,7 @@ func (l *Log) Stats() Stats {
 
 	stats := l.stats
 	stats.FirstIndex = l.trunc.index + 1
-	stats.LastIndex = l.last
+	stats.LastIndex = l.lastIndex
 	stats.Segments = len(l.segs)
 	for _, seg := range l.segs {
 		stats.SegmentBytes += seg.size

@@ -73,7 +73,7 @@ func (l *Log) Complete(entries []raftpb.Entry) ([]raftpb.Entry, error) {
 
 	// A reader that lags will also want the next entries, so they are written through the page
 	// cache.
-	l.bufferedBytesLeft.Store(l.opts.SegmentBytes)
+	l.pageCacheBytesLeft.Store(l.opts.SegmentBytes)
 	read, err := l.Entries(entries[first].Index, entries[last].Index+1, math.MaxUint64)
 	if err != nil {
 		return nil, err

@@ -17,8 +17,8 @@ const packSuffix = ".pack"
 
 // pack is a file that holds the bulk of large entries. Its fields are guarded by Log.mu.
 type pack struct {
-	size int64  // disk space
-	last uint64 // the last entry that refers to the pack and has not been replaced, or 0
+	size      int64  // disk space
+	lastIndex uint64 // the last entry that refers to the pack and has not been replaced, or 0
 }
 
 // bulk is the place of an entry's bulk.
@@ -75,7 +75,7 @@ func (l *Log) addBulkLocked(b bulk) {
 		// reports the damage.
 		l.packs[b.pack] = new(pack)
 	}
-	l.packs[b.pack].last = b.index
+	l.packs[b.pack].lastIndex = b.index
 	l.bulks = append(l.bulks, b)
 }
 
@@ -83,14 +83,14 @@ func (l *Log) addBulkLocked(b bulk) {
 func (l *Log) cutBulksLocked(index uint64) {
 	keep := l.bulks.search(index)
 	for _, b := range l.bulks[keep:] {
-		l.packs[b.pack].last = 0 // No entry refers to the pack, unless one is found below.
+		l.packs[b.pack].lastIndex = 0 // No entry refers to the pack, unless one is found below.
 	}
 	l.bulks = l.bulks[:keep]
 
 	if keep > 0 {
 		// Packs are filled one after another, so no other pack has entries on both sides.
 		newest := l.bulks[keep-1]
-		l.packs[newest.pack].last = newest.index
+		l.packs[newest.pack].lastIndex = newest.index
 	}
 }
 
@@ -110,7 +110,7 @@ func (l *Log) packBytesLocked() (n int64) {
 // unusedPacksLocked returns the packs that no entry after index refers to. l.mu must be held.
 func (l *Log) unusedPacksLocked(index uint64) (ids []uint64) {
 	for id, p := range l.packs {
-		if p.last <= index {
+		if p.lastIndex <= index {
 			ids = append(ids, id)
 		}
 	}
@@ -159,11 +159,11 @@ func (l *Log) unpack(entry *raftpb.Entry, location loc) error {
 	ref := decodeReference(entry.Data)
 	rest := entry.Data[referenceBytes:]
 	data := make([]byte, location.size())
-	bulkEnd := int(ref.at) + int(location.pages)*pageBytes
-	copy(data, rest[:ref.at])
-	copy(data[bulkEnd:], rest[ref.at:])
+	bulkEnd := int(ref.entryOffset) + int(location.bulkPages)*pageBytes
+	copy(data, rest[:ref.entryOffset])
+	copy(data[bulkEnd:], rest[ref.entryOffset:])
 
-	err := l.readPack(ref.pack, data[ref.at:bulkEnd], int64(ref.off))
+	err := l.readPack(ref.pack, data[ref.entryOffset:bulkEnd], int64(ref.packOffset))
 	if err == nil && checksum(data) == ref.checksum {
 		entry.Data = data
 		return nil

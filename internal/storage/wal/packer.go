@@ -17,22 +17,22 @@ const (
 	// pieceBytes is the maximum size of one write through the page cache. The kernel allocates a
 	// folio as large as the write, and ext4 later walks all of its blocks on each small write.
 	pieceBytes = 128 << 10
-	// A pack is preallocated ahead of its end by 1/aheadShare of its size, up to maxAheadBytes. A
+	// A pack is preallocated ahead of its end by 1/aheadDivisor of its size, up to maxAheadBytes. A
 	// busy pack thus gets long extents, and one that stops growing wastes little.
-	aheadShare    = 4
+	aheadDivisor  = 4
 	maxAheadBytes = 4 << 20
 )
 
 // packer appends to the active pack. It is guarded by Log.writeMu.
 type packer struct {
-	id        uint64
-	file      vfs.File
-	direct    *vfs.Direct // nil if the pack does not support direct I/O
-	end       int64       // end of the payloads, including the pending ones
-	written   int64       // end of the payloads in the file
-	synced    int64       // end of the durable payloads
-	allocated int64
-	pending   [][]byte
+	id           uint64
+	file         vfs.File
+	direct       *vfs.Direct // nil if the pack does not support direct I/O
+	end          int64       // end of the payloads, including the pending ones
+	writtenEnd   int64       // end of the payloads in the file
+	syncedEnd    int64       // end of the durable payloads
+	allocatedEnd int64
+	pending      [][]byte
 }
 
 // bulkOf returns the part of an entry's data that belongs in a pack. size is 0 if there is none.
@@ -55,8 +55,8 @@ func (l *Log) bulkOf(entry *raftpb.Entry) (off, size int) {
 // payloads of the last pack stay pending, and are written with the frame. If the disk is full, the
 // Log remains usable. writeMu must be held.
 func (l *Log) packEntries(content *frame) error {
-	for i := range content.whole {
-		entry := &content.whole[i]
+	for i := range content.wholeEntries {
+		entry := &content.wholeEntries[i]
 		start, size := l.bulkOf(entry)
 		if size == 0 {
 			continue
@@ -67,23 +67,23 @@ func (l *Log) packEntries(content *frame) error {
 
 		active := l.packer
 		ref := reference{
-			pack:     active.id,
-			off:      uint32(active.end),
-			at:       uint32(start),
-			checksum: content.sums.sum(entry.Data),
+			pack:        active.id,
+			packOffset:  uint32(active.end),
+			entryOffset: uint32(start),
+			checksum:    content.sums.sum(entry.Data),
 		}
 		active.pending = append(active.pending, entry.Data[start:start+size])
 		active.end += int64(size)
 
 		// Until the first bulk, entries and whole are the same slice, which must stay as it is.
 		if len(content.bulks) == 0 {
-			content.entries = slices.Clone(content.whole)
+			content.entries = slices.Clone(content.wholeEntries)
 		}
 		content.entries[i].Data = slices.Concat(ref.encode(), entry.Data[:start], entry.Data[start+size:])
 		content.bulks = append(content.bulks, bulk{
 			index: entry.Index,
 			pack:  ref.pack,
-			off:   ref.off,
+			off:   ref.packOffset,
 			pages: uint16(size / pageBytes),
 		})
 	}
@@ -95,7 +95,7 @@ func (l *Log) dropPending() {
 	if active := l.packer; active != nil {
 		clear(active.pending)
 		active.pending = active.pending[:0]
-		active.end = active.written
+		active.end = active.writtenEnd
 	}
 }
 
@@ -119,7 +119,7 @@ func (l *Log) makePackRoom(n int64) error {
 	}
 
 	// A sync covers only the active pack, so the full one must be durable before it is sealed.
-	syncWithWrite := l.synced == l.end
+	syncWithWrite := l.syncedEnd == l.end
 	finishPack := l.beginPackWrite(syncWithWrite)
 	if _, err := finishPack(); err != nil {
 		return err
@@ -175,21 +175,21 @@ func (l *Log) beginPackWrite(durable bool) (finish func() (int64, error)) {
 	}
 
 	return func() (int64, error) {
-		size := active.end - active.written
+		size := active.end - active.writtenEnd
 		if err := write(); err != nil {
 			return 0, l.abandonPack(fmt.Errorf("write %d bytes to %s: %w", size, l.PackPath(active.id), err))
 		}
 
-		active.written = active.end
+		active.writtenEnd = active.end
 		if durable {
-			active.synced = active.end
+			active.syncedEnd = active.end
 		}
 		l.dropPending()
-		l.bufferedBytesLeft.Add(-size)
+		l.pageCacheBytesLeft.Add(-size)
 
 		l.mu.Lock()
 		defer l.mu.Unlock()
-		l.packs[active.id].size = max(active.allocated, active.end)
+		l.packs[active.id].size = max(active.allocatedEnd, active.end)
 		l.stats.AppendedBytes += uint64(size)
 		return size, nil
 	}
@@ -209,7 +209,7 @@ func (l *Log) abandonPack(cause error) error {
 		return err
 	}
 	l.sealPack()
-	if active.written > 0 {
+	if active.writtenEnd > 0 {
 		return cause
 	}
 
@@ -233,12 +233,12 @@ func (l *Log) sealPack() {
 // allocate reserves space for the pending payloads and some more, but not beyond limit.
 func (p *packer) allocate(limit int64) error {
 	// The extra space is in proportion to what the pack holds, so an empty pack gets none.
-	if p.end <= p.allocated || p.written == 0 {
+	if p.end <= p.allocatedEnd || p.writtenEnd == 0 {
 		return nil
 	}
 
-	from := max(p.allocated, p.written)
-	ahead := min(p.written/aheadShare, maxAheadBytes)
+	from := max(p.allocatedEnd, p.writtenEnd)
+	ahead := min(p.writtenEnd/aheadDivisor, maxAheadBytes)
 	to := min(p.end+roundUp(ahead, pageBytes), limit)
 	err := p.file.Preallocate(from, to-from)
 	if isFull(err) {
@@ -248,7 +248,7 @@ func (p *packer) allocate(limit int64) error {
 		return err
 	}
 
-	p.allocated = to
+	p.allocatedEnd = to
 	return nil
 }
 
@@ -256,9 +256,9 @@ func (p *packer) allocate(limit int64) error {
 func (p *packer) write(cached, durable bool) error {
 	// A direct write makes only its own data durable, so no earlier payload may be waiting for a
 	// sync.
-	canWriteDirect := p.direct != nil && p.synced == p.written
+	canWriteDirect := p.direct != nil && p.syncedEnd == p.writtenEnd
 	if durable && !cached && canWriteDirect {
-		_, err := p.direct.WriteVSync(p.pending, p.written)
+		_, err := p.direct.WriteVSync(p.pending, p.writtenEnd)
 		if !errors.Is(err, vfs.ErrNotDirect) {
 			return err
 		}
@@ -266,7 +266,7 @@ func (p *packer) write(cached, durable bool) error {
 		p.direct = nil
 	}
 
-	off := p.written
+	off := p.writtenEnd
 	for _, payload := range p.pending {
 		for piece := range slices.Chunk(payload, pieceBytes) {
 			if _, err := p.file.WriteAt(piece, off); err != nil {

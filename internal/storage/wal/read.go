@@ -29,7 +29,7 @@ func (l *Log) FirstIndex() uint64 {
 func (l *Log) LastIndex() uint64 {
 	l.mu.RLock()
 	defer l.mu.RUnlock()
-	return l.last
+	return l.lastIndex
 }
 
 // HardState returns the newest hard state, which is durable except for Commit (see Batch.NoSync).
@@ -52,7 +52,7 @@ func (l *Log) Term(index uint64) (uint64, error) {
 		return l.trunc.term, nil
 	case index < l.trunc.index:
 		return 0, ErrCompacted
-	case index > l.last:
+	case index > l.lastIndex:
 		return 0, ErrUnavailable
 	}
 	return l.terms.at(index), nil
@@ -84,7 +84,7 @@ func (l *Log) read(source segmentRead, entries []raftpb.Entry) error {
 	}
 
 	for i, location := range locs {
-		if location.pages == 0 {
+		if location.bulkPages == 0 {
 			continue
 		}
 		if err := l.unpack(&entries[i], location); err != nil {
@@ -115,7 +115,7 @@ func (l *Log) plan(lo, hi, maxBytes uint64, lasting bool) ([]raftpb.Entry, []seg
 		return nil, nil, fmt.Errorf("wal: invalid entry range from %d to %d", lo, hi)
 	case lo <= l.trunc.index:
 		return nil, nil, ErrCompacted
-	case hi > l.last+1:
+	case hi > l.lastIndex+1:
 		return nil, nil, ErrUnavailable
 	case lo == hi:
 		return nil, nil, nil
@@ -132,7 +132,7 @@ func (l *Log) plan(lo, hi, maxBytes uint64, lasting bool) ([]raftpb.Entry, []seg
 		entries[entry.Index-lo] = entry
 	}
 
-	firstCached := l.last + 1
+	firstCached := l.lastIndex + 1
 	if all := l.cache.from(0); len(all) > 0 {
 		firstCached = all[0].Index
 	}
@@ -148,13 +148,13 @@ func (l *Log) planReadsLocked(lo, hi, maxBytes uint64) ([]raftpb.Entry, []segmen
 	full := false
 	for index := lo; index < hi && !full; {
 		seg := l.findLocked(index)
-		from := index - seg.first
-		limit := min(uint64(len(seg.locs)), hi-seg.first)
+		from := index - seg.firstIndex
+		limit := min(uint64(len(seg.locs)), hi-seg.firstIndex)
 
 		end := from
 		for ; end < limit; end++ {
 			size += uint64(seg.locs[end].size()) + entryOverhead
-			isFirst := seg.first+end == lo // The first entry is returned however large it is.
+			isFirst := seg.firstIndex+end == lo // The first entry is returned however large it is.
 			if size > maxBytes && !isFirst {
 				full = true
 				break

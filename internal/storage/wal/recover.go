@@ -12,15 +12,18 @@ import (
 // recovery rebuilds a Log from its directory. The package documentation explains what it may
 // conclude.
 type recovery struct {
-	log    *Log
-	ends   []int64     // for each segment, the offset at which its intact frames end
-	tail   int         // position in segs of the last non-empty segment, or -1
-	last   frameHeader // header of the last intact frame
-	packed []int64     // offsets of the frames with bulk in the segment at tail
-	// lastKnown reports whether Log.last is known. It is false while the entries that determine it
-	// lie before the oldest segment.
-	lastKnown bool
+	log              *Log
+	ends             []int64     // for each segment, the offset at which its intact frames end
+	tailSegment      int         // position in segs of the last non-empty segment, or -1
+	lastFrame        frameHeader // header of the last intact frame
+	bulkFrameOffsets []int64     // offsets of the frames with bulk in the segment at tailSegment
+	// lastIndexKnown reports whether Log.lastIndex is known. It is false while the entries that
+	// determine it lie before the oldest segment.
+	lastIndexKnown bool
 }
+
+// foundFrame reports whether any segment scanned so far has an intact frame.
+func (r *recovery) foundFrame() bool { return r.tailSegment >= 0 }
 
 // firstSeq is the number of a log's first segment.
 const firstSeq = 1
@@ -54,7 +57,7 @@ func (l *Log) recover() error {
 	}
 
 	fromBeginning := len(l.segs) == 0 || l.segs[0].seq == firstSeq
-	replay := recovery{log: l, tail: -1, lastKnown: fromBeginning}
+	replay := recovery{log: l, tailSegment: -1, lastIndexKnown: fromBeginning}
 	for i := range l.segs {
 		if err := replay.scan(i); err != nil {
 			return err
@@ -76,7 +79,7 @@ func (l *Log) recover() error {
 		return err
 	}
 	// A new frame of just the right length could revive the stale frames in this segment.
-	l.rotate = leftovers
+	l.needsNewSegment = leftovers
 
 	unusedPacks := l.releasePacks()
 	if err := l.removePacks(unusedPacks); err != nil {
@@ -230,14 +233,14 @@ func (r *recovery) scan(i int) error {
 
 		// checkPayloads may have to erase a frame with bulk, but only in the last non-empty
 		// segment.
-		if r.tail != i {
-			r.packed = nil
+		if r.tailSegment != i {
+			r.bulkFrameOffsets = nil
 		}
-		if slices.ContainsFunc(descriptors, func(d descriptor) bool { return d.pages > 0 }) {
-			r.packed = append(r.packed, off)
+		if slices.ContainsFunc(descriptors, descriptor.hasBulk) {
+			r.bulkFrameOffsets = append(r.bulkFrameOffsets, off)
 		}
-		r.tail = i
-		r.last = header
+		r.tailSegment = i
+		r.lastFrame = header
 		off += header.length
 	}
 
@@ -265,7 +268,7 @@ func (r *recovery) apply(seg *segment, header *frameHeader, descriptors []descri
 	r.log.trunc = header.trunc
 	if header.flags&flagReset != 0 {
 		r.log.resetLocked(header.trunc)
-		r.lastKnown = true
+		r.lastIndexKnown = true
 	}
 
 	if header.count > 0 {
@@ -273,9 +276,9 @@ func (r *recovery) apply(seg *segment, header *frameHeader, descriptors []descri
 			return err
 		}
 	}
-	if r.lastKnown && header.trunc.index > r.log.last {
+	if r.lastIndexKnown && header.trunc.index > r.log.lastIndex {
 		return corruptf(seg.name, header.offset, "the log was truncated at %d, but its last entry is %d",
-			header.trunc.index, r.log.last)
+			header.trunc.index, r.log.lastIndex)
 	}
 	return nil
 }
@@ -284,17 +287,17 @@ func (r *recovery) apply(seg *segment, header *frameHeader, descriptors []descri
 func (r *recovery) applyEntries(seg *segment, header *frameHeader, descriptors []descriptor) error {
 	// The earlier segments have been released, so the first entry found has nothing to be checked
 	// against.
-	if !r.lastKnown {
-		r.log.last = header.first - 1
-		r.lastKnown = true
+	if !r.lastIndexKnown {
+		r.log.lastIndex = header.first - 1
+		r.lastIndexKnown = true
 	}
 
-	leavesGap := header.first > r.log.last+1
+	leavesGap := header.first > r.log.lastIndex+1
 	alreadyTruncated := header.first <= header.trunc.index
 	if leavesGap || alreadyTruncated {
-		return corruptf(seg.name, header.offset, "entry %d follows entry %d", header.first, r.log.last)
+		return corruptf(seg.name, header.offset, "entry %d follows entry %d", header.first, r.log.lastIndex)
 	}
-	if header.first <= r.log.last {
+	if header.first <= r.log.lastIndex {
 		r.log.truncateLocked(header.first)
 	}
 
@@ -303,8 +306,13 @@ func (r *recovery) applyEntries(seg *segment, header *frameHeader, descriptors [
 	for i, desc := range descriptors {
 		index := header.first + uint64(i)
 		locs[i] = desc.locAt(off)
-		if desc.pages > 0 {
-			r.log.addBulkLocked(bulk{index: index, pack: desc.ref.pack, off: desc.ref.off, pages: desc.pages})
+		if desc.hasBulk() {
+			r.log.addBulkLocked(bulk{
+				index: index,
+				pack:  desc.ref.pack,
+				off:   desc.ref.packOffset,
+				pages: desc.bulkPages,
+			})
 		}
 		off += int64(desc.length)
 		r.log.terms.add(index, desc.term)
@@ -318,14 +326,13 @@ func (r *recovery) applyEntries(seg *segment, header *frameHeader, descriptors [
 // in the last non-empty segment.
 func (r *recovery) checkTail() (leftovers bool, err error) {
 	// Segments are released only after a durable frame in a later one, so that frame must exist.
-	noFrames := r.tail < 0
 	releasedSegments := len(r.log.segs) > 0 && r.log.segs[0].seq > firstSeq
-	if noFrames && releasedSegments {
+	if !r.foundFrame() && releasedSegments {
 		return false, corruptf(r.log.segs[0].name, segmentHeaderBytes,
 			"no intact frame found, but earlier segments have been released")
 	}
 
-	for i := max(r.tail, 0); i < len(r.log.segs); i++ {
+	for i := max(r.tailSegment, 0); i < len(r.log.segs); i++ {
 		reader := r.log.scannerOf(r.log.segs[i])
 		// Skip the bad frame at the end itself; the next frame written there replaces it.
 		off := r.ends[i] + frameAlign
@@ -341,7 +348,7 @@ func (r *recovery) checkTail() (leftovers bool, err error) {
 			if err := r.checkLeftover(i, &header); err != nil {
 				return false, err
 			}
-			if i == r.tail {
+			if i == r.tailSegment {
 				leftovers = true
 			}
 			off = header.offset + frameAlign
@@ -359,12 +366,12 @@ func (r *recovery) checkLeftover(i int, header *frameHeader) error {
 	}
 
 	// A frame in a later segment proves that the segment before it was completely durable.
-	followsEmptySegment := i > r.tail+1
+	followsEmptySegment := i > r.tailSegment+1
 	if followsEmptySegment {
 		return corruptf(r.log.segs[i-1].name, segmentHeaderBytes,
 			"no intact frame found, but the next segment has frames")
 	}
-	followsTail := r.tail >= 0 && i == r.tail+1
+	followsTail := r.foundFrame() && i == r.tailSegment+1
 	if followsTail {
 		return r.checkChain(i, header)
 	}
@@ -375,20 +382,20 @@ func (r *recovery) checkLeftover(i int, header *frameHeader) error {
 // before its start.
 func (r *recovery) checkState() error {
 	name := r.log.dir
-	if r.tail >= 0 {
-		name = r.log.segs[r.tail].name
+	if r.foundFrame() {
+		name = r.log.segs[r.tailSegment].name
 	}
 
 	// If the remaining segments have no entries, the log ends where it was truncated.
-	r.log.last = max(r.log.last, r.log.trunc.index)
-	if r.log.hard.Commit > r.log.last {
-		return corruptf(name, r.last.offset,
-			"the commit index is %d, but the last entry found is %d", r.log.hard.Commit, r.log.last)
+	r.log.lastIndex = max(r.log.lastIndex, r.log.trunc.index)
+	if r.log.hard.Commit > r.log.lastIndex {
+		return corruptf(name, r.lastFrame.offset,
+			"the commit index is %d, but the last entry found is %d", r.log.hard.Commit, r.log.lastIndex)
 	}
 
 	r.log.terms.forget(r.log.trunc.index)
 	r.log.forgetBulksLocked(r.log.trunc.index)
-	if r.log.last == r.log.trunc.index {
+	if r.log.lastIndex == r.log.trunc.index {
 		return nil
 	}
 
@@ -397,9 +404,9 @@ func (r *recovery) checkState() error {
 		if len(seg.locs) == 0 {
 			continue
 		}
-		if seg.first > r.log.trunc.index+1 {
+		if seg.firstIndex > r.log.trunc.index+1 {
 			return corruptf(seg.name, segmentHeaderBytes,
-				"the log starts with entry %d, but should start with %d", seg.first, r.log.trunc.index+1)
+				"the log starts with entry %d, but should start with %d", seg.firstIndex, r.log.trunc.index+1)
 		}
 		break
 	}
@@ -409,16 +416,16 @@ func (r *recovery) checkState() error {
 // checkPayloads verifies the payloads that no frame proves durable, and makes them durable. A frame
 // whose payload is incomplete is torn. checkPayloads erases it and returns errCut.
 func (r *recovery) checkPayloads() error {
-	if r.tail < 0 || len(r.log.segs[r.tail].locs) == 0 {
+	if !r.foundFrame() || len(r.log.segs[r.tailSegment].locs) == 0 {
 		return nil
 	}
 
-	seg := r.log.segs[r.tail]
+	seg := r.log.segs[r.tailSegment]
 	var unproven bulks
-	firstInTail := r.log.bulks.search(seg.first)
+	firstInTail := r.log.bulks.search(seg.firstIndex)
 	for _, payload := range r.log.bulks[firstInTail:] {
-		off := int64(seg.locs[payload.index-seg.first].off)
-		if off < r.last.synced {
+		off := int64(seg.locs[payload.index-seg.firstIndex].off)
+		if off < r.lastFrame.synced {
 			continue
 		}
 
@@ -446,8 +453,8 @@ func (r *recovery) checkPayloads() error {
 // eraseTornFrame erases the frame with bulk whose data includes offset off of seg, the last
 // non-empty segment. It returns errCut if it succeeds.
 func (r *recovery) eraseTornFrame(seg *segment, off int64) error {
-	nextFrame, _ := slices.BinarySearch(r.packed, off)
-	frameStart := r.packed[nextFrame-1]
+	nextFrame, _ := slices.BinarySearch(r.bulkFrameOffsets, off)
+	frameStart := r.bulkFrameOffsets[nextFrame-1]
 	if _, err := seg.file.WriteVSync([][]byte{zeros[:frameHeaderBytes]}, frameStart); err != nil {
 		return fmt.Errorf("wal: erase a torn frame of %s: %w", seg.name, err)
 	}
@@ -485,7 +492,7 @@ func (r *recovery) startWriting() error {
 		return fmt.Errorf("wal: release unused segments: %w", err)
 	}
 
-	if r.tail < 0 {
+	if r.tailSegment < 0 {
 		// No segment has a frame, so the log is new.
 		seg, err := r.log.prepare(firstSeq)
 		if err != nil {
@@ -494,19 +501,19 @@ func (r *recovery) startWriting() error {
 		r.log.segs = []*segment{seg}
 		r.log.active = seg
 		r.log.end = segmentHeaderBytes
-		r.log.synced = segmentHeaderBytes
+		r.log.syncedEnd = segmentHeaderBytes
 		return nil
 	}
 
-	r.log.active = r.log.segs[r.tail]
-	r.log.end = r.ends[r.tail]
-	r.log.prevEnd = r.last.prevEnd
-	r.log.closed = r.last.flags&flagClosed != 0
+	r.log.active = r.log.segs[r.tailSegment]
+	r.log.end = r.ends[r.tailSegment]
+	r.log.prevEnd = r.lastFrame.prevEnd
+	r.log.endsWithCloseFrame = r.lastFrame.flags&flagClosed != 0
 
-	if err := r.rewrite(r.log.active, r.last.synced, r.log.end); err != nil {
+	if err := r.rewrite(r.log.active, r.lastFrame.synced, r.log.end); err != nil {
 		return fmt.Errorf("wal: rewrite the end of %s: %w", r.log.active.name, err)
 	}
-	r.log.synced = r.log.end
+	r.log.syncedEnd = r.log.end
 	return nil
 }
 
@@ -517,12 +524,12 @@ func (r *recovery) retireUnused() error {
 	defer r.log.dirMu.Unlock()
 
 	// The newest is retired first, so that a crash leaves no gap in the numbering.
-	unused := slices.Clone(r.log.segs[r.tail+1:])
+	unused := slices.Clone(r.log.segs[r.tailSegment+1:])
 	slices.Reverse(unused)
 
-	r.log.segs = r.log.segs[:r.tail+1]
-	if r.tail >= 0 {
-		r.log.grown.Store(min(r.log.segs[r.tail].size, r.log.opts.SegmentBytes))
+	r.log.segs = r.log.segs[:r.tailSegment+1]
+	if r.tailSegment >= 0 {
+		r.log.grownSegmentBytes.Store(min(r.log.segs[r.tailSegment].size, r.log.opts.SegmentBytes))
 	}
 	return r.log.retire(unused)
 }

@@ -15,18 +15,18 @@ const windowBytes = 1 << 20
 
 // scanner reads frames of a segment from front to back.
 type scanner struct {
-	file vfs.File
-	size int64
-	salt uint64
-	buf  []byte // buffered file contents; at is the offset of the first byte
-	at   int64
+	file      vfs.File
+	size      int64
+	salt      uint64
+	buf       []byte // buffered file contents
+	bufOffset int64  // file offset of buf[0]
 }
 
 // bytes returns length bytes of the file from off. They are valid until the next call.
 func (s *scanner) bytes(off, length int64) ([]byte, error) {
-	buffered := off >= s.at && off+length <= s.at+int64(len(s.buf))
+	buffered := off >= s.bufOffset && off+length <= s.bufOffset+int64(len(s.buf))
 	if buffered {
-		return s.buf[off-s.at:][:length], nil
+		return s.buf[off-s.bufOffset:][:length], nil
 	}
 	if off+length > s.size {
 		return nil, io.ErrUnexpectedEOF
@@ -38,7 +38,7 @@ func (s *scanner) bytes(off, length int64) ([]byte, error) {
 		s.buf = make([]byte, want)
 	}
 	s.buf = s.buf[:want]
-	s.at = off
+	s.bufOffset = off
 
 	if got, err := s.file.ReadAt(s.buf, off); int64(got) < want {
 		s.buf = s.buf[:0]
@@ -81,7 +81,7 @@ func (s *scanner) frame(off int64) (header frameHeader, descriptors []descriptor
 		if err != nil || sum != desc.checksum {
 			return header, nil, false, err
 		}
-		if desc.pages > 0 {
+		if desc.hasBulk() {
 			descriptors[i].ref, ok, err = s.reference(dataOff, desc.length)
 			if !ok {
 				return header, nil, false, err
@@ -106,7 +106,7 @@ func (s *scanner) reference(off int64, length uint32) (reference, bool, error) {
 
 	ref := decodeReference(b)
 	// The bulk's position must lie within the data that follows the reference.
-	return ref, ref.at <= length-referenceBytes, nil
+	return ref, ref.entryOffset <= length-referenceBytes, nil
 }
 
 // checksum returns the checksum of the n bytes at off.

@@ -22,9 +22,9 @@ type segment struct {
 	noDirectIO bool
 
 	// guarded by Log.mu:
-	first    uint64 // index of locs[0]
-	locs     []loc  // the entries in this segment that have not been replaced
-	detached bool   // no longer part of the log; the file's content is arbitrary
+	firstIndex uint64 // index of locs[0]
+	locs       []loc  // the entries in this segment that have not been replaced
+	detached   bool   // no longer part of the log; the file's content is arbitrary
 }
 
 // lastLocked returns the index of the last entry in s, or 0. Log.mu is held.
@@ -32,7 +32,7 @@ func (s *segment) lastLocked() uint64 {
 	if len(s.locs) == 0 {
 		return 0
 	}
-	return s.first + uint64(len(s.locs)) - 1
+	return s.firstIndex + uint64(len(s.locs)) - 1
 }
 
 // spare is a former segment awaiting reuse.
@@ -82,19 +82,20 @@ func (l *Log) prepareLoop() {
 // requestNext requests the next segment in advance. writeMu must be held unless the Log is not
 // shared yet.
 func (l *Log) requestNext() {
-	if l.requests != nil && !l.requested {
+	if l.requests != nil && !l.nextRequested {
 		l.requests <- l.active.seq + 1
-		l.requested = true
+		l.nextRequested = true
 	}
 }
 
 // takePrepared returns the segment after the active one. writeMu is held.
 func (l *Log) takePrepared() (*segment, error) {
-	if l.requests == nil {
+	preparesOnDemand := l.requests == nil
+	if preparesOnDemand {
 		return l.prepare(l.active.seq + 1)
 	}
 
-	requestedEarlier := l.requested
+	requestedEarlier := l.nextRequested
 	l.requestNext()
 	// The flag makes fill stop early, so that the segment is ready sooner.
 	l.appendWaiting.Store(true)
@@ -113,7 +114,7 @@ func (l *Log) takePrepared() (*segment, error) {
 // awaitPrepared waits for the result of requestNext. writeMu is held.
 func (l *Log) awaitPrepared() (*segment, error) {
 	result := <-l.prepared
-	l.requested = false
+	l.nextRequested = false
 	return result.seg, result.err
 }
 
@@ -138,8 +139,8 @@ func (l *Log) nextSegment() error {
 	l.prevEnd = l.end
 	l.active = seg
 	l.end = segmentHeaderBytes
-	l.synced = segmentHeaderBytes
-	l.rotate = false
+	l.syncedEnd = segmentHeaderBytes
+	l.needsNewSegment = false
 
 	l.mu.Lock()
 	l.segs = append(l.segs, seg)
@@ -242,7 +243,7 @@ func (l *Log) random() uint64 {
 const MinSegments = 4
 
 // newSegmentBytes returns the size of new segments.
-func (l *Log) newSegmentBytes() int64 { return max(l.grown.Load(), l.opts.FirstBytes) }
+func (l *Log) newSegmentBytes() int64 { return max(l.grownSegmentBytes.Load(), l.opts.FirstBytes) }
 
 // grow doubles the size of new segments, unless the limit has no room for such segments. A log that
 // has been lightly used thus keeps working when something else fills the disk. writeMu must be
@@ -270,7 +271,7 @@ func (l *Log) grow() {
 			return // A spare that remains is removed by the next Open.
 		}
 	}
-	l.grown.Store(size)
+	l.grownSegmentBytes.Store(size)
 }
 
 // takeSpare returns an unused file for a new segment. dirMu must be held.

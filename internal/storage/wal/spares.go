@@ -51,14 +51,14 @@ func (l *Log) shrink(size int64) error {
 
 	// The segment prepared in advance has the old size. retire makes it a spare of the new size.
 	var unused []*segment
-	if l.requested {
+	if l.nextRequested {
 		if seg, err := l.takePrepared(); err == nil {
 			unused = append(unused, seg)
 		}
 	}
 
 	l.dirMu.Lock()
-	l.grown.Store(size)
+	l.grownSegmentBytes.Store(size)
 	err := l.retire(unused)
 	l.dirMu.Unlock()
 	if err != nil {
@@ -181,8 +181,8 @@ func (l *Log) SegmentEnds() []SegmentEnd {
 
 	var all []SegmentEnd
 	for _, p := range l.packs {
-		if p.last > l.trunc.index {
-			all = append(all, SegmentEnd{Last: p.last, Bytes: p.size})
+		if p.lastIndex > l.trunc.index {
+			all = append(all, SegmentEnd{Last: p.lastIndex, Bytes: p.size})
 		}
 	}
 	for _, s := range l.segs {

@@ -15,19 +15,20 @@ const (
 
 // backlog tracks the buffered appends that are not durable yet. It changes under Log.writeMu.
 type backlog struct {
-	// written counts the bytes of all buffered appends, and synced those that are durable.
-	written, synced atomic.Int64
+	// writtenBytes counts the bytes of all buffered appends, and syncedBytes those that are
+	// durable.
+	writtenBytes, syncedBytes atomic.Int64
 	// since is no later than the oldest append that is not durable.
 	since time.Time
 }
 
-func (b *backlog) bytes() int64 { return b.written.Load() - b.synced.Load() }
+func (b *backlog) bytes() int64 { return b.writtenBytes.Load() - b.syncedBytes.Load() }
 
 func (b *backlog) add(n int64, now time.Time) {
 	if b.bytes() == 0 {
 		b.since = now
 	}
-	b.written.Add(n)
+	b.writtenBytes.Add(n)
 }
 
 // full reports whether the backlog has reached one of its limits.
@@ -41,15 +42,15 @@ func (b *backlog) full(now time.Time) bool {
 // once synced has reached the value that written has now. Backlog does not wait for the disk.
 func (l *Log) Backlog() (written, synced int64) {
 	// synced is read first, so that it cannot exceed written.
-	synced = l.backlog.synced.Load()
-	return l.backlog.written.Load(), synced
+	synced = l.backlog.syncedBytes.Load()
+	return l.backlog.writtenBytes.Load(), synced
 }
 
 // Sync makes the entries of all earlier appends durable. Buffered appends continue meanwhile. If
 // there is nothing to do, Sync succeeds even on a Log that is closed or has failed.
 func (l *Log) Sync() error {
-	want := l.backlog.written.Load()
-	done := func() bool { return l.backlog.synced.Load() >= want }
+	want := l.backlog.writtenBytes.Load()
+	done := func() bool { return l.backlog.syncedBytes.Load() >= want }
 	if done() {
 		return nil
 	}
@@ -82,19 +83,19 @@ func (l *Log) Sync() error {
 
 // unsynced describes what a sync covers.
 type unsynced struct {
-	seg     *segment
-	end     int64
-	pack    *packer // nil if the active pack is durable
-	packEnd int64
-	written int64 // see backlog
+	seg                 *segment
+	end                 int64
+	pack                *packer // nil if the active pack is durable
+	packEnd             int64
+	backlogWrittenBytes int64 // see backlog
 }
 
 // unsynced returns what a sync that begins now covers. writeMu must be held.
 func (l *Log) unsynced() unsynced {
-	scope := unsynced{seg: l.active, end: l.end, written: l.backlog.written.Load()}
-	if p := l.packer; p != nil && p.synced < p.written {
+	scope := unsynced{seg: l.active, end: l.end, backlogWrittenBytes: l.backlog.writtenBytes.Load()}
+	if p := l.packer; p != nil && p.syncedEnd < p.writtenEnd {
 		scope.pack = p
-		scope.packEnd = p.written
+		scope.packEnd = p.writtenEnd
 	}
 	return scope
 }
@@ -102,7 +103,7 @@ func (l *Log) unsynced() unsynced {
 // sync makes the active segment and pack durable. writeMu is held.
 func (l *Log) sync() error {
 	scope := l.unsynced()
-	if l.synced == l.end && scope.pack == nil {
+	if l.syncedEnd == l.end && scope.pack == nil {
 		return nil
 	}
 
@@ -159,13 +160,13 @@ func (l *Log) recordSync(scope unsynced, start time.Time) {
 	// Sync releases writeMu, so an append may have changed the segment or synced further in the
 	// meantime.
 	if scope.seg == l.active {
-		l.synced = max(l.synced, scope.end)
+		l.syncedEnd = max(l.syncedEnd, scope.end)
 	}
 	if scope.pack != nil {
-		scope.pack.synced = max(scope.pack.synced, scope.packEnd)
+		scope.pack.syncedEnd = max(scope.pack.syncedEnd, scope.packEnd)
 	}
-	if scope.written > l.backlog.synced.Load() {
-		l.backlog.synced.Store(scope.written)
+	if scope.backlogWrittenBytes > l.backlog.syncedBytes.Load() {
+		l.backlog.syncedBytes.Store(scope.backlogWrittenBytes)
 		// Whatever is still unsynced was appended after this sync began.
 		l.backlog.since = start
 	}

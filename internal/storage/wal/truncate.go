@@ -35,9 +35,9 @@ func (l *Log) truncateTo(index uint64) (packs []uint64, err error) {
 		l.mu.Unlock()
 		return nil, nil
 	}
-	if index > l.last {
+	if index > l.lastIndex {
 		defer l.mu.Unlock()
-		return nil, fmt.Errorf("wal: truncate at %d: the last entry is %d: %w", index, l.last, ErrUnavailable)
+		return nil, fmt.Errorf("wal: truncate at %d: the last entry is %d: %w", index, l.lastIndex, ErrUnavailable)
 	}
 
 	to := point{index: index, term: l.terms.at(index)}
@@ -177,5 +177,5 @@ func (l *Log) resetLocked(to point) {
 	l.cache.entries = nil
 	l.cache.bytes = 0
 	l.trunc = to
-	l.last = to.index
+	l.lastIndex = to.index
 }

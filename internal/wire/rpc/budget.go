@@ -10,11 +10,11 @@ import (
 
 // shared holds the state that the connections of one server share. A nil *shared has no limits.
 type shared struct {
-	budget     budget
-	authorized func(addr netip.Addr) bool
-	prepare    func(c *Conn) // may be nil
-	maxOutput  int64
-	output     atomic.Int64 // bytes queued on all connections
+	budget         budget
+	authorized     func(addr netip.Addr) bool
+	prepare        func(c *Conn) // may be nil
+	maxOutputBytes int64
+	outputBytes    atomic.Int64 // bytes queued on all connections
 
 	peerLogs struct {
 		mu    sync.Mutex
@@ -50,13 +50,13 @@ func (s *shared) addOutput(n int) bool {
 	if s == nil {
 		return false
 	}
-	total := s.output.Add(int64(n))
-	return total > s.maxOutput
+	total := s.outputBytes.Add(int64(n))
+	return total > s.maxOutputBytes
 }
 
 func (s *shared) subOutput(n int) {
 	if s != nil {
-		s.output.Add(-int64(n))
+		s.outputBytes.Add(-int64(n))
 	}
 }
 
@@ -66,14 +66,14 @@ func (c *Conn) addOutput(n int) bool {
 	if c.host == nil {
 		return false
 	}
-	total := c.host.output.Add(int64(n))
-	return total > c.shared.maxOutput/hostShare
+	total := c.host.outputBytes.Add(int64(n))
+	return total > c.shared.maxOutputBytes/hostShareDivisor
 }
 
 // subOutput subtracts n bytes that were read or dropped.
 func (c *Conn) subOutput(n int) {
 	if c.host != nil {
-		c.host.output.Add(-int64(n))
+		c.host.outputBytes.Add(-int64(n))
 	}
 	c.shared.subOutput(n)
 }
@@ -84,16 +84,16 @@ func (c *Conn) subOutput(n int) {
 // connection that waits only because its address has used up its share does not block other
 // connections.
 type budget struct {
-	mu      sync.Mutex // guards the fields below, and host.bytes
-	left    int        // bytes that are not in use
-	half    int        // half of the pool's size
-	share   int        // the limit for one address
-	waiters []*budgetWaiter
+	mu             sync.Mutex // guards the fields below, and host.inflightBytes
+	freeBytes      int        // bytes that are not in use
+	halfPoolBytes  int        // half of the pool's size
+	hostShareBytes int        // the limit for one address
+	waiters        []*budgetWaiter
 }
 
 // newBudget returns a pool of the given size. One address may always use at least minShare bytes.
 func newBudget(bytes, minShare int) budget {
-	return budget{left: bytes, half: bytes / 2, share: max(bytes/hostShare, minShare)}
+	return budget{freeBytes: bytes, halfPoolBytes: bytes / 2, hostShareBytes: max(bytes/hostShareDivisor, minShare)}
 }
 
 type budgetWaiter struct {
@@ -106,7 +106,7 @@ type budgetWaiter struct {
 // nothing, if done is closed first. size must not exceed a share.
 func (b *budget) acquire(peer *host, size int, done <-chan struct{}) bool {
 	b.mu.Lock()
-	availableNow := len(b.waiters) == 0 && b.left >= size && b.withinShareLocked(peer, size)
+	availableNow := len(b.waiters) == 0 && b.freeBytes >= size && b.withinShareLocked(peer, size)
 	if availableNow {
 		b.takeLocked(peer, size)
 		b.mu.Unlock()
@@ -151,13 +151,13 @@ func (b *budget) release(peer *host, size int) {
 // withinShareLocked reports whether the per-address limit allows peer to take size more bytes. It
 // does not check that the bytes are available.
 func (b *budget) withinShareLocked(peer *host, size int) bool {
-	return peer.bytes+size <= b.share || b.left-size >= b.half
+	return peer.inflightBytes+size <= b.hostShareBytes || b.freeBytes-size >= b.halfPoolBytes
 }
 
 // takeLocked moves size bytes from the pool to peer. A negative size gives bytes back.
 func (b *budget) takeLocked(peer *host, size int) {
-	b.left -= size
-	peer.bytes += size
+	b.freeBytes -= size
+	peer.inflightBytes += size
 }
 
 // wakeLocked grants bytes to the waiters in order, up to the first for which too few are left. It
@@ -173,7 +173,7 @@ func (b *budget) wakeLocked() {
 			stillWaiting = append(stillWaiting, waiter)
 			continue
 		}
-		if waiter.size > b.left {
+		if waiter.size > b.freeBytes {
 			stillWaiting = append(stillWaiting, b.waiters[i:]...)
 			break
 		}

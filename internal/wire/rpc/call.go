@@ -60,15 +60,15 @@ const (
 
 // Message types and reply statuses (RFC 5531 section 9).
 const (
-	msgCall      = 0
-	msgReply     = 1
-	replyOK      = 0
-	replyDenied  = 1
-	rpcMismatch  = 0
-	authError    = 1
-	rpcVersion   = 2
-	maxAuthBytes = 400 // RFC 5531 section 8.2
-	maxMachine   = 255 // RFC 5531 appendix A
+	msgCall             = 0
+	msgReply            = 1
+	replyOK             = 0
+	replyDenied         = 1
+	rpcMismatch         = 0
+	authError           = 1
+	rpcVersion          = 2
+	maxAuthBytes        = 400 // RFC 5531 section 8.2
+	maxMachineNameBytes = 255 // RFC 5531 appendix A
 )
 
 // MaxGroups is the number of groups that an AUTH_SYS credential can hold besides the primary group
@@ -195,7 +195,7 @@ func ParseCall(record []byte, call *Call) error {
 func parseSys(body []byte, auth *Auth) error {
 	d := xdr.NewDecoder(body)
 	d.Uint32() // stamp
-	auth.Machine = d.String(maxMachine)
+	auth.Machine = d.String(maxMachineNameBytes)
 	auth.UID = d.Uint32()
 	auth.GID = d.Uint32()
 

@@ -23,8 +23,9 @@ type ReplyError struct {
 
 // Error describes why the call was not executed.
 func (e *ReplyError) Error() string {
+	versionDenied := e.Denied && e.AuthStat == 0
 	switch {
-	case e.Denied && e.AuthStat == 0:
+	case versionDenied:
 		return fmt.Sprintf("rpc: call denied: RPC versions %d to %d are supported", e.Low, e.High)
 	case e.Denied:
 		return fmt.Sprintf("rpc: call denied: auth_stat %d", e.AuthStat)
@@ -57,7 +58,7 @@ func AppendCall(e *xdr.Encoder, xid, prog, vers, proc uint32, auth *Auth) {
 	credentialStart := e.Len()
 	if auth.Flavor == AuthSys {
 		e.Uint32(0) // stamp
-		e.String(auth.Machine[:min(len(auth.Machine), maxMachine)])
+		e.String(auth.Machine[:min(len(auth.Machine), maxMachineNameBytes)])
 		e.Uint32(auth.UID)
 		e.Uint32(auth.GID)
 		groups := auth.Groups[:min(len(auth.Groups), MaxGroups)]
@@ -161,7 +162,7 @@ func (c *Conn) Start(xid uint32, record net.Buffers) (*PendingCall, error) {
 	c.pending[xid] = call
 	c.mu.Unlock()
 
-	if err := c.out.send(outRecord{head: record[0], tail: record[1:], call: true}); err != nil {
+	if err := c.out.send(outRecord{head: record[0], tail: record[1:], isCall: true}); err != nil {
 		call.Forget()
 		return nil, fmt.Errorf("rpc: calling: %w", err)
 	}

@@ -70,8 +70,8 @@ func TestAppendCallCutsCredentials(t *testing.T) {
 	if err := ParseCall(e.Bytes(), &c); err != nil {
 		t.Fatal(err)
 	}
-	if len(c.Auth.Machine) != maxMachine || len(c.Auth.Groups) != MaxGroups {
+	if len(c.Auth.Machine) != maxMachineNameBytes || len(c.Auth.Groups) != MaxGroups {
 		t.Errorf("got a machine name of %d bytes and %d groups, want %d and %d",
-			len(c.Auth.Machine), len(c.Auth.Groups), maxMachine, MaxGroups)
+			len(c.Auth.Machine), len(c.Auth.Groups), maxMachineNameBytes, MaxGroups)
 	}
 }

@@ -145,13 +145,13 @@ type Conn struct {
 	host         *host
 	unauthorized bool
 
-	tls    atomic.Pointer[secured]
+	tls    atomic.Pointer[tlsSession]
 	reader recordReader
 	out    output
 
-	xid   atomic.Uint32
-	value atomic.Value
-	reset atomic.Bool // close with a reset
+	xid            atomic.Uint32
+	value          atomic.Value
+	closeWithReset atomic.Bool // close with a reset
 
 	done chan struct{} // closed with the connection
 
@@ -233,7 +233,7 @@ func (c *Conn) Close() { c.end(ErrClosed) }
 // Reset closes the connection with a reset instead of a graceful shutdown (SO_LINGER 0), so that a
 // client reconnects immediately.
 func (c *Conn) Reset() {
-	c.reset.Store(true)
+	c.closeWithReset.Store(true)
 	c.end(ErrClosed)
 }
 
@@ -268,7 +268,7 @@ func (c *Conn) resetOnExit() { c.setLinger(lingerReset) }
 
 // ResetOnClose makes the connection end with a reset, whichever side closes it, so that no socket
 // stays behind.
-func (c *Conn) ResetOnClose() { c.reset.Store(true) }
+func (c *Conn) ResetOnClose() { c.closeWithReset.Store(true) }
 
 // NetConn returns the underlying connection. The caller must not read from it or write to it.
 func (c *Conn) NetConn() net.Conn { return c.netConn }
@@ -303,7 +303,7 @@ func (c *Conn) end(err error) bool {
 
 	// A graceful close must be requested too, because resetOnExit has made a reset the default for
 	// a server's connections.
-	if c.reset.Load() {
+	if c.closeWithReset.Load() {
 		c.setLinger(lingerReset)
 	} else {
 		c.setLinger(lingerGraceful)
@@ -356,7 +356,7 @@ func (c *Conn) readNext() error {
 		return err
 	}
 
-	first := !c.reader.started
+	first := !c.reader.receivedAny
 	buf, err := c.reader.next()
 	if errors.Is(err, net.ErrClosed) {
 		return ErrClosed

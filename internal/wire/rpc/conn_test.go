@@ -93,7 +93,7 @@ func TestCall(t *testing.T) {
 	wg.Wait()
 
 	s.stop() // a reply can arrive before its sender has subtracted it from the count
-	if left := s.shared.output.Load(); left != 0 {
+	if left := s.shared.outputBytes.Load(); left != 0 {
 		t.Errorf("%d bytes of output are still counted, want 0", left)
 	}
 }

@@ -12,8 +12,9 @@ import (
 // ServerConfig.Authorized). An unauthorized peer gets at most a reply of a few bytes, so it is
 // allowed only a few connections, small records and a short timeout.
 const (
-	// hostShare limits one address to 1/hostShare of the connections and of the bytes in flight.
-	hostShare = 4
+	// hostShareDivisor limits one address to 1/hostShareDivisor of the connections and of the bytes
+	// in flight.
+	hostShareDivisor = 4
 
 	maxUnauthorizedPerHost = 4   // per address
 	maxUnauthorizedConns   = 256 // across all unauthorized peers
@@ -35,11 +36,11 @@ var ErrUnauthorized = errors.New("rpc: no export admits this address, and it sen
 
 // host holds the state of the connections from one address.
 type host struct {
-	addr         netip.Addr
-	conns        map[*Conn]struct{}
-	unauthorized bool         // as of the most recent connection
-	bytes        int          // bytes of records in flight; guarded by budget.mu
-	output       atomic.Int64 // bytes of output queued for the address
+	addr          netip.Addr
+	conns         map[*Conn]struct{}
+	unauthorized  bool         // as of the most recent connection
+	inflightBytes int          // bytes of records in flight; guarded by budget.mu
+	outputBytes   atomic.Int64 // bytes of output queued for the address
 }
 
 // Limit names a limit that a peer reached.
@@ -75,7 +76,7 @@ func (s *Server) register(conn *Conn) (_ Limit, replaced *Conn, ok bool) {
 	}
 	peer.unauthorized = unauthorized
 
-	hasItsShare := len(peer.conns) >= max(s.cfg.MaxConns/hostShare, 1)
+	hasItsShare := len(peer.conns) >= max(s.cfg.MaxConns/hostShareDivisor, 1)
 	halfFull := 2*len(s.conns) >= s.cfg.MaxConns
 	noRoomForUnauthorized := len(peer.conns) >= maxUnauthorizedPerHost || s.unauthorizedConns >= maxUnauthorizedConns
 	switch {

@@ -89,7 +89,7 @@ func TestAnnouncedBytes(t *testing.T) {
 	const lastCall = 101 << 10 // releases its bytes once its reply is sent, which may be only now
 	s.shared.budget.mu.Lock()
 	defer s.shared.budget.mu.Unlock()
-	if left := s.shared.budget.left; left < 4<<20-lastCall {
+	if left := s.shared.budget.freeBytes; left < 4<<20-lastCall {
 		t.Errorf("%d bytes of the budget are taken, want at most the last call's %d", 4<<20-left, lastCall)
 	}
 }

@@ -36,7 +36,7 @@ type outRecord struct {
 	head     []byte
 	tail     net.Buffers
 	release  func([]byte) // called with head once the record is written or dropped; may be nil
-	call     bool         // an outgoing call; otherwise a reply
+	isCall   bool         // an outgoing call; otherwise a reply
 	deferred bool         // see Queue
 }
 
@@ -65,31 +65,31 @@ func (r *outRecord) drop() {
 type output struct {
 	conn *Conn
 
-	mu          sync.Mutex // guards the fields below
-	queue       []outRecord
-	queuedBytes int // bytes in queue and batch
-	replies     int // the part of queuedBytes that is replies
-	hasDriver   bool
-	err         error // set once by abort
+	mu               sync.Mutex // guards the fields below
+	queue            []outRecord
+	queuedBytes      int // bytes in queue and batch
+	queuedReplyBytes int // the part of queuedBytes that is replies
+	hasDriver        bool
+	err              error // set once by abort
 
 	// Owned by the driver.
-	batch        []outRecord
-	batchSize    int         // bytes of batch
-	batchReplies int         // the part of batchSize that is replies
-	marks        []byte      // the record marks of batch
-	vecs         net.Buffers // the part of batch that is still unwritten
-	store        net.Buffers // the backing array of vecs
-	gatherBuf    []byte      // small vectors merged into one piece, for connections without writev
+	batch           []outRecord
+	batchBytes      int         // bytes of batch
+	batchReplyBytes int         // the part of tlsBatchBytes that is replies
+	marks           []byte      // the record marks of batch
+	vecs            net.Buffers // the part of batch that is still unwritten
+	vecsArray       net.Buffers // the backing array of vecs
+	gatherBuf       []byte      // small vectors merged into one piece, for connections without writev
 	// writeOnce is called by RawConn.Write. It is created once, to avoid an allocation per reply.
-	writeOnce func(fd uintptr) bool
-	wrote     int
-	writeErr  error
+	writeOnce    func(fd uintptr) bool
+	writtenBytes int
+	writeErr     error
 }
 
 func (o *output) init(c *Conn) {
 	o.conn = c
 	o.writeOnce = func(fd uintptr) bool {
-		o.wrote, o.writeErr = writev(int(fd), o.vecs)
+		o.writtenBytes, o.writeErr = writev(int(fd), o.vecs)
 		return true // never block here; only flush may wait
 	}
 }
@@ -128,7 +128,7 @@ func (c *Conn) SendRelease(record []byte, release func([]byte)) error {
 func (o *output) unreadReplies() int {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	return o.replies
+	return o.queuedReplyBytes
 }
 
 // send queues a record. Unless the record is deferred or another goroutine is the driver, it then
@@ -147,13 +147,13 @@ func (o *output) send(record outRecord) error {
 	// limit are closed.
 	hostOverShare := o.conn.addOutput(size)
 	serverFull := o.conn.shared.addOutput(size)
-	burdensFullServer := serverFull && o.replies > o.conn.cfg.MaxQueued
+	burdensFullServer := serverFull && o.queuedReplyBytes > o.conn.cfg.MaxQueued
 	tooSlow := hostOverShare || burdensFullServer
 
 	o.queue = append(o.queue, record)
 	o.queuedBytes += size
-	if !record.call {
-		o.replies += size
+	if !record.isCall {
+		o.queuedReplyBytes += size
 	}
 	becameDriver := !o.hasDriver && !record.deferred
 	if becameDriver {
@@ -175,7 +175,7 @@ func (o *output) send(record outRecord) error {
 // caller must be the driver, and loses that role on return.
 func (o *output) drive() {
 	for range maxRounds {
-		if !o.next() {
+		if !o.nextBatch() {
 			return
 		}
 		if !o.tryWrite() {
@@ -192,18 +192,19 @@ func (o *output) drive() {
 	o.mu.Unlock()
 
 	if ended {
-		// With nothing left to write, next drops the batch and gives up the driver's role.
+		// With nothing left to write, nextBatch drops the batch and gives up the driver's role.
 		o.vecs = nil
-		o.next()
+		o.nextBatch()
 		return
 	}
 	go o.flush()
 }
 
-// next takes a batch off the queue once the previous batch is written. It returns false if there is
-// none, in which case the caller is no longer the driver.
-func (o *output) next() bool {
-	if len(o.vecs) > 0 {
+// nextBatch takes a batch off the queue once the previous batch is written. It returns false if
+// there is none, in which case the caller is no longer the driver.
+func (o *output) nextBatch() bool {
+	batchUnfinished := len(o.vecs) > 0
+	if batchUnfinished {
 		return true
 	}
 
@@ -213,15 +214,15 @@ func (o *output) next() bool {
 	}
 
 	o.mu.Lock()
-	repliesBefore := o.replies
-	o.queuedBytes -= o.batchSize
-	o.replies -= o.batchReplies
-	o.conn.subOutput(o.batchSize)
+	repliesBefore := o.queuedReplyBytes
+	o.queuedBytes -= o.batchBytes
+	o.queuedReplyBytes -= o.batchReplyBytes
+	o.conn.subOutput(o.batchBytes)
 
 	o.takeLocked()
 	more := len(o.batch) > 0
 	o.hasDriver = more // if false, we no longer own batch once mu is released
-	relieved := repliesBefore > o.conn.cfg.MaxQueued && o.replies <= o.conn.cfg.MaxQueued
+	relieved := repliesBefore > o.conn.cfg.MaxQueued && o.queuedReplyBytes <= o.conn.cfg.MaxQueued
 	o.mu.Unlock()
 
 	if relieved {
@@ -238,19 +239,19 @@ func (o *output) next() bool {
 
 // takeLocked moves records from the queue to batch. The previous batch must be finished.
 func (o *output) takeLocked() {
-	o.batchSize = 0
-	o.batchReplies = 0
+	o.batchBytes = 0
+	o.batchReplyBytes = 0
 	count := 0
 	for count < min(len(o.queue), maxBatch) {
 		record := &o.queue[count]
 		size := record.size()
-		batchFull := count > 0 && o.batchSize+size > maxBatchBytes
+		batchFull := count > 0 && o.batchBytes+size > maxBatchBytes
 		if batchFull {
 			break
 		}
-		o.batchSize += size
-		if !record.call {
-			o.batchReplies += size
+		o.batchBytes += size
+		if !record.isCall {
+			o.batchReplyBytes += size
 		}
 		count++
 	}
@@ -270,7 +271,7 @@ func (o *output) buildVectors() {
 		o.marks = make([]byte, 0, markBytes*max(len(o.batch), minMarks))
 	}
 
-	o.vecs = o.store[:0]
+	o.vecs = o.vecsArray[:0]
 	for i := range o.batch {
 		record := &o.batch[i]
 		start := len(o.marks)
@@ -278,14 +279,15 @@ func (o *output) buildVectors() {
 		o.vecs = append(o.vecs, o.marks[start:start+markBytes], record.head)
 		o.vecs = append(o.vecs, record.tail...)
 	}
-	o.store = o.vecs
+	o.vecsArray = o.vecs
 }
 
 // tryWrite writes as much as the socket accepts without blocking and reports whether the batch is
 // finished. A write error finishes the batch too, and closes the connection.
 func (o *output) tryWrite() bool {
 	// Only a plain socket can be written without blocking. Other connections are left to flush.
-	if o.conn.raw == nil || o.conn.tls.Load() != nil {
+	plainSocket := o.conn.raw != nil && o.conn.tls.Load() == nil
+	if !plainSocket {
 		return false
 	}
 
@@ -295,7 +297,7 @@ func (o *output) tryWrite() bool {
 			return true
 		}
 
-		consume(&o.vecs, o.wrote)
+		consume(&o.vecs, o.writtenBytes)
 		if o.writeErr == unix.EAGAIN {
 			return false
 		}
@@ -339,8 +341,8 @@ func (o *output) flush() {
 
 	// The loop continues after a failure, because next must still drop the batch and give up the
 	// driver's role.
-	for o.next() {
-		timeout := o.conn.cfg.WriteTimeout + time.Duration(o.batchSize)*time.Second/slowPeerBytesPerSecond
+	for o.nextBatch() {
+		timeout := o.conn.cfg.WriteTimeout + time.Duration(o.batchBytes)*time.Second/slowPeerBytesPerSecond
 		if err := o.conn.netConn.SetWriteDeadline(time.Now().Add(timeout)); err != nil {
 			o.fail(err)
 			continue
@@ -361,7 +363,8 @@ func (o *output) write() error {
 		return o.conn.netConn.SetWriteDeadline(time.Time{})
 	}
 
-	if o.conn.raw != nil {
+	isSocket := o.conn.raw != nil
+	if isSocket {
 		if _, err := o.vecs.WriteTo(o.conn.netConn); err != nil {
 			return err
 		}
@@ -433,8 +436,8 @@ func (o *output) abort(err error) {
 	for i := range dropped {
 		size := dropped[i].size()
 		droppedBytes += size
-		if !dropped[i].call {
-			o.replies -= size
+		if !dropped[i].isCall {
+			o.queuedReplyBytes -= size
 		}
 	}
 	o.queuedBytes -= droppedBytes

@@ -57,7 +57,7 @@ func TestSlowReader(t *testing.T) {
 	if n >= 200 {
 		t.Errorf("%d calls were read although no reply was, want fewer than 200", n)
 	}
-	if left := server.shared.output.Load(); left != 0 {
+	if left := server.shared.outputBytes.Load(); left != 0 {
 		t.Errorf("%d bytes of output are still counted, want 0", left)
 	}
 }
@@ -89,7 +89,7 @@ func TestOutputLimit(t *testing.T) {
 	if err := <-ended; !errors.Is(err, ErrSlowReader) {
 		t.Errorf("the connection ended with %v, want ErrSlowReader", err)
 	}
-	if left := s.shared.output.Load(); left != 0 {
+	if left := s.shared.outputBytes.Load(); left != 0 {
 		t.Errorf("%d bytes of output are still counted, want 0", left)
 	}
 }

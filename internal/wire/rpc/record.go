@@ -21,10 +21,10 @@ const firstBufferBytes = 512
 
 // recordReader extracts records from a stream (RFC 5531 section 11).
 type recordReader struct {
-	source  io.Reader // the socket, or the TLS session
-	buffer  *bufio.Reader
-	conn    *Conn
-	started bool // data has arrived
+	source      io.Reader // the socket, or the TLS session
+	buffer      *bufio.Reader
+	conn        *Conn
+	receivedAny bool // data has arrived
 }
 
 // Each fragment of a record follows a mark, which holds the fragment's length and a flag.
@@ -59,9 +59,9 @@ func (r *recordReader) next() ([]byte, error) {
 		if err != nil {
 			return fail(err)
 		}
-		if !r.started {
+		if !r.receivedAny {
 			// After a failover, thousands of connections get their first call at the same time.
-			r.started = true
+			r.receivedAny = true
 			r.conn.passTurnstile()
 		}
 

@@ -96,7 +96,7 @@ func NewServer(cfg ServerConfig) *Server {
 	server.shared.budget = newBudget(max(cfg.MaxInflightBytes, cfg.Conn.MaxRecord), cfg.Conn.MaxRecord)
 	server.shared.authorized = cfg.Authorized
 	server.shared.prepare = cfg.Prepare
-	server.shared.maxOutput = int64(cfg.MaxOutputBytes)
+	server.shared.maxOutputBytes = int64(cfg.MaxOutputBytes)
 	return server
 }
 

@@ -179,8 +179,8 @@ func TestBudget(t *testing.T) {
 
 	server.CloseConns(false /* reset */)
 	server.stop()
-	if server.shared.budget.left != 4*size+100000 {
-		t.Errorf("the budget is %d at the end, want %d", server.shared.budget.left, 4*size+100000)
+	if server.shared.budget.freeBytes != 4*size+100000 {
+		t.Errorf("the budget is %d at the end, want %d", server.shared.budget.freeBytes, 4*size+100000)
 	}
 }
 
@@ -202,8 +202,8 @@ func TestBudgetGivesUp(t *testing.T) {
 	wg.Wait()
 
 	b.release(h, 8)
-	if b.left != 10 || len(b.waiters) != 0 {
-		t.Errorf("got %d bytes left and %d waiters, want 10 and 0", b.left, len(b.waiters))
+	if b.freeBytes != 10 || len(b.waiters) != 0 {
+		t.Errorf("got %d bytes left and %d waiters, want 10 and 0", b.freeBytes, len(b.waiters))
 	}
 }
 

@@ -31,8 +31,8 @@ const (
 // ErrHandshake wraps the error of a TLS handshake.
 var ErrHandshake = errors.New("rpc: TLS handshake")
 
-// secured is the TLS session of a connection.
-type secured struct {
+// tlsSession is the TLS session of a connection.
+type tlsSession struct {
 	conn  *tls.Conn
 	under *batchingConn
 	state tls.ConnectionState
@@ -120,15 +120,15 @@ func (c *Conn) handshake(timeout time.Duration, begin func(under net.Conn) (*tls
 		return fail(err)
 	}
 
-	session := &secured{conn: tlsConn, under: under, state: tlsConn.ConnectionState()}
+	session := &tlsSession{conn: tlsConn, under: under, state: tlsConn.ConnectionState()}
 	c.reader.source = tlsConn
 	c.reader.buffer = bufio.NewReaderSize(tlsConn, firstBufferBytes)
 	c.tls.Store(session)
 	return nil
 }
 
-// batchBytes is the amount of TLS records that are written with one system call.
-const batchBytes = buffers.MinBytes
+// tlsBatchBytes is the amount of TLS records that are written with one system call.
+const tlsBatchBytes = buffers.MinBytes
 
 // batchingConn collects the TLS records of a batch of replies. crypto/tls would make a system call
 // for each 16 KiB.
@@ -161,7 +161,7 @@ func (b *batchingConn) Write(data []byte) (int, error) {
 // batch calls write, and then sends what it has written.
 func (b *batchingConn) batch(write func() error) error {
 	b.mu.Lock()
-	b.pending = buffers.Get(batchBytes)[:0]
+	b.pending = buffers.Get(tlsBatchBytes)[:0]
 	b.mu.Unlock()
 
 	err := write()

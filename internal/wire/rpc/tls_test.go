@@ -92,7 +92,7 @@ func TestTLS(t *testing.T) {
 	defer c.Close()
 
 	var calls sync.WaitGroup
-	for _, size := range []int{0, 4, 600, 20 << 10, batchBytes, 1 << 20, 1 << 20} {
+	for _, size := range []int{0, 4, 600, 20 << 10, tlsBatchBytes, 1 << 20, 1 << 20} {
 		calls.Go(func() {
 			args := bytes.Repeat([]byte{byte(size), 1, 2, 3}, size/4)
 			if got, err := c.Call(t.Context(), ProgNFS, 4, 1, &Auth{}, args); err != nil || !bytes.Equal(got, args) {
