@@ -17,8 +17,8 @@ type acks struct {
 	index uint64
 	// caughtUpAt is the latest time for which the follower has every entry that the leader then
 	// had, or 0 if there is no such time. It advances to goalAt when the follower acknowledges
-	// goal, which was the leader's last index at goalAt.
-	goal               uint64
+	// goalIndex, which was the leader's last index at goalAt.
+	goalIndex          uint64
 	caughtUpAt, goalAt int64
 }
 
@@ -29,11 +29,11 @@ func (a *acks) record(now int64, index, last uint64) {
 	}
 
 	a.index = index
-	if index >= a.goal {
+	if index >= a.goalIndex {
 		// Under load, a follower may never reach the moving end of the log. So it is measured
 		// against the end at an earlier time, and then gets the present end as its next goal.
 		a.caughtUpAt = a.goalAt
-		a.goal = last
+		a.goalIndex = last
 		a.goalAt = now
 	}
 	if index >= last {

@@ -14,22 +14,22 @@ import (
 type blank struct {
 	*member
 
-	nonce       uint64
-	hash        uint64 // hash of the configured members
-	replies     map[uint64]probeReply
-	lost        bool  // a majority has lost its state
-	nextProbeAt int64 // time of the next round of probes
-	entered     bool  // the Meta is being written
-	meta        durable.Meta
-	hardState   raftpb.HardState
-	warned      bool
+	nonce        uint64
+	membersHash  uint64 // hash of the configured members
+	replies      map[uint64]probeReply
+	majorityLost bool  // a majority has lost its state
+	nextProbeAt  int64 // time of the next round of probes
+	rejoining    bool  // the Meta is being written
+	meta         durable.Meta
+	hardState    raftpb.HardState
+	warned       bool
 }
 
 // probeReply is a reply to a probe. recovering means that the sender has also lost its disk and has
 // not yet recovered the entries it may have acknowledged.
 type probeReply struct {
-	term, last uint64
-	recovering bool
+	term, lastIndex uint64
+	recovering      bool
 }
 
 // intact reports whether the sender still has all of its state. Members start in term 1.
@@ -41,13 +41,13 @@ const blankRetry = int64(time.Second)
 
 // onTick probes the members that have not replied.
 func (bl *blank) onTick() {
-	if bl.entered {
+	if bl.rejoining {
 		return
 	}
 
 	// Too few members had their state. Their files may reappear, so all are asked again now and
 	// then.
-	if bl.lost {
+	if bl.majorityLost {
 		if bl.now < bl.nextProbeAt {
 			return
 		}
@@ -63,7 +63,7 @@ func (bl *blank) onTick() {
 			Type:    MsgProbe,
 			From:    bl.cfg.ID,
 			To:      id,
-			LogTerm: bl.hash, // lets the receiver check that it has the same initial members
+			LogTerm: bl.membersHash, // lets the receiver check that it has the same initial members
 			Context: encodeNonce(bl.nonce),
 		})
 	}
@@ -93,7 +93,7 @@ func (bl *blank) answerProbe(msg *raftpb.Message) {
 	reply := raftpb.Message{Type: MsgProbeReply, From: bl.cfg.ID, To: msg.From, LogTerm: members, Context: msg.Context}
 	if !bl.isBlank() {
 		reply.Term = bl.state.term
-		reply.Index = bl.last
+		reply.Index = bl.lastIndex
 		reply.Reject = bl.recoverTerm != 0 // in a reply, Reject means "recovering"
 		if reply.Reject {
 			reply.Index = max(reply.Index, 1)
@@ -145,7 +145,7 @@ func (bl *blank) warnMembers(from uint64) {
 
 // stepProbeReply records a reply to this replica's probe, and rejoins the group if it can.
 func (bl *blank) stepProbeReply(msg *raftpb.Message) {
-	if !bl.isBlank() || bl.entered {
+	if !bl.isBlank() || bl.rejoining {
 		return
 	}
 
@@ -155,7 +155,7 @@ func (bl *blank) stepProbeReply(msg *raftpb.Message) {
 	}
 
 	// LogTerm carries the hash of the sender's initial members.
-	if msg.LogTerm != bl.hash {
+	if msg.LogTerm != bl.membersHash {
 		bl.warnMembers(msg.From)
 		return
 	}
@@ -163,7 +163,7 @@ func (bl *blank) stepProbeReply(msg *raftpb.Message) {
 	if bl.replies == nil {
 		bl.replies = make(map[uint64]probeReply)
 	}
-	bl.replies[msg.From] = probeReply{term: msg.Term, last: msg.Index, recovering: msg.Reject}
+	bl.replies[msg.From] = probeReply{term: msg.Term, lastIndex: msg.Index, recovering: msg.Reject}
 	bl.tryEnter()
 }
 
@@ -181,7 +181,7 @@ func (bl *blank) tryEnter() {
 			return
 		}
 		term = max(term, reply.term)
-		last = max(last, reply.last)
+		last = max(last, reply.lastIndex)
 		if !reply.intact() {
 			notIntact++
 		}
@@ -189,8 +189,8 @@ func (bl *blank) tryEnter() {
 
 	majorityLost := 2*notIntact > len(bl.cfg.Peers)
 	if majorityLost {
-		if !bl.lost {
-			bl.lost = true
+		if !bl.majorityLost {
+			bl.majorityLost = true
 			bl.nextProbeAt = bl.now + blankRetry
 			bl.cfg.Logger.Error("the files of this copy are missing, and most other copies are also missing or still "+
 				"recovering; not participating, because acknowledged data would be lost",
@@ -201,7 +201,7 @@ func (bl *blank) tryEnter() {
 
 	// Before it lost its files, this replica may have voted in any term up to term. Record a vote
 	// for itself in term+1, so that it cannot vote for another member there.
-	bl.entered = true
+	bl.rejoining = true
 	bl.hardState = raftpb.HardState{Term: term + 1, Vote: bl.cfg.ID}
 	bl.meta = durable.Meta{Conf: durable.ConfState{Voters: bl.cfg.Peers}, Files: bl.cfg.Files}
 	if last > 0 {

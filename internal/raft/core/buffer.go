@@ -19,28 +19,29 @@ type buffering struct {
 	// wanted is set by SetBuffering.
 	wanted bool
 	plan   bufferPlan
-	// offered means that the MsgApp being processed allows its entries to be buffered.
-	offered bool
+	// leaderOffered means that the MsgApp being processed allows its entries to be buffered.
+	leaderOffered bool
 
-	// written is the last index in the log. If dirty is set, only the entries up to flushed are
-	// known to be durable. If flushing is set, the flush in progress covers those up to target.
-	written, flushed, target uint64
-	dirty, flushing          bool
-	// marked means that Meta.Buffering is set, or is about to be. usedAt is the time of the last
-	// buffered append.
-	marked bool
-	usedAt int64
+	// writtenIndex is the last index in the log. If dirty is set, only the entries up to
+	// flushedIndex are known to be durable. If flushing is set, the flush in progress covers those
+	// up to flushingIndex.
+	writtenIndex, flushedIndex, flushingIndex uint64
+	dirty, flushing                           bool
+	// markedInMeta means that Meta.Buffering is set, or is about to be. lastBufferedAt is the time
+	// of the last buffered append.
+	markedInMeta   bool
+	lastBufferedAt int64
 }
 
 // bufferPlan holds a leader's decisions about the entries of its term. The fields are indexes.
 type bufferPlan struct {
-	// buffered is the last entry that may be buffered, and strict is the last that may not.
-	buffered, strict uint64
-	// barrier is the last of Raft's own entries, which make the members stop buffering.
-	barrier uint64
-	// change is the last membership change, or the term's first entry. proof is the first entry
-	// that was proposed after change had been applied, or 0.
-	change, proof uint64
+	// lastBuffered is the last entry that may be buffered, and lastStrict is the last that may not.
+	lastBuffered, lastStrict uint64
+	// lastBarrier is the last of Raft's own entries, which make the members stop buffering.
+	lastBarrier uint64
+	// lastChange is the last membership change, or the term's first entry. proofIndex is the first
+	// entry that was proposed after lastChange had been applied, or 0.
+	lastChange, proofIndex uint64
 }
 
 const (
@@ -73,11 +74,11 @@ func (b *buffering) possible() bool {
 
 	voters := b.voters[0]
 	dataVoters := len(voters) - len(b.witnesses)
-	membersChanging := len(voters) < len(b.members) || b.conf.Joint() || b.pair.droppedVoter != 0
+	membersChanging := len(voters) < len(b.members) || b.conf.Joint() || b.pair.isDroppingPartner()
 	if dataVoters < 2 || membersChanging {
 		return false
 	}
-	outOfSync := len(b.witnesses) > 0 && len(b.insync.outNow()) > 0
+	outOfSync := len(b.witnesses) > 0 && len(b.insync.outOfSyncVoters()) > 0
 	if outOfSync {
 		return false
 	}
@@ -96,7 +97,7 @@ func (b *buffering) isHealthyFollower(peer *peer) bool {
 	if !b.isActive(peer) || peer.blank {
 		return false
 	}
-	reportedInTerm := peer.echo != 0
+	reportedInTerm := peer.echoedBeatAt != 0
 	return reportedInTerm && peer.report.healthy()
 }
 
@@ -113,26 +114,26 @@ func (b *buffering) classify(entries []raftpb.Entry) {
 
 		// A membership change or an election suspends buffering. The first entry that is proposed
 		// after it has been applied becomes the proof.
-		suspends := entry.Type != raftpb.EntryNormal || entry.Index <= plan.change
+		suspends := entry.Type != raftpb.EntryNormal || entry.Index <= plan.lastChange
 		switch {
 		case suspends:
-			plan.change = max(plan.change, entry.Index)
-			plan.proof = 0
-		case plan.proof == 0 && b.applied >= plan.change:
-			plan.proof = entry.Index
+			plan.lastChange = max(plan.lastChange, entry.Index)
+			plan.proofIndex = 0
+		case plan.proofIndex == 0 && b.applied >= plan.lastChange:
+			plan.proofIndex = entry.Index
 		}
 
 		// The message with the proof carried the commit of the change. Once the proof is committed,
 		// every possible leader therefore knows which voters may have buffered entries.
-		votersKnown := plan.proof != 0 && b.applied >= plan.proof
+		votersKnown := plan.proofIndex != 0 && b.applied >= plan.proofIndex
 		switch {
 		case raftsOwn(*entry):
-			plan.strict = entry.Index
-			plan.barrier = entry.Index
+			plan.lastStrict = entry.Index
+			plan.lastBarrier = entry.Index
 		case allowed && votersKnown && b.cfg.MayBuffer(entry.Data):
-			plan.buffered = entry.Index
+			plan.lastBuffered = entry.Index
 		default:
-			plan.strict = entry.Index
+			plan.lastStrict = entry.Index
 		}
 	}
 }
@@ -143,7 +144,7 @@ func raftsOwn(e raftpb.Entry) bool { return e.Type != raftpb.EntryNormal || len(
 // allows reports whether this leader lets entries be buffered, which requires that all of them
 // follow the last entry that must be flushed.
 func (b *buffering) allows(entries []raftpb.Entry) bool {
-	return len(entries) > 0 && b.isLeader() && entries[0].Index > b.plan.strict
+	return len(entries) > 0 && b.isLeader() && entries[0].Index > b.plan.lastStrict
 }
 
 // offer marks an outgoing MsgApp whose entries may be buffered. The mark travels in Vote, which
@@ -156,7 +157,7 @@ func (b *buffering) offer(msg *raftpb.Message) {
 
 // endIfUnsafe proposes a barrier, an empty entry, once entries may no longer be buffered.
 func (b *buffering) endIfUnsafe() {
-	if b.plan.buffered > b.plan.barrier && !b.possible() {
+	if b.plan.lastBuffered > b.plan.lastBarrier && !b.possible() {
 		_ = b.rawNode.Propose(nil) // the next tick tries again
 	}
 }
@@ -167,12 +168,12 @@ func (b *buffering) atRisk() bool {
 	if b.possible() {
 		return true
 	}
-	if !b.isLeader() || b.plan.buffered == 0 {
+	if !b.isLeader() || b.plan.lastBuffered == 0 {
 		return false
 	}
 
 	// Buffered entries are durable once a barrier that follows them has been applied.
-	barrierApplied := b.plan.barrier >= b.plan.buffered && b.applied >= b.plan.barrier
+	barrierApplied := b.plan.lastBarrier >= b.plan.lastBuffered && b.applied >= b.plan.lastBarrier
 	return !barrierApplied
 }
 
@@ -180,25 +181,25 @@ func (b *buffering) atRisk() bool {
 // durable for its hard state.
 func (b *buffering) prepare(work *AppendWork, newTermOrVote bool) {
 	onlyEntries := len(work.Entries) > 0 && !newTermOrVote && work.Snapshot == nil
-	acceptsOffer := b.offered && b.wanted
+	acceptsOffer := b.leaderOffered && b.wanted
 	permitted := acceptsOffer || b.allows(work.Entries)
 
 	switch {
 	case onlyEntries && permitted:
 		work.Buffered = true
-		b.marked = true
-		b.usedAt = b.now
-	case b.marked && slices.ContainsFunc(work.Entries, raftsOwn):
+		b.markedInMeta = true
+		b.lastBufferedAt = b.now
+	case b.markedInMeta && slices.ContainsFunc(work.Entries, raftsOwn):
 		// A membership change or an empty entry ends buffering, so the whole log is made durable.
 		work.Settle = true
-		b.marked = false
+		b.markedInMeta = false
 	}
 }
 
 // onTick ends buffering on a member that has had no use for it for a while.
 func (b *buffering) onTick() {
-	if b.marked && b.now-b.usedAt >= settleAfter {
-		b.marked = false
+	if b.markedInMeta && b.now-b.lastBufferedAt >= settleAfter {
+		b.markedInMeta = false
 		b.out.Appends = append(b.out.Appends, AppendWork{Sync: true, Settle: true})
 	}
 }
@@ -211,12 +212,12 @@ func (b *buffering) appended(work *AppendWork) {
 
 	if work.Buffered && !b.dirty {
 		// The log was durable up to this write.
-		b.flushed = work.Entries[0].Index - 1
+		b.flushedIndex = work.Entries[0].Index - 1
 	}
-	b.written = work.Entries[len(work.Entries)-1].Index
+	b.writtenIndex = work.Entries[len(work.Entries)-1].Index
 	b.dirty = work.Buffered
 	if !work.Buffered {
-		b.target = 0 // the entries that the flush covers may have been replaced
+		b.flushingIndex = 0 // the entries that the flush covers may have been replaced
 	}
 
 	b.flush()
@@ -226,7 +227,7 @@ func (b *buffering) appended(work *AppendWork) {
 func (b *buffering) flush() {
 	if b.dirty && !b.flushing {
 		b.flushing = true
-		b.target = b.written
+		b.flushingIndex = b.writtenIndex
 		b.out.Flush = true
 		b.disk.flushes.begin(b.now, 1 /* items */)
 	}
@@ -239,8 +240,8 @@ func (c *Core) FlushDone(now int64) {
 
 	buffer := &c.buffer
 	buffer.flushing = false
-	buffer.flushed = max(buffer.flushed, buffer.target)
-	buffer.dirty = buffer.dirty && buffer.flushed < buffer.written
+	buffer.flushedIndex = max(buffer.flushedIndex, buffer.flushingIndex)
+	buffer.dirty = buffer.dirty && buffer.flushedIndex < buffer.writtenIndex
 
 	// Entries that were written during the flush need another.
 	buffer.flush()
@@ -250,7 +251,7 @@ func (c *Core) FlushDone(now int64) {
 // durableUpTo returns an index beyond which this replica's log may not be durable.
 func (b *buffering) durableUpTo() uint64 {
 	if b.dirty {
-		return b.flushed
+		return b.flushedIndex
 	}
-	return b.last
+	return b.lastIndex
 }

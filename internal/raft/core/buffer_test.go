@@ -86,7 +86,7 @@ func (n *simNode) suspect() bool {
 // forgetLost forgets the entries that the new leader node says may be lost.
 func (s *sim) forgetLost(node *simNode) {
 	power := &s.power
-	first := node.core.lease.firstOwn
+	first := node.core.lease.firstOwnIndex
 	if !power.everywhere {
 		s.t.Fatalf("%v: node %d reports a loss, although only a minority lost power", time.Duration(s.now), node.id)
 	}
@@ -402,7 +402,7 @@ func TestHungFlushIsNoticed(t *testing.T) {
 	group.propose()
 	onlyFlushPending := func() bool {
 		disk := &leader.core.disk
-		idle := disk.appends.pending+disk.applies.pending == 0 && leader.core.applied == leader.core.last
+		idle := disk.appends.pending+disk.applies.pending == 0 && leader.core.applied == leader.core.lastIndex
 		return idle && disk.flushes.pending > 0
 	}
 	if !group.until(time.Second, onlyFlushPending) {

@@ -16,9 +16,9 @@ const campaignTransfer = "CampaignTransfer"
 
 // heartbeat is the context of a MsgHeartbeat.
 type heartbeat struct {
-	sent  int64  // the leader's clock
-	lease uint64 // the requested duration of the promise, in ns
-	acks  []ack  // included periodically
+	sentAt  int64  // the leader's clock
+	leaseNS uint64 // the requested duration of the promise, in ns
+	acks    []ack  // included periodically
 }
 
 // ack is the index that a member has acknowledged.
@@ -31,8 +31,8 @@ const (
 
 func (h heartbeat) encode() []byte {
 	b := make([]byte, 0, heartbeatBytes+len(h.acks)*ackBytes)
-	b = binary.BigEndian.AppendUint64(b, uint64(h.sent))
-	b = binary.BigEndian.AppendUint64(b, h.lease)
+	b = binary.BigEndian.AppendUint64(b, uint64(h.sentAt))
+	b = binary.BigEndian.AppendUint64(b, h.leaseNS)
 	for _, a := range h.acks {
 		b = binary.BigEndian.AppendUint64(b, a.member)
 		b = binary.BigEndian.AppendUint64(b, a.index)
@@ -47,8 +47,8 @@ func decodeHeartbeat(b []byte) (heartbeat, bool) {
 	}
 
 	beat := heartbeat{
-		sent:  int64(binary.BigEndian.Uint64(b)),
-		lease: binary.BigEndian.Uint64(b[8:]),
+		sentAt:  int64(binary.BigEndian.Uint64(b)),
+		leaseNS: binary.BigEndian.Uint64(b[8:]),
 	}
 	for rest := b[heartbeatBytes:]; len(rest) >= ackBytes; rest = rest[ackBytes:] {
 		beat.acks = append(beat.acks, ack{
@@ -61,17 +61,17 @@ func decodeHeartbeat(b []byte) (heartbeat, bool) {
 
 // echo is the context of a MsgHeartbeatResp.
 type echo struct {
-	sent int64 // the heartbeat's clock value, or 0 if the sender made no promise
+	beatSentAt int64 // the heartbeat's clock value, or 0 if the sender made no promise
 	peerReport
 }
 
 // peerReport is the status that a member sends in its heartbeat responses.
 type peerReport struct {
-	applied uint64
-	conf    uint64 // the last membership change that it durably knows to be committed
-	flags   byte
-	strays  int // number of voters that are in contact with the member but do not follow the leader
-	report  []byte
+	applied     uint64
+	confIndex   uint64 // the last membership change that it durably knows to be committed
+	flags       byte
+	strayVoters int // number of voters that are in contact with the member but do not follow the leader
+	report      []byte
 }
 
 // has reports whether any of the given flags is set.
@@ -106,12 +106,12 @@ const MaxReportBytes = 512
 // encode returns three numbers, a byte that the count of strays shares with the flags, and the
 // driver's report.
 func (e echo) encode() []byte {
-	strays := byte(min(e.strays, maxStrays))
+	strays := byte(min(e.strayVoters, maxStrays))
 
 	b := make([]byte, 0, echoBytes+len(e.report))
-	b = binary.BigEndian.AppendUint64(b, uint64(e.sent))
+	b = binary.BigEndian.AppendUint64(b, uint64(e.beatSentAt))
 	b = binary.BigEndian.AppendUint64(b, e.applied)
-	b = binary.BigEndian.AppendUint64(b, e.conf)
+	b = binary.BigEndian.AppendUint64(b, e.confIndex)
 	b = append(b, strays<<flagBits|e.flags)
 	return append(b, e.report...)
 }
@@ -124,13 +124,13 @@ func decodeEcho(b []byte) (echo, bool) {
 
 	end := min(len(b), echoBytes+MaxReportBytes)
 	return echo{
-		sent: int64(binary.BigEndian.Uint64(b)),
+		beatSentAt: int64(binary.BigEndian.Uint64(b)),
 		peerReport: peerReport{
-			applied: binary.BigEndian.Uint64(b[8:]),
-			conf:    binary.BigEndian.Uint64(b[16:]),
-			flags:   b[24] & flagMask,
-			strays:  int(b[24] >> flagBits),
-			report:  slices.Clone(b[echoBytes:end]),
+			applied:     binary.BigEndian.Uint64(b[8:]),
+			confIndex:   binary.BigEndian.Uint64(b[16:]),
+			flags:       b[24] & flagMask,
+			strayVoters: int(b[24] >> flagBits),
+			report:      slices.Clone(b[echoBytes:end]),
 		},
 	}, true
 }
@@ -178,8 +178,8 @@ func cutResignation(b []byte) (count byte, diskHung bool, rest []byte) {
 // MsgVoteResp and a MsgPreVoteResp. Its times travel as ages.
 type testimony struct {
 	Succession
-	term uint64 // the leader's term
-	last uint64 // the sender's last index
+	term      uint64 // the leader's term
+	lastIndex uint64 // the sender's last index
 }
 
 const (
@@ -198,7 +198,7 @@ const (
 func (t testimony) append(b []byte, now int64) []byte {
 	b = binary.BigEndian.AppendUint64(b, uint64(t.From))
 	b = binary.BigEndian.AppendUint64(b, t.term)
-	b = binary.BigEndian.AppendUint64(b, t.last)
+	b = binary.BigEndian.AppendUint64(b, t.lastIndex)
 	b = binary.BigEndian.AppendUint64(b, uint64(now-t.LastServed))
 	b = binary.BigEndian.AppendUint64(b, uint64(now-t.Campaigned))
 	b = binary.BigEndian.AppendUint64(b, uint64(t.DiskHungNS))
@@ -247,5 +247,5 @@ func decodeTestimony(b []byte, now int64) (testimony, bool) {
 	if flags&testimonyCampaigned != 0 {
 		facts.Campaigned = now - age(4)
 	}
-	return testimony{Succession: facts, term: word(1), last: word(2)}, true
+	return testimony{Succession: facts, term: word(1), lastIndex: word(2)}, true
 }

@@ -9,8 +9,8 @@ import (
 // has an open end, so more information needs a new type of message.
 func TestContextsAreFrozen(t *testing.T) {
 	said := testimony{
-		term: 2,
-		last: 3,
+		term:      2,
+		lastIndex: 3,
 		Succession: Succession{
 			From:       1,
 			LastServed: 6,

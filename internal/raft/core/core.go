@@ -117,8 +117,8 @@ type Core struct {
 	outbox     outbox
 
 	lastTick int64
-	// confWrite means that a confIndex newer than confStable must be written.
-	confWrite bool
+	// confNeedsWrite means that a confIndex newer than stableConfIndex must be written.
+	confNeedsWrite bool
 	// proposedBytes is the size of the entries proposed in this term and not yet applied.
 	proposedBytes uint64
 	flowControl   flowControl
@@ -154,7 +154,7 @@ func New(now int64, cfg Config) (*Core, error) {
 	if cfg.Meta == nil {
 		// The replica has lost its files, and must probe the other members before it takes part.
 		core.blank.nonce = core.rng.Uint64()
-		core.blank.hash = hashMembers(cfg.Peers)
+		core.blank.membersHash = hashMembers(cfg.Peers)
 		core.members = cfg.Peers
 		core.blank.tryEnter()
 		return core, nil
@@ -165,7 +165,7 @@ func New(now int64, cfg Config) (*Core, error) {
 	}
 	if cfg.PowerLost {
 		cfg.Logger.Warn("the machine went down while this copy had acknowledged changes in memory; "+
-			"it does not count until it has caught up", "last", core.last)
+			"it does not count until it has caught up", "last", core.lastIndex)
 		core.event(LostPower, core.state.term)
 	}
 	return core, nil
@@ -174,12 +174,12 @@ func New(now int64, cfg Config) (*Core, error) {
 // assemble creates the mechanisms of a Core and connects them.
 func assemble(now int64, cfg Config) *Core {
 	shared := &member{
-		cfg:   cfg,
-		log:   &logView{log: cfg.Log},
-		rng:   rand.New(rand.NewPCG(cfg.Seed, cfg.ID)),
-		now:   now,
-		tick:  int64(cfg.Timing.Tick),
-		peers: make(map[uint64]*peer),
+		cfg:    cfg,
+		log:    &logView{log: cfg.Log},
+		rng:    rand.New(rand.NewPCG(cfg.Seed, cfg.ID)),
+		now:    now,
+		tickNS: int64(cfg.Timing.Tick),
+		peers:  make(map[uint64]*peer),
 	}
 
 	core := &Core{member: shared, lastTick: now}
@@ -227,7 +227,7 @@ func (c *Core) enter(meta durable.Meta, hardState raftpb.HardState) error {
 
 	c.conf = meta.Conf
 	c.confIndex = meta.ConfIndex
-	c.insync.shownOut = c.conf.Out
+	c.insync.reportedOut = c.conf.Out
 	c.log.hardState = hardState
 	c.log.conf = c.conf.Raft()
 
@@ -241,10 +241,10 @@ func (c *Core) enter(meta durable.Meta, hardState raftpb.HardState) error {
 		c.install.unfinished = meta.Installing
 	}
 
-	c.last = c.cfg.Log.LastIndex()
+	c.lastIndex = c.cfg.Log.LastIndex()
 	// The log is not searched for membership changes, so its last entry is assumed to be one.
-	c.pair.lastChangeIndex = c.last
-	term, err := c.log.Term(c.last)
+	c.pair.lastChangeIndex = c.lastIndex
+	term, err := c.log.Term(c.lastIndex)
 	if err != nil {
 		return fmt.Errorf("read the last term of the log: %w", err)
 	}
@@ -294,7 +294,7 @@ func raftState(rawNode *raft.RawNode) state {
 // setMembers updates the state that is derived from conf.
 func (c *Core) setMembers() {
 	c.derive()
-	c.confWrite = c.confIndex > 0 // the initial configuration has no commit to write
+	c.confNeedsWrite = c.confIndex > 0 // the initial configuration has no commit to write
 	c.reuse.skip()
 	c.insync.confChanged()
 
@@ -323,10 +323,10 @@ func (c *Core) Tick(now int64) {
 	c.now = now
 	elapsed := now - c.lastTick
 	c.lastTick = now
-	if elapsed > 3*c.tick {
+	if elapsed > 3*c.tickNS {
 		// This replica itself was stalled. Process the messages that arrived in the meantime before
 		// suspecting the leader.
-		c.election.campaignAt = max(c.election.campaignAt, now+3*c.tick)
+		c.election.campaignAt = max(c.election.campaignAt, now+3*c.tickNS)
 		c.disk.discount(elapsed)
 	}
 
@@ -403,7 +403,7 @@ func (c *Core) Step(now int64, msg raftpb.Message) {
 	peer.blank = false
 
 	// A replica that has lost its state, or whose log conflicts with the group's, takes no part.
-	if c.isBlank() || c.memory.ahead {
+	if c.isBlank() || c.memory.diverged {
 		return
 	}
 	if handled := c.stepQuietly(&msg); handled {
@@ -428,7 +428,7 @@ func (c *Core) admit(msg *raftpb.Message) bool {
 	case raftpb.MsgApp:
 		c.outbox.sums.learn(msg)
 		// Raft does not use Vote in a MsgApp, so it carries the leader's offer to buffer.
-		c.buffer.offered = msg.Vote == mayBuffer
+		c.buffer.leaderOffered = msg.Vote == mayBuffer
 		msg.Vote = 0
 		return !c.memory.contradicts(msg)
 	case raftpb.MsgAppResp:
@@ -467,7 +467,7 @@ func (c *Core) admitAppendResponse(msg *raftpb.Message) bool {
 		return true
 	}
 
-	c.peer(msg.From).acks.record(c.now, msg.Index, c.last)
+	c.peer(msg.From).acks.record(c.now, msg.Index, c.lastIndex)
 
 	// Drop an acknowledgement of index 0 in the current term. Raft sends such a message to make
 	// the leader of an earlier term step down. If that member has since been elected in the
@@ -546,10 +546,10 @@ func (c *Core) stateChanged(before, after state) {
 func (c *Core) startTerm() {
 	// What the peers have promised, received and acknowledged counts only within one term.
 	for _, peer := range c.peers {
-		peer.echo = 0
-		peer.sent = 0
+		peer.echoedBeatAt = 0
+		peer.sentIndex = 0
 		peer.releasedIndex = 0
-		peer.commit = nil
+		peer.heldCommit = nil
 		peer.acks = acks{}
 	}
 
@@ -562,16 +562,16 @@ func (c *Core) startTerm() {
 	}
 
 	c.succession.facts.Elected = c.now
-	c.lease.firstOwn = c.last + 1 // the empty entry that Raft has just appended
-	c.buffer.plan = bufferPlan{strict: c.lease.firstOwn, change: c.lease.firstOwn}
-	c.memory.startTerm(c.lease.firstOwn)
+	c.lease.firstOwnIndex = c.lastIndex + 1 // the empty entry that Raft has just appended
+	c.buffer.plan = bufferPlan{lastStrict: c.lease.firstOwnIndex, lastChange: c.lease.firstOwnIndex}
+	c.memory.startTerm(c.lease.firstOwnIndex)
 
 	c.lease.released = false
 	c.lease.end = 0
 
 	// The error of the last transfer is kept for Transferring.
 	c.handover.transfer = transfer{err: c.handover.err}
-	c.election.deferred = nil
+	c.election.deferredRequests = nil
 	c.election.tries = 0
 	c.pair.resumed = true // a member that has been elected need not wait for Resume
 	c.insync.start(c.election.formerLeader)
@@ -584,7 +584,7 @@ func (c *Core) startTerm() {
 func (c *Core) endTerm() {
 	// The messages that holdCommit has held back must not be sent in a later term.
 	for _, peer := range c.peers {
-		peer.commit = nil
+		peer.heldCommit = nil
 	}
 
 	c.insync.reset()
@@ -598,7 +598,7 @@ func (c *Core) endTerm() {
 // may campaign, after all others, because it may be the only member with the newest entries. It
 // never serves, and transfers leadership as soon as another member has those entries
 // (handover.tickStandIn).
-func (c *Core) mayLead() bool { return c.recoverTerm == 0 && c.mayCampaign() }
+func (c *Core) mayLead() bool { return !c.memory.isRecovering() && c.mayCampaign() }
 
 // mayCampaign is like mayLead, but includes a replica that lost power. It may have the longest log,
 // and wins only if all voters confirm that (memory.admitBallot).
@@ -611,8 +611,7 @@ func (c *Core) mayCampaign() bool {
 		return false
 	}
 
-	recovered := c.recoverTerm == 0
-	eligible := recovered || c.memory.powerLost
+	eligible := !c.memory.isRecovering() || c.memory.powerLost
 	return eligible && !c.pair.waits()
 }
 
@@ -675,9 +674,8 @@ func (c *Core) admits(bytesAhead uint64, size int) bool {
 func (c *Core) ProposeConfChange(now int64, change raftpb.ConfChangeV2) error {
 	c.now = now
 
-	droppingPartner := c.pair.droppedVoter != 0
 	removed := !c.conf.Has(c.cfg.ID)
-	if !c.Leads() || droppingPartner || removed {
+	if !c.Leads() || c.pair.isDroppingPartner() || removed {
 		return ErrNotLeader
 	}
 	if c.handover.active {

@@ -328,7 +328,7 @@ func TestPromiseKeepsOthersOut(t *testing.T) {
 		From:    other.id,
 		To:      follower.id,
 		Term:    follower.core.state.term + 1,
-		Index:   follower.core.last,
+		Index:   follower.core.lastIndex,
 		LogTerm: follower.core.state.term,
 	}
 	follower.core.Step(follower.clock(), vote)
@@ -370,7 +370,7 @@ func TestStartedReplicaWaitsOneLease(t *testing.T) {
 func TestPromiseIsBoundedByOwnLease(t *testing.T) {
 	group := calm(t, 10, 3)
 	c := group.leader().core
-	ctx := heartbeat{sent: 1, lease: uint64(c.cfg.Timing.Lease) + 1}.encode()
+	ctx := heartbeat{sentAt: 1, leaseNS: uint64(c.cfg.Timing.Lease) + 1}.encode()
 	if _, ok := c.lease.promised(ctx); ok {
 		t.Error("a member promised more than its own lease")
 	}

@@ -120,7 +120,7 @@ func (h *handover) strandedMembers() (stranded, logSuffices bool) {
 // isSupplying reports whether this leader, which cannot serve, has taken over from one that
 // resigned, and its log is still bringing a member up to date.
 func (h *handover) isSupplying() bool {
-	elapsed := h.now - h.streak.at
+	elapsed := h.now - h.streak.tookOverAt
 	if h.streak.count == 0 || elapsed >= int64(maxStandIn) {
 		return false
 	}
@@ -137,7 +137,7 @@ func (h *handover) isSupplying() bool {
 
 		canApply := !peer.report.has(flagNeedsSnapshot | flagDiskHangs)
 		withinLog := progress.Next >= h.cfg.Log.FirstIndex()
-		if canApply && withinLog && progress.Match < h.last {
+		if canApply && withinLog && progress.Match < h.lastIndex {
 			supplying = true
 		}
 	})

@@ -25,17 +25,18 @@ type election struct {
 	leaderGone bool
 	// formerLeader is the most recent former leader, other than this replica.
 	formerLeader uint64
-	// deferred holds the vote requests that arrived while a promise to another member was in force,
-	// at most one per member.
-	deferred []raftpb.Message
-	// unanswered holds this candidate's vote requests that were sent but not answered. They are
-	// resent at askAt.
-	unanswered []raftpb.Message
-	askAt      int64
+	// deferredRequests holds the vote requests that arrived while a promise to another member was
+	// in force, at most one per member.
+	deferredRequests []raftpb.Message
+	// unansweredRequests holds this candidate's vote requests that were sent but not answered. They
+	// are resent at resendAt.
+	unansweredRequests []raftpb.Message
+	resendAt           int64
 }
 
-// maxSpread is the maximum number of times that the random part of the election timeout is doubled.
-const maxSpread = 4
+// maxTimeoutDoublings is the maximum number of times that the random part of the election timeout
+// is doubled.
+const maxTimeoutDoublings = 4
 
 // reset restarts the election timer. The timeout, especially its random part, grows after
 // failed elections. A vote requires a disk write, and if that write takes longer than the timeout,
@@ -43,17 +44,17 @@ const maxSpread = 4
 func (el *election) reset() {
 	ticks := int64(el.cfg.Timing.ElectionTicks)
 	failures := max(el.tries-1, 0) // the latest campaign has not failed yet
-	spread := (ticks / 2) << min(failures, maxSpread)
+	spread := (ticks / 2) << min(failures, maxTimeoutDoublings)
 	if failures > 0 {
 		ticks *= 2
 	}
 
 	ticks += el.rng.Int64N(spread + 1)
-	el.campaignAt = el.now + ticks*el.tick
+	el.campaignAt = el.now + ticks*el.tickNS
 }
 
 // campaignSoon makes a replica that has just stepped down campaign before the others time out.
-func (el *election) campaignSoon() { el.campaignAt = el.now + 2*el.tick }
+func (el *election) campaignSoon() { el.campaignAt = el.now + 2*el.tickNS }
 
 // onTick processes deferred vote requests and campaigns when the election timer expires.
 func (el *election) onTick(mayLead bool) {
@@ -62,8 +63,8 @@ func (el *election) onTick(mayLead bool) {
 		return
 	}
 
-	deferred := el.deferred
-	el.deferred = nil
+	deferred := el.deferredRequests
+	el.deferredRequests = nil
 	for _, msg := range deferred {
 		el.forgetLeader(&msg)
 		el.step(msg)
@@ -89,7 +90,7 @@ func (el *election) campaignDue(goesLast bool) int64 {
 		// There is no point in waiting for a dead leader any longer than the promise requires.
 		due = min(due, el.lease.promisedUntil+el.stagger())
 	}
-	if el.disk.lastLatency >= el.tick {
+	if el.disk.lastLatency >= el.tickNS {
 		due += min(2*el.disk.lastLatency, 2*el.electionTimeout()) // members with faster disks go first
 	}
 	if goesLast {
@@ -104,14 +105,16 @@ func (el *election) trackRequest(msg *raftpb.Message) {
 		return
 	}
 
-	el.unanswered = slices.DeleteFunc(el.unanswered, func(request raftpb.Message) bool { return request.To == msg.To })
-	el.unanswered = append(el.unanswered, *msg)
-	el.askAt = el.now + el.electionTimeout()/2
+	el.unansweredRequests = slices.DeleteFunc(el.unansweredRequests, func(request raftpb.Message) bool {
+		return request.To == msg.To
+	})
+	el.unansweredRequests = append(el.unansweredRequests, *msg)
+	el.resendAt = el.now + el.electionTimeout()/2
 }
 
 // trackAnswer forgets the request that msg answers.
 func (el *election) trackAnswer(msg *raftpb.Message) {
-	el.unanswered = slices.DeleteFunc(el.unanswered, func(request raftpb.Message) bool {
+	el.unansweredRequests = slices.DeleteFunc(el.unansweredRequests, func(request raftpb.Message) bool {
 		samePhase := (request.Type == raftpb.MsgVote) == (msg.Type == raftpb.MsgVoteResp)
 		return request.To == msg.From && samePhase
 	})
@@ -120,16 +123,16 @@ func (el *election) trackAnswer(msg *raftpb.Message) {
 // resendRequests resends unanswered vote requests. Raft would wait for the next campaign, which is
 // seconds away after several failed elections.
 func (el *election) resendRequests() {
-	if el.now < el.askAt {
+	if el.now < el.resendAt {
 		return
 	}
 
-	el.unanswered = slices.DeleteFunc(el.unanswered, func(request raftpb.Message) bool {
+	el.unansweredRequests = slices.DeleteFunc(el.unansweredRequests, func(request raftpb.Message) bool {
 		return !el.campaignsWith(&request)
 	})
 
 	// trackRequest restarts the timer. It also reorders the list, so the loop runs over a copy.
-	for _, msg := range slices.Clone(el.unanswered) {
+	for _, msg := range slices.Clone(el.unansweredRequests) {
 		el.trackRequest(&msg)
 		el.out.Messages = append(el.out.Messages, msg)
 	}
@@ -151,8 +154,8 @@ func (el *election) answering(msg *raftpb.Message) bool {
 
 	peer := el.peer(msg.From)
 	request := voteRequest{kind: msg.Type, term: msg.Term}
-	duplicate := peer.request == request
-	peer.request = request
+	duplicate := peer.lastVoteRequest == request
+	peer.lastVoteRequest = request
 	return duplicate && el.disk.appends.pending > 0
 }
 
@@ -201,7 +204,7 @@ func (el *election) stagger() int64 {
 			rank++
 		}
 	}
-	return rank * 2 * el.tick
+	return rank * 2 * el.tickNS
 }
 
 // PeerGone reports that a member's process is known to be dead: its connections closed and a new
@@ -244,10 +247,10 @@ func (el *election) admitVote(msg *raftpb.Message) bool {
 	}
 
 	if el.lease.forbidsSupporting(msg.From) {
-		el.deferred = slices.DeleteFunc(el.deferred, func(request raftpb.Message) bool {
+		el.deferredRequests = slices.DeleteFunc(el.deferredRequests, func(request raftpb.Message) bool {
 			return request.From == msg.From
 		})
-		el.deferred = append(el.deferred, *msg)
+		el.deferredRequests = append(el.deferredRequests, *msg)
 		return false
 	}
 
@@ -365,14 +368,14 @@ func (el *election) step(msg raftpb.Message) {
 // outranks reports whether this replica is a better candidate than the sender of a vote request:
 // its log is more up to date (Raft paper, section 5.4.1), or equal and its ID is lower.
 func (el *election) outranks(msg *raftpb.Message) bool {
-	term, err := el.log.Term(el.last)
+	term, err := el.log.Term(el.lastIndex)
 	switch {
 	case err != nil:
 		return false
 	case term != msg.LogTerm:
 		return term > msg.LogTerm
-	case el.last != msg.Index:
-		return el.last > msg.Index
+	case el.lastIndex != msg.Index:
+		return el.lastIndex > msg.Index
 	}
 	return el.cfg.ID < msg.From
 }
@@ -399,5 +402,5 @@ func (el *election) onLeaderMessage(msg *raftpb.Message) {
 	}
 
 	// The leader is alive, so the vote requests that waited for the promise to expire are obsolete.
-	el.deferred = nil
+	el.deferredRequests = nil
 }

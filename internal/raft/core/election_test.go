@@ -24,7 +24,7 @@ func TestLostRequestsForVotes(t *testing.T) {
 				group.run(10 * time.Second)
 
 				b.core.election.campaignAt += int64(time.Hour)
-				b.core.election.unanswered = nil // or b becomes a candidate too, and the vote is split
+				b.core.election.unansweredRequests = nil // or b becomes a candidate too, and the vote is split
 				if role == raft.StateCandidate {
 					clear(group.cut)
 					a.crawls = 20 * simMS

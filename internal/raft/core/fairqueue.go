@@ -14,11 +14,11 @@ type FairQueue struct {
 	// own. If it is nil, all entries have the same sender.
 	Sender func(entry []byte) netip.Addr
 
-	waiting    fairHeap
-	last       map[netip.Addr]uint64 // virtual finish time of each sender's last queued entry
-	now        uint64                // virtual finish time of the last dequeued entry
-	added      uint64
-	bulkSender netip.Addr // sender of the last large entry
+	waiting      fairHeap
+	lastFinish   map[netip.Addr]uint64 // virtual finish time of each sender's last queued entry
+	virtualNow   uint64                // virtual finish time of the last dequeued entry
+	entriesAdded uint64
+	bulkSender   netip.Addr // sender of the last large entry
 }
 
 // fairEntry is a queued entry. A sender's entries lie end to end on a virtual time axis measured in
@@ -26,7 +26,7 @@ type FairQueue struct {
 type fairEntry struct {
 	entry  []byte
 	sender netip.Addr
-	end    uint64
+	finish uint64
 	number uint64 // breaks ties
 }
 
@@ -35,8 +35,8 @@ type fairHeap []fairEntry
 func (h fairHeap) Len() int { return len(h) }
 
 func (h fairHeap) Less(i, j int) bool {
-	if h[i].end != h[j].end {
-		return h[i].end < h[j].end
+	if h[i].finish != h[j].finish {
+		return h[i].finish < h[j].finish
 	}
 	return h[i].number < h[j].number
 }
@@ -118,18 +118,18 @@ func (q *FairQueue) add(entries [][]byte) {
 	for _, entry := range entries {
 		sender := q.sender(entry)
 		// A sender that was idle starts at the present, so that it cannot save up a share.
-		start := max(q.last[sender], q.now)
-		q.added++
-		q.put(fairEntry{entry: entry, sender: sender, end: start + uint64(len(entry)), number: q.added})
+		start := max(q.lastFinish[sender], q.virtualNow)
+		q.entriesAdded++
+		q.put(fairEntry{entry: entry, sender: sender, finish: start + uint64(len(entry)), number: q.entriesAdded})
 	}
 }
 
 // put queues an entry that already has its finish time.
 func (q *FairQueue) put(queued fairEntry) {
-	if q.last == nil {
-		q.last = make(map[netip.Addr]uint64)
+	if q.lastFinish == nil {
+		q.lastFinish = make(map[netip.Addr]uint64)
 	}
-	q.last[queued.sender] = max(q.last[queued.sender], queued.end)
+	q.lastFinish[queued.sender] = max(q.lastFinish[queued.sender], queued.finish)
 	heap.Push(&q.waiting, queued)
 }
 
@@ -140,9 +140,9 @@ func (q *FairQueue) take(fits func(bytes uint64, size int) bool) []fairEntry {
 	var bytes uint64
 	for len(q.waiting) > 0 && fits(bytes, len(q.waiting[0].entry)) {
 		queued := heap.Pop(&q.waiting).(fairEntry)
-		q.now = queued.end
-		if q.last[queued.sender] == queued.end {
-			delete(q.last, queued.sender) // the sender has no other queued entries
+		q.virtualNow = queued.finish
+		if q.lastFinish[queued.sender] == queued.finish {
+			delete(q.lastFinish, queued.sender) // the sender has no other queued entries
 		}
 
 		next = append(next, queued)

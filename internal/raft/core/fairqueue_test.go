@@ -32,7 +32,7 @@ func TestFairQueue(t *testing.T) {
 	if want := []string{"g0", "m0", "m1", "g1", "m2", "g2", "g3", "g4", "g5"}; !slices.Equal(got, want) {
 		t.Errorf("the order is %v, want %v", got, want)
 	}
-	if turns.Len() != 0 || len(turns.last) != 0 {
-		t.Errorf("%d entries and %d senders are left, want none", turns.Len(), len(turns.last))
+	if turns.Len() != 0 || len(turns.lastFinish) != 0 {
+		t.Errorf("%d entries and %d senders are left, want none", turns.Len(), len(turns.lastFinish))
 	}
 }

@@ -20,10 +20,10 @@ type flowControl struct {
 	minWindow, maxWindow uint64
 	window               uint64 // bytes; between minWindow and maxWindow
 
-	since  int64  // when the sample entry was proposed
-	ahead  uint64 // bytes to apply up to and including the sample; 0 if there is no sample
-	alone  bool   // the sample had almost nothing queued ahead of it
-	filled bool   // the window has been full since the sample was proposed
+	sampleProposedAt int64  // when the sample entry was proposed
+	sampleBytesLeft  uint64 // bytes to apply up to and including the sample; 0 if there is no sample
+	sampleWasAlone   bool   // the sample had almost nothing queued ahead of it
+	windowFilled     bool   // the window has been full since the sample was proposed
 	// minLatency is the lowest latency measured in this term with an almost empty queue, or 0 if
 	// there is no such measurement.
 	minLatency int64
@@ -49,30 +49,30 @@ func (f *flowControl) admits(inFlight uint64, size int) bool {
 // bytes.
 func (f *flowControl) proposed(now int64, inFlight uint64) {
 	filled := inFlight >= f.window
-	f.filled = f.filled || filled
+	f.windowFilled = f.windowFilled || filled
 
-	if noSample := f.ahead == 0; noSample {
-		f.since = now
-		f.ahead = inFlight
-		f.alone = inFlight <= SmallBytes
-		f.filled = filled
+	if noSample := f.sampleBytesLeft == 0; noSample {
+		f.sampleProposedAt = now
+		f.sampleBytesLeft = inFlight
+		f.sampleWasAlone = inFlight <= SmallBytes
+		f.windowFilled = filled
 	}
 }
 
 // applied records that the given number of bytes are no longer in flight. Once they include the
 // sample entry, its latency resizes the window.
 func (f *flowControl) applied(now int64, bytes uint64) {
-	if f.ahead == 0 {
+	if f.sampleBytesLeft == 0 {
 		return // there is no sample
 	}
-	f.ahead -= min(f.ahead, bytes)
-	if f.ahead > 0 {
+	f.sampleBytesLeft -= min(f.sampleBytesLeft, bytes)
+	if f.sampleBytesLeft > 0 {
 		return
 	}
 
-	took := max(now-f.since, 1) // a minLatency of 0 would mean "not measured"
+	took := max(now-f.sampleProposedAt, 1) // a minLatency of 0 would mean "not measured"
 	fastest := f.minLatency == 0 || took < f.minLatency
-	if f.alone && fastest {
+	if f.sampleWasAlone && fastest {
 		f.minLatency = took
 	}
 	f.resize(now, took)
@@ -92,11 +92,11 @@ func (f *flowControl) resize(now, took int64) {
 	case took > target:
 		scaled := uint64(float64(f.window) * float64(target) / float64(took))
 		f.window = max(scaled, f.window/2, f.minWindow)
-	case f.filled && longQueue:
+	case f.windowFilled && longQueue:
 		// The longer queue must fit in the log's cache, or apply would read it from the disk again.
 		cached := min(grown, f.maxWindow*3/8)
 		f.window = max(cached, f.minWindow)
-	case f.filled:
+	case f.windowFilled:
 		f.window = min(grown, f.maxWindow)
 	}
 }

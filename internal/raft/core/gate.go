@@ -105,7 +105,7 @@ func (s *insync) witnessLimit(durableUpTo uint64) uint64 {
 // voter.
 func (s *insync) gating(id uint64) bool {
 	peer := s.peers[id]
-	if peer == nil || !peer.sync.gates {
+	if peer == nil || !peer.sync.gatesWitnesses {
 		return false
 	}
 	return !durable.IsWitness(id) && s.inVoters(id)

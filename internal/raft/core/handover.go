@@ -142,7 +142,7 @@ func (h *handover) maySucceed(
 	knowsMembers := peer.report.applied+maxCatchUpLag >= h.confIndex
 	if peer.report.has(flagNeedsSnapshot) {
 		// The member has no applied index to judge by.
-		knowsMembers = peer.report.conf >= h.confIndex
+		knowsMembers = peer.report.confIndex >= h.confIndex
 	}
 
 	replicating := now-peer.lastSeen < h.electionTimeout() && progress.State == tracker.StateReplicate
@@ -182,7 +182,7 @@ func (h *handover) advance() (failed bool) {
 		return expired
 	}
 
-	drained := h.applied == h.last
+	drained := h.applied == h.lastIndex
 	switch {
 	case drained && h.hasAppliedConf(transfer.to):
 		transfer.deadline = h.now + h.electionTimeout()
@@ -230,7 +230,7 @@ func (h *handover) tickStandIn() {
 	}
 
 	progress := h.rawNode.Status().Progress
-	hasAll := func(id uint64) bool { return progress[id].Match >= h.last }
+	hasAll := func(id uint64) bool { return progress[id].Match >= h.lastIndex }
 	to := h.bestSuccessor(0 /* tolerated */, hasAll)
 	if to == 0 {
 		to = h.bestSuccessor(tolerated, hasAll)

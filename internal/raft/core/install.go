@@ -19,11 +19,11 @@ type install struct {
 	// active means that a snapshot is being received. In the meantime this replica neither applies
 	// entries nor campaigns, but it appends and votes as usual.
 	active bool
-	// from is the sender, and progressAt is when data last arrived. stopped means that the
-	// installation was aborted but has not ended yet.
-	from       uint64
+	// sender is the member that sends it, and progressAt is when data last arrived. aborted means
+	// that the installation was aborted but has not ended yet.
+	sender     uint64
 	progressAt int64
-	stopped    bool
+	aborted    bool
 	// needed means that the state machine has no valid state, so nothing can be applied until a
 	// snapshot arrives.
 	needed bool
@@ -31,8 +31,9 @@ type install struct {
 	unfinished *durable.SnapshotMeta
 	// heldWork is the apply work that waits until both active and needed are false.
 	heldWork []ApplyWork
-	// resetting means that the log has not yet been reset to the most recently installed snapshot.
-	resetting bool
+	// resettingLog means that the log has not yet been reset to the most recently installed
+	// snapshot.
+	resettingLog bool
 	// pendingApplies counts the apply work items that are handed out and not yet done.
 	pendingApplies int
 	// sends has an entry for each member that is being sent a snapshot. The value is the index
@@ -140,7 +141,7 @@ func (c *Core) BeginInstall(now int64, from, term, index uint64) error {
 		return fmt.Errorf("%w: still sending a full copy", ErrSnapshotRefused)
 	case c.install.active:
 		return fmt.Errorf("%w: another full copy is being installed", ErrSnapshotRefused)
-	case c.install.resetting:
+	case c.install.resettingLog:
 		// Meta.Installing must be kept until the log is reset, or a restart cannot tell what the
 		// state machine holds.
 		return fmt.Errorf("%w: the log has not been reset to the previous full copy yet", ErrSnapshotRefused)
@@ -161,9 +162,9 @@ func (c *Core) BeginInstall(now int64, from, term, index uint64) error {
 	}
 
 	c.install.active = true
-	c.install.from = from
+	c.install.sender = from
 	c.install.progressAt = now
-	c.install.stopped = false
+	c.install.aborted = false
 	c.RevokeVouchers() // the snapshot may skip a period in which the group had different voters
 	return nil
 }
@@ -221,14 +222,14 @@ func (c *Core) InstallProgressed(now int64) { c.install.progressAt = now }
 // is a different leader. The new leader sends its own snapshot as soon as the stalled installation
 // has ended.
 func (in *install) onTick() {
-	if !in.active || in.stopped {
+	if !in.active || in.aborted {
 		return
 	}
 
-	otherLeader := in.state.lead != 0 && in.state.lead != in.from
+	otherLeader := in.state.lead != 0 && in.state.lead != in.sender
 	stalled := in.now-in.progressAt >= int64(installStall)
 	if otherLeader && stalled {
-		in.stopped = true
+		in.aborted = true
 		in.out.StopInstall = true
 	}
 }
@@ -266,7 +267,8 @@ func (c *Core) EndInstall(
 	c.now = now
 	c.install.active = false
 
-	if meta == nil {
+	failed := meta == nil
+	if failed {
 		overwritten := applied == 0 && begun != nil
 		if applied < c.applied || overwritten {
 			c.install.needed = true
@@ -378,4 +380,4 @@ func (in *install) responds(id uint64) bool {
 
 // incoming reports whether a snapshot is about to replace this replica's state or log: one is
 // needed, is being received, or has been installed and the log is not reset yet.
-func (in *install) incoming() bool { return in.needed || in.active || in.resetting }
+func (in *install) incoming() bool { return in.needed || in.active || in.resettingLog }

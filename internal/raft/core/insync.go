@@ -19,16 +19,16 @@ type insync struct {
 	lease    *lease
 	handover *handover
 
-	// wait is an index that must be applied before another step is proposed.
-	wait uint64
+	// awaitedIndex is an index that must be applied before another step is proposed.
+	awaitedIndex uint64
 	// marks records, at most once per tick, when the log reached an index. Marks are dropped once
 	// all gating members have that index.
 	marks []syncMark
 	// gates belongs to the current term. For runAhead, see LetWitnessesRunAhead.
 	gates    map[uint64]gate
 	runAhead bool
-	// shownOut is conf.Out as last reported by events.
-	shownOut []uint64
+	// reportedOut is conf.Out as last reported by events.
+	reportedOut []uint64
 }
 
 type syncMark struct {
@@ -38,30 +38,30 @@ type syncMark struct {
 
 // peerSync is the in-sync state of one member.
 type peerSync struct {
-	// gates means that witnesses receive only entries that this member has acknowledged.
-	gates bool
+	// gatesWitnesses means that witnesses receive only entries that this member has acknowledged.
+	gatesWitnesses bool
 	// complete means that the member has every entry that a witness may have received without it.
 	// That requires an entry of this term, which covers all earlier terms, and the entries up to
-	// need, which cover the time in this term when the member was not gating.
-	complete bool
-	need     uint64
-	// grace is when this term started. The member is treated as if it had been seen then, which
-	// gives it time to respond.
-	grace int64
+	// neededIndex, which cover the time in this term when the member was not gating.
+	complete    bool
+	neededIndex uint64
+	// termStartedAt is when this term started. The member is treated as if it had been seen then,
+	// which gives it time to respond.
+	termStartedAt int64
 	// retryAt is the earliest time to readmit the member after it was too slow.
 	retryAt int64
 }
 
 // inSync reports whether the leader knows that a peer, which may be nil, has every entry that a
 // witness has.
-func (p *peer) inSync() bool { return p != nil && p.sync.gates && p.sync.complete }
+func (p *peer) inSync() bool { return p != nil && p.sync.gatesWitnesses && p.sync.complete }
 
-// slowPause is how long a slow member stays out of sync, as a multiple of SyncTimeout.
-const slowPause = 5
+// slowPauseTimeouts is how long a slow member stays out of sync, as a multiple of SyncTimeout.
+const slowPauseTimeouts = 5
 
 // reset discards the state of a term.
 func (s *insync) reset() {
-	s.wait = 0
+	s.awaitedIndex = 0
 	s.marks = nil
 	clear(s.gates)
 }
@@ -80,12 +80,12 @@ func (s *insync) start(formerLeader uint64) {
 		peer := s.peer(id)
 		silent := id == formerLeader && s.now-peer.lastSeen >= int64(s.cfg.Timing.Lease)/2
 		inSync := !peer.gone && !silent && !slices.Contains(s.conf.Out, id)
-		peer.sync = peerSync{gates: inSync, grace: s.now}
+		peer.sync = peerSync{gatesWitnesses: inSync, termStartedAt: s.now}
 
-		if s.handover.streak.diskHung && id == s.handover.streak.from {
+		if s.handover.streak.diskHung && id == s.handover.streak.predecessor {
 			// The predecessor has resigned because of its disk, so it is treated as a slow member.
-			peer.sync.gates = false
-			peer.sync.retryAt = s.now + slowPause*int64(s.cfg.SyncTimeout)
+			peer.sync.gatesWitnesses = false
+			peer.sync.retryAt = s.now + slowPauseTimeouts*int64(s.cfg.SyncTimeout)
 		}
 	}
 }
@@ -98,11 +98,11 @@ func (s *insync) update() {
 
 	// The marks record when the log reached each index, so that laggedTooLong can tell for how long
 	// a member has been missing an entry. They are dropped once all in-sync members have it.
-	if n := len(s.marks); n == 0 || s.marks[n-1].index < s.last {
-		s.marks = append(s.marks, syncMark{at: s.now, index: s.last})
+	if n := len(s.marks); n == 0 || s.marks[n-1].index < s.lastIndex {
+		s.marks = append(s.marks, syncMark{at: s.now, index: s.lastIndex})
 	}
 
-	lowest := s.last
+	lowest := s.lastIndex
 	s.rawNode.WithProgress(func(id uint64, _ raft.ProgressType, progress tracker.Progress) {
 		if id == s.cfg.ID || durable.IsWitness(id) || !s.inVoters(id) {
 			return
@@ -119,27 +119,27 @@ func (s *insync) update() {
 	s.propose()
 }
 
-// updateGating decides whether the witnesses must wait for a member (see peerSync.gates). A member
-// that has stopped gating resumes only after the log has marked it out of sync. Marking it in sync
-// again then takes another entry, which is committed only once the member has it.
+// updateGating decides whether the witnesses must wait for a member (see peerSync.gatesWitnesses).
+// A member that has stopped gating resumes only after the log has marked it out of sync. Marking it
+// in sync again then takes another entry, which is committed only once the member has it.
 func (s *insync) updateGating(id uint64, peer *peer, progress tracker.Progress) {
 	sync := &peer.sync
-	if progress.Match >= max(s.lease.firstOwn, sync.need) {
+	if progress.Match >= max(s.lease.firstOwnIndex, sync.neededIndex) {
 		sync.complete = true
 	}
 
 	// Reports from another term do not count, and a hung disk is covered by SyncTimeout.
-	reportedInTerm := peer.echo != 0
+	reportedInTerm := peer.echoedBeatAt != 0
 	able := !reportedInTerm || peer.report.hasAtMost(flagsMild|flagDiskHangs)
-	heard := !peer.gone && s.now-max(peer.lastSeen, sync.grace) < s.electionTimeout()
+	heard := !peer.gone && s.now-max(peer.lastSeen, sync.termStartedAt) < s.electionTimeout()
 
-	if sync.gates {
+	if sync.gatesWitnesses {
 		slow := s.laggedTooLong(progress.Match) && s.witnessActive()
 		if slow {
-			sync.retryAt = s.now + slowPause*int64(s.cfg.SyncTimeout)
+			sync.retryAt = s.now + slowPauseTimeouts*int64(s.cfg.SyncTimeout)
 		}
 		if !heard || !able || slow {
-			sync.gates = false
+			sync.gatesWitnesses = false
 		}
 		return
 	}
@@ -150,9 +150,9 @@ func (s *insync) updateGating(id uint64, peer *peer, progress tracker.Progress) 
 		// The member must catch up to the current end of the log. An older step that marks it in
 		// sync may still be in flight, and the witness may have received any entry while the member
 		// was not gating.
-		sync.gates = true
+		sync.gatesWitnesses = true
 		sync.complete = false
-		sync.need = s.last
+		sync.neededIndex = s.lastIndex
 	}
 }
 
@@ -178,7 +178,7 @@ func (s *insync) witnessActive() bool {
 func (s *insync) propose() {
 	// A step is a membership change. Raft accepts none while an earlier one may be unapplied, in a
 	// joint configuration, or during a transfer.
-	changePending := s.applied < max(s.wait, s.lease.firstOwn)
+	changePending := s.applied < max(s.awaitedIndex, s.lease.firstOwnIndex)
 	if changePending || s.conf.Joint() || s.handover.active {
 		return
 	}
@@ -186,7 +186,7 @@ func (s *insync) propose() {
 	for _, id := range s.dataVoters() {
 		peer := s.peers[id]
 		isSelf := id == s.cfg.ID
-		gates := peer != nil && peer.sync.gates
+		gates := peer != nil && peer.sync.gatesWitnesses
 		hasAll := isSelf || peer.inSync()
 		leftBehind := !isSelf && !gates
 		markedOut := slices.Contains(s.conf.Out, id)
@@ -204,15 +204,15 @@ func (s *insync) propose() {
 
 // proposeStep proposes the entry that marks a member as out of sync or in sync.
 func (s *insync) proposeStep(id uint64, out bool) {
-	s.wait = s.last + 1 // the index that the entry will get
+	s.awaitedIndex = s.lastIndex + 1 // the index that the entry will get
 	if err := s.rawNode.ProposeConfChange(durable.SyncChange(id, out)); err != nil {
-		s.wait = 0 // the next tick tries again
+		s.awaitedIndex = 0 // the next tick tries again
 	}
 }
 
-// outNow returns the data voters that may be missing committed entries, according to the log and,
-// on a leader, its own tracking.
-func (s *insync) outNow() []uint64 {
+// outOfSyncVoters returns the data voters that may be missing committed entries, according to the
+// log and, on a leader, its own tracking.
+func (s *insync) outOfSyncVoters() []uint64 {
 	var out []uint64
 	for _, id := range s.dataVoters() {
 		tracked := s.isLeader() && id != s.cfg.ID && len(s.witnesses) > 0
@@ -230,24 +230,24 @@ func (s *insync) confChanged() {
 	maps.DeleteFunc(s.gates, func(id uint64, _ gate) bool { return !slices.Contains(s.witnesses, id) })
 
 	for _, id := range s.conf.Out {
-		if !slices.Contains(s.shownOut, id) {
+		if !slices.Contains(s.reportedOut, id) {
 			event := Event{Kind: OutOfSync, Term: s.state.term, Peer: transport.MemberID(id)}
 			s.out.Events = append(s.out.Events, event)
 		}
 	}
-	for _, id := range s.shownOut {
+	for _, id := range s.reportedOut {
 		if !slices.Contains(s.conf.Out, id) {
 			event := Event{Kind: InSync, Term: s.state.term, Peer: transport.MemberID(id)}
 			s.out.Events = append(s.out.Events, event)
 		}
 	}
 
-	s.shownOut = s.conf.Out
+	s.reportedOut = s.conf.Out
 }
 
 // nearlyCaughtUp reports whether a member follows this leader's log, at most maxCatchUpLag behind.
 func (s *insync) nearlyCaughtUp(progress *tracker.Progress) bool {
-	return progress.State == tracker.StateReplicate && progress.Match+maxCatchUpLag >= s.last
+	return progress.State == tracker.StateReplicate && progress.Match+maxCatchUpLag >= s.lastIndex
 }
 
 // dataVoters returns the voters that are not witnesses, from both halves of a joint configuration.

@@ -129,7 +129,7 @@ func TestInvalidLeaderCommitsMembershipChange(t *testing.T) {
 	promotionSent := func() bool {
 		c := lead.core
 		changePending := c.pair.lastChangeIndex > c.applied
-		return slices.Contains(c.conf.Learners, next.id) && changePending && invalid.core.last == c.last
+		return slices.Contains(c.conf.Learners, next.id) && changePending && invalid.core.lastIndex == c.lastIndex
 	}
 	if !group.until(5*time.Second, promotionSent) || !invalid.core.install.needed {
 		t.Fatalf("the leader has %+v, the other member %+v; want the promotion sent but not applied, "+
@@ -164,7 +164,7 @@ func TestUnfinishedSnapshotIsAheadOfNextLeader(t *testing.T) {
 
 			next.checkpoint()
 			group.propose()
-			group.until(time.Second, func() bool { return lead.core.applied == lead.core.last })
+			group.until(time.Second, func() bool { return lead.core.applied == lead.core.lastIndex })
 			part, err := lead.core.SnapshotMeta(lead.core.applied)
 			if err != nil {
 				t.Fatal(err)

@@ -26,7 +26,7 @@ func (l *lease) assertJustified() {
 		promises := 0
 		for _, id := range voters {
 			peer := l.peers[id]
-			promised := peer != nil && peer.echo >= sent
+			promised := peer != nil && peer.echoedBeatAt >= sent
 			if id == l.cfg.ID || promised {
 				promises++
 			}

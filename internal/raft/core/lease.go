@@ -48,10 +48,10 @@ type lease struct {
 
 	// end is when the leader's lease expires, by its own clock.
 	end int64
-	// confirmed is when the leader sent the newest heartbeat that a majority has answered.
-	confirmed int64
-	// firstOwn is the index of the first entry of the leader's term.
-	firstOwn uint64
+	// confirmedAt is when the leader sent the newest heartbeat that a majority has answered.
+	confirmedAt int64
+	// firstOwnIndex is the index of the first entry of the leader's term.
+	firstOwnIndex uint64
 	// released means that the lease was released for a transfer. It is not regained in this term.
 	released bool
 	// ready is set from the LeaderReady event of readyTerm until LeaderLost. lapsed is set from
@@ -65,7 +65,7 @@ type lease struct {
 // promise any longer than that.
 func (l *lease) promised(context []byte) (heartbeat, bool) {
 	beat, ok := decodeHeartbeat(context)
-	return beat, ok && beat.lease <= uint64(l.cfg.Timing.Lease)
+	return beat, ok && beat.leaseNS <= uint64(l.cfg.Timing.Lease)
 }
 
 // promise binds this replica to the leader whose heartbeat it has just accepted.
@@ -92,8 +92,8 @@ func (l *lease) takeEcho(msg *raftpb.Message) {
 	peer.report = echo.peerReport
 
 	// A value in the future cannot have come from this replica.
-	if echo.sent > peer.echo && echo.sent <= l.now {
-		peer.echo = echo.sent
+	if echo.beatSentAt > peer.echoedBeatAt && echo.beatSentAt <= l.now {
+		peer.echoedBeatAt = echo.beatSentAt
 		l.renew()
 	}
 
@@ -120,7 +120,7 @@ func (l *lease) renew() {
 		return // no majority has promised yet, or there are no voters
 	}
 
-	l.confirmed = max(l.confirmed, oldest)
+	l.confirmedAt = max(l.confirmedAt, oldest)
 	l.end = max(l.end, oldest+int64(l.cfg.Timing.Lease-l.cfg.Timing.Drift))
 }
 
@@ -135,7 +135,7 @@ func (l *lease) majorityEcho(voters []uint64) int64 {
 			// The leader's own support is always current.
 			sent = append(sent, l.now)
 		case peer != nil:
-			sent = append(sent, peer.echo)
+			sent = append(sent, peer.echoedBeatAt)
 		default:
 			sent = append(sent, 0)
 		}
@@ -148,7 +148,7 @@ func (l *lease) majorityEcho(voters []uint64) int64 {
 
 // appliedOwnEntry reports whether this leader has applied an entry of its own term, and with it
 // everything that earlier leaders acknowledged.
-func (l *lease) appliedOwnEntry() bool { return l.applied >= l.firstOwn }
+func (l *lease) appliedOwnEntry() bool { return l.applied >= l.firstOwnIndex }
 
 // ServingUntil returns the time until which this replica may serve, based on its current state.
 // That is the end of its lease if it is the leader, has applied an entry of its term and has not
@@ -179,7 +179,7 @@ func (l *lease) emitEvents() {
 		if releasedWhileValid {
 			l.succession.lost(l.now)
 		} else {
-			l.succession.lost(l.confirmed)
+			l.succession.lost(l.confirmedAt)
 		}
 		l.ready = false
 		l.lapsed = false

@@ -20,13 +20,13 @@ type member struct {
 	rawNode *raft.RawNode // nil while blank
 	rng     *rand.Rand
 	now     int64
-	tick    int64 // Timing.Tick in ns
+	tickNS  int64 // Timing.Tick in ns
 
 	// state is Raft's state as of the last call, used to detect changes.
 	state state
-	// last is the index of the last entry, stable or not. It is always current, because Raft's
+	// lastIndex is the index of the last entry, stable or not. It is always current, because Raft's
 	// Ready is consumed at the end of every call.
-	last uint64
+	lastIndex uint64
 	// lastTerm is the term of that entry.
 	lastTerm uint64
 	// applied is the last index that the state machine has applied and reported to the Core.
@@ -47,10 +47,10 @@ type member struct {
 
 // membership is a group's configuration and the lists derived from it.
 type membership struct {
-	// conf contains the membership changes up to confIndex. confStable is a confIndex that this
-	// replica will still know to be committed after a restart.
-	conf                  durable.ConfState
-	confIndex, confStable uint64
+	// conf contains the membership changes up to confIndex. stableConfIndex is a confIndex that
+	// this replica will still know to be committed after a restart.
+	conf                       durable.ConfState
+	confIndex, stableConfIndex uint64
 	// voters holds the voter sets whose majorities a decision requires (two in a joint
 	// configuration). members lists all members, sorted, and witnesses is a subset of them.
 	voters             [2][]uint64
@@ -85,26 +85,26 @@ type state struct {
 type peer struct {
 	// releasedIndex is the highest index that the gate has let through to a witness in this term.
 	releasedIndex   uint64
-	request         voteRequest // its last vote request
-	lastSeen        int64       // time of its last message
-	heartbeatSentAt int64       // local time of the last heartbeat sent to the peer
+	lastVoteRequest voteRequest
+	lastSeen        int64 // time of its last message
+	heartbeatSentAt int64 // local time of the last heartbeat sent to the peer
 	// local send time of the newest heartbeat in this term that the peer answered with a promise
-	echo   int64
-	gone   bool // the peer's process is known to be dead, and nothing has been received from it since
-	blank  bool // it is probing, so it has no state
-	report peerReport
-	sync   peerSync
+	echoedBeatAt int64
+	gone         bool // the peer's process is known to be dead, and nothing has been received from it since
+	blank        bool // it is probing, so it has no state
+	report       peerReport
+	sync         peerSync
 	// snapshotRetryAt is the earliest time to send another snapshot after a failure.
 	snapshotRetryAt int64
 	// strandedTerm is the last term in which a snapshot for the peer was unreadable, and detourTerm
 	// the last in which the peer was asked to lead for such a reason.
 	strandedTerm, detourTerm uint64
-	// sent is the index of the last entry sent to the peer in this term, or 0 if none was sent.
-	// commit is a held-back message of this term; see holdCommit.
-	sent   uint64
-	commit *raftpb.Message
-	acks   acks
-	denial denial
+	// sentIndex is the index of the last entry sent to the peer in this term, or 0 if none was
+	// sent. heldCommit is a held-back message of this term; see holdCommit.
+	sentIndex  uint64
+	heldCommit *raftpb.Message
+	acks       acks
+	denial     denial
 }
 
 // peer returns the record for a member, creating it if necessary.
@@ -146,7 +146,7 @@ func (mb *member) event(kind EventKind, term uint64) {
 	mb.out.Events = append(mb.out.Events, Event{Kind: kind, Term: term})
 }
 
-func (mb *member) electionTimeout() int64 { return int64(mb.cfg.Timing.ElectionTicks) * mb.tick }
+func (mb *member) electionTimeout() int64 { return int64(mb.cfg.Timing.ElectionTicks) * mb.tickNS }
 
 // incomplete reports whether the state machine is still fetching data; see Config.Incomplete.
 func (mb *member) incomplete() bool { return mb.cfg.Incomplete != nil && mb.cfg.Incomplete() }

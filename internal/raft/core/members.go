@@ -26,11 +26,11 @@ const maxCatchUpLag = 1024
 // remaining members know the result. A MemberChange holds no essential state: any leader can start
 // a new one at any point, and it continues from the group's current configuration.
 type MemberChange struct {
-	core *Core
-	want []uint64 // sorted
-	term uint64
-	// wait is an index that must be applied before the next step.
-	wait uint64
+	core         *Core
+	wantedVoters []uint64 // sorted
+	term         uint64
+	// awaitedIndex is an index that must be applied before the next step.
+	awaitedIndex uint64
 }
 
 // ChangeState is the progress of a MemberChange.
@@ -71,7 +71,7 @@ func (c *Core) NewMemberChange(want []uint64) (*MemberChange, error) {
 	if !c.Leads() {
 		return nil, ErrNotLeader
 	}
-	return &MemberChange{core: c, want: want, term: c.state.term}, nil
+	return &MemberChange{core: c, wantedVoters: want, term: c.state.term}, nil
 }
 
 // Leads reports whether this replica may take proposals.
@@ -85,7 +85,7 @@ func (m *MemberChange) Advance(now int64) (ChangeState, error) {
 	if !core.Leads() || core.state.term != m.term {
 		return ChangeState{}, ErrNotLeader
 	}
-	if core.applied < m.wait {
+	if core.applied < m.awaitedIndex {
 		return ChangeState{}, nil
 	}
 
@@ -96,19 +96,19 @@ func (m *MemberChange) Advance(now int64) (ChangeState, error) {
 		return ChangeState{}, m.propose(raftpb.ConfChangeV2{})
 	}
 
-	if changes := m.learners(); len(changes) > 0 {
+	if changes := m.learnerChanges(); len(changes) > 0 {
 		return ChangeState{}, m.propose(raftpb.ConfChangeV2{Changes: changes})
 	}
 	if !m.learnersCaughtUp() || m.needsLeavers() {
 		return ChangeState{}, nil
 	}
 
-	goal := m.want
+	goal := m.wantedVoters
 	if !slices.Contains(goal, core.cfg.ID) {
 		// This leader is being removed, so a member that stays must take over and finish the
 		// change.
-		stays := func(id uint64) bool { return slices.Contains(m.want, id) && !durable.IsWitness(id) }
-		out := core.insync.outNow()
+		stays := func(id uint64) bool { return slices.Contains(m.wantedVoters, id) && !durable.IsWitness(id) }
+		out := core.insync.outOfSyncVoters()
 		staysInSync := func(id uint64) bool { return stays(id) && !slices.Contains(out, id) }
 		if to := core.handover.bestSuccessor(flagLowPriority, staysInSync); to != 0 {
 			return ChangeState{HandTo: to}, nil
@@ -122,7 +122,7 @@ func (m *MemberChange) Advance(now int64) (ChangeState, error) {
 		goal = append(slices.Clone(goal), core.cfg.ID)
 	}
 
-	if changes := m.swap(goal); len(changes) > 0 {
+	if changes := m.voterChanges(goal); len(changes) > 0 {
 		return ChangeState{}, m.propose(raftpb.ConfChangeV2{Changes: changes})
 	}
 	return ChangeState{Done: m.confKnown() && core.selfSufficient()}, nil
@@ -136,8 +136,8 @@ func (c *Core) selfSufficient() bool {
 	stored := 0
 	for _, id := range c.conf.Voters {
 		peer := c.peers[id]
-		storedHere := id == c.cfg.ID && c.confStable >= c.confIndex
-		storedByPeer := peer != nil && peer.report.conf >= c.confIndex
+		storedHere := id == c.cfg.ID && c.stableConfIndex >= c.confIndex
+		storedByPeer := peer != nil && peer.report.confIndex >= c.confIndex
 		if storedHere || storedByPeer {
 			stored++
 		}
@@ -153,7 +153,7 @@ func (m *MemberChange) propose(change raftpb.ConfChangeV2) error {
 
 	// If Raft rejected the change, this is the empty entry appended in its place, and Advance tries
 	// again once it is applied.
-	m.wait = m.core.last
+	m.awaitedIndex = m.core.lastIndex
 	return nil
 }
 
@@ -167,12 +167,12 @@ func (c *Core) MembersOn(node uint64) []uint64 {
 	return slices.Compact(ids)
 }
 
-// learners returns the changes that add future voters as learners and remove learners that are no
-// longer wanted.
-func (m *MemberChange) learners() []raftpb.ConfChangeSingle {
+// learnerChanges returns the changes that add future voters as learners and remove learners that
+// are no longer wanted.
+func (m *MemberChange) learnerChanges() []raftpb.ConfChangeSingle {
 	var changes []raftpb.ConfChangeSingle
 	conf := &m.core.conf
-	for _, id := range m.want {
+	for _, id := range m.wantedVoters {
 		isMember := slices.Contains(conf.Voters, id) || slices.Contains(conf.Learners, id)
 		if !isMember {
 			changes = append(changes, raftpb.ConfChangeSingle{Type: raftpb.ConfChangeAddLearnerNode, NodeID: id})
@@ -180,7 +180,7 @@ func (m *MemberChange) learners() []raftpb.ConfChangeSingle {
 	}
 
 	for _, id := range conf.Learners {
-		if !slices.Contains(m.want, id) {
+		if !slices.Contains(m.wantedVoters, id) {
 			changes = append(changes, raftpb.ConfChangeSingle{Type: raftpb.ConfChangeRemoveNode, NodeID: id})
 		}
 	}
@@ -211,7 +211,7 @@ func (m *MemberChange) mayPromote(id uint64, progress *tracker.Progress) bool {
 		return false
 	}
 
-	knowsMembers := peer.report.conf >= core.confIndex
+	knowsMembers := peer.report.confIndex >= core.confIndex
 	_, receivesSnapshot := core.install.sends[id]
 	return knowsMembers && !receivesSnapshot && core.insync.nearlyCaughtUp(progress)
 }
@@ -228,13 +228,13 @@ func (m *MemberChange) needsLeavers() bool {
 		peer := core.peers[id]
 		return core.seenRecently(peer) && peer.report.has(flagIncomplete)
 	}
-	leaves := func(id uint64) bool { return !slices.Contains(m.want, id) && !durable.IsWitness(id) }
+	leaves := func(id uint64) bool { return !slices.Contains(m.wantedVoters, id) && !durable.IsWitness(id) }
 
-	return slices.ContainsFunc(m.want, incomplete) && slices.ContainsFunc(core.conf.Voters, leaves)
+	return slices.ContainsFunc(m.wantedVoters, incomplete) && slices.ContainsFunc(core.conf.Voters, leaves)
 }
 
-// swap returns the changes that make goal the voters.
-func (m *MemberChange) swap(goal []uint64) []raftpb.ConfChangeSingle {
+// voterChanges returns the changes that make goal the voters.
+func (m *MemberChange) voterChanges(goal []uint64) []raftpb.ConfChangeSingle {
 	var changes []raftpb.ConfChangeSingle
 	for _, id := range goal {
 		if !slices.Contains(m.core.conf.Voters, id) {
@@ -255,7 +255,7 @@ func (m *MemberChange) swap(goal []uint64) []raftpb.ConfChangeSingle {
 // member that is out of sync could not take over as leader.
 func (m *MemberChange) confKnown() bool {
 	core := m.core
-	if core.confStable < core.confIndex {
+	if core.stableConfIndex < core.confIndex {
 		return false
 	}
 
@@ -264,7 +264,7 @@ func (m *MemberChange) confKnown() bool {
 		if id == core.cfg.ID || !core.seenRecently(peer) {
 			continue
 		}
-		if peer.report.conf < core.confIndex || slices.Contains(core.conf.Out, id) {
+		if peer.report.confIndex < core.confIndex || slices.Contains(core.conf.Out, id) {
 			return false
 		}
 	}

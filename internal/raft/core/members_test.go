@@ -76,7 +76,7 @@ func (n *simNode) changeMembers() {
 	}
 
 	slices.Sort(group.want)
-	if n.change == nil || n.change.term != n.core.state.term || !slices.Equal(n.change.want, group.want) {
+	if n.change == nil || n.change.term != n.core.state.term || !slices.Equal(n.change.wantedVoters, group.want) {
 		var err error
 		if n.change, err = n.core.NewMemberChange(group.want); err != nil {
 			group.t.Fatal(err)
@@ -320,7 +320,7 @@ func TestChangeLastsWhileLeaderFetchesData(t *testing.T) {
 	group := calm(t, 24, 3)
 	leader := group.leader()
 	group.want = []uint64{min(leader.id, leader.id%3+1), max(leader.id, leader.id%3+1)}
-	group.until(time.Second, func() bool { return leader.change != nil && leader.change.wait > 0 })
+	group.until(time.Second, func() bool { return leader.change != nil && leader.change.awaitedIndex > 0 })
 
 	leader.fetching = true
 	group.run(5 * time.Second)

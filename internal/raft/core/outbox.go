@@ -46,7 +46,7 @@ func (o *outbox) annotate(msg *raftpb.Message) {
 	case raftpb.MsgApp:
 		o.sums.attach(msg)
 	case raftpb.MsgHeartbeat:
-		beat := heartbeat{sent: o.now, lease: uint64(o.cfg.Timing.Lease), acks: o.memory.broadcast}
+		beat := heartbeat{sentAt: o.now, leaseNS: uint64(o.cfg.Timing.Lease), acks: o.memory.broadcastAcks}
 		msg.Context = beat.encode()
 		o.peer(msg.To).heartbeatSentAt = o.now
 	case raftpb.MsgHeartbeatResp:
@@ -78,33 +78,33 @@ func (o *outbox) annotate(msg *raftpb.Message) {
 func (o *outbox) holdCommit(msg *raftpb.Message) bool {
 	peer := o.peer(msg.To)
 	if n := len(msg.Entries); n > 0 {
-		if msg.Index < peer.sent {
+		if msg.Index < peer.sentIndex {
 			// Entries are being resent, so a later acknowledgement could be for either message.
 			o.reuse.skip()
 		}
-		peer.sent = msg.Entries[n-1].Index
-		peer.commit = nil // this message carries the commit index too
+		peer.sentIndex = msg.Entries[n-1].Index
+		peer.heldCommit = nil // this message carries the commit index too
 		return false
 	}
 
 	// An empty MsgApp that does not continue from the last sent entry is Raft probing the
 	// follower's log.
-	if msg.Index != peer.sent {
-		peer.commit = nil
+	if msg.Index != peer.sentIndex {
+		peer.heldCommit = nil
 		return false
 	}
 
 	held := *msg
-	peer.commit = &held
+	peer.heldCommit = &held
 	return true
 }
 
 // sendCommits sends the messages that holdCommit held back.
 func (o *outbox) sendCommits() {
 	for _, id := range o.members {
-		if peer := o.peers[id]; peer != nil && peer.commit != nil {
-			o.emit(*peer.commit)
-			peer.commit = nil
+		if peer := o.peers[id]; peer != nil && peer.heldCommit != nil {
+			o.emit(*peer.heldCommit)
+			peer.heldCommit = nil
 		}
 	}
 }
@@ -112,17 +112,24 @@ func (o *outbox) sendCommits() {
 // echoContext builds the context of a MsgHeartbeatResp from the context that Raft copied from the
 // heartbeat. The promise itself was already recorded when the heartbeat was processed.
 func (o *outbox) echoContext(context []byte) []byte {
-	reply := echo{peerReport: peerReport{applied: o.applied, conf: o.confStable, strays: o.strays(), report: o.report}}
+	reply := echo{
+		peerReport: peerReport{
+			applied:     o.applied,
+			confIndex:   o.stableConfIndex,
+			strayVoters: o.strays(),
+			report:      o.report,
+		},
+	}
 
 	// Echoing the leader's clock is what tells it that the promise was made.
 	if beat, ok := o.lease.promised(context); ok {
-		reply.sent = beat.sent
+		reply.beatSentAt = beat.sentAt
 	}
 
 	if o.install.needed {
 		reply.flags |= flagNeedsSnapshot
 	}
-	if o.recoverTerm != 0 {
+	if o.memory.isRecovering() {
 		reply.flags |= flagRecovering
 	}
 	if o.incomplete() {

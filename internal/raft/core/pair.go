@@ -32,6 +32,9 @@ type pairTracker struct {
 	lastChangeIndex uint64
 }
 
+// isDroppingPartner reports whether this member continues alone, but the log does not say so yet.
+func (p *pairTracker) isDroppingPartner() bool { return p.droppedVoter != 0 }
+
 // PairState describes whether one of two members could continue without the other.
 type PairState uint8
 
@@ -90,7 +93,7 @@ func (c *Core) PairStatus(now int64) PairStatus {
 		status.State = PairBehind
 	case c.pair.waits():
 		status.State = PairWaits
-	case c.pair.droppedVoter != 0 || recordedAlone:
+	case c.pair.isDroppingPartner() || recordedAlone:
 		status.State = PairAlone
 	case c.pair.onlyVoter():
 		status.State = PairSingle
@@ -113,7 +116,7 @@ func (p *pairTracker) inEveryMajority() bool {
 // its membership may be about to change.
 func (p *pairTracker) partner() uint64 {
 	oneOfTwo := len(p.voters[0]) == 2 && p.inEveryMajority()
-	mayChange := p.lastChangeIndex > p.applied || p.droppedVoter != 0
+	mayChange := p.lastChangeIndex > p.applied || p.isDroppingPartner()
 	if !oneOfTwo || mayChange {
 		return 0
 	}
@@ -131,7 +134,7 @@ func (c *Core) canContinueAlone() bool {
 	if !c.pair.hasAllCommitted || c.pair.partner() == 0 {
 		return false
 	}
-	return c.mayLead() && !c.install.needed && !c.memory.ahead
+	return c.mayLead() && !c.install.needed && !c.memory.diverged
 }
 
 // waits reports whether this member was alone when it started, and still waits for Resume.
@@ -147,8 +150,8 @@ func (p *pairTracker) halfInstalled() bool { return p.cfg.Invalid && p.install.n
 // earlier terms. The membership must be durable; otherwise this member could restart as the only
 // voter.
 func (p *pairTracker) voucher() Voucher {
-	membershipDurable := p.confStable >= p.confIndex
-	if p.partner() == 0 || !membershipDurable || p.memory.ahead {
+	membershipDurable := p.stableConfIndex >= p.confIndex
+	if p.partner() == 0 || !membershipDurable || p.memory.diverged {
 		return Voucher{}
 	}
 
@@ -198,7 +201,7 @@ func (c *Core) ContinueAlone(now int64) bool {
 	c.rawNode.ApplyConfChange(durable.AloneChange(c.pair.droppedVoter))
 
 	// The other member's vote requests no longer count, and this one need not wait for a leader.
-	c.election.deferred = nil
+	c.election.deferredRequests = nil
 	c.election.campaignAt = now
 	c.afterStep()
 	return true
@@ -211,14 +214,14 @@ func (p *pairTracker) onTick() {
 	}
 
 	// Raft accepts a membership change only once all earlier ones are known to be applied.
-	if p.droppedVoter != 0 && p.applied >= max(p.lease.firstOwn, p.lastChangeIndex) {
+	if p.isDroppingPartner() && p.applied >= max(p.lease.firstOwnIndex, p.lastChangeIndex) {
 		_ = p.rawNode.ProposeConfChange(durable.AloneChange(p.droppedVoter)) // the next tick tries again
 	}
 }
 
 // isolated reports whether this member currently accepts nothing from the other member.
 func (p *pairTracker) isolated() bool {
-	if p.droppedVoter != 0 {
+	if p.isDroppingPartner() {
 		return true
 	}
 

@@ -20,14 +20,14 @@ type quiescence struct {
 	insync   *insync
 	pair     *pairTracker
 
-	on bool
-	// since is when the group became idle, with the log ending at index.
-	since int64
-	index uint64
-	// round is the number of the next tick, and done is the number of the last tick that was not
-	// skipped. The groups on a node share tick numbers, so they skip the same ticks and send their
-	// heartbeats at the same moment.
-	round, done uint64
+	quiescent bool
+	// idleSince is when the group became idle, with the log ending at idleIndex.
+	idleSince int64
+	idleIndex uint64
+	// nextRound is the number of the next tick, and lastRunRound is the number of the last tick
+	// that was not skipped. The groups on a node share tick numbers, so they skip the same ticks
+	// and send their heartbeats at the same moment.
+	nextRound, lastRunRound uint64
 }
 
 const (
@@ -50,46 +50,46 @@ func SameStride(done, round uint64) bool { return done/QuietStride == round/Quie
 // Quiescent reports whether this member needs only one tick per QuietStride, until it receives
 // other input.
 func (c *Core) Quiescent() bool {
-	if !c.quiet.on || !c.quiet.idle() {
+	if !c.quiet.quiescent || !c.quiet.idle() {
 		return false
 	}
 
 	// A follower must not skip the tick at which its promise expires.
-	return c.isLeader() || c.lease.promisedUntil-c.now > QuietStride*c.tick
+	return c.isLeader() || c.lease.promisedUntil-c.now > QuietStride*c.tickNS
 }
 
 // SetRound sets the number of the next tick. Without it, the Core counts the calls of Tick.
-func (c *Core) SetRound(round uint64) { c.quiet.round = round }
+func (c *Core) SetRound(round uint64) { c.quiet.nextRound = round }
 
 // skip counts a tick, and reports whether it can be skipped.
 func (q *quiescence) skip(quiescent bool) bool {
-	round := q.round
-	q.round++
-	if quiescent && SameStride(q.done, round) {
+	round := q.nextRound
+	q.nextRound++
+	if quiescent && SameStride(q.lastRunRound, round) {
 		return true
 	}
-	q.done = round
+	q.lastRunRound = round
 	return false
 }
 
 // idle reports whether this member has no work in progress.
 func (q *quiescence) idle() bool {
-	logIdle := q.last == q.index && q.applied == q.last
+	logIdle := q.lastIndex == q.idleIndex && q.applied == q.lastIndex
 	diskIdle := q.disk.appends.pending+q.disk.applies.pending == 0
 	if !logIdle || !diskIdle {
 		return false
 	}
 
-	rolesChanging := q.handover.active || q.pair.droppedVoter != 0
-	catchingUp := q.install.active || q.install.needed || q.recoverTerm != 0
+	rolesChanging := q.handover.active || q.pair.isDroppingPartner()
+	catchingUp := q.install.active || q.install.needed || q.memory.isRecovering()
 	return !rolesChanging && !catchingUp
 }
 
 // wake wakes the member from quiescence.
 func (q *quiescence) wake() {
-	if q.on {
-		q.on = false
-		q.since = q.now
+	if q.quiescent {
+		q.quiescent = false
+		q.idleSince = q.now
 	}
 }
 
@@ -97,32 +97,32 @@ func (q *quiescence) wake() {
 func (q *quiescence) maybeEnter() {
 	if !q.idle() || !q.settled() {
 		// The idle period starts over.
-		q.since = q.now
-		q.index = q.last
+		q.idleSince = q.now
+		q.idleIndex = q.lastIndex
 	}
 
-	tooEarly := q.now-q.since < quietAfter
-	leaseTooShort := int64(q.cfg.Timing.Lease) < quietLeaseTicks*q.tick
-	if tooEarly || leaseTooShort || q.rawNode.BasicStatus().Commit != q.last {
+	tooEarly := q.now-q.idleSince < quietAfter
+	leaseTooShort := int64(q.cfg.Timing.Lease) < quietLeaseTicks*q.tickNS
+	if tooEarly || leaseTooShort || q.rawNode.BasicStatus().Commit != q.lastIndex {
 		return
 	}
 
-	q.on = true
+	q.quiescent = true
 	if !q.isLeader() {
 		return
 	}
 
 	// A leader stays awake while Raft has anything left to send to a member.
 	q.rawNode.WithProgress(func(id uint64, _ raft.ProgressType, progress tracker.Progress) {
-		hasWholeLog := progress.Match == q.last && progress.State == tracker.StateReplicate
+		hasWholeLog := progress.Match == q.lastIndex && progress.State == tracker.StateReplicate
 		if id != q.cfg.ID && !hasWholeLog {
-			q.on = false
+			q.quiescent = false
 		}
 	})
 
 	// Quiet ticks do not run memory.onTick, so the acknowledged indexes would stay in every
 	// heartbeat.
-	q.memory.broadcast = nil
+	q.memory.broadcastAcks = nil
 }
 
 // settled reports whether this member is in contact with its leader, or is a leader whose followers
@@ -137,7 +137,7 @@ func (q *quiescence) settled() bool {
 	if !serving || membersChanging {
 		return false
 	}
-	outOfSync := len(q.witnesses) > 0 && len(q.insync.outNow()) > 0
+	outOfSync := len(q.witnesses) > 0 && len(q.insync.outOfSyncVoters()) > 0
 	if outOfSync {
 		return false
 	}
@@ -147,7 +147,7 @@ func (q *quiescence) settled() bool {
 			continue
 		}
 		peer := q.peers[id]
-		prompt := peer != nil && q.now-peer.echo <= 3*q.tick
+		prompt := peer != nil && q.now-peer.echoedBeatAt <= 3*q.tickNS
 		if !prompt || !q.upToDate(peer) {
 			return false
 		}
@@ -161,12 +161,12 @@ func (q *quiescence) upToDate(peer *peer) bool {
 	if peer.gone || peer.blank {
 		return false
 	}
-	return peer.report.applied == q.last && peer.report.healthy()
+	return peer.report.applied == q.lastIndex && peer.report.healthy()
 }
 
 // tickQuietly handles a tick for a quiescent member. It returns false if a full tick is needed.
 func (c *Core) tickQuietly() bool {
-	if !c.quiet.on || !c.quiet.idle() {
+	if !c.quiet.quiescent || !c.quiet.idle() {
 		return false
 	}
 	if !c.isLeader() {
@@ -180,7 +180,7 @@ func (c *Core) tickQuietly() bool {
 			continue
 		}
 		peer := c.peers[id]
-		answered := peer.echo >= peer.heartbeatSentAt
+		answered := peer.echoedBeatAt >= peer.heartbeatSentAt
 		if !answered || !c.quiet.upToDate(peer) {
 			return false
 		}
@@ -201,7 +201,7 @@ func (c *Core) tickQuietly() bool {
 				From:   c.cfg.ID,
 				To:     id,
 				Term:   c.state.term,
-				Commit: c.last,
+				Commit: c.lastIndex,
 			})
 		}
 	}
@@ -211,11 +211,11 @@ func (c *Core) tickQuietly() bool {
 // stepQuietly handles a heartbeat or heartbeat response for a quiescent member. It returns false if
 // the message must go to Raft.
 func (c *Core) stepQuietly(msg *raftpb.Message) bool {
-	if !c.quiet.on || msg.Term != c.state.term || !c.quiet.idle() {
+	if !c.quiet.quiescent || msg.Term != c.state.term || !c.quiet.idle() {
 		return false
 	}
 
-	leaderHasNoNews := msg.From == c.state.lead && msg.Commit == c.last
+	leaderHasNoNews := msg.From == c.state.lead && msg.Commit == c.lastIndex
 	switch {
 	case msg.Type == raftpb.MsgHeartbeat && leaderHasNoNews:
 		c.election.onLeaderMessage(msg)

@@ -47,8 +47,8 @@ func TestQuietGroup(t *testing.T) {
 				if beats := group.stats.beats - before; (2*beats+ticks/2)/ticks != tt.beats {
 					t.Errorf("seed %d: %d heartbeats in %d ticks, want %d in two", seed, beats, ticks, tt.beats)
 				}
-				want := int64(group.timing.Lease-group.timing.Drift) - tt.used*leader.core.tick -
-					leader.core.tick/2
+				want := int64(group.timing.Lease-group.timing.Drift) - tt.used*leader.core.tickNS -
+					leader.core.tickNS/2
 				if least < want {
 					t.Errorf("seed %d: %v were left of the lease, want %v",
 						seed, time.Duration(least), time.Duration(want))
@@ -104,7 +104,7 @@ func TestQuietChaos(t *testing.T) {
 	for seed := *firstSeed; seed < *firstSeed+seeds(100); seed++ {
 		group := calm(t, seed, []int{3, 3, 5, 2, 1}[seed%5])
 		for range 5 {
-			loud := func(node *simNode) bool { return !node.core.quiet.on }
+			loud := func(node *simNode) bool { return !node.core.quiet.quiescent }
 			if !group.until(10*time.Second, func() bool { return !slices.ContainsFunc(group.nodes, loud) }) {
 				t.Fatalf("seed %d: the group does not become quiet", seed)
 			}

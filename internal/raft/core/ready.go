@@ -46,16 +46,16 @@ func (c *Core) collect() {
 
 	// The checksums and the offer to buffer apply only to the entries of the current call.
 	c.outbox.sums = checksums{}
-	c.buffer.offered = false
+	c.buffer.leaderOffered = false
 
-	if c.confWrite {
+	if c.confNeedsWrite {
 		// Commit indexes are normally not synced, but the commit of a membership change is.
 		// Otherwise the replica could depend on removed members again after a restart.
-		c.confWrite = false
+		c.confNeedsWrite = false
 		c.out.Appends = append(c.out.Appends, AppendWork{
 			HardState: c.rawNode.BasicStatus().HardState,
 			Sync:      true,
-			conf:      c.confIndex,
+			confIndex: c.confIndex,
 		})
 	}
 
@@ -125,15 +125,15 @@ func (c *Core) appendWork(msg raftpb.Message, votes []raftpb.Message) AppendWork
 	if msg.Snapshot != nil {
 		meta := msg.Snapshot.Metadata
 		work.Snapshot = &durable.SnapshotMeta{Index: meta.Index, Term: meta.Term, Conf: c.conf, ConfIndex: c.confIndex}
-		c.last = meta.Index
+		c.lastIndex = meta.Index
 		c.pair.lastChangeIndex = 0 // the log is emptied
 		c.lastTerm = meta.Term
-		c.install.resetting = true
+		c.install.resettingLog = true
 	}
 
 	if n := len(msg.Entries); n > 0 {
 		work.Cached = c.memory.anyMemberLags()
-		c.last = msg.Entries[n-1].Index
+		c.lastIndex = msg.Entries[n-1].Index
 		c.lastTerm = msg.Entries[n-1].Term
 		c.pair.trackChanges(msg.Entries)
 	}
@@ -157,14 +157,14 @@ func (c *Core) AppendDone(now int64, work *AppendWork) {
 	}
 
 	if work.Snapshot != nil {
-		c.install.resetting = false
+		c.install.resettingLog = false
 		c.memory.markStable(work.Snapshot.Term)
 	}
 	if n := len(work.Entries); n > 0 {
 		c.memory.markStable(work.Entries[n-1].Term)
 	}
 	c.buffer.appended(work)
-	c.confStable = max(c.confStable, work.conf)
+	c.stableConfIndex = max(c.stableConfIndex, work.confIndex)
 
 	// These votes and acknowledgements had to wait until what they vouch for was written.
 	for _, msg := range work.responses {
@@ -233,9 +233,9 @@ func (c *Core) Conf() (durable.ConfState, uint64) { return c.conf, c.confIndex }
 
 // lag caches the result of the last check by anyMemberLags, and the end of the log at that time.
 type lag struct {
-	at    int64
-	last  uint64
-	found bool
+	checkedAt  int64
+	lastIndex  uint64
+	memberLags bool
 }
 
 // anyMemberLags reports whether a data member is missing entries that were logged half a second
@@ -243,11 +243,11 @@ type lag struct {
 // entries. Also, a restart of this replica reads the whole log, which could delay clients until the
 // member has caught up.
 func (mem *memory) anyMemberLags() bool {
-	if mem.now-mem.lag.at >= 5*ackBroadcastInterval {
+	if mem.now-mem.lag.checkedAt >= 5*ackBroadcastInterval {
 		found := slices.ContainsFunc(mem.members, func(id uint64) bool {
-			return id != mem.cfg.ID && !mem.stateless(id) && mem.acked[id] < mem.lag.last
+			return id != mem.cfg.ID && !mem.stateless(id) && mem.acked[id] < mem.lag.lastIndex
 		})
-		mem.lag = lag{at: mem.now, last: mem.last, found: found}
+		mem.lag = lag{checkedAt: mem.now, lastIndex: mem.lastIndex, memberLags: found}
 	}
-	return mem.lag.found
+	return mem.lag.memberLags
 }

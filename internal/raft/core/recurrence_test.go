@@ -200,7 +200,7 @@ func TestDamagedLeaderMakesWay(t *testing.T) {
 // The member with the log reports no applied index, however long ago it learned of the change.
 func TestDamagedLeaderAfterMembershipChange(t *testing.T) {
 	group := calm(t, 1, 3)
-	for group.leader().core.last <= maxCatchUpLag {
+	for group.leader().core.lastIndex <= maxCatchUpLag {
 		group.work(time.Second)
 	}
 	group.changeTo(1, 2, 3, group.joiner().id)

@@ -12,24 +12,24 @@ import (
 // being passed around forever when the cause affects all members, as with slow shared storage.
 type resignation struct {
 	// count is the number of consecutive leaders that resigned before this replica took over, and
-	// at is when it took over.
-	count byte
-	at    int64
-	// from is the leader that resigned, and diskHung is whether its disk was hung.
-	from     uint64
-	diskHung bool
-	// term is the term in which from was the leader.
+	// tookOverAt is when it took over.
+	count      byte
+	tookOverAt int64
+	// predecessor is the leader that resigned, and diskHung is whether its disk was hung.
+	predecessor uint64
+	diskHung    bool
+	// term is the term in which predecessor was the leader.
 	term uint64
 }
 
-// These constants limit repeated resignations. The first resignFree resignations in a streak are
-// unrestricted. After that a leader must stay for resignPause, and each further leader for twice as
-// long as its predecessor. A leader that stays for resignStreak ends the streak.
+// These constants limit repeated resignations. The first freeResignations in a streak
+// are unrestricted. After that a leader must stay for resignPause, and each further leader for
+// twice as long as its predecessor. A leader that stays for streakTimeout ends the streak.
 const (
-	resignStreak = 30 * time.Second
-	resignFree   = 4
-	resignPause  = time.Second
-	resignPauses = 4 // doublings
+	streakTimeout     = 30 * time.Second
+	freeResignations  = 4
+	resignPause       = time.Second
+	maxPauseDoublings = 4
 )
 
 // maxStreakCount keeps the count of resignations from overflowing its byte.
@@ -81,12 +81,12 @@ func (h *handover) mayResignTo(member uint64) bool {
 // The wait grows with the number of leaders in a row that have resigned, so that a cause which
 // affects all members does not pass leadership around forever.
 func (h *handover) mayResignAt() int64 {
-	if h.streak.count < resignFree {
+	if h.streak.count < freeResignations {
 		return 0
 	}
-	doublings := min(h.streak.count-resignFree, resignPauses)
+	doublings := min(h.streak.count-freeResignations, maxPauseDoublings)
 	pause := int64(resignPause) << doublings
-	return h.streak.at + pause
+	return h.streak.tookOverAt + pause
 }
 
 // transferee returns the member that can take over from a leader that is not serving: want, or the
@@ -131,7 +131,7 @@ func (h *handover) quorumWithoutSelf(successor uint64) bool {
 		}
 
 		// Strays are the voters that reach the successor but do not follow this leader.
-		heardBySuccessor := min(silent, h.peer(successor).report.strays)
+		heardBySuccessor := min(silent, h.peer(successor).report.strayVoters)
 		if able+heardBySuccessor <= len(voters)/2 {
 			return false
 		}
@@ -175,7 +175,7 @@ func (h *handover) attachResignation(msg *raftpb.Message) {
 
 	// The count of resignations in a row starts over if this leader has stayed long enough.
 	count := byte(1)
-	if h.streak.count > 0 && h.now-h.streak.at < int64(resignStreak) {
+	if h.streak.count > 0 && h.now-h.streak.tookOverAt < int64(streakTimeout) {
 		count = min(h.streak.count, maxStreakCount) + 1
 	}
 	msg.Context = encodeResignation(count, h.diskHangs())
@@ -187,7 +187,13 @@ func (h *handover) learnResigned(msg *raftpb.Message) {
 	h.streak = resignation{}
 	count, diskHung, rest := cutResignation(msg.Context)
 	if count > 0 {
-		h.streak = resignation{count: count, diskHung: diskHung, from: msg.From, term: msg.Term, at: h.now}
+		h.streak = resignation{
+			count:       count,
+			diskHung:    diskHung,
+			predecessor: msg.From,
+			term:        msg.Term,
+			tookOverAt:  h.now,
+		}
 	}
 	msg.Context = rest
 }

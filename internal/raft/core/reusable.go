@@ -19,7 +19,7 @@ type reuse struct {
 
 // skip leaves all existing entries to the garbage collector. It is called whenever it is
 // unclear what still references their data.
-func (r *reuse) skip() { r.upTo = max(r.upTo, r.last) }
+func (r *reuse) skip() { r.upTo = max(r.upTo, r.lastIndex) }
 
 // take returns the entries that have become reusable since the last call.
 func (r *reuse) take() Reusable {

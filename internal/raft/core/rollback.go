@@ -30,10 +30,10 @@ type memory struct {
 	// member's disk. The index never exceeds the end of this replica's own log, so a member whose
 	// log ends before it is also behind this replica.
 	acked map[uint64]uint64
-	// broadcastAt is when this leader last broadcast the acknowledged indexes. broadcast holds them
-	// for the heartbeats of the current tick.
-	broadcastAt int64
-	broadcast   []ack
+	// broadcastAt is when this leader last broadcast the acknowledged indexes. broadcastAcks holds
+	// them for the heartbeats of the current tick.
+	broadcastAt   int64
+	broadcastAcks []ack
 	// rolledBack means that this replica has fewer entries than it acknowledged. It is cleared when
 	// recoverTerm returns to 0.
 	rolledBack bool
@@ -41,13 +41,14 @@ type memory struct {
 	powerLost bool
 	// ledTerm is the last term in which this process was the leader.
 	ledTerm uint64
-	// loss is the first entry of the last term that this process started with Config.LossEntry.
-	loss raftpb.Entry
+	// lossEntry is the first entry of the last term that this process started with
+	// Config.LossEntry.
+	lossEntry raftpb.Entry
 	// forgetful disables the recording of acknowledgements, for tests; see Core.ForgetAcks.
 	forgetful bool
-	// ahead means that the other members have agreed on entries that conflict with entries
+	// diverged means that the other members have agreed on entries that conflict with entries
 	// committed here.
-	ahead bool
+	diverged bool
 	// ballots holds the vote responses received in the current campaign. suspectVotes holds the
 	// votes from rolled-back members, which do not count yet.
 	ballots      map[uint64]ballot
@@ -56,10 +57,14 @@ type memory struct {
 	lag lag
 }
 
+// isRecovering reports whether this replica has yet to regain entries that it may have
+// acknowledged.
+func (mem *memory) isRecovering() bool { return mem.recoverTerm != 0 }
+
 // ballot is the end of a voter's log, as sent with a vote or a vote rejection.
 type ballot struct {
-	kind       raftpb.MessageType
-	term, last uint64
+	kind            raftpb.MessageType
+	term, lastIndex uint64
 	// suspect means that the voter may have forgotten acknowledgements, and powerLost that only
 	// buffered entries are concerned.
 	suspect, powerLost bool
@@ -74,7 +79,7 @@ const (
 // onTick periodically adds each member's acknowledged index to the heartbeats of the current
 // tick, once the leader is ready.
 func (mem *memory) onTick(ready bool) {
-	mem.broadcast = nil
+	mem.broadcastAcks = nil
 	if mem.now-mem.broadcastAt < ackBroadcastInterval || !ready {
 		return
 	}
@@ -84,7 +89,7 @@ func (mem *memory) onTick(ready bool) {
 	mem.rawNode.WithProgress(func(id uint64, _ raft.ProgressType, progress tracker.Progress) {
 		// Only committed entries count, because a member may rightly lose others to a new leader.
 		index := min(progress.Match, commit)
-		mem.broadcast = append(mem.broadcast, ack{member: id, index: index})
+		mem.broadcastAcks = append(mem.broadcastAcks, ack{member: id, index: index})
 		mem.remember(id, index)
 	})
 }
@@ -93,7 +98,7 @@ func (mem *memory) onTick(ready bool) {
 func (mem *memory) remember(id, index uint64) {
 	// With this cap, a member whose log ends before the index is also behind this replica. The rule
 	// against rolled-back voters thus never keeps the best log from leading.
-	index = min(index, mem.last)
+	index = min(index, mem.lastIndex)
 	if mem.forgetful || id == mem.cfg.ID || index <= mem.acked[id] {
 		return
 	}
@@ -106,7 +111,7 @@ func (mem *memory) remember(id, index uint64) {
 
 // lostFiles reports whether this replica is recovering from the loss of its files, rather than from
 // a rollback.
-func (mem *memory) lostFiles() bool { return mem.recoverTerm != 0 && !mem.rolledBack }
+func (mem *memory) lostFiles() bool { return mem.isRecovering() && !mem.rolledBack }
 
 // markRolledBack records that this replica is missing entries that it has acknowledged. From now on
 // its vote counts only if no member can have a longer log than the candidate. The restriction lasts
@@ -128,7 +133,7 @@ func (mem *memory) markRolledBack(term uint64) {
 	mem.powerLost = false
 
 	mem.cfg.Logger.Error("this copy was rolled back to an earlier state, for example by a snapshot of its machine; "+
-		"it is missing data that it acknowledged, and does not count until it has caught up", "last", mem.last)
+		"it is missing data that it acknowledged, and does not count until it has caught up", "last", mem.lastIndex)
 	mem.event(WasRolledBack, term)
 	mem.out.Appends = append(mem.out.Appends, AppendWork{Recover: term, RolledBack: mem.rolledBack})
 
@@ -200,7 +205,7 @@ func (mem *memory) admitBallot(msg *raftpb.Message) bool {
 	answer := ballot{
 		kind:      msg.Type,
 		term:      msg.LogTerm,
-		last:      msg.Index,
+		lastIndex: msg.Index,
 		suspect:   msg.Vote != 0,
 		powerLost: msg.Vote == voterLostPower,
 	}
@@ -214,11 +219,11 @@ func (mem *memory) admitBallot(msg *raftpb.Message) bool {
 	}
 
 	// The response carries one more than the last index, or 0 if that is unknown (attachLogEnd).
-	if answer.last == 0 {
+	if answer.lastIndex == 0 {
 		return msg.Reject || mem.trusts(answer)
 	}
-	answer.last--
-	if answer.last < mem.acked[msg.From] {
+	answer.lastIndex--
+	if answer.lastIndex < mem.acked[msg.From] {
 		answer.suspect = true
 		mem.sendRolledBack(msg.From)
 	}
@@ -292,7 +297,7 @@ func (mem *memory) releaseSuspectVotes() []raftpb.Message {
 // hasBestLog reports whether all other voters have sent a response of the given kind, and none has
 // a more up-to-date log than this candidate.
 func (mem *memory) hasBestLog(kind raftpb.MessageType) bool {
-	term, err := mem.log.Term(mem.last)
+	term, err := mem.log.Term(mem.lastIndex)
 	if err != nil {
 		return false
 	}
@@ -305,7 +310,7 @@ func (mem *memory) hasBestLog(kind raftpb.MessageType) bool {
 
 			answer, ok := mem.ballots[id]
 			answered := ok && answer.kind == kind
-			longer := answer.term == term && answer.last > mem.last
+			longer := answer.term == term && answer.lastIndex > mem.lastIndex
 			if !answered || answer.term > term || longer {
 				return false
 			}
@@ -332,7 +337,7 @@ func (mem *memory) startTerm(first uint64) {
 		"which may be missing the last acknowledged changes", "last", first-1)
 	mem.event(MayHaveLost, mem.state.term)
 	if mem.cfg.LossEntry != nil {
-		mem.loss = raftpb.Entry{Term: mem.state.term, Index: first, Data: mem.cfg.LossEntry()}
+		mem.lossEntry = raftpb.Entry{Term: mem.state.term, Index: first, Data: mem.cfg.LossEntry()}
 	}
 }
 
@@ -351,17 +356,17 @@ func (mem *memory) mostLostPower(voters []uint64) bool {
 // stampLoss puts the data of Config.LossEntry into the empty entry with which Raft has started this
 // leader's term, if startTerm has found a possible loss and that entry is among entries.
 func (mem *memory) stampLoss(entries []raftpb.Entry) {
-	if len(entries) == 0 || mem.loss.Index < entries[0].Index {
+	if len(entries) == 0 || mem.lossEntry.Index < entries[0].Index {
 		return
 	}
-	offset := mem.loss.Index - entries[0].Index
+	offset := mem.lossEntry.Index - entries[0].Index
 	if offset >= uint64(len(entries)) {
 		return
 	}
 
 	entry := &entries[offset]
-	if entry.Term == mem.loss.Term && len(entry.Data) == 0 {
-		entry.Data = mem.loss.Data
+	if entry.Term == mem.lossEntry.Term && len(entry.Data) == 0 {
+		entry.Data = mem.lossEntry.Data
 	}
 }
 
@@ -385,11 +390,11 @@ func (mem *memory) sendRolledBack(to uint64) {
 // stepRolledBack handles a MsgRolledBack from another member. A replica that is recovering gets one
 // in every election, and would disrupt each by raising the term.
 func (c *Core) stepRolledBack(msg *raftpb.Message) {
-	if c.isBlank() || c.recoverTerm != 0 {
+	if c.isBlank() || c.memory.isRecovering() {
 		return
 	}
 
-	if c.inVoters(msg.From) && msg.Index > c.last {
+	if c.inVoters(msg.From) && msg.Index > c.lastIndex {
 		c.memory.markRolledBack(msg.Term)
 		c.afterStep()
 	}
@@ -401,7 +406,7 @@ func (c *Core) stepRolledBack(msg *raftpb.Message) {
 func (mem *memory) contradicts(msg *raftpb.Message) bool {
 	// A former leader's entries may rightly differ. During an installation, the log may not match
 	// the applied state.
-	if msg.Term < mem.state.term || mem.install.active || mem.install.resetting {
+	if msg.Term < mem.state.term || mem.install.active || mem.install.resettingLog {
 		return false
 	}
 
@@ -433,7 +438,7 @@ func (mem *memory) contradicts(msg *raftpb.Message) bool {
 // markAhead stops this replica from participating, because the other members have agreed on entries
 // that conflict with entries it has applied.
 func (mem *memory) markAhead(leader, term uint64) {
-	mem.ahead = true
+	mem.diverged = true
 	mem.event(Diverged, term)
 	mem.cfg.Logger.Error("this copy has data that the others are missing: "+
 		"they were rolled back and continued without it; leaving the copy unchanged until an administrator decides",
@@ -480,7 +485,7 @@ func (mem *memory) admitHeartbeat(msg *raftpb.Message) bool {
 	// this replica predates a disk loss or rollback. A heartbeat from an earlier term is still
 	// passed on, so that its sender learns the current term, steps down and discards its stale
 	// progress (DESIGN.md, "A blank replica").
-	if msg.Commit > mem.last && msg.Term >= mem.state.term {
+	if msg.Commit > mem.lastIndex && msg.Term >= mem.state.term {
 		mem.markRolledBack(msg.Term)
 		return false
 	}
@@ -491,7 +496,7 @@ func (mem *memory) admitHeartbeat(msg *raftpb.Message) bool {
 
 // markStable records that the stable log ends in an entry of term, which may end a recovery.
 func (mem *memory) markStable(term uint64) {
-	if mem.recoverTerm != 0 && term >= mem.recoverTerm {
+	if mem.isRecovering() && term >= mem.recoverTerm {
 		mem.recoverTerm = 0
 		mem.rolledBack = false
 		mem.powerLost = false

@@ -162,9 +162,9 @@ func TestAllRolledBack(t *testing.T) {
 		if !group.until(10*time.Second, group.hasLeader) {
 			t.Fatalf("seed %d: no member leads", seed)
 		}
-		if leader := group.leader(); leader.core.last < newest {
+		if leader := group.leader(); leader.core.lastIndex < newest {
 			t.Errorf("seed %d: node %d leads with %d entries, another had %d",
-				seed, leader.id, leader.core.last, newest)
+				seed, leader.id, leader.core.lastIndex, newest)
 		}
 		group.settle()
 	}

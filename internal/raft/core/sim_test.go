@@ -988,7 +988,7 @@ func (s *sim) settle() {
 				}
 				continue
 			}
-			if got, _ := node.sm.Hash(); got != want || node.core.last != leader.core.last ||
+			if got, _ := node.sm.Hash(); got != want || node.core.lastIndex != leader.core.lastIndex ||
 				node.core.recoverTerm != 0 {
 				return false
 			}

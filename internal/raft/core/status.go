@@ -131,14 +131,14 @@ func (c *Core) Status(now int64) Status {
 		Term:          c.state.term,
 		Leader:        transport.MemberID(c.state.lead),
 		First:         c.cfg.Log.FirstIndex(),
-		Last:          c.last,
+		Last:          c.lastIndex,
 		Applied:       c.applied,
 		Serving:       c.Serving(now),
 		Transferring:  c.handover.active,
 		NeedsSnapshot: c.install.needed,
-		Recovering:    c.recoverTerm != 0,
+		Recovering:    c.memory.isRecovering(),
 		RolledBack:    c.memory.rolledBack,
-		Ahead:         c.memory.ahead,
+		Ahead:         c.memory.diverged,
 		Installing:    c.install.active,
 		Voters:        c.Voters(),
 		Outgoing:      durable.MemberIDs(c.voters[1]),
@@ -162,7 +162,7 @@ func (c *Core) Status(now int64) Status {
 	status.Buffering = c.buffer.atRisk()
 	status.OneCopy = c.conf.Alone
 	if len(c.witnesses) > 0 {
-		status.Out = durable.MemberIDs(c.insync.outNow())
+		status.Out = durable.MemberIDs(c.insync.outOfSyncVoters())
 		status.InSync = len(status.Out) == 0
 		status.OneCopy = len(c.insync.dataVoters())-len(status.Out) <= 1
 	}
@@ -235,13 +235,13 @@ func (c *Core) peerStatus(now int64, id uint64) PeerStatus {
 // HasAll reports whether a running member is known to have everything that its group ever
 // acknowledged, even though it can no longer reach the others. That is the case in a group of two
 // that has never had other members, because every majority included this member. In addition, the
-// log must end in an entry of the current term, and that term must be later than the opened
-// argument, the term in which the log was opened. This proves that the member has caught up even if
-// its files were rolled back before it started (DESIGN.md, "The last copy").
-func HasAll(status *Status, log durable.LogReader, opened uint64) (bool, error) {
+// log must end in an entry of the current term, and that term must be later than
+// openedTerm, the term in which the log was opened. This proves that the member has caught up even
+// if its files were rolled back before it started (DESIGN.md, "The last copy").
+func HasAll(status *Status, log durable.LogReader, openedTerm uint64) (bool, error) {
 	last := log.LastIndex()
 	inEveryMajority := len(status.Voters) <= 2 && status.ConfIndex == 0
-	newTermSinceOpen := status.Term > opened
+	newTermSinceOpen := status.Term > openedTerm
 	if !inEveryMajority || !newTermSinceOpen {
 		return false, nil
 	}
@@ -278,7 +278,7 @@ func (c *Core) Role() Role {
 func (c *Core) Leader() uint64 { return c.state.lead }
 
 // LastIndex returns the index of the last entry, stable or not.
-func (c *Core) LastIndex() uint64 { return c.last }
+func (c *Core) LastIndex() uint64 { return c.lastIndex }
 
 // Applied returns the last index reported to ApplyDone or EndInstall.
 func (c *Core) Applied() uint64 { return c.applied }

@@ -67,18 +67,18 @@ func (s *succession) heard(msg *raftpb.Message) {
 	sentAt := s.now
 	if msg.Type == raftpb.MsgHeartbeat {
 		beat, ok := decodeHeartbeat(msg.Context)
-		if !ok || beat.sent <= s.beatSent {
+		if !ok || beat.sentAt <= s.beatSent {
 			return
 		}
 		if s.beatAt != 0 {
-			elapsed := beat.sent - s.beatSent
+			elapsed := beat.sentAt - s.beatSent
 			sentAt = min(sentAt, s.beatAt+elapsed+elapsed/16)
 		}
-		s.beatSent = beat.sent
+		s.beatSent = beat.sentAt
 		s.beatAt = sentAt
 	} else if s.beatAt != 0 {
 		// Other messages carry no time, so they count as sent before the next heartbeat was due.
-		sentAt = min(sentAt, s.beatAt+QuietStride*s.tick)
+		sentAt = min(sentAt, s.beatAt+QuietStride*s.tickNS)
 	}
 
 	s.facts.LastServed = max(s.facts.LastServed, sentAt)
@@ -145,7 +145,7 @@ func (s *succession) released(transfer *transfer) {
 // or a MsgTimeoutNow, for the next leader's Succession.
 func (s *succession) attach(msg *raftpb.Message) {
 	if s.facts.From != 0 && !s.serving {
-		own := testimony{Succession: s.facts, term: s.term, last: s.last}
+		own := testimony{Succession: s.facts, term: s.term, lastIndex: s.lastIndex}
 		msg.Context = own.append(msg.Context, s.now)
 	}
 }
@@ -162,7 +162,7 @@ func (s *succession) learn(msg *raftpb.Message) {
 
 	own := s.facts
 	firsthand := theirs.From == transport.MemberID(msg.From)
-	lastTerm, _ := s.log.Term(s.last)
+	lastTerm, _ := s.log.Term(s.lastIndex)
 
 	// Another follower of the same leader can add only that it heard from the leader later.
 	if theirs.term == s.term && !firsthand {
@@ -173,7 +173,7 @@ func (s *succession) learn(msg *raftpb.Message) {
 	}
 
 	fromLatestLeader := firsthand && theirs.term >= lastTerm
-	upToDate := theirs.last == s.last || fromLatestLeader
+	upToDate := theirs.lastIndex == s.lastIndex || fromLatestLeader
 	if !upToDate {
 		return // the sender has missed entries, so the group has served since
 	}

@@ -92,7 +92,7 @@ func TestLateHeartbeat(t *testing.T) {
 		s.heard(&raftpb.Message{
 			Type:    raftpb.MsgHeartbeat,
 			Term:    1,
-			Context: heartbeat{sent: int64(beat.sent)}.encode(),
+			Context: heartbeat{sentAt: int64(beat.sent)}.encode(),
 		})
 	}
 

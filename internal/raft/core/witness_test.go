@@ -218,9 +218,9 @@ func TestWitnessSendsEverything(t *testing.T) {
 				core := node.core
 				core.cfg.WitnessState = withState
 				for _, term := range []uint64{0, core.state.term, core.state.term + 1, math.MaxUint64} {
-					for _, index := range []uint64{0, core.last, core.last + 1, math.MaxUint64} {
+					for _, index := range []uint64{0, core.lastIndex, core.lastIndex + 1, math.MaxUint64} {
 						before := core.state
-						last := core.last
+						last := core.lastIndex
 						commit := core.rawNode.BasicStatus().Commit
 						core.Step(node.clock(), raftpb.Message{
 							Type:    kind,
@@ -236,8 +236,8 @@ func TestWitnessSendsEverything(t *testing.T) {
 
 						newTerm := slices.Contains(answers, kind) && core.state.term == term && core.state.lead == 0
 						stateChanged := core.state != before && !newTerm
-						logChanged := core.last != last || core.rawNode.BasicStatus().Commit != commit
-						doubtsItself := core.memory.rolledBack || core.memory.ahead
+						logChanged := core.lastIndex != last || core.rawNode.BasicStatus().Commit != commit
+						doubtsItself := core.memory.rolledBack || core.memory.diverged
 						if stateChanged || logChanged || doubtsItself {
 							t.Fatalf("with state %v: %v in term %d at index %d changed node %d to %+v, want no change",
 								withState, kind, term, index, node.id, core.Status(node.clock()))
@@ -264,7 +264,7 @@ func TestWitnessCommitsNothing(t *testing.T) {
 
 	c := leader.core
 	term := c.state.term
-	last := c.last
+	last := c.lastIndex
 	if c.rawNode.BasicStatus().Commit == last || leader.log.LastIndex() != last {
 		t.Fatal("no entry waits for the other copy")
 	}

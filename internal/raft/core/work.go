@@ -52,7 +52,7 @@ type AppendWork struct {
 	Cached bool
 
 	responses []raftpb.Message
-	conf      uint64 // index of a membership change that HardState marks as committed
+	confIndex uint64 // index of a membership change that HardState marks as committed
 }
 
 // CommitOnly reports whether w changes at most the commit index, and so needs no write.

@@ -16,8 +16,8 @@ type TermStart struct {
 // members.
 type TermHistory []TermStart
 
-// maxPast bounds the length of a TermHistory. Older terms are forgotten.
-const maxPast = 512
+// maxHistoryTerms bounds the length of a TermHistory. Older terms are forgotten.
+const maxHistoryTerms = 512
 
 // With returns p, the history of the entries that log has dropped, extended with the terms in log
 // up to index. It returns nil if the log drops entries concurrently.
@@ -34,7 +34,7 @@ func (p TermHistory) With(log LogReader, index uint64) TermHistory {
 		start = firstAfterTerm(log, term, start+1, index+1)
 	}
 
-	excess := max(0, len(history)-maxPast)
+	excess := max(0, len(history)-maxHistoryTerms)
 	return history[excess:]
 }
 

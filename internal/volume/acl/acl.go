@@ -24,7 +24,7 @@ const (
 	Write
 	Read
 
-	all = Read | Write | Execute
+	allPerms = Read | Write | Execute
 )
 
 // Tag says which users an entry applies to. Tags have the values of Linux and of NFSACL,
@@ -58,7 +58,7 @@ func (e Entry) compare(o Entry) int {
 
 // valid reports whether the entry has a known tag, known permissions, and an ID that suits its tag.
 func (e Entry) valid() bool {
-	if e.Perm > all {
+	if e.Perm > allPerms {
 		return false
 	}
 
@@ -84,8 +84,8 @@ const (
 	MaxBytes = MaxEntries * entryBytes
 
 	entryBytes = 6
-	// minimal is the number of entries of an ACL that says no more than a mode.
-	minimal = 3
+	// minimalEntries is the number of entries of an ACL that says no more than a mode.
+	minimalEntries = 3
 )
 
 // The reasons for which an ACL is refused.
@@ -127,9 +127,9 @@ func pack(entries []Entry) ACL {
 // FromMode returns the ACL that is equivalent to a mode.
 func FromMode(mode uint32) ACL {
 	return pack([]Entry{
-		{Tag: Owner, Perm: Perm(mode>>6) & all},
-		{Tag: OwningGroup, Perm: Perm(mode>>3) & all},
-		{Tag: Other, Perm: Perm(mode) & all},
+		{Tag: Owner, Perm: Perm(mode>>6) & allPerms},
+		{Tag: OwningGroup, Perm: Perm(mode>>3) & allPerms},
+		{Tag: Other, Perm: Perm(mode) & allPerms},
 	})
 }
 
@@ -184,7 +184,7 @@ func (a ACL) All() iter.Seq[Entry] {
 }
 
 // Extended reports whether a says more than a mode can.
-func (a ACL) Extended() bool { return a.Len() > minimal }
+func (a ACL) Extended() bool { return a.Len() > minimalEntries }
 
 // classes returns the positions of the entries that the three parts of a mode stand for. The last
 // entry but one is the mask if there is one, and otherwise that of the owning group.
@@ -208,7 +208,7 @@ func (a ACL) WithMode(mode uint32) ACL {
 	perms := [3]Perm{Perm(mode >> 6), Perm(mode >> 3), Perm(mode)}
 	b := []byte(a)
 	for class, i := range a.classes() {
-		b[i*entryBytes+permOffset] = byte(perms[class] & all)
+		b[i*entryBytes+permOffset] = byte(perms[class] & allPerms)
 	}
 	return ACL(b)
 }
@@ -224,7 +224,7 @@ func (a ACL) String() string {
 		if entry.Tag.Named() {
 			id = fmt.Sprint(entry.ID)
 		}
-		parts = append(parts, fmt.Sprintf("%s:%s:%s", names[entry.Tag], id, perms[entry.Perm&all]))
+		parts = append(parts, fmt.Sprintf("%s:%s:%s", names[entry.Tag], id, perms[entry.Perm&allPerms]))
 	}
 	return strings.Join(parts, ",")
 }
@@ -243,11 +243,11 @@ var subsets = [...]Grants{
 	Read:            0b0001_0001,
 	Read | Execute:  0b0011_0011,
 	Read | Write:    0b0101_0101,
-	all:             0b1111_1111,
+	allPerms:        0b1111_1111,
 }
 
 // Granting returns the requests that one entry grants, which are the subsets of its permissions.
-func Granting(p Perm) Grants { return subsets[p&all] }
+func Granting(p Perm) Grants { return subsets[p&allPerms] }
 
 // Has reports whether a request for all of want is granted.
 func (g Grants) Has(want Perm) bool { return g&(1<<want) != 0 }
@@ -257,7 +257,7 @@ func (g Grants) Has(want Perm) bool { return g&(1<<want) != 0 }
 func (a ACL) Grants(uid, gid uint32, inGroup func(gid uint32) bool) Grants {
 	// The group bits of the mode are the mask, and its lowest bits are the permissions of others.
 	mode := a.Mode()
-	mask := Perm(mode>>3) & all
+	mask := Perm(mode>>3) & allPerms
 
 	var fromGroups Grants
 	for entry := range a.All() {

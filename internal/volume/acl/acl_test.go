@@ -144,7 +144,7 @@ func check(t *testing.T, aces []ACE, dir bool) {
 
 // acesOf makes an ACE of every three random bytes.
 func acesOf(input []byte) (aces []ACE) {
-	flags := []uint32{0, 0, 0, 0, inherit, inherit, inherit | InheritOnly, FileInherit}
+	flags := []uint32{0, 0, 0, 0, inheritFlags, inheritFlags, inheritFlags | InheritOnly, FileInherit}
 	tags := []Tag{Owner, User, OwningGroup, Group, Other}
 
 	for ; len(input) >= 3; input = input[3:] {
@@ -179,7 +179,7 @@ func FuzzFromNFS4(f *testing.F) {
 
 func TestFromNFS4(t *testing.T) {
 	const rw = readData | writeData | appendData
-	many := make([]ACE, MaxEntries-minimal)
+	many := make([]ACE, MaxEntries-minimalEntries)
 	for i := range many {
 		many[i] = ACE{Tag: User, ID: uint32(i)}
 	}
@@ -203,7 +203,7 @@ func TestFromNFS4(t *testing.T) {
 			name: "inherited",
 			aces: []ACE{
 				{Tag: Owner, Access: readData},
-				{Tag: User, ID: 7, Flags: inherit | InheritOnly, Access: execute},
+				{Tag: User, ID: 7, Flags: inheritFlags | InheritOnly, Access: execute},
 			},
 			dir:      true,
 			access:   "u::r--,g::---,o::---",
@@ -215,8 +215,8 @@ func TestFromNFS4(t *testing.T) {
 			dir:  true,
 			err:  ErrUnsupported,
 		},
-		{name: "inherited from a file", aces: []ACE{{Tag: Other, Flags: inherit}}, err: ErrUnsupported},
-		{name: "one level only", aces: []ACE{{Tag: Other, Flags: inherit | 4}}, dir: true, err: ErrUnsupported},
+		{name: "inherited from a file", aces: []ACE{{Tag: Other, Flags: inheritFlags}}, err: ErrUnsupported},
+		{name: "one level only", aces: []ACE{{Tag: Other, Flags: inheritFlags | 4}}, dir: true, err: ErrUnsupported},
 		{name: "audit", aces: []ACE{{Type: 2, Tag: Other}}, err: ErrUnsupported},
 		{name: "too long", aces: many, err: ErrTooLong},
 	} {
@@ -260,7 +260,7 @@ func BenchmarkGrants(b *testing.B) {
 		{Tag: OwningGroup},
 		{Group, Read, 2},
 		{Group, Read, 3},
-		{Tag: Mask, Perm: all},
+		{Tag: Mask, Perm: allPerms},
 		{Tag: Other},
 	})
 	for b.Loop() {

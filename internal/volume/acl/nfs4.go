@@ -23,7 +23,7 @@ const (
 	InheritOnly      = 0x08
 	IdentifierGroup  = 0x40
 
-	inherit = FileInherit | DirectoryInherit
+	inheritFlags = FileInherit | DirectoryInherit
 )
 
 // The bits of ACE.Access.
@@ -78,7 +78,7 @@ func permOf(access uint32, dir bool) (p Perm) {
 func ToNFS4(access, defaults ACL, dir bool) []ACE {
 	aces := access.appendACEs(nil, 0 /* flags */, dir)
 	if defaults != "" {
-		aces = defaults.appendACEs(aces, inherit|InheritOnly, dir)
+		aces = defaults.appendACEs(aces, inheritFlags|InheritOnly, dir)
 	}
 	return aces
 }
@@ -87,7 +87,7 @@ func ToNFS4(access, defaults ACL, dir bool) []ACE {
 // user's further entries, which no check reaches.
 func (a ACL) effectiveEntries() []Entry {
 	var entries []Entry
-	mask := Perm(a.Mode()>>3) & all // the group bits of the mode are the mask
+	mask := Perm(a.Mode()>>3) & allPerms // the group bits of the mode are the mask
 	for entry := range a.All() {
 		// The owner's entry comes first, so a user's entry always has one before it.
 		repeatedUser := entry.Tag == User && entry.compare(entries[len(entries)-1]) == 0
@@ -165,7 +165,7 @@ func FromNFS4(aces []ACE, dir bool) (access, defaults ACL, err error) {
 		if !ace.supported(dir) {
 			return "", "", ErrUnsupported
 		}
-		if ace.Flags&inherit != 0 {
+		if ace.Flags&inheritFlags != 0 {
 			inherited = append(inherited, ace)
 		}
 		if ace.Flags&InheritOnly == 0 {
@@ -197,17 +197,17 @@ func FromNFS4(aces []ACE, dir bool) (access, defaults ACL, err error) {
 
 // supported reports whether a POSIX ACL can express the type and the flags of the ACE.
 func (ace ACE) supported(dir bool) bool {
-	const knownFlags = inherit | InheritOnly | IdentifierGroup
+	const knownFlags = inheritFlags | InheritOnly | IdentifierGroup
 	knownType := ace.Type == Allow || ace.Type == Deny
 	if !knownType || ace.Flags&^knownFlags != 0 {
 		return false
 	}
 
-	switch ace.Flags & inherit {
+	switch ace.Flags & inheritFlags {
 	case 0:
 		// An ACE that is only for inheritance, but is not inherited, would apply to nothing.
 		return ace.Flags&InheritOnly == 0
-	case inherit:
+	case inheritFlags:
 		// Only a directory has a default ACL.
 		return dir
 	default:
@@ -256,7 +256,7 @@ func translate(aces []ACE, dir bool) (ACL, error) {
 			mask |= entry.Perm
 		}
 	}
-	if len(entries) > minimal {
+	if len(entries) > minimalEntries {
 		// An empty mask turns the ACL off, and its named users would then count as others.
 		if mask == 0 {
 			other := entries[len(entries)-1]

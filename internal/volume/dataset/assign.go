@@ -20,7 +20,7 @@ func (w *Worker) AssignEntries(key schema.JobKey, cookie *uint64) (done bool) {
 		return true
 	}
 
-	page, done := w.entries(dir.Ino, cookie)
+	page, done := w.nextEntries(dir.Ino, cookie)
 	for _, entry := range page {
 		inode, status := w.tx.Newest(entry.Ino)
 		if status != nfsstatus.OK {
@@ -287,7 +287,7 @@ func (w *Worker) findForeignLink(root, ino schema.Ino, cookie *uint64) (link *sc
 		return nil, true
 	}
 
-	page, dirDone := w.entries(ino, cookie)
+	page, dirDone := w.nextEntries(ino, cookie)
 	for _, entry := range page {
 		inode, status := w.tx.Newest(entry.Ino)
 		foreign := status == nfsstatus.OK && inode.Type != schema.TypeDir && inode.Dataset != root
@@ -311,14 +311,14 @@ func (w *Worker) nextDirectory(position *txn.JobPosition) schema.Ino {
 
 // Graft moves the entry cmd.Name of the directory cmd.Path to the new path cmd.To.
 func (dm *Manager) Graft(cmd *Graft) *cause.Error {
-	from, refusal := dm.resolvePath(cmd.Path)
+	sourceDir, refusal := dm.resolvePath(cmd.Path)
 	if refusal != nil {
 		return refusal
 	}
 	if err := schema.CheckPath(cmd.To); err != nil {
 		return schema.Refuse(cause.Invalid, "%v", err)
 	}
-	to, refusal := dm.resolvePath(path.Dir(cmd.To))
+	targetDir, refusal := dm.resolvePath(path.Dir(cmd.To))
 	if refusal != nil {
 		return refusal
 	}
@@ -326,23 +326,24 @@ func (dm *Manager) Graft(cmd *Graft) *cause.Error {
 	if dm.tx.Datasets.Exported(cmd.Path) {
 		return schema.Refuse(cause.Conflict, "%s is exported", cmd.Path)
 	}
-	if refusal := dm.changeable(from); refusal != nil {
+	if refusal := dm.changeable(sourceDir); refusal != nil {
 		return refusal
 	}
-	if refusal := dm.changeable(to); refusal != nil {
+	if refusal := dm.changeable(targetDir); refusal != nil {
 		return refusal
 	}
-	if _, status := dm.tree.Lookup(nil /* cred */, from, cmd.Name); status != nfsstatus.OK {
+	if _, status := dm.tree.Lookup(nil /* cred */, sourceDir, cmd.Name); status != nfsstatus.OK {
 		return schema.Refuse(cause.NotFound, "%s has no entry %q", cmd.Path, cmd.Name)
 	}
-	if _, status := dm.tree.Lookup(nil /* cred */, to, path.Base(cmd.To)); status == nfsstatus.OK {
+	if _, status := dm.tree.Lookup(nil /* cred */, targetDir, path.Base(cmd.To)); status == nfsstatus.OK {
 		return schema.Refuse(cause.Conflict, "%s exists: choose another path, or move that away", cmd.To)
 	}
-	if refusal := dm.checkGraftQuota(from, to); refusal != nil {
+	if refusal := dm.checkGraftQuota(sourceDir, targetDir); refusal != nil {
 		return refusal
 	}
 
-	if status := dm.tree.Rename(nil /* cred */, from, cmd.Name, to, path.Base(cmd.To)); status != nfsstatus.OK {
+	status := dm.tree.Rename(nil /* cred */, sourceDir, cmd.Name, targetDir, path.Base(cmd.To))
+	if status != nfsstatus.OK {
 		return schema.Refuse(cause.Conflict, "%s cannot be created: %v", cmd.To, status)
 	}
 	return nil

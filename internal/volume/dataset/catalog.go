@@ -33,7 +33,7 @@ func (cat *Catalog) inspect(fn func(tx *txn.Tx, dm *Manager) error) error {
 // CheckVacant checks that a Graft could create a path. The error's code is cause.NotFound if its
 // directory is missing, and cause.Conflict if the path exists or lies in a mirror.
 func (cat *Catalog) CheckVacant(target string) error {
-	return cat.inspect(func(tx *txn.Tx, dm *Manager) error {
+	return cat.inspect(func(_ *txn.Tx, dm *Manager) error {
 		dir, refusal := dm.resolvePath(path.Dir(target))
 		if refusal != nil {
 			return refusal
@@ -137,8 +137,8 @@ func (d *Info) AwaitsChanges() cause.Transfer {
 	return cause.Restore
 }
 
-// maxExamined is the number of versions after which Frees stops if it has found enough.
-const maxExamined = 1 << 12
+// maxVersionsExamined is the number of versions after which Frees stops if it has found enough.
+const maxVersionsExamined = 1 << 12
 
 // Snapshot describes a snapshot of a dataset.
 type Snapshot struct {
@@ -230,7 +230,7 @@ func (cat *Catalog) Datasets() ([]Info, error) { return cat.DatasetsIn("/") }
 func (cat *Catalog) DatasetsIn(dir string) (infos []Info, err error) {
 	var all []*schema.Dataset
 	var counting map[string]bool
-	err = cat.inspect(func(tx *txn.Tx, dm *Manager) error {
+	err = cat.inspect(func(_ *txn.Tx, dm *Manager) error {
 		all = slices.Collect(maps.Values(cat.base.Datasets.ByRoot))
 		counting = dm.Counting()
 		return nil
@@ -246,7 +246,7 @@ func (cat *Catalog) DatasetsIn(dir string) (infos []Info, err error) {
 
 	// Apply waits during inspect, so each call describes only some of the datasets.
 	for page := range slices.Chunk(selected, txn.ListPage) {
-		pageErr := cat.inspect(func(tx *txn.Tx, dm *Manager) error {
+		pageErr := cat.inspect(func(_ *txn.Tx, dm *Manager) error {
 			for _, dataset := range page {
 				infos = append(infos, dm.describe(dataset, counting))
 			}
@@ -336,15 +336,15 @@ func (cat *Catalog) Frees(ctx context.Context, path string, names []string, enou
 	scan := freeScan{root: dataset.Root}
 	for _, snapshot := range dataset.Snapshots {
 		if !slices.Contains(names, snapshot.Name) {
-			scan.kept = snapshot.Index
+			scan.lastKeptIndex = snapshot.Index
 			continue
 		}
 
-		scan.from = schema.VersionKey{Epoch: snapshot.Index}
-		scan.block = 0
+		scan.nextVersion = schema.VersionKey{Epoch: snapshot.Index}
+		scan.nextBlock = 0
 		for done := false; !done; {
-			if scan.bytes >= enough && scan.examined >= maxExamined {
-				return scan.bytes, nil
+			if scan.freedBytes >= enough && scan.versionsExamined >= maxVersionsExamined {
+				return scan.freedBytes, nil
 			}
 
 			err := cat.inspect(func(tx *txn.Tx, dm *Manager) error {
@@ -355,44 +355,44 @@ func (cat *Catalog) Frees(ctx context.Context, path string, names []string, enou
 				return ctx.Err()
 			})
 			if err != nil {
-				return scan.bytes, err
+				return scan.freedBytes, err
 			}
 		}
 	}
-	return scan.bytes, nil
+	return scan.freedBytes, nil
 }
 
 // freeScan is the progress of Frees. It works in short steps, because Apply waits during each.
 type freeScan struct {
-	root schema.Ino
-	kept uint64 // the newest snapshot so far that stays, or 0
+	root          schema.Ino
+	lastKeptIndex uint64 // the newest snapshot so far that stays, or 0
 
-	from  schema.VersionKey // the version at which the next step starts
-	block uint64            // where to continue within that version, if it is an extent
+	nextVersion schema.VersionKey // the version at which the next step starts
+	nextBlock   uint64            // where to continue within that version, if it is an extent
 
-	examined int    // the number of versions so far
-	bytes    uint64 // the space that they would free
+	versionsExamined int    // the number of versions so far
+	freedBytes       uint64 // the space that they would free
 }
 
 // step examines the next versions that one inode has in the snapshot epoch. It reports whether
 // there were no inodes left.
 func (s *freeScan) step(tx *txn.Tx, files *filedata.Files, epoch uint64) (done bool) {
-	next := tx.ChangedPage(s.root, epoch, s.from.Ino, 1 /* limit */)
+	next := tx.ChangedPage(s.root, epoch, s.nextVersion.Ino, 1 /* limit */)
 	if len(next) == 0 {
 		return true
 	}
 
 	ino := next[0]
-	first := s.from
+	first := s.nextVersion
 	if first.Ino != ino {
 		first = schema.VersionKey{Ino: ino, Epoch: epoch}
 	}
-	firstBlock := s.block
+	firstBlock := s.nextBlock
 	end := schema.VersionKey{Ino: ino, Epoch: epoch + 1}
 
 	// Unless the scan stops early, the next step starts at the next inode.
-	s.from = schema.VersionKey{Ino: ino + 1, Epoch: epoch}
-	s.block = 0
+	s.nextVersion = schema.VersionKey{Ino: ino + 1, Epoch: epoch}
+	s.nextBlock = 0
 
 	tx.ScanVersions(first, end, func(key schema.VersionKey, born uint64, body []byte) bool {
 		// Only the version at which the last step has stopped can be partly counted.
@@ -400,26 +400,26 @@ func (s *freeScan) step(tx *txn.Tx, files *filedata.Files, epoch uint64) (done b
 			firstBlock = 0
 		}
 
-		s.examined++
-		stepFull := s.examined%txn.ListPage == 0 || files.Effort() >= txn.ListPage
+		s.versionsExamined++
+		stepFull := s.versionsExamined%txn.ListPage == 0 || files.Effort() >= txn.ListPage
 		if stepFull {
-			s.from = key
-			s.block = firstBlock
+			s.nextVersion = key
+			s.nextBlock = firstBlock
 			return false
 		}
 
 		// An older snapshot that stays sees the versions that were born no later than it.
-		stillNeeded := s.kept != 0 && born <= s.kept
+		stillNeeded := s.lastKeptIndex != 0 && born <= s.lastKeptIndex
 		if stillNeeded {
 			return true
 		}
 
 		bytes, nextBlock := files.Unshared(key, born, body, firstBlock, txn.ListPage)
-		s.bytes += bytes
+		s.freedBytes += bytes
 		if nextBlock != 0 {
 			// The extent is too large for this step, so the next one continues within it.
-			s.from = key
-			s.block = nextBlock
+			s.nextVersion = key
+			s.nextBlock = nextBlock
 			return false
 		}
 		return true

@@ -178,11 +178,11 @@ func (w *Worker) Sweep(key schema.JobKey, cookie *uint64) (done bool) {
 	}
 
 	if inode.Type == schema.TypeDir {
-		page, done := w.entries(inode.Ino, cookie)
+		page, done := w.nextEntries(inode.Ino, cookie)
 		for _, entry := range page {
 			if w.tx.Overloaded() {
-				// entries has moved the cookie beyond the whole page, but the next step must start
-				// here.
+				// nextEntries has moved the cookie beyond the whole page, but the next step must
+				// start here.
 				*cookie = entry.Cookie
 				return false
 			}

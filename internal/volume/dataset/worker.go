@@ -58,11 +58,12 @@ func (w *Worker) Drain(
 	}
 }
 
-// entries returns the next entries of a directory that the budget allows, and advances cookie. done
-// reports that they are the last.
-func (w *Worker) entries(dir schema.Ino, cookie *uint64) (page []schema.DirEntry, done bool) {
+// nextEntries returns the next entries of a directory that the budget allows, and advances cookie.
+// done reports that they are the last.
+func (w *Worker) nextEntries(dir schema.Ino, cookie *uint64) (page []schema.DirEntry, done bool) {
 	done = true
-	w.tx.Dirents.Scan(dir, *cookie, schema.EndCookie, func(entryCookie uint64, entry *schema.Dirent) bool {
+	// The transaction keeps any error of the disk.
+	_ = w.tx.Dirents.Scan(dir, *cookie, schema.EndCookie, func(entryCookie uint64, entry *schema.Dirent) bool {
 		// At least one entry is taken, so that every step makes progress.
 		if len(page) >= max(w.Budget, 1) {
 			done = false
@@ -87,7 +88,8 @@ func (w *Worker) Trim(ino schema.Ino, position *txn.JobPosition) (done bool) {
 	}
 
 	updated := *inode
-	w.files.Remap(&updated, func(mapper *filedata.Mapper) {
+	// The transaction keeps any error of the disk.
+	_ = w.files.Remap(&updated, func(mapper *filedata.Mapper) {
 		mapper.Budget = max(w.Budget, 1)
 		position.N = mapper.Trim(position.N)
 		w.Budget = mapper.Budget

@@ -22,29 +22,29 @@ func All(base *txn.Base) error {
 		}
 
 		auditor := auditor{
-			tx:       tx,
-			files:    files,
-			counters: checker.Counters,
-			used:     checker.State.Used,
-			refs:     map[schema.Ino][]content.Range{},
-			patches:  map[schema.JobKey]bool{},
+			tx:        tx,
+			files:     files,
+			counters:  checker.Counters,
+			usedBytes: checker.State.Used,
+			refs:      map[schema.Ino][]content.Range{},
+			patches:   map[schema.JobKey]bool{},
 		}
 		for _, summary := range checker.inodes {
-			if err := auditor.inode(summary.ino); err != nil {
+			if err := auditor.checkInode(summary.ino); err != nil {
 				return err
 			}
 		}
 		// The references to a storage are complete only after all inodes have been read.
 		for _, summary := range checker.inodes {
-			if err := auditor.storage(summary.ino); err != nil {
+			if err := auditor.checkStorage(summary.ino); err != nil {
 				return err
 			}
 		}
 
 		got, stored := &checker.State, &base.State
-		if auditor.used != stored.Used || got.Inodes != stored.Inodes || got.Inherited != stored.Inherited {
+		if auditor.usedBytes != stored.Used || got.Inodes != stored.Inodes || got.Inherited != stored.Inherited {
 			return BadStructure("%d inodes take %d bytes, but the totals are %d and %d",
-				got.Inodes, auditor.used, stored.Inodes, stored.Used)
+				got.Inodes, auditor.usedBytes, stored.Inodes, stored.Used)
 		}
 
 		// Both checks run, so that an unreadable counter is reported as damage even if there are
@@ -60,14 +60,14 @@ func All(base *txn.Base) error {
 
 // auditor checks the records of snapshots and clones.
 type auditor struct {
-	tx       *txn.Tx
-	files    *filedata.Files
-	counters map[schema.CounterKey]exportfs.Usage
-	used     uint64
-	refs     map[schema.Ino][]content.Range // by storage
-	patches  map[schema.JobKey]bool
+	tx        *txn.Tx
+	files     *filedata.Files
+	counters  map[schema.CounterKey]exportfs.Usage
+	usedBytes uint64
+	refs      map[schema.Ino][]content.Range // by storage
+	patches   map[schema.JobKey]bool
 	// These count the records that belong to inodes.
-	versions, origins, handles int
+	versionCount, originCount, handleCount int
 }
 
 // badInode returns the error for an inode that has a flaw. flaw completes "inode N has".
@@ -75,8 +75,8 @@ func badInode(ino schema.Ino, flaw string) error {
 	return BadStructure("inode %d has %s", ino, flaw)
 }
 
-// inode checks the versions and extents of an inode, and the other records that belong to it.
-func (a *auditor) inode(ino schema.Ino) error {
+// checkInode checks the versions and extents of an inode, and the other records that belong to it.
+func (a *auditor) checkInode(ino schema.Ino) error {
 	inode, _ := a.tx.Record(ino) // Structure has already read it
 	versions := versionAudit{
 		auditor: a,
@@ -92,7 +92,7 @@ func (a *auditor) inode(ino schema.Ino) error {
 		err = versions.check(key, born, body)
 		return err == nil
 	})
-	a.versions += versions.count
+	a.versionCount += versions.count
 	handlesIndexed := a.countHandles(inode)
 	if err != nil {
 		return err
@@ -114,7 +114,7 @@ func (a *auditor) inode(ino schema.Ino) error {
 		if a.tx.Records.Get(schema.OriginKey(inode.Dataset, inode.Origin)) == nil {
 			return badInode(ino, "no record of its origin")
 		}
-		a.origins++
+		a.originCount++
 	}
 	return nil
 }
@@ -132,7 +132,7 @@ func (a *auditor) countHandles(inode *schema.Inode) (indexed bool) {
 
 	// Starting from no handles, Reindex visits each key that the index should have.
 	schema.Reindex(inode.Ino, "" /* old */, inode.Former, check, nil /* remove */)
-	a.handles += len(keys)
+	a.handleCount += len(keys)
 	return indexed
 }
 
@@ -163,9 +163,9 @@ type versionAudit struct {
 	dataset *schema.Dataset
 	mapper  filedata.Mapper
 
-	last      schema.VersionKey
-	count     int
-	liveBytes uint64 // of the blocks in the file's current extents
+	previousKey schema.VersionKey
+	count       int
+	liveBytes   uint64 // of the blocks in the file's current extents
 }
 
 // check checks the next version, and adds it to the totals.
@@ -185,8 +185,8 @@ func (v *versionAudit) check(key schema.VersionKey, born uint64, body []byte) er
 		cost = extent.Cost()
 		held = cost + blockBytes
 	}
-	v.last = key
-	v.used += cost
+	v.previousKey = key
+	v.usedBytes += cost
 	if key.Epoch == schema.LiveEpoch {
 		return nil // a current record belongs to no snapshot
 	}
@@ -215,7 +215,7 @@ func (v *versionAudit) checkExtent(
 ) (extent filedata.Extent, blockBytes uint64, err error) {
 	extent, ok := v.files.DecodeExtent(key, born, body)
 	// The N in the key of an extent is its end block.
-	overlaps := v.last.Epoch == key.Epoch && v.last.Kind == key.Kind && extent.First < v.last.N
+	overlaps := v.previousKey.Epoch == key.Epoch && v.previousKey.Kind == key.Kind && extent.First < v.previousKey.N
 	if !ok || !v.file.Mapped || overlaps {
 		return extent, 0, badInode(key.Ino, "invalid or overlapping extents")
 	}
@@ -247,9 +247,9 @@ func (v *versionAudit) checkExtent(
 	return extent, blockBytes, nil
 }
 
-// storage checks the blocks that are stored under an inode's number, to which the extents of any
-// file may refer: that their reference counts are right, and that none is without a reference.
-func (a *auditor) storage(ino schema.Ino) error {
+// checkStorage checks the blocks that are stored under an inode's number, to which the extents of
+// any file may refer: that their reference counts are right, and that none is without a reference.
+func (a *auditor) checkStorage(ino schema.Ino) error {
 	inode, _ := a.tx.Record(ino) // Structure has already read it
 	if !inode.Mapped {
 		return nil
@@ -336,9 +336,9 @@ func (a *auditor) allRecordsOwned() bool {
 	})
 
 	return len(a.refs) == 0 &&
-		a.countRecords(schema.PrefixVersion) == a.versions &&
-		a.countRecords(schema.PrefixOrigin) == a.origins &&
-		a.countRecords(schema.PrefixFormer) == a.handles &&
+		a.countRecords(schema.PrefixVersion) == a.versionCount &&
+		a.countRecords(schema.PrefixOrigin) == a.originCount &&
+		a.countRecords(schema.PrefixFormer) == a.handleCount &&
 		maps.Equal(patches, a.patches)
 }
 

@@ -28,9 +28,9 @@ const maxCounter = 1 << 62
 
 // The lengths of keys, which start with a prefix byte.
 const (
-	oneNumberKey = 1 + 8
-	twoNumberKey = 1 + 2*8
-	jobKey       = 1 + 1 + 3*8 // a kind and three numbers
+	oneNumberKeyBytes = 1 + 8
+	twoNumberKeyBytes = 1 + 2*8
+	jobKeyBytes       = 1 + 1 + 3*8 // a kind and three numbers
 )
 
 // Checker checks the invariants that Apply and the read operations rely on. It uses 16
@@ -50,23 +50,23 @@ type Checker struct {
 
 type inodeSummary struct {
 	ino schema.Ino
-	// names is the number of directory entries for this inode that have not been seen yet. For an
-	// orphan, it counts the orphan record instead.
-	names  uint32
-	inline uint16 // size of the inline content; reset to 0 once the content has been found
-	typ    schema.FileType
-	orphan bool
+	// unseenNames is the number of directory entries for this inode that have not been seen yet.
+	// For an orphan, it counts the orphan record instead.
+	unseenNames       uint32
+	unseenInlineBytes uint16 // size of the inline content; reset to 0 once the content has been found
+	typ               schema.FileType
+	orphan            bool
 }
 
 type dirSummary struct {
 	parent schema.Ino
-	// entries and subdirs are the numbers of entries and subdirectories that have not been seen
-	// yet.
-	entries, subdirs uint64
-	reached          bool // there is a path from the root
+	// unseenEntries and unseenSubdirs are the numbers of entries and subdirectories that have not
+	// been seen yet.
+	unseenEntries, unseenSubdirs uint64
+	reachable                    bool // there is a path from the root
 }
 
-func (d *dirSummary) allEntriesSeen() bool { return d.entries == 0 && d.subdirs == 0 }
+func (d *dirSummary) allEntriesSeen() bool { return d.unseenEntries == 0 && d.unseenSubdirs == 0 }
 
 // Structure verifies the metadata in s. It recomputes the totals in the state record and the
 // counters.
@@ -145,7 +145,7 @@ func (c *Checker) checkState() error {
 	}
 
 	// scan itself checks the length of the keys, and the values are not examined.
-	return c.scan(schema.PrefixClient, oneNumberKey, oneNumberKey, func(_, _ []byte) error { return nil })
+	return c.scan(schema.PrefixClient, oneNumberKeyBytes, oneNumberKeyBytes, func(_, _ []byte) error { return nil })
 }
 
 // checkInodes verifies each inode by itself, and recomputes the totals.
@@ -154,7 +154,7 @@ func (c *Checker) checkInodes() error {
 	c.State.Used = 0
 	c.State.Inherited = 0
 
-	return c.scan(schema.PrefixInode, oneNumberKey, oneNumberKey, func(key, value []byte) error {
+	return c.scan(schema.PrefixInode, oneNumberKeyBytes, oneNumberKeyBytes, func(key, value []byte) error {
 		inode, err := schema.DecodeInode(schema.InoOfKey(key), value)
 		if err != nil {
 			return err
@@ -206,16 +206,20 @@ func (c *Checker) addInode(inode *schema.Inode) {
 	}
 
 	// An orphan has no links, but its record in the list of orphans must be found like a name.
-	summary := inodeSummary{ino: inode.Ino, typ: inode.Type, names: max(inode.Nlink, 1), orphan: inode.Nlink == 0}
+	summary := inodeSummary{ino: inode.Ino, typ: inode.Type, unseenNames: max(inode.Nlink, 1), orphan: inode.Nlink == 0}
 	if inode.Inline {
-		summary.inline = uint16(inode.Size)
+		summary.unseenInlineBytes = uint16(inode.Size)
 	}
 	if inode.Type == schema.TypeDir {
 		// A directory has two links, and one more for each subdirectory.
-		c.dirs[inode.Ino] = &dirSummary{parent: inode.Parent, entries: inode.Entries, subdirs: uint64(inode.Nlink) - 2}
-		summary.names = 1
+		c.dirs[inode.Ino] = &dirSummary{
+			parent:        inode.Parent,
+			unseenEntries: inode.Entries,
+			unseenSubdirs: uint64(inode.Nlink) - 2,
+		}
+		summary.unseenNames = 1
 		if inode.Ino == schema.RootIno {
-			summary.names = 0
+			summary.unseenNames = 0
 		}
 	}
 	if inode.Xattrs.Had {
@@ -226,17 +230,17 @@ func (c *Checker) addInode(inode *schema.Inode) {
 
 // checkContents verifies that each record of inline content belongs to a file of that size.
 func (c *Checker) checkContents() error {
-	const minKeyBytes, maxKeyBytes = oneNumberKey, oneNumberKey
+	const minKeyBytes, maxKeyBytes = oneNumberKeyBytes, oneNumberKeyBytes
 	return c.scan(schema.PrefixInline, minKeyBytes, maxKeyBytes, func(key, value []byte) error {
 		ino := schema.InoOfKey(key)
 		inode := c.inode(ino)
-		expectsContent := inode != nil && inode.inline != 0
-		if !expectsContent || int(inode.inline) != len(value) {
+		expectsContent := inode != nil && inode.unseenInlineBytes != 0
+		if !expectsContent || int(inode.unseenInlineBytes) != len(value) {
 			return BadStructure("content of %d bytes does not match inode %d", len(value), ino)
 		}
 
 		// This marks the content as found, for checkCounts.
-		inode.inline = 0
+		inode.unseenInlineBytes = 0
 		return nil
 	})
 }
@@ -249,7 +253,7 @@ func (c *Checker) checkBlocks() error {
 		return nil
 	}
 	for _, prefix := range []byte{content.PrefixChunk, content.PrefixAllocated, content.PrefixPatch} {
-		if err := c.scan(prefix, twoNumberKey, twoNumberKey, count); err != nil {
+		if err := c.scan(prefix, twoNumberKeyBytes, twoNumberKeyBytes, count); err != nil {
 			return err
 		}
 	}
@@ -265,7 +269,7 @@ func (c *Checker) checkXattrs() error {
 	found := map[schema.Ino]schema.XattrSummary{}
 	add := func(key, value []byte) error {
 		ino := schema.InoOfKey(key)
-		name := key[oneNumberKey:]
+		name := key[oneNumberKeyBytes:]
 		total := found[ino]
 		total.Add(string(name), value)
 		found[ino] = total
@@ -275,7 +279,7 @@ func (c *Checker) checkXattrs() error {
 		}
 		return nil
 	}
-	err := c.scan(schema.PrefixXattr, oneNumberKey, oneNumberKey+schema.MaxXattrNameBytes, add)
+	err := c.scan(schema.PrefixXattr, oneNumberKeyBytes, oneNumberKeyBytes+schema.MaxXattrNameBytes, add)
 	if err != nil {
 		return err
 	}
@@ -297,7 +301,7 @@ func (c *Checker) checkEntries() error {
 		more  bool            // the more flag of that record
 		names []string        // names seen since head
 	)
-	return c.scan(schema.PrefixDirent, twoNumberKey, twoNumberKey, func(key, value []byte) error {
+	return c.scan(schema.PrefixDirent, twoNumberKeyBytes, twoNumberKeyBytes, func(key, value []byte) error {
 		entry, err := schema.DecodeDirent(value)
 		if err != nil {
 			return err
@@ -334,17 +338,17 @@ func (c *Checker) checkEntries() error {
 		case inode == nil || inode.typ != entry.Typ || inode.typ == 0:
 			return BadStructure("%q in directory %d names inode %d, which is missing or of another type",
 				entry.Name, dirIno, entry.Ino)
-		case inode.orphan || inode.names == 0:
+		case inode.orphan || inode.unseenNames == 0:
 			return BadStructure("inode %d has more names than its link count, such as %q", entry.Ino, entry.Name)
 		case inode.typ == schema.TypeDir && c.dirs[entry.Ino].parent != dirIno:
 			return BadStructure("directory %d is in %d, which is not its parent", entry.Ino, dirIno)
 		}
 
 		names = append(names, entry.Name)
-		inode.names--
-		dir.entries--
+		inode.unseenNames--
+		dir.unseenEntries--
 		if inode.typ == schema.TypeDir {
-			dir.subdirs--
+			dir.unseenSubdirs--
 		}
 		return nil
 	})
@@ -352,14 +356,14 @@ func (c *Checker) checkEntries() error {
 
 // checkOrphans verifies that the inodes which are listed as orphans exist and have no links.
 func (c *Checker) checkOrphans() error {
-	return c.scan(schema.PrefixOrphan, oneNumberKey, oneNumberKey, func(key, _ []byte) error {
+	return c.scan(schema.PrefixOrphan, oneNumberKeyBytes, oneNumberKeyBytes, func(key, _ []byte) error {
 		inode := c.inode(schema.InoOfKey(key))
 		if inode == nil || !inode.orphan {
 			return BadStructure("inode %d is listed as removed, but is missing or has a name", schema.InoOfKey(key))
 		}
 
 		// This record takes the place of the name that checkCounts would otherwise miss.
-		inode.names = 0
+		inode.unseenNames = 0
 		return nil
 	})
 }
@@ -367,7 +371,7 @@ func (c *Checker) checkOrphans() error {
 // checkLoose accounts for the loose inodes: those that a transfer or a deletion has left without a
 // name, and has queued to be freed.
 func (c *Checker) checkLoose() error {
-	return c.scan(schema.PrefixJob, jobKey, jobKey, func(key, _ []byte) error {
+	return c.scan(schema.PrefixJob, jobKeyBytes, jobKeyBytes, func(key, _ []byte) error {
 		job, _ := schema.DecodeJobKey(key)
 		inode := c.inode(job.ID)
 		if job.Kind != schema.QueueLoose || inode == nil {
@@ -378,10 +382,10 @@ func (c *Checker) checkLoose() error {
 		dir := c.dirs[job.ID]
 		switch {
 		case dir != nil && dir.parent == 0:
-			inode.names = 0
-			dir.reached = true
+			inode.unseenNames = 0
+			dir.reachable = true
 		case inode.orphan:
-			inode.names = 0
+			inode.unseenNames = 0
 		}
 		return nil
 	})
@@ -392,9 +396,9 @@ func (c *Checker) checkCounts() error {
 	for _, inode := range c.inodes {
 		dir := c.dirs[inode.ino]
 		switch {
-		case inode.inline != 0:
+		case inode.unseenInlineBytes != 0:
 			return BadStructure("the content of inode %d is missing", inode.ino)
-		case inode.names != 0:
+		case inode.unseenNames != 0:
 			return BadStructure("inode %d has fewer names than its link count, or none", inode.ino)
 		case dir != nil && !dir.allEntriesSeen():
 			return BadStructure("directory %d has a wrong entry or link count", inode.ino)
@@ -410,11 +414,11 @@ func (c *Checker) checkTree() error {
 	if root == nil || root.parent != schema.RootIno {
 		return BadStructure("the root directory is missing or has a parent")
 	}
-	root.reached = true
+	root.reachable = true
 
 	for _, inode := range c.inodes {
 		steps := 0
-		for dir := c.dirs[inode.ino]; dir != nil && !dir.reached; dir = c.dirs[dir.parent] {
+		for dir := c.dirs[inode.ino]; dir != nil && !dir.reachable; dir = c.dirs[dir.parent] {
 			steps++
 			if steps > len(c.dirs) {
 				return BadStructure("directory %d cannot be reached from the root", inode.ino)
@@ -422,8 +426,8 @@ func (c *Checker) checkTree() error {
 		}
 
 		// Marking the path keeps later walks from following it again.
-		for dir := c.dirs[inode.ino]; dir != nil && !dir.reached; dir = c.dirs[dir.parent] {
-			dir.reached = true
+		for dir := c.dirs[inode.ino]; dir != nil && !dir.reachable; dir = c.dirs[dir.parent] {
+			dir.reachable = true
 		}
 	}
 	return nil

@@ -22,8 +22,8 @@ const (
 	batchRecords = 1 << 12
 	batchBytes   = 1 << 20
 	batchNames   = 1 << 14
-	// maxLater limits the records after a batch whose removals and renames are undone.
-	maxLater = 1 << 17
+	// maxLaterRecords limits the records after a batch whose removals and renames are undone.
+	maxLaterRecords = 1 << 17
 )
 
 // Audited is a record of the audit log with its number and paths. A directory or file whose name is
@@ -68,7 +68,7 @@ func (f *Finder) Trail(base *txn.Base, after uint64, search func() bool, visit f
 		}
 
 		// Opens are logged late, so the next batch may need the name of a file removed in this one.
-		f.removed = lookup.removed
+		f.removedInLastBatch = lookup.removedInBatch
 		return lookup.err
 	}
 }
@@ -95,7 +95,7 @@ func (s *pathSearch) scanTrail(first uint64, fn func(record *Audited, size int) 
 
 // readBatch returns up to limit records, and notes which inodes lose a name after them.
 func (s *pathSearch) readBatch(after uint64, limit int) (records []Audited) {
-	s.later = map[schema.Ino]uint64{}
+	s.laterRemovalSeq = map[schema.Ino]uint64{}
 	bytes, later := 0, 0
 	s.scanTrail(after+1, func(record *Audited, size int) bool {
 		if len(records) < limit && bytes < batchBytes {
@@ -106,11 +106,11 @@ func (s *pathSearch) readBatch(after uint64, limit int) (records []Audited) {
 
 		// Only the first such record counts, since it has the name that the inode had before.
 		if record.takesName() {
-			s.later[record.Ino] = cmp.Or(s.later[record.Ino], record.Seq)
-			s.later[record.Replaced] = cmp.Or(s.later[record.Replaced], record.Seq)
+			s.laterRemovalSeq[record.Ino] = cmp.Or(s.laterRemovalSeq[record.Ino], record.Seq)
+			s.laterRemovalSeq[record.Replaced] = cmp.Or(s.laterRemovalSeq[record.Replaced], record.Seq)
 		}
 		later++
-		return later < maxLater
+		return later < maxLaterRecords
 	})
 	return records
 }
@@ -118,7 +118,7 @@ func (s *pathSearch) readBatch(after uint64, limit int) (records []Audited) {
 // undoLater reports whether a record after the batch has taken a name from ino. If so, it enters
 // that name in s.names, because the inode still had it at the end of the batch.
 func (s *pathSearch) undoLater(ino schema.Ino) bool {
-	seq, found := s.later[ino]
+	seq, found := s.laterRemovalSeq[ino]
 	if !found {
 		return false
 	}
@@ -129,7 +129,7 @@ func (s *pathSearch) undoLater(ino schema.Ino) bool {
 			at = record.To
 		}
 		s.names[ino] = placedName{dir: at.Dir, name: at.Name}
-		return false
+		return false // only the record seq is needed
 	})
 	return true
 }
@@ -137,19 +137,19 @@ func (s *pathSearch) undoLater(ino schema.Ino) bool {
 // findNames finds the names in the paths of the records. If they are too many, it stops, and
 // returns the number of records whose names fit.
 func (s *pathSearch) findNames(records []Audited) (fitting int) {
-	s.sought = map[schema.Ino]bool{}
-	s.listed = map[schema.Ino]bool{}
-	s.removed = map[schema.Ino]placedName{}
+	s.soughtInodes = map[schema.Ino]bool{}
+	s.listedDirs = map[schema.Ino]bool{}
+	s.removedInBatch = map[schema.Ino]placedName{}
 
 	given := map[schema.Ino]schema.Place{}
 	for i := range records {
 		record := &records[i]
-		record.undo(s.removed)
+		record.undo(s.removedInBatch)
 		record.follow(given)
 		for _, ino := range record.located() {
 			// An inode that loses a name after the batch gets it from that record (undoLater).
-			if s.later[ino] == 0 {
-				s.sought[ino] = true
+			if s.laterRemovalSeq[ino] == 0 {
+				s.soughtInodes[ino] = true
 			}
 		}
 	}
@@ -249,24 +249,24 @@ func (s *pathSearch) pathOrNumber(ino schema.Ino) string {
 	return fmt.Sprintf("inode %d", ino.Real())
 }
 
-// list seeks ino in the directory dir. The first time, it notes all sought inodes there, so that a
-// directory is read once for any number of its files.
-func (s *pathSearch) list(dir, ino schema.Ino) (found bool) {
-	firstTime := !s.listed[dir]
-	if !firstTime && s.sought[ino] {
+// seekInDir seeks ino in the directory dir. The first time, it notes all sought inodes there, so
+// that a directory is read once for any number of its files.
+func (s *pathSearch) seekInDir(dir, ino schema.Ino) (found bool) {
+	firstTime := !s.listedDirs[dir]
+	if !firstTime && s.soughtInodes[ino] {
 		return false // the first reading would have found it
 	}
 
-	s.listed[dir] = true
+	s.listedDirs[dir] = true
 	s.scan(schema.DirentKey(dir, 0), schema.DirentKey(dir+1, 0), func(at schema.DirentID, entry *schema.Dirent) bool {
 		switch {
 		case entry.Ino == ino:
 			found = true
-			s.record(at, entry)
+			s.noteName(at, entry)
 			return firstTime // the first reading goes on for the other sought inodes
-		case firstTime && s.sought[entry.Ino]:
+		case firstTime && s.soughtInodes[entry.Ino]:
 			if s.names[entry.Ino].name == "" {
-				s.record(at, entry)
+				s.noteName(at, entry)
 			}
 		}
 		return true

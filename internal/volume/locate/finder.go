@@ -30,10 +30,11 @@ const (
 // Finder finds the paths of files repeatedly and at limited cost. It serves one volume and one
 // caller at a time. The zero value is ready for use.
 type Finder struct {
-	known map[schema.Ino]schema.DirentID
-	next  []byte // the key at which the search continues; nil for the first
-	// removed has the names that the records of the previous call of Trail have taken away.
-	removed map[schema.Ino]placedName
+	knownPlaces map[schema.Ino]schema.DirentID
+	resumeKey   []byte // the key at which the search continues; nil for the first
+	// removedInLastBatch has the names that the records of the previous call of Trail have taken
+	// away.
+	removedInLastBatch map[schema.Ino]placedName
 }
 
 // Find returns the current paths of some of the inodes. It reads a snapshot, so it delays
@@ -81,34 +82,34 @@ func (f *Finder) Find(base *txn.Base, inos []schema.Ino, search func() bool) (ma
 // begin starts a search. It forgets the places that earlier ones have found if they are more than
 // maxKnown.
 func (f *Finder) begin(base *txn.Base, meta store.MetaSnapshot, search func() bool, maxKnown int) *pathSearch {
-	if f.known == nil || len(f.known) > maxKnown {
-		f.known = map[schema.Ino]schema.DirentID{}
+	if f.knownPlaces == nil || len(f.knownPlaces) > maxKnown {
+		f.knownPlaces = map[schema.Ino]schema.DirentID{}
 	}
 	return &pathSearch{
-		Finder: f,
-		base:   base,
-		meta:   meta,
-		search: search,
-		names:  map[schema.Ino]placedName{},
-		wanted: map[schema.Ino]bool{},
+		Finder:      f,
+		base:        base,
+		meta:        meta,
+		maySearch:   search,
+		names:       map[schema.Ino]placedName{},
+		needsSearch: map[schema.Ino]bool{},
 	}
 }
 
 // pathSearch is one call of Finder.Find or Finder.Trail.
 type pathSearch struct {
 	*Finder
-	base   *txn.Base
-	meta   store.MetaSnapshot
-	search func() bool
-	names  map[schema.Ino]placedName // the zero value if the inode was sought in vain
-	wanted map[schema.Ino]bool       // inodes whose name only a search can find
-	err    error
+	base        *txn.Base
+	meta        store.MetaSnapshot
+	maySearch   func() bool
+	names       map[schema.Ino]placedName // the zero value if the inode was sought in vain
+	needsSearch map[schema.Ino]bool       // inodes whose name only a search can find
+	err         error
 
 	// The following fields are set only by Trail.
-	sought, listed map[schema.Ino]bool
-	removed        map[schema.Ino]placedName
-	// later has the first record after the batch that takes a name from each inode.
-	later map[schema.Ino]uint64
+	soughtInodes, listedDirs map[schema.Ino]bool
+	removedInBatch           map[schema.Ino]placedName
+	// laterRemovalSeq has the first record after the batch that takes a name from each inode.
+	laterRemovalSeq map[schema.Ino]uint64
 }
 
 // placedName is the name of an inode, with the directory that it is in.
@@ -140,7 +141,7 @@ func (s *pathSearch) path(ino schema.Ino) string {
 }
 
 // locate looks for the name of ino in likely places, and enters it in s.names. If that fails, it
-// adds ino to s.wanted, for continueSearch.
+// adds ino to s.needsSearch, for continueSearch.
 func (s *pathSearch) locate(ino schema.Ino) {
 	if s.undoLater(ino) {
 		return
@@ -150,13 +151,13 @@ func (s *pathSearch) locate(ino schema.Ino) {
 	check := func(at schema.DirentID, entry *schema.Dirent) bool {
 		found = entry.Ino == ino
 		if found {
-			s.record(at, entry)
+			s.noteName(at, entry)
 		}
 		return !found
 	}
 
 	// An earlier search or a client's lookup may have left a hint, which may be out of date.
-	for _, at := range []schema.DirentID{s.known[ino], s.base.NotedPlace(ino)} {
+	for _, at := range []schema.DirentID{s.knownPlaces[ino], s.base.NotedPlace(ino)} {
 		if at.Dir == 0 {
 			continue
 		}
@@ -169,16 +170,16 @@ func (s *pathSearch) locate(ino schema.Ino) {
 	inode := s.readInode(ino)
 	if inode == nil || inode.Nlink == 0 {
 		// It has no name. The leader logs opens late, so one can follow the removal of its file.
-		s.names[ino] = cmp.Or(s.removed[ino], s.Finder.removed[ino])
+		s.names[ino] = cmp.Or(s.removedInBatch[ino], s.removedInLastBatch[ino])
 		return
 	}
 
 	// Trail reads the whole parent of any file. Find tries only that of a directory, and only its
 	// beginning.
-	forTrail := s.sought != nil
+	forTrail := s.soughtInodes != nil
 	if forTrail {
-		found = s.list(inode.Parent, ino)
-	} else if inode.Type == schema.TypeDir && s.search() {
+		found = s.seekInDir(inode.Parent, ino)
+	} else if inode.Type == schema.TypeDir && s.maySearch() {
 		siblings := 0
 		first := schema.DirentKey(inode.Parent, 0)
 		end := schema.DirentKey(inode.Parent+1, 0)
@@ -188,7 +189,7 @@ func (s *pathSearch) locate(ino schema.Ino) {
 		})
 	}
 	if !found {
-		s.wanted[ino] = true
+		s.needsSearch[ino] = true
 	}
 }
 
@@ -213,33 +214,33 @@ func (s *pathSearch) readInode(ino schema.Ino) *schema.Inode {
 func (s *pathSearch) continueSearch() (found bool) {
 	first := []byte{schema.PrefixDirent}
 	end := []byte{schema.PrefixDirent + 1}
-	if s.next == nil {
-		s.next = first
+	if s.resumeKey == nil {
+		s.resumeKey = first
 	}
 
-	stopped := len(s.wanted) == 0 || !s.search()
+	stopped := len(s.needsSearch) == 0 || !s.maySearch()
 	read := 0
 
 	// The search starts where the last one stopped, and wraps around.
-	spans := []struct{ from, to []byte }{{from: s.next, to: end}, {from: first, to: s.next}}
+	spans := []struct{ from, to []byte }{{from: s.resumeKey, to: end}, {from: first, to: s.resumeKey}}
 	for _, span := range spans {
 		if stopped || bytes.Equal(span.from, span.to) {
 			break
 		}
 
 		s.scan(span.from, span.to, func(place schema.DirentID, entry *schema.Dirent) bool {
-			if s.wanted[entry.Ino] {
-				s.record(place, entry)
+			if s.needsSearch[entry.Ino] {
+				s.noteName(place, entry)
 				found = true
 			}
 
 			read++
-			stopped = len(s.wanted) == 0
+			stopped = len(s.needsSearch) == 0
 			if !stopped && read%SearchBatch == 0 {
-				stopped = !s.search()
+				stopped = !s.maySearch()
 			}
 			if stopped {
-				s.next = schema.DirentKey(place.Dir, place.Cookie+1)
+				s.resumeKey = schema.DirentKey(place.Dir, place.Cookie+1)
 			}
 			return !stopped
 		})
@@ -247,11 +248,11 @@ func (s *pathSearch) continueSearch() (found bool) {
 	return found || s.err != nil
 }
 
-// record notes the name of an inode for this search, and its place for later ones.
-func (s *pathSearch) record(at schema.DirentID, entry *schema.Dirent) {
-	s.known[entry.Ino] = at
+// noteName notes the name of an inode for this search, and its place for later ones.
+func (s *pathSearch) noteName(at schema.DirentID, entry *schema.Dirent) {
+	s.knownPlaces[entry.Ino] = at
 	s.names[entry.Ino] = placedName{dir: at.Dir, name: entry.Name}
-	delete(s.wanted, entry.Ino)
+	delete(s.needsSearch, entry.Ino)
 }
 
 // scan calls fn for the directory entries with keys in [lo, hi), until it returns false.

@@ -37,7 +37,7 @@ func Holders(ctx context.Context, base *txn.Base, blocks []content.Range) (map[s
 			// Only the blocks of a mapped file can be shared. Others belong to the file whose
 			// number the storage has.
 			if inode, status := tx.Record(storage); status == nfsstatus.OK && inode.Mapped {
-				search.shared = append(search.shared, span)
+				search.sharedBlocks = append(search.sharedBlocks, span)
 			} else {
 				search.files[storage] = []schema.Ino{storage}
 			}
@@ -48,7 +48,7 @@ func Holders(ctx context.Context, base *txn.Base, blocks []content.Range) (map[s
 		return nil, err
 	}
 
-	more := len(search.shared) > 0
+	more := len(search.sharedBlocks) > 0
 	for more && ctx.Err() == nil {
 		err := filedata.Inspect(base, func(tx *txn.Tx, files *filedata.Files) error {
 			more = search.step(tx, files)
@@ -75,8 +75,8 @@ func Holders(ctx context.Context, base *txn.Base, blocks []content.Range) (map[s
 
 // holderSearch is one call of Holders.
 type holderSearch struct {
-	shared []content.Range   // the blocks to which the extents of any file may refer
-	from   schema.VersionKey // where the next step starts
+	sharedBlocks []content.Range   // the blocks to which the extents of any file may refer
+	nextVersion  schema.VersionKey // where the next step starts
 
 	// These are the holders that have been found, by storage.
 	files     map[schema.Ino][]schema.Ino
@@ -88,8 +88,8 @@ type holderSearch struct {
 func (s *holderSearch) step(tx *txn.Tx, files *filedata.Files) (more bool) {
 	seen := 0
 	end := schema.VersionKey{Ino: schema.AllInodes}
-	tx.ScanVersions(s.from, end, func(key schema.VersionKey, born uint64, body []byte) bool {
-		s.from = key
+	tx.ScanVersions(s.nextVersion, end, func(key schema.VersionKey, born uint64, body []byte) bool {
+		s.nextVersion = key
 		seen++
 		if seen > pathCheckInterval {
 			more = true
@@ -110,7 +110,7 @@ func (s *holderSearch) step(tx *txn.Tx, files *filedata.Files) (more bool) {
 
 // overlaps reports whether stored has any of the shared blocks.
 func (s *holderSearch) overlaps(stored content.Range) bool {
-	return slices.ContainsFunc(s.shared, func(span content.Range) bool {
+	return slices.ContainsFunc(s.sharedBlocks, func(span content.Range) bool {
 		return span.File == stored.File && span.First < stored.End && stored.First < span.End
 	})
 }

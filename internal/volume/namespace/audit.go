@@ -57,12 +57,12 @@ func (t *Tree) noteRename(cred *schema.Cred, op *renameOp, oldName string) {
 
 	record := schema.AuditRecord{
 		Op:     schema.AuditRename,
-		At:     schema.Place{Dir: op.from.Ino, Name: oldName},
-		To:     schema.Place{Dir: op.to.Ino, Name: op.newName},
+		At:     schema.Place{Dir: op.fromDir.Ino, Name: oldName},
+		To:     schema.Place{Dir: op.toDir.Ino, Name: op.newName},
 		Ino:    op.inode.Ino,
 		Detail: typeNames[op.inode.Type],
 	}
-	if op.replaced != nil {
+	if op.replacesEntry() {
 		record.Replaced = op.replaced.Ino
 		record.Detail += ", replacing another"
 	}

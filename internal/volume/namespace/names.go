@@ -478,7 +478,8 @@ func (t *Tree) lookupListing(cred *schema.Cred, dir *schema.Inode, name string) 
 // lookupInView implements Lookup for .snapshot itself, whose view has no snapshot, and for the
 // directories in a snapshot.
 func (t *Tree) lookupInView(cred *schema.Cred, dir *schema.Inode, name string) (*schema.Inode, nfsstatus.Status) {
-	if dir.View.Snapshot == nil {
+	listsSnapshots := dir.View.Snapshot == nil
+	if listsSnapshots {
 		return t.lookupSnapshot(dir, name)
 	}
 

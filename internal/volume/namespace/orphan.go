@@ -129,7 +129,8 @@ func (t *Tree) Orphans() []schema.Ino {
 		return true
 	})
 	if err != nil {
-		t.tx.Fail("list orphans", err)
+		// The transaction keeps the error.
+		_ = t.tx.Fail("list orphans", err)
 	}
 
 	// The changes of this transaction are not in the store yet.

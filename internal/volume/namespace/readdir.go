@@ -63,7 +63,8 @@ func (t *Tree) EntryNumber(entry schema.DirEntry) uint64 {
 func (t *Tree) readView(
 	dir *schema.Inode, cookie uint64, fn func(e schema.DirEntry) bool,
 ) (eof bool, status nfsstatus.Status) {
-	if dir.View.Snapshot == nil {
+	listsSnapshots := dir.View.Snapshot == nil
+	if listsSnapshots {
 		return t.readListing(dir, cookie, fn)
 	}
 

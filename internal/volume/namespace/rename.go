@@ -9,15 +9,18 @@ import (
 
 // renameOp holds the lookup results of a Rename.
 type renameOp struct {
-	from, to   *schema.Inode // the directories
-	cookie     uint64        // of the old name
-	inode      *schema.Inode // the inode being renamed
-	toCookie   uint64        // of the entry that is replaced
-	toEntry    schema.Dirent
-	replaced   *schema.Inode // nil: the new name is free
-	newName    string
-	crossesDir bool // a directory moves to another parent
+	fromDir, toDir *schema.Inode // the directories
+	fromCookie     uint64        // of the old name
+	inode          *schema.Inode // the inode being renamed
+	toCookie       uint64        // of the entry that is replaced
+	toEntry        schema.Dirent
+	replaced       *schema.Inode // nil: the new name is free
+	newName        string
+	reparentsDir   bool // a directory moves to another parent
 }
+
+// replacesEntry reports whether the new name exists already.
+func (op *renameOp) replacesEntry() bool { return op.replaced != nil }
 
 // Rename renames an entry, replacing any existing target as POSIX rename does. A directory can
 // replace only an empty directory and cannot move below itself. If both names are links to the same
@@ -31,10 +34,10 @@ func (t *Tree) Rename(
 
 	op := renameOp{newName: newName}
 	var status nfsstatus.Status
-	if op.from, status = t.directory(cred, from, schema.PermExec); status != nfsstatus.OK {
+	if op.fromDir, status = t.directory(cred, from, schema.PermExec); status != nfsstatus.OK {
 		return status
 	}
-	if op.to, status = t.directory(cred, to, schema.PermExec); status != nfsstatus.OK {
+	if op.toDir, status = t.directory(cred, to, schema.PermExec); status != nfsstatus.OK {
 		return status
 	}
 	for _, name := range [2]string{oldName, newName} {
@@ -49,7 +52,7 @@ func (t *Tree) Rename(
 	if status := t.lookupRename(&op, oldName); status != nfsstatus.OK {
 		return status
 	}
-	if op.replaced != nil && op.replaced.Ino == op.inode.Ino {
+	if op.replacesEntry() && op.replaced.Ino == op.inode.Ino {
 		return nfsstatus.OK
 	}
 
@@ -80,7 +83,7 @@ func (t *Tree) Rename(
 // lookupRename completes op with the inode that has the old name, and the one that has the new
 // name, if any.
 func (t *Tree) lookupRename(op *renameOp, oldName string) nfsstatus.Status {
-	cookie, entry, found, status := t.tx.Dirents.Find(op.from.Ino, oldName)
+	cookie, entry, found, status := t.tx.Dirents.Find(op.fromDir.Ino, oldName)
 	if status != nfsstatus.OK {
 		return status
 	}
@@ -88,13 +91,13 @@ func (t *Tree) lookupRename(op *renameOp, oldName string) nfsstatus.Status {
 		return nfsstatus.ErrNoEnt
 	}
 
-	op.cookie = cookie
+	op.fromCookie = cookie
 	if op.inode, status = t.tx.Newest(entry.Ino); status != nfsstatus.OK {
 		return status
 	}
-	op.crossesDir = op.inode.Type == schema.TypeDir && op.from.Ino != op.to.Ino
+	op.reparentsDir = op.inode.Type == schema.TypeDir && op.fromDir.Ino != op.toDir.Ino
 
-	op.toCookie, op.toEntry, found, status = t.tx.Dirents.Find(op.to.Ino, op.newName)
+	op.toCookie, op.toEntry, found, status = t.tx.Dirents.Find(op.toDir.Ino, op.newName)
 	if status != nfsstatus.OK || !found {
 		return status
 	}
@@ -105,19 +108,19 @@ func (t *Tree) lookupRename(op *renameOp, oldName string) nfsstatus.Status {
 // checkRename checks that the caller may take the old name away, and may create or replace the new
 // one.
 func (t *Tree) checkRename(cred *schema.Cred, op *renameOp) nfsstatus.Status {
-	if status := mayRemove(cred, op.from, op.inode); status != nfsstatus.OK {
+	if status := mayRemove(cred, op.fromDir, op.inode); status != nfsstatus.OK {
 		return status
 	}
 
-	if op.crossesDir {
-		if status := t.CheckNotBelow(op.inode.Ino, op.to); status != nfsstatus.OK {
+	if op.reparentsDir {
+		if status := t.CheckNotBelow(op.inode.Ino, op.toDir); status != nfsstatus.OK {
 			return status
 		}
 		// Moving a directory changes its ".." entry, which requires write permission.
 		if status := checkPerm(cred, op.inode, schema.PermWrite); status != nfsstatus.OK {
 			return status
 		}
-		if op.replaced == nil && op.to.Nlink >= schema.MaxLinks {
+		if !op.replacesEntry() && op.toDir.Nlink >= schema.MaxLinks {
 			return nfsstatus.ErrMLink
 		}
 	}
@@ -125,14 +128,14 @@ func (t *Tree) checkRename(cred *schema.Cred, op *renameOp) nfsstatus.Status {
 	if t.tx.Datasets.PinnedByExport(op.inode) {
 		return nfsstatus.ErrAccess
 	}
-	if op.from.Dataset != op.to.Dataset && !t.tx.Datasets.MayJoin(op.inode, op.to) {
+	if op.fromDir.Dataset != op.toDir.Dataset && !t.tx.Datasets.MayJoin(op.inode, op.toDir) {
 		return nfsstatus.ErrXDev
 	}
 
-	if op.replaced == nil {
-		return checkPerm(cred, op.to, schema.PermWrite|schema.PermExec)
+	if !op.replacesEntry() {
+		return checkPerm(cred, op.toDir, schema.PermWrite|schema.PermExec)
 	}
-	if status := mayRemove(cred, op.to, op.replaced); status != nfsstatus.OK {
+	if status := mayRemove(cred, op.toDir, op.replaced); status != nfsstatus.OK {
 		return status
 	}
 	switch {
@@ -173,31 +176,34 @@ func (t *Tree) CheckNotBelow(ino schema.Ino, dir *schema.Inode) nfsstatus.Status
 // rename carries out a validated rename. It adds the new name before removing the old one, because
 // only the addition can fail.
 func (t *Tree) rename(op *renameOp) nfsstatus.Status {
-	if op.replaced != nil {
-		t.tx.Dirents.Replace(op.to.Ino, op.toCookie, op.toEntry, op.inode.Ino, op.inode.Type)
-	} else if status := t.tx.Dirents.Add(op.to.Ino, op.newName, op.inode.Ino, op.inode.Type); status != nfsstatus.OK {
-		return status
+	if op.replacesEntry() {
+		t.tx.Dirents.Replace(op.toDir.Ino, op.toCookie, op.toEntry, op.inode.Ino, op.inode.Type)
+	} else {
+		status := t.tx.Dirents.Add(op.toDir.Ino, op.newName, op.inode.Ino, op.inode.Type)
+		if status != nfsstatus.OK {
+			return status
+		}
 	}
-	if status := t.tx.Dirents.Remove(op.from.Ino, op.cookie); status != nfsstatus.OK {
+	if status := t.tx.Dirents.Remove(op.fromDir.Ino, op.fromCookie); status != nfsstatus.OK {
 		return status
 	}
 
 	// Within one directory, both names must be counted in the same copy of it.
-	from := *op.from
+	from := *op.fromDir
 	to := &from
-	if op.to.Ino != op.from.Ino {
-		copied := *op.to
+	if op.toDir.Ino != op.fromDir.Ino {
+		copied := *op.toDir
 		to = &copied
 	}
 
 	from.Entries--
-	if op.replaced == nil {
+	if !op.replacesEntry() {
 		to.Entries++
 	}
 	if op.inode.Type == schema.TypeDir {
 		// A directory's ".." counts as a link to its parent.
 		from.Nlink--
-		if op.replaced == nil {
+		if !op.replacesEntry() {
 			to.Nlink++
 		}
 	}
@@ -210,7 +216,7 @@ func (t *Tree) rename(op *renameOp) nfsstatus.Status {
 	inode := *op.inode
 	t.tx.Datasets.Join(&inode, to)
 	t.tx.Touch(&inode)
-	if op.replaced != nil {
+	if op.replacesEntry() {
 		t.dropLink(op.replaced)
 	}
 	return nfsstatus.OK
@@ -222,7 +228,7 @@ func (t *Tree) rename(op *renameOp) nfsstatus.Status {
 func (t *Tree) admitRename(op *renameOp, oldName string) nfsstatus.Status {
 	const sillyPrefix = ".nfs"
 	if strings.HasPrefix(op.newName, sillyPrefix) && !strings.HasPrefix(oldName, sillyPrefix) {
-		return t.tx.Space.AdmitRemoval(op.from, op.to, op.inode, op.replaced)
+		return t.tx.Space.AdmitRemoval(op.fromDir, op.toDir, op.inode, op.replaced)
 	}
-	return t.tx.Space.Admit(0 /* bytes */, op.from, op.to, op.inode, op.replaced)
+	return t.tx.Space.Admit(0 /* bytes */, op.fromDir, op.toDir, op.inode, op.replaced)
 }

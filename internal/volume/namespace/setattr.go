@@ -88,9 +88,9 @@ func (t *Tree) SetAttr(
 
 // admitSetAttr checks that the volume and the quotas have space for a new size, ACL or group.
 func (t *Tree) admitSetAttr(cred *schema.Cred, inode *schema.Inode, attr *SetAttr) nfsstatus.Status {
-	var grows uint64
+	var addedBytes uint64
 	if attr.Size != nil {
-		grows = filedata.Growth(inode, filedata.UsedAfterResize(inode, *attr.Size))
+		addedBytes = filedata.Growth(inode, filedata.UsedAfterResize(inode, *attr.Size))
 	}
 
 	var spaceStatus nfsstatus.Status
@@ -99,11 +99,11 @@ func (t *Tree) admitSetAttr(cred *schema.Cred, inode *schema.Inode, attr *SetAtt
 		spaceStatus = t.tx.Space.AdmitTrim(0 /* bytes */, inode)
 	case attr.Size != nil && t.tx.Space.Room.Full && spills(inode, *attr.Size):
 		// Moving the content out of the metadata takes disk space even if the usage does not grow.
-		spaceStatus = t.tx.Space.Refuse(grows)
+		spaceStatus = t.tx.Space.Refuse(addedBytes)
 	default:
-		spaceStatus = t.tx.Space.Admit(grows, inode)
+		spaceStatus = t.tx.Space.Admit(addedBytes, inode)
 	}
-	aclStatus := t.checkACLSpace(inode, attr, grows)
+	aclStatus := t.checkACLSpace(inode, attr, addedBytes)
 	quotaStatus := t.checkSetAttrQuota(cred, inode, attr)
 
 	if spaceStatus != nfsstatus.OK {
@@ -250,8 +250,8 @@ func (t *Tree) checkSetAttrQuota(cred *schema.Cred, inode *schema.Inode, attr *S
 	if attr.Size == nil {
 		return nfsstatus.OK
 	}
-	grows := filedata.Growth(inode, filedata.UsedAfterResize(inode, *attr.Size))
-	return t.tx.Space.CheckQuota(chargeBytes(inode, grows))
+	addedBytes := filedata.Growth(inode, filedata.UsedAfterResize(inode, *attr.Size))
+	return t.tx.Space.CheckQuota(chargeBytes(inode, addedBytes))
 }
 
 // setACLs applies the ACLs in attr to an unpublished inode.

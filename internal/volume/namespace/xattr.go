@@ -109,15 +109,15 @@ func (t *Tree) SetXattr(
 	}
 	updated.Xattrs.Add(name, value)
 
-	var grows uint64
+	var addedBytes uint64
 	if updated.Xattrs.Bytes > inode.Xattrs.Bytes {
-		grows = uint64(updated.Xattrs.Bytes - inode.Xattrs.Bytes)
+		addedBytes = uint64(updated.Xattrs.Bytes - inode.Xattrs.Bytes)
 	}
 	overLimit := updated.Xattrs.Bytes > schema.MaxXattrsBytes || updated.Xattrs.List > schema.MaxXattrList
-	if grows > 0 && overLimit {
+	if addedBytes > 0 && overLimit {
 		return nil, nfsstatus.ErrXattrTooBig
 	}
-	if status := t.admitGrowth(inode, grows, inode); status != nfsstatus.OK {
+	if status := t.admitGrowth(inode, addedBytes, inode); status != nfsstatus.OK {
 		return nil, status
 	}
 	if status := t.tx.Clients.BreakDelegations(inode); status != nfsstatus.OK {

@@ -83,7 +83,8 @@ func (t Target) Entries(dir schema.FileID, fn func(page []schema.DirEntry) error
 			if inode == nil {
 				return
 			}
-			in.tx.Dirents.Scan(inode.Ino, next, schema.EndCookie, func(cookie uint64, entry *schema.Dirent) bool {
+			// The transaction keeps any error of the disk.
+			_ = in.tx.Dirents.Scan(inode.Ino, next, schema.EndCookie, func(cookie uint64, entry *schema.Dirent) bool {
 				next = cookie + 1
 				if entry.Ino != 0 { // not a tombstone
 					page = append(page, schema.DirEntry{Name: entry.Name, Ino: entry.Ino, Type: entry.Typ})

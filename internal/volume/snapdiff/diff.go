@@ -65,15 +65,15 @@ func Diff(
 	changes := comparison{limit: limit}
 	differ := differ{emit: changes.add}
 	changes.differ = &differ
-	for done := false; !done && !changes.more; {
+	for done := false; !done && !changes.truncated; {
 		done, err = differStep(ctx, base, &differ, path, choose)
 		if err != nil {
 			return nil, false, err
 		}
 	}
 
-	oldPaths := &pathsIn{ctx: ctx, base: base, root: differ.dataset.Root, snapshot: differ.base}
-	newPaths := &pathsIn{ctx: ctx, base: base, root: differ.dataset.Root, snapshot: differ.target}
+	oldPaths := &pathFinder{ctx: ctx, base: base, root: differ.dataset.Root, snapshot: differ.base}
+	newPaths := &pathFinder{ctx: ctx, base: base, root: differ.dataset.Root, snapshot: differ.target}
 	found, err = changes.paths(oldPaths, newPaths)
 
 	// The kinds are in reverse order, so that a path is removed before it is added again.
@@ -83,30 +83,30 @@ func Diff(
 	if len(found) > limit {
 		return found[:limit], true, err
 	}
-	return found, changes.more, err
+	return found, changes.truncated, err
 }
 
 // comparison collects the changes of a Diff.
 type comparison struct {
-	differ *differ
-	limit  int
-	more   bool
+	differ    *differ
+	limit     int
+	truncated bool
 
-	removed, added []placed
-	modified       []modifiedFile
-	// unchanged is the last file whose attributes are the same, and whose data may differ.
-	unchanged *schema.Inode
+	removedNames, addedNames []placedName
+	modifiedFiles            []modifiedFile
+	// undecidedFile is the last file whose attributes are the same, and whose data may differ.
+	undecidedFile *schema.Inode
 }
 
 // modifiedFile has what is needed to find the names of a file. The inode itself is not kept,
 // because in a snapshot it includes the extended attributes.
 type modifiedFile struct {
 	ino, parent schema.Ino
-	names       uint32
+	nameCount   uint32
 }
 
-// placed is a name of an inode.
-type placed struct {
+// placedName is a name of an inode.
+type placedName struct {
 	ino, dir schema.Ino
 	typ      schema.FileType
 	name     string
@@ -115,8 +115,8 @@ type placed struct {
 // add takes a change from the differ, or returns false if there are enough.
 func (c *comparison) add(change *Change) bool {
 	// A removed and an added name may turn out to be one rename.
-	c.more = len(c.modified)+max(len(c.removed), len(c.added)) > c.limit
-	if c.more {
+	c.truncated = len(c.modifiedFiles)+max(len(c.removedNames), len(c.addedNames)) > c.limit
+	if c.truncated {
 		return false
 	}
 
@@ -125,32 +125,32 @@ func (c *comparison) add(change *Change) bool {
 
 	switch change.Kind {
 	case ChangeUnlink:
-		c.removed = append(c.removed, changedName(change))
+		c.removedNames = append(c.removedNames, changedName(change))
 	case ChangeLink:
-		c.added = append(c.added, changedName(change))
+		c.addedNames = append(c.addedNames, changedName(change))
 	case ChangeInode:
 		c.compareInode(change)
 	case ChangeData, ChangeZero:
 		// A file's data follows its ChangeInode, which has left the decision open if the attributes
 		// were the same.
-		if c.unchanged != nil {
-			c.noteModified(c.unchanged)
+		if c.undecidedFile != nil {
+			c.noteModified(c.undecidedFile)
 		}
 	}
 	return true
 }
 
 // changedName returns the name that a ChangeLink adds or a ChangeUnlink removes.
-func changedName(change *Change) placed {
+func changedName(change *Change) placedName {
 	// In a change of a name, before and after are not two versions; see Change.
 	dir, file := change.before, change.after
-	return placed{ino: file.Ino, dir: dir.Ino.Real(), typ: file.Type, name: change.Name}
+	return placedName{ino: file.Ino, dir: dir.Ino.Real(), typ: file.Type, name: change.Name}
 }
 
 // compareInode decides whether a ChangeInode modifies its file. If the attributes are the same,
 // that depends on whether changes of data follow.
 func (c *comparison) compareInode(change *Change) {
-	c.unchanged = nil
+	c.undecidedFile = nil
 	before, after := change.before, change.after
 
 	// A new file is reported through its added names instead.
@@ -162,19 +162,19 @@ func (c *comparison) compareInode(change *Change) {
 	if change.Fresh || !sameAttributes(c.differ.attributes(before), change.Attr) {
 		c.noteModified(after)
 	} else {
-		c.unchanged = after
+		c.undecidedFile = after
 	}
 }
 
 // noteModified adds a file to the modified ones, so that further changes of its data are ignored.
 func (c *comparison) noteModified(inode *schema.Inode) {
-	file := modifiedFile{ino: inode.Ino.Real(), parent: inode.Parent.Real(), names: inode.Nlink}
+	file := modifiedFile{ino: inode.Ino.Real(), parent: inode.Parent.Real(), nameCount: inode.Nlink}
 	if inode.Type == schema.TypeDir {
 		// The other links of a directory are "." and the ".." of its subdirectories.
-		file.names = 1
+		file.nameCount = 1
 	}
-	c.modified = append(c.modified, file)
-	c.unchanged = nil
+	c.modifiedFiles = append(c.modifiedFiles, file)
+	c.undecidedFile = nil
 }
 
 // sameAttributes compares the attributes whose change makes a file modified.
@@ -191,12 +191,12 @@ func sameAttributes(a, b FileAttr) bool {
 }
 
 // paths turns the changes into differences, and sets c.more if they do not all fit.
-func (c *comparison) paths(old, now *pathsIn) (found []Difference, err error) {
+func (c *comparison) paths(old, now *pathFinder) (found []Difference, err error) {
 	room := minDiffBytes + c.limit*bytesPerDifference
 	for difference := range c.differences(old, now) {
 		room -= abridge.Size(difference.Path) + abridge.Size(difference.OldPath)
 		if room < 0 {
-			c.more = true
+			c.truncated = true
 			break
 		}
 		found = append(found, difference)
@@ -210,23 +210,23 @@ func (c *comparison) paths(old, now *pathsIn) (found []Difference, err error) {
 
 // differences yields the differences, unsorted. It builds their paths one at a time, so that the
 // caller can stop when they take too much memory.
-func (c *comparison) differences(old, now *pathsIn) iter.Seq[Difference] {
-	modified := now.names(c.modified, c.limit+1) // one more shows that some are left out
-	old.expect(c.removed)
-	now.expect(c.added, modified)
+func (c *comparison) differences(oldPaths, newPaths *pathFinder) iter.Seq[Difference] {
+	modified := newPaths.names(c.modifiedFiles, c.limit+1) // one more shows that some are left out
+	oldPaths.expect(c.removedNames)
+	newPaths.expect(c.addedNames, modified)
 
-	removed := map[schema.Ino][]placed{}
-	for _, name := range c.removed {
+	removed := map[schema.Ino][]placedName{}
+	for _, name := range c.removedNames {
 		removed[name.ino] = append(removed[name.ino], name)
 	}
 
 	return func(yield func(Difference) bool) {
 		// A file that has lost one name and gained another was renamed.
-		for _, name := range c.added {
-			difference := Difference{Kind: DiffAdded, Type: name.typ, Path: now.pathOf(name)}
+		for _, name := range c.addedNames {
+			difference := Difference{Kind: DiffAdded, Type: name.typ, Path: newPaths.pathOf(name)}
 			if from := removed[name.ino]; len(from) > 0 {
 				difference.Kind = DiffRenamed
-				difference.OldPath = old.pathOf(from[0])
+				difference.OldPath = oldPaths.pathOf(from[0])
 				removed[name.ino] = from[1:]
 			}
 			if !yield(difference) {
@@ -236,22 +236,22 @@ func (c *comparison) differences(old, now *pathsIn) iter.Seq[Difference] {
 
 		for _, names := range removed {
 			for _, name := range names {
-				if !yield(Difference{Kind: DiffRemoved, Type: name.typ, Path: old.pathOf(name)}) {
+				if !yield(Difference{Kind: DiffRemoved, Type: name.typ, Path: oldPaths.pathOf(name)}) {
 					return
 				}
 			}
 		}
 
 		for _, name := range modified {
-			if !yield(Difference{Kind: DiffModified, Type: name.typ, Path: now.pathOf(name)}) {
+			if !yield(Difference{Kind: DiffModified, Type: name.typ, Path: newPaths.pathOf(name)}) {
 				return
 			}
 		}
 	}
 }
 
-// pathsIn finds paths in a snapshot. It keeps the first error.
-type pathsIn struct {
+// pathFinder finds paths in a snapshot. It keeps the first error.
+type pathFinder struct {
 	ctx      context.Context
 	base     *txn.Base
 	root     schema.Ino
@@ -260,12 +260,12 @@ type pathsIn struct {
 
 	// dirs has the directories above the expected names, with the zero value until they are found.
 	// Their siblings are not kept, because there can be any number of them.
-	dirs map[schema.Ino]placed
+	dirs map[schema.Ino]placedName
 }
 
 // read calls fn for the entries of a directory, and returns its parent. If fn is nil, it only finds
 // the parent.
-func (p *pathsIn) read(dir schema.Ino, fn func(entry placed)) (parent schema.Ino) {
+func (p *pathFinder) read(dir schema.Ino, fn func(entry placedName)) (parent schema.Ino) {
 	for next := uint64(0); next < schema.EndCookie && p.err == nil; {
 		p.err = p.base.Inspect(func(tx *txn.Tx) error {
 			inode := tx.VersionOf(p.root, dir, p.snapshot)
@@ -283,7 +283,7 @@ func (p *pathsIn) read(dir schema.Ino, fn func(entry placed)) (parent schema.Ino
 			var entries []schema.DirEntry
 			entries, next = tx.EntryPage(inode, next, schema.EndCookie, txn.StepRecords)
 			for _, entry := range entries {
-				fn(placed{ino: entry.Ino.Real(), dir: dir, typ: entry.Type, name: entry.Name})
+				fn(placedName{ino: entry.Ino.Real(), dir: dir, typ: entry.Type, name: entry.Name})
 			}
 			return p.ctx.Err()
 		})
@@ -292,17 +292,17 @@ func (p *pathsIn) read(dir schema.Ino, fn func(entry placed)) (parent schema.Ino
 }
 
 // parentOf returns the parent of a directory, or 0 if the snapshot has no such directory.
-func (p *pathsIn) parentOf(dir schema.Ino) schema.Ino { return p.read(dir, nil /* fn */) }
+func (p *pathFinder) parentOf(dir schema.Ino) schema.Ino { return p.read(dir, nil /* fn */) }
 
 // expect notes the directories above some names, so that each of their parents is read only once.
 // It works upward level by level, so that a few deep trees cannot take all the room.
-func (p *pathsIn) expect(lists ...[]placed) {
-	p.dirs = map[schema.Ino]placed{}
+func (p *pathFinder) expect(lists ...[]placedName) {
+	p.dirs = map[schema.Ino]placedName{}
 	var queue []schema.Ino
 	enqueue := func(dir schema.Ino) {
 		_, expected := p.dirs[dir]
 		if !expected && dir != p.root && dir != 0 {
-			p.dirs[dir] = placed{} // nameOf fills it in
+			p.dirs[dir] = placedName{} // nameOf fills it in
 			queue = append(queue, dir)
 		}
 	}
@@ -320,7 +320,7 @@ func (p *pathsIn) expect(lists ...[]placed) {
 }
 
 // nameOf returns the name of a directory, or the zero value if it has changed meanwhile.
-func (p *pathsIn) nameOf(dir schema.Ino) placed {
+func (p *pathFinder) nameOf(dir schema.Ino) placedName {
 	name := p.dirs[dir]
 	if name.ino != 0 {
 		return name
@@ -328,7 +328,7 @@ func (p *pathsIn) nameOf(dir schema.Ino) placed {
 
 	// The expected siblings are noted on the way, so that the parent is not read again for them.
 	parent := p.parentOf(dir)
-	p.read(parent, func(entry placed) {
+	p.read(parent, func(entry placedName) {
 		if _, expected := p.dirs[entry.ino]; expected {
 			p.dirs[entry.ino] = entry
 		}
@@ -340,7 +340,7 @@ func (p *pathsIn) nameOf(dir schema.Ino) placed {
 }
 
 // pathOf returns the path of a name. "?" stands for a beginning that is unknown or too long.
-func (p *pathsIn) pathOf(entry placed) string {
+func (p *pathFinder) pathOf(entry placedName) string {
 	names := []string{entry.name} // innermost first
 	length := 1 + len(entry.name)
 	for entry.ino != p.root && entry.dir != p.root {
@@ -359,21 +359,21 @@ func (p *pathsIn) pathOf(entry placed) string {
 
 // names returns the names of the files, and stops at limit. It walks the tree only if the hints in
 // the inodes do not lead to them, which takes a hard link.
-func (p *pathsIn) names(files []modifiedFile, limit int) []placed {
-	found := map[placed]bool{}
+func (p *pathFinder) names(files []modifiedFile, limit int) []placedName {
+	found := map[placedName]bool{}
 	lacking := map[schema.Ino]uint32{} // how many names of each file are still to be found
 	hints := map[schema.Ino]bool{}
 	for _, file := range files {
 		if file.ino == p.root {
 			// The top directory has no entry, and its empty name gives the path "/".
-			found[placed{ino: file.ino, typ: schema.TypeDir}] = true
+			found[placedName{ino: file.ino, typ: schema.TypeDir}] = true
 			continue
 		}
-		lacking[file.ino] = file.names
+		lacking[file.ino] = file.nameCount
 		hints[file.parent] = true
 	}
 
-	note := func(entry placed) {
+	note := func(entry placedName) {
 		if len(found) >= limit {
 			clear(lacking) // this ends the search
 		}
@@ -395,7 +395,7 @@ func (p *pathsIn) names(files []modifiedFile, limit int) []placed {
 	for len(stack) > 0 && len(lacking) > 0 && p.err == nil {
 		dir := stack[len(stack)-1]
 		stack = stack[:len(stack)-1]
-		p.read(dir, func(entry placed) {
+		p.read(dir, func(entry placedName) {
 			note(entry)
 			if entry.typ == schema.TypeDir {
 				stack = append(stack, entry.ino)

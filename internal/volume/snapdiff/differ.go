@@ -23,18 +23,24 @@ type differ struct {
 	files        *filedata.Files
 	dataset      *schema.Dataset
 	base, target *schema.Snapshot // base may be nil
-	at           cursor
+	cursor       cursor
 	// budget is the number of records that may still be read or changed.
 	budget int
 	// emit takes a change, or returns false if the change must wait. It may shorten a ChangeData
 	// that has a source to whole blocks.
 	emit func(change *Change) bool
-	// sent is not nil if data is copied rather than shared. Holes are then left out, and it lists
-	// the files with several names that need not be sent again.
-	sent    sentFiles
-	refused *cause.Error
-	live    uint64 // SendOptions.Live
+	// sentFiles is not nil if data is copied rather than shared. Holes are then left out, and it
+	// lists the files with several names that need not be sent again.
+	sentFiles sentFiles
+	refusal   *cause.Error
+	liveIndex uint64 // SendOptions.Live
 }
+
+// readsLiveFiles reports whether the target is the current files, rather than a snapshot.
+func (d *differ) readsLiveFiles() bool { return d.liveIndex != 0 }
+
+// copiesData reports whether data is copied, rather than shared within the volume.
+func (d *differ) copiesData() bool { return d.sentFiles != nil }
 
 // cursor is the position of a differ.
 type cursor struct {
@@ -57,8 +63,8 @@ const (
 	partInode   = 0
 	partContent = 1
 
-	// differPage is the number of records that a differ reads at once.
-	differPage = 32
+	// differPageRecords is the number of records that a differ reads at once.
+	differPageRecords = 32
 	// An encoded cursor has four numbers, and then two for each level of its stack.
 	cursorHeaderBytes = 32
 	cursorLevelBytes  = 16
@@ -98,11 +104,12 @@ func (c *cursor) decode(data []byte) bool {
 // run emits changes until there are no more, which it reports, or until it has to wait.
 func (d *differ) run() (done bool) {
 	step := d.nextChanged
-	if d.base == nil {
+	walksWholeTree := d.base == nil
+	if walksWholeTree {
 		step = d.nextEntries
 	}
 
-	for d.at.pass < passDone {
+	for d.cursor.pass < passDone {
 		if !step() {
 			break
 		}
@@ -110,7 +117,7 @@ func (d *differ) run() (done bool) {
 			break
 		}
 	}
-	return d.at.pass == passDone && d.tx.Status() == nfsstatus.OK
+	return d.cursor.pass == passDone && d.tx.Status() == nfsstatus.OK
 }
 
 // spend takes records from the budget, and reports whether the differ can continue.
@@ -121,8 +128,8 @@ func (d *differ) spend(records int) bool {
 
 // refuse records why the differ has failed, unless it has failed before. refusal may be nil.
 func (d *differ) refuse(refusal *cause.Error) {
-	if d.refused == nil {
-		d.refused = refusal
+	if d.refusal == nil {
+		d.refusal = refusal
 	}
 }
 
@@ -132,14 +139,14 @@ func (d *differ) version(ino schema.Ino, snapshot *schema.Snapshot) *schema.Inod
 		return nil
 	}
 	// A live differ reads the current files in place of a snapshot (SendOptions.Live).
-	if d.live != 0 {
+	if d.readsLiveFiles() {
 		return d.liveInode(ino)
 	}
 	return d.tx.VersionOf(d.dataset.Root, ino, snapshot)
 }
 
-// changed returns the next inodes that have changed between the snapshots.
-func (d *differ) changed() (inos []schema.Ino) {
+// changedInodes returns the next inodes that have changed between the snapshots.
+func (d *differ) changedInodes() (inos []schema.Ino) {
 	// A schema.ChangedKey is a prefix byte and three numbers, of which the epoch is the second.
 	const keyBytes, epochStart, epochEnd = 25, 9, 17
 
@@ -150,7 +157,7 @@ func (d *differ) changed() (inos []schema.Ino) {
 		found := false
 		d.tx.Records.Scan(schema.ChangedKey(root, epoch, 0), schema.ChangedKey(root, end, 0), func(key, _ []byte) bool {
 			found = len(key) == keyBytes && schema.ReadNumbers(key[epochStart:epochEnd], &epoch)
-			return false
+			return false // only the first record is needed
 		})
 		if !found {
 			break
@@ -158,31 +165,31 @@ func (d *differ) changed() (inos []schema.Ino) {
 
 		// Only the lowest numbers of all epochs are kept. Beyond them, the list could have gaps,
 		// because each epoch is read only in part.
-		inos = append(inos, d.tx.ChangedPage(root, epoch, d.at.ino, differPage)...)
+		inos = append(inos, d.tx.ChangedPage(root, epoch, d.cursor.ino, differPageRecords)...)
 		slices.Sort(inos)
 		inos = slices.Compact(inos)
-		inos = inos[:min(len(inos), differPage)]
+		inos = inos[:min(len(inos), differPageRecords)]
 	}
 	return inos
 }
 
 // nextChanged deals with some changed inodes, and reports whether the differ can continue.
 func (d *differ) nextChanged() bool {
-	inos := d.changed()
+	inos := d.changedInodes()
 	if len(inos) == 0 {
-		d.at = cursor{pass: d.at.pass + 1}
+		d.cursor = cursor{pass: d.cursor.pass + 1}
 	}
 
 	for _, ino := range inos {
 		// The position within a file is kept only for the file at which the last step stopped.
-		if ino != d.at.ino {
-			d.at = cursor{pass: d.at.pass, ino: ino}
+		if ino != d.cursor.ino {
+			d.cursor = cursor{pass: d.cursor.pass, ino: ino}
 		}
 		if !d.emitChanged(ino) {
 			return false
 		}
 
-		d.at = cursor{pass: d.at.pass, ino: ino + 1}
+		d.cursor = cursor{pass: d.cursor.pass, ino: ino + 1}
 		if !d.spend(1) {
 			return false
 		}
@@ -200,7 +207,7 @@ func (d *differ) emitChanged(ino schema.Ino) (done bool) {
 
 	// The first pass emits everything but new names. Those wait until all old ones are removed, so
 	// that a directory never has two.
-	if d.at.pass == passRemove {
+	if d.cursor.pass == passRemove {
 		return d.emitFile(before, after)
 	}
 	if after != nil && after.Type == schema.TypeDir {
@@ -213,24 +220,24 @@ func (d *differ) emitChanged(ino schema.Ino) (done bool) {
 // whether the differ can continue.
 func (d *differ) nextEntries() bool {
 	switch {
-	case d.at.pass == passRemove:
+	case d.cursor.pass == passRemove:
 		// The first pass of a walk has only the root, which no entry leads to.
 		root := d.version(d.dataset.Root, d.target)
 		if !d.emitFile(nil /* before */, root) {
 			return false
 		}
-		d.at = cursor{pass: passAdd, stack: []schema.DirentID{{Dir: d.dataset.Root}}}
-	case len(d.at.stack) == 0:
-		d.at = cursor{pass: passDone}
+		d.cursor = cursor{pass: passAdd, stack: []schema.DirentID{{Dir: d.dataset.Root}}}
+	case len(d.cursor.stack) == 0:
+		d.cursor = cursor{pass: passDone}
 		return true
 	}
 
-	top := &d.at.stack[len(d.at.stack)-1]
+	top := &d.cursor.stack[len(d.cursor.stack)-1]
 	dir := d.version(top.Dir, d.target)
 
 	// After returning to a directory that was dropped from the stack, the walk must find its place
-	// there again. d.at.ino is then the subdirectory that it came from.
-	seeking := d.at.ino != 0
+	// there again. d.cursor.ino is then the subdirectory that it came from.
+	seeking := d.cursor.ino != 0
 	soughtInVain := seeking && top.Cookie >= schema.EndCookie
 	if dir == nil || dir.Type != schema.TypeDir || soughtInVain {
 		d.refuse(schema.Refuse(cause.Conflict, "the position in the snapshot of %s is invalid", d.dataset.Path))
@@ -250,9 +257,9 @@ func (d *differ) seekFinished(dir *schema.Inode, top *schema.DirentID) bool {
 	entries, next := d.walkPage(dir, top.Cookie)
 	top.Cookie = next
 	for _, entry := range entries {
-		if entry.Ino.Real() == d.at.ino {
+		if entry.Ino.Real() == d.cursor.ino {
 			top.Cookie = entry.Cookie + 1
-			d.at.ino = 0
+			d.cursor.ino = 0
 			break
 		}
 	}
@@ -267,7 +274,8 @@ func (d *differ) walkDirectory(dir *schema.Inode, top *schema.DirentID) bool {
 		top.Cookie = entry.Cookie
 		child := d.version(entry.Ino.Real(), d.target)
 		if child == nil {
-			d.tx.Corrupt("an entry of a snapshot", schema.DirentKey(top.Dir, entry.Cookie))
+			// The transaction keeps the error.
+			_ = d.tx.Corrupt("an entry of a snapshot", schema.DirentKey(top.Dir, entry.Cookie))
 			return false
 		}
 		if !d.emitChild(dir, entry, child) {
@@ -275,14 +283,14 @@ func (d *differ) walkDirectory(dir *schema.Inode, top *schema.DirentID) bool {
 		}
 
 		top.Cookie = entry.Cookie + 1
-		d.at.part = partInode
-		d.at.pos = 0
+		d.cursor.part = partInode
+		d.cursor.pos = 0
 
 		if child.Entries > 0 {
 			// The outermost directories are dropped from the stack, to bound the cursor's size.
-			d.at.stack = append(d.at.stack, schema.DirentID{Dir: child.Ino.Real()})
-			excess := max(0, len(d.at.stack)-d.tx.Base.WalkLevels)
-			d.at.stack = d.at.stack[excess:]
+			d.cursor.stack = append(d.cursor.stack, schema.DirentID{Dir: child.Ino.Real()})
+			excess := max(0, len(d.cursor.stack)-d.tx.Base.WalkLevels)
+			d.cursor.stack = d.cursor.stack[excess:]
 			return true
 		}
 		if !d.spend(2) { // the entry and its inode
@@ -293,12 +301,12 @@ func (d *differ) walkDirectory(dir *schema.Inode, top *schema.DirentID) bool {
 	switch {
 	case next != schema.EndCookie:
 		top.Cookie = next
-	case len(d.at.stack) == 1 && top.Dir != d.dataset.Root:
+	case len(d.cursor.stack) == 1 && top.Dir != d.dataset.Root:
 		// The parent was dropped from the stack, so the position in it must be found again.
-		d.at.ino = top.Dir
+		d.cursor.ino = top.Dir
 		*top = schema.DirentID{Dir: dir.Parent.Real()}
 	default:
-		d.at.stack = d.at.stack[:len(d.at.stack)-1]
+		d.cursor.stack = d.cursor.stack[:len(d.cursor.stack)-1]
 	}
 	return true
 }
@@ -306,7 +314,7 @@ func (d *differ) walkDirectory(dir *schema.Inode, top *schema.DirentID) bool {
 // emitChild emits a file that a walk has met, unless it was sent under another name, and then its
 // entry in dir.
 func (d *differ) emitChild(dir *schema.Inode, entry schema.DirEntry, child *schema.Inode) (done bool) {
-	if !d.sent.has(child.Ino) {
+	if !d.sentFiles.has(child.Ino) {
 		if !d.emitFile(nil /* before */, child) {
 			return false
 		}
@@ -316,8 +324,8 @@ func (d *differ) emitChild(dir *schema.Inode, entry schema.DirEntry, child *sche
 	}
 
 	hasOtherNames := child.Type != schema.TypeDir && child.Nlink > 1
-	if d.sent != nil && hasOtherNames {
-		d.sent.add(child.Ino)
+	if d.copiesData() && hasOtherNames {
+		d.sentFiles.add(child.Ino)
 	}
 	return true
 }
@@ -337,7 +345,7 @@ func (d *differ) emitFile(before, after *schema.Inode) (done bool) {
 		inline, fresh = d.compareContent(before, after)
 	}
 
-	if d.at.part == partInode {
+	if d.cursor.part == partInode {
 		change := Change{Kind: ChangeGone, ID: id, before: before, after: after}
 		if after != nil {
 			change.Kind = ChangeInode
@@ -351,20 +359,20 @@ func (d *differ) emitFile(before, after *schema.Inode) (done bool) {
 		if !d.emit(&change) {
 			return false
 		}
-		d.at.part = partContent
-		d.at.pos = 0
+		d.cursor.part = partContent
+		d.cursor.pos = 0
 	}
 
 	switch {
 	case isFile && after.Inline:
 		// Inline content is one change, which the cursor counts as one block.
-		contentDue := fresh && len(inline) > 0 && d.at.pos == 0
+		contentDue := fresh && len(inline) > 0 && d.cursor.pos == 0
 		if contentDue {
 			if !d.emit(&Change{Kind: ChangeData, ID: id, Len: after.Size, Data: inline}) {
 				return false
 			}
 		}
-		d.at.pos = 1
+		d.cursor.pos = 1
 	case fresh:
 		return d.emitBlocks(id, nil /* before */, after)
 	case isFile:
@@ -396,7 +404,8 @@ func (d *differ) compareContent(before, after *schema.Inode) (inline []byte, fre
 func (d *differ) emitName(kind ChangeKind, dir *schema.Inode, entry schema.DirEntry) (done bool) {
 	child, status := d.tx.Record(entry.Ino.Real())
 	if status != nfsstatus.OK {
-		d.tx.Corrupt("an entry of a snapshot", schema.DirentKey(dir.Ino.Real(), entry.Cookie))
+		// The transaction keeps the error.
+		_ = d.tx.Corrupt("an entry of a snapshot", schema.DirentKey(dir.Ino.Real(), entry.Cookie))
 		return false
 	}
 
@@ -412,11 +421,11 @@ func (d *differ) emitName(kind ChangeKind, dir *schema.Inode, entry schema.DirEn
 
 // emitEntries emits a change for each entry of dir that other lacks. other may be nil.
 func (d *differ) emitEntries(kind ChangeKind, dir, other *schema.Inode) (done bool) {
-	for d.at.pos < schema.EndCookie {
-		entries, next := d.tx.EntryPage(dir, d.at.pos, schema.EndCookie, txn.ListPage)
+	for d.cursor.pos < schema.EndCookie {
+		entries, next := d.tx.EntryPage(dir, d.cursor.pos, schema.EndCookie, txn.ListPage)
 		var others []schema.DirEntry
 		if other != nil {
-			others, next = d.tx.EntryPage(other, d.at.pos, next, txn.ListPage)
+			others, next = d.tx.EntryPage(other, d.cursor.pos, next, txn.ListPage)
 		}
 
 		for _, entry := range entries {
@@ -426,7 +435,7 @@ func (d *differ) emitEntries(kind ChangeKind, dir, other *schema.Inode) (done bo
 				continue
 			}
 
-			d.at.pos = entry.Cookie
+			d.cursor.pos = entry.Cookie
 			// After a disk error, the entry may only seem to be missing from others.
 			if d.tx.Status() != nfsstatus.OK {
 				return false
@@ -434,7 +443,7 @@ func (d *differ) emitEntries(kind ChangeKind, dir, other *schema.Inode) (done bo
 			if !d.emitName(kind, dir, entry) {
 				return false
 			}
-			d.at.pos++
+			d.cursor.pos++
 			if !d.spend(1) {
 				return false
 			}
@@ -446,8 +455,8 @@ func (d *differ) emitEntries(kind ChangeKind, dir, other *schema.Inode) (done bo
 
 		// A page is charged even if it has no changes, so that a large directory takes several
 		// steps.
-		d.at.pos = next
-		if !d.spend(differPage) {
+		d.cursor.pos = next
+		if !d.spend(differPageRecords) {
 			return false
 		}
 	}
@@ -466,27 +475,28 @@ func containsEntry(page []schema.DirEntry, entry schema.DirEntry) bool {
 // Shared blocks never change, so it compares their addresses.
 func (d *differ) emitBlocks(id schema.FileID, before, after *schema.Inode) (done bool) {
 	end := content.BlocksTo(after.Size)
-	for d.at.pos < end {
-		wanted, next := d.files.ExtentPage(after, d.at.pos, end, differPage)
+	for d.cursor.pos < end {
+		wanted, next := d.files.ExtentPage(after, d.cursor.pos, end, differPageRecords)
 		var had []filedata.Extent
-		if before != nil && d.at.pos < content.BlocksTo(before.Size) {
-			had, next = d.files.ExtentPage(before, d.at.pos, min(next, content.BlocksTo(before.Size)), differPage)
+		if before != nil && d.cursor.pos < content.BlocksTo(before.Size) {
+			had, next = d.files.ExtentPage(before, d.cursor.pos, min(next, content.BlocksTo(before.Size)),
+				differPageRecords)
 		}
 
-		for d.at.pos < next {
+		for d.cursor.pos < next {
 			// Both sides are compared up to the nearer end of an extent or gap.
-			from := extentAt(had, d.at.pos, next)
-			to := extentAt(wanted, d.at.pos, next).Clip(0, from.End)
+			oldExtent := extentAt(had, d.cursor.pos, next)
+			newExtent := extentAt(wanted, d.cursor.pos, next).Clip(0, oldExtent.End)
 			if d.tx.Status() != nfsstatus.OK {
 				return false
 			}
-			if !d.emitExtent(id, after, from, to) {
+			if !d.emitExtent(id, after, oldExtent, newExtent) {
 				return false
 			}
 
 			// A file that is finished counts as done even if the budget has just run out.
 			canContinue := d.spend(1)
-			if !canContinue && d.at.pos < end {
+			if !canContinue && d.cursor.pos < end {
 				return false
 			}
 		}
@@ -521,23 +531,20 @@ func sameBlocks(a, b filedata.Extent) bool {
 	return a.At == b.At && bytes.Equal(a.Patch, b.Patch)
 }
 
-// emitExtent emits at most one change, which makes the start of the extent from equal to that of
-// the extent to, and advances the cursor. to is a part of file, and not longer than from. An extent
-// without a File is a gap.
-func (d *differ) emitExtent(id schema.FileID, file *schema.Inode, from, to filedata.Extent) bool {
-	same := sameBlocks(from, to)
-
-	copiesData := d.sent != nil && to.File != 0
-	if copiesData && !same {
+// emitExtent emits at most one change, which makes the start of oldExtent equal to that of
+// newExtent, and advances the cursor. newExtent is a part of file, and not longer than oldExtent.
+func (d *differ) emitExtent(id schema.FileID, file *schema.Inode, oldExtent, newExtent filedata.Extent) bool {
+	same := sameBlocks(oldExtent, newExtent)
+	if d.copiesData() && !isGap(newExtent) && !same {
 		// A copy leaves out the holes within an extent, so it takes one run at a time.
-		to = d.firstRun(to)
-		same = from.File == 0 && to.File == 0 // both are gaps
+		newExtent = d.firstRun(newExtent)
+		same = isGap(oldExtent) && isGap(newExtent)
 	}
 
-	start := to.First * content.BlockBytes
-	end := min(to.End*content.BlockBytes, file.Size)
+	start := newExtent.First * content.BlockBytes
+	end := min(newExtent.End*content.BlockBytes, file.Size)
 	change := Change{Kind: ChangeZero, ID: id, Off: start, Len: end - start}
-	if to.File != 0 {
+	if !isGap(newExtent) {
 		change.Kind = ChangeData
 		change.source = file
 	}
@@ -548,9 +555,12 @@ func (d *differ) emitExtent(id schema.FileID, file *schema.Inode, from, to filed
 	}
 
 	// The change may be shorter now than the extent; see differ.emit.
-	d.at.pos += content.BlocksTo(change.Len)
+	d.cursor.pos += content.BlocksTo(change.Len)
 	return true
 }
+
+// isGap reports whether an extent stands for a range without stored blocks.
+func isGap(extent filedata.Extent) bool { return extent.File == 0 }
 
 // firstRun returns the hole with which an extent starts, as a gap. If it starts with data, it
 // returns the data up to the first hole, but no more than fits in a batch.

@@ -29,7 +29,7 @@ func checkUnchanged(tx *txn.Tx, ino schema.Ino, index uint64) *cause.Error {
 
 // liveInode returns the current version of an inode, or nil.
 func (d *differ) liveInode(ino schema.Ino) *schema.Inode {
-	d.refuse(checkUnchanged(d.tx, ino, d.live))
+	d.refuse(checkUnchanged(d.tx, ino, d.liveIndex))
 	inode, _ := d.tx.Newest(ino) // the caller reports a missing one
 	return inode
 }
@@ -37,7 +37,7 @@ func (d *differ) liveInode(ino schema.Ino) *schema.Inode {
 // fileID returns the ID of an inode in the changes.
 func (d *differ) fileID(inode *schema.Inode) schema.FileID {
 	// Current files may still belong to different datasets, whose IDs can collide.
-	if d.live != 0 && inode.Ino != d.dataset.Root {
+	if d.readsLiveFiles() && inode.Ino != d.dataset.Root {
 		return schema.RootID + schema.FileID(inode.Ino)
 	}
 	return d.dataset.FileID(inode)
@@ -46,13 +46,14 @@ func (d *differ) fileID(inode *schema.Inode) schema.FileID {
 // walkPage returns the entries of a directory from a cookie on, without nested datasets. next is
 // the cookie of the next page, or schema.EndCookie.
 func (d *differ) walkPage(dir *schema.Inode, from uint64) (entries []schema.DirEntry, next uint64) {
-	if d.live == 0 {
-		return d.tx.EntryPage(dir, from, schema.EndCookie, differPage)
+	if !d.readsLiveFiles() {
+		return d.tx.EntryPage(dir, from, schema.EndCookie, differPageRecords)
 	}
 
 	next = schema.EndCookie
-	d.tx.Dirents.Scan(dir.Ino, from, next, func(cookie uint64, entry *schema.Dirent) bool {
-		if len(entries) == differPage {
+	// The transaction keeps any error of the disk.
+	_ = d.tx.Dirents.Scan(dir.Ino, from, next, func(cookie uint64, entry *schema.Dirent) bool {
+		if len(entries) == differPageRecords {
 			next = cookie
 			return false
 		}

@@ -34,7 +34,8 @@ func (in *receiver) resolve(id schema.FileID) *schema.Inode {
 		ino = in.dataset.Root
 	} else if origin := in.tx.Records.Get(schema.OriginKey(in.dataset.Root, id)); origin != nil {
 		if !schema.ReadNumbers(origin, (*uint64)(&ino)) {
-			in.tx.Corrupt("an origin", schema.OriginKey(in.dataset.Root, id))
+			// The transaction keeps the error.
+			_ = in.tx.Corrupt("an origin", schema.OriginKey(in.dataset.Root, id))
 		}
 	}
 

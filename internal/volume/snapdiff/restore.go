@@ -33,7 +33,7 @@ func (tr *Runner) Restore(export string, changes []Change) error {
 	for i := range changes {
 		change := &changes[i]
 		var refusal *cause.Error
-		tr.numbered(change.Attr.Ino, func() { refusal = receiver.apply(change) })
+		tr.createWithNumber(change.Attr.Ino, func() { refusal = receiver.apply(change) })
 		if refusal != nil {
 			return refusal
 		}
@@ -66,7 +66,7 @@ func (tr *Runner) restoreDataset(export string, root schema.Ino) (dest *schema.D
 	// The parents are created first, so that none of them takes the number. If that fails,
 	// emptyDataset meets the same error.
 	_, _ = tr.datasets.ExportDir(&schema.ExportSpec{Path: path.Dir(export)})
-	tr.numbered(root, func() { dest, refusal = tr.emptyDataset(export, false /* nesting */) })
+	tr.createWithNumber(root, func() { dest, refusal = tr.emptyDataset(export, false /* nesting */) })
 	if refusal != nil {
 		return nil, refusal
 	}
@@ -77,9 +77,9 @@ func (tr *Runner) restoreDataset(export string, root schema.Ino) (dest *schema.D
 	return dest, nil
 }
 
-// numbered calls create, which creates at most one inode. That gets the number ino, unless ino is 0
-// or is taken, as by a file that had names in two exports.
-func (tr *Runner) numbered(ino schema.Ino, create func()) {
+// createWithNumber calls create, which creates at most one inode. That gets the number ino, unless
+// ino is 0 or is taken, as by a file that had names in two exports.
+func (tr *Runner) createWithNumber(ino schema.Ino, create func()) {
 	next := tr.tx.State.NextIno
 	if ino != 0 && ino < next {
 		if _, status := tr.tx.Record(ino); status == nfsstatus.ErrStale {

@@ -127,30 +127,30 @@ func (tr *Runner) checkNestedExports(dest *schema.Dataset, snapshot *schema.Snap
 func (tr *Runner) sameParents(inner, dest *schema.Dataset, snapshot *schema.Snapshot) bool {
 	// The path is followed in the snapshot and in the current files side by side. A snapshot
 	// without its Number shows the real inode numbers, which can be compared with the current ones.
-	then := tr.tx.VersionOf(dest.Root, dest.Root, &schema.Snapshot{Index: snapshot.Index})
-	now, status := tr.tx.Newest(dest.Root)
+	oldDir := tr.tx.VersionOf(dest.Root, dest.Root, &schema.Snapshot{Index: snapshot.Index})
+	currentDir, status := tr.tx.Newest(dest.Root)
 	if status != nfsstatus.OK {
 		return false
 	}
 
 	relative := strings.TrimPrefix(inner.Path[len(dest.Path):], "/")
 	for name := range strings.SplitSeq(relative, "/") {
-		if then == nil {
+		if oldDir == nil {
 			return false
 		}
-		if now, status = tr.tree.Lookup(nil /* cred */, now, name); status != nfsstatus.OK {
+		if currentDir, status = tr.tree.Lookup(nil /* cred */, currentDir, name); status != nfsstatus.OK {
 			return false
 		}
 
-		oldIno, existed := tr.lookupInSnapshot(then, name)
-		reachedNested := now.Dataset != dest.Root
+		oldIno, existed := tr.lookupInSnapshot(oldDir, name)
+		reachedNested := currentDir.Dataset != dest.Root
 		if reachedNested {
 			return !existed
 		}
-		if !existed || oldIno != now.Ino {
+		if !existed || oldIno != currentDir.Ino {
 			return false
 		}
-		then = tr.tx.VersionOf(dest.Root, now.Ino, then.View.Snapshot)
+		oldDir = tr.tx.VersionOf(dest.Root, currentDir.Ino, oldDir.View.Snapshot)
 	}
 	return true
 }
@@ -510,9 +510,10 @@ func (tr *Runner) Continue(worker *dataset.Worker, root schema.Ino) (done bool, 
 		target:  source.WithIndex(transfer.Target),
 		budget:  max(worker.Budget, 1),
 	}
-	validCursor := differ.at.decode(transfer.Cursor)
+	validCursor := differ.cursor.decode(transfer.Cursor)
 	if differ.target == nil || !validCursor {
-		tr.tx.Corrupt("a transfer", schema.NumberKey(schema.PrefixDataset, uint64(root)))
+		// The transaction keeps the error.
+		_ = tr.tx.Corrupt("a transfer", schema.NumberKey(schema.PrefixDataset, uint64(root)))
 		return true, nil
 	}
 
@@ -530,12 +531,12 @@ func (tr *Runner) Continue(worker *dataset.Worker, root schema.Ino) (done bool, 
 	done = differ.run()
 	worker.Budget = differ.budget
 	if refusal == nil {
-		refusal = differ.refused
+		refusal = differ.refusal
 	}
 
 	// The cursor is saved after a refusal too, so that the next step does not repeat the changes
 	// that this one has made.
-	transfer.Cursor = differ.at.encode()
+	transfer.Cursor = differ.cursor.encode()
 	transfer.Finishing = done
 	transfer.Stalled = stallReason(refusal)
 	tr.tx.Datasets.Edit(dest).Transfer = transfer

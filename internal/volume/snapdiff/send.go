@@ -44,14 +44,14 @@ func Send(
 	ctx context.Context, base *txn.Base, options SendOptions, yield func(changes []Change, cursor []byte) error,
 ) error {
 	sender := sender{base: base, SendOptions: &options, buf: make([]byte, MaxBatchData)}
-	differ := differ{sent: sentFiles{}, emit: sender.add, live: options.Live}
-	if !differ.at.decode(options.Cursor) {
+	differ := differ{sentFiles: sentFiles{}, emit: sender.add, liveIndex: options.Live}
+	if !differ.cursor.decode(options.Cursor) {
 		return schema.Refuse(cause.Invalid, "the position in the snapshot is malformed")
 	}
 
 	for done := false; !done; {
 		sender.changes = sender.changes[:0]
-		sender.room = MaxBatchData
+		sender.bytesLeft = MaxBatchData
 		sender.full = false
 		for !done && !sender.full {
 			var err error
@@ -64,7 +64,7 @@ func Send(
 		if err := sender.read(ctx); err != nil {
 			return err
 		}
-		if err := yield(sender.changes, differ.at.encode()); err != nil {
+		if err := yield(sender.changes, differ.cursor.encode()); err != nil {
 			return err
 		}
 	}
@@ -93,9 +93,9 @@ func differStep(
 	choose func(ds *schema.Dataset) (base, target *schema.Snapshot, ok bool),
 ) (done bool, err error) {
 	err = filedata.Inspect(base, func(tx *txn.Tx, files *filedata.Files) error {
-		differ.dataset, differ.refused = tx.Datasets.At(path)
-		if differ.refused != nil {
-			return differ.refused
+		differ.dataset, differ.refusal = tx.Datasets.At(path)
+		if differ.refusal != nil {
+			return differ.refusal
 		}
 		var ok bool
 		differ.base, differ.target, ok = choose(differ.dataset)
@@ -107,8 +107,8 @@ func differStep(
 		differ.files = files
 		differ.budget = base.StepRecords
 		done = differ.run()
-		if differ.refused != nil {
-			return differ.refused
+		if differ.refusal != nil {
+			return differ.refusal
 		}
 		return ctx.Err()
 	})
@@ -135,18 +135,18 @@ func (s sentFiles) add(ino schema.Ino) {
 type sender struct {
 	base *txn.Base
 	*SendOptions
-	changes []Change
-	room    uint64 // bytes that the batch can still take
-	full    bool
-	buf     []byte
+	changes   []Change
+	bytesLeft uint64 // bytes that the batch can still take
+	full      bool
+	buf       []byte
 }
 
 // add takes a change from the differ, or returns false if the batch is full. It shortens data that
 // is yet to be read to the whole blocks that fit.
 func (s *sender) add(change *Change) bool {
 	unread := change.source != nil
-	blocksLeft := s.room / content.BlockBytes
-	if unread && change.Len > s.room && blocksLeft > 0 {
+	blocksLeft := s.bytesLeft / content.BlockBytes
+	if unread && change.Len > s.bytesLeft && blocksLeft > 0 {
 		change.Len = blocksLeft * content.BlockBytes
 	}
 
@@ -155,7 +155,7 @@ func (s *sender) add(change *Change) bool {
 		size = change.Len
 	}
 	// The first change is taken whatever its size, since no other batch would have more room.
-	tooLarge := len(s.changes) > 0 && size > s.room
+	tooLarge := len(s.changes) > 0 && size > s.bytesLeft
 	s.full = tooLarge || len(s.changes) == MaxBatchChanges
 	if s.full {
 		return false
@@ -168,7 +168,7 @@ func (s *sender) add(change *Change) bool {
 		change.source = &schema.Inode{Ino: change.source.Ino}
 	}
 	s.changes = append(s.changes, *change)
-	s.room -= min(size, s.room)
+	s.bytesLeft -= min(size, s.bytesLeft)
 	return true
 }
 
