@@ -37,14 +37,16 @@ const backupOwner = "backup:"
 type backupJob struct {
 	*job
 	spec config.Backup
-	// known is set while job.newest agrees with the repository and nothing is left to do there.
-	known bool
+	// isSettled is set while job.newestTime agrees with the repository and nothing is left to do
+	// there.
+	isSettled bool
 	// damage is the repository's Session.Damage.
 	damage error
 	// lockedUntil is the newest backup's LockedUntil. job.mu guards it.
 	lockedUntil time.Time
-	// found is damage that a reader has found, and that the repository does not record yet.
-	found atomic.Pointer[finding]
+	// unrecordedFinding is damage that a reader has found, and that the repository does not record
+	// yet.
+	unrecordedFinding atomic.Pointer[finding]
 }
 
 // finding is what a reader has learned about damage in a repository. An empty one only makes the
@@ -52,8 +54,8 @@ type backupJob struct {
 type finding struct {
 	backup repository.Backup
 	err    error
-	// verified holds the changes to Backup.Damaged, by ID.
-	verified map[string]bool
+	// damagedByID holds the changes to Backup.Damaged, by ID.
+	damagedByID map[string]bool
 }
 
 // Locate returns a repository's bucket and key. secret returns the content of a file, or nil for an
@@ -134,7 +136,7 @@ func (b *backupJob) isDue(previous time.Time) bool {
 // step is the body of the job's loop; see job.start.
 func (b *backupJob) step(ctx context.Context) (time.Duration, error) {
 	pause := untilDue(&b.spec, b.state(noAgeLimit).Newest, time.Now())
-	upToDate := b.known && b.found.Load() == nil
+	upToDate := b.isSettled && b.unrecordedFinding.Load() == nil
 	if upToDate && pause > 0 {
 		return pause, b.damage
 	}
@@ -149,8 +151,8 @@ func (b *backupJob) step(ctx context.Context) (time.Duration, error) {
 func (b *backupJob) run(ctx context.Context, request *api.BackupRequest) (repository.Backup, error) {
 	requested := request != nil
 	full := requested && request.Full
-	retrying := !b.known // the last attempt has failed, or was another leader's
-	b.known = false      // until settle has seen this run succeed
+	retrying := !b.isSettled // the last attempt has failed, or was another leader's
+	b.isSettled = false      // until settle has seen this run succeed
 
 	own, err := b.snapshots()
 	if err != nil {
@@ -245,18 +247,18 @@ func (b *backupJob) openRepository(
 
 // recordFinding stores in the repository what a reader has found, if anything.
 func (b *backupJob) recordFinding(ctx context.Context, session *repository.Session) error {
-	found := b.found.Load()
+	found := b.unrecordedFinding.Load()
 	if found == nil {
 		return nil
 	}
 
-	session.NoteVerified(found.verified)
+	session.NoteVerified(found.damagedByID)
 	if err := session.MarkDamaged(ctx, found.backup, found.err); err != nil {
 		return errors.Join(found.err, err)
 	}
 
 	// A finding that has arrived meanwhile stays for the next run.
-	b.found.CompareAndSwap(found, nil)
+	b.unrecordedFinding.CompareAndSwap(found, nil)
 	return nil
 }
 
@@ -288,7 +290,7 @@ func (b *backupJob) resume(
 	}
 
 	// Exports that were removed meanwhile are left out, but not those whose snapshot was deleted.
-	paths = b.remaining(own, paths, pending.ID)
+	paths = b.remainingPaths(own, paths, pending.ID)
 	lacksSnapshot := func(path string) bool { return findSnapshot(own[path], pending.ID) == nil }
 	if len(paths) == 0 || slices.ContainsFunc(paths, lacksSnapshot) {
 		return newest, nil
@@ -343,7 +345,7 @@ func (b *backupJob) settle(ctx context.Context, session *repository.Session, pla
 		err = b.lock(ctx, session, place)
 	}
 
-	b.known = err == nil
+	b.isSettled = err == nil
 	b.damage = session.Damage()
 	if b.damage != nil {
 		b.damage = fmt.Errorf("%w; the next backup will be a full one, and none expires until then", b.damage)
@@ -382,7 +384,7 @@ func (b *backupJob) noteNewest(session *repository.Session) (newest repository.B
 	}
 
 	b.update(func() {
-		b.newest = newest.Time
+		b.newestTime = newest.Time
 		b.lockedUntil = newest.LockedUntil
 	})
 	return newest
@@ -401,7 +403,7 @@ func (b *backupJob) snapshots() (map[string][]dataset.Snapshot, error) {
 			continue
 		}
 
-		snapshots, err := b.owned(info.Path, backupOwner+b.spec.Name)
+		snapshots, err := b.ownedSnapshots(info.Path, backupOwner+b.spec.Name)
 		if errors.Is(err, cause.NotFound) {
 			continue // the export has just been removed
 		}
@@ -532,7 +534,7 @@ func (b *backupJob) saveNew(
 	if err != nil {
 		return next, fmt.Errorf("take a snapshot: %w", err)
 	}
-	next.Omitted, err = b.omitted(paths)
+	next.Omitted, err = b.omittedExports(paths)
 	if err != nil {
 		return next, err
 	}
@@ -543,10 +545,10 @@ func (b *backupJob) saveNew(
 	return b.save(ctx, session, next, paths, base)
 }
 
-// omitted returns the exports that a user might expect in a backup of paths, but that it lacks.
-// paths is sorted, and its snapshots have just been taken. It fails if a new export has taken files
-// from one of them before its snapshot.
-func (b *backupJob) omitted(paths []string) (omitted []string, _ error) {
+// omittedExports returns the exports that a user might expect in a backup of paths, but that it
+// lacks. paths is sorted, and its snapshots have just been taken. It fails if a new export has
+// taken files from one of them before its snapshot.
+func (b *backupJob) omittedExports(paths []string) (omitted []string, _ error) {
 	own, ownErr := b.snapshots()
 	all, listErr := b.Volume.Datasets()
 	for _, info := range all {
@@ -575,10 +577,10 @@ func (b *backupJob) omitted(paths []string) (omitted []string, _ error) {
 	return omitted, listErr
 }
 
-// remaining returns those paths of a backup that are still keys of own. It returns none if a
+// remainingPaths returns those paths of a backup that are still keys of own. It returns none if a
 // removed export has been merged into a remaining one, because the snapshot of that one lacks its
 // files.
-func (b *backupJob) remaining(own map[string][]dataset.Snapshot, paths []string, id string) (kept []string) {
+func (b *backupJob) remainingPaths(own map[string][]dataset.Snapshot, paths []string, id string) (kept []string) {
 	var removed []string
 	for _, path := range paths {
 		if _, ok := own[path]; ok {
@@ -622,7 +624,7 @@ func (b *backupJob) withRemaining(paths []string, id string, attempt func(paths 
 		}
 
 		own, listErr := b.snapshots()
-		remaining := b.remaining(own, paths, id)
+		remaining := b.remainingPaths(own, paths, id)
 
 		// Another attempt is pointless if nothing is left, or if no export has gone.
 		if len(remaining) == 0 || len(remaining) == len(paths) {
@@ -662,7 +664,7 @@ func (b *backupJob) save(
 
 	if all := session.Backups(); errors.Is(err, repository.ErrDamaged) && len(all) > 0 {
 		// The finding makes the next attempt a full backup.
-		b.found.Store(&finding{backup: all[len(all)-1], err: err})
+		b.unrecordedFinding.Store(&finding{backup: all[len(all)-1], err: err})
 	}
 	if err != nil {
 		return next, adviseFull(err)
@@ -678,7 +680,7 @@ func (b *backupJob) sources(
 	ctx context.Context, paths []string, base, id string, sent *tally,
 ) (exports []repository.Export, _ error) {
 	for _, path := range paths {
-		own, err := b.owned(path, backupOwner+b.spec.Name)
+		own, err := b.ownedSnapshots(path, backupOwner+b.spec.Name)
 		if err != nil {
 			return nil, err
 		}
@@ -711,7 +713,7 @@ func (b *backupJob) retained(all []repository.Backup) func(repository.Backup) bo
 
 	b.Jobs.mu.Lock()
 	defer b.Jobs.mu.Unlock()
-	beingRead := b.reading[b.spec.Repository.Location] > 0
+	beingRead := b.readerCounts[b.spec.Repository.Location] > 0
 	return func(backup repository.Backup) bool { return beingRead || keep[backup.ID] }
 }
 
@@ -800,7 +802,8 @@ func (js *Jobs) read(ctx context.Context, from *api.BackupSource, reader readFun
 	where := from.Repository
 	var job *backupJob     // nil if the request names a repository
 	var expected time.Time // of the newest backup that the job knows of
-	if where == (config.Repository{}) {
+	namesJob := where == (config.Repository{})
+	if namesJob {
 		job, err = js.findBackup(ctx, from.Job)
 		if err != nil {
 			return err
@@ -838,9 +841,9 @@ func (js *Jobs) addReaders(location string, delta int) {
 	js.mu.Lock()
 	defer js.mu.Unlock()
 
-	js.reading[location] += delta
-	if js.reading[location] == 0 {
-		delete(js.reading, location)
+	js.readerCounts[location] += delta
+	if js.readerCounts[location] == 0 {
+		delete(js.readerCounts, location)
 	}
 }
 
@@ -852,7 +855,7 @@ func (js *Jobs) passFinding(where *config.Repository, repo *repository.Repositor
 	for _, job := range js.backups {
 		writesThere := job.spec.Repository.Location == where.Location && where.AsOf == ""
 		if writesThere && repo.CheckOwner(job.owner()) == nil {
-			job.found.Store(found)
+			job.unrecordedFinding.Store(found)
 			job.wakeUp()
 		}
 	}
@@ -951,7 +954,7 @@ func verify(
 	}
 
 	// If the finding names no backup, the job only writes the format and the catalog again.
-	forJob := finding{verified: map[string]bool{}}
+	forJob := finding{damagedByID: map[string]bool{}}
 	for _, damage := range checked.Damage {
 		result.Damage = append(result.Damage, repository.DescribeDamage(damage))
 		forJob.err = damage
@@ -962,7 +965,7 @@ func verify(
 		list.Complete = !hasLosses
 		if backup.Damaged != hasLosses {
 			backup.Damaged = hasLosses
-			forJob.verified[backup.ID] = hasLosses
+			forJob.damagedByID[backup.ID] = hasLosses
 		}
 		result.Backups = append(result.Backups, api.VerifiedBackup{
 			Backup:       describe(backup.Backup),
@@ -980,7 +983,7 @@ func verify(
 		}
 	}
 
-	if forJob.err != nil || len(forJob.verified) > 0 {
+	if forJob.err != nil || len(forJob.damagedByID) > 0 {
 		found(forJob)
 	}
 	return result, nil

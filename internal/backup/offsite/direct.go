@@ -33,15 +33,15 @@ type Copy struct {
 	Repair func(ctx context.Context, e *filedata.BlockError) error
 	Admit  func(dir string, bytes int) error
 
-	// taken describes the snapshots that CleanUp must delete.
-	taken dataset.CreateSnapshot
+	// takenSnapshots describes the snapshots that CleanUp must delete.
+	takenSnapshots dataset.CreateSnapshot
 }
 
 // CleanUp deletes the snapshots that BackUp has taken, even if ctx has ended. It may wait for a
 // leader, so the caller should first let go of the volume.
 func (c *Copy) CleanUp(ctx context.Context) {
-	for _, path := range c.taken.Paths {
-		deletion := &dataset.DeleteSnapshot{Path: path, Name: c.taken.Name}
+	for _, path := range c.takenSnapshots.Paths {
+		deletion := &dataset.DeleteSnapshot{Path: path, Name: c.takenSnapshots.Name}
 		err := c.Exec(context.WithoutCancel(ctx), c.Spec.Name, dataset.Command{DeleteSnapshot: deletion})
 		if api.HTTPStatus(err) == http.StatusServiceUnavailable {
 			return // the next leader deletes them, because no job owns them
@@ -167,10 +167,10 @@ func (c *Copy) snapshot(ctx context.Context, id string) error {
 		return nil
 	}
 
-	c.taken = *create
+	c.takenSnapshots = *create
 	if err := c.Exec(ctx, c.Volume.Name(), dataset.Command{CreateSnapshot: create}); err != nil {
 		if api.HTTPStatus(err) == http.StatusServiceUnavailable {
-			c.taken.Paths = nil // CleanUp would only wait for a leader again
+			c.takenSnapshots.Paths = nil // CleanUp would only wait for a leader again
 		}
 		return err
 	}

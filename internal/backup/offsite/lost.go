@@ -80,7 +80,7 @@ func (b *backupJob) checkOpened(
 	catalogFailed := openErr == nil && readErr != nil
 	if !catalogFailed {
 		// An empty finding makes the job look, but must not replace one that describes damage.
-		b.found.CompareAndSwap(nil, &finding{})
+		b.unrecordedFinding.CompareAndSwap(nil, &finding{})
 		b.wakeUp()
 	}
 

@@ -28,25 +28,26 @@ const mirrorOwner = schema.MirrorOwner
 type mirrorJob struct {
 	*job
 	spec config.Mirror
-	// role orders the changes of Dataset.Mirror with the commands of the other side.
-	role     wait.Mutex
+	// roleMu orders the changes of Dataset.Mirror with the commands of the other side.
+	roleMu   wait.Mutex
 	readOnly atomic.Bool
-	// refused says why the read-only side had no room for the last transfer. mu guards it.
-	refused error
-	next    time.Time // when the next transfer is due
+	// noRoomErr says why the read-only side had no room for the last transfer. mu guards it.
+	noRoomErr      error
+	nextTransferAt time.Time // when the next transfer is due
 }
 
 func (m *mirrorJob) status() api.MirrorStatus {
 	return api.MirrorStatus{Export: m.spec.Export, ReadOnly: m.readOnly.Load(), JobState: m.state(m.spec.LagLimit())}
 }
 
-// look returns the export's dataset and the mirror's snapshots, and updates the status from them.
-func (m *mirrorJob) look() (info dataset.Info, own []dataset.Snapshot, err error) {
+// readState returns the export's dataset and the mirror's snapshots, and updates the status from
+// them.
+func (m *mirrorJob) readState() (info dataset.Info, own []dataset.Snapshot, err error) {
 	info, err = m.Volume.Dataset(m.spec.Export)
 	if err != nil {
 		return info, nil, err
 	}
-	own, err = m.owned(m.spec.Export, mirrorOwner)
+	own, err = m.ownedSnapshots(m.spec.Export, mirrorOwner)
 	if err != nil {
 		return info, nil, err
 	}
@@ -54,28 +55,28 @@ func (m *mirrorJob) look() (info dataset.Info, own []dataset.Snapshot, err error
 	m.readOnly.Store(info.Mirror)
 	m.triedSince(own)
 	if received := findSnapshot(own, info.Matches); received != nil && info.Mirror {
-		m.update(func() { m.newest = timeOf(received) })
+		m.update(func() { m.newestTime = timeOf(received) })
 	}
 	return info, own, nil
 }
 
 // step is the body of the job's loop; see job.start.
 func (m *mirrorJob) step(ctx context.Context) (time.Duration, error) {
-	info, _, err := m.look()
+	info, _, err := m.readState()
 	switch {
 	case err != nil:
 		return maxRetry, err
 	case info.Mirror:
 		// The read-only side has nothing to do but to keep reporting a lack of room.
-		m.update(func() { err = m.refused })
+		m.update(func() { err = m.noRoomErr })
 		return maxRetry, err
 	case len(m.spec.To) == 0:
 		return 0, conflict("the export is writable, but the mirror names no cluster to send to: to receive changes, "+
 			"run `holdfast mirror demote %s %s`; "+
 			"to send them, run `holdfast mirror set %[1]s %[2]s --to NODES --certificate-file FILE`",
 			m.Spec().Name, m.spec.Export)
-	case time.Until(m.next) > 0:
-		return time.Until(m.next), nil
+	case time.Until(m.nextTransferAt) > 0:
+		return time.Until(m.nextTransferAt), nil
 	}
 
 	err = m.withPeer(ctx, func(other *peer) error { return m.send(ctx, other, false /* upToNow */) })
@@ -97,7 +98,7 @@ func newestCommon(own []dataset.Snapshot, theirs []string) *dataset.Snapshot {
 
 // send continues an interrupted transfer, or else sends a new snapshot. With upToNow, it does both.
 func (m *mirrorJob) send(ctx context.Context, other *peer, upToNow bool) error {
-	info, own, err := m.look()
+	info, own, err := m.readState()
 	if err != nil {
 		return err
 	}
@@ -112,7 +113,7 @@ func (m *mirrorJob) send(ctx context.Context, other *peer, upToNow bool) error {
 	if common := newestCommon(own, other.state.Snapshots); common != nil {
 		base = common.ID
 		baseBytes = common.Usage.Bytes
-		m.update(func() { m.newest = timeOf(common) })
+		m.update(func() { m.newestTime = timeOf(common) })
 	}
 
 	// A transfer can continue only if it still applies to the state that the other side has.
@@ -175,7 +176,7 @@ func (m *mirrorJob) sendNew(ctx context.Context, other *peer, base string) error
 	if err := m.transfer(ctx, other, base, next); err != nil {
 		return err
 	}
-	m.next = now.Add(m.spec.Interval())
+	m.nextTransferAt = now.Add(m.spec.Interval())
 	return nil
 }
 
@@ -196,7 +197,7 @@ func (m *mirrorJob) keepOnly(ctx context.Context, id string) error {
 // transfer gives the other side the snapshot target, and then deletes the mirror's other snapshots.
 func (m *mirrorJob) transfer(ctx context.Context, other *peer, base string, target schema.SnapshotSpec) error {
 	m.say("waiting for cluster " + other.state.Cluster)
-	own, err := m.owned(m.spec.Export, mirrorOwner)
+	own, err := m.ownedSnapshots(m.spec.Export, mirrorOwner)
 	if err != nil {
 		return err
 	}
@@ -219,7 +220,7 @@ func (m *mirrorJob) transfer(ctx context.Context, other *peer, base string, targ
 		}
 	}
 
-	m.update(func() { m.newest = time.Unix(0, target.Time).UTC() })
+	m.update(func() { m.newestTime = time.Unix(0, target.Time).UTC() })
 	return m.keepOnly(ctx, target.ID)
 }
 
@@ -283,7 +284,7 @@ func (js *Jobs) Mirror(ctx context.Context, request api.MirrorRequest, say func(
 
 // sync implements api.MirrorSync.
 func (m *mirrorJob) sync(ctx context.Context, _ bool) (string, error) {
-	info, _, err := m.look()
+	info, _, err := m.readState()
 	if err != nil {
 		return "", err
 	}
@@ -298,30 +299,30 @@ func (m *mirrorJob) sync(ctx context.Context, _ bool) (string, error) {
 
 // setRole makes the export read-only or writable.
 func (m *mirrorJob) setRole(ctx context.Context, readOnly bool) error {
-	m.role.Lock()
+	m.roleMu.Lock()
 	err := m.command(ctx, dataset.Command{SetMirror: &dataset.SetMirror{Path: m.spec.Export, Mirror: readOnly}})
-	m.role.Unlock()
+	m.roleMu.Unlock()
 	if err != nil {
 		return err
 	}
 
-	m.update(func() { m.refused = nil })
+	m.update(func() { m.noRoomErr = nil })
 	side := "writable"
 	if readOnly {
 		side = "read-only"
 	}
 	m.Note(fmt.Sprintf("export %s is now the %s side of its mirror", m.spec.Export, side))
 
-	if _, err := m.settled(ctx, m.spec.Export); err != nil {
+	if _, err := m.awaitSettled(ctx, m.spec.Export); err != nil {
 		return err
 	}
-	_, _, err = m.look() // updates the status
+	_, _, err = m.readState() // updates the status
 	return err
 }
 
 // promote makes the export writable. The note says which of the other side's changes it has.
 func (m *mirrorJob) promote(ctx context.Context, force bool) (note string, _ error) {
-	info, own, err := m.look()
+	info, own, err := m.readState()
 	if err != nil || !info.Mirror {
 		return "it was already writable", err
 	}
@@ -345,7 +346,7 @@ func (m *mirrorJob) promote(ctx context.Context, force bool) (note string, _ err
 		}
 	}
 
-	m.next = time.Time{} // the first transfer from this side is due at once
+	m.nextTransferAt = time.Time{} // the first transfer from this side is due at once
 	return note, m.setRole(ctx, false /* readOnly */)
 }
 
@@ -368,7 +369,7 @@ func checkHandedOver(other *peerState, own []dataset.Snapshot) error {
 // demote makes the export read-only, and hands its last changes to the other side if that accepts
 // them. The note says what happens next.
 func (m *mirrorJob) demote(ctx context.Context, force bool) (note string, _ error) {
-	info, own, err := m.look()
+	info, own, err := m.readState()
 	if err != nil {
 		return "", err
 	}

@@ -109,11 +109,11 @@ type Jobs struct {
 	changed chan struct{}
 	started *wait.Changes
 
-	mu        sync.Mutex
-	backups   map[string]*backupJob // by name
-	mirrors   map[string]*mirrorJob // by export
-	restoring map[string]bool       // the datasets that are being restored
-	reading   map[string]int        // the number of readers of each location
+	mu           sync.Mutex
+	backups      map[string]*backupJob // by name
+	mirrors      map[string]*mirrorJob // by export
+	restoring    map[string]bool       // the datasets that are being restored
+	readerCounts map[string]int        // the number of readers of each location
 
 	destinations []string // of the running restores
 }
@@ -121,14 +121,14 @@ type Jobs struct {
 // New returns the jobs for a leadership that lasts as long as ctx.
 func New(ctx context.Context, cfg Config) *Jobs {
 	return &Jobs{
-		Config:    cfg,
-		ctx:       ctx,
-		changed:   make(chan struct{}, 1),
-		started:   new(wait.Changes),
-		backups:   map[string]*backupJob{},
-		mirrors:   map[string]*mirrorJob{},
-		restoring: map[string]bool{},
-		reading:   map[string]int{},
+		Config:       cfg,
+		ctx:          ctx,
+		changed:      make(chan struct{}, 1),
+		started:      new(wait.Changes),
+		backups:      map[string]*backupJob{},
+		mirrors:      map[string]*mirrorJob{},
+		restoring:    map[string]bool{},
+		readerCounts: map[string]int{},
 	}
 }
 
@@ -343,13 +343,13 @@ type job struct {
 	turn   chan struct{} // is held during an operation
 	wake   chan struct{} // makes the loop reconsider its pause
 
-	mu       sync.Mutex // guards the following fields
-	newest   time.Time  // of the newest snapshot that was transferred
-	since    time.Time  // stands in for newest while there is none
-	progress string
-	err      error     // of the last attempt
-	failing  time.Time // when the attempts began to fail
-	sent     uint64    // bytes of data
+	mu           sync.Mutex // guards the following fields
+	newestTime   time.Time  // of the newest snapshot that was transferred
+	since        time.Time  // stands in for newestTime while there is none
+	progress     string
+	err          error     // of the last attempt
+	failingSince time.Time // when the attempts began to fail
+	sentBytes    uint64    // bytes of data
 }
 
 func (js *Jobs) newJob(kind, name string) *job {
@@ -484,7 +484,7 @@ func (j *job) report(err error) error {
 
 	// A series of failures keeps the time of its first one. The time is not shown after a success.
 	if j.err == nil {
-		j.failing = time.Now()
+		j.failingSince = time.Now()
 	}
 	j.err = err
 	return err
@@ -512,18 +512,18 @@ func (j *job) state(limit time.Duration) api.JobState {
 	defer j.mu.Unlock()
 
 	state := api.JobState{
-		Newest:    j.newest,
-		Age:       max(0, time.Since(j.newest)),
+		Newest:    j.newestTime,
+		Age:       max(0, time.Since(j.newestTime)),
 		MaxAge:    limit,
 		Progress:  j.progress,
-		SentBytes: j.sent,
+		SentBytes: j.sentBytes,
 	}
-	if j.newest.IsZero() {
+	if j.newestTime.IsZero() {
 		state.Age = max(0, time.Since(j.since))
 	}
 	if j.err != nil {
 		state.Error = j.err.Error()
-		state.FailingFor = time.Since(j.failing)
+		state.FailingFor = time.Since(j.failingSince)
 		state.Cause = cause.Of(j.err)
 	}
 	return state
@@ -552,7 +552,7 @@ func (t *tally) String() string {
 func (j *job) count(doing string, total *tally, changes []snapdiff.Change) {
 	added := total.add(changes)
 	j.update(func() {
-		j.sent += added
+		j.sentBytes += added
 		j.progress = doing + ": " + total.String()
 	})
 }
@@ -629,9 +629,9 @@ func (js *Jobs) command(ctx context.Context, command dataset.Command) error {
 	return js.exec(ctx, volume.EntryDataset, command.Encode())
 }
 
-// settled waits until the volume has finished its own work on a dataset, and returns the dataset.
-// It then has no transfer, or one that needs more changes from its sender.
-func (js *Jobs) settled(ctx context.Context, path string) (info dataset.Info, err error) {
+// awaitSettled waits until the volume has finished its own work on a dataset, and returns the
+// dataset. It then has no transfer, or one that needs more changes from its sender.
+func (js *Jobs) awaitSettled(ctx context.Context, path string) (info dataset.Info, err error) {
 	err = watch(ctx, js.Volume, func() (done bool, err error) {
 		info, err = js.Volume.Dataset(path)
 		if stall := info.Stall(); stall != nil {
@@ -655,8 +655,8 @@ func errStalled(path string, stall error) error {
 	return err
 }
 
-// owned returns an owner's snapshots of a dataset, oldest first.
-func (js *Jobs) owned(path, owner string) ([]dataset.Snapshot, error) {
+// ownedSnapshots returns an owner's snapshots of a dataset, oldest first.
+func (js *Jobs) ownedSnapshots(path, owner string) ([]dataset.Snapshot, error) {
 	all, err := js.Volume.Snapshots(path)
 	return slices.DeleteFunc(all, func(s dataset.Snapshot) bool { return s.Owner != owner }), err
 }

@@ -103,7 +103,7 @@ func (m *mirrorJob) answer(ctx context.Context, handle func(ctx context.Context)
 
 // describe returns what the other side needs to know of this one.
 func (m *mirrorJob) describe(ctx context.Context) (peerState, error) {
-	info, own, err := m.look()
+	info, own, err := m.readState()
 	state := peerState{Cluster: m.Cluster, ReadOnly: info.Mirror, Matches: info.Matches}
 	for i := range own {
 		state.Snapshots = append(state.Snapshots, own[i].ID)
@@ -129,8 +129,8 @@ func (m *mirrorJob) changedSince(ctx context.Context, snapshot *dataset.Snapshot
 
 // whileReadOnly executes a command unless the export has been promoted.
 func (m *mirrorJob) whileReadOnly(ctx context.Context, command dataset.Command) error {
-	m.role.Lock()
-	defer m.role.Unlock()
+	m.roleMu.Lock()
+	defer m.roleMu.Unlock()
 
 	info, err := m.Volume.Dataset(m.spec.Export)
 	if err != nil {
@@ -144,7 +144,7 @@ func (m *mirrorJob) whileReadOnly(ctx context.Context, command dataset.Command) 
 
 // begin starts or resumes a transfer to this side, and tells the sender where to continue.
 func (m *mirrorJob) begin(ctx context.Context, request *beginRequest) (beginResult, error) {
-	info, err := m.settled(ctx, request.Export)
+	info, err := m.awaitSettled(ctx, request.Export)
 	if err != nil {
 		return beginResult{Complete: true}, err
 	}
@@ -180,7 +180,7 @@ func (m *mirrorJob) prepareBase(ctx context.Context, info *dataset.Info, request
 		return nil
 	}
 
-	if request.Base != "" {
+	if incremental := request.Base != ""; incremental {
 		if atBase && info.Transfer == nil {
 			return nil
 		}
@@ -202,7 +202,7 @@ func (m *mirrorJob) prepareBase(ctx context.Context, info *dataset.Info, request
 // checkQuota refuses a snapshot that will not fit. The state machine enforces the quota whatever
 // the other side has announced.
 func (m *mirrorJob) checkQuota(info *dataset.Info, next exportfs.Usage) error {
-	own, err := m.owned(info.Path, mirrorOwner)
+	own, err := m.ownedSnapshots(info.Path, mirrorOwner)
 	if err != nil || !info.Mirror {
 		return err
 	}
@@ -230,7 +230,7 @@ func (m *mirrorJob) checkQuota(info *dataset.Info, next exportfs.Usage) error {
 // noteRoom shows a lack of room in this side's status, until a transfer succeeds. It returns err.
 func (m *mirrorJob) noteRoom(err error) error {
 	if err == nil || errors.Is(err, cause.NoSpace) {
-		m.update(func() { m.refused = err })
+		m.update(func() { m.noRoomErr = err })
 		return m.report(err)
 	}
 	return err
@@ -259,7 +259,7 @@ func (m *mirrorJob) rollBack(ctx context.Context, info *dataset.Info, id string)
 
 // findBase returns the snapshot with the given ID, and all of the mirror's snapshots.
 func (m *mirrorJob) findBase(path, id string) (base *dataset.Snapshot, own []dataset.Snapshot, err error) {
-	own, err = m.owned(path, mirrorOwner)
+	own, err = m.ownedSnapshots(path, mirrorOwner)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -294,7 +294,7 @@ func (m *mirrorJob) returnTo(ctx context.Context, info *dataset.Info, base *data
 			info.Path, timeText(timeOf(base)), undo.Name))
 	}
 
-	_, err := m.settled(ctx, info.Path)
+	_, err := m.awaitSettled(ctx, info.Path)
 	return err
 }
 
@@ -337,10 +337,10 @@ func (m *mirrorJob) finishReceiving(ctx context.Context, options *streamOptions,
 		return err
 	}
 
-	if _, err := m.settled(ctx, options.Export); err != nil {
+	if _, err := m.awaitSettled(ctx, options.Export); err != nil {
 		return err
 	}
-	_, own, err := m.look()
+	_, own, err := m.readState()
 	if err != nil {
 		return err
 	}

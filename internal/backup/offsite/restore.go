@@ -34,9 +34,10 @@ const (
 
 // part is the restore of one export, directory or file.
 type part struct {
-	from repository.Selection
-	to   string
-	// id is the same when the request is repeated. dataset is to, or else a scratch dataset.
+	source      repository.Selection
+	destination string
+	// id is the same when the request is repeated. dataset is destination, or else a scratch
+	// dataset.
 	id, dataset string
 	nested      bool  // it lies in an earlier part
 	damage      error // if it is set, nothing of the part can be restored
@@ -44,7 +45,7 @@ type part struct {
 
 // inPlace reports whether the part is received by its destination, rather than by a scratch
 // dataset.
-func (p *part) inPlace() bool { return p.dataset == p.to }
+func (p *part) inPlace() bool { return p.dataset == p.destination }
 
 // destinationOf returns the path at or below which a restore creates files.
 func destinationOf(request *api.BackupRestoreRequest) string {
@@ -85,7 +86,7 @@ func (js *Jobs) Restore(
 		for i := range parts {
 			release := js.claim(parts[i].dataset)
 			if release == nil {
-				return conflict("%s is already being restored", parts[i].to)
+				return conflict("%s is already being restored", parts[i].destination)
 			}
 			defer release()
 		}
@@ -129,7 +130,7 @@ func (js *Jobs) openBackup(
 ) (reader *repository.Reader, err error) {
 	name := request.Backup
 	if name == "" {
-		name, err = js.unfinished(ctx, repo, request)
+		name, err = js.interruptedBackupName(ctx, repo, request)
 		if err != nil {
 			return nil, err
 		}
@@ -152,18 +153,18 @@ func (js *Jobs) restoreParts(
 	room := maxLosses
 	for i := range parts {
 		piece := &parts[i]
-		top := path.Join(piece.from.Export, piece.from.Path)
-		piece.from.Lost = func(loss repository.Loss) {
+		top := path.Join(piece.source.Export, piece.source.Path)
+		piece.source.Lost = func(loss repository.Loss) {
 			isFirst := room == maxLosses
 			if isFirst {
 				found(finding{backup: reader.Backup, err: loss.Err})
 			}
-			loss.Path = path.Join(piece.to, strings.TrimPrefix(loss.Path, top))
+			loss.Path = path.Join(piece.destination, strings.TrimPrefix(loss.Path, top))
 			addLoss(&losses, loss, &room)
 		}
 
 		if piece.damage != nil {
-			piece.from.Lost(repository.Loss{Kind: repository.LostFile, Path: top, Err: piece.damage})
+			piece.source.Lost(repository.Loss{Kind: repository.LostFile, Path: top, Err: piece.damage})
 			continue
 		}
 		if err := js.restore(ctx, reader, piece, say); err != nil {
@@ -183,9 +184,9 @@ func (js *Jobs) finishParts(ctx context.Context, parts []part, result *api.Resto
 			continue
 		}
 
-		result.Paths = append(result.Paths, piece.to)
-		if piece.inPlace() && js.Spec().Export(piece.to) == nil {
-			result.Unexported = append(result.Unexported, piece.to)
+		result.Paths = append(result.Paths, piece.destination)
+		if piece.inPlace() && js.Spec().Export(piece.destination) == nil {
+			result.Unexported = append(result.Unexported, piece.destination)
 		}
 		result.Warnings = append(result.Warnings, js.lossWarnings(piece)...)
 
@@ -193,7 +194,7 @@ func (js *Jobs) finishParts(ctx context.Context, parts []part, result *api.Resto
 			js.discard(ctx, piece)
 			continue
 		}
-		if err := js.dropSnapshots(ctx, piece.to, isMark); err != nil {
+		if err := js.dropSnapshots(ctx, piece.destination, isMark); err != nil {
 			return err
 		}
 	}
@@ -219,15 +220,15 @@ func (js *Jobs) missingExports(destination string, result *api.RestoredBackup) (
 // which it was backed up has now.
 func (js *Jobs) lossWarnings(piece *part) []string {
 	spec := js.Spec()
-	origin := spec.Export(piece.from.Export)
+	origin := spec.Export(piece.source.Export)
 	if origin == nil {
 		return nil
 	}
 
-	destination := spec.ExportOf(piece.to)
+	destination := spec.ExportOf(piece.destination)
 	if destination == nil {
 		// It is yet to be exported, presumably to the same clients, and will inherit nothing.
-		destination = &config.Export{Path: piece.to}
+		destination = &config.Export{Path: piece.destination}
 		for _, client := range origin.Clients {
 			destination.Clients = append(destination.Clients, config.Client{Match: client.Match})
 		}
@@ -246,9 +247,9 @@ func restoreID(backup repository.Backup, request *api.BackupRestoreRequest) stri
 	return digest(backup.ID, request.Path, cmp.Or(request.To, request.Path))
 }
 
-// unfinished returns the name of the backup from which an interrupted restore of the same paths
-// read, if there is one. Newer backups may have been made since.
-func (js *Jobs) unfinished(
+// interruptedBackupName returns the name of the backup from which an interrupted restore of the
+// same paths read, if there is one. Newer backups may have been made since.
+func (js *Jobs) interruptedBackupName(
 	ctx context.Context, repo *repository.Repository, request *api.BackupRestoreRequest,
 ) (string, error) {
 	datasets, err := js.Volume.Datasets()
@@ -264,7 +265,7 @@ func (js *Jobs) unfinished(
 		} else if info.Transfer != nil {
 			ids = append(ids, info.Transfer.ID)
 		} else if info.Snapshots > 0 && contains(destinationOf(request), info.Path) {
-			marks, _ := js.owned(info.Path, restoreOwner) // the export may have been removed
+			marks, _ := js.ownedSnapshots(info.Path, restoreOwner) // the export may have been removed
 			for i := range marks {
 				ids = append(ids, marks[i].ID)
 			}
@@ -294,7 +295,7 @@ func (js *Jobs) plan(
 
 	for i := range parts {
 		piece := &parts[i]
-		piece.id = restoreID(reader.Backup, request) + digest(piece.to)
+		piece.id = restoreID(reader.Backup, request) + digest(piece.destination)
 		if err := js.planPart(ctx, reader, piece, parts[:i]); err != nil {
 			return nil, err
 		}
@@ -310,10 +311,10 @@ func splitByExport(exports []string, from, to string) (parts []part) {
 		case contains(export, from):
 			// This replaces the part of any export further out.
 			selection := repository.Selection{Export: export, Path: strings.TrimPrefix(from, export)}
-			parts = []part{{from: selection, to: to}}
+			parts = []part{{source: selection, destination: to}}
 		case contains(from, export):
 			destination := path.Join(to, strings.TrimPrefix(export, from))
-			parts = append(parts, part{from: repository.Selection{Export: export}, to: destination})
+			parts = append(parts, part{source: repository.Selection{Export: export}, destination: destination})
 		}
 	}
 	return parts
@@ -321,18 +322,19 @@ func splitByExport(exports []string, from, to string) (parts []part) {
 
 // planPart completes the description of a part, and checks its source and its destination.
 func (js *Jobs) planPart(ctx context.Context, reader *repository.Reader, piece *part, earlier []part) error {
-	info, err := js.Volume.Dataset(piece.to)
+	info, err := js.Volume.Dataset(piece.destination)
 	if err != nil && !errors.Is(err, cause.NotFound) {
 		return err
 	}
 	isDataset := err == nil
 
 	js.chooseDataset(piece, earlier, isDataset)
-	if piece.from.Path != "" && !js.inExport(piece.to) {
-		return conflict("no client could reach %s: restore it to a path in an export with --to", piece.to)
+	wholeExport := piece.source.Path == ""
+	if !wholeExport && !js.inExport(piece.destination) {
+		return conflict("no client could reach %s: restore it to a path in an export with --to", piece.destination)
 	}
 
-	err = reader.Check(ctx, piece.from)
+	err = reader.Check(ctx, piece.source)
 	if errors.Is(err, repository.ErrDamaged) {
 		piece.damage = err
 		return nil
@@ -342,54 +344,54 @@ func (js *Jobs) planPart(ctx context.Context, reader *repository.Reader, piece *
 	}
 
 	if piece.inPlace() {
-		if !isDataset || js.finished(piece) {
+		if !isDataset || js.isFinished(piece) {
 			return nil
 		}
 		return js.checkReceiver(ctx, reader, piece, &info)
 	}
 
 	// The directory of a nested part is yet to be restored, so Jobs.restore checks its destination.
-	if piece.nested || js.grafted(piece) {
+	if piece.nested || js.isGrafted(piece) {
 		return nil
 	}
-	return adviseOtherPath(js.Volume.CheckVacant(piece.to))
+	return adviseOtherPath(js.Volume.CheckVacant(piece.destination))
 }
 
 // chooseDataset decides whether a part is restored in place, as a dataset of its own, or through a
 // scratch dataset. isDataset says whether its destination already is one.
 func (js *Jobs) chooseDataset(piece *part, earlier []part, isDataset bool) {
-	ownDataset := isDataset || !js.inExport(piece.to) || piece.to == piece.from.Export
+	ownDataset := isDataset || !js.inExport(piece.destination) || piece.destination == piece.source.Export
 
 	// An export in a restored export stays a dataset. Once it is merged, the snapshots of the
 	// outer one could keep it from being exported.
 	for _, outer := range earlier {
-		if contains(outer.to, piece.to) {
+		if contains(outer.destination, piece.destination) {
 			piece.nested = true
 			ownDataset = isDataset || outer.inPlace()
 		}
 	}
 
-	wholeExport := piece.from.Path == ""
+	wholeExport := piece.source.Path == ""
 	if wholeExport && ownDataset {
-		piece.dataset = piece.to
+		piece.dataset = piece.destination
 	} else {
 		piece.dataset = scratchPrefix + piece.id
-		piece.from.As = scratchName
+		piece.source.As = scratchName
 	}
 }
 
 // checkReceiver returns an error unless an existing dataset can receive a part in place.
 func (js *Jobs) checkReceiver(ctx context.Context, reader *repository.Reader, piece *part, info *dataset.Info) error {
 	if info.Mirror {
-		return adviseOtherPath(fmt.Errorf("%s is a mirror", piece.to))
+		return adviseOtherPath(fmt.Errorf("%s is a mirror", piece.destination))
 	}
 	if info.Transfer != nil && info.Transfer.ID != piece.id {
 		return js.errOccupied(info)
 	}
 
 	if info.Transfer == nil && hasFiles(info.Usage) {
-		err := fmt.Errorf("%s is not empty", piece.to)
-		isNested := func(export config.Export) bool { return exportfs.IsBelow(export.Path, piece.to) }
+		err := fmt.Errorf("%s is not empty", piece.destination)
+		isNested := func(export config.Export) bool { return exportfs.IsBelow(export.Path, piece.destination) }
 		if slices.ContainsFunc(js.Spec().Exports, isNested) {
 			err = fmt.Errorf(
 				"%w (the directories that lead to a nested export count too, so add such an export after the restore)",
@@ -417,40 +419,40 @@ func adviseOtherPath(err error) error {
 func (js *Jobs) checkNested(ctx context.Context, reader *repository.Reader, piece *part) error {
 	all, err := js.Volume.Datasets()
 	for _, info := range all {
-		isChild := info.Path != piece.to && path.Dir(info.Path) == piece.to
+		isChild := info.Path != piece.destination && path.Dir(info.Path) == piece.destination
 		if !isChild {
 			continue
 		}
 
-		sameName := repository.Selection{Export: piece.from.Export, Path: "/" + path.Base(info.Path)}
+		sameName := repository.Selection{Export: piece.source.Export, Path: "/" + path.Base(info.Path)}
 		if inBackup := reader.Check(ctx, sameName) == nil; inBackup {
-			return fmt.Errorf("%s is an export, but the backup has it as a part of %s", info.Path, piece.from.Export)
+			return fmt.Errorf("%s is an export, but the backup has it as a part of %s", info.Path, piece.source.Export)
 		}
 	}
 	return err
 }
 
-// finished reports whether a part's dataset has the snapshot that marks it as restored.
-func (js *Jobs) finished(piece *part) bool {
-	marks, _ := js.owned(piece.dataset, restoreOwner) // the next step reports an error
+// isFinished reports whether a part's dataset has the snapshot that marks it as restored.
+func (js *Jobs) isFinished(piece *part) bool {
+	marks, _ := js.ownedSnapshots(piece.dataset, restoreOwner) // the next step reports an error
 	return findSnapshot(marks, piece.id) != nil
 }
 
-// grafted reports whether a part has been moved into place. Its empty scratch dataset proves that,
-// and therefore stays until all parts are done.
-func (js *Jobs) grafted(piece *part) bool {
+// isGrafted reports whether a part has been moved into place. Its empty scratch dataset proves
+// that, and therefore stays until all parts are done.
+func (js *Jobs) isGrafted(piece *part) bool {
 	info, err := js.Volume.Dataset(piece.dataset)
 	if err != nil || info.Transfer != nil {
 		return false
 	}
 
 	scratchEmpty := js.Volume.CheckVacant(path.Join(piece.dataset, scratchName)) == nil
-	return scratchEmpty && js.isTaken(piece.to)
+	return scratchEmpty && js.isTaken(piece.destination)
 }
 
-// received reports whether the dataset of a part, which has no transfer, holds the part's files.
-func (js *Jobs) received(piece *part) bool {
-	if js.finished(piece) {
+// isReceived reports whether the dataset of a part, which has no transfer, holds the part's files.
+func (js *Jobs) isReceived(piece *part) bool {
+	if js.isFinished(piece) {
 		return true
 	}
 	return !piece.inPlace() && js.isTaken(path.Join(piece.dataset, scratchName))
@@ -530,17 +532,17 @@ func (js *Jobs) restore(ctx context.Context, reader *repository.Reader, piece *p
 		return js.fillDataset(ctx, reader, piece, say)
 	}
 
-	if js.grafted(piece) {
+	if js.isGrafted(piece) {
 		return reread(ctx, reader, piece, say)
 	}
-	if err := js.Volume.CheckVacant(piece.to); errors.Is(err, cause.Conflict) {
+	if err := js.Volume.CheckVacant(piece.destination); errors.Is(err, cause.Conflict) {
 		return conflict("%v, so export %s of the backup was not restored: move that away, and repeat the command",
-			err, piece.from.Export)
+			err, piece.source.Export)
 	}
 
 	err := js.fillDataset(ctx, reader, piece, say)
 	if err == nil {
-		graft := &dataset.Graft{Path: piece.dataset, Name: scratchName, To: piece.to}
+		graft := &dataset.Graft{Path: piece.dataset, Name: scratchName, To: piece.destination}
 		err = js.command(ctx, dataset.Command{Graft: graft})
 	}
 
@@ -555,8 +557,8 @@ func (js *Jobs) restore(ctx context.Context, reader *repository.Reader, piece *p
 
 // fillDataset gives a part's dataset its files. If it has them already, it only finds their losses.
 func (js *Jobs) fillDataset(ctx context.Context, reader *repository.Reader, piece *part, say func(string)) error {
-	info, err := js.settled(ctx, piece.dataset)
-	complete := info.Transfer == nil && js.received(piece)
+	info, err := js.awaitSettled(ctx, piece.dataset)
+	complete := info.Transfer == nil && js.isReceived(piece)
 	if err == nil && complete {
 		return reread(ctx, reader, piece, say)
 	}
@@ -568,8 +570,8 @@ func (js *Jobs) fillDataset(ctx context.Context, reader *repository.Reader, piec
 
 // reread finds the losses of a part that was restored before an interruption.
 func reread(ctx context.Context, reader *repository.Reader, piece *part, say func(string)) error {
-	return reader.Changes(ctx, piece.from, func([]snapdiff.Change, repository.Position) error {
-		say("checking the backup of " + piece.to + ", which is restored already")
+	return reader.Changes(ctx, piece.source, func([]snapdiff.Change, repository.Position) error {
+		say("checking the backup of " + piece.destination + ", which is restored already")
 		return context.Cause(ctx)
 	})
 }
@@ -577,19 +579,19 @@ func reread(ctx context.Context, reader *repository.Reader, piece *part, say fun
 // receiveBackup fills a part's dataset, or continues to.
 func (js *Jobs) receiveBackup(ctx context.Context, reader *repository.Reader, piece *part, say func(string)) error {
 	if err := js.beginTransfer(ctx, piece); err != nil {
-		return fmt.Errorf("restore %s: %w", piece.to, err)
+		return fmt.Errorf("restore %s: %w", piece.destination, err)
 	}
 	info, err := js.Volume.Dataset(piece.dataset)
 	if err != nil {
 		return err
 	}
 	if info.Transfer == nil {
-		return conflict("the restore of %s was canceled", piece.to)
+		return conflict("the restore of %s was canceled", piece.destination)
 	}
 
 	// A new transfer has no cursor yet.
 	cursor := info.Transfer.Cursor
-	from := piece.from
+	from := piece.source
 	if len(cursor) == cursorBytes {
 		from.After = decodeCursor(cursor)
 	}
@@ -605,7 +607,7 @@ func (js *Jobs) receiveBackup(ctx context.Context, reader *repository.Reader, pi
 		}
 		cursor = batch.Cursor
 		sent.add(changes)
-		say("restoring " + piece.to + ": " + sent.String())
+		say("restoring " + piece.destination + ": " + sent.String())
 		return js.exec(ctx, volume.EntryReceive, batch.Encode())
 	})
 	if err != nil {
@@ -620,7 +622,7 @@ func (js *Jobs) receiveBackup(ctx context.Context, reader *repository.Reader, pi
 	if err := js.command(ctx, dataset.Command{FinishTransfer: finish}); err != nil {
 		return err
 	}
-	_, err = js.settled(ctx, piece.dataset)
+	_, err = js.awaitSettled(ctx, piece.dataset)
 	return err
 }
 
@@ -642,10 +644,10 @@ func adviseIncomplete(ctx context.Context, err error, piece *part) error {
 		return err
 	case errors.Is(err, repository.ErrDamageChanged):
 		return fmt.Errorf("%w: discard %s with `holdfast export remove --delete-data`, and restore it again",
-			err, piece.to)
+			err, piece.destination)
 	case ctx.Err() == nil:
 		return fmt.Errorf("%w. %s is incomplete and unavailable: repeat the command to continue, "+
-			"or discard it with `holdfast export remove --delete-data`", err, piece.to)
+			"or discard it with `holdfast export remove --delete-data`", err, piece.destination)
 	}
 	return err
 }

@@ -20,7 +20,7 @@ func (stalledVolume) Dataset(string) (dataset.Info, error) {
 // TestStatusOfStalledTransfer holds the HTTP status of release 1.0.
 func TestStatusOfStalledTransfer(t *testing.T) {
 	jobs := New(t.Context(), Config{Volume: stalledVolume{newTestVolume(t, "/a")}})
-	_, err := jobs.settled(t.Context(), "/a")
+	_, err := jobs.awaitSettled(t.Context(), "/a")
 
 	response := api.ErrorFrom(Classify(err))
 	if response.Status != http.StatusConflict || response.Code != cause.NoSpace {

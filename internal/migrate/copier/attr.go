@@ -27,7 +27,7 @@ const (
 	unshownXattrs
 
 	// Each pass tries these again, since an administrator may have helped.
-	curable = lostOwner | lostXattrs | lostACL | lostHandle
+	curableLosses = lostOwner | lostXattrs | lostACL | lostHandle
 )
 
 // Parts of a file's mode.
@@ -80,7 +80,7 @@ func (t *tree) attributes(ctx context.Context, source *file) (attr snapdiff.File
 		attr.Target, err = t.mainReader().ReadLink(ctx, from.Handle)
 		attr.Size = uint64(len(attr.Target))
 	} else {
-		losses, err = t.extras(ctx, source, handle3, &attr)
+		losses, err = t.addExtras(ctx, source, handle3, &attr)
 	}
 	if err != nil {
 		return attr, losses, err
@@ -127,7 +127,7 @@ func (t *tree) resolveOwners(
 
 	// NFSv3 always shows the numbers.
 	if handle3 != "" {
-		numeric, err := t.old.V3.GetAttr(ctx, handle3)
+		numeric, err := t.oldServer.V3.GetAttr(ctx, handle3)
 		attr.UID = numeric.UID
 		attr.GID = numeric.GID
 		return 0, err
@@ -163,16 +163,16 @@ func (t *tree) idOf(ctx context.Context, name string, group bool) (uint32, bool)
 	return nfsclient.UnknownID, false
 }
 
-// extras adds the ACLs and the extended attributes to attr. handle3 is the file's handle in NFSv3,
-// if any.
-func (t *tree) extras(
+// addExtras adds the ACLs and the extended attributes to attr. handle3 is the file's handle in
+// NFSv3, if any.
+func (t *tree) addExtras(
 	ctx context.Context, source *file, handle3 nfsclient.Handle, attr *snapdiff.FileAttr,
 ) (losses uint64, err error) {
 	isDir := attr.Type == schema.TypeDir
 	var extras4 nfsclient.Extras
 	if t.ways[0].v4 {
 		withXattrs := isDir || attr.Type == schema.TypeFile
-		extras4, err = t.old.V4.Extras(ctx, source.attr.Handle, withXattrs)
+		extras4, err = t.oldServer.V4.Extras(ctx, source.attr.Handle, withXattrs)
 		if err != nil {
 			return 0, err
 		}
@@ -227,7 +227,7 @@ func (t *tree) addACLs(
 	var extras3 nfsclient.Extras
 	onlyMode := len(extras4.ACEs) > 0 && loss == 0 && !exceedsMode(access, defaults)
 	if handle3 != "" && !onlyMode {
-		extras3, err = t.old.V3.Extras(ctx, handle3, false /* xattrs */)
+		extras3, err = t.oldServer.V3.Extras(ctx, handle3, false /* xattrs */)
 		if err != nil {
 			return 0, err
 		}

@@ -41,14 +41,14 @@ import (
 // The limits of a pass, which also bound its memory. Beyond them, it needs some bytes for each
 // directory, and for each name in the directories that it is reading.
 const (
-	maxExports    = 8
-	maxDirs       = 32
-	maxFiles      = 256 // most of them wait for the log
-	maxCalls      = 64
-	maxBuffered   = 32 << 20
-	maxLinked     = 1 << 20 // files of which only some names have been seen
-	maxListed     = 1000    // paths of a problem
-	maxDirEntries = 1 << 26
+	maxExports       = 8
+	maxDirs          = 32
+	maxFiles         = 256 // most of them wait for the log
+	maxCalls         = 64
+	maxBufferedBytes = 32 << 20
+	maxLinked        = 1 << 20 // files of which only some names have been seen
+	maxListed        = 1000    // paths of a problem
+	maxDirEntries    = 1 << 26
 
 	// callTimeout outlasts a restart of the predecessor and its grace period.
 	callTimeout = 3 * time.Minute
@@ -125,21 +125,21 @@ func lostSession(err error) bool {
 // pass is one walk over all exports.
 type pass struct {
 	Config
-	mode   mode
-	old    *nfsclient.Server
-	server predecessor.Server
+	mode      mode
+	oldServer *nfsclient.Server
+	server    predecessor.Server
 	// exported has the paths of the exports (true), and of the directories above them (false).
 	exported            map[string]bool
 	fail                context.CancelCauseFunc
 	rate                *rate.Limiter
 	dirSlots, fileSlots chan struct{}
-	buffered            *semaphore.Weighted
+	bufferBudget        *semaphore.Weighted
 
-	mu       sync.Mutex // guards the rest, and server.Change
-	result   api.CopyResult
-	problems map[string]*api.CopyProblem
-	linked   map[linkKey]linkState
-	newest   int64 // the latest ctime so far, which the predecessor's clock has passed
+	mu          sync.Mutex // guards the rest, and server.Change
+	result      api.CopyResult
+	problems    map[string]*api.CopyProblem
+	linked      map[linkKey]linkState
+	newestCtime int64 // the latest ctime so far, which the predecessor's clock has passed
 }
 
 // run makes one attempt at a pass, in a session of its own.
@@ -160,7 +160,7 @@ func (c Config) run(ctx context.Context, request api.CopyRequest, passMode mode)
 	if err := current.connect(ctx, request.From); err != nil {
 		return current.result, err
 	}
-	defer current.old.Close()
+	defer current.oldServer.Close()
 
 	if err := current.separate(ctx); err != nil {
 		return current.result, err
@@ -182,27 +182,27 @@ func (c Config) newPass(request api.CopyRequest, passMode mode) *pass {
 	}
 
 	return &pass{
-		Config:    c,
-		mode:      passMode,
-		server:    predecessor.Server{Name: request.From},
-		exported:  map[string]bool{},
-		rate:      limiter,
-		dirSlots:  make(chan struct{}, maxDirs),
-		fileSlots: make(chan struct{}, maxFiles),
-		buffered:  semaphore.NewWeighted(maxBuffered),
-		problems:  map[string]*api.CopyProblem{},
-		linked:    map[linkKey]linkState{},
+		Config:       c,
+		mode:         passMode,
+		server:       predecessor.Server{Name: request.From},
+		exported:     map[string]bool{},
+		rate:         limiter,
+		dirSlots:     make(chan struct{}, maxDirs),
+		fileSlots:    make(chan struct{}, maxFiles),
+		bufferBudget: semaphore.NewWeighted(maxBufferedBytes),
+		problems:     map[string]*api.CopyProblem{},
+		linked:       map[linkKey]linkState{},
 	}
 }
 
-// connect sets p.old, and notes what the predecessor says about itself. from may lack a port.
+// connect sets p.oldServer, and notes what the predecessor says about itself. from may lack a port.
 func (p *pass) connect(ctx context.Context, from string) (err error) {
 	address := from
 	if _, _, err := net.SplitHostPort(address); err != nil {
 		address = net.JoinHostPort(strings.Trim(address, "[]"), nfsclient.DefaultPort)
 	}
 
-	p.old, err = p.Connect(ctx, nfsclient.Config{
+	p.oldServer, err = p.Connect(ctx, nfsclient.Config{
 		Address:      address,
 		Slots:        maxCalls,
 		DialTimeout:  5 * time.Second,
@@ -215,11 +215,11 @@ func (p *pass) connect(ctx context.Context, from string) (err error) {
 			from, err)
 	}
 
-	p.server.Scope = p.old.Scope
-	p.result.Versions = p.old.Versions
-	p.result.Lease = p.old.Lease
-	p.result.Source = p.old.Source
-	p.result.Mounts = p.old.Mounts
+	p.server.Scope = p.oldServer.Scope
+	p.result.Versions = p.oldServer.Versions
+	p.result.Lease = p.oldServer.Lease
+	p.result.Source = p.oldServer.Source
+	p.result.Mounts = p.oldServer.Mounts
 	return nil
 }
 
@@ -373,8 +373,8 @@ func (p *pass) noteChange(path string) {
 // problem notes that a file is not carried over as it is.
 func (p *pass) problem(path, reason string) { p.note(path, reason, false /* unread */) }
 
-// unread notes that a file could not be read from the predecessor.
-func (p *pass) unread(path, why string) {
+// noteUnread notes that a file could not be read from the predecessor.
+func (p *pass) noteUnread(path, why string) {
 	p.note(path, "missing or out of date, because "+why, true /* unread */)
 }
 
@@ -414,7 +414,7 @@ var (
 
 // isChanging reports whether err may be due to a change on the predecessor.
 func isChanging(err error) bool {
-	if !refused(err) {
+	if !isRefusal(err) {
 		return err == errChanging
 	}
 
@@ -437,13 +437,13 @@ func (p *pass) excuse(path string, err error) error {
 			p.result.Example = path
 		})
 	case err == errWithheld || errors.Is(err, nfsclient.ErrEndless):
-		p.unread(path, err.Error())
-	case !refused(err):
+		p.noteUnread(path, err.Error())
+	case !isRefusal(err):
 		return err
 	case failed.Status == nfsstatus.ErrAccess || failed.Status == nfsstatus.ErrPerm:
-		p.unread(path, "the old server denies access; export to the nodes with no_root_squash")
+		p.noteUnread(path, "the old server denies access; export to the nodes with no_root_squash")
 	default:
-		p.unread(path, fmt.Sprintf("the old server answers %s with %v", failed.Op, failed.Status))
+		p.noteUnread(path, fmt.Sprintf("the old server answers %s with %v", failed.Op, failed.Status))
 	}
 	return nil
 }

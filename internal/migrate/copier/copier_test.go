@@ -30,7 +30,9 @@ func (w *world) change() {
 		if file.entries != nil {
 			dirs = append(dirs, filePath)
 		}
-		if !strings.HasPrefix("/srv/x/inner/", filePath+"/") && path.Base(filePath) != "keep" {
+		innerExport := "/srv/x/inner/"
+		leadsToExport := strings.HasPrefix(innerExport, filePath+"/")
+		if !leadsToExport && path.Base(filePath) != "keep" {
 			changeable = append(changeable, filePath)
 		}
 	})
@@ -79,8 +81,8 @@ func (w *world) change() {
 		w.touch(file)
 	case file.Type == nfsclient.TypeFile:
 		if kind%2 == 0 {
-			padded := append(file.data, make([]byte, size)...)
-			file.data = padded[:size]
+			file.data = append(file.data, make([]byte, size)...)
+			file.data = file.data[:size]
 		}
 
 		tail := file.data[w.rand.IntN(len(file.data)+1):]
@@ -261,7 +263,7 @@ func TestHugeFileIsResumed(t *testing.T) {
 
 		env.onBatch = func() error {
 			inode, _, _ := env.v.Target("/srv").Lookup(schema.RootID, "huge")
-			if inode != nil && stampOf(inode).left < 20*chunkBytes {
+			if inode != nil && stampOf(inode).uncopiedBytes < 20*chunkBytes {
 				return errCut
 			}
 			return nil

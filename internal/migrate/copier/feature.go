@@ -38,8 +38,8 @@ type runner struct {
 	feature.Base
 	replica *feature.Replica
 
-	turn    chan struct{} // holds a token during a pass
-	writing atomic.Pointer[runningPass]
+	turn        chan struct{} // holds a token during a pass
+	writingPass atomic.Pointer[runningPass]
 }
 
 var _ feature.Receiver = (*runner)(nil)
@@ -52,7 +52,7 @@ type runningPass struct {
 
 // Describe implements feature.Feature.
 func (r *runner) Describe(status *api.VolumeStatus, leads bool) {
-	running := r.writing.Load()
+	running := r.writingPass.Load()
 	if !leads || running == nil || status.Datasets == nil {
 		return
 	}
@@ -64,7 +64,7 @@ func (r *runner) Describe(status *api.VolumeStatus, leads bool) {
 
 // Receiving implements feature.Receiver.
 func (r *runner) Receiving(path string) cause.Transfer {
-	running := r.writing.Load()
+	running := r.writingPass.Load()
 	if running != nil && running.spec.Export(path) != nil {
 		return cause.Copy
 	}
@@ -85,8 +85,8 @@ func (r *runner) copyPass(ctx context.Context, request api.CopyRequest) (result 
 
 	spec := r.replica.Spec()
 	if !request.DryRun {
-		r.writing.Store(&runningPass{from: request.From, spec: spec})
-		defer r.writing.Store(nil)
+		r.writingPass.Store(&runningPass{from: request.From, spec: spec})
+		defer r.writingPass.Store(nil)
 	}
 
 	requestCtx := ctx

@@ -29,24 +29,25 @@ const (
 
 // stamp says what the volume has of a file.
 type stamp struct {
-	version uint64 // see versionOf
-	ways    uint64 // tree.waysSum
-	losses  uint64
-	left    uint64 // the bytes at the end that have not been copied yet
-	// seen is the time at which the version was first listed, if it was read so soon afterwards
-	// that a later change could have the same timestamps. It is 0 otherwise.
-	seen uint64
+	version       uint64 // see versionOf
+	waysSum       uint64 // tree.waysSum
+	losses        uint64
+	uncopiedBytes uint64 // the bytes at the end that have not been copied yet
+	// unstableSinceNS is the time at which the version was first listed, if it was read so soon
+	// afterwards that a later change could have the same timestamps. It is 0 otherwise.
+	unstableSinceNS uint64
 }
 
 func (s *stamp) encode() string {
-	return string(schema.AppendUvarints(nil, s.version, s.ways, s.losses, s.left, s.seen))
+	return string(schema.AppendUvarints(nil, s.version, s.waysSum, s.losses, s.uncopiedBytes, s.unstableSinceNS))
 }
 
 // stampOf returns the zero value if inode is nil or has no stamp.
 func stampOf(inode *schema.Inode) (stored stamp) {
 	if inode != nil {
 		encoded := []byte(inode.Former.Decode().Stamp)
-		schema.CutUvarints(encoded, &stored.version, &stored.ways, &stored.losses, &stored.left, &stored.seen)
+		schema.CutUvarints(encoded, &stored.version, &stored.waysSum, &stored.losses, &stored.uncopiedBytes,
+			&stored.unstableSinceNS)
 	}
 	return stored
 }
@@ -74,7 +75,11 @@ func (t *tree) isCurrent(source *file, inode *schema.Inode) bool {
 
 	// The stamps differ if data is left to copy, if the file was read too soon after a change, or
 	// if it has a loss that is worth another attempt.
-	finished := stamp{version: versionOf(&source.attr), ways: uint64(t.waysSum), losses: stored.losses &^ curable}
+	finished := stamp{
+		version: versionOf(&source.attr),
+		waysSum: uint64(t.waysSum),
+		losses:  stored.losses &^ curableLosses,
+	}
 	if stored != finished {
 		return false
 	}
@@ -94,11 +99,11 @@ const (
 // the data. The predecessor's clock may be wrong, so ours alone proves nothing.
 func (t *tree) readDelay(source *file) time.Duration {
 	var newest int64
-	t.update(func() { newest = t.newest })
+	t.update(func() { newest = t.newestCtime })
 
 	ctime := source.attr.Ctime
 	switch {
-	case ctime > source.listed.Add(-coarseTick).UnixNano():
+	case ctime > source.listedAt.Add(-coarseTick).UnixNano():
 		// By this node's clock, the file has only just changed.
 		return coarseTick
 	case ctime <= newest-int64(coarseTick):
@@ -134,7 +139,7 @@ func (t *tree) findHandle(ctx context.Context, source *file, wayIndex int) (nfsc
 	}
 
 	handle, attr, err := t.reader(t.ways[wayIndex]).Lookup(ctx, dirHandle, source.name)
-	if err != nil && !refused(err) {
+	if err != nil && !isRefusal(err) {
 		return "", err
 	}
 
@@ -151,13 +156,13 @@ func (t *tree) findHandle(ctx context.Context, source *file, wayIndex int) (nfsc
 	return "", nil
 }
 
-// former returns the change that stores a file's stamp, together with the fileid and the handles by
-// which the predecessor's clients know it.
-func (t *tree) former(source *file, progress stamp) snapdiff.Change {
+// formerChange returns the change that stores a file's stamp, together with the fileid and the
+// handles by which the predecessor's clients know it.
+func (t *tree) formerChange(source *file, progress stamp) snapdiff.Change {
 	identity := schema.FormerFile{Number: source.attr.FileID, Stamp: progress.encode()}
 	for i, route := range t.ways {
 		handle := string(source.handles[i])
-		inheritable := route.via != 0 && schema.CanInherit(handle) && t.inFileSystem(&source.attr)
+		inheritable := route.keepsHandles() && schema.CanInherit(handle) && t.inFileSystem(&source.attr)
 		if inheritable {
 			kept := schema.FormerHandle{Via: route.via, Export: exportfs.ID(t.path), Bytes: handle}
 			identity.Handles = append(identity.Handles, kept)
@@ -182,7 +187,8 @@ func (t *tree) sync(ctx context.Context, source *file) (err error) {
 	}
 
 	var link []snapdiff.Change
-	if source.named != source.id {
+	needsName := source.nameHolder != source.id
+	if needsName {
 		// The name is removed first, because a listing can have it twice.
 		link = []snapdiff.Change{
 			source.unlinkChange(),
@@ -191,10 +197,10 @@ func (t *tree) sync(ctx context.Context, source *file) (err error) {
 	}
 
 	stored := stampOf(inode)
-	wanted := stamp{version: versionOf(&source.attr), ways: uint64(t.waysSum)}
-	outdated := stored.version != wanted.version || stored.ways != wanted.ways || stored.left > 0
+	wanted := stamp{version: versionOf(&source.attr), waysSum: uint64(t.waysSum)}
+	outdated := stored.version != wanted.version || stored.waysSum != wanted.waysSum || stored.uncopiedBytes > 0
 	var differs atomic.Bool
-	differs.Store(outdated || link != nil)
+	differs.Store(outdated || needsName)
 
 	// Only a success counts as a change: a file that can never be copied must not make each pass
 	// look incomplete.
@@ -225,7 +231,7 @@ func (t *tree) sync(ctx context.Context, source *file) (err error) {
 		return nil
 	}
 
-	job := fileCopy{tree: t, source: source, fresh: inode == nil, differs: &differs}
+	job := fileCopy{tree: t, source: source, isNewFile: inode == nil, differs: &differs}
 	if source.attr.Type == nfsclient.TypeFile {
 		job.size = source.attr.Size
 	}
@@ -236,7 +242,7 @@ func (t *tree) sync(ctx context.Context, source *file) (err error) {
 type fileCopy struct {
 	*tree
 	source    *file
-	fresh     bool // the volume has none of it
+	isNewFile bool // the volume has none of it
 	off, size uint64
 	differs   *atomic.Bool // from what the volume had
 }
@@ -244,13 +250,13 @@ type fileCopy struct {
 // run copies the file. stored is the stamp that the volume has, and wanted the one of the version
 // to copy. link has the changes that give the file its name.
 func (c *fileCopy) run(ctx context.Context, stored, wanted stamp, link []snapdiff.Change) (err error) {
-	// What was copied before can be trusted unless it was read too soon after a change
-	// (stamp.seen).
-	resumable := stored.version == wanted.version && stored.seen == 0
+	// What was copied before can be trusted unless it was read too soon after a change.
+	readTooSoon := stored.unstableSinceNS != 0
+	resumable := stored.version == wanted.version && !readTooSoon
 	if resumable {
-		c.off = c.size - min(stored.left, c.size)
+		c.off = c.size - min(stored.uncopiedBytes, c.size)
 	} else {
-		wanted.seen, err = c.awaitStable(ctx, stored, wanted.version)
+		wanted.unstableSinceNS, err = c.awaitStable(ctx, stored, wanted.version)
 		if err != nil {
 			return err
 		}
@@ -285,12 +291,12 @@ func hasValidTarget(symlink *snapdiff.FileAttr) bool {
 
 // awaitStable waits until any further change to the file would show in its timestamps, and returns
 // 0. If that is not worth the wait, it returns the time at which this version was first listed, for
-// stamp.seen, so that the next pass reads the file again.
+// stamp.unstableSinceNS, so that the next pass reads the file again.
 func (c *fileCopy) awaitStable(ctx context.Context, stored stamp, version uint64) (seen uint64, err error) {
-	firstListed := c.source.listed
-	listedBefore := stored.version == version && int64(stored.seen) < firstListed.UnixNano()
+	firstListed := c.source.listedAt
+	listedBefore := stored.version == version && int64(stored.unstableSinceNS) < firstListed.UnixNano()
 	if listedBefore {
-		firstListed = time.Unix(0, int64(stored.seen))
+		firstListed = time.Unix(0, int64(stored.unstableSinceNS))
 	}
 	pause := time.Until(firstListed.Add(c.readDelay(c.source)))
 
@@ -319,9 +325,9 @@ func (p *pass) throttle(ctx context.Context, size int) error {
 // unreadable one does not appear.
 func (c *fileCopy) writeFile(ctx context.Context, inode snapdiff.Change, progress stamp, link []snapdiff.Change) error {
 	end := min(c.off+chunkBytes, c.size)
-	progress.left = c.size - end
-	after := append(slices.Clip(link), c.former(c.source, progress))
-	if err := c.chunk(ctx, c.off, end, []snapdiff.Change{inode}, after); err != nil {
+	progress.uncopiedBytes = c.size - end
+	after := append(slices.Clip(link), c.formerChange(c.source, progress))
+	if err := c.copyChunk(ctx, c.off, end, []snapdiff.Change{inode}, after); err != nil {
 		return err
 	}
 	c.off = end
@@ -332,8 +338,8 @@ func (c *fileCopy) writeFile(ctx context.Context, inode snapdiff.Change, progres
 			return err
 		}
 
-		progress.left = c.size - c.off
-		if err := c.write(ctx, c.former(c.source, progress)); err != nil {
+		progress.uncopiedBytes = c.size - c.off
+		if err := c.write(ctx, c.formerChange(c.source, progress)); err != nil {
 			return err
 		}
 	}
@@ -356,7 +362,7 @@ func (c *fileCopy) copyChunks(ctx context.Context, slots chan struct{}) error {
 
 		off := c.off
 		end := min(off+chunkBytes, c.size)
-		chunks.start(slots, func() error { return c.chunk(ctx, off, end, nil /* before */, nil /* after */) })
+		chunks.start(slots, func() error { return c.copyChunk(ctx, off, end, nil /* before */, nil /* after */) })
 		c.off = end
 	}
 	return chunks.wait()
@@ -391,9 +397,9 @@ func (c *fileCopy) skipHole(ctx context.Context) error {
 
 var zeros [content.BlockBytes]byte
 
-// chunk writes the blocks of [off, end) that differ, between two other lists of changes. Blocks of
-// zeros become holes.
-func (c *fileCopy) chunk(ctx context.Context, off, end uint64, before, after []snapdiff.Change) error {
+// copyChunk writes the blocks of [off, end) that differ, between two other lists of changes. Blocks
+// of zeros become holes.
+func (c *fileCopy) copyChunk(ctx context.Context, off, end uint64, before, after []snapdiff.Change) error {
 	size := int(end - off)
 	if size == 0 {
 		return c.write(ctx, append(before, after...)...)
@@ -402,10 +408,10 @@ func (c *fileCopy) chunk(ctx context.Context, off, end uint64, before, after []s
 	if err := c.throttle(ctx, size); err != nil {
 		return err
 	}
-	if err := c.buffered.Acquire(ctx, int64(size)); err != nil {
+	if err := c.bufferBudget.Acquire(ctx, int64(size)); err != nil {
 		return context.Cause(ctx)
 	}
-	defer c.buffered.Release(int64(size))
+	defer c.bufferBudget.Release(int64(size))
 
 	data := buffers.Get(size)[:size]
 	defer buffers.Put(data)
@@ -418,7 +424,7 @@ func (c *fileCopy) chunk(ctx context.Context, off, end uint64, before, after []s
 	}
 
 	var stored []byte
-	if !c.fresh {
+	if !c.isNewFile {
 		buf := buffers.Get(size)[:size]
 		defer buffers.Put(buf)
 		readable, err := c.local.Read(c.source.id, off, buf)
@@ -442,14 +448,14 @@ func (c *fileCopy) chunk(ctx context.Context, off, end uint64, before, after []s
 }
 
 // diffBlocks returns the changes that make the file's content at off equal to data, and the number
-// of bytes that they write. stored is what the volume has there, or nil if the file is fresh or
+// of bytes that they write. stored is what the volume has there, or nil if the file is new or
 // unreadable.
 func (c *fileCopy) diffBlocks(off uint64, data, stored []byte) (changes []snapdiff.Change, written int) {
 	for start := 0; start < len(data); start += content.BlockBytes {
 		end := min(start+content.BlockBytes, len(data))
 		block := data[start:end]
 		isZero := bytes.Equal(block, zeros[:len(block)])
-		if c.fresh && isZero {
+		if c.isNewFile && isZero {
 			continue // a new file is a hole already
 		}
 		if stored != nil && bytes.Equal(block, stored[start:end]) {

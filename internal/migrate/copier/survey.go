@@ -30,18 +30,21 @@ type way struct {
 	attr nfsclient.Attr // of top
 }
 
+// keepsHandles reports whether the volume can keep the handles of this way.
+func (w *way) keepsHandles() bool { return w.via != 0 }
+
 // reader returns the client for a way's version of NFS. NFSv4 is preferred.
 func (p *pass) reader(route *way) nfsclient.Reader {
 	if route.v4 {
-		return p.old.V4
+		return p.oldServer.V4
 	}
-	return p.old.V3
+	return p.oldServer.V3
 }
 
 // surveyor finds the ways to the exports, and adds them to the predecessor's record.
 type surveyor struct {
 	*pass
-	found map[uint16]bool // the positions that this pass has registered
+	foundPositions map[uint16]bool // the positions that this pass has registered
 	// entrance has the way of NFSv4 to each directory that has been visited.
 	entrance map[string]*way
 	trees    map[string]*tree
@@ -57,7 +60,12 @@ func (p *pass) survey(ctx context.Context, strict bool) (trees []*tree, _ error)
 		}
 	}
 
-	finder := surveyor{pass: p, found: map[uint16]bool{}, entrance: map[string]*way{}, trees: map[string]*tree{}}
+	finder := surveyor{
+		pass:           p,
+		foundPositions: map[uint16]bool{},
+		entrance:       map[string]*way{},
+		trees:          map[string]*tree{},
+	}
 	for _, exportPath := range paths {
 		export, err := finder.export(ctx, exportPath)
 		if err != nil {
@@ -82,7 +90,7 @@ func (s *surveyor) dropVanished(strict bool) error {
 	for i := range s.server.Exports {
 		record := &s.server.Exports[i]
 		position := uint16(i + 1)
-		vanished := record.Top != nil && s.exported[record.Path] && !s.found[position]
+		vanished := record.Top != nil && s.exported[record.Path] && !s.foundPositions[position]
 		if !vanished {
 			continue
 		}
@@ -118,7 +126,7 @@ func (s *surveyor) register(route *way, dir string, parent uint16, pseudo bool) 
 		s.server.Exports = append(s.server.Exports, predecessor.Export{Path: dir, Top: []byte(route.top)})
 	}
 	route.via = uint16(i + 1)
-	s.found[route.via] = true
+	s.foundPositions[route.via] = true
 
 	record := &s.server.Exports[i]
 	record.Parent = parent
@@ -149,7 +157,7 @@ func (s *surveyor) enter(ctx context.Context, dir string) (route *way, err error
 		if err != nil {
 			return nil, err
 		}
-		route.top, route.attr, err = s.old.V4.Lookup(ctx, above.top, path.Base(dir))
+		route.top, route.attr, err = s.oldServer.V4.Lookup(ctx, above.top, path.Base(dir))
 	default:
 		err = &nfsclient.Error{Op: "LOOKUP outside nfs4_root", Status: nfsstatus.ErrNoEnt}
 	}
@@ -181,8 +189,8 @@ func (s *surveyor) mount(ctx context.Context, route *way, dir string) (err error
 	return err
 }
 
-// refused reports whether the predecessor has answered with an error about the path or the file.
-func refused(err error) bool {
+// isRefusal reports whether the predecessor has answered with an error about the path or the file.
+func isRefusal(err error) bool {
 	_, ok := errors.AsType[*nfsclient.Error](err)
 	return ok && !lostSession(err)
 }
@@ -190,11 +198,11 @@ func refused(err error) bool {
 // export finds the ways to one export.
 func (s *surveyor) export(ctx context.Context, dir string) (*tree, error) {
 	export := &tree{
-		pass:    s.pass,
-		path:    dir,
-		local:   s.Volume.Target(dir),
-		visited: map[schema.FileID]int64{},
-		busy:    map[schema.FileID]chan struct{}{},
+		pass:          s.pass,
+		path:          dir,
+		local:         s.Volume.Target(dir),
+		visitedCtimes: map[schema.FileID]int64{},
+		busy:          map[schema.FileID]chan struct{}{},
 	}
 
 	unusable4, err := s.addWay4(ctx, export)
@@ -244,12 +252,12 @@ func (s *surveyor) export(ctx context.Context, dir string) (*tree, error) {
 
 // addWay4 adds the way of NFSv4 to an export. unusable says why there is none. err ends the pass.
 func (s *surveyor) addWay4(ctx context.Context, export *tree) (unusable, err error) {
-	if s.old.V4 == nil {
+	if s.oldServer.V4 == nil {
 		return errors.New("not offered"), nil
 	}
 
 	route, err := s.enter(ctx, export.path)
-	if refused(err) {
+	if isRefusal(err) {
 		return err, nil
 	}
 	if err != nil {
@@ -263,13 +271,13 @@ func (s *surveyor) addWay4(ctx context.Context, export *tree) (unusable, err err
 
 // addWay3 is like addWay4 for a client that mounts the export with NFSv3. It is called second.
 func (s *surveyor) addWay3(ctx context.Context, export *tree) (unusable, err error) {
-	if s.old.V3 == nil {
+	if s.oldServer.V3 == nil {
 		return errors.New("not offered"), nil
 	}
 
 	route := &way{v3: true}
 	err = s.mount(ctx, route, export.path)
-	if refused(err) {
+	if isRefusal(err) {
 		return err, nil
 	}
 	if err != nil {
@@ -300,12 +308,12 @@ func (s *surveyor) addOuterWays(ctx context.Context, export *tree) error {
 
 	relative := strings.TrimPrefix(export.path[len(outer.path):], "/")
 	for _, from := range outer.ways {
-		if !from.v3 || from.via == 0 {
+		if !from.v3 || !from.keepsHandles() {
 			continue
 		}
 
 		route, err := s.descend(ctx, from, relative)
-		if refused(err) {
+		if isRefusal(err) {
 			continue
 		}
 		if err != nil {
@@ -341,7 +349,7 @@ func (s *surveyor) addWay(export *tree, route, above *way) {
 		export.ways = append(export.ways, route)
 	}
 
-	if route.v3 && added.via != 0 {
+	if route.v3 && added.keepsHandles() {
 		s.recordOf(added).FSID3 = route.attr.FSID[0]
 	}
 }
@@ -351,7 +359,7 @@ func (s *surveyor) mergeWay(known, route, above *way) {
 	known.v3 = known.v3 || route.v3
 	known.v4 = known.v4 || route.v4
 
-	mayHaveParent := above != nil && known.via != 0 && known.via != above.via
+	mayHaveParent := above != nil && known.keepsHandles() && known.via != above.via
 	if !mayHaveParent {
 		return
 	}
@@ -398,7 +406,7 @@ func (t *tree) checkExported(ctx context.Context, denied bool) error {
 		return api.Errorf(http.StatusConflict,
 			"%s does not seem to be exported to this node: %s. Export it to all data nodes", t.path, doubt)
 	}
-	t.unread(t.path, doubt+"; export it to the nodes, or create a file in it")
+	t.noteUnread(t.path, doubt+"; export it to the nodes, or create a file in it")
 	return nil
 }
 
@@ -433,7 +441,7 @@ func (t *tree) countPseudoEntries(ctx context.Context) (int, error) {
 
 	// The list of directories grows during the loop.
 	for i := 0; i < len(dirs); i++ {
-		if err := t.old.V4.List(ctx, dirs[i], visit); err != nil && !refused(err) {
+		if err := t.oldServer.V4.List(ctx, dirs[i], visit); err != nil && !isRefusal(err) {
 			return 0, err
 		}
 	}
@@ -444,7 +452,7 @@ func (t *tree) countPseudoEntries(ctx context.Context) (int, error) {
 func (s *surveyor) descend(ctx context.Context, from *way, below string) (route *way, err error) {
 	route = &way{v3: true, top: from.top}
 	for name := range strings.SplitSeq(below, "/") {
-		route.top, route.attr, err = s.old.V3.Lookup(ctx, route.top, name)
+		route.top, route.attr, err = s.oldServer.V3.Lookup(ctx, route.top, name)
 		if err != nil {
 			return nil, err
 		}

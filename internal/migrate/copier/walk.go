@@ -27,9 +27,9 @@ type tree struct {
 	work        group
 
 	// These are guarded by pass.mu.
-	visited map[schema.FileID]int64         // the ctimes of directories
-	busy    map[schema.FileID]chan struct{} // files that are being copied
-	moved   []*file                         // directories that still have their former names
+	visitedCtimes map[schema.FileID]int64         // the ctimes of directories
+	busy          map[schema.FileID]chan struct{} // files that are being copied
+	movedDirs     []*file                         // directories that still have their former names
 }
 
 // mainReader returns the reader of the way that is listed and read.
@@ -44,10 +44,10 @@ type file struct {
 	name, path string
 	id         schema.FileID
 	attr       nfsclient.Attr
-	listed     time.Time
+	listedAt   time.Time
 	handles    []nfsclient.Handle // by way
-	// named is the file that has the name in the volume, or 0.
-	named schema.FileID
+	// nameHolder is the file that has the name in the volume, or 0.
+	nameHolder schema.FileID
 }
 
 // unlinkChange returns the change that removes the name of f in the volume.
@@ -78,13 +78,13 @@ func (t *tree) walk(ctx context.Context) error {
 	}
 	attr.Handle = t.ways[0].top
 
-	top := &file{path: t.path, id: schema.RootID, named: schema.RootID, attr: attr, listed: time.Now()}
+	top := &file{path: t.path, id: schema.RootID, nameHolder: schema.RootID, attr: attr, listedAt: time.Now()}
 	for _, route := range t.ways {
 		top.handles = append(top.handles, route.top)
 	}
 
 	// The top is noted under the ID that a listing would give it, in case it appears below itself.
-	t.visited[idOf(&top.attr)] = top.attr.Ctime
+	t.visitedCtimes[idOf(&top.attr)] = top.attr.Ctime
 	t.count(top)
 
 	// Each round leaves the directories that have moved to the next one.
@@ -97,7 +97,7 @@ func (t *tree) walk(ctx context.Context) error {
 			return err
 		}
 
-		next, err = t.release(ctx)
+		next, err = t.unlinkMovedDirs(ctx)
 		if err != nil {
 			return err
 		}
@@ -111,9 +111,9 @@ func (t *tree) claim(dir *file) bool {
 	var ctime int64
 	var visited bool
 	t.update(func() {
-		ctime, visited = t.visited[dir.id]
+		ctime, visited = t.visitedCtimes[dir.id]
 		if !visited {
-			t.visited[dir.id] = dir.attr.Ctime
+			t.visitedCtimes[dir.id] = dir.attr.Ctime
 		}
 	})
 	if !visited {
@@ -129,16 +129,16 @@ func (t *tree) claim(dir *file) bool {
 	return false
 }
 
-// release removes the old names of the directories that have moved on the predecessor, and returns
-// those directories, which can then be visited at their new paths. Most have lost their old names
-// by now, and the others need only one search of each former parent.
-func (t *tree) release(ctx context.Context) (moved []*file, _ error) {
-	for _, dir := range t.moved {
+// unlinkMovedDirs removes the old names of the directories that have moved on the predecessor, and
+// returns those directories, which can then be visited at their new paths. Most have lost their old
+// names by now, and the others need only one search of each former parent.
+func (t *tree) unlinkMovedDirs(ctx context.Context) (moved []*file, _ error) {
+	for _, dir := range t.movedDirs {
 		if first := t.claim(dir); first {
 			moved = append(moved, dir)
 		}
 	}
-	t.moved = nil
+	t.movedDirs = nil
 
 	byParent := map[schema.FileID]map[schema.Ino]bool{}
 	for _, dir := range moved {
@@ -179,7 +179,7 @@ func (t *tree) remove(ctx context.Context, dir schema.FileID, match func(entry *
 // visitDirectory brings a directory up to date, and starts the work on its entries.
 func (t *tree) visitDirectory(ctx context.Context, dir *file) error {
 	if err := t.sync(ctx, dir); err != nil {
-		return t.failed(ctx, dir, err)
+		return t.handleSyncError(ctx, dir, err)
 	}
 	if !t.inFileSystem(&dir.attr) {
 		t.problem(dir.path, "left empty, because it is another file system; add an export for it")
@@ -245,7 +245,7 @@ func (t *tree) visitEntry(ctx context.Context, source *file) error {
 		return err
 	}
 	inode, named, err := t.local.Lookup(source.dir.id, source.name)
-	source.named = named
+	source.nameHolder = named
 	if err != nil {
 		return err
 	}
@@ -287,7 +287,7 @@ func (t *tree) identify(ctx context.Context, source *file) error {
 	}
 
 	source.id = idOf(&source.attr)
-	source.listed = time.Now()
+	source.listedAt = time.Now()
 	return nil
 }
 
@@ -326,15 +326,15 @@ func isStorable(source *file, leadsToExport bool) bool {
 }
 
 // startDirectory starts the visit to a listed directory. One that still has another name in the
-// volume has to wait until release has removed that.
+// volume has to wait until unlinkMovedDirs has removed that.
 func (t *tree) startDirectory(ctx context.Context, dir *file) error {
-	if dir.named != dir.id {
+	if dir.nameHolder != dir.id {
 		inode, _, err := t.local.File(dir.id)
 		if err != nil {
 			return err
 		}
 		if inode != nil && !inode.Nameless() {
-			t.update(func() { t.moved = append(t.moved, dir) })
+			t.update(func() { t.movedDirs = append(t.movedDirs, dir) })
 			return t.dropName(ctx, dir)
 		}
 	}
@@ -348,14 +348,14 @@ func (t *tree) startDirectory(ctx context.Context, dir *file) error {
 
 // dropName takes the name of source from another file that has it in the volume.
 func (t *tree) dropName(ctx context.Context, source *file) error {
-	heldByOther := source.named != 0 && source.named != source.id
+	heldByOther := source.nameHolder != 0 && source.nameHolder != source.id
 	_, leadsToExport := t.exported[source.path]
 	if !heldByOther || leadsToExport {
 		return nil
 	}
 
 	t.noteChange(source.path)
-	source.named = 0
+	source.nameHolder = 0
 	return t.write(ctx, source.unlinkChange())
 }
 
@@ -379,7 +379,7 @@ func (t *tree) syncAlone(ctx context.Context, source *file) error {
 		<-previous
 	}
 	err := t.sync(ctx, source)
-	return t.failed(ctx, source, err)
+	return t.handleSyncError(ctx, source, err)
 }
 
 // isUnchanged reports whether the name of source still leads to the file as it was listed.
@@ -392,9 +392,9 @@ func (t *tree) isUnchanged(ctx context.Context, source *file) bool {
 	return err == nil && handle == source.attr.Handle && versionOf(&attr) == versionOf(&source.attr)
 }
 
-// failed is like excuse for the result of sync. A file that cannot be completed loses its name,
-// because clients could not tell which of its blocks are wrong.
-func (t *tree) failed(ctx context.Context, source *file, err error) error {
+// handleSyncError is like excuse for the result of sync. A file that cannot be completed loses its
+// name, because clients could not tell which of its blocks are wrong.
+func (t *tree) handleSyncError(ctx context.Context, source *file, err error) error {
 	if err == nil {
 		return nil
 	}
@@ -408,7 +408,8 @@ func (t *tree) failed(ctx context.Context, source *file, err error) error {
 	}
 
 	// A changing file is left to the next pass, and the top has no name to lose.
-	if isChanging(err) || source.dir == nil {
+	isTop := source.dir == nil
+	if isChanging(err) || isTop {
 		return nil
 	}
 
@@ -416,7 +417,7 @@ func (t *tree) failed(ctx context.Context, source *file, err error) error {
 	if err != nil {
 		return err
 	}
-	if stampOf(inode).left == 0 {
+	if stampOf(inode).uncopiedBytes == 0 {
 		return nil // the volume has a complete version, or none
 	}
 	return t.write(ctx, source.unlinkChange())
@@ -431,9 +432,9 @@ type linkKey struct {
 
 // linkState is what the first of those names has become.
 type linkState struct {
-	tree *tree
-	id   schema.FileID
-	left uint32 // the names that have not been seen yet
+	tree        *tree
+	id          schema.FileID
+	unseenNames uint32 // the names that have not been seen yet
 }
 
 // count adds a name to the totals, and checks that it shares a copy with the file's other names.
@@ -443,7 +444,7 @@ func (t *tree) count(source *file) {
 	t.update(func() {
 		t.result.Files++
 		t.server.Change = max(t.server.Change, attr.Change)
-		t.newest = max(t.newest, attr.Ctime)
+		t.newestCtime = max(t.newestCtime, attr.Ctime)
 
 		first, known := t.trackLink(source)
 		if known {
@@ -468,13 +469,13 @@ func (t *tree) trackLink(source *file) (first linkState, known bool) {
 	if !known {
 		hasOtherNames := attr.Type != nfsclient.TypeDir && attr.Nlink > 1
 		if hasOtherNames && len(t.linked) < maxLinked {
-			t.linked[key] = linkState{tree: t, id: source.id, left: attr.Nlink - 1}
+			t.linked[key] = linkState{tree: t, id: source.id, unseenNames: attr.Nlink - 1}
 		}
 		return linkState{}, false
 	}
 
-	first.left--
-	if first.left == 0 {
+	first.unseenNames--
+	if first.unseenNames == 0 {
 		delete(t.linked, key)
 	} else {
 		t.linked[key] = first

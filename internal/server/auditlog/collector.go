@@ -21,25 +21,25 @@ import (
 // These limit the bytes of the records that wait for the Raft log. A client is slowed down long
 // before any open is omitted, so that happens only while nothing can be logged.
 const (
-	entryBytes     = 128 << 10 // in one entry
-	slowingBytes   = 256 << 10 // of one client, before it is slowed down
-	callerBytes    = 4 << 20   // of one user on one client
-	clientBytes    = 8 << 20
-	collectedBytes = 24 << 20
+	entryBytes        = 128 << 10 // in one entry
+	slowingBytes      = 256 << 10 // of one client, before it is slowed down
+	maxCallerBytes    = 4 << 20   // of one user on one client
+	maxClientBytes    = 8 << 20
+	maxCollectedBytes = 24 << 20
 	// recordBytes is what a record takes apart from its texts.
 	recordBytes = 224
 )
 
 // Any host can cause refusals, so they are limited in each second instead of being slowed down.
 const (
-	callerRefusals = 100
-	clientRefusals = 1000
-	allRefusals    = 10_000
+	maxCallerRefusals = 100
+	maxClientRefusals = 1000
+	maxTotalRefusals  = 10_000
 )
 
 const (
-	// openLasts is how long the record of an open also stands for the user's reads and writes.
-	openLasts = 10 * time.Minute
+	// openLifetime is how long the record of an open also stands for the user's reads and writes.
+	openLifetime = 10 * time.Minute
 	// maxOpens limits the opens that are remembered. Forgetting one costs another record.
 	maxOpens = 1 << 14
 	// actionCharacters limits the text of an administrator's action in one record.
@@ -61,14 +61,14 @@ type Collector struct {
 	// OnLoss is called when opens had to be omitted. It must not block.
 	OnLoss func(api.AuditLoss)
 
-	flushing wait.Mutex
+	flushMu wait.Mutex
 	// flowing means that many records wait, and that the last entry was logged.
 	flowing atomic.Bool
 
-	mu      sync.Mutex // guards the following fields
-	records []schema.AuditRecord
-	waiting tally // the bytes of records
-	stuck   bool  // the last entry could not be logged
+	mu          sync.Mutex // guards the following fields
+	records     []schema.AuditRecord
+	queuedBytes tally // the bytes of records
+	stuck       bool  // the last entry could not be logged
 	// refusals counts those in the second refusalsAt.
 	refusals   tally
 	refusalsAt int64
@@ -180,7 +180,7 @@ func (c *Collector) admit(record *schema.AuditRecord) {
 	from := callerOf(record)
 	if record.Implied {
 		openedAt, known := c.opens[open{caller: from, file: record.Ino, writes: record.Writes}]
-		if known && time.Duration(record.Time-openedAt).Abs() < openLasts {
+		if known && time.Duration(record.Time-openedAt).Abs() < openLifetime {
 			return
 		}
 	}
@@ -191,7 +191,7 @@ func (c *Collector) admit(record *schema.AuditRecord) {
 			c.omittedRefusals++
 			return
 		}
-	} else if !c.waiting.below(from, callerBytes, clientBytes, collectedBytes) {
+	} else if !c.queuedBytes.below(from, maxCallerBytes, maxClientBytes, maxCollectedBytes) {
 		c.omittedOpens = api.AuditLoss{
 			Records:  c.omittedOpens.Records + 1,
 			User:     from.user,
@@ -215,8 +215,8 @@ func (c *Collector) admitRefusal(from caller) bool {
 	}
 
 	// Some of the room is left to the opens.
-	hasRoom := c.waiting.below(from, callerBytes/2, clientBytes*3/4, collectedBytes/2)
-	if !hasRoom || !c.refusals.below(from, callerRefusals, clientRefusals, allRefusals) {
+	hasRoom := c.queuedBytes.below(from, maxCallerBytes/2, maxClientBytes*3/4, maxCollectedBytes/2)
+	if !hasRoom || !c.refusals.below(from, maxCallerRefusals, maxClientRefusals, maxTotalRefusals) {
 		return false
 	}
 
@@ -242,8 +242,8 @@ func (c *Collector) rememberOpen(record *schema.AuditRecord) {
 // enqueue adds a record to those that wait for the log. The caller holds c.mu.
 func (c *Collector) enqueue(r schema.AuditRecord) {
 	c.records = append(c.records, r)
-	c.waiting.add(callerOf(&r), sizeOf(&r))
-	c.flowing.Store(!c.stuck && c.waiting.total >= entryBytes)
+	c.queuedBytes.add(callerOf(&r), sizeOf(&r))
+	c.flowing.Store(!c.stuck && c.queuedBytes.total >= entryBytes)
 }
 
 // Due reports whether enough records wait to call Flush at once. It does not block.
@@ -261,15 +261,15 @@ func (c *Collector) Outruns(client netip.Addr) bool {
 
 	// With many clients, each gets less, so that together they stay well below the limit at which
 	// opens are omitted.
-	clients := max(len(c.waiting.clients), 1)
-	share := min(slowingBytes, collectedBytes/2/clients)
-	return c.waiting.clients[client] >= share
+	clients := max(len(c.queuedBytes.clients), 1)
+	share := min(slowingBytes, maxCollectedBytes/2/clients)
+	return c.queuedBytes.clients[client] >= share
 }
 
 // Flush logs what has been collected, and the events since the last call on any leader.
 func (c *Collector) Flush(ctx context.Context) error {
-	c.flushing.Lock()
-	defer c.flushing.Unlock()
+	c.flushMu.Lock()
+	defer c.flushMu.Unlock()
 
 	_, lastEvent := c.Volume.AuditPosition()
 	for records := c.pending(); len(records) > 0; {
@@ -338,7 +338,7 @@ func (c *Collector) dequeue(count int) {
 	defer c.mu.Unlock()
 
 	for i := range count {
-		c.waiting.add(callerOf(&c.records[i]), -sizeOf(&c.records[i]))
+		c.queuedBytes.add(callerOf(&c.records[i]), -sizeOf(&c.records[i]))
 	}
 	c.records = c.records[count:]
 	if len(c.records) == 0 {
@@ -346,7 +346,7 @@ func (c *Collector) dequeue(count int) {
 	}
 
 	c.stuck = count == noneLogged
-	c.flowing.Store(!c.stuck && c.waiting.total >= entryBytes)
+	c.flowing.Store(!c.stuck && c.queuedBytes.total >= entryBytes)
 }
 
 // actions returns the administrators' actions among the events after the one with the number

@@ -133,7 +133,7 @@ func TestExpiredRecordsGoQuietly(t *testing.T) {
 		for _, interval := range []time.Duration{40 * time.Minute, 24 * time.Hour} {
 			r := newReplica(t)
 			for i := range 800 {
-				r.record(i%users, i%users, changes[i%3], "/data/f").Time = int64(i) * int64(interval)
+				r.record(i%users, i%users, changeOps[i%3], "/data/f").Time = int64(i) * int64(interval)
 			}
 			r.apply(r.applied)
 

@@ -46,7 +46,7 @@ func (w *Writer) Supply(ctx context.Context, wanted Range) (Page, error) {
 		closeErr := w.close()
 		return Page{}, errors.Join(fmt.Errorf("read the audit log: %w", err), closeErr)
 	}
-	if wanted.First == 0 || wanted.First > w.last {
+	if wanted.First == 0 || wanted.First > w.lastSeq {
 		return Page{}, api.Errorf(http.StatusNotFound, "record %d of the audit log has not been written here yet",
 			wanted.First)
 	}
@@ -57,7 +57,7 @@ func (w *Writer) Supply(ctx context.Context, wanted Range) (Page, error) {
 	}
 
 	limit := min(pageBytes, int(w.fileBytes()))
-	page := Page{Last: min(wanted.Last, w.last)}
+	page := Page{Last: min(wanted.Last, w.lastSeq)}
 
 	err = scanAfter(ctx, files, wanted.First-1, func(seq uint64, line []byte) bool {
 		gapStart := firstMissing(line)
@@ -91,11 +91,11 @@ func (w *Writer) Supply(ctx context.Context, wanted Range) (Page, error) {
 // returns the errors of those that may have records which are still missing. It continues where an
 // earlier call was interrupted, and reads nothing if there is no gap.
 func (w *Writer) Fetch(ctx context.Context, peers map[uint64]Peer) (failed map[uint64]error, err error) {
-	w.fetching.Lock()
-	defer w.fetching.Unlock()
+	w.fetchMu.Lock()
+	defer w.fetchMu.Unlock()
 
 	w.mu.Lock()
-	after := w.whole
+	after := w.wholeUpTo
 	w.mu.Unlock()
 
 	failed = map[uint64]error{}
@@ -143,22 +143,22 @@ func (w *Writer) nextGap(
 		return gap, false, err
 	}
 
-	whole := w.last
+	whole := w.lastSeq
 	if found {
 		whole = max(after, gap.FirstMissing-1)
 	} else {
-		w.gapless = after + 1
+		w.gaplessFrom = after + 1
 	}
 	if complete && w.opened {
-		w.whole = whole
+		w.wholeUpTo = whole
 	}
 	return gap, found, nil
 }
 
 // findGap searches the files for the first gap that ends beyond after. w.mu must be held.
 func (w *Writer) findGap(ctx context.Context, after uint64) (gap api.AuditRecord, found bool, err error) {
-	searchedBefore := w.gapless != 0 && w.gapless <= after+1
-	nothingLeft := max(after, w.whole) >= w.last
+	searchedBefore := w.gaplessFrom != 0 && w.gaplessFrom <= after+1
+	nothingLeft := max(after, w.wholeUpTo) >= w.lastSeq
 	if searchedBefore || nothingLeft {
 		return gap, false, nil
 	}

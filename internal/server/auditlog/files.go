@@ -141,6 +141,14 @@ func (f logFile) scan(ctx context.Context, visit visitor) error {
 	return errors.Join(lines.Err(), ctx.Err())
 }
 
+// visitFirst visits only the first line that scan finds, if there is one.
+func (f logFile) visitFirst(ctx context.Context, visit func(line []byte)) error {
+	return f.scan(ctx, func(_ uint64, line []byte) (more bool) {
+		visit(line)
+		return false
+	})
+}
+
 // fit shortens a line of release 1.0, or a gap that extends into the next file. It returns 0 for a
 // line that is damaged or does not belong to f.
 func (f logFile) fit(line []byte) (uint64, []byte) {
@@ -193,7 +201,7 @@ func replace(path string, fill func(out *bufio.Writer) error) error {
 	if err != nil {
 		return err
 	}
-	defer os.Remove(scratch)
+	defer func() { _ = os.Remove(scratch) }() // after a success, it has been renamed already
 	defer file.Close()
 
 	out := bufio.NewWriterSize(file, bufferBytes)

@@ -33,40 +33,45 @@ const (
 // forwarder sends lines to the machine's logging service, in order. If the service fails, the
 // forwarder later continues from the files, so an overloaded service loses nothing.
 type forwarder struct {
-	to, volume string
-	conn       net.Conn
-	err        error // why records are waiting
-	// unsent is the first record that is waiting, or 0.
-	unsent uint64
-	// next is the line of that record, if it is known. Trying it spares reading the files for as
-	// long as the service is down.
-	next []byte
-	// sent is the number of the last line. A Writer that cannot write its files repeats lines.
-	sent uint64
+	service, volume string
+	conn            net.Conn
+	err             error // why records are waiting
+	// firstUnsentSeq is the first record that is waiting, or 0.
+	firstUnsentSeq uint64
+	// firstUnsentLine is the line of that record, if it is known. Trying it spares reading the
+	// files for as long as the service is down.
+	firstUnsentLine []byte
+	// lastSentSeq is the number of the last line. A Writer that cannot write its files repeats
+	// lines.
+	lastSentSeq uint64
 }
+
+// hasBacklog reports whether records are waiting to be sent from the files.
+func (f *forwarder) hasBacklog() bool { return f.firstUnsentSeq != 0 }
 
 // configure sets the destination. An empty one turns forwarding off, and forgets what is waiting.
 func (f *forwarder) configure(to, volume string) {
-	if to != f.to {
+	if to != f.service {
 		f.close()
 	}
 	if to == "" {
 		*f = forwarder{}
 	}
 
-	f.to = to
+	f.service = to
 	f.volume = volume
 }
 
 // send sends new lines, unless older ones are waiting.
 func (f *forwarder) send(ctx context.Context, lines [][]byte) {
 	for _, line := range lines {
-		if f.to == "" || f.unsent != 0 {
+		disabled := f.service == ""
+		if disabled || f.hasBacklog() {
 			return
 		}
 
 		// A Writer that cannot write its files passes the same lines again.
-		if keySeq.number(line) > f.sent {
+		if keySeq.number(line) > f.lastSentSeq {
 			f.sendLine(ctx, line)
 		}
 	}
@@ -82,16 +87,16 @@ func (f *forwarder) sendLine(ctx context.Context, line []byte) bool {
 	}
 	if err != nil {
 		// The line of a gap has the last of its numbers, but all of them are waiting.
-		f.unsent = cmp.Or(firstMissing(line), seq)
-		f.next = bytes.Clone(line)
-		f.err = fmt.Errorf("send the audit log to the %s: %w", f.to, err)
+		f.firstUnsentSeq = cmp.Or(firstMissing(line), seq)
+		f.firstUnsentLine = bytes.Clone(line)
+		f.err = fmt.Errorf("send the audit log to the %s: %w", f.service, err)
 		return false
 	}
 
-	f.sent = seq
-	f.next = nil
-	if f.unsent != 0 {
-		f.unsent = seq + 1
+	f.lastSentSeq = seq
+	f.firstUnsentLine = nil
+	if f.hasBacklog() {
+		f.firstUnsentSeq = seq + 1
 	}
 	return true
 }
@@ -99,30 +104,30 @@ func (f *forwarder) sendLine(ctx context.Context, line []byte) bool {
 // catchUp sends some of the waiting records from the files in dir, and a gap for those that are no
 // longer there.
 func (f *forwarder) catchUp(ctx context.Context, dir string) {
-	if f.unsent == 0 {
+	if !f.hasBacklog() {
 		return
 	}
 
 	// Trying the line that has failed spares reading the files while the service is still down.
-	if f.next != nil {
-		if sent := f.sendLine(ctx, f.next); !sent {
+	if f.firstUnsentLine != nil {
+		if sent := f.sendLine(ctx, f.firstUnsentLine); !sent {
 			return
 		}
 	}
 
 	finished, err := f.resend(ctx, dir)
 	if err != nil {
-		f.err = fmt.Errorf("read the audit log for the %s: %w", f.to, err)
+		f.err = fmt.Errorf("read the audit log for the %s: %w", f.service, err)
 		return
 	}
 	if finished {
-		f.unsent = 0
+		f.firstUnsentSeq = 0
 		f.err = nil
 	}
 }
 
-// resend sends the lines from f.unsent on, until the service fails or catchUpTime has passed. It
-// reports whether neither has happened. Its error is that of reading the files.
+// resend sends the lines from f.firstUnsentSeq on, until the service fails or catchUpTime has
+// passed. It reports whether neither has happened. Its error is that of reading the files.
 func (f *forwarder) resend(ctx context.Context, dir string) (finished bool, err error) {
 	files, err := list(dir)
 	if err != nil {
@@ -131,7 +136,7 @@ func (f *forwarder) resend(ctx context.Context, dir string) (finished bool, err 
 
 	var began time.Time
 	stopped := false
-	err = scanAfter(ctx, files, f.unsent-1, func(seq uint64, line []byte) bool {
+	err = scanAfter(ctx, files, f.firstUnsentSeq-1, func(seq uint64, line []byte) bool {
 		if began.IsZero() {
 			began = time.Now() // finding the first line does not count
 		}
@@ -145,8 +150,8 @@ func (f *forwarder) resend(ctx context.Context, dir string) (finished bool, err 
 
 // resendLine is like sendLine, but first sends a gap for any waiting records before the line.
 func (f *forwarder) resendLine(ctx context.Context, seq uint64, line []byte) bool {
-	if first := cmp.Or(firstMissing(line), seq); first > f.unsent {
-		gap := f.gap(f.unsent, first-1, timeOf(line))
+	if first := cmp.Or(firstMissing(line), seq); first > f.firstUnsentSeq {
+		gap := f.gap(f.firstUnsentSeq, first-1, timeOf(line))
 		if sent := f.sendLine(ctx, gap); !sent {
 			return false
 		}
@@ -173,7 +178,7 @@ func (f *forwarder) write(ctx context.Context, line []byte) error {
 
 // writeOnce sends one line, after connecting if necessary. It closes a connection that fails.
 func (f *forwarder) writeOnce(ctx context.Context, line []byte) (err error) {
-	destination := destinations[f.to]
+	destination := destinations[f.service]
 	if f.conn == nil {
 		f.conn, err = platform.Dial(ctx, "unixgram", destination.socket)
 		if err != nil {

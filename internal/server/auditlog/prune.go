@@ -12,10 +12,10 @@ import (
 const (
 	// fullDiskFiles is the number of files to which the log may still grow on a full disk.
 	fullDiskFiles = 3
-	// pruneRest is the pause after a failed pruning, as a multiple of its duration.
-	pruneRest = 10
-	// lossReported is how long status reports that young records were lost.
-	lossReported = 24 * time.Hour
+	// prunePauseFactor is the pause after a failed pruning, as a multiple of its duration.
+	prunePauseFactor = 10
+	// lossReportPeriod is how long status reports that young records were lost.
+	lossReportPeriod = 24 * time.Hour
 )
 
 // loss is the latest loss of young records.
@@ -35,7 +35,7 @@ func (w *Writer) NoteLoss(lost api.AuditLoss) {
 // nil once a day has passed, or the administrator has adjusted the settings. It does not block.
 func (w *Writer) Loss() *api.AuditLoss {
 	latest := w.loss.Load()
-	if latest == nil || time.Since(latest.At).Abs() >= lossReported {
+	if latest == nil || time.Since(latest.At).Abs() >= lossReportPeriod {
 		return nil
 	}
 	spec := w.Spec()
@@ -58,16 +58,16 @@ func (w *Writer) prune(ctx context.Context, now time.Time) error {
 	spec := w.Spec()
 	fileBytes := w.fileBytes()
 	total := totalBytes(files)
-	pass := pruning{files: files, now: now, age: spec.AuditAge(), fileBytes: fileBytes}
-	pass.excess = total + fileBytes - int64(spec.AuditSize)
+	pass := pruning{files: files, now: now, expiryAge: spec.AuditAge(), fileBytes: fileBytes}
+	pass.excessBytes = total + fileBytes - int64(spec.AuditSize)
 
 	switch {
-	case pass.excess > 0:
+	case pass.excessBytes > 0:
 		// Thinning reads the whole log, so it must free a fixed share of it.
-		pass.slack = int64(spec.AuditSize)/fileShare - fileBytes
+		pass.slackBytes = int64(spec.AuditSize)/fileShare - fileBytes
 	case total >= fullDiskFiles*fileBytes && w.Full():
 		// Freeing as much as the last file has added keeps the log at its size.
-		pass.excess = files[len(files)-1].size
+		pass.excessBytes = files[len(files)-1].size
 		pass.lost.DiskFull = true
 	default:
 		return nil
@@ -80,7 +80,7 @@ func (w *Writer) prune(ctx context.Context, now time.Time) error {
 	}
 
 	w.pruneErr = pass.run(ctx)
-	w.pruneAt = time.Now().Add(pruneRest * time.Since(began))
+	w.pruneAt = time.Now().Add(prunePauseFactor * time.Since(began))
 
 	if pass.lost.Records > 0 {
 		w.NoteLoss(pass.lost)
@@ -92,11 +92,11 @@ func (w *Writer) prune(ctx context.Context, now time.Time) error {
 type pruning struct {
 	files     []logFile
 	now       time.Time
-	age       time.Duration // from which a record has expired
+	expiryAge time.Duration // from which a record has expired
 	fileBytes int64
-	// excess is the number of bytes that are yet to be freed. Thinning frees slack more.
-	excess, slack int64
-	lost          api.AuditLoss
+	// excessBytes is the number of bytes that are yet to be freed. Thinning frees slackBytes more.
+	excessBytes, slackBytes int64
+	lost                    api.AuditLoss
 }
 
 // run frees the excess. Normally the oldest files go. If one user or client has most of the log, or
@@ -117,16 +117,16 @@ func (p *pruning) run(ctx context.Context) error {
 		flooded = used.dominant(byUser) != "" || used.dominant(byClient) != ""
 	}
 
-	for !flooded && expired > 0 && p.excess > 0 {
+	for !flooded && expired > 0 && p.excessBytes > 0 {
 		if err := os.Remove(p.files[0].path); err != nil {
 			return err
 		}
-		p.excess -= p.files[0].size
+		p.excessBytes -= p.files[0].size
 		p.files = p.files[1:]
 		expired--
 		used = nil // the measurement includes the deleted file
 	}
-	if p.excess <= 0 {
+	if p.excessBytes <= 0 {
 		return nil
 	}
 
@@ -143,12 +143,11 @@ func (p *pruning) run(ctx context.Context) error {
 func (p *pruning) countExpired(ctx context.Context) (count int, err error) {
 	for i, file := range p.files {
 		young := false
-		err := file.scan(ctx, func(_ uint64, first []byte) bool {
-			young = p.now.Sub(timeOf(first)) < p.age
+		err := file.visitFirst(ctx, func(first []byte) {
+			young = p.now.Sub(timeOf(first)) < p.expiryAge
 			if !young {
 				count = i
 			}
-			return false
 		})
 		if err != nil || young {
 			return count, err
@@ -171,16 +170,16 @@ func (p *pruning) measure(ctx context.Context) (*usage, error) {
 
 // thin deletes the oldest records of the largest sources.
 func (p *pruning) thin(ctx context.Context, used *usage) error {
-	p.excess += p.slack
+	p.excessBytes += p.slackBytes
 	pass := thinning{pruning: p, used: used, debts: map[source]int64{}, debtors: map[string]bool{}, young: newUsage()}
-	used.levy(used.all(), p.excess, pass.debts)
+	used.levy(used.all(), p.excessBytes, pass.debts)
 	for debtor := range pass.debts {
 		pass.debtors[debtor[byUser]] = true
 	}
 
 	// The newest file is left alone; see Writer.prune.
 	var previous *logFile
-	for i := 0; i < len(p.files)-1 && p.excess > 0; i++ {
+	for i := 0; i < len(p.files)-1 && p.excessBytes > 0; i++ {
 		file := &p.files[i]
 		if err := pass.thinFile(ctx, file); err != nil {
 			return err
@@ -218,11 +217,11 @@ type thinning struct {
 	young   *usage           // the deleted records that had not expired
 }
 
-// takes reports whether a line is to be deleted. A user who must give up records of one kind first
-// loses the expired ones of all kinds, so that young ones are not lost needlessly.
-func (t *thinning) takes(line []byte) bool {
+// shouldDelete reports whether a line is to be deleted. A user who must give up records of one kind
+// first loses the expired ones of all kinds, so that young ones are not lost needlessly.
+func (t *thinning) shouldDelete(line []byte) bool {
 	// The lines of gaps belong to no source, and always stay.
-	if t.excess <= 0 || firstMissing(line) != 0 {
+	if t.excessBytes <= 0 || firstMissing(line) != 0 {
 		return false
 	}
 
@@ -230,7 +229,7 @@ func (t *thinning) takes(line []byte) bool {
 	if t.debts[from] > 0 {
 		return true
 	}
-	return t.debtors[from[byUser]] && t.now.Sub(timeOf(line)) >= t.age
+	return t.debtors[from[byUser]] && t.now.Sub(timeOf(line)) >= t.expiryAge
 }
 
 // thinFile deletes lines from a file, and updates its size.
@@ -238,7 +237,7 @@ func (t *thinning) thinFile(ctx context.Context, file *logFile) error {
 	affected := false
 	var size int64
 	err := file.scan(ctx, func(_ uint64, line []byte) bool {
-		affected = t.takes(line)
+		affected = t.shouldDelete(line)
 		size += int64(len(line))
 		return !affected
 	})
@@ -254,20 +253,20 @@ func (t *thinning) thinFile(ctx context.Context, file *logFile) error {
 
 	// The losses count only once the file has been replaced.
 	lost := t.lost
-	excessBefore := t.excess
+	excessBefore := t.excessBytes
 
 	var kept int64
 	err = filter(ctx, file.path, []logFile{*file}, func(_ uint64, line []byte) bool {
 		size := int64(len(line))
-		if !t.takes(line) {
+		if !t.shouldDelete(line) {
 			kept += size
 			return true
 		}
 
 		from := t.used.sourceOf(line)
 		t.debts[from] -= size
-		t.excess -= size
-		if age := t.now.Sub(timeOf(line)); age < t.age {
+		t.excessBytes -= size
+		if age := t.now.Sub(timeOf(line)); age < t.expiryAge {
 			t.young.bytes[from] += size
 			lost.Records++
 			lost.Age = max(age, 0)
@@ -284,7 +283,7 @@ func (t *thinning) thinFile(ctx context.Context, file *logFile) error {
 	t.lost = lost
 
 	// The file may have shrunk by more than the deleted lines.
-	t.excess = excessBefore - (file.size - kept)
+	t.excessBytes = excessBefore - (file.size - kept)
 	file.size = kept
 	return nil
 }

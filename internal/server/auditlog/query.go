@@ -92,14 +92,15 @@ type matcher struct {
 	// needles has texts of which each line about the path contains one. Decoding every line would
 	// take ten times as long.
 	needles [][]byte
-	// named has the inodes that had the path, and moved those that a rename took from below it.
-	named, moved map[uint64]bool
+	// inodesAtPath has the inodes that had the path, and movedInodes those that a rename took from
+	// below it.
+	inodesAtPath, movedInodes map[uint64]bool
 	// aliases has the paths to which renames have taken the path, or a directory below it.
 	aliases []alias
-	// untraced means that not all renames could be followed. They then match as removals.
-	untraced bool
-	// certain leaves out the records for which isGuess is true.
-	certain bool
+	// hasLostTrack means that not all renames could be followed. They then match as removals.
+	hasLostTrack bool
+	// omitsGuesses leaves out the records for which isGuess is true.
+	omitsGuesses bool
 }
 
 // alias is a path that stands for that of a query after the record with the number since.
@@ -117,12 +118,12 @@ var (
 
 // newMatcher prepares the search of the given files.
 func newMatcher(ctx context.Context, query *Query, files []logFile) (*matcher, error) {
-	match := &matcher{Query: query, named: map[uint64]bool{}, moved: map[uint64]bool{}}
+	match := &matcher{Query: query, inodesAtPath: map[uint64]bool{}, movedInodes: map[uint64]bool{}}
 	if query.Path == "" || query.Path == "/" {
 		return match, nil
 	}
 	if query.Inode != 0 {
-		match.named[query.Inode] = true
+		match.inodesAtPath[query.Inode] = true
 	}
 
 	// A line can concern the path without containing it. It may be about a directory above, have
@@ -158,8 +159,8 @@ func (m *matcher) trace(line []byte) {
 	from := unquote(record.Path)
 	to := unquote(record.To)
 	atPath := from == m.Path || to == m.Path
-	if atPath && len(m.named) < maxTracedFiles {
-		m.named[record.Inode] = true
+	if atPath && len(m.inodesAtPath) < maxTracedFiles {
+		m.inodesAtPath[record.Inode] = true
 	}
 	if record.Op != schema.AuditRename {
 		return
@@ -192,8 +193,8 @@ func (m *matcher) trace(line []byte) {
 
 // traceFile remembers a file that a rename has taken from the path, if there is room.
 func (m *matcher) traceFile(inode uint64) {
-	if len(m.moved) < maxTracedFiles {
-		m.moved[inode] = true
+	if len(m.movedInodes) < maxTracedFiles {
+		m.movedInodes[inode] = true
 	}
 }
 
@@ -203,7 +204,7 @@ func (m *matcher) tracePath(next alias, exact bool) {
 		return
 	}
 	if !exact || len(m.aliases) == maxTracedPaths {
-		m.untraced = true
+		m.hasLostTrack = true
 		return
 	}
 
@@ -213,7 +214,7 @@ func (m *matcher) tracePath(next alias, exact bool) {
 
 // isTraced reports whether a file had the path, or was taken from below it by a rename.
 func (m *matcher) isTraced(inode uint64) bool {
-	return m.named[inode] || m.moved[inode]
+	return m.inodesAtPath[inode] || m.movedInodes[inode]
 }
 
 // mayMatch rules out most lines about other paths, without decoding them.
@@ -227,8 +228,8 @@ func (m *matcher) mayMatch(line []byte) bool {
 	return slices.ContainsFunc(m.needles, func(text []byte) bool { return bytes.Contains(line, text) })
 }
 
-// changes lists the operations that change files.
-var changes = []string{
+// changeOps lists the operations that change files.
+var changeOps = []string{
 	schema.AuditCreate, schema.AuditLink, schema.AuditRemove, schema.AuditRename, schema.AuditSetAttr,
 }
 
@@ -239,14 +240,14 @@ func (m *matcher) matches(record *api.AuditRecord) bool {
 	}
 	if record.Op == schema.AuditGap {
 		// The leaders' gaps hide no changes, so a search for changes alone leaves them out.
-		isOther := func(op string) bool { return !slices.Contains(changes, op) }
+		isOther := func(op string) bool { return !slices.Contains(changeOps, op) }
 		return len(m.ops) == 0 || slices.ContainsFunc(m.ops, isOther)
 	}
 
 	if !m.matchesCaller(record) {
 		return false
 	}
-	if m.certain && m.isGuess(*record) {
+	if m.omitsGuesses && m.isGuess(*record) {
 		return false
 	}
 	if m.wants(schema.AuditRemove) && m.removes(record) {
@@ -315,7 +316,7 @@ func (m *matcher) removes(record *api.AuditRecord) bool {
 
 	switch record.Op {
 	case schema.AuditRemove:
-		return m.moved[record.Inode] || atPath(record.Path, record.PathHash)
+		return m.movedInodes[record.Inode] || atPath(record.Path, record.PathHash)
 	case schema.AuditAdmin:
 		return record.Replaces && atPath(record.Path, record.PathHash)
 	case schema.AuditRename:
@@ -326,7 +327,7 @@ func (m *matcher) removes(record *api.AuditRecord) bool {
 		// A client removes an open file by renaming it. A file that was moved to where it cannot be
 		// followed may have been removed there.
 		sillyRename := strings.HasPrefix(path.Base(unquote(record.To)), sillyPrefix)
-		trackLost := m.untraced && !within(unquote(record.To), m.Path)
+		trackLost := m.hasLostTrack && !within(unquote(record.To), m.Path)
 		countsAsRemoval := sillyRename || trackLost
 		return countsAsRemoval && atPath(record.Path, record.PathHash)
 	}

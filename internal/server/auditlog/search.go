@@ -81,7 +81,7 @@ func (q *Query) Search(ctx context.Context, dir string) (Part, error) {
 	}
 
 	// A user can cause any number of records without a path, which must not bury those with one.
-	match.certain = true
+	match.omitsGuesses = true
 	certain, err := match.search(ctx, files)
 	if err != nil || len(certain.Records) == 0 {
 		return part, err
@@ -100,16 +100,16 @@ func (m *matcher) search(ctx context.Context, files []logFile) (Part, error) {
 	next := api.AuditRecord{Seq: openEnd + 1, Time: farFuture}
 	for _, file := range slices.Backward(files) {
 		file.last = next.Seq - 1 // the file may just have been joined with its successor
-		found := fileSearch{matcher: m, matches: matches{limit: int(m.Limit)}, last: file.first - 1}
+		found := fileSearch{matcher: m, matches: matches{limit: int(m.Limit)}, lastSeq: file.first - 1}
 		if err := file.scan(ctx, found.visit); err != nil {
 			return Part{}, fmt.Errorf("search the audit log: %w", err)
 		}
-		if found.last < file.first {
+		if found.lastSeq < file.first {
 			continue // the file has no intact line
 		}
 
-		if found.last+1 < next.Seq {
-			found.gaps = append(found.gaps, gapOf(found.last+1, next.Seq-1, timeOf(found.lastLine), next.Time))
+		if found.lastSeq+1 < next.Seq {
+			found.gaps = append(found.gaps, gapOf(found.lastSeq+1, next.Seq-1, timeOf(found.lastLine), next.Time))
 		}
 
 		// What the newer files had comes after what this one has.
@@ -137,9 +137,8 @@ func (q *Query) filesToSearch(ctx context.Context, dir string) ([]logFile, error
 
 	for i, file := range slices.Backward(files) {
 		startsEarlier := false
-		err := file.scan(ctx, func(_ uint64, first []byte) bool {
+		err := file.visitFirst(ctx, func(first []byte) {
 			startsEarlier = json.Valid(first) && timeOf(first).Before(q.Since)
-			return false
 		})
 		if err != nil || startsEarlier {
 			return files[i:], err
@@ -155,15 +154,15 @@ type fileSearch struct {
 	gaps    []api.AuditRecord
 	// first has the first number that the file covers, and its time.
 	first api.AuditRecord
-	// last and lastLine describe the last intact line.
-	last     uint64
+	// lastSeq and lastLine describe the last intact line.
+	lastSeq  uint64
 	lastLine []byte
 }
 
 // visit is the visitor of the file's lines. It decodes only those that may match or follow a gap.
 func (s *fileSearch) visit(seq uint64, line []byte) bool {
 	// A line that is damaged or was deleted shows as a jump of the numbers.
-	continues := s.lastLine != nil && seq == s.last+1
+	continues := s.lastLine != nil && seq == s.lastSeq+1
 	if !continues || s.matcher.mayMatch(line) {
 		var record api.AuditRecord
 		if json.Unmarshal(line, &record) != nil || record.Seq != seq {
@@ -175,28 +174,30 @@ func (s *fileSearch) visit(seq uint64, line []byte) bool {
 		s.examine(record)
 	}
 
-	s.last = seq
+	s.lastSeq = seq
 	s.lastLine = append(s.lastLine[:0], line...)
 	return true
 }
 
 // examine notes a record if it matches, and the gap that it follows or stands for.
 func (s *fileSearch) examine(record api.AuditRecord) {
-	if s.lastLine == nil {
-		if record.FirstMissing == 0 {
+	isFirstLine := s.lastLine == nil
+	isGap := record.FirstMissing != 0
+	if isFirstLine {
+		if !isGap {
 			// What is missing before the file's first record forms one gap with the previous
 			// file's.
-			s.last = record.Seq - 1
+			s.lastSeq = record.Seq - 1
 		}
-		s.first = api.AuditRecord{Seq: s.last + 1, Time: record.Time}
+		s.first = api.AuditRecord{Seq: s.lastSeq + 1, Time: record.Time}
 	}
 
-	if record.FirstMissing != 0 {
-		s.addGap(gapOf(s.last+1, record.Seq, record.Since, record.Time))
+	if isGap {
+		s.addGap(gapOf(s.lastSeq+1, record.Seq, record.Since, record.Time))
 		return
 	}
-	if record.Seq > s.last+1 {
-		s.addGap(gapOf(s.last+1, record.Seq-1, timeOf(s.lastLine), record.Time))
+	if record.Seq > s.lastSeq+1 {
+		s.addGap(gapOf(s.lastSeq+1, record.Seq-1, timeOf(s.lastLine), record.Time))
 	}
 	if s.matcher.matches(&record) {
 		s.matches.add(record)

@@ -64,27 +64,27 @@ type Writer struct {
 	pace atomic.Pointer[pace] // nil unless the last batch was written
 	loss atomic.Pointer[loss]
 
-	fetching wait.Mutex // serializes Fetch
+	fetchMu wait.Mutex // serializes Fetch
 
 	mu     wait.Mutex // guards the files and the following fields
 	opened bool
 	file   *os.File // the newest; nil if there is none
 	size   int64
-	// last and lastTime describe the last record in the files.
-	last     uint64
-	lastTime time.Time
-	dropped  uint64 // the records up to this one are no longer in the metadata
-	syncedAt time.Time
-	finder   locate.Finder
-	forward  forwarder
-	// whole is progress.Whole.
-	whole uint64
-	// gapless, unless it is 0, is a number from which on the files have no gap.
-	gapless uint64
+	// lastSeq and lastTime describe the last record in the files.
+	lastSeq     uint64
+	lastTime    time.Time
+	droppedUpTo uint64 // the records up to this one are no longer in the metadata
+	syncedAt    time.Time
+	finder      locate.Finder
+	forward     forwarder
+	// wholeUpTo is progress.Whole.
+	wholeUpTo uint64
+	// gaplessFrom, unless it is 0, is a number from which on the files have no gap.
+	gaplessFrom uint64
 	// pruneErr is why the last pruning failed. It is not tried again before pruneAt.
-	pruneErr error
-	pruneAt  time.Time
-	saved    *progress // nil until it has been read
+	pruneErr      error
+	pruneAt       time.Time
+	savedProgress *progress // nil until it has been read
 	// skipped spans the records that limitBacklog has dropped before they were written.
 	skipped Range
 	// skipCause is reported if no other copy has those records.
@@ -103,7 +103,7 @@ type progress struct {
 // pace describes the last batch that a Writer has written.
 type pace struct {
 	at      time.Time
-	written uint64 // its last record
+	lastSeq uint64 // its last record
 	records int
 	clients map[netip.Addr]int // the number of records of each client
 }
@@ -143,21 +143,21 @@ func (w *Writer) writeUpTo(ctx context.Context, applied uint64) error {
 	w.forward.configure(w.Spec().AuditTo, w.Volume.Name())
 	w.forward.catchUp(ctx, w.Dir)
 
-	for w.last < applied && ctx.Err() == nil {
+	for w.lastSeq < applied && ctx.Err() == nil {
 		if err := w.writeBatch(ctx, applied); err != nil {
 			return err
 		}
 	}
 
-	due := w.last >= w.dropped+syncRecords || time.Since(w.syncedAt) >= syncInterval
-	if w.last <= w.dropped || !due {
+	due := w.lastSeq >= w.droppedUpTo+syncRecords || time.Since(w.syncedAt) >= syncInterval
+	if w.lastSeq <= w.droppedUpTo || !due {
 		return nil
 	}
 
 	if err := w.sync(); err != nil {
 		return err
 	}
-	return w.drop(w.last)
+	return w.drop(w.lastSeq)
 }
 
 // Idle is called in place of Write while writing is turned off, so that no client waits for it.
@@ -173,13 +173,13 @@ func (w *Writer) Idle() error {
 // gap, which Fetch fills from a copy that has kept up.
 func (w *Writer) limitBacklog() error {
 	applied, _ := w.Volume.AuditPosition()
-	if applied <= w.dropped+2*keptBacklog {
+	if applied <= w.droppedUpTo+2*keptBacklog {
 		return nil
 	}
 
 	last := applied - keptBacklog
-	if last > w.last {
-		w.skipped = Range{First: cmp.Or(w.skipped.First, w.last+1), Last: last}
+	if last > w.lastSeq {
+		w.skipped = Range{First: cmp.Or(w.skipped.First, w.lastSeq+1), Last: last}
 		w.skipCause = api.AuditLoss{DiskFull: w.Full()}
 	}
 	return w.drop(last)
@@ -227,7 +227,7 @@ func (w *Writer) Outruns(client netip.Addr) bool {
 	}
 
 	applied, _ := w.Volume.AuditPosition()
-	return applied >= batch.written+slowingBacklog
+	return applied >= batch.lastSeq+slowingBacklog
 }
 
 // Overwhelmed reports whether short delays have failed to limit the backlog, although the Writer
@@ -239,12 +239,12 @@ func (w *Writer) Overwhelmed() bool {
 	}
 
 	applied, _ := w.Volume.AuditPosition()
-	return applied >= batch.written+holdingBacklog
+	return applied >= batch.lastSeq+holdingBacklog
 }
 
 // drop deletes the records up to the number last from the metadata.
 func (w *Writer) drop(last uint64) error {
-	w.dropped = last
+	w.droppedUpTo = last
 	w.syncedAt = time.Now()
 	return w.Volume.DropAuditTrail(last)
 }
@@ -268,7 +268,7 @@ func (w *Writer) writeBatch(ctx context.Context, applied uint64) error {
 	var lines [][]byte
 	var batch encoder
 	clients := map[netip.Addr]int{}
-	err := w.Volume.AuditTrail(&w.finder, w.last, maySearch, func(stored *locate.Audited) {
+	err := w.Volume.AuditTrail(&w.finder, w.lastSeq, maySearch, func(stored *locate.Audited) {
 		record := describe(stored)
 		record.Volume = w.Volume.Name()
 		lines = append(lines, batch.encode(record))
@@ -279,7 +279,7 @@ func (w *Writer) writeBatch(ctx context.Context, applied uint64) error {
 	}
 
 	slices.Reverse(lines) // AuditTrail visits the newest record first
-	if w.last < w.skipped.Last {
+	if w.lastSeq < w.skipped.Last {
 		w.blameSkip(lines)
 	}
 
@@ -295,7 +295,7 @@ func (w *Writer) writeBatch(ctx context.Context, applied uint64) error {
 		rest = rest[written:]
 	}
 
-	w.pace.Store(&pace{at: time.Now(), written: w.last, records: len(lines), clients: clients})
+	w.pace.Store(&pace{at: time.Now(), lastSeq: w.lastSeq, records: len(lines), clients: clients})
 	return nil
 }
 
@@ -307,7 +307,7 @@ func (w *Writer) lineOf(r api.AuditRecord) []byte {
 
 // markGaps inserts a line wherever the metadata lacks records.
 func (w *Writer) markGaps(lines [][]byte, applied uint64) (marked [][]byte) {
-	last := w.last
+	last := w.lastSeq
 	since := w.lastTime
 	if len(lines) == 0 {
 		// Records up to applied were expected, so all of them have been dropped.
@@ -360,12 +360,12 @@ func (w *Writer) append(ctx context.Context, lines [][]byte) (count int, err err
 
 	for _, line := range lines[:count] {
 		seq := keySeq.number(line)
-		if firstMissing(line) != 0 {
-			w.gapless = 0 // Fetch must search the files again
-		} else if w.whole == w.last {
-			w.whole = seq // a log without gaps stays so
+		if isGap := firstMissing(line) != 0; isGap {
+			w.gaplessFrom = 0 // Fetch must search the files again
+		} else if w.wholeUpTo == w.lastSeq {
+			w.wholeUpTo = seq // a log without gaps stays so
 		}
-		w.last = seq
+		w.lastSeq = seq
 	}
 	w.lastTime = timeOf(lines[count-1])
 	return count, nil
@@ -387,7 +387,7 @@ func (w *Writer) rotate(ctx context.Context, now time.Time) (err error) {
 		return err
 	}
 
-	w.file, err = os.OpenFile(pathOf(w.Dir, w.last+1), os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600)
+	w.file, err = os.OpenFile(pathOf(w.Dir, w.lastSeq+1), os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600)
 	w.size = 0
 	w.opened = err == nil
 	return err
@@ -405,7 +405,7 @@ func (w *Writer) open() error {
 		return err
 	}
 
-	w.last = 0
+	w.lastSeq = 0
 	if len(files) > 0 {
 		if err := w.openNewest(files[len(files)-1]); err != nil {
 			return err
@@ -413,8 +413,8 @@ func (w *Writer) open() error {
 	}
 
 	// A crash may have cut the files short of the saved progress.
-	w.whole = min(w.whole, w.last)
-	w.gapless = 0
+	w.wholeUpTo = min(w.wholeUpTo, w.lastSeq)
+	w.gaplessFrom = 0
 	w.opened = true
 	return nil
 }
@@ -426,7 +426,7 @@ func (w *Writer) openNewest(newest logFile) (err error) {
 		return err
 	}
 
-	w.last = newest.first - 1
+	w.lastSeq = newest.first - 1
 	w.size = 0
 	var offset int64
 
@@ -439,7 +439,7 @@ func (w *Writer) openNewest(newest logFile) (err error) {
 
 		offset += int64(len(line))
 		if seq := keySeq.number(line); seq >= newest.first && json.Valid(line) {
-			w.last = seq
+			w.lastSeq = seq
 			w.lastTime = timeOf(line)
 			w.size = offset
 		}
@@ -453,7 +453,7 @@ func (w *Writer) openNewest(newest logFile) (err error) {
 
 // loadProgress restores the progress from before a restart. Only its first call has an effect.
 func (w *Writer) loadProgress() {
-	if w.saved != nil {
+	if w.savedProgress != nil {
 		return
 	}
 
@@ -462,22 +462,22 @@ func (w *Writer) loadProgress() {
 		saved = progress{} // the files are then searched for gaps again
 	}
 
-	w.saved = &saved
-	w.whole = saved.Whole
+	w.savedProgress = &saved
+	w.wholeUpTo = saved.Whole
 	w.loss.CompareAndSwap(nil, saved.Loss) // a loss since the restart is newer
 	w.forward.configure(w.Spec().AuditTo, w.Volume.Name())
-	w.forward.unsent = saved.Unsent
+	w.forward.firstUnsentSeq = saved.Unsent
 }
 
 // saveProgress stores the progress if it has changed enough to be worth a flush.
 func (w *Writer) saveProgress() {
 	// A crash can still turn the records that are not synced into a gap.
-	current := progress{Whole: min(w.whole, w.dropped), Unsent: w.forward.unsent, Loss: w.loss.Load()}
-	changed := current.Unsent != w.saved.Unsent || current.Loss != w.saved.Loss
+	current := progress{Whole: min(w.wholeUpTo, w.droppedUpTo), Unsent: w.forward.firstUnsentSeq, Loss: w.loss.Load()}
+	changed := current.Unsent != w.savedProgress.Unsent || current.Loss != w.savedProgress.Loss
 
 	// Whole grows with every record. It is saved only in large steps, because an old value merely
 	// costs a longer search for gaps.
-	largeStep := current.Whole >= w.saved.Whole+keptBacklog
+	largeStep := current.Whole >= w.savedProgress.Whole+keptBacklog
 	if !changed && !largeStep {
 		return
 	}
@@ -485,7 +485,7 @@ func (w *Writer) saveProgress() {
 	// After a failure, the next call tries again.
 	path := filepath.Join(w.Dir, progressName)
 	if err := vfs.WriteJSON(vfs.OS(), path, current); err == nil {
-		w.saved = &current
+		w.savedProgress = &current
 	}
 }
 

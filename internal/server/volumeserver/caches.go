@@ -8,10 +8,10 @@ import (
 
 // Caches holds the in-memory caches of on-disk data that all replicas on a node share.
 type Caches struct {
-	blocks *diskstore.Cache
-	recent uint64 // bytes for each volume's newest metadata, taken from blocks
-	inodes *txn.Inodes
-	log    *wal.Memory
+	blocks      *diskstore.Cache
+	recentBytes uint64 // bytes for each volume's newest metadata, taken from blocks
+	inodes      *txn.Inodes
+	log         *wal.Memory
 	// places and searches serve to find the paths of busy files.
 	places   *txn.Places
 	searches searchBudget
@@ -25,11 +25,11 @@ func NewCaches(bytes int64) *Caches {
 	recent := min(max(bytes/12, minRecent), maxRecent)
 
 	return &Caches{
-		blocks: diskstore.NewCache(bytes / 2),
-		recent: uint64(recent),
-		inodes: txn.NewInodes(bytes / 3),
-		places: new(txn.Places),
-		log:    wal.NewMemory(bytes / 6),
+		blocks:      diskstore.NewCache(bytes / 2),
+		recentBytes: uint64(recent),
+		inodes:      txn.NewInodes(bytes / 3),
+		places:      new(txn.Places),
+		log:         wal.NewMemory(bytes / 6),
 	}
 }
 

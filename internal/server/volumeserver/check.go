@@ -134,14 +134,14 @@ type checker struct {
 	// escape handles damage that a check has found (mover.escape).
 	escape func(err error) bool
 
-	checking atomic.Pointer[string] // progress of a comparison
-	callers  atomic.Int32           // calls of check in progress
-	cancel   context.CancelFunc     // ends this replica's part of the last check; used by the apply worker
+	progressText atomic.Pointer[string] // progress of a comparison
+	callers      atomic.Int32           // calls of check in progress
+	cancel       context.CancelFunc     // ends this replica's part of the last check; used by the apply worker
 }
 
-// marked handles the mark at index, the entry that was just applied. It is called by the apply
+// handleMark handles the mark at index, the entry that was just applied. It is called by the apply
 // worker, so that nothing is applied between the mark and the capture.
-func (ch *checker) marked(index uint64, entry []byte) {
+func (ch *checker) handleMark(index uint64, entry []byte) {
 	var mark volume.Entry
 	if volume.DecodeEntry(entry, &mark) != nil || len(mark.Payload) == 0 {
 		return
@@ -209,7 +209,7 @@ func (ch *checker) check(ctx context.Context) (api.CheckResult, error) {
 			return
 		}
 
-		ch.checking.Store(nil)
+		ch.progressText.Store(nil)
 		if ctx.Err() != nil {
 			// If this fails, the replicas finish a scrub that has no reader.
 			_ = ch.gate.Command(volume.EntryMark, netip.AddrPort{}, []byte(markCancel))
@@ -284,7 +284,7 @@ func (ch *checker) showProgress(own peerreport.Report, peers []core.PeerStatus) 
 	used, _ := ch.volume.Usage()
 	text := fmt.Sprintf("its copies are being verified, %s of about %s",
 		humanize.IBytes(least), humanize.IBytes(max(used, least)))
-	ch.checking.Store(&text)
+	ch.progressText.Store(&text)
 }
 
 // silentMembers tracks the members that have applied a check's mark but not reported a digest, with

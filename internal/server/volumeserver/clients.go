@@ -28,8 +28,8 @@ import (
 )
 
 const (
-	// pathSearch limits the time spent finding the names of locked files.
-	pathSearch = 2 * time.Second
+	// pathSearchTimeout limits the time spent finding the names of locked files.
+	pathSearchTimeout = 2 * time.Second
 	// maxLockPathBytes limits the paths in a list of locks, where each lock repeats its file's.
 	maxLockPathBytes = 4 << 20
 	// releaseTimeout is how long the release of a client may take to be applied.
@@ -50,9 +50,9 @@ type clientState struct {
 	namer   *namer
 	conns   *connections
 
-	mu      sync.Mutex
-	reading chan struct{}      // closed when the read in progress finishes; nil if there is none
-	cached  []api.ClientStatus // the most recently read list
+	mu       sync.Mutex
+	readDone chan struct{}      // closed when the read in progress finishes; nil if there is none
+	cached   []api.ClientStatus // the most recently read list
 }
 
 // list lists the clients that hold state. It returns the previous list if the volume's disk is
@@ -60,10 +60,10 @@ type clientState struct {
 func (cl *clientState) list() []api.ClientStatus {
 	// Callers share one read, so that a hung disk holds up only one goroutine.
 	cl.mu.Lock()
-	reading := cl.reading
+	reading := cl.readDone
 	if reading == nil {
 		reading = make(chan struct{})
-		cl.reading = reading
+		cl.readDone = reading
 		cl.host.Run(func(context.Context) { cl.read(reading) })
 	}
 	cl.mu.Unlock()
@@ -90,7 +90,7 @@ func (cl *clientState) read(done chan struct{}) {
 
 	cl.mu.Lock()
 	defer cl.mu.Unlock()
-	cl.reading = nil
+	cl.readDone = nil
 	cl.cached = list
 }
 

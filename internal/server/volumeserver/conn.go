@@ -21,10 +21,11 @@ type clientConn struct {
 	*rpc.Conn
 	openedAt time.Time
 	tunneled bool // see package tunnel
-	// noted is set once the connection is recorded in the replicated state. That happens on its
-	// first request other than NULL; NULL requests do not count, because nodes send them constantly
-	// as probes and any host may send them. Only the connection's reader uses this field.
-	noted       bool
+	// isRecorded is set once the connection is recorded in the replicated state. That happens on
+	// its first request other than NULL; NULL requests do not count, because nodes send them
+	// constantly as probes and any host may send them. Only the connection's reader uses this
+	// field.
+	isRecorded  bool
 	lastRequest atomic.Int64 // time of the last request, in nanoseconds since the Unix epoch; 0 if none
 	// answered is set once the report of a takeover has the first reply.
 	answered atomic.Bool
@@ -87,10 +88,10 @@ type connections struct {
 
 // received records a request for the procedure proc. It is called in the connection's reader.
 func (cs *connections) received(c *clientConn, proc uint32, at time.Time) {
-	if !c.noted && proc != procNull {
+	if !c.isRecorded && proc != procNull {
 		// Nothing can be recorded while the lease is lapsed. The next request retries.
 		err := cs.noteClient(c.Conn, volume.ClientOpened)
-		c.noted = err == nil
+		c.isRecorded = err == nil
 	}
 	c.lastRequest.Store(at.UnixNano())
 }
@@ -126,7 +127,7 @@ func (cs *connections) closed(conn *rpc.Conn, err error) {
 		cs.network.TickleOrphan(conn.LocalAddr(), conn.RemoteAddr())
 	}
 
-	if !connOf(conn).noted {
+	if !connOf(conn).isRecorded {
 		return
 	}
 	if cs.ctx.Err() != nil {

@@ -21,20 +21,20 @@ const procNull = 0
 
 // pendingRequest holds the state of a request until it is answered.
 type pendingRequest struct {
-	slot      uint32 // slot in serving.Watch
-	protocol  metrics.Protocol
-	operation uint32
-	probe     bool // a NULL request, which other nodes send constantly
-	at        time.Time
+	slot       uint32 // slot in serving.Watch
+	protocol   metrics.Protocol
+	operation  uint32
+	isProbe    bool // a NULL request, which other nodes send constantly
+	admittedAt time.Time
 }
 
 // begin starts to time a request, and determines under which operation it is counted.
 func (q *requests) begin(req *gateway.Request) pendingRequest {
 	pending := pendingRequest{
-		slot:      q.stalls.watch.Begin(),
-		operation: req.Call.Proc,
-		probe:     req.Call.Proc == procNull,
-		at:        time.Now(),
+		slot:       q.stalls.watch.Begin(),
+		operation:  req.Call.Proc,
+		isProbe:    req.Call.Proc == procNull,
+		admittedAt: time.Now(),
 	}
 
 	switch req.Call.Prog {
@@ -71,8 +71,8 @@ func operation4(req *gateway.Request) uint32 {
 
 // count adds a request to the metrics and to the volume's load, and logs it if it was slow.
 func (q *requests) count(req *request, reply []byte) {
-	pending := &req.began
-	took := time.Since(pending.at)
+	pending := &req.admission
+	took := time.Since(pending.admittedAt)
 	result := status(pending, reply)
 
 	switch {
@@ -83,17 +83,17 @@ func (q *requests) count(req *request, reply []byte) {
 	default:
 		q.metrics.Answered(pending.protocol, pending.operation, took, result.String())
 	}
-	if pending.probe {
+	if pending.isProbe {
 		return
 	}
 
 	answered := reply != nil
 	succeeded := answered && result == nfsstatus.OK
-	q.inheritance.answered(req, succeeded, pending.at.Add(took))
+	q.inheritance.noteReply(req, succeeded, pending.admittedAt.Add(took))
 
 	// Unlike the metrics, the load includes the time before the request was admitted.
 	load := req.load(result, len(reply))
-	load.Took = pending.at.Sub(req.arrived) + took
+	load.Took = pending.admittedAt.Sub(req.arrived) + took
 	load.Limited = req.ticket != nil
 
 	// A wait for a rate limit is intended, so it does not make a request slow.

@@ -68,7 +68,7 @@ func (s *Server) exportInEffect(query peerapi.ExportRevision) (problem string, d
 
 	if have == nil {
 		// The export is either yet to be published, or the volume has rejected it.
-		if faults := s.reconciler.unexported.Load(); faults != nil {
+		if faults := s.reconciler.exportFaults.Load(); faults != nil {
 			status := api.VolumeStatus{Faults: *faults}
 			problem = status.ExportProblem(query.Path)
 		}

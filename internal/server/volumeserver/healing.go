@@ -33,8 +33,8 @@ type healOwner struct {
 	reporter  *reporter
 	intake    *intake
 	isServing func() bool
-	// openedLast is the last index that the log had when it was opened.
-	openedLast uint64
+	// lastIndexAtOpen is the last index that the log had when it was opened.
+	lastIndexAtOpen uint64
 }
 
 // Sources lists the replicas on other nodes, including those that are being given up. Followers
@@ -123,7 +123,7 @@ func (o *healOwner) Propose(kind volume.EntryKind, payload []byte) error {
 // Replayed reports whether the entries from before the restart have been applied. A new leader may
 // have cut off the last of them, so the log can be shorter than when it was opened.
 func (o *healOwner) Replayed() bool {
-	return o.volume.Applied() >= min(o.openedLast, o.wal.LastIndex())
+	return o.volume.Applied() >= min(o.lastIndexAtOpen, o.wal.LastIndex())
 }
 
 // Rates implements heal.Owner.

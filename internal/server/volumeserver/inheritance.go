@@ -29,8 +29,8 @@ import (
 const (
 	// defaultGrace is the usual lease time of other servers.
 	defaultGrace = 90 * time.Second
-	// graceCheck is the interval at which the leader looks after a grace period.
-	graceCheck = 100 * time.Millisecond
+	// graceCheckInterval is the interval at which the leader looks after a grace period.
+	graceCheckInterval = 100 * time.Millisecond
 	// notifyRetry is the pause before a client's status monitor is tried again.
 	notifyRetry = time.Second
 	// maxFormerClients bounds the record of the machines that use old mounts.
@@ -46,9 +46,9 @@ type inheritance struct {
 	isServing func() bool
 	available func() bool // whether clients can reach all addresses
 	wake      chan struct{}
-	// reached is set once a client's request has arrived since begin. Until then, the command that
-	// has switched may still be holding the clients back.
-	reached atomic.Bool
+	// sawRequest is set once a client's request has arrived since begin. Until then, the command
+	// that has switched may still be holding the clients back.
+	sawRequest atomic.Bool
 
 	mu      sync.Mutex
 	since   time.Time
@@ -73,20 +73,20 @@ func (h *inheritance) begin() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 
-	h.reached.Store(false)
+	h.sawRequest.Store(false)
 	h.since = time.Now()
 	h.clients = map[netip.Addr]*formerClient{}
 }
 
-// answered records an NFS request, and whether it has succeeded.
-func (h *inheritance) answered(req *request, succeeded bool, when time.Time) {
+// noteReply records an NFS request, and whether it has succeeded.
+func (h *inheritance) noteReply(req *request, succeeded bool, when time.Time) {
 	if req.Call.Prog != rpc.ProgNFS {
 		return
 	}
 
 	// Every request comes here, and a load is cheaper than a store.
-	if !h.reached.Load() {
-		h.reached.Store(true)
+	if !h.sawRequest.Load() {
+		h.sawRequest.Store(true)
 	}
 	if !succeeded || !req.Inherited {
 		return
@@ -99,7 +99,8 @@ func (h *inheritance) answered(req *request, succeeded bool, when time.Time) {
 	defer h.mu.Unlock()
 	client := h.clients[addr]
 	if client == nil {
-		hasRoom := h.clients != nil && len(h.clients) < maxFormerClients
+		tracking := h.clients != nil
+		hasRoom := tracking && len(h.clients) < maxFormerClients
 		if !hasRoom {
 			return
 		}
@@ -128,7 +129,7 @@ func (h *inheritance) superviseGrace(ctx context.Context) {
 	addrs := h.spec.Load().MountAddrs()
 	var elapsed time.Duration
 
-	for ; ctx.Err() == nil; wait.Pause(ctx, graceCheck) {
+	for ; ctx.Err() == nil; wait.Pause(ctx, graceCheckInterval) {
 		previous := h.volume.Predecessor()
 		if !previous.In(predecessor.Grace) {
 			break
@@ -143,8 +144,8 @@ func (h *inheritance) superviseGrace(ctx context.Context) {
 		if !reachable {
 			continue
 		}
-		if h.reached.Load() {
-			elapsed += graceCheck
+		if h.sawRequest.Load() {
+			elapsed += graceCheckInterval
 		}
 
 		if previous.Settled() || elapsed > gracePeriod(previous) {
@@ -300,7 +301,7 @@ func (h *inheritance) faults() []api.Fault {
 		return nil
 	case previous.In(predecessor.Withdrawn):
 		return []api.Fault{h.fault(api.FaultWithdrawn, "")}
-	case previous.In(predecessor.Grace) && h.reached.Load():
+	case previous.In(predecessor.Grace) && h.sawRequest.Load():
 		// The period's time does not run before the first request, so a fault might never clear.
 		return []api.Fault{h.fault(api.FaultGrace, gracePeriod(previous).String())}
 	}

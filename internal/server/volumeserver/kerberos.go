@@ -22,13 +22,13 @@ import (
 // kerberos authenticates the calls that have RPCSEC_GSS, and maps their principals to users.
 type kerberos struct {
 	environment
-	gate    *gateway.Gateway
-	access  *access
-	keyring *keyring.Ring
-	server  gss.Server
-	rules   atomic.Pointer[[]exportfs.Principal]
-	domain  atomic.Pointer[string] // config.VolumeSpec.OwnerDomain
-	sealed  []byte                 // the keytab in effect; owned by configure
+	gate         *gateway.Gateway
+	access       *access
+	keyring      *keyring.Ring
+	server       gss.Server
+	rules        atomic.Pointer[[]exportfs.Principal]
+	domain       atomic.Pointer[string] // config.VolumeSpec.OwnerDomain
+	sealedKeytab []byte                 // the keytab in effect; owned by configure
 }
 
 // configure applies a volume's keytab and rules.
@@ -43,11 +43,11 @@ func (k *kerberos) configure(vol *cluster.Volume) {
 	k.rules.Store(&rules)
 	k.domain.Store(new(vol.Spec.OwnerDomain))
 
-	if !bytes.Equal(k.sealed, vol.Keys.Keytab.Sealed) {
+	if !bytes.Equal(k.sealedKeytab, vol.Keys.Keytab.Sealed) {
 		keytab, err := k.keyring.Keytab(vol)
 		k.problems.Note(api.FaultNotInEffect, "the keytab", err)
 		k.server.SetKeytab(keytab)
-		k.sealed = vol.Keys.Keytab.Sealed
+		k.sealedKeytab = vol.Keys.Keytab.Sealed
 	}
 }
 
@@ -82,7 +82,7 @@ func (k *kerberos) verify(req *request) gateway.Wait {
 
 	switch {
 	case outcome.Request != nil:
-		req.verified = outcome.Request
+		req.gssRequest = outcome.Request
 		req.stage = identifying
 		return gateway.Proceed
 	case outcome.Reply != nil:
@@ -97,18 +97,18 @@ func (k *kerberos) verify(req *request) gateway.Wait {
 
 // identify maps the principal of a request to a user, and waits once for the name service.
 func (k *kerberos) identify(req *request) gateway.Wait {
-	auth := &req.verified.Call.Auth
+	auth := &req.gssRequest.Call.Auth
 	client := req.conn.RemoteAddr()
-	known, pending := k.access.groups.Identify(client.Addr(), *k.rules.Load(), req.verified.Realm, auth)
+	known, pending := k.access.groups.Identify(client.Addr(), *k.rules.Load(), req.gssRequest.Realm, auth)
 
-	// PendingLookup is set once the request has waited.
-	if pending != nil && req.PendingLookup == nil {
+	hasWaited := req.PendingLookup != nil
+	if pending != nil && !hasWaited {
 		req.PendingLookup = pending
 		return awaitPrincipal
 	}
 
-	noSuchUser := req.PendingLookup != nil && known && auth.UID == rpc.NoID
-	if noSuchUser && k.access.refusals.fresh(refusal{addr: client.Addr(), reason: auth.Principal}, time.Now()) {
+	noSuchUser := hasWaited && known && auth.UID == rpc.NoID
+	if noSuchUser && k.access.refusals.claimLogLine(refusal{addr: client.Addr(), reason: auth.Principal}, time.Now()) {
 		k.log.Info("a Kerberos principal is anonymous, because this node knows no such user (`getent passwd`)",
 			"client", client, "principal", auth.Principal)
 	}
@@ -137,7 +137,7 @@ func (k *kerberos) logRefusal(client netip.AddrPort, err error) {
 		remedy = "the client is faulty, or the request was changed on its way"
 	}
 
-	if k.access.refusals.fresh(refusal{addr: client.Addr(), reason: remedy}, time.Now()) {
+	if k.access.refusals.claimLogLine(refusal{addr: client.Addr(), reason: remedy}, time.Now()) {
 		k.log.Info("a Kerberos request was refused: "+remedy, "client", client, "err", err)
 	}
 }

@@ -53,7 +53,7 @@ type leadership struct {
 	// reconcileDone is closed when the last run of the reconciler has returned, which may be long
 	// after its term ended if a disk hangs.
 	reconcileDone chan struct{}
-	left          bool
+	hasLeft       bool
 	leaveErr      error // the result of the first leave
 }
 
@@ -110,7 +110,7 @@ func (ld *leadership) configure(old, spec *config.VolumeSpec) {
 	if ld.ctx.Err() != nil {
 		return // leave has closed the listeners, or is about to
 	}
-	ld.listeners.change(old, spec, ld.leadCtx)
+	ld.listeners.change(ld.leadCtx, old, spec)
 }
 
 // leave stops serving permanently. Further calls return the same result.
@@ -118,8 +118,8 @@ func (ld *leadership) leave() error {
 	ld.mu.Lock()
 	defer ld.mu.Unlock()
 
-	if !ld.left {
-		ld.left = true
+	if !ld.hasLeft {
+		ld.hasLeft = true
 		ld.serving.Stop()
 		ld.leaveErr = ld.listeners.close()
 	}

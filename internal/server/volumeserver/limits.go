@@ -41,11 +41,13 @@ func (q *requests) limit(req *request) gateway.Wait {
 	}
 
 	req.Metered = true // request.Done settles what the request has really cost
-	req.limited = &throttle.Request{Client: client, Demand: demand, RecordBytes: cap(req.record.Buf)}
+	req.limiterRequest = &throttle.Request{Client: client, Demand: demand, RecordBytes: cap(req.record.Buf)}
 	var retryIn time.Duration
-	req.ticket, retryIn = q.limiter.Enter(req.limited)
-	if req.ticket == nil && retryIn == 0 {
-		return gateway.Proceed // it is within its limits
+	req.ticket, retryIn = q.limiter.Enter(req.limiterRequest)
+	queued := req.ticket != nil
+	withinLimits := !queued && retryIn == 0
+	if withinLimits {
+		return gateway.Proceed
 	}
 
 	// The limiter accounts for the request from now on, so that the connection's reader can go on.
@@ -56,7 +58,7 @@ func (q *requests) limit(req *request) gateway.Wait {
 	// The delay must not cost the client its lease.
 	q.gate.Renew(&req.Request.Request)
 
-	if req.ticket != nil {
+	if queued {
 		return awaitLimit
 	}
 	return q.putOff(req, retryIn)
@@ -84,8 +86,8 @@ func (q *requests) putOff(req *request, delay time.Duration) gateway.Wait {
 		req.conn.Close()
 		return gateway.Finished
 	}
-	if req.verified != nil {
-		reply = req.verified.Protect(reply)
+	if req.gssRequest != nil {
+		reply = req.gssRequest.Protect(reply)
 	}
 	buffers.Put(req.record.Buf)
 

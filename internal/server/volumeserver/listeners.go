@@ -53,8 +53,8 @@ type listeners struct {
 	ports        map[netip.AddrPort]*listener
 	stopNodePort context.CancelFunc
 	accepting    sync.WaitGroup
-	// listening counts the listeners that are open.
-	listening atomic.Int32
+	// openCount counts the listeners that are open.
+	openCount atomic.Int32
 }
 
 // listener accepts clients at one address.
@@ -213,7 +213,7 @@ func (l *listeners) watch(leads bool) {
 
 // change applies a configuration change. Clients of unchanged addresses are not affected. leading
 // is the context of this node's leadership, or nil if it does not lead.
-func (l *listeners) change(old, spec *config.VolumeSpec, leading context.Context) {
+func (l *listeners) change(leading context.Context, old, spec *config.VolumeSpec) {
 	if old.NodePort != spec.NodePort {
 		if l.stopNodePort != nil {
 			l.stopNodePort()
@@ -297,9 +297,9 @@ func (l *listeners) listen(ctx context.Context, addr string, bound func()) {
 		}
 		if err == nil {
 			bound()
-			l.listening.Add(1)
+			l.openCount.Add(1)
 			err = l.server.Serve(ctx, socket)
-			l.listening.Add(-1)
+			l.openCount.Add(-1)
 		}
 
 		if err != nil && ctx.Err() == nil && !complained {

@@ -40,8 +40,9 @@ var remedies = map[gateway.Unsupported]string{
 	gateway.UnsupportedFlavor:  "mount with sec=sys, krb5, krb5i or krb5p",
 }
 
-// fresh reports whether a refusal should be logged now. If so, it counts the refusal as logged.
-func (r *mountRefusals) fresh(key refusal, now time.Time) bool {
+// claimLogLine reports whether a refusal should be logged now. If so, it counts the refusal as
+// logged.
+func (r *mountRefusals) claimLogLine(key refusal, now time.Time) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 
@@ -77,7 +78,7 @@ func (r *mountRefusals) log(log *slog.Logger, exports *export.Table) func(gatewa
 
 // logDenied logs a client that has asked for something unsupported, or that no rule admits.
 func (r *mountRefusals) logDenied(log *slog.Logger, exports *export.Table, refused *gateway.Refusal) {
-	if !r.fresh(refusal{addr: refused.Client.Addr(), reason: string(refused.Unsupported)}, time.Now()) {
+	if !r.claimLogLine(refusal{addr: refused.Client.Addr(), reason: string(refused.Unsupported)}, time.Now()) {
 		return
 	}
 
@@ -104,14 +105,14 @@ func (r *mountRefusals) logDenied(log *slog.Logger, exports *export.Table, refus
 func (r *mountRefusals) logReferral(log *slog.Logger, refused *gateway.Refusal) {
 	const message = "a client was refused a mount: NFSv3 cannot follow a referral. " +
 		"Mount with NFSv4, or use the locations that `holdfast export map` prints"
-	if r.fresh(refusal{addr: refused.Client.Addr(), reason: "referral"}, time.Now()) {
+	if r.claimLogLine(refusal{addr: refused.Client.Addr(), reason: "referral"}, time.Now()) {
 		log.Info(message, "client", refused.Client, "path", refused.Path)
 	}
 }
 
 // logUnresolved logs a client that must retry because a host name is unresolved.
 func (r *mountRefusals) logUnresolved(log *slog.Logger, client netip.AddrPort) {
-	if r.fresh(refusal{addr: client.Addr(), reason: "waits"}, time.Now()) {
+	if r.claimLogLine(refusal{addr: client.Addr(), reason: "waits"}, time.Now()) {
 		log.Info("a client is waiting because its rights depend on a host name that the name server has not resolved "+
 			"yet (`holdfast export list`)", "client", client)
 	}
@@ -122,7 +123,7 @@ const unlistedMessage = "a client was refused: its address is not in the client 
 
 // logUnlisted logs a client that no export admits.
 func (r *mountRefusals) logUnlisted(log *slog.Logger, client netip.AddrPort) {
-	if r.fresh(refusal{addr: client.Addr()}, time.Now()) {
+	if r.claimLogLine(refusal{addr: client.Addr()}, time.Now()) {
 		log.Info(unlistedMessage, "client", client)
 	}
 }
@@ -130,7 +131,7 @@ func (r *mountRefusals) logUnlisted(log *slog.Logger, client netip.AddrPort) {
 // logUnprotected logs a request that lacks the protection that an export demands.
 func (r *mountRefusals) logUnprotected(log *slog.Logger, exports *export.Table, refused *gateway.Refusal) {
 	demands := exportfs.Demands(refused.Unprotected)
-	if !r.fresh(refusal{addr: refused.Client.Addr(), reason: demands}, time.Now()) {
+	if !r.claimLogLine(refusal{addr: refused.Client.Addr(), reason: demands}, time.Now()) {
 		return
 	}
 

@@ -63,7 +63,7 @@ func (mv *mover) moveOnRequest(ctx context.Context, caller, to string) (api.Tran
 	if err != nil {
 		return none, fmt.Errorf("volume %s: %w", mv.name, err)
 	}
-	if decision.To == 0 {
+	if stays := decision.To == 0; stays {
 		return none, api.Errorf(http.StatusConflict, "volume %s stays on node %s: %s; see `holdfast explain %[1]s`",
 			mv.name, mv.node.Name, decision.Why)
 	}

@@ -26,8 +26,8 @@ const (
 
 // searchBudget paces the searches of all volumes on a node. The zero value allows a search.
 type searchBudget struct {
-	mu   sync.Mutex
-	paid time.Time // from then on, the searches so far no longer exceed their share of the time
+	mu        sync.Mutex
+	paidOffAt time.Time // from then on, the searches so far no longer exceed their share of the time
 }
 
 // reserve reports whether a search may begin. If so, it charges a whole slice in advance, so that
@@ -36,7 +36,7 @@ func (b *searchBudget) reserve() bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 
-	if time.Until(b.paid) >= searchShare*searchSlice {
+	if time.Until(b.paidOffAt) >= searchShare*searchSlice {
 		return false
 	}
 	b.charge(searchSlice)
@@ -53,8 +53,8 @@ func (b *searchBudget) settle(took time.Duration) {
 // charge adds the time of a search, or refunds it if it is negative. Each unit of searching is paid
 // for with searchShare units of waiting. b.mu must be held.
 func (b *searchBudget) charge(searched time.Duration) {
-	debt := max(time.Until(b.paid), 0)
-	b.paid = time.Now().Add(debt + searchShare*searched)
+	debt := max(time.Until(b.paidOffAt), 0)
+	b.paidOffAt = time.Now().Add(debt + searchShare*searched)
 }
 
 // namer implements activity.Names.
@@ -65,9 +65,9 @@ type namer struct {
 	users   *wait.Users
 	budget  *searchBudget
 
-	busy   chan struct{} // holds a token while finder is in use
-	finder locate.Finder
-	last   atomic.Pointer[map[uint64]string] // the latest result, never modified
+	busy      chan struct{} // holds a token while finder is in use
+	finder    locate.Finder
+	lastPaths atomic.Pointer[map[uint64]string] // the latest result, never modified
 }
 
 func newNamer(env environment, v *volume.Volume, member *Member, users *wait.Users, budget *searchBudget) *namer {
@@ -79,7 +79,7 @@ func newNamer(env environment, v *volume.Volume, member *Member, users *wait.Use
 		budget:      budget,
 		busy:        make(chan struct{}, 1),
 	}
-	n.last.Store(new(map[uint64]string))
+	n.lastPaths.Store(new(map[uint64]string))
 	return n
 }
 
@@ -108,7 +108,7 @@ func (n *namer) FilePaths(ctx context.Context, files []uint64) map[uint64]string
 			defer n.replica.catch()
 
 			paths := n.find(ctx, files)
-			n.last.Store(&paths)
+			n.lastPaths.Store(&paths)
 			found <- paths
 		})
 	case <-ctx.Done():
@@ -118,7 +118,7 @@ func (n *namer) FilePaths(ctx context.Context, files []uint64) map[uint64]string
 	case paths := <-found:
 		return paths
 	case <-ctx.Done():
-		return *n.last.Load()
+		return *n.lastPaths.Load()
 	}
 }
 
@@ -157,9 +157,9 @@ func (n *namer) find(ctx context.Context, files []uint64) map[uint64]string {
 	return paths
 }
 
-// paths finds a name for as many of the given files as it can within pathSearch.
+// paths finds a name for as many of the given files as it can within pathSearchTimeout.
 func (n *namer) paths(ctx context.Context, inos []schema.Ino) (paths map[schema.Ino]string, err error) {
-	limited, cancel := context.WithTimeout(ctx, pathSearch)
+	limited, cancel := context.WithTimeout(ctx, pathSearchTimeout)
 	defer cancel()
 
 	slices.Sort(inos)

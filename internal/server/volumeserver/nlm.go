@@ -25,19 +25,19 @@ import (
 )
 
 const (
-	// maxDatagram is the maximum size in bytes of a call over UDP.
-	maxDatagram = 4 << 10
+	// maxDatagramBytes is the maximum size in bytes of a call over UDP.
+	maxDatagramBytes = 4 << 10
 	// maxAmplification is the maximum size of a UDP reply, as a multiple of the call's size. It
 	// leaves room for the longest reply to MNT, but not for a long list of exports.
 	maxAmplification = 3
-	// maxReply fits one packet, so that padding a call gains nothing.
-	maxReply = 1400
+	// maxReplyBytes fits one packet, so that padding a call gains nothing.
+	maxReplyBytes = 1400
 	// maxWaitingDatagrams limits the calls that wait at one address. Further calls are dropped.
 	maxWaitingDatagrams = 64
 	// udpBufferBytes is the receive buffer, in which calls queue while the log is busy.
 	udpBufferBytes = 1 << 20
-	// addressesCheck is the interval between checks for changes to the volume's addresses.
-	addressesCheck = 10 * time.Second
+	// addressCheckInterval is the interval between checks for changes to the volume's addresses.
+	addressCheckInterval = 10 * time.Second
 )
 
 // lockers does the leader's work for the RPC programs with which NFSv3 clients lock files.
@@ -114,7 +114,7 @@ func (l *lockers) listenUDP(ctx context.Context, verifier *nlm.NotifyVerifier) {
 			}
 		}
 
-		wait.Pause(ctx, addressesCheck)
+		wait.Pause(ctx, addressCheckInterval)
 	}
 
 	for _, stop := range listening {
@@ -155,7 +155,7 @@ func (l *lockers) serveUDP(ctx context.Context, conn platform.UDPConn, verifier 
 		return rpc.ParseCall(record, &call) == nil && nlm.HasValidHandle(l.volume, &call)
 	}
 
-	return inbound.ServeDatagramsFavoring(ctx, conn, maxDatagram, validHandle, func(d inbound.Datagram) {
+	return inbound.ServeDatagramsFavoring(ctx, conn, maxDatagramBytes, validHandle, func(d inbound.Datagram) {
 		server.serve(ctx, &datagram{
 			conn:        conn,
 			from:        netip.AddrPortFrom(d.From.Addr().Unmap(), d.From.Port()),
@@ -202,7 +202,7 @@ func (s *udpServer) serve(ctx context.Context, packet *datagram) {
 		propose := func() { _ = s.gate.Propose(packet, req, packet.record, nil /* done */) }
 		wait.Go(ctx, &s.work, func() { s.verifier.Check(ctx, &req.Request, propose) })
 	case req.PendingLookup != nil:
-		s.after(ctx, packet, req, func() {
+		s.executeAfter(ctx, packet, req, func() {
 			idmap.Wait(ctx, req.PendingLookup)
 			s.gate.ResolveIDs(req)
 		})
@@ -229,14 +229,15 @@ func (s *udpServer) execute(ctx context.Context, packet *datagram, req *gateway.
 
 	// After any other error, the call is dropped and the client retransmits it.
 	if errors.Is(err, gateway.AwaitOpens) {
-		s.after(ctx, packet, req, func() {
+		s.executeAfter(ctx, packet, req, func() {
 			_ = wait.For(ctx, req.OpensLogged)
 		})
 	}
 }
 
-// after executes a call in the background once await has returned, unless too many calls wait.
-func (s *udpServer) after(ctx context.Context, packet *datagram, req *gateway.Request, await func()) {
+// executeAfter executes a call in the background once await has returned, unless too many calls
+// wait.
+func (s *udpServer) executeAfter(ctx context.Context, packet *datagram, req *gateway.Request, await func()) {
 	select {
 	case s.waiting <- struct{}{}:
 	default:
@@ -264,7 +265,7 @@ type datagram struct {
 
 // Reply implements gateway.Conn. A reply that would amplify a forged call becomes an error.
 func (d *datagram) Reply(record []byte) {
-	limit := min(maxAmplification*len(d.record), maxReply)
+	limit := min(maxAmplification*len(d.record), maxReplyBytes)
 	if len(record) > limit {
 		xid := binary.BigEndian.Uint32(record)
 		d.refuse(xid, rpc.SystemErr)

@@ -150,7 +150,7 @@ func (s *Server) openFiles(vol *cluster.Volume, cfg *Config, programs []volume.P
 	err := s.files.open(cfg.Dir, fileOptions{
 		store: diskstore.Options{
 			Cache:         cfg.Caches.blocks,
-			MemTableBytes: cfg.Caches.recent,
+			MemTableBytes: cfg.Caches.recentBytes,
 			OnDamage:      func(err error) { s.damage.record(err, false /* stops */) },
 			OnFull:        s.fullDisk.refused,
 			KeptFree:      s.disk.Kept,
@@ -202,7 +202,7 @@ func (s *Server) connect(cfg *Config, programs []volume.Program) {
 	s.connectNetwork(cfg)
 	s.connectRequests(cfg)
 	s.connectLeadership(cfg, programs)
-	s.connected = true
+	s.isAssembled = true
 }
 
 // connectGateway creates the gateway and the monitor, on which most other parts depend.
@@ -242,15 +242,15 @@ func (s *Server) connectGateway(cfg *Config, programs []volume.Program) {
 // connectStorage creates the parts that keep the replica intact and within its disk.
 func (s *Server) connectStorage(cfg *Config) {
 	owner := &healOwner{
-		environment: s.environment,
-		volume:      s.volume,
-		wal:         s.wal,
-		replica:     s.replica,
-		gate:        s.gate,
-		reporter:    s.reporter,
-		intake:      s.intake,
-		isServing:   s.IsServing,
-		openedLast:  s.wal.LastIndex(),
+		environment:     s.environment,
+		volume:          s.volume,
+		wal:             s.wal,
+		replica:         s.replica,
+		gate:            s.gate,
+		reporter:        s.reporter,
+		intake:          s.intake,
+		isServing:       s.IsServing,
+		lastIndexAtOpen: s.wal.LastIndex(),
 	}
 	s.healer = heal.New(heal.Config{
 		Volume: s.volume,

@@ -23,10 +23,10 @@ import (
 )
 
 const (
-	// spaceAsk is how often the leader queries the free space of a node that has not joined the
-	// volume's group yet. spaceForget is how long the result stays valid.
-	spaceAsk    = 2 * time.Second
-	spaceForget = 10 * time.Second
+	// spaceQueryInterval is how often the leader queries the free space of a node that has not
+	// joined the volume's group yet. spaceResultLifetime is how long the result stays valid.
+	spaceQueryInterval  = 2 * time.Second
+	spaceResultLifetime = 10 * time.Second
 	// askTimeout is the timeout for a query of a node's free space.
 	askTimeout = 800 * time.Millisecond
 	// spaceTimeout is how long the leader waits for a node to have space for a snapshot before the
@@ -60,22 +60,22 @@ func (c *fullNodes) record(node uint64, why string) bool {
 	}
 	c.nodes[node] = finding{at: time.Now(), why: why}
 
-	knownFull := was.why != "" && time.Since(was.at) <= spaceForget
+	knownFull := was.why != "" && time.Since(was.at) <= spaceResultLifetime
 	return why != "" && !knownFull
 }
 
 // get returns the finding for a node. The second result reports whether the node was queried within
-// spaceAsk.
+// spaceQueryInterval.
 func (c *fullNodes) get(node uint64) (why string, asked bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 
 	found := c.nodes[node]
 	age := time.Since(found.at)
-	if age > spaceForget {
+	if age > spaceResultLifetime {
 		return "", false
 	}
-	return found.why, age < spaceAsk
+	return found.why, age < spaceQueryInterval
 }
 
 // list returns a fault for each node that is out of space.
@@ -85,7 +85,7 @@ func (c *fullNodes) list(state *cluster.State) []api.Fault {
 
 	var all []api.Fault
 	for node, found := range c.nodes {
-		if found.why != "" && time.Since(found.at) < spaceForget {
+		if found.why != "" && time.Since(found.at) < spaceResultLifetime {
 			all = append(all, api.Fault{Kind: api.FaultNoSpace, Node: state.NodeName(node), Detail: found.why})
 		}
 	}

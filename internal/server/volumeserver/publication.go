@@ -28,16 +28,16 @@ const (
 // publication is this node's knowledge of the resource agent that publishes the volume's address.
 // It is safe for concurrent use.
 type publication struct {
-	mu    sync.Mutex
-	claim string // the leadership that last refers to
-	last  api.Publication
-	// heard is the time of the last report, or of the first query if there has been no report.
-	heard       time.Time
-	publishedAt time.Time // when the address was last newly published
-	wokeAt      time.Time
-	unfitUntil  time.Time
-	penalty     time.Duration
-	penalized   string // the leadership that last raised the penalty
+	mu         sync.Mutex
+	claim      string // the leadership that last refers to
+	lastReport api.Publication
+	// reportedAt is the time of the last report, or of the first query if there has been no report.
+	reportedAt     time.Time
+	publishedAt    time.Time // when the address was last newly published
+	wokeAt         time.Time
+	unfitUntil     time.Time
+	penalty        time.Duration
+	penalizedClaim string // the leadership that last raised the penalty
 }
 
 // failing reports whether a leader should make way. An address that merely cannot be verified may
@@ -61,8 +61,8 @@ func (p *publication) note(now time.Time, claim string, report api.Publication) 
 	}
 
 	p.claim = claim
-	p.last = report
-	p.heard = now
+	p.lastReport = report
+	p.reportedAt = now
 	return wake
 }
 
@@ -71,8 +71,8 @@ func (p *publication) note(now time.Time, claim string, report api.Publication) 
 func (p *publication) notePublished(now time.Time, claim string) (wake bool) {
 	p.unfitUntil = time.Time{}
 	p.penalty = 0
-	p.penalized = ""
-	if claim != p.claim || !p.last.Published {
+	p.penalizedClaim = ""
+	if claim != p.claim || !p.lastReport.Published {
 		p.publishedAt = now
 	}
 
@@ -87,21 +87,21 @@ func (p *publication) notePublished(now time.Time, claim string) (wake bool) {
 
 // penalize makes this node unfit for a time, which doubles once per leadership. p.mu must be held.
 func (p *publication) penalize(now time.Time, claim string) {
-	if claim != p.penalized {
+	if claim != p.penalizedClaim {
 		raised := max(2*p.penalty, publishPenalty)
 		p.penalty = min(raised, maxPenalty)
-		p.penalized = claim
+		p.penalizedClaim = claim
 	}
 	p.unfitUntil = now.Add(p.penalty)
 }
 
 // silence returns the time since the last report. p.mu must be held.
 func (p *publication) silence(now time.Time) time.Duration {
-	if p.heard.IsZero() {
+	if p.reportedAt.IsZero() {
 		// The process gets its time to report from the first query on.
-		p.heard = now
+		p.reportedAt = now
 	}
-	return now.Sub(p.heard)
+	return now.Sub(p.reportedAt)
 }
 
 // status returns the state of the address under the given leadership.
@@ -111,8 +111,8 @@ func (p *publication) status(now time.Time, agent, claim string) *api.Publicatio
 
 	// A report about another term or another agent says nothing about the present state.
 	status := api.Publication{Agent: agent}
-	if claim != "" && p.claim == claim && p.last.Agent == agent {
-		status = p.last
+	if claim != "" && p.claim == claim && p.lastReport.Agent == agent {
+		status = p.lastReport
 	}
 	if silent := p.silence(now); silent >= runnerSilence {
 		status.Problem = "holdfast-groups.service, which runs the agent, is not running"
@@ -131,9 +131,9 @@ func (p *publication) unfit(now time.Time) bool {
 		return true
 	case p.claim != "":
 		// A leader is judged by its present attempt, and not by its penalty.
-		return failing(p.last)
+		return failing(p.lastReport)
 	}
-	return now.Before(p.unfitUntil) || p.last.Problem != ""
+	return now.Before(p.unfitUntil) || p.lastReport.Problem != ""
 }
 
 // Claim identifies this node's current leadership. It is empty if the node is not serving.

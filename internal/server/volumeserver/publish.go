@@ -60,7 +60,7 @@ func (rc *reconciler) exportTable() []schema.ExportSpec {
 		want = append(want, spec)
 	}
 
-	rc.unexported.Store(&faults)
+	rc.exportFaults.Store(&faults)
 	rc.changes.Signal()
 
 	slices.SortFunc(want, func(a, b schema.ExportSpec) int { return cmp.Compare(a.Path, b.Path) })
@@ -96,8 +96,8 @@ type exportTables struct {
 	replicated []schema.Export
 	spec       *config.VolumeSpec
 	// revision is that of the cluster's configuration, on which referrals depend.
-	revision uint64
-	refers   bool
+	revision     uint64
+	hasReferrals bool
 }
 
 // same reports whether two slices are the same in memory.
@@ -111,7 +111,7 @@ func same[T any](a, b []T) bool {
 // unchangedSince reports whether the tables, and all that they depend on, are those of last.
 func (t *exportTables) unchangedSince(last *exportTables) bool {
 	sameTables := same(last.configured, t.configured) && same(last.replicated, t.replicated)
-	sameReferrals := !last.refers || last.revision == t.revision
+	sameReferrals := !last.hasReferrals || last.revision == t.revision
 	return sameTables && last.spec == t.spec && sameReferrals
 }
 
@@ -125,17 +125,17 @@ func (rc *reconciler) publishExports(term uint64) error {
 		spec:       rc.spec.Load(),
 		revision:   rc.host.State().Revision,
 	}
-	if last := rc.matched.Load(); last != nil && tables.unchangedSince(last) {
+	if last := rc.matchedTables.Load(); last != nil && tables.unchangedSince(last) {
 		return nil
 	}
 
-	tables.refers = len(rc.referrals()) > 0
-	rc.matched.Store(nil)
+	tables.hasReferrals = len(rc.referrals()) > 0
+	rc.matchedTables.Store(nil)
 	want := rc.exportTable()
-	if rc.published(want) {
+	if rc.isPublished(want) {
 		// An export that was rejected must be checked again next time.
 		if len(want) == len(tables.configured) {
-			rc.matched.Store(tables)
+			rc.matchedTables.Store(tables)
 		}
 		return nil
 	}
@@ -146,8 +146,8 @@ func (rc *reconciler) publishExports(term uint64) error {
 		return fmt.Errorf("propose the export table: %w", err)
 	}
 
-	err := rc.changes.Until(limited, func() bool { return rc.published(want) || !rc.replica.leads(term) })
-	if rc.published(want) {
+	err := rc.changes.Until(limited, func() bool { return rc.isPublished(want) || !rc.replica.leads(term) })
+	if rc.isPublished(want) {
 		return nil
 	}
 	if err == nil {
@@ -177,9 +177,9 @@ func (rc *reconciler) proposeExports(ctx context.Context, term uint64, want []sc
 	return err
 }
 
-// published reports whether the volume has the secret for its file handles, and its export table
+// isPublished reports whether the volume has the secret for its file handles, and its export table
 // has exactly the paths and the settings in want. want must be sorted.
-func (rc *reconciler) published(want []schema.ExportSpec) bool {
+func (rc *reconciler) isPublished(want []schema.ExportSpec) bool {
 	matches := func(spec schema.ExportSpec, have schema.Export) bool {
 		sameSettings := spec.NFS4Root == have.NFS4Root && spec.Traits == have.Traits
 		return spec.Path == have.Path && sameSettings && spec.Quota.Equal(&have.Quota)

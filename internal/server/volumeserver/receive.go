@@ -130,13 +130,13 @@ func (m machine) Install(r io.Reader) error {
 // waits while the disk is nearly full, but only if it has no vote, because then no other member
 // depends on it.
 type spaceWait struct {
-	waiting atomic.Bool  // the replica is waiting
-	unseen  atomic.Int64 // bytes since the last check
-	stalled atomic.Bool  // the fetching of missing blocks is waiting
+	waiting        atomic.Bool  // the replica is waiting
+	uncheckedBytes atomic.Int64 // bytes since the last check
+	fetchStalled   atomic.Bool  // the fetching of missing blocks is waiting
 }
 
 // any reports whether the log or the fetching of blocks is waiting for space.
-func (w *spaceWait) any() bool { return w.waiting.Load() || w.stalled.Load() }
+func (w *spaceWait) any() bool { return w.waiting.Load() || w.fetchStalled.Load() }
 
 // recheck stops reporting a lack of space once no blocks are missing. mayFetch cannot do that,
 // because it is no longer called then.
@@ -144,7 +144,7 @@ func (in *intake) recheck() {
 	if in.healer.Incomplete() {
 		return
 	}
-	if wasStalled := in.spaceWait.stalled.Swap(false); wasStalled {
+	if wasStalled := in.spaceWait.fetchStalled.Swap(false); wasStalled {
 		in.reporter.send()
 	}
 }
@@ -152,10 +152,10 @@ func (in *intake) recheck() {
 // awaitSpace is called before writing the given number of bytes. It waits while this replica has
 // no vote and the disk is nearly full.
 func (in *intake) awaitSpace(bytes int64) {
-	if unseen := in.spaceWait.unseen.Add(bytes); unseen < spaceCheckBytes {
+	if unseen := in.spaceWait.uncheckedBytes.Add(bytes); unseen < spaceCheckBytes {
 		return
 	}
-	in.spaceWait.unseen.Store(0)
+	in.spaceWait.uncheckedBytes.Store(0)
 
 	for in.ctx.Err() == nil && !in.votes() {
 		free, _, err := in.disk.Space()
@@ -187,7 +187,7 @@ func (in *intake) mayFetch() bool {
 		stalled = have.Free < need || !have.Inodes.Enough(needInodes)
 	}
 
-	wasStalled := in.spaceWait.stalled.Swap(stalled)
+	wasStalled := in.spaceWait.fetchStalled.Swap(stalled)
 	if stalled != wasStalled {
 		if stalled {
 			in.log.Error("not enough disk space for this volume's copy, which is waiting for more. "+
@@ -233,7 +233,7 @@ func (m machine) Apply(index uint64, entry []byte) ([]byte, error) {
 	if len(entry) > 0 && volume.EntryKind(entry[0]) == volume.EntryWork {
 		// The worker paces the background work by the time that a step takes.
 		stepBegan := time.Now()
-		defer func() { m.worker.took.Store(int64(time.Since(stepBegan))) }()
+		defer func() { m.worker.lastStepNS.Store(int64(time.Since(stepBegan))) }()
 	}
 
 	// These waits precede the volume's lock, so that reads go on while the disk is full.

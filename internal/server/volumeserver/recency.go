@@ -12,9 +12,9 @@ import (
 // entries does not show this, because under heavy writes a replica is always missing some.
 type recency struct {
 	mu sync.Mutex
-	// commit is the commit index at the last sample, and at is the time of that sample.
-	at     time.Time
-	commit uint64
+	// commit is the commit index at the last sample, and sampledAt is the time of that sample.
+	sampledAt time.Time
+	commit    uint64
 	// caughtUpAt holds the last time at which each replica had all committed entries.
 	caughtUpAt map[transport.MemberID]time.Time
 }
@@ -27,7 +27,7 @@ func (r *recency) update(raft *core.Status) {
 	now := time.Now()
 	if raft.Role != core.RoleLeader {
 		r.caughtUpAt = nil
-		r.at = time.Time{}
+		r.sampledAt = time.Time{}
 		return
 	}
 
@@ -40,14 +40,14 @@ func (r *recency) update(raft *core.Status) {
 			caught[peer.ID] = now
 		case peer.Match >= r.commit:
 			// The peer has all that was committed at the last sample.
-			caught[peer.ID] = r.at
+			caught[peer.ID] = r.sampledAt
 		default:
 			caught[peer.ID] = was
 		}
 	}
 
 	r.caughtUpAt = caught
-	r.at = now
+	r.sampledAt = now
 	r.commit = raft.Commit
 }
 

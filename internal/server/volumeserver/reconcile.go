@@ -47,11 +47,11 @@ type reconciler struct {
 	// changed is signaled when the configuration that the leader must publish may have changed.
 	changed chan struct{}
 
-	unexported atomic.Pointer[[]api.Fault]  // the exports that the leader has left out
-	matched    atomic.Pointer[exportTables] // the tables that were last found to agree
-	retirement atomic.Pointer[retirement]
-	// changing is the most recently started membership change. Only run uses it.
-	changing *memberChange
+	exportFaults  atomic.Pointer[[]api.Fault]  // the exports that the leader has left out
+	matchedTables atomic.Pointer[exportTables] // the tables that were last found to agree
+	retirement    atomic.Pointer[retirement]
+	// lastChange is the most recently started membership change. Only run uses it.
+	lastChange *memberChange
 }
 
 // run performs the leader's duties other than serving. It publishes the configuration and
@@ -118,7 +118,7 @@ func (rc *reconciler) adjustMembers(ctx context.Context, state *cluster.State, v
 	if !slices.Equal(have, want) {
 		want = rc.peerSpace.membersWithSpace(ctx, &raft, want)
 	}
-	if rc.changing != nil && rc.changing.inProgress(want) {
+	if rc.lastChange != nil && rc.lastChange.inProgress(want) {
 		return nil
 	}
 	if stable && slices.Equal(have, want) {
@@ -160,7 +160,7 @@ func (rc *reconciler) releaseFormer(
 func (rc *reconciler) startChange(ctx context.Context, have, want []transport.MemberID) {
 	ctx, cancel := context.WithCancel(ctx)
 	done := make(chan struct{})
-	rc.changing = &memberChange{want: want, cancel: cancel, done: done}
+	rc.lastChange = &memberChange{want: want, cancel: cancel, done: done}
 
 	rc.work.Go(func() {
 		defer close(done)

@@ -87,10 +87,10 @@ type groupLink struct{ *transport.Group }
 // so the waiting goroutines are woken only after the last.
 func (s *Server) applied(index uint64, entry, reply []byte, more bool) {
 	if len(entry) > 0 && volume.EntryKind(entry[0]) == volume.EntryMark {
-		s.checker.marked(index, entry)
+		s.checker.handleMark(index, entry)
 	}
 
-	s.requests.applying.Store(index) // for logSlow, which the reply may cause
+	s.requests.replyIndex.Store(index) // for logSlow, which the reply may cause
 	s.gate.Applied(entry, reply, more)
 	if !more {
 		s.worker.applied()

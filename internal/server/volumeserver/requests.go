@@ -46,9 +46,9 @@ type requests struct {
 	phases *wait.Changes // signaled when the serving phase changes
 	stalls stalls
 	aside  tasks // requests that have left their connection's reader
-	// applying is the index of the entry whose reply is being sent.
-	applying atomic.Uint64
-	putOffs  atomic.Int32 // see maxPutOff
+	// replyIndex is the index of the entry whose reply is being sent.
+	replyIndex atomic.Uint64
+	putOffs    atomic.Int32 // see maxPutOff
 }
 
 // request is a request in progress, and its serving.Driver.
@@ -60,18 +60,18 @@ type request struct {
 	stage  stage
 	pacer  uint8 // the index of the pacer that has caused awaitFeature
 
-	// verified is set for a call with RPCSEC_GSS, and identified once its user is known.
-	verified   *gss.Request
+	// gssRequest is set for a call with RPCSEC_GSS, and identified once its user is known.
+	gssRequest *gss.Request
 	identified bool
 
-	limited *throttle.Request // nil unless a rate limit may apply to it
-	ticket  *throttle.Ticket  // nil unless a rate limit delays it
-	arrived time.Time
-	waited  *[waitKinds]time.Duration // nil until the first wait for anything but a read slot
+	limiterRequest *throttle.Request // nil unless a rate limit may apply to it
+	ticket         *throttle.Ticket  // nil unless a rate limit delays it
+	arrived        time.Time
+	waited         *[waitKinds]time.Duration // nil until the first wait for anything but a read slot
 
 	namesUntil time.Time       // the end of the wait for host names
-	answered   <-chan struct{} // closed at the name server's next answer
-	began      pendingRequest  // zero until it counts as waiting for this node
+	lookupDone <-chan struct{} // closed at the name server's next answer
+	admission  pendingRequest  // zero until it counts as waiting for this node
 }
 
 // stage is the next step of a request.
@@ -163,7 +163,7 @@ func (q *requests) await(req *request, next gateway.Wait) {
 		q.access.prepare(req.conn.Conn)
 		req.namesUntil = time.Now().Add(nameTimeout)
 	case awaitHostNames:
-		wait.AtMost(q.ctx, time.Until(req.namesUntil), req.answered)
+		wait.AtMost(q.ctx, time.Until(req.namesUntil), req.lookupDone)
 	case awaitPrincipal, gateway.AwaitIdentities:
 		resume := q.excuse(req)
 		defer resume()
@@ -244,9 +244,9 @@ func (q *requests) step(req *request) gateway.Wait {
 
 // send sends a reply, and calls release, unless it is nil, when the reply is no longer needed.
 func (r *request) send(reply []byte, release func([]byte)) {
-	if r.verified != nil {
+	if r.gssRequest != nil {
 		// Protect makes a signed or encrypted copy, which is sent in place of the reply.
-		protected := r.verified.Protect(reply)
+		protected := r.gssRequest.Protect(reply)
 		if release != nil {
 			release(reply)
 		}
@@ -261,22 +261,22 @@ func (r *request) send(reply []byte, release func([]byte)) {
 // excuse hides a request from the detection of stalls until resume is called. It is for waits that
 // a failover would not end.
 func (q *requests) excuse(req *request) (resume func()) {
-	if req.began.at.IsZero() {
+	if req.admission.admittedAt.IsZero() {
 		return func() {} // the request is not being watched yet
 	}
-	q.stalls.watch.Suspend(req.began.slot)
-	return func() { req.began.slot = q.stalls.watch.Begin() }
+	q.stalls.watch.Suspend(req.admission.slot)
+	return func() { req.admission.slot = q.stalls.watch.Begin() }
 }
 
 // decodeCall passes a request to the gateway's Decode, or to DecodeVerified.
 func (q *requests) decodeCall(req *request) (reply []byte, err error) {
-	if req.verified == nil {
+	if req.gssRequest == nil {
 		return q.gate.Decode(req.conn, req.record.Bytes(), &req.Request.Request)
 	}
 
-	reply, err = q.gate.DecodeVerified(req.conn, &req.verified.Call, req.identified, &req.Request.Request)
-	req.Protector = req.verified
-	req.Domain = q.kerberos.domainFor(req.verified.Realm)
+	reply, err = q.gate.DecodeVerified(req.conn, &req.gssRequest.Call, req.identified, &req.Request.Request)
+	req.Protector = req.gssRequest
+	req.Domain = q.kerberos.domainFor(req.gssRequest.Realm)
 	return reply, err
 }
 
@@ -285,7 +285,7 @@ func (q *requests) decodeCall(req *request) (reply []byte, err error) {
 func (q *requests) decode(req *request) gateway.Wait {
 	// The channel comes first, so that an answer that arrives during the decoding is not missed.
 	if req.stage == redecoding {
-		req.answered = q.access.exports.NextLookupDone()
+		req.lookupDone = q.access.exports.NextLookupDone()
 	}
 	reply, err := q.decodeCall(req)
 	retryLater := errors.Is(err, gateway.ErrRetryLater)
@@ -338,9 +338,9 @@ func (r *request) Conn() serving.Conn { return r.conn }
 
 // Buffer implements serving.Driver.
 func (r *request) Buffer() []byte {
-	if r.verified != nil {
+	if r.gssRequest != nil {
 		// A checksum may follow the arguments.
-		return r.record.Buf[:r.record.Off+r.verified.End]
+		return r.record.Buf[:r.record.Off+r.gssRequest.End]
 	}
 	return r.record.Buf
 }
@@ -349,19 +349,19 @@ func (r *request) Buffer() []byte {
 func (r *request) IsServing() bool { return r.owner.isServing() }
 
 // Begin implements serving.Driver.
-func (r *request) Begin() { r.began = r.owner.begin(&r.Request.Request) }
+func (r *request) Begin() { r.admission = r.owner.begin(&r.Request.Request) }
 
 // Done implements serving.Driver. The bytes of the record may have been reused.
 func (r *request) Done(reply []byte) {
 	// A request that was dropped before Begin has never been watched or timed.
-	if !r.began.at.IsZero() {
-		r.owner.stalls.watch.End(r.began.slot)
+	if !r.admission.admittedAt.IsZero() {
+		r.owner.stalls.watch.End(r.admission.slot)
 		r.owner.count(r, reply)
 		r.owner.conns.replied(r, reply)
 	}
 
-	if r.limited != nil {
-		r.owner.limiter.Settle(r.limited, r.Work(r.limited.Demand, len(reply)))
+	if r.limiterRequest != nil {
+		r.owner.limiter.Settle(r.limiterRequest, r.Work(r.limiterRequest.Demand, len(reply)))
 	}
 	if r.ticket != nil {
 		r.ticket.Release()
@@ -371,6 +371,6 @@ func (r *request) Done(reply []byte) {
 
 // Answer implements serving.Driver.
 func (r *request) Answer(reply []byte, release func([]byte)) {
-	r.conn.noteRead(time.Since(r.began.at))
+	r.conn.noteRead(time.Since(r.admission.admittedAt))
 	r.send(reply, release)
 }

@@ -27,9 +27,10 @@ import (
 const (
 	// retireSetting is the name under which a failed verification is reported.
 	retireSetting = "the removal of a copy"
-	// A failed verification is repeated after retirePause plus retireRest times its duration.
-	retirePause = 5 * time.Second
-	retireRest  = 4
+	// A failed verification is repeated after retirePause plus retirePauseFactor times its
+	// duration.
+	retirePause       = 5 * time.Second
+	retirePauseFactor = 4
 )
 
 // retirement is the verification for one change of the members, in one term.
@@ -143,7 +144,7 @@ func (rc *reconciler) runRetirement(ctx context.Context, vol *cluster.Volume, cu
 			if why == "" {
 				break
 			}
-			pause = retirePause + retireRest*time.Since(began)
+			pause = retirePause + retirePauseFactor*time.Since(began)
 		}
 
 		current.waitsFor.Store(new("no copy is removed yet, because " + why))

@@ -41,8 +41,8 @@ type Server struct {
 	users    *wait.Users // administrative reads of the volume
 	// changes is signaled by applied entries, Raft events and changes of the configuration.
 	changes wait.Changes
-	// connected is set once all parts are complete. Close must not use them otherwise.
-	connected bool
+	// isAssembled is set once all parts are complete. Close must not use them otherwise.
+	isAssembled bool
 
 	disk       *capacity.Disk
 	files      ReplicaFiles
@@ -201,7 +201,7 @@ func (s *Server) Leave() {
 func (s *Server) Close() error {
 	s.metrics.Forget(s.volumeMetrics)
 	s.stop()
-	if !s.connected {
+	if !s.isAssembled {
 		// Nothing has been started.
 		return s.files.close(false /* checkpoint */)
 	}
@@ -212,7 +212,8 @@ func (s *Server) Close() error {
 		s.node.Name, s.name))
 
 	var replicaErr error
-	if s.replica.Replica != nil {
+	replicaOpened := s.replica.Replica != nil
+	if replicaOpened {
 		replicaErr = s.replica.Close()
 	}
 
@@ -229,7 +230,7 @@ func (s *Server) Close() error {
 
 	// Do not checkpoint after a failure, because a repeated sync may succeed although the data is
 	// lost, or without a replica, because recovery may be half done.
-	checkpoint := s.replica.Replica != nil && replicaErr == nil
+	checkpoint := replicaOpened && replicaErr == nil
 	filesErr := s.files.close(checkpoint)
 	return errors.Join(leaveErr, replicaErr, filesErr)
 }

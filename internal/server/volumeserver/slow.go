@@ -81,7 +81,7 @@ func (r *request) delays(latency time.Duration, stages *replica.Stages) []delay 
 
 	// The wait for read slots is not timed. It is what the other waits leave of the time before the
 	// admission. That can be negative, because names may also be looked up after admission.
-	slotWait := r.began.at.Sub(r.arrived)
+	slotWait := r.admission.admittedAt.Sub(r.arrived)
 	if r.waited != nil {
 		for reason, took := range r.waited {
 			if took > 0 {
@@ -130,7 +130,7 @@ func (q *requests) logSlow(req *request, load activity.Request, answered bool) {
 	if answered {
 		message = "a request was slow"
 		if req.Mutates && !req.Bypass {
-			stages = new(q.replica.Stages(q.applying.Load()))
+			stages = new(q.replica.Stages(q.replyIndex.Load()))
 		}
 	}
 
@@ -139,7 +139,7 @@ func (q *requests) logSlow(req *request, load activity.Request, answered bool) {
 		"waited", delaysText(req.delays(load.Took, stages)),
 		"client", load.Client.Unmap().String(),
 		"user", load.User.String(),
-		"operation", OperationName(req.began.protocol, req.began.operation),
+		"operation", OperationName(req.admission.protocol, req.admission.operation),
 	}
 
 	q.host.Run(func(ctx context.Context) {

@@ -44,7 +44,7 @@ func TestDelays(t *testing.T) {
 	} {
 		r := request{arrived: time.Now(), waited: tt.waited}
 		r.Mutates = tt.mutates
-		r.began.at = r.arrived.Add(tt.admission)
+		r.admission.admittedAt = r.arrived.Add(tt.admission)
 		if got := delaysText(r.delays(2*time.Second, tt.stages)); got != tt.want {
 			t.Errorf("got %q, want %q", got, tt.want)
 		}

@@ -53,10 +53,10 @@ type space struct {
 	reporter *reporter
 	account  *capacity.Account
 
-	own       atomic.Pointer[peerreport.Space]
-	verdict   atomic.Pointer[capacity.Verdict]
-	decided   wait.Changes // signaled by each verdict
-	listening atomic.Bool  // a request in awaitLog is waiting for reports
+	own           atomic.Pointer[peerreport.Space]
+	verdict       atomic.Pointer[capacity.Verdict]
+	decided       wait.Changes // signaled by each verdict
+	awaitsReports atomic.Bool  // a request in awaitLog is waiting for reports
 	// checkpointAt is when the running checkpoint began, or nil.
 	checkpointAt atomic.Pointer[time.Time]
 
@@ -169,14 +169,14 @@ func (sp *space) budget() gateway.Budget { return sp.verdict.Load().Budget }
 // the others.
 func (sp *space) awaitLog(ctx context.Context) {
 	decided := sp.decided.Next()
-	isListener := sp.listening.CompareAndSwap(false, true)
+	isListener := sp.awaitsReports.CompareAndSwap(false, true)
 	if !isListener {
 		_ = wait.For(ctx, decided) // the callers check ctx
 		return
 	}
 
 	_ = wait.For(ctx, sp.replica.News().Next())
-	sp.listening.Store(false)
+	sp.awaitsReports.Store(false)
 	sp.decide(sp.replica.Status())
 }
 

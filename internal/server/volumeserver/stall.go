@@ -8,15 +8,15 @@ import (
 
 // stalls detects that clients are waiting for answers that this node is failing to give.
 type stalls struct {
-	watch   serving.Watch
-	current atomic.Pointer[serving.Stall] // nil unless clients are waiting
-	total   atomic.Int64                  // serving.Stall.TotalWait, in ns
+	watch       serving.Watch
+	current     atomic.Pointer[serving.Stall] // nil unless clients are waiting
+	totalWaitNS atomic.Int64                  // serving.Stall.TotalWait, in ns
 }
 
 // sampleStalls records whether clients are waiting, and returns true if so.
 func (q *requests) sampleStalls() bool {
 	stall := q.stalls.watch.Sample(q.platform.MonotonicNS(), q.isServing(), q.replica.Queued())
-	q.stalls.total.Store(int64(stall.TotalWait))
+	q.stalls.totalWaitNS.Store(int64(stall.TotalWait))
 
 	if stall.StalledFor() == 0 {
 		q.stalls.current.Store(nil)

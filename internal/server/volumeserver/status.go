@@ -107,7 +107,7 @@ func (s *Server) describeAccess(status *api.VolumeStatus, vol *cluster.Volume) {
 			Detail:  err.Error(),
 		})
 	}
-	if faults := s.reconciler.unexported.Load(); faults != nil {
+	if faults := s.reconciler.exportFaults.Load(); faults != nil {
 		status.Faults = append(status.Faults, *faults...)
 	}
 
@@ -132,13 +132,13 @@ func (s *Server) describeWaits(status *api.VolumeStatus) {
 			status.Check = *text
 		}
 	}
-	if text := s.checker.checking.Load(); text != nil {
+	if text := s.checker.progressText.Load(); text != nil {
 		status.Check = *text
 	}
 
 	if stall := s.requests.stalls.current.Load(); stall != nil {
 		status.WaitingFor = stall.StalledFor()
-	} else if total := time.Duration(s.requests.stalls.total.Load()); total >= serving.OldestTimeout {
+	} else if total := time.Duration(s.requests.stalls.totalWaitNS.Load()); total >= serving.OldestTimeout {
 		// Clients also wait for a leader that keeps losing and regaining its lease.
 		status.WaitingFor = total
 	}

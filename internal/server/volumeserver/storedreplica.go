@@ -129,8 +129,8 @@ func (k *privateReplica) fold(ctx context.Context) error {
 		}
 
 		cursor = batch.Next
-		if cursor == (content.Patch{}) {
-			return nil // that was the last batch
+		if wasLastBatch := cursor == (content.Patch{}); wasLastBatch {
+			return nil
 		}
 	}
 }

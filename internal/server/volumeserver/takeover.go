@@ -86,7 +86,7 @@ func (ld *leadership) available() bool {
 	case len(floating) > 0:
 		return floating[0].holder != nil && floating[0].holder.Describe().Held
 	}
-	return ld.listeners.listening.Load() > 0
+	return ld.listeners.openCount.Load() > 0
 }
 
 // published reports whether the address's agent has directed the address to this leader.
@@ -97,7 +97,8 @@ func (s *Server) published() bool {
 // replied records a reply for the report of a takeover. It costs one atomic load at other times.
 func (cs *connections) replied(req *request, reply []byte) {
 	tracker := cs.tracker.Load()
-	if tracker == nil || reply == nil || req.began.probe {
+	reportingTakeover := tracker != nil
+	if !reportingTakeover || reply == nil || req.admission.isProbe {
 		return
 	}
 	if recorded := req.conn.answered.Swap(true); recorded {
@@ -106,7 +107,7 @@ func (cs *connections) replied(req *request, reply []byte) {
 
 	tracker.Replied(outage.Reply{
 		Client:    req.conn.RemoteAddr().Addr(),
-		Asked:     req.began.at,
+		Asked:     req.admission.admittedAt,
 		AtAddress: connectsTo(req.conn.LocalAddr(), cs.spec.Load().MountAddr()),
 	})
 }

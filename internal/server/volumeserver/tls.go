@@ -33,13 +33,13 @@ type transportSecurity struct {
 	keyring *keyring.Ring
 	server  *rpc.Server
 
-	mu      sync.Mutex // guards the fields below
-	keys    cluster.Keys
-	names   []string
-	revoked string           // the certificate that was revoked last, as of the last check of the connections
-	own     *tls.Certificate // the administrator's, or nil
-	clients *x509.CertPool   // nil until it is needed
-	issued  map[netip.Addr]*tls.Certificate
+	mu                sync.Mutex // guards the fields below
+	keys              cluster.Keys
+	names             []string
+	lastRevokedSerial string           // the certificate that was revoked last, as of the last check of the connections
+	adminCert         *tls.Certificate // the administrator's, or nil
+	clientCAs         *x509.CertPool   // nil until it is needed
+	issuedCerts       map[netip.Addr]*tls.Certificate
 }
 
 // configure applies a volume's certificates to new connections, and closes the connections of
@@ -58,19 +58,19 @@ func (t *transportSecurity) configure(vol *cluster.Volume) {
 	t.mu.Lock()
 	if !slices.Equal(names, t.names) {
 		t.names = names
-		t.issued = nil // those certificates have the old names
+		t.issuedCerts = nil // those certificates have the old names
 	}
 	if !slices.Equal(t.keys.Certificate.Sealed, vol.Keys.Certificate.Sealed) {
 		var err error
-		t.own, err = t.keyring.Certificate(vol)
+		t.adminCert, err = t.keyring.Certificate(vol)
 		t.problems.Note(api.FaultNotInEffect, "the TLS certificate", err)
 	}
 
-	recheck := t.keys.ClientCA != vol.Keys.ClientCA || revoked != t.revoked
+	recheck := t.keys.ClientCA != vol.Keys.ClientCA || revoked != t.lastRevokedSerial
 	t.keys = vol.Keys
-	t.revoked = revoked
+	t.lastRevokedSerial = revoked
 	if recheck {
-		t.clients = nil // verify loads the authorities again
+		t.clientCAs = nil // verify loads the authorities again
 	}
 	t.mu.Unlock()
 
@@ -153,10 +153,10 @@ func (t *transportSecurity) certificate(local netip.Addr) (*tls.Certificate, err
 	t.mu.Lock()
 	defer t.mu.Unlock()
 
-	if t.own != nil {
-		return t.own, nil
+	if t.adminCert != nil {
+		return t.adminCert, nil
 	}
-	if cert := t.issued[local]; cert != nil {
+	if cert := t.issuedCerts[local]; cert != nil {
 		return cert, nil
 	}
 
@@ -170,21 +170,21 @@ func (t *transportSecurity) certificate(local netip.Addr) (*tls.Certificate, err
 	}
 	cert, err := authority.ServerCertificate(names)
 
-	if t.issued == nil || len(t.issued) >= maxIssued {
-		t.issued = map[netip.Addr]*tls.Certificate{}
+	if t.issuedCerts == nil || len(t.issuedCerts) >= maxIssued {
+		t.issuedCerts = map[netip.Addr]*tls.Certificate{}
 	}
-	t.issued[local] = cert
+	t.issuedCerts[local] = cert
 	return cert, err
 }
 
 // verify checks a client's chain as of the given time.
 func (t *transportSecurity) verify(chain []*x509.Certificate, at time.Time) (err error) {
 	t.mu.Lock()
-	if t.clients == nil {
-		t.clients, err = t.keyring.ClientCAs(&cluster.Volume{Keys: t.keys})
+	if t.clientCAs == nil {
+		t.clientCAs, err = t.keyring.ClientCAs(&cluster.Volume{Keys: t.keys})
 	}
 	options := x509.VerifyOptions{
-		Roots:         t.clients,
+		Roots:         t.clientCAs,
 		Intermediates: x509.NewCertPool(),
 		KeyUsages:     []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth},
 		CurrentTime:   at,
@@ -231,7 +231,7 @@ func (t *transportSecurity) closed(conn *rpc.Conn, err error) {
 		return
 	}
 
-	if t.access.refusals.fresh(refusal{addr: conn.RemoteAddr().Addr(), reason: "TLS"}, time.Now()) {
+	if t.access.refusals.claimLogLine(refusal{addr: conn.RemoteAddr().Addr(), reason: "TLS"}, time.Now()) {
 		t.log.Info("a TLS handshake failed: check the client's certificate, and that it trusts the volume's for the "+
 			"name that it mounts (`holdfast volume keys show`)",
 			"client", conn.RemoteAddr(), "err", err)
@@ -259,7 +259,7 @@ func (t *transportSecurity) faults() []api.Fault {
 	}
 
 	t.mu.Lock()
-	own := t.own
+	own := t.adminCert
 	t.mu.Unlock()
 	if own != nil {
 		check(own.Leaf, "its TLS certificate")

@@ -24,9 +24,9 @@ type worker struct {
 	hasWork func() bool
 	step    func(ctx context.Context) error
 
-	idle atomic.Bool // run is waiting for wake
-	wake chan struct{}
-	took atomic.Int64 // how long the last step took to apply
+	idle       atomic.Bool // run is waiting for wake
+	wake       chan struct{}
+	lastStepNS atomic.Int64 // how long the last step took to apply
 }
 
 func newWorker(v *volume.Volume, gate *gateway.Gateway) *worker {
@@ -61,7 +61,7 @@ func (w *worker) run(ctx context.Context) {
 		retry = minWorkRetry
 
 		// Clients were served while the step was being committed, so that time counts as theirs.
-		period := workShare * time.Duration(w.took.Load())
+		period := workShare * time.Duration(w.lastStepNS.Load())
 		wait.Pause(ctx, period-time.Since(began))
 	}
 }

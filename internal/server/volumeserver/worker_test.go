@@ -31,7 +31,7 @@ func TestWorkerPace(t *testing.T) {
 				w.step = func(context.Context) error {
 					steps.Add(1)
 					time.Sleep(tc.commit + tc.apply)
-					w.took.Store(int64(tc.apply))
+					w.lastStepNS.Store(int64(tc.apply))
 					return tc.outcome
 				}
 
