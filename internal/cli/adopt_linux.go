@@ -92,9 +92,12 @@ something that would be refused, 1 otherwise.`,
 
 			adoption.Files.At = spec.Exports[0].Path
 			result, err := adoption.Run(ctx, &spec, lossy, force)
-			// Run returns neither a result nor an error if it has only finished an earlier attempt.
-			if result == nil {
+			if err != nil {
 				return err
+			}
+			finishedEarlierAttempt := result == nil
+			if finishedEarlierAttempt {
+				return nil
 			}
 			return host.o.print(result, func() error {
 				printAdoption(host.o, result)

@@ -26,8 +26,8 @@ type plan struct {
 	Findings []api.Finding `json:"findings,omitempty"`
 
 	spec *config.Spec
-	// adopted names the volumes that do not exist yet and are to be made of existing files.
-	adopted []string
+	// volumesToAdopt names the volumes that do not exist yet and are to be made of existing files.
+	volumesToAdopt []string
 	// warnings are for `config diff`. When the file is applied, the cluster returns them.
 	warnings []string
 }
@@ -104,7 +104,7 @@ func (o *options) planFor(ctx context.Context, c *client.Client, file specFile) 
 
 	for i := range spec.Volumes {
 		if v := &spec.Volumes[i]; v.Adopt != "" && cfg.Spec.Volume(v.Name) == nil {
-			planned.adopted = append(planned.adopted, v.Name)
+			planned.volumesToAdopt = append(planned.volumesToAdopt, v.Name)
 		}
 	}
 	return planned, nil
@@ -164,7 +164,7 @@ Exit code: 2 without a subcommand.`,
 
 func newApply(o *options) *cobra.Command {
 	var file string
-	var remove, dryRun, yes, force, noWait bool
+	var deleteMissing, dryRun, yes, force, noWait bool
 
 	cmd := &cobra.Command{
 		Use:   "apply -f FILE",
@@ -201,7 +201,7 @@ if the file is invalid or the changes were not confirmed, 1 otherwise.`,
 			if err != nil {
 				return err
 			}
-			if err := o.showPlan(planned, false /* last */); err != nil {
+			if err := o.showPlan(planned, false /* isLastOutput */); err != nil {
 				return err
 			}
 			if len(planned.Changes) == 0 {
@@ -211,11 +211,11 @@ if the file is invalid or the changes were not confirmed, 1 otherwise.`,
 			// Harmful changes get a dry run first, so that the user is not asked to confirm what
 			// the cluster would refuse.
 			unconfirmed := planned.dangerous() && !yes
-			adopts := len(planned.adopted) > 0
+			adopts := len(planned.volumesToAdopt) > 0
 			request := api.ApplyRequest{
 				Base:    planned.Revision,
 				Spec:    *planned.spec,
-				Delete:  remove,
+				Delete:  deleteMissing,
 				Confirm: yes,
 				Force:   force,
 				DryRun:  dryRun || unconfirmed || adopts,
@@ -228,7 +228,7 @@ if the file is invalid or the changes were not confirmed, 1 otherwise.`,
 				o.warnOfFindings(planned.Findings)
 				if adopts {
 					err = usagef("nothing was applied, because volume %s is to be made of existing files: "+
-						"use `holdfast switch -f %s`", planned.adopted[0], file)
+						"use `holdfast switch -f %s`", planned.volumesToAdopt[0], file)
 				}
 
 				if dryRun && o.json() {
@@ -252,8 +252,8 @@ if the file is invalid or the changes were not confirmed, 1 otherwise.`,
 			if err != nil {
 				return err
 			}
-			// If a dry run had findings, they have been printed already.
-			if planned.Findings == nil {
+			dryRunPrintedFindings := planned.Findings != nil
+			if !dryRunPrintedFindings {
 				o.warnOfFindings(res.Findings)
 			}
 
@@ -277,7 +277,8 @@ if the file is invalid or the changes were not confirmed, 1 otherwise.`,
 	}
 
 	cmd.Flags().StringVarP(&file, "file", "f", "", "the `file`, YAML or JSON; - for standard input")
-	cmd.Flags().BoolVar(&remove, "delete", false, "delete volumes that are missing from the file, with all their data")
+	cmd.Flags().BoolVar(&deleteMissing, "delete", false,
+		"delete volumes that are missing from the file, with all their data")
 	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "print what would change, and change nothing")
 	cmd.Flags().BoolVarP(&yes, "yes", "y", false, "confirm changes that can do harm")
 	forceFlag(cmd, &force)
@@ -285,11 +286,11 @@ if the file is invalid or the changes were not confirmed, 1 otherwise.`,
 	return cmd
 }
 
-// showPlan prints the changes. JSON must be printed only once, so it is printed here only if last
-// is set or nothing changes.
-func (o *options) showPlan(planned *plan, last bool) error {
+// showPlan prints the changes. JSON must be printed only once, so it is printed here only if
+// isLastOutput is set or nothing changes.
+func (o *options) showPlan(planned *plan, isLastOutput bool) error {
 	if o.json() {
-		if last || len(planned.Changes) == 0 {
+		if isLastOutput || len(planned.Changes) == 0 {
 			return o.printJSON(planned)
 		}
 		return nil
@@ -347,7 +348,7 @@ node lacks something.`,
 				return withCode(ExitUsage, err)
 			}
 
-			if err := o.showPlan(planned, true /* last */); err != nil {
+			if err := o.showPlan(planned, true /* isLastOutput */); err != nil {
 				return withCode(ExitUsage, err)
 			}
 			o.warn(planned.warnings)

@@ -16,11 +16,11 @@ const maxDuration = 365 * 24 * time.Hour
 
 // boundedValue is a flag value that must lie within a range.
 type boundedValue[T cmp.Ordered] struct {
-	to          *T
+	target      *T
 	least, most T
-	kind        string // type name shown in the help
+	typeName    string // type name shown in the help
 	parse       func(text string) (T, error)
-	text        func(v T) string
+	format      func(v T) string
 }
 
 var _ pflag.Value = (*boundedValue[int])(nil)
@@ -32,26 +32,26 @@ func (b *boundedValue[T]) Set(text string) error {
 	case err != nil:
 		return err
 	case v < b.least:
-		return fmt.Errorf("must be at least %s", b.text(b.least))
+		return fmt.Errorf("must be at least %s", b.format(b.least))
 	case v > b.most:
-		return fmt.Errorf("must be at most %s", b.text(b.most))
+		return fmt.Errorf("must be at most %s", b.format(b.most))
 	}
 
-	*b.to = v
+	*b.target = v
 	return nil
 }
 
 // String implements pflag.Value.
 func (b *boundedValue[T]) String() string {
 	var zero T
-	if b.to == nil || *b.to == zero {
+	if b.target == nil || *b.target == zero {
 		return "0" // the help treats "0" as no default
 	}
-	return b.text(*b.to)
+	return b.format(*b.target)
 }
 
 // Type implements pflag.Value.
-func (b *boundedValue[T]) Type() string { return b.kind }
+func (b *boundedValue[T]) Type() string { return b.typeName }
 
 // durationVar adds a duration flag with a default value and inclusive bounds.
 func durationVar(
@@ -65,7 +65,14 @@ func durationVar(
 	}
 	text := func(d time.Duration) string { return config.Duration(d).String() }
 
-	value := &boundedValue[time.Duration]{to: to, least: least, most: most, kind: "duration", parse: parse, text: text}
+	value := &boundedValue[time.Duration]{
+		target:   to,
+		least:    least,
+		most:     most,
+		typeName: "duration",
+		parse:    parse,
+		format:   text,
+	}
 	flags.Var(value, name, usage)
 }
 
@@ -81,6 +88,13 @@ func countVar(flags *pflag.FlagSet, to *int, name, letter string, defaultValue, 
 		return n, nil
 	}
 
-	value := &boundedValue[int]{to: to, least: least, most: most, kind: "int", parse: parse, text: strconv.Itoa}
+	value := &boundedValue[int]{
+		target:   to,
+		least:    least,
+		most:     most,
+		typeName: "int",
+		parse:    parse,
+		format:   strconv.Itoa,
+	}
 	flags.VarP(value, name, letter, usage)
 }

@@ -113,7 +113,7 @@ func (o *options) compare(
 
 	line := o.progress()
 	defer line.end()
-	tick := time.NewTicker(max(o.progressDelay/2, o.poll))
+	tick := time.NewTicker(max(o.progressDelay/2, o.pollInterval))
 	defer tick.Stop()
 
 	for {

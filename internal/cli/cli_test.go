@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -176,7 +177,7 @@ func TestHelp(t *testing.T) {
 				t.Errorf(`got the description %q, want "Exit code:" in it`, c.Long)
 			}
 
-			args := append(strings.Fields(c.CommandPath())[1:], "--help")
+			args := slices.Concat(strings.Fields(c.CommandPath())[1:], []string{"--help"})
 			code, out, errOut := run(args...)
 			showsExample := strings.Contains(out, "Examples:") && strings.Contains(out, strings.TrimSpace(c.Example))
 			if code != ExitOK || errOut != "" || !showsExample {

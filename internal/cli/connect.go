@@ -17,11 +17,11 @@ import (
 
 // client returns a client for the node that the flags select.
 func (o *options) client() (*client.Client, error) {
-	if o.node == "" {
+	if o.remoteNode == "" {
 		if runtime.GOOS != "linux" {
 			return nil, usagef("no node runs on this system: specify one with --node and --cert")
 		}
-		if o.cert != "" {
+		if o.certFile != "" {
 			return nil, usagef("--cert is for a remote node: specify the node with --node")
 		}
 		return client.Local(o.dataDir()), nil
@@ -30,7 +30,7 @@ func (o *options) client() (*client.Client, error) {
 	if o.data != "" {
 		return nil, usagef("--data selects the local node and --node a remote node: use only one of them")
 	}
-	file := o.cert
+	file := o.certFile
 	if file == "" {
 		file = os.Getenv("HOLDFAST_CERT")
 	}
@@ -43,7 +43,7 @@ func (o *options) client() (*client.Client, error) {
 	if err != nil {
 		return nil, withCode(ExitUsage, fmt.Errorf("read the certificate: %w", err))
 	}
-	c, err := client.Remote(o.node, bundle)
+	c, err := client.Remote(o.remoteNode, bundle)
 	if err != nil {
 		return nil, withCode(ExitUsage, fmt.Errorf("read %s: %w", file, err))
 	}

@@ -188,17 +188,17 @@ Data and logs are in %s.
 // display shows the progress of a run: one line per event and, on a terminal, a status line that is
 // updated in place.
 type display struct {
-	o     *options
-	live  bool // output is a terminal
-	start time.Time
-	shown bool         // the last line is the status line
-	last  loadgen.Live // totals at the last update of the status line
-	when  time.Time    // time of that update
+	o               *options
+	onTerminal      bool // output is a terminal
+	start           time.Time
+	statusLineShown bool         // the last line is the status line
+	lastTotals      loadgen.Live // totals at the last update of the status line
+	lastUpdate      time.Time    // time of that update
 }
 
 func newDisplay(o *options) *display {
 	f, ok := o.errOut.(*os.File)
-	return &display{o: o, live: ok && term.IsTerminal(int(f.Fd())), start: time.Now(), when: time.Now()}
+	return &display{o: o, onTerminal: ok && term.IsTerminal(int(f.Fd())), start: time.Now(), lastUpdate: time.Now()}
 }
 
 // Note implements demo.Observer.
@@ -212,16 +212,16 @@ func (d *display) Note(format string, args ...any) {
 func (d *display) Live(leader string, totals loadgen.Live) {
 	now := time.Now()
 	interval := time.Second
-	if d.live {
+	if d.onTerminal {
 		interval = 200 * time.Millisecond
 	}
-	if now.Sub(d.when) < interval {
+	if now.Sub(d.lastUpdate) < interval {
 		return
 	}
 
-	rate := float64(totals.Ops-d.last.Ops) / now.Sub(d.when).Seconds()
-	d.last = totals
-	d.when = now
+	rate := float64(totals.Ops-d.lastTotals.Ops) / now.Sub(d.lastUpdate).Seconds()
+	d.lastTotals = totals
+	d.lastUpdate = now
 
 	if leader == "" {
 		leader = "no node"
@@ -229,9 +229,9 @@ func (d *display) Live(leader string, totals loadgen.Live) {
 	line := fmt.Sprintf("%6.1f s  leader: %s, %5.0f operations per second, %s acknowledged, %d locks held, %d errors",
 		now.Sub(d.start).Seconds(), leader, rate, humanize.IBytes(totals.AckedBytes), totals.LocksHeld-totals.LocksLost,
 		totals.Errors)
-	if d.live {
+	if d.onTerminal {
 		fmt.Fprint(d.o.errOut, clearLine+line)
-		d.shown = true
+		d.statusLineShown = true
 		return
 	}
 	fmt.Fprintln(d.o.errOut, line)
@@ -239,8 +239,8 @@ func (d *display) Live(leader string, totals loadgen.Live) {
 
 // end terminates the status line.
 func (d *display) end() {
-	if d.shown {
+	if d.statusLineShown {
 		fmt.Fprintln(d.o.errOut)
-		d.shown = false
+		d.statusLineShown = false
 	}
 }

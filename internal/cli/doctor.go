@@ -54,7 +54,7 @@ func (o *options) examine(cmd *cobra.Command) ([]api.Finding, error) {
 	defer conn.Close()
 
 	// Without --node, the command must also work before this machine has a node.
-	if o.node == "" {
+	if o.remoteNode == "" {
 		ctx, cancel := context.WithTimeout(cmd.Context(), askTimeout)
 		defer cancel()
 		if _, err := conn.Status(ctx, true /* local */); err != nil {

@@ -51,7 +51,7 @@ func (o *options) examineAWS(ctx context.Context, c *client.Client) ([]api.Findi
 	if !usesAWS(&cfg.Spec) {
 		return nil, nil
 	}
-	if o.node != "" {
+	if o.remoteNode != "" {
 		return only(api.FindingSkipped, "they can be checked only on the node itself", "run `holdfast doctor` there")
 	}
 

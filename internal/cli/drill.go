@@ -103,7 +103,7 @@ func (o *options) aimDrill(cmd *cobra.Command, volume string, cfg *drill.Config)
 	}
 
 	peer := ""
-	if o.node == "" { // the command is running on a node
+	if o.remoteNode == "" { // the command is running on a node
 		status, err := ask(cmd, o, func(ctx context.Context, c *client.Client) (api.Status, error) {
 			return c.Status(ctx, true /* local */)
 		})

@@ -27,7 +27,7 @@ func (f *eventFilter) wants(e event.Event) bool {
 func newEvents(o *options) *cobra.Command {
 	var filter eventFilter
 	var follow bool
-	var most int
+	var maxEvents int
 
 	cmd := &cobra.Command{
 		Use:   "events",
@@ -66,8 +66,8 @@ Exit code: 0 if the node responded, 1 if it did not or if the name is unknown.`,
 					return err
 				}
 			}
-			if most > 0 && len(shown) > most {
-				shown = shown[len(shown)-most:]
+			if maxEvents > 0 && len(shown) > maxEvents {
+				shown = shown[len(shown)-maxEvents:]
 			}
 
 			if err := o.printEvents(shown); err != nil {
@@ -86,7 +86,7 @@ Exit code: 0 if the node responded, 1 if it did not or if the name is unknown.`,
 	cmd.Flags().StringVar(&filter.volume, "volume", "", "show only events of this `volume`")
 	cmd.Flags().StringVar(&filter.group, "group", "", "show only events of this failover `group`")
 	cmd.Flags().StringVar(&filter.node, "about-node", "", "show only events about this `node`")
-	countVar(cmd.Flags(), &most, "lines", "n", 50, 0, math.MaxInt, "how many events to show; 0 for all")
+	countVar(cmd.Flags(), &maxEvents, "lines", "n", 50, 0, math.MaxInt, "how many events to show; 0 for all")
 	o.completeFlag(cmd, "volume", volumeNames)
 	o.completeFlag(cmd, "group", groupNames)
 	o.completeFlag(cmd, "about-node", nodeNames)

@@ -67,6 +67,7 @@ func (o *options) explain(cmd *cobra.Command, status *api.Status, args, without 
 	volume := status.Volume(name)
 	group := status.GroupNamed(name)
 	volumeOrGroup := volume != nil || group != nil
+	isNode := status.NodeNamed(name) != nil
 	waitsForGroup := volume != nil && volume.Leader == "" && status.GroupOf(volume) != nil
 
 	switch {
@@ -74,7 +75,7 @@ func (o *options) explain(cmd *cobra.Command, status *api.Status, args, without 
 		return o.whatIf(cmd, name, without)
 	case group != nil:
 		return o.explainGroup(cmd, status, group)
-	case volume == nil && status.NodeNamed(name) == nil:
+	case !volumeOrGroup && !isNode:
 		nodes := namesOf(status.Nodes, func(n api.NodeStatus) string { return n.Name })
 		return api.NotFound("name", name, slices.Concat(volumes, groups, nodes))
 	case waitsForGroup:
@@ -84,7 +85,7 @@ func (o *options) explain(cmd *cobra.Command, status *api.Status, args, without 
 		return usagef(
 			"%s is a node: to simulate the failure of several nodes, separate them with commas, as in --without a,b",
 			name)
-	case volume == nil:
+	case !volumeOrGroup:
 		alerts := alertsAbout(status, name)
 		return o.print(alerts, func() error {
 			o.sayf("node %s: %s", name, count(len(alerts), "alert", "alerts"))

@@ -195,10 +195,11 @@ func (o *options) confirmExport(cmd *cobra.Command, name, path string, settings 
 	// export has nothing to delete or hide, but its schedule may lock snapshots.
 	return o.confirmLoss(cmd, name, func(spec *config.VolumeSpec) {
 		export := spec.Export(path)
+		isNew := export == nil
 		switch {
-		case export == nil && want.Snapshots.LockedUntil != "":
+		case isNew && want.Snapshots.LockedUntil != "":
 			spec.Exports = append(spec.Exports, config.Export{Path: path, Snapshots: want.Snapshots})
-		case export != nil && cmd.Name() == "set":
+		case !isNew && cmd.Name() == "set":
 			changed := export.Clone()
 			settings.apply(&changed)
 			export.Snapshots = changed.Snapshots

@@ -16,7 +16,7 @@ import (
 )
 
 func newFailovers(o *options) *cobra.Command {
-	var id, most int
+	var id, maxReports int
 	cmd := &cobra.Command{
 		Use:   "failovers [VOLUME|GROUP]",
 		Short: "Show what each failover and move cost",
@@ -40,8 +40,9 @@ Exit code: 0 if the node responded, 1 if it did not or if the name or the report
 				filter.Name = args[0]
 			}
 			// With --id, all reports are fetched, because the wanted one may be old.
-			if id == 0 {
-				filter.Limit = uint64(most)
+			wantsList := id == 0
+			if wantsList {
+				filter.Limit = uint64(maxReports)
 			}
 			all, err := query(cmd, o, func(c *client.Client, ctx context.Context) ([]api.Failover, error) {
 				return c.Failovers(ctx, filter)
@@ -50,7 +51,7 @@ Exit code: 0 if the node responded, 1 if it did not or if the name or the report
 				return err
 			}
 
-			if id == 0 {
+			if wantsList {
 				columns := []string{"ID", "TIME", "NAME", "FROM", "TO", "OUTAGE", "CLIENTS", "LONGEST WAIT", "CAUSE"}
 				return printList(o, all, "No failover or move has been recorded.", columns, failoverRow)
 			}
@@ -65,11 +66,11 @@ Exit code: 0 if the node responded, 1 if it did not or if the name or the report
 	}
 
 	countVar(cmd.Flags(), &id, "id", "", 0, 1, math.MaxInt, "show the timeline and the clients of this report")
-	countVar(cmd.Flags(), &most, "lines", "n", 20, 0, math.MaxInt, "how many reports to list; 0 for all")
+	countVar(cmd.Flags(), &maxReports, "lines", "n", 20, 0, math.MaxInt, "how many reports to list; 0 for all")
 
 	completeID := func(cmd *cobra.Command, _ []string, _ string) ([]string, cobra.ShellCompDirective) {
 		list := func(c *client.Client, ctx context.Context) ([]api.Failover, error) {
-			return c.Failovers(ctx, api.FailoverOptions{Limit: uint64(most)})
+			return c.Failovers(ctx, api.FailoverOptions{Limit: uint64(maxReports)})
 		}
 		return completeFrom(cmd, o, list, func(all []api.Failover) []string {
 			return namesOf(all, func(f api.Failover) string { return strconv.FormatUint(f.ID, 10) })
@@ -103,7 +104,8 @@ func failoverRow(report api.Failover) []any {
 func (o *options) printFailover(report *api.Failover) error {
 	subject := "Volume " + report.Volume
 	kind := "failed over"
-	if report.Volume == "" {
+	ofGroup := report.Volume == ""
+	if ofGroup {
 		subject = "Group " + report.Group
 	}
 	if report.Planned {
@@ -116,7 +118,7 @@ func (o *options) printFailover(report *api.Failover) error {
 		o.sayf("%s %s from node %s to node %s at %s.", subject, kind, report.From, report.To, timeText(report.Time))
 	}
 	o.sayf("Cause:  %s\nOutage: %s\n", causeText(report), outageText(report))
-	if report.Volume == "" {
+	if ofGroup {
 		o.sayf("`holdfast explain %s` lists the steps.", report.Group)
 		return nil
 	}

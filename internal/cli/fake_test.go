@@ -631,7 +631,7 @@ func runContext(ctx context.Context, in io.Reader, args ...string) (code int, ou
 		out:           &stdout,
 		errOut:        &stderr,
 		progressDelay: time.Hour,
-		poll:          time.Millisecond,
+		pollInterval:  time.Millisecond,
 	}
 	code = execute(ctx, opts, args)
 	return code, stdout.String(), stderr.String()

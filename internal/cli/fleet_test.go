@@ -84,7 +84,7 @@ func (f *fleet) run(name, input string, args ...string) outcome {
 		out:           &out,
 		errOut:        &errOut,
 		progressDelay: time.Hour,
-		poll:          defaultPoll,
+		pollInterval:  defaultPoll,
 		localFile:     node.File,
 		machine:       machine{systemctl: systemctl},
 	}

@@ -22,8 +22,8 @@ const (
 	secretVariable = "HOLDFAST_SECRET"
 	// Each attempt costs a TLS handshake with every machine, so form polls less often than other
 	// commands.
-	formPolls   = 5
-	minFormPoll = 200 * time.Millisecond
+	formPollFactor = 5
+	minFormPoll    = 200 * time.Millisecond
 )
 
 // formOptions are the flags of form.
@@ -31,7 +31,7 @@ type formOptions struct {
 	cluster, name, secretFile string
 	replace                   []string
 	serve                     bool
-	initial, tokenFile        string
+	initialFile, tokenFile    string
 	timeout                   time.Duration
 	timing                    config.Timing
 }
@@ -93,7 +93,7 @@ the secret is malformed; 1 otherwise, as when the machines have different secret
 	durationVar(cmd.Flags(), &flags.timeout, "timeout", 10*time.Minute, time.Second, maxDuration,
 		"how long to wait for the other machines")
 	cmd.Flags().BoolVar(&flags.serve, "serve", false, "run the node in this process")
-	cmd.Flags().StringVar(&flags.initial, "initial", "",
+	cmd.Flags().StringVar(&flags.initialFile, "initial", "",
 		"with --serve: apply this `file` if the cluster has no configuration yet")
 	cmd.Flags().StringVar(&flags.tokenFile, "provisioner-token", "",
 		"with --initial: let the token in this `file` provision the first volume")
@@ -106,14 +106,14 @@ the secret is malformed; 1 otherwise, as when the machines have different secret
 func (m *machine) prepareForm(
 	ctx context.Context, flags *formOptions, machines []string,
 ) (run *forming.Run, opts join.Options, err error) {
-	lacksServe := flags.initial != "" && !flags.serve
-	lacksInitial := flags.tokenFile != "" && flags.initial == ""
+	lacksServe := flags.initialFile != "" && !flags.serve
+	lacksInitial := flags.tokenFile != "" && flags.initialFile == ""
 	if lacksServe || lacksInitial {
 		return nil, opts, errors.New("--provisioner-token requires --initial, which requires --serve; " +
 			"otherwise use `holdfast config apply` and `holdfast user add`")
 	}
 
-	run = &forming.Run{Poll: max(formPolls*m.o.poll, minFormPoll)}
+	run = &forming.Run{Poll: max(formPollFactor*m.o.pollInterval, minFormPoll)}
 	if run.Plan, err = forming.ParsePlan(flags.cluster, machines); err != nil {
 		return nil, opts, err
 	}

@@ -61,17 +61,17 @@ func (m *machine) formAndServe(ctx context.Context, run *forming.Run, opts join.
 // readInitial validates the files of --initial and --provisioner-token.
 func (m *machine) readInitial(flags *formOptions) (forming.Setup, error) {
 	setup := forming.Setup{TokenFile: flags.tokenFile}
-	if flags.initial == "" {
+	if flags.initialFile == "" {
 		return setup, nil
 	}
 
-	file, err := m.o.readSpec(flags.initial)
+	file, err := m.o.readSpec(flags.initialFile)
 	if err != nil {
 		return setup, err
 	}
 	setup.Initial = file.spec
 	if len(file.spec.Volumes) == 0 {
-		return setup, fmt.Errorf("%s has no volume: see `holdfast config show --example`", flags.initial)
+		return setup, fmt.Errorf("%s has no volume: see `holdfast config show --example`", flags.initialFile)
 	}
 
 	if flags.tokenFile != "" {

@@ -25,8 +25,8 @@ const (
 	peerUnclear  = 1 // writing stays suspended
 )
 
-// fenceRetry is the delay before retrying when the cluster does not respond.
-const fenceRetry = 500 * time.Millisecond
+// fenceRetryDelay is the delay before retrying when the cluster does not respond.
+const fenceRetryDelay = 500 * time.Millisecond
 
 func newGroupFencePeer(host *machine) *cobra.Command {
 	return &cobra.Command{
@@ -67,7 +67,7 @@ Exit code: 4 if this node may write, 1 if it may not. DRBD expects these codes.`
 				if refused || errors.Is(err, errNotOurs) || cmd.Context().Err() != nil {
 					return withCode(peerUnclear, err)
 				}
-				wait.Pause(cmd.Context(), fenceRetry)
+				wait.Pause(cmd.Context(), fenceRetryDelay)
 			}
 		},
 	}

@@ -20,16 +20,16 @@ type groupFlags struct {
 // resourceFlag appends a resource to a shared list, so that resources keep their command-line
 // order.
 type resourceFlag struct {
-	to    *[]config.GroupResource
-	kind  string
-	parse func(text string) (config.GroupResource, error)
+	resources *[]config.GroupResource
+	typeName  string
+	parse     func(text string) (config.GroupResource, error)
 }
 
 // String implements pflag.Value. The flag has no default.
 func (f resourceFlag) String() string { return "" }
 
 // Type implements pflag.Value.
-func (f resourceFlag) Type() string { return f.kind }
+func (f resourceFlag) Type() string { return f.typeName }
 
 // Set implements pflag.Value.
 func (f resourceFlag) Set(text string) error {
@@ -37,14 +37,14 @@ func (f resourceFlag) Set(text string) error {
 	if err != nil {
 		return err
 	}
-	*f.to = append(*f.to, resource)
+	*f.resources = append(*f.resources, resource)
 	return nil
 }
 
 func (f *groupFlags) register(o *options, cmd *cobra.Command) {
 	flags := cmd.Flags()
 	resource := func(name, usage string, parse func(text string) (config.GroupResource, error)) {
-		flags.Var(resourceFlag{to: &f.resources, kind: "string", parse: parse}, name, usage)
+		flags.Var(resourceFlag{resources: &f.resources, typeName: "string", parse: parse}, name, usage)
 	}
 
 	resource("drbd", "DRBD `resource`; it is primary on the group's node",

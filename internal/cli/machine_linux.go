@@ -60,7 +60,7 @@ func (m *machine) localOnly(commands ...*cobra.Command) []*cobra.Command {
 const decidesRemote = "decides-remote"
 
 func (m *machine) refuseRemote(cmd *cobra.Command) error {
-	if m.o.node != "" || m.o.cert != "" {
+	if m.o.remoteNode != "" || m.o.certFile != "" {
 		return usagef("`%s` works on the machine that it runs on: run it there, without --node and --cert",
 			cmd.CommandPath())
 	}

@@ -26,42 +26,42 @@ const plainProgressInterval = 10 * time.Second
 // progress reports what a command is waiting for. It writes to standard error, after an initial
 // delay. On a terminal it updates one line in place, and otherwise it prints a line periodically.
 type progress struct {
-	w     io.Writer
-	live  bool
-	after time.Time // when to start showing progress
-	shown bool      // the live line is on the screen
-	last  string    // the text that was shown last
-	when  time.Time // when it was shown
+	w           io.Writer
+	onTerminal  bool
+	quietUntil  time.Time // when to start showing progress
+	lineShown   bool      // the live line is on the screen
+	lastText    string    // the text that was shown last
+	lastShownAt time.Time // when it was shown
 }
 
 func (o *options) progress() *progress {
-	return &progress{w: o.errOut, live: isTerminal(o.errOut), after: time.Now().Add(o.progressDelay)}
+	return &progress{w: o.errOut, onTerminal: isTerminal(o.errOut), quietUntil: time.Now().Add(o.progressDelay)}
 }
 
 // say shows a progress message, unless it is too early for one or the text has not changed.
 func (p *progress) say(text string) {
 	now := time.Now()
 	switch {
-	case now.Before(p.after) || text == p.last:
+	case now.Before(p.quietUntil) || text == p.lastText:
 		return
-	case p.live:
+	case p.onTerminal:
 		fmt.Fprint(p.w, clearLine+text)
-		p.shown = true
-	case now.Sub(p.when) < plainProgressInterval:
+		p.lineShown = true
+	case now.Sub(p.lastShownAt) < plainProgressInterval:
 		return
 	default:
 		fmt.Fprintln(p.w, text)
 	}
 
-	p.last = text
-	p.when = now
+	p.lastText = text
+	p.lastShownAt = now
 }
 
 // end clears the live line so that the result can be printed.
 func (p *progress) end() {
-	if p.shown {
+	if p.lineShown {
 		fmt.Fprint(p.w, clearLine)
-		p.shown = false
+		p.lineShown = false
 	}
 }
 
@@ -128,7 +128,7 @@ func (o *options) await(
 			line.say(what)
 		}
 
-		if !wait.Pause(ctx, o.poll) {
+		if !wait.Pause(ctx, o.pollInterval) {
 			return fmt.Errorf("%w: %s", context.Cause(ctx), what)
 		}
 	}

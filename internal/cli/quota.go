@@ -47,8 +47,9 @@ func (f *ownerFlags) register(cmd *cobra.Command) {
 // edit passes the selected limit to change, or removes it if change is nil. A user or group without
 // an entry starts with the default.
 func (f *ownerFlags) edit(cmd *cobra.Command, quota *config.Quota, change func(l *config.Limit) error) error {
+	removesLimit := change == nil
 	update := func(l *config.Limit) error {
-		if change == nil {
+		if removesLimit {
 			*l = config.Limit{}
 			return nil
 		}
@@ -103,7 +104,9 @@ func editOwnerLimit(
 		limit = defaultLimit
 		position = len(*list)
 	}
-	if change == nil {
+
+	removesLimit := change == nil
+	if removesLimit {
 		return nil
 	}
 

@@ -86,9 +86,9 @@ confirmed; 3 if no copy of a volume remains; 1 otherwise.`,
 					return nil
 				})
 			}
-			if plan.Survivor == "" && len(plan.Volumes) == 0 {
-				// The cluster has its majority, and none of the lost volumes has a copy to continue
-				// with.
+			hasMajority := plan.Survivor == ""
+			hasUsableCopy := len(plan.Volumes) > 0
+			if hasMajority && !hasUsableCopy {
 				return o.noCopyLeft(cmd, plan.Lost)
 			}
 
@@ -166,7 +166,7 @@ func (o *options) noCopyLeft(cmd *cobra.Command, lost []string) error {
 		return err
 	}
 
-	var where, start []string
+	var where, nodesToStart []string
 	for _, name := range lost {
 		volume := status.Volume(name)
 		if volume == nil {
@@ -178,7 +178,7 @@ func (o *options) noCopyLeft(cmd *cobra.Command, lost []string) error {
 			kept = "the only copy of volume " + name + " is on "
 		}
 		where = append(where, kept+api.List(volume.Members))
-		start = append(start, volume.Members...)
+		nodesToStart = append(nodesToStart, volume.Members...)
 
 		for i := range status.Nodes {
 			remedy := status.Nodes[i].DiskRemedy(name, volume.Disk)
@@ -188,11 +188,11 @@ func (o *options) noCopyLeft(cmd *cobra.Command, lost []string) error {
 		}
 	}
 
-	slices.Sort(start)
+	slices.Sort(nodesToStart)
 	return withCode(ExitAttention,
 		fmt.Errorf("no usable copy is left, and nothing was changed: %s. "+
 			"Start %s, or restore a backup (`holdfast backup restore`)",
-			strings.Join(where, "; "), api.List(slices.Compact(start))))
+			strings.Join(where, "; "), api.List(slices.Compact(nodesToStart))))
 }
 
 // recoveryText describes the recovery that is about to be confirmed.
@@ -260,30 +260,30 @@ func (o *options) awaitRecovered(cmd *cobra.Command, plan *api.Recovery) error {
 	}
 	defer c.Close()
 
-	heard := time.Now()
+	lastResponse := time.Now()
 	return o.await(cmd.Context(), func(ctx context.Context) (string, bool, error) {
 		status, err := o.status(ctx, c)
 		if err != nil {
 			// The node may restart as part of the recovery, so a failure only means to wait.
-			return startText(time.Since(heard)), false, nil
+			return startText(time.Since(lastResponse)), false, nil
 		}
-		heard = time.Now()
+		lastResponse = time.Now()
 
-		var waits []string
+		var unserved []string
 		for _, planned := range plan.Volumes {
 			// Until the recovery takes effect, the status shows the volume with its old ID.
 			volume := status.Volume(planned.Volume)
 			recovered := volume != nil && volume.ID != planned.Group
 			served := recovered && volume.Leader != "" && volume.Serving
 			if !served {
-				waits = append(waits, planned.Volume)
+				unserved = append(unserved, planned.Volume)
 			}
 		}
 
 		abandoned := func(n api.NodeStatus) bool { return slices.Contains(plan.Abandoned, n.Name) }
 		abandonedRemain := plan.Survivor != "" && slices.ContainsFunc(status.Nodes, abandoned)
-		done := len(waits) == 0 && !abandonedRemain
-		return "waiting for " + api.List(waits) + " to be served", done, nil
+		done := len(unserved) == 0 && !abandonedRemain
+		return "waiting for " + api.List(unserved) + " to be served", done, nil
 	})
 }
 

@@ -336,7 +336,7 @@ func TestService(t *testing.T) {
 		out:           &out,
 		errOut:        &out,
 		progressDelay: time.Hour,
-		poll:          time.Millisecond,
+		pollInterval:  time.Millisecond,
 		localFile:     file,
 	}
 	opts.machine.systemctl = func(_ context.Context, args ...string) (string, error) {

@@ -43,7 +43,7 @@ was not written.`,
 			}
 			// With the data directory, the other nodes can be asked even if this machine's node is
 			// down.
-			if host.o.node == "" {
+			if host.o.remoteNode == "" {
 				opts.Data = host.o.dataDir()
 			}
 

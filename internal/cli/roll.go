@@ -57,7 +57,7 @@ Exit code: 0 if it succeeded for all nodes, 2 if the command line is wrong, 1 ot
 				return err
 			}
 
-			r := roller{o: o, cmd: cmd, command: run, timeout: timeout, grace: rollGrace, results: []rollResult{}}
+			r := roller{o: o, cmd: cmd, command: run, timeout: timeout, exitGrace: rollGrace, results: []rollResult{}}
 			if err := r.all(only); err != nil {
 				return err
 			}
@@ -101,15 +101,15 @@ const rollGrace = 10 * time.Second
 
 // roller runs a command for each node in turn.
 type roller struct {
-	o       *options
-	cmd     *cobra.Command
-	command string
-	timeout time.Duration
-	grace   time.Duration
+	o         *options
+	cmd       *cobra.Command
+	command   string
+	timeout   time.Duration
+	exitGrace time.Duration
 
-	inStandby map[string]bool // the nodes that were in standby before the roll, and stay in it
-	at        rollStep        // progress of the current node
-	results   []rollResult
+	wasInStandby map[string]bool // the nodes that were in standby before the roll, and stay in it
+	step         rollStep        // progress of the current node
+	results      []rollResult
 }
 
 // rollResult is the JSON output of roll for one node.
@@ -124,9 +124,9 @@ type rollResult struct {
 type rollStep int
 
 const (
-	rollStandby rollStep = iota // the node is going into standby
-	rollCommand                 // its command is running
-	rollBack                    // the roll is waiting for it to come back
+	rollStandby        rollStep = iota // the node is going into standby
+	rollCommand                        // its command is running
+	rollAwaitingReturn                 // the roll is waiting for it to come back
 )
 
 // interruptedState describes the state that a node is left in if the roll is interrupted at step s.
@@ -151,7 +151,7 @@ func (r *roller) interruptionError(node string, rest []string) error {
 		done = append(done, d.Node)
 	}
 
-	text := fmt.Sprintf("interrupted at node %s: %s", node, r.at.interruptedState(node))
+	text := fmt.Sprintf("interrupted at node %s: %s", node, r.step.interruptedState(node))
 	if len(done) > 0 {
 		text += "; already done: " + api.List(done)
 	}
@@ -169,10 +169,10 @@ func (r *roller) all(only []string) error {
 	}
 
 	var names []string
-	r.inStandby = map[string]bool{}
+	r.wasInStandby = map[string]bool{}
 	for _, n := range status.Nodes {
 		names = append(names, n.Name)
-		r.inStandby[n.Name] = n.Standby
+		r.wasInStandby[n.Name] = n.Standby
 	}
 	for _, name := range only {
 		if !slices.Contains(names, name) {
@@ -182,7 +182,7 @@ func (r *roller) all(only []string) error {
 
 	order := rollOrder(&status, only)
 	for i, name := range order {
-		r.at = rollStandby
+		r.step = rollStandby
 		if err := r.rollNode(name); err != nil {
 			if r.cmd.Context().Err() != nil {
 				return r.interruptionError(name, order[i+1:])
@@ -238,16 +238,19 @@ func (r *roller) rollNode(name string) error {
 	ctx, cancel := context.WithTimeoutCause(r.cmd.Context(), r.timeout, fmt.Errorf("timed out after %v", r.timeout))
 	defer cancel()
 	before := standby.Node
-	r.at = rollCommand
+	r.step = rollCommand
 	if err := r.run(ctx, before); err != nil {
 		return fmt.Errorf("%w; the node is in standby, and the other nodes were not touched: "+
 			"run `holdfast unstandby %s` before you roll again", err, name)
 	}
 
-	r.at = rollBack
+	r.step = rollAwaitingReturn
 	var after api.NodeStatus
 	err = r.persist(ctx, func(ctx context.Context) (err error) {
-		after, err = conn.Resume(ctx, name, api.ResumeRequest{Await: &standby.Groups, StayInStandby: r.inStandby[name]})
+		after, err = conn.Resume(ctx, name, api.ResumeRequest{
+			Await:         &standby.Groups,
+			StayInStandby: r.wasInStandby[name],
+		})
 		return err
 	})
 	if err != nil {
@@ -271,7 +274,7 @@ func (r *roller) rollNode(name string) error {
 	default:
 		r.o.sayf("node %s: now running %s (was %s)", name, after.Release, before.Release)
 	}
-	if r.inStandby[name] {
+	if r.wasInStandby[name] {
 		r.o.sayf("node %s: stays in standby, as it was before; to end that: holdfast unstandby %[1]s", name)
 	}
 	return nil
@@ -290,7 +293,7 @@ func (r *roller) persist(ctx context.Context, request func(ctx context.Context) 
 			return err
 		}
 
-		if !wait.Pause(ctx, r.o.poll) {
+		if !wait.Pause(ctx, r.o.pollInterval) {
 			return context.Cause(ctx)
 		}
 	}
@@ -328,12 +331,12 @@ func (r *roller) run(ctx context.Context, node api.NodeStatus) error {
 		}
 		return shell.Process.Signal(syscall.SIGTERM)
 	}
-	shell.WaitDelay = r.grace
+	shell.WaitDelay = r.exitGrace
 
 	err := shell.Run()
 	if ctx.Err() != nil {
 		if ownGroup && shell.Process != nil {
-			endGroup(shell.Process.Pid, r.grace)
+			endGroup(shell.Process.Pid, r.exitGrace)
 		}
 		return fmt.Errorf("the command was stopped: %w", context.Cause(ctx))
 	}

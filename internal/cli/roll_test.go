@@ -74,9 +74,9 @@ func TestRollKills(t *testing.T) {
 	pidFile := filepath.Join(t.TempDir(), "pid")
 	var out, errOut bytes.Buffer
 	r := roller{
-		o:       &options{out: &out, errOut: &errOut},
-		command: `trap "" TERM; sh -c 'echo $$ >` + pidFile + `; while :; do sleep 0.01; done'; true`,
-		grace:   50 * time.Millisecond,
+		o:         &options{out: &out, errOut: &errOut},
+		command:   `trap "" TERM; sh -c 'echo $$ >` + pidFile + `; while :; do sleep 0.01; done'; true`,
+		exitGrace: 50 * time.Millisecond,
 	}
 
 	cause := errors.New("it took too long")
@@ -120,9 +120,9 @@ func alive(pid int) bool {
 
 func TestRollSteps(t *testing.T) {
 	for step, want := range map[rollStep]string{
-		rollStandby: "was not run",
-		rollCommand: "was stopped",
-		rollBack:    "was run",
+		rollStandby:        "was not run",
+		rollCommand:        "was stopped",
+		rollAwaitingReturn: "was run",
 	} {
 		if got := step.interruptedState("a"); !strings.Contains(got, want) {
 			t.Errorf("step %d: got %q, want %q in it", step, got, want)

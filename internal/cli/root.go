@@ -72,19 +72,19 @@ var errSilent = errors.New("")
 
 // options holds the global flags and a command's environment.
 type options struct {
-	release string
-	output  string
-	data    string
-	node    string
-	cert    string
+	release      string
+	outputFormat string
+	data         string
+	remoteNode   string
+	certFile     string
 
 	in     io.Reader
 	out    io.Writer
 	errOut io.Writer
-	// progressDelay is how long a command waits before it shows progress, and poll is its polling
-	// interval.
-	progressDelay, poll time.Duration
-	machine             machine
+	// progressDelay is how long a command waits before it shows progress, and pollInterval is its
+	// polling interval.
+	progressDelay, pollInterval time.Duration
+	machine                     machine
 	// localFile is the node's configuration file. Empty means the default file, if it exists.
 	localFile string
 	// epilogue says what state a command has left behind. It is printed even after an error.
@@ -96,7 +96,7 @@ const (
 	defaultPoll          = 200 * time.Millisecond
 )
 
-func (o *options) json() bool { return o.output == "json" }
+func (o *options) json() bool { return o.outputFormat == "json" }
 
 // rawControls matches the control characters that encoding/json does not escape. Terminals obey
 // some of them, and clients choose the names of files.
@@ -147,7 +147,7 @@ func Main(version string, args []string, out, errOut io.Writer) int {
 		out:           out,
 		errOut:        errOut,
 		progressDelay: defaultProgressDelay,
-		poll:          defaultPoll,
+		pollInterval:  defaultPoll,
 		machine:       thisMachine(),
 	}
 	return execute(ctx, o, args)
@@ -252,8 +252,8 @@ Exit code: see the help of each command.`,
 		SilenceUsage:  true,
 		SilenceErrors: true,
 		PersistentPreRunE: func(*cobra.Command, []string) error {
-			if o.output != "text" && o.output != "json" {
-				return fmt.Errorf("unknown output format %q: use -o text or -o json", o.output)
+			if o.outputFormat != "text" && o.outputFormat != "json" {
+				return fmt.Errorf("unknown output format %q: use -o text or -o json", o.outputFormat)
 			}
 			return nil
 		},
@@ -261,13 +261,13 @@ Exit code: see the help of each command.`,
 	root.SetOut(o.out)
 	root.SetErr(o.errOut)
 
-	root.PersistentFlags().StringVarP(&o.output, "output", "o", "text", "output `format`: text or json")
+	root.PersistentFlags().StringVarP(&o.outputFormat, "output", "o", "text", "output `format`: text or json")
 	root.PersistentFlags().StringVar(&o.data, "data", "",
 		"data `directory` of this machine's node (default: $HOLDFAST_DATA, or the setting in "+config.DefaultLocalPath+
 			", or "+config.DefaultData+")")
-	root.PersistentFlags().StringVar(&o.node, "node", "",
+	root.PersistentFlags().StringVar(&o.remoteNode, "node", "",
 		"`address` of another node to use, as host or host:port; needs --cert")
-	root.PersistentFlags().StringVar(&o.cert, "cert", "",
+	root.PersistentFlags().StringVar(&o.certFile, "cert", "",
 		"`file` with your certificate, from `holdfast cert create` (default: $HOLDFAST_CERT)")
 
 	root.AddGroup(

@@ -16,7 +16,7 @@ import (
 const volumeMounts = "/run/holdfast-volumes"
 
 const (
-	fenceAgents     = "/usr/sbin"
+	fenceAgentDir   = "/usr/sbin"
 	defaultWatchdog = "/dev/watchdog"
 )
 
@@ -64,7 +64,7 @@ Exit code: 0 after a signal, 1 on failure (see the log).`,
 				Storage:      failoverapi.OpStorage.NamedAt(localNode.Conn),
 				VolumeMounts: volumeMounts,
 				Inspections:  failoverapi.OpNextInspection.At(localNode.Conn),
-				FenceAgents:  fenceAgents,
+				FenceAgents:  fenceAgentDir,
 				WatchdogPath: watchdog,
 				Watchdog:     func() (grouprunner.Watchdog, error) { return grouprunner.OpenWatchdog(watchdog) },
 			})

@@ -901,7 +901,7 @@ func TestProgress(t *testing.T) {
 		}
 	})
 
-	opts := &options{in: strings.NewReader(""), out: &out, errOut: &errOut, poll: time.Millisecond}
+	opts := &options{in: strings.NewReader(""), out: &out, errOut: &errOut, pollInterval: time.Millisecond}
 	code := execute(t.Context(), opts, []string{"volume", "create", "main", "--address", "10.0.0.50/24", "--data", dir})
 	if code != ExitOK {
 		t.Fatalf("volume create: got exit code %d, want 0: %s", code, errOut.String())
@@ -915,7 +915,7 @@ func TestProgress(t *testing.T) {
 
 func TestLiveLine(t *testing.T) {
 	var b strings.Builder
-	p := &progress{w: &b, live: true}
+	p := &progress{w: &b, onTerminal: true}
 	p.say("one")
 	p.say("one")
 	p.say("two")
@@ -986,7 +986,7 @@ func TestDamagedSuccessor(t *testing.T) {
 				in:            strings.NewReader(""),
 				out:           io.Discard,
 				errOut:        &errOut,
-				poll:          time.Millisecond,
+				pollInterval:  time.Millisecond,
 				progressDelay: time.Minute,
 			}
 
@@ -1020,7 +1020,7 @@ func TestDrainWaitsForCopies(t *testing.T) {
 		in:            strings.NewReader(""),
 		out:           io.Discard,
 		errOut:        &errOut,
-		poll:          time.Millisecond,
+		pollInterval:  time.Millisecond,
 		progressDelay: time.Minute,
 	}
 	if code := execute(t.Context(), opts, []string{"standby", "a", "--data", session.dir}); code != ExitOK {

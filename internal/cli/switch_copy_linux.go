@@ -85,8 +85,8 @@ something that was not carried over, 1 otherwise.`,
 	return cmd
 }
 
-// shownPaths is how many files of a problem the text output names.
-const shownPaths = 10
+// maxPathsShown is how many files of a problem the text output names.
+const maxPathsShown = 10
 
 func (o *options) describeCopy(volume string, result *api.CopyResult) {
 	o.sayf("volume %s has %s (%s); %d changed, and %s was read in %v with NFS %s",
@@ -107,10 +107,10 @@ func (o *options) describeCopy(volume string, result *api.CopyResult) {
 func (o *options) listProblems(result *api.CopyResult) {
 	for _, problem := range result.Problems {
 		o.sayf("%s: %s", count(int(problem.Count), "file", "files"), api.Printable(problem.Reason))
-		for _, path := range problem.Paths[:min(len(problem.Paths), shownPaths)] {
+		for _, path := range problem.Paths[:min(len(problem.Paths), maxPathsShown)] {
 			o.sayf("  %s", api.Printable(path))
 		}
-		if problem.Count > shownPaths {
+		if problem.Count > maxPathsShown {
 			o.sayf("  ... (-o json lists more)")
 		}
 	}

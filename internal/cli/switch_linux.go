@@ -92,9 +92,9 @@ type switchCommand struct {
 	o       *options
 	file    specFile
 	options cutover.Options
-	// harmless omits the closing lines about the clients. It is set for a dry run, unless that
+	// omitsOutcome omits the closing lines about the clients. It is set for a dry run, unless that
 	// fails or finds an unfinished switch.
-	harmless bool
+	omitsOutcome bool
 }
 
 // readFile reads the file, and checks that this process is in a position to switch to it.
@@ -146,7 +146,7 @@ func (s *switchCommand) execute(
 	if err == nil {
 		err = action(cmd.Context(), run)
 	}
-	if !s.harmless {
+	if !s.omitsOutcome {
 		s.o.epilogue = run.Observe(cmd.Context()).String()
 	}
 
@@ -160,8 +160,8 @@ func (s *switchCommand) host() *cutover.Host {
 	node := s.m.localNode()
 	return &cutover.Host{
 		Node:      node,
-		Remote:    s.o.node,
-		Inspector: grouprunner.Inspector{FenceAgents: fenceAgents, Watchdog: defaultWatchdog},
+		Remote:    s.o.remoteNode,
+		Inspector: grouprunner.Inspector{FenceAgents: fenceAgentDir, Watchdog: defaultWatchdog},
 		Output:    s.o.errOut,
 		Encryption: func(dir string) string {
 			return atrest.Find("" /* sys */, dir, node.Config.DeclaresEncrypted(dir)).Encrypted()
@@ -185,7 +185,7 @@ func (s *switchCommand) compare(
 		Revision: diff.Revision,
 		Changes:  diff.Changes,
 		Findings: diff.Findings,
-		Adopted:  diff.adopted,
+		Adopted:  diff.volumesToAdopt,
 	}, nil
 }
 
@@ -196,11 +196,12 @@ func (s *switchCommand) dryRun(ctx context.Context, run *cutover.Switch) error {
 	}
 
 	// The report lacks a plan only while an earlier switch is unfinished.
-	s.harmless = len(report.Plan) > 0
+	earlierUnfinished := len(report.Plan) == 0
+	s.omitsOutcome = !earlierUnfinished
 
 	err = s.o.print(report, func() error {
 		printSwitchFindings(s.o, report)
-		if len(report.Plan) == 0 {
+		if earlierUnfinished {
 			// Advice for a new switch, such as to unmount, would be wrong for clients that wait.
 			s.o.sayf("An earlier switch or undo is unfinished.")
 			return nil

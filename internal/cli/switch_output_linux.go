@@ -20,16 +20,16 @@ import (
 	"holdfast/internal/migrate/cutover"
 )
 
-// switchLimits names what programs notice of a switch although their mounts are kept.
-const switchLimits = "" +
+// switchCaveats names what programs notice of a switch although their mounts are kept.
+const switchCaveats = "" +
 	`First stop backups and other scans: a directory listing that is in progress fails with an I/O error.
 Files that are open but have been deleted on the old server are lost, and mounts with the option
 "soft" may time out. Files can no longer be renamed or linked between nested exports.
 The first write of any client makes an undo impossible, usually within a second of the switch.
 `
 
-// copyLimits adds to switchLimits for a copy.
-const copyLimits = `Stop the programs that write to the files without NFS too, such as cron jobs or Samba on the old
+// copyCaveats adds to switchCaveats for a copy.
+const copyCaveats = `Stop the programs that write to the files without NFS too, such as cron jobs or Samba on the old
 server. They are not held back, and would make the switch fail after the clients have waited.
 `
 
@@ -39,8 +39,8 @@ const maxClientsShown = 10
 // switchTerminal implements cutover.Console.
 type switchTerminal struct {
 	terminal
-	// ignored receives the signals of a lost terminal, once OutliveTerminal was called.
-	ignored chan os.Signal
+	// ignoredSignals receives the signals of a lost terminal, once OutliveTerminal was called.
+	ignoredSignals chan os.Signal
 }
 
 // Step implements cutover.Console.
@@ -69,7 +69,7 @@ func (t *switchTerminal) ConfirmPlan(ctx context.Context, report *cutover.Report
 		return t.Confirm(ctx, planText(report)+pauseText(report), "--yes")
 	}
 	pause := "Clients will wait for about " + durationText(report.Outage()) + ", plus the time to stop the old server."
-	return t.Confirm(ctx, planText(report)+switchLimits+copyLimits+pause, "--yes and --stop")
+	return t.Confirm(ctx, planText(report)+switchCaveats+copyCaveats+pause, "--yes and --stop")
 }
 
 // OutliveTerminal implements cutover.Console.
@@ -77,13 +77,13 @@ func (t *switchTerminal) OutliveTerminal() {
 	if wait.Virtual() { // package signal cannot be used under testing/synctest
 		return
 	}
-	t.ignored = make(chan os.Signal, 1) // signal.Ignore would be inherited by other programs
-	signal.Notify(t.ignored, syscall.SIGHUP, syscall.SIGPIPE)
+	t.ignoredSignals = make(chan os.Signal, 1) // signal.Ignore would be inherited by other programs
+	signal.Notify(t.ignoredSignals, syscall.SIGHUP, syscall.SIGPIPE)
 }
 
 func (t *switchTerminal) restoreSignals() {
-	if t.ignored != nil {
-		signal.Stop(t.ignored)
+	if t.ignoredSignals != nil {
+		signal.Stop(t.ignoredSignals)
 	}
 }
 
@@ -138,7 +138,7 @@ func mountsText(report *cutover.Report) string {
 
 // pauseText describes what the clients notice of a switch in place.
 func pauseText(report *cutover.Report) string {
-	return switchLimits + fmt.Sprintf("%s The pause will be about %s, plus the time that `%s` takes.",
+	return switchCaveats + fmt.Sprintf("%s The pause will be about %s, plus the time that `%s` takes.",
 		mountsText(report), durationText(report.Outage()), report.Stop)
 }
 
@@ -222,7 +222,7 @@ func printDryRunOfCopies(o *options, report *cutover.Report) {
 		changedBytes += pass.ReadBytes
 	}
 
-	fmt.Fprint(o.out, planText(report), switchLimits, copyLimits)
+	fmt.Fprint(o.out, planText(report), switchCaveats, copyCaveats)
 	o.sayf("%s The pause will be about %s, plus the time to read the files that change just before "+
 		"(%s since the last pass), and to stop the old server.",
 		mountsText(report), durationText(report.Outage()), humanize.IBytes(changedBytes))

@@ -325,7 +325,8 @@ func storageLines(spec *config.VolumeSpec, status *api.VolumeStatus, line func(k
 func durabilityText(v *api.VolumeStatus) string {
 	text := config.DurabilityDisk
 	// The status has a durability only if that is memory.
-	if v.Durability != "" {
+	inMemory := v.Durability != ""
+	if inMemory {
 		text = v.Durability + ": " + config.MemoryRisk
 		if v.Serving && !v.Buffering {
 			text += "; for now, with too few healthy copies or changing members, writes wait for the disks"

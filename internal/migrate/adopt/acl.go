@@ -70,7 +70,7 @@ func isAccessACL(name string) bool {
 func (f *file) permissions(attrs *attributes) (mode uint32, access acl.ACL) {
 	mode = f.modeBits()
 	switch {
-	case slices.ContainsFunc(attrs.other, isAccessACL):
+	case slices.ContainsFunc(attrs.lostNames, isAccessACL):
 		return mode &^ groupAndOthers, ""
 	case attrs.acl.Extended():
 		return mode, attrs.acl.WithMode(mode)

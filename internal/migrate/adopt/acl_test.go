@@ -9,7 +9,7 @@ import (
 func TestLostACL(t *testing.T) {
 	for _, name := range []string{"system.nfs4_acl", aclName} {
 		host := &file{mode: 0o2775}
-		mode, list := host.permissions(&attributes{other: []string{name}})
+		mode, list := host.permissions(&attributes{lostNames: []string{name}})
 		if mode != 0o2700 || list != "" {
 			t.Errorf("with %s lost: got mode %o and ACL %v, want mode 2700 and no ACL", name, mode, list)
 		}

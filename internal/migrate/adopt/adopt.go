@@ -53,7 +53,7 @@ type Options struct {
 	// Warn reports anything that could not be restored to its original state. It may be nil.
 	Warn func(string)
 
-	step func(name string) error // lets tests simulate a crash after a step
+	stepHook func(name string) error // lets tests simulate a crash after a step
 }
 
 func (o *Options) say(text string) {
@@ -75,10 +75,10 @@ func (o *Options) errChanged() error {
 
 // afterStep marks a point at which tests can simulate a crash.
 func (o *Options) afterStep(step string) error {
-	if o.step == nil {
+	if o.stepHook == nil {
 		return nil
 	}
-	return o.step(step)
+	return o.stepHook(step)
 }
 
 // Attempt is an adoption in progress. It survives the exit of the process.
@@ -377,7 +377,7 @@ func (a *Attempt) moveAside(top *dir) error {
 	}
 
 	for i, entry := range entries {
-		if a.options.stays(entry.Name()) {
+		if a.options.staysInPlace(entry.Name()) {
 			continue
 		}
 		if err := os.Rename(top.path(entry.Name()), a.dir(oldDir, entry.Name())); err != nil {
@@ -427,14 +427,16 @@ func (a *Attempt) Offer() (err error) {
 	})
 }
 
+// wasOffered reports whether the service may have had access to the files.
+func (a *Attempt) wasOffered() bool { return a.OfferedAt != 0 }
+
 // Withdraw is the inverse of Offer. It does nothing if the node has already picked up the replica.
 func (a *Attempt) Withdraw() (err error) {
 	defer a.site.explain(&err)
 
 	_, statErr := os.Lstat(a.dir(copyDir))
 	alreadyWithdrawn := statErr == nil
-	neverOffered := a.OfferedAt == 0
-	if alreadyWithdrawn || neverOffered {
+	if alreadyWithdrawn || !a.wasOffered() {
 		return nil
 	}
 
@@ -516,7 +518,7 @@ func (a *Attempt) Forget() (err error) {
 	defer a.site.explain(&err)
 
 	// The service may have moved directories into the replica that it could not empty itself.
-	if a.OfferedAt != 0 {
+	if a.wasOffered() {
 		acceptAll := func(string, *file) error { return nil }
 		err := seize(a.site.work, filepath.Join(a.ID, copyDir), a.ServiceUID, acceptAll)
 		if err != nil && !errors.Is(err, os.ErrNotExist) {

@@ -178,7 +178,7 @@ func TestCrashes(t *testing.T) {
 
 	var steps []string
 	env := newFixture(t)
-	env.step = func(name string) error {
+	env.stepHook = func(name string) error {
 		steps = append(steps, name)
 		return nil
 	}
@@ -193,20 +193,20 @@ func TestCrashes(t *testing.T) {
 		t.Run(last, func(t *testing.T) {
 			env := newFixture(t)
 			before := listing(t, env.Dir)
-			env.step = crashAt(last)
+			env.stepHook = crashAt(last)
 			if _, err := env.Begin(ctx); last != "offered" && !errors.Is(err, errCrash) {
 				t.Fatalf("Begin: got %v, want the simulated crash", err)
 			}
 
 			// The first undo crashes too.
-			env.step = crashAt("given back")
+			env.stepHook = crashAt("given back")
 			crashed, err := env.Find()
 			must(t, err)
 			if err := crashed.Undo(); !errors.Is(err, errCrash) {
 				t.Fatalf("Undo: got %v, want the simulated crash", err)
 			}
 
-			env.step = nil
+			env.stepHook = nil
 			attempt, err := env.Find()
 			if err != nil || attempt == nil {
 				t.Fatalf("Find after the crashes: got %+v, %v; want the attempt", attempt, err)

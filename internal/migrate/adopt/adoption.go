@@ -27,8 +27,8 @@ const LossyAdvice = "Save them with `getfattr -R -d -m -` if they matter, and ad
 
 // Upper bounds on the size of a volume's metadata.
 const (
-	metadataPerFile = 1 << 10
-	metadataBase    = 64 << 20
+	metadataBytesPerFile = 1 << 10
+	metadataBaseBytes    = 64 << 20
 )
 
 // Adoption takes one directory through all steps, including those that involve the cluster.
@@ -128,7 +128,7 @@ func (a *Adoption) Scan(ctx context.Context) (*Survey, error) {
 	if err != nil {
 		return nil, err
 	}
-	needed := metadataBase + metadataPerFile*(survey.Files+survey.Dirs)
+	needed := metadataBaseBytes + metadataBytesPerFile*(survey.Files+survey.Dirs)
 	if free < needed {
 		survey.Obstacles = append(survey.Obstacles, fmt.Sprintf(
 			"the metadata of the files needs about %s, but only %s is free",

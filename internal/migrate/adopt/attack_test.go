@@ -81,7 +81,7 @@ func TestSwappedWhileAdopting(t *testing.T) {
 	for name, step := range stepByDir {
 		t.Run(name, func(t *testing.T) {
 			env, victim := attacked(t)
-			env.step = at(step, func() { swap(t, filepath.Join(env.Data, "..", name), victim) })
+			env.stepHook = at(step, func() { swap(t, filepath.Join(env.Data, "..", name), victim) })
 
 			attempt, err := env.Begin(t.Context())
 			if name == "data/restore" {

@@ -25,7 +25,7 @@ type builder struct {
 	volume     *volume.Builder
 	multiLinks map[uint64]*multiLink // by inode number
 	sum        fingerprint
-	files      int
+	fileCount  int
 }
 
 // multiLink is a file with several hard links. Its inode is stored after the walk, when all links
@@ -58,14 +58,15 @@ func (o *Options) build(
 		return builder.sum, err
 	}
 
-	err = walk(top, o.stays, func(dir *file, entries []*file) error {
+	err = walk(top, o.staysInPlace, func(dir *file, entries []*file) error {
 		// Every directory but the top has been numbered during the visit of its parent.
-		if dir.ino == 0 {
+		const unnumbered = 0
+		if dir.ino == unnumbered {
 			dir.ino = root
-			dir.parent = parent
+			dir.parentIno = parent
 		}
-		o.say(fmt.Sprintf("adopting %s: %d files", o.Dir, builder.files))
-		err := builder.dir(dir, entries)
+		o.say(fmt.Sprintf("adopting %s: %d files", o.Dir, builder.fileCount))
+		err := builder.addDir(dir, entries)
 		return errors.Join(err, ctx.Err())
 	})
 	if err != nil {
@@ -96,9 +97,9 @@ func (w *builder) inherit(inode *schema.Inode, dir *dir, name string, host *file
 // attributes reads the extended attributes of a file.
 func (w *builder) attributes(path string) (attributes, error) {
 	attrs, err := readAttributes(path)
-	if w.options.Strict && len(attrs.other) > 0 {
+	if w.options.Strict && len(attrs.lostNames) > 0 {
 		return attrs, fmt.Errorf("%s has attributes that a volume does not preserve (%s): remove them, or add --lossy",
-			path, strings.Join(attrs.other, ", "))
+			path, strings.Join(attrs.lostNames, ", "))
 	}
 	return attrs, err
 }
@@ -164,9 +165,9 @@ func (w *builder) putAncestor(path string, ino, parent schema.Ino) error {
 	return w.volume.Put(inode, nil /* data */, nil /* xattrs */)
 }
 
-// dir adopts a directory and its entries. Subdirectories only get their inode numbers here and are
-// visited later.
-func (w *builder) dir(dir *file, entries []*file) error {
+// addDir adopts a directory and its entries. Subdirectories only get their inode numbers here and
+// are visited later.
+func (w *builder) addDir(dir *file, entries []*file) error {
 	names := make([]schema.DirEntry, 0, len(entries))
 	subdirs := uint32(0)
 	for _, entry := range entries {
@@ -174,35 +175,35 @@ func (w *builder) dir(dir *file, entries []*file) error {
 		if entry.isDir() {
 			subdirs++
 			entry.ino = w.volume.Next()
-			entry.parent = dir.ino
-		} else if err := w.file(dir.open, entry); err != nil {
+			entry.parentIno = dir.ino
+		} else if err := w.addFile(dir.openDir, entry); err != nil {
 			return err
 		}
 		names = append(names, schema.DirEntry{Name: entry.name, Ino: entry.ino, Type: entry.kind()})
 	}
 	if err := w.volume.PutNames(dir.ino, names); err != nil {
-		return fmt.Errorf("%s: %w", dir.open.name, err)
+		return fmt.Errorf("%s: %w", dir.openDir.name, err)
 	}
 
-	attrs, err := w.attributes(dir.open.path("."))
+	attrs, err := w.attributes(dir.openDir.path("."))
 	if err != nil {
 		return err
 	}
 	inode := dir.inode(&attrs)
-	inode.Parent = dir.parent
+	inode.Parent = dir.parentIno
 	inode.Entries = uint64(len(entries))
 	inode.Nlink = 2 + subdirs // its name, its ".", and the ".." of each subdirectory
 
-	inheritErr := w.inherit(inode, dir.open, ".", dir)
+	inheritErr := w.inherit(inode, dir.openDir, ".", dir)
 	putErr := w.volume.Put(inode, nil /* data */, attrs.user)
 	if err := firstError(inheritErr, putErr); err != nil {
-		return fmt.Errorf("%s: %w", dir.open.name, err)
+		return fmt.Errorf("%s: %w", dir.openDir.name, err)
 	}
 	return nil
 }
 
-// file adopts anything other than a directory.
-func (w *builder) file(dir *dir, host *file) error {
+// addFile adopts anything other than a directory.
+func (w *builder) addFile(dir *dir, host *file) error {
 	path := dir.path(host.name)
 	if linked := w.multiLinks[host.hostIno]; linked != nil {
 		// This is a further name of a file that has been adopted already.
@@ -211,7 +212,7 @@ func (w *builder) file(dir *dir, host *file) error {
 		return w.inherit(linked.inode, dir, host.name, host)
 	}
 
-	w.files++
+	w.fileCount++
 	host.ino = w.volume.Next()
 	attrs, err := w.attributes(path)
 	if err != nil {
@@ -318,7 +319,7 @@ type fingerprint struct {
 // add adds an entry of a directory.
 func (p *fingerprint) add(dir, entry *file) {
 	parent := dir.hostIno
-	if dir.top {
+	if dir.isTop {
 		// The entries of the top directory get another parent between the two walks.
 		parent = 0
 	}

@@ -125,8 +125,8 @@ func (d *dir) syncAll() error {
 	return nil
 }
 
-// maxLinks is the maximum number of symlinks in a path, as in Linux.
-const maxLinks = 40
+// maxSymlinks is the maximum number of symlinks in a path, as in Linux.
+const maxSymlinks = 40
 
 // Resolve returns an absolute path without symlinks. It refuses symlinks that another user could
 // have created, because that user could then redirect the path that the administrator specified.
@@ -153,7 +153,7 @@ func Resolve(path string) (string, error) {
 		}
 
 		links++
-		if links > maxLinks {
+		if links > maxSymlinks {
 			return "", &os.PathError{Op: "follow", Path: path, Err: unix.ELOOP}
 		}
 		target, err := readOwnLink(next)

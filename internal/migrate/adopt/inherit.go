@@ -59,13 +59,13 @@ func (o *Options) Recall(ctx context.Context, numbers map[uint64]bool) (err erro
 	}
 	defer top.close(&err)
 
-	return walk(top, o.stays, func(dir *file, entries []*file) error {
+	return walk(top, o.staysInPlace, func(dir *file, entries []*file) error {
 		for _, entry := range entries {
 			entry.mayVanish = true // the old server is still running
 			if entry.isRegular() && numbers[entry.hostIno] {
 				// A delegation is a lease on the file. Opening the file for writing starts the
 				// recall, and fails at once instead of waiting for it.
-				if fd, err := openNoAtime(dir.open.fd(), entry.name, unix.O_WRONLY); err == nil {
+				if fd, err := openNoAtime(dir.openDir.fd(), entry.name, unix.O_WRONLY); err == nil {
 					unix.Close(fd)
 				}
 			}
@@ -128,7 +128,7 @@ func (a *Attempt) Strip(ctx context.Context) (err error) {
 	return a.walkOld(func(dir *file, entries []*file) error {
 		for _, entry := range entries {
 			if entry.hasObject() {
-				if err := os.Remove(dir.open.path(entry.name)); err != nil {
+				if err := os.Remove(dir.openDir.path(entry.name)); err != nil {
 					return err
 				}
 			}
@@ -210,13 +210,13 @@ func (a *Attempt) Relink(ctx context.Context, replica string) (err error) {
 			return a.options.errChanged()
 		}
 		for name, hostIno := range record.Files {
-			if err := a.restoreName(dir.open, name, hostIno); err != nil {
+			if err := a.restoreName(dir.openDir, name, hostIno); err != nil {
 				return err
 			}
 		}
 
 		// Removing and restoring the names has changed the directory's times.
-		err := os.Chtimes(dir.open.path(), time.Unix(0, record.Atime), time.Unix(0, record.Mtime))
+		err := os.Chtimes(dir.openDir.path(), time.Unix(0, record.Atime), time.Unix(0, record.Mtime))
 		return errors.Join(err, ctx.Err(), a.options.afterStep("relinking"))
 	})
 	if err != nil {
@@ -255,7 +255,7 @@ func (a *Attempt) collectObjects(ctx context.Context, replica string) error {
 			if !entry.isRegular() {
 				continue
 			}
-			if err := os.Link(dir.open.path(entry.name), a.backPath(entry.hostIno)); err != nil {
+			if err := os.Link(dir.openDir.path(entry.name), a.backPath(entry.hostIno)); err != nil {
 				return err
 			}
 		}

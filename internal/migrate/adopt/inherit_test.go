@@ -36,7 +36,7 @@ func stripped(t *testing.T, env *fixture) (attempt *Attempt, replica string) {
 	must(t, os.Mkdir(filepath.Dir(replica), 0o700))
 	must(t, os.Rename(attempt.restored(), replica))
 
-	attempt.options.step = crashAt("stripping")
+	attempt.options.stepHook = crashAt("stripping")
 	if err := attempt.Strip(t.Context()); !errors.Is(err, errCrash) {
 		t.Fatalf("Strip: got %v, want the simulated crash", err)
 	}
@@ -65,7 +65,7 @@ func TestStripAndRelink(t *testing.T) {
 		return nil
 	}))
 
-	attempt.options.step = crashAt("relinking")
+	attempt.options.stepHook = crashAt("relinking")
 	if err := attempt.Relink(t.Context(), "files-1"); !errors.Is(err, errCrash) {
 		t.Fatalf("Relink: got %v, want the simulated crash", err)
 	}

@@ -62,7 +62,7 @@ func (a *Attempt) recordOwners(ctx context.Context, linked fingerprint) (err err
 
 			// With the sum, an undo can tell whether the service has changed a privileged program.
 			if a.options.Predecessor != nil && runsAsOwner(uint32(entry.mode)) {
-				if a.Sums[entry.hostIno], err = sumOf(dir.open.path(entry.name)); err != nil {
+				if a.Sums[entry.hostIno], err = sumOf(dir.openDir.path(entry.name)); err != nil {
 					return err
 				}
 			}
@@ -188,8 +188,8 @@ func (a *Attempt) restoreOwners() error {
 				continue
 			}
 			delete(owners, entry.hostIno) // the file may have further names
-			if err := a.restoreOwner(dir.open, entry.name, owner); err != nil {
-				return fmt.Errorf("restore the owner of %s: %w", filepath.Join(dir.open.name, entry.name), err)
+			if err := a.restoreOwner(dir.openDir, entry.name, owner); err != nil {
+				return fmt.Errorf("restore the owner of %s: %w", filepath.Join(dir.openDir.name, entry.name), err)
 			}
 		}
 		return nil
@@ -204,8 +204,8 @@ func (a *Attempt) restoreOwners() error {
 	return os.Remove(a.dir(ownersFile))
 }
 
-// setID is the mask of the setuid and setgid bits.
-const setID = unix.S_ISUID | unix.S_ISGID
+// setIDBits is the mask of the setuid and setgid bits.
+const setIDBits = unix.S_ISUID | unix.S_ISGID
 
 // runsAsOwner reports whether a file with this mode grants privileges to the user that executes it.
 func runsAsOwner(mode uint32) bool {
@@ -236,8 +236,7 @@ func (a *Attempt) restoreOwner(parent *dir, name string, owner ownerRecord) erro
 
 	// This path leads to the file that was just checked, whatever happens to its name.
 	path := "/proc/self/fd/" + strconv.Itoa(fd)
-	serviceHadAccess := a.OfferedAt != 0
-	needsTamperCheck := serviceHadAccess && runsAsOwner(owner.Mode)
+	needsTamperCheck := a.wasOffered() && runsAsOwner(owner.Mode)
 	if !needsTamperCheck {
 		return setOwner(path, owner.UID, owner.GID, owner.Mode)
 	}
@@ -257,7 +256,7 @@ func (a *Attempt) restoreOwner(parent *dir, name string, owner ownerRecord) erro
 	if err != nil {
 		return err
 	}
-	if err := setOwner(path, owner.UID, owner.GID, owner.Mode&^setID); err != nil {
+	if err := setOwner(path, owner.UID, owner.GID, owner.Mode&^setIDBits); err != nil {
 		return err
 	}
 

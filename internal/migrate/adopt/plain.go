@@ -37,16 +37,16 @@ const (
 // Many methods take two paths to one file: path is for messages, and short is for the kernel (see
 // withShortPath).
 type releaser struct {
-	replica    Copy
-	volume     *volume.Volume
-	top        string
-	privileged Privileged
-	lose       func(what error)               // see Release.Lose
-	undecided  findings                       // files that need a choice of Privileged
-	names      map[schema.Ino]string          // paths of directories, and the first path of each hard-linked file
-	lost       map[schema.Ino][]content.Range // damaged blocks
-	files      int
-	say        func(string)
+	replica        Copy
+	volume         *volume.Volume
+	top            string
+	privileged     Privileged
+	reportLoss     func(what error)               // see Release.Lose
+	undecidedFiles findings                       // files that need a choice of Privileged
+	pathByIno      map[schema.Ino]string          // paths of directories, and the first path of each hard-linked file
+	lostBlocks     map[schema.Ino][]content.Range // damaged blocks
+	fileCount      int
+	say            func(string)
 }
 
 // releasedDir is a directory whose attributes are set after it has been populated.
@@ -77,7 +77,7 @@ func (w *releaser) run(ctx context.Context) error {
 	if root.inode.Type != schema.TypeDir {
 		return errors.New("the volume is damaged or forged: its root is not a directory")
 	}
-	if err := w.dir(w.top, &root); err != nil {
+	if err := w.createDir(w.top, &root); err != nil {
 		return err
 	}
 
@@ -90,7 +90,7 @@ func (w *releaser) run(ctx context.Context) error {
 		}
 		dirs = append(dirs, subdirs...)
 
-		w.say(fmt.Sprintf("creating the directory: %d files", w.files))
+		w.say(fmt.Sprintf("creating the directory: %d files", w.fileCount))
 		if ctx.Err() != nil {
 			return context.Cause(ctx)
 		}
@@ -107,19 +107,23 @@ func (w *releaser) run(ctx context.Context) error {
 		}
 	}
 
-	if w.undecided.count > 0 {
-		w.undecided.text = "these files would grant privileges on this machine, as setuid and setgid programs and " +
+	if w.undecidedFiles.count > 0 {
+		w.undecidedFiles.text = "these files would grant privileges on this machine, " +
+			"as setuid and setgid programs and " +
 			"devices do. If you trust the service and its clients, add --privileged keep; " +
 			"otherwise add --privileged drop"
-		return errors.New(texts(&w.undecided)[0])
+		return errors.New(texts(&w.undecidedFiles)[0])
 	}
 	return nil
 }
 
+// acceptsLosses reports whether what cannot be released is left out, instead of being an error.
+func (w *releaser) acceptsLosses() bool { return w.reportLoss != nil }
+
 // populate creates the entries of a directory, and returns its subdirectories, which are still
 // empty.
 func (w *releaser) populate(dir releasedDir) ([]releasedDir, error) {
-	entries, err := w.read(dir.inode)
+	entries, err := w.readDir(dir.inode)
 	if err != nil {
 		return nil, fmt.Errorf("read directory %s: %w", dir.path, err)
 	}
@@ -128,7 +132,7 @@ func (w *releaser) populate(dir releasedDir) ([]releasedDir, error) {
 	for _, entry := range entries {
 		// A forged name could lead out of the tree, and a repeated directory could form a cycle.
 		isDir := entry.inode.Type == schema.TypeDir
-		repeatedDir := isDir && w.names[entry.inode.Ino] != ""
+		repeatedDir := isDir && w.pathByIno[entry.inode.Ino] != ""
 		if !isName(entry.name) || repeatedDir {
 			return nil, fmt.Errorf("the volume is damaged or forged: invalid entry %q in %q", entry.name, dir.path)
 		}
@@ -140,13 +144,13 @@ func (w *releaser) populate(dir releasedDir) ([]releasedDir, error) {
 				return nil, err
 			}
 		case isDir:
-			w.names[entry.inode.Ino] = path
-			if err := w.dir(path, &entry); err != nil {
+			w.pathByIno[entry.inode.Ino] = path
+			if err := w.createDir(path, &entry); err != nil {
 				return nil, err
 			}
 			subdirs = append(subdirs, releasedDir{path: path, inode: entry.inode})
 		default:
-			err := w.withShortPath(path, func(short string) error { return w.file(path, short, &entry) })
+			err := w.withShortPath(path, func(short string) error { return w.createFile(path, short, &entry) })
 			if err != nil {
 				return nil, fmt.Errorf("%s: %w", path, err)
 			}
@@ -203,20 +207,20 @@ func (w *releaser) leaveOut(what, path string, err error) error {
 	}
 
 	err = fmt.Errorf("the file system cannot store %s %s: %w", what, w.inVolume(path), errno)
-	if w.lose == nil {
+	if !w.acceptsLosses() {
 		return fmt.Errorf("%w. If the disk is full, free some space. Otherwise add --lossy to omit it", err)
 	}
-	w.lose(err)
+	w.reportLoss(err)
 	return nil
 }
 
 // leaveOutIncomplete is like leaveOut, for a directory whose files had not all arrived.
 func (w *releaser) leaveOutIncomplete(path string) error {
 	err := fmt.Errorf("%s was still being restored, cloned or deleted", w.inVolume(path))
-	if w.lose == nil {
+	if !w.acceptsLosses() {
 		return fmt.Errorf("%w. Add --lossy to omit it", err)
 	}
-	w.lose(err)
+	w.reportLoss(err)
 	return nil
 }
 
@@ -236,7 +240,7 @@ func (w *releaser) safeAttributes(path string, inode *schema.Inode) *schema.Inod
 	case w.privileged == KeepPrivileged:
 		return inode
 	case inode.Type == schema.TypeFile && runsAsOwner(inode.Mode):
-		safe.Mode &^= setID
+		safe.Mode &^= setIDBits
 	case inode.Type == schema.TypeBlock || inode.Type == schema.TypeChar:
 		safe.UID = 0
 		safe.Mode = inode.Mode & 0o700
@@ -248,7 +252,7 @@ func (w *releaser) safeAttributes(path string, inode *schema.Inode) *schema.Inod
 	}
 
 	if w.privileged != DropPrivileged {
-		w.undecided.add(w.inVolume(path))
+		w.undecidedFiles.add(w.inVolume(path))
 	}
 	return &safe
 }
@@ -266,8 +270,8 @@ func create(path string, data []byte) error {
 	return errors.Join(err, f.Close())
 }
 
-// read reads a directory of the volume, including all metadata of its entries.
-func (w *releaser) read(dir *schema.Inode) (entries []entry, err error) {
+// readDir reads a directory of the volume, including all metadata of its entries.
+func (w *releaser) readDir(dir *schema.Inode) (entries []entry, err error) {
 	w.volume.View(func(tx *volume.Tx) {
 		_, status := tx.Tree.ReadDir(dir, 0 /* cookie */, func(e schema.DirEntry) bool {
 			entries = append(entries, entry{name: e.Name, inode: &schema.Inode{Ino: e.Ino}})
@@ -322,8 +326,8 @@ func (e *entry) read(tx *volume.Tx) (status nfsstatus.Status) {
 	return status
 }
 
-// dir creates an empty directory with its extended attributes.
-func (w *releaser) dir(path string, e *entry) error {
+// createDir creates an empty directory with its extended attributes.
+func (w *releaser) createDir(path string, e *entry) error {
 	return w.withShortPath(path, func(short string) error {
 		if err := os.Mkdir(short, 0o700); err != nil {
 			return err
@@ -332,21 +336,21 @@ func (w *releaser) dir(path string, e *entry) error {
 	})
 }
 
-// file creates anything other than a directory.
-func (w *releaser) file(path, short string, entry *entry) error {
+// createFile creates anything other than a directory.
+func (w *releaser) createFile(path, short string, entry *entry) error {
 	inode := entry.inode
-	if first := w.names[inode.Ino]; first != "" {
+	if first := w.pathByIno[inode.Ino]; first != "" {
 		// This is a further name of a file that has been created already.
 		return w.withShortPath(first, func(shortFirst string) error { return os.Link(shortFirst, short) })
 	}
 	if inode.Nlink > 1 {
-		w.names[inode.Ino] = path
+		w.pathByIno[inode.Ino] = path
 	}
-	w.files++
+	w.fileCount++
 
 	switch inode.Type {
 	case schema.TypeFile:
-		if err := w.content(path, short, entry); err != nil {
+		if err := w.createRegular(path, short, entry); err != nil {
 			return err
 		}
 		if err := w.setXattrs(path, short, entry.xattrs); err != nil {
@@ -355,7 +359,7 @@ func (w *releaser) file(path, short string, entry *entry) error {
 	case schema.TypeSymlink:
 		err := os.Symlink(inode.Target, short)
 		if errors.Is(err, unix.ENAMETOOLONG) {
-			delete(w.names, inode.Ino) // further names have nothing to link to
+			delete(w.pathByIno, inode.Ino) // further names have nothing to link to
 			return w.leaveOut("the symbolic link", path, err)
 		}
 		if err != nil {
@@ -392,15 +396,15 @@ func createSpecial(path string, inode *schema.Inode) error {
 	return unix.Mknod(path, kind|0o600, int(unix.Mkdev(major, minor)))
 }
 
-// content creates a regular file. If the file has an object in the store, content hard-links that
+// createRegular creates a regular file. If the file has an object in the store, it hard-links that
 // object.
-func (w *releaser) content(path, short string, entry *entry) error {
+func (w *releaser) createRegular(path, short string, entry *entry) error {
 	if entry.inode.Inline {
 		return create(short, entry.content)
 	}
 	if !entry.inode.Plain() {
 		// The file shares blocks, or once did, so its object is not a copy of it.
-		return w.copy(path, short, entry.inode)
+		return w.copyShared(path, short, entry.inode)
 	}
 
 	object, whole := w.replica.Object(entry.inode.Ino)
@@ -431,14 +435,14 @@ func (w *releaser) content(path, short string, entry *entry) error {
 		}
 	}
 
-	if lost := w.lost[entry.inode.Ino]; len(lost) > 0 {
+	if lost := w.lostBlocks[entry.inode.Ino]; len(lost) > 0 {
 		return w.zeroLost(path, short, entry.inode, lost)
 	}
 	return nil
 }
 
-// copy creates a regular file whose blocks may be shared with others.
-func (w *releaser) copy(path, short string, inode *schema.Inode) (err error) {
+// copyShared creates a regular file whose blocks may be shared with others.
+func (w *releaser) copyShared(path, short string, inode *schema.Inode) (err error) {
 	out, err := os.OpenFile(short, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 	if err != nil {
 		return err
@@ -485,10 +489,10 @@ func (w *releaser) copy(path, short string, inode *schema.Inode) (err error) {
 func (w *releaser) zeroLost(path, short string, inode *schema.Inode, lost []content.Range) (err error) {
 	damage := fmt.Errorf("%s of %s is damaged, from offset %d",
 		humanize.IBytes(content.Bytes(lost)), w.inVolume(path), lost[0].First*content.BlockBytes)
-	if w.lose == nil {
+	if !w.acceptsLosses() {
 		return fmt.Errorf("%w. Add --lossy to replace the damaged blocks with zeros", damage)
 	}
-	w.lose(damage)
+	w.reportLoss(damage)
 
 	out, err := os.OpenFile(short, os.O_WRONLY|unix.O_NOFOLLOW, 0)
 	if err != nil {

@@ -58,8 +58,8 @@ type Release struct {
 	// Warn reports files that did not get their expected paths. It may be nil.
 	Warn func(string) `json:"-"`
 
-	site *Site
-	step func(name string) error // lets tests simulate a crash after a step
+	site     *Site
+	stepHook func(name string) error // lets tests simulate a crash after a step
 }
 
 const (
@@ -80,10 +80,10 @@ func (r *Release) write() error { return r.site.write(releaseDir(r.Volume), rele
 
 // afterStep marks a point at which tests can simulate a crash.
 func (r *Release) afterStep(step string) error {
-	if r.step == nil {
+	if r.stepHook == nil {
 		return nil
 	}
-	return r.step(step)
+	return r.stepHook(step)
 }
 
 // Copy is the replica being released. It is implemented by *volumeserver.StoredReplica.
@@ -127,7 +127,7 @@ func (s *Site) checkDestination(to string) error {
 	}
 
 	for _, entry := range entries {
-		if !place.stays(entry.Name()) {
+		if !place.staysInPlace(entry.Name()) {
 			return fmt.Errorf("%s is not empty, because it contains %q: specify a new directory", to, entry.Name())
 		}
 	}
@@ -140,11 +140,11 @@ func (s *Site) checkReplica(replica *dir) error {
 	objects := filepath.Join(replica.name, "store", "objects")
 	return walk(replica, skipNothing, func(dir *file, entries []*file) error {
 		for _, entry := range entries {
-			if dir.top && entry.name == datadir.ReleaseMark {
+			if dir.isTop && entry.name == datadir.ReleaseMark {
 				continue // created by an earlier BeginRelease
 			}
 
-			path := filepath.Join(dir.open.name, entry.name)
+			path := filepath.Join(dir.openDir.name, entry.name)
 			isObject := within(path, objects)
 			isSpecial := !entry.isDir() && !entry.isRegular()
 			hasOtherLinks := entry.isRegular() && entry.links > 1
@@ -340,9 +340,9 @@ func (r *Release) build(ctx context.Context, replica Copy, privileged Privileged
 			volume:     source,
 			top:        r.dir(plainDir),
 			privileged: privileged,
-			lose:       r.Lose,
-			names:      map[schema.Ino]string{},
-			lost:       lost,
+			reportLoss: r.Lose,
+			pathByIno:  map[schema.Ino]string{},
+			lostBlocks: lost,
 			say:        say,
 		}
 		if err := releaser.run(ctx); err != nil {
@@ -492,7 +492,7 @@ func (r *Release) moveEntries(from string) (err error) {
 	inode.Mtime = r.Times[1]
 
 	// The permissions come first, so that the files are never less protected than in the volume.
-	releaser := &releaser{lose: r.Lose}
+	releaser := &releaser{reportLoss: r.Lose}
 	self := to.path() + "." // the directory itself, and not its symlink in /proc/self/fd
 	xattrsErr := releaser.setXattrs(r.To, self, attrs.user)
 	attributesErr := releaser.setAttributes(r.To, self, inode)

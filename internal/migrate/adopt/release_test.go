@@ -88,7 +88,7 @@ func (f *fixture) finish(privileged Privileged, step func(string) error) error {
 		return fmt.Errorf("FindRelease: got %+v, %w; want the release", release, err)
 	}
 
-	release.step = step
+	release.stepHook = step
 	if !release.Built {
 		release.At = release.To
 	}

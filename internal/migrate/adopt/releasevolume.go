@@ -59,10 +59,13 @@ func (n *Node) Release(ctx context.Context, request *ReleaseRequest) (*Release, 
 	if err != nil {
 		return nil, err
 	}
+
+	isNew := release == nil
+	clusterIsGone := request.From != ""
 	switch {
-	case release == nil && request.From != "":
+	case isNew && clusterIsGone:
 		release, err = site.ReleaseOrphan(request.Volume, to, func() error { return request.Confirm(to) })
-	case release == nil:
+	case isNew:
 		release, err = n.deleteVolume(ctx, site, data, to, request)
 	case release.To != to:
 		err = fmt.Errorf("an earlier command started to release a volume %s into %s: specify that directory to resume",

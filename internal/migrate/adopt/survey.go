@@ -72,8 +72,8 @@ func texts(all ...*findings) (texts []string) {
 
 // linkCount is a file with several hard links.
 type linkCount struct {
-	found, links uint32
-	path         string // the first path found
+	linksFound, links uint32
+	path              string // the first path found
 }
 
 // Scan surveys the directory without changing anything. It reports progress to o.Say.
@@ -85,7 +85,7 @@ func (o *Options) Scan(ctx context.Context) (_ *Survey, err error) {
 	defer top.close(&err)
 
 	scanner := newScanner()
-	err = walk(top, o.stays, func(dir *file, entries []*file) error {
+	err = walk(top, o.staysInPlace, func(dir *file, entries []*file) error {
 		if err := scanner.visit(dir, entries); err != nil {
 			return err
 		}
@@ -104,33 +104,35 @@ type scanner struct {
 	survey      Survey
 	multiLinked map[uint64]*linkCount // by inode number
 
-	outside, locked, encrypted, mounted *findings // for Survey.Obstacles
-	dropped, narrowed, inherited        *findings // for Survey.Lost
+	linkedOutside, immutableFiles, encryptedFiles, mountPoints *findings // for Survey.Obstacles
+	lostAttributes, lostACLs, lostDefaultACLs                  *findings // for Survey.Lost
 }
 
 func newScanner() *scanner {
 	return &scanner{
 		multiLinked: map[uint64]*linkCount{},
 
-		outside: &findings{
+		linkedOutside: &findings{
 			text: "these files have hard links outside the directory, through which client writes would be visible. " +
 				"Remove the links (`find -samefile` finds them), or copy the files",
 		},
-		locked: &findings{text: "these files are immutable or append-only: clear the flags with `chattr -i -a`"},
-		encrypted: &findings{
+		immutableFiles: &findings{
+			text: "these files are immutable or append-only: clear the flags with `chattr -i -a`",
+		},
+		encryptedFiles: &findings{
 			text: "these files are encrypted by the file system, and the service has no key: " +
 				"copy them through a client instead",
 		},
-		mounted: &findings{
+		mountPoints: &findings{
 			text: "another file system is mounted there: unmount it, and adopt it as a separate volume",
 		},
 
-		dropped: &findings{text: "these files have attributes that a volume does not preserve"},
-		narrowed: &findings{
+		lostAttributes: &findings{text: "these files have attributes that a volume does not preserve"},
+		lostACLs: &findings{
 			text: "the ACLs of these files are not POSIX ACLs, or have over 1024 entries, " +
 				"so only the owners keep their access",
 		},
-		inherited: &findings{
+		lostDefaultACLs: &findings{
 			text: "the default ACLs of these directories have over 1024 entries. " +
 				"New files in them will get the mode that the client asks for, which may be wider",
 		},
@@ -140,16 +142,16 @@ func newScanner() *scanner {
 // visit counts and examines a directory and its entries, except for subdirectories, which have
 // their own visits.
 func (s *scanner) visit(dir *file, entries []*file) error {
-	if err := s.examine(dir.open, ".", dir); err != nil {
+	if err := s.examine(dir.openDir, ".", dir); err != nil {
 		return err
 	}
 	s.survey.Dirs++
 
 	for _, entry := range entries {
-		path := filepath.Join(dir.open.name, entry.name)
+		path := filepath.Join(dir.openDir.name, entry.name)
 		entry.mayVanish = true // the old server may still be running
-		if entry.mounted {
-			s.mounted.add(quoted(path))
+		if entry.isMountPoint {
+			s.mountPoints.add(quoted(path))
 			continue
 		}
 		if entry.isDir() {
@@ -163,13 +165,13 @@ func (s *scanner) visit(dir *file, entries []*file) error {
 				count = &linkCount{links: entry.links, path: path}
 				s.multiLinked[entry.hostIno] = count
 			}
-			count.found++
-			if count.found > 1 {
+			count.linksFound++
+			if count.linksFound > 1 {
 				continue
 			}
 		}
 
-		if err := s.examine(dir.open, entry.name, entry); err != nil {
+		if err := s.examine(dir.openDir, entry.name, entry); err != nil {
 			return err
 		}
 		s.survey.Files++
@@ -185,10 +187,10 @@ func (s *scanner) visit(dir *file, entries []*file) error {
 func (s *scanner) examine(parent *dir, name string, host *file) error {
 	path := filepath.Join(parent.name, name)
 	switch {
-	case host.attributes&(unix.STATX_ATTR_IMMUTABLE|unix.STATX_ATTR_APPEND) != 0:
-		s.locked.add(quoted(path))
-	case host.attributes&unix.STATX_ATTR_ENCRYPTED != 0:
-		s.encrypted.add(quoted(path))
+	case host.statxFlags&(unix.STATX_ATTR_IMMUTABLE|unix.STATX_ATTR_APPEND) != 0:
+		s.immutableFiles.add(quoted(path))
+	case host.statxFlags&unix.STATX_ATTR_ENCRYPTED != 0:
+		s.encryptedFiles.add(quoted(path))
 	}
 
 	attrs, err := readAttributes(parent.path(name))
@@ -198,21 +200,21 @@ func (s *scanner) examine(parent *dir, name string, host *file) error {
 	if err != nil {
 		return err
 	}
-	if len(attrs.other) == 0 {
+	if len(attrs.lostNames) == 0 {
 		return nil
 	}
 
 	mode, _ := host.permissions(&attrs)
-	s.dropped.add(quoted(path) + " (" + strings.Join(attrs.other, ", ") + ")")
+	s.lostAttributes.add(quoted(path) + " (" + strings.Join(attrs.lostNames, ", ") + ")")
 	if mode != host.modeBits() {
-		s.narrowed.add(fmt.Sprintf("%s (%04o)", quoted(path), mode))
+		s.lostACLs.add(fmt.Sprintf("%s (%04o)", quoted(path), mode))
 	}
-	if slices.Contains(attrs.other, defaultACLName) {
-		s.inherited.add(quoted(path))
+	if slices.Contains(attrs.lostNames, defaultACLName) {
+		s.lostDefaultACLs.add(quoted(path))
 	}
 
 	if len(s.survey.LostFiles) < maxLostFiles {
-		lost := LostFile{Path: path, Attributes: attrs.other, Mode: fmt.Sprintf("%04o", mode)}
+		lost := LostFile{Path: path, Attributes: attrs.lostNames, Mode: fmt.Sprintf("%04o", mode)}
 		s.survey.LostFiles = append(s.survey.LostFiles, lost)
 	}
 	return nil
@@ -221,21 +223,21 @@ func (s *scanner) examine(parent *dir, name string, host *file) error {
 // finish returns the survey after the walk.
 func (s *scanner) finish() *Survey {
 	for _, count := range s.multiLinked {
-		if count.found < count.links {
-			s.outside.add(quoted(count.path))
+		if count.linksFound < count.links {
+			s.linkedOutside.add(quoted(count.path))
 		}
 	}
-	slices.Sort(s.outside.names)
+	slices.Sort(s.linkedOutside.names)
 
 	survey := s.survey
-	survey.Obstacles = texts(s.mounted, s.locked, s.encrypted, s.outside)
-	survey.Lost = texts(s.dropped, s.narrowed, s.inherited)
+	survey.Obstacles = texts(s.mountPoints, s.immutableFiles, s.encryptedFiles, s.linkedOutside)
+	survey.Lost = texts(s.lostAttributes, s.lostACLs, s.lostDefaultACLs)
 	return &survey
 }
 
-// stays reports whether an entry is left in the source directory because it belongs to the file
-// system or the node.
-func (o *Options) stays(name string) bool {
+// staysInPlace reports whether an entry is left in the source directory because it belongs to the
+// file system or the node.
+func (o *Options) staysInPlace(name string) bool {
 	return name == "lost+found" || filepath.Join(o.Dir, name) == o.Data
 }
 
@@ -244,7 +246,7 @@ func quoted(path string) string { return fmt.Sprintf("%q", path) }
 // Empty reports whether the directory has nothing to adopt.
 func (o *Options) Empty() (bool, error) {
 	entries, err := os.ReadDir(o.Dir)
-	adoptable := func(entry os.DirEntry) bool { return !o.stays(entry.Name()) }
+	adoptable := func(entry os.DirEntry) bool { return !o.staysInPlace(entry.Name()) }
 	return !slices.ContainsFunc(entries, adoptable), err
 }
 

@@ -71,7 +71,7 @@ func TestObstacles(t *testing.T) {
 // TestConcurrentChange modifies a file while the directory is being adopted.
 func TestConcurrentChange(t *testing.T) {
 	env := newFixture(t)
-	env.step = func(name string) error {
+	env.stepHook = func(name string) error {
 		if name != "store" {
 			return nil
 		}

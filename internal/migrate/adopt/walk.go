@@ -17,7 +17,7 @@ import (
 
 // file holds the host's attributes of a file.
 type file struct {
-	open       *dir // set for a directory while it is being visited
+	openDir    *dir // set for a directory while it is being visited
 	name       string
 	hostIno    uint64 // inode number
 	mode       uint16
@@ -31,14 +31,14 @@ type file struct {
 	ctime      int64
 	btime      int64
 	device     [2]uint32 // major and minor number of its file system
-	attributes uint64    // STATX_ATTR flags
+	statxFlags uint64    // STATX_ATTR flags
 
-	mayVanish bool // set by a visitor that does not mind if this directory is removed before its visit
-	top       bool // the root of the walk
-	mounted   bool // a mount point of another file system, or a bind mount
-	// ino is the inode number in the volume. For a directory, parent is the inode number of its
+	mayVanish    bool // set by a visitor that does not mind if this directory is removed before its visit
+	isTop        bool // the root of the walk
+	isMountPoint bool // a mount point of another file system, or a bind mount
+	// ino is the inode number in the volume. For a directory, parentIno is the inode number of its
 	// parent.
-	ino, parent schema.Ino
+	ino, parentIno schema.Ino
 }
 
 func (f *file) isDir() bool     { return f.mode&unix.S_IFMT == unix.S_IFDIR }
@@ -78,7 +78,7 @@ func statAt(dir int, name string) (*file, error) {
 		ctime:      nanos(stat.Ctime),
 		btime:      nanos(stat.Btime),
 		device:     [2]uint32{stat.Dev_major, stat.Dev_minor},
-		attributes: stat.Attributes,
+		statxFlags: stat.Attributes,
 	}, nil
 }
 
@@ -90,7 +90,7 @@ func walk(top *dir, skip func(name string) bool, visit func(dir *file, entries [
 		return &os.PathError{Op: "stat", Path: top.name, Err: err}
 	}
 	first.name = "."
-	first.top = true
+	first.isTop = true
 	return walkBelow(top, first, skip, visit)
 }
 
@@ -103,28 +103,28 @@ func skipNothing(string) bool { return false }
 func walkBelow(
 	above *dir, dir *file, skip func(name string) bool, visit func(dir *file, entries []*file) error,
 ) (err error) {
-	if dir.open, err = above.open(dir.name); err != nil {
+	if dir.openDir, err = above.open(dir.name); err != nil {
 		if dir.mayVanish && errors.Is(err, os.ErrNotExist) {
 			return errVanished
 		}
 		return err
 	}
-	defer dir.open.close(&err)
+	defer dir.openDir.close(&err)
 
-	entries, err := dir.open.entries(skip)
+	entries, err := dir.openDir.entries(skip)
 	if err != nil {
 		return err
 	}
 	for _, entry := range entries {
-		entry.mounted = entry.device != dir.device || entry.attributes&unix.STATX_ATTR_MOUNT_ROOT != 0
+		entry.isMountPoint = entry.device != dir.device || entry.statxFlags&unix.STATX_ATTR_MOUNT_ROOT != 0
 	}
 	if err := visit(dir, entries); err != nil {
 		return err
 	}
 
-	subdirs := slices.DeleteFunc(entries, func(entry *file) bool { return !entry.isDir() || entry.mounted })
+	subdirs := slices.DeleteFunc(entries, func(entry *file) bool { return !entry.isDir() || entry.isMountPoint })
 	for _, subdir := range subdirs {
-		if err := walkBelow(dir.open, subdir, skipNothing, visit); err != nil && !errors.Is(err, errVanished) {
+		if err := walkBelow(dir.openDir, subdir, skipNothing, visit); err != nil && !errors.Is(err, errVanished) {
 			return err
 		}
 	}
@@ -206,7 +206,7 @@ func isPOSIXACL(name string) bool { return name == aclName || name == defaultACL
 type attributes struct {
 	user            map[string][]byte // without their prefix
 	acl, defaultACL acl.ACL
-	other           []string // names of attributes that a volume does not preserve
+	lostNames       []string // names of attributes that a volume does not preserve
 }
 
 // readAttributes reads the extended attributes of a file, except for its SELinux label.
@@ -228,7 +228,7 @@ func readAttributes(path string) (attributes, error) {
 			continue
 		}
 		if !strings.HasPrefix(name, userPrefix) && !isPOSIXACL(name) {
-			attrs.other = append(attrs.other, name)
+			attrs.lostNames = append(attrs.lostNames, name)
 			continue
 		}
 
@@ -254,7 +254,7 @@ func (a *attributes) add(name string, value []byte) {
 	list, err := decodeACL(value)
 	switch {
 	case err != nil: // XFS allows more entries than NFS does
-		a.other = append(a.other, name)
+		a.lostNames = append(a.lostNames, name)
 	case name == aclName:
 		a.acl = list
 	default:

@@ -28,10 +28,10 @@ func (c *copies) checkFile(ctx context.Context) (*record, error) {
 	if err != nil {
 		return nil, err
 	}
-	run.existing = &current.Spec
+	run.existingSpec = &current.Spec
 
 	addsVolume := slices.ContainsFunc(run.options.Spec.Volumes, func(v config.VolumeSpec) bool {
-		return v.CopyFrom == "" && run.existing.Volume(v.Name) == nil
+		return v.CopyFrom == "" && run.existingSpec.Volume(v.Name) == nil
 	})
 	if addsVolume || len(run.newGroups()) > 0 {
 		return nil, console.Usagef("the file has new groups or volumes besides those with `copy_from`: " +

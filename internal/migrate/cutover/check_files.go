@@ -23,20 +23,20 @@ import (
 // An adoption walks the files several times, and links and chowns each one, so its time depends on
 // the disk as that of the scan does.
 const (
-	adoptionTime    = 2 * time.Second
-	adoptionScans   = 3
-	adoptionPerFile = 60 * time.Microsecond
+	adoptionTime        = 2 * time.Second
+	adoptionScans       = 3
+	adoptionTimePerFile = 60 * time.Microsecond
 )
 
 // FileCheck is the check of the directory that a volume adopts.
 type FileCheck struct {
-	volume      *config.VolumeSpec
-	options     *Options
-	exists      bool // the cluster already has the volume
-	stopsKernel bool // the switch will stop the kernel's server
+	volume       *config.VolumeSpec
+	options      *Options
+	volumeExists bool // the cluster already has the volume
+	stopsKernel  bool // the switch will stop the kernel's server
 
-	report   *Report
-	estimate time.Duration // of the adoption
+	report        *Report
+	estimatedTime time.Duration // of the adoption
 }
 
 func (c *FileCheck) add(status api.FindingStatus, found, advice string) {
@@ -56,7 +56,7 @@ func (c *FileCheck) run(ctx context.Context, host *Host) error {
 		return err
 	}
 	dir, err := adopt.Resolve(c.volume.Adopt)
-	if c.exists && errors.Is(err, os.ErrNotExist) {
+	if c.volumeExists && errors.Is(err, os.ErrNotExist) {
 		// An adoption leaves the directory empty, so the administrator may have removed it.
 		return nil
 	}
@@ -69,10 +69,10 @@ func (c *FileCheck) run(ctx context.Context, host *Host) error {
 		c.add(api.FindingSkipped, "An earlier switch was interrupted.", "Run it again, and it continues.")
 		return nil
 	}
-	if err := checkContent(c.volume, &files, c.exists, c.options.Force); err != nil {
+	if err := checkContent(c.volume, &files, c.volumeExists, c.options.Force); err != nil {
 		return err
 	}
-	if c.exists {
+	if c.volumeExists {
 		return nil
 	}
 	c.checkAncestors()
@@ -87,8 +87,8 @@ func (c *FileCheck) run(ctx context.Context, host *Host) error {
 	c.checkUsers(&files)
 	c.checkReserve(&files)
 
-	linking := time.Duration(survey.Files+survey.Dirs) * adoptionPerFile
-	c.estimate = adoptionTime + adoptionScans*time.Since(began) + linking
+	linking := time.Duration(survey.Files+survey.Dirs) * adoptionTimePerFile
+	c.estimatedTime = adoptionTime + adoptionScans*time.Since(began) + linking
 	return nil
 }
 

@@ -31,7 +31,7 @@ func (p *inPlace) check(ctx context.Context) error {
 	// use.
 	added := run.options.Spec.Clone()
 	added.Volumes = slices.DeleteFunc(added.Volumes, func(v config.VolumeSpec) bool {
-		return run.existing.Volume(v.Name) != nil
+		return run.existingSpec.Volume(v.Name) != nil
 	})
 	for _, volume := range added.Volumes {
 		if volume.Adopt != "" {
@@ -58,9 +58,9 @@ func (p *inPlace) check(ctx context.Context) error {
 		report.add(FindingMounts, "clients", api.FindingProblem,
 			"They are waiting, because a switch drops their packets.", "Run it again, or run `holdfast switch undo`.")
 	} else {
-		p.planned = p.checkKernelServer(ctx)
+		p.plannedRecord = p.checkKernelServer(ctx)
 	}
-	report.KeepsMounts = p.planned != nil || run.record.in(stageServed)
+	report.KeepsMounts = p.willStopKernel() || run.record.in(stageServed)
 
 	for _, volume := range added.Volumes {
 		report.checkKeys(&volume)
@@ -85,14 +85,14 @@ func (p *inPlace) checkFiles(ctx context.Context) time.Duration {
 			continue
 		}
 		check := &FileCheck{
-			volume:      &volume,
-			options:     &run.options,
-			exists:      run.existing.Volume(volume.Name) != nil,
-			stopsKernel: p.planned != nil,
-			report:      &run.report,
+			volume:       &volume,
+			options:      &run.options,
+			volumeExists: run.existingSpec.Volume(volume.Name) != nil,
+			stopsKernel:  p.willStopKernel(),
+			report:       &run.report,
 		}
 		run.env.Storage.Check(ctx, check)
-		total += check.estimate
+		total += check.estimatedTime
 	}
 	return total
 }
@@ -120,7 +120,7 @@ func (p *inPlace) checkCluster(ctx context.Context) bool {
 		run.report.add(findingCluster, "cluster", api.FindingProblem, sentence(err.Error()), "")
 		return false
 	}
-	run.existing = &current.Spec
+	run.existingSpec = &current.Spec
 
 	if run.options.Spec.Notify == nil { // an imported file has no channels, and a switch only adds
 		run.options.Spec.Notify = current.Spec.Notify
@@ -143,7 +143,7 @@ func (p *inPlace) checkChanges(status *api.Status) {
 	run := p.run
 	var touched []string
 	for _, change := range p.comparison.Changes {
-		if touchesService(run.existing, status, change) {
+		if touchesService(run.existingSpec, status, change) {
 			touched = append(touched, change.Key)
 		}
 	}
@@ -220,7 +220,7 @@ func (p *inPlace) checkMajority(current *api.Config) {
 func (s *Switch) newGroups() []string {
 	var names []string
 	for _, group := range s.options.Spec.Groups {
-		if s.existing.Group(group.Name) == nil {
+		if s.existingSpec.Group(group.Name) == nil {
 			names = append(names, group.Name)
 		}
 	}

@@ -16,7 +16,7 @@ const clientTimeout = 5 * time.Second
 
 // admitClients opens the gate. Without one, the clients have already followed the address.
 func (s *Switch) admitClients(ctx context.Context) error {
-	if s.record.Gate == nil || s.record.in(stageServed) {
+	if !s.record.usesGate() || s.record.in(stageServed) {
 		return nil
 	}
 
@@ -51,7 +51,7 @@ func (s *Switch) awaitClients(ctx context.Context) error {
 		}
 
 		// A write rules out an undo, so what an adoption has kept for one can go.
-		if volume.Old != nil && status.Written {
+		if volume.isAdopted() && status.Written {
 			if err := s.strip(ctx, &volume, true /* written */); err != nil {
 				return err
 			}
@@ -91,7 +91,7 @@ func (s *Switch) awaitReclaims(ctx context.Context, volume string) (*api.Predece
 
 // checkDisabled fails if the switch has used a gate, and an old server would start at boot.
 func (s *Switch) checkDisabled(ctx context.Context) error {
-	if s.record.Gate == nil {
+	if !s.record.usesGate() {
 		return nil // only the administrator knows how to control the old server
 	}
 	enabled := s.env.Machine.Predecessors(ctx, s.options.Spec)
@@ -154,7 +154,7 @@ func (s *Switch) giveUpUndo(ctx context.Context) error {
 		return s.turnForward(ctx, serving)
 	}
 
-	if s.record.Gate != nil {
+	if s.record.usesGate() {
 		if err := s.env.Gate.Open(s.record.Gate); err != nil {
 			return err
 		}
@@ -165,7 +165,7 @@ func (s *Switch) giveUpUndo(ctx context.Context) error {
 
 	// The undo may have restored the old names, which would hold the space of deleted files.
 	// Removing them can fail, because a volume's group may be on another node.
-	for _, volume := range s.adopted {
+	for _, volume := range s.adoptedVolumes {
 		_ = s.strip(ctx, &volume, serving[volume.Spec.Name].Written)
 	}
 	return nil

@@ -19,12 +19,13 @@ import (
 )
 
 const (
-	// catchUps limits the passes before the pause. They end once one reads less than smallPass.
-	catchUps  = 3
-	smallPass = 256 << 20
-	// verifiedFor is how long a verification is trusted if the old server cannot be asked again,
-	// and its clients are held by the administrator's block, which the switch cannot see.
-	verifiedFor = 10 * time.Minute
+	// maxCatchUps limits the passes before the pause. They end once one reads less than
+	// smallPassBytes.
+	maxCatchUps    = 3
+	smallPassBytes = 256 << 20
+	// verificationLifetime is how long a verification is trusted if the old server cannot be asked
+	// again, and its clients are held by the administrator's block, which the switch cannot see.
+	verificationLifetime = 10 * time.Minute
 )
 
 // purpose is why a pass is made, in the words of the progress line.
@@ -86,7 +87,7 @@ func (c *copies) resume(ctx context.Context, planned *record) (stage, error) {
 
 func (c *copies) allHaveAddresses(planned *record) bool {
 	for _, name := range planned.volumeNames() {
-		if c.run.existing.Volume(name) == nil || c.isParked(name) {
+		if c.run.existingSpec.Volume(name) == nil || c.isParked(name) {
 			return false
 		}
 	}
@@ -95,7 +96,7 @@ func (c *copies) allHaveAddresses(planned *record) bool {
 
 // isParked reports whether a volume existed before this run, but without the clients' address.
 func (c *copies) isParked(name string) bool {
-	volume := c.run.existing.Volume(name)
+	volume := c.run.existingSpec.Volume(name)
 	return volume != nil && volume.Parked()
 }
 
@@ -116,7 +117,7 @@ func (c *copies) prepareNew(ctx context.Context) error {
 		}
 	}
 
-	canHold := run.record.Gate != nil || run.options.Block != ""
+	canHold := run.record.usesGate() || run.options.Block != ""
 	canRunUnattended := canHold && run.options.Stop != ""
 	if run.options.Yes && !canRunUnattended {
 		return console.Usagef("--yes needs --stop, and on another machine than the old server --block; " +
@@ -133,12 +134,12 @@ func (c *copies) catchUp(ctx context.Context, volume *volumeRecord) error {
 	}
 
 	run.env.Console.Step("bringing volume " + volume.Spec.Name + " up to date")
-	for range catchUps {
+	for range maxCatchUps {
 		result, err := c.pass(ctx, volume, copying)
 		if err != nil {
 			return err
 		}
-		if result.ReadBytes < smallPass {
+		if result.ReadBytes < smallPassBytes {
 			break
 		}
 	}
@@ -153,7 +154,7 @@ func (c *copies) pass(ctx context.Context, volume *volumeRecord, doing purpose) 
 	// A second attempt at a verification would not count the changes that the first has copied.
 	// And a gate lets only the former leader through, so the clients would wait in vain.
 	makePass := run.env.pass
-	if doing == verifying || run.record.Gate != nil {
+	if doing == verifying || run.record.usesGate() {
 		makePass = run.env.passOnce
 	}
 
@@ -203,7 +204,7 @@ func (c *copies) recheck(ctx context.Context) error {
 	}
 
 	// The clients can reach such a server even if the nodes cannot.
-	gateOpen := run.record.Gate != nil && !run.env.Gate.Closed()
+	gateOpen := run.record.usesGate() && !run.env.Gate.Closed()
 	if gateOpen && run.kernelIsReady(ctx, &run.record) {
 		return run.advance(ctx, stageHolding)
 	}
@@ -236,11 +237,11 @@ func (c *copies) trustsVerification(age time.Duration) bool {
 	if run.options.Force {
 		return true
 	}
-	if run.record.Gate != nil {
+	if run.record.usesGate() {
 		// However briefly the gate has been open, the old server may have acknowledged a write.
 		return run.env.Gate.Closed()
 	}
-	return age <= verifiedFor
+	return age <= verificationLifetime
 }
 
 func (c *copies) describeCapture() string {
@@ -293,7 +294,7 @@ func (c *copies) verify(ctx context.Context, volume *volumeRecord) error {
 		// period to reclaim them.
 		state.LeaseSeconds = uint32(min(result.Lease, time.Hour) / time.Second)
 		state.GraceSeconds = state.LeaseSeconds
-		state.Clients = listedClients(run.pause.listed, &volume.Spec, result)
+		state.Clients = listedClients(run.pause.blockOutput, &volume.Spec, result)
 	}
 	state.Stopped = run.pause.began.UnixNano()
 	volume.State = &state

@@ -92,25 +92,26 @@ var errUndoUnfinished = errors.New("an earlier `holdfast switch undo` was interr
 
 // Switch is one run of a command. Call one of DryRun, Run and Undo, then Observe, and then Close.
 type Switch struct {
-	env     Env
-	options Options
-	source  source
-	old     oldServer
-	journal journal
+	env       Env
+	options   Options
+	source    source
+	oldServer oldServer
+	journal   journal
 
 	// record is the switch that is under way, or planned if its stage is stageNone.
 	record record
-	// ended is the last record that this run has cleared, so that Observe knows where to look.
-	ended record
-	// existing is the cluster's configuration before this run.
-	existing *config.Spec
+	// endedRecord is the last record that this run has cleared, so that Observe knows where to
+	// look.
+	endedRecord record
+	// existingSpec is the cluster's configuration before this run.
+	existingSpec *config.Spec
 	// pause is what the first step has found, for the second to record.
 	pause  pause
 	report Report
-	// adopted lists the adopted volumes that exist, once an undo has checked them.
-	adopted []volumeRecord
-	// incomplete means that a step has failed.
-	incomplete bool
+	// adoptedVolumes lists the adopted volumes that exist, once an undo has checked them.
+	adoptedVolumes []volumeRecord
+	// stepFailed means that a step has failed.
+	stepFailed bool
 }
 
 // New returns a Switch. It changes nothing.
@@ -119,9 +120,9 @@ func New(env Env, options Options) *Switch {
 		options.Spec = &config.Spec{}
 	}
 	run := &Switch{
-		env:      env,
-		options:  options,
-		existing: &config.Spec{},
+		env:          env,
+		options:      options,
+		existingSpec: &config.Spec{},
 		report: Report{
 			Findings: []api.Finding{},
 			Files:    map[string]*adopt.Survey{},
@@ -176,7 +177,7 @@ func (s *Switch) Run(ctx context.Context) (*Report, error) {
 
 	err = s.forward(ctx, plan)
 	_, flawed := errors.AsType[AttentionError](err)
-	s.incomplete = err != nil && !flawed
+	s.stepFailed = err != nil && !flawed
 	return &s.report, err
 }
 
@@ -197,7 +198,7 @@ func (s *Switch) begin(ctx context.Context) error {
 	}
 
 	// Opening the journal replaces s.record with the stored one, so the plan is set aside.
-	if !s.journal.open {
+	if !s.journal.isOpen {
 		planned := s.record
 		if err := s.openJournal(ctx); err != nil {
 			return err
@@ -240,7 +241,7 @@ func (s *Switch) Undo(ctx context.Context) error {
 		s.env.Console.Say("A directory listing that spans the undo may miss names without an error. " +
 			"Stop any backup or other scan that is running now, and repeat it afterward.")
 	}
-	if err := s.old.canStart(ctx); err != nil {
+	if err := s.oldServer.canStart(ctx); err != nil {
 		return err
 	}
 	return s.backward(ctx)
@@ -248,7 +249,7 @@ func (s *Switch) Undo(ctx context.Context) error {
 
 // Close lets other commands use the journal.
 func (s *Switch) Close() {
-	if s.journal.open {
+	if s.journal.isOpen {
 		s.env.Journal.Close()
 	}
 }

@@ -27,9 +27,13 @@ type inPlace struct {
 	run *Switch
 	// comparison is nil if this machine is not in a cluster that the file fits.
 	comparison *Comparison
-	// planned is the switch from the kernel's server that the checks have found possible, or nil.
-	planned *record
+	// plannedRecord is the switch from the kernel's server that the checks have found possible, or
+	// nil.
+	plannedRecord *record
 }
+
+// willStopKernel reports whether the checks have planned a switch from the kernel's server.
+func (p *inPlace) willStopKernel() bool { return p.plannedRecord != nil }
 
 // preview implements source.
 func (p *inPlace) preview(ctx context.Context, earlier *record) (stage, error) {
@@ -52,7 +56,7 @@ func (p *inPlace) prepare(ctx context.Context) (stage, error) {
 	if err := p.check(ctx); err != nil {
 		return stageNone, err
 	}
-	if slices.ContainsFunc(run.report.Findings, p.blocks) {
+	if slices.ContainsFunc(run.report.Findings, p.isBlocking) {
 		return stageNone, ErrFindings
 	}
 
@@ -64,9 +68,9 @@ func (p *inPlace) prepare(ctx context.Context) (stage, error) {
 	return p.chooseStart(ctx), nil
 }
 
-// blocks reports whether a finding keeps the switch from starting. Force overrides only the
+// isBlocking reports whether a finding keeps the switch from starting. Force overrides only the
 // findings about the machines, not those about the cluster, the files or the mounts.
-func (p *inPlace) blocks(finding api.Finding) bool {
+func (p *inPlace) isBlocking(finding api.Finding) bool {
 	if finding.Status != api.FindingProblem && finding.Status != api.FindingPending {
 		return false
 	}
@@ -78,8 +82,8 @@ func (p *inPlace) blocks(finding api.Finding) bool {
 func (p *inPlace) chooseStart(ctx context.Context) stage {
 	run := p.run
 	switch {
-	case p.planned != nil:
-		run.record = *p.planned
+	case p.willStopKernel():
+		run.record = *p.plannedRecord
 		return stageHolding
 	case run.record.in(stageHeld):
 		return stageHeld
@@ -97,7 +101,7 @@ func (p *inPlace) oldServerHasReturned(ctx context.Context) bool {
 		return true
 	}
 	for _, name := range run.record.volumeNames() {
-		if run.existing.Volume(name) != nil {
+		if run.existingSpec.Volume(name) != nil {
 			return false // an address on this machine may be the volume's own
 		}
 	}
@@ -117,14 +121,14 @@ func (p *inPlace) resume(ctx context.Context) error {
 	}
 
 	earlier := &run.record
-	gateOpen := earlier.Gate != nil && !run.env.Gate.Closed()
+	gateOpen := earlier.usesGate() && !run.env.Gate.Closed()
 	copyAfterStop := earlier.Copy && earlier.in(stageStopped)
 	filesUntouched := earlier.in(stageHeld) || copyAfterStop
 
 	switch {
 	case earlier.in(stageUndoing):
 		return errUndoUnfinished
-	case earlier.unfinished() && earlier.Gate == nil: // only the administrator can lift its block
+	case earlier.unfinished() && !earlier.usesGate(): // only the administrator can lift its block
 		return earlier.errOtherFile()
 	case earlier.in(stageHolding):
 		// Nothing has been recorded or stopped yet, so the switch can start over.
@@ -151,7 +155,7 @@ func (p *inPlace) isForOtherFile(earlier *record) bool {
 
 // isHistory reports whether a complete switch has nothing to do with this one.
 func (p *inPlace) isHistory(complete *record) bool {
-	oldServerIsBack := complete.Gate != nil && p.run.env.Kernel.Running()
+	oldServerIsBack := complete.usesGate() && p.run.env.Kernel.Running()
 	return oldServerIsBack || p.isForOtherFile(complete)
 }
 
@@ -308,7 +312,7 @@ func (p *inPlace) startGroups(ctx context.Context) error {
 // adopt turns a directory into its volume, or finishes an earlier attempt.
 func (p *inPlace) adopt(ctx context.Context, volume *config.VolumeSpec) error {
 	run := p.run
-	exists := run.existing.Volume(volume.Name) != nil
+	exists := run.existingSpec.Volume(volume.Name) != nil
 	if volume.Group != "" {
 		if err := p.needGroupHere(ctx, volume.Group, exists); err != nil {
 			return err

@@ -22,11 +22,11 @@ func (p *inPlace) checkUndo(ctx context.Context) error {
 	}
 	for _, volume := range run.record.Volumes {
 		if spec.Volume(volume.Spec.Name) != nil {
-			run.adopted = append(run.adopted, volume)
+			run.adoptedVolumes = append(run.adoptedVolumes, volume)
 		}
 	}
 
-	if run.record.in(stageServed) && len(run.adopted) < len(run.record.Volumes) {
+	if run.record.in(stageServed) && len(run.adoptedVolumes) < len(run.record.Volumes) {
 		return errors.New("the volume has been deleted or released since the switch, so there is nothing to undo")
 	}
 
@@ -47,7 +47,7 @@ func (p *inPlace) checkUndo(ctx context.Context) error {
 // refuseLosses fails if a volume has writes or locks that cannot go back to the old server.
 func (p *inPlace) refuseLosses(ctx context.Context) error {
 	run := p.run
-	for _, volume := range run.adopted {
+	for _, volume := range run.adoptedVolumes {
 		status, err := run.env.predecessor(ctx, volume.Spec.Name)
 		if err != nil {
 			return err
@@ -77,7 +77,7 @@ func (p *inPlace) withdraw(ctx context.Context) error {
 	if err := p.refuseLosses(ctx); err != nil {
 		return errors.Join(err, run.giveUpUndo(ctx))
 	}
-	if err := run.env.withdraw(ctx, run.adopted); err != nil {
+	if err := run.env.withdraw(ctx, run.adoptedVolumes); err != nil {
 		return errors.Join(err, run.giveUpUndo(ctx))
 	}
 	return nil

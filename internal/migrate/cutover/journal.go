@@ -55,6 +55,9 @@ type record struct {
 	Adopting bool `json:"adopting,omitempty"`
 }
 
+// usesGate reports whether this machine holds the clients back, rather than the administrator.
+func (r *record) usesGate() bool { return r.Gate != nil }
+
 // volumeRecord is the part of a record that concerns one volume.
 type volumeRecord struct {
 	Spec config.VolumeSpec `json:"spec"`
@@ -66,9 +69,12 @@ type volumeRecord struct {
 	Unread uint64 `json:"unread,omitempty"`
 }
 
+// isAdopted reports whether the volume takes the files of the kernel's server in place.
+func (v *volumeRecord) isAdopted() bool { return v.Old != nil }
+
 // clients returns the recorded clients with their locks, or nil.
 func (v *volumeRecord) clients() *predecessor.State {
-	if v.Old != nil {
+	if v.isAdopted() {
 		return &v.Old.Server.State
 	}
 	return v.State
@@ -127,22 +133,23 @@ func (r *record) errOtherFile() error {
 
 // journal is what a run knows about its Journal.
 type journal struct {
-	open bool
-	// locked means that another process has it open.
-	locked bool
-	// reported is set once the cluster was sent a report, and held lists the volumes of the last.
-	reported bool
-	held     []string
+	isOpen bool
+	// lockedByOther means that another process has it open.
+	lockedByOther bool
+	// holdReported is set once the cluster was sent a report, and heldVolumes lists the volumes of
+	// the last.
+	holdReported bool
+	heldVolumes  []string
 }
 
 // openJournal locks the journal, and reads the record.
 func (s *Switch) openJournal(ctx context.Context) error {
 	s.record = record{}
 	if err := s.env.Journal.Open(&s.record); err != nil {
-		s.journal.locked = errors.Is(err, adopt.ErrJournalLocked)
+		s.journal.lockedByOther = errors.Is(err, adopt.ErrJournalLocked)
 		return err
 	}
-	s.journal.open = true
+	s.journal.isOpen = true
 
 	// An earlier run may have ended between a step and its report.
 	s.reportHold(ctx)
@@ -161,13 +168,13 @@ func (s *Switch) advance(ctx context.Context, to stage) error {
 
 // abandon opens any gate, and then empties the journal.
 func (s *Switch) abandon(ctx context.Context) error {
-	if s.record.Gate != nil {
+	if s.record.usesGate() {
 		if err := s.env.Gate.Open(s.record.Gate); err != nil {
 			return err
 		}
 	}
 
-	s.ended = s.record
+	s.endedRecord = s.record
 	s.record = record{}
 	return s.advance(ctx, stageNone)
 }
@@ -183,11 +190,11 @@ func (s *Switch) reportHold(ctx context.Context) {
 	if s.record.unfinished() {
 		volumes = s.record.volumeNames()
 	}
-	if s.journal.reported && slices.Equal(volumes, s.journal.held) {
+	if s.journal.holdReported && slices.Equal(volumes, s.journal.heldVolumes) {
 		return
 	}
-	s.journal.reported = true
-	s.journal.held = volumes
+	s.journal.holdReported = true
+	s.journal.heldVolumes = volumes
 
 	// An interrupted command that lets the clients go must still say so.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), holdTimeout)

@@ -173,7 +173,7 @@ func (s *Switch) kernelIsReady(ctx context.Context, had *record) bool {
 
 	entries := s.env.Kernel.Exports()
 	for _, volume := range had.Volumes {
-		if volume.Old != nil && !volume.Old.ExportedBy(entries) {
+		if volume.isAdopted() && !volume.Old.ExportedBy(entries) {
 			return false
 		}
 	}

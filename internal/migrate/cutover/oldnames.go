@@ -48,7 +48,7 @@ func (s *Switch) strip(ctx context.Context, volume *volumeRecord, written bool) 
 // restoreOldNames is the inverse of removeOldNames. It runs while the volumes are still served, so
 // that a failure costs nothing.
 func (s *Switch) restoreOldNames(ctx context.Context) error {
-	for _, volume := range s.adopted {
+	for _, volume := range s.adoptedVolumes {
 		if err := s.relink(ctx, &volume); err != nil {
 			return errors.Join(err, s.giveUpUndo(ctx))
 		}

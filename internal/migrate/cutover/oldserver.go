@@ -31,27 +31,27 @@ type pause struct {
 	began time.Time
 	// holdings has the opens and locks, if the old server is the kernel's.
 	holdings Holdings
-	// listed is the output of Options.Block.
-	listed string
+	// blockOutput is the output of Options.Block.
+	blockOutput string
 }
 
 // chooseOldServer sets s.old. A record has a gate only if the old server is this machine's kernel.
 func (s *Switch) chooseOldServer() {
-	if s.record.Gate != nil {
-		s.old = &kernelServer{run: s}
+	if s.record.usesGate() {
+		s.oldServer = &kernelServer{run: s}
 	} else {
-		s.old = &otherServer{run: s}
+		s.oldServer = &otherServer{run: s}
 	}
 }
 
 func (s *Switch) holdClients(ctx context.Context) (err error) {
-	s.pause, err = s.old.hold(ctx)
+	s.pause, err = s.oldServer.hold(ctx)
 	return err
 }
 
 // releaseClients gives the clients back to the old server, which ends the switch.
 func (s *Switch) releaseClients(ctx context.Context) error {
-	if err := s.old.release(ctx); err != nil {
+	if err := s.oldServer.release(ctx); err != nil {
 		return err
 	}
 	return s.abandon(ctx)
@@ -138,7 +138,7 @@ func (o *otherServer) hold(ctx context.Context) (pause, error) {
 
 	var listed strings.Builder
 	err := run.shell(ctx, "holding the clients back", run.options.Block, &listed)
-	return pause{began: began, listed: listed.String()}, err
+	return pause{began: began, blockOutput: listed.String()}, err
 }
 
 func (o *otherServer) canStart(context.Context) error { return o.run.needCommandOrTerminal() }

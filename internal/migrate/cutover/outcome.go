@@ -125,8 +125,8 @@ func (o Outcome) String() string {
 func (s *Switch) Observe(ctx context.Context) Outcome {
 	ctx = context.WithoutCancel(ctx)
 	seen := &observation{run: s, gateClosed: s.env.Gate.Closed()}
-	if err := s.env.Journal.Peek(&seen.stored); err != nil {
-		seen.unreadable = true
+	if err := s.env.Journal.Peek(&seen.storedRecord); err != nil {
+		seen.journalUnreadable = true
 		seen.needsRoot = errors.Is(err, fs.ErrPermission)
 	}
 	seen.chooseSubject()
@@ -147,11 +147,11 @@ func (s *Switch) Observe(ctx context.Context) Outcome {
 
 // observation is what Observe has seen.
 type observation struct {
-	run        *Switch
-	stored     record
-	unreadable bool
-	needsRoot  bool
-	gateClosed bool
+	run               *Switch
+	storedRecord      record
+	journalUnreadable bool
+	needsRoot         bool
+	gateClosed        bool
 	// subject is the switch that the outcome is about. Only a stored one has a stage.
 	subject record
 	// spec is nil if the cluster has not answered.
@@ -173,15 +173,15 @@ func (o *observation) chooseSubject() {
 			fromFile.Volumes = append(fromFile.Volumes, volumeRecord{Spec: volume})
 		}
 	}
-	sameFile := slices.Equal(fromFile.volumeNames(), o.stored.volumeNames())
+	sameFile := slices.Equal(fromFile.volumeNames(), o.storedRecord.volumeNames())
 	superseded := !noFile && !sameFile
-	alreadyServed := o.stored.in(stageServed) && !superseded
+	alreadyServed := o.storedRecord.in(stageServed) && !superseded
 
 	switch {
-	case o.stored.unfinished() || alreadyServed:
-		o.subject = o.stored
+	case o.storedRecord.unfinished() || alreadyServed:
+		o.subject = o.storedRecord
 	case noFile:
-		o.subject = o.run.ended
+		o.subject = o.run.endedRecord
 		o.subject.Stage = stageNone
 	default:
 		o.subject = fromFile
@@ -223,7 +223,7 @@ func (o *observation) groups() []string {
 // heldElsewhere reports whether a switch with another journal may be holding the subject's clients.
 // Without a subject, any clients count.
 func (o *observation) heldElsewhere() bool {
-	if o.stored.unfinished() {
+	if o.storedRecord.unfinished() {
 		return false
 	}
 
@@ -231,7 +231,7 @@ func (o *observation) heldElsewhere() bool {
 	concernsSubject := func(volume string) bool { return len(names) == 0 || slices.Contains(names, volume) }
 	for _, hold := range o.status.Holds {
 		// About this run's own hold, the journal knows better.
-		isOwn := o.run.journal.open && hold.Machine == machineName()
+		isOwn := o.run.journal.isOpen && hold.Machine == machineName()
 		if !isOwn && slices.ContainsFunc(hold.Volumes, concernsSubject) {
 			return true
 		}
@@ -241,7 +241,7 @@ func (o *observation) heldElsewhere() bool {
 
 // blockMayRemain reports whether this run has left it to the administrator to lift a block.
 func (o *observation) blockMayRemain() bool {
-	return o.run.ended.keepsMounts() && o.run.ended.Gate == nil
+	return o.run.endedRecord.keepsMounts() && !o.run.endedRecord.usesGate()
 }
 
 // service finds out which server answers the clients of a volume.
@@ -294,14 +294,14 @@ func (o *observation) askVolume(ctx context.Context, volume *config.VolumeSpec) 
 }
 
 // isLocal reports whether the old server is known to be on this machine.
-func (o *observation) isLocal() bool { return o.subject.Gate != nil || !o.subject.Copy }
+func (o *observation) isLocal() bool { return o.subject.usesGate() || !o.subject.Copy }
 
 // askOldServer examines the old server of a volume that does not have the clients' address.
 func (o *observation) askOldServer(ctx context.Context, volume *config.VolumeSpec) Server {
 	env := &o.run.env
 	if !o.isLocal() {
 		// A block lets the nodes through, so an answer proves nothing while there may be one.
-		mayBeBlocked := o.stored.unfinished() || o.hold() != NotHeld
+		mayBeBlocked := o.storedRecord.unfinished() || o.hold() != NotHeld
 		if !mayBeBlocked && env.Machine.Reaches(ctx, net.JoinHostPort(splitServer(volume.CopyFrom))) {
 			return ByOld
 		}
@@ -312,7 +312,7 @@ func (o *observation) askOldServer(ctx context.Context, volume *config.VolumeSpe
 	switch {
 	case o.gateClosed:
 		return ByNone
-	case exported && !o.unreadable && o.run.kernelIsReady(ctx, &o.subject):
+	case exported && !o.journalUnreadable && o.run.kernelIsReady(ctx, &o.subject):
 		return ByOld
 	}
 	return ByOldIfAny // it may be another program, or run on another machine
@@ -330,9 +330,9 @@ func (o *observation) hold() Hold {
 		return HeldPassed
 	case o.gateClosed:
 		return Held
-	case o.unreadable:
+	case o.journalUnreadable:
 		return HoldUnknown
-	case o.stored.unfinished() && o.stored.Gate == nil:
+	case o.storedRecord.unfinished() && !o.storedRecord.usesGate():
 		return MaybeHeld
 	case o.heldElsewhere():
 		return HeldElsewhere
@@ -347,21 +347,21 @@ func (o *observation) hold() Hold {
 // advice chooses what to do next. Anything that may leave clients waiting comes first.
 func (o *observation) advice() Advice {
 	final := slices.ContainsFunc(o.services, func(s Service) bool { return s.final })
-	gateLacksRecord := o.gateClosed && !o.stored.unfinished()
+	gateLacksRecord := o.gateClosed && !o.storedRecord.unfinished()
 	switch {
-	case o.run.journal.locked:
+	case o.run.journal.lockedByOther:
 		return NextWait
 	case o.needsRoot:
 		return NextAsRoot
-	case o.unreadable || gateLacksRecord:
+	case o.journalUnreadable || gateLacksRecord:
 		return NextFindRecord
 	case o.heldElsewhere():
 		return NextElsewhere
-	case o.stored.in(stageUndoing):
+	case o.storedRecord.in(stageUndoing):
 		return NextUndo
-	case o.stored.unfinished() && final:
+	case o.storedRecord.unfinished() && final:
 		return NextResume
-	case o.stored.unfinished():
+	case o.storedRecord.unfinished():
 		return NextResumeOrUndo
 	}
 
@@ -369,7 +369,7 @@ func (o *observation) advice() Advice {
 	givenUp := o.allServedBy(ByOld) || o.allServedBy(ByOldIfAny)
 	if o.subject.in(stageServed) && !givenUp {
 		switch {
-		case o.run.incomplete:
+		case o.run.stepFailed:
 			return NextResume
 		case !final:
 			return NextRetire
@@ -380,9 +380,9 @@ func (o *observation) advice() Advice {
 	}
 
 	// These are the switches in which no client stays mounted.
-	withoutJournal := !o.run.record.keepsMounts() && !o.run.ended.keepsMounts()
+	withoutJournal := !o.run.record.keepsMounts() && !o.run.endedRecord.keepsMounts()
 	switch {
-	case withoutJournal && o.run.incomplete:
+	case withoutJournal && o.run.stepFailed:
 		return NextResumeOrRemove
 	case o.allServedBy(ByHoldfast) || len(o.services) == 0:
 		return NextStatus

@@ -48,7 +48,7 @@ type step struct {
 var steps = []step{
 	{
 		stage:    stageHolding,
-		describe: func(s *Switch) string { return s.old.describeHold() },
+		describe: func(s *Switch) string { return s.oldServer.describeHold() },
 		do:       (*Switch).holdClients,
 		undo:     (*Switch).releaseClients,
 	},
@@ -64,7 +64,7 @@ var steps = []step{
 		next:     stageStopped,
 		describe: (*Switch).describeStop,
 		do:       (*Switch).stopOldServer,
-		undo:     func(s *Switch, ctx context.Context) error { return s.old.start(ctx) },
+		undo:     func(s *Switch, ctx context.Context) error { return s.oldServer.start(ctx) },
 	},
 	{
 		stage:    stageStopped,
@@ -156,7 +156,7 @@ func (s *Switch) forward(ctx context.Context, plan []step) error {
 
 		// The old server is untouched in stageHolding, so the clients can return to it. But without
 		// a gate, only the administrator knows how to lift the block.
-		if step.stage == stageHolding && s.record.Gate != nil {
+		if step.stage == stageHolding && s.record.usesGate() {
 			return errors.Join(err, s.releaseClients(ctx))
 		}
 		return err

@@ -163,7 +163,7 @@ func (p *probe) mount(ctx context.Context, entry *Entry) ([]byte, error) {
 		return top, nil
 	}
 
-	byNumber := binary.NativeEndian.AppendUint32(nil, uint32(number(entry.option("fsid"))))
+	byNumber := binary.NativeEndian.AppendUint32(nil, uint32(parseNumber(entry.option("fsid"))))
 	return p.mountBy(ctx, entry.Path, fsidNumber, byNumber)
 }
 

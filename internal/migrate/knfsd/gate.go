@@ -52,7 +52,7 @@ const (
 func nfsPorts() (ports []uint16) {
 	for line := range strings.Lines(read(nfsdDir + "portlist")) {
 		if fields := strings.Fields(line); len(fields) == 2 && fields[0] == "tcp" {
-			ports = append(ports, uint16(number(fields[1])))
+			ports = append(ports, uint16(parseNumber(fields[1])))
 		}
 	}
 	return ports
@@ -73,9 +73,9 @@ func sockets(state uint8, ports []uint16) (found []Connection) {
 			}
 
 			found = append(found, Connection{
-				Server: netip.AddrPortFrom(local.Unmap(), id.SourcePort),
-				Client: netip.AddrPortFrom(remote.Unmap(), id.DestinationPort),
-				unsent: socket.TCPInfo != nil && socket.TCPInfo.Notsent_bytes > 0,
+				Server:         netip.AddrPortFrom(local.Unmap(), id.SourcePort),
+				Client:         netip.AddrPortFrom(remote.Unmap(), id.DestinationPort),
+				hasUnsentReply: socket.TCPInfo != nil && socket.TCPInfo.Notsent_bytes > 0,
 			})
 		}
 	}
@@ -246,7 +246,7 @@ func (g *Gate) Close(ctx context.Context) (drained bool, err error) {
 		if idle := awaitIdle(ctx); !idle {
 			break
 		}
-		drained = !slices.ContainsFunc(Connections(), func(c Connection) bool { return c.unsent })
+		drained = !slices.ContainsFunc(Connections(), func(c Connection) bool { return c.hasUnsentReply })
 		if drained || attempt == drainAttempts {
 			break
 		}

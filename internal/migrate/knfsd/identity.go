@@ -25,12 +25,12 @@ import (
 // A handle has a version, a zero, the type of its fsid, and the type of the file system's own
 // handle. The fsid and that handle follow. The top of an export has type 0, and only the fsid.
 const (
-	handleVersion  = 1
-	fsidTypeOffset = 2
-	fileTypeOffset = 3
-	handleHeader   = 4
-	topFileType    = 0
-	uuidBytes      = 16
+	handleVersion     = 1
+	fsidTypeOffset    = 2
+	fileTypeOffset    = 3
+	handleHeaderBytes = 4
+	topFileType       = 0
+	uuidBytes         = 16
 )
 
 // The types of an fsid.
@@ -43,7 +43,7 @@ const (
 
 // isTop reports whether a handle is that of the top directory of an export.
 func isTop(handle []byte) bool {
-	return len(handle) > handleHeader && handle[fileTypeOffset] == topFileType
+	return len(handle) > handleHeaderBytes && handle[fileTypeOffset] == topFileType
 }
 
 // Identity is how the server identifies the files of one directory. Its JSON survives a crash.
@@ -60,9 +60,9 @@ type Identity struct {
 	// Lost explains for each of those, if necessary, why its clients cannot keep their mounts.
 	Lost map[string]string `json:"-"`
 
-	views    map[string][]int // indexes in Tops by path
-	exported map[string]bool  // Exports as a set
-	claimed  map[uint64]bool  // whether Handles has seen the file of a claim
+	topsByPath map[string][]int // indexes in Tops by path
+	isExported map[string]bool  // Exports as a set
+	claimSeen  map[uint64]bool  // whether Handles has seen the file of a claim
 }
 
 // Ask returns the Identity of dir for a volume with the given exports.
@@ -82,7 +82,7 @@ func Ask(ctx context.Context, entries []Entry, dir string, exports []string) (*I
 		return nil, err
 	}
 
-	asker := asker{probe: probe, id: id, entries: entries, seen: map[string]step{}}
+	asker := asker{probe: probe, id: id, entries: entries, stepsByPath: map[string]step{}}
 	if serves("4") {
 		if err := asker.walkAll(ctx, append([]string{dir}, exports...)); err != nil {
 			return nil, fmt.Errorf("NFSv4: %w", err)
@@ -116,7 +116,7 @@ func (id *Identity) findMounts(dir string) error {
 		if len(point) >= len(innermost) {
 			innermost = point
 			major, minor, _ := strings.Cut(mount.MajorMinorVer, ":")
-			id.Device = fmt.Sprintf("%02x:%02x", number(major), number(minor))
+			id.Device = fmt.Sprintf("%02x:%02x", parseNumber(major), parseNumber(minor))
 		}
 	}
 	return err
@@ -125,10 +125,10 @@ func (id *Identity) findMounts(dir string) error {
 // asker fills in an Identity.
 type asker struct {
 	*probe
-	v4      nfsclient.Reader
-	id      *Identity
-	entries []Entry
-	seen    map[string]step // by path
+	v4          nfsclient.Reader
+	id          *Identity
+	entries     []Entry
+	stepsByPath map[string]step // by path
 }
 
 // step is a directory that NFSv4 has reached, or not if handle is "".
@@ -136,6 +136,8 @@ type step struct {
 	handle nfsclient.Handle
 	via    uint16 // the position of its export
 }
+
+func (s step) isReachable() bool { return s.handle != "" }
 
 // walkAll connects with NFSv4, and walks to each of paths that lies within the root of NFSv4.
 func (a *asker) walkAll(ctx context.Context, paths []string) error {
@@ -149,13 +151,13 @@ func (a *asker) walkAll(ctx context.Context, paths []string) error {
 
 	server, err := a.connect(ctx)
 	if err != nil {
-		return a.refused(root, err)
+		return a.noteRefusal(root, err)
 	}
 	defer server.Close()
 	a.v4 = server.V4
 	a.id.Server.Scope = server.Scope
 	if server.Refusal4 != nil {
-		return a.refused(root, server.Refusal4)
+		return a.noteRefusal(root, server.Refusal4)
 	}
 
 	for _, dir := range paths {
@@ -171,7 +173,7 @@ func (a *asker) walkAll(ctx context.Context, paths []string) error {
 
 // walk goes from the root of NFSv4 to a directory, and notes each export that it enters.
 func (a *asker) walk(ctx context.Context, root, dir string) (step, error) {
-	if known, ok := a.seen[dir]; ok {
+	if known, ok := a.stepsByPath[dir]; ok {
 		return known, nil
 	}
 
@@ -179,7 +181,7 @@ func (a *asker) walk(ctx context.Context, root, dir string) (step, error) {
 	if dir != root {
 		var err error
 		parent, err = a.walk(ctx, root, path.Dir(dir))
-		if err != nil || parent.handle == "" {
+		if err != nil || !parent.isReachable() {
 			return parent, err
 		}
 	}
@@ -187,7 +189,7 @@ func (a *asker) walk(ctx context.Context, root, dir string) (step, error) {
 	handle, attr, err := a.lookup(ctx, a.v4, parent.handle, path.Base(dir))
 	reached := step{handle: handle, via: parent.via}
 	if err != nil {
-		if err := a.refused(dir, err); err != nil {
+		if err := a.noteRefusal(dir, err); err != nil {
 			return parent, err
 		}
 	} else if isTop([]byte(handle)) {
@@ -205,12 +207,13 @@ func (a *asker) walk(ctx context.Context, root, dir string) (step, error) {
 		reached.via = a.add(export, []byte(handle))
 	}
 
-	a.seen[dir] = reached
+	a.stepsByPath[dir] = reached
 	return reached, nil
 }
 
-// refused notes what it means that NFSv4 cannot reach dir. It returns err unless that is a status.
-func (a *asker) refused(dir string, err error) error {
+// noteRefusal notes what it means that NFSv4 cannot reach dir. It returns err unless that is a
+// status.
+func (a *asker) noteRefusal(dir string, err error) error {
 	status, ok := errors.AsType[nfsstatus.Status](err)
 	if !ok {
 		return err
@@ -238,7 +241,7 @@ func (a *asker) add(export predecessor.Export, top []byte) uint16 {
 
 	// The server derives the fsid attributes of both versions from the fsid in the handle.
 	kind := top[fsidTypeOffset]
-	rest := top[handleHeader:]
+	rest := top[handleHeaderBytes:]
 	hasUUID := kind == fsidUUID || kind == fsidInodeUUID
 	var fsid [2]uint64
 	switch {
@@ -312,7 +315,7 @@ func (a *asker) checkHandleForm(export string, top []byte) {
 // file system's own handle.
 func compose(top []byte, own unix.FileHandle) string {
 	fileType := []byte{byte(own.Type())}
-	fsid := top[handleHeader:]
+	fsid := top[handleHeaderBytes:]
 	return string(slices.Concat(top[:fileTypeOffset], fileType, fsid, own.Bytes()))
 }
 
@@ -320,8 +323,7 @@ func compose(top []byte, own unix.FileHandle) string {
 func (id *Identity) ExportedBy(entries []Entry) bool {
 	for i := range id.Server.Exports {
 		export := &id.Server.Exports[i]
-		inPseudoFS := export.Handle != nil
-		if inPseudoFS || !slices.Contains(id.Exports, export.Path) {
+		if isInPseudoFS(export) || !slices.Contains(id.Exports, export.Path) {
 			continue
 		}
 		if !slices.ContainsFunc(entries, func(entry Entry) bool { return entry.Path == export.Path }) {
@@ -331,43 +333,45 @@ func (id *Identity) ExportedBy(entries []Entry) bool {
 	return true
 }
 
+// isInPseudoFS reports whether an export is part of the pseudo file system, and so has no files.
+func isInPseudoFS(export *predecessor.Export) bool { return export.Handle != nil }
+
 // index builds the maps that Handles needs, which are not part of the JSON.
 func (id *Identity) index() {
-	id.views = map[string][]int{}
-	// An export that has a Handle is part of the pseudo file system, and has no files.
+	id.topsByPath = map[string][]int{}
 	for i := range id.Server.Exports {
-		if export := &id.Server.Exports[i]; export.Handle == nil {
-			id.views[export.Path] = append(id.views[export.Path], i)
+		if export := &id.Server.Exports[i]; !isInPseudoFS(export) {
+			id.topsByPath[export.Path] = append(id.topsByPath[export.Path], i)
 		}
 	}
 
-	id.exported = map[string]bool{}
+	id.isExported = map[string]bool{}
 	for _, dir := range id.Exports {
-		id.exported[dir] = true
+		id.isExported[dir] = true
 	}
 
-	id.claimed = map[uint64]bool{}
+	id.claimSeen = map[uint64]bool{}
 	for _, claim := range id.Server.Claims {
-		id.claimed[claim.Number] = false
+		id.claimSeen[claim.Number] = false
 	}
 }
 
 // Handles returns the handles that the server gave out for a file, given the path that it had for
 // the server, a path that leads to it now, and its inode number.
 func (id *Identity) Handles(name, now string, number uint64) (handles []schema.FormerHandle, err error) {
-	if id.views == nil {
+	if id.topsByPath == nil {
 		id.index()
 	}
 	// Inherited keeps only the claims on files that were seen here.
-	if _, ok := id.claimed[number]; ok {
-		id.claimed[number] = true
+	if _, ok := id.claimSeen[number]; ok {
+		id.claimSeen[number] = true
 	}
 
 	// The file has a handle in each of the server's exports at or above it, up to its mount point.
 	export := id.innermostExport(name)
 	var own *unix.FileHandle // fetched when it is first needed
 	for dir := name; ; dir = path.Dir(dir) {
-		for _, i := range id.views[dir] {
+		for _, i := range id.topsByPath[dir] {
 			// Via counts from 1. The top of an export has a handle without the file system's part.
 			handle := schema.FormerHandle{Via: uint16(i + 1), Export: export, Bytes: string(id.Tops[i])}
 			if dir != name {
@@ -399,7 +403,7 @@ func (id *Identity) Handles(name, now string, number uint64) (handles []schema.F
 // is none.
 func (id *Identity) innermostExport(name string) uint32 {
 	for dir := name; ; dir = path.Dir(dir) {
-		if id.exported[dir] {
+		if id.isExported[dir] {
 			return exportfs.ID(dir)
 		}
 		if dir == "/" {
@@ -411,7 +415,7 @@ func (id *Identity) innermostExport(name string) uint32 {
 // Inherited returns Server without the claims on files that Handles has not been asked about. They
 // are in another volume, or have no name any more.
 func (id *Identity) Inherited() *predecessor.Server {
-	unseen := func(claim predecessor.Claim) bool { return !id.claimed[claim.Number] }
+	unseen := func(claim predecessor.Claim) bool { return !id.claimSeen[claim.Number] }
 	server := id.Server
 	server.Claims = slices.DeleteFunc(slices.Clone(server.Claims), unseen)
 	return &server

@@ -30,14 +30,14 @@ func read(path string) string {
 	return strings.TrimSpace(string(text))
 }
 
-// number parses a decimal number. It returns 0 for other text.
-func number(text string) uint64 {
+// parseNumber parses a decimal number. It returns 0 for other text.
+func parseNumber(text string) uint64 {
 	n, _ := strconv.ParseUint(text, 10, 64)
 	return n
 }
 
 // Running reports whether the server has threads.
-func Running() bool { return number(read(nfsdDir+"threads")) > 0 }
+func Running() bool { return parseNumber(read(nfsdDir+"threads")) > 0 }
 
 // InGrace reports whether the server lets the clients of an NFS version, such as "3" or "4.1",
 // reclaim their locks. Each protocol skips its grace period if it knows of no clients.
@@ -117,10 +117,10 @@ func counters(name string) []string {
 	return strings.Fields(line)
 }
 
-// counted reports whether a counter in a line of the server's statistics is above zero.
-func counted(name string, column int) bool {
+// hasCounted reports whether a counter in a line of the server's statistics is above zero.
+func hasCounted(name string, column int) bool {
 	values := counters(name)
-	return len(values) > column && number(values[column]) > 0
+	return len(values) > column && parseNumber(values[column]) > 0
 }
 
 // Unmatched describes the clients that the server may have had since it was started, and that a
@@ -131,16 +131,16 @@ func Unmatched(maxIO uint64) (clients []string) {
 		getAttrColumn = 2
 	)
 
-	if counted("net", udpColumn) && strings.Contains(read(nfsdDir+"portlist"), "udp") {
+	if hasCounted("net", udpColumn) && strings.Contains(read(nfsdDir+"portlist"), "udp") {
 		clients = append(clients, "UDP")
 	}
-	if counted("proc2", getAttrColumn) {
+	if hasCounted("proc2", getAttrColumn) {
 		clients = append(clients, "NFSv2")
 	}
 	if strings.Contains(read(nfsdDir+"portlist"), "rdma") {
 		clients = append(clients, "RDMA")
 	}
-	if number(read(nfsdDir+"max_block_size")) > maxIO {
+	if parseNumber(read(nfsdDir+"max_block_size")) > maxIO {
 		clients = append(clients, "an rsize or wsize above "+strconv.FormatUint(maxIO, 10))
 	}
 	return clients

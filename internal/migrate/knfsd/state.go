@@ -20,14 +20,14 @@ import (
 	"holdfast/internal/wire/predecessor"
 )
 
-// defaultLease is the server's default lease time in seconds. It is also the least grace period,
-// because the clients of NFSv3 have no lease.
-const defaultLease = 90
+// defaultLeaseSeconds is the server's default lease time in seconds. It is also the least grace
+// period, because the clients of NFSv3 have no lease.
+const defaultLeaseSeconds = 90
 
 // file is a file as the kernel's tables of locks write it.
 type file struct {
 	device string
-	number uint64
+	ino    uint64
 }
 
 // Holdings is what the server's clients hold. It is exact only behind a closed Gate.
@@ -40,10 +40,10 @@ type Holdings struct {
 // ReadHoldings reads the server's tables.
 func ReadHoldings(ctx context.Context) (*Holdings, error) {
 	holdings := &Holdings{claims: map[string][]predecessor.Claim{}, lockers: map[file][]netip.Addr{}}
-	lease := uint32(number(read(nfsdDir + "nfsv4leasetime")))
+	lease := uint32(parseNumber(read(nfsdDir + "nfsv4leasetime")))
 	holdings.state = predecessor.State{
 		Stopped:      time.Now().UnixNano(),
-		GraceSeconds: max(defaultLease, lease),
+		GraceSeconds: max(defaultLeaseSeconds, lease),
 		LeaseSeconds: lease,
 	}
 
@@ -143,9 +143,9 @@ func (h *Holdings) addClient(info, states string) {
 func (h *Holdings) addStates(addr netip.Addr, states string) {
 	for _, match := range stateLine.FindAllStringSubmatch(states, -1) {
 		kind, access, deny := match[1], match[2], match[3]
-		held := file{device: match[4], number: number(match[5])}
+		held := file{device: match[4], ino: parseNumber(match[5])}
 
-		claim := predecessor.Claim{Number: held.number, Client: addr}
+		claim := predecessor.Claim{Number: held.ino, Client: addr}
 		switch {
 		case kind == "lock" && !slices.Contains(h.lockers[held], addr):
 			// This table lacks the ranges, so addLocks makes the claims from /proc/locks.
@@ -226,7 +226,7 @@ func ownerOf(pid string, locked file) owner {
 
 	// The process ID does not suffice, because some kernels show the one that a client has sent.
 	open, _ := filepath.Glob("/proc/" + pid + "/fdinfo/*")
-	fileID := fmt.Sprintf(" %s:%d ", locked.device, locked.number)
+	fileID := fmt.Sprintf(" %s:%d ", locked.device, locked.ino)
 	for _, info := range open {
 		if strings.Contains(read(info), fileID) {
 			return localOwner
@@ -241,8 +241,8 @@ func (h *Holdings) addLocks(locks string, monitored []netip.Addr, ownerOf func(p
 	for _, match := range lockLine.FindAllStringSubmatch(locks, -1) {
 		write := match[1] == "WRITE"
 		pid := match[2]
-		locked := file{device: match[3], number: number(match[4])}
-		offset := number(match[5])
+		locked := file{device: match[3], ino: parseNumber(match[4])}
+		offset := parseNumber(match[5])
 
 		// The threads of nfsd set the locks of NFSv4. One of unknown origin may also belong to any
 		// of the monitored NFSv3 clients.
@@ -258,7 +258,7 @@ func (h *Holdings) addLocks(locks string, monitored []netip.Addr, ownerOf func(p
 			client = candidates[0]
 		}
 
-		claim := predecessor.Lock(locked.number, client, offset, write)
+		claim := predecessor.Lock(locked.ino, client, offset, write)
 		h.claims[locked.device] = append(h.claims[locked.device], claim)
 	}
 }
@@ -326,7 +326,7 @@ type Connection struct {
 	Server netip.AddrPort `json:"server"`
 	Client netip.AddrPort `json:"client"`
 
-	unsent bool // some reply has not left yet
+	hasUnsentReply bool // some reply has not left yet
 }
 
 // Connections returns the connections to the server's NFS ports.
