@@ -22,7 +22,7 @@ func Example() {
 	spec.Exports = []client.Export{export}
 	spec.Address.Kind = client.AddressIP
 	if err := spec.Address.IP.UnmarshalText([]byte("10.0.0.50/24")); err != nil {
-		log.Fatal(err)
+		log.Fatal(err) //nolint:gocritic // Exiting closes the connection too.
 	}
 	if _, err := node.CreateVolume(ctx, api.VolumeRequest{Spec: spec}); err != nil {
 		log.Fatal(err)

@@ -117,7 +117,7 @@ func MayLast(status *api.Status) func(cluster.AlertKey) bool {
 		if volume == nil {
 			return false
 		}
-		unknown := unserved(volume) || volume.Safety == api.SafetyUnknown
+		unknown := isUnserved(volume) || volume.Safety == api.SafetyUnknown
 		return unknown || jobAlertMayLast(volume, key.Code)
 	}
 }

@@ -64,7 +64,7 @@ func majorityClock(all []wallClock) (reference wallClock, wrong []wallClock, ok 
 
 // differingClocks returns the clocks that differ from the given clock.
 func differingClocks(all []wallClock, from wallClock) []wallClock {
-	return slices.DeleteFunc(slices.Clone(all), func(c wallClock) bool { return !c.differs(from, clockWarning) })
+	return slices.DeleteFunc(slices.Clone(all), func(c wallClock) bool { return !c.differs(from, clockSkewLimit) })
 }
 
 // likelyTime returns the time of a status according to the majority of the nodes' clocks. Without a
@@ -98,6 +98,6 @@ func clocksDiffer(status *view, found func(api.Alert)) {
 	}
 }
 
-// clockWarning is the difference between clocks that raises an alert. Leases do not depend on
+// clockSkewLimit is the difference between clocks that raises an alert. Leases do not depend on
 // synchronized clocks, but file times, log timestamps and certificate expiry do.
-const clockWarning = time.Second
+const clockSkewLimit = time.Second

@@ -10,8 +10,8 @@ import (
 // missing answer is no evidence: the node may be slow or restarting, and an election may be under
 // way. TestDestructiveAdvice holds each such command against those look-alikes.
 
-// gone reports whether there is evidence that the named node is lost.
-func (s *view) gone(name string) bool {
+// isGone reports whether there is evidence that the named node is lost.
+func (s *view) isGone(name string) bool {
 	node := s.NodeNamed(name)
 	return node != nil && node.Gone()
 }
@@ -20,7 +20,7 @@ func (s *view) gone(name string) bool {
 // evidence of a loss.
 func (s *view) allGone(names []string) bool {
 	for _, name := range names {
-		if !s.gone(name) {
+		if !s.isGone(name) {
 			return false
 		}
 	}
@@ -72,7 +72,7 @@ func (s *view) majorityLost(volume *api.VolumeStatus) bool {
 		corrupt := damage != nil && damage.Corrupt
 
 		switch {
-		case s.gone(name) || slices.Contains(incomplete, name) || corrupt:
+		case s.isGone(name) || slices.Contains(incomplete, name) || corrupt:
 			lost++
 		case node != nil && !node.Responds():
 			// The node may be about to return with the latest data.

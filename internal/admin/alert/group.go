@@ -219,8 +219,8 @@ var groupFailed = eachGroup(func(_ *view, group *api.GroupStatus, found func(api
 	}
 })
 
-// groupVolumeDown describes the group of a volume that is not being served.
-func groupVolumeDown(group *api.GroupStatus) string {
+// groupVolumeDownText describes the group of a volume that is not being served.
+func groupVolumeDownText(group *api.GroupStatus) string {
 	switch group.State {
 	case api.GroupOff:
 		return "it is not being served because group " + group.Name + " was stopped"

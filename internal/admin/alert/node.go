@@ -74,7 +74,7 @@ func nodeIsolated(status *view, found func(api.Alert)) {
 
 	var down []string
 	for i := range status.Volumes {
-		if unserved(&status.Volumes[i]) {
+		if isUnserved(&status.Volumes[i]) {
 			down = append(down, status.Volumes[i].Name)
 		}
 	}
@@ -97,7 +97,7 @@ func nodeIsolated(status *view, found func(api.Alert)) {
 // holdsUnserved reports whether a node is a member of a volume that is not being served.
 func holdsUnserved(status *view, node string) bool {
 	return slices.ContainsFunc(status.Volumes, func(v api.VolumeStatus) bool {
-		return unserved(&v) && slices.Contains(v.Members, node)
+		return isUnserved(&v) && slices.Contains(v.Members, node)
 	})
 }
 

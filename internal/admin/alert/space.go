@@ -99,8 +99,8 @@ func fullNodes(volume *api.VolumeStatus) []string {
 	return volume.Space.LowNodes
 }
 
-// freeUp returns the advice for a lack of disk space.
-func freeUp(volume *api.VolumeStatus) string {
+// freeSpaceRemedy returns the advice for a lack of disk space.
+func freeSpaceRemedy(volume *api.VolumeStatus) string {
 	const (
 		mib             = 1 << 20
 		maxSuggestedMiB = 1024
@@ -127,7 +127,7 @@ var volumeFull = eachDisk(fullNodes, func(volume *api.VolumeStatus, nodes []stri
 	disks := plural(nodes, "the disk of node ", "the disks of nodes ") + api.List(nodes)
 	alert := api.Alert{
 		Text:   "clients cannot write because " + disks + plural(nodes, " is", " are") + " full",
-		Remedy: freeUp(volume),
+		Remedy: freeSpaceRemedy(volume),
 		Detail: fmt.Sprintf("Node %s has %s free, and the reserve is %s. Volume %s uses %s, and `du -x` shows the rest",
 			volume.Space.Node, humanize.IBytes(volume.Space.FreeBytes), humanize.IBytes(volume.Space.ReserveBytes),
 			volume.Name, humanize.IBytes(volume.UsedBytes)),
@@ -171,7 +171,7 @@ var nearlyFull = eachDisk(nearlyFullNodes, func(volume *api.VolumeStatus, _ []st
 	return api.Alert{
 		Text: fmt.Sprintf("the disk of node %s is nearly full, so clients can write only %s more",
 			space.Node, humanize.IBytes(writable)),
-		Remedy: freeUp(volume),
+		Remedy: freeSpaceRemedy(volume),
 	}
 })
 

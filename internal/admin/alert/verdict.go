@@ -89,7 +89,7 @@ func (s *view) riskSummary(volumes []string) string {
 	}
 
 	ending := " or lose the latest data."
-	if s.onTwoDisks() {
+	if s.riskyVolumesHaveTwoCopies() {
 		ending = " until a node returns."
 	}
 
@@ -132,8 +132,8 @@ func (s *view) healthySummary() string {
 	return "all volumes are safe and served. Nothing to do."
 }
 
-// onTwoDisks reports whether every volume at risk has its latest data on two disks.
-func (s *view) onTwoDisks() bool {
+// riskyVolumesHaveTwoCopies reports whether every volume at risk has its latest data on two disks.
+func (s *view) riskyVolumesHaveTwoCopies() bool {
 	for i := range s.Volumes {
 		volume := &s.Volumes[i]
 		onOneDisk := volume.OneCopy || count(volume.Replicas, isCurrent) < 2
@@ -187,15 +187,16 @@ func (s *view) volumesWith(severity api.Severity) []string {
 	return names
 }
 
-// maxNamed is the number of volumes up to which a verdict names them. The alerts name them all.
-const maxNamed = 4
+// maxNamedVolumes is the number of volumes up to which a verdict names them. The alerts name them
+// all.
+const maxNamedVolumes = 4
 
 // volumesText returns a phrase for the named volumes, or "" if there are none.
 func volumesText(names []string) string {
 	switch {
 	case len(names) == 0:
 		return ""
-	case len(names) > maxNamed:
+	case len(names) > maxNamedVolumes:
 		return fmt.Sprintf("%d volumes", len(names))
 	}
 	return plural(names, "volume ", "volumes ") + api.List(names)
@@ -212,9 +213,10 @@ func (s *view) singleCopyVolumes() []string {
 
 		// A volume on a failover group's storage always has Copies set to 1, because redundancy is
 		// up to that storage. It is listed only if the group has no second node.
+		onNodesOwnDisk := volume.Group == ""
 		group := s.GroupOf(volume)
-		groupHasOneNode := group != nil && len(group.Nodes) == 1
-		if volume.Group == "" || groupHasOneNode {
+		onSingleNodeGroup := group != nil && len(group.Nodes) == 1
+		if onNodesOwnDisk || onSingleNodeGroup {
 			names = append(names, volume.Name)
 		}
 	}

@@ -51,8 +51,8 @@ func nodesWithFault(volume *api.VolumeStatus, kind api.FaultKind) []string {
 	return nodes
 }
 
-// unserved reports whether no node is known to be serving the volume.
-func unserved(volume *api.VolumeStatus) bool {
+// isUnserved reports whether no node is known to be serving the volume.
+func isUnserved(volume *api.VolumeStatus) bool {
 	leadsWithoutServing := volume.Role == "leader" && !volume.Serving
 	return volume.Leader == "" || leadsWithoutServing
 }
@@ -116,7 +116,7 @@ func (s *view) unreachableCopies(volume *api.VolumeStatus) []string {
 // filesGone reports volumes that are not being served while the files of some copies are missing.
 var filesGone = eachVolume(func(status *view, volume *api.VolumeStatus, found func(api.Alert)) {
 	gone := nodesWithFault(volume, api.FaultFilesGone)
-	if !unserved(volume) || len(gone) == 0 {
+	if !isUnserved(volume) || len(gone) == 0 {
 		return
 	}
 
@@ -176,7 +176,7 @@ func awaitedDataNode(status *view, volume *api.VolumeStatus) *api.NodeStatus {
 // latestDataUnreachable reports volumes that wait for the one node that may have their latest data.
 var latestDataUnreachable = eachVolume(func(status *view, volume *api.VolumeStatus, found func(api.Alert)) {
 	awaited := awaitedDataNode(status, volume)
-	if !unserved(volume) || awaited == nil || status.hasAlert(volume.Name, api.SeverityDown) {
+	if !isUnserved(volume) || awaited == nil || status.hasAlert(volume.Name, api.SeverityDown) {
 		return
 	}
 
@@ -195,7 +195,7 @@ var latestDataUnreachable = eachVolume(func(status *view, volume *api.VolumeStat
 // volumeDown reports volumes that are not being served, unless an earlier rule has given a more
 // specific reason. An isolated node cannot know whether they are.
 var volumeDown = eachVolume(func(status *view, volume *api.VolumeStatus, found func(api.Alert)) {
-	if !unserved(volume) || status.isolated || status.hasAlert(volume.Name, api.SeverityDown) {
+	if !isUnserved(volume) || status.isolated || status.hasAlert(volume.Name, api.SeverityDown) {
 		return
 	}
 
@@ -205,7 +205,7 @@ var volumeDown = eachVolume(func(status *view, volume *api.VolumeStatus, found f
 		Remedy: status.startMembers(volume), Detail: recoveryAdvice(status, volume),
 	}
 	if group := status.GroupOf(volume); group != nil {
-		alert.Text = groupVolumeDown(group)
+		alert.Text = groupVolumeDownText(group)
 		alert.Detail = groupCause(group)
 		alert.Remedy, alert.NamesCause = status.groupRemedy(group)
 	} else if away := status.unreachableCopies(volume); len(away) == 1 {
@@ -217,7 +217,7 @@ var volumeDown = eachVolume(func(status *view, volume *api.VolumeStatus, found f
 // volumeTakeover reports volumes that have been unserved too briefly for volumeDown, as during an
 // election.
 var volumeTakeover = eachVolume(func(status *view, volume *api.VolumeStatus, found func(api.Alert)) {
-	if unserved(volume) && !status.isolated && !status.hasAlert(volume.Name, api.SeverityDown) {
+	if isUnserved(volume) && !status.isolated && !status.hasAlert(volume.Name, api.SeverityDown) {
 		found(api.Alert{
 			For:    volume.UnservedFor,
 			Text:   "its leader is changing, so clients are briefly paused",
@@ -228,7 +228,7 @@ var volumeTakeover = eachVolume(func(status *view, volume *api.VolumeStatus, fou
 
 // leaderUnreachable reports volumes that have a leader from which the queried node got no status.
 var leaderUnreachable = eachVolume(func(status *view, volume *api.VolumeStatus, found func(api.Alert)) {
-	if volume.Safety == api.SafetyUnknown && !unserved(volume) && !status.isolated {
+	if volume.Safety == api.SafetyUnknown && !isUnserved(volume) && !status.isolated {
 		found(api.Alert{
 			Node:   volume.Leader,
 			Text:   "this node cannot reach its leader, node " + volume.Leader,
@@ -244,7 +244,7 @@ var requestsWait = eachVolume(func(_ *view, volume *api.VolumeStatus, found func
 	}
 
 	remedy := "Check the disk of node " + volume.Leader + " and why no other copy can take over"
-	if volume.Group != "" {
+	if onGroupStorage := volume.Group != ""; onGroupStorage {
 		remedy = "Check the storage of group " + volume.Group + " on node " + volume.Leader
 	}
 
@@ -344,7 +344,7 @@ func servesClientsAt(volume *api.VolumeStatus, address string) bool {
 // addressUnanswered raises an alert if all recent probes of an address have failed.
 var addressUnanswered = eachVolume(func(status *view, volume *api.VolumeStatus, found func(api.Alert)) {
 	probe := failedProbe(volume)
-	if probe == nil || unserved(volume) || status.hasAlert(volume.Name, api.SeverityDown) {
+	if probe == nil || isUnserved(volume) || status.hasAlert(volume.Name, api.SeverityDown) {
 		return
 	}
 
@@ -506,7 +506,7 @@ func replicaDamaged(status *view, found func(api.Alert)) {
 // damageAlert describes a damaged copy. The remedy depends on whether it will be rebuilt
 // automatically.
 func (s *view) damageAlert(volume *api.VolumeStatus, fault *api.Fault) api.Alert {
-	if volume.Group != "" {
+	if onGroupStorage := volume.Group != ""; onGroupStorage {
 		return api.Alert{
 			Severity: api.SeverityRisk,
 			Text:     "its only copy is damaged or cannot be opened",
@@ -527,7 +527,7 @@ func (s *view) damageAlert(volume *api.VolumeStatus, fault *api.Fault) api.Alert
 	}
 
 	followerIsMoving := fault.Moving && fault.Node != volume.Leader
-	if followerIsMoving && !unserved(volume) {
+	if followerIsMoving && !isUnserved(volume) {
 		adviseDuringMove(&alert, volume, fault.Node)
 		return alert
 	}
@@ -536,16 +536,18 @@ func (s *view) damageAlert(volume *api.VolumeStatus, fault *api.Fault) api.Alert
 		return alert
 	}
 
+	rebuiltRecently := !fault.Rebuilt.IsZero()
+	inMaintenance := s.Maintenance != ""
 	switch {
 	case fault.Node == volume.Leader:
 		// Waiting may not help, because a damaged leader cannot send a full copy.
 		alert.Remedy = "Start any node that is down, and if no other copy catches up, see \"A damaged copy still " +
 			"leads\" in the manual"
-	case !fault.Rebuilt.IsZero():
+	case rebuiltRecently:
 		alert.Remedy = "Replace its disk, or rebuild the copy again with " + repairCommand(volume, fault.Node)
 		alert.Detail += ". It was already rebuilt automatically on " + date(fault.Rebuilt) +
 			", which happens at most once a week, because a disk that keeps corrupting data needs an administrator"
-	case s.Maintenance == "":
+	case !inMaintenance:
 		// During maintenance nothing is rebuilt automatically, so the manual remedy would stand.
 		alert.Remedy = "Check the disk, and wait until all other copies are healthy and in sync, " +
 			"when the copy is rebuilt automatically"
@@ -587,7 +589,7 @@ func (s *view) failedDiskRemedy(volume *api.VolumeStatus, nodes ...string) strin
 // served, filesGone reports them instead.
 var replicaFilesGone = eachVolume(func(_ *view, volume *api.VolumeStatus, found func(api.Alert)) {
 	gone := nodesWithFault(volume, api.FaultFilesGone)
-	if len(gone) == 0 || unserved(volume) {
+	if len(gone) == 0 || isUnserved(volume) {
 		return
 	}
 
@@ -646,7 +648,7 @@ func incompleteCopies(status *view, kind api.FaultKind, whatHappened string, fou
 				Text:     "the copy on node " + fault.Node + whatHappened,
 				Remedy:   "Wait for it to catch up, after which it counts again",
 			}
-			if unserved(volume) {
+			if isUnserved(volume) {
 				alert.Severity = api.SeverityDown
 				alert.Remedy = status.startMembers(volume)
 				alert.Detail = sentences("The volume is waiting for a node that may have that data",
@@ -787,9 +789,10 @@ var replicaBehind = eachVolume(func(_ *view, volume *api.VolumeStatus, found fun
 // indicate.
 var volumeWeak = eachVolume(func(status *view, volume *api.VolumeStatus, found func(api.Alert)) {
 	noSuccessor := lists.Find(volume.Faults, func(f *api.Fault) bool { return f.Kind == api.FaultNoSuccessor })
+	onGroupStorage := volume.Group != ""
 
 	switch {
-	case volume.Safety == api.SafetyNone && volume.Group != "":
+	case volume.Safety == api.SafetyNone && onGroupStorage:
 		group := cmp.Or(status.GroupOf(volume), &api.GroupStatus{})
 		found(api.Alert{
 			Severity:   api.SeverityRisk,
@@ -810,15 +813,15 @@ var volumeWeak = eachVolume(func(status *view, volume *api.VolumeStatus, found f
 		found(api.Alert{
 			Severity: api.SeverityRisk,
 			Text:     "it is missing a copy or a vote, so another failure would stop it or lose the latest data",
-			Remedy:   awaitCopies(volume),
+			Remedy:   awaitCopiesRemedy(volume),
 		})
 	case volume.Safety == api.SafetyReduced && !status.hasAlert(volume.Name, api.SeverityReduced):
-		found(api.Alert{Text: "it is missing a copy, or its copies are being moved", Remedy: awaitCopies(volume)})
+		found(api.Alert{Text: "it is missing a copy, or its copies are being moved", Remedy: awaitCopiesRemedy(volume)})
 	}
 })
 
-// awaitCopies returns the remedy for a volume whose members are not all in sync.
-func awaitCopies(volume *api.VolumeStatus) string {
+// awaitCopiesRemedy returns the remedy for a volume whose members are not all in sync.
+func awaitCopiesRemedy(volume *api.VolumeStatus) string {
 	var late []string
 	for _, name := range volume.Members {
 		inSync := slices.ContainsFunc(volume.Replicas, func(replica api.ReplicaStatus) bool {

@@ -52,8 +52,9 @@ func Events(state *cluster.State, last, now []cluster.AlertKey, status *api.Stat
 	}
 
 	mayLast := alert.MayLast(status)
+	isFirstCheck := last == nil
 	for _, key := range state.Alerts {
-		absentTwice := last != nil && !slices.Contains(now, key) && !slices.Contains(last, key)
+		absentTwice := !isFirstCheck && !slices.Contains(now, key) && !slices.Contains(last, key)
 		if key.Code == api.AlertClientsHeld || !absentTwice || mayLast(key) {
 			continue
 		}

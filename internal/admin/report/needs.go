@@ -13,7 +13,8 @@ func HurtByStandby(status *api.Status, node string) []string {
 	var hurt []string
 	for i := range status.Volumes {
 		volume := &status.Volumes[i]
-		if volume.Group == "" && volume.Leader == node && !hasEligible(status, volume) {
+		onNodesOwnDisks := volume.Group == ""
+		if onNodesOwnDisks && volume.Leader == node && !hasEligible(status, volume) {
 			hurt = append(hurt, volume.Name)
 		}
 	}
@@ -67,7 +68,8 @@ func hurtByLoss(status *api.Status, node string, away func(node string) bool) []
 	hurt := HurtByStandby(status, node)
 	for i := range status.Volumes {
 		volume := &status.Volumes[i]
-		if volume.Group == "" && losesQuorum(status, volume, node, away) && !slices.Contains(hurt, volume.Name) {
+		onNodesOwnDisks := volume.Group == ""
+		if onNodesOwnDisks && losesQuorum(status, volume, node, away) && !slices.Contains(hurt, volume.Name) {
 			hurt = append(hurt, volume.Name)
 		}
 	}

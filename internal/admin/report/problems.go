@@ -14,8 +14,8 @@ import (
 type Problems struct {
 	log *slog.Logger
 
-	mu   sync.Mutex
-	open map[string]problem // by setting
+	mu         sync.Mutex
+	unresolved map[string]problem // by setting
 }
 
 type problem struct {
@@ -26,7 +26,7 @@ type problem struct {
 
 // NewProblems returns an empty Problems that logs when a problem appears and when it is resolved.
 func NewProblems(log *slog.Logger) *Problems {
-	return &Problems{log: log, open: make(map[string]problem)}
+	return &Problems{log: log, unresolved: make(map[string]problem)}
 }
 
 // Note records the result of applying a setting: err explains why the setting is not in effect, and
@@ -36,15 +36,15 @@ func (p *Problems) Note(kind api.FaultKind, setting string, err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 
-	old, known := p.open[setting]
+	old, known := p.unresolved[setting]
 	switch {
 	case err == nil && known:
-		delete(p.open, setting)
+		delete(p.unresolved, setting)
 		p.log.Info("problem with a setting is resolved", "setting", setting)
 	case err != nil && known:
-		p.open[setting] = problem{kind: kind, detail: err.Error(), since: old.since}
+		p.unresolved[setting] = problem{kind: kind, detail: err.Error(), since: old.since}
 	case err != nil:
-		p.open[setting] = problem{kind: kind, detail: err.Error(), since: time.Now()}
+		p.unresolved[setting] = problem{kind: kind, detail: err.Error(), since: time.Now()}
 		p.log.Warn("a setting is not in effect; retrying", "setting", setting, "err", err)
 	}
 }
@@ -58,7 +58,7 @@ func (p *Problems) Faults(node string) []api.Fault {
 	defer p.mu.Unlock()
 
 	var all []api.Fault
-	for setting, open := range p.open {
+	for setting, open := range p.unresolved {
 		// A duration of 0 would mean that it is unknown, which raises an alert at once.
 		age := max(time.Since(open.since), time.Nanosecond)
 		all = append(all, api.Fault{Kind: open.kind, Node: node, Setting: setting, Detail: open.detail, For: age})

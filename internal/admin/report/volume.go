@@ -17,7 +17,7 @@ func Safety(live *api.VolumeStatus, volume *cluster.Volume, pair bool) api.Safet
 			continue
 		}
 		voters++
-		if counts(&replica) {
+		if countsForMajority(&replica) {
 			up++
 			if !replica.Witness {
 				copies++
@@ -48,8 +48,9 @@ func Safety(live *api.VolumeStatus, volume *cluster.Volume, pair bool) api.Safet
 	return api.SafetyFull
 }
 
-// counts reports whether a replica responds and is recent enough to take part in a majority.
-func counts(replica *api.ReplicaStatus) bool {
+// countsForMajority reports whether a replica responds and is recent enough to take part in a
+// majority.
+func countsForMajority(replica *api.ReplicaStatus) bool {
 	// A Behind of 0 gives no age, so it does not show that the replica is recent.
 	slightlyBehind := !replica.FullCopy && replica.Behind != 0 && replica.Behind < alert.MaxLag
 	recent := replica.InSync || slightlyBehind || replica.Witness
@@ -84,10 +85,10 @@ func downgradeWithoutSuccessor(status *api.Status) {
 	}
 }
 
-// unable reports whether a replica could not serve clients even as a last resort. It ignores
+// cannotServe reports whether a replica could not serve clients even as a last resort. It ignores
 // whether the replica is catching up, because Safety handles that case and allows a lag of a few
 // seconds.
-func unable(replica *api.ReplicaStatus) bool {
+func cannotServe(replica *api.ReplicaStatus) bool {
 	disqualifies := func(reason api.Reason) bool {
 		return reason.Effect == api.EffectUnable && reason.Code != api.ReasonCatchingUp
 	}
@@ -96,7 +97,7 @@ func unable(replica *api.ReplicaStatus) bool {
 
 // allUnable reports whether the volume has other replicas and none of them could serve its clients.
 func allUnable(volume *api.VolumeStatus) bool {
-	ableFollower := func(r api.ReplicaStatus) bool { return r.Node != volume.Leader && !unable(&r) }
+	ableFollower := func(r api.ReplicaStatus) bool { return r.Node != volume.Leader && !cannotServe(&r) }
 	return len(volume.Replicas) > 1 && !slices.ContainsFunc(volume.Replicas, ableFollower)
 }
 
@@ -124,7 +125,7 @@ func hasSuccessor(volume *api.VolumeStatus, cut map[[2]string]bool) bool {
 				votes++
 			}
 		}
-		return !unable(&candidate) && votes >= majority
+		return !cannotServe(&candidate) && votes >= majority
 	})
 }
 

@@ -11,17 +11,17 @@ import (
 // WhatIf predicts what happens if the given nodes fail at once. Like Safety, it does not count on a
 // replica that is far behind.
 func WhatIf(status *api.Status, without []string) api.WhatIf {
-	scenario := loss{Status: status, nodes: without}
+	scenario := loss{Status: status, lostNodes: without}
 	prediction := api.WhatIf{Without: without, Volumes: []api.Outcome{}, Groups: []api.Outcome{}}
 
 	for i := range status.Volumes {
-		result := scenario.volume(&status.Volumes[i])
+		result := scenario.volumeOutcome(&status.Volumes[i])
 		result.Name = status.Volumes[i].Name
 		prediction.Volumes = append(prediction.Volumes, result)
 	}
 
 	for i := range status.Groups {
-		result := scenario.group(&status.Groups[i])
+		result := scenario.groupOutcome(&status.Groups[i])
 		result.Name = status.Groups[i].Name
 		prediction.Groups = append(prediction.Groups, result)
 	}
@@ -46,7 +46,7 @@ func Tolerance(status *api.Status) *api.Tolerance {
 	}
 
 	// If nothing stops even without all nodes, nothing is running.
-	if !stops(status, names) {
+	if !stopsAnything(status, names) {
 		return nil
 	}
 
@@ -59,7 +59,7 @@ func Tolerance(status *api.Status) *api.Tolerance {
 	allHaveZones := zones[""] == nil
 	tolerance.Zone = len(zones) > 1 && allHaveZones
 	for _, nodes := range zones {
-		tolerance.Zone = tolerance.Zone && !stops(status, nodes)
+		tolerance.Zone = tolerance.Zone && !stopsAnything(status, nodes)
 	}
 	return tolerance
 }
@@ -68,7 +68,7 @@ func Tolerance(status *api.Status) *api.Tolerance {
 // others, in addition to the nodes in lost.
 func anyStops(status *api.Status, lost, others []string, count int) bool {
 	if count == 0 {
-		return stops(status, lost)
+		return stopsAnything(status, lost)
 	}
 	for i, name := range others {
 		if anyStops(status, append(lost, name), others[i+1:], count-1) {
@@ -78,32 +78,33 @@ func anyStops(status *api.Status, lost, others []string, count int) bool {
 	return false
 }
 
-// stops reports whether any volume or group stops without the lost nodes.
-func stops(status *api.Status, lost []string) bool {
-	scenario := loss{Status: status, nodes: lost}
-	volumeStops := func(v api.VolumeStatus) bool { return scenario.volume(&v).Fate == api.FateStops }
-	groupStops := func(g api.GroupStatus) bool { return scenario.group(&g).Fate == api.FateStops }
+// stopsAnything reports whether any volume or group stops without the lost nodes.
+func stopsAnything(status *api.Status, lost []string) bool {
+	scenario := loss{Status: status, lostNodes: lost}
+	volumeStops := func(v api.VolumeStatus) bool { return scenario.volumeOutcome(&v).Fate == api.FateStops }
+	groupStops := func(g api.GroupStatus) bool { return scenario.groupOutcome(&g).Fate == api.FateStops }
 	return slices.ContainsFunc(status.Volumes, volumeStops) || slices.ContainsFunc(status.Groups, groupStops)
 }
 
 // loss is a cluster with some nodes assumed to have failed.
 type loss struct {
 	*api.Status
-	nodes []string
+	lostNodes []string
 }
 
-// has reports whether the node is assumed to have failed.
-func (l loss) has(node string) bool { return slices.Contains(l.nodes, node) }
+// isLost reports whether the node is assumed to have failed.
+func (l loss) isLost(node string) bool { return slices.Contains(l.lostNodes, node) }
 
-// alone reports whether one node of a pair survives and can continue without the other.
-func (l loss) alone() bool {
+// pairContinuesAlone reports whether one node of a pair survives and can continue without the
+// other.
+func (l loss) pairContinuesAlone() bool {
 	if !l.Quorum.Pair {
 		return false
 	}
 
 	return slices.ContainsFunc(l.Nodes, func(node api.NodeStatus) bool {
 		unready := slices.ContainsFunc(node.Faults, func(f api.Fault) bool { return f.Kind == api.FaultPairUnready })
-		return !l.has(node.Name) && responds(node.State) && !unready
+		return !l.isLost(node.Name) && responds(node.State) && !unready
 	})
 }
 
@@ -113,13 +114,13 @@ func outcome(fate api.Fate, text string) api.Outcome { return api.Outcome{Fate: 
 
 var unaffected = outcome(api.FateUnaffected, "is not affected")
 
-// volume predicts what happens to a volume.
-func (l loss) volume(volume *api.VolumeStatus) api.Outcome {
+// volumeOutcome predicts what happens to a volume.
+func (l loss) volumeOutcome(volume *api.VolumeStatus) api.Outcome {
 	if !volume.Serving || volume.Down {
 		return outcome(api.FateUnknown, "is not known to be served now")
 	}
 	if group := l.GroupOf(volume); group != nil {
-		return l.group(group)
+		return l.groupOutcome(group)
 	}
 
 	var voters, votes int
@@ -131,12 +132,12 @@ func (l loss) volume(volume *api.VolumeStatus) api.Outcome {
 			continue
 		}
 		voters++
-		if !counts(replica) {
+		if !countsForMajority(replica) {
 			continue
 		}
 
 		switch {
-		case l.has(replica.Node):
+		case l.isLost(replica.Node):
 			affected = true
 		case replica.Witness:
 			votes++
@@ -144,7 +145,7 @@ func (l loss) volume(volume *api.VolumeStatus) api.Outcome {
 			// While OneCopy is set, only the leader has the newest data.
 			votes++
 			copies = append(copies, replica.Node)
-			if !unable(replica) {
+			if !cannotServe(replica) {
 				successors = append(successors, replica.Node)
 			}
 		}
@@ -152,13 +153,13 @@ func (l loss) volume(volume *api.VolumeStatus) api.Outcome {
 
 	// Without a majority only a pair can continue, by fencing its other node.
 	needsFencing := votes <= voters/2
-	leaderSurvives := !l.has(volume.Leader)
+	leaderSurvives := !l.isLost(volume.Leader)
 	switch {
 	case !affected:
 		return unaffected
 	case len(copies) == 0:
 		return outcome(api.FateStops, "stops until a node returns, because no other node has its newest data")
-	case needsFencing && !l.alone():
+	case needsFencing && !l.pairContinuesAlone():
 		return outcome(api.FateStops, "stops until a node returns, because too few nodes are left for a majority")
 	case leaderSurvives && needsFencing:
 		return outcome(api.FateContinues,
@@ -200,18 +201,18 @@ func either(names []string) string {
 	return strings.Replace(api.List(names), " and ", " or ", 1) // Node names have no spaces.
 }
 
-// group predicts what happens to a failover group.
-func (l loss) group(group *api.GroupStatus) api.Outcome {
+// groupOutcome predicts what happens to a failover group.
+func (l loss) groupOutcome(group *api.GroupStatus) api.Outcome {
 	votes := 0
 	for _, voter := range l.Quorum.Voters {
-		if responds(voter.State) && !l.has(voter.Node) {
+		if responds(voter.State) && !l.isLost(voter.Node) {
 			votes++
 		}
 	}
 
 	successors := slices.Clone(group.EligibleNodes)
-	successors = slices.DeleteFunc(successors, func(node string) bool { return l.has(node) || node == group.Node })
-	holderSurvives := !l.has(group.Node)
+	successors = slices.DeleteFunc(successors, func(node string) bool { return l.isLost(node) || node == group.Node })
+	holderSurvives := !l.isLost(group.Node)
 	fencingBroken := group.Guard == api.GuardFencing && group.FencingProblem != ""
 
 	switch {
@@ -223,9 +224,9 @@ func (l loss) group(group *api.GroupStatus) api.Outcome {
 		return outcome(api.FateStops, "stops, because its group is unmanaged")
 	case group.State != api.GroupRunning:
 		return outcome(api.FateUnknown, "is not known to be running now")
-	case votes < l.Quorum.Majority && !l.alone():
+	case votes < l.Quorum.Majority && !l.pairContinuesAlone():
 		return outcome(api.FateStops, "stops until a node returns, because too few nodes are left for a majority")
-	case holderSurvives && slices.ContainsFunc(group.EligibleNodes, l.has):
+	case holderSurvives && slices.ContainsFunc(group.EligibleNodes, l.isLost):
 		// The group keeps its node, but loses one that could take over.
 		return outcome(api.FateContinues, "continues on node "+group.Node)
 	case holderSurvives:

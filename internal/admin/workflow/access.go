@@ -59,8 +59,8 @@ func (a Access) Tokens(ctx context.Context, _ api.None) ([]api.Token, error) {
 	return all, nil
 }
 
-// leaderlessLong is how long the cluster must be without a leader to rule out a normal election.
-const leaderlessLong = 3 * time.Second
+// electionGrace is how long the cluster must be without a leader to rule out a normal election.
+const electionGrace = 3 * time.Second
 
 // CreateToken creates a join token. It refuses to replace a node that responds or may have the only
 // copy of recent data, unless the request is forced.
@@ -76,7 +76,7 @@ func (a Access) CreateToken(ctx context.Context, request api.TokenRequest) (resu
 	if err != nil {
 		return result, err
 	}
-	if status.Quorum.Leaderless > leaderlessLong+status.ElectionSlack {
+	if status.Quorum.Leaderless > electionGrace+status.ElectionSlack {
 		return result, errNoLeaderToReplace(status)
 	}
 	if !request.Force {
@@ -87,7 +87,7 @@ func (a Access) CreateToken(ctx context.Context, request api.TokenRequest) (resu
 
 	request.Role = old.Role
 	result, err = a.Issuer.Token(ctx, callerName(ctx), request)
-	result.Address = cmp.Or(joinAt(status, old.Name), result.Address)
+	result.Address = cmp.Or(joinAddress(status, old.Name), result.Address)
 	if request.Force && isRunning(old) {
 		result.Warnings = []string{
 			fmt.Sprintf("node %s is still responding: once a machine joins with this token, "+
@@ -124,14 +124,14 @@ func (a Access) CheckLost(ctx context.Context, name string) error {
 		return conflict("node %s is still responding: to remove it, use `holdfast node remove %[1]s`, "+
 			"which moves its data first. To replace it anyway, stop it or add --force", name)
 	case node.Role == string(cluster.RoleData):
-		return a.mayReplace(ctx, name)
+		return a.checkReplaceable(ctx, name)
 	}
 	return nil
 }
 
-// joinAt returns another node's address for the replacement to join at, if the responding node is
-// the node being replaced. Otherwise it returns "", which means the responding node.
-func joinAt(status *api.Status, replaced string) string {
+// joinAddress returns another node's address for the replacement to join at, if the responding node
+// is the node being replaced. Otherwise it returns "", which means the responding node.
+func joinAddress(status *api.Status, replaced string) string {
 	if status.Node != replaced {
 		return ""
 	}
@@ -147,12 +147,13 @@ func joinAt(status *api.Status, replaced string) string {
 	return ""
 }
 
-// leaderPolls is how many consecutive polls mayReplace waits for a volume to get a leader. A
+// leaderPolls is how many consecutive polls checkReplaceable waits for a volume to get a leader. A
 // takeover normally takes less than a second.
 const leaderPolls = 25
 
-// mayReplace returns an error if the given node may hold the only copy of a volume's latest data.
-func (a Access) mayReplace(ctx context.Context, node string) error {
+// checkReplaceable returns an error if the given node may hold the only copy of a volume's latest
+// data.
+func (a Access) checkReplaceable(ctx context.Context, node string) error {
 	polls := 0
 	began := time.Now()
 

@@ -80,9 +80,10 @@ func automaticRebuild(
 // rebuildableFault returns a fault that justifies an automatic rebuild, and the reason in words. It
 // returns nil if the volume has no such fault.
 func rebuildableFault(status *api.Status, volume *cluster.Volume, live *api.VolumeStatus) (*api.Fault, string) {
-	// Rebuilt is set if the last automatic rebuild is too recent to allow another.
 	for i := range live.Faults {
-		if fault := &live.Faults[i]; fault.Corrupt && fault.Rebuilt.IsZero() {
+		fault := &live.Faults[i]
+		rebuiltRecently := !fault.Rebuilt.IsZero()
+		if fault.Corrupt && !rebuiltRecently {
 			return fault, "its metadata or log is damaged"
 		}
 	}
@@ -115,9 +116,9 @@ func isLostLearner(status *api.Status, volume *cluster.Volume, live *api.VolumeS
 	})
 }
 
-// doubts are the faults that leave it open whether a replica has all of its volume's data and can
-// keep it.
-var doubts = []api.FaultKind{
+// doubtfulFaults are the faults that leave it open whether a replica has all of its volume's data
+// and can keep it.
+var doubtfulFaults = []api.FaultKind{
 	api.FaultDamaged, api.FaultFilesGone, api.FaultRolledBack, api.FaultPowerLost, api.FaultAhead, api.FaultNoSpace,
 	api.FaultDiskHangs, api.FaultDiskFull,
 }
@@ -147,7 +148,7 @@ func othersHealthy(
 			// The bad replica matters only if it has data that the others lack.
 			return fault.Kind == api.FaultAhead
 		}
-		return slices.Contains(doubts, fault.Kind)
+		return slices.Contains(doubtfulFaults, fault.Kind)
 	}
 	if slices.ContainsFunc(live.Faults, inDoubt) {
 		return false

@@ -24,6 +24,7 @@ func (w Volumes) checkBackups(
 	ctx context.Context, state *cluster.State, request *api.VolumeRequest, change *api.Change,
 ) error {
 	old := state.Volume(request.Spec.Name)
+	volumeExists := old != nil
 	if request.TakeOver != "" {
 		if err := w.checkTakeOver(ctx, state, request); err != nil {
 			return err
@@ -46,7 +47,7 @@ func (w Volumes) checkBackups(
 		switch {
 		case err != nil && takeOver:
 			return conflict("%s cannot continue the repository: %v", subject, err)
-		case err != nil && old != nil:
+		case err != nil && volumeExists:
 			return conflict("nothing was changed, because %s could not run: %v. To skip this check, add --force",
 				subject, err)
 		case err != nil:

@@ -89,7 +89,8 @@ func (w Volumes) setExport(ctx context.Context, set *cluster.SetExport) (api.Cha
 		return api.Change{}, err
 	}
 
-	unchanged := set.Export != nil && len(volume.Spec.DiffExport(set.Path, set.Export)) == 0
+	removes := set.Export == nil
+	unchanged := !removes && len(volume.Spec.DiffExport(set.Path, set.Export)) == 0
 	if unchanged {
 		return api.Change{Revision: state.Revision}, nil
 	}
@@ -98,7 +99,8 @@ func (w Volumes) setExport(ctx context.Context, set *cluster.SetExport) (api.Cha
 
 // checkExport checks a change to one export against the configuration and the volume's datasets.
 func (w Volumes) checkExport(ctx context.Context, spec *config.VolumeSpec, set *cluster.SetExport) error {
-	if set.Export != nil {
+	removes := set.Export == nil
+	if !removes {
 		if err := set.Export.Validate(); err != nil {
 			return invalid("export %s: %v", set.Path, err)
 		}
@@ -107,7 +109,7 @@ func (w Volumes) checkExport(ctx context.Context, spec *config.VolumeSpec, set *
 		old := spec.Export(set.Path)
 		scheduleChanges := old == nil || old.Snapshots != schedule
 		if schedule.LockedUntil != "" && scheduleChanges {
-			if err := mayLock(ctx); err != nil {
+			if err := checkMayLock(ctx); err != nil {
 				return err
 			}
 		}
@@ -121,7 +123,7 @@ func (w Volumes) checkExport(ctx context.Context, spec *config.VolumeSpec, set *
 	switch {
 	case set.Add:
 		return w.checkDatasets(ctx, spec.Name, peerapi.ExportsChange{Add: []string{set.Path}})
-	case set.Export == nil:
+	case removes:
 		return w.checkDatasets(ctx, spec.Name, peerapi.ExportsChange{Remove: []string{set.Path}})
 	}
 	return nil
@@ -148,7 +150,7 @@ func (w Volumes) commitExport(
 		change.Warnings = after.NestingWarnings(before)
 	}
 
-	limited, cancel := context.WithTimeout(ctx, effectTimeout+w.slack(ctx))
+	limited, cancel := context.WithTimeout(ctx, effectTimeout+w.electionSlack(ctx))
 	defer cancel()
 	awaited := peerapi.ExportRevision{Path: set.Path, Revision: change.Revision}
 	problem, err := onLeader(limited, w.Env, peerapi.OpAwaitExport, set.Volume, awaited)
@@ -163,7 +165,8 @@ func (w Volumes) commitExport(
 			fmt.Sprintf("volume %s: %s is not in effect: %s", set.Volume, api.ExportSetting(set.Path), problem))
 	}
 
-	if set.Export != nil && extendsLock(before, *set.Export) {
+	removes := set.Export == nil
+	if !removes && extendsLock(before, *set.Export) {
 		change.Warnings = append(change.Warnings, w.lockWarnings(ctx)...)
 	}
 	return change, nil
@@ -279,7 +282,7 @@ func (w Volumes) destroy(ctx context.Context, name, path string) (api.Change, er
 // deleteFiles deletes everything at and below path, once the volume's leader has applied the
 // revision in which path is no longer exported.
 func (w Volumes) deleteFiles(ctx context.Context, name, path string, revision uint64) error {
-	limited, cancel := context.WithTimeout(ctx, serveTimeout+w.slack(ctx))
+	limited, cancel := context.WithTimeout(ctx, serveTimeout+w.electionSlack(ctx))
 	defer cancel()
 	awaited := peerapi.ExportRevision{Path: path, Revision: revision}
 	if _, err := onLeader(limited, w.Env, peerapi.OpAwaitExport, name, awaited); err != nil {

@@ -295,13 +295,14 @@ func (w Groups) awaitOff(ctx context.Context, name string) (api.GroupStatus, err
 	began := time.Now()
 	return w.awaitGroup(ctx, name, api.GroupOff, func(group *api.GroupStatus) (string, error) {
 		settled := time.Since(began) > stuckAfter
-		return groupEnded(group, settled)
+		return pendingGroupStop(group, settled)
 	})
 }
 
-// groupEnded describes what a group is waiting for, or returns "" if it has stopped everywhere or
-// group is nil. It returns an error if the group is stuck and its status has had time to settle.
-func groupEnded(group *api.GroupStatus, settled bool) (string, error) {
+// pendingGroupStop describes what a group is waiting for, or returns "" if it has stopped
+// everywhere or group is nil. It returns an error if the group is stuck and its status has had time
+// to settle.
+func pendingGroupStop(group *api.GroupStatus, settled bool) (string, error) {
 	if group == nil || group.State == api.GroupOff {
 		return "", nil
 	}

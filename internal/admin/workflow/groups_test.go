@@ -62,7 +62,7 @@ func TestGroupEnded(t *testing.T) {
 		{"its node is lost", []api.GroupStatus{{Name: "web", State: api.GroupSilent, Stuck: true}}, true, false, true},
 	} {
 		s := api.Status{Groups: tt.groups}
-		waits, err := groupEnded(s.GroupNamed("web"), tt.settled)
+		waits, err := pendingGroupStop(s.GroupNamed("web"), tt.settled)
 		if done := waits == "" && err == nil; done != tt.done || (err != nil) != tt.fails {
 			t.Errorf("%s: got done: %v and the error %v, want done: %v and an error: %v",
 				tt.name, done, err, tt.done, tt.fails)

@@ -51,7 +51,7 @@ func (k Keys) Set(ctx context.Context, volume string, request api.KeysRequest) (
 	}
 
 	// Wait briefly, so that the next mount can rely on the keys.
-	limited, cancel := context.WithTimeout(ctx, effectTimeout+k.slack(ctx))
+	limited, cancel := context.WithTimeout(ctx, effectTimeout+k.electionSlack(ctx))
 	defer cancel()
 	outdated := func(v api.VolumeStatus) bool {
 		return v.Name == volume && v.Serving && v.KeysRevision < change.Revision

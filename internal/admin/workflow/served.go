@@ -99,7 +99,7 @@ const (
 // AwaitEffect waits briefly until clients see all volumes as configured, so that the caller's next
 // action can rely on a change.
 func (e Env) AwaitEffect(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, effectTimeout+e.slack(ctx))
+	ctx, cancel := context.WithTimeout(ctx, effectTimeout+e.electionSlack(ctx))
 	defer cancel()
 
 	for ctx.Err() == nil {
@@ -119,9 +119,9 @@ func (e Env) AwaitEffect(ctx context.Context) {
 	}
 }
 
-// unexported returns an error if clients cannot mount one of a volume's exports, other than those
-// in except.
-func unexported(volume *api.VolumeStatus, except []string) error {
+// checkMountable returns an error if clients cannot mount one of a volume's exports, other than
+// those in except.
+func checkMountable(volume *api.VolumeStatus, except []string) error {
 	for _, fault := range volume.Faults {
 		// The setting of an export's fault is a fixed prefix followed by the path.
 		path, isExport := strings.CutPrefix(fault.Setting, api.ExportSetting(""))
@@ -147,7 +147,7 @@ const addressPolls = 25
 // awaitServed waits until a node serves the volume as configured and another node, if there is one,
 // has probed its addresses.
 func (w Volumes) awaitServed(ctx context.Context, name string) error {
-	timeout := serveTimeout + w.slack(ctx)
+	timeout := serveTimeout + w.electionSlack(ctx)
 	ctx, cancel := withTimeout(ctx, timeout,
 		"no node is serving it after %v (see `holdfast status` and `holdfast explain %s`)", timeout, name)
 	defer cancel()
@@ -169,7 +169,7 @@ func (w Volumes) awaitServed(ctx context.Context, name string) error {
 			}
 			return "waiting until volume " + name + " is served: " + pending, nil
 		}
-		if err := unexported(volume, nil /* except */); err != nil {
+		if err := checkMountable(volume, nil /* except */); err != nil {
 			return "", err
 		}
 

@@ -52,8 +52,9 @@ func (w Volumes) CreateSnapshot(ctx context.Context, name string, request api.Sn
 	}
 
 	lockNote := ""
-	if !request.LockedUntil.IsZero() {
-		if err := mayLock(ctx); err != nil {
+	wantsLock := !request.LockedUntil.IsZero()
+	if wantsLock {
+		if err := checkMayLock(ctx); err != nil {
 			return nil, err
 		}
 		if err := checkLockTime(request.LockedUntil); err != nil {
@@ -81,7 +82,7 @@ func (w Volumes) CreateSnapshot(ctx context.Context, name string, request api.Sn
 		return nil, fmt.Errorf("snapshot %s was taken, but %w", create.Name, err)
 	}
 
-	if !request.LockedUntil.IsZero() {
+	if wantsLock {
 		w.warnOfLeftovers(ctx, taken)
 	}
 	return taken, nil
@@ -114,8 +115,8 @@ func (w Volumes) refuseMirror(ctx context.Context, name, path string) error {
 	return nil
 }
 
-// mayLock returns an error if the caller is not allowed to lock snapshots.
-func mayLock(ctx context.Context) error {
+// checkMayLock returns an error if the caller is not allowed to lock snapshots.
+func checkMayLock(ctx context.Context) error {
 	if apiserver.CallerOf(ctx).Party == cluster.PartyProvisioner {
 		return api.Errorf(http.StatusForbidden,
 			"a provisioner cannot lock snapshots, because no administrator could undo that")

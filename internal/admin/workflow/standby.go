@@ -81,7 +81,7 @@ func (n Nodes) Standby(ctx context.Context, name string, request api.StandbyRequ
 	ctx, cancel := withTimeout(ctx, timeout, "node %s is in standby, but is still needed after %v", name, timeout)
 	defer cancel()
 	err = n.await(ctx, func(now *api.Status) (string, error) {
-		if waits := stillNeeded(status, now, name, hurt); len(waits) > 0 {
+		if waits := pendingBeforeStop(status, now, name, hurt); len(waits) > 0 {
 			return "waiting for " + strings.Join(waits, ", "), nil
 		}
 		return "", nil
@@ -235,10 +235,10 @@ func withoutStandby(status api.Status) *api.Status {
 	return &status
 }
 
-// stillNeeded lists what must still happen before a node in standby can be stopped. It omits the
-// volumes and groups that had no successor beforehand, which only a forced request allows. before
-// is the status at the time of the request.
-func stillNeeded(before, status *api.Status, node string, hurt hurtBy) []string {
+// pendingBeforeStop lists what must still happen before a node in standby can be stopped. It omits
+// the volumes and groups that had no successor beforehand, which only a forced request allows.
+// before is the status at the time of the request.
+func pendingBeforeStop(before, status *api.Status, node string, hurt hurtBy) []string {
 	stuck := report.HurtByStandby(before, node)
 	accepted := hurt(before, node)
 
@@ -251,9 +251,10 @@ func stillNeeded(before, status *api.Status, node string, hurt hurtBy) []string 
 
 		old := before.Volume(volume.Name)
 		outageAccepted := old != nil && !old.Serving && slices.Contains(accepted, volume.Name)
-		isMember := volume.Group == "" && slices.Contains(volume.Members, node)
+		onNodesOwnDisks := volume.Group == ""
+		isMember := onNodesOwnDisks && slices.Contains(volume.Members, node)
 		switch {
-		case volume.Leader == node && volume.Group == "" && volume.Placement != "":
+		case volume.Leader == node && onNodesOwnDisks && volume.Placement != "":
 			waits = append(waits, "volume "+volume.Name+" to move to another node ("+volume.Placement+")")
 		case volume.Leader == node:
 			waits = append(waits, "volume "+volume.Name+" to move to another node")
@@ -267,7 +268,7 @@ func stillNeeded(before, status *api.Status, node string, hurt hurtBy) []string 
 	moving.Groups = slices.DeleteFunc(slices.Clone(status.Groups), func(group api.GroupStatus) bool {
 		return slices.Contains(stuck, group.Name)
 	})
-	waits = append(waits, groupsLeave(before, &moving, node)...)
+	waits = append(waits, pendingGroupMoves(before, &moving, node)...)
 	if len(waits) > 0 {
 		return waits
 	}
@@ -281,9 +282,9 @@ func stillNeeded(before, status *api.Status, node string, hurt hurtBy) []string 
 	return waits
 }
 
-// groupsLeave lists the pending moves that must finish before a node has no failover groups and its
-// former groups are running elsewhere. A group that fails on its new node may move back.
-func groupsLeave(before, status *api.Status, node string) []string {
+// pendingGroupMoves lists the pending moves that must finish before a node has no failover groups
+// and its former groups are running elsewhere. A group that fails on its new node may move back.
+func pendingGroupMoves(before, status *api.Status, node string) []string {
 	var waits []string
 	for i := range status.Groups {
 		group := &status.Groups[i]
@@ -319,10 +320,10 @@ func (n Nodes) Resume(ctx context.Context, name string, request api.ResumeReques
 			if err != nil {
 				return "", err
 			}
-			if waitsFor := comesBack(status, node); waitsFor != "" {
+			if waitsFor := pendingNodeRecovery(status, node); waitsFor != "" {
 				return waitsFor, nil
 			}
-			return groupsBack(request.Await, status, name), nil
+			return pendingGroupRecovery(request.Await, status, name), nil
 		})
 		if err != nil {
 			return api.NodeStatus{}, err
@@ -342,9 +343,9 @@ func (n Nodes) Resume(ctx context.Context, name string, request api.ResumeReques
 	return *node, nil
 }
 
-// comesBack describes what a node's recovery is still waiting for, or returns "" if the node has
-// fully recovered.
-func comesBack(status *api.Status, node *api.NodeStatus) string {
+// pendingNodeRecovery describes what a node's recovery is still waiting for, or returns "" if the
+// node has fully recovered.
+func pendingNodeRecovery(status *api.Status, node *api.NodeStatus) string {
 	if !node.Responds() {
 		return "waiting for node " + node.Name + " to respond"
 	}
@@ -378,9 +379,9 @@ func baseline(status *api.Status, node string) api.GroupBaseline {
 	return groups
 }
 
-// groupsBack describes what must still happen before the failover groups have returned to a
-// baseline. It returns "" if nothing remains.
-func groupsBack(before *api.GroupBaseline, status *api.Status, node string) string {
+// pendingGroupRecovery describes what must still happen before the failover groups have returned to
+// a baseline. It returns "" if nothing remains.
+func pendingGroupRecovery(before *api.GroupBaseline, status *api.Status, node string) string {
 	for _, group := range status.Groups {
 		if group.State == api.GroupOff {
 			continue

@@ -90,10 +90,10 @@ func TestRollAwaitsGroups(t *testing.T) {
 		s, g := withGroup()
 		tt.change(g)
 
-		if waits := groupsLeave(before, s, "a"); (len(waits) == 0) != tt.left {
+		if waits := pendingGroupMoves(before, s, "a"); (len(waits) == 0) != tt.left {
 			t.Errorf("%s: waits for %q before the command, want a wait: %v", tt.name, waits, !tt.left)
 		}
-		if waits := groupsBack(&base, s, "a"); (waits == "") != tt.back {
+		if waits := pendingGroupRecovery(&base, s, "a"); (waits == "") != tt.back {
 			t.Errorf("%s: waits for %q after the command, want a wait: %v", tt.name, waits, !tt.back)
 		}
 	}
@@ -127,7 +127,7 @@ func TestNothingToWaitFor(t *testing.T) {
 // nothing to do with the node.
 func TestDrainIgnoresOtherVolumes(t *testing.T) {
 	s := &api.Status{Volumes: []api.VolumeStatus{{Name: "other", Members: []string{"d"}}}}
-	if waits := stillNeeded(s, s, "a", report.HurtByDrain); len(waits) > 0 {
+	if waits := pendingBeforeStop(s, s, "a", report.HurtByDrain); len(waits) > 0 {
 		t.Errorf("the drain waits for %q, want nothing", waits)
 	}
 }

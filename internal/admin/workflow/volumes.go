@@ -514,7 +514,7 @@ func (w Volumes) commit(
 		if oldVolume := before.Volume(live.Name); oldVolume != nil {
 			oldPaths = oldVolume.Spec.ExportPaths()
 		}
-		if err := unexported(&live, oldPaths); err != nil {
+		if err := checkMountable(&live, oldPaths); err != nil {
 			return change, err
 		}
 

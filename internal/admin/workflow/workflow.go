@@ -61,9 +61,9 @@ func (e Env) status(ctx context.Context) *api.Status {
 	return &status
 }
 
-// slack returns how much longer an election or a heartbeat may take with the cluster's tick than
-// with the default. Timeouts around them must add it.
-func (e Env) slack(ctx context.Context) time.Duration {
+// electionSlack returns how much longer an election or a heartbeat may take with the cluster's tick
+// than with the default. Timeouts around them must add it.
+func (e Env) electionSlack(ctx context.Context) time.Duration {
 	state, err := e.Cluster.State(ctx)
 	if err != nil {
 		return 0 // The operation fails for the same reason.

@@ -65,7 +65,7 @@ var checks = map[string]func(text string) error{
 	},
 	"referral": checkReferral,
 	"time": expect("a time of day, such as 02:30", func(s string) bool {
-		_, err := time.Parse(timeOfDay, s)
+		_, err := time.Parse(timeOfDayLayout, s)
 		return err == nil
 	}),
 	"word": expect("a name without spaces", isWord),
@@ -127,13 +127,13 @@ func isPeer(peer string) bool {
 	return len(host) <= maxHostName && isParameterName(strings.ReplaceAll(host, ".", "-"))
 }
 
-// required reports whether a key is present. If not, it records an error, unless the key's parent
-// is already invalid.
-func (d *decoder) required(key string) bool {
+// checkRequired reports whether a key is present. If not, it records an error, unless the key's
+// parent is already invalid.
+func (d *decoder) checkRequired(key string) bool {
 	if d.has(key) {
 		return true
 	}
-	if d.bad[key] || d.bad[parentOf(key)] {
+	if d.hasError[key] || d.hasError[parentOf(key)] {
 		return false
 	}
 	d.failAt(key, "%v", errRequired)
@@ -143,9 +143,9 @@ func (d *decoder) required(key string) bool {
 // parentOf returns the key of the mapping that contains key, or "" for the top level.
 func parentOf(key string) string { return key[:max(0, strings.LastIndexByte(key, '.'))] }
 
-// unique records an error if an earlier key has the same value. seen maps each value to the key
-// that first had it, and label names the value in the message, as in "the address".
-func unique[T comparable](d *decoder, seen map[T]string, key string, value T, label string) {
+// checkUnique records an error if an earlier key has the same value. seen maps each value to the
+// key that first had it, and label names the value in the message, as in "the address".
+func checkUnique[T comparable](d *decoder, seen map[T]string, key string, value T, label string) {
 	if !d.usable(key) {
 		return
 	}
@@ -184,9 +184,9 @@ func validPort(port string) bool {
 type listener struct {
 	addr netip.AddrPort
 	key  string
-	// node means that the port is bound on every node's own addresses. addr's IP is then
+	// isNodePort means that the port is bound on every node's own addresses. addr's IP is then
 	// unspecified.
-	node bool
+	isNodePort bool
 	// floating means that addr is not a node's own address.
 	floating bool
 }
@@ -201,7 +201,7 @@ func (l listener) collides(other listener) bool {
 	otherIP := other.addr.Addr()
 
 	// A node port is not bound on floating addresses, so the other side must be a wildcard too.
-	nodeAndFloating := (l.node && other.floating) || (l.floating && other.node)
+	nodeAndFloating := (l.isNodePort && other.floating) || (l.floating && other.isNodePort)
 	if nodeAndFloating {
 		return ip.IsUnspecified() && otherIP.IsUnspecified()
 	}
@@ -209,7 +209,7 @@ func (l listener) collides(other listener) bool {
 }
 
 func (l listener) String() string {
-	if l.node {
+	if l.isNodePort {
 		return fmt.Sprintf("port %d of every node", l.addr.Port())
 	}
 	return l.addr.String()
@@ -223,7 +223,7 @@ func (d *decoder) checkCollision(others []listener, added listener) []listener {
 			continue
 		}
 
-		if added.node || other.node {
+		if added.isNodePort || other.isNodePort {
 			d.failAt(added.key, "%s collides with %s (%s); use another port", added, other, d.where(other.key))
 		} else {
 			d.failAt(added.key, "%s collides with %s (%s), because one node may lead both volumes; "+
@@ -234,10 +234,10 @@ func (d *decoder) checkCollision(others []listener, added listener) []listener {
 	return append(others, added)
 }
 
-// listen validates and returns the NFS listen address, or the zero AddrPort if it is invalid.
+// parseListen validates and returns the NFS listen address, or the zero AddrPort if it is invalid.
 // example is shown in the error message.
-func (d *decoder) listen(text, key, example string) netip.AddrPort {
-	if d.bad[key] {
+func (d *decoder) parseListen(text, key, example string) netip.AddrPort {
+	if d.hasError[key] {
 		return netip.AddrPort{}
 	}
 

@@ -81,8 +81,8 @@ func (d *decoder) checkListenable(key string, listen netip.AddrPort) {
 	}
 }
 
-// nodePort validates a volume's port on the nodes' own addresses.
-func (d *decoder) nodePort(key string, port uint16) {
+// checkNodePort validates a volume's port on the nodes' own addresses.
+func (d *decoder) checkNodePort(key string, port uint16) {
 	if port == portmapPort {
 		d.failAt(key, "port %d is reserved on every node for rpcbind, which NFSv3 clients need; use another port",
 			portmapPort)
@@ -182,13 +182,13 @@ func (v *VolumeSpec) listeners(key string) []listener {
 
 	if v.NodePort != 0 {
 		wildcard := netip.AddrPortFrom(netip.IPv6Unspecified(), v.NodePort)
-		all = append(all, listener{addr: wildcard, key: key + ".node_port", node: true})
+		all = append(all, listener{addr: wildcard, key: key + ".node_port", isNodePort: true})
 	}
 	return all
 }
 
-// addressAgent validates the resource agent of a volume's address.
-func (d *decoder) addressAgent(address *Address, key string) {
+// checkAddressAgent validates the resource agent of a volume's address.
+func (d *decoder) checkAddressAgent(address *Address, key string) {
 	switch {
 	case address.Kind == AddressAgent && address.Agent == "":
 		d.failAt(key+".agent", "an address of kind agent needs a resource agent, such as holdfast:aws-route")
@@ -197,7 +197,7 @@ func (d *decoder) addressAgent(address *Address, key string) {
 	case address.Kind == AddressIP && address.Agent != "":
 		d.failAt(key+".agent", "an address of kind ip moves without an agent; use kind agent")
 	case address.Agent != "":
-		d.publishedIP(address, key)
+		d.checkPublishedIP(address, key)
 		if len(address.Agent)+len(strings.Join(address.With, " ")) > maxResourceBytes {
 			d.failAt(key+".with", "the agent's parameters are longer than %d bytes", maxResourceBytes)
 		}
@@ -206,9 +206,9 @@ func (d *decoder) addressAgent(address *Address, key string) {
 	}
 }
 
-// publishedIP checks that the ip parameter of an agent for AWS is the volume's address. These
+// checkPublishedIP checks that the ip parameter of an agent for AWS is the volume's address. These
 // agents would publish another address successfully, and no client would be served.
-func (d *decoder) publishedIP(address *Address, key string) {
+func (d *decoder) checkPublishedIP(address *Address, key string) {
 	forAWS := address.Agent == "holdfast:aws-route" || address.Agent == "holdfast:aws-address"
 	want := netip.Prefix(address.IP).Addr()
 	if address.Kind != AddressAgent || !forAWS || !want.IsValid() {

@@ -10,8 +10,8 @@ import (
 	"holdfast/internal/wire/exportfs"
 )
 
-// exports validates a volume's exports, first each by itself and then all together.
-func (d *decoder) exports(exports []Export, key string) {
+// checkExports validates a volume's exports, first each by itself and then all together.
+func (d *decoder) checkExports(exports []Export, key string) {
 	seen := make(map[string]string, len(exports))
 	for i := range exports {
 		export := &exports[i]
@@ -26,11 +26,11 @@ func (d *decoder) exports(exports []Export, key string) {
 			}
 		}
 
-		d.quota(&export.Quota, exportKey+".quota")
-		d.rateLimit(export.Limit, exportKey+".limit")
-		d.claim(export.Claim, exportKey+".claim")
-		d.snapshotSchedule(export.Snapshots, exportKey+".snapshots")
-		d.clients(export.Clients, exportKey+".clients")
+		d.checkQuota(&export.Quota, exportKey+".quota")
+		d.checkRateLimit(export.Limit, exportKey+".limit")
+		d.checkClaim(export.Claim, exportKey+".claim")
+		d.checkSnapshotSchedule(export.Snapshots, exportKey+".snapshots")
+		d.checkClients(export.Clients, exportKey+".clients")
 	}
 
 	// Invalid and repeated paths have their errors already, so they are left out of the table.
@@ -46,8 +46,8 @@ func (d *decoder) exports(exports []Export, key string) {
 	}
 }
 
-// clients checks that an export's client list is not empty, and that each entry has an effect.
-func (d *decoder) clients(clients []Client, key string) {
+// checkClients checks that an export's client list is not empty, and that each entry has an effect.
+func (d *decoder) checkClients(clients []Client, key string) {
 	if !d.usable(key) {
 		return
 	}

@@ -51,8 +51,8 @@ func (s *Spec) WithClaimsOf(current *Spec) *Spec {
 	return next
 }
 
-// claim validates the texts of an export's claim.
-func (d *decoder) claim(c Claim, key string) {
+// checkClaim validates the texts of an export's claim.
+func (d *decoder) checkClaim(c Claim, key string) {
 	if text := c.Name + c.Source; len(text) > maxClaimBytes || strings.ContainsFunc(text, unicode.IsControl) {
 		d.failAt(key, "the name and the source must have at most %d bytes, and no control characters", maxClaimBytes)
 	}

@@ -30,16 +30,16 @@ type position struct{ line, column int }
 // decoder fills structs from a syntax tree. It collects errors and continues, so that the user sees
 // all of them in one run.
 type decoder struct {
-	file      string
-	lines     []string
-	errs      Errors
-	positions map[string]position // position of every value, keyed like Error.Key
-	bad       map[string]bool     // keys that already have an error
-	anchors   map[string]ast.Node
-	depth     int // current nesting, for maxDepth
-	values    int // number of values so far, for maxValues
-	// optional means that the file may be empty.
-	optional bool
+	file       string
+	lines      []string
+	errs       Errors
+	positions  map[string]position // position of every value, keyed like Error.Key
+	hasError   map[string]bool     // keys that already have an error
+	anchors    map[string]ast.Node
+	depth      int // current nesting, for maxDepth
+	valueCount int // number of values so far, for maxValues
+	// mayBeEmpty means that the file may be empty.
+	mayBeEmpty bool
 	// generated means that the text was generated from values, so errors should cite keys rather
 	// than lines.
 	generated bool
@@ -57,14 +57,14 @@ func newDecoder(file string, text []byte) *decoder {
 		file:      file,
 		lines:     strings.Split(string(text), "\n"),
 		positions: make(map[string]position),
-		bad:       make(map[string]bool),
+		hasError:  make(map[string]bool),
 		anchors:   make(map[string]ast.Node),
 	}
 }
 
 // newChecker returns a decoder without a file, which only collects errors by key.
 func newChecker() *decoder {
-	return &decoder{positions: map[string]position{}, bad: map[string]bool{}}
+	return &decoder{positions: map[string]position{}, hasError: map[string]bool{}}
 }
 
 // fail records an error at a position in the file.
@@ -81,7 +81,7 @@ func (d *decoder) fail(at position, key, format string, args ...any) {
 	}
 
 	d.errs = append(d.errs, problem)
-	d.bad[key] = true
+	d.hasError[key] = true
 }
 
 // failAt records an error at the value of a key or, if the file has no such value, at its closest
@@ -127,7 +127,7 @@ func (d *decoder) has(key string) bool {
 }
 
 // usable reports whether the file has a value for key that has caused no error so far.
-func (d *decoder) usable(key string) bool { return d.has(key) && !d.bad[key] }
+func (d *decoder) usable(key string) bool { return d.has(key) && !d.hasError[key] }
 
 // parse reads the text and decodes its only document into target, a pointer to a struct.
 func (d *decoder) parse(text []byte, target any) {
@@ -151,12 +151,12 @@ func (d *decoder) parse(text []byte, target any) {
 	}
 
 	if body == nil {
-		if !d.optional {
+		if !d.mayBeEmpty {
 			d.fail(position{}, "", "the file is empty")
 		}
 		return
 	}
-	d.value(body, reflect.ValueOf(target).Elem(), "" /* key */, nil /* setting */)
+	d.decodeValue(body, reflect.ValueOf(target).Elem(), "" /* key */, nil /* setting */)
 }
 
 // failSyntax records an error of the YAML parser, with advice about mistakes in indentation.
@@ -199,9 +199,9 @@ func positionOfNode(node ast.Node) position {
 	return positionOf(node.GetToken())
 }
 
-// value decodes a node into target, which messages call key. setting is the declaration of target,
-// or of the list that target is in.
-func (d *decoder) value(node ast.Node, target reflect.Value, key string, setting *field) {
+// decodeValue decodes a node into target, which messages call key. setting is the declaration of
+// target, or of the list that target is in.
+func (d *decoder) decodeValue(node ast.Node, target reflect.Value, key string, setting *field) {
 	d.depth++
 	defer func() { d.depth-- }()
 	if d.depth > maxDepth {
@@ -209,9 +209,9 @@ func (d *decoder) value(node ast.Node, target reflect.Value, key string, setting
 		return
 	}
 
-	d.values++
-	if d.values > maxValues {
-		if firstExcess := d.values == maxValues+1; firstExcess {
+	d.valueCount++
+	if d.valueCount > maxValues {
+		if firstExcess := d.valueCount == maxValues+1; firstExcess {
 			d.fail(positionOfNode(node), key, "the file has more than %d values after expanding aliases", maxValues)
 		}
 		return
@@ -221,7 +221,7 @@ func (d *decoder) value(node ast.Node, target reflect.Value, key string, setting
 	switch wrapper := node.(type) {
 	case *ast.AnchorNode:
 		d.anchors[wrapper.Name.GetToken().Value] = wrapper.Value
-		d.value(wrapper.Value, target, key, setting)
+		d.decodeValue(wrapper.Value, target, key, setting)
 		return
 	case *ast.AliasNode:
 		name := wrapper.Value.GetToken().Value
@@ -231,28 +231,28 @@ func (d *decoder) value(node ast.Node, target reflect.Value, key string, setting
 			d.fail(positionOfNode(node), key, "anchor &%s is not defined before this alias", name)
 			return
 		}
-		d.value(anchored, target, key, setting)
+		d.decodeValue(anchored, target, key, setting)
 		return
 	case *ast.TagNode:
-		d.value(wrapper.Value, target, key, setting)
+		d.decodeValue(wrapper.Value, target, key, setting)
 		return
 	}
 
 	d.positions[key] = positionOfNode(node)
 	switch {
 	case isStruct(target.Type()):
-		d.structure(node, target, key)
+		d.decodeStruct(node, target, key)
 	case target.Kind() == reflect.Slice:
-		d.list(node, target, key, setting)
+		d.decodeList(node, target, key, setting)
 	case target.Kind() == reflect.Map:
-		d.stringMap(node, target, key, setting)
+		d.decodeStringMap(node, target, key, setting)
 	default:
-		d.scalar(node, key, func(text string) error { return setting.set(target, text) })
+		d.decodeScalar(node, key, func(text string) error { return setting.set(target, text) })
 	}
 }
 
-// scalar decodes a plain value by passing its text to the given function.
-func (d *decoder) scalar(node ast.Node, key string, set func(text string) error) {
+// decodeScalar decodes a plain value by passing its text to the given function.
+func (d *decoder) decodeScalar(node ast.Node, key string, set func(text string) error) {
 	text, ok := textOf(node)
 	if !ok {
 		d.fail(positionOfNode(node), key, "expected a plain value, got %s", describe(node))
@@ -365,8 +365,8 @@ func parseValue(target reflect.Value, text string) error {
 	panic("config: the schema has a " + target.Kind().String())
 }
 
-// list decodes a sequence.
-func (d *decoder) list(node ast.Node, target reflect.Value, key string, setting *field) {
+// decodeList decodes a sequence.
+func (d *decoder) decodeList(node ast.Node, target reflect.Value, key string, setting *field) {
 	seq, ok := node.(*ast.SequenceNode)
 	if !ok {
 		d.fail(positionOfNode(node), key, "expected a list, got %s", describe(node))
@@ -378,12 +378,12 @@ func (d *decoder) list(node ast.Node, target reflect.Value, key string, setting 
 
 	target.Set(reflect.MakeSlice(target.Type(), len(seq.Values), len(seq.Values)))
 	for i, elem := range seq.Values {
-		d.value(elem, target.Index(i), fmt.Sprintf("%s[%d]", key, i), setting)
+		d.decodeValue(elem, target.Index(i), fmt.Sprintf("%s[%d]", key, i), setting)
 	}
 }
 
-// structure decodes a mapping into the struct target. Absent keys get their defaults.
-func (d *decoder) structure(node ast.Node, target reflect.Value, key string) {
+// decodeStruct decodes a mapping into the struct target. Absent keys get their defaults.
+func (d *decoder) decodeStruct(node ast.Node, target reflect.Value, key string) {
 	layout := schemaOf(target.Type())
 	target.Set(layout.defaults)
 
@@ -393,7 +393,7 @@ func (d *decoder) structure(node ast.Node, target reflect.Value, key string) {
 		abbreviated, hasShorthand := target.Addr().Interface().(shorthand)
 		if _, plain := textOf(node); hasShorthand && plain {
 			setting := layout.field(abbreviated.short())
-			d.value(node, setting.of(target), joinKey(key, setting.key), setting)
+			d.decodeValue(node, setting.of(target), joinKey(key, setting.key), setting)
 			return
 		}
 		d.fail(positionOfNode(node), key, "expected a mapping (keys: %s), got %s",
@@ -403,27 +403,29 @@ func (d *decoder) structure(node ast.Node, target reflect.Value, key string) {
 
 	seen := make(map[string]position)
 	for _, pair := range pairs {
-		d.pair(pair, target, key, seen)
+		d.decodePair(pair, target, key, seen)
 	}
 
 	// Values beyond maxValues are not decoded, so their keys would only seem to be missing.
 	for _, setting := range layout.fields {
-		if setting.required && d.values <= maxValues {
-			d.required(joinKey(key, setting.key))
+		if setting.required && d.valueCount <= maxValues {
+			d.checkRequired(joinKey(key, setting.key))
 		}
 	}
 }
 
-// pair decodes one entry of a mapping into its field of the struct target. parent is the mapping's
-// key, and seen holds the positions of its earlier keys.
-func (d *decoder) pair(pair *ast.MappingValueNode, target reflect.Value, parent string, seen map[string]position) {
+// decodePair decodes one entry of a mapping into its field of the struct target. parent is the
+// mapping's key, and seen holds the positions of its earlier keys.
+func (d *decoder) decodePair(
+	pair *ast.MappingValueNode, target reflect.Value, parent string, seen map[string]position,
+) {
 	name := pair.Key.GetToken().Value
 	keyPos := positionOf(pair.Key.GetToken())
 	key := joinKey(parent, name)
 
 	setting := schemaOf(target.Type()).field(name)
 	if setting == nil {
-		d.unknownKey(target, parent, name, keyPos)
+		d.failUnknownKey(target, parent, name, keyPos)
 		return
 	}
 
@@ -438,11 +440,12 @@ func (d *decoder) pair(pair *ast.MappingValueNode, target reflect.Value, parent 
 		d.positions[key] = keyPos
 		return
 	}
-	d.value(pair.Value, setting.of(target), key, setting)
+	d.decodeValue(pair.Value, setting.of(target), key, setting)
 }
 
-// unknownKey records an error, with the best available advice, for a key that target does not have.
-func (d *decoder) unknownKey(target reflect.Value, parent, name string, keyPos position) {
+// failUnknownKey records an error, with the best available advice, for a key that target does not
+// have.
+func (d *decoder) failUnknownKey(target reflect.Value, parent, name string, keyPos position) {
 	key := joinKey(parent, name)
 	if hints, ok := target.Addr().Interface().(hinter); ok && hints.hint(name) != "" {
 		d.fail(keyPos, key, "unknown key; %s", hints.hint(name))
@@ -464,7 +467,7 @@ func (d *decoder) recordMistyped(parent, meant string, at position) {
 	key := joinKey(parent, meant)
 	if !d.has(key) {
 		d.positions[key] = at
-		d.bad[key] = true
+		d.hasError[key] = true
 	}
 }
 

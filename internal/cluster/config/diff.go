@@ -74,7 +74,7 @@ func Diff(old, next *Spec) []Change {
 	// A specification neither adds nor removes nodes, so both sides get the nodes that next lists.
 	before.Nodes = nil
 	for _, node := range byName(old.Nodes, next.Nodes, func(n *NodeSpec) string { return n.Name }) {
-		if node.next == nil {
+		if listed := node.next != nil; !listed {
 			continue
 		}
 		if node.old == nil {
@@ -84,7 +84,7 @@ func Diff(old, next *Spec) []Change {
 	}
 
 	d := new(differ)
-	d.settings("" /* parent */, reflect.ValueOf(&before).Elem(), reflect.ValueOf(&after).Elem())
+	d.compareSettings("" /* parent */, reflect.ValueOf(&before).Elem(), reflect.ValueOf(&after).Elem())
 	return d.changes
 }
 
@@ -108,9 +108,9 @@ type differ struct{ changes []Change }
 
 func (d *differ) add(c Change) { d.changes = append(d.changes, c) }
 
-// value adds a change if the values differ. An empty value means unset. danger is the change's
-// warning, or "" if it is harmless.
-func (d *differ) value(key, old, next, danger string) {
+// compareValue adds a change if the values differ. An empty value means unset. danger is the
+// change's warning, or "" if it is harmless.
+func (d *differ) compareValue(key, old, next, danger string) {
 	if old == next {
 		return
 	}
@@ -131,6 +131,10 @@ type pair[T any] struct {
 	name      string
 	old, next *T
 }
+
+func (p pair[T]) isAdded() bool { return p.old == nil }
+
+func (p pair[T]) isRemoved() bool { return p.next == nil }
 
 // byName pairs up the elements of two lists, sorted by name.
 func byName[T any](old, next []T, nameOf func(*T) string) []pair[T] {
@@ -164,11 +168,11 @@ type warner interface {
 // summarizer is implemented by elements of lists that are added and removed as one change.
 type summarizer interface{ summary() string }
 
-// settings compares two structs, which must be addressable. parent is their key.
-func (d *differ) settings(parent string, old, next reflect.Value) {
+// compareSettings compares two structs, which must be addressable. parent is their key.
+func (d *differ) compareSettings(parent string, old, next reflect.Value) {
 	first := len(d.changes)
 	for _, f := range schemaOf(old.Type()).fields {
-		d.field(joinKey(parent, f.key), f, old, next)
+		d.compareField(joinKey(parent, f.key), f, old, next)
 	}
 
 	// The struct may warn about those of its changes that have no warning yet.
@@ -184,8 +188,8 @@ func (d *differ) settings(parent string, old, next reflect.Value) {
 	}
 }
 
-// field compares one field of two structs.
-func (d *differ) field(key string, setting *field, old, next reflect.Value) {
+// compareField compares one field of two structs.
+func (d *differ) compareField(key string, setting *field, old, next reflect.Value) {
 	if setting.Tag.Get("diff") == "-" {
 		// The tag says that a change of this setting has no effect.
 		return
@@ -195,22 +199,22 @@ func (d *differ) field(key string, setting *field, old, next reflect.Value) {
 	after := setting.effective(next)
 	switch {
 	case setting.Type == reflect.TypeFor[[]Export]():
-		d.exports(key, before.Interface().([]Export), after.Interface().([]Export))
+		d.compareExports(key, before.Interface().([]Export), after.Interface().([]Export))
 	case setting.Type == reflect.TypeFor[Quota]():
-		d.quota(key, before.Addr().Interface().(*Quota), after.Addr().Interface().(*Quota))
+		d.compareQuota(key, before.Addr().Interface().(*Quota), after.Addr().Interface().(*Quota))
 	case setting.isSection():
-		d.settings(key, before, after)
+		d.compareSettings(key, before, after)
 	case setting.isSectionList():
-		d.list(key, setting, before, after)
-	case setting.warn != nil && setting.warn(before, after):
-		d.value(key, setting.text(old), setting.text(next), setting.warning)
+		d.compareList(key, setting, before, after)
+	case setting.isHarmful != nil && setting.isHarmful(before, after):
+		d.compareValue(key, setting.text(old), setting.text(next), setting.warning)
 	default:
-		d.value(key, setting.text(old), setting.text(next), "" /* danger */)
+		d.compareValue(key, setting.text(old), setting.text(next), "" /* danger */)
 	}
 }
 
-// list compares two lists of structs whose first field is a name.
-func (d *differ) list(parent string, setting *field, old, next reflect.Value) {
+// compareList compares two lists of structs whose first field is a name.
+func (d *differ) compareList(parent string, setting *field, old, next reflect.Value) {
 	summary := func(v *reflect.Value) string {
 		if s, ok := v.Addr().Interface().(summarizer); ok {
 			return s.summary()
@@ -222,17 +226,17 @@ func (d *differ) list(parent string, setting *field, old, next reflect.Value) {
 	for _, element := range byName(elements(old), elements(next), nameOf) {
 		key := parent + "[" + element.name + "]"
 		switch {
-		case element.next == nil:
+		case element.isRemoved():
 			d.add(Change{Op: OpRemove, Key: key, Old: summary(element.old), Danger: setting.warning})
-		case element.old != nil:
-			d.settings(key, *element.old, *element.next)
+		case !element.isAdded():
+			d.compareSettings(key, *element.old, *element.next)
 		default:
 			d.add(Change{Op: OpAdd, Key: key, New: summary(element.next)})
 
 			// What a new element contains, such as a volume's exports, is listed as added too.
 			for _, nested := range setting.inner.fields {
 				if nested.isSectionList() {
-					d.field(joinKey(key, nested.key), nested, setting.inner.defaults, *element.next)
+					d.compareField(joinKey(key, nested.key), nested, setting.inner.defaults, *element.next)
 				}
 			}
 		}
@@ -258,7 +262,7 @@ func (f *field) text(parent reflect.Value) string {
 		return join(texts)
 	}
 
-	zeroMeansUnset := f.zeroMeaning != "" && !f.defaultValue.IsValid()
+	zeroMeansUnset := f.zeroMeaning != "" && !f.hasDefault()
 	if zeroMeansUnset && value.IsZero() {
 		return ""
 	}
@@ -382,8 +386,8 @@ func (v *VolumeSpec) warning(key string, before any) string {
 // join joins words with commas.
 func join(words []string) string { return strings.Join(words, ", ") }
 
-// exports compares two lists of exports.
-func (d *differ) exports(key string, old, next []Export) {
+// compareExports compares two lists of exports.
+func (d *differ) compareExports(key string, old, next []Export) {
 	paths := pathsOf(old)
 	slices.Sort(paths)
 
@@ -392,7 +396,7 @@ func (d *differ) exports(key string, old, next []Export) {
 		if export.old == nil {
 			outer = enclosingExport(paths, export.name)
 		}
-		d.anyExport(key, export, outer)
+		d.compareExport(key, export, outer)
 	}
 }
 
@@ -408,35 +412,35 @@ func (v *VolumeSpec) DiffExport(path string, next *Export) []Change {
 
 	d := new(differ)
 	export := pair[Export]{name: path, old: v.Export(path), next: next}
-	d.anyExport("volumes["+v.Name+"].exports", export, outer)
+	d.compareExport("volumes["+v.Name+"].exports", export, outer)
 	return d.changes
 }
 
-// anyExport lists the addition, the removal or the changes of one export. outer is the path of the
-// export that a new one lies in, if any.
-func (d *differ) anyExport(parent string, export pair[Export], outer string) {
+// compareExport lists the addition, the removal or the changes of one export. outer is the path of
+// the export that a new one lies in, if any.
+func (d *differ) compareExport(parent string, export pair[Export], outer string) {
 	if reflect.DeepEqual(export.old, export.next) {
 		return
 	}
 
 	key := parent + "[" + export.name + "]"
 	switch {
-	case export.next == nil:
+	case export.isRemoved():
 		d.add(Change{
 			Op:     OpRemove,
 			Key:    key,
 			Old:    export.old.summary(),
 			Danger: "clients will lose access; the files remain in the volume",
 		})
-	case export.old == nil:
-		d.newExport(key, export.next, outer)
+	case export.isAdded():
+		d.addNewExport(key, export.next, outer)
 	default:
-		d.settings(key, reflect.ValueOf(export.old).Elem(), reflect.ValueOf(export.next).Elem())
+		d.compareSettings(key, reflect.ValueOf(export.old).Elem(), reflect.ValueOf(export.next).Elem())
 	}
 }
 
-// newExport lists an added export and its optional settings. outer is as for anyExport.
-func (d *differ) newExport(key string, export *Export, outer string) {
+// addNewExport lists an added export and its optional settings. outer is as for compareExport.
+func (d *differ) addNewExport(key string, export *Export, outer string) {
 	danger := ""
 	if outer != "" {
 		danger = "clients of " + outer + " will have access to this directory only if its own client list allows them"
@@ -444,7 +448,7 @@ func (d *differ) newExport(key string, export *Export, outer string) {
 	d.add(Change{Op: OpAdd, Key: key, New: export.summary(), Danger: danger})
 
 	firstQuota := len(d.changes)
-	d.quota(key+".quota", &Quota{}, &export.Quota)
+	d.compareQuota(key+".quota", &Quota{}, &export.Quota)
 	if outer == "" {
 		// No client is writing there yet, so a quota does no harm.
 		for i := firstQuota; i < len(d.changes); i++ {
@@ -453,10 +457,10 @@ func (d *differ) newExport(key string, export *Export, outer string) {
 	}
 
 	const unset, harmless = "", ""
-	d.value(key+".snapshots", unset, export.Snapshots.String(), export.warning("snapshots", &Export{}))
-	d.value(key+".refer", unset, export.Refer, harmless)
-	d.value(key+".limit", unset, export.Limit.String(), harmless)
-	d.value(key+".audit", unset, export.Audit, harmless)
+	d.compareValue(key+".snapshots", unset, export.Snapshots.String(), export.warning("snapshots", &Export{}))
+	d.compareValue(key+".refer", unset, export.Refer, harmless)
+	d.compareValue(key+".limit", unset, export.Limit.String(), harmless)
+	d.compareValue(key+".audit", unset, export.Audit, harmless)
 }
 
 // summary returns the export's client list.

@@ -32,8 +32,8 @@ func (l *Local) DeclaresEncrypted(dir string) bool {
 	return slices.Contains(l.Encrypted, filepath.Clean(dir))
 }
 
-// stringMap decodes a mapping whose keys are chosen by the user.
-func (d *decoder) stringMap(node ast.Node, target reflect.Value, key string, setting *field) {
+// decodeStringMap decodes a mapping whose keys are chosen by the user.
+func (d *decoder) decodeStringMap(node ast.Node, target reflect.Value, key string, setting *field) {
 	pairs, isMapping := pairsOf(node)
 	if !isMapping {
 		d.fail(positionOfNode(node), key, "expected a mapping, got %s", describe(node))
@@ -49,7 +49,7 @@ func (d *decoder) stringMap(node ast.Node, target reflect.Value, key string, set
 		}
 
 		var text string
-		d.value(pair.Value, reflect.ValueOf(&text).Elem(), key+"."+name, setting)
+		d.decodeValue(pair.Value, reflect.ValueOf(&text).Elem(), key+"."+name, setting)
 		all[name] = text
 	}
 	target.Set(reflect.ValueOf(all))
@@ -58,8 +58,8 @@ func (d *decoder) stringMap(node ast.Node, target reflect.Value, key string, set
 // DiskNames returns the names of the node's disks in order.
 func (l *Local) DiskNames() []string { return slices.Sorted(maps.Keys(l.Disks)) }
 
-// disks validates a node's named disks.
-func (d *decoder) disks(local *Local) {
+// checkDisks validates a node's named disks.
+func (d *decoder) checkDisks(local *Local) {
 	for _, name := range local.DiskNames() {
 		key := "disks." + name
 		if !d.usable(key) {

@@ -272,9 +272,9 @@ func (s *Spec) Group(name string) *GroupSpec {
 	return lists.Find(s.Groups, func(g *GroupSpec) bool { return g.Name == name })
 }
 
-// groups validates the failover groups. They may use neither the addresses of the volumes nor their
-// names. names maps each volume's name to the key that defines it.
-func (d *decoder) groups(spec *Spec, names map[string]string) {
+// checkGroups validates the failover groups. They may use neither the addresses of the volumes nor
+// their names. names maps each volume's name to the key that defines it.
+func (d *decoder) checkGroups(spec *Spec, names map[string]string) {
 	addresses := map[netip.Addr]string{}
 	for i := range spec.Volumes {
 		for _, mount := range spec.Volumes[i].FloatingMounts() {
@@ -283,29 +283,31 @@ func (d *decoder) groups(spec *Spec, names map[string]string) {
 	}
 
 	for i := range spec.Groups {
-		d.groupSpec(&spec.Groups[i], fmt.Sprintf("groups[%d]", i), names, addresses)
+		d.checkGroupSpec(&spec.Groups[i], fmt.Sprintf("groups[%d]", i), names, addresses)
 	}
 }
 
-// groupSpec validates one group, and adds its name and addresses to those that are in use.
-func (d *decoder) groupSpec(group *GroupSpec, key string, names map[string]string, addresses map[netip.Addr]string) {
-	unique(d, names, key+".name", group.Name, "the name")
-	d.nodeNames(key+".nodes", group.Nodes)
-	d.placement(key, group.Nodes, group.Prefer, group.Failback, "the group")
-	d.monitors(group, key+".monitors")
+// checkGroupSpec validates one group, and adds its name and addresses to those that are in use.
+func (d *decoder) checkGroupSpec(
+	group *GroupSpec, key string, names map[string]string, addresses map[netip.Addr]string,
+) {
+	checkUnique(d, names, key+".name", group.Name, "the name")
+	d.checkNodeNames(key+".nodes", group.Nodes)
+	d.checkPlacement(key, group.Nodes, group.Prefer, group.Failback, "the group")
+	d.checkMonitors(group, key+".monitors")
 
 	if d.usable(key+".resources") && len(group.Resources) == 0 {
 		d.failAt(key+".resources", "a group must have at least one resource")
 	}
 	for i := range group.Resources {
-		d.resource(&group.Resources[i], fmt.Sprintf("%s.resources[%d]", key, i), addresses)
+		d.checkResource(&group.Resources[i], fmt.Sprintf("%s.resources[%d]", key, i), addresses)
 	}
-	d.volumesDir(group, key)
+	d.checkVolumesDir(group, key)
 }
 
-// resource validates one resource of a group, and adds its address, if any, to those in use.
-func (d *decoder) resource(resource *GroupResource, key string, addresses map[netip.Addr]string) {
-	if d.bad[key] {
+// checkResource validates one resource of a group, and adds its address, if any, to those in use.
+func (d *decoder) checkResource(resource *GroupResource, key string, addresses map[netip.Addr]string) {
+	if d.hasError[key] {
 		return
 	}
 
@@ -339,7 +341,7 @@ func (d *decoder) resource(resource *GroupResource, key string, addresses map[ne
 
 	if resource.Address != (Prefix{}) && d.usable(key+".address") {
 		d.checkMovable(key+".address", netip.Prefix(resource.Address))
-		unique(d, addresses, key+".address", netip.Prefix(resource.Address).Addr(), "the address")
+		checkUnique(d, addresses, key+".address", netip.Prefix(resource.Address).Addr(), "the address")
 	}
 	if d.has(key+".device") && !d.has(key+".address") {
 		d.failAt(key+".device", "only an address has a network interface; a file system's device belongs inside mount")

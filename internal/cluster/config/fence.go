@@ -57,8 +57,8 @@ func (f Fence) reveal() string {
 	return strings.Join(append([]string{f.Agent}, f.With...), " ")
 }
 
-// fence validates a node's fencing device, if it has one.
-func (d *decoder) fence(fence Fence, key string) {
+// checkFence validates a node's fencing device, if it has one.
+func (d *decoder) checkFence(fence Fence, key string) {
 	if !d.usable(key + ".agent") {
 		return
 	}

@@ -18,13 +18,13 @@ func (g *GroupSpec) VolumesDir() string {
 	return ""
 }
 
-// volumesDir validates a group's volumes directory.
-func (d *decoder) volumesDir(group *GroupSpec, key string) {
+// checkVolumesDir validates a group's volumes directory.
+func (d *decoder) checkVolumesDir(group *GroupSpec, key string) {
 	seen := false
 	for i := range group.Resources {
 		dir := group.Resources[i].Volumes
 		dirKey := fmt.Sprintf("%s.resources[%d].volumes", key, i)
-		if dir == "" || d.bad[dirKey] {
+		if dir == "" || d.hasError[dirKey] {
 			continue
 		}
 
@@ -53,9 +53,9 @@ func (r *GroupResource) mayMount(dir string) bool {
 	return mountsDir || runsProgram
 }
 
-// volumeOnGroup validates a volume on a failover group's storage. It rejects settings, such as
+// checkVolumeOnGroup validates a volume on a failover group's storage. It rejects settings, such as
 // placement, that come from the group instead.
-func (d *decoder) volumeOnGroup(volume *VolumeSpec, key string) {
+func (d *decoder) checkVolumeOnGroup(volume *VolumeSpec, key string) {
 	if volume.Group == "" {
 		return
 	}

@@ -161,45 +161,46 @@ func LoadLocal(path string) (*Local, error) {
 // is the name to use in messages. Invalid content is reported as Errors.
 func ParseLocal(file string, text []byte) (*Local, error) {
 	d := newDecoder(file, text)
-	d.optional = true
+	d.mayBeEmpty = true
 
 	local := new(Default[Local]())
 	d.parse(text, local)
-	d.local(local)
+	d.checkLocal(local)
 	if err := d.result(); err != nil {
 		return nil, err
 	}
 	return local, nil
 }
 
-// local checks what the tags of a node's own settings cannot, and replaces a Metrics of Off by "".
-func (d *decoder) local(local *Local) {
-	d.disks(local)
+// checkLocal checks what the tags of a node's own settings cannot, and replaces a Metrics of Off by
+// "".
+func (d *decoder) checkLocal(local *Local) {
+	d.checkDisks(local)
 
-	d.bind("listen", local.Listen, ":7420")
-	d.bind("health", local.Health, ":7421")
+	d.checkBindAddress("listen", local.Listen, ":7420")
+	d.checkBindAddress("health", local.Health, ":7421")
 	if local.Metrics == Off {
 		local.Metrics = ""
 	} else {
-		d.bind("metrics", local.Metrics, DefaultMetrics+`; "`+Off+`" turns metrics off`)
+		d.checkBindAddress("metrics", local.Metrics, DefaultMetrics+`; "`+Off+`" turns metrics off`)
 	}
 
-	d.distinctPort("health", local.Health, "listen", local.Listen)
-	d.distinctPort("metrics", local.Metrics, "listen", local.Listen)
-	d.distinctPort("metrics", local.Metrics, "health", local.Health)
+	d.checkDistinctPort("health", local.Health, "listen", local.Listen)
+	d.checkDistinctPort("metrics", local.Metrics, "listen", local.Listen)
+	d.checkDistinctPort("metrics", local.Metrics, "health", local.Health)
 
-	d.web(local)
-	d.balancers(local.Balancers)
+	d.checkWeb(local)
+	d.checkBalancers(local.Balancers)
 }
 
-// web validates the settings of the web page.
-func (d *decoder) web(local *Local) {
+// checkWeb validates the settings of the web page.
+func (d *decoder) checkWeb(local *Local) {
 	web := &local.Web
 	if web.Listen != Off {
-		d.bind("web.listen", web.Listen, `:7423; "`+Off+`" turns the page off`)
-		d.distinctPort("web.listen", web.Listen, "listen", local.Listen)
-		d.distinctPort("web.listen", web.Listen, "health", local.Health)
-		d.distinctPort("web.listen", web.Listen, "metrics", local.Metrics)
+		d.checkBindAddress("web.listen", web.Listen, `:7423; "`+Off+`" turns the page off`)
+		d.checkDistinctPort("web.listen", web.Listen, "listen", local.Listen)
+		d.checkDistinctPort("web.listen", web.Listen, "health", local.Health)
+		d.checkDistinctPort("web.listen", web.Listen, "metrics", local.Metrics)
 	}
 
 	if (web.Certificate == "") != (web.Key == "") {
@@ -207,9 +208,9 @@ func (d *decoder) web(local *Local) {
 	}
 }
 
-// bind validates a listen address, whose host may be empty. example follows "such as" in the error
-// message.
-func (d *decoder) bind(key, address, example string) {
+// checkBindAddress validates a listen address, whose host may be empty. example follows "such as"
+// in the error message.
+func (d *decoder) checkBindAddress(key, address, example string) {
 	if !d.usable(key) {
 		return
 	}
@@ -225,9 +226,9 @@ func (d *decoder) bind(key, address, example string) {
 	}
 }
 
-// distinctPort rejects a port that another key uses.
-func (d *decoder) distinctPort(key, address, otherKey, otherAddress string) {
-	if !d.usable(key) || d.bad[otherKey] || address == "" {
+// checkDistinctPort rejects a port that another key uses.
+func (d *decoder) checkDistinctPort(key, address, otherKey, otherAddress string) {
+	if !d.usable(key) || d.hasError[otherKey] || address == "" {
 		return
 	}
 	if port := portOf(address); port == portOf(otherAddress) {
@@ -235,8 +236,8 @@ func (d *decoder) distinctPort(key, address, otherKey, otherAddress string) {
 	}
 }
 
-// balancers validates the networks that are trusted to report client addresses.
-func (d *decoder) balancers(networks []Network) {
+// checkBalancers validates the networks that are trusted to report client addresses.
+func (d *decoder) checkBalancers(networks []Network) {
 	seen := make(map[Network]string)
 	for i, network := range networks {
 		key := fmt.Sprintf("balancers[%d]", i)
@@ -249,7 +250,7 @@ func (d *decoder) balancers(networks []Network) {
 				network)
 			continue
 		}
-		unique(d, seen, key, network, "the network")
+		checkUnique(d, seen, key, network, "the network")
 	}
 }
 

@@ -131,17 +131,17 @@ func (m *Monitor) Server() (address, export string) {
 	return net.JoinHostPort(strings.Trim(address, "[]"), strconv.Itoa(DefaultNFSPort)), export
 }
 
-// monitors validates those monitors of a group that could be decoded.
-func (d *decoder) monitors(group *GroupSpec, key string) {
+// checkMonitors validates those monitors of a group that could be decoded.
+func (d *decoder) checkMonitors(group *GroupSpec, key string) {
 	for i := range group.Monitors {
-		if monitorKey := fmt.Sprintf("%s[%d]", key, i); !d.bad[monitorKey] {
-			d.monitor(group, &group.Monitors[i], monitorKey)
+		if monitorKey := fmt.Sprintf("%s[%d]", key, i); !d.hasError[monitorKey] {
+			d.checkMonitor(group, &group.Monitors[i], monitorKey)
 		}
 	}
 }
 
-// monitor validates one monitor of a group.
-func (d *decoder) monitor(group *GroupSpec, monitor *Monitor, key string) {
+// checkMonitor validates one monitor of a group.
+func (d *decoder) checkMonitor(group *GroupSpec, monitor *Monitor, key string) {
 	given := monitor.configuredKinds()
 	if len(given) != 1 {
 		d.failAt(key, "a monitor must have exactly one of %s", monitorKindsText)

@@ -57,9 +57,9 @@ const (
 )
 
 // ChannelSeverities lists the values of Channel.Severity, least severe first.
-var ChannelSeverities = declared[Channel]("severity").values
+var ChannelSeverities = declared[Channel]("severity").enumValues
 
-const maxChannelValue = 255 // bytes of an address, a user name or a path
+const maxWordBytes = 255 // bytes of an address, a user name or a path
 
 // LeastSeverity returns Severity, or its default.
 func (c *Channel) LeastSeverity() string { return cmp.Or(c.Severity, Default[Channel]().Severity) }
@@ -111,14 +111,14 @@ func (c *Channel) UnmarshalJSON(text []byte) error {
 	return unmarshal(text, (*plain)(c))
 }
 
-// channels checks that each channel has a name of its own and one valid destination.
-func (d *decoder) channels(all []Channel) {
+// checkChannels checks that each channel has a name of its own and one valid destination.
+func (d *decoder) checkChannels(all []Channel) {
 	names := map[string]string{}
 	for i := range all {
 		channel := &all[i]
 		key := fmt.Sprintf("notify[%d]", i)
-		unique(d, names, key+".name", channel.Name, "the name")
-		if d.bad[key] {
+		checkUnique(d, names, key+".name", channel.Name, "the name")
+		if d.hasError[key] {
 			continue
 		}
 
@@ -133,17 +133,17 @@ func (d *decoder) channels(all []Channel) {
 		case len(kinds) != 1:
 			d.failAt(key, "a channel needs exactly one of mail, webhook and command")
 		case kinds[0] == "mail":
-			d.mail(&channel.Mail, key+".mail")
+			d.checkMail(&channel.Mail, key+".mail")
 		case kinds[0] == "webhook":
-			d.nodeFile(key+".webhook.url_file", channel.Webhook.URLFile, "a file that holds the URL")
+			d.checkNodeFile(key+".webhook.url_file", channel.Webhook.URLFile, "a file that holds the URL")
 		default:
-			d.nodeFile(key+".command", channel.Command, "a program, without arguments")
+			d.checkNodeFile(key+".command", channel.Command, "a program, without arguments")
 		}
 	}
 }
 
-// mail validates the recipients, the server and the optional login of a mail channel.
-func (d *decoder) mail(mail *Mail, key string) {
+// checkMail validates the recipients, the server and the optional login of a mail channel.
+func (d *decoder) checkMail(mail *Mail, key string) {
 	if d.usable(key+".to") && len(mail.To) == 0 {
 		d.failAt(key+".to", "list at least one address")
 	}
@@ -161,17 +161,17 @@ func (d *decoder) mail(mail *Mail, key string) {
 		return
 	}
 
-	d.required(key + ".user")
-	d.nodeFile(key+".password_file", mail.PasswordFile, "a file that holds the password")
+	d.checkRequired(key + ".user")
+	d.checkNodeFile(key+".password_file", mail.PasswordFile, "a file that holds the password")
 	if mail.TLS == TLSNone {
 		d.failAt(key+".tls", "the password would be sent unencrypted; use %s or %s", TLSStart, TLSImplicit)
 	}
 }
 
-// nodeFile validates the required path of a file on the data nodes. what describes that file in the
-// message, which omits the value because it may be a misplaced secret.
-func (d *decoder) nodeFile(key, name, what string) {
-	present := d.required(key)
+// checkNodeFile validates the required path of a file on the data nodes. what describes that file
+// in the message, which omits the value because it may be a misplaced secret.
+func (d *decoder) checkNodeFile(key, name, what string) {
+	present := d.checkRequired(key)
 	if !present || !d.usable(key) {
 		return
 	}
@@ -183,7 +183,7 @@ func (d *decoder) nodeFile(key, name, what string) {
 // isWord reports whether text is short and printable, and has no spaces.
 func isWord(text string) bool {
 	invalid := func(r rune) bool { return r == ' ' || r == unicode.ReplacementChar || !unicode.IsPrint(r) }
-	return text != "" && len(text) <= maxChannelValue && !strings.ContainsFunc(text, invalid)
+	return text != "" && len(text) <= maxWordBytes && !strings.ContainsFunc(text, invalid)
 }
 
 // hint implements hinter.

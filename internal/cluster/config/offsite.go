@@ -88,8 +88,8 @@ type Mirror struct {
 	MaxLag Duration `json:"max_lag,omitzero" zero:"the default: three intervals, and at least 5m" flag:"max-lag"`
 }
 
-// timeOfDay is the layout of Backup.At for time.Parse.
-const timeOfDay = "15:04"
+// timeOfDayLayout is the layout of Backup.At for time.Parse.
+const timeOfDayLayout = "15:04"
 
 // String returns the rules as a flag takes them.
 func (r Retention) String() string { return pairsText(r) }
@@ -119,7 +119,7 @@ func (b *Backup) Interval() time.Duration {
 
 // Offset returns At as the time since midnight.
 func (b *Backup) Offset() time.Duration {
-	t, _ := time.Parse(timeOfDay, b.At) // the zero time is the default
+	t, _ := time.Parse(timeOfDayLayout, b.At) // the zero time is the default
 	return time.Duration(t.Hour())*time.Hour + time.Duration(t.Minute())*time.Minute
 }
 
@@ -171,19 +171,19 @@ func (l *Local) SecretsDir() string { return filepath.Join(filepath.Dir(l.Notify
 // Validate validates a repository that is not part of a specification.
 func (r *Repository) Validate() error {
 	checker := newChecker()
-	checker.repository(r, "repository")
+	checker.checkRepository(r, "repository")
 	return checker.result()
 }
 
-// offsite validates a volume's backup jobs and mirrors. locations collects the repositories of all
-// volumes, with the keys that define them.
-func (d *decoder) offsite(volume *VolumeSpec, key string, locations map[string]string) {
+// checkOffsite validates a volume's backup jobs and mirrors. locations collects the repositories of
+// all volumes, with the keys that define them.
+func (d *decoder) checkOffsite(volume *VolumeSpec, key string, locations map[string]string) {
 	names := map[string]string{}
 	for i := range volume.Backups {
 		job := &volume.Backups[i]
 		jobKey := fmt.Sprintf("%s.backups[%d]", key, i)
-		unique(d, names, jobKey+".name", job.Name, "the name")
-		d.backup(volume, job, jobKey, locations)
+		checkUnique(d, names, jobKey+".name", job.Name, "the name")
+		d.checkBackup(volume, job, jobKey, locations)
 	}
 
 	mirrored := map[string]string{}
@@ -191,22 +191,22 @@ func (d *decoder) offsite(volume *VolumeSpec, key string, locations map[string]s
 		mirror := &volume.Mirrors[i]
 		mirrorKey := fmt.Sprintf("%s.mirrors[%d]", key, i)
 		if d.usable(mirrorKey + ".export") {
-			d.exportReference(volume, mirrorKey+".export", mirror.Export, mirrored)
+			d.checkExportReference(volume, mirrorKey+".export", mirror.Export, mirrored)
 		}
-		d.mirror(mirror, mirrorKey)
+		d.checkMirror(mirror, mirrorKey)
 	}
 }
 
-// backup validates one backup job of a volume, and adds its repository to locations.
-func (d *decoder) backup(volume *VolumeSpec, job *Backup, key string, locations map[string]string) {
+// checkBackup validates one backup job of a volume, and adds its repository to locations.
+func (d *decoder) checkBackup(volume *VolumeSpec, job *Backup, key string, locations map[string]string) {
 	repo := &job.Repository
 	repoKey := key + ".repository"
 	if d.usable(repoKey + ".location") {
-		d.repository(repo, repoKey)
+		d.checkRepository(repo, repoKey)
 
 		// Buckets of the same name on different servers are different locations.
 		location := strings.TrimSuffix(repo.Location, "/") + " " + repo.Endpoint
-		unique(d, locations, repoKey+".location", strings.TrimSpace(location), "the location")
+		checkUnique(d, locations, repoKey+".location", strings.TrimSpace(location), "the location")
 	}
 	if repo.AsOf != "" {
 		d.failAt(repoKey+".as_of",
@@ -221,31 +221,31 @@ func (d *decoder) backup(volume *VolumeSpec, job *Backup, key string, locations 
 
 	listed := map[string]string{}
 	for i, export := range job.Exports {
-		d.exportReference(volume, fmt.Sprintf("%s.exports[%d]", key, i), export, listed)
+		d.checkExportReference(volume, fmt.Sprintf("%s.exports[%d]", key, i), export, listed)
 	}
-	d.interval(key+".max_age", job.Every, job.MaxAge)
+	d.checkInterval(key+".max_age", job.Every, job.MaxAge)
 }
 
-// exportReference checks that a backup job or a mirror names an export that exists and is not yet
-// in seen.
-func (d *decoder) exportReference(volume *VolumeSpec, key, export string, seen map[string]string) {
-	unique(d, seen, key, export, "the export")
+// checkExportReference checks that a backup job or a mirror names an export that exists and is not
+// yet in seen.
+func (d *decoder) checkExportReference(volume *VolumeSpec, key, export string, seen map[string]string) {
+	checkUnique(d, seen, key, export, "the export")
 	if volume.Export(export) == nil {
 		d.failAt(key, "the volume does not export %q; export it, or remove it from this backup job or mirror first",
 			export)
 	}
 }
 
-// interval checks that the age at which a backup job or a mirror raises an alert is longer than the
-// interval between its runs. A limit of 0 stands for the default, which always is.
-func (d *decoder) interval(key string, every, limit Duration) {
+// checkInterval checks that the age at which a backup job or a mirror raises an alert is longer
+// than the interval between its runs. A limit of 0 stands for the default, which always is.
+func (d *decoder) checkInterval(key string, every, limit Duration) {
 	if limit != 0 && limit <= every {
 		d.failAt(key, "%v would always raise the alert; it must be longer than the interval, %v", limit, every)
 	}
 }
 
-// repository checks the form of a repository's settings, without accessing it.
-func (d *decoder) repository(repo *Repository, key string) {
+// checkRepository checks the form of a repository's settings, without accessing it.
+func (d *decoder) checkRepository(repo *Repository, key string) {
 	dir := path.Clean(repo.Location)
 	hasS3Settings := repo.Endpoint+repo.Region+repo.CredentialsFile+repo.AsOf != ""
 	switch {
@@ -268,8 +268,8 @@ func (d *decoder) repository(repo *Repository, key string) {
 		d.failAt(key+".region", "invalid region %q", repo.Region)
 	}
 
-	d.secretFile(key+".credentials_file", repo.CredentialsFile)
-	d.secretFile(key+".key_file", repo.KeyFile)
+	d.checkSecretFile(key+".credentials_file", repo.CredentialsFile)
+	d.checkSecretFile(key+".key_file", repo.KeyFile)
 }
 
 // validLocation reports whether location is in an S3 bucket, or is an absolute path other than /.
@@ -296,9 +296,9 @@ func validEndpoint(endpoint string) bool {
 	return isHTTP && onlyHost
 }
 
-// secretFile confines a file to Local.SecretsDir. The message omits the value, which may be a
+// checkSecretFile confines a file to Local.SecretsDir. The message omits the value, which may be a
 // misplaced secret.
-func (d *decoder) secretFile(key, name string) {
+func (d *decoder) checkSecretFile(key, name string) {
 	if name == "" {
 		return
 	}
@@ -308,8 +308,8 @@ func (d *decoder) secretFile(key, name string) {
 	}
 }
 
-// mirror checks a mirror's settings against each other.
-func (d *decoder) mirror(mirror *Mirror, key string) {
+// checkMirror checks a mirror's settings against each other.
+func (d *decoder) checkMirror(mirror *Mirror, key string) {
 	switch {
 	case mirror.Accept == "" && len(mirror.To) == 0:
 		d.failAt(key, "a mirror needs `to` to send changes, `accept` to receive them, or both")
@@ -317,8 +317,8 @@ func (d *decoder) mirror(mirror *Mirror, key string) {
 		d.failAt(key, "`to` and `certificate_file` are needed together")
 	}
 
-	d.secretFile(key+".certificate_file", mirror.CertificateFile)
-	d.interval(key+".max_lag", mirror.Every, mirror.MaxLag)
+	d.checkSecretFile(key+".certificate_file", mirror.CertificateFile)
+	d.checkInterval(key+".max_lag", mirror.Every, mirror.MaxLag)
 }
 
 // hint implements hinter.

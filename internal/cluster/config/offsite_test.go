@@ -55,7 +55,8 @@ func TestOffsiteErrors(t *testing.T) {
 		`backups: [{name: a, repository: {location: /b, key: hunter2}}]`:          "put it in a file",
 		`backups: [{name: a, repository: {location: /b, region: eu}}]`:            "only to a location in S3",
 
-		`backups: [{name: a, repository: {location: "s3://b", endpoint: "https://u:hunter2@h"}}]`: "only a scheme and a host",
+		`backups: [{name: a, repository: {location: "s3://b", ` +
+			`endpoint: "https://u:hunter2@h"}}]`: "only a scheme and a host",
 
 		`backups: [{name: a, repository: {location: /b}}, {name: b, repository: {location: /b/}}]`: "the location",
 
@@ -65,7 +66,8 @@ func TestOffsiteErrors(t *testing.T) {
 		`backups: [{name: a, repository: {location: /b}, max_age: 1h}]`:      "always raise",
 		`backups: [{name: a, repository: {location: /b}, lock: 48h}]`:        "needs a location in S3",
 
-		`backups: [{name: a, repository: {location: "s3://b"}, lock: 24h}]`:                     "longer than the interval",
+		`backups: [{name: a, repository: {location: "s3://b"}, lock: 24h}]`: "longer than the interval",
+
 		`backups: [{name: a, repository: {location: "s3://b", as_of: "2026-03-01T12:00:00Z"}}]`: "write to the past",
 		`backups: [{name: a, repository: {location: "s3://b", as_of: today}}]`:                  "with its zone",
 

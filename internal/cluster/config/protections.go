@@ -142,37 +142,38 @@ func (x exportIndex) above(dir string) []*Export {
 	return outers
 }
 
-// lostProtections names the protections that from has in the configuration old, and that to lacks
-// in next. There are none if either export is nil, or is a referral and so has no files.
-func lostProtections(old *VolumeSpec, from *Export, next *VolumeSpec, to *Export) []string {
-	if from == nil || to == nil {
+// lostProtections names the protections that source has in the configuration old, and that
+// destination lacks in next. There are none if either export is nil, or is a referral and so has no
+// files.
+func lostProtections(old *VolumeSpec, source *Export, next *VolumeSpec, destination *Export) []string {
+	if source == nil || destination == nil {
 		return nil
 	}
-	if from.Refer != "" || to.Refer != "" {
+	if source.Refer != "" || destination.Refer != "" {
 		return nil
 	}
 
 	var lost []string
-	if from.Traits().Audit > to.Traits().Audit {
-		lost = append(lost, "audit "+from.Audit)
+	if source.Traits().Audit > destination.Traits().Audit {
+		lost = append(lost, "audit "+source.Audit)
 	}
-	lost = append(lost, lostRestrictions(from.Clients, to.Clients)...)
-	if looser(to.Limit.Ops, from.Limit.Ops) || looser(to.Limit.Bytes, from.Limit.Bytes) {
-		lost = append(lost, "limit "+from.Limit.String())
+	lost = append(lost, lostRestrictions(source.Clients, destination.Clients)...)
+	if looser(destination.Limit.Ops, source.Limit.Ops) || looser(destination.Limit.Bytes, source.Limit.Bytes) {
+		lost = append(lost, "limit "+source.Limit.String())
 	}
-	if to.Quota.looserThan(&from.Quota) {
+	if destination.Quota.looserThan(&source.Quota) {
 		lost = append(lost, "the quota")
 	}
-	if !to.Snapshots.Covers(from.Snapshots) {
-		lost = append(lost, "snapshots "+from.Snapshots.String())
+	if !destination.Snapshots.Covers(source.Snapshots) {
+		lost = append(lost, "snapshots "+source.Snapshots.String())
 	}
 
-	if old.Mirror(from.Path) != nil && next.Mirror(to.Path) == nil {
+	if old.Mirror(source.Path) != nil && next.Mirror(destination.Path) == nil {
 		lost = append(lost, "the mirror")
 	}
 	for i := range old.Backups {
 		job := &old.Backups[i]
-		if job.selects(from.Path) && !next.Backup(job.Name).selects(to.Path) {
+		if job.selects(source.Path) && !next.Backup(job.Name).selects(destination.Path) {
 			lost = append(lost, "backup job "+job.Name)
 		}
 	}
@@ -224,11 +225,11 @@ func looserForOwners(listed []OwnerLimit, each Limit, others []OwnerLimit) bool 
 	})
 }
 
-// lostRestrictions names the restrictions that the client list from imposes on some client, and
-// that the client list to does not.
-func lostRestrictions(from, to []Client) []string {
-	origins := parseClientList(from)
-	entries := parseClientList(to)
+// lostRestrictions names the restrictions that the source's client list imposes on some client, and
+// that the destination's does not.
+func lostRestrictions(source, destination []Client) []string {
+	origins := parseClientList(source)
+	entries := parseClientList(destination)
 
 	var lost []string
 	compare := func(origin, entry *exportfs.Client) {

@@ -121,8 +121,8 @@ func (*Quota) short() string { return "size" }
 // short implements shorthand.
 func (*Limit) short() string { return "size" }
 
-// quota rejects a user or a group that is listed twice.
-func (d *decoder) quota(quota *Quota, key string) {
+// checkQuota rejects a user or a group that is listed twice.
+func (d *decoder) checkQuota(quota *Quota, key string) {
 	if !d.has(key) {
 		return
 	}
@@ -130,29 +130,29 @@ func (d *decoder) quota(quota *Quota, key string) {
 	checkUnique := func(list []OwnerLimit, key string) {
 		seen := map[uint32]string{}
 		for i, owner := range list {
-			unique(d, seen, fmt.Sprintf("%s[%d].id", key, i), owner.ID, "the ID")
+			checkUnique(d, seen, fmt.Sprintf("%s[%d].id", key, i), owner.ID, "the ID")
 		}
 	}
 	checkUnique(quota.Users, key+".users")
 	checkUnique(quota.Groups, key+".groups")
 }
 
-// quota compares two quotas, with one change for each limit.
-func (d *differ) quota(key string, old, next *Quota) {
+// compareQuota compares two quotas, with one change for each limit.
+func (d *differ) compareQuota(key string, old, next *Quota) {
 	compare := func(key string, before, after Limit) {
-		d.value(key, before.String(), after.String(), limitWarning(before, after))
+		d.compareValue(key, before.String(), after.String(), limitWarning(before, after))
 	}
 	compare(key, old.Total(), next.Total())
 	compare(key+".each_user", old.EachUser, next.EachUser)
 	compare(key+".each_group", old.EachGroup, next.EachGroup)
 
-	d.ownerLimits(key+".users", old.Users, next.Users, old.EachUser, next.EachUser)
-	d.ownerLimits(key+".groups", old.Groups, next.Groups, old.EachGroup, next.EachGroup)
+	d.compareOwnerLimits(key+".users", old.Users, next.Users, old.EachUser, next.EachUser)
+	d.compareOwnerLimits(key+".groups", old.Groups, next.Groups, old.EachGroup, next.EachGroup)
 }
 
-// ownerLimits compares the limits of single users or groups. oldEach and nextEach apply to those
-// that are not listed.
-func (d *differ) ownerLimits(key string, old, next []OwnerLimit, oldEach, nextEach Limit) {
+// compareOwnerLimits compares the limits of single users or groups. oldEach and nextEach apply to
+// those that are not listed.
+func (d *differ) compareOwnerLimits(key string, old, next []OwnerLimit, oldEach, nextEach Limit) {
 	inEffect := func(entry *OwnerLimit, each Limit) (limit Limit, text string) {
 		if entry == nil {
 			return each, ""
@@ -163,7 +163,7 @@ func (d *differ) ownerLimits(key string, old, next []OwnerLimit, oldEach, nextEa
 	for _, owner := range byName(old, next, func(o *OwnerLimit) string { return fmt.Sprint(o.ID) }) {
 		before, beforeText := inEffect(owner.old, oldEach)
 		after, afterText := inEffect(owner.next, nextEach)
-		d.value(key+"["+owner.name+"]", beforeText, afterText, limitWarning(before, after))
+		d.compareValue(key+"["+owner.name+"]", beforeText, afterText, limitWarning(before, after))
 	}
 }
 

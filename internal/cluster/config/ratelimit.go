@@ -118,19 +118,19 @@ func (l RateLimit) maxIOBytes() uint32 {
 	return uint32(size)
 }
 
-// rateLimit rejects a burst without a rate.
-func (d *decoder) rateLimit(l RateLimit, key string) {
+// checkRateLimit rejects a burst without a rate.
+func (d *decoder) checkRateLimit(l RateLimit, key string) {
 	if l.Burst != 0 && !l.Limits() {
 		d.failAt(key, "a burst needs a limit; add ops or bytes")
 	}
 }
 
-// clientLimits validates a volume's client limits, which may name each network only once.
-func (d *decoder) clientLimits(all []ClientLimit, key string) {
+// checkClientLimits validates a volume's client limits, which may name each network only once.
+func (d *decoder) checkClientLimits(all []ClientLimit, key string) {
 	seen := map[Network]string{}
 	for i, entry := range all {
 		entryKey := fmt.Sprintf("%s[%d]", key, i)
-		unique(d, seen, entryKey+".match", entry.Match, "the network")
-		d.rateLimit(entry.Limit(), entryKey)
+		checkUnique(d, seen, entryKey+".match", entry.Match, "the network")
+		d.checkRateLimit(entry.Limit(), entryKey)
 	}
 }

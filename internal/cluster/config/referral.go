@@ -226,7 +226,7 @@ func (s *Spec) Tree(v *VolumeSpec) (parts []TreePart) {
 // TreeFor is like Tree, with the addresses and mount options that suit the clients in a network.
 // The zero network selects the first address and the first entry of each client list.
 func (s *Spec) TreeFor(v *VolumeSpec, clients netip.Prefix) (parts []TreePart) {
-	builder := treeBuilder{spec: s, clients: clients, sorted: sortedExportsCache{}}
+	builder := treeBuilder{spec: s, clients: clients, exportsCache: sortedExportsCache{}}
 	root := cmp.Or(v.NFS4Root, "/")
 	builder.walk(v, root, "/", nil /* followed */)
 
@@ -239,16 +239,16 @@ func (s *Spec) TreeFor(v *VolumeSpec, clients netip.Prefix) (parts []TreePart) {
 
 // treeBuilder collects the result of TreeFor.
 type treeBuilder struct {
-	spec    *Spec
-	clients netip.Prefix
-	sorted  sortedExportsCache
-	parts   []TreePart
+	spec         *Spec
+	clients      netip.Prefix
+	exportsCache sortedExportsCache
+	parts        []TreePart
 }
 
 // walk adds the parts at and below a directory of a volume, which appears at dirPlace in the tree.
 // followed lists the referrals that led there, so that a cycle ends.
 func (b *treeBuilder) walk(volume *VolumeSpec, dir, dirPlace string, followed []*Export) {
-	exports := b.sorted.of(volume)
+	exports := b.exportsCache.of(volume)
 	if outer := innermost(exports, dir); outer != nil {
 		b.parts = append(b.parts, volume.treePart(outer, dir, dirPlace, b.clients))
 	}

@@ -20,21 +20,26 @@ type schema struct {
 type field struct {
 	reflect.StructField
 	key string
-	// optional means that JSON omits the zero value, which therefore stands for the default.
-	optional       bool
+	// omitsZero means that JSON omits the zero value, which therefore stands for the default.
+	omitsZero      bool
 	required, flow bool
 	// defaultValue, min and max are invalid if the tag is absent. A list's max is its length.
 	defaultValue, min, max reflect.Value
 	zeroMeaning            string   // what the zero value means, if it is special
-	values                 []string // the valid strings, from the enum tag
+	enumValues             []string // the valid strings, from the enum tag
 	check                  func(text string) error
-	// warn and warning are the condition and the text of the warn tag.
-	warn    func(old, next reflect.Value) bool
-	warning string
-	since   uint32 // the cluster version that the setting needs
+	// isHarmful and warning are the condition and the text of the warn tag.
+	isHarmful    func(old, next reflect.Value) bool
+	warning      string
+	sinceVersion uint32 // the cluster version that the setting needs
 	// inner describes the struct that the field is, or is a list of. It is nil for other fields.
 	inner *schema
 }
+
+func (f *field) hasDefault() bool { return f.defaultValue.IsValid() }
+
+// holdsStructs reports whether the field is a struct or a list of structs.
+func (f *field) holdsStructs() bool { return f.inner != nil }
 
 var schemas sync.Map // reflect.Type to *schema
 
@@ -57,11 +62,11 @@ func schemaOf(t reflect.Type) *schema {
 
 		initial := setting.of(layout.defaults)
 		switch {
-		case setting.defaultValue.IsValid():
+		case setting.hasDefault():
 			initial.Set(setting.defaultValue)
 		case isStruct(setting.Type):
 			initial.Set(setting.inner.defaults)
-		case setting.isList() && !setting.optional:
+		case setting.isList() && !setting.omitsZero:
 			// JSON then has [] rather than null.
 			initial.Set(reflect.MakeSlice(setting.Type, 0, 0))
 		}
@@ -83,13 +88,13 @@ func newField(declared reflect.StructField) (*field, error) {
 	}
 
 	// The cut matches both omitempty and omitzero.
-	setting.key, _, setting.optional = strings.Cut(tag("json"), ",omit")
+	setting.key, _, setting.omitsZero = strings.Cut(tag("json"), ",omit")
 	if tag("enum") != "" {
-		setting.values = strings.Split(tag("enum"), ",")
+		setting.enumValues = strings.Split(tag("enum"), ",")
 	}
 
 	when, warning, _ := strings.Cut(tag("warn"), ": ")
-	setting.warn = setting.condition(when)
+	setting.isHarmful = setting.condition(when)
 	setting.warning = warning
 
 	element := setting.Type
@@ -127,7 +132,7 @@ func (f *field) parseValueTags() error {
 
 	since, err := f.tagValue("since", reflect.TypeFor[int]())
 	if since.IsValid() {
-		f.since = uint32(since.Int())
+		f.sinceVersion = uint32(since.Int())
 	}
 	return err
 }
@@ -147,7 +152,7 @@ func (f *field) tagValue(name string, valueType reflect.Type) (reflect.Value, er
 // checkTags returns an error if a tag is missing, was not understood or contradicts another.
 func (f *field) checkTags() error {
 	tag := f.Tag.Get
-	warnComplete := f.warn != nil && f.warning != ""
+	warnComplete := f.isHarmful != nil && f.warning != ""
 	zeroHasMeaning := f.zeroMeaning != "" || f.Type.Kind() == reflect.Bool
 
 	switch {
@@ -157,7 +162,7 @@ func (f *field) checkTags() error {
 		return fmt.Errorf("unknown check %q", tag("check"))
 	case tag("warn") != "" && !warnComplete:
 		return errors.New("warn must be CONDITION: TEXT")
-	case f.optional && f.defaultValue.IsValid() && zeroHasMeaning:
+	case f.omitsZero && f.hasDefault() && zeroHasMeaning:
 		return errors.New("zero differs from the default, so JSON must not omit it")
 	}
 	return nil
@@ -189,18 +194,18 @@ func isStruct(t reflect.Type) bool {
 func (f *field) isList() bool { return f.Type.Kind() == reflect.Slice }
 
 // isSection reports whether the field is a struct whose keys are settings of their own.
-func (f *field) isSection() bool { return f.inner != nil && !f.isList() && !f.flow }
+func (f *field) isSection() bool { return f.holdsStructs() && !f.isList() && !f.flow }
 
 // isSectionList reports whether the field is a list of structs whose keys are settings of their
 // own.
-func (f *field) isSectionList() bool { return f.inner != nil && f.isList() && !f.flow }
+func (f *field) isSectionList() bool { return f.holdsStructs() && f.isList() && !f.flow }
 
 // of returns the field in a struct.
 func (f *field) of(parent reflect.Value) reflect.Value { return parent.Field(f.Index[0]) }
 
 // effective is like of, but returns the default in place of a zero that stands for it.
 func (f *field) effective(parent reflect.Value) reflect.Value {
-	if f.optional && f.defaultValue.IsValid() && f.of(parent).IsZero() {
+	if f.omitsZero && f.hasDefault() && f.of(parent).IsZero() {
 		return f.defaultValue
 	}
 	return f.of(parent)
@@ -208,7 +213,7 @@ func (f *field) effective(parent reflect.Value) reflect.Value {
 
 // validate checks a value, or an element of a list, against the field's tags.
 func (f *field) validate(value reflect.Value) error {
-	mayBeUnset := !f.isList() && !f.required && !f.defaultValue.IsValid()
+	mayBeUnset := !f.isList() && !f.required && !f.hasDefault()
 	unset := mayBeUnset && value.IsZero()
 
 	// The bounds apply neither to the elements of a list nor to a zero with a meaning of its own.
@@ -216,8 +221,8 @@ func (f *field) validate(value reflect.Value) error {
 	bounded := !f.isList() && !specialZero
 
 	switch {
-	case f.values != nil:
-		return oneOf(value.String(), f.values)
+	case f.enumValues != nil:
+		return oneOf(value.String(), f.enumValues)
 	case f.check != nil && !unset:
 		return f.check(value.String())
 	case f.required && value.Kind() == reflect.String && value.IsZero():
@@ -253,7 +258,7 @@ func declared[T any](key string) *field { return schemaOf(reflect.TypeFor[T]()).
 func (s *schema) visit(parent reflect.Value, visitor func(setting *field, parent reflect.Value)) {
 	for _, setting := range s.fields {
 		visitor(setting, parent)
-		if setting.inner == nil {
+		if !setting.holdsStructs() {
 			continue
 		}
 
@@ -272,7 +277,7 @@ func (s *schema) visit(parent reflect.Value, visitor func(setting *field, parent
 func complete[T any](settings *T) {
 	root := reflect.ValueOf(settings).Elem()
 	schemaOf(root.Type()).visit(root, func(f *field, parent reflect.Value) {
-		if f.optional && f.defaultValue.IsValid() && f.of(parent).IsZero() {
+		if f.omitsZero && f.hasDefault() && f.of(parent).IsZero() {
 			f.of(parent).Set(f.defaultValue)
 		}
 	})

@@ -55,7 +55,7 @@ func settingsOf[T any](layout *schema, parent string, section []int) []Setting[T
 			all = append(all, settingsOf[T](member.inner, key, slices.Concat(section, member.Index))...)
 			continue
 		}
-		listOfStructs := member.inner != nil && member.isList()
+		listOfStructs := member.holdsStructs() && member.isList()
 		if listOfStructs {
 			continue
 		}
@@ -63,7 +63,7 @@ func settingsOf[T any](layout *schema, parent string, section []int) []Setting[T
 		setting := Setting[T]{
 			Key:     key,
 			Help:    helpTexts()[typeName+"."+member.Name],
-			Values:  member.values,
+			Values:  member.enumValues,
 			field:   member,
 			section: section,
 		}

@@ -178,8 +178,8 @@ func fieldComments(t *testing.T) map[string]string {
 
 // constraints describes the valid values of a field.
 func constraints(setting *field) (text string) {
-	if setting.values != nil {
-		text += " One of: " + join(setting.values) + "."
+	if setting.enumValues != nil {
+		text += " One of: " + join(setting.enumValues) + "."
 	}
 
 	switch {

@@ -21,9 +21,9 @@ func (v *VolumeSpec) AuditAge() time.Duration {
 func (v *VolumeSpec) CheckVersion(version uint32) error {
 	value := reflect.ValueOf(v).Elem()
 	for _, setting := range schemaOf(value.Type()).fields {
-		if setting.since > version && !setting.of(value).IsZero() {
+		if setting.sinceVersion > version && !setting.of(value).IsZero() {
 			return fmt.Errorf("the setting %s needs cluster version %d: upgrade all nodes, and finalize the upgrade",
-				setting.key, setting.since)
+				setting.key, setting.sinceVersion)
 		}
 	}
 	return nil
@@ -35,7 +35,7 @@ func (v *VolumeSpec) KeepNewSettings(old *VolumeSpec) {
 	value := reflect.ValueOf(v).Elem()
 	oldValue := reflect.ValueOf(old).Elem()
 	for _, setting := range schemaOf(value.Type()).fields {
-		if setting.since != 0 && setting.of(value).IsZero() {
+		if setting.sinceVersion != 0 && setting.of(value).IsZero() {
 			setting.of(value).Set(setting.of(oldValue))
 		}
 	}

@@ -41,8 +41,8 @@ func (s SnapshotSchedule) Covers(old SnapshotSchedule) bool {
 // String returns the schedule as a flag takes it, or "" if it is empty.
 func (s SnapshotSchedule) String() string { return pairsText(s) }
 
-// snapshotSchedule checks the total number of snapshots that a schedule keeps.
-func (d *decoder) snapshotSchedule(schedule SnapshotSchedule, key string) {
+// checkSnapshotSchedule checks the total number of snapshots that a schedule keeps.
+func (d *decoder) checkSnapshotSchedule(schedule SnapshotSchedule, key string) {
 	total := int(schedule.Hourly) + int(schedule.Daily) + int(schedule.Weekly)
 	if total > maxScheduled {
 		d.failAt(key, "the schedule keeps %d snapshots; the maximum is %d", total, maxScheduled)

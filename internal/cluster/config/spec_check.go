@@ -27,32 +27,33 @@ func (d *decoder) checkSpec(spec *Spec) {
 	secondPeers := map[string]string{}
 	for i := range spec.Nodes {
 		key := fmt.Sprintf("nodes[%d]", i)
-		unique(d, nodes, key+".name", spec.Nodes[i].Name, "the name")
+		checkUnique(d, nodes, key+".name", spec.Nodes[i].Name, "the name")
 		if peer := spec.Nodes[i].SecondPeer; peer != "" {
-			unique(d, secondPeers, key+".second_peer", peer, "the address")
+			checkUnique(d, secondPeers, key+".second_peer", peer, "the address")
 		}
-		d.fence(spec.Nodes[i].Fence, key+".fence")
+		d.checkFence(spec.Nodes[i].Fence, key+".fence")
 	}
 
 	seen := usedValues{names: map[string]string{}, addresses: map[netip.Addr]string{}}
 	locations := map[string]string{}
 	for i := range spec.Volumes {
 		key := fmt.Sprintf("volumes[%d]", i)
-		d.volumeSpec(&spec.Volumes[i], key, &seen)
-		d.offsite(&spec.Volumes[i], key, locations)
+		d.checkVolumeSpec(&spec.Volumes[i], key, &seen)
+		d.checkOffsite(&spec.Volumes[i], key, locations)
 	}
 
-	d.groups(spec, seen.names)
-	d.channels(spec.Notify)
+	d.checkGroups(spec, seen.names)
+	d.checkChannels(spec.Notify)
 }
 
-// volumeSpec checks a volume's settings against each other and against those of earlier volumes.
-func (d *decoder) volumeSpec(volume *VolumeSpec, key string, seen *usedValues) {
-	unique(d, seen.names, key+".name", volume.Name, "the name")
-	d.nodeNames(key+".nodes", volume.Nodes)
-	d.volumeOnGroup(volume, key)
-	d.copies(volume, key)
-	d.endpoints(volume, key, seen)
+// checkVolumeSpec checks a volume's settings against each other and against those of earlier
+// volumes.
+func (d *decoder) checkVolumeSpec(volume *VolumeSpec, key string, seen *usedValues) {
+	checkUnique(d, seen.names, key+".name", volume.Name, "the name")
+	d.checkNodeNames(key+".nodes", volume.Nodes)
+	d.checkVolumeOnGroup(volume, key)
+	d.checkCopies(volume, key)
+	d.checkEndpoints(volume, key, seen)
 
 	singleCopy := volume.Copies == 1 || len(volume.Nodes) == 1 || volume.Group != ""
 	if volume.Durability == DurabilityMemory && singleCopy {
@@ -61,12 +62,12 @@ func (d *decoder) volumeSpec(volume *VolumeSpec, key string, seen *usedValues) {
 				"use disk, or keep more copies")
 	}
 
-	d.mustAnswer(volume, key)
-	d.clientLimits(volume.ClientLimits, key+".client_limits")
-	d.placement(key, volume.Nodes, volume.Prefer, volume.Failback, "the volume")
+	d.checkMustAnswer(volume, key)
+	d.checkClientLimits(volume.ClientLimits, key+".client_limits")
+	d.checkPlacement(key, volume.Nodes, volume.Prefer, volume.Failback, "the volume")
 
 	if d.usable(key + ".exports") {
-		d.exports(volume.Exports, key+".exports")
+		d.checkExports(volume.Exports, key+".exports")
 		if volume.NFS4Root != "" && volume.Export(volume.NFS4Root) == nil {
 			d.failAt(key+".nfs4_root", "the NFSv4 root %q must be one of the volume's exports; "+
 				"export it, or remove the setting (--nfs4-root '')", volume.NFS4Root)
@@ -74,46 +75,50 @@ func (d *decoder) volumeSpec(volume *VolumeSpec, key string, seen *usedValues) {
 	}
 }
 
-// endpoints validates the addresses and ports at which clients reach a volume, and adds them to
-// seen. It fills in the default of Listen.
-func (d *decoder) endpoints(volume *VolumeSpec, key string, seen *usedValues) {
+// checkEndpoints validates the addresses and ports at which clients reach a volume, and adds them
+// to seen. It fills in the default of Listen.
+func (d *decoder) checkEndpoints(volume *VolumeSpec, key string, seen *usedValues) {
 	if !d.has(key + ".listen") {
 		volume.Listen = volume.defaultListen()
 	}
-	listen := d.listen(volume.Listen, key+".listen", volume.defaultListen())
+	listen := d.parseListen(volume.Listen, key+".listen", volume.defaultListen())
 	if d.usable(key + ".address") {
-		d.address(volume, key, listen, seen)
+		d.checkAddress(volume, key, listen, seen)
 	}
 
 	// Listen defaults to the volume's IP address, whose error must not cause further ones here.
-	if listen.IsValid() && !d.bad[key+".address.ip"] {
+	if listen.IsValid() && !d.hasError[key+".address.ip"] {
 		d.checkListenable(key+".listen", listen)
 		primary := listener{addr: listen, key: key + ".listen", floating: volume.Address.Floats()}
 		seen.listeners = d.checkCollision(seen.listeners, primary)
-		d.extraListeners(volume, key, seen)
+		d.checkExtraListeners(volume, key, seen)
 	}
 
-	if volume.NodePort != 0 && !d.bad[key+".node_port"] {
-		d.nodePort(key+".node_port", volume.NodePort)
+	if volume.NodePort != 0 && !d.hasError[key+".node_port"] {
+		d.checkNodePort(key+".node_port", volume.NodePort)
 		wildcard := netip.AddrPortFrom(netip.IPv6Unspecified(), volume.NodePort)
-		seen.listeners = d.checkCollision(seen.listeners, listener{addr: wildcard, key: key + ".node_port", node: true})
+		seen.listeners = d.checkCollision(seen.listeners, listener{
+			addr:       wildcard,
+			key:        key + ".node_port",
+			isNodePort: true,
+		})
 	}
 }
 
 // maxHostName is the longest name in the DNS (RFC 1035, section 2.3.4).
 const maxHostName = 253
 
-// nodeNames rejects a list that has a node twice.
-func (d *decoder) nodeNames(key string, names []string) {
+// checkNodeNames rejects a list that has a node twice.
+func (d *decoder) checkNodeNames(key string, names []string) {
 	seen := map[string]string{}
 	for i, name := range names {
 		at := fmt.Sprintf("%s[%d]", key, i)
-		unique(d, seen, at, name, "the name")
+		checkUnique(d, seen, at, name, "the name")
 	}
 }
 
-// copies validates a volume's number of copies against its node list.
-func (d *decoder) copies(volume *VolumeSpec, key string) {
+// checkCopies validates a volume's number of copies against its node list.
+func (d *decoder) checkCopies(volume *VolumeSpec, key string) {
 	pinned := d.usable(key+".nodes") && len(volume.Nodes) > 0
 	if !d.has(key + ".copies") {
 		if pinned && !slices.Contains(validCopyCounts, len(volume.Nodes)) {
@@ -123,7 +128,7 @@ func (d *decoder) copies(volume *VolumeSpec, key string) {
 		volume.Copies = 0 // Complete fills in the default
 		return
 	}
-	if d.bad[key+".copies"] {
+	if d.hasError[key+".copies"] {
 		return
 	}
 
@@ -137,9 +142,9 @@ func (d *decoder) copies(volume *VolumeSpec, key string) {
 	}
 }
 
-// mustAnswer validates the addresses that the leader must reach. They are probed with ARP or
+// checkMustAnswer validates the addresses that the leader must reach. They are probed with ARP or
 // neighbor discovery, so they must be in the clients' network.
-func (d *decoder) mustAnswer(volume *VolumeSpec, key string) {
+func (d *decoder) checkMustAnswer(volume *VolumeSpec, key string) {
 	kind := volume.Address.Kind
 	cannotProbe := kind == AddressAgent || kind == AddressListen
 	if len(volume.MustAnswer) > 0 && cannotProbe {
@@ -163,32 +168,32 @@ func (d *decoder) mustAnswer(volume *VolumeSpec, key string) {
 	}
 }
 
-// placement validates the preferred nodes and failback policy of a volume or group. The last
+// checkPlacement validates the preferred nodes and failback policy of a volume or group. The last
 // argument is "the volume" or "the group", for use in messages.
-func (d *decoder) placement(key string, nodes, prefer []string, failback Failback, label string) {
-	d.nodeNames(key+".prefer", prefer)
-	if len(nodes) > 0 && !d.bad[key+".nodes"] {
+func (d *decoder) checkPlacement(key string, nodes, prefer []string, failback Failback, label string) {
+	d.checkNodeNames(key+".prefer", prefer)
+	if len(nodes) > 0 && !d.hasError[key+".nodes"] {
 		for i, name := range prefer {
 			entryKey := fmt.Sprintf("%s.prefer[%d]", key, i)
-			if !d.bad[entryKey] && !slices.Contains(nodes, name) {
+			if !d.hasError[entryKey] && !slices.Contains(nodes, name) {
 				problem := label + " is not allowed on node %q"
 				listIntroduction := d.where(key+".nodes") + " lists"
-				d.unknownNode(entryKey, name, nodes, problem, listIntroduction)
+				d.failUnknownNode(entryKey, name, nodes, problem, listIntroduction)
 			}
 		}
 	}
 
 	automatic := failback.Policy == FailbackAuto && d.usable(key+".failback.policy")
-	nonePreferred := len(prefer) == 0 && !d.bad[key+".prefer"]
+	nonePreferred := len(prefer) == 0 && !d.hasError[key+".prefer"]
 	if automatic && nonePreferred {
 		d.failAt(key+".failback.policy", "there is no node to fail back to; list one in prefer")
 	}
 }
 
-// unknownNode records an error for a node name that is not among the known names. The last two
+// failUnknownNode records an error for a node name that is not among the known names. The last two
 // arguments are the message, as a format string with one verb for the name, and the phrase that
 // introduces the list of known names.
-func (d *decoder) unknownNode(key, name string, known []string, problem, introduction string) {
+func (d *decoder) failUnknownNode(key, name string, known []string, problem, introduction string) {
 	text := fmt.Sprintf(problem, name)
 	if meant := nearest(name, known); meant != "" {
 		d.failAt(key, "%s; did you mean %q?", text, meant)
@@ -197,17 +202,17 @@ func (d *decoder) unknownNode(key, name string, known []string, problem, introdu
 	d.failAt(key, "%s; %s %s", text, introduction, strings.Join(known, ", "))
 }
 
-// address validates a volume's address according to its kind. key is that of the volume.
-func (d *decoder) address(volume *VolumeSpec, key string, listen netip.AddrPort, seen *usedValues) {
+// checkAddress validates a volume's address according to its kind. key is that of the volume.
+func (d *decoder) checkAddress(volume *VolumeSpec, key string, listen netip.AddrPort, seen *usedValues) {
 	address := &volume.Address
 	addressKey := key + ".address"
 	if !d.usable(addressKey + ".kind") {
 		return
 	}
 
-	d.addressAgent(address, addressKey)
+	d.checkAddressAgent(address, addressKey)
 	if address.Floats() {
-		d.ipAddress(volume, key, listen, seen)
+		d.checkFloatingAddress(volume, key, listen, seen)
 		return
 	}
 
@@ -222,18 +227,18 @@ func (d *decoder) address(volume *VolumeSpec, key string, listen netip.AddrPort,
 			"with an address of kind listen, clients mount this address, so it must have a specific IP address")
 	}
 
-	d.extraAddresses(volume, key, listen, seen)
+	d.checkExtraAddresses(volume, key, listen, seen)
 }
 
-// ipAddress validates an address that moves with the leader. key is that of the volume.
-func (d *decoder) ipAddress(volume *VolumeSpec, key string, listen netip.AddrPort, seen *usedValues) {
+// checkFloatingAddress validates an address that moves with the leader. key is that of the volume.
+func (d *decoder) checkFloatingAddress(volume *VolumeSpec, key string, listen netip.AddrPort, seen *usedValues) {
 	ipKey := key + ".address.ip"
 	ip := netip.Prefix(volume.Address.IP).Addr()
 
-	present := d.required(ipKey)
+	present := d.checkRequired(ipKey)
 	if present && d.usable(ipKey) {
 		d.checkMovable(ipKey, netip.Prefix(volume.Address.IP))
-		unique(d, seen.addresses, ipKey, ip, "the address")
+		checkUnique(d, seen.addresses, ipKey, ip, "the address")
 
 		// The IPv6 wildcard covers both families, but the IPv4 wildcard only its own.
 		otherAddress := listen.Addr() != ip && !listen.Addr().IsUnspecified()
@@ -245,11 +250,11 @@ func (d *decoder) ipAddress(volume *VolumeSpec, key string, listen netip.AddrPor
 		}
 	}
 
-	d.extraAddresses(volume, key, listen, seen)
+	d.checkExtraAddresses(volume, key, listen, seen)
 }
 
-// extraAddresses validates a volume's additional addresses.
-func (d *decoder) extraAddresses(volume *VolumeSpec, key string, listen netip.AddrPort, seen *usedValues) {
+// checkExtraAddresses validates a volume's additional addresses.
+func (d *decoder) checkExtraAddresses(volume *VolumeSpec, key string, listen netip.AddrPort, seen *usedValues) {
 	moves := volume.Address.Floats()
 	for i, extra := range volume.Address.Also {
 		extraKey := fmt.Sprintf("%s.address.also[%d]", key, i)
@@ -258,7 +263,7 @@ func (d *decoder) extraAddresses(volume *VolumeSpec, key string, listen netip.Ad
 		if d.usable(extraKey + ".ip") {
 			if moves {
 				d.checkMovable(extraKey+".ip", netip.Prefix(extra.IP))
-				unique(d, seen.addresses, extraKey+".ip", ip, "the address")
+				checkUnique(d, seen.addresses, extraKey+".ip", ip, "the address")
 			}
 			onIPv4Wildcard := listen.Addr().Is4() && listen.Addr().IsUnspecified()
 			if ip.Is6() && onIPv4Wildcard {
@@ -275,8 +280,8 @@ func (d *decoder) extraAddresses(volume *VolumeSpec, key string, listen netip.Ad
 	}
 }
 
-// extraListeners validates the listeners for a volume's additional addresses.
-func (d *decoder) extraListeners(volume *VolumeSpec, key string, seen *usedValues) {
+// checkExtraListeners validates the listeners for a volume's additional addresses.
+func (d *decoder) checkExtraListeners(volume *VolumeSpec, key string, seen *usedValues) {
 	// The first mount is the primary address. The others share its listener if that is a wildcard,
 	// and otherwise have their own.
 	for i, mount := range volume.Mounts()[1:] {

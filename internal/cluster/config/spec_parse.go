@@ -23,7 +23,7 @@ func parseSpec(d *decoder, text []byte) (*Spec, error) {
 
 	// The empty key stands for the whole file.
 	hasValues := len(d.positions) > 0
-	fullyDecoded := !d.bad[""] && d.values <= maxValues
+	fullyDecoded := !d.hasError[""] && d.valueCount <= maxValues
 	if hasValues && fullyDecoded {
 		d.checkSpec(spec)
 	}
@@ -75,7 +75,7 @@ func (s *Spec) CheckAgainst(nodes []string) error {
 			checker.failAt(key, "node %q not found; no nodes have joined", name)
 			return
 		}
-		checker.unknownNode(key, name, nodes, "node %q not found", "the nodes are" /* introduction */)
+		checker.failUnknownNode(key, name, nodes, "node %q not found", "the nodes are" /* introduction */)
 	}
 
 	for i := range s.Nodes {

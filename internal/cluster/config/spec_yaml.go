@@ -18,9 +18,9 @@ func (s *Spec) YAML() []byte {
 	return out.Bytes()
 }
 
-// written returns the fields of a struct that a file must have, because they differ from their
-// defaults.
-func written(parent reflect.Value) []*field {
+// nonDefaultFields returns the fields of a struct that a file must have, because they differ from
+// their defaults.
+func nonDefaultFields(parent reflect.Value) []*field {
 	layout := schemaOf(parent.Type())
 	defaults := layout.defaults
 	if volume, ok := reflect.TypeAssert[VolumeSpec](parent); ok {
@@ -39,9 +39,9 @@ func written(parent reflect.Value) []*field {
 		switch {
 		case setting.isList():
 			needed = value.Len() > 0
-		case setting.inner != nil && !setting.defaultValue.IsValid():
+		case setting.holdsStructs() && !setting.hasDefault():
 			// A nested struct is needed only if one of its own fields is.
-			needed = !value.IsZero() && len(written(value)) > 0
+			needed = !value.IsZero() && len(nonDefaultFields(value)) > 0
 		default:
 			needed = !value.Equal(setting.of(defaults))
 		}
@@ -52,10 +52,11 @@ func written(parent reflect.Value) []*field {
 	return fields
 }
 
-// writtenOrRequired is like written, but adds the required fields even if they are zero, such as an
-// empty list or ID 0. An empty string stays out, so that validation reports its key as missing.
-func writtenOrRequired(parent reflect.Value) []*field {
-	needed := written(parent)
+// fieldsToWrite is like nonDefaultFields, but adds the required fields even if they are zero, such
+// as an empty list or ID 0. An empty string stays out, so that validation reports its key as
+// missing.
+func fieldsToWrite(parent reflect.Value) []*field {
+	needed := nonDefaultFields(parent)
 
 	var fields []*field
 	for _, setting := range schemaOf(parent.Type()).fields {
@@ -70,7 +71,7 @@ func writtenOrRequired(parent reflect.Value) []*field {
 // blockYAML writes a struct with one key on each line. The first line starts with firstPrefix,
 // which may hold the dash of a list's element, and the others start with indent.
 func blockYAML(out *bytes.Buffer, parent reflect.Value, firstPrefix, indent string) {
-	fields := writtenOrRequired(parent)
+	fields := fieldsToWrite(parent)
 	if len(fields) == 0 {
 		out.WriteString(firstPrefix + "{}\n")
 	}
@@ -89,7 +90,7 @@ func blockYAML(out *bytes.Buffer, parent reflect.Value, firstPrefix, indent stri
 		case setting.isSection():
 			out.WriteString(prefix + setting.key + ":\n")
 			blockYAML(out, value, indent+"  ", indent+"  ")
-		case setting.inner != nil && setting.isList() && value.Len() > 0:
+		case setting.holdsStructs() && setting.isList() && value.Len() > 0:
 			out.WriteString(prefix + setting.key + ":\n")
 			for _, element := range value.Seq2() {
 				if setting.flow {
@@ -114,7 +115,7 @@ func flowYAML(value reflect.Value) string {
 		}
 		return "[" + join(parts) + "]"
 	case isStruct(value.Type()):
-		for _, setting := range writtenOrRequired(value) {
+		for _, setting := range fieldsToWrite(value) {
 			parts = append(parts, setting.key+": "+flowYAML(setting.of(value)))
 		}
 		return "{" + join(parts) + "}"
@@ -133,8 +134,8 @@ func equal[T any](a, b *T) bool {
 	return flowYAML(reflect.ValueOf(*a)) == flowYAML(reflect.ValueOf(*b))
 }
 
-// reserved lists the words that some YAML parsers do not read as strings.
-var reserved = []string{"true", "false", "null", "yes", "no", "on", "off", "y", "n"}
+// reservedWords lists the words that some YAML parsers do not read as strings.
+var reservedWords = []string{"true", "false", "null", "yes", "no", "on", "off", "y", "n"}
 
 // Quote returns text as a YAML scalar that every parser reads as a string.
 func Quote(text string) string {
@@ -168,7 +169,7 @@ func needsNoQuotes(text string) bool {
 	if _, err := netip.ParseAddrPort(text); err == nil && text[0] != '[' {
 		return true
 	}
-	if text == "" || slices.Contains(reserved, strings.ToLower(text)) {
+	if text == "" || slices.Contains(reservedWords, strings.ToLower(text)) {
 		return false
 	}
 
