@@ -30,7 +30,7 @@ const (
 
 	// HeaderBy names the original caller when one node forwards a request to another.
 	HeaderBy = "Holdfast-By"
-	// HeaderProgress, in a request, asks for interim responses (102 Processing) while the node
+	// HeaderProgress in a request asks for interim responses (102 Processing) while the node
 	// waits. In those responses it holds the percent-encoded progress message.
 	HeaderProgress = "Holdfast-Progress"
 )
@@ -46,9 +46,10 @@ type Conn struct {
 	http   *http.Client
 	dial   Dial
 	header http.Header // sent with every request
-	// where names the node in errors. dir is the node's data directory if its socket is used.
-	where, dir string
-	bounded    bool // see Bound
+	// nodeLabel names the node in errors. dataDir is the node's data directory if its socket is
+	// used.
+	nodeLabel, dataDir string
+	bounded            bool // see Bound
 }
 
 // LocalConn returns a Conn for the socket of the node with the given data directory.
@@ -56,7 +57,7 @@ func LocalConn(dataDir string) *Conn {
 	path := filepath.Join(dataDir, SocketName)
 	dial := func(ctx context.Context) (net.Conn, error) { return platform.Dial(ctx, "unix", path) }
 	conn := NewConn(path, "" /* on no other caller's behalf */, dial)
-	conn.dir = dataDir
+	conn.dataDir = dataDir
 	return conn
 }
 
@@ -75,7 +76,7 @@ func NewConn(where, by string, dial Dial) *Conn {
 		IdleConnTimeout:     IdleTimeout / 2,
 		MaxIdleConnsPerHost: maxIdleConns,
 	}
-	return &Conn{where: where, dial: dial, header: header, http: &http.Client{Transport: transport}}
+	return &Conn{nodeLabel: where, dial: dial, header: header, http: &http.Client{Transport: transport}}
 }
 
 // Bound limits responses to MaxBodyBytes, so that a node that is not trusted cannot use up the
@@ -122,7 +123,7 @@ func (c *Conn) Decode(response io.ReadCloser, result any) error {
 		response = http.MaxBytesReader(nil, response, MaxBodyBytes)
 	}
 	if err := json.NewDecoder(response).Decode(result); err != nil {
-		return fmt.Errorf("read the response from %s: %w", c.where, err)
+		return fmt.Errorf("read the response from %s: %w", c.nodeLabel, err)
 	}
 
 	// The connection is reused only if the response was read to its end, so this reads past the
@@ -188,7 +189,7 @@ func (c *Conn) refusal(resp *http.Response) error {
 
 	body := io.LimitReader(resp.Body, MaxBodyBytes)
 	if err := json.NewDecoder(body).Decode(into); err != nil || refusal.Message == "" {
-		refusal.Message = c.where + " responded with " + resp.Status
+		refusal.Message = c.nodeLabel + " responded with " + resp.Status
 	}
 
 	// A node of release 1.0 sends no code, and neither does a proxy.
@@ -206,22 +207,23 @@ func (c *Conn) explain(err error) error {
 		err = urlErr.Err
 	}
 
+	isRemote := c.dataDir == ""
 	switch {
-	case c.dir == "":
-		// The node is remote, and the advice below is about a local socket.
-		return fmt.Errorf("request to %s failed: %w", c.where, err)
+	case isRemote:
+		// The advice below is about a local socket.
+		return fmt.Errorf("request to %s failed: %w", c.nodeLabel, err)
 	case errors.Is(err, os.ErrNotExist) || errors.Is(err, syscall.ECONNREFUSED):
-		if _, loadErr := identity.Load(identity.Dir(c.dir)); errors.Is(loadErr, identity.ErrNone) {
+		if _, loadErr := identity.Load(identity.Dir(c.dataDir)); errors.Is(loadErr, identity.ErrNone) {
 			return fmt.Errorf("no node is running on %s, and none was created there: "+
 				"create a cluster with `holdfast init`, join one with `holdfast join`, "+
-				"or specify another data directory with --data: %w", c.dir, err)
+				"or specify another data directory with --data: %w", c.dataDir, err)
 		}
 		return fmt.Errorf("no node is running on %s: start it with `systemctl start holdfast`, "+
-			"or with `holdfast serve` if systemd does not manage it: %w", c.dir, err)
+			"or with `holdfast serve` if systemd does not manage it: %w", c.dataDir, err)
 	case errors.Is(err, os.ErrPermission):
 		return fmt.Errorf(
 			"cannot open %s: run this command as root or as a member of the node's Unix group (holdfast): %w",
-			c.where, err)
+			c.nodeLabel, err)
 	}
-	return fmt.Errorf("request to the node at %s failed: %w", c.where, err)
+	return fmt.Errorf("request to the node at %s failed: %w", c.nodeLabel, err)
 }

@@ -121,9 +121,10 @@ func HTTPStatus(err error) int {
 func NotFound(kind, name string, existing []string) *Error {
 	const maxListed = 30
 	if len(existing) > maxListed {
-		shown := slices.Clip(existing[:maxListed-1]) // append must not overwrite the caller's list
-		omitted := len(existing) - len(shown)
-		existing = append(shown, strconv.Itoa(omitted)+" more")
+		const shown = maxListed - 1
+		omitted := len(existing) - shown
+		existing = slices.Clip(existing[:shown]) // append must not overwrite the caller's list
+		existing = append(existing, strconv.Itoa(omitted)+" more")
 	}
 
 	var others string

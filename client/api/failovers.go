@@ -16,7 +16,10 @@ type FailoverOptions struct {
 
 // The parts of a failover report, which the cluster state stores in the same form.
 type (
-	Failover      = event.Failover
+	// Failover is the report of one failover or move.
+	Failover = event.Failover
+	// FailoverPhase is one step of a Failover.
 	FailoverPhase = event.FailoverPhase
-	ClientWait    = event.ClientWait
+	// ClientWait describes how long a client waited during a Failover.
+	ClientWait = event.ClientWait
 )
