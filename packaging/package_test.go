@@ -210,7 +210,7 @@ func TestVersionIsChecked(t *testing.T) {
 func (c *chroot) paths() map[string]bool {
 	c.t.Helper()
 	all := make(map[string]bool)
-	err := filepath.WalkDir(c.root, func(path string, entry fs.DirEntry, err error) error {
+	err := filepath.WalkDir(c.root, func(path string, _ fs.DirEntry, err error) error {
 		if err != nil {
 			return err
 		}

@@ -49,23 +49,23 @@ type Cloud struct {
 	// VPC and HostedZone are IDs.
 	VPC, HostedZone string
 
-	t         testing.TB
-	mu        sync.Mutex
-	closed    bool
-	ids       int
-	subnets   map[netip.Prefix]string
-	instances []*Instance
-	tables    []*table
-	volumes   []*Volume
-	snapshots []*snapshot
-	records   map[string]record
-	tokens    map[string]*Volume // by client token
-	downZone  string
-	policy    *policy
-	faults    map[string]*Fault
-	cache     map[string]cached
-	calls     []string
-	metrics   []bool
+	t              testing.TB
+	mu             sync.Mutex
+	closed         bool
+	ids            int
+	subnets        map[netip.Prefix]string
+	instances      []*Instance
+	tables         []*table
+	volumes        []*Volume
+	snapshots      []*snapshot
+	records        map[string]record
+	volumesByToken map[string]*Volume // by client token
+	downZone       string
+	policy         *policy
+	faults         map[string]*Fault
+	cache          map[string]cached
+	calls          []string
+	metrics        []bool
 }
 
 // Instance is an EC2 instance with one interface. Use Cloud.Change to access its fields.
@@ -105,7 +105,7 @@ type table struct {
 
 type snapshot struct {
 	id, volume, state string
-	at                time.Time
+	startedAt         time.Time
 	tags              map[string]string
 }
 
@@ -114,13 +114,13 @@ type record struct{ kind, ttl, value string }
 // New returns a cloud whose VPC has only its main route table.
 func New(t testing.TB, options Options) *Cloud {
 	cloud := &Cloud{
-		Options: options,
-		t:       t,
-		subnets: map[netip.Prefix]string{},
-		records: map[string]record{},
-		tokens:  map[string]*Volume{},
-		faults:  map[string]*Fault{},
-		cache:   map[string]cached{},
+		Options:        options,
+		t:              t,
+		subnets:        map[netip.Prefix]string{},
+		records:        map[string]record{},
+		volumesByToken: map[string]*Volume{},
+		faults:         map[string]*Fault{},
+		cache:          map[string]cached{},
 	}
 	t.Cleanup(cloud.Close)
 
@@ -278,11 +278,11 @@ func (c *Cloud) AddSnapshot(volume *Volume, age time.Duration) string {
 
 	id := c.create("snap", "snapshotId", params)
 	snap := &snapshot{
-		id:     id,
-		volume: volume.ID,
-		state:  "completed",
-		at:     time.Now().Add(-age),
-		tags:   maps.Clone(volume.Tags),
+		id:        id,
+		volume:    volume.ID,
+		state:     "completed",
+		startedAt: time.Now().Add(-age),
+		tags:      maps.Clone(volume.Tags),
 	}
 	c.snapshots = append(c.snapshots, snap)
 	c.effect("snapshot", nil /* instance */, snap.id, volume.ID)

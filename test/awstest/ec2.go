@@ -97,7 +97,7 @@ func (c *Cloud) describeSnapshots(req *call) string {
 			items = append(items, element("item",
 				leaf("snapshotId", snap.id),
 				leaf("status", snap.state),
-				leaf("startTime", snap.at.UTC().Format(time.RFC3339)),
+				leaf("startTime", snap.startedAt.UTC().Format(time.RFC3339)),
 				leaf("progress", "0%")))
 		}
 	}
@@ -358,32 +358,32 @@ func (c *Cloud) power(req *call, instance *Instance) *refusal {
 		return refused
 	}
 
-	from := "running"
-	through := "stopping"
-	to := "stopped"
+	initialState := "running"
+	interimState := "stopping"
+	finalState := "stopped"
 	effect := "stop"
 	if req.action == "StartInstances" {
-		from = "stopped"
-		through = "pending"
-		to = "running"
+		initialState = "stopped"
+		interimState = "pending"
+		finalState = "running"
 		effect = "start"
 	}
 
-	if instance.State == through || instance.State == to {
+	if instance.State == interimState || instance.State == finalState {
 		return nil
 	}
-	if instance.State != from {
+	if instance.State != initialState {
 		return refuse("IncorrectInstanceState", "The instance '%s' is %s.", instance.ID, instance.State)
 	}
 
-	instance.State = through
-	gracefulStop := to == "stopped" && req.params.Get("Force") != "true"
+	instance.State = interimState
+	gracefulStop := finalState == "stopped" && req.params.Get("Force") != "true"
 	if gracefulStop {
 		return nil // The instances of these tests hang, and never finish a shutdown.
 	}
 	c.later(instance.Zone, func() {
 		c.effect(effect, instance, "" /* what */, "" /* detail */)
-		instance.State = to
+		instance.State = finalState
 		c.mirror(req.params)
 	})
 	return nil
@@ -483,7 +483,7 @@ func (c *Cloud) createSnapshot(req *call, volume *Volume) (string, *refusal) {
 	}
 
 	id := c.create("snap", "snapshotId", req.params)
-	snap := &snapshot{id: id, volume: volume.ID, state: "pending", at: time.Now(), tags: tags}
+	snap := &snapshot{id: id, volume: volume.ID, state: "pending", startedAt: time.Now(), tags: tags}
 	c.snapshots = append(c.snapshots, snap)
 	c.effect("snapshot", nil /* instance */, snap.id, volume.ID)
 	if c.Moto != "" {
@@ -523,7 +523,7 @@ func (c *Cloud) createVolume(req *call) (string, *refusal) {
 	}
 
 	token := req.params.Get("ClientToken")
-	if earlier := c.tokens[token]; earlier != nil {
+	if earlier := c.volumesByToken[token]; earlier != nil {
 		if earlier.Zone != volume.Zone || earlier.Snapshot != volume.Snapshot {
 			return "", refuse("IdempotentParameterMismatch", "The client token was used with different parameters")
 		}
@@ -546,7 +546,7 @@ func (c *Cloud) createVolume(req *call) (string, *refusal) {
 
 	volume.ID = c.create("vol", "volumeId", req.params)
 	c.volumes = append(c.volumes, volume)
-	c.tokens[token] = volume
+	c.volumesByToken[token] = volume
 	c.effect("restore", nil /* instance */, volume.ID, volume.Snapshot)
 
 	outcome := "available"

@@ -60,8 +60,8 @@ func refuse(code, format string, args ...any) *refusal {
 }
 
 type cached struct {
-	answer string
-	at     time.Time
+	answer   string
+	cachedAt time.Time
 }
 
 // call is a request that has been parsed.
@@ -216,7 +216,7 @@ func (c *Cloud) describeCached(req *call) (string, *refusal) {
 	if refused := c.permit(req); refused != nil {
 		return "", refused
 	}
-	if old := c.cache[string(req.body)]; time.Since(old.at) < c.Delay {
+	if old := c.cache[string(req.body)]; time.Since(old.cachedAt) < c.Delay {
 		return old.answer, nil
 	}
 
@@ -230,7 +230,7 @@ func (c *Cloud) describeCached(req *call) (string, *refusal) {
 	if c.Moto != "" && !strings.HasSuffix(req.action, "Status") {
 		answer = c.mirror(req.params)
 	}
-	c.cache[string(req.body)] = cached{answer: answer, at: time.Now()}
+	c.cache[string(req.body)] = cached{answer: answer, cachedAt: time.Now()}
 	return answer, nil
 }
 

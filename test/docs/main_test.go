@@ -62,7 +62,7 @@ func runInNamespaces() error {
 	if err != nil {
 		return err
 	}
-	defer os.RemoveAll(bin)
+	defer func() { _ = os.RemoveAll(bin) }() // a leftover does not affect the result
 
 	self, err := os.Executable()
 	for name := range shims {

@@ -87,7 +87,7 @@ func nextCore() string { return strconv.Itoa(int(kernelsStarted.Add(1)) % runtim
 func guestAddr(index int) string { return fmt.Sprintf("10.94.0.%d", 50+index) }
 
 // startGuest starts one guest with extra kernel command-line arguments.
-func (l *Lab) startGuest(ctx context.Context, kernelArgs ...string) (*Guest, error) {
+func (l *Lab) startGuest(_ context.Context, kernelArgs ...string) (*Guest, error) {
 	image, err := guestImage()
 	if err != nil {
 		return nil, err

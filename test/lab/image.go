@@ -15,7 +15,7 @@ var guestImage = sync.OnceValues(func() ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	defer os.RemoveAll(dir)
+	defer func() { _ = os.RemoveAll(dir) }() // a leftover does not affect the result
 
 	agent, err := build(context.Background(), dir, "holdfast/test/lab/guest", "guest-init")
 	if err != nil {

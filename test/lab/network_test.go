@@ -168,7 +168,7 @@ func TestStaleNetworks(t *testing.T) {
 
 	removeStale()
 	select {
-	case <-ended:
+	case <-ended: //nolint:errcheck // a killed process always ends with an error
 	case <-ctx.Done():
 		t.Error("a process in a stale namespace still runs, want it killed")
 	}

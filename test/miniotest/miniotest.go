@@ -17,8 +17,9 @@ import (
 const (
 	user, password = "holdfast", "only-for-tests"
 
-	// Bucket exists on every Server, and Credentials is a credentials file for it.
-	Bucket      = "backups"
+	// Bucket exists on every Server.
+	Bucket = "backups"
+	// Credentials is the content of a credentials file for Bucket.
 	Credentials = "aws_access_key_id=" + user + "\naws_secret_access_key=" + password + "\n"
 )
 

@@ -167,7 +167,7 @@ func (c *Cluster) close() {
 
 	// No node starts again, so the crash need not preserve their files.
 	for _, member := range c.all {
-		member.discard.Store(true)
+		member.discardFiles.Store(true)
 	}
 	c.Kill(c.all...)
 }

@@ -37,10 +37,10 @@ type Node struct {
 	Machine *platformtest.Machine
 	Disk    Disk
 
-	cluster *Cluster
-	client  *peerapi.Client
-	run     *run        // nil unless the node is running
-	discard atomic.Bool // the test is over, so a crash need not preserve the files
+	cluster      *Cluster
+	client       *peerapi.Client
+	run          *run        // nil unless the node is running
+	discardFiles atomic.Bool // the test is over, so a crash need not preserve the files
 }
 
 // run is a node's process from one start to its end.
@@ -174,11 +174,11 @@ func (n *Node) serve(ctx context.Context, current *run) error {
 	tuning.Kill = current.kill
 	tuning.Exit = func() {
 		log.Close()
-		if current.process == nil {
+		if realTime := current.process == nil; realTime {
 			return // In real time, there is no moment at which the files could be saved.
 		}
 		current.process.Kill()
-		if !n.discard.Load() {
+		if !n.discardFiles.Load() {
 			saved = slices.AppendSeq([]string{n.Dir}, maps.Values(local.Disks))
 			n.cluster.save(saved)
 		}

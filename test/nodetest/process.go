@@ -32,7 +32,7 @@ func (n *Node) serveAsProcess(ctx context.Context, current *run, log *os.File) e
 		return <-ended
 	case err := <-current.kill:
 		_ = cmd.Process.Kill()
-		<-ended
+		<-ended //nolint:errcheck // the error only says that the process was killed
 		return err
 	}
 }

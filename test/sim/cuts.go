@@ -226,7 +226,7 @@ func (p *clientProcess) setSize3(file *simFile, size uint64, done func(status nf
 		for range 3 { // both times are unchanged, and there is no guard
 			e.Uint32(0)
 		}
-	}, func(status nfsStatus, d *xdr.Decoder) { done(status) })
+	}, func(status nfsStatus, _ *xdr.Decoder) { done(status) })
 }
 
 func (p *clientProcess) punch(file *simFile, stateid string, off, length uint64, done func(status nfsStatus)) {

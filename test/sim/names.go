@@ -157,7 +157,7 @@ func (p *clientProcess) remove(space, number int, then func()) {
 	pending := p.client.world.oracle.begin(p, spaceKey(space), op)
 
 	if p.client.v3 {
-		p.call3(proc3Remove, nameArgs3(dir, name), func(status nfsStatus, d *xdr.Decoder) {
+		p.call3(proc3Remove, nameArgs3(dir, name), func(status nfsStatus, _ *xdr.Decoder) {
 			op.status = status
 			p.outcome(pending, op, then)
 		})
@@ -182,7 +182,7 @@ func (p *clientProcess) rename(space, source, target int, then func()) {
 			e.String(from)
 			e.String(toDir)
 			e.String(to)
-		}, func(status nfsStatus, d *xdr.Decoder) {
+		}, func(status nfsStatus, _ *xdr.Decoder) {
 			op.status = status
 			p.outcome(pending, op, then)
 		})

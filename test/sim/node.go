@@ -834,7 +834,7 @@ func (m machine) Install(r io.Reader) error {
 	return nil
 }
 
-func (m machine) Snapshot(since uint64) (durable.Snapshot, error) {
+func (m machine) Snapshot(_ uint64) (durable.Snapshot, error) {
 	return nil, errors.New("sim: snapshots are taken by the simulation")
 }
 

@@ -102,7 +102,10 @@ func (r *rack) run() error {
 			r.ended++
 
 			// The world keeps running, because its logs may hold space that the other worlds need.
-			for world.err == nil && world.step(math.MaxInt64) {
+			for world.err == nil {
+				if stepped := world.step(math.MaxInt64); !stepped {
+					break
+				}
 			}
 		})
 		next() // to its first event

@@ -800,5 +800,5 @@ func (p *clientProcess) write3(file *simFile, off uint64, data []byte, done func
 		e.Uint32(uint32(len(data)))
 		e.Uint32(fileSync)
 		e.Opaque(data)
-	}, func(status nfsStatus, d *xdr.Decoder) { done(status) })
+	}, func(status nfsStatus, _ *xdr.Decoder) { done(status) })
 }

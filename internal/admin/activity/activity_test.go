@@ -122,7 +122,7 @@ func TestMemoryIsBounded(t *testing.T) {
 	recorder := NewRecorder(discard)
 	memory := func() (bytes int) {
 		for _, meter := range recorder.meters {
-			for i := range lists {
+			for i := range listCount {
 				buckets := len(meter.previous.tables[i].buckets) + len(meter.current.tables[i].buckets)
 				bytes += buckets * int(unsafe.Sizeof(bucket{}))
 			}

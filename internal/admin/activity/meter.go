@@ -60,7 +60,7 @@ const (
 	users
 	exports
 	files
-	lists
+	listCount
 )
 
 // Recorder holds the meters of a node.
@@ -73,15 +73,15 @@ type Recorder struct {
 
 	mu     sync.Mutex
 	meters []*Meter
-	// previous and current are the times at which the meters began those periods.
-	previous, current time.Time
-	slow              int // slow requests in this step
+	// previousStart and currentStart are the times at which the meters began those periods.
+	previousStart, currentStart time.Time
+	slowRequests                int // slow requests in this step
 }
 
 // NewRecorder returns a Recorder without meters.
 func NewRecorder(log *slog.Logger) *Recorder {
 	now := time.Now()
-	return &Recorder{log: log, querying: make(chan struct{}, 1), previous: now, current: now}
+	return &Recorder{log: log, querying: make(chan struct{}, 1), previousStart: now, currentStart: now}
 }
 
 // Meter counts the requests of one volume on one node. It is safe for concurrent use.
@@ -93,16 +93,16 @@ type Meter struct {
 
 	mu                sync.Mutex
 	previous, current period
-	step              Counts        // of the finished periods in this step
-	led               time.Duration // how long this node led in this step, not counting the time since leading
-	leading           time.Time     // since when it leads; zero unless this node is the leader
+	stepTotals        Counts        // of the finished periods in this step
+	timeAsLeader      time.Duration // how long this node led in this step, before leaderSince
+	leaderSince       time.Time     // zero unless this node is the leader
 	closed            bool
 }
 
 // period holds the requests between two rotations.
 type period struct {
 	total  Counts
-	tables [lists]table
+	tables [listCount]table
 }
 
 // Open returns a meter for a volume. The caller must close it.
@@ -129,16 +129,16 @@ func (m *Meter) Lead(leads bool) {
 	m.lead(time.Now(), leads)
 }
 
-// lead adds the current term as leader to m.led, and begins another if leads is set. The caller
-// must hold m.mu.
+// lead adds the current term as leader to m.timeAsLeader, and begins another if leads is set. The
+// caller must hold m.mu.
 func (m *Meter) lead(now time.Time, leads bool) {
-	if !m.leading.IsZero() {
-		m.led += now.Sub(m.leading)
+	if wasLeader := !m.leaderSince.IsZero(); wasLeader {
+		m.timeAsLeader += now.Sub(m.leaderSince)
 	}
 
-	m.leading = time.Time{}
+	m.leaderSince = time.Time{}
 	if leads {
-		m.leading = now
+		m.leaderSince = now
 	}
 }
 
@@ -199,13 +199,13 @@ func (r *Recorder) rotate() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 
-	r.previous = r.current
-	r.current = time.Now()
+	r.previousStart = r.currentStart
+	r.currentStart = time.Now()
 
 	for _, meter := range r.meters {
 		meter.mu.Lock()
 		meter.previous.release(&r.budget)
-		meter.step.add(&meter.current.total)
+		meter.stepTotals.add(&meter.current.total)
 		meter.previous = meter.current
 		meter.current = period{}
 		meter.mu.Unlock()
@@ -238,8 +238,8 @@ func (r *Recorder) endStep() map[uint32]Step {
 	r.meters = open
 
 	// MayLogSlow has counted all slow requests, but admitted only the first slowLines.
-	omitted := r.slow - slowLines
-	r.slow = 0
+	omitted := r.slowRequests - slowLines
+	r.slowRequests = 0
 	r.mu.Unlock()
 
 	if omitted > 0 {
@@ -254,13 +254,13 @@ func (m *Meter) endStep(budget *budget) (step Step, closed bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 
-	// Bring m.led up to date.
-	stillLeads := !m.leading.IsZero()
+	// Bring m.timeAsLeader up to date.
+	stillLeads := !m.leaderSince.IsZero()
 	m.lead(time.Now(), stillLeads)
 
-	step = Step{Led: m.led, Counts: m.step}
-	m.step = Counts{}
-	m.led = 0
+	step = Step{Led: m.timeAsLeader, Counts: m.stepTotals}
+	m.stepTotals = Counts{}
+	m.timeAsLeader = 0
 
 	if m.closed {
 		m.previous.release(budget)
@@ -283,6 +283,6 @@ func (m *Meter) MayLogSlow() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 
-	r.slow++
-	return r.slow <= slowLines
+	r.slowRequests++
+	return r.slowRequests <= slowLines
 }

@@ -19,7 +19,7 @@ const (
 
 // sample holds the load at one moment. It serves one query at a time.
 type sample struct {
-	taken   time.Time
+	takenAt time.Time
 	window  time.Duration
 	volumes []*volumeSample
 	lookups int
@@ -30,7 +30,7 @@ type volumeSample struct {
 	name  string
 	names Names
 	load  api.Load
-	lists [lists][]entry
+	lists [listCount][]entry
 
 	sought map[uint64]bool // the files whose paths were sought
 	paths  map[uint64]string
@@ -44,7 +44,7 @@ func (m *Meter) snapshot() (both [2]period, open bool) {
 
 	// The previous tables no longer change, so only the current ones need a deep copy.
 	both = [2]period{m.previous, m.current}
-	for i := range lists {
+	for i := range listCount {
 		both[1].tables[i].buckets = slices.Clone(m.current.tables[i].buckets)
 	}
 	return both, !m.closed
@@ -56,7 +56,7 @@ func (r *Recorder) takeSample() *sample {
 
 	r.mu.Lock()
 	// Counts are divided by the window, so it must not be close to zero just after the start.
-	result := &sample{window: max(time.Since(r.previous), time.Second)}
+	result := &sample{window: max(time.Since(r.previousStart), time.Second)}
 	for _, meter := range r.meters {
 		both, open := meter.snapshot()
 		ops := both[0].total.Ops + both[1].total.Ops
@@ -80,7 +80,7 @@ func (r *Recorder) takeSample() *sample {
 		volume.fill(previous, current, result.window, sums)
 	}
 
-	result.taken = time.Now()
+	result.takenAt = time.Now()
 	return result
 }
 
@@ -90,7 +90,7 @@ func (v *volumeSample) fill(previous, current *period, window time.Duration, sum
 	total.add(&previous.total)
 	v.load = total.load(window)
 
-	for list := range lists {
+	for list := range listCount {
 		clear(sums)
 		previous.tables[list].sum(sums)
 		current.tables[list].sum(sums)

@@ -137,7 +137,7 @@ func (s *Service) Top(ctx context.Context, options api.TopOptions) (api.Top, err
 	if err != nil {
 		return api.Top{}, err
 	}
-	if _, err := s.volume(options.Volume); err != nil {
+	if _, err := s.volumeID(options.Volume); err != nil {
 		return api.Top{}, err
 	}
 
@@ -149,7 +149,7 @@ func (s *Service) Top(ctx context.Context, options api.TopOptions) (api.Top, err
 
 // History returns a volume's load during the last hour.
 func (s *Service) History(ctx context.Context, volume string, _ api.None) (api.History, error) {
-	id, err := s.volume(volume)
+	id, err := s.volumeID(volume)
 	if err != nil {
 		return api.History{}, err
 	}
@@ -159,9 +159,9 @@ func (s *Service) History(ctx context.Context, volume string, _ api.None) (api.H
 	return api.History{Step: StepLength, Points: points(slices.Concat(parts...), now)}, nil
 }
 
-// volume returns the ID of the named volume, or 0 for no name. It fails if this node cannot know
+// volumeID returns the ID of the named volume, or 0 for no name. It fails if this node cannot know
 // the cluster's load.
-func (s *Service) volume(name string) (uint32, error) {
+func (s *Service) volumeID(name string) (uint32, error) {
 	state := s.cfg.State()
 	switch self := state.Node(s.cfg.Self); {
 	case self == nil:

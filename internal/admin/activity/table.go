@@ -66,24 +66,25 @@ func (k key) hash() uint64 {
 }
 
 const (
-	ways = 8 // keys in a bucket, which then has 576 bytes
-	// freeBuckets is the size that any table may reach, and maxBuckets the size that none exceeds.
-	freeBuckets, maxBuckets = 8, 512
+	keysPerBucket = 8 // keys in a bucket, which then has 576 bytes
+	// unchargedBuckets is the size that any table may reach, and maxBuckets the size that none
+	// exceeds.
+	unchargedBuckets, maxBuckets = 8, 512
 	// sharedBuckets limits the total size of a node's larger tables to 9 MiB.
 	sharedBuckets = 16384
 )
 
 // bucket holds its keys without gaps. A weight of 0 marks a free place.
 type bucket struct {
-	keys    [ways]key
-	weights [ways]uint64
-	counts  [ways]Counts
+	keys    [keysPerBucket]key
+	weights [keysPerBucket]uint64
+	counts  [keysPerBucket]Counts
 }
 
 // lightest returns the place of the key with the least weight.
 func (b *bucket) lightest() int {
 	lightest := 0
-	for i := range ways {
+	for i := range keysPerBucket {
 		if b.weights[i] < b.weights[lightest] {
 			lightest = i
 		}
@@ -107,7 +108,7 @@ func (t *table) add(key key, counts *Counts, weight uint64, budget *budget) {
 
 	for {
 		bucket := t.bucket(key)
-		for i := range ways {
+		for i := range keysPerBucket {
 			free := bucket.weights[i] == 0
 			if free || bucket.keys[i] == key {
 				bucket.keys[i] = key
@@ -148,7 +149,7 @@ func (t *table) grow(budget *budget) bool {
 	t.buckets = make([]bucket, 2*len(old))
 	for i := range old {
 		from := &old[i]
-		for j := 0; j < ways && from.weights[j] != 0; j++ {
+		for j := 0; j < keysPerBucket && from.weights[j] != 0; j++ {
 			t.add(from.keys[j], &from.counts[j], from.weights[j], budget)
 		}
 	}
@@ -165,7 +166,7 @@ func (t *table) release(budget *budget) {
 func (t *table) sum(all map[key]Counts) {
 	for i := range t.buckets {
 		bucket := &t.buckets[i]
-		for j := 0; j < ways && bucket.weights[j] != 0; j++ {
+		for j := 0; j < keysPerBucket && bucket.weights[j] != 0; j++ {
 			total := all[bucket.keys[j]]
 			total.add(&bucket.counts[j])
 			all[bucket.keys[j]] = total
@@ -177,7 +178,7 @@ func (t *table) sum(all map[key]Counts) {
 type budget struct{ used atomic.Int64 }
 
 // charge returns the part of the budget that a table of the given size uses.
-func charge(buckets int) int64 { return int64(max(buckets-freeBuckets, 0)) }
+func charge(buckets int) int64 { return int64(max(buckets-unchargedBuckets, 0)) }
 
 // take reserves buckets and reports whether it could. It grants only a small part of what is left,
 // so the largest tables stop growing first, and a few busy volumes cannot exhaust the budget.

@@ -83,13 +83,13 @@ func (r *Recorder) top(ctx context.Context, query query) (api.Top, error) {
 	}
 
 	sample := r.sample.Load()
-	if sample == nil || time.Since(sample.taken) >= sampleLife {
+	if sample == nil || time.Since(sample.takenAt) >= sampleLife {
 		sample = r.takeSample()
 		r.sample.Store(sample)
 	}
 
 	top := api.Top{Window: sample.window}
-	var busiest [lists][]*entry
+	var busiest [listCount][]*entry
 	for _, volume := range sample.volumes {
 		selected := query.volume == "" || query.volume == volume.name
 		if !selected {

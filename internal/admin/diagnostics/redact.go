@@ -29,8 +29,8 @@ var (
 // the system's journal, what administrators have typed, and the messages of release 1.0. It
 // replaces the values that it knows from the configuration, and anything that looks like a secret.
 type Redactor struct {
-	known *strings.Replacer
-	empty bool // it knows no secret
+	replacer      *strings.Replacer
+	knowsNoSecret bool
 }
 
 // NewRedactor returns a Redactor for the parameters and commands in a state, and for more secrets.
@@ -60,19 +60,19 @@ func NewRedactor(state *cluster.State, secrets ...string) *Redactor {
 	}
 
 	addRelease10(known, state)
-	return &Redactor{known: known.Replacer(), empty: len(known) == 0}
+	return &Redactor{replacer: known.Replacer(), knowsNoSecret: len(known) == 0}
 }
 
 // Text returns text without secrets.
 func (r *Redactor) Text(text string) string {
-	text = r.known.Replace(text)
+	text = r.replacer.Replace(text)
 	text = selfEvident.ReplaceAllLiteralString(text, hidden)
 
 	// The first group of these two patterns is the name of a parameter or a command, which stays.
 	if strings.Contains(text, "=") {
 		text = secret.Assignment.ReplaceAllString(text, "${1}"+hidden)
 	}
-	text = arguments.ReplaceAllString(text, "${1} "+hidden)
+	text = quotedCommand.ReplaceAllString(text, "${1} "+hidden)
 	return userInfo.ReplaceAllLiteralString(text, "://"+hidden+"@")
 }
 
@@ -88,10 +88,10 @@ func (r *Redactor) JSON(v any) ([]byte, error) {
 // HideKnown removes only the known secrets from the strings in encoded JSON, and leaves the rest
 // fit for use.
 func (r *Redactor) HideKnown(encoded []byte) []byte {
-	if r.empty {
+	if r.knowsNoSecret {
 		return encoded
 	}
-	return mapStrings(encoded, r.known.Replace)
+	return mapStrings(encoded, r.replacer.Replace)
 }
 
 // mapStrings applies replace to each string value in valid JSON.

@@ -13,10 +13,10 @@ import (
 // is finalized, and the cluster state keeps them for longer. These patterns match the wording of
 // that release, which cannot change any more. Later messages do not depend on them.
 var (
-	// arguments matches the commands that failures quote, which may no longer be configured.
-	arguments = regexp.MustCompile(`\b(exec \S+|command /\S+|monitor \\?"(?:always )?command \S+) [^\[\n].*`)
-	// definition matches the place in an event where parameters or a command begin.
-	definition = regexp.MustCompile(`=|\b(exec|command)\b`)
+	// quotedCommand matches the commands that failures quote, which may no longer be configured.
+	quotedCommand = regexp.MustCompile(`\b(exec \S+|command /\S+|monitor \\?"(?:always )?command \S+) [^\[\n].*`)
+	// definitionStart matches the place in an event where parameters or a command begin.
+	definitionStart = regexp.MustCompile(`=|\b(exec|command)\b`)
 )
 
 // Release10Redactor returns a Redactor for the messages of release 1.0, or nil if the cluster has
@@ -33,7 +33,7 @@ func addRelease10(known secret.Known, state *cluster.State) {
 	// If a message quotes a command, the whole message counts as a secret. Its replacement is the
 	// same message without the command's arguments.
 	addFailure := func(text string) {
-		if cut := arguments.ReplaceAllString(text, "${1} "+hidden); cut != text {
+		if cut := quotedCommand.ReplaceAllString(text, "${1} "+hidden); cut != text {
 			known[text] = cut
 		}
 	}
@@ -68,7 +68,7 @@ func cutDefinitions(e *event.Event) string {
 		return e.Text
 	}
 
-	match := definition.FindStringIndex(e.Text)
+	match := definitionStart.FindStringIndex(e.Text)
 	if match == nil {
 		return e.Text
 	}

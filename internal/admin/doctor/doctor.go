@@ -83,15 +83,15 @@ type Config struct {
 
 // host provides access to the machine, so that tests can substitute a fake.
 type host struct {
-	root  string        // the directory that contains /proc and /sys
-	limit time.Duration // time limit for each check
+	root         string        // the directory that contains /proc and /sys
+	checkTimeout time.Duration // time limit for each check
 	// command runs a command and returns its output, or exec.ErrNotFound if the command does not
 	// exist.
 	command func(ctx context.Context, name string, arg ...string) (string, error)
 }
 
 func realHost() *host {
-	return &host{root: "/", limit: Limit, command: commandOutput}
+	return &host{root: "/", checkTimeout: Limit, command: commandOutput}
 }
 
 // commandOutput is the real implementation of host.command.
@@ -184,7 +184,7 @@ func RunPorts(ctx context.Context, cfg Config) []api.Finding {
 	// The limit is generous, because another server keeps the machine busy and a timeout stops
 	// `holdfast switch`.
 	machine := realHost()
-	machine.limit = 20 * time.Second
+	machine.checkTimeout = 20 * time.Second
 
 	var portChecks []check
 	for _, c := range checks {
@@ -244,8 +244,8 @@ func (c check) result(ctx context.Context, machine *host, cfg *Config) api.Findi
 	start := time.Now()
 
 	// The check's deadline comes before the limit, so that it can still report what it has found.
-	timeToReturn := min(grace, machine.limit/2)
-	limited, cancel := context.WithTimeout(ctx, machine.limit-timeToReturn)
+	timeToReturn := min(grace, machine.checkTimeout/2)
+	limited, cancel := context.WithTimeout(ctx, machine.checkTimeout-timeToReturn)
 	defer cancel()
 
 	done := make(chan []finding, 1)
@@ -255,10 +255,10 @@ func (c check) result(ctx context.Context, machine *host, cfg *Config) api.Findi
 	select {
 	case findings := <-done:
 		summarize(&result, findings)
-	case <-time.After(machine.limit):
+	case <-time.After(machine.checkTimeout):
 		summarize(&result, []finding{{
 			status: api.FindingProblem,
-			found:  fmt.Sprintf("The check took more than %v.", machine.limit),
+			found:  fmt.Sprintf("The check took more than %v.", machine.checkTimeout),
 			advice: "Check whether the disk or a network file system is hanging.",
 		}})
 	}

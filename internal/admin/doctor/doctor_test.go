@@ -46,12 +46,12 @@ func TestRun(t *testing.T) {
 	}
 
 	machine := realHost()
-	if machine.limit != Limit {
-		t.Errorf("got a time limit of %v for a check, want %v", machine.limit, Limit)
+	if machine.checkTimeout != Limit {
+		t.Errorf("got a time limit of %v for a check, want %v", machine.checkTimeout, Limit)
 	}
 
 	// A busy machine can exceed Limit. TestHang checks that the limit is enforced.
-	machine.limit = time.Minute
+	machine.checkTimeout = time.Minute
 	cfg.Resolver = noNames{}
 
 	results := run(t.Context(), machine, &cfg, checks)
@@ -106,7 +106,7 @@ func TestRun(t *testing.T) {
 // TestNothingKnown checks that the checks can run with an empty configuration.
 func TestNothingKnown(t *testing.T) {
 	machine := realHost()
-	machine.limit = time.Minute
+	machine.checkTimeout = time.Minute
 	needConfig := []string{"filesystem", "space", "inodes", "fsync", "ports", "firewall", "peers", "alerts"}
 
 	for _, result := range run(t.Context(), machine, &Config{Resolver: noNames{}}, checks) {
@@ -124,7 +124,7 @@ func testHang(t *testing.T) {
 	start := time.Now()
 	hang := make(chan struct{})
 	defer close(hang)
-	machine := &host{root: t.TempDir(), limit: 500 * time.Millisecond}
+	machine := &host{root: t.TempDir(), checkTimeout: 500 * time.Millisecond}
 
 	got := run(t.Context(), machine, &Config{}, []check{
 		{"hangs", "Hangs", func(context.Context, *host, *Config) []finding {
@@ -140,8 +140,8 @@ func testHang(t *testing.T) {
 	if got[0].Status != api.FindingProblem || got[0].Advice == "" || got[1].Status != api.FindingOK {
 		t.Errorf("got the results %+v, want a problem with advice, then OK", got)
 	}
-	if took := time.Since(start); took != machine.limit {
-		t.Errorf("the checks took %v, want %v", took, machine.limit)
+	if took := time.Since(start); took != machine.checkTimeout {
+		t.Errorf("the checks took %v, want %v", took, machine.checkTimeout)
 	}
 }
 
@@ -180,9 +180,9 @@ func TestSum(t *testing.T) {
 // A file with the content "-> target" is a symbolic link.
 func fakeHost(t *testing.T, files map[string]string) *host {
 	machine := &host{
-		root:    t.TempDir(),
-		limit:   Limit,
-		command: func(context.Context, string, ...string) (string, error) { return "", exec.ErrNotFound },
+		root:         t.TempDir(),
+		checkTimeout: Limit,
+		command:      func(context.Context, string, ...string) (string, error) { return "", exec.ErrNotFound },
 	}
 
 	for name, content := range files {

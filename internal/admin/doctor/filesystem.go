@@ -161,7 +161,7 @@ func checkLongFile(dir string) []finding {
 			advice: "Run this as the user that Holdfast runs as, and check the directory's permissions.",
 		}}
 	}
-	defer os.Remove(file.Name())
+	defer func() { _ = os.Remove(file.Name()) }() // a leftover does not affect the result
 	defer file.Close()
 
 	if err := unix.Ftruncate(int(file.Fd()), longestFile); err != nil {

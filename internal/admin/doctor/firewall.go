@@ -20,24 +20,24 @@ import (
 // rule is the part of an nftables or iptables rule that concerns the destination ports of incoming
 // packets.
 type rule struct {
-	ports    []portRange // empty if the rule mentions no ports
-	tcp, udp bool        // the protocols of the ports
-	accept   bool
-	drop     bool // or reject
-	named    bool // refers to a named set, whose content is not checked
+	ports        []portRange // empty if the rule mentions no ports
+	tcp, udp     bool        // the protocols of the ports
+	accept       bool
+	drop         bool // or reject
+	usesNamedSet bool // refers to a named set, whose content is not checked
 }
 
-type portRange struct{ from, to uint16 }
+type portRange struct{ first, last uint16 }
 
-// names reports whether the rule lists the port, alone or in a range.
-func (r rule) names(port uint16) bool {
-	return slices.ContainsFunc(r.ports, func(p portRange) bool { return p.from <= port && port <= p.to })
+// coversPort reports whether the rule lists the port, alone or in a range.
+func (r rule) coversPort(port uint16) bool {
+	return slices.ContainsFunc(r.ports, func(p portRange) bool { return p.first <= port && port <= p.last })
 }
 
 // ruleset is the part of a firewall that concerns incoming packets.
 type ruleset struct {
-	closed bool // packets are dropped unless a rule accepts them
-	rules  []rule
+	dropsByDefault bool // packets are dropped unless a rule accepts them
+	rules          []rule
 }
 
 func checkFirewall(ctx context.Context, machine *host, cfg *Config) []finding {
@@ -46,20 +46,20 @@ func checkFirewall(ctx context.Context, machine *host, cfg *Config) []finding {
 		return []finding{skip("The node's ports are not known.")}
 	}
 
-	all, found, failed := machine.rules(ctx)
+	firewall, readable, readErr := machine.rules(ctx)
 	switch {
-	case !found && failed != nil:
+	case !readable && readErr != nil:
 		return []finding{{
 			status: api.FindingSkipped,
-			found:  fmt.Sprintf("The firewall rules cannot be read (%v).", failed),
+			found:  fmt.Sprintf("The firewall rules cannot be read (%v).", readErr),
 			advice: "Run this as root.",
 		}}
-	case !found:
+	case !readable:
 		return []finding{
 			skip("Neither nft nor iptables is installed. A separate check tests whether other nodes respond."),
 		}
 	}
-	return evaluateFirewall(all, want)
+	return evaluateFirewall(firewall, want)
 }
 
 // rules reads the nftables rules, and any iptables rules that nft cannot show. found reports
@@ -78,7 +78,7 @@ func (h *host) rules(ctx context.Context) (all ruleset, found bool, failed error
 
 		found = true
 		parsed := parse(out)
-		all.closed = all.closed || parsed.closed
+		all.dropsByDefault = all.dropsByDefault || parsed.dropsByDefault
 		all.rules = append(all.rules, parsed.rules...)
 		return out
 	}
@@ -134,13 +134,13 @@ func (r ruleset) verdicts(need opening) (accepted, dropped, unsure bool) {
 			continue
 		}
 
-		if rule.accept && rule.names(need.port) {
+		if rule.accept && rule.coversPort(need.port) {
 			accepted = true
 		}
-		if rule.drop && rule.names(need.port) {
+		if rule.drop && rule.coversPort(need.port) {
 			dropped = true
 		}
-		if rule.accept && rule.named {
+		if rule.accept && rule.usesNamedSet {
 			unsure = true
 		}
 	}
@@ -167,11 +167,11 @@ func evaluateFirewall(firewall ruleset, want []requiredPort) []finding {
 				found:  fmt.Sprintf("A rule drops packets for port %d (%s).", need.port, need.purpose),
 				advice: advice,
 			})
-		case firewall.closed && unsure:
+		case firewall.dropsByDefault && unsure:
 			all = append(all, fine(
 				"Incoming packets are dropped by default; whether port %d (%s) is allowed depends on named sets.",
 				need.port, need.purpose))
-		case firewall.closed:
+		case firewall.dropsByDefault:
 			all = append(all, finding{
 				status: api.FindingWarning,
 				found: fmt.Sprintf("Incoming packets are dropped by default, and no rule allows port %d (%s).",
@@ -184,7 +184,7 @@ func evaluateFirewall(firewall ruleset, want []requiredPort) []finding {
 	switch {
 	case all != nil:
 		return all
-	case firewall.closed:
+	case firewall.dropsByDefault:
 		return []finding{fine("The rules allow Holdfast's ports.")}
 	default:
 		return []finding{fine("No incoming packets for Holdfast's ports are dropped.")}
@@ -194,27 +194,27 @@ func evaluateFirewall(firewall ruleset, want []requiredPort) []finding {
 // parseNft parses the output of nft list ruleset.
 func parseNft(output string) ruleset {
 	var firewall ruleset
-	input := false // inside a base chain of the input hook
+	inInputChain := false // inside a base chain of the input hook
 	for line := range strings.Lines(output) {
 		line = strings.TrimSpace(line)
 		switch {
 		case strings.HasPrefix(line, "chain "):
-			input = false
+			inInputChain = false
 
 		case strings.HasPrefix(line, "type "):
 			// A base chain starts with a line such as "type filter hook input priority 0; policy
 			// drop;".
-			input = strings.Contains(line, "hook input")
-			if input && strings.Contains(line, "policy drop") {
-				firewall.closed = true
+			inInputChain = strings.Contains(line, "hook input")
+			if inInputChain && strings.Contains(line, "policy drop") {
+				firewall.dropsByDefault = true
 			}
 
 		default:
 			parsed, dropsAll := parseNftRule(line)
-			if input && dropsAll {
-				firewall.closed = true
+			if inInputChain && dropsAll {
+				firewall.dropsByDefault = true
 			}
-			if parsed.ports != nil || parsed.named {
+			if parsed.ports != nil || parsed.usesNamedSet {
 				firewall.rules = append(firewall.rules, parsed)
 			}
 		}
@@ -244,7 +244,7 @@ func parseNftRule(line string) (parsed rule, dropsAll bool) {
 		anyTransport := !tcp && !udp && slices.Contains(match[:i], "th") // "transport header"
 		parsed.tcp = tcp || anyTransport
 		parsed.udp = udp || anyTransport
-		parsed.ports, parsed.named = parsePorts(match[i+1:])
+		parsed.ports, parsed.usesNamedSet = parsePorts(match[i+1:])
 	}
 	return parsed, parsed.drop && unconditional(match)
 }
@@ -273,7 +273,7 @@ func parseIptables(output string) ruleset {
 		command, chain := words[0], words[1]
 		dropsByPolicy := command == "-P" && chain == "INPUT" && words[2] == "DROP"
 		if dropsByPolicy {
-			firewall.closed = true
+			firewall.dropsByDefault = true
 		}
 
 		jump := slices.Index(words, "-j")
@@ -291,14 +291,14 @@ func parseIptables(output string) ruleset {
 			if word == "--dport" || word == "--dports" {
 				parsed.tcp = slices.Contains(words, "tcp")
 				parsed.udp = slices.Contains(words, "udp")
-				parsed.ports, parsed.named = parsePorts(strings.Split(words[i+1], ","))
+				parsed.ports, parsed.usesNamedSet = parsePorts(strings.Split(words[i+1], ","))
 			}
 		}
 
 		noConditions := jump == 2 // "-j" directly follows the chain
 		dropsAllInput := parsed.drop && chain == "INPUT" && noConditions
 		if dropsAllInput {
-			firewall.closed = true
+			firewall.dropsByDefault = true
 		}
 		if parsed.ports != nil {
 			firewall.rules = append(firewall.rules, parsed)
@@ -307,29 +307,29 @@ func parseIptables(output string) ruleset {
 	return firewall
 }
 
-// parsePorts parses ports and port ranges, stopping at the first word that is neither. named
-// reports whether it found a named set.
-func parsePorts(words []string) (all []portRange, named bool) {
+// parsePorts parses ports and port ranges, stopping at the first word that is neither.
+// usesNamedSet reports whether it found a named set.
+func parsePorts(words []string) (all []portRange, usesNamedSet bool) {
 	for _, word := range words {
 		if strings.HasPrefix(word, "@") {
 			return all, true
 		}
 
 		// nft writes a range with a hyphen, and iptables with a colon.
-		from, to, isRange := strings.Cut(word, "-")
+		firstText, lastText, isRange := strings.Cut(word, "-")
 		if !isRange {
-			from, to, isRange = strings.Cut(word, ":")
+			firstText, lastText, isRange = strings.Cut(word, ":")
 		}
 		if !isRange {
-			to = from
+			lastText = firstText
 		}
 
-		first, firstErr := strconv.ParseUint(from, 10, 16)
-		last, lastErr := strconv.ParseUint(to, 10, 16)
+		first, firstErr := strconv.ParseUint(firstText, 10, 16)
+		last, lastErr := strconv.ParseUint(lastText, 10, 16)
 		if firstErr != nil || lastErr != nil {
 			break
 		}
-		all = append(all, portRange{from: uint16(first), to: uint16(last)})
+		all = append(all, portRange{first: uint16(first), last: uint16(last)})
 	}
 	return all, false
 }

@@ -32,10 +32,10 @@ const (
 
 // disk holds the kernel's information about the disk that stores a directory.
 type disk struct {
-	name       string // such as sda; "" if unknown
-	rotational bool
-	virtual    bool
-	cached     bool // has a volatile write cache that must be flushed
+	name          string // such as sda; "" if unknown
+	rotational    bool
+	virtual       bool
+	hasWriteCache bool // has a volatile write cache that must be flushed
 }
 
 // String describes the disk.
@@ -51,7 +51,7 @@ func (d disk) String() string {
 	if d.virtual {
 		words = slices.Insert(words, 0, "virtual")
 	}
-	if d.cached {
+	if d.hasWriteCache {
 		words = append(words, "with a write cache")
 	}
 	return strings.Join(words, " ")
@@ -84,7 +84,7 @@ func measureSync(ctx context.Context, dir string) (times []time.Duration, err er
 	if err != nil {
 		return nil, err
 	}
-	defer os.Remove(file.Name())
+	defer func() { _ = os.Remove(file.Name()) }() // a leftover does not affect the result
 	defer file.Close()
 
 	block := make([]byte, syncBytes)
@@ -134,9 +134,9 @@ func evaluateSync(times []time.Duration, device disk) []finding {
 		"Turn the write cache off, or make the hypervisor pass flushes through (QEMU: cache=none or " +
 		"writethrough, never unsafe). A controller with a battery-backed cache is safe."
 
-	virtualWithCache := device.virtual && device.cached
+	virtualWithCache := device.virtual && device.hasWriteCache
 	impossiblyFast := median < syncFast && (device.rotational || virtualWithCache)
-	fastForCache := median < syncFast && device.cached
+	fastForCache := median < syncFast && device.hasWriteCache
 	fastForPlatter := median < syncPlatter && device.rotational
 
 	switch {
@@ -196,5 +196,5 @@ func (h *host) diskAt(number string) disk {
 	virtual := paravirtual || slices.Contains(virtualVendors, read("device/vendor"))
 
 	// Virtual disks claim to be rotational by default.
-	return disk{name: name, rotational: rotational && !virtual, virtual: virtual, cached: cached}
+	return disk{name: name, rotational: rotational && !virtual, virtual: virtual, hasWriteCache: cached}
 }

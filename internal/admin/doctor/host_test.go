@@ -180,8 +180,8 @@ func TestDisk(t *testing.T) {
 	})
 
 	for number, want := range map[string]disk{
-		"8:0":   {name: "sda", rotational: true, cached: true},
-		"8:1":   {name: "sda", rotational: true, cached: true},
+		"8:0":   {name: "sda", rotational: true, hasWriteCache: true},
+		"8:1":   {name: "sda", rotational: true, hasWriteCache: true},
 		"254:0": {name: "vda", virtual: true},
 		"0:42":  {},
 	} {

@@ -84,13 +84,13 @@ func TestJudge(t *testing.T) {
 
 		{
 			"fsync",
-			evaluateSync(repeat(500*time.Microsecond, 100), disk{name: "nvme0n1", cached: true}),
+			evaluateSync(repeat(500*time.Microsecond, 100), disk{name: "nvme0n1", hasWriteCache: true}),
 			api.FindingOK,
 			"500µs",
 		},
 		{
 			"fsync of a platter",
-			evaluateSync(repeat(8*ms, 50), disk{name: "sda", rotational: true, cached: true}),
+			evaluateSync(repeat(8*ms, 50), disk{name: "sda", rotational: true, hasWriteCache: true}),
 			api.FindingOK,
 			"rotating disk sda with a write cache",
 		},
@@ -108,13 +108,13 @@ func TestJudge(t *testing.T) {
 		},
 		{
 			"fsync too fast for a cache",
-			evaluateSync(repeat(9*time.Microsecond, 100), disk{name: "vda", virtual: true, cached: true}),
+			evaluateSync(repeat(9*time.Microsecond, 100), disk{name: "vda", virtual: true, hasWriteCache: true}),
 			api.FindingProblem,
 			"acknowledges",
 		},
 		{
 			"fsync suspicious",
-			evaluateSync(repeat(9*time.Microsecond, 100), disk{name: "nvme0n1", cached: true}),
+			evaluateSync(repeat(9*time.Microsecond, 100), disk{name: "nvme0n1", hasWriteCache: true}),
 			api.FindingWarning,
 			"unusually fast",
 		},

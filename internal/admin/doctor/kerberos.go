@@ -40,7 +40,7 @@ func checkKerberos(ctx context.Context, _ *host, cfg *Config) []finding {
 	return all
 }
 
-const synchronize = "Synchronize the clocks of the nodes, the clients and the KDC with NTP."
+const synchronizeAdvice = "Synchronize the clocks of the nodes, the clients and the KDC with NTP."
 
 // checkKerberosVolume checks a volume's keytab, the clock of its last client, and the DNS records
 // of the keytab's hosts.
@@ -67,7 +67,7 @@ func checkKerberosVolume(ctx context.Context, resolver Resolver, volume *Kerbero
 			status: api.FindingWarning,
 			found: fmt.Sprintf("The clock of the last client of volume %s differed by %v, and Kerberos allows %v.",
 				volume.Name, skew.Round(time.Second), krb5.MaxSkew),
-			advice: synchronize,
+			advice: synchronizeAdvice,
 		}
 		if skew > krb5.MaxSkew {
 			skewed.status = api.FindingProblem

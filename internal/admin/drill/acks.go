@@ -16,7 +16,7 @@ type AckLog struct {
 	mu        sync.Mutex // guards the fields below
 	times     []time.Time
 	latencies []time.Duration
-	more      wait.Changes
+	arrivals  wait.Changes
 }
 
 // Add records a write that started at begin and was acknowledged at end.
@@ -31,7 +31,7 @@ func (l *AckLog) Add(begin, end time.Time) {
 
 	l.times = append(l.times, end)
 	l.latencies = append(l.latencies, end.Sub(begin))
-	l.more.Signal()
+	l.arrivals.Signal()
 }
 
 func (l *AckLog) count() int {

@@ -218,7 +218,7 @@ func explainMount(ctx context.Context, cfg *Config, err error) error {
 	switch {
 	case hasStatus && status == nfsstatus.ErrWrongSec:
 		return fmt.Errorf("export %s demands Kerberos or TLS of %s, but %s (%w)",
-			cfg.Export, sourceAddr(ctx, cfg), plainOnly, err)
+			cfg.Export, sourceAddr(ctx, cfg), plainOnlyAdvice, err)
 	case rpcDenied || nfsDenied:
 		rootHint := ""
 		if os.Geteuid() != 0 {

@@ -30,18 +30,18 @@ const (
 // probe writes small records while holding a lock on the whole file. It waits for each record to
 // reach stable storage before writing the next.
 type probe struct {
-	client, other   Client
-	file, otherFile File
-	name            string
-	acks            AckLog
+	client, otherClient Client
+	file, otherFile     File
+	name                string
+	acks                AckLog
 
 	quit    chan struct{} // closed by stop
 	stopped chan struct{} // closed when the writer has exited
 
-	mu       sync.Mutex // guards the fields below
-	next     uint64     // number of the next write; all earlier writes are acknowledged
-	writeErr error
-	failed   []string
+	mu           sync.Mutex // guards the fields below
+	nextWrite    uint64     // number of the next write; all earlier writes are acknowledged
+	writeErr     error
+	failureTexts []string
 }
 
 // newProbe mounts the export twice, creates the file and takes the lock. The second client is for
@@ -74,7 +74,7 @@ func newProbe(ctx context.Context, cfg *Config) (_ *probe, err error) {
 	if err != nil {
 		return nil, err
 	}
-	created.other, created.otherFile, err = mountAndOpen(ctx, cfg, auth, created.name, nfsclient.NoCreate)
+	created.otherClient, created.otherFile, err = mountAndOpen(ctx, cfg, auth, created.name, nfsclient.NoCreate)
 	if err != nil {
 		return nil, err
 	}
@@ -207,7 +207,7 @@ func (p *probe) write(ctx context.Context, timeout time.Duration) error {
 	}
 
 	p.mu.Lock()
-	p.next = number + 1
+	p.nextWrite = number + 1
 	p.mu.Unlock()
 	return nil
 }
@@ -216,7 +216,7 @@ func (p *probe) write(ctx context.Context, timeout time.Duration) error {
 func (p *probe) written() uint64 {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.next
+	return p.nextWrite
 }
 
 // runFor waits for the next acknowledged write and then lets the writer run for duration. It
@@ -227,7 +227,7 @@ func (p *probe) runFor(ctx context.Context, duration time.Duration) (stopped boo
 		select {
 		case <-p.stopped:
 			return true
-		case <-p.acks.more.Next():
+		case <-p.acks.arrivals.Next():
 		}
 	}
 
@@ -257,13 +257,13 @@ func (p *probe) stop() error {
 func (p *probe) fail(format string, args ...any) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.failed = append(p.failed, fmt.Sprintf(format, args...))
+	p.failureTexts = append(p.failureTexts, fmt.Sprintf(format, args...))
 }
 
 func (p *probe) failures() []string {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.failed
+	return p.failureTexts
 }
 
 // testLock checks from another client that the lock is held.
@@ -319,7 +319,7 @@ func (p *probe) close(ctx context.Context) error {
 		errs = append(errs, p.client.Remove(ctx, p.client.Root(), p.name))
 	}
 
-	for _, client := range []Client{p.client, p.other} {
+	for _, client := range []Client{p.client, p.otherClient} {
 		if client != nil {
 			errs = append(errs, client.Close(ctx))
 		}

@@ -74,7 +74,7 @@ func (cfg *Config) chooseExport(volume *config.VolumeSpec) error {
 	// The NFSv4 root need not be an export itself, and is then in neither list.
 	protected := slices.Contains(paths, cfg.Export) && !slices.Contains(plain, cfg.Export)
 	if protected {
-		return api.Errorf(http.StatusConflict, "export %s demands Kerberos or TLS, but %s", cfg.Export, plainOnly)
+		return api.Errorf(http.StatusConflict, "export %s demands Kerberos or TLS, but %s", cfg.Export, plainOnlyAdvice)
 	}
 
 	cfg.Export = volume.NFS4Path(cfg.Export)
@@ -102,8 +102,9 @@ func defaultExport(volume *config.VolumeSpec, plain []string) string {
 	return first
 }
 
-// plainOnly is the advice for an export that demands Kerberos or TLS.
-const plainOnly = "the drill uses sec=sys without TLS: choose or add an export that admits this machine that way, " +
+// plainOnlyAdvice is the advice for an export that demands Kerberos or TLS.
+const plainOnlyAdvice = "the drill uses sec=sys without TLS: choose or add an export that admits this " +
+	"machine that way, " +
 	"and name it with --export"
 
 // demandsProtection reports whether all of an export's clients need Kerberos or TLS.

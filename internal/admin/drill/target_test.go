@@ -53,8 +53,8 @@ func TestAimAvoidsProtectedExports(t *testing.T) {
 
 	cfg.Export = "/xprtsec=tls"
 	err := cfg.Aim(t.Context(), &config.Spec{}, volume, "")
-	if err == nil || !strings.Contains(err.Error(), plainOnly) {
-		t.Errorf("an export with TLS: got %v, want an error with %q", err, plainOnly)
+	if err == nil || !strings.Contains(err.Error(), plainOnlyAdvice) {
+		t.Errorf("an export with TLS: got %v, want an error with %q", err, plainOnlyAdvice)
 	}
 }
 

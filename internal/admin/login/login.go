@@ -198,8 +198,8 @@ func (a *Authenticator) Token(token string) (apiserver.Caller, error) {
 			"the token is unknown, or was replaced: create one with `holdfast user add NAME --token`")
 	}
 
-	current := user.Expires.IsZero() || time.Now().Before(user.Expires)
-	if !current {
+	unexpired := user.Expires.IsZero() || time.Now().Before(user.Expires)
+	if !unexpired {
 		return apiserver.Caller{}, denied(
 			"the token has expired: replace it with `holdfast user set " + user.Name + " --token`")
 	}

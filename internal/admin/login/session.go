@@ -88,14 +88,14 @@ func (a *Authenticator) check(session *Session) error {
 	}
 
 	// A session lasts no longer than the password or the certificate that started it.
-	if session.Secret != "" {
+	if startedByPassword := session.Secret != ""; startedByPassword {
 		user := state.User(session.Name)
 		samePassword := user != nil && equal(a.stamp(user), session.Secret)
 		if !samePassword {
 			return errEnded
 		}
 	}
-	if session.Issuer != "" {
+	if startedByCertificate := session.Issuer != ""; startedByCertificate {
 		certificate := state.Certificate(session.Issuer)
 		current := certificate != nil && now.Before(certificate.Expires)
 		if !current || state.IsRevoked(0 /* node */, session.Issuer) {

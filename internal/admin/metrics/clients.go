@@ -19,10 +19,10 @@ const (
 	NLM4
 	Rquota
 	NFSACL
-	protocols
+	protocolCount
 )
 
-var protocolNames = [protocols]string{"nfs4", "nfs3", "mount3", "nlm4", "rquota", "nfsacl3"}
+var protocolNames = [protocolCount]string{"nfs4", "nfs3", "mount3", "nlm4", "rquota", "nfsacl3"}
 
 // operationNumbers is an upper bound on the procedure and operation numbers of all protocols.
 const operationNumbers = 128
@@ -35,25 +35,25 @@ var latencyBuckets = []float64{.0001, .00025, .0005, .001, .0025, .005, .01, .02
 // each NFSv4 compound. It also holds the metrics of each Volume. Counting costs a few atomic
 // additions and does not allocate once an operation has been seen. A nil Clients counts nothing.
 type Clients struct {
-	name    func(Protocol, uint32) string
-	took    *prometheus.HistogramVec
-	errors  *prometheus.CounterVec
-	seen    [protocols][operationNumbers]atomic.Pointer[operation]
-	dropped prometheus.Counter
-	volumes sync.Map // volume name to *Volume
+	operationName func(Protocol, uint32) string
+	latencies     *prometheus.HistogramVec
+	errors        *prometheus.CounterVec
+	operations    [protocolCount][operationNumbers]atomic.Pointer[operation]
+	dropped       prometheus.Counter
+	volumes       sync.Map // volume name to *Volume
 }
 
 type operation struct {
-	name string
-	took prometheus.Observer
+	name    string
+	latency prometheus.Observer
 }
 
 // NewClients returns an empty Clients. name returns the name of an operation.
 func NewClients(name func(protocol Protocol, number uint32) string) *Clients {
 	labels := []string{"protocol", "operation"}
 	return &Clients{
-		name: name,
-		took: prometheus.NewHistogramVec(prometheus.HistogramOpts{
+		operationName: name,
+		latencies: prometheus.NewHistogramVec(prometheus.HistogramOpts{
 			Name: "holdfast_nfs_operation_duration_seconds", Buckets: latencyBuckets,
 			Help: "Time from the arrival of a request to its reply.",
 		}, labels),
@@ -75,7 +75,7 @@ func (c *Clients) Answered(protocol Protocol, number uint32, took time.Duration,
 	}
 
 	op := c.operation(protocol, number)
-	op.took.Observe(took.Seconds())
+	op.latency.Observe(took.Seconds())
 	if status != "" {
 		c.errors.WithLabelValues(protocolNames[protocol], op.name, status).Inc()
 	}
@@ -115,13 +115,13 @@ func (c *Clients) Forget(volume *Volume) {
 // operation returns the metrics of an operation, and creates them at its first use.
 func (c *Clients) operation(protocol Protocol, number uint32) *operation {
 	// Numbers that no protocol defines share the last slot.
-	slot := &c.seen[protocol][min(number, operationNumbers-1)]
+	slot := &c.operations[protocol][min(number, operationNumbers-1)]
 	if op := slot.Load(); op != nil {
 		return op
 	}
 
-	name := c.name(protocol, number)
-	op := &operation{name: name, took: c.took.WithLabelValues(protocolNames[protocol], name)}
+	name := c.operationName(protocol, number)
+	op := &operation{name: name, latency: c.latencies.WithLabelValues(protocolNames[protocol], name)}
 	slot.Store(op)
 	return op
 }
@@ -132,7 +132,7 @@ func (c *Clients) Describe(chan<- *prometheus.Desc) {}
 
 // Collect implements prometheus.Collector.
 func (c *Clients) Collect(to chan<- prometheus.Metric) {
-	c.took.Collect(to)
+	c.latencies.Collect(to)
 	c.errors.Collect(to)
 	c.dropped.Collect(to)
 	for _, volume := range c.volumes.Range {

@@ -47,15 +47,16 @@ var (
 	alerts = newGauge("alerts",
 		"Conditions that need an administrator, by alert code (see docs/reference/alerts.md).",
 		"code", "severity", "volume", "group", "node")
-	served = newGauge("clients_served",
+	clientsServed = newGauge("clients_served",
 		"Whether all volumes respond to clients: 1 or 0. Absent on a node that cannot reach any other node.")
 	groupRuns = newGauge("group_running",
 		"Whether this node is running the failover group and its monitors succeed: 1 or 0.", "group")
 
-	diskFree  = newGauge("disk_free_bytes", "Free space on the file system that holds the node's data.")
-	diskTotal = newGauge("disk_size_bytes", "Size of the file system that holds the node's data.")
-	usable    = newGauge("disk_usable_bytes", "Free space left before the first of the node's volumes refuses to grow.")
-	inodes    = newGauge("disk_free_inodes",
+	diskFree    = newGauge("disk_free_bytes", "Free space on the file system that holds the node's data.")
+	diskTotal   = newGauge("disk_size_bytes", "Size of the file system that holds the node's data.")
+	usableBytes = newGauge("disk_usable_bytes",
+		"Free space left before the first of the node's volumes refuses to grow.")
+	freeInodes = newGauge("disk_free_inodes",
 		"Free inodes on the node's data file system. Absent if the file system allocates inodes on demand.")
 	allInodes = newGauge("disk_size_inodes", "Total inodes on the node's data file system.")
 
@@ -77,19 +78,19 @@ var (
 	logBytes = newGauge("log_size_bytes", "Size of the volume's replicated log on this node's disk.", "volume")
 	logSync  = newGauge("log_last_sync_seconds", "Duration of the most recent sync of the log to disk.", "volume")
 
-	scrubbed = newGauge("scrub_finished_timestamp_seconds",
+	scrubFinishedAt = newGauge("scrub_finished_timestamp_seconds",
 		"When this replica's last complete scrub ended. Absent before the first.", "volume")
 	repaired = newCounter("repaired_bytes_total",
 		"Damaged file data that this replica has repaired from other replicas.", "volume")
-	missing = newGauge("replica_missing_bytes",
+	missingBytes = newGauge("replica_missing_bytes",
 		"File data that a replica has yet to receive in a rebuild. Reported by the leader.", "volume", "replica")
 
 	inSync = newGauge("replica_in_sync",
 		"Whether a replica has all acknowledged data except the very latest: 1 or 0. Reported by the leader.",
 		"volume", "replica")
-	lag = newGauge("replica_lag_entries", "Entries that a replica is missing. Reported by the leader.",
+	lagEntries = newGauge("replica_lag_entries", "Entries that a replica is missing. Reported by the leader.",
 		"volume", "replica")
-	behind = newGauge("replica_lag_seconds", "Age of a replica's newest data. Reported by the leader.",
+	lagSeconds = newGauge("replica_lag_seconds", "Age of a replica's newest data. Reported by the leader.",
 		"volume", "replica")
 )
 
@@ -135,12 +136,12 @@ func emitDisk(emit emitFunc, own *api.Status) {
 			reserve = max(reserve, volume.Space.ReserveBytes)
 		}
 	}
-	emit(usable, float64(own.DiskFreeBytes-min(own.DiskFreeBytes, reserve)))
+	emit(usableBytes, float64(own.DiskFreeBytes-min(own.DiskFreeBytes, reserve)))
 
 	// A file system that allocates inodes on demand reports a total of 0.
 	var stats unix.Statfs_t
 	if err := unix.Statfs(own.Data, &stats); err == nil && stats.Files > 0 {
-		emit(inodes, float64(stats.Ffree))
+		emit(freeInodes, float64(stats.Ffree))
 		emit(allInodes, float64(stats.Files))
 	}
 }
@@ -168,13 +169,13 @@ func emitAlerts(emit emitFunc, all api.Status) {
 	if all.Verdict.Severity == api.SeverityCutOff || all.Verdict.Severity == api.SeverityRemoved {
 		return
 	}
-	answered := true
+	allServed := true
 	for i := range all.Volumes {
 		if all.Volumes[i].Down {
-			answered = false
+			allServed = false
 		}
 	}
-	emit(served, boolValue(answered))
+	emit(clientsServed, boolValue(allServed))
 }
 
 // emitVolume emits the metrics of this node's replica and, if it serves, those of the whole volume.
@@ -188,7 +189,7 @@ func emitVolume(emit emitFunc, volume *api.VolumeStatus) {
 	for _, scrub := range volume.Scrubs {
 		emit(repaired, float64(scrub.RepairedBytes), volume.Name)
 		if !scrub.Finished.IsZero() {
-			emit(scrubbed, float64(scrub.Finished.Unix()), volume.Name)
+			emit(scrubFinishedAt, float64(scrub.Finished.Unix()), volume.Name)
 		}
 	}
 
@@ -209,9 +210,9 @@ func emitVolume(emit emitFunc, volume *api.VolumeStatus) {
 			continue
 		}
 		emit(inSync, boolValue(replica.InSync), volume.Name, replica.Node)
-		emit(missing, float64(replica.MissingBytes), volume.Name, replica.Node)
-		emit(lag, float64(replica.Lag), volume.Name, replica.Node)
-		emit(behind, replica.Behind.Seconds(), volume.Name, replica.Node)
+		emit(missingBytes, float64(replica.MissingBytes), volume.Name, replica.Node)
+		emit(lagEntries, float64(replica.Lag), volume.Name, replica.Node)
+		emit(lagSeconds, replica.Behind.Seconds(), volume.Name, replica.Node)
 	}
 }
 

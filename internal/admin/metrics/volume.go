@@ -23,14 +23,14 @@ type Volume struct {
 
 // Durations is a histogram or summary of durations.
 type Durations struct {
-	of interface {
+	metric interface {
 		prometheus.Collector
 		prometheus.Observer
 	}
 }
 
 // Observe records one duration.
-func (d Durations) Observe(took time.Duration) { d.of.Observe(took.Seconds()) }
+func (d Durations) Observe(took time.Duration) { d.metric.Observe(took.Seconds()) }
 
 // newVolume returns metrics initialized to zero.
 func newVolume(name string) *Volume {
@@ -40,7 +40,7 @@ func newVolume(name string) *Volume {
 	}
 	histogram := func(name, help string, buckets ...float64) Durations {
 		options := prometheus.HistogramOpts{Name: name, Help: help, ConstLabels: labels, Buckets: buckets}
-		return Durations{of: prometheus.NewHistogram(options)}
+		return Durations{metric: prometheus.NewHistogram(options)}
 	}
 
 	return &Volume{
@@ -56,7 +56,7 @@ func newVolume(name string) *Volume {
 			Name: "holdfast_limited_requests_total", ConstLabels: labels,
 			Help: "Requests that the rate limit of an export or of a client has delayed.",
 		}, []string{"export", "client"}),
-		Requests: Durations{of: prometheus.NewSummary(prometheus.SummaryOpts{
+		Requests: Durations{metric: prometheus.NewSummary(prometheus.SummaryOpts{
 			Name: "holdfast_volume_request_duration_seconds", ConstLabels: labels,
 			Help: "Time from arrival to reply for all of the volume's requests.",
 		})},
@@ -74,7 +74,7 @@ func newVolume(name string) *Volume {
 func (v *Volume) collect(to chan<- prometheus.Metric) {
 	all := []prometheus.Collector{
 		v.Read, v.Written, v.Logged, v.Lapses, v.Limited,
-		v.Requests.of, v.Syncs.of, v.Applies.of, v.Takeovers.of,
+		v.Requests.metric, v.Syncs.metric, v.Applies.metric, v.Takeovers.metric,
 	}
 	for _, collector := range all {
 		collector.Collect(to)

@@ -27,8 +27,8 @@ const (
 	// minGap is the least time between two messages, unless the worst severity has changed. It
 	// combines the ends of many rebuilds, for example.
 	minGap = time.Minute
-	// firstRetry is the delay after a failed delivery. It doubles up to lastRetry.
-	firstRetry, lastRetry = 5 * time.Second, 5 * time.Minute
+	// firstRetry is the delay after a failed delivery. It doubles up to maxRetry.
+	firstRetry, maxRetry = 5 * time.Second, 5 * time.Minute
 	// failuresToAlert is the number of consecutive failures that raise an alert.
 	failuresToAlert = 3
 	// maxText limits the recorded text of an alert, in bytes.
@@ -56,9 +56,9 @@ func responding(status *api.Status) []uint64 {
 	return all
 }
 
-// sends reports whether the queried node is responsible for notifications. It defers only to a
-// leader that has responded itself, so that a witness cannot silence it by naming one.
-func sends(status *api.Status) bool {
+// isResponsible reports whether the queried node is responsible for notifications. It defers only
+// to a leader that has responded itself, so that a witness cannot silence it by naming one.
+func isResponsible(status *api.Status) bool {
 	eligible := status.Role == string(cluster.RoleData) && status.Verdict.Severity != api.SeverityRemoved
 	if !eligible {
 		return false
@@ -154,7 +154,7 @@ func (a attempts) backingOff() bool {
 
 	const maxDoublings = 10 // keeps the shift from overflowing
 	doublings := min(a.failures-1, maxDoublings)
-	delay := min(firstRetry<<doublings, lastRetry)
+	delay := min(firstRetry<<doublings, maxRetry)
 	return a.sinceLast < delay
 }
 
@@ -197,15 +197,15 @@ func skipFailovers(channel *cluster.Channel, now check) *cluster.Notified {
 
 // draft collects the news for one channel.
 type draft struct {
-	channel   *cluster.Channel
-	last, now check
-	// least is the lowest rank that the channel receives, and alerts are the current ones that
+	channel              *cluster.Channel
+	lastCheck, thisCheck check
+	// minRank is the lowest rank that the channel receives, and alerts are the current ones that
 	// reach it.
-	least  int
-	alerts []api.Alert
+	minRank int
+	alerts  []api.Alert
 	// These hold the rank of each alert at the two checks, and as the channel knows it. An alert
 	// that is absent has rank 0.
-	lastRank, nowRank, knownRank map[cluster.AlertKey]int
+	lastRank, thisRank, knownRank map[cluster.AlertKey]int
 
 	message  *api.Notification
 	record   *cluster.Notified
@@ -220,17 +220,17 @@ type draft struct {
 func newDraft(channel *cluster.Channel, last, now check) *draft {
 	empty := &draft{
 		channel:   channel,
-		last:      last,
-		now:       now,
-		least:     rank(channel.Spec.LeastSeverity()),
+		lastCheck: last,
+		thisCheck: now,
+		minRank:   rank(channel.Spec.LeastSeverity()),
 		knownRank: make(map[cluster.AlertKey]int),
 		message:   &api.Notification{Cluster: now.Cluster, Node: now.Node, Time: now.Time, Verdict: now.Verdict},
 		record:    &cluster.Notified{Channel: channel.Spec.Name, Failover: now.newestFailover()},
 		recorded:  make(map[cluster.AlertKey]bool),
 	}
 
-	empty.alerts, empty.nowRank = now.alertsFrom(empty.least)
-	_, empty.lastRank = last.alertsFrom(empty.least)
+	empty.alerts, empty.thisRank = now.alertsFrom(empty.minRank)
+	_, empty.lastRank = last.alertsFrom(empty.minRank)
 	for _, open := range channel.Open {
 		empty.knownRank[open.AlertKey] = rank(open.Severity)
 		empty.worstBefore = max(empty.worstBefore, rank(open.Severity))
@@ -240,7 +240,7 @@ func newDraft(channel *cluster.Channel, last, now check) *draft {
 
 // addEnded adds the alerts that the channel knows to be open, but that are over.
 func (d *draft) addEnded() {
-	mayLast := alert.MayLast(d.now.Status)
+	mayLast := alert.MayLast(d.thisCheck.Status)
 	for _, open := range d.channel.Open {
 		if d.staysOpen(open.AlertKey, mayLast) {
 			d.worstAfter = max(d.worstAfter, rank(open.Severity))
@@ -263,13 +263,13 @@ func (d *draft) addEnded() {
 // staysOpen reports whether an open alert is still raised, or may merely be hidden. mayLast is the
 // result of alert.MayLast.
 func (d *draft) staysOpen(key cluster.AlertKey, mayLast func(cluster.AlertKey) bool) bool {
-	inEitherCheck := d.nowRank[key] > 0 || d.lastRank[key] > 0
+	inEitherCheck := d.thisRank[key] > 0 || d.lastRank[key] > 0
 	switch {
 	case inEitherCheck:
 		return true
-	case !d.now.wouldShow(key):
+	case !d.thisCheck.wouldShow(key):
 		return true
-	case d.now.lists(key):
+	case d.thisCheck.lists(key):
 		return false // It has fallen below the channel's severity.
 	default:
 		return mayLast(key) // Another alert may cover it.
@@ -280,7 +280,7 @@ func (d *draft) staysOpen(key cluster.AlertKey, mayLast func(cluster.AlertKey) b
 func (d *draft) addBegun() {
 	for _, raised := range d.alerts {
 		key := keyOf(&raised)
-		if d.nowRank[key] <= d.knownRank[key] {
+		if d.thisRank[key] <= d.knownRank[key] {
 			continue
 		}
 
@@ -300,13 +300,13 @@ func (d *draft) addUndelivered(undelivered []api.Alert) {
 	for _, raised := range undelivered {
 		key := keyOf(&raised)
 		// An alert with rank 0 is absent: this one is neither raised now nor known to the channel.
-		missed := d.nowRank[key] == 0 && d.knownRank[key] == 0
+		missed := d.thisRank[key] == 0 && d.knownRank[key] == 0
 		if !missed || len(d.message.Begun) >= cluster.MaxSentAlerts {
 			continue
 		}
 
 		d.message.Begun = append(d.message.Begun, raised)
-		if d.now.wouldShow(key) {
+		if d.thisCheck.wouldShow(key) {
 			d.message.Ended = append(d.message.Ended, raised)
 		} else {
 			d.recordOpen(&raised)
@@ -334,11 +334,11 @@ func (d *draft) recordOpen(raised *api.Alert) {
 // addFailovers adds the unplanned failovers that are new to the channel. They rank as
 // api.SeverityAttention.
 func (d *draft) addFailovers() {
-	if d.least > rank(api.SeverityAttention) {
+	if d.minRank > rank(api.SeverityAttention) {
 		return
 	}
 
-	for _, failover := range d.now.failovers {
+	for _, failover := range d.thisCheck.failovers {
 		alreadyKnown := failover.ID <= d.channel.Failover
 		if alreadyKnown || failover.Planned {
 			continue
@@ -346,7 +346,7 @@ func (d *draft) addFailovers() {
 
 		d.message.Failovers = append(d.message.Failovers, failover)
 		// The previous check confirms the news if it saw the failover too.
-		if failover.ID <= d.last.newestFailover() {
+		if failover.ID <= d.lastCheck.newestFailover() {
 			d.confirmed = true
 		}
 	}

@@ -39,7 +39,7 @@ type Notifier struct {
 	wake    chan struct{} // signals a change of unrecorded
 
 	mu         sync.Mutex
-	last       check // Status is nil unless this node was responsible at the previous check
+	lastCheck  check // Status is nil unless this node was responsible at the previous check
 	outlets    map[string]*outlet
 	unrecorded map[string]*cluster.Notified // by channel; the values are immutable
 }
@@ -47,10 +47,10 @@ type Notifier struct {
 // outlet is the state of the deliveries to one channel.
 type outlet struct {
 	attempts
-	spec  config.Channel
-	busy  bool
-	ended time.Time // of the last attempt
-	err   string    // of the last attempt
+	spec        config.Channel
+	delivering  bool
+	lastEndedAt time.Time // of the last attempt
+	lastError   string    // of the last attempt
 }
 
 // New returns a Notifier. Run must be called too.
@@ -83,26 +83,26 @@ func (n *Notifier) Observe(ctx context.Context, status *api.Status, failovers []
 
 	// Read the state under the lock, so that each delivery is either in it or in unrecorded.
 	state := n.cfg.State()
-	responsible := status != nil && len(state.Channels) > 0 && sends(status)
+	responsible := status != nil && len(state.Channels) > 0 && isResponsible(status)
 
 	// An outlet is forgotten once it has no delivery in progress and can get no more.
 	for name, out := range n.outlets {
 		mayGetMore := responsible && state.Channel(name) != nil
-		needed := out.busy || mayGetMore
+		needed := out.delivering || mayGetMore
 		if !needed {
 			delete(n.outlets, name)
 		}
 	}
 	if !responsible {
-		n.last = check{}
+		n.lastCheck = check{}
 		return
 	}
 
 	// A decision takes two consecutive checks.
-	last := n.last
+	last := n.lastCheck
 	now := check{Status: status, failovers: failovers}
-	n.last = now
-	if last.Status == nil {
+	n.lastCheck = now
+	if isFirstCheck := last.Status == nil; isFirstCheck {
 		return
 	}
 
@@ -118,7 +118,7 @@ func (n *Notifier) notifyLocked(ctx context.Context, channel cluster.Channel, la
 		out = new(outlet)
 		n.outlets[channel.Spec.Name] = out
 	}
-	if out.busy {
+	if out.delivering {
 		return
 	}
 
@@ -127,14 +127,14 @@ func (n *Notifier) notifyLocked(ctx context.Context, channel cluster.Channel, la
 	if !out.spec.Equal(&channel.Spec) {
 		out.spec = channel.Spec
 		out.failures = min(out.failures, 1)
-		out.ended = time.Time{}
+		out.lastEndedAt = time.Time{}
 	}
 
 	// The channel has also received what the cluster has not recorded yet.
 	if sent := n.unrecorded[channel.Spec.Name]; sent != nil {
 		channel = channel.After(sent)
 	}
-	out.sinceLast = time.Since(out.ended)
+	out.sinceLast = time.Since(out.lastEndedAt)
 
 	message, record := decide(&channel, last, now, out.attempts)
 	heldBack := out.backingOff() || now.Maintenance != ""
@@ -142,10 +142,10 @@ func (n *Notifier) notifyLocked(ctx context.Context, channel cluster.Channel, la
 	case message != nil:
 		// The nodes take turns, because the cause of a failure may be this machine.
 		nodes := responding(now.Status)
-		from := nodes[out.failures%len(nodes)]
-		out.busy = true
+		sender := nodes[out.failures%len(nodes)]
+		out.delivering = true
 		n.sending.Go(func() {
-			delivery := n.cfg.Send(ctx, from, &channel.Spec, message)
+			delivery := n.cfg.Send(ctx, sender, &channel.Spec, message)
 			n.finish(out, message, record, delivery)
 		})
 	case record != nil:
@@ -168,13 +168,13 @@ func (n *Notifier) finish(out *outlet, message *api.Notification, record *cluste
 	n.mu.Lock()
 	defer n.mu.Unlock()
 
-	out.busy = false
-	out.ended = time.Now()
+	out.delivering = false
+	out.lastEndedAt = time.Now()
 	// A partial delivery counts as sent, because a retry would repeat it to the other recipients.
 	if delivery.Error != "" && !delivery.Partial {
 		out.failures++
 		out.undelivered = message.Begun
-		out.err = "from node " + delivery.Node + ": " + delivery.Error
+		out.lastError = "from node " + delivery.Node + ": " + delivery.Error
 		return
 	}
 
@@ -259,7 +259,7 @@ func (n *Notifier) Faults(node string) []api.Fault {
 	var all []api.Fault
 	for _, name := range slices.Sorted(maps.Keys(n.outlets)) {
 		if out := n.outlets[name]; out.failures >= failuresToAlert {
-			all = append(all, api.Fault{Kind: api.FaultNotify, Node: node, Setting: name, Detail: out.err})
+			all = append(all, api.Fault{Kind: api.FaultNotify, Node: node, Setting: name, Detail: out.lastError})
 		}
 	}
 	return all
@@ -293,7 +293,7 @@ func (n *Notifier) Test(ctx context.Context, status *api.Status, name string) ([
 	var sending sync.WaitGroup
 	for i := range all {
 		channel := &channels[i/len(nodes)]
-		from := state.NodeNamed(nodes[i%len(nodes)])
+		sender := state.NodeNamed(nodes[i%len(nodes)])
 
 		message := &api.Notification{
 			Cluster: status.Cluster,
@@ -303,8 +303,8 @@ func (n *Notifier) Test(ctx context.Context, status *api.Status, name string) ([
 			Test:    true,
 		}
 		compose(message)
-		message.Text += "Node " + from.Name + " has sent this test.\n"
-		sending.Go(func() { all[i] = n.cfg.Send(ctx, from.Number, channel, message) })
+		message.Text += "Node " + sender.Name + " has sent this test.\n"
+		sending.Go(func() { all[i] = n.cfg.Send(ctx, sender.Number, channel, message) })
 	}
 	sending.Wait()
 	return all, nil

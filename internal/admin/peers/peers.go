@@ -190,9 +190,9 @@ func (p *Peers) AskForNodes(ctx context.Context, nodes map[uint64]string) map[ui
 		// The limit keeps a false response from adding any number of nodes.
 		accepted := min(len(status.Nodes), 2*cluster.MaxNodes)
 		for _, node := range status.Nodes[:accepted] {
-			_, named := reported[node.ID]
+			_, alreadyReported := reported[node.ID]
 			// A witness must not overwrite an entry, because only data nodes report serial numbers.
-			if named && durable.IsWitness(number) {
+			if alreadyReported && durable.IsWitness(number) {
 				continue
 			}
 			reported[node.ID] = Contact{Address: node.Peer, Serial: node.Serial}

@@ -21,9 +21,9 @@ const sharedAge = 500 * time.Millisecond
 type sharedStatus struct {
 	workflow.Cluster
 
-	mu        wait.Mutex // held while the status is collected
-	last      api.Status
-	collected time.Time
+	mu          wait.Mutex // held while the status is collected
+	last        api.Status
+	collectedAt time.Time
 }
 
 // Status implements workflow.Cluster. A caller that may act on the status gets a fresh one.
@@ -43,7 +43,7 @@ func (s *sharedStatus) get(ctx context.Context) api.Status {
 		// The queries outlast this caller. If they were canceled, the next caller would get a
 		// status in which the other nodes do not respond.
 		s.last = s.Cluster.Status(context.WithoutCancel(ctx), false /* local */)
-		s.collected = time.Now()
+		s.collectedAt = time.Now()
 	}
 	return s.last
 }
@@ -54,7 +54,7 @@ func (s *sharedStatus) staleLocked(ctx context.Context) bool {
 	if len(s.last.Nodes) == 0 {
 		return true
 	}
-	if time.Since(s.collected) >= sharedAge {
+	if time.Since(s.collectedAt) >= sharedAge {
 		return true
 	}
 

@@ -25,9 +25,9 @@ type Certificates struct {
 	// File and KeyFile, if set, hold the administrator's own certificate and its key.
 	File, KeyFile string
 
-	mu     sync.Mutex
-	own    *tls.Certificate
-	signed map[string]*tls.Certificate // by first name
+	mu          sync.Mutex
+	adminCert   *tls.Certificate
+	signedCerts map[string]*tls.Certificate // by first name
 }
 
 // Reload reads the administrator's certificate, and returns an error if it cannot be used. The page
@@ -42,7 +42,7 @@ func (c *Certificates) Reload() error {
 	}
 
 	c.mu.Lock()
-	c.own = &cert
+	c.adminCert = &cert
 	c.mu.Unlock()
 
 	if end := cert.Leaf.NotAfter; time.Now().After(end) {
@@ -56,10 +56,10 @@ func (c *Certificates) Host() string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 
-	if c.own == nil {
+	if c.adminCert == nil {
 		return c.Names[0]
 	}
-	leaf := c.own.Leaf
+	leaf := c.adminCert.Leaf
 
 	// A certificate that the nodes share also names the others, so look for this node first.
 	for _, name := range c.Names {
@@ -93,8 +93,8 @@ func (c *Certificates) For(host, ip string) (*tls.Certificate, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 
-	if c.own != nil {
-		return c.own, nil
+	if c.adminCert != nil {
+		return c.adminCert, nil
 	}
 
 	names := c.Names
@@ -103,7 +103,7 @@ func (c *Certificates) For(host, ip string) (*tls.Certificate, error) {
 		names = []string{ip}
 	}
 	// A certificate is valid for two periods, but is replaced after the first.
-	if cert := c.signed[names[0]]; cert != nil && time.Until(cert.Leaf.NotAfter) > identity.WebPeriod {
+	if cert := c.signedCerts[names[0]]; cert != nil && time.Until(cert.Leaf.NotAfter) > identity.WebPeriod {
 		return cert, nil
 	}
 
@@ -111,10 +111,10 @@ func (c *Certificates) For(host, ip string) (*tls.Certificate, error) {
 	if err != nil {
 		return nil, err
 	}
-	if c.signed == nil || len(c.signed) >= maxCached {
-		c.signed = map[string]*tls.Certificate{}
+	if c.signedCerts == nil || len(c.signedCerts) >= maxCached {
+		c.signedCerts = map[string]*tls.Certificate{}
 	}
-	c.signed[names[0]] = cert
+	c.signedCerts[names[0]] = cert
 	return cert, nil
 }
 

@@ -157,9 +157,10 @@ func (s *Server) Handler(routes []apiserver.Route) http.Handler {
 	})
 }
 
-// credentialCheck is how long a request, such as a tunnel, may outlive its token or session. They
-// are polled because they also expire by the wall clock, whose steps no timer follows.
-const credentialCheck = 2 * time.Second
+// credentialCheckInterval is how long a request, such as a tunnel, may outlive its token or
+// session. They are polled because they also expire by the wall clock, whose steps no timer
+// follows.
+const credentialCheckInterval = 2 * time.Second
 
 // authenticated passes on the requests that have an API token or a session. It cancels a request
 // when that credential becomes invalid, or its user gets other rights.
@@ -174,7 +175,7 @@ func (s *Server) authenticated(next http.Handler) http.HandlerFunc {
 			w = s.redactors.hide(w, r, s.cfg.State)
 		}
 
-		ctx, stop := wait.While(r.Context(), credentialCheck, func(context.Context) bool {
+		ctx, stop := wait.While(r.Context(), credentialCheckInterval, func(context.Context) bool {
 			current, err := s.callerOf(r)
 			return err == nil && current == caller
 		})

@@ -21,9 +21,11 @@ import (
 func main() {
 	// Each slow disk and link blocks a thread, which must not wait for Go's scheduler.
 	runtime.GOMAXPROCS(runtime.NumCPU() + 8)
+
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	defer stop()
-	if err := run(ctx); err != nil {
+	err := run(ctx)
+	stop()
+	if err != nil {
 		fmt.Fprintln(os.Stderr, "bench:", err)
 		os.Exit(1)
 	}
