@@ -28,9 +28,9 @@ const data = "/var/lib/holdfast"
 
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
-	defer stop()
-
-	if err := run(ctx); err != nil {
+	err := run(ctx)
+	stop()
+	if err != nil {
 		fmt.Println("probe:", err)
 		os.Exit(1)
 	}

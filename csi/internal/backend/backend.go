@@ -88,7 +88,7 @@ func (n *node) tunnel(ctx context.Context, volume string) (*api.Tunnel, error) {
 	return tunnel, err
 }
 
-// ErrAgain, wrapped with a reason, asks Do to repeat an operation shortly.
+// ErrAgain asks Do to repeat an operation shortly. It is wrapped with a reason.
 var ErrAgain = errors.New("not finished yet")
 
 const (

@@ -34,8 +34,8 @@ const (
 type node struct {
 	cfg           *Config
 	host, address string
-	// known is the IP address and port at which the node last proved its identity.
-	known atomic.Pointer[string]
+	// verifiedAddr is the IP address and port at which the node last proved its identity.
+	verifiedAddr atomic.Pointer[string]
 
 	mu    sync.Mutex // guards the fields below
 	token string
@@ -134,7 +134,7 @@ func (n *node) trusted() (*x509.CertPool, error) {
 // dial tries the last known address first, because the failure that calls for a new connection may
 // have taken the name server with it.
 func (n *node) dial(ctx context.Context) (net.Conn, error) {
-	if known := n.known.Load(); known != nil && *known != n.address {
+	if known := n.verifiedAddr.Load(); known != nil && *known != n.address {
 		if conn, err := n.dialAt(ctx, *known, connectTimeout); err == nil {
 			return conn, nil
 		}
@@ -172,7 +172,7 @@ func (n *node) dialAt(ctx context.Context, address string, timeout time.Duration
 		return nil, fmt.Errorf("TLS handshake: %w", err)
 	}
 
-	n.known.Store(new(conn.RemoteAddr().String()))
+	n.verifiedAddr.Store(new(conn.RemoteAddr().String()))
 	return abruptConn{secured}, nil
 }
 

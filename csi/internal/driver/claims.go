@@ -33,6 +33,12 @@ type claim struct {
 	dataset *api.Dataset
 }
 
+// hasExport reports whether the configuration has the claim's export.
+func (c claim) hasExport() bool { return c.config != nil }
+
+// hasDataset reports whether the dataset for the claim's files exists.
+func (c claim) hasDataset() bool { return c.dataset != nil }
+
 // again returns an error that makes backend.Cluster.Do repeat the operation shortly.
 func again(format string, args ...any) error {
 	return fmt.Errorf("%w: %s", backend.ErrAgain, fmt.Sprintf(format, args...))
@@ -70,7 +76,7 @@ func (v volume) lookup(ctx context.Context, id string) (found claim, err error) 
 		found.config = &config
 	case api.HTTPStatus(err) != http.StatusNotFound:
 		return found, err
-	case found.dataset != nil && found.dataset.Exported:
+	case found.hasDataset() && found.dataset.Exported:
 		// The leader exports the dataset, but this node's configuration has no such export.
 		return found, again("the export %s is being added or removed", id)
 	}
@@ -83,7 +89,7 @@ func (v volume) get(ctx context.Context, id string) (claim, error) {
 	if err != nil {
 		return found, err
 	}
-	if found.config == nil || found.dataset == nil {
+	if !found.hasExport() || !found.hasDataset() {
 		return found, status.Errorf(codes.NotFound,
 			"Holdfast volume %s has no claim %s: see `holdfast export list %[1]s`", v.name, id)
 	}
@@ -96,7 +102,7 @@ func (v volume) create(ctx context.Context, want client.Export, sizes *csi.Capac
 	if err != nil {
 		return want, err
 	}
-	if found.config == nil {
+	if !found.hasExport() {
 		if err := v.add(ctx, want, found.dataset); err != nil {
 			return want, err
 		}
@@ -106,7 +112,7 @@ func (v volume) create(ctx context.Context, want client.Export, sizes *csi.Capac
 
 	have := found.config.Export
 	asRequested := have.Claim == want.Claim && fits(have.Quota.Size, sizes)
-	inEffect := found.dataset != nil && found.dataset.Exported
+	inEffect := found.hasDataset() && found.dataset.Exported
 	switch {
 	case !asRequested:
 		return want, status.Errorf(codes.AlreadyExists,
@@ -127,7 +133,7 @@ func (v volume) create(ctx context.Context, want client.Export, sizes *csi.Capac
 // does not delete a claim that was never created. If the claim's dataset exists, the snapshot
 // stays.
 func (v volume) abandon(ctx context.Context, export client.Export) error {
-	if found, err := v.lookup(ctx, export.Path); err != nil || found.dataset != nil {
+	if found, err := v.lookup(ctx, export.Path); err != nil || found.hasDataset() {
 		return err
 	}
 	return v.dropCloneSnapshot(ctx, export)
@@ -135,9 +141,10 @@ func (v volume) abandon(ctx context.Context, export client.Export) error {
 
 // add exports a new claim. leftover is the dataset that is at its path already, if any.
 func (v volume) add(ctx context.Context, export client.Export, leftover *api.Dataset) error {
+	isClone := export.Claim.Source != ""
 	switch {
 	case leftover != nil:
-		unexportedClone := leftover.Snapshots == 0 && export.Claim.Source != ""
+		unexportedClone := isClone && leftover.Snapshots == 0
 		if !unexportedClone {
 			return status.Errorf(codes.AlreadyExists,
 				"%s holds the files or snapshots of an earlier claim: choose another name", export.Path)
@@ -151,7 +158,7 @@ func (v volume) add(ctx context.Context, export client.Export, leftover *api.Dat
 			return err
 		}
 		export.Audit = cmp.Or(export.Audit, source.Export.Audit)
-	case export.Claim.Source != "":
+	case isClone:
 		return v.clone(ctx, export)
 	default:
 		if err := v.checkRoom(ctx, export.Quota.Size); err != nil {
@@ -268,23 +275,23 @@ func (v volume) delete(ctx context.Context, id string) error {
 	if err != nil {
 		return err
 	}
-	if found.config == nil && found.dataset == nil {
+	if !found.hasExport() && !found.hasDataset() {
 		return nil
 	}
 
-	foreignExport := found.config != nil && !found.config.Export.IsClaim()
+	foreignExport := found.hasExport() && !found.config.Export.IsClaim()
 	if foreignExport || !strings.HasPrefix(id, claimsDir) {
 		return status.Errorf(codes.FailedPrecondition,
 			"the driver did not create %s: delete it with `holdfast export remove %s %[1]s --delete-data`, "+
 				"or set the reclaim policy to Retain", id, v.name)
 	}
-	if found.dataset == nil {
+	if !found.hasDataset() {
 		// There are no files, so only the export is left to remove.
 		_, err := v.api.DeleteExport(ctx, v.name, id)
 		return ignoreStatus(http.StatusNotFound, err)
 	}
 
-	if found.config != nil {
+	if found.hasExport() {
 		if err := v.dropCloneSnapshot(ctx, found.config.Export); err != nil {
 			return err
 		}
@@ -296,7 +303,6 @@ func (v volume) delete(ctx context.Context, id string) error {
 
 	keepsFiles := slices.ContainsFunc(held, isOwn) // for the snapshots that Kubernetes knows
 	hasTombstone := slices.ContainsFunc(held, isTombstone)
-	stillExported := found.config != nil
 	switch {
 	case !keepsFiles:
 		_, err := v.api.DestroyExport(ctx, v.name, id)
@@ -307,7 +313,7 @@ func (v volume) delete(ctx context.Context, id string) error {
 			return ignoreStatus(http.StatusNotFound, err)
 		}
 		return again("%s is being deleted", id)
-	case stillExported:
+	case found.hasExport():
 		_, err := v.api.DeleteExport(ctx, v.name, id)
 		if err := ignoreStatus(http.StatusNotFound, err); err != nil {
 			return err

@@ -21,8 +21,8 @@ type Controller struct {
 // NewController returns a Controller for the claims of one volume.
 func NewController(cluster *backend.Cluster) *Controller { return &Controller{cluster: cluster} }
 
-// call runs an idempotent operation on a node that can serve it.
-func call[T any](
+// onAnyNode runs an idempotent operation on a node that can serve it.
+func onAnyNode[T any](
 	ctx context.Context, c *Controller, op func(context.Context, volume) (T, error),
 ) (result T, err error) {
 	err = c.cluster.Do(ctx, func(ctx context.Context, api *client.Client) (err error) {
@@ -32,12 +32,12 @@ func call[T any](
 	return result, err
 }
 
-// change is like call, but refuses to run beside another change with the same key.
+// change is like onAnyNode, but refuses to run beside another change with the same key.
 func change[T any](
 	ctx context.Context, c *Controller, key string, op func(context.Context, volume) (T, error),
 ) (result T, err error) {
 	err = c.changes.do(key, func() (err error) {
-		result, err = call(ctx, c, op)
+		result, err = onAnyNode(ctx, c, op)
 		return err
 	})
 	return result, err
@@ -98,7 +98,7 @@ func (c *Controller) CreateVolume(
 func (c *Controller) createOrAbandon(
 	ctx context.Context, want client.Export, sizes *csi.CapacityRange,
 ) (client.Export, error) {
-	have, err := call(ctx, c, func(ctx context.Context, v volume) (client.Export, error) {
+	have, err := onAnyNode(ctx, c, func(ctx context.Context, v volume) (client.Export, error) {
 		return v.create(ctx, want, sizes)
 	})
 	code := status.Code(err)
@@ -109,7 +109,7 @@ func (c *Controller) createOrAbandon(
 
 	// A failure to clean up takes precedence, because no further call follows a final refusal.
 	abandon := func(ctx context.Context, v volume) (any, error) { return nil, v.abandon(ctx, want) }
-	if _, abandonErr := call(ctx, c, abandon); abandonErr != nil {
+	if _, abandonErr := onAnyNode(ctx, c, abandon); abandonErr != nil {
 		return have, abandonErr
 	}
 	return have, err
@@ -166,7 +166,7 @@ func (c *Controller) get(ctx context.Context, id string) (claim, error) {
 	if id == "" {
 		return claim{}, missing("a volume ID")
 	}
-	return call(ctx, c, func(ctx context.Context, v volume) (claim, error) { return v.get(ctx, id) })
+	return onAnyNode(ctx, c, func(ctx context.Context, v volume) (claim, error) { return v.get(ctx, id) })
 }
 
 // ValidateVolumeCapabilities implements csi.ControllerServer.
@@ -191,22 +191,29 @@ func (c *Controller) ValidateVolumeCapabilities(
 
 // ListVolumes implements csi.ControllerServer.
 func (c *Controller) ListVolumes(ctx context.Context, req *csi.ListVolumesRequest) (*csi.ListVolumesResponse, error) {
-	all, err := call(ctx, c, func(ctx context.Context, v volume) ([]client.Export, error) { return v.list(ctx) })
+	claims, err := onAnyNode(ctx, c, func(ctx context.Context, v volume) ([]client.Export, error) {
+		return v.list(ctx)
+	})
 	if err != nil {
 		return nil, err
 	}
 
-	part, next, err := page(req, all, func(export client.Export) string { return export.Path })
-	resp := &csi.ListVolumesResponse{NextToken: next}
+	claimID := func(export client.Export) string { return export.Path }
+	part, nextToken, err := selectPage(req, claims, claimID)
+	if err != nil {
+		return &csi.ListVolumesResponse{}, err
+	}
+
+	resp := &csi.ListVolumesResponse{NextToken: nextToken}
 	for _, export := range part {
 		resp.Entries = append(resp.Entries, &csi.ListVolumesResponse_Entry{Volume: describeClaim(export)})
 	}
-	return resp, err
+	return resp, nil
 }
 
 // GetCapacity implements csi.ControllerServer.
 func (c *Controller) GetCapacity(ctx context.Context, _ *csi.GetCapacityRequest) (*csi.GetCapacityResponse, error) {
-	return call(ctx, c, func(ctx context.Context, v volume) (*csi.GetCapacityResponse, error) {
+	return onAnyNode(ctx, c, func(ctx context.Context, v volume) (*csi.GetCapacityResponse, error) {
 		health, err := v.api.Health(ctx, v.name)
 		return &csi.GetCapacityResponse{AvailableCapacity: int64(health.AvailableBytes)}, err
 	})

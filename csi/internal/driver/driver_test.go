@@ -208,7 +208,7 @@ func testAccess(fixture *fixture) {
 		fixture.t.Errorf("a mount without the relay: got %v, want it refused", err)
 	}
 
-	_, err := call(fixture.ctx, fixture.Controller, func(ctx context.Context, v volume) ([]api.Snapshot, error) {
+	_, err := onAnyNode(fixture.ctx, fixture.Controller, func(ctx context.Context, v volume) ([]api.Snapshot, error) {
 		return v.api.CreateSnapshot(ctx, v.name, api.SnapshotRequest{LockedUntil: time.Now().Add(time.Hour)})
 	})
 	wantCode(fixture.t, err, codes.PermissionDenied, "cannot lock")

@@ -35,7 +35,7 @@ var binary = os.Getenv("LAB_HOLDFAST")
 func TestMain(m *testing.M) {
 	if binary == "" {
 		dir := must(os.MkdirTemp("", "holdfast-csi-"))
-		defer os.RemoveAll(dir)
+		defer func() { _ = os.RemoveAll(dir) }() // a leftover does not affect the result
 		binary = filepath.Join(dir, "holdfast")
 		build := exec.Command("go", "-C", "../../..", "build", "-ldflags", "-s -w", "-o", binary, "./cmd/holdfast")
 		build.Env = append(os.Environ(), "CGO_ENABLED=0")
@@ -198,7 +198,7 @@ func (f *fixture) awaitHealthy() (leader int) {
 	f.t.Helper()
 	admin := f.admin()
 	f.eventually(func() error {
-		health, err := call(f.ctx, f.Controller, func(ctx context.Context, v volume) (api.Health, error) {
+		health, err := onAnyNode(f.ctx, f.Controller, func(ctx context.Context, v volume) (api.Health, error) {
 			return v.api.Health(ctx, v.name)
 		})
 		if err != nil || health.Complete < len(f.nodes) {

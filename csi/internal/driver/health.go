@@ -63,7 +63,7 @@ func (c *Controller) ControllerGetVolumeHealth(
 		return nil, missing("a volume ID")
 	}
 
-	return call(ctx, c, func(ctx context.Context, v volume) (*csi.ControllerGetVolumeHealthResponse, error) {
+	return onAnyNode(ctx, c, func(ctx context.Context, v volume) (*csi.ControllerGetVolumeHealthResponse, error) {
 		// Unlike get, this check for the claim's existence needs no leader.
 		if _, err := v.api.Export(ctx, v.name, api.PathOptions{Path: req.GetVolumeId()}); err != nil {
 			return nil, err
@@ -77,7 +77,7 @@ func (c *Controller) ControllerGetVolumeHealth(
 func (c *Controller) ControllerListVolumeHealth(
 	ctx context.Context, req *csi.ControllerListVolumeHealthRequest,
 ) (*csi.ControllerListVolumeHealthResponse, error) {
-	return call(ctx, c, func(ctx context.Context, v volume) (*csi.ControllerListVolumeHealthResponse, error) {
+	return onAnyNode(ctx, c, func(ctx context.Context, v volume) (*csi.ControllerListVolumeHealthResponse, error) {
 		claims, err := v.list(ctx)
 		if err != nil {
 			return nil, err
@@ -94,7 +94,7 @@ func (c *Controller) ControllerListVolumeHealth(
 			}
 		}
 
-		part, next, err := page(req, troubled, (*csi.VolumeHealth).GetVolumeId)
+		part, next, err := selectPage(req, troubled, (*csi.VolumeHealth).GetVolumeId)
 		return &csi.ControllerListVolumeHealthResponse{Entries: part, NextToken: next}, err
 	})
 }

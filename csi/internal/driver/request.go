@@ -186,9 +186,9 @@ type pageRequest interface {
 	GetStartingToken() string
 }
 
-// page returns the requested part of a list, and the token for the next part. A token names an
-// element, so that no element is skipped if others are deleted meanwhile.
-func page[T any](req pageRequest, all []T, id func(T) string) (part []T, next string, err error) {
+// selectPage returns the requested part of a list, and the token for the next part. A token names
+// an element, so that no element is skipped if others are deleted meanwhile.
+func selectPage[T any](req pageRequest, all []T, id func(T) string) (part []T, next string, err error) {
 	token := req.GetStartingToken()
 	limit := int(req.GetMaxEntries())
 	switch {

@@ -120,7 +120,7 @@ func (v volume) deleteSnapshot(ctx context.Context, id snapshotID) error {
 	if err != nil {
 		return err
 	}
-	if found.config != nil {
+	if found.hasExport() {
 		// The export exists: delete is still at work, or an administrator has rescued the files.
 		return nil
 	}
@@ -177,7 +177,7 @@ func (c *Controller) GetSnapshot(ctx context.Context, req *csi.GetSnapshotReques
 		return nil, status.Errorf(codes.NotFound, "%q is not of the form PATH@NAME", req.GetSnapshotId())
 	}
 
-	return call(ctx, c, func(ctx context.Context, v volume) (*csi.GetSnapshotResponse, error) {
+	return onAnyNode(ctx, c, func(ctx context.Context, v volume) (*csi.GetSnapshotResponse, error) {
 		snapshot, err := v.snapshot(ctx, id)
 		return &csi.GetSnapshotResponse{Snapshot: describeSnapshot(snapshot)}, err
 	})
@@ -194,17 +194,17 @@ func (c *Controller) ListSnapshots(
 		return &csi.ListSnapshotsResponse{}, nil
 	}
 
-	all, err := call(ctx, c, func(ctx context.Context, v volume) ([]api.Snapshot, error) {
+	all, err := onAnyNode(ctx, c, func(ctx context.Context, v volume) ([]api.Snapshot, error) {
 		return v.snapshots(ctx, filter)
 	})
 	if err != nil {
 		return nil, err
 	}
-	if filter.name == "" {
+	if askedByID := filter.name != ""; !askedByID {
 		all = slices.DeleteFunc(all, func(snapshot api.Snapshot) bool { return !isOwn(snapshot) })
 	}
 
-	part, next, err := page(req, all, idOf)
+	part, next, err := selectPage(req, all, idOf)
 	resp := &csi.ListSnapshotsResponse{NextToken: next}
 	for _, snapshot := range part {
 		resp.Entries = append(resp.Entries, &csi.ListSnapshotsResponse_Entry{Snapshot: describeSnapshot(snapshot)})

@@ -99,7 +99,7 @@ func TestNeeded(t *testing.T) {
 		{other, listening, false},
 	} {
 		proc := fstest.MapFS{"nfsfs/servers": {Data: []byte(tt.servers)}, "tcp": {Data: []byte(tt.sockets)}}
-		if got := needed(proc, netip.MustParseAddrPort("127.0.0.1:649")); got != tt.want {
+		if got := isNeeded(proc, netip.MustParseAddrPort("127.0.0.1:649")); got != tt.want {
 			t.Errorf("needed with servers %q and sockets %q: got %v, want %v", tt.servers, tt.sockets, got, tt.want)
 		}
 	}

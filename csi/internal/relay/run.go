@@ -31,7 +31,7 @@ func (r *Relay) Run(ctx context.Context, address netip.AddrPort) error {
 	procNet := os.DirFS("/proc/self/net")
 
 	// A relay with wrong settings must not take the place of one that works.
-	replacing := listeners(procNet, address) > 0
+	replacing := countListeners(procNet, address) > 0
 	if replacing && !r.reachesLeader(ctx) {
 		return errors.New("not replacing the running relay, because no node has opened a tunnel: " +
 			"check the list of nodes, the Secret and `holdfast status`")
@@ -56,7 +56,7 @@ func (r *Relay) Run(ctx context.Context, address netip.AddrPort) error {
 			r.log.Info("the relay stops once another has started or nothing is mounted")
 		case <-serving.Done():
 		}
-		for serving.Err() == nil && needed(procNet, address) {
+		for serving.Err() == nil && isNeeded(procNet, address) {
 			pause(serving, lingerPoll)
 		}
 	})
@@ -90,18 +90,18 @@ func (r *Relay) reachesLeader(ctx context.Context) bool {
 	}
 }
 
-// needed reports whether this relay must keep running: the kernel has mounted its address, and no
+// isNeeded reports whether this relay must keep running: the kernel has mounted its address, and no
 // second relay listens there.
-func needed(procNet fs.FS, address netip.AddrPort) bool {
+func isNeeded(procNet fs.FS, address netip.AddrPort) bool {
 	servers, _ := fs.ReadFile(procNet, "nfsfs/servers") // It exists once the NFS client is loaded.
 	// The file lists each server's address and port in hexadecimal.
 	entry := fmt.Sprintf(" %x %4x ", address.Addr().AsSlice(), address.Port())
 	mounted := strings.Contains(string(servers), entry)
-	return mounted && listeners(procNet, address) < 2
+	return mounted && countListeners(procNet, address) < 2
 }
 
-// listeners counts the sockets that listen at an address.
-func listeners(procNet fs.FS, address netip.AddrPort) int {
+// countListeners counts the sockets that listen at an address.
+func countListeners(procNet fs.FS, address netip.AddrPort) int {
 	sockets, _ := fs.ReadFile(procNet, "tcp") // Without it, no other relay is known.
 
 	// The columns are the local address, the remote address and the state, of which 0A is LISTEN.

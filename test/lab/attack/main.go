@@ -49,8 +49,8 @@ func main() {
 	// measure runs this program again for each attack, with -do.
 	if *attackIndex >= 0 {
 		ctx, cancel := context.WithTimeout(context.Background(), *each)
-		defer cancel()
 		err = attacks[*attackIndex].run(ctx, env)
+		cancel()
 	} else {
 		err = env.measure(context.Background(), *each, *match)
 	}

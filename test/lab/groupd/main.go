@@ -30,7 +30,6 @@ func main() {
 	flag.Parse()
 
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
-	defer stop()
 
 	client := peerapi.NewClient(*data)
 	runner, err := grouprunner.New(grouprunner.Config{
@@ -52,6 +51,7 @@ func main() {
 	if err == nil {
 		err = runner.Run(ctx)
 	}
+	stop()
 	if err != nil {
 		fmt.Fprintln(os.Stderr, err)
 		os.Exit(1)

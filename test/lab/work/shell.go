@@ -52,7 +52,7 @@ func shell(ctx context.Context, args ShellArgs, _ func(any)) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	defer os.Remove(out.Name())
+	defer func() { _ = os.Remove(out.Name()) }() // a leftover does not affect the result
 	defer out.Close()
 	cmd.Stdout = out
 	cmd.Stderr = out

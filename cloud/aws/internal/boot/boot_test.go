@@ -46,10 +46,10 @@ func TestReporter(t *testing.T) {
 
 	var said []string
 	reporter := &reporter{
-		client: amazontest.Connect(t, cloud, instance),
-		volume: "nfs",
-		after:  time.Minute,
-		say:    func(text string) { said = append(said, text) },
+		client:       amazontest.Connect(t, cloud, instance),
+		volume:       "nfs",
+		replaceAfter: time.Minute,
+		say:          func(text string) { said = append(said, text) },
 	}
 
 	now := time.Now()

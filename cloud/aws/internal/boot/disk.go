@@ -272,7 +272,7 @@ func (s *Server) mount(ctx context.Context, volume *ebs.Volume, fsys fileSystem)
 
 	// A volume without the tag has never been used, and is examined read-only first. A known one is
 	// not, because after a crash it may be inconsistent until its journal is replayed.
-	if volume.Tag(ebs.TagFileSystem) == "" {
+	if firstUse := volume.Tag(ebs.TagFileSystem) == ""; firstUse {
 		if err := s.verifyReadOnly(ctx, volume, fsys); err != nil {
 			return err
 		}
@@ -315,7 +315,7 @@ func (s *Server) bindData(ctx context.Context) error {
 	if err := errors.Join(sourceErr, targetErr); err != nil {
 		return err
 	}
-	if s.bound() {
+	if s.isDataBound() {
 		return nil
 	}
 
@@ -326,8 +326,8 @@ func (s *Server) bindData(ctx context.Context) error {
 	return err
 }
 
-// bound reports whether the node's data directory is the directory on the disk.
-func (s *Server) bound() bool {
+// isDataBound reports whether the node's data directory is the directory on the disk.
+func (s *Server) isDataBound() bool {
 	source, sourceErr := os.Stat(filepath.Join(s.Mount, dataName))
 	target, targetErr := os.Stat(s.Data)
 	return sourceErr == nil && targetErr == nil && os.SameFile(source, target)

@@ -27,12 +27,12 @@ type health struct {
 
 // reporter passes the server's health on to AWS.
 type reporter struct {
-	client *amazon.Client
-	volume string        // the metric's dimension
-	after  time.Duration // how long the server may fail before it is replaced
-	say    func(text string)
+	client       *amazon.Client
+	volume       string        // the metric's dimension
+	replaceAfter time.Duration // how long the server may fail before it is replaced
+	say          func(text string)
 
-	last         health
+	lastHealth   health
 	reportedAt   time.Time
 	failingSince time.Time
 	condemned    bool // the replacement needs no further request
@@ -40,9 +40,9 @@ type reporter struct {
 
 // report passes the result of a check on to AWS. A call that fails is repeated at the next check.
 func (r *reporter) report(ctx context.Context, now time.Time, current health) {
-	if current != r.last {
+	if current != r.lastHealth {
 		r.say(cmp.Or(current.problem, "clients are served"))
-		r.last = current
+		r.lastHealth = current
 		r.reportedAt = time.Time{} // A change is reported at once.
 	}
 
@@ -57,7 +57,7 @@ func (r *reporter) report(ctx context.Context, now time.Time, current health) {
 	if now.Sub(r.reportedAt) >= metricEvery {
 		r.sendMetric(ctx, now, current)
 	}
-	failedTooLong := current.replaceable && now.Sub(r.failingSince) >= r.after
+	failedTooLong := current.replaceable && now.Sub(r.failingSince) >= r.replaceAfter
 	if failedTooLong && !r.condemned {
 		r.requestReplacement(ctx)
 	}

@@ -42,7 +42,7 @@ type Server struct {
 	// Say receives progress messages.
 	Say func(text string)
 
-	volume string // the ID of the EBS volume, once the node runs on it
+	volumeID string // the ID of the EBS volume, once the node runs on it
 }
 
 // errUnpublished marks a failure to direct clients to a node that is otherwise ready.
@@ -90,7 +90,7 @@ func (s *Server) Start(ctx context.Context) error {
 	if err := s.startNode(ctx, node, volume, nic.IP); err != nil {
 		return err
 	}
-	s.volume = volume.ID()
+	s.volumeID = volume.ID()
 
 	if err := s.publish(ctx, node, nic); err != nil {
 		return fmt.Errorf("%w: %w", errUnpublished, err)
@@ -101,7 +101,7 @@ func (s *Server) Start(ctx context.Context) error {
 // preflight finds the problems that can be found before anything is changed. Only a definite
 // refusal counts, because an API that is failing now may work a moment later.
 func (s *Server) preflight(ctx context.Context) error {
-	if s.bound() {
+	if s.isDataBound() {
 		return nil // An earlier attempt has attached and mounted the disk already.
 	}
 	if exists(s.Data, identityName) {
@@ -146,16 +146,16 @@ func (s *Server) retry(ctx context.Context, pause time.Duration, attempt func() 
 	const quiet = 2 * time.Second
 
 	began := time.Now()
-	said := ""
+	lastMessage := ""
 	for {
 		err := attempt()
 		if err == nil || amazon.Refused(err) || time.Since(began) > s.Wait {
 			return err
 		}
 
-		if text := amazon.Text(err); text != said && time.Since(began) > quiet {
+		if text := amazon.Text(err); text != lastMessage && time.Since(began) > quiet {
 			s.Say(text)
-			said = text
+			lastMessage = text
 		}
 		if err := amazon.Sleep(ctx, pause); err != nil {
 			return err
@@ -186,7 +186,7 @@ func (s *Server) openDisk(ctx context.Context, volume *ebs.Volume) error {
 	}
 	s.Say(fmt.Sprintf("%s is %s, mounted at %s", volume.ID(), fsys.device, s.Mount))
 
-	if volume.Tag(ebs.TagFileSystem) == "" {
+	if firstUse := volume.Tag(ebs.TagFileSystem) == ""; firstUse {
 		err := s.retry(ctx, poll, func() error {
 			return ebs.SetTag(ctx, s.Client, volume.ID(), ebs.TagFileSystem, fsys.uuid)
 		})
@@ -402,7 +402,12 @@ func check(ctx context.Context, node *client.Client) health {
 func (s *Server) Run(ctx context.Context) error {
 	selector := s.Selector()
 	// Either the ID or the tag's value is set, and names the volume in the metric.
-	reports := &reporter{client: s.Client, volume: selector.ID + selector.Value, after: s.UnhealthyAfter, say: s.Say}
+	reports := &reporter{
+		client:       s.Client,
+		volume:       selector.ID + selector.Value,
+		replaceAfter: s.UnhealthyAfter,
+		say:          s.Say,
+	}
 	node := client.Local(s.Data)
 	defer node.Close()
 
@@ -421,10 +426,12 @@ func (s *Server) Run(ctx context.Context) error {
 
 		pause := checkEvery
 		if startErr != nil {
-			startedByEarlierProcess := s.volume == "" && current.problem == "" && s.bound()
+			volumeUnknown := s.volumeID == ""
+			serving := current.problem == ""
+			startedByEarlierProcess := volumeUnknown && serving && s.isDataBound()
 			if startedByEarlierProcess {
 				// If the mark cannot be read, the next round tries again.
-				s.volume, _ = s.readMark()
+				s.volumeID, _ = s.readMark()
 			}
 			current = afterFailedStart(startErr, current)
 			pause = min(retryEvery, s.UnhealthyAfter)
@@ -432,8 +439,8 @@ func (s *Server) Run(ctx context.Context) error {
 		reports.report(ctx, time.Now(), current)
 
 		// If this zone was only cut off, this instance is back with data that has been abandoned.
-		if next, err := selector.Successor(ctx, s.Client, s.volume); err == nil && next != "" {
-			s.Say(fmt.Sprintf("%s has been replaced by %s; stopping the node", s.volume, next))
+		if next, err := selector.Successor(ctx, s.Client, s.volumeID); err == nil && next != "" {
+			s.Say(fmt.Sprintf("%s has been replaced by %s; stopping the node", s.volumeID, next))
 			_, errGroups := run(ctx, "systemctl", "stop", "holdfast-groups")
 			_, errNode := run(ctx, "systemctl", "stop", "holdfast")
 			return errors.Join(errGroups, errNode)

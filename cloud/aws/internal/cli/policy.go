@@ -119,15 +119,15 @@ func (s *source) load(ctx context.Context) (*config.Spec, *boot.Settings, error)
 		return spec, nil, err
 	}
 
-	booted, err := savedSettings()
+	bootSettings, err := savedSettings()
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, nil, err
 	}
 	spec, err := s.nodeSpec(ctx)
-	if err != nil && booted == nil {
+	if err != nil && bootSettings == nil {
 		return nil, nil, fmt.Errorf("no configuration was found; start the node, or name a file with -f: %w", err)
 	}
-	return spec, booted, nil
+	return spec, bootSettings, nil
 }
 
 // nodeSpec returns the local node's configuration, which is empty after an error.
@@ -256,7 +256,7 @@ Exit code: 0 if no problem was found, 3 if one was, 2 if the command line is inv
 
 			ctx, cancel := context.WithTimeout(cmd.Context(), checkTimeout)
 			defer cancel()
-			all, booted, err := from.permissions(ctx, amazon.Scope{})
+			all, bootSettings, err := from.permissions(ctx, amazon.Scope{})
 			if err != nil {
 				return failed(err)
 			}
@@ -266,8 +266,8 @@ Exit code: 0 if no problem was found, 3 if one was, 2 if the command line is inv
 			}
 
 			findings := tryPermissions(ctx, cloud, all)
-			if booted != nil && booted.OtherZone > 0 {
-				findings = append(findings, checkSnapshot(ctx, cloud, booted))
+			if bootSettings != nil && bootSettings.OtherZone > 0 {
+				findings = append(findings, checkSnapshot(ctx, cloud, bootSettings))
 			}
 			return printFindings(cmd, findings, output == "json")
 		},

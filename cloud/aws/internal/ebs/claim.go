@@ -43,11 +43,11 @@ type Claim struct {
 	// Attached is set if this attempt attached the volume.
 	Attached bool
 
-	source          string // the volume that the following fields refer to
-	snapshot        string // its final snapshot, if it is in another zone
+	sourceID        string // the volume that the following fields refer to
+	finalSnapshotID string // its final snapshot, if it is in another zone
 	failedSnapshots int
-	attempt         int  // the number of its next copy
-	requested       bool // whether that copy has been requested, by any instance
+	copyNumber      int  // the number of its next copy
+	copyRequested   bool // whether that copy has been requested, by any instance
 }
 
 // phase is what a claim is waiting for.
@@ -80,14 +80,14 @@ func (p phase) because(format string, args ...any) progress {
 // Run returns the volume once it is attached.
 func (c *Claim) Run(ctx context.Context) (*Volume, error) {
 	var current phase
-	since := time.Now() // when the current phase began
-	said := ""
+	phaseBegan := time.Now() // when the current phase began
+	lastMessage := ""
 	pause := c.Poll
 
 	for {
 		volume, outcome, err := c.step(ctx)
 		stillBroken := err == nil && outcome.phase == phaseBroken && current == phaseBroken
-		if stillBroken && time.Since(since) > c.Wait {
+		if stillBroken && time.Since(phaseBegan) > c.Wait {
 			c.Say(fmt.Sprintf("zone %s counts as failed: %s", aws.ToString(volume.AvailabilityZone), outcome.text))
 			outcome, err = c.restore(ctx, volume)
 		}
@@ -101,7 +101,7 @@ func (c *Claim) Run(ctx context.Context) (*Volume, error) {
 			// A failed call says nothing about the zone, so the change of phase also restarts the
 			// time for which the zone has been broken.
 			outcome = progress{phase: phaseUnknown, text: amazon.Text(err)}
-			pause = min(2*pause, maxPolls*c.Poll)
+			pause = min(2*pause, maxPauseFactor*c.Poll)
 		case outcome.phase == phaseDone:
 			return volume, nil
 		default:
@@ -112,14 +112,14 @@ func (c *Claim) Run(ctx context.Context) (*Volume, error) {
 		canTimeOut := current != phaseSnapshot && current != phaseBroken
 		if outcome.phase != current {
 			current = outcome.phase
-			since = time.Now()
-		} else if waited := time.Since(since); canTimeOut && waited > c.Wait {
+			phaseBegan = time.Now()
+		} else if waited := time.Since(phaseBegan); canTimeOut && waited > c.Wait {
 			return nil, c.giveUp(ctx, outcome, waited.Round(time.Second))
 		}
 
-		if outcome.text != said {
+		if outcome.text != lastMessage {
 			c.Say(outcome.text)
-			said = outcome.text
+			lastMessage = outcome.text
 		}
 		if err := amazon.Sleep(ctx, pause); err != nil {
 			return nil, err
@@ -139,17 +139,17 @@ func (c *Claim) giveUp(ctx context.Context, outcome progress, waited time.Durati
 	case phaseUnlisted:
 		// AWS deletes a copy that it cannot encrypt, so a copy that never appears has failed.
 		// Counting it makes the next claim request a new one.
-		tagErr := SetTag(ctx, c.Client, c.source, tagFailedCopies, strconv.Itoa(c.attempt+1))
+		tagErr := SetTag(ctx, c.Client, c.sourceID, tagFailedCopies, strconv.Itoa(c.copyNumber+1))
 		return errors.Join(stalled, tagErr)
 	}
 	return stalled
 }
 
-// maxPolls limits the pause after errors, as a multiple of Claim.Poll.
-const maxPolls = 8
+// maxPauseFactor limits the pause after errors, as a multiple of Claim.Poll.
+const maxPauseFactor = 8
 
-// elsewhere reports whether a volume is in another zone than this instance.
-func (c *Claim) elsewhere(volume *Volume) bool {
+// inOtherZone reports whether a volume is in another zone than this instance.
+func (c *Claim) inOtherZone(volume *Volume) bool {
 	return aws.ToString(volume.AvailabilityZone) != c.Client.Zone
 }
 
@@ -168,12 +168,12 @@ func (c *Claim) step(ctx context.Context) (*Volume, progress, error) {
 	}
 
 	// What the claim remembers about snapshots and copies applies to one volume only.
-	if volume.ID() != c.source {
-		c.source = volume.ID()
-		c.snapshot = ""
+	if volume.ID() != c.sourceID {
+		c.sourceID = volume.ID()
+		c.finalSnapshotID = ""
 		c.failedSnapshots = 0
-		c.attempt = 0
-		c.requested = false
+		c.copyNumber = 0
+		c.copyRequested = false
 	}
 
 	// A volume is tagged as replaced after its copy has proved usable, and before anything is
@@ -188,14 +188,14 @@ func (c *Claim) step(ctx context.Context) (*Volume, progress, error) {
 		}
 	}
 
-	if c.elsewhere(volume) {
+	if c.inOtherZone(volume) {
 		if err := c.countFailedCopies(ctx, all, volume); err != nil {
 			return nil, progress{}, err
 		}
 	}
 
 	// Once AWS lists the requested copy, the selector names that one, and the flag is reset above.
-	if c.requested {
+	if c.copyRequested {
 		return volume, unlisted(volume), nil
 	}
 
@@ -227,14 +227,14 @@ func (c *Claim) advance(ctx context.Context, volume *Volume) (progress, error) {
 		}
 		healthy := why == ""
 		if healthy {
-			c.snapshot = "" // The holder may have written since the snapshot.
+			c.finalSnapshotID = "" // The holder may have written since the snapshot.
 			return phaseInUse.because("%s is in use by %s; waiting until that instance fails or is stopped",
 				volume.ID(), *attachment.InstanceId), nil
 		}
 	}
 
 	mayCopy := c.MaxLoss != 0
-	if c.elsewhere(volume) && !mayCopy {
+	if c.inOtherZone(volume) && !mayCopy {
 		return progress{}, fmt.Errorf("%s is in %s and this instance is in %s, but %w. "+
 			"Start instances only in the volume's zone, or allow a copy with --other-zone",
 			volume.ID(), aws.ToString(volume.AvailabilityZone), c.Client.Zone, ErrOtherZone)
@@ -248,7 +248,7 @@ func (c *Claim) advance(ctx context.Context, volume *Volume) (progress, error) {
 	}
 
 	switch {
-	case c.elsewhere(volume):
+	case c.inOtherZone(volume):
 		return c.move(ctx, volume)
 	case volume.State == types.VolumeStateError:
 		return progress{}, amazon.Refuse(
@@ -319,7 +319,7 @@ func (c *Claim) stop(ctx context.Context, volume *Volume, holder *types.Instance
 	case types.InstanceStateNameTerminated:
 		return progress{phase: phaseDone}, nil
 	case types.InstanceStateNameShuttingDown:
-		c.snapshot = ""
+		c.finalSnapshotID = ""
 		return c.unlessImpaired(ctx, volume, phaseStopping.because("waiting for %s to terminate", id))
 	}
 
@@ -329,12 +329,12 @@ func (c *Claim) stop(ctx context.Context, volume *Volume, holder *types.Instance
 
 	// Even an instance that is described as stopped may have been started since.
 	off, err := c.Client.PowerOff(ctx, id)
-	failsInVolumeZone := amazon.Broken(err) && c.elsewhere(volume)
+	failsInVolumeZone := amazon.Broken(err) && c.inOtherZone(volume)
 	switch {
 	case off:
 		return progress{phase: phaseDone}, nil
 	case failsInVolumeZone:
-		c.snapshot = ""
+		c.finalSnapshotID = ""
 		// With a holder that seems to be off, the zone counts as failed only if the volume is
 		// impaired too.
 		if amazon.IsOff(holder) {
@@ -346,7 +346,7 @@ func (c *Claim) stop(ctx context.Context, volume *Volume, holder *types.Instance
 		return progress{}, err
 	}
 
-	c.snapshot = ""
+	c.finalSnapshotID = ""
 	return c.unlessImpaired(ctx, volume, phaseStopping.because("stopping %s, because %s", id, why))
 }
 

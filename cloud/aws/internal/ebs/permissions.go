@@ -24,7 +24,7 @@ func (s Selector) Permissions(scope amazon.Scope, maxLoss time.Duration) []amazo
 		volumes = append(volumes, amazon.Grant{Resource: amazon.EC2("volume", s.ID)})
 	}
 	if !namedByID || mayCopy {
-		key, value := s.inherited()
+		key, value := s.inheritedTag()
 		volumes = append(volumes, amazon.Grant{
 			Resource:  amazon.EC2("volume", "*"),
 			Condition: amazon.Equals("aws:ResourceTag/"+key, value),
@@ -58,7 +58,7 @@ func (s Selector) copyPermissions(volumes []amazon.Grant) []amazon.Permission {
 	newVolume := amazon.Grant{Resource: anyVolume, Condition: amazon.Equals("ec2:CreateAction", "CreateVolume")}
 
 	// Restoring a snapshot reveals its data, so the role may restore only those of this volume.
-	key, value := s.inherited()
+	key, value := s.inheritedTag()
 	restore := []amazon.Grant{
 		{Resource: anyVolume, Condition: amazon.Equals("aws:RequestTag/"+key, value)},
 		{Resource: anySnapshot, Condition: amazon.Equals("aws:ResourceTag/"+key, value)},

@@ -50,8 +50,8 @@ func (s Selector) String() string {
 	return s.Key + "=" + s.Value
 }
 
-// inherited returns the tag by which the selector matches a copy.
-func (s Selector) inherited() (key, value string) {
+// inheritedTag returns the tag by which the selector matches a copy.
+func (s Selector) inheritedTag() (key, value string) {
 	if s.ID != "" {
 		return tagOrigin, s.ID
 	}
@@ -74,8 +74,8 @@ func (v *Volume) Tag(key string) string {
 	return ""
 }
 
-// count returns the number in a tag, or 0.
-func (v *Volume) count(key string) int {
+// numericTag returns the number in a tag, or 0.
+func (v *Volume) numericTag(key string) int {
 	n, _ := strconv.Atoi(v.Tag(key))
 	return n
 }
@@ -116,7 +116,7 @@ func SetTag(ctx context.Context, client *amazon.Client, id, key, value string) e
 
 // list returns the volumes that match, including replaced ones.
 func (s Selector) list(ctx context.Context, client *amazon.Client) (all []*Volume, err error) {
-	key, value := s.inherited()
+	key, value := s.inheritedTag()
 	filters := []types.Filter{amazon.Filter("tag:"+key, value)}
 	if s.ID != "" {
 		filters = append(filters, amazon.Filter("volume-id", s.ID))
@@ -144,9 +144,9 @@ func (s Selector) list(ctx context.Context, client *amazon.Client) (all []*Volum
 	return all, nil
 }
 
-// failedCopy reports whether volume is a copy that failed before it could be used. A copy that
+// isFailedCopy reports whether volume is a copy that failed before it could be used. A copy that
 // failed later has newer data than its predecessor, which therefore must not take its place.
-func failedCopy(all []*Volume, volume *Volume) bool {
+func isFailedCopy(all []*Volume, volume *Volume) bool {
 	predecessor := volume.Tag(tagReplaces)
 	isCopy := predecessor != ""
 	failed := volume.State == types.VolumeStateError
@@ -158,7 +158,8 @@ func failedCopy(all []*Volume, volume *Volume) bool {
 	// again.
 	return slices.ContainsFunc(all, func(other *Volume) bool {
 		notRetired := other.ID() == predecessor && other.Tag(tagReplacedBy) != volume.ID()
-		laterCopy := other.Tag(tagReplaces) == predecessor && other.count(tagAttempt) > volume.count(tagAttempt)
+		laterCopy := other.Tag(tagReplaces) == predecessor &&
+			other.numericTag(tagAttempt) > volume.numericTag(tagAttempt)
 		return notRetired || laterCopy
 	})
 }
@@ -166,7 +167,7 @@ func failedCopy(all []*Volume, volume *Volume) bool {
 // successor returns the ID of the volume that replaced v, or "".
 func successor(all []*Volume, v *Volume) string {
 	for _, other := range all {
-		if other.Tag(tagReplaces) == v.ID() && !failedCopy(all, other) {
+		if other.Tag(tagReplaces) == v.ID() && !isFailedCopy(all, other) {
 			return other.ID()
 		}
 	}
@@ -180,7 +181,7 @@ func (s Selector) current(all []*Volume) (*Volume, error) {
 	var ids []string
 	var found *Volume
 	for _, volume := range all {
-		if successor(all, volume) == "" && !failedCopy(all, volume) {
+		if successor(all, volume) == "" && !isFailedCopy(all, volume) {
 			found = volume
 			ids = append(ids, volume.ID())
 		}

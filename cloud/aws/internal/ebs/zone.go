@@ -26,7 +26,7 @@ func (c *Claim) move(ctx context.Context, volume *Volume) (progress, error) {
 		return c.restore(ctx, volume)
 	}
 
-	if c.snapshot == "" {
+	if needsSnapshot := c.finalSnapshotID == ""; needsSnapshot {
 		out, err := c.Client.EC2.CreateSnapshot(ctx, c.snapshotInput(volume))
 		if amazon.Broken(err) {
 			return phaseBroken.because("AWS cannot take a snapshot of %s", volume.ID()), nil
@@ -34,27 +34,29 @@ func (c *Claim) move(ctx context.Context, volume *Volume) (progress, error) {
 		if err != nil {
 			return progress{}, err
 		}
-		c.snapshot = aws.ToString(out.SnapshotId)
+		c.finalSnapshotID = aws.ToString(out.SnapshotId)
 	}
 
-	out, err := c.Client.EC2.DescribeSnapshots(ctx, &ec2.DescribeSnapshotsInput{SnapshotIds: []string{c.snapshot}})
+	out, err := c.Client.EC2.DescribeSnapshots(ctx, &ec2.DescribeSnapshotsInput{
+		SnapshotIds: []string{c.finalSnapshotID},
+	})
 	if err != nil {
 		return progress{}, err
 	}
 	if len(out.Snapshots) != 1 {
-		return progress{}, fmt.Errorf("AWS does not list %s yet", c.snapshot)
+		return progress{}, fmt.Errorf("AWS does not list %s yet", c.finalSnapshotID)
 	}
 
 	snapshot := &out.Snapshots[0]
 	switch snapshot.State {
 	case types.SnapshotStateCompleted:
-		c.Say(fmt.Sprintf("copying %s to %s without loss, through %s", volume.ID(), c.Client.Zone, c.snapshot))
+		c.Say(fmt.Sprintf("copying %s to %s without loss, through %s", volume.ID(), c.Client.Zone, c.finalSnapshotID))
 		return c.replace(ctx, volume, snapshot, true /* complete */)
 	case types.SnapshotStateError:
 		return c.snapshotFailed(ctx, volume, snapshot)
 	default:
 		waiting := phaseSnapshot.because("taking the snapshot %s of %s: %s",
-			c.snapshot, volume.ID(), aws.ToString(snapshot.Progress))
+			c.finalSnapshotID, volume.ID(), aws.ToString(snapshot.Progress))
 		return c.unlessImpaired(ctx, volume, waiting)
 	}
 }
@@ -62,7 +64,7 @@ func (c *Claim) move(ctx context.Context, volume *Volume) (progress, error) {
 // snapshotFailed lets the next step take another snapshot, unless the volume is impaired or too
 // many have failed.
 func (c *Claim) snapshotFailed(ctx context.Context, volume *Volume, snapshot *types.Snapshot) (progress, error) {
-	failed := phaseSnapshot.because("the snapshot %s of %s has failed", c.snapshot, volume.ID())
+	failed := phaseSnapshot.because("the snapshot %s of %s has failed", c.finalSnapshotID, volume.ID())
 	outcome, err := c.unlessImpaired(ctx, volume, failed)
 	if err != nil || outcome.phase == phaseBroken {
 		return outcome, err
@@ -73,13 +75,13 @@ func (c *Claim) snapshotFailed(ctx context.Context, volume *Volume, snapshot *ty
 		return outcome, amazon.Refuse("%d snapshots of %s have failed, although AWS reports no fault of the volume: %s",
 			maxFailures, volume.ID(), aws.ToString(snapshot.StateMessage))
 	}
-	c.snapshot = ""
+	c.finalSnapshotID = ""
 	return outcome, nil
 }
 
 // snapshotInput returns the request for the final snapshot of a volume that moves to this zone.
 func (c *Claim) snapshotInput(volume *Volume) *ec2.CreateSnapshotInput {
-	key, value := c.Selector.inherited()
+	key, value := c.Selector.inheritedTag()
 	return &ec2.CreateSnapshotInput{
 		VolumeId:    volume.VolumeId,
 		Description: new("Holdfast: move to " + c.Client.Zone),
@@ -92,7 +94,7 @@ func (c *Claim) snapshotInput(volume *Volume) *ec2.CreateSnapshotInput {
 // unlessImpaired returns outcome, a wait for the volume's zone, unless that is another zone and AWS
 // reports a fault of the volume. Slowness alone never justifies losing writes.
 func (c *Claim) unlessImpaired(ctx context.Context, volume *Volume, outcome progress) (progress, error) {
-	if !c.elsewhere(volume) {
+	if !c.inOtherZone(volume) {
 		return outcome, nil
 	}
 
@@ -114,21 +116,21 @@ func (c *Claim) unlessImpaired(ctx context.Context, volume *Volume, outcome prog
 // instances.
 func (c *Claim) countFailedCopies(ctx context.Context, all []*Volume, volume *Volume) error {
 	var failed []string
-	next := volume.count(tagFailedCopies)
+	next := volume.numericTag(tagFailedCopies)
 	for _, other := range all {
-		if other.Tag(tagReplaces) == volume.ID() && failedCopy(all, other) {
+		if other.Tag(tagReplaces) == volume.ID() && isFailedCopy(all, other) {
 			failed = append(failed, other.ID())
-			next = max(next, other.count(tagAttempt)+1)
+			next = max(next, other.numericTag(tagAttempt)+1)
 		}
 	}
 
 	// A copy has failed since the last step, so the next one may be requested.
-	if next > c.attempt {
+	if next > c.copyNumber {
 		if err := SetTag(ctx, c.Client, volume.ID(), tagFailedCopies, strconv.Itoa(next)); err != nil {
 			return err
 		}
-		c.attempt = next
-		c.requested = false
+		c.copyNumber = next
+		c.copyRequested = false
 	}
 
 	if len(failed) >= maxFailures {
@@ -148,7 +150,7 @@ func (s Selector) newest(
 	// The policy admits the snapshots of a volume that is named by its ID, and others only by their
 	// tag; see copyPermissions.
 	if volume.ID() != s.ID {
-		key, value := s.inherited()
+		key, value := s.inheritedTag()
 		filters = append(filters, amazon.Filter("tag:"+key, value))
 	}
 
@@ -218,7 +220,7 @@ func (c *Claim) replace(
 		return progress{}, err
 	}
 
-	c.requested = true
+	c.copyRequested = true
 	return unlisted(volume), nil
 }
 
@@ -230,11 +232,11 @@ func unlisted(volume *Volume) progress {
 // successorInput returns the request for a volume's copy in this zone. complete says that nothing
 // was written to the volume after the snapshot.
 func (c *Claim) successorInput(volume *Volume, snapshot *string, complete bool) *ec2.CreateVolumeInput {
-	key, value := c.Selector.inherited()
+	key, value := c.Selector.inheritedTag()
 	tags := []types.Tag{
 		{Key: &key, Value: &value},
 		{Key: new(tagReplaces), Value: volume.VolumeId},
-		{Key: new(tagAttempt), Value: new(strconv.Itoa(c.attempt))},
+		{Key: new(tagAttempt), Value: new(strconv.Itoa(c.copyNumber))},
 	}
 	if complete {
 		tags = append(tags, types.Tag{Key: new(tagComplete), Value: snapshot})
@@ -257,7 +259,7 @@ func (c *Claim) successorInput(volume *Volume, snapshot *string, complete bool) 
 		Size:             volume.Size,
 		VolumeType:       volume.VolumeType,
 		// All instances use the same token, so that there is never a second successor.
-		ClientToken:       new(volume.ID() + "." + strconv.Itoa(c.attempt)),
+		ClientToken:       new(volume.ID() + "." + strconv.Itoa(c.copyNumber)),
 		TagSpecifications: []types.TagSpecification{{ResourceType: types.ResourceTypeVolume, Tags: tags}},
 	}
 

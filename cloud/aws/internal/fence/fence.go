@@ -151,7 +151,7 @@ type powerStep func(context.Context, *amazon.Client, *types.Instance) (done bool
 
 // await repeats step until it is done.
 func (r *Request) await(ctx context.Context, client *amazon.Client, step powerStep) error {
-	var last error
+	var lastErr error
 	for {
 		err := r.attempt(ctx, client, step)
 		if err == nil {
@@ -168,11 +168,11 @@ func (r *Request) await(ctx context.Context, client *amazon.Client, step powerSt
 
 		// An attempt that the timeout has cut short says less than the one before it.
 		cutShort := ctx.Err() != nil
-		if last == nil || !cutShort {
-			last = err
+		if lastErr == nil || !cutShort {
+			lastErr = err
 		}
 		if amazon.Sleep(ctx, r.Poll) != nil {
-			return last
+			return lastErr
 		}
 	}
 }

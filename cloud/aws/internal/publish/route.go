@@ -47,23 +47,23 @@ func parseRoute(with map[string]string) (Target, error) {
 	}
 
 	ip, err := parseIP(with["ip"])
-	return &route{to: netip.PrefixFrom(ip, ip.BitLen()), tables: tables, vpc: vpc, nic: with["interface"]}, err
+	return &route{hostPrefix: netip.PrefixFrom(ip, ip.BitLen()), tables: tables, vpc: vpc, nic: with["interface"]}, err
 }
 
 // route is a host route in the route tables of a VPC.
 type route struct {
-	to       netip.Prefix
-	tables   []string // empty for all
-	vpc, nic string
+	hostPrefix netip.Prefix
+	tables     []string // empty for all
+	vpc, nic   string
 }
 
 // routing is the state of a route.
 type routing struct {
 	nic NIC
 	// filtered means that the interface drops traffic for addresses other than its own.
-	filtered bool
-	tables   []string
-	wrong    []string // the tables in which the route is missing or leads elsewhere
+	filtered    bool
+	tables      []string
+	wrongTables []string // the tables in which the route is missing or leads elsewhere
 }
 
 // listTables returns the route tables that should have the route.
@@ -138,7 +138,7 @@ func (r *route) survey(ctx context.Context, client *amazon.Client) (*routing, er
 		id := aws.ToString(table.RouteTableId)
 		state.tables = append(state.tables, id)
 		if !right {
-			state.wrong = append(state.wrong, id)
+			state.wrongTables = append(state.wrongTables, id)
 		}
 	}
 	return state, nil
@@ -155,12 +155,12 @@ func (r *route) leadsTo(nic NIC, table types.RouteTable) (bool, error) {
 			continue // The destination is a prefix list.
 		}
 
-		if aws.ToString(entry.GatewayId) == "local" && prefix.Contains(r.to.Addr()) {
+		if aws.ToString(entry.GatewayId) == "local" && prefix.Contains(r.hostPrefix.Addr()) {
 			return false, amazon.Refuse("%s is within the VPC's range %s, where AWS allows no host route; "+
-				"use an address outside it, or a secondary address (aws-address)", r.to.Addr(), prefix)
+				"use an address outside it, or a secondary address (aws-address)", r.hostPrefix.Addr(), prefix)
 		}
 		reachesNIC := aws.ToString(entry.NetworkInterfaceId) == nic.ID && entry.State != types.RouteStateBlackhole
-		if prefix == r.to && reachesNIC {
+		if prefix == r.hostPrefix && reachesNIC {
 			found = true
 		}
 	}
@@ -174,8 +174,9 @@ func (r *route) Check(ctx context.Context, client *amazon.Client) (string, error
 	switch {
 	case err != nil:
 		return "", err
-	case len(state.wrong) > 0:
-		return fmt.Sprintf("%s does not lead to this instance in %s", r.to, strings.Join(state.wrong, ", ")), nil
+	case len(state.wrongTables) > 0:
+		return fmt.Sprintf("%s does not lead to this instance in %s",
+			r.hostPrefix, strings.Join(state.wrongTables, ", ")), nil
 	case state.filtered:
 		return "the source/destination check of " + state.nic.ID + " is on", nil
 	}
@@ -238,10 +239,10 @@ func unfilter(ctx context.Context, client *amazon.Client, nic string, dryRun boo
 
 // destination returns the route's prefix for the API, which has a field for each address family.
 func (r *route) destination() (v4, v6 *string) {
-	if r.to.Addr().Is4() {
-		return new(r.to.String()), nil
+	if r.hostPrefix.Addr().Is4() {
+		return new(r.hostPrefix.String()), nil
 	}
-	return nil, new(r.to.String())
+	return nil, new(r.hostPrefix.String())
 }
 
 func (r *route) replace(ctx context.Context, client *amazon.Client, table, nic string, dryRun bool) error {

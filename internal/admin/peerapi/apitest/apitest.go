@@ -16,8 +16,8 @@ import (
 	"holdfast/internal/admin/peerapi"
 )
 
-// ErrSilent, when returned by the callback passed to Client, leaves the request unanswered until
-// the caller abandons it.
+// ErrSilent leaves a request unanswered until the caller abandons it, if the callback passed to
+// Client returns it.
 var ErrSilent = errors.New("the node is silent")
 
 // Client returns a client for a fake node that handles every request by calling answer. An
