@@ -177,7 +177,7 @@ func (c *change) run() error {
 	case cmd.GroupStarted != nil:
 		return c.groupStarted(cmd.GroupStarted)
 	case cmd.Takeovers != nil:
-		c.takeovers(cmd.Takeovers)
+		c.recordTakeovers(cmd.Takeovers)
 		return nil
 	case cmd.Note != nil:
 		c.note(cmd.Note)
@@ -206,6 +206,12 @@ func (c *change) note(reported *event.Event) {
 	c.state.Alerts = open
 }
 
+// isStale reports whether the configuration has changed since the revision on which a command is
+// based. A base of 0 accepts any revision.
+func (c *change) isStale(base uint64) bool {
+	return base != 0 && base != c.state.Revision
+}
+
 // noNode and noVolume are the arguments for an event that concerns no particular node or volume.
 const (
 	noNode   = ""
@@ -218,7 +224,7 @@ func (c *change) event(kind event.Kind, node, volume, format string, args ...any
 	text := fmt.Sprintf(format, args...)
 
 	c.state.NextEvent++
-	events := append(c.state.Events, event.Event{
+	c.state.Events = append(c.state.Events, event.Event{
 		Seq:    c.state.NextEvent,
 		Time:   c.cmd.Time,
 		Kind:   kind,
@@ -227,10 +233,9 @@ func (c *change) event(kind event.Kind, node, volume, format string, args ...any
 		By:     c.cmd.By,
 		Text:   text,
 	})
-	if len(events) > maxEvents {
-		events = slices.Clone(events[len(events)-maxEvents:])
+	if len(c.state.Events) > maxEvents {
+		c.state.Events = slices.Clone(c.state.Events[len(c.state.Events)-maxEvents:])
 	}
-	c.state.Events = events
 }
 
 // init creates the cluster, at the newest version that its first node supports.

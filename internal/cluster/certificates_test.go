@@ -45,7 +45,7 @@ func TestRevokeDescendants(t *testing.T) {
 
 	s := b.m.State()
 	for _, c := range s.Certificates {
-		if want := strings.Contains("234", c.Serial); s.IsRevoked(0, c.Serial) != want {
+		if want := slices.Contains([]string{"2", "3", "4"}, c.Serial); s.IsRevoked(0, c.Serial) != want {
 			t.Errorf("certificate %s: revoked is %v, want %v", c.Serial, !want, want)
 		}
 	}

@@ -126,9 +126,9 @@ func (n *Node) DiskEncrypted(name string) string {
 	return cmp.Or(n.Encrypted[name], config.EncryptedUnknown)
 }
 
-// unencrypted says why a replica on a disk would not count as encrypted, or returns "". The data
+// whyUnencrypted says why a replica on a disk would not count as encrypted, or returns "". The data
 // directory always counts, because it holds the keys of the cluster and its volumes.
-func (n *Node) unencrypted(disk string) string {
+func (n *Node) whyUnencrypted(disk string) string {
 	const dataDir = "" // its name among the disks
 	switch {
 	case !config.IsEncrypted(n.Encrypted[disk]) && disk != dataDir:
@@ -153,16 +153,16 @@ const EncryptionRemedy = "use dm-crypt there, or if the storage itself encrypts,
 
 // CheckEncryption returns an error if a volume requires encryption that one of the nodes lacks.
 func CheckEncryption(spec *config.VolumeSpec, nodes ...*Node) error {
-	if why := lacksEncryption(spec, nodes); why != "" {
+	if why := encryptionProblem(spec, nodes); why != "" {
 		return refuse(CodeConflict, "volume %s requires encryption, but %s", spec.Name, why)
 	}
 	return nil
 }
 
-// lacksEncryption says which of the nodes lack the encryption that a volume requires, and what to
+// encryptionProblem says which of the nodes lack the encryption that a volume requires, and what to
 // do about it, or returns "". It ignores a volume on a group's storage, which does not use the
 // nodes' disks, and nodes without the volume's disk, which are reported elsewhere.
-func lacksEncryption(spec *config.VolumeSpec, nodes []*Node) string {
+func encryptionProblem(spec *config.VolumeSpec, nodes []*Node) string {
 	if spec.Encryption != config.EncryptionRequired || spec.Group != "" {
 		return ""
 	}
@@ -172,7 +172,7 @@ func lacksEncryption(spec *config.VolumeSpec, nodes []*Node) string {
 		if node == nil || node.Role != RoleData || !node.HasDisk(spec.Disk) {
 			continue
 		}
-		if why := node.unencrypted(spec.Disk); why != "" {
+		if why := node.whyUnencrypted(spec.Disk); why != "" {
 			reasons = append(reasons, why)
 		}
 	}
@@ -205,12 +205,12 @@ func (s *State) unmetEncryption(volume *Volume) (unmet []UnmetSetting) {
 	for _, number := range volume.ReplicaNodes() {
 		holders = append(holders, s.Node(number))
 	}
-	if why := lacksEncryption(&volume.Spec, holders); why != "" {
+	if why := encryptionProblem(&volume.Spec, holders); why != "" {
 		unmet = append(unmet, UnmetSetting{Setting: "encryption", Why: why})
 	}
 
 	lacksCopies := len(volume.DataMembers()) < volume.Spec.Copies
-	if why := lacksEncryption(&volume.Spec, s.candidates(volume)); why != "" && lacksCopies {
+	if why := encryptionProblem(&volume.Spec, s.candidates(volume)); why != "" && lacksCopies {
 		unmet = append(unmet, UnmetSetting{Setting: SettingEncryptedCopies, Why: why})
 	}
 	return unmet

@@ -34,7 +34,7 @@ func (set *SetExport) check() error {
 }
 
 func (c *change) setExport(set *SetExport) error {
-	if set.Base != 0 && set.Base != c.state.Revision {
+	if c.isStale(set.Base) {
 		return refuse(CodeConflict, "the configuration was changed concurrently; review it and try again")
 	}
 	volume := c.state.Volume(set.Volume)

@@ -64,6 +64,11 @@ type FailoverGroup struct {
 	Deleted bool `json:"deleted,omitempty"`
 }
 
+// IsAssigned reports whether a node holds the group.
+func (g *FailoverGroup) IsAssigned() bool {
+	return g.Holder != 0
+}
+
 // OutdatedCopy records that a node's copy of a failover group's data is outdated. Mark is a
 // sequence number that increases with each such record.
 type OutdatedCopy struct {
@@ -231,7 +236,7 @@ func (c *change) groupEvent(kind event.Kind, node string, group *FailoverGroup, 
 }
 
 func (c *change) setGroup(set *SetGroup) error {
-	if set.Base != 0 && set.Base != c.state.Revision {
+	if c.isStale(set.Base) {
 		return refuse(CodeConflict, "the configuration was changed concurrently; review it and try again")
 	}
 
@@ -301,7 +306,7 @@ func (c *change) putGroup(spec *config.GroupSpec) error {
 	// did.
 	group.ListRevision = c.state.Revision
 	group.Failures = nil
-	if group.Holder != 0 && !group.Ending {
+	if group.IsAssigned() && !group.Ending {
 		group.Ending = true
 		group.Next = group.Holder
 		c.planDeparture(group, "its resources were changed")
@@ -389,7 +394,7 @@ func (c *change) removeGroup(name string) error {
 	if err != nil || group.Deleted {
 		return err
 	}
-	if group.Unmanaged && group.Holder != 0 {
+	if group.Unmanaged && group.IsAssigned() {
 		return errUnmanaged(group)
 	}
 
@@ -417,7 +422,7 @@ func (c *change) manageGroup(request *ManageGroup) error {
 		return refuse(CodeConflict, "failover group %s was changed concurrently", request.Name)
 	}
 
-	if group.Holder != 0 {
+	if group.IsAssigned() {
 		// The holder obeys no lease until it has learned of this change; see FailoverGroup.Found.
 		group.Found = true
 		group.AssignedRevision = group.ListRevision
@@ -435,7 +440,7 @@ func (c *change) manageGroup(request *ManageGroup) error {
 // dropGroups removes the deleted failover groups that have no holder.
 func (c *change) dropGroups() {
 	c.state.Failover = slices.DeleteFunc(c.state.Failover, func(g FailoverGroup) bool {
-		return g.Deleted && g.Holder == 0
+		return g.Deleted && !g.IsAssigned()
 	})
 }
 
@@ -479,7 +484,7 @@ func (c *change) assignGroup(request *AssignGroup) error {
 		return nil
 	}
 
-	assignable := group.Holder == 0 && !group.Deleted && !group.Unmanaged
+	assignable := !group.IsAssigned() && !group.Deleted && !group.Unmanaged
 	switch {
 	case !assignable || !asPlanned:
 		return refuse(CodeConflict, "failover group %s was assigned or changed concurrently", request.Name)
@@ -510,7 +515,7 @@ func (c *change) assignGroup(request *AssignGroup) error {
 
 	holder := c.state.NodeName(request.Node)
 	c.groupEvent(event.Move, holder, group, "was assigned to node %s%s", holder, because(request.Why))
-	c.arrive(group)
+	c.recordArrival(group)
 	return nil
 }
 
@@ -561,7 +566,7 @@ func (c *change) endGroup(request *EndGroup) error {
 		// A recent failure would ban the group from the node that it is being sent to.
 		group.forgetFailure(request.Next)
 	}
-	if group.Holder == 0 || group.Ending {
+	if !group.IsAssigned() || group.Ending {
 		return nil
 	}
 
@@ -585,12 +590,12 @@ func (c *change) setCopies(request *SetCopies) error {
 		return err
 	}
 
-	fromHolder := group.Holder != 0 && group.Holder == request.By
+	fromHolder := group.IsAssigned() && group.Holder == request.By
 	mayMark := fromHolder && request.Behind != request.By
 	switch {
 	case group.Epoch != request.Epoch:
 		return refuse(CodeConflict, "failover group %s has since been assigned to another node", request.Name)
-	case request.RolledBack && group.Holder != 0:
+	case request.RolledBack && group.IsAssigned():
 		return refuse(CodeConflict, "failover group %s is running; stop it first with `holdfast group stop %[1]s`",
 			request.Name)
 	case request.Behind != 0 && !mayMark:
@@ -653,7 +658,7 @@ func (c *change) groupEnded(ended *GroupEnded) error {
 	switch {
 	case err != nil:
 		return err
-	case group.Holder == 0 || group.Epoch != ended.Epoch:
+	case !group.IsAssigned() || group.Epoch != ended.Epoch:
 		return refuse(CodeConflict, "failover group %s has already stopped", ended.Name)
 	}
 
@@ -684,7 +689,7 @@ func (c *change) groupEnded(ended *GroupEnded) error {
 		group.Failures = append(group.Failures, GroupFailure{Node: group.Holder, Time: c.cmd.Time, Why: why})
 	}
 	c.groupEvent(event.Member, node, group, "%s", text)
-	c.depart(group, ended)
+	c.recordDeparture(group, ended)
 
 	group.Holder = 0
 	group.Since = time.Time{}

@@ -37,7 +37,7 @@ func (v *Volume) OnGroup() bool { return v.Spec.Group != "" }
 
 // Servers returns the nodes that currently have a volume's data and can therefore serve it.
 func (s *State) Servers(volume *Volume) []uint64 {
-	if group := s.FailoverGroup(volume.Spec.Group); group != nil && group.Holder != 0 {
+	if group := s.FailoverGroup(volume.Spec.Group); group != nil && group.IsAssigned() {
 		return []uint64{group.Holder}
 	}
 	return volume.DataMembers()
@@ -60,7 +60,7 @@ func (c *change) heldVolume(id uint32, epoch uint64) (*Volume, error) {
 	}
 
 	group := c.state.FailoverGroup(volume.Spec.Group)
-	heldInEpoch := group != nil && group.Holder != 0 && group.Epoch == epoch
+	heldInEpoch := group != nil && group.IsAssigned() && group.Epoch == epoch
 	if !heldInEpoch {
 		return nil, refuse(CodeConflict, "the group of volume %s has moved in the meantime", volume.Spec.Name)
 	}
@@ -200,9 +200,9 @@ func (v *Volume) Stamp() string {
 	return fmt.Sprintf("%s-%d %d", v.Spec.Name, v.ID, v.Created.UnixMilli())
 }
 
-// maxDeleted limits the length of State.Deleted. If a volume drops off the list before its files
-// are cleaned up, the files remain on the storage.
-const maxDeleted = 256
+// maxDeletedVolumes limits the length of State.Deleted. If a volume drops off the list before its
+// files are cleaned up, the files remain on the storage.
+const maxDeletedVolumes = 256
 
 // recordDeleted records the volumes that a change has deleted from group storage.
 func (c *change) recordDeleted(before *State) {
@@ -219,7 +219,7 @@ func (c *change) recordDeleted(before *State) {
 		}
 	}
 
-	if excess := len(c.state.Deleted) - maxDeleted; excess > 0 {
+	if excess := len(c.state.Deleted) - maxDeletedVolumes; excess > 0 {
 		c.state.Deleted = c.state.Deleted[excess:]
 	}
 }

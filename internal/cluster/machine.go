@@ -28,8 +28,8 @@ type Machine struct {
 
 	current atomic.Pointer[indexedState]
 
-	mu    sync.Mutex // guards the file
-	saved uint64
+	mu         sync.Mutex // guards the file
+	savedIndex uint64
 }
 
 // indexedState is a state and the index of the last entry applied to it.
@@ -69,7 +69,7 @@ func OpenMachine(fsys vfs.FS, file string, changed func(*State)) (*Machine, erro
 		return nil, fmt.Errorf("read the cluster's state from %s: %w", file, err)
 	}
 	machine.current.Store(&indexedState{state: state, index: index})
-	machine.saved = index
+	machine.savedIndex = index
 	return machine, nil
 }
 
@@ -129,7 +129,7 @@ func (m *Machine) save(state *State, index uint64) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 
-	if index == m.saved {
+	if index == m.savedIndex {
 		return nil
 	}
 
@@ -140,7 +140,7 @@ func (m *Machine) save(state *State, index uint64) error {
 	if err := vfs.WriteFile(m.fs, m.file, encoded); err != nil {
 		return fmt.Errorf("save the cluster's state: %w", err)
 	}
-	m.saved = index
+	m.savedIndex = index
 	return nil
 }
 

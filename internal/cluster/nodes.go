@@ -113,7 +113,7 @@ func (c *change) replaceNode(name string, replacement *Node) {
 		old.Name += "-" + formatNumber(old.Number)
 	}
 
-	c.rename(name, replacement.Name)
+	c.renameInNodeLists(name, replacement.Name)
 	c.event(event.Node, old.Name, noVolume, "is being replaced by %s", replacement.Name)
 }
 
@@ -249,7 +249,7 @@ func (c *change) removeNode(request *RemoveNode) error {
 		}
 	}
 
-	c.rename(node.Name, "") // removes it from the volumes' and groups' lists of nodes
+	c.renameInNodeLists(node.Name, "") // removes it from the volumes' and groups' lists of nodes
 	c.state.Revision++
 	c.event(event.Node, node.Name, noVolume, "is being removed")
 	return nil
@@ -307,18 +307,18 @@ func errStranded(state *State, volume *Volume, node *Node) error {
 		"add a data node first (`holdfast node add`), or delete the volume", name, node.Name)
 }
 
-// rename replaces a node name in the configuration of all volumes and failover groups, or removes
-// the name if the new name is empty. It never removes the last name from a list of allowed nodes,
-// because an empty list means all nodes. For a volume with such a list, it also sets Copies to the
-// list's length.
-func (c *change) rename(from, to string) {
+// renameInNodeLists replaces a node name in the configuration of all volumes and failover groups,
+// or removes the name if the new name is empty. It never removes the last name from a list of
+// allowed nodes, because an empty list means all nodes. For a volume with such a list, it also sets
+// Copies to the list's length.
+func (c *change) renameInNodeLists(oldName, newName string) {
 	for i := range c.state.Volumes {
 		spec := &c.state.Volumes[i].Spec
-		if updated := replaceName(spec.Nodes, from, to); len(updated) > 0 {
+		if updated := replaceName(spec.Nodes, oldName, newName); len(updated) > 0 {
 			spec.Nodes = updated
 			spec.Copies = len(updated)
 		}
-		spec.Prefer = replaceName(spec.Prefer, from, to)
+		spec.Prefer = replaceName(spec.Prefer, oldName, newName)
 		if len(spec.Prefer) == 0 && spec.Failback.Policy == config.FailbackAuto {
 			spec.Failback.Policy = config.FailbackManual // no preferred node is left to fail back to
 		}
@@ -326,26 +326,26 @@ func (c *change) rename(from, to string) {
 
 	for i := range c.state.Failover {
 		spec := &c.state.Failover[i].Spec
-		if updated := replaceName(spec.Nodes, from, to); len(updated) > 0 {
+		if updated := replaceName(spec.Nodes, oldName, newName); len(updated) > 0 {
 			spec.Nodes = updated
 		}
-		spec.Prefer = replaceName(spec.Prefer, from, to)
+		spec.Prefer = replaceName(spec.Prefer, oldName, newName)
 		if len(spec.Prefer) == 0 && spec.Failback.Policy == config.FailbackAuto {
 			spec.Failback.Policy = config.FailbackManual // no preferred node is left to fail back to
 		}
 	}
 }
 
-// replaceName returns names with from replaced by to, or with from removed if to is empty.
-func replaceName(names []string, from, to string) []string {
-	if !slices.Contains(names, from) {
+// replaceName returns names with oldName replaced by newName, or removed if newName is empty.
+func replaceName(names []string, oldName, newName string) []string {
+	if !slices.Contains(names, oldName) {
 		return names
 	}
 
 	var updated []string
 	for _, name := range names {
-		if name == from {
-			name = to
+		if name == oldName {
+			name = newName
 		}
 		if name != "" && !slices.Contains(updated, name) {
 			updated = append(updated, name)

@@ -102,7 +102,7 @@ func (s *State) Lease(group *FailoverGroup) time.Duration { return s.BaseLease()
 func (s *State) LongestExtension() time.Duration {
 	var longest time.Duration
 	for i := range s.Failover {
-		if g := &s.Failover[i]; g.Holder != 0 {
+		if g := &s.Failover[i]; g.IsAssigned() {
 			longest = max(longest, g.Extension())
 		}
 	}
@@ -160,10 +160,10 @@ func (r *Runners) node(number uint64) Runner {
 // planGroup returns the next action for one failover group.
 func (s *State) planGroup(group *FailoverGroup, runners *Runners) GroupPlan {
 	name := group.Spec.Name
-	if group.Holder == 0 && group.Unmanaged {
+	if !group.IsAssigned() && group.Unmanaged {
 		return s.planUnmanaged(group, runners)
 	}
-	if group.Holder == 0 {
+	if !group.IsAssigned() {
 		return s.planAssignment(group, runners)
 	}
 
@@ -267,7 +267,7 @@ func (s *State) planUnmanaged(group *FailoverGroup, runners *Runners) GroupPlan 
 		}
 	}
 
-	if group.Holder != 0 {
+	if group.IsAssigned() {
 		if _, wait := s.checkStray(group, runners); wait != nil {
 			return *wait
 		}
@@ -429,7 +429,7 @@ func (s *State) checkStray(group *FailoverGroup, runners *Runners) (adopter uint
 // resource comes first in the group's list, because the later resources depend on that resource.
 func (s *State) AdoptingNode(group *FailoverGroup, runners *Runners) uint64 {
 	// Only a group that is new or has changed since its last assignment can be adopted.
-	if group.Holder != 0 || group.Unmanaged || group.AssignedRevision == group.ListRevision {
+	if group.IsAssigned() || group.Unmanaged || group.AssignedRevision == group.ListRevision {
 		return 0
 	}
 

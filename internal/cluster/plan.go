@@ -137,7 +137,7 @@ func (s *State) wantMembers(resource *Resource) []uint64 {
 // MembersKeeping returns the desired members of a volume whose copies are ranked as in best.
 func (s *State) MembersKeeping(volume *Volume, best []uint64) []uint64 {
 	resource := volume.Resource()
-	resource.best = best
+	resource.ranking = best
 	return s.wantMembers(resource)
 }
 
@@ -158,7 +158,7 @@ func (s *State) mayReceiveReplica(resource *Resource, node *Node) bool {
 	if !s.mayHoldReplica(resource, node) || !node.HasDisk(resource.Disk) {
 		return false
 	}
-	return !resource.Encrypted || node.unencrypted(resource.Disk) == ""
+	return !resource.Encrypted || node.whyUnencrypted(resource.Disk) == ""
 }
 
 // bestReplicaNode returns the best node for an additional replica of a resource, or 0.
@@ -185,7 +185,7 @@ func (s *State) bestReplicaNode(resource *Resource, have []uint64) uint64 {
 			continue
 		}
 
-		cost := s.load(node.Number)
+		cost := s.volumesOnNode(node.Number)
 		if !slices.Contains(resource.Former, node.Number) {
 			cost += newCost // the node has no replica yet
 		}
@@ -210,8 +210,8 @@ func (s *State) bestReplicaNode(resource *Resource, have []uint64) uint64 {
 	return best
 }
 
-// load counts the volumes of which a node is a member.
-func (s *State) load(number uint64) int {
+// volumesOnNode counts the volumes of which a node is a member.
+func (s *State) volumesOnNode(number uint64) int {
 	count := 0
 	for i := range s.Volumes {
 		if slices.Contains(s.Volumes[i].Members, number) {
@@ -222,13 +222,13 @@ func (s *State) load(number uint64) int {
 }
 
 // leastPreferred returns the index of the member to remove first: the least preferred node or,
-// among nodes without a preference, the newest. A ranking in resource.best takes precedence.
+// among nodes without a preference, the newest. A ranking in resource.ranking takes precedence.
 func (s *State) leastPreferred(resource *Resource, have []uint64) int {
-	// Lower is better. Members in resource.best get negative ranks, preferred ones get their
+	// Lower is better. Members in resource.ranking get negative ranks, preferred ones get their
 	// position, and all others follow by node number, which is higher for a newer node.
 	rank := func(member uint64) int {
-		if index := slices.Index(resource.best, member); index >= 0 {
-			return index - len(resource.best)
+		if index := slices.Index(resource.ranking, member); index >= 0 {
+			return index - len(resource.ranking)
 		}
 		if index := slices.Index(resource.Prefer, s.NodeName(member)); index >= 0 {
 			return index

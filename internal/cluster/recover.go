@@ -51,7 +51,7 @@ func (c *change) recover(request *Recover) error {
 // recoverVolume gives a volume a new Raft group that starts from one node's replica. whole means
 // that the replica is known to be complete.
 func (c *change) recoverVolume(volume *Volume, survivor uint64, whole bool) {
-	from := c.state.names(volume.Members)
+	formerMembers := c.state.names(volume.Members)
 	// The other data nodes must set their old replicas aside before they can get new ones.
 	excluded := append(slices.Clone(volume.Excluded), volume.ReplicaNodes()...)
 	volume.Excluded = slices.DeleteFunc(excluded, func(number uint64) bool {
@@ -77,7 +77,7 @@ func (c *change) recoverVolume(volume *Volume, survivor uint64, whole bool) {
 	}
 	node := c.state.NodeName(survivor)
 	c.event(event.Member, node, volume.Spec.Name, "was recovered from the copy on node %s alone (was on %s): %s",
-		node, from, outcome)
+		node, formerMembers, outcome)
 }
 
 // abandonOthers removes all other nodes from the cluster, along with the volumes that only they
@@ -90,7 +90,7 @@ func (c *change) abandonOthers(number uint64) {
 			continue
 		}
 		names = append(names, node.Name)
-		c.rename(node.Name, "") // removes it from the volumes' and groups' lists of nodes
+		c.renameInNodeLists(node.Name, "") // removes it from the volumes' and groups' lists of nodes
 		c.addRevoked(Revocation{
 			Node: node.Number,
 			Name: node.Name,

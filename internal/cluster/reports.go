@@ -119,9 +119,9 @@ func expendableReport(state *State) int {
 	return slices.IndexFunc(state.Reports, subjectDeleted)
 }
 
-// takeovers stores the reports of a node that has become the leader of volumes. A later report
-// about the same term replaces the earlier one.
-func (c *change) takeovers(request *Takeovers) {
+// recordTakeovers stores the reports of a node that has become the leader of volumes. A later
+// report about the same term replaces the earlier one.
+func (c *change) recordTakeovers(request *Takeovers) {
 	for _, report := range request.Reports {
 		volume := c.state.VolumeByID(report.VolumeID)
 		if volume == nil {
@@ -137,13 +137,13 @@ func (c *change) takeovers(request *Takeovers) {
 			report.From = c.state.Reports[i].From
 			c.putReport(i, report)
 		} else {
-			c.newLeader(volume, request.Node, report)
+			c.recordNewLeader(volume, request.Node, report)
 		}
 	}
 }
 
-// newLeader records the first report of a replicated volume's leader.
-func (c *change) newLeader(volume *Volume, node uint64, report Report) {
+// recordNewLeader records the first report of a replicated volume's leader.
+func (c *change) recordNewLeader(volume *Volume, node uint64, report Report) {
 	// A report that arrives after that of a later leader must not change LastLeader.
 	if report.Term > volume.LastTerm {
 		report.From = cmp.Or(report.From, c.state.NodeName(volume.LastLeader))
@@ -181,7 +181,7 @@ func (c *change) attribute(by string) {
 
 // Arriving reports whether the group has moved to its holder, and is not known to run there yet.
 func (g *FailoverGroup) Arriving() bool {
-	return g.Holder != 0 && g.Departure != nil && g.Departure.Epoch == g.Epoch
+	return g.IsAssigned() && g.Departure != nil && g.Departure.Epoch == g.Epoch
 }
 
 // planDeparture records why a group's holder is asked to stop it.
@@ -197,9 +197,9 @@ func (c *change) planDeparture(group *FailoverGroup, why string) {
 	group.Departure = &Report{Failover: event.Failover{Planned: true, Cause: clip(why), By: by}}
 }
 
-// depart begins the report of a move (FailoverGroup.Departure) when a group has stopped on its
-// holder. A group that is not meant to start again gets none.
-func (c *change) depart(group *FailoverGroup, ended *GroupEnded) {
+// recordDeparture begins the report of a move (FailoverGroup.Departure) when a group has stopped on
+// its holder. A group that is not meant to start again gets none.
+func (c *change) recordDeparture(group *FailoverGroup, ended *GroupEnded) {
 	if group.Spec.Stopped || group.Deleted || group.Unmanaged {
 		group.Departure = nil
 		return
@@ -261,8 +261,8 @@ func (e *GroupEnded) cause(node string) string {
 	return fmt.Sprintf("node %s stopped responding", node)
 }
 
-// arrive adds the report for a group that has been assigned after a departure.
-func (c *change) arrive(group *FailoverGroup) {
+// recordArrival adds the report for a group that has been assigned after a departure.
+func (c *change) recordArrival(group *FailoverGroup) {
 	if group.Departure != nil {
 		c.attribute(group.Departure.By)
 		group.Departure = c.reportMove(group, true /* unfinished */)

@@ -141,13 +141,14 @@ func (s *State) Changes(cmd *Command) string {
 	return describe(config.RedactedDiff(old, next))
 }
 
-// maxDescribed limits the changes in one event, because events are part of the replicated state.
-const maxDescribed = 50
+// maxDescribedChanges limits the changes in one event, because events are part of the replicated
+// state.
+const maxDescribedChanges = 50
 
 // describe lists the first changes for an event, and counts the rest.
 func describe(changes []config.Change) string {
 	var texts []string
-	for _, c := range changes[:min(len(changes), maxDescribed)] {
+	for _, c := range changes[:min(len(changes), maxDescribedChanges)] {
 		texts = append(texts, c.String())
 	}
 	if more := len(changes) - len(texts); more > 0 {

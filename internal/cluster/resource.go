@@ -20,8 +20,8 @@ type Resource struct {
 	// Prefer names the preferred leaders, best first.
 	Prefer   []string
 	Failback config.Failback
-	// best ranks the members for MembersKeeping.
-	best []uint64
+	// ranking ranks the members for MembersKeeping.
+	ranking []uint64
 }
 
 // Resource returns the volume as a Resource.

@@ -56,7 +56,8 @@ func (s *State) applyEntry(entry []byte) (*State, Result, error) {
 	// The seal is verified before the command is decoded, because an undecodable entry would stop
 	// the node.
 	text, seal := Unseal(entry)
-	if len(s.SealedBy) > 0 && !ed25519.Verify(s.SealedBy, text, seal) {
+	needsSeal := len(s.SealedBy) > 0
+	if needsSeal && !ed25519.Verify(s.SealedBy, text, seal) {
 		return s, denied, nil
 	}
 
@@ -64,7 +65,7 @@ func (s *State) applyEntry(entry []byte) (*State, Result, error) {
 	switch {
 	case err != nil:
 		return s, Result{}, err
-	case len(s.SealedBy) == 0:
+	case !needsSeal:
 		return s.apply(cmd) // the cluster is being created, or uses no seals
 	case cmd.Count <= s.Count:
 		return s, denied, nil

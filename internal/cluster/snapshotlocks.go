@@ -79,7 +79,7 @@ func (c *change) checkLocks(before *State) error {
 		if err := c.checkSchedules(&old.Spec, &volume.Spec); err != nil {
 			return err
 		}
-		if what := c.reachesCopies(before, &old.Spec, &volume.Spec); what != "" && c.cmd.Remote {
+		if what := c.threatToCopies(before, &old.Spec, &volume.Spec); what != "" && c.cmd.Remote {
 			return old.refuseRemote(what)
 		}
 	}
@@ -174,9 +174,9 @@ func (c *Command) exports() (all []config.Export) {
 	return all
 }
 
-// reachesCopies names what the command does that gives its sender control of the nodes, or takes
+// threatToCopies names what the command does that gives its sender control of the nodes, or takes
 // copies away from a volume. It returns "" if there is no such thing.
-func (c *change) reachesCopies(before *State, oldSpec, newSpec *config.VolumeSpec) string {
+func (c *change) threatToCopies(before *State, oldSpec, newSpec *config.VolumeSpec) string {
 	newGroup := func(g FailoverGroup) bool {
 		old := before.FailoverGroup(g.Spec.Name)
 		return old == nil || !config.Same(&old.Spec, &g.Spec)

@@ -280,7 +280,7 @@ func (s *State) NodeName(number uint64) string {
 // HolderName returns the name by which commands refer to the node that holds a failover group. That
 // is the node's number if `recover` has removed the node.
 func (s *State) HolderName(group *FailoverGroup) string {
-	if s.Node(group.Holder) == nil && group.Holder != 0 {
+	if s.Node(group.Holder) == nil && group.IsAssigned() {
 		return formatNumber(group.Holder)
 	}
 	return s.NodeName(group.Holder)

@@ -13,19 +13,19 @@ type RaiseVersion struct {
 	To uint32 `json:"to"`
 }
 
-// Upgrade describes an upgrade that is not final. to is the newest cluster version that all
+// Upgrade describes an upgrade that is not final. target is the newest cluster version that all
 // upgraded nodes support, or 0 if there are none. behind names the other nodes.
-func (s *State) Upgrade() (to uint32, behind []string) {
+func (s *State) Upgrade() (target uint32, behind []string) {
 	for i := range s.Nodes {
 		node := &s.Nodes[i]
 		switch {
 		case node.MaxVersion <= s.Version:
 			behind = append(behind, node.Name)
-		case to == 0 || node.MaxVersion < to:
-			to = node.MaxVersion
+		case target == 0 || node.MaxVersion < target:
+			target = node.MaxVersion
 		}
 	}
-	return to, behind
+	return target, behind
 }
 
 func (c *change) raiseVersion(request *RaiseVersion) error {

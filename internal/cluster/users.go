@@ -13,8 +13,8 @@ const (
 	maxUsers = 1024
 	// maxEndedSessions limits State.EndedSessions. Beyond it, the oldest entry is dropped.
 	maxEndedSessions = 1024
-	// maxEndedOfUser keeps one user from pushing out the entries of the others.
-	maxEndedOfUser = 32
+	// maxEndedSessionsPerUser keeps one user from pushing out the entries of the others.
+	maxEndedSessionsPerUser = 32
 )
 
 // UserRole determines a user's rights.
@@ -201,7 +201,8 @@ func (s *State) UsersOf(serials []string) (names []string) {
 
 func (c *change) endSessions(request *EndSessions) error {
 	// A new epoch ends every session, so the single ones need no record anymore.
-	if request.Session == nil {
+	endsAll := request.Session == nil
+	if endsAll {
 		c.state.SessionEpoch++
 		c.state.EndedSessions = nil
 		c.event(event.Config, noNode, noVolume, "all sessions of the web page were ended")
@@ -217,7 +218,7 @@ func (c *change) endSessions(request *EndSessions) error {
 		if sameUser {
 			userEntries++
 		}
-		overLimit := sameUser && userEntries > maxEndedOfUser
+		overLimit := sameUser && userEntries > maxEndedSessionsPerUser
 		duplicate := session.ID == request.Session.ID
 		expired := !session.Expires.After(c.cmd.Time)
 		if overLimit || duplicate || expired {

@@ -76,13 +76,13 @@ func TestEndedSessionsAreBounded(t *testing.T) {
 	}
 
 	end("first", "alice")
-	for i := range 2 * maxEndedOfUser {
+	for i := range 2 * maxEndedSessionsPerUser {
 		end(fmt.Sprint(i), "mallory")
 	}
 	ended := b.m.State().EndedSessions
-	if len(ended) != 1+maxEndedOfUser || ended[0].ID != "first" || ended[1].ID != fmt.Sprint(maxEndedOfUser) {
+	if len(ended) != 1+maxEndedSessionsPerUser || ended[0].ID != "first" || ended[1].ID != fmt.Sprint(maxEndedSessionsPerUser) {
 		t.Errorf("got %d sessions, from %v; want alice's and the newest %d of mallory",
-			len(ended), ended[:2], maxEndedOfUser)
+			len(ended), ended[:2], maxEndedSessionsPerUser)
 	}
 
 	b.now = b.now.Add(time.Hour)

@@ -182,7 +182,7 @@ func (s *State) checkCollisions(spec *config.VolumeSpec) error {
 }
 
 func (c *change) setVolume(set *SetVolume) error {
-	if set.Base != 0 && set.Base != c.state.Revision {
+	if c.isStale(set.Base) {
 		return refuse(CodeConflict, "the configuration was changed concurrently; review it and try again")
 	}
 	volume := c.state.Volume(set.Spec.Name)
@@ -345,10 +345,10 @@ func (c *change) setMembers(set *SetMembers) error {
 		}
 	}
 
-	from := c.state.names(volume.Members)
+	formerMembers := c.state.names(volume.Members)
 	volume.setMembers(set.Members)
 	c.event(event.Member, noNode, volume.Spec.Name, "is moving to %s (was on %s)%s",
-		c.state.names(volume.Members), from, because(set.Why))
+		c.state.names(volume.Members), formerMembers, because(set.Why))
 	return nil
 }
 

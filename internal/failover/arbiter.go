@@ -13,48 +13,49 @@ import (
 // Begin must be called each time a node becomes leader. It is not safe for concurrent use. All
 // times come from one monotonic clock.
 type Arbiter struct {
-	began     time.Duration
-	last      time.Duration // time of the last call
-	lastStall time.Duration // when the last stall ended
-	nodes     map[uint64]*nodeState
+	termBeganAt  time.Duration
+	lastCallAt   time.Duration // time of the last call
+	stallEndedAt time.Duration // when the last stall ended
+	nodes        map[uint64]*nodeState
 	// endedEpochs maps a group's name to the epoch that this leader has declared ended. No node may
 	// run the group in that epoch, even if the cluster state does not reflect that yet.
 	endedEpochs map[string]uint64
 
-	// term is this node's leadership term, and orders counts the fencing orders issued in it.
-	term    uint64
-	orders  uint64
-	fencing map[uint64]*fencing
-	// off maps each machine that was powered off, and has not reported since, to the time of the
-	// power-off.
-	off map[uint64]time.Duration
+	// term is this node's leadership term, and ordersIssued counts the fencing orders issued in it.
+	term         uint64
+	ordersIssued uint64
+	fencing      map[uint64]*fencing
+	// poweredOffAt maps each machine that was powered off, and has not reported since, to the time
+	// of the power-off.
+	poweredOffAt map[uint64]time.Duration
 }
 
 // nodeState is the arbiter's record of a machine.
 type nodeState struct {
-	lastGrant   time.Duration // when its lease was last renewed
-	report      Report
-	ableSince   time.Duration // when it last became able to run groups
-	ghost       bool          // it still sends requests although it was reported as powered off
-	formerBoots []string      // earlier boot IDs
-	// dependents is the list passed to Arbiter.SetDependents. It is valid if assessed is set.
-	dependents []string
-	assessed   bool
+	lastGrant       time.Duration // when its lease was last renewed
+	report          Report
+	ableSince       time.Duration // when it last became able to run groups
+	survivedFencing bool          // it still sends requests although it was reported as powered off
+	formerBoots     []string      // earlier boot IDs
+	// dependents is the list passed to Arbiter.SetDependents. It is valid if dependentsKnown is
+	// set.
+	dependents      []string
+	dependentsKnown bool
 }
 
-// maxFormer is the number of earlier boot IDs that are remembered per machine.
-const maxFormer = 8
+// maxFormerBoots is the number of earlier boot IDs that are remembered per machine.
+const maxFormerBoots = 8
 
 // Begin resets the arbiter at the start of a new leadership term.
 func (a *Arbiter) Begin(term uint64, now time.Duration) {
 	*a = Arbiter{
-		began:       now,
-		last:        now,
-		nodes:       make(map[uint64]*nodeState),
-		endedEpochs: make(map[string]uint64),
-		term:        term,
-		fencing:     make(map[uint64]*fencing),
-		off:         make(map[uint64]time.Duration),
+		termBeganAt:  now,
+		lastCallAt:   now,
+		nodes:        make(map[uint64]*nodeState),
+		endedEpochs:  make(map[string]uint64),
+		term:         term,
+		fencing:      make(map[uint64]*fencing),
+		poweredOffAt: make(map[uint64]time.Duration),
 	}
 }
 
@@ -74,14 +75,14 @@ func Leaderless(lease time.Duration) time.Duration {
 // receive requests, so the stall does not count toward the time that other machines have been
 // silent. If all machines were stalled together, the others still need time to stop their groups.
 func (a *Arbiter) detectStall(now time.Duration) {
-	if gap := now - a.last; gap > stallThreshold {
-		a.began += gap
-		a.lastStall = now
+	if gap := now - a.lastCallAt; gap > stallThreshold {
+		a.termBeganAt += gap
+		a.stallEndedAt = now
 		for _, machine := range a.nodes {
 			machine.lastGrant += gap
 		}
 	}
-	a.last = now
+	a.lastCallAt = now
 }
 
 // Ask answers a machine's lease request. After Ask returns and before the answer is sent, the
@@ -93,14 +94,14 @@ func (a *Arbiter) Ask(state *cluster.State, node uint64, now time.Duration, repo
 	if machine == nil {
 		// The previous leader may have renewed the lease until this one began. The placeholder
 		// problem makes the first healthy report set ableSince below.
-		machine = &nodeState{lastGrant: a.began, report: Report{Boot: report.Boot, Problem: "new"}}
+		machine = &nodeState{lastGrant: a.termBeganAt, report: Report{Boot: report.Boot, Problem: "new"}}
 		a.nodes[node] = machine
 	}
 
 	if slices.Contains(machine.formerBoots, report.Boot) {
 		// A request this long after the power-off was not merely delayed: the machine still runs.
-		if at, off := a.off[node]; off && now-at > ghostAfter {
-			machine.ghost = true
+		if at, off := a.poweredOffAt[node]; off && now-at > maxRequestDelay {
+			machine.survivedFencing = true
 			machine.report.Problem = "the node kept running after it was reported as fenced, " +
 				"so its fencing device must control a different machine. " +
 				"Correct the fencing configuration and reboot the node"
@@ -109,7 +110,7 @@ func (a *Arbiter) Ask(state *cluster.State, node uint64, now time.Duration, repo
 	}
 	if report.Boot != machine.report.Boot {
 		machine.formerBoots = append(machine.formerBoots, machine.report.Boot)
-		machine.formerBoots = machine.formerBoots[max(0, len(machine.formerBoots)-maxFormer):]
+		machine.formerBoots = machine.formerBoots[max(0, len(machine.formerBoots)-maxFormerBoots):]
 	}
 
 	hadProblem := machine.report.Problem != ""
@@ -127,7 +128,7 @@ func (a *Arbiter) Ask(state *cluster.State, node uint64, now time.Duration, repo
 	machine.lastGrant = now
 	// The machine may now run its groups again, so a pending fencing result would prove nothing.
 	delete(a.fencing, node)
-	delete(a.off, node)
+	delete(a.poweredOffAt, node)
 	a.handleFenceReports(report.Fences, now)
 
 	return a.answer(state, node, now)
@@ -196,7 +197,7 @@ func (a *Arbiter) orderFor(group *cluster.FailoverGroup) Order {
 func (a *Arbiter) Confirm(state *cluster.State, name string, epoch uint64, now time.Duration) bool {
 	a.detectStall(now)
 	group := state.FailoverGroup(name)
-	if group == nil || group.Holder == 0 || group.Epoch != epoch {
+	if group == nil || !group.IsAssigned() || group.Epoch != epoch {
 		return true // the state machine itself rejects the stale command
 	}
 
@@ -225,7 +226,7 @@ func (a *Arbiter) Plan(state *cluster.State, now time.Duration, wall time.Time) 
 			// One of two nodes may have kept its groups while this arbiter was stalled (see
 			// Leaderless), so the time until they expire counts from the end of the stall.
 			expiry, _ := state.Expiry(state.FailoverGroup(ended.Name))
-			stalledRecently := now-a.lastStall <= expiry
+			stalledRecently := now-a.stallEndedAt <= expiry
 			mayStillRun := len(state.Nodes) == 2 && stalledRecently
 			if ended.How == cluster.EndingExpired && mayStillRun {
 				continue
@@ -249,7 +250,7 @@ func (a *Arbiter) fenceSilentHolders(state *cluster.State, seen *cluster.Runners
 			continue
 		}
 
-		_, off := a.off[group.Holder]
+		_, off := a.poweredOffAt[group.Holder]
 		if !off && seen.SilentFor(group.Holder) > state.Lease(group) {
 			a.fence(group.Holder, now, state.BaseLease())
 		}
@@ -291,7 +292,7 @@ func (a *Arbiter) Observe(state *cluster.State, now time.Duration, wall time.Tim
 	runners := &cluster.Runners{
 		Now:            wall,
 		Nodes:          make(map[uint64]cluster.Runner),
-		UnknownSilence: now - a.began,
+		UnknownSilence: now - a.termBeganAt,
 		Off:            make(map[uint64]bool),
 		FenceProgress:  make(map[uint64]string),
 		FenceProblems:  make(map[uint64]string),
@@ -304,14 +305,14 @@ func (a *Arbiter) Observe(state *cluster.State, now time.Duration, wall time.Tim
 		}
 	}
 
-	for number := range a.off {
+	for number := range a.poweredOffAt {
 		runners.Off[number] = true
 	}
 
 	for number, attempt := range a.fencing {
 		switch {
-		case attempt.order != "":
-			runners.FenceProgress[number] = "node " + state.NodeName(attempt.by) + " is fencing it"
+		case attempt.hasOrder():
+			runners.FenceProgress[number] = "node " + state.NodeName(attempt.executor) + " is fencing it"
 		case attempt.problem != "":
 			runners.FenceProgress[number] = "fencing failed: " + attempt.problem
 		default:
@@ -345,7 +346,7 @@ func (n *nodeState) observe(now time.Duration, wall time.Time) cluster.Runner {
 
 	for _, group := range n.report.Groups {
 		// A hang may get the machine reset, so it counts only once its dependents are known.
-		if group.Hangs && n.assessed {
+		if group.Hangs && n.dependentsKnown {
 			runner.HungEpochs = append(runner.HungEpochs, group.Epoch)
 			runner.NeededBy = n.dependents
 		}

@@ -41,17 +41,22 @@ const (
 	// fenceTimeout is how long a machine may take to fence another before the order goes to the
 	// next machine.
 	fenceTimeout = 90 * time.Second
-	// ghostAfter is how long after a machine was powered off its requests may still arrive.
-	ghostAfter = 10 * time.Second
+	// maxRequestDelay is how long after a machine was powered off its requests may still arrive.
+	maxRequestDelay = 10 * time.Second
 )
 
 // fencing is an order to power off a machine.
 type fencing struct {
-	order   string        // the ID of the order in progress, if any
-	by      uint64        // the machine that executes it
-	since   time.Duration // when it was issued
-	tried   []uint64      // the machines that have had their turn
-	problem string        // from the last attempt
+	orderID        string        // the ID of the order in progress, if any
+	executor       uint64        // the machine that executes it
+	orderedAt      time.Duration // when it was issued
+	triedExecutors []uint64      // the machines that have had their turn
+	problem        string        // from the last attempt
+}
+
+// hasOrder reports whether a machine has been told to fence, and has not reported the result.
+func (f *fencing) hasOrder() bool {
+	return f.orderID != ""
 }
 
 // fence orders the fencing of an unresponsive machine that holds a group.
@@ -70,41 +75,41 @@ func (a *Arbiter) fence(node uint64, now, lease time.Duration) {
 		responsive := now-machine.lastGrant <= lease/2
 		return responsive && machine.report.Problem == "" && machine.report.Up >= minUptime
 	}
-	inProgress := attempt.order != "" && now-attempt.since < fenceTimeout
-	if inProgress && canFence(attempt.by) {
+	inProgress := attempt.hasOrder() && now-attempt.orderedAt < fenceTimeout
+	if inProgress && canFence(attempt.executor) {
 		return
 	}
 
 	// The machines take turns. Once each has had the order, a new round begins.
 	candidates := slices.Sorted(maps.Keys(a.nodes))
 	next := slices.IndexFunc(candidates, func(number uint64) bool {
-		return canFence(number) && !slices.Contains(attempt.tried, number)
+		return canFence(number) && !slices.Contains(attempt.triedExecutors, number)
 	})
 	if next < 0 {
-		attempt.tried = nil
+		attempt.triedExecutors = nil
 		next = slices.IndexFunc(candidates, canFence)
 	}
 	if next < 0 {
-		attempt.order = "" // no machine can fence now; the next Plan tries again
+		attempt.orderID = "" // no machine can fence now; the next Plan tries again
 		return
 	}
 
-	a.orders++
-	attempt.order = fmt.Sprintf("%d-%d", a.term, a.orders)
-	attempt.by = candidates[next]
-	attempt.since = now
-	attempt.tried = append(attempt.tried, attempt.by)
+	a.ordersIssued++
+	attempt.orderID = fmt.Sprintf("%d-%d", a.term, a.ordersIssued)
+	attempt.executor = candidates[next]
+	attempt.orderedAt = now
+	attempt.triedExecutors = append(attempt.triedExecutors, attempt.executor)
 }
 
 // handleFenceReports processes a machine's reports on other machines' fencing devices.
 func (a *Arbiter) handleFenceReports(reports []FenceReport, now time.Duration) {
 	for _, report := range reports {
 		attempt := a.fencing[report.Node]
-		if attempt == nil || attempt.order == "" || report.Order != attempt.order {
+		if attempt == nil || !attempt.hasOrder() || report.Order != attempt.orderID {
 			continue // the target has reported since, or the order has gone to another machine
 		}
 
-		attempt.order = ""
+		attempt.orderID = ""
 		attempt.problem = report.Problem
 		if report.Done {
 			a.TurnedOff(report.Node, now)
@@ -116,11 +121,11 @@ func (a *Arbiter) handleFenceReports(reports []FenceReport, now time.Duration) {
 // leader.
 func (a *Arbiter) TurnedOff(node uint64, now time.Duration) {
 	delete(a.fencing, node)
-	if _, known := a.off[node]; known {
+	if _, known := a.poweredOffAt[node]; known {
 		return
 	}
 
-	a.off[node] = now
+	a.poweredOffAt[node] = now
 	if machine := a.nodes[node]; machine != nil {
 		// Its earlier requests may still be in flight, and must not renew its lease.
 		machine.formerBoots = append(machine.formerBoots, machine.report.Boot)
@@ -138,14 +143,14 @@ func (a *Arbiter) devices(state *cluster.State, node uint64) []Fence {
 		}
 
 		// Until the cluster has acted on the power-off, a booting machine would be fenced again.
-		_, off := a.off[target.Number]
+		_, off := a.poweredOffAt[target.Number]
 		holds := slices.ContainsFunc(state.Failover, func(g cluster.FailoverGroup) bool {
 			return g.Holder == target.Number && !g.Shared
 		})
 		partnerNotRecordedOff := !off && state.IsPair()
 		device := Fence{Node: target.Number, Device: target.Fence, StayOff: holds || partnerNotRecordedOff}
-		if attempt := a.fencing[target.Number]; attempt != nil && attempt.by == node {
-			device.Order = attempt.order
+		if attempt := a.fencing[target.Number]; attempt != nil && attempt.executor == node {
+			device.Order = attempt.orderID
 		}
 		all = append(all, device)
 	}
@@ -155,7 +160,7 @@ func (a *Arbiter) devices(state *cluster.State, node uint64) []Fence {
 // FenceProblem explains why no other node has been able to use a node's fencing device. It returns
 // "" if at least one node can use the device.
 func (a *Arbiter) FenceProblem(node uint64) string {
-	if machine := a.nodes[node]; machine != nil && machine.ghost {
+	if machine := a.nodes[node]; machine != nil && machine.survivedFencing {
 		return machine.report.Problem
 	}
 

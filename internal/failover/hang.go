@@ -17,7 +17,7 @@ func (r *Report) Hangs() bool {
 func (a *Arbiter) SetDependents(node uint64, dependents []string) {
 	if machine := a.nodes[node]; machine != nil {
 		machine.dependents = dependents
-		machine.assessed = true
+		machine.dependentsKnown = true
 	}
 }
 
@@ -25,11 +25,11 @@ func (a *Arbiter) SetDependents(node uint64, dependents []string) {
 // or fenced.
 func (a *Arbiter) denyRenewal(state *cluster.State, node uint64, now time.Duration) bool {
 	machine := a.nodes[node]
-	if !machine.assessed {
+	if !machine.dependentsKnown {
 		return false // it has no hang whose dependents are known; see SetDependents
 	}
 	if !machine.report.Hangs() {
-		machine.assessed = false // the next hang needs its own assessment
+		machine.dependentsKnown = false // the next hang needs its own assessment
 		return false
 	}
 

@@ -36,11 +36,11 @@ type run struct {
 	// Failure explains why the group could not run here.
 	Failure string `json:"failure,omitempty"`
 
-	state    State
-	begun    bool          // the action for state has been started or has finished
-	retryAt  time.Duration // earliest time for the next attempt
-	problem  string        // why the group could not be stopped
-	caughtUp uint64        // see GroupReport.CaughtUp
+	state        State
+	actionBegun  bool          // the action for state has been started or has finished
+	retryAt      time.Duration // earliest time for the next attempt
+	stopProblem  string        // why the group could not be stopped
+	caughtUpMark uint64        // see GroupReport.CaughtUp
 }
 
 // unmanaged reports whether the group is left as it is.
@@ -59,7 +59,7 @@ const stopRetryInterval = 5 * time.Second
 // HandleAnswer processes the answer to a lease request. asked is the time at which the request was
 // sent.
 func (t *LeaseHolder) HandleAnswer(asked time.Duration, answer Answer) {
-	if asked < t.lastAnswered || answer.For == 0 {
+	if asked < t.lastAnswered || !answer.grantsLease() {
 		return // a newer answer has already arrived, or this one grants no lease
 	}
 	t.lastAnswered = asked
@@ -100,7 +100,7 @@ func (t *LeaseHolder) handleOrder(order Order, asked, lease time.Duration) {
 	// It takes a start to begin or end the monitoring of the group (see Action).
 	if order.Unmanaged != group.Order.Unmanaged && group.state != Stopping {
 		group.state = Starting
-		group.begun = false
+		group.actionBegun = false
 	}
 
 	// The resources stay as they were started. Stop and Over are never taken back within an epoch.
@@ -183,7 +183,7 @@ func (t *LeaseHolder) Next(now time.Duration) []Action {
 			continue // a stop that has failed is not repeated
 		}
 
-		aboutToStart := group.state == Starting && !group.begun && !group.Order.Unmanaged
+		aboutToStart := group.state == Starting && !group.actionBegun && !group.Order.Unmanaged
 		// The cluster counts on that watchdog when it decides that the group has stopped here.
 		if aboutToStart && t.shouldRun(group, now) && t.lacksWatchdog(&group.Order) {
 			group.Failure = "the watchdog that the node had when it was assigned the group is no longer available"
@@ -191,11 +191,11 @@ func (t *LeaseHolder) Next(now time.Duration) []Action {
 
 		if group.state != Stopping && !t.shouldRun(group, now) {
 			group.state = Stopping
-			group.begun = false
+			group.actionBegun = false
 		}
 
-		if !group.begun && now >= group.retryAt {
-			group.begun = true
+		if !group.actionBegun && now >= group.retryAt {
+			group.actionBegun = true
 			actions = append(actions, Action{Start: group.state == Starting, Order: group.Order})
 		}
 	}
@@ -208,7 +208,7 @@ func (t *LeaseHolder) Started(order *Order) {
 	if r == nil || r.Order.Unmanaged != order.Unmanaged {
 		return // the order has been superseded
 	}
-	if r.state == Starting && r.begun {
+	if r.state == Starting && r.actionBegun {
 		r.state = Running
 	}
 }
@@ -228,10 +228,10 @@ func (t *LeaseHolder) Stopped(name string, epoch uint64, now time.Duration, prob
 		return
 	}
 
-	r.problem = problem
+	r.stopProblem = problem
 	if problem != "" {
 		// Next repeats the stop after a pause.
-		r.begun = false
+		r.actionBegun = false
 		r.retryAt = now + stopRetryInterval
 		return
 	}
@@ -297,7 +297,7 @@ func (t *LeaseHolder) Behind(name string, epoch uint64) uint64 {
 // Order.Behind from before the copies were checked.
 func (t *LeaseHolder) CaughtUp(name string, epoch, behind uint64) {
 	if r := t.findInEpoch(name, epoch); r != nil {
-		r.caughtUp = behind
+		r.caughtUpMark = behind
 	}
 }
 
@@ -335,8 +335,8 @@ func (t *LeaseHolder) Report() []GroupReport {
 			Name:      group.Order.Spec.Name,
 			Epoch:     group.Order.Epoch,
 			State:     group.state,
-			Problem:   cmp.Or(group.problem, group.Failure),
-			CaughtUp:  group.caughtUp,
+			Problem:   cmp.Or(group.stopProblem, group.Failure),
+			CaughtUp:  group.caughtUpMark,
 			List:      group.Order.List,
 			Unmanaged: group.Order.Unmanaged,
 		}

@@ -97,6 +97,11 @@ type Answer struct {
 	Peers []netip.Addr `json:"peers,omitempty"`
 }
 
+// grantsLease reports whether the lease was renewed. If not, the answer is empty.
+func (a *Answer) grantsLease() bool {
+	return a.For != 0
+}
+
 // Other is a group that a machine does not hold.
 type Other struct {
 	Spec config.GroupSpec `json:"spec"`

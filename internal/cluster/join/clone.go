@@ -35,8 +35,8 @@ type home struct {
 
 // host is what a node can observe about its machine and the network.
 type host struct {
-	// holder returns the hardware address of the interface that has a peer address.
-	holder func(peer string) (hardware string, ok bool)
+	// hardwareOf returns the hardware address of the interface that has a peer address.
+	hardwareOf func(peer string) (hardware string, ok bool)
 	// hasHardware reports whether any interface has the hardware address.
 	hasHardware func(hardware string) bool
 	// runsAt reports whether the same node is running at a peer address.
@@ -56,7 +56,7 @@ func CheckOriginal(
 	ctx context.Context, data string, id *identity.Identity, creds *identity.Credentials, alone bool,
 ) error {
 	return checkOriginal(data, id, alone, host{
-		holder:      func(peer string) (string, bool) { return holder(ctx, peer) },
+		hardwareOf:  func(peer string) (string, bool) { return holder(ctx, peer) },
 		hasHardware: func(hardware string) bool { return hasHardware(ctx, hardware) },
 		runsAt: func(peer string) bool {
 			ctx, cancel := context.WithTimeout(ctx, cloneTimeout)
@@ -78,7 +78,7 @@ func checkOriginal(data string, id *identity.Identity, alone bool, machine host)
 	var last home
 	// Neither a damaged record nor a full disk may keep a node from starting.
 	_, _ = loadJSON(filepath.Join(Dir(data), homeFile), &last)
-	hardware, hasAddress := machine.holder(id.PeerAddress)
+	hardware, hasAddress := machine.hardwareOf(id.PeerAddress)
 
 	addressChanged := last.Peer != "" && last.Peer != id.PeerAddress
 	original := ""

@@ -41,7 +41,7 @@ func TestOriginal(t *testing.T) {
 
 			start := func(peer, address, card string, originalRuns bool) error {
 				return checkOriginal(data, &identity.Identity{Name: "a", PeerAddress: peer}, tt.alone, host{
-					holder:      func(peer string) (string, bool) { return card, peer == address },
+					hardwareOf:  func(peer string) (string, bool) { return card, peer == address },
 					hasHardware: func(hardware string) bool { return hardware == card },
 					runsAt:      func(peer string) bool { return originalRuns && peer == old },
 				})

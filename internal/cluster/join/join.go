@@ -64,8 +64,8 @@ type Response struct {
 // Path is the URL path for join requests on link.ProtoJoin connections.
 const Path = "/v1/join"
 
-// timeout limits the whole exchange with one node.
-const timeout = 30 * time.Second
+// exchangeTimeout limits the whole exchange with one node.
+const exchangeTimeout = 30 * time.Second
 
 // maxResponseBytes limits the size of a response. maxRequestBytes limits the size of a request, and
 // is smaller because requests come from unauthenticated peers.
@@ -163,7 +163,7 @@ func ask(ctx context.Context, address string, token identity.Token, req *Request
 
 // askOne sends the request to one node. A refusal is in the response, and is not an error.
 func askOne(ctx context.Context, address string, token identity.Token, req *Request) (*Response, error) {
-	ctx, cancel := context.WithTimeout(ctx, timeout)
+	ctx, cancel := context.WithTimeout(ctx, exchangeTimeout)
 	defer cancel()
 
 	// DialJoin does the TLS handshake, so the URL below is plain HTTP and its host is a

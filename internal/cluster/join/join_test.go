@@ -46,8 +46,8 @@ func member(t *testing.T, dir string, admit func(context.Context, *Request) (*Re
 	t.Cleanup(func() {
 		cancel()
 		srv.Close()
-		<-done
-		<-done
+		<-done //nolint:errcheck // this only waits for a stopped server
+		<-done //nolint:errcheck // this only waits for a stopped server
 	})
 	return listener.Addr().String()
 }

@@ -27,22 +27,24 @@ import (
 // each group should run. It does nothing on other nodes.
 type Controller struct {
 	cfg Config
-	// due wakes Run early when a group is moving between nodes, because its clients are waiting.
-	due chan struct{}
-	// hanging receives the nodes that report hung storage.
-	hanging chan uint64
+	// planNow wakes Run early when a group is moving between nodes, because its clients are
+	// waiting.
+	planNow chan struct{}
+	// hungNodes receives the nodes that report hung storage.
+	hungNodes chan uint64
 	// inspections hands inspections to the runner.
 	inspections chan failover.Inspection
 	inspecting  atomic.Bool // the runner has accepted one and has not returned its result
 
-	mu      sync.Mutex
-	term    uint64 // the arbiter's term
-	arbiter failover.Arbiter
-	off     uint64              // see TurnedOff
-	running map[string]sighting // by group
-	// inspected maps the IDs of the inspections in progress to the channels for their results.
-	inspected map[uint64]chan []api.Finding
-	down      map[string]*clock.Condition // the groups that should be running but are not
+	mu              sync.Mutex
+	term            uint64 // the arbiter's term
+	arbiter         failover.Arbiter
+	poweredOffNode  uint64              // see TurnedOff
+	lastSeenRunning map[string]sighting // by group
+	// inspectionResults maps the IDs of the inspections in progress to the channels for their
+	// results.
+	inspectionResults map[uint64]chan []api.Finding
+	outages           map[string]*clock.Condition // the groups that should be running but are not
 }
 
 // Config holds a controller's dependencies.
@@ -83,12 +85,12 @@ type Peers interface {
 // New returns the controller of a node.
 func New(cfg Config) *Controller {
 	return &Controller{
-		cfg:         cfg,
-		running:     make(map[string]sighting),
-		due:         make(chan struct{}, 1),
-		hanging:     make(chan uint64, 1),
-		inspections: make(chan failover.Inspection),
-		inspected:   make(map[uint64]chan []api.Finding),
+		cfg:               cfg,
+		lastSeenRunning:   make(map[string]sighting),
+		planNow:           make(chan struct{}, 1),
+		hungNodes:         make(chan uint64, 1),
+		inspections:       make(chan failover.Inspection),
+		inspectionResults: make(map[uint64]chan []api.Finding),
 	}
 }
 
@@ -113,8 +115,9 @@ func (c *Controller) withArbiter(use func(*failover.Arbiter, *cluster.State, tim
 		c.arbiter.Begin(term, now)
 	}
 	// This is repeated on each call, because Begin makes the arbiter forget it.
-	if c.off != 0 {
-		c.arbiter.TurnedOff(c.off, now)
+	partnerIsOff := c.poweredOffNode != 0
+	if partnerIsOff {
+		c.arbiter.TurnedOff(c.poweredOffNode, now)
 	}
 
 	use(&c.arbiter, c.cfg.Cluster.State(), now)
@@ -132,7 +135,7 @@ func (c *Controller) withArbiter(use func(*failover.Arbiter, *cluster.State, tim
 func (c *Controller) TurnedOff(node uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.off = node
+	c.poweredOffNode = node
 }
 
 // Routes returns the routes of the controller.
@@ -153,7 +156,8 @@ func (c *Controller) Routes() []apiserver.Route {
 
 // RunGroups implements failoverapi.OpLease. node is the machine's node ID, or 0 for this node.
 func (c *Controller) RunGroups(ctx context.Context, node uint64, report failover.Report) (failover.Answer, error) {
-	if node != 0 {
+	forwarded := node != 0
+	if forwarded {
 		return c.grantLease(node, report) // a request is forwarded only once
 	}
 
@@ -189,13 +193,13 @@ func (c *Controller) RunGroups(ctx context.Context, node uint64, report failover
 func (c *Controller) grantLease(from uint64, report failover.Report) (failover.Answer, error) {
 	var answer failover.Answer
 	err := c.withArbiter(func(arbiter *failover.Arbiter, state *cluster.State, now time.Duration) {
-		if from == c.off {
-			c.off = 0 // the node that was powered off is back
+		if from == c.poweredOffNode {
+			c.poweredOffNode = 0 // the node that was powered off is back
 		}
 		answer = arbiter.Ask(state, from, now, report)
 		arrived := c.noteRunning(state, from, &report, now)
 		if arrived {
-			wait.Notify(c.due)
+			wait.Notify(c.planNow)
 		}
 	})
 	if err != nil {
@@ -203,11 +207,11 @@ func (c *Controller) grantLease(from uint64, report failover.Report) (failover.A
 	}
 
 	if slices.ContainsFunc(report.Groups, func(g failover.GroupReport) bool { return g.State == failover.Ended }) {
-		wait.Notify(c.due)
+		wait.Notify(c.planNow)
 	}
 	if report.Hangs() {
 		select {
-		case c.hanging <- from:
+		case c.hungNodes <- from:
 		default: // the node will report it again
 		}
 	}
@@ -215,8 +219,8 @@ func (c *Controller) grantLease(from uint64, report failover.Report) (failover.A
 }
 
 const (
-	// interval is how often the leader checks whether a failover group should move.
-	interval = 200 * time.Millisecond
+	// planInterval is how often the leader checks whether a failover group should move.
+	planInterval = 200 * time.Millisecond
 	// commandTimeout limits how long one change may take.
 	commandTimeout = 5 * time.Second
 )
@@ -228,7 +232,7 @@ func (c *Controller) Run(ctx context.Context) {
 	defer assessing.Wait()
 
 	for ctx.Err() == nil {
-		if !wait.AtMost(ctx, wait.UntilBeat(interval), c.due) {
+		if !wait.AtMost(ctx, wait.UntilBeat(planInterval), c.planNow) {
 			return
 		}
 		if len(c.cfg.Cluster.State().Failover) == 0 {
@@ -267,7 +271,7 @@ func (c *Controller) propose(ctx context.Context, cmd cluster.Command) {
 		c.cfg.Log.Info("failed to update a failover group's assignment; retrying", "err", err)
 	}
 	if err == nil && cmd.GroupEnded != nil {
-		wait.Notify(c.due) // the group can now go to its next holder
+		wait.Notify(c.planNow) // the group can now go to its next holder
 	}
 }
 
@@ -277,7 +281,7 @@ func (c *Controller) propose(ctx context.Context, cmd cluster.Command) {
 func (c *Controller) assessResets(ctx context.Context) {
 	for {
 		select {
-		case node := <-c.hanging:
+		case node := <-c.hungNodes:
 			dependents := c.cfg.Dependents(ctx, c.cfg.Cluster.State().NodeName(node))
 			// If this node is no longer the leader, the next leader does its own assessment.
 			_ = c.withArbiter(func(arbiter *failover.Arbiter, _ *cluster.State, _ time.Duration) {
@@ -432,13 +436,13 @@ func failures(
 
 // downCondition returns the condition that times a group's outage. c.mu must be held.
 func (c *Controller) downCondition(name string) *clock.Condition {
-	if c.down == nil {
-		c.down = make(map[string]*clock.Condition)
+	if c.outages == nil {
+		c.outages = make(map[string]*clock.Condition)
 	}
-	if c.down[name] == nil {
-		c.down[name] = new(clock.Condition)
+	if c.outages[name] == nil {
+		c.outages[name] = new(clock.Condition)
 	}
-	return c.down[name]
+	return c.outages[name]
 }
 
 // groupStatus returns the part of a group's status that the cluster state alone determines.
@@ -450,7 +454,7 @@ func groupStatus(state *cluster.State, group *cluster.FailoverGroup) api.GroupSt
 		Guard:     guardWithoutFencing(group),
 		Resources: []string{},
 	}
-	if group.Holder != 0 {
+	if group.IsAssigned() {
 		status.Node = state.NodeName(group.Holder)
 	}
 
@@ -482,7 +486,7 @@ func guardWithoutFencing(group *cluster.FailoverGroup) api.Guard {
 		return api.GuardShared
 	case group.Spec.MayRunTwice:
 		return api.GuardNone
-	case group.Holder == 0:
+	case !group.IsAssigned():
 		return "" // it depends on the machine that gets the group
 	case group.WatchdogTimeout == 0:
 		return api.GuardManual
@@ -498,13 +502,13 @@ func groupState(group *cluster.FailoverGroup, silent bool, report failover.Group
 	reportsStop := known && stoppingOrEnded
 
 	switch {
-	case group.Unmanaged && group.Holder == 0:
+	case group.Unmanaged && !group.IsAssigned():
 		return api.GroupUnmanaged
 	case group.Unmanaged && !silent && holderLeavesAlone(group, report):
 		return api.GroupUnmanaged
-	case group.Holder == 0 && group.Spec.Stopped:
+	case !group.IsAssigned() && group.Spec.Stopped:
 		return api.GroupOff
-	case group.Holder == 0:
+	case !group.IsAssigned():
 		return api.GroupWaiting
 	case silent:
 		return api.GroupSilent

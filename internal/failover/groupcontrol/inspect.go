@@ -82,12 +82,12 @@ func (c *Controller) InspectHere(ctx context.Context, spec *config.Spec) []api.F
 	job := failover.Inspection{ID: c.cfg.Clock.Random() | 1, Node: c.cfg.Name, Spec: *spec}
 	result := make(chan []api.Finding, 1)
 	c.mu.Lock()
-	c.inspected[job.ID] = result
+	c.inspectionResults[job.ID] = result
 	c.mu.Unlock()
 	defer func() {
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		delete(c.inspected, job.ID)
+		delete(c.inspectionResults, job.ID)
 	}()
 
 	ctx, cancel := context.WithTimeout(ctx, inspectTimeout)
@@ -120,8 +120,8 @@ func (c *Controller) InspectHere(ctx context.Context, spec *config.Spec) []api.F
 // InspectHere, and waits for the next job.
 func (c *Controller) NextInspection(ctx context.Context, last failover.Inspected) failover.Inspection {
 	c.mu.Lock()
-	if result := c.inspected[last.ID]; result != nil {
-		delete(c.inspected, last.ID)
+	if result := c.inspectionResults[last.ID]; result != nil {
+		delete(c.inspectionResults, last.ID)
 		result <- last.Findings // never blocks: it is buffered, and used only once
 	}
 	c.mu.Unlock()

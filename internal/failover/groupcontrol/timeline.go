@@ -35,7 +35,7 @@ func (c *Controller) noteRunning(
 		group := state.FailoverGroup(reported.Name)
 		holds := group != nil && group.Holder == node && group.Epoch == reported.Epoch
 		if holds && reported.State == failover.Running && !reported.Hangs {
-			c.running[reported.Name] = sighting{term: c.term, epoch: reported.Epoch, at: now}
+			c.lastSeenRunning[reported.Name] = sighting{term: c.term, epoch: reported.Epoch, at: now}
 			arrived = arrived || group.Arriving()
 		}
 	}
@@ -44,11 +44,11 @@ func (c *Controller) noteRunning(
 
 // arrivals returns the commands that complete the reports of moves. c.mu must be held.
 func (c *Controller) arrivals(state *cluster.State) (commands []cluster.Command) {
-	maps.DeleteFunc(c.running, func(name string, _ sighting) bool { return state.FailoverGroup(name) == nil })
+	maps.DeleteFunc(c.lastSeenRunning, func(name string, _ sighting) bool { return state.FailoverGroup(name) == nil })
 
 	for i := range state.Failover {
 		group := &state.Failover[i]
-		if group.Arriving() && c.running[group.Spec.Name].epoch == group.Epoch {
+		if group.Arriving() && c.lastSeenRunning[group.Spec.Name].epoch == group.Epoch {
 			started := &cluster.GroupStarted{Name: group.Spec.Name, Epoch: group.Epoch}
 			commands = append(commands, cluster.Command{GroupStarted: started})
 		}
@@ -65,7 +65,7 @@ func (c *Controller) measureEnd(ended *cluster.GroupEnded) {
 	}
 
 	c.mu.Lock()
-	last := c.running[ended.Name]
+	last := c.lastSeenRunning[ended.Name]
 	term := c.term
 	c.mu.Unlock()
 

@@ -22,6 +22,11 @@ type floatingAddress struct {
 	cancelHold context.CancelFunc
 }
 
+// isStarted reports whether the manager has been told to hold the address.
+func (a *floatingAddress) isStarted() bool {
+	return a.cancelHold != nil
+}
+
 func (r *Runner) address(prefix netip.Prefix, device string, mayHold func() bool) resource {
 	return &floatingAddress{
 		cfg: address.Config{
@@ -81,7 +86,7 @@ func (a *floatingAddress) check(ctx context.Context) (condition, error) {
 		status := a.manager.Describe()
 		// While the resource is started, the manager gets time to restore a lost address.
 		deadline := time.Now().Add(regainTimeout)
-		for !status.Held && a.cancelHold != nil {
+		for !status.Held && a.isStarted() {
 			if ctx.Err() != nil || !time.Now().Before(deadline) {
 				break
 			}

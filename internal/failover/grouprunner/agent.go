@@ -55,11 +55,11 @@ type agent struct {
 // with holds its parameters as NAME=VALUE.
 func newAgent(tracker programTracker, provider, kind, instance string, with []string) *agent {
 	env := []string{
-		"PATH=" + tracker.standIns() + ":/usr/sbin:/usr/bin:/sbin:/bin",
+		"PATH=" + tracker.standInsDir() + ":/usr/sbin:/usr/bin:/sbin:/bin",
 		"LC_ALL=C",
 		"HOME=/root",
-		"HA_SBIN_DIR=" + tracker.standIns(),
-		scoresEnv + "=" + tracker.scores(),
+		"HA_SBIN_DIR=" + tracker.standInsDir(),
+		scoresEnv + "=" + tracker.scoresDir(),
 		"OCF_ROOT=" + ocfRoot,
 		"OCF_RA_VERSION_MAJOR=1",
 		"OCF_RA_VERSION_MINOR=1",

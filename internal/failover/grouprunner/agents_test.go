@@ -62,7 +62,7 @@ func TestAgents(t *testing.T) {
 		t.Errorf("a file on the mount after the stop: got %v, want ErrNotExist", err)
 	}
 
-	filesystem := newAgent(programTracker{state: t.TempDir()}, "heartbeat", "Filesystem", "x", nil)
+	filesystem := newAgent(programTracker{stateDir: t.TempDir()}, "heartbeat", "Filesystem", "x", nil)
 	if limit := filesystem.limit("start"); limit != time.Minute {
 		t.Errorf("the agent's time limit for a start: got %v, want 1m", limit)
 	}
@@ -70,7 +70,7 @@ func TestAgents(t *testing.T) {
 		t.Errorf("a start without parameters: got %v, want an error of one line", err)
 	}
 
-	missing := newAgent(programTracker{state: t.TempDir()}, "heartbeat", "nosuch", "x", nil)
+	missing := newAgent(programTracker{stateDir: t.TempDir()}, "heartbeat", "nosuch", "x", nil)
 	if got, err := missing.check(t.Context()); got != unclear || !strings.Contains(fmt.Sprint(err), "install") {
 		t.Errorf("a missing agent: got %v, %v; want unclear (%v) and advice to install it", got, err, unclear)
 	}

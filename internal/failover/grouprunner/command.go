@@ -15,12 +15,12 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// maxOutput limits how much of a program's output is kept. The end is kept, because it explains the
-// failure.
-const maxOutput = 4 << 10
+// maxOutputBytes limits how much of a program's output is kept. The end is kept, because it
+// explains the failure.
+const maxOutputBytes = 4 << 10
 
-// maxDescription limits the size of an agent's metadata.
-const maxDescription = 1 << 20
+// maxMetadataBytes limits the size of an agent's metadata.
+const maxMetadataBytes = 1 << 20
 
 // killTimeout is how long a program may take to exit after it is killed.
 const killTimeout = 2 * time.Second
@@ -32,7 +32,7 @@ var errHangs = errors.New("the process is blocked on disk or network I/O")
 // exit code and the end of the output, or an error if the program did not exit normally.
 func run(ctx context.Context, env []string, name string, args ...string) (code int, output string, err error) {
 	cmd := command(ctx, env, name, args...)
-	return finish(ctx, cmd, nil /* begun */)
+	return runToCompletion(ctx, cmd, nil /* onStart */)
 }
 
 // command prepares a program for run or programTracker.run. The program gets its own process group,
@@ -47,10 +47,12 @@ func command(ctx context.Context, env []string, name string, args ...string) *ex
 	return cmd
 }
 
-// finish runs a command to completion. begun, if not nil, is called with the process group and may
-// abort the command by returning an error. finish returns the command's output unless that is
-// redirected.
-func finish(ctx context.Context, cmd *exec.Cmd, begun func(group int) error) (code int, output string, err error) {
+// runToCompletion runs a command to completion. onStart, if not nil, is called with the process
+// group and may abort the command by returning an error. runToCompletion returns the command's
+// output unless that is redirected.
+func runToCompletion(
+	ctx context.Context, cmd *exec.Cmd, onStart func(group int) error,
+) (code int, output string, err error) {
 	// Do not use a pipe, because a daemon that the program leaves behind would keep it open.
 	fd, err := unix.MemfdCreate("output", unix.MFD_CLOEXEC)
 	if err != nil {
@@ -66,8 +68,8 @@ func finish(ctx context.Context, cmd *exec.Cmd, begun func(group int) error) (co
 	if err := cmd.Start(); err != nil {
 		return 0, "", fmt.Errorf("run %s: %w", cmd.Path, err)
 	}
-	if begun != nil {
-		if err := begun(cmd.Process.Pid); err != nil {
+	if onStart != nil {
+		if err := onStart(cmd.Process.Pid); err != nil {
 			// Only the original error matters.
 			_ = cmd.Cancel()
 			_ = cmd.Wait()
@@ -113,7 +115,7 @@ func output(ctx context.Context, env []string, name string, args ...string) ([]b
 
 	cmd := command(ctx, env, name, args...)
 	cmd.Stdout = stdout
-	code, why, err := finish(ctx, cmd, nil /* begun */)
+	code, why, err := runToCompletion(ctx, cmd, nil /* onStart */)
 	if err != nil {
 		return nil, err
 	}
@@ -121,7 +123,7 @@ func output(ctx context.Context, env []string, name string, args ...string) ([]b
 		return nil, exited(name, code, why)
 	}
 
-	return io.ReadAll(io.NewSectionReader(stdout, 0, maxDescription))
+	return io.ReadAll(io.NewSectionReader(stdout, 0, maxMetadataBytes))
 }
 
 // exited returns the error for a program that exited with a failure code.
@@ -138,7 +140,7 @@ func tail(f *os.File) string {
 	if err != nil {
 		return ""
 	}
-	text, err := io.ReadAll(io.NewSectionReader(f, max(0, size-maxOutput), maxOutput))
+	text, err := io.ReadAll(io.NewSectionReader(f, max(0, size-maxOutputBytes), maxOutputBytes))
 	if err != nil {
 		return ""
 	}

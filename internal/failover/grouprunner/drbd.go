@@ -18,8 +18,8 @@ import (
 // instead.
 type drbd struct {
 	promotable
-	name   string
-	fenced *atomic.Bool // see enforceFencing
+	name             string
+	hasFencingPolicy *atomic.Bool // see enforceFencing
 }
 
 // fencingPolicy makes DRBD suspend writes until its fence-peer handler has answered.
@@ -28,9 +28,9 @@ const fencingPolicy = "resource-and-stonith"
 func newDRBD(tracker programTracker, name, instance string) drbd {
 	with := []string{"drbd_resource=" + name, "ignore_missing_notifications=true"}
 	return drbd{
-		promotable: newPromotable(tracker, "linbit", "drbd", instance, with),
-		name:       name,
-		fenced:     new(atomic.Bool),
+		promotable:       newPromotable(tracker, "linbit", "drbd", instance, with),
+		name:             name,
+		hasFencingPolicy: new(atomic.Bool),
 	}
 }
 
@@ -59,7 +59,7 @@ func hasFencing(dump string) bool {
 // enforceFencing applies the configuration file to a resource that was brought up before the file
 // had the fencing policy, as it is when another cluster manager hands it over.
 func (d drbd) enforceFencing(ctx context.Context) error {
-	if d.fenced.Load() {
+	if d.hasFencingPolicy.Load() {
 		return nil
 	}
 	if err := d.checkFencing(ctx); err != nil {
@@ -84,7 +84,7 @@ func (d drbd) enforceFencing(ctx context.Context) error {
 		}
 	}
 
-	d.fenced.Store(true) // a resource that is down gets the policy when it is brought up
+	d.hasFencingPolicy.Store(true) // a resource that is down gets the policy when it is brought up
 	return nil
 }
 

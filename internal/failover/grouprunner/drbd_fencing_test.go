@@ -18,7 +18,7 @@ func TestFencingIsEnforcedAfterFailedQuery(t *testing.T) {
 		dump) echo 'fencing resource-and-stonith; fence-peer "holdfast group fence-peer";' ;;
 		adjust) : >"$0.adjusted" ;;
 		esac`)
-	disk := newDRBD(programTracker{state: t.TempDir(), group: "web"}, "r0", "disk")
+	disk := newDRBD(programTracker{stateDir: t.TempDir(), group: "web"}, "r0", "disk")
 
 	install("drbdsetup", "exit 20")
 	if err := disk.enforceFencing(t.Context()); err != nil {

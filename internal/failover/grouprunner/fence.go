@@ -19,9 +19,9 @@ import (
 // fence monitors and operates the fencing device of another machine.
 type fence struct {
 	failover.Fence
-	stop  context.CancelFunc
-	done  chan struct{}
-	found *failover.FenceReport // nil if nothing is known yet
+	stop       context.CancelFunc
+	done       chan struct{}
+	lastReport *failover.FenceReport // nil if nothing is known yet
 	// stayOff is the latest value of Fence.StayOff. It is shared with any fence that replaces this
 	// one.
 	stayOff *atomic.Bool
@@ -32,11 +32,11 @@ const (
 	// after a failed check.
 	fenceEvery         = 10 * time.Minute
 	fenceRetryInterval = time.Minute
-	// fenceLimit is the timeout for one action of a device.
-	fenceLimit = 40 * time.Second
-	// offLimit is the longest time that a machine is left off, because the cluster may need it for
-	// quorum.
-	offLimit = time.Minute
+	// fenceActionTimeout is the timeout for one action of a device.
+	fenceActionTimeout = 40 * time.Second
+	// maxTimeOff is the longest time that a machine is left off, because the cluster may need it
+	// for quorum.
+	maxTimeOff = time.Minute
 )
 
 // Exit codes of a fence agent's status action.
@@ -76,14 +76,14 @@ func (r *Runner) startFence(former *fence, latest failover.Fence) *fence {
 	handler.stayOff.Store(latest.StayOff)
 	if former != nil {
 		former.stop()
-		handler.found = former.found
+		handler.lastReport = former.lastReport
 		handler.stayOff = former.stayOff
 	}
 
 	report := func(found failover.FenceReport) {
 		found.Node = latest.Node
 		found.Order = latest.Order
-		r.callAndReport(ctx, func() { handler.found = &found })
+		r.callAndReport(ctx, func() { handler.lastReport = &found })
 	}
 	go func() {
 		defer close(handler.done)
@@ -109,7 +109,7 @@ func (r *Runner) startFence(former *fence, latest failover.Fence) *fence {
 // monitorDevice checks a fencing device until ctx is canceled, and reports each result.
 func (r *Runner) monitorDevice(ctx context.Context, device *config.Fence, report func(failover.FenceReport)) {
 	for ctx.Err() == nil {
-		_, err := r.device(ctx, device, "status")
+		_, err := r.runFenceAgent(ctx, device, "status")
 		if ctx.Err() != nil {
 			return
 		}
@@ -129,7 +129,7 @@ func (r *Runner) monitorDevice(ctx context.Context, device *config.Fence, report
 // powerOnWhenSafe powers a machine back on as soon as it would no longer be fenced for being
 // unresponsive.
 func (r *Runner) powerOnWhenSafe(f *fence) {
-	deadline := now() + offLimit
+	deadline := now() + maxTimeOff
 	for f.stayOff.Load() && now() < deadline && r.runCtx.Err() == nil {
 		wait.Pause(r.runCtx, stepInterval)
 	}
@@ -143,8 +143,8 @@ func (r *Runner) powerOnWhenSafe(f *fence) {
 func (r *Runner) turnOff(ctx context.Context, device *config.Fence) failover.FenceReport {
 	r.cfg.Log.Warn("fencing an unresponsive node", "device", device.String())
 
-	_, offErr := r.device(ctx, device, "off")
-	on, statusErr := r.device(ctx, device, "status")
+	_, offErr := r.runFenceAgent(ctx, device, "off")
+	on, statusErr := r.runFenceAgent(ctx, device, "status")
 	err := errors.Join(offErr, statusErr)
 	if err == nil && on {
 		err = errors.New("the fencing device reports that the node is still on")
@@ -161,7 +161,7 @@ func (r *Runner) turnOff(ctx context.Context, device *config.Fence) failover.Fen
 func (r *Runner) turnOn(ctx context.Context, device *config.Fence) (err error) {
 	const attempts = 3
 	for range attempts {
-		if _, err = r.device(ctx, device, "on"); err == nil {
+		if _, err = r.runFenceAgent(ctx, device, "on"); err == nil {
 			break
 		}
 		wait.Pause(ctx, time.Second)
@@ -169,23 +169,23 @@ func (r *Runner) turnOn(ctx context.Context, device *config.Fence) (err error) {
 	return err
 }
 
-// device runs an action of a fencing device. For the "status" action, it reports whether the
+// runFenceAgent runs an action of a fencing device. For the "status" action, it reports whether the
 // machine is on.
-func (r *Runner) device(ctx context.Context, device *config.Fence, action string) (on bool, err error) {
+func (r *Runner) runFenceAgent(ctx context.Context, device *config.Fence, action string) (on bool, err error) {
 	path := filepath.Join(r.cfg.FenceAgents, device.Agent)
 	if _, err := os.Stat(path); errors.Is(err, os.ErrNotExist) {
 		return false, fmt.Errorf("fence agent %s is not installed on this node; install the %s package",
 			path, fencePackage(device.Agent))
 	}
 
-	ctx, cancel := context.WithTimeoutCause(ctx, fenceLimit,
-		fmt.Errorf("%s timed out after %v", device.Agent, fenceLimit))
+	ctx, cancel := context.WithTimeoutCause(ctx, fenceActionTimeout,
+		fmt.Errorf("%s timed out after %v", device.Agent, fenceActionTimeout))
 	defer cancel()
 
 	cmd := command(ctx, agentEnv, path)
 	// Pass the parameters on standard input to keep them out of the process list.
 	cmd.Stdin = strings.NewReader("action=" + action + "\n" + strings.Join(device.With, "\n") + "\n")
-	code, out, err := finish(ctx, cmd, nil /* begun */)
+	code, out, err := runToCompletion(ctx, cmd, nil /* onStart */)
 	switch {
 	case err != nil:
 		return false, err
@@ -202,8 +202,8 @@ func (r *Runner) device(ctx context.Context, device *config.Fence, action string
 func (r *Runner) fenceReports() []failover.FenceReport {
 	var all []failover.FenceReport
 	for _, f := range r.fences {
-		if f.found != nil {
-			all = append(all, *f.found)
+		if f.lastReport != nil {
+			all = append(all, *f.lastReport)
 		}
 	}
 	return all

@@ -22,30 +22,30 @@ type group struct {
 	order          failover.Order
 	programTracker programTracker
 	resources      []resource
-	// begun records, for each resource, whether it may be fully or partly started.
-	begun      []bool
-	restarts   restartCount
-	monitors   monitorSet
-	recovering atomic.Bool   // the group has failed and is not healthy again yet
-	ran        atomic.Bool   // the group has been healthy here
-	unkillable atomic.Bool   // the last stop ran into a hung process
-	until      atomic.Int64  // when the lease expires; set by Run's goroutine
-	behind     atomic.Uint64 // see failover.Order.Behind; set by Run's goroutine
+	// mayBeStarted records, for each resource, whether it may be fully or partly started.
+	mayBeStarted []bool
+	restarts     restartCount
+	monitors     monitorSet
+	recovering   atomic.Bool   // the group has failed and is not healthy again yet
+	wasHealthy   atomic.Bool   // the group has been healthy here
+	unkillable   atomic.Bool   // the last stop ran into a hung process
+	leaseEndNS   atomic.Int64  // when the lease expires; set by Run's goroutine
+	outdatedMark atomic.Uint64 // see failover.Order.Behind; set by Run's goroutine
 }
 
 // mayRun reports whether the group may run here now.
-func (g *group) mayRun() bool { return now() < time.Duration(g.until.Load()) }
+func (g *group) mayRun() bool { return now() < time.Duration(g.leaseEndNS.Load()) }
 
 // newGroup opens the resources. inherited means that an earlier process may have started them.
 func (r *Runner) newGroup(order failover.Order, inherited bool) *group {
-	g := &group{runner: r, order: order, programTracker: programTracker{state: r.cfg.Dir, group: order.Spec.Name}}
+	g := &group{runner: r, order: order, programTracker: programTracker{stateDir: r.cfg.Dir, group: order.Spec.Name}}
 	for i := range order.Spec.Resources {
 		instance := fmt.Sprintf("%s-%d", order.Spec.Name, i+1)
 		g.resources = append(g.resources, r.open(&order.Spec.Resources[i], g, instance))
-		g.begun = append(g.begun, inherited)
+		g.mayBeStarted = append(g.mayBeStarted, inherited)
 	}
 
-	g.ran.Store(inherited)
+	g.wasHealthy.Store(inherited)
 	g.follow(&order)
 	return g
 }
@@ -73,7 +73,7 @@ func (g *group) describe(report *failover.GroupReport) {
 // this machine; otherwise storage that hangs everywhere would cause all machines to be reset, one
 // after another.
 func (g *group) hangs() bool {
-	if !g.ran.Load() {
+	if !g.wasHealthy.Load() {
 		return false
 	}
 	if g.unkillable.Load() {
@@ -125,7 +125,7 @@ func (g *group) check(ctx context.Context, i int) (state condition, err error) {
 		return err
 	})
 	if state == up || state == failing {
-		g.begun[i] = true
+		g.mayBeStarted[i] = true
 	}
 	return state, err
 }
@@ -133,7 +133,7 @@ func (g *group) check(ctx context.Context, i int) (state condition, err error) {
 // start starts the resources that are not running yet, beginning at index from.
 func (g *group) start(ctx context.Context, from int) error {
 	// Programs that an earlier operation abandoned must not run concurrently with this start.
-	if err := g.programTracker.end(ctx); err != nil {
+	if err := g.programTracker.killAbandoned(ctx); err != nil {
 		return err
 	}
 	if err := g.monitors.ready(ctx); err != nil {
@@ -147,7 +147,7 @@ func (g *group) start(ctx context.Context, from int) error {
 
 		// If the other copy receives no writes, the cluster must know before the later resources
 		// write. A nonzero g.behind means that it knows already.
-		if copies, ok := g.resources[i].(replicatedResource); ok && g.behind.Load() == 0 {
+		if copies, ok := g.resources[i].(replicatedResource); ok && g.outdatedMark.Load() == 0 {
 			limit := timeout(g.spec(i), g.resources[i], "start")
 			if err := doWithTimeout(ctx, limit, copies.outdatePeer); err != nil {
 				return fmt.Errorf("%s: record that the other copy is outdated: %w", g.resourceName(i), err)
@@ -170,11 +170,11 @@ func (g *group) startOne(ctx context.Context, i int) error {
 		}
 	}
 
-	wasBegun := g.begun[i]
-	g.begun[i] = true
+	wasBegun := g.mayBeStarted[i]
+	g.mayBeStarted[i] = true
 	err = g.act(ctx, i, "start", g.resources[i].start)
 	if isUnable(err) {
-		g.begun[i] = wasBegun // nothing was started
+		g.mayBeStarted[i] = wasBegun // nothing was started
 	}
 	return err
 }
@@ -192,7 +192,7 @@ func (g *group) stop(ctx context.Context, downTo int) (err error) {
 		g.unkillable.Store(hung)
 	}()
 
-	if err := g.programTracker.end(ctx); err != nil {
+	if err := g.programTracker.killAbandoned(ctx); err != nil {
 		return err
 	}
 
@@ -201,7 +201,7 @@ func (g *group) stop(ctx context.Context, downTo int) (err error) {
 		if g.order.Spec.Storage != config.StorageShared {
 			// An abandoned stop program must be gone before the check is believed: a file system
 			// disappears from the mount table while umount is still writing to its disk.
-			if err := g.programTracker.end(ctx); err != nil {
+			if err := g.programTracker.killAbandoned(ctx); err != nil {
 				return fmt.Errorf("%s: stop: %w", g.resourceName(i), err)
 			}
 		}
@@ -209,7 +209,7 @@ func (g *group) stop(ctx context.Context, downTo int) (err error) {
 		if err := g.verifyStop(ctx, i, stopErr); err != nil {
 			return err
 		}
-		g.begun[i] = false
+		g.mayBeStarted[i] = false
 	}
 	return nil
 }
@@ -230,7 +230,7 @@ func (g *group) verifyStop(ctx context.Context, i int, stopErr error) error {
 	}
 
 	// If the check is inconclusive, a successful stop action is believed.
-	neverRanHere := state == unclear && !g.begun[i]
+	neverRanHere := state == unclear && !g.mayBeStarted[i]
 	if state == down || neverRanHere || stopErr == nil {
 		return nil
 	}
@@ -247,7 +247,7 @@ func (g *group) run(ctx context.Context, started func()) error {
 	for {
 		index, why := g.watch(ctx, func() {
 			g.recovering.Store(false)
-			g.ran.Store(true)
+			g.wasHealthy.Store(true)
 			started()
 		})
 		if ctx.Err() != nil {
@@ -269,7 +269,7 @@ func (g *group) runUnmanaged(ctx context.Context, started func()) error {
 
 	// Addresses are restored only up to the first other resource that is not running, because later
 	// resources depend on earlier ones.
-	for i := 0; i < len(g.resources) && g.ran.Load(); i++ {
+	for i := 0; i < len(g.resources) && g.wasHealthy.Load(); i++ {
 		state, err := g.check(ctx, i)
 		healthy := state == up && err == nil
 		_, cloud := g.resources[i].(*cloudAddress)
@@ -307,7 +307,7 @@ func (g *group) watch(ctx context.Context, onHealthy func()) (int, error) {
 
 	due := make([]time.Time, len(g.resources)) // when each resource is checked next
 	for i := range due {
-		due[i] = time.Now().Add(every(g.spec(i)))
+		due[i] = time.Now().Add(checkInterval(g.spec(i)))
 	}
 
 	for {
@@ -323,7 +323,7 @@ func (g *group) watch(ctx context.Context, onHealthy func()) (int, error) {
 		}
 
 		state, err := g.check(ctx, next)
-		due[next] = time.Now().Add(every(g.spec(next)))
+		due[next] = time.Now().Add(checkInterval(g.spec(next)))
 		switch {
 		case ctx.Err() != nil:
 			continue // the check was interrupted, so its result means nothing
@@ -343,7 +343,7 @@ const copiesEvery = 3 * time.Second
 // (failover.Order.Behind) first, because only a check made after receiving the mark counts.
 func (g *group) watchCopies(ctx context.Context) {
 	for ctx.Err() == nil {
-		if behind := g.behind.Load(); behind != 0 && g.inSync(ctx) {
+		if behind := g.outdatedMark.Load(); behind != 0 && g.inSync(ctx) {
 			g.runner.callAndReport(ctx, func() {
 				g.runner.leaseHolder.CaughtUp(g.order.Spec.Name, g.order.Epoch, behind)
 			})
@@ -391,8 +391,8 @@ func (g *group) runUnpromoted(ctx context.Context, unproven bool) (unfit string,
 	return unfit, hasClones
 }
 
-// every returns the interval between the checks of a resource.
-func every(spec *config.GroupResource) time.Duration {
+// checkInterval returns the interval between the checks of a resource.
+func checkInterval(spec *config.GroupResource) time.Duration {
 	if spec.Every != 0 {
 		return time.Duration(spec.Every)
 	}

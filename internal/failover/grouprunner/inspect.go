@@ -44,18 +44,18 @@ type Inspector struct {
 
 // inspection is one run of an Inspector.
 type inspection struct {
-	ctx      context.Context
-	host     *address.Host
-	id, name string // of the findings that are added
-	findings []api.Finding
+	ctx                    context.Context
+	host                   *address.Host
+	findingID, findingName string // of the findings that are added
+	findings               []api.Finding
 }
 
 // add records a finding about the subject in in.id and in.name, unless it is a duplicate. advice
 // may be empty.
 func (in *inspection) add(status api.FindingStatus, advice, format string, args ...any) {
 	finding := api.Finding{
-		ID:     in.id,
-		Name:   in.name,
+		ID:     in.findingID,
+		Name:   in.findingName,
 		Status: status,
 		Found:  fmt.Sprintf(format, args...),
 		Advice: advice,
@@ -114,8 +114,8 @@ func (in *inspection) volumeAddresses(job *failover.Inspection) {
 			continue
 		}
 
-		in.id = "address"
-		in.name = "volume " + volume.Name
+		in.findingID = "address"
+		in.findingName = "volume " + volume.Name
 		for _, floating := range volume.FloatingMounts() {
 			in.address(floating.Prefix, floating.Device, api.FindingPending)
 		}
@@ -129,8 +129,8 @@ func (in *inspection) volumeAddresses(job *failover.Inspection) {
 // itself has a device that powers it off.
 func (in *inspection) fences(job *failover.Inspection, agentDir string) (fenced bool) {
 	for _, node := range job.Spec.Nodes {
-		in.id = "fence"
-		in.name = "fencing device of node " + node.Name
+		in.findingID = "fence"
+		in.findingName = "fencing device of node " + node.Name
 
 		// A machine without a node name may become any node. It uses its own entry for a shared
 		// disk, but the other nodes' devices to power them off.
@@ -161,8 +161,8 @@ func (in *inspection) installed(program, pkg string) bool {
 func (in *inspection) group(spec *config.GroupSpec) {
 	for i := range spec.Resources {
 		res := &spec.Resources[i]
-		in.id = res.Kinds()[0]
-		in.name = fmt.Sprintf("group %s, %s", spec.Name, spec.ResourceName(i))
+		in.findingID = res.Kinds()[0]
+		in.findingName = fmt.Sprintf("group %s, %s", spec.Name, spec.ResourceName(i))
 
 		switch {
 		case res.OCF != "":
@@ -194,7 +194,7 @@ func (in *inspection) group(spec *config.GroupSpec) {
 func (in *inspection) agent(name string, with []string) {
 	provider, kind, _ := strings.Cut(name, ":")
 	// The agent is only asked for its metadata, so it needs neither state nor parameters.
-	ocf := newAgent(programTracker{state: "/nonexistent"}, provider, kind, "inspection", nil)
+	ocf := newAgent(programTracker{stateDir: "/nonexistent"}, provider, kind, "inspection", nil)
 	if !in.installed(ocf.path, agentPackage(provider)) {
 		return
 	}
@@ -430,13 +430,13 @@ func (in *inspection) address(prefix netip.Prefix, device string, present api.Fi
 
 // watchdog checks a watchdog without opening it, which would arm it.
 func (in *inspection) watchdog(path string) {
-	in.id = FindingWatchdog
-	in.name = "watchdog"
+	in.findingID = FindingWatchdog
+	in.findingName = "watchdog"
 
-	const then = "Without one, a group fails over only after an administrator confirms that its machine is off."
+	const consequence = "Without one, a group fails over only after an administrator confirms that its machine is off."
 	if _, err := os.Stat(path); err != nil {
 		in.add(api.FindingWarning, "Run `modprobe softdog`, and add softdog to /etc/modules.",
-			"There is no %s. %s", path, then)
+			"There is no %s. %s", path, consequence)
 		return
 	}
 
@@ -446,14 +446,14 @@ func (in *inspection) watchdog(path string) {
 	case watchdogAttribute(path, "dev") == "":
 		in.add(api.FindingWarning, "If status says so after the switch, run `modprobe softdog` and give that device "+
 			"to `holdfast node run-groups --watchdog`.",
-			"The kernel does not describe %s, so it may be unusable. %s", path, then)
+			"The kernel does not describe %s, so it may be unusable. %s", path, consequence)
 	case lacksMagicClose && !noWayOut(path):
 		in.add(api.FindingWarning,
 			"Run `modprobe softdog`, and give that device to `holdfast node run-groups --watchdog`.",
-			"%s stops when the process that feeds it dies, so it is unusable. %s", path, then)
+			"%s stops when the process that feeds it dies, so it is unusable. %s", path, consequence)
 	case watchdogAttribute(path, "state") == "active":
 		in.add(api.FindingWarning, "SBD releases it when it stops. systemd uses it if RuntimeWatchdogSec= is set.",
-			"Another program is using %s. %s", path, then)
+			"Another program is using %s. %s", path, consequence)
 	}
 }
 
@@ -481,7 +481,7 @@ func (r *Runner) serveInspections(ctx context.Context) {
 		}
 
 		inspector := Inspector{FenceAgents: r.cfg.FenceAgents, Watchdog: r.cfg.WatchdogPath}
-		if r.armed.Load() {
+		if r.watchdogArmed.Load() {
 			inspector.Watchdog = "" // this process is using it, so it works
 		}
 		last.Findings = inspector.Inspect(ctx, &job)

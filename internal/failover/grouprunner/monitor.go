@@ -30,8 +30,8 @@ func (r *Runner) monitors(spec *config.GroupSpec) []monitor {
 	all := make([]monitor, len(spec.Monitors))
 	for i := range spec.Monitors {
 		children := programTracker{
-			state: filepath.Join(r.cfg.Dir, "monitors"),
-			group: filepath.Join(spec.Name, strconv.Itoa(i)),
+			stateDir: filepath.Join(r.cfg.Dir, "monitors"),
+			group:    filepath.Join(spec.Name, strconv.Itoa(i)),
 		}
 		all[i] = monitor{Monitor: spec.Monitors[i], name: spec.MonitorName(i), children: children}
 	}
@@ -123,7 +123,9 @@ func (m *monitorSet) hang(ctx context.Context) bool {
 	m.mu.Lock()
 	list := m.list
 	m.mu.Unlock()
-	return slices.ContainsFunc(list, func(one monitor) bool { return errors.Is(one.children.end(ctx), errHangs) })
+	return slices.ContainsFunc(list, func(one monitor) bool {
+		return errors.Is(one.children.killAbandoned(ctx), errHangs)
+	})
 }
 
 // ready checks the monitors that must succeed even while the group is not running here

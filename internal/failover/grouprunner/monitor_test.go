@@ -66,7 +66,7 @@ func TestProbes(t *testing.T) {
 			defer cancel()
 		}
 
-		err = probe(ctx, &monitor, programTracker{state: dir, group: "x"})
+		err = probe(ctx, &monitor, programTracker{stateDir: dir, group: "x"})
 		wrongReason := err != nil && !strings.Contains(err.Error(), tt.want)
 		if (err != nil) != (tt.want != "") || wrongReason {
 			t.Errorf("%s: got the error %v, want %q", tt.monitor, err, tt.want)

@@ -1,6 +1,7 @@
 package grouprunner
 
 import (
+	"slices"
 	"strings"
 	"testing"
 
@@ -41,7 +42,7 @@ func TestStandsAlone(t *testing.T) {
 		{"another one below", []*procfs.MountInfo{own, at("0:30", "/srv/data/tmp")}, false},
 		{"another one on top", []*procfs.MountInfo{own, at("0:30", "/srv/data")}, false},
 	} {
-		mounts := append(tt.more, at("8:1", "/"), at("8:2", "/srv/database"))
+		mounts := append(slices.Clone(tt.more), at("8:1", "/"), at("8:2", "/srv/database"))
 		if got := standsAlone(mounts, "147:0", "/srv/data"); got != tt.want {
 			t.Errorf("%s: standsAlone is %v, want %v", tt.name, got, tt.want)
 		}

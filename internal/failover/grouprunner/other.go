@@ -16,13 +16,13 @@ type other struct {
 	failover.Other
 	stop context.CancelFunc
 	done chan struct{}
-	// found is the latest probe result, or nil if there is none yet.
-	found       *failover.ProbeReport
+	// lastProbe is the latest probe result, or nil if there is none yet.
+	lastProbe   *failover.ProbeReport
 	unfitReason string // why the group could not run here
 	// monitorErrors holds the last result of each monitor.
 	monitorErrors []error
-	// problem explains why the last stop failed. Only the probing goroutine uses it.
-	problem string
+	// stopProblem explains why the last stop failed. Only the probing goroutine uses it.
+	stopProblem string
 }
 
 const (
@@ -79,7 +79,7 @@ func (r *Runner) startProbing(former *other, latest failover.Other) *other {
 	if former != nil {
 		former.stop()
 		if former.List == latest.List {
-			probed.found = former.found
+			probed.lastProbe = former.lastProbe
 			probed.unfitReason = former.unfitReason
 		}
 		if slices.Equal(former.Spec.Monitors, latest.Spec.Monitors) {
@@ -150,7 +150,7 @@ func (r *Runner) probeOnce(ctx context.Context, probed *other, resources *group)
 	report := func(found failover.ProbeReport) {
 		found.Name = probed.Spec.Name
 		found.List = probed.List
-		r.callAndReport(ctx, func() { probed.found = &found })
+		r.callAndReport(ctx, func() { probed.lastProbe = &found })
 	}
 
 	active, first := resources.activeResources(ctx)
@@ -166,14 +166,14 @@ func (r *Runner) probeOnce(ctx context.Context, probed *other, resources *group)
 	}
 
 	// The stop may take long, so the cluster is first told that resources are active here.
-	report(failover.ProbeReport{Runs: active, First: first, Problem: probed.problem})
+	report(failover.ProbeReport{Runs: active, First: first, Problem: probed.stopProblem})
 	r.cfg.Log.Warn("stopping resources of a group that another node holds",
 		"group", probed.Spec.Name, "resources", active)
 	if err := resources.stop(ctx, 0 /* downTo */); err != nil {
 		r.cfg.Log.Error("failed to stop resources of a group that another node holds",
 			"group", probed.Spec.Name, "err", err)
-		probed.problem = err.Error()
-		report(failover.ProbeReport{Runs: active, First: first, Problem: probed.problem})
+		probed.stopProblem = err.Error()
+		report(failover.ProbeReport{Runs: active, First: first, Problem: probed.stopProblem})
 		return false
 	}
 
@@ -185,11 +185,11 @@ func (r *Runner) probeOnce(ctx context.Context, probed *other, resources *group)
 func (r *Runner) probeResults() []failover.ProbeReport {
 	var all []failover.ProbeReport
 	for _, probed := range r.others {
-		if probed.found == nil {
+		if probed.lastProbe == nil {
 			continue
 		}
 
-		found := *probed.found
+		found := *probed.lastProbe
 		found.UnfitReason = probed.unfitReason
 		for _, err := range probed.monitorErrors {
 			if err != nil {

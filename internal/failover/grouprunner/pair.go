@@ -24,16 +24,21 @@ type partner struct {
 	runner *Runner
 	device config.Fence
 	report pair.Report
-	// job delivers the report when the current device operation finishes. It is nil if no operation
-	// is in progress.
-	job chan pair.Report
-	// next is the time of the next device check.
-	next time.Duration
+	// jobResult delivers the report when the current device operation finishes. It is nil if no
+	// operation is in progress.
+	jobResult chan pair.Report
+	// nextCheckAt is the time of the next device check.
+	nextCheckAt time.Duration
 	// offSince is when the other machine was powered off. It is valid while report.Off is set.
 	offSince time.Duration
 
-	keeping sync.Mutex // held while keep is running
-	work    sync.WaitGroup
+	extendingLeases sync.Mutex // held while extendLeases is running
+	work            sync.WaitGroup
+}
+
+// isBusy reports whether a device operation is in progress.
+func (p *partner) isBusy() bool {
+	return p.jobResult != nil
 }
 
 // runPartner operates the pair's fencing device until ctx is canceled.
@@ -47,7 +52,7 @@ func (r *Runner) runPartner(ctx context.Context) {
 			pause = askEvery
 		}
 		select {
-		case report := <-operator.job:
+		case report := <-operator.jobResult:
 			operator.finishJob(report)
 		case <-time.After(pause):
 		case <-ctx.Done():
@@ -55,8 +60,8 @@ func (r *Runner) runPartner(ctx context.Context) {
 	}
 
 	// The other machine must not be left powered off.
-	if operator.job != nil {
-		operator.finishJob(<-operator.job)
+	if operator.isBusy() {
+		operator.finishJob(<-operator.jobResult)
 	}
 	if operator.report.Off {
 		operator.turnOn(ctx)
@@ -83,15 +88,15 @@ func (p *partner) finishJob(report pair.Report) {
 		p.offSince = now()
 	}
 	p.report = report
-	p.job = nil
+	p.jobResult = nil
 
 	switch {
 	case !p.device.PowersOff():
-		p.next = now() + keyEvery
+		p.nextCheckAt = now() + keyEvery
 	case report.Problem != "":
-		p.next = now() + fenceRetryInterval
+		p.nextCheckAt = now() + fenceRetryInterval
 	default:
-		p.next = now() + fenceEvery
+		p.nextCheckAt = now() + fenceEvery
 	}
 }
 
@@ -103,14 +108,14 @@ func (p *partner) step(ctx context.Context) {
 	})
 	sameDevice := order.Device.Equal(p.device)
 	if order.Keep > 0 && sameDevice {
-		p.keep(ctx, asked, order.Keep)
+		p.extendLeases(ctx, asked, order.Keep)
 	}
-	if p.job != nil {
+	if p.isBusy() {
 		return // only one device operation runs at a time
 	}
 
 	// The other machine is powered on again even if the local node does not answer.
-	stayOff := order.StayOff && sameDevice && asked-p.offSince <= offLimit
+	stayOff := order.StayOff && sameDevice && asked-p.offSince <= maxTimeOff
 	if p.report.Off && !stayOff {
 		p.turnOn(ctx)
 		return
@@ -123,7 +128,7 @@ func (p *partner) step(ctx context.Context) {
 	case !sameDevice:
 		p.device = order.Device
 		p.report = pair.Report{}
-		p.next = 0 // the new device is checked in the next step
+		p.nextCheckAt = 0 // the new device is checked in the next step
 	case order.Fence != "" && order.Fence != p.report.Order:
 		p.begin(func(report *pair.Report) error {
 			err := p.fence(ctx, report.Disk.Registration)
@@ -134,14 +139,14 @@ func (p *partner) step(ctx context.Context) {
 			}
 			return err
 		})
-	case p.device.PowersOff() && asked >= p.next:
+	case p.device.PowersOff() && asked >= p.nextCheckAt:
 		p.begin(func(*pair.Report) error {
-			_, err := p.runner.device(ctx, &p.device, "status")
+			_, err := p.runner.runFenceAgent(ctx, &p.device, "status")
 			return err
 		})
-	case p.device.Disk() != "" && asked >= p.next:
+	case p.device.Disk() != "" && asked >= p.nextCheckAt:
 		p.begin(func(report *pair.Report) (err error) {
-			report.Disk, err = withTimeout(ctx, fenceLimit, func(ctx context.Context) (pair.Disk, error) {
+			report.Disk, err = withTimeout(ctx, fenceActionTimeout, func(ctx context.Context) (pair.Disk, error) {
 				return p.runner.disks.register(ctx, p.device.Disk())
 			})
 			return err
@@ -149,18 +154,18 @@ func (p *partner) step(ctx context.Context) {
 	}
 }
 
-// keep extends the leases of this machine's groups. With a shared disk, it first verifies that the
-// other machine had not won the fencing race when the request was sent (asked). keep does not wait
-// for the current job, because fencing may outlast the leases.
-func (p *partner) keep(ctx context.Context, asked, lease time.Duration) {
+// extendLeases extends the leases of this machine's groups. With a shared disk, it first verifies
+// that the other machine had not won the fencing race when the request was sent (asked).
+// extendLeases does not wait for the current job, because fencing may outlast the leases.
+func (p *partner) extendLeases(ctx context.Context, asked, lease time.Duration) {
 	disk := p.device.Disk()
 	registration := p.report.Disk.Registration
-	if !p.keeping.TryLock() {
+	if !p.extendingLeases.TryLock() {
 		return // the previous call is still in progress
 	}
 
 	p.work.Go(func() {
-		defer p.keeping.Unlock()
+		defer p.extendingLeases.Unlock()
 		ctx, cancel := context.WithTimeout(ctx, lease)
 		defer cancel()
 
@@ -177,7 +182,7 @@ func (p *partner) keep(ctx context.Context, asked, lease time.Duration) {
 func (p *partner) begin(operation func(*pair.Report) error) {
 	job := make(chan pair.Report, 1)
 	report := p.report
-	p.job = job
+	p.jobResult = job
 
 	p.work.Go(func() {
 		report.Problem = ""
@@ -198,7 +203,7 @@ func (p *partner) fence(ctx context.Context, registration string) error {
 	}
 
 	p.runner.cfg.Log.Warn("removing the unresponsive node's key from the shared disk", "disk", p.device.Disk())
-	ctx, cancel := context.WithTimeout(ctx, fenceLimit)
+	ctx, cancel := context.WithTimeout(ctx, fenceActionTimeout)
 	defer cancel()
 	return p.runner.disks.lockOut(ctx, p.device.Disk(), registration)
 }

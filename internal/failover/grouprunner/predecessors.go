@@ -18,16 +18,16 @@ type predecessor struct {
 	name, unit string
 	// process is the name of its process, or "" if there is none.
 	process string
-	// server means that it competes with volumes, rather than with failover groups.
-	server bool
+	// isNFSServer means that it competes with volumes, rather than with failover groups.
+	isNFSServer bool
 }
 
 var predecessors = []predecessor{
 	{name: "Pacemaker", unit: "pacemaker", process: "pacemakerd"},
 	{name: "Heartbeat", unit: "heartbeat", process: "heartbeat"},
 	{name: "drbd-reactor", unit: "drbd-reactor", process: "drbd-reactor"},
-	{name: "The kernel's NFS server", unit: "nfs-server", server: true},
-	{name: "NFS-Ganesha", unit: "nfs-ganesha", process: "ganesha.nfsd", server: true},
+	{name: "The kernel's NFS server", unit: "nfs-server", isNFSServer: true},
+	{name: "NFS-Ganesha", unit: "nfs-ganesha", process: "ganesha.nfsd", isNFSServer: true},
 }
 
 // UnitsOf returns the systemd units of the program that a finding asks to stop, or "" for any other
@@ -59,17 +59,17 @@ func (in *inspection) predecessors(spec *config.Spec) {
 	running := processNames()
 	for _, rival := range predecessors {
 		competes := len(spec.Groups) > 0
-		if rival.server {
+		if rival.isNFSServer {
 			competes = len(spec.Volumes) > 0
 		}
 		if !competes {
 			continue
 		}
 
-		in.id = "old-manager"
-		in.name = rival.name
-		if rival.server {
-			in.id = FindingOldServer
+		in.findingID = "old-manager"
+		in.findingName = rival.name
+		if rival.isNFSServer {
+			in.findingID = FindingOldServer
 		}
 
 		advice := "Run `systemctl disable --now " + rival.unit + "`."

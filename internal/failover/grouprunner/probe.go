@@ -33,7 +33,7 @@ exec dd if=/dev/zero of="$1" bs=1 count=1 conv=notrunc,fsync oflag=nofollow stat
 // there.
 func probe(ctx context.Context, spec *config.Monitor, children programTracker) error {
 	shell := func(script, argument string) (string, error) {
-		if err := children.end(ctx); err != nil {
+		if err := children.killAbandoned(ctx); err != nil {
 			return "", errors.New("the previous attempt is still blocked on disk or network I/O")
 		}
 

@@ -86,7 +86,7 @@ func (p promotable) runUnpromoted(ctx context.Context) (unfit string, err error)
 	}
 
 	// An agent sets a score, through standIn, only where its instance may be promoted.
-	scoreFile := filepath.Join(p.programTracker.scores(), p.instance)
+	scoreFile := filepath.Join(p.programTracker.scoresDir(), p.instance)
 	if _, err := os.Stat(scoreFile); errors.Is(err, os.ErrNotExist) {
 		return "the resource agent has set no promotion score on this node, because the data there is incomplete or " +
 			"not known to be the latest", nil
@@ -199,7 +199,7 @@ func (s programTracker) makeStandIns() error {
 		return err
 	}
 
-	for _, dir := range []string{s.standIns(), s.scores()} {
+	for _, dir := range []string{s.standInsDir(), s.scoresDir()} {
 		if err := os.MkdirAll(dir, 0o700); err != nil {
 			return err
 		}
@@ -212,7 +212,7 @@ func (s programTracker) makeStandIns() error {
 	}
 
 	for name, program := range programs {
-		link := filepath.Join(s.standIns(), name)
+		link := filepath.Join(s.standInsDir(), name)
 		if target, err := os.Readlink(link); err == nil && target == program {
 			continue
 		}

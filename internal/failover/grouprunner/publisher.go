@@ -35,13 +35,19 @@ type publisher struct {
 	limit func(action string) time.Duration
 	log   *slog.Logger
 
-	mu    sync.Mutex
-	state api.Publication
-	since time.Time // when the present trouble began; zero if there is none
+	mu           sync.Mutex
+	state        api.Publication
+	troubleSince time.Time // when the present trouble began; zero if there is none
 }
 
 func newPublisher(name string, agent resource, log *slog.Logger) *publisher {
-	return &publisher{name: name, agent: agent, limit: agent.limit, log: log.With("agent", name), since: time.Now()}
+	return &publisher{
+		name:         name,
+		agent:        agent,
+		limit:        agent.limit,
+		log:          log.With("agent", name),
+		troubleSince: time.Now(),
+	}
 }
 
 // status returns the state of the address. Any goroutine may call it.
@@ -51,9 +57,9 @@ func (p *publisher) status() api.Publication {
 
 	status := p.state
 	status.Agent = p.name
-	if !p.since.IsZero() {
+	if !p.troubleSince.IsZero() {
 		// For must not be 0, which would mean that there is no trouble.
-		status.For = max(time.Since(p.since), time.Nanosecond)
+		status.For = max(time.Since(p.troubleSince), time.Nanosecond)
 	}
 	return status
 }
@@ -74,17 +80,17 @@ func (p *publisher) set(published bool, problem error) {
 
 	switch {
 	case published && problem == nil:
-		p.since = time.Time{}
-	case p.since.IsZero() || published != p.state.Published:
-		p.since = time.Now()
+		p.troubleSince = time.Time{}
+	case p.troubleSince.IsZero() || published != p.state.Published:
+		p.troubleSince = time.Now()
 	}
 	// The evidence that the address leads elsewhere holds only while the attempts keep failing.
 	next.Misdirected = p.state.Misdirected && !published && problem != nil
 	p.state = next
 }
 
-// misdirected records evidence that the address does not lead here.
-func (p *publisher) misdirected() {
+// markMisdirected records evidence that the address does not lead here.
+func (p *publisher) markMisdirected() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.state.Misdirected = true
@@ -102,15 +108,15 @@ func (p *publisher) do(ctx context.Context, action string, f func(context.Contex
 	return f(ctx)
 }
 
-// keep publishes the address until ctx is canceled. It runs the agent only while mayRun returns
-// true. tried, if not nil, receives the result of each attempt.
-func (p *publisher) keep(ctx context.Context, mayRun func() bool, tried func(error)) {
+// keepPublished publishes the address until ctx is canceled. It runs the agent only while mayRun
+// returns true. onAttempt, if not nil, receives the result of each attempt.
+func (p *publisher) keepPublished(ctx context.Context, mayRun func() bool, onAttempt func(error)) {
 	var (
-		published bool
-		started   bool         // whether the agent has been started, even in vain
-		changed   = time.Now() // when the address was last directed here
-		repairs   int
-		backoff   = minBackoff
+		published  bool
+		started    bool         // whether the agent has been started, even in vain
+		directedAt = time.Now() // when the address was last directed here
+		repairs    int
+		backoff    = minBackoff
 	)
 
 	for ctx.Err() == nil {
@@ -119,7 +125,7 @@ func (p *publisher) keep(ctx context.Context, mayRun func() bool, tried func(err
 			continue
 		}
 
-		if time.Since(changed) > lateCallWindow {
+		if time.Since(directedAt) > lateCallWindow {
 			repairs = 0
 		}
 		state, err := p.check(ctx)
@@ -144,9 +150,9 @@ func (p *publisher) keep(ctx context.Context, mayRun func() bool, tried func(err
 			cannotLeadHere := elsewhere || isUnable(err)
 			if err == nil {
 				p.log.Info("the address is published")
-				changed = time.Now()
+				directedAt = time.Now()
 			} else if !published && cannotLeadHere {
-				p.misdirected()
+				p.markMisdirected()
 			}
 		}
 		if ctx.Err() != nil {
@@ -161,7 +167,7 @@ func (p *publisher) keep(ctx context.Context, mayRun func() bool, tried func(err
 			backoff = min(2*backoff, maxBackoff)
 		case repairs >= maxRepairs:
 			problem = errors.New("the address keeps being directed elsewhere; another machine may be publishing it")
-		case time.Since(changed) < lateCallWindow:
+		case time.Since(directedAt) < lateCallWindow:
 			pause = verifySoon
 		}
 		if err == nil {
@@ -170,8 +176,8 @@ func (p *publisher) keep(ctx context.Context, mayRun func() bool, tried func(err
 		}
 
 		p.set(published, problem)
-		if tried != nil {
-			tried(err)
+		if onAttempt != nil {
+			onAttempt(err)
 		}
 		wait.Pause(ctx, pause)
 	}
@@ -203,6 +209,11 @@ type cloudAddress struct {
 	work   sync.WaitGroup
 }
 
+// isPublishing reports whether the publisher is running.
+func (a *cloudAddress) isPublishing() bool {
+	return a.cancel != nil
+}
+
 // cloudAddress returns a resource that publishes an address through agent. A timeout of 0 keeps the
 // agent's own timeouts.
 func (g *group) cloudAddress(name string, timeout time.Duration, agent resource) *cloudAddress {
@@ -224,7 +235,7 @@ func (a *cloudAddress) start(ctx context.Context) error {
 	a.cancel = cancel
 
 	settled := make(chan error, 1)
-	tried := func(err error) {
+	onAttempt := func(err error) {
 		if err != nil && !isUnable(err) {
 			return // a later attempt may succeed
 		}
@@ -233,7 +244,7 @@ func (a *cloudAddress) start(ctx context.Context) error {
 		default:
 		}
 	}
-	a.work.Go(func() { a.keep(keeping, a.mayRun, tried) })
+	a.work.Go(func() { a.keepPublished(keeping, a.mayRun, onAttempt) })
 
 	select {
 	case err := <-settled:
@@ -257,7 +268,7 @@ func (a *cloudAddress) stop(ctx context.Context) error {
 // start then starts a publisher even if this process has inherited the group, and its stop needs no
 // API.
 func (a *cloudAddress) check(context.Context) (condition, error) {
-	if a.cancel == nil {
+	if !a.isPublishing() {
 		return down, errors.New("the address is not being published")
 	}
 	return up, nil
@@ -265,7 +276,7 @@ func (a *cloudAddress) check(context.Context) (condition, error) {
 
 // close ends the publisher, if it is running. It never fails.
 func (a *cloudAddress) close() error {
-	if a.cancel != nil {
+	if a.isPublishing() {
 		a.cancel()
 		a.work.Wait()
 		a.cancel = nil

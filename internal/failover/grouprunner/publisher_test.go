@@ -242,7 +242,7 @@ func TestMisdirectedNeedsEvidence(t *testing.T) {
 		p := newPublisher("holdfast:test", s, slog.New(slog.DiscardHandler))
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
-		go p.keep(ctx, func() bool { return true }, nil)
+		go p.keepPublished(ctx, func() bool { return true }, nil)
 
 		for _, answers := range []bool{false, true} {
 			s.answers.Store(answers)

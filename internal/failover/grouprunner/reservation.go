@@ -181,10 +181,10 @@ func (d *disks) lockOut(ctx context.Context, device, registration string) error 
 
 // reservation makes a disk reject writes from all other machines.
 type reservation struct {
-	disks  *disks
-	device string
-	mayRun func() bool
-	held   bool // reserved at some point since the group was assigned here
+	disks        *disks
+	device       string
+	mayRun       func() bool
+	everReserved bool // reserved at some point since the group was assigned here
 }
 
 // holder returns the key that holds the reservation, or "" if the disk is not reserved.
@@ -210,7 +210,7 @@ func (r *reservation) start(ctx context.Context) error {
 	switch {
 	case holder == "" || holder == r.disks.key:
 		err = r.disks.change(ctx, r.device, "--reserve", writeExclusive)
-	case r.held:
+	case r.everReserved:
 		// A machine whose clock stopped while it was suspended believes that its lease is still
 		// valid, so it must not take the reservation back.
 		err = errors.New("another node has preempted this node's reservation")
@@ -221,7 +221,7 @@ func (r *reservation) start(ctx context.Context) error {
 		return err
 	}
 
-	r.held = true
+	r.everReserved = true
 	return nil
 }
 
@@ -247,7 +247,7 @@ func (r *reservation) check(ctx context.Context) (condition, error) {
 		return down, errors.New("the disk is not reserved for this node")
 	}
 
-	r.held = true
+	r.everReserved = true
 	return up, nil
 }
 

@@ -81,37 +81,37 @@ const (
 
 // Runner runs the failover groups of a machine.
 type Runner struct {
-	cfg         Config
-	host        *address.Host
-	disks       *disks
-	leaseHolder failover.LeaseHolder
-	savedState  savedState
-	saved       []byte
-	calls       chan func()     // functions that other goroutines pass to Run's goroutine
-	runCtx      context.Context // canceled when Run returns
-	work        map[string]*work
-	others      map[string]*other
-	fences      map[uint64]*fence // keyed by the node that each device fences
-	peers       atomic.Pointer[[]netip.Addr]
-	drbd        drbdWatcher
+	cfg           Config
+	host          *address.Host
+	disks         *disks
+	leaseHolder   failover.LeaseHolder
+	savedState    savedState
+	lastSavedJSON []byte
+	calls         chan func()     // functions that other goroutines pass to Run's goroutine
+	runCtx        context.Context // canceled when Run returns
+	work          map[string]*work
+	others        map[string]*other
+	fences        map[uint64]*fence // keyed by the node that each device fences
+	peers         atomic.Pointer[[]netip.Addr]
+	drbd          drbdWatcher
 
 	// poweringOn waits for fenced machines to be powered on again.
 	poweringOn sync.WaitGroup
 
-	// inherited holds the epoch of each group that an earlier process may have started.
-	inherited map[string]uint64
+	// inheritedEpochs holds the epoch of each group that an earlier process may have started.
+	inheritedEpochs map[string]uint64
 
-	watchdog        Watchdog
-	armed           atomic.Bool   // watchdog is set; for other goroutines
-	watchdogWanted  bool          // the cluster wants a watchdog here
-	nextArmAt       time.Duration // earliest time for the next attempt to arm the watchdog
-	watchdogProblem string        // why there is no watchdog
-	lastRequestAt   time.Duration
-	asking          bool
-	silent          bool // the cluster did not answer the last request
-	stopping        bool
-	stopReported    bool          // the cluster knows that all groups here have stopped
-	idleSince       time.Duration // time of the first attempt to report that
+	watchdog          Watchdog
+	watchdogArmed     atomic.Bool   // watchdog is set; for other goroutines
+	watchdogWanted    bool          // the cluster wants a watchdog here
+	nextArmAt         time.Duration // earliest time for the next attempt to arm the watchdog
+	watchdogProblem   string        // why there is no watchdog
+	lastRequestAt     time.Duration
+	requestInFlight   bool
+	lastRequestFailed bool // the cluster did not answer the last request
+	stopping          bool
+	stopReported      bool          // the cluster knows that all groups here have stopped
+	idleSince         time.Duration // time of the first attempt to report that
 }
 
 // savedState is the runner's stored state.
@@ -192,9 +192,9 @@ func (r *Runner) load() error {
 	r.savedState = last
 	err = r.leaseHolder.Load(last.Runs)
 	r.watchdogWanted = r.leaseHolder.Guarded()
-	r.inherited = make(map[string]uint64)
+	r.inheritedEpochs = make(map[string]uint64)
 	for _, report := range r.leaseHolder.Report() {
-		r.inherited[report.Name] = report.Epoch
+		r.inheritedEpochs[report.Name] = report.Epoch
 	}
 	return err
 }
@@ -205,7 +205,7 @@ func (r *Runner) save() error {
 	if err != nil {
 		return err
 	}
-	if bytes.Equal(runs, r.saved) {
+	if bytes.Equal(runs, r.lastSavedJSON) {
 		return nil
 	}
 
@@ -213,7 +213,7 @@ func (r *Runner) save() error {
 	if err := vfs.WriteJSON(vfs.OS(), r.file(), &r.savedState); err != nil {
 		return fmt.Errorf("save the group state: %w", err)
 	}
-	r.saved = runs
+	r.lastSavedJSON = runs
 	return nil
 }
 
@@ -251,7 +251,7 @@ func (r *Runner) Run(ctx context.Context) error {
 	}
 	defer unlock()
 
-	tracker := programTracker{state: r.cfg.Dir}
+	tracker := programTracker{stateDir: r.cfg.Dir}
 	if err := tracker.makeStandIns(); err != nil {
 		return fmt.Errorf("create stand-ins for the Pacemaker programs that agents call: %w", err)
 	}
@@ -346,8 +346,8 @@ func (r *Runner) step() error {
 
 	// The groups' goroutines may not use the lease holder, so they get copies of what they need.
 	for name, job := range r.work {
-		job.group.until.Store(int64(r.leaseHolder.Until(name, job.group.order.Epoch)))
-		job.group.behind.Store(r.leaseHolder.Behind(name, job.group.order.Epoch))
+		job.group.leaseEndNS.Store(int64(r.leaseHolder.Until(name, job.group.order.Epoch)))
+		job.group.outdatedMark.Store(r.leaseHolder.Behind(name, job.group.order.Epoch))
 		if !r.leaseHolder.Has(name) && wait.Ended(job.done) {
 			job.stop()
 			job.group.close()
@@ -356,10 +356,10 @@ func (r *Runner) step() error {
 	}
 
 	interval := askEvery
-	if r.silent {
+	if r.lastRequestFailed {
 		interval = askAgainAfter
 	}
-	if !r.asking && began-r.lastRequestAt >= interval {
+	if !r.requestInFlight && began-r.lastRequestAt >= interval {
 		r.ask(began)
 	}
 	return nil
@@ -416,7 +416,7 @@ func (r *Runner) arm(at time.Duration) bool {
 	}
 
 	r.watchdogProblem = ""
-	r.armed.Store(true)
+	r.watchdogArmed.Store(true)
 	r.watchdog = watchdog
 	r.leaseHolder.Reset = watchdog.After()
 	r.cfg.Log.Info("watchdog armed; it resets this node if its groups do not stop in time", "after", watchdog.After())
@@ -426,7 +426,7 @@ func (r *Runner) arm(at time.Duration) bool {
 // ask sends a lease request to the cluster.
 func (r *Runner) ask(asked time.Duration) {
 	r.lastRequestAt = asked
-	r.asking = true
+	r.requestInFlight = true
 
 	report := failover.Report{
 		Boot:            r.savedState.Boot,
@@ -461,7 +461,7 @@ func (r *Runner) ask(asked time.Duration) {
 // finishRequest processes the result of a lease request. final means that the request reported that
 // this machine has stopped all its groups in order to shut down.
 func (r *Runner) finishRequest(asked time.Duration, final bool, answer failover.Answer, err error) {
-	r.asking = false
+	r.requestInFlight = false
 	r.stopReported = false
 	if final {
 		if r.idleSince == 0 {
@@ -472,18 +472,18 @@ func (r *Runner) finishRequest(asked time.Duration, final bool, answer failover.
 	}
 
 	if err != nil {
-		if !r.silent {
+		if !r.lastRequestFailed {
 			r.cfg.Log.Warn("failed to renew the lease with the cluster; groups will be stopped if this persists",
 				"err", err)
 		}
-		r.silent = true
+		r.lastRequestFailed = true
 		return
 	}
 
-	if r.silent {
+	if r.lastRequestFailed {
 		r.cfg.Log.Info("the cluster is responding again")
 	}
-	r.silent = false
+	r.lastRequestFailed = false
 	r.handleAnswer(asked, answer)
 }
 
@@ -500,7 +500,8 @@ func (r *Runner) handleAnswer(asked time.Duration, answer failover.Answer) {
 	}
 
 	// An answer that grants no lease is empty, which does not mean that these things are gone.
-	if answer.For > 0 {
+	grantsLease := answer.For > 0
+	if grantsLease {
 		r.watchdogWanted = answer.Watchdog
 		r.peers.Store(&answer.Peers)
 		r.probeOthers(answer.Others)
@@ -541,8 +542,8 @@ func (r *Runner) act(action failover.Action) {
 	if former != nil && former.group.order.Epoch == epoch {
 		job.group = former.group
 	} else {
-		job.group = r.newGroup(action.Order, r.inherited[name] == epoch)
-		job.group.until.Store(int64(r.leaseHolder.Until(name, epoch)))
+		job.group = r.newGroup(action.Order, r.inheritedEpochs[name] == epoch)
+		job.group.leaseEndNS.Store(int64(r.leaseHolder.Until(name, epoch)))
 	}
 
 	ctx, stop := context.WithCancel(context.Background())

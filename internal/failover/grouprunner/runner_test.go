@@ -306,7 +306,7 @@ func TestLeftBehind(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "pid")
 	p := program{
 		config.ExecResource{Start: "sleep 3600 & echo $! >" + file, Stop: "sleep 3600; true"},
-		programTracker{state: t.TempDir()},
+		programTracker{stateDir: t.TempDir()},
 	}
 	if err := p.start(t.Context()); err != nil {
 		t.Fatal(err)

@@ -21,9 +21,9 @@ func TestProgramsRepeatNoSecret(t *testing.T) {
 
 	var runner Runner
 	runner.cfg.FenceAgents = filepath.Dir(script)
-	_, fenceErr := runner.device(t.Context(), &config.Fence{Agent: "fence_echo", With: with}, "status")
+	_, fenceErr := runner.runFenceAgent(t.Context(), &config.Fence{Agent: "fence_echo", With: with}, "status")
 
-	agent := newAgent(programTracker{state: t.TempDir()}, "test", "echo", "1", with)
+	agent := newAgent(programTracker{stateDir: t.TempDir()}, "test", "echo", "1", with)
 	agent.path = script
 	agentErr := agent.do(t.Context(), "monitor")
 

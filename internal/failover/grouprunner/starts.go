@@ -19,21 +19,21 @@ import (
 // (for example, a mount that waits for its disk), and a program keeps running if the runner dies. A
 // group has not stopped until all such programs are gone.
 type programTracker struct {
-	state string // the runner's state directory
-	group string
+	stateDir string // the runner's state directory
+	group    string
 }
 
 // dir returns the directory that holds one file per tracked program, named after the program's
 // process group and session. The session is included because process IDs are reused, whereas a
 // session ID is not reused while the session has members. Daemons are not tracked, because they
 // leave their session.
-func (s programTracker) dir() string { return filepath.Join(s.state, "starts", s.group) }
+func (s programTracker) dir() string { return filepath.Join(s.stateDir, "starts", s.group) }
 
-// standIns returns the directory that holds the stand-ins for Pacemaker programs.
-func (s programTracker) standIns() string { return filepath.Join(s.state, "bin") }
+// standInsDir returns the directory that holds the stand-ins for Pacemaker programs.
+func (s programTracker) standInsDir() string { return filepath.Join(s.stateDir, "bin") }
 
-// scores returns the directory in which the stand-ins store the agents' promotion scores.
-func (s programTracker) scores() string { return filepath.Join(s.state, "scores") }
+// scoresDir returns the directory in which the stand-ins store the agents' promotion scores.
+func (s programTracker) scoresDir() string { return filepath.Join(s.stateDir, "scores") }
 
 // run is like the function run, but tracks the program until it exits.
 func (s programTracker) run(
@@ -52,7 +52,7 @@ func (s programTracker) run(
 		return os.WriteFile(file, nil, 0o600)
 	}
 
-	code, output, err = finish(ctx, command(ctx, env, name, args...), track)
+	code, output, err = runToCompletion(ctx, command(ctx, env, name, args...), track)
 	if err != nil {
 		return code, output, err // the file stays, so that end finds what remains of the program
 	}
@@ -71,9 +71,9 @@ func (s programTracker) try(ctx context.Context, name string, args ...string) bo
 // exitPollInterval is the interval for checking whether killed processes are gone.
 const exitPollInterval = 20 * time.Millisecond
 
-// end kills the processes that remain from earlier starts. It returns an error if a process cannot
-// be killed.
-func (s programTracker) end(ctx context.Context) error {
+// killAbandoned kills the processes that remain from earlier starts. It returns an error if a
+// process cannot be killed.
+func (s programTracker) killAbandoned(ctx context.Context) error {
 	entries, err := os.ReadDir(s.dir())
 	if errors.Is(err, os.ErrNotExist) {
 		return nil

@@ -31,11 +31,11 @@ type volumeAddress struct {
 
 // volumeAddresses runs the agents of the volumes' addresses as the local node directs.
 type volumeAddresses struct {
-	cfg  *Config
-	open func(order *failover.PublishOrder) resource
-	all  map[string]*volumeAddress // by volume
-	// confirmed is the time of the last request that the node answered.
-	confirmed atomic.Pointer[time.Time]
+	cfg      *Config
+	open     func(order *failover.PublishOrder) resource
+	byVolume map[string]*volumeAddress // by volume
+	// confirmedAt is the time of the last request that the node answered.
+	confirmedAt atomic.Pointer[time.Time]
 }
 
 // publishVolumes runs the agents of the volumes' addresses until ctx is canceled, and then stops
@@ -43,7 +43,7 @@ type volumeAddresses struct {
 func (r *Runner) publishVolumes(ctx context.Context) {
 	open := func(order *failover.PublishOrder) resource {
 		provider, kind, _ := strings.Cut(order.Agent, ":")
-		a := newAgent(programTracker{state: r.cfg.Dir}, provider, kind, "volume-"+order.Volume, order.With)
+		a := newAgent(programTracker{stateDir: r.cfg.Dir}, provider, kind, "volume-"+order.Volume, order.With)
 		a.untracked = true
 		return a
 	}
@@ -55,10 +55,10 @@ func (r *Runner) publishVolumes(ctx context.Context) {
 // run polls the node and follows its orders. It stops all agents when the last orders have become
 // too old, and when ctx is canceled.
 func (v *volumeAddresses) run(ctx context.Context) {
-	v.all = map[string]*volumeAddress{}
+	v.byVolume = map[string]*volumeAddress{}
 	for ctx.Err() == nil {
 		reports := []failover.PublishReport{}
-		for _, addr := range v.all {
+		for _, addr := range v.byVolume {
 			reports = append(reports, failover.PublishReport{Order: addr.order, Publication: addr.status()})
 		}
 
@@ -67,50 +67,50 @@ func (v *volumeAddresses) run(ctx context.Context) {
 			return v.cfg.Publish(ctx, reports)
 		})
 		if err == nil {
-			v.confirmed.Store(&asked)
+			v.confirmedAt.Store(&asked)
 			v.follow(orders)
-		} else if !v.valid() {
-			v.follow(nil)
+		} else if !v.ordersAreFresh() {
+			v.follow(nil /* no orders */)
 		}
 
 		pause := publishEvery
-		if len(v.all) == 0 {
+		if len(v.byVolume) == 0 {
 			pause = askEvery
 		}
 		wait.Pause(ctx, pause)
 	}
 
-	v.follow(nil)
-	for _, addr := range v.all {
+	v.follow(nil /* no orders */)
+	for _, addr := range v.byVolume {
 		<-addr.done
 	}
 }
 
-// valid reports whether the node's last orders are recent enough to act on.
-func (v *volumeAddresses) valid() bool {
-	at := v.confirmed.Load()
+// ordersAreFresh reports whether the node's last orders are recent enough to act on.
+func (v *volumeAddresses) ordersAreFresh() bool {
+	at := v.confirmedAt.Load()
 	return at != nil && time.Since(*at) < claimLifetime
 }
 
 // follow starts work on the orders that have changed. A volume that is missing from orders gets an
 // empty order, which stops its previous agent. It is forgotten once that is done.
 func (v *volumeAddresses) follow(orders []failover.PublishOrder) {
-	for name, addr := range v.all {
+	for name, addr := range v.byVolume {
 		ordered := slices.ContainsFunc(orders, func(order failover.PublishOrder) bool { return order.Volume == name })
 		if ordered {
 			continue
 		}
 
 		if addr.order.Agent == "" && wait.Ended(addr.done) {
-			delete(v.all, name)
+			delete(v.byVolume, name)
 		} else {
 			orders = append(slices.Clip(orders), failover.PublishOrder{Volume: name})
 		}
 	}
 
 	for _, order := range orders {
-		if former := v.all[order.Volume]; former == nil || !former.order.Equal(&order) {
-			v.all[order.Volume] = v.begin(former, order)
+		if former := v.byVolume[order.Volume]; former == nil || !former.order.Equal(&order) {
+			v.byVolume[order.Volume] = v.begin(former, order)
 		}
 	}
 }
@@ -138,7 +138,7 @@ func (v *volumeAddresses) begin(former *volumeAddress, order failover.PublishOrd
 
 		switch {
 		case order.Claim != "":
-			addr.keep(ctx, v.valid, nil /* tried */)
+			addr.keepPublished(ctx, v.ordersAreFresh, nil /* onAttempt */)
 		case order.Agent != "":
 			addr.standBy(ctx)
 		}

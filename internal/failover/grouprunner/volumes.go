@@ -21,19 +21,19 @@ const (
 	// volumesStartTimeout is the start timeout for volumes. It is long because a log may have to be
 	// replayed and file ownership may have to change.
 	volumesStartTimeout = 30 * time.Minute
-	// volumesRetry is the pause before an order is repeated.
-	volumesRetry = 50 * time.Millisecond
+	// volumesRetryDelay is the pause before an order is repeated.
+	volumesRetryDelay = 50 * time.Millisecond
 )
 
 // volumes represents the Holdfast volumes on a group's storage. The node serves them without root
 // privileges, so this process grants and revokes the node's access to their directory.
 type volumes struct {
-	node   func(ctx context.Context, group string, o api.StorageOrder) (api.StorageStatus, error)
-	group  string
-	epoch  uint64
-	mayRun func() bool
-	dir    volumesDir
-	given  bool // the node has been given access to the directory
+	askNode       func(ctx context.Context, group string, o api.StorageOrder) (api.StorageStatus, error)
+	group         string
+	epoch         uint64
+	mayRun        func() bool
+	dir           volumesDir
+	nodeHasAccess bool // the node has been given access to the directory
 	// hangs means that the volumes' disk has been stalled for longer than timeout.
 	hangs   atomic.Bool
 	timeout time.Duration
@@ -42,7 +42,7 @@ type volumes struct {
 func (r *Runner) volumes(g *group, spec *config.GroupResource) *volumes {
 	name := g.order.Spec.Name
 	return &volumes{
-		node:    r.cfg.Storage,
+		askNode: r.cfg.Storage,
 		group:   name,
 		epoch:   g.order.Epoch,
 		mayRun:  g.mayRun,
@@ -54,7 +54,7 @@ func (r *Runner) volumes(g *group, spec *config.GroupResource) *volumes {
 // send sends the node an order, or only asks for the status if want is empty. It returns an error
 // if the node does not respond.
 func (v *volumes) send(ctx context.Context, want api.StorageState) (api.StorageStatus, error) {
-	status, err := v.node(ctx, v.group, api.StorageOrder{Want: want, At: now(), Dir: v.dir.bindPath, Epoch: v.epoch})
+	status, err := v.askNode(ctx, v.group, api.StorageOrder{Want: want, At: now(), Dir: v.dir.bindPath, Epoch: v.epoch})
 	// A node that is not running has no stall to report, which clears the flag. Any other error
 	// says nothing about the disk.
 	if err == nil || noNode(err) {
@@ -78,7 +78,7 @@ func (v *volumes) sendUntil(
 		case ctx.Err() == nil:
 			why = err
 		}
-		wait.Pause(ctx, volumesRetry)
+		wait.Pause(ctx, volumesRetryDelay)
 	}
 	return api.StorageStatus{}, why
 }
@@ -103,7 +103,7 @@ func (v *volumes) start(ctx context.Context) error {
 	if err := v.dir.give(ctx, status.UID, status.GID); err != nil {
 		return err
 	}
-	v.given = true
+	v.nodeHasAccess = true
 
 	openedOrFailed := func(status api.StorageStatus, _ error) bool {
 		return status.State == api.StorageOpen || status.Problem != ""
@@ -118,7 +118,7 @@ func (v *volumes) start(ctx context.Context) error {
 // stop succeeds only once the node has closed its files. Otherwise the agent that unmounts the file
 // system would kill the node, along with all of its other volumes.
 func (v *volumes) stop(ctx context.Context) error {
-	v.given = false
+	v.nodeHasAccess = false
 
 	closed := func(status api.StorageStatus, err error) bool {
 		return status.State == api.StorageClosed || noNode(err)
@@ -133,22 +133,22 @@ func (v *volumes) check(ctx context.Context) (condition, error) {
 	// While the volumes should be open, the order is repeated for a node that has restarted.
 	// Otherwise this only asks for the status.
 	var want api.StorageState
-	if v.given && v.mayRun() {
+	if v.nodeHasAccess && v.mayRun() {
 		want = api.StorageOpen
 	}
 
 	status, err := v.send(ctx, want)
 	switch {
-	case v.given && status.Problem != "":
+	case v.nodeHasAccess && status.Problem != "":
 		return failing, errors.New(status.Problem)
-	case v.given:
+	case v.nodeHasAccess:
 		// A restarted node reopens the volumes. While the node is down, the group's lease is not
 		// renewed.
 		return up, nil
 	case err != nil && !noNode(err):
 		return failing, err
 	case status.State == api.StorageOpen:
-		v.given = v.mayRun() // the volumes were opened at the request of an earlier runner process
+		v.nodeHasAccess = v.mayRun() // the volumes were opened at the request of an earlier runner process
 		return up, nil
 	case err == nil && status.State != api.StorageClosed:
 		return up, fmt.Errorf("the volumes are %s", status.State)

@@ -154,8 +154,9 @@ func (f *volumesDir) mark() error {
 	return errors.Join(dirErr, parentErr)
 }
 
-// inTransit is the mode that marks the directory while the ownership of its files is being changed.
-const inTransit = 0o500
+// inTransitMode is the mode that marks the directory while the ownership of its files is being
+// changed.
+const inTransitMode = 0o500
 
 // chownAll changes the owner of everything in the directory, because the service user may have a
 // different UID on each machine. If the directory itself already has the right owner, so do its
@@ -178,7 +179,7 @@ func (f *volumesDir) chownAll(ctx context.Context, uid, gid int) error {
 	if err := unix.Fstat(int(top.Fd()), &before); err != nil {
 		return err
 	}
-	interrupted := before.Mode&0o777 == inTransit
+	interrupted := before.Mode&0o777 == inTransitMode
 	if int(before.Uid) == uid && !interrupted {
 		return nil
 	}
@@ -190,20 +191,20 @@ func (f *volumesDir) chownAll(ctx context.Context, uid, gid int) error {
 	}
 
 	// The mark is made durable first, so that a change that a crash interrupts is repeated.
-	chmodErr := top.Chmod(inTransit)
+	chmodErr := top.Chmod(inTransitMode)
 	syncErr := top.Sync()
 	if err := errors.Join(chmodErr, syncErr); err != nil {
 		return err
 	}
 
-	change := ownerChange{root: root, from: before.Uid, uid: uid, gid: gid, names: map[uint64][]string{}}
+	change := ownerChange{root: root, formerUID: before.Uid, uid: uid, gid: gid, pendingLinks: map[uint64][]string{}}
 	changeErr := change.giveAll(ctx)
 	syncErr = unix.Syncfs(int(top.Fd()))
 	if err := errors.Join(changeErr, syncErr); err != nil {
 		return err
 	}
 
-	for _, names := range change.names {
+	for _, names := range change.pendingLinks {
 		f.log.Warn("not changing the owner of a file that has a hard link outside the volumes directory",
 			"directory", f.path, "file", names[0])
 	}
@@ -211,15 +212,16 @@ func (f *volumesDir) chownAll(ctx context.Context, uid, gid int) error {
 	if err := top.Chown(uid, gid); err != nil {
 		return err
 	}
-	return top.Chmod(0o700) // removes the inTransit mark
+	return top.Chmod(0o700) // removes the inTransitMode mark
 }
 
 // ownerChange changes the owner of the files in a directory.
 type ownerChange struct {
-	root     *os.Root
-	from     uint32 // the directory's previous owner
-	uid, gid int
-	names    map[uint64][]string // by inode, the names seen so far of files whose hard links have not all been found
+	root      *os.Root
+	formerUID uint32 // the directory's previous owner
+	uid, gid  int
+	// by inode, the names seen so far of files whose hard links have not all been found
+	pendingLinks map[uint64][]string
 }
 
 // giveAll changes the owner of the directory's contents.
@@ -258,16 +260,16 @@ func (c *ownerChange) give(name string) error {
 		return &os.PathError{Op: "stat", Path: name, Err: err}
 	}
 
-	ofFormerOwner := stat.Uid == c.from && stat.Uid != 0
+	ofFormerOwner := stat.Uid == c.formerUID && stat.Uid != 0
 	ours := int(stat.Uid) == c.uid || ofFormerOwner
 	isDir := stat.Mode&unix.S_IFMT == unix.S_IFDIR
 	if !ours && !isDir {
 		// Another user's file is changed only once all its names have been found in the directory.
-		c.names[stat.Ino] = append(c.names[stat.Ino], name)
-		if len(c.names[stat.Ino]) < int(stat.Nlink) {
+		c.pendingLinks[stat.Ino] = append(c.pendingLinks[stat.Ino], name)
+		if len(c.pendingLinks[stat.Ino]) < int(stat.Nlink) {
 			return nil
 		}
-		delete(c.names, stat.Ino)
+		delete(c.pendingLinks, stat.Ino)
 	}
 
 	if err := unix.Fchownat(fd, "", c.uid, c.gid, unix.AT_EMPTY_PATH); err != nil {

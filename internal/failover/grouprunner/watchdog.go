@@ -34,12 +34,12 @@ var ErrNoWatchdog = errors.New("no watchdog device was found; load the kernel's 
 
 // device is a kernel watchdog (Documentation/watchdog/watchdog-api.rst).
 type device struct {
-	file  *os.File
-	after time.Duration
-	// timeout is the device's current timeout, which includes a respite. fixed means that the
-	// device cannot be given a respite.
-	timeout time.Duration
-	fixed   bool
+	file          *os.File
+	normalTimeout time.Duration
+	// currentTimeout is the device's current timeout, which includes a respite. timeoutIsFixed
+	// means that the device cannot be given a respite.
+	currentTimeout time.Duration
+	timeoutIsFixed bool
 }
 
 // OpenWatchdog arms a kernel watchdog.
@@ -78,8 +78,8 @@ func OpenWatchdog(path string) (Watchdog, error) {
 		return nil, errors.Join(fmt.Errorf("read the timeout of watchdog %s: %w", path, err), disarmErr)
 	}
 
-	watchdog.after = time.Duration(seconds) * time.Second
-	watchdog.timeout = watchdog.after
+	watchdog.normalTimeout = time.Duration(seconds) * time.Second
+	watchdog.currentTimeout = watchdog.normalTimeout
 	return watchdog, nil
 }
 
@@ -107,27 +107,28 @@ func (d *device) ResetNow() error {
 // Feed implements Watchdog. It grants the respite by changing the device's timeout. A device that
 // refuses that once keeps its normal timeout from then on.
 func (d *device) Feed(respite time.Duration) error {
-	want := d.after + respite.Truncate(time.Second)
-	if d.fixed {
-		want = d.after
+	want := d.normalTimeout + respite.Truncate(time.Second)
+	if d.timeoutIsFixed {
+		want = d.normalTimeout
 	}
 
 	accepted := true
-	if want != d.timeout {
+	if want != d.currentTimeout {
 		err := d.setTimeout(want)
-		accepted = err == nil && d.timeout == want
+		accepted = err == nil && d.currentTimeout == want
 	}
 
 	var refused error
 	if !accepted {
-		d.fixed = true
+		d.timeoutIsFixed = true
 		refused = fmt.Errorf("the device does not accept a timeout of %v, so a stall of %v resets this machine "+
-			"regardless of the hold time", want, d.after)
+			"regardless of the hold time", want, d.normalTimeout)
 
 		// A device with a longer timeout than the other nodes assume must not be fed.
-		err := d.setTimeout(d.after)
-		if d.timeout > d.after {
-			return errors.Join(fmt.Errorf("the device's timeout is %v instead of %v", d.timeout, d.after), err)
+		err := d.setTimeout(d.normalTimeout)
+		if d.currentTimeout > d.normalTimeout {
+			return errors.Join(fmt.Errorf("the device's timeout is %v instead of %v",
+				d.currentTimeout, d.normalTimeout), err)
 		}
 	}
 
@@ -141,18 +142,18 @@ func (d *device) setTimeout(timeout time.Duration) error {
 	if err := unix.IoctlSetPointerInt(fd, unix.WDIOC_SETTIMEOUT, int(timeout/time.Second)); err != nil {
 		return fmt.Errorf("set the timeout: %w", err)
 	}
-	d.timeout = timeout // in case it cannot be read back
+	d.currentTimeout = timeout // in case it cannot be read back
 
 	seconds, err := unix.IoctlGetInt(fd, unix.WDIOC_GETTIMEOUT)
 	if err != nil {
 		return fmt.Errorf("read the timeout: %w", err)
 	}
-	d.timeout = time.Duration(seconds) * time.Second
+	d.currentTimeout = time.Duration(seconds) * time.Second
 	return nil
 }
 
 // After implements Watchdog.
-func (d *device) After() time.Duration { return d.after }
+func (d *device) After() time.Duration { return d.normalTimeout }
 
 // Disarm implements Watchdog.
 func (d *device) Disarm() error {

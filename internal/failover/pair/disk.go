@@ -42,6 +42,6 @@ func (n *Node) updateBlocking(view *View, members *survey) {
 // Dispensable reports whether the other node could continue without this one. It does not call any
 // member.
 func (n *Node) Dispensable(view *View) bool {
-	responding := view.Now-n.lastContact <= view.silence()
+	responding := view.Now-n.lastContact <= view.silenceLimit()
 	return !view.Device.IsZero() && n.lastResponse.Fit && responding
 }

@@ -54,15 +54,16 @@ const (
 	stallThreshold = 2 * time.Second
 )
 
-// silence returns how long the other node must be unresponsive before it is considered lost.
-func (v *View) silence() time.Duration { return v.Hold / 2 }
+// silenceLimit returns how long the other node must be unresponsive before it is considered lost.
+func (v *View) silenceLimit() time.Duration { return v.Hold / 2 }
 
 // Reason explains why a node continued alone.
 type Reason uint8
 
-// The values of Reason. 0 means that the node has not continued alone.
+// The values of Reason. NoReason means that the node has not continued alone.
 const (
-	TurnedOff Reason = iota + 1
+	NoReason Reason = iota
+	TurnedOff
 	LockedOut
 	Left
 	Confirmed
@@ -79,10 +80,10 @@ type Node struct {
 	disk            Disk
 	vouchersResetAt time.Duration
 
-	// other is the incarnation of the other node that was last given vouchers. otherSeenAt is when
-	// that incarnation was first seen.
-	other       string
-	otherSeenAt time.Duration
+	// otherIncarnation is the incarnation of the other node that was last given vouchers.
+	// otherSeenAt is when that incarnation was first seen.
+	otherIncarnation string
+	otherSeenAt      time.Duration
 	// lastContact is the time of the other node's last question or response, and lastResponse is
 	// its last response.
 	lastContact  time.Duration
@@ -93,9 +94,10 @@ type Node struct {
 	lastReportAt, awakeSince time.Duration
 	problem                  string
 
-	// order is the ID of the fencing order in progress, if any, and orders counts those issued.
-	order              string
-	orders             int
+	// orderID is the ID of the fencing order in progress, if any, and ordersIssued counts those
+	// issued.
+	orderID            string
+	ordersIssued       int
 	orderedAt, retryAt time.Duration
 	// offSince is the time at which the other machine was confirmed to be off, or 0 if there has
 	// been contact since.
@@ -105,6 +107,21 @@ type Node struct {
 	blockingSince time.Duration
 }
 
+// isFencing reports whether a fencing order is in progress.
+func (n *Node) isFencing() bool {
+	return n.orderID != ""
+}
+
+// otherIsOff reports whether the other machine was confirmed to be off since the last contact.
+func (n *Node) otherIsOff() bool {
+	return n.offSince != 0
+}
+
+// diskIsBlocking reports whether only this node's disk holds up the pair.
+func (n *Node) diskIsBlocking() bool {
+	return n.blockingSince != 0
+}
+
 // New returns a node that has just started. incarnation must be unique.
 func New(incarnation string, now time.Duration) *Node {
 	return &Node{incarnation: incarnation, lastContact: now}
@@ -112,13 +129,13 @@ func New(incarnation string, now time.Duration) *Node {
 
 // survey holds the status of a node's members.
 type survey struct {
-	status map[uint32]core.PairStatus
-	groups map[core.PairState][]uint32 // group IDs by state, sorted
-	silent time.Duration               // the time since any contact with the other node
+	status    map[uint32]core.PairStatus
+	groups    map[core.PairState][]uint32 // group IDs by state, sorted
+	silentFor time.Duration               // the time since any contact with the other node
 }
 
-// own returns this node's state in the cluster's Raft group.
-func (s *survey) own() core.PairState { return s.status[cluster.OwnGroup].State }
+// clusterGroupState returns this node's state in the cluster's Raft group.
+func (s *survey) clusterGroupState() core.PairState { return s.status[cluster.OwnGroup].State }
 
 // paired returns the groups in which this node has not continued alone.
 func (s *survey) paired() []uint32 {
@@ -133,22 +150,22 @@ func (n *Node) poll(view *View) *survey {
 	}
 
 	members := &survey{
-		status: map[uint32]core.PairStatus{},
-		groups: map[core.PairState][]uint32{},
-		silent: view.Now - n.lastContact,
+		status:    map[uint32]core.PairStatus{},
+		groups:    map[core.PairState][]uint32{},
+		silentFor: view.Now - n.lastContact,
 	}
 	for _, id := range slices.Sorted(maps.Keys(view.Members)) {
 		status := view.Members[id].PairStatus()
 		members.status[id] = status
 		members.groups[status.State] = append(members.groups[status.State], id)
-		members.silent = min(members.silent, status.SilentFor)
+		members.silentFor = min(members.silentFor, status.SilentFor)
 	}
 
 	// Contact voids an earlier fencing order, because the other node may have received new
 	// vouchers.
-	heardAt := view.Now - members.silent
+	heardAt := view.Now - members.silentFor
 	if heardAt >= n.orderedAt {
-		n.order = ""
+		n.orderID = ""
 	}
 	if heardAt >= n.offSince {
 		n.offSince = 0
@@ -161,7 +178,7 @@ func (n *Node) poll(view *View) *survey {
 // dropVouchers discards all vouchers, including those in flight.
 func (n *Node) dropVouchers(view *View) {
 	n.vouchersResetAt = view.Now
-	n.order = ""
+	n.orderID = ""
 	for _, member := range view.Members {
 		member.RevokeVouchers()
 	}
@@ -174,8 +191,8 @@ func (n *Node) Question() Question { return Question{Incarnation: n.incarnation}
 func (n *Node) Answer(view *View, question Question) Response {
 	n.lastContact = view.Now
 	members := n.poll(view)
-	if question.Incarnation != n.other {
-		n.other = question.Incarnation
+	if question.Incarnation != n.otherIncarnation {
+		n.otherIncarnation = question.Incarnation
 		n.otherSeenAt = view.Now
 	}
 
@@ -197,7 +214,7 @@ func (n *Node) Answer(view *View, question Question) Response {
 }
 
 // HandleResponse processes the response to a question. asked is the time at which the question was
-// sent. It returns Left if this node has continued alone as a result, and otherwise 0.
+// sent. It returns Left if this node has continued alone as a result, and otherwise NoReason.
 func (n *Node) HandleResponse(view *View, asked time.Duration, response Response) (reason Reason) {
 	n.lastContact = view.Now
 	n.lastResponse = response
@@ -216,12 +233,12 @@ func (n *Node) HandleResponse(view *View, asked time.Duration, response Response
 	agreeOnFencing := !view.Device.IsZero() && response.Devices == n.devices && n.sameDisk(view)
 	vouchersDropped := asked <= n.vouchersResetAt
 	if !agreeOnFencing || vouchersDropped {
-		return 0
+		return NoReason
 	}
 
 	// A leave notice may arrive so late that its sender has restarted and received new vouchers.
 	// Such a notice must be ignored.
-	current := response.Incarnation == n.other && asked > n.otherSeenAt
+	current := response.Incarnation == n.otherIncarnation && asked > n.otherSeenAt
 	left := response.Leaving && !n.leaving && current
 
 	for _, id := range slices.Sorted(maps.Keys(response.Vouchers)) {
@@ -264,35 +281,35 @@ func (n *Node) HandleReport(view *View, report Report) (order Order, reason Reas
 	members := n.poll(view)
 	order.Device = view.Device
 	if !n.mayFence(view, members) {
-		n.order = ""
-		return order, 0
+		n.orderID = ""
+		return order, NoReason
 	}
 
 	// No leader can renew the groups' leases now. Keeping them is safe, because the other node must
 	// fence this one before it starts them.
-	if members.own() == core.PairReady && members.silent > failover.Leaderless(view.Lease) {
+	if members.clusterGroupState() == core.PairReady && members.silentFor > failover.Leaderless(view.Lease) {
 		order.Keep = view.Hold
 	}
 
-	obeyed := n.order != "" && report.Order == n.order
-	mayOrder := n.order == "" && view.Now >= n.retryAt
-	silentWhileAwake := min(members.silent, view.Now-n.awakeSince)
+	obeyed := n.isFencing() && report.Order == n.orderID
+	mayOrder := !n.isFencing() && view.Now >= n.retryAt
+	silentWhileAwake := min(members.silentFor, view.Now-n.awakeSince)
 	switch {
 	case obeyed && report.Done && view.Device.PowersOff():
 		reason = n.continueAlone(view, members, TurnedOff)
 	case obeyed && report.Done:
 		reason = n.continueAlone(view, members, LockedOut)
 	case obeyed: // but fencing failed
-		n.order = ""
+		n.orderID = ""
 		n.retryAt = view.Now + retryInterval
-	case mayOrder && silentWhileAwake > timeout(view, members, report.Off):
-		n.orders++
-		n.order = fmt.Sprintf("%s-%d", n.incarnation, n.orders)
+	case mayOrder && silentWhileAwake > fencingDelay(view, members, report.Off):
+		n.ordersIssued++
+		n.orderID = fmt.Sprintf("%s-%d", n.incarnation, n.ordersIssued)
 		n.orderedAt = view.Now
 	}
 
-	order.Fence = n.order
-	order.StayOff = report.Off && reason == 0
+	order.Fence = n.orderID
+	order.StayOff = report.Off && reason == NoReason
 	return order, reason
 }
 
@@ -301,18 +318,18 @@ func (n *Node) mayFence(view *View, members *survey) bool {
 	if view.Device.IsZero() || n.leaving {
 		return false
 	}
-	if own := members.own(); own == core.PairBehind || own == core.PairWaits {
+	if own := members.clusterGroupState(); own == core.PairBehind || own == core.PairWaits {
 		return false
 	}
 	return len(members.groups[core.PairReady]) > 0
 }
 
-// timeout returns how long this node waits before it fences. If both nodes are alive, the better
-// node should win. The criteria, in order, are having all data, being able to serve clients, and
-// currently serving them. There is no extra delay if the other machine is off.
-func timeout(view *View, members *survey, off bool) time.Duration {
+// fencingDelay returns how long this node waits before it fences. If both nodes are alive, the
+// better node should win. The criteria, in order, are having all data, being able to serve clients,
+// and currently serving them. There is no extra delay if the other machine is off.
+func fencingDelay(view *View, members *survey, off bool) time.Duration {
 	if off {
-		return view.silence()
+		return view.silenceLimit()
 	}
 
 	// A worse node waits for more turns. Each criterion costs more than all later ones together.
@@ -329,14 +346,14 @@ func timeout(view *View, members *survey, off bool) time.Duration {
 	}
 
 	if view.Device.PowersOff() {
-		return view.silence() + view.Extension + turns*powerDelay
+		return view.silenceLimit() + view.Extension + turns*powerDelay
 	}
-	return view.silence() + view.Extension + turns*diskDelay
+	return view.silenceLimit() + view.Extension + turns*diskDelay
 }
 
 // continueAlone makes every member that is ready continue alone.
 func (n *Node) continueAlone(view *View, members *survey, why Reason) Reason {
-	n.order = ""
+	n.orderID = ""
 	// A machine that is locked out of the disk keeps running.
 	if why != LockedOut {
 		n.offSince = view.Now
@@ -361,9 +378,9 @@ func (n *Node) Confirm(view *View) error {
 	members := n.poll(view)
 	ready := len(members.groups[core.PairReady]) > 0
 	switch {
-	case members.silent <= view.silence():
+	case members.silentFor <= view.silenceLimit():
 		return ErrResponding
-	case members.own() == core.PairBehind || n.leaving:
+	case members.clusterGroupState() == core.PairBehind || n.leaving:
 		return ErrBehind
 	case ready && view.Device.IsZero():
 		return ErrBehind // without a device, no vouchers are redeemed
@@ -412,15 +429,15 @@ func (n *Node) Status(view *View) Status {
 		Behind:   members.groups[core.PairBehind],
 		Alone:    members.groups[core.PairAlone],
 		Waits:    members.groups[core.PairWaits],
-		Lost:     members.silent > view.silence(),
-		Off:      n.offSince != 0,
+		Lost:     members.silentFor > view.silenceLimit(),
+		Off:      n.otherIsOff(),
 		Problem:  n.problem,
-		Blocking: n.blockingSince != 0 && view.Now-n.blockingSince > view.DiskTimeout(),
+		Blocking: n.diskIsBlocking() && view.Now-n.blockingSince > view.DiskTimeout(),
 		Vouches:  !slices.ContainsFunc(members.paired(), lacksVoucher),
 	}
 
 	if status.Lost && n.mayFence(view, members) {
-		status.FencingFor = members.silent
+		status.FencingFor = members.silentFor
 	}
 	if !status.Lost {
 		for _, id := range slices.Concat(status.Alone, status.Waits) {

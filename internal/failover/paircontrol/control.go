@@ -145,7 +145,7 @@ func (c *Controller) view(state *cluster.State, other *cluster.Node) *pair.View 
 }
 
 // decide calls decision with the current view, and publishes the resulting status. decision returns
-// why this node has continued alone, or 0 if it has not.
+// why this node has continued alone, or pair.NoReason.
 func (c *Controller) decide(decision func(view *pair.View) pair.Reason) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -167,7 +167,7 @@ func (c *Controller) decide(decision func(view *pair.View) pair.Reason) {
 		c.cfg.Off(0) // the other node is back
 	}
 
-	if reason == 0 || other == nil {
+	if reason == pair.NoReason || other == nil {
 		return
 	}
 	if status.Off {
@@ -208,7 +208,7 @@ func (c *Controller) Run(ctx context.Context) {
 					member.Resume()
 				}
 			}
-			return 0
+			return pair.NoReason
 		})
 
 		if c.status.Load().Blocking {
@@ -263,7 +263,7 @@ func (c *Controller) Routes() []apiserver.Route {
 func (c *Controller) Answer(question pair.Question) (response pair.Response) {
 	c.decide(func(view *pair.View) pair.Reason {
 		response = c.node.Answer(view, question)
-		return 0
+		return pair.NoReason
 	})
 	if response.Leaving {
 		wait.Notify(c.leaveNotices)
@@ -298,7 +298,7 @@ func (c *Controller) ConfirmOff(name string) (api.OffResult, error) {
 	var err error
 	c.decide(func(view *pair.View) pair.Reason {
 		if err = c.node.Confirm(view); err != nil {
-			return 0
+			return pair.NoReason
 		}
 		return pair.Confirmed
 	})
@@ -323,7 +323,7 @@ func (c *Controller) Leave() {
 	// an entry. This polls, because it concerns all groups at once, and a commit sends no signal.
 	deadline := c.now() + leaveTimeout
 	for c.now() < deadline {
-		c.decide(func(*pair.View) pair.Reason { return 0 }) // only refreshes the status
+		c.decide(func(*pair.View) pair.Reason { return pair.NoReason }) // only refreshes the status
 		if c.status.Load().Vouches {
 			break
 		}
@@ -334,7 +334,7 @@ func (c *Controller) Leave() {
 	c.cfg.Mute()
 	c.decide(func(*pair.View) pair.Reason {
 		c.node.Leave()
-		return 0
+		return pair.NoReason
 	})
 
 	// Two notices are needed, because only a second question shows that the first response arrived.

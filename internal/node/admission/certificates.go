@@ -42,9 +42,8 @@ func (o *Service) NodeCertificate(ctx context.Context, number uint64, request st
 			"only nodes of the cluster can renew a node's certificate")
 	}
 
-	// A witness has no cluster key, and so cannot sign.
-	if o.id.ClusterKey == nil {
-		return o.askDataNode(ctx, func(c *peerapi.Client) (api.CertificateResult, error) {
+	if o.isWitness() {
+		return o.askDataNode(func(c *peerapi.Client) (api.CertificateResult, error) {
 			return peerapi.OpRenew.Call(ctx, c.Conn, request)
 		})
 	}
@@ -68,8 +67,8 @@ func (o *Service) AdminCertificate(
 		return api.CertificateResult{}, api.Errorf(http.StatusBadRequest,
 			"a certificate's lifetime must be positive and at most %v", maxAdminLifetime)
 	}
-	if o.id.ClusterKey == nil {
-		// This node is a witness. May returns the usual refusal, with its advice.
+	if o.isWitness() {
+		// May returns the usual refusal, with its advice.
 		return api.CertificateResult{}, cluster.PartyWitness.May(right.Certify)
 	}
 
@@ -147,7 +146,7 @@ func (o *Service) certificate(pem []byte) (api.CertificateResult, error) {
 // askDataNode forwards a request that a witness cannot handle. It tries the data nodes in turn
 // until one succeeds.
 func (o *Service) askDataNode(
-	ctx context.Context, ask func(c *peerapi.Client) (api.CertificateResult, error),
+	ask func(c *peerapi.Client) (api.CertificateResult, error),
 ) (api.CertificateResult, error) {
 	errs := []error{
 		api.Errorf(http.StatusServiceUnavailable, "no data node is responding, and a witness cannot sign certificates"),

@@ -49,6 +49,11 @@ type Service struct {
 	now     func() time.Time   // the wall clock
 }
 
+// isWitness reports whether this node is a witness, which has no cluster key and so cannot sign.
+func (o *Service) isWitness() bool {
+	return o.id.ClusterKey == nil
+}
+
 // New returns the join service of the node with the given identity. now reads the wall clock.
 func New(c Cluster, id *identity.Identity, now func() time.Time) *Service {
 	return &Service{cluster: c, id: id, now: now}
@@ -70,7 +75,7 @@ func (o *Service) Admit(ctx context.Context, request *join.Request) (*join.Respo
 	}
 
 	// A witness cannot sign certificates, so it redirects the machine to the data nodes.
-	if o.id.ClusterKey == nil {
+	if o.isWitness() {
 		resp := &join.Response{}
 		for i := range state.Nodes {
 			if state.Nodes[i].Role == cluster.RoleData {

@@ -28,17 +28,18 @@ var (
 
 // Disk is the storage of a directory.
 type Disk struct {
-	device   string // its directory in sysfs
-	declared bool
+	sysfsDir          string // its directory in sysfs
+	declaredEncrypted bool
 }
 
 // Find returns the storage of a directory. sys is where sysfs is mounted, or "" for /sys. declared
 // means that the administrator vouches for it.
 func Find(sys, dir string, declared bool) Disk {
-	disk := Disk{declared: declared}
+	disk := Disk{declaredEncrypted: declared}
 	var stat unix.Stat_t
 	if err := unix.Stat(dir, &stat); err == nil {
-		disk.device = fmt.Sprintf("%s/dev/block/%d:%d", cmp.Or(sys, "/sys"), unix.Major(stat.Dev), unix.Minor(stat.Dev))
+		disk.sysfsDir = fmt.Sprintf("%s/dev/block/%d:%d",
+			cmp.Or(sys, "/sys"), unix.Major(stat.Dev), unix.Minor(stat.Dev))
 	}
 	return disk
 }
@@ -47,10 +48,10 @@ func Find(sys, dir string, declared bool) Disk {
 // mounted, as when LVM moves it.
 func (d Disk) Encrypted() string {
 	found := config.EncryptedUnknown
-	if d.device != "" {
-		found = examine(d.device)
+	if d.sysfsDir != "" {
+		found = examine(d.sysfsDir)
 	}
-	if d.declared && found != config.EncryptedYes {
+	if d.declaredEncrypted && found != config.EncryptedYes {
 		return config.EncryptedDeclared
 	}
 	return found

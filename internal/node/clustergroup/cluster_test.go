@@ -206,7 +206,7 @@ func TestOutcomeIsUnknown(t *testing.T) {
 		cmd := token("lost")
 		cmd.ID = "in flight"
 		n.commands.begin(cmd.ID)
-		time.AfterFunc(time.Second, func() { n.event(core.Event{Kind: core.LeaderLost}) })
+		time.AfterFunc(time.Second, func() { n.handleRaftEvent(core.Event{Kind: core.LeaderLost}) })
 
 		ctx, cancel := context.WithTimeout(t.Context(), LeaderTimeout)
 		defer cancel()

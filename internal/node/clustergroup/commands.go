@@ -16,17 +16,17 @@ const commandsKept = 1024
 // next leader: a new leader applies all surviving entries before it starts leading, so it
 // recognizes a duplicate. The zero value is ready to use.
 type commands struct {
-	mu     sync.Mutex
-	byID   map[string]*command
-	recent []string // IDs of applied commands, oldest first
+	mu         sync.Mutex
+	byID       map[string]*command
+	appliedIDs []string // IDs of applied commands, oldest first
 }
 
-// command is a tracked command. Once done is closed, the known field indicates whether result is
+// command is a tracked command. Once done is closed, hasResult indicates whether result is
 // valid; if it is false, this node does not know the outcome.
 type command struct {
-	done   chan struct{}
-	known  bool
-	result cluster.Result
+	done      chan struct{}
+	hasResult bool
+	result    cluster.Result
 }
 
 // begin returns the command with the given ID, and whether the caller must propose it.
@@ -63,13 +63,13 @@ func (c *commands) applied(id string, result cluster.Result, known bool) {
 	}
 
 	cmd.result = result
-	cmd.known = known
+	cmd.hasResult = known
 	close(cmd.done)
 
-	c.recent = append(c.recent, id)
-	if len(c.recent) > commandsKept {
-		delete(c.byID, c.recent[0])
-		c.recent = c.recent[1:]
+	c.appliedIDs = append(c.appliedIDs, id)
+	if len(c.appliedIDs) > commandsKept {
+		delete(c.byID, c.appliedIDs[0])
+		c.appliedIDs = c.appliedIDs[1:]
 	}
 }
 

@@ -18,14 +18,14 @@ func TestCommandsTakeEffectOnce(t *testing.T) {
 
 	table.abandon()
 	<-cmd.done
-	if cmd.known {
+	if cmd.hasResult {
 		t.Error("a command whose leader was lost has a result")
 	}
 
 	table.applied("x", cluster.Result{Index: 7}, true /* known */) // by another leader
 	cmd, first = table.begin("x")
 	<-cmd.done
-	if first || !cmd.known || cmd.result.Index != 7 {
+	if first || !cmd.hasResult || cmd.result.Index != 7 {
 		t.Errorf("at the next leader: got first %v and %+v, want false and a known result with index 7", first, cmd)
 	}
 
@@ -37,8 +37,8 @@ func TestCommandsTakeEffectOnce(t *testing.T) {
 	for i := range 3 * commandsKept {
 		table.applied(fmt.Sprint(i), cluster.Result{}, true /* known */)
 	}
-	if len(table.byID) != commandsKept || len(table.recent) != commandsKept {
+	if len(table.byID) != commandsKept || len(table.appliedIDs) != commandsKept {
 		t.Errorf("%d results are kept by ID and %d in order, want %d each",
-			len(table.byID), len(table.recent), commandsKept)
+			len(table.byID), len(table.appliedIDs), commandsKept)
 	}
 }

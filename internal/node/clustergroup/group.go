@@ -173,7 +173,7 @@ func (g *Member) Join(network *transport.Transport, hints join.Hints) error {
 		Seed:            g.cfg.Clock.Random(),
 		Ticks:           g.cfg.Ticks,
 		Applied:         g.applied,
-		Event:           g.event,
+		Event:           g.handleRaftEvent,
 		Fatal:           g.waiter.Fail,
 		Logger:          g.cfg.Log.With("raft", "cluster"),
 		Name:            func(member transport.MemberID) string { return g.State().NodeName(member.Node()) },
@@ -280,8 +280,8 @@ func (g *Member) HandOver(ctx context.Context) {
 	}
 }
 
-// event handles Raft events of the cluster's group.
-func (g *Member) event(raftEvent core.Event) {
+// handleRaftEvent handles Raft events of the cluster's group.
+func (g *Member) handleRaftEvent(raftEvent core.Event) {
 	switch raftEvent.Kind {
 	case core.LeaderReady:
 		g.succession.Store(raftEvent.Succession)
@@ -340,7 +340,7 @@ func (g *Member) Propose(ctx context.Context, cmd cluster.Command) (cluster.Resu
 
 	select {
 	case <-tracked.done:
-		if !tracked.known {
+		if !tracked.hasResult {
 			return cluster.Result{}, ErrUnknownOutcome
 		}
 		return tracked.result, nil
@@ -454,10 +454,10 @@ func (g *Member) forward(ctx context.Context, requester string, cmd cluster.Comm
 
 	// A leader that hangs or has lost its power never closes the connection, so the request is
 	// canceled as soon as another node leads.
-	known := g.Leader()
+	leaderAtStart := g.Leader()
 	replaced := func() bool {
 		current := g.Leader()
-		return current != 0 && current != known && current != leader
+		return current != 0 && current != leaderAtStart && current != leader
 	}
 	asking, stop := context.WithCancel(ctx)
 	defer stop()

@@ -80,7 +80,7 @@ func (p *Ports) Serve(ctx context.Context, port uint16, proxyConfig forward.Prox
 	setting := "node port " + strconv.Itoa(int(port))
 	defer p.cfg.Problems.Forget(setting)
 
-	for ; ctx.Err() == nil; wait.Pause(ctx, wait.UntilBeat(addressesCheck)) {
+	for ; ctx.Err() == nil; wait.Pause(ctx, wait.UntilBeat(addressCheckInterval)) {
 		volume := p.cfg.State().VolumeByID(uint32(proxyConfig.Volume))
 		if volume == nil {
 			continue // it is being deleted
@@ -113,8 +113,9 @@ func (p *Ports) Serve(ctx context.Context, port uint16, proxyConfig forward.Prox
 	}
 }
 
-// addressesCheck is how often the node checks whether the machine or the volume has new addresses.
-const addressesCheck = 10 * time.Second
+// addressCheckInterval is how often the node checks whether the machine or the volume has new
+// addresses.
+const addressCheckInterval = 10 * time.Second
 
 // Addrs returns the addresses at which this node opens a volume's node port. The node cannot use a
 // wildcard listener, which would conflict with the listeners on floating addresses.
@@ -133,17 +134,17 @@ func (p *Ports) Addrs(ctx context.Context, spec *config.VolumeSpec) []netip.Addr
 		// Debian maps a machine's own name to 127.0.1.1, where no client can connect.
 		peer = slices.DeleteFunc(peer, netip.Addr.IsLoopback)
 	}
-	return choose(own, peer, spec, p.cfg.State().HasFloatingAddress)
+	return chooseListenAddrs(own, peer, spec, p.cfg.State().HasFloatingAddress)
 }
 
 // lookupTimeout bounds the lookup of the node's own name.
 const lookupTimeout = time.Second
 
-// choose selects the listen addresses from the machine's own addresses. It picks the node's peer
-// addresses and one address in each of the volume's networks. If the machine has none of the peer
-// addresses, as behind NAT or a Kubernetes Service, it picks all fixed addresses, because clients
-// may arrive at any of them.
-func choose(
+// chooseListenAddrs selects the listen addresses from the machine's own addresses. It picks the
+// node's peer addresses and one address in each of the volume's networks. If the machine has none
+// of the peer addresses, as behind NAT or a Kubernetes Service, it picks all fixed addresses,
+// because clients may arrive at any of them.
+func chooseListenAddrs(
 	own []netip.Prefix, peer []netip.Addr, spec *config.VolumeSpec, isFloating func(netip.Addr) bool,
 ) []netip.Addr {
 	var chosen, fixed []netip.Addr
@@ -181,13 +182,13 @@ func (p *Ports) listen(ctx context.Context, volume uint64, addr netip.AddrPort, 
 	setting := "node port " + addr.String()
 	defer p.cfg.Problems.Forget(setting)
 
-	for ; ctx.Err() == nil; wait.Pause(ctx, listenRetry) {
+	for ; ctx.Err() == nil; wait.Pause(ctx, listenRetryDelay) {
 		listener, err := platform.Listen(ctx, "tcp", addr.String())
 		if err == nil {
 			p.cfg.Problems.Forget(setting)
-			p.count(volume, 1)
+			p.addListenerCount(volume, 1)
 			err = proxy.Serve(ctx, listener)
-			p.count(volume, -1)
+			p.addListenerCount(volume, -1)
 		}
 
 		if errors.Is(err, syscall.EADDRINUSE) {
@@ -199,11 +200,11 @@ func (p *Ports) listen(ctx context.Context, volume uint64, addr netip.AddrPort, 
 	}
 }
 
-// listenRetry is the delay between attempts to open a node port.
-const listenRetry = time.Second
+// listenRetryDelay is the delay between attempts to open a node port.
+const listenRetryDelay = time.Second
 
-// count adjusts the number of a volume's open listeners, for IsOpen.
-func (p *Ports) count(volume uint64, delta int) {
+// addListenerCount adjusts the number of a volume's open listeners, for IsOpen.
+func (p *Ports) addListenerCount(volume uint64, delta int) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 

@@ -27,7 +27,7 @@ func TestChoose(t *testing.T) {
 		{"loopback", "127.0.0.7", "[127.0.0.7 10.0.0.11]"},
 		{"a translated address", "10.132.0.9", "[10.0.0.11 192.168.1.11 172.16.0.11]"},
 	} {
-		got := choose(own, []netip.Addr{netip.MustParseAddr(tt.peer)}, spec, isVolumeAddress)
+		got := chooseListenAddrs(own, []netip.Addr{netip.MustParseAddr(tt.peer)}, spec, isVolumeAddress)
 		if fmt.Sprint(got) != tt.want {
 			t.Errorf("%s: %v, want %s", tt.name, got, tt.want)
 		}

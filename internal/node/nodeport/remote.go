@@ -103,8 +103,9 @@ const (
 	// LeaderHold is how long a node waits for a leader change before it responds that the leader is
 	// unchanged.
 	LeaderHold = 5 * time.Second
-	// leaderRetry is the delay before an unresponsive node is asked for a volume's leader again.
-	leaderRetry = 250 * time.Millisecond
+	// leaderRetryDelay is the delay before an unresponsive node is asked for a volume's leader
+	// again.
+	leaderRetryDelay = 250 * time.Millisecond
 )
 
 // reportedLeader is a volume's leader as reported by its replica nodes.
@@ -133,7 +134,7 @@ func (p *Ports) watchLeader(ctx context.Context, member uint64, volume string, i
 		reported, err := p.askLeader(ctx, member, volume, id, known)
 		if err != nil {
 			known = 0 // treat its next report as new
-			wait.Pause(ctx, leaderRetry)
+			wait.Pause(ctx, leaderRetryDelay)
 			continue
 		}
 

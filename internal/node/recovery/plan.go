@@ -27,9 +27,9 @@ func (p *plan) addObjection(format string, args ...any) {
 	p.Objections = append(p.Objections, fmt.Sprintf(format, args...))
 }
 
-// best returns the best replica to recover a volume from, and this node's replica. Either is nil if
-// it does not exist. This node's replica wins a tie.
-func (p *plan) best(volume *cluster.Volume) (best, own *api.LastCopy) {
+// bestCopy returns the best replica to recover a volume from, and this node's replica. Either is
+// nil if it does not exist. This node's replica wins a tie.
+func (p *plan) bestCopy(volume *cluster.Volume) (best, own *api.LastCopy) {
 	for i := range p.copies {
 		replica := &p.copies[i]
 		if replica.Group != volume.ID {
@@ -81,7 +81,7 @@ func (p *plan) continueVolumes(only string) {
 			continue
 		}
 
-		best, _ := p.best(volume)
+		best, _ := p.bestCopy(volume)
 		if best == nil || best.Problem != "" {
 			p.Lost = append(p.Lost, name)
 			continue
@@ -101,9 +101,9 @@ func (p *plan) continueVolumes(only string) {
 	}
 }
 
-// rolledBack plans a new epoch for a volume whose only replica was rolled back. With several
-// replicas, the others detect a rollback and repair it.
-func (p *plan) rolledBack(name string, leaderless bool) error {
+// continueAfterRollback plans a new epoch for a volume whose only replica was rolled back. With
+// several replicas, the others detect a rollback and repair it.
+func (p *plan) continueAfterRollback(name string, leaderless bool) error {
 	volume := p.state.Volume(name)
 	switch {
 	case volume == nil:
@@ -119,7 +119,7 @@ func (p *plan) rolledBack(name string, leaderless bool) error {
 			"volume %s has several copies, which detect and repair a rollback themselves", name)
 	}
 
-	best, _ := p.best(volume)
+	best, _ := p.bestCopy(volume)
 	if best == nil || best.Problem != "" {
 		p.Lost = append(p.Lost, name)
 		return nil
@@ -175,7 +175,7 @@ func (p *plan) continueAlone() {
 			continue // it needs no other node
 		}
 
-		best, own := p.best(volume)
+		best, own := p.bestCopy(volume)
 		if own == nil || own.Problem != "" {
 			p.Lost = append(p.Lost, name)
 		} else {

@@ -100,7 +100,7 @@ func (r *Recoverer) Recover(ctx context.Context, requester string, request api.R
 	planned := newPlan(state, &status, r.askCopies(ctx, state))
 	switch {
 	case request.RolledBack:
-		if err := planned.rolledBack(request.Volume, alone); err != nil {
+		if err := planned.continueAfterRollback(request.Volume, alone); err != nil {
 			return api.Recovery{}, err
 		}
 	case alone:

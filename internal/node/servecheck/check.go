@@ -54,8 +54,8 @@ type Peers interface {
 // New returns the checker of a node.
 func New(c Config) *Checker { return &Checker{cfg: c} }
 
-// canServe checks whether this node could serve a volume with the given configuration.
-func (c *Checker) canServe(ctx context.Context, spec *config.VolumeSpec) api.ServeCheck {
+// checkThisNode checks whether this node could serve a volume with the given configuration.
+func (c *Checker) checkThisNode(ctx context.Context, spec *config.VolumeSpec) api.ServeCheck {
 	ports := slices.Clone(spec.MountAddrs())
 	// A node port that an existing volume has is not checked, because this node itself holds it.
 	sameNodePort := func(v cluster.Volume) bool { return v.Spec.NodePort == spec.NodePort }
@@ -87,7 +87,7 @@ func (c *Checker) canServe(ctx context.Context, spec *config.VolumeSpec) api.Ser
 	}
 
 	found := wait.Each(spec.FloatingMounts(), func(mount config.Mount) api.ServeProblem {
-		return c.canHave(ctx, spec.Address.OnLink(), mount)
+		return c.addressProblem(ctx, spec.Address.OnLink(), mount)
 	})
 	found = slices.DeleteFunc(found, func(p api.ServeProblem) bool { return p.Detail == "" })
 	return api.ServeCheck{Node: c.cfg.Name, Problems: append(problems, found...)}
@@ -97,8 +97,9 @@ func problem(format string, arg ...any) api.ServeProblem {
 	return api.ServeProblem{Detail: fmt.Sprintf(format, arg...)}
 }
 
-// canHave returns the problem that this node would have with holding an address, or the zero value.
-func (c *Checker) canHave(ctx context.Context, onLink bool, mount config.Mount) api.ServeProblem {
+// addressProblem returns the problem that this node would have with holding an address, or the zero
+// value.
+func (c *Checker) addressProblem(ctx context.Context, onLink bool, mount config.Mount) api.ServeProblem {
 	if c.isOwnAddress(ctx, mount) {
 		return api.ServeProblem{
 			Own: true,
@@ -206,7 +207,7 @@ func (c *Checker) CanServeHere(ctx context.Context, spec config.VolumeSpec) ([]a
 	if err := cluster.CheckVolume(&spec); err != nil {
 		return nil, api.Errorf(http.StatusBadRequest, "%v", err)
 	}
-	return []api.ServeCheck{c.canServe(ctx, &spec)}, nil
+	return []api.ServeCheck{c.checkThisNode(ctx, &spec)}, nil
 }
 
 // CanServe implements workflow.Checker.
@@ -220,7 +221,7 @@ func (c *Checker) CanServe(ctx context.Context, spec config.VolumeSpec) ([]api.S
 
 	ask := func(number uint64) []api.ServeCheck {
 		if number == c.cfg.Self {
-			return []api.ServeCheck{c.canServe(limited, &spec)}
+			return []api.ServeCheck{c.checkThisNode(limited, &spec)}
 		}
 		peer, err := c.cfg.Peers.Client(number, "" /* by */)
 		if err != nil {
