@@ -103,15 +103,15 @@ func (rs *replicas) fetchFormer(vol *cluster.Volume, disk *dataDisk, dir string)
 		return nil // already moved before a crash
 	}
 
-	from, _, err := disk.dir.FindVolume(group)
+	formerDir, _, err := disk.dir.FindVolume(group)
 	if err != nil {
 		return err
 	}
-	if from == "" {
+	if formerDir == "" {
 		return fmt.Errorf("the copy to recover from is missing: restore the directory in %s whose name ends with -%d",
 			filepath.Dir(dir), group)
 	}
-	if err := disk.dir.MoveInto(from, dir); err != nil {
+	if err := disk.dir.MoveInto(formerDir, dir); err != nil {
 		return fmt.Errorf("move the copy to recover from: %w", err)
 	}
 	return nil

@@ -27,14 +27,14 @@ const (
 
 // alerts acts on the cluster's alerts.
 type alerts struct {
-	id       *identity.Identity
-	cluster  *clustergroup.Member
-	peers    *peers.Peers
-	status   func(ctx context.Context, local bool) api.Status
-	notifier *notify.Notifier
-	dir      string // see config.Local.NotifyDir
-	log      *slog.Logger
-	ctx      context.Context // canceled when the node stops
+	id        *identity.Identity
+	cluster   *clustergroup.Member
+	peers     *peers.Peers
+	status    func(ctx context.Context, local bool) api.Status
+	notifier  *notify.Notifier
+	notifyDir string // see config.Local.NotifyDir
+	log       *slog.Logger
+	ctx       context.Context // canceled when the node stops
 }
 
 // watch sends notifications, records an event whenever an alert is raised or cleared, and

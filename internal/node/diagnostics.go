@@ -23,7 +23,7 @@ func (n *Node) diagnostic(ctx context.Context, request api.DiagnosticRequest) (a
 		source := diagnostics.Source{
 			Release:   n.release,
 			Local:     n.local,
-			Log:       n.tail,
+			Log:       n.logTail,
 			State:     n.state,
 			Status:    n.Status,
 			Doctor:    func(ctx context.Context) ([]api.Finding, error) { return n.doctor(ctx, api.None{}) },

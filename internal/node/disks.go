@@ -123,7 +123,7 @@ func (ds *disks) openOne(disk *dataDisk) (unlock func(), err error) {
 	if unlock, err = disk.dir.Lock(); err != nil {
 		return nil, err
 	}
-	if err := disk.freeSpace(); err != nil {
+	if err := disk.makeSpaceToStart(); err != nil {
 		unlock()
 		return nil, err
 	}
@@ -267,10 +267,10 @@ func (d *dataDisk) stop(member group) {
 	}
 }
 
-// contain keeps an error on a named disk from stopping the node: it fails that disk, or frees space
-// for another attempt if the disk is merely full. It returns errors from the data directory, and
-// those for a lack of file descriptors or memory, unchanged.
-func (ds *disks) contain(disk *dataDisk, err error) error {
+// containError keeps an error on a named disk from stopping the node: it fails that disk, or frees
+// space for another attempt if the disk is merely full. It returns errors from the data directory,
+// and those for a lack of file descriptors or memory, unchanged.
+func (ds *disks) containError(disk *dataDisk, err error) error {
 	if err == nil || disk.name == dataDirName || vfs.Exhausted(err) {
 		return err
 	}

@@ -16,10 +16,10 @@ import (
 	"holdfast/internal/storage/wal"
 )
 
-// freeSpace discards unfinished restores. If the disk is full, it makes enough space for the node
-// to start: it removes the ballast, partially received copies, and files already due for deletion.
-// It must run before the node writes anything.
-func (d *dataDisk) freeSpace() error {
+// makeSpaceToStart discards unfinished restores. If the disk is full, it makes enough space for the
+// node to start: it removes the ballast, partially received copies, and files already due for
+// deletion. It must run before the node writes anything.
+func (d *dataDisk) makeSpaceToStart() error {
 	full, err := d.space.PrepareStart()
 	if err != nil {
 		return err

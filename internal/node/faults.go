@@ -26,7 +26,7 @@ func (n *Node) faults(state *cluster.State) []api.Fault {
 		n.replicas.exhaustionFaults(),
 		n.crowdFaults(state),
 		n.disks.keptFaults(),
-		n.returned.faults(),
+		n.returnedNodes.faults(),
 		n.addressFaults(),
 		n.lockerFaults(),
 		n.pair.Faults(state),

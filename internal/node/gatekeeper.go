@@ -74,14 +74,17 @@ func (g *gatekeeper) admit(peer identity.Peer, proto string) error {
 	switch {
 	case unknownNode && proto == link.ProtoRaft:
 		return nil // the transport refuses it, which makes this node ask for newcomers
-	case unknownNode && proto == link.ProtoAPI && g.cluster.State().ID == "":
-		return nil // this node has no cluster state yet, and checkRequest allows only its status
+	case unknownNode && proto == link.ProtoAPI && !g.hasClusterState():
+		return nil // checkRequest allows only this node's status
 	case g.awaitRecord(peer):
 		return nil
 	default:
 		return errNotRecorded(peer)
 	}
 }
+
+// hasClusterState reports whether this node has received any of the cluster's state yet.
+func (g *gatekeeper) hasClusterState() bool { return g.cluster.State().ID != "" }
 
 // evicts reports whether a peer's open connections must be closed.
 func (g *gatekeeper) evicts(peer identity.Peer) bool {

@@ -48,7 +48,7 @@ type housekeeper struct {
 	log         *slog.Logger
 
 	nextRenewal time.Time // the earliest, on the monotonic clock
-	reported    bool      // whether the current attempt has sent a report
+	sentReport  bool      // whether the current attempt has sent a report
 }
 
 // run reports this node's release and disks to the cluster and renews its certificate, until the
@@ -61,7 +61,7 @@ func (h *housekeeper) run(ctx context.Context) {
 	for ctx.Err() == nil {
 		changed := h.cluster.Changes.Next()
 		began := time.Now()
-		h.reported = false
+		h.sentReport = false
 
 		limited, cancel := context.WithTimeout(ctx, housekeepingTimeout+h.cluster.State().Timing.Slack())
 		err := h.once(limited)
@@ -80,7 +80,7 @@ func (h *housekeeper) run(ctx context.Context) {
 
 		// Every command changes the state, even a refused one, and so wakes this loop again.
 		// Without a pause, a report that has no effect would be repeated at full speed.
-		if err != nil || h.reported {
+		if err != nil || h.sentReport {
 			backoff = max(2*backoff, housekeepingBackoff)
 			backoff = min(backoff, housekeepingInterval)
 			wait.Pause(ctx, backoff-time.Since(began))
@@ -133,7 +133,7 @@ func (h *housekeeper) reportChanges(ctx context.Context, self *cluster.Node) err
 		return nil
 	}
 
-	h.reported = true // makes run pause before the next attempt
+	h.sentReport = true // makes run pause before the next attempt
 	cmd := cluster.Command{ReportNode: &report}
 
 	// After a change of address, the leader cannot reach this node to make itself known.

@@ -124,3 +124,6 @@ type keepReason struct {
 	volume, why string
 	mayBeLast   bool
 }
+
+// preservesFiles reports whether there is a reason. With the zero keepReason, files are deleted.
+func (k keepReason) preservesFiles() bool { return k.why != "" }

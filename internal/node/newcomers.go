@@ -19,10 +19,11 @@ type raftPeers struct {
 	transport *transport.Transport
 	cluster   *clustergroup.Member
 	peers     *peers.Peers
-	// reported holds nodes that may not be in the cluster state yet.
-	reported atomic.Pointer[map[uint64]peers.Contact]
-	// contradicted is set when a node's key does not match its report, which may be the wrong one.
-	contradicted atomic.Bool
+	// reportedNodes holds nodes that may not be in the cluster state yet.
+	reportedNodes atomic.Pointer[map[uint64]peers.Contact]
+	// reportContradicted is set when a node's key does not match its report, which may be the wrong
+	// one.
+	reportContradicted atomic.Bool
 }
 
 // startFrom sets the nodes that were members when this one joined. It must be called first.
@@ -31,13 +32,13 @@ func (p *raftPeers) startFrom(hints join.Hints) {
 	for number, address := range hints.Peers {
 		contacts[number] = peers.Contact{Address: address, Serial: hints.Serials[number]}
 	}
-	p.reported.Store(&contacts)
+	p.reportedNodes.Store(&contacts)
 }
 
 // standing judges a node that is too new for this node's cluster state by what other nodes have
 // reported about it.
 func (p *raftPeers) standing(peer identity.Peer) cluster.Standing {
-	contact, named := (*p.reported.Load())[peer.Node]
+	contact, named := (*p.reportedNodes.Load())[peer.Node]
 	switch {
 	case !named:
 		return cluster.StandingUnknown
@@ -45,7 +46,7 @@ func (p *raftPeers) standing(peer identity.Peer) cluster.Standing {
 		return cluster.StandingRecorded
 	default:
 		// The report may be what is wrong, so set asks the other nodes again.
-		p.contradicted.Store(true)
+		p.reportContradicted.Store(true)
 		return cluster.StandingRefused
 	}
 }
@@ -58,11 +59,11 @@ func (p *raftPeers) set(ctx context.Context, state *cluster.State) {
 	// match its report. Each check also resets its flag.
 	inDoubt := p.transport.RejectedUnknown()
 	if !inDoubt {
-		inDoubt = p.contradicted.Swap(false)
+		inDoubt = p.reportContradicted.Swap(false)
 	}
 	if inDoubt && p.cluster.Leader() == 0 {
 		if told := p.peers.AskForNodes(ctx, p.known(state)); len(told) > 0 {
-			p.reported.Store(&told)
+			p.reportedNodes.Store(&told)
 		}
 	}
 
@@ -72,7 +73,7 @@ func (p *raftPeers) set(ctx context.Context, state *cluster.State) {
 // known returns the addresses of the other nodes by their numbers.
 func (p *raftPeers) known(state *cluster.State) map[uint64]string {
 	addresses := make(map[uint64]string)
-	for number, contact := range *p.reported.Load() {
+	for number, contact := range *p.reportedNodes.Load() {
 		// Numbers are assigned in order, so a lower one that is not in the state was removed.
 		tooNewForState := number&^durable.WitnessBit >= state.NextNode
 		if tooNewForState {

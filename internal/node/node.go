@@ -65,7 +65,7 @@ type Node struct {
 	id      *identity.Identity
 	release string
 	log     *slog.Logger
-	tail    *diagnostics.Tail // the end of the log
+	logTail *diagnostics.Tail // the end of the log
 	started time.Time
 	tuning  Tuning
 
@@ -89,7 +89,7 @@ type Node struct {
 	jobGuard        *quarantine.Guard
 	asker           *report.Asker
 	alerts          *alerts
-	returned        *returnedNodes
+	returnedNodes   *returnedNodes
 	checker         *servecheck.Checker
 	offsite         *offsite.Host
 	features        []feature.Plugin
@@ -121,8 +121,8 @@ type Node struct {
 	// neighbors monitors other machines on the client networks.
 	neighbors *monitor.Neighbors
 
-	// hung is set if the disk was not responding when the node was closed.
-	hung bool
+	// diskHung is set if the disk was not responding when the node was closed.
+	diskHung bool
 	// fatal receives the first error that must stop the node.
 	fatal chan error
 }
@@ -170,7 +170,7 @@ func runOnce(
 		local:    local,
 		release:  release,
 		log:      log,
-		tail:     tail,
+		logTail:  tail,
 		started:  time.Now(),
 		tuning:   tuning,
 		fatal:    make(chan error, 1),
@@ -214,7 +214,7 @@ func runOnce(
 	if errors.Is(err, cluster.ErrTooOld) {
 		return err
 	}
-	if err := node.disks.data.freeSpace(); err != nil {
+	if err := node.disks.data.makeSpaceToStart(); err != nil {
 		return err
 	}
 	unlockDisks := node.disks.open(local, tuning, log)
@@ -232,7 +232,7 @@ func runOnce(
 	})
 	defer func() {
 		// Closing the guard's file could block on a hung disk.
-		if !node.hung {
+		if !node.diskHung {
 			node.jobGuard.Close()
 		}
 	}()
@@ -286,7 +286,7 @@ func (n *Node) run(ctx context.Context) error {
 
 	// Close nothing, because the state must stay as the failure left it and the process is about to
 	// exit.
-	n.hung = errors.Is(failure, paircontrol.ErrDiskHangs)
+	n.diskHung = errors.Is(failure, paircontrol.ErrDiskHangs)
 	if n.tuning.Exit != nil {
 		// In a test the process lives on, so the node's goroutines must be ended.
 		n.tuning.Exit()
@@ -405,19 +405,19 @@ func (n *Node) assemble() {
 	n.features = n.listFeatures()
 	n.leaders = &leader.Router{Self: n.id.Node, Cluster: n.cluster, Peers: n.peers, Server: n.routedServer}
 	n.replicas = &replicas{
-		id:          n.id,
-		cluster:     n.cluster,
-		ledger:      n.ledger,
-		disks:       n.disks,
-		clock:       n.platform,
-		log:         n.log,
-		ctx:         n.ctx,
-		work:        &n.work,
-		configure:   n.volumeConfig,
-		recordEvent: n.recordEvent,
-		fail:        n.fail,
-		groups:      map[uint32]group{},
-		openErrors:  map[uint32]error{},
+		id:           n.id,
+		cluster:      n.cluster,
+		ledger:       n.ledger,
+		disks:        n.disks,
+		clock:        n.platform,
+		log:          n.log,
+		ctx:          n.ctx,
+		work:         &n.work,
+		serverConfig: n.volumeConfig,
+		recordEvent:  n.recordEvent,
+		fail:         n.fail,
+		groups:       map[uint32]group{},
+		openErrors:   map[uint32]error{},
 	}
 	n.disks.onFailure = n.replicas.stopOn
 
@@ -425,7 +425,7 @@ func (n *Node) assemble() {
 	n.joinService.CheckLost = workflow.Access{Env: workflow.Env{Cluster: n, Poll: workflow.DefaultPoll}}.CheckLost
 	n.problems = report.NewProblems(n.log)
 	n.alerts = n.newAlerts()
-	n.returned = &returnedNodes{id: n.id, cluster: n.cluster, dialer: n.dialer, log: n.log}
+	n.returnedNodes = &returnedNodes{id: n.id, cluster: n.cluster, dialer: n.dialer, log: n.log}
 	n.keyring = keyring.New(n.id.ClusterKey, n.id.CA, n.state, n.platform.Now)
 	n.login = login.New(n.id.ClusterKey, n.state)
 	n.preparePage()
@@ -582,7 +582,7 @@ func (n *Node) startLoops() {
 	n.work.Go(n.alerts.watch)
 	n.work.Go(func() { n.alerts.notifier.Run(n.ctx) })
 	n.work.Go(n.watchFile)
-	n.work.Go(func() { n.returned.watch(n.ctx) })
+	n.work.Go(func() { n.returnedNodes.watch(n.ctx) })
 	n.work.Go(func() { n.peers.WatchLinks(n.ctx) })
 	n.work.Go(func() { n.cluster.FindLeader(n.ctx) })
 	n.work.Go(func() { n.fail(n.portmap.Run(n.ctx)) })
@@ -725,7 +725,7 @@ func (n *Node) close() error {
 		errs = append(errs, err)
 	case <-time.After(closeTimeout):
 		// The blocked goroutine is abandoned, because the process is about to exit.
-		n.hung = true
+		n.diskHung = true
 		errs = append(errs, fmt.Errorf("the disk of %s did not accept the final writes within %v: "+
 			"its data is left as after a power failure, so no acknowledged write is lost. Check the disk",
 			n.local.Data, closeTimeout))
@@ -766,7 +766,7 @@ func (n *Node) closeGroups() error {
 
 // wait waits for the node's goroutines, unless they are blocked on a hung disk.
 func (n *Node) wait() {
-	if n.hung {
+	if n.diskHung {
 		return
 	}
 

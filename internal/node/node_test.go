@@ -73,13 +73,13 @@ func TestFreeSpace(t *testing.T) {
 		return names
 	}
 
-	if err := dataDisk.freeSpace(); err != nil || len(left()) != 5 {
-		t.Fatalf("freeSpace with enough space leaves %v, %v, want all 5 paths", left(), err)
+	if err := dataDisk.makeSpaceToStart(); err != nil || len(left()) != 5 {
+		t.Fatalf("makeSpaceToStart with enough space leaves %v, %v, want all 5 paths", left(), err)
 	}
 
 	free = 1 << 20
-	if err := dataDisk.freeSpace(); err != nil || !slices.Equal(left(), []string{"volumes/whole-2/store"}) {
-		t.Errorf("freeSpace on a full disk leaves %v, %v, want only the complete store", left(), err)
+	if err := dataDisk.makeSpaceToStart(); err != nil || !slices.Equal(left(), []string{"volumes/whole-2/store"}) {
+		t.Errorf("makeSpaceToStart on a full disk leaves %v, %v, want only the complete store", left(), err)
 	}
 	if err := dataDisk.space.KeepBallast(); err != nil || len(left()) != 1 {
 		t.Errorf("KeepBallast on a full disk leaves %v, %v, want only the complete store", left(), err)
@@ -98,8 +98,8 @@ func TestFreeSpace(t *testing.T) {
 	}
 
 	dataDisk.space.MeasureInodes = func(string) (free, total uint64) { return 10, 1000 }
-	if err := dataDisk.freeSpace(); err != nil || len(left()) != 1 {
-		t.Errorf("freeSpace without inodes leaves %v, %v, want only the complete store", left(), err)
+	if err := dataDisk.makeSpaceToStart(); err != nil || len(left()) != 1 {
+		t.Errorf("makeSpaceToStart without inodes leaves %v, %v, want only the complete store", left(), err)
 	}
 }
 

@@ -20,13 +20,13 @@ const notifiedFile = "notified.json"
 
 func (n *Node) newAlerts() *alerts {
 	a := &alerts{
-		id:      n.id,
-		cluster: n.cluster,
-		peers:   n.peers,
-		status:  n.Status,
-		dir:     n.local.NotifyDir(),
-		log:     n.log,
-		ctx:     n.ctx,
+		id:        n.id,
+		cluster:   n.cluster,
+		peers:     n.peers,
+		status:    n.Status,
+		notifyDir: n.local.NotifyDir(),
+		log:       n.log,
+		ctx:       n.ctx,
 	}
 	a.notifier = notify.New(notify.Config{
 		State: n.state,
@@ -81,7 +81,7 @@ func (a *alerts) deliver(ctx context.Context, name string, message *api.Notifica
 	if channel == nil {
 		return failed("the node does not know this channel yet")
 	}
-	if err := channel.Spec.CheckFiles(a.dir); err != nil {
+	if err := channel.Spec.CheckFiles(a.notifyDir); err != nil {
 		return failed(err.Error())
 	}
 

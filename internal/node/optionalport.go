@@ -14,11 +14,11 @@ import (
 const listenRetry = 2 * time.Second
 
 // optionalPort is a port whose absence is no reason to stop serving volumes.
-type optionalPort struct{ why atomic.Pointer[string] }
+type optionalPort struct{ whyUnavailable atomic.Pointer[string] }
 
 // problem explains why the port cannot be bound, or returns "".
 func (p *optionalPort) problem() string {
-	if why := p.why.Load(); why != nil {
+	if why := p.whyUnavailable.Load(); why != nil {
 		return *why
 	}
 	return ""
@@ -31,7 +31,7 @@ func (n *Node) serveOptional(port *optionalPort, key, address string, isDefault 
 	setting := "`" + key + "` in the node's configuration file"
 	listener, err := platform.Listen(n.ctx, "tcp", address)
 	if err != nil {
-		port.why.Store(new(err.Error()))
+		port.whyUnavailable.Store(new(err.Error()))
 		if !isDefault {
 			n.problems.Note(api.FaultNotInEffect, setting, err)
 		}
@@ -48,7 +48,7 @@ func (n *Node) serveOptional(port *optionalPort, key, address string, isDefault 
 			listener, err = platform.Listen(n.ctx, "tcp", address)
 		}
 
-		port.why.Store(nil)
+		port.whyUnavailable.Store(nil)
 		n.problems.Forget(setting)
 		n.log.Info("listening", "key", key, "address", listener.Addr().String())
 		n.fail(serve(listener))

@@ -54,11 +54,11 @@ type replicas struct {
 	ctx     context.Context // canceled when the node stops
 	work    *sync.WaitGroup
 
-	configure   func(*cluster.Volume, *dataDisk) *volumeserver.Config
-	recordEvent func(event.Event)
-	fail        func(error) // stops the node
+	serverConfig func(*cluster.Volume, *dataDisk) *volumeserver.Config
+	recordEvent  func(event.Event)
+	fail         func(error) // stops the node
 
-	stateSaved time.Time // owned by match
+	stateSavedAt time.Time // owned by match
 
 	mu     sync.Mutex
 	groups map[uint32]group // nil once the node is stopping
@@ -66,15 +66,18 @@ type replicas struct {
 	openErrors map[uint32]error
 }
 
+// isClosedLocked reports whether close has begun, because the node is stopping. rs.mu must be held.
+func (rs *replicas) isClosedLocked() bool { return rs.groups == nil }
+
 // match opens the replicas that the state assigns to this node, and deletes the others.
 func (rs *replicas) match(state *cluster.State) error {
 	for i := range state.Volumes {
 		vol := &state.Volumes[i]
-		entry, begun := rs.ledger.Get(uint64(vol.ID))
+		entry, inLedger := rs.ledger.Get(uint64(vol.ID))
 		if !slices.Contains(vol.ReplicaNodes(), rs.id.Node) {
 			continue
 		}
-		if begun && entry.Generation != vol.Generations[rs.id.Node] {
+		if inLedger && entry.Generation != vol.Generations[rs.id.Node] {
 			// Either an earlier generation's replica must be removed first, or the cluster state is
 			// older than the replica.
 			continue
@@ -101,12 +104,12 @@ func (rs *replicas) saveAndDrop(state *cluster.State) error {
 	}
 
 	// In a series of changes, a large state is not saved after each. The log has them all.
-	savedRecently := time.Since(rs.stateSaved) < reconcileRetry/2
+	savedRecently := time.Since(rs.stateSavedAt) < reconcileRetry/2
 	mayPostpone := exports >= manyExports && savedRecently
 	if mayPostpone && len(rs.unassignedVolumes(state)) == 0 {
 		return nil
 	}
-	rs.stateSaved = time.Now()
+	rs.stateSavedAt = time.Now()
 
 	// Checkpoint before deleting anything, so that after a crash this node knows that it no longer
 	// holds the replica. The index is 0 if the disk is too full for the checkpoint.
@@ -199,13 +202,13 @@ func (rs *replicas) recordOpenError(vol *cluster.Volume, err error) {
 func (rs *replicas) ensureReplica(vol *cluster.Volume) error {
 	rs.mu.Lock()
 	member := rs.groups[vol.ID]
-	open := rs.groups != nil
+	stopping := rs.isClosedLocked()
 	openErr := rs.openErrors[vol.ID]
 	rs.mu.Unlock()
 
 	switch {
-	case !open:
-		return nil // the node is stopping
+	case stopping:
+		return nil
 	case volumeserver.Pausing(openErr):
 		return openErr // the replica has failed recently, and must not be reopened yet
 	case member != nil:
@@ -214,7 +217,7 @@ func (rs *replicas) ensureReplica(vol *cluster.Volume) error {
 	}
 
 	// Opening adds the ledger entry, so whether the replica is new must be read first.
-	_, begun := rs.ledger.Get(uint64(vol.ID))
+	_, inLedger := rs.ledger.Get(uint64(vol.ID))
 	member, err := rs.openGroup(vol)
 	if err != nil {
 		return err
@@ -222,12 +225,12 @@ func (rs *replicas) ensureReplica(vol *cluster.Volume) error {
 
 	// The node may have begun to stop while the lock was not held.
 	rs.mu.Lock()
-	open = rs.groups != nil
-	if open {
+	stopping = rs.isClosedLocked()
+	if !stopping {
 		rs.groups[vol.ID] = member
 	}
 	rs.mu.Unlock()
-	if !open {
+	if stopping {
 		return member.Close()
 	}
 
@@ -237,7 +240,7 @@ func (rs *replicas) ensureReplica(vol *cluster.Volume) error {
 
 	state := rs.cluster.State()
 	// The first leader of a new volume is its home node, if that node is up.
-	yieldsToHome := !begun && state.Home(vol.Resource()) != rs.id.Node
+	yieldsToHome := !inLedger && state.Home(vol.Resource()) != rs.id.Node
 	member.Raft().SetLowPriority(yieldsToHome || member.LowPriority())
 
 	rs.log.Info("this node holds the volume", "volume", vol.Spec.Name, "id", vol.ID)
@@ -263,7 +266,7 @@ func (rs *replicas) openGroup(vol *cluster.Volume) (group, error) {
 // openGroupOn opens a witness or a replica on a usable disk. The initial files of a restored or
 // recovered volume are moved into place first.
 func (rs *replicas) openGroupOn(vol *cluster.Volume, disk *dataDisk) (group, error) {
-	cfg := rs.configure(vol, disk)
+	cfg := rs.serverConfig(vol, disk)
 	_, cfg.PreviousErr = rs.lookup(vol.ID)
 	cfg.Begin = func(files *volumeserver.ReplicaFiles) error {
 		// Each of these does nothing unless the volume is being restored or recovered here.
@@ -327,13 +330,13 @@ func (rs *replicas) dropUnassigned(state *cluster.State) error {
 func (rs *replicas) drop(id uint32, kept keepReason) error {
 	rs.mu.Lock()
 	member := rs.groups[id]
-	open := rs.groups != nil
+	stopping := rs.isClosedLocked()
 	openErr := rs.openErrors[id]
 	delete(rs.groups, id)
 	delete(rs.openErrors, id)
 	rs.mu.Unlock()
-	if !open {
-		return nil // the node is stopping
+	if stopping {
+		return nil
 	}
 
 	// A replica that has failed is closed in the background, and may still have its files open.
@@ -367,7 +370,7 @@ func (rs *replicas) drop(id uint32, kept keepReason) error {
 			return nil
 		}
 		if err := rs.removeFiles(disk, id, kept); err != nil {
-			return rs.disks.contain(disk, err)
+			return rs.disks.containError(disk, err)
 		}
 	}
 
@@ -388,7 +391,7 @@ func (rs *replicas) removeFiles(disk *dataDisk, id uint32, kept keepReason) erro
 		return err
 	}
 	if !released {
-		if kept.why != "" {
+		if kept.preservesFiles() {
 			err = rs.setAside(disk, dir, cmp.Or(kept.volume, name), kept.why)
 		} else {
 			err = disk.dir.ToTrash(dir, filepath.Base(dir))
@@ -418,7 +421,7 @@ func (rs *replicas) stopOn(disk *dataDisk) {
 func (rs *replicas) emptyTrash() error {
 	for _, disk := range rs.disks.working() {
 		trashErr := disk.dir.EmptyTrash(rs.ctx, rs.work.Go)
-		if err := rs.disks.contain(disk, trashErr); err != nil {
+		if err := rs.disks.containError(disk, trashErr); err != nil {
 			return err
 		}
 	}

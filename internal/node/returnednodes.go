@@ -25,11 +25,11 @@ const returnedInterval = 5 * time.Second
 // returnedNodes looks out for abandoned nodes: those that a recovery removed from the cluster
 // without their knowledge.
 type returnedNodes struct {
-	id      *identity.Identity
-	cluster *clustergroup.Member
-	dialer  *link.Dialer
-	log     *slog.Logger
-	found   atomic.Pointer[[]api.Fault]
+	id           *identity.Identity
+	cluster      *clustergroup.Member
+	dialer       *link.Dialer
+	log          *slog.Logger
+	latestFaults atomic.Pointer[[]api.Fault]
 }
 
 // watch checks for abandoned nodes that are up again, until the node stops.
@@ -37,7 +37,7 @@ func (rn *returnedNodes) watch(ctx context.Context) {
 	for ctx.Err() == nil {
 		before := rn.faults()
 		found := rn.find(ctx)
-		rn.found.Store(&found)
+		rn.latestFaults.Store(&found)
 		if len(found) > len(before) {
 			rn.log.Error("an abandoned node is up again: stop it, because clients could reach both clusters",
 				"node", found[0].Peer, "address", found[0].Detail)
@@ -83,7 +83,7 @@ func (rn *returnedNodes) isUp(ctx context.Context, number uint64, addr string) b
 
 // faults returns the faults for the nodes that watch found.
 func (rn *returnedNodes) faults() []api.Fault {
-	if f := rn.found.Load(); f != nil {
+	if f := rn.latestFaults.Load(); f != nil {
 		return *f
 	}
 	return nil

@@ -54,8 +54,8 @@ func (n *Node) settingFaults(state *cluster.State) []api.Fault {
 	return all
 }
 
-// fileInterval is how often a node rereads its configuration file.
-const fileInterval = 10 * time.Second
+// configFileInterval is how often a node rereads its configuration file.
+const configFileInterval = 10 * time.Second
 
 // watchFile reports edits of the node's configuration file, which take effect only at a restart.
 // It also rereads the page's certificate, and notices when crashed jobs are turned on again.
@@ -64,6 +64,6 @@ func (n *Node) watchFile() {
 		n.problems.Note(api.FaultNotInEffect, "the file "+n.local.File(), n.local.CheckFile())
 		n.reloadPageCertificate()
 		n.jobGuard.CheckFile()
-		wait.Pause(n.ctx, wait.UntilBeat(fileInterval))
+		wait.Pause(n.ctx, wait.UntilBeat(configFileInterval))
 	}
 }

@@ -22,15 +22,15 @@ import (
 
 // Node is one process of the demo's cluster.
 type Node struct {
-	Name    string
-	Dir     string // data directory
-	Config  string // path of the node's configuration file
-	Peer    string // host:port at which other nodes connect
-	Witness bool
-	api     *client.Client
-	cmd     *exec.Cmd
-	exited  chan struct{} // closed when cmd exits
-	died    time.Time     // when Revive found the node dead
+	Name        string
+	Dir         string // data directory
+	Config      string // path of the node's configuration file
+	Peer        string // host:port at which other nodes connect
+	Witness     bool
+	api         *client.Client
+	cmd         *exec.Cmd
+	exited      chan struct{} // closed when cmd exits
+	foundDeadAt time.Time     // when Revive found the node dead
 }
 
 // Cluster is a set of local nodes that serve NFS on one loopback address.
@@ -181,7 +181,7 @@ func (c *Cluster) PIDs() []int {
 func (c *Cluster) Leader(ctx context.Context) (*Node, api.VolumeStatus, error) {
 	for {
 		for _, node := range c.Nodes {
-			if node.cmd == nil {
+			if stopped := node.cmd == nil; stopped {
 				continue
 			}
 			if err := node.checkAlive(); err != nil {

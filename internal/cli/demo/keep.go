@@ -24,17 +24,31 @@ type program struct {
 	uid          uint32
 	requestBytes int
 	interval     time.Duration // between requests, on average
-	writes       float64       // the share of requests that write
-	lock         bool
+	writeShare   float64       // the share of requests that write
+	locksFile    bool
 }
 
 // programs keep a cluster visibly busy, for days if need be: they use little CPU and a fixed amount
 // of space.
 var programs = []program{
-	{file: "orders.db", uid: 999, requestBytes: 8 << 10, interval: 10 * time.Millisecond, writes: 0.4, lock: true},
-	{file: "video.mp4", uid: 1001, requestBytes: 256 << 10, interval: 50 * time.Millisecond, writes: 0.05},
-	{file: "build.log", uid: 1002, requestBytes: 4 << 10, interval: 30 * time.Millisecond, writes: 0.9},
-	{file: "backup.tar", uid: 34, requestBytes: 128 << 10, interval: 80 * time.Millisecond, writes: 1, lock: true},
+	{
+		file:         "orders.db",
+		uid:          999,
+		requestBytes: 8 << 10,
+		interval:     10 * time.Millisecond,
+		writeShare:   0.4,
+		locksFile:    true,
+	},
+	{file: "video.mp4", uid: 1001, requestBytes: 256 << 10, interval: 50 * time.Millisecond, writeShare: 0.05},
+	{file: "build.log", uid: 1002, requestBytes: 4 << 10, interval: 30 * time.Millisecond, writeShare: 0.9},
+	{
+		file:         "backup.tar",
+		uid:          34,
+		requestBytes: 128 << 10,
+		interval:     80 * time.Millisecond,
+		writeShare:   1,
+		locksFile:    true,
+	},
 }
 
 // programBlocks is the size of a program's file, in requests.
@@ -73,7 +87,7 @@ func (p program) run(ctx context.Context, cfg nfsclient.Config) error {
 	if err != nil {
 		return err
 	}
-	if p.lock {
+	if p.locksFile {
 		if err := file.Lock(ctx, p.file /* owner */, nfsclient.WriteLock, 0, nfsclient.ToEnd); err != nil {
 			return err
 		}
@@ -86,7 +100,7 @@ func (p program) run(ctx context.Context, cfg nfsclient.Config) error {
 		// data.
 		offset := uint64(request % programBlocks * p.requestBytes)
 		filling := request < programBlocks
-		if filling || rand.Float64() < p.writes {
+		if filling || rand.Float64() < p.writeShare {
 			err = file.Write(ctx, buf, offset)
 		} else {
 			_, _, err = file.Read(ctx, buf, offset)
@@ -154,12 +168,13 @@ func (c *Cluster) Revive(downtime time.Duration, note func(format string, args .
 			continue
 		}
 
+		newlyDead := node.foundDeadAt.IsZero()
 		switch {
-		case node.died.IsZero():
-			node.died = time.Now()
+		case newlyDead:
+			node.foundDeadAt = time.Now()
 			note("node %s is down, and restarts in %v", node.Name, downtime)
-		case time.Since(node.died) >= downtime:
-			node.died = time.Time{}
+		case time.Since(node.foundDeadAt) >= downtime:
+			node.foundDeadAt = time.Time{}
 			note("restarting node %s", node.Name)
 			if err := c.Start(node); err != nil {
 				return err

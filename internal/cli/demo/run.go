@@ -273,7 +273,8 @@ func (c *Cluster) AwaitInSync(ctx context.Context, limit time.Duration) (*Node, 
 
 	// The index that all nodes must reach is fixed when they get in sync, because the leader's
 	// commit index keeps growing under load.
-	var target uint64
+	const notFixed = 0
+	var targetIndex uint64 = notFixed
 	for {
 		node, volume, err := c.Leader(ctx)
 		if err != nil {
@@ -287,12 +288,12 @@ func (c *Cluster) AwaitInSync(ctx context.Context, limit time.Duration) (*Node, 
 			}
 		}
 		if synced < len(c.Nodes) {
-			target = 0
+			targetIndex = notFixed
 		} else {
-			if target == 0 {
-				target = volume.Raft.Commit
+			if targetIndex == notFixed {
+				targetIndex = volume.Raft.Commit
 			}
-			if c.minApplied(ctx) >= target {
+			if c.minApplied(ctx) >= targetIndex {
 				return node, nil
 			}
 		}

@@ -34,10 +34,10 @@ type Completion struct {
 // completer holds the state of Complete.
 type completer struct {
 	*Run
-	node    Node
-	replace []string
-	tokens  map[string]string // the ID of the last token that each machine accepted
-	down    []string
+	node           Node
+	nodesToReplace []string
+	tokenIDs       map[string]string // the ID of the last token that each machine accepted
+	downNodes      []string
 }
 
 // permanentError is an obstacle that only an administrator can remove.
@@ -46,9 +46,9 @@ type permanentError struct{ error }
 // Complete waits until all listed machines are nodes, and on a data node it invites them. A blank
 // machine takes the place of a node that has run only if replace names it.
 func (r *Run) Complete(ctx context.Context, node Node, replace []string) (Completion, error) {
-	state := &completer{Run: r, node: node, replace: replace, tokens: map[string]string{}}
+	state := &completer{Run: r, node: node, nodesToReplace: replace, tokenIDs: map[string]string{}}
 	defer func() {
-		for _, id := range state.tokens {
+		for _, id := range state.tokenIDs {
 			state.withdraw(ctx, id)
 		}
 	}()
@@ -59,11 +59,11 @@ func (r *Run) Complete(ctx context.Context, node Node, replace []string) (Comple
 			return Completion{}, err
 		}
 		if obstacle == "" {
-			invited := slices.Sorted(maps.Keys(state.tokens))
+			invited := slices.Sorted(maps.Keys(state.tokenIDs))
 			if invited == nil {
 				invited = []string{} // JSON then has a list rather than null
 			}
-			return Completion{Invited: invited, Down: state.down}, nil
+			return Completion{Invited: invited, Down: state.downNodes}, nil
 		}
 
 		if err := r.pause(ctx, r.Poll, obstacle); err != nil {
@@ -83,7 +83,7 @@ func (c *completer) round(ctx context.Context) (obstacle string, err error) {
 		return "waiting for the cluster to have a leader, which needs a majority of its nodes", nil
 	}
 
-	c.down = []string{}
+	c.downNodes = []string{}
 	var missing []string
 	for _, machine := range c.Plan.Machines {
 		err := c.advance(ctx, &status, machine)
@@ -127,7 +127,7 @@ func (c *completer) advance(ctx context.Context, status *api.Status, machine Mac
 	// A node reports its certificate when it first runs. A node that never did so was interrupted
 	// while it joined, and has nothing to lose.
 	hasRun := node != nil && !node.Expires.IsZero()
-	established := hasRun && !slices.Contains(c.replace, machine.Name)
+	established := hasRun && !slices.Contains(c.nodesToReplace, machine.Name)
 
 	// Only a blank machine answers with a greeting.
 	greeting, err := c.Key.greet(ctx, machine)
@@ -141,7 +141,7 @@ func (c *completer) advance(ctx context.Context, status *api.Status, machine Mac
 		}
 	case established && ctx.Err() == nil:
 		// The node is merely down. It is a member already, so Complete does not wait for it.
-		c.down = append(c.down, machine.Name)
+		c.downNodes = append(c.downNodes, machine.Name)
 		return nil
 	case err != nil:
 		return err
@@ -176,7 +176,7 @@ func checkVotes(status *api.Status, node *api.NodeStatus) error {
 
 // invite hands a new token to a blank machine, in place of any that it got earlier.
 func (c *completer) invite(ctx context.Context, machine Machine, request api.TokenRequest) error {
-	if id, ok := c.tokens[machine.Name]; ok {
+	if id, ok := c.tokenIDs[machine.Name]; ok {
 		c.withdraw(ctx, id)
 	}
 
@@ -188,7 +188,7 @@ func (c *completer) invite(ctx context.Context, machine Machine, request api.Tok
 		c.withdraw(ctx, token.ID)
 		return err
 	}
-	c.tokens[machine.Name] = token.ID
+	c.tokenIDs[machine.Name] = token.ID
 	return nil
 }
 

@@ -82,7 +82,7 @@ func (r *Run) Enter(ctx context.Context, options join.Options) (*identity.Identi
 			return nil, "", err
 		}
 
-		if invited == nil { // this machine is the founder
+		if isFounder := invited == nil; isFounder {
 			id, err := join.Init(ctx, options)
 			return id, ActionCreated, err
 		}
@@ -157,12 +157,13 @@ func (r *Run) awaitTurn(ctx context.Context, self greeting) (*invitation, error)
 
 	for {
 		runs, obstacle := r.survey(ctx)
-		if inviter := local.refused.Load(); inviter != nil {
+		if inviter := local.refusedInviter.Load(); inviter != nil {
 			obstacle = fmt.Sprintf("a cluster at %q has invited this machine, but that is not a data node in its "+
 				"list: use the same list on all machines", *inviter)
 		}
 
-		if mayFound && obstacle == "" {
+		allBlank := obstacle == ""
+		if mayFound && allBlank {
 			if founds := r.decideToFound(ctx, local, runs); founds {
 				return nil, r.checkWitness()
 			}
@@ -171,13 +172,13 @@ func (r *Run) awaitTurn(ctx context.Context, self greeting) (*invitation, error)
 		switch {
 		case failedToJoin:
 			obstacle = "joining failed: " + self.Failure
-		case obstacle == "":
+		case allBlank:
 			obstacle = "waiting for " + founder.Name + " to create the cluster"
 		}
 		r.say(ctx, obstacle)
 
 		select {
-		case invited := <-local.accepted:
+		case invited := <-local.acceptedInvitation:
 			return &invited, nil
 		case <-time.After(r.Poll):
 		case <-ctx.Done():
@@ -191,7 +192,7 @@ func (r *Run) awaitTurn(ctx context.Context, self greeting) (*invitation, error)
 // received one meanwhile. decideToFound reports whether it is to create the cluster.
 func (r *Run) decideToFound(ctx context.Context, local *blank, runs []string) bool {
 	again, _ := r.survey(ctx)
-	if !slices.Equal(runs, again) || local.refused.Load() != nil {
+	if !slices.Equal(runs, again) || local.refusedInviter.Load() != nil {
 		return false
 	}
 	return local.decided.CompareAndSwap(false, true)

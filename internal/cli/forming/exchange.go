@@ -41,7 +41,7 @@ type invitation struct {
 }
 
 const (
-	path = "/v1/form"
+	formURLPath = "/v1/form"
 
 	exchangeTimeout = 5 * time.Second
 	maxMessageBytes = 4 << 10
@@ -54,16 +54,17 @@ type blank struct {
 	self greeting
 	// inviters lists the peer addresses of the other data nodes in its list. A witness has the
 	// secret too, but must not be able to lead the machine into a cluster of its own.
-	inviters []string
-	accepted chan invitation
+	inviters           []string
+	acceptedInvitation chan invitation
 	// decided is set once the machine is no longer blank.
 	decided atomic.Bool
-	// refused holds the address in an invitation that was refused. A cluster exists nonetheless.
-	refused atomic.Pointer[string]
+	// refusedInviter holds the address in an invitation that was refused. A cluster exists
+	// nonetheless.
+	refusedInviter atomic.Pointer[string]
 }
 
 func newBlank(self greeting, machines []Machine) *blank {
-	b := &blank{self: self, accepted: make(chan invitation, 1)}
+	b := &blank{self: self, acceptedInvitation: make(chan invitation, 1)}
 	for _, machine := range machines {
 		if machine.Role != cluster.RoleWitness && machine.Name != self.Name {
 			b.inviters = append(b.inviters, machine.Peer)
@@ -109,8 +110,8 @@ func (k *Key) listen(ctx context.Context, local *blank) (stop func(), err error)
 
 func (b *blank) handler() http.Handler {
 	mux := http.NewServeMux()
-	mux.HandleFunc("GET "+path, b.serveGreeting)
-	mux.HandleFunc("POST "+path, b.serveInvitation)
+	mux.HandleFunc("GET "+formURLPath, b.serveGreeting)
+	mux.HandleFunc("POST "+formURLPath, b.serveInvitation)
 	return mux
 }
 
@@ -131,7 +132,7 @@ func (b *blank) serveInvitation(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	if !slices.Contains(b.inviters, invited.Address) {
-		b.refused.Store(&invited.Address)
+		b.refusedInviter.Store(&invited.Address)
 		w.WriteHeader(http.StatusForbidden)
 		return
 	}
@@ -144,7 +145,7 @@ func (b *blank) serveInvitation(w http.ResponseWriter, r *http.Request) {
 	// Respond before the port is closed, or the inviter would withdraw the token.
 	w.WriteHeader(http.StatusNoContent)
 	_ = http.NewResponseController(w).Flush()
-	b.accepted <- invited
+	b.acceptedInvitation <- invited
 }
 
 // greet returns a machine's greeting. An error means that the machine is not known to be blank.
@@ -182,7 +183,7 @@ func (k *Key) call(ctx context.Context, machine Machine, method string, body []b
 	defer cancel()
 
 	// The host in the URL is a placeholder, because the transport always dials the machine.
-	req, err := http.NewRequestWithContext(ctx, method, "https://holdfast"+path, bytes.NewReader(body))
+	req, err := http.NewRequestWithContext(ctx, method, "https://holdfast"+formURLPath, bytes.NewReader(body))
 	if err != nil {
 		return nil, err
 	}

@@ -178,16 +178,16 @@ func TestImpostors(t *testing.T) {
 
 		// The witness has the secret, but is trusted with less than a data node.
 		for _, from := range []string{"witness", "unlisted"} {
-			if err := genuine.invite(ctx, self, from, "rogue"); err == nil || waiting.refused.Load() == nil {
+			if err := genuine.invite(ctx, self, from, "rogue"); err == nil || waiting.refusedInviter.Load() == nil {
 				t.Errorf("invitation from %q: got error %v and recorded refusal %v, want both",
-					from, err, waiting.refused.Load())
+					from, err, waiting.refusedInviter.Load())
 			}
 		}
 
 		if err := genuine.invite(ctx, self, "address", "token"); err != nil {
 			t.Fatal(err)
 		}
-		if in := <-waiting.accepted; in.Token != "token" {
+		if in := <-waiting.acceptedInvitation; in.Token != "token" {
 			t.Errorf(`got the invitation %+v, want the one with "token"`, in)
 		}
 
@@ -261,18 +261,18 @@ func FuzzInvitation(f *testing.F) {
 			{Name: "b", Peer: "h:1", Role: cluster.RoleData},
 		})
 		w := httptest.NewRecorder()
-		waiting.handler().ServeHTTP(w, httptest.NewRequest(http.MethodPost, path, strings.NewReader(body)))
+		waiting.handler().ServeHTTP(w, httptest.NewRequest(http.MethodPost, formURLPath, strings.NewReader(body)))
 
 		confirmed := w.Code == http.StatusNoContent
-		if confirmed != (len(waiting.accepted) == 1) {
+		if confirmed != (len(waiting.acceptedInvitation) == 1) {
 			t.Errorf("got status %d and %d accepted invitations, want 204 exactly if there is one",
-				w.Code, len(waiting.accepted))
+				w.Code, len(waiting.acceptedInvitation))
 			return
 		}
 		if !confirmed {
 			return
 		}
-		if accepted := <-waiting.accepted; accepted.Name != "a" {
+		if accepted := <-waiting.acceptedInvitation; accepted.Name != "a" {
 			t.Errorf("accepted an invitation for %q, want only those for a", accepted.Name)
 		}
 	})

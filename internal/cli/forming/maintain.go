@@ -35,8 +35,8 @@ type Setup struct {
 	// TokenFile, if set, holds the token of a provisioner for the first volume of Initial.
 	TokenFile string
 
-	applied bool
-	token   string // the content of TokenFile that the cluster has accepted
+	initialApplied bool
+	acceptedToken  string // the content of TokenFile that the cluster has accepted
 }
 
 const (
@@ -95,7 +95,7 @@ func (s *Setup) apply(ctx context.Context, node Administered, formed bool) error
 	ctx, cancel := context.WithTimeout(ctx, setupTimeout)
 	defer cancel()
 
-	for s.Initial != nil && !s.applied {
+	for s.Initial != nil && !s.initialApplied {
 		current, err := node.Config(ctx)
 		if err == nil && isUnconfigured(&current.Spec) {
 			if !formed {
@@ -110,7 +110,7 @@ func (s *Setup) apply(ctx context.Context, node Administered, formed bool) error
 		if err != nil {
 			return fmt.Errorf("apply the initial configuration: %w", err)
 		}
-		s.applied = true
+		s.initialApplied = true
 	}
 
 	return s.applyToken(ctx, node)
@@ -129,7 +129,7 @@ func (s *Setup) applyToken(ctx context.Context, node Administered) error {
 	if err != nil {
 		return err
 	}
-	if request.ChosenToken == s.token {
+	if request.ChosenToken == s.acceptedToken {
 		return nil
 	}
 
@@ -142,7 +142,7 @@ func (s *Setup) applyToken(ctx context.Context, node Administered) error {
 		return fmt.Errorf("set the token of user %s: %w", request.Name, err)
 	}
 
-	s.token = request.ChosenToken
+	s.acceptedToken = request.ChosenToken
 	return nil
 }
 

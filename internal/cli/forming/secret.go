@@ -29,10 +29,10 @@ type Key struct {
 // Any peer can obtain the public key and test guesses against it. The secret must therefore be
 // random, and the derivation is slow.
 const (
-	minSecretBytes = 32
-	minDistinct    = 8
-	maxRepeated    = 7
-	iterations     = 100_000
+	minSecretBytes   = 32
+	minDistinctBytes = 8
+	maxRepeatedBytes = 7
+	iterations       = 100_000
 )
 
 // NewKey derives the key for a cluster from a secret. It refuses a secret that is evidently not
@@ -82,15 +82,15 @@ func weakness(secret string) string {
 		return fmt.Sprintf("it has fewer than %d characters", minSecretBytes)
 	case strings.ContainsFunc(secret, unicode.IsSpace):
 		return "it consists of several words or lines"
-	case len(distinct) < minDistinct:
+	case len(distinct) < minDistinctBytes:
 		return "it has too few different characters"
 	case mostlySteps:
 		return "it is a sequence"
 	}
 
-	// No piece that is longer than maxRepeated may occur twice.
-	for rest := []byte(secret); len(rest) > maxRepeated; rest = rest[1:] {
-		piece := rest[:maxRepeated+1]
+	// No piece that is longer than maxRepeatedBytes may occur twice.
+	for rest := []byte(secret); len(rest) > maxRepeatedBytes; rest = rest[1:] {
+		piece := rest[:maxRepeatedBytes+1]
 		if bytes.Contains(rest[1:], piece) {
 			return "it repeats itself"
 		}

@@ -26,12 +26,12 @@ type counter struct {
 
 // counterSide is one of the two clients of a counter.
 type counterSide struct {
-	file    Locker
-	owner   string
-	acked   uint64 // increments acknowledged
-	unknown uint64 // increments whose outcome is unknown because ctx was canceled
-	last    uint64 // last value seen
-	locked  bool   // the lock is still held because a step failed after taking it
+	file                Locker
+	owner               string
+	ackedIncrements     uint64 // increments acknowledged
+	uncertainIncrements uint64 // increments whose outcome is unknown because ctx was canceled
+	lastValue           uint64 // last value seen
+	locked              bool   // the lock is still held because a step failed after taking it
 }
 
 const (
@@ -113,17 +113,18 @@ func (c *counter) increment(ctx context.Context, side *counterSide) error {
 		c.workload.findings.addLost(uint64(len(buf)-n), "%s has only %d bytes", counterName, n)
 	}
 	value := binary.BigEndian.Uint64(buf)
-	if value < side.last {
-		c.workload.findings.addLost(side.last-value, "%s decreased from %d to %d", counterName, side.last, value)
+	if value < side.lastValue {
+		c.workload.findings.addLost(side.lastValue-value, "%s decreased from %d to %d",
+			counterName, side.lastValue, value)
 	}
 
 	binary.BigEndian.PutUint64(buf, value+1)
 	if err := side.file.Write(ctx, buf, 0); err != nil {
-		side.unknown++ // the write may have been executed nevertheless
+		side.uncertainIncrements++ // the write may have been executed nevertheless
 		return err
 	}
-	side.acked++
-	side.last = value + 1
+	side.ackedIncrements++
+	side.lastValue = value + 1
 
 	if err := side.file.Unlock(ctx, side.owner, 0, counterBytes); err != nil {
 		return err
@@ -146,8 +147,8 @@ func (c *counter) verify(ctx context.Context, fresh Client) error {
 
 	var acked, unknown uint64
 	for _, side := range c.sides {
-		acked += side.acked
-		unknown += side.unknown
+		acked += side.ackedIncrements
+		unknown += side.uncertainIncrements
 	}
 	switch got := binary.BigEndian.Uint64(buf); {
 	case got < acked:

@@ -22,15 +22,15 @@ const (
 // them. The second client must be denied each locked range and find the gaps between the ranges
 // unlocked.
 type lockWorker struct {
-	workload *Workload
-	mine     Locker // opened by the client that holds the locks
-	other    Locker
-	next     int
+	workload   *Workload
+	holderFile Locker // opened by the client that holds the locks
+	testerFile Locker
+	next       int
 }
 
 func (w *Workload) newLockWorker(ctx context.Context) (worker, error) {
 	locks := &lockWorker{workload: w}
-	for _, side := range []*Locker{&locks.mine, &locks.other} {
+	for _, side := range []*Locker{&locks.holderFile, &locks.testerFile} {
 		client, err := w.mount(ctx)
 		if err != nil {
 			return nil, err
@@ -42,7 +42,7 @@ func (w *Workload) newLockWorker(ctx context.Context) (worker, error) {
 	}
 
 	for i := range heldLocks {
-		if err := locks.mine.Lock(ctx, holder, nfsclient.WriteLock, uint64(i*heldStride), heldBytes); err != nil {
+		if err := locks.holderFile.Lock(ctx, holder, nfsclient.WriteLock, uint64(i*heldStride), heldBytes); err != nil {
 			return nil, fmt.Errorf("locking %s: %w", heldName, err)
 		}
 	}
@@ -65,7 +65,7 @@ func (h *lockWorker) step(ctx context.Context) error {
 // try checks that lock i is held and that the gap after it is free.
 func (h *lockWorker) try(ctx context.Context, i int) error {
 	offset := uint64(i * heldStride)
-	err := h.other.TestLock(ctx, tester, nfsclient.ReadLock, offset, heldBytes)
+	err := h.testerFile.TestLock(ctx, tester, nfsclient.ReadLock, offset, heldBytes)
 	switch {
 	case err == nil:
 		h.workload.findings.addLostLock("bytes %d to %d of %s are locked, but another client could lock them",
@@ -74,7 +74,7 @@ func (h *lockWorker) try(ctx context.Context, i int) error {
 		return fmt.Errorf("testing a lock on %s: %w", heldName, err)
 	}
 
-	err = h.other.TestLock(ctx, tester, nfsclient.WriteLock, offset+heldBytes, heldStride-heldBytes)
+	err = h.testerFile.TestLock(ctx, tester, nfsclient.WriteLock, offset+heldBytes, heldStride-heldBytes)
 	if err != nil {
 		return fmt.Errorf("testing a free range of %s: %w", heldName, err)
 	}
@@ -90,20 +90,20 @@ func (h *lockWorker) verify(ctx context.Context, _ Client) error {
 		}
 	}
 
-	if err := h.mine.Write(ctx, []byte(holder), 0); err != nil {
+	if err := h.holderFile.Write(ctx, []byte(holder), 0); err != nil {
 		h.workload.findings.addError(fmt.Errorf("writing to %s through the first open: %w", heldName, err))
 	}
 
-	if err := h.mine.Unlock(ctx, holder, 0, heldBytes); err != nil {
+	if err := h.holderFile.Unlock(ctx, holder, 0, heldBytes); err != nil {
 		h.workload.findings.addLostLock("unlocking %s: %v", heldName, err)
 		return nil
 	}
-	if err := h.other.TestLock(ctx, tester, nfsclient.WriteLock, 0, heldBytes); err != nil {
+	if err := h.testerFile.TestLock(ctx, tester, nfsclient.WriteLock, 0, heldBytes); err != nil {
 		h.workload.findings.addError(fmt.Errorf("testing a released lock on %s: %w", heldName, err))
 	}
 
 	// Take the lock again, because all locks are to be held until the workload is closed.
-	if err := h.mine.Lock(ctx, holder, nfsclient.WriteLock, 0, heldBytes); err != nil {
+	if err := h.holderFile.Lock(ctx, holder, nfsclient.WriteLock, 0, heldBytes); err != nil {
 		h.workload.findings.addError(fmt.Errorf("locking %s again: %w", heldName, err))
 	}
 	return nil

@@ -15,12 +15,12 @@ const namesDir = "names"
 // So if a create finds that the file exists, or a rename or remove finds that it is missing, the
 // server failed to recognize a retry and executed the request twice.
 type names struct {
-	workload *Workload
-	client   Client
-	dir      nfsclient.Handle
-	next     uint64
-	present  map[string]bool
-	order    []string // existing names, oldest first
+	workload    *Workload
+	client      Client
+	dir         nfsclient.Handle
+	nextID      uint64
+	present     map[string]bool
+	oldestFirst []string // existing names, oldest first
 }
 
 func (w *Workload) newNames(ctx context.Context) (worker, error) {
@@ -39,8 +39,8 @@ func (w *Workload) newNames(ctx context.Context) (worker, error) {
 
 // step creates and renames a file, and removes the oldest one if there are too many.
 func (n *names) step(ctx context.Context) error {
-	id := n.next
-	n.next++
+	id := n.nextID
+	n.nextID++
 	name := fmt.Sprintf("new-%08d", id)
 	renamed := fmt.Sprintf("name-%08d", id)
 
@@ -67,7 +67,7 @@ func (n *names) step(ctx context.Context) error {
 
 	n.record(renamed)
 	n.workload.recordOps(3, 0 /* bytes */) // open, close and rename
-	if len(n.order) > n.workload.cfg.Names {
+	if len(n.oldestFirst) > n.workload.cfg.Names {
 		return n.removeOldest(ctx)
 	}
 	return nil
@@ -75,13 +75,13 @@ func (n *names) step(ctx context.Context) error {
 
 func (n *names) record(name string) {
 	n.present[name] = true
-	n.order = append(n.order, name)
+	n.oldestFirst = append(n.oldestFirst, name)
 }
 
 // removeOldest removes the oldest file. No other client removes it, so if it is missing, the server
 // has executed the request twice.
 func (n *names) removeOldest(ctx context.Context) error {
-	name := n.order[0]
+	name := n.oldestFirst[0]
 	err := n.client.Remove(ctx, n.dir, name)
 	switch {
 	case errors.Is(err, nfsstatus.ErrNoEnt):
@@ -90,7 +90,7 @@ func (n *names) removeOldest(ctx context.Context) error {
 		return fmt.Errorf("removing %s: %w", name, err)
 	}
 
-	n.order = n.order[1:]
+	n.oldestFirst = n.oldestFirst[1:]
 	delete(n.present, name)
 	n.workload.recordOps(1, 0 /* bytes */)
 	return nil
@@ -108,7 +108,7 @@ func (n *names) verify(ctx context.Context, fresh Client) error {
 		return fmt.Errorf("listing %s: %w", namesDir, err)
 	}
 
-	for _, name := range n.order {
+	for _, name := range n.oldestFirst {
 		if !found[name] {
 			n.workload.findings.addLost(1, "%s is not in %s", name, namesDir)
 		}

@@ -69,8 +69,8 @@ type Workload struct {
 	stopOnce sync.Once
 	running  sync.WaitGroup
 
-	ops, acked atomic.Uint64
-	findings   findings
+	ops, ackedBytes atomic.Uint64
+	findings        findings
 
 	mu      sync.Mutex // guards clients
 	clients []Client
@@ -189,12 +189,12 @@ func (w *Workload) pause(ctx context.Context, d time.Duration) {
 // recordOps counts successful operations and the bytes that they made stable.
 func (w *Workload) recordOps(ops, bytes int) {
 	w.ops.Add(uint64(ops))
-	w.acked.Add(uint64(bytes))
+	w.ackedBytes.Add(uint64(bytes))
 }
 
 // Live returns the counters.
 func (w *Workload) Live() Live {
-	live := Live{Ops: w.ops.Load(), AckedBytes: w.acked.Load(), LocksHeld: heldLocks}
+	live := Live{Ops: w.ops.Load(), AckedBytes: w.ackedBytes.Load(), LocksHeld: heldLocks}
 	live.Errors, live.LocksLost = w.findings.counts()
 
 	w.mu.Lock()
@@ -247,7 +247,7 @@ func (w *Workload) Verify(ctx context.Context) (Report, error) {
 func (w *Workload) report() Report {
 	r := w.findings.report()
 	r.Ops = w.ops.Load()
-	r.AckedBytes = w.acked.Load()
+	r.AckedBytes = w.ackedBytes.Load()
 	return r
 }
 

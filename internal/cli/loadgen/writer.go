@@ -55,21 +55,21 @@ func appendRecord(buf []byte, writer int, number uint64) []byte {
 
 // writer appends records to a sequence of files.
 type writer struct {
-	workload *Workload
-	client   Client
-	id       int
-	files    []*recordFile // oldest first; the last one grows
-	created  int
-	next     uint64 // number of the next record
-	buf      []byte
+	workload     *Workload
+	client       Client
+	id           int
+	files        []*recordFile // oldest first; the last one grows
+	filesCreated int
+	nextRecord   uint64 // number of the next record
+	buf          []byte
 }
 
 // recordFile is a file of acknowledged records.
 type recordFile struct {
-	name  string
-	file  nfsclient.File // nil once it is full
-	first uint64         // number of its first record
-	acked int            // number of bytes acknowledged
+	name        string
+	file        nfsclient.File // nil once it is full
+	firstRecord uint64         // number of its first record
+	ackedBytes  int            // number of bytes acknowledged
 }
 
 func (w *Workload) newWriter(ctx context.Context, id int) (worker, error) {
@@ -83,13 +83,13 @@ func (w *Workload) newWriter(ctx context.Context, id int) (worker, error) {
 }
 
 func (wr *writer) newFile(ctx context.Context) error {
-	name := fmt.Sprintf("writer-%d-%d", wr.id, wr.created)
+	name := fmt.Sprintf("writer-%d-%d", wr.id, wr.filesCreated)
 	f, err := wr.client.Open(ctx, wr.workload.dir, name, nfsclient.OpenOptions{Create: nfsclient.Guarded, Write: true})
 	if err != nil {
 		return fmt.Errorf("creating %s: %w", name, err)
 	}
-	wr.created++
-	wr.files = append(wr.files, &recordFile{name: name, file: f, first: wr.next})
+	wr.filesCreated++
+	wr.files = append(wr.files, &recordFile{name: name, file: f, firstRecord: wr.nextRecord})
 	return nil
 }
 
@@ -97,18 +97,18 @@ func (wr *writer) newFile(ctx context.Context) error {
 func (wr *writer) step(ctx context.Context) error {
 	current := wr.files[len(wr.files)-1]
 	// The file is nil if an earlier rotation failed after closing it.
-	if current.file == nil || current.acked >= wr.workload.cfg.FileBytes {
+	if current.file == nil || current.ackedBytes >= wr.workload.cfg.FileBytes {
 		return wr.rotate(ctx, current)
 	}
 
-	wr.buf = appendRecord(wr.buf[:0], wr.id, wr.next)
+	wr.buf = appendRecord(wr.buf[:0], wr.id, wr.nextRecord)
 	began := time.Now()
-	if err := current.file.Write(ctx, wr.buf, uint64(current.acked)); err != nil {
-		return fmt.Errorf("appending to %s at %d: %w", current.name, current.acked, err)
+	if err := current.file.Write(ctx, wr.buf, uint64(current.ackedBytes)); err != nil {
+		return fmt.Errorf("appending to %s at %d: %w", current.name, current.ackedBytes, err)
 	}
 
-	current.acked += len(wr.buf)
-	wr.next++
+	current.ackedBytes += len(wr.buf)
+	wr.nextRecord++
 	// Workload.Gap measures outages as the first writer sees them.
 	if wr.id == 0 {
 		wr.workload.acks.Add(began, time.Now())
@@ -152,14 +152,14 @@ func (wr *writer) verify(ctx context.Context, fresh Client) error {
 
 // check reads a file back and compares every acknowledged byte.
 func (wr *writer) check(ctx context.Context, client Client, records *recordFile) error {
-	if records.acked == 0 {
+	if records.ackedBytes == 0 {
 		return nil
 	}
 
 	file, err := client.Open(ctx, wr.workload.dir, records.name, nfsclient.OpenOptions{Read: true})
 	if errors.Is(err, nfsstatus.ErrNoEnt) {
-		wr.workload.findings.addLost(uint64(records.acked), "%s is missing (%d acknowledged bytes)",
-			records.name, records.acked)
+		wr.workload.findings.addLost(uint64(records.ackedBytes), "%s is missing (%d acknowledged bytes)",
+			records.name, records.ackedBytes)
 		return nil
 	}
 	if err != nil {
@@ -168,9 +168,9 @@ func (wr *writer) check(ctx context.Context, client Client, records *recordFile)
 
 	// The expected records are generated again from their numbers.
 	var bad differences
-	number := records.first
+	number := records.firstRecord
 	got := make([]byte, maxRecordBytes)
-	for offset := 0; offset < records.acked; {
+	for offset := 0; offset < records.ackedBytes; {
 		want := appendRecord(wr.buf[:0], wr.id, number)
 		wr.buf = want // keeps the buffer if it has grown
 		read, _, err := file.Read(ctx, got[:len(want)], uint64(offset))
@@ -185,13 +185,13 @@ func (wr *writer) check(ctx context.Context, client Client, records *recordFile)
 	if bad.count > 0 {
 		wr.workload.findings.addLost(uint64(bad.count),
 			"%s: %d of %d acknowledged bytes differ, the first at offset %d",
-			records.name, bad.count, records.acked, bad.first)
+			records.name, bad.count, records.ackedBytes, bad.firstOffset)
 	}
 	return file.Close(ctx)
 }
 
 // differences counts the bytes that differ from the written data.
-type differences struct{ count, first int }
+type differences struct{ count, firstOffset int }
 
 // compare counts the bytes of want, which starts at offset, that differ in got or are missing.
 func (d *differences) compare(want, got []byte, offset int) {
@@ -200,7 +200,7 @@ func (d *differences) compare(want, got []byte, offset int) {
 			continue
 		}
 		if d.count == 0 {
-			d.first = offset + i
+			d.firstOffset = offset + i
 		}
 		d.count++
 	}

@@ -87,8 +87,9 @@ func manualPage(cmd *cobra.Command, version, files string) ([]byte, error) {
 	return []byte(page), nil
 }
 
-// special escapes the characters that have a special meaning in Markdown.
-var special = strings.NewReplacer("\\", "\\\\", "*", "\\*", "_", "\\_", "<", "\\<", ">", "\\>", "[", "\\[", "]", "\\]",
+// markdownEscaper escapes the characters that have a special meaning in Markdown.
+var markdownEscaper = strings.NewReplacer("\\", "\\\\", "*", "\\*", "_", "\\_", "<", "\\<", ">", "\\>", "[", "\\[", "]",
+	"\\]",
 	"#", "\\#", "|", "\\|", "~", "\\~")
 
 // markdown converts help text to Markdown, from which cobra generates manual pages. Text outside
@@ -115,7 +116,7 @@ func markdown(text string) string {
 				out.WriteByte('`')
 			}
 			if !inBackquotes {
-				part = special.Replace(part)
+				part = markdownEscaper.Replace(part)
 			}
 			out.WriteString(part)
 		}

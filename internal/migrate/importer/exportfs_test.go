@@ -89,7 +89,7 @@ func etabRights(t *testing.T, list string) rights {
 			own = words[1:]
 			break
 		}
-		own = append(words[1:], "all_squash") // AUTH_NONE has no users
+		own = slices.Concat(words[1:], []string{"all_squash"}) // AUTH_NONE has no users
 	}
 
 	got := rights{

@@ -37,6 +37,9 @@ type Position struct {
 // String returns p as file:line.
 func (p Position) String() string { return fmt.Sprintf("%s:%d", p.File, p.Line) }
 
+// isSet reports whether p identifies a line. The zero Position stands for something that is absent.
+func (p Position) isSet() bool { return p != Position{} }
+
 // Setup is the configuration imported from another server's files.
 type Setup struct {
 	Exports []Export
@@ -105,9 +108,9 @@ type Export struct {
 
 // Client is an entry in an export's client list.
 type Client struct {
-	// kernel means that the entry is from the kernel's server, where it had this fsid=.
-	kernel bool
-	fsid   string
+	// fromKernel means that the entry is from the kernel's server, where it had this fsid=.
+	fromKernel bool
+	fsid       string
 
 	Position Position
 	// Match is valid input for exportfs.ParseMatch, unless Held is set.
@@ -123,8 +126,8 @@ type Client struct {
 	Denies bool
 
 	flavor string // from a match such as gss/krb5
-	// refers means that the entry has the option refer=.
-	refers bool
+	// hasReferral means that the entry has the option refer=.
+	hasReferral bool
 }
 
 // Remark is a note to the administrator about a source line.

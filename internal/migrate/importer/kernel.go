@@ -19,7 +19,7 @@ const ManagedGroups = "the old server ignored the Unix groups in a request, and 
 // kernelSettings holds where the settings that change the meaning of exports(5) are turned on. The
 // position of a setting that is off is zero.
 type kernelSettings struct {
-	manageGIDs, rootDir Position
+	manageGIDsAt, rootDirAt Position
 	// server holds the settings of the section [nfsd] that are in effect, in source order.
 	server []serverSetting
 }
@@ -83,11 +83,11 @@ func (k *kernelSettings) read(file, text string) {
 		managesGIDs := name == "manage-gids" && slices.Contains(trueInNFSConf, value)
 		switch {
 		case managesGIDs || manageGIDsFlag.MatchString(line):
-			k.manageGIDs = position
+			k.manageGIDsAt = position
 		case name == "manage-gids":
-			k.manageGIDs = Position{}
+			k.manageGIDsAt = Position{}
 		case name == "rootdir" && value != "" && value != "/":
-			k.rootDir = position
+			k.rootDirAt = position
 		case strings.HasPrefix(name, "["):
 			section = strings.Trim(name, "[] \t")
 		case section == "nfsd" && value != "" && !isComment:
@@ -134,11 +134,11 @@ func (v *importedVolume) checkKernel(settings *kernelSettings) {
 		export := &v.exports[i]
 		for j := range export.Clients {
 			client := &export.Clients[j]
-			if !client.kernel {
+			if !client.fromKernel {
 				continue
 			}
 			hasKernelEntries = true
-			managesGIDs := settings != nil && settings.manageGIDs.Line != 0
+			managesGIDs := settings != nil && settings.manageGIDsAt.isSet()
 			client.Options.NamedGroups = !managesGIDs
 
 			other := pathByFSID[client.fsid]
@@ -193,11 +193,11 @@ func (v *importedVolume) checkKernelSettings(settings *kernelSettings) {
 	for _, setting := range settings.server {
 		v.checkServerSetting(setting)
 	}
-	if settings.manageGIDs.Line > 0 {
-		v.remarks = append(v.remarks, newQuestion(settings.manageGIDs, "manage-gids: "+ManagedGroups))
+	if settings.manageGIDsAt.isSet() {
+		v.remarks = append(v.remarks, newQuestion(settings.manageGIDsAt, "manage-gids: "+ManagedGroups))
 	}
-	if settings.rootDir.Line > 0 {
-		v.remarks = append(v.remarks, newQuestion(settings.rootDir,
+	if settings.rootDirAt.isSet() {
+		v.remarks = append(v.remarks, newQuestion(settings.rootDirAt,
 			"rootdir: the exports' files are below that directory, not at the exports' paths; copy them from there"))
 	}
 }

@@ -17,7 +17,7 @@ func (c *Client) SetOptions(export *Export, lists ...[]string) {
 	if c.flavor != "" {
 		lists = append(slices.Clip(lists), []string{"sec=" + c.flavor})
 	}
-	c.kernel = true
+	c.fromKernel = true
 	common, grants := readFlavors(c, lists)
 
 	var known []string
@@ -84,12 +84,12 @@ func (c *Client) refer(export *Export, locations string) {
 	if others != "" {
 		c.Ask("a referral has one path, so clients are not told of /%s", others)
 	}
-	c.refers = true
+	c.hasReferral = true
 }
 
 // CheckReferral adds a remark if the old server gave only some clients of e a referral.
 func (e *Export) CheckReferral() {
-	unreferred := slices.IndexFunc(e.Clients, func(c Client) bool { return !c.refers && !c.Held })
+	unreferred := slices.IndexFunc(e.Clients, func(c Client) bool { return !c.hasReferral && !c.Held })
 	if e.Refer != "" && unreferred >= 0 {
 		e.Ask("a referral applies to all clients, so %s would no longer see the files in this directory",
 			e.Clients[unreferred].Match)
@@ -122,9 +122,9 @@ func toUnsignedID(option string) string {
 	return name + "=" + strconv.FormatUint(uint64(uint32(n)), 10)
 }
 
-// perFlavor lists the options that apply only to the security flavors named by the preceding sec=
-// option.
-var perFlavor = []string{
+// perFlavorOptions lists the options that apply only to the security flavors named by the preceding
+// sec= option.
+var perFlavorOptions = []string{
 	"ro", "rw", "secure", "insecure", "root_squash", "no_root_squash", "all_squash", "no_all_squash",
 }
 
@@ -148,7 +148,7 @@ func readFlavors(client *Client, lists [][]string) (common []string, grants []ex
 						optionsOf[flavor] = slices.Clone(seen)
 					}
 				}
-			case slices.Contains(perFlavor, option):
+			case slices.Contains(perFlavorOptions, option):
 				seen = append(seen, option)
 				for _, flavor := range active {
 					optionsOf[flavor] = append(optionsOf[flavor], option)
@@ -191,9 +191,9 @@ func readFlavors(client *Client, lists [][]string) (common []string, grants []ex
 	return common, grants
 }
 
-// rightsOf parses options in perFlavor. In exportfs, all_squash is independent of root_squash, but
-// Holdfast has one mode for both, so only the last all_squash or no_all_squash is applied, at the
-// end.
+// rightsOf parses options in perFlavorOptions. In exportfs, all_squash is independent of
+// root_squash, but Holdfast has one mode for both, so only the last all_squash or no_all_squash is
+// applied, at the end.
 func rightsOf(options []string) exportfs.Options {
 	var rest, lastAllSquash []string
 	for _, option := range options {

@@ -201,12 +201,13 @@ var (
 func (o oracle) settle(event ...string) map[string]string {
 	o.t.Helper()
 	for range 10 {
-		args := append(event, "--xml-file", o.file, "--save-output", o.file, "--simulate", "--output-as=xml")
+		args := slices.Clone(event)
+		args = append(args, "--xml-file", o.file, "--save-output", o.file, "--simulate", "--output-as=xml")
 		out := o.run("crm_simulate", args...)
 		for _, match := range begun.FindAllStringSubmatch(out, -1) {
 			resource := match[1]
-			others := slices.DeleteFunc(*o.started, func(name string) bool { return name == resource })
-			*o.started = append(others, resource)
+			*o.started = slices.DeleteFunc(*o.started, func(name string) bool { return name == resource })
+			*o.started = append(*o.started, resource)
 		}
 
 		event = nil

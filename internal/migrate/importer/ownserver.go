@@ -110,35 +110,35 @@ func (s *Setup) keepOldServer() (found bool) {
 }
 
 const (
-	ownState = "a volume keeps the state of its clients itself, so they have nothing to reclaim"
-	ownUnits = "Holdfast's server needs no other services"
-	ownPort  = "a volume makes its clients reconnect itself when it moves"
+	reasonOwnState = "a volume keeps the state of its clients itself, so they have nothing to reclaim"
+	reasonOwnUnits = "Holdfast's server needs no other services"
+	reasonOwnPort  = "a volume makes its clients reconnect itself when it moves"
 )
 
 // oldServerParams lists the parameters of the old server's agents that have no effect on Holdfast's
 // server.
 var oldServerParams = map[string]string{
-	"nfs_init_script":             ownUnits,
-	"rpcpipefs_dir":               ownUnits,
-	"nfs_shared_infodir":          ownState,
-	"nfs_no_notify":               ownState,
-	"nfs_notify_cmd":              ownState,
-	"nfs_notify_foreground":       ownState,
-	"nfs_smnotify_retry_time":     ownState,
-	"nfs_server_scope":            ownState,
-	"nfs_ip":                      ownState,
-	"source_host":                 ownState,
-	"notify_args":                 ownState,
-	"unlock_on_stop":              ownState,
-	"wait_for_leasetime_on_stop":  ownState,
-	"rmtab_backup":                ownState,
-	"protocol":                    ownPort,
-	"portno":                      ownPort,
-	"action":                      ownPort,
-	"ip":                          ownPort,
-	"tickle_dir":                  ownPort,
-	"reset_local_on_unblock_stop": ownPort,
-	"sync_script":                 ownPort,
+	"nfs_init_script":             reasonOwnUnits,
+	"rpcpipefs_dir":               reasonOwnUnits,
+	"nfs_shared_infodir":          reasonOwnState,
+	"nfs_no_notify":               reasonOwnState,
+	"nfs_notify_cmd":              reasonOwnState,
+	"nfs_notify_foreground":       reasonOwnState,
+	"nfs_smnotify_retry_time":     reasonOwnState,
+	"nfs_server_scope":            reasonOwnState,
+	"nfs_ip":                      reasonOwnState,
+	"source_host":                 reasonOwnState,
+	"notify_args":                 reasonOwnState,
+	"unlock_on_stop":              reasonOwnState,
+	"wait_for_leasetime_on_stop":  reasonOwnState,
+	"rmtab_backup":                reasonOwnState,
+	"protocol":                    reasonOwnPort,
+	"portno":                      reasonOwnPort,
+	"action":                      reasonOwnPort,
+	"ip":                          reasonOwnPort,
+	"tickle_dir":                  reasonOwnPort,
+	"reset_local_on_unblock_stop": reasonOwnPort,
+	"sync_script":                 reasonOwnPort,
 }
 
 // removeOldServer removes the resources of the old NFS server from a group, and adds the exports
@@ -151,7 +151,7 @@ func (s *Setup) removeOldServer(group *Group) (first Position) {
 			kept = append(kept, resource)
 			continue
 		}
-		if first == (Position{}) {
+		if !first.isSet() {
 			first = resource.Position
 		}
 
@@ -216,20 +216,20 @@ func trimIPv6Brackets(match string) string {
 	return match
 }
 
-// mounted is a file system of a group.
-type mounted struct {
+// groupMount is a file system of a group.
+type groupMount struct {
 	group    *Group
 	resource Resource
 	dir      string
 }
 
 // mounts returns the file systems of all groups.
-func (s *Setup) mounts() []mounted {
-	var all []mounted
+func (s *Setup) mounts() []groupMount {
+	var all []groupMount
 	for i := range s.Groups {
 		for _, r := range s.Groups[i].Resources {
 			if dir := r.mountPoint(); dir != "" && !r.Optional {
-				all = append(all, mounted{group: &s.Groups[i], resource: r, dir: dir})
+				all = append(all, groupMount{group: &s.Groups[i], resource: r, dir: dir})
 			}
 		}
 	}
@@ -237,7 +237,7 @@ func (s *Setup) mounts() []mounted {
 }
 
 // innermostMount returns the index of the innermost file system that contains dir, or -1.
-func innermostMount(mounts []mounted, dir string) int {
+func innermostMount(mounts []groupMount, dir string) int {
 	if dir == "" {
 		return -1
 	}
@@ -271,7 +271,7 @@ func (s *Setup) takeOver(template config.VolumeSpec, spare []config.Prefix) []co
 		// The group's home is the file system that will hold its volume.
 		home := exportedMount(group, mounts, exports)
 		if home < 0 {
-			ranServer := oldServers[group] != (Position{})
+			ranServer := oldServers[group].isSet()
 			if ranServer && len(group.Resources) > 0 {
 				group.Held = true
 				group.Ask(oldServers[group], "this group ran an NFS server, but no known export is on a file system "+
@@ -328,7 +328,7 @@ func (s *Setup) removeEmptyGroups() {
 
 // exportedMount returns the index of the file system of group that becomes a volume, or -1. This is
 // the first one that holds an export or, failing that, the first one below an export.
-func exportedMount(group *Group, mounts []mounted, exports []Export) int {
+func exportedMount(group *Group, mounts []groupMount, exports []Export) int {
 	for i, mount := range mounts {
 		isOnMount := func(e Export) bool { return innermostMount(mounts, e.Dir) == i }
 		if mount.group == group && slices.ContainsFunc(exports, isOnMount) {
@@ -347,7 +347,7 @@ func exportedMount(group *Group, mounts []mounted, exports []Export) int {
 
 // place adds an export to the volume on mounts[home] if it belongs there, and reports whether it
 // does.
-func (v *importedVolume) place(export Export, mounts []mounted, home int) bool {
+func (v *importedVolume) place(export Export, mounts []groupMount, home int) bool {
 	// Several volumes may get the export, so each needs its own lists.
 	export.Remarks = slices.Clone(export.Remarks)
 	export.Clients = slices.Clone(export.Clients)
@@ -384,7 +384,7 @@ func (v *importedVolume) place(export Export, mounts []mounted, home int) bool {
 var unsuitableOption = regexp.MustCompile(`^(ro|bind|\w*quota(=.*)?|\w*qnoenforce)$`)
 
 // adoptFrom makes the volume adopt the exported files of mounts[home].
-func (v *importedVolume) adoptFrom(mounts []mounted, home int) {
+func (v *importedVolume) adoptFrom(mounts []groupMount, home int) {
 	mount := mounts[home]
 
 	// Adopt the innermost directory that contains all exports on this file system.
@@ -413,7 +413,7 @@ func (v *importedVolume) adoptFrom(mounts []mounted, home int) {
 
 // checkAdoptedMount adds remarks about the mount options, other file systems and resources that
 // matter when the volume adopts files of mount.
-func (v *importedVolume) checkAdoptedMount(mount mounted, mounts []mounted) {
+func (v *importedVolume) checkAdoptedMount(mount groupMount, mounts []groupMount) {
 	// The options are in one of two places, depending on whether the built-in type is used.
 	options := mount.resource.Spec.Mount.Options + "," + mount.resource.param("options")
 	for _, option := range strings.Split(options, ",") {

@@ -16,10 +16,10 @@ type Token struct {
 	Position    Position
 	Name, Value string
 
-	setting bool // the token has the form NAME=VALUE
-	parent  *Token
-	claim   claim
-	reason  string // for omitted and asked
+	isSetting bool // the token has the form NAME=VALUE
+	parent    *Token
+	claim     claim
+	reason    string // for omitted and asked
 }
 
 // claim says how a token has been dealt with.
@@ -43,7 +43,7 @@ func (s *Setup) Word(parent *Token, at Position, name string) *Token {
 func (s *Setup) Setting(parent *Token, at Position, name, value string) *Token {
 	t := s.Word(parent, at, name)
 	t.Value = value
-	t.setting = true
+	t.isSetting = true
 	return t
 }
 
@@ -61,13 +61,13 @@ func (s *Setup) Words(parent *Token, at Position, words []string) Tokens {
 }
 
 // IsSetting reports whether t has a value, which may be empty.
-func (t *Token) IsSetting() bool { return t != nil && t.setting }
+func (t *Token) IsSetting() bool { return t != nil && t.isSetting }
 
 // String returns t for use in messages, which must not reveal passwords.
 func (t *Token) String() string {
 	name := strings.ToLower(t.Name)
 	switch {
-	case !t.setting:
+	case !t.isSetting:
 		return t.Name
 	case strings.Contains(name, "passw") || strings.Contains(name, "secret") || name == "key":
 		return t.Name + "=..."
@@ -84,7 +84,7 @@ func (t *Token) Use() string {
 	if t.claim == unclaimed {
 		t.claim = used
 	}
-	if t.setting {
+	if t.isSetting {
 		return t.Value
 	}
 	return t.Name
@@ -139,7 +139,7 @@ type Tokens []*Token
 func (l Tokens) Find(name string) *Token {
 	var last *Token
 	for _, t := range slices.Backward(l) {
-		if !t.setting || t.Name != name {
+		if !t.isSetting || t.Name != name {
 			continue
 		}
 		switch {
@@ -175,7 +175,7 @@ func (l Tokens) Within(parent *Token) {
 
 // Peek returns the first token's text if it is a word, and "" otherwise. It claims nothing.
 func (l Tokens) Peek() string {
-	if len(l) == 0 || l[0].setting {
+	if len(l) == 0 || l[0].isSetting {
 		return ""
 	}
 	return l[0].Name
@@ -203,7 +203,7 @@ func (l *Tokens) Take(words ...string) bool {
 // Settings removes and returns the settings at the start of l.
 func (l *Tokens) Settings() Tokens {
 	n := 0
-	for n < len(*l) && (*l)[n].setting {
+	for n < len(*l) && (*l)[n].isSetting {
 		n++
 	}
 
@@ -217,7 +217,7 @@ func (l *Tokens) Settings() Tokens {
 func (l Tokens) Params() []Param {
 	var all []Param
 	for _, t := range l {
-		isEffective := t.setting && l.Find(t.Name) == t // of several with one name, the last counts
+		isEffective := t.isSetting && l.Find(t.Name) == t // of several with one name, the last counts
 		if isEffective {
 			all = append(all, Param{Name: t.Name, Value: t.Use()})
 		}
@@ -225,8 +225,8 @@ func (l Tokens) Params() []Param {
 	return all
 }
 
-// settle turns the tokens that were not translated into omissions and remarks.
-func (s *Setup) settle() {
+// reportUntranslated turns the tokens that were not translated into omissions and remarks.
+func (s *Setup) reportUntranslated() {
 	for _, t := range s.tokens {
 		switch {
 		case t.claim == asked:

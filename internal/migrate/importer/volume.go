@@ -165,7 +165,7 @@ func (s *Setup) Check(template config.VolumeSpec) error {
 	// The addresses are taken out of the template, because they may belong to groups. Those that no
 	// group has are spare, and go to a volume.
 	var given []config.Prefix
-	if template.Address.Kind != "" {
+	if hasAddresses := template.Address.Kind != ""; hasAddresses {
 		for _, a := range template.Address.All() {
 			given = append(given, a.IP)
 		}
@@ -211,7 +211,7 @@ func (s *Setup) Check(template config.VolumeSpec) error {
 		s.Ask(firstLine, "--address %v was not used, because no group has this address and no volume needs one", p)
 	}
 
-	s.settle()
+	s.reportUntranslated()
 	if err := s.checkGroups(); err != nil {
 		return err
 	}

@@ -35,8 +35,8 @@ func (s *Setup) File() (text []byte, asks int) {
 
 	// The header is written last, because it depends on whether the body asks for decisions.
 	var header writer
-	header.head(s, body.asks)
-	return []byte(header.String() + body.String()), body.asks
+	header.head(s, body.questionCount)
+	return []byte(header.String() + body.String()), body.questionCount
 }
 
 // sortedRemarks returns the general remarks in the order of the source lines, without duplicates.
@@ -51,7 +51,7 @@ func (s *Setup) sortedRemarks() []Remark {
 // writer writes the file and counts the remarks that ask for a decision.
 type writer struct {
 	strings.Builder
-	asks int
+	questionCount int
 }
 
 func (w *writer) line(format string, args ...any) {
@@ -217,7 +217,7 @@ func (w *writer) volume(volume *importedVolume) {
 		block.export(&volume.exports[i])
 	}
 
-	w.asks += block.asks
+	w.questionCount += block.questionCount
 	if !volume.held {
 		w.WriteString(block.String())
 		return
@@ -284,7 +284,7 @@ func (w *writer) address(volume *config.VolumeSpec) {
 func (w *writer) remark(indent string, r Remark) {
 	mark := ""
 	if r.NeedsDecision {
-		w.asks++
+		w.questionCount++
 		mark = "! "
 	}
 	w.comment(indent, "%s%v: %s", mark, r.Position, r.Text)

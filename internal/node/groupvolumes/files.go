@@ -99,7 +99,7 @@ func (s *storage) open(vol *cluster.Volume, previousErr error) error {
 	cfg.PreviousErr = previousErr
 	cfg.Fail = s.replicaFailed
 
-	if err := s.find(vol, cfg.Dir); err != nil {
+	if err := s.ensureFiles(vol, cfg.Dir); err != nil {
 		return err
 	}
 	cfg.Begin = func(files *volumeserver.ReplicaFiles) error { return s.takeOver(vol, files) }
@@ -119,9 +119,9 @@ func (s *storage) open(vol *cluster.Volume, previousErr error) error {
 	return nil
 }
 
-// find ensures that dir holds this volume's files, which their stamp (cluster.Volume.Stamp) proves.
-// For a new or restored volume, it moves the initial files into place.
-func (s *storage) find(vol *cluster.Volume, dir string) error {
+// ensureFiles ensures that dir holds this volume's files, which their stamp (cluster.Volume.Stamp)
+// proves. For a new or restored volume, it moves the initial files into place.
+func (s *storage) ensureFiles(vol *cluster.Volume, dir string) error {
 	_, err := os.Stat(dir)
 	switch {
 	case err == nil:
@@ -134,7 +134,7 @@ func (s *storage) find(vol *cluster.Volume, dir string) error {
 
 	// Stamp the directory before renaming it, so that a power failure cannot leave it unstamped.
 	from := s.dir.Join(datadir.Restored, vol.Restored)
-	if vol.Restored == "" {
+	if isNew := vol.Restored == ""; isNew {
 		// A new volume starts from an empty directory.
 		from = s.dir.Join(datadir.Restored, filepath.Base(dir))
 		if err := os.MkdirAll(from, 0o700); err != nil {
@@ -172,7 +172,7 @@ func (s *storage) takeOver(vol *cluster.Volume, files *volumeserver.ReplicaFiles
 
 	s.log.Warn("the volume may be missing acknowledged writes: clients must reopen their files",
 		"volume", vol.Spec.Name, "complete_until", volumeserver.CompleteUntil(files.Log))
-	label := s.files(vol)
+	label := s.replicaLabel(vol)
 	epoch := s.cfg.NewEpoch(true /* takeOver */)
 	if err := files.ContinueInNewEpoch([]transport.MemberID{label.Member}, label, epoch); err != nil {
 		return err
@@ -182,7 +182,7 @@ func (s *storage) takeOver(vol *cluster.Volume, files *volumeserver.ReplicaFiles
 
 // becomeMember makes this node the only member of a volume's Raft group.
 func (s *storage) becomeMember(vol *cluster.Volume, files *volumeserver.ReplicaFiles) error {
-	label := s.files(vol)
+	label := s.replicaLabel(vol)
 	hadMember, err := files.HasMember()
 	if err != nil {
 		return err
@@ -201,8 +201,9 @@ func (s *storage) becomeMember(vol *cluster.Volume, files *volumeserver.ReplicaF
 	return files.InitLog([]transport.MemberID{label.Member}, label)
 }
 
-// files returns the identity with which a volume's files are labeled while this node holds them.
-func (s *storage) files(vol *cluster.Volume) durable.Files {
+// replicaLabel returns the identity with which a volume's files are labeled while this node holds
+// them.
+func (s *storage) replicaLabel(vol *cluster.Volume) durable.Files {
 	return durable.Files{Group: s.cfg.Host.State().RaftName(vol), Member: transport.MemberID(s.cfg.Self)}
 }
 
@@ -339,7 +340,7 @@ func (h host) Trash(dir, name string) error { return h.storage.dir.ToTrash(dir, 
 
 // NewReplica implements volumeserver.Host. It creates the only member of a volume's Raft group.
 func (h host) NewReplica(vol *cluster.Volume, cfg replica.Config) (*replica.Replica, error) {
-	label := h.storage.files(vol)
+	label := h.storage.replicaLabel(vol)
 	cfg.ID = label.Member
 	cfg.Peers = []transport.MemberID{label.Member}
 	cfg.Group = label.Group

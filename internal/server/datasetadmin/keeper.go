@@ -93,7 +93,7 @@ func (k *Keeper) Run(ctx context.Context) {
 		// The error only says that the job is turned off, which has an alert of its own.
 		_ = quarantine.Run(ctx, "the snapshot schedule", func() error {
 			if unlocked := locks.step(ctx); unlocked {
-				schedules.spec = nil // forces a pass, because there may be more to delete
+				schedules.forceFullPass() // there may be more to delete
 			}
 			schedules.step(ctx)
 			return nil
@@ -102,8 +102,8 @@ func (k *Keeper) Run(ctx context.Context) {
 		firstTick := k.Summary() == nil
 		usage.step(ctx, firstTick)
 
-		summary := usage.found.DatasetSummary
-		k.addUnfinished(&summary, usage.found.unfinished, time.Since(elected))
+		summary := usage.lastFindings.DatasetSummary
+		k.addUnfinished(&summary, usage.lastFindings.unfinishedExports, time.Since(elected))
 		summary.Unscheduled = schedules.troubles()
 		k.summary.Store(&summary)
 	}
@@ -112,53 +112,53 @@ func (k *Keeper) Run(ctx context.Context) {
 // surveyor repeats the survey during one leadership.
 type surveyor struct {
 	Config
-	// found is the result of the last successful survey. applied and lacks are the applied index
-	// and the result of Lacks at that time.
-	found          findings
-	applied, lacks uint64
-	// next is the earliest time for another survey.
-	next time.Time
+	// lastFindings is the result of the last successful survey. appliedIndex and lackingBytes are
+	// the applied index and the result of Lacks at that time.
+	lastFindings               findings
+	appliedIndex, lackingBytes uint64
+	// nextSurveyAt is the earliest time for another survey.
+	nextSurveyAt time.Time
 }
 
 // step makes a survey if the last one is out of date and long enough ago.
 func (s *surveyor) step(ctx context.Context, firstTick bool) {
-	lacks := s.Lacks()
+	lackingBytes := s.Lacks()
 	applied := s.Volume.Applied()
 	began := time.Now()
-	outdated := firstTick || applied != s.applied || lacks != s.lacks
-	if !outdated || began.Before(s.next) {
+	outdated := firstTick || applied != s.appliedIndex || lackingBytes != s.lackingBytes
+	if !outdated || began.Before(s.nextSurveyAt) {
 		return
 	}
 
 	var found findings
 	err := quarantine.Run(ctx, "the usage summary", func() (err error) {
-		found, err = survey(ctx, s.Volume, s.Spec(), lacks)
+		found, err = survey(ctx, s.Volume, s.Spec(), lackingBytes)
 		return err
 	})
 	if err == nil {
-		s.found = found
-		s.applied = applied
-		s.lacks = lacks
+		s.lastFindings = found
+		s.appliedIndex = applied
+		s.lackingBytes = lackingBytes
 	} else if ctx.Err() == nil && !errors.Is(err, quarantine.ErrOff) {
 		s.Log.Warn("failed to summarize the usage of the exports", "err", err)
 	}
 
 	// Surveys may take at most 1/share of the time. They are more urgent while space is lacking.
 	share := time.Duration(surveyShare)
-	if lacks > 0 {
+	if lackingBytes > 0 {
 		share = urgentShare
 	}
-	s.next = began.Add(max(surveyInterval, share*time.Since(began)))
+	s.nextSurveyAt = began.Add(max(surveyInterval, share*time.Since(began)))
 }
 
 // scheduler runs the schedules during one leadership.
 type scheduler struct {
 	Config
-	// spec and hour are what the last pass was made for.
-	spec *config.VolumeSpec
-	hour time.Time
-	// done holds the schedules that have been carried out in that hour, by path.
-	done map[string]config.SnapshotSchedule
+	// passSpec and passHour are what the last pass was made for.
+	passSpec *config.VolumeSpec
+	passHour time.Time
+	// doneSchedules holds the schedules that have been carried out in that hour, by path.
+	doneSchedules map[string]config.SnapshotSchedule
 	// failures holds each export's first error in the last pass.
 	failures []api.ExportTrouble
 	// failingSince is when passes began to fail, and retryAt when the next one is due.
@@ -167,9 +167,12 @@ type scheduler struct {
 	lastWall, lastMonotonic time.Time
 	// pausedUntil is the monotonic time at which schedules resume after a jump of the wall clock.
 	pausedUntil time.Time
-	// agreed is the time from which the locks of this pass are counted.
-	agreed time.Time
+	// lockStart is the time from which the locks of this pass are counted.
+	lockStart time.Time
 }
+
+// forceFullPass makes the next step go over all exports, including those that are done.
+func (s *scheduler) forceFullPass() { s.passSpec = nil }
 
 // troubles returns the failures once they have lasted long enough to be reported.
 func (s *scheduler) troubles() []api.ExportTrouble {
@@ -188,7 +191,7 @@ func (s *scheduler) step(ctx context.Context) {
 
 	spec := s.Spec()
 	hour := now.Truncate(time.Hour)
-	unchanged := spec == s.spec && hour.Equal(s.hour)
+	unchanged := spec == s.passSpec && hour.Equal(s.passHour)
 	retryDue := len(s.failures) > 0 && !monotonic.Before(s.retryAt)
 	if unchanged && !retryDue {
 		return
@@ -204,7 +207,7 @@ func (s *scheduler) step(ctx context.Context) {
 	scheduled := s.beginPass(spec, hour)
 	if len(scheduled) > 0 && monotonic.Before(s.pausedUntil) {
 		// Nothing is carried out. One failure is enough to report the pause and to cause retries.
-		clear(s.done)
+		clear(s.doneSchedules)
 		s.fail(scheduled[0].Path, fmt.Errorf(
 			"the leader's clock has jumped, so schedules pause until it has been steady for %v",
 			config.Duration(clockSettle)))
@@ -225,7 +228,7 @@ func (s *scheduler) detectClockJump(wall, monotonic time.Time) {
 		expected := s.lastWall.Add(monotonic.Sub(s.lastMonotonic))
 		if wall.Sub(expected).Abs() > clockJump {
 			s.pausedUntil = monotonic.Add(clockSettle)
-			s.spec = nil // forces a pass
+			s.forceFullPass()
 		}
 	}
 
@@ -236,16 +239,16 @@ func (s *scheduler) detectClockJump(wall, monotonic time.Time) {
 // beginPass returns the exports whose schedules have not been carried out in the given hour. It
 // marks them as done in advance, which fail undoes.
 func (s *scheduler) beginPass(spec *config.VolumeSpec, hour time.Time) []*config.Export {
-	// A nil s.spec forces a pass over all exports.
+	needsFullPass := s.passSpec == nil || !hour.Equal(s.passHour)
 	var doneBefore map[string]config.SnapshotSchedule
-	if s.spec != nil && hour.Equal(s.hour) {
-		doneBefore = s.done
+	if !needsFullPass {
+		doneBefore = s.doneSchedules
 	}
 
-	s.spec = spec
-	s.hour = hour
+	s.passSpec = spec
+	s.passHour = hour
 	s.failures = nil
-	s.done = map[string]config.SnapshotSchedule{}
+	s.doneSchedules = map[string]config.SnapshotSchedule{}
 
 	var scheduled []*config.Export
 	for i := range spec.Exports {
@@ -254,7 +257,7 @@ func (s *scheduler) beginPass(spec *config.VolumeSpec, hour time.Time) []*config
 			continue
 		}
 
-		s.done[export.Path] = export.Snapshots
+		s.doneSchedules[export.Path] = export.Snapshots
 		if doneBefore[export.Path] != export.Snapshots {
 			scheduled = append(scheduled, export)
 		}
@@ -264,7 +267,7 @@ func (s *scheduler) beginPass(spec *config.VolumeSpec, hour time.Time) []*config
 
 // carryOut takes and deletes snapshots as the schedules of the given exports demand.
 func (s *scheduler) carryOut(ctx context.Context, scheduled []*config.Export, now time.Time) {
-	s.agreed = s.lockTime(ctx, scheduled, now)
+	s.lockStart = s.lockTime(ctx, scheduled, now)
 
 	// All snapshots are taken before any is deleted, so that the last ones are not late.
 	var changed []*config.Export
@@ -324,7 +327,7 @@ func (s *scheduler) plan(
 	if info.Mirror {
 		return nil, nil
 	}
-	return plan(export.Snapshots, existing, now, s.agreed)
+	return plan(export.Snapshots, existing, now, s.lockStart)
 }
 
 // take takes the snapshots that are due, and returns the exports that may have some to delete.
@@ -369,7 +372,7 @@ func (s *scheduler) fail(path string, err error) {
 		return
 	}
 
-	delete(s.done, path)
+	delete(s.doneSchedules, path)
 	if !slices.ContainsFunc(s.failures, func(t api.ExportTrouble) bool { return t.Path == path }) {
 		s.failures = addTrouble(s.failures, path, err)
 	}

@@ -9,8 +9,8 @@ import (
 	"holdfast/internal/volume/schema"
 )
 
-// periods holds the lengths of config.SnapshotPeriods. Time.Truncate counts from a Monday.
-var periods = [len(config.SnapshotPeriods)]time.Duration{time.Hour, 24 * time.Hour, 7 * 24 * time.Hour}
+// periodLengths holds the lengths of config.SnapshotPeriods. Time.Truncate counts from a Monday.
+var periodLengths = [len(config.SnapshotPeriods)]time.Duration{time.Hour, 24 * time.Hour, 7 * 24 * time.Hour}
 
 // maxSkew is how far the previous leader's clock may be ahead without causing a second snapshot.
 const maxSkew = 30 * time.Minute
@@ -30,7 +30,7 @@ func plan(
 		}
 
 		period := config.SnapshotPeriods[i]
-		start := now.UTC().Truncate(periods[i])
+		start := now.UTC().Truncate(periodLengths[i])
 		next := schema.SnapshotSpec{
 			Owner: schema.ScheduleOwner + period,
 			Name:  period + "." + start.Format("2006-01-02_1504"),
@@ -46,7 +46,7 @@ func plan(
 		if !alreadyTaken(own, next.Name, now) {
 			// The lock ends when the schedule would delete the snapshot, or when the schedule's own
 			// lock ends, if that is earlier. Without such a lock, the snapshot gets none.
-			end := agreed.Truncate(periods[i]).Add(time.Duration(keep) * periods[i])
+			end := agreed.Truncate(periodLengths[i]).Add(time.Duration(keep) * periodLengths[i])
 			if end.After(schedule.LockEnd()) {
 				end = schedule.LockEnd()
 			}
@@ -58,7 +58,7 @@ func plan(
 
 		surplus := max(len(own)-int(keep), 0)
 		for _, snapshot := range own[:surplus] {
-			if snapshot.LockedUntil == 0 {
+			if locked := snapshot.LockedUntil != 0; !locked {
 				drop = append(drop, snapshot.Name)
 			}
 		}

@@ -22,22 +22,22 @@ const (
 // nodes has seen it expire.
 type unlocker struct {
 	Config
-	locks       map[string]dataset.Locks // by path
-	first, last time.Time                // when the first and the last lock end, or zero
-	applied     uint64                   // the index at which the locks were read
-	next        time.Time                // the earliest time for another step
-	asked       time.Time                // when the other nodes were last asked for the time
+	locks                   map[string]dataset.Locks // by path
+	firstExpiry, lastExpiry time.Time                // when the first and the last lock end, or zero
+	appliedIndex            uint64                   // the index at which the locks were read
+	nextStepAt              time.Time                // the earliest time for another step
+	clocksAskedAt           time.Time                // when the other nodes were last asked for the time
 }
 
 // step does what is due, and reports whether it has unlocked any snapshots.
 func (u *unlocker) step(ctx context.Context) (unlocked bool) {
-	if time.Now().Before(u.next) {
+	if time.Now().Before(u.nextStepAt) {
 		return false
 	}
 
 	unlocked, err := u.update(ctx)
 	if err != nil && ctx.Err() == nil {
-		u.next = time.Now().Add(lockInterval)
+		u.nextStepAt = time.Now().Add(lockInterval)
 		u.Log.Debug("failed to update the locks of snapshots; retrying", "err", err)
 	}
 	return unlocked
@@ -46,33 +46,33 @@ func (u *unlocker) step(ctx context.Context) (unlocked bool) {
 // update rereads the locks if the volume has changed, ends those that have expired, and tells the
 // cluster when the last one ends.
 func (u *unlocker) update(ctx context.Context) (unlocked bool, err error) {
-	if applied := u.Volume.Applied(); applied != u.applied {
-		u.next = time.Now().Add(lockInterval)
+	if applied := u.Volume.Applied(); applied != u.appliedIndex {
+		u.nextStepAt = time.Now().Add(lockInterval)
 		if err := u.read(); err != nil {
 			return false, err
 		}
-		u.applied = applied
+		u.appliedIndex = applied
 	}
 
 	if u.mayHaveExpired() {
-		u.next = time.Now().Add(lockInterval)
-		u.asked = time.Now()
+		u.nextStepAt = time.Now().Add(lockInterval)
+		u.clocksAskedAt = time.Now()
 		if unlocked, err = u.unlock(ctx); err != nil {
 			return unlocked, err
 		}
 	}
 
-	err = u.PublishLock(ctx, u.last)
+	err = u.PublishLock(ctx, u.lastExpiry)
 	return unlocked, err
 }
 
 // mayHaveExpired reports whether there is a lock for which to ask the other nodes for the time.
 func (u *unlocker) mayHaveExpired() bool {
-	if u.first.IsZero() {
+	if u.firstExpiry.IsZero() {
 		return false
 	}
-	expiredByOwnClock := !u.first.After(u.Now())
-	return expiredByOwnClock || time.Since(u.asked) >= clockInterval
+	expiredByOwnClock := !u.firstExpiry.After(u.Now())
+	return expiredByOwnClock || time.Since(u.clocksAskedAt) >= clockInterval
 }
 
 // read loads the locks from the volume.
@@ -81,14 +81,14 @@ func (u *unlocker) read() (err error) {
 		return err
 	}
 
-	u.first = time.Time{}
-	u.last = time.Time{}
+	u.firstExpiry = time.Time{}
+	u.lastExpiry = time.Time{}
 	for _, locks := range u.locks {
-		if first := time.Unix(0, locks.First); u.first.IsZero() || first.Before(u.first) {
-			u.first = first
+		if first := time.Unix(0, locks.First); u.firstExpiry.IsZero() || first.Before(u.firstExpiry) {
+			u.firstExpiry = first
 		}
-		if last := time.Unix(0, locks.Last).UTC(); last.After(u.last) {
-			u.last = last
+		if last := time.Unix(0, locks.Last).UTC(); last.After(u.lastExpiry) {
+			u.lastExpiry = last
 		}
 	}
 	return nil

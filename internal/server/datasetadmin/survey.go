@@ -16,14 +16,14 @@ import (
 // findings is the result of a survey.
 type findings struct {
 	api.DatasetSummary
-	// unfinished lists the exports that a copy or a restore has begun to fill.
-	unfinished []string
+	// unfinishedExports lists the exports that a copy or a restore has begun to fill.
+	unfinishedExports []string
 }
 
 // survey summarizes the datasets. It reads one record for each, and those of users and groups only
-// where they have quotas. If lacks is not 0, it also looks for snapshots whose deletion would free
-// that many bytes.
-func survey(ctx context.Context, vol Volume, spec *config.VolumeSpec, lacks uint64) (findings, error) {
+// where they have quotas. If lackingBytes is not 0, it also looks for snapshots whose deletion
+// would free that many bytes.
+func survey(ctx context.Context, vol Volume, spec *config.VolumeSpec, lackingBytes uint64) (findings, error) {
 	all, err := vol.DatasetsIn("/")
 	if err != nil {
 		return findings{}, err
@@ -44,8 +44,8 @@ func survey(ctx context.Context, vol Volume, spec *config.VolumeSpec, lacks uint
 		}
 	}
 
-	if lacks > 0 {
-		found.Reclaim, err = findReclaim(ctx, vol, all, lacks)
+	if lackingBytes > 0 {
+		found.Reclaim, err = findReclaim(ctx, vol, all, lackingBytes)
 	}
 	return found, err
 }
@@ -70,7 +70,7 @@ func (f *findings) addDataset(info *dataset.Info) {
 		f.Stalled = addTrouble(f.Stalled, info.Path, running)
 	}
 	if info.Exported && info.AwaitsChanges() != "" {
-		f.unfinished = append(f.unfinished, info.Path)
+		f.unfinishedExports = append(f.unfinishedExports, info.Path)
 	}
 }
 
@@ -113,10 +113,10 @@ func (f *findings) addQuota(list *[]api.QuotaUse, use api.QuotaUse) {
 
 // findReclaim returns snapshots whose deletion frees the bytes that are lacking, or nil. It looks
 // only at the datasets whose snapshots hold the most.
-func findReclaim(ctx context.Context, vol Volume, all []dataset.Info, lacks uint64) (*api.Reclaim, error) {
+func findReclaim(ctx context.Context, vol Volume, all []dataset.Info, lackingBytes uint64) (*api.Reclaim, error) {
 	var holders []*dataset.Info
 	for i := range all {
-		if all[i].SnapshotBytes >= lacks {
+		if all[i].SnapshotBytes >= lackingBytes {
 			holders = append(holders, &all[i])
 		}
 	}
@@ -132,9 +132,9 @@ func findReclaim(ctx context.Context, vol Volume, all []dataset.Info, lacks uint
 
 		// The candidates' sizes include blocks that other files share. Frees leaves those out, for
 		// which it must read records, so it may stop once it has found well over what is lacking.
-		for _, names := range candidates(snapshots, holder.Matches, lacks) {
-			bytes, err := vol.Frees(ctx, holder.Path, names, 2*lacks /* enough */)
-			if err != nil || bytes >= lacks {
+		for _, names := range candidates(snapshots, holder.Matches, lackingBytes) {
+			bytes, err := vol.Frees(ctx, holder.Path, names, 2*lackingBytes /* enough */)
+			if err != nil || bytes >= lackingBytes {
 				newest := names[len(names)-1]
 				return &api.Reclaim{Path: holder.Path, Name: newest, Older: len(names) - 1, Bytes: bytes}, err
 			}
@@ -165,15 +165,15 @@ func runningTransfer(info *dataset.Info) error {
 // freed only with the last of them, so the next set is the shortest run of the oldest snapshots
 // that may be enough, and the last set is the longest such run that can be deleted.
 //
-// needed is the ID of a snapshot that must stay. A mirror's snapshots stay too, because any of them
-// may be the only one that its other side has.
-func candidates(snapshots []dataset.Snapshot, needed string, lacks uint64) (sets [][]string) {
+// neededID is the ID of a snapshot that must stay. A mirror's snapshots stay too, because any of
+// them may be the only one that its other side has.
+func candidates(snapshots []dataset.Snapshot, neededID string, lackingBytes uint64) (sets [][]string) {
 	mustStay := func(snapshot dataset.Snapshot) bool {
-		isNeeded := needed != "" && snapshot.ID == needed
+		isNeeded := neededID != "" && snapshot.ID == neededID
 		return isNeeded || snapshot.LockedUntil != 0 || snapshot.Owner == schema.MirrorOwner
 	}
 
-	most := lacks - 1 // a snapshot must hold at least what is lacking
+	most := lackingBytes - 1 // a snapshot must hold at least what is lacking
 	for _, snapshot := range snapshots {
 		if !mustStay(snapshot) && snapshot.UniqueBytes > most {
 			most = snapshot.UniqueBytes
@@ -188,11 +188,11 @@ func candidates(snapshots []dataset.Snapshot, needed string, lacks uint64) (sets
 	var names []string
 	for i, snapshot := range snapshots {
 		names = append(names, snapshot.Name)
-		if snapshot.CumulativeBytes < lacks {
+		if snapshot.CumulativeBytes < lackingBytes {
 			continue
 		}
 
-		shortest := i == 0 || snapshots[i-1].CumulativeBytes < lacks
+		shortest := i == 0 || snapshots[i-1].CumulativeBytes < lackingBytes
 		longest := i == len(snapshots)-1
 		if shortest || longest {
 			sets = append(sets, names)

@@ -14,14 +14,14 @@ const resumeGrace = 30 * time.Second
 // addUnfinished adds the running or interrupted copies and restores of the given exports to the
 // summary. Their commands start and end without a change to the volume, which the survey would not
 // notice. led is how long this node has been the leader.
-func (k *Keeper) addUnfinished(summary *api.DatasetSummary, paths []string, led time.Duration) {
+func (k *Keeper) addUnfinished(summary *api.DatasetSummary, paths []string, leadingFor time.Duration) {
 	// The list is cloned because earlier summaries, which others may be reading, share it.
 	summary.Stalled = slices.DeleteFunc(slices.Clone(summary.Stalled), k.hasFinished)
 	for _, path := range paths {
 		if len(summary.Stalled) == api.MaxSummarized {
 			return
 		}
-		if err := k.unfinished(path, led); err != nil {
+		if err := k.transferTrouble(path, leadingFor); err != nil {
 			summary.Stalled = addTrouble(summary.Stalled, path, err)
 		}
 	}
@@ -34,8 +34,8 @@ func (k *Keeper) hasFinished(trouble api.ExportTrouble) bool {
 	return err == nil && info.Transfer == nil
 }
 
-// unfinished returns the trouble with an export's copy or restore, or nil.
-func (k *Keeper) unfinished(path string, led time.Duration) error {
+// transferTrouble returns the trouble with an export's copy or restore, or nil.
+func (k *Keeper) transferTrouble(path string, leadingFor time.Duration) error {
 	// Asking before and after the read keeps a command that starts or ends just now from being
 	// taken for an interrupted one.
 	before := k.cfg.Receiving(path)
@@ -44,7 +44,7 @@ func (k *Keeper) unfinished(path string, led time.Duration) error {
 		return nil // it was deleted, or the survey reports the error
 	}
 	running := before != "" || k.cfg.Receiving(path) != ""
-	interrupted := !running && led >= resumeGrace
+	interrupted := !running && leadingFor >= resumeGrace
 
 	transfer := info.AwaitsChanges()
 	fields := cause.Fields{Path: path, Transfer: transfer}

@@ -28,54 +28,54 @@ var totem = regexp.MustCompile(`(?m)^\s*totem\s*\{`)
 func Detect(text []byte) bool { return totem.Match(text) }
 
 const (
-	links    = "the nodes communicate over TCP, with certificates"
-	protocol = "it tunes Corosync's own protocol"
-	votes    = "groups run while a majority of the nodes, including any witness, is in contact"
+	reasonLinks    = "the nodes communicate over TCP, with certificates"
+	reasonProtocol = "it tunes Corosync's own protocol"
+	reasonVotes    = "groups run while a majority of the nodes, including any witness, is in contact"
 )
 
-// ignored lists the sections and settings that Holdfast does not need, by their full names.
-var ignored = map[string]string{
+// ignoredSettings lists the sections and settings that Holdfast does not need, by their full names.
+var ignoredSettings = map[string]string{
 	"logging":                   "everything is logged to the journal",
-	"compatibility":             protocol,
-	"totem.version":             protocol,
-	"totem.config_version":      protocol,
-	"totem.cluster_uuid":        protocol,
-	"totem.clear_node_high_bit": protocol,
-	"totem.token_retransmits_before_loss_const": protocol,
-	"totem.token_retransmit":                    protocol,
-	"totem.join":                                protocol,
-	"totem.consensus":                           protocol,
-	"totem.max_messages":                        protocol,
-	"totem.window_size":                         protocol,
-	"totem.vsftype":                             protocol,
-	"totem.threads":                             protocol,
-	"nodelist.node.nodeid":                      protocol,
+	"compatibility":             reasonProtocol,
+	"totem.version":             reasonProtocol,
+	"totem.config_version":      reasonProtocol,
+	"totem.cluster_uuid":        reasonProtocol,
+	"totem.clear_node_high_bit": reasonProtocol,
+	"totem.token_retransmits_before_loss_const": reasonProtocol,
+	"totem.token_retransmit":                    reasonProtocol,
+	"totem.join":                                reasonProtocol,
+	"totem.consensus":                           reasonProtocol,
+	"totem.max_messages":                        reasonProtocol,
+	"totem.window_size":                         reasonProtocol,
+	"totem.vsftype":                             reasonProtocol,
+	"totem.threads":                             reasonProtocol,
+	"nodelist.node.nodeid":                      reasonProtocol,
 	"totem.cluster_name":                        "`holdfast init --cluster` names the cluster",
-	"totem.secauth":                             links,
-	"totem.crypto_cipher":                       links,
-	"totem.crypto_hash":                         links,
-	"totem.transport":                           links,
-	"totem.ip_version":                          links,
-	"totem.netmtu":                              links,
-	"totem.rrp_mode":                            links,
-	"totem.link_mode":                           links,
-	"totem.interface.bindnetaddr":               links,
-	"totem.interface.broadcast":                 links,
-	"totem.interface.mcastaddr":                 links,
-	"totem.interface.mcastport":                 links,
-	"totem.interface.ttl":                       links,
-	"totem.interface.knet_transport":            links,
+	"totem.secauth":                             reasonLinks,
+	"totem.crypto_cipher":                       reasonLinks,
+	"totem.crypto_hash":                         reasonLinks,
+	"totem.transport":                           reasonLinks,
+	"totem.ip_version":                          reasonLinks,
+	"totem.netmtu":                              reasonLinks,
+	"totem.rrp_mode":                            reasonLinks,
+	"totem.link_mode":                           reasonLinks,
+	"totem.interface.bindnetaddr":               reasonLinks,
+	"totem.interface.broadcast":                 reasonLinks,
+	"totem.interface.mcastaddr":                 reasonLinks,
+	"totem.interface.mcastport":                 reasonLinks,
+	"totem.interface.ttl":                       reasonLinks,
+	"totem.interface.knet_transport":            reasonLinks,
 	"nodelist.node.ring0_addr":                  "a node gets its address when it joins",
-	"quorum.provider":                           votes,
-	"quorum.expected_votes":                     votes,
-	"quorum.two_node":                           votes,
-	"quorum.wait_for_all":                       votes,
-	"quorum.last_man_standing":                  votes,
-	"quorum.last_man_standing_window":           votes,
-	"quorum.auto_tie_breaker":                   votes,
-	"totem.keyfile":                             links,
-	"totem.crypto_model":                        links,
-	"totem.hold":                                protocol,
+	"quorum.provider":                           reasonVotes,
+	"quorum.expected_votes":                     reasonVotes,
+	"quorum.two_node":                           reasonVotes,
+	"quorum.wait_for_all":                       reasonVotes,
+	"quorum.last_man_standing":                  reasonVotes,
+	"quorum.last_man_standing_window":           reasonVotes,
+	"quorum.auto_tie_breaker":                   reasonVotes,
+	"totem.keyfile":                             reasonLinks,
+	"totem.crypto_model":                        reasonLinks,
+	"totem.hold":                                reasonProtocol,
 	"system":                                    "it configures Corosync itself",
 }
 
@@ -100,7 +100,7 @@ func parse(setup *importer.Setup, name, text string) []*section {
 		position := importer.Position{File: name, Line: i + 1}
 		current := open[len(open)-1]
 		prefix := ""
-		if current.Token != nil {
+		if inSection := current.Token != nil; inSection {
 			prefix = current.Name + "."
 		}
 
@@ -109,14 +109,14 @@ func parse(setup *importer.Setup, name, text string) []*section {
 		switch {
 		case opens && len(open) < maxDepth:
 			inner := &section{Token: setup.Word(current.Token, position, prefix+strings.TrimSpace(title))}
-			importer.Tokens{inner.Token}.Omit(ignored)
+			importer.Tokens{inner.Token}.Omit(ignoredSettings)
 			all = append(all, inner)
 			open = append(open, inner)
 		case line == "}" && len(open) > 1:
 			open = open[:len(open)-1]
 		case isSetting:
 			setting := setup.Setting(current.Token, position, prefix+strings.TrimSpace(key), strings.TrimSpace(value))
-			importer.Tokens{setting}.Omit(ignored)
+			importer.Tokens{setting}.Omit(ignoredSettings)
 			current.settings = append(current.settings, setting)
 		default:
 			setup.Ask(position, "could not parse %q; expected NAME: VALUE, or the start or end of a section", line)
@@ -151,7 +151,7 @@ func (Source) Read(name string, text []byte, _ importer.Open) *importer.Setup {
 			node := cmp.Or(section.settings.Use("nodelist.node.name"), section.settings.Use("nodelist.node.ring0_addr"))
 			membership.Nodes = append(membership.Nodes, node)
 			if weight := section.settings.Find("nodelist.node.quorum_votes"); weight != nil && weight.Value == "1" {
-				weight.Omit(votes)
+				weight.Omit(reasonVotes)
 			}
 			if address := section.settings.Find("nodelist.node.ring1_addr"); address != nil {
 				spec := config.NodeSpec{Name: node, SecondPeer: address.Use()}

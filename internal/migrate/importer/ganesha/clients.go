@@ -23,14 +23,14 @@ func (r *reader) clients(export *importer.Export, exportBlock, clientBlock *bloc
 		}
 		client := importer.Client{Position: clientBlock.place}
 		client.SetMatch(match)
-		r.add(export, client, clientBlock, exportBlock, r.defaults)
+		r.addClient(export, client, clientBlock, exportBlock, r.defaults)
 	}
 }
 
-// add appends a client entry to export. Its permissions come from the given blocks, which are
+// addClient appends a client entry to export. Its permissions come from the given blocks, which are
 // ordered most specific first. Ganesha uses the first entry that matches a client, whereas Holdfast
 // uses the most specific entry, so a remark is added where that makes a difference.
-func (r *reader) add(export *importer.Export, client importer.Client, blocks ...*block) {
+func (r *reader) addClient(export *importer.Export, client importer.Client, blocks ...*block) {
 	grantsAccess := readRights(export, &client, blocks)
 	denies := !grantsAccess
 	if r.deniesRest {
@@ -95,9 +95,9 @@ var squashes = map[string]exportfs.SquashMode{
 // readRights reads the permissions of an entry and reports whether they grant any access.
 func readRights(export *importer.Export, client *importer.Client, blocks []*block) bool {
 	client.Options = exportfs.DefaultOptions()
-	client.Options.Insecure = !isTrue(first("privilegedport", blocks...))
+	client.Options.Insecure = !isTrue(firstSetting("privilegedport", blocks...))
 
-	access := text(first("access_type", blocks...))
+	access := text(firstSetting("access_type", blocks...))
 	switch strings.ToLower(access) {
 	case "", "none":
 		return false
@@ -109,7 +109,7 @@ func readRights(export *importer.Export, client *importer.Client, blocks []*bloc
 		client.HoldUnrecognized("Access_Type = " + access)
 	}
 
-	if squash := text(first("squash", blocks...)); squash != "" {
+	if squash := text(firstSetting("squash", blocks...)); squash != "" {
 		if mode, ok := squashes[strings.ReplaceAll(strings.ToLower(squash), "_", "")]; ok {
 			client.Options.Squash = mode
 		} else {
@@ -117,13 +117,13 @@ func readRights(export *importer.Export, client *importer.Client, blocks []*bloc
 		}
 	}
 
-	managesGIDs := isTrue(first("manage_gids", blocks...))
+	managesGIDs := isTrue(firstSetting("manage_gids", blocks...))
 	client.Options.NamedGroups = !managesGIDs
 	if managesGIDs {
 		export.Ask("Manage_Gids: %s", importer.ManagedGroups)
 	}
 
-	names := list(first("sectype", blocks...))
+	names := list(firstSetting("sectype", blocks...))
 	flavors := client.ParseFlavors("SecType = "+strings.Join(names, ", "), names)
 	slices.Sort(flavors) // Ganesha offers the strongest first, whatever the order of the list
 	var grants []exportfs.Grant
@@ -145,8 +145,8 @@ func readRights(export *importer.Export, client *importer.Client, blocks []*bloc
 		client.Options.AnonUID = anonymousID
 		client.Options.AnonGID = anonymousID
 	}
-	readID(client, &client.Options.AnonUID, first("anonymous_uid", blocks...))
-	readID(client, &client.Options.AnonGID, first("anonymous_gid", blocks...))
+	readID(client, &client.Options.AnonUID, firstSetting("anonymous_uid", blocks...))
+	readID(client, &client.Options.AnonGID, firstSetting("anonymous_gid", blocks...))
 	return true
 }
 

@@ -21,10 +21,10 @@ func (Source) Recognizes(name string) bool {
 
 // Read implements importer.Source.
 func (Source) Read(name string, text []byte, open importer.Open) *importer.Setup {
-	parser := parser{setup: new(importer.Setup), open: open, seen: map[string]bool{}}
+	parser := parser{setup: new(importer.Setup), open: open, filesRead: map[string]bool{}}
 	parser.read(name, string(text))
 
-	reader := reader{setup: parser.setup, defaults: new(block), core: new(block), ids: map[string]bool{}}
+	reader := reader{setup: parser.setup, defaults: new(block), core: new(block), seenExportIDs: map[string]bool{}}
 	for _, section := range parser.root.blocks {
 		switch section.name {
 		case "export_defaults":
@@ -68,9 +68,9 @@ type reader struct {
 	deniesRest     bool
 	setup          *importer.Setup
 	defaults, core *block
-	ids            map[string]bool // the values of Export_Id so far
-	// withV3 and withV4 list the paths of the exports that serve these versions.
-	withV3, withV4 []string
+	seenExportIDs  map[string]bool // the values of Export_Id so far
+	// v3Paths and v4Paths list the paths of the exports that serve these versions.
+	v3Paths, v4Paths []string
 }
 
 // ignoredSettings lists the export settings that have no effect in Holdfast, each with an
@@ -78,34 +78,43 @@ type reader struct {
 var ignoredSettings = map[string]string{
 	"export_id":                    "Holdfast assigns its own export IDs",
 	"filesystem_id":                "Holdfast assigns its own export IDs",
-	"maxread":                      sizes,
-	"maxwrite":                     sizes,
-	"prefread":                     sizes,
-	"prefwrite":                    sizes,
-	"prefreaddir":                  sizes,
-	"attr_expiration_time":         caches,
-	"trust_readdir_negative_cache": caches,
-	"usecookieverifier":            caches,
+	"maxread":                      reasonSizes,
+	"maxwrite":                     reasonSizes,
+	"prefread":                     reasonSizes,
+	"prefwrite":                    reasonSizes,
+	"prefreaddir":                  reasonSizes,
+	"attr_expiration_time":         reasonCaches,
+	"trust_readdir_negative_cache": reasonCaches,
+	"usecookieverifier":            reasonCaches,
 	"delegations": "delegations are a volume setting, and writable exports have none unless it has " +
 		"`delegations: read`",
-	"disabledircaching":  caches,
+	"disabledircaching":  reasonCaches,
 	"disablereaddirplus": "clients choose how to list directories",
 }
 
 // ignoredServerSettings is like ignoredSettings, for the blocks NFS_CORE_PARAM and NFSv4.
 var ignoredServerSettings = map[string]string{
-	"grace_period": grace, "graceless": grace, "recoverybackend": grace, "recoveryroot": grace, "clustered": grace,
-	"lease_lifetime": "clients learn the lease time from the server", "nb_worker": "it configures Ganesha itself",
-	"enable_nlm": ports, "mnt_port": ports, "nlm_port": ports, "delegations": ignoredSettings["delegations"],
-	"minor_versions": versions, "rquota_port": ports,
+	"grace_period":    reasonGrace,
+	"graceless":       reasonGrace,
+	"recoverybackend": reasonGrace,
+	"recoveryroot":    reasonGrace,
+	"clustered":       reasonGrace,
+	"lease_lifetime":  "clients learn the lease time from the server",
+	"nb_worker":       "it configures Ganesha itself",
+	"enable_nlm":      reasonPorts,
+	"mnt_port":        reasonPorts,
+	"nlm_port":        reasonPorts,
+	"delegations":     ignoredSettings["delegations"],
+	"minor_versions":  reasonVersions,
+	"rquota_port":     reasonPorts,
 }
 
 const (
-	versions = "Holdfast serves NFS 3, 4.0, 4.1 and 4.2"
-	sizes    = "clients and nodes negotiate the sizes"
-	caches   = "the node that serves a volume always has current data"
-	grace    = "a volume keeps the state of its clients itself, so they have nothing to reclaim"
-	ports    = "a volume serves all protocols on its NFS port, which NFSv3 clients find through the port mapper"
+	reasonVersions = "Holdfast serves NFS 3, 4.0, 4.1 and 4.2"
+	reasonSizes    = "clients and nodes negotiate the sizes"
+	reasonCaches   = "the node that serves a volume always has current data"
+	reasonGrace    = "a volume keeps the state of its clients itself, so they have nothing to reclaim"
+	reasonPorts    = "a volume serves all protocols on its NFS port, which NFSv3 clients find through the port mapper"
 )
 
 // omit omits the block's settings that are keys of reasons.
@@ -124,7 +133,7 @@ func (r *reader) checkValues(section *block) {
 		setting := &section.settings[i]
 		switch setting.name {
 		case "protocols":
-			setting.Omit(versions)
+			setting.Omit(reasonVersions)
 			if !hasOnly(setting, "3", "4", "v3", "v4", "nfs3", "nfs4", "nfsv3", "nfsv4") {
 				setting.Ask("Holdfast serves only NFS 3, 4.0, 4.1 and 4.2")
 			}
@@ -169,7 +178,7 @@ func hasOnly(s *setting, allowed ...string) bool {
 func (r *reader) export(exportBlock *block) {
 	export := importer.Export{Position: exportBlock.place}
 	exportBlock.Use()
-	hasPath := r.paths(&export, exportBlock)
+	hasPath := r.setPaths(&export, exportBlock)
 	if !hasPath {
 		exportBlock.Ask("omitted, because it has no absolute path")
 		return
@@ -188,7 +197,7 @@ func (r *reader) export(exportBlock *block) {
 	// The export's own permissions apply to the clients that no CLIENT block matches.
 	matchesAll := slices.ContainsFunc(export.Clients, func(c importer.Client) bool { return c.Match == "*" })
 	if !r.deniesRest && !matchesAll {
-		r.add(&export, importer.Client{Position: exportBlock.place, Match: "*"}, exportBlock, r.defaults)
+		r.addClient(&export, importer.Client{Position: exportBlock.place, Match: "*"}, exportBlock, r.defaults)
 	}
 	if len(export.Clients) == 0 {
 		export.Ask("no client has access to this export")
@@ -256,7 +265,7 @@ func (r *reader) serves(version string, blocks ...*block) bool {
 		return len(protocols) == 0 || slices.ContainsFunc(protocols, isVersion)
 	}
 
-	own := first("protocols", append(blocks, r.defaults)...)
+	own := firstSetting("protocols", append(blocks, r.defaults)...)
 	return allows(own) && allows(r.core.get("protocols"))
 }
 
@@ -268,7 +277,7 @@ func (r *reader) checkServed(export *importer.Export, exportBlock *block) {
 
 	var why string
 	switch {
-	case id == "" || r.ids[id]:
+	case id == "" || r.seenExportIDs[id]:
 		why = "it has no Export_Id of its own"
 	case len(exportBlock.inner("fsal")) == 0:
 		why = "it has no FSAL"
@@ -278,23 +287,23 @@ func (r *reader) checkServed(export *importer.Export, exportBlock *block) {
 		why = "NFSv4 needs an absolute Pseudo"
 	case !servesV3 && !servesV4:
 		why = "none of its versions of NFS is enabled"
-	case slices.Contains(r.withV3, export.Path) || slices.Contains(r.withV4, export.Path):
+	case slices.Contains(r.v3Paths, export.Path) || slices.Contains(r.v4Paths, export.Path):
 		export.Ask("an earlier export has the same path, so Ganesha did not give these clients the access of both; " +
 			"check the combined list")
 	}
 
 	// Remember the ID and the path for the checks of later exports, and for checkNested.
-	r.ids[id] = true
+	r.seenExportIDs[id] = true
 	if why != "" {
 		export.Ask("Ganesha did not serve this export, because %s; remove it unless these clients should get access",
 			why)
 	}
 
 	if servesV3 {
-		r.withV3 = append(r.withV3, export.Path)
+		r.v3Paths = append(r.v3Paths, export.Path)
 	}
 	if servesV4 {
-		r.withV4 = append(r.withV4, export.Path)
+		r.v4Paths = append(r.v4Paths, export.Path)
 	}
 }
 
@@ -304,8 +313,8 @@ func (r *reader) checkNested() {
 	for i := range r.setup.Exports {
 		export := &r.setup.Exports[i]
 		encloses := func(outer string) bool { return exportfs.IsBelow(export.Path, outer) }
-		export.AdmitsOuterClients = slices.ContainsFunc(r.withV3, encloses)
-		export.NeedsOuterAccess = slices.Contains(r.withV4, export.Path)
+		export.AdmitsOuterClients = slices.ContainsFunc(r.v3Paths, encloses)
+		export.NeedsOuterAccess = slices.Contains(r.v4Paths, export.Path)
 	}
 }
 
@@ -314,10 +323,10 @@ func (b *block) inner(name string) []*block {
 	return slices.DeleteFunc(slices.Clone(b.blocks), func(in *block) bool { return in.name != name })
 }
 
-// paths sets export.Path to the path that clients mount, and reports whether the block has such a
-// path. NFSv4 clients mount the pseudo path. NFSv3 clients mount the directory itself, unless
+// setPaths sets export.Path to the path that clients mount, and reports whether the block has such
+// a path. NFSv4 clients mount the pseudo path. NFSv3 clients mount the directory itself, unless
 // Mount_Path_Pseudo is set.
-func (r *reader) paths(export *importer.Export, exportBlock *block) bool {
+func (r *reader) setPaths(export *importer.Export, exportBlock *block) bool {
 	dir := text(exportBlock.get("path"))
 	pseudo := text(exportBlock.get("pseudo"))
 	serves := func(version string) bool { return r.serves(version, exportBlock) }
@@ -356,8 +365,8 @@ func (r *reader) paths(export *importer.Export, exportBlock *block) bool {
 	return true
 }
 
-// first returns the setting from the first block that has it, or nil.
-func first(name string, blocks ...*block) *setting {
+// firstSetting returns the setting from the first block that has it, or nil.
+func firstSetting(name string, blocks ...*block) *setting {
 	for _, b := range blocks {
 		if s := b.get(name); s != nil {
 			return s

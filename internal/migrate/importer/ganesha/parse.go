@@ -41,10 +41,10 @@ const maxDepth = 16
 
 // parser reads a file and its includes into one block.
 type parser struct {
-	setup *importer.Setup
-	open  importer.Open
-	root  block
-	seen  map[string]bool // files already read; each is read only once
+	setup     *importer.Setup
+	open      importer.Open
+	root      block
+	filesRead map[string]bool // files already read; each is read only once
 }
 
 // noSign is the sign of a token that is a word or a quoted string.
@@ -68,7 +68,7 @@ func (f *file) place(t token) importer.Position { return importer.Position{File:
 
 // read reads a file. Its blocks go into p.root.
 func (p *parser) read(name, text string) {
-	p.seen[filepath.Clean(name)] = true
+	p.filesRead[filepath.Clean(name)] = true
 	source := &file{name: name, tokens: tokens(text)}
 	for len(source.tokens) > 0 {
 		head := source.next()
@@ -104,7 +104,7 @@ func (p *parser) directive(source *file, keyword token) {
 	if !filepath.IsAbs(path) {
 		path = filepath.Join(filepath.Dir(source.name), path)
 	}
-	if p.seen[filepath.Clean(path)] {
+	if p.filesRead[filepath.Clean(path)] {
 		p.setup.Ask(source.place(keyword), "%s is included more than once", path)
 		return
 	}

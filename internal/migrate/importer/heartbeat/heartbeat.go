@@ -110,30 +110,30 @@ var ignoredDirectives = map[string]string{
 	"keepalive":               "a node renews the leases of its groups every second",
 	"warntime":                "status reports a silent node",
 	"initdead":                "groups start once a majority of the nodes is in contact",
-	"mcast":                   links,
-	"bcast":                   links,
-	"ucast":                   links,
-	"baud":                    links,
-	"udpport":                 links,
-	"compression":             links,
-	"compression_threshold":   links,
-	"logfile":                 logs,
-	"debugfile":               logs,
-	"logfacility":             logs,
-	"use_logd":                logs,
-	"debug":                   logs,
+	"mcast":                   reasonLinks,
+	"bcast":                   reasonLinks,
+	"ucast":                   reasonLinks,
+	"baud":                    reasonLinks,
+	"udpport":                 reasonLinks,
+	"compression":             reasonLinks,
+	"compression_threshold":   reasonLinks,
+	"logfile":                 reasonLogs,
+	"debugfile":               reasonLogs,
+	"logfacility":             reasonLogs,
+	"use_logd":                reasonLogs,
+	"debug":                   reasonLogs,
 	"watchdog":                "the kernel watchdog is used automatically",
-	"traditional_compression": links,
+	"traditional_compression": reasonLinks,
 	"autojoin":                "nodes join with a token",
-	"coredumps":               itself,
-	"realtime":                itself,
-	"rtprio":                  itself,
+	"coredumps":               reasonInternal,
+	"realtime":                reasonInternal,
+	"rtprio":                  reasonInternal,
 }
 
 const (
-	itself = "it configures Heartbeat itself"
-	links  = "the nodes communicate over TCP, with certificates"
-	logs   = "everything is logged to the journal"
+	reasonInternal = "it configures Heartbeat itself"
+	reasonLinks    = "the nodes communicate over TCP, with certificates"
+	reasonLogs     = "everything is logged to the journal"
 )
 
 // read reads ha.cf into c, and sets the setup's membership.

@@ -11,7 +11,7 @@ import (
 type dependence struct {
 	constraint *importer.Token
 	dependents []int
-	clone      []int
+	cloneUnits []int
 }
 
 // isClone reports whether a member of a constraint runs on all nodes.
@@ -30,7 +30,7 @@ func (t *translation) depend(c constraint, dependent, needed member) {
 		t.dependences = append(t.dependences, dependence{
 			constraint: c.Token,
 			dependents: t.unitsOf[dependent.id],
-			clone:      t.unitsOf[needed.id],
+			cloneUnits: t.unitsOf[needed.id],
 		})
 	}
 }
@@ -93,7 +93,7 @@ func (t *translation) prerequisites(members []int) []importer.Prerequisite {
 			if !slices.Contains(d.dependents, reached[next]) {
 				continue
 			}
-			for _, needed := range d.clone {
+			for _, needed := range d.cloneUnits {
 				reached = appendNew(reached, needed)
 				constraints[needed] = appendNew(constraints[needed], d.constraint)
 			}

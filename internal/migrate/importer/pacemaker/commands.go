@@ -19,10 +19,10 @@ const (
 )
 
 var (
-	anyCommand  = regexp.MustCompile(`(?m)^[ \t]*(?:` + prompt + `)?` + tool + `|^(?:crm\(.*# +)?` + keyword)
-	hashCommand = regexp.MustCompile(`(?m)^[ \t]*# +` + tool)
-	prompted    = regexp.MustCompile(`^` + prompt)
-	onlyShows   = regexp.MustCompile(`^# +(sudo +)?crm( configure( show)?)?$`)
+	anyCommand    = regexp.MustCompile(`(?m)^[ \t]*(?:` + prompt + `)?` + tool + `|^(?:crm\(.*# +)?` + keyword)
+	hashCommand   = regexp.MustCompile(`(?m)^[ \t]*# +` + tool)
+	leadingPrompt = regexp.MustCompile(`^` + prompt)
+	showCommand   = regexp.MustCompile(`^# +(sudo +)?crm( configure( show)?)?$`)
 	// variable matches what a shell would replace, and placeholder what the reader should.
 	variable    = regexp.MustCompile("\\$[\\w{(]|`")
 	placeholder = regexp.MustCompile(`^<.+>$`)
@@ -45,13 +45,13 @@ func (c *cib) readCommands(text string) {
 			continue
 		case line[0] == '#':
 			// A # may also be the prompt of a root shell.
-			if hashCommand.MatchString(line) && !onlyShows.MatchString(line) {
+			if hashCommand.MatchString(line) && !showCommand.MatchString(line) {
 				c.setup.Ask(position, "this line was taken for a comment; if it is a command, remove the #")
 			}
 			continue
 		}
 
-		line = strings.TrimPrefix(line, prompted.FindString(line))
+		line = strings.TrimPrefix(line, leadingPrompt.FindString(line))
 		for strings.HasSuffix(line, `\`) && i+1 < len(lines) {
 			i++
 			line = strings.TrimSuffix(line, `\`) + " " + strings.TrimSpace(lines[i])
@@ -93,7 +93,7 @@ func (c *cib) command(position importer.Position, line string) {
 	c.crmCommand(cmd)
 }
 
-const onlyRuns = "these commands only operate the cluster or its tools"
+const reasonOnlyOperates = "these commands only operate the cluster or its tools"
 
 // standby handles a command that puts nodes into standby, or takes them out of it.
 func (c *cib) standby(cmd command, inStandby bool) {
@@ -143,7 +143,7 @@ func claimIDs(words importer.Tokens) {
 
 // addToGroup appends a resource to a group, which it creates if necessary.
 func (c *cib) addToGroup(position importer.Position, group, resource string) {
-	i := slices.IndexFunc(c.sets, func(k set) bool { return k.id == group && !k.clone })
+	i := slices.IndexFunc(c.sets, func(k set) bool { return k.id == group && !k.isClone })
 	if i < 0 {
 		i = len(c.sets)
 		c.sets = append(c.sets, set{Token: c.setup.Word(nil, position, "group "+group), id: group})

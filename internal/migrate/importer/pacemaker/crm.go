@@ -92,7 +92,7 @@ func (c *cib) crmCommand(cmd command) {
 	case changesNothing && hasArguments:
 		return
 	case changesNothing || len(cmd.words) == 0:
-		cmd.Omit(onlyRuns)
+		cmd.Omit(reasonOnlyOperates)
 	default:
 		c.crmStatement(cmd)
 	}
@@ -115,7 +115,7 @@ func (c *cib) clusterSettings(kind string) *importer.Tokens {
 func (c *cib) crmStatement(cmd command) {
 	kind := cmd.words.Next()
 	head, sections := split(cmd.words, "params", "meta", "op", "operations", "utilization", "attributes")
-	head.Find("description").Omit(isComment)
+	head.Find("description").Omit(reasonComment)
 	head = slices.DeleteFunc(head, func(t *importer.Token) bool { return t.Name == "description" && t.IsSetting() })
 
 	if settings := c.clusterSettings(kind); settings != nil {
@@ -145,7 +145,7 @@ func (c *cib) crmStatement(cmd command) {
 		newSet := set{
 			Token:      cmd.Token,
 			id:         id,
-			clone:      kind != "group",
+			isClone:    kind != "group",
 			promotable: kind == "ms" || kind == "master",
 			meta:       settingsOf(sections, "meta"),
 		}
@@ -194,8 +194,8 @@ func crmLocation(cmd command, id string, words importer.Tokens) location {
 	words.Settings() // skips the options, which are in attrs
 
 	result.score = takeLabel(&words)
-	result.rule = result.score == ""
-	if result.rule {
+	result.usesRule = result.score == ""
+	if result.usesRule {
 		result.nodeRules = crmRules(words)
 	} else {
 		result.node = words.Next()

@@ -30,10 +30,10 @@ func (u *unit) inherited(name string) *importer.Token {
 	return nil
 }
 
-// groups combines the resources that are always colocated into groups, in start order.
-func (t *translation) groups() {
+// translateGroups combines the resources that are always colocated into groups, in start order.
+func (t *translation) translateGroups() {
 	t.unitsOf = map[string][]int{}
-	t.before = map[[2]int]bool{}
+	t.startsBefore = map[[2]int]bool{}
 	t.defineUnits()
 
 	for _, c := range t.colocations {
@@ -48,7 +48,7 @@ func (t *translation) groups() {
 	for _, l := range t.locations {
 		if units, ok := t.unitsOf[l.resource]; !ok {
 			l.Ask("resource %q is not defined", l.resource)
-		} else if len(units) == 0 {
+		} else if isFencingDevice := len(units) == 0; isFencingDevice {
 			l.Omit("any other node can use a node's fencing device")
 		}
 	}
@@ -77,12 +77,12 @@ func (t *translation) defineUnits() {
 
 	// Groups come first, because a clone may contain a group.
 	for i := range t.sets {
-		if !t.sets[i].clone {
+		if !t.sets[i].isClone {
 			t.defineSet(&t.sets[i])
 		}
 	}
 	for i := range t.sets {
-		if t.sets[i].clone {
+		if t.sets[i].isClone {
 			t.defineSet(&t.sets[i])
 		}
 	}
@@ -125,9 +125,9 @@ func (t *translation) join(a, b int) {
 
 // applySet applies a Pacemaker group or clone to its members.
 func (t *translation) applySet(set *set) {
-	promotable := set.clone && set.meta.Find("promotable").Bool(set.promotable)
-	cloned := set.clone && !promotable
-	hasTooMany := set.clone && len(set.members) > 1
+	promotable := set.isClone && set.meta.Find("promotable").Bool(set.promotable)
+	cloned := set.isClone && !promotable
+	hasTooMany := set.isClone && len(set.members) > 1
 	if len(set.members) == 0 || hasTooMany {
 		set.Ask("a clone needs exactly one member, and a group at least one")
 	}
@@ -140,10 +140,10 @@ func (t *translation) applySet(set *set) {
 		}
 		for _, index := range units {
 			// The members of a group run together, and start one after another.
-			if len(all) > 0 && !set.clone {
+			if len(all) > 0 && !set.isClone {
 				t.join(all[0], index)
 				previous := all[len(all)-1]
-				t.before[[2]int{previous, index}] = true
+				t.startsBefore[[2]int{previous, index}] = true
 			}
 
 			unit := &t.units[index]
@@ -158,7 +158,7 @@ func (t *translation) applySet(set *set) {
 
 	t.unitsOf[set.id] = all
 	checkMeta(set.meta)
-	if set.clone {
+	if set.isClone {
 		onlyDRBD := !slices.ContainsFunc(all, func(index int) bool { return t.units[index].kind != "drbd" })
 		checkCloneMeta(set.meta, onlyDRBD)
 	}
@@ -170,11 +170,12 @@ func (t *translation) applySet(set *set) {
 func (t *translation) resolve(constraint constraint) (units [][]int, qualifiers []string) {
 	constraint.Use()
 	for _, member := range constraint.members {
-		memberUnits, ok := t.unitsOf[member.id]
+		memberUnits, defined := t.unitsOf[member.id]
+		isFencingDevice := defined && len(memberUnits) == 0
 		switch {
-		case !ok:
+		case !defined:
 			constraint.Ask("resource %q is not defined", member.id)
-		case len(memberUnits) == 0:
+		case isFencingDevice:
 			t.setup.Omitted = append(t.setup.Omitted, importer.Omission{
 				Name: member.id + " in " + constraint.Name,
 				Why:  "a fencing device needs no start, and any other node can use it",
@@ -272,7 +273,7 @@ func (t *translation) order(ordering constraint) {
 
 		for _, earlier := range units[i-1] {
 			for _, later := range memberUnits {
-				t.before[[2]int{earlier, later}] = true
+				t.startsBefore[[2]int{earlier, later}] = true
 				if t.units[earlier].group != t.units[later].group {
 					ordering.Ask(
 						"groups start independently of each other; merge the groups if one depends on the other")
@@ -297,23 +298,23 @@ func (t *translation) startOrder(group int) (order []int, ok bool) {
 			others = append(others, index)
 		}
 	}
-	left := slices.Concat(promotable, others)
+	unstarted := slices.Concat(promotable, others)
 
 	canStart := func(candidate int) bool {
-		precedes := func(other int) bool { return other != candidate && t.before[[2]int{other, candidate}] }
-		return !slices.ContainsFunc(left, precedes)
+		precedes := func(other int) bool { return other != candidate && t.startsBefore[[2]int{other, candidate}] }
+		return !slices.ContainsFunc(unstarted, precedes)
 	}
 
 	ok = true
-	for len(left) > 0 {
-		next := slices.IndexFunc(left, canStart)
+	for len(unstarted) > 0 {
+		next := slices.IndexFunc(unstarted, canStart)
 		if next < 0 {
 			// The constraints form a cycle, which starting any unit breaks.
 			ok = false
 			next = 0
 		}
-		order = append(order, left[next])
-		left = slices.Delete(left, next, next+1)
+		order = append(order, unstarted[next])
+		unstarted = slices.Delete(unstarted, next, next+1)
 	}
 	return order, ok
 }
@@ -370,7 +371,7 @@ func (t *translation) isAmong(set set, members []int) bool {
 // checkCloneLimits asks about the clones in a group that did not run on all of its nodes.
 func (t *translation) checkCloneLimits(members []int, nodeCount int) {
 	for _, set := range t.sets {
-		if !set.clone || !t.isAmong(set, members) {
+		if !set.isClone || !t.isAmong(set, members) {
 			continue
 		}
 
@@ -393,7 +394,7 @@ func (t *translation) groupName(members []int) string {
 	largest := 0
 	for _, set := range t.sets {
 		size := len(t.unitsOf[set.id])
-		if !set.clone && t.isAmong(set, members) && size > largest {
+		if !set.isClone && t.isAmong(set, members) && size > largest {
 			name = set.id
 			largest = size
 		}

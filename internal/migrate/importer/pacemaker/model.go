@@ -86,7 +86,7 @@ type operation struct {
 type set struct {
 	*importer.Token
 	id         string
-	clone      bool
+	isClone    bool
 	promotable bool // a clone can also be promotable by a meta-attribute
 	members    []string
 	meta       importer.Tokens
@@ -99,7 +99,7 @@ type location struct {
 	score              string
 	attrs              importer.Tokens
 	role               string
-	rule               bool       // the constraint uses a rule rather than a single node
+	usesRule           bool       // the constraint uses a rule rather than a single node
 	nodeRules          []nodeRule // its rules, if all of them only compare the node's name
 }
 
@@ -129,6 +129,6 @@ func infinitySign(score string) int {
 func oneOf(text string, words ...string) bool { return slices.Contains(words, strings.ToLower(text)) }
 
 const (
-	isComment = "it is a comment"
-	itself    = "it configures Pacemaker itself"
+	reasonComment  = "it is a comment"
+	reasonInternal = "it configures Pacemaker itself"
 )

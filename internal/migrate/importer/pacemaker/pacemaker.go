@@ -61,10 +61,10 @@ func (Source) Read(name string, text []byte, _ importer.Open) *importer.Setup {
 	}
 
 	t := &translation{cib: parsed}
-	t.cluster()
-	t.fences()
+	t.translateCluster()
+	t.translateFences()
 	t.expandRules()
-	t.groups()
+	t.translateGroups()
 	if len(parsed.setup.Groups) == 0 {
 		parsed.setup.Ask(parsed.start, "this file defines no resources")
 	}
@@ -74,32 +74,32 @@ func (Source) Read(name string, text []byte, _ importer.Open) *importer.Setup {
 // translation converts a Pacemaker configuration into groups.
 type translation struct {
 	*cib
-	optIn       bool // resources run only where a location constraint allows them
-	maintenance bool
-	units       []unit
-	unitsOf     map[string][]int // by resource ID; empty for fencing devices
-	before      map[[2]int]bool  // the first unit starts before the second
-	dependences []dependence
+	optIn        bool // resources run only where a location constraint allows them
+	maintenance  bool
+	units        []unit
+	unitsOf      map[string][]int // by resource ID; empty for fencing devices
+	startsBefore map[[2]int]bool  // the first unit starts before the second
+	dependences  []dependence
 }
 
 // ignoredProperties lists the cluster properties that do not affect the resources.
 var ignoredProperties = map[string]string{
-	"dc-version":               itself,
-	"cluster-infrastructure":   itself,
-	"cluster-name":             itself,
-	"have-watchdog":            itself,
-	"last-lrm-refresh":         itself,
-	"expected-quorum-votes":    itself,
-	"cluster-recheck-interval": itself,
-	"batch-limit":              itself,
-	"dc-deadtime":              itself,
-	"pe-error-series-max":      itself,
-	"pe-warn-series-max":       itself,
-	"pe-input-series-max":      itself,
+	"dc-version":               reasonInternal,
+	"cluster-infrastructure":   reasonInternal,
+	"cluster-name":             reasonInternal,
+	"have-watchdog":            reasonInternal,
+	"last-lrm-refresh":         reasonInternal,
+	"expected-quorum-votes":    reasonInternal,
+	"cluster-recheck-interval": reasonInternal,
+	"batch-limit":              reasonInternal,
+	"dc-deadtime":              reasonInternal,
+	"pe-error-series-max":      reasonInternal,
+	"pe-warn-series-max":       reasonInternal,
+	"pe-input-series-max":      reasonInternal,
 }
 
-// cluster translates the cluster properties and the states of the nodes.
-func (t *translation) cluster() {
+// translateCluster translates the cluster properties and the states of the nodes.
+func (t *translation) translateCluster() {
 	t.properties.Omit(ignoredProperties)
 	for _, name := range []string{"stonith-enabled", "fencing-enabled"} { // renamed in 3.0.2
 		if fencing := t.properties.Find(name); !fencing.Bool(true) {
@@ -142,8 +142,8 @@ func (t *translation) cluster() {
 	}
 }
 
-// fences converts Pacemaker's STONITH resources into per-node fencing devices.
-func (t *translation) fences() {
+// translateFences converts Pacemaker's STONITH resources into per-node fencing devices.
+func (t *translation) translateFences() {
 	for i := range t.primitives {
 		device := &t.primitives[i]
 		device.Use()
@@ -200,11 +200,11 @@ func fencedNodes(device *primitive) (names []string, plugs map[string]string) {
 	return names, plugs
 }
 
-const fenceRace = "Holdfast itself prevents two nodes from fencing each other"
+const reasonFenceRace = "Holdfast itself prevents two nodes from fencing each other"
 
 var ignoredFenceParams = map[string]string{
-	"pcmk_delay_max":  fenceRace,
-	"pcmk_delay_base": fenceRace,
+	"pcmk_delay_max":  reasonFenceRace,
+	"pcmk_delay_base": reasonFenceRace,
 	"pcmk_host_check": "each node has its own fencing device",
 }
 

@@ -45,11 +45,12 @@ func (u *unit) stickiness() int {
 // run all of the members.
 func (t *translation) scores(group *importer.Group, members []int) (scores map[string]int, nodes []string) {
 	scores = map[string]int{}
-	named := map[string][]int{} // for each node, the units that have a location constraint on it
+	locatedUnits := map[string][]int{} // for each node, the units with a location on it
 	for _, n := range t.nodes {
 		nodes = append(nodes, n.name)
 	}
 
+	definesNodes := len(t.nodes) > 0
 	ping := slices.IndexFunc(t.primitives, func(p primitive) bool { return p.isPing() })
 	for _, location := range t.locations {
 		units := t.unitsOf[location.resource]
@@ -66,22 +67,22 @@ func (t *translation) scores(group *importer.Group, members []int) (scores map[s
 
 		score, ok := parseScore(location.score)
 		switch {
-		case location.rule && ping >= 0:
+		case location.usesRule && ping >= 0:
 			location.Ask("this rule cannot be translated. If it tests the result of %s, %s. "+
 				"Otherwise list the preferred nodes (prefer) or the allowed nodes (nodes)",
 				t.primitives[ping].id, t.primitives[ping].pingAdvice())
-		case location.rule:
+		case location.usesRule:
 			location.Ask(
 				"this rule cannot be translated; list the preferred nodes (prefer) or the allowed nodes (nodes)")
 		case !ok:
 			location.Ask("invalid score %q", location.score)
 		case !oneOf(location.role, "", "started", "master", "promoted"):
 			location.Ask("role %q is not supported; a location applies to the whole group", location.role)
-		case len(t.nodes) > 0 && !slices.Contains(nodes, location.node):
+		case definesNodes && !slices.Contains(nodes, location.node):
 			location.Ask("node %q is not defined", location.node)
 		case score < 0 && score > -infinity:
 			location.Ask("finite negative scores are not supported; prefer the other nodes instead")
-		case score < 0 && len(t.nodes) == 0:
+		case score < 0 && !definesNodes:
 			location.Ask("the group must not run on %s; list the allowed nodes (nodes)", location.node)
 		default:
 			// A ban on the promoted role, or on what is colocated with it, leaves the other
@@ -95,16 +96,16 @@ func (t *translation) scores(group *importer.Group, members []int) (scores map[s
 			}
 
 			scores[location.node] = addScores(scores[location.node], score)
-			named[location.node] = append(named[location.node], units...)
+			locatedUnits[location.node] = append(locatedUnits[location.node], units...)
 			// If the source defines no nodes, the locations are all that names them.
-			if len(t.nodes) == 0 && !slices.Contains(nodes, location.node) {
+			if !definesNodes && !slices.Contains(nodes, location.node) {
 				nodes = append(nodes, location.node)
 			}
 		}
 	}
 
 	nodes = slices.DeleteFunc(nodes, func(node string) bool {
-		lacksLocation := func(member int) bool { return !slices.Contains(named[node], member) }
+		lacksLocation := func(member int) bool { return !slices.Contains(locatedUnits[node], member) }
 		notOptedIn := t.optIn && slices.ContainsFunc(members, lacksLocation)
 		return scores[node] < 0 || notOptedIn
 	})

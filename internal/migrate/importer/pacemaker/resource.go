@@ -11,7 +11,7 @@ import (
 	"holdfast/internal/migrate/importer"
 )
 
-const restarts = "Holdfast restarts a failed resource up to twice in ten minutes, and then moves the group"
+const restartPolicy = "Holdfast restarts a failed resource up to twice in ten minutes, and then moves the group"
 
 // checkMeta claims the meta-attributes that any resource can have, and asks about unsupported
 // values. An absent one is nil, for which Ask does nothing. addGroup applies those in effect.
@@ -32,15 +32,15 @@ func checkMeta(meta importer.Tokens) {
 	threshold := meta.Find("migration-threshold")
 	expiry := meta.Find("failure-timeout")
 	if threshold.Use() != "3" {
-		threshold.Ask("this cannot be changed: " + restarts)
+		threshold.Ask("this cannot be changed: " + restartPolicy)
 	}
 	if duration(expiry) != 10*time.Minute {
-		expiry.Ask("this cannot be changed: " + restarts)
+		expiry.Ask("this cannot be changed: " + restartPolicy)
 	}
-	threshold.Omit(restarts)
-	expiry.Omit(restarts)
+	threshold.Omit(restartPolicy)
+	expiry.Omit(restartPolicy)
 
-	meta.Find("description").Omit(isComment)
+	meta.Find("description").Omit(reasonComment)
 }
 
 // checkCloneMeta claims the meta-attributes of a clone that agree with how Holdfast runs it, and
@@ -185,7 +185,7 @@ func (t *translation) omitOperation(op operation, why string) {
 func checkOperation(name string, attrs importer.Tokens) {
 	claimIfValue(attrs, "enabled", "true")
 	claimIfValue(attrs, "OCF_CHECK_LEVEL", "0")
-	attrs.Omit(map[string]string{"record-pending": itself, "description": isComment})
+	attrs.Omit(map[string]string{"record-pending": reasonInternal, "description": reasonComment})
 
 	if t := attrs.Find("role"); t != nil && oneOf(t.Value, "master", "slave", "promoted", "unpromoted", "started") {
 		t.Omit("a resource is monitored in all roles, at the shortest of its intervals")
@@ -205,9 +205,9 @@ func checkOperation(name string, attrs importer.Tokens) {
 	case name == "stop" && onFail.Value == "block":
 		onFail.Omit("after a failed stop, the group stays on its node")
 	case name != "stop" && onFail.Value == "restart":
-		onFail.Omit(restarts)
+		onFail.Omit(restartPolicy)
 	default:
-		onFail.Ask("this cannot be changed: " + restarts)
+		onFail.Ask("this cannot be changed: " + restartPolicy)
 	}
 }
 

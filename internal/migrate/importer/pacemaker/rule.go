@@ -13,7 +13,7 @@ import (
 type nodeRule struct {
 	score, role string
 	comparisons []comparison
-	either      bool // the comparisons are joined by "or" rather than "and"
+	joinedByOr  bool // the comparisons are joined by "or" rather than "and"
 }
 
 // comparison is the expression "#uname eq NAME" or "#uname ne NAME".
@@ -39,7 +39,7 @@ func (r *nodeRule) matches(name string) bool {
 			satisfied++
 		}
 	}
-	if r.either {
+	if r.joinedByOr {
 		return satisfied > 0
 	}
 	return satisfied == len(r.comparisons)
@@ -63,11 +63,11 @@ func crmRules(words importer.Tokens) []nodeRule {
 			}
 			// The first operator must join all expressions. Any other is left over in words.
 			if len(rule.comparisons) == 1 {
-				rule.either = words.Peek() == "or"
+				rule.joinedByOr = words.Peek() == "or"
 			}
 
 			operator := "and"
-			if rule.either {
+			if rule.joinedByOr {
 				operator = "or"
 			}
 			if !words.Take(operator) {
@@ -89,9 +89,9 @@ func xmlRules(outer *element) []nodeRule {
 	for _, e := range outer.find("rule") {
 		operator := e.attrs.Use("boolean-op")
 		rule := nodeRule{
-			score:  e.attrs.Use("score"),
-			role:   e.attrs.Use("role"),
-			either: oneOf(operator, "or"),
+			score:      e.attrs.Use("score"),
+			role:       e.attrs.Use("role"),
+			joinedByOr: oneOf(operator, "or"),
 		}
 
 		expressions := e.find("expression")

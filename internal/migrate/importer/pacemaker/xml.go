@@ -55,7 +55,7 @@ func (c *cib) parseXML(text string) (*element, error) {
 					inner.attrs = append(inner.attrs, setting)
 				}
 			}
-			inner.attrs.Find("description").Omit(isComment)
+			inner.attrs.Find("description").Omit(reasonComment)
 			outer.children = append(outer.children, inner)
 			open = append(open, inner)
 		case xml.EndElement:
@@ -179,7 +179,7 @@ func (c *cib) resources(outer *element) (ids []string) {
 			c.sets = append(c.sets, set{
 				Token:      child.Token,
 				id:         child.id,
-				clone:      child.name != "group",
+				isClone:    child.name != "group",
 				promotable: child.name == "master",
 				members:    members,
 				meta:       c.values(child, "meta_attributes"),
@@ -219,9 +219,9 @@ func (c *cib) constraint(elem *element) {
 		node := elem.attrs.Use("node")
 		l := location{
 			Token: elem.Token, id: elem.id, resource: elem.attrs.Use("rsc"), node: node,
-			score: elem.attrs.Use("score"), role: elem.attrs.Use("role"), attrs: elem.attrs, rule: node == "",
+			score: elem.attrs.Use("score"), role: elem.attrs.Use("role"), attrs: elem.attrs, usesRule: node == "",
 		}
-		if l.rule {
+		if l.usesRule {
 			l.nodeRules = xmlRules(elem)
 		}
 		c.locations = append(c.locations, l)
