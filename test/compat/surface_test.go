@@ -357,6 +357,11 @@ func (l lines) addOutput(t *testing.T, pkg *source, function string, call *ast.C
 func (l lines) addMetric(pkg *source, call *ast.CallExpr) bool {
 	var texts []string
 	ast.Inspect(call, func(n ast.Node) bool {
+		// A long text is a sum of literals.
+		if sum, ok := n.(*ast.BinaryExpr); ok && pkg.text(sum) != "" {
+			texts = append(texts, pkg.text(sum))
+			return false
+		}
 		if lit, ok := n.(*ast.BasicLit); ok && lit.Kind == token.STRING {
 			texts = append(texts, pkg.text(lit))
 		}

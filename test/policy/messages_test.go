@@ -25,7 +25,7 @@ var allowedSearches = []string{
 	`internal/failover/grouprunner/drbdstatus.go "No such resource"`,
 
 	// These replace a known value in the error of a library, whatever its wording.
-	`cloud/aws/internal/amazon/client.go op.Error()`,
+	`cloud/aws/internal/amazon/client.go call.Error()`,
 	`internal/admin/notify/send.go part`,
 	`internal/admin/notify/send.go req.URL.Hostname()`,
 	`internal/migrate/adopt/dir.go own.ReplaceAllLiteralString`,
