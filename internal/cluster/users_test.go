@@ -80,7 +80,8 @@ func TestEndedSessionsAreBounded(t *testing.T) {
 		end(fmt.Sprint(i), "mallory")
 	}
 	ended := b.m.State().EndedSessions
-	if len(ended) != 1+maxEndedSessionsPerUser || ended[0].ID != "first" || ended[1].ID != fmt.Sprint(maxEndedSessionsPerUser) {
+	if len(ended) != 1+maxEndedSessionsPerUser || ended[0].ID != "first" ||
+		ended[1].ID != fmt.Sprint(maxEndedSessionsPerUser) {
 		t.Errorf("got %d sessions, from %v; want alice's and the newest %d of mallory",
 			len(ended), ended[:2], maxEndedSessionsPerUser)
 	}

@@ -383,7 +383,8 @@ func dumpFile(t testing.TB, table *Table, got *file, out *strings.Builder) {
 		}
 	}
 	if want.accessCounts != got.accessCounts || want.denyCounts != got.denyCounts {
-		t.Errorf("file %d: share counts %v %v, want %v %v", got.ino, got.accessCounts, got.denyCounts, want.accessCounts, want.denyCounts)
+		t.Errorf("file %d: share counts %v %v, want %v %v",
+			got.ino, got.accessCounts, got.denyCounts, want.accessCounts, want.denyCounts)
 	}
 
 	for lock := range got.locks.All() {
@@ -407,7 +408,8 @@ func dumpOpen(t testing.TB, table *Table, file *file, open *open, out *strings.B
 	opens := table.Opens
 	client := open.client
 	fmt.Fprintf(out, " open %d of %x %q seqid %d combos %x access %d deny %d adopted %v certainty %d\n",
-		open.id, client.id, open.owner, open.seqid, open.shareModeBits, open.access, open.deny, open.adopted, open.certainty)
+		open.id, client.id, open.owner, open.seqid, open.shareModeBits, open.access, open.deny, open.adopted,
+		open.certainty)
 
 	indexed := opens.byID[open.id] == open && opens.HasOwner(client.id, file.ino, open.tag())
 	linked := client.opens[open.key(file.ino)] == open && open.file == file

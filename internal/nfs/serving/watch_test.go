@@ -139,7 +139,8 @@ func TestWatchConcurrent(t *testing.T) {
 	<-looked
 
 	if s := watch.Sample(1<<60, true, false); s != (Stall{}) || watch.completedAtLastSample != 800_000 {
-		t.Errorf("after all were answered: got %+v and %d completed, want no stall and 800000", s, watch.completedAtLastSample)
+		t.Errorf("after all were answered: got %+v and %d completed, want no stall and 800000",
+			s, watch.completedAtLastSample)
 	}
 }
 

@@ -43,7 +43,10 @@ func TestDirect(t *testing.T) {
 	}
 
 	random := rand.NewChaCha8([32]byte{})
-	sizes := []int{8, pageBytes - 32, largeStageBytes, 1, smallStageBytes, 100, largeStageBytes, 2*largeStageBytes + 5, pageBytes, 3}
+	sizes := []int{
+		8, pageBytes - 32, largeStageBytes, 1, smallStageBytes, 100, largeStageBytes, 2*largeStageBytes + 5, pageBytes,
+		3,
+	}
 	for _, size := range sizes {
 		_, _ = random.Read(want[end : end+size])
 		padded := (end + size + pageBytes - 1) / pageBytes * pageBytes
