@@ -133,28 +133,36 @@ func (a *Arbiter) TurnedOff(node uint64, now time.Duration) {
 	}
 }
 
-// devices returns the fencing devices that a machine must monitor and operate.
-func (a *Arbiter) devices(state *cluster.State, node uint64) []Fence {
-	var all []Fence
+// devices returns the fencing devices that the machine executor must monitor and operate.
+func (a *Arbiter) devices(state *cluster.State, executor uint64) []Fence {
+	var devices []Fence
 	for i := range state.Nodes {
 		target := &state.Nodes[i]
-		if target.Number == node || !target.Fence.PowersOff() {
+		if target.Number == executor || !target.Fence.PowersOff() {
 			continue
 		}
 
-		// Until the cluster has acted on the power-off, a booting machine would be fenced again.
-		_, off := a.poweredOffAt[target.Number]
-		holds := slices.ContainsFunc(state.Failover, func(g cluster.FailoverGroup) bool {
-			return g.Holder == target.Number && !g.Shared
-		})
-		partnerNotRecordedOff := !off && state.IsPair()
-		device := Fence{Node: target.Number, Device: target.Fence, StayOff: holds || partnerNotRecordedOff}
-		if attempt := a.fencing[target.Number]; attempt != nil && attempt.executor == node {
+		device := Fence{Node: target.Number, Device: target.Fence, StayOff: a.mustStayOff(state, target.Number)}
+		if attempt := a.fencing[target.Number]; attempt != nil && attempt.executor == executor {
 			device.Order = attempt.orderID
 		}
-		all = append(all, device)
+		devices = append(devices, device)
 	}
-	return all
+	return devices
+}
+
+// mustStayOff reports whether target, if powered off, must not be powered on yet. It would be
+// fenced again while it boots, until it holds no unshared group and, in a pair, is recorded as off.
+func (a *Arbiter) mustStayOff(state *cluster.State, target uint64) bool {
+	holdsUnsharedGroup := slices.ContainsFunc(state.Failover, func(group cluster.FailoverGroup) bool {
+		return group.Holder == target && !group.Shared
+	})
+	if holdsUnsharedGroup {
+		return true
+	}
+
+	_, recordedOff := a.poweredOffAt[target]
+	return !recordedOff && state.IsPair()
 }
 
 // FenceProblem explains why no other node has been able to use a node's fencing device. It returns

@@ -82,7 +82,7 @@ func (r *Run) Enter(ctx context.Context, options join.Options) (*identity.Identi
 			return nil, "", err
 		}
 
-		if isFounder := invited == nil; isFounder {
+		if isCreator := invited == nil; isCreator {
 			id, err := join.Init(ctx, options)
 			return id, ActionCreated, err
 		}
@@ -152,8 +152,8 @@ func (r *Run) awaitTurn(ctx context.Context, self greeting) (*invitation, error)
 
 	// A machine that has failed to join was invited, so it knows that a cluster exists.
 	failedToJoin := self.Failure != ""
-	founder := r.Plan.Machines[0]
-	mayFound := r.Self == founder && !failedToJoin
+	creator := r.Plan.Machines[0]
+	mayCreate := r.Self == creator && !failedToJoin
 
 	for {
 		runs, obstacle := r.survey(ctx)
@@ -163,19 +163,20 @@ func (r *Run) awaitTurn(ctx context.Context, self greeting) (*invitation, error)
 		}
 
 		allBlank := obstacle == ""
-		if mayFound && allBlank {
-			if founds := r.decideToFound(ctx, local, runs); founds {
+		if mayCreate && allBlank {
+			if decided := r.decideToCreate(ctx, local, runs); decided {
 				return nil, r.checkWitness()
 			}
 		}
 
 		switch {
 		case failedToJoin:
-			obstacle = "joining failed: " + self.Failure
+			r.say(ctx, "joining failed: "+self.Failure)
 		case allBlank:
-			obstacle = "waiting for " + founder.Name + " to create the cluster"
+			r.say(ctx, "waiting for "+creator.Name+" to create the cluster")
+		default:
+			r.say(ctx, obstacle)
 		}
-		r.say(ctx, obstacle)
 
 		select {
 		case invited := <-local.acceptedInvitation:
@@ -187,10 +188,10 @@ func (r *Run) awaitTurn(ctx context.Context, self greeting) (*invitation, error)
 	}
 }
 
-// decideToFound repeats a survey that the given runs have answered. If they answer again, all
+// decideToCreate repeats a survey that the given runs have answered. If they answer again, all
 // machines were blank at one moment. This machine then stops accepting invitations, unless it has
-// received one meanwhile. decideToFound reports whether it is to create the cluster.
-func (r *Run) decideToFound(ctx context.Context, local *blank, runs []string) bool {
+// received one meanwhile. decideToCreate reports whether it is to create the cluster.
+func (r *Run) decideToCreate(ctx context.Context, local *blank, runs []string) bool {
 	again, _ := r.survey(ctx)
 	if !slices.Equal(runs, again) || local.refusedInviter.Load() != nil {
 		return false

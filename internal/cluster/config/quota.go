@@ -127,14 +127,14 @@ func (d *decoder) checkQuota(quota *Quota, key string) {
 		return
 	}
 
-	checkUnique := func(list []OwnerLimit, key string) {
+	checkOwners := func(list []OwnerLimit, listKey string) {
 		seen := map[uint32]string{}
 		for i, owner := range list {
-			checkUnique(d, seen, fmt.Sprintf("%s[%d].id", key, i), owner.ID, "the ID")
+			checkUnique(d, seen, fmt.Sprintf("%s[%d].id", listKey, i), owner.ID, "the ID")
 		}
 	}
-	checkUnique(quota.Users, key+".users")
-	checkUnique(quota.Groups, key+".groups")
+	checkOwners(quota.Users, key+".users")
+	checkOwners(quota.Groups, key+".groups")
 }
 
 // compareQuota compares two quotas, with one change for each limit.

@@ -137,15 +137,18 @@ func (s *Site) checkDestination(to string) error {
 // checkReplica returns an error if a replica has a file that the service did not create, or an
 // object that cannot become a plain file.
 func (s *Site) checkReplica(replica *dir) error {
-	objects := filepath.Join(replica.name, "store", "objects")
-	return walk(replica, skipNothing, func(dir *file, entries []*file) error {
+	replicaPath := replica.name
+	objectsPath := filepath.Join(replicaPath, "store", "objects")
+
+	return walk(replica, skipNothing, func(parent *file, entries []*file) error {
+		parentPath := parent.openDir.name
 		for _, entry := range entries {
-			if dir.isTop && entry.name == datadir.ReleaseMark {
+			if parent.isTop && entry.name == datadir.ReleaseMark {
 				continue // created by an earlier BeginRelease
 			}
 
-			path := filepath.Join(dir.openDir.name, entry.name)
-			isObject := within(path, objects)
+			path := filepath.Join(parentPath, entry.name)
+			isObject := within(path, objectsPath)
 			isSpecial := !entry.isDir() && !entry.isRegular()
 			hasOtherLinks := entry.isRegular() && entry.links > 1
 			switch {
@@ -308,11 +311,11 @@ func (r *Release) commitStep(done *bool, step string) error {
 // seize takes the replica from the service, and checks that it has only the service's regular
 // files.
 func (r *Release) seize(ctx context.Context) error {
-	dir := filepath.Join(releaseDir(r.Volume), copyDir)
+	replicaDir := filepath.Join(releaseDir(r.Volume), copyDir)
 	// The marker is exempt, because this command has created it and never opens it.
-	mark := filepath.Join(r.site.work.name, dir, datadir.ReleaseMark)
+	mark := filepath.Join(r.site.work.name, replicaDir, datadir.ReleaseMark)
 
-	return seize(r.site.work, dir, r.ServiceUID, func(path string, entry *file) error {
+	return seize(r.site.work, replicaDir, r.ServiceUID, func(path string, entry *file) error {
 		isServiceFile := entry.isRegular() && entry.uid == r.ServiceUID
 		if path != mark && !isServiceFile {
 			return errNotServiceFile(path)
@@ -378,8 +381,8 @@ func (r *Release) moveRest() (err error) {
 
 	// Directories that only led to At are not worth keeping.
 	rest := r.dir(plainDir)
-	for dir := r.dir(plainDir, r.At); len(dir) >= len(rest); dir = filepath.Dir(dir) {
-		_ = unix.Rmdir(dir) // fails if something is left
+	for path := r.dir(plainDir, r.At); len(path) >= len(rest); path = filepath.Dir(path) {
+		_ = unix.Rmdir(path) // fails if something is left
 	}
 	if _, err := os.Lstat(rest); errors.Is(err, os.ErrNotExist) {
 		return nil

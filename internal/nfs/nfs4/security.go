@@ -98,8 +98,9 @@ func (c *compound) wrongSecurity() nfsstatus.Status {
 	return nfsstatus.ErrWrongSec
 }
 
-// nestedExport looks a name up in an unprotected directory. Such a request may learn only of the
-// exports in it that admit the client, which have their own demands.
+// nestedExport looks a name up in the current directory, for a request that lacks the flavor or
+// transport that the directory's export demands. It succeeds only if the name leads to another
+// export that admits the client, because that export has its own demands. Other names stay hidden.
 func (c *compound) nestedExport(name []byte) (filehandle, bool) {
 	dir, status := c.inodeOf(&c.cur)
 	if status != nfsstatus.OK || dir.Type != schema.TypeDir || checkName(name) != nfsstatus.OK {
@@ -111,8 +112,10 @@ func (c *compound) nestedExport(name []byte) (filehandle, bool) {
 	if status != nfsstatus.OK {
 		return filehandle{}, false
 	}
+
 	fh, status := c.childHandle(inode, c.cur.rule)
-	return fh, status == nfsstatus.OK && fh.handle.Export != c.cur.handle.Export
+	leavesExport := fh.handle.Export != c.cur.handle.Export
+	return fh, status == nfsstatus.OK && leavesExport
 }
 
 // opSecinfo is SECINFO (RFC 8881 section 18.29). Linux sends it with its machine credential, which

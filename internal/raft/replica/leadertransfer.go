@@ -94,9 +94,9 @@ type transferCall struct {
 }
 
 // advance performs the steps that are possible now, and reports whether the call is finished.
-func (t *transferCall) advance() bool {
+func (t *transferCall) advance() (done bool) {
 	if t.started {
-		return t.finish()
+		return t.pollOutcome()
 	}
 
 	replica := t.replica
@@ -105,21 +105,21 @@ func (t *transferCall) advance() bool {
 	mayBegin := resigning || replica.leading()
 	switch {
 	case !mayBegin:
-		return t.end(core.ErrNotLeader)
+		return t.reply(core.ErrNotLeader)
 	case t.ctx.Err() != nil:
-		return t.end(t.ctx.Err())
+		return t.reply(t.ctx.Err())
 	}
 
 	if err := t.begin(replica.cfg.Clock.MonotonicNS()); err != nil {
-		return t.end(err)
+		return t.reply(err)
 	}
 	t.started = true
 	replica.inbox.signal() // the next iteration dispatches the resulting output
 	return false
 }
 
-// finish completes the call once the transfer has ended, and reports whether it has done so.
-func (t *transferCall) finish() bool {
+// pollOutcome checks on a transfer that has started, and replies if its outcome is known.
+func (t *transferCall) pollOutcome() (done bool) {
 	active, err := t.replica.core.Transferring()
 	leader := t.replica.core.Leader()
 
@@ -127,18 +127,18 @@ func (t *transferCall) finish() bool {
 	case active:
 		return false
 	case err != nil:
-		return t.end(err)
+		return t.reply(err)
 	case leader == raft.None:
 		return false // The outcome is open until a leader is known.
 	case leader == uint64(t.replica.cfg.ID):
-		return t.end(core.ErrNotTakenOver)
+		return t.reply(core.ErrNotTakenOver)
 	}
-	return t.end(nil)
+	return t.reply(nil)
 }
 
-// end delivers the result to the caller. If this replica is still the leader, it accepts proposals
-// again. It always returns true, which is the result of advance for a finished call.
-func (t *transferCall) end(err error) bool {
+// reply delivers the result to the caller. If this replica is still the leader, it accepts
+// proposals again. It always returns true, which is the result of advance for a finished call.
+func (t *transferCall) reply(err error) (done bool) {
 	if active, _ := t.replica.core.Transferring(); !active && t.replica.leading() {
 		t.replica.proposals.open()
 	}

@@ -245,26 +245,19 @@ func (fd *Files) seekHole(inode *schema.Inode, first uint64) uint64 {
 	}
 
 	dataEnd := first
-	extentsSeen := 0
-	blocksLeft := uint64(maxSeekBlocks)
+	budget := holeBudget{extents: maxSeekExtents, blocks: maxSeekBlocks}
 	for extent := range fd.eachExtent(inode, first, end) {
 		owner := fd.StorageOf(extent)
-		if file := owner.File(); !file.Dense() {
-			// Only a storage with holes has to be searched, so only its blocks count against the
-			// limit.
-			extent = extent.Clip(0, extent.First+blocksLeft)
-			blocksLeft -= extent.blocks()
-		}
-
+		extent = budget.take(owner, extent)
 		firstHole := fd.SeekIn(owner, extent, true /* hole */)
-		extentsSeen++
+
 		switch {
 		case dataEnd < extent.First:
 			// There is a gap before this extent.
 			return dataEnd
 		case firstHole < extent.End:
 			return firstHole
-		case extentsSeen == maxSeekExtents || blocksLeft == 0:
+		case budget.exhausted():
 			// The search has cost enough. The rest of the file counts as data, which is always
 			// allowed.
 			return end
@@ -274,6 +267,23 @@ func (fd *Files) seekHole(inode *schema.Inode, first uint64) uint64 {
 
 	return dataEnd
 }
+
+// holeBudget is how many more extents and blocks a search for a hole may examine.
+type holeBudget struct{ extents, blocks uint64 }
+
+// take charges for an extent in the storage of owner, and returns the part that may be searched.
+func (b *holeBudget) take(owner *schema.Inode, extent Extent) Extent {
+	b.extents--
+
+	// Only a storage with holes has to be searched, so only its blocks are charged.
+	if file := owner.File(); !file.Dense() {
+		extent = extent.Clip(0, extent.First+b.blocks)
+		b.blocks -= extent.blocks()
+	}
+	return extent
+}
+
+func (b *holeBudget) exhausted() bool { return b.extents == 0 || b.blocks == 0 }
 
 // Share says that Count+1 extents refer to each of the blocks [First, End) of a storage.
 type Share struct{ First, End, Count uint64 }

@@ -253,8 +253,12 @@ func (p *Predecessor) PendingClaim(number uint64, match func(c *predecessor.Clai
 	return -1
 }
 
-// Settled reports whether no client has anything left to reclaim. Only NFSv4.1 and later say so.
-// An NFSv3 client has nothing but locks, whereas the opens of an NFSv4.0 client are unknown.
+// Settled reports whether no client has anything left to reclaim. That is so if all of these hold:
+//   - Each NFS client has finished reclaiming, which only NFSv4.1 and later announce. An NFSv3
+//     client is exempt if all claims are known, because it has only locks, and those are claims.
+//     An NFSv4.0 client is not exempt, because its opens are unknown.
+//   - No claim is pending.
+//   - The list of clients is complete.
 func (p *Predecessor) Settled() bool {
 	for i := range p.Clients {
 		// A client without a version is only known to have had a connection.

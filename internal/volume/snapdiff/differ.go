@@ -422,16 +422,18 @@ func (d *differ) emitName(kind ChangeKind, dir *schema.Inode, entry schema.DirEn
 // emitEntries emits a change for each entry of dir that other lacks. other may be nil.
 func (d *differ) emitEntries(kind ChangeKind, dir, other *schema.Inode) (done bool) {
 	for d.cursor.pos < schema.EndCookie {
-		entries, next := d.tx.EntryPage(dir, d.cursor.pos, schema.EndCookie, txn.ListPage)
+		entries, pageEnd := d.tx.EntryPage(dir, d.cursor.pos, schema.EndCookie, txn.ListPage)
+
+		// The page of other may end earlier. Entries can be compared only as far as both pages
+		// reach, and the rest wait for the next round.
+		commonEnd := pageEnd
 		var others []schema.DirEntry
 		if other != nil {
-			others, next = d.tx.EntryPage(other, d.cursor.pos, next, txn.ListPage)
+			others, commonEnd = d.tx.EntryPage(other, d.cursor.pos, pageEnd, txn.ListPage)
 		}
 
 		for _, entry := range entries {
-			// If the page of other has ended earlier, the entries beyond it wait for the next
-			// round.
-			if entry.Cookie >= next || containsEntry(others, entry) {
+			if entry.Cookie >= commonEnd || containsEntry(others, entry) {
 				continue
 			}
 
@@ -449,13 +451,13 @@ func (d *differ) emitEntries(kind ChangeKind, dir, other *schema.Inode) (done bo
 			}
 		}
 
-		if next == schema.EndCookie {
+		if commonEnd == schema.EndCookie {
 			break
 		}
 
 		// A page is charged even if it has no changes, so that a large directory takes several
 		// steps.
-		d.cursor.pos = next
+		d.cursor.pos = commonEnd
 		if !d.spend(differPageRecords) {
 			return false
 		}
@@ -476,17 +478,20 @@ func containsEntry(page []schema.DirEntry, entry schema.DirEntry) bool {
 func (d *differ) emitBlocks(id schema.FileID, before, after *schema.Inode) (done bool) {
 	end := content.BlocksTo(after.Size)
 	for d.cursor.pos < end {
-		wanted, next := d.files.ExtentPage(after, d.cursor.pos, end, differPageRecords)
+		wanted, pageEnd := d.files.ExtentPage(after, d.cursor.pos, end, differPageRecords)
+
+		// Extents can be compared only as far as the pages of both versions reach.
+		commonEnd := pageEnd
 		var had []filedata.Extent
 		if before != nil && d.cursor.pos < content.BlocksTo(before.Size) {
-			had, next = d.files.ExtentPage(before, d.cursor.pos, min(next, content.BlocksTo(before.Size)),
-				differPageRecords)
+			oldEnd := min(pageEnd, content.BlocksTo(before.Size))
+			had, commonEnd = d.files.ExtentPage(before, d.cursor.pos, oldEnd, differPageRecords)
 		}
 
-		for d.cursor.pos < next {
+		for d.cursor.pos < commonEnd {
 			// Both sides are compared up to the nearer end of an extent or gap.
-			oldExtent := extentAt(had, d.cursor.pos, next)
-			newExtent := extentAt(wanted, d.cursor.pos, next).Clip(0, oldExtent.End)
+			oldExtent := extentAt(had, d.cursor.pos, commonEnd)
+			newExtent := extentAt(wanted, d.cursor.pos, commonEnd).Clip(0, oldExtent.End)
 			if d.tx.Status() != nfsstatus.OK {
 				return false
 			}

@@ -75,7 +75,7 @@ type output struct {
 	// Owned by the driver.
 	batch           []outRecord
 	batchBytes      int         // bytes of batch
-	batchReplyBytes int         // the part of tlsBatchBytes that is replies
+	batchReplyBytes int         // the part of batchBytes that is replies
 	marks           []byte      // the record marks of batch
 	vecs            net.Buffers // the part of batch that is still unwritten
 	vecsArray       net.Buffers // the backing array of vecs
@@ -143,13 +143,7 @@ func (o *output) send(record outRecord) error {
 		return err
 	}
 
-	// When the server as a whole has too much output, only the connections that are over their own
-	// limit are closed.
-	hostOverShare := o.conn.addOutput(size)
-	serverFull := o.conn.shared.addOutput(size)
-	burdensFullServer := serverFull && o.queuedReplyBytes > o.conn.cfg.MaxQueued
-	tooSlow := hostOverShare || burdensFullServer
-
+	tooSlow := o.chargeLocked(size)
 	o.queue = append(o.queue, record)
 	o.queuedBytes += size
 	if !record.isCall {
@@ -169,6 +163,19 @@ func (o *output) send(record outRecord) error {
 		o.drive()
 	}
 	return nil
+}
+
+// chargeLocked adds size bytes to two totals of unread output: that of the peer's address, and that
+// of the whole server. It reports whether the connection must be closed because of either.
+func (o *output) chargeLocked(size int) (tooSlow bool) {
+	hostOverShare := o.conn.addOutput(size)
+	serverFull := o.conn.shared.addOutput(size)
+	if hostOverShare {
+		return true
+	}
+
+	// A full server closes only the connections that are over their own limit.
+	return serverFull && o.queuedReplyBytes > o.conn.cfg.MaxQueued
 }
 
 // drive writes batches until the queue is empty, the socket is full or maxRounds is reached. The
@@ -339,8 +346,8 @@ func consume(vecs *net.Buffers, n int) {
 func (o *output) flush() {
 	defer o.conn.flushWait.Done()
 
-	// The loop continues after a failure, because next must still drop the batch and give up the
-	// driver's role.
+	// The loop continues after a failure, because nextBatch must still drop the batch and give up
+	// the driver's role.
 	for o.nextBatch() {
 		timeout := o.conn.cfg.WriteTimeout + time.Duration(o.batchBytes)*time.Second/slowPeerBytesPerSecond
 		if err := o.conn.netConn.SetWriteDeadline(time.Now().Add(timeout)); err != nil {
@@ -416,8 +423,8 @@ func (o *output) gather() []byte {
 	return o.gatherBuf
 }
 
-// fail closes the connection after a write error. The following call to next drops the rest of the
-// batch.
+// fail closes the connection after a write error. The following call to nextBatch drops the rest of
+// the batch.
 func (o *output) fail(err error) {
 	o.vecs = nil
 	o.conn.end(err)
