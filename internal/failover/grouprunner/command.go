@@ -105,7 +105,8 @@ func runToCompletion(
 
 // output runs a program and returns its complete standard output.
 func output(ctx context.Context, env []string, name string, args ...string) ([]byte, error) {
-	// The output goes to a file in memory and not to a pipe, for the same reason as in finish.
+	// The output goes to a file in memory and not to a pipe, for the same reason as in
+	// runToCompletion.
 	fd, err := unix.MemfdCreate("output", unix.MFD_CLOEXEC)
 	if err != nil {
 		return nil, fmt.Errorf("run %s: create output buffer: %w", name, err)

@@ -146,7 +146,7 @@ func (g *group) start(ctx context.Context, from int) error {
 		}
 
 		// If the other copy receives no writes, the cluster must know before the later resources
-		// write. A nonzero g.behind means that it knows already.
+		// write. A nonzero g.outdatedMark means that it knows already.
 		if copies, ok := g.resources[i].(replicatedResource); ok && g.outdatedMark.Load() == 0 {
 			limit := timeout(g.spec(i), g.resources[i], "start")
 			if err := doWithTimeout(ctx, limit, copies.outdatePeer); err != nil {

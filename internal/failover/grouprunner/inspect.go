@@ -50,8 +50,8 @@ type inspection struct {
 	findings               []api.Finding
 }
 
-// add records a finding about the subject in in.id and in.name, unless it is a duplicate. advice
-// may be empty.
+// add records a finding about the subject in in.findingID and in.findingName, unless it is a
+// duplicate. advice may be empty.
 func (in *inspection) add(status api.FindingStatus, advice, format string, args ...any) {
 	finding := api.Finding{
 		ID:     in.findingID,

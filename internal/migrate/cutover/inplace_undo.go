@@ -13,7 +13,8 @@ import (
 	"holdfast/internal/migrate/console"
 )
 
-// checkUndo implements source. It also fills in Switch.adopted for the later steps of the undo.
+// checkUndo implements source. It also fills in Switch.adoptedVolumes for the later steps of the
+// undo.
 func (p *inPlace) checkUndo(ctx context.Context) error {
 	run := p.run
 	spec, err := run.env.Storage.Spec(ctx)

@@ -35,7 +35,8 @@ type pause struct {
 	blockOutput string
 }
 
-// chooseOldServer sets s.old. A record has a gate only if the old server is this machine's kernel.
+// chooseOldServer sets s.oldServer. A record has a gate only if the old server is this machine's
+// kernel.
 func (s *Switch) chooseOldServer() {
 	if s.record.usesGate() {
 		s.oldServer = &kernelServer{run: s}

@@ -148,7 +148,7 @@ func (c *Caller) Run(ctx context.Context) {
 		c.conns.Wait()
 	}()
 
-	// known holds the IDs of the current grants whose delivery has been started.
+	// startedGrants holds the IDs of the current grants whose delivery has been started.
 	startedGrants := make(map[uint64]bool)
 	idle := time.NewTicker(idleTimeout)
 	defer idle.Stop()

@@ -116,7 +116,7 @@ func (u *unlocker) unlock(ctx context.Context) (unlocked bool, err error) {
 		unlocked = true
 	}
 
-	// Read the locks again, so that u.first and u.last describe those that remain.
+	// Read the locks again, so that u.firstExpiry and u.lastExpiry describe those that remain.
 	err = u.read()
 	return unlocked, err
 }

@@ -13,7 +13,7 @@ const resumeGrace = 30 * time.Second
 
 // addUnfinished adds the running or interrupted copies and restores of the given exports to the
 // summary. Their commands start and end without a change to the volume, which the survey would not
-// notice. led is how long this node has been the leader.
+// notice. leadingFor is how long this node has been the leader.
 func (k *Keeper) addUnfinished(summary *api.DatasetSummary, paths []string, leadingFor time.Duration) {
 	// The list is cloned because earlier summaries, which others may be reading, share it.
 	summary.Stalled = slices.DeleteFunc(slices.Clone(summary.Stalled), k.hasFinished)

@@ -190,7 +190,7 @@ func sameAttributes(a, b FileAttr) bool {
 	})
 }
 
-// paths turns the changes into differences, and sets c.more if they do not all fit.
+// paths turns the changes into differences, and sets c.truncated if they do not all fit.
 func (c *comparison) paths(old, now *pathFinder) (found []Difference, err error) {
 	room := minDiffBytes + c.limit*bytesPerDifference
 	for difference := range c.differences(old, now) {
