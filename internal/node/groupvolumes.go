@@ -16,7 +16,7 @@ import (
 // replicate implements api.OpReplicate. It moves a volume from a failover group's storage to the
 // nodes' own disks.
 //
-//nolint:revive // leader.Handle passes the server first, so that it also accepts method expressions.
+//nolint:revive // leader.Handle passes the server first, to accept method expressions too.
 func (n *Node) replicate(
 	server *volumeserver.Server, ctx context.Context, request api.ReplicateRequest,
 ) (api.ReplicateResult, error) {

@@ -28,10 +28,10 @@ var allowedSearches = []string{
 	`cloud/aws/internal/amazon/client.go call.Error()`,
 	`internal/admin/notify/send.go part`,
 	`internal/admin/notify/send.go req.URL.Hostname()`,
-	`internal/migrate/adopt/dir.go own.ReplaceAllLiteralString`,
+	`internal/migrate/adopt/dir.go fdPath.ReplaceAllLiteralString`,
 
 	// Release 1.0 has stored these in the cluster state, which makes them frozen formats.
-	`internal/admin/diagnostics/release10.go definition.FindStringIndex`,
+	`internal/admin/diagnostics/release10.go definitionStart.FindStringIndex`,
 	`internal/cluster/reports.go then`,
 }
 

@@ -121,8 +121,8 @@ func (h *Healer) rebuildRanges(ctx context.Context, pass *rebuildPass, ranges []
 			return nil
 		}
 
-		nobodyAnswers := len(written) == 0 && h.allSilent()
-		pass.allReplicasSilent.Store(nobodyAnswers)
+		noReplicaAnswers := len(written) == 0 && h.allSilent()
+		pass.allReplicasSilent.Store(noReplicaAnswers)
 		return nil
 	}
 
