@@ -57,7 +57,7 @@ func (r *Replica) handOver(call *transferCall) error {
 		// A transfer waits for the accepted entries, so new proposals are stopped. A resignation
 		// waits for nothing.
 		if !call.resign {
-			isLeader := r.leading() || r.core.LeadsHung()
+			isLeader := r.core.Leads() || r.core.LeadsHung()
 			if !isLeader {
 				call.result <- core.ErrNotLeader
 				return
@@ -80,9 +80,6 @@ func (r *Replica) handOver(call *transferCall) error {
 	}
 }
 
-// leading reports whether this replica may take proposals.
-func (r *Replica) leading() bool { return r.core.Leads() }
-
 // transferCall is one call of Transfer or Resign, driven by the run loop.
 type transferCall struct {
 	replica *Replica
@@ -102,7 +99,7 @@ func (t *transferCall) advance() (done bool) {
 	replica := t.replica
 	// A leader with a hung disk cannot apply its entries first, so its transfer is a resignation.
 	resigning := t.resign || replica.core.LeadsHung()
-	mayBegin := resigning || replica.leading()
+	mayBegin := resigning || replica.core.Leads()
 	switch {
 	case !mayBegin:
 		return t.reply(core.ErrNotLeader)
@@ -139,7 +136,7 @@ func (t *transferCall) pollOutcome() (done bool) {
 // reply delivers the result to the caller. If this replica is still the leader, it accepts
 // proposals again. It always returns true, which is the result of advance for a finished call.
 func (t *transferCall) reply(err error) (done bool) {
-	if active, _ := t.replica.core.Transferring(); !active && t.replica.leading() {
+	if active, _ := t.replica.core.Transferring(); !active && t.replica.core.Leads() {
 		t.replica.proposals.open()
 	}
 	t.result <- err

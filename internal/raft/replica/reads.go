@@ -32,7 +32,7 @@ func (r *Replica) send(now int64, msgs []raftpb.Message) {
 	direct := msgs[:0]
 	for i := range msgs {
 		msg := &msgs[i]
-		if !r.needsReadWorker(msg) {
+		if !r.pendingReads.needsReadWorker(msg) {
 			direct = append(direct, *msg)
 			continue
 		}
@@ -50,13 +50,16 @@ func (r *Replica) send(now int64, msgs []raftpb.Message) {
 	}
 }
 
+// pendingReads counts the messages that the read worker has for each member.
+type pendingReads map[uint64]int
+
 // needsReadWorker reports whether msg lacks the data of its entries, or must stay behind a message
 // that does.
-func (r *Replica) needsReadWorker(msg *raftpb.Message) bool {
+func (p pendingReads) needsReadWorker(msg *raftpb.Message) bool {
 	if msg.Type != raftpb.MsgApp {
 		return false
 	}
-	return r.pendingReads[msg.To] != 0 || wal.IsOutline(msg.Entries)
+	return p[msg.To] != 0 || wal.IsOutline(msg.Entries)
 }
 
 // readWorker reads the entries that lagging members are missing, and sends them.

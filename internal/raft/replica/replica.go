@@ -263,13 +263,13 @@ type Replica struct {
 	loopMu           sync.Mutex
 	open             bool // between Start and Close
 	core             *core.Core
-	heldCommitState  raftpb.HardState         // from commit-only work items; goes out with the next write
-	fairQueue        core.FairQueue           // proposals that Raft has no capacity for yet
-	spareMessages    []raftpb.Message         // buffer for the inbox
-	entriesSinceWake int                      // entries for which the apply worker has not been woken
-	pendingReads     map[uint64]int           // how many messages the read worker has for each member
-	waiters          []func() bool            // called after each dispatch until they return true
-	snapshotSends    map[uint64]*snapshotSend // outgoing snapshots, by receiver
+	heldCommitState  raftpb.HardState // from commit-only work items; goes out with the next write
+	fairQueue        core.FairQueue   // proposals that Raft has no capacity for yet
+	spareMessages    []raftpb.Message // buffer for the inbox
+	entriesSinceWake int              // entries for which the apply worker has not been woken
+	pendingReads     pendingReads
+	waiters          []func() bool // called after each dispatch until they return true
+	snapshotSends    snapshotSends
 	lastProgress     progress
 	// stopInstall aborts the installation in progress.
 	stopInstall context.CancelFunc
@@ -340,8 +340,8 @@ func newReplica(cfg Config, protocol *core.Core, start core.Config) *Replica {
 		cfg:           cfg,
 		core:          protocol,
 		checkpointNow: make(chan struct{}, 1),
-		pendingReads:  make(map[uint64]int),
-		snapshotSends: make(map[uint64]*snapshotSend),
+		pendingReads:  make(pendingReads),
+		snapshotSends: make(snapshotSends),
 	}
 	r.ctx, r.cancel = context.WithCancel(context.Background())
 	r.burst.began = make(chan struct{}, 1)

@@ -222,7 +222,7 @@ func (r *Replica) trySnapshot(
 		return 0, fmt.Errorf("%w: %s", core.ErrSnapshotRefused, answer.Reason)
 	}
 
-	snap, err := r.takeSnapshot(work, answer)
+	snap, err := takeSnapshot(&r.cfg, work, answer)
 	if err != nil {
 		return 0, fmt.Errorf("%w: %w", errTakeSnapshot, err)
 	}
@@ -259,15 +259,15 @@ func (r *Replica) trySnapshot(
 }
 
 // takeSnapshot captures the state needed by the receiver that gave the answer.
-func (r *Replica) takeSnapshot(work core.SnapshotWork, answer snapshotAnswer) (durable.Snapshot, error) {
-	statelessWitness := durable.IsWitness(work.To) && !r.cfg.WitnessState
+func takeSnapshot(cfg *Config, work core.SnapshotWork, answer snapshotAnswer) (durable.Snapshot, error) {
+	statelessWitness := durable.IsWitness(work.To) && !cfg.WitnessState
 	if statelessWitness {
 		return durable.SnapshotForWitness(work.Index), nil
 	}
-	if resumer, ok := r.cfg.StateMachine.(durable.Resumer); ok && len(answer.Resume) > 0 {
+	if resumer, ok := cfg.StateMachine.(durable.Resumer); ok && len(answer.Resume) > 0 {
 		return resumer.ResumeSnapshot(answer.Resume)
 	}
-	return r.cfg.StateMachine.Snapshot(answer.Since)
+	return cfg.StateMachine.Snapshot(answer.Since)
 }
 
 // snapshotMeta waits until the run loop knows that index is applied, and returns the snapshot
@@ -359,7 +359,7 @@ func (r *Replica) beginInstall(
 		// A replica cannot install while it sends, and its receiver may pause for minutes. A
 		// witness's offer is refused anyway, so it aborts nothing.
 		if !durable.IsWitness(from.Node()) {
-			r.abortSendsBefore(offer.Term)
+			r.snapshotSends.abortBefore(offer.Term)
 		}
 
 		if err := r.core.BeginInstall(now, uint64(from), offer.Term, offer.Index); err != nil {
@@ -388,9 +388,12 @@ func (r *Replica) beginInstall(
 	}
 }
 
-// abortSendsBefore aborts the snapshots that this replica began as the leader of an earlier term.
-func (r *Replica) abortSendsBefore(term uint64) {
-	for _, send := range r.snapshotSends {
+// snapshotSends holds the outgoing snapshots, by receiver.
+type snapshotSends map[uint64]*snapshotSend
+
+// abortBefore aborts the snapshots that this replica began as the leader of an earlier term.
+func (s snapshotSends) abortBefore(term uint64) {
+	for _, send := range s {
 		if send.term < term {
 			send.stop()
 		}

@@ -36,14 +36,14 @@ type packer struct {
 }
 
 // bulkOf returns the part of an entry's data that belongs in a pack. size is 0 if there is none.
-func (l *Log) bulkOf(entry *raftpb.Entry) (off, size int) {
-	if l.opts.Bulk == nil || entry.Type != raftpb.EntryNormal || len(entry.Data) < pageBytes {
+func (o *Options) bulkOf(entry *raftpb.Entry) (off, size int) {
+	if o.Bulk == nil || entry.Type != raftpb.EntryNormal || len(entry.Data) < pageBytes {
 		return 0, 0
 	}
 
-	off, size = l.opts.Bulk(entry.Data)
+	off, size = o.Bulk(entry.Data)
 	inRange := off >= 0 && size > 0 && size <= len(entry.Data)-off
-	maxBytes := min(l.opts.SegmentBytes, math.MaxUint16*pageBytes) // A descriptor has 16 bits for the pages.
+	maxBytes := min(o.SegmentBytes, math.MaxUint16*pageBytes) // A descriptor has 16 bits for the pages.
 	packable := inRange && size%pageBytes == 0 && int64(size) <= maxBytes
 	if !packable {
 		return 0, 0
@@ -57,7 +57,7 @@ func (l *Log) bulkOf(entry *raftpb.Entry) (off, size int) {
 func (l *Log) packEntries(content *frame) error {
 	for i := range content.wholeEntries {
 		entry := &content.wholeEntries[i]
-		start, size := l.bulkOf(entry)
+		start, size := l.opts.bulkOf(entry)
 		if size == 0 {
 			continue
 		}

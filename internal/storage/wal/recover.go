@@ -206,14 +206,14 @@ func (l *Log) openSpare(name string) error {
 	return nil
 }
 
-func (l *Log) scannerOf(seg *segment) *scanner {
+func scannerOf(seg *segment) *scanner {
 	return &scanner{file: seg.file, size: seg.size, salt: seg.salt}
 }
 
 // scan applies the intact frames of segment i.
 func (r *recovery) scan(i int) error {
 	seg := r.log.segs[i]
-	reader := r.log.scannerOf(seg)
+	reader := scannerOf(seg)
 	off := int64(segmentHeaderBytes)
 	for {
 		header, descriptors, intact, err := reader.frame(off)
@@ -333,7 +333,7 @@ func (r *recovery) checkTail() (leftovers bool, err error) {
 	}
 
 	for i := max(r.tailSegment, 0); i < len(r.log.segs); i++ {
-		reader := r.log.scannerOf(r.log.segs[i])
+		reader := scannerOf(r.log.segs[i])
 		// Skip the bad frame at the end itself; the next frame written there replaces it.
 		off := r.ends[i] + frameAlign
 		for {
@@ -538,7 +538,7 @@ func (r *recovery) retireUnused() error {
 // leaves pages that are readable and marked clean but are not on disk. Only a new write makes the
 // next fdatasync effective.
 func (r *recovery) rewrite(seg *segment, off, end int64) error {
-	reader := r.log.scannerOf(seg)
+	reader := scannerOf(seg)
 	for off < end {
 		window, err := reader.bytes(off, min(end-off, windowBytes))
 		if err != nil {
