@@ -69,8 +69,8 @@ func NewConn(where, by string, dial Dial) *Conn {
 		header.Set(HeaderBy, by)
 	}
 
-	// Idle connections are dropped well before the node closes them, so that no request races with
-	// that.
+	// Idle connections are dropped well before the node closes them, so that no request is sent on
+	// a connection that the node is just closing.
 	transport := &http.Transport{
 		DialContext:         func(ctx context.Context, _, _ string) (net.Conn, error) { return dial(ctx) },
 		IdleConnTimeout:     IdleTimeout / 2,
@@ -97,7 +97,9 @@ func WithProgress(ctx context.Context, f func(text string)) context.Context {
 	return context.WithValue(ctx, progressKey{}, f)
 }
 
-// Call is Op.CallNamed without static types. It decodes the response into result.
+// Call runs an operation on the node, like Op.CallNamed but without static types. name replaces the
+// wildcard in the operation's path, if it has one. The response is decoded into result, which must
+// be a pointer.
 func (c *Conn) Call(ctx context.Context, op *Operation, name string, options, result any) error {
 	var body io.Reader
 	if !op.InQuery() {
@@ -133,7 +135,8 @@ func (c *Conn) Decode(response io.ReadCloser, result any) error {
 }
 
 // Send sends a request and returns the response's body, which the caller must close. A refusal
-// yields an *Error.
+// yields an *Error. If ctx comes from WithProgress, the node is asked to report its progress to
+// that context's function.
 func (c *Conn) Send(ctx context.Context, method, path string, body io.Reader) (io.ReadCloser, error) {
 	progress, _ := ctx.Value(progressKey{}).(func(string))
 	if progress != nil {
@@ -180,7 +183,8 @@ func (c *Conn) refusal(resp *http.Response) error {
 	refusal := &Error{Status: resp.StatusCode}
 	var into any = refusal
 	if c.bounded {
-		// Check is left out, because a few bytes of JSON must not become a large CheckResult.
+		// The node is not trusted, so Error.Check is not decoded: a few bytes of JSON could make it
+		// take a lot of memory.
 		into = &struct {
 			Message *string `json:"error"`
 			*Cause

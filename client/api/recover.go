@@ -34,8 +34,8 @@ type LastCopy struct {
 	Problem string `json:"problem,omitempty"`
 }
 
-// Newer reports whether c is the better replica to recover from: it lacks less file data than
-// other, or as much and its log is ahead.
+// Newer reports whether c is a better replica to recover from than other. A replica without a
+// Problem ranks first, then the one that lacks less file data, and then the one whose log is ahead.
 func (c *LastCopy) Newer(other *LastCopy) bool {
 	// A replica with a problem loses against any that has none.
 	if (c.Problem == "") != (other.Problem == "") {

@@ -449,7 +449,7 @@ type SpaceStatus struct {
 }
 
 // Lacks returns the bytes that must be freed to end the alert about a full or nearly full disk,
-// with a margin, or 0. A disk is nearly full if less than the reserve is left above the reserve.
+// with a margin, or 0. A disk is nearly full if its free space is less than twice the reserve.
 func (s *SpaceStatus) Lacks() uint64 {
 	const margin = 4 << 20
 	switch {

@@ -19,7 +19,7 @@ func prepareProcess() {
 		os.Exit(code)
 	}
 
-	// Only the commands that run a node need the settings. The command line is not parsed yet.
+	// Only the commands that run a node need prepareThreads. The command line is not parsed yet.
 	if slices.Contains(os.Args[1:], "serve") || slices.Contains(os.Args[1:], "--serve") {
 		prepareThreads()
 	}
@@ -55,7 +55,7 @@ func markFlusher() {
 	_ = unix.Prctl(unix.PR_CAP_AMBIENT, unix.PR_CAP_AMBIENT_LOWER, unix.CAP_SYS_RESOURCE, 0, 0)
 }
 
-// prepareThreads applies the settings above to all threads of a node.
+// prepareThreads applies relaxTimers and markFlusher to all threads of a node.
 //
 // The settings are per thread and inherited, but the runtime creates threads before main starts.
 // The program therefore re-executes itself once; the settings survive the exec, as do the process

@@ -60,6 +60,7 @@ something that would be refused, 1 otherwise.`,
 			node := host.localNode()
 			defer node.API.Close()
 
+			// Only --group and --disk matter here: they say where the volume will be stored.
 			place := flags.settings.value()
 			adoption, err := node.NewAdoption(ctx, args[0], place.Group, place.Disk)
 			if err != nil {
@@ -90,6 +91,7 @@ something that would be refused, 1 otherwise.`,
 				return err
 			}
 
+			// flags.apply has added the only export. The adopted files appear at its path.
 			adoption.Files.At = spec.Exports[0].Path
 			result, err := adoption.Run(ctx, &spec, lossy, force)
 			if err != nil {
@@ -118,7 +120,8 @@ something that would be refused, 1 otherwise.`,
 	return cmd
 }
 
-// surveyAdoption implements --dry-run.
+// surveyAdoption implements --dry-run. It exits with ExitAttention if anything prevents the
+// adoption. lossy is the value of --lossy.
 func surveyAdoption(ctx context.Context, o *options, adoption *adopt.Adoption, lossy bool) error {
 	survey, err := adoption.Survey(ctx, lossy)
 	if err != nil {

@@ -31,7 +31,8 @@ func channelNames(c *api.Config) []string {
 	return namesOf(c.Spec.Notify, func(ch config.Channel) string { return ch.Name })
 }
 
-// editChannels changes the channels in the current configuration.
+// editChannels fetches the configuration, lets edit change the channels in it, and applies the
+// result. After a concurrent change, it calls edit again with the new configuration.
 func (o *options) editChannels(cmd *cobra.Command, edit func(cfg *api.Config) error) (api.Change, error) {
 	return o.change(cmd, func(ctx context.Context, c *client.Client) (api.Change, error) {
 		return api.RetryStale(func() (api.Change, error) {

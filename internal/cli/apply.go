@@ -110,8 +110,8 @@ func (o *options) planFor(ctx context.Context, c *client.Client, file specFile) 
 	return planned, nil
 }
 
-// inspect asks the nodes what they lack for the changes, whether or not the cluster would accept
-// them.
+// inspect asks the nodes what they lack for the planned changes, and stores their answers in
+// p.Findings. It does not check whether the cluster would accept the changes.
 func (p *plan) inspect(cmd *cobra.Command, o *options) error {
 	if len(p.Changes) == 0 {
 		return nil
@@ -244,6 +244,8 @@ if the file is invalid or the changes were not confirmed, 1 otherwise.`,
 				if err := o.confirmPlan(cmd.Context()); err != nil {
 					return err
 				}
+				// The dry run has passed and the user has confirmed. The function apply shares
+				// request, so its next call makes the changes.
 				request.DryRun = false
 				request.Confirm = true
 			}
@@ -286,8 +288,9 @@ if the file is invalid or the changes were not confirmed, 1 otherwise.`,
 	return cmd
 }
 
-// showPlan prints the changes. JSON must be printed only once, so it is printed here only if
-// isLastOutput is set or nothing changes.
+// showPlan prints the planned changes. A command must print only one JSON value, so JSON is printed
+// here only if the caller will print no other: if it sets isLastOutput, or if the plan has no
+// changes.
 func (o *options) showPlan(planned *plan, isLastOutput bool) error {
 	if o.json() {
 		if isLastOutput || len(planned.Changes) == 0 {

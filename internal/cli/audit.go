@@ -118,7 +118,8 @@ func setAuditPeriod(search *api.AuditOptions, since, until string) (err error) {
 // isAuditGap reports whether a record stands for records that no node has, rather than for a match.
 func isAuditGap(record api.AuditRecord) bool { return record.FirstMissing != 0 }
 
-// warnOfUnaudited warns if the volumes' logs do not record everything in or around a path.
+// warnOfUnaudited warns if the volumes' audit logs may not cover sought, the path that was searched
+// for. An empty path stands for the whole of each volume.
 func (o *options) warnOfUnaudited(spec *config.Spec, volumes []string, sought string) {
 	audited := func(name string) bool { return audits(spec.Volume(name), sought) }
 	if !slices.ContainsFunc(volumes, audited) {
@@ -132,15 +133,16 @@ func (o *options) warnOfUnaudited(spec *config.Spec, volumes []string, sought st
 	}
 }
 
-// audits reports whether a volume has an audit log for any export in or around path.
+// audits reports whether the audit log is on for any export of the volume at, below or above path.
 func audits(v *config.VolumeSpec, path string) bool {
 	return slices.ContainsFunc(v.Exports, func(e config.Export) bool {
 		return e.Audit != "" && overlaps(e.Path, path)
 	})
 }
 
-// unrecorded returns a warning for each export in or around path that records less than an export
-// above it. An empty result of a search proves nothing there.
+// unrecorded returns a warning for each export at, below or above the path sought whose audit log
+// records less than that of an enclosing export. In such an export, a search without matches does
+// not prove that nothing happened.
 func unrecorded(volume *config.VolumeSpec, sought string) (warnings []string) {
 	levels := map[string]string{}
 	for _, e := range volume.Exports {
@@ -175,8 +177,9 @@ func overlaps(export, path string) bool {
 	return exportfs.IsBelow(export, path) || exportfs.IsBelow(path, export)
 }
 
-// searchAudit returns the newest matches in all the volumes. One that is down must not keep the
-// others from being searched.
+// searchAudit returns the newest search.Limit matches in all the volumes together, oldest first. If
+// there are several volumes, one that is down causes only a warning and an entry in Missing, so
+// that the others are still searched.
 func (o *options) searchAudit(
 	cmd *cobra.Command, volumes []string, search api.AuditOptions,
 ) (all api.Audit, err error) {
@@ -199,7 +202,8 @@ func (o *options) searchAudit(
 		all.Missing = append(all.Missing, found.Missing...)
 	}
 
-	// Each volume has applied the limit to its own matches, but it holds for all of them together.
+	// Each volume has returned up to search.Limit matches. Keep only that many of the newest in
+	// total. Records that mark gaps do not count as matches.
 	slices.SortStableFunc(all.Records, func(a, b api.AuditRecord) int { return a.Time.Compare(b.Time) })
 	matches := 0
 	for i := len(all.Records) - 1; i >= 0; i-- {
@@ -215,7 +219,8 @@ func (o *options) searchAudit(
 	return all, nil
 }
 
-// printAudit prints the records as a table, or as one line of JSON each.
+// printAudit prints the records as a table, or as one line of JSON each. The table has the column
+// VOLUME only if withVolume is set.
 func (o *options) printAudit(found api.Audit, withVolume bool) error {
 	if found.More {
 		fmt.Fprintln(o.errOut, "these are the newest matches; for older ones, use -n or --until")

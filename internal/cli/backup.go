@@ -81,6 +81,8 @@ Exit code: 0 if the job is configured, 2 if the command line is wrong or not con
 			volume, job := args[0], args[1]
 			given := settings.value()
 			if cmd.Flags().Changed("keep") {
+				// A lower --keep deletes backups. This edit is only a preview for the confirmation;
+				// update below makes the change.
 				setKeep := func(spec *config.VolumeSpec) {
 					if backup := spec.Backup(job); backup != nil {
 						backup.Keep = given.Keep
@@ -106,6 +108,7 @@ Exit code: 0 if the job is configured, 2 if the command line is wrong or not con
 
 				backup := spec.Backup(job)
 				settings.apply(backup)
+				// Here namesOf just applies cleanPath to each path.
 				backup.Exports = namesOf(backup.Exports, cleanPath)
 				if err := checkVolume(spec); err != nil {
 					return api.Change{}, err
@@ -206,6 +209,8 @@ Exit code: 0 if the backup is complete, 2 if the command line is wrong, 1 otherw
 		ValidArgsFunction: o.complete(volumeNames, backupJobNames),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			request.Repository = location.value()
+			// request has the flags for backing up a node's copy without a job: --as-is, --kept and
+			// those of the repository.
 			hasCopyFlags := request != (api.CopyBackupRequest{})
 			usesJob := request.Repository.Location == "" || len(args) > 1
 			if hasCopyFlags && usesJob {
@@ -255,8 +260,8 @@ Exit code: 0 if the backup is complete, 2 if the command line is wrong, 1 otherw
 const withoutClusterHelp = `With --repository instead of a volume, the command reads the repository itself
 and needs no cluster. A key or credentials file may then also be a path.`
 
-// checkSource refuses the flags of a repository if they come with a volume, or without
-// --repository.
+// checkSource returns a usage error if any flags of a repository, whose values are in where, come
+// without --repository or together with a volume in args.
 func checkSource(args []string, where *config.Repository) error {
 	if *where == (config.Repository{}) {
 		return nil
@@ -267,7 +272,8 @@ func checkSource(args []string, where *config.Repository) error {
 	return nil
 }
 
-// jobText describes what a backup job or a mirror is doing.
+// jobText describes what a backup job or a mirror is doing. A failure of the last attempt takes
+// precedence over the progress of the current one, and both over being late.
 func jobText(s *api.JobState) string {
 	switch {
 	case s.Error != "":
@@ -392,7 +398,8 @@ Exit code: 0 if the list was read, 2 if the command line is wrong, 1 otherwise.`
 	return cmd
 }
 
-// sourceFlags adds the flags that select a repository and a backup in it. defaultText tells the
+// sourceFlags adds the flags that select a repository and a backup in it. Their values are in from
+// by the time that the command runs; for that, sourceFlags sets cmd.PreRun. defaultText tells the
 // help which backup is used without --backup.
 func sourceFlags(o *options, cmd *cobra.Command, from *api.BackupSource, defaultText string) {
 	var location settingFlags[config.Repository]
@@ -435,7 +442,8 @@ type unverified struct {
 }
 
 // printVerification prints the result, and returns an error with advice if the repository is
-// damaged. The argument all says that every backup was verified, not just one.
+// damaged. args has the volume and the job from the command line, if any, for use in the advice.
+// The argument all says that every backup was verified, not just one.
 func (o *options) printVerification(result *api.Verification, args []string, all bool) error {
 	err := o.print(result, func() error {
 		for _, backup := range result.Backups {
@@ -514,8 +522,8 @@ Exit code: 0 if everything is intact, 2 if the command line is wrong, 1 otherwis
 	return cmd
 }
 
-// verifyBackups verifies a repository in this process, or has the cluster verify that of the volume
-// in args.
+// verifyBackups verifies the repository that from names, in this process. If from names none, it
+// has the cluster verify the backups of the volume args[0].
 func (o *options) verifyBackups(cmd *cobra.Command, args []string, from api.BackupSource) (api.Verification, error) {
 	if err := checkSource(args, &from.Repository); err != nil {
 		return api.Verification{}, err

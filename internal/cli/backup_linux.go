@@ -30,7 +30,8 @@ func readRepository[T any](
 		}
 	}
 
-	// Here the secrets may be paths, which a cluster's configuration does not allow.
+	// Here the key and the credentials may be given as paths. Validate allows only file names, as
+	// in a cluster's configuration, so it gets a copy without them.
 	checked := where
 	checked.KeyFile = ""
 	checked.CredentialsFile = ""

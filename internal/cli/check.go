@@ -91,7 +91,9 @@ not all of them could be compared.`,
 	return cmd
 }
 
-// compare sends a request that compares a volume's replicas, and shows its progress.
+// compare calls request, which must check or repair the volume, and returns its result. Meanwhile
+// it shows the progress of the check from the volume's status or, while the status has none, the
+// progress that the node reports for the request.
 func (o *options) compare(
 	ctx context.Context, volume string, request func(context.Context, *client.Client) (api.Repair, error),
 ) (api.Repair, error) {
@@ -131,7 +133,8 @@ func (o *options) compare(
 	}
 }
 
-// lostNames names the first of the files, which must not be empty.
+// lostNames names the first of the files, and says whether there are others. There must be at least
+// one.
 func lostNames(files []api.LostFile) string {
 	if len(files) > 1 {
 		return printable(files[0].Name()) + " and other files"
@@ -169,7 +172,9 @@ func printCheck(o *options, res api.CheckResult) {
 	}
 }
 
-// checkOutcome returns the error and exit code for a check's result, or nil if all is well.
+// checkOutcome returns the error and exit code for a check's result, or nil if all is well. It
+// reports only the first of these that applies: a replica that was not compared, a damaged replica,
+// lost file data, and replicas that differ.
 func checkOutcome(res api.CheckResult) error {
 	if len(res.Missing) > 0 {
 		return withCode(ExitFailed, fmt.Errorf(

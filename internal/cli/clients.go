@@ -67,8 +67,9 @@ Exit code: 0 if the clients were listed, 1 otherwise.`,
 	return cmd
 }
 
-// activeCell returns the table cell that shows whether a client is active. An idle NFSv3 client is
-// normal, so it is not highlighted.
+// activeCell returns the table cell that shows whether a client is active. silent is the time since
+// which the client has been silent, or zero if it is active. v3 marks an NFSv3 client, whose
+// silence is normal and therefore not highlighted.
 func activeCell(v3 bool, silent time.Time) cell {
 	switch {
 	case silent.IsZero():
@@ -207,7 +208,8 @@ Exit code: 0 if the locks were listed, 1 otherwise.`,
 	}
 }
 
-// omittedSuffix marks the row of a table after which the node has left out similar ones.
+// omittedSuffix returns a note for a table's row that says how many similar rows the node has left
+// out after it, or "" if there are none.
 func omittedSuffix(omitted int) string {
 	if omitted == 0 {
 		return ""

@@ -19,8 +19,9 @@ const completeTimeout = time.Second
 // completion is the function that cobra calls to get the possible next words.
 type completion func(cmd *cobra.Command, args []string, toComplete string) ([]string, cobra.ShellCompDirective)
 
-// completeFrom returns the names that list fetches from the node. It returns none on any error,
-// because shell completion cannot show errors.
+// completeFrom fetches a value from the node with list, and returns the completions that names
+// extracts from that value. It returns none on any error, because shell completion cannot show
+// errors.
 func completeFrom[T any](
 	cmd *cobra.Command, o *options, list func(*client.Client, context.Context) (T, error), names func(T) []string,
 ) ([]string, cobra.ShellCompDirective) {
@@ -56,7 +57,8 @@ func (o *options) complete(positions ...func(*api.Config) []string) completion {
 	}
 }
 
-// completeFlag completes the value of a flag.
+// completeFlag makes the shell complete a flag's value with the names that the function of finds in
+// the cluster's configuration.
 func (o *options) completeFlag(cmd *cobra.Command, flag string, of func(*api.Config) []string) {
 	complete := func(cmd *cobra.Command, _ []string, _ string) ([]string, cobra.ShellCompDirective) {
 		return o.names(cmd, of)
@@ -71,7 +73,8 @@ func completeValues(cmd *cobra.Command, flag string, values ...string) {
 	_ = cmd.RegisterFlagCompletionFunc(flag, cobra.FixedCompletions(values, cobra.ShellCompDirectiveNoFileComp))
 }
 
-// namesOf returns the names of the elements, omitting empty names.
+// namesOf calls name for each element, and returns the results without surrounding white space. It
+// omits empty results.
 func namesOf[T any](all []T, name func(T) string) []string {
 	var names []string
 	for _, one := range all {

@@ -48,9 +48,10 @@ func interruptible[T any](ctx context.Context, read func() (T, error)) (none T, 
 	}
 }
 
-// confirmByName asks the user to confirm an action by retyping a volume's name, unless --yes
-// supplies the name. The would argument describes the action in the error that is returned if there
-// is no terminal.
+// confirmByName returns nil if the user confirms an action by repeating name, which is the name of
+// a volume or snapshot, or the path of an export. If --yes was given, its value, yes, is the
+// answer. Otherwise the user is asked question. If there is no terminal to ask on, the error starts
+// with would, which says what the action would do.
 func (o *options) confirmByName(cmd *cobra.Command, name, yes, question, would string) error {
 	if !cmd.Flags().Changed("yes") {
 		word, asked, err := o.prompt(cmd.Context(), question)
@@ -69,8 +70,10 @@ func (o *options) confirmByName(cmd *cobra.Command, name, yes, question, would s
 	return nil
 }
 
-// confirmLoss asks before an edit of a volume's configuration deletes snapshots or backups, as
-// `holdfast config apply` does.
+// confirmLoss tries edit on a copy of the named volume's configuration. If the edit would do harm,
+// such as deleting snapshots or backups, it prints the changes and asks for confirmation, as
+// `holdfast config apply` does. It changes nothing in the cluster. cmd must have a Boolean flag
+// --yes, which skips all this.
 func (o *options) confirmLoss(cmd *cobra.Command, name string, edit func(spec *config.VolumeSpec)) error {
 	if yes, err := cmd.Flags().GetBool("yes"); yes || err != nil {
 		return err

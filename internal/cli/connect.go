@@ -15,7 +15,7 @@ import (
 	"holdfast/client/api"
 )
 
-// client returns a client for the node that the flags select.
+// client returns a client for the node that the flags select. The caller must close it.
 func (o *options) client() (*client.Client, error) {
 	if o.remoteNode == "" {
 		if runtime.GOOS != "linux" {
@@ -53,14 +53,16 @@ func (o *options) client() (*client.Client, error) {
 // askTimeout limits requests that a node can answer on its own.
 const askTimeout = 15 * time.Second
 
-// ask calls request with a client and shows the node's progress if request is slow.
+// ask calls request with a client for the selected node, and closes the client afterward. It shows
+// the node's progress if request is slow, and sets no time limit.
 func ask[T any](
 	cmd *cobra.Command, o *options, request func(ctx context.Context, c *client.Client) (T, error),
 ) (T, error) {
 	return askSaying(cmd, o, "" /* doing */, request)
 }
 
-// askSaying is like ask, but shows doing until the node reports its progress.
+// askSaying is like ask, but shows the text in doing as the progress message until the node reports
+// its own. An empty text selects a general message.
 func askSaying[T any](
 	cmd *cobra.Command, o *options, doing string, request func(ctx context.Context, c *client.Client) (T, error),
 ) (T, error) {
@@ -98,7 +100,9 @@ func (o *options) config(ctx context.Context, c *client.Client) (*api.Config, er
 	return &cfg, err
 }
 
-// query is like ask for a request that the node can answer without waiting.
+// query is like ask, but gives up after askTimeout. It is for requests that the node can answer
+// without waiting. request takes the client first, so that it can be a method expression such as
+// (*client.Client).Volumes.
 func query[T any](
 	cmd *cobra.Command, o *options, request func(c *client.Client, ctx context.Context) (T, error),
 ) (T, error) {
@@ -109,7 +113,8 @@ func query[T any](
 
 var errNoAnswer = fmt.Errorf("the node did not respond within %v: check its log", askTimeout)
 
-// change sends a change to the configuration, and prints the node's warnings.
+// change is like ask for a request that changes the cluster's configuration. It also prints the
+// warnings in the response.
 func (o *options) change(
 	cmd *cobra.Command, request func(ctx context.Context, c *client.Client) (api.Change, error),
 ) (api.Change, error) {

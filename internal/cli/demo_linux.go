@@ -59,7 +59,9 @@ Exit code: 0 if nothing was lost, 1 otherwise.`,
 // errDemoFailed means that the demo detected a loss. The details have already been printed.
 var errDemoFailed = errors.New("something was lost or failed: this is a bug, please report it with the nodes' logs")
 
-// runDemo runs the demo in a temporary directory, which it keeps only after a failure.
+// runDemo runs the demo in a temporary directory, which remains only after a failure. With witness,
+// one of the three nodes is a witness. With keep, the cluster stays up after a successful demo
+// until ctx is done.
 func runDemo(ctx context.Context, o *options, opts demo.Options, witness, keep bool) error {
 	binary, err := os.Executable()
 	if err != nil {
@@ -129,7 +131,8 @@ func printDemo(o *options, res demo.Result) {
 const demoDowntime = 20 * time.Second
 
 // keepDemo keeps the cluster busy until ctx is done, and kills its leader whenever the user presses
-// Enter.
+// Enter. A dead node is restarted after demoDowntime. dir is the cluster's directory, which is only
+// shown to the user.
 func keepDemo(ctx context.Context, o *options, cluster *demo.Cluster, dir string, screen *display) error {
 	link, err := cluster.PageNode().Link(ctx)
 	if err != nil {

@@ -64,7 +64,7 @@ func (o *options) examineAWS(ctx context.Context, c *client.Client) ([]api.Findi
 			"install the package "+awsProgram)
 	}
 
-	// Findings count whatever the program's exit code is.
+	// If the program has printed findings, they are used even if it exited with an error.
 	var results []api.Finding
 	if parseErr := json.Unmarshal(out, &results); parseErr != nil {
 		found := fmt.Sprintf("%s check failed (%v): %s", awsProgram, err, bytes.TrimSpace(complaint.Bytes()))

@@ -94,8 +94,9 @@ Exit code: 0 if the node responded, 1 if it did not or if the name is unknown.`,
 	return cmd
 }
 
-// checkFilter returns an error if a name in the filter is unknown. Names in events count as known,
-// because events also mention deleted nodes and volumes.
+// checkFilter returns an error if a name in the filter is neither in the configuration nor in any
+// of the events in all. The events count because they also mention deleted nodes, volumes and
+// groups.
 func (o *options) checkFilter(cmd *cobra.Command, filter *eventFilter, all []event.Event) error {
 	cfg, err := ask(cmd, o, o.config)
 	if err != nil {
@@ -121,6 +122,7 @@ func (o *options) checkFilter(cmd *cobra.Command, filter *eventFilter, all []eve
 }
 
 // checkKnownName returns an error that lists the known names, unless name is empty or one of them.
+// what is the kind of thing that is named, such as "volume".
 func checkKnownName(what, name string, known []string) error {
 	if name == "" || slices.Contains(known, name) {
 		return nil
@@ -129,8 +131,8 @@ func checkKnownName(what, name string, known []string) error {
 	return api.NotFound(what, name, words(slices.Compact(sorted)))
 }
 
-// followEvents prints events as they happen until ctx is done. If the node restarts, the missed
-// events are printed once it is back.
+// followEvents prints the events after sequence number lastSeq that match the filter, as they
+// happen, until ctx is done. If the node restarts, the missed events are printed once it is back.
 func (o *options) followEvents(ctx context.Context, lastSeq uint64, filter *eventFilter) error {
 	c, err := o.client()
 	if err != nil {

@@ -49,8 +49,9 @@ Exit code: 0 if the node responded, 1 otherwise.`,
 	return cmd
 }
 
-// explain finds out whether the argument names a volume, a failover group or a node, and explains
-// that.
+// explain explains the failover group, volume or node that args names. If a node has the same name
+// as a group or volume, the group or volume is meant. If without lists any nodes, explain shows
+// what their failure would do instead.
 func (o *options) explain(cmd *cobra.Command, status *api.Status, args, without []string) error {
 	volumes := namesOf(status.Volumes, func(v api.VolumeStatus) string { return v.Name })
 	groups := namesOf(status.Groups, func(g api.GroupStatus) string { return g.Name })
@@ -96,8 +97,8 @@ func (o *options) explain(cmd *cobra.Command, status *api.Status, args, without 
 	return o.explainVolume(cmd, status, volume)
 }
 
-// whatIf prints what the loss of nodes would do to the named volume or group, or to everything if
-// the name is empty.
+// whatIf prints what the failure of the nodes in without would do to the named volume or group, or
+// to all of them if the name is empty.
 func (o *options) whatIf(cmd *cobra.Command, name string, without []string) error {
 	outcomes, err := query(cmd, o, func(c *client.Client, ctx context.Context) (api.WhatIf, error) {
 		return c.WhatIf(ctx, api.WhatIfOptions{Without: without})
@@ -134,6 +135,7 @@ func alertsAbout(status *api.Status, name string) []api.Alert {
 			subjects = append(subjects, v.Group)
 		}
 
+		// An alert is about the whole cluster if all its subjects are empty.
 		clusterWide := cmp.Or(subjects...) == ""
 		concernsNode := clusterWide && status.NodeNamed(name) != nil
 		if slices.Contains(subjects, name) || concernsNode {

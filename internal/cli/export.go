@@ -57,7 +57,8 @@ func cleanPath(path string) string {
 	return strings.TrimSuffix(path, "/")
 }
 
-// changeExport modifies an export's configuration.
+// changeExport lets change modify the export at path in the named volume, and sends the result to
+// the cluster. After a concurrent change to the configuration, it calls change again.
 func (o *options) changeExport(
 	cmd *cobra.Command, name, path string, change func(e *config.Export) error,
 ) (api.Change, error) {
@@ -145,9 +146,12 @@ Exit code: 0 if clients can mount the directory, 2 if the command line is wrong,
 	return cmd
 }
 
-// requestedAudit returns the audit setting to send for a new export, which could inherit one at the
-// given paths. An empty setting would be inherited, so --audit none must be spelled out. Nodes of
-// release 1.0 refuse that word, so it is sent only if there is something to decline.
+// requestedAudit returns the audit setting to send for a new export in the named volume. audit is
+// the parsed value of --audit, which is empty both for "none" and without the flag.
+//
+// If the setting is sent empty, the new export may inherit that of an export that contains one of
+// the paths. To prevent this, "none" must be spelled out. Nodes of release 1.0 refuse that word, so
+// it is sent only if such an export has its audit log on.
 func (o *options) requestedAudit(cmd *cobra.Command, audit, name string, paths ...string) (string, error) {
 	declinesAudit := audit == "" && cmd.Flags().Changed("audit")
 	if !declinesAudit {
@@ -182,8 +186,9 @@ func (o *options) warnOfReferral(e *config.Export) {
 	}
 }
 
-// confirmExport asks for confirmation if the flags delete or lock snapshots, or hide the export's
-// files.
+// confirmExport asks for confirmation if the flags in settings would delete or lock the snapshots
+// of the export at path in the named volume, or hide its files behind a referral. It serves both
+// `export add` and `export set`, but only the latter changes an existing export.
 func (o *options) confirmExport(cmd *cobra.Command, name, path string, settings *settingFlags[config.Export]) error {
 	given := cmd.Flags().Changed
 	want := settings.value()
@@ -243,6 +248,7 @@ Exit code: 0 if the export was changed, 2 if the command line is wrong or not co
 				return err
 			}
 
+			// hidSnapshots records whether any client entry had no_snapdir before the change.
 			var hidSnapshots bool
 			hides := func(c config.Client) bool { return slices.Contains(c.Options, "no_snapdir") }
 			change, err := o.changeExport(cmd, args[0], args[1], func(export *config.Export) error {
@@ -277,8 +283,9 @@ Exit code: 0 if the export was changed, 2 if the command line is wrong or not co
 	return cmd
 }
 
-// editClients adds and removes entries of a client list. Entries are identified by their Match
-// field.
+// editClients removes the entries named in remove from an export's client list, and then adds those
+// in add. Entries are identified by their Match field, so an added entry replaces one with the same
+// Match.
 func editClients(export *config.Export, add []config.Client, remove []string) error {
 	indexOf := func(match string) int {
 		return slices.IndexFunc(export.Clients, func(c config.Client) bool { return c.Match == match })

@@ -102,7 +102,9 @@ the secret is malformed; 1 otherwise, as when the machines have different secret
 	return cmd
 }
 
-// prepareForm validates the command line and the secret.
+// prepareForm validates the command line and the secret. It returns the run that forms the cluster,
+// and the options for creating this machine's node. machines has the command's arguments, one for
+// each machine.
 func (m *machine) prepareForm(
 	ctx context.Context, flags *formOptions, machines []string,
 ) (run *forming.Run, opts join.Options, err error) {
@@ -192,7 +194,8 @@ var formActionTexts = map[forming.Action]string{
 	forming.ActionJoined:  "joined, and is",
 }
 
-// form makes this machine a node, starts it, and waits until all listed machines are nodes.
+// form makes this machine a node, starts it, and waits until all listed machines are nodes. replace
+// names the lost nodes whose place a blank machine may take.
 func (m *machine) form(ctx context.Context, run *forming.Run, opts join.Options, replace []string) (err error) {
 	if err := m.checkPeer(ctx, &formFlags{peer: run.Self.Peer}); err != nil {
 		return err
@@ -235,7 +238,8 @@ func (m *machine) form(ctx context.Context, run *forming.Run, opts join.Options,
 	})
 }
 
-// startFormed starts the node, or prints how to start it.
+// startFormed starts the node's systemd service. If that is not installed, it prints the command
+// that runs the node at the address peer, and started is false.
 func (m *machine) startFormed(ctx context.Context, peer string) (started bool, err error) {
 	if err := chownDataDir(m.o.dataDir()); err != nil {
 		return false, err

@@ -75,6 +75,7 @@ func (m *machine) readInitial(flags *formOptions) (forming.Setup, error) {
 	}
 
 	if flags.tokenFile != "" {
+		// The token is read here only to report an unusable file before the node starts.
 		_, err = setup.Provisioner()
 	}
 	return setup, err

@@ -92,7 +92,8 @@ Exit code: 0 if the group was changed, 2 if the command line is wrong, 1 otherwi
 	return cmd
 }
 
-// managedState returns the state that --unmanaged puts a group in, or "" without that flag.
+// managedState returns the state to wait for after `group set`, or "" if --unmanaged was not given
+// and there is nothing to wait for. unmanaged is the value of that flag.
 func managedState(cmd *cobra.Command, g *config.GroupSpec, unmanaged bool) api.GroupState {
 	switch {
 	case !cmd.Flags().Changed("unmanaged"):

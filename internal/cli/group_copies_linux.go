@@ -76,7 +76,9 @@ Exit code: 4 if this node may write, 1 if it may not. DRBD expects these codes.`
 // errNotOurs means that this node must not write.
 var errNotOurs = errors.New("this node does not have the failover group")
 
-// fencePeer marks the other copy of a DRBD resource as behind.
+// fencePeer asks the cluster to record that the other node's copy of a DRBD resource is outdated.
+// Despite DRBD's term, no machine is powered off. This node may write alone only if the error is
+// nil.
 func (m *machine) fencePeer(ctx context.Context, conn *peerapi.Client, resource string) (cluster.Result, error) {
 	limited, cancel := context.WithTimeout(ctx, askTimeout)
 	defer cancel()
@@ -105,7 +107,8 @@ func (m *machine) fencePeer(ctx context.Context, conn *peerapi.Client, resource 
 	return conn.Do(ctx, cluster.Command{SetCopies: mark})
 }
 
-// peerOf finds the node that has the other copy. host is DRBD's name for that machine.
+// peerOf returns the number of the node that has the other DRBD copy of a group. self is this
+// node's number, and host is DRBD's name for the other machine.
 func peerOf(state *cluster.State, group *cluster.FailoverGroup, self uint64, host string) (uint64, error) {
 	var others []uint64
 	short, _, _ := strings.Cut(host, ".")

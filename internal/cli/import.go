@@ -33,7 +33,8 @@ var importSources = []struct {
 	{"pacemaker", pacemaker.Source{}},
 }
 
-// sourceOf returns the source for a file with the given content. from is the value of --from.
+// sourceOf returns the reader for a file's format. from, the value of --from, decides if it is set.
+// Otherwise the file's name decides, and failing that its content, text.
 func sourceOf(file string, text []byte, from string) (importer.Source, error) {
 	var names []string
 	for _, format := range importSources {
@@ -186,7 +187,8 @@ or the command line is wrong.`,
 	return cmd
 }
 
-// readSetup reads the configuration files of another server.
+// readSetup reads the configuration files of another server. from is the format of all the files,
+// or "" to detect the format of each.
 func (o *options) readSetup(files []string, from string) (*importer.Setup, error) {
 	all := new(importer.Setup)
 	for _, file := range files {

@@ -158,7 +158,8 @@ otherwise.`,
 	return cmd
 }
 
-// maxTokenBytes limits the size of token input.
+// maxTokenBytes limits how much is read of a join token on standard input, and of the secret for
+// `node form`.
 const maxTokenBytes = 4096
 
 // readToken returns the join token. The flag's value is the token itself, the name of a file that
@@ -230,7 +231,8 @@ func (m *machine) startNode(cmd *cobra.Command, id *identity.Identity, flags *fo
 	return nil
 }
 
-// dataFlag returns the --data flag if the data directory is not the configured default.
+// dataFlag returns " --data DIR", to append to a command that is suggested to the user. It returns
+// "" if the data directory is the configured default.
 func (m *machine) dataFlag() string {
 	if filepath.Clean(m.o.dataDir()) == filepath.Clean(m.o.local().Data) {
 		return ""
@@ -238,7 +240,8 @@ func (m *machine) dataFlag() string {
 	return " --data " + m.o.dataDir()
 }
 
-// serveCommand returns the command line that runs the node.
+// serveCommand returns the command line that runs the node, listening on the port of its peer
+// address.
 func (m *machine) serveCommand(peer string) string {
 	text := "holdfast serve" + m.dataFlag()
 	_, listens, _ := net.SplitHostPort(m.o.local().Listen)
@@ -248,9 +251,9 @@ func (m *machine) serveCommand(peer string) string {
 	return text
 }
 
-// chownDataDir gives the files that root created in a data directory to the directory's owner,
-// which is the service account. It leaves other files alone, because they may be user files that
-// will be adopted later.
+// chownDataDir gives the subdirectories identity and cluster, which root has just created in a data
+// directory, to the data directory's owner, which is the service account. It leaves other files
+// alone, because they may be user files that will be adopted later.
 func chownDataDir(dir string) error {
 	if os.Geteuid() != 0 {
 		return nil

@@ -15,14 +15,16 @@ import (
 	"holdfast/internal/cluster/config"
 )
 
-// machine runs the commands that work on this machine's node, files or devices. They exist only on
-// Linux, so that the other commands build wherever administrators work.
+// machine runs the commands that work on this machine's node, files or devices. Those commands are
+// built only for Linux, so that the rest of the program also builds for administrators' other
+// systems.
 type machine struct {
 	o *options
 	// systemctl runs systemctl. It is nil if systemd is not running.
 	systemctl func(ctx context.Context, args ...string) (string, error)
 }
 
+// thisMachine returns the machine without its field o, which newRoot sets.
 func thisMachine() machine { return machine{systemctl: findSystemctl()} }
 
 // addCommands adds the machine's commands to the tree.

@@ -234,8 +234,8 @@ func mirrorCells(row mirrorRow) []any {
 	return []any{row.Volume, export, sideText(row.Status), durationText(row.Status.Age), jobText(&row.Status.JobState)}
 }
 
-// newMirrorAction returns the command for an action. It has the flag --force unless forceHelp is
-// empty.
+// newMirrorAction returns the command for an action on a mirror, with the help texts short and
+// long. forceHelp is the help of --force; if it is empty, the command lacks that flag.
 func newMirrorAction(o *options, action api.MirrorAction, short, long, forceHelp string) *cobra.Command {
 	var force bool
 	cmd := &cobra.Command{

@@ -10,8 +10,9 @@ import (
 	"holdfast/internal/cluster/config"
 )
 
-// peer returns this node's peer address, filling in a missing host or port from the node's
-// configuration file.
+// peer returns the host:port at which other nodes reach this node. given is the value of --peer. If
+// it is empty or has no port, the rest comes from the listen address in the node's configuration
+// file.
 func (m *machine) peer(given string) string {
 	if _, _, err := net.SplitHostPort(given); err == nil {
 		return given
@@ -44,7 +45,8 @@ func (m *machine) checkPeer(ctx context.Context, flags *formFlags) error {
 		peer, listen, cmp.Or(m.o.localFile, config.DefaultLocalPath))
 }
 
-// listensAt reports whether a process bound to the listen address is reachable at the peer address.
+// listensAt reports whether a process bound to the listen address may be reachable at the peer
+// address. It returns false only if the ports or the specific IP addresses differ.
 func listensAt(listen, peer string) bool {
 	listenHost, listenPort, listenErr := net.SplitHostPort(listen)
 	peerHost, peerPort, peerErr := net.SplitHostPort(peer)

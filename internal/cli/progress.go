@@ -65,8 +65,9 @@ func (p *progress) end() {
 	}
 }
 
-// withProgress calls work, and shows a progress message if work is slow. The message is doing at
-// first, and then whatever a node reports about the requests that work sends.
+// withProgress calls work, and shows a progress message if work is slow. The message is the text in
+// doing at first, and then whatever a node reports about the requests that work sends. For those
+// reports to arrive, work must use the context that it is given, which carries the callback.
 func withProgress[T any](
 	ctx context.Context, o *options, doing string, work func(ctx context.Context) (T, error),
 ) (T, error) {
@@ -105,8 +106,8 @@ func withProgress[T any](
 	}
 }
 
-// await calls poll periodically until poll reports done. In the meantime it shows poll's waitsFor
-// result as a progress message.
+// await calls poll periodically until poll reports done or fails, or until ctx is done. In the
+// meantime it shows poll's waitsFor result as a progress message.
 func (o *options) await(
 	ctx context.Context, poll func(ctx context.Context) (waitsFor string, done bool, err error),
 ) error {

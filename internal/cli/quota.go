@@ -44,8 +44,9 @@ func (f *ownerFlags) register(cmd *cobra.Command) {
 	cmd.MarkFlagsMutuallyExclusive("user", "group")
 }
 
-// edit passes the selected limit to change, or removes it if change is nil. A user or group without
-// an entry starts with the default.
+// edit lets change modify one limit in quota, or removes that limit if change is nil. The flags
+// select the limit: that of one user or group, the default for each user or group, or without flags
+// that of the whole export.
 func (f *ownerFlags) edit(cmd *cobra.Command, quota *config.Quota, change func(l *config.Limit) error) error {
 	removesLimit := change == nil
 	update := func(l *config.Limit) error {
@@ -86,8 +87,10 @@ func (f *ownerFlags) edit(cmd *cobra.Command, quota *config.Quota, change func(l
 	return editOwnerLimit(list, uint32(id), *each, change)
 }
 
-// editOwnerLimit passes the limit of one user or group to change, or removes it from the list if
-// change is nil. An existing entry keeps its position.
+// editOwnerLimit lets change modify the limit of the user or group with the given ID, or removes
+// that entry from the list if change is nil. An existing entry keeps its position. A new entry
+// starts from defaultLimit and goes last, except that one for ID 0 starts without limits and goes
+// first.
 func editOwnerLimit(
 	list *[]config.OwnerLimit, id uint32, defaultLimit config.Limit, change func(*config.Limit) error,
 ) error {
@@ -95,6 +98,7 @@ func editOwnerLimit(
 	position := slices.IndexFunc(*list, func(o config.OwnerLimit) bool { return o.ID == id })
 	switch {
 	case position >= 0:
+		// The entry is taken out here, and put back below unless it is to be removed.
 		limit = (*list)[position].Limit()
 		*list = slices.Delete(*list, position, position+1)
 	case id == 0:
@@ -115,7 +119,9 @@ func editOwnerLimit(
 	return err
 }
 
-// parseQuotaSize parses a size other than zero, which would look like the opposite of "none".
+// parseQuotaSize parses text, the value of the named flag, as a size or "none", and stores the
+// result in to. It refuses a size of zero: the user would expect that to allow nothing, but the
+// configuration uses zero for no limit.
 func parseQuotaSize(flag, text string, to *config.Size) error {
 	if err := parseSize(text, to); err != nil {
 		return usagef("--%s: %v", flag, err)
@@ -245,6 +251,8 @@ Exit code: 0 if the volume's leader responded, 1 otherwise.`,
 	}
 }
 
+// listOwners prints the usage and quota of each user and Unix group in the export at path of the
+// named volume.
 func listOwners(cmd *cobra.Command, o *options, name, path string) error {
 	all, err := ask(cmd, o, func(ctx context.Context, c *client.Client) ([]api.OwnerUsage, error) {
 		return c.Usage(ctx, name, api.UsageOptions{Path: path})

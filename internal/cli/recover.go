@@ -67,6 +67,7 @@ confirmed; 3 if no copy of a volume remains; 1 otherwise.`,
 			if err != nil {
 				return err
 			}
+			// The argument, now in req.Volume, may name a failover group instead of a volume.
 			if cfg.Spec.Group(req.Volume) != nil {
 				return o.recoverGroup(cmd, req.Volume, group, yes)
 			}
@@ -132,6 +133,8 @@ confirmed; 3 if no copy of a volume remains; 1 otherwise.`,
 	return cmd
 }
 
+// recoverGroup lets the named failover group continue with outdated or rolled-back data. It asks
+// for confirmation first, unless yes is set.
 func (o *options) recoverGroup(cmd *cobra.Command, name string, request api.GroupRecoverRequest, yes bool) error {
 	data := "the data on node " + request.On
 	switch {
@@ -252,7 +255,8 @@ func completeText(until time.Time) string {
 		"; data acknowledged after that may be missing."
 }
 
-// awaitRecovered waits until the volumes are served.
+// awaitRecovered waits until the plan's volumes are served again and, if one node continues alone,
+// until the abandoned nodes have left the cluster.
 func (o *options) awaitRecovered(cmd *cobra.Command, plan *api.Recovery) error {
 	c, err := o.client()
 	if err != nil {
@@ -271,7 +275,8 @@ func (o *options) awaitRecovered(cmd *cobra.Command, plan *api.Recovery) error {
 
 		var unserved []string
 		for _, planned := range plan.Volumes {
-			// Until the recovery takes effect, the status shows the volume with its old ID.
+			// A recovery gives the volume a new ID. Until it takes effect, the status shows the old
+			// ID, which is planned.Group.
 			volume := status.Volume(planned.Volume)
 			recovered := volume != nil && volume.ID != planned.Group
 			served := recovered && volume.Leader != "" && volume.Serving

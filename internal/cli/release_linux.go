@@ -103,14 +103,17 @@ func (m *machine) releaseVolume(ctx context.Context, request *adopt.ReleaseReque
 	})
 }
 
+// confirmRelease has the user confirm that the named volume becomes the plain directory to. yes is
+// the value of --yes.
 func (m *machine) confirmRelease(cmd *cobra.Command, name, to, yes string) error {
 	question := fmt.Sprintf("Clients will lose volume %s, and its files will be in %s. Type its name to continue: ",
 		name, to)
 	return m.o.confirmByName(cmd, name, yes, question, fmt.Sprintf("clients would lose volume %s", name))
 }
 
-// refuseLostFiles verifies a volume while its damaged files can still be restored through it. A
-// volume that cannot be checked is not refused, because releasing it may be the way to rescue its
+// refuseLostFiles checks the named volume, and returns an error if any of its files have lost data.
+// Before the release, such files can still be restored into the volume. A failure of the check
+// itself is ignored, unless ctx is done, because releasing the volume may be the way to rescue its
 // files.
 func (m *machine) refuseLostFiles(ctx context.Context, name string) error {
 	done, _ := m.o.compare(ctx, name, func(ctx context.Context, c *client.Client) (done api.Repair, err error) {

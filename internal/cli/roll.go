@@ -193,8 +193,9 @@ func (r *roller) all(only []string) error {
 	return nil
 }
 
-// rollOrder returns the nodes in the order of the roll. Nodes that lead the fewest volumes come
-// first, to minimize moves.
+// rollOrder returns the nodes named in only, or all nodes if that is empty, in the order of the
+// roll. To minimize moves, the nodes that lead least come first. Each volume, each failover group
+// and the leadership of the cluster count as one.
 func rollOrder(status *api.Status, only []string) []string {
 	leads := map[string]int{}
 	for _, v := range status.Volumes {
@@ -235,6 +236,7 @@ func (r *roller) rollNode(name string) error {
 		return err
 	}
 
+	// The timeout starts again here, and covers both the command and the node's return.
 	ctx, cancel := context.WithTimeoutCause(r.cmd.Context(), r.timeout, fmt.Errorf("timed out after %v", r.timeout))
 	defer cancel()
 	before := standby.Node
@@ -244,6 +246,8 @@ func (r *roller) rollNode(name string) error {
 			"run `holdfast unstandby %s` before you roll again", err, name)
 	}
 
+	// Resume waits until the node is in sync and the failover groups are back in the state that
+	// standby.Groups has recorded. Only then does it end the standby.
 	r.step = rollAwaitingReturn
 	var after api.NodeStatus
 	err = r.persist(ctx, func(ctx context.Context) (err error) {
@@ -280,8 +284,9 @@ func (r *roller) rollNode(name string) error {
 	return nil
 }
 
-// persist repeats a request for up to the timeout while the node that this command talks to cannot
-// handle it, because that node may be the one that is restarting.
+// persist retries request for up to r.timeout while the node that this command talks to is
+// unreachable or unavailable, because that node may be the one that is restarting. Any other error
+// from the node is returned at once.
 func (r *roller) persist(ctx context.Context, request func(ctx context.Context) error) error {
 	attempt := func(ctx context.Context) (any, error) { return nil, request(ctx) }
 	deadline := time.Now().Add(r.timeout)

@@ -175,7 +175,8 @@ func execute(ctx context.Context, o *options, args []string) int {
 	})
 	err := root.ExecuteContext(ctx)
 
-	// People read the end of the output, but programs expect the error in its last line.
+	// With JSON, the epilogue precedes the error, which programs expect in the last line. With
+	// text, it is deferred until after the error, because people read the end of the output.
 	if o.json() {
 		fmt.Fprint(o.errOut, o.epilogue)
 	} else if o.epilogue != "" {
@@ -226,7 +227,8 @@ func withDefaultCode(err error) error {
 	case errors.Is(err, context.Canceled):
 		return withCode(ExitFailed, cause.Errorf(cause.Interrupted, "interrupted"))
 	case api.ErrorFrom(err).Status == http.StatusBadRequest:
-		// The cause's code would not do, because the statuses 405 and 413 share it.
+		// The node has found the request invalid. The HTTP status is tested instead of the error's
+		// code, because the statuses 405 and 413 have the same code.
 		return withCode(ExitUsage, err)
 	}
 	return withCode(ExitFailed, err)

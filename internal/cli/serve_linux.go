@@ -117,9 +117,10 @@ func addDisks(local *config.Local, flags []string) error {
 	return nil
 }
 
-// isFlusher reports whether this process is marked with PR_SET_IO_FLUSHER, which keeps its memory
-// allocations from waiting for writes that only it can complete. It reads /proc because querying
-// with prctl would require a capability that the process has dropped.
+// isFlusher reports whether this process is marked with PR_SET_IO_FLUSHER. The mark keeps the
+// process's memory allocations from waiting for writes that only the process itself can complete.
+// isFlusher reads /proc, because querying with prctl would require a capability that the process
+// has dropped.
 func isFlusher() bool {
 	const (
 		flagsField = 6       // index among the fields that follow the command name in proc_pid_stat(5)

@@ -48,8 +48,8 @@ func belowReserve(v *api.VolumeStatus) string {
 		v.Name, humanize.IBytes(v.Space.FreeBytes), humanize.IBytes(v.Space.ReserveBytes), v.Name)
 }
 
-// awaitServed waits until the volume responds to clients. done describes the preceding step for
-// error messages.
+// awaitServed waits until the volume responds to clients. done says what has already succeeded,
+// such as "the volume was created", and starts the message of any error.
 func (o *options) awaitServed(cmd *cobra.Command, volume, done string) error {
 	doing := "waiting until volume " + volume + " is served"
 	_, err := askSaying(cmd, o, doing, func(ctx context.Context, c *client.Client) (api.Volume, error) {

@@ -23,14 +23,16 @@ type settingFlag[T any] struct {
 	texts []string
 }
 
-// argumentNames completes the values of flags, by the name of their argument.
+// argumentNames maps the name of a flag's argument in the help to the function that lists its
+// completions.
 var argumentNames = map[string]func(*api.Config) []string{
 	"nodes": dataNodeNames,
 	"group": groupNames,
 	"paths": exportPaths,
 }
 
-// register adds the named flags to cmd, or all flags if none is named.
+// register adds to cmd the flags for the settings of T: those named in only, or all if none is
+// named.
 func (f *settingFlags[T]) register(o *options, cmd *cobra.Command, only ...string) {
 	explainFlaglessSettings[T](cmd)
 

@@ -40,6 +40,7 @@ Exit code: 2 without a subcommand.`,
 // snapshotRef is the arguments VOLUME [PATH] [NAME]. Only a path starts with a slash.
 type snapshotRef struct{ volume, path, name string }
 
+// parseSnapshotRef parses the arguments VOLUME [PATH] [NAME]. With needsName, NAME is required.
 func parseSnapshotRef(args []string, needsName bool) (ref snapshotRef, err error) {
 	ref.volume = args[0]
 	args = args[1:]
@@ -67,6 +68,7 @@ func checkExportPath(path string) error {
 	return nil
 }
 
+// exports describes the selected exports for a message.
 func (r snapshotRef) exports() string {
 	if r.path == "" {
 		return "all exports of volume " + r.volume
@@ -127,8 +129,9 @@ const (
 	intoFuture = 1
 )
 
-// parseTime parses the value of a flag. A date means its start in the local time zone. A duration
-// counts from now in the given direction.
+// parseTime parses text as a date, a time or a duration. A date means its start in the local time
+// zone. A duration counts from now in the given direction, intoPast or intoFuture. flag names the
+// flag in the error.
 func parseTime(flag, text string, now time.Time, direction int) (time.Time, error) {
 	for _, layout := range []string{time.DateOnly, time.DateTime, time.RFC3339} {
 		if t, err := time.ParseInLocation(layout, text, time.Local); err == nil {
@@ -148,8 +151,9 @@ func parseTime(flag, text string, now time.Time, direction int) (time.Time, erro
 	return time.Time{}, usagef("--%s %q: specify %s", flag, text, lockTimeHelp)
 }
 
-// parseLockTime parses the end of a lock. A typing error cannot be undone, so an end that is more
-// than 400 days away must be confirmed.
+// parseLockTime parses text, the value of the named flag, as the time at which a snapshot's lock
+// ends. A lock cannot be shortened after a typing error, so the user must confirm an end that is
+// more than 400 days away, on the terminal or with --yes.
 func (o *options) parseLockTime(cmd *cobra.Command, flag, text string) (time.Time, error) {
 	until, err := parseTime(flag, text, time.Now(), intoFuture)
 	if err != nil {

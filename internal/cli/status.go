@@ -175,7 +175,8 @@ func printStatusVerdict(o *options, status *api.Status) {
 		fmt.Fprintln(o.out, colors.paint(verdictStyle(a.Severity), "  ! ")+a.String())
 	}
 
-	// The hint is only for a detail that was not printed above. With NamesCause, it was.
+	// Suggest `holdfast explain` for the first alert whose detail was not printed above. If
+	// NamesCause is set, the alert's line already includes the detail.
 	hasMore := func(a api.Alert) bool { return a.Detail != "" && !a.NamesCause }
 	if i := slices.IndexFunc(status.Alerts, hasMore); i >= 0 {
 		alert := &status.Alerts[i]
@@ -337,6 +338,8 @@ func votesText(colors painter, quorum *api.Quorum) string {
 	return text
 }
 
+// safetyCell returns the table cell for a volume's state. If several cases apply, the first wins.
+// SafetyFull means that all replicas are in sync, whereas Space.Full means that there is no space.
 func safetyCell(volume api.VolumeStatus) cell {
 	switch {
 	case volume.Down:
@@ -369,6 +372,7 @@ func copiesText(volume api.VolumeStatus, pair bool) string {
 		return "on group " + volume.Group
 	}
 	if len(volume.Replicas) == 0 {
+		// Only a leader reports the replicas' states. Without them, just name the nodes.
 		return strings.Join(volume.Members, " ")
 	}
 
@@ -405,7 +409,9 @@ func copiesText(volume api.VolumeStatus, pair bool) string {
 	return text
 }
 
-// replicaState describes the state of a replica.
+// replicaState describes the state of a replica, in words that follow its node's name. Problems
+// take precedence over progress. A replica that is receiving a copy or catching up also gets its
+// rate and remaining time, if they are known.
 func replicaState(volume *api.VolumeStatus, replica api.ReplicaStatus) string {
 	var text string
 	switch {

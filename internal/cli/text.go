@@ -116,8 +116,9 @@ func (t *table) print(w io.Writer, colors painter) error {
 	return nil
 }
 
-// printList prints the items as a table with one row per item. If there are no items, it prints the
-// message in the none argument.
+// printList prints the items in all as JSON, or as a table with the given column headings. cells
+// returns an item's row, with one value for each column. Instead of an empty table, the message in
+// none is printed.
 func printList[T any](o *options, all []T, none string, columns []string, cells func(T) []any) error {
 	return o.print(all, func() error {
 		if len(all) == 0 {
@@ -157,7 +158,7 @@ func durationText(d time.Duration) string {
 	return fmt.Sprintf("%d d %d h", int(d/day), int(d%day/time.Hour))
 }
 
-// timeText formats a time in the local time zone.
+// timeText formats a time in the local time zone. It returns "" for the zero time.
 func timeText(t time.Time) string {
 	if t.IsZero() {
 		return ""
@@ -176,7 +177,7 @@ func count(n int, one, many string) string {
 // helpWidth is the width of the help text in columns.
 const helpWidth = 110
 
-// fill rewraps paragraphs and leaves indented lines unchanged.
+// fill rewraps paragraphs to width columns, and leaves indented lines unchanged.
 func fill(text string, width int) string {
 	var out strings.Builder
 	column := 0

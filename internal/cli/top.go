@@ -136,6 +136,8 @@ func (o *options) watchTop(ctx context.Context, top api.Top, request api.TopOpti
 	defer conn.Close()
 
 	for {
+		// top and err are the result of the request at the end of the previous round. In the first
+		// round, top is the caller's.
 		var screen strings.Builder
 		if err != nil {
 			fmt.Fprintln(&screen, o.painter().paint(bad, err.Error()))
@@ -160,8 +162,8 @@ func (o *options) watchTop(ctx context.Context, top api.Top, request api.TopOpti
 	}
 }
 
-// rowsThatFit returns the most rows for each list that fit on a screen of the given height, which
-// is 0 if it is unknown.
+// rowsThatFit returns how many rows of each list fit on a screen of height lines: at least 1, and
+// no more than most. If height is 0, which means unknown, it returns most.
 func rowsThatFit(t *api.Top, lists []string, most, height int) int {
 	if height <= 0 {
 		return most
@@ -261,8 +263,8 @@ func numberText(x float64) string {
 	return fmt.Sprintf("%.0f", x)
 }
 
-// limitedText returns the share of the requests that a rate limit has delayed. A small share
-// appears as 1 %, so that it is not taken for none.
+// limitedText returns the percentage of the requests that a rate limit has delayed. Anything below
+// 1 % is rounded up, so that it is not taken for none.
 func limitedText(l *api.Load) string {
 	if l.Limited == 0 {
 		return "-"

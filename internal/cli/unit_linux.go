@@ -40,8 +40,9 @@ func findSystemctl() func(ctx context.Context, args ...string) (string, error) {
 	}
 }
 
-// serviceInstalled reports whether systemd can run this node. That requires the data directory from
-// the node's configuration file, because the unit uses that directory.
+// serviceInstalled reports whether this process can start the node through systemd. It cannot if
+// the command uses another data directory than the node's configuration file, because the service
+// always uses the one in the file.
 func (m *machine) serviceInstalled(ctx context.Context) bool {
 	if m.systemctl == nil || filepath.Clean(m.o.dataDir()) != filepath.Clean(m.o.local().Data) {
 		return false
@@ -50,7 +51,8 @@ func (m *machine) serviceInstalled(ctx context.Context) bool {
 	return err == nil && state == "loaded"
 }
 
-// startService enables and starts the node, and waits until it responds.
+// startService enables and starts the node's service, and waits until the node responds and knows
+// the cluster's leader.
 func (m *machine) startService(ctx context.Context) error {
 	if _, err := m.systemctl(ctx, "enable", unit); err != nil {
 		return fmt.Errorf("enable %s: %w", unit, err)

@@ -162,7 +162,8 @@ otherwise.`,
 	return cmd
 }
 
-// setUser adds or changes a user by calling send, and prints the result with any new token.
+// setUser adds or changes a user by calling send with request, and prints the result with any new
+// token. With askPassword, it first reads a password into the request.
 func (o *options) setUser(
 	cmd *cobra.Command,
 	request api.UserRequest,

@@ -111,7 +111,7 @@ Exit code: 0 if the volume is served, 2 if the command line is wrong, 1 otherwis
 }
 
 // printCreated prints the result of creating a volume. If the volume has no export, it suggests
-// one.
+// adding one at the path suggestedExport.
 func printCreated(o *options, spec *config.VolumeSpec, suggestedExport string) {
 	fmt.Fprintf(o.out, "volume %s was created and is served at %s\n", spec.Name, api.List(mounts(spec)))
 	if spec.Durability == config.DurabilityMemory {
@@ -218,7 +218,8 @@ Exit code: 0 if the volume was shown, 1 otherwise.`,
 	}
 }
 
-// pick returns the volume named in args, or the only volume if none is named.
+// pick returns args[0], without checking that it is among names. Without arguments, it returns the
+// only one of names, or a usage error if there is not exactly one.
 func pick(names, args []string) (string, error) {
 	if len(args) > 0 {
 		return args[0], nil
@@ -286,7 +287,8 @@ func printVolume(o *options, volume *api.Volume) error {
 	return printParts(o, volume)
 }
 
-// storageLines prints a volume's usage, scrubs, disk space and log.
+// storageLines passes line the rows of `volume show` for a volume's usage, scrubs, disk space and
+// Raft log.
 func storageLines(spec *config.VolumeSpec, status *api.VolumeStatus, line func(key string, value any)) {
 	line("used", humanize.IBytes(status.UsedBytes))
 	if d := status.Datasets; d != nil && d.Snapshots > 0 {
@@ -354,14 +356,16 @@ func scrubText(scrub *api.ScrubStatus) string {
 		text, humanize.IBytes(scrub.RepairedBytes), scrub.RepairedAt.Local().Format(time.DateTime))
 }
 
-// addressLines prints a volume's mount addresses and their problems.
+// addressLines passes line the rows of `volume show` for a volume's mount addresses and their
+// problems. A row with an empty key continues the one above.
 func addressLines(volume *api.Volume, line func(key string, value any)) {
 	var lost []api.AddressStatus
 	if volume.Status != nil {
 		lost = volume.Status.Lost()
 	}
 
-	// Either all addresses move with the leader, and are here in the same order, or none does.
+	// If the addresses move with the leader, moving has all of them in the order of MountAddrs.
+	// Otherwise it is empty.
 	moving := volume.Spec.FloatingMounts()
 	for i, address := range volume.Spec.MountAddrs() {
 		key := "address"
@@ -401,8 +405,8 @@ func failbackText(spec *config.VolumeSpec) string {
 	return text + "; returns only when moved manually"
 }
 
-// printParts prints a volume's tables. Each table is aligned separately, so that a long client name
-// does not shift the other tables' columns.
+// printParts prints the tables of a volume's exports, replicas and clients. Each table is aligned
+// separately, so that a long client name does not shift the other tables' columns.
 func printParts(o *options, volume *api.Volume) error {
 	var tables []*table
 	exports := newTable("EXPORT", "CLIENTS")

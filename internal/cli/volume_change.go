@@ -11,8 +11,10 @@ import (
 	"holdfast/internal/cluster/config"
 )
 
-// updateVolume reads a volume's configuration and calls write with it and its revision. It starts
-// again after a concurrent change.
+// updateVolume fetches the named volume's configuration, and calls write, which must send the
+// change to the cluster. base is the revision of the cluster's configuration that spec is from.
+// write must put it in its request, so that a concurrent change is detected; updateVolume then
+// starts again.
 func (o *options) updateVolume(
 	cmd *cobra.Command,
 	name string,
@@ -33,7 +35,9 @@ func (o *options) updateVolume(
 	})
 }
 
-// changeVolume modifies a volume's configuration.
+// changeVolume lets change modify the named volume's configuration, validates the result and sends
+// it to the cluster. After a concurrent change, it calls change again. force skips the nodes'
+// checks of new addresses and backup repositories.
 func (o *options) changeVolume(
 	cmd *cobra.Command, name string, force bool, change func(spec *config.VolumeSpec) error,
 ) (api.Change, error) {

@@ -25,8 +25,8 @@ type volumeFlags struct {
 	clients []string
 }
 
-// placeFlags choose where a new volume is stored and served. They are all that a command needs if
-// it fills the volume; `volume set` changes the rest.
+// placeFlags names the settings that choose where a new volume is stored and served. `volume adopt`
+// offers only these; `volume set` can change the others afterward.
 var placeFlags = []string{"group", "disk", "listen", "node-port", "reserve"}
 
 // register adds the flags for the address, and for the named settings or else for all.
@@ -44,13 +44,14 @@ func (f *volumeFlags) register(o *options, cmd *cobra.Command, only ...string) {
 	f.settings.register(o, cmd, only...)
 }
 
-// clientFlag adds --client, for entries of an export's client list.
+// clientFlag adds --client, for entries of an export's client list. Its values are collected in
+// clients, and usage is its help.
 func clientFlag(cmd *cobra.Command, clients *[]string, usage string) {
 	cmd.Flags().StringArrayVar(clients, "client", nil, usage)
 	synonym(cmd, "clients", "client")
 }
 
-// synonym adds an alternative name for a flag.
+// synonym makes cmd accept other as an alternative name for the existing flag name.
 func synonym(cmd *cobra.Command, other, name string) {
 	before := cmd.Flags().GetNormalizeFunc()
 	cmd.Flags().SetNormalizeFunc(func(flags *pflag.FlagSet, s string) pflag.NormalizedName {
@@ -230,8 +231,8 @@ func parseSize(text string, to *config.Size) error {
 	return to.UnmarshalText([]byte(text))
 }
 
-// parseClients parses client list entries from flags, and prints a note for each option that has no
-// effect.
+// parseClients parses texts, the values of the named flag, as entries of a client list. It drops
+// each option that has no effect, and prints a note about it.
 func parseClients(cmd *cobra.Command, flag string, texts []string) ([]config.Client, error) {
 	clients := []config.Client{}
 	for _, text := range texts {

@@ -50,7 +50,8 @@ func (s *State) apply(cmd *Command) (*State, Result, error) {
 	return pending.state, pending.result, nil
 }
 
-// Try returns the error with which the cluster would refuse a command at the given time, or nil.
+// Try returns the error with which the cluster would refuse a command at the given time, or nil. It
+// is a dry run, and changes nothing. It assumes that the nodes' clocks agree on that time.
 func (s *State) Try(cmd Command, now time.Time) error {
 	if err := s.CheckSettings(&cmd); err != nil {
 		return err
@@ -66,6 +67,7 @@ func (s *State) Try(cmd Command, now time.Time) error {
 }
 
 // runAndCheck executes the command, and then checks the rules that no kind of command may break.
+// before is the state without the command.
 func (c *change) runAndCheck(before *State) error {
 	if err := c.run(); err != nil {
 		return err
@@ -219,7 +221,8 @@ const (
 )
 
 // event records an event for administrators. Its text may leave out the subject, because
-// event.Event.Sentence puts the node and the volume in front.
+// event.Event.Sentence puts the node and the volume in front. node and volume name what the event
+// concerns, or are noNode and noVolume.
 func (c *change) event(kind event.Kind, node, volume, format string, args ...any) {
 	text := fmt.Sprintf(format, args...)
 
@@ -243,7 +246,8 @@ func (c *change) init(request *Init) error {
 	if request.ID == "" || request.Node.Number != 1 {
 		return refuse(CodeInvalid, "a new cluster requires an ID, and its first node must have number 1")
 	}
-	// These two errors are not refusals: they stop the node, which cannot run such a cluster.
+	// These two errors are not refusals: they stop the node, which cannot run a cluster of that
+	// version.
 	if request.Node.MaxVersion < clusterversion.Oldest {
 		return errTooOld(request.Node.MaxVersion)
 	}
@@ -277,6 +281,8 @@ func (c *change) init(request *Init) error {
 	return nil
 }
 
+// addToken records a join token. It first drops the expired tokens, so that they do not count
+// toward maxTokens.
 func (c *change) addToken(token *Token) error {
 	c.dropTokens()
 
@@ -348,8 +354,9 @@ func (c *change) setMaintenance(request *SetMaintenance) error {
 	return nil
 }
 
-// revoke denies access to a former node or to a certificate, and to all that was created with that
-// certificate. A member cannot be revoked; it must be removed.
+// revoke denies access to a former node or to a certificate. Revoking a certificate also revokes
+// the certificates, tokens and users that were created with it. A node that is still in the cluster
+// cannot be revoked; it must be removed.
 func (c *change) revoke(revocation Revocation) error {
 	if revocation.Node == 0 && revocation.Serial == "" {
 		return refuse(CodeInvalid, "specify a node or a certificate serial number")
@@ -385,7 +392,8 @@ func (c *change) addRevoked(revocation Revocation) {
 		return
 	}
 
-	// Forgetting the revocation of a recorded certificate would make it valid again.
+	// Older cluster versions forget the oldest revocation. Newer ones keep it if its certificate is
+	// still in State.Certificates, because the certificate would become valid again.
 	victim := 0
 	if c.state.Version >= clusterversion.DurableRecords {
 		victim = c.state.dispensableRevocation()

@@ -14,7 +14,8 @@ import (
 // maxCertificates limits the number of administrator certificates in use at one time.
 const maxCertificates = 1024
 
-// Certificate describes an administrator's certificate.
+// Certificate is the cluster's record of a certificate that it has issued to a bearer other than a
+// node. The bearer is an administrator, unless ReadOnly, Mirror or NFS is set.
 type Certificate struct {
 	Serial string `json:"serial"` // in hex
 	Name   string `json:"name"`
@@ -138,8 +139,9 @@ func (s *State) ExpiredCertificates(now time.Time) int {
 	return count
 }
 
-// dispensableRevocation returns the index of the oldest revocation that no recorded certificate
-// needs. A full list has one, because maxRevoked exceeds maxCertificates.
+// dispensableRevocation returns the index of the oldest entry in s.Revoked that is not needed to
+// keep a certificate in s.Certificates revoked. A full list has such an entry, because maxRevoked
+// exceeds maxCertificates.
 func (s *State) dispensableRevocation() int {
 	needed := make(map[string]bool)
 	for i := range s.Certificates {
@@ -155,9 +157,9 @@ func (s *State) dispensableRevocation() int {
 	return 0
 }
 
-// revokeIssued revokes the descendants of a certificate and removes the tokens and users that
-// were created with any of these certificates. It returns a description of everything that it
-// revoked.
+// revokeIssued revokes the descendants of a certificate and removes the tokens and users that were
+// created with any of these certificates. It lists them in the command's Result, and returns the
+// same list as a clause to append to an event, or "" if there are none.
 func (c *change) revokeIssued(revocation Revocation) string {
 	if revocation.Serial == "" {
 		return ""

@@ -27,7 +27,9 @@ type Command struct {
 	// Description describes a configuration change, for the event log.
 	Description string `json:"what,omitempty"`
 	// Agreed is a time that the clocks of most nodes have reached, or zero. Remote means that the
-	// requester is not on a node. Both are for the locks of snapshots.
+	// requester is not on a node. checkLocks uses both: a snapshot's lock has ended only once
+	// Agreed has reached its end, and until then a remote requester may not endanger the volume's
+	// copies.
 	Agreed time.Time `json:"agreed,omitzero"`
 	Remote bool      `json:"remote,omitempty"`
 
@@ -84,8 +86,8 @@ type Init struct {
 	SealedKey []byte        `json:"sealed_key"`
 	Timing    config.Timing `json:"timing"`
 	Node      Node          `json:"node"` // its number is 1
-	// SealedBy is the key that verifies the seals of all later commands (Sealer.Public). Without
-	// one, they need none.
+	// SealedBy is the key that verifies the seals of all later commands (Sealer.Public). If it is
+	// empty, commands need no seal.
 	SealedBy []byte `json:"sealed_by,omitempty"`
 }
 
@@ -264,7 +266,8 @@ func refuse(code Code, format string, args ...any) error {
 	return cause.Errorf(cause.Code(code), format, args...)
 }
 
-// notFound returns the refusal for an unknown name. The advice is appended to the message.
+// notFound returns the refusal for an unknown name. kind is the kind of object, such as "volume".
+// advice is appended to the message as it is, so it must start with a separator such as "; ".
 func notFound(kind, name, advice string) error {
 	fields := cause.Fields{Kind: kind, Name: fmt.Sprintf("%.80s", name)}
 	return cause.Errorf(cause.NotFound, "%s %q not found%s", kind, fields.Name, advice).With(fields)

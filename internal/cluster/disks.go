@@ -17,8 +17,8 @@ const maxDisks = 64
 // empty name stands for the data directory.
 func (n *Node) HasDisk(name string) bool { return name == "" || slices.Contains(n.Disks, name) }
 
-// setDisks records the usable disks of a node. encrypted is keyed by the disk's name, which is
-// empty for the data directory.
+// setDisks records the usable disks of a node. encrypted holds a value such as config.EncryptedYes
+// under each disk's name, which is empty for the data directory.
 func (c *change) setDisks(node *Node, disks []string, encrypted map[string]string) error {
 	witnessWithDisks := len(disks) > 0 && node.Role != RoleData
 	if len(disks) > maxDisks || witnessWithDisks {
@@ -121,13 +121,15 @@ func (s *State) unmetDisk(volume *Volume) []UnmetSetting {
 	return []UnmetSetting{{Setting: SettingCopies, Why: why}}
 }
 
-// DiskEncrypted returns the config.Encrypted value of one of the node's disks.
+// DiskEncrypted returns what the node has reported about the encryption of the named disk, such as
+// config.EncryptedYes. Without a report, that is config.EncryptedUnknown.
 func (n *Node) DiskEncrypted(name string) string {
 	return cmp.Or(n.Encrypted[name], config.EncryptedUnknown)
 }
 
 // whyUnencrypted says why a replica on a disk would not count as encrypted, or returns "". The data
-// directory always counts, because it holds the keys of the cluster and its volumes.
+// directory must be encrypted even if the replica is on another disk, because it holds the keys of
+// the cluster and its volumes.
 func (n *Node) whyUnencrypted(disk string) string {
 	const dataDir = "" // its name among the disks
 	switch {
@@ -139,7 +141,9 @@ func (n *Node) whyUnencrypted(disk string) string {
 	return ""
 }
 
-// Unencrypted describes storage whose config.Encrypted value is no or unknown.
+// Unencrypted returns a clause which says that storage, such as "disk a of node b", is not
+// encrypted. Unless encryption is config.EncryptedNo, the clause says only that it is not known to
+// be.
 func Unencrypted(storage, encryption string) string {
 	if encryption == config.EncryptedNo {
 		return storage + " is not encrypted"
@@ -194,8 +198,8 @@ func (s *State) candidates(volume *Volume) (all []*Node) {
 	return all
 }
 
-// unmetEncryption reports the replicas that lack the required encryption, and those that are
-// missing for that reason.
+// unmetEncryption reports the replicas that lack the required encryption, and the replicas that
+// cannot be created because the remaining nodes lack it.
 func (s *State) unmetEncryption(volume *Volume) (unmet []UnmetSetting) {
 	if volume.Spec.Encryption != config.EncryptionRequired {
 		return nil

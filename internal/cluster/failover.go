@@ -22,8 +22,9 @@ type FailoverGroup struct {
 	// running on any node, because an administrator may have started them.
 	ListRevision     uint64 `json:"list"`
 	AssignedRevision uint64 `json:"given,omitempty"`
-	// Holder is the node that holds the group, or 0 if the group is unassigned. Epoch identifies
-	// the last assignment, and Since is when the holder was assigned.
+	// Holder is the node that holds the group, or 0 if the group is unassigned. Epoch is the unique
+	// number of the last assignment, or 0 if there has been none; it is unrelated to a volume's
+	// epoch. Since is when the holder was assigned.
 	Holder uint64    `json:"holder,omitempty"`
 	Epoch  uint64    `json:"epoch,omitempty"`
 	Since  time.Time `json:"since,omitzero"`
@@ -84,12 +85,13 @@ func (g *FailoverGroup) LastMark() uint64 {
 	return g.Behind[len(g.Behind)-1].Mark
 }
 
-// Unproven reports whether the cluster knows nothing about the copies of the group's data, because
-// it has never run the group.
+// Unproven reports whether the group's data is replicated by DRBD, and the cluster does not know
+// which copy is current: it has never assigned the group, and no administrator has chosen a copy.
 func (g *FailoverGroup) Unproven() bool {
 	return g.Epoch == 0 && len(g.Behind) == 0 && len(g.Spec.DRBDResources()) > 0
 }
 
+// isBehind reports whether a node's copy of the group's data is marked as outdated.
 func (g *FailoverGroup) isBehind(node uint64) bool {
 	return slices.ContainsFunc(g.Behind, func(c OutdatedCopy) bool { return c.Node == node })
 }
@@ -101,7 +103,8 @@ type GroupFailure struct {
 	Why  string    `json:"why"`
 }
 
-// Active reports whether the failure still bans the group from its node.
+// Active reports whether the failure still bans the group from its node. A failure far in the
+// future does not, so that setting the clock back cannot prolong the ban indefinitely.
 func (f *GroupFailure) Active(now time.Time) bool { return now.Sub(f.Time).Abs() < failureTimeout }
 
 // SetGroup creates a failover group or replaces its configuration. A running group is restarted if
@@ -235,6 +238,7 @@ func (c *change) groupEvent(kind event.Kind, node string, group *FailoverGroup, 
 	c.state.Events[len(c.state.Events)-1].Group = group.Spec.Name
 }
 
+// setGroup creates a failover group if set.New is true, and otherwise updates an existing one.
 func (c *change) setGroup(set *SetGroup) error {
 	if c.isStale(set.Base) {
 		return refuse(CodeConflict, "the configuration was changed concurrently; review it and try again")
@@ -282,8 +286,8 @@ func (c *change) putGroup(spec *config.GroupSpec) error {
 
 	c.state.Revision++
 	if group.Spec.Unmanaged != spec.Unmanaged {
-		// The flag is set in both directions: only ManageGroup clears it, after the nodes have
-		// probed the group under the new list revision.
+		// group.Unmanaged is set even if the setting is being turned off. Only ManageGroup clears
+		// it, after the nodes have probed the group under the new list revision.
 		group.ListRevision = c.state.Revision
 		group.Unmanaged = true
 	}
@@ -302,8 +306,8 @@ func (c *change) putGroup(spec *config.GroupSpec) error {
 		return nil
 	}
 
-	// The group restarts on its holder with the new resources, which need not fail as the old ones
-	// did.
+	// The group restarts on its holder with the new resources. The recorded failures are forgotten,
+	// because they were failures of the old resources.
 	group.ListRevision = c.state.Revision
 	group.Failures = nil
 	if group.IsAssigned() && !group.Ending {
@@ -411,6 +415,8 @@ func errUnmanaged(group *FailoverGroup) error {
 		"failover group %s is unmanaged; first run `holdfast group set %[1]s --unmanaged=false`", group.Spec.Name)
 }
 
+// manageGroup puts a group under the cluster's control again, after an administrator has turned off
+// Spec.Unmanaged. It fails if the group's list revision has changed since the request was planned.
 func (c *change) manageGroup(request *ManageGroup) error {
 	group, err := c.group(request.Name)
 	if err != nil {
@@ -427,7 +433,8 @@ func (c *change) manageGroup(request *ManageGroup) error {
 		group.Found = true
 		group.AssignedRevision = group.ListRevision
 	} else {
-		// The nodes must probe again, now that they may start cloned resources.
+		// The nodes must probe again, now that they may start the resources that run on every node
+		// of the group. A new list revision invalidates their earlier probes.
 		c.state.Revision++
 		group.ListRevision = c.state.Revision
 	}
@@ -519,8 +526,9 @@ func (c *change) assignGroup(request *AssignGroup) error {
 	return nil
 }
 
-// acknowledge records that the holder knows of its assignment. The machine may have rebooted with
-// another watchdog, or with none, so the weaker of the two guarantees is kept.
+// acknowledge records that the holder knows of its assignment. watchdogTimeout is that of the
+// holder's current watchdog. It can differ from the recorded one after a reboot, so the weaker
+// guarantee is kept: the longer timeout, or no watchdog at all.
 func (g *FailoverGroup) acknowledge(watchdogTimeout time.Duration) {
 	g.Found = false
 
@@ -641,7 +649,9 @@ func (c *change) setCopies(request *SetCopies) error {
 	return nil
 }
 
-// otherCopies returns marks for all copies of a group's data except the one on the given node.
+// otherCopies returns a value for FailoverGroup.Behind in which every node's copy of the group's
+// data is outdated, except for the given node's. It draws a new mark from State.Epochs for each
+// copy.
 func (c *change) otherCopies(group *FailoverGroup, except uint64) (marks []OutdatedCopy) {
 	for _, node := range c.state.groupResource(group).Members {
 		if node != except {

@@ -13,9 +13,9 @@ func (g *FailoverGroup) hangs(runners *Runners) bool {
 }
 
 // ResetsHolder reports whether the group's holder must be reset or powered off because the group
-// hangs there. The caller brings that about by no longer renewing the holder's lease. That must
-// wait until the holder has acknowledged the group, because Expiry does not rely on its watchdog
-// before.
+// hangs there. The caller brings that about by no longer renewing the holder's lease. The result is
+// false until the holder has acknowledged its assignment (see FailoverGroup.Found), because only
+// then does Expiry rely on the holder's watchdog.
 func (s *State) ResetsHolder(group *FailoverGroup, runners *Runners) bool {
 	if !group.Ending || group.Found {
 		return false

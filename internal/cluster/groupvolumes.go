@@ -35,7 +35,8 @@ type VolumeLeft struct {
 // OnGroup reports whether the volume is on the storage of a failover group.
 func (v *Volume) OnGroup() bool { return v.Spec.Group != "" }
 
-// Servers returns the nodes that currently have a volume's data and can therefore serve it.
+// Servers returns the nodes that currently have a volume's data and can therefore serve it. For a
+// volume on a failover group's storage, that is only the group's holder, if it has one.
 func (s *State) Servers(volume *Volume) []uint64 {
 	if group := s.FailoverGroup(volume.Spec.Group); group != nil && group.IsAssigned() {
 		return []uint64{group.Holder}
@@ -67,6 +68,8 @@ func (c *change) heldVolume(id uint32, epoch uint64) (*Volume, error) {
 	return volume, nil
 }
 
+// volumeBegun records that a volume has files on its group's storage. It also counts these
+// commands, so that volumeLeft can tell whether the volume was served again after it was copied.
 func (c *change) volumeBegun(request *VolumeBegun) error {
 	volume, err := c.heldVolume(request.Volume, request.Epoch)
 	if err != nil {
@@ -118,7 +121,8 @@ func (c *change) volumeLeft(request *VolumeLeft) error {
 	return nil
 }
 
-// markRolledBack records that a group's storage may have been rolled back.
+// markRolledBack records that a group's storage may have been rolled back. Each volume with files
+// on that storage then starts a new epoch when it is next opened.
 func (c *change) markRolledBack(group *FailoverGroup) {
 	if group.Spec.VolumesDir() == "" {
 		return

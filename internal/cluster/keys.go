@@ -24,7 +24,8 @@ type Secret struct {
 	Sealed []byte `json:"sealed,omitempty"`
 }
 
-// SetKeys replaces the keys of a volume that are not nil. A zero value removes a key.
+// SetKeys changes a volume's keys. A nil field leaves its key unchanged, and a pointer to the zero
+// value removes the key.
 type SetKeys struct {
 	Volume      string  `json:"volume"`
 	Keytab      *Secret `json:"keytab,omitempty"`

@@ -127,6 +127,7 @@ func (s *State) witness() *Node {
 	return lists.Find(s.Nodes, func(n *Node) bool { return n.Role == RoleWitness && !n.Leaving })
 }
 
+// reportNode records what a node says about itself. Zero fields in the report change nothing.
 func (c *change) reportNode(report *ReportNode) error {
 	node := c.state.Node(report.Number)
 	if node == nil {
@@ -271,6 +272,8 @@ func (c *change) checkStranded(node *Node) error {
 
 	for i := range c.state.Volumes {
 		volume := &c.state.Volumes[i]
+		// Each listed node holds a copy. Four is the only unsupported number that a removal can
+		// leave, apart from none.
 		if len(volume.Spec.Nodes) == 5 && slices.Contains(volume.Spec.Nodes, node.Name) {
 			return refuse(CodeConflict, "volume %s is restricted to five nodes (%s), "+
 				"and four copies are not supported; first choose the nodes that should hold it without node %s "+
@@ -355,7 +358,7 @@ func replaceName(names []string, oldName, newName string) []string {
 }
 
 // checkRedundancy returns an error if removing a node would leave volumes with fewer replicas, or
-// unable to survive another failure.
+// unable to survive another failure. The caller must have marked the node as leaving.
 func (c *change) checkRedundancy(node *Node) error {
 	var weakened []string
 	var pinned *config.VolumeSpec // the first weakened volume that lists the node by name

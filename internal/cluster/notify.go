@@ -13,7 +13,7 @@ type Channel struct {
 	Spec config.Channel `json:"spec"`
 	// Open lists the alerts whose beginning has been sent and whose end has not.
 	Open []SentAlert `json:"open,omitempty"`
-	// Failover is the ID of the newest failover report that needs no notification anymore.
+	// Failover is the ID of a failover report. Only reports with a higher ID remain to be sent.
 	Failover uint64 `json:"failover,omitempty"`
 }
 
@@ -50,7 +50,8 @@ func (c Channel) After(delivery *Notified) Channel {
 	return c
 }
 
-// Then returns one record that has the effect of n followed by next.
+// Then merges two deliveries to one channel. Applying the result has the same effect as applying n
+// and then next.
 func (n *Notified) Then(next *Notified) *Notified {
 	ended := slices.Clone(n.Ended)
 	for _, key := range next.Ended {

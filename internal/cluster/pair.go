@@ -34,7 +34,8 @@ func (s *State) IsPair() bool {
 
 // FencesFirst returns the node of a pair that should win the fencing race when the two lose
 // contact. It favors the node that is not in standby, then the one with more failover groups,
-// because they are slow to move, and then the one that leads more volumes.
+// because they are slow to move, and then the one that leads more volumes. A tie goes to the node
+// that joined first. The cluster must have two nodes.
 func (s *State) FencesFirst() uint64 {
 	first, second := &s.Nodes[0], &s.Nodes[1]
 	if first.Standby != second.Standby {

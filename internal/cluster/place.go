@@ -11,8 +11,8 @@ import (
 // Observation holds what a resource's leader has observed about the other members.
 type Observation struct {
 	Leader uint64
-	// Eligible lists the members that could take over now: they are in sync and responding. A node
-	// in standby is chosen only if there is no other.
+	// Eligible lists the members that could take over now: they are in sync and responding. Place
+	// skips those that are in standby or being removed.
 	Eligible []uint64
 	// EligibleSince maps each member in Eligible to the time when it last became eligible.
 	EligibleSince map[uint64]time.Time
@@ -37,9 +37,9 @@ type Placement struct {
 	At time.Time
 }
 
-// Place decides which node should lead a resource. The leader stays unless its node is in standby
-// or being removed, or failback is automatic and a more preferred node has been eligible for long
-// enough.
+// Place decides which node should lead a resource. The leader stays unless its node is in standby,
+// being removed or no longer a member, or failback is automatic and a more preferred node has been
+// eligible for long enough.
 func (s *State) Place(resource *Resource, observed Observation) Placement {
 	best := s.bestSuccessor(resource, &observed)
 
@@ -139,7 +139,8 @@ func (s *State) Home(resource *Resource) uint64 {
 		return 0
 	}
 
-	// IDs start at 1, so ID-1 volumes came before this one. Those with other members took no turn.
+	// turn estimates how many earlier volumes have the same members. IDs start at 1, so there were
+	// ID-1 earlier volumes, from which those that have other members are subtracted.
 	slices.Sort(members)
 	turn := int(resource.ID - 1)
 	for i := range s.Volumes {

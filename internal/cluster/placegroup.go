@@ -37,7 +37,8 @@ type Runner struct {
 	// Since is when the runner last became healthy.
 	Problem string
 	Since   time.Time
-	// Detached means that the runner can keep its groups, but not start any.
+	// Detached means that the runner's node has no link to the cluster's leader. The runner can
+	// then keep its groups, but not start any.
 	Detached bool
 	// WatchdogTimeout is the timeout after which the runner's watchdog resets the machine, or 0 if
 	// there is no watchdog.
@@ -116,6 +117,8 @@ func (s *State) Expiry(group *FailoverGroup) (time.Duration, bool) {
 		return 0, false
 	}
 
+	// A holder may outlast its lease if it has not acknowledged the assignment (Found), or if no
+	// watchdog resets it. With MayRunTwice, the administrator has accepted that risk.
 	lacksWatchdog := !group.Shared && group.WatchdogTimeout == 0
 	mayKeepRunning := group.Found || lacksWatchdog
 	if mayKeepRunning && !group.Spec.MayRunTwice {
@@ -132,7 +135,8 @@ func (s *State) Expiry(group *FailoverGroup) (time.Duration, bool) {
 }
 
 // PlanGroups returns the next action for each failover group. It is a pure function of the state
-// and the observations, so it can also answer what-if questions.
+// and the observations, so it can also answer what-if questions. The plans are in the order of
+// s.Failover.
 func (s *State) PlanGroups(runners *Runners) []GroupPlan {
 	plans := make([]GroupPlan, len(s.Failover))
 	for i := range s.Failover {
@@ -157,7 +161,9 @@ func (r *Runners) node(number uint64) Runner {
 	return Runner{Silence: r.UnknownSilence, Problem: "holdfast-groups.service has not reported from that node"}
 }
 
-// planGroup returns the next action for one failover group.
+// planGroup returns the next action for one failover group. For a group with a holder, the first of
+// these that applies decides: proof that the group has stopped, unmanaged mode, an expired lease,
+// hung storage, a requested stop, and a silent holder. Only then is a move considered.
 func (s *State) planGroup(group *FailoverGroup, runners *Runners) GroupPlan {
 	name := group.Spec.Name
 	if !group.IsAssigned() && group.Unmanaged {
@@ -257,7 +263,7 @@ func (s *State) planMove(group *FailoverGroup, runners *Runners) GroupPlan {
 
 // planUnmanaged returns the plan for an unmanaged group. Before a holder takes control again, the
 // other nodes must have probed the group, or the holder might start what is running there. For a
-// group without a holder, planAssignment does that.
+// group without a holder, planAssignment waits for those probes later.
 func (s *State) planUnmanaged(group *FailoverGroup, runners *Runners) GroupPlan {
 	if group.Spec.Unmanaged {
 		return GroupPlan{
@@ -368,9 +374,9 @@ func (s *State) bestHolder(group *FailoverGroup, eligible []uint64) (best uint64
 	return best, "the node is eligible to run the group"
 }
 
-// checkStray checks for active resources of an unassigned group, which an administrator or the boot
-// process may have started. It returns the node that may adopt them, or 0 if none are active. If
-// the group cannot be assigned yet, it returns a plan with the reason.
+// checkStray looks for resources of a group that are active on nodes that do not hold it, where an
+// administrator or the boot process may have started them. adopter is the result of AdoptingNode.
+// If the group cannot be assigned or managed again yet, wait is a plan that gives the reason.
 func (s *State) checkStray(group *FailoverGroup, runners *Runners) (adopter uint64, wait *GroupPlan) {
 	name := group.Spec.Name
 	needsProbe := group.AssignedRevision != group.ListRevision

@@ -52,7 +52,8 @@ func (s *State) inUse(number uint64) bool {
 		slices.ContainsFunc(s.Failover, func(g FailoverGroup) bool { return g.Holder == number })
 }
 
-// membershipReason explains a membership change to administrators.
+// membershipReason explains to administrators why a resource's members change to want. It gives
+// only the first reason that applies: a node's removal, a rebuild, a new member, or fewer copies.
 func (s *State) membershipReason(resource *Resource, want []uint64) string {
 	for _, number := range resource.Members {
 		if node := s.Node(number); node != nil && node.Leaving && !slices.Contains(want, number) {
@@ -134,7 +135,8 @@ func (s *State) wantMembers(resource *Resource) []uint64 {
 	return want
 }
 
-// MembersKeeping returns the desired members of a volume whose copies are ranked as in best.
+// MembersKeeping returns the desired members of a volume. best lists the nodes with a copy, best
+// first. If the volume has too many copies, those at the start of the list are kept.
 func (s *State) MembersKeeping(volume *Volume, best []uint64) []uint64 {
 	resource := volume.Resource()
 	resource.ranking = best
@@ -161,10 +163,12 @@ func (s *State) mayReceiveReplica(resource *Resource, node *Node) bool {
 	return !resource.Encrypted || node.whyUnencrypted(resource.Disk) == ""
 }
 
-// bestReplicaNode returns the best node for an additional replica of a resource, or 0.
+// bestReplicaNode returns the best node for an additional replica of a resource, or 0. have lists
+// the nodes that are already chosen.
 func (s *State) bestReplicaNode(resource *Resource, have []uint64) uint64 {
-	// The node with the lowest cost wins. The cost starts as the node's number of volumes, and each
-	// of these weights outweighs that and all the smaller ones.
+	// The node with the lowest cost wins. The weights are far enough apart to make this a strict
+	// ranking: being the first preference, being in an unused zone, being any preference, still
+	// having a former replica, and lastly having the fewest volumes.
 	const (
 		firstGain  = 1 << 20
 		zoneCost   = 1 << 16
@@ -221,8 +225,8 @@ func (s *State) volumesOnNode(number uint64) int {
 	return count
 }
 
-// leastPreferred returns the index of the member to remove first: the least preferred node or,
-// among nodes without a preference, the newest. A ranking in resource.ranking takes precedence.
+// leastPreferred returns the index in have of the member to remove first: the least preferred node
+// or, among nodes without a preference, the newest. A ranking in resource.ranking takes precedence.
 func (s *State) leastPreferred(resource *Resource, have []uint64) int {
 	// Lower is better. Members in resource.ranking get negative ranks, preferred ones get their
 	// position, and all others follow by node number, which is higher for a newer node.

@@ -25,6 +25,8 @@ type Recover struct {
 	Alone bool `json:"alone,omitempty"`
 }
 
+// recover gives each requested volume a new Raft group on the node request.On. With request.Alone,
+// it also removes all other nodes from the cluster.
 func (c *change) recover(request *Recover) error {
 	node := c.state.Node(request.On)
 	if node == nil || node.Role != RoleData {
@@ -60,6 +62,8 @@ func (c *change) recoverVolume(volume *Volume, survivor uint64, whole bool) {
 	volume.FormerGroups = append(slices.Clone(volume.FormerGroups), volume.ID)
 	volume.Whole = whole
 
+	// The new Raft group starts with the survivor as its only member, and with none of the old
+	// group's history. Handle stays the same.
 	volume.ID = c.state.NextVolume
 	c.state.NextVolume++
 	volume.First = []transport.MemberID{transport.MemberID(survivor)}
@@ -80,8 +84,8 @@ func (c *change) recoverVolume(volume *Volume, survivor uint64, whole bool) {
 		node, formerMembers, outcome)
 }
 
-// abandonOthers removes all other nodes from the cluster, along with the volumes that only they
-// hold.
+// abandonOthers removes all nodes from the cluster except the one with the given number. It also
+// removes the join tokens, and the replicated volumes that still depend on other nodes.
 func (c *change) abandonOthers(number uint64) {
 	survivorName := c.state.NodeName(number)
 	var names []string

@@ -58,7 +58,8 @@ func clip(text string) string {
 	return strings.ToValidUTF8(text[:min(len(text), maxCauseBytes)], "")
 }
 
-// putReport replaces the report at the given index, or adds a report if the index is negative.
+// putReport replaces the report at the given index of State.Reports, which keeps its ID. If the
+// index is negative, it adds a report with a new ID. It truncates long texts and lists.
 func (c *change) putReport(index int, report Report) {
 	report.Cause = clip(report.Cause)
 	report.By = clip(report.By)
@@ -74,7 +75,8 @@ func (c *change) putReport(index int, report Report) {
 	c.state.NextReport++
 	report.ID = c.state.NextReport
 
-	// A leader's report may arrive after that of its successor.
+	// A leader's report may arrive after that of its successor, so it is inserted before the same
+	// volume's reports of later terms.
 	position := slices.IndexFunc(c.state.Reports, func(other Report) bool {
 		return other.VolumeID == report.VolumeID && other.Term > report.Term
 	})
@@ -134,6 +136,7 @@ func (c *change) recordTakeovers(request *Takeovers) {
 			return other.VolumeID == report.VolumeID && other.Term == report.Term
 		}
 		if i := slices.IndexFunc(c.state.Reports, sameTakeover); i >= 0 {
+			// The former leader is kept, because recordNewLeader may have had to fill it in.
 			report.From = c.state.Reports[i].From
 			c.putReport(i, report)
 		} else {
@@ -172,7 +175,7 @@ func (c *change) recordNewLeader(volume *Volume, node uint64, report Report) {
 	}
 }
 
-// attribute names a user, if there is one, as the author of the last event.
+// attribute names the user by as the author of the newest event. It does nothing if by is empty.
 func (c *change) attribute(by string) {
 	if by != "" {
 		c.state.Events[len(c.state.Events)-1].By = clip(by)
@@ -270,6 +273,8 @@ func (c *change) recordArrival(group *FailoverGroup) {
 }
 
 // reportMove stores the report of a group's move up to now, in place of any earlier version.
+// unfinished means that the group is not known to run on its new holder yet. It returns the updated
+// copy of group.Departure, which must not be nil.
 func (c *change) reportMove(group *FailoverGroup, unfinished bool) *Report {
 	report := *group.Departure
 	// The epoch is 0 until the report has been stored once. Without a match, putReport adds it.
@@ -286,6 +291,8 @@ func (c *change) reportMove(group *FailoverGroup, unfinished bool) *Report {
 	return &report
 }
 
+// groupStarted completes the report of a group's move. It ignores a command that is repeated, or
+// that is about an earlier assignment.
 func (c *change) groupStarted(started *GroupStarted) error {
 	group, err := c.group(started.Name)
 	if err != nil {

@@ -3,13 +3,15 @@ package cluster
 import "holdfast/internal/cluster/config"
 
 // Resource describes an object, such as a Volume, that several nodes replicate and one node leads.
-// It is the input to Plan and Place.
+// It is the input to Plan and Place, which also treats a whole failover group as a Resource. It is
+// unrelated to the resources within a failover group (config.GroupResource).
 type Resource struct {
 	*Group
 	ID   uint32 // the Raft group's ID
 	Name string
 	// Copies is the number of data nodes that should hold a replica. Nodes lists the allowed nodes
-	// (all if empty), and Barred lists the excluded nodes.
+	// (all if empty), and Barred lists the nodes that must first set aside an old replica
+	// (Volume.Excluded).
 	Copies int
 	Nodes  []string
 	Barred []uint64
@@ -20,7 +22,8 @@ type Resource struct {
 	// Prefer names the preferred leaders, best first.
 	Prefer   []string
 	Failback config.Failback
-	// ranking ranks the members for MembersKeeping.
+	// ranking lists the members to keep if there are too many, best first. Only MembersKeeping sets
+	// it.
 	ranking []uint64
 }
 

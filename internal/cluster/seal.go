@@ -45,7 +45,8 @@ func Unseal(entry []byte) (command, seal []byte) {
 	return afterMark[ed25519.SignatureSize:], afterMark[:ed25519.SignatureSize]
 }
 
-// applyEntry executes the command in an entry, if a data node has sealed it.
+// applyEntry executes the command in a log entry, with the same results as apply. If the cluster
+// uses seals, it refuses a command that no data node has sealed, or whose count shows a replay.
 func (s *State) applyEntry(entry []byte) (*State, Result, error) {
 	denied := Result{
 		Error:    "the command was not signed by a data node, or was replayed",

@@ -17,7 +17,8 @@ const MaxLockYears = 30
 type SetLock struct {
 	Volume uint32    `json:"volume"`
 	Until  time.Time `json:"until,omitzero"`
-	// Extend keeps a later time, which another request may have set.
+	// Extend means that LockedUntil may only move forward, because another request may have set a
+	// later time than Until.
 	Extend bool `json:"extend,omitempty"`
 }
 
@@ -175,7 +176,8 @@ func (c *Command) exports() (all []config.Export) {
 }
 
 // threatToCopies names what the command does that gives its sender control of the nodes, or takes
-// copies away from a volume. It returns "" if there is no such thing.
+// copies away from a volume. It returns "" if there is no such thing. before is the state without
+// the command, and oldSpec and newSpec are the volume's configuration without and with it.
 func (c *change) threatToCopies(before *State, oldSpec, newSpec *config.VolumeSpec) string {
 	newGroup := func(g FailoverGroup) bool {
 		old := before.FailoverGroup(g.Spec.Name)

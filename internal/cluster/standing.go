@@ -6,7 +6,8 @@ import (
 )
 
 // Standing is what the cluster's records say about a certificate that its authority has signed. The
-// signature alone proves little, because the disk of every former data node can make one.
+// signature alone proves little, because the authority's key can be recovered from the disk of any
+// former data node.
 type Standing int
 
 const (

@@ -72,11 +72,14 @@ type State struct {
 	Abandoned []uint32 `json:"given_up,omitempty"`
 
 	// Revision counts configuration changes. ApplySpec uses it to detect concurrent changes.
+	// NextEvent and NextReport are the last numbers that were assigned, whereas NextNode and
+	// NextVolume are the first unused ones.
 	Revision   uint64 `json:"revision"`
 	NextNode   uint64 `json:"next_node"`
 	NextVolume uint32 `json:"next_volume"`
 	NextEvent  uint64 `json:"next_event"`
-	// LastUnredacted is the last event from before clusterversion.RedactedMessages.
+	// LastUnredacted is the sequence number of the last event from before
+	// clusterversion.RedactedMessages.
 	LastUnredacted uint64 `json:"last_unredacted,omitzero"`
 	NextReport     uint64 `json:"next_report,omitempty"`
 	// Deleted identifies the volumes most recently deleted from failover group storage; see
@@ -120,13 +123,13 @@ type Node struct {
 	// and otherwise to any available node.
 	Leaving    bool   `json:"leaving,omitempty"`
 	ReplacedBy uint64 `json:"replaced_by,omitempty"`
-	// Lost means that the node is being replaced, or removed by force while it or a disk is down,
-	// so that no copy waits for the data that only this node has.
+	// Lost means that the node is being replaced, or is being removed by force while it or one of
+	// its disks is down. Other replicas then do not wait for the data that only this node has.
 	Lost bool `json:"lost,omitempty"`
 	// Disks lists the node's named disks that are working, as it last reported them.
 	Disks []string `json:"disks,omitempty"`
-	// Encrypted holds the config.Encrypted values that the node last reported, by the name of the
-	// disk, except for unknown.
+	// Encrypted maps the name of each disk to what the node last reported about it, such as
+	// config.EncryptedYes. The data directory has the empty name. An unknown state has no entry.
 	Encrypted map[string]string `json:"encrypted,omitempty"`
 	// Fence is the device that powers off the node, if there is one.
 	Fence config.Fence `json:"fence,omitzero"`
@@ -184,7 +187,8 @@ type Group struct {
 	Changes     uint32            `json:"changes,omitempty"`
 	// Rebuild lists the nodes that must discard their replica, which is then rebuilt.
 	Rebuild []uint64 `json:"rebuild,omitempty"`
-	// Discard means that the node deletes the old replica's files instead of setting them aside.
+	// Discard means that the node in Rebuild deletes the old replica's files instead of setting
+	// them aside.
 	Discard bool `json:"discard,omitempty"`
 	// Rebuilt maps nodes to the time of the last automatic rebuild of their replica.
 	Rebuilt map[uint64]time.Time `json:"rebuilt,omitempty"`
@@ -385,8 +389,8 @@ func (g *Group) setMembers(members []uint64) {
 // corrupting data needs an administrator.
 const rebuildPause = 7 * 24 * time.Hour
 
-// RecentRebuild returns the time of the automatic rebuild that rules out another one of a node's
-// replica, or the zero time if there is none.
+// RecentRebuild returns when a node's replica was last rebuilt automatically, if that was less than
+// rebuildPause ago and so rules out another automatic rebuild. Otherwise it returns the zero time.
 func (g *Group) RecentRebuild(node uint64, now time.Time) time.Time {
 	if at, ok := g.Rebuilt[node]; ok && now.Sub(at) < rebuildPause {
 		return at

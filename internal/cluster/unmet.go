@@ -57,6 +57,7 @@ func (s *State) unmetPlacement(volume *Volume) []UnmetSetting {
 		return unmet // the administrator has chosen the nodes
 	}
 
+	// A zone is crowded if it holds several copies that are a majority of all copies.
 	copies := make(map[string]int)
 	crowded := ""
 	for _, member := range members {

@@ -14,7 +14,8 @@ type RaiseVersion struct {
 }
 
 // Upgrade describes an upgrade that is not final. target is the newest cluster version that all
-// upgraded nodes support, or 0 if there are none. behind names the other nodes.
+// upgraded nodes support, or 0 if no node is upgraded. A node is upgraded if it supports a version
+// above the current one. behind names the nodes that do not.
 func (s *State) Upgrade() (target uint32, behind []string) {
 	for i := range s.Nodes {
 		node := &s.Nodes[i]

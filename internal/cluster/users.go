@@ -104,6 +104,8 @@ func (s *State) User(name string) *User {
 	return lists.Find(s.Users, func(u *User) bool { return u.Name == name })
 }
 
+// setUser adds a user if set.New is true, and otherwise changes one. In a change, an empty Hash or
+// Role keeps its old value, and so does an empty Volume unless the role changes.
 func (c *change) setUser(set *SetUser) error {
 	next := set.User
 	old := c.state.User(next.Name)
@@ -123,8 +125,8 @@ func (c *change) setUser(set *SetUser) error {
 		return notFound("volume", next.Volume, c.state.volumeList())
 	}
 
-	// A new secret starts a new list of issuers. A change without one keeps the secret and its
-	// list.
+	// Issuers lists the certificates whose revocation removes the user. A new password or token
+	// starts that list anew. Any other change keeps both the old secret and the old list.
 	var what string
 	next.Issuers = nil
 	next.Changed = c.cmd.Time
@@ -200,7 +202,8 @@ func (s *State) UsersOf(serials []string) (names []string) {
 }
 
 func (c *change) endSessions(request *EndSessions) error {
-	// A new epoch ends every session, so the single ones need no record anymore.
+	// Raising SessionEpoch ends every session, so the list of individually ended sessions is no
+	// longer needed.
 	endsAll := request.Session == nil
 	if endsAll {
 		c.state.SessionEpoch++
@@ -209,8 +212,8 @@ func (c *change) endSessions(request *EndSessions) error {
 		return nil
 	}
 
-	// The list is rebuilt from the newest entry to the oldest, so that a user over the limit loses
-	// the oldest entries.
+	// The list is rebuilt from the newest entry to the oldest, so that a user with more than
+	// maxEndedSessionsPerUser loses the oldest entries.
 	ended := []EndedSession{*request.Session}
 	userEntries := 1
 	for _, session := range slices.Backward(c.state.EndedSessions) {

@@ -217,7 +217,8 @@ func errCopying(spec *config.VolumeSpec) error {
 }
 
 // changeVolume replaces a volume's configuration if it differs. The event text comes from
-// Command.Description, because nodes on different releases would word it differently.
+// Command.Description, because nodes on different releases would word it differently. If the volume
+// gets fewer copies, best says which ones to keep.
 func (c *change) changeVolume(volume *Volume, spec *config.VolumeSpec, best Rankings) error {
 	next := *spec
 	next.Adopt = "" // it has no effect on an existing volume
@@ -261,6 +262,8 @@ func (c *change) removeVolume(name string) error {
 	return nil
 }
 
+// applySpec makes the nodes' settings, the volumes, the channels and the failover groups match a
+// whole specification. Unlike other commands, it does not accept a base revision of 0.
 func (c *change) applySpec(request *ApplySpec) error {
 	if request.Base != c.state.Revision {
 		return refuse(CodeConflict,
@@ -323,6 +326,8 @@ func (c *change) applyVolume(spec *config.VolumeSpec, best Rankings) error {
 	return c.createVolume(&AddVolume{Spec: *spec})
 }
 
+// setMembers starts a change of a volume's members, unless they have changed since it was planned.
+// The departing nodes stay in Volume.Former until membersDone.
 func (c *change) setMembers(set *SetMembers) error {
 	volume := c.state.VolumeByID(set.Volume)
 	if volume == nil {

@@ -66,7 +66,8 @@ const stallThreshold = time.Second
 // Leaderless returns how long a node of a pair must have been out of contact with the other node
 // before it may keep its groups running without a leader (LeaseHolder.Keep). By then any arbiter on
 // either node has been without a leader lease for long enough to detect a stall, so it restarts its
-// timers when it regains the lease.
+// timers when it regains the lease. lease is the Raft leader lease, not the lease of a failover
+// group.
 func Leaderless(lease time.Duration) time.Duration {
 	return (stallThreshold + lease) * 11 / 10 // with a margin of 10%
 }
@@ -74,6 +75,8 @@ func Leaderless(lease time.Duration) time.Duration {
 // detectStall checks whether this node has been stalled since the last call. A stalled node cannot
 // receive requests, so the stall does not count toward the time that other machines have been
 // silent. If all machines were stalled together, the others still need time to stop their groups.
+// To leave the stall out, it moves the start of the term and each machine's last renewal forward by
+// the length of the stall.
 func (a *Arbiter) detectStall(now time.Duration) {
 	if gap := now - a.lastCallAt; gap > stallThreshold {
 		a.termBeganAt += gap
@@ -86,7 +89,8 @@ func (a *Arbiter) detectStall(now time.Duration) {
 }
 
 // Ask answers a machine's lease request. After Ask returns and before the answer is sent, the
-// caller must verify that it still holds the leader lease.
+// caller must verify that it still holds the leader lease. An empty answer means that the lease was
+// not renewed.
 func (a *Arbiter) Ask(state *cluster.State, node uint64, now time.Duration, report Report) Answer {
 	a.detectStall(now)
 
@@ -193,7 +197,8 @@ func (a *Arbiter) orderFor(group *cluster.FailoverGroup) Order {
 
 // Confirm handles an administrator's statement that a group is no longer running on its holder, and
 // reports whether the statement is plausible. If it is, the holder may no longer run the group,
-// even if the holder comes back in the meantime.
+// even if the holder comes back in the meantime. epoch is the assignment of the group that the
+// statement is about (cluster.FailoverGroup.Epoch).
 func (a *Arbiter) Confirm(state *cluster.State, name string, epoch uint64, now time.Duration) bool {
 	a.detectStall(now)
 	group := state.FailoverGroup(name)
@@ -210,7 +215,8 @@ func (a *Arbiter) Confirm(state *cluster.State, name string, epoch uint64, now t
 	return true
 }
 
-// Plan returns the commands to propose now. wall is the wall-clock time.
+// Plan returns the commands to propose now. It also issues the orders to fence silent holders,
+// which go out with later answers. wall is the wall-clock time.
 func (a *Arbiter) Plan(state *cluster.State, now time.Duration, wall time.Time) []cluster.Command {
 	a.detectStall(now)
 	seen := a.Observe(state, now, wall)
@@ -224,7 +230,7 @@ func (a *Arbiter) Plan(state *cluster.State, now time.Duration, wall time.Time) 
 
 		if ended := plan.Command.GroupEnded; ended != nil {
 			// One of two nodes may have kept its groups while this arbiter was stalled (see
-			// Leaderless), so the time until they expire counts from the end of the stall.
+			// LeaseHolder.Keep), so the time until they expire counts from the stall's end.
 			expiry, _ := state.Expiry(state.FailoverGroup(ended.Name))
 			stalledRecently := now-a.stallEndedAt <= expiry
 			mayStillRun := len(state.Nodes) == 2 && stalledRecently
@@ -265,6 +271,8 @@ func (a *Arbiter) acknowledgments(state *cluster.State) []cluster.Command {
 		group := &state.Failover[i]
 		report, reported := a.Report(group.Holder, group.Spec.Name, group.Epoch)
 
+		// Found means that the group ran on the holder without a lease. The cluster relies on the
+		// lease only once the holder reports that it manages the current list of resources.
 		managesCurrentList := reported && report.List == group.ListRevision && !report.Unmanaged
 		if group.Found && managesCurrentList {
 			commands = append(commands, cluster.Command{AssignGroup: &cluster.AssignGroup{
@@ -276,7 +284,8 @@ func (a *Arbiter) acknowledgments(state *cluster.State) []cluster.Command {
 			}})
 		}
 
-		// The first mark is the lowest.
+		// Each outdated copy has a sequence number, its mark, and CaughtUp covers all marks up to
+		// its value. The first mark is the lowest, so it shows whether any copy is covered.
 		clearsMark := report.CaughtUp > 0 && len(group.Behind) > 0 && group.Behind[0].Mark <= report.CaughtUp
 		if clearsMark {
 			copies := &cluster.SetCopies{Name: group.Spec.Name, Epoch: group.Epoch, CaughtUp: report.CaughtUp}
@@ -345,7 +354,8 @@ func (n *nodeState) observe(now time.Duration, wall time.Time) cluster.Runner {
 	}
 
 	for _, group := range n.report.Groups {
-		// A hang may get the machine reset, so it counts only once its dependents are known.
+		// A hang may get the machine reset, so it counts only once the volumes and groups that
+		// depend on the machine are known.
 		if group.Hangs && n.dependentsKnown {
 			runner.HungEpochs = append(runner.HungEpochs, group.Epoch)
 			runner.NeededBy = n.dependents
@@ -377,7 +387,8 @@ func (a *Arbiter) DRBD(node uint64, resource string) (api.DRBDStatus, bool) {
 	return api.DRBDStatus{}, false
 }
 
-// Report returns a node's last report on a group, if it has reported on that epoch.
+// Report returns what a node's last lease request said about the named group. It returns false
+// unless that request mentioned the given epoch, which identifies one assignment of the group.
 func (a *Arbiter) Report(node uint64, name string, epoch uint64) (GroupReport, bool) {
 	if machine := a.nodes[node]; machine != nil {
 		for _, report := range machine.report.Groups {

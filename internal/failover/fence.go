@@ -59,7 +59,10 @@ func (f *fencing) hasOrder() bool {
 	return f.orderID != ""
 }
 
-// fence orders the fencing of an unresponsive machine that holds a group.
+// fence orders the fencing of an unresponsive machine that holds a group. It gives the order to one
+// of the other machines, and passes it on to the next if that machine fails or takes too long.
+// lease is cluster.State.BaseLease: a machine gets the order only if it has renewed within half of
+// that time.
 func (a *Arbiter) fence(node uint64, now, lease time.Duration) {
 	attempt := a.fencing[node]
 	if attempt == nil {
@@ -151,8 +154,9 @@ func (a *Arbiter) devices(state *cluster.State, executor uint64) []Fence {
 	return devices
 }
 
-// mustStayOff reports whether target, if powered off, must not be powered on yet. It would be
-// fenced again while it boots, until it holds no unshared group and, in a pair, is recorded as off.
+// mustStayOff reports whether target, if powered off, must not be powered on yet, because it would
+// be fenced again while it boots. That is so while target holds a group without shared storage and,
+// in a pair, until the arbiter has recorded target as off.
 func (a *Arbiter) mustStayOff(state *cluster.State, target uint64) bool {
 	holdsUnsharedGroup := slices.ContainsFunc(state.Failover, func(group cluster.FailoverGroup) bool {
 		return group.Holder == target && !group.Shared
@@ -166,7 +170,8 @@ func (a *Arbiter) mustStayOff(state *cluster.State, target uint64) bool {
 }
 
 // FenceProblem explains why no other node has been able to use a node's fencing device. It returns
-// "" if at least one node can use the device.
+// "" if at least one node can use the device, or if none has reported on it. If the node kept
+// running after it was fenced, that problem overrides all reports.
 func (a *Arbiter) FenceProblem(node uint64) string {
 	if machine := a.nodes[node]; machine != nil && machine.survivedFencing {
 		return machine.report.Problem

@@ -79,7 +79,8 @@ func (t *LeaseHolder) HandleAnswer(asked time.Duration, answer Answer) {
 }
 
 // handleOrder applies the order for one group, and extends the group's lease unless its run is
-// over.
+// over. asked is when the request was sent, and lease is the duration that the answer grants from
+// then.
 func (t *LeaseHolder) handleOrder(order Order, asked, lease time.Duration) {
 	group := t.find(order.Spec.Name)
 	switch {
@@ -117,9 +118,10 @@ func (t *LeaseHolder) handleOrder(order Order, asked, lease time.Duration) {
 	}
 }
 
-// Keep extends the leases that were still valid at the given time. It is used by a node of a pair
-// that has lost contact with its peer. This is safe because the peer starts nothing until it has
-// fenced this node.
+// Keep renews the groups' leases for the duration lease, counted from the time asked, without an
+// answer from the cluster. It skips the groups that were already due to stop at that time. It is
+// used by a node of a pair that has lost contact with its peer. This is safe because the peer
+// starts nothing until it has fenced this node.
 func (t *LeaseHolder) Keep(asked, lease time.Duration) {
 	for _, r := range t.runs {
 		if asked < r.StopAt && !r.Order.Over {
@@ -128,8 +130,9 @@ func (t *LeaseHolder) Keep(asked, lease time.Duration) {
 	}
 }
 
-// extend renews the lease from the time of a request. The last third of the lease is reserved for
-// stopping the group.
+// extend renews the lease from asked, the time at which a request was sent. The group gets lease
+// plus its own Order.Extension, and the last third of lease is reserved for stopping the group. An
+// earlier renewal is never shortened.
 func (r *run) extend(asked, lease time.Duration) {
 	start := asked + r.Order.Extension
 	r.Until = max(r.Until, start+lease)
@@ -155,7 +158,8 @@ func (t *LeaseHolder) findInEpoch(name string, epoch uint64) *run {
 	return nil
 }
 
-// shouldRun reports whether a group should be running.
+// shouldRun reports whether a group should be running. The result is always true for an unmanaged
+// group, which must not be stopped even if its lease has expired.
 func (t *LeaseHolder) shouldRun(r *run, now time.Duration) bool {
 	if r.unmanaged() {
 		return true
@@ -172,7 +176,8 @@ func (t *LeaseHolder) lacksWatchdog(order *Order) bool {
 	return t.Reset == 0 || t.Reset > order.Reset
 }
 
-// Next returns the actions to perform now.
+// Next returns the actions to perform now. It counts them as begun and does not return them again,
+// so the caller must perform them all and record their results.
 func (t *LeaseHolder) Next(now time.Duration) []Action {
 	var actions []Action
 	for _, group := range t.runs {
@@ -245,7 +250,9 @@ func (t *LeaseHolder) MayFeed(now time.Duration) bool { return t.timeLeft(now) >
 // forever is the end of a lease that does not expire.
 const forever = time.Duration(math.MaxInt64)
 
-// timeLeft returns the time until the first lease that the watchdog enforces expires.
+// timeLeft returns the time until the first lease that the watchdog enforces expires. The watchdog
+// does not enforce the leases of unmanaged groups or of groups with shared storage. If it enforces
+// none, the result is forever.
 func (t *LeaseHolder) timeLeft(now time.Duration) time.Duration {
 	left := forever
 	for _, r := range t.runs {
@@ -257,14 +264,14 @@ func (t *LeaseHolder) timeLeft(now time.Duration) time.Duration {
 	return left
 }
 
-// Respite returns how much longer than Reset the watchdog may wait after a feed at the given time.
-// It lets a machine survive a stall that is longer than Reset but within a group's hold time. The
-// machine is still reset no later than Reset after a lease expires.
+// Respite returns how much longer than its timeout the watchdog may wait after a feed at the given
+// time. It lets a machine survive a stall that is longer than that timeout but within a group's
+// hold time. The machine is still reset no later than one timeout after a lease expires.
 func (t *LeaseHolder) Respite(now time.Duration) time.Duration {
 	var wanted time.Duration
 	for _, r := range t.runs {
 		if !r.Ended {
-			// Reset and the respite together should outlast the group's hold time, which is
+			// The timeout and the respite together should outlast the group's hold time, which is
 			// Extension+MinHoldTime, by another MinHoldTime.
 			wanted = max(wanted, r.Order.Extension+2*config.MinHoldTime-t.Reset)
 		}
@@ -272,7 +279,8 @@ func (t *LeaseHolder) Respite(now time.Duration) time.Duration {
 	return max(0, min(wanted, t.timeLeft(now)))
 }
 
-// Until returns when a group's lease expires, or 0 if it has none.
+// Until returns when a group's lease expires, or 0 if it has none. The lease of an unmanaged group
+// never expires.
 func (t *LeaseHolder) Until(name string, epoch uint64) time.Duration {
 	r := t.findInEpoch(name, epoch)
 	switch {
@@ -285,7 +293,9 @@ func (t *LeaseHolder) Until(name string, epoch uint64) time.Duration {
 	}
 }
 
-// Behind returns Order.Behind for a group, or 0 if the group is not held in that epoch.
+// Behind returns the sequence number of the cluster's newest record of an outdated copy of a
+// group's data (Order.Behind). It returns 0 if no copy is outdated, or if the group is not held in
+// that epoch.
 func (t *LeaseHolder) Behind(name string, epoch uint64) uint64 {
 	if r := t.findInEpoch(name, epoch); r != nil {
 		return r.Order.Behind
@@ -318,7 +328,8 @@ func (t *LeaseHolder) Idle() bool {
 	return !slices.ContainsFunc(t.runs, func(r *run) bool { return !r.Ended && !r.unmanaged() })
 }
 
-// StopAll stops all managed groups because the machine is shutting down.
+// StopAll marks all managed groups to be stopped, because the machine is shutting down. Next
+// returns the resulting actions.
 func (t *LeaseHolder) StopAll() {
 	for _, r := range t.runs {
 		if !r.unmanaged() {

@@ -83,7 +83,8 @@ const (
 	Ended    State = "ended" // fully stopped, and will not run again in this epoch
 )
 
-// Answer grants a machine a lease on its groups. The lease starts at the time of the request.
+// Answer grants a machine a lease on its groups. The lease starts at the time of the request. For
+// is its duration, and is 0 if no lease is granted.
 type Answer struct {
 	For    time.Duration `json:"for_ns"`
 	Groups []Order       `json:"groups,omitempty"`
@@ -109,13 +110,15 @@ type Other struct {
 	// Held means that another machine holds the group, was its last holder, or is about to become
 	// its holder. None of the group's resources may then run here.
 	Held bool `json:"held,omitempty"`
-	// Unproven is cluster.FailoverGroup.Unproven.
+	// Unproven means that the cluster has never run the group, and so does not know which DRBD copy
+	// of its data is the latest.
 	Unproven bool `json:"unproven,omitempty"`
 	// Unmanaged means that the machine only probes the group.
 	Unmanaged bool `json:"unmanaged,omitempty"`
 }
 
-// Order is the instruction for a group that a machine holds.
+// Order is the instruction for a group that a machine holds. Its Epoch identifies this assignment
+// of the group, and is unrelated to the epoch of a volume.
 type Order struct {
 	Spec  config.GroupSpec `json:"spec"`
 	Epoch uint64           `json:"epoch"`
@@ -130,7 +133,8 @@ type Order struct {
 	// Behind is the newest mark that the cluster assigned when a copy of the group's data became
 	// outdated (see cluster.FailoverGroup), or 0 if no copy is outdated.
 	Behind uint64 `json:"behind,omitempty"`
-	// See cluster.FailoverGroup.Retries.
+	// Retries is the number of times that an administrator has cleared the group's failures. When
+	// it rises, the machine resets its count of the group's restarts.
 	Retries uint64 `json:"retries,omitempty"`
 	// Stop means that the group must be stopped. Its lease is still renewed while it stops.
 	Stop bool `json:"stop,omitempty"`

@@ -37,9 +37,10 @@ type alerts struct {
 	ctx       context.Context // canceled when the node stops
 }
 
-// watch sends notifications, records an event whenever an alert is raised or cleared, and
-// rebuilds damaged replicas, until the node stops. It runs on every node but acts only on the
-// cluster leader, so that each event is recorded once. Only notifications also work without one.
+// watch sends notifications, records an event whenever an alert is raised or cleared, and rebuilds
+// damaged replicas, until the node stops. It runs on every node but acts only on the cluster
+// leader, so that each event is recorded once. While the cluster has no leader, data nodes still
+// send notifications.
 func (a *alerts) watch() {
 	var last []cluster.AlertKey // alerts at the previous check
 	for a.ctx.Err() == nil {

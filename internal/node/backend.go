@@ -146,7 +146,8 @@ func (n *Node) command(ctx context.Context, cmd cluster.Command) (cluster.Result
 	return n.Do(ctx, caller.Name, cmd)
 }
 
-// leaderOf implements peerapi.OpLeader.
+// leaderOf implements peerapi.OpLeader. It waits for a change of the leader for nodeport.LeaderHold
+// at most, and then returns the current leader.
 func (n *Node) leaderOf(ctx context.Context, name string, options peerapi.LeaderOptions) (peerapi.LeaderResult, error) {
 	vol, err := n.cluster.Volume(name)
 	if err != nil {
@@ -163,7 +164,8 @@ func (n *Node) leaderOf(ctx context.Context, name string, options peerapi.Leader
 	return server.AwaitLeader(limited, options)
 }
 
-// events implements api.OpEvents.
+// events implements api.OpEvents. It returns the events whose sequence numbers are above
+// options.After. With options.Wait, it waits until there is one.
 func (n *Node) events(ctx context.Context, options api.EventOptions) ([]event.Event, error) {
 	for {
 		changed := n.cluster.Changes.Next()
@@ -205,7 +207,10 @@ func (n *Node) Do(ctx context.Context, requester string, cmd cluster.Command) (c
 }
 
 // doUnlessLocked executes a command unless a locked snapshot forbids it. That depends on whether
-// the requester is outside the nodes, and on the time that a majority of the nodes has reached.
+// the requester is outside the nodes, and on the time that a majority of the nodes has reached. The
+// first attempt treats every lock as in effect. Only if a lock refuses it is the command repeated
+// with the agreed time. A refusal by the state machine is returned in the result, and not as an
+// error.
 func (n *Node) doUnlessLocked(ctx context.Context, requester string, cmd cluster.Command) (cluster.Result, error) {
 	// A time from the requester is not trusted. At the zero time, every lock is in effect.
 	cmd.Agreed = time.Time{}

@@ -28,7 +28,8 @@ import (
 // A node stores replicas in its data directory and on any number of named disks. The node cannot
 // run without its data directory, but a named disk that fails takes only its own replicas. The disk
 // then stays out of use until the node restarts, because after a failed sync, a later sync may
-// succeed although the data is lost.
+// succeed although the data is lost. In a pair, the failure of those replicas stops the node too;
+// see replicas.isFatal.
 
 // errDiskUnusable is wrapped by the error of a replica whose disk has failed or is not configured.
 var errDiskUnusable = errors.New("its disk cannot be used")
@@ -260,7 +261,8 @@ func (ds *disks) fail(disk *dataDisk, cause error) {
 	ds.onFailure(disk)
 }
 
-// stop stops a replica if the disk has failed. The replica is closed without a checkpoint.
+// stop stops a replica on this disk if the disk has failed, and does nothing otherwise. The replica
+// is closed without a checkpoint.
 func (d *dataDisk) stop(member group) {
 	if err := d.failed(); err != nil {
 		member.Raft().Fail(fmt.Errorf("%w: %w", errDiskUnusable, err))

@@ -17,8 +17,8 @@ import (
 )
 
 // makeSpaceToStart discards unfinished restores. If the disk is full, it makes enough space for the
-// node to start: it removes the ballast, partially received copies, and files already due for
-// deletion. It must run before the node writes anything.
+// node to start: it removes the ballast, spare log segments, partially received copies, and files
+// already due for deletion. It must run before the node writes anything.
 func (d *dataDisk) makeSpaceToStart() error {
 	full, err := d.space.PrepareStart()
 	if err != nil {

@@ -54,7 +54,7 @@ func (n *Node) fault(kind api.FaultKind, detail string) api.Fault {
 }
 
 // dataLossFaults returns the faults of a replica that is missing data, or that has data the other
-// replicas are missing.
+// replicas are missing. If several conditions hold, only the first in the order below is reported.
 func (n *Node) dataLossFaults(status *core.Status) []api.Fault {
 	switch {
 	case status.Ahead:
@@ -93,9 +93,9 @@ func (n *Node) linkFaults(state *cluster.State) []api.Fault {
 	return all
 }
 
-// diskFaults reports a fault if this node's disk is full, slow or hung. It counts as hung if a
-// replica has made no progress for core.DefaultDiskTimeout, the time after which a leader
-// transfers leadership.
+// diskFaults reports at most one fault for this node's disks: a full disk comes first, then a hung
+// one, then a slow one. A disk counts as hung if a replica has made no progress for
+// core.DefaultDiskTimeout, the time after which a leader transfers leadership.
 func (n *Node) diskFaults() []api.Fault {
 	for _, disk := range n.disks.all {
 		if disk.space.Refuses() {

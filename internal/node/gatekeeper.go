@@ -30,7 +30,8 @@ type gatekeeper struct {
 	clock     clock.Clock
 }
 
-// standing reports whether a peer's certificate is recorded, refused or still unknown.
+// standing reports whether a peer's certificate is recorded, refused or still unknown. A node that
+// the cluster state does not know yet is judged by what other nodes have reported about it.
 func (g *gatekeeper) standing(peer identity.Peer) cluster.Standing {
 	// Nodes keep their connections past the expiry, so that a step of a clock stops no volume.
 	isNode := peer.Kind == identity.KindNode

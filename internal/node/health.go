@@ -37,7 +37,7 @@ func (n *Node) serveHealth() error {
 
 // checkReady returns an error unless the node with the given status counts toward every majority
 // that it belongs to. An orchestrator may then stop another node. The errors have no details,
-// because the caller is not authenticated.
+// because the caller is not authenticated. statusOf fetches the local status of another node.
 func checkReady(
 	ctx context.Context, local api.Status, statusOf func(ctx context.Context, node string) api.Status,
 ) error {

@@ -155,7 +155,8 @@ func (h *housekeeper) do(ctx context.Context, requester string, cmd cluster.Comm
 }
 
 // doOnAnyPeer executes a command on any other reachable node. It is needed when this node's address
-// has changed: no peer can reach this node, so it cannot learn which node is the leader.
+// has changed: no peer can reach this node, so it cannot learn which node is the leader. It reports
+// whether a node has taken the command.
 func (h *housekeeper) doOnAnyPeer(ctx context.Context, cmd cluster.Command) bool {
 	state := h.cluster.State()
 	for i := range state.Nodes {
@@ -221,8 +222,9 @@ func (h *housekeeper) renewalDue() bool {
 	return old || !identity.BindsKey(h.creds.Self().Serial)
 }
 
-// renewIfDue renews the certificate at most once in a period. A failure does not hold up the
-// node's report, on which an upgrade or a new address depends.
+// renewIfDue renews this node's certificate if that is due, with at most one attempt in each
+// housekeepingInterval. A failure is only logged, so that it does not hold up the node's report, on
+// which an upgrade or a new address depends.
 func (h *housekeeper) renewIfDue(ctx context.Context) {
 	if !h.renewalDue() || time.Now().Before(h.nextRenewal) {
 		return

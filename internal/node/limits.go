@@ -34,7 +34,8 @@ func (n *Node) maxConns() int {
 }
 
 // connsFor returns the connection limit for the given amount of memory, in bytes, and number of
-// file descriptors.
+// file descriptors. The limit by memory is kept between minDefaultConns and maxDefaultConns, but
+// the result never exceeds descriptors.
 func connsFor(memory, descriptors uint64) int {
 	byMemory := max(memory/connsShare/connBytes, minDefaultConns)
 	return int(min(byMemory, maxDefaultConns, descriptors))

@@ -45,7 +45,7 @@ func (p *raftPeers) standing(peer identity.Peer) cluster.Standing {
 	case peer.Key.Fits(contact.Serial):
 		return cluster.StandingRecorded
 	default:
-		// The report may be what is wrong, so set asks the other nodes again.
+		// The report may be what is wrong, so the other nodes are asked again.
 		p.reportContradicted.Store(true)
 		return cluster.StandingRefused
 	}

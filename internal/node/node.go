@@ -301,6 +301,7 @@ var errRestart = errors.New("the node is restarting")
 
 // continueAlone records the decision that this node will continue without any other node, and
 // restarts the node when ctx is done. whole lists the volumes that have every acknowledged write.
+// ctx is that of the API request, so the restart waits until the request has ended.
 func (n *Node) continueAlone(ctx context.Context, requester string, volumes, whole []uint32) error {
 	if err := n.cluster.ContinueAlone(requester, n.platform.Now(), volumes, whole); err != nil {
 		return err
@@ -655,7 +656,8 @@ func listenPeers(ctx context.Context, addr string) (net.Listener, error) {
 	return listener, nil
 }
 
-// fail reports an error that stops the node.
+// fail reports an error that stops the node. It never blocks, and does nothing if err is nil, so
+// that it can be given the result of any server that has ended.
 func (n *Node) fail(err error) {
 	if err == nil {
 		return
@@ -748,8 +750,8 @@ func (n *Node) close() error {
 	return errors.Join(errs...)
 }
 
-// closeTimeout is how long a stopping node waits for its disk. Acknowledged data is also on the
-// disks of other nodes.
+// closeTimeout is how long a stopping node waits for its disk. After that, it leaves its files as
+// a power failure would.
 const closeTimeout = 30 * time.Second
 
 // closeGroups closes this node's members of the volumes and of the cluster's Raft group.

@@ -26,7 +26,8 @@ func (p *optionalPort) problem() string {
 
 // serveOptional calls serve in the background, as soon as it can listen on the address. key is the
 // address's key in the node's configuration file. A conflict on a default address raises no alert,
-// because it is expected when several nodes share a machine.
+// because it is expected when several nodes share a machine. Until the address can be bound, port
+// holds the reason.
 func (n *Node) serveOptional(port *optionalPort, key, address string, isDefault bool, serve func(net.Listener) error) {
 	setting := "`" + key + "` in the node's configuration file"
 	listener, err := platform.Listen(n.ctx, "tcp", address)

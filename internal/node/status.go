@@ -286,8 +286,10 @@ func (n *Node) describeMember(
 	}
 }
 
-// describeEncryption says for each replica whether its disk is encrypted. Only the node that has
-// mounted a group's storage can tell, so the cluster state knows nothing about that.
+// describeEncryption says for each replica whether its disk is encrypted. For the nodes' own disks,
+// the cluster state has the answer. For a failover group's storage, only the node that has mounted
+// it can tell, so this node also reports if the volume requires encryption and that storage lacks
+// it.
 func (n *Node) describeEncryption(status *api.VolumeStatus, state *cluster.State, vol *cluster.Volume) {
 	for i := range status.Replicas {
 		replica := &status.Replicas[i]
@@ -317,7 +319,7 @@ func (n *Node) markCorrupt(status *api.VolumeStatus, vol *cluster.Volume) {
 	if fault := status.FaultAt(api.FaultDamaged, n.id.Name); fault != nil {
 		fault.Corrupt = true
 		fault.Rebuilt = vol.RecentRebuild(n.id.Node, n.platform.Now())
-		fault.Moving = len(vol.Former) > 0 // a former member has yet to leave the Raft group
+		fault.Moving = len(vol.Former) > 0 // a change of the members has not finished
 	}
 }
 

@@ -74,7 +74,8 @@ func (v *Volume) apply(index uint64, entry []byte) (reply []byte, err error) {
 	return reply, nil
 }
 
-// applyDecoded executes an entry and publishes its changes, within base.Update.
+// applyDecoded executes an entry and publishes its changes, within base.Update. encoded is the same
+// entry as the log has it.
 func (v *Volume) applyDecoded(index uint64, entry *Entry, encoded []byte) (reply []byte, err error) {
 	tx := &v.tx
 	tx.begin(v, index, entry, encoded)
@@ -130,7 +131,7 @@ func (v *Volume) advanceTo(index uint64) error {
 	return nil
 }
 
-// run executes an entry by its kind.
+// run executes an entry by its kind. It returns the reply and the error of Apply.
 func (tx *Tx) run(entry *Entry) ([]byte, error) {
 	switch entry.Kind {
 	case EntryCall:
@@ -181,7 +182,8 @@ func (tx *Tx) call(entry *Entry) []byte {
 	tx.Grace.caller = req.Client.Addr()
 	reply := xdr.NewEncoder(make([]byte, 0, 512))
 
-	// The entry does not say whether a rate limit applies, and counting takes only a few additions.
+	// The costs are always counted, because the entry does not say whether a rate limit applies,
+	// and counting takes only a few additions.
 	req.Metered = true
 	req.Costs = tx.costs[:0]
 	tx.v.execute(tx, &req, reply)
@@ -293,7 +295,8 @@ func (tx *Tx) publish() error {
 	return nil
 }
 
-// Outcome decodes the reply that Apply returns for an EntryDataset or an EntryReceive.
+// Outcome decodes the reply that Apply returns for an EntryDataset, EntryReceive, EntryWork or
+// EntryAudit. It returns nil if the entry has succeeded, and a *cause.Error if it was refused.
 func Outcome(reply []byte) error {
 	// schema.Reply encodes success as a zero byte, and a refusal as another byte followed by JSON.
 	if len(reply) == 1 && reply[0] == 0 {

@@ -17,14 +17,16 @@ import (
 	"holdfast/internal/wire/xdr"
 )
 
-// Refuses reports whether the audit log of an export records a result as a refusal.
+// Refuses reports whether an operation that ended with status belongs in the audit log of an export
+// as a refusal. It does if the status denies permission and the export is audited.
 func (tx *Tx) Refuses(export uint32, status nfsstatus.Status) bool {
 	denied := status == nfsstatus.ErrAccess || status == nfsstatus.ErrPerm || status == nfsstatus.ErrROFS
 	return denied && tx.meta.Audits(export, exportfs.AuditChanges)
 }
 
-// NoteRefusal records a refusal for which Refuses is true. name, unless it is empty, is the entry
-// of the given directory that the operation concerns.
+// NoteRefusal adds an audit record for the operation op, which was refused with a status for which
+// Refuses is true. If name is empty, the operation concerns the file of handle. Otherwise handle is
+// a directory, and the operation concerns that name in it.
 func (tx *Tx) NoteRefusal(op string, status nfsstatus.Status, handle schema.Handle, name []byte) {
 	record := schema.AuditRecord{Op: op, Status: status, Ino: handle.Ino}
 	if len(name) > 0 {
@@ -36,7 +38,8 @@ func (tx *Tx) NoteRefusal(op string, status nfsstatus.Status, handle schema.Hand
 	tx.meta.Note(handle.Export, &record)
 }
 
-// NoteOpen records that a client has opened a file, if the export's audit log has opens.
+// NoteOpen records that a client has opened a file, if the export's audit level includes opens.
+// writes says whether the file was opened for writing.
 func (tx *Tx) NoteOpen(handle schema.Handle, writes bool) {
 	tx.noteOpen(handle, writes, false /* implied */)
 }
@@ -152,8 +155,9 @@ func (tx *Tx) noteLevels(before []schema.Export) {
 	}
 }
 
-// AuditPayload returns the payload of an EntryAudit. event is the last of the cluster's events that
-// the audit log covers with these records.
+// AuditPayload returns the payload of an EntryAudit. The audit log also has records for the
+// cluster's events, and event is the number of the last event that it covers once records are
+// added.
 func AuditPayload(event uint64, records []schema.AuditRecord) []byte {
 	b := schema.AppendNumbers(nil, event)
 	for i := range records {
@@ -185,8 +189,9 @@ func (v *Volume) AuditPosition() (seq, event uint64) {
 	return state.Audited, state.AuditedEvent
 }
 
-// AuditTrail visits a batch of the records that this replica has applied and not yet dropped; see
-// locate.Finder.Trail.
+// AuditTrail visits a batch of the audit records that this replica has applied and not yet dropped,
+// from among those with a number above after. The search for their paths goes on for as long as
+// search returns true; see locate.Finder.Trail.
 func (v *Volume) AuditTrail(
 	finder *locate.Finder, after uint64, search func() bool, visit func(*locate.Audited),
 ) error {

@@ -159,8 +159,8 @@ func (b *Builder) putXattrs(inode *schema.Inode, xattrs map[string][]byte) error
 	return nil
 }
 
-// Inherit makes the volume the successor of a server, in its grace period. It is required if any
-// inode has a Former.
+// Inherit makes the volume the successor of a server. The volume starts in the grace period, in
+// which that server's clients reclaim their state. The call is required if any inode has a Former.
 func (b *Builder) Inherit(server *predecessor.Server) error {
 	if err := server.Check(); err != nil {
 		return err
@@ -219,7 +219,7 @@ func (b *Builder) adopt(inode *schema.Inode, data []DataRange) error {
 	var blocks content.Txn
 	blocks.Begin(b.store, content.NoPacks{}, builtIndex, 0 /* missing */)
 
-	// publish moves the records of the blocks to the batch, and adds them to its size.
+	// publish moves the records of the blocks to the batch, and counts them in b.batchBytes.
 	publish := func() error {
 		before := len(b.batch.Ops)
 		blocks.Publish(&b.batch)
@@ -280,7 +280,8 @@ func (b *Builder) Finish(cfg Config) (*Volume, error) {
 	return volume, err
 }
 
-// countUsage checks the records, and stores their totals.
+// countUsage checks that the records form a file system, and stores the usage counters and the
+// state's totals that the check has added up.
 func (b *Builder) countUsage() error {
 	// New files must not get the numbers that inherited files show to clients.
 	b.state.NextIno = max(b.state.NextIno, b.inheritedNumbers.NextIno)

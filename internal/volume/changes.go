@@ -105,7 +105,7 @@ func (c *changes) yieldGone(first schema.Ino, count uint64) error {
 	return c.yield(&Piece{Kind: PieceGone, Ino: first, Length: count})
 }
 
-// replaceAll replaces all records with the given prefixes.
+// replaceAll yields the pieces that replace all of the copy's records with the given prefixes.
 func (c *changes) replaceAll(prefixes ...byte) error {
 	for _, prefix := range prefixes {
 		lo, hi := []byte{prefix}, []byte{prefix + 1}
@@ -156,7 +156,8 @@ func (c *changes) yieldAll(since func(ino schema.Ino) uint64) error {
 		schema.PrefixCounter)
 }
 
-// yieldInode yields an inode, followed by its records that may have changed after since.
+// yieldInode yields an inode, followed by its records that may have changed after since. That is
+// the log index at which the copy has the inode, or 0 if the copy lacks it.
 func (c *changes) yieldInode(inode *schema.Inode, since uint64) error {
 	if err := c.set(schema.InodeKey(inode.Ino), schema.EncodeInode(inode)); err != nil {
 		return err
@@ -215,7 +216,8 @@ func (c *changes) xattrRecords(inode *schema.Inode, since uint64) error {
 	return c.replace(schema.PrefixXattr, inode.Ino, since)
 }
 
-// blockRecords yields the records that package content keeps for a file.
+// blockRecords yields the records that package content keeps for a file. The allocated ranges and
+// the patches are replaced in full, and the chunks only if they have changed after the index since.
 func (c *changes) blockRecords(file *schema.Inode, since uint64) error {
 	if err := c.deleteOld(content.PrefixAllocated, file.Ino, since); err != nil {
 		return err

@@ -71,8 +71,9 @@ func (v *Volume) Checkpoint(ctx context.Context) (index uint64, err error) {
 // maxSweeps is the number of packs that one checkpoint sweeps: 64 GiB of the largest.
 const maxSweeps = 1024
 
-// planSweeps returns the operations with which a checkpoint frees the unused ranges of packs. It
-// need hold off Apply for only one pack at a time, because such a range is never used again.
+// planSweeps returns the operations with which a checkpoint frees the unused ranges of packs.
+// Entries may be applied between one pack and the next. The plans stay valid, because a range that
+// has become unused is never used again.
 func (v *Volume) planSweeps() (sweeps []content.Sweep, err error) {
 	var packs []uint64
 	err = v.Blocks.ViewBlocks(func(blocks *content.Txn) { packs = blocks.Unswept(maxSweeps) })

@@ -20,7 +20,8 @@ const maxClients = 1 << 16
 // clientBytes is the length of a client's record: address 16 bytes, port u16.
 const clientBytes = 18
 
-// clientSet is the replicated set of open client connections. Its mutex is held only briefly.
+// clientSet is the replicated set of open client connections. Its mutex is held only briefly. Apply
+// reads the set without it, because nothing else changes the set meanwhile.
 type clientSet struct {
 	mu     sync.Mutex
 	order  *list.List // of client, the oldest first

@@ -72,8 +72,9 @@ func (tx *Tx) Cookies(h schema.Handle, dir *schema.Inode) Cookies {
 	return cookies
 }
 
-// Check returns an error if the listing cannot continue at cookie, because that is the
-// predecessor's. In an Inherited pseudo directory, the caller must check that itself.
+// Check returns an error if the listing cannot continue at cookie, because the predecessor gave
+// that cookie out. verifier is the cookie verifier that the client has sent. In an Inherited
+// directory of the pseudo file system, every cookie passes, and the caller must check it.
 func (c *Cookies) Check(cookie, verifier uint64) nfsstatus.Status {
 	switch {
 	case cookie == 0 || c.Verifier == 0:
@@ -153,9 +154,10 @@ func (tx *Tx) unchangedSinceSwitch(inode *schema.Inode) bool {
 	return inode.Former != "" && inode.Change <= tx.Predecessor().Index
 }
 
-// Ctime3 returns the ctime of inode for an NFSv3 client that comes from the handle h. That client
-// has no change attribute, and would keep the part of a listing that it has cached from the
-// predecessor for as long as the times are the same. Each new listing would then fail where that
+// Ctime3 returns the ctime of inode for an NFSv3 client that comes from the handle h. If the
+// client's mount dates from the predecessor, an inherited directory that has not changed since gets
+// a slightly later time. NFSv3 has no change attribute, so the client would otherwise keep the part
+// of a listing that it has cached from the predecessor. Each new listing would then fail where that
 // part ends.
 func (tx *Tx) Ctime3(h schema.Handle, inode *schema.Inode) int64 {
 	inheritedDir := h.Via != 0 && inode.Type == schema.TypeDir && tx.Predecessor() != nil

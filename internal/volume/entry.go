@@ -345,8 +345,9 @@ func (e *Entry) Encode() []byte {
 	return append(buf, after...)
 }
 
-// DecodeEntry decodes encoded into entry. entry.Payload and entry.Call.Args alias encoded. It
-// returns ErrUnknownEntry if the header has a field that only a newer release understands.
+// DecodeEntry decodes encoded into entry. Payload and Notes alias encoded, and so does Call.Args
+// unless a part of it was omitted. It returns ErrUnknownEntry if the header has a field that only a
+// newer release understands.
 func DecodeEntry(encoded []byte, entry *Entry) error {
 	if len(encoded) < entryFixedBytes {
 		return fmt.Errorf("%w: %d bytes", schema.ErrBadEntry, len(encoded))

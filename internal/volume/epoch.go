@@ -83,7 +83,8 @@ func (tx *Tx) setIdentity(versionPayload []byte, takesOver bool) error {
 		return nil
 	}
 
-	// raiseVersion keeps an existing secret, so it is replaced here. It follows the version.
+	// raiseVersion keeps an existing secret, so it is replaced here. In the payload, the secret
+	// follows the four bytes of the version.
 	secret := versionPayload[4:]
 	return tx.meta.SetSecret(secret)
 }
@@ -162,7 +163,8 @@ func (v *Volume) persistEpoch() error {
 // such a client had appended to a file, it would continue writing beyond the file's end and leave a
 // hole. The affected files are unknown, so the handles of all regular files are made stale. Other
 // handles stay valid, so that mounts and working directories keep working, but clients see those
-// inodes as changed.
+// inodes as changed. Their change attribute becomes index, which is the first index of the new
+// epoch.
 func (v *Volume) renewInodes(index uint64, epoch *Epoch) (err error) {
 	meta, err := v.base.Store.SnapshotMeta()
 	if err != nil {
@@ -191,7 +193,8 @@ func (v *Volume) renewInodes(index uint64, epoch *Epoch) (err error) {
 			inode.Ctime = epoch.Now
 		}
 
-		// The totals go with the inode, because any batch may be the last before a crash.
+		// Dropping old handles changes the totals in the state record. That record goes into the
+		// same batch as the inode, because any batch may be the last before a crash.
 		if inode.Former != "" {
 			writer.batch.Set(schema.KeyState, state.Encode())
 		}

@@ -109,12 +109,13 @@ func (v *Volume) capture(base resumePoint) (*Image, error) {
 // Close releases the image.
 func (s *Image) Close() error { return s.meta.Close() }
 
-// WriteTo streams the image. If w has a method Flush() error, it is called while there is nothing
-// to send.
+// WriteTo streams the image. If w has a method Flush() error, that method is called now and then
+// while there is nothing to send, to show that the sender is making progress.
 func (s *Image) WriteTo(w io.Writer) (int64, error) {
-	// This replica may have the only copy of the blocks that the receiver is about to lack. If a
-	// crash took it back before Index, and the receiver then led, a snapshot could replace its log
-	// before it had applied those entries again.
+	// The state at Index must be durable first, because this replica may have the only copy of the
+	// blocks that the receiver is about to lack. If a crash took this replica back before Index,
+	// and the receiver then led, a Raft snapshot could replace this replica's log before it had
+	// applied those entries again.
 	if err := s.v.base.Store.FlushMeta(context.Background()); err != nil {
 		return 0, fmt.Errorf("volume %s: send full copy: %w", s.v.base.Name, err)
 	}

@@ -78,7 +78,8 @@ func (in *installer) run(stream io.Reader) error {
 	return in.finish()
 }
 
-// hasHeader reports whether the image's header has arrived. It sets the index, and never to 0.
+// hasHeader reports whether the image's header has arrived. The header sets in.index, and never to
+// 0.
 func (in *installer) hasHeader() bool { return in.index != 0 }
 
 // suspend keeps what has arrived of a broken stream, so that the next image can leave it out. It
@@ -128,7 +129,8 @@ func (in *installer) put(key, value []byte) error {
 	return nil
 }
 
-// putPiece checks a piece and adds it to the pending changes. It retains key.
+// putPiece checks a piece and adds it to the pending changes. It retains key. For a PieceDelete,
+// key and value are the start and the end of a range of keys.
 func (in *installer) putPiece(kind PieceKind, key, value []byte) error {
 	switch {
 	case kind == imageAlive:
@@ -245,7 +247,9 @@ func (in *installer) advance(ino schema.Ino) error {
 	return nil
 }
 
-// beginInode prepares for the records of an inode.
+// beginInode ends the previous inode, and prepares for the records of ino. record is the encoded
+// inode from the image, which the caller stores. If the replica has an earlier state of the inode,
+// beginInode drops what the following pieces would not replace.
 func (in *installer) beginInode(ino schema.Ino, record []byte) error {
 	inode, err := schema.DecodeInode(ino, record)
 	if err != nil {
@@ -357,7 +361,8 @@ func (in *installer) commit() error {
 	return in.store.FlushMeta(context.Background())
 }
 
-// invalidate durably marks the state as incomplete and drops the in-memory state.
+// invalidate durably marks the state as incomplete and drops the in-memory state. It stores point,
+// from which another image can continue if this one is interrupted.
 func (v *Volume) invalidate(point resumePoint) (err error) {
 	v.base.BetweenEntries(func() {
 		v.Blocks.ForgetReceived()

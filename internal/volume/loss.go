@@ -37,8 +37,8 @@ func (v *Volume) Losses() uint32 {
 }
 
 // ChangeAttr returns the change attribute that clients see for inode. The indexes of lost entries
-// are used again, so each EntryLoss moves all change attributes beyond those that they have
-// produced.
+// are used again, so each EntryLoss moves all change attributes beyond those that the lost entries
+// may have produced. After a switch, the result also exceeds the predecessor's change attributes.
 func (tx *Tx) ChangeAttr(inode *schema.Inode) uint64 {
 	lossOffset := uint64(tx.meta.State.Losses) << epochBits
 	return inode.Change + lossOffset + tx.meta.Switch.Predecessor.ChangeBase()

@@ -29,8 +29,8 @@ func (v *Volume) Inherited() uint64 {
 	return state.Inherited
 }
 
-// Translate returns the volume's own handle for one of its predecessor, or nil if it has not
-// recorded that one. The result opens nothing that the rules of its export do not permit.
+// Translate returns the volume's own handle for old, a handle of its predecessor, or nil if the
+// volume has no record of old. The result gives no access beyond the rules of its export.
 func (v *Volume) Translate(old []byte) (own []byte, err error) {
 	err = v.readYielding(0 /* now */, func(tx *Tx) {
 		own = nil // An interrupted attempt may have set it.
@@ -47,7 +47,8 @@ func (v *Volume) Translate(old []byte) (own []byte, err error) {
 }
 
 // AppendHandle appends the handle that the client must be given for h. A client takes a file with
-// another handle for another file, so that is the old one for as long as it is valid.
+// another handle for another file, so a mount that dates from the predecessor gets the
+// predecessor's handle for as long as that is valid.
 func (tx *Tx) AppendHandle(b []byte, h schema.Handle) []byte {
 	// Only a mount that dates from the predecessor has a Via.
 	if h.Via != 0 {
@@ -83,7 +84,8 @@ func (tx *Tx) HandleIn(export uint32, from schema.Handle, inode *schema.Inode) s
 	}
 }
 
-// setPredecessor applies a SetPredecessor.
+// setPredecessor applies a SetPredecessor. It records the old server, and starts the grace period
+// if command.Switch is set, or else the stage of copying.
 func (tx *Tx) setPredecessor(command *dataset.SetPredecessor) *cause.Error {
 	if err := command.Server.Check(); err != nil {
 		return schema.Refuse(cause.Invalid, "%v", err)
@@ -144,7 +146,9 @@ func (tx *Tx) holdsFiles() bool {
 	return tx.meta.State.Inodes > uint64(len(dirs))
 }
 
-// setStage applies a SetStage.
+// setStage applies a SetStage, which ends the grace period (Switched), gives the clients back to
+// the old server (Withdrawn), or makes the old handles stale (Retired). Repeating the current stage
+// has no effect, and any other stage is refused.
 func (tx *Tx) setStage(stage predecessor.Stage) *cause.Error {
 	former := tx.Predecessor()
 	name := tx.v.base.Name
@@ -196,7 +200,8 @@ func (tx *Tx) setStage(stage predecessor.Stage) *cause.Error {
 		name, former.Stage, stage)
 }
 
-// endSwitch adapts a switch to a new epoch, in which nothing can be reclaimed.
+// endSwitch adapts a switch to a new epoch, in which nothing can be reclaimed. takesOver is
+// Epoch.TakeOver.
 func (tx *Tx) endSwitch(takesOver bool) {
 	former := tx.Predecessor()
 	if former == nil || former.Index == 0 || former.In(predecessor.Withdrawn) {
@@ -210,8 +215,8 @@ func (tx *Tx) endSwitch(takesOver bool) {
 		return
 	}
 
-	// All earlier handles are stale. An earlier retirement is repeated, because a backup may be
-	// older than its job.
+	// All earlier handles are stale. An earlier retirement is repeated, because a backup may date
+	// from before the job had dropped all old handles.
 	tx.meta.Switch.Retire()
 }
 
@@ -225,12 +230,14 @@ type Grace struct {
 // Active reports whether the volume is in its grace period.
 func (g *Grace) Active() bool { return g.tx.Switch.Predecessor.In(predecessor.Grace) }
 
-// Covers reports whether a client may have inode open without having said so yet.
+// Covers reports whether the grace period applies to inode: a client of the predecessor may have
+// the file open without having reclaimed it yet.
 func (g *Grace) Covers(inode *schema.Inode) bool {
 	return inode.Former != "" && g.Active() && !inode.Ino.IsVirtual()
 }
 
-// DefersLock reports whether a new lock on inode, or a test for one, must wait.
+// DefersLock reports whether a new lock on inode, or a test for one, must wait, because it may
+// conflict with state that is still to be reclaimed. write says whether it is a write lock.
 func (g *Grace) DefersLock(inode *schema.Inode, write bool) bool {
 	if !g.Covers(inode) {
 		return false
@@ -264,8 +271,9 @@ func (g *Grace) DefersAccess(inode *schema.Inode, client netip.Addr, write bool)
 	return g.tx.Switch.Predecessor.PendingClaim(inode.Number(), conflicts) >= 0
 }
 
-// Reclaimed records that a client has got a lock or a share reservation back. It must not be called
-// for one that the owner has reclaimed before, which would count for another owner's.
+// Reclaimed records that a client has reclaimed got, a lock or a share reservation on inode. It
+// must not be called if the same owner has reclaimed got before, because the repetition would be
+// taken for another owner's reclaim of an equal lock.
 func (g *Grace) Reclaimed(inode *schema.Inode, got predecessor.Claim) {
 	former := g.tx.Switch.Predecessor
 	i := former.PendingClaim(got.Number, func(c *predecessor.Claim) bool { return *c == got })
@@ -287,9 +295,10 @@ func (g *Grace) Reclaimed(inode *schema.Inode, got predecessor.Claim) {
 	}
 }
 
-// Released records that a client has unlocked inode from offset on, for an owner that has
-// reclaimed nothing of it. A client does not reclaim a lock that a program released while it was
-// waiting. The claim is dropped only if it cannot be another's.
+// Released records that a client has unlocked inode from offset on, for an owner that has reclaimed
+// nothing of it. A client does not reclaim a lock that a program released while it was waiting. The
+// lock's pending claim is therefore marked as reclaimed, but only if it is the client's only
+// pending lock on the file. With several, it could be that of another owner.
 func (g *Grace) Released(inode *schema.Inode, client netip.Addr, offset uint64) {
 	former := g.tx.Switch.Predecessor
 	isOwnLock := func(claim *predecessor.Claim) bool { return claim.Kind.IsLock() && claim.Client == client }

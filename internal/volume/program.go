@@ -27,7 +27,8 @@ type Program interface {
 	// ignored instead.
 	Command(tx *Tx, payload []byte) error
 	// Load rebuilds the program's in-memory state from the volume's metadata, discarding the old
-	// state. It is called before any Execute, and again after Install.
+	// state. It is called before any Execute, and again after Install, after an EntryLoss and at
+	// the start of an epoch.
 	Load(tx *Tx) error
 	// InUse reports whether the program holds ino open, so that its content must outlive its last
 	// name.
@@ -81,7 +82,8 @@ func (tx *Tx) Notes() []byte { return tx.notes }
 // SetNotes replaces Entry.Notes for the rest of the entry.
 func (tx *Tx) SetNotes(notes []byte) { tx.notes = notes }
 
-// NextIno returns the number that the next new file will get.
+// NextIno returns the lowest inode number that no earlier entry has given out. It does not count
+// the files that the current entry has created.
 func (tx *Tx) NextIno() schema.Ino { return tx.v.base.State.NextIno }
 
 // execute appends the whole reply record of req to reply.

@@ -30,7 +30,8 @@ func (v *Volume) Snapshots(path string) (all []dataset.Snapshot, err error) {
 	return v.catalog.Snapshots(path)
 }
 
-// Locks implements dataset.Catalog.Locks.
+// Locks returns, by path, the earliest and the latest time until which the snapshots of each
+// dataset are locked. Datasets without locked snapshots are left out.
 func (v *Volume) Locks() (map[string]dataset.Locks, error) { return v.catalog.Locks() }
 
 // Owners lists the users and groups that own files in a dataset; see dataset.Catalog.
@@ -38,7 +39,8 @@ func (v *Volume) Owners(path string, fn func(u schema.OwnerUsage) bool) error {
 	return v.catalog.Owners(path, fn)
 }
 
-// Frees returns the bytes that deleting snapshots would free; see dataset.Catalog.
+// Frees returns the bytes that deleting the named snapshots of the dataset at path would free at
+// least. It may stop counting once the sum reaches enough; see dataset.Catalog.
 func (v *Volume) Frees(ctx context.Context, path string, names []string, enough uint64) (bytes uint64, err error) {
 	return v.catalog.Frees(ctx, path, names, enough)
 }
@@ -56,7 +58,7 @@ func (v *Volume) Send(
 	return snapdiff.Send(ctx, &v.base, options, yield)
 }
 
-// Target reads the dataset at path by the IDs of its files.
+// Target returns a reader that finds the files of the dataset at path by their IDs.
 func (v *Volume) Target(path string) snapdiff.Target {
 	return snapdiff.Target{Base: &v.base, Path: path}
 }
@@ -73,7 +75,8 @@ func (v *Volume) Paths(ctx context.Context, inos []schema.Ino) (map[schema.Ino]s
 	return locate.Paths(ctx, &v.base, inos)
 }
 
-// Holders says what needs the given blocks; see locate.Holders.
+// Holders names the files and the exports' snapshots that need the given blocks; see
+// locate.Holders.
 func (v *Volume) Holders(ctx context.Context, blocks []content.Range) (map[schema.Ino]string, error) {
 	return locate.Holders(ctx, &v.base, blocks)
 }

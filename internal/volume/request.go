@@ -19,8 +19,8 @@ func (r *Request) Rule(export uint32) (exportfs.Rule, bool) {
 	return r.Apply(listed)
 }
 
-// Apply returns a result of Listed as it applies to the request, and false if the request lacks the
-// protection that it demands.
+// Apply returns a rule from Listed with the options for the request's security flavor. It returns
+// false if the rule refuses that flavor or the request's transport.
 func (r *Request) Apply(listed exportfs.Rule) (exportfs.Rule, bool) {
 	if rule, ok := listed.For(r.Call.Auth.Flavor); ok && !listed.Security.Refused.Has(r.Transport) {
 		return rule, true
@@ -28,9 +28,10 @@ func (r *Request) Apply(listed exportfs.Rule) (exportfs.Rule, bool) {
 	return exportfs.Rule{}, false
 }
 
-// Listed returns the rule for an export whose client list has the client, regardless of the
-// request's protection. It gives no right to the export's files. A long list of rules must be
-// sorted by export, as the leader's are.
+// Listed returns the client's rule for an export, and false if the export's client list lacks the
+// client. It checks neither the security flavor nor the transport, so the result alone gives no
+// right to the export's files. If r.Rules is long, it must be sorted by export, as the leader's
+// rules are.
 func (r *Request) Listed(export uint32) (exportfs.Rule, bool) {
 	// A long list is bisected until the rest is short enough to scan.
 	const maxScanned = 16

@@ -124,13 +124,16 @@ func (r *Restorer) applyChange(fn func(tx *Tx) error) error {
 		return tx.meta.Err
 	}
 
-	// Nothing is redone, and without a log entry the effects would hold a copy of all the data.
+	// The object operations have run, and are dropped so that the commit does not store them for
+	// Redo. A restore is never replayed, and with no log entry to refer to, the record would hold a
+	// copy of all the data.
 	tx.meta.Blocks.Ops = nil
 	return tx.publish()
 }
 
-// Put applies the next changes of an export, which start from nothing. An export must be complete
-// before those that are nested in it begin.
+// Put applies the next changes of the export with the given path. Taken together, an export's
+// changes must create all its files. An export must be complete before those that are nested in it
+// begin.
 func (r *Restorer) Put(export string, changes []snapdiff.Change) error {
 	return r.change(func(tx *Tx) error { return tx.transfers.Restore(export, changes) })
 }

@@ -202,8 +202,9 @@ func (tx *Tx) hostSpace() FSStat {
 // replicated statistics.
 func (v *Volume) SetCapacity(capacity txn.Capacity) { v.base.Capacity.Store(&capacity) }
 
-// limited applies a limit, if any, to the host's statistics s. The total size becomes the limit,
-// and the available space is capped at what the host has available, if that is known.
+// limited returns the host's statistics s as they look under a size limit or a quota of limit
+// bytes, of which used are taken. The total size becomes the limit, and the available space is
+// capped at what the host has available, if that is known. A limit of 0 leaves s unchanged.
 func (s FSStat) limited(used, limit uint64) FSStat {
 	if limit == 0 {
 		return s

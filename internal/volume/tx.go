@@ -16,11 +16,11 @@ import (
 // Tx is one request's access to the volume: read-only in Read and View, read-write in Apply. It is
 // not safe for concurrent use.
 //
-// Methods that take a *Cred check permissions as POSIX requires (uid 0 passes; nil passes
-// everything). Returned inodes are immutable; a method that changes an inode creates a new one.
-// Methods that take an *Inode use its current state, so an older pointer is fine. The volume's lock
-// is held while a Tx runs, so the caller must not call Volume methods that take the lock (Exports,
-// View, ...).
+// Methods of Tree that take a *Cred check permissions as POSIX requires (uid 0 passes; nil passes
+// everything). Those of Files leave that to the caller. Returned inodes are immutable; a method
+// that changes an inode creates a new one. Methods that take an *Inode use its current state, so an
+// older pointer is fine. The volume's lock is held while a Tx runs, so the caller must not call
+// Volume methods that take the lock (Exports, View, ...).
 type Tx struct {
 	// Tree has the operations on names and attributes, and Files those on file data.
 	Tree  namespace.Tree
@@ -117,7 +117,8 @@ func (tx *Tx) Tick() {
 	}
 }
 
-// Resolve returns the inode of a handle that a client with a rule presents, or ErrStale.
+// Resolve returns the inode of a client's handle, or ErrStale. rule is the client's rule for the
+// handle's export. If the rule hides .snapshot, all handles in there are stale.
 func (tx *Tx) Resolve(h schema.Handle, rule exportfs.Rule) (*schema.Inode, nfsstatus.Status) {
 	if rule.NoSnapshotDir && h.Ino.IsVirtual() {
 		return nil, nfsstatus.ErrStale

@@ -40,7 +40,7 @@ type Config struct {
 	// block or use the volume.
 	OnDamage func(err error, stops bool)
 	// OnIO, if not nil, is called with the number of bytes that each Files.Read and Files.Write has
-	// transferred. It must not block or use the volume.
+	// transferred, except for the volume's own reads. It must not block or use the volume.
 	OnIO func(read, written int)
 	// OnAudit, if not nil, is called with the audit records of each applied call. It must not
 	// block, use the volume or retain the slice.
@@ -352,15 +352,15 @@ func (v *Volume) View(fn func(tx *Tx)) {
 }
 
 // Accessed returns the payload of an EntryAccess for the reads since the last call, or nil if no
-// access time needs updating. It starts with the applied index.
+// access time needs updating. Each read is returned only once.
 func (v *Volume) Accessed() []byte {
 	return v.base.TakeAtimes(v.Applied())
 }
 
 // readYielding calls fn with a read-only Tx that releases the volume's lock while it waits for the
-// store, and returns the failure of that Tx. If the state changes meanwhile, fn is called again. It
-// then keeps the lock for the accesses that it has already made, whose records are in memory
-// (warm).
+// store, and returns the failure of that Tx. If the state changes meanwhile, fn is called again.
+// The new attempt keeps the lock for the accesses that the last one made, whose records are in
+// memory now (warm). now is the time of the Tx, or 0 for that of the last entry.
 func (v *Volume) readYielding(now int64, fn func(tx *Tx)) (err error) {
 	attempt := func(warm int) (accesses int, done bool) {
 		tx := v.readTx(now)

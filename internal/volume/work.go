@@ -93,7 +93,9 @@ func (s *scheduler) takeTurns(lo, start, hi schema.JobKey) schema.JobKey {
 	return start
 }
 
-// run continues a job. Each kind makes some progress even if the budget is used up.
+// run continues a job from position, and advances position. done reports that the job has ended,
+// and refusal says why a transfer cannot continue for now. Each kind of job makes some progress
+// even if the budget is used up.
 func (s *scheduler) run(job schema.JobKey, position *txn.JobPosition) (done bool, refusal *cause.Error) {
 	tx := s.tx
 	worker := s.worker

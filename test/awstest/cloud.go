@@ -153,8 +153,8 @@ func (c *Cloud) Change(f func()) {
 	f()
 }
 
-// later runs f after the delay, unless the zone has failed by then. zone is empty for a change that
-// depends on no zone.
+// later runs f with c.mu held after Options.Delay, unless the zone has failed or the cloud is
+// closed by then. zone is empty for a change that depends on no zone.
 func (c *Cloud) later(zone string, f func()) {
 	time.AfterFunc(c.Delay, func() {
 		c.Change(func() {
@@ -173,7 +173,8 @@ func (c *Cloud) effect(kind string, instance *Instance, what, detail string) {
 	}
 }
 
-// AddTable adds a route table and returns its ID. A gateway's table is not repeated in moto.
+// AddTable adds a route table and returns its ID. If gateway is set, the table belongs to a
+// gateway, and exists only in the model, not in moto.
 func (c *Cloud) AddTable(gateway bool) string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -187,7 +188,7 @@ func (c *Cloud) AddTable(gateway bool) string {
 }
 
 // Launch adds a running instance. address is its primary address with the subnet's prefix length,
-// and zone is a letter.
+// and zone is a letter. group is the name of its Auto Scaling group, or empty for none.
 func (c *Cloud) Launch(zone, address, group string) *Instance {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -264,8 +265,8 @@ func (c *Cloud) Volumes() (all []*Volume) {
 	return all
 }
 
-// AddSnapshot adds a completed snapshot, as a schedule that copies tags would. In moto, it has no
-// age.
+// AddSnapshot adds a completed snapshot of the given age, and returns its ID. The snapshot has the
+// volume's tags, as if a schedule had copied them. moto ignores age, and lists the snapshot as new.
 func (c *Cloud) AddSnapshot(volume *Volume, age time.Duration) string {
 	c.mu.Lock()
 	defer c.mu.Unlock()

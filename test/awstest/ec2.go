@@ -306,7 +306,8 @@ func (c *Cloud) changeRoute(req *call, instance *Instance) *refusal {
 	return nil
 }
 
-// route changes a route. The network follows after the delay.
+// route directs a destination to an instance in one table. The table changes at once, but the
+// test's network follows only after Options.Delay.
 func (c *Cloud) route(table *table, destination string, instance *Instance) {
 	action := "ReplaceRoute"
 	if table.routes[destination] == nil {

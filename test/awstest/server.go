@@ -124,7 +124,9 @@ func parse(r *http.Request, body []byte) *call {
 	return req
 }
 
-// fault returns the fault that applies to a call, and counts the call against Fault.Times.
+// fault returns the fault that applies to a call, and counts the call against Fault.Times. A fault
+// for the action itself takes precedence over one for "*". If none applies, the result is the zero
+// Fault.
 func (c *Cloud) fault(action string, caller *Instance) Fault {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -234,8 +236,9 @@ func (c *Cloud) describeCached(req *call) (string, *refusal) {
 	return answer, nil
 }
 
-// permit returns nil if a call may be executed, and records it. It refuses what the policy does not
-// allow. Like AWS, it answers a permitted dry run with an error too.
+// permit returns nil if a call may be executed, and records the call for Calls. The policy must
+// allow the action on every resource in needs. Like AWS, permit answers a permitted dry run with an
+// error too, so that the caller changes nothing.
 func (c *Cloud) permit(req *call, needs ...resource) *refusal {
 	action := req.service + ":" + req.action
 	allowed := c.policy.allows(action, needs...)

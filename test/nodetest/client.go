@@ -99,7 +99,7 @@ func (c *Cluster) Workload() *loadgen.Workload {
 	return workload
 }
 
-// Busy waits until the workload has completed more operations.
+// Busy waits until the workload has completed ops further operations.
 func (c *Cluster) Busy(workload *loadgen.Workload, ops uint64) {
 	c.T.Helper()
 	start := workload.Live().Ops

@@ -215,7 +215,8 @@ func (c *Cluster) Context() context.Context {
 	return ctx
 }
 
-// Join adds a node to the cluster and starts it. It may replace the node with the given name.
+// Join adds a node to the cluster and starts it. replaces is the name of the node whose place it
+// takes, or empty.
 func (c *Cluster) Join(member *Node, role cluster.Role, replaces string) {
 	c.T.Helper()
 	c.Admit(member, role, replaces)
@@ -274,7 +275,8 @@ func (c *Cluster) Other(member *Node) *Node {
 	return nil
 }
 
-// MustDo executes a cluster command.
+// MustDo executes a cluster command through a running data node, and fails the test on an error.
+// After a command that adds or configures volumes, it also waits for the change to take effect.
 func (c *Cluster) MustDo(cmd cluster.Command) cluster.Result {
 	c.T.Helper()
 	ctx := c.Context()

@@ -50,7 +50,8 @@ func (d *Disk) ResizeWhen(used, size uint64) {
 	d.nextSize = size
 }
 
-// Space implements node.Tuning.Space.
+// Space implements node.Tuning.Space. data is the node's data directory. A change of size that
+// ResizeWhen has scheduled happens here, once, because only this method measures the usage.
 func (d *Disk) Space(data string) (free, total uint64, err error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -67,7 +68,7 @@ func (d *Disk) Space(data string) (free, total uint64, err error) {
 	return d.size - min(d.size, used), d.size, nil
 }
 
-// Usage returns the total size of the files in a directory, in bytes.
+// Usage returns the disk space that is allocated to the files below a directory, in bytes.
 func Usage(dir string) (total uint64) {
 	_ = filepath.WalkDir(dir, func(_ string, entry fs.DirEntry, err error) error {
 		if err != nil {
@@ -138,9 +139,9 @@ func memoryHasRoom() bool {
 // crashedSuffix names the copy of a directory as it was at a crash.
 const crashedSuffix = ".crashed"
 
-// save copies directories as a crash would leave them. It first lets all other goroutines block, so
-// that no file changes meanwhile.
-// The lock is needed because synctest.Wait allows only one caller at a time.
+// save copies each directory, as a crash would leave it, to its name with crashedSuffix. It first
+// lets all other goroutines block, so that no file changes meanwhile. The lock is needed because
+// synctest.Wait allows only one caller at a time.
 func (c *Cluster) save(dirs []string) {
 	c.exiting.Lock()
 	defer c.exiting.Unlock()

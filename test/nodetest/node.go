@@ -241,7 +241,8 @@ func (c *Cluster) PowerOff(nodes ...*Node) {
 	c.crash(nodes, func(n *Node) { n.Machine.PowerOff() })
 }
 
-// crash kills the running ones among the nodes, and then waits for their end.
+// crash kills the running ones among the nodes, and then waits for their end. It calls beforeKill
+// for each of them just before it kills that node.
 func (c *Cluster) crash(nodes []*Node, beforeKill func(*Node)) {
 	c.T.Helper()
 	var running []*Node

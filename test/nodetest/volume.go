@@ -79,7 +79,8 @@ func (c *Cluster) Leader() *Node {
 	return found
 }
 
-// InSync waits until the leader sees count replicas in sync.
+// InSync waits until the leader sees at least count voting members that are in sync and have every
+// committed entry, and the volume's membership is not changing.
 func (c *Cluster) InSync(count int) {
 	c.T.Helper()
 	var last api.VolumeStatus
@@ -113,7 +114,7 @@ func (c *Cluster) Transfer(to *Node) {
 	}, func() string { return fmt.Sprintf("leadership did not move to node %s: %v", to.Name, err) })
 }
 
-// Equal waits until all replicas are up, and compares them.
+// Equal waits until all replicas are in sync, and fails the test unless their contents are equal.
 func (c *Cluster) Equal() {
 	c.T.Helper()
 	dataNodes := 0

@@ -26,7 +26,7 @@ type Config struct {
 	TokenFile, CAFile string
 }
 
-// Cluster is safe for concurrent use.
+// Cluster sends requests about one volume to the data nodes. It is safe for concurrent use.
 type Cluster struct {
 	Volume string
 
@@ -95,15 +95,19 @@ const (
 	// firstPause and maxPause bound the pause before an operation is repeated on the same node.
 	firstPause = 10 * time.Millisecond
 	maxPause   = 500 * time.Millisecond
-	// maxConflicts is how many conflicts are not taken as final. Any step of an operation can lose
-	// to the same step of an abandoned attempt that a node is still executing.
+	// maxConflicts is how often an operation is repeated on a node after the HTTP status Conflict,
+	// before that status counts as final. Any step of an operation can conflict with the same step
+	// of an abandoned attempt that a node is still executing.
 	maxConflicts = 4
-	// replyMargin is kept of a caller's deadline, so that the caller gets the cause of a timeout.
+	// replyMargin is how long before its caller's deadline an operation ends, at most, so that the
+	// caller still receives the cause of a timeout.
 	replyMargin = time.Second
 )
 
-// Do runs an idempotent operation, on one node after another until one can serve it. It returns a
-// gRPC status. The operation's own refusals must be gRPC statuses too.
+// Do runs an idempotent operation, on one node after another until one can serve it, and returns a
+// gRPC status. The error of op decides what follows. A gRPC status, or an API error in finalCodes,
+// ends the call. ErrAgain repeats op on the same node. Other errors lead to the next node, so op
+// must return its own refusals as gRPC statuses.
 func (c *Cluster) Do(ctx context.Context, op func(context.Context, *client.Client) error) error {
 	// The operation ends a little early, so that the caller still receives the cause of a timeout.
 	if deadline, ok := ctx.Deadline(); ok {
@@ -142,7 +146,8 @@ func (c *Cluster) Do(ctx context.Context, op func(context.Context, *client.Clien
 			"its Secret: %s", strings.Join(failures, "; "))
 }
 
-// refusal returns an operation's error as a gRPC status if it is final, and nil otherwise.
+// refusal returns an operation's error as a gRPC status if every node would give the same answer.
+// It returns nil if another node should be tried.
 func refusal(err error) error {
 	if _, final := status.FromError(err); final {
 		return err
@@ -163,7 +168,8 @@ var finalCodes = map[int]codes.Code{
 	http.StatusInsufficientStorage: codes.ResourceExhausted,
 }
 
-// repeat runs an operation until it no longer asks to be repeated, or ctx is done.
+// repeat runs an operation on this node, and repeats it while it returns ErrAgain or collides with
+// a concurrent change. If ctx ends between two attempts, the error wraps ErrAgain.
 func (n *node) repeat(ctx context.Context, op func(context.Context, *client.Client) error) error {
 	nodeAPI, err := n.client()
 	if err != nil {

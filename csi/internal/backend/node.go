@@ -20,7 +20,8 @@ import (
 
 const (
 	defaultPort = "7423"
-	// connectTimeout allows for one lost SYN. lookupTimeout is added for a name.
+	// connectTimeout allows for one lost SYN. lookupTimeout is added when the configured address is
+	// dialed, which may need a DNS lookup.
 	connectTimeout   = 1500 * time.Millisecond
 	lookupTimeout    = 2 * time.Second
 	handshakeTimeout = 4 * time.Second
@@ -86,7 +87,8 @@ func (c *Config) roots() (*x509.CertPool, error) {
 	return roots, nil
 }
 
-// client returns a client with the current token, or with the last one if the file cannot be read.
+// client returns an API client for the node. It reads the token file at each call, because the
+// token may be replaced. If the file is unreadable or invalid, it returns the previous client.
 func (n *node) client() (*client.Client, error) {
 	token, err := n.cfg.token()
 
@@ -116,8 +118,9 @@ func (n *node) close() {
 	}
 }
 
-// trusted returns the current authorities. Like client, it falls back on what it last read, because
-// a machine that shuts down unmounts the Secret while its claims still need the relay.
+// trusted reads the certificate authorities from their file. If that fails, it returns the ones
+// that it last read, because a machine that shuts down unmounts the Secret while its claims still
+// need the relay.
 func (n *node) trusted() (*x509.CertPool, error) {
 	roots, err := n.cfg.roots()
 
@@ -143,6 +146,7 @@ func (n *node) dial(ctx context.Context) (net.Conn, error) {
 }
 
 // dialAt connects to the node over TLS, and remembers the address at which that has succeeded.
+// timeout does not cover the TLS handshake, which has a limit of its own.
 func (n *node) dialAt(ctx context.Context, address string, timeout time.Duration) (net.Conn, error) {
 	roots, err := n.trusted()
 	if err != nil {

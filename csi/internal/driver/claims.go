@@ -96,7 +96,9 @@ func (v volume) get(ctx context.Context, id string) (claim, error) {
 	return found, nil
 }
 
-// create makes sure that a claim exists and can be used, and returns its export.
+// create makes sure that a claim exists and can be used, and returns its export. An existing export
+// is accepted if it has the claim name and source of want, and a quota within sizes. Until the
+// claim is ready, create returns backend.ErrAgain, so that it is called again.
 func (v volume) create(ctx context.Context, want client.Export, sizes *csi.CapacityRange) (client.Export, error) {
 	found, err := v.lookup(ctx, want.Path)
 	if err != nil {
@@ -170,8 +172,9 @@ func (v volume) add(ctx context.Context, export client.Export, leftover *api.Dat
 	return err
 }
 
-// checkRoom refuses to promise more bytes than the volume has available, and refuses a volume whose
-// claims could not be mounted. It reserves nothing.
+// checkRoom returns a refusal if the volume has fewer bytes available than more, the number that a
+// claim is about to be promised. It also refuses a volume whose claims could not be mounted. It
+// reserves nothing.
 func (v volume) checkRoom(ctx context.Context, more client.Size) error {
 	health, err := v.api.Health(ctx, v.name)
 	switch {
@@ -190,8 +193,9 @@ func (v volume) checkRoom(ctx context.Context, more client.Size) error {
 	return nil
 }
 
-// cloneSnapshot returns the snapshot from which a claim is cloned. If the source is another claim,
-// the snapshot is temporary.
+// cloneSnapshot returns the ID of the snapshot from which a claim is cloned. If the source is
+// another claim, the snapshot is a temporary one, which the driver takes for this clone and deletes
+// afterward. For a claim without a source, the ID's path is empty.
 func cloneSnapshot(export client.Export) (id snapshotID, temporary bool) {
 	if id, ok := parseSnapshotID(export.Claim.Source); ok {
 		return id, false
@@ -247,7 +251,8 @@ func (v volume) dropCloneSnapshot(ctx context.Context, export client.Export) err
 	return nil
 }
 
-// expand raises a claim's quota to at least size, and returns the quota.
+// expand raises a claim's quota to at least size, and returns the quota. A claim without a quota
+// stays unlimited, and is reported to have the requested size.
 func (v volume) expand(ctx context.Context, id string, size client.Size) (client.Size, error) {
 	found, err := v.get(ctx, id)
 	if err != nil {
@@ -268,8 +273,10 @@ func (v volume) expand(ctx context.Context, id string, size client.Size) (client
 	return size, err
 }
 
-// delete deletes a claim. Snapshots outlive their claim in Kubernetes but not their dataset in
-// Holdfast, so a claim with snapshots loses only its export, and its files go with the last one.
+// delete deletes a claim. Kubernetes expects snapshots to outlive their claim, but in Holdfast they
+// cannot outlive their dataset. A claim that has snapshots of the driver therefore loses only its
+// export, and its files are deleted with the last of those snapshots. That takes several calls,
+// each of which makes one change and returns backend.ErrAgain until nothing is left to do.
 func (v volume) delete(ctx context.Context, id string) error {
 	found, err := v.lookup(ctx, id)
 	if err != nil {

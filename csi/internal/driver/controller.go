@@ -32,7 +32,8 @@ func onAnyNode[T any](
 	return result, err
 }
 
-// change is like onAnyNode, but refuses to run beside another change with the same key.
+// change is like onAnyNode, but fails with the code Aborted while another call with the same key is
+// in progress. The key is the ID of the claim, or the name of the snapshot, that op modifies.
 func change[T any](
 	ctx context.Context, c *Controller, key string, op func(context.Context, volume) (T, error),
 ) (result T, err error) {

@@ -13,7 +13,8 @@ import (
 )
 
 // health queries the volume once, and returns a function that gives the health of any claim in it.
-// That the volume is not served is a finding about each claim, not an error.
+// If the volume is not served, there is no error, and the function reports every claim as
+// inaccessible. The function is never nil, even with an error.
 func (v volume) health(ctx context.Context) (func(id string) *csi.VolumeHealth, error) {
 	health, err := v.api.Health(ctx, v.name)
 	if api.HTTPStatus(err) == http.StatusServiceUnavailable {

@@ -27,7 +27,8 @@ type Node struct {
 	relay   netip.AddrPort
 	mounter Mounter
 	pings   singleflight.Group
-	// System calls block while the volume is down. These keep repeated calls from piling up.
+	// System calls block while the volume is down. To keep repeated calls from piling up, changes
+	// admits one mount or unmount at a time for each target path, and queries admits one statfs.
 	changes, queries inFlight
 }
 
@@ -134,7 +135,8 @@ func (n *Node) NodePublishVolume(
 	return &csi.NodePublishVolumeResponse{}, err
 }
 
-// mount mounts a claim at target, unless it is mounted there already.
+// mount mounts a claim at target, unless it is mounted there already. created reports whether this
+// call has made the mount.
 func (n *Node) mount(ctx context.Context, id, target string, options mountOptions) (created bool, _ error) {
 	want := Mount{Source: n.source(id), ReadOnly: options.readOnly()}
 	have, err := n.mounter.Mounted(target)
@@ -164,7 +166,8 @@ func (n *Node) mount(ctx context.Context, id, target string, options mountOption
 	return true, nil
 }
 
-// mountFailure turns an error of mount(2) into a gRPC status with a remedy.
+// mountFailure turns an error of mount(2) into a gRPC status with a remedy. id is the claim's ID,
+// and data holds the options that were passed to the kernel.
 func mountFailure(id, data string, err error) error {
 	code := codes.Internal
 	remedy := "see this node's kernel log"
@@ -233,7 +236,9 @@ func (n *Node) unmount(target string) error {
 	return err
 }
 
-// statfs describes the claim that is mounted at a path.
+// statfs calls statfs(2) on the claim with the given ID, which is mounted at target. The error's
+// code is NotFound if the claim is not mounted there, Aborted if an earlier query has not returned
+// yet, and Internal if the query fails.
 func (n *Node) statfs(id, target string) (stat unix.Statfs_t, err error) {
 	failed := func(err error) error {
 		return status.Errorf(codes.Internal, "query %s: %v; check `holdfast export list`, and restart the pod", id, err)

@@ -32,7 +32,8 @@ const (
 // claims, and bring their own groups.
 var exportOptions = []string{"rw", "no_root_squash", "insecure", "no_manage_gids", "xprtsec=mtls"}
 
-// plainName matches the names that fit into paths, and two at a time into an ID of 128 bytes.
+// plainName matches the names that can be used in a path as they are. Their length is limited so
+// that a snapshot's ID, which holds the names of a claim and a snapshot, fits into CSI's 128 bytes.
 var plainName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._-]{0,55}$`)
 
 // safeName returns name if it matches plainName, and otherwise a digest of it. The digest starts
@@ -137,6 +138,8 @@ func parseNumber[T uint32 | uint64](value string, bits int) (number T, remedy st
 }
 
 // sizeFor returns the quota for a range of sizes, in which 0 means that a bound is not specified.
+// The quota is the lower bound if there is one, and otherwise defaultBytes or the upper bound,
+// whichever is smaller. It is never less than minBytes.
 func sizeFor(sizes *csi.CapacityRange) (client.Size, error) {
 	required := sizes.GetRequiredBytes()
 	limit := sizes.GetLimitBytes()
@@ -158,6 +161,7 @@ func sizeFor(sizes *csi.CapacityRange) (client.Size, error) {
 	return size, nil
 }
 
+// fits reports whether size is within the range. A limit of 0 means that there is no upper bound.
 func fits(size client.Size, sizes *csi.CapacityRange) bool {
 	withinLimit := sizes.GetLimitBytes() == 0 || int64(size) <= sizes.GetLimitBytes()
 	return int64(size) >= sizes.GetRequiredBytes() && withinLimit
@@ -186,8 +190,9 @@ type pageRequest interface {
 	GetStartingToken() string
 }
 
-// selectPage returns the requested part of a list, and the token for the next part. A token names
-// an element, so that no element is skipped if others are deleted meanwhile.
+// selectPage returns the requested part of a list in the order of its IDs, and the token for the
+// next part, or "" at the end. A token is the ID of a part's first element rather than a position,
+// so that no element is skipped if others are deleted meanwhile. selectPage modifies all.
 func selectPage[T any](req pageRequest, all []T, id func(T) string) (part []T, next string, err error) {
 	token := req.GetStartingToken()
 	limit := int(req.GetMaxEntries())

@@ -66,7 +66,8 @@ func (s *Server) Serve(ctx context.Context) error {
 	return nil
 }
 
-// logged logs failures and changes.
+// logged is a gRPC interceptor. It logs every call that fails, and successful calls that name a
+// claim or snapshot, except for the Get methods.
 func (s *Server) logged(
 	ctx context.Context, req any, info *grpc.UnaryServerInfo, handle grpc.UnaryHandler,
 ) (any, error) {
@@ -119,7 +120,8 @@ func (s *Server) Probe(context.Context, *csi.ProbeRequest) (*csi.ProbeResponse, 
 // inFlight holds the keys of the calls in progress.
 type inFlight struct{ keys sync.Map }
 
-// do calls f unless another call with the key is in progress.
+// do calls f. If another call with the key is in progress, it returns the code Aborted instead,
+// without waiting.
 func (in *inFlight) do(key string, f func() error) error {
 	if _, busy := in.keys.LoadOrStore(key, nil); busy {
 		return status.Errorf(codes.Aborted, "another operation on %s is still in progress", key)

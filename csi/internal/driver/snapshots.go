@@ -96,12 +96,15 @@ func (v volume) takeSnapshot(ctx context.Context, id snapshotID) (api.Snapshot, 
 	return v.snapshot(ctx, id)
 }
 
+// dropSnapshot deletes a snapshot if it exists. Unlike deleteSnapshot, it never deletes the claim's
+// files.
 func (v volume) dropSnapshot(ctx context.Context, id snapshotID) error {
 	_, err := v.api.DeleteSnapshots(ctx, v.name, api.DeleteSnapshotOptions{Path: id.path, Name: id.name})
 	return ignoreStatus(http.StatusNotFound, err)
 }
 
-// deleteSnapshot deletes a snapshot, and its claim if that is deleted and has no other.
+// deleteSnapshot deletes a snapshot. If its claim was deleted earlier and has no other snapshot of
+// the driver, it also deletes the claim's files, which were kept only for those snapshots.
 func (v volume) deleteSnapshot(ctx context.Context, id snapshotID) error {
 	if err := v.dropSnapshot(ctx, id); err != nil {
 		return err
@@ -213,6 +216,7 @@ func (c *Controller) ListSnapshots(
 }
 
 // snapshotFilter returns the filter for a source claim and a snapshot ID, which are both optional.
+// canMatch is false if either is malformed, or if the ID names a snapshot of another claim.
 func snapshotFilter(source, id string) (filter snapshotID, canMatch bool) {
 	anySource := source == ""
 	if id == "" {

@@ -73,7 +73,8 @@ func (r *Relay) Serve(ctx context.Context, listener net.Listener) error {
 	var conns sync.WaitGroup
 	defer conns.Wait()
 
-	// The listener closes first, so that the kernel reconnects to the next relay.
+	// The connections have a context of their own, which is canceled only after the listener has
+	// closed. The kernel then reconnects to the next relay, and not to this one.
 	relaying, stop := context.WithCancel(context.WithoutCancel(ctx))
 	defer stop()
 	defer listener.Close()
@@ -142,7 +143,9 @@ func (r *Relay) relay(ctx context.Context, local net.Conn) {
 	r.awaitNewLeader(ctx, leader, opened)
 }
 
-// awaitNewLeader returns when a node other than the leader opens its tunnel, or ctx is done.
+// awaitNewLeader returns when a node other than the leader opens its tunnel, or ctx is done. leader
+// is the tunnel in use, and opened delivers the tunnels that open later. Only a node that serves
+// the volume opens one.
 func (r *Relay) awaitNewLeader(ctx context.Context, leader *api.Tunnel, opened <-chan *api.Tunnel) {
 	for {
 		select {
@@ -160,7 +163,9 @@ func (r *Relay) awaitNewLeader(ctx context.Context, leader *api.Tunnel, opened <
 	}
 }
 
-// request asks every node for one tunnel, until ctx is done.
+// request asks every node for one tunnel, until ctx is done. A node opens its tunnel once it serves
+// the volume. The returned channel delivers the tunnels, which the receiver must close. The
+// goroutines that ask are added to work.
 func (r *Relay) request(ctx context.Context, work *sync.WaitGroup) <-chan *api.Tunnel {
 	opened := make(chan *api.Tunnel)
 	for _, node := range r.nodes {

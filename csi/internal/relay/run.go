@@ -20,7 +20,9 @@ import (
 const (
 	// lingerPoll is how often a relay that should stop checks whether it is still needed.
 	lingerPoll = 200 * time.Millisecond
-	// trialTimeout is shorter than the minReadySeconds of the relay's DaemonSet.
+	// trialTimeout is how long a new relay tries to reach the leader before it declines to replace
+	// a running relay. It is shorter than the minReadySeconds of the relay's DaemonSet, so that the
+	// new relay fails before Kubernetes stops the old one.
 	trialTimeout = 8 * time.Second
 )
 
@@ -45,6 +47,8 @@ func (r *Relay) Run(ctx context.Context, address netip.AddrPort) error {
 	}
 	r.log.Info("the relay has started", "address", address)
 
+	// The context serving outlives ctx. Once ctx is done, the goroutine below cancels serving as
+	// soon as the relay is no longer needed.
 	var lingering sync.WaitGroup
 	defer lingering.Wait()
 	serving, stop := context.WithCancel(context.WithoutCancel(ctx))

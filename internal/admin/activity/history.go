@@ -65,8 +65,9 @@ func (h *history) of(volume uint32, now time.Duration) []Step {
 	return steps
 }
 
-// points adds up the steps of several nodes. Each is shifted to the nearest multiple of a step,
-// which changes nothing if the clocks agree.
+// points adds up the steps of several nodes, whose End is relative to now, and returns the sums
+// oldest first. The end of each step is rounded to a multiple of StepLength on this node's clock,
+// which changes nothing if the nodes' clocks agree.
 func points(steps []Step, now time.Time) []api.HistoryPoint {
 	sums := map[int64]Step{} // by the end of the step, in Unix seconds
 	for _, step := range steps {
@@ -76,7 +77,8 @@ func points(steps []Step, now time.Time) []api.HistoryPoint {
 
 	points := []api.HistoryPoint{}
 	for _, end := range slices.Sorted(maps.Keys(sums)) {
-		// Rates are per time with a known leader, because the load of the rest is unknown.
+		// The counts are divided by the time for which the reporting nodes led the volume, rather
+		// than by StepLength, because the load during the rest of the step is unknown.
 		if sum := sums[end]; sum.Led >= minKnown {
 			points = append(points, api.HistoryPoint{Time: time.Unix(end, 0).UTC(), Load: sum.load(sum.Led)})
 		}

@@ -73,7 +73,8 @@ type Recorder struct {
 
 	mu     sync.Mutex
 	meters []*Meter
-	// previousStart and currentStart are the times at which the meters began those periods.
+	// previousStart and currentStart are the times at which all meters began their previous and
+	// their current period.
 	previousStart, currentStart time.Time
 	slowRequests                int // slow requests in this step
 }
@@ -99,7 +100,8 @@ type Meter struct {
 	closed            bool
 }
 
-// period holds the requests between two rotations.
+// period holds the counts of the requests between two calls of Recorder.rotate. Two periods make
+// one step of the history.
 type period struct {
 	total  Counts
 	tables [listCount]table
@@ -129,8 +131,8 @@ func (m *Meter) Lead(leads bool) {
 	m.lead(time.Now(), leads)
 }
 
-// lead adds the current term as leader to m.timeAsLeader, and begins another if leads is set. The
-// caller must hold m.mu.
+// lead adds the time since m.leaderSince to m.timeAsLeader if this node was the leader, and starts
+// timing again from now if leads is set. The caller must hold m.mu.
 func (m *Meter) lead(now time.Time, leads bool) {
 	if wasLeader := !m.leaderSince.IsZero(); wasLeader {
 		m.timeAsLeader += now.Sub(m.leaderSince)
@@ -218,7 +220,9 @@ func (p *period) release(b *budget) {
 	}
 }
 
-// endStep returns the totals of the periods since its last call, and drops closed meters.
+// endStep ends a step of the history. It returns, by volume ID, the totals of the periods that have
+// finished since its last call. It also drops closed meters, and lets slowLines more slow requests
+// be logged.
 func (r *Recorder) endStep() map[uint32]Step {
 	steps := map[uint32]Step{}
 
@@ -276,8 +280,9 @@ const (
 	slowLines = 3
 )
 
-// MayLogSlow reports whether a slow request may be logged. The others are counted, and their number
-// is logged at the end of the step.
+// MayLogSlow counts a slow request, and reports whether it may be logged. Only the first slowLines
+// of each step may be, over all volumes of the node. The number of the others is logged at the end
+// of the step.
 func (m *Meter) MayLogSlow() bool {
 	r := m.recorder
 	r.mu.Lock()

@@ -17,7 +17,8 @@ const (
 	maxLookups = 10 * api.MaxTopRows
 )
 
-// sample holds the load at one moment. It serves one query at a time.
+// sample holds the node's load during the time span window, which ended at takenAt. lookups counts
+// the files whose paths were sought. Only one query at a time may use a sample.
 type sample struct {
 	takenAt time.Time
 	window  time.Duration
@@ -100,8 +101,9 @@ func (v *volumeSample) fill(previous, current *period, window time.Duration, sum
 	}
 }
 
-// findPaths seeks the paths that have not been sought yet. It asks the volumes concurrently,
-// because each may wait for its disk.
+// findPaths looks up the paths of the files in entries, and stores them in each volume's paths. A
+// sample looks up each file only once, and at most maxLookups files. The volumes are asked
+// concurrently, because each may wait for its disk.
 func (s *sample) findPaths(ctx context.Context, entries []*entry) {
 	wanted := map[*volumeSample][]uint64{}
 	for _, file := range entries {

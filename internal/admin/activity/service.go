@@ -137,6 +137,7 @@ func (s *Service) Top(ctx context.Context, options api.TopOptions) (api.Top, err
 	if err != nil {
 		return api.Top{}, err
 	}
+	// The ID is not needed. The call checks that the volume exists and that this is a data node.
 	if _, err := s.volumeID(options.Volume); err != nil {
 		return api.Top{}, err
 	}

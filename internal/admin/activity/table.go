@@ -99,7 +99,8 @@ func (b *bucket) lightest() int {
 // weight is therefore never lost. Counts are not inherited, so they are never too high.
 type table struct{ buckets []bucket }
 
-// add counts requests for a key. If the key's bucket is full, add grows the table and tries again,
+// add adds counts and weight to the totals of a key. weight must not be 0, which marks a free
+// place. If the key's bucket is full, add grows the table at the expense of budget and tries again,
 // or replaces the lightest key if the table may not grow.
 func (t *table) add(key key, counts *Counts, weight uint64, budget *budget) {
 	if t.buckets == nil {
@@ -135,7 +136,8 @@ func (t *table) bucket(k key) *bucket {
 	return &t.buckets[k.hash()&mask]
 }
 
-// grow doubles the table if it may. Each bucket is split in two, so all keys find a place.
+// grow doubles the table if maxBuckets and the budget allow it, and reports whether it did. Each
+// bucket is split in two, so all keys find a place.
 func (t *table) grow(budget *budget) bool {
 	old := t.buckets
 	if len(old) == maxBuckets {

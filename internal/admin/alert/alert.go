@@ -33,7 +33,8 @@ type Rule struct {
 	// After is how long the condition must last before it raises an alert. It is compared with the
 	// alert's For field. If For is 0, the duration is unknown and the alert is raised.
 	After time.Duration
-	// Elects is set if the condition is normal during an election, so After grows with the tick.
+	// Elects is set if the condition is normal during an election. The status's ElectionSlack is
+	// then added to After, because elections take longer with a long tick.
 	Elects bool
 	// Local is set if the rule describes only the queried node's view. Its alerts are not recorded
 	// as events.
@@ -56,11 +57,12 @@ type Rule struct {
 	// OfLeader is set if a volume's leader detects the fault. The alert omits the node, so it stays
 	// the same when the leader changes.
 	OfLeader bool
-	// PeerOff is set if Remedy takes the fault's peer to be off. It is withheld if the peer runs.
+	// PeerOff is set if Remedy assumes that the fault's peer is powered off. If the peer is still
+	// connected, the alert gives other advice instead.
 	PeerOff bool
 
-	// find calls found for each alert of a rule without a Fault. The caller fills in Code and
-	// Severity.
+	// find calls found for each alert of a rule without a Fault. view.apply fills in the alert's
+	// Code, and also its Severity if find has left that empty.
 	find findFunc
 }
 
@@ -125,7 +127,8 @@ func (r *Rule) faultAlert(status *view, volume string, fault *api.Fault) api.Ale
 	return alert
 }
 
-// view is the status as seen by the rules.
+// view is the status as seen by the rules. The node that has assembled the status is called the
+// queried node throughout this package.
 type view struct {
 	*api.Status
 	// isolated is set if no other node responds to the queried node. The fault may then lie with
@@ -133,12 +136,13 @@ type view struct {
 	isolated bool
 	// alerts holds the alerts raised by earlier rules.
 	alerts []api.Alert
-	// symptoms holds the alerts that fold has removed.
+	// symptoms holds the alerts that fold has removed, because another alert reports their cause.
 	symptoms []api.Alert
 }
 
 // evaluate applies all rules to a status. The result has the alerts that no other alert explains,
-// worst first.
+// worst first. The rules run in the order of their list, which matters because some of them look at
+// the alerts that earlier ones have raised.
 func evaluate(status *api.Status) *view {
 	result := &view{Status: status, isolated: isIsolated(status)}
 	for i := range rules {
@@ -193,7 +197,8 @@ func (s *view) apply(rule *Rule) {
 	})
 }
 
-// Fill derives the alerts, worst first, and the verdict from the other fields of the status.
+// Fill derives the alerts, worst first, and the verdict from the other fields of the status. It
+// also sets each volume's Down field.
 func Fill(status *api.Status) {
 	result := evaluate(status)
 	status.Alerts = result.alerts
@@ -258,7 +263,8 @@ func isIsolated(status *api.Status) bool {
 	return asked
 }
 
-// hasAlert reports whether the volume has an alert of at least the given severity.
+// hasAlert reports whether the rules that have run so far have raised an alert of at least the
+// given severity for the volume.
 func (s *view) hasAlert(volume string, least api.Severity) bool {
 	return slices.ContainsFunc(s.alerts, func(a api.Alert) bool {
 		return a.Volume == volume && rank(a.Severity) >= rank(least)

@@ -42,10 +42,11 @@ func (s *view) outageOf(symptom *api.Alert) int {
 	})
 }
 
-// fold moves the alerts that another explains to s.symptoms, because their remedies would send the
-// reader elsewhere. causeOf returns the index of that other alert, or -1. note is called for each
-// cause and symptom. The cause then becomes at least as severe as the symptom, and lists its volume
-// as affected.
+// fold moves each alert that is only a symptom of another alert from s.alerts to s.symptoms,
+// because a symptom's remedy would distract from the cause. causeOf returns the index in s.alerts
+// of an alert's cause, or -1. note is called once for each symptom, and may change the cause. The
+// cause then becomes at least as severe as the symptom. A cause without a volume of its own also
+// lists the symptom's volume in Affects.
 func (s *view) fold(causeOf func(*api.Alert) int, note func(cause, symptom *api.Alert)) {
 	// The list holds pointers, because a later symptom may still change an alert that is kept.
 	var kept []*api.Alert
@@ -76,7 +77,8 @@ func (s *view) fold(causeOf func(*api.Alert) int, note func(cause, symptom *api.
 	}
 }
 
-// foldOutages folds the alerts that outageOf explains, and names their volumes in the cause.
+// foldOutages removes the alerts about volumes that result from a failed node, copy or disk. The
+// text of the alert about that failure names the affected volumes instead.
 func (s *view) foldOutages() {
 	// The volumes that are left with one copy are collected under the text of their cause.
 	onOneDisk := map[string][]string{}
@@ -97,9 +99,10 @@ func (s *view) foldOutages() {
 	}
 }
 
-// MayLast returns a function that reports whether the condition of an alert may still hold,
-// although the status does not list the alert: another alert covers it, or the volume's leader has
-// yet to say. It must not be announced as over then.
+// MayLast returns a function that reports whether the condition of an earlier alert may still hold,
+// although the status no longer lists the alert. That is the case if a current alert includes the
+// condition, or if the volume has no leader that has reported on it. The caller must not announce
+// such an alert as over.
 func MayLast(status *api.Status) func(cluster.AlertKey) bool {
 	alertsAndSymptoms := sync.OnceValue(func() []api.Alert {
 		result := evaluate(status)

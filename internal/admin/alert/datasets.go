@@ -28,9 +28,9 @@ func shellWord(word string) string {
 	return word
 }
 
-// quotaAlert describes a quota that is nearly used up. subject names its holder in the text.
-// ownerFlag selects that holder in `holdfast quota set`, as in " --user 1000", and is empty for a
-// whole export.
+// quotaAlert describes a quota that is nearly used up. subject names the export, user or group that
+// has the quota. ownerFlag selects the user or group in `holdfast quota set`, as in " --user 1000",
+// and is empty for the quota of a whole export.
 func quotaAlert(volume *api.VolumeStatus, quota *api.QuotaUse, subject, ownerFlag string) api.Alert {
 	// A quota limits both bytes and files. The alert is about the one that is closer to its limit.
 	used := quota.Used.Fraction(quota.Limit)
@@ -84,7 +84,8 @@ var ownerQuota = eachSummary(func(volume *api.VolumeStatus, summary *api.Dataset
 	}
 })
 
-// exportProblem reports exports whose datasets do not have the same files; see api.Dataset.Problem.
+// exportProblem reports exports whose files are not the same as those of their datasets, to which
+// snapshots and quotas apply; see api.Dataset.Problem.
 var exportProblem = eachSummary(func(_ *api.VolumeStatus, summary *api.DatasetSummary, found func(api.Alert)) {
 	for _, trouble := range summary.Problems {
 		found(api.Alert{

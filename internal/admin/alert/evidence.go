@@ -60,10 +60,13 @@ func (s *view) majorityLost(volume *api.VolumeStatus) bool {
 	if electing {
 		return false
 	}
+	// A volume that waits for the only node with its latest data depends on that node alone.
 	if awaited := awaitedDataNode(s, volume); awaited != nil {
 		return awaited.Gone()
 	}
 
+	// A member counts as lost if its node is gone, or its copy is corrupt or may lack acknowledged
+	// data. Once half of the members are lost, the rest are no majority.
 	incomplete := slices.Concat(nodesWithFault(volume, api.FaultRolledBack), nodesWithFault(volume, api.FaultPowerLost))
 	lost := 0
 	for _, name := range volume.Members {

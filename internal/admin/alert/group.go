@@ -32,8 +32,9 @@ func startOrConfirm(node string) string {
 		node + "`"
 }
 
-// groupRemedy returns the remedy for a failover group that is not running, and whether it refers to
-// the result of groupCause.
+// groupRemedy returns the remedy for a failover group that is not running. If namesCause is set,
+// the remedy says to fix a cause, and the caller must put the result of groupCause in the alert's
+// Detail.
 func (s *view) groupRemedy(group *api.GroupStatus) (remedy string, namesCause bool) {
 	silent := s.silentAmong(group.Nodes)
 
@@ -64,7 +65,7 @@ func (s *view) groupRemedy(group *api.GroupStatus) (remedy string, namesCause bo
 }
 
 // inTransition reports whether a group is starting or stopping, and nothing is known to be wrong.
-// Its plan then only explains its placement.
+// group.Plan then only explains the choice of node, and must not be presented as a problem.
 func inTransition(group *api.GroupStatus) bool {
 	changing := group.State == api.GroupStarting || group.State == api.GroupStopping
 	return changing && group.Problem == "" && !group.Stuck

@@ -342,8 +342,9 @@ func CutLinks(status *api.Status) map[[2]string]bool {
 	return cut
 }
 
-// seenByOthers reports whether a node other than except is in contact with the named node. A node
-// that answers despite a broken link does so through a third one.
+// seenByOthers reports whether the named node is known to be up, without relying on the view of
+// except, the node at the other end of a broken link. A response to the status query always counts:
+// if the link to the queried node is the broken one, a third node has relayed it.
 func seenByOthers(status *api.Status, name, except string) bool {
 	for i := range status.Nodes {
 		if node := &status.Nodes[i]; node.Name == name && node.Responds() {

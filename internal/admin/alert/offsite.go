@@ -9,8 +9,9 @@ import (
 // mirrorGrace is how long a mirror's transfers may fail, as they do during a failover.
 const mirrorGrace = time.Minute
 
-// failedJob returns the alert for the error of a backup job or a mirror. If its newest copy is also
-// too old, lateText is added to text. That has the same cause, so it gets no alert of its own.
+// failedJob returns the alert for the error of a backup job or a mirror. If the newest backup or
+// mirrored snapshot is also too old, lateText is added to text. The delay results from the same
+// error, so it gets no alert of its own.
 func failedJob(job *api.JobState, text, lateText, remedy string) api.Alert {
 	alert := api.Alert{
 		For:        job.FailingFor,

@@ -19,8 +19,9 @@ const (
 )
 
 // eachDisk builds a rule with one alert for all volumes that are short of space on the same disks.
-// shortNodes lists the nodes on which a volume is short of space. describe is given the volume that
-// lacks the most.
+// shortNodes lists the nodes on which a volume is short of space. describe gets the volume that
+// lacks the most bytes, and the nodes that are short of space for any of the volumes. It must set
+// the alert's Text and Remedy, and eachDisk adds the volumes' names.
 func eachDisk(
 	shortNodes func(*api.VolumeStatus) []string, describe func(volume *api.VolumeStatus, nodes []string) api.Alert,
 ) findFunc {
@@ -32,8 +33,9 @@ func eachDisk(
 				nodes = append(nodes, shortNodes(volume)...)
 			}
 
-			// The leader does not count a copy that has fallen behind, so the nodes' own reports
-			// are added.
+			// A leader's report on space leaves out copies that have fallen behind, so add the
+			// nodes that report a full disk themselves. All volumes in the set have the same
+			// members.
 			for _, node := range status.Nodes {
 				if slices.Contains(volumes[0].Members, node.Name) && hasFault(&node, api.FaultDiskFull) {
 					nodes = append(nodes, node.Name)
@@ -190,8 +192,8 @@ var sizeLimit = eachVolume(func(_ *view, volume *api.VolumeStatus, found func(ap
 	found(withReclaim(alert, excess, volume))
 })
 
-// withReclaim makes the deletion of a snapshot the remedy, if that frees the bytes that are
-// lacking.
+// withReclaim changes an alert's remedy to the deletion of snapshots, if one of the volumes could
+// free at least lacking bytes that way. The alert must already have a remedy.
 func withReclaim(alert api.Alert, lacking uint64, volumes ...*api.VolumeStatus) api.Alert {
 	snapshots := 0
 	for _, volume := range volumes {
@@ -227,7 +229,8 @@ func withReclaim(alert api.Alert, lacking uint64, volumes ...*api.VolumeStatus) 
 	return alert
 }
 
-// withStalledClone changes the remedy if a clone is waiting to take whatever is freed.
+// withStalledClone changes an alert's remedy if one of the volumes has a clone that is stalled on
+// the full disk. That clone would resume and use the space that the administrator frees.
 func withStalledClone(alert api.Alert, volumes []*api.VolumeStatus) api.Alert {
 	for _, volume := range volumes {
 		if !volume.Space.Full || volume.Datasets == nil {
@@ -244,9 +247,10 @@ func withStalledClone(alert api.Alert, volumes []*api.VolumeStatus) api.Alert {
 	return alert
 }
 
-// needsDisk reports whether a full disk of the volume explains a failure. A stalled transfer does
-// not say which limit it has met, but cannot continue on a full disk in any case. A lack of space
-// on the other side of a mirror has another code.
+// needsDisk reports whether a full disk of the volume explains a failure. A stalled clone, rollback
+// or restore does not say whether the disk, the volume's size or a quota has stopped it, but cannot
+// continue on a full disk in any case. A lack of space on the other side of a mirror has another
+// code.
 func needsDisk(failure api.Cause) bool {
 	if failure.Code != cause.NoSpace {
 		return false
@@ -254,8 +258,9 @@ func needsDisk(failure api.Cause) bool {
 	return failure.Fields.Limit == cause.LimitDisk || failure.Fields.Transfer != ""
 }
 
-// explainFullDisk names a symptom in the alert about a full disk if it is worse than that alert, or
-// if it is a failed job or transfer, which a reader would not guess from that alert.
+// explainFullDisk mentions a symptom in the detail of full, the alert about a full disk. It does so
+// only if the symptom is more severe than full, or is a failed job or operation, which a reader
+// would not expect.
 func explainFullDisk(full, symptom *api.Alert) {
 	if rank(symptom.Severity) > rank(full.Severity) || needsDisk(symptom.Cause) {
 		full.Detail = sentences(full.Detail, "As a result, "+symptom.Text)
@@ -269,7 +274,7 @@ func sentences(all ...string) string {
 
 // fullDiskOf returns the index of the alert about a full disk that explains symptom, or -1.
 func (s *view) fullDiskOf(symptom *api.Alert) int {
-	// The alert of a node has no volume, and gets an empty one.
+	// An alert about a node names no volume. An empty status saves the checks for nil below.
 	volume := cmp.Or(s.Volume(symptom.Volume), &api.VolumeStatus{})
 
 	switch symptom.Code {
@@ -335,6 +340,7 @@ func (s *view) fullMemberAlert(volume *api.VolumeStatus) int {
 		return -1
 	}
 
+	// If several members have such an alert, the one that comes last in s.alerts is chosen.
 	last := -1
 	for _, node := range volume.Members {
 		last = max(last, s.fullNodeAlert(node, volume.Name))

@@ -33,7 +33,8 @@ func futureEvent(status *view) time.Time {
 func expiredRemedy(status *view, node *api.NodeStatus) string {
 	const compare = "Compare the clocks (`date`) and, if they agree, "
 
-	// One clock is no evidence. Another node must reject the certificate too.
+	// Replacing a node is not advised on the evidence of one clock, which may be wrong. Other nodes
+	// must reject the certificate too, which shows in their lack of contact with its node.
 	othersReject := !node.Connected && len(status.nodesIn(api.NodeAnswers)) > 0
 	if node.State == api.NodeSelf {
 		othersReject = status.CutOff()
@@ -52,8 +53,8 @@ func suspectsClock(status *view) bool {
 		return false
 	}
 
-	// To a clock that is far ahead, the certificates of all other nodes have expired. A single one
-	// may really have.
+	// To a clock that is far ahead, the certificates of all other nodes seem to have expired. It
+	// takes more than one, because a single certificate may really have expired.
 	seemsBehind := !futureEvent(status).IsZero()
 	seemsAhead := len(status.nodesIn(api.NodeExpired)) > 1
 	return seemsBehind || seemsAhead
@@ -131,8 +132,9 @@ var peerCertificateExpired = eachNode(func(status *view, node *api.NodeStatus, f
 })
 
 // rejectsByClock reports whether a node's clock explains why it rejects the queried node: the
-// certificate has expired there, but not here. A majority alone would not show that, because nodes
-// that a recovery has removed together may still have one.
+// queried node's certificate has expired by that clock, but not by its own. The clocks must be
+// compared even if most nodes accept the certificate, because those nodes may all have been removed
+// by a recovery.
 func (s *view) rejectsByClock(node *api.NodeStatus) bool {
 	if node.State != api.NodeRefuses || node.ClockOffset == nil {
 		return false

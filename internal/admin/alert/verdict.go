@@ -25,8 +25,8 @@ func (s *view) summary(worst api.Severity) string {
 		return text
 	}
 
-	// The texts for these severities speak of volumes. If none is affected, the worst alert speaks
-	// for itself.
+	// The summaries for reduced, at risk and down name the affected volumes. If there are none, as
+	// when only a failover group is down, the text of the worst alert is used instead.
 	volumes := s.volumesWith(worst)
 	degraded := worst != api.SeverityOK && worst != api.SeverityAttention && rank(worst) <= rank(api.SeverityDown)
 	if degraded && len(volumes) == 0 {
@@ -176,7 +176,7 @@ func (s *view) unresponsiveText() string {
 func (s *view) volumesWith(severity api.Severity) []string {
 	var names []string
 
-	// A folded alert still counts for its volume.
+	// An alert that is hidden as the symptom of another still counts for its volume.
 	all := slices.Concat(s.alerts, s.symptoms)
 	for i := range s.Volumes {
 		name := s.Volumes[i].Name
@@ -187,8 +187,8 @@ func (s *view) volumesWith(severity api.Severity) []string {
 	return names
 }
 
-// maxNamedVolumes is the number of volumes up to which a verdict names them. The alerts name them
-// all.
+// maxNamedVolumes is the number of volumes up to which volumesText names them. Beyond that, it
+// gives only their number.
 const maxNamedVolumes = 4
 
 // volumesText returns a phrase for the named volumes, or "" if there are none.

@@ -320,9 +320,10 @@ func failedProbe(volume *api.VolumeStatus) *api.Answer {
 	return chosen
 }
 
-// tellsMore reports whether one failed probe gives the length of an outage better than another. The
-// last response that any node got marks its start. A node that never got one knows only a lower
-// bound, of which the longest is best.
+// tellsMore reports whether probe is a better measure of an outage's length than other. Both have
+// failed. The outage began after the last response that any node got, so a node that once got a
+// response is preferred, and among such nodes the shortest time. A node that never got a response
+// knows only a lower bound, so among those the longest time is best.
 func tellsMore(probe, other *api.Answer) bool {
 	switch {
 	case probe.NeverResponded != other.NeverResponded:
@@ -443,7 +444,8 @@ var noWitness = eachVolume(func(status *view, volume *api.VolumeStatus, found fu
 	}
 })
 
-// withDisk completes advice to add a node for a volume.
+// withDisk returns the words to append to "Add a data node" if the volume needs a named disk, and
+// otherwise "".
 func withDisk(volume *api.VolumeStatus) string {
 	if volume.Disk == "" {
 		return ""
@@ -555,8 +557,9 @@ func (s *view) damageAlert(volume *api.VolumeStatus, fault *api.Fault) api.Alert
 	return alert
 }
 
-// adviseDuringMove completes the alert for a damaged follower while copies are moving. A rebuild is
-// not automatic then, and comes second here, because it gives up the copy that is leaving.
+// adviseDuringMove completes the alert for the damaged follower on node while the volume's copies
+// are moving to other nodes. No copy is rebuilt automatically then. A manual rebuild is only the
+// second choice, because it gives up the copy that is leaving.
 func adviseDuringMove(alert *api.Alert, volume *api.VolumeStatus, node string) {
 	if !slices.Contains(volume.Members, node) {
 		// The damaged copy is the one that is leaving.
@@ -785,8 +788,8 @@ var replicaBehind = eachVolume(func(_ *view, volume *api.VolumeStatus, found fun
 	}
 })
 
-// volumeWeak is the fallback for a volume whose safety level is worse than its other alerts
-// indicate.
+// volumeWeak reports volumes that no other node could take over. It is also the fallback for a
+// volume whose safety level is worse than the alerts of earlier rules indicate.
 var volumeWeak = eachVolume(func(status *view, volume *api.VolumeStatus, found func(api.Alert)) {
 	noSuccessor := lists.Find(volume.Faults, func(f *api.Fault) bool { return f.Kind == api.FaultNoSuccessor })
 	onGroupStorage := volume.Group != ""
@@ -843,8 +846,9 @@ func awaitCopiesRemedy(volume *api.VolumeStatus) string {
 	return "Add a data node" + withDisk(volume)
 }
 
-// withUnmetCopies replaces the remedy for a lack of copies if the cluster has nodes for them that
-// cannot hold the volume. Neither waiting nor adding a node is the way out then.
+// withUnmetCopies replaces the remedy of an alert about too few copies if the cluster has further
+// nodes, but they cannot hold the volume, for example because they lack its disk. The new remedy is
+// to fix that cause, rather than to wait or to add a node.
 func withUnmetCopies(alert api.Alert, volume *api.VolumeStatus) api.Alert {
 	for _, fault := range volume.Faults {
 		aboutCopies := fault.Setting == cluster.SettingCopies || fault.Setting == cluster.SettingEncryptedCopies

@@ -34,6 +34,8 @@ func paced[In, Out any](
 			return result, ctx.Err()
 		case next = <-turn:
 		}
+		// Pass the turn on. If the handler runs, next has been moved to the end of the pause by
+		// then.
 		defer func() { turn <- next }()
 
 		wait.Pause(ctx, time.Until(next))

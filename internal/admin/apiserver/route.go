@@ -117,7 +117,9 @@ type progressKey struct{}
 // progressBacklog is how many reports of progress may wait for a slow caller.
 const progressBacklog = 16
 
-// withProgress calls handle, and meanwhile sends its progress if the request asks for that.
+// withProgress calls handle. If the request asks for progress, handle's context carries a channel
+// through which calls of Progress become interim responses. All of those have been written when
+// withProgress returns, so the caller may then write the final response.
 func withProgress(w http.ResponseWriter, r *http.Request, handle func(context.Context)) {
 	if r.Header.Get(api.HeaderProgress) == "" {
 		handle(r.Context())
@@ -148,6 +150,8 @@ func sendProgress(w http.ResponseWriter, reports <-chan string) {
 			continue
 		}
 
+		// net/http sends a status 1xx at once and keeps its headers, so the header must be deleted
+		// again to stay out of the final response.
 		w.Header().Set(api.HeaderProgress, url.PathEscape(text))
 		w.WriteHeader(http.StatusProcessing)
 		w.Header().Del(api.HeaderProgress)

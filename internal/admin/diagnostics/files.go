@@ -53,7 +53,8 @@ type (
 	profile []byte
 )
 
-// files maps the name of each file to the function that collects it.
+// files maps the name of each file to the function that collects it. profileTime is the duration of
+// the CPU profile.
 func (s *Source) files(ctx context.Context, profileTime time.Duration) map[string]func() (any, error) {
 	return map[string]func() (any, error){
 		StateFile:        func() (any, error) { return Public(s.State()), nil },
@@ -108,7 +109,8 @@ func (s *Source) File(ctx context.Context, request api.DiagnosticRequest) (api.D
 	return api.Diagnostic{Content: content}, err
 }
 
-// RedactorOn returns a Redactor that also knows the channels' secrets on this machine.
+// RedactorOn is like NewRedactor, but also hides the passwords and webhook URLs of the notification
+// channels, which it reads from their files on this machine.
 func RedactorOn(state *cluster.State) *Redactor {
 	var secrets []string
 	for i := range state.Channels {

@@ -85,8 +85,9 @@ func (r *Redactor) JSON(v any) ([]byte, error) {
 	return append(mapStrings(encoded, r.Text), '\n'), nil
 }
 
-// HideKnown removes only the known secrets from the strings in encoded JSON, and leaves the rest
-// fit for use.
+// HideKnown replaces the secrets that the Redactor was created with in the strings of encoded JSON.
+// Unlike Text, it keeps whatever merely looks like a secret, so the result can still serve as a
+// response of the API.
 func (r *Redactor) HideKnown(encoded []byte) []byte {
 	if r.knowsNoSecret {
 		return encoded

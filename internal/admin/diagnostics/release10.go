@@ -28,7 +28,8 @@ func Release10Redactor(state *cluster.State) *Redactor {
 	return NewRedactor(state)
 }
 
-// addRelease10 adds the secrets that stored messages quote, which may no longer be configured.
+// addRelease10 adds to known the secrets that release 1.0 has quoted in the failures, failover
+// reports and events in state. The configuration may no longer contain these secrets.
 func addRelease10(known secret.Known, state *cluster.State) {
 	// If a message quotes a command, the whole message counts as a secret. Its replacement is the
 	// same message without the command's arguments.

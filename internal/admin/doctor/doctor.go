@@ -239,7 +239,9 @@ func run(ctx context.Context, machine *host, cfg *Config, checks []check) []api.
 // grace is how long a check may take to return after its deadline.
 const grace = 200 * time.Millisecond
 
-// result runs a check. A hung system call is abandoned because it cannot be interrupted.
+// result runs a check and returns the summary of its findings. If the check does not return in
+// time, result reports a problem and leaves its goroutine behind, because a hung system call cannot
+// be interrupted.
 func (c check) result(ctx context.Context, machine *host, cfg *Config) api.Finding {
 	start := time.Now()
 
@@ -269,8 +271,9 @@ func (c check) result(ctx context.Context, machine *host, cfg *Config) api.Findi
 // severity orders the statuses. Skipped ranks lowest so that it does not hide an OK finding.
 var severity = []api.FindingStatus{api.FindingSkipped, api.FindingOK, api.FindingWarning, api.FindingProblem}
 
-// summarize combines findings, worst first. If there is a warning or a problem, it omits OK and
-// skipped findings that have no advice.
+// summarize sets result's Status to the worst status in all, which must not be empty, and joins the
+// findings' texts, worst first. If there is a warning or a problem, it omits OK and skipped
+// findings that have no advice.
 func summarize(result *api.Finding, all []finding) {
 	rank := func(f finding) int { return slices.Index(severity, f.status) }
 	all = slices.Clone(all)

@@ -87,8 +87,9 @@ func nearestExistingDir(dir string) (string, error) {
 	}
 }
 
-// statfs returns the statistics of the data directory's file system. On failure it returns a
-// finding that explains why.
+// statfs returns the statistics of the file system of cfg.Data. dir is the directory that it has
+// examined: cfg.Data or its nearest existing ancestor. On failure it returns a finding that
+// explains why.
 func statfs(cfg *Config) (dir string, stats unix.Statfs_t, failure []finding) {
 	if cfg.Data == "" {
 		return "", stats, []finding{skip("The %s is not known.", cfg.directory())}

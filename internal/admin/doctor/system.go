@@ -214,7 +214,8 @@ func checkTun(path string, nodeUser *user.User) error {
 }
 
 // evaluateCapabilities judges the mask of effective capabilities. floating means that the node has
-// floating addresses, and tunErr is the result of checkTun.
+// floating addresses, and tunErr is the result of checkTun. want lists the node's ports, of which
+// those below firstUnprivileged need a capability.
 func evaluateCapabilities(
 	effective uint64, firstUnprivileged uint16, want []requiredPort, floating bool, tunErr error,
 ) []finding {

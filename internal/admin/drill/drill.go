@@ -77,8 +77,9 @@ func addFailure(result *api.DrillResult, format string, args ...any) {
 	result.Failures = append(result.Failures, fmt.Sprintf(format, args...))
 }
 
-// Run executes a drill. An error means that the drill could not take place and nothing was moved.
-// Failures during the drill are reported in the result's Failures.
+// Run executes a drill. An error means that the drill could not take place, or that ctx ended, in
+// which case the volume may have moved. Failures during the drill are reported in the result's
+// Failures.
 func Run(ctx context.Context, cfg Config) (api.DrillResult, error) {
 	if cfg.SteadyTime <= 0 {
 		cfg.SteadyTime = defaultSteadyTime
@@ -110,7 +111,8 @@ func Run(ctx context.Context, cfg Config) (api.DrillResult, error) {
 	return result, err
 }
 
-// rehearse writes, moves the volume, and verifies the data at the end.
+// rehearse writes, moves the volume, and verifies the data at the end. It records measurements and
+// failures in result. It returns an error only if the first move fails or ctx ends.
 func rehearse(ctx context.Context, cfg *Config, probe *probe, result *api.DrillResult) error {
 	probe.start(ctx, cfg.Timeout)
 	cfg.Note("writing")

@@ -170,7 +170,8 @@ func record(number uint64) []byte {
 
 func slotOffset(number uint64) uint64 { return (number % slots) * RecordBytes }
 
-// start starts the writer, which runs until stop is called, a write fails, or ctx is done.
+// start starts the writer, which runs until stop is called, a write fails, or ctx is done. timeout
+// limits each write.
 func (p *probe) start(ctx context.Context, timeout time.Duration) {
 	go func() {
 		defer close(p.stopped)
@@ -220,7 +221,7 @@ func (p *probe) written() uint64 {
 }
 
 // runFor waits for the next acknowledged write and then lets the writer run for duration. It
-// reports whether the writer has stopped in the meantime.
+// returns true, and does so early, if the writer stops or ctx ends.
 func (p *probe) runFor(ctx context.Context, duration time.Duration) (stopped bool) {
 	before := p.acks.count()
 	for p.acks.count() == before {

@@ -15,9 +15,10 @@ import (
 	"holdfast/internal/wire/rpc"
 )
 
-// Aim sets Address and Export for a volume of the given configuration. If Export is set already, it
-// names the export to use. If the drill runs on a node, peer is that node's peer address, and Aim
-// also sets From.
+// Aim sets cfg.Address and cfg.Export for a drill of volume. spec is the cluster's whole
+// configuration. If cfg.Export is set already, it names the export to use. peer is the peer address
+// of the node on which the drill runs, or "" elsewhere. On a node, Aim also sets cfg.From if the
+// volume has a floating address.
 func (cfg *Config) Aim(ctx context.Context, spec *config.Spec, volume *config.VolumeSpec, peer string) error {
 	peerHost, _, _ := net.SplitHostPort(peer) // empty if the drill does not run on a node
 	peerOnNetwork := peerHost != "" && peerHost != "localhost" && !net.ParseIP(peerHost).IsLoopback()
@@ -50,8 +51,9 @@ func (cfg *Config) Aim(ctx context.Context, spec *config.Spec, volume *config.Vo
 	return err
 }
 
-// chooseExport sets Export to the NFSv4 path of the export that it names. If it names none,
-// chooseExport prefers a plain export, which is one that needs neither Kerberos nor TLS.
+// chooseExport replaces the export's path in cfg.Export with the path that NFSv4 clients mount. If
+// cfg.Export is empty, chooseExport first picks an export, and prefers a plain one, which needs
+// neither Kerberos nor TLS.
 func (cfg *Config) chooseExport(volume *config.VolumeSpec) error {
 	var paths, plain []string
 	for i := range volume.Exports {
@@ -85,8 +87,9 @@ func (cfg *Config) chooseExport(volume *config.VolumeSpec) error {
 	return nil
 }
 
-// defaultExport returns the NFSv4 root or, without one, the first export. If that is not among the
-// plain exports, it prefers a plain one that NFSv4 can reach.
+// defaultExport returns the NFSv4 root or, without one, the first export. plain lists the exports
+// that need neither Kerberos nor TLS. If the first choice is not among them, defaultExport prefers
+// the first of them that NFSv4 can reach.
 func defaultExport(volume *config.VolumeSpec, plain []string) string {
 	first := cmp.Or(volume.NFS4Root, volume.Exports[0].Path)
 	if slices.Contains(plain, first) {

@@ -101,7 +101,8 @@ func (a *Authenticator) HashPassword(ctx context.Context, password string) (stri
 	return a.hash(ctx, password, salt)
 }
 
-// hash returns the stored form of a password with the given salt. It waits for its turn first.
+// hash returns the stored form of a password with the given salt. Only one hash is computed at a
+// time. Canceling ctx ends the wait for the others, but not the computation.
 func (a *Authenticator) hash(ctx context.Context, password, salt string) (string, error) {
 	select {
 	case a.hashing <- struct{}{}:

@@ -34,8 +34,9 @@ type Session struct {
 	Role    cluster.UserRole `json:"role"`
 	Expires time.Time        `json:"expires"`
 	Epoch   uint64           `json:"epoch,omitempty"` // cluster.State.SessionEpoch at the login
-	// Secret identifies the password that started the session. It is empty if a link did, and
-	// Issuer is then the certificate with which the link was requested, if any.
+	// Secret is the fingerprint of the user's password and role at the login; see
+	// Authenticator.stamp. It is empty if a link started the session. Issuer is then the serial
+	// number of the certificate with which the link was requested, if any.
 	Secret string `json:"secret,omitempty"`
 	Issuer string `json:"issuer,omitempty"`
 }
@@ -81,7 +82,8 @@ func (a *Authenticator) check(session *Session) error {
 	}
 
 	expired := !now.Before(session.Expires)
-	// A later epoch is accepted, because this node's state may be behind.
+	// The cluster raises SessionEpoch to end all sessions. A session with a higher value is
+	// accepted, because this node's state may be behind.
 	ofEarlierEpoch := session.Epoch < state.SessionEpoch
 	if expired || ofEarlierEpoch {
 		return errEnded
@@ -133,7 +135,8 @@ func (a *Authenticator) Cookie(session *Session) (cookie, proof string) {
 	return a.sign("cookie", session), a.mac("proof", session.ID)
 }
 
-// Resume returns the session for the results of Cookie.
+// Resume verifies a cookie and a proof that Cookie has returned, and returns their session. It
+// fails if either is forged or the session has ended.
 func (a *Authenticator) Resume(cookie, proof string) (Session, error) {
 	var session Session
 	genuine := a.open("cookie", cookie, &session)
@@ -214,7 +217,8 @@ func (a *Authenticator) NewLink(
 	return secret, issued.expires, nil
 }
 
-// Redeem returns the session of a link or a ticket, once.
+// Redeem returns the session for a secret from NewLink or Ticket. This node accepts each secret
+// only once.
 func (a *Authenticator) Redeem(secret string) (Session, error) {
 	claimed := a.takeLink(secret)
 	if fromTicket, ok := a.takeTicket(secret); ok {

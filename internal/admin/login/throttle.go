@@ -33,7 +33,8 @@ func bucketsOf(from netip.Prefix, name string) (source, named uint64) {
 	return maphash.Comparable(seed, from) % buckets, maphash.String(seed, name) % buckets
 }
 
-// charge counts an attempt, or refuses it.
+// charge counts a login attempt as a failure of both the network and the name, until refund takes
+// it back. If either has had too many recent failures, charge counts nothing and returns an error.
 func (t *throttle) charge(from netip.Prefix, name string) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -43,7 +44,8 @@ func (t *throttle) charge(from netip.Prefix, name string) error {
 		t.names = map[uint64]time.Time{}
 	}
 
-	// A debt is the time until a bucket's failures are forgotten, including this attempt.
+	// Each failure adds one interval to its bucket's debt, which shrinks as time passes. The
+	// attempt is refused if it would raise a debt above that of a full burst of failures.
 	now := time.Now()
 	source, named := bucketsOf(from, name)
 	sourceDebt := max(t.sources[source].Sub(now), 0) + sourceInterval

@@ -68,7 +68,8 @@ func NewClients(name func(protocol Protocol, number uint32) string) *Clients {
 	}
 }
 
-// Answered counts a request and its reply. An empty status means OK.
+// Answered counts a request and its reply. number is that of the procedure or the NFSv4 operation.
+// An empty status means OK.
 func (c *Clients) Answered(protocol Protocol, number uint32, took time.Duration, status string) {
 	if c == nil {
 		return

@@ -20,7 +20,7 @@ type Status struct {
 	Of func(ctx context.Context, local bool) api.Status
 }
 
-// gauge describes a metric derived from the status.
+// gauge describes a metric derived from the status. kind says whether it is a counter.
 type gauge struct {
 	desc *prometheus.Desc
 	kind prometheus.ValueType

@@ -67,7 +67,9 @@ func isResponsible(status *api.Status) bool {
 		return leads(status)
 	}
 
-	// Without a leader, the data node with the lowest number sends, if it knows that it must.
+	// Without a leader, the responding data node with the lowest number sends. A node that is
+	// Unaware is passed over, because it has not noticed the loss of the leader or has an older
+	// configuration, and so may send nothing.
 	takesPrecedence := func(node api.NodeStatus) bool {
 		return node.ID < status.ID && isRespondingDataNode(&node) && !node.Unaware
 	}
@@ -94,8 +96,9 @@ func keyOf(a *api.Alert) cluster.AlertKey {
 // rank orders the severities. api.SeverityOK has rank 0, and worse ones rank higher.
 func rank[S ~string](severity S) int { return slices.Index(api.Severities, api.Severity(severity)) }
 
-// alertsFrom returns the alerts of at least the given severity, worst first, and the worst rank for
-// each key. It omits what a node notes in passing, such as a change of leader.
+// alertsFrom returns the alerts whose severity has at least the rank least, worst first, and the
+// worst rank for each key. It omits the minor alerts that describe only the queried node's view,
+// such as a change of leader, and all beyond cluster.MaxSentAlerts.
 func (c check) alertsFrom(least int) ([]api.Alert, map[cluster.AlertKey]int) {
 	var list []api.Alert
 	ranks := make(map[cluster.AlertKey]int)
@@ -119,7 +122,9 @@ func (c check) lists(key cluster.AlertKey) bool {
 }
 
 // wouldShow reports whether the check would show an alert if it were still open. The problems of a
-// node that is off, or of a volume that is down, are hidden rather than solved.
+// node that is off, or of a volume that is down, are hidden rather than solved. A node that is not
+// the cluster's leader sees only part of the cluster, so its check never proves that an alert is
+// over.
 func (c check) wouldShow(key cluster.AlertKey) bool {
 	node := c.NodeNamed(key.Node)
 	nodeVisible := node == nil || node.State == api.NodeSelf || node.State == api.NodeAnswers
@@ -142,7 +147,7 @@ type attempts struct {
 	sinceLast time.Duration
 	// failures counts the consecutive failed attempts.
 	failures int
-	// undelivered holds the alerts that began in the failed message.
+	// undelivered holds the alerts that the last failed message would have announced as new.
 	undelivered []api.Alert
 }
 
@@ -160,8 +165,9 @@ func (a attempts) backingOff() bool {
 
 // decide returns the message that is due for a channel, and what to record once it is delivered.
 // Either may be nil; a record without a message applies at once. last and now are consecutive
-// checks. A message is due when both agree on some news. It then includes all alerts of the second,
-// so that alerts with one cause arrive together.
+// checks, and past describes this node's earlier deliveries to the channel. A message is due when
+// both checks show the same new alert, ended alert or failover. It then also includes the alerts
+// that only now shows, so that alerts with one cause arrive together.
 func decide(channel *cluster.Channel, last, now check, past attempts) (*api.Notification, *cluster.Notified) {
 	if now.Maintenance != "" {
 		return nil, skipFailovers(channel, now)
@@ -210,7 +216,7 @@ type draft struct {
 	message  *api.Notification
 	record   *cluster.Notified
 	recorded map[cluster.AlertKey]bool // the keys in record.Begun
-	// confirmed means that both checks agree on some of the news.
+	// confirmed means that both checks agree on at least one item of the message.
 	confirmed bool
 	// worstBefore and worstAfter are the worst ranks that are open before and after the message.
 	worstBefore, worstAfter int
@@ -352,7 +358,9 @@ func (d *draft) addFailovers() {
 	}
 }
 
-// due reports whether the message should be sent now.
+// due reports whether the message should be sent now. A failed message is repeated once its retry
+// delay has passed. Any other needs an item on which both checks agree, and must keep minGap from
+// the previous message unless it changes the worst open severity.
 func (d *draft) due(past attempts) bool {
 	empty := len(d.message.Begun)+len(d.message.Ended)+len(d.message.Failovers) == 0
 	if empty || past.backingOff() {

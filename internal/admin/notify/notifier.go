@@ -111,7 +111,8 @@ func (n *Notifier) Observe(ctx context.Context, status *api.Status, failovers []
 	}
 }
 
-// notifyLocked starts the delivery that is due for a channel, unless another is in progress.
+// notifyLocked starts the delivery that is due for a channel, unless another is in progress. last
+// and now are the two latest checks. The delivery runs in the background and ends with ctx.
 func (n *Notifier) notifyLocked(ctx context.Context, channel cluster.Channel, last, now check) {
 	out := n.outlets[channel.Spec.Name]
 	if out == nil {
@@ -122,8 +123,9 @@ func (n *Notifier) notifyLocked(ctx context.Context, channel cluster.Channel, la
 		return
 	}
 
-	// A change may have corrected the channel, so it is tried at once. One failure is kept, because
-	// that is what makes decide repeat the failed message.
+	// A change of the channel's configuration may have fixed it, so clearing lastEndedAt ends the
+	// retry delay. One failure is kept, because that is what makes decide repeat the failed
+	// message.
 	if !out.spec.Equal(&channel.Spec) {
 		out.spec = channel.Spec
 		out.failures = min(out.failures, 1)
@@ -155,7 +157,9 @@ func (n *Notifier) notifyLocked(ctx context.Context, channel cluster.Channel, la
 	}
 }
 
-// finish notes the outcome of a delivery.
+// finish notes the outcome of a delivery in out. After a failure, it keeps the message's new alerts
+// for the retry. After a success, it forgets earlier failures and queues record for the cluster
+// state.
 func (n *Notifier) finish(out *outlet, message *api.Notification, record *cluster.Notified, delivery api.Delivery) {
 	if delivery.Error == "" {
 		n.cfg.Log.Info("sent a notification", "channel", delivery.Channel, "from", delivery.Node,
@@ -182,7 +186,8 @@ func (n *Notifier) finish(out *outlet, message *api.Notification, record *cluste
 	n.sentLocked(record)
 }
 
-// sentLocked adds a delivery to those that Run has yet to record.
+// sentLocked queues a record for Run to commit to the cluster state. It merges the record with one
+// that is still queued for the same channel.
 func (n *Notifier) sentLocked(record *cluster.Notified) {
 	if earlier := n.unrecorded[record.Channel]; earlier != nil {
 		record = earlier.Then(record)

@@ -65,7 +65,8 @@ func (s Sender) Send(ctx context.Context, channel *config.Channel, message *api.
 	return delivery
 }
 
-// deliver sends a message by the channel's means. It returns the output of a command that fails.
+// deliver sends a message by command, webhook or mail, whichever the channel has. credential is the
+// webhook's URL or the mail password. output is that of a command that fails.
 func (s Sender) deliver(
 	ctx context.Context, channel *config.Channel, credential secret.Text, message *api.Notification,
 ) (output string, err error) {

@@ -61,7 +61,8 @@ var (
 
 // LeaderOptions are the options of OpLeader.
 type LeaderOptions struct {
-	// Wait delays the response for up to a few seconds, while the leader is still Known.
+	// Wait delays the response for up to a few seconds, until the leader's node ID differs from
+	// Known.
 	Wait  bool   `json:"wait"`
 	Known uint64 `json:"known"`
 }

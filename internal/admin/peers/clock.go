@@ -39,7 +39,8 @@ func (p *Peers) AgreedTime(ctx context.Context, nodes []cluster.Node, own time.T
 	}
 	asking.Wait()
 
-	// With the latest clock first, a majority has reached the time of its last member.
+	// With the latest clock first, the first n clocks have all reached the time of the nth. The
+	// zero times of the nodes that did not respond come last.
 	slices.SortFunc(clocks, func(a, b time.Time) int { return b.Compare(a) })
 	majority := len(nodes)/2 + 1
 	majorityResponds := len(clocks) >= majority && !clocks[majority-1].IsZero()

@@ -134,8 +134,9 @@ func (p *Peers) checkLinks(ctx context.Context, state *cluster.State, node *clus
 	return ""
 }
 
-// endDetours closes the connections to a node that took a detour, unless that would interrupt a
-// request or a client. Raft reconnects without harm.
+// endDetours closes connections to a node that use its second address or a relay, so that new ones
+// take the direct way. detoured lists them. Those of Raft are closed at once, because it reconnects
+// without harm. Those of the API are closed only if idle, and all others are left open.
 func (p *Peers) endDetours(node uint64, detoured []*link.Conn) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

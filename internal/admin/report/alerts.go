@@ -27,9 +27,9 @@ func keyOf(a *api.Alert) cluster.AlertKey {
 	return cluster.AlertKey{Code: a.Code, Node: a.Node, Volume: a.Volume, Group: a.Group}
 }
 
-// Events returns the events that bring the recorded alerts up to date. An alert is raised or
-// cleared when two consecutive checks agree on it. last and now are the EventAlerts of those
-// checks, and last is nil on the first.
+// Events returns the events that bring the alerts recorded in state up to date. An alert is raised
+// or cleared when two consecutive checks agree on it. last and now are the EventAlerts of those
+// checks, and last is nil on the first. status must be the status from which now was derived.
 func Events(state *cluster.State, last, now []cluster.AlertKey, status *api.Status) []event.Event {
 	events := outdatedHolds(state, status)
 

@@ -46,7 +46,9 @@ func nodeByID(status *api.Status, id uint64) *api.NodeStatus {
 	return nil
 }
 
-// mergeContact adds the other nodes' contact with a node. The most recent contact counts.
+// mergeContact updates node.Connected and node.AbsentFor with what the other nodes report. The node
+// is connected if any of them has a connection to it, and has been absent for the shortest time
+// that any of them reports.
 func (a *Answers) mergeContact(node *api.NodeStatus) {
 	for _, answer := range a.Nodes {
 		for _, seen := range answer.Nodes {
@@ -161,8 +163,9 @@ func (a *Answers) mergeVolume(status *api.Status, volume *api.VolumeStatus) {
 	slices.SortFunc(volume.Scrubs, func(a, b api.ScrubStatus) int { return strings.Compare(a.Node, b.Node) })
 }
 
-// adoptLeader replaces one view of a volume with another if that is the view of the latest leader
-// so far. Otherwise it takes only the leader's name, if it lacks one.
+// adoptLeader overwrites volume with other, another node's view of the same volume, if that node is
+// a leader. Between the views of two leaders, the higher term wins. Otherwise, if volume names no
+// leader, it takes just the name from other, unless other has an older term.
 func adoptLeader(volume, other *api.VolumeStatus) {
 	replaceable := !isLeadersView(volume) || other.Term > volume.Term
 	switch {

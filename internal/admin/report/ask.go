@@ -135,8 +135,8 @@ func (a *Asker) ask(ctx context.Context, nodes []uint64, timeout time.Duration, 
 type Inquiry struct {
 	began time.Time
 	tick  time.Duration
-	// connected is set if heartbeats are too rare to wait for. A member's open connection then
-	// confirms it instead.
+	// connected reports whether this node has an open connection to another. It is set only if
+	// heartbeats are too rare to wait for, and such a connection then confirms a member as active.
 	connected func(node uint64) bool
 }
 
@@ -147,7 +147,8 @@ const maxInquiry = 500 * time.Millisecond
 // Inquire starts an Inquiry. For each member that is a leader, it waits until every active peer has
 // either sent a new message or become inactive. When all peers are up, this takes two ticks, or up
 // to five in a quiescent group. If it could take longer than maxInquiry, Inquire does not wait, and
-// a peer counts as confirmed if connected reports an open connection to it.
+// a peer counts as confirmed if connected reports an open connection to it. members are this node's
+// members of its Raft groups.
 func Inquire(
 	ctx context.Context, timing config.Timing, members []Member, connected func(node uint64) bool,
 ) Inquiry {
@@ -182,14 +183,15 @@ func (q Inquiry) await(ctx context.Context, member Member) {
 // Member is a member of a Raft group that can report its status.
 type Member interface{ Status() core.Status }
 
-// heard reports whether a message from a peer has arrived since the inquiry started. Messages that
-// arrive during the first tick do not count, because they may have been sent before the inquiry.
+// heard reports whether a message from a peer has arrived since the inquiry started, which was age
+// ago. Messages that arrive during the first tick do not count, because they may have been sent
+// before the inquiry. If the inquiry does not wait for heartbeats, an open connection suffices.
 func (q Inquiry) heard(peer *core.PeerStatus, age time.Duration) bool {
 	if q.connected != nil {
 		return q.connected(peer.ID.Node())
 	}
 
-	// SeenNS is the time since the peer's last message, or -1. age is that of the inquiry.
+	// SeenNS is the time since the peer's last message, or -1 if there was none.
 	return peer.SeenNS >= 0 && time.Duration(peer.SeenNS) <= age-q.tick
 }
 
@@ -203,7 +205,7 @@ func (q Inquiry) answered(status *core.Status, age time.Duration) bool {
 	return !slices.ContainsFunc(status.Peers, awaited)
 }
 
-// Known returns the confirmed status of a group. Peers that have been silent since the inquiry
+// Known returns a member's Raft status, in which the peers that have been silent since the inquiry
 // started are marked inactive.
 func (q Inquiry) Known(member Member) core.Status {
 	status := member.Status()

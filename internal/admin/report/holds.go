@@ -31,7 +31,9 @@ func Holds(state *cluster.State) []api.Hold {
 	return holds
 }
 
-// HoldEvents returns the events that replace the record of a machine's hold.
+// HoldEvents returns the events that make hold.Volumes the recorded list of volumes whose clients
+// hold.Machine is holding back. They raise an alert for each new volume, and clear the alert of
+// each volume that is no longer listed.
 func HoldEvents(state *cluster.State, hold api.Hold) []event.Event {
 	var recorded []string
 	for _, old := range Holds(state) {
@@ -54,8 +56,9 @@ func HoldEvents(state *cluster.State, hold api.Hold) []event.Event {
 	return events
 }
 
-// outdatedHolds returns the events that end the holds of volumes to which a client has written.
-// Their switch could not report its end, and its machine may never be used again.
+// outdatedHolds returns the events that clear the alert about held clients for each volume to which
+// a client has written, which proves that clients get through. In that case `holdfast switch` has
+// failed to report the end of the hold, and its machine may never be used again.
 func outdatedHolds(state *cluster.State, status *api.Status) []event.Event {
 	var events []event.Event
 	for _, hold := range Holds(state) {

@@ -41,7 +41,8 @@ func Objections(volume *api.VolumeStatus) string {
 	return strings.Join(texts, "; ")
 }
 
-// InStandby reports whether an administrator has excluded a node from leadership.
+// InStandby reports whether an administrator has excluded a node from leadership, by putting it in
+// standby or by starting its removal.
 func InStandby(status *api.Status, node string) bool {
 	return slices.ContainsFunc(status.Nodes, func(n api.NodeStatus) bool {
 		excluded := n.Standby || n.Leaving
@@ -49,8 +50,8 @@ func InStandby(status *api.Status, node string) bool {
 	})
 }
 
-// HurtByStop lists the volumes that could not continue if the node were stopped, because no other
-// node could lead them or the remaining nodes are not a majority.
+// HurtByStop lists the volumes and failover groups that could not continue if the node were
+// stopped, because no other node could take them over or the remaining nodes are not a majority.
 func HurtByStop(status *api.Status, node string) []string {
 	noneAway := func(string) bool { return false }
 	return hurtByLoss(status, node, noneAway)
@@ -112,9 +113,10 @@ func losesQuorum(status *api.Status, volume *api.VolumeStatus, node string, away
 	return isVoter && !othersAreMajority
 }
 
-// unconfirmed reports whether a node may have failed too recently for the leaders to know. With a
-// long tick, which a positive ElectionSlack indicates, they do not wait for its next heartbeat
-// before they report it as active.
+// unconfirmed reports whether a node may have failed although leaders still report it as active.
+// With a long tick, which a positive ElectionSlack indicates, leaders report their status without
+// waiting for a heartbeat; see Inquire. A node that has not answered the status query is then not
+// counted on.
 func unconfirmed(status *api.Status, name string) bool {
 	node := status.NodeNamed(name)
 	return status.ElectionSlack > 0 && node != nil && node.State == api.NodeSilent

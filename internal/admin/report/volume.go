@@ -9,7 +9,8 @@ import (
 )
 
 // Safety rates the volume's ability to survive further failures. pair says that the cluster has two
-// nodes that can fence each other.
+// nodes that can fence each other. live is the leader's status of the volume, and volume is its
+// record in the cluster state.
 func Safety(live *api.VolumeStatus, volume *cluster.Volume, pair bool) api.Safety {
 	var voters, up, copies int
 	for _, replica := range live.Replicas {

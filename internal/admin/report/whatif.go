@@ -123,6 +123,8 @@ func (l loss) volumeOutcome(volume *api.VolumeStatus) api.Outcome {
 		return l.groupOutcome(group)
 	}
 
+	// Count what would remain after the failures: the votes, the nodes with the newest data
+	// (copies), and those among them that could serve clients (successors).
 	var voters, votes int
 	affected := false
 	var copies, successors []string

@@ -102,7 +102,8 @@ func (c *Certificates) For(host, ip string) (*tls.Certificate, error) {
 	if !asksForNode {
 		names = []string{ip}
 	}
-	// A certificate is valid for two periods, but is replaced after the first.
+	// A certificate is valid for twice identity.WebPeriod, and is replaced when half of that is
+	// left.
 	if cert := c.signedCerts[names[0]]; cert != nil && time.Until(cert.Leaf.NotAfter) > identity.WebPeriod {
 		return cert, nil
 	}

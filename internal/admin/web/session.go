@@ -126,8 +126,9 @@ func (s *Server) describe(w http.ResponseWriter, _ *http.Request, session *login
 	apiserver.Answer(w, response, nil)
 }
 
-// logOut ends a session. It leaves the useless cookie in place, because without a majority its
-// response is slow, and would delete the cookie of the next login.
+// logOut ends a session. It does not tell the browser to delete the cookie, which is useless now.
+// Without a majority the response is slow, so it could arrive after the next login and delete the
+// new cookie.
 func (s *Server) logOut(w http.ResponseWriter, r *http.Request, session *login.Session) {
 	// The other nodes must be told even if the browser does not wait.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(r.Context()), logOutTimeout)

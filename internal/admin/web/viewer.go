@@ -64,14 +64,15 @@ func HideFromReaders(routes []apiserver.Route, state func() *cluster.State) []ap
 // relies on apiserver.Answer, which writes a whole response at once.
 type viewerWriter struct {
 	http.ResponseWriter
-	// A request may wait, so secrets may have been added or removed since it began.
+	// first is the Redactor from when the request began, and current returns the latest one. They
+	// differ if secrets were added or removed while the request waited.
 	first   *diagnostics.Redactor
 	current func() *diagnostics.Redactor
 	refused bool
 }
 
-// WriteHeader notes the refusals that only quote the request. Hiding a secret in them would confirm
-// the viewer's guess.
+// WriteHeader turns redaction off for the errors that only quote the request. Otherwise a viewer
+// could put a guessed secret in a request, and learn that it is right by seeing it hidden.
 func (w *viewerWriter) WriteHeader(code int) {
 	w.refused = code == http.StatusBadRequest || code == http.StatusNotFound || code == http.StatusMethodNotAllowed
 	w.ResponseWriter.WriteHeader(code)

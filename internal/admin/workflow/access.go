@@ -114,7 +114,8 @@ func isRunning(node *api.NodeStatus) bool {
 }
 
 // CheckLost returns an error if a node is running, or may have the only copy of recent data. It is
-// called when a token to replace the node is created, and again when the token is used.
+// called when a token to replace the node is created, and again when the token is used. It returns
+// nil if the node is lost and can safely be replaced.
 func (a Access) CheckLost(ctx context.Context, name string) error {
 	node, err := a.settledNode(ctx, name)
 	switch {
@@ -152,7 +153,7 @@ func joinAddress(status *api.Status, replaced string) string {
 const leaderPolls = 25
 
 // checkReplaceable returns an error if the given node may hold the only copy of a volume's latest
-// data.
+// data. It first waits for some seconds, in case such a volume is only electing a leader.
 func (a Access) checkReplaceable(ctx context.Context, node string) error {
 	polls := 0
 	began := time.Now()

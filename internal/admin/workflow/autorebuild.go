@@ -27,7 +27,7 @@ func AutomaticRebuilds(state *cluster.State, status *api.Status, keptFree uint64
 }
 
 // automaticRebuild is AutomaticRebuilds for one volume. It returns nil if no replica may be
-// rebuilt.
+// rebuilt. keptFree is the number of bytes that a node leaves free while it receives a copy.
 func automaticRebuild(
 	state *cluster.State, status *api.Status, volume *cluster.Volume, keptFree uint64,
 ) *cluster.RebuildCopy {
@@ -78,7 +78,8 @@ func automaticRebuild(
 }
 
 // rebuildableFault returns a fault that justifies an automatic rebuild, and the reason in words. It
-// returns nil if the volume has no such fault.
+// returns nil if the volume has no such fault. A corrupt replica takes precedence over a learner
+// that has lost its files.
 func rebuildableFault(status *api.Status, volume *cluster.Volume, live *api.VolumeStatus) (*api.Fault, string) {
 	for i := range live.Faults {
 		fault := &live.Faults[i]
@@ -123,8 +124,9 @@ var doubtfulFaults = []api.FaultKind{
 	api.FaultDiskHangs, api.FaultDiskFull,
 }
 
-// othersHealthy reports whether the volume is served by another node than bad, and is known to lose
-// nothing with the replica on bad.
+// othersHealthy reports whether the replica on the node named bad can be discarded without loss:
+// another node serves the volume, and all other members are known to be healthy and up to date.
+// volume is the volume's record in state, and live is its part of status.
 func othersHealthy(
 	state *cluster.State, status *api.Status, volume *cluster.Volume, live *api.VolumeStatus, bad string,
 ) bool {

@@ -12,14 +12,16 @@ import (
 
 // Repositories tries out the repositories of backup jobs.
 type Repositories interface {
-	// CheckRepository returns an error if a node of the volume could not run the job, and the nodes
-	// that did not respond. For a take-over, it accepts another job's repository, and except in a
-	// dry run, gives it to this job.
+	// CheckRepository returns an error if a node of the volume could not run the job. silent lists
+	// the nodes that did not respond. If change.TakeOver names the job, a repository that belongs
+	// to another job is accepted and, except in a dry run, reassigned to this one.
 	CheckRepository(ctx context.Context, change *api.VolumeRequest, job *config.Backup) (silent []string, err error)
 }
 
-// checkBackups checks the repositories that a request adds or changes. For a new volume it only
-// warns, because after a disaster the volume must exist before it can continue its repository.
+// checkBackups checks the repositories that a request adds or changes, and adds its warnings to
+// change. For a new volume a failure is only a warning, because after a disaster the volume must
+// exist before it can continue its repository. If the request takes over a repository and is no dry
+// run, checkBackups also reassigns that repository to the job.
 func (w Volumes) checkBackups(
 	ctx context.Context, state *cluster.State, request *api.VolumeRequest, change *api.Change,
 ) error {
@@ -70,7 +72,9 @@ func hasSameRepository(volume *cluster.Volume, job *config.Backup) bool {
 	return old != nil && old.Repository == job.Repository && old.Lock == job.Lock
 }
 
-// checkTakeOver keeps the backups of an unrelated or unrestored volume from displacing good ones.
+// checkTakeOver returns an error if the job that request.TakeOver names must not continue an
+// existing repository. Its new backups would make the existing ones expire, so no other volume may
+// use the repository and, unless the request is forced, this volume must have been restored.
 func (w Volumes) checkTakeOver(ctx context.Context, state *cluster.State, request *api.VolumeRequest) error {
 	job := request.Spec.Backup(request.TakeOver)
 	if job == nil {

@@ -11,9 +11,10 @@ import (
 	"holdfast/internal/cluster/config"
 )
 
-// rankCopies ranks the copies of the volumes that are to have fewer, and adds a warning to change
-// that says which ones stay. Among equally fit copies, those of the first preference and of the
-// leader come first.
+// rankCopies decides which copies to keep of the volumes for which next lowers the number of
+// copies. For each such volume, it returns the data nodes, best first, and adds a warning to change
+// that names those that stay. copyFlaws decides first. Among copies with the same flaws, the one on
+// the volume's most preferred node is best, followed by the leader's.
 func (w Volumes) rankCopies(
 	ctx context.Context, state *cluster.State, next *config.Spec, change *api.Change,
 ) cluster.Rankings {
@@ -83,7 +84,8 @@ func weigh(flaws []bool) int {
 	return weight
 }
 
-// copyFlaws reports which of the reasons against keeping a node's copy apply, worst first.
+// copyFlaws returns one value for each reason against keeping the copy on the named node, which is
+// true if the reason applies. The order is a ranking for weigh, with the most serious reason first.
 func copyFlaws(status *api.Status, volume *api.VolumeStatus, name string) []bool {
 	node := cmp.Or(status.NodeNamed(name), &api.NodeStatus{})
 	var replica api.ReplicaStatus

@@ -25,7 +25,8 @@ const (
 	stallTimeout = 30 * time.Second
 )
 
-// Exec executes a command on a volume, and waits while the volume is too busy for it.
+// Exec executes a command on the leader of the named volume. While background work is in the way of
+// the command, Exec retries for up to busyTimeout.
 func (w Volumes) Exec(ctx context.Context, name string, cmd dataset.Command) error {
 	began := time.Now()
 	for pause := firstPoll; ; pause = min(2*pause, w.Poll) {
@@ -48,7 +49,9 @@ func (w Volumes) Exec(ctx context.Context, name string, cmd dataset.Command) err
 	}
 }
 
-// awaitOperation waits until the rollback or clone with the given ID has ended.
+// awaitOperation waits until the rollback or clone with the given ID has ended in the dataset at
+// path of the named volume. It gives up if the operation is stalled for stallTimeout. Its own
+// errors call the operation "it", because they complete a sentence of the caller's.
 func (w Volumes) awaitOperation(ctx context.Context, name, path, id string) error {
 	lastProgress := time.Now()
 	for pause := firstPoll; ; pause = min(2*pause, w.Poll) {

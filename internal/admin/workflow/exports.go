@@ -129,7 +129,9 @@ func (w Volumes) checkExport(ctx context.Context, spec *config.VolumeSpec, set *
 	return nil
 }
 
-// commitExport executes a change to one export, and waits briefly until clients see it.
+// commitExport executes a change to one export, and waits briefly until clients see it. before is
+// the volume's configuration without the change. If clients cannot mount a new export, it returns
+// an error although the change is committed. For other changes, a problem is only a warning.
 func (w Volumes) commitExport(
 	ctx context.Context, before *config.VolumeSpec, set *cluster.SetExport,
 ) (api.Change, error) {
@@ -208,9 +210,10 @@ func pathsOnlyIn(spec, other *config.VolumeSpec) []string {
 	})
 }
 
-// checkUnlocked refuses the deletion of a volume that has a locked snapshot. The cluster does too,
-// but it learns only after some seconds of a lock that no request has set, such as a schedule's. If
-// the volume has no leader to ask, the decision is left to the cluster.
+// checkUnlocked refuses the deletion of the named volume if its leader lists a locked snapshot. The
+// cluster's state machine refuses that too, but it learns of a lock that a schedule has set only
+// after some seconds. If the volume has no leader to ask, the decision is left to the state
+// machine.
 func (w Volumes) checkUnlocked(ctx context.Context, name string) error {
 	if volume := w.status(ctx).Volume(name); volume == nil || volume.Leader == "" {
 		return nil
@@ -227,7 +230,8 @@ func (w Volumes) checkUnlocked(ctx context.Context, name string) error {
 	return w.refuseLocked(ctx, name, snapshots)
 }
 
-// destroy removes the export at path if there is one, and deletes everything at and below path.
+// destroy removes the named volume's export at path if there is one, and deletes everything at and
+// below path. Once the checks have passed, canceling ctx no longer stops it.
 func (w Volumes) destroy(ctx context.Context, name, path string) (api.Change, error) {
 	state, volume, err := w.volume(ctx, name)
 	if err != nil {
@@ -247,8 +251,9 @@ func (w Volumes) destroy(ctx context.Context, name, path string) (api.Change, er
 		return exportfs.IsBelow(path, outer)
 	})
 	if exported && nested {
-		// Otherwise the files would be open to the clients of the enclosing export once their own
-		// is removed.
+		// Prepare deletes nothing, but closes the directory to the clients of the enclosing export.
+		// They could otherwise reach its files between the removal of its own export and the
+		// deletion.
 		prepare := dataset.Command{Destroy: &dataset.Destroy{Path: path, Prepare: true}}
 		if err := w.Exec(ctx, name, prepare); err != nil {
 			return change, fmt.Errorf("nothing was deleted: %w", err)
@@ -293,7 +298,8 @@ func (w Volumes) deleteFiles(ctx context.Context, name, path string, revision ui
 	return unlessGone(err)
 }
 
-// checkDestroy finds the reasons not to delete a directory while its export is still in place.
+// checkDestroy returns an error if the directory at path must not be deleted. It runs before the
+// export is removed, so that a refusal changes nothing. exported says whether spec exports path.
 func (w Volumes) checkDestroy(ctx context.Context, spec *config.VolumeSpec, path string, exported bool) error {
 	if path == "/" {
 		return invalid("/ is the whole volume: delete it with `holdfast volume delete %s`", spec.Name)
@@ -309,7 +315,8 @@ func (w Volumes) checkDestroy(ctx context.Context, spec *config.VolumeSpec, path
 		return err
 	}
 
-	// Without a dataset, the path is a file or directory of a client that an export merely names.
+	// Only a dataset may be deleted. Anything else at the path is an ordinary file or directory of
+	// the clients, even if an export that is not in effect has the same path.
 	if !slices.ContainsFunc(datasets, func(d api.Dataset) bool { return d.Path == path }) {
 		if exported {
 			return conflict(

@@ -159,6 +159,7 @@ func (w Groups) Move(ctx context.Context, name string, request api.MoveRequest) 
 }
 
 // bestNode returns the best node for a group other than its current node, or "" if there is none.
+// That is the first of the group's eligible nodes that is neither in standby nor being removed.
 func bestNode(status *api.Status, name string) string {
 	group := status.GroupNamed(name)
 	if group == nil {
@@ -191,8 +192,10 @@ func checkTarget(status *api.Status, group *cluster.FailoverGroup, target *clust
 	return nil
 }
 
-// awaitGroup is Env.await for a group that is to reach a state. It returns the last status. If want
-// is GroupOff, poll gets nil for a group that has been deleted.
+// awaitGroup calls poll with the named group's status until poll returns "" or an error, for at
+// most groupTimeout. As in Env.await, any other text says what poll is waiting for. awaitGroup
+// returns the last status. want names the awaited state in the error for a timeout. A missing group
+// is an error unless want is GroupOff, in which case poll gets nil.
 func (w Groups) awaitGroup(
 	ctx context.Context, name string, want api.GroupState, poll func(group *api.GroupStatus) (string, error),
 ) (last api.GroupStatus, err error) {
@@ -217,6 +220,7 @@ func (w Groups) awaitGroup(
 }
 
 // awaitRunning waits until a group is running on the target node, or on any node if target is "".
+// It also waits until the group's addresses are published.
 func (w Groups) awaitRunning(ctx context.Context, name, target string) (api.GroupStatus, error) {
 	began := time.Now()
 	firstSeenRunning := sync.OnceValue(time.Now)
@@ -300,8 +304,8 @@ func (w Groups) awaitOff(ctx context.Context, name string) (api.GroupStatus, err
 }
 
 // pendingGroupStop describes what a group is waiting for, or returns "" if it has stopped
-// everywhere or group is nil. It returns an error if the group is stuck and its status has had time
-// to settle.
+// everywhere or group is nil. A stuck group is an error only if settled is set, which means that
+// the caller has waited long enough to trust group.Stuck.
 func pendingGroupStop(group *api.GroupStatus, settled bool) (string, error) {
 	if group == nil || group.State == api.GroupOff {
 		return "", nil

@@ -87,7 +87,8 @@ func namesWhere[T any](items []T, pick func(*T) (name string, selected bool)) []
 	return names
 }
 
-// lockWarnings returns the warning, if any, for a caller that has just set a lock.
+// lockWarnings returns the result of leftoverWarning, if any, for a caller that has just locked a
+// snapshot or a snapshot schedule.
 func (e Env) lockWarnings(ctx context.Context) []string {
 	state, err := e.Cluster.State(ctx)
 	if err != nil {
@@ -108,7 +109,8 @@ func (e Env) warnOfLeftovers(ctx context.Context, locked []api.Snapshot) {
 	}
 }
 
-// extendsLock reports whether any of the exports has its schedule locked for longer than before.
+// extendsLock reports whether any of the exports has its snapshot schedule locked until a later
+// date than in before, the volume's previous configuration. A new lock counts too.
 func extendsLock(before *config.VolumeSpec, exports ...config.Export) bool {
 	for i := range exports {
 		until := exports[i].Snapshots.LockedUntil

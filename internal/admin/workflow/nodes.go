@@ -123,7 +123,8 @@ func (n Nodes) Remove(ctx context.Context, name string, options api.RemoveNodeOp
 		}
 	}
 
-	// A node that is only slow still supplies the data that no other node has.
+	// If the node is marked as lost, the other replicas do not wait for data that only it has. A
+	// node that is slow but still connected can supply that data, so it does not count as silent.
 	silent := !node.Responds() && !node.Connected
 	diskFailed := slices.ContainsFunc(node.Disks, func(d api.DiskStatus) bool { return d.Failed })
 	lost := silent || diskFailed
@@ -177,8 +178,9 @@ func removalText(state *cluster.State, status *api.Status, number uint64, name s
 	return "moving the copies off node " + name + ": " + strings.Join(waits, "; ")
 }
 
-// moveProgress returns what removalText appends about a volume that is moving off the leaving node:
-// its check, and the first replica that is not in sync.
+// moveProgress returns what removalText appends about a volume that is moving off the node named
+// leaving: the text in volume.Check, if any, and the progress of the first replica that is not in
+// sync.
 func moveProgress(status *api.Status, volume *api.VolumeStatus, leaving string) string {
 	text := ""
 	if volume.Check != "" {

@@ -29,7 +29,8 @@ func (r Replicas) Routes() []apiserver.Route {
 	}
 }
 
-// Move moves a volume's leadership.
+// Move moves a volume's leadership to another node. A volume on a failover group's storage moves
+// with its whole group.
 func (r Replicas) Move(ctx context.Context, volume string, request api.MoveRequest) (api.TransferResult, error) {
 	_, recorded, err := r.volume(ctx, volume)
 	if err != nil {
@@ -190,7 +191,8 @@ func keptCopies(status *api.Status, name string) []string {
 // wrongCopies returns the nodes whose replicas are known to be wrong. If the administrator named a
 // node, it returns that node, even if its replica could not be compared. Otherwise it returns the
 // nodes with unreadable replicas. A replica is not considered wrong merely because it differs from
-// the majority, since the majority may have been copied from a bad replica.
+// the majority, since the majority may have been copied from a bad replica. If readable replicas
+// differ and named is empty, it therefore returns an error.
 func wrongCopies(check api.CheckResult, named string) ([]string, error) {
 	onlyNamedIsMissing := slices.Equal(check.Missing, []string{named})
 	if len(check.Missing) > 0 && !onlyNamedIsMissing {
@@ -228,7 +230,8 @@ func wrongCopies(check api.CheckResult, named string) ([]string, error) {
 }
 
 // rebuild replaces a node's replica, and waits until the new one is in sync. The old files are
-// deleted if discard is set, and otherwise set aside.
+// deleted if discard is set, and otherwise set aside. check is the comparison of the replicas,
+// which gives the volume's name and the reason to record.
 func (r Replicas) rebuild(ctx context.Context, check *api.CheckResult, node string, discard bool) error {
 	volume := check.Volume
 	why := "it differs from the others"

@@ -47,8 +47,9 @@ func (w Volumes) checkServe(
 	return warnings, nil
 }
 
-// askServe is checkServe for one volume. It only warns if some node could serve the volume and no
-// other machine has its address.
+// askServe is checkServe for one volume. It returns an error if no node could serve the volume, or
+// if a machine already uses its address. Problems that affect only some nodes are returned as
+// warnings.
 func (w Volumes) askServe(ctx context.Context, spec *config.VolumeSpec) ([]string, error) {
 	checks, err := w.Checker.CanServe(ctx, *spec)
 	if err != nil {
@@ -200,9 +201,10 @@ func (w Volumes) awaitServed(ctx context.Context, name string) error {
 // publishTimeout is how long a resource agent may take to publish an address.
 const publishTimeout = 20 * time.Second
 
-// awaitPublished is one poll of an Env.await for resource agents to publish addresses. It fails
-// once publishTimeout has passed since the given time. done begins that error, and says what has
-// succeeded regardless.
+// awaitPublished does not block: it is one poll of an Env.await. It describes the first address
+// that its resource agent has not published yet, or returns "" if all are published. It fails
+// instead if publishTimeout has passed since the given time. done is the beginning of that error's
+// text, and says what has succeeded regardless.
 func awaitPublished(done string, since time.Time, all ...api.Publication) (waitsFor string, err error) {
 	for _, publication := range all {
 		if publication.Published {

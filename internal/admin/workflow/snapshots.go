@@ -177,8 +177,9 @@ func (w Volumes) refuseLocked(ctx context.Context, name string, snapshots []api.
 	return nil
 }
 
-// eachSnapshot calls exec for each snapshot until it fails, and returns those for which it
-// succeeded. doing names the operation in messages.
+// eachSnapshot calls exec for each snapshot in all, and stops at the first error. It returns the
+// snapshots for which exec succeeded, even with an error. name is the volume's name, and doing is a
+// phrase such as "the deletion". Both are only for messages.
 func (w Volumes) eachSnapshot(
 	ctx context.Context, name, doing string, all []api.Snapshot, exec func(s api.Snapshot) error,
 ) ([]api.Snapshot, error) {
@@ -249,7 +250,8 @@ func (w Volumes) DeleteSnapshots(
 	return done, err
 }
 
-// unlessGone ignores the error of a deletion that was repeated because its reply was lost.
+// unlessGone returns err, or nil if err means "not found". A deletion gets that error if it has
+// succeeded, but was repeated because its reply was lost.
 func unlessGone(err error) error {
 	if apiserver.StatusOf(err) == http.StatusNotFound {
 		return nil
@@ -294,9 +296,10 @@ func (w Volumes) LockSnapshot(ctx context.Context, name string, request api.Lock
 	return done, err
 }
 
-// publishLock records a new snapshot lock in the cluster state, so that it protects the volume
-// before its request is answered. The volume's leader reports locks too, but only after some
-// seconds. A zero time does nothing.
+// publishLock records in the cluster state that the named volume has a snapshot that is locked
+// until the given time. The volume's leader reports locks too, but only after some seconds, and the
+// volume must be protected by the time the caller gets its response. If until is zero, or no later
+// than the recorded lock, nothing changes.
 func (w Volumes) publishLock(ctx context.Context, name string, until time.Time) error {
 	_, volume, err := w.volume(ctx, name)
 	if err != nil {
@@ -333,8 +336,8 @@ func (w Volumes) Rollback(ctx context.Context, name string, request api.Rollback
 	suffix := strings.ToLower(id[:4])
 	undo := schema.SnapshotSpec{ID: id, Name: "before-rollback." + timestamp + "." + suffix}
 
-	// Exports that belong together must not be left half rolled back because the caller has gone,
-	// so only the first can be canceled.
+	// Canceling ctx can stop only the command for the first export. Once that export's rollback has
+	// begun, the others must follow even if the caller has gone, because they belong together.
 	begun, err := w.eachSnapshot(ctx, name, "the rollback", found, func(snapshot api.Snapshot) error {
 		ctx := ctx
 		if snapshot.Path != found[0].Path {

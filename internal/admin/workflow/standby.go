@@ -24,7 +24,8 @@ const settlePolls = 10
 type hurtBy func(status *api.Status, node string) []string
 
 // Standby puts a node into standby, and waits until it leads nothing and can be stopped. A witness
-// leads nothing, but marking it tells the next standby that it may be about to stop.
+// has nothing to hand over, but its standby keeps the checks for other nodes from counting on its
+// vote.
 func (n Nodes) Standby(ctx context.Context, name string, request api.StandbyRequest) (api.Standby, error) {
 	status := n.status(ctx)
 	if _, err := nodeOf(status, name); err != nil {
@@ -89,9 +90,9 @@ func (n Nodes) Standby(ctx context.Context, name string, request api.StandbyRequ
 	return result, err
 }
 
-// settledStatus reads the status again, a few times at most, while it shows that the named node is
-// needed. A replica may be slightly behind, or a new leader may not have had a response from it
-// yet.
+// settledStatus returns status, or a newer one if status shows that a volume or group needs the
+// named node. It rereads the status up to settlePolls times, because the need may be brief: a
+// replica may be slightly behind, or may not have responded to a new leader yet.
 func (n Nodes) settledStatus(ctx context.Context, status *api.Status, name string) *api.Status {
 	for range settlePolls {
 		// Another node's standby does not end by itself, so it is no reason to wait.
@@ -237,8 +238,11 @@ func withoutStandby(status api.Status) *api.Status {
 
 // pendingBeforeStop lists what must still happen before a node in standby can be stopped. It omits
 // the volumes and groups that had no successor beforehand, which only a forced request allows.
-// before is the status at the time of the request.
+// before is the status at the time of the request. status is the current one, and hurt lists what
+// could not continue without the node.
 func pendingBeforeStop(before, status *api.Status, node string, hurt hurtBy) []string {
+	// By forcing the request, the caller has accepted that the volumes and groups in stuck cannot
+	// move, and that those in accepted may stop with the node.
 	stuck := report.HurtByStandby(before, node)
 	accepted := hurt(before, node)
 
@@ -312,7 +316,8 @@ func pendingGroupMoves(before, status *api.Status, node string) []string {
 	return waits
 }
 
-// Resume takes a node out of standby, and returns its status.
+// Resume takes a node out of standby, and returns its status. If request.Await is set, it first
+// waits until the node has caught up and the failover groups are as they were before the standby.
 func (n Nodes) Resume(ctx context.Context, name string, request api.ResumeRequest) (api.NodeStatus, error) {
 	if request.Await != nil {
 		err := n.await(ctx, func(status *api.Status) (string, error) {

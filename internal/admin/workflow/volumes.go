@@ -179,8 +179,9 @@ func (w Volumes) Update(ctx context.Context, name string, request api.VolumeRequ
 		return api.Change{}, invalid("%v", err)
 	}
 
-	// The cluster checks the base too, but sees no request that changes nothing. A relative change
-	// that another caller has just made too would look like such a request.
+	// The cluster's state machine checks the base revision too, but a request that changes nothing
+	// is never sent to it. If two callers raise a value by the same amount from the same base, the
+	// second request would seem to change nothing, and its increase would be lost.
 	if request.Base != 0 && request.Base < state.Revision {
 		return api.Change{}, api.Errorf(http.StatusPreconditionFailed,
 			"the configuration has changed since revision %d; read it again", request.Base)
@@ -372,7 +373,9 @@ func (w Volumes) checkChannels(state *cluster.State, next *config.Spec) (err err
 	return err
 }
 
-// plan compares two configurations, and checks that the new addresses could be served.
+// plan returns the differences between two configurations, and changes nothing. It checks that
+// added and removed exports do not conflict with snapshots and, unless force is set, that the new
+// addresses could be served.
 func (w Volumes) plan(ctx context.Context, old, next *config.Spec, force bool) (api.Change, error) {
 	change := api.Change{Changes: config.Diff(old, next)}
 
@@ -452,7 +455,8 @@ func (w Volumes) inspect(ctx context.Context, old, next *config.Spec) []api.Find
 		return nil
 	}
 
-	// A group needs the devices of all nodes, and those that the file omits stay as they are.
+	// Inspecting a group takes the fencing devices of all nodes. A node that next omits keeps its
+	// device, so it is added from old.
 	for _, oldNode := range old.Nodes {
 		if !slices.ContainsFunc(next.Nodes, func(n config.NodeSpec) bool { return n.Name == oldNode.Name }) {
 			fresh.Nodes = append(fresh.Nodes, oldNode)
@@ -487,9 +491,11 @@ func refuseProblems(findings []api.Finding) error {
 	return nil
 }
 
-// commit executes a planned change, and waits until clients see it. It warns about settings that
-// are not in effect, for the named volume or for all volumes if the name is empty. It fails if the
-// change added an export that clients cannot mount.
+// commit executes cmd, and waits briefly until clients see its effect. change is the plan for cmd,
+// which is returned with the new revision and further warnings. before is the state for which it
+// was planned, and base is as in doAt. commit warns about settings that are not in effect, for the
+// named volume or for all volumes if the name is empty. If cmd has added an export that clients
+// cannot mount, commit returns an error, but the change remains.
 func (w Volumes) commit(
 	ctx context.Context, before *cluster.State, change api.Change, base uint64, cmd cluster.Command, volume string,
 ) (api.Change, error) {

@@ -62,7 +62,7 @@ func (e Env) status(ctx context.Context) *api.Status {
 }
 
 // electionSlack returns how much longer an election or a heartbeat may take with the cluster's tick
-// than with the default. Timeouts around them must add it.
+// than with the default. It must be added to every timeout that may span one of these.
 func (e Env) electionSlack(ctx context.Context) time.Duration {
 	state, err := e.Cluster.State(ctx)
 	if err != nil {
@@ -98,8 +98,9 @@ func (e Env) doAt(ctx context.Context, base uint64, cmd cluster.Command) (api.Ch
 	return change, err
 }
 
-// await calls poll until it returns an error or has nothing left to wait for, and reports what it
-// waits for as progress. If ctx ends, the error includes the last report.
+// await calls poll with the cluster's status every e.Poll, until poll returns an error or "". Any
+// other text says what poll is waiting for, and is sent to the caller as progress. If ctx ends, the
+// error includes the last such text.
 func (e Env) await(ctx context.Context, poll func(status *api.Status) (waitsFor string, err error)) error {
 	last := "no status is available yet"
 	for ctx.Err() == nil {

@@ -50,7 +50,8 @@ func (d Dir) addStuck(delta int) {
 
 // abandonable calls fn, but stops waiting when ctx ends or after requestTimeout. The directory is
 // usually on another server, and a system call that hangs there must neither keep a volume from
-// closing nor hold up the jobs that use other places.
+// closing nor hold up the jobs that use other places. fn then goes on in the background. While
+// maxStuck calls in dir have timed out without returning, further calls fail at once.
 func abandonable[T any](ctx context.Context, dir Dir, fn func() (T, error)) (none T, _ error) {
 	hung := func() error {
 		return fmt.Errorf("directory %s has not responded for %v: check its disk or its server", dir, requestTimeout)

@@ -67,7 +67,7 @@ func (b *s3) lock(ctx context.Context, name string, mode *minio.RetentionMode, u
 }
 
 // past is a bucket with versioning as it was at some time, plus what had been deleted by then.
-// Delete markers are ignored, because no lock protects them, nor the versions that came between.
+// Delete markers are ignored, because no lock protects them or the versions that came between.
 type past struct {
 	*s3
 	asOf     time.Time

@@ -81,7 +81,8 @@ func Locate(
 	return place, key, err
 }
 
-// locate is Locate for a writer on this node. See Config.Admit.
+// locate is Locate for a writer on this node. If the repository is a directory and admit is not
+// nil, admit can refuse large writes for lack of space; see Config.Admit.
 func (h *Host) locate(
 	where *config.Repository, admit func(dir string, bytes int) error,
 ) (bucket.Bucket, []byte, error) {
@@ -220,7 +221,8 @@ func hasPending(session *repository.Session) bool {
 }
 
 // openRepository opens or creates the job's repository. If the job has made backups before, only a
-// full backup creates one: an empty location may be a bare mount point, which must stay empty.
+// full backup creates one: an empty location may be a bare mount point, which must stay empty. own
+// has the job's snapshots by export, which show whether there were backups.
 func (b *backupJob) openRepository(
 	ctx context.Context, own map[string][]dataset.Snapshot, full bool,
 ) (*repository.Repository, bucket.Bucket, error) {
@@ -275,8 +277,9 @@ func (b *backupJob) makeRoom(
 	return session, nil
 }
 
-// resume finishes an interrupted backup, and returns it. It returns newest if there is none, or if
-// a new backup has to take its place.
+// resume finishes an interrupted backup, and returns it. If there is none, or if a new backup has
+// to take its place, resume returns newest, the newest complete backup. own has the job's snapshots
+// by export, and requested means that an administrator has asked for a new backup.
 func (b *backupJob) resume(
 	ctx context.Context,
 	session *repository.Session,
@@ -318,7 +321,8 @@ func (b *backupJob) prune(ctx context.Context, session *repository.Session, newe
 	return session.Prune(ctx, b.retained(session.Backups()))
 }
 
-// lock extends the locks of the backups, if the job has any.
+// lock extends the time for which the bucket refuses to delete the backups' objects, if the job is
+// configured to lock them.
 func (b *backupJob) lock(ctx context.Context, session *repository.Session, place bucket.Bucket) error {
 	if b.spec.Lock == 0 {
 		return nil
@@ -424,8 +428,8 @@ func (b *backupJob) snapshots() (map[string][]dataset.Snapshot, error) {
 	return own, nil
 }
 
-// covers reports whether the job backs up a dataset. The keys of covered include the enclosing
-// datasets that it backs up.
+// covers reports whether the job backs up a dataset. The caller must visit outer datasets first,
+// and pass those that the job backs up as the keys of covered.
 func (b *backupJob) covers(info *dataset.Info, covered map[string][]dataset.Snapshot) bool {
 	beingFilled := info.Transfer != nil && info.Transfer.Kind != schema.TransferRollback
 	incoming := info.Mirror || beingFilled
@@ -483,7 +487,9 @@ func newBackup(ctx context.Context, session *repository.Session) repository.Back
 	}
 }
 
-// sourceOf describes a volume after its snapshots have been taken. spec may be nil.
+// sourceOf returns the identity and the settings of a volume, which a backup stores for a
+// take-over. It is called after the snapshots have been taken. If spec is nil, the settings are
+// left out.
 func sourceOf(
 	identity func() (volume.Identity, error), spec *config.VolumeSpec,
 ) (source *repository.Source, err error) {
@@ -499,7 +505,8 @@ func sourceOf(
 	return source, err
 }
 
-// saveNew takes snapshots and saves them. base is the ID of the newest backup.
+// saveNew takes snapshots, and saves them as a new backup. base is the ID of the newest backup, on
+// which the new one builds unless full is set.
 func (b *backupJob) saveNew(
 	ctx context.Context, session *repository.Session, base string, full bool,
 ) (next repository.Backup, err error) {
@@ -577,9 +584,9 @@ func (b *backupJob) omittedExports(paths []string) (omitted []string, _ error) {
 	return omitted, listErr
 }
 
-// remainingPaths returns those paths of a backup that are still keys of own. It returns none if a
-// removed export has been merged into a remaining one, because the snapshot of that one lacks its
-// files.
+// remainingPaths returns those of a backup's paths that the job still covers, which are the keys of
+// own. id is the ID of the backup and of its snapshots. It returns no path if a removed export may
+// have been merged into a remaining export, whose snapshot then lacks the merged files.
 func (b *backupJob) remainingPaths(own map[string][]dataset.Snapshot, paths []string, id string) (kept []string) {
 	var removed []string
 	for _, path := range paths {
@@ -615,7 +622,8 @@ func (b *backupJob) mayBeMerged(path string, outer *dataset.Snapshot) bool {
 }
 
 // withRemaining calls attempt, and calls it again with fewer paths whenever it fails because
-// exports have been deleted. With a provisioner, that is routine.
+// exports have been deleted. With a provisioner, that is routine. id is the ID of the backup that
+// is being made.
 func (b *backupJob) withRemaining(paths []string, id string, attempt func(paths []string) error) error {
 	for {
 		err := attempt(paths)
@@ -675,7 +683,8 @@ func (b *backupJob) save(
 	return b.noteNewest(session), nil
 }
 
-// sources returns the exports from which the snapshots with the given ID are sent.
+// sources returns what Session.Save needs to read the snapshot with the given id of each path. base
+// is the ID of the backup to build on, or "". The changes are counted in sent as they are read.
 func (b *backupJob) sources(
 	ctx context.Context, paths []string, base, id string, sent *tally,
 ) (exports []repository.Export, _ error) {
@@ -897,7 +906,8 @@ const (
 	lossPathBytes = 128
 )
 
-// addLoss adds a loss to a list, or only counts it if there is no room.
+// addLoss adds a loss to a list, and deducts its cost from *room, which starts at maxLosses. Once
+// that is used up, further losses are only counted in list.Unlisted.
 func addLoss(list *api.BackupLosses, loss repository.Loss, room *int) {
 	// Adjacent ranges of a file are listed as one.
 	if len(list.Lost) > 0 && loss.Kind == repository.LostData {

@@ -37,7 +37,8 @@ func adviseTakeOver(err error, volume, job, location string) error {
 }
 
 // Check returns an error unless this node has a job's secrets, they fit its repository, and the
-// node can list, read, write and delete objects there.
+// node can list, read, write and delete objects there. A check consists of one request to each
+// node, and a last one with Remove set; see Repositories.CheckRepository.
 func (h *Host) Check(ctx context.Context, state *cluster.State, request *api.RepositoryCheck) error {
 	if err := request.Job.Repository.Validate(); err != nil {
 		return err

@@ -147,7 +147,8 @@ func adviseManual(err error) error {
 	return err
 }
 
-// snapshot has the leader take snapshots, and waits until the copy has them.
+// snapshot has the leader take snapshots with the given ID, and waits until this copy has them. It
+// leaves out mirrors, datasets with an unfinished transfer, and the scratch datasets of restores.
 func (c *Copy) snapshot(ctx context.Context, id string) error {
 	all, err := c.Volume.Datasets()
 	if err != nil {
@@ -185,8 +186,9 @@ func (c *Copy) snapshot(ctx context.Context, id string) error {
 	})
 }
 
-// exports returns the exports of a backup, and sets backup.Omitted. They pass their changes to
-// count. applied is the index at which exports without a snapshot are read.
+// exports returns the exports to save in a backup, and lists the others in backup.Omitted. count is
+// called with the changes of each export as they are read. applied is the index of the log entry at
+// which the exports without a snapshot are read; see snapdiff.SendOptions.Live.
 func (c *Copy) exports(
 	ctx context.Context, backup *repository.Backup, applied uint64, count func(path string, changes []snapdiff.Change),
 ) (exports []repository.Export, _ error) {

@@ -41,8 +41,9 @@ func newestTime(all []repository.Backup) time.Time {
 	return all[len(all)-1].Time
 }
 
-// checkHistory returns a lostError if the repository ends before the last backup that this leader
-// has seen, or of which the job has a snapshot.
+// checkHistory returns a lostError if the repository has lost backups. That is so if its newest
+// backup is older than one that this leader has seen there, or older than a snapshot that was taken
+// for this location but is unknown to the repository. own has the job's snapshots by export.
 func (b *backupJob) checkHistory(own map[string][]dataset.Snapshot, session *repository.Session) error {
 	expected := b.state(noAgeLimit).Newest
 	suffix := b.idSuffix()
@@ -62,8 +63,10 @@ func (b *backupJob) checkHistory(own map[string][]dataset.Snapshot, session *rep
 	return nil
 }
 
-// checkOpened takes the result of a reader's Open, and makes the job examine the repository if it
-// lacks the expected backup. It returns the reader's error. Remaining backups stay readable.
+// checkOpened is given the results of a reader's Open, and the time of the newest backup that the
+// job expects. If the repository lacks that backup, it wakes the job to examine the repository. It
+// returns a lostError if no backup is left at all, and otherwise openErr, so that the remaining
+// backups stay readable.
 func (b *backupJob) checkOpened(
 	ctx context.Context, repo *repository.Repository, openErr error, expected time.Time,
 ) error {

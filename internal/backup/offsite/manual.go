@@ -97,6 +97,7 @@ func (m *manualBackups) backUp(
 		return result, err
 	}
 
+	// readKept or readOpen fills in the rest of source before it calls backUp.
 	var source Copy
 	defer source.CleanUp(ctx)
 	backUp := func(ctx context.Context) (err error) {
@@ -120,6 +121,7 @@ func (m *manualBackups) backUp(
 }
 
 // readOpen makes source describe this node's replica of a volume, and calls read while it is open.
+// With asIs, source gets no way to take snapshots or to repair blocks, so it needs no other node.
 func (m *manualBackups) readOpen(
 	ctx context.Context, vol *cluster.Volume, asIs bool, source *Copy, read func(context.Context) error,
 ) error {
@@ -166,8 +168,8 @@ func (m *manualBackups) readKept(
 	})
 }
 
-// guardOf protects the disk of dir. As for any new replica, half of the reserve is enough, because
-// the volume may be full.
+// guardOf returns a guard that refuses writes which would fill the disk of dir. As for any new
+// replica, it keeps only half of the volume's reserve free, because the volume may be full.
 func guardOf(dir string, spec *config.VolumeSpec) *capacity.Guard {
 	return &capacity.Guard{Disk: &capacity.Disk{Data: dir}, Reserve: uint64(spec.Reserve) / 2}
 }
@@ -224,7 +226,8 @@ func (m *manualBackups) takeOver(
 	return result, Classify(err)
 }
 
-// checkTakeOver refuses a volume before its files are restored, which may take hours.
+// checkTakeOver returns an error if the cluster would refuse to add the volume. It runs before the
+// files are restored, which may take hours. force is passed to Storage.CheckVolume.
 func (m *manualBackups) checkTakeOver(ctx context.Context, add *cluster.AddVolume, force bool) error {
 	state, err := m.storage.AwaitState(ctx)
 	if err != nil {

@@ -187,6 +187,7 @@ func (m *mirrorJob) keepOnly(ctx context.Context, id string) error {
 		if snapshot.Owner != mirrorOwner {
 			return false
 		}
+		// The snapshots are visited oldest first, so this one is kept.
 		if id == "" {
 			id = snapshot.ID
 		}
@@ -194,7 +195,9 @@ func (m *mirrorJob) keepOnly(ctx context.Context, id string) error {
 	})
 }
 
-// transfer gives the other side the snapshot target, and then deletes the mirror's other snapshots.
+// transfer gives the other side the snapshot target, by sending its changes since the snapshot with
+// the ID base, or all files if base is empty. It then deletes the mirror's other snapshots on this
+// side.
 func (m *mirrorJob) transfer(ctx context.Context, other *peer, base string, target schema.SnapshotSpec) error {
 	m.say("waiting for cluster " + other.state.Cluster)
 	own, err := m.ownedSnapshots(m.spec.Export, mirrorOwner)
@@ -320,7 +323,9 @@ func (m *mirrorJob) setRole(ctx context.Context, readOnly bool) error {
 	return err
 }
 
-// promote makes the export writable. The note says which of the other side's changes it has.
+// promote makes the export writable. Unless force is set, it refuses if the other side responds and
+// is still writable or has unsent changes. note tells the administrator which of the other side's
+// changes the export has.
 func (m *mirrorJob) promote(ctx context.Context, force bool) (note string, _ error) {
 	info, own, err := m.readState()
 	if err != nil || !info.Mirror {
@@ -367,7 +372,7 @@ func checkHandedOver(other *peerState, own []dataset.Snapshot) error {
 }
 
 // demote makes the export read-only, and hands its last changes to the other side if that accepts
-// them. The note says what happens next.
+// them. The note says what happens next. With force, the other side is not contacted.
 func (m *mirrorJob) demote(ctx context.Context, force bool) (note string, _ error) {
 	info, own, err := m.readState()
 	if err != nil {

@@ -215,9 +215,10 @@ func (js *Jobs) reconcile(spec *config.VolumeSpec) (stopped bool, unmirrored []s
 	return stopped, unmirrored
 }
 
-// dropOrphans deletes the snapshots that no job needs. A mirror's are deleted only if this leader
-// saw its removal, because a new leader's configuration may be out of date. Those of a backup
-// without a job, which may still be running, are deleted only by a new leader.
+// dropOrphans deletes the snapshots that no job needs. The snapshots of a mirror are deleted only
+// for the exports in unmirrored, whose mirror this leader saw being removed, because a new leader's
+// configuration may be out of date. The snapshots of a manual backup are deleted only if newLeader
+// is set, because that backup may otherwise still be running.
 func (js *Jobs) dropOrphans(spec *config.VolumeSpec, unmirrored []string, newLeader bool) error {
 	all, err := js.Volume.Datasets()
 	if err != nil {
@@ -312,7 +313,8 @@ func conflict(format string, args ...any) error {
 	return api.Errorf(http.StatusConflict, format, args...)
 }
 
-// within calls f with a context that also ends with outer. A failure after that is ErrInterrupted.
+// within calls f with a context that ends when either ctx or outer ends. outer is the context of a
+// job or of a leadership. If f fails and outer has ended, within returns ErrInterrupted.
 func within(ctx, outer context.Context, f func(ctx context.Context) error) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -430,8 +432,9 @@ func (j *job) exclusively(ctx context.Context, f func(ctx context.Context) error
 	return f(ctx)
 }
 
-// request runs an administrator's operation after the running one, and reports the progress of
-// both. If ctx ends, an operation that has begun continues.
+// request runs an administrator's operation once the job's current operation has ended, and passes
+// the progress of both to say. If ctx ends, request returns, but an operation that has begun
+// continues.
 func (j *job) request(ctx context.Context, say func(string), operation func(ctx context.Context) error) error {
 	done := make(chan error, 1)
 	run := func() {
@@ -606,8 +609,9 @@ func retry(ctx context.Context, attempt func() (done bool, err error)) error {
 // busyTimeout is how long a volume may be busy before that is reported as a failure.
 const busyTimeout = time.Minute
 
-// exec repeats an entry while the volume is busy. It waits for a proposed entry even if ctx ends,
-// so that a stopped job cannot take a snapshot after its snapshots were deleted.
+// exec proposes an entry, and repeats it for up to busyTimeout while the volume is busy. The
+// proposal uses js.ctx, so exec waits for its outcome even if ctx ends. Otherwise a stopped job
+// could take a snapshot after its snapshots were deleted.
 func (js *Jobs) exec(ctx context.Context, kind volume.EntryKind, payload []byte) error {
 	begin := time.Now()
 	return retry(ctx, func() (done bool, _ error) {

@@ -54,7 +54,8 @@ type peerState struct {
 	ReadOnly bool   `json:"read_only"`
 	// Snapshots lists the IDs of the mirror's snapshots, oldest first.
 	Snapshots []string `json:"snapshots"`
-	// Matches is Dataset.Matches, and Transfer is the ID of the snapshot that is being received.
+	// Matches is the ID of the snapshot that the read-only side's files are equal to, if any.
+	// Transfer is the ID of the snapshot that is being received.
 	Matches  string `json:"matches"`
 	Transfer string `json:"transfer"`
 	// Changed means that a read-only side has changes from its writable time that are in no
@@ -156,8 +157,8 @@ func connect(address string, creds *identity.Credentials) *api.Conn {
 	})
 }
 
-// findLeader asks all nodes at once, because a dead one does not refuse connections. During an
-// election, it asks again.
+// findLeader returns the peer that leads the other volume, with its state filled in. It asks all
+// nodes at once, because a dead one does not refuse connections. During an election, it asks again.
 func findLeader(ctx context.Context, peers []peer) (*peer, error) {
 	ctx, cancel := context.WithTimeout(ctx, answerTimeout)
 	defer cancel()
@@ -241,7 +242,8 @@ func refusal(err error) error {
 	return remote(err)
 }
 
-// remote hides an error's status, which would be mistaken for this cluster's.
+// remote gives an error of the other cluster the HTTP status 502, because its own status would be
+// mistaken for this cluster's. It returns nil for nil.
 func remote(err error) error {
 	if err == nil {
 		return nil

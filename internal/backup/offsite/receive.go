@@ -199,8 +199,9 @@ func (m *mirrorJob) prepareBase(ctx context.Context, info *dataset.Info, request
 	return nil
 }
 
-// checkQuota refuses a snapshot that will not fit. The state machine enforces the quota whatever
-// the other side has announced.
+// checkQuota refuses a snapshot whose announced usage, next, exceeds the export's quota. This only
+// spares a futile transfer: the state machine enforces the quota whatever the other side has
+// announced.
 func (m *mirrorJob) checkQuota(info *dataset.Info, next exportfs.Usage) error {
 	own, err := m.ownedSnapshots(info.Path, mirrorOwner)
 	if err != nil || !info.Mirror {
@@ -227,7 +228,8 @@ func (m *mirrorJob) checkQuota(info *dataset.Info, next exportfs.Usage) error {
 	return m.noteRoom(exceeded.With(fields))
 }
 
-// noteRoom shows a lack of room in this side's status, until a transfer succeeds. It returns err.
+// noteRoom records the outcome of an incoming transfer in this side's status: a lack of space is
+// shown, nil clears it, and other errors change nothing. It returns err.
 func (m *mirrorJob) noteRoom(err error) error {
 	if err == nil || errors.Is(err, cause.NoSpace) {
 		m.update(func() { m.noRoomErr = err })

@@ -28,6 +28,7 @@ type Repositories struct {
 }
 
 // CheckRepository implements workflow.Repositories. The first node leaves a probe for the others.
+// silent lists the nodes that were skipped because they do not respond.
 func (r Repositories) CheckRepository(
 	ctx context.Context, change *api.VolumeRequest, job *config.Backup,
 ) (silent []string, err error) {

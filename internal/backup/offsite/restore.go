@@ -36,8 +36,8 @@ const (
 type part struct {
 	source      repository.Selection
 	destination string
-	// id is the same when the request is repeated. dataset is destination, or else a scratch
-	// dataset.
+	// id identifies the part's transfer, and is the same when the request is repeated. dataset is
+	// the path of the dataset that receives the files: either destination, or a scratch dataset.
 	id, dataset string
 	nested      bool  // it lies in an earlier part
 	damage      error // if it is set, nothing of the part can be restored
@@ -282,7 +282,8 @@ func (js *Jobs) interruptedBackupName(
 	return "", err
 }
 
-// plan returns the parts of a restore, outer exports first, after checking that none is in the way.
+// plan returns the parts of a restore, outer exports first, after checking that nothing is in the
+// way at their destinations.
 func (js *Jobs) plan(
 	ctx context.Context, reader *repository.Reader, request *api.BackupRestoreRequest,
 ) (parts []part, err error) {
@@ -304,7 +305,8 @@ func (js *Jobs) plan(
 }
 
 // splitByExport returns a part for the innermost export that contains from, and one for each export
-// below from. In exports, the outer ones come first.
+// below from. In exports, the outer ones come first. from is a path in the backup, and to is the
+// path that it gets in the volume.
 func splitByExport(exports []string, from, to string) (parts []part) {
 	for _, export := range exports {
 		switch {
@@ -320,7 +322,9 @@ func splitByExport(exports []string, from, to string) (parts []part) {
 	return parts
 }
 
-// planPart completes the description of a part, and checks its source and its destination.
+// planPart completes the description of a part, and checks its source and its destination. earlier
+// has the parts that are restored before this one. Damage in the backup is stored in piece.damage
+// instead of being returned.
 func (js *Jobs) planPart(ctx context.Context, reader *repository.Reader, piece *part, earlier []part) error {
 	info, err := js.Volume.Dataset(piece.destination)
 	if err != nil && !errors.Is(err, cause.NotFound) {
@@ -568,7 +572,8 @@ func (js *Jobs) fillDataset(ctx context.Context, reader *repository.Reader, piec
 	return js.receiveBackup(ctx, reader, piece, say)
 }
 
-// reread finds the losses of a part that was restored before an interruption.
+// reread reads the backup of a part that was restored before an interruption, and discards the
+// changes. That makes the reader report the part's losses to piece.source.Lost again.
 func reread(ctx context.Context, reader *repository.Reader, piece *part, say func(string)) error {
 	return reader.Changes(ctx, piece.source, func([]snapdiff.Change, repository.Position) error {
 		say("checking the backup of " + piece.destination + ", which is restored already")

@@ -227,7 +227,8 @@ func (c *cache[K, V]) get(key K) (V, bool) {
 	return item.value, ok
 }
 
-// put adds a value to the young generation. If that is full, it first replaces the old one.
+// put adds a value to the young generation. If the young generation exceeds c.limit, it first
+// becomes the old one, whose values are dropped. bytes is the value's size.
 func (c *cache[K, V]) put(key K, value V, bytes int) {
 	if c.young == nil || c.bytes > c.limit {
 		c.old = c.young
@@ -316,7 +317,7 @@ func (f *frameReader) readFrom(ctx context.Context, name string, off, guess int)
 		var err error
 		raw, err = f.repo.get(ctx, name, int64(off), int64(want))
 		if errors.Is(err, ErrDamaged) {
-			// The bad sector may lie beyond the frame.
+			// The bad sector may lie in the part that was read ahead, so try only the needed bytes.
 			raw, err = f.repo.get(ctx, name, int64(off), int64(need))
 		}
 		if err != nil {
@@ -355,7 +356,8 @@ func (s *Session) newDataWriter() *dataWriter {
 	return &dataWriter{packer: packer{session: s}, totals: map[objectID]uint64{}}
 }
 
-// write stores the data at an offset of a file, and yields its extents.
+// write stores data for the file and the offset in start, and yields one extent for each frame that
+// gets a part of it. The data is certain to be in the bucket only after flush.
 func (w *dataWriter) write(ctx context.Context, start key, data []byte, yield func(record) error) error {
 	for len(data) > 0 {
 		n := min(len(data), w.session.repo.limits.frameBytes-len(w.frame))

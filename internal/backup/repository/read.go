@@ -85,8 +85,8 @@ type Selection struct {
 	As string
 	// After is the position of the last batch that has been applied already.
 	After Position
-	// Lost, if set, is told of everything that damage has cost, also before After, and the rest is
-	// still yielded. Otherwise damage is an error.
+	// Lost, if set, is called for each part that damage has made unreadable, including those before
+	// After, and the readable parts are still yielded. Otherwise damage is an error.
 	Lost func(Loss)
 }
 
@@ -147,7 +147,8 @@ func (rd *Reader) Changes(
 	return walk.flush()
 }
 
-// Check returns an error if the backup does not have a selection, or if damage has cost all of it.
+// Check returns an error if the backup does not have a selection, or if damage has made the
+// selection's top file or directory unreadable.
 func (rd *Reader) Check(ctx context.Context, sel Selection) error {
 	walk, top, err := rd.find(ctx, sel)
 	if err != nil {
@@ -221,6 +222,7 @@ type walker struct {
 	// unloadedDirs is the number of outermost dirs whose entries were dropped; see unload.
 	unloadedDirs int
 
+	// intact is Reader.intact: the sizes of the packs that Verify has checked, by name.
 	intact map[string]int
 	onLoss func(Loss)
 	losses uint64
@@ -342,7 +344,8 @@ func (w *walker) sendFile(ctx context.Context, id, parent schema.FileID, name st
 	return w.sendExtents(ctx, id, attr.Size, records)
 }
 
-// sendExtents sends the data of a file, given the records that follow its inode.
+// sendExtents sends the data of a file, given the records that follow its inode. size is the file's
+// size, which no extent may exceed. Unreadable ranges go to loseData.
 func (w *walker) sendExtents(ctx context.Context, id schema.FileID, size uint64, records source) error {
 	var end uint64
 	err := records.each(func(rec *record) error {
@@ -392,8 +395,8 @@ func (w *walker) inode(ctx context.Context, id schema.FileID) (*record, source, 
 	return first, records, nil
 }
 
-// lose records a loss at the current path if loss.Err is damage that the caller accepts. Otherwise
-// it returns loss.Err.
+// lose records a loss at the current path and returns nil, if loss.Err is an ErrDamaged and
+// Selection.Lost is set. Otherwise it returns loss.Err.
 func (w *walker) lose(loss Loss) error {
 	if w.onLoss == nil || !errors.Is(loss.Err, ErrDamaged) {
 		return loss.Err
@@ -455,7 +458,8 @@ func (w *walker) step(ctx context.Context) error {
 }
 
 // nextPage reads the next page of the innermost directory, which is up to entriesAtOnce entries, in
-// place of the current one.
+// place of the current one. The records may come from a cache that ignores ctx, so it checks for
+// cancellation itself.
 func (w *walker) nextPage(ctx context.Context, dir *directory) error {
 	w.release(dir)
 	for len(dir.entries) < entriesAtOnce {
@@ -485,7 +489,8 @@ func (w *walker) nextPage(ctx context.Context, dir *directory) error {
 }
 
 // hold sorts the entries that the innermost directory has read by file ID, which is roughly their
-// order in the packs. It counts their memory, and unloads outer directories while that is too much.
+// order in the packs. It counts their memory, and unloads outer directories while the total exceeds
+// limits.memoryBytes.
 func (w *walker) hold(dir *directory) {
 	slices.SortStableFunc(dir.entries, func(a, b entry) int { return cmp.Compare(a.child, b.child) })
 	for _, item := range dir.entries {
@@ -517,7 +522,7 @@ func (w *walker) unload(dir *directory) {
 		dir.records = merged(nil)
 	}
 	if dir.depth > maxPathNames {
-		// The name takes memory too, and one this deep is abridged in reports.
+		// The name takes memory too. Reports abridge a path this deep anyway.
 		w.path[dir.depth-1] = abridge.Ellipsis
 	}
 }
@@ -564,7 +569,9 @@ func (w *walker) reload(ctx context.Context, dir *directory) error {
 func (w *walker) emit(ctx context.Context, change snapdiff.Change, extent *record) (err error) {
 	applied := w.position.Changes < w.resumeAfter.Changes
 
-	// Data that has been applied is read only to find the losses in it again.
+	// Data that has been applied is read only to find the losses in it again. If their number
+	// differs from that of the interrupted restore, the count of changes no longer marks the same
+	// place.
 	lossesToFind := w.losses < w.resumeAfter.Losses
 	needsData := !applied || lossesToFind
 	if extent != nil && needsData && !w.verified(extent.frame) {

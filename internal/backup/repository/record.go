@@ -280,7 +280,8 @@ type overlay struct {
 	begun            bool
 
 	// The newer table hides these parts of the file id: its data outside [covered, cut), and with
-	// wipe its entries.
+	// wipe its entries. covered is the end of the last newer extent; the older data that is visible
+	// before it has already been yielded.
 	id           schema.FileID
 	covered, cut uint64
 	wipe         bool
@@ -327,8 +328,8 @@ func (o *overlay) prepare() (err error) {
 	return nil
 }
 
-// takeOld consumes the next older record. Of an extent, it consumes only what precedes the next
-// newer one.
+// takeOld consumes the next older record. If that record is an extent that reaches into the next
+// newer extent, takeOld returns only the part before it, and keeps the rest as o.nextOld.
 func (o *overlay) takeOld() (_ *record, err error) {
 	old := o.nextOld
 	sameFile := o.nextNew != nil && o.nextNew.id == old.id

@@ -63,7 +63,8 @@ type damageError struct{ what string }
 func (e *damageError) Error() string { return ErrDamaged.Error() + ": " + e.what }
 func (e *damageError) Unwrap() error { return ErrDamaged }
 
-// DescribeDamage returns the text of an ErrDamaged for a list in which each entry is damage.
+// DescribeDamage returns the text of an ErrDamaged without its prefix "the backup is damaged",
+// which a list of damage need not repeat.
 func DescribeDamage(err error) string {
 	// Unlike errors.As, the assertion lets a wrapped error keep its context.
 	if damage, ok := err.(*damageError); ok {
@@ -129,7 +130,8 @@ func (f format) write(ctx context.Context, location bucket.Bucket, names []strin
 	return nil
 }
 
-// readFormat returns the first intact copy of the format, and the names of those that differ.
+// readFormat returns the first intact copy of the format, and the names of the copies that are
+// missing, damaged or different from it.
 func readFormat(ctx context.Context, location bucket.Bucket) (good format, bad []string, _ error) {
 	found := false
 	newest := 0
@@ -456,7 +458,8 @@ type tree struct {
 	// Excess is by how much the data in Tables exceeded the export's usage after the last full
 	// merge.
 	Excess int64 `json:"excess,omitempty"`
-	// Base and Cursor say where an unfinished export continues.
+	// Base and Cursor say where an unfinished export continues. Base is the ID of the snapshot that
+	// its changes start from, or "", and Cursor is that of the last batch that was stored.
 	Base   string `json:"base,omitempty"`
 	Cursor []byte `json:"cursor,omitempty"`
 	Done   bool   `json:"done"`
@@ -521,7 +524,8 @@ func (r *Repository) catalogs(ctx context.Context) (all []string, _ error) {
 	return slices.Compact(all), err
 }
 
-// readCatalog reads the last catalog. It returns an empty one if there is none.
+// readCatalog reads the last catalog. It returns an empty one if there is none. If neither copy can
+// be read, the error is about the first.
 func (r *Repository) readCatalog(ctx context.Context) (catalog, error) {
 	var (
 		result  catalog

@@ -55,7 +55,8 @@ func (r *Repository) lastSession(ctx context.Context, dir string) (last uint64, 
 	return last, err
 }
 
-// Claim starts a session.
+// Claim starts a session, which supersedes those of all earlier writers. It writes the first
+// catalog of a new repository, and rebuilds a lost catalog from the manifests.
 func (r *Repository) Claim(ctx context.Context) (*Session, error) {
 	lastClaimant, err := r.lastSession(ctx, sessionsDir)
 	if err != nil {
@@ -134,7 +135,9 @@ func (s *Session) newID() objectID {
 	return s.lastID
 }
 
-// commit writes the catalog, and deletes the earlier ones.
+// commit writes the catalog, and deletes the earlier ones. It returns ErrSuperseded, and deletes
+// nothing, if another writer has claimed the repository. The bytes uploaded since the last commit
+// move from s.addedBytes to the unfinished backup, if there is one.
 func (s *Session) commit(ctx context.Context) error {
 	if pending := s.catalog.Pending; pending != nil {
 		pending.Backup.AddedBytes += s.addedBytes
@@ -192,7 +195,8 @@ func (s *Session) Knows(id string) bool {
 	return id == s.catalog.Begun || id == pending.ID || slices.ContainsFunc(s.catalog.Backups, hasID(id))
 }
 
-// NoteVerified sets Backup.Damaged by ID. It is saved with the next change to the catalog.
+// NoteVerified sets Backup.Damaged for the backups whose IDs are keys of damaged. The flags are
+// saved with the next change to the catalog.
 func (s *Session) NoteVerified(damaged map[string]bool) {
 	for i, backup := range s.catalog.Backups {
 		if isDamaged, ok := damaged[backup.ID]; ok {
@@ -251,7 +255,8 @@ type Export struct {
 }
 
 // Save adds a backup, of which backup gives the name, the ID and the time. If the unfinished backup
-// has this ID, Save continues it.
+// has this ID, Save continues it. source describes the volume, and is stored in the manifest. The
+// result is backup with its totals and its manifest filled in.
 func (s *Session) Save(ctx context.Context, backup Backup, source *Source, exports []Export) (Backup, error) {
 	baseID, baseTrees, err := s.base(ctx, exports)
 	if err != nil {
@@ -322,8 +327,9 @@ func (s *Session) base(ctx context.Context, exports []Export) (id string, trees 
 	return newest.ID, contents.Exports, nil
 }
 
-// startingTree returns the tree to which the changes of an export are added: that of the
-// unfinished backup if it can be continued, or else that of the base, or else an empty one.
+// startingTree returns the tree to which the changes of an export are added: that of the unfinished
+// backup if it can be continued, or else that of the base, or else an empty one. baseID and
+// baseTrees describe the backup that the new one builds on, and pendingTrees the unfinished one.
 func startingTree(export Export, baseID string, baseTrees, pendingTrees []tree) tree {
 	start := tree{Path: export.Path}
 	if base := findTree(baseTrees, export.Path); base != nil && export.HasBase {
@@ -364,6 +370,7 @@ func (s *Session) saveTree(ctx context.Context, tree *tree, export *Export) erro
 			return err
 		}
 
+		// Base and Cursor only serve to resume an unfinished export.
 		tree.Base = ""
 		tree.Cursor = nil
 		tree.Done = true
@@ -483,7 +490,8 @@ func (s *Session) MakeRoom(ctx context.Context, keep func(backup Backup) bool) e
 	for _, backup := range s.catalog.Backups {
 		err := needs.markBackup(ctx, backup)
 		if errors.Is(err, ErrDamaged) {
-			// What remains of it may be worth salvaging, and is among the objects that precede it.
+			// The objects of a damaged backup cannot all be listed, but may be worth salvaging. All
+			// objects of the session that wrote it, and of earlier sessions, are therefore kept.
 			writerSession, _ := sessionOf(strings.TrimPrefix(backup.Manifest, manifestsDir+"/"))
 			spared = max(spared, writerSession)
 		} else if err != nil {
@@ -503,7 +511,7 @@ func (s *Session) MakeRoom(ctx context.Context, keep func(backup Backup) bool) e
 }
 
 // expire takes the backups for which keep reports false out of the catalog, except for the newest.
-// If the newest is damaged, all of them stay.
+// If the newest is damaged, all of them stay. It marks the packs of the newest backup in needs.
 func (s *Session) expire(ctx context.Context, needs *marker, keep func(Backup) bool) error {
 	backups := s.catalog.Backups
 	if len(backups) == 0 {
@@ -526,8 +534,9 @@ func (s *Session) expire(ctx context.Context, needs *marker, keep func(Backup) b
 	return nil
 }
 
-// checkNewest marks the packs of the newest backup, and checks that they exist. If an older backup
-// is about to expire, it also reads them back.
+// checkNewest marks the packs of the newest backup in needs, and checks that they exist. If keep
+// reports false for an older backup, which is thus about to expire, it also reads the packs that
+// have not been read before.
 func (s *Session) checkNewest(ctx context.Context, needs *marker, keep func(Backup) bool) error {
 	backups := s.catalog.Backups
 	newest := len(backups) - 1

@@ -222,8 +222,8 @@ func (w *tableWriter) finish(ctx context.Context, total func(objectID) uint64) e
 	return w.packer.flush(ctx)
 }
 
-// writeTable writes the records that fill adds. total returns the bytes of file data in a pack, and
-// is called after fill has returned.
+// writeTable writes a table. fill must pass its records to add in the order of their keys. total
+// returns the bytes of file data in a pack, and is called after fill has returned.
 func (s *Session) writeTable(
 	ctx context.Context, total func(objectID) uint64, fill func(add func(*record) error) error,
 ) (table, *index, error) {
@@ -322,8 +322,8 @@ func (s *Session) mergeSimilar(ctx context.Context, tree *tree) error {
 	return err
 }
 
-// compact merges all tables of a tree, if a fair part of them seems to be deleted or overwritten.
-// usage is the number of bytes that the export uses in the volume.
+// compact merges all tables of a tree, if worthMerging finds that enough of their content seems to
+// be deleted or overwritten. usage is the number of bytes that the export uses in the volume.
 func (s *Session) compact(ctx context.Context, tree *tree, usage uint64) error {
 	if len(tree.Tables) == 0 {
 		return nil
@@ -346,7 +346,7 @@ func (s *Session) compact(ctx context.Context, tree *tree, usage uint64) error {
 	tree.Excess = int64(live - usage)
 
 	// Only the merged index tells which packs are mostly dead. A second pass copies the rest of
-	// their data, if that frees enough.
+	// their data, if that frees more than a tenth of the live bytes plus the slack.
 	mostlyDead := func(pack objectID) bool { return index.packs[pack].live < index.packs[pack].total/2 }
 	var dead uint64
 	for pack, use := range index.packs {
@@ -362,8 +362,9 @@ func (s *Session) compact(ctx context.Context, tree *tree, usage uint64) error {
 	return err
 }
 
-// worthMerging reports whether a fair part of the tables seems to be hidden by newer records. usage
-// is as for compact, and slack is the number of hidden bytes that are never worth a merge.
+// worthMerging reports whether more than a fifth of the tables' data seems to be hidden by newer
+// records, or the tables have far outgrown the oldest one. usage is the number of bytes that the
+// export uses in the volume, and slack is the number of hidden bytes that are never worth a merge.
 func (t *tree) worthMerging(usage uint64, slack int64) bool {
 	var records, held uint64
 	for _, table := range t.Tables {
@@ -432,8 +433,9 @@ func (m *memtable) setInode(change *snapdiff.Change) {
 		}
 	}
 
-	// The inode hides only what is in older tables, so the extents in this one must be cut here.
-	// It also goes on hiding what the inode that it replaces has hidden.
+	// The inode hides only what is in older tables, so the extents in this one must be cut here. If
+	// this table already has an inode record for the file, the new record must also hide everything
+	// that the earlier one hid.
 	file.replace(inode.cut, math.MaxUint64)
 	if file.inode != nil {
 		inode.cut = min(inode.cut, file.inode.cut)

@@ -33,15 +33,16 @@ type VerifiedBackup struct {
 type verifier struct {
 	Verification
 	repo         *Repository
-	intactSizes  map[string]int // sizes
+	intactSizes  map[string]int
 	objectErrors map[string]error
 	progress     func(b *Backup, bytes uint64)
 	onLoss       func(b *Backup, l Loss)
 }
 
 // Verify checks the format, the catalog, and all objects and the structure of the named backup, or
-// of all backups if the name is empty. It tells lost what a restore would lose. Damage is part of
-// the result; an error means that the check is incomplete.
+// of all backups if the name is empty. It calls progress after each object of a backup, with the
+// total bytes read so far, and lost for each part that a restore would lose. Damage is part of the
+// result; an error means that the check is incomplete.
 func (r *Repository) Verify(
 	ctx context.Context, name string, progress func(b *Backup, bytes uint64), lost func(b *Backup, l Loss),
 ) (Verification, error) {

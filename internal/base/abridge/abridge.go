@@ -47,7 +47,8 @@ func Path(path string) string { return To(path, PathBytes, runeSize) }
 // Name shortens the name of a client to NameBytes.
 func Name(name string) string { return To(name, NameBytes, runeSize) }
 
-// To replaces the middle of a text if the sizes of its characters add up to more than limit.
+// To replaces the middle of a text with Ellipsis if the text is larger than limit. size returns how
+// much one character counts toward the limit.
 func To(text string, limit int, size func(rune) int) string {
 	if head(text, limit, size) == text {
 		return text

@@ -55,7 +55,9 @@ func (b *bootTime) now() int64 {
 	return mono + last.bootOffsetNS
 }
 
-// check replaces old with a new check, unless another goroutine has already done so.
+// check measures the offsets between the clocks again, and stores and returns the result. old is
+// the measurement that the caller found outdated, or nil. If another goroutine has replaced old
+// meanwhile, that goroutine's result is returned instead.
 func (b *bootTime) check(old *check) *check {
 	b.checking.Lock()
 	defer b.checking.Unlock()

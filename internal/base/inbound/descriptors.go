@@ -21,6 +21,7 @@ var errDescriptorsLow = errors.New("the process is almost out of file descriptor
 func DescriptorsForConns() uint64 { return usableDescriptors(false /* essential */) }
 
 // usableDescriptors returns how many descriptors may be in use before a port refuses connections.
+// essential is the port's Limits.Essential.
 func usableDescriptors(essential bool) uint64 {
 	var limit unix.Rlimit
 	if err := unix.Getrlimit(unix.RLIMIT_NOFILE, &limit); err != nil {
@@ -36,7 +37,8 @@ func usableDescriptors(essential bool) uint64 {
 }
 
 // usesReservedDescriptor reports whether conn uses a reserved descriptor. The kernel allocates the
-// lowest free descriptor, so the descriptor's number shows how many are in use.
+// lowest free descriptor, so the descriptor's number shows how many are in use. essential is the
+// Limits.Essential of the port that accepted conn.
 func usesReservedDescriptor(conn net.Conn, essential bool) bool {
 	socket, ok := conn.(syscall.Conn)
 	if !ok {

@@ -189,7 +189,8 @@ func (g *Gate) admit(conn net.Conn) (leave func()) {
 	return func() { g.leave(source) }
 }
 
-// enter counts a connection from source. It returns false instead if a limit has been reached.
+// enter counts a connection from source. It returns false instead if the port already has
+// Limits.Conns connections, or the source has Limits.PerSource.
 func (g *Gate) enter(source string) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()

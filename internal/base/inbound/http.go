@@ -118,12 +118,14 @@ func (l *gatedListener) onStateChange(conn net.Conn, state http.ConnState) {
 func stallHandler(next http.Handler, stall time.Duration) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		out := &stallWriter{ResponseWriter: w, control: http.NewResponseController(w), stallTimeout: stall}
-		// This covers the data that net/http flushes after the handler returns.
+		// A last renewal of the write deadline covers the data that net/http flushes after the
+		// handler returns.
 		defer out.renew()
 
 		if r.Body != http.NoBody {
 			in := &stallReader{ReadCloser: r.Body, control: out.control, stallTimeout: stall}
-			// This covers the body that net/http discards if the handler does not read it.
+			// The read deadline is set in advance, because net/http itself reads and discards a
+			// body that the handler has not read.
 			in.renew()
 
 			// A handler must not modify its request. WithContext makes a shallow copy.
@@ -136,7 +138,7 @@ func stallHandler(next http.Handler, stall time.Duration) http.Handler {
 	})
 }
 
-// stallWriter fails a response that makes no progress for the duration stall.
+// stallWriter fails a response that makes no progress for stallTimeout.
 type stallWriter struct {
 	http.ResponseWriter
 	control      *http.ResponseController
@@ -159,7 +161,7 @@ func (w *stallWriter) Write(p []byte) (int, error) {
 // Unwrap is for http.ResponseController.
 func (w *stallWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }
 
-// stallReader fails a request body that makes no progress for the duration stall.
+// stallReader fails a request body that makes no progress for stallTimeout.
 type stallReader struct {
 	io.ReadCloser
 	control      *http.ResponseController

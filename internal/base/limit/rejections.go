@@ -95,7 +95,9 @@ func (r *RejectionLog) Log(from net.Addr, err error) {
 	r.logger.Warn("connection rejected", args...)
 }
 
-// take reports whether to log, and how many messages were suppressed since the last one.
+// take counts a rejection and reports whether to log it, which is allowed once per logInterval for
+// each key. If so, suppressed is the number of rejections with that key that have not been logged
+// since the last message.
 func (r *RejectionLog) take(key rejectionKey) (suppressed int, ok bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -80,8 +80,9 @@ func (s *Slots) Take(conn net.Conn) (leave func()) {
 	}
 }
 
-// take adds a slot for conn. If a limit has been reached, it removes the oldest slot that counts
-// against that limit, and returns it as evicted.
+// take adds a slot for conn. If conn's source is at its own limit, that source's oldest slot is
+// evicted. Otherwise, if all slots are in use, the oldest of all is evicted. The caller must close
+// the evicted slot's connection.
 func (s *Slots) take(conn net.Conn) (taken, evicted *slot) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -22,7 +22,8 @@ var Assignment = regexp.MustCompile(`(` + Words + `[\w.-]*=)(\\?"(?:[^"\\\n]|\\.
 // output of a program that repeats what it was given.
 type Known map[string]string
 
-// Add adds a secret, also in the forms that it has when it is quoted once or twice.
+// Add adds a secret, also in the forms that it has when it is quoted once or twice. Hide will put
+// replacement in the secret's place.
 func (k Known) Add(text, replacement string) {
 	for range 3 {
 		// A very short text would also match by chance.
@@ -34,7 +35,8 @@ func (k Known) Add(text, replacement string) {
 	}
 }
 
-// Parameters adds the secrets among an agent's parameters, and returns k.
+// Parameters adds the secrets among an agent's parameters, and returns k. Each parameter has the
+// form name=value.
 func (k Known) Parameters(all ...string) Known {
 	for _, parameter := range all {
 		redacted := Parameter(parameter).String()

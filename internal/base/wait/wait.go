@@ -134,8 +134,8 @@ func UntilBeatNumber(period time.Duration, number uint64) time.Duration {
 	return time.Duration(number)*period - elapsed()
 }
 
-// While returns a context that is canceled once holds returns false, which is asked at the given
-// interval. The caller must call stop.
+// While returns a context that is canceled once holds returns false. A goroutine calls holds after
+// each interval. The caller must call stop, which cancels the context and waits for that goroutine.
 func While(
 	ctx context.Context, interval time.Duration, holds func(ctx context.Context) bool,
 ) (_ context.Context, stop func()) {

@@ -221,8 +221,9 @@ func direct(dataDir string, node *cluster.Node) (*client.Client, error) {
 }
 
 // localState returns the local node's state, with the secrets that are to be removed from this
-// machine's files. If the node does not respond, that is its last checkpoint, which is also added
-// to the report. The state is empty if it cannot be read.
+// machine's files. responds says whether the node can be asked for it. If not, the state comes from
+// the node's last checkpoint, and is also added to the report, without the secrets. The state is
+// empty if it cannot be read.
 func (r *Report) localState(ctx context.Context, options Options, responds bool) *cluster.State {
 	state, err := within(ctx, options.Timeout, func(ctx context.Context) (*cluster.State, error) {
 		if responds {
@@ -258,8 +259,9 @@ func savedState(data string) (*cluster.State, error) {
 	return machine.State(), nil
 }
 
-// collectMachine adds what needs no running node. Unlike the node's own log, the journal also tells
-// why an earlier process ended.
+// collectMachine adds a description of this machine and its journal, neither of which needs a
+// running node. Unlike the node's own log, the journal also tells why an earlier process ended.
+// state supplies the secrets to remove from both.
 func (r *Report) collectMachine(ctx context.Context, options Options, state *cluster.State) {
 	redactor := diagnostics.RedactorOn(state)
 	machine := redactor.Text(string(diagnostics.Machine(options.Release)))

@@ -41,7 +41,8 @@ type Cluster struct {
 }
 
 // NewCluster prepares the given number of data nodes, plus a witness if requested, with their
-// directories under dir. The cluster does not exist until Form is called.
+// directories under dir. The cluster does not exist until Form is called. binary is the path of the
+// holdfast program that the nodes run.
 func NewCluster(binary, dir string, data int, witness bool) (*Cluster, error) {
 	count := data
 	if witness {

@@ -156,7 +156,8 @@ func (c *Cluster) retry(ctx context.Context, node *Node, ask func(admin *client.
 	}
 }
 
-// command runs a holdfast subcommand.
+// command runs a holdfast subcommand, with input as its standard input. Its output is used only for
+// the error.
 func (c *Cluster) command(ctx context.Context, input string, args ...string) error {
 	var out bytes.Buffer
 	cmd := exec.CommandContext(ctx, c.binary, args...)

@@ -101,7 +101,10 @@ func (c *completer) round(ctx context.Context) (obstacle string, err error) {
 	return "waiting for " + strings.Join(missing, "; "), nil
 }
 
-// advance returns nil if nothing remains to be done for a machine, and otherwise the reason.
+// advance takes the next step toward making a machine a voting node: it invites the machine if that
+// is blank, which means that it has no node's data. It returns nil if nothing remains to be done.
+// Otherwise the error says what to wait for, even after a successful invitation. Only a
+// permanentError means that waiting will not help.
 func (c *completer) advance(ctx context.Context, status *api.Status, machine Machine) error {
 	node := status.NodeNamed(machine.Name)
 	isLocalNode := node != nil && node.ID == status.ID
@@ -192,7 +195,8 @@ func (c *completer) invite(ctx context.Context, machine Machine, request api.Tok
 	return nil
 }
 
-// withdraw removes a token. If that fails, the token was used, or it will soon expire.
+// withdraw removes a token. If that fails, the token was used, or it will soon expire. It ignores
+// the cancellation of ctx, because an interrupted run must remove its tokens too.
 func (c *completer) withdraw(ctx context.Context, id string) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), exchangeTimeout)
 	defer cancel()

@@ -99,7 +99,8 @@ func (r *Run) Enter(ctx context.Context, options join.Options) (*identity.Identi
 	}
 }
 
-// lock excludes other runs on this machine, which could call it blank while this run is joining.
+// lock excludes other runs on this machine, which could tell other machines that it is blank while
+// this run is joining. The lock is on the data directory, data.
 func (r *Run) lock(ctx context.Context, data string) (unlock func(), err error) {
 	if err := os.MkdirAll(data, 0o700); err != nil {
 		return nil, fmt.Errorf("create the data directory: %w", err)
@@ -141,7 +142,7 @@ func (r *Run) checkIdentity(id *identity.Identity, data string) error {
 }
 
 // awaitTurn waits for an invitation. It returns nil instead if this machine is to create the
-// cluster.
+// cluster. Meanwhile it answers the other machines with the greeting self.
 func (r *Run) awaitTurn(ctx context.Context, self greeting) (*invitation, error) {
 	local := newBlank(self, r.Plan.Machines)
 	stop, err := r.Key.listen(ctx, local)
@@ -188,9 +189,10 @@ func (r *Run) awaitTurn(ctx context.Context, self greeting) (*invitation, error)
 	}
 }
 
-// decideToCreate repeats a survey that the given runs have answered. If they answer again, all
-// machines were blank at one moment. This machine then stops accepting invitations, unless it has
-// received one meanwhile. decideToCreate reports whether it is to create the cluster.
+// decideToCreate reports whether this machine is to create the cluster. runs holds the identifiers
+// with which the other machines have answered a survey. If a second survey yields the same ones,
+// there was a moment at which no machine was a node. This machine then stops accepting invitations
+// and creates the cluster, unless it has received an invitation meanwhile.
 func (r *Run) decideToCreate(ctx context.Context, local *blank, runs []string) bool {
 	again, _ := r.survey(ctx)
 	if !slices.Equal(runs, again) || local.refusedInviter.Load() != nil {

@@ -166,7 +166,8 @@ func (k *Key) greet(ctx context.Context, machine Machine) (greeting, error) {
 	return answer, nil
 }
 
-// invite hands a token to a blank machine.
+// invite hands a join token to a blank machine. address is the peer address of the node through
+// which the machine is to join.
 func (k *Key) invite(ctx context.Context, machine Machine, address, token string) error {
 	body, err := json.Marshal(invitation{Name: machine.Name, Address: address, Token: token})
 	if err != nil {

@@ -47,7 +47,8 @@ const (
 )
 
 // Maintain repeats Complete and applies the setup until ctx is done. It logs failures and tries
-// again, because none is a reason to stop serving.
+// again, because none is a reason to stop serving. replace names the nodes whose place a blank
+// machine may take.
 func (r *Run) Maintain(ctx context.Context, node Administered, replace []string, setup Setup, log *slog.Logger) {
 	// The node may still be starting.
 	for {
@@ -71,7 +72,8 @@ func (r *Run) Maintain(ctx context.Context, node Administered, replace []string,
 		})
 	})
 
-	// Complete does not return while a node is down, and a new token must not wait for that.
+	// The setup has its own loop, because Complete does not return until every listed machine has
+	// joined, and a new token in TokenFile must not wait for that.
 	repeat(ctx, r.Poll, log, func() error { return setup.apply(ctx, node, formed.Load()) })
 }
 
@@ -89,8 +91,9 @@ func repeat(ctx context.Context, pause time.Duration, log *slog.Logger, step fun
 	}
 }
 
-// apply does what remains to be done. The first volume waits until the cluster is formed, so that
-// it has all its copies from the start.
+// apply gives the cluster its initial configuration and the provisioner's token, unless it has
+// them. formed says whether all listed machines have joined. The first volume waits until the
+// cluster is formed, so that it has all its copies from the start.
 func (s *Setup) apply(ctx context.Context, node Administered, formed bool) error {
 	ctx, cancel := context.WithTimeout(ctx, setupTimeout)
 	defer cancel()

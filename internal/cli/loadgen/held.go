@@ -62,7 +62,8 @@ func (h *lockWorker) step(ctx context.Context) error {
 	return nil
 }
 
-// try checks that lock i is held and that the gap after it is free.
+// try checks that lock i is held and that the gap after it is free. A lost lock is added to the
+// findings, and is not an error.
 func (h *lockWorker) try(ctx context.Context, i int) error {
 	offset := uint64(i * heldStride)
 	err := h.testerFile.TestLock(ctx, tester, nfsclient.ReadLock, offset, heldBytes)

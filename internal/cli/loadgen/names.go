@@ -96,8 +96,8 @@ func (n *names) removeOldest(ctx context.Context) error {
 	return nil
 }
 
-// verify compares the directory with its expected contents. Names from a failed step may or may not
-// exist.
+// verify compares the directory with its expected contents. A failed step may have left a name
+// behind, so unexpected names count only if no operation has failed.
 func (n *names) verify(ctx context.Context, fresh Client) error {
 	found := make(map[string]bool)
 	err := fresh.ReadDir(ctx, n.dir, false /* attrs */, func(e nfsclient.DirEntry) error {

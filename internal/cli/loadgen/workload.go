@@ -207,9 +207,9 @@ func (w *Workload) Live() Live {
 	return live
 }
 
-// Gap returns the longest time that a writer went without an acknowledged write in the window
-// [from, to]. A gap that extends beyond the window counts in full. A gap that is still open counts
-// until the end of the window.
+// Gap returns the longest time that the first writer went without an acknowledged write in the
+// window [from, to]. A gap that extends beyond the window counts in full. A gap that is still open
+// counts until the end of the window.
 func (w *Workload) Gap(from, to time.Time) time.Duration { return w.acks.Gap(from, to) }
 
 // Stop waits for every worker to finish its current step and exit. The locks stay held. Stop may be

@@ -150,7 +150,8 @@ func (wr *writer) verify(ctx context.Context, fresh Client) error {
 	return nil
 }
 
-// check reads a file back and compares every acknowledged byte.
+// check reads a file back and compares every acknowledged byte. Lost data is added to the findings.
+// An error means only that the file could not be checked.
 func (wr *writer) check(ctx context.Context, client Client, records *recordFile) error {
 	if records.ackedBytes == 0 {
 		return nil

@@ -49,8 +49,8 @@ func (v *VolumeSpec) Mounts() []Mount {
 	return all
 }
 
-// FloatingMounts returns the Mounts that move with the leader. These are all mounts for AddressIP,
-// and none for AddressListen.
+// FloatingMounts returns the Mounts that move with the leader. These are all mounts for AddressIP
+// and AddressAgent, and none for AddressListen.
 func (v *VolumeSpec) FloatingMounts() []Mount {
 	if !v.Address.Floats() {
 		return nil

@@ -200,7 +200,8 @@ func (l listener) collides(other listener) bool {
 	ip := l.addr.Addr()
 	otherIP := other.addr.Addr()
 
-	// A node port is not bound on floating addresses, so the other side must be a wildcard too.
+	// A node port is not bound on floating addresses, although its own addr is a wildcard. So the
+	// two collide only if the floating listener binds a wildcard as well.
 	nodeAndFloating := (l.isNodePort && other.floating) || (l.floating && other.isNodePort)
 	if nodeAndFloating {
 		return ip.IsUnspecified() && otherIP.IsUnspecified()

@@ -206,8 +206,8 @@ func (d *decoder) checkAddressAgent(address *Address, key string) {
 	}
 }
 
-// checkPublishedIP checks that the ip parameter of an agent for AWS is the volume's address. These
-// agents would publish another address successfully, and no client would be served.
+// checkPublishedIP checks that the ip parameter of an agent for AWS is the volume's address. Given
+// a different address, these agents would report success although no client could reach the volume.
 func (d *decoder) checkPublishedIP(address *Address, key string) {
 	forAWS := address.Agent == "holdfast:aws-route" || address.Agent == "holdfast:aws-address"
 	want := netip.Prefix(address.IP).Addr()

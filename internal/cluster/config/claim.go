@@ -30,8 +30,8 @@ func (c Claim) String() string {
 }
 
 // WithClaimsOf returns a copy of s whose volumes have the claims that they have in current. Claims
-// come and go without an administrator, so no file can be up to date about them. Those of s apply
-// only to a volume that has none, as before a restore.
+// come and go without an administrator, so no file can be up to date about them. The claims that s
+// lists are kept only for a volume that has no claims in current, as before a restore.
 func (s *Spec) WithClaimsOf(current *Spec) *Spec {
 	next := s.Clone()
 	for i := range next.Volumes {

@@ -67,7 +67,8 @@ func newChecker() *decoder {
 	return &decoder{positions: map[string]position{}, hasError: map[string]bool{}}
 }
 
-// fail records an error at a position in the file.
+// fail records an error at a position in the file. key is the path of the offending value, or "" if
+// the error concerns the whole file.
 func (d *decoder) fail(at position, key, format string, args ...any) {
 	problem := &Error{
 		File:    d.file,
@@ -444,7 +445,9 @@ func (d *decoder) decodePair(
 }
 
 // failUnknownKey records an error, with the best available advice, for a key that target does not
-// have.
+// have. name is the unknown key, and parent is the path of the mapping that contains it. The
+// struct's own hint is preferred, then a key with a similar spelling, and lastly the list of all
+// keys.
 func (d *decoder) failUnknownKey(target reflect.Value, parent, name string, keyPos position) {
 	key := joinKey(parent, name)
 	if hints, ok := target.Addr().Interface().(hinter); ok && hints.hint(name) != "" {

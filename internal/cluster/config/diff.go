@@ -188,7 +188,8 @@ func (d *differ) compareSettings(parent string, old, next reflect.Value) {
 	}
 }
 
-// compareField compares one field of two structs.
+// compareField compares one field of two structs. old and next are the whole structs, setting
+// selects the field, and key is the field's path for the changes.
 func (d *differ) compareField(key string, setting *field, old, next reflect.Value) {
 	if setting.Tag.Get("diff") == "-" {
 		// The tag says that a change of this setting has no effect.
@@ -316,7 +317,8 @@ func (f *field) isLowered(old, next reflect.Value) bool {
 	return less(next, old)
 }
 
-// losesValue reports whether old has a value that is gone in next, from which it differs.
+// losesValue reports whether a change of the field from old to next takes a value away: a list
+// loses an element, or another setting was set before. old and next must differ.
 func (f *field) losesValue(old, next reflect.Value) bool {
 	if !f.isList() {
 		return !old.IsZero()
@@ -359,7 +361,8 @@ func (v *VolumeSpec) summary() string {
 	return fmt.Sprintf("%s, %d %s, %d %s", addresses, v.Copies, copies, len(v.Exports), exports)
 }
 
-// warning implements warner.
+// warning implements warner. It describes the harm of changing the setting key from its value in
+// before, a *VolumeSpec, to its value in v. It returns "" if there is none.
 func (v *VolumeSpec) warning(key string, before any) string {
 	old := before.(*VolumeSpec)
 	gone := func(addr netip.AddrPort) bool { return !slices.Contains(v.MountAddrs(), addr) }
@@ -439,7 +442,8 @@ func (d *differ) compareExport(parent string, export pair[Export], outer string)
 	}
 }
 
-// addNewExport lists an added export and its optional settings. outer is as for compareExport.
+// addNewExport lists an added export and its optional settings. outer is the path of the existing
+// export that contains it, or "".
 func (d *differ) addNewExport(key string, export *Export, outer string) {
 	danger := ""
 	if outer != "" {
@@ -466,7 +470,8 @@ func (d *differ) addNewExport(key string, export *Export, outer string) {
 // summary returns the export's client list.
 func (e *Export) summary() string { return declared[Export]("clients").text(reflect.ValueOf(*e)) }
 
-// warning implements warner.
+// warning implements warner. It describes the harm of changing the setting key from its value in
+// before, an *Export, to its value in e. It returns "" if there is none.
 func (e *Export) warning(key string, before any) string {
 	old := before.(*Export)
 
@@ -523,7 +528,8 @@ func (e *Export) clientsWarning(old *Export) string {
 }
 
 // existingDirWarning returns a warning that changing an export's owner, group or mode has no effect
-// on a directory that already exists.
+// on a directory that already exists. label names the attribute, and command is the program that
+// sets it to value.
 func existingDirWarning(label, command string, value any) string {
 	return fmt.Sprintf("the directory already exists and keeps its %s; to change that, "+
 		"run `%s %v` as root on a client that has no_root_squash", label, command, value)

@@ -221,8 +221,9 @@ func (r *GroupResource) String() string {
 	return "address " + r.Address.String()
 }
 
-// ResourceName returns the name of the resource at an index, for messages. The names of commands
-// hide their arguments, so those that would look alike get their position in the configuration.
+// ResourceName returns the name of the resource at an index, for messages. The name of an exec
+// resource hides the command's arguments, which may be secret. If two such names are the same, each
+// gets the resource's position in the list appended.
 func (g *GroupSpec) ResourceName(index int) string {
 	name := g.Resources[index].String()
 	if g.Resources[index].Exec == (ExecResource{}) {
@@ -288,6 +289,7 @@ func (d *decoder) checkGroups(spec *Spec, names map[string]string) {
 }
 
 // checkGroupSpec validates one group, and adds its name and addresses to those that are in use.
+// names and addresses map each value in use to the key that first had it.
 func (d *decoder) checkGroupSpec(
 	group *GroupSpec, key string, names map[string]string, addresses map[netip.Addr]string,
 ) {

@@ -255,7 +255,7 @@ func (d *decoder) checkBalancers(networks []Network) {
 }
 
 func portOf(address string) string {
-	_, port, _ := net.SplitHostPort(address) // bind has validated it
+	_, port, _ := net.SplitHostPort(address) // checkBindAddress has validated it
 	return port
 }
 

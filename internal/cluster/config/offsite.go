@@ -126,8 +126,9 @@ func (b *Backup) Offset() time.Duration {
 // AgeLimit returns MaxAge, or its default.
 func (b *Backup) AgeLimit() time.Duration { return cmp.Or(time.Duration(b.MaxAge), 2*b.Interval()) }
 
-// LockUntil returns the end of the locks after a backup. It moves in steps of a quarter of Lock,
-// because each step takes a request for every object.
+// LockUntil returns until when the job's objects must be locked after a backup at the given time.
+// The result advances in steps of a quarter of Lock, because extending the locks takes an S3
+// request for every object.
 func (b *Backup) LockUntil(backup time.Time) time.Time {
 	step := (time.Duration(b.Lock) / 4).Truncate(time.Second)
 
@@ -236,8 +237,9 @@ func (d *decoder) checkExportReference(volume *VolumeSpec, key, export string, s
 	}
 }
 
-// checkInterval checks that the age at which a backup job or a mirror raises an alert is longer
-// than the interval between its runs. A limit of 0 stands for the default, which always is.
+// checkInterval checks that limit, the age at which a backup job or a mirror raises an alert, is
+// longer than every, the interval between its runs. A limit of 0 selects the default, which is
+// always long enough.
 func (d *decoder) checkInterval(key string, every, limit Duration) {
 	if limit != 0 && limit <= every {
 		d.failAt(key, "%v would always raise the alert; it must be longer than the interval, %v", limit, every)

@@ -31,7 +31,8 @@ func (v *VolumeSpec) ExportOf(file string) *Export {
 
 // InheritAudit completes the audit setting of an export that is about to be added. If none is
 // given, it gets the most thorough one among origins, the exports that its files come from, any of
-// which may be nil. A setting of Off declines that, and a referral has no files to audit.
+// which may be nil. An export with the setting Off inherits nothing and is not audited. A referral
+// inherits nothing either, because it has no files.
 func (e *Export) InheritAudit(origins ...*Export) {
 	if e.Audit == Off {
 		e.Audit = ""
@@ -207,9 +208,9 @@ func (q *Quota) looserThan(other *Quota) bool {
 	return q.Total().looserThan(other.Total()) || forUsers || forGroups
 }
 
-// looserForOwners reports whether a quota lets any user or group in others store more than its
-// entry there allows. That quota consists of the listed limits, and of the default each for all
-// unlisted owners.
+// looserForOwners reports whether any user or group that has an entry in others may store more
+// under a second quota. In the second quota, listed holds the limits of single owners, and each is
+// the limit of all remaining owners.
 func looserForOwners(listed []OwnerLimit, each Limit, others []OwnerLimit) bool {
 	limits := make(map[uint32]Limit, len(listed))
 	for _, owner := range listed {
@@ -244,7 +245,8 @@ func lostRestrictions(source, destination []Client) []string {
 			continue
 		}
 
-		// Without resolving names, any of the entries may be the one for these clients.
+		// No entry of the source is known to cover these clients. Host names are not resolved here,
+		// so any of the source's entries might apply to them, and all are compared.
 		lost = append(lost, "the client list (which lacks "+entry.Match.String()+")")
 		for _, origin := range origins {
 			compare(origin, entry)

@@ -189,8 +189,8 @@ const (
 	digestTraits    = 6
 )
 
-// Add adds an export to the set. refers says whether the export is a referral. Where that leads is
-// left out of the digest, because it depends on other volumes.
+// Add adds an export to the set. refers says whether the export is a referral. The referral's
+// target is left out of the digest, because it depends on other volumes.
 func (d *ExportsDigest) Add(path string, quota *exportfs.Quota, traits exportfs.Traits, refers bool) {
 	// The sum of the parts' hashes does not depend on their order. FNV-1a is unrolled because it
 	// runs for every export in every status.

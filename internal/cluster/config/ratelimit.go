@@ -86,13 +86,13 @@ func (v *VolumeSpec) SetClientLimit(match Network, limit *RateLimit) {
 	}
 }
 
-// maxIOBytes returns exportfs.Traits.MaxIOBytes for an export with the limit, which is 0 if the
-// size of its requests need not be reduced.
+// maxIOBytes returns the largest size of reads and writes (exportfs.Traits.MaxIOBytes) for an
+// export with the rate limit l, or 0 if their size need not be reduced.
 //
 // A Linux client has 64 session slots for all its mounts of a volume, and its delayed writes take
 // all of them. A request for another export then waits until the next write is answered. Smaller
-// writes keep that wait to 1/64 s. They are no smaller than that needs, because the disks write
-// those below 256 KiB twice.
+// writes keep that wait to 1/64 s. The size is reduced no further than necessary, because the data
+// of a write below 256 KiB goes to disk twice.
 func (l RateLimit) maxIOBytes() uint32 {
 	const (
 		writesPerSecond = 64

@@ -27,7 +27,8 @@ func checkReferral(text string) error {
 	if strings.HasPrefix(text, "/") {
 		_, err := exportfs.ParseReferral(text)
 
-		// Without an @, which ParseReferral has reported, only the leading slash is checked.
+		// The path ends at the last @. If there is none, err says so already, and only the leading
+		// slash is checked as the path.
 		pathEnd := max(strings.LastIndexByte(text, '@'), 1)
 		return errors.Join(err, checkExportPath(text[:pathEnd]))
 	}
@@ -281,6 +282,7 @@ func (b *treeBuilder) walk(volume *VolumeSpec, dir, dirPlace string, followed []
 }
 
 // treePart returns the part that mounts dir, which is in the export, at a place in the tree.
+// clients is the network for which the server's address and the mount options are chosen.
 func (v *VolumeSpec) treePart(export *Export, dir, place string, clients netip.Prefix) TreePart {
 	host := v.referralTo(dir).HostsNear(clients.Addr())[0]
 	part := TreePart{Path: place, Source: sourceOf(host, dir), Options: export.mountOptions(clients)}
@@ -302,7 +304,8 @@ func (e *Export) mountOptions(clients netip.Prefix) []string {
 }
 
 // entryFor returns the entry of the client list that applies to all clients in a network, or else
-// the first one. The list must not be empty.
+// the first one. The list must not be empty. If several entries apply, the most specific kind of
+// match wins, and then the earliest entry.
 func (e *Export) entryFor(clients netip.Prefix) Client {
 	best := e.Clients[0]
 	if !clients.IsValid() {

@@ -200,10 +200,11 @@ func (f *field) isSection() bool { return f.holdsStructs() && !f.isList() && !f.
 // own.
 func (f *field) isSectionList() bool { return f.holdsStructs() && f.isList() && !f.flow }
 
-// of returns the field in a struct.
+// of returns the value that the field has in the struct parent.
 func (f *field) of(parent reflect.Value) reflect.Value { return parent.Field(f.Index[0]) }
 
-// effective is like of, but returns the default in place of a zero that stands for it.
+// effective returns the value that the field has in the struct parent. If that is zero and JSON
+// omits it, it returns the field's default instead, if there is one.
 func (f *field) effective(parent reflect.Value) reflect.Value {
 	if f.omitsZero && f.hasDefault() && f.of(parent).IsZero() {
 		return f.defaultValue
@@ -273,7 +274,8 @@ func (s *schema) visit(parent reflect.Value, visitor func(setting *field, parent
 	}
 }
 
-// complete replaces each zero that stands for a default.
+// complete fills in the defaults in a struct of settings and in the structs within it. It changes
+// only zero fields that JSON omits, because elsewhere zero is a value of its own.
 func complete[T any](settings *T) {
 	root := reflect.ValueOf(settings).Elem()
 	schemaOf(root.Type()).visit(root, func(f *field, parent reflect.Value) {

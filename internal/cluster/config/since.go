@@ -30,7 +30,8 @@ func (v *VolumeSpec) CheckVersion(version uint32) error {
 }
 
 // KeepNewSettings copies from old those settings that v omits and that release 1.0 does not know.
-// Its clients send a whole volume back without them, which must not reset them.
+// An API client of that release drops them when it reads a volume and sends it back, which must not
+// reset them.
 func (v *VolumeSpec) KeepNewSettings(old *VolumeSpec) {
 	value := reflect.ValueOf(v).Elem()
 	oldValue := reflect.ValueOf(old).Elem()

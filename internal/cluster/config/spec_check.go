@@ -117,7 +117,8 @@ func (d *decoder) checkNodeNames(key string, names []string) {
 	}
 }
 
-// checkCopies validates a volume's number of copies against its node list.
+// checkCopies validates a volume's number of copies against its node list. If the file omits the
+// number, it resets Copies to 0, so that Complete derives it from the volume's other settings.
 func (d *decoder) checkCopies(volume *VolumeSpec, key string) {
 	pinned := d.usable(key+".nodes") && len(volume.Nodes) > 0
 	if !d.has(key + ".copies") {
@@ -203,6 +204,8 @@ func (d *decoder) failUnknownNode(key, name string, known []string, problem, int
 }
 
 // checkAddress validates a volume's address according to its kind. key is that of the volume.
+// listen is the volume's listen address, or zero if that is invalid. Addresses that move are added
+// to seen.
 func (d *decoder) checkAddress(volume *VolumeSpec, key string, listen netip.AddrPort, seen *usedValues) {
 	address := &volume.Address
 	addressKey := key + ".address"
@@ -231,6 +234,7 @@ func (d *decoder) checkAddress(volume *VolumeSpec, key string, listen netip.Addr
 }
 
 // checkFloatingAddress validates an address that moves with the leader. key is that of the volume.
+// It adds the address to seen, and checks that listen, the volume's listen address, covers it.
 func (d *decoder) checkFloatingAddress(volume *VolumeSpec, key string, listen netip.AddrPort, seen *usedValues) {
 	ipKey := key + ".address.ip"
 	ip := netip.Prefix(volume.Address.IP).Addr()
@@ -253,7 +257,8 @@ func (d *decoder) checkFloatingAddress(volume *VolumeSpec, key string, listen ne
 	d.checkExtraAddresses(volume, key, listen, seen)
 }
 
-// checkExtraAddresses validates a volume's additional addresses.
+// checkExtraAddresses validates a volume's additional addresses. key is that of the volume, and
+// listen is its listen address. Addresses that move are added to seen.
 func (d *decoder) checkExtraAddresses(volume *VolumeSpec, key string, listen netip.AddrPort, seen *usedValues) {
 	moves := volume.Address.Floats()
 	for i, extra := range volume.Address.Also {

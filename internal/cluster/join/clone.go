@@ -73,7 +73,8 @@ func CheckOriginal(
 	})
 }
 
-// checkOriginal implements CheckOriginal, with the observations that machine provides.
+// checkOriginal implements CheckOriginal, with the functions in machine as its only view of the
+// interfaces and the network.
 func checkOriginal(data string, id *identity.Identity, alone bool, machine host) error {
 	var last home
 	// Neither a damaged record nor a full disk may keep a node from starting.
@@ -114,7 +115,8 @@ func checkOriginal(data string, id *identity.Identity, alone bool, machine host)
 	return nil
 }
 
-// saveHome records a new node's machine, which may be cloned before the node first runs.
+// saveHome records a new node's peer address and network interface for CheckOriginal. It does so at
+// once, because the machine may be cloned before the node first runs.
 func saveHome(ctx context.Context, options *Options) error {
 	hardware, _ := holder(ctx, options.Peer) // empty if no interface has it, as behind NAT
 	return vfs.WriteJSON(vfs.OS(), filepath.Join(Dir(options.Data), homeFile), home{
@@ -123,7 +125,8 @@ func saveHome(ctx context.Context, options *Options) error {
 	})
 }
 
-// holder implements host.holder.
+// holder implements host.hardwareOf. It returns the hardware address of this machine's interface
+// that has the host of peer, a HOST:PORT, and false if no interface is known to have it.
 func holder(ctx context.Context, peer string) (hardware string, ok bool) {
 	name, _, err := net.SplitHostPort(peer)
 	if err != nil {

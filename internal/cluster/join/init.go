@@ -181,7 +181,8 @@ func LoadHints(data string) (Hints, error) {
 	return hints, err
 }
 
-// Check returns an error if Init and Join would refuse this machine.
+// Check returns an error if Init and Join would refuse this machine. It creates the data directory,
+// in order to test that it is writable.
 func (o Options) Check(ctx context.Context) error { return o.complete(ctx, "" /* target */) }
 
 // complete fills in missing options. It also rejects options that would fail later: a data

@@ -132,12 +132,13 @@ func Join(ctx context.Context, address, token string, options Options) (*identit
 		return nil, err
 	}
 
-	// The identity is saved last, because it makes the directory a node's.
+	// The identity is saved last, because Join cannot be repeated once it exists.
 	err = id.Save(identity.Dir(options.Data))
 	return id, err
 }
 
-// ask sends the request to the node at address, and follows its redirects.
+// ask sends the request to the node at address. If that node redirects it, as a witness does, ask
+// tries the listed nodes until one responds. A refusal is returned as an error.
 func ask(ctx context.Context, address string, token identity.Token, req *Request) (*Response, error) {
 	resp, err := askOne(ctx, address, token, req)
 	if err != nil {

@@ -20,9 +20,10 @@ func shortName(host string) string {
 	return name
 }
 
-// peerAddress completes the address at which other nodes reach this node. If the host is missing,
-// it uses the source address from which this machine would reach target, or that of the default
-// route if target is empty.
+// peerAddress completes the address at which other nodes reach this node. given is the
+// administrator's choice, and may lack the host, the port or both. If the host is missing,
+// peerAddress uses the source address from which this machine would reach target, or that of the
+// default route if target is empty.
 func peerAddress(ctx context.Context, given, target string) (string, error) {
 	host, port := given, DefaultPort
 	if givenHost, givenPort, err := net.SplitHostPort(given); err == nil {

@@ -99,7 +99,8 @@ var errNotLeader = api.Errorf(http.StatusServiceUnavailable,
 	"the cluster currently has no leader to decide where groups may run")
 
 // withArbiter calls use with the arbiter of the current term if this node is the leader. The
-// results of use are valid only if withArbiter returns nil.
+// results of use are valid only if withArbiter returns nil. use runs with c.mu held, and also
+// receives the cluster state and the time on the monotonic clock.
 func (c *Controller) withArbiter(use func(*failover.Arbiter, *cluster.State, time.Duration)) error {
 	term := c.cfg.Cluster.ServingTerm()
 	if term == 0 {
@@ -114,7 +115,7 @@ func (c *Controller) withArbiter(use func(*failover.Arbiter, *cluster.State, tim
 		c.term = term
 		c.arbiter.Begin(term, now)
 	}
-	// This is repeated on each call, because Begin makes the arbiter forget it.
+	// The arbiter is told of the powered-off node on each call, because Begin erases that record.
 	partnerIsOff := c.poweredOffNode != 0
 	if partnerIsOff {
 		c.arbiter.TurnedOff(c.poweredOffNode, now)
@@ -154,7 +155,9 @@ func (c *Controller) Routes() []apiserver.Route {
 	}
 }
 
-// RunGroups implements failoverapi.OpLease. node is the machine's node ID, or 0 for this node.
+// RunGroups implements failoverapi.OpLease. It answers a machine's lease request, or forwards the
+// request to the cluster's leader. node is the number of the node that forwarded the request, or 0
+// if it comes from this node's own machine.
 func (c *Controller) RunGroups(ctx context.Context, node uint64, report failover.Report) (failover.Answer, error) {
 	forwarded := node != 0
 	if forwarded {
@@ -177,6 +180,7 @@ func (c *Controller) RunGroups(ctx context.Context, node uint64, report failover
 		return answer, err
 	}
 
+	// If this node knows of the leader only through other nodes, it has no link to the leader.
 	report.Detached = c.cfg.Cluster.Leader() == 0
 	answer, err = failoverapi.OpLease.Call(ctx, peer.Conn, report)
 	if err != nil {
@@ -293,8 +297,10 @@ func (c *Controller) assessResets(ctx context.Context) {
 	}
 }
 
-// MayConfirm checks an administrator's statement that a failover group has stopped, and returns an
-// error if the statement is implausible. It adds the outage's duration to the statement.
+// MayConfirm handles an administrator's statement that a failover group has stopped, and returns an
+// error if the statement is implausible or this node is not the leader. Once the statement is
+// accepted, the holder's lease on the group is no longer renewed. The outage's duration is stored
+// in ended.
 func (c *Controller) MayConfirm(ended *cluster.GroupEnded) error {
 	var refused error
 	err := c.withArbiter(func(arbiter *failover.Arbiter, state *cluster.State, now time.Duration) {
@@ -346,7 +352,8 @@ func (c *Controller) Status(state *cluster.State) []api.GroupStatus {
 }
 
 // addGuardStatus adds the nodes that could take a group over, and the problems of the fencing
-// devices and the watchdog that a takeover relies on.
+// devices and the watchdog that a takeover relies on. status.Guard must already be set. If it names
+// fencing but the holder's device is unusable, it is replaced by the guard that remains.
 func addGuardStatus(
 	status *api.GroupStatus,
 	arbiter *failover.Arbiter,
@@ -417,7 +424,8 @@ func drbdStatus(
 	return all
 }
 
-// failures lists a group's unexpired failures. report comes from its holder.
+// failures lists a group's unexpired failures, followed by the reason for a recent restart on its
+// holder, if there was one. report comes from that holder.
 func failures(
 	state *cluster.State, group *cluster.FailoverGroup, report failover.GroupReport, now time.Time,
 ) []api.GroupFailure {
@@ -479,7 +487,9 @@ func groupStatus(state *cluster.State, group *cluster.FailoverGroup) api.GroupSt
 	return status
 }
 
-// guardWithoutFencing returns the guard that applies when no fencing device can be used.
+// guardWithoutFencing returns the group's guard, which is what makes a takeover safe, for the case
+// that no fencing device can be used. Groups that have shared storage or may run twice do not
+// depend on the holder's watchdog, so they are checked first.
 func guardWithoutFencing(group *cluster.FailoverGroup) api.Guard {
 	switch {
 	case group.Spec.Storage == config.StorageShared:
@@ -495,7 +505,8 @@ func guardWithoutFencing(group *cluster.FailoverGroup) api.Guard {
 }
 
 // groupState returns the state to display for a group. silent and report describe its holder, and
-// known says whether the holder has reported on the current epoch.
+// known says whether the holder has reported on the current epoch. The first case that applies
+// wins, so the silence of a holder overrides its last report.
 func groupState(group *cluster.FailoverGroup, silent bool, report failover.GroupReport, known bool) api.GroupState {
 	toldToStop := group.Ending && !group.Unmanaged
 	stoppingOrEnded := report.State == failover.Stopping || report.State == failover.Ended

@@ -16,7 +16,8 @@ import (
 // If a definition in the answer differs from the local one, one of the two nodes has outdated
 // state. The item is then left out until a later answer, so that nothing is started from an
 // outdated definition. A group that the machine already holds is never left out, because the runner
-// would stop it.
+// would stop it. report tells which groups those are. If the local state lacks one of them, the
+// whole answer is rejected with an error.
 func ownDefinitions(state *cluster.State, report *failover.Report, answer failover.Answer) (failover.Answer, error) {
 	own := failover.Answer{For: answer.For, Watchdog: answer.Watchdog}
 

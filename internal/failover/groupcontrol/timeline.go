@@ -42,7 +42,9 @@ func (c *Controller) noteRunning(
 	return arrived
 }
 
-// arrivals returns the commands that complete the reports of moves. c.mu must be held.
+// arrivals returns a GroupStarted command for each group that has moved and has since been seen
+// running on its new holder. The command completes the failover report of that move. Sightings of
+// deleted groups are dropped on the way. c.mu must be held.
 func (c *Controller) arrivals(state *cluster.State) (commands []cluster.Command) {
 	maps.DeleteFunc(c.lastSeenRunning, func(name string, _ sighting) bool { return state.FailoverGroup(name) == nil })
 
@@ -71,7 +73,9 @@ func (c *Controller) measureEnd(ended *cluster.GroupEnded) {
 
 	ranUnderThisLeader := last.term == term && last.epoch == ended.Epoch
 	if !ranUnderThisLeader {
-		// If the holder's loss caused the election, both outages began together.
+		// This leader never saw the group run, so it uses the time since the former leader last
+		// served. If the holder's loss caused the election, both outages began together. Otherwise
+		// that time is only a lower bound.
 		former, since := c.cfg.Timeline.FormerLeader()
 		ended.Down = since
 		unrelatedElection := former != group.Holder && len(state.Nodes) > 2

@@ -27,6 +27,8 @@ func (a *floatingAddress) isStarted() bool {
 	return a.cancelHold != nil
 }
 
+// address returns the resource for a group's IP address. If device is empty, the interface is
+// selected by its network. mayHold reports whether the group's lease is still valid.
 func (r *Runner) address(prefix netip.Prefix, device string, mayHold func() bool) resource {
 	return &floatingAddress{
 		cfg: address.Config{
@@ -80,6 +82,8 @@ func (a *floatingAddress) stop(context.Context) error {
 // process stalls, which is no reason to restart anything.
 const regainTimeout = 2 * time.Second
 
+// check implements resource. An address that another program has added to this machine counts as
+// up, but unhealthy.
 func (a *floatingAddress) check(ctx context.Context) (condition, error) {
 	why := errors.New("the address is not assigned to this node")
 	if a.manager != nil {

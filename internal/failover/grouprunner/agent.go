@@ -52,7 +52,8 @@ type agent struct {
 }
 
 // newAgent returns the agent provider:kind with the environment that it would get from Pacemaker.
-// with holds its parameters as NAME=VALUE.
+// with holds its parameters as NAME=VALUE. instance is the resource's unique name, which the agent
+// gets as OCF_RESOURCE_INSTANCE.
 func newAgent(tracker programTracker, provider, kind, instance string, with []string) *agent {
 	env := []string{
 		"PATH=" + tracker.standInsDir() + ":/usr/sbin:/usr/bin:/sbin:/bin",
@@ -90,7 +91,9 @@ func newAgent(tracker programTracker, provider, kind, instance string, with []st
 	}
 }
 
-// call runs an action of the agent. It returns an error only if there is no exit code.
+// call runs an action of the agent. It returns an error only if there is no exit code. why explains
+// a nonzero code. The agent is told interval as its monitoring interval, and the time until ctx's
+// deadline as its timeout. A missing agent yields the code ocfNotInstalled.
 func (a *agent) call(ctx context.Context, action string, interval time.Duration) (code int, why string, err error) {
 	if _, err := os.Stat(a.path); errors.Is(err, os.ErrNotExist) {
 		return ocfNotInstalled, fmt.Sprintf(
@@ -116,7 +119,8 @@ func (a *agent) call(ctx context.Context, action string, interval time.Duration)
 	return code, reason(a.secrets.Hide(out), code), nil
 }
 
-// reason extracts the human-readable failure reason from an agent's output.
+// reason extracts the human-readable failure reason from an agent's output. It prefers the last
+// "ocf-exit-reason:" line, then the last line of any kind, and falls back on the exit code.
 func reason(output string, code int) string {
 	why := lastLine(output)
 	for line := range strings.Lines(output) {
@@ -160,7 +164,9 @@ func (a *agent) check(ctx context.Context) (condition, error) {
 	return conditionFromCode(code, why)
 }
 
-// conditionFromCode maps the exit code of an unsuccessful monitor action to a condition.
+// conditionFromCode maps the exit code of an unsuccessful monitor action to a condition. why
+// becomes the text of the error. A promoted instance counts as up even if it has failed, because it
+// must still be stopped.
 func conditionFromCode(code int, why string) (condition, error) {
 	switch {
 	case code == ocfRunningPromoted || code == ocfFailedPromoted:

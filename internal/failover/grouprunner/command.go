@@ -47,9 +47,10 @@ func command(ctx context.Context, env []string, name string, args ...string) *ex
 	return cmd
 }
 
-// runToCompletion runs a command to completion. onStart, if not nil, is called with the process
-// group and may abort the command by returning an error. runToCompletion returns the command's
-// output unless that is redirected.
+// runToCompletion runs cmd, which must have been prepared with the same ctx, and waits for it.
+// onStart, if not nil, is called with the ID of the process group and may abort the command by
+// returning an error. The output is the end of what the command wrote to standard error and, unless
+// cmd.Stdout is set, to standard output. A nonzero exit code is not an error.
 func runToCompletion(
 	ctx context.Context, cmd *exec.Cmd, onStart func(group int) error,
 ) (code int, output string, err error) {
@@ -103,7 +104,8 @@ func runToCompletion(
 	return 0, output, nil
 }
 
-// output runs a program and returns its complete standard output.
+// output runs a program and returns its standard output, up to maxMetadataBytes. A nonzero exit
+// code is an error.
 func output(ctx context.Context, env []string, name string, args ...string) ([]byte, error) {
 	// The output goes to a file in memory and not to a pipe, for the same reason as in
 	// runToCompletion.

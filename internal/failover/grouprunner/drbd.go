@@ -104,8 +104,10 @@ func (d drbd) unproven(ctx context.Context) string {
 		"if it is lost, choose this copy with `holdfast recover GROUP --on NODE`", d.name)
 }
 
-// outdatePeer implements replicatedResource. DRBD calls its handler only when it loses its peer or
-// is promoted without knowing the peer's state, but the group may have found it alone already.
+// outdatePeer implements replicatedResource. If the peer's disk is unknown or outdated, it runs
+// DRBD's fence-peer handler, which informs the cluster. DRBD itself calls that handler only when it
+// loses its peer or is promoted without knowing the peer's state, but the resource may have been
+// primary without its peer before the group started.
 func (d drbd) outdatePeer(ctx context.Context) error {
 	const peerOutdated = 4 // the handler's exit code
 
@@ -131,7 +133,8 @@ func (d drbd) outdatePeer(ctx context.Context) error {
 
 // runUnpromoted implements clonedResource.
 func (d drbd) runUnpromoted(ctx context.Context) (unfit string, err error) {
-	// enforceFencing does nothing once it has succeeded, but the file may have been edited since.
+	// enforceFencing does nothing once it has succeeded, but DRBD's configuration file may have
+	// been edited since, so the file is checked each time.
 	checkErr := d.checkFencing(ctx)
 	enforceErr := d.enforceFencing(ctx)
 	if checkErr != nil {
@@ -168,7 +171,8 @@ func (d drbd) stop(ctx context.Context) error {
 	return d.promotable.stop(ctx)
 }
 
-// check asks the slow agent only if drbdadm does not show the resource as secondary.
+// check asks the slow agent only if drbdadm does not show the resource as secondary. A secondary
+// counts as down, because the resource runs for the group only where it is promoted.
 func (d drbd) check(ctx context.Context) (condition, error) {
 	// The output starts with this machine's role.
 	out, err := output(ctx, agentEnv, "drbdadm", "role", d.name)

@@ -70,6 +70,8 @@ func (r *Runner) updateFences(wanted []failover.Fence) {
 }
 
 // startFence starts the handler of a fencing device. It takes over from former, which may be nil.
+// If latest has an order, the handler powers the machine off, reports the result and arranges to
+// power it on again. Otherwise the handler monitors the device.
 func (r *Runner) startFence(former *fence, latest failover.Fence) *fence {
 	ctx, stop := context.WithCancel(r.runCtx)
 	handler := &fence{Fence: latest, stop: stop, done: make(chan struct{}), stayOff: new(atomic.Bool)}
@@ -92,8 +94,8 @@ func (r *Runner) startFence(former *fence, latest failover.Fence) *fence {
 		}
 
 		if latest.Order != "" && ctx.Err() == nil {
-			// Do not interrupt this, because a machine that was powered off must be powered on
-			// again.
+			// This uses the runner's context, so that replacing the handler does not interrupt it.
+			// A machine that was powered off must be powered on again.
 			found := r.turnOff(r.runCtx, &latest.Device)
 			report(found)
 			if found.Done {
@@ -127,7 +129,7 @@ func (r *Runner) monitorDevice(ctx context.Context, device *config.Fence, report
 }
 
 // powerOnWhenSafe powers a machine back on as soon as it would no longer be fenced for being
-// unresponsive.
+// unresponsive. It waits for at most maxTimeOff.
 func (r *Runner) powerOnWhenSafe(f *fence) {
 	deadline := now() + maxTimeOff
 	for f.stayOff.Load() && now() < deadline && r.runCtx.Err() == nil {

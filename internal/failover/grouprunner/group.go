@@ -61,6 +61,7 @@ func (g *group) follow(order *failover.Order) {
 // may call it.
 func (g *group) describe(report *failover.GroupReport) {
 	report.RestartReason = g.restarts.last(time.Now())
+	// The lease holder is not told of a restart on the same machine, so it still reports Running.
 	if report.State == failover.Running && g.recovering.Load() {
 		report.State = failover.Starting
 		report.Problem = report.RestartReason
@@ -69,9 +70,10 @@ func (g *group) describe(report *failover.GroupReport) {
 	report.Hangs = report.State != failover.Ended && g.hangs()
 }
 
-// hangs computes failover.GroupReport.Hangs. A hang counts only if the group has been healthy on
-// this machine; otherwise storage that hangs everywhere would cause all machines to be reset, one
-// after another.
+// hangs reports whether the group's storage is stalled or its last stop met a process that cannot
+// be killed (failover.GroupReport.Hangs). A hang counts only if the group has been healthy on this
+// machine; otherwise storage that hangs everywhere would cause all machines to be reset, one after
+// another.
 func (g *group) hangs() bool {
 	if !g.wasHealthy.Load() {
 		return false
@@ -101,7 +103,8 @@ func (g *group) spec(i int) *config.GroupResource { return &g.order.Spec.Resourc
 
 func (g *group) resourceName(i int) string { return g.order.Spec.ResourceName(i) }
 
-// act runs an action on a resource with its timeout, and adds the resource's name to any error.
+// act runs f with the timeout of an action of resource i, and adds the resource's name to any
+// error. action is "start", "stop" or "monitor", and f must perform that action.
 func (g *group) act(ctx context.Context, i int, action string, f func(ctx context.Context) error) error {
 	began := time.Now()
 	limit := timeout(g.spec(i), g.resources[i], action)
@@ -117,8 +120,8 @@ func (g *group) act(ctx context.Context, i int, action string, f func(ctx contex
 	return nil
 }
 
-// check runs a resource's monitor action. A resource that is found active counts as begun, even if
-// this process did not start it.
+// check runs the monitor action of resource i. A resource that is found active is marked in
+// mayBeStarted, even if this process did not start it.
 func (g *group) check(ctx context.Context, i int) (state condition, err error) {
 	err = g.act(ctx, i, "monitor", func(ctx context.Context) error {
 		state, err = g.resources[i].check(ctx)
@@ -238,7 +241,8 @@ func (g *group) verifyStop(ctx context.Context, i int, stopErr error) error {
 }
 
 // run starts the group and monitors it until ctx is canceled or the group cannot run here. It calls
-// started when all resources are running and all monitors have succeeded.
+// started when all resources are running and all monitors have succeeded. That happens again after
+// each restart.
 func (g *group) run(ctx context.Context, started func()) error {
 	if err := g.start(ctx, 0 /* from */); err != nil {
 		return err
@@ -262,7 +266,8 @@ func (g *group) run(ctx context.Context, started func()) error {
 }
 
 // runUnmanaged leaves the group as it is until ctx is canceled. Addresses and volumes exist only as
-// long as this process attends to them, so it goes on doing that where they were running.
+// long as this process attends to them, so it goes on doing that where they were running. It calls
+// started immediately.
 func (g *group) runUnmanaged(ctx context.Context, started func()) error {
 	g.recovering.Store(false)
 	started()
@@ -296,6 +301,7 @@ func (g *group) runUnmanaged(ctx context.Context, started func()) error {
 // watch waits for a failure and returns the index of the first resource that may have caused it, or
 // 0 if a monitor failed. It calls onHealthy once all monitors have succeeded.
 func (g *group) watch(ctx context.Context, onHealthy func()) (int, error) {
+	// A failed monitor cancels ctx with its error as the cause, which the loop below returns.
 	ctx, fail := context.WithCancelCause(ctx)
 	var monitors sync.WaitGroup
 	monitors.Go(func() { fail(g.monitors.watch(ctx, onHealthy)) })
@@ -363,9 +369,10 @@ func (g *group) inSync(ctx context.Context) bool {
 	return true
 }
 
-// runUnpromoted starts the group's cloned resources, which run on all nodes. unfit explains why the
-// group could not run here, if that is the case. The second result reports whether the group has
-// any cloned resources. unproven is failover.Other.Unproven.
+// runUnpromoted starts the group's cloned resources, which run on all nodes. unfit is the first
+// reason why the group could not run here, if there is one, and hasClones reports whether the group
+// has any cloned resources. If the cluster has never run the group (unproven), each replicated
+// resource must also show that its local copy is the latest.
 func (g *group) runUnpromoted(ctx context.Context, unproven bool) (unfit string, hasClones bool) {
 	for i, res := range g.resources {
 		clone, ok := res.(clonedResource)
@@ -402,7 +409,9 @@ func checkInterval(spec *config.GroupResource) time.Duration {
 	return config.DefaultResourceEvery
 }
 
-// restart restarts a failed resource and the later resources, which depend on it.
+// restart restarts a failed resource and the later resources, which depend on it. index is the
+// position of the failed resource, and why is its failure. If the group has had maxRestarts within
+// restartWindow, nothing is restarted and the error wraps why.
 func (g *group) restart(ctx context.Context, index int, why error) error {
 	if !g.restarts.add(time.Now(), why) {
 		return fmt.Errorf("%w (already restarted %d times on this node)", why, maxRestarts)

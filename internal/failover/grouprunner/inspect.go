@@ -132,8 +132,9 @@ func (in *inspection) fences(job *failover.Inspection, agentDir string) (fenced 
 		in.findingID = "fence"
 		in.findingName = "fencing device of node " + node.Name
 
-		// A machine without a node name may become any node. It uses its own entry for a shared
-		// disk, but the other nodes' devices to power them off.
+		// A machine uses its own node's entry to reach a shared disk, and the other nodes' entries
+		// to power those nodes off. A machine without a node name may become any node, so each
+		// entry is checked in both roles.
 		own := job.Node == "" || node.Name == job.Node
 		switch {
 		case node.Fence.Disk() != "" && own:
@@ -148,7 +149,8 @@ func (in *inspection) fences(job *failover.Inspection, agentDir string) (fenced 
 	return fenced
 }
 
-// installed reports whether a program is installed, and adds a finding if it is not.
+// installed reports whether a program is installed, and adds a finding if it is not. pkg is the
+// package that the finding advises to install.
 func (in *inspection) installed(program, pkg string) bool {
 	_, err := exec.LookPath(program)
 	if err != nil {
@@ -190,7 +192,8 @@ func (in *inspection) group(spec *config.GroupSpec) {
 	}
 }
 
-// agent checks a resource agent and its parameters.
+// agent checks a resource agent and its parameters. name has the form PROVIDER:KIND, and with holds
+// the parameters as NAME=VALUE.
 func (in *inspection) agent(name string, with []string) {
 	provider, kind, _ := strings.Cut(name, ":")
 	// The agent is only asked for its metadata, so it needs neither state nor parameters.
@@ -408,8 +411,9 @@ func (in *inspection) lvm(name string) {
 	}
 }
 
-// address checks a floating address. If the machine already has the address, that is reported with
-// the status present, unless present is api.FindingOK.
+// address checks that the machine has a working interface for a floating address. The parameter
+// present is the status of the finding to add if the machine already has the address. With
+// api.FindingOK, no such finding is added.
 func (in *inspection) address(prefix netip.Prefix, device string, present api.FindingStatus) {
 	link, _, err := in.host.Interface(prefix, device)
 	var noDevice *address.DeviceError

@@ -87,7 +87,8 @@ type monitorSet struct {
 	cancelCurrent context.CancelFunc // cancels the current use of list; may be nil
 }
 
-// set replaces the monitors. If they differ, a call of with that is in progress starts over.
+// set replaces the monitors. If the new list differs, any work in progress on the old list is
+// canceled and starts over.
 func (m *monitorSet) set(list []monitor) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -117,8 +118,8 @@ func (m *monitorSet) with(ctx context.Context, f func(ctx context.Context, list 
 	return context.Cause(ctx)
 }
 
-// hang reports whether an abandoned monitor is still blocked on a disk. No monitor may be running
-// during the call.
+// hang kills the processes that abandoned monitors have left behind, and reports whether one of
+// them survives because it is blocked on I/O. No monitor may be running during the call.
 func (m *monitorSet) hang(ctx context.Context) bool {
 	m.mu.Lock()
 	list := m.list

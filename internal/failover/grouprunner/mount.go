@@ -43,8 +43,9 @@ func newMount(tracker programTracker, spec config.MountResource, instance string
 // exit with 1, as they do for errors.
 const notMounted = 32
 
-// quickCheck returns the mount's condition without running the agent. If it returns failing, the
-// agent must be consulted.
+// quickCheck returns the mount's condition without running the agent. The result failing means only
+// that it cannot tell, so the agent must be consulted. The result unclear means that the agent must
+// not be run for this mount point.
 func (m mount) quickCheck(ctx context.Context) (condition, error) {
 	code, device, err := run(ctx, agentEnv, "mountpoint", "--fs-devno", m.At)
 	switch {
@@ -91,7 +92,8 @@ func (m mount) isSimple() bool {
 }
 
 // standsAlone reports whether, according to table, the device is mounted nowhere but at the given
-// directory and nothing else is mounted at or below that directory.
+// directory and nothing else is mounted at or below that directory. device has the form
+// MAJOR:MINOR.
 func standsAlone(table []*procfs.MountInfo, device, dir string) bool {
 	for _, entry := range table {
 		sameDevice := entry.MajorMinorVer == device

@@ -109,8 +109,10 @@ func (r *Runner) keepProbing(ctx context.Context, probed *other) {
 	defer resources.close()
 
 	for ctx.Err() == nil {
-		// A new group is assigned as soon as it has been probed, so the node's fitness must be
-		// known by then. The resources of a group that is held elsewhere must stop first.
+		// The order of the two steps depends on the group. A new group is assigned as soon as it
+		// has been probed, so its cloned resources start first, to show whether this node is fit.
+		// For a group that is held elsewhere, the probe comes first, because it stops the resources
+		// that must not run here.
 		hasClones := false
 		if !probed.Held && !probed.Unmanaged {
 			hasClones = r.runClones(ctx, probed, resources)
@@ -181,7 +183,9 @@ func (r *Runner) probeOnce(ctx context.Context, probed *other, resources *group)
 	return true
 }
 
-// probeResults returns the probe results for the groups that this machine does not hold.
+// probeResults returns the probe results for the groups that this machine does not hold. As the
+// reason why this machine is unfit, the first failed monitor takes precedence over a problem with a
+// cloned resource.
 func (r *Runner) probeResults() []failover.ProbeReport {
 	var all []failover.ProbeReport
 	for _, probed := range r.others {

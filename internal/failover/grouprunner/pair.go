@@ -100,7 +100,9 @@ func (p *partner) finishJob(report pair.Report) {
 	}
 }
 
-// step asks the local node for its order and starts executing it.
+// step asks the local node for its order and starts executing it. At most one device operation is
+// started. Powering the other machine back on comes first, then a change of the device, a new
+// fencing order, and last the periodic check of the device.
 func (p *partner) step(ctx context.Context) {
 	asked := now()
 	order, err := withTimeout(ctx, askTimeout, func(ctx context.Context) (pair.Order, error) {
@@ -178,7 +180,9 @@ func (p *partner) extendLeases(ctx context.Context, asked, lease time.Duration) 
 	})
 }
 
-// begin runs a device operation in the background, so that polling the node continues.
+// begin runs a device operation in the background, so that polling the node continues. operation
+// receives a copy of the current report, in which it must record what it has changed. Its error
+// becomes the report's Problem, and the copy is then delivered on p.jobResult.
 func (p *partner) begin(operation func(*pair.Report) error) {
 	job := make(chan pair.Report, 1)
 	report := p.report
@@ -193,7 +197,8 @@ func (p *partner) begin(operation func(*pair.Report) error) {
 	})
 }
 
-// fence powers the other machine off, or locks it out of the shared disk.
+// fence powers the other machine off, or locks it out of the shared disk. registration is this
+// machine's pair.Disk.Registration. The lockout fails if that registration is no longer valid.
 func (p *partner) fence(ctx context.Context, registration string) error {
 	if p.device.PowersOff() {
 		if found := p.runner.turnOff(ctx, &p.device); !found.Done {

@@ -30,7 +30,7 @@ exec dd if=/dev/zero of="$1" bs=1 count=1 conv=notrunc,fsync oflag=nofollow stat
 //
 // Only child processes touch files. A thread that hangs on a disk would prevent this process from
 // exiting, and the agent that unmounts a file system kills every process that has a file open
-// there.
+// there. children tracks those child processes.
 func probe(ctx context.Context, spec *config.Monitor, children programTracker) error {
 	shell := func(script, argument string) (string, error) {
 		if err := children.killAbandoned(ctx); err != nil {

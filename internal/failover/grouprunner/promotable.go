@@ -65,6 +65,8 @@ func (p promotable) check(ctx context.Context) (condition, error) {
 	return conditionFromCode(code, why)
 }
 
+// runUnpromoted implements clonedResource. An instance that is already promoted stays so. The
+// machine is also unfit, without an error, if the agent has set no promotion score.
 func (p promotable) runUnpromoted(ctx context.Context) (unfit string, err error) {
 	code, why, err := p.call(ctx, "monitor", 0 /* interval */)
 	if err != nil {
@@ -101,6 +103,7 @@ func (p promotable) start(ctx context.Context) error {
 	return p.do(ctx, "promote")
 }
 
+// stop only demotes the local instance, which keeps running unpromoted.
 func (p promotable) stop(ctx context.Context) error {
 	if state, _ := p.check(ctx); state == down {
 		return nil // agents refuse to demote a resource that is not running

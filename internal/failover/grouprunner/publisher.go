@@ -64,7 +64,8 @@ func (p *publisher) status() api.Publication {
 	return status
 }
 
-// set records whether the address is published, and the agent's problem, if any.
+// set records whether the address is published, and the agent's problem, if any. The duration of
+// the trouble is counted anew whenever published changes.
 func (p *publisher) set(published bool, problem error) {
 	next := api.Publication{Published: published}
 	if problem != nil {
@@ -100,7 +101,7 @@ func (p *publisher) check(ctx context.Context) (condition, error) {
 	return withTimeout(ctx, p.limit("monitor"), p.agent.check)
 }
 
-// do runs an action of the agent with its timeout.
+// do runs f, which must perform the named action of the agent, with the timeout of that action.
 func (p *publisher) do(ctx context.Context, action string, f func(context.Context) error) error {
 	limit := p.limit(action)
 	ctx, cancel := context.WithTimeoutCause(ctx, limit, fmt.Errorf("%s timed out after %v", action, limit))
@@ -126,6 +127,8 @@ func (p *publisher) keepPublished(ctx context.Context, mayRun func() bool, onAtt
 		}
 
 		if time.Since(directedAt) > lateCallWindow {
+			// Only repairs in quick succession suggest that another machine is publishing the
+			// address.
 			repairs = 0
 		}
 		state, err := p.check(ctx)

@@ -86,7 +86,8 @@ func sgPersist(ctx context.Context, device string, args ...string) (string, erro
 // keyLine matches a registered key or the reservation's key.
 var keyLine = regexp.MustCompile(`(?m)^\s+(?:Key=)?(0x[0-9a-f]+)\s*$`)
 
-// read returns the keys in the disk's response to a query.
+// read returns the keys in the disk's response to a query, sorted and without duplicates. query is
+// an option of sg_persist, such as --read-keys.
 func (d *disks) read(ctx context.Context, device, query string) ([]string, error) {
 	out, err := d.persist(ctx, device, "--in", query)
 	var keys []string
@@ -120,7 +121,8 @@ func (d *disks) keys(ctx context.Context, device string) (own bool, others []str
 	return own, others, err
 }
 
-// register ensures that this machine has a key on a disk.
+// register ensures that this machine has a key on a disk. The result is meaningful even if there is
+// an error.
 func (d *disks) register(ctx context.Context, device string) (pair.Disk, error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -144,8 +146,9 @@ func (d *disks) register(ctx context.Context, device string) (pair.Disk, error) 
 
 var errKeyLost = errors.New("this node has lost its key on the disk, so the other node may have continued alone")
 
-// checkRegistration returns the other keys, or an error if this machine's registration is no longer
-// valid.
+// checkRegistration returns the other machines' keys on a disk. registration is a value that
+// register has returned. The error is errKeyLost if this machine's key has been removed since then,
+// even if it is registered again now.
 func (d *disks) checkRegistration(ctx context.Context, device, registration string) (others []string, err error) {
 	own, others, err := d.keys(ctx, device)
 	if err != nil {

@@ -207,6 +207,8 @@ func (p program) shell(ctx context.Context, command string) error {
 	return outcome(code, p.hide(out))
 }
 
+// check runs the user's check command. A nonzero exit code means that the resource is down, unless
+// the shell could not run the command at all.
 func (p program) check(ctx context.Context) (condition, error) {
 	code, out, err := run(ctx, agentEnv, "/bin/sh", "-c", p.Check)
 	switch {

@@ -21,7 +21,8 @@ type restartCount struct {
 	retries uint64 // see failover.Order.Retries
 }
 
-// add records a restart and reports whether it is allowed.
+// add reports whether another restart is allowed at the given time and, if so, records the restart
+// with its reason.
 func (c *restartCount) add(at time.Time, why error) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -46,7 +47,8 @@ func (c *restartCount) last(at time.Time) string {
 	return c.why
 }
 
-// retried clears the count if an administrator has requested a retry since the last call.
+// retried clears the count if an administrator has requested a retry since the last call. retries
+// is the cluster's total of such requests (failover.Order.Retries).
 func (c *restartCount) retried(retries uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -366,7 +366,7 @@ func (r *Runner) step() error {
 }
 
 // feed feeds the watchdog if all leases are valid at the time checked, and first arms it if one is
-// required.
+// required. If the feed turns out to have come too late, it resets the machine.
 func (r *Runner) feed(checked time.Duration) {
 	if !r.leaseHolder.MayFeed(checked) {
 		return
@@ -377,9 +377,9 @@ func (r *Runner) feed(checked time.Duration) {
 		}
 	}
 
-	// This process may stall between the check and the feed. The machine would then be reset later
-	// than other nodes expect. While the leases are valid, a second feed without respite corrects
-	// that.
+	// A respite lengthens the watchdog's timeout for one feed. If this process stalls between the
+	// check and the feed, the machine would be reset later than other nodes expect. While the
+	// leases are valid, a second feed without respite corrects that.
 	for _, respite := range []time.Duration{r.leaseHolder.Respite(checked), 0} {
 		if err := r.watchdog.Feed(respite); err != nil {
 			r.cfg.Log.Error("failed to feed the watchdog", "err", err)
@@ -423,7 +423,8 @@ func (r *Runner) arm(at time.Duration) bool {
 	return true
 }
 
-// ask sends a lease request to the cluster.
+// ask sends a lease request to the cluster in the background, and has finishRequest process the
+// result. asked is the current time, from which the lease will be counted.
 func (r *Runner) ask(asked time.Duration) {
 	r.lastRequestAt = asked
 	r.requestInFlight = true
@@ -462,6 +463,8 @@ func (r *Runner) ask(asked time.Duration) {
 // this machine has stopped all its groups in order to shut down.
 func (r *Runner) finishRequest(asked time.Duration, final bool, answer failover.Answer, err error) {
 	r.requestInFlight = false
+	// Only the latest request counts, because a group may have been added since an earlier final
+	// one.
 	r.stopReported = false
 	if final {
 		if r.idleSince == 0 {
@@ -603,7 +606,7 @@ func (r *Runner) callAndReport(ctx context.Context, f func()) {
 	})
 }
 
-// call runs f on Run's goroutine, unless ctx is canceled first.
+// call hands f to Run's goroutine, unless ctx is canceled first. It does not wait for f to finish.
 func (r *Runner) call(ctx context.Context, f func()) {
 	select {
 	case r.calls <- f:

@@ -54,7 +54,7 @@ func (s programTracker) run(
 
 	code, output, err = runToCompletion(ctx, command(ctx, env, name, args...), track)
 	if err != nil {
-		return code, output, err // the file stays, so that end finds what remains of the program
+		return code, output, err // the file stays, so that killAbandoned finds the program
 	}
 
 	// The program exited normally, so any remaining processes are the service that it started.
@@ -71,8 +71,8 @@ func (s programTracker) try(ctx context.Context, name string, args ...string) bo
 // exitPollInterval is the interval for checking whether killed processes are gone.
 const exitPollInterval = 20 * time.Millisecond
 
-// killAbandoned kills the processes that remain from earlier starts. It returns an error if a
-// process cannot be killed.
+// killAbandoned kills the processes of all tracked programs, including those that an earlier runner
+// has left behind. The error wraps errHangs if a process is still there after killTimeout.
 func (s programTracker) killAbandoned(ctx context.Context) error {
 	entries, err := os.ReadDir(s.dir())
 	if errors.Is(err, os.ErrNotExist) {
@@ -98,7 +98,8 @@ func (s programTracker) killAbandoned(ctx context.Context) error {
 	return nil
 }
 
-// killGroup kills a process group, and waits until the deadline for its members to be gone.
+// killGroup kills a process group, and waits until the deadline for its members to be gone. The
+// group must be in the given session, so that another group that has reused its ID is left alone.
 func killGroup(ctx context.Context, group, session int, deadline time.Time) error {
 	for {
 		pid, err := member(group, session)

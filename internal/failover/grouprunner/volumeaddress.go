@@ -130,6 +130,8 @@ func (v *volumeAddresses) begin(former *volumeAddress, order failover.PublishOrd
 		if former != nil {
 			<-former.done
 			if former.order.Agent != "" && !former.order.SameAgent(&order) {
+				// The next order must not cancel this stop, because that order does not know the
+				// former agent and would leave it running.
 				if err := former.withdraw(context.WithoutCancel(ctx)); err != nil {
 					former.log.Warn("failed to stop the agent of a former address", "err", err)
 				}
@@ -146,7 +148,9 @@ func (v *volumeAddresses) begin(former *volumeAddress, order failover.PublishOrd
 	return addr
 }
 
-// standBy ensures that the agent is stopped, and reports it if the agent cannot run here.
+// standBy stops the agent on a node that does not serve the volume, and retries until that succeeds
+// or ctx is canceled. If the agent cannot be stopped or cannot run here, the problem appears in the
+// address's status.
 func (a *volumeAddress) standBy(ctx context.Context) {
 	wait.Pause(ctx, withdrawAfter)
 	for ctx.Err() == nil {

@@ -52,7 +52,7 @@ func (r *Runner) volumes(g *group, spec *config.GroupResource) *volumes {
 }
 
 // send sends the node an order, or only asks for the status if want is empty. It returns an error
-// if the node does not respond.
+// if the node does not respond. It also updates v.hangs from the reply.
 func (v *volumes) send(ctx context.Context, want api.StorageState) (api.StorageStatus, error) {
 	status, err := v.askNode(ctx, v.group, api.StorageOrder{Want: want, At: now(), Dir: v.dir.bindPath, Epoch: v.epoch})
 	// A node that is not running has no stall to report, which clears the flag. Any other error
@@ -63,7 +63,9 @@ func (v *volumes) send(ctx context.Context, want api.StorageState) (api.StorageS
 	return status, err
 }
 
-// sendUntil repeats an order until its outcome is final or ctx is canceled.
+// sendUntil repeats an order until final accepts the outcome, and then returns the status without
+// an error, even if the accepted outcome was an error. If ctx is canceled first, the error
+// describes the last outcome.
 func (v *volumes) sendUntil(
 	ctx context.Context, want api.StorageState, final func(api.StorageStatus, error) bool,
 ) (api.StorageStatus, error) {
@@ -129,6 +131,9 @@ func (v *volumes) stop(ctx context.Context) error {
 	return v.dir.takeBack(ctx)
 }
 
+// check implements resource. Once the node has been given access, the volumes count as up unless
+// the node reports a problem. Otherwise they count as down only if the node has closed them or is
+// not running, and their directory is no longer in use.
 func (v *volumes) check(ctx context.Context) (condition, error) {
 	// While the volumes should be open, the order is repeated for a node that has restarted.
 	// Otherwise this only asks for the status.

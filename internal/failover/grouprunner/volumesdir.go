@@ -36,7 +36,8 @@ func newVolumesDir(path, mounts, group string, log *slog.Logger) volumesDir {
 }
 
 // onDisk runs disk operations one at a time. It stops waiting when ctx is canceled, because the
-// disk may hang.
+// disk may hang. An operation that has begun then continues in the background, and holds up later
+// ones.
 func (f *volumesDir) onDisk(ctx context.Context, do func() error) error {
 	done := make(chan error, 1)
 	select {

@@ -26,8 +26,9 @@ func (n *Node) fit(view *View, members *survey) bool {
 	return n.mayFence(view, members)
 }
 
-// updateBlocking maintains Node.blockingSince. If both disks hang, for example because they are on
-// one array, neither node counts as blocking.
+// updateBlocking records in n.blockingSince since when this node has been blocking the pair: its
+// disk hangs in a Raft group that still needs both nodes, and the other node could continue alone.
+// If both disks hang, for example because they are on one array, neither node counts as blocking.
 func (n *Node) updateBlocking(view *View, members *survey) {
 	holdsUp := slices.ContainsFunc(members.paired(), func(id uint32) bool {
 		return members.status[id].DiskHangs && !slices.Contains(n.lastResponse.Alone, id)
@@ -39,8 +40,8 @@ func (n *Node) updateBlocking(view *View, members *survey) {
 	}
 }
 
-// Dispensable reports whether the other node could continue without this one. It does not call any
-// member.
+// Dispensable reports whether the other node could continue without this one. It calls no Member,
+// so it does not block if the disk hangs.
 func (n *Node) Dispensable(view *View) bool {
 	responding := view.Now-n.lastContact <= view.silenceLimit()
 	return !view.Device.IsZero() && n.lastResponse.Fit && responding

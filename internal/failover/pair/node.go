@@ -33,7 +33,8 @@ type View struct {
 	Devices string
 	// First means that this node fences first, because it has more to lose.
 	First bool
-	// Hold is cluster.State.BaseLease, and Lease is the Raft leader lease.
+	// Hold is the shortest lease of a failover group (cluster.State.BaseLease), and Lease is the
+	// Raft leader lease.
 	Hold, Lease time.Duration
 	// Extension is cluster.State.LongestExtension. It delays fencing, so that a stall within a
 	// group's hold time has no consequences.
@@ -175,7 +176,8 @@ func (n *Node) poll(view *View) *survey {
 	return members
 }
 
-// dropVouchers discards all vouchers, including those in flight.
+// dropVouchers discards all vouchers, including those in flight. It also withdraws any fencing
+// order, because this node may not continue alone without vouchers.
 func (n *Node) dropVouchers(view *View) {
 	n.vouchersResetAt = view.Now
 	n.orderID = ""
@@ -258,7 +260,8 @@ func (n *Node) HandleResponse(view *View, asked time.Duration, response Response
 	return reason
 }
 
-// sameDisk reports whether both nodes refer to the same disk, if they use one.
+// sameDisk reports whether both nodes refer to the same disk, if they use one. They do if the key
+// that the other node last reported is registered on this machine's disk.
 func (n *Node) sameDisk(view *View) bool {
 	return view.Device.Disk() == "" || slices.Contains(n.disk.Others, n.lastResponse.Key)
 }
@@ -267,6 +270,8 @@ func (n *Node) sameDisk(view *View) bool {
 // if this node has continued alone as a result.
 func (n *Node) HandleReport(view *View, report Report) (order Order, reason Reason) {
 	if view.Now-n.lastReportAt > stallThreshold {
+		// This machine was probably stalled, so the other node's silence until now does not count
+		// toward fencing it.
 		n.awakeSince = view.Now
 	}
 	if report.Disk.Registration != n.disk.Registration {
@@ -309,11 +314,15 @@ func (n *Node) HandleReport(view *View, report Report) (order Order, reason Reas
 	}
 
 	order.Fence = n.orderID
+	// If the other machine is off but this node has not continued alone, this node would fence it
+	// again while it boots.
 	order.StayOff = report.Off && reason == NoReason
 	return order, reason
 }
 
-// mayFence reports whether this node would fence the other node if it were lost.
+// mayFence reports whether this node would fence the other node if it were lost. That requires a
+// device, and at least one Raft group that is ready to continue alone. The node must not be
+// leaving, and must be neither behind nor waiting in the cluster's own Raft group.
 func (n *Node) mayFence(view *View, members *survey) bool {
 	if view.Device.IsZero() || n.leaving {
 		return false
@@ -351,7 +360,8 @@ func fencingDelay(view *View, members *survey, off bool) time.Duration {
 	return view.silenceLimit() + view.Extension + turns*diskDelay
 }
 
-// continueAlone makes every member that is ready continue alone.
+// continueAlone makes every member that is ready continue alone. It ends the fencing order and
+// returns why, which tells how the other node was excluded.
 func (n *Node) continueAlone(view *View, members *survey, why Reason) Reason {
 	n.orderID = ""
 	// A machine that is locked out of the disk keeps running.

@@ -43,7 +43,8 @@ type Report struct {
 	Disk    Disk   `json:"disk,omitzero"`
 }
 
-// Disk is a machine's view of the shared disk.
+// Disk is a machine's view of the shared disk. Key is the machine's own SCSI reservation key, and
+// Others lists the other keys on the disk.
 type Disk struct {
 	// Registration identifies a period during which this machine's key was continuously registered.
 	Registration string   `json:"registration,omitempty"`

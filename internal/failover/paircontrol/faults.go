@@ -8,8 +8,9 @@ import (
 	"holdfast/internal/cluster"
 )
 
-// Faults returns the problems that prevent this node from continuing alone, or would prevent it if
-// the other node failed.
+// Faults returns the problem that prevents this node from continuing alone, or would prevent it if
+// the other node failed. There is at most one fault: the cases are ranked, and the first that
+// applies wins. Split and waiting Raft groups are reported even if the cluster is no longer a pair.
 func (c *Controller) Faults(state *cluster.State) []api.Fault {
 	other := state.Partner(c.cfg.Self)
 	status := c.status.Load()

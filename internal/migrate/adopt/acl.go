@@ -80,7 +80,7 @@ func (f *file) permissions(attrs *attributes) (mode uint32, access acl.ACL) {
 
 // setACLs gives a host file without ACLs those of inode, and returns the mode that it must then
 // get. If the file system cannot store the access ACL and the administrator accepts that, the mode
-// admits only the owner.
+// admits only the owner. path names the file in messages, and short is its path for system calls.
 func (w *releaser) setACLs(path, short string, inode *schema.Inode) (mode uint32, err error) {
 	set := func(name string, list acl.ACL) error {
 		if list == "" {

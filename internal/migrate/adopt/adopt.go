@@ -119,7 +119,8 @@ func (a *Attempt) dir(names ...string) string {
 	return a.site.work.path(a.ID, filepath.Join(names...))
 }
 
-// Find returns the unfinished attempt for a directory, or nil if there is none.
+// Find returns the unfinished attempt to adopt options.Dir, or nil if there is none. On the way, it
+// removes the empty work directories that other attempts have left.
 func (s *Site) Find(options *Options) (_ *Attempt, err error) {
 	defer s.explain(&err)
 

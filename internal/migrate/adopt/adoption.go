@@ -37,7 +37,8 @@ type Adoption struct {
 	Node  *Node
 	Files Options
 	Group string // the failover group whose storage holds the files, if any
-	// ClientsWait leaves the slow parts to the caller: the survey, and removing the old names.
+	// ClientsWait means that a switch holds clients back during the adoption. The slow parts are
+	// then left to the caller: the survey, and removing the old names.
 	ClientsWait bool
 
 	site *Site
@@ -54,7 +55,9 @@ type Result struct {
 	BelowReserve bool `json:"-"`
 }
 
-// NewAdoption finds a directory, and the place for its volume. It changes nothing.
+// NewAdoption prepares the adoption of the directory at path. The volume will be on the storage of
+// the failover group or on the named disk, or in the node's data directory if both names are empty.
+// It changes nothing.
 func (n *Node) NewAdoption(ctx context.Context, path, group, disk string) (*Adoption, error) {
 	data, err := n.volumesDir(ctx, group, disk)
 	if err != nil {
@@ -79,7 +82,8 @@ func (a *Adoption) Unlock() { a.site.Close() }
 // Previous returns the earlier attempt to adopt the directory, or nil.
 func (a *Adoption) Previous() (*Attempt, error) { return a.site.Find(&a.Files) }
 
-// Survey scans the directory and reports the obstacles to adopting it.
+// Survey scans the directory and reports the obstacles to adopting it. With lossy, attributes that
+// a volume does not preserve are no obstacle.
 func (a *Adoption) Survey(ctx context.Context, lossy bool) (*Survey, error) {
 	survey, err := a.Scan(ctx)
 	if err != nil {
@@ -222,7 +226,9 @@ func (a *Adoption) Undo(ctx context.Context) error {
 	return nil
 }
 
-// Run adopts the files. The result is nil if it only had to finish an earlier attempt.
+// Run adopts the files. The result is nil if it only had to finish an earlier attempt. lossy
+// accepts the loss of attributes that a volume does not preserve, and force is passed on as
+// api.VolumeRequest.Force.
 func (a *Adoption) Run(ctx context.Context, spec *config.VolumeSpec, lossy, force bool) (*Result, error) {
 	began := time.Now()
 	name, err := a.Settle(ctx)
@@ -288,7 +294,8 @@ func (a *Adoption) Run(ctx context.Context, spec *config.VolumeSpec, lossy, forc
 	return result, nil
 }
 
-// check finds what the cluster or the files would otherwise refuse only after a lot of work.
+// check has the cluster validate the new volume in a dry run, and surveys the files, so that an
+// obstacle is found before the slow steps. lossy and force are as for Run.
 func (a *Adoption) check(ctx context.Context, spec *config.VolumeSpec, lossy, force bool) (*Survey, error) {
 	_, err := console.Change(ctx, a.Node.Console, func(ctx context.Context) (api.Change, error) {
 		return a.Node.API.CreateVolume(ctx, api.VolumeRequest{Spec: *spec, Force: force, DryRun: true})

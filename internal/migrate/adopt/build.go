@@ -94,7 +94,8 @@ func (w *builder) inherit(inode *schema.Inode, dir *dir, name string, host *file
 	return w.options.inherit(&inode.Former, filepath.Join(dir.name, name), dir.path()+name, host.hostIno)
 }
 
-// attributes reads the extended attributes of a file.
+// attributes reads the extended attributes of a file. With Options.Strict, it fails if a volume
+// cannot preserve one of them.
 func (w *builder) attributes(path string) (attributes, error) {
 	attrs, err := readAttributes(path)
 	if w.options.Strict && len(attrs.lostNames) > 0 {
@@ -202,7 +203,8 @@ func (w *builder) addDir(dir *file, entries []*file) error {
 	return nil
 }
 
-// addFile adopts anything other than a directory.
+// addFile adopts anything other than a directory. It sets host.ino to the file's inode number in
+// the volume.
 func (w *builder) addFile(dir *dir, host *file) error {
 	path := dir.path(host.name)
 	if linked := w.multiLinks[host.hostIno]; linked != nil {

@@ -35,8 +35,9 @@ type Predecessor interface {
 	Inherited() *predecessor.Server
 }
 
-// inherit adds the identity that a file had under one of its names to former. The other arguments
-// are those of Predecessor.Handles.
+// inherit adds to former the handles and the inode number by which the predecessor knew a file.
+// name is the path that the file had for that server, now is a path that leads to it at present,
+// and number is its inode number on the host.
 func (o *Options) inherit(former *schema.Former, name, now string, number uint64) error {
 	handles, err := o.Predecessor.Handles(name, now, number)
 
@@ -103,7 +104,9 @@ type strippedDir struct {
 	Files        map[string]uint64 // inode numbers by name
 }
 
-// Strip removes the old names of the files that the volume has objects for.
+// Strip removes the old names of the files whose data the volume's store has hard-linked, so that
+// their space is freed when clients remove them. It records the names for Relink, and keeps the old
+// directories.
 func (a *Attempt) Strip(ctx context.Context) (err error) {
 	defer a.site.explain(&err)
 
@@ -114,8 +117,8 @@ func (a *Attempt) Strip(ctx context.Context) (err error) {
 		}
 	}
 
-	// The record comes first, so that no undo relies on names that are gone. An interrupted Relink
-	// may have left further links in backDir.
+	// Stripped is stored before any name is removed, so that no undo relies on names that are gone.
+	// An interrupted Relink may have left further links in backDir.
 	a.Stripped = true
 	err = errors.Join(
 		a.write(),

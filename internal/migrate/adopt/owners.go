@@ -32,7 +32,8 @@ func (f *file) owner() ownerRecord {
 }
 
 // recordOwners records the owners of the moved files. It also verifies that they are the same files
-// that were linked into the store, and that they have no hard links elsewhere.
+// that were linked into the store, and that they have no hard links elsewhere. linked is the
+// fingerprint that the files had when they were linked.
 func (a *Attempt) recordOwners(ctx context.Context, linked fingerprint) (err error) {
 	out, err := os.OpenFile(a.dir(ownersFile+".tmp"), os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 	if err != nil {

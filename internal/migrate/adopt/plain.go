@@ -196,9 +196,10 @@ func (w *releaser) withShortPath(path string, use func(short string) error) (err
 	return use(parent.path(filepath.Base(path)))
 }
 
-// leaveOut handles an error that means the file system cannot store part of a file. If the
-// administrator has accepted such losses, it reports the loss and returns nil. This choice exists
-// because the volume has already been deleted, so no client can fix the file.
+// leaveOut handles an error that means the file system cannot store part of a file, and returns any
+// other err, including nil, unchanged. what names that part, as in "the ACL of". If the
+// administrator has accepted such losses, leaveOut reports the loss and returns nil. This choice
+// exists because the volume has already been deleted, so no client can fix the file.
 func (w *releaser) leaveOut(what, path string, err error) error {
 	var errno unix.Errno
 	limits := []unix.Errno{unix.ENOSPC, unix.E2BIG, unix.ERANGE, unix.EOPNOTSUPP, unix.EFBIG, unix.ENAMETOOLONG}
@@ -336,7 +337,8 @@ func (w *releaser) createDir(path string, e *entry) error {
 	})
 }
 
-// createFile creates anything other than a directory.
+// createFile creates anything other than a directory. path names the file in messages, and short is
+// its path for system calls.
 func (w *releaser) createFile(path, short string, entry *entry) error {
 	inode := entry.inode
 	if first := w.pathByIno[inode.Ino]; first != "" {
@@ -397,7 +399,7 @@ func createSpecial(path string, inode *schema.Inode) error {
 }
 
 // createRegular creates a regular file. If the file has an object in the store, it hard-links that
-// object.
+// object. path names the file in messages, and short is its path for system calls.
 func (w *releaser) createRegular(path, short string, entry *entry) error {
 	if entry.inode.Inline {
 		return create(short, entry.content)
@@ -441,7 +443,9 @@ func (w *releaser) createRegular(path, short string, entry *entry) error {
 	return nil
 }
 
-// copyShared creates a regular file whose blocks may be shared with others.
+// copyShared creates a regular file by copying its data out of the volume, because its blocks may
+// be shared with a snapshot or a clone. path names the file in messages, and short is its path for
+// system calls.
 func (w *releaser) copyShared(path, short string, inode *schema.Inode) (err error) {
 	out, err := os.OpenFile(short, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 	if err != nil {
@@ -485,7 +489,8 @@ func (w *releaser) copyShared(path, short string, inode *schema.Inode) (err erro
 }
 
 // zeroLost overwrites the damaged blocks of a file with zeros, if the administrator has accepted
-// losses.
+// losses. Otherwise it returns the damage as an error. lost has ranges of block numbers, and must
+// not be empty.
 func (w *releaser) zeroLost(path, short string, inode *schema.Inode, lost []content.Range) (err error) {
 	damage := fmt.Errorf("%s of %s is damaged, from offset %d",
 		humanize.IBytes(content.Bytes(lost)), w.inVolume(path), lost[0].First*content.BlockBytes)
@@ -511,7 +516,7 @@ func (w *releaser) zeroLost(path, short string, inode *schema.Inode, lost []cont
 }
 
 // setXattrs sets the user extended attributes that the file has in the volume, and removes any
-// other user attributes and the ACLs from the host file.
+// other user attributes and the ACLs from the host file. The keys of want lack the prefix "user.".
 func (w *releaser) setXattrs(path, short string, want map[string][]byte) error {
 	names, err := readGrowing(func(buf []byte) (int, error) { return unix.Llistxattr(short, buf) })
 	if err != nil && !errors.Is(err, unix.EOPNOTSUPP) {

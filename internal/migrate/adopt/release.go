@@ -206,7 +206,8 @@ func Releasing(data, volume string) bool {
 }
 
 // FindRelease returns the volume's unfinished release. It returns nil if there is none, or if the
-// node has not handed over the replica yet.
+// node has not handed over the replica yet. A replica that the node has handed over is moved into
+// the work directory.
 func (s *Site) FindRelease(volume string) (_ *Release, err error) {
 	defer s.explain(&err)
 
@@ -225,7 +226,7 @@ func (s *Site) FindRelease(volume string) (_ *Release, err error) {
 		return nil, err
 	}
 
-	// The node puts a marked replica there when its volume is deleted.
+	// The node moves a marked replica to datadir.Released when its volume is deleted.
 	err = release.fetch(datadir.Released)
 	switch {
 	case errors.Is(err, os.ErrNotExist):
@@ -388,7 +389,8 @@ func (r *Release) moveRest() (err error) {
 		return nil
 	}
 
-	// Only root may enter it, because the clients of To may have had no access to these files.
+	// Only root may enter the directory, because the clients of To may have had no access to these
+	// files.
 	err = errors.Join(
 		os.Lchown(rest, os.Geteuid(), os.Getegid()),
 		os.Chmod(rest, 0o700),

@@ -159,7 +159,8 @@ func resolveNew(path string) (string, error) {
 }
 
 // deleteVolume deletes a volume whose only replica is on this node, and returns the pending release
-// of that replica.
+// of that replica. data is the path of site, and to is the resolved path of the directory to
+// create.
 func (n *Node) deleteVolume(
 	ctx context.Context, site *Site, data, to string, request *ReleaseRequest,
 ) (*Release, error) {

@@ -167,8 +167,8 @@ func (s *Site) inService(below string, use func(*dir) error) (err error) {
 	return use(opened)
 }
 
-// fetch durably moves an entry from one of the service's directories to a path in the work
-// directory.
+// fetch durably moves the entry name out of the service's directory from, which is relative to the
+// data directory. to is the entry's new path, in the work directory.
 func (s *Site) fetch(from, name, to string) error {
 	return s.inService(from, func(source *dir) error {
 		if err := os.Rename(source.path(name), to); err != nil {
@@ -185,7 +185,8 @@ func errNotServiceFile(path string) error {
 
 // seize takes ownership of one of the service's directory trees and denies all other users access
 // to it. Afterwards no other user can create, rename or remove entries, even through a descriptor
-// opened earlier. check is called for every entry that is not a directory.
+// opened earlier. check is called for every entry that is not a directory. The tree is at name
+// within above, and service is the UID that must own its directories.
 func seize(above *dir, name string, service uint32, check func(path string, f *file) error) (err error) {
 	top, err := above.open(name)
 	if err != nil {

@@ -49,7 +49,8 @@ var lossReasons = [...]string{
 		"each export",
 }
 
-// reportLosses adds the losses of a file to the result of the pass.
+// reportLosses adds the losses of a file to the result of the pass. losses is a set of bits such as
+// lostOwner.
 func (t *tree) reportLosses(path string, losses uint64) {
 	for i, reason := range lossReasons {
 		if losses&(1<<i) != 0 {
@@ -66,7 +67,8 @@ func (t *tree) reportLosses(path string, losses uint64) {
 	}
 }
 
-// attributes returns the attributes that a file gets in the volume, and what it loses.
+// attributes returns the attributes that a file gets in the volume. losses has a bit, such as
+// lostACL, for each kind of attribute that cannot be carried over.
 func (t *tree) attributes(ctx context.Context, source *file) (attr snapdiff.FileAttr, losses uint64, err error) {
 	from := &source.attr
 	attr = basicAttributes(from)
@@ -152,7 +154,8 @@ func (t *tree) resolveOwners(
 	return lostOwner, nil
 }
 
-// idOf returns the ID of a name in NFSv4, or that of nobody.
+// idOf returns the UID, or with group the GID, for an owner's name in NFSv4. For an unknown name,
+// it returns nfsclient.UnknownID and false.
 func (t *tree) idOf(ctx context.Context, name string, group bool) (uint32, bool) {
 	if id, err := strconv.ParseUint(name, 10, 32); err == nil {
 		return uint32(id), true
@@ -216,6 +219,7 @@ func addXattrs(attr *snapdiff.FileAttr, from *nfsclient.Extras) (allAdded bool) 
 }
 
 // addACLs adds the ACLs to attr, and adjusts its mode to them. extras4 is what NFSv4 has shown.
+// handle3 is the file's handle in NFSv3, if any. loss has bits for stamp.losses.
 func (t *tree) addACLs(
 	ctx context.Context, attr *snapdiff.FileAttr, extras4 *nfsclient.Extras, handle3 nfsclient.Handle,
 ) (loss uint64, err error) {
@@ -310,7 +314,9 @@ const (
 	aceInherited   = 0x80
 )
 
-// fromNFS4 translates an NFSv4 ACL. access is empty if there is none.
+// fromNFS4 translates the NFSv4 ACL of a file with the given mode into POSIX ACLs. access is empty
+// if there is no ACL. loss is narrowedACL if the translation is inexact, and lostACL if it is
+// impossible.
 func (t *tree) fromNFS4(
 	ctx context.Context, from []nfsclient.ACE, mode uint32, isDir bool,
 ) (access, defaults acl.ACL, loss uint64) {

@@ -223,7 +223,8 @@ func (p *pass) connect(ctx context.Context, from string) (err error) {
 	return nil
 }
 
-// copyExports finds the exports on the predecessor, and walks them.
+// copyExports finds the exports on the predecessor, and walks them. With strict, it fails if the
+// predecessor no longer offers an export in a way that an earlier pass has found.
 func (p *pass) copyExports(ctx context.Context, strict bool) error {
 	trees, err := p.survey(ctx, strict)
 	if err != nil {
@@ -253,8 +254,8 @@ func (p *pass) sortedProblems() []api.CopyProblem {
 	return sorted
 }
 
-// separate ends the transfers of an interrupted pass if an export has been added within one,
-// because that export cannot become a dataset before.
+// separate ends each transfer of an interrupted pass within whose export another export has since
+// been added. The new export cannot become a dataset of its own while that transfer is open.
 func (p *pass) separate(ctx context.Context) error {
 	all, err := p.Volume.Datasets()
 	if err != nil {
@@ -378,7 +379,8 @@ func (p *pass) noteUnread(path, why string) {
 	p.note(path, "missing or out of date, because "+why, true /* unread */)
 }
 
-// note adds a path to the problem with the given reason.
+// note adds a path to the problem with the given reason. unread means that the file could not be
+// read, rather than that it cannot be stored as it is.
 func (p *pass) note(path, reason string, unread bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -531,7 +533,8 @@ func (t *tree) write(ctx context.Context, changes ...snapdiff.Change) error {
 	return nil
 }
 
-// flush turns submissions into batches, until there are no more.
+// flush merges submissions into batches, proposes those, and sends the outcome to each submission's
+// done channel. It returns when t.submissions is closed.
 func (t *tree) flush(ctx context.Context) {
 	next := <-t.submissions
 	for next != nil {

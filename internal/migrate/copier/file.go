@@ -68,7 +68,8 @@ func versionOf(attr *nfsclient.Attr) uint64 {
 	return digest.Sum64()
 }
 
-// isCurrent reports whether inode needs no work to be like source. If so, it reports its losses
+// isCurrent reports whether inode, the volume's copy of source, is up to date. If so, it also adds
+// the losses in the file's stamp to this pass's result, because the file will not be examined
 // again.
 func (t *tree) isCurrent(source *file, inode *schema.Inode) bool {
 	stored := stampOf(inode)
@@ -95,8 +96,9 @@ const (
 	fineTick   = 20 * time.Millisecond
 )
 
-// readDelay returns how long after its listing a file must be read for its attributes to vouch for
-// the data. The predecessor's clock may be wrong, so ours alone proves nothing.
+// readDelay returns how long after its listing a file must be left before it is read, so that any
+// later change gets a new ctime and is noticed by the next pass. The predecessor's clock may be
+// wrong, so this node's clock alone cannot prove that a ctime is old.
 func (t *tree) readDelay(source *file) time.Duration {
 	var newest int64
 	t.update(func() { newest = t.newestCtime })
@@ -176,7 +178,9 @@ func (t *tree) formerChange(source *file, progress stamp) snapdiff.Change {
 	}
 }
 
-// sync makes the volume's file like source, and gives it the name.
+// sync brings the volume's copy of a file up to date with source, and links it into its directory
+// as source.name. A counting pass only counts the difference, and a pruning pass only takes that
+// name from any other file.
 func (t *tree) sync(ctx context.Context, source *file) (err error) {
 	if err := t.dropName(ctx, source); err != nil {
 		return err
@@ -291,7 +295,8 @@ func hasValidTarget(symlink *snapdiff.FileAttr) bool {
 
 // awaitStable waits until any further change to the file would show in its timestamps, and returns
 // 0. If that is not worth the wait, it returns the time at which this version was first listed, for
-// stamp.unstableSinceNS, so that the next pass reads the file again.
+// stamp.unstableSinceNS, so that the next pass reads the file again. stored is the stamp in the
+// volume, and version is the versionOf the file as it was just listed.
 func (c *fileCopy) awaitStable(ctx context.Context, stored stamp, version uint64) (seen uint64, err error) {
 	firstListed := c.source.listedAt
 	listedBefore := stored.version == version && int64(stored.unstableSinceNS) < firstListed.UnixNano()
@@ -322,7 +327,8 @@ func (p *pass) throttle(ctx context.Context, size int) error {
 
 // writeFile writes the file from c.off on, and keeps its stamp up to date. The first chunk goes
 // into one batch with the inode and the name, so that a small file needs only that, and an
-// unreadable one does not appear.
+// unreadable one does not appear. inode is the change that sets the attributes, link has the
+// changes that name the file, and progress is the stamp to store.
 func (c *fileCopy) writeFile(ctx context.Context, inode snapdiff.Change, progress stamp, link []snapdiff.Change) error {
 	end := min(c.off+chunkBytes, c.size)
 	progress.uncopiedBytes = c.size - end
@@ -397,8 +403,9 @@ func (c *fileCopy) skipHole(ctx context.Context) error {
 
 var zeros [content.BlockBytes]byte
 
-// copyChunk writes the blocks of [off, end) that differ, between two other lists of changes. Blocks
-// of zeros become holes.
+// copyChunk reads [off, end) from the predecessor, and writes the blocks that differ from the
+// volume's. Blocks of zeros become holes. The changes in before and after are applied around those
+// writes, and only if the read has succeeded.
 func (c *fileCopy) copyChunk(ctx context.Context, off, end uint64, before, after []snapdiff.Change) error {
 	size := int(end - off)
 	if size == 0 {

@@ -50,7 +50,9 @@ type surveyor struct {
 	trees    map[string]*tree
 }
 
-// survey returns the exports, the outer ones first.
+// survey returns a tree for each export, the outer ones first, with the ways in which the
+// predecessor's clients reach it. It also fills in p.exported and p.server.Exports. For strict, see
+// dropVanished.
 func (p *pass) survey(ctx context.Context, strict bool) (trees []*tree, _ error) {
 	paths := slices.Sorted(slices.Values(p.Spec.StoredPaths()))
 	for _, exportPath := range paths {
@@ -109,8 +111,9 @@ func (s *surveyor) dropVanished(strict bool) error {
 // recordOf returns the Export of a way whose via is not 0.
 func (s *surveyor) recordOf(route *way) *predecessor.Export { return &s.server.Exports[route.via-1] }
 
-// register sets route.via to a new or a known Export for dir. pseudo means that dir belongs to the
-// pseudo file system of NFSv4.
+// register finds or adds the record for dir in s.server.Exports, and sets route.via to its
+// position. parent is the position of the record above, or 0. pseudo means that dir belongs to the
+// pseudo file system of NFSv4. If the volume cannot keep the handles, route.via stays 0.
 func (s *surveyor) register(route *way, dir string, parent uint16, pseudo bool) {
 	if !schema.CanInherit(string(route.top)) {
 		s.warn(

@@ -19,7 +19,8 @@ import (
 type tree struct {
 	*pass
 	path string
-	// ways[0] is the one that is listed and read.
+	// ways are the ways in which clients reach the export. The pass lists and reads the files
+	// through ways[0], and uses the others for their handles.
 	ways        []*way
 	waysSum     uint32 // a checksum of the ways' positions
 	local       snapdiff.Target
@@ -105,8 +106,8 @@ func (t *tree) walk(ctx context.Context) error {
 	return nil
 }
 
-// claim reports whether this is the first visit to a directory. If not, it notes why the directory
-// is left out at this path.
+// claim marks a directory as visited, and reports whether this is its first visit in the pass. If
+// not, it notes why the directory is left out at this path.
 func (t *tree) claim(dir *file) bool {
 	var ctime int64
 	var visited bool
@@ -437,7 +438,8 @@ type linkState struct {
 	unseenNames uint32 // the names that have not been seen yet
 }
 
-// count adds a name to the totals, and checks that it shares a copy with the file's other names.
+// count adds a listed name to the totals of the pass. It reports a problem if the name is a hard
+// link that becomes a separate file in the volume.
 func (t *tree) count(source *file) {
 	attr := &source.attr
 	split := false
@@ -460,8 +462,9 @@ func (t *tree) count(source *file) {
 	}
 }
 
-// trackLink notes one name of a file, and returns what an earlier one has become, if there was one.
-// It forgets the file after its last name. The caller holds t.mu.
+// trackLink notes one name of a file that may have hard links. If the pass has seen another name of
+// the file, known is true, and first has the export and the ID that the file got there. The file is
+// forgotten after its last name. The caller holds t.mu.
 func (t *tree) trackLink(source *file) (first linkState, known bool) {
 	attr := &source.attr
 	key := linkKey{fsid: attr.FSID, fileID: attr.FileID, ctime: attr.Ctime}

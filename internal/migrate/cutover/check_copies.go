@@ -21,7 +21,8 @@ import (
 // addressTime is about how long the nodes need to check that an address is free, and take it.
 const addressTime = 3 * time.Second
 
-// checkFile compares the file with the cluster, and returns the record of a new switch.
+// checkFile compares the administrator's configuration file (Options.Spec) with the cluster, and
+// returns the record of a new switch. It also sets Switch.existingSpec.
 func (c *copies) checkFile(ctx context.Context) (*record, error) {
 	run := c.run
 	current, err := run.env.config(ctx)
@@ -160,7 +161,9 @@ func (c *copies) checkAddress(ctx context.Context, volume *config.VolumeSpec, se
 	}
 }
 
-// planGate gives the record a gate that lets the nodes through.
+// planGate gives the record a gate that lets through the addresses in nodes, from which the copy is
+// read. own has this machine's addresses. A client at either kind of address is reported as a
+// problem, because the gate cannot hold it back.
 func (c *copies) planGate(ctx context.Context, nodes []netip.Addr, own []netip.Prefix) {
 	run := c.run
 	gate, err := run.env.Gate.New(ctx)

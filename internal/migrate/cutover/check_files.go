@@ -43,7 +43,8 @@ func (c *FileCheck) add(status api.FindingStatus, found, advice string) {
 	c.report.add(findingFiles, "files in "+c.volume.Adopt, status, found, advice)
 }
 
-// run returns the problem that has ended the check, and adds all other findings to the report.
+// run checks whether the volume's directory can be adopted, and sets c.estimatedTime. It returns a
+// problem that ends the check early, and adds all other findings to the report.
 func (c *FileCheck) run(ctx context.Context, host *Host) error {
 	group := c.options.Spec.Group(c.volume.Group)
 	if group != nil && !isMounted(group, c.volume.Adopt) {
@@ -156,7 +157,8 @@ func (c *FileCheck) checkUsers(files *adopt.Options) {
 	}
 }
 
-// belongsToKernelServer reports whether a result of adopt.Users stops with that server.
+// belongsToKernelServer reports whether a program, as adopt.Users names it, is a helper of the
+// kernel's NFS server, and so stops with that server.
 func belongsToKernelServer(user string) bool {
 	program, _, _ := strings.Cut(user, " ")
 	return program == "exportfs" || program == "rpc.mountd"

@@ -97,8 +97,9 @@ func (p *inPlace) checkFiles(ctx context.Context) time.Duration {
 	return total
 }
 
-// checkCluster checks the file against this machine's cluster, and asks the other nodes about their
-// machines. It reports whether there is a cluster.
+// checkCluster checks the configuration file against this machine's cluster, and asks the other
+// nodes about their machines. It sets Switch.existingSpec and p.comparison, as far as the cluster
+// answers, and reports whether there is a cluster.
 func (p *inPlace) checkCluster(ctx context.Context) bool {
 	run := p.run
 	limited, cancel := context.WithTimeout(ctx, console.AskTimeout)
@@ -137,8 +138,8 @@ func (p *inPlace) checkCluster(ctx context.Context) bool {
 	return true
 }
 
-// checkChanges reports a problem if the file changes what the cluster already provides, and adds
-// what the nodes lack for it.
+// checkChanges reports a problem if the configuration file changes what the cluster already
+// provides. It also copies to the report the findings on what the nodes lack to apply the file.
 func (p *inPlace) checkChanges(status *api.Status) {
 	run := p.run
 	var touched []string
@@ -315,6 +316,7 @@ func (p *inPlace) planStop(planned *record) {
 }
 
 // findingsAfterStop returns the findings that remain once this machine's old server is stopped.
+// removesAddress means that the stop also takes the clients' address from this machine.
 func findingsAfterStop(findings []api.Finding, removesAddress bool) []api.Finding {
 	remaining := []api.Finding{}
 	for _, finding := range findings {

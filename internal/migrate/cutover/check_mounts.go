@@ -131,6 +131,8 @@ func (s *Switch) checkV3Locks(ctx context.Context, planned *record) {
 }
 
 // deniedExports returns the exports that a client uses, and that a volume is known to deny it.
+// table is the export table that the volume will have. Exports that no volume in planned takes over
+// are left out, because checkExports warns of them.
 func deniedExports(
 	ctx context.Context, planned *record, volume *config.VolumeSpec, table *export.Table, client netip.AddrPort,
 ) []string {

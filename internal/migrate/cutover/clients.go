@@ -140,8 +140,9 @@ func errFinal(volume string, status *api.PredecessorStatus) error {
 		volume, status.Stopped.UTC().Format(time.DateTime))
 }
 
-// giveUpUndo leaves the clients with the volumes after a refusal, if all of those still serve.
-// If the cluster cannot tell, the undo remains to be finished.
+// giveUpUndo ends an undo that cannot be completed. If all volumes still serve, it lets the clients
+// back to them, and returns the journal to stageServed. If some have already stopped, turnForward
+// decides. If the cluster does not answer, nothing changes, and the undo remains to be finished.
 func (s *Switch) giveUpUndo(ctx context.Context) error {
 	if !s.record.in(stageServed, stageUndoing) {
 		return nil
@@ -171,8 +172,10 @@ func (s *Switch) giveUpUndo(ctx context.Context) error {
 	return nil
 }
 
-// turnForward lets the switch continue if a write to one volume has overtaken the undo of another.
-// The old server has not been started, because that follows the withdrawal of all volumes.
+// turnForward handles an undo that has already stopped one volume when it finds that a client has
+// written to another. Such an undo can never finish, so the journal returns to stageStopped, from
+// which the switch can be run again. The old server has not been started, because that follows the
+// withdrawal of all volumes. serving is the result of servingVolumes.
 func (s *Switch) turnForward(ctx context.Context, serving map[string]api.PredecessorStatus) error {
 	if !s.record.in(stageUndoing) {
 		return nil

@@ -105,12 +105,12 @@ type Switch struct {
 	endedRecord record
 	// existingSpec is the cluster's configuration before this run.
 	existingSpec *config.Spec
-	// pause is what the first step has found, for the second to record.
+	// pause is what holdClients has found, for source.capture to record.
 	pause  pause
 	report Report
 	// adoptedVolumes lists the adopted volumes that exist, once an undo has checked them.
 	adoptedVolumes []volumeRecord
-	// stepFailed means that a step has failed.
+	// stepFailed means that a step of Run has failed with an error other than an AttentionError.
 	stepFailed bool
 }
 

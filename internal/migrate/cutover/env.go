@@ -201,7 +201,8 @@ func (e *Env) awaitServed(ctx context.Context, volume, done string) error {
 	return console.AwaitServed(ctx, e.Console, e.Cluster, volume, done)
 }
 
-// withdraw makes volumes stop answering their clients. A volume that has a write refuses.
+// withdraw makes volumes stop answering their clients. It fails at the first volume that refuses,
+// as one does if a client has written to it.
 func (e *Env) withdraw(ctx context.Context, volumes []volumeRecord) error {
 	for _, volume := range volumes {
 		_, err := console.Ask(ctx, e.Console, func(ctx context.Context) (api.PredecessorStatus, error) {

@@ -153,7 +153,8 @@ func (p *inPlace) isForOtherFile(earlier *record) bool {
 	})
 }
 
-// isHistory reports whether a complete switch has nothing to do with this one.
+// isHistory reports whether the record of a complete switch is irrelevant to this run, because the
+// kernel's server is running again, or because the record is for another configuration file.
 func (p *inPlace) isHistory(complete *record) bool {
 	oldServerIsBack := complete.usesGate() && p.run.env.Kernel.Running()
 	return oldServerIsBack || p.isForOtherFile(complete)
@@ -175,7 +176,8 @@ func (p *inPlace) holdAfterRestart(ctx context.Context) error {
 
 func (p *inPlace) describeCapture() string { return "Record the clients' opens and locks." }
 
-// capture implements source. Old is a pointer, so the assignments change the record.
+// capture implements source. It stores the clients and their locks in the record. The loop copies
+// each volume, but Old is a pointer, so the assignments reach the record.
 func (p *inPlace) capture(context.Context) error {
 	run := p.run
 	for _, volume := range run.record.Volumes {
@@ -185,8 +187,9 @@ func (p *inPlace) capture(context.Context) error {
 	return nil
 }
 
-// awaitStopped implements source. It looks at what is left of the old server, and returns failure
-// only if something is, because the command may also fail when it runs for the second time.
+// awaitStopped implements source. failure, the error of the command that was to stop the old
+// server, is returned only if a program or an address of that server remains. The command may have
+// failed merely because it ran for the second time.
 func (p *inPlace) awaitStopped(ctx context.Context, failure error) error {
 	run := p.run
 	ctx, cancel := context.WithTimeoutCause(ctx, stopTimeout, errors.New("give a command that ends this with --stop"))
@@ -397,7 +400,8 @@ func (p *inPlace) reportAdoption(volume string, result *adopt.Result) {
 	}
 }
 
-// needGroupHere makes sure that a group runs on this node. It does not move a volume that exists.
+// needGroupHere moves a failover group to this node, where its files are to be adopted. If the
+// volume exists already, the group is not moved, and it is an error if it runs elsewhere.
 func (p *inPlace) needGroupHere(ctx context.Context, group string, volumeExists bool) error {
 	run := p.run
 	if !volumeExists {

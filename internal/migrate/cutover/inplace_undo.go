@@ -74,7 +74,8 @@ func (p *inPlace) withdraw(ctx context.Context) error {
 		return err
 	}
 
-	// Only behind the gate is the answer final. All volumes are asked before the first one stops.
+	// checkUndo has asked already, but clients could write or lock until the gate closed. All
+	// volumes are asked again before the first one stops.
 	if err := p.refuseLosses(ctx); err != nil {
 		return errors.Join(err, run.giveUpUndo(ctx))
 	}
@@ -157,7 +158,8 @@ func (p *inPlace) putFilesBack(ctx context.Context, volume *volumeRecord) error 
 	return nil
 }
 
-// deleteVolume deletes a volume, and waits until the node has removed its replica.
+// deleteVolume deletes a volume, and waits until the node has removed its replica. replica is the
+// path of the replica's directory.
 func (p *inPlace) deleteVolume(ctx context.Context, name, replica string) error {
 	env := &p.run.env
 	_, err := console.Change(ctx, env.Console, func(ctx context.Context) (api.Change, error) {

@@ -136,8 +136,8 @@ type journal struct {
 	isOpen bool
 	// lockedByOther means that another process has it open.
 	lockedByOther bool
-	// holdReported is set once the cluster was sent a report, and heldVolumes lists the volumes of
-	// the last.
+	// holdReported is set once reportHold has tried to send the cluster a report, and heldVolumes
+	// lists the volumes in the latest report.
 	holdReported bool
 	heldVolumes  []string
 }
@@ -156,7 +156,8 @@ func (s *Switch) openJournal(ctx context.Context) error {
 	return nil
 }
 
-// advance durably writes the record with a stage.
+// advance sets the record's stage, which may also be the current or an earlier one, and durably
+// writes the whole record. It then tells the cluster whether clients may be held.
 func (s *Switch) advance(ctx context.Context, to stage) error {
 	s.record.Stage = to
 	if err := s.env.Journal.Write(&s.record); err != nil {

@@ -162,7 +162,8 @@ func (k *kernelServer) canStart(ctx context.Context) error {
 		run.record.Stop)
 }
 
-// kernelIsReady reports whether the kernel's server would serve all the clients that it had.
+// kernelIsReady reports whether the kernel's server is running with the addresses and the exports
+// that it had before the switch, according to the record had.
 func (s *Switch) kernelIsReady(ctx context.Context, had *record) bool {
 	own, _ := s.env.Machine.Addrs(ctx) // without them, it does not count as ready
 	for _, addr := range had.Addrs {
@@ -261,7 +262,8 @@ func (k *kernelServer) release(ctx context.Context) error {
 		return nil
 	}
 
-	// This comes first, because the grace period ends when the clients have reclaimed.
+	// The holders are determined before the gate opens, because lockHolders checks for the grace
+	// period, which ends when the clients have reclaimed.
 	holders, statdNames := k.lockHolders()
 	if err := run.env.Gate.Open(run.record.Gate); err != nil {
 		return err

@@ -323,7 +323,9 @@ func (o *observation) allServedBy(server Server) bool {
 }
 
 // hold tells whether clients are held back. Only the gate can be seen. The administrator's own
-// block, which a record without a gate relies on, can only be suspected.
+// block, which a record without a gate relies on, can only be suspected. The first case that
+// applies wins: what is seen comes before what is suspected, and NotHeld requires that no doubt is
+// left.
 func (o *observation) hold() Hold {
 	switch {
 	case o.gateClosed && o.allServedBy(ByHoldfast):
@@ -344,7 +346,9 @@ func (o *observation) hold() Hold {
 	return NotHeld
 }
 
-// advice chooses what to do next. Anything that may leave clients waiting comes first.
+// advice chooses what the administrator should do next. The first case that applies wins. Obstacles
+// to using the journal come first, then an unfinished switch or undo, whose clients may be waiting,
+// then a complete switch, and last a switch that has no record.
 func (o *observation) advice() Advice {
 	final := slices.ContainsFunc(o.services, func(s Service) bool { return s.final })
 	gateLacksRecord := o.gateClosed && !o.storedRecord.unfinished()

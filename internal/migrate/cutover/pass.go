@@ -14,8 +14,10 @@ import (
 // passAttempts limits how often a pass is started, if changes of the leader keep interrupting it.
 const passAttempts = 3
 
-// Copy creates a volume of a file without its addresses, unless it exists, and makes one pass that
-// reads at most rate bytes per second. It needs only the Cluster and the Console.
+// Copy makes one pass that copies the old server's files into volume, which is one of the volumes
+// in the configuration file. If necessary, it first creates the volume, without the clients'
+// addresses. The pass reads at most rate bytes per second, or without limit if rate is 0. Copy
+// needs only the Cluster and the Console.
 func (e *Env) Copy(
 	ctx context.Context, file *config.Spec, volume *config.VolumeSpec, rate uint64,
 ) (*api.CopyResult, error) {
@@ -41,7 +43,8 @@ func (e *Env) parkForCopy(ctx context.Context, file *config.Spec, volume *config
 	return e.park(ctx, &current, volume)
 }
 
-// park makes a volume exist with its settings, but without its addresses.
+// park creates or updates a volume so that it has its settings, but listens on a loopback port
+// instead of the clients' addresses. current is the cluster's present configuration.
 func (e *Env) park(ctx context.Context, current *api.Config, volume *config.VolumeSpec) error {
 	existing := current.Spec.Volume(volume.Name)
 	request := api.VolumeRequest{Spec: current.Spec.Park(volume), Base: current.Revision}

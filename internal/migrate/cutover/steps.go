@@ -9,8 +9,8 @@ import (
 // step is a row of the table steps. Both do and undo can be repeated, and undo also works if do has
 // not finished, or never began.
 type step struct {
-	// stage is what the journal says while the step runs. If it ends that stage, the journal then
-	// says next.
+	// stage is what the journal says while the step runs. next is written to the journal once the
+	// step has succeeded, unless it is stageNone.
 	stage, next stage
 	// describe returns the line of the plan, or "" if this switch has no need of the step.
 	describe func(*Switch) string
@@ -93,7 +93,8 @@ var steps = []step{
 	},
 }
 
-// only describes a step that only some switches need.
+// only returns a function for step.describe that gives description if needed is true of the
+// switch's record. Otherwise that function gives "", which leaves the step out of the plan.
 func only(needed func(*record) bool, description string) func(*Switch) string {
 	return func(s *Switch) string {
 		if !needed(&s.record) {

@@ -14,7 +14,7 @@ type Param struct{ Name, Value string }
 
 // Agent configures r as the equivalent of a resource agent with the given parameters. It uses a
 // built-in resource type if that type supports all of the parameters, and runs the agent itself
-// otherwise.
+// otherwise. provider and kind name the OCF agent, such as "heartbeat" and "IPaddr2".
 func (r *Resource) Agent(provider, kind string, params []Param) {
 	given := map[string]string{}
 	for _, p := range params {

@@ -154,7 +154,7 @@ func (r *Resource) Address(ip, bits, device, broadcast string) {
 }
 
 // completeAddresses takes the prefix lengths that the sources do not give from the addresses that
-// the administrator has specified. It returns those that no group has.
+// the administrator has specified. It returns the given addresses that no group uses.
 func (s *Setup) completeAddresses(given []config.Prefix) (unused []config.Prefix) {
 	unused = slices.Clone(given)
 	for i := range s.Groups {
@@ -225,7 +225,8 @@ func (s *Setup) applyMembership() {
 }
 
 // addNode adds a node, or merges it into an entry of the same name: its fencing device and its
-// second link come from different files. Entries that have the same setting stay separate.
+// second link come from different files. Two entries that both have a fencing device, or both a
+// second link, stay separate.
 func (s *Setup) addNode(node Node) {
 	for i := range s.Nodes {
 		existing := &s.Nodes[i]
@@ -276,7 +277,8 @@ func (g *Group) spec() config.GroupSpec {
 }
 
 // checkGroups marks as held (commented out) any groups, resources and nodes that a cluster would
-// reject.
+// reject. Each round comments out one entry and validates the rest again. It fails if the remaining
+// problems refer to no entry.
 func (s *Setup) checkGroups() error {
 	for {
 		err := s.groupSpec().Validate()
@@ -291,8 +293,9 @@ func (s *Setup) checkGroups() error {
 	}
 }
 
-// holdOneGroupEntry holds an entry that one of the problems refers to, and reports whether it found
-// one. It holds only one, because commenting out an entry shifts the indexes in the other problems.
+// holdOneGroupEntry comments out a group, resource or node that one of the problems refers to, and
+// reports whether it found one. Problems that give an entry's index come before those that give its
+// name. Only one entry is changed, because that shifts the indexes in the other problems.
 func (s *Setup) holdOneGroupEntry(problems config.Errors) bool {
 	for _, problem := range problems {
 		if held := s.holdGroup(problem); held {

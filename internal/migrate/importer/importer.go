@@ -205,7 +205,8 @@ func (s *Setup) Note(at Position, format string, args ...any) {
 	s.Remarks = append(s.Remarks, newNote(at, fmt.Sprintf(format, args...)))
 }
 
-// Add merges what was read from the named file into s.
+// Add merges what was read from the named file into s. If several files describe the cluster
+// manager, its membership or the kernel's server, the first file wins.
 func (s *Setup) Add(file string, other *Setup) {
 	s.files = append(s.files, file)
 	s.tokens = append(s.tokens, other.tokens...)

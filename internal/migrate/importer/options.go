@@ -11,7 +11,8 @@ import (
 )
 
 // SetOptions sets the options of c, an entry of export, from lists in the syntax of exports(5): any
-// lists of defaults, followed by the entry's own.
+// lists of defaults, followed by the entry's own. Options that concern the whole export, such as
+// async and fsid=0, are recorded in export.
 func (c *Client) SetOptions(export *Export, lists ...[]string) {
 	// A client such as gss/krb5 stands for all clients with sec=krb5.
 	if c.flavor != "" {
@@ -130,7 +131,8 @@ var perFlavorOptions = []string{
 
 // readFlavors returns the options that apply to all flavors, and the rights of each flavor. As in
 // exportfs, a flavor starts with all options that precede its first mention, and then gets those
-// that follow a mention within a list.
+// that follow a mention within a list. lists holds any lists of default options, followed by the
+// entry's own. Problems become remarks on client.
 func readFlavors(client *Client, lists [][]string) (common []string, grants []exportfs.Grant) {
 	var flavors []exportfs.Flavor
 	var seen []string // the per-flavor options so far
@@ -208,8 +210,8 @@ func rightsOf(options []string) exportfs.Options {
 	return rights
 }
 
-// ParseFlavors returns the distinct flavors with the given names. If one is unknown, it holds the
-// entry because of the named setting.
+// ParseFlavors returns the distinct flavors with the given names. If one is unknown, the entry is
+// commented out, with a remark that quotes setting, the source text that lists the names.
 func (c *Client) ParseFlavors(setting string, names []string) (flavors []exportfs.Flavor) {
 	for _, name := range names {
 		if flavor, ok := exportfs.ParseFlavor(name); !ok {

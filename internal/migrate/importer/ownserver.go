@@ -142,7 +142,8 @@ var oldServerParams = map[string]string{
 }
 
 // removeOldServer removes the resources of the old NFS server from a group, and adds the exports
-// that they define to s. It returns the position of the first, or the zero Position.
+// that they define to s. It returns the source position of the first resource that it has removed,
+// or the zero Position if there was none.
 func (s *Setup) removeOldServer(group *Group) (first Position) {
 	var kept []Resource
 	for _, resource := range group.Resources {
@@ -345,8 +346,10 @@ func exportedMount(group *Group, mounts []groupMount, exports []Export) int {
 	return -1
 }
 
-// place adds an export to the volume on mounts[home] if it belongs there, and reports whether it
-// does.
+// place adds an export to the volume if it belongs there, and reports whether it does. mounts[home]
+// is the file system that holds the volume. An export belongs there if it is on that file system or
+// above its mount point. An export on another file system of the same group is added too, but
+// commented out.
 func (v *importedVolume) place(export Export, mounts []groupMount, home int) bool {
 	// Several volumes may get the export, so each needs its own lists.
 	export.Remarks = slices.Clone(export.Remarks)
@@ -454,7 +457,8 @@ const unusedListen = "127.0.0.1:12049"
 
 // takeAddresses makes the volume reachable where the group's NFS server was, and returns the spare
 // addresses that it did not need. The group's addresses move to the volume, unless other resources
-// may need them.
+// may need them. The spare addresses are those from --address that no group has. They are used only
+// if the group has no address. Without either, the volume gets a node port.
 func (v *importedVolume) takeAddresses(group *Group, spare []config.Prefix) []config.Prefix {
 	var addresses []config.ExtraAddress
 	for _, r := range group.Resources {

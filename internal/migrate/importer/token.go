@@ -39,7 +39,8 @@ func (s *Setup) Word(parent *Token, at Position, name string) *Token {
 	return t
 }
 
-// Setting registers a token that has a name and a value.
+// Setting registers a token that has a name and a value. parent is the token that contains it, or
+// nil.
 func (s *Setup) Setting(parent *Token, at Position, name, value string) *Token {
 	t := s.Word(parent, at, name)
 	t.Value = value
@@ -75,8 +76,8 @@ func (t *Token) String() string {
 	return t.Name + "=" + t.Value
 }
 
-// Use claims t as translated. It returns the value of a setting, or the text of a word. It does not
-// claim the tokens within t.
+// Use marks t as translated, so that Setup.Check does not report it as unknown. It returns the
+// value of a setting, the text of a word, or "" if t is nil. The tokens within t are not marked.
 func (t *Token) Use() string {
 	if t == nil {
 		return ""
@@ -112,7 +113,9 @@ func (t *Token) Omit(why string) {
 	}
 }
 
-// Ask claims t, and the tokens within it, by asking for a decision. The remark starts with t.
+// Ask claims t, and the tokens within it, by asking for a decision. The remark starts with t. Only
+// the first question about a token is kept. Nothing happens if t is nil, which stands for an absent
+// setting.
 func (t *Token) Ask(format string, args ...any) {
 	if t != nil && t.claim != asked {
 		t.claim = asked
@@ -134,8 +137,9 @@ func (t *Token) covered() bool {
 // Tokens is a list of tokens in source order.
 type Tokens []*Token
 
-// Find returns the last setting with the given name, or nil. It does not claim that setting.
-// Earlier settings of the name need a decision if their values differ.
+// Find returns the last setting with the given name, or nil. It does not claim that setting. It
+// does claim earlier settings of that name: silently if they have the same value, and otherwise by
+// asking for a decision.
 func (l Tokens) Find(name string) *Token {
 	var last *Token
 	for _, t := range slices.Backward(l) {

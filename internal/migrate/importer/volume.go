@@ -251,8 +251,8 @@ func (v *importedVolume) adoptAll() {
 	v.checkPaths()
 }
 
-// checkPaths holds the exports that would not contain their files, because adopted files keep
-// their paths.
+// checkPaths comments out the exports whose path differs from their local directory. Adopted files
+// keep their local paths in the volume, so such an export would not contain its files.
 func (v *importedVolume) checkPaths() {
 	for i := range v.exports {
 		if e := &v.exports[i]; e.Path != e.Dir {
@@ -288,8 +288,8 @@ func (s *Setup) checkVolumes() error {
 	}
 }
 
-// holdOneVolumeEntry holds an export or volume that one of the problems refers to or, failing that,
-// the last volume. It reports whether it held anything.
+// holdOneVolumeEntry comments out an export or volume that one of the problems refers to or,
+// failing that, the last volume. It reports whether it changed anything.
 func (s *Setup) holdOneVolumeEntry(problems config.Errors) bool {
 	for _, problem := range problems {
 		if held := s.holdVolume(problem); held {
@@ -344,7 +344,8 @@ func (s *Setup) holdVolume(problem *config.Error) bool {
 }
 
 // holdLastVolume handles an error that does not name a volume by its index, such as a conflict with
-// a group. The groups alone are valid, so a volume must be the cause.
+// a group. The groups alone are valid, so a volume must be the cause. It comments out the last
+// volume that is still in use, and returns false if there is none.
 func (s *Setup) holdLastVolume(problem *config.Error) bool {
 	for i := range slices.Backward(s.volumes) {
 		if volume := &s.volumes[i]; !volume.held {

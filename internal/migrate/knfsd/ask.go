@@ -97,7 +97,8 @@ func (p *probe) connect(ctx context.Context) (*nfsclient.Server, error) {
 	})
 }
 
-// lookup returns an entry of a directory, or the root if dir is "".
+// lookup returns the handle and the attributes of the entry name in dir, or of the server's root if
+// dir is "". It first renews the probe's admission, which lasts only for callTimeout.
 func (p *probe) lookup(
 	ctx context.Context, reader nfsclient.Reader, dir nfsclient.Handle, name string,
 ) (handle nfsclient.Handle, attr nfsclient.Attr, err error) {
@@ -132,9 +133,10 @@ func (p *probe) present(ctx context.Context, handle []byte) error {
 	return err
 }
 
-// mount returns the handle that mountd gives out for an export. The kernel tells it only for an
-// export in its cache, so mount first presents another handle that mountd can find the export by.
-// It tries each kind of fsid in turn, and reports only the error of the last.
+// mount returns the handle that mountd gives out for an export. The kernel reveals that handle only
+// if the export is in its cache. To get it cached, mount sends the server a handle that it has
+// built itself, with an fsid by which mountd can find the export. It tries each kind of fsid in
+// turn, and reports only the error of the last.
 func (p *probe) mount(ctx context.Context, entry *Entry) ([]byte, error) {
 	var stat unix.Stat_t
 	var statfs unix.Statfs_t

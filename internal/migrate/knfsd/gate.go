@@ -168,7 +168,8 @@ func Closed() bool {
 	return len(all) > 0
 }
 
-// drop adds the policies for one direction.
+// drop starts to drop the incoming or the outgoing packets of g.Ports, except for those of the
+// machines in g.Allow. It can be repeated.
 func (g *Gate) drop(direction netlink.Dir) error {
 	// The unspecified addresses stand for all other machines, whose packets are dropped.
 	peers := append(slices.Clone(g.Allow), netip.IPv4Unspecified(), netip.IPv6Unspecified())

@@ -57,7 +57,7 @@ type Identity struct {
 	Device string `json:"device"`
 	// Exports are the paths of the volume's exports.
 	Exports []string `json:"exports"`
-	// Lost explains for each of those, if necessary, why its clients cannot keep their mounts.
+	// Lost has the paths whose clients cannot keep their mounts, with the reason for each.
 	Lost map[string]string `json:"-"`
 
 	topsByPath map[string][]int // indexes in Tops by path
@@ -65,7 +65,8 @@ type Identity struct {
 	claimSeen  map[uint64]bool  // whether Handles has seen the file of a claim
 }
 
-// Ask returns the Identity of dir for a volume with the given exports.
+// Ask asks the running server how it identifies the files in dir. entries is the server's table of
+// exports, and exports has the paths of the exports of the volume that will take over.
 func Ask(ctx context.Context, entries []Entry, dir string, exports []string) (*Identity, error) {
 	probe, err := dial(ctx, entries)
 	if err != nil {
@@ -211,8 +212,9 @@ func (a *asker) walk(ctx context.Context, root, dir string) (step, error) {
 	return reached, nil
 }
 
-// noteRefusal notes what it means that NFSv4 cannot reach dir. It returns err unless that is a
-// status.
+// noteRefusal handles the error with which NFSv4 has failed to reach dir. For an NFS status it
+// returns nil, after adding dir to Identity.Lost if clients may have mounts there that cannot be
+// kept. It returns any other error unchanged.
 func (a *asker) noteRefusal(dir string, err error) error {
 	status, ok := errors.AsType[nfsstatus.Status](err)
 	if !ok {
@@ -233,7 +235,8 @@ func (a *asker) noteRefusal(dir string, err error) error {
 	return nil
 }
 
-// add notes an export unless it is known, and returns its position, which counts from 1.
+// add appends an export to the Identity, unless one with the same handle of its top directory is
+// known. It returns the export's position in Server.Exports, which counts from 1.
 func (a *asker) add(export predecessor.Export, top []byte) uint16 {
 	if i := slices.IndexFunc(a.id.Tops, func(h []byte) bool { return bytes.Equal(h, top) }); i >= 0 {
 		return uint16(i + 1)
@@ -412,8 +415,9 @@ func (id *Identity) innermostExport(name string) uint32 {
 	}
 }
 
-// Inherited returns Server without the claims on files that Handles has not been asked about. They
-// are in another volume, or have no name any more.
+// Inherited returns Server without the locks, share reservations and delegations (its Claims) on
+// files that Handles has not been asked about. Those files are in another volume, or have no name
+// any more.
 func (id *Identity) Inherited() *predecessor.Server {
 	unseen := func(claim predecessor.Claim) bool { return !id.claimSeen[claim.Number] }
 	server := id.Server

@@ -163,7 +163,8 @@ func (h *Holdings) addStates(addr netip.Addr, states string) {
 	}
 }
 
-// addMonitored adds the NFSv3 clients that statd monitors, and returns their addresses.
+// addMonitored adds the NFSv3 clients that statd monitors because they have used locks, and returns
+// their addresses. connections are the server's, and show which hosts are certainly clients.
 func (h *Holdings) addMonitored(ctx context.Context, connections []Connection) (hosts []netip.Addr) {
 	// Statd also monitors the servers that this machine has mounted. A notification would make them
 	// drop its locks.
@@ -235,8 +236,10 @@ func ownerOf(pid string, locked file) owner {
 	return unknownOwner
 }
 
-// addLocks adds the byte-range locks of /proc/locks, which does not name their clients. A lock gets
-// a client only if no other can hold it, because it is given up once that client has finished.
+// addLocks adds the byte-range locks in locks, the text of /proc/locks, which does not name their
+// clients. monitored has the NFSv3 clients that may hold any. A lock is attributed to a client only
+// if no other client can hold it, because the volume stops waiting for the lock once that client
+// has finished reclaiming.
 func (h *Holdings) addLocks(locks string, monitored []netip.Addr, ownerOf func(pid string, f file) owner) {
 	for _, match := range lockLine.FindAllStringSubmatch(locks, -1) {
 		write := match[1] == "WRITE"
@@ -263,7 +266,8 @@ func (h *Holdings) addLocks(locks string, monitored []netip.Addr, ownerOf func(p
 	}
 }
 
-// State returns the clients, and their claims on one device.
+// State returns all clients, with the locks, share reservations and delegations that they hold on
+// one file system. device is a result of DeviceOf.
 func (h *Holdings) State(device string) predecessor.State {
 	return h.stateWith(h.claims[device])
 }

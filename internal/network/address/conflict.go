@@ -56,7 +56,8 @@ func (e *ConflictError) Error() string {
 		"remove the address from that machine, or give the volume a different address", e.Address, e.Device, e.MAC)
 }
 
-// recordConflict records that a foreign host has the address.
+// recordConflict records that a foreign host, a machine outside the cluster, has the address. Only
+// the host that was seen last is remembered.
 func (m *Manager) recordConflict(mac macAddr) {
 	m.conflictMu.Lock()
 	defer m.conflictMu.Unlock()
@@ -140,7 +141,8 @@ func (d *defense) onTimer() {
 }
 
 // checkSuspect decides whether a suspect is a foreign host, after the nodes have been asked for
-// their MAC addresses.
+// their MAC addresses. It announces the address again in either case, because the suspect's claim
+// may have misdirected clients.
 func (d *defense) checkSuspect(mac macAddr) {
 	if !d.manager.host.nodeMACs.has(mac) {
 		first := d.manager.currentConflict() == nil

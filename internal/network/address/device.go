@@ -42,6 +42,7 @@ type route struct {
 	origin      int // creator of the route, an RTPROT_ value of rtnetlink(7)
 }
 
+// has reports whether the interface has the address p, with the same prefix length.
 func (l *iface) has(p netip.Prefix) bool { return slices.Contains(l.networks, p) }
 
 // member reports whether the interface can reach a floating address's network on its own, through
@@ -100,6 +101,8 @@ func find(links []iface, name string, prefix netip.Prefix) (found *iface, member
 	return firstRouted, true, true
 }
 
+// newDeviceError returns the error for an address that none of links can have. name is the
+// interface that was requested, or empty if any would do.
 func newDeviceError(links []iface, name string, prefix netip.Prefix) *DeviceError {
 	e := &DeviceError{Device: name, Prefix: prefix}
 	for i := range links {

@@ -71,7 +71,7 @@ func NewPinger(to netip.Addr, packetBytes int) (*Pinger, error) {
 
 // echoRequest builds an echo request of size bytes. The payload is all zeros, so the checksum is
 // also valid for the header alone, which is the small request. For IPv6, the kernel replaces the
-// checksum.
+// checksum. id fills both the identifier and the sequence number.
 func echoRequest(requestType byte, id uint32, size int) []byte {
 	request := make([]byte, size)
 	request[0] = requestType

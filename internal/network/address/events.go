@@ -65,7 +65,8 @@ func parseEvents(b []byte) ([]event, error) {
 	return changes, nil
 }
 
-// parseAddressEvent parses an ifaddrmsg.
+// parseAddressEvent parses a message about an added or removed address (struct ifaddrmsg). It
+// returns false if the message is malformed or contains no address.
 func parseAddressEvent(msg *syscall.NetlinkMessage) (event, bool) {
 	if len(msg.Data) < unix.SizeofIfAddrmsg {
 		return event{}, false

@@ -56,7 +56,7 @@ var (
 
 // arpFrame builds a broadcast announcement that ip is at mac (RFC 5227 section 3 and RFC 2002
 // section 4.6), with identical sender and target addresses. Some stacks honor only requests and
-// some only replies, so both are sent.
+// some only replies, so both are sent. op selects the kind: arpRequest or arpReply.
 func arpFrame(mac net.HardwareAddr, ip netip.Addr, op uint16) []byte {
 	// The target's MAC address is all zeros in a request, and repeats the sender's in a reply.
 	targetMAC := make(net.HardwareAddr, 6)
@@ -71,7 +71,8 @@ func arpProbe(mac net.HardwareAddr, ip netip.Addr) []byte {
 	return arp(broadcast, arpRequest, mac, netip.IPv4Unspecified(), make(net.HardwareAddr, 6), ip)
 }
 
-// arp builds an ARP frame (RFC 826).
+// arp builds an ARP frame (RFC 826). The frame's Ethernet destination is to, and the other
+// parameters are the fields of the ARP packet.
 func arp(
 	to macAddr, op uint16, senderMAC net.HardwareAddr, sender netip.Addr, targetMAC net.HardwareAddr, target netip.Addr,
 ) []byte {
@@ -114,7 +115,8 @@ func answerFrame(mac net.HardwareAddr, query *message) []byte {
 	return advertisement(mac, query.target, query.mac, query.source, flagSolicited|flagOverride)
 }
 
-// advertisement builds a neighbor advertisement that ip is at mac (RFC 4861 section 4.4).
+// advertisement builds a neighbor advertisement that ip is at mac (RFC 4861 section 4.4). The
+// recipient has the MAC address toMAC and the IP address to.
 func advertisement(mac net.HardwareAddr, ip netip.Addr, toMAC macAddr, to netip.Addr, flags byte) []byte {
 	// The header holds the type, the code, the checksum, the flags and three reserved bytes.
 	icmp := []byte{icmpAdvertisement, 0, 0, 0, flags, 0, 0, 0}
@@ -146,7 +148,8 @@ func linkLocal(mac net.HardwareAddr) netip.Addr {
 	})
 }
 
-// solicitation builds a neighbor solicitation for ip (RFC 4861 section 4.3).
+// solicitation builds a neighbor solicitation for ip (RFC 4861 section 4.3). mac and from are the
+// sender's addresses, and options holds encoded neighbor discovery options.
 func solicitation(mac net.HardwareAddr, from, ip netip.Addr, options []byte) []byte {
 	// The header holds the type, the code, the checksum and four reserved bytes.
 	icmp := []byte{icmpSolicitation, 0, 0, 0, 0, 0, 0, 0}

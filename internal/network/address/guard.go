@@ -41,7 +41,9 @@ func guardTable(ip netip.Addr) int {
 	return guardTableBase | int(h.Sum32()&0xffffff)
 }
 
-// guard sets up or renews the guard of an address for the given lifetime.
+// guard sets up or renews the guard of an address for the given lifetime. A guard is a routing rule
+// with two routes, which drop the packets from the address once the carrier is gone or the lifetime
+// has expired; see guardPriority.
 func (*kernel) guard(carrier device, ip netip.Addr, lifetime time.Duration) error {
 	// Add this route first. Without it, the blackhole and the rule would block all traffic.
 	msg := nl.NewRtMsg()
@@ -68,7 +70,8 @@ func (*kernel) guard(carrier device, ip netip.Addr, lifetime time.Duration) erro
 	return nil
 }
 
-// closeGuard makes the kernel drop packets from the address, if it has a guard.
+// closeGuard makes the kernel drop packets from the address, if it has a guard. It removes the
+// guard's route to the carrier, which leaves only the blackhole route.
 func (*kernel) closeGuard(carrier device, ip netip.Addr) error {
 	route := netlink.Route{
 		Table:     guardTable(ip),
@@ -101,8 +104,9 @@ func (*kernel) unguard(ip netip.Addr) error {
 	return nil
 }
 
-// guardRule adds or removes the rule, which applies to locally generated packets but not to
-// forwarded packets.
+// guardRule adds (kind RTM_NEWRULE) or removes (RTM_DELRULE) the routing rule that looks up packets
+// from ip in the table of its guard. flags are netlink request flags. The rule applies to locally
+// generated packets but not to forwarded packets.
 func guardRule(kind, flags int, ip netip.Addr) error {
 	rule := &nl.RtMsg{RtMsg: unix.RtMsg{Family: unix.AF_INET6, Src_len: 128, Type: nl.FR_ACT_TO_TBL}}
 	return request(kind, flags, rule,

@@ -154,8 +154,8 @@ func (h *Host) closeCarrierLocked() error {
 	return file.Close()
 }
 
-// register starts monitoring an address on an interface. All addresses on an interface share a
-// sentry.
+// register starts monitoring reg's address on an interface, and sets reg.sentry. All addresses on
+// an interface share a sentry, which the first registration creates.
 func (h *Host) register(dev device, reg *registration) error {
 	h.mu.Lock()
 	defer h.mu.Unlock()

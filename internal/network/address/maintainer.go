@@ -67,8 +67,9 @@ func (h *hold) lastPlacement() placement {
 	return place
 }
 
-// set records the address's new placement, or the reason for its absence, and returns the previous
-// state.
+// set records that the address is present at place or, if err is not nil, that it is absent for
+// that reason. In the latter case, place is ignored. The results are the previous placement and
+// whether the address was present before the call.
 func (h *hold) set(place placement, err error) (former placement, wasUp bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -87,7 +88,7 @@ func (h *hold) set(place placement, err error) (former placement, wasUp bool) {
 }
 
 // longAbsent reports whether the address has been gone long enough for another machine to have
-// taken it.
+// taken it. That includes an address that this hold has never had.
 func (h *hold) longAbsent() bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -243,7 +244,8 @@ func (k *maintainer) report(ctx context.Context, err error) {
 	}
 }
 
-// take adds the address to the right interface, announces it and tickles its clients.
+// take adds the address to the right interface, announces it and tickles its clients. It schedules
+// the first renewal or, after a failure, the next attempt.
 func (k *maintainer) take(ctx context.Context) error {
 	k.retakePending = false
 

@@ -184,7 +184,8 @@ func (m *Manager) unregister() {
 // continue in the background.
 //
 // Acquire does nothing if the address is already held for the same ctx, so a brief lapse of the
-// lease does not disrupt the address.
+// lease does not disrupt the address. ctx is compared by identity for this purpose. A call with
+// another ctx takes the address over from the earlier call without removing it in between.
 func (m *Manager) Acquire(ctx context.Context) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()

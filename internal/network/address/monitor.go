@@ -168,7 +168,8 @@ func (m *monitor) refresh() {
 	}
 }
 
-// replace stores the result of a listing and signals any change.
+// replace stores the result of a listing and signals any change. err is the listing's error.
+// Callers see that error only if there is no earlier list to use.
 func (m *monitor) replace(links []iface, err error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

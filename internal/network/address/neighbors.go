@@ -79,7 +79,8 @@ func (n *Neighbors) listen(protocol uint16) error {
 	return nil
 }
 
-// Ask sends a query for one address. A failure to send is treated like a missing reply.
+// Ask sends a query for one address. A failure to send is treated like a missing reply. Ask does
+// not wait: the reply goes to the callback that was passed to OpenNeighbors.
 func (n *Neighbors) Ask(ip netip.Addr) {
 	n.mu.Lock()
 	neighbor, known := n.macs[ip]

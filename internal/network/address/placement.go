@@ -21,7 +21,8 @@ type placement struct {
 // needsRoute reports whether a route to the clients' network accompanies the address.
 func (p placement) needsRoute() bool { return p.network.IsValid() }
 
-// same reports whether two placements are equal, ignoring device names.
+// same reports whether two placements configure the address in the same way on the same devices.
+// The names and the link states of the devices are ignored.
 func (p placement) same(other placement) bool {
 	sameFacing := p.facing.index == other.facing.index && string(p.facing.mac) == string(other.facing.mac)
 	sameDevices := sameFacing && p.carrier.index == other.carrier.index
@@ -99,7 +100,9 @@ func (m *Manager) plannedPlacement() (placement, error) {
 	return m.carriedPlacement(dev, carrier), nil
 }
 
-// carriable reports whether clients on dev can reach the address if it is on a carrier.
+// carriable reports whether clients on dev can reach the address if it is on a carrier. A carrier
+// brings no route to the clients, so dev must reach their network already, unless the address needs
+// no route.
 func (m *Manager) carriable(dev device) bool {
 	needsNoRoute := m.cfg.Routed && m.cfg.Prefix.IsSingleIP()
 	return dev.reachesNetwork || needsNoRoute
@@ -130,7 +133,7 @@ func (m *Manager) directPlacement(dev device) placement {
 	return place
 }
 
-// put adds the address, or renews it.
+// put adds or renews the address, together with the route or the guard that the placement needs.
 func (m *Manager) put(place placement) error {
 	if err := m.host.net.add(place.carrier, place.prefix, m.cfg.Lifetime); err != nil {
 		return m.handleCarrierError(place, err)
@@ -162,7 +165,7 @@ func (m *Manager) put(place placement) error {
 var errNoCarrier = errors.New("the address's carrier device is gone")
 
 // handleCarrierError makes the next placement use a new carrier if err shows that the current
-// carrier is unusable.
+// carrier is unusable. It returns err, joined with errNoCarrier in that case.
 func (m *Manager) handleCarrierError(place placement, err error) error {
 	unusable := errors.Is(err, unix.ENODEV) || errors.Is(err, unix.ENETDOWN)
 	if !place.carrier.isCarrier || !unusable {

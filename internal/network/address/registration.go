@@ -27,6 +27,9 @@ type registration struct {
 // detectsConflicts reports whether foreign hosts can be told from nodes, which requires the peers.
 func (r *registration) detectsConflicts() bool { return r.peers != nil }
 
+// newRegistration returns a registration for ip that belongs to no sentry yet. peers is
+// Config.Peers, and may be nil. silent means that the kernel will not answer neighbors' queries for
+// the address.
 func newRegistration(ip netip.Addr, peers func() []netip.Addr, silent bool) *registration {
 	return &registration{ip: ip, peers: peers, kernelSilent: silent, claims: make(chan macAddr, 64)}
 }
@@ -85,8 +88,8 @@ func (r *registration) ask() {
 	}
 }
 
-// watch probes for the address while this node holds it. Unlike ask, it requests a unicast reply,
-// because an IPv6 host would otherwise advertise the address to all nodes.
+// watch probes for the address while this node holds it. Unlike startProbe, it requests a unicast
+// reply, because an IPv6 host would otherwise advertise the address to all nodes.
 func (r *registration) watch() {
 	if !r.detectsConflicts() {
 		return

@@ -287,7 +287,9 @@ func (s *sentry) close() {
 	s.work.Wait()
 }
 
-// readFrames processes the frames from one port until the port is closed.
+// readFrames passes the ARP and neighbor discovery messages from one port to handle. To stop it,
+// the caller must close both ended and the port, because it checks ended only after a read has
+// failed.
 func readFrames(from io.Reader, ended <-chan struct{}, handle func(*message)) {
 	buf := make([]byte, maxFrameBytes)
 	for {

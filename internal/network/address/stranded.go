@@ -86,7 +86,9 @@ func (id *socketID) endpoints(family uint8) (from, to netip.Addr) {
 }
 
 // sockDiagRequest sends a struct inet_diag_req_v2 for TCP. It matches only the connection states in
-// which a program may still be waiting.
+// which a program may still be waiting. kind and flags are the netlink message type and flags. id
+// selects one connection, and is zero for a listing. The result holds the body of each reply
+// message.
 func sockDiagRequest(kind, flags int, family uint8, id socketID) ([][]byte, error) {
 	const states = 1<<unix.BPF_TCP_ESTABLISHED |
 		1<<unix.BPF_TCP_SYN_SENT |

@@ -47,6 +47,7 @@ func (v virtual) tickle(server netip.AddrPort, clients []netip.AddrPort) error {
 	return nil
 }
 
+// remove removes the address by giving it a lifetime of zero; see Virtual.AddAddress.
 func (v virtual) remove(dev device, p netip.Prefix) error { return v.add(dev, p, 0 /* lifetime */) }
 
 func (virtual) subscribe() (events, error)          { return make(noEvents), nil }

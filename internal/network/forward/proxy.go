@@ -181,7 +181,9 @@ func (p *Proxy) refuseUnidentified(ctx context.Context, client net.Conn, err err
 	})
 }
 
-// connect finds the serving node and, unless it is this node, opens a stream to it.
+// connect finds the serving node and, unless it is this node, opens a stream to it. If this node
+// serves the volume, the stream is nil and Target.Local is set. Failed attempts are repeated until
+// ProxyConfig.Timeout has passed.
 func (p *Proxy) connect(ctx context.Context, client net.Conn) (net.Conn, Target, error) {
 	header := Header{
 		Volume: p.cfg.Volume,
@@ -222,7 +224,9 @@ func (p *Proxy) connect(ctx context.Context, client net.Conn) (net.Conn, Target,
 	}
 }
 
-// openStream makes one attempt to open a stream, and aborts it if the target changes.
+// openStream makes one attempt to open a stream, and aborts it if the target changes. header is the
+// encoded Header of the client. The attempt succeeds once the target has replied that it serves the
+// volume.
 func (p *Proxy) openStream(ctx context.Context, target Target, header []byte) (_ net.Conn, err error) {
 	ctx, cancel := context.WithTimeout(ctx, openTimeout)
 	watcherDone := make(chan struct{})

@@ -67,8 +67,9 @@ func (s balancedSocket) RemoteAddr() net.Addr { return s.balanced.client }
 func (s balancedSocket) LocalAddr() net.Addr  { return s.balanced.local }
 func (s balancedSocket) NetConn() net.Conn    { return s.TCPConn }
 
-// identify reads the PROXY header of a connection from a balancer. It returns other connections
-// unchanged.
+// identify reads the PROXY header of a connection from a balancer, and returns a connection that
+// reports the addresses in that header. It returns other connections unchanged. With an error it
+// returns conn itself, so that the caller can reset it.
 func (p *Proxy) identify(ctx context.Context, conn net.Conn) (net.Conn, error) {
 	tcp, ok := conn.(platform.TCPConn)
 	if !ok || !p.isBalancer(platform.AddrPort(conn.RemoteAddr()).Addr()) {

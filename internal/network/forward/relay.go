@@ -66,7 +66,8 @@ func (p *Proxy) relay(ctx context.Context, client, stream net.Conn, target Targe
 }
 
 // awaitEnd waits until a relay to target must end. The end is orderly if the replies have ended
-// after the client closed its side.
+// after the client closed its side. broken is closed when forwarding the client's requests fails,
+// and repliesEnded when copying the replies stops for any reason.
 func (p *Proxy) awaitEnd(
 	ctx context.Context, target Target, broken, repliesEnded <-chan struct{}, clientClosed *atomic.Bool,
 ) (orderly bool) {

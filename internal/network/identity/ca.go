@@ -170,7 +170,8 @@ func OpenSecret(clusterKey []byte, purpose string, sealed []byte) ([]byte, error
 	return nil, fmt.Errorf("cannot decrypt the %s with this node's cluster key (cluster.key)", purpose)
 }
 
-// keyPurpose binds a sealed key to its certificate.
+// keyPurpose returns the purpose (see SealSecret) under which a CA's key is sealed. The purpose
+// contains the hash of the CA's certificate, so the key cannot be opened with another certificate.
 func keyPurpose(cert *x509.Certificate) string {
 	return fmt.Sprintf("key of the CA %x", sha256.Sum256(cert.Raw))
 }
@@ -217,7 +218,9 @@ func (ca *CA) signUser(requestPEM []byte, path, name string, validity time.Durat
 	return ca.sign(requestPEM, name, userURI(ca.cluster, path, name), usage, now, validity)
 }
 
-// sign issues a certificate in PEM for the key of a request. It expires no later than the CA.
+// sign issues a certificate in PEM for the key of a request. name becomes its common name, and uri
+// is the identity that peers read from it. The certificate expires after validity, but no later
+// than the CA.
 func (ca *CA) sign(
 	requestPEM []byte, name string, uri *url.URL, usage []x509.ExtKeyUsage, now time.Time, validity time.Duration,
 ) ([]byte, error) {

@@ -201,7 +201,8 @@ func (c *Credentials) server(proto string, access Access) *tls.Config {
 	}
 
 	if access == Anyone {
-		// A joining node has no certificate, and needs the CA's to compare it with its token.
+		// A joining node has no certificate to present. It needs the CA's certificate, whose hash
+		// it compares with the pin in its token.
 		cfg.Certificates = []tls.Certificate{state.chain}
 		cfg.ClientAuth = tls.NoClientCert
 		cfg.VerifyConnection = nil
@@ -285,7 +286,9 @@ func JoinClient(pin [sha256.Size]byte, proto string, now func() time.Time) *tls.
 	}
 }
 
-// verify identifies the peer and decides whether to accept it.
+// verify identifies the peer of a handshake, and returns an error unless its certificate is valid
+// for usage, belongs to this cluster and is not revoked. The peer is also returned with an error,
+// provided that its certificate names one.
 func (c *Credentials) verify(
 	roots *x509.CertPool, handshake tls.ConnectionState, usage x509.ExtKeyUsage,
 ) (Peer, error) {

@@ -43,7 +43,9 @@ func alertOf(err error) (alert uint8, ok bool) {
 }
 
 // Explain adds an explanation to a TLS alert from the peer. With TLS 1.3, a client learns whether
-// the server accepted its certificate only when it reads.
+// the server accepted its certificate only when it reads. proto is the protocol to name in the
+// explanation. A peer that does not speak TLS is explained too, and any other error is returned
+// unchanged.
 func Explain(err error, proto string) error {
 	if _, ok := errors.AsType[tls.RecordHeaderError](err); ok {
 		return fmt.Errorf("the peer does not speak TLS, so it is not a Holdfast node: %w", err)
@@ -67,8 +69,8 @@ func Explain(err error, proto string) error {
 	return fmt.Errorf("%w (%w)", ErrRefused, err)
 }
 
-// RefuseWitness returns an error for a witness. A caller that accepts any node needs it, or a
-// witness that intercepts the connection could pose as a data node.
+// RefuseWitness returns an error if the peer is a witness. A caller that accepts any node needs
+// this check, or a witness that intercepts the connection could pose as a data node.
 func (p Peer) RefuseWitness() error {
 	if p.Node&witnessBit != 0 {
 		return fmt.Errorf("node %s at that address is a witness: specify a data node", p.Name)

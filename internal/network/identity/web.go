@@ -61,7 +61,9 @@ func deriveKey(clusterKey []byte, label string) (*ecdsa.PrivateKey, *big.Int, er
 	return key, serial, err
 }
 
-// serverCertificate signs a certificate for host names and IP addresses.
+// serverCertificate signs a certificate for host names and IP addresses. The certificate is for
+// key, and is valid between from and to. names must not be empty, because its first element becomes
+// the common name.
 func (ca *CA) serverCertificate(
 	key crypto.Signer, serial *big.Int, names []string, from, to time.Time,
 ) (*tls.Certificate, error) {

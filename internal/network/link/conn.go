@@ -83,7 +83,8 @@ func (c *Conn) Abort() {
 	_ = c.Close()
 }
 
-// CloseWrite flushes pending data and then signals the end of the stream to the peer.
+// CloseWrite flushes pending data and then signals the end of the stream to the peer. The
+// connection can still be read afterward.
 func (c *Conn) CloseWrite() error {
 	if err := c.wire.flush(); err != nil {
 		return err

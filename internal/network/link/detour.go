@@ -23,8 +23,9 @@ type Detours struct {
 // route is one way to connect to a node. It calls responded once the other machine has answered.
 type route func(ctx context.Context, responded func()) (*Conn, error)
 
-// routes returns the ways to connect to a node, best first. Node 0 means whichever node is at addr,
-// to which there are no detours.
+// routes returns the ways to connect to a node, best first: addr, the node's second address and, if
+// useRelays is set, each relay. Node 0 means whichever node is at addr, to which there are no
+// detours.
 func (d *Dialer) routes(addr string, node uint64, proto string, useRelays bool) []route {
 	all := []route{d.direct(addr, node, proto)}
 	if d.Detours == nil || node == 0 {

@@ -85,7 +85,9 @@ func (d *Dialer) DialFullSize(ctx context.Context, addr string, node uint64, pro
 	return d.dial(ctx, addr, node, proto, fullSegments, nil /* connected */)
 }
 
-// dial makes one attempt to connect to a node at addr. See dialOptions for segment and connected.
+// dial makes one attempt to connect to a node at addr. segment is the maximum TCP segment size in
+// bytes, or fullSegments. connected, if not nil, is called once TCP has connected, before the TLS
+// handshake.
 func (d *Dialer) dial(
 	ctx context.Context, addr string, node uint64, proto string, segment int, connected func(),
 ) (*Conn, error) {

@@ -271,8 +271,8 @@ func (m *Mux) dispatch(ctx context.Context, conn *Conn, proto string) error {
 	return err
 }
 
-// track records a connection until it is closed. It fails if there are too many unauthenticated
-// ones.
+// track records a connection until it is closed. It fails if the Mux is closed, or if the peer is
+// unauthenticated and would exceed Options.MaxUnauthenticated or MaxUnauthenticatedPerSource.
 func (m *Mux) track(conn *Conn) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()

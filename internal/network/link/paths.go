@@ -233,7 +233,8 @@ func (s *pathState) poll(now time.Time) (late, largeLost bool, toAbort []*Conn) 
 }
 
 // connsToAbort returns the stuck connections and, if there are any, the idle ones, which would get
-// stuck as soon as they are used. steps is in the same order as conns.
+// stuck as soon as they are used. steps is in the same order as conns. stuckIndexes holds the
+// positions of the stuck connections in both slices.
 func connsToAbort(conns []*Conn, steps []step, stuckIndexes []int) []*Conn {
 	if len(stuckIndexes) == 0 {
 		return nil
@@ -292,7 +293,8 @@ func (p *Paths) size(node uint64) int {
 	return fullSizeIndex
 }
 
-// recordFallback records that a connection succeeded only with smaller segments.
+// recordFallback records that a connection succeeded only with smaller segments. size is the index
+// into segments of the size that worked.
 func (p *Paths) recordFallback(node uint64, size int) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -318,7 +320,8 @@ func (p *Paths) Path(node uint64) Path {
 
 // ProbeDue reports whether it is time to open another connection to a node because none of the
 // existing connections is making progress. They may all be waiting for a lost large packet. If the
-// new connection succeeds, the caller must call AbortStuck.
+// new connection succeeds, the caller must call AbortStuck. A true result counts as the start of a
+// probe, so the next one is due a second later at the earliest.
 func (p *Paths) ProbeDue(node uint64) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()

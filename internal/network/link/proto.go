@@ -61,6 +61,7 @@ const (
 )
 
 // tune configures TCP for small, latency-sensitive messages. Go sets TCP_NODELAY automatically.
+// userTimeout is how long sent bytes may stay unacknowledged, and 0 selects defaultUserTimeout.
 func tune(conn net.Conn, userTimeout time.Duration) {
 	tcp, ok := conn.(platform.TCPConn)
 	if !ok {
@@ -96,7 +97,8 @@ func tune(conn net.Conn, userTimeout time.Duration) {
 	})
 }
 
-// newConn wraps a connection whose handshake is done.
+// newConn wraps a connection whose handshake is done. transport is the wire beneath tlsConn.
+// userTimeout is the value that was passed to tune, which AllowPauses needs.
 func newConn(tlsConn *tls.Conn, transport *wire, proto string, userTimeout time.Duration) (*Conn, error) {
 	peer, err := identity.PeerOf(tlsConn.ConnectionState())
 	if err != nil {

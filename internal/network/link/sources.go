@@ -26,7 +26,8 @@ func (s *sources) checkLimits(from netip.Prefix, opts *Options) error {
 		errTooManyConns, s.totalUnauthenticated, s.unauthenticated[from])
 }
 
-// add counts a connection, or removes it if delta is -1.
+// add changes the number of connections from a source by delta, which is 1 for a new connection and
+// -1 for a closed one. unauthenticated means that the peer presented no certificate.
 func (s *sources) add(from netip.Prefix, unauthenticated bool, delta int) {
 	counts := s.members
 	if unauthenticated {

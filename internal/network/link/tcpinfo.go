@@ -156,7 +156,8 @@ const (
 
 // stuck returns the indexes of the stuck connections to a node. A connection is stuck if it makes
 // no progress while another connection does. Typically the stuck connections are sending large
-// segments and the others small packets.
+// segments and the others small packets. steps has one element for each connection, and loss is the
+// fraction of the path's segments that were recently retransmitted.
 func stuck(steps []step, loss float64) (indexes []int) {
 	progressed := false
 	for i := range steps {
@@ -182,7 +183,8 @@ func stuck(steps []step, loss float64) (indexes []int) {
 
 // stuckDueToSize reports whether packet size is the likely reason that a connection is stuck. It is
 // if another connection between the same two addresses is making progress. Otherwise the cause may
-// be that a machine has changed its address.
+// be that a machine has changed its address. stuck holds the indexes into steps of the stuck
+// connections.
 func stuckDueToSize(steps []step, stuck []int) bool {
 	for _, i := range stuck {
 		for _, other := range steps {
@@ -207,7 +209,8 @@ type losses struct {
 	newestIndex  int
 }
 
-// add replaces the oldest sample in the window.
+// add records how many segments were sent and retransmitted according to one poll, in place of the
+// oldest counts in the window.
 func (l *losses) add(sent, resent uint64) {
 	l.newestIndex = (l.newestIndex + 1) % lossWindow
 	l.sent[l.newestIndex] = sent

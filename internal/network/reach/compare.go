@@ -121,7 +121,9 @@ func DescribeBlocked(node string, clients []netip.Addr) string {
 
 // Compare returns the members that clients can reach better than they can reach the leader, and the
 // reason. The members that reach the most machines come first; ties keep their order. If no member
-// is better, the reason is Stay.
+// is better, the reason is Stay. The checks are ranked, and the first that finds a better member
+// decides. The leader's own port and interface come first, then required addresses, missing client
+// networks, the probes of neighbors and of the volume's address, and last the paths to clients.
 func Compare(leader *Leader, others []Member) (better []uint64, why Reason) {
 	eligible := filter(others, func(m Member) bool { return m.Eligible && m.Known && m.View.Up })
 	if len(eligible) == 0 {
@@ -190,7 +192,8 @@ func complete(members []Member) []Member {
 	return filter(members, func(m Member) bool { return !m.Partial })
 }
 
-// sortByReach sorts members by the number of machines that they reach, and returns their node IDs.
+// sortByReach sorts members in place, starting with the one that reaches the most machines, and
+// returns their node IDs in that order.
 func sortByReach(members []Member) []uint64 {
 	slices.SortStableFunc(members, func(a, b Member) int { return len(b.View.Reached) - len(a.View.Reached) })
 

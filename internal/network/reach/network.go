@@ -86,7 +86,8 @@ func (n *Network) Want(requester any, ips []netip.Addr) {
 	n.targets = targets
 }
 
-// NextProbes returns the addresses to probe now, in sorted order.
+// NextProbes returns the addresses to probe now, in sorted order. Each call counts as one probe of
+// every address, so the caller must call it only once per round.
 func (n *Network) NextProbes() []netip.Addr {
 	n.mu.Lock()
 	defer n.mu.Unlock()

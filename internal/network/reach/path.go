@@ -87,7 +87,8 @@ func (p *Pings) Record(routed, large, small bool) {
 	p.unrouted = !routed
 }
 
-// Path summarizes the history.
+// Path summarizes the history. The first case that applies wins: a missing route is reported even
+// for a client that has never answered, and frequent loss even if the latest pings were answered.
 func (p *Pings) Path() Path {
 	missedInARow := bits.TrailingZeros32(^p.missedLarge)
 	answeredInARow := bits.TrailingZeros32(p.missedLarge)

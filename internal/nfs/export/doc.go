@@ -2,9 +2,9 @@
 // a volume, and under which identity.
 //
 // An exportfs.Export is the parsed form of an administrator's configuration. A Table maps a
-// client's address to the rules that travel in the log entry of each of its requests (volume.Rule),
-// so the replicas never see the client lists. Results are cached per address, so a typical request
-// costs one map lookup.
+// client's address to the rules that travel in the log entry of each of its requests
+// (exportfs.Rule), so the replicas never see the client lists. Results are cached per address, so a
+// typical request costs one map lookup.
 //
 // Client lists may contain host names and netgroups. Table.Run resolves them in the background,
 // periodically. If the name server does not respond, its last answer stays in force, even across a

@@ -33,8 +33,8 @@ const (
 	maxLookups            = 8                // concurrent lookups
 	maxNames              = 8                // names considered per address
 	maxAddresses          = 1 << 16          // addresses for which names are cached
-	// silentAfterTimeouts is the number of unanswered lookups after which callers stop waiting for
-	// lookups. A single timeout may be due to a distant name server.
+	// silentAfterTimeouts is the number of consecutive unanswered lookups after which callers stop
+	// waiting for lookups. A single timeout may be due to a distant name server.
 	silentAfterTimeouts = 2
 	// firstLookupWait limits the wait of a client that another entry already admits, but whose
 	// rights an unresolved name could change. It is measured from the start of the name's first
@@ -215,7 +215,9 @@ func (s *names) client(addr netip.Addr) client {
 }
 
 // canDecide reports whether enough has been resolved to decide if the name-based entry spec matches
-// addr. A lookup that does not exist counts as answered, because there is nothing to wait for.
+// addr. A lookup that does not exist counts as answered, because there is nothing to wait for. A
+// host needs its addresses, and a pattern needs the names of addr. A netgroup needs its members,
+// and also the names of addr unless all members are addresses.
 func (s *names) canDecide(spec *exportfs.Match, addr netip.Addr) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -242,9 +244,10 @@ func (s *names) canDecide(spec *exportfs.Match, addr netip.Addr) bool {
 	return host == nil || host.hasAnswer
 }
 
-// clientLookup returns the lookup for an address, or nil if its names are not needed. s.mu must be
-// held. Clients are not evicted while there is space, because a client that was idle for days must
-// not be refused when it resumes on its old connection.
+// clientLookup returns the reverse lookup for an address, and schedules one if the address is new.
+// It returns nil if no client list needs the names of clients, or if the cache is full. s.mu must
+// be held. Clients are not evicted while there is space, because a client that was idle for days
+// must not be refused when it resumes on its old connection.
 func (s *names) clientLookup(addr netip.Addr) *lookup[string] {
 	if !s.clientNamesMatter() {
 		return nil
@@ -457,7 +460,8 @@ func overrides(list *exportfs.Export, index, other int) bool {
 }
 
 // pendingFirstLookups reports whether the first lookup of any of these names is still pending, and
-// when the latest such lookup started. A lookup that has not started counts as starting now.
+// when the latest such lookup started. The names are the hosts and netgroups in hosts, and those of
+// addr if needsReverse is set. A lookup that has not started counts as starting now.
 func (s *names) pendingFirstLookups(
 	addr netip.Addr, hosts []string, needsReverse bool,
 ) (lastStart time.Time, pending bool) {
@@ -585,7 +589,8 @@ func begin[T comparable](cache *names, query *lookup[T], now time.Time, next *ti
 }
 
 // finish runs a lookup and stores its answer. "No such name" counts as an answer. After a failure,
-// the previous answer is kept.
+// the previous answer is kept. ask makes the query. The lookup is due again after refresh, or after
+// retryEvery if it has failed.
 func finish[T comparable](cache *names, query *lookup[T], refresh time.Duration, ask func() ([]T, error)) {
 	answer, err := ask()
 	missing := isNotFound(err)

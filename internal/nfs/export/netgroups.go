@@ -70,7 +70,9 @@ func (g *netgroup) hasNames() bool {
 	return false
 }
 
-// membersOf looks up the hosts of a netgroup, whose name includes the @.
+// membersOf looks up the hosts of a netgroup, whose name includes the @. If the name service no
+// longer knows a netgroup that had members, membersOf notes the time in group, and returns
+// errVanished until vanishedGrace has passed.
 func (s *names) membersOf(ctx context.Context, name string, group *netgroup) ([]string, error) {
 	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
 	defer cancel()

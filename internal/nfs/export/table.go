@@ -215,9 +215,11 @@ const (
 	candidateUnresolved = 1
 )
 
-// sharedKey returns a client's key in Table.sharedAnswers. The key lists the entries that apply or
-// may apply: in each list, the index of the matching entry plus one, and then for each candidate
-// whether its name is unresolved. t.mu must be held.
+// sharedKey returns a client's key in Table.sharedAnswers. Clients with the same key have the same
+// rules. For each client list, the key holds the index of the matching entry plus one (0 if none
+// matches). One byte follows for each candidate, a name-based entry that would override the match.
+// It says whether the candidate is still unresolved and could change the client's rights. t.mu must
+// be held.
 func (t *Table) sharedKey(info *client) []byte {
 	var key []byte
 	for i := range t.lists {
@@ -311,7 +313,8 @@ type client struct {
 	groups []string            // netgroups in client lists that contain the client
 }
 
-// match returns the index of the entry that applies to a client, or -1.
+// match returns the index of the entry that applies to a client, or -1. If several entries match,
+// the most specific kind wins, and within a kind the earliest entry.
 func match(list *exportfs.Export, info *client) int {
 	best := -1
 	for i := range list.Clients {

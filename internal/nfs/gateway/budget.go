@@ -78,7 +78,8 @@ func (g *Gateway) logHasRoom(budget *Budget, size int, ahead uint64) bool {
 
 // placeWriteData decides where the data of a WRITE goes: into a pack, nowhere because the WRITE
 // will be refused, or else into the entry. On a full disk data is overwritten in place, because a
-// pack frees the old space only later.
+// pack frees the old space only later. packed and omitted are the parts of the call's arguments for
+// the first two cases, and at most one of them is set.
 func (g *Gateway) placeWriteData(req *Request, room txn.Room) (packed, omitted volume.Span) {
 	minPackBytes := cmp.Or(g.cfg.MinPackBytes, DefaultMinPackBytes)
 	// Most calls are short, and are spared the decoding.

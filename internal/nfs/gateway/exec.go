@@ -15,8 +15,9 @@ import (
 // request on the next leader.
 var ErrInterrupted = fmt.Errorf("%w any longer, and the request may or may not have taken effect", ErrNotServing)
 
-// Exec proposes an entry whose reply is for volume.Outcome, waits until it has been applied, and
-// returns the outcome. If ctx ends first, the entry may still be applied. It can return AwaitLog.
+// Exec proposes an entry, waits until it has been applied, and returns the error that its reply
+// holds, if any. kind must be one whose replies volume.Outcome can decode. If ctx ends first, the
+// entry may still be applied. It can return AwaitLog.
 func (g *Gateway) Exec(ctx context.Context, kind volume.EntryKind, payload []byte) error {
 	budget := g.cfg.Budget()
 

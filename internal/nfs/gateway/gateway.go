@@ -304,18 +304,19 @@ type Request struct {
 	// Mutates is true if the call must go through the log. If Bypass is set too, the caller tries
 	// Read first.
 	Mutates bool
-	// OpensLogged is set with AwaitOpens.
+	// OpensLogged is set with AwaitOpens, and is closed when the request should try again. An
+	// NFSv4.0 request also waits in this way for the expiry of its lease to be applied.
 	OpensLogged <-chan struct{}
 	// PendingLookup, if set, is closed when the pending user or group lookup completes. The caller
 	// must then call ResolveIDs.
 	PendingLookup <-chan struct{}
 	// Impatient is set by a caller that will wait for no further lookup.
 	Impatient bool
-	// Domain, if the caller sets it after DecodeVerified, is that of the owners' names in the
-	// reply. Without one, owners are numbers.
+	// Domain is the domain that is appended to the names of users and groups in an NFSv4 reply. The
+	// caller may set it after DecodeVerified. If it is empty, the reply has numeric IDs.
 	Domain string
-	// Postponed is true if Decode could not determine the client's access and asked the client to
-	// retry.
+	// Postponed is true if Decode asked the client to retry because its access depends on a host
+	// name that is not resolved yet.
 	Postponed bool
 	// Protector, if the caller sets it after Decode, protects the replies that Propose sends.
 	Protector Protector
@@ -324,8 +325,9 @@ type Request struct {
 	Operation uint32
 	// Target is the call's file, for statistics.
 	Target volume.Target
-	// Inherited means that the call comes from a mount of the volume's predecessor. If it had one
-	// of that server's handles, translatedBuf ends with Call.Args, in place of the caller's buffer.
+	// Inherited means that the call comes from a mount of the volume's predecessor. If the call had
+	// one of that server's handles, Call.Args is a translated copy of the arguments. That copy is
+	// at the end of translatedBuf, which Propose then uses in place of the caller's buffer.
 	Inherited     bool
 	translatedBuf []byte
 	// compound has only Notes unless the call is an NFSv4 compound.
@@ -340,8 +342,9 @@ func (r *Request) Listing() (cookie uint64, ok bool) {
 	return nfs3.Listing(&r.Call)
 }
 
-// Decode parses a record. If the RPC layer can answer the call itself (unknown program, bad
-// credentials), Decode returns that reply record. It returns ErrHangUp if no reply is possible.
+// Decode parses a record into req. If it returns neither a reply nor an error, the request is ready
+// to be executed. If the RPC layer can answer the call itself (unknown program, bad credentials),
+// Decode returns that reply record. It returns ErrHangUp if no reply is possible.
 func (g *Gateway) Decode(conn Conn, record []byte, req *Request) (reply []byte, err error) {
 	*req = Request{}
 	err = rpc.ParseCall(record, &req.Call)
@@ -393,7 +396,8 @@ func (g *Gateway) reportUnsupported(conn Conn, call *rpc.Call) {
 }
 
 // source returns the address and port by which the client lists judge the request. A privileged
-// port shows that root vouches for the caller's IDs. Two kinds of calls count as coming from one:
+// port shows that root vouches for the caller's IDs. Two kinds of calls count as coming from a
+// privileged port, whatever their real port is:
 //   - Calls whose IDs Kerberos has proved, if the program goes by the IDs. MOUNT and NLM do not.
 //   - Calls of RQUOTA, because quota(1) runs as the user and cannot get such a port.
 func (r *Request) source() netip.AddrPort {
@@ -466,8 +470,9 @@ func (g *Gateway) mayBeAdmitted(req *Request) bool {
 	return g.cfg.UnresolvedRules != nil && len(g.cfg.UnresolvedRules(req.source())) > 0
 }
 
-// summarize decodes the arguments of a call. It sets req.Mutates, and returns the exports that the
-// call can reach if those are known in advance.
+// summarize decodes the arguments of a call. It sets req.Mutates and req.Target, and for NFSv4 also
+// req.Bypass and req.Operation. scope holds the exports of the call's handles, and scoped is true
+// if the call can reach no other export.
 func (g *Gateway) summarize(req *Request) (scope volume.Scope, scoped bool) {
 	switch program := req.program.(type) {
 	case nil:
@@ -492,7 +497,8 @@ func (g *Gateway) summarize(req *Request) (scope volume.Scope, scoped bool) {
 }
 
 // ResolveIDs looks up the numeric IDs of the owners that the request names, and the caller's Unix
-// groups.
+// groups. It does not wait for the name service. If an answer is missing, it sets
+// req.PendingLookup, and should be called again once that channel is closed.
 func (g *Gateway) ResolveIDs(req *Request) {
 	req.PendingLookup = nil
 	if g.cfg.LookUpOwner != nil && req.compound.UsesOwners() {
@@ -508,7 +514,8 @@ func (g *Gateway) ResolveIDs(req *Request) {
 }
 
 // lookUpOwner implements nfs4.Owners.LookUp. It translates a name (user@domain) to a number or a
-// number to a name, and returns "" if it cannot.
+// number to a name, and returns "" if it cannot. If the name service has yet to answer, it sets
+// req.PendingLookup.
 func (g *Gateway) lookUpOwner(req *Request, owner nfs4.Owner) string {
 	wantsName := !strings.Contains(owner.Text, "@")
 	if wantsName && req.Domain == "" {
@@ -533,7 +540,8 @@ func (r *Request) awaitsNames() bool {
 }
 
 // resolveGroups looks up the caller's Unix groups if the call's group list is full and so may be
-// truncated.
+// truncated. It stores them in req.Groups, or sets req.PendingLookup if the name service has yet to
+// answer.
 func (g *Gateway) resolveGroups(req *Request) {
 	// The groups of a Kerberos principal do not come from the call, and so are not truncated.
 	auth := &req.Call.Auth
@@ -602,7 +610,8 @@ func (g *Gateway) servingLeadership() *leadership {
 }
 
 // admit runs the leader's checks on an NFSv4 request (slot order, lease renewal) and fills in the
-// fields that only the leader knows. It returns a reply if there is nothing left to execute.
+// fields that only the leader knows. logged is true if the request is about to be proposed, and
+// false if it is about to be read. admit returns a reply if there is nothing left to execute.
 // Otherwise the caller must call release, unless that is nil, when the request has been executed.
 //
 // The order of the steps matters:
@@ -929,7 +938,8 @@ func frame(entry *volume.Entry, buf []byte) []byte {
 	return buf[start:]
 }
 
-// Command proposes an entry that no client waits for.
+// Command proposes an entry that no client waits for. It returns before the entry is applied.
+// client is the address to record in the entry, and may be zero.
 func (g *Gateway) Command(kind volume.EntryKind, client netip.AddrPort, payload []byte) error {
 	isServing := g.cfg.Raft.ServingTerm() != 0
 	if !isServing {
@@ -989,7 +999,9 @@ func (g *Gateway) register(proposal uint64, waiting waiter) {
 	g.waiters[proposal] = waiting
 }
 
-// takeWaiter removes the waiter of an entry that has been applied or never will be.
+// takeWaiter removes the waiter of an entry that has been applied or never will be. It gives back
+// the entry's log space and calls the waiter's release function, but leaves done to the caller. It
+// returns false if there is no such waiter, for example because Follow has dropped it.
 func (g *Gateway) takeWaiter(proposal uint64) (waiter, bool) {
 	g.mu.Lock()
 	waiting, ok := g.waiters[proposal]
@@ -1081,6 +1093,8 @@ func (g *Gateway) Follow() {
 	g.waiters = make(map[uint64]waiter)
 	g.mu.Unlock()
 
+	// waiting.release is not called: it only lets opens bypass the log again, in the nfs4.Leader of
+	// the term that has ended.
 	for _, waiting := range dropped {
 		g.unreserve(waiting.reservedBytes)
 		if waiting.done != nil {

@@ -13,8 +13,9 @@ import (
 const maxTranslatedHandles = 64
 
 // translate replaces the predecessor's handles in a call by the volume's own, so that rules, limits
-// and the log treat them like any other. Those that were never recorded stay, and are stale. It
-// reports false if the client must try again, because the volume cannot answer for the predecessor.
+// and the log treat them like any other. A handle that the volume has no record of is left
+// unchanged, and the program then rejects it as stale. translate reports false if the client must
+// try again, because the volume cannot answer for the predecessor.
 func (g *Gateway) translate(req *Request, former *schema.Predecessor) bool {
 	program, addressed := req.program.(volume.Addressed)
 	if !addressed || req.Call.Proc == procNull || former.Stage == predecessor.Retired {

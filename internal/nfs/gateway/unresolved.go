@@ -9,13 +9,13 @@ import (
 	"holdfast/internal/wire/xdr"
 )
 
-// ErrRetryLater is returned by Decode when a call cannot be answered until a host name is resolved
-// and the protocol has no "try again" status. The caller should close the connection after a delay,
-// which makes the client retry.
+// ErrRetryLater is returned by Decode and Postpone when a call cannot be answered yet, for example
+// until a host name is resolved, and the protocol has no "try again" status. The caller should
+// close the connection after a delay, which makes the client retry.
 var ErrRetryLater = errors.New("gateway: the client's access depends on a host name that is not resolved yet")
 
 // dependsOnUnresolved reports whether a call's access depends on a host name that is not resolved
-// yet.
+// yet. scope holds the exports of the call's handles.
 func (g *Gateway) dependsOnUnresolved(req *Request, scope volume.Scope) bool {
 	if g.cfg.UnresolvedRules == nil || req.Call.Proc == procNull {
 		return false
@@ -64,7 +64,8 @@ func (g *Gateway) dependsOnUnresolved(req *Request, scope volume.Scope) bool {
 }
 
 // changesAccess reports whether the request could have another outcome in the candidate's export if
-// the candidate applied.
+// the candidate applied. A candidate is a rule that applies only if an unresolved host name turns
+// out to match the client.
 func changesAccess(req *Request, program volume.Postponer, candidate *volume.UnresolvedRule) bool {
 	listed, ok := req.Listed(candidate.Export)
 	alreadyInForce := ok && listed == candidate.Rule && !candidate.Denied

@@ -19,7 +19,8 @@ func newFairQueue() fairQueue {
 	return fairQueue{waiting: make(map[netip.Addr][]query), ready: make(chan struct{}, maxQueued)}
 }
 
-// add queues a user, unless the queue or this client's share of it is full.
+// add queues a lookup on behalf of a client. It returns false if the queue is full, or if the
+// client already has maxPerClient lookups in it.
 func (q *fairQueue) add(client netip.Addr, user query) bool {
 	queued := q.waiting[client]
 	if len(queued) >= maxPerClient || q.count >= maxQueued {

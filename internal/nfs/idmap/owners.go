@@ -11,7 +11,8 @@ import (
 
 // Owner translates an NFSv4 owner or owner group. For a name with a domain it returns the decimal
 // ID, and for a decimal ID the name. The result is "" if the name service does not know the owner.
-// Like Groups, it never blocks.
+// Owner never blocks: while the first lookup is pending, it returns "" and a channel that is closed
+// when the lookup has finished. client is the address on whose behalf the lookup is queued.
 func (t *Table) Owner(client netip.Addr, owner string, group bool) (other string, settled <-chan struct{}) {
 	if len(owner) > exportfs.MaxUserName || strings.ContainsAny(owner, "\x00\n") {
 		return "", nil
@@ -31,7 +32,8 @@ func (t *Table) Owner(client netip.Addr, owner string, group bool) (other string
 	return t.users[key].owner, nil
 }
 
-// lookupOwner asks the name service for the result of Owner.
+// lookupOwner asks the name service for the decimal ID of key.name if that is a name with a domain,
+// and for the name if it is an ID. It returns "" if the owner is unknown.
 func lookupOwner(ctx context.Context, key query) (string, error) {
 	// Names have a domain, and IDs have none. With SSSD, the bare name may have a second domain.
 	bare := key.name

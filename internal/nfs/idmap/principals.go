@@ -12,10 +12,10 @@ import (
 	"holdfast/internal/wire/rpc"
 )
 
-// Identify sets the IDs of a caller that Kerberos has authenticated to a service in realm. It never
-// blocks. The first rule that matches decides. Without one, NAME@REALM is the user of that name or,
-// in the service's own realm, the user NAME. The IDs of all other principals, such as those of
-// machines, stay rpc.NoID.
+// Identify sets, in auth, the IDs of a caller that Kerberos has authenticated to a service in
+// realm. It never blocks. The first of rules that matches the principal decides. If none does,
+// NAME@REALM is the user of that name or, in the service's own realm, the user NAME. The IDs of all
+// other principals, such as those of machines, stay rpc.NoID.
 //
 // known is false if the name service has not answered. If pending is not nil, it is closed when
 // the lookup has finished. The caller must not modify the groups.
@@ -81,6 +81,7 @@ func match(rules []exportfs.Principal, principal string) *exportfs.Principal {
 }
 
 // lookupAccount returns the UID, the GID and the groups of a user, or nil if there is no such user.
+// They are in one slice, in that order.
 func lookupAccount(ctx context.Context, key query) ([]uint32, error) {
 	args := []string{"--", "passwd", key.name}
 	if key.alias != "" {

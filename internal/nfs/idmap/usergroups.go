@@ -38,7 +38,7 @@ const (
 	// killed.
 	lookupTimeout = 3 * time.Second
 	// refreshAge is the age at which an answer is looked up again; the old answer is used in the
-	// meantime. retryDelay is the delay before a failed lookup is repeated.
+	// meantime. retryDelay is the delay before a failed or empty lookup is repeated.
 	refreshAge = 5 * time.Minute
 	retryDelay = 30 * time.Second
 	// MaxGroups is the maximum number of groups used for a user. It is limited because every log
@@ -80,7 +80,7 @@ type query struct {
 // because the name service may report a user as unknown merely because it has lost contact with its
 // directory server.
 type user struct {
-	groups       []uint32 // nil if unknown
+	groups       []uint32 // nil if unknown; for an account, the UID and the GID come first
 	owner        string   // the answer to a query with a database, whose groups are empty
 	nextLookupAt time.Time
 	inProgress   bool
@@ -114,7 +114,8 @@ func (t *Table) Run(ctx context.Context) {
 
 // Groups returns the sorted groups of a user on behalf of a client, or nil if the name service does
 // not know the user. It never blocks. If there is no answer yet, it returns nil groups and a
-// channel that is closed when the answer arrives. The caller must not modify the groups.
+// channel that is closed when the lookup has finished, or no channel if the queue is full. The
+// caller must not modify the groups.
 func (t *Table) Groups(client netip.Addr, uid uint32) (groups []uint32, settled <-chan struct{}) {
 	return t.answer(client, query{uid: uid})
 }
@@ -127,6 +128,9 @@ func (t *Table) answer(client netip.Addr, key query) (numbers []uint32, settled 
 
 // answerLocked returns the cached answer to a query, and queues a lookup if one is due. While the
 // first lookup is pending, it returns a channel that is closed when that lookup has finished.
+// numbers is nil if there is no answer. Otherwise it holds a user's groups, after the UID and the
+// GID if the query is for an account. For an owner it is empty, and the answer is in the entry's
+// field owner.
 func (t *Table) answerLocked(client netip.Addr, key query) (numbers []uint32, settled <-chan struct{}) {
 	entry := t.users[key]
 	if entry == nil {

@@ -83,7 +83,8 @@ func (t *Budget) Charge(client *Client, n int) {
 	client.host.bytes += n
 }
 
-// attachHost moves a client and its usage to the host for its address.
+// attachHost counts a client and its bytes toward the usage of its current address, and no longer
+// toward that of an earlier one.
 func (t *Budget) attachHost(client *Client) {
 	t.detachHost(client)
 
@@ -97,7 +98,8 @@ func (t *Budget) attachHost(client *Client) {
 	client.host.bytes += client.bytes
 }
 
-// detachHost removes a client from its host.
+// detachHost subtracts a client and its bytes from the usage of its address. The volume's total
+// does not change.
 func (t *Budget) detachHost(client *Client) {
 	host := client.host
 	if host == nil {
@@ -134,7 +136,8 @@ func (t *Budget) exceededLimit(host *host, n int) Limit {
 	return ""
 }
 
-// RecordLimit records which limit a request hit. It always returns false.
+// RecordLimit records which limit the current request has hit. Table.EvictCourtesyClient chooses a
+// client by that limit, and TakeLimit reports it. RecordLimit always returns false.
 func (t *Budget) RecordLimit(limit Limit) bool {
 	t.limitHit = limit
 	return false

@@ -33,7 +33,8 @@ func (c *Client) Lapsed() bool { return c.lapsedAt != 0 }
 func (c *Client) isV3() bool { return c.v3 != nil }
 
 // HoldsFiles reports whether the client has opens or delegations, other than those that it may not
-// know of and so cannot release.
+// know of and so cannot release. Those are opens that an earlier leader may have closed, and
+// delegations that are only offered.
 func (c *Client) HoldsFiles() bool {
 	for _, open := range c.opens {
 		if !open.is(doubtful) {
@@ -98,7 +99,7 @@ func (t *Table) Adopt(id ClientID, protocol Protocol) *Client {
 	return client
 }
 
-// SetAddr moves a client, with its share of the budget, to another address.
+// SetAddr moves a client, with the bytes that are charged to it, to another address.
 func (t *Table) SetAddr(kv KV, client *Client, addr string) {
 	client.addr = addr
 	t.Budget.attachHost(client)

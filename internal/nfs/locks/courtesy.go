@@ -155,7 +155,7 @@ func (t *Table) RevokeOpens(kv KV, args *OpenArgs) (result DropResult, revoked b
 
 // conflict returns a lock that conflicts with the request. It prefers a lock whose client has a
 // valid lease, so that a courtesy client does not lose its lock to a request that would be denied
-// anyway.
+// anyway. owner is the requester, or nil if the requester has no record yet.
 func (f *file) conflict(owner *lockOwner, byteRange rangelock.Range, write bool) (rangelock.Lock[*lockOwner], bool) {
 	first, ok := f.locks.Conflict(orNoOwner(owner), byteRange, write)
 	if !ok || !first.Owner.client.Lapsed() {
@@ -198,7 +198,8 @@ func (t *Table) RevokeLock(kv KV, ino schema.Ino, conflict *LockConflict) (resul
 }
 
 // expire keeps the stateid of a revoked open or lock until the client has learned of the loss (RFC
-// 8881 section 8.5). Revoked delegations work the same way, so the same record type is used.
+// 8881 section 8.5). Revoked delegations work the same way, so the same record type is used. id is
+// the StateID.Counter of the revoked stateid.
 func (t *Delegations) expire(kv KV, client *Client, id uint64) {
 	record := &delegation{id: id, client: client, phase: expired}
 	t.addDelegation(record)
@@ -209,10 +210,10 @@ func (t *Delegations) expire(kv KV, client *Client, id uint64) {
 // locked files locally.
 func (c *Client) mayHoldLocks() bool { return c.rangeCount > 0 || c.delegationCount() > 0 }
 
-// EvictCourtesyClient drops a courtesy client to free capacity after a request from addr has hit a
-// limit. It does nothing if that would not help, as with per-client limits. It prefers clients
-// without locks, and then the client whose lease expired first. It reports whether the request
-// should be retried.
+// EvictCourtesyClient drops a courtesy client after a request from addr has hit the limit that
+// Budget.RecordLimit recorded. It does nothing if no courtesy client counts toward that limit, as
+// with per-client limits. It prefers clients without locks or delegations, and then the client
+// whose lease expired first. It reports whether the request should be retried.
 func (t *Table) EvictCourtesyClient(kv KV, addr netip.Addr) (result DropResult, dropped bool) {
 	var victim *Client
 	for _, client := range t.courtesyClients() {

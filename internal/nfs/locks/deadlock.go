@@ -20,8 +20,8 @@ const maxSearch = 200
 type search struct {
 	queue     *Queue
 	requester *lockOwner
-	// sinceCounter is a counter value. An NFSv4 waiter is considered only if its last request came
-	// after it.
+	// sinceCounter is a value of the table's ID counter, which serves as a clock. An NFSv4 waiter
+	// is considered only if its last request came after it.
 	sinceCounter uint64
 	locksLeft    int // the number of locks that may still be examined
 	seenOwners   map[*lockOwner]bool
@@ -29,9 +29,10 @@ type search struct {
 	path []*Waiter
 }
 
-// deadlock reports whether waiting for a lock would deadlock an owner. lastRequest is the counter
-// value at the owner's previous request for the lock, or 0 if there was none. If a deadlock is
-// possible but not certain, deadlock returns the waiters that must retry to confirm it.
+// deadlock reports whether waiting for a lock would deadlock an owner. lastRequest is the value
+// that the table's ID counter had at the owner's previous request for the lock, or 0 if there was
+// none. If a deadlock is possible but not certain, deadlock returns the waiters that must retry to
+// confirm it.
 func (t *Queue) deadlock(
 	file *file, owner *lockOwner, byteRange rangelock.Range, write bool, lastRequest uint64,
 ) (certain bool, toNotify []Waiter) {
@@ -75,7 +76,8 @@ func (t *Queue) newSearch(from *lockOwner, since uint64) search {
 }
 
 // holderWaitsForRequester reports whether the holder of any lock that conflicts with owner's
-// request is waiting for s.requester.
+// request is waiting for s.requester. It gives up and returns false once the search has examined
+// maxSearch locks.
 func (s *search) holderWaitsForRequester(file *file, owner *lockOwner, byteRange rangelock.Range, write bool) bool {
 	for held := range file.locks.Conflicts(owner, byteRange, write) {
 		if s.locksLeft == 0 {
@@ -89,7 +91,8 @@ func (s *search) holderWaitsForRequester(file *file, owner *lockOwner, byteRange
 	return false
 }
 
-// waitsForRequester reports whether an owner is waiting for s.requester, directly or indirectly.
+// waitsForRequester reports whether an owner is waiting for s.requester, directly or indirectly. If
+// so, it adds the NFSv4 waiters along that chain to s.path.
 func (s *search) waitsForRequester(owner *lockOwner) bool {
 	if owner == s.requester {
 		return true

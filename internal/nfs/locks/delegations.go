@@ -14,9 +14,9 @@ import (
 // A read delegation (RFC 8881 section 10.4) guarantees that no other client changes the file or
 // opens it for writing until the delegation is returned. The holder can therefore open, read and
 // close the file locally. A request to change the file, in any protocol, is told to retry while the
-// delegation is recalled. Delegations and recalls are replicated, so that a new leader honors its
-// predecessor's guarantees and repeats outstanding recalls.
-// Write delegations are not granted, because they save too few requests.
+// delegation is recalled. Delegations and recalls are replicated, so that a new leader honors the
+// previous leader's guarantees and repeats outstanding recalls. Write delegations are not granted,
+// because they save too few requests.
 //
 // The holder may have locked the file locally, so only a conflicting request revokes a delegation,
 // and only when it could also revoke an ordinary lock: the holder is a courtesy client, or has left
@@ -36,7 +36,8 @@ const (
 	maxOverdue     = 1024
 )
 
-// Flags of sr_status_flags that are set until the client acknowledges the loss with FREE_STATEID.
+// Flags of sr_status_flags that are set until the client acknowledges the loss with FREE_STATEID,
+// or until ForgetRevoked.
 const (
 	// StatusExpired is SEQ4_STATUS_EXPIRED_SOME_STATE_REVOKED: the client has lost opens or locks.
 	StatusExpired uint32 = 0x00000010
@@ -145,6 +146,7 @@ func (f *file) delegable() bool {
 }
 
 // mayDelegate reports whether a delegation can be granted. file is nil if the file is not in use.
+// handleBytes is the length of the file handle that the delegation would store.
 func (t *Delegations) mayDelegate(client *Client, file *file, handleBytes int) bool {
 	lostState := client.revokedCount+client.expiredCount > 0
 	if client.ignoredRecall || lostState || handleBytes > maxHandleBytes {
@@ -224,7 +226,8 @@ func (t *Delegations) CheckDelegation(id ClientID, ino schema.Ino, sid StateID) 
 	return status
 }
 
-// Recall starts the recall of a delegation. A recall alone never leads to a revocation.
+// Recall starts the recall of a delegation. A recall alone never leads to a revocation. It does
+// nothing unless the delegation is held and not yet recalled.
 func (t *Delegations) Recall(kv KV, id uint64) {
 	if delegation := t.byID[id]; delegation != nil && delegation.phase == held {
 		t.setPhase(delegation, recalled)
@@ -303,9 +306,9 @@ func (t *Delegations) allStale(ino schema.Ino, handles *schema.Handles) bool {
 	return true
 }
 
-// Outdated returns the sorted IDs of the delegations that have not been recalled although their
-// handles are stale, or their holders' addresses are no longer entitled to them. If handles is nil,
-// they are not checked.
+// Outdated returns the sorted IDs of the delegations that should be recalled and have not been yet.
+// A delegation should be recalled if its file handle is stale, or if entitled returns false for its
+// holder's address and its export. If handles is nil, file handles are not checked.
 func (t *Delegations) Outdated(handles *schema.Handles, entitled func(addr string, export uint32) bool) (ids []uint64) {
 	// entitled is called only once for each client and export.
 	type holding struct {
@@ -337,8 +340,8 @@ func (t *Delegations) Outdated(handles *schema.Handles, entitled func(addr strin
 	return ids
 }
 
-// RecallExports recalls all delegations of the exports through which a file is delegated, unless
-// the file's are being recalled already.
+// RecallExports recalls all delegations of the exports through which a file is delegated, unless a
+// delegation of that file is being recalled already.
 func (t *Delegations) RecallExports(kv KV, ino schema.Ino) {
 	file := t.index.files[ino]
 	if file == nil || file.recallCount > 0 {
@@ -410,7 +413,8 @@ func (t *Delegations) ForgetRevoked(kv KV, id uint64) {
 	}
 }
 
-// Recalls returns the recalled and revoked delegations, sorted by ID.
+// Recalls returns the recalled and revoked delegations, sorted by ID. Revoked opens and locks
+// appear as revoked delegations; see Delegations.expire.
 func (t *Delegations) Recalls() []Recall {
 	recalls := make([]Recall, 0, len(t.recalls))
 	for _, delegation := range slices.SortedFunc(maps.Values(t.recalls), compareDelegations) {
@@ -452,7 +456,7 @@ func (t *Delegations) StatusFlags(id ClientID) (flags uint32) {
 	return flags
 }
 
-// HasDelegations reports whether any client has a delegation.
+// HasDelegations reports whether any client has a delegation or a revoked stateid.
 func (t *Delegations) HasDelegations() bool { return len(t.byID) > 0 }
 
 // DelegatedToOthers reports whether any client except the requester has a delegation of the file,
@@ -540,14 +544,15 @@ func (t *Delegations) addDelegation(record *delegation) {
 	t.byID[record.id] = record
 	t.budget.Charge(record.client, delegationBytes+len(record.handle))
 
-	// The delegation is in none of the counts yet, so it must enter its phase from held, which has
-	// no count.
+	// setPhase moves a delegation from the count of its old phase to that of its new one. This
+	// delegation is not counted yet, so it starts from the phase held, which has no count.
 	initial := record.phase
 	record.phase = held
 	t.setPhase(record, initial)
 }
 
-// setPhase changes a delegation's phase and updates the counts.
+// setPhase changes a delegation's phase and updates the counts. Every phase but held also lists the
+// delegation in t.recalls, from which only dropDelegation removes it.
 func (t *Delegations) setPhase(delegation *delegation, to phase) {
 	if delegation.phase == recalled && delegation.file != nil {
 		delegation.file.recallCount--
@@ -632,7 +637,7 @@ func (c *Client) knownDelegations() (n int) {
 	return n
 }
 
-// TakeRecalling reports whether any recall has started since the last call.
+// TakeRecalling reports whether any recall has started or must resume since the last call.
 func (t *Delegations) TakeRecalling() bool {
 	begun := t.hasNewRecalls
 	t.hasNewRecalls = false
@@ -722,7 +727,7 @@ func (t *mirror) putDelegation(kv KV, delegation *delegation) {
 	kv.Put(t.numberKey(keyDelegation, delegation.id), e.Bytes())
 }
 
-// delegation loads a delegation from the mirror.
+// delegation loads a delegation from its stored record.
 func (l *loader) delegation(key []byte, d *xdr.Decoder) error {
 	client := l.table.index.clients[ClientID(d.Uint64())]
 	phaseAndFlags := d.Uint32()

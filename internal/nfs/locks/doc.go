@@ -13,11 +13,12 @@
 //   - Budget: the memory that clients use.
 //   - mirror: the encoding of every record.
 //
-// Table mirrors every change, key by key, into the KV that the caller passes, so that Load can
+// Table writes every change, key by key, into the KV that the caller passes, so that Load can
 // rebuild it exactly. It is deterministic: time is passed as an argument, identifiers come from a
 // counter that is part of the state, and nothing depends on map order.
 //
 // Table has no lock of its own. Methods that take a KV run inside apply and need the volume's lock
-// exclusively. All other methods only read, and need it shared. Manager connects a Table to a
-// volume's transactions.
+// exclusively. So do Load, Table.Adopt, SetTime, Charge, the Take methods, and those that may
+// record a limit, such as CheckOpen. The other methods only read, and need it shared. Manager
+// connects a Table to a volume's transactions.
 package locks

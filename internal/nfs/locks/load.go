@@ -20,6 +20,7 @@ const MaxStoredBytes = 1 << 20
 
 // Load replaces the tables with the contents of a KV. scan calls its argument for every key and
 // value, in key order; the slices need not outlive the call. After an error the tables are empty.
+// It skips the records of each Protocol, which must load them afterward.
 func (t *Table) Load(scan func(fn func(key, value []byte) error) error) error {
 	*t = *NewTable(*t.limits)
 

@@ -49,7 +49,8 @@ func NewManager(limits Limits, observer Observer) *Manager {
 }
 
 // BreakDelegations starts recalling the delegations that conflict with a change. It returns
-// NFS4ERR_DELAY if the request must wait for them.
+// NFS4ERR_DELAY if the request must wait for them. If a revocation has deleted the file, it returns
+// the error of looking the file up.
 func (m *Manager) BreakDelegations(tx *volume.Tx, ino schema.Ino) nfsstatus.Status {
 	if tx.ReadOnly() || !m.Table.Delegations.AnyDelegated(ino) {
 		return nfsstatus.OK
@@ -102,7 +103,9 @@ func (m *Manager) LockV3(tx *volume.Tx, request *V3Request) nfsstatus.Status {
 				return result, status
 			}
 
-			// Both statuses come with a conflicting lock, which may belong to a courtesy client.
+			// ErrNoSpace means that the lock is taken and the queue is full, so both statuses come
+			// with a conflicting lock. If it belongs to a courtesy client, it is revoked and the
+			// request is tried again.
 			effects, revoked := m.Table.RevokeLock(kv, request.Ino, &conflict)
 			result.Add(effects)
 			if !revoked {
@@ -162,7 +165,8 @@ func (m *Manager) UnshareV3(tx *volume.Tx, share *V3Share) {
 	})
 }
 
-// RestartedV3 releases the state that a client held before it restarted.
+// RestartedV3 releases the state that a client held before it restarted. nsmState is the client's
+// new NSM state number, or 0 to release everything.
 func (m *Manager) RestartedV3(tx *volume.Tx, addr, name string, nsmState int32) {
 	// The status is always OK.
 	_ = m.serveV3(tx, addr, func(kv KV) (DropResult, nfsstatus.Status) {
@@ -182,7 +186,7 @@ func (m *Manager) RevokeGrantV3(tx *volume.Tx, id uint64) {
 }
 
 // RemovedV3 returns the unlinked files that are held only by NFSv3 clients and have not changed
-// since the given time.
+// since the given Unix time in nanoseconds.
 func (m *Manager) RemovedV3(vol *volume.Volume, since int64) (files []schema.Ino) {
 	vol.View(func(tx *volume.Tx) {
 		for _, ino := range tx.Tree.Orphans() {
@@ -194,7 +198,8 @@ func (m *Manager) RemovedV3(vol *volume.Volume, since int64) (files []schema.Ino
 	return files
 }
 
-// removedV3 reports whether RemovedV3 includes a file.
+// removedV3 reports whether a file is unlinked, is held only by NFSv3 clients, and last changed
+// before since, a Unix time in nanoseconds.
 func (m *Manager) removedV3(tx *volume.Tx, ino schema.Ino, since int64) bool {
 	if !m.Table.V3.OnlyV3(ino) {
 		return false
@@ -203,7 +208,9 @@ func (m *Manager) removedV3(tx *volume.Tx, ino schema.Ino, since int64) bool {
 	return status == nfsstatus.OK && inode.Nlink == 0 && inode.Ctime < since
 }
 
-// ForgetRemovedV3 releases a file returned by RemovedV3.
+// ForgetRemovedV3 releases all NFSv3 locks, waits and share reservations on a file that RemovedV3
+// has returned. It repeats that method's test with since, because the file may have changed in the
+// meantime.
 func (m *Manager) ForgetRemovedV3(tx *volume.Tx, ino schema.Ino, since int64) {
 	if m.removedV3(tx, ino, since) {
 		// The status is always OK.
@@ -213,15 +220,17 @@ func (m *Manager) ForgetRemovedV3(tx *volume.Tx, ino schema.Ino, since int64) {
 	}
 }
 
-// serveV3 calls fn to change the tables, then releases orphans and notifies waiters. If fn hits a
-// limit, serveV3 evicts courtesy clients and retries.
+// serveV3 calls fn to change the table for an NFSv3 client, then releases the unlinked files that
+// are no longer in use and notifies waiters. client is the requester's IP address. fn must return
+// ErrDelay if it has hit a limit on client state. serveV3 then evicts one courtesy client at a time
+// and calls fn again, for as long as that can help.
 func (m *Manager) serveV3(
 	tx *volume.Tx, client string, fn func(kv KV) (DropResult, nfsstatus.Status),
 ) nfsstatus.Status {
 	kv := &TxKV{Tx: tx}
 	m.Table.SetTime(tx.Now())
 
-	// A command has no client, and gets the zero address.
+	// A command that the leader itself has proposed has no client, and gets the zero address.
 	addr, _ := netip.ParseAddr(client)
 
 	result, status := fn(kv)
@@ -257,13 +266,13 @@ func (m *Manager) GrantsV3(vol *volume.Volume) (grants []V3Grant) {
 	return grants
 }
 
-// GrantedV3 reports whether GrantsV3 includes the grant with the given ID.
+// GrantedV3 reports whether the grant with the given ID still has to be delivered to its client.
 func (m *Manager) GrantedV3(vol *volume.Volume, id uint64) (found bool) {
 	vol.View(func(*volume.Tx) { found = m.Table.Queue.Granted(id) })
 	return found
 }
 
-// ContestedV3 reports whether another request is waiting for the lock granted as id.
+// ContestedV3 reports whether the lock granted as id is in demand; see Queue.Contested.
 func (m *Manager) ContestedV3(vol *volume.Volume, id uint64) (contested bool) {
 	vol.View(func(*volume.Tx) { contested = m.Table.Queue.Contested(id) })
 	return contested

@@ -8,7 +8,8 @@ import (
 )
 
 // A key is one byte for the table followed by big-endian fields. A scan in key order therefore
-// visits each record after the records that it refers to, and in creation order.
+// visits each record after the records that it refers to, and those keyed by a counter in creation
+// order.
 const (
 	keyMeta         = 'a' // no fields
 	keyUnlogged     = 'b' // no fields

@@ -7,9 +7,10 @@ import (
 	"holdfast/internal/volume/schema"
 )
 
-// A delegation is offered if it has entered the table before its client has opened the file. The
-// leader can then grant it without the log; see DESIGN.md in package nfs4. To other clients it is a
-// delegation like any other, because only the leader knows whether it has been granted.
+// A delegation is offered (which is unrelated to the offer of a lock to a waiter) if it has entered
+// the table before its client has opened the file. The leader can then grant it without the log;
+// see DESIGN.md in package nfs4. To other clients it is a delegation like any other, because only
+// the leader knows whether it has been granted.
 
 // MayOffer reports whether Offer is likely to succeed.
 func (t *Delegations) MayOffer(id ClientID, ino schema.Ino) bool {
@@ -66,8 +67,9 @@ func (t *Delegations) AnyOffered(ino schema.Ino) bool {
 	return false
 }
 
-// EndOffer ends a client's offer for a file. If the leader has granted it, it becomes an ordinary
-// delegation. Otherwise it is dropped.
+// EndOffer ends the offer of a file's delegation to a client. granted says whether the leader has
+// given the delegation to the client. If so, it becomes an ordinary delegation. Otherwise it is
+// dropped.
 func (t *Delegations) EndOffer(kv KV, id ClientID, ino schema.Ino, granted bool) DropResult {
 	delegation := t.offer(id, ino)
 	if delegation == nil {
@@ -82,8 +84,8 @@ func (t *Delegations) EndOffer(kv KV, id ClientID, ino schema.Ino, granted bool)
 	return DropResult{}
 }
 
-// RecallOffers recalls the offered delegations, of which a new leader cannot tell whether they were
-// granted.
+// RecallOffers recalls all offered delegations, because a new leader cannot tell which of them the
+// previous leader has granted.
 func (t *Delegations) RecallOffers(kv KV) {
 	for _, id := range slices.Sorted(maps.Keys(t.byID)) {
 		if t.byID[id].offered {

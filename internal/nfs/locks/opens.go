@@ -82,8 +82,8 @@ func anyCounted(counts [2]int, mode uint32) bool {
 	return read || write
 }
 
-// CheckOpen performs the checks of Open without changing anything. It is used before an OPEN
-// truncates.
+// CheckOpen performs the checks of Open and changes nothing, except that it records a limit that
+// was hit. It is used before an OPEN truncates.
 func (t *Opens) CheckOpen(args *OpenArgs) nfsstatus.Status {
 	_, _, status := t.checkOpen(args)
 	return status
@@ -130,7 +130,8 @@ func (t *Opens) checkOpen(args *OpenArgs) (*Client, *open, nfsstatus.Status) {
 
 // Open adds an open, or upgrades the owner's existing open of the file (RFC 8881 section 18.16.3).
 // It can fail with NFS4ERR_SHARE_DENIED, NFS4ERR_GRACE (also before the client's RECLAIM_COMPLETE),
-// NFS4ERR_INVAL for bad share bits, or NFS4ERR_NOSPC at a limit.
+// NFS4ERR_INVAL for bad share bits, or NFS4ERR_NOSPC if there are too many opens or the memory
+// budget is used up.
 func (t *Opens) Open(kv KV, args *OpenArgs) (StateID, nfsstatus.Status) {
 	client, existing, status := t.checkOpen(args)
 	if status != nfsstatus.OK {
@@ -156,7 +157,7 @@ func (t *Opens) Open(kv KV, args *OpenArgs) (StateID, nfsstatus.Status) {
 	return open.stateID(), nfsstatus.OK
 }
 
-// newOpen creates an open and adds it to the indexes. The caller mirrors it with putOpen.
+// newOpen creates an open and adds it to the indexes. The caller stores it with putOpen.
 func (t *Opens) newOpen(kv KV, client *Client, args *OpenArgs) *open {
 	open := &open{
 		id:            t.mirror.nextID(),
@@ -177,7 +178,7 @@ func (t *Opens) newOpen(kv KV, client *Client, args *OpenArgs) *open {
 	return open
 }
 
-// upgrade adds the modes of another OPEN to an open. The caller mirrors it with putOpen.
+// upgrade adds the modes of another OPEN to an open. The caller stores it with putOpen.
 func (t *Opens) upgrade(kv KV, open *open, args *OpenArgs) {
 	if open.is(doubtful) {
 		// The client may have closed the open, and would then not expect its next seqid.
@@ -206,7 +207,8 @@ func (t *Opens) addOpen(open *open, ino schema.Ino) {
 	open.reserve(open.shareModeBits)
 }
 
-// reserve replaces the open's share reservations with combos.
+// reserve replaces the open's pairs of access and deny modes with combos (see combo), and updates
+// the file's counts of those modes.
 func (o *open) reserve(combos uint16) {
 	o.file.count(o.access, o.deny, -1)
 	o.shareModeBits = combos
@@ -215,7 +217,8 @@ func (o *open) reserve(combos uint16) {
 }
 
 // Downgrade is OPEN_DOWNGRADE. It returns NFS4ERR_INVAL unless access and deny are the union of
-// some of the opens in effect (RFC 8881 section 18.18.3). Opens that asked for more are removed.
+// some of the opens in effect (RFC 8881 section 18.18.3). The modes of the earlier OPENs that asked
+// for more are dropped.
 func (t *Opens) Downgrade(
 	kv KV, client ClientID, ino schema.Ino, sid StateID, access, deny uint32,
 ) (StateID, nfsstatus.Status) {

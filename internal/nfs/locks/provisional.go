@@ -20,7 +20,7 @@ const (
 	confirmed certainty = iota
 	// provisional means that the leader may know that the open has been closed.
 	provisional
-	// doubtful means that only an earlier leader could tell.
+	// doubtful means that an earlier leader may have answered the open's CLOSE without logging it.
 	doubtful
 )
 
@@ -39,8 +39,8 @@ func (t *Opens) setCertainty(open *open, certainty certainty) {
 	}
 }
 
-// endProvisional gives another certainty to the provisional opens with a counter below the given
-// one.
+// endProvisional sets the certainty of every provisional open whose StateID.Counter is less than
+// below.
 func (t *Opens) endProvisional(kv KV, below uint64, certainty certainty) {
 	for _, id := range slices.Sorted(maps.Keys(t.provisional)) {
 		if id < below {
@@ -54,7 +54,8 @@ func (t *Opens) endProvisional(kv KV, below uint64, certainty certainty) {
 // NextCounter returns a number above the StateID.Counter of all opens so far, except unlogged ones.
 func (t *Opens) NextCounter() uint64 { return t.mirror.nextCounter }
 
-// Provisional returns the tag of the owner, if sid is a client's provisional open of a file.
+// Provisional reports whether sid is a client's provisional open of a file, one whose CLOSE the
+// leader may answer before logging it. If so, it returns the tag of the open's owner.
 func (t *Opens) Provisional(client ClientID, ino schema.Ino, sid StateID) (Tag, bool) {
 	if t.provisional[sid.Counter()] == nil {
 		return 0, false
@@ -81,10 +82,12 @@ func (t *Opens) AnyProvisional(below uint64) bool {
 	return false
 }
 
-// ConfirmBelow makes ordinary opens of the provisional ones with a counter below the given one.
+// ConfirmBelow turns the provisional opens whose StateID.Counter is less than below into ordinary
+// opens, whose CLOSE is logged before it is answered.
 func (t *Opens) ConfirmBelow(kv KV, below uint64) { t.endProvisional(kv, below, confirmed) }
 
-// DoubtBelow makes the provisional opens with a counter below the given one doubtful.
+// DoubtBelow marks the provisional opens whose StateID.Counter is less than below as doubtful: an
+// earlier leader may have closed them without logging it.
 func (t *Opens) DoubtBelow(kv KV, below uint64) { t.endProvisional(kv, below, doubtful) }
 
 // NoteUse confirms a doubtful open, one that an earlier leader may have closed. A logged request
@@ -96,8 +99,9 @@ func (t *Opens) NoteUse(kv KV, sid StateID) {
 	}
 }
 
-// LogClose removes a provisional open whose CLOSE the leader has answered. It does nothing if that
-// has been done, or if an OPEN that was already on its way has upgraded the open.
+// LogClose removes a provisional open whose CLOSE the leader has answered. counter is the open's
+// StateID.Counter. LogClose does nothing if the open has already been removed, or if an OPEN that
+// was already on its way has upgraded the open.
 func (t *Opens) LogClose(kv KV, counter uint64) (result DropResult) {
 	open := t.provisional[counter]
 	if open == nil {

@@ -15,7 +15,8 @@ const maxRangesPerLock = 2
 
 // Lock is LOCK (RFC 8881 section 18.10). It can fail with NFS4ERR_DENIED and the conflicting lock,
 // NFS4ERR_DEADLOCK, NFS4ERR_INVAL for a bad type or range, NFS4ERR_OPENMODE, NFS4ERR_GRACE,
-// NFS4ERR_DELAY at a limit, or a stateid error.
+// NFS4ERR_DELAY if there are too many locks or the memory budget is used up, or a stateid error.
+// The caller must notify the waiters in the result's Notify even if the request fails.
 func (t *Opens) Lock(kv KV, args *LockArgs) (LockResult, nfsstatus.Status) {
 	byteRange, ok := rangelock.FromOffset(args.Offset, args.Length)
 	ownerTooLong := args.NewOwner && len(args.Owner) > t.limits.OwnerBytes
@@ -193,7 +194,8 @@ func (t *Opens) TestLock(
 }
 
 // Unlock is LOCKU (RFC 8881 section 18.12). Unlocking an unlocked range is not an error. It returns
-// NFS4ERR_DELAY if splitting a lock would exceed the limit.
+// NFS4ERR_DELAY if splitting a lock would exceed the number of ranges or the memory that is
+// allowed. On success it returns the new stateid and the waiters to notify.
 func (t *Opens) Unlock(
 	kv KV, client ClientID, ino schema.Ino, sid StateID, offset, length uint64,
 ) (StateID, []Waiter, nfsstatus.Status) {
@@ -323,7 +325,9 @@ func decrement[K comparable](counts map[K]int32, key K) bool {
 	return true
 }
 
-// mirrorRanges writes t.changes, which all belong to one client, to the KV.
+// mirrorRanges writes the ranges that t.changes lists as removed and added to the KV, and accounts
+// for them to client, which owns them all. t.changes is shared scratch space: the caller resets it
+// and passes it to one operation on file.locks first.
 func (t *index) mirrorRanges(kv KV, file *file, client *Client) {
 	for _, lock := range t.changes.Removed {
 		kv.Del(t.mirror.rangeKey(file.ino, lock.Owner.id, lock.Start))

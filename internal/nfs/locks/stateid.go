@@ -15,7 +15,8 @@ func stateID(client *Client, id uint64, seqid uint32) StateID {
 	return s
 }
 
-// Counter returns the number that identifies the state behind s.
+// Counter returns the number that identifies the open, lock state or delegation behind s. It comes
+// from the table's ID counter, unless it is an OpenID.
 func (s StateID) Counter() uint64 { return binary.BigEndian.Uint64(s.Other[4:]) }
 
 // belongsTo reports whether s has the form of a stateid that was given to the client.
@@ -155,9 +156,9 @@ func (t *Opens) FreeStateID(kv KV, client ClientID, sid StateID) nfsstatus.Statu
 }
 
 // CheckIO checks whether a stateid permits a READ (AccessRead), or a WRITE or size-changing SETATTR
-// (AccessWrite); see RFC 8881 sections 8.2.3 and 9.1.2. It returns OK, NFS4ERR_OPENMODE,
-// NFS4ERR_BAD_STATEID, NFS4ERR_OLD_STATEID, or NFS4ERR_LOCKED if a share reservation denies access
-// with a special stateid. Byte-range locks are advisory and are ignored.
+// (AccessWrite); see RFC 8881 sections 8.2.3 and 9.1.2. It returns OK, NFS4ERR_OPENMODE, an error
+// for a bad, old or revoked stateid, or NFS4ERR_LOCKED if a share reservation denies access with a
+// special stateid. Byte-range locks are advisory and are ignored.
 func (t *Opens) CheckIO(client ClientID, ino schema.Ino, sid StateID, access uint32) nfsstatus.Status {
 	if sid == BypassStateID && access == AccessRead {
 		return nfsstatus.OK

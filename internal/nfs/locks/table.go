@@ -50,14 +50,14 @@ type Opens struct {
 	// volume.
 	lockOf          map[ownerOnOpen]*lockState
 	lockStateCounts map[ownerOnFile]int32
-	opensPerTag     map[tagOnFile]int32 // the number of opens
+	opensPerTag     map[tagOnFile]int32 // a client's opens of a file, by owner tag
 
 	// unloggedAllowed is set while a leader may have unlogged opens. generation counts the times it
 	// was set.
 	unloggedAllowed bool
 	generation      uint32
 	unfinished      [generationMask + 1]bool // by generation; see Unfinished
-	// provisional holds the opens in byID that have this certainty.
+	// provisional holds the opens in byID whose CLOSE the leader may answer before logging it.
 	provisional map[uint64]*open
 }
 
@@ -68,8 +68,8 @@ type Delegations struct {
 	recalls         map[uint64]*delegation // recalled or revoked
 	recentRecalls   map[schema.Ino]int64   // the time of each file's last recall
 	overdueAtByAddr map[string]int64       // when each address failed to return a delegation in time
-	hasNewRecalls   bool                   // there are new recalls
-	anyEnded        bool                   // delegations have ended
+	hasNewRecalls   bool                   // a recall is due; cleared by TakeRecalling
+	anyEnded        bool                   // a delegation has ended; cleared by TakeReturned
 }
 
 // Queue holds the requests of all protocols that wait for a lock.
@@ -78,12 +78,12 @@ type Queue struct {
 	now int64 // see Table.SetTime
 
 	v4Waits int                // number of NFSv4 waiters
-	offers  map[uint64]*Waiter // see Offers
+	offers  map[uint64]*Waiter // the NFSv4 waiters that are expected to retry, by ID
 	waits   map[waiterName][]*Waiter
 
 	v3Waits      int                  // NFSv3 waiters, including those with a grant
-	grants       map[uint64]*v3Waiter // hasNewGrants locks whose clients may not have been notified
-	hasNewGrants bool                 // there are new grants
+	grants       map[uint64]*v3Waiter // granted locks whose clients may not have been notified
+	hasNewGrants bool                 // grants has grown; cleared by TakeGranted
 }
 
 // index holds the files that are in use and the clients that have a lease.
@@ -110,7 +110,8 @@ type Budget struct {
 	limitHit   Limit // the limit that the last request hit
 }
 
-// mirror encodes records for a KV.
+// mirror encodes the table's records and writes them to a KV. It also holds the counter from which
+// the table's IDs come.
 type mirror struct {
 	nextCounter uint64 // counter for stateids, lock owners and waiters
 
@@ -254,7 +255,7 @@ type open struct {
 	file          *file
 	seqid         uint32
 	shareModeBits uint16 // share reservations in effect: bit access<<2|deny, see OPEN_DOWNGRADE
-	access        uint32 // union over combos
+	access        uint32 // union over shareModeBits
 	deny          uint32
 	lockStates    []*lockState // unordered
 	adopted       bool         // see UnloggedOpen
@@ -268,7 +269,7 @@ type lockOwner struct {
 	client      *Client
 	name        string
 	stateCount  int        // number of lock states
-	newestState *lockState // the start of their list
+	newestState *lockState // the head of the list of lock states
 	// For NFSv3 clients only: the NSM state, the files that the owner has locked or waits for, and
 	// its waits in arrival order.
 	nsmState int32
@@ -293,14 +294,15 @@ func (t *Opens) HasOpen(id ClientID, ino schema.Ino) bool {
 	return t.index.openCounts[key] > 0
 }
 
-// nextID returns the next counter value. The caller mirrors the counter with putMeta.
+// nextID returns the next counter value. The caller stores the counter with putMeta.
 func (t *mirror) nextID() uint64 {
 	n := t.nextCounter
 	t.nextCounter++
 	return n
 }
 
-// fileFor returns the entry for an inode that is about to be opened, creating it if needed.
+// fileFor returns the entry for an inode, creating it if needed. The entry makes the file count as
+// in use, so the caller must add state to it or call releaseFile.
 func (t *index) fileFor(ino schema.Ino) *file {
 	f := t.files[ino]
 	if f == nil {

@@ -7,9 +7,9 @@ import (
 	"holdfast/internal/volume/schema"
 )
 
-// KV receives every change to the tables as it happens. It is implemented by volume.Tx.Put and Del
-// with the program's prefix. A KV must not retain key or value, which are scratch buffers. It must
-// preserve order, because one operation may delete a key and then put it again.
+// KV receives every change to the tables as it happens. TxKV implements it. A KV must not retain
+// key or value, which are scratch buffers. It must preserve order, because one operation may delete
+// a key and then put it again.
 type KV interface {
 	// Put sets the value of a key.
 	Put(key, value []byte)
@@ -17,7 +17,7 @@ type KV interface {
 	Del(key []byte)
 }
 
-// ClientID is a clientid4. It is random.
+// ClientID is a clientid4. It is random, except that NFSv3 clients get theirs from a counter.
 type ClientID uint64
 
 // StateID is a stateid4. Other consists of the lower half of the client ID followed by a counter,
@@ -118,8 +118,8 @@ var DefaultLimits = Limits{
 
 // DropResult describes the side effects of removing state.
 type DropResult struct {
-	// Closed lists, in ascending order, the inodes whose last open was removed. They are candidates
-	// for Tree.ReleaseOrphan.
+	// Closed lists the inodes that are no longer in use (Table.InUse). They are candidates for
+	// Tree.ReleaseOrphan.
 	Closed []schema.Ino
 	// Notify lists the waiters whose locks may now be granted.
 	Notify []Waiter
@@ -160,7 +160,7 @@ type OpenArgs struct {
 // CloseResult is the outcome of a CLOSE.
 type CloseResult struct {
 	StateID StateID // InvalidStateID
-	// LastClose is true if no client has the file open any longer.
+	// LastClose is true if the file is no longer in use (Table.InUse).
 	LastClose bool
 	Notify    []Waiter
 }
@@ -186,7 +186,7 @@ type LockArgs struct {
 type LockResult struct {
 	StateID      StateID
 	LockConflict LockConflict
-	Notify       []Waiter // waiters that have just been offered their locks
+	Notify       []Waiter // waiters that must be told to retry
 	Repeated     bool     // the request was a reclaim of a lock that its owner had already
 }
 

@@ -64,7 +64,8 @@ func (id OpenID) Tag() Tag { return Tag(id>>tagShift) & tagMask }
 // generation returns the lowest bits of the generation in which the open was granted.
 func (id OpenID) generation() uint32 { return uint32(id>>generationShift) & generationMask }
 
-// Within reports whether the ID may belong to one of the count generations from first on.
+// Within reports whether the open may have been granted in one of count consecutive generations, of
+// which first is the earliest.
 func (id OpenID) Within(first, count uint32) bool {
 	// The ID has only the lowest bits of its generation, so the distance wraps around.
 	distance := (id.generation() - first) & generationMask
@@ -132,7 +133,8 @@ func (o *UnloggedOpen) CheckSeqid(seqid uint32) nfsstatus.Status {
 	return compareOpenSeqid(seqid, o.Seqid, o.Adopted)
 }
 
-// compareOpenSeqid is compareSeqid for an open. The true seqid of an adopted one may be higher.
+// compareOpenSeqid is compareSeqid for an open. If the open was adopted from an earlier leader,
+// current is only a lower bound, so a higher seqid is accepted.
 func compareOpenSeqid(presented, current uint32, adopted bool) nfsstatus.Status {
 	status := compareSeqid(presented, current)
 	if adopted && status == nfsstatus.ErrBadStateID {
@@ -156,8 +158,8 @@ func (t *Opens) BeginUnlogged(kv KV) {
 }
 
 // EndUnlogged records that apply may again assume that the table has all opens. finished means that
-// those of the newest generation are all logged or closed, which only the leader that granted them
-// can know.
+// the unlogged opens of the newest generation are all logged or closed, which only the leader that
+// granted them can know.
 func (t *Opens) EndUnlogged(kv KV, finished bool) {
 	t.unloggedAllowed = false
 	if finished {
@@ -169,7 +171,9 @@ func (t *Opens) EndUnlogged(kv KV, finished bool) {
 // Unfinished reports whether an ID's generation may have left opens that were never logged.
 func (t *Opens) Unfinished(id OpenID) bool { return t.unfinished[id.generation()] }
 
-// Settled reports whether the table has all opens of a file while the entry of tx is applied.
+// Settled reports whether the table has all opens of a file while the entry of tx is applied. That
+// is so if unlogged opens are not allowed, if the entry has created the file, or if the leader has
+// listed the file in the entry's notes (AppendSettled).
 func (t *Opens) Settled(tx *volume.Tx, ino schema.Ino) bool {
 	// NextIno dates from before this entry. A file that the entry itself has created cannot have an
 	// unlogged open.
@@ -221,8 +225,8 @@ func (t *Opens) HasOwner(client ClientID, ino schema.Ino, owner Tag) bool {
 }
 
 // Admits reports whether a client may have an unlogged open of a file: nothing conflicts with it,
-// and the table has space to log it. others is the number of unlogged opens that the client has
-// already, which need space too.
+// and the table has space to log it. ownerBytes is the length of the open-owner's name. others is
+// the number of unlogged opens that the client has already, which need space too.
 func (t *Opens) Admits(id ClientID, ino schema.Ino, access uint32, ownerBytes, others int) bool {
 	client := t.index.clients[id]
 	if client == nil || !client.ready || ownerBytes > t.limits.OwnerBytes {
@@ -245,9 +249,9 @@ func (t *Opens) Admits(id ClientID, ino schema.Ino, access uint32, ownerBytes, o
 	return t.budget.exceededLimit(client.host, size) == ""
 }
 
-// Log enters an unlogged open into the table. The open has been granted, so limits do not apply. It
-// is dropped if its client is gone, or if its owner has since been given another stateid for the
-// file, which has replaced it.
+// Log enters an unlogged open into the table. The open has been granted, so limits do not apply.
+// Log ignores the open if its client is gone, if the table knows it already, or if its owner has
+// since been given another stateid for the file.
 func (t *Opens) Log(kv KV, unlogged *UnloggedOpen) {
 	client := t.index.clients[unlogged.Client]
 	if client == nil || t.Knows(unlogged.ID) {

@@ -20,7 +20,7 @@ type V3Share struct {
 
 // ShareV3 implements NLM_SHARE. It replaces the owner's previous reservation on the file. It
 // returns ErrShareDenied if another reservation or an NFSv4 open conflicts, ErrInval for invalid
-// arguments, and ErrDelay if a limit is reached.
+// arguments, and ErrDelay if there are too many clients or the memory budget is used up.
 func (t *V3) ShareV3(kv KV, args *V3Share) nfsstatus.Status {
 	if args.Access > AccessBoth || args.Deny > DenyBoth || len(args.OH) > t.limits.OwnerBytes {
 		return nfsstatus.ErrInval

@@ -126,9 +126,10 @@ func (t *Table) selectLocks(keep func(LockView) bool) []LockView {
 	return views
 }
 
-// Overview returns Reservations and then Locks. Beyond limit, it omits entries of the clients
-// that have the most, so that no client can hide the locks of another. Every client that holds
-// something, and every client that waits, keeps an entry that shows it, even beyond the limit.
+// Overview returns Reservations and then Locks. If there are more than limit entries, it omits
+// entries of the clients that have the most, so that no client can hide the locks of another. Every
+// client that holds something, and every client that waits, keeps an entry that shows it, even
+// beyond the limit.
 func (t *Table) Overview(limit int) []LockView {
 	type party struct {
 		client ClientID
@@ -138,7 +139,8 @@ func (t *Table) Overview(limit int) []LockView {
 		return append(t.selectReservations(keep), t.selectLocks(keep)...)
 	}
 
-	// The first pass only counts the entries of each party, and keeps none.
+	// A client is one party as a holder and another as a waiter. The first pass only counts the
+	// entries of each party, to find how many of them each may keep.
 	total := map[party]int{}
 	selectAll(func(view LockView) bool {
 		total[party{client: view.Client, waits: view.Waits}]++
@@ -153,7 +155,8 @@ func (t *Table) Overview(limit int) []LockView {
 		return seen[key] <= share
 	})
 
-	// The last entry of each party counts the rest.
+	// The last entry of each party reports how many were left out. Deleting the party's total makes
+	// Omitted 0 in its earlier entries.
 	for i, view := range slices.Backward(views) {
 		key := party{client: view.Client, waits: view.Waits}
 		views[i].Omitted = max(total[key]-share, 0)
@@ -212,8 +215,8 @@ func (t *Table) selectReservations(keep func(LockView) bool) []LockView {
 		}
 	}
 	for _, delegation := range t.Delegations.byID {
-		// A revoked delegation has no file, and an offer is in no request's way until it is
-		// recalled.
+		// A revoked delegation has no file, and an offer is shown only once it is recalled, because
+		// its client may never have received it.
 		onlyOffered := delegation.offered && delegation.phase == held
 		if delegation.file == nil || onlyOffered {
 			continue

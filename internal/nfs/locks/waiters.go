@@ -128,8 +128,8 @@ func (t *Queue) skip(kv KV, waiter *Waiter) {
 }
 
 // wait adds a denied request to the queue, or keeps its existing position. A request that cannot be
-// queued is not notified and must poll. wait returns the waiters to notify, and ErrDeadlock if
-// waiting would deadlock.
+// queued is not notified and must poll. The results are the waiters to notify and the status for
+// the request: ErrDeadlock if waiting would deadlock, and otherwise ErrDenied.
 func (t *Queue) wait(kv KV, file *file, client *Client, owner string, args *LockArgs) ([]Waiter, nfsstatus.Status) {
 	// Opens.Lock has checked the range.
 	byteRange, _ := rangelock.FromOffset(args.Offset, args.Length)
@@ -183,7 +183,8 @@ func (t *Queue) renewWait(kv KV, waiter *Waiter) {
 	t.mirror.putWaiter(kv, waiter)
 }
 
-// enqueueV4 adds a request to the end of a file's queue, unless that would exceed a limit.
+// enqueueV4 adds a request to the end of a file's queue, unless the file, the owner or the volume
+// has too many waiters or the memory budget is used up. The client must then poll.
 func (t *Queue) enqueueV4(kv KV, file *file, client *Client, owner string, args *LockArgs, byteRange rangelock.Range) {
 	queueFull := len(file.v4Waiters) >= t.limits.WaitersPerFile || t.v4Waits >= t.limits.Waiters
 	ownerFull := len(t.waits[waiterName{client: client.id, owner: owner}]) >= t.limits.WaitersPerOwner
@@ -200,7 +201,8 @@ func (t *Queue) enqueueV4(kv KV, file *file, client *Client, owner string, args 
 		byteRange: byteRange,
 	}
 	if !t.budget.hasSpace(client.host, waiter.bytes()) {
-		// No request is refused because of this limit, so it is not reported.
+		// hasSpace has recorded the limit for TakeLimit. The record is cleared, because the request
+		// is denied by a conflicting lock and not by the limit.
 		t.budget.limitHit = ""
 		return
 	}
@@ -381,8 +383,10 @@ func (t *Queue) Offers() []Waiter {
 	return offers
 }
 
-// SkipWaiter skips a waiter that was expected to retry and has not. If told is true, the waiter's
-// client received the notification, and the waiter is removed from the queue.
+// SkipWaiter handles an NFSv4 waiter that was expected to retry and has not. If told is true, its
+// client received the notification, so the waiter is removed from the queue. Otherwise it stays,
+// but others may overtake it. Unless the waiter had been skipped before, the file's other NFSv4
+// waiters are skipped too, and are returned for notification.
 func (t *Queue) SkipWaiter(kv KV, id uint64, told bool) (result DropResult) {
 	waiter := t.offers[id]
 	if waiter == nil {

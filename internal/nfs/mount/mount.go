@@ -36,7 +36,7 @@ var ProcedureNames = [...]string{"NULL", "MNT", "DUMP", "UMNT", "UMNTALL", "EXPO
 // maxPathBytes is MNTPATHLEN (RFC 1813 section 5.1.4).
 const maxPathBytes = 1024
 
-// maxLinks bounds the symbolic links in a path.
+// maxLinks is the number of symbolic links at which the search for a path gives up.
 const maxLinks = 8
 
 // maxGroupBytes is MNTNAMLEN.
@@ -161,7 +161,9 @@ func (p *Program) resolve(tx *volume.Tx, req *volume.Request, dir string) (schem
 		}
 
 		// Clients send MNT with AUTH_SYS and without TLS whatever the mount uses (RFC 2623 section
-		// 2.7). Such a call learns nothing of the names within the export.
+		// 2.7). A call without the flavor or transport that the export demands may therefore mount
+		// the export's root. It may not mount a path below the root, which would reveal the names
+		// there.
 		listed, ok := req.Listed(export.ID)
 		rule, protected := req.Apply(listed)
 		revealsNames := !protected && below != ""
@@ -212,8 +214,8 @@ func Find(exports []schema.Export, dir string) (best schema.Export, below string
 	return best, below, ok
 }
 
-// walk follows a path of directories from the root of an export. If it reaches a symbolic link, it
-// returns a nil inode and the path to try instead, which may be in another export.
+// walk follows the relative path below from the root of an export. If it reaches a symbolic link,
+// it returns a nil inode and the path to try instead, which may be in another export.
 func walk(
 	tx *volume.Tx, req *volume.Request, rule exportfs.Rule, export schema.Export, below string,
 ) (inode *schema.Inode, instead string, stat status) {
@@ -289,8 +291,8 @@ func statusOf(errno nfsstatus.Status) status {
 	return stServerFault
 }
 
-// exports is MOUNTPROC3_EXPORT (RFC 1813 section 5.2.5). The groups are informational, because
-// access is decided per request.
+// exports is MOUNTPROC3_EXPORT (RFC 1813 section 5.2.5). The groups, which are the entries of each
+// export's client list, are informational, because access is decided per request.
 func (p *Program) exports(tx *volume.Tx, req *volume.Request, reply *xdr.Encoder) {
 	for _, export := range tx.Exports() {
 		if export.Traits.Referral.IsSet() || isHiddenNested(tx.Exports(), export, req) {

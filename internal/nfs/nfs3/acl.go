@@ -156,7 +156,8 @@ func (c *call) getACL() bool {
 }
 
 // putACL appends the number of entries of an ACL of inode, and the array of those entries. tagFlag
-// is added to the tag of each entry.
+// is added to the tag of each entry. The array is empty unless wantEntries is set. The number is 0
+// unless wantEntries or wantCount is set.
 func (c *call) putACL(inode *schema.Inode, list acl.ACL, tagFlag uint32, wantEntries, wantCount bool) {
 	var entries []acl.Entry
 	if wantEntries || wantCount {
@@ -225,7 +226,9 @@ func (c *call) setACL() bool {
 
 var errACLCount = errors.New("nfs3: an ACL does not have as many entries as it claims")
 
-// decodeACL is the inverse of putACL. It returns nil unless the client has selected this ACL.
+// decodeACL is the inverse of putACL. SETACL always carries both the access ACL and the default
+// ACL, and selected says whether its mask asks to set this one. If not, the ACL is skipped and the
+// result is nil.
 func (c *call) decodeACL(selected bool) (*acl.ACL, status) {
 	claimed := c.args.Uint32()
 	count := c.args.Count(acl.MaxEntries, aclEntryBytes)

@@ -28,8 +28,9 @@ func putTime(buf []byte, ns int64) {
 	binary.BigEndian.PutUint32(buf[4:], uint32(nsec))
 }
 
-// fattr appends fattr3. The file system ID identifies both the volume and the export, so that
-// clients can tell exports apart.
+// fattr appends the fattr3 of inode. obj supplies the export through which the client sees inode,
+// and may be another object, such as inode's directory. The file system ID identifies both the
+// volume and the export, so that clients can tell exports apart.
 func (c *call) fattr(obj *object, inode *schema.Inode) {
 	buf := c.reply.Extend(fattrBytes)
 	binary.BigEndian.PutUint32(buf[0:], uint32(inode.Type))
@@ -60,7 +61,8 @@ func (c *call) fattr(obj *object, inode *schema.Inode) {
 	putTime(buf[76:], c.tx.Ctime3(obj.handle, inode))
 }
 
-// postOp appends post_op_attr with the attributes of inode. It omits them if inode is nil.
+// postOp appends post_op_attr with the attributes of inode. It omits them if inode is nil. obj
+// supplies the export, as for fattr.
 func (c *call) postOp(obj *object, inode *schema.Inode) {
 	c.reply.Bool(inode != nil)
 	if inode != nil {
@@ -68,7 +70,7 @@ func (c *call) postOp(obj *object, inode *schema.Inode) {
 	}
 }
 
-// postHandle appends post_op_fh3 for an object that the call created.
+// postHandle appends post_op_fh3 with the handle of inode in the export of obj.
 func (c *call) postHandle(obj *object, inode *schema.Inode) {
 	c.reply.Bool(true) // a handle follows
 	c.putHandle(obj, inode)
@@ -98,7 +100,8 @@ func (c *call) wccAfter(obj *object, after *schema.Inode) {
 }
 
 // fail appends a status other than OK and the attributes that follow it in most procedures. It
-// returns true for the procedure to pass on, because the arguments were well-formed.
+// always returns true, so that a procedure can end with "return c.fail(...)": a procedure's result
+// says only whether its arguments were well-formed.
 func (c *call) fail(st status, obj *object) bool {
 	c.reply.Uint32(uint32(st))
 	c.postOp(obj, obj.inode)
@@ -231,8 +234,10 @@ func (c *call) setAttr() bool {
 	return true
 }
 
-// applyAttr sets attributes of inode. As with WRITE, the owner of a file may truncate it regardless
-// of its mode, because version 3 has no open that could have checked the permission earlier.
+// applyAttr sets attributes of inode with the credentials of obj, which is inode's own object or
+// its directory, and returns the changed inode. As with WRITE, the owner of a file may truncate it
+// regardless of its mode, because version 3 has no open that could have checked the permission
+// earlier.
 func (c *call) applyAttr(obj *object, inode *schema.Inode, attr namespace.SetAttr) (*schema.Inode, nfsstatus.Status) {
 	truncates := attr.Size != nil
 	if truncates {

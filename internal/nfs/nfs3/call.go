@@ -59,7 +59,8 @@ func (c *call) dirOp() dirOp {
 // value gets an error status instead of GARBAGE_ARGS. Only the record size limits the length.
 func (c *call) text() []byte { return c.args.Opaque(unlimited) }
 
-// resolve finds the object for a handle, for a procedure that changes nothing.
+// resolve finds the object for a handle, for a procedure that changes nothing. It fills in obj only
+// if it returns stOK.
 func (c *call) resolve(handle []byte, obj *object) status {
 	decoded, errno := c.tx.Handles().Decode(handle)
 	if errno != nfsstatus.OK {
@@ -123,8 +124,9 @@ func wantDir(obj *object) status {
 }
 
 // ruleForMounting returns a rule for the calls with which a client examines the root of an export
-// when it mounts. An automounter has no Kerberos ticket, so they may have any flavor (RFC 2623
-// section 2.3.2).
+// when it mounts. An automounter has no Kerberos ticket, so these calls may have any authentication
+// flavor (RFC 2623 section 2.3.2). The second result is false for other calls, and if the export
+// does not list the client or refuses its transport.
 func (c *call) ruleForMounting(handle schema.Handle) (exportfs.Rule, bool) {
 	rule, listed := c.req.Listed(handle.Export)
 	export, _ := c.tx.Handles().Export(handle.Export)
@@ -157,7 +159,8 @@ func (c *call) refuse(export uint32) status {
 	return stStale
 }
 
-// noteRefusal adds a failed call to the audit log, if that records it.
+// noteRefusal adds a failed call to the audit log, if the export's audit settings ask for failures
+// with this status.
 func (c *call) noteRefusal(refusal nfsstatus.Status) {
 	// The procedure has consumed the arguments, so they are decoded again.
 	c.args.Reset(c.req.Call.Args)

@@ -30,7 +30,8 @@ func setDefaultMode(attr *namespace.SetAttr, mode uint32) {
 }
 
 // makeObject executes a procedure that creates an object. attrStatus is the status from decoding
-// its attributes.
+// the object's attributes, and is reported only if the directory and the name in arg are valid.
+// create is called to make the object once all these checks have passed.
 func (c *call) makeObject(
 	arg dirOp, attrStatus status, create func(dir *object, name string) (*schema.Inode, nfsstatus.Status),
 ) bool {

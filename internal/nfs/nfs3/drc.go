@@ -12,9 +12,9 @@ import (
 
 // The duplicate-request cache makes mutating calls execute exactly once. A client that lost its
 // connection repeats the call with the same xid, possibly to another node, and gets the recorded
-// reply. The cache is part of the replicated state: only applied calls read or change it, and
-// eviction depends only on the order of the log. Its limits are therefore part of the state
-// machine, and changing a limit requires a new cluster version.
+// reply. The cache is part of the replicated state: only applied entries change it, and eviction
+// depends only on the order of the log. Its limits are therefore part of the state machine, and
+// changing a limit requires a new cluster version.
 const (
 	// drcMaxEntries bounds the cache of a volume. With replies of about 300 bytes, that is about 10
 	// MiB. Those of NFSv4.0 may have up to 2 KiB.

@@ -73,8 +73,8 @@ func (c *call) pathConf() bool {
 }
 
 // beginInfo does the steps that FSSTAT, FSINFO and PATHCONF share: it reads the handle, which is
-// the only argument, and appends the status and attributes. If done is true, the caller has nothing
-// more to append.
+// the only argument, and appends the status and attributes. If done is true, the call has failed,
+// and the procedure must return wellFormed without appending more.
 func (c *call) beginInfo(obj *object) (wellFormed, done bool) {
 	handle := c.handle()
 	if c.args.Err() != nil {

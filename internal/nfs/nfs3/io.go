@@ -72,7 +72,8 @@ func (c *call) read() bool {
 	return true
 }
 
-// noteOpen records an access to the start of a file as an open, because version 3 has no opens.
+// noteOpen reports a READ or WRITE to the audit log. Version 3 has no opens, so an access at offset
+// 0 counts as an open, and any other as a plain access.
 func (c *call) noteOpen(obj *object, offset uint64, writes bool) {
 	if offset == 0 {
 		c.tx.NoteOpen(obj.handle, writes)

@@ -10,7 +10,8 @@ import (
 
 var _ volume.Postponer = (*Program)(nil)
 
-// Enters implements volume.Postponer. LOOKUP can enter a nested export.
+// Enters implements volume.Postponer. It reports whether the call may lead into the export target.
+// Only a LOOKUP of target's last path component can do so, from an export that contains target.
 func (p *Program) Enters(req *volume.Request, exports []schema.Export, target schema.Export) bool {
 	if req.Call.Proc != procLookup {
 		return false

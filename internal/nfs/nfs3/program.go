@@ -149,7 +149,7 @@ func (p *Program) EachHandle(req *volume.Request, fn func(handle []byte)) {
 	}
 }
 
-// Target implements volume.Targeted. The arguments of every procedure begin with a handle.
+// Target implements volume.Targeted. The arguments of every procedure but NULL begin with a handle.
 func (p *Program) Target(req *volume.Request) volume.Target {
 	d := xdr.NewDecoder(req.Call.Args)
 	target := volume.TargetOf(d.Opaque(maxHandleBytes))

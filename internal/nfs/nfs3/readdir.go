@@ -126,7 +126,8 @@ func (c *call) mayList(dir *object, cookies *volume.Cookies, cookie, verifier ui
 		return stAccess
 	}
 
-	// After such a cookie all names are still to come, whichever server gave it out.
+	// A listing that starts at the beginning, or resumes after "." or "..", still has all stored
+	// names ahead of it. Its cookie is therefore valid even if another server gave it out.
 	if cookie <= cookieDotDot {
 		return stOK
 	}

@@ -140,8 +140,10 @@ func (p *Program) applyOffers(kv *locks.TxKV, offers *offerList) {
 	}
 }
 
-// takeOffer grants the offered delegation of a file that has just been opened without the log. If
-// there is none, it asks for one.
+// takeOffer grants the offered delegation of a file that has just been opened without the log. An
+// offer is a delegation that was logged in advance, and is granted only once. If the file has no
+// offer for this client, takeOffer asks for one for later OPENs. handle is the encoding of fh's
+// handle.
 func (b *bypass) takeOffer(fh *filehandle, handle []byte) (locks.StateID, bool) {
 	c := b.c
 	offer := b.opens.offers.byFile[clientFile{client: c.client, ino: fh.handle.Ino}]
@@ -159,8 +161,9 @@ func (b *bypass) takeOffer(fh *filehandle, handle []byte) (locks.StateID, bool) 
 }
 
 // wishForOffer asks the next command to offer delegations of a file and of its neighbors, the files
-// with nearby inode numbers. If the quota of scans is used up, or an earlier wish covers the
-// neighbors, it asks for the file alone, provided that Notes.Delegate recommends that.
+// with nearby inode numbers. If no more neighborhoods may be offered for now (see maxScans), or an
+// earlier wish covers the neighbors, it asks for the file alone, provided that Notes.Delegate
+// recommends that.
 func (b *bypass) wishForOffer(fh *filehandle) {
 	c := b.c
 	offers := &b.opens.offers
@@ -191,7 +194,8 @@ func (b *bypass) wishForOffer(fh *filehandle) {
 	}
 }
 
-// mayOffer reports whether a delegation can be offered. The caller holds the volume's lock.
+// mayOffer reports whether a read delegation of the file of handle can be logged in advance for
+// client. The caller holds the volume's lock.
 func (u *unloggedOpens) mayOffer(p *Program, client locks.ClientID, handle schema.Handle) bool {
 	offered := u.offers.byFile[clientFile{client: client, ino: handle.Ino}] != nil
 	if offered || len(u.offers.byFile) >= maxOffers {
@@ -236,8 +240,9 @@ func (f *Leader) findOffers() (found []begunOffer) {
 	return found
 }
 
-// appendNeighbors appends the nearby files that the caller could have found and opened. A recall
-// would reveal the handle of any other.
+// appendNeighbors appends the nearby files that the user whose OPEN made the wish could have found
+// and opened. Nearby means within neighborhood inode numbers of the opened file. Other files are
+// not offered, because a recall would reveal their handles to the client.
 func (w *wish) appendNeighbors(found []begunOffer, tx *volume.Tx, neighborhood schema.Ino) []begunOffer {
 	export, _ := tx.Handles().Export(w.handle.Export)
 	listable := make(map[schema.Ino]bool)                     // by directory
@@ -262,8 +267,8 @@ func (w *wish) appendNeighbors(found []begunOffer, tx *volume.Tx, neighborhood s
 	return found
 }
 
-// mayList reports whether the directory ino is in the export with the given root, and the caller
-// may list and search it and each directory between the two.
+// mayList reports whether the directory ino is in the export with the given root, and the user who
+// made the wish may list and search it and each directory between the two.
 func (w *wish) mayList(tx *volume.Tx, ino, root schema.Ino) bool {
 	const needed = accessRead | accessLookup
 
@@ -283,15 +288,17 @@ func (w *wish) mayList(tx *volume.Tx, ino, root schema.Ino) bool {
 	return ino == root
 }
 
-// takeOffers adds to batch the offers that end, and those of found that can begin. The caller holds
-// the volume's lock.
+// takeOffers adds to batch the offers that end, and those of found that can begin. An offer ends
+// when it has expired or been granted. All offers end, and none begins, if a delegation has been in
+// the way of a change or opens may not bypass the log. The caller holds the volume's lock.
 func (f *Leader) takeOffers(batch *settlement, found []begunOffer, nowNS int64) {
 	unlogged := f.opens
 	offers := &unlogged.offers
 	withdraw := offers.contended || !unlogged.granting
 
 	if offers.contended {
-		// Guessing costs the writers more than it saves the readers, so it pauses.
+		// Offering the neighbors of opened files now costs the writers more than it saves the
+		// readers, so it pauses for RecallBackoff.
 		offers.contended = false
 		offers.scansLeft = 0
 		offers.scansUntil = nowNS + f.program.cfg.Limits.RecallBackoff
@@ -337,7 +344,9 @@ func (f *Leader) takeOffers(batch *settlement, found []begunOffer, nowNS int64) 
 	})
 }
 
-// offersSettled is called when the command with offers has been applied or never will be.
+// offersSettled updates the leader's record when the command that carries offers has been applied
+// or never will be. If it was not applied, the offers that it was to end stay in the record, so
+// that the next command ends them. The caller holds f.opens.mu.
 func (f *Leader) offersSettled(offers *offerList, applied bool) {
 	unlogged := f.opens
 	clear(unlogged.offers.proposedFiles)
@@ -364,7 +373,8 @@ func (u *unloggedOpens) proposesOffer(ino schema.Ino) bool {
 	return u.offers.proposedFiles[ino]
 }
 
-// withdrawOffers ends the offers, because a delegation is in the way of a change.
+// withdrawOffers makes the next command of Leader.Settle end all offers of delegations, because a
+// delegation is in the way of a change.
 func (u *unloggedOpens) withdrawOffers() {
 	u.mu.Lock()
 	defer u.mu.Unlock()

@@ -43,7 +43,7 @@ type opArgs struct {
 	stateids      []locks.StateID
 }
 
-// fattr is a fattr4 (RFC 8881 section 3.3.10) whose values are not decoded yet.
+// fattr is a fattr4 (RFC 8881 section 3.3.7) whose values are not decoded yet.
 type fattr struct {
 	mask bitmap
 	vals []byte

@@ -110,8 +110,9 @@ func (o *openArgs) decodeHow(args *opArgs, d *xdr.Decoder) {
 	}
 }
 
-// decodeOwner reads a state_owner4. Only NFSv4.0 uses its client ID; NFSv4.1 uses the session's
-// (RFC 8881 sections 2.4, 18.10.3 and 18.16.3).
+// decodeOwner reads a state_owner4. It returns the owner's name, and stores the client ID in a.
+// Only NFSv4.0 uses that ID; NFSv4.1 uses the session's (RFC 8881 sections 2.4, 18.10.3 and
+// 18.16.3).
 func (a *opArgs) decodeOwner(d *xdr.Decoder) []byte {
 	a.clientID = d.Uint64()
 	return d.Opaque(maxOpaqueBytes)
@@ -294,6 +295,8 @@ type callbackSec struct {
 	sys     []byte // the body of an AUTH_SYS credential, as encoded in a call header
 }
 
+// decode reads the whole list of security parameters, and keeps the first entry with AUTH_NONE or
+// AUTH_SYS.
 func (s *callbackSec) decode(d *xdr.Decoder) {
 	*s = callbackSec{}
 	for range d.Count(maxSecParms, wordBytes) {

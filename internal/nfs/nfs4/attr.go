@@ -1,7 +1,7 @@
 package nfs4
 
-// Attribute numbers (RFC 8881 section 5.6 and 5.7, RFC 7862 section 12.2, RFC 8275 section 4,
-// RFC 8276 section 8.3, RFC 9754 section 3).
+// Attribute numbers (RFC 8881 section 5.6 and 5.7, RFC 7862 section 12.2, RFC 8275 section 5, RFC
+// 8276 section 8.6, RFC 9754 section 3).
 const (
 	attrSupportedAttrs    = 0
 	attrType              = 1
@@ -89,7 +89,7 @@ var (
 		attrXattrSupport, attrOpenArguments))
 
 	// attrsSettable are the attributes that SETATTR accepts. mode_umask is valid only at creation
-	// (RFC 8275 section 4.1).
+	// (RFC 8275 section 5).
 	attrsSettable = bitmapOf(attrSize, attrACL, attrMode, attrOwner, attrOwnerGroup, attrTimeAccessSet, attrTimeCreate,
 		attrTimeModifySet, attrModeSetMasked)
 	attrsCreatable = attrsSettable.without(bitmapOf(attrModeSetMasked)).or(bitmapOf(attrModeUmask))

@@ -30,9 +30,10 @@ type setAttrs struct {
 	mtimeNow            bool
 }
 
-// decode reads the attributes attrs for a file of the given type. They may be only those in
-// allowed. It returns NFS4ERR_ATTRNOTSUPP for attributes that this minor version does not support,
-// and NFS4ERR_INVAL for attributes that cannot be set (RFC 8881 section 18.30.3).
+// decode reads the attributes attrs for a file of the given type. allowed holds the attributes that
+// the operation can set, and owners translates the names of users and groups. decode returns
+// NFS4ERR_ATTRNOTSUPP for attributes that this minor version does not support, and NFS4ERR_INVAL
+// for attributes that cannot be set (RFC 8881 section 18.30.3).
 func (s *setAttrs) decode(
 	owners *Owners, attrs fattr, minor uint32, allowed bitmap, typ schema.FileType,
 ) nfsstatus.Status {
@@ -87,7 +88,7 @@ func (s *setAttrs) decodeOne(d *xdr.Decoder, attr uint, typ schema.FileType) (st
 		s.mode = d.Uint32()
 		s.modeMask = d.Uint32()
 		return checkMode(s.mode | s.modeMask)
-	case attrModeUmask: // RFC 8275 section 4: mode, umask
+	case attrModeUmask: // RFC 8275 section 5: mode, umask
 		s.mode = d.Uint32()
 		s.umask = d.Uint32()
 		return checkMode(s.mode | s.umask)
@@ -113,6 +114,8 @@ func checkMode(mode uint32) nfsstatus.Status {
 }
 
 // toSetAttr returns the changes to apply to an object with the given current mode (0 at creation).
+// The current mode supplies the bits that mode_set_masked leaves unchanged. The result points into
+// s.
 func (s *setAttrs) toSetAttr(mode uint32) namespace.SetAttr {
 	out := namespace.SetAttr{Umask: s.umask}
 	if s.mask.has(attrACL) {
@@ -162,7 +165,7 @@ func (s *setAttrs) decodeOwner(d *xdr.Decoder, group bool) (uint32, nfsstatus.St
 	return parseOwner(s.owners, owner, group)
 }
 
-// decodeSetTime reads a settime4 (RFC 8881 section 3.3.2).
+// decodeSetTime reads a settime4 (RFC 8881 section 3.3.3).
 func decodeSetTime(d *xdr.Decoder) (ns int64, now bool, status nfsstatus.Status) {
 	switch d.Uint32() {
 	case 0: // SET_TO_SERVER_TIME4

@@ -22,7 +22,8 @@ type object struct {
 	attrError nfsstatus.Status
 }
 
-// object returns the source of attribute values for fh.
+// object returns the source of attribute values for fh. It fetches the space statistics only if one
+// of the attributes in want needs them.
 func (c *compound) object(fh *filehandle, want bitmap) (object, nfsstatus.Status) {
 	if !fh.isSet {
 		return object{}, nfsstatus.ErrNoFileHandle
@@ -94,8 +95,9 @@ func (c *compound) encodeServerAttr(e *xdr.Encoder, attr uint, obj *object) bool
 		encodeOpenArguments(e)
 	case attrLeaseTime:
 		seconds := uint32(c.program.leaseOf(c.client) / time.Second)
-		// While the switch can be undone, an idle client must call often enough to notice the
-		// predecessor's grace period.
+		// The switch from the old server can be undone until the volume has been written to. Until
+		// then, an idle client must call often enough to notice that server's grace period, so the
+		// lease is no longer than that server's.
 		if old := c.tx.Predecessor(); old != nil && old.LeaseSeconds > 0 && !old.Written {
 			seconds = min(seconds, old.LeaseSeconds)
 		}

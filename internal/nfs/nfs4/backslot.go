@@ -88,7 +88,7 @@ func (b *backSlot) call(
 }
 
 // try sends the compound once. It returns the status of CB_SEQUENCE, the overall status, and the
-// result of op, which may be nil (RFC 8881 sections 20.2 and 20.9).
+// result of op, which may be nil (RFC 8881 sections 19.2 and 20.9).
 func (b *backSlot) try(
 	ctx context.Context, conn BackChannel, id state.SessionID, info *state.SessionInfo, op []byte,
 ) (seq, overall nfsstatus.Status, result []byte, err error) {
@@ -140,8 +140,9 @@ func (b *backSlot) try(
 	return seq, overall, d.Rest(), nil
 }
 
-// callbackSeqCommand returns the command that replicates the callback sequence numbers of busy
-// sessions, or nil if there are none. The caller holds the tables' lock and f.mu.
+// callbackSeqCommand returns the command that replicates the callback sequence numbers that are at
+// least callbackSeqInterval ahead of the replicated ones, or nil if there are none. The caller
+// holds the tables' lock and f.mu.
 func (f *Leader) callbackSeqCommand() (command []byte) {
 	var busy []state.SessionID
 	for id, session := range f.sessions {

@@ -41,7 +41,8 @@ func (b bitmap) and(o bitmap) bitmap     { return bitmap{b[0] & o[0], b[1] & o[1
 func (b bitmap) or(o bitmap) bitmap      { return bitmap{b[0] | o[0], b[1] | o[1], b[2] | o[2]} }
 func (b bitmap) without(o bitmap) bitmap { return bitmap{b[0] &^ o[0], b[1] &^ o[1], b[2] &^ o[2]} }
 
-// each calls fn for each number in ascending order, the order of attribute values on the wire.
+// each calls fn for each number in ascending order, the order of attribute values on the wire. It
+// stops when fn returns false.
 func (b bitmap) each(fn func(attr uint) bool) {
 	for i, word := range b {
 		for word != 0 {

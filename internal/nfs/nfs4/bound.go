@@ -42,7 +42,8 @@ func (u *sessionConns) mayDestroy(from netip.AddrPort) bool {
 	return len(u.addrs) == 0 || slices.Contains(u.addrs, from)
 }
 
-// recordNewSession records the result of a CREATE_SESSION. It is called in apply.
+// recordNewSession adds the ID of a new session to its client's pending CREATE_SESSION, so that
+// bindCreated can bind that request's connection. It is called in apply.
 func (f *Leader) recordNewSession(id state.SessionID) {
 	// This may be the first client with a session, for which Settle must enable unlogged opens.
 	f.opens.wake()

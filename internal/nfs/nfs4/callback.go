@@ -15,7 +15,7 @@ import (
 	"holdfast/internal/wire/xdr"
 )
 
-// Numbers of the callback program (RFC 8881 section 20.1).
+// Numbers of the callback program (RFC 8881 section 19).
 const (
 	callbackVersion = 1
 	cbProcNull      = 0

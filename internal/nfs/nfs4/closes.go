@@ -15,7 +15,8 @@ import (
 
 const (
 	// provisionalNS is the least time for which a new file can be closed without the log. Beyond
-	// it, a flush is a small share of the time for which the file is open.
+	// it, the disk flush for a logged CLOSE is short compared with the time for which the file is
+	// open.
 	provisionalNS = int64(time.Second)
 	// Beyond these limits, a CLOSE goes through the log. They bound what an entry carries.
 	maxCloses          = 1 << 10
@@ -36,8 +37,9 @@ type closeList struct {
 	counters []uint64
 	// replies are for a client that has to retry with the next leader, or through the log.
 	replies []settledReply
-	// doubtBelow is for locks.Opens.DoubtBelow. A new leader's first requests may precede the
-	// command that begins its generation.
+	// doubtBelow is for locks.Opens.DoubtBelow, which marks the opens that an earlier leader may
+	// have closed without the log. A new leader's first requests may precede the command that
+	// begins its generation.
 	doubtBelow uint64
 }
 
@@ -149,8 +151,8 @@ func (c *compound) closedUnlogged(stateid locks.StateID) bool {
 }
 
 // listCloses returns the unlogged CLOSEs that match, with the replies that a retry may still need.
-// A client that has reused a slot has received the earlier reply on it. superseded is a slot that
-// the current request reuses, or zero.
+// A client that has reused a slot has received the earlier reply on it. superseded is the slot that
+// the current request reuses, whose reply is therefore left out, or zero.
 func (u *unloggedOpens) listCloses(superseded slotID, match func(*unloggedClose) bool) (closes closeList) {
 	for i := range u.closes {
 		closed := &u.closes[i]
@@ -168,9 +170,10 @@ func (u *unloggedOpens) listCloses(superseded slotID, match func(*unloggedClose)
 }
 
 // carryCloses adds to the notes of a compound the unlogged CLOSEs of its client, and those of the
-// files that it depends on. The log's queue may reorder entries, so each carries a CLOSE until one
-// of them has been applied. If the leader has already answered the compound from its memory, the
-// notes also carry that reply, or apply would execute the retry as a new request.
+// files that keys selects as a whole. The log's queue may reorder entries, so every such entry
+// carries a CLOSE until one of these entries has been applied. If the leader has already answered
+// the compound from its memory, the notes also carry that reply, or apply would execute the retry
+// as a new request.
 func (u *unloggedOpens) carryCloses(sum *Summary, keys []fenceKey) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
@@ -188,9 +191,11 @@ func (u *unloggedOpens) carryCloses(sum *Summary, keys []fenceKey) {
 	sum.Notes.closes.doubtBelow = u.doubtBelow
 }
 
-// takeCloses adds to batch the confirmation of the provisional opens that are older than
-// provisionalNS. It adds the unlogged CLOSEs if one is due or there is a command anyway. If all
-// is set, everything is due. The caller holds the volume's lock.
+// takeCloses adds two things to batch. The first is the confirmation of the provisional opens
+// (those that created their files) that are older than provisionalNS, after which their CLOSEs must
+// be logged. The second is the list of unlogged CLOSEs, if the oldest is due or batch needs a
+// command anyway. If all is set, both are added regardless of age. The caller holds the volume's
+// lock.
 func (u *unloggedOpens) takeCloses(batch *settlement, table *locks.Opens, nowNS int64, all bool) {
 	// Once no provisional open of an earlier leader is left, entries need not mark any as doubtful.
 	if !table.AnyProvisional(u.doubtBelow) {
@@ -202,7 +207,7 @@ func (u *unloggedOpens) takeCloses(batch *settlement, table *locks.Opens, nowNS 
 		u.aging.below = table.NextCounter()
 	}
 	if all || nowNS >= u.aging.until {
-		// Until this leader has begun a generation, provisional opens may be its predecessor's.
+		// Until this leader has begun a generation, provisional opens may be an earlier leader's.
 		begun := u.generations(table) > 0
 		if begun && table.AnyProvisional(u.aging.below) {
 			batch.confirmBelow = u.aging.below

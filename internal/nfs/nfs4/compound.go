@@ -200,7 +200,8 @@ func (c *compound) run() rpc.AcceptStat {
 	return rpc.Success
 }
 
-// recordReply stores the outcome of the compound in its slot, for a retry.
+// recordReply stores the outcome of the compound in its slot, for a retry. If the reply may differ
+// between replicas, only the fact that the request was executed is stored.
 func (c *compound) recordReply() {
 	seq := &c.seq
 	if c.unrepeatable {
@@ -211,8 +212,9 @@ func (c *compound) recordReply() {
 		c.reply.Bytes()[c.replyStart:])
 }
 
-// finish releases orphans and notifies waiters. Both are deferred until the compound has made all
-// its changes to the tables.
+// finish frees the removed files that the compound has closed, and notifies the waiters of the
+// locks that it has released. Both are deferred until the compound has made all its changes to the
+// tables.
 func (c *compound) finish() {
 	for _, ino := range c.closedFiles {
 		c.tx.Tree.ReleaseOrphan(ino)
@@ -333,7 +335,8 @@ func (c *compound) execute(op uint32, info *opInfo) nfsstatus.Status {
 	return status
 }
 
-// noteRefusal adds a failed operation to the audit log, if that records it.
+// noteRefusal adds a failed operation to the audit log, if the export's audit settings ask for
+// failures with this status.
 func (c *compound) noteRefusal(op uint32, info *opInfo, status nfsstatus.Status) {
 	handle := c.cur.handle
 	var name []byte
@@ -458,7 +461,8 @@ func (c *compound) checkIO(inode *schema.Inode, stateid locks.StateID, access ui
 	writes := access&locks.AccessWrite != 0
 	status = c.tx.Tree.MayOpen(c.cred(c.cur.rule), inode, reads, writes)
 	if status == nfsstatus.OK {
-		// The stateid may be a special one, that of another user, or older than the audit log.
+		// The audit log may have no record of an OPEN by this user: the stateid may be a special
+		// one, belong to another user's open, or date from before auditing was enabled.
 		c.tx.NoteAccess(c.cur.handle, writes)
 	}
 	return status

@@ -89,8 +89,9 @@ func (e *estimator) add(op uint32, args *opArgs, export uint32) {
 	}
 }
 
-// expect adds the bytes of an operation. Whatever a compound asks for, its reply has room for
-// little more than one READ.
+// expect adds the bytes of an operation, and raises the estimate's class to at least class. The
+// total is capped at MaxIOBytes: whatever a compound asks for, its reply has room for little more
+// than one READ.
 func (e *estimator) expect(class volume.Class, bytes uint64) {
 	e.Class = max(e.Class, class)
 	added := int(min(bytes, MaxIOBytes))
@@ -102,15 +103,17 @@ func (s *Summary) Demand() volume.Demand {
 	demand := s.estimate.Demand
 	demand.Ops = max(demand.Ops, 1)
 
-	// A compound that stays in one export counts for that one. Its Target may name none, because
-	// the main operation can precede the first file handle.
+	// A compound that may cross exports is charged to the export of its main operation (Target).
+	// Any other is charged to its only export, which Target may not name, because the main
+	// operation can precede the first file handle.
 	if demand.Crosses {
 		demand.Export = s.Target.Export
 	}
 	return demand
 }
 
-// CarriedBytes returns the file data and extended attributes in the compound's log entry.
+// CarriedBytes returns the size of the file data and extended attributes in the compound's log
+// entry.
 func (s *Summary) CarriedBytes() int { return s.estimate.payloadBytes + len(s.Notes.source.data) }
 
 // executeMetered is execute, and adds the work of the operation to the request's costs.

@@ -44,8 +44,8 @@ func (c *compound) revokeLock(ino schema.Ino, conflict *locks.LockConflict) bool
 	return revoked
 }
 
-// evictCourtesyClient drops a courtesy client after a request has hit a limit of the tables, and
-// reports whether it did.
+// evictCourtesyClient drops a courtesy client to make room after a request has been refused because
+// the tables of client state are full, and reports whether it did.
 func (c *compound) evictCourtesyClient() bool {
 	dropped, evicted := c.program.table.EvictCourtesyClient(&c.kv, c.req.Client.Addr())
 	c.addDropResult(&dropped)

@@ -38,8 +38,8 @@ func (g *opener) delegate() {
 	c.reply.String("")
 }
 
-// newDelegation returns the delegation that the OPEN gets, if any. Without the log, that can only
-// be an offered one.
+// newDelegation returns the delegation that the OPEN gets, if any. An OPEN that bypasses the log
+// can get only a delegation that the leader has logged in advance, as an offer.
 func (g *opener) newDelegation() (locks.StateID, bool) {
 	c := g.c
 	unlogged := c.tx.ReadOnly()
@@ -86,8 +86,8 @@ func (o *openArgs) wantsDelegation() bool {
 
 // mayDelegate reports whether the client accepts a delegation and can receive callbacks.
 func (g *opener) mayDelegate() bool {
-	// Nothing recalls a delegation when a snapshot is deleted. In the grace period, its holder
-	// could take locks that another client has yet to reclaim.
+	// Nothing recalls a delegation when a snapshot is deleted. In the grace period, the holder of a
+	// delegation could take locks that another client has yet to reclaim.
 	if !g.c.acceptsCallbacks || g.c.tx.Immutable(g.inode) || g.c.tx.Grace.Active() {
 		return false
 	}

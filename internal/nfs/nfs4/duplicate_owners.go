@@ -89,7 +89,7 @@ func (f *Leader) recordReplacement(replacement *state.Replacement, now int64) {
 // counts as running until its lease expires.
 
 const (
-	// maxProbes limits the number of clients that are probed at a time.
+	// maxProbes limits the number of clients that are queued for a probe.
 	maxProbes = 64
 	// probeSuccessTTL and probeFailureTTL are how long the result of a probe remains valid, in
 	// nanoseconds.

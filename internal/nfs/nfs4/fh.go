@@ -21,8 +21,9 @@ type filehandle struct {
 	// unprotected means that the request lacks the protection that the export demands. The rule
 	// then grants nothing; see checkSecurity.
 	unprotected bool
-	// absent means that a lookup has led to a referral. No client gets a handle for it, so one that
-	// is presented dates from the time when the export had files, and still gives access to them.
+	// absent means that a lookup has led to a referral. No client gets a handle for it, so a handle
+	// that a client presents for a referral's export dates from the time when the export had files,
+	// and still gives access to them.
 	absent bool
 }
 
@@ -85,7 +86,8 @@ func (c *compound) atPath(path string) (filehandle, nfsstatus.Status) {
 }
 
 // enter returns the filehandle of an export's root, for a client that comes from the current
-// filehandle. listed is the result of Request.Listed for that export.
+// filehandle. listed is the client's rule for that export, not yet checked against the request's
+// flavor and transport (see Request.Listed).
 func (c *compound) enter(root *schema.Inode, listed exportfs.Rule) filehandle {
 	fh := c.inExport(c.atInode(root, listed).handle, listed)
 	fh.absent = c.tx.Handles().Traits(listed.Export).Referral.IsSet()

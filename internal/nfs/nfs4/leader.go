@@ -268,7 +268,7 @@ func (f *Leader) admitOwner(req *volume.Request, exchange *exchangeArgs, nowNS i
 }
 
 // Renew renews the lease of a compound's session in advance of Admit. A client whose slots are all
-// taken by delayed requests cannot do that itself.
+// taken by delayed requests cannot send another request to renew its lease.
 func (f *Leader) Renew(sum *Summary, nowNS int64) {
 	if sum.InSession() && f.session(sum.first.seq.session, nowNS) != nil {
 		_ = f.leases.Renew(sum.client(), nowNS, false /* logged */) // Admit reports any failure.
@@ -297,7 +297,8 @@ func (f *Leader) admitCreateSession(
 	var next uint64
 	f.vol.View(func(*volume.Tx) {
 		next = f.program.sessions.NextCounter()
-		// The call only tells whether the client exists, so the sequence number does not matter.
+		// BeginCreateSession is called only to learn whether the client exists, so the sequence
+		// number does not matter.
 		_, _, status := f.program.sessions.BeginCreateSession(id, 0 /* seq */)
 		machine, protected := f.program.sessions.MachineCredential(id)
 		authorized := !protected || machine == principalOf(&req.Call.Auth)

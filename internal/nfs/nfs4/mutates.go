@@ -41,7 +41,8 @@ func (w *walker) release() {
 	walkerPool.Put(w)
 }
 
-// all returns the operations of the compound, or nil unless w has them all. w may be nil.
+// all returns the operations of the compound, or nil if decoding stopped early or there are more
+// than maxSteps. w may be nil.
 func (w *walker) all() []step {
 	if w == nil || w.count != w.header.opCount || w.count > maxSteps {
 		return nil
@@ -111,7 +112,7 @@ func certainToFail(info *opInfo, op, i, count uint32) bool {
 
 // significance ranks read-only operations by how likely they are to be the purpose of their
 // compound. Clients add GETATTR to almost everything, and filehandle operations only prepare for
-// others.
+// others. A higher result means a more likely purpose.
 func significance(op uint32) int {
 	switch op {
 	case 0: // no operation yet

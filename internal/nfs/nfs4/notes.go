@@ -12,7 +12,8 @@ import (
 // Notes holds the inputs of a request that only the leader has. They reach the other replicas in
 // volume.Entry.Notes.
 type Notes struct {
-	// Settled is for locks.AppendSettled. It is the only note that calls of other programs have.
+	// Settled lists the files of which the table has all opens; see locks.Opens.Settled. It is the
+	// only note that calls of other programs have.
 	Settled []schema.Ino
 	// SeqFlags are the sr_status_flags of SEQUENCE (RFC 8881 section 18.46.3) that only the leader
 	// knows.

@@ -21,7 +21,8 @@ type lockOffer struct {
 	notified bool
 }
 
-// startOffers queues notifications for new offers. It is called in apply and must not block.
+// startOffers queues notifications for waiters that have just been offered the locks that they wait
+// for. It is called in apply and must not block.
 func (f *Leader) startOffers(waiters []locks.Waiter) {
 	f.mu.Lock()
 	for _, waiter := range waiters {
@@ -75,7 +76,9 @@ func skipWaiterCommand(waiter uint64, notified bool) []byte {
 	return e.Bytes()
 }
 
-// markNotified records that a client has been notified of an offer. That restarts its claimTimeout.
+// markNotified records that a client has been notified of the lock that is offered to the waiter
+// with the given ID. It also clears lockOffer.since, so that the next check restarts the offer's
+// claimTimeout.
 func (f *Leader) markNotified(id uint64) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -115,7 +118,8 @@ func (f *Leader) checkOffers(nowNS int64) (commands [][]byte) {
 	return commands
 }
 
-// resendOffers notifies a client of its outstanding offers after it has bound a back channel.
+// resendOffers notifies a client of the locks that are on offer to its waiters, after it has bound
+// a back channel.
 func (f *Leader) resendOffers(id locks.ClientID) {
 	f.vol.View(func(*volume.Tx) {
 		for _, waiter := range f.program.table.Queue.Offers() {

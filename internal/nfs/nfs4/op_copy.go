@@ -113,7 +113,8 @@ func (c *compound) cloneRange(partial bool) (count uint64, status nfsstatus.Stat
 }
 
 // shareBlocks checks that dst may be written, and makes the operation's range of it share the
-// blocks of src. It returns NFS4ERR_NOTSUPP if they cannot be shared.
+// blocks of src. If partial is set, it may share only the start of the range. It returns the number
+// of bytes shared, or NFS4ERR_NOTSUPP if the blocks cannot be shared.
 func (c *compound) shareBlocks(dst, src *schema.Inode, partial bool) (uint64, nfsstatus.Status) {
 	stateid, status := c.stateidArg()
 	if status != nfsstatus.OK {
@@ -130,8 +131,9 @@ func (c *compound) shareBlocks(dst, src *schema.Inode, partial bool) (uint64, nf
 }
 
 // LimitCopy sets and returns the amount of data that Leader.Prepare may add to the log entry of a
-// call with argBytes of arguments. The entry is no larger than that of the longest WRITE, and small
-// if the disks are full, because it will probably be refused.
+// call with argBytes of arguments. That data is the source of a COPY, so the amount is 0 for other
+// calls. It keeps the entry no larger than that of the longest WRITE. If the disks are full, it is
+// only one block, because the COPY will probably be refused.
 func (s *Summary) LimitCopy(argBytes int, full bool) int {
 	if s.Operation != opnumCopy {
 		return s.copyBytes
@@ -145,9 +147,11 @@ func (s *Summary) LimitCopy(argBytes int, full bool) int {
 	return s.copyBytes
 }
 
-// readCopySource reads the data for a compound whose first mutating operation is a COPY. A copy is
-// not atomic, so the source may change before the entry is applied. If the read fails, the client's
-// own READ gets the block repaired.
+// readCopySource reads up to limit bytes of the source of a compound's first COPY, for apply to
+// write if the blocks cannot be shared. It returns no data if the range starts with a block that
+// can be shared, or if the COPY is not permitted. A copy is not atomic, so the source may change
+// before the entry is applied. If the read fails, the client copies the range itself, and its READ
+// gets the block repaired.
 func (p *Program) readCopySource(tx *volume.Tx, req *volume.Request, limit int) (source sourceData) {
 	const block = filedata.CloneBlockBytes
 	first := true

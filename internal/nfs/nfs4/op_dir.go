@@ -8,7 +8,8 @@ import (
 	"holdfast/internal/wire/nfsstatus"
 )
 
-// changeInfo appends a change_info4 (RFC 8881 section 3.3.3). It is always atomic, because a
+// changeInfo appends a change_info4 (RFC 8881 section 3.3.8). before is the inode as it was before
+// the operation, and its current version is looked up. The result is always atomic, because a
 // compound in apply has exclusive access to the volume.
 func (c *compound) changeInfo(before *schema.Inode) {
 	after := before

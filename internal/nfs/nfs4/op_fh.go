@@ -104,7 +104,8 @@ func (c *compound) lookup(name []byte) (filehandle, nfsstatus.Status) {
 		return c.atPath(path)
 	}
 
-	// A request that lacks the protection which this export demands may only pass through it.
+	// A request that lacks the protection which this export demands may only look up the root of a
+	// nested export.
 	if c.cur.unprotected {
 		if fh, ok := c.nestedExport(name); ok {
 			return fh, nfsstatus.OK

@@ -141,7 +141,7 @@ func (c *compound) readData(inode *schema.Inode, off, count uint64) (eof bool, s
 }
 
 // readInApply prevents the reply from being cached when a mutating compound reads file data. A
-// replica may be unable to read the content of a large file (volume.Files.Read), so the cached
+// replica may be unable to read the content of a large file (filedata.Files.Read), so the cached
 // replies would differ between replicas. A client that requires the reply to be cached gets
 // NFS4ERR_REP_TOO_BIG_TO_CACHE regardless of the file's state, so that all replicas agree.
 func (c *compound) readInApply() nfsstatus.Status {

@@ -78,7 +78,8 @@ func (c *compound) acquireLock(args *locks.LockArgs) (locks.LockResult, nfsstatu
 	}
 }
 
-// encodeDenied appends a LOCK4denied.
+// encodeDenied appends a LOCK4denied and returns NFS4ERR_DENIED. It sets keepResult, because runOp
+// would otherwise discard the result of a failed operation.
 func (c *compound) encodeDenied(conflict *locks.LockConflict) nfsstatus.Status {
 	c.reply.Uint64(conflict.Offset)
 	c.reply.Uint64(conflict.Length)

@@ -191,7 +191,8 @@ func (g *opener) decodeCreateAttrs() nfsstatus.Status {
 	return c.newAttrs.decode(&c.notes.Owners, open.attrs, c.minor, allowed, schema.TypeFile)
 }
 
-// openExisting applies the create mode to an existing file.
+// openExisting applies the create mode to an existing file. GUARDED4 always fails with
+// NFS4ERR_EXIST, and so does an exclusive create that is not a retry.
 func (g *opener) openExisting() nfsstatus.Status {
 	open := g.args
 	switch open.createMode {
@@ -344,6 +345,7 @@ func (g *opener) checkFile() nfsstatus.Status {
 }
 
 // openLogged is the part of openFile that runs in apply. It records the open in the table.
+// breaksDelegation is true if the file has a delegation that the OPEN may conflict with.
 func (g *opener) openLogged(args *locks.OpenArgs, breaksDelegation bool) (locks.StateID, nfsstatus.Status) {
 	c := g.c
 

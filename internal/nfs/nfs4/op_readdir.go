@@ -213,8 +213,8 @@ func (r *readdir) listPseudo() {
 		fh, status := r.c.atPath(entry.path)
 		if fh.unprotected {
 			// The request lacks the protection that the export demands. It gets an error for the
-			// entry if it can take one, and otherwise the attributes of the mount point, but never
-			// a handle.
+			// entry if it has asked for rdattr_error, and otherwise the attributes of the mount
+			// point, but never a handle.
 			fh = r.c.atPseudo(entry.path)
 			if r.c.args.attrMask.has(attrRdattrError) {
 				status = nfsstatus.ErrWrongSec
@@ -239,7 +239,8 @@ func (r *readdir) listPseudo() {
 	}
 }
 
-// add appends one entry4 and reports whether it fit.
+// add appends one entry4 and reports whether the listing can go on. If not, either r.full is set
+// because the entry did not fit, or r.errStatus because the whole READDIR must fail.
 func (r *readdir) add(cookie uint64, name string, obj *object) bool {
 	want := r.c.args.attrMask
 	if obj.fh.absent && !referralAnswers(want) {
@@ -289,8 +290,9 @@ func (r *readdir) encodeHead(cookie uint64, name string) {
 	e.String(name)
 }
 
-// keep reports whether the entry that starts at mark is within the limits, and removes it if not.
-// dircount is only a hint, so the first entry may exceed it.
+// keep reports whether the entry just appended, which starts at offset mark of the reply, fits
+// within maxBytes and maxDirBytes (dircount). If not, it removes the entry and marks the listing as
+// full. dircount is only a hint, so the first entry may exceed it.
 func (r *readdir) keep(mark int, name string) bool {
 	const cookieBytes = 8
 	r.dirBytes += cookieBytes + opaqueBytes(len(name))

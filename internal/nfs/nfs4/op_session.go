@@ -274,7 +274,8 @@ func decodeCallbackSec(sec []byte) (minor uint32, auth rpc.Auth) {
 	return minor, auth
 }
 
-// addDropResult records the closed files and woken waiters that result from dropping state.
+// addDropResult records the closed files and woken waiters that result from dropping state. finish
+// deals with them at the end of the compound.
 func (c *compound) addDropResult(dropped *locks.DropResult) {
 	c.closedFiles = append(c.closedFiles, dropped.Closed...)
 	c.waitersToNotify = append(c.waitersToNotify, dropped.Notify...)

@@ -28,7 +28,8 @@ func decodeListXattrs(args *opArgs, d *xdr.Decoder) {
 	args.count = d.Uint32()
 }
 
-// xattrInode returns the inode whose extended attributes an operation accesses.
+// xattrInode returns the inode whose extended attributes an operation accesses. changes is true if
+// the operation modifies them, which a read-only export refuses.
 func (c *compound) xattrInode(changes bool) (*schema.Inode, nfsstatus.Status) {
 	switch {
 	case !c.cur.isSet:

@@ -10,7 +10,8 @@ import (
 const (
 	// maxOpenHistory limits the number of opens in each of the two generations of the history.
 	maxOpenHistory = 1 << 15
-	// openHistoryTTL is the minimum time for which an open stays in the history, in nanoseconds.
+	// openHistoryTTL is the minimum time for which an open stays in the history, in nanoseconds,
+	// unless a generation fills up.
 	openHistoryTTL = 60e9
 )
 
@@ -23,8 +24,8 @@ type openHistory struct {
 	recent, older map[uint64]struct{}
 }
 
-// record adds an applied OPEN to the history, both by handle and by name, because the client may
-// use either next time.
+// record adds a successful OPEN, logged or not, to the history, both by handle and by name, because
+// the client may use either next time.
 func (o *openHistory) record(client locks.ClientID, open *opener) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -53,7 +54,8 @@ func (o *openHistory) rotate() {
 	o.recent = make(map[uint64]struct{})
 }
 
-// seenRecently reports whether a file was opened recently.
+// seenRecently reports whether the client in key has recently opened the file in key for reading.
+// It also ages the history, once per openHistoryTTL.
 func (o *openHistory) seenRecently(key *openHistoryKey, nowNS int64) bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()

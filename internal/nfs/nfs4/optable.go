@@ -71,7 +71,7 @@ type opFlags uint32
 
 const (
 	// opMutates marks an operation that may change the file system or the protocol state, so its
-	// compound must be logged.
+	// compound must be logged. Summary.Unlogged has the exception.
 	opMutates opFlags = 1 << iota
 	// opAlone marks an operation that may be sent without SEQUENCE, in which case it must be the
 	// only operation (RFC 8881 section 2.4).

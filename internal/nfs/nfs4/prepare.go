@@ -25,7 +25,9 @@ func (k fenceKey) covers(open *unloggedOpen) bool {
 	return k.client == open.Client && k.owner == open.ID.Tag()
 }
 
-// fence sends new opens through the log, for the sake of requests that rely on the table.
+// fence keeps the OPENs and CLOSEs that its fenceKey selects from bypassing the log, for the sake
+// of requests that need the lock table to have all those opens. It is unrelated to the fencing of
+// nodes.
 type fence struct {
 	holders int // requests that have been proposed
 	// until keeps the fence up for a request that waits, so that a popular file cannot starve it.
@@ -36,8 +38,8 @@ type fence struct {
 const (
 	// fenceWaitNS is how long a fence waits for its request.
 	fenceWaitNS = int64(time.Second)
-	// logAllNS is how long all opens are logged after a client has asked for a share reservation.
-	// A leader can grant those at once only if its predecessor left no unlogged opens.
+	// logAllNS is how long all opens are logged after a client has asked for a share reservation. A
+	// leader can grant those at once only if the previous leader left no unlogged opens.
 	logAllNS = int64(time.Hour)
 )
 
@@ -48,22 +50,24 @@ func (u *unloggedOpens) fenced(client locks.ClientID, ino schema.Ino, owner lock
 	return file || own
 }
 
-// holdFences raises fences until releaseFences is called. It clears the deadline of
-// holdFencesUntil, because the request no longer waits.
+// holdFences sends the opens that keys select through the log until releaseFences is called. It
+// clears the deadline of holdFencesUntil, because the request no longer waits.
 func (u *unloggedOpens) holdFences(keys []fenceKey) {
 	for _, key := range keys {
 		u.fences[key] = fence{holders: u.fences[key].holders + 1}
 	}
 }
 
-// holdFencesUntil raises fences for a request that has to wait.
+// holdFencesUntil sends the opens that keys select through the log until the given monotonic time,
+// for a request that has to wait and may never come back.
 func (u *unloggedOpens) holdFencesUntil(keys []fenceKey, until int64) {
 	for _, key := range keys {
 		u.fences[key] = fence{holders: u.fences[key].holders, until: until}
 	}
 }
 
-// releaseFences undoes hold. A fence stays up while another request holds it or waits behind it.
+// releaseFences undoes holdFences. A fence stays up while another request holds it or waits behind
+// it.
 func (u *unloggedOpens) releaseFences(keys []fenceKey) {
 	for _, key := range keys {
 		f := u.fences[key]
@@ -226,7 +230,8 @@ func (u *unloggedOpens) eachCovered(keys []fenceKey, fn func(*unloggedOpen)) {
 	}
 }
 
-// listSettled adds to notes the fenced files of which the table has all opens.
+// listSettled adds to notes the fenced files of which the table has all opens. denies is true if
+// the request asks for a share reservation.
 func (u *unloggedOpens) listSettled(notes *Notes, keys []fenceKey, denies bool) {
 	for _, key := range keys {
 		wholeFile := key.client == 0
@@ -297,9 +302,9 @@ func (f *Leader) inspectUses(tx *volume.Tx, req *volume.Request, sum *Summary) (
 }
 
 // prepareUse adopts the open of a stateid if an earlier leader granted it, and calls needs if the
-// operation requires it to be in the table. It reports whether the stateid is bad: its open is
-// unknown and cannot be an earlier leader's. The caller holds the volume's lock and that of the
-// opens.
+// operation requires it to be in the table. adoptions is the result of inspectUses. prepareUse
+// reports whether the stateid is bad: its open is unknown and cannot be an earlier leader's. The
+// caller holds the volume's lock and that of the opens.
 func (f *Leader) prepareUse(
 	client locks.ClientID, use *stateUse, adoptions map[locks.OpenID]adoption, needs func(*unloggedOpen),
 ) (bad bool) {
@@ -330,7 +335,8 @@ func (f *Leader) prepareUse(
 	}
 
 	// Apply can check only the access mode without the table, so a wrong seqid needs the open there
-	// to be rejected. At the limit, waiting for the log keeps adopted opens from piling up.
+	// to be rejected. When the client may have no more unlogged opens, waiting for the log keeps
+	// adopted opens from piling up.
 	wrongSeqid := open.CheckSeqid(use.stateid.Seqid) != nfsstatus.OK
 	overLimit := open.Adopted && unlogged.full(client)
 	if needsOpen || wrongSeqid || overLimit {
@@ -339,8 +345,10 @@ func (f *Leader) prepareUse(
 	return false
 }
 
-// adopt adds an earlier leader's open. It returns nil if the open conflicts with what has been
-// granted since, or its owner has a newer stateid for the file.
+// adopt adds to u an unlogged open that an earlier leader granted. seqid is from the stateid that
+// the client has presented, and proof has the file and the access that the request's user is
+// permitted. adopt returns nil if the open conflicts with what has been granted since, or its owner
+// has a newer stateid for the file.
 func (u *unloggedOpens) adopt(table *locks.Opens, key clientOpen, seqid uint32, proof adoption) *unloggedOpen {
 	client := key.client
 	owner := key.id.Tag()
@@ -382,8 +390,9 @@ func (p *Program) Preview(tx *volume.Tx, req *volume.Request, fn func(inode *sch
 	p.preview(tx, req, fn, func(schema.Ino, []byte) {})
 }
 
-// preview implements Preview. It also calls opens for each OPEN that depends only on its owner's
-// earlier open of the file.
+// preview implements Preview. It calls fn for each file of which apply must know all opens: one
+// that may be freed, get a share reservation (denies is then true) or be delegated. It calls opens
+// for each other OPEN, which depends only on its owner's earlier open of the file.
 func (p *Program) preview(
 	tx *volume.Tx,
 	req *volume.Request,

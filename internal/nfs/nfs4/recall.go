@@ -96,7 +96,8 @@ func (f *Leader) runRecalls(ctx context.Context) {
 }
 
 // Recalls returns the delegations that clients must return, in the order in which they were
-// granted. Courtesy clients are left out until they are reinstated.
+// granted. Courtesy clients are left out until they are reinstated, and so are offers that this
+// leader has not granted.
 func (f *Leader) Recalls() (out []locks.Recall) {
 	f.vol.View(func(*volume.Tx) {
 		for _, recall := range f.program.table.Delegations.Recalls() {
@@ -108,8 +109,9 @@ func (f *Leader) Recalls() (out []locks.Recall) {
 	return out
 }
 
-// recallFrom sends one client the recalls that it has not received yet, and returns the updated set
-// of delivered recalls.
+// recallFrom sends one client the recalls that it has not received yet, and retries until none is
+// left or ctx is done. told holds the IDs of the delegations whose recalls have been delivered.
+// recallFrom adds to it and returns it.
 func (f *Leader) recallFrom(ctx context.Context, client locks.ClientID, told map[uint64]bool) map[uint64]bool {
 	var waited time.Duration
 	// deniedAt has the value of waited at which the client first denied having a delegation.
@@ -170,7 +172,8 @@ func (f *Leader) sendRecall(ctx context.Context, recall *locks.Recall) error {
 	return err
 }
 
-// recallTimer records when this leader first saw a delegation in its current phase.
+// recallTimer records when this leader first saw a delegation in its current phase: recalled, or
+// revoked.
 type recallTimer struct {
 	revoked bool
 	since   int64

@@ -21,7 +21,9 @@ type Refusal struct {
 	Last time.Time
 }
 
-// recordLimitHit records the limit that the last request hit, if any.
+// recordLimitHit adds to the leader's Refusals if the request just applied for client has hit one
+// of the limits on client state (see locks.Limit). now is Unix time in nanoseconds. Followers take
+// the limit from the table too, which clears it for the next request.
 func (p *Program) recordLimitHit(client netip.Addr, now int64) {
 	limit := p.table.Budget.TakeLimit()
 	leader := p.leader.Load()

@@ -40,8 +40,8 @@ func replacesFH(op uint32) bool {
 	return false
 }
 
-// mayRunUnprotected reports whether an operation may run although the current filehandle is
-// unprotected.
+// mayRunUnprotected reports whether an operation may run although the request lacks the
+// authentication flavor or transport that the export of the current filehandle demands.
 func (c *compound) mayRunUnprotected(op uint32) bool {
 	asksSecurity := op == opnumSecinfo || op == opnumSecinfoNoName
 	if replacesFH(op) || op == opnumLookup || asksSecurity {
@@ -60,7 +60,8 @@ func (c *compound) mayRunUnprotected(op uint32) bool {
 }
 
 // hidesAttributes reports whether the request may not learn the attributes of the current file.
-// Those of an export's directory are needed for mounting, as in NFSv3.
+// That is so if it lacks the flavor or transport that the export demands. The export's root is
+// exempt, because its attributes are needed for mounting, as in NFSv3.
 func (c *compound) hidesAttributes() bool {
 	if !c.cur.unprotected {
 		return false
@@ -71,7 +72,7 @@ func (c *compound) hidesAttributes() bool {
 
 // checkSecurity returns the status of an operation that has made an unprotected filehandle the
 // current one (RFC 8881 section 2.6.3.1). An operation that replaces the filehandle leaves the
-// error to the next operation, if that is allowed to report it.
+// error to the next operation, if that operation is allowed to report NFS4ERR_WRONGSEC.
 func (c *compound) checkSecurity(op uint32) nfsstatus.Status {
 	if !replacesFH(op) {
 		return c.wrongSecurity()
@@ -186,8 +187,8 @@ func (c *compound) secinfo(fh *filehandle) nfsstatus.Status {
 }
 
 // pseudoFlavors returns the flavors to offer for the pseudo file system, which accepts all. A
-// client keeps its first choice until an export refuses it, so AUTH_SYS is first only if no export
-// that accepts it prefers another flavor.
+// client keeps its first choice until an export refuses it, so the order matters. It is that of the
+// client's rules, and within a rule that of preference. AUTH_SYS is added last if no rule has it.
 func (c *compound) pseudoFlavors() (all []exportfs.Flavor) {
 	for i := range c.req.Rules {
 		for _, flavor := range c.req.Rules[i].Security.Flavors() {
@@ -258,6 +259,7 @@ func (f *Leader) admitProtected(req *volume.Request, op *firstOp, session *leade
 	slots := slotRecorder{leader: f}
 	slot, status := slots.Slot(op.seq.session, op.seq.slot)
 	executed := slot.Used && slot.Seq == op.seq.seqid
+	// An invalid session or slot is left for the slot check in admitSequence to report.
 	if status != nfsstatus.OK || executed {
 		return nfsstatus.OK
 	}

@@ -21,7 +21,8 @@ const (
 	// SettleInterval is how often Leader.Settle must be called while there are unlogged opens.
 	SettleInterval = 25 * time.Millisecond
 	// maxUnloggedNS is how long an open may stay unlogged. It is long enough to read a small file,
-	// and beyond it the log's cost is a small share of the time for which the file is open.
+	// and beyond it the cost of logging the open is small compared with the time for which the file
+	// is open.
 	maxUnloggedNS = int64(100 * time.Millisecond)
 	// These bound the size of a command and the time to apply it.
 	maxSettledOpens = 512
@@ -38,9 +39,11 @@ type settlement struct {
 	released []schema.Ino
 	offers   offerList
 	closes   closeList
-	// confirmBelow is for locks.Opens.ConfirmBelow.
+	// confirmBelow, if not 0, turns the provisional opens with a lower counter into ordinary ones.
 	confirmBelow uint64
-	// begin, end and finished are for locks.Opens.BeginUnlogged and EndUnlogged.
+	// begin records in the table that unlogged opens may exist from now on, and end that the table
+	// has all opens again. With end, finished says that this leader granted the newest generation
+	// of opens, and so knows that all of them are logged or closed.
 	begin, end, finished bool
 }
 
@@ -77,7 +80,8 @@ func decodeReplies(d *xdr.Decoder) (replies []settledReply) {
 	return replies
 }
 
-// recordReplies stores replies in their slots, unless those have later ones.
+// recordReplies stores replies in their slots, unless a slot has already recorded that request or a
+// later one.
 func (p *Program) recordReplies(kv locks.KV, replies []settledReply) {
 	for _, settled := range replies {
 		verdict, _, status := p.sessions.BeginMutating(settled.session, settled.slot, settled.seq, settled.fingerprint)
@@ -183,8 +187,8 @@ func (p *Program) applySettlement(tx *volume.Tx, d *xdr.Decoder) {
 	}
 }
 
-// requireLoggingUntil sends all new opens through the log until the given time, and has the others
-// logged.
+// requireLoggingUntil sends all new opens through the log until the given time, and makes
+// Leader.Settle log the existing unlogged opens. The caller holds u.mu.
 func (u *unloggedOpens) requireLoggingUntil(until int64) {
 	u.granting = false
 	u.logAllUntil = max(u.logAllUntil, until)
@@ -257,8 +261,9 @@ func (f *Leader) Settle(nowNS int64) (payload []byte, done func(applied bool)) {
 	return payload, done
 }
 
-// fillSettlement decides whether opens may bypass the log, and fills batch with all that is due. It
-// returns the opens that batch logs. The caller holds the volume's lock and that of the opens.
+// fillSettlement decides whether opens may bypass the log, and fills batch with all that is due.
+// offers is the result of findOffers. fillSettlement returns the opens that batch logs. The caller
+// holds the volume's lock and that of the opens.
 func (f *Leader) fillSettlement(batch *settlement, offers []begunOffer, nowNS int64) []*unloggedOpen {
 	unlogged := f.opens
 	table := f.program.table.Opens
@@ -324,7 +329,9 @@ func (u *unloggedOpens) advanceTimers(nowNS int64) {
 	maps.DeleteFunc(u.fences, func(_ fenceKey, f fence) bool { return f.holders == 0 && nowNS >= f.until })
 }
 
-// takeDue adds the opens that are due to batch, the urgent ones first, and returns them.
+// takeDue adds the opens that are due to batch, marks them as being logged, and returns them. If
+// all is set, every open is due. Urgent opens come first, and then the oldest. Those that do not
+// fit into one command are left for the next.
 func (u *unloggedOpens) takeDue(batch *settlement, nowNS int64, all bool) []*unloggedOpen {
 	var opens []*unloggedOpen
 	for _, open := range u.byID {
@@ -396,8 +403,9 @@ func (f *Leader) RunSettle(ctx context.Context, settle func()) {
 		backlog := len(unlogged.orphans)+len(unlogged.offers.wishes) > 0 || !unlogged.granting
 		unlogged.mu.Unlock()
 
-		// Each open signals work. While opens come and go, they are served in bulk instead:
-		// they become due by their age, and a wakeup for each would slow down every OPEN.
+		// Each new open signals the work channel. While opens come and go, the loop ignores that
+		// channel and polls instead: opens become due by their age, and a wakeup for each would
+		// slow down every OPEN.
 		if busy && !backlog {
 			wait.Pause(ctx, SettleInterval)
 		} else {

@@ -26,7 +26,8 @@ type Summary struct {
 	Scope  volume.Scope
 	Scoped bool
 
-	// Bulk is volume.BulkOf the main operation, if that is a WRITE.
+	// Bulk is the part of the arguments that can go into a pack (see volume.BulkOf), if the main
+	// operation is a WRITE.
 	Bulk volume.Span
 
 	// Notes is filled in as the leader prepares the request.
@@ -248,6 +249,8 @@ func (s *Summary) recordUse(stateid locks.StateID, checks bool) {
 
 // recordOperation updates the summary for one operation. It is called for each operation up to and
 // including the first mutating operation. current is the last file handle in the request so far.
+// The compound's main operation is its first mutating one, or else the first of those with the
+// highest significance.
 func (s *Summary) recordOperation(op uint32, info *opInfo, args *opArgs, current volume.Target) {
 	s.Mutates = info.flags&opMutates != 0
 	if s.Mutates || significance(op) > significance(s.Operation) {

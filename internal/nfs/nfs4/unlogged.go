@@ -75,15 +75,17 @@ type unloggedOpens struct {
 	orphans         []schema.Ino
 	needsOrphanScan bool
 
-	// closes holds the unlogged CLOSEs, oldest first. No open with a counter below confirmedBelow
-	// joins them, and aging has its next value.
+	// closes holds the unlogged CLOSEs, oldest first. An open with a counter below confirmedBelow
+	// can no longer be closed without the log. aging.below is the next value of confirmedBelow, and
+	// is due at the time aging.until.
 	closes         []unloggedClose
 	confirmedBelow uint64
 	aging          struct {
 		below uint64
 		until int64
 	}
-	// doubtBelow is above the provisional opens of earlier leaders, or 0 if none is left.
+	// doubtBelow exceeds the counters of all provisional opens that earlier leaders granted, and
+	// may have closed without the log. It is 0 if no such open is left.
 	doubtBelow uint64
 
 	// suspects is described in suspects.go. removedSuspects has the time of the last use of those
@@ -104,7 +106,7 @@ type unloggedOpen struct {
 	locks.UnloggedOpen
 	// dueAt is the time at which to log the open. It is 0 until Leader.Settle has first seen it.
 	dueAt   int64
-	urgent  bool // a request waits until it is logged
+	urgent  bool // a request waits until it is logged, or it was adopted
 	logging bool // it is part of the command that is on its way, and must not change
 	// slots are those on which the OPENs arrived.
 	slots []slotID
@@ -238,7 +240,8 @@ func (u *unloggedOpens) noteClosed(table *locks.Opens, key clientOpen) {
 	u.closedInherited[key] = true
 }
 
-// knowsAllOpens reports whether this leader has all unlogged opens of a file.
+// knowsAllOpens reports whether this leader has all unlogged opens of a file. That is so if no
+// earlier leader's opens need to be allowed for, or if the file was created under this leader.
 func (u *unloggedOpens) knowsAllOpens(ino schema.Ino) bool {
 	return !u.mayHaveInherited || ino.CreatedSince(u.firstIno)
 }
@@ -270,8 +273,9 @@ func (p *Program) Retains(tx *volume.Tx, ino schema.Ino) bool {
 }
 
 // noteLogged drops the owner's unlogged open of a file after an OPEN has been applied. The leader
-// normally has that open logged first, but a concurrent RENAME can make it look at another file.
-// The client has now been given a new stateid, and will never close the old one.
+// normally has that open logged first, but after a concurrent RENAME the OPEN's name may lead to
+// another file than the leader predicted. The client has now been given a new stateid, and will
+// never close the old one.
 func (c *compound) noteLogged(ino schema.Ino) {
 	leader := c.program.leader.Load()
 	if leader == nil {
@@ -345,7 +349,9 @@ func (c *compound) beginBypass() {
 }
 
 // claimSlot locks the leader's opens until the compound is released, and reports whether the
-// compound may change them. It may not if it is a duplicate, or is about to be executed again.
+// compound may change them. It may not if it is a duplicate, or is about to be executed again. For
+// the retry of a request that was answered from memory, claimSlot arranges a replay of the reply.
+// Other duplicates, and requests for whose record there is no room, are left to the log.
 func (b *bypass) claimSlot() bool {
 	c := b.c
 	if !c.tx.Hold() {
@@ -373,7 +379,8 @@ func (b *bypass) claimSlot() bool {
 	return b.slotClaimed
 }
 
-// end records the compound's reply, or that it is left to the log.
+// end is called when the compound has ended with status. It stores the reply in the leader's record
+// of the slot, for a retry. If the request is left to the log, the record has no reply.
 func (b *bypass) end(status nfsstatus.Status) {
 	c := b.c
 

@@ -91,7 +91,8 @@ func opRenew(c *compound) nfsstatus.Status {
 	return status
 }
 
-// useClient makes the operation act for a client.
+// useClient makes id the compound's client, as SEQUENCE does in later versions. In apply, it also
+// reinstates a courtesy client, or drops the client if some of its state has been revoked.
 func (v *compound40) useClient(id locks.ClientID) (*state.Client40, nfsstatus.Status) {
 	c := v.c
 	client := c.program.sessions.Client40(id)

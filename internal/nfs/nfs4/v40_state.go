@@ -73,7 +73,9 @@ func (v *compound40) useStateid() (*state.Client40, *state.Owner, nfsstatus.Stat
 	return client, owner, nfsstatus.OK
 }
 
-// io runs an operation that only checks what its stateid permits.
+// io wraps an operation that has a stateid but no sequence number, such as WRITE. Unless the
+// stateid is a special one, io decrypts it and checks that its owner is confirmed. It then calls
+// run, the implementation that all minor versions share.
 func (v *compound40) io(run func(*compound) nfsstatus.Status) nfsstatus.Status {
 	if !v.c.args.stateid.Special() {
 		_, owner, status := v.useStateid()
@@ -163,8 +165,10 @@ func (v *compound40) requestDigest(op uint32) uint32 {
 	return crc32.Checksum(e.Bytes(), fingerprintTable)
 }
 
-// sequenced executes an operation of a state-owner exactly once. last is the owner's record, which
-// is new if it has no Index. run gets the next record, with the sequence number filled in. If run
+// sequenced executes an operation of a state-owner exactly once. last is the owner's record of its
+// previous operation, and has Index 0 for a new owner. run executes the operation. It gets the
+// record that will replace last, with the sequence number filled in, and may set fields such as
+// Confirmed and Handle. sequenced adds the status and the result, and stores the record. If run
 // succeeds, its result must begin with one of the table's stateids or with locks.InvalidStateID.
 func (v *compound40) sequenced(
 	op uint32, client *state.Client40, last *state.Owner, run func(next *state.Owner) nfsstatus.Status,
@@ -293,7 +297,9 @@ func (v *compound40) abandon(client *state.Client40, owner *state.Owner) {
 	client.DropOwner(&v.c.kv, owner)
 }
 
-// byStateid executes an operation of the owner of its stateid. lock selects a lock-owner.
+// byStateid finds the owner of the operation's stateid, and calls run through sequenced, with the
+// client and the owner's next record. The owner must be a lock-owner if lock is true, and an
+// open-owner otherwise.
 func (v *compound40) byStateid(
 	op uint32, lock bool, run func(*state.Client40, *state.Owner) nfsstatus.Status,
 ) nfsstatus.Status {

@@ -169,7 +169,9 @@ func (c *Caller) Run(ctx context.Context) {
 	}
 }
 
-// wait sends replies until there are new grants. It reports false when ctx is done.
+// wait sends the queued results of _MSG calls, in goroutines of work, until there are new grants.
+// At each tick of idle it cleans up unused connections and old records. It reports false when ctx
+// is done.
 func (c *Caller) wait(ctx context.Context, work *sync.WaitGroup, idle <-chan time.Time) bool {
 	for {
 		select {
@@ -241,6 +243,8 @@ const (
 // cannot have received the notification and does not poll, it is considered gone, and the lock goes
 // to other clients. maybeDelivered is true if the client may have been notified earlier.
 func (c *Caller) deliver(ctx context.Context, grant *locks.V3Grant, maybeDelivered bool) {
+	// The end of reachCtx is the signal to revoke an undelivered grant. It comes after
+	// grantTimeout, or earlier if another request wants the lock. The revocation itself needs ctx.
 	reachCtx, stopTrying := context.WithTimeout(ctx, c.grantTimeout)
 	var watcher sync.WaitGroup
 	defer watcher.Wait()
@@ -309,7 +313,8 @@ func (c *Caller) revoke(ctx context.Context, grant *locks.V3Grant, waiter reques
 	c.propose(ctx, commandRevokeGrant, grant.ID)
 }
 
-// propose retries a command until the log accepts it.
+// propose retries a command until the log accepts it. It gives up when ctx is done. id is the ID of
+// the grant that the command is about.
 func (c *Caller) propose(ctx context.Context, kind byte, id uint64) {
 	for {
 		if err := c.cfg.Propose(encodeCommand(kind, id)); err == nil {
@@ -382,7 +387,7 @@ func (c *Caller) notifyGranted(ctx, reachCtx context.Context, grant *locks.V3Gra
 func (c *Caller) routes(to netip.Addr) []route { return routes(c.cfg.From(), to) }
 
 // routes returns a route to the client for each local address that the client might accept a call
-// from.
+// from. Those are the addresses in ours of the client's IP family. The result is never empty.
 func routes(ours []netip.Addr, to netip.Addr) []route {
 	var out []route
 	for _, from := range ours {
@@ -422,6 +427,8 @@ func gotNoReply(err error) bool {
 }
 
 // grant calls NLM_GRANTED on one route. It uses UDP if the client's lock manager has no TCP port.
+// reachCtx limits only the attempt to reach the client. The call itself runs under ctx, because
+// giving it up would leave open whether the client has the lock.
 func (c *Caller) grant(ctx, reachCtx context.Context, via route, args []byte) outcome {
 	conn, err := c.reach(reachCtx, via)
 	if errors.Is(err, portmap.ErrNotRegistered) {

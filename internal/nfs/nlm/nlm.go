@@ -154,9 +154,10 @@ func hasExportAccess(req *volume.Request, proc uint32) bool {
 	return ok
 }
 
-// ruleFor returns the rule for a procedure. Clients lock with AUTH_SYS and without TLS whatever the
-// mount uses (RFC 2623 section 2.5), so locks, which are advisory, get the widest rights of any
-// flavor. A share reservation keeps others out, and needs the protection that the export demands.
+// ruleFor returns the client's access rule for a procedure on an export, and false if the client
+// has no access. Clients lock with AUTH_SYS and without TLS whatever the mount uses, so locks,
+// which are advisory, get the widest rights of any flavor. A share reservation keeps others out,
+// and needs the protection that the export demands.
 func ruleFor(req *volume.Request, proc, export uint32) (exportfs.Rule, bool) {
 	if proc == procShare {
 		return req.Rule(export)
@@ -221,7 +222,9 @@ func (p *Program) Target(req *volume.Request) volume.Target {
 }
 
 // Changes implements volume.Changer. A delegation must be returned before another client gets an
-// exclusive lock. If the server did not wait for that, Linux would retry only after 5 s.
+// exclusive lock. If the server did not wait for that, Linux would retry only after 5 s. Changes
+// therefore passes to fn the file of an exclusive lock, or of a share reservation that writes or
+// denies reading.
 func (p *Program) Changes(tx *volume.Tx, req *volume.Request, fn func(*schema.Inode)) {
 	var args args
 	proc, _ := syncProc(req.Call.Proc)
@@ -289,7 +292,8 @@ func (p *Program) Execute(tx *volume.Tx, req *volume.Request, reply *xdr.Encoder
 		op.run()
 	}
 
-	// If Hold fails, the request is executed again, and is answered then.
+	// Calling the client is an effect besides the reply, which a read-only request may have only
+	// after tx.Hold. If that fails, the request is executed again, and is answered then.
 	if async && tx.Hold() {
 		p.answerMessage(req, proc, op.reply.Bytes())
 	}
@@ -344,7 +348,8 @@ func (c *call) run() rpc.AcceptStat {
 }
 
 // file finds the file for a lock, test or share reservation, and checks the caller's access as
-// NFSv4 would for the corresponding open. The status is granted if the call may go ahead.
+// NFSv4 would for the corresponding open. The status is granted if the call may go ahead. For a
+// read-only client's share reservation, it also reduces c.args.deny to what is permitted.
 func (c *call) file() (*schema.Inode, status) {
 	handle, errno := c.tx.Handles().Decode(c.args.handle)
 	if errno != nfsstatus.OK {
@@ -424,7 +429,8 @@ func (c *call) lock() status {
 	return statusOf(result)
 }
 
-// reclaims reports whether the call may go ahead of others in the grace period.
+// reclaims reports whether the call validly reclaims state that its client had on the old server,
+// and may therefore proceed during the grace period.
 func (c *call) reclaims(inode *schema.Inode) bool {
 	if !c.args.reclaim || !c.tx.Grace.Covers(inode) {
 		return false
@@ -454,7 +460,8 @@ func (c *call) fileToRelease() (schema.Ino, status) {
 	return ino, granted
 }
 
-// release implements NLM_UNLOCK and NLM_CANCEL.
+// release implements NLM_UNLOCK and NLM_CANCEL. apply is the lock manager's method for the
+// procedure.
 func (c *call) release(apply func(*volume.Tx, *locks.V3Lock) nfsstatus.Status) status {
 	ino, stat := c.fileToRelease()
 	if stat != granted {

@@ -21,8 +21,8 @@ const MonitorVersion = 1
 const procNotify = 6
 
 // Monitor is a volume.Program that implements the part of the Network Status Monitor that clients
-// need to report their restarts. The server sends none when a leader fails, because no locks are
-// lost.
+// need to report their restarts. The server itself reports no restart when a leader fails, because
+// no locks are lost.
 type Monitor struct {
 	locks *locks.Manager
 
@@ -74,9 +74,9 @@ func (m *Monitor) Execute(tx *volume.Tx, req *volume.Request, _ *xdr.Encoder) rp
 	return rpc.Success
 }
 
-// NeedsLogging reports whether a call would change anything. It keeps notifications out of the log
-// if the machine holds no locks, or if they are duplicates (clients send each notification twice).
-// Applying a duplicate would release share reservations made after the restart, because
+// NeedsLogging reports whether a call would change anything. It keeps notifications over UDP out of
+// the log if the machine holds no locks, or if they are duplicates (clients send each notification
+// twice). Applying a duplicate would release share reservations made after the restart, because
 // reservations carry no state number.
 func (m *Monitor) NeedsLogging(vol *volume.Volume, req *volume.Request) bool {
 	restart, ok := decodeNotice(req.Call.Args)
@@ -98,14 +98,15 @@ func (m *Monitor) NeedsLogging(vol *volume.Volume, req *volume.Request) bool {
 	case hasShares:
 		return !m.isDuplicate(addr, restart)
 	default:
-		// There is nothing to release, but the duplicate must not release what is reserved
-		// meanwhile.
+		// There is nothing to release. The notification is remembered, so that its second copy does
+		// not release share reservations that the client makes in between.
 		m.record(addr, restart)
 		return false
 	}
 }
 
-// record remembers a notification that needs no further action.
+// record remembers a notification that has been dealt with, so that isDuplicate recognizes its
+// second copy. To bound the memory, a full map is emptied.
 func (m *Monitor) record(addr string, restart notice) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

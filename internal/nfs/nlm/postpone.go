@@ -15,7 +15,8 @@ func (p *Program) Enters(*volume.Request, []schema.Export, schema.Export) bool {
 func (p *Program) Writes(*volume.Request) bool { return false }
 
 // Postpone implements volume.Postponer. The grace period status is the protocol's only way to
-// request a retry, and Linux gives up a reclaim that gets it.
+// request a retry, and Linux gives up a reclaim that gets it. A reclaim therefore gets no such
+// reply.
 func (p *Program) Postpone(req *volume.Request, reply *xdr.Encoder) bool {
 	proc, async := syncProc(req.Call.Proc)
 	if async || proc == procFreeAll || isResult(proc) {

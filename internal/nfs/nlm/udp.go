@@ -117,8 +117,9 @@ func (c *Caller) sendUDP(ctx context.Context, via route, msg *message) {
 	}
 }
 
-// grantUDP is like grant. It sends NLM_GRANTED only once: a client refuses a repetition, and that
-// would look as if it had never taken the lock.
+// grantUDP calls NLM_GRANTED on one route over UDP. reachCtx limits only the attempt to reach the
+// client, and ctx the call itself. It sends NLM_GRANTED only once: a client refuses a repetition,
+// and that would look as if it had never taken the lock.
 func (c *Caller) grantUDP(ctx, reachCtx context.Context, via route, args []byte) outcome {
 	// A NULL call comes first, because a grant that was sent to a dead client could not be revoked.
 	call, err := c.udpCall(reachCtx, via, procNull, nil)

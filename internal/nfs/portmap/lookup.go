@@ -44,7 +44,8 @@ func LookupUDP(ctx context.Context, from netip.Addr, mapper netip.AddrPort, prog
 	})
 }
 
-// lookup asks for a port with call, which gets the port mapper's version and the arguments.
+// lookup asks the port mapper at the address mapper for a program's port on the transport proto.
+// call must send GETPORT or GETADDR with the given version and arguments, and return the results.
 func lookup(
 	mapper netip.Addr, prog, vers, proto uint32, call func(mapperVers uint32, args []byte) ([]byte, error),
 ) (uint16, error) {

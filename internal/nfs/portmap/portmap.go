@@ -292,7 +292,8 @@ func coveredByWildcard(mappings map[netip.Addr][]Service, ip netip.Addr) bool {
 	return !ip.IsUnspecified() && mappings[unspecified(ip)] != nil
 }
 
-// logTransition logs when an error first occurs and when it clears.
+// logTransition logs when an error first occurs and when it clears. subject is the address that err
+// is about, or "rpcbind".
 func (s *Server) logTransition(subject string, err error) {
 	switch {
 	case err != nil && !s.failing[subject]:

@@ -36,12 +36,13 @@ type registrar struct {
 	socket     string
 	port       uint16
 	registered map[registration]uint16 // current registrations and their ports
-	// occupiedProgs lists the locking programs that rpcbind maps to ports of this machine's kernel.
+	// occupiedProgs lists the locking programs that rpcbind maps to the host's own services.
 	occupiedProgs []uint32
 }
 
 // set registers the given services and removes any others that it registered earlier. Existing
-// registrations are repeated, in case rpcbind has forgotten them.
+// registrations are repeated, in case rpcbind has forgotten them. It also rebuilds r.occupiedProgs
+// from the registrations that rpcbind refuses.
 func (r *registrar) set(ctx context.Context, services map[netip.Addr][]Service) error {
 	r.occupiedProgs = nil
 	want, wantErr := desiredRegistrations(services)
@@ -82,8 +83,9 @@ func (r *registrar) set(ctx context.Context, services map[netip.Addr][]Service) 
 	return errors.Join(errs...)
 }
 
-// register makes or repeats one registration. If another service has it, that is an error only for
-// the programs that a client needs in order to mount.
+// register makes or repeats one registration. If rpcbind refuses because another service has
+// registered the program, that is an error only for the programs that a client needs in order to
+// mount.
 func (r *registrar) register(ctx context.Context, conn *bindConn, reg registration, port uint16) error {
 	accepted, err := conn.change(ctx, procSet, reg, port)
 	if err != nil {
@@ -96,7 +98,7 @@ func (r *registrar) register(ctx context.Context, conn *bindConn, reg registrati
 
 	switch reg.prog {
 	case rpc.ProgNLM, rpc.ProgNSM:
-		// The host's kernel has a lock manager of its own. Server.Occupied reports that.
+		// The host has its own lock manager or status monitor. Server.Occupied reports that.
 		if !slices.Contains(r.occupiedProgs, reg.prog) {
 			r.occupiedProgs = append(r.occupiedProgs, reg.prog)
 		}

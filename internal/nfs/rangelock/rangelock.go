@@ -125,6 +125,7 @@ func overlapping(locks []span, target Range) (lo, hi int) {
 // Conflict returns the first lock of another owner (by start, then owner) that prevents owner from
 // locking target. Its cost is logarithmic in the number of locks on the file.
 func (s *Set[O]) Conflict(owner O, target Range, write bool) (Lock[O], bool) {
+	// An exclusive lock conflicts with any request, and a shared lock only with a write.
 	first := s.exclusive.first(owner, target.Start)
 	if write {
 		first = s.shared.earlier(first, s.shared.first(owner, target.Start))
@@ -148,8 +149,8 @@ func (s *Set[O]) Conflicts(owner O, target Range, write bool) iter.Seq[Lock[O]] 
 	}
 }
 
-// Changes collects an operation's effects on a set, for a caller that mirrors the set. Removed must
-// be applied before Added.
+// Changes collects an operation's effects on a set, for a caller that keeps a stored copy of the
+// set. Removed must be applied before Added.
 type Changes[O comparable] struct {
 	Removed, Added []Lock[O]
 }
@@ -205,7 +206,8 @@ func (s *Set[O]) Lock(owner O, target Range, write bool, changes *Changes[O]) {
 	s.replace(owner, lo, hi, replacement, changes)
 }
 
-// Unlock removes owner's locks on target, splitting locks that extend beyond it.
+// Unlock removes owner's locks on target, splitting locks that extend beyond it. Changes are
+// appended to changes unless it is nil.
 func (s *Set[O]) Unlock(owner O, target Range, changes *Changes[O]) {
 	locks := s.owners[owner]
 	lo, hi := overlapping(locks, target)
@@ -255,7 +257,7 @@ func (s *Set[O]) Covers(owner O, target Range, write bool) bool {
 	return false
 }
 
-// Drop removes all of owner's locks.
+// Drop removes all of owner's locks. They are appended to changes.Removed unless changes is nil.
 func (s *Set[O]) Drop(owner O, changes *Changes[O]) {
 	s.replace(owner, 0, len(s.owners[owner]), nil /* replacement */, changes)
 }

@@ -104,7 +104,9 @@ func (p Program) Execute(tx *volume.Tx, req *volume.Request, reply *xdr.Encoder)
 	return rpc.Success
 }
 
-// get returns a user's or group's figures if the caller may see them.
+// get returns the usage and limits of the user or group id, depending on kind, in the export that
+// contains dir. Callers may see their own figures and those of their groups. Root may see all,
+// unless it is squashed.
 func get(tx *volume.Tx, req *volume.Request, dir string, kind, id uint32) (_ schema.OwnerUsage, status uint32) {
 	export, ok := exportOf(tx.Exports(), dir)
 	listed, admitted := req.Listed(export.ID)

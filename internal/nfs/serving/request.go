@@ -108,8 +108,9 @@ func (r *Request) FaultyBlocks() *filedata.BlockError {
 // connection healthy and wait 20 s for its keepalive.
 func (r *Request) Drop() { r.stage = dropping }
 
-// LeavesReader reports whether the connection's next requests must be read while req waits.
-// Otherwise they wait too, which keeps mutating requests in order.
+// LeavesReader reports whether req must move off the goroutine that reads its connection before it
+// waits for the reason next, so that the connection's later requests are read meanwhile. Otherwise
+// those requests wait too, which keeps mutating requests in order.
 func (s *Server) LeavesReader(req *Request, next gateway.Wait) bool {
 	switch next {
 	case gateway.AwaitIdentities:
@@ -124,8 +125,9 @@ func (s *Server) LeavesReader(req *Request, next gateway.Wait) bool {
 	return false
 }
 
-// Step performs the next step of a request. It blocks only on the disk and on the back pressure of
-// the log.
+// Step performs the next step of a request, and returns what the driver must wait for before it
+// calls Step again, or gateway.Finished. It blocks only on the disk and on the back pressure of the
+// log.
 func (s *Server) Step(req *Request, driver Driver) gateway.Wait {
 	switch req.stage {
 	case resolving:
@@ -191,9 +193,10 @@ func (r *Request) awaitIdentities() gateway.Wait {
 	return gateway.AwaitIdentities
 }
 
-// attempt proposes or reads a request. A deferred request whose connection has closed is dropped.
-// Losing leadership resets all connections, so the request may date from an earlier term, and its
-// client may have received the answer from another leader and moved on.
+// attempt proposes or reads a request. A request whose earlier attempt has failed is dropped if its
+// connection has closed or this node is no longer the leader. Losing leadership resets all
+// connections, so the request may date from an earlier term, and its client may have received the
+// answer from another leader and moved on.
 func (s *Server) attempt(req *Request, driver Driver) gateway.Wait {
 	if req.isRetry {
 		phase := s.Phase()

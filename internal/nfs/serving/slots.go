@@ -6,7 +6,8 @@ import (
 	"holdfast/internal/base/limit"
 )
 
-// A request takes read slots according to the processor time that it needs.
+// A request takes read slots according to the processor time that it needs. Only NFSv4 sets
+// Target.Reads, so an NFSv3 READ takes one slot whatever its size.
 const (
 	bytesPerSlot = 128 << 10 // of file data; every request takes at least one slot
 	// shortListingSlots is for the first part of a listing, which is all of most directories.
@@ -15,10 +16,11 @@ const (
 	longListingSlots = 32
 )
 
-// newReadSlots limits the concurrent read requests of each address. An address gets many small
-// reads, because those mostly wait for the disk, which serves them in parallel. Its listings leave
-// one processor free: while all are busy, the runtime polls the network only every 10 ms, which
-// other clients and the leader's heartbeats would wait at each step.
+// newReadSlots limits the concurrent read requests of each address. An address may have many small
+// reads in progress, because those mostly wait for the disk, which serves them in parallel. Its
+// directory listings may occupy all processors but one. While all processors are busy, the runtime
+// polls the network only every 10 ms, and other clients and the leader's heartbeats would wait that
+// long at each step.
 func newReadSlots(processors int) *limit.Semaphores {
 	// With one slot less, there is no room for a long listing on the last processor. A machine with
 	// only one processor must still allow one.

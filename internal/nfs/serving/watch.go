@@ -54,7 +54,7 @@ func (w *Watch) Begin() uint32 {
 	return i
 }
 
-// End records that a request was answered or dropped.
+// End records that a request was answered or dropped. slot is the result of the request's Begin.
 func (w *Watch) End(slot uint32) { w.slots[slot].counts.Add(1) }
 
 // Suspend takes back a Begin while the request waits for something other than this node. Unlike
@@ -108,10 +108,10 @@ func (s Stall) String() string {
 }
 
 // Sample returns the state of the waiting requests at now, in monotonic nanoseconds. canAnswer is
-// true if this node believes that it can answer them. Time during which it cannot, because its
-// lease has expired, does not count against it. queued is true if requests are in the fair queue
-// because a client has sent more than the disks can handle at a time. The age of that client's last
-// requests is then ignored as long as other requests make progress.
+// true if this node believes that it can answer them. Time during which the node cannot answer,
+// because its lease has expired, counts only toward Stall.TotalWait. queued is true if requests are
+// in the fair queue because a client has sent more than the disks can handle at a time. The age of
+// that client's last requests is then ignored as long as other requests make progress.
 func (w *Watch) Sample(now int64, canAnswer, queued bool) Stall {
 	waiting, completed, oldestStartNS := w.count(now)
 	if !canAnswer {

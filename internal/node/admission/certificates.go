@@ -15,7 +15,8 @@ import (
 	"holdfast/internal/network/identity"
 )
 
-// sign issues a node certificate.
+// sign issues a certificate to the node with the given number and name. request is the node's
+// certificate signing request. The request and the result are in PEM.
 func (o *Service) sign(request string, number uint64, name string) ([]byte, error) {
 	ca, err := o.authority()
 	if err != nil {
@@ -34,7 +35,8 @@ func (o *Service) authority() (*identity.CA, error) {
 	return ca, nil
 }
 
-// NodeCertificate renews the certificate of the requesting node.
+// NodeCertificate renews the certificate of the requesting node. number is that node's number, and
+// request is its certificate signing request in PEM.
 func (o *Service) NodeCertificate(ctx context.Context, number uint64, request string) (api.CertificateResult, error) {
 	member := o.cluster.State().Node(number)
 	if member == nil || number == 0 {
@@ -59,7 +61,8 @@ func (o *Service) NodeCertificate(ctx context.Context, number uint64, request st
 const maxAdminLifetime = 5 * 365 * 24 * time.Hour
 
 // AdminCertificate signs a certificate for an administrator, a read-only user, a mirror or an NFS
-// client.
+// client. It also records the certificate in the cluster state, with requester as the user that
+// asked for it.
 func (o *Service) AdminCertificate(
 	ctx context.Context, requester string, request api.CertificateRequest,
 ) (api.CertificateResult, error) {

@@ -59,7 +59,8 @@ func New(c Cluster, id *identity.Identity, now func() time.Time) *Service {
 	return &Service{cluster: c, id: id, now: now}
 }
 
-// Admit admits a machine that presents a token.
+// Admit admits a machine that presents a token. A witness returns an error together with a
+// response, which lists the data nodes to ask instead.
 func (o *Service) Admit(ctx context.Context, request *join.Request) (*join.Response, error) {
 	token, err := identity.ParseToken(request.Token)
 	if err != nil {
@@ -326,7 +327,8 @@ func (o *Service) Token(ctx context.Context, requester string, request api.Token
 		Replaces: request.Replaces,
 		Issuer:   request.Issuer,
 	}
-	// Nodes of an older release would stop at this field, so it waits for the cluster version.
+	// Nodes of an older release would stop at an entry with this field, so it is set only once the
+	// cluster version allows it.
 	token.IfLost = request.Replaces != "" && !request.Force && state.Version >= clusterversion.ReplaceIfLost
 
 	result, err := o.cluster.Do(ctx, requester, cluster.Command{AddToken: token})

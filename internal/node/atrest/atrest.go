@@ -33,7 +33,7 @@ type Disk struct {
 }
 
 // Find returns the storage of a directory. sys is where sysfs is mounted, or "" for /sys. declared
-// means that the administrator vouches for it.
+// means that the administrator has declared the directory to be encrypted (config.Local.Encrypted).
 func Find(sys, dir string, declared bool) Disk {
 	disk := Disk{declaredEncrypted: declared}
 	var stat unix.Stat_t
@@ -44,8 +44,9 @@ func Find(sys, dir string, declared bool) Disk {
 	return disk
 }
 
-// Encrypted returns one of the config.Encrypted values. The result can change while the disk is
-// mounted, as when LVM moves it.
+// Encrypted returns config.EncryptedYes if dm-crypt protects the disk, or else
+// config.EncryptedDeclared if the administrator vouches for it, or else config.EncryptedNo or
+// config.EncryptedUnknown. The result can change while the disk is mounted, as when LVM moves it.
 func (d Disk) Encrypted() string {
 	found := config.EncryptedUnknown
 	if d.sysfsDir != "" {

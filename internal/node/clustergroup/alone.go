@@ -38,8 +38,9 @@ type aloneDecision struct {
 }
 
 // ContinueAlone records the decision that this node will continue without any other node, using its
-// replicas of the given volumes. whole lists the replicas that are complete. The decision is
-// carried out when the node restarts.
+// replicas of the given volumes. whole lists those of the volumes whose replica is known to have
+// every acknowledged write. by is the user that has decided. The decision is carried out when the
+// node restarts.
 func (g *Member) ContinueAlone(by string, now time.Time, volumes, whole []uint32) error {
 	decision := aloneDecision{ID: "alone-" + clock.ID(), By: by, Time: now.UTC(), Volumes: volumes, Whole: whole}
 	if err := vfs.WriteJSON(vfs.OS(), g.aloneName(), decision); err != nil {

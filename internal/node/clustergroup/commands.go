@@ -29,7 +29,9 @@ type command struct {
 	result    cluster.Result
 }
 
-// begin returns the command with the given ID, and whether the caller must propose it.
+// begin starts to track the command with the given ID. If that ID is already in flight or was
+// applied recently, it returns the existing command and false. Otherwise the caller must propose
+// the command, and call drop if that fails.
 func (c *commands) begin(id string) (cmd *command, first bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -17,7 +17,8 @@ import (
 // findLeaderEvery is how often a node without a leader asks the other nodes whether they lead.
 const findLeaderEvery = 300 * time.Millisecond
 
-// ReportedLeader is like Leader, but also knows of a leader that has no link to this node.
+// ReportedLeader returns the result of Leader or, if Raft knows of no leader, the node that
+// FindLeader last found to lead. That node may have no link to this one, and may no longer lead.
 func (g *Member) ReportedLeader() uint64 { return cmp.Or(g.Leader(), g.remoteLeader.Load()) }
 
 // FindLeader maintains the result of ReportedLeader until ctx is canceled.

@@ -320,7 +320,8 @@ func (s *storage) closeDeleted(state *cluster.State) {
 	}
 }
 
-// drop moves a deleted volume's directory to the trash, unless it is marked to be released.
+// drop moves a deleted volume's directory to the trash. If an administrator has asked for the
+// volume's files to be handed back, it releases the directory instead.
 func (s *storage) drop(dir string) error {
 	if released, err := s.dir.Release(dir); released || err != nil {
 		return err

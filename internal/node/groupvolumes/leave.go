@@ -25,7 +25,8 @@ const leavingFile = "leaving"
 
 // Leave converts a volume that is served here into a replicated volume with the given number of
 // replicas. The first replica is placed in this node's data directory. Clients notice a pause. On
-// failure, the volume stays where it was.
+// failure, the volume stays where it was, unless the cluster has accepted the switch without
+// answering in time.
 func (m *Manager) Leave(ctx context.Context, requester string, vol *cluster.Volume, copies int) error {
 	for _, storage := range m.all() {
 		if storage.group != vol.Spec.Group {
@@ -109,6 +110,8 @@ func (s *storage) leave(
 			return err
 		}
 
+		// The command runs under the storage's context, so it goes on even if the requester
+		// disconnects.
 		ctx, cancel := context.WithTimeout(s.ctx, commandTimeout+s.cfg.Host.State().Timing.Slack())
 		defer cancel()
 
@@ -140,7 +143,7 @@ func precopy(ctx context.Context, twin *volumeserver.Twin, server *volumeserver.
 }
 
 // whileClosed closes a volume and calls the given function. The volume is reopened afterward if it
-// still belongs to the group.
+// still belongs to the group. ctx limits only the wait for the storage's goroutine to take the job.
 func (s *storage) whileClosed(ctx context.Context, id uint32, work func(vol *cluster.Volume) error) error {
 	done := make(chan error, 1)
 	job := func() error {

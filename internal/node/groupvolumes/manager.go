@@ -69,7 +69,9 @@ func New(ctx context.Context, cfg Config) *Manager {
 // orderTimeout is how long Order waits for an order to complete before it responds.
 const orderTimeout = time.Second
 
-// Order opens or closes a group's storage and reports the progress. It is idempotent.
+// Order opens or closes a group's storage and reports the progress. It is idempotent. It waits for
+// the order to complete for orderTimeout at most, and the work goes on after that. An order without
+// Want only asks for the status.
 func (m *Manager) Order(ctx context.Context, group string, order api.StorageOrder) api.StorageStatus {
 	status := api.StorageStatus{State: api.StorageClosed, UID: os.Geteuid(), GID: os.Getegid()}
 	storage := m.startOrder(group, order)
@@ -115,7 +117,8 @@ func (m *Manager) startOrder(group string, order api.StorageOrder) *storage {
 	}
 	m.lastOrderAt[group] = order.At
 
-	// Storage that is open for another epoch must close first. A repeated order then opens it anew.
+	// Storage that is open for another assignment of the group (order.Epoch) must close first. A
+	// repeated order then opens it anew.
 	active := storage != nil && storage.state() != api.StorageClosed
 	if active {
 		mustClose := order.Want == api.StorageClosed || order.Epoch != storage.epoch

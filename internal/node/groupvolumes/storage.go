@@ -26,7 +26,8 @@ import (
 // retryInterval is the delay between attempts to open a volume.
 const retryInterval = 2 * time.Second
 
-// storage represents the directory of one group's volumes while it is open on this node.
+// storage represents the directory of one group's volumes while it is open on this node. It belongs
+// to one assignment of the group to this node, which cluster.FailoverGroup.Epoch numbers.
 type storage struct {
 	cfg    *Config
 	group  string
@@ -178,7 +179,8 @@ func (s *storage) run() {
 	s.closingSince.Store(nil) // leaveAtEnd set it when the closing began
 }
 
-// lost reports whether this node no longer holds the group.
+// lost reports whether this node no longer holds the group under the assignment for which the
+// storage was opened.
 func (s *storage) lost(group *cluster.FailoverGroup) bool {
 	return group == nil || group.Epoch != s.epoch || group.Holder != s.cfg.Self
 }
@@ -188,8 +190,9 @@ func (s *storage) await(satisfied func(group *cluster.FailoverGroup) bool) {
 	_ = s.cfg.Changes.Until(s.ctx, func() bool { return satisfied(s.cfg.Host.State().FailoverGroup(s.group)) })
 }
 
-// leaveAtEnd releases addresses and clients when the storage must close, even if run is blocked on
-// the disk.
+// leaveAtEnd waits until this node loses the group or the storage must close for another reason. It
+// then releases the volumes' addresses and clients. It has a goroutine of its own, so that this
+// works even if run is blocked on the disk.
 func (s *storage) leaveAtEnd() {
 	s.await(s.lost)
 	s.stop()
@@ -272,7 +275,9 @@ func (s *storage) reconcile(state *cluster.State) {
 
 // failoverReason decides whether the group should fail over after this node has failed to open any
 // volume, and returns the reason or nil. A full disk does not count, because it is full on every
-// node and must stay mounted for an administrator to free space.
+// node and must stay mounted for an administrator to free space. broken holds the volumes' errors
+// by ID. A volume that has never started, is pausing after a failure or is waiting for the cluster
+// does not count either, nor does a lack of descriptors or memory.
 func failoverReason(state *cluster.State, broken map[uint32]error) error {
 	for _, id := range slices.Sorted(maps.Keys(broken)) {
 		vol := state.VolumeByID(id)

@@ -67,7 +67,9 @@ func New(c Config) *Ports {
 }
 
 // Serve accepts a volume's clients at a port on this node's own addresses until ctx is done. It
-// forwards the clients if the volume is served elsewhere.
+// forwards the clients if the volume is served elsewhere. proxyConfig identifies the volume and its
+// target; Serve sets its Dial, Balancers and MaxConns. Failures are retried, and recorded in
+// Config.Problems.
 func (p *Ports) Serve(ctx context.Context, port uint16, proxyConfig forward.ProxyConfig) {
 	proxyConfig.Dial = p.cfg.Dial
 	proxyConfig.Balancers = p.cfg.Balancers

@@ -71,7 +71,9 @@ func (p *Ports) OpenMissing(ctx context.Context, state *cluster.State) {
 	}
 }
 
-// open opens the node port of a volume that other nodes hold.
+// open opens the node port of a volume that other nodes hold. members are those nodes, which it
+// watches to learn the leader. The port stays open until ctx is done or the result's stop function
+// is called.
 func (p *Ports) open(ctx context.Context, volume *cluster.Volume, members []uint64) *remoteVolume {
 	ctx, stop := context.WithCancel(ctx)
 	remote := &remoteVolume{port: volume.Spec.NodePort, members: members, stop: stop}
@@ -115,8 +117,8 @@ type reportedLeader struct {
 	term uint64 // term of the newest report
 }
 
-// record records a node's report. A node that was cut off or paused may still report an earlier
-// leader.
+// record stores the leader that a node has reported, unless a report of a later term has arrived. A
+// node that was cut off or paused may still report an earlier leader.
 func (r *reportedLeader) record(reported peerapi.LeaderResult) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -146,7 +148,8 @@ func (p *Ports) watchLeader(ctx context.Context, member uint64, volume string, i
 }
 
 // askLeader asks a member for a volume's leader. The member answers when the leader differs from
-// known, or after LeaderHold.
+// known, or after LeaderHold. volume is the volume's name. The call fails if that name has an ID
+// other than id on the member.
 func (p *Ports) askLeader(
 	ctx context.Context, member uint64, volume string, id uint32, known uint64,
 ) (peerapi.LeaderResult, error) {

@@ -28,7 +28,8 @@ func (p *plan) addObjection(format string, args ...any) {
 }
 
 // bestCopy returns the best replica to recover a volume from, and this node's replica. Either is
-// nil if it does not exist. This node's replica wins a tie.
+// nil if it does not exist. This node's replica wins a tie. api.LastCopy.Newer defines the ranking.
+// If no replica is usable, even the best one has a Problem.
 func (p *plan) bestCopy(volume *cluster.Volume) (best, own *api.LastCopy) {
 	for i := range p.copies {
 		replica := &p.copies[i]
@@ -102,7 +103,8 @@ func (p *plan) continueVolumes(only string) {
 }
 
 // continueAfterRollback plans a new epoch for a volume whose only replica was rolled back. With
-// several replicas, the others detect a rollback and repair it.
+// several replicas, the others detect a rollback and repair it. leaderless means that the cluster's
+// Raft group has no leader, which rules out this kind of recovery.
 func (p *plan) continueAfterRollback(name string, leaderless bool) error {
 	volume := p.state.Volume(name)
 	switch {
@@ -150,7 +152,9 @@ func (p *plan) healthyMembers(volume *cluster.Volume) int {
 	return count
 }
 
-// continueAlone plans to abandon all other nodes.
+// continueAlone plans to abandon all other nodes. Each volume continues from this node's replica,
+// or is lost if there is no usable one. It objects if a volume is still served, or has a better
+// replica elsewhere.
 func (p *plan) continueAlone() {
 	self := p.status.ID
 	p.Survivor = p.status.Node

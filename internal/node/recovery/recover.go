@@ -79,7 +79,8 @@ type Peers interface {
 // New returns the recoverer of a node.
 func New(c Config) *Recoverer { return &Recoverer{cfg: c} }
 
-// Recover implements api.OpRecover.
+// Recover implements api.OpRecover. It plans a recovery and returns the plan. It carries the plan
+// out only if request.Do is set, and if there are no objections or request.Force overrides them.
 func (r *Recoverer) Recover(ctx context.Context, requester string, request api.RecoverRequest) (api.Recovery, error) {
 	if durable.IsWitness(r.cfg.Self) {
 		return api.Recovery{}, api.Errorf(http.StatusConflict,
@@ -149,7 +150,8 @@ func (r *Recoverer) lostMajority(ctx context.Context) (status api.Status, alone 
 }
 
 // unsettled reports whether it is too early to tell from a status which majorities are lost. began
-// is when the caller started to watch.
+// is when the caller started to watch. longestElection is how long a Raft group that has a majority
+// may take to elect a leader.
 func unsettled(status *api.Status, began time.Time, longestElection time.Duration) bool {
 	mayBeElecting := func(leaderless time.Duration) bool { return leaderless > 0 && leaderless < longestElection }
 	if mayBeElecting(status.Quorum.Leaderless) {
@@ -169,7 +171,7 @@ func unsettled(status *api.Status, began time.Time, longestElection time.Duratio
 	}
 
 	for i := range status.Nodes {
-		// Its connections show in a moment whether the node is slow or has just failed.
+		// A node that has just failed looks merely slow until the connections to it time out.
 		if status.Nodes[i].Slow() && time.Since(began) < api.ConnectionLinger {
 			return true
 		}

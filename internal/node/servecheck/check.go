@@ -98,7 +98,8 @@ func problem(format string, arg ...any) api.ServeProblem {
 }
 
 // addressProblem returns the problem that this node would have with holding an address, or the zero
-// value.
+// value. onLink means that neighbors find the address through ARP or neighbor discovery. A check
+// that cannot be carried out counts as no problem.
 func (c *Checker) addressProblem(ctx context.Context, onLink bool, mount config.Mount) api.ServeProblem {
 	if c.isOwnAddress(ctx, mount) {
 		return api.ServeProblem{
@@ -150,7 +151,8 @@ func (c *Checker) addressProblem(ctx context.Context, onLink bool, mount config.
 const releasedWithin = 1200 * time.Millisecond
 
 // persists reports whether a conflict lasts longer than releasedWithin, in which case it is not
-// caused by a volume that was just deleted.
+// caused by a volume that was just deleted. It polls inTheWay, which reports whether the conflict
+// still exists. If ctx ends first, a conflict that still exists counts as lasting.
 func persists(ctx context.Context, inTheWay func() bool) bool {
 	limited, cancel := context.WithTimeout(ctx, releasedWithin)
 	defer cancel()
@@ -210,7 +212,8 @@ func (c *Checker) CanServeHere(ctx context.Context, spec config.VolumeSpec) ([]a
 	return []api.ServeCheck{c.checkThisNode(ctx, &spec)}, nil
 }
 
-// CanServe implements workflow.Checker.
+// CanServe implements workflow.Checker. It asks all nodes that might serve the volume, and returns
+// their results sorted by node name. Nodes that do not respond are left out.
 func (c *Checker) CanServe(ctx context.Context, spec config.VolumeSpec) ([]api.ServeCheck, error) {
 	if err := cluster.CheckVolume(&spec); err != nil {
 		return nil, api.Errorf(http.StatusBadRequest, "%v", err)

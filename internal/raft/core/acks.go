@@ -44,9 +44,9 @@ func (a *acks) record(now int64, index, last uint64) {
 // recent reports whether the follower is missing only entries younger than keepUpTime.
 func (a *acks) recent(now int64) bool { return a.caughtUpAt != 0 && now-a.caughtUpAt < keepUpTime }
 
-// keepsUp reports whether a voter is missing at most the most recent entries. It always returns
-// false for a data member in a group with a witness, because the missing entries would exist on
-// only one disk.
+// keepsUp reports whether a voter is missing only entries younger than keepUpTime. It always
+// returns false for a data member in a group with a witness, because the missing entries would
+// exist on only one disk.
 func (s *insync) keepsUp(now int64, member uint64) bool {
 	peer := s.peers[member]
 	if peer == nil || !s.inVoters(member) {

@@ -25,8 +25,8 @@ type blank struct {
 	warned       bool
 }
 
-// probeReply is a reply to a probe. recovering means that the sender has also lost its disk and has
-// not yet recovered the entries it may have acknowledged.
+// probeReply is a reply to a probe. recovering means that the sender has lost its disk or was
+// rolled back, and has not yet recovered the entries it may have acknowledged.
 type probeReply struct {
 	term, lastIndex uint64
 	recovering      bool
@@ -167,8 +167,9 @@ func (bl *blank) stepProbeReply(msg *raftpb.Message) {
 	bl.tryEnter()
 }
 
-// tryEnter makes a blank replica rejoin the group once every other member has replied, provided
-// that every majority contains an intact member.
+// tryEnter requests the write with which a blank replica rejoins the group, once every other member
+// has replied to its probe. It refuses if a majority has lost its state, because an entry that only
+// those members stored would be lost. Core.blankDone continues after the write.
 func (bl *blank) tryEnter() {
 	var term, last uint64
 	notIntact := 1 // this replica

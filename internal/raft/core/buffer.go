@@ -65,8 +65,9 @@ func (c *Core) SetBuffering(now int64, on bool) {
 	}
 }
 
-// possible reports whether this leader wants buffering and the group can afford it. That needs all
-// voters, so that the power failure of any minority leaves a majority that has forgotten nothing.
+// possible reports whether this replica is the leader, SetBuffering is on, and buffering is safe.
+// It is safe only while the membership is stable, at least two voters store data, and all voters
+// are healthy. The power failure of any minority then leaves a majority that has forgotten nothing.
 func (b *buffering) possible() bool {
 	if !b.wanted || !b.isLeader() {
 		return false
@@ -101,7 +102,9 @@ func (b *buffering) isHealthyFollower(peer *peer) bool {
 	return reportedInTerm && peer.report.healthy()
 }
 
-// classify decides which of the entries that this leader has just appended may be buffered.
+// classify decides which of the entries that this leader has just appended may be buffered, and
+// records the decisions in b.plan. The other entries are strict: a member must flush them before it
+// acknowledges them.
 func (b *buffering) classify(entries []raftpb.Entry) {
 	if len(entries) == 0 || !b.isLeader() {
 		return
@@ -112,8 +115,9 @@ func (b *buffering) classify(entries []raftpb.Entry) {
 	for i := range entries {
 		entry := &entries[i]
 
-		// A membership change or an election suspends buffering. The first entry that is proposed
-		// after it has been applied becomes the proof.
+		// A membership change or the term's first entry suspends buffering. Buffering resumes once
+		// the proof has been applied. The proof is the first entry that is proposed after the
+		// suspending entry has been applied.
 		suspends := entry.Type != raftpb.EntryNormal || entry.Index <= plan.lastChange
 		switch {
 		case suspends:
@@ -155,7 +159,8 @@ func (b *buffering) offer(msg *raftpb.Message) {
 	}
 }
 
-// endIfUnsafe proposes a barrier, an empty entry, once entries may no longer be buffered.
+// endIfUnsafe proposes a barrier if entries were buffered since the last barrier and buffering is
+// no longer possible. A barrier is an empty entry, which makes each member flush its whole log.
 func (b *buffering) endIfUnsafe() {
 	if b.plan.lastBuffered > b.plan.lastBarrier && !b.possible() {
 		_ = b.rawNode.Propose(nil) // the next tick tries again
@@ -177,10 +182,12 @@ func (b *buffering) atRisk() bool {
 	return !barrierApplied
 }
 
-// prepare sets the fields of work that concern buffering. newTermOrVote means that work must be
-// durable for its hard state.
+// prepare sets work.Buffered if the write need only reach the page cache, or work.Settle if the
+// write ends buffering. newTermOrVote means that work changes the term or the vote, which must
+// never be buffered.
 func (b *buffering) prepare(work *AppendWork, newTermOrVote bool) {
 	onlyEntries := len(work.Entries) > 0 && !newTermOrVote && work.Snapshot == nil
+	// A follower buffers if the leader's message allows it. A leader consults its own plan.
 	acceptsOffer := b.leaderOffered && b.wanted
 	permitted := acceptsOffer || b.allows(work.Entries)
 
@@ -196,7 +203,8 @@ func (b *buffering) prepare(work *AppendWork, newTermOrVote bool) {
 	}
 }
 
-// onTick ends buffering on a member that has had no use for it for a while.
+// onTick requests that the log be flushed and Meta.Buffering be cleared, once no append has been
+// buffered for settleAfter. A later reboot then does not count as a loss of entries.
 func (b *buffering) onTick() {
 	if b.markedInMeta && b.now-b.lastBufferedAt >= settleAfter {
 		b.markedInMeta = false
@@ -215,6 +223,7 @@ func (b *buffering) appended(work *AppendWork) {
 		b.flushedIndex = work.Entries[0].Index - 1
 	}
 	b.writtenIndex = work.Entries[len(work.Entries)-1].Index
+	// A write that is not buffered makes all earlier entries durable too.
 	b.dirty = work.Buffered
 	if !work.Buffered {
 		b.flushingIndex = 0 // the entries that the flush covers may have been replaced

@@ -87,7 +87,7 @@ const (
 	echoBytes = 25 // without the report
 
 	flagNeedsSnapshot = 1  // the state machine has no valid state
-	flagRecovering    = 2  // may not vote or lead yet
+	flagRecovering    = 2  // may be missing entries that it has acknowledged
 	flagLowPriority   = 4  // has low election priority
 	flagDiskHangs     = 8  // its disk or state machine makes no progress on pending work
 	flagIncomplete    = 16 // see Config.Incomplete
@@ -103,8 +103,8 @@ const (
 // MaxReportBytes is the maximum size of a report passed to SetReport.
 const MaxReportBytes = 512
 
-// encode returns three numbers, a byte that the count of strays shares with the flags, and the
-// driver's report.
+// encode returns the context of a MsgHeartbeatResp. One byte holds both the flags, in its low bits,
+// and strayVoters, which is capped to fit the high bits.
 func (e echo) encode() []byte {
 	strays := byte(min(e.strayVoters, maxStrays))
 
@@ -156,9 +156,9 @@ func decodeNonce(b []byte) (nonce uint64, ok bool) {
 	return binary.BigEndian.Uint64(b), true
 }
 
-// encodeResignation returns the start of the context of a MsgTimeoutNow from the last of count
-// leaders in a row that resigned. count is 0 for an orderly transfer, and diskHung describes the
-// leader's disk. A testimony follows if the leader has one.
+// encodeResignation returns the start of the context of a MsgTimeoutNow. count is the number of
+// leaders in a row that have resigned, including the sender, or 0 for an orderly transfer. diskHung
+// says whether the sender's disk is hung. A testimony follows if the sender has one.
 func encodeResignation(count byte, diskHung bool) []byte {
 	if diskHung {
 		return []byte{count, 1}

@@ -218,7 +218,8 @@ func assemble(now int64, cfg Config) *Core {
 	return core
 }
 
-// enter makes the replica a participating member.
+// enter starts Raft from the given durable state, which makes the replica a participating member.
+// It runs at startup or, for a blank replica, when the replica rejoins the group.
 func (c *Core) enter(meta durable.Meta, hardState raftpb.HardState) error {
 	c.recoverTerm = meta.Recover
 	c.memory.acked = maps.Clone(meta.Acked)
@@ -295,6 +296,7 @@ func raftState(rawNode *raft.RawNode) state {
 func (c *Core) setMembers() {
 	c.derive()
 	c.confNeedsWrite = c.confIndex > 0 // the initial configuration has no commit to write
+	// A message to a removed member may still refer to the data of existing entries.
 	c.reuse.skip()
 	c.insync.confChanged()
 
@@ -497,7 +499,8 @@ func (c *Core) admitTimeoutNow(msg *raftpb.Message) bool {
 	return true
 }
 
-// afterStep detects state changes and brings Serving up to date.
+// afterStep must follow every input to Raft. It ends quiescence, reacts to a new role, term or
+// leader, and adds the resulting events, messages and work to the output.
 func (c *Core) afterStep() {
 	c.quiet.wake()
 
@@ -594,14 +597,15 @@ func (c *Core) endTerm() {
 	c.election.reset()
 }
 
-// mayLead reports whether this replica may campaign at all. A replica with an invalid state machine
-// may campaign, after all others, because it may be the only member with the newest entries. It
-// never serves, and transfers leadership as soon as another member has those entries
+// mayLead reports whether this replica may campaign without restrictions. A replica with an invalid
+// state machine may campaign, after all others, because it may be the only member with the newest
+// entries. It never serves, and transfers leadership as soon as another member has those entries
 // (handover.tickStandIn).
 func (c *Core) mayLead() bool { return !c.memory.isRecovering() && c.mayCampaign() }
 
-// mayCampaign is like mayLead, but includes a replica that lost power. It may have the longest log,
-// and wins only if all voters confirm that (memory.admitBallot).
+// mayCampaign is like mayLead, but also returns true for a replica that is recovering from a power
+// failure. Such a replica may have the longest log, and wins only if the responses of all voters
+// show that it does (memory.admitBallot).
 func (c *Core) mayCampaign() bool {
 	if c.isBlank() || durable.IsWitness(c.cfg.ID) {
 		return false

@@ -29,8 +29,9 @@ type detours struct {
 	nextAt int64
 }
 
-// SnapshotUnreadable reports that a SnapshotWork is failing because this replica cannot produce the
-// snapshot. SnapshotDone must follow.
+// SnapshotUnreadable reports that the SnapshotWork for the member to is failing because this
+// replica cannot produce the snapshot. That member counts as stranded in this term (see
+// strandedMembers). SnapshotDone must follow.
 func (c *Core) SnapshotUnreadable(now int64, to uint64) {
 	c.peer(to).strandedTerm = c.state.term
 
@@ -68,9 +69,9 @@ func (h *handover) tickDetour() {
 	h.resignTo(to, "" /* note */)
 }
 
-// supplier returns a member that can be elected and may be able to help those that wait in vain for
-// this leader's snapshot. It prefers the one that was tried longest ago, and returns 0 if there is
-// none.
+// supplier returns a member that can take over as leader, and may then be able to bring the members
+// up to date for which this leader cannot produce a snapshot. It prefers the member that was tried
+// longest ago. It returns 0 if no member needs such help, or none can take over.
 func (h *handover) supplier() uint64 {
 	stranded, logSuffices := h.strandedMembers()
 	if !stranded {
@@ -97,8 +98,9 @@ func (h *handover) supplier() uint64 {
 	return best
 }
 
-// strandedMembers reports whether an active member waits for a snapshot that this leader could not
-// read, and whether one of them has a valid state, so that a longer log would do instead.
+// strandedMembers reports whether any active member is stranded, which means that it waits for a
+// snapshot that this leader could not read. logSuffices means that a stranded member has a valid
+// state, so that a leader whose log reaches further back could help it without a snapshot.
 func (h *handover) strandedMembers() (stranded, logSuffices bool) {
 	h.rawNode.WithProgress(func(id uint64, _ raft.ProgressType, progress tracker.Progress) {
 		peer := h.peers[id]

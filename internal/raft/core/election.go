@@ -56,9 +56,10 @@ func (el *election) reset() {
 // campaignSoon makes a replica that has just stepped down campaign before the others time out.
 func (el *election) campaignSoon() { el.campaignAt = el.now + 2*el.tickNS }
 
-// onTick processes deferred vote requests and campaigns when the election timer expires.
+// onTick processes deferred vote requests and campaigns when the election timer expires. If mayLead
+// is false, the replica only votes and does not campaign.
 func (el *election) onTick(mayLead bool) {
-	// Both must wait until the promise to the last leader has expired.
+	// The replica may neither vote nor campaign until its promise to the last leader has expired.
 	if el.lease.forbidsSupporting(el.cfg.ID) {
 		return
 	}
@@ -83,7 +84,9 @@ func (el *election) onTick(mayLead bool) {
 	}
 }
 
-// campaignDue returns campaignAt, adjusted so that the best leaders campaign first.
+// campaignDue returns the time at which this replica campaigns: campaignAt, adjusted so that the
+// best leaders campaign first. goesLast means that this replica should lead only if no other member
+// can.
 func (el *election) campaignDue(goesLast bool) int64 {
 	due := el.campaignAt
 	if el.leaderGone {
@@ -146,7 +149,7 @@ type voteRequest struct {
 
 // answering reports whether msg is a duplicate of a vote request that this replica may still be
 // answering, because the response is waiting for a disk write. A second response would only queue
-// behind the first.
+// behind the first. The request is also recorded as the sender's latest, for the next call.
 func (el *election) answering(msg *raftpb.Message) bool {
 	if msg.Type != raftpb.MsgVote && msg.Type != raftpb.MsgPreVote {
 		return false
@@ -190,9 +193,9 @@ func (el *election) campaign() {
 	}
 }
 
-// SetLowPriority sets whether this replica has low election priority, as on a node in standby. It
-// then campaigns later than the others, and is not chosen for a leadership transfer that names no
-// target.
+// SetLowPriority sets whether this replica has low election priority, as on a node in standby or
+// with damaged state. It then campaigns later than the others, and is not chosen for a leadership
+// transfer that names no target, except as a last resort.
 func (c *Core) SetLowPriority(lowPriority bool) { c.lowPriority = lowPriority }
 
 // stagger returns a delay that keeps the followers of a dead leader from campaigning
@@ -380,7 +383,8 @@ func (el *election) outranks(msg *raftpb.Message) bool {
 	return el.cfg.ID < msg.From
 }
 
-// onLeaderMessage records a message from the leader that this replica follows.
+// onLeaderMessage handles a message from the leader that this replica follows. Any such message
+// restarts the election timer. A heartbeat also renews the promise not to support another leader.
 func (el *election) onLeaderMessage(msg *raftpb.Message) {
 	el.lease.succession.heard(msg)
 	el.leaderGone = false

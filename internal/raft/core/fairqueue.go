@@ -117,7 +117,8 @@ func (q *FairQueue) sender(entry []byte) netip.Addr {
 func (q *FairQueue) add(entries [][]byte) {
 	for _, entry := range entries {
 		sender := q.sender(entry)
-		// A sender that was idle starts at the present, so that it cannot save up a share.
+		// A sender that was idle starts at the current virtual time. Otherwise its idle period
+		// would let a whole backlog of its entries overtake those of the other senders.
 		start := max(q.lastFinish[sender], q.virtualNow)
 		q.entriesAdded++
 		q.put(fairEntry{entry: entry, sender: sender, finish: start + uint64(len(entry)), number: q.entriesAdded})

@@ -6,8 +6,9 @@ const (
 	// QueueTime is roughly how long an entry may wait behind entries that Raft has already
 	// accepted, which FairQueue can no longer reorder.
 	QueueTime = 100 * time.Millisecond
-	// BulkQueueTime is the most that replaces QueueTime while no other client is waiting behind
-	// large writes. A transfer must be able to drain it.
+	// BulkQueueTime is the longest that an entry may wait instead of QueueTime, while no other
+	// client is waiting behind large writes. A leadership transfer must be able to drain such a
+	// queue within drainTimeout.
 	BulkQueueTime = drainTimeout / 4
 	// SmallBytes is the size up to which an entry hardly delays others, and so need not wait for
 	// space in the window.
@@ -78,8 +79,9 @@ func (f *flowControl) applied(now int64, bytes uint64) {
 	f.resize(now, took)
 }
 
-// resize adapts the window to the time that the sample took. The window shrinks in proportion if
-// that was too long, and grows only if it has been full.
+// resize adapts the window to took, the nanoseconds from proposing the sample entry to applying it.
+// If took exceeds the target, the window shrinks in proportion, by at most half. Otherwise the
+// window grows by a quarter, but only if it has been full.
 func (f *flowControl) resize(now, took int64) {
 	// Allow for two writes, because an entry must wait for the write in progress before its own
 	// write starts.
@@ -93,7 +95,9 @@ func (f *flowControl) resize(now, took int64) {
 		scaled := uint64(float64(f.window) * float64(target) / float64(took))
 		f.window = max(scaled, f.window/2, f.minWindow)
 	case f.windowFilled && longQueue:
-		// The longer queue must fit in the log's cache, or apply would read it from the disk again.
+		// A queue beyond QueueTime must fit in the log's cache, or its entries would be read back
+		// from the disk to be applied. With the default sizes, 3/8 of maxWindow is 12 MiB, and the
+		// cache holds 16 MiB.
 		cached := min(grown, f.maxWindow*3/8)
 		f.window = max(cached, f.minWindow)
 	case f.windowFilled:
@@ -105,9 +109,11 @@ func (f *flowControl) resize(now, took int64) {
 // next two seconds, queueTime then keeps the queue short.
 func (f *flowControl) share(now int64) { f.sharedUntil = now + int64(2*time.Second) }
 
-// queueTime returns how long the queue may be. It holds two writes, and each large write has about
-// three flushes, because it allocates blocks. Together those take four times the latency of a small
-// entry, which is less than a tenth of a queue of fifty times that latency.
+// queueTime returns how many nanoseconds an entry may wait behind the entries that Raft has
+// accepted. That is QueueTime while clients compete. Otherwise a slow disk gets a longer queue,
+// which spreads the cost of its flushes over more data. The queue holds two large writes, whose
+// flushes together take about four times minLatency. That is less than a tenth of a queue of fifty
+// times minLatency.
 func (f *flowControl) queueTime(now int64) int64 {
 	if now < f.sharedUntil {
 		return int64(QueueTime)

@@ -32,8 +32,9 @@ func (s *insync) hold(msg raftpb.Message) {
 	s.gates[msg.To] = append(held[:keep], msg)
 }
 
-// release sends the witnesses the held entries that they may now receive. The leader's own log is
-// durable up to the given index.
+// release calls send with the messages held for witnesses, as far as the leader's disk and all
+// in-sync data voters now have their entries. durableUpTo is the last index that is durable in the
+// leader's own log.
 func (s *insync) release(durableUpTo uint64, send func(raftpb.Message)) {
 	if len(s.gates) == 0 || !s.isLeader() {
 		return
@@ -86,7 +87,8 @@ func (s *insync) releaseUpTo(limit uint64, held gate, send func(raftpb.Message))
 }
 
 // witnessLimit returns the highest index that a witness may receive: the last one that the leader's
-// disk and all in-sync data voters have.
+// disk and all in-sync data voters have. durableUpTo is the last index that is durable in the
+// leader's log.
 func (s *insync) witnessLimit(durableUpTo uint64) uint64 {
 	if s.runAhead {
 		return math.MaxUint64 // an injected bug; see LetWitnessesRunAhead

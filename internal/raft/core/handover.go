@@ -62,7 +62,9 @@ func (c *Core) TransferLeader(now int64, to uint64, note string) (uint64, error)
 	return to, nil
 }
 
-// start starts a transfer. It does not wait for the proposals if the disk is hung.
+// start starts a leadership transfer to the member to, or to the best successor if to is 0, and
+// returns the chosen member. note is passed on to that member. If this leader's disk is hung, it
+// resigns instead of waiting for its proposals to be applied.
 func (h *handover) start(to uint64, note string) (uint64, error) {
 	if h.isBlank() || !h.isLeader() {
 		return 0, ErrNotLeader
@@ -164,9 +166,10 @@ func (c *Core) tickTransfer() {
 	}
 }
 
-// advance advances a transfer, and reports whether it has failed after the lease was released. Raft
-// does not campaign until it has applied all committed membership changes, so the leader waits for
-// the successor to report that it has applied them.
+// advance takes the next step of the leadership transfer, if there is one. It reports whether the
+// transfer has failed after the lease was released, in which case the caller must step down. The
+// lease is released once this leader has applied its whole log, and the successor has applied the
+// last membership change, without which Raft would not let it campaign.
 func (h *handover) advance() (failed bool) {
 	transfer := &h.transfer
 	if !transfer.active || !h.isLeader() {
@@ -231,6 +234,7 @@ func (h *handover) tickStandIn() {
 
 	progress := h.rawNode.Status().Progress
 	hasAll := func(id uint64) bool { return progress[id].Match >= h.lastIndex }
+	// A member that has reported no problem is preferred to one with a tolerated problem.
 	to := h.bestSuccessor(0 /* tolerated */, hasAll)
 	if to == 0 {
 		to = h.bestSuccessor(tolerated, hasAll)
@@ -281,7 +285,8 @@ func (c *Core) stepDown() {
 	c.afterStep()
 }
 
-// anyOther returns the ID of another member or, if none is left, that of the last transferee.
+// anyOther returns an ID that stepDown can use as the sender of its fake message: that of another
+// member or, if none is left, that of the last transferee.
 func (h *handover) anyOther() uint64 {
 	for _, id := range h.members {
 		if id != h.cfg.ID {

@@ -113,7 +113,8 @@ func (c *Core) SnapshotMeta(index uint64) (durable.SnapshotMeta, error) {
 	return durable.SnapshotMeta{Index: index, Term: term, Conf: c.conf, ConfIndex: c.confIndex}, nil
 }
 
-// SnapshotDone reports the completion of a SnapshotWork.
+// SnapshotDone reports the end of the SnapshotWork for the member to. ok says whether that member
+// has installed the snapshot.
 func (c *Core) SnapshotDone(now int64, to uint64, ok bool) {
 	c.now = now
 	delete(c.install.sends, to)
@@ -127,9 +128,10 @@ func (c *Core) SnapshotDone(now int64, to uint64, ok bool) {
 	c.afterStep()
 }
 
-// BeginInstall asks whether a snapshot from the leader of term may be received. If so, no entries
-// are handed out until EndInstall. The caller waits until Installable returns true, and then
-// installs the snapshot.
+// BeginInstall asks whether a snapshot may be received from the member from, which is the leader of
+// term. index is the lowest index that the snapshot may have. If the result is nil, no entries are
+// handed out for applying until EndInstall. The caller waits until Installable returns true, and
+// then installs the snapshot.
 func (c *Core) BeginInstall(now int64, from, term, index uint64) error {
 	c.now = now
 	switch {
@@ -200,8 +202,9 @@ func (c *Core) skipHeldWork() {
 
 // learnUnfinished makes a leader adopt the commit position in the heartbeat response msg, which is
 // that of a snapshot that the sender has installed in part. The sender cannot continue with an
-// older one, and the leader may be unable to commit without it. Raft lets only a follower adopt a
-// commit index, so the leader steps down and campaigns again. It reports whether that has happened.
+// older snapshot, and the leader may be unable to commit without the sender. Raft lets only a
+// follower adopt a commit index, so the leader steps down and campaigns again. The result reports
+// whether the leader has stepped down.
 func (c *Core) learnUnfinished(msg *raftpb.Message) bool {
 	leadsTerm := c.isLeader() && msg.Term == c.state.term
 	// In a heartbeat response, RejectHint carries the term of the entry at Commit.
@@ -259,8 +262,9 @@ func (c *Core) Installable() bool { return c.install.active && c.install.pending
 
 // EndInstall completes an installation started by BeginInstall. If meta is not nil, the state
 // machine is now at meta.Index. If meta is nil, the installation failed. In that case applied is
-// the state machine's applied index (0 if it has no state left), and begun is Meta.Installing:
-// once a snapshot has started to overwrite the state, not even an empty state is valid.
+// the state machine's applied index (0 if it has no state left), and begun is Meta.Installing: once
+// a snapshot has started to overwrite the state, not even an empty state is valid. from is the
+// snapshot's sender.
 func (c *Core) EndInstall(
 	now int64, from uint64, meta *durable.SnapshotMeta, applied uint64, begun *durable.SnapshotMeta,
 ) {
@@ -322,10 +326,13 @@ func (c *Core) stepSnapshot(from uint64, meta *durable.SnapshotMeta) bool {
 }
 
 // KeepFrom returns the lowest index that the log must retain. This replica itself no longer needs
-// the entries up to index, but other members may. Entries from limit on are kept for any member.
-// Entries from hardLimit on, which is at most limit, are kept for the receivers of snapshots and
-// for members that respond, so that they do not need one snapshot after another. A leader with low
-// priority keeps them for all members, because it may be too damaged to send a snapshot.
+// the entries up to index, but other members may. limit and hardLimit are indexes that bound how
+// far back entries are kept for those members, and hardLimit is at most limit.
+//
+// Any member may hold the log back as far as limit. The receivers of snapshots and the members that
+// respond may hold it back as far as hardLimit, so that they do not need one snapshot after
+// another. A leader with low priority applies hardLimit to all members, because it may be too
+// damaged to send a snapshot.
 func (c *Core) KeepFrom(index, limit, hardLimit uint64) uint64 {
 	keep := index + 1
 	for _, after := range c.install.sends {

@@ -90,7 +90,8 @@ func (s *insync) start(formerLeader uint64) {
 	}
 }
 
-// update decides which members are in sync.
+// update decides which data voters are in sync, and proposes an entry if the log says otherwise. It
+// acts only on the leader of a group with a witness.
 func (s *insync) update() {
 	if len(s.witnesses) == 0 || !s.isLeader() {
 		return
@@ -156,7 +157,8 @@ func (s *insync) updateGating(id uint64, peer *peer, progress tracker.Progress) 
 	}
 }
 
-// laggedTooLong reports whether an entry after match has been waiting for SyncTimeout or longer.
+// laggedTooLong reports whether a member whose log ends at index match has been missing an entry
+// for SyncTimeout or longer.
 func (s *insync) laggedTooLong(match uint64) bool {
 	for _, mark := range s.marks {
 		if mark.index > match {
@@ -174,7 +176,9 @@ func (s *insync) witnessActive() bool {
 	})
 }
 
-// propose brings the log's view of the in-sync members up to date, one step at a time.
+// propose proposes a sync step, an entry that marks a member as in or out of sync, for the first
+// data voter about which the log (conf.Out) disagrees with this leader. Later calls handle the
+// other voters.
 func (s *insync) propose() {
 	// A step is a membership change. Raft accepts none while an earlier one may be unapplied, in a
 	// joint configuration, or during a transfer.

@@ -60,9 +60,10 @@ type lease struct {
 	readyTerm     uint64
 }
 
-// promised decodes a heartbeat, and reports whether this replica can make the requested
-// promise. After a restart it stays out of elections for its own lease duration, so it cannot
-// promise any longer than that.
+// promised decodes the context of a heartbeat, and reports whether this replica can promise to
+// support no other leader for as long as the heartbeat asks. It does not make the promise. After a
+// restart a replica stays out of elections only for its own lease duration, so it cannot promise
+// any longer than that.
 func (l *lease) promised(context []byte) (heartbeat, bool) {
 	beat, ok := decodeHeartbeat(context)
 	return beat, ok && beat.leaseNS <= uint64(l.cfg.Timing.Lease)
@@ -169,7 +170,8 @@ func (c *Core) Serving(now int64) bool { return now < c.ServingUntil() }
 // Term returns the term that this replica is in, 0 if it is blank.
 func (c *Core) Term() uint64 { return c.state.term }
 
-// emitEvents emits the leadership and lease events.
+// emitEvents emits LeaderLost, LeaderReady, LeaseLapsed or LeaseRegained if this replica's ability
+// to serve has changed. l.ready and l.lapsed record what the earlier events have announced.
 func (l *lease) emitEvents() {
 	stillLeads := l.isLeader() && l.state.term == l.readyTerm && !l.released
 	if l.ready && !stillLeads {

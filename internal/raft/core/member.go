@@ -31,15 +31,17 @@ type member struct {
 	lastTerm uint64
 	// applied is the last index that the state machine has applied and reported to the Core.
 	applied uint64
-	// recoverTerm is nonzero while this replica may not vote. It may vote again once its stable log
-	// contains an entry of this term or later.
+	// recoverTerm is nonzero while this replica may be missing entries that it has acknowledged,
+	// which restricts its vote (election.admitVote, memory.admitBallot). That ends once its stable
+	// log contains an entry of this term or later.
 	recoverTerm uint64
 	// lowPriority is set by SetLowPriority.
 	lowPriority bool
 	disk        ownDisk
 
 	membership
-	// peers has an entry for each other member that has ever been seen.
+	// peers has an entry for each other member that this replica has dealt with, until
+	// memory.forgetPeers drops it.
 	peers map[uint64]*peer
 
 	out Output

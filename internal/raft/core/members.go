@@ -216,9 +216,9 @@ func (m *MemberChange) mayPromote(id uint64, progress *tracker.Progress) bool {
 	return knowsMembers && !receivesSnapshot && core.insync.nearlyCaughtUp(progress)
 }
 
-// needsLeavers reports whether a member that stays is still fetching data, which the voters that
-// leave may hold the last copies of. A leaving voter counts even if it is silent, because it may
-// only be restarting.
+// needsLeavers reports whether the data voters that this change would remove are still needed. They
+// are needed while a wanted member is still fetching data, because they may hold the last copies of
+// that data. A leaving voter counts even if it is silent, because it may only be restarting.
 func (m *MemberChange) needsLeavers() bool {
 	core := m.core
 	incomplete := func(id uint64) bool {

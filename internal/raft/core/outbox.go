@@ -34,7 +34,8 @@ func (o *outbox) emit(msg raftpb.Message) {
 	o.send(msg)
 }
 
-// send adds a message to the output.
+// send adds this package's extensions to a message, and adds the message to the output. Unlike
+// emit, it never holds the message back.
 func (o *outbox) send(msg raftpb.Message) {
 	o.annotate(&msg)
 	o.out.Messages = append(o.out.Messages, msg)

@@ -70,7 +70,8 @@ func (d *ownDisk) sample(took int64) {
 		return
 	}
 
-	// Cap the sample, or a single hung write would make an idle disk look slow for a long time.
+	// A sample counts as at most a second, unless the previous one took longer too. Otherwise a
+	// single hung write would make an idle disk look slow for a long time.
 	limit := max(d.lastLatency, int64(time.Second))
 	capped := min(took, limit)
 	d.avgLatency += (capped - d.avgLatency) / 8 // a moving average over about eight writes

@@ -87,6 +87,8 @@ func (c *Core) PairStatus(now int64) PairStatus {
 		}
 	}
 
+	// The first case that applies wins. A half-installed member may only appear to be alone, and a
+	// member that waits is also recorded as alone. If no case applies, the state is PairBehind.
 	recordedAlone := c.pair.onlyVoter() && c.conf.Alone
 	switch {
 	case c.pair.halfInstalled():
@@ -207,7 +209,9 @@ func (c *Core) ContinueAlone(now int64) bool {
 	return true
 }
 
-// onTick runs on the leader, and records in the log that it is continuing alone.
+// onTick runs on the leader. After ContinueAlone, it proposes the entry that records the loss of
+// the other member's vote. It also notes that a sole voter has all committed entries, and so needs
+// no voucher.
 func (p *pairTracker) onTick() {
 	if p.onlyVoter() {
 		p.hasAllCommitted = true

@@ -61,7 +61,8 @@ func (c *Core) Quiescent() bool {
 // SetRound sets the number of the next tick. Without it, the Core counts the calls of Tick.
 func (c *Core) SetRound(round uint64) { c.quiet.nextRound = round }
 
-// skip counts a tick, and reports whether it can be skipped.
+// skip counts a tick, and reports whether the tick can be skipped. quiescent is the result of
+// Core.Quiescent. A quiescent member processes only the first tick of every QuietStride.
 func (q *quiescence) skip(quiescent bool) bool {
 	round := q.nextRound
 	q.nextRound++
@@ -72,7 +73,8 @@ func (q *quiescence) skip(quiescent bool) bool {
 	return false
 }
 
-// idle reports whether this member has no work in progress.
+// idle reports whether this member has no work in progress, and its log still ends where it did
+// when the idle period began.
 func (q *quiescence) idle() bool {
 	logIdle := q.lastIndex == q.idleIndex && q.applied == q.lastIndex
 	diskIdle := q.disk.appends.pending+q.disk.applies.pending == 0

@@ -11,7 +11,8 @@ import (
 	"holdfast/internal/raft/durable"
 )
 
-// Take returns the output accumulated since the last call.
+// Take returns the output accumulated since the last call, and clears it. The caller must perform
+// the work in it.
 func (c *Core) Take() Output {
 	if invariants.Enabled {
 		c.lease.assertJustified()

@@ -130,7 +130,8 @@ func (h *handover) quorumWithoutSelf(successor uint64) bool {
 			}
 		}
 
-		// Strays are the voters that reach the successor but do not follow this leader.
+		// A voter that is silent here may only have lost its link to this leader. The successor
+		// reports how many voters reach it without following this leader, and those can vote too.
 		heardBySuccessor := min(silent, h.peer(successor).report.strayVoters)
 		if able+heardBySuccessor <= len(voters)/2 {
 			return false

@@ -17,8 +17,8 @@ type reuse struct {
 	upTo uint64
 }
 
-// skip leaves all existing entries to the garbage collector. It is called whenever it is
-// unclear what still references their data.
+// skip ensures that no existing entry is ever reported as Reusable, which leaves their buffers to
+// the garbage collector. It is called whenever it is unclear what still references their data.
 func (r *reuse) skip() { r.upTo = max(r.upTo, r.lastIndex) }
 
 // take returns the entries that have become reusable since the last call.

@@ -20,8 +20,8 @@ import (
 // ackBroadcastInterval is how often a leader broadcasts each member's acknowledged index.
 const ackBroadcastInterval = int64(100 * time.Millisecond)
 
-// memory records the entries that this replica knows each member, including itself, to have
-// acknowledged.
+// memory records the entries that this replica knows each other member to have acknowledged, and
+// whether it has lost some that it acknowledged itself.
 type memory struct {
 	*member
 	install *install
@@ -142,9 +142,10 @@ func (mem *memory) markRolledBack(term uint64) {
 	mem.pass(raftpb.Message{Type: raftpb.MsgForgetLeader, From: mem.cfg.ID, To: mem.cfg.ID, Term: term})
 }
 
-// limitCommit keeps a heartbeat from committing entries unless the log ends in one of its sender.
-// Raft assumes that the log still matches as far as it was acknowledged, but a rollback may have
-// brought back entries that were since overwritten. A MsgApp checks that, and commits them instead.
+// limitCommit keeps a heartbeat from committing entries unless the log ends in an entry of the
+// heartbeat's term. Raft assumes that the log still matches as far as it was acknowledged, but a
+// rollback may have brought back entries that were since overwritten. A MsgApp checks that, and
+// commits them instead.
 func (mem *memory) limitCommit(msg *raftpb.Message) {
 	if mem.lastTerm < msg.Term {
 		msg.Commit = 0
@@ -198,8 +199,10 @@ func (mem *memory) attachLogEnd(msg *raftpb.Message) {
 	}
 }
 
-// admitBallot reports whether a vote response to this candidate counts now. If the candidate itself
-// has lost power, its own vote is suspect, so all votes wait.
+// admitBallot reports whether a vote response may be passed to Raft now, and records the end of the
+// voter's log (its ballot). A rejection always passes. A vote from a member that may have lost
+// acknowledged entries is suspect, and is held for releaseSuspectVotes. If the candidate itself has
+// lost power, its own vote is suspect, so all votes are held.
 func (mem *memory) admitBallot(msg *raftpb.Message) bool {
 	// attachLogEnd has put the ballot into fields that Raft does not use, and must not see.
 	answer := ballot{
@@ -258,8 +261,9 @@ func (mem *memory) isLate(msg *raftpb.Message) bool {
 	return msg.Type == raftpb.MsgVoteResp
 }
 
-// releaseSuspectVotes releases the votes of rolled-back members once all other voters have
-// responded and none has a longer log than this candidate. At that point no member remembers more.
+// releaseSuspectVotes returns the votes that admitBallot has held, for the caller to pass to Raft.
+// It does so only once all other voters have responded and none has a more up-to-date log than this
+// candidate. No better candidate exists then, whatever the rolled-back members have lost.
 func (mem *memory) releaseSuspectVotes() []raftpb.Message {
 	votes := mem.suspectVotes
 	if len(votes) == 0 {
@@ -319,9 +323,10 @@ func (mem *memory) hasBestLog(kind raftpb.MessageType) bool {
 	return true
 }
 
-// startTerm checks whether this new leader may be missing buffered entries, and if so makes its
-// first entry say so. That entry is what ends the members' suspicion, so no later leader can be
-// elected without either having it or repeating this check.
+// startTerm checks whether this new leader may be missing buffered entries, because a majority has
+// lost power. If so, it prepares Config.LossEntry as the term's first entry, whose index is first
+// (see stampLoss). Storing that entry is what ends a member's recovery, so no later leader can be
+// elected without either having the entry or repeating this check.
 func (mem *memory) startTerm(first uint64) {
 	lastTerm, err := mem.log.Term(first - 1)
 	hasAll := err == nil && lastTerm == mem.ledTerm // a leader has all entries of its own term
@@ -387,8 +392,9 @@ func (mem *memory) sendRolledBack(to uint64) {
 	})
 }
 
-// stepRolledBack handles a MsgRolledBack from another member. A replica that is recovering gets one
-// in every election, and would disrupt each by raising the term.
+// stepRolledBack handles a MsgRolledBack, in which another voter says that this replica has
+// acknowledged the entries up to msg.Index. A replica that is already recovering ignores the
+// message. It gets one in every election, and would disrupt each election by raising the term.
 func (c *Core) stepRolledBack(msg *raftpb.Message) {
 	if c.isBlank() || c.memory.isRecovering() {
 		return
@@ -448,8 +454,9 @@ func (mem *memory) markAhead(leader, term uint64) {
 // Acked returns the acknowledged indexes that this replica remembers for the other members.
 func (c *Core) Acked() map[uint64]uint64 { return maps.Clone(c.memory.acked) }
 
-// ContradictsOffer reports whether past, the term history up to index that the leader of term sent
-// with a snapshot offer, conflicts with this replica's.
+// ContradictsOffer reports whether an offered snapshot conflicts with the entries applied here. If
+// it does, this replica is marked as diverged and stops participating. from is the sender, which is
+// the leader of term, and past holds the terms of its entries up to index.
 func (c *Core) ContradictsOffer(from, term, index uint64, past durable.TermHistory) bool {
 	if c.isBlank() || c.install.incoming() {
 		return false
@@ -479,7 +486,8 @@ func (c *Core) ContradictsOffer(from, term, index uint64, past durable.TermHisto
 // remembers the other members' acknowledgements.
 func (c *Core) ForgetAcks() { c.memory.forgetful = true }
 
-// admitHeartbeat is Core.admit for a MsgHeartbeat.
+// admitHeartbeat reports whether a MsgHeartbeat may be passed to Raft. If the heartbeat shows that
+// this replica has lost acknowledged entries, the replica is marked as rolled back instead.
 func (mem *memory) admitHeartbeat(msg *raftpb.Message) bool {
 	// If the leader of this term sends a commit index beyond the end of this log, its record of
 	// this replica predates a disk loss or rollback. A heartbeat from an earlier term is still

@@ -45,7 +45,8 @@ type Status struct {
 	// Transferring means that a leadership transfer is in progress.
 	Transferring bool
 	// NeedsSnapshot means that the state machine has no valid state. Recovering means that the
-	// replica lost its files, and may not vote or lead until its log has caught up.
+	// replica lost its files or was rolled back, so that its part in elections is restricted until
+	// its log has caught up.
 	NeedsSnapshot, Recovering bool
 	// RolledBack means that the replica is recovering because it was rolled back. Ahead means that
 	// it has committed entries that the other members lost in a rollback.

@@ -46,7 +46,8 @@ type succession struct {
 	serving bool
 }
 
-// heard records a message from the leader that this replica follows.
+// heard updates the estimate of when the leader last served, from a message of the leader that this
+// replica follows. Once a new leader has served, the facts about its predecessor are discarded.
 func (s *succession) heard(msg *raftpb.Message) {
 	if msg.Term != s.term {
 		// A leader that has committed nothing has not served, so the outage continues.
@@ -82,6 +83,8 @@ func (s *succession) heard(msg *raftpb.Message) {
 	}
 
 	s.facts.LastServed = max(s.facts.LastServed, sentAt)
+	// The leader is alive, so an earlier report of its death, or a campaign, is not part of its
+	// replacement.
 	s.facts.Gone = false
 	s.facts.Campaigned = 0
 }
@@ -121,7 +124,8 @@ func (s *succession) complete() *Succession {
 	return &facts
 }
 
-// lost records that this replica has stopped serving.
+// lost records that this replica has stopped serving. lastServed is the latest time at which it is
+// known to have served.
 func (s *succession) lost(lastServed int64) {
 	s.serving = false
 	s.facts.LastServed = lastServed
@@ -150,8 +154,9 @@ func (s *succession) attach(msg *raftpb.Message) {
 	}
 }
 
-// learn takes what the sender knows about the last leader that served from the context of msg (see
-// attach), and adopts it if it is newer or firsthand. A witness is not believed.
+// learn removes the sender's facts about the last leader that served from the context of msg (see
+// attach). They replace this replica's facts if they describe a later leader, or if they are
+// firsthand, which means that the sender was that leader. A witness is not believed.
 func (s *succession) learn(msg *raftpb.Message) {
 	theirs, ok := decodeTestimony(msg.Context, s.now)
 	msg.Context = nil

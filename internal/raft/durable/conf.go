@@ -117,7 +117,8 @@ func SyncChange(id uint64, out bool) raftpb.ConfChangeV2 {
 	}
 }
 
-// SyncStep decodes a change created by SyncChange. ok is false for a real membership change.
+// SyncStep decodes a change created by SyncChange. id is the member, and out says whether it is
+// marked as out of sync rather than in sync. ok is false for a real membership change.
 func SyncStep(change raftpb.ConfChangeV2) (id uint64, out, ok bool) {
 	context := string(change.Context)
 	isUpdate := len(change.Changes) == 1 && change.Changes[0].Type == raftpb.ConfChangeUpdateNode
@@ -131,7 +132,8 @@ func SyncStep(change raftpb.ConfChangeV2) (id uint64, out, ok bool) {
 // contextAlone marks the membership change by which one of two voters continues alone.
 const contextAlone = "holdfast: goes on alone"
 
-// AloneChange returns the change that makes the other of two voters a learner.
+// AloneChange returns the change by which one of two voters continues alone. without is the ID of
+// the other voter, which becomes a learner.
 func AloneChange(without uint64) raftpb.ConfChangeV2 {
 	return raftpb.ConfChangeV2{
 		Context: []byte(contextAlone),
@@ -156,7 +158,8 @@ func DecodeConfChange(entry *raftpb.Entry) (raftpb.ConfChangeV2, error) {
 	return change, nil
 }
 
-// changeConf applies a change to a membership in the same way as Raft.
+// changeConf applies a change to a membership in the same way as Raft. index is the index of the
+// change's entry.
 func changeConf(conf raftpb.ConfState, change raftpb.ConfChangeV2, index uint64) (raftpb.ConfState, error) {
 	// Raft's Changer needs a tracker. It sends no messages here, so its limits do not matter.
 	members := tracker.MakeProgressTracker(1 /* maxInflight */, 0 /* maxBytes */)

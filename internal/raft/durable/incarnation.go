@@ -37,8 +37,9 @@ var (
 	ErrForeignFiles = errors.New("its files belong to another member")
 )
 
-// checkOwner checks that the files belong to this member. It returns the identity to use if the
-// member has to create new files.
+// checkOwner checks that the files described by meta belong to this member, and not to an earlier
+// incarnation of it. meta is nil if there are no files. The result is the identity to use if the
+// member has to create new files, so it has the next incarnation.
 func checkOwner(cfg Config, meta *Meta) (Files, error) {
 	mine := Files{Group: cfg.Group, Member: cfg.ID}
 	if cfg.Incarnations != nil {

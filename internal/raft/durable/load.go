@@ -90,8 +90,8 @@ func Load(cfg Config) (State, error) {
 	return restart(cfg, meta, start)
 }
 
-// restart completes start for a member that has its files, and repairs what a crash has left
-// unfinished.
+// restart finishes Load for a member that has its files. It repairs what a crash has left
+// unfinished, and returns start with the remaining fields filled in.
 func restart(cfg Config, meta *Meta, start State) (State, error) {
 	machine := cfg.StateMachine
 	log := cfg.Log
@@ -117,8 +117,9 @@ func restart(cfg Config, meta *Meta, start State) (State, error) {
 		return start, err
 	}
 
-	// The log's commit index is not always synced, but every applied or dropped entry is committed.
-	// The two differ after an unfinished installation.
+	// The hard state is read again, because the steps above may have changed it. Its commit index
+	// is not always synced, but every applied or dropped entry is committed. After an unfinished
+	// installation, Applied is 0 although the log may have dropped entries.
 	start.HardState = log.HardState()
 	start.HardState.Commit = max(start.HardState.Commit, start.Applied, log.FirstIndex()-1)
 
@@ -158,8 +159,9 @@ func begin(cfg Config, start State) (State, error) {
 }
 
 // endBuffering clears Meta.Buffering, and reports whether buffered entries may have been lost. If
-// only the process was restarted they were not, and opening the log has made them durable.
-// Otherwise the member counts as rolled back.
+// the machine has not rebooted since they were buffered, they have survived in the page cache, and
+// opening the log has made them durable. After a reboot or a failure of the log, the member counts
+// as rolled back.
 func endBuffering(cfg Config, meta *Meta) (lost bool, err error) {
 	if meta.Buffering == "" {
 		return false, nil

@@ -31,8 +31,9 @@ func NodesOf(members []transport.MemberID) []uint64 {
 }
 
 // WitnessBit is set in the IDs of witnesses. A witness is a voter that stores the terms and indexes
-// of log entries, but not their payloads. It never leads and has no state. It lets a group with two
-// replicas of the data continue when one is lost (core/DESIGN.md, "The witness").
+// of log entries, but not their payloads. It never leads, and has no state unless
+// core.Config.WitnessState gives it the payloads too. It lets a group with two replicas of the data
+// continue when one is lost (core/DESIGN.md, "The witness").
 const WitnessBit = 1 << 32
 
 // IsWitness reports whether id is the ID of a witness.

@@ -14,7 +14,7 @@ import (
 // participates, and a membership to start from. A replica without a Meta is blank, meaning that it
 // has never participated or has lost its disk (core/DESIGN.md, "A blank replica").
 type Meta struct {
-	// Recover, if not 0, bars the replica from voting and leading until its log contains an entry
+	// Recover, if not 0, restricts the replica's part in elections until its log contains an entry
 	// of this term or later.
 	Recover uint64 `json:"recover,omitempty"`
 	// RolledBack means that Recover is set because the replica was rolled back, not because it lost

@@ -175,7 +175,8 @@ func (s *logSizes) before(bytes int64) uint64 {
 	return s.marks[beyond-1].index
 }
 
-// forget drops the marks up to index, except for the newest of them.
+// forget drops the marks up to index. It keeps the newest of those, from which the bytes of the
+// following entries are counted.
 func (s *logSizes) forget(index uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -195,8 +196,9 @@ const (
 	minBurstBytes = 8 << 20
 )
 
-// burst counts the bytes of large entries, so that a checkpoint can follow the last of them. Until
-// then, the replica must be rebuilt if one of them is damaged and has to be replayed.
+// burst counts the bytes of large entries, so that a checkpoint can follow soon after a run of them
+// ends. Until that checkpoint, a restart must replay these entries, and damage to one of them would
+// force a rebuild of the replica.
 type burst struct {
 	totalBytes        atomic.Int64
 	checkpointedBytes atomic.Int64  // totalBytes as of the last checkpoint
@@ -228,7 +230,7 @@ func (b *burst) pending() bool {
 }
 
 // checkpointWorker periodically checkpoints the state machine and drops the part of the log that is
-// no longer needed.
+// no longer needed. It also does so on request, and when a burst of large entries has ended.
 func (r *Replica) checkpointWorker() {
 	ticker := time.NewTicker(r.cfg.CheckpointInterval)
 	defer ticker.Stop()
@@ -312,7 +314,8 @@ func (r *Replica) capToLogLimit(configured, part int64) int64 {
 const catchUpFactor = 16
 
 // catchUpBytes returns how much log is kept for the receivers of snapshots and for lagging members
-// that respond. The rest of the limit is for the entries between two checkpoints.
+// that respond. If LimitLog has set a limit, that is two thirds of it, which leaves a third for the
+// entries between two checkpoints.
 func (r *Replica) catchUpBytes() int64 {
 	if limit := r.logLimit.Load(); limit > 0 {
 		return limit / 3 * 2

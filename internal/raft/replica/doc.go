@@ -11,6 +11,6 @@
 //
 // A loop iteration never waits for the network, or for a lock that is held across I/O. It waits for
 // the disk in one rare case: it reads membership changes that are no longer in memory. Any storage
-// failure stops the replica permanently: Config.Fatal is called and the process is expected to
-// exit, because the state of the page cache is unknown after a failed fsync.
+// failure stops the replica permanently: Config.Fatal is called and the owner must close the
+// replica, because the state of the page cache is unknown after a failed fsync.
 package replica

@@ -55,8 +55,9 @@ const (
 	failedBoot = "failed"
 )
 
-// logFailed tries to record that buffered entries may be lost, and returns cause. The kernel may
-// drop pages that it could not write, although the machine keeps running.
+// logFailed returns cause, the error of a write or sync of the log. If the log has failed while it
+// was buffering, logFailed first tries to record in the Meta that buffered entries may be lost. The
+// kernel may drop pages that it could not write, although the machine keeps running.
 func (r *Replica) logFailed(cause error) error {
 	if r.meta.buffering() == notBuffering || !errors.Is(cause, wal.ErrFailed) {
 		return cause
@@ -70,7 +71,9 @@ func (k *metaManager) buffering() string {
 	return k.current.Buffering
 }
 
-// setBuffering saves Meta.Buffering if it differs. Only the next start replaces failedBoot.
+// setBuffering durably sets Meta.Buffering to boot, which is Config.Boot, notBuffering or
+// failedBoot. It never replaces failedBoot, because the next start must learn that entries may be
+// lost.
 func (k *metaManager) setBuffering(boot string) error {
 	if k.buffering() == boot {
 		return nil

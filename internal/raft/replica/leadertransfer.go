@@ -51,7 +51,8 @@ func (r *Replica) Resign(ctx context.Context, to transport.MemberID, why, note s
 	return r.handOver(&transferCall{replica: r, ctx: ctx, result: make(chan error, 1), resign: true, begin: begin})
 }
 
-// handOver starts call and waits for its result.
+// handOver has the run loop drive a transfer or resignation, and waits for the result. If call.ctx
+// ends first, a transfer that has already started continues.
 func (r *Replica) handOver(call *transferCall) error {
 	err := r.do(func(int64) {
 		// A transfer waits for the accepted entries, so new proposals are stopped. A resignation

@@ -21,7 +21,8 @@ import (
 // Replica.work to run the iteration itself, or calls signal to leave it to the run loop.
 type inbox struct {
 	wake chan struct{} // holds at most one token
-	// puts counts all items ever added, including proposals.
+	// puts grows whenever there is input that needs an iteration. An iteration that finds it
+	// changed at its end has the run loop run another.
 	puts atomic.Uint64
 
 	mu       sync.Mutex
@@ -47,6 +48,7 @@ func (b *inbox) signal() {
 	wait.Notify(b.wake)
 }
 
+// call queues f for the next loop iteration. It does not wake the run loop.
 func (b *inbox) call(f func(now int64)) {
 	b.mu.Lock()
 	b.calls = append(b.calls, f)
@@ -88,8 +90,8 @@ func (b *inbox) applyDone(w core.ApplyWork) {
 	b.puts.Add(1)
 }
 
-// tickDue records that a tick is due. It reports whether the previous tick is still unprocessed,
-// and whether the inbox is otherwise empty.
+// tickDue records that tick number round is due. missed reports whether the previous tick is still
+// unprocessed, and alone whether the inbox holds nothing but the tick.
 func (b *inbox) tickDue(round uint64) (missed, alone bool) {
 	b.mu.Lock()
 	missed = b.tick
@@ -242,7 +244,8 @@ func (r *Replica) processInbox() {
 	}
 }
 
-// call schedules f to run in a loop iteration. It does not wait for f.
+// call schedules f to run in a loop iteration, where it may use the Core. If no iteration is
+// running, the calling goroutine runs one, and with it f. Otherwise call does not wait for f.
 func (r *Replica) call(f func(now int64)) {
 	r.inbox.call(f)
 	r.work()
@@ -255,6 +258,7 @@ func (r *Replica) propose(now int64) {
 		return
 	}
 
+	// Proposals count against Config.QueueBytes until Raft has accepted them.
 	freed := r.fairQueue.Propose(r.core, now, entries)
 	r.proposals.release(freed)
 	r.hasQueuedProposals.Store(r.fairQueue.Len() > 0)
@@ -373,7 +377,8 @@ func (r *Replica) advanceWaiters() {
 	r.waiters = waiting
 }
 
-// recordMilestone adds entries to the timeline if clients may be waiting for them.
+// recordMilestone records for Stages that entries have reached a milestone, such as entryFlushed.
+// Only a leader does so, because no client waits for a follower to apply them.
 func (r *Replica) recordMilestone(milestone int, entries []raftpb.Entry, now int64) {
 	if r.core.Role() == core.RoleLeader {
 		r.timeline.reach(milestone, entries, now)

@@ -22,8 +22,8 @@ type Manual struct {
 	replica *Replica
 }
 
-// NewManual is like New, but ignores cfg.Transport, cfg.Clock and cfg.Event. seed replaces
-// cfg.Seed.
+// NewManual is like New, but ignores cfg.Event. cfg.Transport and cfg.Clock must be set, but are
+// not used. seed replaces cfg.Seed.
 func NewManual(now int64, cfg Config, seed uint64) (*Manual, error) {
 	cfg, err := cfg.withDefaults()
 	if err != nil {

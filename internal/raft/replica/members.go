@@ -48,7 +48,7 @@ type memberCall struct {
 	result  chan error
 	// transfer is the leadership transfer that must complete first, if any.
 	transfer   *transferCall
-	transferee uint64 // the transferee
+	transferee uint64
 }
 
 // advance performs the steps that are possible now, and reports whether the call is finished.

@@ -26,7 +26,7 @@ func (r *Replica) RevokeVouchers() { r.call(func(int64) { r.core.RevokeVouchers(
 // Resume lets a waiting member participate again; see Core.Resume.
 func (r *Replica) Resume() { r.call(func(int64) { r.core.Resume() }) }
 
-// inLoop runs f in the run loop and returns its result, or returns stopped if the replica has
+// inLoop runs f in a loop iteration and returns its result, or returns stopped if the replica has
 // stopped.
 func inLoop[T any](r *Replica, stopped T, f func(now int64) T) T {
 	if r.ctx.Err() != nil {

@@ -94,7 +94,8 @@ func (p *proposals) open() {
 	}
 }
 
-// pause rejects new entries but keeps the queued entries.
+// pause makes add return ErrTransferring, for the duration of a leadership transfer. Unlike close,
+// it keeps the queued entries.
 func (p *proposals) pause() {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -11,9 +11,10 @@ import (
 	"holdfast/internal/storage/wal"
 )
 
-// outlineLog is a Core's view of the log. It never reads from the disk, because a loop iteration
-// that waited for the disk would delay heartbeats. Raft needs only the size of an entry's data, so
-// the data itself is loaded later by the worker that sends or applies the entry.
+// outlineLog is a Core's view of the log. It avoids the disk (wal.Log.Outline has the exceptions),
+// because a loop iteration that waited for the disk would delay heartbeats. Raft needs only the
+// size of an entry's data, so the data itself is loaded later by the worker that sends or applies
+// the entry.
 type outlineLog struct{ durable.Log }
 
 // Entries implements LogReader.
@@ -117,7 +118,8 @@ func (r *Replica) loadEntries(msg *raftpb.Message) (bool, error) {
 }
 
 // dropDamaged schedules the removal of the first damaged entry and all entries before it. It
-// returns false if this replica has not applied that entry, and so needs it itself.
+// returns false if this replica has not applied that entry, and so needs it itself. cause is the
+// error of the failed read, and is only logged.
 func (r *Replica) dropDamaged(entries []raftpb.Entry, cause error) bool {
 	// The entries are read again one by one, to find the damaged one.
 	for i := range entries {

@@ -37,7 +37,7 @@ type Clock interface{ MonotonicNS() int64 }
 // Transport carries a group's messages. It is implemented by *transport.Group.
 type Transport interface {
 	// Send queues messages and never blocks. Undeliverable messages are dropped, and the handler's
-	// Unreachable is called. Send must not retain the slice.
+	// Unreachable may be called. Send must not retain the slice.
 	Send(msgs []raftpb.Message)
 	// OpenSnapshot connects to a member for sending a snapshot.
 	OpenSnapshot(ctx context.Context, to transport.MemberID) (transport.Stream, error)
@@ -50,12 +50,12 @@ type Config struct {
 	// members and never changes. Later membership changes are in the log (SetMembers).
 	ID    transport.MemberID
 	Peers []transport.MemberID
-	// Fresh marks this member as new, so that it starts normally without state. A stateless replica
-	// that is not marked fresh is assumed to have lost its state, and probes all other members
-	// first (core/DESIGN.md, "A blank replica"). If ID is not among Peers, the member joins the
-	// group: it follows the current leader and learns of its own membership from that leader. The
-	// caller must store the flag durably, and may clear it once New has returned. A replica that
-	// already has state ignores it.
+	// Fresh marks this member as new, so that it starts normally without state. A replica without
+	// files that is not marked fresh is assumed to have lost its state, and probes all other
+	// members first (core/DESIGN.md, "A blank replica"). If ID is not among Peers, the member joins
+	// the group: it follows the current leader and learns of its own membership from that leader.
+	// The caller must store the flag durably, and may clear it once New has returned. A replica
+	// that already has state ignores it.
 	Fresh bool
 	// Solitary means that the group never has another member. This member therefore has no
 	// outstanding promises, and becomes the leader as soon as it starts.
@@ -89,9 +89,9 @@ type Config struct {
 	MayBuffer func(entry []byte) bool
 	LossEntry func() []byte
 	Boot      string
-	// Applied is called with each applied normal entry and its reply, in log order and on every
-	// member. The proposing member uses the entry to find the waiting caller. Applied must not
-	// block. If more is true, the next call follows immediately, so replies may be batched.
+	// Applied is called with each applied, non-empty normal entry and its reply, in log order and
+	// on every member. The proposing member uses the entry to find the waiting caller. Applied must
+	// not block. If more is true, the next call follows immediately, so replies may be batched.
 	Applied func(index uint64, entry, reply []byte, more bool)
 	// Reuse, if not nil, is called with the data buffer of each large entry that this replica no
 	// longer needs. The buffer's full capacity may be reused. If Reuse is set, neither StateMachine
@@ -259,7 +259,7 @@ type Replica struct {
 	pendingAppends atomic.Int64
 
 	// loopMu is held during a loop iteration; see loop.go. It guards the fields below, and is never
-	// held across I/O other than non-blocking sends.
+	// held across I/O other than non-blocking sends and the rare read in the package comment.
 	loopMu           sync.Mutex
 	open             bool // between Start and Close
 	core             *core.Core
@@ -334,7 +334,8 @@ func load(cfg Config) (core.Config, error) {
 	}, err
 }
 
-// newReplica creates a replica around a Core.
+// newReplica creates a replica around a Core. start is the configuration from which that Core was
+// created.
 func newReplica(cfg Config, protocol *core.Core, start core.Config) *Replica {
 	r := &Replica{
 		cfg:           cfg,
@@ -361,7 +362,8 @@ func newReplica(cfg Config, protocol *core.Core, start core.Config) *Replica {
 	}
 	r.publishVoters()
 
-	// The log is cut only at marks, so they must be close together compared with what is retained.
+	// Retained bytes are converted to an index only at marks, so they must be close together
+	// compared with what is retained.
 	const minRetainedMarks = 16
 	r.sizes.bytesPerMark = min(sizeMarkBytes, cfg.RetainBytes/minRetainedMarks)
 	r.sizes.start(cfg.Log)
@@ -527,15 +529,15 @@ func (r *Replica) SetReport(report []byte) {
 // signal it, so it costs a busy group no more than an idle one.
 func (r *Replica) News() *wait.Changes { return &r.news }
 
-// SetLowPriority sets whether this replica has low election priority because its node is in
-// standby. It then campaigns later than the others, and Transfer picks it only if it is named. A
+// SetLowPriority sets whether this replica has low election priority; see Core.SetLowPriority. A
 // current leader remains the leader; use Transfer to move leadership.
 func (r *Replica) SetLowPriority(lowPriority bool) {
 	r.call(func(int64) { r.core.SetLowPriority(lowPriority) })
 }
 
-// SetBuffering sets whether members may acknowledge entries before they are durable, while this
-// replica is the leader. After it is turned off, Status.Buffering tells when all are durable.
+// SetBuffering sets whether this replica may acknowledge entries before they are durable and, as
+// the leader, lets the others do so. After it is turned off, the leader's Status.Buffering tells
+// when all are durable.
 func (r *Replica) SetBuffering(on bool) {
 	r.call(func(now int64) { r.core.SetBuffering(now, on) })
 }
@@ -551,7 +553,7 @@ func (r *Replica) DiskLatency() time.Duration { return time.Duration(r.diskLaten
 const statusTimeout = 200 * time.Millisecond
 
 // Status describes the replica. If the loop does not respond within statusTimeout, Status returns
-// the previous result, with Serving false because the lease has expired by then.
+// the previous result, with Serving brought up to date, because the lease may have expired.
 func (r *Replica) Status() core.Status {
 	got := make(chan *core.Status, 1)
 	r.call(func(now int64) {
@@ -601,7 +603,7 @@ func (r *Replica) status(now int64) core.Status {
 	return status
 }
 
-// do runs f in the run loop and waits for it.
+// do runs f in a loop iteration and waits for it.
 func (r *Replica) do(f func(now int64)) error {
 	done := make(chan struct{})
 	r.call(func(now int64) {

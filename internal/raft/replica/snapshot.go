@@ -15,7 +15,7 @@ import (
 )
 
 // A snapshot uses a dedicated connection. Each frame starts with a type byte. All frames except
-// data frames hold JSON.
+// data and end frames hold JSON.
 //
 //	sender:   offer    the snapshot that it would send
 //	receiver: answer   whether it accepts, its applied index and where it can resume
@@ -139,7 +139,7 @@ func (w *snapshotWriter) flush() error {
 type snapshotReader struct {
 	stream        transport.Stream
 	rest          []byte
-	receivedBytes *atomic.Int64 // bytes
+	receivedBytes *atomic.Int64
 	frames        *atomic.Uint64
 	err           error // why the stream ended; io.EOF at its proper end
 }
@@ -177,7 +177,8 @@ type snapshotSend struct {
 	stop  context.CancelFunc
 }
 
-// sendSnapshot performs a SnapshotWork.
+// sendSnapshot sends a snapshot to the member work.To, and reports the outcome to the Core. It adds
+// the bytes to sent as they go out, for Status.
 func (r *Replica) sendSnapshot(ctx context.Context, work core.SnapshotWork, sent *atomic.Int64) {
 	began := r.cfg.Clock.MonotonicNS()
 	log := r.cfg.Logger.With("peer", r.cfg.Name(transport.MemberID(work.To)))
@@ -201,7 +202,7 @@ func (r *Replica) sendSnapshot(ctx context.Context, work core.SnapshotWork, sent
 }
 
 // trySnapshot performs the sender's side of the protocol, and returns the index of the snapshot
-// that the receiver has installed.
+// that the receiver has installed. It adds the bytes to sent as they go out.
 func (r *Replica) trySnapshot(
 	ctx context.Context, work core.SnapshotWork, sent *atomic.Int64,
 ) (index uint64, err error) {
@@ -258,7 +259,9 @@ func (r *Replica) trySnapshot(
 	return meta.Index, nil
 }
 
-// takeSnapshot captures the state needed by the receiver that gave the answer.
+// takeSnapshot captures the state that the member work.To needs, according to its answer to the
+// offer. A witness without state needs only an index. Any other member continues an interrupted
+// installation if it can, and otherwise gets a snapshot based on its applied index.
 func takeSnapshot(cfg *Config, work core.SnapshotWork, answer snapshotAnswer) (durable.Snapshot, error) {
 	statelessWitness := durable.IsWitness(work.To) && !cfg.WitnessState
 	if statelessWitness {
@@ -356,8 +359,9 @@ func (r *Replica) beginInstall(
 			return
 		}
 
-		// A replica cannot install while it sends, and its receiver may pause for minutes. A
-		// witness's offer is refused anyway, so it aborts nothing.
+		// A replica cannot install a snapshot while it sends one, and a send can stall for minutes.
+		// The sends that it began as an earlier leader are therefore aborted. A witness's offer is
+		// refused anyway, so it aborts nothing.
 		if !durable.IsWitness(from.Node()) {
 			r.snapshotSends.abortBefore(offer.Term)
 		}
@@ -400,7 +404,8 @@ func (s snapshotSends) abortBefore(term uint64) {
 	}
 }
 
-// receive installs the snapshot from the stream. On failure it returns nil and an error.
+// receive accepts the sender's offer, and installs the snapshot that then arrives on stream. It
+// returns the snapshot's metadata, or nil and an error. beginInstall must have succeeded.
 func (r *Replica) receive(from transport.MemberID, stream transport.Stream) (*durable.SnapshotMeta, error) {
 	since := r.cfg.StateMachine.Applied()
 	r.installedBytes.Store(0)

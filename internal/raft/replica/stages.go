@@ -18,8 +18,8 @@ type Stages struct {
 	Apply time.Duration
 }
 
-// Stages returns the stages of the entry for which Config.Applied is being called. It returns zero
-// unless this replica has been the leader since the entry was proposed.
+// Stages returns the stages of the entry for which Config.Applied is being called. The result is
+// meaningful only if this replica has been the leader since the entry was proposed.
 func (r *Replica) Stages(index uint64) Stages {
 	return r.timeline.stages(index, r.cfg.Clock.MonotonicNS())
 }
@@ -64,6 +64,7 @@ func (t *timeline) forget(last uint64) {
 	}
 }
 
+// stages divides the time from the acceptance of the entry at index until now into its stages.
 func (t *timeline) stages(index uint64, now int64) Stages {
 	t.mu.Lock()
 	defer t.mu.Unlock()

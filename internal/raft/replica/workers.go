@@ -15,6 +15,8 @@ import (
 // appendWorker writes all queued work to the log in one write and one sync (group commit).
 func (r *Replica) appendWorker() { r.appends.serve(r.ctx.Done(), r.doAppends) }
 
+// doAppends performs work items and reports them to the Core as done. After an error, it fails the
+// replica and returns false, which ends the worker.
 func (r *Replica) doAppends(works []core.AppendWork) (ok bool) {
 	if err := r.appendAll(works); err != nil {
 		r.fail(fmt.Errorf("%w: log: %w", ErrNotDurable, err))
@@ -158,7 +160,7 @@ func (r *Replica) prepareAppend(work *core.AppendWork) error {
 		}
 	}
 
-	// This replica was rolled back, and must not vote or lead until it has caught up.
+	// This replica was rolled back, and must remember that across restarts until it has caught up.
 	if work.Recover != 0 {
 		err := r.meta.update(func(m *durable.Meta) {
 			m.Recover = work.Recover
@@ -211,6 +213,8 @@ func (r *Replica) recordAppended(entries []raftpb.Entry) {
 // applyWorker applies committed entries.
 func (r *Replica) applyWorker() { r.applies.serve(r.ctx.Done(), r.doApplies) }
 
+// doApplies applies work items and reports them to the Core as done. After an error, it fails the
+// replica and returns false, which ends the worker.
 func (r *Replica) doApplies(works []core.ApplyWork) (ok bool) {
 	for i := range works {
 		if err := r.apply(works[i].Entries); err != nil {
@@ -235,6 +239,7 @@ func (r *Replica) apply(entries []raftpb.Entry) error {
 		entries = entries[1:]
 	}
 
+	// The Core does not wait for the disk, so the entries may still lack their data.
 	entries, err := r.cfg.Log.Complete(entries)
 	if err != nil {
 		return fmt.Errorf("read the log: %w", err)
@@ -277,7 +282,8 @@ type progress struct {
 	finishedWrites, appliedEntries, installedFrames uint64
 }
 
-// reportProgress reports the workers' partial progress on unfinished work to the Core.
+// reportProgress reports the workers' partial progress on unfinished work to the Core. The Core
+// would otherwise mistake a long piece of work for a hung disk or a stalled snapshot.
 func (r *Replica) reportProgress(now int64) {
 	current := progress{
 		finishedWrites:  r.finishedWrites.Load(),

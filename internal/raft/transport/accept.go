@@ -137,7 +137,9 @@ func (t *Transport) serveMessages(reader *bufio.Reader, sender *peer, purpose ki
 	}
 }
 
-// readBatch waits for one message, then also reads the messages that are already buffered.
+// readBatch waits for one message from the node from, then also reads the messages that are already
+// buffered, up to maxBatch. It appends them to received, where they remain even if it returns an
+// error.
 func (t *Transport) readBatch(reader *bufio.Reader, from uint64, received *batch) error {
 	for {
 		frame, err := readFrame(reader, MaxFrameBytes)

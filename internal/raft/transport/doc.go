@@ -11,9 +11,9 @@
 // are received into one buffer that they then alias. The wire format does not use protocol buffers.
 //
 // Nothing blocks on a peer. Queues are bounded, and a message that does not fit or cannot be sent
-// is dropped and reported as unreachable, so that Raft resends it. Messages queued for a broken
-// connection are never sent on the next connection, so a restarted peer receives nothing that was
-// meant for its previous process.
+// is dropped. On the connection for entries, the peer is then reported as unreachable, so that Raft
+// resends them. Messages queued for a broken connection are never sent on the next connection, so a
+// restarted peer receives nothing that was meant for its previous process.
 //
 // The peers can change at any time (SetPeers).
 package transport

@@ -78,8 +78,8 @@ func greet(conn net.Conn, purpose kind) error {
 	return nil
 }
 
-// welcome performs the acceptor's side of the hello on conn. known says whether the dialer is a
-// peer.
+// welcome performs the acceptor's side of the hello on conn, and returns the purpose that the
+// dialer has stated. known says whether the dialer is a peer. If it is not, it is refused.
 func welcome(conn net.Conn, known bool) (kind, error) {
 	if err := conn.SetDeadline(time.Now().Add(helloTimeout)); err != nil {
 		return 0, err

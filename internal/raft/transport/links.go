@@ -51,7 +51,8 @@ type evidence struct {
 	connected, refused bool
 }
 
-// classify returns the LinkCode that the evidence indicates.
+// classify returns the LinkCode that the evidence indicates. The loss of large packets takes
+// precedence over random loss, and a refused connection counts only if the node is not reached.
 func (e *evidence) classify() LinkCode {
 	reached := e.connected && e.path.Arrives
 	switch {
@@ -124,8 +125,9 @@ func (t *Transport) Reached(node uint64) bool {
 	return state != nil && Link{Code: state.code}.Reached()
 }
 
-// Connected reports whether the process of the given node has a connection to this node open,
-// however slow it is. That ends with the process, or a few seconds after its machine falls silent.
+// Connected reports whether this node's outgoing control connection to the given node's process is
+// open, however slow it is. That ends with the process, or a few seconds after its machine falls
+// silent.
 func (t *Transport) Connected(node uint64) bool {
 	p := t.peer(node)
 	return p != nil && p.control.connected()

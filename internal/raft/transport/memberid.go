@@ -8,7 +8,7 @@ const nodeBits = 40
 // member, so messages from or to the old member cannot be mistaken for the new member's.
 //
 // It is a distinct type so that the compiler rejects a member ID where a node ID is expected. Raft
-// and the internals of package replica deal only with members, as uint64.
+// and package core deal only with members, as uint64.
 type MemberID uint64
 
 // MemberOf returns the member ID for a generation of a node. The ID of generation 0 equals the node

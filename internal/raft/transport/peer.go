@@ -67,8 +67,9 @@ func (p *peer) move(addr string) {
 	p.bulk.disconnect()
 }
 
-// Limits of the queues for one peer. Raft has at most Config.InflightBytes of a group's entries in
-// flight to a follower, so the bulk queue overflows only if many groups share a slow peer.
+// Limits of the queues for one peer. Raft has at most core.Config.InflightBytes of a group's
+// entries in flight to a follower, so the bulk queue overflows only if many groups share a slow
+// peer.
 const (
 	maxControlBytes = 1 << 20
 	maxBulkBytes    = 128 << 20
@@ -257,8 +258,9 @@ func (l *lane) flush() {
 	}
 }
 
-// begin takes the queued messages for writing. It returns false if there is nothing to write or
-// another goroutine is writing.
+// begin takes the queued messages and makes the caller the lane's only writer, until it calls end.
+// It returns false if there is nothing to write or another goroutine is writing. The caller must
+// first flush the connection's unsent data, and msgs is empty if there is only such data.
 func (l *lane) begin() (msgs []queuedMessage, ok bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -364,7 +366,7 @@ func (l *lane) logDialError(err error, logged map[string]bool) {
 }
 
 // rootCause returns the text of the innermost error. The wrapping text contains port numbers, which
-// differ on each attempt.
+// differ on each attempt. Of joined errors, it follows the last.
 func rootCause(err error) string {
 	for {
 		if joined, ok := err.(interface{ Unwrap() []error }); ok {
@@ -404,7 +406,7 @@ func (l *lane) use(conn *link.Conn, addr string) error {
 
 	l.setConn(conn)
 	defer l.setConn(nil)
-	// A move before setConn has found no connection to drop.
+	// If the address changed before setConn, peer.move found no connection to close.
 	if l.peer.address() != addr {
 		return errMoved
 	}
@@ -446,7 +448,8 @@ func (l *lane) drain(conn *link.Conn) error {
 	}
 }
 
-// encode returns the frames of short messages.
+// encode returns the frames of msgs as the buffers of one write. It leaves out any message that
+// cannot be encoded.
 func (l *lane) encode(msgs []queuedMessage) [][]byte {
 	bufs := make([][]byte, 0, len(msgs)+1)
 	for i := range msgs {

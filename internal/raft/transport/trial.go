@@ -80,7 +80,8 @@ func (t *Transport) watch() {
 	}
 }
 
-// checkLinks updates the state of each link, and starts the trials and probes that are due.
+// checkLinks updates the state of each link, and starts the tests that are due. A trial tests
+// whether large packets arrive, and a probe whether a new connection works while others are stuck.
 func (t *Transport) checkLinks() {
 	now := time.Now()
 	for _, p := range *t.peers.Load() {

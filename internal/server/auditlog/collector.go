@@ -62,14 +62,16 @@ type Collector struct {
 	OnLoss func(api.AuditLoss)
 
 	flushMu wait.Mutex
-	// flowing means that many records wait, and that the last entry was logged.
+	// flowing means that enough records wait to fill an entry, and that the last attempt to log an
+	// entry has not failed.
 	flowing atomic.Bool
 
 	mu          sync.Mutex // guards the following fields
 	records     []schema.AuditRecord
 	queuedBytes tally // the bytes of records
 	stuck       bool  // the last entry could not be logged
-	// refusals counts those in the second refusalsAt.
+	// refusals counts the refused requests that were admitted during the second refusalsAt, which
+	// is a Unix time.
 	refusals   tally
 	refusalsAt int64
 	// opens has the time of the last record for each open.
@@ -96,7 +98,7 @@ type open struct {
 	writes bool
 }
 
-// tally is a sum, with the parts of each caller and client.
+// tally is a sum of bytes or of refusals. It also keeps the subtotals of each caller and client.
 type tally struct {
 	callers map[caller]int
 	clients map[netip.Addr]int
@@ -122,7 +124,8 @@ func (t *tally) add(from caller, amount int) {
 	}
 }
 
-// below reports whether the sums that a caller adds to are all below their limits.
+// below reports whether the caller's sum is below ofCaller, the sum of its client is below
+// ofClient, and the overall sum is below total.
 func (t *tally) below(from caller, ofCaller, ofClient, total int) bool {
 	return t.callers[from] < ofCaller && t.clients[from.client] < ofClient && t.total < total
 }
@@ -133,7 +136,7 @@ func sizeOf(r *schema.AuditRecord) int {
 }
 
 // Begin records a gap for the change of leader, because the previous leader may have collected
-// records that it has never logged.
+// records that it has never logged. node is the name of the new leader.
 func (c *Collector) Begin(node string) {
 	if !volume.Audited(c.Volume.Exports()) {
 		return
@@ -148,7 +151,8 @@ func (c *Collector) gap(format string, args ...any) schema.AuditRecord {
 	return schema.AuditRecord{Time: c.Now().UnixNano(), Op: schema.AuditGap, Detail: fmt.Sprintf(format, args...)}
 }
 
-// Add collects the records of a request that was not logged. It does not block.
+// Add collects the records of a request that did not go through the Raft log, such as a read or a
+// refused request. It does not block.
 func (c *Collector) Add(records []schema.AuditRecord) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -158,8 +162,8 @@ func (c *Collector) Add(records []schema.AuditRecord) {
 	}
 }
 
-// Applied is like Add for a request that was logged. Apply has stored its records, except for the
-// implied opens.
+// Applied is like Add for a request that went through the Raft log. Apply has already stored its
+// records, except for the opens that the request only implies, so only those are collected.
 func (c *Collector) Applied(records []schema.AuditRecord) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -174,8 +178,9 @@ func (c *Collector) Applied(records []schema.AuditRecord) {
 	}
 }
 
-// admit enqueues a record, unless a recent open stands for it. A record that exceeds the limits is
-// only counted. The caller holds c.mu.
+// admit enqueues a record. It drops an implied open if the same caller's open of that file was
+// recorded within openLifetime. A record beyond the limits on refusals or on queued bytes is only
+// counted, so that pending can report it as a gap. The caller holds c.mu.
 func (c *Collector) admit(record *schema.AuditRecord) {
 	from := callerOf(record)
 	if record.Implied {
@@ -206,15 +211,15 @@ func (c *Collector) admit(record *schema.AuditRecord) {
 	c.enqueue(*record)
 }
 
-// admitRefusal reports whether another refusal of a caller is within the limits, and counts it if
-// so.
+// admitRefusal reports whether the record of another refused request fits into the queue and into
+// this second's limits on refusals, and counts it if so. The caller holds c.mu.
 func (c *Collector) admitRefusal(from caller) bool {
 	if second := c.Now().Unix(); second != c.refusalsAt {
 		c.refusals = tally{}
 		c.refusalsAt = second
 	}
 
-	// Some of the room is left to the opens.
+	// Refusals may fill only a part of the queue, so that they cannot crowd out the opens.
 	hasRoom := c.queuedBytes.below(from, maxCallerBytes/2, maxClientBytes*3/4, maxCollectedBytes/2)
 	if !hasRoom || !c.refusals.below(from, maxCallerRefusals, maxClientRefusals, maxTotalRefusals) {
 		return false
@@ -224,7 +229,9 @@ func (c *Collector) admitRefusal(from caller) bool {
 	return true
 }
 
-// rememberOpen notes the time of a successful open, and ignores all other records.
+// rememberOpen notes the time of a successful open, and ignores all other records. Once maxOpens
+// opens are remembered, it forgets them all, which only costs repeated records. The caller holds
+// c.mu.
 func (c *Collector) rememberOpen(record *schema.AuditRecord) {
 	if record.Op != schema.AuditOpen || record.Status != nfsstatus.OK {
 		return
@@ -259,14 +266,16 @@ func (c *Collector) Outruns(client netip.Addr) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 
-	// With many clients, each gets less, so that together they stay well below the limit at which
-	// opens are omitted.
+	// share is how many bytes one client may have in the queue. It shrinks with the number of
+	// clients, so that together they stay well below maxCollectedBytes, at which opens are omitted.
 	clients := max(len(c.queuedBytes.clients), 1)
 	share := min(slowingBytes, maxCollectedBytes/2/clients)
 	return c.queuedBytes.clients[client] >= share
 }
 
-// Flush logs what has been collected, and the events since the last call on any leader.
+// Flush proposes the collected records to the Raft log, and then the administrators' actions among
+// the cluster's events that the audit log does not cover yet. After a failure, the remaining
+// records stay queued for the next call.
 func (c *Collector) Flush(ctx context.Context) error {
 	c.flushMu.Lock()
 	defer c.flushMu.Unlock()
@@ -303,7 +312,8 @@ func countForEntry(records []schema.AuditRecord) int {
 // Idle is called in place of Flush while flushing is turned off, so that no client waits for it.
 func (c *Collector) Idle() { c.dequeue(noneLogged) }
 
-// pending returns the records that wait, with gaps for those that were omitted.
+// pending returns the queued records, which stay queued until dequeue. It first reports omitted
+// opens to OnLoss and, unless logging is stuck, enqueues gap records for what admit has omitted.
 func (c *Collector) pending() []schema.AuditRecord {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -349,8 +359,9 @@ func (c *Collector) dequeue(count int) {
 	c.flowing.Store(!c.stuck && c.queuedBytes.total >= entryBytes)
 }
 
-// actions returns the administrators' actions among the events after the one with the number
-// logged, and the number to continue from. That is 0 while there is no audit log.
+// actions returns records for the administrators' actions among the cluster's events. logged is the
+// number of the last event that the audit log covers, and last is that number once the records are
+// added. In both, 0 means that the volume is not audited.
 func (c *Collector) actions(logged uint64) (records []schema.AuditRecord, last uint64) {
 	events := c.Events()
 	name := c.Volume.Name()

@@ -41,7 +41,8 @@ type auditor struct {
 
 	writer    Writer
 	collector atomic.Pointer[Collector] // nil unless this node leads
-	// due, leaderDue and written wake Run, the goroutine of Prepare, and fillGaps.
+	// due wakes Run to write the applied records to the files. leaderDue wakes the goroutine of
+	// Prepare to log the collected records. written wakes fillGaps after a successful write.
 	due, leaderDue, written chan struct{}
 	// searches passes Run a channel to close after its next write.
 	searches chan chan struct{}
@@ -137,7 +138,7 @@ func (a *auditor) Delay(client netip.Addr) {
 // WaitName implements feature.Pacer.
 func (a *auditor) WaitName() string { return "audit log" }
 
-// Describe reports the loss of young records.
+// Describe adds a fault to status if records were lost before they were audit_days old.
 func (a *auditor) Describe(status *api.VolumeStatus, _ bool) {
 	if lost := a.writer.Loss(); lost != nil {
 		fault := api.Fault{Kind: api.FaultAuditLoss, Node: a.replica.NodeName, Audit: lost}
@@ -168,7 +169,8 @@ func (a *auditor) Prepare(ctx context.Context) {
 	})
 }
 
-// flush logs the collected records, unless the collector is in quarantine.
+// flush logs the collected records, unless the collector is in quarantine. a.ctx only supplies the
+// quarantine's state, while ctx limits the work.
 func (a *auditor) flush(ctx context.Context, collector *Collector) error {
 	err := quarantine.Run(a.ctx, "the audit collector", func() error { return collector.Flush(ctx) })
 	if errors.Is(err, quarantine.ErrOff) {
@@ -231,7 +233,8 @@ func (a *auditor) write(ctx context.Context) error {
 	return filesErr
 }
 
-// search searches this node's audit log, after bringing it up to date.
+// search searches this node's audit log, after bringing it up to date. It sets query.Inode to the
+// file that is now at query.Path.
 func (a *auditor) search(ctx context.Context, query *Query) (Part, error) {
 	var applied uint64
 	err := a.replica.Use(ctx, func(ctx context.Context) error {

@@ -87,9 +87,10 @@ func (w *Writer) Supply(ctx context.Context, wanted Range) (Page, error) {
 	return page, nil
 }
 
-// Fetch fills the gaps in the files from other copies, which peers has by their nodes' numbers. It
-// returns the errors of those that may have records which are still missing. It continues where an
-// earlier call was interrupted, and reads nothing if there is no gap.
+// Fetch fills the gaps in the files with records from the other copies. The keys of peers and of
+// failed are node numbers. failed has the errors of the peers that may have records which are still
+// missing here. Fetch continues where an earlier call was interrupted, and reads nothing if there
+// is no gap.
 func (w *Writer) Fetch(ctx context.Context, peers map[uint64]Peer) (failed map[uint64]error, err error) {
 	w.fetchMu.Lock()
 	defer w.fetchMu.Unlock()
@@ -130,8 +131,9 @@ func (w *Writer) Fetch(ctx context.Context, peers map[uint64]Peer) (failed map[u
 	return failed, nil
 }
 
-// nextGap returns the first gap that ends beyond the given number. If the log is complete up to
-// that number, nextGap notes that it is complete up to the gap.
+// nextGap returns the first gap that ends beyond the record number after. complete means that no
+// other copy can fill a gap up to after. If so, nextGap advances w.wholeUpTo to the record before
+// the gap, or to the end of the log if there is no gap.
 func (w *Writer) nextGap(
 	ctx context.Context, after uint64, complete bool,
 ) (gap api.AuditRecord, found bool, err error) {
@@ -215,8 +217,9 @@ func ask(ctx context.Context, peers map[uint64]Peer, wanted Range, failed map[ui
 	return combined
 }
 
-// splice replaces the part of a gap from first on by a page. It splits the gap's file from the
-// end, so that the log is valid after each step; see logFile.
+// splice puts the records of page, which covers the numbers from first to page.Last, in place of
+// that part of a gap. It splits the gap's file into up to four files, the last one first, so that
+// the log is valid after each step; see logFile.
 func (w *Writer) splice(ctx context.Context, gap api.AuditRecord, first uint64, page Page) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()

@@ -149,8 +149,9 @@ func (f logFile) visitFirst(ctx context.Context, visit func(line []byte)) error 
 	})
 }
 
-// fit shortens a line of release 1.0, or a gap that extends into the next file. It returns 0 for a
-// line that is damaged or does not belong to f.
+// fit shortens an overlong line of release 1.0, or cuts a gap that extends into the next file off
+// at f.last. It returns the resulting record number and line, or 0 and nil for a line that is
+// damaged or does not belong to f.
 func (f logFile) fit(line []byte) (uint64, []byte) {
 	var record api.AuditRecord
 	if json.Unmarshal(line, &record) != nil {

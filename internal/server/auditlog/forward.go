@@ -49,7 +49,8 @@ type forwarder struct {
 // hasBacklog reports whether records are waiting to be sent from the files.
 func (f *forwarder) hasBacklog() bool { return f.firstUnsentSeq != 0 }
 
-// configure sets the destination. An empty one turns forwarding off, and forgets what is waiting.
+// configure sets the logging service, which is a key of destinations, and the volume's name for the
+// lines of gaps. An empty service turns forwarding off, and forgets the unsent records.
 func (f *forwarder) configure(to, volume string) {
 	if to != f.service {
 		f.close()
@@ -77,7 +78,8 @@ func (f *forwarder) send(ctx context.Context, lines [][]byte) {
 	}
 }
 
-// sendLine reports whether it has sent a line. If not, that line is the first that is waiting.
+// sendLine sends a line to the logging service, and reports whether that has succeeded. After a
+// failure, the backlog starts at this line, and catchUp sends it again.
 func (f *forwarder) sendLine(ctx context.Context, line []byte) bool {
 	seq := keySeq.number(line)
 	err := f.write(ctx, line)
@@ -148,7 +150,8 @@ func (f *forwarder) resend(ctx context.Context, dir string) (finished bool, err 
 	return !stopped, err
 }
 
-// resendLine is like sendLine, but first sends a gap for any waiting records before the line.
+// resendLine is like sendLine for a line of the backlog, whose number is seq. If earlier unsent
+// records are no longer in the files, it first sends a gap for them.
 func (f *forwarder) resendLine(ctx context.Context, seq uint64, line []byte) bool {
 	if first := cmp.Or(firstMissing(line), seq); first > f.firstUnsentSeq {
 		gap := f.gap(f.firstUnsentSeq, first-1, timeOf(line))

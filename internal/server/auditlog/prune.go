@@ -26,7 +26,8 @@ type loss struct {
 	Size config.Size `json:"size"`
 }
 
-// NoteLoss has Loss report that young records were lost. It does not block.
+// NoteLoss stores a loss of records that were younger than the setting audit_days, so that Loss
+// returns it. It does not block.
 func (w *Writer) NoteLoss(lost api.AuditLoss) {
 	w.loss.Store(&loss{AuditLoss: lost, At: time.Now(), Size: w.Spec().AuditSize})
 }
@@ -48,7 +49,7 @@ func (w *Writer) Loss() *api.AuditLoss {
 
 // prune makes room for one more file. On a full disk the log does not grow, so that removals are
 // recorded without eating up the reserve. The newest file is left alone, because open relies on its
-// last line.
+// last line. The age of a record is measured at the time now. The caller holds w.mu.
 func (w *Writer) prune(ctx context.Context, now time.Time) error {
 	files, err := list(w.Dir)
 	if err != nil || len(files) < 2 {
@@ -63,7 +64,8 @@ func (w *Writer) prune(ctx context.Context, now time.Time) error {
 
 	switch {
 	case pass.excessBytes > 0:
-		// Thinning reads the whole log, so it must free a fixed share of it.
+		// Thinning reads the whole log, so it must be rare. It therefore makes room for
+		// AuditSize/fileShare bytes, even if one file is smaller than that.
 		pass.slackBytes = int64(spec.AuditSize)/fileShare - fileBytes
 	case total >= fullDiskFiles*fileBytes && w.Full():
 		// Freeing as much as the last file has added keeps the log at its size.
@@ -99,8 +101,9 @@ type pruning struct {
 	lost                    api.AuditLoss
 }
 
-// run frees the excess. Normally the oldest files go. If one user or client has most of the log, or
-// if the oldest records have not expired, the largest sources pay instead.
+// run frees p.excessBytes. Normally it deletes the oldest files. If one user or client has caused
+// most of the log, or if too few files have expired, it thins the log instead: it deletes single
+// records of the sources that take the most space.
 func (p *pruning) run(ctx context.Context) error {
 	expired, err := p.countExpired(ctx)
 	if err != nil {
@@ -168,7 +171,8 @@ func (p *pruning) measure(ctx context.Context) (*usage, error) {
 	return used, err
 }
 
-// thin deletes the oldest records of the largest sources.
+// thin deletes the oldest records of the largest sources. used is the result of measure. A file
+// that ends up empty, or is joined to the previous file, is removed.
 func (p *pruning) thin(ctx context.Context, used *usage) error {
 	p.excessBytes += p.slackBytes
 	pass := thinning{pruning: p, used: used, debts: map[source]int64{}, debtors: map[string]bool{}, young: newUsage()}

@@ -89,8 +89,8 @@ const (
 // traces the files that were at that path.
 type matcher struct {
 	*Query
-	// needles has texts of which each line about the path contains one. Decoding every line would
-	// take ten times as long.
+	// needles are texts of which a line must contain at least one to concern the query's path.
+	// Decoding every line instead would take ten times as long.
 	needles [][]byte
 	// inodesAtPath has the inodes that had the path, and movedInodes those that a rename took from
 	// below it.
@@ -146,7 +146,9 @@ func newMatcher(ctx context.Context, query *Query, files []logFile) (*matcher, e
 	return match, err
 }
 
-// trace notes which file a line shows at the path, and where it takes that file.
+// trace learns from one line which inode was at the query's path. If the line is a rename of that
+// path, of a directory above it or of something below it, trace also remembers the new path as an
+// alias.
 func (m *matcher) trace(line []byte) {
 	var record api.AuditRecord
 	if json.Unmarshal(line, &record) != nil {
@@ -198,7 +200,9 @@ func (m *matcher) traceFile(inode uint64) {
 	}
 }
 
-// tracePath adds an alias. exact means that its path is neither shortened nor partly unknown.
+// tracePath adds an alias, unless its path is known. exact means that the path is neither shortened
+// nor partly unknown. If the alias is inexact, or there are too many, tracePath sets m.hasLostTrack
+// instead.
 func (m *matcher) tracePath(next alias, exact bool) {
 	if slices.ContainsFunc(m.aliases, func(a alias) bool { return a.path == next.path }) {
 		return

@@ -59,7 +59,8 @@ func describe(stored *locate.Audited) api.AuditRecord {
 	return record
 }
 
-// gapOf returns the record that stands for the missing ones from first to last.
+// gapOf returns the record that stands for the missing ones from first to last. They were made
+// between the times since and until.
 func gapOf(first, last uint64, since, until time.Time) api.AuditRecord {
 	return api.AuditRecord{
 		Time:         until,

@@ -121,7 +121,7 @@ func (m *matcher) search(ctx context.Context, files []logFile) (Part, error) {
 		}
 	}
 
-	// The records before it were deleted, or have not been searched.
+	// The records before next were deleted, or have not been searched.
 	if next.Seq > 1 {
 		part.Gaps = slices.Insert(part.Gaps, 0, gapOf(1, next.Seq-1, time.Time{}, next.Time))
 	}
@@ -274,7 +274,8 @@ func unknownPaths(record *api.AuditRecord) int {
 	return strings.Count(record.Path+record.To, "inode ")
 }
 
-// intersect returns what two ascending lists of gaps have in common.
+// intersect returns what two ascending lists of gaps have in common. A gap covers the record
+// numbers from its FirstMissing to its Seq.
 func intersect(left, right []api.AuditRecord) (both []api.AuditRecord) {
 	for len(left) > 0 && len(right) > 0 {
 		partial := left[0].Partial || right[0].Partial

@@ -41,8 +41,9 @@ func newUsage() *usage {
 	}
 }
 
-// sourceOf returns the source that is charged for a line, and registers it if it is new. Beyond the
-// limits, new sources are lumped together by client or by export.
+// sourceOf returns the source that is charged for a line, and registers it if it is new. Beyond
+// maxClientSources, the new sources of a client count as one. Beyond maxExportSources or
+// maxSources, those of an export do.
 func (u *usage) sourceOf(line []byte) source {
 	user := keyPrincipal.text(line)
 	if user == nil {
@@ -97,9 +98,10 @@ func (u *usage) groups(sources []source, dimension int) []*group {
 	})
 }
 
-// divide groups sources by the dimension in which one member has the most. A flood therefore stands
-// out whether one user spreads it over many clients, or one client over many users. Operations come
-// last, so that a flood of one kind spares the same user's records of other kinds.
+// divide groups sources by user, by client or by export, whichever yields at least two groups and
+// the largest single group. A flood therefore stands out whether one user spreads it over many
+// clients, or one client over many users. Sources that agree in all three are grouped by operation,
+// so that a flood of one kind spares the same user's records of other kinds.
 func (u *usage) divide(sources []source) (best []*group) {
 	for dimension := range byOp { // all dimensions before byOp
 		groups := u.groups(sources, dimension)
@@ -147,7 +149,8 @@ func (u *usage) levy(sources []source, amount int64, debts map[source]int64) {
 // all returns the sources.
 func (u *usage) all() []source { return slices.Collect(maps.Keys(u.bytes)) }
 
-// dominant returns the value in a dimension that accounts for most of the bytes, or "".
+// dominant returns the value in a dimension, such as the user for byUser, that accounts for more
+// than half of the bytes. It returns "" if there is none.
 func (u *usage) dominant(dimension int) string {
 	groups := u.groups(u.all(), dimension)
 	var total int64

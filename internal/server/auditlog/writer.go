@@ -24,8 +24,8 @@ import (
 const (
 	// slowingBacklog is the number of unwritten records from which their clients are slowed down.
 	slowingBacklog = 1 << 15
-	// holdingBacklog is the number from which they wait for as long as the Writer makes progress,
-	// which means a batch within stallTime.
+	// holdingBacklog is the number of unwritten records from which those clients wait for as long
+	// as the Writer makes progress, which means that it has written a batch within stallTime.
 	holdingBacklog = 1 << 16
 	stallTime      = 30 * time.Second
 	// keptBacklog is the number of records that stay in the metadata if they cannot be written in
@@ -37,7 +37,8 @@ const (
 	syncInterval = time.Minute
 	// searchTime limits the search for names that are not where their inodes say.
 	searchTime = 50 * time.Millisecond
-	// A file has a fileShare-th of the log's size or of the reserve, and at most maxFileBytes.
+	// A file is full at 1/fileShare of audit_size or of the volume's reserve, whichever is smaller,
+	// and at maxFileBytes at the latest.
 	fileShare    = 16
 	maxFileBytes = 64 << 20
 	// progressName is the file that holds a Writer's progress.
@@ -77,7 +78,8 @@ type Writer struct {
 	syncedAt    time.Time
 	finder      locate.Finder
 	forward     forwarder
-	// wholeUpTo is progress.Whole.
+	// wholeUpTo is the record number up to which the files have no gap that another copy could
+	// fill. It is saved as progress.Whole.
 	wholeUpTo uint64
 	// gaplessFrom, unless it is 0, is a number from which on the files have no gap.
 	gaplessFrom uint64
@@ -198,7 +200,8 @@ func (w *Writer) blameSkip(lines [][]byte) {
 	w.skipCause.Export = used.dominant(byExport)
 }
 
-// noteLacking reports the skipped records in a range that no copy has.
+// noteLacking is given a range of records that no copy has. It reports as lost those among them
+// that limitBacklog has dropped on this node.
 func (w *Writer) noteLacking(lacking Range) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -214,8 +217,9 @@ func (w *Writer) noteLacking(lacking Range) {
 	w.NoteLoss(lost)
 }
 
-// Outruns reports whether a client should wait, because the Writer has fallen behind and that
-// client has caused at least its share of the latest records. It does not block.
+// Outruns reports whether a client should wait, because at least slowingBacklog records are
+// unwritten, and the client had at least as many records in the last batch as that batch's average
+// client. It does not block.
 func (w *Writer) Outruns(client netip.Addr) bool {
 	batch := w.pace.Load()
 	if batch == nil {
@@ -242,7 +246,7 @@ func (w *Writer) Overwhelmed() bool {
 	return applied >= batch.lastSeq+holdingBacklog
 }
 
-// drop deletes the records up to the number last from the metadata.
+// drop deletes the records up to the number last from the metadata. It also restarts syncInterval.
 func (w *Writer) drop(last uint64) error {
 	w.droppedUpTo = last
 	w.syncedAt = time.Now()
@@ -260,7 +264,8 @@ func (w *Writer) sync() error {
 	return vfs.OS().SyncDir(w.Dir)
 }
 
-// writeBatch writes the next records. applied is the number of one that has been applied.
+// writeBatch forwards and writes one batch of the records after w.lastSeq. All records up to the
+// number applied are known to have been made, so those that the metadata lacks become a gap.
 func (w *Writer) writeBatch(ctx context.Context, applied uint64) error {
 	began := time.Now()
 	maySearch := func() bool { return time.Since(began) < searchTime }
@@ -305,7 +310,8 @@ func (w *Writer) lineOf(r api.AuditRecord) []byte {
 	return encode(r)
 }
 
-// markGaps inserts a line wherever the metadata lacks records.
+// markGaps returns lines, which follow w.lastSeq, with the line of a gap wherever their numbers
+// jump. If there are no lines, it returns one gap that extends to the record number applied.
 func (w *Writer) markGaps(lines [][]byte, applied uint64) (marked [][]byte) {
 	last := w.lastSeq
 	since := w.lastTime

@@ -48,7 +48,8 @@ const (
 type Load struct {
 	volume.Footprint
 	Log wal.Stats
-	// Flush and Compaction are the free space that its metadata needs for those.
+	// Flush and Compaction are the free space that the replica's metadata needs for a flush and for
+	// a compaction.
 	Flush, Compaction uint64
 }
 
@@ -104,7 +105,7 @@ func (a *Account) Close() {
 func (a *Account) Wake() { wait.Notify(a.Due) }
 
 // Applied counts an applied entry of the given size, and asks for a Check once the entries have
-// used up the credit that the last one granted. used is the volume's usage after the entry.
+// used up the credit that the last Check granted. used is the volume's usage after the entry.
 func (a *Account) Applied(bytes int, used uint64) {
 	usedBefore := a.usedBytes.Swap(used)
 	growth := int64(used - usedBefore) // negative if the entry has freed space
@@ -114,7 +115,8 @@ func (a *Account) Applied(bytes int, used uint64) {
 	}
 }
 
-// claim is space that is set aside for one volume.
+// claim is space that is set aside for one volume's ALLOCATE. It has nothing to do with the exports
+// that a provisioner manages.
 type claim struct {
 	bytes            uint64
 	usedAtStart      uint64 // the volume's usage when it was made
@@ -137,7 +139,8 @@ func (d *Disk) settleClaims(own *Account, now time.Time, spare uint64) (unclaime
 
 	unclaimed = spare
 	for _, account := range d.accounts {
-		// Half of the growth counts as proof of use, because files may have been removed meanwhile.
+		// The space counts as spent once the volume has grown by half of it. The growth can be
+		// smaller than the allocation, because files may have been removed meanwhile.
 		spent := account.load.Used >= account.claim.usedAtStart+account.claim.bytes/2
 		if spent || now.After(account.claim.endsAt) {
 			account.claim = claim{}
@@ -185,8 +188,10 @@ type needs struct {
 	reserve     uint64 // the least that works: also for the logs' growth, and to remove all files
 }
 
-// record stores a replica's load, and returns what all replicas need. It wakes the other accounts
-// if much of the space that was free at their last check has gone. reserve is the volume's setting.
+// record stores load in the account own, which it registers on the first call, and returns what all
+// replicas on the disk need together. It wakes the other accounts if much of the space that was
+// free at their last check has gone. free is the disk's free bytes, and reserve is the bytes that
+// own's volume is configured to leave free.
 func (d *Disk) record(own *Account, load Load, free, reserve uint64) needs {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -215,7 +220,7 @@ func (d *Disk) record(own *Account, load Load, free, reserve uint64) needs {
 		}
 	}
 
-	// Kept depends on metadata, so that is stored first.
+	// Kept reads metadataBytes, so the new value must be stored first.
 	d.metadataBytes.Store(flushes + compaction)
 	need.floor = floorBytes + flushes + compaction
 	need.reserve = max(reserve, logsAndRemovals+d.Kept())
@@ -232,9 +237,9 @@ func (d *Disk) record(own *Account, load Load, free, reserve uint64) needs {
 // disk can go on working.
 func (d *Disk) Kept() uint64 { return KeptFree + d.metadataBytes.Load() }
 
-// Check measures the disk, passes what the replica has room for to report, and then fits the
-// replica's log into its share. reserve is the volume's setting. It must be called about every
-// second, and whenever Due is signaled.
+// Check measures the disk, passes what the replica has room for to report, and then limits the
+// replica's log to its share of the free space. reserve is the number of bytes that the volume is
+// configured to leave free. Check must be called about every second, and whenever Due is signaled.
 func (a *Account) Check(now time.Time, reserve uint64, report func(peerreport.Space)) error {
 	// The load is read before the free space, which then errs on the low side.
 	load := a.replica.Load()
@@ -247,8 +252,9 @@ func (a *Account) Check(now time.Time, reserve uint64, report func(peerreport.Sp
 	space := a.assess(now, usage, need)
 	a.limitGrowth(now, &space, load.Used, need)
 
-	// The logs get half of what is not needed, so they shrink as the disk fills. Even on a full
-	// disk they get a part of the reserve, or overwriting would be slow.
+	// The growing logs divide half of the spare space equally, so they shrink as the disk fills.
+	// The spare space includes what they occupy now. It also includes an eighth of the reserve, or
+	// overwriting would be slow on a full disk.
 	withheld := int64(min(need.reserve-need.reserve/8, math.MaxInt64))
 	spare := int64(usage.Free) + need.logBytes - withheld
 	logShare := max(spare/2/need.growingLogs, load.minLog())
@@ -281,7 +287,9 @@ func (a *Account) Check(now time.Time, reserve uint64, report func(peerreport.Sp
 	return nil
 }
 
-// assess returns the part of a report that says how full the disk is.
+// assess returns the part of a report that says how full the disk is. The floor is the free space
+// that checkpoints and compactions need. A disk that stays below its floor is exhausted, which
+// means that it cannot even take overwrites.
 func (a *Account) assess(now time.Time, usage Usage, need needs) peerreport.Space {
 	space := peerreport.Space{
 		Free:     usage.Free,
@@ -354,7 +362,8 @@ func creditFor(entryShare int64, inodes Inodes) int64 {
 }
 
 // idlePeriod returns how long a replica must be quiet to count as idle. An idle replica gives back
-// log space, so the period is shorter the more that space is needed.
+// log space, so the period is shorter the more that space is needed. logShare is the number of
+// bytes that the log's files may take.
 func idlePeriod(space *peerreport.Space, load *Load, logShare int64) time.Duration {
 	switch {
 	case space.Below || load.Log.DiskBytes() > logShare:
@@ -366,7 +375,9 @@ func idlePeriod(space *peerreport.Space, load *Load, logShare int64) time.Durati
 	}
 }
 
-// trackIdleness updates Idle, and reports whether the replica has just completed a quiet period.
+// trackIdleness updates the result of Idle. logged is the replica's current Load.Logged. The result
+// is true if the replica has just completed a period in which it logged less than idleBytes. A new
+// period starts then, and whenever the replica reaches idleBytes.
 func (a *Account) trackIdleness(now time.Time, logged uint64, period time.Duration) bool {
 	firstCheck := a.quietSince.IsZero()
 	busy := logged-a.quietLogged >= idleBytes || firstCheck

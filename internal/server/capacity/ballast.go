@@ -181,7 +181,8 @@ func (d *Disk) KeepBallast() error {
 	return nil
 }
 
-// keepPart creates a part that takes the given bytes and about that many inodes, unless it exists.
+// keepPart creates the named part of the ballast, unless it exists. The part occupies the given
+// number of bytes and about the given number of inodes.
 func (d *Disk) keepPart(name string, bytes, inodes uint64) error {
 	if d.has(name) {
 		return nil
@@ -223,7 +224,7 @@ func (d *Disk) createPart(name string, bytes, inodes uint64) error {
 	return errors.Join(partErr, parentErr, dataErr)
 }
 
-// reserve creates a file of the given size.
+// reserve creates a file in the data directory, and allocates the given bytes of disk space to it.
 func (d *Disk) reserve(name string, bytes int64) error {
 	file, err := d.files().Create(path.Join(d.Data, name))
 	if err != nil {

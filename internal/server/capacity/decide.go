@@ -37,15 +37,16 @@ func (v *Verdict) Available() uint64 {
 	return v.Least.Free - min(v.Least.Free, v.Least.Reserve)
 }
 
-// pacedLag is how far the log may be beyond a replica's limit while the leader still waits for it.
-// One that is further behind is catching up after an absence.
+// pacedLag is how far the log may be beyond a replica's LogEnd while the leader still waits for
+// that replica. A replica that is further behind is catching up after an absence.
 const pacedLag = 16 << 20
 
 // Decide combines the leader's own report with those of the voters that respond. footprint is the
 // leader's current state.
 //
-// Any of them can stop growth. Overwriting goes on if a majority can take it. An exhausted replica
-// may then fall behind. From then on it holds up nothing, and it catches up once it has space.
+// One replica without room is enough to stop the volume's growth. Overwriting goes on while a
+// majority of the voters has room for it. A replica whose disk is exhausted may then fall behind.
+// Its limits are ignored from then on, and it catches up once it has space.
 func Decide(own NodeSpace, footprint volume.Footprint, status *core.Status) Verdict {
 	verdict := Verdict{Least: own}
 	verdict.add(own, footprint, true /* paced */)
@@ -84,7 +85,8 @@ func Decide(own NodeSpace, footprint volume.Footprint, status *core.Status) Verd
 			continue
 		}
 
-		// A replica that needs a snapshot sets no limit, because it gets one only if that fits.
+		// A replica that needs a Raft snapshot sets no limit, because it accepts the snapshot only
+		// if there is room for it.
 		nextIndex := max(peer.Match, peer.Applied) + 1
 		needsSnapshot := peer.NeedsSnapshot || nextIndex < status.First
 		if needsSnapshot {
@@ -111,8 +113,9 @@ func Decide(own NodeSpace, footprint volume.Footprint, status *core.Status) Verd
 	return verdict
 }
 
-// add lowers the verdict to what a replica has room for. If paced is set, that includes LogEnd and
-// Share, the limits that make clients wait for the replica instead of failing their requests.
+// add lowers the verdict to what a replica has room for. footprint is the leader's current state.
+// If paced is set, the replica also lowers LogEnd and Share, the limits that make clients wait for
+// the replica instead of failing their requests.
 func (v *Verdict) add(replica NodeSpace, footprint volume.Footprint, paced bool) {
 	atCeiling := replica.Ceiling != 0 && replica.Ceiling <= footprint.Used
 	if replica.Below || atCeiling {

@@ -132,7 +132,8 @@ type Usage struct {
 	BallastUsed bool // the ballast has not been recreated yet
 }
 
-// Below reports whether the disk is so full that growth must be refused.
+// Below reports whether the disk is so full that growth must be refused: it has less than reserve
+// bytes free, is short of inodes, or has not recreated its ballast.
 func (u Usage) Below(reserve uint64) bool {
 	return u.BallastUsed || u.Free < reserve || !u.Inodes.Enough(u.Inodes.Reserved())
 }
@@ -172,7 +173,9 @@ type Guard struct {
 	creditBytes int    // the bytes that may pass until the disk is measured again
 }
 
-// Admit returns an error that wraps ErrNoSpace unless the disk has room for more bytes.
+// Admit returns an error that wraps ErrNoSpace unless the disk has room for more bytes. The
+// argument only determines when the disk is measured again; it is not subtracted from the free
+// space.
 func (g *Guard) Admit(bytes int) error {
 	// The disk is measured only once for every guardBytes.
 	g.creditBytes -= bytes

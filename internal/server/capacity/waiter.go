@@ -23,7 +23,7 @@ const refusalReportTime = 3 * time.Second
 // refusedPause is the delay before a refused write is retried.
 const refusedPause = 500 * time.Millisecond
 
-// Waiter writes one group's files to a disk that may be full, waiting for space if necessary.
+// Waiter writes one Raft group's files to a disk that may be full, waiting for space if necessary.
 type Waiter struct {
 	disk     *Disk
 	stopNode func(error)     // stops the node after a failure
@@ -33,13 +33,14 @@ type Waiter struct {
 	groupRunning atomic.Bool
 }
 
-// NewWaiter returns a Waiter for a group that runs until ctx is done. end is called with errors
-// that must stop the node.
+// NewWaiter returns a Waiter for a Raft group that runs until ctx is done. end is called with
+// errors that must stop the node.
 func NewWaiter(ctx context.Context, disk *Disk, end func(error)) *Waiter {
 	return &Waiter{disk: disk, ctx: ctx, stopNode: end}
 }
 
-// Begin marks the group as running.
+// Begin marks the Raft group as running. From then on, a write for which no space can be freed
+// waits instead of failing.
 func (w *Waiter) Begin() { w.groupRunning.Store(true) }
 
 // Log wraps a log so that its writes wait for space.
@@ -64,7 +65,8 @@ func (w *Waiter) retry(write func() error) error {
 }
 
 // HandleRefusal frees space after the host has refused a write, or waits briefly if there is
-// nothing to free. If it returns nil, the caller should retry.
+// nothing to free. If it returns nil, the caller should retry. err is the error of the refused
+// write, and is only logged.
 func (w *Waiter) HandleRefusal(err error) error {
 	disk := w.disk
 	released, dropErr := disk.DropBallast()

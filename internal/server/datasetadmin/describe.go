@@ -129,7 +129,8 @@ func Snapshots(ctx context.Context, vol Volume, options api.SnapshotOptions) ([]
 	return list, nil
 }
 
-// unlessGone ignores the error for something that was deleted a moment ago.
+// unlessGone returns err, or nil if err says that a dataset or snapshot was not found, as happens
+// if it was deleted a moment ago.
 func unlessGone(err error) error {
 	if errors.Is(err, cause.NotFound) {
 		return nil
@@ -140,7 +141,8 @@ func unlessGone(err error) error {
 // maxOwners limits the result of Owners, because a client can give each file another owner.
 const maxOwners = 100_000
 
-// Owners describes the users and groups that own files in an export.
+// Owners describes the users and groups that own files in an export. If there are more than
+// maxOwners, it returns those that use the most space.
 func Owners(_ context.Context, vol Volume, options api.UsageOptions) ([]api.OwnerUsage, error) {
 	if options.Path == "" {
 		return nil, api.Errorf(http.StatusBadRequest, "specify the path of an export")

@@ -79,7 +79,8 @@ func (a *admin) execScheduled(ctx context.Context, command dataset.Command) erro
 	return a.replica.TryExec(ctx, volume.EntryDataset, command.Encode())
 }
 
-// publishLock implements Config.PublishLock.
+// publishLock implements Config.PublishLock. It records in the cluster state when the volume's last
+// snapshot lock ends. until is the zero time if there is no lock.
 func (a *admin) publishLock(ctx context.Context, until time.Time) error {
 	vol := a.replica.Cluster.State().VolumeByID(a.replica.ID)
 	if vol == nil || vol.LockedUntil.Equal(until) {

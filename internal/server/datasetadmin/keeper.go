@@ -22,8 +22,8 @@ import (
 )
 
 const (
-	// The summary is renewed at most every surveyInterval, and in at most 1/surveyShare of the
-	// time, or 1/urgentShare while it has to say what to delete.
+	// The summary is renewed at most every surveyInterval. Surveys may take 1/surveyShare of the
+	// time, or 1/urgentShare while space is lacking and the summary must name snapshots to delete.
 	surveyInterval = 2 * time.Second
 	surveyShare    = 100
 	urgentShare    = 10
@@ -113,14 +113,15 @@ func (k *Keeper) Run(ctx context.Context) {
 type surveyor struct {
 	Config
 	// lastFindings is the result of the last successful survey. appliedIndex and lackingBytes are
-	// the applied index and the result of Lacks at that time.
+	// the applied index and the result of Config.Lacks at that time.
 	lastFindings               findings
 	appliedIndex, lackingBytes uint64
 	// nextSurveyAt is the earliest time for another survey.
 	nextSurveyAt time.Time
 }
 
-// step makes a survey if the last one is out of date and long enough ago.
+// step makes a survey if the volume or the bytes that it lacks have changed since the last one, but
+// not before nextSurveyAt. firstTick means that there is no summary yet, which counts as a change.
 func (s *surveyor) step(ctx context.Context, firstTick bool) {
 	lackingBytes := s.Lacks()
 	applied := s.Volume.Applied()
@@ -237,7 +238,7 @@ func (s *scheduler) detectClockJump(wall, monotonic time.Time) {
 }
 
 // beginPass returns the exports whose schedules have not been carried out in the given hour. It
-// marks them as done in advance, which fail undoes.
+// marks them as done in advance, which scheduler.fail undoes.
 func (s *scheduler) beginPass(spec *config.VolumeSpec, hour time.Time) []*config.Export {
 	needsFullPass := s.passSpec == nil || !hour.Equal(s.passHour)
 	var doneBefore map[string]config.SnapshotSchedule
@@ -285,8 +286,10 @@ func (s *scheduler) carryOut(ctx context.Context, scheduled []*config.Export, no
 	}
 }
 
-// lockTime returns the time from which to count locks, so that one wrong clock neither cuts them
-// short nor makes them endless. If too few nodes respond, a lock by this clock is better than none.
+// lockTime returns the time from which the locks of new snapshots are counted. That is now, unless
+// the time on which a majority of the nodes agrees differs by more than a minute. One wrong clock
+// thus neither cuts locks short nor makes them endless. If too few nodes respond, it returns now,
+// because a lock by this node's clock is better than none.
 func (s *scheduler) lockTime(ctx context.Context, exports []*config.Export, now time.Time) time.Time {
 	hasLock := func(export *config.Export) bool { return export.Snapshots.LockedUntil != "" }
 	if !slices.ContainsFunc(exports, hasLock) {
@@ -366,7 +369,8 @@ func (s *scheduler) take(ctx context.Context, exports []*config.Export, now time
 	return changed
 }
 
-// fail records an export's first error, unless it is nil.
+// fail records that an export's schedule has failed, so that the next pass tries it again. Only the
+// export's first error in a pass is kept. It does nothing if err is nil.
 func (s *scheduler) fail(path string, err error) {
 	if err == nil {
 		return

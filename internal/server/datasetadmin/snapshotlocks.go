@@ -29,7 +29,8 @@ type unlocker struct {
 	clocksAskedAt           time.Time                // when the other nodes were last asked for the time
 }
 
-// step does what is due, and reports whether it has unlocked any snapshots.
+// step ends the snapshot locks that have expired, and reports whether there were any. It does
+// nothing before nextStepAt.
 func (u *unlocker) step(ctx context.Context) (unlocked bool) {
 	if time.Now().Before(u.nextStepAt) {
 		return false
@@ -66,7 +67,9 @@ func (u *unlocker) update(ctx context.Context) (unlocked bool, err error) {
 	return unlocked, err
 }
 
-// mayHaveExpired reports whether there is a lock for which to ask the other nodes for the time.
+// mayHaveExpired reports whether the other nodes should be asked for the time. That is so if a lock
+// has expired by this node's clock. Because that clock may be behind, it is also so once in each
+// clockInterval while any lock exists.
 func (u *unlocker) mayHaveExpired() bool {
 	if u.firstExpiry.IsZero() {
 		return false

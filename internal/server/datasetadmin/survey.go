@@ -144,7 +144,8 @@ func findReclaim(ctx context.Context, vol Volume, all []dataset.Info, lackingByt
 }
 
 // runningTransfer describes an export's rollback or clone that is making progress, or returns nil.
-// Its clients wait for it as they do for one that has stalled.
+// Its clients wait for it as they do for one that has stalled. The description is an error only
+// because addTrouble takes one.
 func runningTransfer(info *dataset.Info) error {
 	progressing := info.Transfer != nil && info.Stall() == nil
 	ordinaryExport := info.Exported && !info.Mirror

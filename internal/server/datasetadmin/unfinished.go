@@ -34,7 +34,9 @@ func (k *Keeper) hasFinished(trouble api.ExportTrouble) bool {
 	return err == nil && info.Transfer == nil
 }
 
-// transferTrouble returns the trouble with an export's copy or restore, or nil.
+// transferTrouble returns an error that describes an export's interrupted copy, or its interrupted
+// or unfinished restore, or else nil. leadingFor is how long this node has been the leader: nothing
+// counts as interrupted before resumeGrace has passed.
 func (k *Keeper) transferTrouble(path string, leadingFor time.Duration) error {
 	// Asking before and after the read keeps a command that starts or ends just now from being
 	// taken for an interrupted one.

@@ -25,16 +25,16 @@ type Pacer interface {
 type RecordObserver interface {
 	// AppliedRecords gets the records that apply has stored, on every replica.
 	AppliedRecords(records []schema.AuditRecord)
-	// UnloggedRecords gets those of a request that the leader answers without a log entry.
+	// UnloggedRecords gets the records of a request that the leader answers without a log entry.
 	UnloggedRecords(records []schema.AuditRecord)
 }
 
 // RetirementGuard is a Feature that keeps data outside the replicated state, which the deletion of
 // a replica could lose.
 type RetirementGuard interface {
-	// PrepareRetirement gets that data to the remaining replicas. It returns "" when they have it,
-	// or else a clause for the status that says why not. The leader then calls it again, until all
-	// leaving replicas are both given up and silent.
+	// PrepareRetirement copies the feature's data to the remaining replicas. It returns "" when
+	// they have the data, or else a clause for the status that says why not. In that case the
+	// leader calls it again, until all leaving replicas are both given up and silent.
 	PrepareRetirement(ctx context.Context, retirement Retirement) (obstacle string)
 }
 
@@ -42,7 +42,8 @@ type RetirementGuard interface {
 type Retirement struct {
 	// Remaining and Leaving are the nodes that keep their replicas, and those that lose them.
 	Remaining, Leaving []uint64
-	// GivenUp reports whether a leaving replica is worth waiting for only while it responds.
+	// GivenUp reports whether a leaving replica was declared lost or is to be rebuilt. Such a
+	// replica is worth waiting for only while it responds.
 	GivenUp func(node uint64) bool
 	// Responds asks a node whether its replica is open.
 	Responds func(ctx context.Context, node uint64) bool

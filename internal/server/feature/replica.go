@@ -55,7 +55,7 @@ type Server interface {
 
 	// HasLease reports whether this node is the leader and holds the lease.
 	HasLease() bool
-	// IsServing reports whether it also admits clients.
+	// IsServing reports whether this node is the leader, holds the lease, and admits clients.
 	IsServing() bool
 
 	// Exec proposes an entry, and returns its outcome once it is applied.
@@ -96,6 +96,6 @@ type Space interface {
 	BelowReserve() bool
 	// Lacks returns the bytes that must be freed to end an alert about space, or 0.
 	Lacks() uint64
-	// Guard admits the files that a feature puts on this replica's disk.
+	// Guard returns a guard that keeps a feature's own files from filling this replica's disk.
 	Guard() *capacity.Guard
 }

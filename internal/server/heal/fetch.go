@@ -82,7 +82,8 @@ func (h *Healer) sources() []Source {
 
 // fetch asks the other replicas for ranges, one after the other, and writes the blocks that match
 // this replica's records. It returns the blocks that it has written, and those that no replica has
-// supplied. An error means that this replica could not write, or that ctx has ended.
+// supplied. An error means that this replica could not write, or that ctx has ended. timeout
+// applies to each replica separately.
 func (h *Healer) fetch(
 	ctx context.Context, ranges []content.Range, timeout time.Duration,
 ) (written []content.Range, rest remainder, err error) {
@@ -145,7 +146,9 @@ func (h *Healer) fetch(
 	return written, rest, nil
 }
 
-// failed stops the replica if err means that its disk has refused a write. It returns err.
+// failed stops the replica if err, the result of writing blocks, means that the disk has refused
+// the write. Every error counts as a refusal, except an ended context and txn.ErrInvalid. It
+// returns err unchanged.
 func (h *Healer) failed(err error) error {
 	if err == nil {
 		return nil
@@ -224,14 +227,16 @@ func (h *Healer) repairAll(ctx context.Context, damaged []content.Range) (repair
 	return repaired, lost, nil
 }
 
-// repair obtains one batch of blocks that are all damaged or all missing, and records those that
-// are lost. It returns the number of blocks that it has written, and those that are still faulty.
+// repair obtains one batch of blocks from the other replicas, and records the blocks that are lost.
+// If missing is set, this replica has never received the blocks; otherwise they are damaged on its
+// disk. While another replica is silent or behind, the request is repeated for up to repairTimeout.
+// The results are the number of blocks written, and the blocks that are still faulty.
 func (h *Healer) repair(
 	ctx context.Context, ranges []content.Range, missing bool,
 ) (written uint64, rest remainder, err error) {
 	deadline := h.now().Add(repairTimeout)
 	if len(h.unknown(ranges)) == 0 {
-		// All of the blocks were given up before, so the other replicas have had their time.
+		// All of the blocks are already known to be lost, so they get only one attempt.
 		deadline = h.now()
 	}
 
@@ -300,7 +305,8 @@ func (h *Healer) stillFaulty(ranges []content.Range) (faulty []content.Range, er
 	return faulty, nil
 }
 
-// batches divides ranges into lists that a replica accepts in one request.
+// batches divides ranges into lists that a replica accepts in one request. Each range in the result
+// has at most content.MaxRangeBlocks blocks, and each list at most filedata.MaxSupplyBlocks.
 func batches(ranges []content.Range) (all [][]content.Range) {
 	var room uint64 // the blocks that still fit in the last batch
 	for _, r := range ranges {
@@ -328,8 +334,9 @@ func overlaps(ranges []content.Range, r content.Range) bool {
 // lengthBytes is the size of the length that precedes the answer for each range.
 const lengthBytes = 4
 
-// Supply answers another replica's request, which holds the ranges (content.AppendRange). w
-// receives a length (u32) and content.Blocks for each.
+// Supply answers another replica's request for blocks. The request is a series of ranges, encoded
+// by content.AppendRange. For each range, w receives a 32-bit length and an encoded content.Blocks.
+// Blocks that turn out to be damaged here are queued for repair.
 func (h *Healer) Supply(request []byte, w io.Writer) error {
 	var ranges []content.Range
 	for len(request) > 0 {
@@ -347,8 +354,9 @@ func (h *Healer) Supply(request []byte, w io.Writer) error {
 	replayed := h.Owner.Replayed()
 	var head []byte
 	damaged, err := h.Blocks.Supply(ranges, func(blocks *content.Blocks) error {
-		// A block that fails during the replay may be right in a moment. Version 0 differs from the
-		// asker's version, so the asker tries again instead of giving the block up.
+		// While the log is replayed after a restart, a block that fails its checksum may be right
+		// in a moment. Version 0 differs from the asker's version, so the asker tries again instead
+		// of giving the block up.
 		if !replayed {
 			for i := range blocks.Versions {
 				if !blocks.Intact[i] {

@@ -1,7 +1,7 @@
 // Package heal keeps the file data of one replica whole. It repairs damaged blocks from other
-// replicas, fetches the blocks that a snapshot left out, scrubs the disk, and on the leader folds
-// patches and gives adopted blocks their checksums. internal/volume/content/DESIGN.md explains why
-// these are safe while the volume is in use.
+// replicas, fetches the blocks that a Raft snapshot left out, scrubs the disk, and on the leader
+// folds patches and gives adopted blocks their checksums. internal/volume/content/DESIGN.md
+// explains why these are safe while the volume is in use.
 package heal
 
 import (
@@ -90,8 +90,8 @@ type Config struct {
 	File string
 	Log  *slog.Logger
 
-	// The remaining fields are optional. Scheduler replaces the Go runtime, and ScrubInterval the
-	// constant. OnLost is called whenever blocks are given up.
+	// The remaining fields are optional. Scheduler replaces the Go runtime, and ScrubInterval
+	// overrides the constant of the same name. OnLost is called whenever blocks are given up.
 	Scheduler     Scheduler
 	ScrubInterval time.Duration
 	OnLost        func(ranges []content.Range)
@@ -186,6 +186,7 @@ const (
 )
 
 // serve runs work each time that wake is signaled, until ctx is done. It pauses after a failure.
+// job is the name under which package quarantine counts the crashes of work.
 func (h *Healer) serve(ctx context.Context, job string, wake signal, work func(context.Context) error) {
 	for h.Scheduler.Receive(ctx, wake) {
 		began := h.now()
@@ -198,7 +199,7 @@ func (h *Healer) serve(ctx context.Context, job string, wake signal, work func(c
 		case errors.Is(err, quarantine.ErrOff):
 		// An alert reports that the job is turned off.
 		case errors.Is(err, txn.ErrInvalid):
-			// Another Tick follows the snapshot that replaces the state.
+			// Another Tick follows the Raft snapshot that replaces the state.
 		case errors.Is(err, errFruitless):
 			// Do not keep a failing disk or the network busy in vain.
 			h.Scheduler.Pause(ctx, min(restFactor*h.since(began), maxRest))
@@ -211,8 +212,8 @@ func (h *Healer) serve(ctx context.Context, job string, wake signal, work func(c
 
 // Tick starts the work that is due. It must be called about once a second, and never blocks.
 func (h *Healer) Tick() {
-	// Blocks cannot be judged while the state is incomplete, or during the replay, when they can be
-	// newer than their checksums.
+	// Blocks cannot be judged while the state is incomplete, or while the log is replayed after a
+	// restart, when they can be newer than their checksums.
 	if !h.Volume.Valid() || !h.Owner.Replayed() {
 		return
 	}
@@ -248,8 +249,8 @@ func (h *Healer) Tick() {
 	}
 }
 
-// Installing must be called before a snapshot is installed, which may bring new versions of the
-// blocks that were lost.
+// Installing must be called before a Raft snapshot is installed. It forgets which blocks are lost
+// or unobtainable, because the Raft snapshot may bring new versions of them.
 func (h *Healer) Installing() {
 	h.unobtainableBytes.Store(0)
 
@@ -283,7 +284,8 @@ type Status struct {
 	// RepairedAt.
 	Repaired   uint64
 	RepairedAt time.Time
-	// Lost lists the files with blocks that no replica could supply, up to a limit.
+	// Lost lists the files with blocks that no replica could supply. It covers at most maxLost
+	// ranges of blocks.
 	Lost []LostFile
 }
 

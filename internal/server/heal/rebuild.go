@@ -23,7 +23,8 @@ type rebuildPass struct {
 	allReplicasSilent atomic.Bool   // no replica answers, which ends the pass
 }
 
-// rebuild makes one pass over the missing blocks.
+// rebuild makes one pass over the missing blocks, and tells the Owner if the pass has completed the
+// replica. Otherwise it returns errFruitless if no fewer blocks are missing than before.
 func (h *Healer) rebuild(ctx context.Context) error {
 	missingBefore := h.Blocks.Missing()
 	unobtainable, err := h.fetchMissing(ctx)
@@ -154,8 +155,9 @@ type pacer struct {
 	next  time.Time
 }
 
-// wait waits until bytes more may be transferred. A rate of 0 means no limit. Time that was not
-// used is not saved up for a burst.
+// wait accounts for a transfer of the given bytes, and pauses for as long as is needed to keep to
+// rate, in bytes per second. A rate of 0 means no limit. Time that was not used is not saved up for
+// a burst.
 func (p *pacer) wait(ctx context.Context, bytes, rate uint64) {
 	if rate == 0 {
 		return

@@ -33,8 +33,8 @@ type Findings struct {
 
 // pass verifies and repairs the replica from a position to the end. step verifies the blocks at one
 // position, and returns the next position, or nil after the last. rate returns the current limit in
-// bytes per second, or 0 for none. progress is called after each step, and ends the pass by
-// returning false.
+// bytes per second, or 0 for none. progress is called after each step with the next position, the
+// findings so far and the bytes that the step has read. It ends the pass by returning false.
 func (h *Healer) pass(
 	ctx context.Context,
 	step func([]byte) (filedata.ScrubStep, error),
@@ -87,7 +87,8 @@ func (h *Healer) pass(
 		}
 
 		if limit := rate(); limit > 0 {
-			// A busy disk is left to the clients at least half of the time.
+			// Pausing for as long as the step took leaves a busy disk to the clients at least half
+			// of the time.
 			h.Scheduler.Pause(ctx, took)
 
 			// A small read counts as seekBytes, because its seek keeps the disk busy for as long.
@@ -133,12 +134,14 @@ func (h *Healer) scrub(ctx context.Context) error {
 
 // scrubFrom continues the periodic pass at position, or starts a pass if position is nil.
 func (h *Healer) scrubFrom(ctx context.Context, position []byte, now time.Time) error {
-	// The rebuild needs the disk, and verifies what it writes.
+	// The scrub waits for the end of a rebuild, which needs the disk and verifies the blocks that
+	// it writes anyway.
 	if h.Incomplete() {
 		return nil
 	}
 
-	// The first pass can seal only if this replica leads, so it waits for the election.
+	// A pass also gives adopted blocks their checksums, but only on the leader. Just after a start,
+	// a new pass therefore waits to see whether this replica is elected.
 	wouldSeal := h.Blocks.Unsealed() && position == nil
 	justStarted := now.Sub(h.started) < leaderWait
 	if wouldSeal && justStarted && !h.Owner.IsServing() {

@@ -102,7 +102,8 @@ func (h *Healer) save() {
 	}
 }
 
-// merged returns the union of ranges in order, within the limits of the list of lost blocks.
+// merged returns the union of ranges, sorted by file and block. It keeps only the first
+// maxLostPerFile ranges of each file, and maxLost ranges in all. It reorders its argument.
 func merged(ranges []content.Range) (all []content.Range) {
 	slices.SortFunc(ranges, func(a, b content.Range) int {
 		return cmp.Or(cmp.Compare(a.File, b.File), cmp.Compare(a.First, b.First))

@@ -90,7 +90,8 @@ func Handle[S Server, In, Out any](
 }
 
 // Do runs an operation on a volume's leader, and stores what it returns in result. It fails with
-// status 503 if no node serves the volume.
+// status 503 if no node serves the volume. options and result must match the types with which op
+// was passed to Handle: an In and a pointer to an Out.
 func (r *Router) Do(ctx context.Context, op *api.Operation, volume string, options, result any) error {
 	if durable.IsWitness(r.Self) {
 		// A witness has none of the rights that these operations need, so this returns a refusal.
@@ -131,7 +132,8 @@ func (r *Router) Do(ctx context.Context, op *api.Operation, volume string, optio
 			return err
 		}
 
-		// The wait starts anew if a leader has worked on the request since the last failure.
+		// The deadline limits the wait for a leader, not the operation. It starts anew if the
+		// attempt went to a new leader, or itself took longer than the timeout.
 		attempted := leader != former || time.Since(began) > timeout
 		interrupted := leader != 0 && attempted
 		if deadline.IsZero() || interrupted {
@@ -251,8 +253,9 @@ func (r *Router) awaitLoss(ctx context.Context, op *api.Operation, vol *cluster.
 	}
 }
 
-// find returns a volume's leader or 0, according to this node's replica or else to the other
-// nodes. In the first case, the channel is closed when the leader changes.
+// find returns the node that leads a volume, or 0 if none is known. If this node has a replica, the
+// answer is that replica's, and the channel is closed when the leader changes. Otherwise the
+// volume's nodes are asked, and the channel is nil.
 func (r *Router) find(ctx context.Context, vol *cluster.Volume) (uint64, <-chan struct{}) {
 	if server := r.Server(vol.ID); server != nil {
 		return server.Leader()

@@ -57,7 +57,8 @@ func (c *addressCheck) lead() {
 	}
 }
 
-// record records the result of a probe and reports whether the overall result changed.
+// record records the result of a probe and reports whether the overall result changed. err is nil
+// if the probe was answered.
 func (c *addressCheck) record(err error) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -104,7 +105,8 @@ func (c *addressCheck) suspect() bool {
 	return justTookOver && c.history.Answer() == reach.Silent
 }
 
-// status returns the overall result for display.
+// status returns the overall result for display. by is the name of this node, and address is the
+// address that it has probed.
 func (c *addressCheck) status(by, address string) api.Answer {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -62,8 +62,9 @@ func (n *clientNetwork) close() {
 	n.leaveNetwork()
 }
 
-// assess determines this node's connectivity on the network. The returned channel is closed when
-// the interfaces may have changed.
+// assess determines this node's connectivity on the network. It runs on every member, although its
+// observations have the type reach.Leader. obstacles are the reasons why this node could not serve
+// clients there. The returned channel is closed when the interfaces may have changed.
 func (n *clientNetwork) assess() (observed reach.Leader, obstacles placement.Reasons, changed <-chan struct{}) {
 	link, changed, err := n.monitor.Host.Interface(n.mount.Prefix, n.mount.Device)
 
@@ -104,7 +105,8 @@ func (n *clientNetwork) assess() (observed reach.Leader, obstacles placement.Rea
 
 // wakeClients tracks whether this node is cut off. When connectivity returns, it resets the
 // connections of clients that were silent in the meantime. Otherwise they would resume only at
-// their next retransmission, whose delay grows with the length of the outage.
+// their next retransmission, whose delay grows with the length of the outage. reached says whether
+// any host on the network responds now.
 func (n *clientNetwork) wakeClients(reached bool) {
 	if !reached {
 		if n.cutOffSince.IsZero() {

@@ -49,7 +49,9 @@ type probedConn struct {
 
 // assess determines the state of the clients. clients returns their connections, and alive reports
 // whether a machine responds to ARP or pings. uncertain means that other signs cast doubt on this
-// node's reachability, in which case several clients are probed instead of one.
+// node's reachability, in which case several clients are probed instead of one. One active client
+// outweighs any number of silent ones, and silence counts only once the most recently probed client
+// has had evidenceTime to respond.
 func (k *keepalive) assess(clients func() []*rpc.Conn, uncertain bool, alive func(netip.Addr) bool) reach.Clients {
 	k.conns = slices.DeleteFunc(k.conns, func(c probedConn) bool { return c.Err() != nil })
 	active := k.poll(alive) // the index of an active connection, or -1
@@ -113,7 +115,8 @@ func (k *keepalive) ask(clients []*rpc.Conn, alive func(netip.Addr) bool) {
 func machineOf(c *rpc.Conn) netip.Addr { return c.RemoteAddr().Addr().Unmap() }
 
 // poll returns the index of a recently active connection, or -1 if there is none. It also updates
-// lastServed, blockedFor and blocked.
+// lastServed, blockedFor and blockedClients. alive reports whether a client's machine responds to
+// ARP or pings.
 func (k *keepalive) poll(alive func(netip.Addr) bool) (heard int) {
 	heard = -1
 	k.blockedFor = 0

@@ -29,7 +29,7 @@ import (
 
 const (
 	// portTimeout is how long another program may hold the volume's port, because an exiting
-	// predecessor needs a moment to release it.
+	// process needs a moment to release it.
 	portTimeout = 200 * time.Millisecond
 	// refreshInterval is how often the node refreshes the list of hosts on the client network.
 	refreshInterval = 3 * time.Second
@@ -245,7 +245,9 @@ func assessNetworks(networks []*clientNetwork) (reach.Leader, placement.Reasons,
 	return observed, obstacles, changed
 }
 
-// follow maintains one clientNetwork for each moving address.
+// follow returns one clientNetwork for each floating address in spec. It closes the networks of
+// addresses that were removed, and creates those of new addresses, which go on probing until they
+// are closed or ctx is done.
 func (m *Monitor) follow(ctx context.Context, spec *config.VolumeSpec) []*clientNetwork {
 	// A configuration is replaced and never modified, so the same pointer means no change.
 	old := *m.networks.Load()
@@ -307,8 +309,9 @@ func (m *Monitor) Unreachable(mount config.Mount) string {
 	return ""
 }
 
-// missingListenAddress reports whether the machine has none of a volume's fixed addresses. A
-// failover group may supply the address itself.
+// missingListenAddress reports whether the machine has none of a volume's fixed addresses. It
+// returns false for a volume in a failover group, because the group may supply the address when it
+// starts. The result is cached for up to refreshInterval.
 func (m *Monitor) missingListenAddress(ctx context.Context, spec *config.VolumeSpec) bool {
 	cached := &m.listenCheck
 	beat := wait.Beats(refreshInterval)
@@ -322,8 +325,7 @@ func (m *Monitor) missingListenAddress(ctx context.Context, spec *config.VolumeS
 
 // portTaken reports whether another program is using the volume's port.
 func (m *Monitor) portTaken(ctx context.Context, spec *config.VolumeSpec) bool {
-	// A brief failure to bind does not count, because an exiting predecessor may still have the
-	// port.
+	// A brief failure to bind does not count, because an exiting process may still have the port.
 	since := m.unboundSinceNS.Load()
 	if since == 0 || m.Clock.MonotonicNS()-since < int64(portTimeout) {
 		return false
@@ -375,8 +377,9 @@ func (m *Monitor) publish(obstacles placement.Reasons, view *reach.View) {
 	m.server.ReportChanged(obstaclesChanged)
 }
 
-// observe adds the facts that only the leader can know, if this node leads, and publishes the
-// result.
+// observe adds to observed the facts that only the leader can know, such as whether its clients are
+// active, and stores the result for Observation. If this node is not serving, it instead clears
+// what it has recorded as the leader.
 func (m *Monitor) observe(observed *reach.Leader, obstacles placement.Reasons) {
 	if !m.server.IsServing() {
 		m.observation.Store(nil)
@@ -424,8 +427,8 @@ func (m *Monitor) observe(observed *reach.Leader, obstacles placement.Reasons) {
 		m.notePath(path)
 	}
 
-	// If the clients' silence is the only evidence, remember them. This node is cleared if they do
-	// not connect to the next leader either.
+	// If the clients' silence is the only evidence, remember them. This node is no longer blamed if
+	// they do not connect to the next leader either.
 	onlyClientsSilent := observed.Clients == reach.ClientsBlocked && !addressSilent && path == ""
 	if onlyClientsSilent {
 		m.suspicion.set(m.keepalive.blockedClients)

@@ -44,7 +44,8 @@ type pings struct {
 	all map[pingTarget]*pingState
 }
 
-// path returns the best path state among the targets, and pings the targets that are due.
+// path returns the best path state among the targets, and pings the targets that are due. A greater
+// reach.Path is a better one. Without any results, the state is reach.PathUnknown.
 func (p *pings) path(targets ...pingTarget) (best reach.Path) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -125,7 +126,8 @@ func (p *pings) forget(idle time.Duration) {
 }
 
 // choosePingTargets selects the clients to ping. All members select the same clients, because they
-// share the client list.
+// share the client list. Near targets are on the address's own network, and far targets are behind
+// a router. mtu is the interface's MTU, and own lists this node's addresses, which are not pinged.
 func (n *clientNetwork) choosePingTargets(mtu int, clients []netip.AddrPort, own []netip.Addr) {
 	n.nearTargets = nil
 	n.farTargets = nil
@@ -150,7 +152,8 @@ func (n *clientNetwork) choosePingTargets(mtu int, clients []netip.AddrPort, own
 	}
 }
 
-// paths pings the selected clients.
+// paths pings the selected clients, and returns the best path to those on this network (Near) and
+// the best to those behind a router (Far).
 func (n *clientNetwork) paths() reach.Paths {
 	near := n.monitor.Neighbors.pings.path(n.nearTargets...)
 	far := n.monitor.Neighbors.pings.path(n.farTargets...)
@@ -166,7 +169,9 @@ func (n *clientNetwork) alive(ip netip.Addr) bool {
 	return n.network != nil && n.network.State(ip) == reach.Reached
 }
 
-// describePaths describes any definite fault between a node and its clients, or returns "".
+// describePaths describes any definite fault between a node and its clients, or returns "". Of
+// several faults it names the worst: a missing route, then the loss of large packets, then random
+// loss.
 func describePaths(node string, paths reach.Paths) string {
 	either := func(path reach.Path) bool { return paths.Near == path || paths.Far == path }
 	switch {

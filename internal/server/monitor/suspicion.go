@@ -40,8 +40,8 @@ func (s *suspicion) silentClients() []string {
 
 // review returns the past obstacles, without placement.Shunned if the silent clients have not
 // connected to the next leader either, which clears this node. connections returns the replicated
-// record of the clients' connections, from which a new leader removes those to its predecessors
-// after a minute.
+// record of the clients' connections, from which a new leader removes the connections to earlier
+// leaders after a minute.
 func (s *suspicion) review(past placement.Reasons, connections func() []netip.AddrPort) placement.Reasons {
 	s.mu.Lock()
 	defer s.mu.Unlock()

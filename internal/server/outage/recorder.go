@@ -28,8 +28,8 @@ type Config struct {
 	Log *slog.Logger
 }
 
-// Recorder sends a node's reports to the cluster as soon as it can accept them. It is safe for
-// concurrent use.
+// Recorder sends a node's reports to the cluster as soon as the cluster can accept them. It is safe
+// for concurrent use.
 type Recorder struct {
 	cfg Config
 	due chan struct{}

@@ -1,9 +1,9 @@
 // Package outage measures what a change of a volume's serving node costs its clients, and records
 // the result in the cluster state.
 //
-// The new leader measures everything on its own monotonic clock. Raft tells it when its predecessor
-// last served and why that ended (core.Succession). A Tracker adds the remaining phases and each
-// client's first reply, and the node's Recorder sends the reports in batches. None of this is
+// The new leader measures everything on its own monotonic clock. Raft tells it when the previous
+// leader last served and why that ended (core.Succession). A Tracker adds the remaining phases and
+// each client's first reply, and the node's Recorder sends the reports in batches. None of this is
 // awaited by the takeover or by a request.
 //
 // A server cannot see when a client sent a request that never arrived. A client therefore counts as
@@ -145,7 +145,9 @@ func (t *Tracker) followClients(ctx context.Context, end time.Time, record func(
 	}
 }
 
-// report returns the report for a volume that was found available at end.
+// report returns the report for a volume that was found available at end. A client whose first
+// request arrived promptly is taken to have had a request pending during the outage, and counts as
+// having waited. Later clients may have been idle, and count in LateClients.
 func (t *Tracker) report(end time.Time) cluster.Report {
 	t.mu.Lock()
 	visits := slices.Collect(maps.Values(t.visits))
@@ -161,7 +163,7 @@ func (t *Tracker) report(end time.Time) cluster.Report {
 	report.Extend(event.PhaseAddress, end.Sub(t.admittedAt))
 
 	// Clients that use another address can return as soon as they are admitted. The period for
-	// pending requests therefore begins twice: then, and at the end of the outage.
+	// pending requests therefore begins twice: at admittedAt, and again at the end of the outage.
 	pendingUntil := t.admittedAt.Add(prompt)
 	inOutage := t.admittedAt.Before(end)
 	var waits []event.ClientWait

@@ -16,7 +16,8 @@ type Space struct {
 	// Files and AllFiles are the free and total inodes. Both are 0 if inodes are allocated on
 	// demand.
 	Files, AllFiles uint64
-	// Below is set if the replica cannot take growth, and Exhausted if not even overwriting.
+	// Below is set if the disk has no room for the volume to grow, usually because its free space
+	// is below Reserve. Exhausted is set if it has no room for overwriting either.
 	Below, Exhausted bool
 	// Ceiling, Brim, Share and LogEnd are the replica's limits for a gateway.Budget.
 	Ceiling, Brim, Share, LogEnd uint64
@@ -62,6 +63,7 @@ func (r *Report) numbers() [18]*uint64 {
 	}
 }
 
+// flags lists the boolean fields in the order of their bits in the encoding, the lowest first.
 func (r *Report) flags() [6]*bool {
 	return [...]*bool{&r.Below, &r.Exhausted, &r.Digesting, &r.Unreadable, &r.Damaged, &r.NoSpace}
 }

@@ -93,7 +93,8 @@ func (d Decision) Urgent() bool { return d.Cause >= Frozen && d.Cause <= Unsound
 const linkDelay = 3 * time.Second
 
 // Decide determines whether the leader should transfer leadership automatically. The caller must
-// call history.Observe(facts) first.
+// call history.Observe(facts) first. The rules are listed by priority, and the first one that finds
+// a successor and is not in its back-off wins.
 func Decide(facts *Facts, history *History) Decision {
 	rules := []func(*Facts, *History) Decision{
 		stall, network, soundness, publication, evacuation, failback, connectivity,
@@ -152,7 +153,8 @@ func BeforeShutdown(facts *Facts) Decision {
 	return facts.chooseSuccessor(Shutdown, "node "+facts.State.NodeName(facts.Leader.Node)+" is stopping")
 }
 
-// stall moves leadership away from a leader whose requests are stuck.
+// stall moves leadership away from a leader whose requests are stuck. The cause is Frozen if the
+// leader answers no requests at all, and Slow if it still answers some.
 func stall(facts *Facts, _ *History) Decision {
 	switch {
 	case facts.Stall.StalledFor() == 0:
@@ -217,7 +219,7 @@ func network(facts *Facts, _ *History) Decision {
 }
 
 // soundness moves leadership away from a replica that is damaged, incomplete or about to be
-// rebuilt.
+// rebuilt. If several of these apply, the first in that order is given as the reason.
 func soundness(facts *Facts, _ *History) Decision {
 	reasons := facts.Leader.Reasons
 	switch {
@@ -289,7 +291,9 @@ func connectivity(facts *Facts, history *History) Decision {
 	return Decision{To: to.Node, Cause: Connectivity, Why: why}
 }
 
-// chooseSuccessor chooses a successor for a leader that must step down for the given cause.
+// chooseSuccessor chooses a successor for a leader that must step down for the given cause. why
+// describes the cause for people. If no member qualifies, the decision's To is 0, and its Why also
+// lists the objections to each member.
 func (f *Facts) chooseSuccessor(cause Cause, why string) Decision {
 	tolerated := policies[cause].tolerates
 	candidates := f.candidates(tolerated)
@@ -308,7 +312,8 @@ func (f *Facts) chooseSuccessor(cause Cause, why string) Decision {
 }
 
 // best returns the node of the member with the mildest reasons, or 0 if members is empty. The first
-// member wins a tie.
+// member wins a tie. The bits of Reasons are ordered by severity, so the smallest number is the
+// mildest set.
 func best(members []Member) uint64 {
 	if len(members) == 0 {
 		return 0
@@ -316,7 +321,8 @@ func best(members []Member) uint64 {
 	return slices.MinFunc(members, func(a, b Member) int { return cmp.Compare(a.Reasons, b.Reasons) }).Node
 }
 
-// objections explains why the other data members are not candidates.
+// objections explains why the other data members are not candidates. It leaves out the tolerated
+// reasons, which do not disqualify a member.
 func (f *Facts) objections(tolerated Reasons) string {
 	var texts []string
 	for _, member := range f.Others {

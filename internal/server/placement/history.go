@@ -81,7 +81,8 @@ func (b *backoff) record(now time.Time, pauses schedule, free int) {
 	b.until = now.Add(b.pause)
 }
 
-// begin records that this member has become the leader.
+// begin records that this member has become the leader. What it observed about the other members in
+// an earlier term is dropped, because it has not watched them since.
 func (h *History) begin(now time.Time, term uint64) {
 	h.term = term
 	h.leadsSince = now

@@ -51,7 +51,8 @@ const (
 	Rebuilding
 	// DiskHangs means that the member's disk is not completing writes.
 	DiskHangs
-	// CatchingUp means that the member has no vote yet, needs a snapshot, or has a gap in its log.
+	// CatchingUp means that the member has no vote yet, needs a Raft snapshot, or has a gap in its
+	// log.
 	CatchingUp
 	// Silent means that the member is not responding to the leader.
 	Silent

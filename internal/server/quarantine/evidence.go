@@ -31,7 +31,9 @@ var showLabels = sync.OnceValue(func() error {
 })
 
 // culprit returns the job that has ended the previous process, or "" if there is no evidence. last
-// is the job, if any, during which that process's memory had grown steeply.
+// is the job, if any, during which that process's memory had grown steeply. The job of the
+// goroutine that crashed, according to the process's traceback, takes precedence. last is blamed
+// only if the process ran out of memory.
 func (g *Guard) culprit(last suspect, traceback []byte) string {
 	// A dump on a signal shows whichever goroutine happened to run.
 	if bySignal.Match(traceback) {

@@ -48,7 +48,8 @@ func (a *allowance) debtor(lane laneID) laneID {
 	return lane
 }
 
-// earn divides an amount among the debts, and saves the rest.
+// earn divides an amount equally among the lanes' debts. What is left once all debts are paid is
+// saved, up to burst.
 func (a *allowance) earn(amount time.Duration) {
 	// All debts shrink by equal parts, so the smallest ends first. Each round pays it off, and pays
 	// as much toward each of the others.
@@ -89,7 +90,8 @@ func (a *allowance) spend(lane laneID, amount time.Duration) {
 	heap.Fix(&a.queue, owed.index)
 }
 
-// refund undoes spend.
+// refund gives back an amount that a lane was charged by spend. The lane's own debt is reduced
+// first.
 func (a *allowance) refund(lane laneID, amount time.Duration) {
 	if owed := a.debts[a.debtor(lane)]; owed != nil {
 		canceled := min(amount, owed.endsAtPaid-a.paid)

@@ -35,7 +35,7 @@ const (
 	MaxDelay = 30 * time.Second
 	// overheadBytes is the memory that a waiting request needs besides its record.
 	overheadBytes = 8 << 10
-	// laneShare is the inverse of the part of the memory that one lane may take.
+	// laneShare limits the waiting requests of one lane to Config.MaxBytes/laneShare.
 	laneShare = 4
 	// forgetAfter is how long an unused bucket that has delayed requests stays in the metrics.
 	forgetAfter = 10 * time.Minute
@@ -99,7 +99,7 @@ func (b *bucket) advance(now time.Time) {
 	b.earnedUntil = now
 }
 
-// full reports whether the bucket is as good as new.
+// full reports whether both allowances have saved their whole burst, as in a new bucket.
 func (b *bucket) full() bool {
 	ops := &b.allowances[forOps]
 	bytes := &b.allowances[forBytes]
@@ -214,7 +214,9 @@ func (m limit) times(cost volume.Cost) (times [2]time.Duration) {
 	return times
 }
 
-// pauseFor returns the pause that a limit imposes on a lane.
+// pauseFor returns the pause that a rate limit imposes on a lane, which is zero if the lane has no
+// debt under that limit. A debt of operations is reported before a debt of bytes, which a later
+// call then finds. l.mu must be held.
 func (l *Limiter) pauseFor(rule limit, id laneID, now time.Time) pause {
 	state := l.buckets[rule]
 	if state == nil {
@@ -248,8 +250,10 @@ func (l *Limiter) charge(rule limit, id laneID, cost volume.Cost, now time.Time)
 	}
 }
 
-// tryPass lets a request pass if its lane has no debt. Otherwise it returns a limit with which the
-// lane has one, and the pause before the next attempt.
+// tryPass lets a request pass if its lane has no debt under any of request.limits: it charges the
+// estimated cost to all of them, sets request.passed and returns zero values. Otherwise it returns
+// the first limit under which the lane has a debt, and the pause before the next attempt. l.mu must
+// be held.
 func (l *Limiter) tryPass(request *Request, now time.Time) (limit, pause) {
 	id := request.laneID()
 	for _, rule := range request.limits {
@@ -495,7 +499,7 @@ func (t *Ticket) Release() {
 	t.limiter.waitingBytes -= t.size
 }
 
-// Sweep drops what is no longer needed. It must be called regularly.
+// Sweep drops the lanes and buckets that are no longer needed. It must be called regularly.
 func (l *Limiter) Sweep() {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -24,9 +24,9 @@ type access struct {
 	exports  *export.Table
 	groups   *idmap.Table
 	refusals mountRefusals
-	// readOnly has the results of unwritable.
+	// readOnly maps an export's ID to whether no client may change its files.
 	readOnly atomic.Pointer[map[uint32]bool]
-	// opensAudited has the results of auditsOpens.
+	// opensAudited holds the IDs of the exports whose opens the audit log records.
 	opensAudited atomic.Pointer[map[uint32]bool]
 }
 
@@ -62,8 +62,8 @@ func (a *access) setExports(spec *config.VolumeSpec) error {
 	return a.exports.Set(table)
 }
 
-// unwritable reports whether no client may change the files of an export. The exports around it do
-// not matter, because its own rules apply however a client reaches it.
+// unwritable reports whether no client may change the files of an export. The exports that enclose
+// it do not matter, because an export's own rules apply however a client reaches it.
 func (a *access) unwritable(export uint32) bool { return (*a.readOnly.Load())[export] }
 
 // auditsOpens reports whether an export's opens are recorded, which a delegation would hide.
@@ -108,7 +108,8 @@ const nameTimeout = 2 * time.Second
 // lists.
 const namesFile = "names.json"
 
-// ownerID asks the name service for the ID of an owner in NFSv4.
+// ownerID asks the name service for the numeric ID of a user that NFSv4 names, or of a Unix group
+// if group is set. It returns false if the name is unknown or the lookup did not finish in time.
 func (a *access) ownerID(ctx context.Context, name string, group bool) (uint32, bool) {
 	// The lookup is for no client, hence the zero address. Owner never blocks, so it is asked again
 	// once a pending lookup has finished.

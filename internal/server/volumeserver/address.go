@@ -113,7 +113,8 @@ func (a *leaderAddress) open(ctx context.Context, bound <-chan struct{}) {
 	})
 }
 
-// endWaiting keeps an open that is still waiting for the listener from acquiring the address.
+// endWaiting cancels the background wait that leaderAddress.open may have started, so that the
+// address is not acquired when the listener opens later.
 func (a *leaderAddress) endWaiting() {
 	if a.stopWaiting != nil {
 		a.stopWaiting()

@@ -65,7 +65,8 @@ func (d *digests) begin(index uint64) {
 	}
 }
 
-// advance records the progress of begin(index).
+// advance records how many bytes the check of the mark at index has verified so far. It does
+// nothing if a newer check has started.
 func (d *digests) advance(index, bytes uint64) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -74,7 +75,10 @@ func (d *digests) advance(index, bytes uint64) {
 	}
 }
 
-// end records the result of begin(index), unless a newer digest has started in the meantime.
+// end records the result of begin(index), unless a newer digest has started in the meantime. sum is
+// the digest of the metadata, and found is the result of verifying the blocks. Damage counts as a
+// result and is reported to the leader. Any other error leaves the replica without a digest to
+// report.
 func (d *digests) end(index uint64, sum volume.Digest, found heal.Findings, err error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -108,8 +112,9 @@ func (d *digests) newest() peerreport.Report {
 	return d.last
 }
 
-// after returns this replica's digest if its index is greater than floor. If computing such a
-// digest failed, it returns the error.
+// after returns the digest fields of this replica's report. ok is true if they hold a finished
+// digest for a log index greater than floor. If computing such a digest failed, it returns the
+// error.
 func (d *digests) after(floor uint64) (own peerreport.Report, ok bool, err error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -228,7 +233,9 @@ func (ch *checker) check(ctx context.Context) (api.CheckResult, error) {
 	return ch.await(ctx, floor)
 }
 
-// await waits for the results of a mark after floor, and compares them.
+// await waits until the replicas have reported their digests for a mark whose log index is greater
+// than floor, and compares the digests. It fails with leader.StatusNotLeader if this node stops
+// leading, so that the next leader repeats the check.
 func (ch *checker) await(ctx context.Context, floor uint64) (api.CheckResult, error) {
 	var none api.CheckResult
 	var skipped silentMembers
@@ -293,7 +300,8 @@ type silentMembers map[transport.MemberID]time.Time
 
 // timedOut reports whether a member has been past the mark for the timeout without reporting a
 // digest in progress. Such a member has skipped the mark, because it received a snapshot or was
-// restarted.
+// restarted. passed says whether the member is in that state now. The first such call starts the
+// member's timer, and a call without passed resets it.
 func (p *silentMembers) timedOut(id transport.MemberID, passed bool, timeout time.Duration) bool {
 	if *p == nil {
 		*p = silentMembers{}
@@ -366,7 +374,8 @@ func (c *comparison) skip(node, why string) {
 }
 
 // compare compares the peers' digests with this replica's digest. done is false while digests are
-// outstanding.
+// outstanding. The caller must pass the same skipped and progress to each call for one check: they
+// record how long each peer has kept the check waiting.
 func (ch *checker) compare(
 	own peerreport.Report, peers []core.PeerStatus, skipped *silentMembers, progress checkProgress,
 ) (result api.CheckResult, done bool) {

@@ -94,7 +94,8 @@ func (cl *clientState) read(done chan struct{}) {
 	cl.cached = list
 }
 
-// refused lists the clients that hit a limit, the most recent last.
+// refused lists the clients that have hit a limit on client state, followed by those that have hit
+// a limit on connections. Within each part, the most recent comes last.
 func (cl *clientState) refused() []api.Refusal {
 	var out []api.Refusal
 	for _, r := range cl.nfs4.Refusals() {
@@ -210,7 +211,8 @@ func (cl *clientState) locks(ctx context.Context) ([]api.LockStatus, error) {
 }
 
 // dropCostlyPaths deletes the longest paths until the others fit in maxLockPathBytes. Their files
-// are then shown by number.
+// are then shown by number. A path counts once for each of its file's locks in views, because the
+// response repeats it.
 func dropCostlyPaths(paths map[schema.Ino]string, views []locks.LockView) {
 	uses := map[schema.Ino]int{}
 	for _, view := range views {
@@ -246,7 +248,8 @@ func (cl *clientState) release(ctx context.Context, caller, which string) ([]api
 		}
 	}
 
-	// The locks are gone even if the caller is, so the event must still name the caller.
+	// The release takes effect even if the caller disconnects now. The cancellation of ctx is
+	// therefore ignored, so that the event that names the caller is still recorded.
 	limited, cancel := context.WithTimeout(context.WithoutCancel(ctx), releaseTimeout)
 	defer cancel()
 

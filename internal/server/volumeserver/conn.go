@@ -27,7 +27,8 @@ type clientConn struct {
 	// field.
 	isRecorded  bool
 	lastRequest atomic.Int64 // time of the last request, in nanoseconds since the Unix epoch; 0 if none
-	// answered is set once the report of a takeover has the first reply.
+	// answered is set once this connection's first reply has been passed to the report of a
+	// takeover.
 	answered atomic.Bool
 	slowness atomic.Int32 // see noteRead
 }
@@ -39,8 +40,9 @@ const (
 	maxSlowness = 16 * slowStep
 )
 
-// noteRead records how long a read took. A read from memory is fastest in the connection's reader.
-// There is no way to tell in advance that a read needs the disk, but such reads come in runs.
+// noteRead updates the connection's slowness with the time that a read took. A read from memory is
+// best served in the goroutine that reads the connection, but a read from the disk would hold up
+// later requests there. Which kind comes next is unknown, but reads from the disk come in runs.
 func (c *clientConn) noteRead(took time.Duration) {
 	step := int32(-1)
 	if took >= slowRead {
@@ -142,7 +144,8 @@ func (cs *connections) closed(conn *rpc.Conn, err error) {
 }
 
 // noteClient records an opened or closed connection in the replicated state, so that the next
-// leader can tickle its client.
+// leader can tickle its client. payload is volume.ClientOpened or volume.ClientClosed. Only
+// connections to an address that follows the leader are recorded.
 func (cs *connections) noteClient(c *rpc.Conn, payload []byte) error {
 	if !cs.atMovingAddress(c) {
 		return nil

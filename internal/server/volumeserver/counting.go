@@ -69,7 +69,8 @@ func operation4(req *gateway.Request) uint32 {
 	return req.Operation
 }
 
-// count adds a request to the metrics and to the volume's load, and logs it if it was slow.
+// count adds a request to the metrics and to the volume's load, and logs it if it was slow. reply
+// is nil if the request was dropped.
 func (q *requests) count(req *request, reply []byte) {
 	pending := &req.admission
 	took := time.Since(pending.admittedAt)

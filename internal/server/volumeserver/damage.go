@@ -38,7 +38,7 @@ type damage struct {
 	environment
 	file string
 	mark atomic.Pointer[damageMark]
-	// found is signaled when damage is detected.
+	// found wakes damage.watch when damage is detected, and when the mark is removed.
 	found chan struct{}
 
 	// lastReported is the mark that watch last reported.
@@ -112,8 +112,9 @@ func (e *stoppedError) Error() string {
 	return fmt.Sprintf("its copy is damaged, since %s: %s", e.mark.Since.Local().Format(time.DateTime), e.mark.What)
 }
 
-// open reads the mark of the replica in dir. A stopped replica is not reopened while its
-// metadata is unreadable, because it would stop again at the same entry.
+// open reads the mark of the replica in dir. A stopped replica is not reopened while its metadata
+// is unreadable, because it would stop again at the same entry. previousErr is the error of the
+// previous attempt to open the replica, or nil.
 func (d *damage) open(dir string, previousErr error) error {
 	if err := d.load(); err != nil {
 		return err
@@ -161,7 +162,8 @@ func (d *damage) readMetadata(dir string) error {
 }
 
 // record marks the replica, because it could not be read (volume.Config.OnDamage). An earlier mark
-// is kept, unless the new damage stops the replica.
+// is kept, unless the new damage stops the replica. stops means that a log entry needs the
+// unreadable data, so that the replica cannot continue.
 func (d *damage) record(err error, stops bool) {
 	mark := &damageMark{Since: time.Now().UTC(), What: err.Error(), StoppedError: stops}
 	first := d.mark.CompareAndSwap(nil, mark)
@@ -200,7 +202,8 @@ func (d *damage) watch(changed, found func()) {
 	}
 }
 
-// report reports, once per change, that this replica is damaged or no longer damaged.
+// report acts on a change of the mark since its last call: it calls changed and saves the mark. If
+// the replica has become damaged or is no longer damaged, it also logs that and records an event.
 func (d *damage) report(changed func()) {
 	mark := d.mark.Load()
 	if mark == d.lastReported {
@@ -227,8 +230,8 @@ func (d *damage) report(changed func()) {
 	}
 }
 
-// clear records that the whole replica has been read since began, so that earlier damage no
-// longer applies.
+// clear removes the mark after a check has read the whole replica without error. began is when that
+// check started. A newer mark stays, because the check may have missed its damage.
 func (d *damage) clear(began time.Time) {
 	mark := d.mark.Load()
 	if mark == nil || !mark.Since.Before(began) {

@@ -15,7 +15,8 @@ func (s *Server) setDurability(spec *config.VolumeSpec) {
 	s.replica.SetBuffering(spec.Durability == config.DurabilityMemory)
 }
 
-// describeDurability reports what is in effect, which lags behind the configuration.
+// describeDurability adds the durability that Raft is using to the status. It can lag behind the
+// configured durability.
 func (s *Server) describeDurability(status *api.VolumeStatus, raft *core.Status) {
 	status.Buffering = raft.Buffering
 	status.Losses = s.volume.Losses()
@@ -31,7 +32,8 @@ func lossEntry() []byte {
 	return e.Encode()
 }
 
-// drainingLog lets the store make the changes that have waited for a sync of the log.
+// drainingLog is a log that, after each sync, has the store write the changes that it was holding
+// back until their log entries were durable.
 type drainingLog struct {
 	learnerLog
 	store *store.WriteAhead

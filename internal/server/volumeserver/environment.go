@@ -44,5 +44,6 @@ func (e *environment) recordEvent(text string) {
 	e.host.Note(event.Event{Kind: event.Member, Volume: e.name, Node: e.node.Name, Text: text})
 }
 
-// slack returns what a timeout around an election or a heartbeat must add for the cluster's tick.
+// slack returns the time to add to a timeout that spans an election or a heartbeat. Both take
+// longer in a cluster that is configured with a longer Raft tick.
 func (e *environment) slack() time.Duration { return e.host.State().Timing.Slack() }

@@ -45,7 +45,8 @@ func (s *Server) awaitExport(ctx context.Context, query peerapi.ExportRevision) 
 	}
 }
 
-// exportInEffect reports whether awaitExport is done, and with which problem, if any.
+// exportInEffect reports whether the change to the export at query.Path has reached clients or has
+// been rejected. In both cases done is true, and in the second, problem says why.
 func (s *Server) exportInEffect(query peerapi.ExportRevision) (problem string, done bool) {
 	state := s.host.State()
 	vol := state.VolumeByID(s.number)

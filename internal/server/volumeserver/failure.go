@@ -21,7 +21,8 @@ import (
 
 // A replica stops automatically when it fails, either through an error in apply or through a panic
 // in apply, in a request or in a task of its server. Its owner closes it, reports the cause, and
-// reopens it after a pause. The process and the other volumes continue.
+// reopens it after a pause. The process and the other volumes continue, unless the owner takes the
+// cause for a failure of the whole disk (see DiskFailed and SyncFailed).
 
 // reopenAfter is the pause before a stopped replica is reopened. If the cause is in the log, the
 // replica stops again after replaying the entries since its last checkpoint.
@@ -59,7 +60,8 @@ func (s *StoppedError) Unwrap() error { return s.cause }
 // Closed returns a channel that is closed once the replica's files are closed.
 func (s *StoppedError) Closed() <-chan struct{} { return s.closed }
 
-// Pausing reports whether err comes from a stopped replica that must not be reopened yet.
+// Pausing reports whether err comes from a stopped replica that must not be reopened yet. That is
+// the case until its files are closed and reopenAfter has passed since it stopped.
 func Pausing(err error) bool {
 	stopped, ok := errors.AsType[*StoppedError](err)
 	if !ok {

@@ -37,8 +37,9 @@ type healOwner struct {
 	lastIndexAtOpen uint64
 }
 
-// Sources lists the replicas on other nodes, including those that are being given up. Followers
-// come before the leader, which has the clients to serve.
+// Sources lists the replicas on other nodes from which blocks can be fetched, including those that
+// are being given up. The best come first: followers, then the leader, which has clients to serve,
+// then incomplete replicas, and last those that are not known to respond.
 func (o *healOwner) Sources() []heal.Source {
 	state := o.host.State()
 	raft := o.replica.Status()
@@ -91,7 +92,8 @@ const (
 	rankSilent
 )
 
-// sourceRank returns the rank of a peer as a source of blocks.
+// sourceRank returns the rank of a peer as a source of blocks. A lower rank is better. A peer that
+// fits several ranks gets the worst of them. Only a leader knows which peers are silent.
 func sourceRank(raft *core.Status, peer *core.PeerStatus) int {
 	silent := !peer.Active || peer.DiskHangs
 	switch {
@@ -177,7 +179,7 @@ func (s *Server) describeData(status *api.VolumeStatus) {
 	status.LostFiles = lostFiles(healing.Lost)
 }
 
-// lostFiles converts as many lost files as the API lists.
+// lostFiles converts the first api.MaxLostFiles of the lost files to the API's type.
 func lostFiles(lost []heal.LostFile) (files []api.LostFile) {
 	listed := min(len(lost), api.MaxLostFiles)
 	for _, f := range lost[:listed] {
@@ -194,8 +196,9 @@ var passBuffers = sync.Pool{New: func() any { return new([passBytes]byte) }}
 // errInterrupted is returned if a panic interrupts a full read of the replica.
 var errInterrupted = errors.New("this node's copy has stopped")
 
-// whileOpen calls write, which reads the replica, and passes its output to w. Close interrupts
-// write without waiting for w, because a slow reader must not keep a disk from being unmounted.
+// whileOpen keeps the replica open while it calls write, and passes the output of write to w. The
+// output goes through a pipe, so that Server.Close can interrupt write even while w blocks: a slow
+// receiver must not keep a disk from being unmounted.
 func (s *Server) whileOpen(ctx context.Context, w io.Writer, write func(ctx context.Context, w io.Writer) error) error {
 	pipeReader, pipeWriter := io.Pipe()
 	var reading sync.WaitGroup

@@ -102,6 +102,8 @@ type Config struct {
 	Wrap func(store.Store) store.Store
 	// PreviousErr is the error from the previous attempt to open the volume.
 	PreviousErr error
-	// Begin initializes a replica that has files but no group yet.
+	// Begin is called whenever the replica's files have been opened, before its Raft member is
+	// created. It lets the owner initialize files that have no Raft group yet, such as restored
+	// ones.
 	Begin func(f *ReplicaFiles) error
 }

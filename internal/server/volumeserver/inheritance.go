@@ -78,7 +78,9 @@ func (h *inheritance) begin() {
 	h.clients = map[netip.Addr]*formerClient{}
 }
 
-// noteReply records an NFS request, and whether it has succeeded.
+// noteReply records that an NFS request has arrived. If the request has succeeded with a file
+// handle of the predecessor, it also records that its client still used an old mount at the given
+// time.
 func (h *inheritance) noteReply(req *request, succeeded bool, when time.Time) {
 	if req.Call.Prog != rpc.ProgNFS {
 		return
@@ -173,8 +175,9 @@ func gracePeriod(previous *schema.Predecessor) time.Duration {
 	return cmp.Or(time.Duration(previous.GraceSeconds)*time.Second, defaultGrace)
 }
 
-// lockHolders returns the machines that may have locks with NFSv3, perhaps more than once. If the
-// predecessor's are unknown, they are those that show up.
+// lockHolders returns the machines that may hold NFSv3 locks from the predecessor. A machine may
+// appear more than once. If the predecessor's clients are not fully known, the result includes
+// every machine that has used one of its file handles here with NFSv3.
 func (h *inheritance) lockHolders(previous *schema.Predecessor) (all []netip.Addr) {
 	for _, client := range previous.Clients {
 		// A client without a version is only known to have had a connection.
@@ -231,7 +234,8 @@ func restartState(previous *schema.Predecessor) uint32 {
 	return (2*seconds + 1) & math.MaxInt32
 }
 
-// fullyAvailable is like available, for all of the volume's addresses.
+// fullyAvailable reports whether clients can reach this leader at the volume's first address, and
+// this node holds all of its other floating addresses too.
 func (ld *leadership) fullyAvailable() bool {
 	missing := func(a *leaderAddress) bool { return a.holder == nil || !a.holder.Describe().Held }
 	return ld.available() && !slices.ContainsFunc(ld.listeners.all(), missing)
@@ -250,8 +254,8 @@ func (s *Server) connections() []netip.AddrPort {
 	return all
 }
 
-// summary returns the status without the claims, or nil if there is no predecessor. It never waits
-// for the disk.
+// summary returns the status of the switch, without the list of the locks and other state that
+// clients may reclaim. It returns nil if there is no predecessor. It never waits for the disk.
 func (h *inheritance) summary() *api.PredecessorStatus {
 	previous := h.volume.Predecessor()
 	if previous == nil {
@@ -364,7 +368,9 @@ func unreclaimed(previous *schema.Predecessor) []api.FormerClaim {
 	return claims
 }
 
-// advanceSwitch executes a command, and records it as an event.
+// advanceSwitch executes a command that changes the stage of the switch, and returns the new
+// status. It records an event that consists of the text in what and the name of the API caller in
+// ctx.
 func (s *Server) advanceSwitch(
 	ctx context.Context, command dataset.Command, what string,
 ) (api.PredecessorStatus, error) {
@@ -380,7 +386,8 @@ func (s *Server) advanceSwitch(
 	return s.predecessor(ctx, api.None{})
 }
 
-// startGrace implements api.OpSetPredecessor.
+// startGrace implements api.OpSetPredecessor. It records what the old server knew about its
+// clients, and starts the grace period in which they reclaim their state.
 func (s *Server) startGrace(ctx context.Context, state predecessor.State) (api.PredecessorStatus, error) {
 	previous := s.volume.Predecessor()
 	if previous == nil {

@@ -52,7 +52,7 @@ func (k *kerberos) configure(vol *cluster.Volume) {
 }
 
 // domainFor returns the domain of NFSv4 owner names for a call to a service in realm, or "" if the
-// volume uses none.
+// volume uses none. Unless a domain is configured, it is the realm in lower case.
 func (k *kerberos) domainFor(realm string) string {
 	switch domain := *k.domain.Load(); domain {
 	case "":
@@ -67,7 +67,9 @@ func (k *kerberos) domainFor(realm string) string {
 // KerberosClockAhead returns how far the clock of the last Kerberos client was ahead.
 func (s *Server) KerberosClockAhead() time.Duration { return s.kerberos.server.ClientAhead() }
 
-// verify is the first step of a request with RPCSEC_GSS.
+// verify is the first step of a request with RPCSEC_GSS. It authenticates the call and passes it on
+// to the next stage. A call that is not to be executed ends here, with a reply or with its
+// connection closed.
 func (k *kerberos) verify(req *request) gateway.Wait {
 	outcome := k.server.Open(req.record.Bytes(), time.Now())
 	client := req.conn.RemoteAddr()
@@ -95,7 +97,9 @@ func (k *kerberos) verify(req *request) gateway.Wait {
 	return gateway.Finished
 }
 
-// identify maps the principal of a request to a user, and waits once for the name service.
+// identify maps the principal of a request to a user. If that needs the name service, it returns
+// awaitPrincipal and is called again after the wait. The request then proceeds even if the lookup
+// has not finished.
 func (k *kerberos) identify(req *request) gateway.Wait {
 	auth := &req.gssRequest.Call.Auth
 	client := req.conn.RemoteAddr()

@@ -10,7 +10,8 @@ import (
 	"holdfast/internal/nfs/serving"
 )
 
-// AwaitLeader implements peerapi.OpLeader. It stops waiting when ctx is done.
+// AwaitLeader implements peerapi.OpLeader. With options.Wait, it waits until the leader differs
+// from options.Known. The end of ctx is not an error: the unchanged leader is returned.
 func (s *Server) AwaitLeader(ctx context.Context, options peerapi.LeaderOptions) (peerapi.LeaderResult, error) {
 	for {
 		leader, changed := s.leader.Get()
@@ -34,8 +35,8 @@ func (s *Server) AwaitLeader(ctx context.Context, options peerapi.LeaderOptions)
 // Leader implements leader.Server.
 func (s *Server) Leader() (node uint64, changed <-chan struct{}) { return s.leader.Get() }
 
-// Serving reports whether this node serves the volume. The channel is closed when it may have begun
-// to.
+// Serving reports whether this node serves the volume. The channel is closed when the leader
+// changes or this node begins to serve, after which the caller should ask again.
 func (s *Server) Serving() (bool, <-chan struct{}) {
 	t := s.target()
 	return t.Local, t.Changed

@@ -176,8 +176,9 @@ func (ld *leadership) publishUntilKeyed(leading *tenure) {
 	}
 }
 
-// newFront returns the NFSv4 state of a term, or nil if the term has ended. Apply uses the state
-// that was created last, so a term that is over must not overtake its successor.
+// newFront creates the leader's NFSv4 state for a term, or returns nil if the term has ended.
+// Entries are applied with the state that was created last, so a term that is over must not create
+// its state after the next term has.
 func (ld *leadership) newFront(leading *tenure) *nfs4.Leader {
 	ld.frontMu.Lock()
 	defer ld.frontMu.Unlock()
@@ -188,7 +189,8 @@ func (ld *leadership) newFront(leading *tenure) *nfs4.Leader {
 	return ld.gate.NewLeader()
 }
 
-// prepared starts the leader's background work and admits clients, unless the term has ended.
+// prepared starts the leader's background work and admits clients, unless the term has ended. front
+// is the leader's NFSv4 state for that term.
 func (ld *leadership) prepared(leading *tenure, front *nfs4.Leader) {
 	ld.mu.Lock()
 	defer ld.mu.Unlock()

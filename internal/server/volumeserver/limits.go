@@ -10,11 +10,12 @@ import (
 	"holdfast/internal/wire/rpc"
 )
 
-// maxPutOff limits the replies that wait to tell clients to send a request again. Further ones are
-// sent at once.
+// maxPutOff limits how many replies putOff may be delaying at a time. Further replies are sent at
+// once.
 const maxPutOff = 1 << 17
 
 // newLimiter returns a limiter that counts the requests that it delays, by export or by client.
+// maxBytes limits the memory of the requests that wait in it.
 func newLimiter(maxBytes int, counters *metrics.Volume) *throttle.Limiter {
 	// The counter has the labels export and client, of which a subject sets one.
 	labels := func(s throttle.Subject) []string {
@@ -31,7 +32,8 @@ func newLimiter(maxBytes int, counters *metrics.Volume) *throttle.Limiter {
 	})
 }
 
-// limit applies the rate limits to a decoded request.
+// limit applies the rate limits to a decoded request. The request either proceeds, or waits in the
+// limiter's queue, or is dropped with a reply that asks its client to retry.
 func (q *requests) limit(req *request) gateway.Wait {
 	req.stage = decoded
 	client := req.Client.Addr().Unmap()

@@ -140,7 +140,8 @@ func (l *listeners) openNodePort(spec *config.VolumeSpec) {
 func (s *Server) ServeConn(ctx context.Context, nc net.Conn) { s.conns.server.ServeConn(ctx, nc) }
 
 // open admits clients once this node leads. ctx is done when it loses leadership. open is called
-// again after an interruption of the lease.
+// again after an interruption of the lease. ctx is nil if this node does not lead, and nothing is
+// opened then.
 func (l *listeners) open(ctx context.Context) {
 	if ctx == nil {
 		return // this node does not lead
@@ -203,8 +204,8 @@ func (l *listeners) contested() bool {
 	return len(all) > 0 && all[0].rival() != ""
 }
 
-// watch tracks the addresses that are missing although this node leads. It must be called
-// regularly.
+// watch samples for each floating address whether clients cannot reach it although this node leads,
+// so that the status can say how long that has lasted. It must be called regularly.
 func (l *listeners) watch(leads bool) {
 	for _, addr := range l.all() {
 		addr.lost.Observe(leads && addr.trouble() != "")
@@ -235,7 +236,7 @@ func (l *listeners) change(leading context.Context, old, spec *config.VolumeSpec
 }
 
 // leave releases the addresses that are in the old configuration but are removed or changed in the
-// new one.
+// new one. It also resets the connections to the removed addresses, and closes their listeners.
 func (l *listeners) leave(old, spec *config.VolumeSpec) {
 	for _, addr := range l.floating {
 		unchanged := func(m config.Mount) bool { return addr.matches(m, spec) }

@@ -13,9 +13,9 @@ import (
 )
 
 const (
-	// refusalPause is the minimum interval between log lines about refused mounts from one address.
+	// refusalPause is the minimum interval between log lines about the same refusal.
 	refusalPause = time.Minute
-	// maxRefusals limits the number of tracked addresses, and thus how much unauthenticated peers
+	// maxRefusals limits the number of tracked refusals, and thus how much unauthenticated peers
 	// can write to the log.
 	maxRefusals = 64
 )
@@ -76,7 +76,8 @@ func (r *mountRefusals) log(log *slog.Logger, exports *export.Table) func(gatewa
 	}
 }
 
-// logDenied logs a client that has asked for something unsupported, or that no rule admits.
+// logDenied logs a client that has asked for something unsupported, or that no rule admits. If
+// several reasons apply, it logs only the first that the switch below finds.
 func (r *mountRefusals) logDenied(log *slog.Logger, exports *export.Table, refused *gateway.Refusal) {
 	if !r.claimLogLine(refusal{addr: refused.Client.Addr(), reason: string(refused.Unsupported)}, time.Now()) {
 		return

@@ -87,7 +87,8 @@ func (mv *mover) moveOnRequest(ctx context.Context, caller, to string) (api.Tran
 	return api.TransferResult{Volume: mv.name, From: mv.node.Name, To: leader, Seconds: took.Seconds()}, nil
 }
 
-// prepare does the work of a planned move to a node that can be done while clients are served.
+// prepare shortens the pause of a planned move while this node is still serving. It recalls
+// delegations, and waits for the target node to apply the log. It gives up after prepareTimeout.
 func (mv *mover) prepare(ctx context.Context, to uint64) {
 	ctx, cancel := context.WithTimeout(ctx, prepareTimeout)
 	defer cancel()
@@ -103,9 +104,9 @@ const (
 	shortLag = 50 * time.Millisecond
 )
 
-// awaitApplied waits until a node is about as far with applying entries as it can get. A node that
-// has just returned has the whole log long before that, and as the leader it would make clients
-// wait for the rest.
+// awaitApplied waits until a node's lag in applying entries is short or has stopped shrinking, or
+// ctx is done. A node that has just returned receives the whole log long before it has applied it,
+// and as the leader it would make clients wait until it has.
 func awaitApplied(ctx context.Context, status func() core.Status, node uint64) {
 	previousLag := prepareTimeout
 	for {
@@ -202,7 +203,8 @@ func (mv *mover) members(vol *cluster.Volume) []string {
 
 // transferLeadership transfers leadership from this node (self) to a successor. If the successor is
 // too slow, an election follows. The transfer still succeeds if the successor wins that election
-// or, with anyNode set, if any other node wins. If this node wins, the transfer is retried.
+// or, with anyNode set, if any other node wins. If this node wins, the transfer is retried. slack
+// is added to the timeout for the election.
 func transferLeadership(
 	ctx context.Context,
 	member movableMember,

@@ -30,8 +30,9 @@ type searchBudget struct {
 	paidOffAt time.Time // from then on, the searches so far no longer exceed their share of the time
 }
 
-// reserve reports whether a search may begin. If so, it charges a whole slice in advance, so that
-// concurrent searches count, and the caller must call settle.
+// reserve reports whether a search may begin, which it may while less than one full searchSlice
+// remains to be paid off. If so, it charges a searchSlice in advance, so that concurrent searches
+// count, and the caller must call settle.
 func (b *searchBudget) reserve() bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -133,6 +134,8 @@ func (n *namer) find(ctx context.Context, files []uint64) map[uint64]string {
 	// Files without a path are shown by number. Requests and the scrub report unreadable metadata.
 	_ = n.users.Do(ctx, func(ctx context.Context) (err error) {
 		var began time.Time // of the search, if one is needed
+		// FindPaths calls maySearch only if it must search directories. The first call reserves
+		// time from the node's budget, and later calls end the search once that time is used up.
 		maySearch := func() bool {
 			if began.IsZero() {
 				if !n.budget.reserve() {
@@ -157,7 +160,8 @@ func (n *namer) find(ctx context.Context, files []uint64) map[uint64]string {
 	return paths
 }
 
-// paths finds a name for as many of the given files as it can within pathSearchTimeout.
+// paths finds a name for as many of the given files as it can within pathSearchTimeout. It
+// overwrites inos.
 func (n *namer) paths(ctx context.Context, inos []schema.Ino) (paths map[schema.Ino]string, err error) {
 	limited, cancel := context.WithTimeout(ctx, pathSearchTimeout)
 	defer cancel()

@@ -68,6 +68,7 @@ func newLockers(
 // run performs the leader's background work for NFSv3 locks until ctx is done. It calls
 // clients back and serves MOUNT, NLM, NSM and rquota over UDP.
 func (l *lockers) run(ctx context.Context) {
+	// The server's context only supplies the panic handler. The goroutine ends with ctx.
 	work := tasks{ctx: l.ctx}
 	defer work.Wait()
 

@@ -77,7 +77,8 @@ func Open(ctx context.Context, vol *cluster.Volume, cfg *Config) (_ *Server, err
 	return server, nil
 }
 
-// newServer returns a server with only the parts that opening its files needs.
+// newServer returns a server with only the parts that opening its files needs. The server's context
+// is derived from ctx, and turns a panic in its goroutines into a failure of the replica.
 func newServer(ctx context.Context, vol *cluster.Volume, cfg *Config) *Server {
 	name := vol.Spec.Name
 	log := cfg.Log.With("volume", name)

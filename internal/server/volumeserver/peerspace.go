@@ -49,7 +49,8 @@ type finding struct {
 	why string // "" if the node has space or its space is unknown
 }
 
-// record stores a finding, and reports whether the node has newly run out of space.
+// record stores why a node has no space, or "" if it is not known to lack any. It reports whether
+// the node has newly run out of space.
 func (c *fullNodes) record(node uint64, why string) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -64,8 +65,9 @@ func (c *fullNodes) record(node uint64, why string) bool {
 	return why != "" && !knownFull
 }
 
-// get returns the finding for a node. The second result reports whether the node was queried within
-// spaceQueryInterval.
+// get returns why a node has no space, or "" if no shortage was found within spaceResultLifetime.
+// asked reports whether the node was checked within spaceQueryInterval, and so need not be queried
+// again yet.
 func (c *fullNodes) get(node uint64) (why string, asked bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -113,8 +115,8 @@ type peerSpace struct {
 	waitMu sync.Mutex
 }
 
-// shortfall explains why free bytes are not enough for a replica, or returns "" if they are.
-// Unless the node has started its own log, it also needs space for that.
+// shortfall explains why free bytes are not enough for a replica, or returns "" if they are. hasLog
+// means that the node has already created the replica's log; otherwise the log needs space too.
 func (ps *peerSpace) shortfall(free uint64, hasLog bool) string {
 	used, _ := ps.volume.Usage()
 
@@ -210,8 +212,8 @@ func (ps *peerSpace) ask(ctx context.Context, node uint64) string {
 	return reported
 }
 
-// note records the finding for a node, and logs a warning and an event when the node runs out
-// of space.
+// note records why a node has no space for its replica, or "" if it is not known to lack any. When
+// a node has newly run out of space, it logs a warning and records an event.
 func (ps *peerSpace) note(node uint64, why string) {
 	if !ps.fullNodes.record(node, why) {
 		return
@@ -268,9 +270,9 @@ func (ps *peerSpace) lacksSpace(ctx context.Context, raft *core.Status, id trans
 	return why != ""
 }
 
-// withSpace returns the desired members minus those that have no space. If any have no space, it
-// also keeps all current members. The current and desired lists must be sorted, and the result is
-// sorted.
+// withSpace returns the desired members (want) without those that have no space (lacking). If any
+// are lacking, it also keeps the current members (have), so that no replica is given up before its
+// replacement fits. have and want must be sorted, and the result is sorted.
 func withSpace(have, want, lacking []transport.MemberID) []transport.MemberID {
 	if len(lacking) == 0 {
 		return want
@@ -310,8 +312,8 @@ func (l *volumeLink) OpenSnapshot(ctx context.Context, to transport.MemberID) (t
 	return l.groupLink.OpenSnapshot(ctx, to)
 }
 
-// await waits a limited time for a member to have space for a snapshot. It stops waiting if
-// this node loses leadership or the member is removed.
+// await waits up to spaceTimeout for a member to have space for a Raft snapshot. It stops waiting
+// if this node loses leadership or the member is removed.
 func (ps *peerSpace) await(ctx context.Context, to transport.MemberID) error {
 	if durable.IsWitness(to.Node()) {
 		return nil

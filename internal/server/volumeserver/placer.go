@@ -98,7 +98,8 @@ func (p *placer) run(ctx context.Context) {
 	}
 }
 
-// place decides once, and reports whether a transfer failed.
+// place makes one placement decision and carries it out, and reports whether a transfer failed. It
+// sets current.stranded if the volume must move urgently but has no successor.
 func (p *placer) place(current *round) (failed bool) {
 	facts := p.ops.facts()
 	if facts == nil {
@@ -161,7 +162,8 @@ func (p *placer) stranded(ctx context.Context) bool {
 }
 
 // request decides on an administrator's request to move to a node, or to the best node if node is
-// 0. news is signaled when the facts may have changed.
+// 0. news is signaled when the facts may have changed. If the successor may soon be ready, it waits
+// for up to requestTimeout plus slack. It does not carry the decision out.
 func (p *placer) request(
 	ctx context.Context, news *wait.Changes, node uint64, slack time.Duration,
 ) (placement.Decision, error) {

@@ -29,7 +29,7 @@ const (
 // It is safe for concurrent use.
 type publication struct {
 	mu         sync.Mutex
-	claim      string // the leadership that last refers to
+	claim      string // the leadership that lastReport refers to
 	lastReport api.Publication
 	// reportedAt is the time of the last report, or of the first query if there has been no report.
 	reportedAt     time.Time
@@ -40,8 +40,9 @@ type publication struct {
 	penalizedClaim string // the leadership that last raised the penalty
 }
 
-// failing reports whether a leader should make way. An address that merely cannot be verified may
-// well lead here, and no other node could publish it while the cloud's API is down.
+// failing reports whether a leader should give way to another node, because the address has been
+// routed elsewhere for publishLimit. An address that merely cannot be verified does not count: it
+// may well be routed here, and no other node could publish it while the cloud's API is down.
 func failing(report api.Publication) bool {
 	return !report.Published && report.Misdirected && report.For >= publishLimit
 }
@@ -104,7 +105,8 @@ func (p *publication) silence(now time.Time) time.Duration {
 	return now.Sub(p.reportedAt)
 }
 
-// status returns the state of the address under the given leadership.
+// status returns the state of the address as the named agent has reported it. claim is the current
+// result of Server.Claim.
 func (p *publication) status(now time.Time, agent, claim string) *api.Publication {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -136,7 +138,9 @@ func (p *publication) unfit(now time.Time) bool {
 	return now.Before(p.unfitUntil) || p.lastReport.Problem != ""
 }
 
-// Claim identifies this node's current leadership. It is empty if the node is not serving.
+// Claim returns an ID of this node's current leadership, made of the volume's number and the term.
+// It is empty if the node is not serving. The ID ties an agent's report to the term for which it
+// ran.
 func (s *Server) Claim() string {
 	if !s.IsServing() {
 		return ""
@@ -144,7 +148,9 @@ func (s *Server) Claim() string {
 	return fmt.Sprintf("%d/%d", s.number, s.replica.Status().Term)
 }
 
-// NotePublication records the progress of the address's agent under the given claim.
+// NotePublication records the progress of the address's agent, and tickles the clients if the
+// address was published recently. claim is the result of Server.Claim with which the agent was
+// started.
 func (s *Server) NotePublication(claim string, report api.Publication) {
 	wake := s.publication.note(time.Now(), claim, report)
 	if !wake {

@@ -130,6 +130,7 @@ func (rc *reconciler) publishExports(term uint64) error {
 	}
 
 	tables.hasReferrals = len(rc.referrals()) > 0
+	// The last comparison no longer holds. The tables are remembered again only if they agree.
 	rc.matchedTables.Store(nil)
 	want := rc.exportTable()
 	if rc.isPublished(want) {

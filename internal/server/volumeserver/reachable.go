@@ -57,7 +57,6 @@ func (r monitorAdapter) ReportChanged(obstacles bool) {
 		return
 	}
 
-	// Watchers are notified first, because a report waits for the disk.
 	r.server.host.Changed()
 	r.server.reporter.fitnessChanged()
 }

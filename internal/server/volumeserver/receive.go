@@ -53,13 +53,14 @@ type intake struct {
 }
 
 // receiver is the transport's view of a volume's replica. A snapshot that does not fit aborts its
-// stream instead of stopping the node.
+// stream instead of stopping the replica.
 type receiver struct {
 	*replica.Replica
 	intake *intake
 }
 
-// ReceiveSnapshot implements transport.Handler.
+// ReceiveSnapshot implements transport.Handler. It refuses the Raft snapshot if the disk is nearly
+// full, or if an earlier one did not fit and the next attempt is not due yet.
 func (r receiver) ReceiveSnapshot(ctx context.Context, from transport.MemberID, stream transport.Stream) error {
 	disk := r.intake.disk
 	free, total, err := disk.Space()
@@ -119,7 +120,7 @@ func (m machine) Install(r io.Reader) error {
 
 	if capacity.IsFull(err) || errors.Is(err, store.ErrNotReserved) {
 		m.intake.noteOutgrown(err)
-		// The replica must see this as a stream failure, because a storage failure stops the node.
+		// The replica must see this as a stream failure, because a storage failure stops it.
 		// The stream fails from now on.
 		_, _ = io.Copy(io.Discard, r)
 	}
@@ -149,8 +150,8 @@ func (in *intake) recheck() {
 	}
 }
 
-// awaitSpace is called before writing the given number of bytes. It waits while this replica has
-// no vote and the disk is nearly full.
+// awaitSpace is called before writing the given number of bytes. It waits while this replica has no
+// vote and the disk is nearly full. It looks at the disk only once for every spaceCheckBytes.
 func (in *intake) awaitSpace(bytes int64) {
 	if unseen := in.spaceWait.uncheckedBytes.Add(bytes); unseen < spaceCheckBytes {
 		return
@@ -174,7 +175,8 @@ func (in *intake) awaitSpace(bytes int64) {
 
 // mayFetch reports whether the disk has space for more of the blocks that this replica is missing.
 // They may take most of the reserve, because a full volume must fit on a disk of the same size. How
-// much they will take is unknown, since they may lie in older data or in allocated ranges.
+// much they will take is unknown, since they may lie in older data or in allocated ranges. It also
+// records whether the fetching is stalled, and tells the leader when that changes.
 func (in *intake) mayFetch() bool {
 	const fetchBytes = filedata.MaxSupplyBlocks * content.BlockBytes
 	need := max(in.disk.Kept()+2*fetchBytes, in.space.own.Load().Reserve/4)
@@ -273,8 +275,9 @@ type fullDisk struct {
 	installing atomic.Bool // a snapshot is being received
 }
 
-// refused implements diskstore.Options.OnFull. If an incoming snapshot does not fit, it is
-// discarded instead of waiting for space.
+// refused implements diskstore.Options.OnFull. It frees space or waits briefly, and returns nil if
+// the write should be retried. While a Raft snapshot is being installed, it fails at once, so that
+// the snapshot is discarded.
 func (d *fullDisk) refused(err error) error {
 	if d.installing.Load() {
 		return capacity.ErrNoSpace

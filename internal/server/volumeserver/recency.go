@@ -19,7 +19,9 @@ type recency struct {
 	caughtUpAt map[transport.MemberID]time.Time
 }
 
-// update samples the volume's status on its leader. It must be called regularly.
+// update records for each other replica when it last had all committed entries. It must be called
+// regularly. A replica that is seen for the first time counts as caught up. A node that does not
+// lead forgets its samples, because only a leader learns how far the others are.
 func (r *recency) update(raft *core.Status) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

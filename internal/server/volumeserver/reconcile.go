@@ -42,7 +42,7 @@ type reconciler struct {
 	peerSpace *peerSpace
 	checker   *checker
 	transport *transport.Transport // nil for a volume that never has another member
-	// kick wakes the leader's loops, and signals changed.
+	// kick wakes the leader's loops, including this reconciler's.
 	kick func()
 	// changed is signaled when the configuration that the leader must publish may have changed.
 	changed chan struct{}
@@ -99,6 +99,7 @@ func (rc *reconciler) adjustMembers(ctx context.Context, state *cluster.State, v
 	have := slices.Sorted(slices.Values(raft.Voters))
 	want := vol.MemberIDs()
 	stable := !raft.Joint && len(raft.Learners) == 0
+	// A verification is preliminary while new members have yet to get their votes.
 	preliminary := newcomers(vol, &raft) > 0
 
 	// The verification before a removal (see retire.go) holds only for the change and the phase for

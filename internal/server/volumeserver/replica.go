@@ -43,8 +43,8 @@ func (s *Server) openReplica(vol *cluster.Volume, cfg *Config) error {
 		MayBuffer:    volume.MayBuffer,
 		LossEntry:    lossEntry,
 		Boot:         cfg.Platform.Boot(),
-		// The real limit on in-flight requests is enforced by the RPC server, which gives each
-		// address a share.
+		// The RPC server enforces InflightBytes, and divides it among the clients' addresses.
+		// Raft's queue is larger, so that it is not the limit that clients meet.
 		QueueBytes:      2 * int64(cfg.InflightBytes),
 		CheckpointBytes: cfg.CheckpointBytes,
 		RetainBytes:     cmp.Or(cfg.RetainBytes, min(retain, replica.DefaultRetainBytes)),

@@ -112,7 +112,8 @@ func (f *ReplicaFiles) meta() durable.MetaFile {
 }
 
 // InitLog creates the Raft log and membership for a volume that starts a new epoch. The group
-// consists of only the given voters.
+// consists of only the given voters. files names the Raft group and the member that own the files
+// from now on.
 func (f *ReplicaFiles) InitLog(voters []transport.MemberID, files durable.Files) error {
 	// The new log continues after the applied state, in a term that the old log has never seen.
 	index := f.Volume.Applied()
@@ -130,15 +131,15 @@ func (f *ReplicaFiles) HasMember() (bool, error) {
 	return meta != nil, err
 }
 
-// ContinueIntact continues with a replica that has all acknowledged writes. Clients notice only the
-// pause.
+// ContinueIntact makes a replica that has all acknowledged writes the only member of a Raft group.
+// files names that group and the member. The epoch stays the same, so clients notice only a pause.
 func (f *ReplicaFiles) ContinueIntact(files durable.Files) error {
 	return durable.ContinueAlone(f.Log, stateMachine{Volume: f.Volume}, f.meta(), files)
 }
 
 // ContinueInNewEpoch continues with a replica that may be missing writes that clients and backups
 // have seen. The volume starts a new epoch, as it does when a restored backup replaces the original
-// volume.
+// volume. voters and files are passed to InitLog.
 func (f *ReplicaFiles) ContinueInNewEpoch(voters []transport.MemberID, files durable.Files, epoch volume.Epoch) error {
 	if err := durable.ApplyLog(f.Log, stateMachine{Volume: f.Volume}, f.meta()); err != nil {
 		return err
@@ -149,7 +150,9 @@ func (f *ReplicaFiles) ContinueInNewEpoch(voters []transport.MemberID, files dur
 	return f.InitLog(voters, files)
 }
 
-// Restore creates a replica's store in dir, and calls fill to populate it from a backup.
+// Restore creates a replica's store in dir, and calls fill to populate it from a backup. name is
+// the new volume's name, former identifies the volume that was backed up, and epoch is the epoch in
+// which the new volume starts.
 func Restore(
 	dir, name string, former *volume.Identity, epoch volume.Epoch, fill func(r *volume.Restorer) error,
 ) (err error) {

@@ -109,7 +109,8 @@ func (q *requests) Handle(c *rpc.Conn, rec rpc.Record) {
 }
 
 // run steps a request until it is finished. The request stays in its connection's reader, which
-// keeps mutating requests in order, until a wait needs a goroutine of its own.
+// keeps mutating requests in order, until a wait needs a goroutine of its own. inReader says
+// whether the caller is that reader.
 func (q *requests) run(req *request, inReader bool) {
 	for {
 		next := q.step(req)
@@ -131,7 +132,8 @@ func (q *requests) run(req *request, inReader bool) {
 	}
 }
 
-// leavesReader reports whether the connection's reader must continue while a request waits.
+// leavesReader reports whether a request must do its next wait in a goroutine of its own, so that
+// the connection's reader can go on to later requests.
 func (q *requests) leavesReader(req *request, next gateway.Wait) bool {
 	switch next {
 	case awaitPrincipal:
@@ -193,7 +195,8 @@ func (q *requests) await(req *request, next gateway.Wait) {
 	case gateway.AwaitRetry:
 		wait.Pause(q.ctx, serving.RetryPause)
 	case gateway.AwaitLog:
-		// All replicas share the limit, so another leader would make the request wait too.
+		// The limit on the log's size would make the request wait under any leader, so the wait
+		// does not count as a stall, unless this node's own checkpoint hangs.
 		if !q.space.checkpointHangs() {
 			resume := q.excuse(req)
 			defer resume()
@@ -268,7 +271,8 @@ func (q *requests) excuse(req *request) (resume func()) {
 	return func() { req.admission.slot = q.stalls.watch.Begin() }
 }
 
-// decodeCall passes a request to the gateway's Decode, or to DecodeVerified.
+// decodeCall has the gateway decode a request. A call with RPCSEC_GSS is decoded in its verified
+// form. reply is not nil if the gateway can answer without the volume's state.
 func (q *requests) decodeCall(req *request) (reply []byte, err error) {
 	if req.gssRequest == nil {
 		return q.gate.Decode(req.conn, req.record.Bytes(), &req.Request.Request)
@@ -351,7 +355,9 @@ func (r *request) IsServing() bool { return r.owner.isServing() }
 // Begin implements serving.Driver.
 func (r *request) Begin() { r.admission = r.owner.begin(&r.Request.Request) }
 
-// Done implements serving.Driver. The bytes of the record may have been reused.
+// Done implements serving.Driver. It counts the request and releases what the request holds. reply
+// is nil if the request was dropped. Done must not read the record's bytes, which may have been
+// reused.
 func (r *request) Done(reply []byte) {
 	// A request that was dropped before Begin has never been watched or timed.
 	if !r.admission.admittedAt.IsZero() {

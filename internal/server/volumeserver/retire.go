@@ -33,7 +33,9 @@ const (
 	retirePauseFactor = 4
 )
 
-// retirement is the verification for one change of the members, in one term.
+// retirement is the verification for one change of the members, in one term. changes and rebuilds
+// identify that change: they are cluster.Volume.Changes and the length of its Rebuild at the start.
+// waitsFor holds the status text that says why no replica is removed yet.
 type retirement struct {
 	changes     uint32
 	rebuilds    int
@@ -83,7 +85,10 @@ func newcomers(vol *cluster.Volume, raft *core.Status) (count int) {
 	return count
 }
 
-// checksFirst reports whether a check must precede the change of the Raft group.
+// checksFirst reports whether a check must precede the change of the Raft group. That is so if a
+// working voter is about to be deleted, and either the volume only shrinks, or at most one old
+// replica remains to fill the new members. It is not so during a rebuild, or once the change has
+// begun.
 func (rc *reconciler) checksFirst(state *cluster.State, vol *cluster.Volume, raft *core.Status) bool {
 	if raft.Joint || len(vol.Rebuild) > 0 {
 		return false
@@ -114,7 +119,9 @@ func (rc *reconciler) isWorking(raft *core.Status, node uint64) bool {
 	})
 }
 
-// mayRetire reports whether the former members can be given up. If not, it starts to find out.
+// mayRetire reports whether the former members can be given up, because the remaining replicas have
+// been verified. The first call starts that verification in the background, where it runs until ctx
+// is done at most. preliminary means that the new members have yet to join.
 func (rc *reconciler) mayRetire(ctx context.Context, state *cluster.State, vol *cluster.Volume, preliminary bool) bool {
 	if len(retiring(state, vol)) == 0 {
 		return true
@@ -130,8 +137,8 @@ func (rc *reconciler) mayRetire(ctx context.Context, state *cluster.State, vol *
 	return false
 }
 
-// runRetirement verifies the remaining replicas until they pass, the retiring ones have nothing
-// more to give, or ctx is done.
+// runRetirement verifies the remaining replicas until they pass, or until no retiring replica could
+// supply blocks for a repair. In both cases it sets current.verified. It gives up when ctx is done.
 func (rc *reconciler) runRetirement(ctx context.Context, vol *cluster.Volume, current *retirement) {
 	defer rc.problems.Forget(retireSetting)
 
@@ -157,6 +164,7 @@ func (rc *reconciler) runRetirement(ctx context.Context, vol *cluster.Volume, cu
 }
 
 // verify checks the remaining replicas. It says why they cannot be relied on, or returns "".
+// preliminary means that the new members have yet to join.
 func (rc *reconciler) verify(ctx context.Context, vol *cluster.Volume, preliminary bool) string {
 	result, err := rc.checker.check(ctx)
 	if err != nil {
@@ -275,8 +283,10 @@ func (rc *reconciler) suppliesBlocks(ctx context.Context, node uint64) bool {
 	return err == nil
 }
 
-// judgeRemaining returns an error if a check has found that a remaining replica may be worse than
-// another, and else a reason to check again, if there is one.
+// judgeRemaining judges a check's result for the nodes that keep their replicas, whose names are in
+// remaining. It returns an error if one of those replicas is damaged or differs from any other
+// replica. If one has missed the check or has yet to repair blocks, again says so, and the check
+// must be repeated.
 func judgeRemaining(result *api.CheckResult, remaining []string) (again string, _ error) {
 	remedy := "run `holdfast volume check " + result.Volume + " --repair`"
 	if len(remaining) == 1 {

@@ -59,8 +59,8 @@ var admissionWaits = []gateway.Wait{
 	awaitOwnName, awaitHostNames, gateway.AwaitIdentities, awaitPrincipal, awaitLimit, awaitFeature,
 }
 
-// delays divides a request's latency by cause, the longest first. stages is nil unless its entry
-// was applied.
+// delays divides a request's latency by cause, the longest first. stages holds the timings of the
+// request's log entry, and is nil if no entry was applied for it.
 func (r *request) delays(latency time.Duration, stages *replica.Stages) []delay {
 	// A cause gets at most what earlier ones have left, so that the parts add up to the latency.
 	var all []delay
@@ -112,7 +112,8 @@ func (r *request) delays(latency time.Duration, stages *replica.Stages) []delay 
 	return all
 }
 
-// delaysText lists the delays that make up at least 1% of a slow request's minimum duration.
+// delaysText formats delays for the log. It leaves out those that are shorter than 1% of
+// activity.Slow, the threshold for a slow request.
 func delaysText(all []delay) string {
 	var parts []string
 	for _, d := range all {
@@ -124,6 +125,7 @@ func delaysText(all []delay) string {
 }
 
 // logSlow logs a slow request in the background, because its caller may be applying entries.
+// answered is false if the request was dropped.
 func (q *requests) logSlow(req *request, load activity.Request, answered bool) {
 	var stages *replica.Stages
 	message := "a slow request was dropped; its client will send it again"

@@ -80,7 +80,8 @@ func (sp *space) Load() capacity.Load {
 	return load
 }
 
-// LimitLog implements capacity.Replica.
+// LimitLog implements capacity.Replica. Both limits are in bytes: one for the log's entries, and
+// one for its files.
 func (sp *space) LimitLog(entries, files int64) {
 	sp.replica.LimitLog(entries)
 	if err := sp.wal.LimitBytes(files); err != nil && sp.ctx.Err() == nil {
@@ -130,7 +131,9 @@ func (sp *space) check() {
 	}
 }
 
-// decide brings the budget, and the free space that clients see, up to date with the reports.
+// decide computes a new verdict from this replica's space and from the peers' reports in raft, and
+// returns it. The verdict sets the budget for new entries and the free space that clients see. The
+// requests that wait in awaitLog are woken.
 func (sp *space) decide(raft core.Status) *capacity.Verdict {
 	if raft.Role != core.RoleLeader {
 		raft.Peers = nil // only a leader has the reports of the others
@@ -228,8 +231,9 @@ func (sp *space) collect() {
 	}
 }
 
-// freePacks requests a checkpoint if that would free dead parts of packs. A busy volume with enough
-// space leaves those of removed files to its next regular checkpoint.
+// freePacks requests a checkpoint if that would free unused parts of packs. It is called at each
+// tick. If the volume is busy and has enough space, the data of removed files waits for the next
+// regular checkpoint.
 func (sp *space) freePacks() {
 	first := sp.wal.Stats().FirstIndex
 	applied := sp.volume.Applied()
@@ -255,7 +259,8 @@ func (sp *space) freePacks() {
 	}
 }
 
-// publish replicates the free space, so that apply reports the same on every replica.
+// publish replicates the free space, so that apply reports the same on every replica. It proposes
+// nothing while the changes are within 1/spaceStep of the disk's size.
 func (sp *space) publish() {
 	verdict := sp.verdict.Load()
 	var published volume.FSStat
@@ -269,7 +274,7 @@ func (sp *space) publish() {
 		return
 	}
 
-	// If this fails, the node no longer leads, and the next leader publishes its own values.
+	// If this fails, the next tick tries again, here or on the next leader.
 	payload := volume.SpacePayload(least.Total, least.Free, verdict.Available())
 	_ = sp.gate.Command(volume.EntrySpace, netip.AddrPort{}, payload)
 }
@@ -280,13 +285,14 @@ func (sp *space) BelowReserve() bool {
 	return err == nil && usage.Below(uint64(sp.spec.Load().Reserve))
 }
 
-// Guard implements feature.Space. The files may take a part of the reserve, because a full volume
-// needs its features too.
+// Guard implements feature.Space. A feature's files may take half of the reserve, because a full
+// volume needs its features too.
 func (sp *space) Guard() *capacity.Guard {
 	return &capacity.Guard{Disk: sp.disk, Reserve: sp.own.Load().Reserve / 2}
 }
 
-// Lacks implements feature.Space.
+// Lacks implements feature.Space. It returns the bytes that must be freed to end the most urgent
+// shortage: first a full disk, then a volume that is near its size limit, then a nearly full disk.
 func (sp *space) Lacks() uint64 {
 	verdict := sp.verdict.Load()
 	status := api.SpaceStatus{FreeBytes: verdict.Least.Free, ReserveBytes: verdict.Least.Reserve, Full: verdict.Full}

@@ -125,6 +125,8 @@ func (s *Server) describeAccess(status *api.VolumeStatus, vol *cluster.Volume) {
 }
 
 // describeWaits adds the progress of the leader's check, and how long clients have been waiting.
+// The progress of a running check takes precedence over the reason why the removal of a replica is
+// waiting.
 func (s *Server) describeWaits(status *api.VolumeStatus) {
 	if current := s.reconciler.retirement.Load(); current != nil {
 		status.Check = ""
@@ -240,7 +242,8 @@ func (s *Server) replicaStatus(
 	return member
 }
 
-// describeFetching marks a replica that is still fetching file data, and so does not count yet.
+// describeFetching marks a replica as not in sync, because it is still fetching file data. missing
+// and fetched are in bytes, and rate is in bytes per second.
 func describeFetching(member *api.ReplicaStatus, missing, fetched, rate uint64) {
 	member.InSync = false
 	member.FullCopy = true

@@ -105,7 +105,7 @@ func (k *privateReplica) fold(ctx context.Context) error {
 	}
 
 	if vol.HasWork() {
-		// Without a limit, no job has to wait for space.
+		// The volume's size limit is lifted, so that no background job has to wait for space.
 		if err := apply(volume.EntryLimit, volume.LimitPayload(0)); err != nil {
 			return err
 		}

@@ -114,12 +114,13 @@ func (t *transportSecurity) closeUntrusted() {
 	}
 }
 
-// config implements rpc.ConnConfig.TLS.
+// config implements rpc.ConnConfig.TLS. It returns nil, which refuses TLS, for a client that no
+// export can admit.
 func (t *transportSecurity) config(conn *rpc.Conn) *tls.Config {
 	client := conn.RemoteAddr()
 	if !t.access.mayAdmit(client.Addr()) {
 		t.access.refusals.logUnlisted(t.log, client)
-		return nil // a handshake costs far more than the probe
+		return nil // a handshake costs far more than the client's AUTH_TLS probe
 	}
 
 	return &tls.Config{
@@ -148,7 +149,9 @@ func (t *transportSecurity) config(conn *rpc.Conn) *tls.Config {
 }
 
 // certificate returns the server's certificate for a client that has connected to an address. That
-// may be the address of a node or a balancer.
+// may be the address of a node or a balancer. An administrator's certificate takes precedence.
+// Otherwise one is issued for each local address and cached. The cache is emptied when it reaches
+// maxIssued.
 func (t *transportSecurity) certificate(local netip.Addr) (*tls.Certificate, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

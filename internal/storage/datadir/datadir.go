@@ -256,7 +256,8 @@ func (d *Dir) Keep(dir string, now time.Time) (string, error) {
 	return to, nil
 }
 
-// MoveInto moves a directory to the location where a volume's state is expected.
+// MoveInto durably renames the directory from to the path to, and creates the parents of to if they
+// are missing.
 func (d *Dir) MoveInto(from, to string) error {
 	if err := os.MkdirAll(filepath.Dir(to), 0o700); err != nil {
 		return fmt.Errorf("create the volumes directory: %w", err)

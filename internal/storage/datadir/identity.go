@@ -23,6 +23,8 @@ const (
 
 // Claim verifies that d is the disk that the node with the given data directory knows by name, and
 // returns its mark. A disk that is used for the first time gets a mark. owner identifies the node.
+// A mark is a line of text in the disk's file DiskMark, of which the data directory keeps a copy,
+// so that a bare mount point is not mistaken for an empty disk.
 func (d *Dir) Claim(data *Dir, owner, name string) (mark string, err error) {
 	if _, err := os.Stat(d.Path); err != nil {
 		return "", fmt.Errorf("%w: mount the disk or create the directory", err)

@@ -92,7 +92,7 @@ func (i Incarnations) Incarnation() uint64 {
 }
 
 // SetIncarnation implements durable.IncarnationStore. It does nothing if the group is not in the
-// ledger yet; the group is recorded at the next start.
+// ledger yet, as while its member is first being created.
 func (i Incarnations) SetIncarnation(n uint64) error {
 	entry, ok := i.ledger.Get(i.group)
 	if !ok {

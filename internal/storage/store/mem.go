@@ -18,7 +18,8 @@ type Mem struct {
 	mu   sync.RWMutex
 	root tree
 	// crashRoots holds the metadata states that a crash may leave: the state at the last FlushMeta,
-	// followed by some of the states after later commits. The current state is last.
+	// followed by some of the states after later commits. The current state is last, unless
+	// MayFlush has ruled it out.
 	crashRoots []tree
 
 	objects       map[uint64]*memObject
@@ -29,7 +30,8 @@ type Mem struct {
 
 const (
 	// memCrashRoots and memPendingBytes bound the history that a Mem keeps for Crash if it is never
-	// flushed. Older changes count as durable.
+	// flushed. Beyond them, the crash roots are thinned out, and the older changes of objects count
+	// as durable.
 	memCrashRoots   = 512
 	memPendingBytes = 32 << 20
 	// memOpOverhead is what a pending change counts toward memPendingBytes besides its data.
@@ -129,8 +131,8 @@ func (m *Mem) thinLocked() {
 	m.crashRoots = kept
 }
 
-// change applies op, and keeps it pending so that Crash can lose it. If too much is pending, the
-// older half becomes durable.
+// change applies op, and keeps it pending so that Crash can lose it. If more than memPendingBytes
+// are pending, the older half of the changes becomes durable.
 func (m *Mem) change(op objectOp) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()

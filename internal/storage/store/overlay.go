@@ -14,9 +14,9 @@ type Reader interface {
 }
 
 // Overlay collects changes to metadata, which its own reads see. No value may be empty, because Get
-// returns nil for a missing key. The first error is kept (Err), and later reads then find nothing.
-// Many changes should come in the order of their keys, or else inserting them takes quadratic time.
-// An Overlay is not safe for concurrent use.
+// returns nil for a missing key. The first error is kept (Err), after which Scan finds nothing, and
+// Get only the overlay's own changes. Many changes should come in the order of their keys, or else
+// inserting them takes quadratic time. An Overlay is not safe for concurrent use.
 type Overlay struct {
 	base           Reader
 	pointOps       []Op // OpSet and OpDelete, sorted by key
@@ -45,12 +45,12 @@ func (o *Overlay) Len() int { return len(o.pointOps) + len(o.rangeDeletions) }
 
 // Publish appends the changes to b.
 func (o *Overlay) Publish(b *Batch) {
-	// The points come last, because they take precedence.
+	// The changes of single keys come last, because they take precedence.
 	b.Ops = append(b.Ops, o.rangeDeletions...)
 	b.Ops = append(b.Ops, o.pointOps...)
 }
 
-// find returns the index in points at which key is or would be, and whether it is there.
+// find returns the index in pointOps at which key is or would be, and whether it is there.
 func (o *Overlay) find(key []byte) (int, bool) {
 	return slices.BinarySearchFunc(o.pointOps, key, func(op Op, key []byte) int { return bytes.Compare(op.Key, key) })
 }

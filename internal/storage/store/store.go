@@ -42,8 +42,8 @@ func Unreadable(doing string, err error) error {
 // memory with the same crash semantics.
 //
 // Get, Scan, Commit and the object methods may run concurrently. Commits are applied in call order.
-// Only one goroutine at a time may modify a given object. An error from Commit or an object method
-// means that the disk has failed, and the replica stops.
+// Only one goroutine at a time may modify a given object. An error from Commit or from a change of
+// an object, other than ErrNotReserved, means that the disk has failed, and the replica stops.
 type Store interface {
 	// Get returns a copy of the value of key, or ErrNotFound.
 	Get(key []byte) ([]byte, error)
@@ -69,7 +69,8 @@ type Store interface {
 	// TruncateObject sets the object's length, as ftruncate does; an object that does not exist is
 	// created only if size > 0.
 	TruncateObject(id uint64, size int64) error
-	// PunchObject makes [off, off+length) a hole without changing the object's length.
+	// PunchObject makes [off, off+length) a hole. If the range extends past the end, the object's
+	// length may grow.
 	PunchObject(id uint64, off, length int64) error
 	// AllocateObject reserves space for [off, off+length). It changes neither the content nor the
 	// length that readers see, even if the range extends past the end. It returns

@@ -57,7 +57,7 @@ func (s *StreamWriter) write(b []byte) {
 	s.err = err
 }
 
-// Add appends a pair and reports whether to continue.
+// Add appends a pair and returns false once a write has failed. Close returns the error.
 func (s *StreamWriter) Add(key, value []byte) bool {
 	s.buf = binary.AppendUvarint(s.buf, uint64(len(key)))
 	s.buf = append(s.buf, key...)

@@ -58,7 +58,8 @@ type change struct {
 // NewWriteAhead returns s with its changes ordered after log.
 func NewWriteAhead(s Store, log Log) *WriteAhead { return &WriteAhead{Store: s, log: log} }
 
-// passes reports whether a change may be made right away.
+// passes reports whether a change may be made right away. That requires that the whole log is
+// durable, and that no earlier change is waiting or has failed.
 func (w *WriteAhead) passes() bool {
 	written, synced := w.log.Backlog()
 	return written == synced && !w.needsDrain.Load()

@@ -101,7 +101,9 @@ func (d *Direct) WriteVSync(bufs [][]byte, off int64) (int64, error) {
 	return n, nil
 }
 
-// write copies bufs to an aligned staging buffer, and writes that each time that it is full.
+// write copies bufs to an aligned staging buffer, and writes that each time that it is full. flags
+// are those of pwritev2. It returns ErrNotDirect if d is nil or the data does not end at a page
+// boundary.
 func (d *Direct) write(bufs [][]byte, off int64, flags int) (int64, error) {
 	size := total(bufs)
 	headBytes := off % pageBytes

@@ -1,6 +1,7 @@
-// Package vfs is the only interface through which Holdfast's storage accesses files. It is a small
-// set of operations with two implementations: the operating system's file system (OS), and a seeded
-// in-memory disk (package simdisk) that simulates data loss on power failure and injects faults.
+// Package vfs is the interface through which the Raft log and small state files reach the disk. It
+// is a small set of operations with two implementations: the operating system's file system (OS),
+// and a seeded in-memory disk (package simdisk) that simulates data loss on power failure and
+// injects faults.
 //
 // File.Sync makes a file's content and length durable, but not its name. A created, renamed or
 // removed name is durable once SyncDir on its directory has returned. Names in one directory become

@@ -59,8 +59,8 @@ var zeros [fillBytes]byte
 
 // Append writes batch and makes it durable, in one system call unless it has bulk. When it returns
 // nil, batch is durable (but see Batch.NoSync and Batch.Buffered). An invalid batch is rejected and
-// changes nothing. If the disk is full, the same batch can be appended later. Any other error makes
-// the Log unusable.
+// changes nothing. If the disk is full, the same batch can be appended later. A failed sync, or a
+// write of the batch that fails for another reason, makes the Log unusable (see Err).
 //
 // An empty batch syncs any data that earlier batches left unsynced.
 func (l *Log) Append(batch Batch) error {
@@ -125,7 +125,8 @@ func (l *Log) Append(batch Batch) error {
 
 // appendFrames writes content, syncs it if needSync is set, and publishes it to readers. A frame
 // larger than a segment is split into parts. All parts but the last keep the old commit index, so
-// that no frame claims to commit entries that have not been written.
+// that no frame claims to commit entries that have not been written. old is the hard state before
+// this append.
 func (l *Log) appendFrames(content frame, old raftpb.HardState, needSync bool) error {
 	// In the usual case of one part, neither list needs an allocation.
 	var onePart [1][]raftpb.Entry
@@ -180,8 +181,8 @@ func (l *Log) appendFrames(content frame, old raftpb.HardState, needSync bool) e
 	return nil
 }
 
-// publish makes written entries and their hard state visible to readers. places has the place of
-// each part, and l.locs the location of each entry.
+// publish makes written entries and their hard state visible to readers. places gives the segment
+// of each frame into which content was split, and l.locs the offset of each entry in its segment.
 func (l *Log) publish(content frame, places []frameLocation) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -246,7 +247,8 @@ func merge(entries []raftpb.Entry) ([]raftpb.Entry, error) {
 }
 
 // checkEntries rejects entries that Raft would never append, because they would leave a gap or
-// replace committed entries.
+// replace committed entries. hard, trunc and last describe the log before the append: its hard
+// state, the point after which it starts, and its last index.
 func checkEntries(entries []raftpb.Entry, hard raftpb.HardState, trunc point, last uint64) error {
 	first := entries[0].Index
 	switch {
@@ -315,7 +317,7 @@ func maxFrameBytes(size int64) int64 { return size - segmentHeaderBytes - tailRe
 
 // write writes content at the end of the log and, if durable is set, makes the whole log durable.
 // It appends the entries' locations to l.locs. If the disk is full, the Log is unchanged; any other
-// error makes it unusable. writeMu must be held.
+// failure to write or sync the frame makes it unusable. writeMu must be held.
 func (l *Log) write(content frame, durable bool) (frameLocation, error) {
 	length := frameBytes(content.entries)
 	// The end of a segment is reserved for the frames that must be written even on a full disk.
@@ -410,8 +412,8 @@ func (l *Log) expectsReads() bool {
 	return l.batchWantsCache || l.pageCacheBytesLeft.Load() > 0
 }
 
-// put writes l.gather at the end of the log. It bypasses the page cache unless a follower lags far
-// enough to need the data from disk. writeMu must be held.
+// put writes l.gather at the end of the log. A durable write bypasses the page cache where
+// possible, unless the data is likely to be read. writeMu must be held.
 func (l *Log) put(durable bool) (int64, error) {
 	needsPageCache := !durable || l.expectsReads() || l.active.noDirectIO
 	if !needsPageCache {
@@ -439,7 +441,8 @@ func (l *Log) closeDirect() {
 }
 
 // encode writes the header and descriptors of content to l.header, appends l.header to l.gather,
-// and appends the entries' locations to l.locs.
+// and appends the entries' locations to l.locs. length is the size of the whole frame, which will
+// be written at l.end.
 func (l *Log) encode(content frame, length int64) {
 	header := frameHeader{
 		salt:    l.active.salt,

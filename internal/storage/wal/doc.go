@@ -73,8 +73,9 @@
 //
 // The entries of a frame have consecutive indexes. A frame whose first index is at or before the
 // last entry replaces the entries from that index on. Every frame repeats the full state, so the
-// newest frame suffices and no segment has to be kept for the state alone. Each frame is padded
+// newest frame suffices and no segment has to be kept for the state alone. Each write is padded
 // with zeros to the end of its page, because whole pages need not be read before they are written.
+// The next frame overwrites that padding.
 //
 // A reader accepts only version 2. A format change must increment the version and define how the
 // older format is read.

@@ -30,7 +30,8 @@ type Options struct {
 	SegmentBytes int64
 	// FirstBytes, if less than SegmentBytes, is the size of the first two segments. Each later
 	// segment doubles in size up to SegmentBytes, as far as LimitBytes allows, so a lightly used
-	// log takes little disk space. No entry can be larger than FirstBytes.
+	// log takes little disk space. Only an entry that, without its bulk, fits a segment of
+	// FirstBytes is sure to be accepted.
 	FirstBytes int64
 	// CacheBytes bounds the memory used by recent entries. A negative value disables the cache.
 	CacheBytes int64
@@ -51,7 +52,7 @@ type Options struct {
 	// Rand returns the random numbers used as segment salts and pack IDs. The default is the
 	// runtime's unpredictable generator. It is never called concurrently.
 	Rand func() uint64
-	// Now is the clock for Stats; nil: time.Now.
+	// Now is the clock for Stats and MaxBacklogAge; nil: time.Now.
 	Now func() time.Time
 }
 
@@ -93,8 +94,9 @@ func (o *Options) setDefaults() error {
 //     Whatever cuts the index cuts the cache while it still holds mu.
 //  4. The log holds every pack that one of its entries refers to. A pack or segment is released
 //     only after the frame that makes it unnecessary is durable (truncateTo, resetTo).
-//  5. No frame claims that more is durable than is: syncedEnd moves only in recordSync. Recovery
-//     tells a torn write from damage by that claim; see "What recovery may conclude" in doc.go.
+//  5. No frame claims that more is durable than is: syncedEnd passes a frame only after a sync.
+//     Recovery tells a torn write from damage by that claim; see "What recovery may conclude" in
+//     doc.go.
 //
 // Two ways to keep going after trouble would break the first. A failed sync is not retried, because
 // the retry can succeed without the data (see fail). And recovery does not end the log at the first
@@ -260,7 +262,7 @@ func (l *Log) Close() error {
 }
 
 // stopPreparing ends prepareLoop, and returns the segment that it has prepared in advance, or nil.
-// writeMu must be held.
+// The caller must close that segment's file. writeMu must be held.
 func (l *Log) stopPreparing() *segment {
 	if l.requests == nil {
 		return nil

@@ -34,7 +34,7 @@ func (m *Memory) account(l *Log) {
 		m.logs = append(m.withoutLocked(l), l)
 	}
 
-	// Without a limit nothing is evicted, and only the log's usage is brought up to date.
+	// This call evicts nothing. It only brings the log's usage up to date.
 	m.shrinkLocked(l, math.MaxInt64)
 
 	for _, other := range m.logs {
@@ -66,6 +66,8 @@ func (m *Memory) remove(l *Log) {
 	l.accountedBytes = 0
 }
 
+// withoutLocked removes l from m.logs in place, so the caller must assign the result to m.logs.
+// m.mu must be held.
 func (m *Memory) withoutLocked(l *Log) []*Log {
 	return slices.DeleteFunc(m.logs, func(other *Log) bool { return other == l })
 }

@@ -21,7 +21,8 @@ type pack struct {
 	lastIndex uint64 // the last entry that refers to the pack and has not been replaced, or 0
 }
 
-// bulk is the place of an entry's bulk.
+// bulk locates the bulk of the entry at index, which is the part of its data that is stored in a
+// pack instead of a segment.
 type bulk struct {
 	index uint64
 	pack  uint64
@@ -152,9 +153,9 @@ func (l *Log) removePacks(ids []uint64) error {
 	return nil
 }
 
-// unpack replaces entry.Data, which holds a reference and the rest of the entry, with the whole
-// entry. The pack is opened for each entry, which is cheap next to the read, so that a long log
-// needs no more descriptors than a short one.
+// unpack replaces entry.Data, which holds a reference to a pack and the rest of the entry, with the
+// whole entry. location gives the sizes of the parts. The pack is opened for each entry, which is
+// cheap next to the read, so that a long log needs no more file descriptors than a short one.
 func (l *Log) unpack(entry *raftpb.Entry, location loc) error {
 	ref := decodeReference(entry.Data)
 	rest := entry.Data[referenceBytes:]

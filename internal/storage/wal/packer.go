@@ -75,7 +75,8 @@ func (l *Log) packEntries(content *frame) error {
 		active.pending = append(active.pending, entry.Data[start:start+size])
 		active.end += int64(size)
 
-		// Until the first bulk, entries and whole are the same slice, which must stay as it is.
+		// Until the first bulk, entries and wholeEntries are the same slice, which must stay as it
+		// is.
 		if len(content.bulks) == 0 {
 			content.entries = slices.Clone(content.wholeEntries)
 		}
@@ -90,7 +91,8 @@ func (l *Log) packEntries(content *frame) error {
 	return nil
 }
 
-// dropPending forgets the payloads of an append that failed before it wrote them.
+// dropPending empties the list of payloads that wait to be written to the active pack. If an append
+// has failed before writing them, the next payloads take their place in the pack.
 func (l *Log) dropPending() {
 	if active := l.packer; active != nil {
 		clear(active.pending)
@@ -99,8 +101,9 @@ func (l *Log) dropPending() {
 	}
 }
 
-// packBytes returns the size at which a pack is full. A pack's space comes back only as a whole, so
-// under a limit it gets no larger a share than a segment.
+// packBytes returns the size at which a pack is full. A pack's disk space is freed only as a whole.
+// If LimitBytes has set a limit for the log, a pack therefore gets 1/MinSegments of that limit,
+// like a segment, within the range of sizes that segments may have.
 func (l *Log) packBytes() int64 {
 	limit := l.limit.Load()
 	if limit <= 0 {
@@ -150,8 +153,9 @@ func (l *Log) makePackRoom(n int64) error {
 	return nil
 }
 
-// beginPackWrite starts to write the pending payloads, and makes them durable on request, which
-// requires that no Sync is running. The result must be called, and returns their size.
+// beginPackWrite prepares the write of the pending payloads to the active pack. The caller must
+// call finish, which completes the write and returns the payloads' size in bytes. If durable is
+// set, the write starts in the background and includes a sync, so no Sync may be running.
 func (l *Log) beginPackWrite(durable bool) (finish func() (int64, error)) {
 	active := l.packer
 	if active == nil || len(active.pending) == 0 {
@@ -230,7 +234,8 @@ func (l *Log) sealPack() {
 	}
 }
 
-// allocate reserves space for the pending payloads and some more, but not beyond limit.
+// allocate preallocates disk space for the pending payloads and some more, but not beyond the
+// offset limit in the pack.
 func (p *packer) allocate(limit int64) error {
 	// The extra space is in proportion to what the pack holds, so an empty pack gets none.
 	if p.end <= p.allocatedEnd || p.writtenEnd == 0 {
@@ -252,7 +257,8 @@ func (p *packer) allocate(limit int64) error {
 	return nil
 }
 
-// write writes the pending payloads, and syncs the pack if durable is set.
+// write writes the pending payloads, and syncs the pack if durable is set. A durable write bypasses
+// the page cache where possible, unless cached is set.
 func (p *packer) write(cached, durable bool) error {
 	// A direct write makes only its own data durable, so no earlier payload may be waiting for a
 	// sync.

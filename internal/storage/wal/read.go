@@ -139,7 +139,8 @@ func (l *Log) plan(lo, hi, maxBytes uint64, lasting bool) ([]raftpb.Entry, []seg
 	return entries, cutReads(reads, lo, firstCached), nil
 }
 
-// planReadsLocked determines which entries fit in maxBytes and where they are. l.mu must be held.
+// planReadsLocked returns the entries in [lo, hi) that fit in maxBytes, without their data, and one
+// read for each segment that holds some of that data. It ignores the cache. l.mu must be held.
 func (l *Log) planReadsLocked(lo, hi, maxBytes uint64) ([]raftpb.Entry, []segmentRead) {
 	var entries []raftpb.Entry
 	var reads []segmentRead
@@ -179,7 +180,8 @@ func (l *Log) planReadsLocked(lo, hi, maxBytes uint64) ([]raftpb.Entry, []segmen
 }
 
 // cutReads removes the cached entries (those with an index >= cached) from reads. It copies the
-// remaining locations, because the log's index may change once the lock is released.
+// remaining locations, because the log's index may change once the lock is released. lo is the
+// index of the first requested entry, from which resultPos counts.
 func cutReads(reads []segmentRead, lo, cached uint64) []segmentRead {
 	out := reads[:0]
 	for _, read := range reads {
@@ -237,7 +239,7 @@ func (r *segmentRead) readInto(entries []raftpb.Entry) error {
 	return nil
 }
 
-// spanOf returns how many of locs to cover with a single read.
+// spanOf returns how many of locs to cover with a single read. The result is at least 1.
 func spanOf(locs []loc) int {
 	start := int64(locs[0].off)
 	for i := 1; i < len(locs); i++ {

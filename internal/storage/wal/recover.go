@@ -210,7 +210,8 @@ func scannerOf(seg *segment) *scanner {
 	return &scanner{file: seg.file, size: seg.size, salt: seg.salt}
 }
 
-// scan applies the intact frames of segment i.
+// scan replays the frames of the segment at position i, up to the first that is not intact, and
+// appends the offset at which they end to r.ends. Segments must be scanned in order.
 func (r *recovery) scan(i int) error {
 	seg := r.log.segs[i]
 	reader := scannerOf(seg)
@@ -248,7 +249,8 @@ func (r *recovery) scan(i int) error {
 	return nil
 }
 
-// checkChain checks that the previous segment has the length recorded in a frame of segment i.
+// checkChain checks that the intact frames of segment i-1 end where header, which was found in
+// segment i, says that they do.
 func (r *recovery) checkChain(i int, header *frameHeader) error {
 	if i == 0 || header.prevEnd == r.ends[i-1] {
 		return nil
@@ -357,7 +359,9 @@ func (r *recovery) checkTail() (leftovers bool, err error) {
 	return leftovers, nil
 }
 
-// checkLeftover checks whether a frame header past the end of the log, in segment i, proves damage.
+// checkLeftover examines a frame header that was found past the end of the log, in segment i. It
+// returns a CorruptError if the header proves that a frame which is now unreadable was once
+// durable. Otherwise the header is only the remains of an interrupted write.
 func (r *recovery) checkLeftover(i int, header *frameHeader) error {
 	if header.synced > r.ends[i] {
 		return corruptf(r.log.segs[i].name, r.ends[i],
@@ -425,6 +429,8 @@ func (r *recovery) checkPayloads() error {
 	firstInTail := r.log.bulks.search(seg.firstIndex)
 	for _, payload := range r.log.bulks[firstInTail:] {
 		off := int64(seg.locs[payload.index-seg.firstIndex].off)
+		// The last frame records up to which offset the frames, and so their payloads, were
+		// durable.
 		if off < r.lastFrame.synced {
 			continue
 		}
@@ -517,8 +523,9 @@ func (r *recovery) startWriting() error {
 	return nil
 }
 
-// retireUnused retires the segments after the last non-empty one, whose size becomes that of new
-// segments.
+// retireUnused turns the segments after the last non-empty one into spares, or deletes them. It
+// first sets the size of new segments to that of the last non-empty segment, because retire keeps
+// only files of at least that size.
 func (r *recovery) retireUnused() error {
 	r.log.dirMu.Lock()
 	defer r.log.dirMu.Unlock()

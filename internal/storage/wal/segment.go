@@ -88,7 +88,8 @@ func (l *Log) requestNext() {
 	}
 }
 
-// takePrepared returns the segment after the active one. writeMu is held.
+// takePrepared returns the segment after the active one, and waits for it if it is not ready. If a
+// preparation that was requested earlier has failed, it tries once more. writeMu must be held.
 func (l *Log) takePrepared() (*segment, error) {
 	preparesOnDemand := l.requests == nil
 	if preparesOnDemand {
@@ -245,9 +246,9 @@ const MinSegments = 4
 // newSegmentBytes returns the size of new segments.
 func (l *Log) newSegmentBytes() int64 { return max(l.grownSegmentBytes.Load(), l.opts.FirstBytes) }
 
-// grow doubles the size of new segments, unless the limit has no room for such segments. A log that
-// has been lightly used thus keeps working when something else fills the disk. writeMu must be
-// held.
+// grow doubles the size of new segments, up to Options.SegmentBytes. It does nothing if the limit
+// set by LimitBytes has no room for MinSegments segments of the new size. A log that has been
+// lightly used thus keeps working when something else fills the disk. writeMu must be held.
 func (l *Log) grow() {
 	size := l.newSegmentBytes()
 	if size == l.opts.SegmentBytes {

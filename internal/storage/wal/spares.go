@@ -13,7 +13,7 @@ import (
 
 // LimitBytes limits the disk space of the log by keeping fewer spares, and by making segments and
 // packs smaller. One spare is always kept, because a full disk has no space for the next segment.
-// Segments that hold entries are released only by TruncatePrefix.
+// Segments that hold entries are released only by TruncatePrefix. A limit of 0 means none.
 func (l *Log) LimitBytes(bytes int64) error {
 	l.limit.Store(bytes)
 
@@ -37,8 +37,9 @@ func (l *Log) LimitBytes(bytes int64) error {
 	return l.dropSpares(l.maxSpares())
 }
 
-// shrink continues the log in a smaller segment, so that the active one can be released. It needs
-// no free space, because that segment is cut from the one that was prepared.
+// shrink lowers the size of new segments to size. If the active segment is larger and not empty,
+// the log continues in a new one, so that the large one can be released. This needs no free space,
+// because the new segment is made by truncating the one that was prepared in advance.
 func (l *Log) shrink(size int64) error {
 	l.writeMu.Lock()
 	defer l.writeMu.Unlock()
@@ -152,8 +153,9 @@ func (l *Log) dropSpares(keep int) error {
 // maxSpares returns the number of former segments to keep. dirMu must be held.
 func (l *Log) maxSpares() int { return max(l.normalSpares(), l.reservedSpares) }
 
-// normalSpares returns the number of spares that Options.Spares and the limit allow. The limit
-// always allows one; see LimitBytes.
+// normalSpares returns the number of spares to keep if no append has reserved any. That is
+// Options.Spares, or fewer if the segments and packs leave too little of the limit set by
+// LimitBytes. That limit never lowers the number below one.
 func (l *Log) normalSpares() int {
 	limit := l.limit.Load()
 	if limit == 0 || l.opts.Spares <= 1 {

@@ -38,8 +38,9 @@ func (b *backlog) full(now time.Time) bool {
 	return bytes >= MaxBacklogBytes || tooOld
 }
 
-// Backlog returns two positions that never decrease. Everything appended before the call is durable
-// once synced has reached the value that written has now. Backlog does not wait for the disk.
+// Backlog returns the total bytes that buffered appends have written, and how many of those are
+// durable. Neither count ever decreases. Everything appended before the call is durable once synced
+// has reached the value that written has now. Backlog does not wait for the disk.
 func (l *Log) Backlog() (written, synced int64) {
 	// synced is read first, so that it cannot exceed written.
 	synced = l.backlog.syncedBytes.Load()

@@ -22,7 +22,9 @@ func (l *Log) TruncatePrefix(index uint64) error {
 	return l.recycle()
 }
 
-// truncateTo moves the start of the log and returns the packs that this releases.
+// truncateTo makes the log start after index, and returns the packs that this releases, which the
+// caller must remove. If any segment or pack becomes unused, it first records the truncation in a
+// durable frame, so that recovery does not look for entries in a file that is gone.
 func (l *Log) truncateTo(index uint64) (packs []uint64, err error) {
 	l.writeMu.Lock()
 	defer l.writeMu.Unlock()

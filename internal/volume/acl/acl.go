@@ -253,7 +253,9 @@ func Granting(p Perm) Grants { return subsets[p&allPerms] }
 func (g Grants) Has(want Perm) bool { return g&(1<<want) != 0 }
 
 // Grants returns what the ACL, which must not be empty, grants to a user other than the owner of a
-// file with the group gid.
+// file with the group gid. inGroup reports whether the user uid is a member of a group. An entry
+// that names the user decides alone. Otherwise all of the user's groups count, and the entry for
+// others only if no group matches.
 func (a ACL) Grants(uid, gid uint32, inGroup func(gid uint32) bool) Grants {
 	// The group bits of the mode are the mask, and its lowest bits are the permissions of others.
 	mode := a.Mode()

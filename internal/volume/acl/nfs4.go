@@ -47,7 +47,8 @@ const (
 // MaxACEs bounds the result of ToNFS4, and the argument of FromNFS4.
 const MaxACEs = 4 * MaxEntries
 
-// rights returns the bits of ACE.Access that p stands for.
+// rights returns the bits of ACE.Access that p stands for. dir says that the file is a directory,
+// where writing includes the removal of entries.
 func (p Perm) rights(dir bool) (access uint32) {
 	if p&Read != 0 {
 		access |= readData
@@ -113,7 +114,8 @@ func union(entries []Entry) Perm {
 }
 
 // appendACEs appends the ACEs for one ACL. A POSIX check ends at the first class that matches,
-// while an NFSv4 check goes on, so each class is denied what only a later class would give it.
+// while an NFSv4 check goes on, so each class is denied what only a later class would give it. Each
+// ACE gets flags, and dir says that the ACL belongs to a directory.
 func (a ACL) appendACEs(aces []ACE, flags uint32, dir bool) []ACE {
 	add := func(typ uint32, entry Entry, access uint32) {
 		ace := ACE{Type: typ, Flags: flags, Access: access, Tag: entry.Tag, ID: entry.ID}
@@ -154,7 +156,8 @@ func (a ACL) appendACEs(aces []ACE, flags uint32, dir bool) []ACE {
 }
 
 // FromNFS4 translates an NFSv4 ACL to an access ACL and a default ACL, which may be empty. Whatever
-// groups a user is in, they allow no reading, writing or executing that the ACEs do not.
+// groups a user is in, the two ACLs allow no reading, writing or executing that the ACEs do not,
+// except to the owner in the default ACL.
 func FromNFS4(aces []ACE, dir bool) (access, defaults ACL, err error) {
 	if len(aces) > MaxACEs {
 		return "", "", ErrTooLong
@@ -211,7 +214,8 @@ func (ace ACE) supported(dir bool) bool {
 		// Only a directory has a default ACL.
 		return dir
 	default:
-		// A default ACL applies to files and directories alike. Only a denial may be widened.
+		// A default ACL applies to files and directories alike. An ACE that only one of the two
+		// inherits would be extended to the other, which is safe only for a denial.
 		return dir && ace.Type == Deny
 	}
 }
@@ -228,8 +232,9 @@ func (v *verdict) apply(typ, access uint32) {
 	}
 }
 
-// translate gives each entry the rights that all of its users have. An ACE therefore allows only if
-// it is certain to match them, and denies if it may match one of them.
+// translate turns ACEs into a POSIX ACL, in which each entry has only the rights that the ACEs give
+// to all users of that entry. An Allow therefore counts for an entry only if it is certain to match
+// all those users, and a Deny counts if it may match any of them.
 func translate(aces []ACE, dir bool) (ACL, error) {
 	entries := []Entry{{Tag: Owner}, {Tag: OwningGroup}, {Tag: Other}}
 	for _, ace := range aces {

@@ -19,7 +19,8 @@ type chunk struct {
 	versions [ChunkBlocks]uint64
 }
 
-// maskOf returns the mask of the blocks in [first, end) that belong to a chunk.
+// maskOf returns the bits, in a mask of the chunk chunkNum, of the file's blocks [first, end).
+// Blocks outside that chunk are left out.
 func maskOf(chunkNum, first, end uint64) uint64 {
 	base := chunkNum * ChunkBlocks
 	first = max(first, base)
@@ -71,7 +72,8 @@ func eachRun(chunkNum, mask uint64) func(yield func(first, end uint64) bool) {
 }
 
 // encode returns the record: the version and the three masks as uvarints, then for each block that
-// holds data its sum (u32) and its age, the uvarint difference between the two versions.
+// holds data its sum (u32) and its age, the uvarint difference between the chunk's version and the
+// block's.
 func (c *chunk) encode() []byte {
 	b := make([]byte, 0, 32+8*countBlocks(c.dataMask))
 	for _, v := range [...]uint64{c.version, c.dataMask, c.unsealedMask, c.patchedMask} {

@@ -11,7 +11,8 @@ type Scanner interface {
 }
 
 // Changes describes how the chunk records of a file differ from those at the index since. It calls
-// set for each record that has changed, and gone for each range of keys without records.
+// set for each record that has changed, and gone for each range of keys without records. The
+// arguments of gone are the start and the end of that range.
 func Changes(records Scanner, file, since uint64, set, gone func(key, value []byte) error) error {
 	// At the index 0 there were no records, so none can be gone.
 	reportsGaps := since > 0

@@ -33,7 +33,8 @@ type Op struct {
 	data        []byte
 }
 
-// write adds a write, or extends the preceding write if it is adjacent on disk and in memory.
+// write adds a write to t.Ops, or extends the preceding write if it is adjacent on disk and in
+// memory.
 func (t *Txn) write(object, off uint64, data []byte) {
 	// The Ops before the fence may have run already.
 	if n := len(t.Ops); n > t.fence {
@@ -57,7 +58,7 @@ func (t *Txn) Fence() int {
 	return t.fence
 }
 
-// op adds a change without data, unless its range is empty.
+// op adds a change without data to t.Ops, unless its range is empty.
 func (t *Txn) op(kind opKind, object, off, length uint64) {
 	if length > 0 {
 		t.Ops = append(t.Ops, Op{kind: kind, object: object, off: off, length: length})

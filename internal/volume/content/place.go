@@ -56,8 +56,8 @@ func (t *Txn) appendPlaces(all []place, packed bool, span Range) []place {
 }
 
 // placesToWrite returns where to write all of span. A pack that the log still holds must not
-// change, so its blocks move to the home object. occupied is false if span was a hole, which no
-// pack has.
+// change, so its blocks move to the home object. The caller passes false for occupied if span was a
+// hole, which saves the lookup, because no pack has the blocks of a hole.
 func (t *Txn) placesToWrite(file *File, span Range, occupied bool) []place {
 	all := t.places(file.Packed && occupied, span)
 	for i, where := range all {
@@ -70,8 +70,8 @@ func (t *Txn) placesToWrite(file *File, span Range, occupied bool) []place {
 	return all
 }
 
-// share records that span now lies in a pack, which holds data already. occupied is false if span
-// was a hole, and packed is File.Packed before the write.
+// share records that span now lies at inPack, where the log has already stored its bytes, data.
+// occupied is false if span was a hole, and packed is File.Packed before the write.
 func (t *Txn) share(span Range, inPack extent, data []byte, occupied, packed bool) {
 	if occupied {
 		// The old blocks are freed: by a sweep if they were in a pack, and otherwise here.

@@ -138,7 +138,8 @@ func (f *Faults) First() uint64 {
 }
 
 // Read fills buf, which has the length of the range, with the verified blocks without their
-// patches. Holes and faulty blocks are zeroed. An error is a shortage of resources, not damage.
+// patches. Holes and faulty blocks are zeroed. An error is a shortage of resources or
+// store.ErrNotWritten, not damage.
 func (p *Plan) Read(objects store.Store, from Source, buf []byte) (faults Faults, err error) {
 	for _, where := range p.places {
 		for first := where.first; first < where.end; {

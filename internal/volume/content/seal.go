@@ -88,7 +88,9 @@ func (t *Txn) Seal(seals []byte) (file uint64, changed bool, rest []byte, err er
 }
 
 // NoteLost marks as missing the unsealed blocks that their home object has lost, if t.Ops[firstOp:]
-// would extend the object over them. They would otherwise read as zeros, and be sealed as such.
+// would extend the object over them. An unsealed block has no checksum, so its loss shows only
+// while the object is too short to hold it. Afterward it would read as zeros, and be sealed as
+// such.
 func (t *Txn) NoteLost(objects store.Store, firstOp int) {
 	var object, length uint64
 	for _, op := range t.Ops[firstOp:] {

@@ -21,7 +21,8 @@ func (t *Txn) Write(file *File, off uint64, data, bulk []byte) {
 	}
 }
 
-// writeBlocks writes whole blocks.
+// writeBlocks writes whole blocks. first is the number of the first block, and bulk is the part of
+// the entry that the log stores in a pack, or nil.
 func (t *Txn) writeBlocks(file *File, first uint64, data, bulk []byte) {
 	span := Range{File: file.ID, First: first, End: first + uint64(len(data))/BlockBytes}
 	occupied := t.renew(file, span, func(block uint64) uint32 {
@@ -103,7 +104,8 @@ func (t *Txn) replaceBlock(file *File, block, offInBlock uint64, data []byte) {
 }
 
 // renew gives the blocks of span new checksums and versions, and counts the space that they take.
-// It reports whether any of them took space before.
+// It reports whether any of them took space before. sum returns the new checksum for the number of
+// a block in the file. The caller writes the data.
 func (t *Txn) renew(file *File, span Range, sum func(block uint64) uint32) (occupied bool) {
 	allocated := t.allocated(file, span)
 	var record chunk
@@ -189,7 +191,8 @@ func (t *Txn) Allocate(file *File, off, end uint64) {
 	file.Size = max(file.Size, end)
 }
 
-// reserve reserves the host's space for the blocks of span that are not in packs.
+// reserve reserves the host's space for the blocks of span that are not in packs. packed is
+// File.Packed, or true if that is not known.
 func (t *Txn) reserve(span Range, packed bool) {
 	for _, where := range t.places(packed, span) {
 		if where.object == span.File {

@@ -11,8 +11,8 @@ import (
 	"holdfast/internal/wire/nfsstatus"
 )
 
-// AssignEntries moves the files of the directory key.ID into the dataset key.Dataset, starting at
-// cookie, which it advances. It reports whether the directory is finished.
+// AssignEntries moves the next page of files of the directory key.ID into the dataset key.Dataset,
+// starting at cookie, which it advances. It reports whether the directory is finished.
 func (w *Worker) AssignEntries(key schema.JobKey, cookie *uint64) (done bool) {
 	dir, status := w.tx.Newest(key.ID)
 	if status != nfsstatus.OK || dir.Dataset != key.Dataset {
@@ -48,9 +48,9 @@ func (dm *Manager) splittable(inode *schema.Inode) bool {
 	return emptyAndUnseen && dataset != nil && dataset.Transfer == nil
 }
 
-// Split makes a directory the root of a dataset, if it can. It returns the dataset that the
-// directory belongs to afterwards, which is nil only after an error of the disk or during a
-// deletion.
+// Split makes the directory root, which is at path, the root of a dataset, unless snapshots or a
+// transfer tie it to its present dataset. It returns the dataset that the directory belongs to
+// afterwards, which is nil only after an error of the disk or during a deletion.
 func (dm *Manager) Split(root schema.Ino, path string) *schema.Dataset {
 	if dataset := dm.tx.Datasets.Get(root); dataset != nil {
 		return dataset
@@ -72,8 +72,8 @@ func (dm *Manager) Split(root schema.Ino, path string) *schema.Dataset {
 		dm.tx.Datasets.Assign(inode, root)
 		dm.tx.Supersede(inode)
 	} else if dm.tx.Space.Counter(schema.CounterKey{Dataset: root}).Files != dm.tx.State.Inodes {
-		// Files belong to the volume's root by default, so none need be assigned. But some are in
-		// other datasets, and may have hard links in this one.
+		// Files belong to the volume's root by default, so none need be assigned. But the counts
+		// differ, so some files are in other datasets, and may have hard links in this one.
 		dataset.Links = schema.LinksSuspect
 	}
 	return dataset
@@ -88,7 +88,7 @@ func (dm *Manager) newSalt(root schema.Ino) uint64 {
 	return random | (1 << schema.RealBits)
 }
 
-// dissolve hands the files of a dataset to the one that contains it.
+// dissolve deletes a dataset, and hands its files to the dataset of its parent directory.
 func (dm *Manager) dissolve(dataset *schema.Dataset) {
 	root, status := dm.tx.Newest(dataset.Root)
 	if status != nfsstatus.OK {
@@ -105,7 +105,8 @@ func (dm *Manager) dissolve(dataset *schema.Dataset) {
 	dm.tx.Datasets.Assign(root, parent.Dataset)
 	dm.tx.Supersede(root)
 
-	// The outer snapshots that were taken while the dataset existed lack its files.
+	// The outer snapshots that were taken while the dataset existed lack its files. The range of
+	// log indexes [MergedFrom, Merged) is widened to cover those snapshots.
 	outer := dm.tx.Datasets.Get(parent.Dataset)
 	snapshotsLackFiles := outer.Latest() >= dataset.Created && root.Entries > 0
 	if snapshotsLackFiles {
@@ -146,8 +147,8 @@ func mergeProblem(inner, outer string) string {
 
 // Reshape makes the datasets match the exports, as far as their snapshots allow.
 func (dm *Manager) Reshape() {
-	// Each export gets a dataset of its own. Otherwise the dataset that contains it has a problem,
-	// which names the first such export.
+	// Each export gets a dataset of its own. If an export cannot be split off, the dataset that
+	// contains it gets a Problem, which names the first such export.
 	problems := map[schema.Ino]schema.Problem{}
 	for _, export := range dm.tx.Exports() {
 		dataset := dm.Split(export.Root, export.Path)
@@ -185,7 +186,8 @@ func (dm *Manager) mergeTarget(dataset *schema.Dataset) string {
 	return schema.Enclosing(dataset.Path, dm.tx.Datasets.Exported)
 }
 
-// Counting returns the paths of the datasets that are gaining or losing files.
+// Counting returns the paths of the datasets that are gaining or losing files. The set also has all
+// directories above them.
 func (dm *Manager) Counting() map[string]bool {
 	paths := map[string]bool{}
 	first := schema.JobKey{Kind: schema.JobAssign}
@@ -204,7 +206,9 @@ func (dm *Manager) Counting() map[string]bool {
 }
 
 // Settled checks that a snapshot of dataset would have all its files and no others. It starts the
-// check for hard links to other datasets if that is due. counting comes from Manager.Counting.
+// check for hard links to other datasets if that is due. counting comes from Manager.Counting. The
+// refusal is cause.Busy while background work is unfinished, and cause.Conflict for a hard link
+// that the user must remove.
 func (dm *Manager) Settled(dataset *schema.Dataset, counting map[string]bool) *cause.Error {
 	sweep := schema.JobKey{Kind: schema.JobSweep, Dataset: dataset.Root}
 	awaitsReshape := dataset.Problem.Exists() && len(dataset.Snapshots) == 0
@@ -241,8 +245,9 @@ func (dm *Manager) Settled(dataset *schema.Dataset, counting map[string]bool) *c
 	return schema.Refuse(cause.Busy, "%s is being checked for hard links to other exports", dataset.Path)
 }
 
-// CheckLinks continues the search for hard links to the files of other datasets, which ends at the
-// first one. It reads the directories in order of number, which renames cannot disturb.
+// CheckLinks continues, from position, to search the dataset root for hard links to the files of
+// other datasets. The search ends at the first such link, and its result is stored in Dataset.Links
+// and Dataset.Foreign. It reads the directories in order of number, which renames cannot disturb.
 func (w *Worker) CheckLinks(root schema.Ino, position *txn.JobPosition) (done bool) {
 	dataset := w.tx.Datasets.Get(root)
 	if dataset == nil || dataset.Links != schema.LinksChecking {
@@ -279,8 +284,9 @@ func (w *Worker) CheckLinks(root schema.Ino, position *txn.JobPosition) (done bo
 	}
 }
 
-// findForeignLink reads the next page of the directory ino, if that is in the dataset root. It
-// returns the first entry that names a file of another dataset, or nil.
+// findForeignLink reads the next page of the directory ino from cookie on, and advances cookie. A
+// directory outside the dataset root counts as done. It returns the first entry that names a file
+// of another dataset, or nil.
 func (w *Worker) findForeignLink(root, ino schema.Ino, cookie *uint64) (link *schema.ForeignLink, dirDone bool) {
 	dir, status := w.tx.Newest(ino)
 	if status != nfsstatus.OK || dir.Dataset != root {
@@ -350,8 +356,8 @@ func (dm *Manager) Graft(cmd *Graft) *cause.Error {
 }
 
 // checkGraftQuota checks that the dataset of the directory to has space for the entry that a Graft
-// takes from the directory from. The usage of that entry is known only if it is all that its
-// dataset has; any other entry passes.
+// takes from the directory from. Usage is counted only for whole datasets, so the check is skipped
+// unless the entry is the only one at the top of its dataset.
 func (dm *Manager) checkGraftQuota(from, to *schema.Inode) *cause.Error {
 	used := dm.tx.Space.Counter(schema.CounterKey{Dataset: to.Dataset})
 	movesWholeDataset := from.Dataset == from.Ino && from.Entries == 1

@@ -122,8 +122,9 @@ func (d *Info) Stall() error {
 // CopyID is the ID of the transfers of all passes of a copy from another server.
 const CopyID = "copy"
 
-// AwaitsChanges returns the copy or restore that has begun to fill the dataset and has more to
-// send, or "". Only the leader knows whether it is still running.
+// AwaitsChanges returns cause.Copy or cause.Restore if such an operation has begun to fill the
+// dataset and has more to send, and otherwise "". Only the leader knows whether the operation is
+// still running.
 func (d *Info) AwaitsChanges() cause.Transfer {
 	transfer := d.Transfer
 	receiving := transfer != nil && transfer.Kind == schema.TransferReceive && !transfer.Finishing
@@ -149,7 +150,8 @@ type Snapshot struct {
 	// the space that deleting it and all older ones would free. Both include data that clones
 	// share.
 	UniqueBytes, CumulativeBytes uint64
-	// LacksMerged means that it may lack the files of a nested dataset that was merged later.
+	// LacksMerged means that the snapshot may lack the files of a nested dataset that was merged
+	// later.
 	LacksMerged bool
 }
 
@@ -316,9 +318,10 @@ func (cat *Catalog) Owners(path string, fn func(usage schema.OwnerUsage) bool) e
 	}
 }
 
-// Frees returns the bytes that deleting the named snapshots of a dataset frees at least. Unlike
-// Snapshot.UniqueBytes, it leaves out the blocks that other files share, for which it must read the
-// records. It may stop once it has found enough. It returns 0 if one cannot be deleted now.
+// Frees returns a lower bound for the bytes that deleting the named snapshots of a dataset would
+// free. Unlike Snapshot.UniqueBytes, it leaves out the blocks that other files share, for which it
+// must read the records. It stops early once it has found at least enough bytes and has examined
+// maxVersionsExamined versions. It returns 0 if one of the snapshots is locked or is being cloned.
 func (cat *Catalog) Frees(ctx context.Context, path string, names []string, enough uint64) (bytes uint64, err error) {
 	var dataset *schema.Dataset
 	var undeletable *schema.Snapshot
@@ -408,7 +411,7 @@ func (s *freeScan) step(tx *txn.Tx, files *filedata.Files, epoch uint64) (done b
 			return false
 		}
 
-		// An older snapshot that stays sees the versions that were born no later than it.
+		// A version is not freed if it already existed when an older snapshot that stays was taken.
 		stillNeeded := s.lastKeptIndex != 0 && born <= s.lastKeptIndex
 		if stillNeeded {
 			return true
@@ -463,8 +466,9 @@ func (cat *Catalog) Snapshots(path string) (all []Snapshot, err error) {
 	return all, nil
 }
 
-// heldBy returns the bytes of the versions that were last seen by the snapshot index. unique is the
-// part that was created after the snapshot previous, and so belongs to this snapshot alone.
+// heldBy returns the bytes of the old versions that the snapshot with the given log index sees, but
+// no newer snapshot. previous is the index of the snapshot before it, or 0. unique is the part of
+// held that was created after previous, and so belongs to this snapshot alone.
 func (cat *Catalog) heldBy(root schema.Ino, index, previous uint64) (held, unique uint64, err error) {
 	first := heldKey(root, index, 1 /* oldest */)
 	end := heldKey(root, index, math.MaxUint64 /* oldest */)

@@ -6,9 +6,9 @@ import (
 )
 
 // Command is an administrator's operation on datasets, and the payload of an EntryDataset. Exactly
-// one field besides By is set. A command takes effect completely or not at all. If it is repeated
-// after its reply was lost, it succeeds again or fails with cause.NotFound. Times are Unix
-// nanoseconds.
+// one field besides By is set. A refused command may still have prepared for a retry, for example
+// by starting the check for hard links or by abandoning a transfer. If a command is repeated after
+// its reply was lost, it succeeds again or fails with cause.NotFound. Times are Unix nanoseconds.
 type Command struct {
 	// By is the administrator who has asked for the command, for the audit log.
 	By string `json:"by,omitempty"`

@@ -106,7 +106,8 @@ func (dm *Manager) stampExports(table []schema.Export, firstNew schema.Ino) {
 // ExportDir finds or creates the directory of an export. Parent directories that it creates are
 // owned by root.
 func (dm *Manager) ExportDir(spec *schema.ExportSpec) (*schema.Inode, nfsstatus.Status) {
-	// An administrator may create an export's directory no matter how full the volume is.
+	// An administrator may create an export's directory no matter how full the volume is. Zero
+	// values turn the volume's size limit and the disks' limits off until this function returns.
 	limit := dm.tx.State.Limit
 	room := dm.tx.Space.Room
 	dm.tx.State.Limit = 0

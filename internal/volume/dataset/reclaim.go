@@ -14,7 +14,8 @@ import (
 )
 
 // Reclaim continues the deletion of the snapshot whose index is epoch. The previous snapshot takes
-// over the versions that it sees too, and the others are freed.
+// over the versions that it sees too, and the others are freed. root identifies the dataset. If the
+// budget runs out, position says where the next step continues.
 func (w *Worker) Reclaim(root schema.Ino, epoch uint64, position *txn.JobPosition) (done bool) {
 	previous := w.tx.Datasets.Get(root).Before(epoch)
 	for {
@@ -38,14 +39,15 @@ func (w *Worker) Reclaim(root schema.Ino, epoch uint64, position *txn.JobPositio
 		}
 	}
 
-	// What was left from the snapshot is free now.
+	// The versions that no other snapshot saw are all freed now, so their bytes are taken off the
+	// total that the dataset's snapshots hold.
 	left := heldKey(root, epoch, seenByNone)
 	all := schema.CounterKey{Dataset: root, Kind: schema.CountAllHeld}
 	w.tx.Space.Counters[all] = w.tx.Space.Counter(all).Minus(w.tx.Space.Counter(left))
 	w.tx.Space.Counters[left] = exportfs.Usage{}
 
 	// The snapshot may have kept the dataset from being split or merged, so Reshape tries again.
-	// The job is deleted first, because no files can leave a dataset that has one.
+	// The job is deleted first, because no files can leave a dataset that has a JobReclaim.
 	w.tx.Records.Delete(schema.JobKey{Kind: schema.JobReclaim, Dataset: root, N: epoch}.Encode())
 	if dataset := w.tx.Datasets.Get(root); dataset != nil && dataset.Problem.Exists() {
 		w.datasets.Reshape()
@@ -113,8 +115,9 @@ func (w *Worker) versionPage(epoch uint64, position *txn.JobPosition, limit int)
 }
 
 // reclaimVersions frees the versions of an inode in the snapshot epoch, or moves them to the
-// snapshot previous if that sees them too. It reports whether the mapper's budget was enough for
-// all of them.
+// snapshot previous if they already existed when previous was taken. previous is 0 if there is no
+// older snapshot. The inode is position.Ino, and position advances with the work. reclaimVersions
+// reports whether the mapper's budget was enough for all of them.
 func (w *Worker) reclaimVersions(
 	mapper *filedata.Mapper, epoch, previous uint64, position *txn.JobPosition,
 ) (done bool) {
@@ -205,8 +208,9 @@ func (w *Worker) Sweep(key schema.JobKey, cookie *uint64) (done bool) {
 	return true
 }
 
-// sweepEntry removes an entry from a nameless directory of the dataset root. If that was its last
-// name, a file is disposed of at once, and a directory is queued for a sweep of its own.
+// sweepEntry removes an entry from a nameless directory of the dataset root. If the entry was the
+// inode's last name, a file is disposed of at once, and a directory is queued for a sweep of its
+// own.
 func (w *Worker) sweepEntry(root, dir schema.Ino, entry schema.DirEntry) {
 	child, status := w.tree.Detach(dir, entry.Cookie, entry.Ino)
 	if status != nfsstatus.OK || !child.Nameless() {

@@ -12,7 +12,7 @@ import (
 	"holdfast/internal/wire/nfsstatus"
 )
 
-// SnapshotAt returns a dataset and one of its snapshots.
+// SnapshotAt returns the dataset at path, and its snapshot with the given name.
 func (dm *Manager) SnapshotAt(path, name string) (*schema.Dataset, *schema.Snapshot, *cause.Error) {
 	dataset, refusal := dm.tx.Datasets.At(path)
 	if refusal != nil {
@@ -48,8 +48,9 @@ func (dm *Manager) CreateSnapshots(cmd *CreateSnapshot) *cause.Error {
 	for _, dataset := range all {
 		snapshot := dm.AddSnapshot(dataset, cmd.SnapshotSpec)
 
-		// A mirror that is at no snapshot yet is now at this one. An empty mirror is left as it is,
-		// because it must be able to delete its snapshots for the first transfer.
+		// A mirror records which snapshot its files are equal to. If it has recorded none yet, the
+		// new snapshot becomes that one. An empty mirror is left as it is, because it must be able
+		// to delete its snapshots for the first transfer.
 		unmatchedMirror := dataset.Mirror && dataset.Matches == 0
 		hasFiles := snapshot.Usage.Files > 1 // the top directory counts as a file
 		if unmatchedMirror && hasFiles {
@@ -107,8 +108,8 @@ func (dm *Manager) admitSnapshots(all []*schema.Dataset, spec *schema.SnapshotSp
 	return first
 }
 
-// AddSnapshot takes a snapshot that includes the current entry, which must not change the dataset's
-// files afterwards.
+// AddSnapshot takes a snapshot that includes the changes of the log entry being applied. That entry
+// must not change the dataset's files afterwards.
 func (dm *Manager) AddSnapshot(dataset *schema.Dataset, spec schema.SnapshotSpec) *schema.Snapshot {
 	spec.Time = cmp.Or(spec.Time, dm.tx.Now)
 	snapshot := &schema.Snapshot{
@@ -272,7 +273,8 @@ func rollbackNeeds(transfer *schema.TransferRecord, snapshot *schema.Snapshot) b
 	return transfer.Base == snapshot.Index || transfer.Target == snapshot.Index
 }
 
-// DropSnapshot deletes a snapshot, and leaves its versions to a job.
+// DropSnapshot deletes a snapshot, and leaves it to a job to free the old versions of its files. It
+// does not check for locks.
 func (dm *Manager) DropSnapshot(dataset *schema.Dataset, snapshot *schema.Snapshot) {
 	dataset = dm.tx.Datasets.Edit(dataset)
 	i := dataset.Position(snapshot.Index)
@@ -286,7 +288,9 @@ func (dm *Manager) DropSnapshot(dataset *schema.Dataset, snapshot *schema.Snapsh
 }
 
 // retire deletes the record of a snapshot, and starts the job that reclaims its space. previous is
-// the index of the snapshot before it, or 0. The versions that it sees as well now count for it.
+// the index of the snapshot before it, or 0. The bytes of the versions that previous sees too move
+// to the counters of previous. The other bytes are counted under seenByNone until the job has freed
+// them.
 func (dm *Manager) retire(dataset *schema.Dataset, snapshot *schema.Snapshot, previous uint64) {
 	dm.tx.Batch.Delete(schema.KeyOf(schema.PrefixSnapshot, uint64(dataset.Root), snapshot.Index))
 	dm.tx.Jobs.Add(schema.JobKey{Kind: schema.JobReclaim, Dataset: dataset.Root, N: snapshot.Index})
@@ -321,7 +325,7 @@ func (dm *Manager) retire(dataset *schema.Dataset, snapshot *schema.Snapshot, pr
 const seenByNone = 0
 
 // heldKey returns the key of the counter for the versions that only the snapshots from oldest to
-// newest see.
+// newest see. Both are log indexes of snapshots of the dataset root.
 func heldKey(root schema.Ino, newest, oldest uint64) schema.CounterKey {
 	return schema.CounterKey{Dataset: root, Kind: schema.CountHeld, ID: newest, Oldest: oldest}
 }

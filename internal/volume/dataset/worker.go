@@ -25,15 +25,18 @@ func (dm *Manager) NewWorker(budget int) *Worker {
 // spend takes records from the budget, and reports whether there is some left.
 func (w *Worker) spend(records int) bool {
 	w.Budget -= records
-	// Copying extended attributes can exhaust an entry long before its records do.
+	// Copying extended attributes can take all the memory that one log entry may use, long before
+	// the budget of records is spent.
 	if w.tx.Overloaded() {
 		w.Budget = 0
 	}
 	return w.Budget > 0 && w.tx.Status() == nfsstatus.OK
 }
 
-// Drain works on the items of a queue, and reports whether it is empty. item is called with the
-// cookie from which to continue in a directory.
+// Drain works on the items of a queue until the budget is spent, and reports whether the queue is
+// empty. It starts at the item position.Ino and wraps around. item gets the cookie from which to
+// continue in a directory, and must advance it. If item reports done, the item is removed from the
+// queue. Otherwise its cookie is stored for the next call.
 func (w *Worker) Drain(
 	queue schema.JobKey, position *txn.JobPosition, item func(key schema.JobKey, cookie *uint64) (done bool),
 ) bool {
@@ -80,7 +83,8 @@ func (w *Worker) nextEntries(dir schema.Ino, cookie *uint64) (page []schema.DirE
 	return page, done
 }
 
-// Trim drops the next extents beyond the end of a truncated file.
+// Trim drops the next extents beyond the end of a truncated file. position.N holds its progress
+// between steps.
 func (w *Worker) Trim(ino schema.Ino, position *txn.JobPosition) (done bool) {
 	inode, status := w.tx.Record(ino)
 	if status != nfsstatus.OK || !inode.Trimming {

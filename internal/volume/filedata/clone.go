@@ -15,7 +15,8 @@ const CloneBlockBytes = content.BlockBytes
 
 // CloneRange makes the length bytes of dst at dstOff share the data of src at srcOff, which may be
 // in a snapshot (RFC 7862 section 15.13). A length of 0 extends to the end of src. The caller must
-// check permissions; cred is used as in Write.
+// check permissions; cred is used as in Write. The results are the new version of dst and the
+// number of bytes cloned.
 //
 // It returns ErrInval for ranges that overlap or exceed src. It returns ErrNotSupp for a range that
 // does not consist of whole blocks, apart from the ends of both files, or that has too many extents
@@ -157,8 +158,8 @@ func coversWholeFile(inode *schema.Inode, first, blocks uint64) bool {
 	return first == 0 && blocks >= content.BlocksTo(inode.Size) && !inode.Trimming
 }
 
-// affordableBlocks returns how many of the given blocks of inode, from first on, can be used by
-// changing about budget records. The range may extend beyond the file.
+// affordableBlocks returns how many of the given blocks of inode, from first on, can be put to the
+// given use by changing about budget records. The range may extend beyond the file.
 func (fd *Files) affordableBlocks(inode *schema.Inode, first, blocks uint64, budget int, use Use) uint64 {
 	if inode.Inline {
 		// An inline file has no extents that would cost anything.

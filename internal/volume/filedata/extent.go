@@ -109,9 +109,9 @@ func (fd *Files) liveExtents(ino schema.Ino, first, end uint64, limit int) (foun
 	return found
 }
 
-// ExtentPage returns the extents of a file, which may be in a snapshot, clipped to the blocks from
-// first up to next. That is at most end, which must lie within the file. It reads at most limit
-// records from each epoch.
+// ExtentPage returns a page of the extents in the blocks [first, end) of a file, which may be in a
+// snapshot. end must lie within the file. The extents are clipped to [first, next), and next is end
+// on the last page. It reads at most limit records from each epoch.
 func (fd *Files) ExtentPage(inode *schema.Inode, first, end uint64, limit int) (found []Extent, next uint64) {
 	ino := inode.Ino.Real()
 	mapped := inode.Mapped
@@ -292,8 +292,8 @@ func (s Share) key(ino schema.Ino) []byte {
 	return schema.VersionKey{Ino: ino, Epoch: schema.LiveEpoch, Kind: schema.VersionShare, N: s.End}.Encode()
 }
 
-// Shares returns up to limit shares of the storage of owner that overlap the given blocks. They are
-// not clipped to that range.
+// Shares returns up to limit shares of the storage of owner that overlap the given blocks. A share
+// is a range of blocks to which several extents refer. The shares are not clipped to stored.
 func (fd *Files) Shares(owner *schema.Inode, stored content.Range, limit int) (found []Share) {
 	if owner.Storage.Extra == 0 {
 		// No block of the storage has more than one reference.
@@ -320,8 +320,9 @@ func (fd *Files) Shares(owner *schema.Inode, stored content.Range, limit int) (f
 	return found
 }
 
-// appendShare appends a share to a sorted list, or extends the last one. An empty range needs no
-// share, and neither do blocks with only one reference.
+// appendShare appends the blocks [first, end), which have count references beyond the first, to a
+// sorted list of shares, or extends the last share. An empty range needs no share, and neither do
+// blocks with only one reference.
 func appendShare(shares []Share, first, end, count uint64) []Share {
 	if first >= end || count == 0 {
 		return shares
@@ -390,8 +391,9 @@ func (fd *Files) recount(owner *schema.Inode, stored content.Range, add bool) (u
 }
 
 // Unshared returns the bytes that dropping a version would free: those of its record, and of the
-// blocks to which nothing else refers. It counts the blocks of an extent from firstBlock on,
-// until the transaction's Effort reaches budget. next is where to continue, or 0 at the end.
+// blocks to which nothing else refers. It counts the blocks of an extent from firstBlock on, until
+// the transaction's Effort reaches budget. next is where to continue, or 0 at the end. key, born
+// and body are the version as txn.Tx.ScanVersions yields it.
 func (fd *Files) Unshared(
 	key schema.VersionKey, born uint64, body []byte, firstBlock uint64, budget int,
 ) (bytes, next uint64) {

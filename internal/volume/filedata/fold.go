@@ -36,8 +36,9 @@ type Folding struct {
 // Patched reports whether Folds may have anything to do. It is cheap.
 func (bl *Blocks) Patched() bool { return bl.base.Patched.Load() }
 
-// Folds reads some of the blocks that have patches, starting after the given patch. The leader
-// calls it regularly.
+// Folds reads up to maxFolds blocks that have patches, starting after the given patch, and returns
+// them with the patches merged in, for an EntryFold. The zero Patch starts at the beginning. The
+// leader calls it regularly.
 func (bl *Blocks) Folds(after content.Patch) (folding Folding, err error) {
 	var patches []content.Patch
 	err = Inspect(bl.base, func(tx *txn.Tx, files *Files) error {

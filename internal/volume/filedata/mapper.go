@@ -68,7 +68,7 @@ type Mapper struct {
 	changeCount    int  // counts the calls of unset
 }
 
-// Mapper returns a Mapper without a limit for inode, which must be mapped.
+// Mapper returns a Mapper for inode, which must be mapped. Its Budget is Unlimited.
 func (fd *Files) Mapper(inode *schema.Inode) Mapper {
 	return Mapper{tx: fd.tx, files: fd, N: inode, dataset: fd.tx.Datasets.Get(inode.Dataset), Budget: Unlimited}
 }
@@ -188,11 +188,12 @@ func (m *Mapper) owner(extent Extent) *schema.Inode {
 	return owner
 }
 
-// Taken returns the number of blocks of extent that count as used.
+// Taken returns the number of blocks of extent that count as used, because they hold data or are
+// allocated.
 func (m *Mapper) Taken(extent Extent) uint64 {
 	switch {
 	case extent.isGap():
-		return 0 // a gap
+		return 0
 	case extent.Patch != nil:
 		return 1 // The patch is data, even if it lies over a hole.
 	}
@@ -234,7 +235,8 @@ func (m *Mapper) unset(extent Extent) {
 	}
 }
 
-// add adds an extent to a gap. Its blocks must have been counted as referred to.
+// add stores an extent for blocks of the file that no extent maps. The caller must already have
+// counted the extent's references to its storage.
 func (m *Mapper) add(extent Extent) {
 	// The index matters only to existing snapshots, and as the version of a patch.
 	extent.born = 0
@@ -281,8 +283,9 @@ const (
 	Free             // those that lose their last reference are freed
 )
 
-// Afford returns as much of the start of an extent as the budget allows to use, and at least one
-// block. It takes the cost from the budget.
+// Afford returns the longest leading part of extent that m.Budget pays for, and at least one block.
+// use says what the caller will do with the blocks, which decides their cost. The cost is taken
+// from m.Budget, which may become negative.
 func (m *Mapper) Afford(extent Extent, use Use) Extent {
 	owner := m.owner(extent)
 	file := owner.File()
@@ -310,7 +313,8 @@ func (m *Mapper) Afford(extent Extent, use Use) Extent {
 		m.Budget -= int(work / blocksPerRecord)
 	}
 
-	// Each share of the blocks is another record.
+	// Each range that other extents refer to as well has a record (a Share), which counts against
+	// the budget too.
 	limit := max(m.Budget, 1)
 	shares := m.files.Shares(owner, extent.Stored(), limit)
 	m.Budget -= len(shares)
@@ -323,7 +327,8 @@ func (m *Mapper) Afford(extent Extent, use Use) Extent {
 	return extent
 }
 
-// cut makes the blocks from first up to next a gap. That is end, unless the budget has run out.
+// cut removes the blocks [first, end) from the file's extents, leaving a gap. It returns the block
+// at which it stopped, which is end unless m.Budget has run out.
 func (m *Mapper) cut(first, end uint64) (next uint64) {
 	for first < end {
 		limit := min(max(m.Budget, 1), txn.ListPage)
@@ -367,7 +372,9 @@ func (e Extent) parked() Extent {
 	return Extent{First: first, End: first + e.blocks(), File: e.File, At: e.At, born: parkedBorn}
 }
 
-// mayPark reports whether a part of a current extent has a place to be parked, and needs one.
+// mayPark reports whether a part of a current extent may be parked, that is, moved beyond the end
+// of the file for a job to free. It may not if it is cheap to free at once, or if its place there
+// is not available.
 func (m *Mapper) mayPark(part Extent) bool {
 	cheapToFree := part.Patch != nil || removable(m.owner(part), part)
 	if cheapToFree {
@@ -423,7 +430,8 @@ func (m *Mapper) startTrim() {
 	m.tx.Jobs.Add(schema.JobKey{Kind: schema.JobTrim, Dataset: m.N.Ino})
 }
 
-// remove replaces the record of a current extent by those of what is not in part.
+// remove deletes the record of a current extent, and stores records for what lies before and after
+// part. It leaves the references to the blocks of part to the caller.
 func (m *Mapper) remove(extent, part Extent) {
 	m.unset(extent)
 	for _, rest := range [...]Extent{extent.Clip(0, part.First), extent.Clip(part.End, content.MaxBlocks)} {
@@ -472,14 +480,15 @@ func (m *Mapper) Release(extent Extent) {
 type piece struct {
 	Extent
 	own bool
-	// whole is the extent that the piece lay in when the mapper had made that many changes. It
+	// whole is the extent that the piece lay in when the mapper had made changeCount changes. It
 	// saves most writes a second lookup.
 	whole       Extent
 	changeCount int
 }
 
-// pieces divides the blocks from first on into pieces. They reach end unless there are more than
-// limit extents.
+// pieces divides the blocks [first, end) into pieces, each of which is all gap, all shared or all
+// the file's own. It reads at most limit extents, and the pieces may stop short of end if there are
+// that many.
 func (m *Mapper) pieces(first, end uint64, limit int) (all []piece) {
 	extents := m.files.liveExtents(m.N.Ino, first, end, limit)
 	for _, whole := range extents {
@@ -531,9 +540,9 @@ func (m *Mapper) needs(first, end uint64) (used, space uint64) {
 	return used, space
 }
 
-// change calls fn with the file's storage and the offset of part there, after giving part new
-// blocks unless they are the file's own. The new blocks are holes, and fn must extend the storage
-// into the last.
+// change calls fn with the file's storage and the byte offset of part in it, and then updates the
+// inode. If the blocks of part are not the file's own, part first gets new ones. Those are holes
+// that may lie beyond the end of the storage, so fn must write or allocate up to the last of them.
 func (m *Mapper) change(part piece, fn func(file *content.File, off uint64)) {
 	inode := m.N
 	if !part.own {
@@ -672,7 +681,8 @@ func (m *Mapper) punch(off, end uint64) (done bool) {
 	return reached == endWhole
 }
 
-// resize truncates or extends the file.
+// resize truncates or extends the file. A truncation drops about TrimExtents extents, and leaves
+// the others to a job.
 func (m *Mapper) resize(size uint64) {
 	old := m.N.Size
 	m.N.Size = size
@@ -691,8 +701,9 @@ func (m *Mapper) resize(size uint64) {
 	}
 }
 
-// Trim drops extents beyond the end of the file, which has none there before firstBlock. It
-// returns where to continue if the file is still being trimmed afterwards.
+// Trim drops extents beyond the end of the file, as many as m.Budget allows. firstBlock is the
+// result of the previous call, or 0. If work remains, the inode's Trimming stays set, and next is
+// where to continue.
 func (m *Mapper) Trim(firstBlock uint64) (next uint64) {
 	next = m.cut(max(firstBlock, content.BlocksTo(m.N.Size)), content.MaxBlocks)
 	if next < content.MaxBlocks {
@@ -723,8 +734,8 @@ func (m *Mapper) frees(first, end uint64) bool {
 	})
 }
 
-// allocate reserves space for the holes in [off, end), and extends the file as needed. It reports
-// whether it has reached the end.
+// allocate reserves space for the holes in [off, end), and extends the file as needed. It returns
+// false if it has stopped early, after RequestExtents changes.
 func (m *Mapper) allocate(off, end uint64) (done bool) {
 	m.N.Size = max(m.N.Size, end)
 

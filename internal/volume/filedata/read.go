@@ -111,7 +111,8 @@ func (fd *Files) reload(inode *schema.Inode) (*schema.Inode, nfsstatus.Status) {
 }
 
 // read makes one attempt at a Read, with the lock released for the disk. faults is nil if the data
-// is known to be right.
+// is known to be right. If it is not nil but lists no block, an entry may have changed the data
+// during the read.
 func (fd *Files) read(
 	inode *schema.Inode, off uint64, buf []byte,
 ) (count int, eof bool, faults *readFault, status nfsstatus.Status) {
@@ -198,7 +199,8 @@ func (fd *Files) planRead(parts []readPart, inode *schema.Inode, first, end uint
 // blockBuffers holds buffers for reads that do not start and end at block boundaries.
 var blockBuffers = sync.Pool{New: func() any { return new([]byte) }}
 
-// readParts fills buf with the bytes of a file from the offset off, including all patches.
+// readParts fills buf with the bytes of a file from the offset off, including all patches. fault
+// describes the first part with damaged or missing blocks, which do not count as an error.
 func readParts(parts []readPart, objects store.Store, off uint64, buf []byte) (fault readFault, err error) {
 	first := off / content.BlockBytes
 	offInBlock := off % content.BlockBytes

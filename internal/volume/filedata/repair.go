@@ -133,8 +133,8 @@ func (bl *Blocks) writeMatching(answer *content.Blocks) (outcome content.Outcome
 		return outcome, err
 	}
 
-	// A loss that NoteLost has found must be durable first, because the writes destroy its
-	// evidence.
+	// If NoteLost has marked blocks as missing, that record must be durable first. Only the short
+	// length of the object shows the loss, and the writes may extend the object.
 	if bl.base.Missing.Load() > missingBefore {
 		if err := bl.base.Store.FlushMeta(context.Background()); err != nil {
 			return outcome, err
@@ -229,8 +229,8 @@ func (bl *Blocks) Verify(span content.Range, from content.Source) (content.Fault
 }
 
 // Fill makes one pass over the missing blocks, and takes them from another open replica. Blocks
-// that the other replica lacks or has changed remain missing. step is called before each few MiB,
-// and ends the pass if it fails.
+// that the other replica lacks or has changed remain missing. step is called with the size of each
+// batch of a few MiB before that is copied, and ends the pass if it fails.
 func (bl *Blocks) Fill(ctx context.Context, from *Blocks, step func(bytes uint64) error) error {
 	take := func(answer *content.Blocks) error {
 		_, err := bl.Take(answer)

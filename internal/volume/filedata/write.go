@@ -94,7 +94,8 @@ func (fd *Files) MayExtend(inode *schema.Inode, size uint64) nfsstatus.Status {
 	return nfsstatus.OK
 }
 
-// Effort returns about the number of records that the transaction has spent on extents.
+// Effort returns about the number of records of extents and shares that the transaction has changed
+// or looked at. It is a measure of work, for comparison with a budget.
 func (fd *Files) Effort() int { return fd.recordsTouched }
 
 // Records is like Effort, but includes the records of the blocks themselves.
@@ -166,7 +167,8 @@ func (fd *Files) Write(
 	return &updated, nfsstatus.OK
 }
 
-// WriteData writes to inode, which must be an unpublished copy.
+// WriteData writes to inode, which must be an unpublished copy. It neither checks for space nor
+// updates the file's times, and the caller must record the inode in the transaction.
 func (fd *Files) WriteData(inode *schema.Inode, off uint64, data []byte) nfsstatus.Status {
 	switch {
 	case inode.Inline && off+uint64(len(data)) <= schema.InlineBytes:
@@ -178,7 +180,7 @@ func (fd *Files) WriteData(inode *schema.Inode, off uint64, data []byte) nfsstat
 }
 
 // mayGrow checks that there is space to write [off, end). Blocks that hold data or are allocated
-// can always be written, unless they are shared.
+// take no new space unless they are shared, but Room.Exhausted refuses even those.
 func (fd *Files) mayGrow(inode *schema.Inode, off, end uint64) nfsstatus.Status {
 	if fd.Omitted {
 		// The leader has left the data out of the entry, because there was no space for it.
@@ -387,8 +389,8 @@ func (fd *Files) admitAllocation(inode *schema.Inode, off, end uint64) nfsstatus
 }
 
 // markAllocated updates the attributes of inode after ALLOCATE, DEALLOCATE or CLONE, in the same
-// way as after a write. If the range had too many extents for one entry, done is false, and the
-// client's retry continues the work.
+// way as after a write. If the range had too many extents for one entry, the caller passes false
+// for done. The result is then ErrDelay, and the client's retry continues the work.
 func (fd *Files) markAllocated(cred *schema.Cred, inode *schema.Inode, done bool) (*schema.Inode, nfsstatus.Status) {
 	if cred != nil && cred.UID != 0 {
 		inode.Mode = schema.WithoutPrivileges(cred, inode.Mode, inode.GID)
@@ -581,9 +583,9 @@ func (fd *Files) FlushObjects() {
 	}
 }
 
-// Needs returns the number of bytes by which writing or reserving [off, end) would raise
-// inode.Used, and the space that writing it would take. That is more if some of the blocks are
-// shared.
+// Needs returns two sizes for the bytes [off, end) of inode. used is by how much writing or
+// reserving them would raise inode.Used, which counts against quotas. space is the disk space that
+// writing them would take, which is more if some of the blocks are shared and must be replaced.
 func (fd *Files) Needs(inode *schema.Inode, off, end uint64) (used, space uint64) {
 	if inode.Mapped {
 		mapper := fd.Mapper(inode)

@@ -119,7 +119,8 @@ func (a *auditor) checkInode(ino schema.Ino) error {
 	return nil
 }
 
-// countHandles counts the old handles of an inode, and reports whether the index has all of them.
+// countHandles adds the handles that an inode had on the old server to a.handleCount, and reports
+// whether the index has all of them.
 func (a *auditor) countHandles(inode *schema.Inode) (indexed bool) {
 	indexed = true
 	keys := map[string]bool{}
@@ -168,7 +169,8 @@ type versionAudit struct {
 	liveBytes   uint64 // of the blocks in the file's current extents
 }
 
-// check checks the next version, and adds it to the totals.
+// check checks the next version, and adds it to the totals. born is the log index from which the
+// version dates, and body is the rest of its record.
 func (v *versionAudit) check(key schema.VersionKey, born uint64, body []byte) error {
 	v.count++
 
@@ -262,8 +264,9 @@ func (a *auditor) checkStorage(ino schema.Ino) error {
 		steps[ref.End]--
 	}
 
-	// recorded says the same of the shares, which count the references beyond the first. Extra is
-	// set so that Shares reads them even if the inode claims to have none.
+	// recorded says by how much the stored count changes at each block. That count is in the share
+	// records, and leaves out a block's first reference. Extra is set so that Shares reads them
+	// even if the inode claims to have none.
 	recorded := map[uint64]int{}
 	owner := &schema.Inode{Ino: ino, Storage: schema.Storage{Extra: 1}}
 	for _, share := range a.files.Shares(owner, content.Range{End: content.MaxBlocks}, filedata.Unlimited) {
@@ -299,7 +302,8 @@ func (a *auditor) checkStorage(ino schema.Ino) error {
 		}
 	}
 
-	// References that are still there at the end lead to no storage; see allRecordsOwned.
+	// The references to this storage are accounted for. Any that remain in a.refs after all inodes
+	// have been checked lead to no storage; see allRecordsOwned.
 	delete(a.refs, ino)
 	if want != inode.Storage {
 		return BadStructure("storage %d is %+v, but its extents make it %+v", ino, inode.Storage, want)

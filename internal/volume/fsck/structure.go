@@ -69,7 +69,8 @@ type dirSummary struct {
 func (d *dirSummary) allEntriesSeen() bool { return d.unseenEntries == 0 && d.unseenSubdirs == 0 }
 
 // Structure verifies the metadata in s. It recomputes the totals in the state record and the
-// counters.
+// counters. They are in the result's State and Counters. hash is the volume's hash function for
+// names.
 func Structure(s store.Store, hash func(string) uint64) (*Checker, error) {
 	checker := &Checker{
 		store:    s,

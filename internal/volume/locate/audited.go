@@ -36,7 +36,8 @@ type Audited struct {
 
 // Trail reads a batch of the stored records that follow the number after, and visits them from the
 // last to the first. Each has the paths that it had at its time: Trail finds the current names, as
-// Find does, and then goes back through the records and undoes each removal and rename.
+// Find does, and then goes back through the records and undoes each removal and rename. As in Find,
+// search is asked whether a scan of all directories may go on.
 //
 // A path can have 64 KiB, so only those of one record exist at a time.
 func (f *Finder) Trail(base *txn.Base, after uint64, search func() bool, visit func(*Audited)) error {
@@ -93,7 +94,8 @@ func (s *pathSearch) scanTrail(first uint64, fn func(record *Audited, size int) 
 	s.fail(err)
 }
 
-// readBatch returns up to limit records, and notes which inodes lose a name after them.
+// readBatch returns up to limit records that follow the number after. It reads up to
+// maxLaterRecords more, to note in s.laterRemovalSeq which inodes lose a name after the batch.
 func (s *pathSearch) readBatch(after uint64, limit int) (records []Audited) {
 	s.laterRemovalSeq = map[schema.Ino]uint64{}
 	bytes, later := 0, 0
@@ -134,8 +136,8 @@ func (s *pathSearch) undoLater(ino schema.Ino) bool {
 	return true
 }
 
-// findNames finds the names in the paths of the records. If they are too many, it stops, and
-// returns the number of records whose names fit.
+// findNames finds the names in the paths of the records. If there are more than batchNames, it
+// stops, and returns the number of records whose names fit.
 func (s *pathSearch) findNames(records []Audited) (fitting int) {
 	s.soughtInodes = map[schema.Ino]bool{}
 	s.listedDirs = map[schema.Ino]bool{}
@@ -215,7 +217,8 @@ func (r *Audited) follow(given map[schema.Ino]schema.Place) {
 	}
 }
 
-// undo puts back into names those that the record's removal or rename has taken away.
+// undo enters in names the old name of the file that the record has removed or renamed, and the
+// name of the file that a rename has replaced.
 func (r *Audited) undo(names map[schema.Ino]placedName) {
 	if !r.takesName() {
 		return

@@ -37,7 +37,7 @@ type Finder struct {
 	removedInLastBatch map[schema.Ino]placedName
 }
 
-// Find returns the current paths of some of the inodes. It reads a snapshot, so it delays
+// Find returns the current paths of some of the inodes. It reads a store.MetaSnapshot, so it delays
 // writes only while the store takes that.
 //
 // Files that were recently used by name or found before cost a few reads. For the others, Find
@@ -80,7 +80,7 @@ func (f *Finder) Find(base *txn.Base, inos []schema.Ino, search func() bool) (ma
 }
 
 // begin starts a search. It forgets the places that earlier ones have found if they are more than
-// maxKnown.
+// maxKnown. search reports whether the search may go on scanning directories.
 func (f *Finder) begin(base *txn.Base, meta store.MetaSnapshot, search func() bool, maxKnown int) *pathSearch {
 	if f.knownPlaces == nil || len(f.knownPlaces) > maxKnown {
 		f.knownPlaces = map[schema.Ino]schema.DirentID{}
@@ -174,8 +174,8 @@ func (s *pathSearch) locate(ino schema.Ino) {
 		return
 	}
 
-	// Trail reads the whole parent of any file. Find tries only that of a directory, and only its
-	// beginning.
+	// Trail reads the whole parent of any file. Find reads the parent only if ino is a directory,
+	// and only its first maxSiblings entries.
 	forTrail := s.soughtInodes != nil
 	if forTrail {
 		found = s.seekInDir(inode.Parent, ino)
@@ -209,8 +209,9 @@ func (s *pathSearch) readInode(ino schema.Ino) *schema.Inode {
 	return inode
 }
 
-// continueSearch looks for the wanted inodes, once around the volume at most. It reports whether it
-// has found any or has failed, either of which the caller must look at.
+// continueSearch scans the volume's directory entries for the inodes in s.needsSearch, for as long
+// as s.maySearch allows, and reads each entry once at most. It returns true if it has found a name,
+// and also after an error, so that the caller does another round and sees s.err.
 func (s *pathSearch) continueSearch() (found bool) {
 	first := []byte{schema.PrefixDirent}
 	end := []byte{schema.PrefixDirent + 1}

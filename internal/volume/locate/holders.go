@@ -25,10 +25,10 @@ func Paths(ctx context.Context, base *txn.Base, inos []schema.Ino) (map[schema.I
 // maxHolders is the number of files that Holders names for one storage.
 const maxHolders = 8
 
-// Holders says what needs the given blocks, for each storage that they are in. That is the path of
-// a file, unless the blocks are or were shared. It is then a list of files and of exports whose
-// snapshots have them. Like Paths, it may read all metadata, and returns what it has found when ctx
-// is canceled.
+// Holders describes what uses the given blocks. The result's keys are storages: the inode numbers
+// under which the blocks are stored. A description is the path of a file, unless the blocks are or
+// were shared. It is then a list of files and of exports whose snapshots have them. Like Paths, it
+// may read all metadata, and returns what it has found when ctx is canceled.
 func Holders(ctx context.Context, base *txn.Base, blocks []content.Range) (map[schema.Ino]string, error) {
 	search := holderSearch{files: map[schema.Ino][]schema.Ino{}, snapshots: map[schema.Ino][]string{}}
 	err := base.Inspect(func(tx *txn.Tx) error {

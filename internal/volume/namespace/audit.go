@@ -14,7 +14,8 @@ func (t *Tree) audits(cred *schema.Cred) bool {
 	return cred != nil && t.tx.Audits(cred.Export, exportfs.AuditChanges)
 }
 
-// noteName records in the audit log that inode has gained or lost a name in dir.
+// noteName records in the audit log that inode has gained or lost a name in dir. op is
+// schema.AuditCreate, schema.AuditLink or schema.AuditRemove.
 func (t *Tree) noteName(cred *schema.Cred, op string, dir *schema.Inode, name string, inode *schema.Inode) {
 	if !t.audits(cred) {
 		return

@@ -91,8 +91,9 @@ func (t *Tree) Parent(cred *schema.Cred, dir *schema.Inode) (*schema.Inode, nfss
 	return t.Lookup(cred, dir, "..")
 }
 
-// checkVacant checks that name does not exist in dir and that the caller may add it. It returns the
-// current version of dir.
+// checkVacant checks that name does not exist in dir, that the volume has space for a new file, and
+// that the caller may add the name. It returns the current version of dir. An existing name is
+// reported first, then a lack of space, and then a lack of write permission.
 func (t *Tree) checkVacant(cred *schema.Cred, dir *schema.Inode, name string) (*schema.Inode, nfsstatus.Status) {
 	if status := t.tx.CheckWritable(dir); status != nfsstatus.OK {
 		return nil, status
@@ -138,6 +139,7 @@ func (t *Tree) addName(dir *schema.Inode, name string, inode *schema.Inode) nfss
 }
 
 // TouchDir updates a directory's mtime, ctime and change attribute after its entries have changed.
+// dir must be the caller's own copy, which becomes the current version.
 func (t *Tree) TouchDir(dir *schema.Inode) {
 	dir.Mtime = t.tx.Now
 	t.tx.Touch(dir)
@@ -195,18 +197,20 @@ func (t *Tree) checkCreate(cred *schema.Cred, typ schema.FileType, attr *CreateA
 			return nfsstatus.ErrNameTooLong
 		}
 	case schema.TypeSocket, schema.TypeFIFO:
-	// Any user may create these.
+		// Any user may create these.
 	default:
 		return nfsstatus.ErrBadType
 	}
 	return nfsstatus.OK
 }
 
-// linkNew links a new inode into dir. If that fails, the inode is discarded.
+// linkNew links a new inode into dir. If that fails, the inode is discarded. Of attr, only the size
+// is used, and only for a regular file.
 func (t *Tree) linkNew(
 	cred *schema.Cred, dir *schema.Inode, name string, inode *schema.Inode, attr *SetAttr,
 ) (*schema.Inode, nfsstatus.Status) {
-	// The remaining numbers are reserved for the volume's own work, which cannot be refused.
+	// The inode numbers above LastCreatedIno are reserved for the volume's own work, which cannot
+	// be refused.
 	if inode.Ino > schema.LastCreatedIno {
 		return nil, nfsstatus.ErrNoSpace
 	}
@@ -244,7 +248,8 @@ func chargeBytes(inode *schema.Inode, bytes uint64) txn.Charge {
 }
 
 // admitGrowth checks that the volume and the quotas of charged have space for more bytes. changing
-// lists the inodes whose old versions snapshots may keep.
+// lists the inodes whose old versions snapshots may keep. Both checks run. If both fail, the
+// volume's lack of space is reported.
 func (t *Tree) admitGrowth(charged *schema.Inode, bytes uint64, changing ...*schema.Inode) nfsstatus.Status {
 	spaceStatus := t.tx.Space.Admit(bytes, changing...)
 	quotaStatus := t.tx.Space.CheckQuota(chargeBytes(charged, bytes))
@@ -274,7 +279,7 @@ func (t *Tree) Mkdir(
 
 // initAttributes sets the owner, mode, ACLs and times of a new inode. mode applies if attr has
 // none. As is usual for NFS servers, it ignores a requested owner or group that the caller may not
-// set, because a squashed client sends them in good faith.
+// set, because a client does not know that the export squashes its user.
 func (t *Tree) initAttributes(cred *schema.Cred, dir, inode *schema.Inode, attr *SetAttr, mode uint32) {
 	if cred != nil {
 		inode.UID = cred.UID
@@ -365,8 +370,8 @@ func (t *Tree) Link(cred *schema.Cred, inode, dir *schema.Inode, name string) nf
 	return nfsstatus.OK
 }
 
-// Remove removes a name. Removing the last name also frees the inode, unless a program holds it
-// open.
+// Remove removes a name. Removing the last name also frees the inode, unless a client has it open.
+// kind says which types of file may be removed.
 func (t *Tree) Remove(cred *schema.Cred, dir *schema.Inode, name string, kind RemoveKind) nfsstatus.Status {
 	if status := t.tx.CheckWritable(dir); status != nfsstatus.OK {
 		return status
@@ -459,7 +464,8 @@ func (t *Tree) dropName(dir *schema.Inode, cookie uint64, inode *schema.Inode) n
 }
 
 // lookupListing looks up a name that dir has no entry for. The only such name that can exist is
-// that of the directory which lists the snapshots.
+// .snapshot, the directory that lists the snapshots. It exists only if the dataset has a snapshot
+// that clients may see, and never within a snapshot or for the volume's own work.
 func (t *Tree) lookupListing(cred *schema.Cred, dir *schema.Inode, name string) (*schema.Inode, nfsstatus.Status) {
 	if name != schema.SnapshotDir || dir.Ino.IsVirtual() {
 		return nil, nfsstatus.ErrNoEnt
@@ -498,8 +504,8 @@ func (t *Tree) lookupInView(cred *schema.Cred, dir *schema.Inode, name string) (
 	return t.lookupListing(cred, dir, name)
 }
 
-// lookupSnapshot implements Lookup for a directory that lists snapshots. It returns the parent of
-// that directory as the named snapshot sees it.
+// lookupSnapshot implements Lookup for a directory that lists snapshots. For DIR/.snapshot and a
+// snapshot's name, it returns DIR as it was in that snapshot.
 func (t *Tree) lookupSnapshot(listing *schema.Inode, name string) (*schema.Inode, nfsstatus.Status) {
 	snapshot := t.tx.Datasets.Get(listing.Dataset).Named(name)
 	visible := snapshot != nil && snapshot.Public()

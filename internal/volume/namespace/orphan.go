@@ -24,7 +24,8 @@ func (t *Tree) dropLink(inode *schema.Inode) {
 	}
 }
 
-// Dispose frees an inode that has no name, or makes it an orphan if it is open.
+// Dispose frees an inode that has no name, unless a client may have it open. Such a file is listed
+// as an orphan, which ReleaseOrphan frees later.
 func (t *Tree) Dispose(inode *schema.Inode) {
 	if inode.Type != schema.TypeDir && t.inUse(inode) {
 		t.tx.Orphans[inode.Ino] = true
@@ -46,8 +47,8 @@ func (t *Tree) inUse(inode *schema.Inode) bool {
 	return inode.Type == schema.TypeFile && t.tx.Clients.Retains(inode.Ino)
 }
 
-// free drops an inode that has no name. If snapshots may need its old versions, or other files its
-// blocks, an emptied record stays behind as a remnant.
+// free drops an inode that has no name. If snapshots may need its old versions, or other files may
+// share its blocks, an emptied record stays behind as a remnant.
 func (t *Tree) free(inode *schema.Inode) {
 	freed := *inode
 	t.tx.DropXattrs(&freed)
@@ -79,8 +80,8 @@ func (t *Tree) free(inode *schema.Inode) {
 	t.tx.ChangeQuietly(&freed)
 }
 
-// ReleaseOrphan frees an unlinked inode unless a program still holds it open. A program calls it
-// after closing the file.
+// ReleaseOrphan frees an unlinked inode unless a client still has it open. An RPC program, such as
+// NFSv4, calls it after closing the file.
 func (t *Tree) ReleaseOrphan(ino schema.Ino) {
 	if t.tx.CheckWritable() != nfsstatus.OK {
 		return
@@ -94,7 +95,8 @@ func (t *Tree) ReleaseOrphan(ino schema.Ino) {
 		return
 	}
 
-	// One entry can close all the files of a client, so a job frees those that are too many.
+	// One log entry can close all the files of a client. Once it has done as much work as an entry
+	// may, a background job frees the remaining orphans.
 	if t.tx.Overloaded() {
 		t.tx.Jobs.Add(schema.JobKey{Kind: schema.JobOrphans})
 		return
@@ -104,7 +106,8 @@ func (t *Tree) ReleaseOrphan(ino schema.Ino) {
 	t.free(inode)
 }
 
-// ReleaseOrphans does a step of JobOrphans, and reports whether it was the last.
+// ReleaseOrphans does a step of JobOrphans. It calls ReleaseOrphan for up to budget orphans from
+// position on, advances position, and reports whether it has reached the last orphan.
 func (t *Tree) ReleaseOrphans(position *txn.JobPosition, budget int) (done bool) {
 	inos := t.tx.Jobs.Page(schema.PrefixOrphan, position, budget)
 	for _, ino := range inos {
@@ -143,13 +146,15 @@ func (t *Tree) Orphans() []schema.Ino {
 	return inos
 }
 
-// isLoose reports whether a transfer has yet to name or free inode.
+// isLoose reports whether inode is queued under schema.LooseKey. Such an inode has no name, and a
+// job will free it unless a rollback, clone or stream of changes gives it one first.
 func (t *Tree) isLoose(inode *schema.Inode) bool {
 	return t.tx.Records.Get(schema.LooseKey(inode.Dataset, inode.Ino).Encode()) != nil
 }
 
-// Detach removes an entry without changing the times of the directory, and returns the inode that
-// it named. If that has no other name, the caller must free it or queue it under schema.LooseKey.
+// Detach removes the entry at cookie from dir, without changing the times of the directory. ino
+// must be the inode that the entry names, and Detach returns its new version. If the inode has no
+// other name, the caller must free it or queue it under schema.LooseKey.
 func (t *Tree) Detach(dir schema.Ino, cookie uint64, ino schema.Ino) (*schema.Inode, nfsstatus.Status) {
 	parent, status := t.tx.Newest(dir)
 	if status != nfsstatus.OK {
@@ -168,7 +173,7 @@ func (t *Tree) Detach(dir schema.Ino, cookie uint64, ino schema.Ino) (*schema.In
 	parent.Entries--
 	if inode.Type == schema.TypeDir {
 		parent.Nlink--
-		// A directory without a name is marked by its parent, not by its link count.
+		// A directory without a name is marked by a Parent of 0, not by its link count.
 		inode.Parent = 0
 	} else {
 		inode.Nlink--

@@ -21,7 +21,9 @@ const (
 	AccessXattrList  = 256
 )
 
-// perms returns the requests (PermRead...) that the caller is granted.
+// perms returns the combinations of permissions that the caller has on inode. Only the first class
+// that the caller belongs to counts, even if a later one would grant more. A nil cred stands for
+// the volume itself.
 func perms(cred *schema.Cred, inode *schema.Inode) acl.Grants {
 	switch {
 	case cred == nil:

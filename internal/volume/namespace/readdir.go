@@ -84,7 +84,8 @@ func (t *Tree) readView(
 	return true, nfsstatus.OK
 }
 
-// readListing implements ReadDir for a directory that lists the snapshots of its parent.
+// readListing implements ReadDir for a directory that lists the snapshots of its parent. It leaves
+// out the entries up to and including cookie.
 func (t *Tree) readListing(
 	dir *schema.Inode, cookie uint64, fn func(e schema.DirEntry) bool,
 ) (eof bool, status nfsstatus.Status) {

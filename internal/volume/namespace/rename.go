@@ -52,10 +52,12 @@ func (t *Tree) Rename(
 	if status := t.lookupRename(&op, oldName); status != nfsstatus.OK {
 		return status
 	}
+	// If both names are links to the same file, POSIX keeps both.
 	if op.replacesEntry() && op.replaced.Ino == op.inode.Ino {
 		return nfsstatus.OK
 	}
 
+	// If both checks fail, the reason why the rename is not allowed outranks the lack of space.
 	checkStatus := t.checkRename(cred, &op)
 	spaceStatus := t.admitRename(&op, oldName)
 	if checkStatus != nfsstatus.OK {
@@ -160,7 +162,7 @@ func (t *Tree) CheckNotBelow(ino schema.Ino, dir *schema.Inode) nfsstatus.Status
 		if dir.Ino == ino {
 			return nfsstatus.ErrInval
 		}
-		// A directory has no parent while a transfer has taken its name.
+		// A directory has no parent once a transfer or a deletion has taken its name.
 		if dir.Ino == schema.RootIno || dir.Parent == 0 {
 			return nfsstatus.OK
 		}

@@ -86,7 +86,9 @@ func (t *Tree) SetAttr(
 	return &updated, nfsstatus.OK
 }
 
-// admitSetAttr checks that the volume and the quotas have space for a new size, ACL or group.
+// admitSetAttr checks that the volume and the quotas have space for a new size, ACL or group. All
+// three checks run. The volume's space for the size is reported first, then the space for the ACLs,
+// and then the quotas.
 func (t *Tree) admitSetAttr(cred *schema.Cred, inode *schema.Inode, attr *SetAttr) nfsstatus.Status {
 	var addedBytes uint64
 	if attr.Size != nil {
@@ -146,13 +148,14 @@ func (attr *SetAttr) dropNoOwner() {
 	}
 }
 
-// spills reports whether a new size moves the content to an object, which takes space and an inode
-// on the host.
+// spills reports whether a new size moves a small file's content out of the metadata and into an
+// object of the store, which takes space and an inode on the host.
 func spills(inode *schema.Inode, size uint64) bool {
 	return inode.Inline && inode.Size > 0 && size > schema.InlineBytes
 }
 
-// maySetAttr checks that inode can have the attributes, and that the caller may set them.
+// maySetAttr checks that inode can have the attributes, and that the caller may set them. canWrite
+// means that an open stateid has already proved write access.
 func (t *Tree) maySetAttr(cred *schema.Cred, inode *schema.Inode, attr *SetAttr, canWrite bool) nfsstatus.Status {
 	if attr.Size != nil {
 		if status := t.mayResize(cred, inode, *attr.Size, canWrite); status != nfsstatus.OK {
@@ -190,6 +193,7 @@ func (t *Tree) maySetAttr(cred *schema.Cred, inode *schema.Inode, attr *SetAttr,
 }
 
 // mayResize checks that inode can have the given size, and that the caller may write to it.
+// canWrite skips the check of permissions, because an open stateid has already proved write access.
 func (t *Tree) mayResize(cred *schema.Cred, inode *schema.Inode, size uint64, canWrite bool) nfsstatus.Status {
 	switch {
 	case inode.Type == schema.TypeDir:
@@ -233,8 +237,9 @@ func modeAfter(cred *schema.Cred, inode *schema.Inode, attr *SetAttr) uint32 {
 	return mode
 }
 
-// checkSetAttrQuota checks a new size and a new group. As in Linux, the superuser may give a file
-// to a user or a group that has no space for it.
+// checkSetAttrQuota checks that the quota of a new group has space for the whole file, and that the
+// file's present quotas have space for a new size. As in Linux, the superuser may give a file to a
+// user or a group that has no space for it.
 func (t *Tree) checkSetAttrQuota(cred *schema.Cred, inode *schema.Inode, attr *SetAttr) nfsstatus.Status {
 	changesGroup := attr.GID != nil && *attr.GID != inode.GID
 	if changesGroup && !isPrivileged(cred) {
@@ -277,7 +282,8 @@ func (attr *SetAttr) checkACLs(inode *schema.Inode) nfsstatus.Status {
 	return nfsstatus.OK
 }
 
-// checkACLSpace checks that there is space for the ACLs in attr, and for grows more bytes.
+// checkACLSpace checks that there is space for the growth of the ACLs in attr together with grows,
+// the bytes that a new size adds in the same request. If the ACLs do not grow, it checks nothing.
 func (t *Tree) checkACLSpace(inode *schema.Inode, attr *SetAttr, grows uint64) nfsstatus.Status {
 	if attr.ACL == nil && attr.DefaultACL == nil {
 		return nfsstatus.OK

@@ -10,7 +10,7 @@ import (
 )
 
 // XattrMode specifies whether an extended attribute may, must or must not already exist when it is
-// set. It has the values of setxattr_option4 (RFC 8276 section 8.4.3).
+// set. It has the values of setxattr_option4 (RFC 8276 section 8.4.2).
 type XattrMode uint32
 
 // The values of XattrMode.

@@ -29,8 +29,8 @@ func (n *Inode) SetACL(access acl.ACL) {
 	}
 }
 
-// Inherit restricts a new inode, which has the mode that its creator asked for, by the default ACL
-// of its directory. The umask applies only if there is none.
+// Inherit restricts a new inode, which has the mode that its creator asked for, by defaults, the
+// default ACL of its directory. The umask applies only if the directory has no default ACL.
 func (n *Inode) Inherit(defaults acl.ACL, umask uint32) {
 	if defaults == "" {
 		n.Mode &^= umask & modePerms

@@ -17,7 +17,7 @@ import (
 const (
 	PrefixXattr    = 'a' // inode u64, name -> extended attribute
 	PrefixClient   = 'c' // sequence u64 -> address 16 bytes, port u16
-	PrefixDirent   = 'd' // directory u64, cookie u64 -> inode u64, type u8, flags u8, name
+	PrefixDirent   = 'd' // directory u64, cookie u64 -> Dirent
 	PrefixEffects  = 'e' // log index u64 -> object changes of that entry (local: dropped at checkpoints)
 	PrefixInline   = 'f' // inode u64 -> content
 	PrefixInode    = 'i' // inode u64 -> inode
@@ -42,14 +42,14 @@ var (
 	KeySpace    = []byte("mspace")    // SpacePayload
 	KeyUnsealed = []byte("munsealed") // u8: present while blocks may have no checksum
 	KeySecret   = []byte("msecret")   // Secret
-	// KeyHistory has two u64 for each restore: the backup's index, and the first of the new epoch.
+	// KeyHistory has two u64 for each new epoch; see EpochStart.
 	KeyHistory     = []byte("mhistory")
-	KeyWork        = []byte("mwork")        // JobKey from which the next EntryWork looks for a job
+	KeyWork        = []byte("mwork")        // two JobKeys from which the next EntryWork continues
 	KeyPredecessor = []byte("mpredecessor") // predecessor.Server, in JSON
 	KeySwitch      = []byte("mswitch")      // Switch, in JSON
 	KeyCheckpoint  = []byte("xcheckpoint")  // index u64: object writes up to it are durable
 	KeyResume      = []byte("xresume")      // resumePoint of an unfinished Install
-	KeyValid       = []byte("xvalid")       // u8: 0 while an Install is unfinished
+	KeyValid       = []byte("xvalid")       // u8: 0 while an Install or a Builder is unfinished
 )
 
 // State holds the fields of the volume's state that change with almost every entry.

@@ -23,7 +23,7 @@ const (
 
 // WithoutPrivileges returns the mode after a user other than the superuser has changed the content.
 // Like Linux, it clears setuid, and clears setgid if the file is group-executable or the user is
-// not in its group.
+// not in the file's group, which is gid.
 func WithoutPrivileges(cred *Cred, mode, gid uint32) uint32 {
 	mode &^= modeSetUID
 

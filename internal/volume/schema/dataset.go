@@ -34,7 +34,7 @@ type Dataset struct {
 	Path string `json:"path"`
 	// Salt is added to an inode's number to give its FileID.
 	Salt    uint64 `json:"salt"`
-	Created uint64 `json:"created"` // log index
+	Created uint64 `json:"created"` // log index of the dataset's creation
 	// The snapshots with indexes in [MergedFrom, Merged) may lack the files of a nested dataset
 	// that this one has taken over since.
 	MergedFrom uint64 `json:"mergedFrom,omitempty"`
@@ -54,9 +54,9 @@ type Dataset struct {
 	Foreign *ForeignLink `json:"foreign,omitempty"`
 
 	Mirror       bool            `json:"mirror,omitempty"`
-	Matches      uint64          `json:"matches,omitempty"` // index of a snapshot
+	Matches      uint64          `json:"matches,omitempty"` // Index of the snapshot a mirror is at
 	Transfer     *TransferRecord `json:"transfer,omitempty"`
-	LastTransfer string          `json:"lastTransfer,omitempty"` // ID of the last one that ended
+	LastTransfer string          `json:"lastTransfer,omitempty"` // ID of the last ended transfer
 
 	Snapshots []*Snapshot `json:"-"` // sorted by index
 }
@@ -125,7 +125,7 @@ func (ds *Dataset) BaseUsage() exportfs.Usage {
 // HasPublic reports whether clients see any snapshot. ds may be nil.
 func (ds *Dataset) HasPublic() bool { return ds.Find((*Snapshot).Public) != nil }
 
-// Latest returns the index of the newest snapshot, or 0. ds may be nil.
+// Latest returns the log index of the newest snapshot, or 0 if there is none. ds may be nil.
 func (ds *Dataset) Latest() uint64 {
 	if ds == nil || len(ds.Snapshots) == 0 {
 		return 0
@@ -136,14 +136,15 @@ func (ds *Dataset) Latest() uint64 {
 // HasSnapshots reports whether the dataset has any snapshot. ds may be nil.
 func (ds *Dataset) HasSnapshots() bool { return ds.Latest() != 0 }
 
-// Sees reports whether a snapshot sees a current record that dates from the index born. ds may be
-// nil.
+// Sees reports whether any snapshot includes a current record that was written at the log index
+// born. Such a record must be kept as a version before it changes. ds may be nil.
 func (ds *Dataset) Sees(born uint64) bool {
 	latest := ds.Latest()
 	return latest != 0 && born <= latest
 }
 
-// Position returns the position of the oldest snapshot that is not older than index.
+// Position returns the position in ds.Snapshots of the oldest snapshot that was taken at or after a
+// log index, or len(ds.Snapshots) if there is none.
 func (ds *Dataset) Position(index uint64) int {
 	i, _ := slices.BinarySearchFunc(ds.Snapshots, index, func(s *Snapshot, index uint64) int {
 		return cmp.Compare(s.Index, index)
@@ -190,7 +191,8 @@ func (ds *Dataset) Named(name string) *Snapshot {
 	return ds.Find(func(s *Snapshot) bool { return s.Name == name && !s.Hidden() })
 }
 
-// HasRoom checks that a snapshot can be added. A hidden one, without a name, may exceed the limit.
+// HasRoom returns a refusal if the snapshot spec cannot be added, because its name or ID is taken
+// or the dataset has MaxSnapshots. A hidden snapshot, which has no name, may exceed that number.
 func (ds *Dataset) HasRoom(spec *SnapshotSpec) *cause.Error {
 	switch {
 	case ds.Named(spec.Name) != nil || ds.WithID(spec.ID) != nil:
@@ -203,7 +205,8 @@ func (ds *Dataset) HasRoom(spec *SnapshotSpec) *cause.Error {
 	return nil
 }
 
-// Idle checks that no transfer is changing the dataset.
+// Idle returns a refusal with the code Busy if a transfer is changing the dataset, and otherwise
+// nil.
 func (ds *Dataset) Idle() *cause.Error {
 	if ds.Transfer == nil {
 		return nil

@@ -15,7 +15,8 @@ type Former string
 type FormerFile struct {
 	// Number is the fileid, which the file keeps permanently.
 	Number uint64
-	// Stamp tells a copy what it has of the file. The volume does not interpret it.
+	// Stamp is the copier's note of what it has copied of the file. The volume does not interpret
+	// it.
 	Stamp   string
 	Handles []FormerHandle
 }
@@ -195,7 +196,7 @@ func (n *Inode) Inherits() uint64 {
 	return 1
 }
 
-// Avoid keeps new files from getting the number of an inherited one.
+// Avoid raises NextIno beyond the number of an inherited file, so that no new file gets it.
 func (s *State) Avoid(former Former) {
 	// A volume never counts this far, so larger numbers need not be avoided.
 	const unreachable = 1 << (RealBits - 1)

@@ -196,8 +196,8 @@ func (s *Handles) Decode(encoded []byte) (Handle, nfsstatus.Status) {
 	return handle, nfsstatus.OK
 }
 
-// HandleExport returns the export ID in the handle b without verifying the seal. Use it only to
-// reject a request early if it would be rejected anyway.
+// HandleExport returns the export ID in the handle b without verifying the seal. The result may be
+// forged, so it must not grant access unless Decode accepts the handle too.
 func HandleExport(b []byte) (export uint32, ok bool) {
 	if len(b) < handleExportOffset+4 {
 		return 0, false
@@ -205,8 +205,8 @@ func HandleExport(b []byte) (export uint32, ok bool) {
 	return binary.BigEndian.Uint32(b[handleExportOffset:]), true
 }
 
-// HandleInode returns the inode that b claims to identify, without verifying the seal. It is only
-// for finding state that a client already holds.
+// HandleInode returns the inode that b claims to identify, without verifying the seal. It is for
+// statistics and for finding state that a client already holds, and must not grant access.
 func HandleInode(b []byte) (Ino, bool) {
 	if !IsNative(b) {
 		return 0, false
@@ -267,8 +267,8 @@ func (s *Handles) Identity() string {
 	return fmt.Sprintf("%016x%016x", a, b)
 }
 
-// Digest returns a hash of x that only the volume's replicas can compute. Each use has a purpose of
-// its own.
+// Digest returns a hash of x that only the volume's replicas can compute. Each use must pass a
+// different byte as purpose, so that its hashes are unrelated to those of other uses.
 func (s *Handles) Digest(purpose byte, x uint64) uint64 {
 	var input [9]byte // differs in length from the inputs of seal and Identity
 	input[0] = purpose

@@ -86,7 +86,8 @@ type Inode struct {
 	Packed    bool
 	Xattrs    XattrSummary
 	// QuietIndex is the index of the last entry that changed the inode or its records but not
-	// Change: an access time, a fold or a seal. Images use it.
+	// Change, such as for an access time, a fold, a seal or a move to another dataset. Images use
+	// it.
 	QuietIndex uint64
 
 	Dataset Ino // the root of the dataset that the inode belongs to
@@ -177,8 +178,8 @@ const RootID FileID = 1
 // address of a block stands for its content for as long as the block is shared.
 type Storage struct {
 	Size, Blocks uint64 // see content.File
-	// Refs is the total length of the extents that refer to the storage. Extra is the part of that
-	// length which is recorded in shares.
+	// Refs is the total length of the extents that refer to the storage. It is in blocks. Extra is
+	// the part of Refs beyond the first reference to each block, which filedata.Share records.
 	Refs, Extra uint64
 }
 

@@ -25,9 +25,9 @@ type Predecessor struct {
 // Switch is the part of a Predecessor that changes.
 type Switch struct {
 	Stage predecessor.Stage `json:"stage"`
-	// Index is that of the entry from which on the volume had the files and the exports, or 0
-	// before. Whatever makes the volume's own handles stale after it does the same to the old ones.
-	// Losses is State.Losses at that index.
+	// Index is the log index at which the switch took effect, with the files and the exports in
+	// place, or 0 until then. Any later entry that makes the volume's own handles stale does the
+	// same to the old ones. Losses is State.Losses at that index.
 	Index  uint64 `json:"index,omitempty"`
 	Losses uint32 `json:"losses,omitempty"`
 	// Written means that a client has changed a file, so that the predecessor's are outdated.
@@ -117,7 +117,8 @@ func (p *Predecessor) Export(via uint16) *predecessor.Export {
 	return &p.Exports[via-1]
 }
 
-// Adjacent reports whether one of two exports leads into the other.
+// Adjacent reports whether one of two exports of the predecessor is the parent of the other. a and
+// b are values of Handle.Via.
 func (p *Predecessor) Adjacent(a, b uint16) bool {
 	exportA := p.Export(a)
 	exportB := p.Export(b)
@@ -176,7 +177,8 @@ type Reclaimer struct {
 	Owner   string // empty for NFSv3
 }
 
-// Is reports whether r is the client c. It is not always possible to tell without c's owner.
+// Is reports whether r is the predecessor's client c. It compares the client owners if that of c is
+// known. Otherwise it compares the address and the NFS version, which two clients may share.
 func (r *Reclaimer) Is(c *predecessor.Client) bool {
 	if len(c.Owner) > 0 {
 		return r.Owner == string(c.Owner)
@@ -184,7 +186,8 @@ func (r *Reclaimer) Is(c *predecessor.Client) bool {
 	return r.Addr == c.Addr && r.Version == c.Version
 }
 
-// MayReclaim reports whether a client may reclaim state.
+// MayReclaim reports whether a client may reclaim state. It may only in the grace period, and if
+// the list of the predecessor's clients is complete, only if it is on that list.
 func (p *Predecessor) MayReclaim(reclaimer *Reclaimer) bool {
 	if !p.In(predecessor.Grace) {
 		return false
@@ -199,7 +202,9 @@ func (p *Predecessor) MayReclaim(reclaimer *Reclaimer) bool {
 	})
 }
 
-// Pending reports whether the claim at a position may still be reclaimed.
+// Pending reports whether p.Claims[claim] may still be reclaimed. That ends with the grace period,
+// with the reclaim itself, or once every client that could hold the claim is known to have finished
+// reclaiming.
 func (p *Predecessor) Pending(claim int) bool {
 	if p.Stage != predecessor.Grace || p.Reclaimed.Has(claim) {
 		return false
@@ -243,7 +248,8 @@ func (p *Predecessor) MayBeOpen(inode *Inode) bool {
 	return !p.ClientsKnown
 }
 
-// PendingClaim returns the position of a pending claim on a file that matches, or -1.
+// PendingClaim returns the position in p.Claims of the first pending claim that match accepts,
+// among those on the file with the given Inode.Number. It returns -1 if there is none.
 func (p *Predecessor) PendingClaim(number uint64, match func(c *predecessor.Claim) bool) int {
 	for _, i := range p.claimsByFile[number] {
 		if match(&p.Claims[i]) && p.Pending(i) {

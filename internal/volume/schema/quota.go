@@ -137,7 +137,8 @@ func CountersOf(inode *Inode) [3]CounterKey {
 	}
 }
 
-// LimitOf returns the limit on a counter of usage. quota may be nil.
+// LimitOf returns the limit that quota sets for the export, user or group whose counter is key. A
+// field that is 0 means no limit. quota may be nil.
 func LimitOf(quota *exportfs.Quota, key CounterKey) exportfs.Usage {
 	if quota == nil {
 		return exportfs.Usage{}

@@ -7,10 +7,10 @@ package schema
 // entry's time is used as is.
 const clockSkew = 60e9
 
-// TimeOf returns the time of an entry. Every timestamped entry gets a distinct time, because NFSv3
-// clients detect changes from times alone. An entry without a timestamp does not advance the time.
-// Otherwise replicas would diverge, because one may apply such entries individually while another
-// skips them with AdvanceTo.
+// TimeOf returns the time of the next entry, given the leader's timestamp in it, or 0 if it has
+// none. Every timestamped entry gets a distinct time, because NFSv3 clients detect changes from
+// times alone. An entry without a timestamp does not advance the time. Otherwise replicas would
+// diverge, because one may apply such entries individually while another skips them with AdvanceTo.
 func (s *State) TimeOf(stamp int64) int64 {
 	behind := s.LastTime - stamp
 	switch {

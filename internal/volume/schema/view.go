@@ -110,8 +110,9 @@ func (n *Inode) Preserved() bool { return n.View != nil && n.View.Preserved }
 // IsCurrent reports whether n is the file itself, rather than a view that a snapshot gives of it.
 func (n *Inode) IsCurrent() bool { return n.View == nil }
 
-// AnchorFor returns the generation under which the directory n refers to its entry or its parent. A
-// directory in a snapshot gets that of n (see AnchorOf). All else gets 0, which matches any.
+// AnchorFor returns the generation with which to look up ino, an entry or the parent of the
+// directory n. typ is the type of ino. A directory in a snapshot gets the generation of n (see
+// AnchorOf). All else gets 0, which matches any generation.
 func (n *Inode) AnchorFor(ino Ino, typ FileType) uint32 {
 	if ino.IsVirtual() && typ == TypeDir {
 		return n.Gen

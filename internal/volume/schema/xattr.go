@@ -49,7 +49,7 @@ const (
 
 // XattrSummary is an inode's summary of its extended attributes.
 type XattrSummary struct {
-	Had   bool   // the inode has or once had attributes, so an incremental backup must replace any earlier records
+	Had   bool   // the inode has or once had attributes, so an image must replace their records
 	Bytes uint32 // their total cost
 	List  uint32 // size of the list of their names
 }

@@ -53,7 +53,8 @@ type Change struct {
 
 	// source is the file that holds the Len bytes of a ChangeData without Data.
 	source *schema.Inode
-	// before and after are the versions of the file, or for a name the directory and the file.
+	// before and after are the old and the new version of the file. In a ChangeLink or
+	// ChangeUnlink, before is instead the directory, and after is the file that the entry names.
 	before, after *schema.Inode
 }
 
@@ -201,7 +202,8 @@ func DecodeBatch(in []byte) (*Batch, error) {
 	return batch, nil
 }
 
-// decode reads a change, and reports whether it is one that some state could accept.
+// decode reads a change, and reports whether its fields are valid. Whether it fits the dataset's
+// files is checked only when it is applied. The caller must also check d.Err.
 func (c *Change) decode(d *xdr.Decoder) bool {
 	// A value that is too large must not wrap around to a valid one.
 	c.Kind = ChangeKind(min(d.Uint32(), math.MaxUint8))

@@ -112,7 +112,8 @@ type placedName struct {
 	name     string
 }
 
-// add takes a change from the differ, or returns false if there are enough.
+// add takes a change from the differ, or sets c.truncated and returns false if there are already
+// more than c.limit differences.
 func (c *comparison) add(change *Change) bool {
 	// A removed and an added name may turn out to be one rename.
 	c.truncated = len(c.modifiedFiles)+max(len(c.removedNames), len(c.addedNames)) > c.limit
@@ -190,7 +191,9 @@ func sameAttributes(a, b FileAttr) bool {
 	})
 }
 
-// paths turns the changes into differences, and sets c.truncated if they do not all fit.
+// paths turns the changes into differences, and sets c.truncated if they do not all fit. They must
+// fit in minDiffBytes plus bytesPerDifference for each of c.limit differences. old and now find the
+// paths in the first and in the second snapshot.
 func (c *comparison) paths(old, now *pathFinder) (found []Difference, err error) {
 	room := minDiffBytes + c.limit*bytesPerDifference
 	for difference := range c.differences(old, now) {
@@ -295,7 +298,8 @@ func (p *pathFinder) read(dir schema.Ino, fn func(entry placedName)) (parent sch
 func (p *pathFinder) parentOf(dir schema.Ino) schema.Ino { return p.read(dir, nil /* fn */) }
 
 // expect notes the directories above some names, so that each of their parents is read only once.
-// It works upward level by level, so that a few deep trees cannot take all the room.
+// It works upward level by level, so that a few deep trees cannot use up the limit on the size of
+// p.dirs.
 func (p *pathFinder) expect(lists ...[]placedName) {
 	p.dirs = map[schema.Ino]placedName{}
 	var queue []schema.Ino
@@ -357,8 +361,9 @@ func (p *pathFinder) pathOf(entry placedName) string {
 	return "/" + strings.Join(names, "/")
 }
 
-// names returns the names of the files, and stops at limit. It walks the tree only if the hints in
-// the inodes do not lead to them, which takes a hard link.
+// names returns the names of the files, and stops at limit. It first reads the parent directory
+// that each inode records as a hint. It walks the whole tree only if names are still missing then,
+// which happens for files that have or had hard links.
 func (p *pathFinder) names(files []modifiedFile, limit int) []placedName {
 	found := map[placedName]bool{}
 	lacking := map[schema.Ino]uint32{} // how many names of each file are still to be found

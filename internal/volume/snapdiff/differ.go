@@ -101,7 +101,8 @@ func (c *cursor) decode(data []byte) bool {
 	return c.pass <= passDone && c.part <= partContent && c.pos < schema.EndCookie
 }
 
-// run emits changes until there are no more, which it reports, or until it has to wait.
+// run emits changes, and reports whether it has emitted the last. It stops earlier if the budget is
+// spent, emit declines a change, or an error occurs. The next call continues from d.cursor.
 func (d *differ) run() (done bool) {
 	step := d.nextChanged
 	walksWholeTree := d.base == nil
@@ -145,7 +146,8 @@ func (d *differ) version(ino schema.Ino, snapshot *schema.Snapshot) *schema.Inod
 	return d.tx.VersionOf(d.dataset.Root, ino, snapshot)
 }
 
-// changedInodes returns the next inodes that have changed between the snapshots.
+// changedInodes returns up to differPageRecords inodes that have changed between the snapshots, in
+// order of number from d.cursor.ino on.
 func (d *differ) changedInodes() (inos []schema.Ino) {
 	// A schema.ChangedKey is a prefix byte and three numbers, of which the epoch is the second.
 	const keyBytes, epochStart, epochEnd = 25, 9, 17
@@ -153,7 +155,8 @@ func (d *differ) changedInodes() (inos []schema.Ino) {
 	root := d.dataset.Root
 	end := max(d.base.Index, d.target.Index)
 	for epoch := min(d.base.Index, d.target.Index); epoch < end; epoch++ {
-		// Epochs are log indexes and far apart, so the scan skips to the next that has a record.
+		// Epochs are log indexes and far apart, so the scan skips to the next that has a record:
+		// ReadNumbers overwrites the loop variable with the number in that record's key.
 		found := false
 		d.tx.Records.Scan(schema.ChangedKey(root, epoch, 0), schema.ChangedKey(root, end, 0), func(key, _ []byte) bool {
 			found = len(key) == keyBytes && schema.ReadNumbers(key[epochStart:epochEnd], &epoch)
@@ -173,7 +176,8 @@ func (d *differ) changedInodes() (inos []schema.Ino) {
 	return inos
 }
 
-// nextChanged deals with some changed inodes, and reports whether the differ can continue.
+// nextChanged emits the changes of the next page of changed inodes, or starts the next pass if
+// there are none left. It reports whether the differ can continue.
 func (d *differ) nextChanged() bool {
 	inos := d.changedInodes()
 	if len(inos) == 0 {
@@ -282,6 +286,7 @@ func (d *differ) walkDirectory(dir *schema.Inode, top *schema.DirentID) bool {
 			return false
 		}
 
+		// The entry is finished, so the next file starts at its beginning.
 		top.Cookie = entry.Cookie + 1
 		d.cursor.part = partInode
 		d.cursor.pos = 0
@@ -419,7 +424,9 @@ func (d *differ) emitName(kind ChangeKind, dir *schema.Inode, entry schema.DirEn
 	})
 }
 
-// emitEntries emits a change for each entry of dir that other lacks. other may be nil.
+// emitEntries emits a change of the given kind, ChangeLink or ChangeUnlink, for each entry of dir
+// that other lacks. other is the same directory in the other snapshot, or nil. If emitEntries
+// returns false, the next call continues at the cookie d.cursor.pos.
 func (d *differ) emitEntries(kind ChangeKind, dir, other *schema.Inode) (done bool) {
 	for d.cursor.pos < schema.EndCookie {
 		entries, pageEnd := d.tx.EntryPage(dir, d.cursor.pos, schema.EndCookie, txn.ListPage)
@@ -538,6 +545,7 @@ func sameBlocks(a, b filedata.Extent) bool {
 
 // emitExtent emits at most one change, which makes the start of oldExtent equal to that of
 // newExtent, and advances the cursor. newExtent is a part of file, and not longer than oldExtent.
+// It returns false, and leaves the cursor alone, if d.emit declines the change.
 func (d *differ) emitExtent(id schema.FileID, file *schema.Inode, oldExtent, newExtent filedata.Extent) bool {
 	same := sameBlocks(oldExtent, newExtent)
 	if d.copiesData() && !isGap(newExtent) && !same {

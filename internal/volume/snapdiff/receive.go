@@ -55,8 +55,9 @@ func (in *receiver) existing(id schema.FileID, typ schema.FileType) *schema.Inod
 	return nil
 }
 
-// checkReceived stops a stream that has added more than the whole quota. The files that a mirror's
-// transfer removes are freed only at its end, so the exact check is in End.
+// checkReceived refuses further changes once a stream alone has added more to the dataset than the
+// export's total quota. The files that a mirror's transfer removes are freed only at its end, so
+// the exact check is in End.
 func (in *receiver) checkReceived() *cause.Error {
 	if in.transfer.Kind != schema.TransferReceive {
 		return nil
@@ -100,7 +101,8 @@ func (k ChangeKind) takesSpace() bool {
 
 // apply applies a change. It may shorten a ChangeData that has a source.
 func (in *receiver) apply(change *Change) *cause.Error {
-	// A rollback was admitted as a whole.
+	// The space for a rollback is not checked for each change, because a rollback that has begun
+	// must be able to finish; see admitRollback.
 	if change.Kind.takesSpace() && in.transfer.Kind != schema.TransferRollback {
 		if refusal := in.checkReceived(); refusal != nil {
 			return refusal
@@ -188,11 +190,12 @@ func (in *receiver) setInode(change *Change) *cause.Error {
 }
 
 // revive makes an unpublished inode an ordinary one if it was removed (a remnant), or removed but
-// still open (an orphan). It is queued to be freed at the end, unless a ChangeLink gives it a name.
+// still open (an orphan). If it has no name, it is queued to be freed at the end of the transfer,
+// unless a ChangeLink gives it a name.
 func (in *receiver) revive(inode *schema.Inode) {
 	switch {
 	case inode.Remnant && inode.Type == schema.TypeDir:
-		// A directory without a name has the links of an empty one, and is marked by its parent.
+		// A directory without a name has the links of an empty one, and is marked by a Parent of 0.
 		inode.Nlink = 2
 		inode.Parent = 0
 	case inode.Remnant:
@@ -208,7 +211,7 @@ func (in *receiver) revive(inode *schema.Inode) {
 }
 
 // setAttributes replaces the attributes, the size and the extended attributes of an unpublished
-// inode.
+// inode. It also drops the verifier, which only serves to recognize a retry of an exclusive create.
 func (in *receiver) setAttributes(inode *schema.Inode, attr *FileAttr) {
 	inode.Mode = attr.Mode
 	inode.UID = attr.UID
@@ -257,7 +260,7 @@ func (in *receiver) setData(change *Change) *cause.Error {
 
 	inode, status := in.files.WritableFile(inode)
 	if status == nfsstatus.ErrFBig && in.transfer.Kind == schema.TransferRollback {
-		// A rollback takes no new blocks, so it may restore a file that is too large to write to.
+		// A rollback takes no new blocks, so it may restore a file whose storage has no room left.
 		inode = in.existing(change.ID, schema.TypeFile)
 	} else if status != nfsstatus.OK {
 		return in.outcome(change, status)

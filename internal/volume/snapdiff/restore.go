@@ -71,14 +71,17 @@ func (tr *Runner) restoreDataset(export string, root schema.Ino) (dest *schema.D
 		return nil, refusal
 	}
 
-	// Handles into the lost snapshots must not open new ones.
+	// Clients may still have handles into the snapshots of the lost volume, which contain a
+	// snapshot's number. The numbers start at a random value, so that those handles are unlikely to
+	// open new snapshots.
 	dest.Number = uint32(tr.tx.Random % schema.MaxSnapshotNumber)
 	dest.Detached = false
 	return dest, nil
 }
 
-// createWithNumber calls create, which creates at most one inode. That gets the number ino, unless
-// ino is 0 or is taken, as by a file that had names in two exports.
+// createWithNumber calls create, which creates at most one inode. The new inode gets the number
+// ino, unless ino is 0, is not below State.NextIno, or is taken, as by a file that had names in two
+// exports.
 func (tr *Runner) createWithNumber(ino schema.Ino, create func()) {
 	next := tr.tx.State.NextIno
 	if ino != 0 && ino < next {

@@ -17,7 +17,9 @@ import (
 	"holdfast/internal/wire/predecessor"
 )
 
-// Runner starts, continues and ends transfers within one transaction.
+// Runner starts, continues and ends transfers within one transaction. In this package, a transfer
+// is a rollback, a clone or a stream of changes into a dataset (schema.Transfer), and not a move of
+// leadership.
 type Runner struct {
 	tx       *txn.Tx
 	files    *filedata.Files
@@ -58,7 +60,8 @@ func (tr *Runner) Rollback(cmd *dataset.Rollback) *cause.Error {
 		return nil // the command is a repetition
 	}
 
-	// Half a transfer is not a state to return to, so its snapshot gets no name.
+	// A partly received stream is not a state to return to, so the undo snapshot gets no name,
+	// which makes it hidden and temporary.
 	if dest.Receiving() && cmd.Undo.Name != "" {
 		cmd.Undo = schema.SnapshotSpec{ID: cmd.Undo.ID}
 	}
@@ -73,7 +76,9 @@ func (tr *Runner) Rollback(cmd *dataset.Rollback) *cause.Error {
 	return nil
 }
 
-// checkRollbackReady checks that a dataset can take the snapshot undo and start a rollback now.
+// checkRollbackReady checks that a dataset can take the snapshot undo and start a rollback to
+// snapshot now. All checks run, and the first refusal in this order is returned: another transfer,
+// an obstacle to the undo snapshot, a full disk, and unfinished work on the dataset's files.
 func (tr *Runner) checkRollbackReady(
 	dest *schema.Dataset, snapshot *schema.Snapshot, undo *schema.SnapshotSpec,
 ) *cause.Error {
@@ -204,13 +209,15 @@ func (tr *Runner) startRollback(dest *schema.Dataset, snapshot *schema.Snapshot,
 	tr.tx.PutExports(table)
 }
 
-// abandon rolls a mirror back to its last complete state.
+// abandon rolls a mirror back to its last complete state. That is the snapshot that its files were
+// equal to before the stream which it is receiving.
 func (tr *Runner) abandon(dest *schema.Dataset) {
 	tr.startRollback(dest, dest.WithIndex(dest.Matches), schema.SnapshotSpec{ID: fmt.Sprint("abandon-", tr.tx.Index)})
 }
 
 // emptyDataset returns the dataset at a path, which it creates if necessary. It must have no files
-// and no snapshots, and may contain other datasets only if nesting is set.
+// and no snapshots, and may contain other datasets only if nesting is set. The result is the
+// transaction's own copy, which the caller may change.
 func (tr *Runner) emptyDataset(path string, nesting bool) (*schema.Dataset, *cause.Error) {
 	if err := schema.CheckPath(path); err != nil {
 		return nil, schema.Refuse(cause.Invalid, "%v", err)
@@ -323,6 +330,8 @@ func (tr *Runner) SetMirror(cmd *dataset.SetMirror) *cause.Error {
 	if abandons {
 		tr.abandon(dest)
 	}
+
+	// Neither a new mirror nor a writable dataset is known to be equal to a snapshot.
 	dest = tr.tx.Datasets.Edit(dest)
 	dest.Mirror = cmd.Mirror
 	dest.Matches = 0
@@ -404,8 +413,8 @@ func (tr *Runner) startingPoint(cmd *dataset.BeginTransfer) (*schema.Dataset, *c
 // copying reports whether the volume is being copied from its predecessor.
 func (tr *Runner) copying() bool { return tr.tx.Switch.Predecessor.In(predecessor.Copying) }
 
-// receivingAt returns the dataset that is receiving the transfer id, if that is at the given
-// cursor.
+// receivingAt returns the dataset at path. The dataset must be receiving the transfer id, and
+// cursor must be that of the last batch that was applied.
 func (tr *Runner) receivingAt(path, id string, cursor []byte) (*schema.Dataset, *cause.Error) {
 	dest, refusal := tr.tx.Datasets.At(path)
 	switch {
@@ -432,8 +441,10 @@ func (tr *Runner) ApplyBatch(payload []byte) *cause.Error {
 	}
 	receiver := tr.newReceiver(dest, *dest.Transfer)
 
-	// Each repetition of the batch drops and sets its own attributes again. They do not count, so
-	// that it gets further every time.
+	// XattrWork limits the extended attributes that one log entry handles, and a batch that exceeds
+	// the limit is repeated from its start. Each repetition drops and sets the batch's own
+	// attributes again. Twice their size is therefore deducted in advance, so that every repetition
+	// gets further.
 	for i := range batch.Changes {
 		tr.tx.XattrWork -= 2 * batch.Changes[i].Attr.Bytes()
 	}
@@ -451,7 +462,8 @@ func (tr *Runner) ApplyBatch(payload []byte) *cause.Error {
 	return nil
 }
 
-// Finish accepts the end of the batches, and leaves the rest to a job.
+// Finish records that the last batch has been applied. A job then frees the files that have no
+// name, and calls End.
 func (tr *Runner) Finish(cmd *dataset.FinishTransfer) *cause.Error {
 	dest := tr.datasetAt(cmd.Path)
 	alreadyFinished := cmd.ID != "" && dest.Repeats(cmd.ID) && !dest.Receiving()
@@ -492,7 +504,8 @@ func (tr *Runner) Finish(cmd *dataset.FinishTransfer) *cause.Error {
 	return nil
 }
 
-// Continue applies the next changes of a rollback or a clone.
+// Continue applies the next changes of a rollback or a clone to the dataset root, and takes their
+// cost from the worker's budget. done reports that all changes have been applied.
 func (tr *Runner) Continue(worker *dataset.Worker, root schema.Ino) (done bool, refusal *cause.Error) {
 	dest := tr.tx.Datasets.Get(root)
 	if dest == nil {
@@ -579,6 +592,8 @@ func (tr *Runner) End(worker *dataset.Worker, root schema.Ino) {
 		return
 	}
 
+	// result is the index of the snapshot that the files are now equal to: the target of a
+	// rollback, or the snapshot that ends a stream.
 	result := transfer.Target
 	if transfer.Snapshot != nil {
 		result = tr.datasets.AddSnapshot(dest, *transfer.Snapshot).Index
@@ -590,7 +605,8 @@ func (tr *Runner) End(worker *dataset.Worker, root schema.Ino) {
 		dest.Matches = result
 	}
 
-	// Hidden snapshots exist only for the sake of a transfer, but a mirror needs the one it is at.
+	// Hidden snapshots exist only for the sake of a transfer, but a mirror needs the one that its
+	// files are equal to.
 	for _, snapshot := range dest.Snapshots {
 		if snapshot.Hidden() && snapshot.Index != dest.Matches {
 			tr.datasets.DropSnapshot(dest, snapshot)
@@ -623,6 +639,7 @@ func (tr *Runner) admitRollback(dest *schema.Dataset, snapshot *schema.Snapshot)
 		return true
 	})
 
+	// A rollback may use a part of the disks' reserve, and the volume's size limit does not apply.
 	if tr.tx.Space.Room.Exhausted || !txn.Within(tr.tx.Space.Room.Brim, tr.tx.State.Used, bytes) {
 		mebibytes := bytes>>20 + 1 // rounded up
 		refusal := schema.Refuse(cause.NoSpace,

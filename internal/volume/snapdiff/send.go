@@ -20,8 +20,8 @@ type SendOptions struct {
 	// Base and Target are the IDs of two snapshots, in any order of age. Without a Base, the
 	// changes start from nothing.
 	Base, Target string
-	// Live, if not 0, replaces both by the current files. It is the replica's applied index. If one
-	// of them has changed since, the error's code is cause.Busy.
+	// Live, if not 0, sends the current files, and Base and Target are ignored. Its value is the
+	// replica's applied index. If a file has changed since, the error's code is cause.Busy.
 	Live uint64
 	// Salvage yields a ChangeLost instead of failing at unreadable blocks. A batch may then exceed
 	// MaxBatchChanges.
@@ -172,7 +172,8 @@ func (s *sender) add(change *Change) bool {
 	return true
 }
 
-// read fills in the data of the batch.
+// read fills in the Data of the changes that so far only name their source file. The data lies in
+// s.buf, and is valid until the next batch.
 func (s *sender) read(ctx context.Context) error {
 	buf := s.buf
 	for i := 0; i < len(s.changes); i++ {
@@ -210,7 +211,8 @@ func (s *sender) read(ctx context.Context) error {
 	return nil
 }
 
-// readFull fills buf from a file in a snapshot, and has its blocks repaired if necessary.
+// readFull fills buf from a file in a snapshot, and has its blocks repaired if necessary. After an
+// error, total is the number of bytes read before it.
 func (s *sender) readFull(ctx context.Context, ino schema.Ino, off uint64, buf []byte) (total uint64, _ error) {
 	for tries := 0; len(buf) > 0; {
 		count, damage, err := s.readOnce(ctx, ino, off, buf)
@@ -218,7 +220,7 @@ func (s *sender) readFull(ctx context.Context, ino schema.Ino, off uint64, buf [
 		total += uint64(count)
 		buf = buf[count:]
 
-		// Only the tries since the last progress count toward the limit.
+		// Only the tries since the last progress count toward filedata.RepairTries.
 		if count > 0 {
 			tries = 0
 		}

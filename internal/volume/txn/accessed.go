@@ -66,7 +66,8 @@ func (tx *Tx) RecordRead(inode *schema.Inode) {
 }
 
 // TakeAtimes returns the argument of Tx.SetAtimes for the reads since the last call, or nil. It is
-// the applied index, followed by pairs of an inode and its access time.
+// the applied index, followed by pairs of an inode and its access time. The pending updates are
+// cleared.
 func (base *Base) TakeAtimes(applied uint64) []byte {
 	base.PendingAtimes.mu.Lock()
 	times := base.PendingAtimes.times

@@ -107,7 +107,7 @@ func loadSecret(s store.Store) (*schema.Secret, error) {
 // ListPage is the number of items that a listing reads while it holds off Apply.
 const ListPage = 128
 
-// Capacity describes the space available on the other replicas. The fullest replica limits growth.
+// Capacity describes the space available on all replicas. The fullest replica limits growth.
 type Capacity struct {
 	Free, Total uint64 // bytes on the replica with the least free space
 	// Available is the number of bytes by which the volume can grow.

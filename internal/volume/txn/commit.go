@@ -9,8 +9,8 @@ import (
 	"holdfast/internal/volume/schema"
 )
 
-// Commit stores the entry's changes in one batch and makes them visible to readers. The order
-// within the batch does not matter, because its keys are distinct.
+// Commit stores the entry's changes in one batch and makes them visible to readers. The order in
+// which the maps are visited does not matter, because their keys are distinct.
 func (tx *Tx) Commit() error {
 	if invariants.Enabled && !tx.failed() {
 		tx.Space.assertEntry()

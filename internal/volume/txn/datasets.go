@@ -175,13 +175,14 @@ func (sets *Datasets) MayLeave(root schema.Ino) bool {
 	return !sets.tx.Jobs.Has(schema.JobReclaim, root)
 }
 
-// MayJoin reports whether inode can get a name in dir.
+// MayJoin reports whether inode can get a name in dir. It can if both are in the same dataset, or
+// if inode may leave its own.
 func (sets *Datasets) MayJoin(inode, dir *schema.Inode) bool {
 	return inode.Dataset == dir.Dataset || sets.MayLeave(inode.Dataset)
 }
 
-// Join notes that inode, an unpublished copy, has a name in dir. It reports whether that has moved
-// inode to another dataset.
+// Join makes dir the parent of inode, an unpublished copy that has a name there, and moves inode to
+// the dataset of dir if it can. It reports whether inode has changed datasets.
 func (sets *Datasets) Join(inode, dir *schema.Inode) bool {
 	inode.Parent = dir.Ino
 	if inode.Dataset == dir.Dataset {

@@ -246,7 +246,7 @@ func (dirs *Dirents) Remove(dir schema.Ino, cookie uint64) nfsstatus.Status {
 }
 
 // Replace points an existing name at another inode. The cookie is unchanged, so readers of the
-// directory see the same entry.
+// directory see the same entry. old is the record that is at cookie now.
 func (dirs *Dirents) Replace(dir schema.Ino, cookie uint64, old schema.Dirent, ino schema.Ino, typ schema.FileType) {
 	old.Ino = ino
 	old.Typ = typ
@@ -257,7 +257,7 @@ func (dirs *Dirents) Replace(dir schema.Ino, cookie uint64, old schema.Dirent, i
 const ListAhead = 16
 
 // List calls fn for the current entries of dir after cookie, until it returns false. readsInodes
-// says that fn reads their inodes.
+// says that fn reads their inodes. eof reports that fn has accepted the last entry.
 func (dirs *Dirents) List(
 	dir *schema.Inode, cookie uint64, readsInodes bool, fn func(entry schema.DirEntry) bool,
 ) (eof bool, status nfsstatus.Status) {

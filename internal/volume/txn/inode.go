@@ -47,7 +47,9 @@ func (tx *Tx) staleUnlessFailed() nfsstatus.Status {
 	return nfsstatus.ErrStale
 }
 
-// Newest returns the newest version of an inode, or ErrStale.
+// Newest returns the newest version of an inode, or ErrStale if the file is gone. It is not the
+// clients' view: it does not resolve numbers in .snapshot, and does not hide a transfer in
+// progress.
 func (tx *Tx) Newest(ino schema.Ino) (*schema.Inode, nfsstatus.Status) {
 	inode, status := tx.Record(ino)
 	if status == nfsstatus.OK && inode.Remnant {

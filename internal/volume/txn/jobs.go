@@ -9,7 +9,9 @@ type Jobs struct {
 }
 
 // JobPosition is how far a job or an item has got. Jobs continue from there rather than from the
-// first record that is left, because the store is slow to skip deleted records.
+// first record that is left, because the store is slow to skip deleted records. The fields depend
+// on the job: Ino is the inode that it has reached, Kind a schema.VersionKind, and N a block or a
+// cookie of that inode.
 type JobPosition struct {
 	Ino     schema.Ino
 	Kind, N uint64
@@ -67,7 +69,8 @@ func (jobs *Jobs) Has(kind schema.JobKind, dataset schema.Ino) bool {
 	return found
 }
 
-// Page returns the next inodes that have a record under a prefix, and advances a job beyond them.
+// Page returns up to limit inodes, from position.Ino on, that have a record under a key prefix. It
+// advances position beyond them.
 func (jobs *Jobs) Page(prefix byte, position *JobPosition, limit int) (inos []schema.Ino) {
 	from := schema.NumberKey(prefix, uint64(position.Ino))
 	jobs.tx.Records.Scan(from, []byte{prefix + 1}, func(key, _ []byte) bool {

@@ -61,14 +61,16 @@ type Room struct {
 	Share uint64
 }
 
-// Within reports whether used may grow by bytes under a limit in which 0 means none.
+// Within reports whether used may grow by bytes without exceeding limit. A limit of 0 means no
+// limit. Growth by 0 always fits, even if used is above the limit already.
 func Within(limit, used, bytes uint64) bool {
 	left := limit - min(used, limit)
 	return limit == 0 || bytes <= left
 }
 
 // Admit checks that the volume may grow by bytes, and by the old versions of the changing inodes
-// that snapshots will keep. Every change other than a removal calls it first.
+// that snapshots will keep. It must precede the change. Removals and truncations call AdmitRemoval
+// or AdmitTrim instead.
 func (sp *Space) Admit(bytes uint64, changing ...*schema.Inode) nfsstatus.Status {
 	bytes += sp.versionBytes(changing...)
 	if !sp.DisksHold(bytes) || !Within(sp.tx.State.Limit, sp.tx.State.Used, bytes) {
@@ -120,7 +122,8 @@ func (sp *Space) bytesBeingFreed(match func(inode *schema.Inode) bool) (bytes ui
 	return bytes
 }
 
-// DisksHold is like Admit, but ignores the volume's limit.
+// DisksHold reports whether the disks of all replicas have room for the volume to grow by bytes,
+// according to the entry's Room. It ignores the volume's size limit.
 func (sp *Space) DisksHold(bytes uint64) bool {
 	if sp.Room.Exhausted {
 		// Even an overwrite, which adds no bytes, is refused.
@@ -146,9 +149,10 @@ func (sp *Space) AdmitTrim(bytes uint64, changing ...*schema.Inode) nfsstatus.St
 // and rebuilds cannot take it from them.
 const removalSlackBytes = 16 << 20
 
-// AdmitRemoval admits the removal of a name. What goes away only moves to the snapshots, and the
-// reserve allows for the records. The inodes that stay are copied with their extended attributes
-// and inline content, and only that can be refused.
+// AdmitRemoval checks that there is space to remove a name. staying lists the inodes that the
+// removal changes but does not free, such as the directory. Snapshots keep copies of those, with
+// their extended attributes and inline content, and only large copies can be refused. What the
+// removal frees only passes to the snapshots, and the disks' reserve allows for its records.
 func (sp *Space) AdmitRemoval(staying ...*schema.Inode) nfsstatus.Status {
 	bytes := sp.versionBytes(staying...)
 	coveredByReserve := bytes <= 2*schema.InodeCost*uint64(len(staying))
@@ -249,7 +253,8 @@ func (base *Base) cacheCounters(changed map[schema.CounterKey]exportfs.Usage) {
 	maps.Copy(base.counters, changed)
 }
 
-// Quota returns the quota that limits the growth of inode, or nil.
+// Quota returns the quota that limits the growth of inode, or nil. No quota limits the volume's own
+// work.
 func (sp *Space) Quota(inode *schema.Inode) *exportfs.Quota {
 	if sp.tx.Internal {
 		return nil
@@ -257,8 +262,9 @@ func (sp *Space) Quota(inode *schema.Inode) *exportfs.Quota {
 	return sp.tx.Handles().Quotas[inode.Dataset]
 }
 
-// CheckCounter returns refusal if a counter may not grow by more, or ErrDelay as Refuse does. What
-// does not grow is never refused, even if the limit has been lowered below it.
+// CheckCounter returns refusal if quota does not let the counter key grow by more. It returns
+// ErrDelay instead if the growth may fit once jobs have freed the blocks of truncated files. What
+// does not grow is never refused, even if the quota has been lowered below the usage.
 func (sp *Space) CheckCounter(
 	quota *exportfs.Quota, key schema.CounterKey, more exportfs.Usage, refusal nfsstatus.Status,
 ) nfsstatus.Status {
@@ -288,7 +294,9 @@ func (sp *Space) CheckCounter(
 	return refusal
 }
 
-// CheckTotal checks a mirror's or a restore's change of usage against the export's own limit.
+// CheckTotal returns a refusal if the quota of the whole export does not let a mirror or a restore
+// change the usage of dataset between the values from and to. It ignores the quotas of users and
+// groups. dataset may be nil.
 func (sp *Space) CheckTotal(dataset *schema.Dataset, from, to exportfs.Usage) *cause.Error {
 	if dataset == nil {
 		return nil
@@ -306,7 +314,8 @@ func (sp *Space) CheckTotal(dataset *schema.Dataset, from, to exportfs.Usage) *c
 }
 
 // CheckQuota checks charges in one dataset against its quota. As for a project quota in XFS, the
-// export's own limit gives ErrNoSpace.
+// export's own limit gives ErrNoSpace. That of a user or a group gives ErrDQuot. There must be at
+// least one charge.
 func (sp *Space) CheckQuota(charges ...Charge) nfsstatus.Status {
 	quota := sp.Quota(charges[0].N)
 	if quota == nil {

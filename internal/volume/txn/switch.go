@@ -50,7 +50,8 @@ func (s *Switch) Retire() {
 	s.tx.Jobs.Add(schema.JobKey{Kind: schema.JobRetire})
 }
 
-// account keeps the index of old handles in step with an inode. Either version may be nil.
+// account keeps the index of old handles in step with an inode. Either version may be nil. It
+// updates State.Inherited too.
 func (s *Switch) account(old, inode *schema.Inode) {
 	// If the count falls, the unsigned difference wraps around to the right sum.
 	s.tx.State.Inherited += inode.Inherits() - old.Inherits()
@@ -80,8 +81,8 @@ func (s *Switch) publish(batch *store.Batch) {
 	}
 }
 
-// honors reports whether a recorded handle of inode is valid. It is for as long as a handle that
-// the volume had given out at the switch would be.
+// honors reports whether former, one of the predecessor's handles for inode, is still valid. It
+// becomes stale in the same cases as a handle that the volume itself gave out at the switch.
 func (s *Switch) honors(inode *schema.Inode, former *schema.FormerHandle) bool {
 	if !s.Predecessor.In(predecessor.Grace, predecessor.Switched) {
 		return false
@@ -168,7 +169,10 @@ func (s *Switch) OldHandle(handle schema.Handle) string {
 }
 
 // Via returns Handle.Via for a file that a client reaches from a directory whose handle has dirVia.
-// The two differ only where the predecessor led its clients into another of its exports.
+// The two differ only where the predecessor led its clients into another of its exports. The result
+// is dirVia if the file has an old handle in that export, and otherwise an adjacent export in which
+// it has one. A file with neither keeps dirVia, or gets 0 if the client comes from the pseudo file
+// system.
 func (s *Switch) Via(dirVia uint16, inode *schema.Inode) uint16 {
 	if dirVia == 0 {
 		return 0

@@ -31,8 +31,8 @@ type Tx struct {
 	// Internal is set for the volume's own work, to which quotas and mirrors do not apply.
 	Internal bool
 	yielder  yielder // the store of a Tx that serves a client's read
-	// Records holds those under PrefixVersion, PrefixChanged, PrefixJob, PrefixOrigin and
-	// PrefixFormer.
+	// Records holds those under PrefixVersion, PrefixChanged, PrefixJob, PrefixOrigin,
+	// PrefixFormer, KeyWork and ReclaimKey.
 	Records store.Overlay
 	Blocks  content.Txn
 	Err     error // see Fail
@@ -40,7 +40,8 @@ type Tx struct {
 	Audit []schema.AuditRecord
 
 	// The following fields are used only for a log entry. They hold its inputs, and the changes so
-	// far, which shadow the published state.
+	// far, which shadow the published state. Of these, a read-only Tx has only State.Losses and
+	// State.Version.
 	Clients Clients
 	Entry   []byte
 	Random  uint64 // the entry's random number
@@ -181,7 +182,8 @@ func (tx *Tx) dropChanges() {
 	tx.Audit = tx.Audit[:0]
 }
 
-// Fail records a disk error. In Apply it stops the replica; a reader gets ErrIO.
+// Fail records a disk error. In Apply it stops the replica; a reader gets ErrIO. Only the first
+// error is kept, in tx.Err, with doing as its prefix.
 func (tx *Tx) Fail(doing string, err error) nfsstatus.Status {
 	if tx.Err == nil {
 		tx.Err = fmt.Errorf("%s: %w", doing, err)

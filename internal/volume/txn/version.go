@@ -91,7 +91,10 @@ func (tx *Tx) HasVersions(inode *schema.Inode) (found bool) {
 	return found
 }
 
-// Keep stores a version for the newest snapshot of dataset, and counts the space that it holds.
+// Keep stores the old version of a record for the newest snapshot of dataset, and sets the key's
+// Epoch accordingly. body is the record, and born is the log index at which it was written. holds
+// is the number of bytes that the version keeps in use, including file data, and is added to the
+// counters of the snapshots. The caller must add the record's cost to State.Used.
 func (tx *Tx) Keep(dataset *schema.Dataset, version schema.VersionKey, born uint64, body []byte, holds uint64) {
 	version.Epoch = dataset.Latest()
 	value := make([]byte, 0, binary.MaxVarintLen64+len(body))

@@ -42,7 +42,7 @@ func (tx *Tx) shownSnapshot(inode *schema.Inode) *schema.Snapshot {
 }
 
 // VersionIn returns the version of an inode that a snapshot of its dataset sees, or nil. record is
-// the current one.
+// the inode's current record, from Tx.Record.
 func (tx *Tx) VersionIn(record *schema.Inode, snapshot *schema.Snapshot) *schema.Inode {
 	var inode *schema.Inode
 	if record.Born > snapshot.Index {
@@ -193,7 +193,8 @@ func (tx *Tx) Listing(dir *schema.Inode) (*schema.Inode, nfsstatus.Status) {
 	}, nfsstatus.OK
 }
 
-// SnapshotsOf returns the entries of a directory's SnapshotDir.
+// SnapshotsOf returns the snapshots that clients see in a directory's SnapshotDir: the public ones
+// that contain the directory, oldest first.
 func (tx *Tx) SnapshotsOf(dataset *schema.Dataset, dir schema.Ino) []*schema.Snapshot {
 	public := slices.Clone(dataset.Snapshots)
 	public = slices.DeleteFunc(public, func(s *schema.Snapshot) bool { return !s.Public() })
@@ -213,8 +214,9 @@ func (tx *Tx) SnapshotsOf(dataset *schema.Dataset, dir schema.Ino) []*schema.Sna
 	return public[oldest:]
 }
 
-// EntryPage returns the entries of a directory in a snapshot with cookies from lo up to next, which
-// is at most hi. It reads at most limit records from each epoch. Nested datasets are left out.
+// EntryPage returns a page of the entries with cookies in [lo, hi) of dir, a directory in a
+// snapshot. The page ends before the cookie next, which is hi on the last page. It reads at most
+// limit records from each epoch. Nested datasets are left out.
 func (tx *Tx) EntryPage(dir *schema.Inode, lo, hi uint64, limit int) (entries []schema.DirEntry, next uint64) {
 	snapshot := dir.View.Snapshot
 	next = hi

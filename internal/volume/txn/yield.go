@@ -132,9 +132,10 @@ func (y *yielder) Scan(lo, hi []byte, fn func(key, value []byte) bool) error {
 	return err
 }
 
-// Hold must precede any effect of a read-only request other than its reply. If it returns false,
-// the request has been interrupted and will be executed again. Otherwise it will not, and no entry
-// is applied until it ends or reads file data.
+// Hold stops a read-only Tx from releasing the lock for its reads of metadata. It must precede any
+// effect of the request other than its reply. If it returns false, the request has been interrupted
+// already and will be executed again. Otherwise the request will not be repeated, and no entry is
+// applied until it ends or reads file data.
 func (tx *Tx) Hold() bool {
 	tx.yielder.keepsLock = true
 	return !tx.yielder.interrupted

@@ -105,7 +105,8 @@ const (
 	moreRights
 )
 
-// setSwitch applies opt if it is listed in switches, and reports whether it was listed.
+// setSwitch applies opt if it is listed in switches, and reports whether it was listed. These are
+// the boolean options, such as secure and insecure.
 func (o *Options) setSwitch(opt string) bool {
 	for i := range switches {
 		if s := &switches[i]; opt == s.on || opt == s.off {
@@ -116,7 +117,7 @@ func (o *Options) setSwitch(opt string) bool {
 	return false
 }
 
-// grantsLess reports whether a switch in o denies clients something that other allows.
+// grantsLess reports whether a boolean option in o denies clients something that other allows.
 func (o Options) grantsLess(other Options) bool {
 	return slices.ContainsFunc(switches, func(s optionSwitch) bool {
 		mine := *s.field(&o)
@@ -190,8 +191,9 @@ func (p *parser) set(opt string) error {
 	return nil
 }
 
-// setRights applies opt if it is one of the options that can differ between flavors, and reports
-// whether it is. Only no_all_squash undoes all_squash.
+// setRights applies opt to readOnly and squash if it is an option for writing or squashing, which
+// are the options that can differ between flavors. It reports whether opt is such an option. Only
+// no_all_squash undoes all_squash.
 func setRights(opt string, readOnly *bool, squash *SquashMode) bool {
 	switch opt {
 	case "ro", "rw":

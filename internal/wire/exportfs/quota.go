@@ -12,7 +12,8 @@ func (u Usage) Plus(o Usage) Usage { return Usage{Bytes: u.Bytes + o.Bytes, File
 // Minus returns u - o.
 func (u Usage) Minus(o Usage) Usage { return Usage{Bytes: u.Bytes - o.Bytes, Files: u.Files - o.Files} }
 
-// Allows reports whether the limit u allows a change of usage. What does not grow is never refused.
+// Allows reports whether the limit u allows the usage to change from one amount to another. A limit
+// of 0 allows anything, and an amount that does not grow is allowed even above the limit.
 func (u Usage) Allows(from, to Usage) bool {
 	bytesFit := u.Bytes == 0 || to.Bytes <= max(u.Bytes, from.Bytes)
 	filesFit := u.Files == 0 || to.Files <= max(u.Files, from.Files)

@@ -114,8 +114,8 @@ func (s Security) Flavors() []Flavor {
 }
 
 // For returns the rule as it applies to callers with an RPC flavor or pseudo flavor, and false if
-// the flavor is not accepted. Neither AUTH_NONE nor AUTH_SYS proves anything, so each stands in for
-// the other, as the anonymous user.
+// the flavor is not accepted. Neither AUTH_NONE nor AUTH_SYS proves anything, so a rule that
+// accepts only one of them also accepts callers with the other, as the anonymous user.
 func (r Rule) For(flavor uint32) (Rule, bool) {
 	unproved := flavor == FlavorSys.Number() || flavor == FlavorNone.Number()
 	if !r.Security.Grants[0].isSet() {

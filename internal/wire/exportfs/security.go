@@ -28,7 +28,9 @@ func ParseFlavor(name string) (Flavor, bool) {
 	return Flavor(i + 1), i >= 0
 }
 
-// setFlavors applies the value of sec=. A flavor that is new starts with the rights so far.
+// setFlavors applies the value of sec=. The options that follow apply to the flavors in list only.
+// A flavor that is named for the first time starts with the options for writing and squashing that
+// have been parsed so far.
 func (p *parser) setFlavors(list string) error {
 	p.currentFlavors = nil
 	for name := range strings.SplitSeq(list, ":") {
@@ -59,7 +61,8 @@ func (p *parser) setTransports(list string) error {
 		refused &^= 1 << transport
 	}
 
-	// A certificate does no harm where none is needed.
+	// Accepting tls implies accepting mtls, because a client certificate does no harm where none is
+	// needed.
 	if !refused.Has(TransportTLS) {
 		refused &^= 1 << TransportMutualTLS
 	}

@@ -29,7 +29,7 @@ const (
 // AuditLevels has the name of each AuditLevel.
 var AuditLevels = [...]string{"", "changes", "opens"}
 
-// Referral is the place to which an export sends NFSv4 clients (RFC 8881 section 11.8). The zero
+// Referral is the place to which an export sends NFSv4 clients (RFC 8881 section 11.15). The zero
 // value means that the export has files of its own.
 type Referral struct {
 	// Path is the directory as the NFSv4 clients of the servers see it.

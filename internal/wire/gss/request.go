@@ -28,8 +28,8 @@ type Request struct {
 	seq, service uint32
 }
 
-// unwrap finds the arguments in the body of a call, which starts at an offset of the record (RFC
-// 2203 section 5.3.2).
+// unwrap verifies or decrypts the body of a call, which begins at record[start], and sets
+// r.Call.Args and r.End to the plain arguments (RFC 2203 section 5.3.2). It decrypts in place.
 func (r *Request) unwrap(record []byte, start int) error {
 	if r.service == serviceNone {
 		r.Call.Args = record[start:]

@@ -92,7 +92,7 @@ type Server struct {
 	mu             sync.RWMutex
 	keytab         *krb5.Keytab
 	contexts       map[handle]*context
-	authenticators map[[32]byte]bool // of the contexts
+	authenticators map[[32]byte]bool // Session.Authenticator of each context, to detect replays
 	clientAhead    time.Duration
 }
 
@@ -120,7 +120,8 @@ type Outcome struct {
 	Request *Request
 	// Reply is the record to send for a call that needs no execution or is refused.
 	Reply []byte
-	// Err is the reason for a refusal, for the log. It is nil for those that clients recover from.
+	// Err is the reason for a refusal, for the log. It is nil if the context is unknown or has run
+	// out of sequence numbers, which is routine.
 	Err error
 	// Stale means that the client will send the call again with a new context, and perhaps with
 	// another XID than this one.
@@ -171,7 +172,8 @@ func (m *message) parse(record []byte) (ok bool) {
 	return d.Err() == nil && validCred
 }
 
-// reject returns the outcome of a call that is denied with the given auth_stat.
+// reject returns the outcome of a call that is denied with the given auth_stat. why is the reason
+// for the log, or nil if the denial is routine.
 func (m *message) reject(stat uint32, why error) Outcome {
 	var e xdr.Encoder
 	rpc.AppendRejected(&e, &rpc.RejectError{XID: m.call.XID, AuthStat: stat})
@@ -312,7 +314,8 @@ func appendInitResult(e *xdr.Encoder, handle []byte, major uint32, token []byte)
 	e.Opaque(token)
 }
 
-// add stores a context that keytab has accepted. It returns false if its token is a replay.
+// add stores a context that keytab has accepted, and returns its new handle. It returns false if an
+// existing context was established with the same token, which makes this one a replay.
 func (s *Server) add(keytab *krb5.Keytab, session *krb5.Session, now time.Time) (id handle, ok bool) {
 	_, _ = rand.Read(id[:]) // never fails
 	secContext := &context{Session: session}
@@ -324,7 +327,8 @@ func (s *Server) add(keytab *krb5.Keytab, session *krb5.Session, now time.Time) 
 		return id, false
 	}
 	if s.keytab != keytab {
-		// SetKeytab has ended all contexts in the meantime, which includes this one.
+		// SetKeytab has ended all contexts in the meantime, so this one is not stored. The client's
+		// first call with the handle is rejected, and the client establishes another context.
 		return id, true
 	}
 

@@ -120,8 +120,8 @@ func (k *Keytab) Establish(token []byte, now time.Time) (*Session, error) {
 	if len(auth.SubKey.KeyValue) > 0 {
 		key = auth.SubKey
 	}
-	// This end starts with the client's sequence number, because there may be no reply to tell
-	// another.
+	// This end starts with the client's sequence number, because without mutual authentication
+	// there is no reply in which to announce a different one.
 	seq := uint32(auth.SeqNumber)
 	session.Context, err = NewContext(Acceptor, key.KeyType, key.KeyValue, uint64(seq))
 	if err != nil {
@@ -178,7 +178,8 @@ func principalName(name types.PrincipalName, realm string) string {
 	return strings.Join(parts, "/") + "@" + escaper.Replace(realm)
 }
 
-// reply returns the token with the KRB_AP_REP (RFC 4120 section 5.5.2).
+// reply returns the token with the KRB_AP_REP (RFC 4120 section 5.5.2). seq is the sequence number
+// of the acceptor's first per-message token.
 func reply(req *messages.APReq, seq uint32) ([]byte, error) {
 	auth := &req.Authenticator
 	part := messages.EncAPRepPart{CTime: auth.CTime.UTC(), Cusec: auth.Cusec, SequenceNumber: int64(seq)}

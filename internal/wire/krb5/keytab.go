@@ -18,7 +18,7 @@ import (
 	"github.com/oiweiwei/gokrb5.fork/v9/types"
 )
 
-// Service is the first component of an NFS server's principal (RFC 2623 section 2.6).
+// Service is the first component of an NFS server's principal (RFC 2623 section 3.1).
 const Service = "nfs"
 
 // MaxKeytabBytes limits the size of a keytab.
@@ -116,7 +116,8 @@ func (k *Keytab) Keys() []Key {
 // their principals, the newest version in old that precedes those in k. Clients keep their tickets
 // for that version until the tickets expire.
 func (k *Keytab) Succeeding(old *Keytab) *Keytab {
-	// Keys lists the newest version first, so the oldest one is what remains.
+	// Keys lists the newest version first, so the last assignment leaves each principal's oldest
+	// version in the map.
 	oldest := map[string]uint32{}
 	for _, key := range k.Keys() {
 		oldest[key.Principal()] = key.Version

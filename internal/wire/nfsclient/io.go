@@ -66,7 +66,9 @@ func writeAll(data []byte, off uint64, size int, write func(part []byte, off uin
 // ErrEndless is returned for a directory whose listing makes no progress.
 var ErrEndless = errors.New("the server's listing of the directory does not end")
 
-// listAll calls fn for the entries that read returns batch by batch, except "." and "..".
+// listAll calls fn for the entries that read returns batch by batch, except "." and "..". read must
+// return the entries that follow cookie, which is 0 at the start. listAll returns ErrEndless if the
+// listing makes no progress.
 func listAll(fn func(DirEntry) error, read func(cookie uint64) (batch []DirEntry, eof bool, err error)) error {
 	// A faulty server may list in a circle. mark is the cookie after the last page whose number was
 	// a power of two, and any cycle leads back to it in the end (Brent's algorithm).

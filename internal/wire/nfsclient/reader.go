@@ -30,8 +30,8 @@ type Reader interface {
 	// ReadAt is like File.Read.
 	ReadAt(ctx context.Context, handle Handle, p []byte, off uint64) (n int, err error)
 	ReadLink(ctx context.Context, handle Handle) (string, error)
-	// NextData returns the end of the hole at off, which is off if there is none or the server
-	// cannot tell, and the largest number if the hole reaches the end of the file.
+	// NextData returns the offset of the first data at or after off, or math.MaxUint64 if only a
+	// hole follows. It returns off if the server cannot find holes.
 	NextData(ctx context.Context, handle Handle, off uint64) (uint64, error)
 	// Extras returns a file's ACLs and, if requested, its extended attributes.
 	Extras(ctx context.Context, handle Handle, xattrs bool) (Extras, error)
@@ -39,14 +39,14 @@ type Reader interface {
 
 // Extras holds the attributes of a file that Attr does not.
 type Extras struct {
-	// HasACL reports whether the server tells ACLs with this version: ACEs with version 4, and
-	// POSIX and Default with version 3. NFS-Ganesha sends empty ones if it cannot tell.
+	// HasACL reports whether the server returns ACLs with this version: ACEs with version 4, and
+	// POSIX and Default with version 3. NFS-Ganesha sends empty ACLs if it cannot provide them.
 	HasACL         bool
 	ACEs           []ACE
 	POSIX, Default []POSIXEntry
 	Xattrs         map[string][]byte
-	// HasXattrs reports whether the server tells them. XattrsLost means that some could not be
-	// read, or that there are too many.
+	// HasXattrs reports whether the server lists extended attributes. XattrsLost means that some
+	// could not be read, or that there are too many.
 	HasXattrs, XattrsLost bool
 }
 
@@ -65,12 +65,14 @@ type Server struct {
 	// Refusal4 is the reason why V4 is nil: the server's answer to the highest minor version that
 	// it has.
 	Refusal4 error
-	// Versions names them, such as "4.2" and "3".
+	// Versions lists the protocol versions of the readers, such as "4.2" and "3".
 	Versions []string
-	// Scope and Lease are zero without version 4.1 and version 4.
+	// Scope is the server scope, or nil without version 4.1 or later. Lease is the lease time, or 0
+	// without version 4.
 	Scope []byte
 	Lease time.Duration
-	// Mounts are the addresses that the MOUNT program lists, which it does not vouch for.
+	// Mounts are the addresses of the other clients that the MOUNT program lists. The list may be
+	// incomplete or out of date.
 	Mounts []netip.Addr
 	// Source is the address from which this machine reaches the server.
 	Source netip.Addr
@@ -112,6 +114,7 @@ func Connect(ctx context.Context, cfg Config) (*Server, error) {
 		client, err4 := server.connectV4(ctx, cfg, minor)
 		if err4 == nil {
 			closers = append(closers, func() {
+				// Server.Close may be called after the context of Connect has ended.
 				ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), probeTimeout)
 				defer cancel()
 				_ = client.Close(ctx) // the lease will expire
@@ -206,7 +209,8 @@ func isRefusal(err error) bool {
 	return false
 }
 
-// callAlone makes one attempt at a call, on a connection of its own.
+// callAlone makes one attempt at a call, on a connection of its own. source is the local address of
+// that connection.
 func callAlone(
 	ctx context.Context, cfg *Config, address string, prog, vers, proc uint32, args []byte,
 ) (results []byte, source netip.Addr, err error) {
@@ -530,7 +534,8 @@ type xattrList struct {
 	more   bool // another LISTXATTRS is needed
 }
 
-// parsePage reads the result of one LISTXATTRS.
+// parsePage reads the result of one LISTXATTRS. It notes in extras that the server has extended
+// attributes, and whether the listing had to be cut short.
 func (l *xattrList) parsePage(reply *results, extras *Extras) {
 	reply.expect(opListXattrs)
 	if reply.Err() != nil {

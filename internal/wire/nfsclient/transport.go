@@ -74,12 +74,15 @@ type transport struct {
 	dialErr error // of the last attempt
 }
 
+// newTransport returns a transport that connects when it is first used. ctx only supplies the
+// platform for its connections, and does not limit their lifetime.
 func newTransport(ctx context.Context, cfg Config, address string) *transport {
 	return &transport{cfg: cfg, platform: platform.From(ctx), address: address}
 }
 
-// withCallTimeout applies Config.CallTimeout to a call, which must defer done with the address of
-// its error.
+// withCallTimeout returns a context that ends after Config.CallTimeout, if that is set. The caller
+// must defer done with the address of its error result. done releases the context, and wraps the
+// error in ErrNoAnswer if the timeout has passed.
 func (t *transport) withCallTimeout(ctx context.Context) (_ context.Context, done func(err *error)) {
 	if t.cfg.CallTimeout == 0 {
 		return ctx, func(*error) {}

@@ -78,7 +78,7 @@ func (t *transport) mnt(ctx context.Context, path string) (_ Handle, err error) 
 	return handle, nil
 }
 
-// fsInfo asks for the sizes of READ and WRITE.
+// fsInfo asks the server for its largest READ and WRITE, and sets v.readSize and v.writeSize.
 func (v *V3) fsInfo(ctx context.Context) error {
 	var maxRead, maxWrite uint32
 	args := func(e *xdr.Encoder) { e.String(string(v.root)) }
@@ -101,7 +101,8 @@ func (v *V3) fsInfo(ctx context.Context) error {
 const noPayload = 0
 
 // call executes a procedure. args appends the arguments, and results decodes the data after an OK
-// status. bytes is the payload size, used to size the record.
+// status. bytes is the payload size, used to size the record. The call waits for a free slot, and
+// is repeated for as long as the server answers JUKEBOX.
 func (v *V3) call(
 	ctx context.Context, proc uint32, bytes int, args func(e *xdr.Encoder), results func(d *xdr.Decoder),
 ) (err error) {

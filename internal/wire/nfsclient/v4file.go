@@ -30,7 +30,7 @@ type V4File struct {
 	handle    Handle
 	openState stateID
 
-	mu    wait.Mutex // guards the map and serializes the first lock of each owner
+	mu    wait.Mutex // guards locks, and is held during each LOCK and LOCKU
 	locks map[string]stateID
 }
 

@@ -182,7 +182,8 @@ func (s *session) exchangeID(ctx context.Context) (seq uint32, err error) {
 	return seq, err
 }
 
-// createSession obtains a session ID, and returns the limits that the server grants.
+// createSession obtains a session ID, and returns the limits that the server grants. seq is the
+// sequence number that exchangeID has returned.
 func (s *session) createSession(ctx context.Context, seq uint32) (channel serverChannel, err error) {
 	size := uint32(s.cfg.IOBytes + sessionOverhead)
 	build := func(c *compound) {
@@ -256,7 +257,8 @@ type request struct {
 	parse        func(r *results) // parses the results after SEQUENCE; must not retain them
 }
 
-// do executes a request. It resends the request if the server asks for a retry.
+// do executes a request. It resends the request if the server asks for a retry. req.build and
+// req.parse may therefore be called more than once.
 func (s *session) do(ctx context.Context, req request) (err error) {
 	if s.isSessionless() {
 		return s.doSessionless(ctx, req.build, req.parse)
@@ -290,7 +292,8 @@ func (s *session) countLostState(err error) error {
 	return err
 }
 
-// doSlot executes a request once. again means that it was not executed and may be retried.
+// doSlot executes a request once. again means that the request has changed nothing and must be
+// retried.
 func (s *session) doSlot(ctx context.Context, slot *slot, req *request) (again bool, err error) {
 	if err := s.resolve(ctx, slot); err != nil {
 		return false, err
@@ -314,7 +317,7 @@ func (s *session) doSlot(ctx context.Context, slot *slot, req *request) (again b
 		abandonedInFlight := ctx.Err() != nil && call.sendCount > 0
 		if abandonedInFlight {
 			// The server may have executed the request. The slot's next user must find out: see
-			// resolve.
+			// session.resolve.
 			slot.unresolved = call
 		}
 		return false, err
@@ -344,7 +347,8 @@ func (s *session) doSlot(ctx context.Context, slot *slot, req *request) (again b
 }
 
 // parseSequence reads the result of SEQUENCE and advances the slot. again means that the request
-// was not executed, or that its reply was lost and it is safe to repeat.
+// was not executed, or that its reply was lost and it is safe to repeat. repeatable says whether
+// the request may be executed twice.
 func (s *session) parseSequence(slot *slot, reply *results, repeatable bool) (again bool, err error) {
 	reply.expect(opSequence)
 	err = reply.check()
@@ -415,7 +419,7 @@ func (s *session) ping(ctx context.Context) error {
 	return s.do(ctx, empty)
 }
 
-// renew renews the lease of an idle client until ctx is done.
+// renew renews the lease periodically until ctx is done.
 func (s *session) renew(ctx context.Context, lease time.Duration) {
 	interval := max(lease/3, 100*time.Millisecond)
 	for wait.Pause(ctx, interval) {

@@ -134,8 +134,8 @@ type results struct {
 	status  nfsstatus.Status
 }
 
-// parseCompound reads the header of a COMPOUND's results. The status matters only if there are
-// none, since it repeats that of the last operation.
+// parseCompound reads the header of a COMPOUND's results. The header's status matters only if the
+// reply has no operations, since it otherwise repeats the status of the last one.
 func parseCompound(b []byte) *results {
 	const maxResults, minResultBytes = 1000, 8
 	r := &results{Decoder: xdr.NewDecoder(b), index: -1}
@@ -145,8 +145,9 @@ func parseCompound(b []byte) *results {
 	return r
 }
 
-// expect reads the opcodes and statuses of the next results, of which all but the last must be
-// empty. Any failure, including a status other than OK, stops the decoder; check reports it.
+// expect reads the opcodes and statuses of the next results, which must be those of ops. Only the
+// last of them may have data after its status, which the caller then decodes. Any failure,
+// including a status other than OK, stops the decoder; check reports it.
 func (r *results) expect(ops ...uint32) {
 	for _, want := range ops {
 		noResults := r.opsLeft == 0 && r.index < 0
@@ -275,8 +276,8 @@ type serverLimits struct {
 	maxRead, maxWrite uint64
 }
 
-// decodeAttr decodes a fattr4. limits may be nil. An attribute that this client never requests puts
-// the decoder into its error state.
+// decodeAttr decodes a fattr4: the file's attributes into attr, and the server's into limits, which
+// may be nil. An attribute that this client never requests puts the decoder into its error state.
 func decodeAttr(d *xdr.Decoder, attr *Attr, limits *serverLimits) {
 	if limits == nil {
 		limits = new(serverLimits)

@@ -4,7 +4,7 @@ package nfsstatus
 import "strconv"
 
 // Status is the outcome of an operation, an nfsstat4 (RFC 8881 section 15.1, RFC 7862 section 11.1,
-// RFC 8276 section 8.5). The statuses that also exist in nfsstat3 (RFC 1813 section 2.6) have the
+// RFC 8276 section 8.3). The statuses that also exist in nfsstat3 (RFC 1813 section 2.6) have the
 // same values there.
 type Status uint32
 

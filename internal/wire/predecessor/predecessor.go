@@ -25,9 +25,9 @@ const (
 type Server struct {
 	// Name identifies the server in messages.
 	Name string `json:"name"`
-	// Scope is its eir_server_scope, without which NFSv4.1 clients do not reclaim.
+	// Scope is the predecessor's eir_server_scope, without which NFSv4.1 clients do not reclaim.
 	Scope []byte `json:"scope,omitempty"`
-	// Change is the highest change attribute that it was seen to report.
+	// Change is the highest change attribute that the predecessor was seen to report.
 	Change uint64 `json:"change,omitempty"`
 	// Exports are referred to by their position, which starts at 1 and must never change.
 	Exports []Export `json:"exports"`
@@ -56,15 +56,15 @@ type Export struct {
 
 // State is what the clients of the predecessor held when it stopped answering them.
 type State struct {
-	// Stopped is that time, in Unix nanoseconds.
+	// Stopped is the time at which the predecessor stopped answering, in Unix nanoseconds.
 	Stopped int64 `json:"stopped_unix_ns,omitempty"`
 	// GraceSeconds limits the grace period. It must be at least the predecessor's lease time,
 	// because an idle client may need that long to notice the switch.
 	GraceSeconds uint32 `json:"grace_seconds,omitempty"`
-	// LeaseSeconds is its lease time, if that is known.
+	// LeaseSeconds is the predecessor's lease time, if that is known.
 	LeaseSeconds uint32 `json:"lease_seconds,omitempty"`
-	// If ClientsKnown is set, no other client may reclaim, and the grace period ends when these
-	// have finished.
+	// If ClientsKnown is set, only the clients in Clients may reclaim, and the grace period ends
+	// when they have finished.
 	Clients      []Client `json:"clients,omitempty"`
 	ClientsKnown bool     `json:"clients_known,omitempty"`
 	// If ClaimsKnown is set, only requests for the files of Claims wait during the grace period.
@@ -110,7 +110,7 @@ type Claim struct {
 	Offset uint64 `json:"offset,omitempty"`
 }
 
-// Lock returns the Claim for a byte-range lock.
+// Lock returns the Claim for a byte-range lock. number is the fileid of the locked file.
 func Lock(number uint64, client netip.Addr, offset uint64, write bool) Claim {
 	kind := ReadLock
 	if write {

@@ -20,7 +20,8 @@ type Progress struct {
 	Unanswered bool
 }
 
-// Silence returns the time since anything arrived from the peer; see Progress.Silence.
+// Silence returns the time since anything arrived from the peer; see Progress.Silence. It returns
+// false if the kernel does not provide that time.
 func (c *Conn) Silence() (time.Duration, bool) {
 	progress, ok := c.Progress()
 	return progress.Silence, ok

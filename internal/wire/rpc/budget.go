@@ -61,7 +61,8 @@ func (s *shared) subOutput(n int) {
 }
 
 // addOutput records n more bytes of unread output for the peer's address and reports whether the
-// address exceeds its share. If so, the peer is not reading, however many connections it uses.
+// address now has more than its share (1/hostShareDivisor) of the server's limit on output. If so,
+// the peer is not reading, however many connections it uses.
 func (c *Conn) addOutput(n int) bool {
 	if c.host == nil {
 		return false
@@ -70,7 +71,8 @@ func (c *Conn) addOutput(n int) bool {
 	return total > c.shared.maxOutputBytes/hostShareDivisor
 }
 
-// subOutput subtracts n bytes that were read or dropped.
+// subOutput subtracts n bytes that were written or dropped from both totals of queued output: that
+// of the peer's address, and that of the whole server.
 func (c *Conn) subOutput(n int) {
 	if c.host != nil {
 		c.host.outputBytes.Add(-int64(n))
@@ -103,7 +105,7 @@ type budgetWaiter struct {
 }
 
 // acquire takes size bytes for a connection from an address. It returns false, having taken
-// nothing, if done is closed first. size must not exceed a share.
+// nothing, if done is closed first. size must not exceed hostShareBytes, the limit for one address.
 func (b *budget) acquire(peer *host, size int, done <-chan struct{}) bool {
 	b.mu.Lock()
 	availableNow := len(b.waiters) == 0 && b.freeBytes >= size && b.withinShareLocked(peer, size)
@@ -148,8 +150,9 @@ func (b *budget) release(peer *host, size int) {
 	b.wakeLocked()
 }
 
-// withinShareLocked reports whether the per-address limit allows peer to take size more bytes. It
-// does not check that the bytes are available.
+// withinShareLocked reports whether the per-address limit allows peer to take size more bytes. An
+// address may exceed that limit as long as half of the pool stays free. It does not check that the
+// bytes are available.
 func (b *budget) withinShareLocked(peer *host, size int) bool {
 	return peer.inflightBytes+size <= b.hostShareBytes || b.freeBytes-size >= b.halfPoolBytes
 }

@@ -91,8 +91,9 @@ func (a *Auth) HasUser() bool {
 	return a.Flavor == AuthSys || kerberosUser
 }
 
-// Caller returns two numbers that tell callers apart, for recognizing retries. They do not depend
-// on the mapping of a principal, which may differ on the node that gets the retry.
+// Caller returns two numbers that tell callers apart, for recognizing retries: the UID and GID, or
+// with Kerberos a checksum of the principal and 0. They do not depend on the principal's mapping to
+// a user, which may differ on the node that gets the retry.
 func (a *Auth) Caller() (user, group uint32) {
 	if a.Principal == "" {
 		return a.UID, a.GID

@@ -232,8 +232,8 @@ func (c *Conn) deliver(buf []byte) {
 	}
 }
 
-// Call calls a procedure of the peer and waits for its results. The error is a *ReplyError, ctx's
-// error, or the error that closed the connection.
+// Call calls a procedure of the peer and waits for its results. Its errors are those of Start and
+// PendingCall.Wait.
 func (c *Conn) Call(ctx context.Context, prog, vers, proc uint32, auth *Auth, args []byte) ([]byte, error) {
 	const usualHeaderBytes = 128
 	xid := c.NextXID()

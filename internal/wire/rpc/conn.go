@@ -131,7 +131,7 @@ func (cfg *ConnConfig) setDefaults() {
 //
 // One goroutine reads (Run). There is no dedicated writer. Instead, a sender writes as much of the
 // queue as the socket accepts immediately, including records that other senders queued in the
-// meantime. Only if the peer is slow is a goroutine started to wait for it, and that goroutine
+// meantime. A goroutine is started for the rest, which with TLS is everything (see flush), and
 // exits when the queue is empty. Send therefore never waits for a peer.
 type Conn struct {
 	cfg     ConnConfig
@@ -170,6 +170,8 @@ var connIDs atomic.Uint64
 // immediately.
 func NewConn(netConn net.Conn, cfg ConnConfig) *Conn { return newConn(netConn, cfg, nil /* limits */) }
 
+// newConn is like NewConn. limits holds the limits of the connection's server, and is nil for a
+// standalone connection.
 func newConn(netConn net.Conn, cfg ConnConfig, limits *shared) *Conn {
 	cfg.setDefaults()
 
@@ -238,7 +240,7 @@ func (c *Conn) Reset() {
 }
 
 // Fail closes the connection because of bad input from the peer, and logs the error. Errors from
-// unauthorized peers, and repeated errors, are logged only at debug level.
+// unauthorized peers, and those beyond the server's maxPeerLogs, are logged only at debug level.
 func (c *Conn) Fail(err error) {
 	if !c.end(err) {
 		return
@@ -458,8 +460,8 @@ func (c *Conn) releaseBudget(n int) {
 	}
 }
 
-// Go runs the connection in the background, for a client, whose calls report any failure. stop
-// closes the connection and waits for Run to return.
+// Go calls Run in a new goroutine. It is meant for clients, and discards Run's error because their
+// calls fail with that error too. stop closes the connection and waits for Run to return.
 func (c *Conn) Go() (stop func()) {
 	var running sync.WaitGroup
 	running.Go(func() { _ = c.Run() })

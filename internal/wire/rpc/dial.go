@@ -84,6 +84,9 @@ func DialFrom(ctx context.Context, from netip.Addr, address string, cfg ConnConf
 	return connect(ctx, net.TCPAddrFromAddrPort(netip.AddrPortFrom(from, anyPort)), address, cfg)
 }
 
+// connect dials a TCP address from the local address from, which may be nil, and sets the options
+// of Tune. ctx supplies the network (see platform.From) and limits the dialing, but not the life of
+// the connection.
 func connect(ctx context.Context, from net.Addr, address string, cfg ConnConfig) (*Conn, error) {
 	dialer := net.Dialer{LocalAddr: from}
 	netConn, err := platform.From(ctx).Dial(ctx, "tcp", address, dialer)

@@ -12,8 +12,8 @@ import (
 // ServerConfig.Authorized). An unauthorized peer gets at most a reply of a few bytes, so it is
 // allowed only a few connections, small records and a short timeout.
 const (
-	// hostShareDivisor limits one address to 1/hostShareDivisor of the connections and of the bytes
-	// in flight.
+	// hostShareDivisor limits one address to 1/hostShareDivisor of the queued output. Once half of
+	// the connections or of the bytes in flight are in use, it limits those too.
 	hostShareDivisor = 4
 
 	maxUnauthorizedPerHost = 4   // per address
@@ -62,7 +62,8 @@ type Refusal struct {
 
 // register starts tracking a new connection, or returns the limit that the connection would exceed.
 // If the server is full, the new connection replaces an idle connection from the address that has
-// the most connections.
+// the most connections. The caller must close the replaced connection, or the new one if ok is
+// false.
 func (s *Server) register(conn *Conn) (_ Limit, replaced *Conn, ok bool) {
 	addr := conn.remote.Addr()
 	unauthorized := s.cfg.Authorized != nil && !s.cfg.Authorized(addr)
@@ -84,7 +85,8 @@ func (s *Server) register(conn *Conn) (_ Limit, replaced *Conn, ok bool) {
 		// The refusal of an unauthorized peer is not worth reporting, so no limit is named.
 		return "", nil, false
 	case hasItsShare && halfFull:
-		// The share is enforced only once other addresses might run short of connections.
+		// The limit on the connections of one address is enforced only once other addresses might
+		// run short of connections.
 		return LimitHostConns, nil, false
 	case len(s.conns) >= s.cfg.MaxConns:
 		replaced = s.findIdleLocked()
@@ -172,8 +174,9 @@ func (c *Conn) idleFor() time.Duration {
 	return progress.Idle
 }
 
-// recordRefusalLocked records that an address reached a limit, and reports whether to log it. s.mu
-// must be held.
+// recordRefusalLocked records that a connection from addr was refused because of limit. It reports
+// whether the caller should log a warning, which is at most once per warnInterval for the whole
+// server. s.mu must be held.
 func (s *Server) recordRefusalLocked(limit Limit, addr netip.Addr) (complain bool) {
 	now := time.Now()
 	index := slices.IndexFunc(s.refusals, func(r Refusal) bool { return r.Limit == limit && r.Address == addr })

@@ -244,7 +244,9 @@ func (o *output) nextBatch() bool {
 	return more
 }
 
-// takeLocked moves records from the queue to batch. The previous batch must be finished.
+// takeLocked moves records from the queue to batch. It takes up to maxBatch records and
+// maxBatchBytes, but always takes the first record, however large. The previous batch must be
+// finished.
 func (o *output) takeLocked() {
 	o.batchBytes = 0
 	o.batchReplyBytes = 0
@@ -342,7 +344,8 @@ func consume(vecs *net.Buffers, n int) {
 }
 
 // flush writes the queue from a background goroutine, which acts as the driver. It is used while
-// the peer is slow, or if the connection has TLS or is not a socket.
+// the peer is slow, after a sender has written maxRounds batches, or if the connection has TLS or
+// is not a socket.
 func (o *output) flush() {
 	defer o.conn.flushWait.Done()
 

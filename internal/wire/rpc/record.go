@@ -94,8 +94,10 @@ func (r *recordReader) next() ([]byte, error) {
 	}
 }
 
-// admitLarge checks that the peer may send a large record, and waits for the start of its next
-// fragment, so that a peer cannot tie up budget and memory merely by announcing one.
+// admitLarge checks that the peer is authorized, as it must be to send a record of more than
+// maxUnauthorizedRecord bytes. It then waits until the start of the announced fragment, which has
+// fragmentBytes in all, has arrived. Otherwise a peer could tie up budget and memory merely by
+// announcing a large fragment.
 func (r *recordReader) admitLarge(fragmentBytes int) error {
 	if r.conn.isUnauthorized() {
 		if authorized := r.conn.becomesAuthorized(); !authorized {
@@ -142,6 +144,8 @@ func (r *recordReader) await(n int) error {
 func (r *recordReader) clearDeadline() { _ = r.conn.netConn.SetReadDeadline(time.Time{}) }
 
 // readMark reads one record mark. first says whether it is the mark of a record's first fragment.
+// It returns the fragment's size, and whether the fragment ends its record. Only a peer that was
+// authorized when it connected may be idle indefinitely between records.
 func (r *recordReader) readMark(first bool) (size int, last bool, err error) {
 	if r.conn.unauthorized {
 		if err := r.conn.netConn.SetReadDeadline(time.Now().Add(unauthorizedTimeout)); err != nil {

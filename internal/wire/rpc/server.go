@@ -39,13 +39,15 @@ type ServerConfig struct {
 	// the limit, reading pauses.
 	MaxInflightBytes int
 	// MaxOutputBytes limits the output queued for slow peers, across all connections. Beyond it,
-	// connections whose own queue exceeds ConnConfig.MaxQueued are closed.
+	// connections whose own queue exceeds ConnConfig.MaxQueued are closed. So is, at any time, a
+	// connection whose output takes its address beyond a quarter of the limit.
 	MaxOutputBytes int
 	// Opened and Closed, if set, are called for each connection, before its first call is read and
 	// after its last call is dispatched. Closed receives the reason for the close.
 	Opened func(c *Conn)
 	Closed func(c *Conn, err error)
-	// Log receives accept failures. If nil, slog.Default is used.
+	// Log receives accept failures and refusals, and is the default of Conn.Log. If nil,
+	// slog.Default is used.
 	Log *slog.Logger
 }
 

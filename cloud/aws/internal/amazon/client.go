@@ -135,7 +135,8 @@ func (c *Client) PowerOff(ctx context.Context, id string) (off bool, err error) 
 	return slices.ContainsFunc(out.StoppingInstances, stopped), nil
 }
 
-// TryPowerOff is a dry run of PowerOff.
+// TryPowerOff is a dry run of PowerOff. If the call would be permitted, AWS answers with the error
+// code DryRunOperation.
 func (c *Client) TryPowerOff(ctx context.Context, id string) error {
 	_, err := c.EC2.StopInstances(ctx, stopInput(id, true /* dryRun */))
 	return err
@@ -210,7 +211,7 @@ func Filter(name string, values ...string) types.Filter {
 	return types.Filter{Name: &name, Values: values}
 }
 
-// Sleep waits, and returns an error if ctx is done first.
+// Sleep waits for d. If ctx is done first, it returns the cause of the cancellation.
 func Sleep(ctx context.Context, d time.Duration) error {
 	select {
 	case <-time.After(d):

@@ -9,7 +9,8 @@ import (
 	"strings"
 )
 
-// Condition is the condition of an IAM statement: operator, key, values.
+// Condition is the condition of an IAM statement. It holds the accepted values by operator, such as
+// StringEquals, and then by the key that is tested.
 type Condition map[string]map[string][]string
 
 // Equals returns the condition that key has one of the values.
@@ -26,7 +27,8 @@ type Permission struct {
 	Try func(ctx context.Context, c *Client) error
 }
 
-// Grant is a set of resources.
+// Grant is the set of resources whose ARNs match the pattern in Resource, and that meet the
+// Condition, if there is one.
 type Grant struct {
 	Resource  string
 	Condition Condition

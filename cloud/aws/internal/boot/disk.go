@@ -60,9 +60,10 @@ func exists(path ...string) bool {
 	return err == nil
 }
 
-// findDevice returns the name in /dev of an attached volume, or "" if the kernel has not found it
-// yet. root is the root file system. NVMe devices are numbered in no particular order, but their
-// serial number is the volume's ID. Xen uses the name from the attachment.
+// findDevice returns the name in /dev of the attached volume with the given ID, or "" if the kernel
+// has not found it yet. root is the root file system, and attachedAs is the device name that AWS
+// lists for the attachment. NVMe devices are numbered in no particular order, but their serial
+// number is the volume's ID, so such a match is preferred. Xen derives the name from attachedAs.
 func findDevice(root fs.FS, id, attachedAs string) string {
 	// The serial number of vol-123 is vol123.
 	wantSerial := strings.Replace(id, "-", "", 1)
@@ -152,8 +153,9 @@ func probeVolume(ctx context.Context, volume *ebs.Volume, device string) (fileSy
 	return fsys, err
 }
 
-// fileSystem returns the file system of a volume, on the whole device or on its only partition. It
-// creates one if that is requested and the volume has never held anything.
+// fileSystem returns the file system of a volume, on the whole device or on its only partition.
+// name is the device's name in /dev. With --format, it creates a file system on a volume that has
+// never held anything.
 func (s *Server) fileSystem(ctx context.Context, volume *ebs.Volume, name string) (fileSystem, error) {
 	fsys, err := probeVolume(ctx, volume, "/dev/"+name)
 	if err != nil {
@@ -185,7 +187,8 @@ func (s *Server) fileSystem(ctx context.Context, volume *ebs.Volume, name string
 	return probe(ctx, fsys.device)
 }
 
-// mountedAt reports whether dir is the top of a file system, and whether that is on the device.
+// mountedAt reports whether a file system is mounted at dir, and whether that file system is on the
+// given device. A caller that needs only the first result may leave device empty.
 func mountedAt(dir, device string) (mounted, same bool) {
 	var top, parent, deviceFile syscall.Stat_t
 	if syscall.Stat(dir, &top) != nil || syscall.Stat(dir+"/..", &parent) != nil {
@@ -205,7 +208,8 @@ func mountedAt(dir, device string) (mounted, same bool) {
 	return true, strings.Contains("\n"+string(table), "\n"+device+" "+dir+" ")
 }
 
-// verify returns an error unless the mounted disk is the server's, or may become so.
+// verify returns an error unless the mounted disk holds a node that `holdfast-aws boot` has
+// created, or --format or --adopt allows a node to be created on it.
 func (s *Server) verify(volume *ebs.Volume) error {
 	entries, err := os.ReadDir(s.Mount)
 	if err != nil {
@@ -217,7 +221,8 @@ func (s *Server) verify(volume *ebs.Volume) error {
 		return amazon.Refuse("%s on %s is not a directory; remove it", dataName, volume.ID())
 	}
 
-	// The mark is written before the node is created, so a node without it is some other server.
+	// `holdfast-aws boot` writes the file markName before it creates the node, so a node without
+	// that file belongs to some other server.
 	hasNode := exists(s.Mount, dataName, identityName)
 	marked := exists(s.Mount, dataName, markName)
 	if hasNode && !marked {
@@ -290,13 +295,16 @@ func (s *Server) mount(ctx context.Context, volume *ebs.Volume, fsys fileSystem)
 		return err
 	}
 	if verifyErr := s.verify(volume); verifyErr != nil {
+		// A disk that has failed the verification must not stay mounted, even if ctx is canceled.
 		_, err := run(context.WithoutCancel(ctx), "umount", s.Mount)
 		return errors.Join(verifyErr, err)
 	}
 	return nil
 }
 
-// verifyReadOnly mounts the file system without writing to it, verifies it, and unmounts it.
+// verifyReadOnly mounts the file system without writing to it, verifies it, and unmounts it. The
+// unmount runs even if ctx is canceled, because the next attempt would take a leftover mount for
+// the writable one.
 func (s *Server) verifyReadOnly(ctx context.Context, volume *ebs.Volume, fsys fileSystem) error {
 	if _, err := run(ctx, "mount", fsys.device, s.Mount, "-o", withoutReplay[fsys.kind]); err != nil {
 		return err
@@ -307,7 +315,8 @@ func (s *Server) verifyReadOnly(ctx context.Context, volume *ebs.Volume, fsys fi
 	return errors.Join(verifyErr, unmountErr)
 }
 
-// bindData makes the directory on the disk the node's data directory.
+// bindData bind-mounts the disk's directory dataName on the node's data directory, unless it is
+// mounted there already.
 func (s *Server) bindData(ctx context.Context) error {
 	dir := filepath.Join(s.Mount, dataName)
 	sourceErr := os.MkdirAll(dir, 0o750)
@@ -348,8 +357,8 @@ func own(dir string) error {
 	return chownTree(dir, uid, gid)
 }
 
-// chownTree changes the owner of a directory, and of everything in it that has the same owner. The
-// top comes last, so that an interrupted change is repeated.
+// chownTree changes the owner of dir, and of everything in it that has the same owner as dir. It
+// changes dir itself last, so if dir has the new owner, an earlier call has finished the work.
 func chownTree(dir string, uid, gid int) error {
 	var top syscall.Stat_t
 	if err := syscall.Lstat(dir, &top); err != nil {

@@ -38,7 +38,9 @@ type reporter struct {
 	condemned    bool // the replacement needs no further request
 }
 
-// report passes the result of a check on to AWS. A call that fails is repeated at the next check.
+// report sends the result of a check to CloudWatch. If the server has had problems that a new
+// instance might not have for r.replaceAfter without a break, it also asks Auto Scaling for a
+// replacement. A call to AWS that fails is repeated at the next check.
 func (r *reporter) report(ctx context.Context, now time.Time, current health) {
 	if current != r.lastHealth {
 		r.say(cmp.Or(current.problem, "clients are served"))

@@ -68,6 +68,7 @@ func (s *Server) Start(ctx context.Context) error {
 	}
 
 	if err := s.openDisk(ctx, volume); err != nil {
+		// A disk that was refused is detached again, but only if this attempt has attached it.
 		mounted, _ := mountedAt(s.Mount, "" /* device */)
 		wrongDisk := amazon.Refused(err) && !mounted
 		if wrongDisk && claim.Attached {
@@ -140,7 +141,8 @@ func (s *Server) preflight(ctx context.Context) error {
 	return nil
 }
 
-// retry calls attempt until it succeeds, is refused, or has failed for Settings.Wait.
+// retry calls attempt until it succeeds, is refused (see amazon.Refused), or has failed for
+// Settings.Wait. It sleeps for pause between the calls.
 func (s *Server) retry(ctx context.Context, pause time.Duration, attempt func() error) error {
 	// Errors are reported only after this time, and only when they change.
 	const quiet = 2 * time.Second
@@ -197,7 +199,8 @@ func (s *Server) openDisk(ctx context.Context, volume *ebs.Volume) error {
 	return s.bindData(ctx)
 }
 
-// startNode starts the node, and creates it and its volume at the first use.
+// startNode starts the node on the mounted EBS volume. At the first use of the disk, it also
+// creates the node and its Holdfast volume, which listens on primaryIP, the instance's own address.
 func (s *Server) startNode(ctx context.Context, node *client.Client, volume *ebs.Volume, primaryIP netip.Addr) error {
 	markedID, err := s.readMark()
 	if err != nil {
@@ -265,6 +268,8 @@ func (s *Server) newEpoch(ctx context.Context, node *client.Client) error {
 		return err
 	}
 
+	// The context works in both directions: if the node exits, the steps below are canceled, and
+	// when this function returns, the node is stopped.
 	ctx, cancel := context.WithCancelCause(ctx)
 	var serving sync.WaitGroup
 	serving.Go(func() {
@@ -286,8 +291,9 @@ func (s *Server) newEpoch(ctx context.Context, node *client.Client) error {
 	return nil
 }
 
-// adopt turns the disk's files into the volume, or finishes an interrupted attempt to do so.
-// created says whether the volume exists already.
+// adopt turns the disk's files into the Holdfast volume, or finishes an interrupted attempt to do
+// so. created says whether that volume exists already. A new volume listens on primaryIP until
+// Server.publish gives it its address.
 func (s *Server) adopt(ctx context.Context, created bool, primaryIP netip.Addr) error {
 	if created {
 		// The adoption moves the files, including the one that --adopt names.
@@ -319,7 +325,9 @@ func (s *Server) adopt(ctx context.Context, created bool, primaryIP netip.Addr) 
 	return nil
 }
 
-// publish gives the volume its address on this instance, and waits until that is published.
+// publish gives the Holdfast volume its address on the interface nic, and directs clients to this
+// instance. The node's resource agent publishes that address in the background, and may not have
+// finished when this function returns.
 func (s *Server) publish(ctx context.Context, node *client.Client, nic publish.NIC) error {
 	links, err := net.Interfaces()
 	if err != nil {
@@ -354,7 +362,8 @@ func (s *Server) publish(ctx context.Context, node *client.Client, nic publish.N
 }
 
 // updateAddress makes the volume's address match the settings. If it matches already, updateAddress
-// returns the problem that keeps clients from being served, if there is one.
+// returns the problem that keeps clients from being served, if there is one. primaryIP and device
+// are the address and the local name of the instance's primary interface.
 func (s *Server) updateAddress(ctx context.Context, node *client.Client, primaryIP netip.Addr, device string) error {
 	volume, err := node.Volume(ctx, volumeName, api.VolumeOptions{})
 	if err != nil {
@@ -374,7 +383,8 @@ func (s *Server) updateAddress(ctx context.Context, node *client.Client, primary
 	return nil
 }
 
-// check examines the node.
+// check asks the node for its status, and returns the first problem that keeps clients from being
+// served. A missing volume or an unreachable address is no reason to replace the instance.
 func check(ctx context.Context, node *client.Client) health {
 	ctx, cancel := context.WithTimeout(ctx, checkEvery)
 	defer cancel()
@@ -438,7 +448,8 @@ func (s *Server) Run(ctx context.Context) error {
 		}
 		reports.report(ctx, time.Now(), current)
 
-		// If this zone was only cut off, this instance is back with data that has been abandoned.
+		// While this zone was cut off, an instance in another zone may have replaced the EBS volume
+		// with a copy. The data here has then been abandoned, and must no longer be served.
 		if next, err := selector.Successor(ctx, s.Client, s.volumeID); err == nil && next != "" {
 			s.Say(fmt.Sprintf("%s has been replaced by %s; stopping the node", s.volumeID, next))
 			_, errGroups := run(ctx, "systemctl", "stop", "holdfast-groups")

@@ -34,6 +34,8 @@ type Settings struct {
 	DNSZone string `json:"dns_zone,omitempty"`
 	DNSTTL  int    `json:"dns_ttl"`
 
+	// OtherZone is the greatest age of a snapshot that may replace the EBS volume when its zone has
+	// failed. If it is 0, the volume is never copied to another zone.
 	OtherZone      time.Duration `json:"other_zone_ns,omitempty"`
 	Wait           time.Duration `json:"wait_ns"`
 	UnhealthyAfter time.Duration `json:"unhealthy_after_ns"`
@@ -132,7 +134,7 @@ func (s *Settings) agents() (all []agentCall) {
 	return all
 }
 
-// targets parses the result of agents.
+// targets returns what each of the resource agents publishes, in the order of Settings.agents.
 func (s *Settings) targets() (all []publish.Target, err error) {
 	for _, agent := range s.agents() {
 		target, err := publish.Named(agent.name).Parse(agent.with)

@@ -33,7 +33,8 @@ type failure struct {
 	code int
 }
 
-// failed marks err, which may be nil, as a failure of the command's work.
+// failed marks err as a failure of the command's work, because Main takes an unmarked error for a
+// mistake in the command line. It returns nil if err is nil.
 func failed(err error) error {
 	if err == nil {
 		return nil
@@ -44,7 +45,8 @@ func failed(err error) error {
 // connect is amazon.Connect without its options, which is the signature that the agents take.
 func connect(ctx context.Context) (*amazon.Client, error) { return amazon.Connect(ctx) }
 
-// Main runs the program and returns its exit code. The name in args[0] selects an agent.
+// Main runs the program and returns its exit code. If args[0] is the name of a resource agent or of
+// the fence agent, the program acts as that agent.
 func Main(ctx context.Context, version string, args []string, stdin io.Reader, stdout, stderr io.Writer) int {
 	name := filepath.Base(args[0])
 	if agent := publish.Named(name); agent != nil {
@@ -81,7 +83,8 @@ func Main(ctx context.Context, version string, args []string, stdin io.Reader, s
 	return exitUsage
 }
 
-// runFence reads the parameters from standard input or, for use by hand, from the arguments.
+// runFence runs the fence agent and returns its exit code. It reads the parameters from standard
+// input or, for use by hand, from the arguments.
 func runFence(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.Writer) int {
 	switch strings.Join(args, " ") {
 	case "-h", "--help":

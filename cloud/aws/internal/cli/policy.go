@@ -60,7 +60,8 @@ func specPermissions(spec *config.Spec, scope amazon.Scope) ([]amazon.Permission
 	return all, errors.Join(errs...)
 }
 
-// agentPermissions lists the calls of a resource agent. It ignores the agents of other providers.
+// agentPermissions lists the calls to AWS that a resource agent makes. name is PROVIDER:AGENT, and
+// with holds the agent's parameters as name=value. It ignores the agents of other providers.
 func agentPermissions(name string, with []string, scope amazon.Scope) ([]amazon.Permission, error) {
 	provider, kind, _ := strings.Cut(name, ":")
 	if provider != publish.Provider {
@@ -107,8 +108,9 @@ func (s *source) permissions(
 	return all, booted, err
 }
 
-// load reads the cluster file. Without one, it returns the local node's configuration and the
-// settings of `boot`, of which one may be missing.
+// load reads the cluster file that --file names. Without that flag, it returns the local node's
+// configuration and the saved settings of `boot`. Either is enough: the configuration is empty if
+// the node does not answer, and the settings are nil if `boot` has never run.
 func (s *source) load(ctx context.Context) (*config.Spec, *boot.Settings, error) {
 	if s.file != "" {
 		text, err := os.ReadFile(s.file)
@@ -300,7 +302,8 @@ func printFindings(cmd *cobra.Command, findings []api.Finding, asJSON bool) erro
 	return nil
 }
 
-// tryPermissions makes the dry runs.
+// tryPermissions makes a dry run for each permission. It returns one finding for all the dry runs
+// together, and a second one if some permissions could not be tried.
 func tryPermissions(ctx context.Context, cloud *amazon.Client, all []amazon.Permission) []api.Finding {
 	began := time.Now()
 	var allowed, problems, untried []string

@@ -27,7 +27,8 @@ var ErrInUse = errors.New("a volume is never taken from a healthy instance")
 // wait for too.
 var ErrStalled = errors.New("gave up")
 
-// Claim is an attempt to attach a volume to the local instance.
+// Claim is an attempt to attach an EBS volume to the local instance. It is unrelated to the claims
+// of Kubernetes.
 type Claim struct {
 	Client   *amazon.Client
 	Selector Selector
@@ -50,7 +51,8 @@ type Claim struct {
 	copyRequested   bool // whether that copy has been requested, by any instance
 }
 
-// phase is what a claim is waiting for.
+// phase is what a claim is waiting for. The phase phaseBroken is the only one whose timeout may
+// lose data: Run then replaces the volume with its newest snapshot.
 type phase int
 
 const (
@@ -77,7 +79,10 @@ func (p phase) because(format string, args ...any) progress {
 	return progress{phase: p, text: fmt.Sprintf(format, args...)}
 }
 
-// Run returns the volume once it is attached.
+// Run takes one step after another until the volume is attached to this instance, and returns the
+// volume, which may be a copy of the original. If AWS reports faults in the volume's zone for
+// longer than c.Wait, Run continues from the newest snapshot. It gives up if any other phase lasts
+// that long, except for the taking of a snapshot.
 func (c *Claim) Run(ctx context.Context) (*Volume, error) {
 	var current phase
 	phaseBegan := time.Now() // when the current phase began
@@ -194,7 +199,8 @@ func (c *Claim) step(ctx context.Context) (*Volume, progress, error) {
 		}
 	}
 
-	// Once AWS lists the requested copy, the selector names that one, and the flag is reset above.
+	// The step waits for the requested copy. Once AWS lists the copy, the selector names it in
+	// place of this volume, and the change of sourceID above resets copyRequested.
 	if c.copyRequested {
 		return volume, unlisted(volume), nil
 	}
@@ -311,8 +317,10 @@ func (c *Claim) whyDead(ctx context.Context, instance *types.Instance) (string, 
 	return "", nil
 }
 
-// stop powers off the failed holder of a volume. It returns phaseDone once the holder is off.
-// While the holder may still write, it forgets the final snapshot, which could miss those writes.
+// stop powers off holder, the failed instance to which the volume is attached. why is the reason
+// from whyDead, for the progress message. Here, phaseDone means only that the holder is off. While
+// the holder may still write, stop clears c.finalSnapshotID, because a snapshot that was taken
+// earlier could miss those writes.
 func (c *Claim) stop(ctx context.Context, volume *Volume, holder *types.Instance, why string) (progress, error) {
 	id := aws.ToString(holder.InstanceId)
 	switch holder.State.Name {

@@ -13,7 +13,8 @@ import (
 	"holdfast/cloud/aws/internal/amazon"
 )
 
-// Permissions lists the calls of this package for a selector and a Claim.MaxLoss.
+// Permissions lists the calls to AWS that a Claim with this selector makes. maxLoss is its MaxLoss.
+// If that is 0, the calls that copy the volume to another zone are left out.
 func (s Selector) Permissions(scope amazon.Scope, maxLoss time.Duration) []amazon.Permission {
 	namedByID := s.ID != ""
 	mayCopy := maxLoss > 0

@@ -81,7 +81,8 @@ func (v *Volume) numericTag(key string) int {
 }
 
 // CompleteCopyOf reports whether v was made from a snapshot with everything that was ever written
-// to the given volume. Backup tools copy tags, so the tag counts only with its own snapshot.
+// to the volume with the given ID. Backup tools copy tags, so tagComplete counts only if it names
+// the snapshot that v was really made from.
 func (v *Volume) CompleteCopyOf(id string) bool {
 	snapshot := v.Tag(tagComplete)
 	return v.Tag(tagReplaces) == id && snapshot != "" && snapshot == aws.ToString(v.SnapshotId)
@@ -145,7 +146,8 @@ func (s Selector) list(ctx context.Context, client *amazon.Client) (all []*Volum
 }
 
 // isFailedCopy reports whether volume is a copy that failed before it could be used. A copy that
-// failed later has newer data than its predecessor, which therefore must not take its place.
+// failed later has newer data than its predecessor, which therefore must not take its place. all
+// holds the volumes that match the selector.
 func isFailedCopy(all []*Volume, volume *Volume) bool {
 	predecessor := volume.Tag(tagReplaces)
 	isCopy := predecessor != ""
@@ -164,7 +166,8 @@ func isFailedCopy(all []*Volume, volume *Volume) bool {
 	})
 }
 
-// successor returns the ID of the volume that replaced v, or "".
+// successor returns the ID of the copy that replaced v, or "". all holds the volumes that match the
+// selector. A copy counts from its creation, unless it fails before it can be used.
 func successor(all []*Volume, v *Volume) string {
 	for _, other := range all {
 		if other.Tag(tagReplaces) == v.ID() && !isFailedCopy(all, other) {
@@ -176,7 +179,8 @@ func successor(all []*Volume, v *Volume) string {
 	return v.Tag(tagReplacedBy)
 }
 
-// current returns the one volume that has not been replaced.
+// current returns the one volume in all that has not been replaced and is not a failed copy. It
+// returns a refusal if there is none or more than one, or if the volume has Multi-Attach enabled.
 func (s Selector) current(all []*Volume) (*Volume, error) {
 	var ids []string
 	var found *Volume

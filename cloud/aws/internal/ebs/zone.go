@@ -18,8 +18,10 @@ import (
 // maxFailures limits the failed snapshots of one claim, and the failed copies of a volume.
 const maxFailures = 3
 
-// move copies a volume that no instance is writing to into this zone. Auto Scaling chooses zones
-// freely, so being in another zone is no evidence of a failure, and must not cost any data.
+// move takes the next step in copying a volume into this zone: it starts a final snapshot, checks
+// its progress, or requests the copy. No instance may be writing to the volume. Auto Scaling
+// chooses zones freely, so being in another zone is no evidence of a failure, and must not cost any
+// data. An older snapshot is used here only if AWS reports that the volume itself has failed.
 func (c *Claim) move(ctx context.Context, volume *Volume) (progress, error) {
 	if volume.State == types.VolumeStateError {
 		c.Say("AWS reports that " + volume.ID() + " has failed")
@@ -91,8 +93,10 @@ func (c *Claim) snapshotInput(volume *Volume) *ec2.CreateSnapshotInput {
 	}
 }
 
-// unlessImpaired returns outcome, a wait for the volume's zone, unless that is another zone and AWS
-// reports a fault of the volume. Slowness alone never justifies losing writes.
+// unlessImpaired is called by a step that waits for something in the volume's zone. It returns the
+// step's outcome unchanged, unless the volume is in another zone and AWS reports a fault of the
+// volume. It then returns phaseBroken, which makes Run fall back on an older snapshot if it lasts.
+// Slowness alone never justifies losing writes.
 func (c *Claim) unlessImpaired(ctx context.Context, volume *Volume, outcome progress) (progress, error) {
 	if !c.inOtherZone(volume) {
 		return outcome, nil
@@ -112,8 +116,9 @@ func (c *Claim) unlessImpaired(ctx context.Context, volume *Volume, outcome prog
 	return outcome, nil
 }
 
-// countFailedCopies determines the number of a volume's next copy, and records it for other
-// instances.
+// countFailedCopies sets c.copyNumber, which numbers the volume's next copy, to the count of its
+// failed copies, and records the count in a tag for other instances. all holds the volumes that
+// match the selector. It returns a refusal if maxFailures failed copies still exist.
 func (c *Claim) countFailedCopies(ctx context.Context, all []*Volume, volume *Volume) error {
 	var failed []string
 	next := volume.numericTag(tagFailedCopies)
@@ -141,8 +146,8 @@ func (c *Claim) countFailedCopies(ctx context.Context, all []*Volume, volume *Vo
 	return nil
 }
 
-// newest returns the newest completed snapshot of a volume that the selector's policy allows to be
-// restored, or nil.
+// newest returns the latest completed snapshot of a volume, or nil. It considers only the snapshots
+// that the IAM policy from Selector.Permissions allows the instance to restore.
 func (s Selector) newest(
 	ctx context.Context, client *amazon.Client, volume *Volume,
 ) (newest *types.Snapshot, err error) {
@@ -173,8 +178,8 @@ func (s Selector) newest(
 	return newest, nil
 }
 
-// Usable returns a volume's newest snapshot and describes it, or returns an error if it is older
-// than maxLoss.
+// Usable returns a volume's latest restorable snapshot, and a text with the snapshot's ID and age.
+// It returns a refusal if there is no such snapshot, or if the snapshot is older than maxLoss.
 func (s Selector) Usable(
 	ctx context.Context, client *amazon.Client, volume *Volume, maxLoss time.Duration,
 ) (*types.Snapshot, string, error) {
@@ -209,13 +214,15 @@ func (c *Claim) restore(ctx context.Context, volume *Volume) (progress, error) {
 	return c.replace(ctx, volume, snapshot, false /* complete */)
 }
 
-// replace creates the successor of a volume in this zone. It inherits the tags, so that the
-// selector and snapshot schedules match it.
+// replace asks AWS to create the successor of a volume from the snapshot, in this zone. complete
+// says that nothing was written to the volume after the snapshot. The successor inherits the tags,
+// so that the selector and snapshot schedules match it.
 func (c *Claim) replace(
 	ctx context.Context, volume *Volume, snapshot *types.Snapshot, complete bool,
 ) (progress, error) {
 	_, err := c.Client.EC2.CreateVolume(ctx, c.successorInput(volume, snapshot.SnapshotId, complete))
-	// A mismatch means that another claim has requested the copy.
+	// All instances use the same client token for this copy, so a mismatch means that another
+	// attempt has requested the copy already, with other parameters.
 	if err != nil && amazon.Code(err) != "IdempotentParameterMismatch" {
 		return progress{}, err
 	}

@@ -149,7 +149,8 @@ func (r *Request) status(ctx context.Context, client *amazon.Client) (off bool, 
 // powerStep tries to change the state of an instance, and reports whether that is done.
 type powerStep func(context.Context, *amazon.Client, *types.Instance) (done bool, err error)
 
-// await repeats step until it is done.
+// await repeats step until it reports that it is done, it fails in a way that a retry would not
+// fix, or ctx ends. In the last case, the error says why the step was not done yet.
 func (r *Request) await(ctx context.Context, client *amazon.Client, step powerStep) error {
 	var lastErr error
 	for {
@@ -194,8 +195,8 @@ func (r *Request) attempt(ctx context.Context, client *amazon.Client, step power
 	return fmt.Errorf("%s is still %s", r.Instance, instance.State.Name)
 }
 
-// terminating reports whether an instance has been or is being terminated. Only then do off and on
-// trust its description, because that is final. Any other state may be out of date.
+// terminating reports whether an instance has been or is being terminated. Termination is final, so
+// this is the only described state that the power steps trust. Any other may be out of date.
 func terminating(instance *types.Instance) bool {
 	state := instance.State.Name
 	return state == types.InstanceStateNameTerminated || state == types.InstanceStateNameShuttingDown

@@ -96,7 +96,8 @@ func (a *Agent) run(ctx context.Context, call *Call) (int, error) {
 	}
 }
 
-// start records that the resource is started here, and publishes the target.
+// start creates startedFile to record that the resource is started on this instance, and publishes
+// the target. It returns the OCF exit code.
 func (c *Call) start(ctx context.Context, target Target, startedFile string) (int, error) {
 	mkdirErr := os.MkdirAll(c.StateDir, 0o700)
 	writeErr := os.WriteFile(startedFile, nil, 0o600)
@@ -114,7 +115,8 @@ func (c *Call) start(ctx context.Context, target Target, startedFile string) (in
 	return ocfOK, nil
 }
 
-// monitor checks that the resource was started here, and that the target is still published.
+// monitor checks that startedFile exists, which means that the resource was started on this
+// instance, and that the target is still published. It returns the OCF exit code.
 func (c *Call) monitor(ctx context.Context, target Target, startedFile string) (int, error) {
 	if _, err := os.Stat(startedFile); errors.Is(err, fs.ErrNotExist) {
 		return ocfNotRunning, errors.New("it has not been started on this instance")

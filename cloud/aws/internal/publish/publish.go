@@ -31,7 +31,7 @@ type Target interface {
 	Permissions(scope amazon.Scope) []amazon.Permission
 }
 
-// Agent is a kind of Target.
+// Agent is an OCF resource agent. It publishes one kind of Target, which its parameters describe.
 type Agent struct {
 	Name, Summary string
 	parameters    []parameter
@@ -143,7 +143,8 @@ func LocalNIC(ctx context.Context, client *amazon.Client, name string) (nic NIC,
 	return nic, nil
 }
 
-// describeNIC returns the API's view of a local interface. The instance metadata lags behind it.
+// describeNIC returns the result of LocalNIC for name, and the EC2 API's description of the same
+// interface. LocalNIC reads the instance metadata, which shows changes later than the API does.
 func describeNIC(ctx context.Context, client *amazon.Client, name string) (NIC, *types.NetworkInterface, error) {
 	nic, err := LocalNIC(ctx, client, name)
 	if err != nil {

@@ -183,7 +183,8 @@ func (r *route) Check(ctx context.Context, client *amazon.Client) (string, error
 	return "", nil
 }
 
-// Publish implements Target.
+// Publish implements Target. It turns the local interface's source/destination check off, and
+// directs the route to that interface in all its tables at once.
 func (r *route) Publish(ctx context.Context, client *amazon.Client) error {
 	state, err := r.survey(ctx, client)
 	if err != nil {

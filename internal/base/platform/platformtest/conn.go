@@ -75,8 +75,8 @@ func (c *conn) key() [2]netip.AddrPort { return [2]netip.AddrPort{c.local, c.rem
 
 func (c *conn) route() (*Machine, time.Duration) { return c.owner.routeFrom(c.local, c.remote) }
 
-// carry returns the machine at which a segment arrives. That is to, or nil if the segment is lost
-// because it is too large for the link.
+// carry returns the machine at which a segment arrives, given the machine to which it was routed.
+// It returns nil if the segment is lost because it exceeds the link's MTU.
 func (c *conn) carry(seg *segment, to *Machine) *Machine {
 	mtu := c.owner.net.links[[2]*Machine{c.owner.Machine, to}].MTU
 	if mtu > 0 && len(seg.data) > mtu && !c.smallSegments {
@@ -199,6 +199,7 @@ func (c *conn) acknowledgeFirst() {
 }
 
 // timeOut handles an expired retransmission timeout: it retransmits, or gives up the connection.
+// timeout is the length of the wait that has just ended.
 func (c *conn) timeOut(timeout time.Duration) {
 	giveUpAfter := c.keepAlive.Interval * time.Duration(c.keepAlive.Count)
 	if c.hasEnded() || c.stalledFor+timeout >= giveUpAfter {

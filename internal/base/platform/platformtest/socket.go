@@ -138,8 +138,9 @@ func bind[S any](
 	return local, nil
 }
 
-// source returns the local address of a connection. Unless given has an IP address, it picks the
-// machine's first one that suits the destination. given may be nil.
+// source returns the local address of a connection. given is the dialer's local address, and may be
+// nil. If it has no IP address, the result has the machine's first address of the destination's
+// family, or a loopback address for a loopback destination.
 func (p *Process) source(given net.Addr, to netip.Addr) netip.AddrPort {
 	var local netip.AddrPort
 	if addr, ok := given.(interface{ AddrPort() netip.AddrPort }); ok {

@@ -86,7 +86,8 @@ type section struct {
 	settings importer.Tokens
 }
 
-// parse returns the sections of a file, at any depth.
+// parse returns the sections of a file, at any depth. It registers each section and setting as a
+// token of setup. name is the file's name, for their positions.
 func parse(setup *importer.Setup, name, text string) []*section {
 	const maxDepth = 10
 	var all []*section
@@ -180,7 +181,7 @@ func (Source) Read(name string, text []byte, _ importer.Open) *importer.Setup {
 }
 
 // SetToken sets membership.Silence from Corosync's token timeout and the amount by which it grows
-// for each node after the second. Either may be nil.
+// for each node after the second. Either may be nil. membership.Nodes must already be filled in.
 func SetToken(membership *importer.Membership, token, coefficient *importer.Token) {
 	if token == nil {
 		return

@@ -92,7 +92,9 @@ var squashes = map[string]exportfs.SquashMode{
 	"allanonymous": exportfs.SquashAll,
 }
 
-// readRights reads the permissions of an entry and reports whether they grant any access.
+// readRights sets client.Options from the blocks, of which the first that has a setting wins, and
+// reports whether the options grant any access. export receives the remarks that concern all of its
+// clients.
 func readRights(export *importer.Export, client *importer.Client, blocks []*block) bool {
 	client.Options = exportfs.DefaultOptions()
 	client.Options.Insecure = !isTrue(firstSetting("privilegedport", blocks...))
@@ -153,8 +155,8 @@ func readRights(export *importer.Export, client *importer.Client, blocks []*bloc
 // anonymousID is Ganesha's default for Anonymous_Uid and Anonymous_Gid: -2.
 const anonymousID = 1<<32 - 2
 
-// checkRight asks for a decision about an invalid permission setting, whether or not any entry
-// ends up using it.
+// checkRight asks for a decision about an invalid permission setting, whether or not any entry ends
+// up using it. It validates the setting by running readRights on a scratch entry.
 func checkRight(s *setting) {
 	var export importer.Export
 	var client importer.Client

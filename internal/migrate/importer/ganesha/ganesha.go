@@ -206,7 +206,7 @@ func (r *reader) export(exportBlock *block) {
 }
 
 // readClientBlocks adds the entries of an export's CLIENT blocks or, if it has none, of those in
-// EXPORT_DEFAULTS.
+// EXPORT_DEFAULTS. It first resets deniesRest, which still describes the previous export.
 func (r *reader) readClientBlocks(export *importer.Export, exportBlock *block) {
 	r.deniesRest = false
 	clients := exportBlock.inner("client")
@@ -258,6 +258,8 @@ func readStorage(export *importer.Export, exportBlock *block) {
 }
 
 // serves reports whether a version of NFS is enabled in the given blocks, most specific first.
+// version is "3" or "4". The first block that sets Protocols decides, or else EXPORT_DEFAULTS, and
+// NFS_CORE_PARAM must allow the version too.
 func (r *reader) serves(version string, blocks ...*block) bool {
 	isVersion := func(protocol string) bool { return strings.HasSuffix(protocol, version) }
 	allows := func(s *setting) bool {
@@ -325,7 +327,8 @@ func (b *block) inner(name string) []*block {
 
 // setPaths sets export.Path to the path that clients mount, and reports whether the block has such
 // a path. NFSv4 clients mount the pseudo path. NFSv3 clients mount the directory itself, unless
-// Mount_Path_Pseudo is set.
+// Mount_Path_Pseudo is set. If the two differ, the path of NFSv4 clients wins. export.Dir is set to
+// the directory.
 func (r *reader) setPaths(export *importer.Export, exportBlock *block) bool {
 	dir := text(exportBlock.get("path"))
 	pseudo := text(exportBlock.get("pseudo"))

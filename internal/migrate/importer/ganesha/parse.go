@@ -117,7 +117,8 @@ func (p *parser) directive(source *file, keyword token) {
 	p.read(path, string(text))
 }
 
-// block parses the body that follows a block's name, and reports whether it succeeded.
+// block parses the body that follows a block's name, and reports whether it succeeded. The block is
+// added to parent in either case. depth is the number of blocks around it.
 func (p *parser) block(source *file, name token, parent *block, depth int) bool {
 	current := &block{
 		Token: p.setup.Word(parent.Token, source.place(name), strings.ToUpper(name.text)),

@@ -237,7 +237,8 @@ func (c *cluster) group(setup *importer.Setup, position importer.Position, words
 }
 
 // resource parses a word of haresources: a script name followed by arguments, separated by ::. It
-// reports whether the word becomes a resource.
+// reports whether the word becomes a resource. hasScript reports whether the directory resource.d
+// has a script of a given name.
 func resource(
 	setup *importer.Setup, position importer.Position, word string, hasScript func(name string) bool,
 ) (importer.Resource, bool) {

@@ -20,7 +20,9 @@ func (t *translation) isClone(m member) bool {
 	return len(units) > 0 && t.units[units[0]].cloned
 }
 
-// depend records that one member of a constraint needs another, if either of them is a clone.
+// depend handles a constraint by which the resource dependent needs the resource needed. If needed
+// is a Pacemaker clone, which runs on all nodes, it is recorded as a prerequisite of dependent. If
+// dependent is such a clone, the administrator is asked for a decision.
 func (t *translation) depend(c constraint, dependent, needed member) {
 	if t.isClone(dependent) {
 		c.Ask("the clone %s depends on %s, but Holdfast does not start clones; "+
@@ -79,7 +81,7 @@ func (t *translation) orderWithClones(order constraint) {
 }
 
 // prerequisites returns the clones that the members of a group need, directly or through other
-// clones.
+// clones. members holds indexes into t.units.
 func (t *translation) prerequisites(members []int) []importer.Prerequisite {
 	if t.units[members[0]].cloned {
 		return nil // depend has already asked about the constraints of a clone

@@ -117,7 +117,8 @@ func (c *cib) standby(cmd command, inStandby bool) {
 	cmd.Use()
 }
 
-// override returns settings followed by more. It omits the settings that more sets again.
+// override returns the tokens of settings followed by the tokens of more. If a name occurs in both
+// lists, the token in settings is dropped and reported as omitted.
 func override(settings, more importer.Tokens) importer.Tokens {
 	settings = slices.DeleteFunc(slices.Clone(settings), func(t *importer.Token) bool {
 		overridden := slices.ContainsFunc(more, func(m *importer.Token) bool { return m.Name == t.Name })

@@ -112,7 +112,7 @@ func (t *translation) define(statement *importer.Token, id string) bool {
 	return true
 }
 
-// join puts two units into one group.
+// join merges the group of unit b into the group of unit a. Both are indexes into t.units.
 func (t *translation) join(a, b int) {
 	from := t.units[b].group
 	to := t.units[a].group
@@ -166,7 +166,7 @@ func (t *translation) applySet(set *set) {
 
 // resolve claims a constraint and returns the units of each of its members. It leaves out clones,
 // which run on all nodes and tie nothing together (see dependence), fencing devices, and members
-// that are not defined.
+// that are not defined. qualifiers has the role or action of each member that is returned.
 func (t *translation) resolve(constraint constraint) (units [][]int, qualifiers []string) {
 	constraint.Use()
 	for _, member := range constraint.members {
@@ -192,7 +192,9 @@ func (t *translation) resolve(constraint constraint) (units [][]int, qualifiers 
 	return units, qualifiers
 }
 
-// claimIfValue claims those of the settings that have the given name and one of the given values.
+// claimIfValue marks the settings with the given name as translated if they have one of the given
+// values. A setting with another value stays unclaimed, so the administrator is later asked about
+// it.
 func claimIfValue(settings importer.Tokens, name string, values ...string) {
 	for _, t := range settings {
 		hasValue := oneOf(t.Value, values...) || oneOf(booleanWord(t.Value), values...)
@@ -363,12 +365,15 @@ func (t *translation) addGroup(number int) {
 }
 
 // isAmong reports whether a Pacemaker group or clone belongs to the group with the given members.
+// members holds indexes into t.units.
 func (t *translation) isAmong(set set, members []int) bool {
 	units := t.unitsOf[set.id]
 	return len(units) > 0 && slices.Contains(members, units[0])
 }
 
-// checkCloneLimits asks about the clones in a group that did not run on all of its nodes.
+// checkCloneLimits asks about the clones in a group that did not run on all of its nodes. members
+// holds the group's indexes into t.units, and nodeCount is the number of nodes that may run the
+// group.
 func (t *translation) checkCloneLimits(members []int, nodeCount int) {
 	for _, set := range t.sets {
 		if !set.isClone || !t.isAmong(set, members) {

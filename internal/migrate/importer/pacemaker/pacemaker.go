@@ -212,7 +212,9 @@ var ignoredFenceParams = map[string]string{
 // plug.
 var singleHost = regexp.MustCompile(`^fence_(ipmilan|ilo|idrac|drac|imm|redfish|amt|alom|rsa|rsb|dummy)`)
 
-// fence returns the configuration of the named node with its fencing device. The plug may be empty.
+// fence returns the configuration of the named node with its fencing device. plug is the device's
+// name for the node, from pcmk_host_map, and may be empty. It takes precedence over the device's
+// own parameter plug or port.
 func fence(device *primitive, name, plug string) importer.Node {
 	node := importer.Node{
 		Position: device.Position,

@@ -42,7 +42,8 @@ func (u *unit) stickiness() int {
 }
 
 // scores sums the location scores of a group's members by node. It also returns the nodes that may
-// run all of the members.
+// run all of the members. members holds indexes into t.units. A location that cannot be translated
+// asks for a decision, and does not count.
 func (t *translation) scores(group *importer.Group, members []int) (scores map[string]int, nodes []string) {
 	scores = map[string]int{}
 	locatedUnits := map[string][]int{} // for each node, the units with a location on it

@@ -44,7 +44,8 @@ func checkMeta(meta importer.Tokens) {
 }
 
 // checkCloneMeta claims the meta-attributes of a clone that agree with how Holdfast runs it, and
-// asks about the others. An absent one is nil, for which Ask does nothing.
+// asks about the others. An absent one is nil, for which Ask does nothing. onlyDRBD says that the
+// clone contains nothing but DRBD resources, for which notify=true is accepted.
 func checkCloneMeta(meta importer.Tokens, onlyDRBD bool) {
 	limits := []string{"clone-node-max", "master-max", "master-node-max", "promoted-max", "promoted-node-max"}
 	for _, name := range limits {
@@ -119,7 +120,7 @@ func (p *primitive) pingAdvice() string {
 const defaultTimeout = 20 * time.Second
 
 // operations sets a resource's monitor interval, and a timeout that is long enough for all of its
-// operations.
+// operations. Of several monitors, the one with the shortest interval counts.
 func (t *translation) operations(resource *importer.Resource, ops []operation) {
 	checkOperation("" /* name */, t.opDefaults)
 

@@ -145,8 +145,9 @@ func (c *client) hasState() bool { return len(c.sessions) > 0 || c.HoldsFiles() 
 func (c *client) active() bool { return c.hasState() && !c.Lapsed() }
 
 // evictForNewClient drops an unconfirmed record if that is needed to stay within the limits. The
-// evicted client can recreate its record with one EXCHANGE_ID. An address that has used up its
-// share of the records can evict only its own records.
+// evicted client can recreate its record with one EXCHANGE_ID. An address that has as many records
+// as one address may have can evict only its own. The status is NFS4ERR_DELAY if room is needed and
+// no record can be evicted.
 func (t *Tables) evictForNewClient(kv locks.KV, args *ExchangeArgs) nfsstatus.Status {
 	addr := truncate(args.Addr, maxAddrBytes)
 	limit, helps := t.locks.LimitForNewClient(addr, len(args.Owner))

@@ -2,8 +2,8 @@
 // with the reply caches of their slots, and the client records and state-owners of NFSv4.0 (RFC
 // 7530). Opens, locks and delegations are in package locks.
 //
-// Tables is the replicated part. It is a plain in-memory structure that mirrors every change, key
-// by key, into the KV that the caller passes, so that Load can rebuild it exactly. It is
+// Tables is the replicated part. It is a plain in-memory structure that writes every change, key by
+// key, into the KV that the caller passes, so that Load can rebuild it exactly. It is
 // deterministic: the same calls in the same order produce the same tables, identifiers, keys and
 // values on every replica. Time and randomness are passed as arguments, identifiers come from
 // counters that are part of the state, and nothing depends on map order.
@@ -15,9 +15,9 @@
 // # Locking
 //
 // Tables has no lock of its own. Methods that take a KV run inside apply and need the volume's lock
-// exclusively. All other methods only read and need it shared. Returned byte slices alias the
-// tables and are valid only while that lock is held. SessionTracker has its own mutex and never
-// calls back into the caller, except for the Recorder passed to Admit.
+// exclusively, as does Load. All other methods only read and need it shared. Returned byte slices
+// alias the tables and are valid only while that lock is held. SessionTracker has its own mutex and
+// never calls back into the caller, except for the Recorder passed to Admit.
 //
 // # Exactly once
 //

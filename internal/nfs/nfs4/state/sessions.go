@@ -34,10 +34,11 @@ type session struct {
 }
 
 // BeginCreateSession performs phases 1 and 2 of CREATE_SESSION (RFC 8881 section 18.36.4): it finds
-// the client record and checks the sequence number. If the verdict is Replay, it returns the
-// recorded result. If the verdict is New, the caller calls CreateSession and then, for any result
-// except NFS4ERR_DELAY, RecordCreateSession. The sequence number advances even if phase 3 or 4
-// fails, because the RFC does not consider the CREATE_SESSION slot part of the client record.
+// the client record and checks the sequence number. The verdict has a meaning only if the status is
+// OK. If the verdict is Replay, it returns the recorded result. If the verdict is New, the caller
+// calls CreateSession and then, for any result except NFS4ERR_DELAY, RecordCreateSession. The
+// sequence number advances even if phase 3 or 4 fails, because the RFC does not consider the
+// CREATE_SESSION slot part of the client record.
 func (t *Tables) BeginCreateSession(id locks.ClientID, seq uint32) (Verdict, []byte, nfsstatus.Status) {
 	client := t.clients[id]
 	switch {

@@ -8,7 +8,7 @@ import (
 )
 
 // slot is the recorded part of a session slot: the sequence number, fingerprint and flags, 4 bytes
-// each, followed by the reply. It is kept in its mirrored form so that recording a reply copies it
+// each, followed by the reply. It is kept in its stored form so that recording a reply copies it
 // only once. It is nil until the slot is first used.
 type slot []byte
 
@@ -134,7 +134,8 @@ func (t *Tables) RecordUncached(kv locks.KV, id SessionID, slot, seq, fingerprin
 	t.record(kv, id, slot, seq, fingerprint, slotUncached, nil /* reply */)
 }
 
-// record overwrites a slot, in its existing buffer if that has a suitable size.
+// record overwrites a slot, in its existing buffer if that has a suitable size. A reply that is too
+// long, or for which the reply cache has no room, is left out, and the slot is marked as uncached.
 func (t *Tables) record(kv locks.KV, id SessionID, slot, seq, fingerprint, flags uint32, reply []byte) {
 	session := t.sessions[id]
 	if session == nil || uint64(slot) >= uint64(len(session.slots)) {
@@ -167,7 +168,8 @@ func (t *Tables) record(kv locks.KV, id SessionID, slot, seq, fingerprint, flags
 	kv.Put(t.slotKey(id, slot), recorded)
 }
 
-// hasSpaceForReply reports whether there is space to record a reply of n bytes.
+// hasSpaceForReply reports whether there is space to record a reply of n bytes. Small replies
+// always have space, so that one client's large replies cannot displace those of another client.
 func (t *Tables) hasSpaceForReply(client *client, n int) bool {
 	if n <= smallReplyBytes {
 		return true

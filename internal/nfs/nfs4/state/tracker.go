@@ -92,6 +92,8 @@ const (
 func (f *SessionTracker[C]) leaseWithMargin() int64 { return f.leaseNS + f.leaseNS/2 }
 
 // renew renews the lease unless it has expired. logged is true if the request goes through the log.
+// If the lease has expired, renew returns NFS4ERR_DELAY, except for a logged request of a courtesy
+// client.
 func (f *SessionTracker[C]) renew(client *trackedClient, now int64, logged bool) nfsstatus.Status {
 	switch {
 	case client.phase == renewable:
@@ -267,7 +269,9 @@ func (f *SessionTracker[C]) client(id locks.ClientID, now int64) *trackedClient 
 	return client
 }
 
-// adopt accepts the first sequence number that this leader sees on a slot of an older session.
+// adopt accepts the first sequence number that this leader sees on a slot of a session that was
+// created under an earlier leader. info is the slot's replicated state, by which a late duplicate
+// is recognized and refused.
 func (sl *trackedSlot) adopt(args SequenceArgs, info SlotInfo, mutating bool) nfsstatus.Status {
 	if args.Highest >= info.Slots {
 		return nfsstatus.ErrBadHighSlot
@@ -290,8 +294,9 @@ func (sl *trackedSlot) recordRequest(seq uint32, mutating bool) {
 	}
 }
 
-// checkSeq compares a sequence number with the last one seen. If checkRecord is true, the caller
-// must also check the recorded slot.
+// checkSeq compares a sequence number with the last one seen on its slot, and advances the slot if
+// the request is new. checkRecord is true if a mutating request repeats the number of a read. The
+// caller may then admit the request only if the replicated slot has that number too.
 func (s *trackedSession[C]) checkSeq(args SequenceArgs, mutating bool) (status nfsstatus.Status, checkRecord bool) {
 	if !s.hasSlot(args.Slot) {
 		return nfsstatus.ErrBadSlot, false
@@ -336,7 +341,8 @@ func (f *SessionTracker[C]) Renew(id locks.ClientID, now int64, logged bool) nfs
 const contestPause = int64(20 * time.Second)
 
 // Contest records that another machine wants to replace a client. It reports whether the client has
-// renewed its lease since that machine began to ask, which shows that both are running.
+// renewed its lease since that machine began to ask, which shows that both are running. Calls that
+// are at most contestPause apart count as one series of attempts by that machine.
 func (f *SessionTracker[C]) Contest(id locks.ClientID, now int64) (running bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -87,7 +87,8 @@ type ExchangeArgs struct {
 	// Random becomes the ID of a new client, and is also part of its session IDs. It must be kept
 	// secret, because it is enough to impersonate the client.
 	Random uint64
-	// Addr and Impl (nii_name) are for display only. They are truncated to 64 and 128 bytes.
+	// Addr is the client's address, toward whose limits the client counts, and Impl (nii_name) is
+	// for display only. They are truncated to 64 and 128 bytes.
 	Addr, Impl string
 }
 
@@ -142,7 +143,7 @@ type Machine struct {
 	Addr     string
 }
 
-// Verdict is the result of BeginMutating.
+// Verdict is the result of BeginMutating or BeginCreateSession.
 type Verdict uint8
 
 // The verdicts.

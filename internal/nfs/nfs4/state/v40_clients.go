@@ -59,7 +59,8 @@ func (t *Tables) SetClientID(kv locks.KV, args *SetClientIDArgs) (locks.ClientID
 		t.drop(kv, ownerRecords.unconfirmed)
 	}
 
-	// The same incarnation keeps its ID, unless it has lost state: that ID ends with its next use.
+	// A client that has not restarted keeps its ID. If any of its state was revoked, it gets a new
+	// one, because the old ID expires with its next use.
 	if confirmed.sameIncarnation40(args) && !confirmed.LostState() {
 		confirmed.v40.updateVerifier = args.Confirm
 		confirmed.v40.put(kv)
@@ -97,7 +98,8 @@ func (c *client) refuses(principal Principal) bool {
 	return c.principal != principal || !c.isV40()
 }
 
-// addClient40 makes a client record that of an NFSv4.0 client.
+// addClient40 makes a client record that of an NFSv4.0 client. confirm and update are the two
+// verifiers that SETCLIENTID_CONFIRM accepts.
 func (t *Tables) addClient40(client *client, confirm, update uint64) *Client40 {
 	client.v40 = &Client40{
 		Client:          client.Client,
@@ -112,7 +114,9 @@ func (t *Tables) addClient40(client *client, confirm, update uint64) *Client40 {
 }
 
 // ConfirmClientID is SETCLIENTID_CONFIRM (RFC 7530 section 16.34). It drops the previous
-// incarnation of the client, if there is one, and describes it.
+// incarnation of the client, if there is one, and describes it. confirm is the verifier that the
+// client got from SETCLIENTID. addr becomes the address of an already confirmed client that
+// confirms a later SETCLIENTID.
 func (t *Tables) ConfirmClientID(
 	kv locks.KV, id locks.ClientID, confirm uint64, principal Principal, addr string,
 ) (dropped locks.DropResult, replaced Replacement, status nfsstatus.Status) {

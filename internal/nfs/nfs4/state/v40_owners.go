@@ -40,12 +40,12 @@ type Owner struct {
 	// position in the log.
 	Seqid, Fingerprint uint32
 	Index              uint64
-	// Status and Result are the answer to it.
+	// Status and Result are the answer to the last request.
 	Status nfsstatus.Status
 	Result string
-	// Handle is the file handle if that request was a successful OPEN.
+	// Handle is the file handle if the last request was a successful OPEN.
 	Handle string
-	// Closed is the stateid if that request was a successful CLOSE, and otherwise zero.
+	// Closed is the stateid if the last request was a successful CLOSE, and otherwise zero.
 	Closed [12]byte
 }
 

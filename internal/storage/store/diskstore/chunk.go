@@ -35,6 +35,7 @@ func (o *objects) locate(id uint64, off int64) (key fileKey, fileOff int64) {
 
 // chooseChunkBits returns log2 of a store's chunk size. The size is fitted to the host while the
 // store is empty, and recorded, because an object read with another chunk size returns wrong data.
+// dir is the store's directory, and root the directory of its objects.
 func chooseChunkBits(dir, root string) (uint, error) {
 	bits, err := readChunkBits(dir)
 	if err != nil {
@@ -77,14 +78,15 @@ func readChunkBits(dir string) (uint, error) {
 	return uint(bits), nil
 }
 
-// hostBits returns log2 of the host's maximum file size, capped at bits.
+// hostBits returns log2 of the host's maximum file size, capped at bits. It finds the size by
+// extending a temporary sparse file in dir.
 func hostBits(dir string, bits uint) (uint, error) {
 	var limit unix.Rlimit
 	if err := unix.Getrlimit(unix.RLIMIT_FSIZE, &limit); err != nil {
 		return 0, fmt.Errorf("store: get the file size limit: %w", err)
 	}
 
-	// Probing beyond the limit would kill the process.
+	// Probing beyond the limit would raise SIGXFSZ.
 	for bits > minChunkBits && limit.Cur < 1<<bits {
 		bits--
 	}

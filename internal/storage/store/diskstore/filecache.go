@@ -26,7 +26,7 @@ type file struct {
 	idleElement *list.Element // element of fileCache.idle while the file is unused
 }
 
-// fileCache keeps up to maxOpen files open, in addition to the files in use.
+// fileCache keeps up to maxOpen files open, and more only while all of them are in use.
 type fileCache struct {
 	maxOpen int
 	path    func(fileKey) string

@@ -29,7 +29,7 @@ func (m *manifestFS) isManifest(name string) bool {
 }
 
 // change calls fn, retrying as long as the store may wait for space, and reports whether it
-// succeeded.
+// succeeded. Any other failure freezes the manifest, after which fn is no longer called.
 func (m *manifestFS) change(fn func() error) bool {
 	for !m.frozen.Load() {
 		err := fn()

@@ -86,7 +86,8 @@ func (d *database) backgroundError(err error) {
 // stopped. Each of them slows down every read.
 const maxSublevels = 8
 
-// checkBacklog fails the store if the backlog has grown too large since compactions stopped.
+// checkBacklog fails the store if damage has stopped the compactions, and level 0 has reached
+// maxSublevels.
 func (d *database) checkBacklog() {
 	if err := d.damage.Load(); err != nil && d.Metrics().Levels[0].Sublevels >= maxSublevels {
 		d.fail(*err)
@@ -115,7 +116,8 @@ func (s scheduler) Register(goroutines int, db pebble.DBForCompaction) {
 	s.ConcurrencyLimitScheduler.Register(goroutines, limitedDB{DBForCompaction: db, db: s.db})
 }
 
-// start schedules the compactions that have been waiting.
+// start allows compactions, and starts one if Pebble has any waiting. It is called once the
+// database is open, and again after each pause for lack of space.
 func (s scheduler) start() {
 	s.db.opened.Store(true)
 	if waits, _ := s.db.GetWaitingCompaction(); !waits {
@@ -177,8 +179,8 @@ type silentLogger struct{}
 func (silentLogger) Infof(string, ...any)  {}
 func (silentLogger) Errorf(string, ...any) {}
 
-// Fatalf is called when Pebble cannot continue, such as when writing its manifest failed; it must
-// not return.
+// Fatalf is called when Pebble cannot continue; it must not return. manifestFS keeps a failed write
+// of the manifest from getting here.
 func (silentLogger) Fatalf(format string, args ...any) {
 	panic("store: pebble: " + fmt.Sprintf(format, args...))
 }
@@ -369,7 +371,8 @@ func (m *metadata) Commit(b *store.Batch) error {
 	return nil
 }
 
-// commit writes ops to Pebble, and retains them.
+// commit writes ops to Pebble. The span cache retains them, so the caller must not change them
+// afterward.
 func commit(db *database, ops []store.Op) error {
 	if err := db.check(); err != nil {
 		return err

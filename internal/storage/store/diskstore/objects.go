@@ -137,7 +137,8 @@ func (o *objects) open(key fileKey, create bool) (*file, error) {
 		return nil, err
 	}
 
-	// A killed process may have created the file, and openObjects does not mark chunk directories.
+	// A killed process may have created the file without syncing its directory. openObjects allows
+	// for that in the other directories, but not in those of additional chunks.
 	if create && key.chunk > 0 {
 		o.markDir(filepath.Dir(o.path(key)))
 	}
@@ -189,7 +190,8 @@ func (o *objects) markDir(dir string) {
 
 // change runs fn on each chunk that [off, off+length) touches. A chunk is marked dirty only after
 // fn returns; otherwise a concurrent sync could clear the mark without covering the change. Unless
-// create is set, missing chunks are skipped.
+// create is set, missing chunks are skipped. fn gets the offset and the length within the chunk's
+// host file.
 func (o *objects) change(id uint64, off, length int64, create bool, fn func(f *file, off, length int64) error) error {
 	for length > 0 {
 		key, fileOff := o.locate(id, off)
@@ -498,13 +500,14 @@ func (o *objects) removeExtraChunks(id uint64) error {
 	return unix.Rmdir(dir)
 }
 
-// discard moves a file to the trash.
+// discard moves a file to the trash. The next SyncObjects syncs both directories instead of the
+// file. lastLinkedID is reset because the file may be the link that ShareObject remembers.
 func (o *objects) discard(key fileKey) error {
 	path := o.path(key)
 	err := o.trash.take(path)
 	if isNotExist(err) {
-		// A killed process may have removed the file, and openObjects does not mark chunk
-		// directories.
+		// A killed process may have removed the file without syncing its directory. openObjects
+		// allows for that in the other directories, but not in those of additional chunks.
 		if key.chunk > 0 {
 			o.markDir(filepath.Dir(path))
 		}

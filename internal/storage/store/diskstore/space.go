@@ -99,7 +99,8 @@ func (f *footprint) unflushed() uint64 {
 // never waits for the disk.
 func (d *Disk) Needs() (flush, compaction uint64) {
 	usage := &d.db.space
-	// A compaction rewrites level 0 and the base level, or one table and those beneath it.
+	// A compaction rewrites level 0 and the base level, or one table and those beneath it. What the
+	// running compaction has already written is deducted from that estimate.
 	tables := usage.tableBytes.Load()
 	compaction = min(tables, 192<<20+tables/32)
 	written := min(compaction, usage.outputBytes.Load())
@@ -115,10 +116,10 @@ func (d *Disk) AwaitFlush(ctx context.Context) {
 	_ = usage.changes.Until(ctx, mayCommit) // it fails only if ctx has ended
 }
 
-// Collect does one step toward freeing the space of deleted and overwritten metadata, if that may
-// be more than the given fraction of all. Pebble alone frees it only under further writes. Collect
-// reports whether it did a step. With Options.OnFull, one goroutine must call it about every
-// second, because it also resumes the compactions that had no space.
+// Collect does one step toward freeing the space of deleted and overwritten metadata, if that
+// garbage may exceed the given fraction of the size of all tables. Pebble alone frees garbage only
+// under further writes. Collect reports whether it did a step. With Options.OnFull, one goroutine
+// must call it about every second, because it also resumes the compactions that had no space.
 func (d *Disk) Collect(ctx context.Context, fraction float64) (more bool, err error) {
 	wantsSpace := fraction < 1
 	if wantsSpace {
@@ -187,7 +188,8 @@ func (d *database) compactStep(ctx context.Context) (bool, error) {
 		return false, nil
 	}
 
-	// Compactions may be stopped while this one is queued. One that has begun runs to its end.
+	// Compactions may be stopped while this one is queued, so the timeout keeps Compact from
+	// waiting forever, and is no error. A compaction that has begun runs to its end.
 	ctx, cancel := context.WithTimeout(ctx, starvedPause)
 	defer cancel()
 
@@ -247,8 +249,8 @@ func (s spaceFS) Create(name string, category vfs.DiskWriteCategory) (vfs.File, 
 	return waitingFile{File: f, fs: s}, nil
 }
 
-// yieldToCompaction lets the running compaction finish before a flush, if it is far behind or needs
-// the space.
+// yieldToCompaction lets the running compaction finish before a flush, if level 0 has reached
+// stallSublevels, or if the disk has less free space than Options.KeptFree.
 func (s spaceFS) yieldToCompaction() {
 	if !s.db.opened.Load() {
 		return

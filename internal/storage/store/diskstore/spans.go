@@ -41,7 +41,7 @@ func keyAfter(key []byte) []byte {
 	return append(next, 0)
 }
 
-// key returns the key of a live span, which ends at after(key).
+// key returns the key of a live span, which ends at keyAfter(key).
 func (s span) key() []byte { return s.end[: len(s.end)-1 : len(s.end)-1] }
 
 // size estimates the memory that s takes.
@@ -107,7 +107,7 @@ func (c *spanCache) update(change func(v *spanView)) {
 	change(&view)
 
 	// Spans are evicted in the order of keys, so that what remains is contiguous. After the last
-	// span the hand becomes nil, and so starts over.
+	// span evictionCursor becomes nil, and so starts over.
 	for view.bytes > c.limit {
 		victim, ok := view.first(c.evictionCursor)
 		c.evictionCursor = victim.end
@@ -165,7 +165,8 @@ func (v *spanView) evictRange(lo, hi []byte) {
 }
 
 // put replaces what is known about the range of added, and merges empty ranges with their
-// successors.
+// successors. A span is a run of absent keys, which is followed by one present key if the span is
+// live.
 func (v *spanView) put(added span) {
 	touched := make([]span, 0, 4)
 	v.spans.Ascend(span{end: added.start}, func(old span) bool {
@@ -212,8 +213,8 @@ func (v *spanView) remove(s span) {
 	v.bytes -= s.size()
 }
 
-// A scan records spans while its waste is at least minWaste. A dead key adds deadWaste, which makes
-// that 16 of them, and a live key takes 1 away.
+// A scan records spans while its waste is at least minWaste. Each dead key adds deadWaste, so 16
+// dead keys in a row start the recording. Each live key takes 1 away.
 const (
 	deadWaste = 2
 	minWaste  = 32

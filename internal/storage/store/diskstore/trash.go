@@ -83,8 +83,8 @@ func (t *trash) run() {
 	}
 }
 
-// empty deletes all files in the trash. A file that cannot be deleted stays until the next start,
-// which only wastes its space.
+// empty deletes all files in the trash. A file that cannot be deleted only wastes its space, and
+// the next call tries it again.
 func (t *trash) empty() {
 	dir, err := os.Open(t.dir)
 	if err != nil {
@@ -105,7 +105,7 @@ func (t *trash) empty() {
 	}
 }
 
-// delete frees a file step by step and reports whether to continue.
+// delete frees a file step by step and removes it. It returns false if the trash is being closed.
 func (t *trash) delete(path string) bool {
 	const statBlockBytes = 512
 	var stat unix.Stat_t

@@ -48,7 +48,8 @@ func (o *objects) ReadObjectUncached(id uint64, off int64, buf []byte) error {
 	return o.ReadObject(id, off+int64(n), buf[n:])
 }
 
-// forgetLost closes a file that no longer has its name, so that a repair creates a new one.
+// forgetLost closes a file that no longer has its name, so that a repair creates a new one. The
+// file may be the link that ShareObject remembers, so its next call must check again.
 func (o *objects) forgetLost(key fileKey) {
 	o.files.forget(key)
 	o.mu.Lock()

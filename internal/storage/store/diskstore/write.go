@@ -31,7 +31,8 @@ func (o *objects) WriteObject(id uint64, off int64, data []byte) error {
 	})
 }
 
-// write writes to one host file and arranges for writeback: see streamBytes and trailBytes.
+// write writes to one host file and arranges for writeback: at once for a write of at least
+// streamBytes, and together with other writes for a smaller one.
 func (o *objects) write(f *file, data []byte, off int64) error {
 	fd := f.fd
 	if len(data) < streamBytes {

@@ -49,7 +49,8 @@ func (w *writeback) run() {
 	}
 }
 
-// take returns the files that are due, or nil if the worker must end.
+// take removes and returns the recorded files if at least writebackBytes have been written to them.
+// Otherwise it marks the worker as ended and returns nil.
 func (w *writeback) take() map[fileKey]struct{} {
 	w.mu.Lock()
 	defer w.mu.Unlock()

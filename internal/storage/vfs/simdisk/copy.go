@@ -1,7 +1,8 @@
 package simdisk
 
 // Copy returns a new disk with the durable contents of s, like a snapshot of a virtual machine. It
-// omits changes that a crash could undo. seed determines its random choices.
+// omits changes that a crash could undo, except those that a failed Sync has skipped. seed
+// determines its random choices.
 func (s *Disk) Copy(seed uint64) *Disk {
 	s.mu.Lock()
 	defer s.mu.Unlock()

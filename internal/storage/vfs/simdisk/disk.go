@@ -28,7 +28,7 @@ type Disk struct {
 	rand    *rand.Rand
 	root    *node
 	pending []dirOp // name changes that are not durable yet, oldest first
-	epoch   int     // counts crashes; handles of an earlier epoch are dead
+	epoch   int     // counts crashes; handles opened before the last one are dead
 
 	faults    []*fault
 	stopAfter int // operations until the power fails; 0 means never
@@ -204,7 +204,9 @@ func (s *Disk) open(op, name string, create, truncate bool) (vfs.File, error) {
 	return &simFile{sim: s, node: file, name: name, epoch: s.epoch}, nil
 }
 
-// changeNames calls change, subject to injected faults and power failures.
+// changeNames calls change, subject to injected faults and power failures. A change that a power
+// failure interrupts may or may not take effect. op and name describe it in errors, and faults are
+// matched against name.
 func (s *Disk) changeNames(op, name string, names dirOp) error {
 	if err := s.check(OpNames, op, name); err != nil {
 		return err

@@ -93,7 +93,8 @@ func (f *fault) triggers(disk *Disk, op Op, name string) bool {
 	return true
 }
 
-// check returns an error if an operation must fail.
+// check returns an error if the power has failed, or if an injected fault hits an operation of the
+// kind op on the named file. verb describes the operation in the error.
 func (s *Disk) check(op Op, verb, name string) error {
 	if s.stopped {
 		return pathError(verb, name, ErrStopped)

@@ -217,7 +217,7 @@ func (f *simFile) Close() error {
 	}
 
 	f.closed = true
-	// A crash has already dropped the handles of earlier epochs.
+	// A crash has already dropped the handles that were opened before it.
 	if f.epoch == f.sim.epoch {
 		f.node.handles--
 		f.sim.release(f.node)
