@@ -76,6 +76,13 @@ func OpenMachine(fsys vfs.FS, file string, changed func(*State)) (*Machine, erro
 // State returns the current state. The result is never nil and is immutable.
 func (m *Machine) State() *State { return m.current.Load().state }
 
+// StateAndIndex returns the current state, and the index of the last entry that it includes.
+// Separate calls of State and Applied need not agree, because an entry may be applied between them.
+func (m *Machine) StateAndIndex() (*State, uint64) {
+	current := m.current.Load()
+	return current.state, current.index
+}
+
 // Applied implements durable.StateMachine.
 func (m *Machine) Applied() uint64 { return m.current.Load().index }
 
@@ -124,7 +131,8 @@ func (m *Machine) Checkpoint(context.Context) (uint64, error) {
 	return current.index, nil
 }
 
-// save writes a state to the file, unless the file already has that index.
+// save writes a state to the file. index is that of the last log entry applied to the state. If the
+// file was last saved at the same index, nothing is written.
 func (m *Machine) save(state *State, index uint64) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -184,8 +192,9 @@ func decodeDocument(encoded []byte) (*State, uint64, error) {
 	}
 
 	state := new(State)
-	// The version precedes all keys that another version may have changed, so it is decoded even if
-	// they are not.
+	// The version is checked before the error, because the state of an unsupported version may fail
+	// to decode without being damaged. The version is known even then, because it precedes all keys
+	// whose format may have changed.
 	err := json.Unmarshal(doc.State, state)
 	switch {
 	case state.Version != 0 && state.Version < clusterversion.Oldest:

@@ -31,9 +31,9 @@ func (n *Node) follow() {
 }
 
 // reconcile updates the node's peers and replicas to match the cluster state, and saves that state.
-// An error stops the node.
+// An error stops the node, except that follow retries after a lack of file descriptors or memory.
 func (n *Node) reconcile() error {
-	state := n.state()
+	state, index := n.cluster.StateAndIndex()
 	n.raftPeers.set(n.ctx, state)
 	if state.ID == "" {
 		return nil // there is no state yet
@@ -41,7 +41,7 @@ func (n *Node) reconcile() error {
 
 	n.applyMembership(state)
 	n.nodePorts.CloseStale(state)
-	if err := n.replicas.match(state); err != nil {
+	if err := n.replicas.match(state, index); err != nil {
 		return err
 	}
 	n.nodePorts.OpenMissing(n.ctx, state)

@@ -58,7 +58,7 @@ type replicas struct {
 	recordEvent  func(event.Event)
 	fail         func(error) // stops the node
 
-	stateSavedAt time.Time // owned by match
+	stateSavedAt time.Time // owned by replicas.match
 
 	mu     sync.Mutex
 	groups map[uint32]group // nil once the node is stopping
@@ -70,7 +70,10 @@ type replicas struct {
 func (rs *replicas) isClosedLocked() bool { return rs.groups == nil }
 
 // match opens the replicas that the state assigns to this node, and deletes the others.
-func (rs *replicas) match(state *cluster.State) error {
+//
+// index must be that of the last entry in this very state. After a crash, the saved state can be
+// older than a replica, and only the index tells such a replica from that of a deleted volume.
+func (rs *replicas) match(state *cluster.State, index uint64) error {
 	for i := range state.Volumes {
 		vol := &state.Volumes[i]
 		entry, inLedger := rs.ledger.Get(uint64(vol.ID))
@@ -89,15 +92,15 @@ func (rs *replicas) match(state *cluster.State) error {
 		rs.recordOpenError(vol, err)
 	}
 
-	return rs.saveAndDrop(state)
+	return rs.saveAndDrop(state, index)
 }
 
 // manyExports is the number of exports from which saving the cluster state takes milliseconds.
 const manyExports = 1000
 
 // saveAndDrop saves the cluster state, and deletes the replicas that it does not assign to this
-// node.
-func (rs *replicas) saveAndDrop(state *cluster.State) error {
+// node. index is the log index of the last entry in state.
+func (rs *replicas) saveAndDrop(state *cluster.State, index uint64) error {
 	exports := 0
 	for i := range state.Volumes {
 		exports += len(state.Volumes[i].Spec.Exports)
@@ -106,7 +109,7 @@ func (rs *replicas) saveAndDrop(state *cluster.State) error {
 	// In a series of changes, a large state is not saved after each. The log has them all.
 	savedRecently := time.Since(rs.stateSavedAt) < reconcileRetry/2
 	mayPostpone := exports >= manyExports && savedRecently
-	if mayPostpone && len(rs.unassignedVolumes(state)) == 0 {
+	if mayPostpone && len(rs.unassignedVolumes(state, index)) == 0 {
 		return nil
 	}
 	rs.stateSavedAt = time.Now()
@@ -118,7 +121,7 @@ func (rs *replicas) saveAndDrop(state *cluster.State) error {
 		return err
 	}
 	diskFull := savedIndex == 0
-	if diskFull && len(rs.unassignedVolumes(state)) > 0 {
+	if diskFull && len(rs.unassignedVolumes(state, index)) > 0 {
 		// The space reserved for the next start may be used, because the deletion will free more.
 		if err := rs.disks.data.space.DropStart(); err != nil {
 			return err
@@ -132,7 +135,7 @@ func (rs *replicas) saveAndDrop(state *cluster.State) error {
 	if diskFull {
 		return rs.emptyTrash()
 	}
-	return rs.dropUnassigned(state)
+	return rs.dropUnassigned(state, index)
 }
 
 // isFatal reports whether the failure of a volume's replica must stop the process. In a pair, every
@@ -148,7 +151,9 @@ func (rs *replicas) isFatal(disk *dataDisk, err error) bool {
 	return disk == rs.disks.data && volumeserver.SyncFailed(err)
 }
 
-// failed handles the failure of a volume's replica.
+// failed handles the failure of a volume's replica. It stops the node if the failure is fatal, and
+// takes a named disk out of use if the failure concerns the whole disk. Otherwise only the replica
+// stops.
 func (rs *replicas) failed(disk *dataDisk, err error) {
 	if rs.isFatal(disk, err) {
 		rs.fail(err)
@@ -180,7 +185,8 @@ func (rs *replicas) stopFailed(vol *cluster.Volume) {
 }
 
 // recordOpenError records why this node's replica of a volume failed to open, so that the failure
-// does not affect other volumes. The open is retried later.
+// does not affect other volumes. The open is retried later. A nil err clears the record. An error
+// is logged only if it differs from the previous one.
 func (rs *replicas) recordOpenError(vol *cluster.Volume, err error) {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
@@ -290,9 +296,8 @@ func (rs *replicas) openGroupOn(vol *cluster.Volume, disk *dataDisk) (group, err
 }
 
 // unassignedVolumes returns the IDs of the volumes that have a replica on this node but are no
-// longer assigned to it.
-func (rs *replicas) unassignedVolumes(state *cluster.State) (ids []uint32) {
-	index := rs.cluster.Applied()
+// longer assigned to it. index is the log index of the last entry in state.
+func (rs *replicas) unassignedVolumes(state *cluster.State, index uint64) (ids []uint32) {
 	for _, id := range rs.ledger.List() {
 		entry, _ := rs.ledger.Get(id)
 		if id == cluster.OwnGroup {
@@ -314,9 +319,9 @@ func (rs *replicas) unassignedVolumes(state *cluster.State) (ids []uint32) {
 }
 
 // dropUnassigned stops the replicas that the state does not assign to this node, and deletes their
-// files.
-func (rs *replicas) dropUnassigned(state *cluster.State) error {
-	for _, id := range rs.unassignedVolumes(state) {
+// files. index is the log index of the last entry in state.
+func (rs *replicas) dropUnassigned(state *cluster.State, index uint64) error {
+	for _, id := range rs.unassignedVolumes(state, index) {
 		kept := whyKept(state, state.VolumeByID(id), id, rs.id.Node)
 		if err := rs.drop(id, kept); err != nil {
 			return fmt.Errorf("drop this node's replica of volume %d: %w", id, err)
@@ -378,7 +383,9 @@ func (rs *replicas) drop(id uint32, kept keepReason) error {
 	return rs.ledger.Remove(uint64(id))
 }
 
-// removeFiles releases, sets aside or deletes the files of a closed replica.
+// removeFiles disposes of the files of a closed replica. If an administrator has asked for their
+// release, they are released. Otherwise they are set aside if kept gives a reason, and else moved
+// to the trash.
 func (rs *replicas) removeFiles(disk *dataDisk, id uint32, kept keepReason) error {
 	dir, name, err := disk.dir.FindVolume(id)
 	if err != nil || dir == "" {

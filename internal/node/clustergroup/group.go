@@ -206,6 +206,9 @@ func (g *Member) Start() {
 // State returns this node's view of the cluster state.
 func (g *Member) State() *cluster.State { return g.machine.State() }
 
+// StateAndIndex returns State, and the index of the last entry that this state includes.
+func (g *Member) StateAndIndex() (*cluster.State, uint64) { return g.machine.StateAndIndex() }
+
 // Volume finds a volume by name.
 func (g *Member) Volume(name string) (*cluster.Volume, error) {
 	volume := g.State().Volume(name)
@@ -241,7 +244,8 @@ func (g *Member) ServingTerm() uint64 {
 	return g.replica.ServingTerm()
 }
 
-// Leaderless returns how long this node has been without a known leader that has a majority.
+// Leaderless returns how long this node has been without a known leader that has a majority. It
+// returns 0 while there is such a leader. The time counts from the first call that found none.
 func (g *Member) Leaderless() time.Duration {
 	status := g.replica.Status()
 	leadsWithoutServing := status.Role == core.RoleLeader && !status.Serving
@@ -301,7 +305,7 @@ func (g *Member) handleRaftEvent(raftEvent core.Event) {
 }
 
 // applied is called for each entry that was applied. It passes the result to the callers that wait
-// for that command.
+// for that command. reply is that result in JSON.
 func (g *Member) applied(index uint64, entry, reply []byte, _ bool) {
 	var cmd struct {
 		ID string `json:"id"`
@@ -322,7 +326,8 @@ var ErrUnknownOutcome = errors.New("the cluster's leader was lost during the req
 	"check whether the change took effect (`holdfast events`) before trying again")
 
 // Propose executes a command. It must be called on the leader. A command that is retried with the
-// same ID takes effect only once, even across leader changes.
+// same ID takes effect only once, even across leader changes. If ctx ends while the command is in
+// flight, the error is ErrUnknownOutcome, and the command may still take effect.
 func (g *Member) Propose(ctx context.Context, cmd cluster.Command) (cluster.Result, error) {
 	cmd.Time = g.cfg.Clock.Now().UTC().Round(time.Millisecond)
 	if cmd.ID == "" {
@@ -359,7 +364,10 @@ const (
 	diskTimeout = 300 * time.Millisecond
 )
 
-// Do executes a command on the current leader, and returns when this node has applied it.
+// Do executes a command on the current leader, and returns when this node has applied it. It
+// retries across changes of the leader, and the command takes effect only once. If the state
+// machine refuses the command, the refusal is in the Result and the error is nil. requester is the
+// user for the event log.
 func (g *Member) Do(ctx context.Context, requester string, cmd cluster.Command) (cluster.Result, error) {
 	limited, cancel := context.WithTimeout(ctx, LeaderTimeout+g.slack)
 	defer cancel()
@@ -399,7 +407,8 @@ func (g *Member) Do(ctx context.Context, requester string, cmd cluster.Command) 
 	}
 }
 
-// shouldRetry reports whether a command that failed with err may succeed with the next leader.
+// shouldRetry reports whether a command that failed with err may succeed with the next leader. ctx
+// is the command's context. If it has ended, an unknown outcome is final.
 func shouldRetry(ctx context.Context, err error) bool {
 	var unreached *peers.UnreachableError
 	switch {
