@@ -69,7 +69,8 @@ func (c *copies) prepare(ctx context.Context) (stage, error) {
 	return stageHolding, c.prepareNew(ctx)
 }
 
-// resume returns the stage at which an unfinished switch continues. It must be the planned one.
+// resume returns the stage at which the unfinished switch in the journal continues. It fails unless
+// that switch copies the same volumes as planned, which describes this run's file.
 func (c *copies) resume(ctx context.Context, planned *record) (stage, error) {
 	run := c.run
 	sameFile := run.record.Copy && slices.Equal(run.record.volumeNames(), planned.volumeNames())
@@ -189,7 +190,7 @@ func (c *copies) recheck(ctx context.Context) error {
 	run := c.run
 	for _, name := range run.record.volumeNames() {
 		if !c.isParked(name) {
-			return c.awaitAddresses(ctx) // a volume has its clients already
+			return c.recheckRest(ctx)
 		}
 	}
 
@@ -203,7 +204,8 @@ func (c *copies) recheck(ctx context.Context) error {
 		}
 	}
 
-	// The clients can reach such a server even if the nodes cannot.
+	// If the gate is open and the kernel's server is ready, clients can reach that server even if
+	// the nodes cannot.
 	gateOpen := run.record.usesGate() && !run.env.Gate.Closed()
 	if gateOpen && run.kernelIsReady(ctx, &run.record) {
 		return run.advance(ctx, stageHolding)
@@ -231,7 +233,24 @@ func (c *copies) recheck(ctx context.Context) error {
 	return nil
 }
 
-// trustsVerification reports whether a copy counts as complete without another pass.
+// recheckRest resumes a switch in which a volume has its clients already. The old server must stay
+// away from that volume's address, so no pass can verify the other copies again.
+func (c *copies) recheckRest(ctx context.Context) error {
+	for _, volume := range c.run.record.Volumes {
+		name := volume.Spec.Name
+		age := time.Since(time.Unix(0, volume.State.Stopped))
+		if c.isParked(name) && !c.trustsVerification(age) {
+			return fmt.Errorf("volume %s was verified %v ago, and the old server may have run since. "+
+				"If no client has used it, add --force. Otherwise the volume lacks their writes: "+
+				"undo the switch, or add --force and copy the changed files through a mount",
+				name, age.Round(time.Second))
+		}
+	}
+	return c.awaitAddresses(ctx)
+}
+
+// trustsVerification reports whether a copy counts as complete without another pass. age is the
+// time since the clients were held back for its verification.
 func (c *copies) trustsVerification(age time.Duration) bool {
 	run := c.run
 	if run.options.Force {
@@ -302,7 +321,7 @@ func (c *copies) verify(ctx context.Context, volume *volumeRecord) error {
 }
 
 // listedClients returns the machines that a server on another machine has named, and those whose
-// connections are in the output of Options.Block.
+// connections are in the output of Options.Block. The server's own list is pass.Mounts.
 func listedClients(output string, volume *config.VolumeSpec, pass *api.CopyResult) []predecessor.Client {
 	var clients []predecessor.Client
 	add := func(addr netip.Addr, ports ...uint16) {
@@ -330,7 +349,8 @@ func listedClients(output string, volume *config.VolumeSpec, pass *api.CopyResul
 	return clients
 }
 
-// awaitStopped implements source.
+// awaitStopped implements source. failure is the error of the command that was to stop the old
+// server, and is ignored only with Options.Force.
 func (c *copies) awaitStopped(ctx context.Context, failure error) error {
 	if failure != nil && !c.run.options.Force {
 		return fmt.Errorf("%w. If the old server has stopped nevertheless, add --force", failure)
@@ -401,8 +421,8 @@ func (c *copies) handOver(ctx context.Context) error {
 	return nil
 }
 
-// checkUndo implements source. A volume that is final takes precedence over NFSv3 locks, because
-// releasing those would not help.
+// checkUndo implements source. If it is too late to undo one volume (see isFinal), that is reported
+// rather than any NFSv3 locks, because releasing those would not help.
 func (c *copies) checkUndo(ctx context.Context) error {
 	run := c.run
 	var refusal error

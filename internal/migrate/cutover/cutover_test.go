@@ -235,6 +235,35 @@ func TestOpenGateVoidsVerification(t *testing.T) {
 	}
 }
 
+func TestOpenGateVoidsVerificationOfRemainingCopies(t *testing.T) {
+	kind := copyOfKernel
+	kind.volumes = 2
+	s, before := kind.start(t)
+	halfway := s.run(state{world: before}, doSwitch, interruptAt("after give address")).state
+	if err := s.run(halfway, doSwitch, nil).err; err != nil {
+		t.Errorf("got %v, want the switch to continue behind the closed gate", err)
+	}
+
+	rebooted := halfway
+	rebooted.gateClosed = false
+
+	// The old server has started at boot, and taken a write before it was stopped again.
+	used := rebooted
+	used.volumes[1].behind = true
+	refused := s.run(used, doSwitch, nil)
+	if !strings.Contains(fmt.Sprint(refused.err), "volume v1 was verified") {
+		t.Errorf("got %v, want a refusal to serve volume v1", refused.err)
+	}
+	if err := s.run(refused.state, doUndo, nil).err; err != nil {
+		t.Errorf("got %v, want the undo that the refusal suggests to succeed", err)
+	}
+
+	s.options.Force = true
+	if err := s.run(rebooted, doSwitch, nil).err; err != nil {
+		t.Errorf("got %v, want --force to accept the earlier verification", err)
+	}
+}
+
 // wantOutcome checks that the outcome of a command says all the texts.
 func wantOutcome(t *testing.T, outcome Outcome, texts ...string) {
 	t.Helper()
