@@ -82,8 +82,8 @@ type v3Waiter struct {
 	// keepLock is true if the owner has other locks in the range, acquired before or after the
 	// grant.
 	keepLock bool
-	// contested is true if the grant has caused another request to be denied. It is a hint for the
-	// leader and is not replicated.
+	// contested is true if one of the owner's locks on the file has denied a request since the
+	// grant. It is a hint for the leader and is not replicated.
 	contested bool
 }
 
@@ -133,8 +133,9 @@ func (t *V3) findV3(process *V3Owner) *lockOwner {
 }
 
 // LockV3 implements NLM_LOCK. It can fail with ErrDenied and the conflicting lock, ErrDeadlock, or
-// ErrDelay at a limit. A blocking request that is denied joins the file's queue, or keeps its
-// existing position. If the queue is full, LockV3 returns ErrNoSpace and the conflicting lock.
+// ErrDelay if there are too many clients or locks or the memory budget is used up. A blocking
+// request that is denied joins the file's queue, or keeps its existing position. If the queue is
+// full, LockV3 returns ErrNoSpace and the conflicting lock.
 func (t *V3) LockV3(kv KV, request *V3Request) (LockConflict, DropResult, nfsstatus.Status) {
 	result := t.dropStaleOwner(kv, request)
 	if file := t.index.files[request.Ino]; file != nil && request.Wait {
@@ -251,9 +252,9 @@ func (t *V3) TestV3(lock *V3Lock) (conflict LockConflict, svid int32, status nfs
 }
 
 // UnlockV3 is NLM_UNLOCK. Unlocking an unlocked range is not an error. It returns ErrDelay if
-// splitting a lock would exceed the limit. It cancels the owner's wait for exactly this range,
-// because clients also abandon waits this way. It also cancels the pending notification of any
-// grant that overlaps the range.
+// splitting a lock would exceed the number of ranges or the memory that is allowed. It cancels the
+// owner's wait for exactly this range, because clients also abandon waits this way. It also cancels
+// the pending notification of any grant that overlaps the range.
 func (t *V3) UnlockV3(kv KV, lock *V3Lock) (DropResult, nfsstatus.Status) {
 	owner := t.findV3(&lock.V3Owner)
 	file := t.index.files[lock.Ino]
@@ -317,7 +318,7 @@ func (t *Queue) Grants() []V3Grant {
 	return grants
 }
 
-// Granted reports whether Grants includes the grant with the given ID.
+// Granted reports whether the grant with the given ID still has to be delivered to its client.
 func (t *Queue) Granted(id uint64) bool { return t.grants[id] != nil }
 
 // TakeGranted reports whether a waiter has been granted a lock since the last call.
@@ -344,8 +345,8 @@ func (f *file) contest(owner *lockOwner) {
 	}
 }
 
-// Contested reports whether another request is waiting for, or was denied because of, the lock
-// granted as id (see Grants).
+// Contested reports whether the lock granted as id (see Grants) is in demand: another client waits
+// for it, or one of its owner's locks on the file has denied a request since the grant.
 func (t *Queue) Contested(id uint64) bool {
 	grant := t.grants[id]
 	if grant == nil {
@@ -395,7 +396,7 @@ func (t *V3) RevokeGrant(kv KV, id uint64) DropResult {
 // NSM state number. Locks acquired since the restart are kept, because clients may repeat
 // SM_NOTIFY. State 0 releases everything (NLM_FREE_ALL).
 func (t *V3) RestartedV3(kv KV, addr, name string, state int32) DropResult {
-	predatesRestart := func(owner *lockOwner) bool { return state == 0 || owner.nsmState != state }
+	predatesRestart := func(owner *lockOwner) bool { return owner.predates(state) }
 
 	var result DropResult
 	for _, client := range t.clientsByName(addr, name) {
@@ -405,12 +406,16 @@ func (t *V3) RestartedV3(kv KV, addr, name string, state int32) DropResult {
 	return result
 }
 
+// predates reports whether the owner is from before the restart that gave its machine this NSM
+// state number. Every owner predates the state 0.
+func (o *lockOwner) predates(nsmState int32) bool { return nsmState == 0 || o.nsmState != nsmState }
+
 // HeldV3 reports whether RestartedV3 would release any locks or waits (locks), and whether it would
 // release any share reservations (shares).
 func (t *V3) HeldV3(addr, name string, state int32) (locks, shares bool) {
 	for _, client := range t.clientsByName(addr, name) {
 		for _, owner := range client.lockOwners {
-			if owner.nsmState != state {
+			if owner.predates(state) {
 				locks = true
 			}
 		}
@@ -457,8 +462,9 @@ func (t *V3) clientsByName(addr, name string) []*Client {
 // those of TCP, on which a datagram with a forged source must not act.
 const UDPSuffix = " (UDP)"
 
-// budgetKey returns the address whose share of the budget an NFSv3 client uses. All clients over
-// UDP have one share together, so that forged sources cannot use up those of others.
+// budgetKey returns the key in Budget.hosts under which an NFSv3 client's usage is counted, which
+// is normally its address. All clients over UDP count as one address, so that datagrams with forged
+// sources cannot use up the allowance of a real client.
 func budgetKey(addr, name string) string {
 	if strings.HasSuffix(name, UDPSuffix) {
 		return "UDP"
@@ -533,13 +539,14 @@ func (t *V3) dropLocksV3(kv KV, owner *lockOwner, file *file) {
 	t.index.changeV3(kv, file, owner, func() { file.locks.Drop(owner, &t.index.changes) })
 }
 
-// OnlyV3 reports whether a file is held by NFSv3 clients and no others.
+// OnlyV3 reports whether a file is held by NFSv3 clients and has no NFSv4 open in the table.
+// Delegations do not count.
 func (t *V3) OnlyV3(ino schema.Ino) bool {
 	file := t.index.files[ino]
 	return file != nil && file.openCount == 0 && file.v3Refs > 0
 }
 
-// ForgetFileV3 removes all NFSv3 state on a file, unless other clients also hold the file.
+// ForgetFileV3 removes all NFSv3 state on a file, if OnlyV3 is true for it.
 func (t *V3) ForgetFileV3(kv KV, ino schema.Ino) DropResult {
 	if !t.OnlyV3(ino) {
 		return DropResult{}
@@ -574,7 +581,8 @@ func (d *DropResult) Add(more DropResult) {
 	d.Notify = append(d.Notify, more.Notify...)
 }
 
-// waitV3 queues a denied request unless waiting would deadlock.
+// waitV3 queues a denied request unless waiting would deadlock. It returns ErrDenied if the request
+// now waits, ErrNoSpace if it cannot be queued, or ErrDeadlock.
 func (t *V3) waitV3(kv KV, file *file, request *V3Request) (DropResult, nfsstatus.Status) {
 	owner := t.findV3(&request.V3Owner)
 	byteRange := request.span()
@@ -723,8 +731,9 @@ func (t *V3) afterRelease(kv KV, owner *lockOwner, file *file) DropResult {
 	return DropResult{Notify: toNotify, Closed: closed}
 }
 
-// grant gives a waiter its lock if nothing conflicts with it. It reports whether that may unblock
-// other waiters, which happens if the grant downgrades a lock that the owner held.
+// grant gives an NFSv3 waiter its lock if no held lock conflicts with it and the limits on locked
+// ranges allow it. The result does not say whether the lock was granted. It says whether the grant
+// replaced a range that the owner held, which may be a downgrade that unblocks other waiters.
 func (t *Queue) grant(kv KV, file *file, waiter *v3Waiter) bool {
 	clientFull := waiter.owner.client.rangeCount+maxRangesPerLock > t.limits.LocksPerClient
 	tableFull := t.index.rangeCount+maxRangesPerLock > t.limits.Locks
@@ -751,8 +760,9 @@ func (t *Queue) grant(kv KV, file *file, waiter *v3Waiter) bool {
 	return shrunk
 }
 
-// changeV3 calls fn to change an owner's locks on a file, and mirrors the changes. It reports
-// whether any lock was removed or reduced.
+// changeV3 calls fn to change an NFSv3 owner's locks on a file, and writes the changes to the KV.
+// fn must collect its changes in t.changes, which changeV3 has emptied. The result says whether any
+// range was removed or replaced, which may unblock waiters.
 func (t *index) changeV3(kv KV, file *file, owner *lockOwner, fn func()) bool {
 	heldBefore := file.locks.Held(owner)
 	t.changes.Reset()
@@ -781,8 +791,8 @@ func (f *file) waitsOf(owner *lockOwner) (waits []*v3Waiter) {
 	return waits
 }
 
-// hold adjusts the reference counts that keep an owner and a file in the tables. The owner's locks
-// on the file count as one reference, and each wait as another.
+// hold adds n, which may be negative, to the reference counts that keep an owner and a file in the
+// tables. The owner's locks on the file count as one reference, and each wait as another.
 func (t *index) hold(owner *lockOwner, file *file, n int) {
 	file.v3Refs += n
 	owner.files[file] += n
@@ -791,8 +801,9 @@ func (t *index) hold(owner *lockOwner, file *file, n int) {
 	}
 }
 
-// releaseFile removes a file that is no longer open, delegated or locked, and returns its inode if
-// it did.
+// releaseFile removes a file's entry from the index if the file is no longer open, delegated or
+// locked. It returns a list for DropResult.Closed, which has the file's inode if the entry was
+// removed and is otherwise empty.
 func (t *index) releaseFile(file *file) []schema.Ino {
 	inUse := file.openCount > 0 || file.v3Refs > 0 || len(file.delegations) > 0
 	alreadyReleased := t.files[file.ino] != file

@@ -343,3 +343,16 @@ func TestV3GrantsOverlap(t *testing.T) {
 	w.want("the second's bytes, by another", w.lockV3(v3Lock("d", 1, true, 5, 2)), nfsstatus.ErrDenied)
 	w.check()
 }
+
+// TestFreeAllFindsUnmonitoredLocks uses a client without a status monitor, which locks with the
+// same state number 0 that stands for NLM_FREE_ALL.
+func TestFreeAllFindsUnmonitoredLocks(t *testing.T) {
+	world := newWorld(t)
+	lock := v3Lock("ws", 1, true, 0, 5)
+	_, _, status := world.V3.LockV3(world.kv, &V3Request{V3Lock: lock, State: 0})
+	world.want("lock", status, nfsstatus.OK)
+
+	if found, _ := world.V3.HeldV3(lock.Addr, "ws", 0); !found {
+		t.Error("HeldV3 finds no locks, want the one that RestartedV3 would release")
+	}
+}
