@@ -254,9 +254,9 @@ func (g *Group) OpenSnapshot(ctx context.Context, to MemberID) (Stream, error) {
 	// The stream is closed when ctx ends or the peer is removed. Closing it unregisters both
 	// callbacks.
 	snapshot := newStream(conn, bufio.NewReader(conn))
-	stopOnCancel := context.AfterFunc(ctx, func() { _ = snapshot.Close() })
-	stopOnRemoval := context.AfterFunc(target.ctx, func() { _ = snapshot.Close() })
 	closeConn := snapshot.close
+	stopOnCancel := context.AfterFunc(ctx, func() { _ = closeConn() })
+	stopOnRemoval := context.AfterFunc(target.ctx, func() { _ = closeConn() })
 	snapshot.close = func() error {
 		stopOnCancel()
 		stopOnRemoval()
@@ -299,7 +299,9 @@ func (t *Transport) dialWithFallback(
 	return conn, nil
 }
 
-// dial connects to a peer and performs the hello exchange.
+// dial connects to a peer at addr with connect, and announces purpose in the hello exchange. ctx
+// bounds only the connecting; the hello has its own timeout. Both steps end early if the peer is
+// removed or the transport closes.
 func (t *Transport) dial(
 	ctx context.Context, target *peer, connect dialFunc, addr string, purpose kind,
 ) (*link.Conn, error) {
