@@ -8,6 +8,7 @@ import (
 	"slices"
 	"syscall"
 
+	"holdfast/internal/nfs/locks"
 	"holdfast/internal/storage/store"
 	"holdfast/internal/storage/vfs"
 	"holdfast/internal/storage/vfs/simdisk"
@@ -75,9 +76,11 @@ func (st *simStore) Crash(rnd *rand.Rand) {
 
 // forgetReplies deletes the replies that are recorded for retries (mutation).
 func (st *simStore) forgetReplies() {
+	const slotTable = locks.ProtocolKeys + 3 // keySlot in package nfs4/state
+
 	var batch store.Batch
 	// The second byte of each prefix selects the state of the NFSv4 or the NFSv3 program.
-	for _, prefix := range [][]byte{{schema.PrefixProgram, 4, 'e'}, {schema.PrefixProgram, 3}} {
+	for _, prefix := range [][]byte{{schema.PrefixProgram, 4, slotTable}, {schema.PrefixProgram, 3}} {
 		end := append([]byte(nil), prefix...)
 		end[len(end)-1]++
 		batch.DeleteRange(prefix, end)

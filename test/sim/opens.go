@@ -467,7 +467,7 @@ func (m opensMutant) Command(tx *volume.Tx, payload []byte) error {
 
 	if m.world.cfg.Mutation == DropGrantedOffers {
 		e.Uint64(d.Uint64())                                 // confirmBelow
-		m.copyList(e, d, NoMutation, func() { d.Fixed(24) }) // the offers that begin
+		m.copyList(e, d, NoMutation, func() { d.Fixed(28) }) // the offers that begin
 		ended := d.Uint32()
 		e.Uint32(ended)
 		for range ended {
