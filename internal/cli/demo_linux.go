@@ -158,7 +158,7 @@ Data and logs are in %s.
 	var load sync.WaitGroup
 	defer load.Wait()
 	load.Go(func() {
-		if err := cluster.Load(ctx); err != nil { // the user may have released a client or changed the export
+		if err := cluster.RunLoad(ctx); err != nil { // the user may have released a client or changed the export
 			fmt.Fprintln(o.errOut, err)
 		}
 	})

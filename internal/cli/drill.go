@@ -114,7 +114,7 @@ func (o *options) aimDrill(cmd *cobra.Command, volume string, cfg *drill.Config)
 			peer = n.Peer
 		}
 	}
-	return cfg.Aim(cmd.Context(), &cluster.Spec, spec, peer)
+	return cfg.SetTarget(cmd.Context(), &cluster.Spec, spec, peer)
 }
 
 func printDrill(o *options, res api.DrillResult) {

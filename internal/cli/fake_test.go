@@ -295,7 +295,7 @@ func addReasons(status *api.Status, volume *api.VolumeStatus) {
 			reasons = placement.Lagging
 		}
 
-		if report.InStandby(status, replica.Node) {
+		if report.InStandbyOrLeaving(status, replica.Node) {
 			reasons |= placement.Standby
 		}
 		replica.Reasons = append(replica.Reasons, reasons.Explain(replica.Node, config.Mount{})...)
@@ -378,7 +378,7 @@ func (f *fakeNode) volume(state *cluster.State, volume *cluster.Volume) api.Volu
 }
 
 func (f *fakeNode) State(context.Context) (*cluster.State, error) {
-	return f.machine.State().Public(), f.stateErr
+	return f.machine.State().WithoutSecrets(), f.stateErr
 }
 
 func (f *fakeNode) Events(ctx context.Context, o api.EventOptions) ([]event.Event, error) {
@@ -537,7 +537,7 @@ func (f *fakeNode) routes() []apiserver.Route {
 // context returns the context of a program on the node's machine, which is simulated in virtual
 // time.
 func (f *fakeNode) context() context.Context {
-	if !wait.Virtual() {
+	if !wait.InVirtualTime() {
 		return f.t.Context()
 	}
 	if f.on == nil {

@@ -197,7 +197,7 @@ var formActionTexts = map[forming.Action]string{
 // form makes this machine a node, starts it, and waits until all listed machines are nodes. replace
 // names the lost nodes whose place a blank machine may take.
 func (m *machine) form(ctx context.Context, run *forming.Run, opts join.Options, replace []string) (err error) {
-	if err := m.checkPeer(ctx, &formFlags{peer: run.Self.Peer}); err != nil {
+	if err := m.checkPeer(ctx, &newNodeFlags{peer: run.Self.Peer}); err != nil {
 		return err
 	}
 

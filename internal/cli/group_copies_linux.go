@@ -64,7 +64,7 @@ Exit code: 4 if this node may write, 1 if it may not. DRBD expects these codes.`
 				// Giving up leaves all writes suspended, so anything but a refusal is retried.
 				failure, ok := errors.AsType[*api.Error](err)
 				refused := ok && failure.Status < http.StatusInternalServerError
-				if refused || errors.Is(err, errNotOurs) || cmd.Context().Err() != nil {
+				if refused || errors.Is(err, errMustNotWrite) || cmd.Context().Err() != nil {
 					return withCode(peerUnclear, err)
 				}
 				wait.Pause(cmd.Context(), fenceRetryDelay)
@@ -73,8 +73,8 @@ Exit code: 4 if this node may write, 1 if it may not. DRBD expects these codes.`
 	}
 }
 
-// errNotOurs means that this node must not write.
-var errNotOurs = errors.New("this node does not have the failover group")
+// errMustNotWrite means that this node must not write.
+var errMustNotWrite = errors.New("this node does not have the failover group")
 
 // fencePeer asks the cluster to record that the other node's copy of a DRBD resource is outdated.
 // Despite DRBD's term, no machine is powered off. This node may write alone only if the error is
@@ -95,7 +95,7 @@ func (m *machine) fencePeer(ctx context.Context, conn *peerapi.Client, resource 
 		return slices.ContainsFunc(g.Spec.Resources, func(r config.GroupResource) bool { return r.DRBD == resource })
 	})
 	if i < 0 {
-		return cluster.Result{}, fmt.Errorf("%w: no group has the DRBD resource %s", errNotOurs, resource)
+		return cluster.Result{}, fmt.Errorf("%w: no group has the DRBD resource %s", errMustNotWrite, resource)
 	}
 
 	group := &state.Failover[i]
@@ -127,7 +127,7 @@ func peerOf(state *cluster.State, group *cluster.FailoverGroup, self uint64, hos
 	if len(others) != 1 {
 		return 0, fmt.Errorf(
 			"%w: cannot tell which node the machine %q is: name the nodes of group %s after their machines",
-			errNotOurs, host, group.Spec.Name)
+			errMustNotWrite, host, group.Spec.Name)
 	}
 	return others[0], nil
 }

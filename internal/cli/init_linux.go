@@ -20,13 +20,13 @@ import (
 	"holdfast/internal/network/identity"
 )
 
-// formFlags are the flags that init and join share.
-type formFlags struct {
+// newNodeFlags are the flags that init and join share.
+type newNodeFlags struct {
 	name, peer, zone string
 	noStart          bool
 }
 
-func (f *formFlags) register(cmd *cobra.Command) {
+func (f *newNodeFlags) register(cmd *cobra.Command) {
 	cmd.Flags().StringVar(&f.name, "name", "", "`name` of this node (default: the host's name)")
 	cmd.Flags().StringVar(&f.peer, "peer", "",
 		"`host:port` at which other nodes reach this machine (default: this machine's address and the node's port)")
@@ -42,7 +42,7 @@ func tickFlag(cmd *cobra.Command, t *config.Timing) {
 }
 
 func newInit(host *machine) *cobra.Command {
-	var flags formFlags
+	var flags newNodeFlags
 	opts := join.Options{}
 
 	cmd := &cobra.Command{
@@ -96,7 +96,7 @@ wrong; 1 otherwise.`,
 }
 
 func newJoin(host *machine) *cobra.Command {
-	var flags formFlags
+	var flags newNodeFlags
 	var token string
 	var witness bool
 
@@ -203,7 +203,7 @@ type formResult struct {
 
 // startNode starts the newly created node, or prints how to start it. next has further steps to
 // suggest to the user.
-func (m *machine) startNode(cmd *cobra.Command, id *identity.Identity, flags *formFlags, next []string) error {
+func (m *machine) startNode(cmd *cobra.Command, id *identity.Identity, flags *newNodeFlags, next []string) error {
 	if err := chownDataDir(m.o.dataDir()); err != nil {
 		return err
 	}

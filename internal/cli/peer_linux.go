@@ -33,7 +33,7 @@ func (m *machine) peer(given string) string {
 
 // checkPeer returns an error if the service is about to be started and would not listen on the peer
 // address.
-func (m *machine) checkPeer(ctx context.Context, flags *formFlags) error {
+func (m *machine) checkPeer(ctx context.Context, flags *newNodeFlags) error {
 	peer := m.peer(flags.peer)
 	listen := m.o.local().Listen
 	if flags.noStart || listensAt(listen, peer) || !m.serviceInstalled(ctx) {

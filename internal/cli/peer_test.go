@@ -40,7 +40,7 @@ func TestPeer(t *testing.T) {
 				t.Errorf("peer address: got %s, want %s", got, tt.want)
 			}
 
-			err := m.checkPeer(t.Context(), &formFlags{peer: tt.given})
+			err := m.checkPeer(t.Context(), &newNodeFlags{peer: tt.given})
 			refused := err != nil
 			if refused != tt.refused {
 				t.Errorf("checkPeer: got %v, want a refusal: %t", err, tt.refused)
@@ -49,7 +49,7 @@ func TestPeer(t *testing.T) {
 				t.Errorf("checkPeer: got %v, want it to name %s", err, file)
 			}
 
-			if err := m.checkPeer(t.Context(), &formFlags{peer: tt.given, noStart: true}); err != nil {
+			if err := m.checkPeer(t.Context(), &newNodeFlags{peer: tt.given, noStart: true}); err != nil {
 				t.Errorf("with --no-start: %v", err)
 			}
 		})

@@ -18,7 +18,7 @@ func TestReferralForNFSv3(t *testing.T) {
 		if err == nil {
 			t.Fatal("an NFSv3 client has mounted a referral, want a refusal")
 		}
-		site.Logged(site.Leader(), "holdfast export map")
+		site.AwaitLogged(site.Leader(), "holdfast export map")
 
 		for _, clients := range []string{"10.121.0.0/16", "10.121.7.7"} {
 			out := onA(ExitOK, "export", "map", "v", "/org", "--client", clients)

@@ -135,7 +135,7 @@ groups:
 
 		id, err := identity.Load(identity.Dir(pathOf("a")))
 		check(err)
-		stateMachine, err := cluster.OpenMachine(vfs.OS(), cluster.Name(join.Dir(pathOf("a"))), nil)
+		stateMachine, err := cluster.OpenMachine(vfs.OS(), cluster.StateFile(join.Dir(pathOf("a"))), nil)
 		check(err)
 		secrets := []string{"PLANTED", "PRIVATE KEY", token.Token, user.Token, stateMachine.State().User("robot").Hash}
 		for _, key := range [][]byte{

@@ -360,14 +360,14 @@ func endGroup(group int, grace time.Duration) {
 		if err := syscall.Kill(-group, 0); errors.Is(err, syscall.ESRCH) {
 			return
 		}
-		time.Sleep(groupPoll)
+		time.Sleep(processGroupPoll)
 	}
 	_ = syscall.Kill(-group, syscall.SIGKILL) // they may have just exited
 }
 
-// groupPoll is the interval for checking whether a process group has exited. The kernel sends no
-// notification.
-const groupPoll = 20 * time.Millisecond
+// processGroupPoll is the interval for checking whether a process group has exited. The kernel
+// sends no notification.
+const processGroupPoll = 20 * time.Millisecond
 
 // hasTerminal reports whether this process has a controlling terminal.
 func hasTerminal() bool {

@@ -171,7 +171,7 @@ func newLogger(settings config.Logging) *slog.Logger {
 		}
 		return slog.NewTextHandler(w, opts)
 	}
-	if !systemd.ToJournal(os.Stderr) {
+	if !systemd.IsJournal(os.Stderr) {
 		return slog.New(handler(os.Stderr))
 	}
 

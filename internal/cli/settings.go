@@ -23,9 +23,9 @@ type settingFlag[T any] struct {
 	texts []string
 }
 
-// argumentNames maps the name of a flag's argument in the help to the function that lists its
+// argumentCompleters maps the name of a flag's argument in the help to the function that lists its
 // completions.
-var argumentNames = map[string]func(*api.Config) []string{
+var argumentCompleters = map[string]func(*api.Config) []string{
 	"nodes": dataNodeNames,
 	"group": groupNames,
 	"paths": exportPaths,
@@ -51,8 +51,8 @@ func (f *settingFlags[T]) register(o *options, cmd *cobra.Command, only ...strin
 			flag.NoOptDefVal = "true"
 		case setting.Values != nil:
 			completeValues(cmd, setting.Flag, setting.Values...)
-		case argumentNames[setting.Argument] != nil:
-			o.completeFlag(cmd, setting.Flag, argumentNames[setting.Argument])
+		case argumentCompleters[setting.Argument] != nil:
+			o.completeFlag(cmd, setting.Flag, argumentCompleters[setting.Argument])
 		}
 	}
 }

@@ -121,7 +121,7 @@ func (o *options) completeSnapshot(names int) completion {
 	}
 }
 
-const lockTimeHelp = "a date such as 2030-01-31, a time in RFC 3339, or a duration such as 90d or 12h"
+const timeFormatsHelp = "a date such as 2030-01-31, a time in RFC 3339, or a duration such as 90d or 12h"
 
 // The directions in which parseTime counts a duration from now.
 const (
@@ -148,7 +148,7 @@ func parseTime(flag, text string, now time.Time, direction int) (time.Time, erro
 	if d, err := time.ParseDuration(text); err == nil {
 		return now.Add(time.Duration(direction) * d).Round(time.Second), nil
 	}
-	return time.Time{}, usagef("--%s %q: specify %s", flag, text, lockTimeHelp)
+	return time.Time{}, usagef("--%s %q: specify %s", flag, text, timeFormatsHelp)
 }
 
 // parseLockTime parses text, the value of the named flag, as the time at which a snapshot's lock
@@ -219,7 +219,7 @@ Exit code: 0 if the snapshot exists, 2 if the command line is wrong, 1 otherwise
 		},
 	}
 
-	cmd.Flags().StringVar(&until, "lock-until", "", "refuse to delete it before this `time`: "+lockTimeHelp)
+	cmd.Flags().StringVar(&until, "lock-until", "", "refuse to delete it before this `time`: "+timeFormatsHelp)
 	cmd.Flags().BoolP("yes", "y", false, "confirm a lock of more than 400 days")
 	return cmd
 }
@@ -399,7 +399,7 @@ Exit code: 0 if the snapshot is locked, 2 if the command line is wrong, 1 otherw
 		},
 	}
 
-	cmd.Flags().StringVar(&until, "until", "", "the `time` at which the lock ends: "+lockTimeHelp)
+	cmd.Flags().StringVar(&until, "until", "", "the `time` at which the lock ends: "+timeFormatsHelp)
 	cmd.Flags().BoolP("yes", "y", false, "confirm a lock of more than 400 days")
 	return cmd
 }

@@ -41,7 +41,7 @@ something that was not carried over, 1 otherwise.`,
 			if err != nil {
 				return err
 			}
-			volumes := cutover.Copied(parsed.spec)
+			volumes := cutover.VolumesToCopy(parsed.spec)
 			if len(volumes) == 0 {
 				return usagef("no volume in %s has `copy_from`: add it, or import with --copy-from", file)
 			}

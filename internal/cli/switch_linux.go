@@ -105,7 +105,7 @@ func (s *switchCommand) readFile(cmd *cobra.Command, name string) error {
 	}
 	s.file = file
 	s.options.Spec = file.spec
-	if len(cutover.Copied(file.spec)) > 0 {
+	if len(cutover.VolumesToCopy(file.spec)) > 0 {
 		// A copy is read over NFS, so its switch can use a remote node.
 		return nil
 	}
@@ -164,7 +164,7 @@ func (s *switchCommand) host() *cutover.Host {
 		Inspector: grouprunner.Inspector{FenceAgents: fenceAgentDir, Watchdog: defaultWatchdog},
 		Output:    s.o.errOut,
 		Encryption: func(dir string) string {
-			return atrest.Find("" /* sys */, dir, node.Config.DeclaresEncrypted(dir)).Encrypted()
+			return atrest.Find("" /* sys */, dir, node.Config.DeclaresEncrypted(dir)).Encryption()
 		},
 	}
 }
@@ -207,7 +207,7 @@ func (s *switchCommand) dryRun(ctx context.Context, run *cutover.Switch) error {
 			return nil
 		}
 
-		copies := len(cutover.Copied(s.file.spec))
+		copies := len(cutover.VolumesToCopy(s.file.spec))
 		if copies == 0 {
 			printDryRunInPlace(s.o, s.file.spec, report)
 		} else if len(report.Copies) == copies {

@@ -74,7 +74,7 @@ func (t *switchTerminal) ConfirmPlan(ctx context.Context, report *cutover.Report
 
 // OutliveTerminal implements cutover.Console.
 func (t *switchTerminal) OutliveTerminal() {
-	if wait.Virtual() { // package signal cannot be used under testing/synctest
+	if wait.InVirtualTime() { // package signal cannot be used under testing/synctest
 		return
 	}
 	t.ignoredSignals = make(chan os.Signal, 1) // signal.Ignore would be inherited by other programs

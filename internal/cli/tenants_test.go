@@ -32,7 +32,7 @@ func newTenants(t *testing.T, flags ...string) (*fleet, func(code int, args ...s
 		"--mode", "0777",
 	}
 	onA(ExitOK, append(args, flags...)...)
-	site.InSync(3)
+	site.AwaitInSync(3)
 	return site, onA
 }
 
@@ -112,7 +112,7 @@ func TestAudit(t *testing.T) {
 			wantLines(t, site.auditLines(survivor, ExitAttention, changes...), want...)
 
 			site.Start(leader)
-			site.InSync(3)
+			site.AwaitInSync(3)
 			wantLines(t,
 				site.auditLines(leader.Name, ExitOK, append(changes, "/data/new/x/thesis.tex", "--since", "7d")...),
 				want[4:]...)
@@ -138,7 +138,7 @@ func TestAudit(t *testing.T) {
 				"records nothing from now on")
 			mentions(t, onA(ExitOK, "audit", "--op", "admin"), "audit: changes", "/quiet", "audit: opens")
 			mentions(t, onA(ExitUsage, "audit", "--op", "delete"), "unknown operation")
-			site.Equal()
+			site.ExpectEqualReplicas()
 		})
 	}
 }
@@ -165,7 +165,7 @@ func TestAuditOnFullDisk(t *testing.T) {
 // scrape returns a node's HTTP response to a request for its metrics.
 func (f *fleet) scrape(n *nodetest.Node) string {
 	f.T.Helper()
-	conn, err := platform.Dial(f.Context(), "tcp", n.Metrics())
+	conn, err := platform.Dial(f.Context(), "tcp", n.MetricsAddr())
 	f.Must(err)
 	defer conn.Close()
 

@@ -50,9 +50,9 @@ func (s *State) apply(cmd *Command) (*State, Result, error) {
 	return pending.state, pending.result, nil
 }
 
-// Try returns the error with which the cluster would refuse a command at the given time, or nil. It
-// is a dry run, and changes nothing. It assumes that the nodes' clocks agree on that time.
-func (s *State) Try(cmd Command, now time.Time) error {
+// DryRun returns the error with which the cluster would refuse a command at the given time, or nil.
+// It is a dry run, and changes nothing. It assumes that the nodes' clocks agree on that time.
+func (s *State) DryRun(cmd Command, now time.Time) error {
 	if err := s.CheckSettings(&cmd); err != nil {
 		return err
 	}
@@ -284,7 +284,7 @@ func (c *change) init(request *Init) error {
 // addToken records a join token. It first drops the expired tokens, so that they do not count
 // toward maxTokens.
 func (c *change) addToken(token *Token) error {
-	c.dropTokens()
+	c.dropExpiredTokens()
 
 	switch {
 	case token.ID == "" || len(token.Hash) == 0:
@@ -320,8 +320,8 @@ func (c *change) addToken(token *Token) error {
 	return nil
 }
 
-// dropTokens removes the expired tokens.
-func (c *change) dropTokens() {
+// dropExpiredTokens removes the expired tokens.
+func (c *change) dropExpiredTokens() {
 	c.state.Tokens = slices.DeleteFunc(c.state.Tokens, func(t Token) bool { return !t.Expires.After(c.cmd.Time) })
 }
 

@@ -128,8 +128,8 @@ func (c *change) dropCertificates() {
 	})
 }
 
-// ExpiredCertificates counts the recorded certificates that have expired at the given time.
-func (s *State) ExpiredCertificates(now time.Time) int {
+// CountExpiredCertificates counts the recorded certificates that have expired at the given time.
+func (s *State) CountExpiredCertificates(now time.Time) int {
 	count := 0
 	for i := range s.Certificates {
 		if !s.Certificates[i].Expires.After(now) {

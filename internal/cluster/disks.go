@@ -116,14 +116,14 @@ func (s *State) unmetDisk(volume *Volume) []UnmetSetting {
 		return nil
 	}
 
-	why := "there is no working disk named " + volume.Spec.Disk + " on " + s.names(without) +
+	why := "there is no working disk named " + volume.Spec.Disk + " on " + s.joinNodeNames(without) +
 		"; add it under `disks` in the node's configuration file and restart the node"
 	return []UnmetSetting{{Setting: SettingCopies, Why: why}}
 }
 
-// DiskEncrypted returns what the node has reported about the encryption of the named disk, such as
+// DiskEncryption returns what the node has reported about the encryption of the named disk, such as
 // config.EncryptedYes. Without a report, that is config.EncryptedUnknown.
-func (n *Node) DiskEncrypted(name string) string {
+func (n *Node) DiskEncryption(name string) string {
 	return cmp.Or(n.Encrypted[name], config.EncryptedUnknown)
 }
 
@@ -134,17 +134,17 @@ func (n *Node) whyUnencrypted(disk string) string {
 	const dataDir = "" // its name among the disks
 	switch {
 	case !config.IsEncrypted(n.Encrypted[disk]) && disk != dataDir:
-		return Unencrypted("disk "+disk+" of node "+n.Name, n.Encrypted[disk])
+		return DescribeUnencrypted("disk "+disk+" of node "+n.Name, n.Encrypted[disk])
 	case !config.IsEncrypted(n.Encrypted[dataDir]):
-		return Unencrypted("the data directory of node "+n.Name, n.Encrypted[dataDir])
+		return DescribeUnencrypted("the data directory of node "+n.Name, n.Encrypted[dataDir])
 	}
 	return ""
 }
 
-// Unencrypted returns a clause which says that storage, such as "disk a of node b", is not
+// DescribeUnencrypted returns a clause which says that storage, such as "disk a of node b", is not
 // encrypted. Unless encryption is config.EncryptedNo, the clause says only that it is not known to
 // be.
-func Unencrypted(storage, encryption string) string {
+func DescribeUnencrypted(storage, encryption string) string {
 	if encryption == config.EncryptedNo {
 		return storage + " is not encrypted"
 	}

@@ -39,10 +39,10 @@ func (c *change) setExport(set *SetExport) error {
 	}
 	volume := c.state.Volume(set.Volume)
 	if volume == nil {
-		return notFound("volume", set.Volume, c.state.volumeList())
+		return notFound("volume", set.Volume, c.state.volumesHint())
 	}
 
-	exports, err := set.Result(&volume.Spec)
+	exports, err := set.ExportsAfter(&volume.Spec)
 	if err != nil {
 		return err
 	}
@@ -56,8 +56,9 @@ func (c *change) setExport(set *SetExport) error {
 	return nil
 }
 
-// Result returns the exports that the volume would have after the command, or why it is refused.
-func (set *SetExport) Result(spec *config.VolumeSpec) ([]config.Export, error) {
+// ExportsAfter returns the exports that the volume would have after the command, or why it is
+// refused.
+func (set *SetExport) ExportsAfter(spec *config.VolumeSpec) ([]config.Export, error) {
 	index := 0
 	for index < len(spec.Exports) && spec.Exports[index].Path != set.Path {
 		index++

@@ -48,7 +48,7 @@ func TestSetExport(t *testing.T) {
 		{Backups: []config.Backup{{Exports: []string{export.Path}}}},
 	} {
 		named.Exports = []config.Export{export}
-		if _, err := (&SetExport{Path: export.Path}).Result(&named); err == nil {
+		if _, err := (&SetExport{Path: export.Path}).ExportsAfter(&named); err == nil {
 			t.Errorf("the export was removed from %+v, want a refusal", named)
 		}
 	}

@@ -406,7 +406,7 @@ func (c *change) removeGroup(name string) error {
 	c.groupEvent(event.Config, noNode, group, "was deleted")
 	group.Deleted = true
 	group.Ending = true
-	c.dropGroups()
+	c.dropDeletedGroups()
 	return nil
 }
 
@@ -444,8 +444,8 @@ func (c *change) manageGroup(request *ManageGroup) error {
 	return nil
 }
 
-// dropGroups removes the deleted failover groups that have no holder.
-func (c *change) dropGroups() {
+// dropDeletedGroups removes the deleted failover groups that have no holder.
+func (c *change) dropDeletedGroups() {
 	c.state.Failover = slices.DeleteFunc(c.state.Failover, func(g FailoverGroup) bool {
 		return g.Deleted && !g.IsAssigned()
 	})
@@ -505,7 +505,7 @@ func (c *change) assignGroup(request *AssignGroup) error {
 	if group.Unproven() {
 		// The other copies count as outdated from the start, because the holder may fail before it
 		// has compared them with its own.
-		group.Behind = c.otherCopies(group, request.Node)
+		group.Behind = c.markOtherCopies(group, request.Node)
 	}
 
 	c.state.Epochs++
@@ -635,7 +635,7 @@ func (c *change) setCopies(request *SetCopies) error {
 		c.groupEvent(event.Member, node, group, "may start on node %s even though the data there is outdated", node)
 		c.markRolledBack(group)
 	case request.Accept != 0 && group.Unproven():
-		behind = c.otherCopies(group, request.Accept)
+		behind = c.markOtherCopies(group, request.Accept)
 		node := c.state.NodeName(request.Accept)
 		c.groupEvent(event.Member, node, group, "may start on node %s, whose data an administrator has chosen", node)
 	case request.RolledBack:
@@ -649,10 +649,10 @@ func (c *change) setCopies(request *SetCopies) error {
 	return nil
 }
 
-// otherCopies returns a value for FailoverGroup.Behind in which every node's copy of the group's
-// data is outdated, except for the given node's. It draws a new mark from State.Epochs for each
-// copy.
-func (c *change) otherCopies(group *FailoverGroup, except uint64) (marks []OutdatedCopy) {
+// markOtherCopies returns a value for FailoverGroup.Behind in which every node's copy of the
+// group's data is outdated, except for the given node's. It draws a new mark from State.Epochs for
+// each copy.
+func (c *change) markOtherCopies(group *FailoverGroup, except uint64) (marks []OutdatedCopy) {
 	for _, node := range c.state.groupResource(group).Members {
 		if node != except {
 			c.state.Epochs++
@@ -705,6 +705,6 @@ func (c *change) groupEnded(ended *GroupEnded) error {
 	group.Since = time.Time{}
 	group.WatchdogTimeout = 0
 	group.Ending = false
-	c.dropGroups()
+	c.dropDeletedGroups()
 	return nil
 }

@@ -12,11 +12,11 @@ func (g *FailoverGroup) hangs(runners *Runners) bool {
 	return shouldRun && !g.Shared && slices.Contains(runners.node(g.Holder).HungEpochs, g.Epoch)
 }
 
-// ResetsHolder reports whether the group's holder must be reset or powered off because the group
+// MustResetHolder reports whether the group's holder must be reset or powered off because the group
 // hangs there. The caller brings that about by no longer renewing the holder's lease. The result is
 // false until the holder has acknowledged its assignment (see FailoverGroup.Found), because only
 // then does Expiry rely on the holder's watchdog.
-func (s *State) ResetsHolder(group *FailoverGroup, runners *Runners) bool {
+func (s *State) MustResetHolder(group *FailoverGroup, runners *Runners) bool {
 	if !group.Ending || group.Found {
 		return false
 	}

@@ -36,7 +36,7 @@ type SetKeys struct {
 func (c *change) setKeys(set *SetKeys) error {
 	volume := c.state.Volume(set.Volume)
 	if volume == nil {
-		return notFound("volume", set.Volume, c.state.volumeList())
+		return notFound("volume", set.Volume, c.state.volumesHint())
 	}
 
 	var changes []string

@@ -253,5 +253,5 @@ func (m *Machine) Install(r io.Reader) error {
 	return nil
 }
 
-// Name returns the path of the state file in dir.
-func Name(dir string) string { return path.Join(dir, "state.json") }
+// StateFile returns the path of the state file in dir.
+func StateFile(dir string) string { return path.Join(dir, "state.json") }

@@ -233,7 +233,7 @@ func (c *change) removeNode(request *RemoveNode) error {
 	if node.Leaving {
 		return nil
 	}
-	if c.state.dataNodes() == 1 && node.Role == RoleData {
+	if c.state.dataNodeCount() == 1 && node.Role == RoleData {
 		return refuse(CodeConflict,
 			"node %s is the only data node; to destroy the cluster, stop the node and delete its data directory",
 			node.Name)
@@ -390,8 +390,8 @@ func (c *change) checkRedundancy(node *Node) error {
 		node.Name, strings.Join(weakened, ", "))
 }
 
-// dataNodes counts the data nodes that are not being removed.
-func (s *State) dataNodes() int {
+// dataNodeCount counts the data nodes that are not being removed.
+func (s *State) dataNodeCount() int {
 	count := 0
 	for i := range s.Nodes {
 		if s.Nodes[i].Role == RoleData && !s.Nodes[i].Leaving {

@@ -32,11 +32,11 @@ func (s *State) IsPair() bool {
 	return byPower || byDisk
 }
 
-// FencesFirst returns the node of a pair that should win the fencing race when the two lose
+// FirstFencer returns the node of a pair that should win the fencing race when the two lose
 // contact. It favors the node that is not in standby, then the one with more failover groups,
 // because they are slow to move, and then the one that leads more volumes. A tie goes to the node
 // that joined first. The cluster must have two nodes.
-func (s *State) FencesFirst() uint64 {
+func (s *State) FirstFencer() uint64 {
 	first, second := &s.Nodes[0], &s.Nodes[1]
 	if first.Standby != second.Standby {
 		if first.Standby {
@@ -50,7 +50,7 @@ func (s *State) FencesFirst() uint64 {
 		volumesLed[s.Volumes[i].LastLeader]++
 	}
 
-	byGroups := cmp.Compare(s.groupsOn(first.Number), s.groupsOn(second.Number))
+	byGroups := cmp.Compare(s.groupCountOn(first.Number), s.groupCountOn(second.Number))
 	byVolumes := cmp.Compare(volumesLed[first.Number], volumesLed[second.Number])
 	if cmp.Or(byGroups, byVolumes) < 0 {
 		return second.Number

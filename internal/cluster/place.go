@@ -32,9 +32,9 @@ func (o *Observation) lessConnected(node uint64) bool {
 type Placement struct {
 	Leader uint64 // 0 means that the current leader stays
 	Why    string
-	// At is when Place should be called again even if nothing changes, or zero if that is not
-	// necessary.
-	At time.Time
+	// RecheckAt is when Place should be called again even if nothing changes, or zero if that is
+	// not necessary.
+	RecheckAt time.Time
 }
 
 // Place decides which node should lead a resource. The leader stays unless its node is in standby,
@@ -71,8 +71,8 @@ func (s *State) Place(resource *Resource, observed Observation) Placement {
 	}
 	if maintenance := s.Maintenance; maintenance != nil && maintenance.lastsBeyond(observed.Now) {
 		return Placement{
-			Why: fmt.Sprintf("%s is preferred over %s, but the cluster is in maintenance mode", preferred, name),
-			At:  maintenance.Until,
+			Why:       fmt.Sprintf("%s is preferred over %s, but the cluster is in maintenance mode", preferred, name),
+			RecheckAt: maintenance.Until,
 		}
 	}
 
@@ -81,7 +81,7 @@ func (s *State) Place(resource *Resource, observed Observation) Placement {
 		return Placement{
 			Why: fmt.Sprintf("%s is preferred over %s and will take over once it has been available for %v",
 				preferred, name, resource.Failback.After),
-			At: ready,
+			RecheckAt: ready,
 		}
 	}
 	return Placement{
@@ -125,10 +125,10 @@ func (m *Maintenance) lastsBeyond(now time.Time) bool {
 	return m.Until.IsZero() || now.Before(m.Until)
 }
 
-// Home returns the data member that should lead a resource initially. That is the most preferred
-// member. Without a preference, resources with the same members take them in turn, so that leaders
-// spread across the nodes.
-func (s *State) Home(resource *Resource) uint64 {
+// InitialLeader returns the data member that should lead a resource initially. That is the most
+// preferred member. Without a preference, resources with the same members take them in turn, so
+// that leaders spread across the nodes.
+func (s *State) InitialLeader(resource *Resource) uint64 {
 	members := resource.DataMembers()
 	for _, name := range resource.Prefer {
 		if n := s.NodeNamed(name); n != nil && slices.Contains(members, n.Number) {

@@ -77,8 +77,8 @@ func TestPlace(t *testing.T) {
 			if p.Leader != tt.want || p.Why == "" {
 				t.Errorf("leader %d (%s), want %d", p.Leader, p.Why, tt.want)
 			}
-			if tt.at != 0 && !p.At.Equal(now.Add(tt.at)) {
-				t.Errorf("the move is due at %v, want %v", p.At, now.Add(tt.at))
+			if tt.at != 0 && !p.RecheckAt.Equal(now.Add(tt.at)) {
+				t.Errorf("the move is due at %v, want %v", p.RecheckAt, now.Add(tt.at))
 			}
 		})
 	}
@@ -89,7 +89,7 @@ func TestHome(t *testing.T) {
 	led := map[uint64]int{}
 	for id := range uint32(6) {
 		volume := &Volume{ID: id + 1, Group: Group{Members: []uint64{1, 2, 3}}}
-		led[state.Home(volume.Resource())]++
+		led[state.InitialLeader(volume.Resource())]++
 	}
 	if led[1] != 2 || led[2] != 2 || led[3] != 2 {
 		t.Errorf("six volumes are led by %v, want two by each node", led)
@@ -103,7 +103,7 @@ func TestHome(t *testing.T) {
 			ID:    id + 1,
 			Group: Group{Members: []uint64{first + 1, first + 2, first + 3}},
 		})
-		led[nine.Home(nine.Volumes[id].Resource())]++
+		led[nine.InitialLeader(nine.Volumes[id].Resource())]++
 	}
 	if len(led) != 9 {
 		t.Errorf("nine volumes on nine nodes are led by %v, want one by each node", led)
@@ -114,14 +114,14 @@ func TestHome(t *testing.T) {
 		Group: Group{Members: []uint64{1, 2, 1<<32 | 4}},
 		Spec:  config.VolumeSpec{Prefer: []string{"c", "b"}},
 	}
-	if home := state.Home(v.Resource()); home != 2 {
+	if home := state.InitialLeader(v.Resource()); home != 2 {
 		t.Errorf("the volume that prefers c, which has no copy, and then b begins at node %d, want 2", home)
 	}
 
 	v.Spec.Prefer = nil
 	for id := range uint32(6) {
 		v.ID = id + 1
-		if state.Home(v.Resource())>>32 != 0 {
+		if state.InitialLeader(v.Resource())>>32 != 0 {
 			t.Error("a volume begins at its witness")
 		}
 	}

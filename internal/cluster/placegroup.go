@@ -93,18 +93,20 @@ func (s *State) BaseLease() time.Duration {
 	return max(shortest, elections*electionTimeout)
 }
 
-// Extension returns how much longer than State.BaseLease the group's lease lasts.
-func (g *FailoverGroup) Extension() time.Duration { return max(0, g.HoldTime-config.MinHoldTime) }
+// LeaseExtension returns how much longer than State.BaseLease the group's lease lasts.
+func (g *FailoverGroup) LeaseExtension() time.Duration { return max(0, g.HoldTime-config.MinHoldTime) }
 
 // Lease returns the duration of a group's lease.
-func (s *State) Lease(group *FailoverGroup) time.Duration { return s.BaseLease() + group.Extension() }
+func (s *State) Lease(group *FailoverGroup) time.Duration {
+	return s.BaseLease() + group.LeaseExtension()
+}
 
 // LongestExtension returns the longest Extension of any group that has a holder.
 func (s *State) LongestExtension() time.Duration {
 	var longest time.Duration
 	for i := range s.Failover {
 		if g := &s.Failover[i]; g.IsAssigned() {
-			longest = max(longest, g.Extension())
+			longest = max(longest, g.LeaseExtension())
 		}
 	}
 	return longest
@@ -229,7 +231,7 @@ func (s *State) planExpired(group *FailoverGroup, runners *Runners) GroupPlan {
 
 	if silence := runners.SilentFor(group.Holder); silence <= expiry {
 		if group.hangs(runners) {
-			// The holder seems silent because its lease is no longer renewed; see ResetsHolder.
+			// The holder seems silent because its lease is no longer renewed; see MustResetHolder.
 			return s.planHanging(group, runners)
 		}
 		remaining := (expiry - silence).Round(time.Second)
@@ -360,7 +362,7 @@ func (s *State) bestHolder(group *FailoverGroup, eligible []uint64) (best uint64
 		return cmp.Or(
 			cmp.Compare(class(a), class(b)),
 			cmp.Compare(s.rank(resource, a), s.rank(resource, b)),
-			cmp.Compare(s.groupsOn(a), s.groupsOn(b)),
+			cmp.Compare(s.groupCountOn(a), s.groupCountOn(b)),
 			cmp.Compare(a, b),
 		)
 	})
@@ -468,8 +470,8 @@ func (s *State) Obstacles(group *FailoverGroup, runners *Runners) []string {
 	return problems
 }
 
-// groupsOn counts the failover groups that a node holds.
-func (s *State) groupsOn(number uint64) int {
+// groupCountOn counts the failover groups that a node holds.
+func (s *State) groupCountOn(number uint64) int {
 	count := 0
 	for i := range s.Failover {
 		if s.Failover[i].Holder == number {

@@ -160,7 +160,7 @@ func (s *State) mayReceiveReplica(resource *Resource, node *Node) bool {
 	if !s.mayHoldReplica(resource, node) || !node.HasDisk(resource.Disk) {
 		return false
 	}
-	return !resource.Encrypted || node.whyUnencrypted(resource.Disk) == ""
+	return !resource.NeedsEncryption || node.whyUnencrypted(resource.Disk) == ""
 }
 
 // bestReplicaNode returns the best node for an additional replica of a resource, or 0. have lists
@@ -189,7 +189,7 @@ func (s *State) bestReplicaNode(resource *Resource, have []uint64) uint64 {
 			continue
 		}
 
-		cost := s.volumesOnNode(node.Number)
+		cost := s.volumeCountOn(node.Number)
 		if !slices.Contains(resource.Former, node.Number) {
 			cost += newCost // the node has no replica yet
 		}
@@ -214,8 +214,8 @@ func (s *State) bestReplicaNode(resource *Resource, have []uint64) uint64 {
 	return best
 }
 
-// volumesOnNode counts the volumes of which a node is a member.
-func (s *State) volumesOnNode(number uint64) int {
+// volumeCountOn counts the volumes of which a node is a member.
+func (s *State) volumeCountOn(number uint64) int {
 	count := 0
 	for i := range s.Volumes {
 		if slices.Contains(s.Volumes[i].Members, number) {

@@ -53,7 +53,7 @@ func (c *change) recover(request *Recover) error {
 // recoverVolume gives a volume a new Raft group that starts from one node's replica. whole means
 // that the replica is known to be complete.
 func (c *change) recoverVolume(volume *Volume, survivor uint64, whole bool) {
-	formerMembers := c.state.names(volume.Members)
+	formerMembers := c.state.joinNodeNames(volume.Members)
 	// The other data nodes must set their old replicas aside before they can get new ones.
 	excluded := append(slices.Clone(volume.Excluded), volume.ReplicaNodes()...)
 	volume.Excluded = slices.DeleteFunc(excluded, func(number uint64) bool {

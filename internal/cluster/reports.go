@@ -166,7 +166,7 @@ func (c *change) recordNewLeader(volume *Volume, node uint64, report Report) {
 		} else {
 			c.event(event.Move, report.To, report.Volume, "took over from %s: %s", report.From, why)
 		}
-		c.attribute(report.By)
+		c.setEventAuthor(report.By)
 	}
 
 	if report.Outage >= longOutage {
@@ -175,8 +175,9 @@ func (c *change) recordNewLeader(volume *Volume, node uint64, report Report) {
 	}
 }
 
-// attribute names the user by as the author of the newest event. It does nothing if by is empty.
-func (c *change) attribute(by string) {
+// setEventAuthor names the user by as the author of the newest event. It does nothing if by is
+// empty.
+func (c *change) setEventAuthor(by string) {
 	if by != "" {
 		c.state.Events[len(c.state.Events)-1].By = clip(by)
 	}
@@ -267,7 +268,7 @@ func (e *GroupEnded) cause(node string) string {
 // recordArrival adds the report for a group that has been assigned after a departure.
 func (c *change) recordArrival(group *FailoverGroup) {
 	if group.Departure != nil {
-		c.attribute(group.Departure.By)
+		c.setEventAuthor(group.Departure.By)
 		group.Departure = c.reportMove(group, true /* unfinished */)
 	}
 }

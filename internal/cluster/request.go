@@ -112,9 +112,9 @@ func CheckVolume(volume *config.VolumeSpec) error {
 	return spec.Validate()
 }
 
-// Changes describes how a command changes the configuration. The text is for the event log, and
-// quotes no secrets. It is empty for the kinds of command that word their own events.
-func (s *State) Changes(cmd *Command) string {
+// DescribeChanges describes how a command changes the configuration. The text is for the event log,
+// and quotes no secrets. It is empty for the kinds of command that word their own events.
+func (s *State) DescribeChanges(cmd *Command) string {
 	old := s.Spec()
 	var next *config.Spec
 	switch {

@@ -17,8 +17,8 @@ type Resource struct {
 	Barred []uint64
 	// Disk names the disk that a node needs to receive a replica.
 	Disk string
-	// Encrypted means that a node needs encrypted storage to receive a replica.
-	Encrypted bool
+	// NeedsEncryption means that a node needs encrypted storage to receive a replica.
+	NeedsEncryption bool
 	// Prefer names the preferred leaders, best first.
 	Prefer   []string
 	Failback config.Failback
@@ -30,15 +30,15 @@ type Resource struct {
 // Resource returns the volume as a Resource.
 func (v *Volume) Resource() *Resource {
 	return &Resource{
-		Group:     &v.Group,
-		ID:        v.ID,
-		Name:      v.Spec.Name,
-		Copies:    v.Spec.Copies,
-		Nodes:     v.Spec.Nodes,
-		Barred:    v.Excluded,
-		Disk:      v.Spec.Disk,
-		Prefer:    v.Spec.Prefer,
-		Failback:  v.Spec.Failback,
-		Encrypted: v.Spec.Encryption == config.EncryptionRequired,
+		Group:           &v.Group,
+		ID:              v.ID,
+		Name:            v.Spec.Name,
+		Copies:          v.Spec.Copies,
+		Nodes:           v.Spec.Nodes,
+		Barred:          v.Excluded,
+		Disk:            v.Spec.Disk,
+		Prefer:          v.Spec.Prefer,
+		Failback:        v.Spec.Failback,
+		NeedsEncryption: v.Spec.Encryption == config.EncryptionRequired,
 	}
 }

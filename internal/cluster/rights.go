@@ -79,8 +79,8 @@ var rights = map[Party][]right.Right{
 	PartyWitness: {right.Vote, right.Status, right.Report, right.Renew},
 }
 
-// May returns nil if the party has the right, and otherwise an error with code CodeDenied.
-func (p Party) May(needed right.Right) error {
+// CheckRight returns nil if the party has the right, and otherwise an error with code CodeDenied.
+func (p Party) CheckRight(needed right.Right) error {
 	if slices.Contains(rights[p], needed) {
 		return nil
 	}

@@ -48,7 +48,7 @@ func TestRights(t *testing.T) {
 	for name, party := range parties {
 		for right, senders := range want {
 			allowed := slices.Contains([]byte(senders), name)
-			if err := party.May(right); (err == nil) != allowed {
+			if err := party.CheckRight(right); (err == nil) != allowed {
 				t.Errorf("%q asks for %s: got %v, want allowed=%v", party, right, err, allowed)
 			}
 		}

@@ -42,7 +42,7 @@ func TestConfigurationPrintsNoSecret(t *testing.T) {
 		fmt.Sprintf("%v %+[1]v %#[1]v", next),
 		secret.Sprint(next),
 		describe(changes),
-		new(State).Changes(&Command{ApplySpec: &ApplySpec{Spec: *next}}),
+		new(State).DescribeChanges(&Command{ApplySpec: &ApplySpec{Spec: *next}}),
 	} {
 		if strings.Contains(text, "SECRET") || !strings.Contains(text, secret.Hidden) {
 			t.Errorf("the secrets are not hidden in %s", text)

@@ -35,7 +35,7 @@ func (s *State) StandingOf(peer identity.Peer) Standing {
 
 	sameOwner := peer.Kind == record.kind() && peer.Name == record.Name
 	extended := peer.Expires.After(record.Expires)
-	if !sameOwner || extended || !peer.Key.Fits(record.Serial) {
+	if !sameOwner || extended || !peer.Key.FitsSerial(record.Serial) {
 		return StandingRefused
 	}
 	return StandingRecorded
@@ -48,7 +48,7 @@ func (s *State) standingOfNode(peer identity.Peer) Standing {
 	// A number that this state has not assigned yet may belong to a node that has just joined.
 	notYetAssigned := peer.Node&^durable.WitnessBit >= s.NextNode
 	switch {
-	case node != nil && peer.Key.Fits(node.Serial):
+	case node != nil && peer.Key.FitsSerial(node.Serial):
 		return StandingRecorded
 	case node == nil && notYetAssigned:
 		return StandingUnknown

@@ -290,8 +290,8 @@ func (s *State) HolderName(group *FailoverGroup) string {
 	return s.NodeName(group.Holder)
 }
 
-// NodeNames lists the names of the data nodes.
-func (s *State) NodeNames() []string {
+// DataNodeNames lists the names of the data nodes.
+func (s *State) DataNodeNames() []string {
 	var names []string
 	for i := range s.Nodes {
 		if s.Nodes[i].Role == RoleData {
@@ -433,9 +433,9 @@ func (s *State) Spec() *config.Spec {
 	return spec
 }
 
-// Public returns the state without its secrets: the sealed keys, and the hashes of tokens and
-// passwords.
-func (s *State) Public() *State {
+// WithoutSecrets returns the state without its secrets: the sealed keys, and the hashes of tokens
+// and passwords.
+func (s *State) WithoutSecrets() *State {
 	public := s.clone()
 	public.SealedKey = nil
 	for i := range public.Volumes {

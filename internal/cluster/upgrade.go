@@ -13,10 +13,10 @@ type RaiseVersion struct {
 	To uint32 `json:"to"`
 }
 
-// Upgrade describes an upgrade that is not final. target is the newest cluster version that all
-// upgraded nodes support, or 0 if no node is upgraded. A node is upgraded if it supports a version
-// above the current one. behind names the nodes that do not.
-func (s *State) Upgrade() (target uint32, behind []string) {
+// PendingUpgrade describes an upgrade that is not final. target is the newest cluster version that
+// all upgraded nodes support, or 0 if no node is upgraded. A node is upgraded if it supports a
+// version above the current one. behind names the nodes that do not.
+func (s *State) PendingUpgrade() (target uint32, behind []string) {
 	for i := range s.Nodes {
 		node := &s.Nodes[i]
 		switch {

@@ -17,14 +17,15 @@ func TestUpgradeWaits(t *testing.T) {
 		t.Helper()
 		b.must(Command{ReportNode: &ReportNode{Number: node, MaxVersion: version}})
 		s := b.m.State()
-		if to, behind := s.Upgrade(); to != wantTo || !slices.Equal(behind, wantBehind) || len(s.Plan(s.Voters())) > 0 {
+		if to, behind := s.PendingUpgrade(); to != wantTo || !slices.Equal(behind, wantBehind) ||
+			len(s.Plan(s.Voters())) > 0 {
 			t.Errorf("got an upgrade to %d without %q, and the plan %+v; want %d without %q, and no plan",
 				to, behind, s.Plan(s.Voters()), wantTo, wantBehind)
 		}
 	}
 
 	install(1, next, next, "b")
-	err := b.m.State().Try(Command{RaiseVersion: &RaiseVersion{To: next}}, b.now)
+	err := b.m.State().DryRun(Command{RaiseVersion: &RaiseVersion{To: next}}, b.now)
 	if err == nil || !strings.Contains(err.Error(), "node b still runs") {
 		t.Errorf("finalizing a mixed cluster: got %v, want a refusal that names node b", err)
 	}

@@ -122,7 +122,7 @@ func (c *change) setUser(set *SetUser) error {
 	case !set.New && old == nil:
 		return errNoUser(next.Name)
 	case next.Volume != "" && c.state.Volume(next.Volume) == nil:
-		return notFound("volume", next.Volume, c.state.volumeList())
+		return notFound("volume", next.Volume, c.state.volumesHint())
 	}
 
 	// Issuers lists the certificates whose revocation removes the user. A new password or token

@@ -28,7 +28,7 @@ func TestUsers(t *testing.T) {
 	if u := b.m.State().User("alice"); u.Hash != "second" || !u.Token || u.Role != UserAdministrator {
 		t.Errorf("after a new token: got %+v, want an administrator with a token and the second hash", u)
 	}
-	if u := b.m.State().Public().User("alice"); u.Hash != "" || b.m.State().User("alice").Hash == "" {
+	if u := b.m.State().WithoutSecrets().User("alice"); u.Hash != "" || b.m.State().User("alice").Hash == "" {
 		t.Errorf("the public state has %+v, want the hash removed there and only there", u)
 	}
 

@@ -68,7 +68,7 @@ func (c *change) createVolume(request *AddVolume) error {
 		volume.Members = []uint64{request.On}
 	}
 
-	where := c.state.names(volume.Members)
+	where := c.state.joinNodeNames(volume.Members)
 	if volume.OnGroup() {
 		volume.Members = []uint64{}
 		where = "the storage of group " + volume.Spec.Group
@@ -103,8 +103,8 @@ func (s *State) handleTaken(handle uint32) bool {
 	return handle == 0 || slices.ContainsFunc(s.Volumes, func(volume Volume) bool { return volume.Handle == handle })
 }
 
-// names lists nodes for messages.
-func (s *State) names(numbers []uint64) string {
+// joinNodeNames lists nodes for messages.
+func (s *State) joinNodeNames(numbers []uint64) string {
 	var names []string
 	for _, number := range numbers {
 		names = append(names, s.NodeName(number))
@@ -187,7 +187,7 @@ func (c *change) setVolume(set *SetVolume) error {
 	}
 	volume := c.state.Volume(set.Spec.Name)
 	if volume == nil {
-		return notFound("volume", set.Spec.Name, c.state.volumeList())
+		return notFound("volume", set.Spec.Name, c.state.volumesHint())
 	}
 
 	if err := c.state.checkVolume(&set.Spec); err != nil {
@@ -196,8 +196,8 @@ func (c *change) setVolume(set *SetVolume) error {
 	return c.changeVolume(volume, &set.Spec, set.Best)
 }
 
-// volumeList returns the advice for notFound, which names the existing volumes.
-func (s *State) volumeList() string {
+// volumesHint returns the advice for notFound, which names the existing volumes.
+func (s *State) volumesHint() string {
 	var names []string
 	for i := range s.Volumes {
 		names = append(names, s.Volumes[i].Spec.Name)
@@ -253,7 +253,7 @@ func (c *change) changeVolume(volume *Volume, spec *config.VolumeSpec, best Rank
 
 func (c *change) removeVolume(name string) error {
 	if c.state.Volume(name) == nil {
-		return notFound("volume", name, c.state.volumeList())
+		return notFound("volume", name, c.state.volumesHint())
 	}
 
 	c.state.Volumes = slices.DeleteFunc(c.state.Volumes, func(volume Volume) bool { return volume.Spec.Name == name })
@@ -350,10 +350,10 @@ func (c *change) setMembers(set *SetMembers) error {
 		}
 	}
 
-	formerMembers := c.state.names(volume.Members)
+	formerMembers := c.state.joinNodeNames(volume.Members)
 	volume.setMembers(set.Members)
 	c.event(event.Member, noNode, volume.Spec.Name, "is moving to %s (was on %s)%s",
-		c.state.names(volume.Members), formerMembers, because(set.Why))
+		c.state.joinNodeNames(volume.Members), formerMembers, because(set.Why))
 	return nil
 }
 
@@ -368,7 +368,7 @@ func (c *change) membersDone(done *MembersDone) error {
 	}
 
 	c.event(event.Member, noNode, volume.Spec.Name, "is now on %s; its copy on %s can be dropped",
-		c.state.names(volume.Members), c.state.names(volume.Former))
+		c.state.joinNodeNames(volume.Members), c.state.joinNodeNames(volume.Former))
 
 	generations := maps.Clone(volume.Generations)
 	for _, number := range volume.Former {
@@ -384,7 +384,7 @@ func (c *change) membersDone(done *MembersDone) error {
 func (c *change) rebuildCopy(request *RebuildCopy) error {
 	volume := c.state.Volume(request.Volume)
 	if volume == nil {
-		return notFound("volume", request.Volume, c.state.volumeList())
+		return notFound("volume", request.Volume, c.state.volumesHint())
 	}
 
 	// An administrator need not wait for a move, because the wrong copy may be what holds it up.
@@ -398,7 +398,7 @@ func (c *change) rebuildCopy(request *RebuildCopy) error {
 			volume.Spec.Group, volume.Spec.Name)
 	case node.Role != RoleData || !slices.Contains(volume.ReplicaNodes(), node.Number):
 		return refuse(CodeConflict, "node %s has no copy of volume %s, which is on %s",
-			node.Name, volume.Spec.Name, c.state.names(volume.DataMembers()))
+			node.Name, volume.Spec.Name, c.state.joinNodeNames(volume.DataMembers()))
 	case slices.Equal(volume.DataMembers(), []uint64{node.Number}):
 		return refuse(CodeConflict, "node %s holds the only copy of volume %s", node.Name, volume.Spec.Name)
 	case waitsForMove || len(volume.Rebuild) > 0:

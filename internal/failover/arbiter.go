@@ -63,12 +63,12 @@ func (a *Arbiter) Begin(term uint64, now time.Duration) {
 // stalled. The node calls Plan more often than this.
 const stallThreshold = time.Second
 
-// Leaderless returns how long a node of a pair must have been out of contact with the other node
-// before it may keep its groups running without a leader (LeaseHolder.Keep). By then any arbiter on
-// either node has been without a leader lease for long enough to detect a stall, so it restarts its
-// timers when it regains the lease. lease is the Raft leader lease, not the lease of a failover
-// group.
-func Leaderless(lease time.Duration) time.Duration {
+// KeepLeasesAfter returns how long a node of a pair must have been out of contact with the other
+// node before it may keep its groups running without a leader (LeaseHolder.KeepLeases). By then any
+// arbiter on either node has been without a leader lease for long enough to detect a stall, so it
+// restarts its timers when it regains the lease. lease is the Raft leader lease, not the lease of a
+// failover group.
+func KeepLeasesAfter(lease time.Duration) time.Duration {
 	return (stallThreshold + lease) * 11 / 10 // with a margin of 10%
 }
 
@@ -88,10 +88,10 @@ func (a *Arbiter) detectStall(now time.Duration) {
 	a.lastCallAt = now
 }
 
-// Ask answers a machine's lease request. After Ask returns and before the answer is sent, the
-// caller must verify that it still holds the leader lease. An empty answer means that the lease was
-// not renewed.
-func (a *Arbiter) Ask(state *cluster.State, node uint64, now time.Duration, report Report) Answer {
+// HandleRequest answers a machine's lease request. After HandleRequest returns and before the
+// answer is sent, the caller must verify that it still holds the leader lease. An empty answer
+// means that the lease was not renewed.
+func (a *Arbiter) HandleRequest(state *cluster.State, node uint64, now time.Duration, report Report) Answer {
 	a.detectStall(now)
 
 	machine := a.nodes[node]
@@ -156,7 +156,7 @@ func (a *Arbiter) answer(state *cluster.State, node uint64, now time.Duration) A
 		}
 
 		if holds {
-			if report, ok := a.Report(node, group.Spec.Name, group.Epoch); ok && report.State == Ended {
+			if report, ok := a.LastReport(node, group.Spec.Name, group.Epoch); ok && report.State == Ended {
 				a.endedEpochs[group.Spec.Name] = group.Epoch
 			}
 			answer.Groups = append(answer.Groups, a.orderFor(group))
@@ -185,7 +185,7 @@ func (a *Arbiter) orderFor(group *cluster.FailoverGroup) Order {
 		Spec:      group.Spec,
 		Epoch:     group.Epoch,
 		List:      group.ListRevision,
-		Extension: group.Extension(),
+		Extension: group.LeaseExtension(),
 		Unmanaged: group.Unmanaged,
 		Reset:     group.WatchdogTimeout,
 		Behind:    group.LastMark(),
@@ -230,7 +230,7 @@ func (a *Arbiter) Plan(state *cluster.State, now time.Duration, wall time.Time) 
 
 		if ended := plan.Command.GroupEnded; ended != nil {
 			// One of two nodes may have kept its groups while this arbiter was stalled (see
-			// LeaseHolder.Keep), so the time until they expire counts from the stall's end.
+			// LeaseHolder.KeepLeases), so the time until they expire counts from the stall's end.
 			expiry, _ := state.Expiry(state.FailoverGroup(ended.Name))
 			stalledRecently := now-a.stallEndedAt <= expiry
 			mayStillRun := len(state.Nodes) == 2 && stalledRecently
@@ -269,7 +269,7 @@ func (a *Arbiter) acknowledgments(state *cluster.State) []cluster.Command {
 	var commands []cluster.Command
 	for i := range state.Failover {
 		group := &state.Failover[i]
-		report, reported := a.Report(group.Holder, group.Spec.Name, group.Epoch)
+		report, reported := a.LastReport(group.Holder, group.Spec.Name, group.Epoch)
 
 		// Found means that the group ran on the holder without a lease. The cluster relies on the
 		// lease only once the holder reports that it manages the current list of resources.
@@ -387,9 +387,9 @@ func (a *Arbiter) DRBD(node uint64, resource string) (api.DRBDStatus, bool) {
 	return api.DRBDStatus{}, false
 }
 
-// Report returns what a node's last lease request said about the named group. It returns false
+// LastReport returns what a node's last lease request said about the named group. It returns false
 // unless that request mentioned the given epoch, which identifies one assignment of the group.
-func (a *Arbiter) Report(node uint64, name string, epoch uint64) (GroupReport, bool) {
+func (a *Arbiter) LastReport(node uint64, name string, epoch uint64) (GroupReport, bool) {
 	if machine := a.nodes[node]; machine != nil {
 		for _, report := range machine.report.Groups {
 			if report.Name == name && report.Epoch == epoch {

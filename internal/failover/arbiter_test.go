@@ -25,7 +25,7 @@ func TestConfirm(t *testing.T) {
 
 	order := func(now time.Duration, boot string) Order {
 		t.Helper()
-		answer := arbiter.Ask(state, 1, now, Report{Boot: boot})
+		answer := arbiter.HandleRequest(state, 1, now, Report{Boot: boot})
 		if len(answer.Groups) != 1 {
 			t.Fatalf("got the answer %+v, want an order for one group", answer)
 		}
@@ -69,7 +69,7 @@ func TestLeaderStall(t *testing.T) {
 		var arbiter Arbiter
 		arbiter.Begin(1, time.Hour)
 		if asked {
-			arbiter.Ask(state, 1, time.Hour, Report{Boot: "1"})
+			arbiter.HandleRequest(state, 1, time.Hour, Report{Boot: "1"})
 		}
 
 		if commands := arbiter.Plan(state, 2*time.Hour, time.Time{}); len(commands) > 0 {
@@ -101,7 +101,11 @@ func TestFence(t *testing.T) {
 	// asks sends a node's report, and returns the order that it gets to fence node a, if any.
 	asks := func(node uint64, boot string, fences ...FenceReport) string {
 		t.Helper()
-		for _, f := range arbiter.Ask(state, node, now, Report{Boot: boot, Up: uptime, Fences: fences}).Fences {
+		for _, f := range arbiter.HandleRequest(state, node, now, Report{
+			Boot:   boot,
+			Up:     uptime,
+			Fences: fences,
+		}).Fences {
 			if f.Node == 1 {
 				return f.Order
 			}
@@ -172,7 +176,7 @@ func TestFence(t *testing.T) {
 	plan()
 	third := asks(2, "1")
 	asks(2, "1", FenceReport{Node: 1, Order: third, Done: true})
-	if lease := arbiter.Ask(state, 1, now, Report{Boot: "2"}).For; lease != 0 {
+	if lease := arbiter.HandleRequest(state, 1, now, Report{Boot: "2"}).For; lease != 0 {
 		t.Errorf("a late report from the fenced boot got a lease of %v, want none", lease)
 	}
 	if ended := plan(); ended == nil || ended.How != cluster.EndingFenced {
@@ -198,9 +202,9 @@ func TestFound(t *testing.T) {
 	var arbiter Arbiter
 	var now time.Duration
 	arbiter.Begin(1, now)
-	arbiter.Ask(state, 2, now, Report{Probes: []ProbeReport{{Name: "x", List: 1}}})
+	arbiter.HandleRequest(state, 2, now, Report{Probes: []ProbeReport{{Name: "x", List: 1}}})
 	after := func(r Report) []cluster.Command {
-		arbiter.Ask(state, 1, now, r)
+		arbiter.HandleRequest(state, 1, now, r)
 		return arbiter.Plan(state, now, time.Time{})
 	}
 

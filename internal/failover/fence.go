@@ -115,14 +115,14 @@ func (a *Arbiter) handleFenceReports(reports []FenceReport, now time.Duration) {
 		attempt.orderID = ""
 		attempt.problem = report.Problem
 		if report.Done {
-			a.TurnedOff(report.Node, now)
+			a.RecordPowerOff(report.Node, now)
 		}
 	}
 }
 
-// TurnedOff records that a machine was powered off at some point after its last answer from any
-// leader.
-func (a *Arbiter) TurnedOff(node uint64, now time.Duration) {
+// RecordPowerOff records that a machine was powered off at some point after its last answer from
+// any leader.
+func (a *Arbiter) RecordPowerOff(node uint64, now time.Duration) {
 	delete(a.fencing, node)
 	if _, known := a.poweredOffAt[node]; known {
 		return

@@ -36,6 +36,6 @@ func (a *Arbiter) denyRenewal(state *cluster.State, node uint64, now time.Durati
 	return slices.ContainsFunc(machine.report.Groups, func(report GroupReport) bool {
 		group := state.FailoverGroup(report.Name)
 		stoppingThere := group != nil && group.Holder == node && report.State == Stopping
-		return stoppingThere && state.ResetsHolder(group, a.Observe(state, now, time.Time{} /* wall */))
+		return stoppingThere && state.MustResetHolder(group, a.Observe(state, now, time.Time{} /* wall */))
 	})
 }

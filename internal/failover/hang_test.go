@@ -61,13 +61,13 @@ func TestHang(t *testing.T) {
 
 			var now, permitted time.Duration
 			for now = time.Second; now < time.Minute; now += time.Second {
-				if answer := arbiter.Ask(state, 1, now, Report{Groups: []GroupReport{hung}}); answer.For > 0 {
+				if answer := arbiter.HandleRequest(state, 1, now, Report{Groups: []GroupReport{hung}}); answer.For > 0 {
 					permitted = now + answer.For
 					if answer.Groups[0].Stop {
 						hung.State = Stopping
 					}
 				}
-				arbiter.Ask(state, 2, now, other)
+				arbiter.HandleRequest(state, 2, now, other)
 				arbiter.SetDependents(1, tt.needed)
 				arbiter.SetDependents(2, nil)
 

@@ -17,11 +17,11 @@ import (
 // returns. It is not safe for concurrent use. All times come from one monotonic clock that keeps
 // counting while the machine is suspended. The zero value is ready to use.
 type LeaseHolder struct {
-	// Reset is the watchdog timeout, or 0 if there is no watchdog. The watchdog resets the machine
-	// unless it is fed within this time.
-	Reset        time.Duration
-	runs         []*run
-	lastAnswered time.Duration // send time of the newest request that was answered
+	// WatchdogTimeout is the watchdog timeout, or 0 if there is no watchdog. The watchdog resets
+	// the machine unless it is fed within this time.
+	WatchdogTimeout time.Duration
+	runs            []*run
+	lastAnswered    time.Duration // send time of the newest request that was answered
 }
 
 // run tracks a group on this machine, from its assignment until the cluster knows that it has
@@ -118,11 +118,11 @@ func (t *LeaseHolder) handleOrder(order Order, asked, lease time.Duration) {
 	}
 }
 
-// Keep renews the groups' leases for the duration lease, counted from the time asked, without an
-// answer from the cluster. It skips the groups that were already due to stop at that time. It is
+// KeepLeases renews the groups' leases for the duration lease, counted from the time asked, without
+// an answer from the cluster. It skips the groups that were already due to stop at that time. It is
 // used by a node of a pair that has lost contact with its peer. This is safe because the peer
 // starts nothing until it has fenced this node.
-func (t *LeaseHolder) Keep(asked, lease time.Duration) {
+func (t *LeaseHolder) KeepLeases(asked, lease time.Duration) {
 	for _, r := range t.runs {
 		if asked < r.StopAt && !r.Order.Over {
 			r.extend(asked, lease)
@@ -173,7 +173,7 @@ func (t *LeaseHolder) lacksWatchdog(order *Order) bool {
 	if order.Reset <= 0 {
 		return false
 	}
-	return t.Reset == 0 || t.Reset > order.Reset
+	return t.WatchdogTimeout == 0 || t.WatchdogTimeout > order.Reset
 }
 
 // Next returns the actions to perform now. It counts them as begun and does not return them again,
@@ -207,8 +207,8 @@ func (t *LeaseHolder) Next(now time.Duration) []Action {
 	return actions
 }
 
-// Started records that the start with the given order succeeded.
-func (t *LeaseHolder) Started(order *Order) {
+// RecordStart records that the start with the given order succeeded.
+func (t *LeaseHolder) RecordStart(order *Order) {
 	r := t.findInEpoch(order.Spec.Name, order.Epoch)
 	if r == nil || r.Order.Unmanaged != order.Unmanaged {
 		return // the order has been superseded
@@ -218,16 +218,17 @@ func (t *LeaseHolder) Started(order *Order) {
 	}
 }
 
-// Failed records that a group cannot run here, because it failed to start or has stopped running.
-func (t *LeaseHolder) Failed(name string, epoch uint64, why string) {
+// RecordFailure records that a group cannot run here, because it failed to start or has stopped
+// running.
+func (t *LeaseHolder) RecordFailure(name string, epoch uint64, why string) {
 	if r := t.findInEpoch(name, epoch); r != nil && r.state != Stopping && !r.unmanaged() {
 		r.Failure = why
 	}
 }
 
-// Stopped records the result of a stop. problem explains why the group may still be running, and is
-// empty if the group has definitely stopped.
-func (t *LeaseHolder) Stopped(name string, epoch uint64, now time.Duration, problem string) {
+// RecordStop records the result of a stop. problem explains why the group may still be running, and
+// is empty if the group has definitely stopped.
+func (t *LeaseHolder) RecordStop(name string, epoch uint64, now time.Duration, problem string) {
 	r := t.findInEpoch(name, epoch)
 	if r == nil || r.state != Stopping {
 		return
@@ -273,15 +274,15 @@ func (t *LeaseHolder) Respite(now time.Duration) time.Duration {
 		if !r.Ended {
 			// The timeout and the respite together should outlast the group's hold time, which is
 			// Extension+MinHoldTime, by another MinHoldTime.
-			wanted = max(wanted, r.Order.Extension+2*config.MinHoldTime-t.Reset)
+			wanted = max(wanted, r.Order.Extension+2*config.MinHoldTime-t.WatchdogTimeout)
 		}
 	}
 	return max(0, min(wanted, t.timeLeft(now)))
 }
 
-// Until returns when a group's lease expires, or 0 if it has none. The lease of an unmanaged group
-// never expires.
-func (t *LeaseHolder) Until(name string, epoch uint64) time.Duration {
+// LeaseEnd returns when a group's lease expires, or 0 if it has none. The lease of an unmanaged
+// group never expires.
+func (t *LeaseHolder) LeaseEnd(name string, epoch uint64) time.Duration {
 	r := t.findInEpoch(name, epoch)
 	switch {
 	case r == nil:
@@ -293,19 +294,19 @@ func (t *LeaseHolder) Until(name string, epoch uint64) time.Duration {
 	}
 }
 
-// Behind returns the sequence number of the cluster's newest record of an outdated copy of a
-// group's data (Order.Behind). It returns 0 if no copy is outdated, or if the group is not held in
-// that epoch.
-func (t *LeaseHolder) Behind(name string, epoch uint64) uint64 {
+// OutdatedMark returns the sequence number of the cluster's newest record of an outdated copy of a
+// group's data (Order.OutdatedMark). It returns 0 if no copy is outdated, or if the group is not
+// held in that epoch.
+func (t *LeaseHolder) OutdatedMark(name string, epoch uint64) uint64 {
 	if r := t.findInEpoch(name, epoch); r != nil {
 		return r.Order.Behind
 	}
 	return 0
 }
 
-// CaughtUp records that all copies of a group's data are up to date. behind is the value of
+// RecordCaughtUp records that all copies of a group's data are up to date. behind is the value of
 // Order.Behind from before the copies were checked.
-func (t *LeaseHolder) CaughtUp(name string, epoch, behind uint64) {
+func (t *LeaseHolder) RecordCaughtUp(name string, epoch, behind uint64) {
 	if r := t.findInEpoch(name, epoch); r != nil {
 		r.caughtUpMark = behind
 	}
@@ -317,9 +318,9 @@ func (t *LeaseHolder) Has(name string) bool {
 	return r != nil && !r.Ended
 }
 
-// Guarded reports whether any group here was assigned on the condition that the machine has a
+// NeedsWatchdog reports whether any group here was assigned on the condition that the machine has a
 // watchdog.
-func (t *LeaseHolder) Guarded() bool {
+func (t *LeaseHolder) NeedsWatchdog() bool {
 	return slices.ContainsFunc(t.runs, func(r *run) bool { return !r.Ended && r.Order.Reset > 0 })
 }
 

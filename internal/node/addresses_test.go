@@ -49,7 +49,7 @@ func TestAddresses(t *testing.T) {
 			c.MustWrite(clients[i], fmt.Sprint(i), []byte("first"))
 		}
 
-		c.InSync(3)
+		c.AwaitInSync(3)
 		killed := time.Now()
 		c.Kill(c.Leader())
 		for i, client := range clients {

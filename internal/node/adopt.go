@@ -29,8 +29,8 @@ func (rs *replicas) mustInitialize(vol *cluster.Volume) bool {
 	return !begun && slices.Equal(vol.First, onlySelf)
 }
 
-// fetchRestored moves the restored data to the volume's state directory.
-func (rs *replicas) fetchRestored(vol *cluster.Volume, disk *dataDisk, dir string) error {
+// moveRestored moves the restored data to the volume's state directory.
+func (rs *replicas) moveRestored(vol *cluster.Volume, disk *dataDisk, dir string) error {
 	if !rs.restoredHere(vol) {
 		return nil
 	}
@@ -59,7 +59,7 @@ func (rs *replicas) initRestored(vol *cluster.Volume, files *volumeserver.Replic
 		return errors.New("the data restored from the backup is incomplete: delete the volume and restore it again")
 	}
 
-	if err := files.InitLog(vol.First, rs.groupFiles(vol)); err != nil {
+	if err := files.InitLog(vol.First, rs.replicaLabel(vol)); err != nil {
 		return err
 	}
 
@@ -79,8 +79,8 @@ func (rs *replicas) formerGroup(vol *cluster.Volume) (group uint32, ok bool) {
 	return vol.FormerGroups[len(vol.FormerGroups)-1], true
 }
 
-// fetchFormer moves the files of a volume's former group to the new group's directory.
-func (rs *replicas) fetchFormer(vol *cluster.Volume, disk *dataDisk, dir string) error {
+// moveFormer moves the files of a volume's former group to the new group's directory.
+func (rs *replicas) moveFormer(vol *cluster.Volume, disk *dataDisk, dir string) error {
 	group, ok := rs.formerGroup(vol)
 	if !ok {
 		return nil
@@ -131,7 +131,7 @@ func (rs *replicas) initFromFormer(vol *cluster.Volume, files *volumeserver.Repl
 
 	// Unless the copy is known to have every acknowledged write, the volume starts a new epoch.
 	var err error
-	label := rs.groupFiles(vol)
+	label := rs.replicaLabel(vol)
 	if vol.Whole {
 		err = files.ContinueIntact(label)
 	} else {
@@ -148,8 +148,8 @@ func (rs *replicas) initFromFormer(vol *cluster.Volume, files *volumeserver.Repl
 	return rs.ledger.Remove(uint64(group))
 }
 
-// groupFiles returns the identity with which this node's replica files for a volume are labeled.
-func (rs *replicas) groupFiles(vol *cluster.Volume) durable.Files {
+// replicaLabel returns the identity with which this node's replica files for a volume are labeled.
+func (rs *replicas) replicaLabel(vol *cluster.Volume) durable.Files {
 	return durable.Files{Group: rs.cluster.State().RaftName(vol), Member: vol.MemberID(rs.id.Node)}
 }
 

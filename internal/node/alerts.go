@@ -75,7 +75,7 @@ func (a *alerts) check(last []cluster.AlertKey) []cluster.AlertKey {
 
 	a.rebuildDamaged(ctx, state, &status)
 
-	raised := report.EventAlerts(&status)
+	raised := report.AlertsToRecord(&status)
 	events := report.Events(a.cluster.State(), last, raised, &status)
 	if err := a.record(ctx, events); err != nil && a.ctx.Err() == nil {
 		a.log.Info("failed to record an alert; retrying", "err", err)

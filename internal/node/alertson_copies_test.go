@@ -17,7 +17,7 @@ func TestAlertsOnLostMajorityOfCopies(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		c := newCluster(t, nodetest.Options{Extra: "    copies: 2\n    nodes: [a, b]\n"})
 		c.MustDo(cluster.Command{AddVolume: &cluster.AddVolume{Spec: c.Spec()}})
-		c.InSync(2)
+		c.AwaitInSync(2)
 		leader := c.Leader()
 		follower := c.Other(leader)
 
@@ -50,7 +50,7 @@ func TestAlertsOnMissingFiles(t *testing.T) {
 		c := newCluster(t, nodetest.Options{Roles: oneDataNode}).startAll()
 		c.Join(c.NewNode("b"), cluster.RoleData, "")
 		c.Join(c.NewNode("c"), cluster.RoleData, "")
-		c.InSync(3)
+		c.AwaitInSync(3)
 		loseFiles := func(n *nodetest.Node) {
 			c.MustStop(n)
 			takeFiles(t, n)
@@ -77,12 +77,12 @@ func TestAlertsOnRolledBackMajority(t *testing.T) {
 		}
 
 		c.Start(c.Nodes...)
-		c.InSync(3)
+		c.AwaitInSync(3)
 		client := c.Mount("3", "/data")
 		for i := range 50 {
 			c.MustWrite(client, fmt.Sprint(i), []byte("acknowledged"))
 		}
-		c.InSync(3)
+		c.AwaitInSync(3)
 		time.Sleep(time.Second) // followers apply entries lazily
 		c.Kill(restored...)
 		c.MustStop(ahead)
@@ -94,7 +94,7 @@ func TestAlertsOnRolledBackMajority(t *testing.T) {
 		for range 4 {
 			c.Kill(restored...)
 			c.Start(restored...)
-			c.InSync(2)
+			c.AwaitInSync(2)
 			c.awaitStatus(restored[0], func(s *api.Status) bool { return s.Quorum.Serving })
 		}
 

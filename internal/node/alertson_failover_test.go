@@ -138,15 +138,15 @@ func (m *groupMachines) run(ctx context.Context, n *nodetest.Node) {
 func (m *groupMachines) act(holder *failover.LeaseHolder, now time.Duration) {
 	for _, group := range holder.Report() {
 		if group.State == failover.Running && m.crash.Swap(false) {
-			holder.Failed(group.Name, group.Epoch, "the service has exited")
+			holder.RecordFailure(group.Name, group.Epoch, "the service has exited")
 		}
 	}
 
 	for _, action := range holder.Next(now) {
 		if action.Start {
-			holder.Started(&action.Order)
+			holder.RecordStart(&action.Order)
 		} else {
-			holder.Stopped(action.Order.Spec.Name, action.Order.Epoch, now, "")
+			holder.RecordStop(action.Order.Spec.Name, action.Order.Epoch, now, "")
 		}
 	}
 }

@@ -32,7 +32,7 @@ func TestAlertsOnGrowingCluster(t *testing.T) {
 		c.MustWrite(c.Mount("3", "/data"), "f", seed.Bytes(t, 6<<20))
 		c.Join(c.NewNode("b"), cluster.RoleData, "")
 		c.ExpectAlert(first, "replica-coming")
-		c.InSync(2)
+		c.AwaitInSync(2)
 		c.ExpectAlert(first, "no-witness", "holdfast node add")
 		c.ExpectAlert(first, "two-voters", "holdfast node add")
 
@@ -130,7 +130,7 @@ func TestAlertsOnExpiredCertificate(t *testing.T) {
 		c.MustStop(witness)
 		setClocks(identity.NodeValidity - week)
 		for _, n := range c.Nodes[:2] {
-			c.Logged(n, "this node has a new certificate")
+			c.AwaitLogged(n, "this node has a new certificate")
 		}
 		c.ExpectAlert(data, "certificate-expiring")
 

@@ -32,9 +32,9 @@ func (c *testCluster) awaitAutomaticRebuild(bad *nodetest.Node) {
 		return len(v.Rebuilt) == 1 && !moving && len(v.Members) == 3
 	}, func() string { return "the copy is not rebuilt" })
 
-	c.InSync(3)
+	c.AwaitInSync(3)
 	c.event("rebuilding its copy on node " + bad.Name + ": its metadata or log is damaged")
-	c.Equal()
+	c.ExpectEqualReplicas()
 }
 
 // garble inverts a few bytes of each file of a stopped node's replica that matches a pattern.
@@ -85,7 +85,7 @@ func TestAutomaticRebuildAtStart(t *testing.T) {
 			client := c.Mount("4.1", "/data")
 			damage := func() {
 				c.MustWrite(client, "f", []byte(text(t, 20<<10)))
-				c.InSync(3)
+				c.AwaitInSync(3)
 				c.MustStop(bad)
 				garble(t, bad, tt.files, 12)
 				c.Start(bad)

@@ -51,7 +51,7 @@ func (n *Node) routes() []apiserver.Route {
 		{Operation: api.OpTunnel.Operation, Serve: tunnel.Handler(n.id.Name, n.maxConns(), n.tunnelServer)},
 
 		apiserver.Handle(peerapi.OpState, func(context.Context, api.None) (*cluster.State, error) {
-			return n.state().Public(), nil
+			return n.state().WithoutSecrets(), nil
 		}),
 		apiserver.Handle(peerapi.OpCommand, n.command),
 		apiserver.Handle(peerapi.OpRenew, func(ctx context.Context, request string) (api.CertificateResult, error) {
@@ -140,7 +140,7 @@ func (n *Node) checkRemoteRecovery(ctx context.Context) error {
 // command implements peerapi.OpCommand.
 func (n *Node) command(ctx context.Context, cmd cluster.Command) (cluster.Result, error) {
 	caller := apiserver.CallerOf(ctx)
-	if err := caller.Party.May(cmd.RequiredRight(caller.Node)); err != nil {
+	if err := caller.Party.CheckRight(cmd.RequiredRight(caller.Node)); err != nil {
 		return cluster.Result{}, err
 	}
 	return n.Do(ctx, caller.Name, cmd)
@@ -202,7 +202,7 @@ func (n *Node) Do(ctx context.Context, requester string, cmd cluster.Command) (c
 	}
 
 	// The event that records the command says what it changes.
-	cmd.Description = n.state().Changes(&cmd)
+	cmd.Description = n.state().DescribeChanges(&cmd)
 	return n.doUnlessLocked(ctx, requester, cmd)
 }
 
@@ -272,7 +272,7 @@ const expirySlack = time.Minute
 func (n *Node) checkExpiries(ctx context.Context) error {
 	state := n.state()
 	now := n.platform.Now()
-	expired := state.ExpiredCertificates(now)
+	expired := state.CountExpiredCertificates(now)
 	if expired == 0 {
 		return nil
 	}
@@ -281,7 +281,7 @@ func (n *Node) checkExpiries(ctx context.Context) error {
 	if err != nil && state.IsPair() {
 		return nil // a node of a pair may continue alone, and then has the only clock
 	}
-	confirmed := err == nil && state.ExpiredCertificates(agreed.Add(expirySlack)) >= expired
+	confirmed := err == nil && state.CountExpiredCertificates(agreed.Add(expirySlack)) >= expired
 	if confirmed {
 		return nil
 	}
@@ -305,7 +305,7 @@ func (n *Node) State(ctx context.Context) (*cluster.State, error) {
 	if err != nil {
 		return nil, err
 	}
-	return state.Public(), nil
+	return state.WithoutSecrets(), nil
 }
 
 // blocks implements peerapi.OpBlocks.

@@ -132,7 +132,7 @@ func (b *backupStorage) CheckVolume(ctx context.Context, add *cluster.AddVolume,
 	}
 
 	command := cluster.Command{AddVolume: add, Remote: apiserver.CallerOf(ctx).Party.Remote()}
-	if err := b.node.state().Try(command, b.node.platform.Now()); err != nil {
+	if err := b.node.state().DryRun(command, b.node.platform.Now()); err != nil {
 		return err
 	}
 	return b.node.checkListeners(&command)

@@ -57,7 +57,7 @@ func TestTakeOverFromBackup(t *testing.T) {
 			return repository
 		},
 		"leaderless": func(c *testCluster) config.Repository {
-			c.Equal()
+			c.ExpectEqualReplicas()
 			c.MustStop(c.Nodes[1:]...)
 			request := api.CopyBackupRequest{Repository: config.Repository{Location: c.T.TempDir()}}
 			_, err := c.Nodes[0].API().BackUpCopy(c.Context(), "v", request)
@@ -102,7 +102,7 @@ func TestTakeOverFromBackup(t *testing.T) {
 			if res, err := admin.TakeOver(ctx, "v", request); err != nil || !res.Complete {
 				t.Fatalf("TakeOver: got %+v, %v, want a complete restore", res, err)
 			}
-			c.InSync(3)
+			c.AwaitInSync(3)
 
 			c.MustRead(client, "f", content)
 			c.MustWrite(client, "new", content[:20]) // it may get the number of the late file
@@ -117,7 +117,7 @@ func TestTakeOverFromBackup(t *testing.T) {
 					t.Errorf("GETATTR with a file's old handle: got %+v, %v, want ErrStale", attr, err)
 				}
 			}
-			c.Equal()
+			c.ExpectEqualReplicas()
 		})
 	}
 }
@@ -149,7 +149,7 @@ func TestSnapshotWithoutJob(t *testing.T) {
 		c.Must(err)
 
 		c.setOffsite(nil, nil)
-		c.Equal()
+		c.ExpectEqualReplicas()
 		awaitSnapshots("once")
 
 		c.Transfer(c.Other(c.Leader()))
@@ -165,7 +165,7 @@ func TestBackupsWithoutJob(t *testing.T) {
 		ctx := c.Context()
 		behind := c.Other(c.Leader())
 		c.MustWrite(c.Mount("3", "/data"), "early", nil)
-		c.Equal()
+		c.ExpectEqualReplicas()
 
 		reconnect := c.Isolate(behind)
 		time.Sleep(time.Minute)
@@ -188,7 +188,7 @@ func TestBackupsWithoutJob(t *testing.T) {
 		_, err = admin.DeleteVolume(ctx, "v")
 		c.Must(err)
 		c.AddVolume()
-		c.InSync(3)
+		c.AwaitInSync(3)
 		_, err = c.Leader().API().BackUpCopy(ctx, "v", api.CopyBackupRequest{Repository: repository})
 		wantRefusal(t, "the backup of another volume with the same name", err, "use a new location")
 
@@ -199,7 +199,7 @@ func TestBackupsWithoutJob(t *testing.T) {
 			t.Fatalf("restored %s, %v, want %s, which has the newest data", restored.Name, err, newest.Name)
 		}
 
-		c.InSync(3)
+		c.AwaitInSync(3)
 		c.MustRead(c.Mount("3", "/data"), "late", nil)
 		_, err = c.Leader().API().BackUpCopy(ctx, "v", api.CopyBackupRequest{Repository: repository})
 		c.Must(err) // the successor is the same volume

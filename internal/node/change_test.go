@@ -40,13 +40,13 @@ func TestTwoAndWitness(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		c := newCluster(t, nodetest.Options{Roles: twoAndWitness}).startAll()
 		workload := c.Workload()
-		c.Busy(workload, 200)
+		c.AwaitOps(workload, 200)
 
 		for _, i := range []int{0, 1, 2, 1, 0} {
 			lost := c.Nodes[i]
-			c.InSync(3)
+			c.AwaitInSync(3)
 			c.Kill(lost)
-			c.Busy(workload, 100)
+			c.AwaitOps(workload, 100)
 			if lost.Name != "c" {
 				nodetest.Await(t, func() bool {
 					leader := c.Leader()
@@ -68,7 +68,7 @@ func TestTwoAndWitness(t *testing.T) {
 		}
 
 		c.Verify(workload)
-		c.Equal()
+		c.ExpectEqualReplicas()
 	})
 }
 
@@ -95,7 +95,7 @@ func TestGrow(t *testing.T) {
 				_, v, err := c.View(c.Leader())
 				return fmt.Sprintf("the replicas are %+v, %v, want %q in sync", v.Replicas, err, want)
 			})
-			c.Busy(workload, 100)
+			c.AwaitOps(workload, 100)
 		}
 
 		awaitMembers("a")
@@ -142,7 +142,7 @@ func TestRebuildCopy(t *testing.T) {
 			t.Fatalf("%d files hold the client's data, want 1", n)
 		}
 		c.Start(damaged)
-		c.InSync(3)
+		c.AwaitInSync(3)
 
 		result, err := c.Leader().API().Check(c.Context(), "v")
 		c.Must(err)
@@ -154,16 +154,16 @@ func TestRebuildCopy(t *testing.T) {
 		}
 
 		workload := c.Workload()
-		c.Busy(workload, 100)
+		c.AwaitOps(workload, 100)
 		for _, n := range []*nodetest.Node{damaged, c.Leader()} {
 			c.MustDo(cluster.Command{RebuildCopy: &cluster.RebuildCopy{Volume: "v", Node: n.Name}})
-			c.Logged(n, "this node no longer holds the volume")
-			c.InSync(3)
-			c.Busy(workload, 100)
+			c.AwaitLogged(n, "this node no longer holds the volume")
+			c.AwaitInSync(3)
+			c.AwaitOps(workload, 100)
 		}
 
 		c.Verify(workload)
-		c.Equal()
+		c.ExpectEqualReplicas()
 		c.MustRead(client, "f", content)
 	})
 }
@@ -182,7 +182,7 @@ func TestRebuildEach(t *testing.T) {
 func rebuildEach(t *testing.T, roles []cluster.Role) {
 	c := newCluster(t, nodetest.Options{Roles: roles}).startAll()
 	workload := c.Workload()
-	c.Busy(workload, 50)
+	c.AwaitOps(workload, 50)
 
 	for range 2 {
 		for i, n := range c.Nodes {
@@ -191,17 +191,17 @@ func rebuildEach(t *testing.T, roles []cluster.Role) {
 			}
 			c.MustDo(cluster.Command{RebuildCopy: &cluster.RebuildCopy{Volume: "v", Node: n.Name}})
 			c.rebuilt(len(roles))
-			c.InSync(len(roles))
+			c.AwaitInSync(len(roles))
 
 			c.MustStop(n)
 			c.Start(n)
-			c.InSync(len(roles))
-			c.Busy(workload, 50)
+			c.AwaitInSync(len(roles))
+			c.AwaitOps(workload, 50)
 		}
 	}
 
 	c.Verify(workload)
-	c.Equal()
+	c.ExpectEqualReplicas()
 	if state, err := c.Nodes[0].API().State(c.Context()); err != nil || state.Volume("v").Changes < 4 {
 		t.Errorf("the volume is %+v, %v, want at least 4 changes", state.Volume("v"), err)
 	}
@@ -243,7 +243,7 @@ func TestMoveReverted(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		c := newCluster(t, nodetest.Options{}).startAll()
 		workload := c.Workload()
-		c.Busy(workload, 50)
+		c.AwaitOps(workload, 50)
 
 		lost := c.NewNode("d")
 		c.Join(lost, cluster.RoleData, "")
@@ -274,22 +274,22 @@ func TestMoveReverted(t *testing.T) {
 		if v := place("a", "b", "d"); len(v.Former) != 1 {
 			t.Fatalf("the volume is %+v, want one former member", v)
 		}
-		c.Busy(workload, 50)
+		c.AwaitOps(workload, 50)
 
 		place("a", "b", "c")
 		c.rebuilt(3)
-		c.InSync(3)
-		c.Busy(workload, 50)
+		c.AwaitInSync(3)
+		c.AwaitOps(workload, 50)
 
 		place("a", "b", "d")
 		c.MustDo(cluster.Command{SetVolume: &cluster.SetVolume{Spec: c.Spec()}})
 		c.MustDo(cluster.Command{RemoveNode: &cluster.RemoveNode{Name: "d"}})
 		c.gone("d")
 		c.rebuilt(3)
-		c.InSync(3)
+		c.AwaitInSync(3)
 
 		c.Verify(workload)
-		c.Equal()
+		c.ExpectEqualReplicas()
 	})
 }
 
@@ -307,13 +307,13 @@ func TestStandby(t *testing.T) {
 		}
 		awaitLeader("b") // b is preferred
 		workload := c.Workload()
-		c.Busy(workload, 100)
+		c.AwaitOps(workload, 100)
 
 		c.MustDo(cluster.Command{SetNode: &cluster.SetNode{Name: "b", Standby: new(true)}})
 		nodetest.Await(t, func() bool {
 			return c.Leader().Name != "b"
 		}, func() string { return "node b still leads in standby" })
-		c.Busy(workload, 100)
+		c.AwaitOps(workload, 100)
 
 		var events []event.Event
 		nodetest.Await(t, func() bool {
@@ -329,7 +329,7 @@ func TestStandby(t *testing.T) {
 
 		c.MustDo(cluster.Command{SetMaintenance: &cluster.SetMaintenance{On: true}})
 		c.MustDo(cluster.Command{SetNode: &cluster.SetNode{Name: "b", Standby: new(false)}})
-		c.Busy(workload, 500)
+		c.AwaitOps(workload, 500)
 		if c.Leader().Name == "b" {
 			t.Error("the volume failed back to node b during maintenance, want it to stay")
 		}

@@ -20,7 +20,7 @@ func TestCheckDuringRebuild(t *testing.T) {
 		c := newCluster(t, nodetest.Options{}).startAll()
 		client := c.Mount("4.1", "/data")
 		away := c.Other(c.Leader())
-		c.InSync(3)
+		c.AwaitInSync(3)
 		_, before, err := c.View(c.Leader())
 		if err != nil {
 			t.Fatal(err)
@@ -48,7 +48,7 @@ func TestCheckDuringRebuild(t *testing.T) {
 			t.Errorf("Check: got %+v, want 3 replicas, equal if and only if none is missing", result)
 		}
 		t.Logf("equal %t, missing %v", result.Equal, result.Missing)
-		c.Equal()
+		c.ExpectEqualReplicas()
 	})
 }
 
@@ -73,7 +73,7 @@ func TestCheckContinues(t *testing.T) {
 			{"killed, asked elsewhere", c.Other, kill, true},
 		} {
 			t.Log(tt.name)
-			c.InSync(3)
+			c.AwaitInSync(3)
 			leader := c.Leader()
 
 			type outcome struct {
@@ -166,7 +166,7 @@ func TestCheckUnderLoad(t *testing.T) {
 		if err != nil || !result.Equal || len(result.Replicas) != 3 {
 			t.Errorf("Check: got %+v, %v, want 3 equal replicas", result, err)
 		}
-		c.Equal()
+		c.ExpectEqualReplicas()
 	})
 }
 
@@ -175,7 +175,7 @@ func TestCheckUnderLoad(t *testing.T) {
 func TestCheckEndsWithReplica(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		c := newCluster(t, nodetest.Options{}).startAll()
-		c.InSync(3)
+		c.AwaitInSync(3)
 		leader := c.Leader()
 		reconnect := c.Isolate(c.Other(leader))
 		defer reconnect()

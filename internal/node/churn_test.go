@@ -27,12 +27,12 @@ func churn(t *testing.T, roles []cluster.Role) {
 	rng := seed.Rand(t)
 	c := newCluster(t, nodetest.Options{Roles: roles}).startAll()
 	workload := c.Workload()
-	c.Busy(workload, 100)
+	c.AwaitOps(workload, 100)
 
 	done := map[string]int{}
 	for _, step := range rng.Perm(tier.Size(12, 60)) {
 		c.rebuilt(len(roles))
-		c.InSync(len(roles))
+		c.AwaitInSync(len(roles))
 
 		target := c.Nodes[rng.IntN(len(c.Nodes))]
 		action := []string{"rebuild", "replace", "kill", "isolate", "move", "standby"}[step%6]
@@ -54,7 +54,7 @@ func churn(t *testing.T, roles []cluster.Role) {
 			c.gone(target.Name)
 		case "kill":
 			c.Kill(target)
-			c.Busy(workload, uint64(rng.IntN(100)))
+			c.AwaitOps(workload, uint64(rng.IntN(100)))
 			c.Start(target)
 		case "isolate":
 			c.isolateFor(target, time.Duration(rng.IntN(500))*time.Millisecond)
@@ -64,15 +64,15 @@ func churn(t *testing.T, roles []cluster.Role) {
 		case "standby":
 			for _, on := range []bool{true, false} {
 				c.MustDo(cluster.Command{SetNode: &cluster.SetNode{Name: target.Name, Standby: &on}})
-				c.Busy(workload, 50)
+				c.AwaitOps(workload, 50)
 			}
 		}
 	}
 
-	c.InSync(len(roles))
+	c.AwaitInSync(len(roles))
 	t.Logf("%v: %v", roles, done)
 	c.Verify(workload)
-	c.Equal()
+	c.ExpectEqualReplicas()
 }
 
 // rebuild rebuilds a replica, and may kill a node in the process.

@@ -151,7 +151,7 @@ func newDamagedCluster(
 		c.MustWrite(c.client, name, []byte(c.content[name]))
 	}
 	c.victim = c.names[20]
-	c.InSync(3)
+	c.AwaitInSync(3)
 	c.bad = c.Leader()
 
 	running := 3
@@ -163,7 +163,7 @@ func newDamagedCluster(
 	c.MustStop(c.bad)
 	damageMetadata(c.T.(*testing.T), c.bad, target(c))
 	c.Start(c.bad)
-	c.InSync(running)
+	c.AwaitInSync(running)
 	c.Transfer(c.bad)
 	return c
 }
@@ -227,7 +227,7 @@ func (c *damagedCluster) warned(what string) {
 func (c *damagedCluster) rebuild() {
 	c.T.Helper()
 	c.remake(c.bad)
-	c.Equal()
+	c.ExpectEqualReplicas()
 	for _, name := range c.names {
 		c.MustRead(c.client, name, []byte(c.content[name]))
 	}
@@ -333,7 +333,7 @@ func TestDamagedLeader(t *testing.T) {
 			// The mark survives a restart, and the node does not become leader.
 			c.MustStop(c.bad)
 			c.Start(c.bad)
-			c.InSync(3)
+			c.AwaitInSync(3)
 			c.warned("is damaged")
 			if c.Leader() == c.bad {
 				t.Error("the node with the damaged copy leads after its restart, want another leader")
@@ -384,7 +384,7 @@ func TestDamagedSender(t *testing.T) {
 		})
 
 		c.Start(away)
-		c.InSync(3)
+		c.AwaitInSync(3)
 		c.handedOver()
 		c.rebuild()
 	})
@@ -415,7 +415,7 @@ func TestDamagedAlone(t *testing.T) {
 			t.Fatalf("LOOKUP of the damaged entry: got %v, want ErrIO", err)
 		}
 
-		c.Logged(leader, "is damaged, but no other node is able to lead")
+		c.AwaitLogged(leader, "is damaged, but no other node is able to lead")
 		if _, v, err := c.View(leader); err != nil || !v.Serving {
 			t.Errorf("serving: got %t, %v, want true", v.Serving, err)
 		}
@@ -469,7 +469,7 @@ func TestUnreadableWithDiskGone(t *testing.T) {
 				if !errors.Is(err, context.DeadlineExceeded) {
 					t.Fatalf("reading the file: got %v, want the client to wait until its deadline", err)
 				}
-				c.Logged(leader, "check the disk after a failed read")
+				c.AwaitLogged(leader, "check the disk after a failed read")
 			})
 		})
 	}
@@ -512,11 +512,11 @@ func TestRebuildFromGoodCopy(t *testing.T) {
 		roles := []cluster.Role{cluster.RoleData, cluster.RoleData, cluster.RoleData, cluster.RoleData}
 		c := newCluster(t, nodetest.Options{Roles: roles})
 		c.MustDo(cluster.Command{AddVolume: &cluster.AddVolume{Spec: c.Spec()}})
-		c.InSync(3)
+		c.AwaitInSync(3)
 		client := c.Mount("4.1", "/data")
 		content := []byte(text(t, 150<<10))
 		c.MustWrite(client, "f", content)
-		c.InSync(3)
+		c.AwaitInSync(3)
 
 		bad := c.Leader()
 		objects, err := filepath.Glob(filepath.Join(bad.Dir, datadir.Volumes, "v-*", storeDir, "objects", "*", "*"))
@@ -545,7 +545,7 @@ func TestRebuildFromGoodCopy(t *testing.T) {
 			t.Errorf("the node with the corrupt copy changed the members (error: %v), want it to hand over first", err)
 		}
 
-		c.InSync(3)
+		c.AwaitInSync(3)
 		for _, member := range state.Volume("v").Members {
 			i := slices.IndexFunc(c.Nodes, func(n *nodetest.Node) bool { return n.Name == state.NodeName(member) })
 			c.Transfer(c.Nodes[i])

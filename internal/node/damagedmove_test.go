@@ -19,7 +19,7 @@ func TestDamageDuringMove(t *testing.T) {
 		client := c.mountLarge("4.1")
 		c.MustWrite(client, "f", seed.Bytes(t, 12<<20))
 		c.outrunLog(client)
-		c.InSync(3)
+		c.AwaitInSync(3)
 
 		target := c.NewNode("d")
 		c.Join(target, cluster.RoleData, "")

@@ -48,7 +48,7 @@ func TestDatasetsAcrossFailovers(t *testing.T) {
 			}
 
 			c.Start(leader)
-			c.InSync(3)
+			c.AwaitInSync(3)
 		}
 
 		duringFailover(0, func(admin *peerapi.Client) error {
@@ -88,7 +88,7 @@ func TestDatasetsAcrossFailovers(t *testing.T) {
 		if left, err := admin.Datasets(ctx, "v", api.DatasetOptions{}); err != nil || len(left) != 1 {
 			t.Errorf("the datasets are %+v, %v, want one", left, err)
 		}
-		c.Equal()
+		c.ExpectEqualReplicas()
 	})
 }
 

@@ -28,7 +28,9 @@ func (n *Node) diagnostic(ctx context.Context, request api.DiagnosticRequest) (a
 			Status:    n.Status,
 			Doctor:    func(ctx context.Context) ([]api.Finding, error) { return n.doctor(ctx, api.None{}) },
 			Failovers: func(context.Context) ([]api.Failover, error) { return n.alerts.recentFailovers(), nil },
-			Metrics:   func(w io.Writer) error { return metrics.Write(w, n.clients, &metrics.Status{Of: n.Status}) },
+			Metrics: func(w io.Writer) error {
+				return metrics.Write(w, n.clientMetrics, &metrics.Status{Of: n.Status})
+			},
 		}
 		return source.File(ctx, request)
 	}

@@ -190,7 +190,7 @@ func (ds *disks) workingNames() []string {
 func (ds *disks) encrypted() map[string]string {
 	all := map[string]string{}
 	for _, disk := range ds.working() {
-		encrypted := disk.storage.Encrypted()
+		encrypted := disk.storage.Encryption()
 		if encrypted != config.EncryptedUnknown && !durable.IsWitness(ds.id.Node) {
 			all[disk.name] = encrypted
 		}
@@ -230,7 +230,7 @@ func (ds *disks) watch(ctx context.Context, disk *dataDisk) {
 			return
 		}
 
-		if err := disk.space.KeepBallast(); breaksDisk(err) {
+		if err := disk.space.EnsureBallast(); breaksDisk(err) {
 			ds.fail(disk, err)
 		} else if err != nil {
 			disk.dir.Log.Info("failed to create the ballast; retrying", "err", err)
@@ -261,9 +261,9 @@ func (ds *disks) fail(disk *dataDisk, cause error) {
 	ds.onFailure(disk)
 }
 
-// stop stops a replica on this disk if the disk has failed, and does nothing otherwise. The replica
-// is closed without a checkpoint.
-func (d *dataDisk) stop(member group) {
+// stopIfFailed stops a replica on this disk if the disk has failed, and does nothing otherwise. The
+// replica is closed without a checkpoint.
+func (d *dataDisk) stopIfFailed(member group) {
 	if err := d.failed(); err != nil {
 		member.Raft().Fail(fmt.Errorf("%w: %w", errDiskUnusable, err))
 	}
@@ -295,7 +295,7 @@ func (ds *disks) status() (all []api.DiskStatus) {
 		status := api.DiskStatus{Name: disk.name, Path: disk.dir.Path, Failed: disk.failed() != nil}
 		if !status.Failed {
 			status.FreeBytes, status.TotalBytes, _ = disk.space.Space() // zero stands for unknown
-			status.Encrypted = disk.storage.Encrypted()
+			status.Encrypted = disk.storage.Encryption()
 		}
 		all = append(all, status)
 	}

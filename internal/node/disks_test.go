@@ -81,17 +81,17 @@ func TestNamedDisk(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		c := newFastCluster(t, nodetest.Options{}, "a", "b")
 		first, late := c.Nodes[0], c.Nodes[2]
-		c.InSync(2)
+		c.AwaitInSync(2)
 		c.awaitAlert("not-in-effect", "no working disk named fast on c")
 
 		c.MustStop(late)
 		addFastDisk(t, late)
 		c.Start(late)
-		c.InSync(3)
+		c.AwaitInSync(3)
 
 		content := []byte(text(t, 20<<10))
 		c.MustWrite(c.Mount("4.1", "/data"), "f", content)
-		c.InSync(3)
+		c.AwaitInSync(3)
 		for _, n := range c.Nodes {
 			awaitFiles(t, 1, fast(n), datadir.Volumes, "v-*")
 			awaitFiles(t, 1, fast(n), "ballast")
@@ -104,7 +104,7 @@ func TestNamedDisk(t *testing.T) {
 		})
 
 		c.remake(late)
-		c.InSync(3)
+		c.AwaitInSync(3)
 		kept := awaitFiles(t, 1, fast(late), datadir.Kept, "v-*")
 		repository, _ := c.backUpCopy(late, "v", api.CopyBackupRequest{Kept: filepath.Base(kept[0])})
 
@@ -120,7 +120,7 @@ func TestNamedDisk(t *testing.T) {
 			t.Fatal(err)
 		}
 
-		c.InSync(3)
+		c.AwaitInSync(3)
 		c.MustRead(c.Mount("4.1", "/data"), "f", content)
 		awaitFiles(t, 1, fast(first), datadir.Volumes, "v-*")
 		awaitFiles(t, 0, first.Dir, datadir.Volumes, "*")
@@ -150,7 +150,7 @@ func TestFailedDisk(t *testing.T) {
 			return unsyncedStore{st, func() bool { return broken.CompareAndSwap(dir, "") }}
 		}
 		c := newFastCluster(t, nodetest.Options{Tuning: tune}, "a", "b", "c")
-		c.InSync(3)
+		c.AwaitInSync(3)
 		bad := c.Leader()
 		onFast := c.Mount("4.1", "/data")
 
@@ -197,8 +197,8 @@ func TestFailedDisk(t *testing.T) {
 		c.MustStop(bad)
 		c.Start(bad)
 		awaitFiles(t, 1, fast(bad), datadir.Volumes, "*")
-		c.InSync(3)
-		c.Equal()
+		c.AwaitInSync(3)
+		c.ExpectEqualReplicas()
 	})
 }
 
@@ -207,11 +207,11 @@ func TestFailedDisk(t *testing.T) {
 func TestUnmountedDisk(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		c := newFastCluster(t, nodetest.Options{}, "a", "b", "c")
-		c.InSync(3)
+		c.AwaitInSync(3)
 		mounted := c.Mount("4.1", "/data")
 		affected := c.Nodes[2]
 		c.MustWrite(mounted, "f", []byte("before"))
-		c.InSync(3)
+		c.AwaitInSync(3)
 
 		old := fast(affected) + ".old"
 		c.Must(os.Remove(filepath.Join(fast(affected), datadir.DiskMark)))
@@ -232,8 +232,8 @@ func TestUnmountedDisk(t *testing.T) {
 
 		c.Must(os.WriteFile(filepath.Join(fast(affected), datadir.NewDisk), nil, 0o600))
 		c.Start(affected)
-		c.InSync(3)
-		c.Equal()
+		c.AwaitInSync(3)
+		c.ExpectEqualReplicas()
 		awaitFiles(t, 0, fast(affected), datadir.NewDisk)
 
 		c.MustStop(affected)

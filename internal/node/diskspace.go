@@ -60,7 +60,7 @@ func (rs *replicas) checkSpaceToOpen(vol *cluster.Volume, disk *dataDisk, segmen
 		return nil // the replica has its log already, or is a witness, which stores no data
 	}
 
-	need := uint64(volumeserver.EmptyLogBytes(segmentBytes)) + disk.space.Kept()
+	need := uint64(volumeserver.EmptyLogBytes(segmentBytes)) + disk.space.MinFree()
 	if free < need {
 		return fmt.Errorf("%w: %s is free, and even an empty copy needs %s",
 			capacity.ErrNoSpace, humanize.IBytes(free), humanize.IBytes(need))

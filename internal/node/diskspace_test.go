@@ -79,7 +79,7 @@ func TestNoSpace(t *testing.T) {
 		}
 
 		disk.Resize(1 << 30)
-		c.Equal()
+		c.ExpectEqualReplicas()
 		if _, v, err := c.View(c.Leader()); err != nil || len(v.FaultTexts(api.FaultNoSpace)) != 0 {
 			t.Errorf("faults with the enlarged disk: got %v, %v, want none", v.FaultTexts(api.FaultNoSpace), err)
 		}
@@ -107,7 +107,7 @@ func TestNoLogSpace(t *testing.T) {
 		})
 
 		disk.Resize(1 << 30)
-		c.Equal()
+		c.ExpectEqualReplicas()
 	})
 }
 
@@ -119,26 +119,26 @@ func TestOutgrown(t *testing.T) {
 		disk := &c.Nodes[1].Disk
 		disk.ResizeWhen(15<<20, 65<<20)
 		nodeB := c.Nodes[1]
-		c.Logged(nodeB, "not enough disk space for this volume's copy")
+		c.AwaitLogged(nodeB, "not enough disk space for this volume's copy")
 		c.awaitNoSpace("node b: ")
 		if used := nodetest.Usage(filepath.Join(nodeB.Dir, datadir.Volumes)); used > 35<<20 {
 			t.Errorf("node b has %d bytes of the volume, want at most 35 MiB", used)
 		}
 
 		workload := c.Workload()
-		c.Busy(workload, 100)
+		c.AwaitOps(workload, 100)
 		if _, _, err := c.View(nodeB); err != nil {
 			t.Fatalf("node b does not go on: %v", err)
 		}
 
 		disk.Resize(1 << 30)
-		c.InSync(2)
+		c.AwaitInSync(2)
 		c.Verify(workload)
-		c.Equal()
+		c.ExpectEqualReplicas()
 
 		c.MustStop(nodeB)
 		c.Start(nodeB)
-		c.Equal()
+		c.ExpectEqualReplicas()
 	})
 }
 
@@ -153,13 +153,13 @@ func TestFullDisk(t *testing.T) {
 		c.MustStop(nodeA)
 		disk.Resize(1)
 		c.Start(nodeA)
-		c.Logged(nodeA, "the disk is full, 0 B is free")
+		c.AwaitLogged(nodeA, "the disk is full, 0 B is free")
 		if _, v, err := c.View(nodeA); err != nil || !reportsNoSpace(&v, "node a: ") {
 			t.Errorf("node a says %+v, %v, want one fault about its space", v, err)
 		}
 
 		disk.Resize(1 << 30)
-		c.Equal()
+		c.ExpectEqualReplicas()
 	})
 }
 
@@ -171,7 +171,7 @@ func TestSpaceAgain(t *testing.T) {
 		disk := &c.Nodes[0].Disk
 		disk.Resize(1 << 30)
 		nodeA, nodeB := c.Nodes[0], c.Nodes[1]
-		c.InSync(3)
+		c.AwaitInSync(3)
 		c.Transfer(nodeA)
 		client := c.Mount("4.1", "/data")
 		awaitFull := func(n *nodetest.Node, want bool) {
@@ -227,7 +227,7 @@ func TestOutgrownByLog(t *testing.T) {
 		c.Join(nodeB, cluster.RoleData, "")
 		c.Options.Roles = append(c.Options.Roles, cluster.RoleData)
 
-		c.Logged(nodeB, "which is waiting for more")
+		c.AwaitLogged(nodeB, "which is waiting for more")
 		c.awaitNoSpace("node b: ")
 		nodetest.Await(t, func() bool {
 			_, v, err := c.View(c.Nodes[0])
@@ -237,7 +237,7 @@ func TestOutgrownByLog(t *testing.T) {
 		c.MustWrite(client, "g", []byte("meanwhile"))
 
 		disk.Resize(1 << 30)
-		c.Equal()
+		c.ExpectEqualReplicas()
 	})
 }
 
@@ -252,11 +252,11 @@ func TestNoStore(t *testing.T) {
 		c.Must(os.Rename(meta, meta+".away"))
 		c.Must(os.WriteFile(meta, nil, 0o600))
 		c.Start(nodeA)
-		c.Logged(nodeA, "failed to open this node's replica of a volume; retrying")
+		c.AwaitLogged(nodeA, "failed to open this node's replica of a volume; retrying")
 
 		c.Must(os.Remove(meta))
 		c.Must(os.Rename(meta+".away", meta))
-		c.Equal()
+		c.ExpectEqualReplicas()
 	})
 }
 
@@ -280,7 +280,7 @@ func TestWaitForLog(t *testing.T) {
 		}
 
 		c := newCluster(t, nodetest.Options{Tuning: tune}).startAll()
-		c.InSync(3)
+		c.AwaitInSync(3)
 		leader := c.Leader()
 		client := c.Mount("3", "/data")
 		for _, n := range c.Nodes {
@@ -300,7 +300,7 @@ func TestWaitForLog(t *testing.T) {
 				t.Fatalf("slow checkpoints on node %s have moved the volume away from %s", n.Name, leader.Name)
 			}
 		}
-		c.Logged(leader, "disk space")
+		c.AwaitLogged(leader, "disk space")
 
 		hung.Store(leader.Dir)
 		write()
@@ -319,13 +319,13 @@ func TestCopyToNamedDisk(t *testing.T) {
 		}
 
 		c := newFastCluster(t, nodetest.Options{Tuning: tune}, "a", "b")
-		c.InSync(2)
+		c.AwaitInSync(2)
 
 		late := c.Nodes[2]
 		c.MustStop(late)
 		addFastDisk(t, late)
 		c.Start(late)
-		c.InSync(3)
+		c.AwaitInSync(3)
 	})
 }
 

@@ -21,7 +21,7 @@ func (c *testCluster) crashWhileBuffering(crash func(...*nodetest.Node), write f
 	write()
 	crash(c.Nodes...)
 	c.Start(c.Nodes...)
-	c.InSync(3)
+	c.AwaitInSync(3)
 }
 
 func TestDurabilityMemory(t *testing.T) {
@@ -37,8 +37,8 @@ func TestDurabilityMemory(t *testing.T) {
 
 		// Killing all processes loses nothing.
 		workload := c.Workload()
-		c.crashWhileBuffering(c.Kill, func() { c.Busy(workload, 300) })
-		c.Busy(workload, 20)
+		c.crashWhileBuffering(c.Kill, func() { c.AwaitOps(workload, 300) })
+		c.AwaitOps(workload, 20)
 		c.Verify(workload)
 		if n := losses(); n != 0 {
 			t.Errorf("%d losses after the processes were killed, want 0", n)
@@ -77,7 +77,7 @@ func TestDurabilityMemory(t *testing.T) {
 
 		c.MustRead(writer, "file4.1", content)
 		c.MustRead(c.Mount("4.1", "/data"), "file3", content)
-		c.Equal()
+		c.ExpectEqualReplicas()
 		nodetest.Await(t, func() bool {
 			events, _ := c.Leader().API().Events(c.Context(), 0, false)
 			return slices.ContainsFunc(events, func(e event.Event) bool {

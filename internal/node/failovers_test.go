@@ -42,7 +42,7 @@ func TestFailoverReports(t *testing.T) {
 			{"node NAME is stopping", true, false, c.MustStop},
 			{"the process on node NAME ended", false, false, c.Kill},
 		} {
-			c.InSync(3)
+			c.AwaitInSync(3)
 			time.Sleep(time.Second) // until the client counts as busy
 			leader := c.Leader()
 			from := time.Now()
@@ -54,7 +54,7 @@ func TestFailoverReports(t *testing.T) {
 				return isNew && f.From == leader.Name && f.To != f.From
 			})
 
-			c.Busy(workload, 50)
+			c.AwaitOps(workload, 50)
 			gap := workload.Gap(from.Add(-time.Second), time.Now())
 			t.Logf("the client saw %v; %+v", gap, report)
 			if !leader.Running() {

@@ -28,24 +28,24 @@ func TestRebuild(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		c := newCluster(t, nodetest.Options{}).startAll()
 		workload := c.Workload()
-		c.Busy(workload, 200)
+		c.AwaitOps(workload, 200)
 
 		for _, lost := range []*nodetest.Node{c.Other(c.Leader()), c.Leader()} {
-			c.InSync(3)
+			c.AwaitInSync(3)
 			c.Kill(lost)
 			if err := os.RemoveAll(lost.Dir); err != nil {
 				t.Fatal(err)
 			}
-			c.Busy(workload, 500)
+			c.AwaitOps(workload, 500)
 
 			c.Join(lost, cluster.RoleData, lost.Name)
-			c.InSync(3)
-			c.Busy(workload, 100)
+			c.AwaitInSync(3)
+			c.AwaitOps(workload, 100)
 			c.Transfer(lost) // it is a full member again
 		}
 
 		c.Verify(workload)
-		c.Equal()
+		c.ExpectEqualReplicas()
 	})
 }
 
@@ -57,7 +57,7 @@ func TestMinority(t *testing.T) {
 			c := newCluster(t, nodetest.Options{}).startAll()
 			client := c.Mount(version, "/data")
 			c.MustWrite(client, "f", []byte("before"))
-			c.InSync(3)
+			c.AwaitInSync(3)
 
 			leader := c.Leader()
 			away := slices.DeleteFunc(slices.Clone(c.Nodes), func(n *nodetest.Node) bool { return n == leader })
@@ -87,7 +87,7 @@ func TestMinority(t *testing.T) {
 			}
 			c.MustRead(client, "f", []byte("within"))
 			c.Start(away[1])
-			c.Equal()
+			c.ExpectEqualReplicas()
 		})
 	}
 }
@@ -99,7 +99,7 @@ func TestKillLoop(t *testing.T) {
 		rng := seed.Rand(t)
 		c := newCluster(t, nodetest.Options{}).startAll()
 		workload := c.Workload()
-		c.Busy(workload, 100)
+		c.AwaitOps(workload, 100)
 
 		for range tier.Size(10, 60) {
 			victim := c.Nodes[rng.IntN(3)]
@@ -112,23 +112,23 @@ func TestKillLoop(t *testing.T) {
 			} else {
 				c.Kill(victim)
 				if rng.IntN(3) > 0 {
-					c.Busy(workload, uint64(rng.IntN(300)))
+					c.AwaitOps(workload, uint64(rng.IntN(300)))
 				}
 				c.Start(victim)
 			}
 
 			// Wait until this node is in sync before killing the next, because two of three nodes
 			// must have all data.
-			c.InSync(3)
-			c.Busy(workload, uint64(1+rng.IntN(100)))
+			c.AwaitInSync(3)
+			c.AwaitOps(workload, uint64(1+rng.IntN(100)))
 		}
 
 		c.Kill(c.Nodes...)
 		c.Start(c.Nodes...)
 		c.Leader()
-		c.Busy(workload, 100)
+		c.AwaitOps(workload, 100)
 		c.Verify(workload)
-		c.Equal()
+		c.ExpectEqualReplicas()
 	})
 }
 
@@ -267,7 +267,7 @@ func TestStartErrors(t *testing.T) {
 			n.Configure()
 
 			c.Start(n)
-			err := c.Ended(n)
+			err := c.AwaitExit(n)
 			if err == nil || !strings.Contains(err.Error(), tt.want) {
 				t.Errorf("error %v, want one with %q", err, tt.want)
 			}
@@ -282,7 +282,7 @@ func TestListenAddressInUse(t *testing.T) {
 		c := newCluster(t, nodetest.Options{OneMachine: true})
 		free := c.occupy(c.Nodes[0], c.Addr)
 		c.startAll()
-		c.Logged(c.Leader(), "cannot listen yet")
+		c.AwaitLogged(c.Leader(), "cannot listen yet")
 
 		free()
 		c.MustWrite(c.Mount("4.1", "/data"), "f", []byte("x"))

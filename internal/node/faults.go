@@ -40,7 +40,7 @@ func (n *Node) faults(state *cluster.State) []api.Fault {
 // jobFaults reports the background jobs that are turned off.
 func (n *Node) jobFaults() []api.Fault {
 	var all []api.Fault
-	for _, job := range n.jobGuard.Off() {
+	for _, job := range n.jobGuard.DisabledJobs() {
 		fault := n.fault(api.FaultJobOff, n.jobGuard.Path())
 		fault.Setting = job
 		all = append(all, fault)
@@ -98,7 +98,7 @@ func (n *Node) linkFaults(state *cluster.State) []api.Fault {
 // core.DefaultDiskTimeout, the time after which a leader transfers leadership.
 func (n *Node) diskFaults() []api.Fault {
 	for _, disk := range n.disks.all {
-		if disk.space.Refuses() {
+		if disk.space.RecentlyRefusedWrite() {
 			return []api.Fault{n.fault(api.FaultDiskFull, disk.dir.Path)}
 		}
 	}

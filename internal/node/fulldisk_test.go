@@ -367,7 +367,7 @@ func testLifeOnFullDisks(t *testing.T, options nodetest.Options, rounds int) {
 			c.MustStop(n)
 			c.MustRead(c.Mount("3", "/data"), "keep", noise[:1<<20])
 			c.Start(n)
-			c.InSync(3)
+			c.AwaitInSync(3)
 		},
 		func() {
 			rebuild := cluster.RebuildCopy{Volume: "v", Node: c.Other(c.Leader()).Name, Discard: true}
@@ -429,7 +429,7 @@ func testLifeOnFullDisks(t *testing.T, options nodetest.Options, rounds int) {
 	}
 
 	t.Logf("one client's operations: done %v, refused %v", gluttons[0].done, gluttons[0].refused)
-	c.Equal()
+	c.ExpectEqualReplicas()
 	for _, n := range c.Nodes {
 		log, err := os.ReadFile(n.Log)
 		exhausted := bytes.Contains(log, []byte("the disk is full")) ||
@@ -509,7 +509,7 @@ func testLastByte(t *testing.T, options nodetest.Options) {
 	c.Must(client.Remove(c.Context(), client.Root(), "gone"))
 	c.awaitOnly()
 	c.MustWrite(client, "again", noise)
-	c.Equal()
+	c.ExpectEqualReplicas()
 }
 
 func TestLastByte(t *testing.T) {
@@ -571,7 +571,7 @@ func TestBackUpFullLastCopy(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		c := newCluster(t, fullOptions()).startAll()
 		c.MustWrite(c.Mount("3", "/data"), "f", seed.Bytes(t, 1<<20))
-		c.Equal()
+		c.ExpectEqualReplicas()
 
 		c.MustStop(c.Nodes[1:]...)
 		c.takeAll("stolen")
@@ -608,7 +608,7 @@ func TestOutgrownWhileDown(t *testing.T) {
 		c.awaitOnly("no-space")
 
 		c.Must(client.Remove(c.Context(), client.Root(), "f"))
-		c.Equal()
+		c.ExpectEqualReplicas()
 	})
 }
 

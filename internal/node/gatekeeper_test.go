@@ -141,7 +141,7 @@ func TestForgedClientCertificate(t *testing.T) {
 		if err == nil {
 			t.Fatal("a forged certificate mounts the export")
 		}
-		c.Logged(c.Leader(), "has no record of the certificate")
+		c.AwaitLogged(c.Leader(), "has no record of the certificate")
 	})
 }
 
@@ -161,7 +161,7 @@ func TestUnboundCertificateIsRenewed(t *testing.T) {
 		c.Must(id.Save(identity.Dir(witness.Dir)))
 
 		c.Start(witness)
-		c.Logged(witness, "this node has a new certificate")
+		c.AwaitLogged(witness, "this node has a new certificate")
 		renewed, err := c.identityOf(witness).Credentials()
 		c.Must(err)
 		c.awaitStatus(c.Nodes[0], func(s *api.Status) bool {
@@ -253,7 +253,7 @@ func TestWitnessAheadRenewsOnce(t *testing.T) {
 		c := newCluster(t, nodetest.Options{Roles: twoAndWitness})
 		witness := c.Nodes[2]
 		witness.Machine.SetSkew(65 * 24 * time.Hour)
-		c.Logged(witness, renewal)
+		c.AwaitLogged(witness, renewal)
 
 		time.Sleep(30 * time.Second)
 		log, err := os.ReadFile(witness.Log)

@@ -99,7 +99,7 @@ func (c *testCluster) restartAll(between func()) {
 	c.MustStop(c.Nodes...)
 	between()
 	c.Start(c.Nodes...)
-	c.InSync(len(c.Nodes))
+	c.AwaitInSync(len(c.Nodes))
 }
 
 // TestDamageOnEveryCopy damages each copy in another way. Clients notice nothing, whichever node
@@ -112,7 +112,7 @@ func TestDamageOnEveryCopy(t *testing.T) {
 		plain := seed.Bytes(t, 100<<10)
 		c.MustWrite(client, "packed", packed)
 		c.MustWrite(client, "plain", plain)
-		c.InSync(3)
+		c.AwaitInSync(3)
 		if path, _ := locate(t, c.Nodes[0], packed, 0); filepath.Base(path) < "8" {
 			t.Fatalf("a large write is in %s rather than in a pack", path)
 		}
@@ -159,7 +159,7 @@ func TestLostBlock(t *testing.T) {
 		ctx := c.Context()
 		data := seed.Bytes(t, 40<<10)
 		c.MustWrite(client, "f", data)
-		c.InSync(3)
+		c.AwaitInSync(3)
 
 		for _, n := range c.Nodes {
 			rot(t, n, data, 8192)
@@ -222,14 +222,14 @@ func TestLostBlock(t *testing.T) {
 		// A lost block does not keep a new copy from being completed.
 		c.outrunLog(client)
 		c.remake(c.Other(c.Leader()))
-		c.InSync(3)
+		c.AwaitInSync(3)
 
 		if err := file.Write(ctx, data[8192:12288], 8192); err != nil {
 			t.Fatal(err)
 		}
 		c.MustRead(client, "f", data)
 		c.awaitVolume("no lost files", func(v *api.VolumeStatus) bool { return len(v.LostFiles) == 0 })
-		c.Equal()
+		c.ExpectEqualReplicas()
 	})
 }
 
@@ -257,7 +257,7 @@ func TestScrub(t *testing.T) {
 		c := newCluster(t, nodetest.Options{}).startAll()
 		data := seed.Bytes(t, 300<<10)
 		c.MustWrite(c.Mount("3", "/data"), "f", data)
-		c.InSync(3)
+		c.AwaitInSync(3)
 
 		bad := c.Other(c.Leader())
 		rot(t, bad, data, 200<<10)
@@ -292,7 +292,7 @@ func TestReadRepairWithSilentNode(t *testing.T) {
 		client := c.Mount("4.1", "/data")
 		data := seed.Bytes(t, 64<<10)
 		c.MustWrite(client, "f", data)
-		c.InSync(3)
+		c.AwaitInSync(3)
 
 		leader := c.Leader()
 		silent := c.Other(leader)
@@ -329,7 +329,7 @@ func TestResumedRebuild(t *testing.T) {
 		}
 
 		write("old")
-		c.InSync(3)
+		c.AwaitInSync(3)
 		away := c.Other(c.Leader())
 		c.MustStop(away)
 		write("new")
@@ -412,7 +412,7 @@ func TestIncompleteLeader(t *testing.T) {
 			_, _, err := file.Read(c.Context(), got, uint64(len(data)-len(got)))
 			read <- err
 		}()
-		c.Logged(away, "waiting for a node that has the data")
+		c.AwaitLogged(away, "waiting for a node that has the data")
 
 		c.Start(whole)
 		if err := <-read; err != nil || !bytes.Equal(got, data[len(data)-len(got):]) {
@@ -445,10 +445,10 @@ func TestDamagedPackInLog(t *testing.T) {
 		}
 
 		c.Start(c.Nodes...)
-		c.InSync(3)
+		c.AwaitInSync(3)
 		c.Transfer(away)
 		c.MustRead(client, "f", data)
-		c.Equal()
+		c.ExpectEqualReplicas()
 	})
 }
 

@@ -101,7 +101,7 @@ func runHostileTenant(t *testing.T, program string, sizes tenantSizes) (c, mirro
 
 	endAttack()
 	background.Wait()
-	c.Equal()
+	c.ExpectEqualReplicas()
 	return c, mirror
 }
 
@@ -143,7 +143,7 @@ func (c *testCluster) newBystander() func() error {
 	c.Must(file.Lock(c.Context(), "owner", nfsclient.WriteLock, 0, 1))
 
 	timeout := time.Minute
-	if wait.Virtual() {
+	if wait.InVirtualTime() {
 		timeout = time.Second
 	}
 	return func() error {
@@ -184,7 +184,7 @@ func (c *testCluster) checkReports() error {
 // jobContext returns a context for work whose duration depends on the files. In real time, it also
 // depends on the machine, so only the timeout of the whole test applies.
 func (c *testCluster) jobContext() context.Context {
-	if wait.Virtual() {
+	if wait.InVirtualTime() {
 		return c.Context()
 	}
 	return c.T.Context()

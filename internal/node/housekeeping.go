@@ -73,7 +73,7 @@ func (h *housekeeper) run(ctx context.Context) {
 		// A witness holds no data and should stay small, so it reserves no space with a ballast
 		// file.
 		if !durable.IsWitness(h.id.Node) {
-			if err := h.disks.data.space.KeepBallast(); err != nil {
+			if err := h.disks.data.space.EnsureBallast(); err != nil {
 				h.log.Info("failed to create the ballast; retrying", "err", err)
 			}
 		}

@@ -21,7 +21,7 @@ import (
 // setAside preserves the files of a replica that this node no longer holds, and reports their
 // location. volume is the volume's name, and why is the clause that follows "because" in the event.
 func (rs *replicas) setAside(disk *dataDisk, dir, volume, why string) error {
-	keptDir, err := disk.dir.Keep(dir, rs.clock.Now())
+	keptDir, err := disk.dir.MoveToKept(dir, rs.clock.Now())
 	if err != nil {
 		return err
 	}

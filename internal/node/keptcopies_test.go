@@ -19,7 +19,7 @@ func TestRebuildNeedsSpace(t *testing.T) {
 		tuning := withSpace(func(string) (uint64, uint64, error) { return free.Load(), 1 << 41, nil })
 		c := newCluster(t, nodetest.Options{Tuning: tuning}).startAll()
 		c.MustWrite(c.Mount("3", "/data"), "f", make([]byte, 1<<20))
-		c.InSync(3)
+		c.AwaitInSync(3)
 
 		free.Store(capacity.KeptFree)
 		defer free.Store(1 << 40)

@@ -81,7 +81,7 @@ func TestVolumeTakesLargeWrites(t *testing.T) {
 
 		stop.Store(true)
 		writers.Wait()
-		c.InSync(3)
-		c.Equal()
+		c.AwaitInSync(3)
+		c.ExpectEqualReplicas()
 	})
 }

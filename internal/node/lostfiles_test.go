@@ -84,10 +84,10 @@ func TestFilesGone(t *testing.T) {
 		nodetest.Subtest(t, tt.name, func(t *testing.T) {
 			c := newCluster(t, nodetest.Options{Roles: tt.roles})
 			c.MustDo(cluster.Command{AddVolume: &cluster.AddVolume{Spec: c.Spec()}})
-			c.InSync(tt.nodes)
+			c.AwaitInSync(tt.nodes)
 			client := c.Mount("3", "/data")
 			c.MustWrite(client, "f", []byte("acknowledged"))
-			c.InSync(tt.nodes)
+			c.AwaitInSync(tt.nodes)
 
 			c.MustStop(c.Nodes...)
 			var gone []string
@@ -105,7 +105,7 @@ func TestFilesGone(t *testing.T) {
 			}
 			c.Start(c.Nodes[:tt.back]...)
 			c.MustRead(client, "f", []byte("acknowledged"))
-			c.Equal()
+			c.ExpectEqualReplicas()
 
 			status, err := c.Leader().API().Status(c.Context(), false)
 			if err != nil || strings.Contains(strings.Join(status.Warnings(), "\n"), "most copies are missing") {
@@ -128,7 +128,7 @@ func TestFilesOfFirstGone(t *testing.T) {
 			c.Join(c.NewNode(name), cluster.RoleData, "")
 		}
 		c.Options.Roles = []cluster.Role{cluster.RoleData, cluster.RoleData, cluster.RoleData}
-		c.InSync(3)
+		c.AwaitInSync(3)
 
 		c.MustStop(first)
 		takeFiles(t, first)
@@ -152,7 +152,7 @@ func TestFilesOfFirstGone(t *testing.T) {
 		}
 
 		c.remake(first)
-		c.Equal()
+		c.ExpectEqualReplicas()
 		c.MustRead(client, "f", []byte("acknowledged"))
 		status, err := first.API().Status(c.Context(), false)
 		if err != nil || strings.Contains(strings.Join(status.Warnings(), "\n"), warned) {
@@ -169,7 +169,7 @@ func TestFilesOfLaterMembersGone(t *testing.T) {
 		for _, name := range []string{"b", "c"} {
 			c.Join(c.NewNode(name), cluster.RoleData, "")
 		}
-		c.InSync(3)
+		c.AwaitInSync(3)
 
 		c.MustStop(c.Nodes...)
 		for _, n := range c.Nodes[1:] {

@@ -15,7 +15,7 @@ func (n *Node) serveMetrics() {
 
 	isDefault := address == config.DefaultMetrics
 	n.serveOptional(&n.metricsPort, "metrics", address, isDefault, func(listener net.Listener) error {
-		handler := metrics.Handler(n.log, n.clients, &metrics.Status{Of: n.Status})
+		handler := metrics.Handler(n.log, n.clientMetrics, &metrics.Status{Of: n.Status})
 		return metrics.Serve(n.ctx, listener, handler, n.log)
 	})
 }

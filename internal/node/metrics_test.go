@@ -21,7 +21,7 @@ func TestMetrics(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		c := newCluster(t, nodetest.Options{}).startAll()
 		client := c.Mount("4.1", "/data")
-		c.InSync(3)
+		c.AwaitInSync(3)
 
 		former := c.Leader()
 		for _, name := range []string{
@@ -60,7 +60,7 @@ func TestMetrics(t *testing.T) {
 func TestMetricsOfWork(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		c := newCluster(t, nodetest.Options{}).startAll()
-		c.InSync(3)
+		c.AwaitInSync(3)
 		for _, version := range []string{"3", "4.1"} {
 			client := c.Mount(version, "/data")
 			for name, size := range map[string]int{"small": 1000, "large": 300_000} {
@@ -68,7 +68,7 @@ func TestMetricsOfWork(t *testing.T) {
 				c.MustRead(client, name+version, make([]byte, size))
 			}
 		}
-		c.InSync(3)
+		c.AwaitInSync(3)
 
 		const moved = 2 * 301_000
 		for _, name := range []string{"holdfast_volume_read_bytes_total", "holdfast_volume_written_bytes_total"} {
@@ -100,7 +100,7 @@ func TestMetricsOfWork(t *testing.T) {
 func TestMetricsAfterRestart(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		c := newCluster(t, nodetest.Options{}).startAll()
-		c.InSync(3)
+		c.AwaitInSync(3)
 
 		c.MustStop(c.Nodes...)
 		c.Start(c.Nodes...)
@@ -116,14 +116,14 @@ func TestMetricsAfterRestart(t *testing.T) {
 func TestOutageIsReported(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		c := newCluster(t, nodetest.Options{}).startAll()
-		c.InSync(3)
+		c.AwaitInSync(3)
 		leader := c.Leader()
 		others := slices.DeleteFunc(slices.Clone(c.Nodes), func(n *nodetest.Node) bool { return n == leader })
 
 		c.MustStop(others[0])
 		c.MustWrite(c.Mount("4.1", "/data"), "f", []byte("x"))
 		c.MustStop(others[1])
-		c.Logged(leader, "this node no longer serves the volume")
+		c.AwaitLogged(leader, "this node no longer serves the volume")
 		if got := c.metricValue(leader, `holdfast_lease_lapses_total{volume="v"}`); got < 1 {
 			t.Errorf("the lease ran out %v times, want at least 1", got)
 		}
@@ -146,16 +146,16 @@ func TestMetricsPortTaken(t *testing.T) {
 		c := newCluster(t, nodetest.Options{}).startAll()
 		n := c.Nodes[0]
 		c.MustStop(n)
-		free := c.occupy(n, n.Metrics())
+		free := c.occupy(n, n.MetricsAddr())
 		c.Start(n)
-		c.InSync(3)
+		c.AwaitInSync(3)
 
 		if results, err := n.API().Doctor(c.Context()); !strings.Contains(fmt.Sprint(results), "There are no metrics") {
 			t.Errorf("Doctor: got %v, %v, want \"There are no metrics\"", results, err)
 		}
 
 		free()
-		c.dial(n.Metrics())
+		c.dial(n.MetricsAddr())
 	})
 }
 
@@ -163,7 +163,7 @@ func TestMetricsPortTaken(t *testing.T) {
 func (c *testCluster) metricValue(n *nodetest.Node, name string) float64 {
 	t := c.T
 	t.Helper()
-	req, err := http.NewRequestWithContext(c.Context(), http.MethodGet, "http://"+n.Metrics()+"/metrics", nil)
+	req, err := http.NewRequestWithContext(c.Context(), http.MethodGet, "http://"+n.MetricsAddr()+"/metrics", nil)
 	c.Must(err)
 	transport := &http.Transport{DialContext: platform.Dial, DisableKeepAlives: true}
 	resp, err := transport.RoundTrip(req)

@@ -42,7 +42,7 @@ func (p *raftPeers) standing(peer identity.Peer) cluster.Standing {
 	switch {
 	case !named:
 		return cluster.StandingUnknown
-	case peer.Key.Fits(contact.Serial):
+	case peer.Key.FitsSerial(contact.Serial):
 		return cluster.StandingRecorded
 	default:
 		// The report may be what is wrong, so the other nodes are asked again.
@@ -51,10 +51,10 @@ func (p *raftPeers) standing(peer identity.Peer) cluster.Standing {
 	}
 }
 
-// set updates the transport's list of peers. The list includes nodes that joined too recently
-// to appear in state, because one of them may be the leader, and only the leader can bring this
-// node's state up to date.
-func (p *raftPeers) set(ctx context.Context, state *cluster.State) {
+// updateTransport updates the transport's list of peers. The list includes nodes that joined too
+// recently to appear in state, because one of them may be the leader, and only the leader can bring
+// this node's state up to date.
+func (p *raftPeers) updateTransport(ctx context.Context, state *cluster.State) {
 	// The list may be out of date if an unknown node has tried to connect, or a node's key did not
 	// match its report. Each check also resets its flag.
 	inDoubt := p.transport.RejectedUnknown()

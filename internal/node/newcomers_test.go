@@ -13,7 +13,7 @@ func TestLeaderJoinedMeanwhile(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		c := newCluster(t, nodetest.Options{}).startAll()
 		away := c.Nodes[2]
-		c.InSync(3)
+		c.AwaitInSync(3)
 		c.MustStop(away)
 
 		newcomer := c.NewNode("d")
@@ -54,7 +54,7 @@ func TestPairGrewMeanwhile(t *testing.T) {
 			allVote := len(s.Nodes) == 3 && len(s.Quorum.Voters) == 3 && !s.Quorum.Changing
 			return allVote && noRisk(s)
 		})
-		c.InSync(3)
+		c.AwaitInSync(3)
 
 		c.Kill(a)
 		c.Leader()

@@ -108,10 +108,10 @@ type Node struct {
 	replicas *replicas
 	caches   *volumeserver.Caches // shared by all volumes
 
-	meters      *activity.Recorder
-	activity    *activity.Service
-	clients     *metrics.Clients
-	metricsPort optionalPort
+	meters        *activity.Recorder
+	activity      *activity.Service
+	clientMetrics *metrics.Clients
+	metricsPort   optionalPort
 
 	login *login.Authenticator
 	page  page
@@ -167,16 +167,16 @@ func runOnce(
 	ctx context.Context, local *config.Local, release string, log *slog.Logger, tail *diagnostics.Tail, tuning Tuning,
 ) error {
 	node := &Node{
-		local:    local,
-		release:  release,
-		log:      log,
-		logTail:  tail,
-		started:  time.Now(),
-		tuning:   tuning,
-		fatal:    make(chan error, 1),
-		platform: platform.From(ctx),
-		network:  address.NewHost(platform.From(ctx), log),
-		clients:  metrics.NewClients(volumeserver.OperationName),
+		local:         local,
+		release:       release,
+		log:           log,
+		logTail:       tail,
+		started:       time.Now(),
+		tuning:        tuning,
+		fatal:         make(chan error, 1),
+		platform:      platform.From(ctx),
+		network:       address.NewHost(platform.From(ctx), log),
+		clientMetrics: metrics.NewClients(volumeserver.OperationName),
 	}
 
 	node.offsite = offsite.NewHost(local.SecretsDir())
@@ -210,7 +210,7 @@ func runOnce(
 
 	// Reject data in an outdated format before anything is changed. Other errors are reported
 	// later, by open.
-	_, err = cluster.OpenMachine(vfs.OS(), cluster.Name(join.Dir(local.Data)), nil /* changed */)
+	_, err = cluster.OpenMachine(vfs.OS(), cluster.StateFile(join.Dir(local.Data)), nil /* changed */)
 	if errors.Is(err, cluster.ErrTooOld) {
 		return err
 	}
@@ -344,7 +344,7 @@ func (n *Node) open() error {
 		Peers:      n.peers,
 		Fail:       n.fail,
 		Note:       n.recordEvent,
-		MayConfirm: func(e *cluster.GroupEnded) error { return n.groupController.MayConfirm(e) },
+		MayConfirm: func(e *cluster.GroupEnded) error { return n.groupController.ConfirmEnded(e) },
 	})
 	if err != nil {
 		return fmt.Errorf("failed to open this node's member of the cluster's Raft group: %w. "+
@@ -355,7 +355,7 @@ func (n *Node) open() error {
 	n.assemble()
 
 	// The ledger is written before any cluster state, so a node with state must have one.
-	if n.ledger.Missing && n.cluster.Begun() {
+	if n.ledger.Missing && n.cluster.HasHistory() {
 		return n.ledger.ErrMissing()
 	}
 
@@ -385,7 +385,7 @@ func (n *Node) open() error {
 		ID:           n.id.Node,
 		Peers:        hints.Peers,
 		Dial:         n.dialRaft,
-		DialFullSize: n.dialRaftUsual,
+		DialFullSize: n.dialRaftFullSize,
 		Paths:        paths,
 		Logger:       n.log,
 	}
@@ -482,29 +482,29 @@ func (n *Node) assemble() {
 		Log:        n.log,
 	})
 	n.groupVolumes = groupvolumes.New(n.ctx, groupvolumes.Config{
-		Self:       n.id.Node,
-		Host:       diskHost{volumeHost: volumeHost{node: n}, disk: n.disks.data},
-		Changes:    n.cluster.Changes,
-		Server:     func(v *cluster.Volume) *volumeserver.Config { return n.volumeConfig(v, n.disks.data) },
-		Data:       n.disks.data.dir,
-		NewEpoch:   n.replicas.newEpoch,
-		Device:     n.groupDevice,
-		CacheBytes: int64(n.local.Cache),
-		Log:        n.log,
+		Self:         n.id.Node,
+		Host:         diskHost{volumeHost: volumeHost{node: n}, disk: n.disks.data},
+		Changes:      n.cluster.Changes,
+		ServerConfig: func(v *cluster.Volume) *volumeserver.Config { return n.volumeConfig(v, n.disks.data) },
+		Data:         n.disks.data.dir,
+		NewEpoch:     n.replicas.newEpoch,
+		Device:       n.groupDevice,
+		CacheBytes:   int64(n.local.Cache),
+		Log:          n.log,
 	})
 
 	n.pair = paircontrol.New(paircontrol.Config{
-		Self:    n.id.Node,
-		Name:    n.id.Name,
-		Cluster: n.cluster,
-		Peers:   n.peers,
-		Members: n.replicas.members,
-		Off:     n.groupController.TurnedOff,
-		Note:    n.recordEvent,
-		Mute:    sync.OnceFunc(n.mute),
-		Fail:    n.fail,
-		Clock:   n.platform,
-		Log:     n.log,
+		Self:          n.id.Node,
+		Name:          n.id.Name,
+		Cluster:       n.cluster,
+		Peers:         n.peers,
+		Members:       n.replicas.members,
+		SetPoweredOff: n.groupController.SetPoweredOff,
+		Note:          n.recordEvent,
+		Mute:          sync.OnceFunc(n.mute),
+		Fail:          n.fail,
+		Clock:         n.platform,
+		Log:           n.log,
 	})
 
 	status := func(ctx context.Context) api.Status { return n.Status(ctx, false /* local */) }
@@ -591,7 +591,7 @@ func (n *Node) startLoops() {
 	n.work.Go(func() { n.outages.Run(n.ctx) })
 	n.work.Go(func() { n.groupController.Run(n.ctx) })
 	n.work.Go(func() { n.pair.Run(n.ctx) })
-	n.work.Go(func() { systemd.Run(n.ctx, n.log, n.checkAlive) })
+	n.work.Go(func() { systemd.RunWatchdog(n.ctx, n.log, n.checkAlive) })
 }
 
 // protocolRights maps each protocol on the node's port to the right that it requires.
@@ -610,10 +610,10 @@ func (n *Node) authorize(peer identity.Peer, proto string) error {
 
 	// A mirror sends its changes through the API, although it may not query the status.
 	party := n.state().PartyOf(peer)
-	if proto == link.ProtoAPI && party.May(right.Mirror) == nil {
+	if proto == link.ProtoAPI && party.CheckRight(right.Mirror) == nil {
 		return nil
 	}
-	return party.May(protocolRights[proto])
+	return party.CheckRight(protocolRights[proto])
 }
 
 // caller identifies the API client on a connection to the node's port.
@@ -639,9 +639,9 @@ func (n *Node) dialRaft(ctx context.Context, node uint64, addr string) (*link.Co
 	return n.dialer.Dial(platform.With(ctx, n.platform), addr, node, link.ProtoRaft)
 }
 
-// dialRaftUsual is like dialRaft but uses packets of the normal size, whether or not they get
+// dialRaftFullSize is like dialRaft but uses packets of the normal size, whether or not they get
 // through.
-func (n *Node) dialRaftUsual(ctx context.Context, node uint64, addr string) (*link.Conn, error) {
+func (n *Node) dialRaftFullSize(ctx context.Context, node uint64, addr string) (*link.Conn, error) {
 	return n.dialer.DialFullSize(platform.With(ctx, n.platform), addr, node, link.ProtoRaft)
 }
 

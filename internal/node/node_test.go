@@ -36,7 +36,7 @@ func TestFreeSpace(t *testing.T) {
 		return free, 2 << 30, nil
 	}
 
-	if err := dataDisk.space.KeepBallast(); err != nil {
+	if err := dataDisk.space.EnsureBallast(); err != nil {
 		t.Fatal(err)
 	}
 	if got, _ := vfs.OS().Stat(filepath.Join(dir, "ballast/0/space")); got.Allocated < 2<<20 {
@@ -81,7 +81,7 @@ func TestFreeSpace(t *testing.T) {
 	if err := dataDisk.makeSpaceToStart(); err != nil || !slices.Equal(left(), []string{"volumes/whole-2/store"}) {
 		t.Errorf("makeSpaceToStart on a full disk leaves %v, %v, want only the complete store", left(), err)
 	}
-	if err := dataDisk.space.KeepBallast(); err != nil || len(left()) != 1 {
+	if err := dataDisk.space.EnsureBallast(); err != nil || len(left()) != 1 {
 		t.Errorf("KeepBallast on a full disk leaves %v, %v, want only the complete store", left(), err)
 	}
 	have, err := dataDisk.space.Usage()
@@ -90,7 +90,7 @@ func TestFreeSpace(t *testing.T) {
 	}
 
 	free = 1 << 30
-	if err := dataDisk.space.KeepBallast(); err != nil || len(left()) != 2 {
+	if err := dataDisk.space.EnsureBallast(); err != nil || len(left()) != 2 {
 		t.Errorf("KeepBallast with enough space leaves %v, %v, want the ballast and the store", left(), err)
 	}
 	if have, err := dataDisk.space.Usage(); err != nil || have.Below(0) {

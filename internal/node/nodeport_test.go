@@ -19,7 +19,7 @@ func TestRemoteNodePort(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		c := newCluster(t, nodetest.Options{Extra: "    node_port: 2050\n    nodes: [a, b]\n"})
 		c.MustDo(cluster.Command{AddVolume: &cluster.AddVolume{Spec: c.Spec()}})
-		c.InSync(2)
+		c.AwaitInSync(2)
 		nodeA := c.Nodes[0]
 		nodeB := c.Nodes[1]
 		visited := c.Nodes[2]

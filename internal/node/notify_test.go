@@ -168,7 +168,7 @@ func TestNotificationsOfOneNode(t *testing.T) {
 		c := newCluster(t, nodetest.Options{Roles: []cluster.Role{cluster.RoleData}}).startAll()
 		mailbox := c.newInbox()
 		mailbox.expect("single-copy", "a", 1, 0)
-		c.Logged(c.Nodes[0], "sent a notification")
+		c.AwaitLogged(c.Nodes[0], "sent a notification")
 
 		c.MustStop(c.Nodes[0])
 		c.Start(c.Nodes[0])

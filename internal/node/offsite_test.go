@@ -122,7 +122,7 @@ func testBackupJob(t *testing.T, where config.Repository, outage func() (end fun
 		t.Fatal(err)
 	}
 	c.MustRead(mounted, "gone", []byte("gone"))
-	c.Equal()
+	c.ExpectEqualReplicas()
 
 	// Another cluster can read the repository with the right key, but cannot write to it.
 	fresh := secrets(newSite(t, oneDataNode, c.Cluster))
@@ -426,8 +426,8 @@ func TestMirror(t *testing.T) {
 		if snapshots := siteB.snapshotNames(); len(snapshots) != 2 {
 			t.Errorf("the mirror has the snapshots %q, want two", snapshots)
 		}
-		siteA.Equal()
-		siteB.Equal()
+		siteA.ExpectEqualReplicas()
+		siteB.ExpectEqualReplicas()
 	})
 }
 

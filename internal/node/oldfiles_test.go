@@ -18,13 +18,13 @@ func withoutFiles(t *testing.T) (c *testCluster, client nfsclient.Client, last *
 	c = newCluster(t, nodetest.Options{}).startAll()
 	client = c.Mount("3", "/data")
 	c.MustWrite(client, "f", []byte("old"))
-	c.InSync(3)
+	c.AwaitInSync(3)
 
 	last = c.Nodes[2]
 	c.MustStop(last)
 	restore = takeFiles(t, last)
 	c.Start(last)
-	c.InSync(3)
+	c.AwaitInSync(3)
 	return c, client, last, restore
 }
 
@@ -48,7 +48,7 @@ func TestOldFiles(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		c, client, last, restore := withoutFiles(t)
 		c.MustWrite(client, "f", []byte("new"))
-		c.InSync(3)
+		c.AwaitInSync(3)
 
 		c.MustStop(last)
 		newer := volumeDir(t, last)
@@ -64,13 +64,13 @@ func TestOldFiles(t *testing.T) {
 		c.Must(os.RemoveAll(newer))
 		c.Must(os.Rename(kept, newer))
 		c.Start(last)
-		c.InSync(3)
+		c.AwaitInSync(3)
 
 		c.MustStop(last)
 		takeFiles(t, last)
 		c.Start(last)
-		c.InSync(3)
-		c.Equal()
+		c.AwaitInSync(3)
+		c.ExpectEqualReplicas()
 		c.MustRead(client, "f", []byte("new"))
 	})
 }
@@ -82,7 +82,7 @@ func TestOldFilesAgain(t *testing.T) {
 		c, client, last, restore := withoutFiles(t)
 		c.remake(last)
 		c.MustWrite(client, "f", []byte("new"))
-		c.InSync(3)
+		c.AwaitInSync(3)
 
 		c.MustStop(last)
 		restore()
@@ -90,8 +90,8 @@ func TestOldFilesAgain(t *testing.T) {
 		c.refusesFiles(last, "its files belong to another member")
 
 		c.remake(last)
-		c.InSync(3)
-		c.Equal()
+		c.AwaitInSync(3)
+		c.ExpectEqualReplicas()
 		c.MustRead(client, "f", []byte("new"))
 	})
 }

@@ -56,7 +56,7 @@ func TestFrozenLeader(t *testing.T) {
 
 func testFrozenLeader(t *testing.T, hasCopy bool) {
 	c := newCluster(t, nodetest.Options{}).startAll()
-	c.InSync(3)
+	c.AwaitInSync(3)
 	outsider := c.NewNode("d")
 	c.Join(outsider, cluster.RoleData, "")
 	nodetest.Await(t, func() bool {
@@ -111,6 +111,6 @@ func testFrozenLeader(t *testing.T, hasCopy bool) {
 		}
 
 		thaw()
-		c.InSync(3)
+		c.AwaitInSync(3)
 	}
 }

@@ -34,7 +34,7 @@ func (n *Node) serveOptional(port *optionalPort, key, address string, isDefault 
 	if err != nil {
 		port.whyUnavailable.Store(new(err.Error()))
 		if !isDefault {
-			n.problems.Note(api.FaultNotInEffect, setting, err)
+			n.problems.SetResult(api.FaultNotInEffect, setting, err)
 		}
 		n.log.Warn("a port is unavailable until its address can be bound; if it is wrong, "+
 			"correct it in the node's configuration file and restart the service", "key", key, "err", err)

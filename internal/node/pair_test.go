@@ -102,7 +102,7 @@ func TestPair(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		c, orders := newPair(t, false /* devicesHang */)
 		workload := c.Workload()
-		c.Busy(workload, 50)
+		c.AwaitOps(workload, 50)
 		lost := c.Leader()
 		left := c.Other(lost)
 		c.awaitReport(left, noRisk)
@@ -113,7 +113,7 @@ func TestPair(t *testing.T) {
 		c.Kill(lost)
 		c.awaitReport(left, warning("is running without"))
 		c.awaitReport(left, warning("on only one disk"))
-		c.Busy(workload, 50)
+		c.AwaitOps(workload, 50)
 
 		c.reported(left, func(f api.Failover) bool {
 			tookOver := f.From == lost.Name && f.To == left.Name
@@ -139,19 +139,19 @@ func TestPair(t *testing.T) {
 			_, err := left.API().ConfirmOff(c.Context(), lost.Name)
 			return err == nil
 		})
-		c.Busy(workload, 50)
+		c.AwaitOps(workload, 50)
 		c.Start(lost)
 		c.awaitReport(left, noRisk)
 
 		t.Log("a node is stopped")
 		c.MustStop(left)
 		c.awaitReport(lost, warning("is running without"))
-		c.Busy(workload, 50)
+		c.AwaitOps(workload, 50)
 		c.Start(left)
 		c.awaitReport(left, noRisk)
 
 		c.Verify(workload)
-		c.Equal()
+		c.ExpectEqualReplicas()
 		if len(orders[left]) != 1 || len(orders[lost]) != 0 {
 			t.Errorf("the nodes have fenced %d and %d times, want once and never", len(orders[left]), len(orders[lost]))
 		}

@@ -40,7 +40,7 @@ func TestStatusAfterLoss(t *testing.T) {
 			}
 
 			reconnect()
-			c.InSync(3)
+			c.AwaitInSync(3)
 			leader = c.Leader()
 		}
 	})

@@ -39,8 +39,9 @@ func TestPrometheus(t *testing.T) {
 		"rule_files: [rules.yaml]\n" +
 		"scrape_configs: [{job_name: holdfast, static_configs: [{targets: [%q, %q, %q]}]}]\n"
 	for name, text := range map[string]string{
-		"rules.yaml":      regexp.MustCompile(`for: \w+`).ReplaceAllString(string(rules), "for: 2s"),
-		"prometheus.yaml": fmt.Sprintf(settings, c.Nodes[0].Metrics(), c.Nodes[1].Metrics(), c.Nodes[2].Metrics()),
+		"rules.yaml": regexp.MustCompile(`for: \w+`).ReplaceAllString(string(rules), "for: 2s"),
+		"prometheus.yaml": fmt.Sprintf(settings, c.Nodes[0].MetricsAddr(), c.Nodes[1].MetricsAddr(),
+			c.Nodes[2].MetricsAddr()),
 	} {
 		if err := os.WriteFile(filepath.Join(c.Dir, name), []byte(text), 0o600); err != nil {
 			t.Fatal(err)
@@ -87,7 +88,7 @@ func TestPrometheus(t *testing.T) {
 
 	first := c.Leader()
 	c.Kill(first)
-	returnsData(`ALERTS{alertstate="firing", alertname="HoldfastNoMetrics", instance="` + first.Metrics() + `"}`)
+	returnsData(`ALERTS{alertstate="firing", alertname="HoldfastNoMetrics", instance="` + first.MetricsAddr() + `"}`)
 	returnsData(
 		`ALERTS{alertstate="firing", alertname="HoldfastNeedsYou", code="node-silent", node="` + first.Name + `"}`)
 	returnsData(`ALERTS{alertstate="firing", alertname="HoldfastCopyBehind", volume="v", replica="` + first.Name + `"}`)

@@ -140,13 +140,13 @@ func TestBadLinks(t *testing.T) {
 			for i, n := range c.Nodes {
 				n.Machine.SetLink(link, c.Nodes[(i+1)%3].Machine)
 			}
-			c.Busy(workload, 300)
+			c.AwaitOps(workload, 300)
 			if link.Loss > 0 {
 				c.ExpectAlert(c.Nodes[0], "packets-lost")
 			}
 		}
 
 		c.Verify(workload)
-		c.Equal()
+		c.ExpectEqualReplicas()
 	})
 }

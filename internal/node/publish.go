@@ -24,7 +24,7 @@ func (n *Node) publish(_ context.Context, reports []failover.PublishReport) ([]f
 			Volume: vol.Spec.Name,
 			Agent:  address.Agent,
 			With:   address.With,
-			Claim:  server.Claim(),
+			Claim:  server.LeadershipID(),
 		}
 		orders = append(orders, order)
 

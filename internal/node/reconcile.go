@@ -34,14 +34,14 @@ func (n *Node) follow() {
 // An error stops the node, except that follow retries after a lack of file descriptors or memory.
 func (n *Node) reconcile() error {
 	state, index := n.cluster.StateAndIndex()
-	n.raftPeers.set(n.ctx, state)
+	n.raftPeers.updateTransport(n.ctx, state)
 	if state.ID == "" {
 		return nil // there is no state yet
 	}
 
 	n.applyMembership(state)
 	n.nodePorts.CloseStale(state)
-	if err := n.replicas.match(state, index); err != nil {
+	if err := n.replicas.reconcile(state, index); err != nil {
 		return err
 	}
 	n.nodePorts.OpenMissing(n.ctx, state)
@@ -69,7 +69,7 @@ func (n *Node) mapPorts() {
 func (n *Node) lockerFaults() []api.Fault {
 	programNames := map[uint32]string{rpc.ProgNLM: "the lock manager", rpc.ProgNSM: "the status monitor"}
 	var names []string
-	for _, prog := range n.portmap.Occupied() {
+	for _, prog := range n.portmap.OccupiedPrograms() {
 		names = append(names, programNames[prog])
 	}
 

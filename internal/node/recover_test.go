@@ -40,7 +40,7 @@ func TestRecoverAlone(t *testing.T) {
 		client := c.Mount("3", "/data")
 		before := time.Now()
 		c.MustWrite(client, "f", []byte("acknowledged"))
-		c.InSync(3)
+		c.AwaitInSync(3)
 
 		if plan := c.mustRecover(c.Nodes[1], api.RecoverRequest{Do: true}); !plan.Empty() {
 			t.Errorf("the plan for a healthy cluster is %+v, want an empty one", plan)
@@ -108,7 +108,7 @@ func TestRecoverAlone(t *testing.T) {
 		// Grow the cluster again.
 		c.Join(c.NewNode("d"), cluster.RoleData, "")
 		c.Options.Roles = []cluster.Role{cluster.RoleData, cluster.RoleData}
-		c.Equal()
+		c.ExpectEqualReplicas()
 		c.MustRead(client, "g", []byte("afterwards"))
 		c.MustStop(last)
 		c.Start(last)
@@ -116,7 +116,7 @@ func TestRecoverAlone(t *testing.T) {
 
 		// Nodes that joined later do not count the abandoned nodes, so two of three are enough.
 		c.Join(c.NewNode("e"), cluster.RoleData, "")
-		c.InSync(3)
+		c.AwaitInSync(3)
 		c.MustStop(last)
 		c.Nodes = c.Nodes[1:]
 		c.MustDo(cluster.Command{SetNode: &cluster.SetNode{Name: c.Nodes[0].Name, Zone: new("rack")}})
@@ -132,13 +132,13 @@ func TestRecoverVolume(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		c := newCluster(t, nodetest.Options{Extra: "    copies: 2\n"})
 		c.MustDo(cluster.Command{AddVolume: &cluster.AddVolume{Spec: c.Spec()}})
-		c.InSync(2)
+		c.AwaitInSync(2)
 		client := c.Mount("4.1", "/data").(*nfsclient.V4)
 		c.MustWrite(client, "f", []byte("acknowledged"))
 		held, err := client.OpenFile(c.Context(), client.Root(), "f", nfsclient.OpenOptions{})
 		c.Must(err)
 		c.Must(held.Lock(c.Context(), "p", nfsclient.WriteLock, 0, 10))
-		c.InSync(2)
+		c.AwaitInSync(2)
 
 		var holders []*nodetest.Node
 		var third *nodetest.Node
@@ -158,7 +158,7 @@ func TestRecoverVolume(t *testing.T) {
 			t.Errorf("the plan is %+v, want no survivor and one complete volume on node %s", plan, last.Name)
 		}
 
-		c.InSync(2)
+		c.AwaitInSync(2)
 		c.MustRead(client, "f", []byte("acknowledged"))
 		if err := held.Unlock(c.Context(), "p", 0, 10); err != nil {
 			t.Errorf("releasing a lock from before the recovery: %v", err)
@@ -195,7 +195,7 @@ func TestRecoverOlderCopy(t *testing.T) {
 		c := newCluster(t, nodetest.Options{Roles: twoAndWitness}).startAll()
 		client := c.Mount("3", "/data")
 		c.MustWrite(client, "f", []byte("on both"))
-		c.InSync(3)
+		c.AwaitInSync(3)
 
 		newest, older := c.Nodes[0], c.Nodes[1]
 		c.MustStop(older)
@@ -225,7 +225,7 @@ func TestRecoverWithoutNewest(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		c.InSync(3)
+		c.AwaitInSync(3)
 
 		last, lost := c.Nodes[0], c.Nodes[1:]
 		c.MustStop(last)
@@ -275,7 +275,7 @@ func TestRecoverThroughCrashes(t *testing.T) {
 		c := newCluster(t, nodetest.Options{}).startAll()
 		client := c.Mount("3", "/data")
 		c.MustWrite(client, "f", []byte("acknowledged"))
-		c.InSync(3)
+		c.AwaitInSync(3)
 
 		last := c.Nodes[0]
 		c.Kill(c.Nodes[1:]...)

@@ -19,7 +19,7 @@ func TestDamagedLeaderWithoutSuccessor(t *testing.T) {
 		c := newCluster(t, nodetest.Options{}).startAll()
 		client := c.Mount("4.1", "/data")
 		c.outrunLog(client)
-		c.InSync(3)
+		c.AwaitInSync(3)
 
 		// A leader keeps a longer log for an absent member than a follower does.
 		stateless := c.Leader()
@@ -38,7 +38,7 @@ func TestDamagedLeaderWithoutSuccessor(t *testing.T) {
 			_, v, err := c.View(damaged)
 			return err == nil && v.Raft.First > before.Raft.Last+2
 		}, func() string { return "the log is not truncated" })
-		c.InSync(2)
+		c.AwaitInSync(2)
 
 		c.Kill(stateless)
 		if err := os.RemoveAll(filepath.Join(volumeDir(t, stateless), storeDir)); err != nil {
@@ -81,7 +81,7 @@ func TestFaultDuringRebuild(t *testing.T) {
 			image := filepath.Join(c.Dir, "image")
 			copyDir(t, n.Dir, image)
 			c.Start(n)
-			c.InSync(3)
+			c.AwaitInSync(3)
 			time.Sleep(time.Second)
 
 			c.MustStop(n)
@@ -96,7 +96,7 @@ func TestFaultDuringRebuild(t *testing.T) {
 			client := c.mountLarge("4.1")
 			c.MustWrite(client, "f", seed.Bytes(t, 12<<20))
 			c.outrunLog(client)
-			c.InSync(3)
+			c.AwaitInSync(3)
 
 			n := c.Other(c.Leader())
 			c.MustDo(cluster.Command{RebuildCopy: &cluster.RebuildCopy{Volume: "v", Node: n.Name}})
@@ -108,9 +108,9 @@ func TestFaultDuringRebuild(t *testing.T) {
 			c.MustStop(n)
 			fault(t, c, n)
 
-			c.InSync(3)
+			c.AwaitInSync(3)
 			c.awaitVolume("three copies", func(v *api.VolumeStatus) bool { return v.Safety == api.SafetyFull })
-			c.Equal()
+			c.ExpectEqualReplicas()
 		})
 	}
 }

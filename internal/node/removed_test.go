@@ -84,7 +84,7 @@ func TestNoGroups(t *testing.T) {
 				}
 			}
 			c.Start(only)
-			err := c.Ended(only)
+			err := c.AwaitExit(only)
 			if err == nil || !strings.Contains(err.Error(), file) ||
 				!strings.Contains(err.Error(), "restore the file") {
 				t.Errorf("the node ended with %v, want the advice to restore %s", err, file)

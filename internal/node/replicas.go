@@ -58,7 +58,7 @@ type replicas struct {
 	recordEvent  func(event.Event)
 	fail         func(error) // stops the node
 
-	stateSavedAt time.Time // owned by replicas.match
+	stateSavedAt time.Time // owned by replicas.reconcile
 
 	mu     sync.Mutex
 	groups map[uint32]group // nil once the node is stopping
@@ -69,11 +69,11 @@ type replicas struct {
 // isClosedLocked reports whether close has begun, because the node is stopping. rs.mu must be held.
 func (rs *replicas) isClosedLocked() bool { return rs.groups == nil }
 
-// match opens the replicas that the state assigns to this node, and deletes the others.
+// reconcile opens the replicas that the state assigns to this node, and deletes the others.
 //
 // index must be that of the last entry in this very state. After a crash, the saved state can be
 // older than a replica, and only the index tells such a replica from that of a deleted volume.
-func (rs *replicas) match(state *cluster.State, index uint64) error {
+func (rs *replicas) reconcile(state *cluster.State, index uint64) error {
 	for i := range state.Volumes {
 		vol := &state.Volumes[i]
 		entry, inLedger := rs.ledger.Get(uint64(vol.ID))
@@ -123,7 +123,7 @@ func (rs *replicas) saveAndDrop(state *cluster.State, index uint64) error {
 	diskFull := savedIndex == 0
 	if diskFull && len(rs.unassignedVolumes(state, index)) > 0 {
 		// The space reserved for the next start may be used, because the deletion will free more.
-		if err := rs.disks.data.space.DropStart(); err != nil {
+		if err := rs.disks.data.space.DropStartBallast(); err != nil {
 			return err
 		}
 		if savedIndex, err = rs.cluster.Checkpoint(rs.ctx); err != nil {
@@ -151,10 +151,10 @@ func (rs *replicas) isFatal(disk *dataDisk, err error) bool {
 	return disk == rs.disks.data && volumeserver.SyncFailed(err)
 }
 
-// failed handles the failure of a volume's replica. It stops the node if the failure is fatal, and
-// takes a named disk out of use if the failure concerns the whole disk. Otherwise only the replica
-// stops.
-func (rs *replicas) failed(disk *dataDisk, err error) {
+// handleFailure handles the failure of a volume's replica. It stops the node if the failure is
+// fatal, and takes a named disk out of use if the failure concerns the whole disk. Otherwise only
+// the replica stops.
+func (rs *replicas) handleFailure(disk *dataDisk, err error) {
 	if rs.isFatal(disk, err) {
 		rs.fail(err)
 		return
@@ -215,7 +215,7 @@ func (rs *replicas) ensureReplica(vol *cluster.Volume) error {
 	switch {
 	case stopping:
 		return nil
-	case volumeserver.Pausing(openErr):
+	case volumeserver.TooSoonToReopen(openErr):
 		return openErr // the replica has failed recently, and must not be reopened yet
 	case member != nil:
 		member.Configure(vol)
@@ -242,11 +242,11 @@ func (rs *replicas) ensureReplica(vol *cluster.Volume) error {
 
 	member.Start()
 	// The disk may have failed while the replica was being opened.
-	rs.disks.holding(member).stop(member)
+	rs.disks.holding(member).stopIfFailed(member)
 
 	state := rs.cluster.State()
 	// The first leader of a new volume is its home node, if that node is up.
-	yieldsToHome := !inLedger && state.Home(vol.Resource()) != rs.id.Node
+	yieldsToHome := !inLedger && state.InitialLeader(vol.Resource()) != rs.id.Node
 	member.Raft().SetLowPriority(yieldsToHome || member.LowPriority())
 
 	rs.log.Info("this node holds the volume", "volume", vol.Spec.Name, "id", vol.ID)
@@ -287,8 +287,8 @@ func (rs *replicas) openGroupOn(vol *cluster.Volume, disk *dataDisk) (group, err
 	if err := rs.checkSpaceToOpen(vol, disk, cfg.SegmentBytes); err != nil {
 		return nil, err
 	}
-	restoredErr := rs.fetchRestored(vol, disk, cfg.Dir)
-	formerErr := rs.fetchFormer(vol, disk, cfg.Dir)
+	restoredErr := rs.moveRestored(vol, disk, cfg.Dir)
+	formerErr := rs.moveFormer(vol, disk, cfg.Dir)
 	if err := errors.Join(restoredErr, formerErr); err != nil {
 		return nil, err
 	}
@@ -393,7 +393,7 @@ func (rs *replicas) removeFiles(disk *dataDisk, id uint32, kept keepReason) erro
 	}
 
 	// Release acts only if an administrator has asked for the volume's files to be handed back.
-	released, err := disk.dir.Release(dir)
+	released, err := disk.dir.ReleaseIfMarked(dir)
 	if err != nil {
 		return err
 	}
@@ -417,7 +417,7 @@ func (rs *replicas) stopOn(disk *dataDisk) {
 	rs.work.Go(func() {
 		for _, server := range rs.servers() {
 			if rs.disks.holding(server) == disk {
-				disk.stop(server)
+				disk.stopIfFailed(server)
 			}
 		}
 		rs.cluster.Changes.Signal() // triggers reconcile, which calls stopFailed
@@ -440,7 +440,7 @@ func (rs *replicas) members() map[uint32]pair.Member {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
 
-	all := map[uint32]pair.Member{cluster.OwnGroup: rs.cluster.Member()}
+	all := map[uint32]pair.Member{cluster.OwnGroup: rs.cluster.Replica()}
 	for id, member := range rs.groups {
 		all[id] = member.Raft()
 	}

@@ -45,7 +45,7 @@ func TestLastGoodCopyLeaves(t *testing.T) {
 			client := c.Mount("3", "/data")
 			data := seed.Bytes(t, 64<<10)
 			c.MustWrite(client, "f", data)
-			c.InSync(3)
+			c.AwaitInSync(3)
 			rot(t, c.Nodes[0], data, 8192)
 			rot(t, c.Nodes[1], data, 8192)
 
@@ -161,7 +161,7 @@ func (c *testCluster) alterMetadata(target *nodetest.Node, from, to string) {
 	c.Must(db.Flush())
 	c.Must(db.Close())
 	c.Start(target)
-	c.InSync(3)
+	c.AwaitInSync(3)
 }
 
 // TestWrongMajority discards two wrong copies, which can only be named one at a time.
@@ -169,7 +169,7 @@ func TestWrongMajority(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		c := newCluster(t, nodetest.Options{}).startAll()
 		c.MustWrite(c.Mount("3", "/data"), "f", []byte("right content"))
-		c.InSync(3)
+		c.AwaitInSync(3)
 		for _, n := range c.Nodes[1:] {
 			c.alterMetadata(n, "right content", "wrong content")
 		}
@@ -204,7 +204,7 @@ func TestWrongSourceOfMove(t *testing.T) {
 		})
 
 		c.keepOn("a", "b", "c")
-		c.InSync(3)
+		c.AwaitInSync(3)
 		_, err := a.API().Repair(c.Context(), "v", api.RepairRequest{Wrong: "a"})
 		c.Must(err)
 

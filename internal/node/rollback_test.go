@@ -35,8 +35,8 @@ func TestNodeRolledBack(t *testing.T) {
 		monday := filepath.Join(c.Dir, "monday")
 		copyDir(t, rolledBack.Dir, monday)
 		c.Start(rolledBack)
-		c.InSync(3)
-		c.InSync(3)
+		c.AwaitInSync(3)
+		c.AwaitInSync(3)
 
 		// The latest acknowledged writes are not yet known to all nodes.
 		began := time.Now()
@@ -65,6 +65,6 @@ func TestNodeRolledBack(t *testing.T) {
 
 		c.Start(newest)
 		c.MustRead(client, "tuesday2", []byte("acknowledged"))
-		c.Equal()
+		c.ExpectEqualReplicas()
 	})
 }

@@ -73,7 +73,7 @@ func TestClientCertificates(t *testing.T) {
 				}
 			}
 		}
-		c.Logged(c.Leader(), "xprtsec=mtls")
+		c.AwaitLogged(c.Leader(), "xprtsec=mtls")
 
 		client, err := mount(config, "4.1")
 		if err != nil {
@@ -91,7 +91,7 @@ func TestClientCertificates(t *testing.T) {
 		if _, err := leader.API().Revoke(c.Context(), serial, api.RevokeOptions{}); err != nil {
 			t.Fatal(err)
 		}
-		c.Logged(leader, "is no longer accepted")
+		c.AwaitLogged(leader, "is no longer accepted")
 
 		ctx, cancel := context.WithCancel(c.Context())
 		var reading errgroup.Group
@@ -99,7 +99,7 @@ func TestClientCertificates(t *testing.T) {
 			_, err := client.GetAttr(ctx, client.Root())
 			return err
 		})
-		c.Logged(leader, "a TLS handshake failed")
+		c.AwaitLogged(leader, "a TLS handshake failed")
 		cancel()
 		if reading.Wait() == nil {
 			t.Error("a revoked certificate has access")
@@ -243,7 +243,7 @@ func TestKerberosRetry(t *testing.T) {
 		if err != nil || attr.UID != 7 || attr.GID != 8 {
 			t.Errorf("the directory has %+v, %v, want UID 7 and GID 8", attr, err)
 		}
-		c.Equal()
+		c.ExpectEqualReplicas()
 	})
 }
 

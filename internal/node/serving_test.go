@@ -28,7 +28,7 @@ func TestServe(t *testing.T) {
 			c.MustWrite(client, "small-"+version, small)
 			c.MustWrite(client, "large-"+version, large)
 		}
-		c.InSync(3)
+		c.AwaitInSync(3)
 
 		for _, n := range c.Nodes {
 			c.Transfer(n)
@@ -39,7 +39,7 @@ func TestServe(t *testing.T) {
 				c.MustWrite(client, "of-"+n.Name+version, small)
 			}
 		}
-		c.Equal()
+		c.ExpectEqualReplicas()
 	})
 }
 
@@ -146,16 +146,16 @@ func TestCatchUp(t *testing.T) {
 			}
 
 			c.Start(away)
-			c.InSync(3)
+			c.AwaitInSync(3)
 			if tt.snapshot {
-				c.Logged(away, "snapshot")
+				c.AwaitLogged(away, "snapshot")
 			}
 
 			c.Transfer(away)
 			for i := range tt.files {
 				c.MustRead(client, fmt.Sprintf("%s-%d", tt.name, i), content(i))
 			}
-			c.Equal()
+			c.ExpectEqualReplicas()
 		}
 	})
 }
@@ -213,7 +213,7 @@ func TestExports(t *testing.T) {
 				t.Errorf("write to another user's file: got %v, want ErrAccess", err)
 			}
 		}
-		c.Equal()
+		c.ExpectEqualReplicas()
 	})
 }
 

@@ -88,7 +88,7 @@ func TestFewInodes(t *testing.T) {
 
 		c.MustStop(c.Nodes...)
 		c.Start(c.Nodes...)
-		c.InSync(3)
+		c.AwaitInSync(3)
 		client := c.Mount("4.1", "/data")
 		for _, name := range names {
 			if err := client.Remove(c.Context(), client.Root(), name); err != nil {
@@ -99,7 +99,7 @@ func TestFewInodes(t *testing.T) {
 		// A leader that stops last has no majority with which to log its opens. Its successor then
 		// keeps removed files for one lease, in case they are open.
 		c.awaitRoom(client, "again", 5000)
-		c.Equal()
+		c.ExpectEqualReplicas()
 	})
 }
 
@@ -123,7 +123,7 @@ func TestTinyInodeTable(t *testing.T) {
 				t.Errorf("%d files were written, want at least %d", len(names), tt.least)
 			}
 
-			c.InSync(3)
+			c.AwaitInSync(3)
 			if tt.stolen {
 				for _, n := range c.Nodes {
 					steal(t, n.Dir)
@@ -148,7 +148,7 @@ func TestTinyInodeTable(t *testing.T) {
 			}
 			c.awaitRoom(client, "again", 5000)
 			c.allRun()
-			c.Equal()
+			c.ExpectEqualReplicas()
 		})
 	}
 }
@@ -220,7 +220,7 @@ func TestStolenInodes(t *testing.T) {
 			give(t, n.Dir)
 		}
 		c.awaitRoom(client, "new", 5000)
-		c.Equal()
+		c.ExpectEqualReplicas()
 	})
 }
 
@@ -250,7 +250,7 @@ func TestWaitsForSpace(t *testing.T) {
 		}
 		give(t, bad.Dir)
 		c.Start(bad)
-		c.Equal()
+		c.ExpectEqualReplicas()
 	})
 }
 
@@ -364,7 +364,7 @@ func TestFullToTheBrim(t *testing.T) {
 			give(t, n.Dir)
 		}
 		c.awaitRoom(client, "new", 1<<20)
-		c.Equal()
+		c.ExpectEqualReplicas()
 	})
 }
 
@@ -401,6 +401,6 @@ func TestDeleteOnFullDisk(t *testing.T) {
 		c.MustDo(cluster.Command{RemoveVolume: &cluster.RemoveVolume{Name: "w"}})
 		c.awaitRoom(client, "new", 1<<20)
 		c.allRun()
-		c.Equal()
+		c.ExpectEqualReplicas()
 	})
 }

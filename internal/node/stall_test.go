@@ -84,7 +84,7 @@ func TestLeaderStalls(t *testing.T) {
 			client := c.Mount("4", "/data")
 			c.MustWrite(client, "big", content)
 			workload := c.Workload()
-			c.Busy(workload, 100)
+			c.AwaitOps(workload, 100)
 
 			bad := c.Leader()
 			release := hanging.hang(bad, tc.reads, tc.writes)
@@ -113,13 +113,13 @@ func TestLeaderStalls(t *testing.T) {
 			if tc.why != "" {
 				c.event(tc.why)
 			}
-			c.Busy(workload, 100)
+			c.AwaitOps(workload, 100)
 
 			// Resources held open by a hung disk must not keep a node from releasing the address.
 			stopped := make(chan error, 1)
 			bad.Terminate()
-			go func() { stopped <- c.Ended(bad) }()
-			c.Busy(workload, 100)
+			go func() { stopped <- c.AwaitExit(bad) }()
+			c.AwaitOps(workload, 100)
 			release()
 			if err := <-stopped; err != nil {
 				t.Errorf("node %s: %v", bad.Name, err)
@@ -127,7 +127,7 @@ func TestLeaderStalls(t *testing.T) {
 
 			c.Start(bad)
 			c.Verify(workload)
-			c.Equal()
+			c.ExpectEqualReplicas()
 		})
 	}
 }

@@ -52,7 +52,7 @@ func (n *Node) localStatus(ctx context.Context, state *cluster.State) api.Status
 		members = append(members, member.Raft())
 	}
 	inquiry := report.Inquire(ctx, state.Timing, members, n.transport.Connected)
-	group := inquiry.Known(n.cluster)
+	group := inquiry.ConfirmedStatus(n.cluster)
 
 	status := api.Status{
 		Cluster:        n.id.ClusterName,
@@ -65,14 +65,14 @@ func (n *Node) localStatus(ctx context.Context, state *cluster.State) api.Status
 		ClusterVersion: state.Version,
 		Revision:       state.Revision,
 		ClusterLeader:  state.NodeName(group.Leader.Node()),
-		Quorum:         n.votes(state, &group),
+		Quorum:         n.quorumStatus(state, &group),
 		Revoked:        state.ID != "" && state.IsRevoked(n.id.Node, n.creds.Self().Serial),
 		Data:           n.local.Data,
 	}
 	status.Quorum.Leaderless = n.cluster.Leaderless()
 	status.Quorum.Pair = state.IsPair()
 	status.ElectionSlack = state.Timing.Slack()
-	if to, behind := state.Upgrade(); to != 0 {
+	if to, behind := state.PendingUpgrade(); to != 0 {
 		status.Upgrade = &api.Upgrade{ClusterVersion: to, Behind: behind}
 	}
 	if len(state.Events) > 0 {
@@ -261,7 +261,7 @@ func (n *Node) describeOpenError(status *api.VolumeStatus, vol *cluster.Volume, 
 func (n *Node) describeMember(
 	status *api.VolumeStatus, state *cluster.State, vol *cluster.Volume, member group, inquiry report.Inquiry,
 ) {
-	raft := inquiry.Known(member.Raft())
+	raft := inquiry.ConfirmedStatus(member.Raft())
 	status.Role = raft.Role.String()
 	status.Leader = state.NodeName(raft.Leader.Node())
 	status.Term = raft.Term
@@ -295,14 +295,14 @@ func (n *Node) describeEncryption(status *api.VolumeStatus, state *cluster.State
 		replica := &status.Replicas[i]
 		if !vol.OnGroup() {
 			if node := state.NodeNamed(replica.Node); node != nil && !replica.Witness {
-				replica.Encrypted = node.DiskEncrypted(vol.Spec.Disk)
+				replica.Encrypted = node.DiskEncryption(vol.Spec.Disk)
 			}
 			continue
 		}
 
 		replica.Encrypted = n.groupVolumes.Encrypted(vol.Spec.Group)
 		if vol.Spec.Encryption == config.EncryptionRequired && !config.IsEncrypted(replica.Encrypted) {
-			problem := cluster.Unencrypted("the storage of group "+vol.Spec.Group, replica.Encrypted)
+			problem := cluster.DescribeUnencrypted("the storage of group "+vol.Spec.Group, replica.Encrypted)
 			why := problem + "; " + cluster.EncryptionRemedy
 			status.Faults = append(status.Faults, api.Fault{
 				Kind:    api.FaultNotInEffect,
@@ -326,9 +326,9 @@ func (n *Node) markCorrupt(status *api.VolumeStatus, vol *cluster.Volume) {
 // nodeName returns a member's name, or "" for 0.
 func (n *Node) nodeName(number uint64) string { return n.state().NodeName(number) }
 
-// votes returns this node's view of the voters in the cluster's Raft group. Only the leader knows
-// which voters are up.
-func (n *Node) votes(state *cluster.State, raft *core.Status) api.Quorum {
+// quorumStatus returns this node's view of the voters in the cluster's Raft group. Only the leader
+// knows which voters are up.
+func (n *Node) quorumStatus(state *cluster.State, raft *core.Status) api.Quorum {
 	quorum := api.Quorum{
 		Role:     raft.Role.String(),
 		Term:     raft.Term,

@@ -40,7 +40,7 @@ func TestTakeover(t *testing.T) {
 
 			c.Nodes = append(c.Nodes, former)
 			c.Start(former)
-			c.InSync(3)
+			c.AwaitInSync(3)
 		}
 	})
 }
@@ -128,7 +128,7 @@ func TestNewAddress(t *testing.T) {
 		n.Configure()
 
 		c.Start(n)
-		c.InSync(3)
+		c.AwaitInSync(3)
 		if s, err := c.Leader().API().State(c.Context()); err != nil || s.NodeNamed(n.Name).Peer != n.Peer {
 			t.Errorf("the cluster records %+v, %v, want the address %s", s.NodeNamed(n.Name), err, n.Peer)
 		}

@@ -65,7 +65,7 @@ func TestNamesUnknown(t *testing.T) {
 		}
 		begin("write", func() error { return c.Write(data, "f", []byte("x")) })
 
-		c.Logged(leader, "a client is waiting")
+		c.AwaitLogged(leader, "a client is waiting")
 		select {
 		case got := <-ended:
 			t.Fatalf("%s ended with %v, want it to wait until the name is known", got.what, got.err)

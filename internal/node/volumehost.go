@@ -110,7 +110,7 @@ func (n *Node) volumeConfig(vol *cluster.Volume, disk *dataDisk) *volumeserver.C
 		Log:             n.log,
 		Disk:            &disk.space,
 		Transport:       n.transport,
-		Fail:            func(err error) { n.replicas.failed(disk, err) },
+		Fail:            func(err error) { n.replicas.handleFailure(disk, err) },
 		Network:         n.network,
 		Neighbors:       n.neighbors,
 		Features:        n.features,
@@ -123,7 +123,7 @@ func (n *Node) volumeConfig(vol *cluster.Volume, disk *dataDisk) *volumeserver.C
 		CheckpointBytes: n.tuning.CheckpointBytes,
 		RetainBytes:     n.tuning.RetainBytes,
 		RetainMaxBytes:  n.tuning.RetainMaxBytes,
-		Metrics:         n.clients,
+		Metrics:         n.clientMetrics,
 		Meters:          n.meters,
 	}
 

@@ -99,7 +99,7 @@ func (n *Node) servePage(routes []apiserver.Route) {
 func (n *Node) reloadPageCertificate() {
 	if n.page.server != nil {
 		err := n.page.certificates.Reload()
-		n.problems.Note(api.FaultNotInEffect, "`web.certificate` in the node's configuration file", err)
+		n.problems.SetResult(api.FaultNotInEffect, "`web.certificate` in the node's configuration file", err)
 	}
 }
 

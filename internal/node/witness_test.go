@@ -39,7 +39,7 @@ func TestWitnessHoldsNoData(t *testing.T) {
 		c.MustWrite(client, degraded, small) // stored on one disk, with the witness's vote
 
 		c.Start(lost)
-		c.InSync(3)
+		c.AwaitInSync(3)
 		c.Transfer(lost)
 		c.reported(lost, func(f api.Failover) bool { return f.From == leader.Name && f.To == lost.Name })
 		c.MustStop(c.Nodes...)

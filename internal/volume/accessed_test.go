@@ -53,7 +53,7 @@ func TestAccessTimes(t *testing.T) {
 		readAt := max(was.Atime, was.Mtime) + step.after
 		read(readAt)
 		read(readAt + 1)
-		payload := harness.v.Accessed()
+		payload := harness.v.TakeAtimes()
 		if (payload != nil) != step.changes {
 			t.Errorf("%s: got an entry of %d bytes, want an entry: %t", step.name, len(payload), step.changes)
 			continue
@@ -88,7 +88,7 @@ func TestAccessTimes(t *testing.T) {
 		if !overtakes {
 			setBack()
 		}
-		payload := harness.v.Accessed()
+		payload := harness.v.TakeAtimes()
 		if overtakes {
 			setBack()
 		}

@@ -99,7 +99,7 @@ func TestSetACL(t *testing.T) {
 	})
 
 	tree.run(func(tx *Tx) {
-		inode := must(t)(tx.datasets.ExportDir(&schema.ExportSpec{Path: "/shared/d/x", Mode: 0o777}))
+		inode := must(t)(tx.datasets.EnsureExportDir(&schema.ExportSpec{Path: "/shared/d/x", Mode: 0o777}))
 		if inode.Mode != 0o777 || inode.DefaultACL != *list {
 			t.Errorf("a new export: got %+v, want mode 777 and the inherited default ACL", inode)
 		}

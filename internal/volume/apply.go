@@ -138,7 +138,7 @@ func (tx *Tx) run(entry *Entry) ([]byte, error) {
 		return tx.call(entry), nil
 	case EntryExports:
 		before := tx.Exports()
-		defer tx.noteLevels(before)
+		defer tx.noteAuditLevels(before)
 		return nil, tx.datasets.SetExports(entry.Payload)
 	case EntryAudit:
 		return schema.Reply(nil), tx.applyAudit(entry.Payload)
@@ -189,7 +189,7 @@ func (tx *Tx) call(entry *Entry) []byte {
 	tx.v.execute(tx, &req, reply)
 	tx.costs = req.Costs
 
-	records := tx.attribute(&req)
+	records := tx.stampAuditRecords(&req)
 	if len(records) > 0 && tx.v.onAudit != nil {
 		tx.v.onAudit(records)
 	}

@@ -17,9 +17,9 @@ import (
 	"holdfast/internal/wire/xdr"
 )
 
-// Refuses reports whether an operation that ended with status belongs in the audit log of an export
-// as a refusal. It does if the status denies permission and the export is audited.
-func (tx *Tx) Refuses(export uint32, status nfsstatus.Status) bool {
+// AuditsRefusal reports whether an operation that ended with status belongs in the audit log of an
+// export as a refusal. It does if the status denies permission and the export is audited.
+func (tx *Tx) AuditsRefusal(export uint32, status nfsstatus.Status) bool {
 	denied := status == nfsstatus.ErrAccess || status == nfsstatus.ErrPerm || status == nfsstatus.ErrROFS
 	return denied && tx.meta.Audits(export, exportfs.AuditChanges)
 }
@@ -35,7 +35,7 @@ func (tx *Tx) NoteRefusal(op string, status nfsstatus.Status, handle schema.Hand
 		record.At = schema.Place{Dir: handle.Ino, Name: string(name)}
 		record.Ino = 0 // The handle is that of the directory, and the file is unknown.
 	}
-	tx.meta.Note(handle.Export, &record)
+	tx.meta.NoteAudit(handle.Export, &record)
 }
 
 // NoteOpen records that a client has opened a file, if the export's audit level includes opens.
@@ -65,11 +65,12 @@ func (tx *Tx) noteOpen(handle schema.Handle, writes, implied bool) {
 	if writes {
 		record.Detail = "for writing"
 	}
-	tx.meta.Note(handle.Export, &record)
+	tx.meta.NoteAudit(handle.Export, &record)
 }
 
-// attribute adds the time and the caller of a request to its audit records, and returns them.
-func (tx *Tx) attribute(req *Request) []schema.AuditRecord {
+// stampAuditRecords adds the time and the caller of a request to its audit records, and returns
+// them.
+func (tx *Tx) stampAuditRecords(req *Request) []schema.AuditRecord {
 	auth := &req.Call.Auth
 	for i := range tx.meta.Audit {
 		record := &tx.meta.Audit[i]
@@ -118,9 +119,9 @@ func (tx *Tx) noteCommand(command *dataset.Command, refusal *cause.Error) {
 	tx.meta.Audit = append(tx.meta.Audit, record)
 }
 
-// noteLevels adds an audit record for each export whose audit level differs from that in an earlier
-// table, so that a reader of the audit log knows for which times there can be records.
-func (tx *Tx) noteLevels(before []schema.Export) {
+// noteAuditLevels adds an audit record for each export whose audit level differs from that in an
+// earlier table, so that a reader of the audit log knows for which times there can be records.
+func (tx *Tx) noteAuditLevels(before []schema.Export) {
 	oldLevels := map[string]exportfs.AuditLevel{}
 	for i := range before {
 		if export := &before[i]; export.Traits.Audit != exportfs.AuditOff {

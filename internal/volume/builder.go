@@ -97,8 +97,8 @@ func removeAllObjects(target store.Store) error {
 	return errors.Join(removeErr, listErr)
 }
 
-// Next allocates an inode number.
-func (b *Builder) Next() schema.Ino {
+// AllocateIno allocates an inode number.
+func (b *Builder) AllocateIno() schema.Ino {
 	b.state.NextIno++
 	return b.state.NextIno - 1
 }
@@ -135,7 +135,7 @@ func (b *Builder) Put(source *schema.Inode, data []DataRange, xattrs map[string]
 		return errors.New("its handles on the old server cannot be kept")
 	}
 	b.reindex(inode.Ino, "" /* old */, inode.Former)
-	b.inheritedNumbers.Avoid(inode.Former)
+	b.inheritedNumbers.ReserveNumber(inode.Former)
 
 	return b.set(schema.InodeKey(inode.Ino), schema.EncodeInode(&inode))
 }

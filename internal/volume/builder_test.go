@@ -25,7 +25,7 @@ func TestBuilder(t *testing.T) {
 	var entries []schema.DirEntry
 	put := func(name string, inode schema.Inode, data []DataRange, xattrs map[string][]byte) schema.Ino {
 		t.Helper()
-		inode.Ino = builder.Next()
+		inode.Ino = builder.AllocateIno()
 		if err := builder.Put(&inode, data, xattrs); err != nil {
 			t.Fatal(err)
 		}

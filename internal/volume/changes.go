@@ -77,8 +77,8 @@ type changes struct {
 // inodesPerKeepAlive is the number of inodes between calls of changes.keepAlive.
 const inodesPerKeepAlive = 1 << 14
 
-// each yields a PieceSet for each replicated record with a key in [lo, hi).
-func (c *changes) each(lo, hi []byte) error {
+// yieldRange yields a PieceSet for each replicated record with a key in [lo, hi).
+func (c *changes) yieldRange(lo, hi []byte) error {
 	var failed error
 	err := c.meta.Scan(lo, hi, func(key, value []byte) bool {
 		if isReplicatedKey(key) {
@@ -112,7 +112,7 @@ func (c *changes) replaceAll(prefixes ...byte) error {
 		if err := c.delete(lo, hi); err != nil {
 			return err
 		}
-		if err := c.each(lo, hi); err != nil {
+		if err := c.yieldRange(lo, hi); err != nil {
 			return err
 		}
 	}
@@ -261,7 +261,7 @@ func (c *changes) deleteOld(prefix byte, ino schema.Ino, since uint64) error {
 
 // setCurrent yields an inode's records with a prefix.
 func (c *changes) setCurrent(prefix byte, ino schema.Ino) error {
-	return c.each(schema.NumberKey(prefix, uint64(ino)), schema.NumberKey(prefix, uint64(ino)+1))
+	return c.yieldRange(schema.NumberKey(prefix, uint64(ino)), schema.NumberKey(prefix, uint64(ino)+1))
 }
 
 // scanInodes calls fn for every inode in order, until fn fails.

@@ -90,8 +90,8 @@ func (v *Volume) planSweeps() (sweeps []content.Sweep, err error) {
 	return sweeps, nil
 }
 
-// Unswept reports whether a checkpoint would have packs to sweep.
-func (v *Volume) Unswept() (some bool) {
+// HasUnsweptPacks reports whether a checkpoint would have packs to sweep.
+func (v *Volume) HasUnsweptPacks() (some bool) {
 	// The next checkpoint reports any error.
 	_ = v.Blocks.ViewBlocks(func(blocks *content.Txn) { some = len(blocks.Unswept(1 /* limit */)) > 0 })
 	return some
@@ -119,7 +119,7 @@ func (v *Volume) sweep(ctx context.Context, sweeps []content.Sweep) error {
 
 	err := v.Blocks.ChangeLocal(func(blocks *content.Txn) {
 		for i := range sweeps {
-			blocks.Swept(&sweeps[i])
+			blocks.MarkSwept(&sweeps[i])
 		}
 	})
 	if err != nil {

@@ -34,7 +34,7 @@ type client struct {
 	addr     netip.AddrPort
 }
 
-// The payloads of EntryClient. FormerClients returns the third kind.
+// The payloads of EntryClient. ForgetClientsPayload returns the third kind.
 var (
 	// ClientOpened says that the connection of Entry.Client has opened.
 	ClientOpened = []byte{1}
@@ -46,11 +46,11 @@ var (
 // The rest of the payload is that number.
 const clientsFormer = 2
 
-// FormerClients returns the payload of an EntryClient that forgets the connections recorded so far,
-// or nil if there are none. When another node takes over, these connections are all dead, but no
-// node is left to report that they closed. The entry is proposed after the new leader has woken
-// their clients.
-func (v *Volume) FormerClients() []byte {
+// ForgetClientsPayload returns the payload of an EntryClient that forgets the connections recorded
+// so far, or nil if there are none. When another node takes over, these connections are all dead,
+// but no node is left to report that they closed. The entry is proposed after the new leader has
+// woken their clients.
+func (v *Volume) ForgetClientsPayload() []byte {
 	_, state, _ := v.loadStatus()
 	if v.clients.len() == 0 {
 		return nil
@@ -152,7 +152,7 @@ func (tx *Tx) applyClient(entry *Entry) error {
 		if known := tx.v.clients.byAddr[entry.Client]; known != nil {
 			tx.dropClient(known)
 		}
-	case len(entry.Payload) == 1+8 && entry.Payload[0] == clientsFormer: // FormerClients
+	case len(entry.Payload) == 1+8 && entry.Payload[0] == clientsFormer: // ForgetClientsPayload
 		tx.dropClientsBefore(binary.BigEndian.Uint64(entry.Payload[1:]))
 	default:
 		return fmt.Errorf("%w: client entry of %d bytes", schema.ErrBadEntry, len(entry.Payload))

@@ -175,7 +175,7 @@ func TestQuotas(t *testing.T) {
 			if tc.uid == 7 && !slices.Equal(owners, []exportfs.Usage{want, want}) {
 				t.Errorf("the user and the group have %v, want %v", owners, want)
 			}
-			check(t, node.v.Audit())
+			check(t, node.v.CheckRecords())
 		})
 	}
 }
@@ -272,7 +272,7 @@ func TestCountingUnderRenames(t *testing.T) {
 			if got := node.dataset("/").Usage.Files; got != step.files {
 				t.Fatalf("seed %d, exports %v: / has %d files, want %d", seed, step.exports, got, step.files)
 			}
-			check(t, node.v.Audit())
+			check(t, node.v.CheckRecords())
 		}
 	}
 }
@@ -355,7 +355,7 @@ func TestHardLinksBetweenExports(t *testing.T) {
 	node.unlink("/a/f")
 	node.run(all)
 	node.wantPaths("/a/.snapshot/s", "/g", "/inside")
-	check(t, node.v.Audit())
+	check(t, node.v.CheckRecords())
 }
 
 func TestSnapshotDirectory(t *testing.T) {
@@ -772,7 +772,7 @@ func TestMirrorIsReversed(t *testing.T) {
 	}
 
 	source.wantPaths("/x/.snapshot/diverged", "/d", "/d/large", "/lost")
-	check(t, errors.Join(source.v.Audit(), mirror.v.Audit()))
+	check(t, errors.Join(source.v.CheckRecords(), mirror.v.CheckRecords()))
 }
 
 // TestSharedBlocksAreRepaired damages blocks that only a snapshot and a clone of a removed file
@@ -849,7 +849,7 @@ func TestCloneWaitsForSpace(t *testing.T) {
 	node.run(dataset.Command{Destroy: &dataset.Destroy{Path: "/clone"}})
 	node.settle()
 	node.wantDiff("/x", "s", "", "added /restored")
-	check(t, node.v.Audit())
+	check(t, node.v.CheckRecords())
 }
 
 // TestFragmentedClone checks the limit on the work of one entry.
@@ -942,13 +942,13 @@ func FuzzBatch(f *testing.F) {
 		node.run(dataset.Command{BeginTransfer: &dataset.BeginTransfer{Path: "/x", ID: "t", Mirror: true}})
 		for range 2 {
 			_ = node.execEntry(EntryReceive, payload) // it may be refused
-			check(t, node.v.Audit())
+			check(t, node.v.CheckRecords())
 		}
 
 		finish := &dataset.FinishTransfer{Path: "/x", ID: "t", Cursor: node.cursor("/x"), Snapshot: new(named("s"))}
 		node.run(dataset.Command{FinishTransfer: finish})
 		node.settle()
-		check(t, node.v.Audit())
+		check(t, node.v.CheckRecords())
 
 		node.run(dataset.Command{Destroy: &dataset.Destroy{Path: "/x"}})
 		node.wantNoLeak()
@@ -1009,7 +1009,7 @@ func TestLargestFileInMirror(t *testing.T) {
 	node.run(dataset.Command{SetMirror: &dataset.SetMirror{Path: "/x", Mirror: false}})
 	node.settle()
 
-	check(t, node.v.Audit())
+	check(t, node.v.CheckRecords())
 	node.v.View(func(tx *Tx) {
 		if inode := must(t)(lookupPath(tx, "/x/f")); inode.Size != schema.MaxFileBytes {
 			t.Errorf("the size is %d, want %d", inode.Size, uint64(schema.MaxFileBytes))

@@ -55,5 +55,5 @@
 // # Timestamps
 //
 // Reads are not logged, so the leader collects their access times and proposes them in batches
-// (Volume.Accessed).
+// (Volume.TakeAtimes).
 package volume

@@ -199,7 +199,7 @@ func TestClients(t *testing.T) {
 func TestFormerClients(t *testing.T) {
 	node := newHarness(t, store.NewMem())
 	node.mustApply(Entry{Kind: EntryVersion, Payload: VersionPayload(clusterversion.Newest, schema.Secret{1})})
-	if node.v.FormerClients() != nil {
+	if node.v.ForgetClientsPayload() != nil {
 		t.Error("there are clients of former leaders although there were none at all")
 	}
 
@@ -216,7 +216,7 @@ func TestFormerClients(t *testing.T) {
 		t.Fatalf("the next leader knows %d clients, want %d", len(got), many)
 	}
 
-	former := node.v.FormerClients()
+	former := node.v.ForgetClientsPayload()
 	opened(many)
 	opened(7) // connects to the new leader from the same port as before
 	node.mustApply(Entry{Kind: EntryClient, Payload: former})

@@ -33,7 +33,7 @@ const (
 	// EntryRestored starts a new epoch (Volume.beginEpoch) and never appears in a log. Its payload
 	// comes from restoredPayload.
 	EntryRestored EntryKind = 9
-	EntryAccess   EntryKind = 10 // sets access times: payload of Volume.Accessed
+	EntryAccess   EntryKind = 10 // sets access times: payload of Volume.TakeAtimes
 	EntryFold     EntryKind = 11 // writes patches into their blocks: payload of Blocks.Folds
 	EntrySeal     EntryKind = 12 // gives adopted blocks their checksums: payload of ScrubStep.Seals
 	EntryDataset  EntryKind = 13 // payload of Command.Encode; the reply is for Outcome
@@ -242,11 +242,11 @@ func decodeRule(encoded []byte, rule *exportfs.Rule) (ok bool) {
 		AnonGID:     binary.BigEndian.Uint32(encoded[12:]),
 	}
 	rule.Security.Refused = exportfs.TransportSet(encoded[7])
-	rule.NoSnapshotDir = encoded[offsetGrants+exportfs.Flavors] != 0
+	rule.NoSnapshotDir = encoded[offsetGrants+exportfs.FlavorCount] != 0
 
-	for i, grant := range encoded[offsetGrants:][:exportfs.Flavors] {
+	for i, grant := range encoded[offsetGrants:][:exportfs.FlavorCount] {
 		flavor := grant >> grantFlavorShift
-		if int(flavor) > exportfs.Flavors {
+		if int(flavor) > exportfs.FlavorCount {
 			return false
 		}
 		rule.Security.Grants[i] = exportfs.Grant{

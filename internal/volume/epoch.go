@@ -182,7 +182,7 @@ func (v *Volume) renewInodes(index uint64, epoch *Epoch) (err error) {
 		if inode.Type == schema.TypeFile {
 			// The predecessor's handles must become stale too.
 			withoutHandles := inode.Former.Bare()
-			state.Inherited -= inode.Inherits()
+			state.Inherited -= inode.InheritedCount()
 			state.Used -= inode.Cost()
 			writer.reindex(inode.Ino, inode.Former, withoutHandles)
 			inode.Gen = schema.RandomGeneration(epoch.Random, inode.Ino)

@@ -110,7 +110,7 @@ func TestEntriesWithLargeXattrs(t *testing.T) {
 			t.Run(fmt.Sprint(name, "/", version), func(t *testing.T) {
 				node, meter := newMeteredSite(t, version)
 				work(node)
-				check(t, node.v.Audit())
+				check(t, node.v.CheckRecords())
 
 				bounded := meter.largest <= 8<<20
 				if bounded != (version >= clusterversion.BoundedXattrWork) {

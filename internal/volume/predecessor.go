@@ -271,10 +271,10 @@ func (g *Grace) DefersAccess(inode *schema.Inode, client netip.Addr, write bool)
 	return g.tx.Switch.Predecessor.PendingClaim(inode.Number(), conflicts) >= 0
 }
 
-// Reclaimed records that a client has reclaimed got, a lock or a share reservation on inode. It
+// NoteReclaimed records that a client has reclaimed got, a lock or a share reservation on inode. It
 // must not be called if the same owner has reclaimed got before, because the repetition would be
 // taken for another owner's reclaim of an equal lock.
-func (g *Grace) Reclaimed(inode *schema.Inode, got predecessor.Claim) {
+func (g *Grace) NoteReclaimed(inode *schema.Inode, got predecessor.Claim) {
 	former := g.tx.Switch.Predecessor
 	i := former.PendingClaim(got.Number, func(c *predecessor.Claim) bool { return *c == got })
 	if i < 0 {
@@ -295,11 +295,11 @@ func (g *Grace) Reclaimed(inode *schema.Inode, got predecessor.Claim) {
 	}
 }
 
-// Released records that a client has unlocked inode from offset on, for an owner that has reclaimed
-// nothing of it. A client does not reclaim a lock that a program released while it was waiting. The
-// lock's pending claim is therefore marked as reclaimed, but only if it is the client's only
-// pending lock on the file. With several, it could be that of another owner.
-func (g *Grace) Released(inode *schema.Inode, client netip.Addr, offset uint64) {
+// NoteReleased records that a client has unlocked inode from offset on, for an owner that has
+// reclaimed nothing of it. A client does not reclaim a lock that a program released while it was
+// waiting. The lock's pending claim is therefore marked as reclaimed, but only if it is the
+// client's only pending lock on the file. With several, it could be that of another owner.
+func (g *Grace) NoteReleased(inode *schema.Inode, client netip.Addr, offset uint64) {
 	former := g.tx.Switch.Predecessor
 	isOwnLock := func(claim *predecessor.Claim) bool { return claim.Kind.IsLock() && claim.Client == client }
 	i := former.PendingClaim(inode.Number(), isOwnLock)
@@ -313,8 +313,8 @@ func (g *Grace) Released(inode *schema.Inode, client netip.Addr, offset uint64) 
 	}
 }
 
-// Finished records a client's RECLAIM_COMPLETE.
-func (g *Grace) Finished(client *schema.Reclaimer) {
+// NoteFinished records a client's RECLAIM_COMPLETE.
+func (g *Grace) NoteFinished(client *schema.Reclaimer) {
 	if !g.Active() {
 		return
 	}

@@ -185,7 +185,7 @@ func TestLifeOfOldHandles(t *testing.T) {
 			if got := node.inodeAt("/a/3").Number(); got != 4997 {
 				t.Errorf("/a/3 has the number %d, want 4997", got)
 			}
-			check(t, node.v.Audit())
+			check(t, node.v.CheckRecords())
 		})
 	}
 }

@@ -81,8 +81,8 @@ func (v *Volume) Holders(ctx context.Context, blocks []content.Range) (map[schem
 	return locate.Holders(ctx, &v.base, blocks)
 }
 
-// Audit verifies all records, for tests; see fsck.All.
-func (v *Volume) Audit() error { return fsck.All(&v.base) }
+// CheckRecords verifies all records, for tests; see fsck.All.
+func (v *Volume) CheckRecords() error { return fsck.All(&v.base) }
 
 // FindPaths is like Paths, at limited cost; see locate.Finder.Find.
 func (v *Volume) FindPaths(

@@ -238,7 +238,7 @@ func adoptedPair(t *testing.T, data []byte) (node, other *harness, ino schema.In
 	})
 	check(t, err)
 
-	ino = builder.Next()
+	ino = builder.AllocateIno()
 	check(t, mem.WriteObject(uint64(ino), 0, data))
 	file := &schema.Inode{Ino: ino, Type: schema.TypeFile, Mode: 0o600, Nlink: 1, Size: uint64(len(data))}
 	check(t, builder.Put(file, nil, nil))

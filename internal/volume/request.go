@@ -12,27 +12,27 @@ import (
 // Rule returns the rule for an export, and false if the client has no access to it or the request
 // lacks the protection that the export demands.
 func (r *Request) Rule(export uint32) (exportfs.Rule, bool) {
-	listed, ok := r.Listed(export)
+	listed, ok := r.ListedRule(export)
 	if !ok {
 		return exportfs.Rule{}, false
 	}
-	return r.Apply(listed)
+	return r.EffectiveRule(listed)
 }
 
-// Apply returns a rule from Listed with the options for the request's security flavor. It returns
-// false if the rule refuses that flavor or the request's transport.
-func (r *Request) Apply(listed exportfs.Rule) (exportfs.Rule, bool) {
+// EffectiveRule returns a rule from Listed with the options for the request's security flavor. It
+// returns false if the rule refuses that flavor or the request's transport.
+func (r *Request) EffectiveRule(listed exportfs.Rule) (exportfs.Rule, bool) {
 	if rule, ok := listed.For(r.Call.Auth.Flavor); ok && !listed.Security.Refused.Has(r.Transport) {
 		return rule, true
 	}
 	return exportfs.Rule{}, false
 }
 
-// Listed returns the client's rule for an export, and false if the export's client list lacks the
-// client. It checks neither the security flavor nor the transport, so the result alone gives no
+// ListedRule returns the client's rule for an export, and false if the export's client list lacks
+// the client. It checks neither the security flavor nor the transport, so the result alone gives no
 // right to the export's files. If r.Rules is long, it must be sorted by export, as the leader's
 // rules are.
-func (r *Request) Listed(export uint32) (exportfs.Rule, bool) {
+func (r *Request) ListedRule(export uint32) (exportfs.Rule, bool) {
 	// A long list is bisected until the rest is short enough to scan.
 	const maxScanned = 16
 	rules := r.Rules
@@ -68,9 +68,9 @@ type Request struct {
 
 	// Decoded is what the Program has already made of the call on the leader. It is nil in Apply.
 	Decoded any
-	// Called is the server's address to which the client has connected. It is not logged, so it is
-	// the zero value in Apply.
-	Called netip.Addr
+	// ServerAddr is the server's address to which the client has connected. It is not logged, so it
+	// is the zero value in Apply.
+	ServerAddr netip.Addr
 	// FormerXID, if set, is the XID with which the client has sent the same call before.
 	FormerXID *uint32
 	// Bypass asks Volume.Read to try a mutating call that may change only the leader's memory. Read
@@ -79,9 +79,9 @@ type Request struct {
 	Bypass, NeedsLog bool
 	// Random is entropy drawn by the leader, for confirm verifiers and the like.
 	Random uint64
-	// Unprotected is set by a Program to an export that has refused the request for its flavor or
-	// transport.
-	Unprotected uint32
+	// RefusingExport is set by a Program to an export that has refused the request for its flavor
+	// or transport.
+	RefusingExport uint32
 	// MountsReferral is set by the MOUNT program if it has refused a path for being a referral.
 	MountsReferral bool
 	// Metered asks a Program whose calls have several operations to add up their Costs.

@@ -21,7 +21,7 @@ import (
 
 // sendLive yields the current files of a dataset.
 func (s *site) sendLive(path string, yield func(changes []snapdiff.Change) error) error {
-	options := snapdiff.SendOptions{Path: path, Live: s.v.Applied(), Salvage: true}
+	options := snapdiff.SendOptions{Path: path, LiveIndex: s.v.Applied(), Salvage: true}
 	return s.v.Send(context.Background(), options, func(changes []snapdiff.Change, _ []byte) error {
 		return yield(changes)
 	})
@@ -46,7 +46,7 @@ func (s *site) successor() *site {
 
 	next.mem.Crash(rand.New(rand.NewPCG(1, 1)))
 	next.open()
-	check(s.t, next.v.Audit())
+	check(s.t, next.v.CheckRecords())
 	return next
 }
 

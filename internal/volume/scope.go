@@ -31,9 +31,9 @@ type Scoped interface {
 	Scope(req *Request) (Scope, bool)
 }
 
-// Of selects the rules for the exports in s from a client's full list of rules, which must be
-// sorted by export. The result is also sorted and may alias the argument.
-func (s Scope) Of(all []exportfs.Rule) []exportfs.Rule {
+// SelectRules selects the rules for the exports in s from a client's full list of rules, which must
+// be sorted by export. The result is also sorted and may alias the argument.
+func (s Scope) SelectRules(all []exportfs.Rule) []exportfs.Rule {
 	// An unused slot is 0, for which there is no rule.
 	lower := ruleSlice(all, min(s[0], s[1]))
 	higher := ruleSlice(all, max(s[0], s[1]))

@@ -176,7 +176,7 @@ func BenchmarkManySnapshots(b *testing.B) {
 func BenchmarkLargeFile(b *testing.B) {
 	for b.Loop() {
 		node := newDiskSite(b, func(builder *Builder) []schema.DirEntry {
-			inode := &schema.Inode{Ino: builder.Next(), Type: schema.TypeFile, Nlink: 1, Size: 100e9}
+			inode := &schema.Inode{Ino: builder.AllocateIno(), Type: schema.TypeFile, Nlink: 1, Size: 100e9}
 			check(b, builder.Put(inode, nil, nil))
 			check(b, builder.store.TruncateObject(uint64(inode.Ino), int64(inode.Size)))
 			return []schema.DirEntry{{Name: "f", Ino: inode.Ino, Type: schema.TypeFile}}
@@ -218,7 +218,7 @@ func BenchmarkMillionFiles(b *testing.B) {
 		node := newDiskSite(b, func(builder *Builder) (top []schema.DirEntry) {
 			for i := range dirs {
 				dir := &schema.Inode{
-					Ino:     builder.Next(),
+					Ino:     builder.AllocateIno(),
 					Type:    schema.TypeDir,
 					Nlink:   2,
 					Parent:  schema.RootIno,
@@ -226,7 +226,7 @@ func BenchmarkMillionFiles(b *testing.B) {
 				}
 				var entries []schema.DirEntry
 				for j := range files {
-					inode := &schema.Inode{Ino: builder.Next(), Type: schema.TypeFile, Nlink: 1}
+					inode := &schema.Inode{Ino: builder.AllocateIno(), Type: schema.TypeFile, Nlink: 1}
 					entries = append(entries, schema.DirEntry{
 						Name: fmt.Sprint(j),
 						Ino:  inode.Ino,

@@ -803,7 +803,7 @@ func (m *snapshotModel) transfer(export *modelDataset, snapshot *modelSnapshot) 
 	if m.mirrored != nil {
 		info, _ := to.v.Dataset("/copy")
 		options.Base = named(m.mirrored.name).ID
-		begin.Base = info.Matches
+		begin.Base = info.MatchingSnapshotID
 	}
 	to.run(dataset.Command{BeginTransfer: &begin})
 
@@ -811,7 +811,7 @@ func (m *snapshotModel) transfer(export *modelDataset, snapshot *modelSnapshot) 
 	for {
 		err := send(m.site, options, to, "/copy", id, func() bool { return m.rnd.IntN(2) == 0 })
 		to.wantListed("a mirror during a transfer", to.list("/copy"), before)
-		check(m.t, to.v.Audit())
+		check(m.t, to.v.CheckRecords())
 		if !errors.Is(err, errInterrupted) {
 			check(m.t, err)
 			break
@@ -865,7 +865,7 @@ func (m *snapshotModel) change() {
 // compare checks all files and snapshots of a replica.
 func (m *snapshotModel) compare(node *site) {
 	m.t.Helper()
-	if err := node.v.Audit(); err != nil {
+	if err := node.v.CheckRecords(); err != nil {
 		m.t.Fatalf("at %d: %v", node.v.Applied(), err)
 	}
 
@@ -884,7 +884,7 @@ func (s *site) wantNoLeak() {
 	s.settle()
 	s.sweep()
 
-	check(s.t, s.v.Audit())
+	check(s.t, s.v.CheckRecords())
 	if used, _ := s.v.Usage(); used != schema.InodeCost {
 		s.t.Errorf("an empty volume uses %d bytes, want %d", used, schema.InodeCost)
 	}

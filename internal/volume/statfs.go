@@ -129,13 +129,13 @@ func (tx *Tx) overwritesInPlace(inode *schema.Inode, off, end uint64) bool {
 		return false
 	}
 
-	_, space := tx.Files.Needs(inode, off, end)
+	_, space := tx.Files.BytesNeeded(inode, off, end)
 	return space == 0
 }
 
-// TakeClaim returns the size of the last ALLOCATE that had to wait because its space was not yet
-// safe from other volumes (txn.Room.Share), or 0 if there was none since the last call.
-func (v *Volume) TakeClaim() uint64 { return v.base.Claim.Swap(0) }
+// TakeWantedBytes returns the size of the last ALLOCATE that had to wait because its space was not
+// yet safe from other volumes (txn.Room.Share), or 0 if there was none since the last call.
+func (v *Volume) TakeWantedBytes() uint64 { return v.base.WantedBytes.Swap(0) }
 
 // Footprint returns the current figures. It never waits for the disk.
 func (v *Volume) Footprint() Footprint {

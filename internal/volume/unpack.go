@@ -62,7 +62,7 @@ func (u *unpacker) unpackFile(ctx context.Context, inode *schema.Inode, progress
 	for rest.First < rest.End {
 		var ranges []content.Range
 		err := u.v.Blocks.ViewBlocks(func(blocks *content.Txn) {
-			ranges, rest.First = blocks.Written(rest, 0 /* since */, content.MaxRangeBlocks)
+			ranges, rest.First = blocks.WrittenRanges(rest, 0 /* since */, content.MaxRangeBlocks)
 		})
 		if err != nil {
 			return err

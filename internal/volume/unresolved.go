@@ -37,7 +37,7 @@ type Postponer interface {
 // Affects reports whether the outcome of a request could differ if d replaced the client's current
 // rule. The current argument is the result of Request.Rule, and writes is that of Postponer.Writes.
 func (d *UnresolvedRule) Affects(req *Request, current exportfs.Rule, writes bool) bool {
-	resolved, ok := req.Apply(d.Rule)
+	resolved, ok := req.EffectiveRule(d.Rule)
 	if d.Denied || !ok {
 		return true
 	}

@@ -319,7 +319,7 @@ func (v *Volume) Read(req *Request, reply *xdr.Encoder) error {
 		req.Costs = req.Costs[:0]
 		v.execute(tx, req, reply)
 		req.BytesRead = tx.Files.BytesRead
-		req.Audit = tx.attribute(req)
+		req.Audit = tx.stampAuditRecords(req)
 	})
 
 	if errors.Is(err, store.ErrNotWritten) {
@@ -351,9 +351,9 @@ func (v *Volume) View(fn func(tx *Tx)) {
 	})
 }
 
-// Accessed returns the payload of an EntryAccess for the reads since the last call, or nil if no
+// TakeAtimes returns the payload of an EntryAccess for the reads since the last call, or nil if no
 // access time needs updating. Each read is returned only once.
-func (v *Volume) Accessed() []byte {
+func (v *Volume) TakeAtimes() []byte {
 	return v.base.TakeAtimes(v.Applied())
 }
 

@@ -78,7 +78,7 @@ func run(ctx context.Context) error {
 	}
 
 	// The test creates the file "hang" to see that systemd's watchdog restarts the service.
-	systemd.Run(ctx, slog.Default(), func() error {
+	systemd.RunWatchdog(ctx, slog.Default(), func() error {
 		if _, err := os.Stat(filepath.Join(data, "hang")); err == nil {
 			return errors.New("told to hang")
 		}

@@ -74,10 +74,10 @@ type Instance struct {
 	IP                        netip.Addr
 	Subnet                    netip.Prefix
 	Secondary                 []string
-	Filtered                  bool // the source/destination check
+	SourceDestCheck           bool // the source/destination check
 	Impaired                  bool
-	// Described, if not empty, is the outdated state that queries return.
-	Described string
+	// StaleState, if not empty, is the outdated state that queries return.
+	StaleState string
 	// Group is the Auto Scaling group, or empty.
 	Group     string
 	Unhealthy bool
@@ -195,12 +195,12 @@ func (c *Cloud) Launch(zone, address, group string) *Instance {
 
 	prefix := netip.MustParsePrefix(address)
 	instance := &Instance{
-		Zone:     Region + zone,
-		State:    "running",
-		IP:       prefix.Addr(),
-		Subnet:   prefix.Masked(),
-		Filtered: true,
-		Group:    group,
+		Zone:            Region + zone,
+		State:           "running",
+		IP:              prefix.Addr(),
+		Subnet:          prefix.Masked(),
+		SourceDestCheck: true,
+		Group:           group,
 	}
 	if c.subnets[instance.Subnet] == "" {
 		createSubnet := query("CreateSubnet",
@@ -238,7 +238,7 @@ func (c *Cloud) Terminate(instance *Instance) {
 		}
 		instance.State = "terminated"
 		instance.Secondary = nil
-		c.mirror(query("TerminateInstances", "InstanceId.1", instance.ID))
+		c.repeatInMoto(query("TerminateInstances", "InstanceId.1", instance.ID))
 	})
 }
 
@@ -313,7 +313,7 @@ func (c *Cloud) Routed(destination string, instance *Instance) bool {
 	defer c.mu.Unlock()
 
 	leadsElsewhere := func(t *table) bool { return !t.gateway && t.routes[destination] != instance }
-	return !instance.Filtered && !slices.ContainsFunc(c.tables, leadsElsewhere)
+	return !instance.SourceDestCheck && !slices.ContainsFunc(c.tables, leadsElsewhere)
 }
 
 // Record returns the value of a DNS record, or "".
@@ -328,8 +328,8 @@ func (c *Cloud) Calls() (all []string) {
 	return all
 }
 
-// Healthy returns the reported values of the health metric.
-func (c *Cloud) Healthy() (all []bool) {
+// HealthReports returns the reported values of the health metric.
+func (c *Cloud) HealthReports() (all []bool) {
 	c.Change(func() { all = slices.Clone(c.metrics) })
 	return all
 }

@@ -151,7 +151,7 @@ func (c *Cloud) describeInstance(instance *Instance) string {
 
 	item := element("item",
 		leaf("instanceId", instance.ID),
-		element("instanceState", leaf("name", cmp.Or(instance.Described, instance.State))),
+		element("instanceState", leaf("name", cmp.Or(instance.StaleState, instance.State))),
 		element("blockDeviceMapping", devices...))
 	reservation := element("item", element("instancesSet", item))
 	return element("reservationSet", reservation)
@@ -173,7 +173,7 @@ func describeInterface(instance *Instance) string {
 
 	item := element("item",
 		leaf("networkInterfaceId", instance.NIC),
-		leaf("sourceDestCheck", instance.Filtered),
+		leaf("sourceDestCheck", instance.SourceDestCheck),
 		element("privateIpAddressesSet", addresses...))
 	return element("networkInterfaceSet", item)
 }
@@ -252,8 +252,8 @@ func (c *Cloud) changeEC2(req *call) (string, *refusal) {
 		if refused := c.permit(req, c.inVPC("network-interface", instance.NIC)); refused != nil {
 			return "", refused
 		}
-		instance.Filtered = req.params.Get("SourceDestCheck.Value") != "false"
-		c.mirror(req.params)
+		instance.SourceDestCheck = req.params.Get("SourceDestCheck.Value") != "false"
+		c.repeatInMoto(req.params)
 		return "", nil
 	case "AssignPrivateIpAddresses":
 		return "", c.assign(req, instance)
@@ -270,7 +270,7 @@ func (c *Cloud) changeEC2(req *call) (string, *refusal) {
 			return "", refused
 		}
 		maps.Copy(volume.Tags, tagsOf(req.params, "Tag"))
-		c.mirror(req.params)
+		c.repeatInMoto(req.params)
 		return "", nil
 	case "CreateSnapshot":
 		return c.createSnapshot(req, volume)
@@ -313,13 +313,13 @@ func (c *Cloud) route(table *table, destination string, instance *Instance) {
 	if table.routes[destination] == nil {
 		action = "CreateRoute"
 	}
-	c.mirror(query(action, "RouteTableId", table.id, "DestinationCidrBlock", destination,
+	c.repeatInMoto(query(action, "RouteTableId", table.id, "DestinationCidrBlock", destination,
 		"NetworkInterfaceId", instance.NIC))
 	table.routes[destination] = instance
 
 	c.later("" /* zone */, func() {
 		// The route may have changed again, or the source/destination check may be on.
-		trafficArrives := table.routes[destination] == instance && !instance.Filtered
+		trafficArrives := table.routes[destination] == instance && !instance.SourceDestCheck
 		if trafficArrives {
 			c.effect("route", instance, destination, table.id)
 		}
@@ -344,11 +344,11 @@ func (c *Cloud) assign(req *call, instance *Instance) *refusal {
 		return refuse("InvalidParameterValue", "[%s] assigned, but move is not allowed.", ip)
 	case holder != nil:
 		holder.Secondary = slices.DeleteFunc(holder.Secondary, func(s string) bool { return s == ip })
-		c.mirror(query("UnassignPrivateIpAddresses", "NetworkInterfaceId", holder.NIC, "PrivateIpAddress.1", ip))
+		c.repeatInMoto(query("UnassignPrivateIpAddresses", "NetworkInterfaceId", holder.NIC, "PrivateIpAddress.1", ip))
 	}
 
 	instance.Secondary = append(instance.Secondary, ip)
-	c.mirror(req.params)
+	c.repeatInMoto(req.params)
 	c.later("" /* zone */, func() { c.effect("assign", instance, ip, "" /* detail */) })
 	return nil
 }
@@ -385,7 +385,7 @@ func (c *Cloud) power(req *call, instance *Instance) *refusal {
 	c.later(instance.Zone, func() {
 		c.effect(effect, instance, "" /* what */, "" /* detail */)
 		instance.State = finalState
-		c.mirror(req.params)
+		c.repeatInMoto(req.params)
 	})
 	return nil
 }
@@ -416,7 +416,7 @@ func (c *Cloud) attach(req *call, volume *Volume, instance *Instance) *refusal {
 	c.later(volume.Zone, func() {
 		c.effect("attach", instance, volume.ID, device)
 		volume.Attachment = "attached"
-		c.mirror(req.params)
+		c.repeatInMoto(req.params)
 	})
 	return nil
 }
@@ -447,7 +447,8 @@ func (c *Cloud) detach(req *call, volume *Volume, instance *Instance) *refusal {
 // release completes the detachment of a volume.
 func (c *Cloud) release(volume *Volume) {
 	c.effect("detach", volume.Holder, volume.ID, volume.Device)
-	c.mirror(query("DetachVolume", "VolumeId", volume.ID, "InstanceId", volume.Holder.ID, "Device", volume.Device))
+	c.repeatInMoto(query("DetachVolume", "VolumeId", volume.ID, "InstanceId", volume.Holder.ID,
+		"Device", volume.Device))
 	volume.State = "available"
 	volume.Holder = nil
 }

@@ -44,8 +44,8 @@ func (c *Cloud) toMoto(service, method, path, body string) string {
 	return string(answer)
 }
 
-// mirror repeats an EC2 call in moto, if there is one, and returns its answer.
-func (c *Cloud) mirror(params url.Values) string {
+// repeatInMoto repeats an EC2 call in moto, if there is one, and returns its answer.
+func (c *Cloud) repeatInMoto(params url.Values) string {
 	if c.Moto == "" {
 		return ""
 	}
@@ -58,7 +58,7 @@ func (c *Cloud) create(prefix, idElement string, params url.Values) string {
 	if c.Moto == "" {
 		return c.newID(prefix)
 	}
-	answer := c.mirror(params)
+	answer := c.repeatInMoto(params)
 	return c.extract(`<`+idElement+`>([^<]+)`, answer)
 }
 

@@ -230,7 +230,7 @@ func (c *Cloud) describeCached(req *call) (string, *refusal) {
 
 	// The model answers status checks itself, because those of moto cannot fail.
 	if c.Moto != "" && !strings.HasSuffix(req.action, "Status") {
-		answer = c.mirror(req.params)
+		answer = c.repeatInMoto(req.params)
 	}
 	c.cache[string(req.body)] = cached{answer: answer, cachedAt: time.Now()}
 	return answer, nil

@@ -62,7 +62,7 @@ func startSite(t *testing.T, tick string) *site {
 
 	var load sync.WaitGroup
 	load.Go(func() {
-		if err := cluster.Load(t.Context()); err != nil {
+		if err := cluster.RunLoad(t.Context()); err != nil {
 			t.Error(err)
 		}
 	})

@@ -101,7 +101,7 @@ func writeCluster(t *testing.T, file string) {
 	for _, n := range nodes.Nodes {
 		nodes.MustStop(n)
 		nodes.Start(n)
-		nodes.InSync(len(nodes.Nodes))
+		nodes.AwaitInSync(len(nodes.Nodes))
 	}
 
 	write("new")
@@ -160,7 +160,7 @@ func openCluster(t *testing.T, file string) {
 		n.Role = role
 		nodes.Start(n)
 	}
-	nodes.InSync(len(nodes.Nodes))
+	nodes.AwaitInSync(len(nodes.Nodes))
 
 	ctx := nodes.Context()
 	admin := nodes.Leader().API()
@@ -182,7 +182,7 @@ func openCluster(t *testing.T, file string) {
 		nodes.Must(opened.Write(ctx, []byte("more"), 50))
 		nodes.Must(opened.Close(ctx))
 	}
-	nodes.Equal()
+	nodes.ExpectEqualReplicas()
 
 	_, err = admin.RestoreBackup(ctx, "v", api.BackupRestoreRequest{
 		BackupSource: api.BackupSource{Repository: backups(nodes)},
@@ -207,11 +207,11 @@ func openCluster(t *testing.T, file string) {
 	nodes.MustStop(nodes.Nodes[0])
 	id, err := identity.Load(filepath.Join(nodes.Nodes[0].Dir, "identity"))
 	nodes.Must(err)
-	stored, err := cluster.OpenMachine(vfs.OS(), cluster.Name(filepath.Join(nodes.Nodes[0].Dir, "cluster")), nil)
+	stored, err := cluster.OpenMachine(vfs.OS(), cluster.StateFile(filepath.Join(nodes.Nodes[0].Dir, "cluster")), nil)
 	nodes.Must(err)
 
 	users := login.New(id.ClusterKey, stored.State)
-	_, errPassword := users.Password(ctx, netip.Prefix{}, "alice", password)
-	_, errToken := users.Token(had.Token)
+	_, errPassword := users.LogIn(ctx, netip.Prefix{}, "alice", password)
+	_, errToken := users.CallerOfToken(had.Token)
 	nodes.Must(errPassword, errToken)
 }

@@ -78,7 +78,7 @@ func (b *book) aws(verb string, args []string) error {
 		text, err := os.ReadFile(filepath.Join(b.site.machine(args[0]).dir, "root", args[1]))
 		return errors.Join(err, vpc.SetPolicy(text))
 	case "route":
-		vpc.Change(func() { vpc.instances[args[1]].Filtered = false })
+		vpc.Change(func() { vpc.instances[args[1]].SourceDestCheck = false })
 		vpc.SetRoute(args[0]+"/32", vpc.instances[args[1]])
 		time.Sleep(awsDelay) // until the network has followed
 	case "routed":
@@ -101,8 +101,8 @@ func (b *book) aws(verb string, args []string) error {
 	case "state":
 		return eventually(func() bool { return vpc.inState(args[0], args[1]) })
 	case "reported":
-		before := len(vpc.Healthy())
-		return eventually(func() bool { return slices.Contains(vpc.Healthy()[before:], true) })
+		before := len(vpc.HealthReports())
+		return eventually(func() bool { return slices.Contains(vpc.HealthReports()[before:], true) })
 	case "snapshot":
 		all := vpc.Volumes()
 		vpc.AddSnapshot(all[len(all)-1], 0)

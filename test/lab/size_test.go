@@ -386,13 +386,13 @@ func backUpEmptyFiles(t *testing.T, path string, dirs int) {
 		mustAll(t, builder.Put(&inode, nil, nil), builder.PutNames(ino, entries))
 	}
 
-	export := builder.Next()
+	export := builder.AllocateIno()
 	var top []schema.DirEntry
 	for d := range dirs {
-		dir := builder.Next()
+		dir := builder.AllocateIno()
 		files := make([]schema.DirEntry, 1000)
 		for i := range files {
-			files[i] = schema.DirEntry{Name: fmt.Sprint(i), Ino: builder.Next(), Type: schema.TypeFile}
+			files[i] = schema.DirEntry{Name: fmt.Sprint(i), Ino: builder.AllocateIno(), Type: schema.TypeFile}
 			inode := schema.Inode{Ino: files[i].Ino, Type: schema.TypeFile, Mode: 0o644, Nlink: 1}
 			mustAll(t, builder.Put(&inode, nil, nil))
 		}

@@ -99,8 +99,8 @@ func (c *Cluster) Workload() *loadgen.Workload {
 	return workload
 }
 
-// Busy waits until the workload has completed ops further operations.
-func (c *Cluster) Busy(workload *loadgen.Workload, ops uint64) {
+// AwaitOps waits until the workload has completed ops further operations.
+func (c *Cluster) AwaitOps(workload *loadgen.Workload, ops uint64) {
 	c.T.Helper()
 	start := workload.Live().Ops
 	Await(c.T, func() bool { return workload.Live().Ops >= start+ops }, func() string {

@@ -125,7 +125,7 @@ func NewEmpty(t testing.TB, options Options) *Cluster {
 	c := &Cluster{T: t, Options: options, ctx: context.Background(), exiting: new(wait.Mutex)}
 	c.makeDir()
 	switch {
-	case !wait.Virtual():
+	case !wait.InVirtualTime():
 		// In real time there is no simulated network, only this machine's loopback addresses.
 		c.Network = c.reserveLoopback()
 		c.Options.OneMachine = true

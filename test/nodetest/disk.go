@@ -105,7 +105,7 @@ func (unreserved) Preallocate(_, _ int64) error { return nil }
 // proves nothing, so the directory is in memory if there is room and TMPDIR is not set.
 func (c *Cluster) makeDir() {
 	parent := os.Getenv("TMPDIR")
-	if parent == "" && wait.Virtual() && memoryHasRoom() {
+	if parent == "" && wait.InVirtualTime() && memoryHasRoom() {
 		parent = memoryDir
 	}
 

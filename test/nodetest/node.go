@@ -92,12 +92,12 @@ func (c *Cluster) NewNode(name string) *Node {
 // Configure writes the node's configuration file, with any additional lines.
 func (n *Node) Configure(lines ...string) {
 	text := fmt.Appendf(nil, "data: %s\nlisten: %s\nmetrics: %s\n%s\n%s\n",
-		n.Dir, n.Peer, n.Metrics(), n.cluster.Options.Local, strings.Join(lines, "\n"))
+		n.Dir, n.Peer, n.MetricsAddr(), n.cluster.Options.Local, strings.Join(lines, "\n"))
 	n.cluster.Must(os.WriteFile(n.File, text, 0o600))
 }
 
-// Metrics returns the address of the node's metrics endpoint.
-func (n *Node) Metrics() string {
+// MetricsAddr returns the address of the node's metrics endpoint.
+func (n *Node) MetricsAddr() string {
 	host, _, _ := net.SplitHostPort(n.Peer)
 	return host + ":7422"
 }
@@ -192,8 +192,8 @@ func (n *Node) serve(ctx context.Context, current *run) error {
 // Terminate asks a node to stop, as SIGTERM does.
 func (n *Node) Terminate() { n.run.cancel() }
 
-// Ended waits for a node to end, and returns its error.
-func (c *Cluster) Ended(member *Node) error {
+// AwaitExit waits for a node to end, and returns its error.
+func (c *Cluster) AwaitExit(member *Node) error {
 	c.T.Helper()
 	current := member.run
 	select {
@@ -211,7 +211,7 @@ func (c *Cluster) Ended(member *Node) error {
 func (c *Cluster) Stop(member *Node) error {
 	c.T.Helper()
 	member.Terminate()
-	return c.Ended(member)
+	return c.AwaitExit(member)
 }
 
 // MustStop stops nodes one after another, and expects no error.
@@ -259,7 +259,7 @@ func (c *Cluster) crash(nodes []*Node, beforeKill func(*Node)) {
 
 	for _, member := range running {
 		// PowerOff closes a node's ports, which may end it before the kill does.
-		err := c.Ended(member)
+		err := c.AwaitExit(member)
 		crashed := errors.Is(err, errKilled) || errors.Is(err, net.ErrClosed)
 		if err != nil && !crashed {
 			c.T.Errorf("node %s has failed: %v; want it to run until it is killed", member.Name, err)
@@ -283,8 +283,8 @@ func (c *Cluster) Isolate(member *Node) (reconnect func()) {
 	return func() { member.Machine.SetLink(platformtest.Normal) }
 }
 
-// Logged waits until a node's log contains text.
-func (c *Cluster) Logged(member *Node, text string) {
+// AwaitLogged waits until a node's log contains text.
+func (c *Cluster) AwaitLogged(member *Node, text string) {
 	c.T.Helper()
 	Await(c.T, func() bool {
 		log, err := os.ReadFile(member.Log)

@@ -34,7 +34,7 @@ func (c *Cluster) SpecAt(name, addr string) config.VolumeSpec {
 func (c *Cluster) AddVolume() {
 	c.T.Helper()
 	c.MustDo(cluster.Command{AddVolume: &cluster.AddVolume{Spec: c.Spec()}})
-	c.InSync(len(c.Nodes))
+	c.AwaitInSync(len(c.Nodes))
 }
 
 // View returns a running node's view of the first volume.
@@ -79,9 +79,9 @@ func (c *Cluster) Leader() *Node {
 	return found
 }
 
-// InSync waits until the leader sees at least count voting members that are in sync and have every
-// committed entry, and the volume's membership is not changing.
-func (c *Cluster) InSync(count int) {
+// AwaitInSync waits until the leader sees at least count voting members that are in sync and have
+// every committed entry, and the volume's membership is not changing.
+func (c *Cluster) AwaitInSync(count int) {
 	c.T.Helper()
 	var last api.VolumeStatus
 	Await(c.T, func() bool {
@@ -114,8 +114,9 @@ func (c *Cluster) Transfer(to *Node) {
 	}, func() string { return fmt.Sprintf("leadership did not move to node %s: %v", to.Name, err) })
 }
 
-// Equal waits until all replicas are in sync, and fails the test unless their contents are equal.
-func (c *Cluster) Equal() {
+// ExpectEqualReplicas waits until all replicas are in sync, and fails the test unless their
+// contents are equal.
+func (c *Cluster) ExpectEqualReplicas() {
 	c.T.Helper()
 	dataNodes := 0
 	for _, role := range c.Options.Roles {
@@ -124,7 +125,7 @@ func (c *Cluster) Equal() {
 		}
 	}
 
-	c.InSync(len(c.Options.Roles))
+	c.AwaitInSync(len(c.Options.Roles))
 	result, err := c.Leader().API().Check(c.Context(), "v")
 	if err != nil {
 		c.T.Fatal(err)

@@ -255,7 +255,7 @@ func (a *administrator) check(replica string, vol *volume.Volume, intact bool) {
 	if !intact {
 		return
 	}
-	if err := vol.Audit(); err != nil {
+	if err := vol.CheckRecords(); err != nil {
 		a.world.fail("%s has inconsistent records: %v", replica, err)
 	}
 }
@@ -312,7 +312,7 @@ func (a *administrator) next(info *dataset.Info, datasets int) (volume.EntryKind
 	hasSnapshot := some != ""
 	transfer := info.Transfer
 	receiving := transfer != nil && transfer.Kind == schema.TransferReceive && !transfer.Finishing
-	mayReceive := isClone && info.Matches != "" && transfer == nil
+	mayReceive := isClone && info.MatchingSnapshotID != "" && transfer == nil
 	mayLock := !a.cleaning && !isClone && hasSnapshot
 	mayClone := hasSnapshot && datasets <= maxClones
 
@@ -355,7 +355,7 @@ func (a *administrator) beginTransfer(info *dataset.Info) *dataset.BeginTransfer
 	base := a.based[info.Path]
 	target := a.anySnapshot(exportPath)
 	baseFiles := a.snapshots[exportPath][base]
-	if baseFiles == nil || !maps.Equal(baseFiles, a.snapshots[info.Path][info.Matches]) {
+	if baseFiles == nil || !maps.Equal(baseFiles, a.snapshots[info.Path][info.MatchingSnapshotID]) {
 		return nil
 	}
 
@@ -386,7 +386,7 @@ func (a *administrator) beginTransfer(info *dataset.Info) *dataset.BeginTransfer
 	a.batches[id] = batches
 	a.results[id] = a.snapshots[exportPath][target]
 	a.targets[id] = target
-	return &dataset.BeginTransfer{Path: info.Path, ID: id, Base: info.Matches}
+	return &dataset.BeginTransfer{Path: info.Path, ID: id, Base: info.MatchingSnapshotID}
 }
 
 // splitChange passes a copy of a change to add, in parts of at most half a batch.

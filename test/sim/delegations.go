@@ -296,7 +296,7 @@ func (sp *serverProcess) callBack(recall *locks.Recall) {
 	from := station(sp.node.id)
 	front := sp.serve.front
 	if recall.Offered && world.cfg.Mutation == DisownOffers {
-		front.Disowned(recall)
+		front.DropDeniedOffer(recall)
 		return
 	}
 
@@ -313,7 +313,7 @@ func (sp *serverProcess) callBack(recall *locks.Recall) {
 
 			// A client that is connected to this leader gets no more replies from an earlier one.
 			if !known && client.conn != nil && client.conn.serverProcess == sp {
-				sp.after(world.net.delay(client.station(), from), func() { front.Disowned(recall) })
+				sp.after(world.net.delay(client.station(), from), func() { front.DropDeniedOffer(recall) })
 			}
 		})
 	}

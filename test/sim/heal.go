@@ -158,7 +158,7 @@ func (h *healer) Sources() (all []heal.Source) {
 			}
 			return io.NopCloser(bytes.NewReader(answer)), nil
 		}
-		all = append(all, heal.Source{Node: node.id, Fetch: heal.Remote(fetch)})
+		all = append(all, heal.Source{Node: node.id, Fetch: heal.RemoteFetch(fetch)})
 	}
 
 	h.rng.Shuffle(len(all), func(i, j int) { all[i], all[j] = all[j], all[i] })

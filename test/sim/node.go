@@ -238,7 +238,7 @@ func (n *simNode) start() {
 	}
 
 	if n.shared != nil {
-		server.diskShare.waiter.Begin()
+		server.diskShare.waiter.MarkRunning()
 	}
 	n.started()
 	if !n.bad() && n.armed == 0 {
@@ -496,7 +496,7 @@ func (sp *serverProcess) openLog(fsys simFS) (*wal.Log, error) {
 		SegmentBytes: 32 << 10,
 		CacheBytes:   32 << 10,
 		Spares:       3,
-		SyncPrepare:  true,
+		NoGoroutines: true,
 		Rand:         sp.rng.Uint64,
 		Bulk:         volume.BulkIn,
 		Now:          func() time.Time { return time.Unix(0, sp.node.clock()) },
@@ -820,7 +820,7 @@ func (m machine) Install(r io.Reader) error {
 	}
 
 	healer := m.node.up.healer
-	healer.Installing()
+	healer.BeforeInstall()
 	if err := m.Volume.Install(r); err != nil {
 		return err
 	}

@@ -73,7 +73,7 @@ func (sp *serverProcess) place() {
 		if _, err := transfer(now, decision.To, "" /* note */); err == nil {
 			*count++
 			sp.world.note("placed", sp.node.id, decision.To, uint64(decision.Cause))
-			sp.clientPathState.history.Moved(sp.monotonic(), decision)
+			sp.clientPathState.history.NoteMove(sp.monotonic(), decision)
 		}
 	})
 }

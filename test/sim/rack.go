@@ -181,7 +181,7 @@ func (r *rack) housekeeping() {
 		if world.cfg.Mutation == NoBallast {
 			continue
 		}
-		if err := disk.capacity.KeepBallast(); err != nil {
+		if err := disk.capacity.EnsureBallast(); err != nil {
 			world.logf("node %d: %v", id, err)
 		}
 	}

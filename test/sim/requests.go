@@ -151,7 +151,7 @@ func (r *serverRequest) await(next gateway.Wait) {
 		if r.FaultyBlocks() != nil {
 			world.fail("node %d repairs blocks for one read again and again: %v", server.node.id, r.Damage)
 		}
-		r.Stranded = server.successor() == 0
+		r.NoSuccessor = server.successor() == 0
 		server.after(0, r.resume)
 	case gateway.AwaitRetry:
 		server.after(int64(serving.RetryPause), r.resume)

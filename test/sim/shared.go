@@ -250,7 +250,7 @@ func (d *sharedDisk) down(now, away int64, losesPower bool) {
 	// Recently removed files may reappear. File systems reuse their space only once the removal is
 	// durable, so the other programs give up what no longer fits.
 	if over := d.Excess(); over > 0 {
-		d.Take(-over)
+		d.AddExternalUsage(-over)
 		d.crowd.bytes -= over
 	}
 }
@@ -267,13 +267,13 @@ func (d *sharedDisk) crowded(rng stream) {
 	if d.rack.worlds[0].cfg.Mutation == GrowOnFullDisk {
 		d.crowd.bytes = mostCrowded
 	}
-	d.Take(d.crowd.bytes)
+	d.AddExternalUsage(d.crowd.bytes)
 }
 
 // relieve makes the other programs release their space.
 func (d *sharedDisk) relieve() {
 	d.steal(false /* all */)
-	d.Take(-d.crowd.bytes)
+	d.AddExternalUsage(-d.crowd.bytes)
 	d.crowd.files = 0
 	d.crowd.bytes = 0
 }
@@ -281,12 +281,12 @@ func (d *sharedDisk) relieve() {
 // steal makes another program take all the free space or, if all is false, release what it has
 // taken.
 func (d *sharedDisk) steal(all bool) {
-	d.Take(-d.stolen)
+	d.AddExternalUsage(-d.stolen)
 	d.stolen = 0
 	if free, _, err := d.Space("/"); all && err == nil {
 		d.stolen = int64(free)
 	}
-	d.Take(d.stolen)
+	d.AddExternalUsage(d.stolen)
 }
 
 // diskShare is a process's state for sharing the disk.
@@ -325,7 +325,7 @@ func (sp *serverProcess) waiting(meta durable.MetaStore) (durable.Log, durable.M
 	if sp.node.shared == nil {
 		return sp.log, meta
 	}
-	return sp.diskShare.waiter.Log(sp.log), sharedMeta{Meta: sp.diskShare.waiter.Meta(meta), server: sp}
+	return sp.diskShare.waiter.WrapLog(sp.log), sharedMeta{Meta: sp.diskShare.waiter.WrapMeta(meta), server: sp}
 }
 
 // sharedMeta records which worker is writing.
@@ -540,7 +540,7 @@ func (sp *serverProcess) awaitSpace(entries []raftpb.Entry) error {
 			bytes += uint64(len(entry.Data) + 2*simPage)
 			files++
 		}
-		sp.diskShare.account.Applied(len(entry.Data)*diskScale, 0 /* used */)
+		sp.diskShare.account.NoteApplied(len(entry.Data)*diskScale, 0 /* used */)
 	}
 
 	// The account asks for an early check once the entries have used up its credit.
@@ -588,7 +588,7 @@ func (st *simStore) measure(id uint64) {
 
 	was, had := usage.objects[id]
 	now, has := st.Mem.ObjectBytes(id)
-	usage.disk.Take(now - was)
+	usage.disk.AddExternalUsage(now - was)
 	switch {
 	case has && !had:
 		usage.disk.objects++

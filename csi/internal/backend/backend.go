@@ -125,7 +125,7 @@ func (c *Cluster) Do(ctx context.Context, op func(context.Context, *client.Clien
 		if err == nil {
 			return nil
 		}
-		if final := refusal(err); final != nil {
+		if final := finalStatus(err); final != nil {
 			return final
 		}
 
@@ -146,9 +146,9 @@ func (c *Cluster) Do(ctx context.Context, op func(context.Context, *client.Clien
 			"its Secret: %s", strings.Join(failures, "; "))
 }
 
-// refusal returns an operation's error as a gRPC status if every node would give the same answer.
-// It returns nil if another node should be tried.
-func refusal(err error) error {
+// finalStatus returns an operation's error as a gRPC status if every node would give the same
+// answer. It returns nil if another node should be tried.
+func finalStatus(err error) error {
 	if _, final := status.FromError(err); final {
 		return err
 	}

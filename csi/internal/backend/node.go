@@ -118,10 +118,10 @@ func (n *node) close() {
 	}
 }
 
-// trusted reads the certificate authorities from their file. If that fails, it returns the ones
-// that it last read, because a machine that shuts down unmounts the Secret while its claims still
-// need the relay.
-func (n *node) trusted() (*x509.CertPool, error) {
+// trustedRoots reads the certificate authorities from their file. If that fails, it returns the
+// ones that it last read, because a machine that shuts down unmounts the Secret while its claims
+// still need the relay.
+func (n *node) trustedRoots() (*x509.CertPool, error) {
 	roots, err := n.cfg.roots()
 
 	n.mu.Lock()
@@ -148,7 +148,7 @@ func (n *node) dial(ctx context.Context) (net.Conn, error) {
 // dialAt connects to the node over TLS, and remembers the address at which that has succeeded.
 // timeout does not cover the TLS handshake, which has a limit of its own.
 func (n *node) dialAt(ctx context.Context, address string, timeout time.Duration) (net.Conn, error) {
-	roots, err := n.trusted()
+	roots, err := n.trustedRoots()
 	if err != nil {
 		return nil, err
 	}

@@ -154,7 +154,7 @@ func (v volume) add(ctx context.Context, export client.Export, leftover *api.Dat
 
 		// A node has failed between cloning and exporting. The export inherits the audit setting of
 		// its source, as it would have without the failure.
-		id, _ := cloneSnapshot(export)
+		id, _ := cloneSource(export)
 		source, err := v.api.Export(ctx, v.name, api.PathOptions{Path: id.path})
 		if err := ignoreStatus(http.StatusNotFound, err); err != nil {
 			return err
@@ -193,10 +193,10 @@ func (v volume) checkRoom(ctx context.Context, more client.Size) error {
 	return nil
 }
 
-// cloneSnapshot returns the ID of the snapshot from which a claim is cloned. If the source is
+// cloneSource returns the ID of the snapshot from which a claim is cloned. If the source is
 // another claim, the snapshot is a temporary one, which the driver takes for this clone and deletes
 // afterward. For a claim without a source, the ID's path is empty.
-func cloneSnapshot(export client.Export) (id snapshotID, temporary bool) {
+func cloneSource(export client.Export) (id snapshotID, temporary bool) {
 	if id, ok := parseSnapshotID(export.Claim.Source); ok {
 		return id, false
 	}
@@ -210,7 +210,7 @@ func (v volume) clone(ctx context.Context, export client.Export) error {
 		return err
 	}
 
-	id, temporary := cloneSnapshot(export)
+	id, temporary := cloneSource(export)
 	find := v.snapshot
 	if temporary {
 		find = v.takeSnapshot
@@ -245,7 +245,7 @@ func (v volume) clone(ctx context.Context, export client.Export) error {
 // dropCloneSnapshot deletes the temporary snapshot from which a claim was cloned, if there is one.
 func (v volume) dropCloneSnapshot(ctx context.Context, export client.Export) error {
 	// For a claim without a source, the path is empty.
-	if id, temporary := cloneSnapshot(export); temporary && isPath(id.path) {
+	if id, temporary := cloneSource(export); temporary && isPath(id.path) {
 		return v.dropSnapshot(ctx, id)
 	}
 	return nil
@@ -308,7 +308,7 @@ func (v volume) delete(ctx context.Context, id string) error {
 		return err
 	}
 
-	keepsFiles := slices.ContainsFunc(held, isOwn) // for the snapshots that Kubernetes knows
+	keepsFiles := slices.ContainsFunc(held, isDriverSnapshot) // for the snapshots that Kubernetes knows
 	hasTombstone := slices.ContainsFunc(held, isTombstone)
 	switch {
 	case !keepsFiles:

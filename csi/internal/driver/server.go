@@ -47,7 +47,7 @@ func (s *Server) Serve(ctx context.Context) error {
 		return fmt.Errorf("listen for CSI calls: %w", err)
 	}
 
-	server := grpc.NewServer(grpc.UnaryInterceptor(s.logged))
+	server := grpc.NewServer(grpc.UnaryInterceptor(s.logCall))
 	csi.RegisterIdentityServer(server, s)
 	if s.Controller != nil {
 		csi.RegisterControllerServer(server, s.Controller)
@@ -66,9 +66,9 @@ func (s *Server) Serve(ctx context.Context) error {
 	return nil
 }
 
-// logged is a gRPC interceptor. It logs every call that fails, and successful calls that name a
+// logCall is a gRPC interceptor. It logs every call that fails, and successful calls that name a
 // claim or snapshot, except for the Get methods.
-func (s *Server) logged(
+func (s *Server) logCall(
 	ctx context.Context, req any, info *grpc.UnaryServerInfo, handle grpc.UnaryHandler,
 ) (any, error) {
 	began := time.Now()

@@ -38,8 +38,11 @@ func idOf(snapshot api.Snapshot) string {
 	return snapshotID{path: snapshot.Path, name: snapshot.Name}.String()
 }
 
-// isOwn reports whether the driver has taken a snapshot for a VolumeSnapshot of Kubernetes.
-func isOwn(snapshot api.Snapshot) bool { return strings.HasPrefix(snapshot.Name, snapshotPrefix) }
+// isDriverSnapshot reports whether the driver has taken a snapshot for a VolumeSnapshot of
+// Kubernetes.
+func isDriverSnapshot(snapshot api.Snapshot) bool {
+	return strings.HasPrefix(snapshot.Name, snapshotPrefix)
+}
 
 func isTombstone(snapshot api.Snapshot) bool { return snapshot.Name == tombstone }
 
@@ -204,7 +207,7 @@ func (c *Controller) ListSnapshots(
 		return nil, err
 	}
 	if askedByID := filter.name != ""; !askedByID {
-		all = slices.DeleteFunc(all, func(snapshot api.Snapshot) bool { return !isOwn(snapshot) })
+		all = slices.DeleteFunc(all, func(snapshot api.Snapshot) bool { return !isDriverSnapshot(snapshot) })
 	}
 
 	part, next, err := selectPage(req, all, idOf)

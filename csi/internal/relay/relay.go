@@ -51,19 +51,19 @@ type Relay struct {
 
 	nodes    []*node
 	log      *slog.Logger
-	refusals rate.Sometimes
+	warnings rate.Sometimes
 }
 
 type node struct {
 	open     Open
-	failures rate.Sometimes
+	warnings rate.Sometimes
 }
 
 // New returns a Relay.
 func New(nodes []Open, log *slog.Logger) *Relay {
-	r := &Relay{log: log, refusals: rate.Sometimes{Interval: time.Minute}}
+	r := &Relay{log: log, warnings: rate.Sometimes{Interval: time.Minute}}
 	for _, open := range nodes {
-		r.nodes = append(r.nodes, &node{open: open, failures: rate.Sometimes{Interval: time.Minute}})
+		r.nodes = append(r.nodes, &node{open: open, warnings: rate.Sometimes{Interval: time.Minute}})
 	}
 	return r
 }
@@ -91,7 +91,7 @@ func (r *Relay) Serve(ctx context.Context, listener net.Listener) error {
 		case errors.Is(err, net.ErrClosed):
 			return fmt.Errorf("accept connections: %w", err)
 		default:
-			r.refusals.Do(func() { r.log.Warn("failed to accept a connection", "err", err) })
+			r.warnings.Do(func() { r.log.Warn("failed to accept a connection", "err", err) })
 			pause(ctx, redialPause)
 		}
 	}
@@ -116,14 +116,14 @@ func (r *Relay) relay(ctx context.Context, local net.Conn) {
 
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	opened := r.request(ctx, &work)
+	opened := r.requestTunnels(ctx, &work)
 
 	var leader *api.Tunnel
 	select {
 	case leader = <-opened:
 		defer leader.Close()
 	case <-time.After(openTimeout):
-		r.refusals.Do(func() {
+		r.warnings.Do(func() {
 			r.log.Warn("no listed node serves the volume, so pods are waiting; see `holdfast status`")
 		})
 		return
@@ -163,10 +163,10 @@ func (r *Relay) awaitNewLeader(ctx context.Context, leader *api.Tunnel, opened <
 	}
 }
 
-// request asks every node for one tunnel, until ctx is done. A node opens its tunnel once it serves
-// the volume. The returned channel delivers the tunnels, which the receiver must close. The
+// requestTunnels asks every node for one tunnel, until ctx is done. A node opens its tunnel once it
+// serves the volume. The returned channel delivers the tunnels, which the receiver must close. The
 // goroutines that ask are added to work.
-func (r *Relay) request(ctx context.Context, work *sync.WaitGroup) <-chan *api.Tunnel {
+func (r *Relay) requestTunnels(ctx context.Context, work *sync.WaitGroup) <-chan *api.Tunnel {
 	opened := make(chan *api.Tunnel)
 	for _, node := range r.nodes {
 		work.Go(func() { r.await(ctx, node, opened) })
@@ -188,7 +188,7 @@ func (r *Relay) await(ctx context.Context, node *node, opened chan<- *api.Tunnel
 		}
 
 		if ctx.Err() == nil {
-			node.failures.Do(func() { r.log.Warn("cannot use a node; retrying", "err", err) })
+			node.warnings.Do(func() { r.log.Warn("cannot use a node; retrying", "err", err) })
 		}
 		pause(ctx, redialPause)
 	}

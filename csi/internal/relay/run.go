@@ -84,7 +84,7 @@ func (r *Relay) reachesLeader(ctx context.Context) bool {
 	ctx, cancel := context.WithTimeout(ctx, trialTimeout)
 	defer cancel()
 
-	opened := r.request(ctx, &work)
+	opened := r.requestTunnels(ctx, &work)
 	select {
 	case tunnel := <-opened:
 		tunnel.Close()

@@ -359,16 +359,16 @@ func TestHistory(t *testing.T) {
 		nodeB := fixture.start(2, offsets[2], nil)
 		fixture.start(3, offsets[3], nil)
 
-		nodeA.meter.Lead(true)
+		nodeA.meter.SetLeader(true)
 		nodeA.serve(20, 5)
 		nodeA.serve(10, 0)
 		nodeA.serve(15, 7)
-		nodeA.meter.Lead(false)
+		nodeA.meter.SetLeader(false)
 		time.Sleep(21 * time.Second)
 
-		nodeB.meter.Lead(true)
+		nodeB.meter.SetLeader(true)
 		nodeB.serve(14, 3)
-		nodeB.meter.Lead(false)
+		nodeB.meter.SetLeader(false)
 		time.Sleep(2 * StepLength)
 
 		const want = "10:5 20:5 30:0 40:7 50:7 70:3 80:3"

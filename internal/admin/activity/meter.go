@@ -118,22 +118,22 @@ func (r *Recorder) Open(id uint32, volume string, names Names) *Meter {
 
 // Close ends the use of the meter. Its counts still become part of the history.
 func (m *Meter) Close() {
-	m.Lead(false)
+	m.SetLeader(false)
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.closed = true
 }
 
-// Lead records whether this node is the volume's leader, and therefore knows its load.
-func (m *Meter) Lead(leads bool) {
+// SetLeader records whether this node is the volume's leader, and therefore knows its load.
+func (m *Meter) SetLeader(leads bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.lead(time.Now(), leads)
+	m.setLeaderLocked(time.Now(), leads)
 }
 
-// lead adds the time since m.leaderSince to m.timeAsLeader if this node was the leader, and starts
-// timing again from now if leads is set. The caller must hold m.mu.
-func (m *Meter) lead(now time.Time, leads bool) {
+// setLeaderLocked adds the time since m.leaderSince to m.timeAsLeader if this node was the leader,
+// and starts timing again from now if leads is set. The caller must hold m.mu.
+func (m *Meter) setLeaderLocked(now time.Time, leads bool) {
 	if wasLeader := !m.leaderSince.IsZero(); wasLeader {
 		m.timeAsLeader += now.Sub(m.leaderSince)
 	}
@@ -260,7 +260,7 @@ func (m *Meter) endStep(budget *budget) (step Step, closed bool) {
 
 	// Bring m.timeAsLeader up to date.
 	stillLeads := !m.leaderSince.IsZero()
-	m.lead(time.Now(), stillLeads)
+	m.setLeaderLocked(time.Now(), stillLeads)
 
 	step = Step{Led: m.timeAsLeader, Counts: m.stepTotals}
 	m.stepTotals = Counts{}

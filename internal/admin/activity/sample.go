@@ -37,9 +37,9 @@ type volumeSample struct {
 	paths  map[uint64]string
 }
 
-// snapshot returns copies of the previous and the current period, in that order, so that requests
-// need not wait while they are read.
-func (m *Meter) snapshot() (both [2]period, open bool) {
+// copyPeriods returns copies of the previous and the current period, in that order, so that
+// requests need not wait while they are read.
+func (m *Meter) copyPeriods() (both [2]period, open bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 
@@ -59,7 +59,7 @@ func (r *Recorder) takeSample() *sample {
 	// Counts are divided by the window, so it must not be close to zero just after the start.
 	result := &sample{window: max(time.Since(r.previousStart), time.Second)}
 	for _, meter := range r.meters {
-		both, open := meter.snapshot()
+		both, open := meter.copyPeriods()
 		ops := both[0].total.Ops + both[1].total.Ops
 		if open && ops > 0 {
 			volume := &volumeSample{
@@ -93,8 +93,8 @@ func (v *volumeSample) fill(previous, current *period, window time.Duration, sum
 
 	for list := range listCount {
 		clear(sums)
-		previous.tables[list].sum(sums)
-		current.tables[list].sum(sums)
+		previous.tables[list].addTo(sums)
+		current.tables[list].addTo(sums)
 		for source, counts := range sums {
 			v.lists[list] = append(v.lists[list], entry{volume: v, key: source, load: counts.load(window)})
 		}

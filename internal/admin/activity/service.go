@@ -170,7 +170,7 @@ func (s *Service) volumeID(name string) (uint32, error) {
 			"this node has not joined the cluster yet, or was removed: ask another data node")
 	case self.Role != cluster.RoleData:
 		// This node is a witness. May returns the usual refusal, which refers to a data node.
-		return 0, cluster.PartyWitness.May(right.Read)
+		return 0, cluster.PartyWitness.CheckRight(right.Read)
 	case name == "":
 		return 0, nil
 	}

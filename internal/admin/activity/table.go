@@ -143,7 +143,7 @@ func (t *table) grow(budget *budget) bool {
 	if len(old) == maxBuckets {
 		return false
 	}
-	extra := charge(2*len(old)) - charge(len(old))
+	extra := chargedBuckets(2*len(old)) - chargedBuckets(len(old))
 	if granted := budget.take(extra); !granted {
 		return false
 	}
@@ -160,12 +160,12 @@ func (t *table) grow(budget *budget) bool {
 
 // release empties the table and returns its memory to the budget.
 func (t *table) release(budget *budget) {
-	budget.used.Add(-charge(len(t.buckets)))
+	budget.used.Add(-chargedBuckets(len(t.buckets)))
 	t.buckets = nil
 }
 
-// sum adds the counts of each key to all.
-func (t *table) sum(all map[key]Counts) {
+// addTo adds the counts of each key to all.
+func (t *table) addTo(all map[key]Counts) {
 	for i := range t.buckets {
 		bucket := &t.buckets[i]
 		for j := 0; j < keysPerBucket && bucket.weights[j] != 0; j++ {
@@ -179,8 +179,8 @@ func (t *table) sum(all map[key]Counts) {
 // budget shares sharedBuckets among the tables of a node.
 type budget struct{ used atomic.Int64 }
 
-// charge returns the part of the budget that a table of the given size uses.
-func charge(buckets int) int64 { return int64(max(buckets-unchargedBuckets, 0)) }
+// chargedBuckets returns the part of the budget that a table of the given size uses.
+func chargedBuckets(buckets int) int64 { return int64(max(buckets-unchargedBuckets, 0)) }
 
 // take reserves buckets and reports whether it could. It grants only a small part of what is left,
 // so the largest tables stop growing first, and a few busy volumes cannot exhaust the budget.

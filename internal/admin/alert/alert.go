@@ -33,9 +33,9 @@ type Rule struct {
 	// After is how long the condition must last before it raises an alert. It is compared with the
 	// alert's For field. If For is 0, the duration is unknown and the alert is raised.
 	After time.Duration
-	// Elects is set if the condition is normal during an election. The status's ElectionSlack is
-	// then added to After, because elections take longer with a long tick.
-	Elects bool
+	// AllowsForElection is set if the condition is normal during an election. The status's
+	// ElectionSlack is then added to After, because elections take longer with a long tick.
+	AllowsForElection bool
 	// Local is set if the rule describes only the queried node's view. Its alerts are not recorded
 	// as events.
 	Local bool
@@ -54,12 +54,12 @@ type Rule struct {
 	NamesCause bool
 	// Link is set if both ends of a link may report the fault, which raises one alert.
 	Link bool
-	// OfLeader is set if a volume's leader detects the fault. The alert omits the node, so it stays
-	// the same when the leader changes.
-	OfLeader bool
-	// PeerOff is set if Remedy assumes that the fault's peer is powered off. If the peer is still
-	// connected, the alert gives other advice instead.
-	PeerOff bool
+	// DetectedByLeader is set if a volume's leader detects the fault. The alert omits the node, so
+	// it stays the same when the leader changes.
+	DetectedByLeader bool
+	// AssumesPeerOff is set if Remedy assumes that the fault's peer is powered off. If the peer is
+	// still connected, the alert gives other advice instead.
+	AssumesPeerOff bool
 
 	// find calls found for each alert of a rule without a Fault. view.apply fills in the alert's
 	// Code, and also its Severity if find has left that empty.
@@ -118,10 +118,10 @@ func (r *Rule) faultAlert(status *view, volume string, fault *api.Fault) api.Ale
 		Detail:     os.Expand(r.Detail, value),
 		NamesCause: r.NamesCause,
 	}
-	if r.PeerOff {
-		alert.Remedy = status.unlessRunning(fault.Peer, alert.Remedy)
+	if r.AssumesPeerOff {
+		alert.Remedy = status.remedyUnlessRunning(fault.Peer, alert.Remedy)
 	}
-	if !r.OfLeader {
+	if !r.DetectedByLeader {
 		alert.Node = fault.Node
 	}
 	return alert
@@ -149,8 +149,8 @@ func evaluate(status *api.Status) *view {
 		result.apply(&rules[i])
 	}
 
-	result.fold(result.fullDiskOf, explainFullDisk)
-	result.foldOutages()
+	result.absorbSymptoms(result.fullDiskAlertIndex, explainFullDisk)
+	result.absorbOutageSymptoms()
 
 	// To a removed node the other nodes appear unresponsive. That is only a symptom, so report
 	// just the removal.
@@ -171,7 +171,7 @@ func (s *view) apply(rule *Rule) {
 	}
 
 	grace := rule.After
-	if rule.Elects {
+	if rule.AllowsForElection {
 		grace += s.ElectionSlack
 	}
 

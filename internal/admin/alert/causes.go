@@ -9,9 +9,10 @@ import (
 	"holdfast/internal/cluster"
 )
 
-// outageOf returns the index of the alert about a failed node, copy or disk that explains symptom,
-// or -1. A node or a disk that fails would otherwise raise an alert or two for each of its volumes.
-func (s *view) outageOf(symptom *api.Alert) int {
+// outageAlertIndex returns the index of the alert about a failed node, copy or disk that explains
+// symptom, or -1. A node or a disk that fails would otherwise raise an alert or two for each of its
+// volumes.
+func (s *view) outageAlertIndex(symptom *api.Alert) int {
 	volume := s.Volume(symptom.Volume)
 	if volume == nil {
 		return -1
@@ -42,12 +43,12 @@ func (s *view) outageOf(symptom *api.Alert) int {
 	})
 }
 
-// fold moves each alert that is only a symptom of another alert from s.alerts to s.symptoms,
-// because a symptom's remedy would distract from the cause. causeOf returns the index in s.alerts
-// of an alert's cause, or -1. note is called once for each symptom, and may change the cause. The
-// cause then becomes at least as severe as the symptom. A cause without a volume of its own also
-// lists the symptom's volume in Affects.
-func (s *view) fold(causeOf func(*api.Alert) int, note func(cause, symptom *api.Alert)) {
+// absorbSymptoms moves each alert that is only a symptom of another alert from s.alerts to
+// s.symptoms, because a symptom's remedy would distract from the cause. causeOf returns the index
+// in s.alerts of an alert's cause, or -1. note is called once for each symptom, and may change the
+// cause. The cause then becomes at least as severe as the symptom. A cause without a volume of its
+// own also lists the symptom's volume in Affects.
+func (s *view) absorbSymptoms(causeOf func(*api.Alert) int, note func(cause, symptom *api.Alert)) {
 	// The list holds pointers, because a later symptom may still change an alert that is kept.
 	var kept []*api.Alert
 	for i := range s.alerts {
@@ -77,12 +78,12 @@ func (s *view) fold(causeOf func(*api.Alert) int, note func(cause, symptom *api.
 	}
 }
 
-// foldOutages removes the alerts about volumes that result from a failed node, copy or disk. The
-// text of the alert about that failure names the affected volumes instead.
-func (s *view) foldOutages() {
+// absorbOutageSymptoms removes the alerts about volumes that result from a failed node, copy or
+// disk. The text of the alert about that failure names the affected volumes instead.
+func (s *view) absorbOutageSymptoms() {
 	// The volumes that are left with one copy are collected under the text of their cause.
 	onOneDisk := map[string][]string{}
-	s.fold(s.outageOf, func(cause, symptom *api.Alert) {
+	s.absorbSymptoms(s.outageAlertIndex, func(cause, symptom *api.Alert) {
 		if symptom.Code == "one-copy" {
 			onOneDisk[cause.String()] = append(onOneDisk[cause.String()], symptom.Volume)
 		}
@@ -99,11 +100,11 @@ func (s *view) foldOutages() {
 	}
 }
 
-// MayLast returns a function that reports whether the condition of an earlier alert may still hold,
-// although the status no longer lists the alert. That is the case if a current alert includes the
-// condition, or if the volume has no leader that has reported on it. The caller must not announce
-// such an alert as over.
-func MayLast(status *api.Status) func(cluster.AlertKey) bool {
+// MayStillHold returns a function that reports whether the condition of an earlier alert may still
+// hold, although the status no longer lists the alert. That is the case if a current alert includes
+// the condition, or if the volume has no leader that has reported on it. The caller must not
+// announce such an alert as over.
+func MayStillHold(status *api.Status) func(cluster.AlertKey) bool {
 	alertsAndSymptoms := sync.OnceValue(func() []api.Alert {
 		result := evaluate(status)
 		return append(result.alerts, result.symptoms...)
@@ -121,7 +122,7 @@ func MayLast(status *api.Status) func(cluster.AlertKey) bool {
 			return false
 		}
 		unknown := isUnserved(volume) || volume.Safety == api.SafetyUnknown
-		return unknown || jobAlertMayLast(volume, key.Code)
+		return unknown || jobAlertMayStillHold(volume, key.Code)
 	}
 }
 
@@ -141,9 +142,9 @@ func concerns(alert *api.Alert, volume string) bool {
 	return alert.Volume == volume || slices.Contains(alert.Affects, volume)
 }
 
-// jobAlertMayLast reports whether a backup job or a mirror of the volume may still be in the
+// jobAlertMayStillHold reports whether a backup job or a mirror of the volume may still be in the
 // condition that an alert's code stands for.
-func jobAlertMayLast(volume *api.VolumeStatus, code string) bool {
+func jobAlertMayStillHold(volume *api.VolumeStatus, code string) bool {
 	mayLast := func(job api.JobState, failedCode, lateCode string) bool {
 		switch code {
 		case lateCode:

@@ -33,9 +33,9 @@ func (s *view) othersGone() bool {
 	return len(silent) == len(s.Nodes)-1 && s.allGone(silent)
 }
 
-// unlessRunning returns remedy, which assumes that the named node is off. If the node is known to
-// be running, it returns other advice instead.
-func (s *view) unlessRunning(name, remedy string) string {
+// remedyUnlessRunning returns remedy, which assumes that the named node is off. If the node is
+// known to be running, it returns other advice instead.
+func (s *view) remedyUnlessRunning(name, remedy string) string {
 	if node := s.NodeNamed(name); node != nil && node.Connected {
 		return "Check the load and network of node " + name +
 			", which is still connected, and restart it if it hangs"
@@ -43,8 +43,9 @@ func (s *view) unlessRunning(name, remedy string) string {
 	return remedy
 }
 
-// startOrRecover returns the remedy for a cluster that cannot continue without the silent nodes.
-func (s *view) startOrRecover(silent []string) string {
+// startOrRecoverRemedy returns the remedy for a cluster that cannot continue without the silent
+// nodes.
+func (s *view) startOrRecoverRemedy(silent []string) string {
 	start := "Start " + nodesText(silent)
 	if s.allGone(silent) {
 		return start + ", or run `holdfast recover` if the loss is permanent"

@@ -26,8 +26,8 @@ func eachGroup(check func(status *view, group *api.GroupStatus, found func(api.A
 // fixCause begins the remedy of an alert that sets NamesCause.
 const fixCause = "Fix this cause"
 
-// startOrConfirm returns the remedy for a node that may be running without responding.
-func startOrConfirm(node string) string {
+// startOrConfirmRemedy returns the remedy for a node that may be running without responding.
+func startOrConfirmRemedy(node string) string {
 	return "Start node " + node + " or, if you are sure that it is powered off, run `holdfast node confirm-off " +
 		node + "`"
 }
@@ -51,7 +51,7 @@ func (s *view) groupRemedy(group *api.GroupStatus) (remedy string, namesCause bo
 		if holder != nil && holder.Responds() {
 			return "Check the service holdfast-groups and the network on node " + group.Node, false
 		}
-		return s.unlessRunning(group.Node, startOrConfirm(group.Node)), false
+		return s.remedyUnlessRunning(group.Node, startOrConfirmRemedy(group.Node)), false
 	case inTransition(group):
 		return "Wait, or check `journalctl -u holdfast-groups` on node " + group.Node, false
 	case group.State == api.GroupWaiting && len(silent) > 0:

@@ -116,7 +116,7 @@ var nodeSilent = eachNode(func(status *view, node *api.NodeStatus, found func(ap
 	case holdsUnserved(status, node.Name):
 		alert.Remedy = "Start the node, and do not replace it, because volumes need its data"
 	case !node.Gone():
-		alert.Remedy = status.unlessRunning(node.Name, "Start the node, or check its network")
+		alert.Remedy = status.remedyUnlessRunning(node.Name, "Start the node, or check its network")
 	default:
 		alert.Remedy = "Start the node or, if it is permanently lost, run `holdfast node replace " + node.Name + "`"
 	}
@@ -249,7 +249,7 @@ func noQuorum(status *view, found func(api.Alert)) {
 		found(api.Alert{
 			For:    status.Quorum.Leaderless,
 			Text:   "the configuration cannot be changed because too few nodes are up",
-			Remedy: status.startOrRecover(silent),
+			Remedy: status.startOrRecoverRemedy(silent),
 			Detail: start + ". " + others,
 		})
 	case status.ClusterLeader == "" && oneOfThreeSilent && status.hasWitnessBesides(silent[0]):
@@ -259,7 +259,7 @@ func noQuorum(status *view, found func(api.Alert)) {
 			For: status.Quorum.Leaderless,
 			Text: "the configuration cannot be changed because node " + silent[0] +
 				", which may have the latest changes, is not responding",
-			Remedy: status.startOrRecover(silent),
+			Remedy: status.startOrRecoverRemedy(silent),
 		})
 	case status.ClusterLeader == "":
 		found(api.Alert{
@@ -295,7 +295,7 @@ func twoVoters(status *view, found func(api.Alert)) {
 // this node's if several do.
 func nodeRemoved(status *view, found func(api.Alert)) {
 	rejectedBySeveral := status.CutOff() && len(status.unexplainedRefusers()) > 1
-	explainedByTime := certExpired(status, status.self()) || !futureEvent(status).IsZero()
+	explainedByTime := certExpired(status, status.self()) || !futureEventTime(status).IsZero()
 	looksRemoved := rejectedBySeveral && !explainedByTime
 	removed := status.Revoked || looksRemoved
 	if !removed {

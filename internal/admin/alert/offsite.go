@@ -9,10 +9,10 @@ import (
 // mirrorGrace is how long a mirror's transfers may fail, as they do during a failover.
 const mirrorGrace = time.Minute
 
-// failedJob returns the alert for the error of a backup job or a mirror. If the newest backup or
-// mirrored snapshot is also too old, lateText is added to text. The delay results from the same
+// failedJobAlert returns the alert for the error of a backup job or a mirror. If the newest backup
+// or mirrored snapshot is also too old, lateText is added to text. The delay results from the same
 // error, so it gets no alert of its own.
-func failedJob(job *api.JobState, text, lateText, remedy string) api.Alert {
+func failedJobAlert(job *api.JobState, text, lateText, remedy string) api.Alert {
 	alert := api.Alert{
 		For:        job.FailingFor,
 		Text:       text,
@@ -41,7 +41,7 @@ func backupFailed(_ *view, volume *api.VolumeStatus, found func(api.Alert)) {
 			text = " has a damaged repository"
 			remedy = "Check its storage, then run `holdfast backup run " + volume.Name + " " + backup.Name + " --full`"
 		}
-		found(failedJob(&backup.JobState, "backup job "+backup.Name+text, "has no recent backup", remedy))
+		found(failedJobAlert(&backup.JobState, "backup job "+backup.Name+text, "has no recent backup", remedy))
 	}
 }
 
@@ -77,7 +77,7 @@ func mirrorFailed(_ *view, volume *api.VolumeStatus, found func(api.Alert)) {
 
 		needsAttention := mirror.FailingFor >= mirrorGrace || mirror.Age > mirror.MaxAge
 		if mirror.Error != "" && needsAttention {
-			found(failedJob(&mirror.JobState, "the mirror of "+mirror.Export+text, "is lagging", remedy))
+			found(failedJobAlert(&mirror.JobState, "the mirror of "+mirror.Export+text, "is lagging", remedy))
 		}
 	}
 }

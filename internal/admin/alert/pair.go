@@ -21,7 +21,7 @@ func pairBehind(status *view, found func(api.Alert)) {
 	find := eachNodeFault(api.FaultPairBehind, func(fault *api.Fault) api.Alert {
 		return api.Alert{
 			Text:   "node " + fault.Node + " cannot continue alone because node " + fault.Peer + " may have newer data",
-			Remedy: status.startOrRecover([]string{fault.Peer}),
+			Remedy: status.startOrRecoverRemedy([]string{fault.Peer}),
 			Detail: "It may have newer data for " + fault.Detail,
 		}
 	})
@@ -35,7 +35,7 @@ func pairFencing(status *view, found func(api.Alert)) {
 	find := eachNodeFault(api.FaultPairFencing, func(fault *api.Fault) api.Alert {
 		remedy := "Wait or, if you are sure that the machine is powered off, run `holdfast node confirm-off " +
 			fault.Peer + "`"
-		remedy = status.unlessRunning(fault.Peer, remedy)
+		remedy = status.remedyUnlessRunning(fault.Peer, remedy)
 		if fault.Detail != "" {
 			// Detail names the shared disk that is the fencing device. An administrator's
 			// confirmation cannot replace fencing a disk.

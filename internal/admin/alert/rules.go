@@ -105,9 +105,9 @@ var rules = []Rule{
 			"machines](../how-to/recover.md#if-both-nodes-continued-alone))",
 	},
 	{
-		Code: "pair-waits", Severity: api.SeverityDown, Fault: api.FaultPairWaits, PeerOff: true,
+		Code: "pair-waits", Severity: api.SeverityDown, Fault: api.FaultPairWaits, AssumesPeerOff: true,
 		Text:    "node $node was alone before it restarted and is waiting for node $peer",
-		Remedy:  startOrConfirm("$peer"),
+		Remedy:  startOrConfirmRemedy("$peer"),
 		Message: "node X was alone before it restarted and is waiting for node Y",
 		Meaning: "in a [two-node cluster](../how-to/set-up-fencing.md#two-machines-without-a-witness), " +
 			"a node that has just started does not know what happened while it was down",
@@ -127,7 +127,7 @@ var rules = []Rule{
 		Action: "wait. If the device hangs and you are sure that Y is powered off, run `holdfast node confirm-off b`",
 	},
 	{
-		Code: "pair-stuck", Severity: api.SeverityDown, Fault: api.FaultPairStuck, PeerOff: true,
+		Code: "pair-stuck", Severity: api.SeverityDown, Fault: api.FaultPairStuck, AssumesPeerOff: true,
 		Text: "node $node cannot fence node $peer, which is not responding",
 		Remedy: "Wait for a retry or, if you are sure that the machine is powered off, " +
 			"run `holdfast node confirm-off $peer`",
@@ -137,7 +137,7 @@ var rules = []Rule{
 		Action:  "inspect the machine. If you are sure that Y is powered off, run `holdfast node confirm-off b`",
 	},
 	{
-		Code: "files-gone", Severity: api.SeverityDown, After: takeoverGrace, Elects: true, find: filesGone,
+		Code: "files-gone", Severity: api.SeverityDown, After: takeoverGrace, AllowsForElection: true, find: filesGone,
 		Message: "volume V: the files of most copies are missing",
 		Meaning: "the volume's files were missing when the listed nodes started. " +
 			"Acknowledged data may be missing with them, so no node starts with an empty volume",
@@ -147,20 +147,25 @@ var rules = []Rule{
 			"See [recovery](../how-to/recover.md#the-majority-is-lost)",
 	},
 	{
-		Code:     "newest-data-away",
-		Severity: api.SeverityDown,
-		After:    takeoverGrace,
-		Elects:   true,
-		find:     latestDataUnreachable,
-		Message:  "volume V: it is not being served because only node X may have the latest data",
-		Meaning:  "the other copy was, or may have been, lost or out of date when X failed. Clients are waiting",
+		Code:              "newest-data-away",
+		Severity:          api.SeverityDown,
+		After:             takeoverGrace,
+		AllowsForElection: true,
+		find:              latestDataUnreachable,
+		Message:           "volume V: it is not being served because only node X may have the latest data",
+		Meaning: "the other copy was, or may have been, lost or out of date when X failed. " +
+			"Clients are waiting",
 		Action: "start X. Only if its disk is permanently lost, run `holdfast recover main` to continue with " +
 			"the older copy",
 	},
 	{
-		Code: "volume-down", Severity: api.SeverityDown, After: takeoverGrace, Elects: true, find: volumeDown,
-		Message: "volume V: it is not being served and its clients are waiting",
-		Meaning: "too few of the volume's nodes are up, or they cannot reach each other",
+		Code:              "volume-down",
+		Severity:          api.SeverityDown,
+		After:             takeoverGrace,
+		AllowsForElection: true,
+		find:              volumeDown,
+		Message:           "volume V: it is not being served and its clients are waiting",
+		Meaning:           "too few of the volume's nodes are up, or they cannot reach each other",
 		Action: "start the listed nodes and check the network between them. No data is lost. " +
 			"If they are permanently lost, [recover](../how-to/recover.md#the-majority-is-lost)",
 	},
@@ -213,7 +218,7 @@ var rules = []Rule{
 			"[finish or undo the switch](../how-to/migrate-an-nfs-server.md#finish-or-undo-the-switch) on that machine",
 	},
 	{
-		Code: "withdrawn", Severity: api.SeverityDown, Fault: api.FaultWithdrawn, OfLeader: true,
+		Code: "withdrawn", Severity: api.SeverityDown, Fault: api.FaultWithdrawn, DetectedByLeader: true,
 		Text:    "it has stopped serving its clients, but still has their address",
 		Remedy:  "Finish `holdfast switch undo` on the machine where the switch ran",
 		Message: "volume V: it has stopped serving its clients, but still has their address",
@@ -221,7 +226,7 @@ var rules = []Rule{
 		Action:  "run `holdfast switch undo` again",
 	},
 	{
-		Code: "grace-period", Severity: api.SeverityAttention, Fault: api.FaultGrace, OfLeader: true,
+		Code: "grace-period", Severity: api.SeverityAttention, Fault: api.FaultGrace, DetectedByLeader: true,
 		Text:    "new opens and locks may wait while the old server's clients reclaim theirs",
 		Remedy:  "Wait for the end of the grace period, which lasts up to $detail",
 		Message: "volume V: new opens and locks may wait",
@@ -517,7 +522,7 @@ var rules = []Rule{
 			"The alert ends then, or a day after the last loss",
 	},
 	{
-		Code: "tls-expiry", Severity: api.SeverityAttention, Fault: api.FaultTLSExpiry, OfLeader: true,
+		Code: "tls-expiry", Severity: api.SeverityAttention, Fault: api.FaultTLSExpiry, DetectedByLeader: true,
 		Text:    "$detail",
 		Remedy:  "Renew it with `holdfast volume keys set $name` or, for a client, `holdfast cert create NAME --nfs`",
 		Detail:  "Clients cannot reconnect with an expired certificate, so they would hang at the next failover",
@@ -530,14 +535,14 @@ var rules = []Rule{
 			"as after `holdfast move`",
 	},
 	{
-		Code:     "names-unknown",
-		Severity: api.SeverityAttention,
-		After:    dnsGrace,
-		Fault:    api.FaultUnknownHosts,
-		OfLeader: true,
-		Text:     "its exports allow $detail, but node $node cannot resolve that name",
-		Remedy:   "Check the client lists (`holdfast export list $name`) and the name server",
-		Message:  "volume V: its exports allow X, but node Y cannot resolve that name",
+		Code:             "names-unknown",
+		Severity:         api.SeverityAttention,
+		After:            dnsGrace,
+		Fault:            api.FaultUnknownHosts,
+		DetectedByLeader: true,
+		Text:             "its exports allow $detail, but node $node cannot resolve that name",
+		Remedy:           "Check the client lists (`holdfast export list $name`) and the name server",
+		Message:          "volume V: its exports allow X, but node Y cannot resolve that name",
 		Meaning: "a client list contains a host name that does not exist or cannot be resolved on that node. " +
 			"The name matches no client, and while the name server is failing, clients whose access might depend on " +
 			"the name must wait",
@@ -545,7 +550,7 @@ var rules = []Rule{
 			"or allow clients by address",
 	},
 	{
-		Code: "client-path", Severity: api.SeverityAttention, Fault: api.FaultClientPath, OfLeader: true,
+		Code: "client-path", Severity: api.SeverityAttention, Fault: api.FaultClientPath, DetectedByLeader: true,
 		Text:   "clients may stall because their traffic to node $node is being lost",
 		Remedy: fixCause + ", or try another node with `holdfast move $name`", NamesCause: true,
 		Detail:  "$detail",
@@ -566,14 +571,16 @@ var rules = []Rule{
 		Action: "fix the reported cause, or revert the setting",
 	},
 	{
-		Code:     "must-answer",
-		Severity: api.SeverityAttention,
-		After:    dnsGrace,
-		Fault:    api.FaultMustAnswer,
-		OfLeader: true,
-		Text:     "its leader, node $node, cannot reach $detail (`--must-answer`), and neither can any other node",
-		Remedy:   "Check that the host is up, or choose another with `holdfast volume set $name --must-answer IP`",
-		Message:  "volume V: its leader, node X, cannot reach Y",
+		Code:             "must-answer",
+		Severity:         api.SeverityAttention,
+		After:            dnsGrace,
+		Fault:            api.FaultMustAnswer,
+		DetectedByLeader: true,
+		Text: "its leader, node $node, cannot reach $detail (`--must-answer`), " +
+			"and neither can any other node",
+		Remedy: "Check that the host is up, " +
+			"or choose another with `holdfast volume set $name --must-answer IP`",
+		Message: "volume V: its leader, node X, cannot reach Y",
 		Meaning: "an address given with `--must-answer` is not responding, so it cannot be used to choose the node " +
 			"that clients can reach",
 		Action: "check that the machine is up and the address is correct. " +
@@ -699,8 +706,12 @@ var rules = []Rule{
 		Action: "check again shortly; `holdfast explain web` shows details",
 	},
 	{
-		Code: "no-quorum", Severity: api.SeverityAttention, After: leaderlessGrace, Elects: true, find: noQuorum,
-		Message: "the configuration cannot be changed",
+		Code:              "no-quorum",
+		Severity:          api.SeverityAttention,
+		After:             leaderlessGrace,
+		AllowsForElection: true,
+		find:              noQuorum,
+		Message:           "the configuration cannot be changed",
 		Meaning: "the cluster has no leader because too few nodes, including the witness, are up and connected. " +
 			"Volumes that have their own majority are still served",
 		Action: "start the listed nodes and check the network between them",

@@ -78,7 +78,7 @@ func (s *view) shortVolumesByDisks(shortNodes func(*api.VolumeStatus) []string) 
 		}
 
 		members := slices.Sorted(slices.Values(volume.Members))
-		disks := fmt.Sprint(dirOf(volume), members)
+		disks := fmt.Sprint(storageText(volume), members)
 		if set, ok := setOf[disks]; ok {
 			sets[set] = append(sets[set], volume)
 		} else {
@@ -120,7 +120,7 @@ func freeSpaceRemedy(volume *api.VolumeStatus) string {
 			volume.Name, suggestedMiB)
 	}
 
-	return "Free " + humanize.IBytes(volume.Space.Lacks()) + " on the file system of " + dirOf(volume) +
+	return "Free " + humanize.IBytes(volume.Space.Lacks()) + " on the file system of " + storageText(volume) +
 		" (in a volume or beside it), or enlarge it"
 }
 
@@ -138,7 +138,7 @@ var volumeFull = eachDisk(fullNodes, func(volume *api.VolumeStatus, nodes []stri
 	if few := volume.Space.FewInodes; len(few) > 0 {
 		alert.Text = "clients cannot write because node " + few[0] + " is low on inodes"
 		alert.Detail = "Each file over 4 KiB needs an inode"
-		alert.Remedy = "Remove files, or move " + dirOf(volume) +
+		alert.Remedy = "Remove files, or move " + storageText(volume) +
 			" to a file system with more inodes (`mkfs.ext4 -i 4096`, or xfs)"
 	}
 	if volume.Space.Exhausted {
@@ -238,7 +238,7 @@ func withStalledClone(alert api.Alert, volumes []*api.VolumeStatus) api.Alert {
 		}
 
 		for _, trouble := range volume.Datasets.Stalled {
-			if trouble.Fields.Transfer == cause.Clone && needsDisk(trouble.Cause) {
+			if trouble.Fields.Transfer == cause.Clone && causedByFullDisk(trouble.Cause) {
 				alert.Remedy = "Make room for the unfinished clone, or discard it with " +
 					discardCommand(volume, trouble.Path)
 			}
@@ -247,11 +247,11 @@ func withStalledClone(alert api.Alert, volumes []*api.VolumeStatus) api.Alert {
 	return alert
 }
 
-// needsDisk reports whether a full disk of the volume explains a failure. A stalled clone, rollback
-// or restore does not say whether the disk, the volume's size or a quota has stopped it, but cannot
-// continue on a full disk in any case. A lack of space on the other side of a mirror has another
-// code.
-func needsDisk(failure api.Cause) bool {
+// causedByFullDisk reports whether a full disk of the volume explains a failure. A stalled clone,
+// rollback or restore does not say whether the disk, the volume's size or a quota has stopped it,
+// but cannot continue on a full disk in any case. A lack of space on the other side of a mirror has
+// another code.
+func causedByFullDisk(failure api.Cause) bool {
 	if failure.Code != cause.NoSpace {
 		return false
 	}
@@ -262,7 +262,7 @@ func needsDisk(failure api.Cause) bool {
 // only if the symptom is more severe than full, or is a failed job or operation, which a reader
 // would not expect.
 func explainFullDisk(full, symptom *api.Alert) {
-	if rank(symptom.Severity) > rank(full.Severity) || needsDisk(symptom.Cause) {
+	if rank(symptom.Severity) > rank(full.Severity) || causedByFullDisk(symptom.Cause) {
 		full.Detail = sentences(full.Detail, "As a result, "+symptom.Text)
 	}
 }
@@ -272,51 +272,51 @@ func sentences(all ...string) string {
 	return strings.Join(slices.DeleteFunc(all, func(s string) bool { return s == "" }), ". ")
 }
 
-// fullDiskOf returns the index of the alert about a full disk that explains symptom, or -1.
-func (s *view) fullDiskOf(symptom *api.Alert) int {
+// fullDiskAlertIndex returns the index of the alert about a full disk that explains symptom, or -1.
+func (s *view) fullDiskAlertIndex(symptom *api.Alert) int {
 	// An alert about a node names no volume. An empty status saves the checks for nil below.
 	volume := cmp.Or(s.Volume(symptom.Volume), &api.VolumeStatus{})
 
 	switch symptom.Code {
 	case codeDiskFull, codeNoSpace, "replica-behind", "replica-silent", "replica-coming":
-		return s.fullNodeAlert(symptom.Node, symptom.Volume)
+		return s.fullNodeAlertIndex(symptom.Node, symptom.Volume)
 	case "requests-wait", "volume-down", "volume-weak", codeTakeover:
-		return s.fullMemberAlert(volume)
+		return s.fullMemberAlertIndex(volume)
 	case "no-witness":
 		// Here and below, a full disk can be the cause only if a node was chosen for the missing
 		// replica.
 		if len(volume.Members) >= 3 {
-			return s.fullMemberAlert(volume)
+			return s.fullMemberAlertIndex(volume)
 		}
 	case "single-copy":
 		if len(volume.Members) >= 2 {
-			return s.fullMemberAlert(volume)
+			return s.fullMemberAlertIndex(volume)
 		}
 	case "snapshots-failing", "export-stalled", "backup-failed", "mirror-failed":
-		if needsDisk(symptom.Cause) {
-			return s.fullVolumeAlert(volume)
+		if causedByFullDisk(symptom.Cause) {
+			return s.fullVolumeAlertIndex(volume)
 		}
 	}
 	return -1
 }
 
-// fullVolumeAlert returns the index of the alert which says that a volume is full, or -1.
-func (s *view) fullVolumeAlert(volume *api.VolumeStatus) int {
+// fullVolumeAlertIndex returns the index of the alert which says that a volume is full, or -1.
+func (s *view) fullVolumeAlertIndex(volume *api.VolumeStatus) int {
 	if !volume.Space.Full {
 		return -1
 	}
 	return slices.IndexFunc(s.alerts, func(a api.Alert) bool { return a.Code == codeFull && concerns(&a, volume.Name) })
 }
 
-// fullNodeAlert returns the index of the alert which says that a node has no space, at all or for
-// its copy of the named volume, or -1. If a volume is full on that node too, the volume's alert
+// fullNodeAlertIndex returns the index of the alert which says that a node has no space, at all or
+// for its copy of the named volume, or -1. If a volume is full on that node too, the volume's alert
 // takes precedence.
-func (s *view) fullNodeAlert(node, volumeName string) int {
+func (s *view) fullNodeAlertIndex(node, volumeName string) int {
 	diskFull := slices.IndexFunc(s.alerts, func(a api.Alert) bool { return a.Code == codeDiskFull && a.Node == node })
 	if diskFull >= 0 {
 		for i := range s.Volumes {
 			if volume := &s.Volumes[i]; volume.Space.Full && slices.Contains(volume.Members, node) {
-				return s.fullVolumeAlert(volume)
+				return s.fullVolumeAlertIndex(volume)
 			}
 		}
 		return diskFull
@@ -327,15 +327,15 @@ func (s *view) fullNodeAlert(node, volumeName string) int {
 	})
 	volume := s.Volume(volumeName)
 	if noSpace >= 0 && volume != nil && slices.Contains(fullNodes(volume), node) {
-		return s.fullVolumeAlert(volume)
+		return s.fullVolumeAlertIndex(volume)
 	}
 	return noSpace
 }
 
-// fullMemberAlert returns the index of an alert which says that a member of a volume has no space,
-// or -1. It also returns -1 if a member is not responding, because space is not the only cause
-// then.
-func (s *view) fullMemberAlert(volume *api.VolumeStatus) int {
+// fullMemberAlertIndex returns the index of an alert which says that a member of a volume has no
+// space, or -1. It also returns -1 if a member is not responding, because space is not the only
+// cause then.
+func (s *view) fullMemberAlertIndex(volume *api.VolumeStatus) int {
 	if len(s.silentAmong(volume.Members)) > 0 {
 		return -1
 	}
@@ -343,7 +343,7 @@ func (s *view) fullMemberAlert(volume *api.VolumeStatus) int {
 	// If several members have such an alert, the one that comes last in s.alerts is chosen.
 	last := -1
 	for _, node := range volume.Members {
-		last = max(last, s.fullNodeAlert(node, volume.Name))
+		last = max(last, s.fullNodeAlertIndex(node, volume.Name))
 	}
 	return last
 }

@@ -18,10 +18,10 @@ func certExpired(status *view, node *api.NodeStatus) bool {
 	return !node.Expires.IsZero() && status.Time.After(node.Expires)
 }
 
-// futureEvent detects that this node's clock is behind. It returns the time of the cluster's latest
-// event if that time appears to be in the future, and the zero time otherwise. It tolerates small
-// differences between leaders' clocks.
-func futureEvent(status *view) time.Time {
+// futureEventTime detects that this node's clock is behind. It returns the time of the cluster's
+// latest event if that time appears to be in the future, and the zero time otherwise. It tolerates
+// small differences between leaders' clocks.
+func futureEventTime(status *view) time.Time {
 	if status.NewestEvent.Sub(status.Time) > time.Hour {
 		return status.NewestEvent
 	}
@@ -55,7 +55,7 @@ func suspectsClock(status *view) bool {
 
 	// To a clock that is far ahead, the certificates of all other nodes seem to have expired. It
 	// takes more than one, because a single certificate may really have expired.
-	seemsBehind := !futureEvent(status).IsZero()
+	seemsBehind := !futureEventTime(status).IsZero()
 	seemsAhead := len(status.nodesIn(api.NodeExpired)) > 1
 	return seemsBehind || seemsAhead
 }
@@ -67,7 +67,7 @@ func clockWrong(status *view, found func(api.Alert)) {
 	}
 
 	reading := date(status.Time)
-	if newest := futureEvent(status); !newest.IsZero() {
+	if newest := futureEventTime(status); !newest.IsZero() {
 		found(api.Alert{
 			Node:   status.Node,
 			Text:   "this node's clock is wrong (it reads " + reading + ")",

@@ -85,8 +85,8 @@ func recoveryAdvice(status *view, volume *api.VolumeStatus) string {
 		"` to continue with the best remaining copy"
 }
 
-// startMembers returns the remedy for a volume that has too few nodes.
-func (s *view) startMembers(volume *api.VolumeStatus) string {
+// startMembersRemedy returns the remedy for a volume that has too few nodes.
+func (s *view) startMembersRemedy(volume *api.VolumeStatus) string {
 	if silent := s.silentAmong(volume.Members); len(silent) > 0 {
 		return "Start " + nodesText(silent)
 	}
@@ -137,7 +137,7 @@ var filesGone = eachVolume(func(status *view, volume *api.VolumeStatus, found fu
 	found(api.Alert{
 		For:    volume.UnservedFor,
 		Text:   "the files of a copy are missing (on " + api.List(gone) + "), and the volume is not being served",
-		Remedy: status.startMembers(volume), Detail: recoveryAdvice(status, volume),
+		Remedy: status.startMembersRemedy(volume), Detail: recoveryAdvice(status, volume),
 	})
 })
 
@@ -202,7 +202,7 @@ var volumeDown = eachVolume(func(status *view, volume *api.VolumeStatus, found f
 	alert := api.Alert{
 		For:    volume.UnservedFor,
 		Text:   "it is not being served and its clients are waiting",
-		Remedy: status.startMembers(volume), Detail: recoveryAdvice(status, volume),
+		Remedy: status.startMembersRemedy(volume), Detail: recoveryAdvice(status, volume),
 	}
 	if group := status.GroupOf(volume); group != nil {
 		alert.Text = groupVolumeDownText(group)
@@ -313,18 +313,18 @@ func failedProbe(volume *api.VolumeStatus) *api.Answer {
 		if probe.OK || reachable[probe.Address] {
 			continue
 		}
-		if chosen == nil || tellsMore(probe, chosen) {
+		if chosen == nil || measuresOutageBetter(probe, chosen) {
 			chosen = probe
 		}
 	}
 	return chosen
 }
 
-// tellsMore reports whether probe is a better measure of an outage's length than other. Both have
-// failed. The outage began after the last response that any node got, so a node that once got a
-// response is preferred, and among such nodes the shortest time. A node that never got a response
-// knows only a lower bound, so among those the longest time is best.
-func tellsMore(probe, other *api.Answer) bool {
+// measuresOutageBetter reports whether probe is a better measure of an outage's length than other.
+// Both have failed. The outage began after the last response that any node got, so a node that once
+// got a response is preferred, and among such nodes the shortest time. A node that never got a
+// response knows only a lower bound, so among those the longest time is best.
+func measuresOutageBetter(probe, other *api.Answer) bool {
 	switch {
 	case probe.NeverResponded != other.NeverResponded:
 		return other.NeverResponded
@@ -444,9 +444,9 @@ var noWitness = eachVolume(func(status *view, volume *api.VolumeStatus, found fu
 	}
 })
 
-// withDisk returns the words to append to "Add a data node" if the volume needs a named disk, and
-// otherwise "".
-func withDisk(volume *api.VolumeStatus) string {
+// requiredDiskText returns the words to append to "Add a data node" if the volume needs a named
+// disk, and otherwise "".
+func requiredDiskText(volume *api.VolumeStatus) string {
 	if volume.Disk == "" {
 		return ""
 	}
@@ -465,7 +465,7 @@ var fewCopies = eachVolume(func(_ *view, volume *api.VolumeStatus, found func(ap
 	twoAndWitness := copies == 2 && len(volume.Replicas) == 3
 	if copies < volume.Copies && !twoAndWitness {
 		text := fmt.Sprintf("it has %d copies instead of %d", copies, volume.Copies)
-		found(withUnmetCopies(api.Alert{Text: text, Remedy: "Add a data node" + withDisk(volume)}, volume))
+		found(withUnmetCopies(api.Alert{Text: text, Remedy: "Add a data node" + requiredDiskText(volume)}, volume))
 	}
 })
 
@@ -653,7 +653,7 @@ func incompleteCopies(status *view, kind api.FaultKind, whatHappened string, fou
 			}
 			if isUnserved(volume) {
 				alert.Severity = api.SeverityDown
-				alert.Remedy = status.startMembers(volume)
+				alert.Remedy = status.startMembersRemedy(volume)
 				alert.Detail = sentences("The volume is waiting for a node that may have that data",
 					recoveryAdvice(status, volume))
 			}
@@ -701,8 +701,8 @@ var cannotServe = eachFault(api.FaultCannotServe, func(volume *api.VolumeStatus,
 	return alert
 })
 
-// dirOf describes where a volume's files are stored.
-func dirOf(volume *api.VolumeStatus) string {
+// storageText describes where a volume's files are stored.
+func storageText(volume *api.VolumeStatus) string {
 	if volume.Group != "" {
 		return "group " + volume.Group
 	}
@@ -843,7 +843,7 @@ func awaitCopiesRemedy(volume *api.VolumeStatus) string {
 	case volume.Changing:
 		return "Wait until its copies have moved"
 	}
-	return "Add a data node" + withDisk(volume)
+	return "Add a data node" + requiredDiskText(volume)
 }
 
 // withUnmetCopies replaces the remedy of an alert about too few copies if the cluster has further

@@ -27,7 +27,7 @@ type Route struct {
 func (rt Route) admit(caller Caller, r *http.Request) error {
 	switch {
 	case caller.Party != cluster.PartyProvisioner:
-		return caller.Party.May(rt.Right)
+		return caller.Party.CheckRight(rt.Right)
 	case rt.Is(api.Provisioning) && r.PathValue("volume") == caller.Volume:
 		return nil
 	}
@@ -174,7 +174,7 @@ func Progress(ctx context.Context, text string) {
 func Handler(routes []Route) http.Handler {
 	mux := http.NewServeMux()
 	for _, route := range routes {
-		mux.HandleFunc(route.Pattern, route.authorized)
+		mux.HandleFunc(route.Pattern, route.serveIfAuthorized)
 	}
 
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -191,8 +191,8 @@ func Handler(routes []Route) http.Handler {
 	})
 }
 
-// authorized serves a request if its caller may make it, and limits the size of its body.
-func (rt Route) authorized(w http.ResponseWriter, r *http.Request) {
+// serveIfAuthorized serves a request if its caller may make it, and limits the size of its body.
+func (rt Route) serveIfAuthorized(w http.ResponseWriter, r *http.Request) {
 	caller := CallerOf(r.Context())
 	if err := rt.admit(caller, r); err != nil {
 		Answer(w, nil, err)

@@ -70,7 +70,7 @@ type Caller struct {
 // ReadOnly reports whether the caller can change nothing. A provisioner can change the exports and
 // snapshots of its volume without right.Change.
 func (c Caller) ReadOnly() bool {
-	return c.Party != cluster.PartyProvisioner && c.Party.May(right.Change) != nil
+	return c.Party != cluster.PartyProvisioner && c.Party.CheckRight(right.Change) != nil
 }
 
 // Listen opens the admin socket in the data directory.
@@ -106,12 +106,12 @@ func Serve(
 	ctx context.Context, listener net.Listener, routes []Route, peer func(net.Conn) Caller, log *slog.Logger,
 ) error {
 	server := inbound.HTTP{
-		Limits:      inbound.Limits{Name: "the API", Conns: maxConns, PerSource: maxPerCaller, Essential: true},
-		Handler:     Handler(routes),
-		HeaderBytes: maxHeaderBytes,
-		ReadTimeout: headerTimeout,
-		Stall:       stallTimeout,
-		IdleTimeout: api.IdleTimeout,
+		Limits:       inbound.Limits{Name: "the API", Conns: maxConns, PerSource: maxPerCaller, Essential: true},
+		Handler:      Handler(routes),
+		HeaderBytes:  maxHeaderBytes,
+		ReadTimeout:  headerTimeout,
+		StallTimeout: stallTimeout,
+		IdleTimeout:  api.IdleTimeout,
 		ConnContext: func(ctx context.Context, conn net.Conn) context.Context {
 			return WithCaller(ctx, peer(conn))
 		},

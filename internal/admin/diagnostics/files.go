@@ -57,15 +57,15 @@ type (
 // the CPU profile.
 func (s *Source) files(ctx context.Context, profileTime time.Duration) map[string]func() (any, error) {
 	return map[string]func() (any, error){
-		StateFile:        func() (any, error) { return Public(s.State()), nil },
+		StateFile:        func() (any, error) { return WithoutSecrets(s.State()), nil },
 		"config.json":    func() (any, error) { return s.State().Spec(), nil },
-		"events.json":    func() (any, error) { return Public(s.State()).Events, nil },
+		"events.json":    func() (any, error) { return WithoutSecrets(s.State()).Events, nil },
 		"settings.json":  func() (any, error) { return s.Local, nil },
 		"status.json":    func() (any, error) { return s.Status(ctx, false /* local */), nil },
 		"doctor.json":    func() (any, error) { return s.Doctor(ctx) },
 		"failovers.json": func() (any, error) { return s.Failovers(ctx) },
 		"log.txt":        func() (any, error) { return text(s.Log.Bytes()), nil },
-		"machine.txt":    func() (any, error) { return text(Machine(s.Release)), nil },
+		"machine.txt":    func() (any, error) { return text(DescribeMachine(s.Release)), nil },
 		"metrics.txt":    func() (any, error) { return capture[text](s.Metrics) },
 		// The debug level is 1, because level 2 would stop the process for long enough to cause a
 		// failover, and print arguments.
@@ -102,16 +102,16 @@ func (s *Source) File(ctx context.Context, request api.DiagnosticRequest) (api.D
 	case profile:
 		content = value
 	case text:
-		content = []byte(RedactorOn(s.State()).Text(string(value)))
+		content = []byte(NewLocalRedactor(s.State()).Text(string(value)))
 	default:
-		content, err = RedactorOn(s.State()).JSON(value)
+		content, err = NewLocalRedactor(s.State()).JSON(value)
 	}
 	return api.Diagnostic{Content: content}, err
 }
 
-// RedactorOn is like NewRedactor, but also hides the passwords and webhook URLs of the notification
-// channels, which it reads from their files on this machine.
-func RedactorOn(state *cluster.State) *Redactor {
+// NewLocalRedactor is like NewRedactor, but also hides the passwords and webhook URLs of the
+// notification channels, which it reads from their files on this machine.
+func NewLocalRedactor(state *cluster.State) *Redactor {
 	var secrets []string
 	for i := range state.Channels {
 		secrets = append(secrets, notify.Secrets(&state.Channels[i].Spec)...)
@@ -150,8 +150,8 @@ var machineFiles = []string{
 	"/proc/self/limits",
 }
 
-// Machine describes this program and its machine.
-func Machine(release string) []byte {
+// DescribeMachine describes this program and its machine.
+func DescribeMachine(release string) []byte {
 	host, _ := os.Hostname() // an empty name is no reason to fail
 	report := fmt.Appendf(nil, "holdfast %s, %s, %s/%s\nhost %s, %d processors, time %s\n",
 		release, runtime.Version(), runtime.GOOS, runtime.GOARCH, host, runtime.NumCPU(),

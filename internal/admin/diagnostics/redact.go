@@ -41,21 +41,21 @@ func NewRedactor(state *cluster.State, secrets ...string) *Redactor {
 	}
 
 	for i := range state.Nodes {
-		known.Parameters(state.Nodes[i].Fence.With...)
+		known.AddParameters(state.Nodes[i].Fence.With...)
 	}
 	for i := range state.Volumes {
-		known.Parameters(state.Volumes[i].Spec.Address.With...)
+		known.AddParameters(state.Volumes[i].Spec.Address.With...)
 	}
 
 	for i := range state.Failover {
 		group := &state.Failover[i].Spec
 		for _, resource := range group.Resources {
-			known.Parameters(resource.With...)
-			known.Commands(resource.Exec.Start, resource.Exec.Stop, resource.Exec.Check)
-			known.Assignments(strings.ReplaceAll(resource.Mount.Options, ",", " "))
+			known.AddParameters(resource.With...)
+			known.AddCommands(resource.Exec.Start, resource.Exec.Stop, resource.Exec.Check)
+			known.AddAssignments(strings.ReplaceAll(resource.Mount.Options, ",", " "))
 		}
 		for _, monitor := range group.Monitors {
-			known.Commands(monitor.Command)
+			known.AddCommands(monitor.Command)
 		}
 	}
 
@@ -109,10 +109,10 @@ func mapStrings(encoded []byte, replace func(string) string) []byte {
 	})
 }
 
-// Public returns the state without its keys and hashes. It also cuts the events of release 1.0
-// that quote parameters or commands.
-func Public(state *cluster.State) *cluster.State {
-	state = state.Public()
+// WithoutSecrets returns the state without its keys and hashes. It also cuts the events of release
+// 1.0 that quote parameters or commands.
+func WithoutSecrets(state *cluster.State) *cluster.State {
+	state = state.WithoutSecrets()
 	state.Events = slices.Clone(state.Events)
 	for i := range state.Events {
 		if e := &state.Events[i]; state.MayQuoteSecrets(e) {

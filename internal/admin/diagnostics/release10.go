@@ -55,7 +55,7 @@ func addRelease10(known secret.Known, state *cluster.State) {
 		}
 
 		if stored.Kind == event.Config {
-			known.Assignments(stored.Text)
+			known.AddAssignments(stored.Text)
 		}
 		if cut := cutDefinitions(&stored); cut != stored.Text {
 			known[stored.Text] = cut

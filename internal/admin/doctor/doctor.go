@@ -195,8 +195,8 @@ func RunPorts(ctx context.Context, cfg Config) []api.Finding {
 	return run(ctx, machine, &cfg, portChecks)
 }
 
-// directory returns the words by which findings refer to cfg.Data.
-func (cfg *Config) directory() string {
+// directoryLabel returns the words by which findings refer to cfg.Data.
+func (cfg *Config) directoryLabel() string {
 	if cfg.isDisk {
 		return "disk's directory"
 	}

@@ -92,7 +92,7 @@ func nearestExistingDir(dir string) (string, error) {
 // explains why.
 func statfs(cfg *Config) (dir string, stats unix.Statfs_t, failure []finding) {
 	if cfg.Data == "" {
-		return "", stats, []finding{skip("The %s is not known.", cfg.directory())}
+		return "", stats, []finding{skip("The %s is not known.", cfg.directoryLabel())}
 	}
 
 	dir, err := nearestExistingDir(cfg.Data)
@@ -102,7 +102,7 @@ func statfs(cfg *Config) (dir string, stats unix.Statfs_t, failure []finding) {
 	if err != nil {
 		return "", stats, []finding{{
 			status: api.FindingProblem,
-			found:  fmt.Sprintf("The %s %s cannot be accessed: %v.", cfg.directory(), cfg.Data, err),
+			found:  fmt.Sprintf("The %s %s cannot be accessed: %v.", cfg.directoryLabel(), cfg.Data, err),
 			advice: "Check the permissions of the directory and its parents.",
 		}}
 	}
@@ -115,7 +115,7 @@ func checkFilesystem(_ context.Context, machine *host, cfg *Config) []finding {
 		return failure
 	}
 
-	all := evaluateKind(cfg.directory(), uint32(stats.Type))
+	all := evaluateKind(cfg.directoryLabel(), uint32(stats.Type))
 	if stats.Flags&unix.ST_RDONLY != 0 {
 		return append(all, finding{
 			status: api.FindingProblem,

@@ -63,7 +63,7 @@ func checkSync(ctx context.Context, machine *host, cfg *Config) []finding {
 		return failure
 	}
 	if kind := fsKinds[uint32(stats.Type)]; kind.why == memoryFS {
-		return []finding{skip("The %s is in memory.", cfg.directory())}
+		return []finding{skip("The %s is in memory.", cfg.directoryLabel())}
 	}
 
 	times, err := measureSync(ctx, dir)

@@ -40,10 +40,10 @@ func (l *AckLog) count() int {
 	return len(l.times)
 }
 
-// Gap returns the longest pause between consecutive acknowledgements, considering only pauses that
-// overlap the window [from, to]. A pause that is still in progress counts until the end of the
-// window.
-func (l *AckLog) Gap(from, to time.Time) time.Duration {
+// LongestGap returns the longest pause between consecutive acknowledgements, considering only
+// pauses that overlap the window [from, to]. A pause that is still in progress counts until the end
+// of the window.
+func (l *AckLog) LongestGap(from, to time.Time) time.Duration {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 

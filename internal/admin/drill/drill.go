@@ -139,7 +139,7 @@ func rehearse(ctx context.Context, cfg *Config, probe *probe, result *api.DrillR
 
 		cfg.Note(fmt.Sprintf("%s is the leader, continuing to write", to))
 		stopped = probe.runFor(ctx, cfg.SteadyTime)
-		outage := probe.acks.Gap(begin, time.Now())
+		outage := probe.acks.LongestGap(begin, time.Now())
 		result.Outages = append(result.Outages, api.DrillOutage{
 			From:     from,
 			To:       to,
@@ -162,7 +162,7 @@ func rehearse(ctx context.Context, cfg *Config, probe *probe, result *api.DrillR
 	probe.verify(ctx, cfg.Timeout)
 
 	result.Failures = append(result.Failures, probe.failures()...)
-	result.Writes = probe.written()
+	result.Writes = probe.ackedWrites()
 	result.TypicalMS = millis(probe.acks.median())
 	result.Reconnects = probe.client.Stats().Reconnects
 	if lost := probe.client.Stats().LostState; lost > 0 {

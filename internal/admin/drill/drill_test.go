@@ -367,7 +367,7 @@ func TestGap(t *testing.T) {
 		{125, 500, 270}, // from 130 to 400
 		{401, 450, 50},  // nothing since 400
 	} {
-		if got := acks.Gap(at(tt.from), at(tt.to)); got != time.Duration(tt.want)*time.Millisecond {
+		if got := acks.LongestGap(at(tt.from), at(tt.to)); got != time.Duration(tt.want)*time.Millisecond {
 			t.Errorf("%d to %d: %v, want %d ms", tt.from, tt.to, got, tt.want)
 		}
 	}
@@ -403,7 +403,7 @@ func TestGapWindows(t *testing.T) {
 				acks.Add(base, ms(a))
 			}
 
-			if got := acks.Gap(ms(tt.from), ms(tt.to)); got != time.Duration(tt.want)*time.Millisecond {
+			if got := acks.LongestGap(ms(tt.from), ms(tt.to)); got != time.Duration(tt.want)*time.Millisecond {
 				t.Errorf("gap %v, want %d ms", got, tt.want)
 			}
 		})
@@ -422,7 +422,7 @@ func TestGapForgetsOldest(t *testing.T) {
 	}
 
 	end := base.Add((maxAcks + 9) * time.Second)
-	if got := acks.Gap(end.Add(-time.Hour), end); got != time.Second {
+	if got := acks.LongestGap(end.Add(-time.Hour), end); got != time.Second {
 		t.Errorf("the gap in the last hour: got %v, want 1s", got)
 	}
 }

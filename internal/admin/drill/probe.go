@@ -196,7 +196,7 @@ func (p *probe) start(ctx context.Context, timeout time.Duration) {
 
 // write writes the next record, and counts it once it is acknowledged.
 func (p *probe) write(ctx context.Context, timeout time.Duration) error {
-	number := p.written()
+	number := p.ackedWrites()
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 
@@ -213,8 +213,8 @@ func (p *probe) write(ctx context.Context, timeout time.Duration) error {
 	return nil
 }
 
-// written returns how many writes were acknowledged.
-func (p *probe) written() uint64 {
+// ackedWrites returns how many writes were acknowledged.
+func (p *probe) ackedWrites() uint64 {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.nextWrite
@@ -288,7 +288,7 @@ func (p *probe) verify(ctx context.Context, timeout time.Duration) {
 		p.fail("release the lock: %v", err)
 	}
 
-	next := p.written()
+	next := p.ackedWrites()
 	got := make([]byte, RecordBytes)
 	// The file holds only the last record of each slot. One slot is left out: the write after the
 	// last acknowledged one may have been interrupted, so its slot may hold either record.

@@ -15,11 +15,11 @@ import (
 	"holdfast/internal/wire/rpc"
 )
 
-// Aim sets cfg.Address and cfg.Export for a drill of volume. spec is the cluster's whole
+// SetTarget sets cfg.Address and cfg.Export for a drill of volume. spec is the cluster's whole
 // configuration. If cfg.Export is set already, it names the export to use. peer is the peer address
-// of the node on which the drill runs, or "" elsewhere. On a node, Aim also sets cfg.From if the
-// volume has a floating address.
-func (cfg *Config) Aim(ctx context.Context, spec *config.Spec, volume *config.VolumeSpec, peer string) error {
+// of the node on which the drill runs, or "" elsewhere. On a node, SetTarget also sets cfg.From if
+// the volume has a floating address.
+func (cfg *Config) SetTarget(ctx context.Context, spec *config.Spec, volume *config.VolumeSpec, peer string) error {
 	peerHost, _, _ := net.SplitHostPort(peer) // empty if the drill does not run on a node
 	peerOnNetwork := peerHost != "" && peerHost != "localhost" && !net.ParseIP(peerHost).IsLoopback()
 	// A loopback address leads only to this machine, but the volume would move to another.

@@ -47,12 +47,12 @@ func TestAimAvoidsProtectedExports(t *testing.T) {
 	}
 
 	var cfg Config
-	if err := cfg.Aim(t.Context(), &config.Spec{}, volume, ""); err != nil || cfg.Export != "/sec=krb5:sys" {
+	if err := cfg.SetTarget(t.Context(), &config.Spec{}, volume, ""); err != nil || cfg.Export != "/sec=krb5:sys" {
 		t.Errorf("the default export: got %q, %v; want /sec=krb5:sys", cfg.Export, err)
 	}
 
 	cfg.Export = "/xprtsec=tls"
-	err := cfg.Aim(t.Context(), &config.Spec{}, volume, "")
+	err := cfg.SetTarget(t.Context(), &config.Spec{}, volume, "")
 	if err == nil || !strings.Contains(err.Error(), plainOnlyAdvice) {
 		t.Errorf("an export with TLS: got %v, want an error with %q", err, plainOnlyAdvice)
 	}
@@ -66,7 +66,7 @@ func TestAimNeedsOneMachineForLoopback(t *testing.T) {
 		"10.0.0.11:7420": false,
 		"pod.svc:7420":   false,
 	} {
-		if err := new(Config).Aim(t.Context(), &config.Spec{}, volume, peer); (err == nil) != works {
+		if err := new(Config).SetTarget(t.Context(), &config.Spec{}, volume, peer); (err == nil) != works {
 			t.Errorf("Aim on the node at %s: got the error %v, want success: %v", peer, err, works)
 		}
 	}

@@ -117,8 +117,8 @@ func (a *Authenticator) hash(ctx context.Context, password, salt string) (string
 	return argonPrefix + salt + "$" + encoding.EncodeToString(sum), nil
 }
 
-// Password starts a session for a user who knows the password. from is the network of the browser.
-func (a *Authenticator) Password(ctx context.Context, from netip.Prefix, name, password string) (Session, error) {
+// LogIn starts a session for a user who knows the password. from is the network of the browser.
+func (a *Authenticator) LogIn(ctx context.Context, from netip.Prefix, name, password string) (Session, error) {
 	// The attempt counts as a failure until it succeeds, so that concurrent ones cannot evade the
 	// limit.
 	if err := a.failures.charge(from, name); err != nil {
@@ -145,13 +145,14 @@ func (a *Authenticator) Password(ctx context.Context, from netip.Prefix, name, p
 
 	a.failures.refund(from, name)
 	session := newSession(state, name, user.Role)
-	session.Secret = a.stamp(user)
+	session.Secret = a.fingerprint(user)
 	return session, nil
 }
 
-// stamp returns a fingerprint of a user's password and role, which ends the user's sessions when it
-// changes. It includes the time of the last change, so undoing a change does not revive them.
-func (a *Authenticator) stamp(user *cluster.User) string {
+// fingerprint returns a fingerprint of a user's password and role, which ends the user's sessions
+// when it changes. It includes the time of the last change, so undoing a change does not revive
+// them.
+func (a *Authenticator) fingerprint(user *cluster.User) string {
 	return a.mac("stamp", user.Hash, string(user.Role), strconv.FormatInt(user.Changed.UnixNano(), 10))
 }
 
@@ -188,9 +189,9 @@ func (a *Authenticator) HashToken(user, token string) (string, error) {
 	return a.mac("token", token), nil
 }
 
-// Token identifies the bearer of an API token. Tokens are too long to guess, so attempts are not
-// limited.
-func (a *Authenticator) Token(token string) (apiserver.Caller, error) {
+// CallerOfToken identifies the bearer of an API token. Tokens are too long to guess, so attempts
+// are not limited.
+func (a *Authenticator) CallerOfToken(token string) (apiserver.Caller, error) {
 	name, _ := UserOfToken(token) // no user has the empty name
 	user := a.state().User(name)
 	genuine := user != nil && user.Token && equal(a.mac("token", token), user.Hash)

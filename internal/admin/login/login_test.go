@@ -60,19 +60,19 @@ func TestPassword(t *testing.T) {
 		Hash:  hash,
 	})
 	for _, wrong := range [][2]string{{"alice", ""}, {"bob", password}, {"robot", token}} {
-		_, err := nodes.b.Password(t.Context(), home, wrong[0], wrong[1])
+		_, err := nodes.b.LogIn(t.Context(), home, wrong[0], wrong[1])
 		if apiserver.StatusOf(err) != http.StatusUnauthorized {
 			t.Errorf("a login with %q: got %v, want status 401", wrong, err)
 		}
 	}
 
 	alice := apiserver.Caller{Name: "user alice", Party: cluster.PartyWebAdmin}
-	if session, err := nodes.b.Password(t.Context(), home, "alice", password); err != nil || session.Caller() != alice {
+	if session, err := nodes.b.LogIn(t.Context(), home, "alice", password); err != nil || session.Caller() != alice {
 		t.Errorf("the right password: got %+v, %v; want a session of %+v", session, err, alice)
 	}
 
 	witness := New(nil, func() *cluster.State { return nodes.state })
-	if _, err := witness.Password(t.Context(), home, "alice", password); err == nil {
+	if _, err := witness.LogIn(t.Context(), home, "alice", password); err == nil {
 		t.Error("a password can be tested without the cluster key")
 	}
 }
@@ -90,19 +90,19 @@ func TestToken(t *testing.T) {
 		})
 
 		want := apiserver.Caller{Name: "user my_robot", Party: cluster.PartyViewer}
-		if caller, err := f.b.Token(token); err != nil || caller != want {
+		if caller, err := f.b.CallerOfToken(token); err != nil || caller != want {
 			t.Errorf("the right token: got %+v, %v; want %+v", caller, err, want)
 		}
 
 		other, _ := f.a.NewToken("my_robot")
 		for _, wrong := range []string{"", other, hash, strings.Replace(token, "my_robot", "alice", 1)} {
-			if _, err := f.b.Token(wrong); err == nil {
+			if _, err := f.b.CallerOfToken(wrong); err == nil {
 				t.Errorf("the wrong token %q is accepted", wrong)
 			}
 		}
 
 		time.Sleep(time.Hour)
-		if _, err := f.b.Token(token); err == nil {
+		if _, err := f.b.CallerOfToken(token); err == nil {
 			t.Error("an expired token is accepted")
 		}
 	})
@@ -136,7 +136,7 @@ func TestSessionsEnd(t *testing.T) {
 				secret, _, _ := f.a.NewLink(apiserver.Caller{Name: "carol", Serial: "01"}, cluster.UserAdministrator)
 				session, err := f.a.Redeem(secret)
 				if !tt.link {
-					session, err = f.a.Password(t.Context(), home, "alice", password)
+					session, err = f.a.LogIn(t.Context(), home, "alice", password)
 				}
 				if err != nil {
 					t.Fatal(err)
@@ -275,7 +275,7 @@ func FuzzCredentials(f *testing.F) {
 		if session, err := nodes.a.Redeem(text); err == nil {
 			t.Errorf("Redeem: got %+v, want an error", session)
 		}
-		if caller, err := nodes.a.Token(text); err == nil {
+		if caller, err := nodes.a.CallerOfToken(text); err == nil {
 			t.Errorf("Token: got %+v, want an error", caller)
 		}
 	})

@@ -35,8 +35,8 @@ type Session struct {
 	Expires time.Time        `json:"expires"`
 	Epoch   uint64           `json:"epoch,omitempty"` // cluster.State.SessionEpoch at the login
 	// Secret is the fingerprint of the user's password and role at the login; see
-	// Authenticator.stamp. It is empty if a link started the session. Issuer is then the serial
-	// number of the certificate with which the link was requested, if any.
+	// Authenticator.fingerprint. It is empty if a link started the session. Issuer is then the
+	// serial number of the certificate with which the link was requested, if any.
 	Secret string `json:"secret,omitempty"`
 	Issuer string `json:"issuer,omitempty"`
 }
@@ -92,7 +92,7 @@ func (a *Authenticator) check(session *Session) error {
 	// A session lasts no longer than the password or the certificate that started it.
 	if startedByPassword := session.Secret != ""; startedByPassword {
 		user := state.User(session.Name)
-		samePassword := user != nil && equal(a.stamp(user), session.Secret)
+		samePassword := user != nil && equal(a.fingerprint(user), session.Secret)
 		if !samePassword {
 			return errEnded
 		}
@@ -114,8 +114,8 @@ func (a *Authenticator) sign(purpose string, v any) string {
 	return text + "." + a.mac(purpose, text)
 }
 
-// open reads the output of sign into v, and reports whether it is genuine.
-func (a *Authenticator) open(purpose, signed string, v any) bool {
+// decodeSigned reads the output of sign into v, and reports whether it is genuine.
+func (a *Authenticator) decodeSigned(purpose, signed string, v any) bool {
 	text, mac, _ := strings.Cut(signed, ".")
 	if !equal(mac, a.mac(purpose, text)) {
 		return false
@@ -139,7 +139,7 @@ func (a *Authenticator) Cookie(session *Session) (cookie, proof string) {
 // fails if either is forged or the session has ended.
 func (a *Authenticator) Resume(cookie, proof string) (Session, error) {
 	var session Session
-	genuine := a.open("cookie", cookie, &session)
+	genuine := a.decodeSigned("cookie", cookie, &session)
 	if !genuine || !equal(proof, a.mac("proof", session.ID)) {
 		return Session{}, denied("log in first")
 	}
@@ -248,7 +248,7 @@ func (a *Authenticator) takeLink(secret string) link {
 // is a valid, unused ticket.
 func (a *Authenticator) takeTicket(secret string) (link, bool) {
 	var presented ticket
-	isTicket := a.open("ticket", secret, &presented)
+	isTicket := a.decodeSigned("ticket", secret, &presented)
 	valid := isTicket && time.Now().Before(presented.Expires)
 	if !valid {
 		return link{}, false

@@ -68,9 +68,9 @@ func NewClients(name func(protocol Protocol, number uint32) string) *Clients {
 	}
 }
 
-// Answered counts a request and its reply. number is that of the procedure or the NFSv4 operation.
-// An empty status means OK.
-func (c *Clients) Answered(protocol Protocol, number uint32, took time.Duration, status string) {
+// CountAnswered counts a request and its reply. number is that of the procedure or the NFSv4
+// operation. An empty status means OK.
+func (c *Clients) CountAnswered(protocol Protocol, number uint32, took time.Duration, status string) {
 	if c == nil {
 		return
 	}
@@ -82,23 +82,24 @@ func (c *Clients) Answered(protocol Protocol, number uint32, took time.Duration,
 	}
 }
 
-// Dropped counts a request that was not answered.
-func (c *Clients) Dropped() {
+// CountDropped counts a request that was not answered.
+func (c *Clients) CountDropped() {
 	if c != nil {
 		c.dropped.Inc()
 	}
 }
 
-// Expect initializes an operation's metrics to zero, because Prometheus does not count the first
-// value of a series as an increase.
-func (c *Clients) Expect(protocol Protocol, number uint32) {
+// InitOperation initializes an operation's metrics to zero, because Prometheus does not count the
+// first value of a series as an increase.
+func (c *Clients) InitOperation(protocol Protocol, number uint32) {
 	if c != nil {
 		c.operation(protocol, number)
 	}
 }
 
-// Volume returns new metrics for a volume. They replace any existing metrics of the same name.
-func (c *Clients) Volume(name string) *Volume {
+// RegisterVolume returns new metrics for a volume. They replace any existing metrics of the same
+// name.
+func (c *Clients) RegisterVolume(name string) *Volume {
 	volume := newVolume(name)
 	if c != nil {
 		c.volumes.Store(name, volume)

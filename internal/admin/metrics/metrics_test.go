@@ -54,8 +54,8 @@ func sample(_ context.Context, local bool) api.Status {
 // sampleHandler returns the counters of a handler for the sample, and a function that scrapes it.
 func sampleHandler() (*Clients, func() string) {
 	clients := NewClients(func(Protocol, uint32) string { return "WRITE" })
-	clients.Volume("main").Takeovers.Observe(300 * time.Millisecond)
-	clients.Volume("other")
+	clients.RegisterVolume("main").Takeovers.Observe(300 * time.Millisecond)
+	clients.RegisterVolume("other")
 
 	handler := Handler(slog.New(slog.DiscardHandler), clients, &Status{Of: sample})
 	return clients, func() string {
@@ -68,10 +68,10 @@ func sampleHandler() (*Clients, func() string) {
 
 func TestMetrics(t *testing.T) {
 	clients, scrape := sampleHandler()
-	clients.Answered(NFS4, 38, 2*time.Millisecond, "")
-	clients.Answered(NFS4, 38, 2*time.Millisecond, "NFS4ERR_DELAY")
-	clients.Answered(NFS3, 7, 2*time.Second, "")
-	clients.Dropped()
+	clients.CountAnswered(NFS4, 38, 2*time.Millisecond, "")
+	clients.CountAnswered(NFS4, 38, 2*time.Millisecond, "NFS4ERR_DELAY")
+	clients.CountAnswered(NFS3, 7, 2*time.Second, "")
+	clients.CountDropped()
 
 	text := scrape()
 	for _, want := range []string{
@@ -115,8 +115,8 @@ func TestMetrics(t *testing.T) {
 // same name.
 func TestVolumeOfSameName(t *testing.T) {
 	clients, scrape := sampleHandler()
-	old := clients.Volume("v")
-	next := clients.Volume("v")
+	old := clients.RegisterVolume("v")
+	next := clients.RegisterVolume("v")
 	old.Read.Add(1)
 	next.Read.Add(2)
 
@@ -135,14 +135,14 @@ func BenchmarkAnswered(b *testing.B) {
 	clients, _ := sampleHandler()
 	b.ReportAllocs()
 	for b.Loop() {
-		clients.Answered(NFS4, 38, time.Millisecond, "")
+		clients.CountAnswered(NFS4, 38, time.Millisecond, "")
 	}
 }
 
 // TestRules checks that the Prometheus rules refer only to existing metrics.
 func TestRules(t *testing.T) {
 	clients, scrape := sampleHandler()
-	clients.Answered(NFS4, 38, time.Millisecond, "")
+	clients.CountAnswered(NFS4, 38, time.Millisecond, "")
 	text := scrape()
 
 	rules, err := os.ReadFile("../../../deploy/prometheus/rules.yaml")

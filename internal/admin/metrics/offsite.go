@@ -3,7 +3,7 @@ package metrics
 import "holdfast/client/api"
 
 // jobGauges describes a backup job or a mirror. The volume's leader reports them.
-type jobGauges struct{ age, limit, failing, sent gauge }
+type jobGauges struct{ age, limit, failing, sent statusMetric }
 
 var (
 	backupGauges = jobGauges{

@@ -20,20 +20,20 @@ type Status struct {
 	Of func(ctx context.Context, local bool) api.Status
 }
 
-// gauge describes a metric derived from the status. kind says whether it is a counter.
-type gauge struct {
+// statusMetric describes a metric derived from the status. kind says whether it is a counter.
+type statusMetric struct {
 	desc *prometheus.Desc
 	kind prometheus.ValueType
 }
 
 // emitFunc sends one value of a metric to Prometheus.
-type emitFunc func(g gauge, value float64, labels ...string)
+type emitFunc func(g statusMetric, value float64, labels ...string)
 
-func newGauge(name, help string, labels ...string) gauge {
-	return gauge{desc: prometheus.NewDesc("holdfast_"+name, help, labels, nil), kind: prometheus.GaugeValue}
+func newGauge(name, help string, labels ...string) statusMetric {
+	return statusMetric{desc: prometheus.NewDesc("holdfast_"+name, help, labels, nil), kind: prometheus.GaugeValue}
 }
 
-func newCounter(name, help string, labels ...string) gauge {
+func newCounter(name, help string, labels ...string) statusMetric {
 	g := newGauge(name, help, labels...)
 	g.kind = prometheus.CounterValue
 	return g
@@ -102,7 +102,7 @@ func (s *Status) Describe(chan<- *prometheus.Desc) {}
 func (s *Status) Collect(to chan<- prometheus.Metric) {
 	ctx, cancel := context.WithTimeout(context.Background(), statusTimeout)
 	defer cancel()
-	emit := func(g gauge, value float64, labels ...string) {
+	emit := func(g statusMetric, value float64, labels ...string) {
 		to <- prometheus.MustNewConstMetric(g.desc, g.kind, value, labels...)
 	}
 

@@ -96,10 +96,10 @@ func keyOf(a *api.Alert) cluster.AlertKey {
 // rank orders the severities. api.SeverityOK has rank 0, and worse ones rank higher.
 func rank[S ~string](severity S) int { return slices.Index(api.Severities, api.Severity(severity)) }
 
-// alertsFrom returns the alerts whose severity has at least the rank least, worst first, and the
+// alertsAtLeast returns the alerts whose severity has at least the rank least, worst first, and the
 // worst rank for each key. It omits the minor alerts that describe only the queried node's view,
 // such as a change of leader, and all beyond cluster.MaxSentAlerts.
-func (c check) alertsFrom(least int) ([]api.Alert, map[cluster.AlertKey]int) {
+func (c check) alertsAtLeast(least int) ([]api.Alert, map[cluster.AlertKey]int) {
 	var list []api.Alert
 	ranks := make(map[cluster.AlertKey]int)
 	for _, raised := range c.Alerts {
@@ -116,8 +116,8 @@ func (c check) alertsFrom(least int) ([]api.Alert, map[cluster.AlertKey]int) {
 	return list, ranks
 }
 
-// lists reports whether the check has an alert with the given key, of any severity.
-func (c check) lists(key cluster.AlertKey) bool {
+// hasAlert reports whether the check has an alert with the given key, of any severity.
+func (c check) hasAlert(key cluster.AlertKey) bool {
 	return slices.ContainsFunc(c.Alerts, func(a api.Alert) bool { return keyOf(&a) == key })
 }
 
@@ -133,7 +133,7 @@ func (c check) wouldShow(key cluster.AlertKey) bool {
 	return leads(c.Status) && nodeVisible && volumeVisible
 }
 
-func (c check) newestFailover() uint64 {
+func (c check) newestFailoverID() uint64 {
 	var id uint64
 	for i := range c.failovers {
 		id = max(id, c.failovers[i].ID)
@@ -194,7 +194,7 @@ func decide(channel *cluster.Channel, last, now check, past attempts) (*api.Noti
 // skipFailovers returns a record that advances the channel past the new failovers, so that those
 // during maintenance, for example, are not sent later. It returns nil if there are none.
 func skipFailovers(channel *cluster.Channel, now check) *cluster.Notified {
-	newest := now.newestFailover()
+	newest := now.newestFailoverID()
 	if newest <= channel.Failover {
 		return nil
 	}
@@ -231,12 +231,12 @@ func newDraft(channel *cluster.Channel, last, now check) *draft {
 		minRank:   rank(channel.Spec.LeastSeverity()),
 		knownRank: make(map[cluster.AlertKey]int),
 		message:   &api.Notification{Cluster: now.Cluster, Node: now.Node, Time: now.Time, Verdict: now.Verdict},
-		record:    &cluster.Notified{Channel: channel.Spec.Name, Failover: now.newestFailover()},
+		record:    &cluster.Notified{Channel: channel.Spec.Name, Failover: now.newestFailoverID()},
 		recorded:  make(map[cluster.AlertKey]bool),
 	}
 
-	empty.alerts, empty.thisRank = now.alertsFrom(empty.minRank)
-	_, empty.lastRank = last.alertsFrom(empty.minRank)
+	empty.alerts, empty.thisRank = now.alertsAtLeast(empty.minRank)
+	_, empty.lastRank = last.alertsAtLeast(empty.minRank)
 	for _, open := range channel.Open {
 		empty.knownRank[open.AlertKey] = rank(open.Severity)
 		empty.worstBefore = max(empty.worstBefore, rank(open.Severity))
@@ -246,7 +246,7 @@ func newDraft(channel *cluster.Channel, last, now check) *draft {
 
 // addEnded adds the alerts that the channel knows to be open, but that are over.
 func (d *draft) addEnded() {
-	mayLast := alert.MayLast(d.thisCheck.Status)
+	mayLast := alert.MayStillHold(d.thisCheck.Status)
 	for _, open := range d.channel.Open {
 		if d.staysOpen(open.AlertKey, mayLast) {
 			d.worstAfter = max(d.worstAfter, rank(open.Severity))
@@ -267,7 +267,7 @@ func (d *draft) addEnded() {
 }
 
 // staysOpen reports whether an open alert is still raised, or may merely be hidden. mayLast is the
-// result of alert.MayLast.
+// result of alert.MayStillHold.
 func (d *draft) staysOpen(key cluster.AlertKey, mayLast func(cluster.AlertKey) bool) bool {
 	inEitherCheck := d.thisRank[key] > 0 || d.lastRank[key] > 0
 	switch {
@@ -275,7 +275,7 @@ func (d *draft) staysOpen(key cluster.AlertKey, mayLast func(cluster.AlertKey) b
 		return true
 	case !d.thisCheck.wouldShow(key):
 		return true
-	case d.thisCheck.lists(key):
+	case d.thisCheck.hasAlert(key):
 		return false // It has fallen below the channel's severity.
 	default:
 		return mayLast(key) // Another alert may cover it.
@@ -352,7 +352,7 @@ func (d *draft) addFailovers() {
 
 		d.message.Failovers = append(d.message.Failovers, failover)
 		// The previous check confirms the news if it saw the failover too.
-		if failover.ID <= d.lastCheck.newestFailover() {
+		if failover.ID <= d.lastCheck.newestFailoverID() {
 			d.confirmed = true
 		}
 	}

@@ -70,7 +70,7 @@ func New(cfg Config) *Notifier {
 
 	// No lock is needed, because the notifier is not shared yet.
 	for i := range saved {
-		notifier.sentLocked(&saved[i])
+		notifier.queueRecordLocked(&saved[i])
 	}
 	return notifier
 }
@@ -151,7 +151,7 @@ func (n *Notifier) notifyLocked(ctx context.Context, channel cluster.Channel, la
 			n.finish(out, message, record, delivery)
 		})
 	case record != nil:
-		n.sentLocked(record)
+		n.queueRecordLocked(record)
 	case !heldBack:
 		out.failures = 0 // nothing is left to deliver
 	}
@@ -183,12 +183,12 @@ func (n *Notifier) finish(out *outlet, message *api.Notification, record *cluste
 	}
 
 	out.attempts = attempts{}
-	n.sentLocked(record)
+	n.queueRecordLocked(record)
 }
 
-// sentLocked queues a record for Run to commit to the cluster state. It merges the record with one
-// that is still queued for the same channel.
-func (n *Notifier) sentLocked(record *cluster.Notified) {
+// queueRecordLocked queues a record for Run to commit to the cluster state. It merges the record
+// with one that is still queued for the same channel.
+func (n *Notifier) queueRecordLocked(record *cluster.Notified) {
 	if earlier := n.unrecorded[record.Channel]; earlier != nil {
 		record = earlier.Then(record)
 	}
@@ -292,7 +292,7 @@ func (n *Notifier) Test(ctx context.Context, status *api.Status, name string) ([
 	}
 
 	// There is one delivery for each pair of a channel and a node, ordered by channel.
-	nodes := state.NodeNames()
+	nodes := state.DataNodeNames()
 	all := make([]api.Delivery, len(channels)*len(nodes))
 
 	var sending sync.WaitGroup

@@ -58,7 +58,7 @@ func (s Sender) Send(ctx context.Context, channel *config.Channel, message *api.
 		delivery.Error = fmt.Sprintf("timed out after %v: %v", SendTimeout, err)
 	}
 
-	for _, part := range partsOf(credential) {
+	for _, part := range secretParts(credential) {
 		delivery.Error = strings.ReplaceAll(delivery.Error, part, secret.Hidden)
 	}
 	delivery.Error = shorten(api.Printable(delivery.Error), maxOutput)
@@ -83,11 +83,11 @@ func (s Sender) deliver(
 // Secrets returns the secrets that this machine holds for a channel.
 func Secrets(channel *config.Channel) []string {
 	credential, _ := readSecret(channel) // what cannot be read cannot leak
-	return partsOf(credential)
+	return secretParts(credential)
 }
 
-// partsOf returns a secret and, if it is a URL, the parts that may hold a token.
-func partsOf(credential secret.Text) []string {
+// secretParts returns a secret and, if it is a URL, the parts that may hold a token.
+func secretParts(credential secret.Text) []string {
 	if credential == "" {
 		return nil
 	}

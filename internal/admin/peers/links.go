@@ -110,7 +110,7 @@ func (p *Peers) checkLinks(ctx context.Context, state *cluster.State, node *clus
 	// data nodes.
 	self := state.Node(p.cfg.Self)
 	twoLinks := node.SecondPeer != "" && self != nil && self.SecondPeer != ""
-	detoured := p.cfg.Dialer.Detoured(node.Number)
+	detoured := p.cfg.Dialer.DetouredConns(node.Number)
 	needsProbe := twoLinks || len(detoured) > 0
 	if !needsProbe {
 		return ""

@@ -214,7 +214,7 @@ func (p *Peers) Close() {
 func (p *Peers) Addresses() []netip.Addr {
 	var all []netip.Addr
 	resolved := p.hosts.Load()
-	for _, host := range p.names() {
+	for _, host := range p.peerHosts() {
 		if addr, err := netip.ParseAddr(host); err == nil {
 			all = append(all, addr)
 		} else if resolved != nil {
@@ -224,8 +224,8 @@ func (p *Peers) Addresses() []netip.Addr {
 	return all
 }
 
-// names returns the IP address or host name of each of the other nodes.
-func (p *Peers) names() []string {
+// peerHosts returns the IP address or host name of each of the other nodes.
+func (p *Peers) peerHosts() []string {
 	var hosts []string
 	state := p.cfg.State()
 	for i := range state.Nodes {
@@ -241,7 +241,7 @@ func (p *Peers) names() []string {
 // lookup.
 func (p *Peers) Resolve(ctx context.Context) {
 	resolved := map[string][]netip.Addr{}
-	names := p.names()
+	names := p.peerHosts()
 	if old := p.hosts.Load(); old != nil {
 		// If a lookup fails, the old address is probably still valid.
 		for host, addrs := range *old {

@@ -9,8 +9,8 @@ import (
 	"holdfast/internal/cluster/event"
 )
 
-// EventAlerts lists the open alerts that should be recorded as events.
-func EventAlerts(status *api.Status) []cluster.AlertKey {
+// AlertsToRecord lists the open alerts that should be recorded as events.
+func AlertsToRecord(status *api.Status) []cluster.AlertKey {
 	// The list is not nil, because Events treats nil as "not checked yet".
 	open := []cluster.AlertKey{}
 	for i := range status.Alerts {
@@ -28,7 +28,7 @@ func keyOf(a *api.Alert) cluster.AlertKey {
 }
 
 // Events returns the events that bring the alerts recorded in state up to date. An alert is raised
-// or cleared when two consecutive checks agree on it. last and now are the EventAlerts of those
+// or cleared when two consecutive checks agree on it. last and now are the AlertsToRecord of those
 // checks, and last is nil on the first. status must be the status from which now was derived.
 func Events(state *cluster.State, last, now []cluster.AlertKey, status *api.Status) []event.Event {
 	events := outdatedHolds(state, status)
@@ -51,7 +51,7 @@ func Events(state *cluster.State, last, now []cluster.AlertKey, status *api.Stat
 		events = append(events, alertEvent(key, text))
 	}
 
-	mayLast := alert.MayLast(status)
+	mayLast := alert.MayStillHold(status)
 	isFirstCheck := last == nil
 	for _, key := range state.Alerts {
 		absentTwice := !isFirstCheck && !slices.Contains(now, key) && !slices.Contains(last, key)

@@ -73,7 +73,7 @@ func (a *Answers) Merge(status *api.Status) {
 			a.mergeNode(status, node)
 		}
 	}
-	mergeVotes(status, a.Nodes)
+	mergeQuorum(status, a.Nodes)
 	a.mergeFaults(status)
 
 	// Volumes come after the votes, which bring the cluster leader's view of the failover groups.
@@ -115,7 +115,7 @@ func (a *Answers) mergeNode(status *api.Status, node *api.NodeStatus) {
 // mergeVolume replaces this node's view of a volume with the leader's, and adds what each node has
 // observed.
 func (a *Answers) mergeVolume(status *api.Status, volume *api.VolumeStatus) {
-	// The observations are collected apart, because adoptLeader may overwrite all of volume.
+	// The observations are collected apart, because adoptLeadersView may overwrite all of volume.
 	faults := volume.Faults
 	probes := volume.Probes
 	scrubs := volume.Scrubs
@@ -132,7 +132,7 @@ func (a *Answers) mergeVolume(status *api.Status, volume *api.VolumeStatus) {
 		faults = MergeFaults(faults, other.Faults)
 		probes = append(probes, other.Probes...)
 		scrubs = append(scrubs, other.Scrubs...)
-		lost = mergeLost(lost, other.LostFiles)
+		lost = mergeLostFiles(lost, other.LostFiles)
 
 		// The node that saw the volume served last knows best how long the outage is. 0 means that
 		// a node knows of none.
@@ -140,7 +140,7 @@ func (a *Answers) mergeVolume(status *api.Status, volume *api.VolumeStatus) {
 		if other.UnservedFor > 0 && shortest {
 			unservedFor = other.UnservedFor
 		}
-		adoptLeader(volume, other)
+		adoptLeadersView(volume, other)
 	}
 
 	// Only its leader knows whether a volume is safe and served.
@@ -163,10 +163,10 @@ func (a *Answers) mergeVolume(status *api.Status, volume *api.VolumeStatus) {
 	slices.SortFunc(volume.Scrubs, func(a, b api.ScrubStatus) int { return strings.Compare(a.Node, b.Node) })
 }
 
-// adoptLeader overwrites volume with other, another node's view of the same volume, if that node is
-// a leader. Between the views of two leaders, the higher term wins. Otherwise, if volume names no
-// leader, it takes just the name from other, unless other has an older term.
-func adoptLeader(volume, other *api.VolumeStatus) {
+// adoptLeadersView overwrites volume with other, another node's view of the same volume, if that
+// node is a leader. Between the views of two leaders, the higher term wins. Otherwise, if volume
+// names no leader, it takes just the name from other, unless other has an older term.
+func adoptLeadersView(volume, other *api.VolumeStatus) {
 	replaceable := !isLeadersView(volume) || other.Term > volume.Term
 	switch {
 	case isLeadersView(other) && replaceable:
@@ -182,8 +182,8 @@ func isLeadersView(volume *api.VolumeStatus) bool {
 	return volume.Role == core.RoleLeader.String()
 }
 
-// mergeLost adds the lost files that another replica has found.
-func mergeLost(list, more []api.LostFile) []api.LostFile {
+// mergeLostFiles adds the lost files that another replica has found.
+func mergeLostFiles(list, more []api.LostFile) []api.LostFile {
 	for _, file := range more {
 		i := slices.IndexFunc(list, func(known api.LostFile) bool { return known.Inode == file.Inode })
 		switch {
@@ -276,9 +276,9 @@ func (r *refusers) remember(answers *Answers) {
 	}
 }
 
-// mergeVotes merges the other nodes' views of the cluster's Raft group. The leader's view takes
-// precedence. If there is no leader, mergeVotes can only determine which voters are responding.
-func mergeVotes(status *api.Status, answers map[uint64]api.Status) {
+// mergeQuorum merges the other nodes' views of the cluster's Raft group. The leader's view takes
+// precedence. If there is no leader, mergeQuorum can only determine which voters are responding.
+func mergeQuorum(status *api.Status, answers map[uint64]api.Status) {
 	leads := func(quorum *api.Quorum) bool { return quorum.Role == core.RoleLeader.String() && quorum.Serving }
 	for _, answer := range answers {
 		replaceable := !leads(&status.Quorum) || answer.Quorum.Term > status.Quorum.Term

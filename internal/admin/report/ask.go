@@ -205,9 +205,9 @@ func (q Inquiry) answered(status *core.Status, age time.Duration) bool {
 	return !slices.ContainsFunc(status.Peers, awaited)
 }
 
-// Known returns a member's Raft status, in which the peers that have been silent since the inquiry
-// started are marked inactive.
-func (q Inquiry) Known(member Member) core.Status {
+// ConfirmedStatus returns a member's Raft status, in which the peers that have been silent since
+// the inquiry started are marked inactive.
+func (q Inquiry) ConfirmedStatus(member Member) core.Status {
 	status := member.Status()
 	return q.withoutUnheard(status, time.Since(q.began))
 }

@@ -18,7 +18,7 @@ func TestGroupAlerts(t *testing.T) {
 		{Name: "off", State: api.GroupUnknown},
 	}}
 	alert.Fill(s)
-	open := EventAlerts(s)
+	open := AlertsToRecord(s)
 
 	got := ""
 	for _, e := range Events(&cluster.State{}, open, open, s) {

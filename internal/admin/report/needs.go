@@ -25,7 +25,7 @@ func HurtByStandby(status *api.Status, node string) []string {
 // checks for standby separately, because the leader may not know about it yet.
 func hasEligible(status *api.Status, volume *api.VolumeStatus) bool {
 	return slices.ContainsFunc(volume.Replicas, func(r api.ReplicaStatus) bool {
-		return r.Eligible() && !InStandby(status, r.Node)
+		return r.Eligible() && !InStandbyOrLeaving(status, r.Node)
 	})
 }
 
@@ -41,9 +41,9 @@ func Objections(volume *api.VolumeStatus) string {
 	return strings.Join(texts, "; ")
 }
 
-// InStandby reports whether an administrator has excluded a node from leadership, by putting it in
-// standby or by starting its removal.
-func InStandby(status *api.Status, node string) bool {
+// InStandbyOrLeaving reports whether an administrator has excluded a node from leadership, by
+// putting it in standby or by starting its removal.
+func InStandbyOrLeaving(status *api.Status, node string) bool {
 	return slices.ContainsFunc(status.Nodes, func(n api.NodeStatus) bool {
 		excluded := n.Standby || n.Leaving
 		return n.Name == node && excluded
@@ -60,7 +60,7 @@ func HurtByStop(status *api.Status, node string) []string {
 // HurtByDrain is like HurtByStop but assumes that the nodes in standby are stopped too, because an
 // administrator may be about to stop those drained nodes.
 func HurtByDrain(status *api.Status, node string) []string {
-	return hurtByLoss(status, node, func(other string) bool { return InStandby(status, other) })
+	return hurtByLoss(status, node, func(other string) bool { return InStandbyOrLeaving(status, other) })
 }
 
 // hurtByLoss lists the volumes and groups that depend on a node, assuming that the nodes for which
@@ -124,7 +124,7 @@ func unconfirmed(status *api.Status, name string) bool {
 
 // PinnedGroups lists the failover groups that the node holds and that no other node can run.
 func PinnedGroups(status *api.Status, node string) []string {
-	canTakeOver := func(other string) bool { return other != node && !InStandby(status, other) }
+	canTakeOver := func(other string) bool { return other != node && !InStandbyOrLeaving(status, other) }
 
 	var pinned []string
 	for i := range status.Groups {

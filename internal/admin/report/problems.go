@@ -29,10 +29,10 @@ func NewProblems(log *slog.Logger) *Problems {
 	return &Problems{log: log, unresolved: make(map[string]problem)}
 }
 
-// Note records the result of applying a setting: err explains why the setting is not in effect, and
-// nil means success. kind is api.FaultNotInEffect or api.FaultShutOut. setting is a noun phrase,
-// such as "export /data".
-func (p *Problems) Note(kind api.FaultKind, setting string, err error) {
+// SetResult records the result of applying a setting: err explains why the setting is not in
+// effect, and nil means success. kind is api.FaultNotInEffect or api.FaultShutOut. setting is a
+// noun phrase, such as "export /data".
+func (p *Problems) SetResult(kind api.FaultKind, setting string, err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 
@@ -50,7 +50,7 @@ func (p *Problems) Note(kind api.FaultKind, setting string, err error) {
 }
 
 // Forget removes a setting that no longer applies.
-func (p *Problems) Forget(setting string) { p.Note("" /* kind */, setting, nil /* err */) }
+func (p *Problems) Forget(setting string) { p.SetResult("" /* kind */, setting, nil /* err */) }
 
 // Faults returns the problems as faults, attributed to the named node.
 func (p *Problems) Faults(node string) []api.Fault {

@@ -58,7 +58,7 @@ func TestMergeVotes(t *testing.T) {
 		t.Run(tt.name, func(t *testing.T) {
 			s := tt.own
 			s.ID = 1
-			mergeVotes(&s, tt.answers)
+			mergeQuorum(&s, tt.answers)
 
 			if s.ClusterLeader != tt.leader {
 				t.Errorf("leader %q, want %q", s.ClusterLeader, tt.leader)

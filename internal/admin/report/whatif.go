@@ -52,7 +52,7 @@ func Tolerance(status *api.Status) *api.Tolerance {
 
 	// Try ever more failures. The loop ends, because the loss of all nodes stops something.
 	tolerance := &api.Tolerance{}
-	for !anyStops(status, nil /* lost */, names, tolerance.Nodes+1) {
+	for !anyChoiceStops(status, nil /* lost */, names, tolerance.Nodes+1) {
 		tolerance.Nodes++
 	}
 
@@ -64,14 +64,14 @@ func Tolerance(status *api.Status) *api.Tolerance {
 	return tolerance
 }
 
-// anyStops reports whether a volume or group stops for some choice of count further failures among
-// others, in addition to the nodes in lost.
-func anyStops(status *api.Status, lost, others []string, count int) bool {
+// anyChoiceStops reports whether a volume or group stops for some choice of count further failures
+// among others, in addition to the nodes in lost.
+func anyChoiceStops(status *api.Status, lost, others []string, count int) bool {
 	if count == 0 {
 		return stopsAnything(status, lost)
 	}
 	for i, name := range others {
-		if anyStops(status, append(lost, name), others[i+1:], count-1) {
+		if anyChoiceStops(status, append(lost, name), others[i+1:], count-1) {
 			return true
 		}
 	}

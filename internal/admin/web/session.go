@@ -48,8 +48,8 @@ func (s *Server) cookieName() string {
 	return "__Host-holdfast-" + id[:min(len(id), maxIDLength)]
 }
 
-// errWrongPassword is logged without the name, which may be a password in the wrong field.
-var errWrongPassword = errors.New("a login to the web page failed")
+// errLoginFailed is logged without the name, which may be a password in the wrong field.
+var errLoginFailed = errors.New("a login to the web page failed")
 
 // logIn answers a loginRequest with the session's cookie and its description.
 func (s *Server) logIn(w http.ResponseWriter, r *http.Request) {
@@ -69,10 +69,10 @@ func (s *Server) logIn(w http.ResponseWriter, r *http.Request) {
 	if request.Secret != "" {
 		session, err = s.cfg.Login.Redeem(request.Secret)
 	} else {
-		session, err = s.cfg.Login.Password(r.Context(), limit.Source(from), request.Name, request.Password)
+		session, err = s.cfg.Login.LogIn(r.Context(), limit.Source(from), request.Name, request.Password)
 	}
 	if err != nil {
-		s.refusals.Log(from, errWrongPassword)
+		s.refusals.Log(from, errLoginFailed)
 		refuse(w, err)
 		return
 	}

@@ -106,12 +106,12 @@ func (s *Server) Serve(ctx context.Context, listener net.Listener, routes []apis
 			Essential:   true,
 			Screen:      func(c net.Conn) bool { return handshakes.Allow(c.RemoteAddr()) },
 		},
-		TLS:         &tls.Config{MinVersion: tls.VersionTLS12, GetCertificate: s.cfg.Certificates.forHello},
-		Handler:     s.Handler(routes),
-		HeaderBytes: maxHeaderBytes,
-		ReadTimeout: headerTimeout,
-		Stall:       stallTimeout,
-		IdleTimeout: idleTimeout,
+		TLS:          &tls.Config{MinVersion: tls.VersionTLS12, GetCertificate: s.cfg.Certificates.forHello},
+		Handler:      s.Handler(routes),
+		HeaderBytes:  maxHeaderBytes,
+		ReadTimeout:  headerTimeout,
+		StallTimeout: stallTimeout,
+		IdleTimeout:  idleTimeout,
 	}
 	return server.Serve(ctx, listener, s.cfg.Log)
 }
@@ -187,7 +187,7 @@ func (s *Server) authenticated(next http.Handler) http.HandlerFunc {
 
 func (s *Server) callerOf(r *http.Request) (apiserver.Caller, error) {
 	if token, ok := bearer(r); ok {
-		return s.cfg.Login.Token(token)
+		return s.cfg.Login.CallerOfToken(token)
 	}
 
 	session, err := s.sessionOf(r)

@@ -82,14 +82,14 @@ func (w Volumes) awaitOperation(ctx context.Context, name, path, id string) erro
 	}
 }
 
-// record adds an event that says what the caller did to the data of the named volume.
-func (w Volumes) record(ctx context.Context, name, format string, args ...any) {
+// recordEvent adds an event that says what the caller did to the data of the named volume.
+func (w Volumes) recordEvent(ctx context.Context, name, format string, args ...any) {
 	w.Record(event.Event{Kind: event.Data, Volume: name, By: callerName(ctx), Text: fmt.Sprintf(format, args...)})
 }
 
-// refuse adds an event that says that a snapshot's lock has stopped the caller, and returns the
-// same text as an error.
-func (w Volumes) refuse(ctx context.Context, name, format string, args ...any) error {
+// recordLockRefusal adds an event that says that a snapshot's lock has stopped the caller, and
+// returns the same text as an error.
+func (w Volumes) recordLockRefusal(ctx context.Context, name, format string, args ...any) error {
 	w.Record(event.Event{Kind: event.Refused, Volume: name, By: callerName(ctx), Text: fmt.Sprintf(format, args...)})
 	return cause.Errorf(cause.Locked, format, args...).With(cause.Fields{Volume: name})
 }

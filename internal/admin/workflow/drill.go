@@ -31,7 +31,7 @@ func (r Replicas) Drill(ctx context.Context, name string, request api.DrillReque
 	}
 
 	// Aim fills in the address and the export to write to, and the address to connect from.
-	if err := cfg.Aim(ctx, state.Spec(), &volume.Spec, self.Peer); err != nil {
+	if err := cfg.SetTarget(ctx, state.Spec(), &volume.Spec, self.Peer); err != nil {
 		return api.DrillResult{}, err
 	}
 	return drill.Run(ctx, cfg)

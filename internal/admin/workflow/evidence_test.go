@@ -34,12 +34,12 @@ func TestSlowNodeIsNotGivenUp(t *testing.T) {
 
 func TestRunningCopyIsNotRebuilt(t *testing.T) {
 	v := &api.VolumeStatus{Replicas: []api.ReplicaStatus{{Node: "b", Active: true, FullCopy: true, Rate: 1 << 20}}}
-	if refuseRunningCopy(v, "b") == nil {
+	if refuseCopyInProgress(v, "b") == nil {
 		t.Error("a copy that is advancing would be discarded")
 	}
 
 	v.Replicas[0].Rate = 0
-	if err := refuseRunningCopy(v, "b"); err != nil {
+	if err := refuseCopyInProgress(v, "b"); err != nil {
 		t.Errorf("a copy that is stuck: %v", err)
 	}
 }

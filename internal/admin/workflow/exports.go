@@ -116,7 +116,7 @@ func (w Volumes) checkExport(ctx context.Context, spec *config.VolumeSpec, set *
 	}
 
 	// Result fails if the cluster would refuse the command.
-	if _, err := set.Result(spec); err != nil {
+	if _, err := set.ExportsAfter(spec); err != nil {
 		return err
 	}
 
@@ -146,7 +146,7 @@ func (w Volumes) commitExport(
 	}
 
 	// checkExport has already reported any error of Result.
-	if exports, err := set.Result(before); err == nil {
+	if exports, err := set.ExportsAfter(before); err == nil {
 		after := *before
 		after.Exports = exports
 		change.Warnings = after.NestingWarnings(before)
@@ -280,7 +280,7 @@ func (w Volumes) destroy(ctx context.Context, name, path string) (api.Change, er
 		return change, fmt.Errorf("%s is not exported, but its files may remain, so repeat the command: %w", path, err)
 	}
 
-	w.record(ctx, name, "the files and snapshots of %s were deleted", path)
+	w.recordEvent(ctx, name, "the files and snapshots of %s were deleted", path)
 	return change, nil
 }
 
@@ -295,7 +295,7 @@ func (w Volumes) deleteFiles(ctx context.Context, name, path string, revision ui
 	}
 
 	err := w.Exec(ctx, name, dataset.Command{Destroy: &dataset.Destroy{Path: path}})
-	return unlessGone(err)
+	return ignoreNotFound(err)
 }
 
 // checkDestroy returns an error if the directory at path must not be deleted. It runs before the

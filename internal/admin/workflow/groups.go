@@ -167,7 +167,7 @@ func bestNode(status *api.Status, name string) string {
 	}
 
 	for _, node := range group.EligibleNodes {
-		if node != group.Node && !report.InStandby(status, node) {
+		if node != group.Node && !report.InStandbyOrLeaving(status, node) {
 			return node
 		}
 	}
@@ -231,7 +231,7 @@ func (w Groups) awaitRunning(ctx context.Context, name, target string) (api.Grou
 			// The time for publishing its addresses counts from when the group began to run.
 			began = firstSeenRunning()
 			subject := "group " + name + " is running on node " + group.Node
-			return awaitPublished(subject, began, group.Publications...)
+			return pendingPublication(subject, began, group.Publications...)
 		}
 
 		// A move clears earlier failures, so one on the target is new.

@@ -72,12 +72,12 @@ func TestGroupEnded(t *testing.T) {
 
 func TestAwaitPublished(t *testing.T) {
 	failing := api.Publication{Agent: "a:b", Problem: "throttled"}
-	waits, err := awaitPublished("moved", time.Now(), api.Publication{Published: true}, failing)
+	waits, err := pendingPublication("moved", time.Now(), api.Publication{Published: true}, failing)
 	if want := "a:b: throttled"; waits != want || err != nil {
 		t.Errorf("at first: got %q, %v; want a wait for %q", waits, err, want)
 	}
 
-	_, err = awaitPublished("moved", time.Now().Add(-2*publishTimeout), failing)
+	_, err = pendingPublication("moved", time.Now().Add(-2*publishTimeout), failing)
 	if err == nil || !strings.Contains(err.Error(), "throttled") {
 		t.Errorf("after the timeout: got %v, want an error with \"throttled\"", err)
 	}

@@ -63,7 +63,7 @@ func (n Nodes) FinalizeUpgrade(ctx context.Context, _ api.None) (api.Finalized, 
 	}
 
 	// The version is 0 if no node has been upgraded. There is nothing to finalize then.
-	version, _ := state.Upgrade()
+	version, _ := state.PendingUpgrade()
 	if version != 0 {
 		_, err = n.do(ctx, cluster.Command{RaiseVersion: &cluster.RaiseVersion{To: version}})
 	}

@@ -55,7 +55,7 @@ func (r Replicas) Move(ctx context.Context, volume string, request api.MoveReque
 		if live := status.Volume(volume); live != nil && live.Publication != nil && live.Leader == result.To {
 			publication = *live.Publication
 		}
-		return awaitPublished("volume "+volume+" has moved to node "+result.To, began, publication)
+		return pendingPublication("volume "+volume+" has moved to node "+result.To, began, publication)
 	})
 	result.Seconds += time.Since(began).Seconds()
 	return result, err
@@ -78,7 +78,7 @@ func (r Replicas) moveWithGroup(
 		result.From = group.Node
 		result.To = cmp.Or(request.To, bestNode(status, spec.Group))
 
-		eligible := slices.Contains(group.EligibleNodes, result.To) && !report.InStandby(status, result.To)
+		eligible := slices.Contains(group.EligibleNodes, result.To) && !report.InStandbyOrLeaving(status, result.To)
 		switch {
 		case group.Node == "":
 			return "", conflict("volume %s moves with group %s, which is not running: %s",
@@ -157,7 +157,7 @@ func (r Replicas) Repair(ctx context.Context, volume string, request api.RepairR
 			return result, err
 		}
 		result.Steps = append(result.Steps, fmt.Sprintf("volume %s: the copy on node %s was rebuilt", volume, node))
-		result.Steps = append(result.Steps, keptCopies(r.status(ctx), node)...)
+		result.Steps = append(result.Steps, keptCopiesTexts(r.status(ctx), node)...)
 	}
 
 	result.Check, err = onLeader(ctx, r.Env, api.OpCheck, volume, api.None{})
@@ -171,8 +171,8 @@ func withCheck(err error, check *api.CheckResult) error {
 	return refusal
 }
 
-// keptCopies describes where the named node keeps former copies.
-func keptCopies(status *api.Status, name string) []string {
+// keptCopiesTexts describes where the named node keeps former copies.
+func keptCopiesTexts(status *api.Status, name string) []string {
 	node := status.NodeNamed(name)
 	if node == nil {
 		return nil
@@ -244,7 +244,7 @@ func (r Replicas) rebuild(ctx context.Context, check *api.CheckResult, node stri
 		if err := requireUp(status, node); err != nil {
 			return err
 		}
-		if err := refuseRunningCopy(status.Volume(volume), node); err != nil {
+		if err := refuseCopyInProgress(status.Volume(volume), node); err != nil {
 			return err
 		}
 	}
@@ -334,9 +334,9 @@ func requireUp(status *api.Status, name string) error {
 	return nil
 }
 
-// refuseRunningCopy returns an error if a node's replica cannot be compared only because it is
+// refuseCopyInProgress returns an error if a node's replica cannot be compared only because it is
 // still being received. A rebuild would start that from the beginning.
-func refuseRunningCopy(volume *api.VolumeStatus, node string) error {
+func refuseCopyInProgress(volume *api.VolumeStatus, node string) error {
 	if volume == nil || volume.FaultAt(api.FaultDamaged, node) != nil {
 		return nil
 	}

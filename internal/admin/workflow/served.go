@@ -201,11 +201,11 @@ func (w Volumes) awaitServed(ctx context.Context, name string) error {
 // publishTimeout is how long a resource agent may take to publish an address.
 const publishTimeout = 20 * time.Second
 
-// awaitPublished does not block: it is one poll of an Env.await. It describes the first address
+// pendingPublication does not block: it is one poll of an Env.await. It describes the first address
 // that its resource agent has not published yet, or returns "" if all are published. It fails
 // instead if publishTimeout has passed since the given time. done is the beginning of that error's
 // text, and says what has succeeded regardless.
-func awaitPublished(done string, since time.Time, all ...api.Publication) (waitsFor string, err error) {
+func pendingPublication(done string, since time.Time, all ...api.Publication) (waitsFor string, err error) {
 	for _, publication := range all {
 		if publication.Published {
 			continue

@@ -68,7 +68,7 @@ func (w Volumes) CreateSnapshot(ctx context.Context, name string, request api.Sn
 		return nil, err
 	}
 	where := cmp.Or(request.Path, "all exports")
-	w.record(ctx, name, "snapshot %s of %s was taken%s", create.Name, where, lockNote)
+	w.recordEvent(ctx, name, "snapshot %s of %s was taken%s", create.Name, where, lockNote)
 
 	// The snapshot exists now, so its lock is published even if it cannot be listed.
 	taken, err := onLeader(ctx, w.Env, api.OpSnapshots, name, api.SnapshotOptions{
@@ -170,7 +170,7 @@ func (w Volumes) refuseLocked(ctx context.Context, name string, snapshots []api.
 	// The time need not be compared with the clock, because the volume clears it when a lock ends.
 	for _, snapshot := range snapshots {
 		if !snapshot.LockedUntil.IsZero() {
-			return w.refuse(ctx, name, "nothing was deleted, because snapshot %s of %s is locked until %s",
+			return w.recordLockRefusal(ctx, name, "nothing was deleted, because snapshot %s of %s is locked until %s",
 				snapshot.Name, snapshot.Path, lockText(snapshot.LockedUntil))
 		}
 	}
@@ -236,23 +236,23 @@ func (w Volumes) DeleteSnapshots(
 	done, err := w.eachSnapshot(ctx, name, "the deletion", doomed, func(s api.Snapshot) error {
 		deletion := &dataset.DeleteSnapshot{Path: s.Path, Name: s.Name}
 		err := w.Exec(ctx, name, dataset.Command{DeleteSnapshot: deletion})
-		return unlessGone(err)
+		return ignoreNotFound(err)
 	})
 
 	includesOlder := len(doomed) > len(found)
 	switch {
 	case len(done) > 0 && includesOlder:
-		w.record(ctx, name, "%d snapshots of %s, up to %s, were deleted",
+		w.recordEvent(ctx, name, "%d snapshots of %s, up to %s, were deleted",
 			len(done), exportsText(done), done[len(done)-1].Name)
 	case len(done) > 0:
-		w.record(ctx, name, "snapshot %s of %s was deleted", options.Name, exportsText(done))
+		w.recordEvent(ctx, name, "snapshot %s of %s was deleted", options.Name, exportsText(done))
 	}
 	return done, err
 }
 
-// unlessGone returns err, or nil if err means "not found". A deletion gets that error if it has
+// ignoreNotFound returns err, or nil if err means "not found". A deletion gets that error if it has
 // succeeded, but was repeated because its reply was lost.
-func unlessGone(err error) error {
+func ignoreNotFound(err error) error {
 	if apiserver.StatusOf(err) == http.StatusNotFound {
 		return nil
 	}
@@ -271,7 +271,7 @@ func (w Volumes) LockSnapshot(ctx context.Context, name string, request api.Lock
 	}
 	for i, snapshot := range found {
 		if snapshot.LockedUntil.After(request.Until) {
-			return nil, w.refuse(ctx, name,
+			return nil, w.recordLockRefusal(ctx, name,
 				"snapshot %s of %s is already locked until %s, and a lock cannot be shortened",
 				snapshot.Name, snapshot.Path, lockText(snapshot.LockedUntil))
 		}
@@ -285,7 +285,7 @@ func (w Volumes) LockSnapshot(ctx context.Context, name string, request api.Lock
 
 	// The locks that were set remain even if a later one has failed.
 	if len(done) > 0 {
-		w.record(ctx, name, "snapshot %s of %s was locked until %s",
+		w.recordEvent(ctx, name, "snapshot %s of %s was locked until %s",
 			request.Name, exportsText(done), lockText(request.Until))
 		publishErr := w.publishLock(ctx, name, request.Until)
 		if err == nil {
@@ -347,7 +347,7 @@ func (w Volumes) Rollback(ctx context.Context, name string, request api.Rollback
 		return w.Exec(ctx, name, dataset.Command{Rollback: rollback})
 	})
 	if len(begun) > 0 {
-		w.record(ctx, name, "the rollback of %s to snapshot %s was started; snapshot %s has the previous state",
+		w.recordEvent(ctx, name, "the rollback of %s to snapshot %s was started; snapshot %s has the previous state",
 			exportsText(begun), request.Name, undo.Name)
 	}
 	if err != nil {
@@ -402,7 +402,7 @@ func (w Volumes) Clone(ctx context.Context, name string, request api.CloneReques
 		}
 		return api.Change{}, err
 	}
-	w.record(ctx, name, "snapshot %s of %s was cloned to %s", request.Name, request.Path, request.To)
+	w.recordEvent(ctx, name, "snapshot %s of %s was cloned to %s", request.Name, request.Path, request.To)
 
 	// The clone exists now, so it is exported even if the caller has gone.
 	change, err := w.commitExport(context.WithoutCancel(ctx), &volume.Spec, set)
@@ -420,7 +420,7 @@ func (w Volumes) Clone(ctx context.Context, name string, request api.CloneReques
 
 		// No administrator sees the reply to a provisioner.
 		if export.IsClaim() {
-			w.record(ctx, name, "%s", warning)
+			w.recordEvent(ctx, name, "%s", warning)
 		}
 	}
 	if source == nil {

@@ -259,7 +259,7 @@ func (w Volumes) Apply(ctx context.Context, request api.ApplyRequest) (api.Chang
 	if err := cmd.Check(); err != nil {
 		return api.Change{}, invalid("%v", err)
 	}
-	if err := w.checkFile(state, &request.Spec); err != nil {
+	if err := w.checkClusterFile(state, &request.Spec); err != nil {
 		return api.Change{}, err
 	}
 	old := state.Spec()
@@ -277,7 +277,7 @@ func (w Volumes) Apply(ctx context.Context, request api.ApplyRequest) (api.Chang
 	if request.DryRun {
 		// Locked snapshots restrict remote callers, so the trial must know where the caller is.
 		cmd.Remote = apiserver.CallerOf(ctx).Party.Remote()
-		return change, state.Try(cmd, time.Now())
+		return change, state.DryRun(cmd, time.Now())
 	}
 	if len(change.Changes) == 0 {
 		return change, nil
@@ -293,9 +293,9 @@ func (w Volumes) Apply(ctx context.Context, request api.ApplyRequest) (api.Chang
 	return w.commit(ctx, state, change, request.Base, cmd, "" /* all volumes */)
 }
 
-// checkFile refuses a configuration that is meant for another cluster, has a channel that this node
-// cannot use, or lacks its secrets.
-func (w Volumes) checkFile(state *cluster.State, spec *config.Spec) error {
+// checkClusterFile refuses a configuration that is meant for another cluster, has a channel that
+// this node cannot use, or lacks its secrets.
+func (w Volumes) checkClusterFile(state *cluster.State, spec *config.Spec) error {
 	if err := spec.CheckCluster(state.Name); err != nil {
 		return invalid("%v", err)
 	}

@@ -230,7 +230,7 @@ func (b *backupJob) openRepository(
 	if err != nil {
 		return nil, nil, err
 	}
-	b.say("opening " + place.String())
+	b.setProgress("opening " + place.String())
 
 	// An empty session stands for a repository without backups.
 	lostIfEmpty := b.checkHistory(own, new(repository.Session))
@@ -269,7 +269,7 @@ func (b *backupJob) recordFinding(ctx context.Context, session *repository.Sessi
 func (b *backupJob) makeRoom(
 	ctx context.Context, repo *repository.Repository, session *repository.Session,
 ) (*repository.Session, error) {
-	b.say("deleting what failed attempts have left")
+	b.setProgress("deleting what failed attempts have left")
 	if err := session.MakeRoom(ctx, b.retained(session.Backups())); err != nil {
 		b.warn("failed to free space in a repository", err)
 		return repo.Claim(ctx)
@@ -314,21 +314,21 @@ func (b *backupJob) resume(
 
 // prune deletes the expired backups, and the job's snapshots other than those of the newest backup.
 func (b *backupJob) prune(ctx context.Context, session *repository.Session, newestID string) error {
-	b.say("deleting expired backups")
+	b.setProgress("deleting expired backups")
 	if err := b.keepOnly(ctx, newestID); err != nil {
 		return err
 	}
 	return session.Prune(ctx, b.retained(session.Backups()))
 }
 
-// lock extends the time for which the bucket refuses to delete the backups' objects, if the job is
-// configured to lock them.
-func (b *backupJob) lock(ctx context.Context, session *repository.Session, place bucket.Bucket) error {
+// lockBackups extends the time for which the bucket refuses to delete the backups' objects, if the
+// job is configured to lock them.
+func (b *backupJob) lockBackups(ctx context.Context, session *repository.Session, place bucket.Bucket) error {
 	if b.spec.Lock == 0 {
 		return nil
 	}
 
-	b.say("locking the backups")
+	b.setProgress("locking the backups")
 	locker, err := bucket.Locker(ctx, place)
 	if err != nil {
 		return err
@@ -346,7 +346,7 @@ func (b *backupJob) lock(ctx context.Context, session *repository.Session, place
 // the first failure, or else the damage that the repository records.
 func (b *backupJob) settle(ctx context.Context, session *repository.Session, place bucket.Bucket, err error) error {
 	if err == nil {
-		err = b.lock(ctx, session, place)
+		err = b.lockBackups(ctx, session, place)
 	}
 
 	b.isSettled = err == nil
@@ -387,7 +387,7 @@ func (b *backupJob) noteNewest(session *repository.Session) (newest repository.B
 		newest = all[len(all)-1]
 	}
 
-	b.update(func() {
+	b.withLock(func() {
 		b.newestTime = newest.Time
 		b.lockedUntil = newest.LockedUntil
 	})
@@ -415,7 +415,7 @@ func (b *backupJob) snapshots() (map[string][]dataset.Snapshot, error) {
 			return nil, err
 		}
 		own[info.Path] = snapshots
-		b.triedSince(snapshots)
+		b.noteOldestAttempt(snapshots)
 	}
 
 	isMissing := func(path string) bool {
@@ -528,7 +528,7 @@ func (b *backupJob) saveNew(
 		return next, err
 	}
 
-	b.say("taking snapshots")
+	b.setProgress("taking snapshots")
 	spec := schema.SnapshotSpec{
 		Name:  "backup-" + b.spec.Name + "-" + next.Name,
 		ID:    next.ID,
@@ -646,7 +646,7 @@ func (b *backupJob) withRemaining(paths []string, id string, attempt func(paths 
 func (b *backupJob) save(
 	ctx context.Context, session *repository.Session, next repository.Backup, paths []string, base string,
 ) (made repository.Backup, err error) {
-	b.say("waiting for the backups of other volumes")
+	b.setProgress("waiting for the backups of other volumes")
 	select {
 	case b.Host.slots <- struct{}{}:
 		defer func() { <-b.Host.slots }()
@@ -779,7 +779,7 @@ func (js *Jobs) Backup(ctx context.Context, request api.BackupRequest, say func(
 	var made repository.Backup
 	err = job.request(ctx, say, func(ctx context.Context) (err error) {
 		made, err = job.run(ctx, &request)
-		return job.report(err)
+		return job.recordOutcome(err)
 	})
 	if err != nil {
 		return api.Backup{}, err
@@ -826,7 +826,7 @@ func (js *Jobs) read(ctx context.Context, from *api.BackupSource, reader readFun
 	js.addReaders(where.Location, 1)
 	defer js.addReaders(where.Location, -1)
 
-	return within(ctx, js.ctx, func(ctx context.Context) error {
+	return runInterruptible(ctx, js.ctx, func(ctx context.Context) error {
 		repo, err := Open(ctx, &where, js.Host.secret)
 		if job != nil {
 			err = job.checkOpened(ctx, repo, err, expected)

@@ -63,7 +63,7 @@ func (h *Host) BackUp(
 	next.AsIs = replica.Exec == nil
 	if next.AsIs {
 		next.Time = replica.Until.UTC()
-	} else if err := replica.snapshot(ctx, next.ID); err != nil {
+	} else if err := replica.takeSnapshots(ctx, next.ID); err != nil {
 		return result, fmt.Errorf(
 			"take a snapshot: %w. To back up this node's copy, which may not be the newest, add --as-is", err)
 	}
@@ -147,9 +147,10 @@ func adviseManual(err error) error {
 	return err
 }
 
-// snapshot has the leader take snapshots with the given ID, and waits until this copy has them. It
-// leaves out mirrors, datasets with an unfinished transfer, and the scratch datasets of restores.
-func (c *Copy) snapshot(ctx context.Context, id string) error {
+// takeSnapshots has the leader take snapshots with the given ID, and waits until this copy has
+// them. It leaves out mirrors, datasets with an unfinished transfer, and the scratch datasets of
+// restores.
+func (c *Copy) takeSnapshots(ctx context.Context, id string) error {
 	all, err := c.Volume.Datasets()
 	if err != nil {
 		return err
@@ -188,7 +189,7 @@ func (c *Copy) snapshot(ctx context.Context, id string) error {
 
 // exports returns the exports to save in a backup, and lists the others in backup.Omitted. count is
 // called with the changes of each export as they are read. applied is the index of the log entry at
-// which the exports without a snapshot are read; see snapdiff.SendOptions.Live.
+// which the exports without a snapshot are read; see snapdiff.SendOptions.LiveIndex.
 func (c *Copy) exports(
 	ctx context.Context, backup *repository.Backup, applied uint64, count func(path string, changes []snapdiff.Change),
 ) (exports []repository.Export, _ error) {
@@ -206,10 +207,10 @@ func (c *Copy) exports(
 		case findSnapshot(snapshots, backup.ID) != nil:
 			options.Target = backup.ID
 		case backup.AsIs && info.Transfer == nil:
-			options.Live = applied
-		case backup.AsIs && info.Matches != "":
+			options.LiveIndex = applied
+		case backup.AsIs && info.MatchingSnapshotID != "":
 			// A mirror that is receiving is saved in its last complete state.
-			options.Target = info.Matches
+			options.Target = info.MatchingSnapshotID
 		case backup.AsIs && info.Transfer.Kind == schema.TransferRollback:
 			// An export that is being rolled back is saved as it was before.
 			options.Target = info.Transfer.ID

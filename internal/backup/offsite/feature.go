@@ -56,7 +56,7 @@ func onJobs[In, Out any](
 			return result, err
 		}
 
-		result, err = method(jobs, ctx, options, Progress(ctx))
+		result, err = method(jobs, ctx, options, ProgressReporter(ctx))
 		return result, Classify(err)
 	}
 }

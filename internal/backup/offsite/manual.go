@@ -101,7 +101,7 @@ func (m *manualBackups) backUp(
 	var source Copy
 	defer source.CleanUp(ctx)
 	backUp := func(ctx context.Context) (err error) {
-		result, err = m.host.BackUp(ctx, &source, &request.Repository, Progress(ctx))
+		result, err = m.host.BackUp(ctx, &source, &request.Repository, ProgressReporter(ctx))
 		return adviseAccess(err, &request.Repository)
 	}
 
@@ -181,7 +181,7 @@ func (m *manualBackups) takeOver(
 	if err := m.check(&request.Repository); err != nil {
 		return result, err
 	}
-	successor, err := m.host.Successor(ctx, name, &request)
+	successor, err := m.host.OpenSuccessor(ctx, name, &request)
 	if err != nil {
 		return result, Classify(adviseAccess(err, &request.Repository))
 	}
@@ -197,7 +197,7 @@ func (m *manualBackups) takeOver(
 	}
 
 	caller := apiserver.CallerOf(ctx).Name
-	say := Progress(ctx)
+	say := ProgressReporter(ctx)
 	err = m.storage.UseDisk(ctx, &successor.Spec, func(ctx context.Context, disk *datadir.Dir) error {
 		guard := guardOf(disk.Path, &successor.Spec)
 		usage, err := guard.Disk.Usage()

@@ -53,9 +53,9 @@ func (m *mirrorJob) readState() (info dataset.Info, own []dataset.Snapshot, err 
 	}
 
 	m.readOnly.Store(info.Mirror)
-	m.triedSince(own)
-	if received := findSnapshot(own, info.Matches); received != nil && info.Mirror {
-		m.update(func() { m.newestTime = timeOf(received) })
+	m.noteOldestAttempt(own)
+	if received := findSnapshot(own, info.MatchingSnapshotID); received != nil && info.Mirror {
+		m.withLock(func() { m.newestTime = timeOf(received) })
 	}
 	return info, own, nil
 }
@@ -68,7 +68,7 @@ func (m *mirrorJob) step(ctx context.Context) (time.Duration, error) {
 		return maxRetry, err
 	case info.Mirror:
 		// The read-only side has nothing to do but to keep reporting a lack of room.
-		m.update(func() { err = m.noRoomErr })
+		m.withLock(func() { err = m.noRoomErr })
 		return maxRetry, err
 	case len(m.spec.To) == 0:
 		return 0, conflict("the export is writable, but the mirror names no cluster to send to: to receive changes, "+
@@ -83,8 +83,8 @@ func (m *mirrorJob) step(ctx context.Context) (time.Duration, error) {
 	return 0, err
 }
 
-// origin returns the prefix of the IDs of the snapshots that this side takes.
-func (m *mirrorJob) origin() string { return fmt.Sprintf("%.8x-", sha256.Sum256([]byte(m.ID))) }
+// ownIDPrefix returns the prefix of the IDs of the snapshots that this side takes.
+func (m *mirrorJob) ownIDPrefix() string { return fmt.Sprintf("%.8x-", sha256.Sum256([]byte(m.ID))) }
 
 // newestCommon returns the newest snapshot that both sides have, or nil.
 func newestCommon(own []dataset.Snapshot, theirs []string) *dataset.Snapshot {
@@ -113,7 +113,7 @@ func (m *mirrorJob) send(ctx context.Context, other *peer, upToNow bool) error {
 	if common := newestCommon(own, other.state.Snapshots); common != nil {
 		base = common.ID
 		baseBytes = common.Usage.Bytes
-		m.update(func() { m.newestTime = timeOf(common) })
+		m.withLock(func() { m.newestTime = timeOf(common) })
 	}
 
 	// A transfer can continue only if it still applies to the state that the other side has.
@@ -164,7 +164,7 @@ func (m *mirrorJob) sendNew(ctx context.Context, other *peer, base string) error
 	now := time.Now()
 	next := schema.SnapshotSpec{
 		Name:  mirrorOwner + "-" + now.UTC().Format("2006-01-02T15:04:05.000Z"),
-		ID:    m.origin() + rand.Text(),
+		ID:    m.ownIDPrefix() + rand.Text(),
 		Owner: mirrorOwner,
 		Time:  now.UnixNano(),
 	}
@@ -199,7 +199,7 @@ func (m *mirrorJob) keepOnly(ctx context.Context, id string) error {
 // the ID base, or all files if base is empty. It then deletes the mirror's other snapshots on this
 // side.
 func (m *mirrorJob) transfer(ctx context.Context, other *peer, base string, target schema.SnapshotSpec) error {
-	m.say("waiting for cluster " + other.state.Cluster)
+	m.setProgress("waiting for cluster " + other.state.Cluster)
 	own, err := m.ownedSnapshots(m.spec.Export, mirrorOwner)
 	if err != nil {
 		return err
@@ -223,7 +223,7 @@ func (m *mirrorJob) transfer(ctx context.Context, other *peer, base string, targ
 		}
 	}
 
-	m.update(func() { m.newestTime = time.Unix(0, target.Time).UTC() })
+	m.withLock(func() { m.newestTime = time.Unix(0, target.Time).UTC() })
 	return m.keepOnly(ctx, target.ID)
 }
 
@@ -277,7 +277,7 @@ func (js *Jobs) Mirror(ctx context.Context, request api.MirrorRequest, say func(
 		if err != nil {
 			return err
 		}
-		return mirror.report(nil) // clears an earlier failure from the status
+		return mirror.recordOutcome(nil) // clears an earlier failure from the status
 	})
 	if err != nil {
 		return api.MirrorResult{}, err
@@ -297,7 +297,7 @@ func (m *mirrorJob) sync(ctx context.Context, _ bool) (string, error) {
 	}
 
 	err = m.sendCurrent(ctx)
-	return "", m.report(err)
+	return "", m.recordOutcome(err)
 }
 
 // setRole makes the export read-only or writable.
@@ -309,7 +309,7 @@ func (m *mirrorJob) setRole(ctx context.Context, readOnly bool) error {
 		return err
 	}
 
-	m.update(func() { m.noRoomErr = nil })
+	m.withLock(func() { m.noRoomErr = nil })
 	side := "writable"
 	if readOnly {
 		side = "read-only"
@@ -333,7 +333,7 @@ func (m *mirrorJob) promote(ctx context.Context, force bool) (note string, _ err
 	}
 
 	note = "changes that the other cluster has not sent are missing here"
-	if received := findSnapshot(own, info.Matches); received != nil {
+	if received := findSnapshot(own, info.MatchingSnapshotID); received != nil {
 		note = "changes that the other cluster made after " + timeText(timeOf(received)) + " are missing here"
 	}
 
@@ -382,8 +382,8 @@ func (m *mirrorJob) demote(ctx context.Context, force bool) (note string, _ erro
 	const receives = "it will be made equal to the other cluster's export, and its own changes kept in a snapshot"
 
 	// A side that has received the newest snapshot, or is empty, has nothing to hand over.
-	newestIsTheirs := len(own) > 0 && !strings.HasPrefix(own[len(own)-1].ID, m.origin())
-	holdsTheirs := newestIsTheirs && info.Matches != ""
+	newestIsTheirs := len(own) > 0 && !strings.HasPrefix(own[len(own)-1].ID, m.ownIDPrefix())
+	holdsTheirs := newestIsTheirs && info.MatchingSnapshotID != ""
 	received := holdsTheirs || info.Transfer != nil
 	switch {
 	case info.Mirror && received:

@@ -105,9 +105,9 @@ type Config struct {
 // Jobs runs a volume's jobs during one leadership.
 type Jobs struct {
 	Config
-	ctx     context.Context
-	changed chan struct{}
-	started *wait.Changes
+	ctx             context.Context
+	changed         chan struct{}
+	reconciliations *wait.Changes
 
 	mu           sync.Mutex
 	backups      map[string]*backupJob // by name
@@ -121,14 +121,14 @@ type Jobs struct {
 // New returns the jobs for a leadership that lasts as long as ctx.
 func New(ctx context.Context, cfg Config) *Jobs {
 	return &Jobs{
-		Config:       cfg,
-		ctx:          ctx,
-		changed:      make(chan struct{}, 1),
-		started:      new(wait.Changes),
-		backups:      map[string]*backupJob{},
-		mirrors:      map[string]*mirrorJob{},
-		restoring:    map[string]bool{},
-		readerCounts: map[string]int{},
+		Config:          cfg,
+		ctx:             ctx,
+		changed:         make(chan struct{}, 1),
+		reconciliations: new(wait.Changes),
+		backups:         map[string]*backupJob{},
+		mirrors:         map[string]*mirrorJob{},
+		restoring:       map[string]bool{},
+		readerCounts:    map[string]int{},
 	}
 }
 
@@ -211,7 +211,7 @@ func (js *Jobs) reconcile(spec *config.VolumeSpec) (stopped bool, unmirrored []s
 	js.backups = backups
 	js.mirrors = mirrors
 	js.mu.Unlock()
-	js.started.Signal()
+	js.reconciliations.Signal()
 	return stopped, unmirrored
 }
 
@@ -241,7 +241,7 @@ func (js *Jobs) dropOrphans(spec *config.VolumeSpec, unmirrored []string, newLea
 			}
 
 			// A read-only export keeps the snapshot that its files are equal to.
-			return snapshot.Owner == mirrorOwner && mirrorRemoved && snapshot.ID != info.Matches
+			return snapshot.Owner == mirrorOwner && mirrorRemoved && snapshot.ID != info.MatchingSnapshotID
 		}
 		if err := js.dropSnapshots(js.ctx, info.Path, isOrphan); err != nil {
 			return err
@@ -271,7 +271,7 @@ func (js *Jobs) Status() (backups []api.BackupStatus, mirrors []api.MirrorStatus
 			Location: backup.spec.Repository.Location,
 			JobState: backup.state(backup.spec.AgeLimit()),
 		}
-		backup.update(func() {
+		backup.withLock(func() {
 			status.Damaged = errors.Is(backup.err, repository.ErrDamaged)
 			status.LockedUntil = backup.lockedUntil
 		})
@@ -293,7 +293,7 @@ func await[T any](ctx context.Context, js *Jobs, find func() (T, error)) (T, err
 	defer cancel()
 
 	for {
-		reconciled := js.started.Next()
+		reconciled := js.reconciliations.Next()
 		js.mu.Lock()
 		found, err := find()
 		js.mu.Unlock()
@@ -313,9 +313,10 @@ func conflict(format string, args ...any) error {
 	return api.Errorf(http.StatusConflict, format, args...)
 }
 
-// within calls f with a context that ends when either ctx or outer ends. outer is the context of a
-// job or of a leadership. If f fails and outer has ended, within returns ErrInterrupted.
-func within(ctx, outer context.Context, f func(ctx context.Context) error) error {
+// runInterruptible calls f with a context that ends when either ctx or outer ends. outer is the
+// context of a job or of a leadership. If f fails and outer has ended, within returns
+// ErrInterrupted.
+func runInterruptible(ctx, outer context.Context, f func(ctx context.Context) error) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	stop := context.AfterFunc(outer, cancel)
@@ -397,7 +398,7 @@ func (j *job) runStep(step func(ctx context.Context) (time.Duration, error)) (pa
 			pause, err = step(ctx)
 			return err
 		})
-		return j.report(err)
+		return j.recordOutcome(err)
 	})
 	return pause, err
 }
@@ -408,12 +409,12 @@ func (j *job) wakeUp() { wait.Notify(j.wake) }
 // stop ends the job, and waits for its loop and its requests.
 func (j *job) stop() {
 	// Canceling under the lock keeps request from starting work after the wait has begun.
-	j.update(j.cancel)
+	j.withLock(j.cancel)
 	j.work.Wait()
 }
 
-// update calls f with j.mu held.
-func (j *job) update(f func()) {
+// withLock calls f with j.mu held.
+func (j *job) withLock(f func()) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	f()
@@ -428,7 +429,7 @@ func (j *job) exclusively(ctx context.Context, f func(ctx context.Context) error
 	}
 
 	defer func() { <-j.turn }()
-	defer j.say("")
+	defer j.setProgress("")
 	return f(ctx)
 }
 
@@ -439,7 +440,7 @@ func (j *job) request(ctx context.Context, say func(string), operation func(ctx 
 	done := make(chan error, 1)
 	run := func() {
 		// Only the wait for the turn ends with ctx. The operation gets the job's context.
-		err := within(ctx, j.ctx, func(ctx context.Context) error {
+		err := runInterruptible(ctx, j.ctx, func(ctx context.Context) error {
 			return j.exclusively(ctx, func(context.Context) error { return operation(j.ctx) })
 		})
 		done <- err
@@ -449,7 +450,7 @@ func (j *job) request(ctx context.Context, say func(string), operation func(ctx 
 	}
 
 	// The lock orders this with stop.
-	j.update(func() {
+	j.withLock(func() {
 		if j.ctx.Err() == nil {
 			wait.Go(j.ctx, &j.work, run)
 		}
@@ -471,8 +472,8 @@ func (j *job) request(ctx context.Context, say func(string), operation func(ctx 
 	}
 }
 
-// report records the outcome of an attempt, and returns it.
-func (j *job) report(err error) error {
+// recordOutcome records the outcome of an attempt, and returns it.
+func (j *job) recordOutcome(err error) error {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 
@@ -493,13 +494,13 @@ func (j *job) report(err error) error {
 	return err
 }
 
-// say sets the progress that the status shows.
-func (j *job) say(text string) { j.update(func() { j.progress = text }) }
+// setProgress sets the progress that the status shows.
+func (j *job) setProgress(text string) { j.withLock(func() { j.progress = text }) }
 
-// triedSince moves j.since back to the oldest of the job's snapshots, so that a failover does not
-// reset the age of a job that has never succeeded.
-func (j *job) triedSince(all []dataset.Snapshot) {
-	j.update(func() {
+// noteOldestAttempt moves j.since back to the oldest of the job's snapshots, so that a failover
+// does not reset the age of a job that has never succeeded.
+func (j *job) noteOldestAttempt(all []dataset.Snapshot) {
+	j.withLock(func() {
 		if len(all) > 0 && timeOf(&all[0]).Before(j.since) {
 			j.since = timeOf(&all[0])
 		}
@@ -554,7 +555,7 @@ func (t *tally) String() string {
 // count adds changes to the job's progress.
 func (j *job) count(doing string, total *tally, changes []snapdiff.Change) {
 	added := total.add(changes)
-	j.update(func() {
+	j.withLock(func() {
 		j.sentBytes += added
 		j.progress = doing + ": " + total.String()
 	})
@@ -638,7 +639,7 @@ func (js *Jobs) command(ctx context.Context, command dataset.Command) error {
 func (js *Jobs) awaitSettled(ctx context.Context, path string) (info dataset.Info, err error) {
 	err = watch(ctx, js.Volume, func() (done bool, err error) {
 		info, err = js.Volume.Dataset(path)
-		if stall := info.Stall(); stall != nil {
+		if stall := info.StallError(); stall != nil {
 			return false, errStalled(path, stall)
 		}
 		if info.Transfer == nil {
@@ -710,8 +711,9 @@ func timeOf(s *dataset.Snapshot) time.Time { return time.Unix(0, s.Time).UTC() }
 
 func timeText(t time.Time) string { return t.UTC().Format(time.RFC3339) }
 
-// Progress returns a function that reports the progress of a request, at most twice a second.
-func Progress(ctx context.Context) func(string) {
+// ProgressReporter returns a function that reports the progress of a request, at most twice a
+// second.
+func ProgressReporter(ctx context.Context) func(string) {
 	sometimes := rate.Sometimes{Interval: time.Second / 2}
 	return func(text string) {
 		sometimes.Do(func() { apiserver.Progress(ctx, text) })

@@ -822,7 +822,7 @@ func TestMirrorQuota(t *testing.T) {
 				if err != nil && !strings.Contains(err.Error(), "quota") {
 					t.Fatalf("%s: got %v, want an error about the quota", where, err)
 				}
-				if info.Matches != base || info.Usage.Files > 11 {
+				if info.MatchingSnapshotID != base || info.Usage.Files > 11 {
 					t.Fatalf("%s: got %+v, want a mirror that matches %q and has at most 11 files", where, info, base)
 				}
 				if want := uint64(1 + next - first); info.Transfer == nil && info.Usage.Files != want {
@@ -929,7 +929,7 @@ func TestUnusualExports(t *testing.T) {
 		if got, err := verifyNewest(t, jobs); err != nil || got.ReadBytes != 30 {
 			t.Errorf("the backup: got %+v, %v; want 30 bytes", got, err)
 		}
-		if d, err := vol.Dataset("/m"); err != nil || d.Matches != "s" {
+		if d, err := vol.Dataset("/m"); err != nil || d.MatchingSnapshotID != "s" {
 			t.Errorf("the mirror: got %+v, %v; want it to match snapshot s still", d, err)
 		}
 

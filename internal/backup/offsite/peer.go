@@ -211,7 +211,7 @@ func errNoLeader(errs []error) error {
 				"check that `to` lists all its data nodes", err)
 		}
 		if !isSilence(err) {
-			return remote(err)
+			return wrapRemote(err)
 		}
 	}
 	return fmt.Errorf("%w: %v", errUnreachable, errs[0])
@@ -239,12 +239,12 @@ func refusal(err error) error {
 	if status == 0 || status == http.StatusMisdirectedRequest || status == http.StatusServiceUnavailable {
 		return nil
 	}
-	return remote(err)
+	return wrapRemote(err)
 }
 
-// remote gives an error of the other cluster the HTTP status 502, because its own status would be
-// mistaken for this cluster's. It returns nil for nil.
-func remote(err error) error {
+// wrapRemote gives an error of the other cluster the HTTP status 502, because its own status would
+// be mistaken for this cluster's. It returns nil for nil.
+func wrapRemote(err error) error {
 	if err == nil {
 		return nil
 	}
@@ -267,7 +267,7 @@ func (p *peer) begin(ctx context.Context, base string, target *dataset.Snapshot)
 	if api.HTTPStatus(err) == http.StatusInsufficientStorage {
 		return result, fmt.Errorf("%w: %v", errOverQuota, err)
 	}
-	return result, remote(err)
+	return result, wrapRemote(err)
 }
 
 // stream sends the batches that produce writes, and returns when the other side has the snapshot.
@@ -312,7 +312,7 @@ func (p *peer) stream(
 	if api.HTTPStatus(answerErr) == http.StatusInsufficientStorage {
 		return fmt.Errorf("%w: %v", errFull, answerErr)
 	}
-	return remote(answerErr)
+	return wrapRemote(answerErr)
 }
 
 // writeBatches encodes what produce writes; see streamOptions. It ends the stream only on success.

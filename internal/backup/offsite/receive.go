@@ -96,7 +96,7 @@ func (s mirrorServer) stream(w http.ResponseWriter, r *http.Request, options str
 // repeats a failed request forever, so one that crashes this node would do so again and again.
 func (m *mirrorJob) answer(ctx context.Context, handle func(ctx context.Context) error) error {
 	err := quarantine.Run(m.ctx, "the receiver of "+m.title, func() error {
-		return within(ctx, m.ctx, handle)
+		return runInterruptible(ctx, m.ctx, handle)
 	})
 	return Classify(err)
 }
@@ -104,7 +104,7 @@ func (m *mirrorJob) answer(ctx context.Context, handle func(ctx context.Context)
 // describe returns what the other side needs to know of this one.
 func (m *mirrorJob) describe(ctx context.Context) (peerState, error) {
 	info, own, err := m.readState()
-	state := peerState{Cluster: m.Cluster, ReadOnly: info.Mirror, Matches: info.Matches}
+	state := peerState{Cluster: m.Cluster, ReadOnly: info.Mirror, Matches: info.MatchingSnapshotID}
 	for i := range own {
 		state.Snapshots = append(state.Snapshots, own[i].ID)
 	}
@@ -114,7 +114,7 @@ func (m *mirrorJob) describe(ctx context.Context) (peerState, error) {
 	} else if info.Mirror && len(own) > 0 {
 		// A side that was demoted may have changes that it has never sent.
 		newest := &own[len(own)-1]
-		if info.Matches != newest.ID {
+		if info.MatchingSnapshotID != newest.ID {
 			state.Changed, err = m.changedSince(ctx, newest)
 		}
 	}
@@ -127,8 +127,8 @@ func (m *mirrorJob) changedSince(ctx context.Context, snapshot *dataset.Snapshot
 	return len(found) > 0 || more, err
 }
 
-// whileReadOnly executes a command unless the export has been promoted.
-func (m *mirrorJob) whileReadOnly(ctx context.Context, command dataset.Command) error {
+// execIfReadOnly executes a command unless the export has been promoted.
+func (m *mirrorJob) execIfReadOnly(ctx context.Context, command dataset.Command) error {
 	m.roleMu.Lock()
 	defer m.roleMu.Unlock()
 
@@ -148,7 +148,7 @@ func (m *mirrorJob) begin(ctx context.Context, request *beginRequest) (beginResu
 	if err != nil {
 		return beginResult{Complete: true}, err
 	}
-	hasTarget := info.Mirror && info.Matches == request.Target && request.Target != ""
+	hasTarget := info.Mirror && info.MatchingSnapshotID == request.Target && request.Target != ""
 	if hasTarget {
 		return beginResult{Complete: true}, nil
 	}
@@ -161,7 +161,7 @@ func (m *mirrorJob) begin(ctx context.Context, request *beginRequest) (beginResu
 	}
 
 	transfer := &dataset.BeginTransfer{Path: request.Export, ID: request.Target, Base: request.Base, Mirror: true}
-	if err := m.whileReadOnly(ctx, dataset.Command{BeginTransfer: transfer}); err != nil {
+	if err := m.execIfReadOnly(ctx, dataset.Command{BeginTransfer: transfer}); err != nil {
 		return beginResult{}, err
 	}
 
@@ -174,7 +174,7 @@ func (m *mirrorJob) begin(ctx context.Context, request *beginRequest) (beginResu
 
 // prepareBase brings the export into the state to which the changes of a transfer apply.
 func (m *mirrorJob) prepareBase(ctx context.Context, info *dataset.Info, request *beginRequest) error {
-	atBase := info.Matches == request.Base
+	atBase := info.MatchingSnapshotID == request.Base
 	resumed := atBase && info.Transfer != nil && info.Transfer.ID == request.Target
 	if resumed {
 		return nil
@@ -189,7 +189,7 @@ func (m *mirrorJob) prepareBase(ctx context.Context, info *dataset.Info, request
 
 	// A transfer without a base needs an empty export.
 	hasOwnFiles := info.Transfer == nil && hasFiles(info.Usage)
-	if info.Matches != "" || hasOwnFiles {
+	if info.MatchingSnapshotID != "" || hasOwnFiles {
 		return conflict("%s has files, but no snapshot in common with its source: mirror into an empty export",
 			request.Export)
 	}
@@ -209,7 +209,7 @@ func (m *mirrorJob) checkQuota(info *dataset.Info, next exportfs.Usage) error {
 	}
 
 	var current exportfs.Usage
-	if received := findSnapshot(own, info.Matches); received != nil {
+	if received := findSnapshot(own, info.MatchingSnapshotID); received != nil {
 		current = received.Usage
 	}
 	if info.Limit.Allows(current, next) {
@@ -232,8 +232,8 @@ func (m *mirrorJob) checkQuota(info *dataset.Info, next exportfs.Usage) error {
 // shown, nil clears it, and other errors change nothing. It returns err.
 func (m *mirrorJob) noteRoom(err error) error {
 	if err == nil || errors.Is(err, cause.NoSpace) {
-		m.update(func() { m.noRoomErr = err })
-		return m.report(err)
+		m.withLock(func() { m.noRoomErr = err })
+		return m.recordOutcome(err)
 	}
 	return err
 }
@@ -246,9 +246,9 @@ func (m *mirrorJob) rollBack(ctx context.Context, info *dataset.Info, id string)
 	}
 
 	// The state before an unfinished transfer is the one to keep, so the transfer is undone first.
-	receivingOnOtherBase := info.Transfer != nil && info.Matches != id
-	if receivingOnOtherBase && findSnapshot(own, info.Matches) != nil {
-		beforeTransfer, _, err := m.findBase(info.Path, info.Matches)
+	receivingOnOtherBase := info.Transfer != nil && info.MatchingSnapshotID != id
+	if receivingOnOtherBase && findSnapshot(own, info.MatchingSnapshotID) != nil {
+		beforeTransfer, _, err := m.findBase(info.Path, info.MatchingSnapshotID)
 		if err != nil {
 			return err
 		}
@@ -276,7 +276,7 @@ func (m *mirrorJob) findBase(path, id string) (base *dataset.Snapshot, own []dat
 func (m *mirrorJob) returnTo(ctx context.Context, info *dataset.Info, base *dataset.Snapshot) error {
 	// The rollback takes a snapshot of the present state, and keeps it only if it has a name.
 	undo := schema.SnapshotSpec{ID: rand.Text()}
-	if info.Matches != base.ID {
+	if info.MatchingSnapshotID != base.ID {
 		changed, err := m.changedSince(ctx, base)
 		if err != nil {
 			return err
@@ -287,7 +287,7 @@ func (m *mirrorJob) returnTo(ctx context.Context, info *dataset.Info, base *data
 	}
 
 	rollback := &dataset.Rollback{Path: info.Path, Name: base.Name, Undo: undo}
-	if err := m.whileReadOnly(ctx, dataset.Command{Rollback: rollback}); err != nil {
+	if err := m.execIfReadOnly(ctx, dataset.Command{Rollback: rollback}); err != nil {
 		return err
 	}
 	if undo.Name != "" {
@@ -312,7 +312,7 @@ func (m *mirrorJob) receive(ctx context.Context, options *streamOptions, body io
 		return conflict("%s is not receiving this snapshot", options.Export)
 	}
 
-	defer m.say("")
+	defer m.setProgress("")
 	cursor := info.Transfer.Cursor
 	received := tally{files: info.Transfer.Files, bytes: info.Transfer.Bytes}
 	err = readBatches(body, func(batch *snapdiff.Batch) error {
@@ -335,7 +335,7 @@ func (m *mirrorJob) receive(ctx context.Context, options *streamOptions, body io
 func (m *mirrorJob) finishReceiving(ctx context.Context, options *streamOptions, cursor []byte) error {
 	spec := &schema.SnapshotSpec{Name: options.Name, ID: options.Target, Owner: mirrorOwner, Time: int64(options.Time)}
 	finish := &dataset.FinishTransfer{Path: options.Export, ID: options.Target, Cursor: cursor, Snapshot: spec}
-	if err := m.whileReadOnly(ctx, dataset.Command{FinishTransfer: finish}); err != nil {
+	if err := m.execIfReadOnly(ctx, dataset.Command{FinishTransfer: finish}); err != nil {
 		return err
 	}
 

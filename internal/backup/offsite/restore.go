@@ -84,7 +84,7 @@ func (js *Jobs) Restore(
 			return err
 		}
 		for i := range parts {
-			release := js.claim(parts[i].dataset)
+			release := js.reserveDataset(parts[i].dataset)
 			if release == nil {
 				return conflict("%s is already being restored", parts[i].destination)
 			}
@@ -154,7 +154,7 @@ func (js *Jobs) restoreParts(
 	for i := range parts {
 		piece := &parts[i]
 		top := path.Join(piece.source.Export, piece.source.Path)
-		piece.source.Lost = func(loss repository.Loss) {
+		piece.source.OnLoss = func(loss repository.Loss) {
 			isFirst := room == maxLosses
 			if isFirst {
 				found(finding{backup: reader.Backup, err: loss.Err})
@@ -164,7 +164,7 @@ func (js *Jobs) restoreParts(
 		}
 
 		if piece.damage != nil {
-			piece.source.Lost(repository.Loss{Kind: repository.LostFile, Path: top, Err: piece.damage})
+			piece.source.OnLoss(repository.Loss{Kind: repository.LostFile, Path: top, Err: piece.damage})
 			continue
 		}
 		if err := js.restore(ctx, reader, piece, say); err != nil {
@@ -505,7 +505,7 @@ func (js *Jobs) errOccupied(info *dataset.Info) error {
 	defer js.mu.Unlock()
 
 	// Each running restore has announced itself, including the one that is being refused.
-	if info.AwaitsChanges() == cause.Restore && len(js.destinations) == 1 {
+	if info.UnfinishedTransfer() == cause.Restore && len(js.destinations) == 1 {
 		return conflict("%s is the destination of another transfer, a restore that was interrupted: "+
 			"finish that, or discard it with `holdfast export remove --delete-data`", info.Path)
 	}
@@ -513,8 +513,8 @@ func (js *Jobs) errOccupied(info *dataset.Info) error {
 		"let that finish, or restore to another path with --to", info.Path)
 }
 
-// claim marks a dataset as being restored. It returns nil if it already is.
-func (js *Jobs) claim(datasetPath string) (release func()) {
+// reserveDataset marks a dataset as being restored. It returns nil if it already is.
+func (js *Jobs) reserveDataset(datasetPath string) (release func()) {
 	js.mu.Lock()
 	defer js.mu.Unlock()
 
@@ -681,7 +681,7 @@ func (js *Jobs) dropScratch() error {
 			continue
 		}
 
-		release := js.claim(info.Path)
+		release := js.reserveDataset(info.Path)
 		if release == nil {
 			continue // a running restore is using it
 		}

@@ -20,8 +20,8 @@ type Successor struct {
 	backup   *repository.Reader
 }
 
-// Successor opens the backup for a take-over.
-func (h *Host) Successor(ctx context.Context, name string, request *api.TakeOverRequest) (*Successor, error) {
+// OpenSuccessor opens the backup for a take-over.
+func (h *Host) OpenSuccessor(ctx context.Context, name string, request *api.TakeOverRequest) (*Successor, error) {
 	repo, err := Open(ctx, &request.Repository, h.secret)
 	if err != nil {
 		return nil, err
@@ -92,7 +92,7 @@ func (s *Successor) Fill(
 			return restorer.Put(export, changes)
 		}
 
-		err := s.backup.Changes(ctx, repository.Selection{Export: export, Lost: lost}, put)
+		err := s.backup.Changes(ctx, repository.Selection{Export: export, OnLoss: lost}, put)
 		if errors.Is(err, repository.ErrDamaged) {
 			lost(repository.Loss{Kind: repository.LostFile, Path: export})
 		} else if err != nil {

@@ -43,12 +43,12 @@ func TestAgentInBackup(t *testing.T) {
 
 	host := new(Host)
 	request := api.TakeOverRequest{Repository: config.Repository{Location: dir}}
-	if _, err := host.Successor(ctx, "v", &request); err == nil || !strings.Contains(err.Error(), "--file") {
+	if _, err := host.OpenSuccessor(ctx, "v", &request); err == nil || !strings.Contains(err.Error(), "--file") {
 		t.Errorf("with the backup's agent: got %v, want an error that names --file", err)
 	}
 
 	request.Spec = &spec
-	if next, err := host.Successor(ctx, "v", &request); err != nil || len(next.Spec.Address.With) != 1 {
+	if next, err := host.OpenSuccessor(ctx, "v", &request); err != nil || len(next.Spec.Address.With) != 1 {
 		t.Errorf("with the administrator's agent: got %+v, %v; want the agent with its one parameter", next, err)
 	}
 }

@@ -132,8 +132,8 @@ type packer struct {
 	upload  chan error // nil if none is running
 }
 
-// next returns the place of the next frame. A new pack gets its ID here.
-func (p *packer) next() place {
+// nextPlace returns the place of the next frame. A new pack gets its ID here.
+func (p *packer) nextPlace() place {
 	if p.id == (objectID{}) {
 		p.id = p.session.newID()
 	}
@@ -142,7 +142,7 @@ func (p *packer) next() place {
 
 // add appends a frame to the pack, and sends the pack if it is full.
 func (p *packer) add(ctx context.Context, plain []byte) error {
-	name := p.next().Pack.in(packsDir)
+	name := p.nextPlace().Pack.in(packsDir)
 	p.object = p.session.repo.appendFrame(p.object, name, plain)
 	if len(p.object) < p.session.repo.limits.packBytes {
 		return nil
@@ -361,7 +361,7 @@ func (s *Session) newDataWriter() *dataWriter {
 func (w *dataWriter) write(ctx context.Context, start key, data []byte, yield func(record) error) error {
 	for len(data) > 0 {
 		n := min(len(data), w.session.repo.limits.frameBytes-len(w.frame))
-		extent := record{key: start, len: uint64(n), frame: w.next(), skip: uint32(len(w.frame))}
+		extent := record{key: start, len: uint64(n), frame: w.nextPlace(), skip: uint32(len(w.frame))}
 		w.totals[extent.frame.Pack] += extent.len
 		w.frame = append(w.frame, data[:n]...)
 		data = data[n:]

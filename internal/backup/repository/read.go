@@ -21,9 +21,9 @@ type Reader struct {
 	Source *Source
 	trees  []tree
 	frames *frameReader
-	// intact holds the sizes of the packs that Verify has checked. Their data is not read again,
-	// and is missing from the changes.
-	intact map[string]int
+	// intactSizes holds the sizes of the packs that Verify has checked. Their data is not read
+	// again, and is missing from the changes.
+	intactSizes map[string]int
 }
 
 // Read opens the backup with the given name, or the one with the newest data if the name is empty.
@@ -85,9 +85,9 @@ type Selection struct {
 	As string
 	// After is the position of the last batch that has been applied already.
 	After Position
-	// Lost, if set, is called for each part that damage has made unreadable, including those before
-	// After, and the readable parts are still yielded. Otherwise damage is an error.
-	Lost func(Loss)
+	// OnLoss, if set, is called for each part that damage has made unreadable, including those
+	// before After, and the readable parts are still yielded. Otherwise damage is an error.
+	OnLoss func(Loss)
 }
 
 // Position counts the changes and the losses up to the end of a batch.
@@ -170,10 +170,10 @@ func (rd *Reader) find(ctx context.Context, sel Selection) (*walker, schema.File
 	}
 	walk := &walker{
 		frames:      rd.frames,
-		stack:       stack,
-		intact:      rd.intact,
+		indexes:     stack,
+		intactSizes: rd.intactSizes,
 		resumeAfter: sel.After,
-		onLoss:      sel.Lost,
+		onLoss:      sel.OnLoss,
 		holes:       map[schema.FileID][]Loss{},
 		seen:        map[schema.FileID]uint64{},
 		ancestors:   map[schema.FileID]bool{},
@@ -211,7 +211,7 @@ const (
 // walker visits a tree depth first. It does not recurse, because a tree can have any depth.
 type walker struct {
 	frames    *frameReader
-	stack     []*index
+	indexes   []*index
 	idShift   schema.FileID            // is added to the IDs
 	seen      map[schema.FileID]uint64 // a bitmap of the files that were sent
 	dirs      []directory              // the directories that are being visited, outermost first
@@ -222,11 +222,11 @@ type walker struct {
 	// unloadedDirs is the number of outermost dirs whose entries were dropped; see unload.
 	unloadedDirs int
 
-	// intact is Reader.intact: the sizes of the packs that Verify has checked, by name.
-	intact map[string]int
-	onLoss func(Loss)
-	losses uint64
-	holes  map[schema.FileID][]Loss // for the other names of the files that have lost data
+	// intactSizes is Reader.intactSizes: the sizes of the packs that Verify has checked, by name.
+	intactSizes map[string]int
+	onLoss      func(Loss)
+	losses      uint64
+	holes       map[schema.FileID][]Loss // for the other names of the files that have lost data
 
 	resumeAfter, position Position
 	batch                 []snapdiff.Change
@@ -255,7 +255,7 @@ type entry struct {
 
 // lookup returns the file that has a name in a directory, or 0 if there is none.
 func (w *walker) lookup(ctx context.Context, dir schema.FileID, name string) (schema.FileID, error) {
-	records := w.frames.scan(ctx, w.stack, dir, dir)
+	records := w.frames.scan(ctx, w.indexes, dir, dir)
 	want := key{id: dir, kind: kindEntry, name: name}
 	for {
 		rec, err := records()
@@ -307,7 +307,7 @@ func (w *walker) sendFile(ctx context.Context, id, parent schema.FileID, name st
 	link := snapdiff.Change{Kind: snapdiff.ChangeLink, ID: parent, Name: name, Child: id + w.idShift}
 
 	// The bitmap can forget files, so only w.ancestors is sure to catch a cycle.
-	seen := w.visit(id)
+	seen := w.markSeen(id)
 	repeatedDir := seen && attr.Type == schema.TypeDir
 	if w.ancestors[id] || repeatedDir {
 		return w.lose(Loss{Kind: LostFile, Err: damaged("the directory has two names")})
@@ -384,7 +384,7 @@ func (w *walker) loseData(id schema.FileID, from, to uint64, err error) error {
 
 // inode returns the inode record of a file, and a source of the entries or extents that follow it.
 func (w *walker) inode(ctx context.Context, id schema.FileID) (*record, source, error) {
-	records := w.frames.scan(ctx, w.stack, id, id)
+	records := w.frames.scan(ctx, w.indexes, id, id)
 	first, err := records()
 	if err != nil {
 		return nil, nil, err
@@ -396,7 +396,7 @@ func (w *walker) inode(ctx context.Context, id schema.FileID) (*record, source, 
 }
 
 // lose records a loss at the current path and returns nil, if loss.Err is an ErrDamaged and
-// Selection.Lost is set. Otherwise it returns loss.Err.
+// Selection.OnLoss is set. Otherwise it returns loss.Err.
 func (w *walker) lose(loss Loss) error {
 	if w.onLoss == nil || !errors.Is(loss.Err, ErrDamaged) {
 		return loss.Err
@@ -418,8 +418,8 @@ func (w *walker) report(loss Loss) {
 	w.onLoss(loss)
 }
 
-// visit marks a file as seen, and reports whether it already was.
-func (w *walker) visit(id schema.FileID) bool {
+// markSeen marks a file as seen, and reports whether it already was.
+func (w *walker) markSeen(id schema.FileID) bool {
 	if len(w.seen) == maxSeenWords {
 		// This bounds the memory. At worst, a file with several names is sent again.
 		clear(w.seen)
@@ -484,14 +484,14 @@ func (w *walker) nextPage(ctx context.Context, dir *directory) error {
 	dir.pageStart += dir.pageLen
 	dir.pageLen = len(dir.entries)
 	dir.visited = 0
-	w.hold(dir)
+	w.admitPage(dir)
 	return context.Cause(ctx)
 }
 
-// hold sorts the entries that the innermost directory has read by file ID, which is roughly their
-// order in the packs. It counts their memory, and unloads outer directories while the total exceeds
-// limits.memoryBytes.
-func (w *walker) hold(dir *directory) {
+// admitPage sorts the entries that the innermost directory has read by file ID, which is roughly
+// their order in the packs. It counts their memory, and unloads outer directories while the total
+// exceeds limits.memoryBytes.
+func (w *walker) admitPage(dir *directory) {
 	slices.SortStableFunc(dir.entries, func(a, b entry) int { return cmp.Compare(a.child, b.child) })
 	for _, item := range dir.entries {
 		dir.bytes += entryBytes + len(item.name)
@@ -536,7 +536,7 @@ func (w *walker) reload(ctx context.Context, dir *directory) error {
 		return nil
 	}
 
-	records := w.frames.scan(ctx, w.stack, dir.id, dir.id)
+	records := w.frames.scan(ctx, w.indexes, dir.id, dir.id)
 	skip := dir.pageStart
 	for len(dir.entries) < dir.pageLen {
 		rec, err := records()
@@ -559,7 +559,7 @@ func (w *walker) reload(ctx context.Context, dir *directory) error {
 		// The new source replaces the empty one that unload has left.
 		dir.records = records
 	}
-	w.hold(dir)
+	w.admitPage(dir)
 	dir.entries = dir.entries[dir.visited:]
 	return nil
 }
@@ -607,7 +607,7 @@ func (w *walker) advance() { w.position = Position{Changes: w.position.Changes +
 
 // verified reports whether a frame lies in a pack that Verify has found intact.
 func (w *walker) verified(frame place) bool {
-	return w.intact != nil && int(frame.Off) < w.intact[frame.Pack.in(packsDir)]
+	return w.intactSizes != nil && int(frame.Off) < w.intactSizes[frame.Pack.in(packsDir)]
 }
 
 // flush yields the batch, unless it is empty.

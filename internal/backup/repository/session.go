@@ -73,7 +73,7 @@ func (r *Repository) Claim(ctx context.Context) (*Session, error) {
 		lastID:  objectID{Session: nextSession(max(lastClaimant, lastCatalogWriter))},
 		savedAt: time.Now(),
 	}
-	if err := r.bucket.Put(ctx, session.claim(), nil); err != nil {
+	if err := r.bucket.Put(ctx, session.claimName(), nil); err != nil {
 		return nil, err
 	}
 
@@ -127,8 +127,8 @@ func (r *Repository) recoverList(ctx context.Context) []Backup {
 	return backups
 }
 
-// claim returns the name of the object by which s has claimed the repository.
-func (s *Session) claim() string { return fmt.Sprintf("%s/%016x", sessionsDir, s.lastID.Session) }
+// claimName returns the name of the object by which s has claimed the repository.
+func (s *Session) claimName() string { return fmt.Sprintf("%s/%016x", sessionsDir, s.lastID.Session) }
 
 func (s *Session) newID() objectID {
 	s.lastID.Number++
@@ -499,7 +499,7 @@ func (s *Session) MakeRoom(ctx context.Context, keep func(backup Backup) bool) e
 		}
 		needs.add(backup.Manifest, true /* spare */)
 	}
-	needs.objects[s.claim()] = true
+	needs.objects[s.claimName()] = true
 
 	for _, dir := range []string{manifestsDir, packsDir, sessionsDir} {
 		if err := s.sweep(ctx, dir, spared, needs.objects); err != nil {

@@ -177,7 +177,7 @@ type tableWriter struct {
 // add appends a record, which must follow the previous one in order.
 func (w *tableWriter) add(ctx context.Context, rec *record) error {
 	if len(w.block.Bytes()) == 0 {
-		w.index.blocks = append(w.index.blocks, block{first: rec.key, frame: w.packer.next()})
+		w.index.blocks = append(w.index.blocks, block{first: rec.key, frame: w.packer.nextPlace()})
 	}
 
 	w.table.Records++
@@ -215,7 +215,7 @@ func (w *tableWriter) finish(ctx context.Context, total func(objectID) uint64) e
 	for id, use := range w.index.packs {
 		w.index.packs[id] = packUse{live: use.live, total: total(id)}
 	}
-	w.table.Index = w.packer.next()
+	w.table.Index = w.packer.nextPlace()
 	if err := w.packer.add(ctx, w.index.encode()); err != nil {
 		return err
 	}

@@ -191,7 +191,7 @@ func (v *verifier) checkBackup(ctx context.Context, backup *Backup) error {
 		return err
 	}
 
-	reader := &Reader{Backup: *backup, trees: contents.Exports, frames: needs.frames, intact: v.intactSizes}
+	reader := &Reader{Backup: *backup, trees: contents.Exports, frames: needs.frames, intactSizes: v.intactSizes}
 	result := VerifiedBackup{Backup: *backup, Exports: reader.Exports()}
 	for _, export := range result.Exports {
 		result.walkExport(ctx, reader, export, lose)
@@ -273,7 +273,7 @@ func (b *VerifiedBackup) walkExport(ctx context.Context, reader *Reader, export 
 		return context.Cause(ctx)
 	}
 
-	if err := reader.Changes(ctx, Selection{Export: export, Lost: lose}, checkBatch); err != nil {
+	if err := reader.Changes(ctx, Selection{Export: export, OnLoss: lose}, checkBatch); err != nil {
 		lose(Loss{Kind: LostFile, Path: export, Err: err})
 	}
 }

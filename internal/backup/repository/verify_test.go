@@ -91,7 +91,7 @@ func TestEveryObjectDamaged(t *testing.T) {
 					lost = append(lost, l)
 					listed = append(listed, lossText(l))
 				}
-				err := restore(t.Context(), r, id, Selection{Export: "/x", Lost: noteLoss}, m)
+				err := restore(t.Context(), r, id, Selection{Export: "/x", OnLoss: noteLoss}, m)
 				if len(m) == 0 && bothCopies && len(predicted[id]) == 1 {
 					continue // the top directory is lost
 				}
@@ -135,7 +135,7 @@ func TestResumesPastDamage(t *testing.T) {
 	b := intact.flipped(100, packsDir+"/"+packs[0])
 
 	var lost []string
-	sel := Selection{Export: "/x", Lost: func(l Loss) { lost = append(lost, lossText(l)) }}
+	sel := Selection{Export: "/x", OnLoss: func(l Loss) { lost = append(lost, lossText(l)) }}
 	read := func(b *memory, meanwhile func()) error {
 		repo := ok(Open(t.Context(), b, nil))(t)
 		reader := ok(repo.Read(t.Context(), ""))(t)

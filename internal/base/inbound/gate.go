@@ -41,9 +41,9 @@ type Limits struct {
 	// Essential lets the port use part of the descriptor reserve, so that nodes and administrators
 	// can connect while NFS clients hold all other descriptors.
 	Essential bool
-	// Clients marks a port that serves NFS clients. If such a port refuses a connection for lack of
-	// resources, Shortage reports it.
-	Clients bool
+	// ForClients marks a port that serves NFS clients. If such a port refuses a connection for lack
+	// of resources, Shortage reports it.
+	ForClients bool
 	// Screen, if set, is called in the accept loop before a connection is counted. It returns
 	// false to refuse the connection.
 	Screen func(net.Conn) bool
@@ -91,8 +91,8 @@ func NewGate(limits Limits, log *slog.Logger) *Gate {
 	return gate
 }
 
-// Open returns the number of connections that count against the limit.
-func (g *Gate) Open() int {
+// OpenConns returns the number of connections that count against the limit.
+func (g *Gate) OpenConns() int {
 	if g.limits.EvictOldest {
 		return g.slots.Taken()
 	}
@@ -155,7 +155,7 @@ func (g *Gate) accept(ctx context.Context, listener net.Listener) (net.Conn, fun
 		case ctx.Err() != nil || errors.Is(err, net.ErrClosed):
 			return nil, nil, fmt.Errorf("accept connections for %s: %w", g.limits.Name, err)
 		default:
-			if g.limits.Clients {
+			if g.limits.ForClients {
 				recordShortage(g.limits.Name, err)
 			}
 			g.log.Error("cannot accept a connection",
@@ -180,7 +180,7 @@ func (g *Gate) admit(conn net.Conn) (leave func()) {
 	source := sourceOf(conn)
 	if !g.enter(source) {
 		// Only a full port is a shortage. One source that is at its own limit is not.
-		if g.limits.Clients && g.Open() >= g.limits.Conns {
+		if g.limits.ForClients && g.OpenConns() >= g.limits.Conns {
 			recordShortage(g.limits.Name, g.errFull)
 		}
 		g.rejections.Log(conn.RemoteAddr(), g.errFull)

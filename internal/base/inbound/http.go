@@ -25,11 +25,11 @@ type HTTP struct {
 	// of the request header to the end of the response. ReadTimeout must be positive, and so must
 	// either WriteTimeout or Stall.
 	ReadTimeout, WriteTimeout time.Duration
-	// Stall is an inactivity timeout for authenticated peers, which send and receive streams of any
-	// length. If it is set, ReadTimeout covers only the header, and a request fails if its request
-	// or response body makes no progress for this long. The handler must limit the size of bodies
-	// itself.
-	Stall time.Duration
+	// StallTimeout is an inactivity timeout for authenticated peers, which send and receive streams
+	// of any length. If it is set, ReadTimeout covers only the header, and a request fails if its
+	// request or response body makes no progress for this long. The handler must limit the size of
+	// bodies itself.
+	StallTimeout time.Duration
 	// IdleTimeout is how long a connection stays open between requests. If it is 0, the connection
 	// is closed after one request.
 	IdleTimeout time.Duration
@@ -41,7 +41,7 @@ type HTTP struct {
 // returns nil. It returns an error only if listener was closed by other code. It panics if a limit
 // is missing.
 func (h HTTP) Serve(ctx context.Context, listener net.Listener, log *slog.Logger) error {
-	writesLimited := h.WriteTimeout > 0 || h.Stall > 0
+	writesLimited := h.WriteTimeout > 0 || h.StallTimeout > 0
 	if h.HeaderBytes <= 0 || h.ReadTimeout <= 0 || !writesLimited {
 		panic("inbound: " + h.Limits.Name + " is missing a limit")
 	}
@@ -60,8 +60,8 @@ func (h HTTP) Serve(ctx context.Context, listener net.Listener, log *slog.Logger
 		DisableGeneralOptionsHandler: true,
 	}
 
-	if h.Stall > 0 {
-		server.Handler = stallHandler(h.Handler, h.Stall)
+	if h.StallTimeout > 0 {
+		server.Handler = stallHandler(h.Handler, h.StallTimeout)
 	} else {
 		server.Handler = http.MaxBytesHandler(h.Handler, h.BodyBytes)
 		server.ReadTimeout = h.ReadTimeout

@@ -157,7 +157,7 @@ func TestAcceptSurvivesExhaustion(t *testing.T) {
 	for kind, serve := range servers {
 		t.Run(kind, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				ln := serve(t, Limits{Conns: 1, Clients: true})
+				ln := serve(t, Limits{Conns: 1, ForClients: true})
 				for _, errno := range []error{syscall.EMFILE, syscall.ENFILE, syscall.ENOMEM, syscall.ENOBUFS} {
 					ln.next <- func() (net.Conn, error) { return nil, &net.OpError{Op: "accept", Err: errno} }
 				}
@@ -208,12 +208,12 @@ func TestHTTPLimits(t *testing.T) {
 		WriteTimeout: 9 * time.Second,
 	}
 	streams := HTTP{
-		Limits:      Limits{Conns: 1},
-		Handler:     handler,
-		HeaderBytes: 1 << 10,
-		ReadTimeout: 5 * time.Second,
-		Stall:       time.Minute,
-		IdleTimeout: time.Minute,
+		Limits:       Limits{Conns: 1},
+		Handler:      handler,
+		HeaderBytes:  1 << 10,
+		ReadTimeout:  5 * time.Second,
+		StallTimeout: time.Minute,
+		IdleTimeout:  time.Minute,
 	}
 	body := strings.Repeat("x", 20)
 

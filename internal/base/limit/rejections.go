@@ -77,7 +77,7 @@ func (r *RejectionLog) Log(from net.Addr, err error) {
 		return
 	}
 
-	suppressed, ok := r.take(rejectionKey{source: Source(from), class: r.classOf(err)})
+	suppressed, ok := r.countRejection(rejectionKey{source: Source(from), class: r.classOf(err)})
 	if !ok {
 		return
 	}
@@ -95,10 +95,10 @@ func (r *RejectionLog) Log(from net.Addr, err error) {
 	r.logger.Warn("connection rejected", args...)
 }
 
-// take counts a rejection and reports whether to log it, which is allowed once per logInterval for
-// each key. If so, suppressed is the number of rejections with that key that have not been logged
-// since the last message.
-func (r *RejectionLog) take(key rejectionKey) (suppressed int, ok bool) {
+// countRejection counts a rejection and reports whether to log it, which is allowed once per
+// logInterval for each key. If so, suppressed is the number of rejections with that key that have
+// not been logged since the last message.
+func (r *RejectionLog) countRejection(key rejectionKey) (suppressed int, ok bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 

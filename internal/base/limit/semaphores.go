@@ -28,9 +28,10 @@ func NewSemaphores(each int) *Semaphores {
 	return &Semaphores{slotsPerAddr: each, byAddr: make(map[netip.Addr]*addrSemaphore)}
 }
 
-// use adds n, which may be negative, to the slots that an address holds or waits for, and returns
-// the address's semaphore. The semaphore stays in the map only while that count is not zero.
-func (s *Semaphores) use(addr netip.Addr, n int) *semaphore.Weighted {
+// adjustUsers adds n, which may be negative, to the slots that an address holds or waits for, and
+// returns the address's semaphore. The semaphore stays in the map only while that count is not
+// zero.
+func (s *Semaphores) adjustUsers(addr netip.Addr, n int) *semaphore.Weighted {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
@@ -57,9 +58,9 @@ func (s *Semaphores) Available(addr netip.Addr, n int) bool {
 
 // Acquire waits for n slots. It returns false if ctx is done first.
 func (s *Semaphores) Acquire(ctx context.Context, addr netip.Addr, n int) bool {
-	slots := s.use(addr, n)
+	slots := s.adjustUsers(addr, n)
 	if err := slots.Acquire(ctx, int64(n)); err != nil {
-		s.use(addr, -n)
+		s.adjustUsers(addr, -n)
 		return false
 	}
 	return true
@@ -67,9 +68,9 @@ func (s *Semaphores) Acquire(ctx context.Context, addr netip.Addr, n int) bool {
 
 // TryAcquire takes n slots if they are free, and reports whether it did.
 func (s *Semaphores) TryAcquire(addr netip.Addr, n int) bool {
-	slots := s.use(addr, n)
+	slots := s.adjustUsers(addr, n)
 	if !slots.TryAcquire(int64(n)) {
-		s.use(addr, -n)
+		s.adjustUsers(addr, -n)
 		return false
 	}
 	return true
@@ -77,6 +78,6 @@ func (s *Semaphores) TryAcquire(addr netip.Addr, n int) bool {
 
 // Release frees n slots that the caller has acquired.
 func (s *Semaphores) Release(addr netip.Addr, n int) {
-	slots := s.use(addr, -n)
+	slots := s.adjustUsers(addr, -n)
 	slots.Release(int64(n))
 }

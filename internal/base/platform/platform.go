@@ -68,7 +68,7 @@ func From(ctx context.Context) Platform {
 	if p, ok := ctx.Value(contextKey{}).(Platform); ok {
 		return p
 	}
-	if wait.Virtual() {
+	if wait.InVirtualTime() {
 		panic("platform: a context in virtual time must derive from platform.With")
 	}
 	return OS

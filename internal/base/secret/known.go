@@ -35,9 +35,9 @@ func (k Known) Add(text, replacement string) {
 	}
 }
 
-// Parameters adds the secrets among an agent's parameters, and returns k. Each parameter has the
+// AddParameters adds the secrets among an agent's parameters, and returns k. Each parameter has the
 // form name=value.
-func (k Known) Parameters(all ...string) Known {
+func (k Known) AddParameters(all ...string) Known {
 	for _, parameter := range all {
 		redacted := Parameter(parameter).String()
 		if redacted == parameter {
@@ -52,24 +52,24 @@ func (k Known) Parameters(all ...string) Known {
 		}
 
 		// The value may itself be a list of assignments, such as the options of a mount.
-		k.Assignments(strings.ReplaceAll(value, ",", " "))
+		k.AddAssignments(strings.ReplaceAll(value, ",", " "))
 	}
 	return k
 }
 
-// Commands adds the secrets in lines for the shell, and returns k.
-func (k Known) Commands(all ...string) Known {
+// AddCommands adds the secrets in lines for the shell, and returns k.
+func (k Known) AddCommands(all ...string) Known {
 	for _, command := range all {
 		if redacted := Command(command).String(); redacted != command {
 			k.Add(command, redacted)
 		}
-		k.Assignments(command)
+		k.AddAssignments(command)
 	}
 	return k
 }
 
-// Assignments adds the value of every name=value in a text whose name suggests a secret.
-func (k Known) Assignments(text string) {
+// AddAssignments adds the value of every name=value in a text whose name suggests a secret.
+func (k Known) AddAssignments(text string) {
 	for _, match := range Assignment.FindAllStringSubmatch(text, -1) {
 		// The second group is the value, with its quotes and any punctuation that follows it.
 		value := strings.Trim(match[2], `\"',;)]`)

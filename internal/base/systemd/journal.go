@@ -8,8 +8,8 @@ import (
 	"syscall"
 )
 
-// ToJournal reports whether f is connected to the journal (systemd.exec(5), $JOURNAL_STREAM).
-func ToJournal(f *os.File) bool {
+// IsJournal reports whether f is connected to the journal (systemd.exec(5), $JOURNAL_STREAM).
+func IsJournal(f *os.File) bool {
 	var device, inode uint64
 	if _, err := fmt.Sscanf(os.Getenv("JOURNAL_STREAM"), "%d:%d", &device, &inode); err != nil {
 		return false

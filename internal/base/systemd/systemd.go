@@ -33,14 +33,14 @@ func Notify(states ...string) error {
 	return nil
 }
 
-// Run sends the watchdog a keep-alive three times per interval while alive returns nil, until ctx
-// is done. Without a watchdog it returns immediately.
+// RunWatchdog sends the watchdog a keep-alive three times per interval while alive returns nil,
+// until ctx is done. Without a watchdog it returns immediately.
 //
 // alive may block, and no keep-alive is sent while it does. It should exercise the code paths that
 // could hang, and must not depend on anything that may be temporarily unavailable to a healthy
 // process, such as a quorum or a fast disk. ctx may be canceled as soon as shutdown starts, because
 // systemd then applies TimeoutStopSec= instead of the watchdog.
-func Run(ctx context.Context, log *slog.Logger, alive func() error) {
+func RunWatchdog(ctx context.Context, log *slog.Logger, alive func() error) {
 	interval, err := daemon.SdWatchdogEnabled(false /* unsetEnvironment */)
 	if err != nil {
 		log.Error("cannot send watchdog keep-alives; systemd will restart this process", "err", err)

@@ -104,7 +104,7 @@ func TestRun(t *testing.T) {
 	hung := errors.New("the run loop of volume main does not answer")
 	rounds := []error{nil, hung, hung, nil}
 	n := 0
-	Run(ctx, slog.New(slog.NewTextHandler(&log, nil)), func() error {
+	RunWatchdog(ctx, slog.New(slog.NewTextHandler(&log, nil)), func() error {
 		err := rounds[n]
 		n++
 		if n == len(rounds) {
@@ -127,7 +127,7 @@ func TestRun(t *testing.T) {
 
 func TestRunWithoutWatchdog(t *testing.T) {
 	t.Setenv("WATCHDOG_USEC", "")
-	Run(t.Context(), slog.New(slog.DiscardHandler), func() error {
+	RunWatchdog(t.Context(), slog.New(slog.DiscardHandler), func() error {
 		t.Error("the health check ran although no watchdog is configured")
 		return nil
 	})

@@ -15,7 +15,7 @@ func (m *Mutex) Lock() {
 	if m.TryLock() {
 		return
 	}
-	if Virtual() {
+	if InVirtualTime() {
 		poll(m.TryLock)
 		return
 	}
@@ -30,7 +30,7 @@ func (m *RWMutex) Lock() {
 	if m.TryLock() {
 		return
 	}
-	if Virtual() {
+	if InVirtualTime() {
 		poll(m.TryLock)
 		return
 	}
@@ -42,7 +42,7 @@ func (m *RWMutex) RLock() {
 	if m.TryRLock() {
 		return
 	}
-	if Virtual() {
+	if InVirtualTime() {
 		poll(m.TryRLock)
 		return
 	}

@@ -8,7 +8,7 @@ import (
 
 // TestMutexesLetTimePass would hang with the mutexes of package sync.
 func TestMutexesLetTimePass(t *testing.T) {
-	if Virtual() {
+	if InVirtualTime() {
 		t.Error("Virtual outside synctest: got true, want false")
 	}
 
@@ -20,7 +20,7 @@ func TestMutexesLetTimePass(t *testing.T) {
 		{rw.RLock, rw.RUnlock, rw.Lock, rw.Unlock},
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			if !Virtual() {
+			if !InVirtualTime() {
 				t.Fatal("Virtual under synctest: got false, want true")
 			}
 

@@ -86,9 +86,9 @@ func AtMost(ctx context.Context, d time.Duration, signal <-chan struct{}) bool {
 // origin is the time from which this process counts beats.
 var origin = time.Now()
 
-// Virtual reports whether the caller runs under testing/synctest, where times have no monotonic
-// reading. Real times lack one only from the year 2157.
-func Virtual() bool {
+// InVirtualTime reports whether the caller runs under testing/synctest, where times have no
+// monotonic reading. Real times lack one only from the year 2157.
+func InVirtualTime() bool {
 	now := time.Now()
 	hasMonotonic := now != now.Round(0) // Round(0) strips the monotonic reading
 	return !hasMonotonic && now.Year() < 2157
@@ -97,7 +97,7 @@ func Virtual() bool {
 // elapsed returns the time since origin. Virtual time has a fixed origin instead, at an odd
 // moment, so that no beat races with a test that has slept for a round duration.
 func elapsed() time.Duration {
-	if Virtual() {
+	if InVirtualTime() {
 		return time.Since(time.Unix(0, 7_654_321))
 	}
 	return time.Since(origin)

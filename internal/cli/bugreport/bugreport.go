@@ -58,7 +58,7 @@ type Report struct {
 // Collect gathers a report. It fails only if the node refuses the caller or ctx ends.
 func Collect(ctx context.Context, options Options) (*Report, error) {
 	report := &Report{Files: make(map[string][]byte), Missing: make(map[string]string)}
-	state, err := within(ctx, options.Timeout, func(ctx context.Context) (*cluster.State, error) {
+	state, err := callWithTimeout(ctx, options.Timeout, func(ctx context.Context) (*cluster.State, error) {
 		file, err := options.Client.Diagnostic(ctx, api.DiagnosticRequest{File: diagnostics.StateFile})
 		if err != nil {
 			return nil, err
@@ -113,8 +113,8 @@ func Collect(ctx context.Context, options Options) (*Report, error) {
 
 // collectDirectly fetches a node's files into dir without the help of the local node.
 func (r *Report) collectDirectly(ctx context.Context, options Options, dir string, node *cluster.Node) {
-	remote, err := within(ctx, options.Timeout, func(context.Context) (*client.Client, error) {
-		return direct(options.Data, node)
+	remote, err := callWithTimeout(ctx, options.Timeout, func(context.Context) (*client.Client, error) {
+		return directClient(options.Data, node)
 	})
 	if err != nil {
 		r.add(dir, nil, err)
@@ -125,9 +125,11 @@ func (r *Report) collectDirectly(ctx context.Context, options Options, dir strin
 	r.collectNode(ctx, options, remote, dir, "" /* node */)
 }
 
-// within returns the result of f, or an error if f takes too long. f is then abandoned, because a
-// read from a hung disk cannot be interrupted.
-func within[T any](ctx context.Context, limit time.Duration, f func(ctx context.Context) (T, error)) (T, error) {
+// callWithTimeout returns the result of f, or an error if f takes too long. f is then abandoned,
+// because a read from a hung disk cannot be interrupted.
+func callWithTimeout[T any](
+	ctx context.Context, limit time.Duration, f func(ctx context.Context) (T, error),
+) (T, error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, limit, fmt.Errorf("no response within %v", limit))
 	defer cancel()
 
@@ -176,7 +178,7 @@ func (r *Report) collectNode(ctx context.Context, options Options, via *client.C
 		fetch := func(ctx context.Context) (api.Diagnostic, error) {
 			return via.Diagnostic(ctx, api.DiagnosticRequest{Node: node, File: name, Profile: options.Profile})
 		}
-		wg.Go(func() { results[i], errs[i] = within(ctx, options.Timeout+options.Profile, fetch) })
+		wg.Go(func() { results[i], errs[i] = callWithTimeout(ctx, options.Timeout+options.Profile, fetch) })
 	}
 	wg.Wait()
 
@@ -190,8 +192,8 @@ func (r *Report) collectNode(ctx context.Context, options Options, via *client.C
 	}
 }
 
-// direct returns a client that calls a node with the certificate in a data directory.
-func direct(dataDir string, node *cluster.Node) (*client.Client, error) {
+// directClient returns a client that calls a node with the certificate in a data directory.
+func directClient(dataDir string, node *cluster.Node) (*client.Client, error) {
 	id, err := identity.Load(identity.Dir(dataDir))
 	if err != nil {
 		return nil, err
@@ -225,7 +227,7 @@ func direct(dataDir string, node *cluster.Node) (*client.Client, error) {
 // the node's last checkpoint, and is also added to the report, without the secrets. The state is
 // empty if it cannot be read.
 func (r *Report) localState(ctx context.Context, options Options, responds bool) *cluster.State {
-	state, err := within(ctx, options.Timeout, func(ctx context.Context) (*cluster.State, error) {
+	state, err := callWithTimeout(ctx, options.Timeout, func(ctx context.Context) (*cluster.State, error) {
 		if responds {
 			c := peerapi.NewClient(options.Data)
 			defer c.Close()
@@ -240,7 +242,7 @@ func (r *Report) localState(ctx context.Context, options Options, responds bool)
 		return new(cluster.State)
 	}
 	if !responds {
-		content, err := diagnostics.RedactorOn(state).JSON(diagnostics.Public(state))
+		content, err := diagnostics.NewLocalRedactor(state).JSON(diagnostics.WithoutSecrets(state))
 		r.add(name, content, err)
 	}
 	return state
@@ -248,7 +250,7 @@ func (r *Report) localState(ctx context.Context, options Options, responds bool)
 
 // savedState returns the last checkpoint of the cluster state in a data directory.
 func savedState(data string) (*cluster.State, error) {
-	machine, err := cluster.OpenMachine(vfs.OS(), cluster.Name(join.Dir(data)), nil /* changed */)
+	machine, err := cluster.OpenMachine(vfs.OS(), cluster.StateFile(join.Dir(data)), nil /* changed */)
 	if err != nil {
 		return nil, err
 	}
@@ -263,11 +265,11 @@ func savedState(data string) (*cluster.State, error) {
 // running node. Unlike the node's own log, the journal also tells why an earlier process ended.
 // state supplies the secrets to remove from both.
 func (r *Report) collectMachine(ctx context.Context, options Options, state *cluster.State) {
-	redactor := diagnostics.RedactorOn(state)
-	machine := redactor.Text(string(diagnostics.Machine(options.Release)))
+	redactor := diagnostics.NewLocalRedactor(state)
+	machine := redactor.Text(string(diagnostics.DescribeMachine(options.Release)))
 	r.add("local/machine.txt", []byte(machine), nil)
 
-	out, err := within(ctx, options.Timeout, func(ctx context.Context) ([]byte, error) {
+	out, err := callWithTimeout(ctx, options.Timeout, func(ctx context.Context) ([]byte, error) {
 		cmd := platform.Command(ctx, "journalctl", "--no-pager", "--output=short-iso-precise",
 			"--lines=20000", "--unit=holdfast", "--unit=holdfast-groups")
 		return cmd.Output()

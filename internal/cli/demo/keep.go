@@ -54,8 +54,8 @@ var programs = []program{
 // programBlocks is the size of a program's file, in requests.
 const programBlocks = 32
 
-// Load runs the programs, each as a client with its own address, until ctx is done or one fails.
-func (c *Cluster) Load(ctx context.Context) error {
+// RunLoad runs the programs, each as a client with its own address, until ctx is done or one fails.
+func (c *Cluster) RunLoad(ctx context.Context) error {
 	group, running := errgroup.WithContext(ctx)
 	for i, p := range programs {
 		cfg := nfsclient.Config{

@@ -203,7 +203,7 @@ func (r *Run) decideToCreate(ctx context.Context, local *blank, runs []string) b
 
 // checkWitness refuses to create a cluster that would not admit its witness.
 func (r *Run) checkWitness() error {
-	dataNodes := r.Plan.dataNodes()
+	dataNodes := r.Plan.dataNodeCount()
 	hasWitness := dataNodes < len(r.Plan.Machines)
 	if hasWitness && dataNodes%2 == 1 {
 		return fmt.Errorf("%d data nodes need no witness, and would refuse it: remove it from the list", dataNodes)

@@ -98,7 +98,7 @@ func (k *Key) listen(ctx context.Context, local *blank) (stop func(), err error)
 	go func() {
 		defer close(done)
 		// Serve fails only if other code closes the listener.
-		_ = server.Serve(ctx, tls.NewListener(listener, k.server()), slog.New(slog.DiscardHandler))
+		_ = server.Serve(ctx, tls.NewListener(listener, k.serverTLS()), slog.New(slog.DiscardHandler))
 	}()
 
 	stop = func() {
@@ -192,7 +192,7 @@ func (k *Key) call(ctx context.Context, machine Machine, method string, body []b
 		DisableKeepAlives: true,
 		DialTLSContext: func(context.Context, string, string) (net.Conn, error) {
 			// The context that the transport passes in lacks the timeout.
-			return platform.DialTLS(ctx, machine.Peer, k.client())
+			return platform.DialTLS(ctx, machine.Peer, k.clientTLS())
 		},
 	}
 

@@ -156,7 +156,7 @@ func TestImpostors(t *testing.T) {
 		}
 		for name, impostor := range impostors {
 			impostor.public = genuine.public
-			m := pose(ctx, t, impostor.server(), func(http.ResponseWriter, *http.Request) {
+			m := pose(ctx, t, impostor.serverTLS(), func(http.ResponseWriter, *http.Request) {
 				t.Errorf("an impostor with %s received a request, want none", name)
 			})
 			if err := genuine.invite(ctx, m, "address", "token"); err == nil {
@@ -227,7 +227,7 @@ func TestFounder(t *testing.T) {
 
 				var plan atomic.Pointer[Plan]
 				var asked atomic.Int64
-				b := pose(ctx, t, key.server(), func(w http.ResponseWriter, _ *http.Request) {
+				b := pose(ctx, t, key.serverTLS(), func(w http.ResponseWriter, _ *http.Request) {
 					p := plan.Load()
 					g := greeting{Machine: p.Machines[1], Plan: p.digest(), Run: "first"}
 					tt.change(&g, asked.Add(1))

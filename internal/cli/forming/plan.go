@@ -60,7 +60,7 @@ func ParsePlan(name string, machines []string) (*Plan, error) {
 		return cmp.Or(cmp.Compare(a.Role, b.Role), cmp.Compare(a.Name, b.Name))
 	})
 
-	dataNodes := plan.dataNodes()
+	dataNodes := plan.dataNodeCount()
 	witnesses := len(plan.Machines) - dataNodes
 	switch {
 	case len(plan.Machines) == 0 || len(plan.Machines) > cluster.MaxNodes:
@@ -107,7 +107,7 @@ func parseMachine(text string) (Machine, error) {
 	return machine, nil
 }
 
-func (p *Plan) dataNodes() (count int) {
+func (p *Plan) dataNodeCount() (count int) {
 	for _, m := range p.Machines {
 		if m.Role == cluster.RoleData {
 			count++

@@ -120,8 +120,8 @@ func (k *Key) verify(s tls.ConnectionState) error {
 	return errOtherSecret
 }
 
-// server returns the TLS configuration with which a blank machine answers.
-func (k *Key) server() *tls.Config {
+// serverTLS returns the TLS configuration with which a blank machine answers.
+func (k *Key) serverTLS() *tls.Config {
 	return &tls.Config{
 		MinVersion:             tls.VersionTLS13,
 		SessionTicketsDisabled: true,
@@ -131,8 +131,8 @@ func (k *Key) server() *tls.Config {
 	}
 }
 
-// client returns the TLS configuration for calling a blank machine.
-func (k *Key) client() *tls.Config {
+// clientTLS returns the TLS configuration for calling a blank machine.
+func (k *Key) clientTLS() *tls.Config {
 	return &tls.Config{
 		MinVersion:             tls.VersionTLS13,
 		SessionTicketsDisabled: true,

@@ -210,7 +210,7 @@ func (w *Workload) Live() Live {
 // Gap returns the longest time that the first writer went without an acknowledged write in the
 // window [from, to]. A gap that extends beyond the window counts in full. A gap that is still open
 // counts until the end of the window.
-func (w *Workload) Gap(from, to time.Time) time.Duration { return w.acks.Gap(from, to) }
+func (w *Workload) Gap(from, to time.Time) time.Duration { return w.acks.LongestGap(from, to) }
 
 // Stop waits for every worker to finish its current step and exit. The locks stay held. Stop may be
 // called more than once.

@@ -56,7 +56,7 @@ func CheckOriginal(
 	ctx context.Context, data string, id *identity.Identity, creds *identity.Credentials, alone bool,
 ) error {
 	return checkOriginal(data, id, alone, host{
-		hardwareOf:  func(peer string) (string, bool) { return holder(ctx, peer) },
+		hardwareOf:  func(peer string) (string, bool) { return hardwareAddressOf(ctx, peer) },
 		hasHardware: func(hardware string) bool { return hasHardware(ctx, hardware) },
 		runsAt: func(peer string) bool {
 			ctx, cancel := context.WithTimeout(ctx, cloneTimeout)
@@ -118,16 +118,16 @@ func checkOriginal(data string, id *identity.Identity, alone bool, machine host)
 // saveHome records a new node's peer address and network interface for CheckOriginal. It does so at
 // once, because the machine may be cloned before the node first runs.
 func saveHome(ctx context.Context, options *Options) error {
-	hardware, _ := holder(ctx, options.Peer) // empty if no interface has it, as behind NAT
+	hardware, _ := hardwareAddressOf(ctx, options.Peer) // empty if no interface has it, as behind NAT
 	return vfs.WriteJSON(vfs.OS(), filepath.Join(Dir(options.Data), homeFile), home{
 		Peer:     options.Peer,
 		Hardware: hardware,
 	})
 }
 
-// holder implements host.hardwareOf. It returns the hardware address of this machine's interface
-// that has the host of peer, a HOST:PORT, and false if no interface is known to have it.
-func holder(ctx context.Context, peer string) (hardware string, ok bool) {
+// hardwareAddressOf implements host.hardwareOf. It returns the hardware address of this machine's
+// interface that has the host of peer, a HOST:PORT, and false if no interface is known to have it.
+func hardwareAddressOf(ctx context.Context, peer string) (hardware string, ok bool) {
 	name, _, err := net.SplitHostPort(peer)
 	if err != nil {
 		return "", false

@@ -39,7 +39,7 @@ type Controller struct {
 	mu              sync.Mutex
 	term            uint64 // the arbiter's term
 	arbiter         failover.Arbiter
-	poweredOffNode  uint64              // see TurnedOff
+	poweredOffNode  uint64              // see SetPoweredOff
 	lastSeenRunning map[string]sighting // by group
 	// inspectionResults maps the IDs of the inspections in progress to the channels for their
 	// results.
@@ -118,7 +118,7 @@ func (c *Controller) withArbiter(use func(*failover.Arbiter, *cluster.State, tim
 	// The arbiter is told of the powered-off node on each call, because Begin erases that record.
 	partnerIsOff := c.poweredOffNode != 0
 	if partnerIsOff {
-		c.arbiter.TurnedOff(c.poweredOffNode, now)
+		c.arbiter.RecordPowerOff(c.poweredOffNode, now)
 	}
 
 	use(&c.arbiter, c.cfg.Cluster.State(), now)
@@ -131,9 +131,9 @@ func (c *Controller) withArbiter(use func(*failover.Arbiter, *cluster.State, tim
 	return nil
 }
 
-// TurnedOff records that the other node of a pair was found, while there was no leader, to have
+// SetPoweredOff records that the other node of a pair was found, while there was no leader, to have
 // been powered off since its last contact. Passing 0 means that the node is back.
-func (c *Controller) TurnedOff(node uint64) {
+func (c *Controller) SetPoweredOff(node uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.poweredOffNode = node
@@ -143,7 +143,7 @@ func (c *Controller) TurnedOff(node uint64) {
 func (c *Controller) Routes() []apiserver.Route {
 	return []apiserver.Route{
 		apiserver.Handle(failoverapi.OpLease, func(ctx context.Context, r failover.Report) (failover.Answer, error) {
-			return c.RunGroups(ctx, apiserver.CallerOf(ctx).Node, r)
+			return c.HandleLeaseRequest(ctx, apiserver.CallerOf(ctx).Node, r)
 		}),
 		apiserver.Handle(failoverapi.OpInspect, func(ctx context.Context, spec config.Spec) ([]api.Finding, error) {
 			return c.InspectHere(ctx, &spec), nil
@@ -155,10 +155,12 @@ func (c *Controller) Routes() []apiserver.Route {
 	}
 }
 
-// RunGroups implements failoverapi.OpLease. It answers a machine's lease request, or forwards the
-// request to the cluster's leader. node is the number of the node that forwarded the request, or 0
-// if it comes from this node's own machine.
-func (c *Controller) RunGroups(ctx context.Context, node uint64, report failover.Report) (failover.Answer, error) {
+// HandleLeaseRequest implements failoverapi.OpLease. It answers a machine's lease request, or
+// forwards the request to the cluster's leader. node is the number of the node that forwarded the
+// request, or 0 if it comes from this node's own machine.
+func (c *Controller) HandleLeaseRequest(
+	ctx context.Context, node uint64, report failover.Report,
+) (failover.Answer, error) {
 	forwarded := node != 0
 	if forwarded {
 		return c.grantLease(node, report) // a request is forwarded only once
@@ -200,7 +202,7 @@ func (c *Controller) grantLease(from uint64, report failover.Report) (failover.A
 		if from == c.poweredOffNode {
 			c.poweredOffNode = 0 // the node that was powered off is back
 		}
-		answer = arbiter.Ask(state, from, now, report)
+		answer = arbiter.HandleRequest(state, from, now, report)
 		arrived := c.noteRunning(state, from, &report, now)
 		if arrived {
 			wait.Notify(c.planNow)
@@ -297,11 +299,11 @@ func (c *Controller) assessResets(ctx context.Context) {
 	}
 }
 
-// MayConfirm handles an administrator's statement that a failover group has stopped, and returns an
-// error if the statement is implausible or this node is not the leader. Once the statement is
+// ConfirmEnded handles an administrator's statement that a failover group has stopped, and returns
+// an error if the statement is implausible or this node is not the leader. Once the statement is
 // accepted, the holder's lease on the group is no longer renewed. The outage's duration is stored
 // in ended.
-func (c *Controller) MayConfirm(ended *cluster.GroupEnded) error {
+func (c *Controller) ConfirmEnded(ended *cluster.GroupEnded) error {
 	var refused error
 	err := c.withArbiter(func(arbiter *failover.Arbiter, state *cluster.State, now time.Duration) {
 		if !arbiter.Confirm(state, ended.Name, ended.Epoch, now) {
@@ -388,7 +390,7 @@ func (c *Controller) addRunStatus(
 	group *cluster.FailoverGroup,
 	seen *cluster.Runners,
 ) {
-	report, known := arbiter.Report(group.Holder, group.Spec.Name, group.Epoch)
+	report, known := arbiter.LastReport(group.Holder, group.Spec.Name, group.Epoch)
 	silent := seen.SilentFor(group.Holder) > state.BaseLease()/2
 	status.State = groupState(group, silent, report, known)
 	status.Publications = report.Publications

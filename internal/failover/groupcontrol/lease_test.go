@@ -53,7 +53,7 @@ func TestAnswerNeedsLease(t *testing.T) {
 				Clock:   platform.From(platformtest.Local(t)),
 				Cluster: &leader{terms: terms},
 			})
-			_, err := controller.RunGroups(t.Context(), 2, failover.Report{Boot: "1"})
+			_, err := controller.HandleLeaseRequest(t.Context(), 2, failover.Report{Boot: "1"})
 			if want := name == "held"; (err == nil) != want {
 				t.Errorf("leader lease %q: got the error %v, want an answer: %v", name, err, want)
 			}
@@ -71,7 +71,7 @@ func TestNewTermResetsArbiter(t *testing.T) {
 			Boot:   "1",
 			Groups: []failover.GroupReport{{Name: "x", Epoch: 3, State: failover.Running, Problem: "old"}},
 		}
-		if _, err := controller.RunGroups(t.Context(), 2, report); err != nil {
+		if _, err := controller.HandleLeaseRequest(t.Context(), 2, report); err != nil {
 			t.Fatal(err)
 		}
 
@@ -97,7 +97,7 @@ func TestDeviceOfStandbyNode(t *testing.T) {
 			1: {Boot: "1"},
 			2: {Boot: "2", Fences: []failover.FenceReport{{Node: 1, Problem: "no route to host"}}},
 		} {
-			if _, err := controller.RunGroups(t.Context(), node, report); err != nil {
+			if _, err := controller.HandleLeaseRequest(t.Context(), node, report); err != nil {
 				t.Fatal(err)
 			}
 		}

@@ -92,7 +92,7 @@ func TestAnswerOnlyNames(t *testing.T) {
 				Groups: []failover.GroupReport{{Name: tt.runs, Epoch: 3, State: failover.Running}},
 			}
 			controller := New(Config{Self: 1, Clock: platform.From(platformtest.Local(t)), Cluster: node, Peers: node})
-			got, err := controller.RunGroups(t.Context(), 0, report)
+			got, err := controller.HandleLeaseRequest(t.Context(), 0, report)
 
 			if (err != nil) != tt.refused {
 				t.Errorf("got the error %v, want a refusal: %v", err, tt.refused)

@@ -27,9 +27,9 @@ func (a *floatingAddress) isStarted() bool {
 	return a.cancelHold != nil
 }
 
-// address returns the resource for a group's IP address. If device is empty, the interface is
+// newAddress returns the resource for a group's IP address. If device is empty, the interface is
 // selected by its network. mayHold reports whether the group's lease is still valid.
-func (r *Runner) address(prefix netip.Prefix, device string, mayHold func() bool) resource {
+func (r *Runner) newAddress(prefix netip.Prefix, device string, mayHold func() bool) resource {
 	return &floatingAddress{
 		cfg: address.Config{
 			Host:    r.host,

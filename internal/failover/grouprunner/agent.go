@@ -79,7 +79,7 @@ func newAgent(tracker programTracker, provider, kind, instance string, with []st
 	// missing.
 	secrets := secret.Known{}
 	if provider != cloudProvider {
-		secrets.Parameters(with...)
+		secrets.AddParameters(with...)
 	}
 
 	return &agent{

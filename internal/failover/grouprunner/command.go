@@ -123,14 +123,14 @@ func output(ctx context.Context, env []string, name string, args ...string) ([]b
 		return nil, err
 	}
 	if code != 0 {
-		return nil, exited(name, code, why)
+		return nil, exitError(name, code, why)
 	}
 
 	return io.ReadAll(io.NewSectionReader(stdout, 0, maxMetadataBytes))
 }
 
-// exited returns the error for a program that exited with a failure code.
-func exited(program string, code int, output string) error {
+// exitError returns the error for a program that exited with a failure code.
+func exitError(program string, code int, output string) error {
 	if line := lastLine(output); line != "" {
 		return fmt.Errorf("%s exited with status %d (%s)", program, code, line)
 	}

@@ -80,7 +80,7 @@ func (d drbd) enforceFencing(ctx context.Context) error {
 			return err
 		}
 		if code != 0 {
-			return exited("drbdadm adjust", code, why)
+			return exitError("drbdadm adjust", code, why)
 		}
 	}
 
@@ -126,7 +126,7 @@ func (d drbd) outdatePeer(ctx context.Context) error {
 		return err
 	}
 	if code != peerOutdated {
-		return exited("drbdadm fence-peer", code, why)
+		return exitError("drbdadm fence-peer", code, why)
 	}
 	return nil
 }

@@ -194,8 +194,8 @@ func (r *Runner) runFenceAgent(ctx context.Context, device *config.Fence, action
 	case action == "status" && code == fenceOff:
 		return false, nil
 	case code != fenceOn: // this is also the code for success of the other actions
-		secrets := secret.Known{}.Parameters(device.With...)
-		return false, exited(device.Agent+" "+action, code, secrets.Hide(out))
+		secrets := secret.Known{}.AddParameters(device.With...)
+		return false, exitError(device.Agent+" "+action, code, secrets.Hide(out))
 	}
 	return true, nil
 }

@@ -41,7 +41,7 @@ func (r *Runner) newGroup(order failover.Order, inherited bool) *group {
 	g := &group{runner: r, order: order, programTracker: programTracker{stateDir: r.cfg.Dir, group: order.Spec.Name}}
 	for i := range order.Spec.Resources {
 		instance := fmt.Sprintf("%s-%d", order.Spec.Name, i+1)
-		g.resources = append(g.resources, r.open(&order.Spec.Resources[i], g, instance))
+		g.resources = append(g.resources, r.newResource(&order.Spec.Resources[i], g, instance))
 		g.mayBeStarted = append(g.mayBeStarted, inherited)
 	}
 
@@ -54,13 +54,13 @@ func (r *Runner) newGroup(order failover.Order, inherited bool) *group {
 // may call it.
 func (g *group) follow(order *failover.Order) {
 	g.monitors.set(g.runner.monitors(&order.Spec))
-	g.restarts.retried(order.Retries)
+	g.restarts.resetOnRetry(order.Retries)
 }
 
 // describe completes a report with the details that the lease holder does not know. Any goroutine
 // may call it.
 func (g *group) describe(report *failover.GroupReport) {
-	report.RestartReason = g.restarts.last(time.Now())
+	report.RestartReason = g.restarts.lastReason(time.Now())
 	// The lease holder is not told of a restart on the same machine, so it still reports Running.
 	if report.State == failover.Running && g.recovering.Load() {
 		report.State = failover.Starting
@@ -139,7 +139,7 @@ func (g *group) start(ctx context.Context, from int) error {
 	if err := g.programTracker.killAbandoned(ctx); err != nil {
 		return err
 	}
-	if err := g.monitors.ready(ctx); err != nil {
+	if err := g.monitors.checkPreconditions(ctx); err != nil {
 		return err
 	}
 
@@ -190,7 +190,7 @@ func (g *group) stop(ctx context.Context, downTo int) (err error) {
 	defer func() {
 		hung := errors.Is(err, errHangs)
 		if err != nil && !hung {
-			hung = g.monitors.hang(ctx)
+			hung = g.monitors.anyUnkillable(ctx)
 		}
 		g.unkillable.Store(hung)
 	}()
@@ -351,7 +351,7 @@ func (g *group) watchCopies(ctx context.Context) {
 	for ctx.Err() == nil {
 		if behind := g.outdatedMark.Load(); behind != 0 && g.inSync(ctx) {
 			g.runner.callAndReport(ctx, func() {
-				g.runner.leaseHolder.CaughtUp(g.order.Spec.Name, g.order.Epoch, behind)
+				g.runner.leaseHolder.RecordCaughtUp(g.order.Spec.Name, g.order.Epoch, behind)
 			})
 		}
 		wait.Pause(ctx, copiesEvery)
@@ -413,7 +413,7 @@ func checkInterval(spec *config.GroupResource) time.Duration {
 // position of the failed resource, and why is its failure. If the group has had maxRestarts within
 // restartWindow, nothing is restarted and the error wraps why.
 func (g *group) restart(ctx context.Context, index int, why error) error {
-	if !g.restarts.add(time.Now(), why) {
+	if !g.restarts.tryAdd(time.Now(), why) {
 		return fmt.Errorf("%w (already restarted %d times on this node)", why, maxRestarts)
 	}
 

@@ -78,25 +78,25 @@ func (i Inspector) Inspect(ctx context.Context, job *failover.Inspection) []api.
 	in := &inspection{ctx: ctx, host: address.NewHost(platform.OS, slog.New(slog.DiscardHandler))}
 	defer in.host.Close()
 
-	needsWatchdog := in.groups(job)
-	in.volumeAddresses(job)
-	fenced := in.fences(job, i.FenceAgents)
+	needsWatchdog := in.checkGroups(job)
+	in.checkVolumeAddresses(job)
+	fenced := in.checkFences(job, i.FenceAgents)
 	if needsWatchdog && !fenced && i.Watchdog != "" {
-		in.watchdog(i.Watchdog)
+		in.checkWatchdog(i.Watchdog)
 	}
-	in.predecessors(&job.Spec)
+	in.checkPredecessors(&job.Spec)
 	return in.findings
 }
 
-// groups checks the groups that the machine may run, and reports whether any needs a watchdog.
-func (in *inspection) groups(job *failover.Inspection) (needsWatchdog bool) {
+// checkGroups checks the groups that the machine may run, and reports whether any needs a watchdog.
+func (in *inspection) checkGroups(job *failover.Inspection) (needsWatchdog bool) {
 	for i := range job.Spec.Groups {
 		spec := &job.Spec.Groups[i]
 		if job.Node != "" && !spec.Allows(job.Node) {
 			continue
 		}
 
-		in.group(spec)
+		in.checkGroup(spec)
 		if spec.Storage != config.StorageShared && !spec.MayRunTwice {
 			needsWatchdog = true
 		}
@@ -104,8 +104,9 @@ func (in *inspection) groups(job *failover.Inspection) (needsWatchdog bool) {
 	return needsWatchdog
 }
 
-// volumeAddresses checks the addresses of the volumes that the machine may serve, and their agents.
-func (in *inspection) volumeAddresses(job *failover.Inspection) {
+// checkVolumeAddresses checks the addresses of the volumes that the machine may serve, and their
+// agents.
+func (in *inspection) checkVolumeAddresses(job *failover.Inspection) {
 	for i := range job.Spec.Volumes {
 		volume := &job.Spec.Volumes[i]
 		groupSpec := job.Spec.Group(volume.Group)
@@ -117,17 +118,17 @@ func (in *inspection) volumeAddresses(job *failover.Inspection) {
 		in.findingID = "address"
 		in.findingName = "volume " + volume.Name
 		for _, floating := range volume.FloatingMounts() {
-			in.address(floating.Prefix, floating.Device, api.FindingPending)
+			in.checkAddress(floating.Prefix, floating.Device, api.FindingPending)
 		}
 		if volume.Address.Agent != "" {
-			in.agent(volume.Address.Agent, volume.Address.With)
+			in.checkAgent(volume.Address.Agent, volume.Address.With)
 		}
 	}
 }
 
-// fences checks the fencing devices that the machine must operate, and reports whether the machine
-// itself has a device that powers it off.
-func (in *inspection) fences(job *failover.Inspection, agentDir string) (fenced bool) {
+// checkFences checks the fencing devices that the machine must operate, and reports whether the
+// machine itself has a device that powers it off.
+func (in *inspection) checkFences(job *failover.Inspection, agentDir string) (fenced bool) {
 	for _, node := range job.Spec.Nodes {
 		in.findingID = "fence"
 		in.findingName = "fencing device of node " + node.Name
@@ -138,20 +139,20 @@ func (in *inspection) fences(job *failover.Inspection, agentDir string) (fenced 
 		own := job.Node == "" || node.Name == job.Node
 		switch {
 		case node.Fence.Disk() != "" && own:
-			in.reservation(node.Fence.Disk())
+			in.checkReservation(node.Fence.Disk())
 		case node.Fence.PowersOff():
 			fenced = fenced || own
 			if node.Name != job.Node {
-				in.installed(filepath.Join(agentDir, node.Fence.Agent), fencePackage(node.Fence.Agent))
+				in.checkInstalled(filepath.Join(agentDir, node.Fence.Agent), fencePackage(node.Fence.Agent))
 			}
 		}
 	}
 	return fenced
 }
 
-// installed reports whether a program is installed, and adds a finding if it is not. pkg is the
-// package that the finding advises to install.
-func (in *inspection) installed(program, pkg string) bool {
+// checkInstalled reports whether a program is installed, and adds a finding if it is not. pkg is
+// the package that the finding advises to install.
+func (in *inspection) checkInstalled(program, pkg string) bool {
 	_, err := exec.LookPath(program)
 	if err != nil {
 		in.add(api.FindingProblem, "Install it; its package is usually "+pkg+".", "%s is not installed.", program)
@@ -159,8 +160,8 @@ func (in *inspection) installed(program, pkg string) bool {
 	return err == nil
 }
 
-// group checks each resource of a group.
-func (in *inspection) group(spec *config.GroupSpec) {
+// checkGroup checks each resource of a group.
+func (in *inspection) checkGroup(spec *config.GroupSpec) {
 	for i := range spec.Resources {
 		res := &spec.Resources[i]
 		in.findingID = res.Kinds()[0]
@@ -168,37 +169,37 @@ func (in *inspection) group(spec *config.GroupSpec) {
 
 		switch {
 		case res.OCF != "":
-			in.agent(res.OCF, res.With)
+			in.checkAgent(res.OCF, res.With)
 		case res.DRBD != "":
-			in.drbd(res.DRBD)
+			in.checkDRBD(res.DRBD)
 		case res.Systemd != "":
-			in.unit(res.Systemd)
+			in.checkUnit(res.Systemd)
 		case res.Exec != config.ExecResource{}:
-			in.commands(res.Exec, spec.Resources[:i])
+			in.checkCommands(res.Exec, spec.Resources[:i])
 		case res.Mount != config.MountResource{}:
-			in.mount(res.Mount, spec.Resources[:i])
+			in.checkMount(res.Mount, spec.Resources[:i])
 		case res.Reservation != "":
-			in.reservation(res.Reservation)
+			in.checkReservation(res.Reservation)
 		case res.LVM != "":
-			in.lvm(res.LVM)
+			in.checkLVM(res.LVM)
 		case res.Volumes != "":
 			// A missing directory is fine, because the group creates it when it starts.
 			if _, err := checkVolumesDir(res.Volumes); err != nil && !errors.Is(err, os.ErrNotExist) {
 				in.add(api.FindingProblem, "", "%v.", err)
 			}
 		case res.Address != config.Prefix{}:
-			in.address(netip.Prefix(res.Address), res.Device, api.FindingOK)
+			in.checkAddress(netip.Prefix(res.Address), res.Device, api.FindingOK)
 		}
 	}
 }
 
-// agent checks a resource agent and its parameters. name has the form PROVIDER:KIND, and with holds
-// the parameters as NAME=VALUE.
-func (in *inspection) agent(name string, with []string) {
+// checkAgent checks a resource agent and its parameters. name has the form PROVIDER:KIND, and with
+// holds the parameters as NAME=VALUE.
+func (in *inspection) checkAgent(name string, with []string) {
 	provider, kind, _ := strings.Cut(name, ":")
 	// The agent is only asked for its metadata, so it needs neither state nor parameters.
 	ocf := newAgent(programTracker{stateDir: "/nonexistent"}, provider, kind, "inspection", nil)
-	if !in.installed(ocf.path, agentPackage(provider)) {
+	if !in.checkInstalled(ocf.path, agentPackage(provider)) {
 		return
 	}
 
@@ -244,16 +245,16 @@ func agentPath(provider, kind string) string {
 	return filepath.Join(ocfRoot, "resource.d", provider, kind)
 }
 
-// drbd checks that DRBD is installed, knows the resource, and will consult the cluster.
-func (in *inspection) drbd(name string) {
-	if !in.installed("drbdadm", "drbd-utils") {
+// checkDRBD checks that DRBD is installed, knows the resource, and will consult the cluster.
+func (in *inspection) checkDRBD(name string) {
+	if !in.checkInstalled("drbdadm", "drbd-utils") {
 		return
 	}
-	if !in.installed(agentPath("linbit", "drbd"), "drbd-utils") {
+	if !in.checkInstalled(agentPath("linbit", "drbd"), "drbd-utils") {
 		return
 	}
 	// DRBD's agent uses this package's library.
-	in.installed(agentPath("heartbeat", "Filesystem"), "resource-agents")
+	in.checkInstalled(agentPath("heartbeat", "Filesystem"), "resource-agents")
 
 	text, err := in.output("drbdadm", "dump", name)
 	switch {
@@ -267,8 +268,8 @@ func (in *inspection) drbd(name string) {
 	}
 }
 
-// unit checks that systemd can load a unit, and does not start it at boot.
-func (in *inspection) unit(name string) {
+// checkUnit checks that systemd can load a unit, and does not start it at boot.
+func (in *inspection) checkUnit(name string) {
 	out, err := in.output("systemctl", "show", "--property=LoadState", "--property=UnitFileState", "--", name)
 	properties := strings.Fields(out)
 	switch {
@@ -283,8 +284,9 @@ func (in *inspection) unit(name string) {
 	}
 }
 
-// commands checks the programs of an exec resource. before are the resources that start earlier.
-func (in *inspection) commands(res config.ExecResource, before []config.GroupResource) {
+// checkCommands checks the programs of an exec resource. before are the resources that start
+// earlier.
+func (in *inspection) checkCommands(res config.ExecResource, before []config.GroupResource) {
 	for _, line := range []string{res.Start, res.Stop, res.Check} {
 		program, _, _ := strings.Cut(strings.TrimSpace(line), " ")
 		mounted := slices.ContainsFunc(before, func(earlier config.GroupResource) bool {
@@ -302,10 +304,10 @@ func (in *inspection) commands(res config.ExecResource, before []config.GroupRes
 	}
 }
 
-// mount checks that a file system is not mounted at boot, and that its device will exist. before
-// are the resources that start earlier.
-func (in *inspection) mount(spec config.MountResource, before []config.GroupResource) {
-	in.installed(agentPath("heartbeat", "Filesystem"), "resource-agents")
+// checkMount checks that a file system is not mounted at boot, and that its device will exist.
+// before are the resources that start earlier.
+func (in *inspection) checkMount(spec config.MountResource, before []config.GroupResource) {
+	in.checkInstalled(agentPath("heartbeat", "Filesystem"), "resource-agents")
 	if fstab, err := os.ReadFile("/etc/fstab"); err == nil && mountsAtBoot(string(fstab), spec.At) {
 		in.add(api.FindingProblem, "Remove that line, or add the option noauto.",
 			"/etc/fstab mounts %s at boot, also while another node has the group.", spec.At)
@@ -373,9 +375,9 @@ func (in *inspection) mayProvide(res *config.GroupResource, device string) bool 
 	return res.OCF != "" || res.Systemd != "" || res.Exec != config.ExecResource{}
 }
 
-// reservation checks that a disk supports SCSI persistent reservations.
-func (in *inspection) reservation(device string) {
-	if !in.installed("sg_persist", "sg3-utils or sg3_utils") {
+// checkReservation checks that a disk supports SCSI persistent reservations.
+func (in *inspection) checkReservation(device string) {
+	if !in.checkInstalled("sg_persist", "sg3-utils or sg3_utils") {
 		return
 	}
 	if _, err := in.output("sg_persist", "--in", "--read-keys", device); err != nil {
@@ -384,13 +386,13 @@ func (in *inspection) reservation(device string) {
 	}
 }
 
-// lvm checks that LVM is installed, and that both the machine and the volume group have a system
-// ID.
-func (in *inspection) lvm(name string) {
-	if !in.installed("lvm", "lvm2") {
+// checkLVM checks that LVM is installed, and that both the machine and the volume group have a
+// system ID.
+func (in *inspection) checkLVM(name string) {
+	if !in.checkInstalled("lvm", "lvm2") {
 		return
 	}
-	if !in.installed(agentPath("heartbeat", "LVM-activate"), "resource-agents") {
+	if !in.checkInstalled(agentPath("heartbeat", "LVM-activate"), "resource-agents") {
 		return
 	}
 
@@ -411,10 +413,10 @@ func (in *inspection) lvm(name string) {
 	}
 }
 
-// address checks that the machine has a working interface for a floating address. The parameter
-// present is the status of the finding to add if the machine already has the address. With
-// api.FindingOK, no such finding is added.
-func (in *inspection) address(prefix netip.Prefix, device string, present api.FindingStatus) {
+// checkAddress checks that the machine has a working interface for a floating address. The
+// parameter present is the status of the finding to add if the machine already has the address.
+// With api.FindingOK, no such finding is added.
+func (in *inspection) checkAddress(prefix netip.Prefix, device string, present api.FindingStatus) {
 	link, _, err := in.host.Interface(prefix, device)
 	var noDevice *address.DeviceError
 	switch {
@@ -432,8 +434,8 @@ func (in *inspection) address(prefix netip.Prefix, device string, present api.Fi
 	}
 }
 
-// watchdog checks a watchdog without opening it, which would arm it.
-func (in *inspection) watchdog(path string) {
+// checkWatchdog checks a watchdog without opening it, which would arm it.
+func (in *inspection) checkWatchdog(path string) {
 	in.findingID = FindingWatchdog
 	in.findingName = "watchdog"
 

@@ -98,9 +98,9 @@ func (m *monitorSet) set(list []monitor) {
 	m.list = list
 }
 
-// with calls f with the current monitors. If they change while f is running, it cancels f and calls
-// it again.
-func (m *monitorSet) with(ctx context.Context, f func(ctx context.Context, list []monitor) error) error {
+// withCurrent calls f with the current monitors. If they change while f is running, it cancels f
+// and calls it again.
+func (m *monitorSet) withCurrent(ctx context.Context, f func(ctx context.Context, list []monitor) error) error {
 	for ctx.Err() == nil {
 		current, cancel := context.WithCancel(ctx)
 		m.mu.Lock()
@@ -118,9 +118,9 @@ func (m *monitorSet) with(ctx context.Context, f func(ctx context.Context, list 
 	return context.Cause(ctx)
 }
 
-// hang kills the processes that abandoned monitors have left behind, and reports whether one of
-// them survives because it is blocked on I/O. No monitor may be running during the call.
-func (m *monitorSet) hang(ctx context.Context) bool {
+// anyUnkillable kills the processes that abandoned monitors have left behind, and reports whether
+// one of them survives because it is blocked on I/O. No monitor may be running during the call.
+func (m *monitorSet) anyUnkillable(ctx context.Context) bool {
 	m.mu.Lock()
 	list := m.list
 	m.mu.Unlock()
@@ -129,10 +129,10 @@ func (m *monitorSet) hang(ctx context.Context) bool {
 	})
 }
 
-// ready checks the monitors that must succeed even while the group is not running here
+// checkPreconditions checks the monitors that must succeed even while the group is not running here
 // (config.Monitor.Always), and returns the first failure.
-func (m *monitorSet) ready(ctx context.Context) error {
-	return m.with(ctx, func(ctx context.Context, list []monitor) error {
+func (m *monitorSet) checkPreconditions(ctx context.Context) error {
+	return m.withCurrent(ctx, func(ctx context.Context, list []monitor) error {
 		for _, one := range list {
 			if !one.Always {
 				continue
@@ -148,7 +148,7 @@ func (m *monitorSet) ready(ctx context.Context) error {
 // watch returns when a monitor fails or ctx is canceled. It calls onHealthy once all monitors have
 // succeeded.
 func (m *monitorSet) watch(ctx context.Context, onHealthy func()) error {
-	return m.with(ctx, func(ctx context.Context, list []monitor) error {
+	return m.withCurrent(ctx, func(ctx context.Context, list []monitor) error {
 		ctx, fail := context.WithCancelCause(ctx)
 		defer fail(nil)
 
@@ -182,7 +182,7 @@ func (m *monitorSet) watch(ctx context.Context, onHealthy func()) error {
 
 // watchOther runs the monitors that determine whether this machine could take over a group, until
 // ctx is canceled.
-func (r *Runner) watchOther(ctx context.Context, probed *other) {
+func (r *Runner) watchOther(ctx context.Context, probed *otherGroup) {
 	var running sync.WaitGroup
 	for i, one := range r.monitors(&probed.Spec) {
 		if !one.Always {

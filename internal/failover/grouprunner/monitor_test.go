@@ -166,19 +166,19 @@ func TestRestartsExpire(t *testing.T) {
 	why := errors.New("ill")
 
 	for i, want := range []bool{true, true, false} {
-		if got := restarts.add(at, why); got != want {
+		if got := restarts.tryAdd(at, why); got != want {
 			t.Errorf("restart %d is allowed: got %v, want %v", i+1, got, want)
 		}
 	}
-	if got := restarts.last(at); got != "ill" {
+	if got := restarts.lastReason(at); got != "ill" {
 		t.Errorf("the last reason: got %q, want \"ill\"", got)
 	}
 
 	at = at.Add(restartWindow + time.Second)
-	if got := restarts.last(at); got != "" {
+	if got := restarts.lastReason(at); got != "" {
 		t.Errorf("the last reason after the window: got %q, want none", got)
 	}
-	if !restarts.add(at, why) {
+	if !restarts.tryAdd(at, why) {
 		t.Error("a restart after the window is refused, want it allowed")
 	}
 }

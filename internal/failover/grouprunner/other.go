@@ -10,9 +10,9 @@ import (
 	"holdfast/internal/failover"
 )
 
-// other is a group that this machine may run but does not hold. Some of its resources may be active
-// anyway, because they were started manually or at boot.
-type other struct {
+// otherGroup is a group that this machine may run but does not hold. Some of its resources may be
+// active anyway, because they were started manually or at boot.
+type otherGroup struct {
 	failover.Other
 	stop context.CancelFunc
 	done chan struct{}
@@ -61,16 +61,16 @@ func (r *Runner) probeOthers(wanted []failover.Other) {
 }
 
 // matches reports whether the probing that is in progress also suits the cluster's latest answer.
-func (o *other) matches(latest *failover.Other) bool {
+func (o *otherGroup) matches(latest *failover.Other) bool {
 	sameState := o.Held == latest.Held && o.Unproven == latest.Unproven && o.Unmanaged == latest.Unmanaged
 	return sameState && o.List == latest.List && slices.Equal(o.Spec.Monitors, latest.Spec.Monitors)
 }
 
 // startProbing starts to probe a group. It takes over from former, which may be nil, and keeps
 // those of its results that still apply.
-func (r *Runner) startProbing(former *other, latest failover.Other) *other {
+func (r *Runner) startProbing(former *otherGroup, latest failover.Other) *otherGroup {
 	ctx, stop := context.WithCancel(context.Background())
-	probed := &other{
+	probed := &otherGroup{
 		Other:         latest,
 		stop:          stop,
 		done:          make(chan struct{}),
@@ -104,7 +104,7 @@ func (r *Runner) startProbing(former *other, latest failover.Other) *other {
 
 // keepProbing probes a group and keeps its cloned resources running, until ctx is canceled or
 // nothing is left to watch.
-func (r *Runner) keepProbing(ctx context.Context, probed *other) {
+func (r *Runner) keepProbing(ctx context.Context, probed *otherGroup) {
 	resources := r.newGroup(failover.Order{Spec: probed.Spec}, false /* inherited */)
 	defer resources.close()
 
@@ -138,7 +138,7 @@ func (r *Runner) keepProbing(ctx context.Context, probed *other) {
 
 // runClones starts a group's cloned resources, and records why they make this machine unfit, if
 // they do. It reports whether the group has any.
-func (r *Runner) runClones(ctx context.Context, probed *other, resources *group) bool {
+func (r *Runner) runClones(ctx context.Context, probed *otherGroup, resources *group) bool {
 	unfit, hasClones := resources.runUnpromoted(ctx, probed.Unproven)
 	if hasClones {
 		r.call(ctx, func() { probed.unfitReason = unfit })
@@ -148,7 +148,7 @@ func (r *Runner) runClones(ctx context.Context, probed *other, resources *group)
 
 // probeOnce probes a group and stops its resources if another machine holds it. It reports whether
 // all resources are now stopped.
-func (r *Runner) probeOnce(ctx context.Context, probed *other, resources *group) bool {
+func (r *Runner) probeOnce(ctx context.Context, probed *otherGroup, resources *group) bool {
 	report := func(found failover.ProbeReport) {
 		found.Name = probed.Spec.Name
 		found.List = probed.List

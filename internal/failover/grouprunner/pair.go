@@ -18,9 +18,9 @@ const (
 	keyEvery = 2 * time.Second
 )
 
-// partner operates the device with which this machine fences the other node of a pair. Its orders
-// come from the local node, because the cluster has no leader when they are needed.
-type partner struct {
+// pairFencer operates the device with which this machine fences the other node of a pair. Its
+// orders come from the local node, because the cluster has no leader when they are needed.
+type pairFencer struct {
 	runner *Runner
 	device config.Fence
 	report pair.Report
@@ -37,13 +37,13 @@ type partner struct {
 }
 
 // isBusy reports whether a device operation is in progress.
-func (p *partner) isBusy() bool {
+func (p *pairFencer) isBusy() bool {
 	return p.jobResult != nil
 }
 
 // runPartner operates the pair's fencing device until ctx is canceled.
 func (r *Runner) runPartner(ctx context.Context) {
-	operator := &partner{runner: r}
+	operator := &pairFencer{runner: r}
 	for ctx.Err() == nil {
 		operator.step(ctx)
 
@@ -71,7 +71,7 @@ func (r *Runner) runPartner(ctx context.Context) {
 
 // turnOn starts powering on the other machine. Canceling ctx does not abort this, because no other
 // node would do it.
-func (p *partner) turnOn(ctx context.Context) {
+func (p *pairFencer) turnOn(ctx context.Context) {
 	p.begin(func(report *pair.Report) error {
 		report.Off = false
 		return p.runner.turnOn(context.WithoutCancel(ctx), &p.device)
@@ -79,7 +79,7 @@ func (p *partner) turnOn(ctx context.Context) {
 }
 
 // finishJob records the result of a device operation, and schedules the next check of the device.
-func (p *partner) finishJob(report pair.Report) {
+func (p *pairFencer) finishJob(report pair.Report) {
 	if report.Problem != "" && report.Problem != p.report.Problem {
 		p.runner.cfg.Log.Warn("cannot fence the other node", "device", p.device.String(), "err", report.Problem)
 	}
@@ -103,7 +103,7 @@ func (p *partner) finishJob(report pair.Report) {
 // step asks the local node for its order and starts executing it. At most one device operation is
 // started. Powering the other machine back on comes first, then a change of the device, a new
 // fencing order, and last the periodic check of the device.
-func (p *partner) step(ctx context.Context) {
+func (p *pairFencer) step(ctx context.Context) {
 	asked := now()
 	order, err := withTimeout(ctx, askTimeout, func(ctx context.Context) (pair.Order, error) {
 		return p.runner.cfg.Pair(ctx, p.report)
@@ -159,7 +159,7 @@ func (p *partner) step(ctx context.Context) {
 // extendLeases extends the leases of this machine's groups. With a shared disk, it first verifies
 // that the other machine had not won the fencing race when the request was sent (asked).
 // extendLeases does not wait for the current job, because fencing may outlast the leases.
-func (p *partner) extendLeases(ctx context.Context, asked, lease time.Duration) {
+func (p *pairFencer) extendLeases(ctx context.Context, asked, lease time.Duration) {
 	disk := p.device.Disk()
 	registration := p.report.Disk.Registration
 	if !p.extendingLeases.TryLock() {
@@ -176,14 +176,14 @@ func (p *partner) extendLeases(ctx context.Context, asked, lease time.Duration) 
 				return
 			}
 		}
-		p.runner.call(ctx, func() { p.runner.leaseHolder.Keep(asked, lease) })
+		p.runner.call(ctx, func() { p.runner.leaseHolder.KeepLeases(asked, lease) })
 	})
 }
 
 // begin runs a device operation in the background, so that polling the node continues. operation
 // receives a copy of the current report, in which it must record what it has changed. Its error
 // becomes the report's Problem, and the copy is then delivered on p.jobResult.
-func (p *partner) begin(operation func(*pair.Report) error) {
+func (p *pairFencer) begin(operation func(*pair.Report) error) {
 	job := make(chan pair.Report, 1)
 	report := p.report
 	p.jobResult = job
@@ -199,7 +199,7 @@ func (p *partner) begin(operation func(*pair.Report) error) {
 
 // fence powers the other machine off, or locks it out of the shared disk. registration is this
 // machine's pair.Disk.Registration. The lockout fails if that registration is no longer valid.
-func (p *partner) fence(ctx context.Context, registration string) error {
+func (p *pairFencer) fence(ctx context.Context, registration string) error {
 	if p.device.PowersOff() {
 		if found := p.runner.turnOff(ctx, &p.device); !found.Done {
 			return errors.New(found.Problem)

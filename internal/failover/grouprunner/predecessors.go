@@ -49,13 +49,13 @@ const FoundRunning = "It is running."
 // NFS servers.
 func Predecessors(ctx context.Context, spec *config.Spec) []api.Finding {
 	in := &inspection{ctx: ctx}
-	in.predecessors(spec)
+	in.checkPredecessors(spec)
 	return in.findings
 }
 
-// predecessors finds the programs that would compete for what the specification names, now or after
-// the next boot.
-func (in *inspection) predecessors(spec *config.Spec) {
+// checkPredecessors finds the programs that would compete for what the specification names, now or
+// after the next boot.
+func (in *inspection) checkPredecessors(spec *config.Spec) {
 	running := processNames()
 	for _, rival := range predecessors {
 		competes := len(spec.Groups) > 0

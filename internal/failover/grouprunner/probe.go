@@ -42,7 +42,7 @@ func probe(ctx context.Context, spec *config.Monitor, children programTracker) e
 		if err != nil {
 			return "", err
 		}
-		return out, outcome(code, secret.Known{}.Commands(spec.Command).Hide(out))
+		return out, commandError(code, secret.Known{}.AddCommands(spec.Command).Hide(out))
 	}
 
 	switch {

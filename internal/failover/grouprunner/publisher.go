@@ -217,9 +217,9 @@ func (a *cloudAddress) isPublishing() bool {
 	return a.cancel != nil
 }
 
-// cloudAddress returns a resource that publishes an address through agent. A timeout of 0 keeps the
-// agent's own timeouts.
-func (g *group) cloudAddress(name string, timeout time.Duration, agent resource) *cloudAddress {
+// newCloudAddress returns a resource that publishes an address through agent. A timeout of 0 keeps
+// the agent's own timeouts.
+func (g *group) newCloudAddress(name string, timeout time.Duration, agent resource) *cloudAddress {
 	log := g.runner.cfg.Log.With("group", g.order.Spec.Name)
 	a := &cloudAddress{publisher: newPublisher(name, agent, log), mayRun: g.mayRun}
 	if timeout != 0 {

@@ -78,7 +78,7 @@ func sgPersist(ctx context.Context, device string, args ...string) (string, erro
 		case code == sgAttention && retries < maxRetries:
 			continue
 		default:
-			return "", exited("sg_persist "+args[1]+" on "+device, code, out)
+			return "", exitError("sg_persist "+args[1]+" on "+device, code, out)
 		}
 	}
 }

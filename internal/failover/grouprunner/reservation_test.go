@@ -129,7 +129,7 @@ func TestKeepWhileFencing(t *testing.T) {
 		Log:  slog.New(slog.DiscardHandler),
 		Pair: func(context.Context, pair.Report) (pair.Order, error) { return order, nil },
 	}}
-	p := &partner{runner: runner, device: order.Device, jobResult: make(chan pair.Report)}
+	p := &pairFencer{runner: runner, device: order.Device, jobResult: make(chan pair.Report)}
 
 	var err error
 	p.report.Disk, err = runner.disks.register(ctx, "/dev/sda")

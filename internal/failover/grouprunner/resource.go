@@ -51,8 +51,8 @@ func isUnable(err error) bool {
 	return errors.As(err, &unable)
 }
 
-// open returns a resource of a group. instance is its unique name.
-func (r *Runner) open(spec *config.GroupResource, owner *group, instance string) resource {
+// newResource returns a resource of a group. instance is its unique name.
+func (r *Runner) newResource(spec *config.GroupResource, owner *group, instance string) resource {
 	tracker := owner.programTracker
 	switch {
 	case spec.OCF != "":
@@ -66,11 +66,11 @@ func (r *Runner) open(spec *config.GroupResource, owner *group, instance string)
 		}
 		// Holdfast's own agents publish cloud addresses, and run under a publisher.
 		ocf.untracked = true
-		return owner.cloudAddress(spec.OCF, time.Duration(spec.Timeout), ocf)
+		return owner.newCloudAddress(spec.OCF, time.Duration(spec.Timeout), ocf)
 	case spec.DRBD != "":
 		return newDRBD(tracker, spec.DRBD, instance)
 	case spec.Volumes != "":
-		return r.volumes(owner, spec)
+		return r.newVolumes(owner, spec)
 	case spec.Systemd != "":
 		return unit(spec.Systemd)
 	case spec.Exec != config.ExecResource{}:
@@ -82,7 +82,7 @@ func (r *Runner) open(spec *config.GroupResource, owner *group, instance string)
 	case spec.LVM != "":
 		return newLVM(tracker, spec.LVM, instance)
 	case spec.Address != config.Prefix{}:
-		return r.address(netip.Prefix(spec.Address), spec.Device, owner.mayRun)
+		return r.newAddress(netip.Prefix(spec.Address), spec.Device, owner.mayRun)
 	}
 	return unknown{}
 }
@@ -179,20 +179,20 @@ const (
 	shellNotFound  = 127
 )
 
-// outcome converts a command's exit code and output into an error, or nil on success.
-func outcome(code int, out string) error {
+// commandError converts a command's exit code and output into an error, or nil on success.
+func commandError(code int, out string) error {
 	switch code {
 	case 0:
 		return nil
 	case shellCannotRun, shellNotFound:
 		return &unableError{lastLine(out)}
 	}
-	return exited("the command", code, out)
+	return exitError("the command", code, out)
 }
 
 // hide removes the secrets that a command has repeated in its output.
 func (p program) hide(output string) string {
-	return secret.Known{}.Commands(p.Start, p.Stop, p.Check).Hide(output)
+	return secret.Known{}.AddCommands(p.Start, p.Stop, p.Check).Hide(output)
 }
 
 func (p program) start(ctx context.Context) error { return p.shell(ctx, p.Start) }
@@ -204,7 +204,7 @@ func (p program) shell(ctx context.Context, command string) error {
 	if err != nil {
 		return err
 	}
-	return outcome(code, p.hide(out))
+	return commandError(code, p.hide(out))
 }
 
 // check runs the user's check command. A nonzero exit code means that the resource is down, unless
@@ -217,9 +217,9 @@ func (p program) check(ctx context.Context) (condition, error) {
 	case code == 0:
 		return up, nil
 	case code == shellCannotRun || code == shellNotFound:
-		return unclear, outcome(code, p.hide(out))
+		return unclear, commandError(code, p.hide(out))
 	}
-	return down, outcome(code, p.hide(out))
+	return down, commandError(code, p.hide(out))
 }
 
 func (program) limit(string) time.Duration { return config.DefaultResourceTimeout }

@@ -21,9 +21,9 @@ type restartCount struct {
 	retries uint64 // see failover.Order.Retries
 }
 
-// add reports whether another restart is allowed at the given time and, if so, records the restart
-// with its reason.
-func (c *restartCount) add(at time.Time, why error) bool {
+// tryAdd reports whether another restart is allowed at the given time and, if so, records the
+// restart with its reason.
+func (c *restartCount) tryAdd(at time.Time, why error) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 
@@ -37,8 +37,9 @@ func (c *restartCount) add(at time.Time, why error) bool {
 	return true
 }
 
-// last returns the reason for the last restart, or "" if that restart is older than restartWindow.
-func (c *restartCount) last(at time.Time) string {
+// lastReason returns the reason for the last restart, or "" if that restart is older than
+// restartWindow.
+func (c *restartCount) lastReason(at time.Time) string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if len(c.times) == 0 || at.Sub(c.times[len(c.times)-1]) > restartWindow {
@@ -47,9 +48,9 @@ func (c *restartCount) last(at time.Time) string {
 	return c.why
 }
 
-// retried clears the count if an administrator has requested a retry since the last call. retries
-// is the cluster's total of such requests (failover.Order.Retries).
-func (c *restartCount) retried(retries uint64) {
+// resetOnRetry clears the count if an administrator has requested a retry since the last call.
+// retries is the cluster's total of such requests (failover.Order.Retries).
+func (c *restartCount) resetOnRetry(retries uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if retries > c.retries {

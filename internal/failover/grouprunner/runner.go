@@ -90,7 +90,7 @@ type Runner struct {
 	calls         chan func()     // functions that other goroutines pass to Run's goroutine
 	runCtx        context.Context // canceled when Run returns
 	work          map[string]*work
-	others        map[string]*other
+	others        map[string]*otherGroup
 	fences        map[uint64]*fence // keyed by the node that each device fences
 	peers         atomic.Pointer[[]netip.Addr]
 	drbd          drbdWatcher
@@ -139,7 +139,7 @@ func New(cfg Config) (*Runner, error) {
 		cfg:    cfg,
 		calls:  make(chan func()),
 		work:   map[string]*work{},
-		others: map[string]*other{},
+		others: map[string]*otherGroup{},
 		fences: map[uint64]*fence{},
 	}
 	if err := r.load(); err != nil {
@@ -191,7 +191,7 @@ func (r *Runner) load() error {
 
 	r.savedState = last
 	err = r.leaseHolder.Load(last.Runs)
-	r.watchdogWanted = r.leaseHolder.Guarded()
+	r.watchdogWanted = r.leaseHolder.NeedsWatchdog()
 	r.inheritedEpochs = make(map[string]uint64)
 	for _, report := range r.leaseHolder.Report() {
 		r.inheritedEpochs[report.Name] = report.Epoch
@@ -346,8 +346,8 @@ func (r *Runner) step() error {
 
 	// The groups' goroutines may not use the lease holder, so they get copies of what they need.
 	for name, job := range r.work {
-		job.group.leaseEndNS.Store(int64(r.leaseHolder.Until(name, job.group.order.Epoch)))
-		job.group.outdatedMark.Store(r.leaseHolder.Behind(name, job.group.order.Epoch))
+		job.group.leaseEndNS.Store(int64(r.leaseHolder.LeaseEnd(name, job.group.order.Epoch)))
+		job.group.outdatedMark.Store(r.leaseHolder.OutdatedMark(name, job.group.order.Epoch))
 		if !r.leaseHolder.Has(name) && wait.Ended(job.done) {
 			job.stop()
 			job.group.close()
@@ -418,7 +418,7 @@ func (r *Runner) arm(at time.Duration) bool {
 	r.watchdogProblem = ""
 	r.watchdogArmed.Store(true)
 	r.watchdog = watchdog
-	r.leaseHolder.Reset = watchdog.After()
+	r.leaseHolder.WatchdogTimeout = watchdog.After()
 	r.cfg.Log.Info("watchdog armed; it resets this node if its groups do not stop in time", "after", watchdog.After())
 	return true
 }
@@ -431,7 +431,7 @@ func (r *Runner) ask(asked time.Duration) {
 
 	report := failover.Report{
 		Boot:            r.savedState.Boot,
-		Reset:           r.leaseHolder.Reset,
+		Reset:           r.leaseHolder.WatchdogTimeout,
 		WatchdogProblem: r.watchdogProblem,
 		Groups:          r.leaseHolder.Report(),
 		Probes:          r.probeResults(),
@@ -536,7 +536,7 @@ func (r *Runner) act(action failover.Action) {
 	}
 	if probed := r.others[name]; probed != nil {
 		probed.stop()
-		earlierDone = both(earlierDone, probed.done)
+		earlierDone = bothClosed(earlierDone, probed.done)
 		delete(r.others, name)
 	}
 
@@ -546,7 +546,7 @@ func (r *Runner) act(action failover.Action) {
 		job.group = former.group
 	} else {
 		job.group = r.newGroup(action.Order, r.inheritedEpochs[name] == epoch)
-		job.group.leaseEndNS.Store(int64(r.leaseHolder.Until(name, epoch)))
+		job.group.leaseEndNS.Store(int64(r.leaseHolder.LeaseEnd(name, epoch)))
 	}
 
 	ctx, stop := context.WithCancel(context.Background())
@@ -578,13 +578,13 @@ func (r *Runner) runGroup(ctx context.Context, g *group, order *failover.Order) 
 		run = g.runUnmanaged
 	}
 	started := func() {
-		r.callAndReport(ctx, func() { r.leaseHolder.Started(order) })
+		r.callAndReport(ctx, func() { r.leaseHolder.RecordStart(order) })
 	}
 
 	err := run(ctx, started)
 	if ctx.Err() == nil {
 		r.cfg.Log.Error("group cannot run on this node", "group", order.Spec.Name, "err", err)
-		r.call(ctx, func() { r.leaseHolder.Failed(order.Spec.Name, order.Epoch, err.Error()) })
+		r.call(ctx, func() { r.leaseHolder.RecordFailure(order.Spec.Name, order.Epoch, err.Error()) })
 	}
 }
 
@@ -595,7 +595,7 @@ func (r *Runner) stopGroup(ctx context.Context, g *group, order *failover.Order)
 		r.cfg.Log.Error("failed to stop group", "group", order.Spec.Name, "err", err)
 		problem = err.Error()
 	}
-	r.callAndReport(ctx, func() { r.leaseHolder.Stopped(order.Spec.Name, order.Epoch, now(), problem) })
+	r.callAndReport(ctx, func() { r.leaseHolder.RecordStop(order.Spec.Name, order.Epoch, now(), problem) })
 }
 
 // callAndReport is like call, but also triggers an immediate report to the cluster.
@@ -614,8 +614,8 @@ func (r *Runner) call(ctx context.Context, f func()) {
 	}
 }
 
-// both returns a channel that is closed once a and b are closed. a may be nil.
-func both(a, b <-chan struct{}) <-chan struct{} {
+// bothClosed returns a channel that is closed once a and b are closed. a may be nil.
+func bothClosed(a, b <-chan struct{}) <-chan struct{} {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)

@@ -102,7 +102,7 @@ func (s programTracker) killAbandoned(ctx context.Context) error {
 // group must be in the given session, so that another group that has reused its ID is left alone.
 func killGroup(ctx context.Context, group, session int, deadline time.Time) error {
 	for {
-		pid, err := member(group, session)
+		pid, err := findProcess(group, session)
 		if err != nil {
 			return err
 		}
@@ -124,8 +124,8 @@ func killGroup(ctx context.Context, group, session int, deadline time.Time) erro
 	}
 }
 
-// member returns a process in the given process group and session, or 0 if there is none.
-func member(group, session int) (int, error) {
+// findProcess returns a process in the given process group and session, or 0 if there is none.
+func findProcess(group, session int) (int, error) {
 	all, err := processes()
 	for _, p := range all {
 		if p.PGRP == group && p.Session == session {

@@ -142,16 +142,16 @@ func (v *volumeAddresses) begin(former *volumeAddress, order failover.PublishOrd
 		case order.Claim != "":
 			addr.keepPublished(ctx, v.ordersAreFresh, nil /* onAttempt */)
 		case order.Agent != "":
-			addr.standBy(ctx)
+			addr.ensureStopped(ctx)
 		}
 	}()
 	return addr
 }
 
-// standBy stops the agent on a node that does not serve the volume, and retries until that succeeds
-// or ctx is canceled. If the agent cannot be stopped or cannot run here, the problem appears in the
-// address's status.
-func (a *volumeAddress) standBy(ctx context.Context) {
+// ensureStopped stops the agent on a node that does not serve the volume, and retries until that
+// succeeds or ctx is canceled. If the agent cannot be stopped or cannot run here, the problem
+// appears in the address's status.
+func (a *volumeAddress) ensureStopped(ctx context.Context) {
 	wait.Pause(ctx, withdrawAfter)
 	for ctx.Err() == nil {
 		err := a.withdraw(ctx)

@@ -39,7 +39,7 @@ type volumes struct {
 	timeout time.Duration
 }
 
-func (r *Runner) volumes(g *group, spec *config.GroupResource) *volumes {
+func (r *Runner) newVolumes(g *group, spec *config.GroupResource) *volumes {
 	name := g.order.Spec.Name
 	return &volumes{
 		askNode: r.cfg.Storage,

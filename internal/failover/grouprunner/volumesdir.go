@@ -199,7 +199,7 @@ func (f *volumesDir) chownAll(ctx context.Context, uid, gid int) error {
 	}
 
 	change := ownerChange{root: root, formerUID: before.Uid, uid: uid, gid: gid, pendingLinks: map[uint64][]string{}}
-	changeErr := change.giveAll(ctx)
+	changeErr := change.chownContents(ctx)
 	syncErr = unix.Syncfs(int(top.Fd()))
 	if err := errors.Join(changeErr, syncErr); err != nil {
 		return err
@@ -225,8 +225,8 @@ type ownerChange struct {
 	pendingLinks map[uint64][]string
 }
 
-// giveAll changes the owner of the directory's contents.
-func (c *ownerChange) giveAll(ctx context.Context) error {
+// chownContents changes the owner of the directory's contents.
+func (c *ownerChange) chownContents(ctx context.Context) error {
 	return fs.WalkDir(c.root.FS(), ".", func(name string, entry fs.DirEntry, err error) error {
 		switch {
 		case err != nil || ctx.Err() != nil:
@@ -236,13 +236,13 @@ func (c *ownerChange) giveAll(ctx context.Context) error {
 		case entry.IsDir() && name == datadir.Adopted:
 			return fs.SkipDir // adopted or released files belong to users
 		}
-		return c.give(name)
+		return c.chownFile(name)
 	})
 }
 
-// give changes a file's owner, unless the file belongs to another user and has a hard link outside
-// the directory.
-func (c *ownerChange) give(name string) error {
+// chownFile changes a file's owner, unless the file belongs to another user and has a hard link
+// outside the directory.
+func (c *ownerChange) chownFile(name string) error {
 	dir, err := c.root.OpenFile(filepath.Dir(name), unix.O_DIRECTORY, 0)
 	if err != nil {
 		return err

@@ -13,7 +13,7 @@ import (
 // time. The code in this file decides when leaving would help.
 
 // DiskTimeout returns how long a node's disk may block the pair.
-func (v *View) DiskTimeout() time.Duration { return 2 * v.Hold }
+func (v *View) DiskTimeout() time.Duration { return 2 * v.GroupLease }
 
 // fit reports whether this node could continue alone: it is missing no data, its disk works, and it
 // may fence. See Response.Fit.

@@ -31,11 +31,11 @@ type View struct {
 	// methods could both win.
 	Device  config.Fence
 	Devices string
-	// First means that this node fences first, because it has more to lose.
-	First bool
-	// Hold is the shortest lease of a failover group (cluster.State.BaseLease), and Lease is the
-	// Raft leader lease.
-	Hold, Lease time.Duration
+	// FencesFirst means that this node fences first, because it has more to lose.
+	FencesFirst bool
+	// GroupLease is the shortest lease of a failover group (cluster.State.BaseLease), and
+	// LeaderLease is the Raft leader lease.
+	GroupLease, LeaderLease time.Duration
 	// Extension is cluster.State.LongestExtension. It delays fencing, so that a stall within a
 	// group's hold time has no consequences.
 	Extension time.Duration
@@ -56,7 +56,7 @@ const (
 )
 
 // silenceLimit returns how long the other node must be unresponsive before it is considered lost.
-func (v *View) silenceLimit() time.Duration { return v.Hold / 2 }
+func (v *View) silenceLimit() time.Duration { return v.GroupLease / 2 }
 
 // Reason explains why a node continued alone.
 type Reason uint8
@@ -292,8 +292,8 @@ func (n *Node) HandleReport(view *View, report Report) (order Order, reason Reas
 
 	// No leader can renew the groups' leases now. Keeping them is safe, because the other node must
 	// fence this one before it starts them.
-	if members.clusterGroupState() == core.PairReady && members.silentFor > failover.Leaderless(view.Lease) {
-		order.Keep = view.Hold
+	if members.clusterGroupState() == core.PairReady && members.silentFor > failover.KeepLeasesAfter(view.LeaderLease) {
+		order.Keep = view.GroupLease
 	}
 
 	obeyed := n.isFencing() && report.Order == n.orderID
@@ -350,7 +350,7 @@ func fencingDelay(view *View, members *survey, off bool) time.Duration {
 	case slices.ContainsFunc(members.groups[core.PairReady], lowPriority):
 		turns = 2
 	}
-	if !view.First {
+	if !view.FencesFirst {
 		turns++
 	}
 
@@ -457,7 +457,7 @@ func (n *Node) Status(view *View) Status {
 		}
 	}
 
-	runnerSilent := n.lastReportAt == 0 || view.Now-n.lastReportAt > view.Hold
+	runnerSilent := n.lastReportAt == 0 || view.Now-n.lastReportAt > view.GroupLease
 	otherwiseHealthy := status.Problem == "" && !status.Lost
 	switch {
 	case runnerSilent:

@@ -35,9 +35,9 @@ type Config struct {
 	Peers   Peers
 	// Members returns this node's members of all Raft groups, keyed by group ID.
 	Members func() map[uint32]pair.Member
-	// Off is called with the number of the other node once that node has been powered off, and with
-	// 0 when contact resumes.
-	Off func(node uint64)
+	// SetPoweredOff is called with the number of the other node once that node has been powered
+	// off, and with 0 when contact resumes.
+	SetPoweredOff func(node uint64)
 	// Mute stops all communication of this node's Raft groups, and Fail stops the node.
 	Mute func()
 	Fail func(error)
@@ -125,17 +125,17 @@ func (c *Controller) view(state *cluster.State, other *cluster.Node) *pair.View 
 	lease := max(electionTimeout, time.Duration(state.Timing.Lease), core.DefaultTiming().Lease)
 
 	view := &pair.View{
-		Now:       c.now(),
-		Hold:      state.BaseLease(),
-		Extension: state.LongestExtension(),
-		Lease:     lease,
-		Members:   c.cfg.Members(),
+		Now:         c.now(),
+		GroupLease:  state.BaseLease(),
+		Extension:   state.LongestExtension(),
+		LeaderLease: lease,
+		Members:     c.cfg.Members(),
 	}
 	if other == nil || !state.IsPair() {
 		return view
 	}
 
-	view.First = state.FencesFirst() == c.cfg.Self
+	view.FencesFirst = state.FirstFencer() == c.cfg.Self
 	view.Devices = devicesOf(state)
 	view.Device = other.Fence
 	if !view.Device.PowersOff() {
@@ -164,14 +164,14 @@ func (c *Controller) decide(decision func(view *pair.View) pair.Reason) {
 	status := c.node.Status(view)
 	previous := c.status.Swap(&status)
 	if previous.Off && !status.Off {
-		c.cfg.Off(0) // the other node is back
+		c.cfg.SetPoweredOff(0) // the other node is back
 	}
 
 	if reason == pair.NoReason || other == nil {
 		return
 	}
 	if status.Off {
-		c.cfg.Off(other.Number)
+		c.cfg.SetPoweredOff(other.Number)
 	}
 	text := fmt.Sprintf("is continuing alone: node %s %s", other.Name, reasons[reason])
 	c.cfg.Log.Warn("this node " + text)
@@ -253,7 +253,7 @@ func (c *Controller) Routes() []apiserver.Route {
 		apiserver.Handle(failoverapi.OpAskPartner,
 			func(_ context.Context, question pair.Question) (pair.Response, error) { return c.Answer(question), nil }),
 		apiserver.Handle(failoverapi.OpFence, func(_ context.Context, report pair.Report) (pair.Order, error) {
-			return c.Turn(report), nil
+			return c.HandleReport(report), nil
 		}),
 	}
 }
@@ -271,9 +271,9 @@ func (c *Controller) Answer(question pair.Question) (response pair.Response) {
 	return response
 }
 
-// Turn implements failoverapi.OpFence. It takes the runner's report on the fencing device, and
-// returns the next order for it.
-func (c *Controller) Turn(report pair.Report) (order pair.Order) {
+// HandleReport implements failoverapi.OpFence. It takes the runner's report on the fencing device,
+// and returns the next order for it.
+func (c *Controller) HandleReport(report pair.Report) (order pair.Order) {
 	c.decide(func(view *pair.View) (reason pair.Reason) {
 		order, reason = c.node.HandleReport(view, report)
 		return reason

@@ -29,7 +29,7 @@ func (c *Controller) Faults(state *cluster.State) []api.Fault {
 	case !state.IsPair():
 		return nil
 	case status.Lost && len(status.Behind) > 0:
-		return fault(api.FaultPairBehind, subject(state, status.Behind))
+		return fault(api.FaultPairBehind, describeGroups(state, status.Behind))
 	case slices.Contains(status.Alone, cluster.OwnGroup):
 		return fault(api.FaultPairAlone, "")
 	case status.Lost && status.Problem != "":
@@ -47,13 +47,13 @@ func (c *Controller) Faults(state *cluster.State) []api.Fault {
 	case status.Problem != "":
 		return fault(api.FaultPairUnready, status.Problem)
 	case len(status.Behind) > 0:
-		return fault(api.FaultPairUnready, "it has not caught up with "+subject(state, status.Behind))
+		return fault(api.FaultPairUnready, "it has not caught up with "+describeGroups(state, status.Behind))
 	}
 	return nil
 }
 
-// subject describes Raft groups for administrators, as "the cluster" or by volume name.
-func subject(state *cluster.State, groups []uint32) string {
+// describeGroups describes Raft groups for administrators, as "the cluster" or by volume name.
+func describeGroups(state *cluster.State, groups []uint32) string {
 	if slices.Contains(groups, cluster.OwnGroup) {
 		return "the cluster"
 	}

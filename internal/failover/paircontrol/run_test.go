@@ -75,11 +75,11 @@ func start(t *testing.T, devices [2]config.Fence, setup func(*world)) *world {
 
 	env.Controller = New(Config{
 		Self: 1, Name: "a", Cluster: env, Peers: env, Clock: newClock(), Log: slog.New(slog.DiscardHandler),
-		Members: func() map[uint32]pair.Member { return map[uint32]pair.Member{cluster.OwnGroup: env} },
-		Off:     func(node uint64) { env.record(fmt.Sprint("off ", node)) },
-		Mute:    sync.OnceFunc(func() { env.record("mute") }),
-		Fail:    func(error) { env.record("fail") },
-		Note:    func(event.Event) { env.record("event") },
+		Members:       func() map[uint32]pair.Member { return map[uint32]pair.Member{cluster.OwnGroup: env} },
+		SetPoweredOff: func(node uint64) { env.record(fmt.Sprint("off ", node)) },
+		Mute:          sync.OnceFunc(func() { env.record("mute") }),
+		Fail:          func(error) { env.record("fail") },
+		Note:          func(event.Event) { env.record("event") },
 	})
 
 	var running sync.WaitGroup
@@ -177,7 +177,7 @@ func (w *world) report() pair.Order {
 	var order pair.Order
 	end := time.Now().Add(time.Minute)
 	for order.Fence == "" && time.Now().Before(end) {
-		order = w.Turn(pair.Report{Disk: registered})
+		order = w.HandleReport(pair.Report{Disk: registered})
 		time.Sleep(askEvery)
 	}
 	return order
@@ -206,11 +206,11 @@ func TestFencesBeforeGoingAlone(t *testing.T) {
 				if order.Fence == "" || !slices.Equal(order.Device.With, tt.use.With) {
 					t.Fatalf("the order is %+v, want one for %v", order, tt.use)
 				}
-				w.Turn(pair.Report{Disk: registered, Order: order.Fence})
+				w.HandleReport(pair.Report{Disk: registered, Order: order.Fence})
 				w.expect(t) // the device has failed
 
 				order = w.report()
-				w.Turn(pair.Report{Disk: registered, Order: order.Fence, Done: true})
+				w.HandleReport(pair.Report{Disk: registered, Order: order.Fence, Done: true})
 				w.expect(t, tt.fenced...)
 
 				w.with(func() { w.silent = false })
@@ -239,7 +239,7 @@ func TestVoucherInFlight(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := start(t, disk, func(w *world) { w.delay = time.Second })
 		time.Sleep(time.Second / 2)
-		w.Turn(pair.Report{Disk: registered})
+		w.HandleReport(pair.Report{Disk: registered})
 		time.Sleep(time.Second)
 		if state := w.PairStatus().State; state != core.PairBehind {
 			t.Errorf("after a stale voucher the member is in state %v, want %v", state, core.PairBehind)
@@ -303,7 +303,7 @@ func TestConfirmOff(t *testing.T) {
 		t.Run(tt.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				w := start(t, tt.devices, func(w *world) { w.silent = tt.heard == 0 })
-				w.Turn(pair.Report{Disk: registered})
+				w.HandleReport(pair.Report{Disk: registered})
 				time.Sleep(tt.heard)
 				w.with(func() { w.silent = true })
 				time.Sleep(tt.silence)

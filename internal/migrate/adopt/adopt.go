@@ -328,7 +328,7 @@ func (a *Attempt) begin(ctx context.Context, top *dir) error {
 	if err := a.moveAside(top); err != nil {
 		return err
 	}
-	if users := Users(filepath.Join(a.site.work.name, a.ID, oldDir), options.Data); len(users) > 0 {
+	if users := ProgramsUsing(filepath.Join(a.site.work.name, a.ID, oldDir), options.Data); len(users) > 0 {
 		return fmt.Errorf("%s is in use by these programs: %s. Stop them, and try again",
 			options.Dir, strings.Join(users, ", "))
 	}
@@ -420,7 +420,7 @@ func (a *Attempt) Offer() (err error) {
 		}
 	}
 
-	return site.inService(datadir.Restored, func(restored *dir) error {
+	return site.withServiceDir(datadir.Restored, func(restored *dir) error {
 		if err := os.Rename(a.dir(copyDir), restored.path(a.ID)); err != nil {
 			return err
 		}

@@ -94,7 +94,7 @@ func (a *Adoption) Survey(ctx context.Context, lossy bool) (*Survey, error) {
 		survey.Obstacles = append(survey.Obstacles, "the kernel's NFS server exports "+api.List(paths)+
 			": stop it with `systemctl disable --now nfs-server`, or keep its clients mounted with `holdfast switch`")
 	}
-	if users := Users(a.Files.Dir, a.Files.Data); len(users) > 0 {
+	if users := ProgramsUsing(a.Files.Dir, a.Files.Data); len(users) > 0 {
 		survey.Obstacles = append(survey.Obstacles,
 			"the directory is in use by these programs: "+api.List(users)+". Stop them")
 	}

@@ -122,7 +122,7 @@ func (w *builder) createParents() (ino, parent schema.Ino, err error) {
 
 		path = filepath.Join(path, name)
 		parent = ino
-		ino = w.volume.Next()
+		ino = w.volume.AllocateIno()
 		child := schema.DirEntry{Name: name, Ino: ino, Type: schema.TypeDir}
 		if err := w.volume.PutNames(parent, []schema.DirEntry{child}); err != nil {
 			return 0, 0, err
@@ -175,7 +175,7 @@ func (w *builder) addDir(dir *file, entries []*file) error {
 		w.sum.add(dir, entry)
 		if entry.isDir() {
 			subdirs++
-			entry.ino = w.volume.Next()
+			entry.ino = w.volume.AllocateIno()
 			entry.parentIno = dir.ino
 		} else if err := w.addFile(dir.openDir, entry); err != nil {
 			return err
@@ -215,7 +215,7 @@ func (w *builder) addFile(dir *dir, host *file) error {
 	}
 
 	w.fileCount++
-	host.ino = w.volume.Next()
+	host.ino = w.volume.AllocateIno()
 	attrs, err := w.attributes(path)
 	if err != nil {
 		return err
@@ -236,7 +236,7 @@ func (w *builder) addFile(dir *dir, host *file) error {
 		if inode.Size == 0 {
 			break // an empty file needs no object in the store
 		}
-		if body.data, err = host.data(path); err != nil {
+		if body.data, err = host.dataRanges(path); err != nil {
 			return err
 		}
 		if err := w.link(path, host); err != nil {

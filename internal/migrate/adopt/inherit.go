@@ -264,7 +264,7 @@ func (a *Attempt) collectObjects(ctx context.Context, replica string) error {
 		}
 		return ctx.Err()
 	}
-	return a.site.inService(filepath.Join(datadir.Volumes, replica, "store", "objects"), func(objects *dir) error {
+	return a.site.withServiceDir(filepath.Join(datadir.Volumes, replica, "store", "objects"), func(objects *dir) error {
 		return walk(objects, skipNothing, linkAll)
 	})
 }

@@ -34,7 +34,7 @@ func (s *Site) ReleaseOrphan(volume, to string, confirm func() error) (_ *Releas
 	}
 
 	// Without a cluster, only the replica knows the volume's number in file handles.
-	err = s.inService(filepath.Join(datadir.Volumes, release.Copy), func(replica *dir) error {
+	err = s.withServiceDir(filepath.Join(datadir.Volumes, release.Copy), func(replica *dir) error {
 		// The service could have put a symlink or a FIFO there.
 		f, err := os.OpenFile(replica.path(datadir.HandleFile), unix.O_NOFOLLOW|unix.O_NONBLOCK, 0)
 		if err != nil {

@@ -105,7 +105,7 @@ func (s *Site) CheckRelease(release *Release) error {
 	if !isName(release.Copy) {
 		return fmt.Errorf("invalid volume directory name %q", release.Copy)
 	}
-	return s.inService(filepath.Join(datadir.Volumes, release.Copy), s.checkReplica)
+	return s.withServiceDir(filepath.Join(datadir.Volumes, release.Copy), s.checkReplica)
 }
 
 // checkDestination returns an error unless a directory is new or empty, and can have hard links to
@@ -190,7 +190,7 @@ func (s *Site) BeginRelease(release *Release) (err error) {
 		return err
 	}
 
-	return s.inService(filepath.Join(datadir.Volumes, release.Copy), func(replica *dir) error {
+	return s.withServiceDir(filepath.Join(datadir.Volumes, release.Copy), func(replica *dir) error {
 		if err := create(replica.path(datadir.ReleaseMark), nil); err != nil && !errors.Is(err, os.ErrExist) {
 			return err
 		}

@@ -75,7 +75,7 @@ func (f *fixture) startRelease(t *testing.T) string {
 		t.Fatalf("FindRelease while the node has the copy: got %+v, %v; want no release", found, err)
 	}
 
-	_, err = data.Release(dir)
+	_, err = data.ReleaseIfMarked(dir)
 	must(t, err)
 	must(t, os.Chown(data.Join(datadir.Released), int(f.site.uid), -1))
 	return data.Join(datadir.Released, release.Copy)

@@ -40,7 +40,7 @@ type ReleaseRequest struct {
 
 // Release turns a volume into a directory, or resumes an earlier attempt to do so.
 func (n *Node) Release(ctx context.Context, request *ReleaseRequest) (*Release, error) {
-	data, err := n.releaseFrom(ctx, request)
+	data, err := n.releaseSourceDir(ctx, request)
 	if err != nil {
 		return nil, err
 	}
@@ -112,9 +112,9 @@ func (n *Node) finishRelease(ctx context.Context, release *Release, request *Rel
 	return nil
 }
 
-// releaseFrom returns the directory that holds the volume, or the files that an interrupted
+// releaseSourceDir returns the directory that holds the volume, or the files that an interrupted
 // release has left.
-func (n *Node) releaseFrom(ctx context.Context, request *ReleaseRequest) (string, error) {
+func (n *Node) releaseSourceDir(ctx context.Context, request *ReleaseRequest) (string, error) {
 	if request.From != "" {
 		data, err := resolveGroupDir(request.From)
 		if err != nil {
@@ -165,7 +165,7 @@ func (n *Node) deleteVolume(
 	ctx context.Context, site *Site, data, to string, request *ReleaseRequest,
 ) (*Release, error) {
 	name := request.Volume
-	volume, err := n.onlyCopy(ctx, name)
+	volume, err := n.awaitOnlyCopy(ctx, name)
 	if err != nil {
 		return nil, err
 	}
@@ -238,9 +238,9 @@ func (n *Node) leftoverReason(ctx context.Context) string {
 	return ""
 }
 
-// onlyCopy returns the named volume after checking that its only replica is on this node. If other
-// replicas are being removed, it waits until they are gone.
-func (n *Node) onlyCopy(ctx context.Context, name string) (*cluster.Volume, error) {
+// awaitOnlyCopy returns the named volume after checking that its only replica is on this node. If
+// other replicas are being removed, it waits until they are gone.
+func (n *Node) awaitOnlyCopy(ctx context.Context, name string) (*cluster.Volume, error) {
 	status, err := n.API.Status(ctx, true /* local */)
 	if err != nil {
 		return nil, err

@@ -148,9 +148,9 @@ func (s *Site) read(dir, name string, record any) (found bool, err error) {
 	return true, nil
 }
 
-// inService calls use with a directory owned by the service, given its path within the data
+// withServiceDir calls use with a directory owned by the service, given its path within the data
 // directory.
-func (s *Site) inService(below string, use func(*dir) error) (err error) {
+func (s *Site) withServiceDir(below string, use func(*dir) error) (err error) {
 	opened, err := s.data.open(below)
 	if err != nil {
 		return err
@@ -170,7 +170,7 @@ func (s *Site) inService(below string, use func(*dir) error) (err error) {
 // fetch durably moves the entry name out of the service's directory from, which is relative to the
 // data directory. to is the entry's new path, in the work directory.
 func (s *Site) fetch(from, name, to string) error {
-	return s.inService(from, func(source *dir) error {
+	return s.withServiceDir(from, func(source *dir) error {
 		if err := os.Rename(source.path(name), to); err != nil {
 			return err
 		}

@@ -10,10 +10,10 @@ import (
 // maxUsers is the maximum number of programs that Users returns.
 const maxUsers = 5
 
-// Users returns the local programs that have a file open in dir or use it as their working
+// ProgramsUsing returns the local programs that have a file open in dir or use it as their working
 // directory. It sees only the processes that the caller may inspect. If the data directory is
 // inside dir, it is ignored.
-func Users(dir, data string) (users []string) {
+func ProgramsUsing(dir, data string) (users []string) {
 	processes, err := filepath.Glob("/proc/[0-9]*")
 	if err != nil {
 		return nil

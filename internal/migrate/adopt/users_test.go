@@ -13,7 +13,7 @@ func TestUsers(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if users := Users(dir, "/"); len(users) > 0 {
+	if users := ProgramsUsing(dir, "/"); len(users) > 0 {
 		t.Errorf("an unused directory: got the users %q, want none", users)
 	}
 
@@ -27,10 +27,10 @@ func TestUsers(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	if users := Users(dir, "/"); len(users) != 1 || !strings.Contains(users[0], "process") {
+	if users := ProgramsUsing(dir, "/"); len(users) != 1 || !strings.Contains(users[0], "process") {
 		t.Errorf("the working directory of cat: got the users %q, want one process", users)
 	}
-	if users := Users(filepath.Dir(dir), dir); len(users) > 0 {
+	if users := ProgramsUsing(filepath.Dir(dir), dir); len(users) > 0 {
 		t.Errorf("with cat in the data directory: got the users %q, want none", users)
 	}
 

@@ -160,8 +160,8 @@ func (d *dir) entries(skip func(name string) bool) (entries []*file, err error) 
 	}
 }
 
-// data returns the data ranges of a sparse file, or nil if the file has no holes.
-func (f *file) data(path string) ([]volume.DataRange, error) {
+// dataRanges returns the data ranges of a sparse file, or nil if the file has no holes.
+func (f *file) dataRanges(path string) ([]volume.DataRange, error) {
 	if f.allocatedBytes() >= f.size {
 		return nil, nil
 	}

@@ -54,12 +54,12 @@ var lossReasons = [...]string{
 func (t *tree) reportLosses(path string, losses uint64) {
 	for i, reason := range lossReasons {
 		if losses&(1<<i) != 0 {
-			t.problem(path, reason)
+			t.noteProblem(path, reason)
 		}
 	}
 
 	if path == t.path && losses&unshownACL != 0 {
-		t.problem(path, "without ACLs, because the old server shows none in this export. "+
+		t.noteProblem(path, "without ACLs, because the old server shows none in this export. "+
 			"If its disk has any, their files get only the mode, which may allow more")
 	}
 	if path == t.path && losses&unshownXattrs != 0 {

@@ -162,7 +162,7 @@ func (c Config) run(ctx context.Context, request api.CopyRequest, passMode mode)
 	}
 	defer current.oldServer.Close()
 
-	if err := current.separate(ctx); err != nil {
+	if err := current.finishBlockingTransfers(ctx); err != nil {
 		return current.result, err
 	}
 	err := current.copyExports(ctx, request.Strict)
@@ -232,7 +232,7 @@ func (p *pass) copyExports(ctx context.Context, strict bool) error {
 	}
 
 	// This also waits for the entries of an interrupted pass.
-	if err := p.record(ctx); err != nil {
+	if err := p.storePredecessor(ctx); err != nil {
 		return err
 	}
 	if err := p.walkAll(ctx, trees); err != nil {
@@ -240,7 +240,7 @@ func (p *pass) copyExports(ctx context.Context, strict bool) error {
 	}
 
 	// The walk may have raised p.server.Change.
-	return p.record(ctx)
+	return p.storePredecessor(ctx)
 }
 
 // sortedProblems returns the problems of the pass in a stable order.
@@ -254,9 +254,10 @@ func (p *pass) sortedProblems() []api.CopyProblem {
 	return sorted
 }
 
-// separate ends each transfer of an interrupted pass within whose export another export has since
-// been added. The new export cannot become a dataset of its own while that transfer is open.
-func (p *pass) separate(ctx context.Context) error {
+// finishBlockingTransfers ends each transfer of an interrupted pass within whose export another
+// export has since been added. The new export cannot become a dataset of its own while that
+// transfer is open.
+func (p *pass) finishBlockingTransfers(ctx context.Context) error {
 	all, err := p.Volume.Datasets()
 	if err != nil {
 		return err
@@ -275,8 +276,8 @@ func (p *pass) separate(ctx context.Context) error {
 	return nil
 }
 
-// record stores the description of the predecessor in the volume.
-func (p *pass) record(ctx context.Context) error {
+// storePredecessor stores the description of the predecessor in the volume.
+func (p *pass) storePredecessor(ctx context.Context) error {
 	return p.command(ctx, dataset.Command{SetPredecessor: &dataset.SetPredecessor{Server: p.server}})
 }
 
@@ -305,7 +306,7 @@ func (p *pass) walkAll(ctx context.Context, trees []*tree) error {
 func (p *pass) reportProgress(ctx context.Context, done chan struct{}) {
 	for wait.AtMost(ctx, time.Second, done) && !wait.Ended(done) {
 		var totals api.CopyResult
-		p.update(func() { totals = p.result })
+		p.withLock(func() { totals = p.result })
 		p.Say(fmt.Sprintf("%d files seen, %d changed, %s read",
 			totals.Files, totals.Changed, humanize.IBytes(totals.ReadBytes)))
 	}
@@ -327,9 +328,9 @@ func (g *group) start(slots chan struct{}, f func() error) {
 	}
 }
 
-// share runs f in the background if there is a slot, and otherwise in the calling goroutine. Unlike
-// start, it cannot deadlock if the caller holds a slot itself.
-func (g *group) share(slots chan struct{}, f func() error) {
+// startOrRun runs f in the background if there is a slot, and otherwise in the calling goroutine.
+// Unlike start, it cannot deadlock if the caller holds a slot itself.
+func (g *group) startOrRun(slots chan struct{}, f func() error) {
 	select {
 	case slots <- struct{}{}:
 		g.spawn(slots, f)
@@ -356,8 +357,8 @@ func (g *group) wait() error {
 	return context.Cause(g.ctx)
 }
 
-// update calls f with p.mu held.
-func (p *pass) update(f func()) {
+// withLock calls f with p.mu held.
+func (p *pass) withLock(f func()) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	f()
@@ -365,14 +366,14 @@ func (p *pass) update(f func()) {
 
 // noteChange counts a path that differs between the predecessor and the volume.
 func (p *pass) noteChange(path string) {
-	p.update(func() {
+	p.withLock(func() {
 		p.result.Changed++
 		p.result.Example = path
 	})
 }
 
-// problem notes that a file is not carried over as it is.
-func (p *pass) problem(path, reason string) { p.note(path, reason, false /* unread */) }
+// noteProblem notes that a file is not carried over as it is.
+func (p *pass) noteProblem(path, reason string) { p.note(path, reason, false /* unread */) }
 
 // noteUnread notes that a file could not be read from the predecessor.
 func (p *pass) noteUnread(path, why string) {
@@ -399,7 +400,7 @@ func (p *pass) note(path, reason string, unread bool) {
 
 // warn adds a warning to the result, unless that has it already.
 func (p *pass) warn(format string, args ...any) {
-	p.update(func() {
+	p.withLock(func() {
 		text := fmt.Sprintf(format, args...)
 		if len(p.result.Warnings) < maxListed && !slices.Contains(p.result.Warnings, text) {
 			p.result.Warnings = append(p.result.Warnings, text)
@@ -434,7 +435,7 @@ func (p *pass) excuse(path string, err error) error {
 	failed, _ := errors.AsType[*nfsclient.Error](err)
 	switch {
 	case isChanging(err):
-		p.update(func() {
+		p.withLock(func() {
 			p.result.Changing++
 			p.result.Example = path
 		})

@@ -140,7 +140,7 @@ func TestRandomChanges(t *testing.T) {
 						if _, err := env.try(api.CopyRequest{}); !errors.Is(err, errCut) {
 							must(t, err)
 						}
-						must(t, env.v.Audit())
+						must(t, env.v.CheckRecords())
 					}
 
 					env.onCall = nil
@@ -387,7 +387,7 @@ func TestProblemsAreListed(t *testing.T) {
 		if entries := env.find("/srv/mounted").Entries; entries > 0 {
 			t.Fatalf("/srv/mounted has %d entries, want 0", entries)
 		}
-		must(t, env.v.Audit())
+		must(t, env.v.CheckRecords())
 
 		env.repeat = false
 		env.link(env.mkdir("/srv/inner"), "both", env.put("/srv/both", nil))

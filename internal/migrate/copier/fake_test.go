@@ -278,7 +278,7 @@ func (w *world) find(filePath string) (inode *schema.Inode) {
 // same checks that the volume has the files below top, and no others.
 func (w *world) same(top string) {
 	w.t.Helper()
-	must(w.t, w.v.Audit())
+	must(w.t, w.v.CheckRecords())
 
 	files := map[schema.Ino]bool{}
 	each(w.mkdir(top), top, func(filePath string, want *node) {

@@ -96,7 +96,7 @@ func (r *runner) copyPass(ctx context.Context, request api.CopyRequest) (result 
 			Spec:    spec,
 			Exec:    r.replica.Exec,
 			Owner:   r.replica.OwnerID,
-			Say:     offsite.Progress(ctx),
+			Say:     offsite.ProgressReporter(ctx),
 			Connect: nfsclient.Connect,
 		}, request)
 

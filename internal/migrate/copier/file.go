@@ -101,7 +101,7 @@ const (
 // wrong, so this node's clock alone cannot prove that a ctime is old.
 func (t *tree) readDelay(source *file) time.Duration {
 	var newest int64
-	t.update(func() { newest = t.newestCtime })
+	t.withLock(func() { newest = t.newestCtime })
 
 	ctime := source.attr.Ctime
 	switch {
@@ -230,7 +230,7 @@ func (t *tree) sync(ctx context.Context, source *file) (err error) {
 		return t.write(ctx, link...)
 	case t.mode == counting:
 		if differs.Load() && source.attr.Type == nfsclient.TypeFile {
-			t.update(func() { t.result.ReadBytes += source.attr.Size })
+			t.withLock(func() { t.result.ReadBytes += source.attr.Size })
 		}
 		return nil
 	}
@@ -277,7 +277,7 @@ func (c *fileCopy) run(ctx context.Context, stored, wanted stamp, link []snapdif
 	}
 	if inode.Attr.Type == schema.TypeSymlink && !hasValidTarget(&inode.Attr) {
 		c.differs.Store(false) // or every pass would count it as a change
-		c.problem(c.source.path, "left out, because the target of the symbolic link is invalid")
+		c.noteProblem(c.source.path, "left out, because the target of the symbolic link is invalid")
 		return nil
 	}
 
@@ -447,7 +447,7 @@ func (c *fileCopy) copyChunk(ctx context.Context, off, end uint64, before, after
 	if len(changes) > 0 {
 		c.differs.Store(true)
 	}
-	c.update(func() {
+	c.withLock(func() {
 		c.result.ReadBytes += uint64(size)
 		c.result.WrittenBytes += uint64(written)
 	})

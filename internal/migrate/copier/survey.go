@@ -69,7 +69,7 @@ func (p *pass) survey(ctx context.Context, strict bool) (trees []*tree, _ error)
 		trees:          map[string]*tree{},
 	}
 	for _, exportPath := range paths {
-		export, err := finder.export(ctx, exportPath)
+		export, err := finder.surveyExport(ctx, exportPath)
 		if err != nil {
 			return nil, err
 		}
@@ -103,7 +103,7 @@ func (s *surveyor) dropVanished(strict bool) error {
 				record.Path, lost)
 		}
 		record.Top = nil // the record stays, because the others are known by their positions
-		s.problem(record.Path, lost)
+		s.noteProblem(record.Path, lost)
 	}
 	return nil
 }
@@ -198,8 +198,8 @@ func isRefusal(err error) bool {
 	return ok && !lostSession(err)
 }
 
-// export finds the ways to one export.
-func (s *surveyor) export(ctx context.Context, dir string) (*tree, error) {
+// surveyExport finds the ways to one export.
+func (s *surveyor) surveyExport(ctx context.Context, dir string) (*tree, error) {
 	export := &tree{
 		pass:          s.pass,
 		path:          dir,

@@ -92,7 +92,7 @@ func (t *tree) walk(ctx context.Context) error {
 	next := []*file{top}
 	for len(next) > 0 {
 		for _, dir := range next {
-			t.work.share(t.dirSlots, func() error { return t.visitDirectory(ctx, dir) })
+			t.work.startOrRun(t.dirSlots, func() error { return t.visitDirectory(ctx, dir) })
 		}
 		if err := t.work.wait(); err != nil {
 			return err
@@ -106,12 +106,12 @@ func (t *tree) walk(ctx context.Context) error {
 	return nil
 }
 
-// claim marks a directory as visited, and reports whether this is its first visit in the pass. If
-// not, it notes why the directory is left out at this path.
-func (t *tree) claim(dir *file) bool {
+// markVisited marks a directory as visited, and reports whether this is its first visit in the
+// pass. If not, it notes why the directory is left out at this path.
+func (t *tree) markVisited(dir *file) bool {
 	var ctime int64
 	var visited bool
-	t.update(func() {
+	t.withLock(func() {
 		ctime, visited = t.visitedCtimes[dir.id]
 		if !visited {
 			t.visitedCtimes[dir.id] = dir.attr.Ctime
@@ -125,7 +125,7 @@ func (t *tree) claim(dir *file) bool {
 		// The directory has been moved since the first visit.
 		_ = t.excuse(dir.path, errChanging) // this error is always excused
 	} else {
-		t.problem(dir.path, "left out, because the same directory is at another path too")
+		t.noteProblem(dir.path, "left out, because the same directory is at another path too")
 	}
 	return false
 }
@@ -135,7 +135,7 @@ func (t *tree) claim(dir *file) bool {
 // names by now, and the others need only one search of each former parent.
 func (t *tree) unlinkMovedDirs(ctx context.Context) (moved []*file, _ error) {
 	for _, dir := range t.movedDirs {
-		if first := t.claim(dir); first {
+		if first := t.markVisited(dir); first {
 			moved = append(moved, dir)
 		}
 	}
@@ -183,7 +183,7 @@ func (t *tree) visitDirectory(ctx context.Context, dir *file) error {
 		return t.handleSyncError(ctx, dir, err)
 	}
 	if !t.inFileSystem(&dir.attr) {
-		t.problem(dir.path, "left empty, because it is another file system; add an export for it")
+		t.noteProblem(dir.path, "left empty, because it is another file system; add an export for it")
 		return nil
 	}
 
@@ -234,7 +234,7 @@ func join(dir, name string) string {
 // visitEntry deals with one entry of a listing. It is fast for a file that has not changed.
 func (t *tree) visitEntry(ctx context.Context, source *file) error {
 	if schema.CheckName(source.name) != nfsstatus.OK || schema.IsDots(source.name) {
-		t.problem(source.path, "left out, because the name is invalid or longer than 255 bytes")
+		t.noteProblem(source.path, "left out, because the name is invalid or longer than 255 bytes")
 		return nil
 	}
 	isExport, leadsToExport := t.exported[source.path]
@@ -256,7 +256,7 @@ func (t *tree) visitEntry(ctx context.Context, source *file) error {
 		return t.dropName(ctx, source)
 	}
 	if !isStorable(source, leadsToExport) {
-		t.problem(source.path, "left out, because of its type, a size over 1 PiB, or a path of over 4,096 bytes")
+		t.noteProblem(source.path, "left out, because of its type, a size over 1 PiB, or a path of over 4,096 bytes")
 		return t.dropName(ctx, source)
 	}
 
@@ -307,7 +307,7 @@ func (t *tree) reportSnapshotDir(source *file) {
 	if source.dir.id == schema.RootID || source.attr.FSID != source.dir.attr.FSID {
 		t.warn("%s is taken for the old server's snapshots, and is not copied", source.path)
 	} else {
-		t.problem(source.path,
+		t.noteProblem(source.path,
 			"left out, because it has the name of a directory of snapshots; if it is none, rename it")
 	}
 }
@@ -335,15 +335,15 @@ func (t *tree) startDirectory(ctx context.Context, dir *file) error {
 			return err
 		}
 		if inode != nil && !inode.Nameless() {
-			t.update(func() { t.movedDirs = append(t.movedDirs, dir) })
+			t.withLock(func() { t.movedDirs = append(t.movedDirs, dir) })
 			return t.dropName(ctx, dir)
 		}
 	}
 
-	if first := t.claim(dir); !first {
+	if first := t.markVisited(dir); !first {
 		return t.dropName(ctx, dir)
 	}
-	t.work.share(t.dirSlots, func() error { return t.visitDirectory(ctx, dir) })
+	t.work.startOrRun(t.dirSlots, func() error { return t.visitDirectory(ctx, dir) })
 	return nil
 }
 
@@ -365,11 +365,11 @@ func (t *tree) syncAlone(ctx context.Context, source *file) error {
 	// The names of a file form a queue, in which each waits for the previous one.
 	done := make(chan struct{})
 	var previous chan struct{}
-	t.update(func() {
+	t.withLock(func() {
 		previous = t.busy[source.id]
 		t.busy[source.id] = done
 	})
-	defer t.update(func() {
+	defer t.withLock(func() {
 		close(done)
 		if t.busy[source.id] == done {
 			delete(t.busy, source.id)
@@ -443,7 +443,7 @@ type linkState struct {
 func (t *tree) count(source *file) {
 	attr := &source.attr
 	split := false
-	t.update(func() {
+	t.withLock(func() {
 		t.result.Files++
 		t.server.Change = max(t.server.Change, attr.Change)
 		t.newestCtime = max(t.newestCtime, attr.Ctime)
@@ -457,7 +457,7 @@ func (t *tree) count(source *file) {
 	})
 
 	if split {
-		t.problem(source.path,
+		t.noteProblem(source.path,
 			"a separate file, because it is a hard link between two exports, or in an export with subtree_check")
 	}
 }

@@ -21,9 +21,9 @@ import (
 // addressTime is about how long the nodes need to check that an address is free, and take it.
 const addressTime = 3 * time.Second
 
-// checkFile compares the administrator's configuration file (Options.Spec) with the cluster, and
+// checkSpec compares the administrator's configuration file (Options.Spec) with the cluster, and
 // returns the record of a new switch. It also sets Switch.existingSpec.
-func (c *copies) checkFile(ctx context.Context) (*record, error) {
+func (c *copies) checkSpec(ctx context.Context) (*record, error) {
 	run := c.run
 	current, err := run.env.config(ctx)
 	if err != nil {
@@ -40,7 +40,7 @@ func (c *copies) checkFile(ctx context.Context) (*record, error) {
 	}
 
 	planned := &record{Copy: true, Stop: run.options.Stop}
-	for _, volume := range Copied(run.options.Spec) {
+	for _, volume := range VolumesToCopy(run.options.Spec) {
 		planned.Volumes = append(planned.Volumes, volumeRecord{Spec: volume})
 	}
 	return planned, nil
@@ -48,7 +48,7 @@ func (c *copies) checkFile(ctx context.Context) (*record, error) {
 
 // preview implements source. The plan starts at stageServed if the switch has already been made.
 func (c *copies) preview(ctx context.Context, _ *record) (stage, error) {
-	planned, err := c.checkFile(ctx)
+	planned, err := c.checkSpec(ctx)
 	if err != nil {
 		return stageNone, err
 	}
@@ -145,7 +145,7 @@ func takesAddress(volume *config.VolumeSpec, addr netip.Addr) bool {
 func (c *copies) checkAddress(ctx context.Context, volume *config.VolumeSpec, server []netip.Addr) {
 	run := c.run
 	if !slices.ContainsFunc(server, func(addr netip.Addr) bool { return takesAddress(volume, addr.Unmap()) }) {
-		run.report.loseMounts("clients that use "+volume.CopyFrom,
+		run.report.warnLostMounts("clients that use "+volume.CopyFrom,
 			"Volume "+volume.Name+" will not have that address.", "")
 	}
 	if run.env.Remote == "" {

@@ -115,7 +115,7 @@ func (c *FileCheck) findDisk(ctx context.Context, host *Host, group *config.Grou
 			}
 			if encryption := host.Encryption(dir); !config.IsEncrypted(encryption) {
 				return "", fmt.Errorf("the volume requires encryption, but %s; %s",
-					cluster.Unencrypted(dir, encryption), cluster.EncryptionRemedy)
+					cluster.DescribeUnencrypted(dir, encryption), cluster.EncryptionRemedy)
 			}
 		}
 	}
@@ -147,7 +147,7 @@ func (c *FileCheck) reportSurvey(survey *adopt.Survey) {
 }
 
 func (c *FileCheck) checkUsers(files *adopt.Options) {
-	users := adopt.Users(files.Dir, files.Data)
+	users := adopt.ProgramsUsing(files.Dir, files.Data)
 	if c.stopsKernel {
 		users = slices.DeleteFunc(users, belongsToKernelServer)
 	}
@@ -157,8 +157,8 @@ func (c *FileCheck) checkUsers(files *adopt.Options) {
 	}
 }
 
-// belongsToKernelServer reports whether a program, as adopt.Users names it, is a helper of the
-// kernel's NFS server, and so stops with that server.
+// belongsToKernelServer reports whether a program, as adopt.ProgramsUsing names it, is a helper of
+// the kernel's NFS server, and so stops with that server.
 func belongsToKernelServer(user string) bool {
 	program, _, _ := strings.Cut(user, " ")
 	return program == "exportfs" || program == "rpc.mountd"

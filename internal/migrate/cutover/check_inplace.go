@@ -262,7 +262,7 @@ func (p *inPlace) planVolume(
 		return nil // checkFiles reports a directory that is missing
 	}
 	if dir != volume.Adopt {
-		run.report.loseMounts("volume "+volume.Name,
+		run.report.warnLostMounts("volume "+volume.Name,
 			volume.Adopt+" is a symbolic link, and the old server exports "+dir+".", "Use that path in the file.")
 		return nil
 	}
@@ -281,7 +281,7 @@ func (p *inPlace) planVolume(
 	}
 
 	for _, path := range slices.Sorted(maps.Keys(old.Lost)) {
-		run.report.loseMounts(path, "They cannot be kept: "+old.Lost[path]+".", "")
+		run.report.warnLostMounts(path, "They cannot be kept: "+old.Lost[path]+".", "")
 	}
 	planned.Volumes = append(planned.Volumes, volumeRecord{Spec: *volume, Old: old})
 	return nil

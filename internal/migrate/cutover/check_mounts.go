@@ -25,8 +25,8 @@ const nameTimeout = 10 * time.Second
 func (s *Switch) checkExports(planned *record, entries []knfsd.Entry) {
 	// Every exported path lies within the root.
 	for _, path := range knfsd.Overlapping(entries, "/") {
-		if !planned.exports(path) {
-			s.report.loseMounts(path, "The old server exports it, but no volume takes it over.", "")
+		if !planned.hasExport(path) {
+			s.report.warnLostMounts(path, "The old server exports it, but no volume takes it over.", "")
 		}
 	}
 
@@ -35,13 +35,13 @@ func (s *Switch) checkExports(planned *record, entries []knfsd.Entry) {
 			continue
 		}
 		if others := knfsd.MountsBelow(entry.Path, planned.Volumes[0].Spec.Adopt); len(others) > 0 {
-			s.report.loseMounts(entry.Path,
+			s.report.warnLostMounts(entry.Path,
 				"With crossmnt, clients also see "+api.List(others)+", which the volume will not have.", "")
 		}
 	}
 
 	for _, feature := range s.env.Kernel.Unmatched() {
-		s.report.loseMounts("clients with "+feature,
+		s.report.warnLostMounts("clients with "+feature,
 			"The old server may have such clients, and a volume cannot serve them.",
 			"`nfsstat -m` on a client shows its options. Mount those again with others, before the switch.")
 	}
@@ -79,16 +79,16 @@ func (s *Switch) checkMounts(ctx context.Context, planned *record) {
 		i := slices.IndexFunc(planned.Volumes, func(v volumeRecord) bool { return servesAt(&v.Spec, conn.Server) })
 		switch {
 		case client.IsLoopback() || address.Has(own, client):
-			s.report.loseMounts("this machine",
+			s.report.warnLostMounts("this machine",
 				"Its own connections cannot be held back while the old server stops.", "")
 		case i < 0:
-			s.report.loseMounts("client "+client.String(),
+			s.report.warnLostMounts("client "+client.String(),
 				fmt.Sprintf("It uses %s, where no volume will be served.", conn.Server),
 				"Give the volume that address and port, or unmount the client.")
 		default:
 			denied := deniedExports(ctx, planned, &planned.Volumes[i].Spec, tables[i], conn.Client)
 			if len(denied) > 0 {
-				s.report.loseMounts("client "+client.String(),
+				s.report.warnLostMounts("client "+client.String(),
 					"The file does not admit it to "+api.List(denied)+" at "+conn.Server.Addr().String()+".",
 					"Add it to the clients of the export, or unmount it.")
 			}
@@ -105,7 +105,7 @@ func (s *Switch) checkIdleClients(volume *config.VolumeSpec, own []netip.Prefix)
 			return
 		}
 	}
-	s.report.loseMounts(volume.Adopt, "Volume "+volume.Name+" will have none of the old server's addresses.", "")
+	s.report.warnLostMounts(volume.Adopt, "Volume "+volume.Name+" will have none of the old server's addresses.", "")
 }
 
 // checkV3Locks names the clients that will find no lock manager, because only a floating address
@@ -123,7 +123,7 @@ func (s *Switch) checkV3Locks(ctx context.Context, planned *record) {
 	// The device selects only the claims. The clients are the same for all.
 	for _, client := range holdings.State("").Clients {
 		if client.Version == "3" {
-			s.report.loseMounts("client "+client.Addr.String(),
+			s.report.warnLostMounts("client "+client.Addr.String(),
 				"It has used NFSv3 locks, which need a volume with a floating address.",
 				"Mount it with NFSv4 before the switch, or its programs wait forever for locks.")
 		}
@@ -152,11 +152,11 @@ func deniedExports(
 	}
 
 	var denied []string
-	for _, path := range knfsd.UsedBy(client.Addr()) {
+	for _, path := range knfsd.ExportsUsedBy(client.Addr()) {
 		if admitted[exportfs.ID(path)] {
 			continue
 		}
-		if planned.exports(path) {
+		if planned.hasExport(path) {
 			denied = append(denied, path)
 		}
 	}

@@ -160,7 +160,7 @@ func (s *Switch) giveUpUndo(ctx context.Context) error {
 			return err
 		}
 	}
-	if err := s.advance(ctx, stageServed); err != nil {
+	if err := s.writeStage(ctx, stageServed); err != nil {
 		return err
 	}
 
@@ -187,7 +187,7 @@ func (s *Switch) turnForward(ctx context.Context, serving map[string]api.Predece
 			s.env.Console.Warn("the undo has already stopped a volume, whose clients wait until the switch is " +
 				"run again. They may lose their locks: check the programs that hold any")
 			s.record.forgetLocks()
-			return s.advance(ctx, stageStopped)
+			return s.writeStage(ctx, stageStopped)
 		}
 	}
 	return nil

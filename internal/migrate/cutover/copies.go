@@ -44,7 +44,7 @@ type copies struct{ run *Switch }
 // prepare implements source.
 func (c *copies) prepare(ctx context.Context) (stage, error) {
 	run := c.run
-	planned, err := c.checkFile(ctx)
+	planned, err := c.checkSpec(ctx)
 	if err != nil {
 		return stageNone, err
 	}
@@ -199,7 +199,7 @@ func (c *copies) recheck(ctx context.Context) error {
 		if err := run.env.withdraw(ctx, run.record.Volumes); err != nil {
 			return err
 		}
-		if err := run.advance(ctx, stageHeld); err != nil {
+		if err := run.writeStage(ctx, stageHeld); err != nil {
 			return err
 		}
 	}
@@ -208,13 +208,13 @@ func (c *copies) recheck(ctx context.Context) error {
 	// the nodes cannot.
 	gateOpen := run.record.usesGate() && !run.env.Gate.Closed()
 	if gateOpen && run.kernelIsReady(ctx, &run.record) {
-		return run.advance(ctx, stageHolding)
+		return run.writeStage(ctx, stageHolding)
 	}
 
 	for _, volume := range run.record.Volumes {
 		_, err := run.env.pass(ctx, &volume.Spec, "asking the old server", api.CopyRequest{DryRun: true, Strict: true})
 		if err == nil {
-			return run.advance(ctx, stageHolding)
+			return run.writeStage(ctx, stageHolding)
 		}
 		// A server that has been stopped is unreachable, or no longer offers its exports.
 		status := api.HTTPStatus(err)
@@ -449,7 +449,7 @@ func (c *copies) checkUndo(ctx context.Context) error {
 // withdraw implements source.
 func (c *copies) withdraw(ctx context.Context) error {
 	run := c.run
-	if err := run.advance(ctx, stageUndoing); err != nil {
+	if err := run.writeStage(ctx, stageUndoing); err != nil {
 		return err
 	}
 	err := run.env.withdraw(ctx, run.record.Volumes)

@@ -129,7 +129,7 @@ func New(env Env, options Options) *Switch {
 			Copies:   map[string]*api.CopyResult{},
 		},
 	}
-	run.chooseSource(len(Copied(options.Spec)) > 0)
+	run.chooseSource(len(VolumesToCopy(options.Spec)) > 0)
 	return run
 }
 
@@ -183,7 +183,7 @@ func (s *Switch) Run(ctx context.Context) (*Report, error) {
 
 // reportOfRefusal returns the report if it may explain why no step was taken.
 func (s *Switch) reportOfRefusal(err error) *Report {
-	if errors.Is(err, ErrFindings) || len(Copied(s.options.Spec)) > 0 {
+	if errors.Is(err, ErrFindings) || len(VolumesToCopy(s.options.Spec)) > 0 {
 		return &s.report
 	}
 	return nil
@@ -208,7 +208,7 @@ func (s *Switch) begin(ctx context.Context) error {
 		}
 		s.record = planned
 	}
-	return s.advance(ctx, stageHolding)
+	return s.writeStage(ctx, stageHolding)
 }
 
 // Undo gives the clients back to the old server, whether the switch is complete or not.
@@ -254,8 +254,8 @@ func (s *Switch) Close() {
 	}
 }
 
-// Copied returns the volumes of a file that have an old server to copy from.
-func Copied(spec *config.Spec) []config.VolumeSpec {
+// VolumesToCopy returns the volumes of a file that have an old server to copy from.
+func VolumesToCopy(spec *config.Spec) []config.VolumeSpec {
 	return slices.DeleteFunc(slices.Clone(spec.Volumes), func(v config.VolumeSpec) bool { return v.CopyFrom == "" })
 }
 

@@ -26,9 +26,9 @@ func (r *Report) add(id, name string, status api.FindingStatus, found, advice st
 	r.Findings = append(r.Findings, api.Finding{ID: id, Name: name, Status: status, Found: found, Advice: advice})
 }
 
-// loseMounts warns, once, of mounts that cannot be kept. whose continues the words "mounts of". An
-// empty advice stands for the usual one, to unmount them.
-func (r *Report) loseMounts(whose, why, advice string) {
+// warnLostMounts warns, once, of mounts that cannot be kept. whose continues the words "mounts of".
+// An empty advice stands for the usual one, to unmount them.
+func (r *Report) warnLostMounts(whose, why, advice string) {
 	finding := api.Finding{
 		ID:     FindingMounts,
 		Name:   "mounts of " + whose,

@@ -91,7 +91,7 @@ func (hostMachine) Addrs(ctx context.Context) ([]netip.Prefix, error) { return p
 
 func (hostMachine) Announce(addr netip.Addr) error { return address.Announce(addr) }
 
-func (m hostMachine) Users(dir string) []string { return adopt.Users(dir, m.host.Node.Data) }
+func (m hostMachine) Users(dir string) []string { return adopt.ProgramsUsing(dir, m.host.Node.Data) }
 
 func (hostMachine) Predecessors(ctx context.Context, spec *config.Spec) []api.Finding {
 	return grouprunner.Predecessors(ctx, spec)
@@ -175,7 +175,7 @@ type hostKernel struct{}
 func (hostKernel) Running() bool                       { return knfsd.Running() }
 func (hostKernel) InGrace(version string) bool         { return knfsd.InGrace(version) }
 func (hostKernel) Exports() []knfsd.Entry              { return knfsd.Exports() }
-func (hostKernel) Unmatched() []string                 { return knfsd.Unmatched(nfs4.MaxIOBytes) }
+func (hostKernel) Unmatched() []string                 { return knfsd.UnsupportedClients(nfs4.MaxIOBytes) }
 func (hostKernel) Connections() []knfsd.Connection     { return knfsd.Connections() }
 func (hostKernel) DeviceOf(dir string) (string, error) { return knfsd.DeviceOf(dir) }
 

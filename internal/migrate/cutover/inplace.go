@@ -41,7 +41,7 @@ func (p *inPlace) preview(ctx context.Context, earlier *record) (stage, error) {
 		return stageNone, err
 	}
 	// As in resume, a complete switch of the same file stays the current one.
-	if earlier.in(stageServed) && !p.isHistory(earlier) {
+	if earlier.in(stageServed) && !p.isObsolete(earlier) {
 		p.run.record = *earlier
 	}
 	return p.chooseStart(ctx), nil
@@ -136,7 +136,7 @@ func (p *inPlace) resume(ctx context.Context) error {
 	case filesUntouched && gateOpen && run.env.Kernel.Running():
 		// The old server has its files and its clients again, as after a restart of the machine.
 		return run.abandon(ctx)
-	case earlier.in(stageServed) && p.isHistory(earlier):
+	case earlier.in(stageServed) && p.isObsolete(earlier):
 		run.record = record{}
 	case p.isForOtherFile(earlier):
 		return earlier.errOtherFile()
@@ -153,9 +153,9 @@ func (p *inPlace) isForOtherFile(earlier *record) bool {
 	})
 }
 
-// isHistory reports whether the record of a complete switch is irrelevant to this run, because the
+// isObsolete reports whether the record of a complete switch is irrelevant to this run, because the
 // kernel's server is running again, or because the record is for another configuration file.
-func (p *inPlace) isHistory(complete *record) bool {
+func (p *inPlace) isObsolete(complete *record) bool {
 	oldServerIsBack := complete.usesGate() && p.run.env.Kernel.Running()
 	return oldServerIsBack || p.isForOtherFile(complete)
 }
@@ -166,7 +166,7 @@ func (p *inPlace) holdAfterRestart(ctx context.Context) error {
 	run := p.run
 	run.record.forgetLocks()
 	// Advancing to the same stage only writes the record.
-	if err := run.advance(ctx, run.record.Stage); err != nil {
+	if err := run.writeStage(ctx, run.record.Stage); err != nil {
 		return err
 	}
 
@@ -260,7 +260,7 @@ func (p *inPlace) handOver(ctx context.Context) error {
 	// files to put back, and so works even if a group cannot start.
 	if run.record.in(stageStopped) {
 		run.record.Adopting = true
-		if err := run.advance(ctx, stageStopped); err != nil {
+		if err := run.writeStage(ctx, stageStopped); err != nil {
 			return err
 		}
 	}

@@ -66,7 +66,7 @@ func (p *inPlace) refuseLosses(ctx context.Context) error {
 // withdraw implements source.
 func (p *inPlace) withdraw(ctx context.Context) error {
 	run := p.run
-	if err := run.advance(ctx, stageUndoing); err != nil {
+	if err := run.writeStage(ctx, stageUndoing); err != nil {
 		return err
 	}
 	run.env.Console.Step("holding the clients back")
@@ -99,7 +99,7 @@ func (p *inPlace) takeBack(ctx context.Context) error {
 
 	// Once a group is deleted, the next run could not look at its directories.
 	run.record.Adopting = false
-	if err := run.advance(ctx, stageUndoing); err != nil {
+	if err := run.writeStage(ctx, stageUndoing); err != nil {
 		return err
 	}
 
@@ -130,7 +130,7 @@ func (p *inPlace) deleteGroup(ctx context.Context, group string) error {
 // putFilesBack deletes a volume that has been withdrawn, and restores its directory.
 func (p *inPlace) putFilesBack(ctx context.Context, volume *volumeRecord) error {
 	run := p.run
-	dir, err := run.fetchDirectory(ctx, volume)
+	dir, err := run.lockDirectoryHere(ctx, volume)
 	if err != nil {
 		return err
 	}
@@ -178,8 +178,9 @@ func (p *inPlace) deleteVolume(ctx context.Context, name, replica string) error 
 	})
 }
 
-// fetchDirectory locks the directory of a volume, after moving any group that has it to this node.
-func (s *Switch) fetchDirectory(ctx context.Context, volume *volumeRecord) (Directory, error) {
+// lockDirectoryHere locks the directory of a volume, after moving any group that has it to this
+// node.
+func (s *Switch) lockDirectoryHere(ctx context.Context, volume *volumeRecord) (Directory, error) {
 	if group := volume.Spec.Group; group != "" {
 		_, err := console.Ask(ctx, s.env.Console, func(ctx context.Context) (api.GroupStatus, error) {
 			status, err := s.env.Cluster.Status(ctx, true /* local */)

@@ -120,8 +120,8 @@ func (r *record) identity(volume string) *knfsd.Identity {
 	return nil
 }
 
-// exports reports whether one of the volumes has an export with the given path.
-func (r *record) exports(path string) bool {
+// hasExport reports whether one of the volumes has an export with the given path.
+func (r *record) hasExport(path string) bool {
 	return slices.ContainsFunc(r.Volumes, func(v volumeRecord) bool { return v.Spec.Export(path) != nil })
 }
 
@@ -156,9 +156,9 @@ func (s *Switch) openJournal(ctx context.Context) error {
 	return nil
 }
 
-// advance sets the record's stage, which may also be the current or an earlier one, and durably
+// writeStage sets the record's stage, which may also be the current or an earlier one, and durably
 // writes the whole record. It then tells the cluster whether clients may be held.
-func (s *Switch) advance(ctx context.Context, to stage) error {
+func (s *Switch) writeStage(ctx context.Context, to stage) error {
 	s.record.Stage = to
 	if err := s.env.Journal.Write(&s.record); err != nil {
 		return err
@@ -177,7 +177,7 @@ func (s *Switch) abandon(ctx context.Context) error {
 
 	s.endedRecord = s.record
 	s.record = record{}
-	return s.advance(ctx, stageNone)
+	return s.writeStage(ctx, stageNone)
 }
 
 // holdTimeout limits a report to the cluster, during which clients may be waiting.

@@ -197,7 +197,7 @@ func (k *kernelServer) start(ctx context.Context) error {
 	run := k.run
 	if run.record.Copy {
 		// From here on the copy may fall behind, so the switch must not simply go on.
-		if err := run.advance(ctx, stageUndoing); err != nil {
+		if err := run.writeStage(ctx, stageUndoing); err != nil {
 			return err
 		}
 		if run.record.Start == "" {

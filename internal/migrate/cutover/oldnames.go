@@ -58,7 +58,7 @@ func (s *Switch) restoreOldNames(ctx context.Context) error {
 
 // relink gives the files of a volume the names back that strip has removed.
 func (s *Switch) relink(ctx context.Context, volume *volumeRecord) error {
-	dir, err := s.fetchDirectory(ctx, volume)
+	dir, err := s.lockDirectoryHere(ctx, volume)
 	if err != nil {
 		return err
 	}

@@ -151,7 +151,7 @@ func (o *otherServer) release(ctx context.Context) error {
 	run := o.run
 
 	// From here on the old server may have clients, so the switch must not simply go on.
-	if err := run.advance(ctx, stageUndoing); err != nil {
+	if err := run.writeStage(ctx, stageUndoing); err != nil {
 		return err
 	}
 	if run.record.Start == "" {

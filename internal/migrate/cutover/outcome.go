@@ -167,7 +167,7 @@ type observation struct {
 func (o *observation) chooseSubject() {
 	file := o.run.options.Spec
 	noFile := len(file.Volumes) == 0 && len(file.Groups) == 0
-	fromFile := record{Copy: len(Copied(file)) > 0}
+	fromFile := record{Copy: len(VolumesToCopy(file)) > 0}
 	for _, volume := range file.Volumes {
 		if volume.Adopt != "" || volume.CopyFrom != "" {
 			fromFile.Volumes = append(fromFile.Volumes, volumeRecord{Spec: volume})

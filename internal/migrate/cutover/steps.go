@@ -75,27 +75,27 @@ var steps = []step{
 	{
 		stage:    stageStopped,
 		next:     stageServed,
-		describe: only((*record).keepsMounts, "End the pause."),
+		describe: describeIf((*record).keepsMounts, "End the pause."),
 		do:       (*Switch).admitClients,
 		undo:     func(s *Switch, ctx context.Context) error { return s.source.withdraw(ctx) },
 	},
 	{
 		stage:    stageServed,
-		describe: only((*record).adoptsFiles, "Remove the old names of the files."),
+		describe: describeIf((*record).adoptsFiles, "Remove the old names of the files."),
 		do:       (*Switch).removeOldNames,
 		undo:     (*Switch).restoreOldNames,
 	},
 	{
 		stage:    stageServed,
-		describe: only((*record).keepsMounts, "Wait for the clients to reclaim their locks."),
+		describe: describeIf((*record).keepsMounts, "Wait for the clients to reclaim their locks."),
 		do:       (*Switch).awaitClients,
 		undo:     func(s *Switch, ctx context.Context) error { return s.source.checkUndo(ctx) },
 	},
 }
 
-// only returns a function for step.describe that gives description if needed is true of the
+// describeIf returns a function for step.describe that gives description if needed is true of the
 // switch's record. Otherwise that function gives "", which leaves the step out of the plan.
-func only(needed func(*record) bool, description string) func(*Switch) string {
+func describeIf(needed func(*record) bool, description string) func(*Switch) string {
 	return func(s *Switch) string {
 		if !needed(&s.record) {
 			return ""
@@ -149,7 +149,7 @@ func (s *Switch) forward(ctx context.Context, plan []step) error {
 	for _, step := range plan {
 		err := step.do(s, ctx)
 		if err == nil && step.next != stageNone {
-			err = s.advance(ctx, step.next)
+			err = s.writeStage(ctx, step.next)
 		}
 		if err == nil {
 			continue

@@ -12,10 +12,10 @@ import (
 // Param is a parameter of a resource agent.
 type Param struct{ Name, Value string }
 
-// Agent configures r as the equivalent of a resource agent with the given parameters. It uses a
+// SetAgent configures r as the equivalent of a resource agent with the given parameters. It uses a
 // built-in resource type if that type supports all of the parameters, and runs the agent itself
 // otherwise. provider and kind name the OCF agent, such as "heartbeat" and "IPaddr2".
-func (r *Resource) Agent(provider, kind string, params []Param) {
+func (r *Resource) SetAgent(provider, kind string, params []Param) {
 	given := map[string]string{}
 	for _, p := range params {
 		given[p.Name] = p.Value
@@ -46,7 +46,7 @@ func (r *Resource) Agent(provider, kind string, params []Param) {
 			Options: given["options"],
 		}
 	case isHeartbeat("IPaddr2", "IPaddr") && fitsAddress:
-		r.Address(given["ip"], given["cidr_netmask"], given["nic"], given["broadcast"])
+		r.SetAddress(given["ip"], given["cidr_netmask"], given["nic"], given["broadcast"])
 		for _, p := range params {
 			switch p.Name {
 			case "iflabel":
@@ -78,8 +78,8 @@ func cleanDirectory(name string) string {
 	return path.Clean(name)
 }
 
-// Service configures r as a systemd service.
-func (r *Resource) Service(name string) {
+// SetService configures r as a systemd service.
+func (r *Resource) SetService(name string) {
 	unitTypes := []string{".service", ".socket", ".target", ".mount", ".automount", ".timer", ".path"}
 	if !slices.Contains(unitTypes, path.Ext(name)) {
 		name += ".service"

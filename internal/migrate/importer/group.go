@@ -52,8 +52,9 @@ type Node struct {
 	Held     bool
 }
 
-// NewName returns an unused, valid group name that is as close as possible to the suggested name.
-func (s *Setup) NewName(like string) string {
+// NewGroupName returns an unused, valid group name that is as close as possible to the suggested
+// name.
+func (s *Setup) NewGroupName(like string) string {
 	const maxLength = 50
 	base := strings.Trim(strings.Map(toNameRune, like), "-")
 	if len(base) > maxLength {
@@ -108,9 +109,9 @@ func (r *Resource) Omit(name, why string) {
 	r.Omitted = append(r.Omitted, Omission{Name: name, Why: why})
 }
 
-// Address configures r as an IP address. The bits argument is a prefix length or a netmask. All
+// SetAddress configures r as an IP address. The bits argument is a prefix length or a netmask. All
 // arguments but the first may be empty.
-func (r *Resource) Address(ip, bits, device, broadcast string) {
+func (r *Resource) SetAddress(ip, bits, device, broadcast string) {
 	addr, err := netip.ParseAddr(ip)
 	if err != nil {
 		r.RawText = "{address: " + ip + "}"
@@ -249,11 +250,11 @@ func (s *Setup) addNode(node Node) {
 // needsDecision reports whether the whole group is waiting for a decision. One held resource is
 // enough, because later resources may depend on it, as a file system depends on its disk.
 func (g *Group) needsDecision() bool {
-	return g.Held || slices.ContainsFunc(g.Resources, holdsGroup)
+	return g.Held || slices.ContainsFunc(g.Resources, blocksGroup)
 }
 
-// holdsGroup reports whether a resource that its group needs is waiting for a decision.
-func holdsGroup(r Resource) bool {
+// blocksGroup reports whether a resource that its group needs is waiting for a decision.
+func blocksGroup(r Resource) bool {
 	return r.Held && !r.Optional
 }
 
@@ -298,7 +299,7 @@ func (s *Setup) checkGroups() error {
 // name. Only one entry is changed, because that shifts the indexes in the other problems.
 func (s *Setup) holdOneGroupEntry(problems config.Errors) bool {
 	for _, problem := range problems {
-		if held := s.holdGroup(problem); held {
+		if held := s.holdByIndex(problem); held {
 			return true
 		}
 	}
@@ -328,9 +329,9 @@ func (s *Setup) groupSpec() *config.Spec {
 	return spec
 }
 
-// holdGroup marks as held the group, resource or node that an error refers to, and reports whether
-// it found a match.
-func (s *Setup) holdGroup(problem *config.Error) bool {
+// holdByIndex marks as held the group, resource or node that an error refers to, and reports
+// whether it found a match.
+func (s *Setup) holdByIndex(problem *config.Error) bool {
 	var nodeIndex int
 	if parsed, _ := fmt.Sscanf(problem.Key, "nodes[%d]", &nodeIndex); parsed == 1 {
 		node := nthMatch(s.Nodes, nodeIndex, func(n *Node) bool { return !n.Held })
@@ -391,7 +392,7 @@ func (g *Group) hold(reason string) {
 	g.Ask(g.Position, "%s", reason)
 }
 
-// holdByName is like holdGroup for errors that identify a node or group by name rather than by
+// holdByName is like holdByIndex for errors that identify a node or group by name rather than by
 // index, such as errors about bytes that YAML cannot represent.
 func (s *Setup) holdByName(problem *config.Error) bool {
 	for i := range s.Nodes {

@@ -99,7 +99,7 @@ func (e *Export) CheckReferral() {
 
 // AskForKeys adds remarks about the keys that the options of c, an entry of export, need.
 func (c *Client) AskForKeys(export *Export) {
-	if c.Options.NeedsKerberos() {
+	if c.Options.AcceptsKerberos() {
 		export.Ask("Kerberos needs the old server's keytab: once the volume exists, " +
 			"run `holdfast volume keys set VOLUME --keytab /etc/krb5.keytab`")
 	}

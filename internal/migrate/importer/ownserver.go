@@ -148,7 +148,7 @@ func (s *Setup) removeOldServer(group *Group) (first Position) {
 	var kept []Resource
 	for _, resource := range group.Resources {
 		// A resource that needs a decision stays, so that its group remains commented out.
-		if !isOldServer(resource) || holdsGroup(resource) {
+		if !isOldServer(resource) || blocksGroup(resource) {
 			kept = append(kept, resource)
 			continue
 		}
@@ -158,7 +158,7 @@ func (s *Setup) removeOldServer(group *Group) (first Position) {
 
 		s.Omitted = append(s.Omitted, resource.Omitted...)
 		s.Omitted = append(s.Omitted, Omission{Name: resource.Spec.String(), Why: "Holdfast's server replaces it"})
-		params := s.Words(nil /* parent */, resource.Position, resource.Spec.With)
+		params := s.AddWords(nil /* parent */, resource.Position, resource.Spec.With)
 		params.Omit(oldServerParams)
 		if resource.isAgent("exportfs") {
 			s.readExportfs(resource.Position, params)

@@ -32,30 +32,30 @@ const (
 	asked
 )
 
-// Word registers a token that has only a name. Its parent may be nil.
-func (s *Setup) Word(parent *Token, at Position, name string) *Token {
+// AddWord registers a token that has only a name. Its parent may be nil.
+func (s *Setup) AddWord(parent *Token, at Position, name string) *Token {
 	t := &Token{Position: at, Name: name, parent: parent}
 	s.tokens = append(s.tokens, t)
 	return t
 }
 
-// Setting registers a token that has a name and a value. parent is the token that contains it, or
-// nil.
-func (s *Setup) Setting(parent *Token, at Position, name, value string) *Token {
-	t := s.Word(parent, at, name)
+// AddSetting registers a token that has a name and a value. parent is the token that contains it,
+// or nil.
+func (s *Setup) AddSetting(parent *Token, at Position, name, value string) *Token {
+	t := s.AddWord(parent, at, name)
 	t.Value = value
 	t.isSetting = true
 	return t
 }
 
-// Words registers each of the words, as a setting if it has the form NAME=VALUE.
-func (s *Setup) Words(parent *Token, at Position, words []string) Tokens {
+// AddWords registers each of the words, as a setting if it has the form NAME=VALUE.
+func (s *Setup) AddWords(parent *Token, at Position, words []string) Tokens {
 	all := make(Tokens, len(words))
 	for i, w := range words {
 		if name, value, ok := strings.Cut(w, "="); ok {
-			all[i] = s.Setting(parent, at, name, value)
+			all[i] = s.AddSetting(parent, at, name, value)
 		} else {
-			all[i] = s.Word(parent, at, w)
+			all[i] = s.AddWord(parent, at, w)
 		}
 	}
 	return all
@@ -170,8 +170,8 @@ func (l Tokens) Omit(reasons map[string]string) {
 	}
 }
 
-// Within makes the tokens part of parent, which must not be one of them.
-func (l Tokens) Within(parent *Token) {
+// SetParent makes the tokens part of parent, which must not be one of them.
+func (l Tokens) SetParent(parent *Token) {
 	for _, t := range l {
 		t.parent = parent
 	}
@@ -204,8 +204,8 @@ func (l *Tokens) Take(words ...string) bool {
 	return word != ""
 }
 
-// Settings removes and returns the settings at the start of l.
-func (l *Tokens) Settings() Tokens {
+// TakeSettings removes and returns the settings at the start of l.
+func (l *Tokens) TakeSettings() Tokens {
 	n := 0
 	for n < len(*l) && (*l)[n].isSetting {
 		n++

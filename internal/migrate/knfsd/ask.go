@@ -117,9 +117,9 @@ func (p *probe) lookup(
 	return handle, attr, err
 }
 
-// present sends a handle in a GETATTR of NFSv3, which makes the kernel ask mountd for its export
-// and cache that. The status does not matter.
-func (p *probe) present(ctx context.Context, handle []byte) error {
+// presentHandle sends a handle in a GETATTR of NFSv3, which makes the kernel ask mountd for its
+// export and cache that. The status does not matter.
+func (p *probe) presentHandle(ctx context.Context, handle []byte) error {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	if err := p.admit(time.Now().Add(callTimeout)); err != nil {
@@ -173,7 +173,7 @@ func (p *probe) mount(ctx context.Context, entry *Entry) ([]byte, error) {
 // unless the kernel now knows path as the top of an export.
 func (p *probe) mountBy(ctx context.Context, path string, fsidType byte, fsid []byte) ([]byte, error) {
 	header := []byte{handleVersion, 0, fsidType, topFileType}
-	if err := p.present(ctx, append(header, fsid...)); err != nil {
+	if err := p.presentHandle(ctx, append(header, fsid...)); err != nil {
 		return nil, err
 	}
 

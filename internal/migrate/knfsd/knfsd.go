@@ -123,9 +123,10 @@ func hasCounted(name string, column int) bool {
 	return len(values) > column && parseNumber(values[column]) > 0
 }
 
-// Unmatched describes the clients that the server may have had since it was started, and that a
-// server for NFSv3 and NFSv4 over TCP with requests of up to maxIO bytes cannot continue to serve.
-func Unmatched(maxIO uint64) (clients []string) {
+// UnsupportedClients describes the clients that the server may have had since it was started, and
+// that a server for NFSv3 and NFSv4 over TCP with requests of up to maxIO bytes cannot continue to
+// serve.
+func UnsupportedClients(maxIO uint64) (clients []string) {
 	const (
 		udpColumn     = 1
 		getAttrColumn = 2
@@ -157,8 +158,9 @@ func MountsBelow(export, dir string) (paths []string) {
 	return paths
 }
 
-// UsedBy returns the exports that a client, or another with the same rights, has used of late.
-func UsedBy(client netip.Addr) (paths []string) {
+// ExportsUsedBy returns the exports that a client, or another with the same rights, has used of
+// late.
+func ExportsUsedBy(client netip.Addr) (paths []string) {
 	// One cache of the kernel maps the address to a domain, and another has the domain's exports.
 	_, domain, _ := strings.Cut(read("/proc/net/rpc/auth.unix.ip/content"), "\nnfsd "+client.String()+" ")
 	domain, _, _ = strings.Cut(domain, "\n")

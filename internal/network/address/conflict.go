@@ -136,7 +136,7 @@ func (d *defense) onTimer() {
 	}
 
 	if _, up, _ := d.hold.state(); up && d.manager.registration != nil {
-		d.manager.registration.watch()
+		d.manager.registration.probeWhileHeld()
 	}
 }
 

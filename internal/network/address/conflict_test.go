@@ -139,7 +139,7 @@ func TestDefense(t *testing.T) {
 		}
 
 		before := announced()
-		claim := arpFrame(foreignMAC, manager.cfg.Prefix.Addr(), arpReply)
+		claim := arpAnnouncement(foreignMAC, manager.cfg.Prefix.Addr(), arpReply)
 		for range 40 { // for 4 s
 			fake.arrive(claim)
 			time.Sleep(100 * time.Millisecond)
@@ -198,7 +198,7 @@ func TestReassert(t *testing.T) {
 		fake.mu.Lock()
 		before := fake.frames
 		fake.mu.Unlock()
-		fake.arrive(arpFrame(nodeMAC, manager.cfg.Prefix.Addr(), arpRequest))
+		fake.arrive(arpAnnouncement(nodeMAC, manager.cfg.Prefix.Addr(), arpRequest))
 		synctest.Wait()
 
 		fake.mu.Lock()
@@ -289,7 +289,7 @@ func FuzzParseFrame(f *testing.F) {
 	v4 := netip.MustParseAddr("10.94.0.100")
 	v6 := netip.MustParseAddr("fd00::64")
 	for _, frame := range [][]byte{
-		arpFrame(testMAC, v4, arpRequest), arpProbe(testMAC, v4), advertisementFrame(testMAC, v6),
+		arpAnnouncement(testMAC, v4, arpRequest), arpProbe(testMAC, v4), advertisementFrame(testMAC, v6),
 		solicitationFrame(testMAC, v6),
 		answerFrame(testMAC, &message{target: v6, source: netip.MustParseAddr("fe80::1")}),
 	} {

@@ -45,11 +45,11 @@ type route struct {
 // has reports whether the interface has the address p, with the same prefix length.
 func (l *iface) has(p netip.Prefix) bool { return slices.Contains(l.networks, p) }
 
-// member reports whether the interface can reach a floating address's network on its own, through
-// another address or a route. The direct result is true if it has another address in that network.
-// If the floating address is already on the interface, kernel-created routes do not count, since
-// they may stem from that address.
-func (l *iface) member(prefix netip.Prefix) (member, direct bool) {
+// reachesNetwork reports whether the interface can reach a floating address's network on its own,
+// through another address or a route. The direct result is true if it has another address in that
+// network. If the floating address is already on the interface, kernel-created routes do not count,
+// since they may stem from that address.
+func (l *iface) reachesNetwork(prefix netip.Prefix) (member, direct bool) {
 	floating := prefix.Addr()
 	hasFloating := false
 	for _, own := range l.networks {
@@ -70,11 +70,11 @@ func (l *iface) member(prefix netip.Prefix) (member, direct bool) {
 	return routed, false
 }
 
-// find returns the interface that faces a floating address's neighbors. The member result reports
-// whether that interface can reach the network without the floating address. An interface with an
-// address in the same network takes precedence over an interface that only has a route to it.
-// If name is not empty, only the interface with that name is considered.
-func find(links []iface, name string, prefix netip.Prefix) (found *iface, member, ok bool) {
+// findInterface returns the interface that faces a floating address's neighbors. The member result
+// reports whether that interface can reach the network without the floating address. An interface
+// with an address in the same network takes precedence over an interface that only has a route to
+// it. If name is not empty, only the interface with that name is considered.
+func findInterface(links []iface, name string, prefix netip.Prefix) (found *iface, member, ok bool) {
 	named := name != ""
 	var firstRouted *iface
 	for i := range links {
@@ -86,7 +86,7 @@ func find(links []iface, name string, prefix netip.Prefix) (found *iface, member
 			continue
 		}
 
-		member, direct := link.member(prefix)
+		member, direct := link.reachesNetwork(prefix)
 		if named || direct {
 			return link, member, true
 		}

@@ -54,10 +54,10 @@ var (
 	allNodesMAC = macAddr{0x33, 0x33, 0, 0, 0, 1}
 )
 
-// arpFrame builds a broadcast announcement that ip is at mac (RFC 5227 section 3 and RFC 2002
-// section 4.6), with identical sender and target addresses. Some stacks honor only requests and
-// some only replies, so both are sent. op selects the kind: arpRequest or arpReply.
-func arpFrame(mac net.HardwareAddr, ip netip.Addr, op uint16) []byte {
+// arpAnnouncement builds a broadcast announcement that ip is at mac (RFC 5227 section 3 and RFC
+// 2002 section 4.6), with identical sender and target addresses. Some stacks honor only requests
+// and some only replies, so both are sent. op selects the kind: arpRequest or arpReply.
+func arpAnnouncement(mac net.HardwareAddr, ip netip.Addr, op uint16) []byte {
 	// The target's MAC address is all zeros in a request, and repeats the sender's in a reply.
 	targetMAC := make(net.HardwareAddr, 6)
 	if op == arpReply {
@@ -185,9 +185,9 @@ func neighborFrame(mac net.HardwareAddr, from netip.Addr, toMAC macAddr, to neti
 	return append(frame, icmp...)
 }
 
-// tickle builds an IP packet with a TCP segment from server to client that has only the ACK flag
-// and an out-of-window sequence number.
-func tickle(server, client netip.AddrPort) []byte {
+// ticklePacket builds an IP packet with a TCP segment from server to client that has only the ACK
+// flag and an out-of-window sequence number.
+func ticklePacket(server, client netip.AddrPort) []byte {
 	// This is a TCP header without options (RFC 9293 section 3.1). Its sequence and acknowledgment
 	// numbers stay zero.
 	tcp := make([]byte, 20)

@@ -33,11 +33,11 @@ func TestFrames(t *testing.T) {
 		got  []byte
 		want string
 	}{
-		{"gratuitous ARP request", arpFrame(testMAC, v4, arpRequest), `
+		{"gratuitous ARP request", arpAnnouncement(testMAC, v4, arpRequest), `
 			ffffffffffff 021122334455 0806
 			0001 0800 06 04 0001 021122334455 0a5e0064 000000000000 0a5e0064
 			000000000000000000000000000000000000`},
-		{"gratuitous ARP reply", arpFrame(testMAC, v4, arpReply), `
+		{"gratuitous ARP reply", arpAnnouncement(testMAC, v4, arpReply), `
 			ffffffffffff 021122334455 0806
 			0001 0800 06 04 0002 021122334455 0a5e0064 021122334455 0a5e0064
 			000000000000000000000000000000000000`},
@@ -77,7 +77,7 @@ func TestTicklePacket(t *testing.T) {
 			60000000 0014 06 40 fd000000000000000000000000000064 fd000000000000000000000000000033
 			0801 0321 00000000 00000000 50 10 0400 a61a 0000`},
 	} {
-		got := tickle(netip.MustParseAddrPort(c.server), netip.MustParseAddrPort(c.client))
+		got := ticklePacket(netip.MustParseAddrPort(c.server), netip.MustParseAddrPort(c.client))
 		if want := unhex(t, c.want); !bytes.Equal(got, want) {
 			t.Errorf("%s to %s:\ngot  %x\nwant %x", c.server, c.client, got, want)
 		}

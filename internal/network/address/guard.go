@@ -49,7 +49,7 @@ func (*kernel) guard(carrier device, ip netip.Addr, lifetime time.Duration) erro
 	msg := nl.NewRtMsg()
 	msg.Family = unix.AF_INET6
 	msg.Table = unix.RT_TABLE_UNSPEC // this field has only 8 bits, so RTA_TABLE names the table
-	err := request(unix.RTM_NEWROUTE, unix.NLM_F_CREATE|unix.NLM_F_REPLACE, msg,
+	err := netlinkRequest(unix.RTM_NEWROUTE, unix.NLM_F_CREATE|unix.NLM_F_REPLACE, msg,
 		uint32Attr(unix.RTA_TABLE, guardTable(ip)),
 		uint32Attr(unix.RTA_OIF, carrier.index),
 		uint32Attr(unix.RTA_PRIORITY, guardMetric),
@@ -63,7 +63,7 @@ func (*kernel) guard(carrier device, ip netip.Addr, lifetime time.Duration) erro
 	}
 
 	// At a renewal, the rule already exists.
-	err = guardRule(unix.RTM_NEWRULE, unix.NLM_F_CREATE|unix.NLM_F_EXCL, ip)
+	err = changeGuardRule(unix.RTM_NEWRULE, unix.NLM_F_CREATE|unix.NLM_F_EXCL, ip)
 	if err != nil && !errors.Is(err, unix.EEXIST) {
 		return fmt.Errorf("guard %s: add rule: %w", ip, err)
 	}
@@ -89,7 +89,7 @@ func (*kernel) closeGuard(carrier device, ip netip.Addr) error {
 
 // unguard removes the remains of a guard.
 func (*kernel) unguard(ip netip.Addr) error {
-	err := guardRule(unix.RTM_DELRULE, 0 /* flags */, ip)
+	err := changeGuardRule(unix.RTM_DELRULE, 0 /* flags */, ip)
 	if errors.Is(err, unix.ENOENT) || errors.Is(err, unix.EAFNOSUPPORT) {
 		return nil // no guard exists
 	}
@@ -104,12 +104,12 @@ func (*kernel) unguard(ip netip.Addr) error {
 	return nil
 }
 
-// guardRule adds (kind RTM_NEWRULE) or removes (RTM_DELRULE) the routing rule that looks up packets
-// from ip in the table of its guard. flags are netlink request flags. The rule applies to locally
-// generated packets but not to forwarded packets.
-func guardRule(kind, flags int, ip netip.Addr) error {
+// changeGuardRule adds (kind RTM_NEWRULE) or removes (RTM_DELRULE) the routing rule that looks up
+// packets from ip in the table of its guard. flags are netlink request flags. The rule applies to
+// locally generated packets but not to forwarded packets.
+func changeGuardRule(kind, flags int, ip netip.Addr) error {
 	rule := &nl.RtMsg{RtMsg: unix.RtMsg{Family: unix.AF_INET6, Src_len: 128, Type: nl.FR_ACT_TO_TBL}}
-	return request(kind, flags, rule,
+	return netlinkRequest(kind, flags, rule,
 		nl.NewRtAttr(nl.FRA_SRC, ip.AsSlice()),
 		nl.NewRtAttr(nl.FRA_IIFNAME, []byte("lo\x00")), // to a rule, local packets arrive on loopback
 		uint32Attr(nl.FRA_PRIORITY, guardPriority),
@@ -117,8 +117,8 @@ func guardRule(kind, flags int, ip netip.Addr) error {
 		uint32Attr(nl.FRA_SUPPRESS_IFGROUP, carrierGroup))
 }
 
-// request sends a request that package netlink does not support.
-func request(kind, flags int, msg *nl.RtMsg, attrs ...*nl.RtAttr) error {
+// netlinkRequest sends a request that package netlink does not support.
+func netlinkRequest(kind, flags int, msg *nl.RtMsg, attrs ...*nl.RtAttr) error {
 	req := nl.NewNetlinkRequest(kind, flags|unix.NLM_F_ACK)
 	req.AddData(msg)
 	for _, attr := range attrs {

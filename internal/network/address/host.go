@@ -18,7 +18,7 @@ type Host struct {
 	net      network
 	log      *slog.Logger
 	monitor  *monitor
-	nodeMACs nodes
+	nodeMACs nodeMACSet
 	sweeper  sweeper
 	orphans  orphans
 
@@ -90,7 +90,7 @@ func (h *Host) Interface(prefix netip.Prefix, device string) (Interface, <-chan 
 		return Interface{}, changed, err
 	}
 
-	link, _, ok := find(links, device, prefix)
+	link, _, ok := findInterface(links, device, prefix)
 	if !ok {
 		return Interface{}, changed, newDeviceError(links, device, prefix)
 	}

@@ -42,7 +42,7 @@ var errMayNotHold = errors.New("this node may not hold the address at the moment
 
 // hold is the state of an address between Acquire and Release.
 type hold struct {
-	owner      context.Context // the context passed to Acquire
+	acquireCtx context.Context // the context passed to Acquire
 	stop       context.CancelFunc
 	done       chan struct{} // closed when the maintainer has exited
 	lost       chan struct{} // signaled when the address has been removed externally
@@ -67,10 +67,10 @@ func (h *hold) lastPlacement() placement {
 	return place
 }
 
-// set records that the address is present at place or, if err is not nil, that it is absent for
-// that reason. In the latter case, place is ignored. The results are the previous placement and
+// recordState records that the address is present at place or, if err is not nil, that it is absent
+// for that reason. In the latter case, place is ignored. The results are the previous placement and
 // whether the address was present before the call.
-func (h *hold) set(place placement, err error) (former placement, wasUp bool) {
+func (h *hold) recordState(place placement, err error) (former placement, wasUp bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 
@@ -184,7 +184,7 @@ func (k *maintainer) needsRetake() bool {
 	}
 
 	// The placement is the same, but its link may have gone down.
-	k.hold.set(planned, nil)
+	k.hold.recordState(planned, nil)
 	return false
 }
 
@@ -205,7 +205,7 @@ func (k *maintainer) renew(ctx context.Context) {
 		return
 	}
 
-	if err := k.manager.put(place); err != nil {
+	if err := k.manager.addOrRenew(place); err != nil {
 		k.retake(ctx) // possibly on another interface
 	}
 }
@@ -223,11 +223,11 @@ func (k *maintainer) restore(ctx context.Context) {
 // retake takes the address again and logs the outcome, unless it is a repeated failure.
 func (k *maintainer) retake(ctx context.Context) {
 	err := k.take(ctx)
-	k.report(ctx, err)
+	k.logOutcome(ctx, err)
 }
 
-// report logs the outcome of take. Of a series of failures, it logs only the first.
-func (k *maintainer) report(ctx context.Context, err error) {
+// logOutcome logs the outcome of take. Of a series of failures, it logs only the first.
+func (k *maintainer) logOutcome(ctx context.Context, err error) {
 	if ctx.Err() != nil {
 		return
 	}
@@ -249,7 +249,7 @@ func (k *maintainer) report(ctx context.Context, err error) {
 func (k *maintainer) take(ctx context.Context) error {
 	k.retakePending = false
 
-	place, err := k.put(ctx)
+	place, err := k.probeAndAdd(ctx)
 	if err != nil {
 		err = fmt.Errorf("take over %s: %w", k.manager.cfg.Prefix, err)
 		k.drop(err)
@@ -262,7 +262,7 @@ func (k *maintainer) take(ctx context.Context) error {
 		return err
 	}
 
-	former, wasUp := k.hold.set(place, nil)
+	former, wasUp := k.hold.recordState(place, nil)
 	moved := wasUp && !former.same(place)
 	if moved {
 		if err := k.manager.removeAddress(former); err != nil {
@@ -290,9 +290,9 @@ func (k *maintainer) take(ctx context.Context) error {
 	return nil
 }
 
-// put adds the address to the right interface, unless a foreign host has it. It skips the probe if
-// the address was present a moment ago.
-func (k *maintainer) put(ctx context.Context) (placement, error) {
+// probeAndAdd adds the address to the right interface, unless a foreign host has it. It skips the
+// probe if the address was present a moment ago.
+func (k *maintainer) probeAndAdd(ctx context.Context) (placement, error) {
 	manager := k.manager
 	place, err := manager.placement()
 	if err != nil {
@@ -316,7 +316,7 @@ func (k *maintainer) put(ctx context.Context) (placement, error) {
 		return place, errMayNotHold
 	}
 
-	ipv6WithoutCarrier := !place.guarded() && manager.cfg.Prefix.Addr().Is6()
+	ipv6WithoutCarrier := !place.needsGuard() && manager.cfg.Prefix.Addr().Is6()
 	if ipv6WithoutCarrier {
 		// A guard, possibly left by an earlier process, would drop all packets sent from the
 		// address.
@@ -325,14 +325,14 @@ func (k *maintainer) put(ctx context.Context) (placement, error) {
 		}
 	}
 
-	err = manager.put(place)
+	err = manager.addOrRenew(place)
 	if errors.Is(err, errNoCarrier) {
 		// The Host has forgotten the lost carrier, so this placement creates a new one.
 		place, err = manager.placement()
 		if err != nil {
 			return place, err
 		}
-		err = manager.put(place)
+		err = manager.addOrRenew(place)
 	}
 	if err != nil {
 		return place, err
@@ -374,7 +374,7 @@ func (k *maintainer) drop(why error) {
 	}
 	k.repeatTimer.Stop()
 
-	place, wasUp := k.hold.set(placement{}, why)
+	place, wasUp := k.hold.recordState(placement{}, why)
 	if !wasUp {
 		return
 	}

@@ -190,7 +190,7 @@ func (m *Manager) Acquire(ctx context.Context) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 
-	if m.hold != nil && m.hold.owner == ctx {
+	if m.hold != nil && m.hold.acquireCtx == ctx {
 		if _, up, _ := m.hold.state(); up {
 			return nil
 		}
@@ -198,7 +198,7 @@ func (m *Manager) Acquire(ctx context.Context) error {
 
 	owner := ctx
 	ctx, stop := context.WithCancel(ctx)
-	next := &hold{owner: owner, stop: stop, done: make(chan struct{}), lost: make(chan struct{}, 1)}
+	next := &hold{acquireCtx: owner, stop: stop, done: make(chan struct{}), lost: make(chan struct{}, 1)}
 	if former := m.hold; former != nil {
 		// The address stays in place while one maintainer replaces the other.
 		former.handedOver.Store(true)
@@ -211,7 +211,7 @@ func (m *Manager) Acquire(ctx context.Context) error {
 
 	keeper := newMaintainer(m, next)
 	err := keeper.take(ctx)
-	keeper.report(ctx, err)
+	keeper.logOutcome(ctx, err)
 	go keeper.run(ctx)
 	return err
 }
@@ -293,7 +293,7 @@ func announce(n network, dev device, ip netip.Addr) error {
 	}
 
 	// Some stacks honor only requests and some only replies.
-	requestErr := n.send(dev, arpFrame(dev.mac, ip, arpRequest))
-	replyErr := n.send(dev, arpFrame(dev.mac, ip, arpReply))
+	requestErr := n.send(dev, arpAnnouncement(dev.mac, ip, arpRequest))
+	replyErr := n.send(dev, arpAnnouncement(dev.mac, ip, arpReply))
 	return errors.Join(requestErr, replyErr)
 }

@@ -30,26 +30,26 @@ func (p placement) same(other placement) bool {
 	return sameDevices && sameSettings
 }
 
-// guarded reports whether the address needs a guard, which stops the kernel from sending packets
+// needsGuard reports whether the address needs a guard, which stops the kernel from sending packets
 // from the address after it is gone; see guardPriority.
-func (p placement) guarded() bool { return p.carrier.isCarrier && p.prefix.Addr().Is6() }
+func (p placement) needsGuard() bool { return p.carrier.isCarrier && p.prefix.Addr().Is6() }
 
-// find returns the interface that faces the neighbors. If no interface matches, it falls back to
-// the interface last used for the address. That interface may have lost its own address or its name
-// during network reconfiguration, but clients can still reach it.
-func (m *Manager) find() (device, error) {
+// facingDevice returns the interface that faces the neighbors. If no interface matches, it falls
+// back to the interface last used for the address. That interface may have lost its own address or
+// its name during network reconfiguration, but clients can still reach it.
+func (m *Manager) facingDevice() (device, error) {
 	links, _, err := m.host.monitor.view()
 	if err != nil {
 		return device{}, err
 	}
 
-	link, member, ok := find(links, m.cfg.Device, m.cfg.Prefix)
+	link, member, ok := findInterface(links, m.cfg.Device, m.cfg.Prefix)
 	if !ok {
 		link = m.lastUsed(links)
 		if link == nil {
 			return device{}, newDeviceError(links, m.cfg.Device, m.cfg.Prefix)
 		}
-		member, _ = link.member(m.cfg.Prefix)
+		member, _ = link.reachesNetwork(m.cfg.Prefix)
 	}
 	return device{index: link.index, name: link.name, mac: link.mac, reachesNetwork: member, up: link.up}, nil
 }
@@ -71,7 +71,7 @@ func (m *Manager) lastUsed(links []iface) *iface {
 
 // placement selects the devices for the address, and creates the carrier if it is useful.
 func (m *Manager) placement() (placement, error) {
-	dev, err := m.find()
+	dev, err := m.facingDevice()
 	if err != nil {
 		return placement{}, err
 	}
@@ -88,7 +88,7 @@ func (m *Manager) placement() (placement, error) {
 
 // plannedPlacement is like placement, but creates nothing.
 func (m *Manager) plannedPlacement() (placement, error) {
-	dev, err := m.find()
+	dev, err := m.facingDevice()
 	if err != nil {
 		return placement{}, err
 	}
@@ -133,8 +133,9 @@ func (m *Manager) directPlacement(dev device) placement {
 	return place
 }
 
-// put adds or renews the address, together with the route or the guard that the placement needs.
-func (m *Manager) put(place placement) error {
+// addOrRenew adds or renews the address, together with the route or the guard that the placement
+// needs.
+func (m *Manager) addOrRenew(place placement) error {
 	if err := m.host.net.add(place.carrier, place.prefix, m.cfg.Lifetime); err != nil {
 		return m.handleCarrierError(place, err)
 	}
@@ -142,7 +143,7 @@ func (m *Manager) put(place placement) error {
 	if place.needsRoute() {
 		return m.host.net.route(place.carrier, place.network, place.prefix.Addr())
 	}
-	if !place.guarded() {
+	if !place.needsGuard() {
 		return nil
 	}
 
@@ -184,7 +185,7 @@ func (m *Manager) removeAddress(place placement) error {
 	if place.needsRoute() {
 		err = m.host.net.unroute(place.carrier, place.network)
 	}
-	if place.guarded() {
+	if place.needsGuard() {
 		err = m.host.net.closeGuard(place.carrier, place.prefix.Addr())
 	}
 

@@ -78,19 +78,19 @@ func (r *registration) startProbe() {
 	// The nodes' replies reveal their MAC addresses, which tells their claims from foreign ones.
 	r.askPeers(probeTTL / 2)
 	r.probeStarted = time.Now()
-	r.ask()
+	r.sendProbe()
 }
 
-// ask sends a probe for the address.
-func (r *registration) ask() {
+// sendProbe sends a probe for the address.
+func (r *registration) sendProbe() {
 	if r.detectsConflicts() {
 		r.sentry.send(r.sentry.probeFrame(r.ip))
 	}
 }
 
-// watch probes for the address while this node holds it. Unlike startProbe, it requests a unicast
-// reply, because an IPv6 host would otherwise advertise the address to all nodes.
-func (r *registration) watch() {
+// probeWhileHeld probes for the address while this node holds it. Unlike startProbe, it requests a
+// unicast reply, because an IPv6 host would otherwise advertise the address to all nodes.
+func (r *registration) probeWhileHeld() {
 	if !r.detectsConflicts() {
 		return
 	}

@@ -19,8 +19,8 @@ const maxFrameBytes = 2048
 // readPause is how long a sentry waits after a read error.
 const readPause = 100 * time.Millisecond
 
-// nodes holds the MAC addresses that the cluster's other nodes have used.
-type nodes struct {
+// nodeMACSet holds the MAC addresses that the cluster's other nodes have used.
+type nodeMACSet struct {
 	mu   sync.Mutex
 	macs map[macAddr]bool
 }
@@ -29,7 +29,7 @@ type nodes struct {
 // any number of them.
 const maxKnownMACs = 1024
 
-func (n *nodes) learn(mac macAddr) {
+func (n *nodeMACSet) learn(mac macAddr) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 
@@ -41,7 +41,7 @@ func (n *nodes) learn(mac macAddr) {
 	}
 }
 
-func (n *nodes) has(mac macAddr) bool {
+func (n *nodeMACSet) has(mac macAddr) bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	return n.macs[mac]
@@ -61,7 +61,7 @@ type sentry struct {
 	net      network
 	log      *slog.Logger
 	dev      device
-	nodeMACs *nodes
+	nodeMACs *nodeMACSet
 	ownMACs  []net.HardwareAddr // this machine's MAC addresses
 
 	ended chan struct{}
@@ -74,7 +74,7 @@ type sentry struct {
 	peersAskedAt  time.Time                      // time of that probe
 }
 
-func newSentry(n network, log *slog.Logger, dev device, nodeMACs *nodes) (*sentry, error) {
+func newSentry(n network, log *slog.Logger, dev device, nodeMACs *nodeMACSet) (*sentry, error) {
 	own, err := n.macs()
 	if err != nil {
 		return nil, err

@@ -49,7 +49,7 @@ func (s *sweeper) schedule(ip netip.Addr) {
 // sweep aborts the connections of the pending addresses until none are pending.
 func (s *sweeper) sweep() {
 	for {
-		removed := s.take()
+		removed := s.takePending()
 		if removed == nil {
 			return
 		}
@@ -61,8 +61,9 @@ func (s *sweeper) sweep() {
 	}
 }
 
-// take returns and clears the pending addresses. If there are none, it marks the sweeper as idle.
-func (s *sweeper) take() []netip.Addr {
+// takePending returns and clears the pending addresses. If there are none, it marks the sweeper as
+// idle.
+func (s *sweeper) takePending() []netip.Addr {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 

@@ -367,5 +367,5 @@ func TestDevices(t *testing.T) {
 func locate(name string, prefix netip.Prefix) (device, error) {
 	host := NewHost(platform.OS, slog.New(slog.DiscardHandler))
 	defer host.Close()
-	return (&Manager{cfg: Config{Device: name, Prefix: prefix}, host: host}).find()
+	return (&Manager{cfg: Config{Device: name, Prefix: prefix}, host: host}).facingDevice()
 }

@@ -49,7 +49,7 @@ func Tickle(server netip.AddrPort, clients []netip.AddrPort) error {
 			continue
 		}
 
-		err := unix.Sendto(fd, tickle(server, client), 0, rawSockaddr(client))
+		err := unix.Sendto(fd, ticklePacket(server, client), 0, rawSockaddr(client))
 		if errors.Is(err, unix.EAGAIN) {
 			// The interface is not sending, so each further client could cost another timeout.
 			errs = append(errs, fmt.Errorf("sending timed out after %v", sendTimeout))

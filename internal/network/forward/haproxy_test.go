@@ -116,7 +116,7 @@ func TestHaproxy(t *testing.T) {
 					if err == nil && tt.known && got.client != platform.AddrPort(nc.LocalAddr()) {
 						t.Fatalf("the server saw client %v, want %v", got.client, nc.LocalAddr())
 					}
-					if err == nil && here.gate.Open() > 0 && elsewhere.gate.Open() == 0 {
+					if err == nil && here.gate.OpenConns() > 0 && elsewhere.gate.OpenConns() == 0 {
 						break
 					}
 

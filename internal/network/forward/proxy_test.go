@@ -49,7 +49,7 @@ func TestForward(t *testing.T) {
 			calls.Wait()
 
 			proxy.stop()
-			if got := proxy.gate.Open(); got != 0 {
+			if got := proxy.gate.OpenConns(); got != 0 {
 				t.Errorf("%d connections are left, want 0", got)
 			}
 			if err := awaitEnd(t, conn); self != 2 && !errors.Is(err, syscall.ECONNRESET) {
@@ -221,7 +221,7 @@ func TestNoLeader(t *testing.T) {
 		answered <- err
 	}()
 
-	until(t, "the connection waits", func() bool { return proxy.gate.Open() > 0 })
+	until(t, "the connection waits", func() bool { return proxy.gate.OpenConns() > 0 })
 	c.leader.set(2)
 	if err := <-answered; err != nil {
 		t.Error(err)

@@ -116,7 +116,7 @@ func answer(w http.ResponseWriter, code int, line string) {
 func statusForPath(path string, volumes []Volume) (code int, line string) {
 	switch path {
 	case "", "/", "/health", "/health/", "*": // OPTIONS * is for the server as a whole
-		return verdict(volumes)
+		return servingResponse(volumes)
 	}
 
 	name, ok := strings.CutPrefix(path, "/health/")
@@ -126,14 +126,14 @@ func statusForPath(path string, volumes []Volume) (code int, line string) {
 
 	for _, volume := range volumes {
 		if volume.Name == name || strconv.FormatUint(volume.ID, 10) == name {
-			return verdict([]Volume{volume})
+			return servingResponse([]Volume{volume})
 		}
 	}
 	return http.StatusNotFound, "volume not found on this node"
 }
 
-// verdict returns 200 if this node serves any of the volumes.
-func verdict(volumes []Volume) (code int, line string) {
+// servingResponse returns 200 if this node serves any of the volumes.
+func servingResponse(volumes []Volume) (code int, line string) {
 	for _, v := range volumes {
 		if v.Serving {
 			return http.StatusOK, "serving"

@@ -60,7 +60,7 @@ func NewCA(clusterName, clusterID string, now time.Time) (*CA, error) {
 
 	template := &x509.Certificate{
 		SerialNumber:          newSerial(),
-		Subject:               pkix.Name{CommonName: shorten("Holdfast CA of " + clusterName)},
+		Subject:               pkix.Name{CommonName: truncateName("Holdfast CA of " + clusterName)},
 		URIs:                  []*url.URL{caURI(clusterID)},
 		NotBefore:             now.Add(-clockSlack),
 		NotAfter:              now.Add(CAValidity),

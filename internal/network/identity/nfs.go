@@ -36,7 +36,7 @@ func NewNFSAuthority(clusterKey, caPEM []byte) (*NFSAuthority, error) {
 
 	template := &x509.Certificate{
 		SerialNumber:          serial,
-		Subject:               pkix.Name{CommonName: shorten("Holdfast NFS CA " + cluster)},
+		Subject:               pkix.Name{CommonName: truncateName("Holdfast NFS CA " + cluster)},
 		URIs:                  []*url.URL{caURI(cluster)},
 		NotBefore:             root.NotBefore,
 		NotAfter:              root.NotAfter,

@@ -181,8 +181,8 @@ func checkName(name string) error {
 	return nil
 }
 
-// shorten cuts a name to maxNameBytes, without leaving part of a character at its end.
-func shorten(name string) string {
+// truncateName cuts a name to maxNameBytes, without leaving part of a character at its end.
+func truncateName(name string) string {
 	if len(name) > maxNameBytes {
 		name = strings.ToValidUTF8(name[:maxNameBytes], "")
 	}

@@ -34,7 +34,7 @@ func NewKey() (crypto.Signer, error) {
 // NewRequest creates a certificate request for a key, in PEM. The name in the request is
 // informational; the CA assigns names itself.
 func NewRequest(key crypto.Signer, name string) ([]byte, error) {
-	template := &x509.CertificateRequest{Subject: pkix.Name{CommonName: shorten(name)}}
+	template := &x509.CertificateRequest{Subject: pkix.Name{CommonName: truncateName(name)}}
 	der, err := x509.CreateCertificateRequest(rand.Reader, template, key)
 	if err != nil {
 		return nil, fmt.Errorf("create a certificate request: %w", err)

@@ -77,9 +77,9 @@ func BindsKey(serial string) bool {
 	return err == nil && len(raw) == serialBytes && raw[0]&serialMarkMask == serialMark
 }
 
-// Fits reports whether a serial number is bound to this key, or to none. Release 1.0 issued
+// FitsSerial reports whether a serial number is bound to this key, or to none. Release 1.0 issued
 // numbers that are bound to none.
-func (k KeyHash) Fits(serial string) bool {
+func (k KeyHash) FitsSerial(serial string) bool {
 	if !BindsKey(serial) {
 		return true
 	}

@@ -6,7 +6,7 @@ import "testing"
 func TestSerialsAreFrozen(t *testing.T) {
 	const serial = "20010203bef19fe36a0ff93f225edfe7"
 	own, other := KeyHash{1}, KeyHash{2}
-	if !own.Fits(serial) || other.Fits(serial) {
+	if !own.FitsSerial(serial) || other.FitsSerial(serial) {
 		t.Error("the serial number does not identify its key")
 	}
 

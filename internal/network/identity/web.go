@@ -69,7 +69,7 @@ func (ca *CA) serverCertificate(
 ) (*tls.Certificate, error) {
 	template := &x509.Certificate{
 		SerialNumber:          serial,
-		Subject:               pkix.Name{CommonName: shorten(names[0])},
+		Subject:               pkix.Name{CommonName: truncateName(names[0])},
 		NotBefore:             from,
 		NotAfter:              to,
 		KeyUsage:              x509.KeyUsageDigitalSignature,

@@ -53,7 +53,7 @@ func (p *Paths) connect(
 	}()
 
 	// A size is an index into segments, so a greater value means smaller segments.
-	firstSize := p.size(node)
+	firstSize := p.sizeIndexFor(node)
 	size := firstSize
 	begin(size)
 	timeout := time.NewTimer(attemptTimeout)

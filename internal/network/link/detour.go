@@ -148,8 +148,8 @@ func (d *Dialer) trackDetour(conn *Conn) {
 	}
 }
 
-// Detoured returns the open connections to a node that took a detour.
-func (d *Dialer) Detoured(node uint64) []*Conn {
+// DetouredConns returns the open connections to a node that took a detour.
+func (d *Dialer) DetouredConns(node uint64) []*Conn {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 

@@ -158,18 +158,18 @@ func clientHandshake(ctx context.Context, conn net.Conn, cfg *tls.Config, opts d
 	transport := newWire(conn)
 	tlsConn := tls.Client(transport, cfg)
 	if err := tlsConn.HandshakeContext(ctx); err != nil {
-		return nil, errors.Join(identity.Explain(err, opts.proto), closeError(conn))
+		return nil, errors.Join(identity.Explain(err, opts.proto), closeIfOpen(conn))
 	}
 
 	link, err := newConn(tlsConn, transport, opts.proto, opts.userTimeout)
 	if err != nil {
-		return nil, errors.Join(err, closeError(conn))
+		return nil, errors.Join(err, closeIfOpen(conn))
 	}
 	return link, nil
 }
 
-// closeError closes conn and returns the error, unless conn was already closed.
-func closeError(conn net.Conn) error {
+// closeIfOpen closes conn and returns the error, unless conn was already closed.
+func closeIfOpen(conn net.Conn) error {
 	if err := conn.Close(); !errors.Is(err, net.ErrClosed) {
 		return err
 	}

@@ -390,7 +390,7 @@ func TestIdleHandshakeFlood(t *testing.T) {
 	}
 
 	echo(t, connect(t, cluster.Node(2), server.addr(), 1, ProtoRaft), accepted(t, ln))
-	if n := server.handshakes.Open(); n > 8 {
+	if n := server.handshakes.OpenConns(); n > 8 {
 		t.Errorf("%d handshakes are under way, want at most 8", n)
 	}
 }

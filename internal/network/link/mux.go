@@ -97,14 +97,14 @@ func Listen(ln net.Listener, creds *identity.Credentials, opts Options) *Mux {
 		Screen:      mux.withinRateLimit,
 	}
 	mux.handshakes = inbound.NewGate(limits, opts.Logger)
-	mux.cfg = creds.Server(mux.allowed)
+	mux.cfg = creds.Server(mux.accessFor)
 	mux.ctx, mux.cancel = context.WithCancel(context.Background())
 	return mux
 }
 
-// allowed returns the access level for a protocol, which is identity.Nobody if the protocol has no
-// listener.
-func (m *Mux) allowed(proto string) identity.Access {
+// accessFor returns the access level for a protocol, which is identity.Nobody if the protocol has
+// no listener.
+func (m *Mux) accessFor(proto string) identity.Access {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.listeners[proto] == nil {
@@ -188,7 +188,7 @@ func (m *Mux) Disconnect(match func(identity.Peer) bool) {
 func (m *Mux) withinRateLimit(conn net.Conn) bool {
 	// An address that already has an authenticated connection is exempt.
 	allowed := m.rateLimit.Allow(conn.RemoteAddr())
-	if allowed || m.hasMember(conn.RemoteAddr()) {
+	if allowed || m.hasAuthenticatedPeer(conn.RemoteAddr()) {
 		return true
 	}
 	m.rejections.Log(conn.RemoteAddr(), errTooManyConns)
@@ -205,11 +205,11 @@ func (m *Mux) handleConn(ctx context.Context, conn net.Conn) {
 	}
 }
 
-// hasMember reports whether an authenticated peer is connected from the address.
-func (m *Mux) hasMember(from net.Addr) bool {
+// hasAuthenticatedPeer reports whether an authenticated peer is connected from the address.
+func (m *Mux) hasAuthenticatedPeer(from net.Addr) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return m.sources.members[limit.Source(from)] > 0
+	return m.sources.authenticated[limit.Source(from)] > 0
 }
 
 // handshake determines the peer and the protocol, and passes the connection to the listener.
@@ -290,7 +290,7 @@ func (m *Mux) track(conn *Conn) error {
 		}
 	}
 
-	m.sources.add(source, unauthenticated, 1)
+	m.sources.adjustCount(source, unauthenticated, 1)
 	m.conns[conn] = struct{}{}
 	// A relayed connection says nothing about the path to the peer.
 	if conn.ConnectionState().ServerName != relayedName {
@@ -301,7 +301,7 @@ func (m *Mux) track(conn *Conn) error {
 		m.mu.Lock()
 		defer m.mu.Unlock()
 		delete(m.conns, conn)
-		m.sources.add(source, unauthenticated, -1)
+		m.sources.adjustCount(source, unauthenticated, -1)
 	}
 	return nil
 }

@@ -55,7 +55,7 @@ type Paths struct {
 
 // pathState is the state of the path to one node.
 type pathState struct {
-	conns  map[*Conn]step // as of the last poll
+	conns  map[*Conn]connHistory // as of the last poll
 	losses losses
 	rtt    time.Duration
 	// arrivedAt is when sent data was last known to arrive, and dataArriving reports whether data
@@ -101,7 +101,7 @@ func NewPaths(log *slog.Logger) *Paths {
 func (p *Paths) pathState(node uint64) *pathState {
 	path := p.states[node]
 	if path == nil {
-		path = &pathState{conns: make(map[*Conn]step)}
+		path = &pathState{conns: make(map[*Conn]connHistory)}
 		p.states[node] = path
 	}
 	return path
@@ -122,9 +122,9 @@ func (p *Paths) add(conn *Conn, accepted bool) {
 	defer p.mu.Unlock()
 
 	path := p.pathState(conn.peer.Node)
-	path.conns[conn] = step{
+	path.conns[conn] = connHistory{
 		before:       stats,
-		now:          stats,
+		latest:       stats,
 		lastProgress: stats,
 		addrs:        conn.endpoints(),
 		receiveOnly:  accepted && conn.proto == ProtoRaft,
@@ -176,7 +176,7 @@ func (p *Paths) NewlyStalled() bool {
 	stalled := false
 	for _, path := range p.states {
 		for conn, history := range path.conns {
-			if history.now.late() || history.now.stalled() {
+			if history.latest.late() || history.latest.stalled() {
 				return false // polls are frequent already
 			}
 			stats, _ := conn.tcpStats()
@@ -190,7 +190,7 @@ func (p *Paths) NewlyStalled() bool {
 // acknowledgment, whether large packets appear to be lost, and which connections to abort.
 func (s *pathState) poll(now time.Time) (late, largeLost bool, toAbort []*Conn) {
 	conns := make([]*Conn, 0, len(s.conns))
-	steps := make([]step, 0, len(s.conns)) // in the same order as conns
+	steps := make([]connHistory, 0, len(s.conns)) // in the same order as conns
 	var sent, resent uint64
 	anyFullyAcked := false
 
@@ -202,7 +202,7 @@ func (s *pathState) poll(now time.Time) (late, largeLost bool, toAbort []*Conn) 
 			continue
 		}
 
-		history = history.next(stats)
+		history = history.withSample(stats)
 		conns = append(conns, conn)
 		steps = append(steps, history)
 		late = late || stats.late() || stats.stalled()
@@ -225,17 +225,19 @@ func (s *pathState) poll(now time.Time) (late, largeLost bool, toAbort []*Conn) 
 		s.arrivedAt = now
 	}
 	s.losses.add(sent, resent)
-	anyStuck := slices.ContainsFunc(steps, func(history step) bool { return history.stalledSamples >= stuckSamples })
+	anyStuck := slices.ContainsFunc(steps, func(history connHistory) bool {
+		return history.stalledSamples >= stuckSamples
+	})
 	s.allStuck = !s.dataArriving && anyStuck
 
-	stuckIndexes := stuck(steps, s.losses.share())
+	stuckIndexes := findStuck(steps, s.losses.resentFraction())
 	return late, stuckDueToSize(steps, stuckIndexes), connsToAbort(conns, steps, stuckIndexes)
 }
 
 // connsToAbort returns the stuck connections and, if there are any, the idle ones, which would get
 // stuck as soon as they are used. steps is in the same order as conns. stuckIndexes holds the
 // positions of the stuck connections in both slices.
-func connsToAbort(conns []*Conn, steps []step, stuckIndexes []int) []*Conn {
+func connsToAbort(conns []*Conn, steps []connHistory, stuckIndexes []int) []*Conn {
 	if len(stuckIndexes) == 0 {
 		return nil
 	}
@@ -283,8 +285,8 @@ func (p *Paths) shrink(node uint64, path *pathState, size int) {
 		"peer", node, "segment", segments[size])
 }
 
-// size returns the index into segments to use for a node.
-func (p *Paths) size(node uint64) int {
+// sizeIndexFor returns the index into segments to use for a node.
+func (p *Paths) sizeIndexFor(node uint64) int {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if path := p.states[node]; path != nil {
@@ -312,7 +314,7 @@ func (p *Paths) Path(node uint64) Path {
 	}
 	return Path{
 		Arrives:   len(path.conns) > 0 && p.now().Sub(path.arrivedAt) < arrivalTimeout,
-		Loss:      path.losses.share(),
+		Loss:      path.losses.resentFraction(),
 		LargeLost: path.lossConfirmed,
 		RTT:       path.rtt,
 	}

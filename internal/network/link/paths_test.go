@@ -10,29 +10,31 @@ import (
 
 func TestStuck(t *testing.T) {
 	const large = 1
-	passing := step{now: sample{ackedBytes: 100}}
-	late := func(looks int) (s step) {
+	passing := connHistory{latest: sample{ackedBytes: 100}}
+	late := func(looks int) (s connHistory) {
 		for range looks {
-			s = s.next(sample{awaitingAck: true, timeouts: 1})
+			s = s.withSample(sample{awaitingAck: true, timeouts: 1})
 		}
 		return s
 	}
 
 	for name, test := range map[string]struct {
-		steps []step
+		steps []connHistory
 		loss  float64
 		want  []int
 	}{
-		"all is well":                           {[]step{passing, passing}, 0, nil},
-		"one is late":                           {[]step{passing, late(stuckSamples - 1)}, 0, nil},
-		"one is stuck":                          {[]step{passing, late(stuckSamples)}, 0, []int{large}},
-		"one is stuck, but packets are lost":    {[]step{passing, late(stuckSamples)}, 0.2, nil},
-		"stuck for longer than chance explains": {[]step{passing, late(lossySamples)}, 0.2, []int{large}},
-		"nothing gets through":                  {[]step{late(9), late(9)}, 0, nil},
-		"the other side is slow to read":        {[]step{passing, step{}.next(sample{probes: 4})}, 0, nil},
-		"there are none":                        {nil, 0, nil},
+		"all is well":                           {[]connHistory{passing, passing}, 0, nil},
+		"one is late":                           {[]connHistory{passing, late(stuckSamples - 1)}, 0, nil},
+		"one is stuck":                          {[]connHistory{passing, late(stuckSamples)}, 0, []int{large}},
+		"one is stuck, but packets are lost":    {[]connHistory{passing, late(stuckSamples)}, 0.2, nil},
+		"stuck for longer than chance explains": {[]connHistory{passing, late(lossySamples)}, 0.2, []int{large}},
+		"nothing gets through":                  {[]connHistory{late(9), late(9)}, 0, nil},
+		"the other side is slow to read": {
+			[]connHistory{passing, connHistory{}.withSample(sample{probes: 4})}, 0, nil,
+		},
+		"there are none": {nil, 0, nil},
 	} {
-		if got := stuck(test.steps, test.loss); !slices.Equal(got, test.want) {
+		if got := findStuck(test.steps, test.loss); !slices.Equal(got, test.want) {
 			t.Errorf("%s: %v, want %v", name, got, test.want)
 		}
 	}
@@ -42,7 +44,7 @@ func TestStuck(t *testing.T) {
 func TestMoved(t *testing.T) {
 	was := endpoints{netip.MustParseAddr("10.0.0.11"), netip.MustParseAddr("10.0.0.99")}
 	is := endpoints{was.local, netip.MustParseAddr("10.0.0.12")}
-	steps := []step{{now: sample{ackedBytes: 100}, addrs: is}, {addrs: was}, {addrs: is}}
+	steps := []connHistory{{latest: sample{ackedBytes: 100}, addrs: is}, {addrs: was}, {addrs: is}}
 
 	if stuckDueToSize(steps, nil) {
 		t.Error("packet size is blamed although no connection is stuck")
@@ -90,7 +92,7 @@ func TestTrials(t *testing.T) {
 	}
 
 	paths.RecordTrial(1, true /* passed */)
-	if paths.size(1) != 0 {
+	if paths.sizeIndexFor(1) != 0 {
 		t.Error("large packets get through and are not used")
 	}
 

@@ -43,7 +43,7 @@ func (d *Dialer) relayed(via Relay, node uint64, proto string) route {
 		}
 		target := binary.BigEndian.AppendUint64(nil, node)
 		if _, err := outer.Write(target); err != nil {
-			return nil, errors.Join(fmt.Errorf("ask node %d to relay: %w", via.Node, err), closeError(outer))
+			return nil, errors.Join(fmt.Errorf("ask node %d to relay: %w", via.Node, err), closeIfOpen(outer))
 		}
 
 		// A second TLS session, with the target, runs inside the one with the relay. Its server

@@ -7,14 +7,14 @@ import (
 
 // sources counts open connections by source address.
 type sources struct {
-	// members counts the connections of peers that presented a certificate, and unauthenticated
-	// counts the rest.
-	members, unauthenticated map[netip.Prefix]int
-	totalUnauthenticated     int // sum of the counts in unauthenticated
+	// authenticated counts the connections of peers that presented a certificate, and
+	// unauthenticated counts the rest.
+	authenticated, unauthenticated map[netip.Prefix]int
+	totalUnauthenticated           int // sum of the counts in unauthenticated
 }
 
 func newSources() sources {
-	return sources{members: make(map[netip.Prefix]int), unauthenticated: make(map[netip.Prefix]int)}
+	return sources{authenticated: make(map[netip.Prefix]int), unauthenticated: make(map[netip.Prefix]int)}
 }
 
 // checkLimits returns an error if an unauthenticated peer may not open another connection.
@@ -26,10 +26,10 @@ func (s *sources) checkLimits(from netip.Prefix, opts *Options) error {
 		errTooManyConns, s.totalUnauthenticated, s.unauthenticated[from])
 }
 
-// add changes the number of connections from a source by delta, which is 1 for a new connection and
-// -1 for a closed one. unauthenticated means that the peer presented no certificate.
-func (s *sources) add(from netip.Prefix, unauthenticated bool, delta int) {
-	counts := s.members
+// adjustCount changes the number of connections from a source by delta, which is 1 for a new
+// connection and -1 for a closed one. unauthenticated means that the peer presented no certificate.
+func (s *sources) adjustCount(from netip.Prefix, unauthenticated bool, delta int) {
+	counts := s.authenticated
 	if unauthenticated {
 		counts = s.unauthenticated
 		s.totalUnauthenticated += delta

@@ -63,9 +63,9 @@ func (c *Conn) tcpStats() (sample, bool) {
 	}, true
 }
 
-// step holds two consecutive samples of a connection.
-type step struct {
-	before, now    sample
+// connHistory holds two consecutive samples of a connection.
+type connHistory struct {
+	before, latest sample
 	lastProgress   sample // the last sample that showed progress
 	addrs          endpoints
 	receiveOnly    bool // it was accepted for Raft messages, which flow one way
@@ -85,10 +85,10 @@ func (c *Conn) endpoints() endpoints {
 	return endpoints{local: ip(c.LocalAddr()), remote: ip(c.RemoteAddr())}
 }
 
-// next returns the step that results from a new sample.
-func (s step) next(now sample) step {
-	s.before = s.now
-	s.now = now
+// withSample returns the step that results from a new sample.
+func (s connHistory) withSample(now sample) connHistory {
+	s.before = s.latest
+	s.latest = now
 
 	// Progress restarts the count, even if the connection has stalled again since.
 	if now.ackedBytes != s.before.ackedBytes {
@@ -135,11 +135,13 @@ func (s *sample) stalled() bool {
 }
 
 // progressed reports whether data was acknowledged between the two samples and nothing is overdue.
-func (s *step) progressed() bool { return s.now.ackedBytes > s.before.ackedBytes && !s.now.late() }
+func (s *connHistory) progressed() bool {
+	return s.latest.ackedBytes > s.before.ackedBytes && !s.latest.late()
+}
 
 // idle reports whether nothing was sent in either direction between the two samples.
-func (s *step) idle() bool {
-	return !s.now.outstanding() && s.now.sent == s.before.sent && s.now.receivedBytes == s.before.receivedBytes
+func (s *connHistory) idle() bool {
+	return !s.latest.outstanding() && s.latest.sent == s.before.sent && s.latest.receivedBytes == s.before.receivedBytes
 }
 
 const (
@@ -154,11 +156,11 @@ const (
 	lossyShare = 0.04
 )
 
-// stuck returns the indexes of the stuck connections to a node. A connection is stuck if it makes
-// no progress while another connection does. Typically the stuck connections are sending large
-// segments and the others small packets. steps has one element for each connection, and loss is the
-// fraction of the path's segments that were recently retransmitted.
-func stuck(steps []step, loss float64) (indexes []int) {
+// findStuck returns the indexes of the stuck connections to a node. A connection is stuck if it
+// makes no progress while another connection does. Typically the stuck connections are sending
+// large segments and the others small packets. steps has one element for each connection, and loss
+// is the fraction of the path's segments that were recently retransmitted.
+func findStuck(steps []connHistory, loss float64) (indexes []int) {
 	progressed := false
 	for i := range steps {
 		progressed = progressed || steps[i].progressed()
@@ -185,7 +187,7 @@ func stuck(steps []step, loss float64) (indexes []int) {
 // if another connection between the same two addresses is making progress. Otherwise the cause may
 // be that a machine has changed its address. stuck holds the indexes into steps of the stuck
 // connections.
-func stuckDueToSize(steps []step, stuck []int) bool {
+func stuckDueToSize(steps []connHistory, stuck []int) bool {
 	for _, i := range stuck {
 		for _, other := range steps {
 			if other.progressed() && other.addrs == steps[i].addrs {
@@ -217,9 +219,9 @@ func (l *losses) add(sent, resent uint64) {
 	l.resent[l.newestIndex] = resent
 }
 
-// share returns the fraction of segments that were retransmitted, or 0 if too few were sent to
-// tell.
-func (l *losses) share() float64 {
+// resentFraction returns the fraction of segments that were retransmitted, or 0 if too few were
+// sent to tell.
+func (l *losses) resentFraction() float64 {
 	var sent, resent uint64
 	for i := range l.sent {
 		sent += l.sent[i]

@@ -61,11 +61,11 @@ func smallSegment(raw syscall.RawConn) (size int) {
 	return size
 }
 
-// put writes to the socket, waiting for space if necessary. Small segments are written one at a
-// time with MSG_EOR, so that the kernel does not merge them. Otherwise it would pass several
-// segments to a device as one packet, which software along the path may treat as oversized and
-// drop.
-func (w *wire) put(data []byte) (written int, err error) {
+// writeBlocking writes to the socket, waiting for space if necessary. Small segments are written
+// one at a time with MSG_EOR, so that the kernel does not merge them. Otherwise it would pass
+// several segments to a device as one packet, which software along the path may treat as oversized
+// and drop.
+func (w *wire) writeBlocking(data []byte) (written int, err error) {
 	if !w.usesSmallSegments() {
 		return w.Conn.Write(data)
 	}
@@ -124,7 +124,7 @@ func (w *wire) Write(data []byte) (int, error) {
 	w.mu.Lock()
 	if !w.gather && !w.closing {
 		w.mu.Unlock()
-		return w.put(data)
+		return w.writeBlocking(data)
 	}
 	defer w.mu.Unlock()
 
@@ -205,7 +205,7 @@ func (w *wire) flush() error {
 	w.flushing = true
 	w.mu.Unlock()
 
-	_, err := w.put(data)
+	_, err := w.writeBlocking(data)
 
 	w.mu.Lock()
 	defer w.mu.Unlock()

@@ -140,7 +140,7 @@ func Compare(leader *Leader, others []Member) (better []uint64, why Reason) {
 		return sortByReach(reaching), CutOff
 	}
 	if leader.Partial {
-		if members := complete(eligible); len(members) > 0 {
+		if members := reachingAllNetworks(eligible); len(members) > 0 {
 			return sortByReach(members), Incomplete
 		}
 	}
@@ -187,8 +187,8 @@ func filter(members []Member, keep func(Member) bool) []Member {
 	return slices.DeleteFunc(slices.Clone(members), func(m Member) bool { return !keep(m) })
 }
 
-// complete returns the members that reach all client networks.
-func complete(members []Member) []Member {
+// reachingAllNetworks returns the members that reach all client networks.
+func reachingAllNetworks(members []Member) []Member {
 	return filter(members, func(m Member) bool { return !m.Partial })
 }
 

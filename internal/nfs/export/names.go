@@ -350,9 +350,9 @@ func (l *lookup[T]) worthAwaiting() bool {
 	return l.firstQuery.IsZero() || time.Since(l.firstQuery) < giveUpAfter
 }
 
-// Silent reports whether, and since when, the name server has not been answering the queries for
-// client lists.
-func (t *Table) Silent() (since time.Time, ok bool) { return t.names.silent() }
+// NameServerSilent reports whether, and since when, the name server has not been answering the
+// queries for client lists.
+func (t *Table) NameServerSilent() (since time.Time, ok bool) { return t.names.silent() }
 
 // UnknownHosts returns the sorted host names in client lists that have no address or cannot be
 // resolved, and the unknown netgroups. Names whose lookups merely time out are not included.
@@ -543,32 +543,32 @@ func (s *names) start(ctx context.Context, lookups *sync.WaitGroup) time.Duratio
 	now := time.Now()
 	next := hostRefreshInterval
 	for name, host := range s.hosts {
-		if begin(s, host, now, &next) {
+		if claimIfDue(s, host, now, &next) {
 			ask := func() ([]netip.Addr, error) { return s.addressesOf(ctx, name) }
-			wait.Go(ctx, lookups, func() { finish(s, host, hostRefreshInterval, ask) })
+			wait.Go(ctx, lookups, func() { runLookup(s, host, hostRefreshInterval, ask) })
 		}
 	}
 
 	for name, group := range s.groups {
-		if begin(s, &group.lookup, now, &next) {
+		if claimIfDue(s, &group.lookup, now, &next) {
 			ask := func() ([]string, error) { return s.membersOf(ctx, name, group) }
-			wait.Go(ctx, lookups, func() { finish(s, &group.lookup, hostRefreshInterval, ask) })
+			wait.Go(ctx, lookups, func() { runLookup(s, &group.lookup, hostRefreshInterval, ask) })
 		}
 	}
 
 	for addr, reverse := range s.clients {
-		if begin(s, reverse, now, &next) {
+		if claimIfDue(s, reverse, now, &next) {
 			ask := func() ([]string, error) { return s.namesOf(ctx, addr) }
-			wait.Go(ctx, lookups, func() { finish(s, reverse, clientRefreshInterval, ask) })
+			wait.Go(ctx, lookups, func() { runLookup(s, reverse, clientRefreshInterval, ask) })
 		}
 	}
 	return next
 }
 
-// begin reports whether a lookup starts now, and if so marks it as in progress. If it is not due
-// yet, begin lowers *next to the time until it is. A lookup that finds no free slot is reconsidered
-// when a slot is freed, because finish wakes Run. cache.mu must be held.
-func begin[T comparable](cache *names, query *lookup[T], now time.Time, next *time.Duration) bool {
+// claimIfDue reports whether a lookup starts now, and if so marks it as in progress. If it is not
+// due yet, begin lowers *next to the time until it is. A lookup that finds no free slot is
+// reconsidered when a slot is freed, because finish wakes Run. cache.mu must be held.
+func claimIfDue[T comparable](cache *names, query *lookup[T], now time.Time, next *time.Duration) bool {
 	if query.inProgress {
 		return false
 	}
@@ -588,10 +588,10 @@ func begin[T comparable](cache *names, query *lookup[T], now time.Time, next *ti
 	return true
 }
 
-// finish runs a lookup and stores its answer. "No such name" counts as an answer. After a failure,
-// the previous answer is kept. ask makes the query. The lookup is due again after refresh, or after
-// retryEvery if it has failed.
-func finish[T comparable](cache *names, query *lookup[T], refresh time.Duration, ask func() ([]T, error)) {
+// runLookup runs a lookup and stores its answer. "No such name" counts as an answer. After a
+// failure, the previous answer is kept. ask makes the query. The lookup is due again after refresh,
+// or after retryEvery if it has failed.
+func runLookup[T comparable](cache *names, query *lookup[T], refresh time.Duration, ask func() ([]T, error)) {
 	answer, err := ask()
 	missing := isNotFound(err)
 	if missing {

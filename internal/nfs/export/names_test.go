@@ -366,12 +366,12 @@ func TestSilentNameServer(t *testing.T) {
 			}
 		}
 
-		if _, silent := table.Silent(); silent {
+		if _, silent := table.NameServerSilent(); silent {
 			t.Error("the name server was reported as silent before any lookup")
 		}
 
 		time.Sleep(3 * retryEvery)
-		if since, silent := table.Silent(); !silent || time.Since(since) < retryEvery {
+		if since, silent := table.NameServerSilent(); !silent || time.Since(since) < retryEvery {
 			t.Errorf("Silent: got %t since %v, want true for at least %v", silent, since, retryEvery)
 		}
 		if waited, err := prepare("10.1.0.1"); waited > 0 || !errors.Is(err, ErrSilent) {
@@ -380,7 +380,7 @@ func TestSilentNameServer(t *testing.T) {
 
 		resolver.set(func() { resolver.err = nil })
 		time.Sleep(3 * retryEvery)
-		if _, silent := table.Silent(); silent {
+		if _, silent := table.NameServerSilent(); silent {
 			t.Error("the name server is reported as silent although it answers again")
 		}
 		if _, err := prepare("10.1.0.2"); err != nil {

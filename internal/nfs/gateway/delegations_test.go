@@ -129,7 +129,7 @@ func TestOfferedDelegations(t *testing.T) {
 			h.failOver()
 			b.want(nfsv4.NFS4ERR_DELAY, b.putfh(), open4("g", both, 0, nil))
 			for _, r := range h.recalls() {
-				h.g.current.Load().leader.Disowned(&r)
+				h.g.current.Load().leader.DropDeniedOffer(&r)
 			}
 			h.settle()
 			h.inUse(0)

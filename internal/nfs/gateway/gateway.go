@@ -199,7 +199,7 @@ func supportedVersion(call *rpc.Call) bool {
 	case call.Prog == rpc.ProgNFS:
 		return call.Vers == nfs3.Version || call.Vers == 4
 	case call.Prog == rpc.ProgMount:
-		return call.Vers == mount.Version || !mount.Mounts(call)
+		return call.Vers == mount.Version || !mount.IsMountCall(call)
 	}
 	return true
 }
@@ -310,8 +310,8 @@ type Request struct {
 	// PendingLookup, if set, is closed when the pending user or group lookup completes. The caller
 	// must then call ResolveIDs.
 	PendingLookup <-chan struct{}
-	// Impatient is set by a caller that will wait for no further lookup.
-	Impatient bool
+	// LookupsExhausted is set by a caller that will wait for no further lookup.
+	LookupsExhausted bool
 	// Domain is the domain that is appended to the names of users and groups in an NFSv4 reply. The
 	// caller may set it after DecodeVerified. If it is empty, the reply has numeric IDs.
 	Domain string
@@ -449,7 +449,7 @@ func (g *Gateway) route(conn Conn, req *Request) (reply []byte, err error) {
 
 	// The rules travel in the log entry, so only those that the call can need are kept.
 	if scoped && len(req.Rules) > 1 {
-		req.Rules = scope.Of(req.Rules)
+		req.Rules = scope.SelectRules(req.Rules)
 	}
 	// A client whose lease has expired is reinstated through the log.
 	if current := g.current.Load(); current != nil && current.leader.FromCourtesyClient(&req.compound) {
@@ -536,7 +536,7 @@ func (g *Gateway) lookUpOwner(req *Request, owner nfs4.Owner) string {
 
 // awaitsNames reports whether the request uses the names of owners and must wait for a lookup.
 func (r *Request) awaitsNames() bool {
-	return r.compound.Notes.Owners.LookUp != nil && r.PendingLookup != nil && !r.Impatient
+	return r.compound.Notes.Owners.LookUp != nil && r.PendingLookup != nil && !r.LookupsExhausted
 }
 
 // resolveGroups looks up the caller's Unix groups if the call's group list is full and so may be
@@ -698,7 +698,7 @@ func (g *Gateway) Read(conn Conn, req *Request, reply *xdr.Encoder) error {
 	}
 
 	if addressed, ok := conn.(addressedConn); ok {
-		req.Called = addressed.LocalAddr().Addr()
+		req.ServerAddr = addressed.LocalAddr().Addr()
 	}
 	damage := g.cfg.Volume.Read(&req.Request, reply)
 
@@ -739,9 +739,9 @@ func (g *Gateway) reportRead(req *Request, reply []byte) {
 		g.cfg.OnAudit(req.Audit)
 	}
 
-	refusedAsUnprotected := req.Unprotected != noExport
+	refusedAsUnprotected := req.RefusingExport != noExport
 	if refusedAsUnprotected {
-		rule, _ := req.Listed(req.Unprotected)
+		rule, _ := req.ListedRule(req.RefusingExport)
 		g.reportRefusal(Refusal{
 			Client:      req.Client,
 			Unprotected: rule,
@@ -1116,19 +1116,19 @@ func (g *Gateway) Tick() {
 	current.rejections.expire(g.cfg.Clock.MonotonicNS())
 
 	if g.nfs3 != nil {
-		if command := current.replyAges.Expired(g.nfs3, g.cfg.Volume, g.cfg.Clock.MonotonicNS()); command != nil {
+		if command := current.replyAges.ExpiryCommand(g.nfs3, g.cfg.Volume, g.cfg.Clock.MonotonicNS()); command != nil {
 			payload := volume.CommandPayload(rpc.ProgNFS, nfs3.Version, command)
 			// If the proposal fails, the next call returns the command again.
 			_ = g.Command(volume.EntryCommand, netip.AddrPort{}, payload)
 		}
 	}
 
-	if payload := g.cfg.Volume.Accessed(); payload != nil {
+	if payload := g.cfg.Volume.TakeAtimes(); payload != nil {
 		// If the proposal fails, the next read records the access again.
 		_ = g.Command(volume.EntryAccess, netip.AddrPort{}, payload)
 	}
 
-	for _, command := range current.leader.Expired(g.cfg.Clock.MonotonicNS()) {
+	for _, command := range current.leader.DueCommands(g.cfg.Clock.MonotonicNS()) {
 		// The next leader restarts the leases, even if it is this node.
 		if g.servingLeadership() != current {
 			return

@@ -81,8 +81,8 @@ func TestRetryWithNewXID(t *testing.T) {
 		failover := func(retransmitted uint32) {
 			h.g.Follow()
 			h.g.Lead(1, h.g.NewLeader())
-			h.g.Rejected(h.conn.addr, 999)
-			h.g.Rejected(h.conn.addr, retransmitted)
+			h.g.NoteRejection(h.conn.addr, 999)
+			h.g.NoteRejection(h.conn.addr, retransmitted)
 		}
 		pass := func(ns int64) {
 			h.clock.now += ns

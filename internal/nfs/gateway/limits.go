@@ -51,9 +51,9 @@ func (r *Request) demand3() volume.Demand {
 	return demand
 }
 
-// Work returns what a metered request has cost, given the result of Demand and the length of its
-// reply. It does not use the arguments, whose memory may have been reused.
-func (r *Request) Work(demand volume.Demand, replyBytes int) volume.Costs {
+// ActualCosts returns what a metered request has cost, given the result of Demand and the length of
+// its reply. It does not use the arguments, whose memory may have been reused.
+func (r *Request) ActualCosts(demand volume.Demand, replyBytes int) volume.Costs {
 	if r.Call.Vers == nfs3.Version {
 		cost := volume.Cost{Export: demand.Export, Bytes: int(r.BytesRead + r.Target.Writes)}
 		if demand.Class == volume.ClassMetadata {

@@ -45,9 +45,9 @@ func (r *Request) tracksRejections() bool {
 	return r.Transport != exportfs.TransportUDP && !r.compound.InSession()
 }
 
-// Rejected records that a call with an XID was turned away, and that the client will try again.
-// That matters only if an earlier transmission was executed, and so has a recorded reply.
-func (g *Gateway) Rejected(client netip.AddrPort, xid uint32) {
+// NoteRejection records that a call with an XID was turned away, and that the client will try
+// again. That matters only if an earlier transmission was executed, and so has a recorded reply.
+func (g *Gateway) NoteRejection(client netip.AddrPort, xid uint32) {
 	current := g.current.Load()
 	addr := client.Addr()
 	if current == nil || !g.nfs3.HasReply(g.cfg.Volume, addr, xid) {
@@ -111,7 +111,7 @@ func (r *rejections) findRetry(replies *nfs3.Program, vol *volume.Volume, req *v
 	r.mu.Unlock()
 
 	// This runs without mu, because it waits for the volume's lock, which may be held for long.
-	executed := replies.Executed(vol, req, candidates)
+	executed := replies.ExecutedXIDs(vol, req, candidates)
 
 	// A concurrent request may have used up a rejection in the meantime.
 	r.mu.Lock()

@@ -31,7 +31,7 @@ func (g *Gateway) dependsOnUnresolved(req *Request, scope volume.Scope) bool {
 		// Refusing a client that has already mounted would cause errors in its applications. A new
 		// mount has no applications yet, so it should fail rather than hang until the name server
 		// recovers.
-		mounts := mount.Mounts(&req.Call) || req.compound.Mounts()
+		mounts := mount.IsMountCall(&req.Call) || req.compound.Mounts()
 		givesUp := mounts && g.cfg.Unresolvable != nil && g.cfg.Unresolvable(req.Client.Addr())
 		if givesUp {
 			return false
@@ -67,7 +67,7 @@ func (g *Gateway) dependsOnUnresolved(req *Request, scope volume.Scope) bool {
 // the candidate applied. A candidate is a rule that applies only if an unresolved host name turns
 // out to match the client.
 func changesAccess(req *Request, program volume.Postponer, candidate *volume.UnresolvedRule) bool {
-	listed, ok := req.Listed(candidate.Export)
+	listed, ok := req.ListedRule(candidate.Export)
 	alreadyInForce := ok && listed == candidate.Rule && !candidate.Denied
 	if alreadyInForce {
 		return false
@@ -94,7 +94,7 @@ func (g *Gateway) Postpone(req *Request) ([]byte, error) {
 	// The call may be the retransmission of one that was executed; see rejections.
 	mutates := req.Mutates || program.Writes(&req.Request)
 	if mutates && req.tracksRejections() {
-		g.Rejected(req.Client, req.Call.XID)
+		g.NoteRejection(req.Client, req.Call.XID)
 	}
 	return e.Bytes(), nil
 }

@@ -105,7 +105,7 @@ func lookupAccount(ctx context.Context, key query) ([]uint32, error) {
 	if err != nil {
 		return nil, err
 	}
-	groups, err := parse(out)
+	groups, err := parseGroups(out)
 	if err != nil {
 		return nil, err
 	}

@@ -267,7 +267,7 @@ func lookup(ctx context.Context, key query) ([]uint32, error) {
 	if err != nil || out == "" {
 		return nil, err
 	}
-	return parse(out)
+	return parseGroups(out)
 }
 
 // run runs a program and returns its output. notFoundCode is the exit code with which the program
@@ -289,8 +289,8 @@ func run(ctx context.Context, notFoundCode int, name string, args ...string) (st
 	return string(out), nil
 }
 
-// parse returns the groups in the output of id -G, sorted and limited to MaxGroups.
-func parse(out string) ([]uint32, error) {
+// parseGroups returns the groups in the output of id -G, sorted and limited to MaxGroups.
+func parseGroups(out string) ([]uint32, error) {
 	groups := []uint32{} // nil would mean that the user is unknown
 	for _, word := range strings.Fields(out) {
 		gid, err := strconv.ParseUint(word, 10, 32)

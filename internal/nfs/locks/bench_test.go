@@ -51,9 +51,9 @@ func BenchmarkOpenClose(b *testing.B) {
 
 func BenchmarkLockUnlock(b *testing.B) {
 	table, id := benchWorld(b)
-	mirror := &discard{}
-	open, _ := table.Opens.Open(mirror, &OpenArgs{Client: id, Owner: []byte("oo"), Ino: 7, Access: AccessBoth})
-	first, status := table.Opens.Lock(mirror, &LockArgs{
+	kv := &discard{}
+	open, _ := table.Opens.Open(kv, &OpenArgs{Client: id, Owner: []byte("oo"), Ino: 7, Access: AccessBoth})
+	first, status := table.Opens.Lock(kv, &LockArgs{
 		Client:   id,
 		Ino:      7,
 		Type:     LockRead,
@@ -70,12 +70,12 @@ func BenchmarkLockUnlock(b *testing.B) {
 	args := LockArgs{Client: id, Ino: 7, Type: LockWrite, Length: 10, StateID: first.StateID}
 	b.ReportAllocs()
 	for b.Loop() {
-		r, st := table.Opens.Lock(mirror, &args)
+		r, st := table.Opens.Lock(kv, &args)
 		if st != nfsstatus.OK {
 			b.Fatalf("Lock: got %v, want OK", st)
 		}
 
-		args.StateID, _, st = table.Opens.Unlock(mirror, id, 7, r.StateID, 0, 10)
+		args.StateID, _, st = table.Opens.Unlock(kv, id, 7, r.StateID, 0, 10)
 		if st != nfsstatus.OK {
 			b.Fatalf("Unlock: got %v, want OK", st)
 		}

@@ -76,7 +76,7 @@ func (t *Table) LimitForNewClient(addr string, ownerBytes int) (limit Limit, hel
 func (t *Table) AddClient(kv KV, id ClientID, owner, addr string, protocol Protocol) *Client {
 	client := &Client{id: id, owner: owner, addr: addr, protocol: protocol}
 	t.addClient(client)
-	t.mirror.putClient(kv, client)
+	t.records.putClient(kv, client)
 	return client
 }
 
@@ -89,9 +89,9 @@ func (t *Table) addClient(client *Client) {
 	t.index.clients[client.id] = client
 }
 
-// Adopt assigns a client to its protocol after Load, and returns it. It returns nil if there is no
-// such client.
-func (t *Table) Adopt(id ClientID, protocol Protocol) *Client {
+// AssignProtocol assigns a client to its protocol after Load, and returns it. It returns nil if
+// there is no such client.
+func (t *Table) AssignProtocol(id ClientID, protocol Protocol) *Client {
 	client := t.index.clients[id]
 	if client != nil {
 		client.protocol = protocol
@@ -103,7 +103,7 @@ func (t *Table) Adopt(id ClientID, protocol Protocol) *Client {
 func (t *Table) SetAddr(kv KV, client *Client, addr string) {
 	client.addr = addr
 	t.Budget.attachHost(client)
-	t.mirror.putClient(kv, client)
+	t.records.putClient(kv, client)
 }
 
 // SetReady allows a client to open and lock files. It returns false if the client was already
@@ -114,7 +114,7 @@ func (t *Table) SetReady(kv KV, client *Client) bool {
 	}
 
 	client.ready = true
-	t.mirror.putClient(kv, client)
+	t.records.putClient(kv, client)
 	return true
 }
 
@@ -155,7 +155,7 @@ func (t *Table) drop(kv KV, client *Client) DropResult {
 	t.Budget.detachHost(client)
 	delete(t.index.clients, client.id)
 	delete(t.courtesy, client.id)
-	kv.Del(t.mirror.clientKey(client.id))
+	kv.Del(t.records.clientKey(client.id))
 	return result
 }
 

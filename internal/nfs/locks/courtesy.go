@@ -28,7 +28,7 @@ func (t *Table) Lapse(kv KV, id ClientID, now int64) {
 
 	// A time of 0 would mean that the lease has not expired.
 	t.setLapsed(client, max(now, 1))
-	t.mirror.putClient(kv, client)
+	t.records.putClient(kv, client)
 }
 
 // Reinstate makes a courtesy client an ordinary client again, and reports whether it was a courtesy
@@ -41,7 +41,7 @@ func (t *Table) Reinstate(kv KV, id ClientID) bool {
 
 	t.setLapsed(client, 0 /* since */)
 	t.Delegations.renewRecalls(kv, client)
-	t.mirror.putClient(kv, client)
+	t.records.putClient(kv, client)
 	return true
 }
 
@@ -123,7 +123,7 @@ func (t *Table) OnlyCourtesyConflicts(args *OpenArgs) bool {
 	current := t.index.files[args.Ino]
 	rest := file{accessCounts: current.accessCounts, denyCounts: current.denyCounts}
 	for _, open := range opens {
-		rest.count(open.access, open.deny, -1)
+		rest.adjustModeCounts(open.access, open.deny, -1)
 	}
 	return !rest.shareConflict(args.Access, args.Deny)
 }
@@ -140,9 +140,9 @@ func (t *Table) RevokeOpens(kv KV, args *OpenArgs) (result DropResult, revoked b
 	for _, open := range t.courtesyOpens(args) {
 		t.index.recordRevocation(open.client, file.ino, RevokedOpen)
 		for _, state := range slices.SortedFunc(slices.Values(open.lockStates), compareLockStates) {
-			t.Delegations.expire(kv, open.client, state.id)
+			t.Delegations.keepRevokedStateID(kv, open.client, state.id)
 		}
-		t.Delegations.expire(kv, open.client, open.id)
+		t.Delegations.keepRevokedStateID(kv, open.client, open.id)
 		t.Opens.dropOpen(kv, open)
 	}
 
@@ -184,7 +184,7 @@ func (t *Table) RevokeLock(kv KV, ino schema.Ino, conflict *LockConflict) (resul
 	owner := client.lockOwners[conflict.Owner]
 	for _, open := range client.opensOf(file) {
 		if state := t.Opens.lockOf[ownerOnOpen{open: open, owner: owner}]; state != nil {
-			t.Delegations.expire(kv, client, state.id)
+			t.Delegations.keepRevokedStateID(kv, client, state.id)
 			t.Opens.dropLockState(kv, state)
 			revoked = true
 		}
@@ -197,13 +197,13 @@ func (t *Table) RevokeLock(kv KV, ino schema.Ino, conflict *LockConflict) (resul
 	return result, revoked
 }
 
-// expire keeps the stateid of a revoked open or lock until the client has learned of the loss (RFC
-// 8881 section 8.5). Revoked delegations work the same way, so the same record type is used. id is
-// the StateID.Counter of the revoked stateid.
-func (t *Delegations) expire(kv KV, client *Client, id uint64) {
+// keepRevokedStateID keeps the stateid of a revoked open or lock until the client has learned of
+// the loss (RFC 8881 section 8.5). Revoked delegations work the same way, so the same record type
+// is used. id is the StateID.Counter of the revoked stateid.
+func (t *Delegations) keepRevokedStateID(kv KV, client *Client, id uint64) {
 	record := &delegation{id: id, client: client, phase: expired}
 	t.addDelegation(record)
-	t.mirror.putDelegation(kv, record)
+	t.records.putDelegation(kv, record)
 }
 
 // mayHoldLocks reports whether a client holds locks, or holds delegations under which it may have

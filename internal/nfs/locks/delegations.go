@@ -52,7 +52,8 @@ const (
 	held phase = iota
 	recalled
 	revoked
-	// expired marks the record of an open or lock stateid that was revoked (Delegations.expire).
+	// expired marks the record of an open or lock stateid that was revoked
+	// (Delegations.keepRevokedStateID).
 	expired
 )
 
@@ -123,17 +124,17 @@ func (t *Delegations) delegate(kv KV, id ClientID, file *file, delegation *deleg
 	if t.recentlyRecalled(kv, file.ino, now) {
 		return nil
 	}
-	if t.isOverdue(kv, client.host, now) {
+	if t.isPenalized(kv, client.host, now) {
 		return nil
 	}
 
-	delegation.id = t.mirror.nextID()
+	delegation.id = t.records.nextID()
 	delegation.client = client
 	delegation.file = file
 
-	t.mirror.putMeta(kv)
+	t.records.putCounter(kv)
 	t.addDelegation(delegation)
-	t.mirror.putDelegation(kv, delegation)
+	t.records.putDelegation(kv, delegation)
 	return delegation
 }
 
@@ -194,7 +195,7 @@ func (t *Delegations) BreakDelegations(
 		case delegation.overdue:
 			// The holder is alive and ignores recalls. It must not delay other clients again.
 			delegation.client.ignoredRecall = true
-			t.mirror.putClient(kv, delegation.client)
+			t.records.putClient(kv, delegation.client)
 			t.penalizeHost(kv, delegation.client.host, now)
 			effects := t.revoke(kv, delegation)
 			result.Add(effects)
@@ -231,7 +232,7 @@ func (t *Delegations) CheckDelegation(id ClientID, ino schema.Ino, sid StateID) 
 func (t *Delegations) Recall(kv KV, id uint64) {
 	if delegation := t.byID[id]; delegation != nil && delegation.phase == held {
 		t.setPhase(delegation, recalled)
-		t.mirror.putDelegation(kv, delegation)
+		t.records.putDelegation(kv, delegation)
 	}
 }
 
@@ -244,7 +245,7 @@ func (t *Delegations) MarkOverdue(kv KV, id uint64) {
 	}
 
 	delegation.overdue = true
-	t.mirror.putDelegation(kv, delegation)
+	t.records.putDelegation(kv, delegation)
 }
 
 // renewRecalls gives a client that is back after an outage the full time to answer its recalls.
@@ -256,7 +257,7 @@ func (t *Delegations) renewRecalls(kv KV, client *Client) {
 		}
 		if delegation.overdue {
 			delegation.overdue = false
-			t.mirror.putDelegation(kv, delegation)
+			t.records.putDelegation(kv, delegation)
 		}
 	}
 }
@@ -283,8 +284,8 @@ func (t *Delegations) Held(id ClientID) (ids []uint64) {
 	return ids
 }
 
-// Export returns the export through which a delegation was granted.
-func (t *Delegations) Export(id uint64) uint32 {
+// ExportOf returns the export through which a delegation was granted.
+func (t *Delegations) ExportOf(id uint64) uint32 {
 	export, _ := schema.HandleExport([]byte(t.byID[id].handle))
 	return export
 }
@@ -322,7 +323,7 @@ func (t *Delegations) Outdated(handles *schema.Handles, entitled func(addr strin
 			continue
 		}
 
-		key := holding{client: delegation.client, export: t.Export(id)}
+		key := holding{client: delegation.client, export: t.ExportOf(id)}
 		isEntitled, known := answers[key]
 		if !known {
 			isEntitled = entitled(delegation.client.addr, key.export)
@@ -350,11 +351,11 @@ func (t *Delegations) RecallExports(kv KV, ino schema.Ino) {
 
 	exports := make(map[uint32]bool)
 	for _, delegation := range file.delegations {
-		exports[t.Export(delegation.id)] = true
+		exports[t.ExportOf(delegation.id)] = true
 	}
 
 	for _, id := range t.Held(0 /* all clients */) {
-		if exports[t.Export(id)] {
+		if exports[t.ExportOf(id)] {
 			t.Recall(kv, id)
 		}
 	}
@@ -364,16 +365,16 @@ func (t *Delegations) RecallExports(kv KV, ino schema.Ino) {
 // a client could make writers wait for one file after another, and then start over under another
 // name.
 func (t *Delegations) penalizeHost(kv KV, host *host, now int64) {
-	if t.isOverdue(kv, host, now) {
+	if t.isPenalized(kv, host, now) {
 		return
 	}
 
 	if len(t.overdueAtByAddr) >= maxOverdue {
-		t.clearOverdue(kv, oldest(t.overdueAtByAddr))
+		t.endPenalty(kv, oldest(t.overdueAtByAddr))
 	}
 	t.overdueAtByAddr[host.addr] = now
-	t.mirror.resetValue().Int64(now)
-	kv.Put(t.mirror.overdueKey(host.addr), t.mirror.value.Bytes())
+	t.records.resetValue().Int64(now)
+	kv.Put(t.records.overdueKey(host.addr), t.records.value.Bytes())
 
 	for _, id := range t.Held(0 /* all clients */) {
 		if t.byID[id].client.host == host {
@@ -382,12 +383,12 @@ func (t *Delegations) penalizeHost(kv KV, host *host, now int64) {
 	}
 }
 
-// isOverdue reports whether an address has recently failed to return a delegation in time. It
+// isPenalized reports whether an address has recently failed to return a delegation in time. It
 // deletes the record of a penalty that has ended.
-func (t *Delegations) isOverdue(kv KV, host *host, now int64) bool {
+func (t *Delegations) isPenalized(kv KV, host *host, now int64) bool {
 	since, ok := t.overdueAtByAddr[host.addr]
 	if ok && periodOver(since, overduePenalty, now) {
-		t.clearOverdue(kv, host.addr)
+		t.endPenalty(kv, host.addr)
 		return false
 	}
 	return ok
@@ -399,9 +400,9 @@ func periodOver(start, length, now int64) bool {
 	return now-start >= length || now < start
 }
 
-func (t *Delegations) clearOverdue(kv KV, addr string) {
+func (t *Delegations) endPenalty(kv KV, addr string) {
 	delete(t.overdueAtByAddr, addr)
-	kv.Del(t.mirror.overdueKey(addr))
+	kv.Del(t.records.overdueKey(addr))
 }
 
 // ForgetRevoked removes the record of a revoked delegation whose client has had time to learn of
@@ -414,7 +415,7 @@ func (t *Delegations) ForgetRevoked(kv KV, id uint64) {
 }
 
 // Recalls returns the recalled and revoked delegations, sorted by ID. Revoked opens and locks
-// appear as revoked delegations; see Delegations.expire.
+// appear as revoked delegations; see Delegations.keepRevokedStateID.
 func (t *Delegations) Recalls() []Recall {
 	recalls := make([]Recall, 0, len(t.recalls))
 	for _, delegation := range slices.SortedFunc(maps.Values(t.recalls), compareDelegations) {
@@ -585,8 +586,8 @@ func (t *Delegations) revoke(kv KV, delegation *delegation) DropResult {
 	delegation.file = nil
 	t.anyEnded = true
 
-	t.mirror.putDelegation(kv, delegation)
-	closed := t.index.releaseFile(file)
+	t.records.putDelegation(kv, delegation)
+	closed := t.index.pruneFile(file)
 	return DropResult{Closed: closed}
 }
 
@@ -604,14 +605,14 @@ func (t *Delegations) dropDelegation(kv KV, delegation *delegation) (result Drop
 		t.setPhase(delegation, held)
 		delete(file.delegations, delegation.client)
 		t.anyEnded = true
-		result.Closed = t.index.releaseFile(file)
+		result.Closed = t.index.pruneFile(file)
 	}
 
 	delete(t.recalls, delegation.id)
 	delete(t.byID, delegation.id)
 	delete(delegation.client.delegations, delegation.id)
 	t.budget.Charge(delegation.client, -delegationBytes-len(delegation.handle))
-	kv.Del(t.mirror.numberKey(keyDelegation, delegation.id))
+	kv.Del(t.records.numberKey(keyDelegation, delegation.id))
 	return result
 }
 
@@ -644,8 +645,8 @@ func (t *Delegations) TakeRecalling() bool {
 	return begun
 }
 
-// TakeReturned reports whether any delegation has ended since the last call.
-func (t *Delegations) TakeReturned() bool {
+// TakeEnded reports whether any delegation has ended since the last call.
+func (t *Delegations) TakeEnded() bool {
 	ended := t.anyEnded
 	t.anyEnded = false
 	return ended
@@ -664,8 +665,8 @@ func (t *Delegations) recordRecall(kv KV, ino schema.Ino, now int64) {
 	}
 
 	t.recentRecalls[ino] = now
-	t.mirror.resetValue().Int64(now)
-	kv.Put(t.mirror.numberKey(keyRecentRecall, uint64(ino)), t.mirror.value.Bytes())
+	t.records.resetValue().Int64(now)
+	kv.Put(t.records.numberKey(keyRecentRecall, uint64(ino)), t.records.value.Bytes())
 }
 
 // oldest returns the key with the earliest time. The lower key wins a tie, so that the result does
@@ -696,7 +697,7 @@ func (t *Delegations) recentlyRecalled(kv KV, ino schema.Ino, now int64) bool {
 
 func (t *Delegations) clearRecentRecall(kv KV, ino schema.Ino) {
 	delete(t.recentRecalls, ino)
-	kv.Del(t.mirror.numberKey(keyRecentRecall, uint64(ino)))
+	kv.Del(t.records.numberKey(keyRecentRecall, uint64(ino)))
 }
 
 // These bits are stored in the same word as the phase.
@@ -705,7 +706,7 @@ const (
 	offeredBit = 1 << 30
 )
 
-func (t *mirror) putDelegation(kv KV, delegation *delegation) {
+func (t *recordWriter) putDelegation(kv KV, delegation *delegation) {
 	phaseAndFlags := uint32(delegation.phase)
 	if delegation.overdue {
 		phaseAndFlags |= overdueBit

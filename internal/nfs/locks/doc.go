@@ -11,14 +11,14 @@
 //   - Queue: the requests that wait for a lock, and deadlock detection.
 //   - index: the files and clients, with each file's byte ranges.
 //   - Budget: the memory that clients use.
-//   - mirror: the encoding of every record.
+//   - recordWriter: the encoding of every record.
 //
 // Table writes every change, key by key, into the KV that the caller passes, so that Load can
 // rebuild it exactly. It is deterministic: time is passed as an argument, identifiers come from a
 // counter that is part of the state, and nothing depends on map order.
 //
 // Table has no lock of its own. Methods that take a KV run inside apply and need the volume's lock
-// exclusively. So do Load, Table.Adopt, SetTime, Charge, the Take methods, and those that may
-// record a limit, such as CheckOpen. The other methods only read, and need it shared. Manager
+// exclusively. So do Load, Table.AssignProtocol, SetTime, Charge, the Take methods, and those that
+// may record a limit, such as CheckOpen. The other methods only read, and need it shared. Manager
 // connects a Table to a volume's transactions.
 package locks

@@ -12,7 +12,7 @@ import (
 	"holdfast/internal/wire/nfsstatus"
 )
 
-// mapKV is a KV that fails the test when a missing key is deleted, because the mirror and memory
+// mapKV is a KV that fails the test when a missing key is deleted, because the KV and memory
 // must agree.
 type mapKV struct {
 	t testing.TB
@@ -59,7 +59,7 @@ func (d *discard) Del(_ []byte)          {}
 func dump(t testing.TB, table *Table) string {
 	t.Helper()
 	var out strings.Builder
-	fmt.Fprintf(&out, "next %d\n", table.mirror.nextCounter)
+	fmt.Fprintf(&out, "next %d\n", table.records.nextCounter)
 	if o := table.Opens; o.generation > 0 {
 		fmt.Fprintf(&out, "unlogged %v, generation %d, unfinished %v\n", o.unloggedAllowed, o.generation, o.unfinished)
 	}
@@ -373,12 +373,12 @@ func dumpFile(t testing.TB, table *Table, got *file, out *strings.Builder) {
 	opens := table.opensOf(got)
 	for _, open := range opens {
 		dumpOpen(t, table, got, open, out)
-		want.count(open.access, open.deny, 1)
+		want.adjustModeCounts(open.access, open.deny, 1)
 	}
 	for _, client := range table.V3.clients {
 		for _, share := range client.v3.shares {
 			if share.file == got {
-				want.count(share.access, share.deny, 1)
+				want.adjustModeCounts(share.access, share.deny, 1)
 			}
 		}
 	}
@@ -525,7 +525,7 @@ func checkOpenIndexSizes(t testing.TB, table *Table) {
 	}
 }
 
-// checkLoad checks that Load of the mirror gives the same tables.
+// checkLoad checks that Load of the KV gives the same tables.
 func checkLoad(t testing.TB, table *Table, kv *mapKV) *Table {
 	t.Helper()
 	loaded := NewTable(*table.limits)
@@ -541,7 +541,7 @@ func checkLoad(t testing.TB, table *Table, kv *mapKV) *Table {
 	return loaded
 }
 
-// world combines tables with their mirror and common test helpers.
+// world combines tables with their KV and common test helpers.
 type world struct {
 	t testing.TB
 	*Table
@@ -603,7 +603,7 @@ func (w *world) lockOld(
 	})
 }
 
-// check ends a test: the mirror must load into the same tables.
+// check ends a test: the KV must load into the same tables.
 func (w *world) check() {
 	w.t.Helper()
 	checkLoad(w.t, w.Table, w.kv)

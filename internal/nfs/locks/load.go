@@ -61,7 +61,7 @@ var keyBytes = map[byte]int{
 	keyRange:        1 + 8 + 8 + 8,
 }
 
-// keyNumber returns the number in a key that mirror.numberKey has built.
+// keyNumber returns the number in a key that recordWriter.numberKey has built.
 func keyNumber(key []byte) uint64 { return binary.BigEndian.Uint64(key[1:]) }
 
 // record loads one key and value.
@@ -83,7 +83,7 @@ func (l *loader) record(key, value []byte) error {
 	var err error
 	switch key[0] {
 	case keyMeta:
-		l.table.mirror.nextCounter = d.Uint64()
+		l.table.records.nextCounter = d.Uint64()
 	case keyUnlogged:
 		l.table.Opens.unloggedAllowed = d.Bool()
 		l.table.Opens.generation = d.Uint32()
@@ -183,7 +183,7 @@ func (l *loader) lock(key []byte, d *xdr.Decoder) error {
 	return nil
 }
 
-// lockRange loads a locked byte range. See mirror.rangeKey for the fields of its key.
+// lockRange loads a locked byte range. See recordWriter.rangeKey for the fields of its key.
 func (l *loader) lockRange(key []byte, d *xdr.Decoder) error {
 	ino := schema.Ino(keyNumber(key))
 	owner := l.owners[binary.BigEndian.Uint64(key[1+8:])]
@@ -210,7 +210,7 @@ func (l *loader) lockRange(key []byte, d *xdr.Decoder) error {
 
 	// All of an NFSv3 owner's locks on a file count as one reference.
 	if isV3 && firstOnFile {
-		l.table.index.hold(owner, file, 1)
+		l.table.index.adjustV3Refs(owner, file, 1)
 	}
 	l.table.index.countRanges(owner.client, 1)
 	return nil

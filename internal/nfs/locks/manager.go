@@ -266,9 +266,10 @@ func (m *Manager) GrantsV3(vol *volume.Volume) (grants []V3Grant) {
 	return grants
 }
 
-// GrantedV3 reports whether the grant with the given ID still has to be delivered to its client.
-func (m *Manager) GrantedV3(vol *volume.Volume, id uint64) (found bool) {
-	vol.View(func(*volume.Tx) { found = m.Table.Queue.Granted(id) })
+// GrantPendingV3 reports whether the grant with the given ID still has to be delivered to its
+// client.
+func (m *Manager) GrantPendingV3(vol *volume.Volume, id uint64) (found bool) {
+	vol.View(func(*volume.Tx) { found = m.Table.Queue.GrantPending(id) })
 	return found
 }
 
@@ -278,16 +279,16 @@ func (m *Manager) ContestedV3(vol *volume.Volume, id uint64) (contested bool) {
 	return contested
 }
 
-// HeldV3 reports whether RestartedV3 would release any locks or waits (locks), and whether it would
-// release any share reservations (shares).
-func (m *Manager) HeldV3(vol *volume.Volume, addr, name string, nsmState int32) (locks, shares bool) {
-	vol.View(func(*volume.Tx) { locks, shares = m.Table.V3.HeldV3(addr, name, nsmState) })
+// RestartReleasesV3 reports whether RestartedV3 would release any locks or waits (locks), and
+// whether it would release any share reservations (shares).
+func (m *Manager) RestartReleasesV3(vol *volume.Volume, addr, name string, nsmState int32) (locks, shares bool) {
+	vol.View(func(*volume.Tx) { locks, shares = m.Table.V3.RestartReleasesV3(addr, name, nsmState) })
 	return locks, shares
 }
 
-// StatesV3 returns the NSM state numbers with which a client acquired its locks.
-func (m *Manager) StatesV3(vol *volume.Volume, addr, name string) (states []int32) {
-	vol.View(func(*volume.Tx) { states = m.Table.V3.StatesV3(addr, name) })
+// NSMStatesV3 returns the NSM state numbers with which a client acquired its locks.
+func (m *Manager) NSMStatesV3(vol *volume.Volume, addr, name string) (states []int32) {
+	vol.View(func(*volume.Tx) { states = m.Table.V3.NSMStatesV3(addr, name) })
 	return states
 }
 

@@ -24,12 +24,12 @@ func (t *Delegations) Offer(kv KV, id ClientID, ino schema.Ino, handle []byte, n
 	offer := &delegation{handle: string(handle), offered: true}
 	if added := t.delegate(kv, id, file, offer, now); added == nil {
 		// The file's entry may have been created only for this offer.
-		t.index.releaseFile(file)
+		t.index.pruneFile(file)
 	}
 }
 
-// offer returns a client's offered delegation of a file, or nil.
-func (t *Delegations) offer(id ClientID, ino schema.Ino) *delegation {
+// findOffer returns a client's offered delegation of a file, or nil.
+func (t *Delegations) findOffer(id ClientID, ino schema.Ino) *delegation {
 	file := t.index.files[ino]
 	if file == nil {
 		return nil
@@ -45,7 +45,7 @@ func (t *Delegations) offer(id ClientID, ino schema.Ino) *delegation {
 // Offered returns the stateid of an offered delegation, if it can be granted to a client that has
 // opened the file with the given handle.
 func (t *Delegations) Offered(id ClientID, ino schema.Ino, handle []byte) (StateID, bool) {
-	delegation := t.offer(id, ino)
+	delegation := t.findOffer(id, ino)
 	if delegation == nil || delegation.handle != string(handle) || !delegation.file.delegable() {
 		return StateID{}, false
 	}
@@ -71,7 +71,7 @@ func (t *Delegations) AnyOffered(ino schema.Ino) bool {
 // given the delegation to the client. If so, it becomes an ordinary delegation. Otherwise it is
 // dropped.
 func (t *Delegations) EndOffer(kv KV, id ClientID, ino schema.Ino, granted bool) DropResult {
-	delegation := t.offer(id, ino)
+	delegation := t.findOffer(id, ino)
 	if delegation == nil {
 		return DropResult{}
 	}
@@ -80,7 +80,7 @@ func (t *Delegations) EndOffer(kv KV, id ClientID, ino schema.Ino, granted bool)
 	}
 
 	delegation.offered = false
-	t.mirror.putDelegation(kv, delegation)
+	t.records.putDelegation(kv, delegation)
 	return DropResult{}
 }
 

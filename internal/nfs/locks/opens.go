@@ -50,9 +50,9 @@ func validShare(access, deny uint32) bool {
 	return access >= AccessRead && access <= AccessBoth && deny <= DenyBoth
 }
 
-// count adds (n = 1) or removes (n = -1) the modes of an open or a share reservation in the file's
-// counters. Bit 0 of a mode stands for reading, and bit 1 for writing.
-func (f *file) count(access, deny uint32, n int) {
+// adjustModeCounts adds (n = 1) or removes (n = -1) the modes of an open or a share reservation in
+// the file's counters. Bit 0 of a mode stands for reading, and bit 1 for writing.
+func (f *file) adjustModeCounts(access, deny uint32, n int) {
 	for bit := range 2 {
 		if access&(1<<bit) != 0 {
 			f.accessCounts[bit] += n
@@ -147,20 +147,20 @@ func (t *Opens) Open(kv KV, args *OpenArgs) (StateID, nfsstatus.Status) {
 		// cannot order the replies to its OPENs without consecutive seqids, and Linux waits 5 s for
 		// a missing one.
 		open = t.newOpen(kv, client, args)
-		open.reserve(open.shareModeBits | existing.shareModeBits)
+		open.setShareModes(open.shareModeBits | existing.shareModeBits)
 		t.dropOpen(kv, existing)
 	default:
 		t.upgrade(kv, existing, args)
 	}
 
-	t.mirror.putOpen(kv, open)
+	t.records.putOpen(kv, open)
 	return open.stateID(), nfsstatus.OK
 }
 
 // newOpen creates an open and adds it to the indexes. The caller stores it with putOpen.
 func (t *Opens) newOpen(kv KV, client *Client, args *OpenArgs) *open {
 	open := &open{
-		id:            t.mirror.nextID(),
+		id:            t.records.nextID(),
 		client:        client,
 		owner:         string(args.Owner),
 		seqid:         1,
@@ -174,7 +174,7 @@ func (t *Opens) newOpen(kv KV, client *Client, args *OpenArgs) *open {
 	}
 
 	t.addOpen(open, args.Ino)
-	t.mirror.putMeta(kv)
+	t.records.putCounter(kv)
 	return open
 }
 
@@ -189,7 +189,7 @@ func (t *Opens) upgrade(kv KV, open *open, args *OpenArgs) {
 	}
 
 	t.setCertainty(open, confirmed)
-	open.reserve(open.shareModeBits | combo(args.Access, args.Deny))
+	open.setShareModes(open.shareModeBits | combo(args.Access, args.Deny))
 }
 
 // addOpen adds an open to the indexes. open.shareModeBits must be set.
@@ -204,16 +204,16 @@ func (t *Opens) addOpen(open *open, ino schema.Ino) {
 	t.setCertainty(open, open.certainty) // updates t.provisional
 
 	t.budget.Charge(open.client, openBytes+len(open.owner))
-	open.reserve(open.shareModeBits)
+	open.setShareModes(open.shareModeBits)
 }
 
-// reserve replaces the open's pairs of access and deny modes with combos (see combo), and updates
-// the file's counts of those modes.
-func (o *open) reserve(combos uint16) {
-	o.file.count(o.access, o.deny, -1)
+// setShareModes replaces the open's pairs of access and deny modes with combos (see combo), and
+// updates the file's counts of those modes.
+func (o *open) setShareModes(combos uint16) {
+	o.file.adjustModeCounts(o.access, o.deny, -1)
 	o.shareModeBits = combos
 	o.access, o.deny = union(combos)
-	o.file.count(o.access, o.deny, 1)
+	o.file.adjustModeCounts(o.access, o.deny, 1)
 }
 
 // Downgrade is OPEN_DOWNGRADE. It returns NFS4ERR_INVAL unless access and deny are the union of
@@ -236,10 +236,10 @@ func (t *Opens) Downgrade(
 		return StateID{}, nfsstatus.ErrInval
 	}
 
-	t.observe(kv, open, sid)
+	t.learnSeqid(kv, open, sid)
 	open.seqid = nextSeqid(open.seqid)
-	open.reserve(remaining)
-	t.mirror.putOpen(kv, open)
+	open.setShareModes(remaining)
+	t.records.putOpen(kv, open)
 	return open.stateID(), nfsstatus.OK
 }
 
@@ -264,7 +264,7 @@ func (t *Opens) dropOpen(kv KV, open *open) {
 		t.dropLockState(kv, open.lockStates[len(open.lockStates)-1])
 	}
 
-	file.count(open.access, open.deny, -1)
+	file.adjustModeCounts(open.access, open.deny, -1)
 	file.openCount--
 	delete(open.client.opens, open.key(file.ino))
 	decrement(t.opensPerTag, tagOnFile{client: open.client, ino: file.ino, tag: open.tag()})
@@ -272,14 +272,14 @@ func (t *Opens) dropOpen(kv KV, open *open) {
 	delete(t.provisional, open.id)
 
 	t.budget.Charge(open.client, -openBytes-len(open.owner))
-	kv.Del(t.mirror.openKey(open.id))
+	kv.Del(t.records.openKey(open.id))
 
 	// A client that no longer has the file open cannot lock it, so its waits end.
 	lastOfClient := decrement(t.index.openCounts, clientOnFile{file: file, client: open.client})
 	if lastOfClient && len(file.v4Waiters) > 0 {
 		t.queue.removeWaiters(kv, file, func(w *Waiter) bool { return w.Client == open.client.id })
 	}
-	t.index.releaseFile(file)
+	t.index.pruneFile(file)
 }
 
 // PermittedDeny returns the deny mode that takes effect, or false if the request must be refused. A

@@ -62,7 +62,7 @@ func (t *Opens) Confirm(kv KV, client ClientID, ino schema.Ino, sid StateID) (St
 	}
 
 	open.seqid = nextSeqid(open.seqid)
-	t.mirror.putOpen(kv, open)
+	t.records.putOpen(kv, open)
 	return open.stateID(), nfsstatus.OK
 }
 

@@ -46,13 +46,13 @@ func (t *Opens) endProvisional(kv KV, below uint64, certainty certainty) {
 		if id < below {
 			open := t.provisional[id]
 			t.setCertainty(open, certainty)
-			t.mirror.putOpen(kv, open)
+			t.records.putOpen(kv, open)
 		}
 	}
 }
 
 // NextCounter returns a number above the StateID.Counter of all opens so far, except unlogged ones.
-func (t *Opens) NextCounter() uint64 { return t.mirror.nextCounter }
+func (t *Opens) NextCounter() uint64 { return t.records.nextCounter }
 
 // Provisional reports whether sid is a client's provisional open of a file, one whose CLOSE the
 // leader may answer before logging it. If so, it returns the tag of the open's owner.
@@ -95,7 +95,7 @@ func (t *Opens) DoubtBelow(kv KV, below uint64) { t.endProvisional(kv, below, do
 func (t *Opens) NoteUse(kv KV, sid StateID) {
 	if open := t.byID[sid.Counter()]; open != nil && open.certainty == doubtful {
 		t.setCertainty(open, confirmed)
-		t.mirror.putOpen(kv, open)
+		t.records.putOpen(kv, open)
 	}
 }
 
@@ -119,9 +119,9 @@ func (t *Opens) LogClose(kv KV, counter uint64) (result DropResult) {
 // renumber gives an open a new stateid.
 func (t *Opens) renumber(kv KV, open *open) {
 	delete(t.byID, open.id)
-	kv.Del(t.mirror.openKey(open.id))
+	kv.Del(t.records.openKey(open.id))
 
-	open.id = t.mirror.nextID()
+	open.id = t.records.nextID()
 	t.byID[open.id] = open
-	t.mirror.putMeta(kv)
+	t.records.putCounter(kv)
 }

@@ -114,11 +114,11 @@ func (r *randomOps) lockV3() {
 	switch percent := r.rng.IntN(100); {
 	case percent < 50:
 		conflict, freed, status := r.V3.LockV3(r.kv, &V3Request{
-			V3Lock: lock,
-			State:  state,
-			Wait:   r.rng.IntN(2) == 0,
-			Handle: []byte("fh"),
-			OH:     []byte("oh"),
+			V3Lock:   lock,
+			NSMState: state,
+			Wait:     r.rng.IntN(2) == 0,
+			Handle:   []byte("fh"),
+			OH:       []byte("oh"),
 		})
 		r.note("v3 lock", conflict, freed, status)
 	case percent < 70:
@@ -299,7 +299,7 @@ func newRandomOps(t *testing.T, seed uint64) *randomOps {
 	return &randomOps{world: world, rng: rand.New(rand.NewPCG(seed, 7)), v3: seed%2 == 1}
 }
 
-// After any sequence of operations, Load from the mirror gives identical tables. A replica that
+// After any sequence of operations, Load from the KV gives identical tables. A replica that
 // continues from there, or runs the same operations from the start, stays byte-for-byte identical.
 func TestReplicasAgree(t *testing.T) {
 	done := map[string]int{}
@@ -331,7 +331,7 @@ func TestReplicasAgree(t *testing.T) {
 		}
 
 		if !maps.Equal(one.kv.m, two.kv.m) {
-			t.Fatalf("seed %d: the restarting replica has the mirror %x, want %x", seed, two.kv.m, one.kv.m)
+			t.Fatalf("seed %d: the restarting replica has the KV %x, want %x", seed, two.kv.m, one.kv.m)
 		}
 		checkLoad(t, one.Table, one.kv)
 
@@ -347,7 +347,7 @@ func TestReplicasAgree(t *testing.T) {
 	}
 }
 
-// An emptied volume leaves nothing behind in memory or mirror.
+// An emptied volume leaves nothing behind in memory or in the KV.
 func TestNothingLeaks(t *testing.T) {
 	for seed := range uint64(20) {
 		r := newRandomOps(t, seed)
@@ -362,7 +362,7 @@ func TestNothingLeaks(t *testing.T) {
 			r.Delegations.clearRecentRecall(r.kv, ino)
 		}
 		for addr := range r.Delegations.overdueAtByAddr {
-			r.Delegations.clearOverdue(r.kv, addr)
+			r.Delegations.endPenalty(r.kv, addr)
 		}
 
 		if c := r.Counts(); c != (Counts{}) || len(r.kv.m) != 1 {

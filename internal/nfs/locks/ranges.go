@@ -36,7 +36,7 @@ func (t *Opens) Lock(kv KV, args *LockArgs) (LockResult, nfsstatus.Status) {
 	var owner *lockOwner
 	var name string
 	if args.NewOwner {
-		t.observe(kv, open, args.StateID)
+		t.learnSeqid(kv, open, args.StateID)
 		name = string(args.Owner)
 		owner = client.lockOwners[name]
 		// The owner may already have a lock state on this open. RFC 8881 section 9.5 lets the
@@ -65,7 +65,7 @@ func (t *Opens) Lock(kv KV, args *LockArgs) (LockResult, nfsstatus.Status) {
 		if !blocking {
 			return LockResult{LockConflict: conflict}, nfsstatus.ErrDenied
 		}
-		woken, status := t.queue.wait(kv, file, client, name, args)
+		woken, status := t.queue.queueDenied(kv, file, client, name, args)
 		return LockResult{LockConflict: conflict, Notify: append(toNotify, woken...)}, status
 	}
 
@@ -78,13 +78,13 @@ func (t *Opens) Lock(kv KV, args *LockArgs) (LockResult, nfsstatus.Status) {
 	} else {
 		state.seqid = nextSeqid(state.seqid)
 	}
-	t.mirror.putLockState(kv, state)
+	t.records.putLockState(kv, state)
 
 	repeated := args.Reclaim && file.locks.Covers(state.owner, byteRange, write)
 	t.index.changes.Reset()
 	file.locks.Lock(state.owner, byteRange, write, &t.index.changes)
 	shrunk := len(t.index.changes.Removed) > 0
-	t.index.mirrorRanges(kv, file, client)
+	t.index.storeRanges(kv, file, client)
 
 	// A downgrade, or the end of this owner's offer, may unblock other waiters.
 	hadOffer := t.queue.removeWaiter(kv, file, client.id, name)
@@ -218,11 +218,11 @@ func (t *Opens) Unlock(
 	}
 
 	state.seqid = nextSeqid(state.seqid)
-	t.mirror.putLockState(kv, state)
+	t.records.putLockState(kv, state)
 
 	t.index.changes.Reset()
 	open.file.locks.Unlock(state.owner, byteRange, &t.index.changes)
-	t.index.mirrorRanges(kv, open.file, open.client)
+	t.index.storeRanges(kv, open.file, open.client)
 
 	toNotify := t.queue.wake(kv, open.file)
 	return state.stateID(), toNotify, nfsstatus.OK
@@ -231,12 +231,12 @@ func (t *Opens) Unlock(
 // newLockState creates a lock state, and its owner if owner is nil.
 func (t *Opens) newLockState(kv KV, open *open, owner *lockOwner, name string) *lockState {
 	if owner == nil {
-		owner = &lockOwner{id: t.mirror.nextID(), client: open.client, name: name}
+		owner = &lockOwner{id: t.records.nextID(), client: open.client, name: name}
 	}
 
-	state := &lockState{id: t.mirror.nextID(), open: open, owner: owner, seqid: 1}
+	state := &lockState{id: t.records.nextID(), open: open, owner: owner, seqid: 1}
 	t.addLockState(state)
-	t.mirror.putMeta(kv)
+	t.records.putCounter(kv)
 	return state
 }
 
@@ -279,13 +279,13 @@ func (t *Opens) dropLockState(kv KV, state *lockState) {
 	client.lockStateCount--
 	delete(t.lockStates, state.id)
 	delete(t.lockOf, ownerOnOpen{open: open, owner: owner})
-	kv.Del(t.mirror.lockKey(state.id))
+	kv.Del(t.records.lockKey(state.id))
 
 	lastOnFile := decrement(t.lockStateCounts, ownerOnFile{file: open.file, owner: owner})
 	if lastOnFile {
 		t.index.changes.Reset()
 		open.file.locks.Drop(owner, &t.index.changes)
-		t.index.mirrorRanges(kv, open.file, client)
+		t.index.storeRanges(kv, open.file, client)
 	}
 
 	t.budget.Charge(client, -lockStateBytes)
@@ -325,15 +325,15 @@ func decrement[K comparable](counts map[K]int32, key K) bool {
 	return true
 }
 
-// mirrorRanges writes the ranges that t.changes lists as removed and added to the KV, and accounts
+// storeRanges writes the ranges that t.changes lists as removed and added to the KV, and accounts
 // for them to client, which owns them all. t.changes is shared scratch space: the caller resets it
 // and passes it to one operation on file.locks first.
-func (t *index) mirrorRanges(kv KV, file *file, client *Client) {
+func (t *index) storeRanges(kv KV, file *file, client *Client) {
 	for _, lock := range t.changes.Removed {
-		kv.Del(t.mirror.rangeKey(file.ino, lock.Owner.id, lock.Start))
+		kv.Del(t.records.rangeKey(file.ino, lock.Owner.id, lock.Start))
 	}
 	for _, lock := range t.changes.Added {
-		t.mirror.putRange(kv, file.ino, lock)
+		t.records.putRange(kv, file.ino, lock)
 	}
 	t.countRanges(client, len(t.changes.Added)-len(t.changes.Removed))
 }

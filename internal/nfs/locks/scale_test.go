@@ -64,11 +64,11 @@ func largeState(t testing.TB, many int) {
 	for _, shape := range shapes {
 		world := newWorld(t)
 		id := world.client("greedy")
-		mirror := &discard{}
+		kv := &discard{}
 
 		for i := range many {
 			ino := inoOf(10 + shape.files(i))
-			sid, st := world.Opens.Open(mirror, &OpenArgs{
+			sid, st := world.Opens.Open(kv, &OpenArgs{
 				Client: id,
 				Owner:  owner("open", shape.opens(i)),
 				Ino:    ino,
@@ -88,12 +88,12 @@ func largeState(t testing.TB, many int) {
 				StateID:  sid,
 				Owner:    owner("lock", shape.lockers(i)),
 			}
-			if _, st := world.Opens.Lock(mirror, &args); st != nfsstatus.OK {
+			if _, st := world.Opens.Lock(kv, &args); st != nfsstatus.OK {
 				t.Fatalf("lock %d: got %v, want OK", i, st)
 			}
 		}
 
-		_, ok := world.ExpireClient(mirror, id)
+		_, ok := world.ExpireClient(kv, id)
 		left := len(world.Opens.byID) + len(world.Opens.lockStates) + len(world.Opens.lockOf) +
 			len(world.Opens.lockStateCounts) + len(world.index.openCounts) + world.index.rangeCount
 		if !ok || left != 0 {

@@ -88,7 +88,8 @@ func (t *Opens) find(id ClientID, sid StateID) (*open, *lockState, nfsstatus.Sta
 		return nil, nil, nfsstatus.ErrBadStateID
 	}
 
-	// The stateid of a revoked open or lock is kept among the delegations; see Delegations.expire.
+	// The stateid of a revoked open or lock is kept among the delegations; see
+	// Delegations.keepRevokedStateID.
 	counter := sid.Counter()
 	record := t.delegations.byID[counter]
 	if record != nil && record.phase == expired && record.client.id == id {

@@ -23,10 +23,10 @@ type Table struct {
 
 // parts holds the low-level components of a Table, which all other components share.
 type parts struct {
-	limits *Limits
-	index  *index
-	budget *Budget
-	mirror *mirror
+	limits  *Limits
+	index   *index
+	budget  *Budget
+	records *recordWriter
 }
 
 // V3 holds the locks and share reservations of NFSv3 clients.
@@ -69,7 +69,7 @@ type Delegations struct {
 	recentRecalls   map[schema.Ino]int64   // the time of each file's last recall
 	overdueAtByAddr map[string]int64       // when each address failed to return a delegation in time
 	hasNewRecalls   bool                   // a recall is due; cleared by TakeRecalling
-	anyEnded        bool                   // a delegation has ended; cleared by TakeReturned
+	anyEnded        bool                   // a delegation has ended; cleared by TakeEnded
 }
 
 // Queue holds the requests of all protocols that wait for a lock.
@@ -88,9 +88,9 @@ type Queue struct {
 
 // index holds the files that are in use and the clients that have a lease.
 type index struct {
-	limits *Limits
-	budget *Budget
-	mirror *mirror
+	limits  *Limits
+	budget  *Budget
+	records *recordWriter
 
 	files      map[schema.Ino]*file
 	clients    map[ClientID]*Client
@@ -103,16 +103,16 @@ type index struct {
 
 // Budget accounts for the memory that clients use.
 type Budget struct {
-	mirror     *mirror
+	records    *recordWriter
 	limitBytes int
 	usedBytes  int
 	hosts      map[string]*host
 	limitHit   Limit // the limit that the last request hit
 }
 
-// mirror encodes the table's records and writes them to a KV. It also holds the counter from which
-// the table's IDs come.
-type mirror struct {
+// recordWriter encodes the table's records and writes them to a KV. It also holds the counter from
+// which the table's IDs come.
+type recordWriter struct {
 	nextCounter uint64 // counter for stateids, lock owners and waiters
 
 	// Scratch space.
@@ -122,17 +122,17 @@ type mirror struct {
 
 // NewTable returns an empty table.
 func NewTable(limits Limits) *Table {
-	mirror := &mirror{nextCounter: 1}
-	budget := &Budget{mirror: mirror, limitBytes: DefaultBudget, hosts: make(map[string]*host)}
+	records := &recordWriter{nextCounter: 1}
+	budget := &Budget{records: records, limitBytes: DefaultBudget, hosts: make(map[string]*host)}
 	index := &index{
 		limits:     &limits,
 		budget:     budget,
-		mirror:     mirror,
+		records:    records,
 		files:      make(map[schema.Ino]*file),
 		clients:    make(map[ClientID]*Client),
 		openCounts: make(map[clientOnFile]int32),
 	}
-	shared := parts{limits: &limits, budget: budget, mirror: mirror, index: index}
+	shared := parts{limits: &limits, budget: budget, records: records, index: index}
 
 	queue := &Queue{
 		parts:  shared,
@@ -294,15 +294,15 @@ func (t *Opens) HasOpen(id ClientID, ino schema.Ino) bool {
 	return t.index.openCounts[key] > 0
 }
 
-// nextID returns the next counter value. The caller stores the counter with putMeta.
-func (t *mirror) nextID() uint64 {
+// nextID returns the next counter value. The caller stores the counter with putCounter.
+func (t *recordWriter) nextID() uint64 {
 	n := t.nextCounter
 	t.nextCounter++
 	return n
 }
 
 // fileFor returns the entry for an inode, creating it if needed. The entry makes the file count as
-// in use, so the caller must add state to it or call releaseFile.
+// in use, so the caller must add state to it or call pruneFile.
 func (t *index) fileFor(ino schema.Ino) *file {
 	f := t.files[ino]
 	if f == nil {

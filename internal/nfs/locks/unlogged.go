@@ -46,7 +46,7 @@ func mix(h uint64) uint64 {
 	return h ^ h>>33
 }
 
-// NewOpenID returns the ID of an unlogged open. generation is that of Opens.Unlogged.
+// NewOpenID returns the ID of an unlogged open. generation is that of Opens.UnloggedAllowed.
 func NewOpenID(access uint32, owner Tag, generation, serial uint32) OpenID {
 	return unloggedBit |
 		OpenID(access)<<accessShift |
@@ -64,26 +64,26 @@ func (id OpenID) Tag() Tag { return Tag(id>>tagShift) & tagMask }
 // generation returns the lowest bits of the generation in which the open was granted.
 func (id OpenID) generation() uint32 { return uint32(id>>generationShift) & generationMask }
 
-// Within reports whether the open may have been granted in one of count consecutive generations, of
-// which first is the earliest.
-func (id OpenID) Within(first, count uint32) bool {
+// InGenerations reports whether the open may have been granted in one of count consecutive
+// generations, of which first is the earliest.
+func (id OpenID) InGenerations(first, count uint32) bool {
 	// The ID has only the lowest bits of its generation, so the distance wraps around.
 	distance := (id.generation() - first) & generationMask
 	return distance < count
 }
 
-// check returns the checksum that binds an ID to a client or a file. It rejects mistakes, not
+// checksum returns the checksum that binds an ID to a client or a file. It rejects mistakes, not
 // forgeries: a stateid grants nothing that the caller could not get with an OPEN, since every use
 // checks the permissions.
-func (id OpenID) check(clientOrFile uint64) uint16 {
+func (id OpenID) checksum(clientOrFile uint64) uint16 {
 	return uint16(mix(mix(uint64(id)) ^ clientOrFile))
 }
 
 // StateID returns the open's stateid.
 func (id OpenID) StateID(client ClientID, ino schema.Ino, seqid uint32) StateID {
 	s := StateID{Seqid: seqid}
-	binary.BigEndian.PutUint16(s.Other[:], id.check(uint64(client)))
-	binary.BigEndian.PutUint16(s.Other[2:], id.check(uint64(ino)))
+	binary.BigEndian.PutUint16(s.Other[:], id.checksum(uint64(client)))
+	binary.BigEndian.PutUint16(s.Other[2:], id.checksum(uint64(ino)))
 	binary.BigEndian.PutUint64(s.Other[4:], uint64(id))
 	return s
 }
@@ -96,7 +96,7 @@ func (s StateID) OpenID(client ClientID) (OpenID, bool) {
 	}
 
 	clientCheck := binary.BigEndian.Uint16(s.Other[:])
-	return id, clientCheck == id.check(uint64(client))
+	return id, clientCheck == id.checksum(uint64(client))
 }
 
 // OpenIDOf is like OpenID, but also requires s to name the file ino.
@@ -143,8 +143,10 @@ func compareOpenSeqid(presented, current uint32, adopted bool) nfsstatus.Status 
 	return status
 }
 
-// Unlogged reports whether unlogged opens may exist, and the generation of the newest ones.
-func (t *Opens) Unlogged() (allowed bool, generation uint32) { return t.unloggedAllowed, t.generation }
+// UnloggedAllowed reports whether unlogged opens may exist, and the generation of the newest ones.
+func (t *Opens) UnloggedAllowed() (allowed bool, generation uint32) {
+	return t.unloggedAllowed, t.generation
+}
 
 // BeginUnlogged starts a new generation of unlogged opens. All provisional opens become doubtful,
 // because an earlier leader may have closed them.
@@ -154,7 +156,7 @@ func (t *Opens) BeginUnlogged(kv KV) {
 	t.unloggedAllowed = true
 	t.generation++
 	t.unfinished[t.generation&generationMask] = true
-	t.mirror.putUnlogged(kv, t)
+	t.records.putUnlogged(kv, t)
 }
 
 // EndUnlogged records that apply may again assume that the table has all opens. finished means that
@@ -165,7 +167,7 @@ func (t *Opens) EndUnlogged(kv KV, finished bool) {
 	if finished {
 		t.unfinished[t.generation&generationMask] = false
 	}
-	t.mirror.putUnlogged(kv, t)
+	t.records.putUnlogged(kv, t)
 }
 
 // Unfinished reports whether an ID's generation may have left opens that were never logged.
@@ -224,10 +226,10 @@ func (t *Opens) HasOwner(client ClientID, ino schema.Ino, owner Tag) bool {
 	return t.opensPerTag[tagOnFile{client: t.index.clients[client], ino: ino, tag: owner}] > 0
 }
 
-// Admits reports whether a client may have an unlogged open of a file: nothing conflicts with it,
-// and the table has space to log it. ownerBytes is the length of the open-owner's name. others is
-// the number of unlogged opens that the client has already, which need space too.
-func (t *Opens) Admits(id ClientID, ino schema.Ino, access uint32, ownerBytes, others int) bool {
+// AdmitsUnlogged reports whether a client may have an unlogged open of a file: nothing conflicts
+// with it, and the table has space to log it. ownerBytes is the length of the open-owner's name.
+// others is the number of unlogged opens that the client has already, which need space too.
+func (t *Opens) AdmitsUnlogged(id ClientID, ino schema.Ino, access uint32, ownerBytes, others int) bool {
 	client := t.index.clients[id]
 	if client == nil || !client.ready || ownerBytes > t.limits.OwnerBytes {
 		return false
@@ -280,7 +282,7 @@ func (t *Opens) Log(kv KV, unlogged *UnloggedOpen) {
 	}
 
 	t.addOpen(open, unlogged.Ino)
-	t.mirror.putOpen(kv, open)
+	t.records.putOpen(kv, open)
 }
 
 // tagOnFile identifies the owners with one tag that have a file open.
@@ -307,10 +309,10 @@ func (o *open) key(ino schema.Ino) openKey {
 	return openKey{owner: o.owner, ino: ino}
 }
 
-// observe learns the seqid of an adopted open from a stateid that a logged request presents.
-func (t *Opens) observe(kv KV, open *open, sid StateID) {
+// learnSeqid learns the seqid of an adopted open from a stateid that a logged request presents.
+func (t *Opens) learnSeqid(kv KV, open *open, sid StateID) {
 	if open.adopted && sid.Seqid > open.seqid {
 		open.seqid = sid.Seqid
-		t.mirror.putOpen(kv, open)
+		t.records.putOpen(kv, open)
 	}
 }

@@ -46,8 +46,8 @@ type V3Lock struct {
 // V3Request holds the arguments of NLM_LOCK.
 type V3Request struct {
 	V3Lock
-	// State is the client's NSM state, which grows with each of its restarts.
-	State int32
+	// NSMState is the client's NSM state, which grows with each of its restarts.
+	NSMState int32
 	// Wait is true if the caller waits for the lock. The client identifies the request by Handle
 	// and OH.
 	Wait       bool
@@ -153,7 +153,7 @@ func (t *V3) LockV3(kv KV, request *V3Request) (LockConflict, DropResult, nfssta
 // restart notification would release nothing and the old locks would remain forever.
 func (t *V3) dropStaleOwner(kv KV, request *V3Request) DropResult {
 	owner := t.findV3(&request.V3Owner)
-	if owner == nil || owner.nsmState == request.State {
+	if owner == nil || owner.nsmState == request.NSMState {
 		return DropResult{}
 	}
 
@@ -180,12 +180,12 @@ func (t *V3) lockV3(kv KV, request *V3Request) (LockConflict, DropResult, nfssta
 			if !request.Wait {
 				return conflict, DropResult{}, nfsstatus.ErrDenied
 			}
-			result, status := t.waitV3(kv, file, request)
+			result, status := t.queueDeniedV3(kv, file, request)
 			return conflict, result, status
 		}
 	}
 
-	owner := t.ownerV3(kv, &request.V3Owner, maxRangesPerLock*rangeBytes)
+	owner := t.ensureOwner(kv, &request.V3Owner, maxRangesPerLock*rangeBytes)
 	if owner == nil {
 		return LockConflict{}, DropResult{}, nfsstatus.ErrDelay
 	}
@@ -195,9 +195,9 @@ func (t *V3) lockV3(kv KV, request *V3Request) (LockConflict, DropResult, nfssta
 	}
 
 	// A new owner has no NSM state yet. RestartedV3 needs it to tell old locks from new ones.
-	if owner.nsmState != request.State {
-		owner.nsmState = request.State
-		t.mirror.putV3Owner(kv, owner)
+	if owner.nsmState != request.NSMState {
+		owner.nsmState = request.NSMState
+		t.records.putV3Owner(kv, owner)
 	}
 
 	// A wait for this lock ends without a callback, because the reply notifies the client.
@@ -318,8 +318,8 @@ func (t *Queue) Grants() []V3Grant {
 	return grants
 }
 
-// Granted reports whether the grant with the given ID still has to be delivered to its client.
-func (t *Queue) Granted(id uint64) bool { return t.grants[id] != nil }
+// GrantPending reports whether the grant with the given ID still has to be delivered to its client.
+func (t *Queue) GrantPending(id uint64) bool { return t.grants[id] != nil }
 
 // TakeGranted reports whether a waiter has been granted a lock since the last call.
 func (t *Queue) TakeGranted() bool {
@@ -410,9 +410,9 @@ func (t *V3) RestartedV3(kv KV, addr, name string, state int32) DropResult {
 // state number. Every owner predates the state 0.
 func (o *lockOwner) predates(nsmState int32) bool { return nsmState == 0 || o.nsmState != nsmState }
 
-// HeldV3 reports whether RestartedV3 would release any locks or waits (locks), and whether it would
-// release any share reservations (shares).
-func (t *V3) HeldV3(addr, name string, state int32) (locks, shares bool) {
+// RestartReleasesV3 reports whether RestartedV3 would release any locks or waits (locks), and
+// whether it would release any share reservations (shares).
+func (t *V3) RestartReleasesV3(addr, name string, state int32) (locks, shares bool) {
 	for _, client := range t.clientsByName(addr, name) {
 		for _, owner := range client.lockOwners {
 			if owner.predates(state) {
@@ -426,9 +426,9 @@ func (t *V3) HeldV3(addr, name string, state int32) (locks, shares bool) {
 	return locks, shares
 }
 
-// StatesV3 returns the NSM state numbers under which a machine acquired its locks. addr and name
+// NSMStatesV3 returns the NSM state numbers under which a machine acquired its locks. addr and name
 // identify the machine as in a restart notification.
-func (t *V3) StatesV3(addr, name string) []int32 {
+func (t *V3) NSMStatesV3(addr, name string) []int32 {
 	var states []int32
 	for _, client := range t.clientsByName(addr, name) {
 		for _, owner := range client.lockOwners {
@@ -525,7 +525,7 @@ func (t *V3) dropOwner(kv KV, owner *lockOwner, files map[*file]bool) {
 func (t *V3) afterDrop(kv KV, files map[*file]bool) (result DropResult) {
 	for _, file := range slices.SortedFunc(maps.Keys(files), compareFiles) {
 		result.Notify = append(result.Notify, t.queue.wake(kv, file)...)
-		closed := t.index.releaseFile(file)
+		closed := t.index.pruneFile(file)
 		result.Closed = append(result.Closed, closed...)
 	}
 	return result
@@ -569,7 +569,7 @@ func (t *V3) ForgetFileV3(kv KV, ino schema.Ino) DropResult {
 	}
 
 	toNotify := t.queue.wake(kv, file)
-	closed := t.index.releaseFile(file)
+	closed := t.index.pruneFile(file)
 	return DropResult{Notify: toNotify, Closed: closed}
 }
 
@@ -581,9 +581,9 @@ func (d *DropResult) Add(more DropResult) {
 	d.Notify = append(d.Notify, more.Notify...)
 }
 
-// waitV3 queues a denied request unless waiting would deadlock. It returns ErrDenied if the request
-// now waits, ErrNoSpace if it cannot be queued, or ErrDeadlock.
-func (t *V3) waitV3(kv KV, file *file, request *V3Request) (DropResult, nfsstatus.Status) {
+// queueDeniedV3 queues a denied request unless waiting would deadlock. It returns ErrDenied if the
+// request now waits, ErrNoSpace if it cannot be queued, or ErrDeadlock.
+func (t *V3) queueDeniedV3(kv KV, file *file, request *V3Request) (DropResult, nfsstatus.Status) {
 	owner := t.findV3(&request.V3Owner)
 	byteRange := request.span()
 
@@ -628,19 +628,19 @@ func (t *V3) enqueue(kv KV, file *file, request *V3Request) bool {
 		return false
 	}
 
-	owner := t.ownerV3(kv, &request.V3Owner, waiterBytes+len(request.Handle)+len(request.OH))
+	owner := t.ensureOwner(kv, &request.V3Owner, waiterBytes+len(request.Handle)+len(request.OH))
 	if owner == nil {
 		return false
 	}
 
 	// A new owner has no NSM state yet. RestartedV3 needs it to tell old waits from new ones.
-	if owner.nsmState != request.State {
-		owner.nsmState = request.State
-		t.mirror.putV3Owner(kv, owner)
+	if owner.nsmState != request.NSMState {
+		owner.nsmState = request.NSMState
+		t.records.putV3Owner(kv, owner)
 	}
 
 	waiter := &v3Waiter{
-		id:          t.mirror.nextID(),
+		id:          t.records.nextID(),
 		owner:       owner,
 		file:        file,
 		write:       request.Write,
@@ -650,9 +650,9 @@ func (t *V3) enqueue(kv KV, file *file, request *V3Request) bool {
 		ownerHandle: string(request.OH),
 	}
 
-	t.mirror.putMeta(kv)
+	t.records.putCounter(kv)
 	t.queue.addV3Waiter(waiter)
-	t.mirror.putV3Waiter(kv, waiter)
+	t.records.putV3Waiter(kv, waiter)
 	return true
 }
 
@@ -675,7 +675,7 @@ func (t *Queue) dequeue(kv KV, waiter *v3Waiter) {
 	delete(t.grants, waiter.id)
 
 	t.countWait(waiter, -1)
-	kv.Del(t.mirror.numberKey(keyV3Waiter, waiter.id))
+	kv.Del(t.records.numberKey(keyV3Waiter, waiter.id))
 }
 
 // countWait updates the counts for a waiter that is added (1) or removed (-1).
@@ -683,7 +683,7 @@ func (t *Queue) countWait(waiter *v3Waiter, n int) {
 	client := waiter.owner.client
 	t.v3Waits += n
 	client.host.waitCount += n
-	t.index.hold(waiter.owner, waiter.file, n)
+	t.index.adjustV3Refs(waiter.owner, waiter.file, n)
 	t.budget.Charge(client, n*(waiterBytes+len(waiter.handle)+len(waiter.ownerHandle)))
 }
 
@@ -717,7 +717,7 @@ func (t *Queue) supersedeGrants(kv KV, file *file, owner *lockOwner, byteRange r
 			t.dequeue(kv, waiter)
 		} else if !waiter.keepLock {
 			waiter.keepLock = true
-			t.mirror.putV3Waiter(kv, waiter)
+			t.records.putV3Waiter(kv, waiter)
 		}
 	}
 }
@@ -727,7 +727,7 @@ func (t *Queue) supersedeGrants(kv KV, file *file, owner *lockOwner, byteRange r
 func (t *V3) afterRelease(kv KV, owner *lockOwner, file *file) DropResult {
 	t.pruneOwner(kv, owner)
 	toNotify := t.queue.wake(kv, file)
-	closed := t.index.releaseFile(file)
+	closed := t.index.pruneFile(file)
 	return DropResult{Notify: toNotify, Closed: closed}
 }
 
@@ -756,7 +756,7 @@ func (t *Queue) grant(kv KV, file *file, waiter *v3Waiter) bool {
 
 	t.grants[waiter.id] = waiter
 	t.hasNewGrants = true
-	t.mirror.putV3Waiter(kv, waiter)
+	t.records.putV3Waiter(kv, waiter)
 	return shrunk
 }
 
@@ -767,15 +767,15 @@ func (t *index) changeV3(kv KV, file *file, owner *lockOwner, fn func()) bool {
 	heldBefore := file.locks.Held(owner)
 	t.changes.Reset()
 	fn()
-	t.mirrorRanges(kv, file, owner.client)
+	t.storeRanges(kv, file, owner.client)
 
 	// All of an owner's locks on a file count as one reference.
 	heldAfter := file.locks.Held(owner)
 	switch {
 	case heldAfter && !heldBefore:
-		t.hold(owner, file, 1)
+		t.adjustV3Refs(owner, file, 1)
 	case heldBefore && !heldAfter:
-		t.hold(owner, file, -1)
+		t.adjustV3Refs(owner, file, -1)
 	}
 	return len(t.changes.Removed) > 0
 }
@@ -791,9 +791,9 @@ func (f *file) waitsOf(owner *lockOwner) (waits []*v3Waiter) {
 	return waits
 }
 
-// hold adds n, which may be negative, to the reference counts that keep an owner and a file in the
-// tables. The owner's locks on the file count as one reference, and each wait as another.
-func (t *index) hold(owner *lockOwner, file *file, n int) {
+// adjustV3Refs adds n, which may be negative, to the reference counts that keep an owner and a file
+// in the tables. The owner's locks on the file count as one reference, and each wait as another.
+func (t *index) adjustV3Refs(owner *lockOwner, file *file, n int) {
 	file.v3Refs += n
 	owner.files[file] += n
 	if owner.files[file] == 0 {
@@ -801,10 +801,10 @@ func (t *index) hold(owner *lockOwner, file *file, n int) {
 	}
 }
 
-// releaseFile removes a file's entry from the index if the file is no longer open, delegated or
+// pruneFile removes a file's entry from the index if the file is no longer open, delegated or
 // locked. It returns a list for DropResult.Closed, which has the file's inode if the entry was
 // removed and is otherwise empty.
-func (t *index) releaseFile(file *file) []schema.Ino {
+func (t *index) pruneFile(file *file) []schema.Ino {
 	inUse := file.openCount > 0 || file.v3Refs > 0 || len(file.delegations) > 0
 	alreadyReleased := t.files[file.ino] != file
 	if inUse || alreadyReleased {
@@ -815,10 +815,10 @@ func (t *index) releaseFile(file *file) []schema.Ino {
 	return []schema.Ino{file.ino}
 }
 
-// ownerV3 finds or creates a lock owner and its client. It returns nil unless the budget has space
-// for both records and for another need bytes.
-func (t *V3) ownerV3(kv KV, process *V3Owner, need int) *lockOwner {
-	client := t.clientV3(kv, process, lockOwnerBytes+need)
+// ensureOwner finds or creates a lock owner and its client. It returns nil unless the budget has
+// space for both records and for another need bytes.
+func (t *V3) ensureOwner(kv KV, process *V3Owner, need int) *lockOwner {
+	client := t.ensureClient(kv, process, lockOwnerBytes+need)
 	if client == nil {
 		return nil
 	}
@@ -826,10 +826,10 @@ func (t *V3) ownerV3(kv KV, process *V3Owner, need int) *lockOwner {
 		return owner
 	}
 
-	owner := &lockOwner{id: t.mirror.nextID(), client: client, name: svidName(process.Svid)}
-	t.mirror.putMeta(kv)
+	owner := &lockOwner{id: t.records.nextID(), client: client, name: svidName(process.Svid)}
+	t.records.putCounter(kv)
 	t.addV3Owner(owner)
-	t.mirror.putV3Owner(kv, owner)
+	t.records.putV3Owner(kv, owner)
 	return owner
 }
 
@@ -839,9 +839,9 @@ func (t *V3) addV3Owner(owner *lockOwner) {
 	t.budget.Charge(owner.client, lockOwnerBytes+len(owner.name))
 }
 
-// clientV3 finds or creates a client. It returns nil unless the limits allow for the client and for
-// another need bytes.
-func (t *V3) clientV3(kv KV, process *V3Owner, need int) *Client {
+// ensureClient finds or creates a client. It returns nil unless the limits allow for the client and
+// for another need bytes.
+func (t *V3) ensureClient(kv KV, process *V3Owner, need int) *Client {
 	client := t.clients[v3Name{addr: process.Addr, name: process.Name}]
 	if client != nil {
 		if !t.budget.hasSpace(client.host, need) {
@@ -867,10 +867,10 @@ func (t *V3) clientV3(kv KV, process *V3Owner, need int) *Client {
 		return nil
 	}
 
-	client = &Client{id: ClientID(t.mirror.nextID()), owner: process.Name, addr: process.Addr}
-	t.mirror.putMeta(kv)
+	client = &Client{id: ClientID(t.records.nextID()), owner: process.Name, addr: process.Addr}
+	t.records.putCounter(kv)
 	t.addV3Client(client)
-	t.mirror.putV3Client(kv, client)
+	t.records.putV3Client(kv, client)
 	return client
 }
 
@@ -893,7 +893,7 @@ func (t *V3) pruneOwner(kv KV, owner *lockOwner) {
 
 	delete(client.lockOwners, owner.name)
 	t.budget.Charge(client, -lockOwnerBytes-len(owner.name))
-	kv.Del(t.mirror.numberKey(keyV3Owner, owner.id))
+	kv.Del(t.records.numberKey(keyV3Owner, owner.id))
 	t.pruneClient(kv, client)
 }
 
@@ -909,7 +909,7 @@ func (t *V3) pruneClient(kv KV, client *Client) {
 	delete(t.clients, name)
 	t.budget.Charge(client, -clientBytes-len(client.owner))
 	t.budget.detachHost(client)
-	kv.Del(t.mirror.numberKey(keyV3Client, uint64(client.id)))
+	kv.Del(t.records.numberKey(keyV3Client, uint64(client.id)))
 }
 
 // v3Owner returns the process that a lock owner of an NFSv3 client stands for.

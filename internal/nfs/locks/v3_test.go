@@ -22,7 +22,13 @@ func v3Lock(host string, svid int32, write bool, offset, length uint64) V3Lock {
 // lockV3 sends a blocking request, which is queued if it is denied.
 func (w *world) lockV3(l V3Lock) nfsstatus.Status {
 	w.t.Helper()
-	_, _, st := w.V3.LockV3(w.kv, &V3Request{V3Lock: l, State: 3, Wait: true, Handle: []byte("fh"), OH: []byte(l.Name)})
+	_, _, st := w.V3.LockV3(w.kv, &V3Request{
+		V3Lock:   l,
+		NSMState: 3,
+		Wait:     true,
+		Handle:   []byte("fh"),
+		OH:       []byte(l.Name),
+	})
 	return st
 }
 
@@ -129,7 +135,7 @@ func TestV3Restart(t *testing.T) {
 		t.Helper()
 		l := v3Lock(host, svid, true, uint64(world.index.rangeCount)*10, 5)
 		l.Addr = addr
-		_, _, st := world.V3.LockV3(world.kv, &V3Request{V3Lock: l, State: state})
+		_, _, st := world.V3.LockV3(world.kv, &V3Request{V3Lock: l, NSMState: state})
 		world.want("lock", st, nfsstatus.OK)
 	}
 
@@ -170,7 +176,7 @@ func TestV3RestartNoticedLate(t *testing.T) {
 		lock := func(ino schema.Ino, host string, svid, state int32) nfsstatus.Status {
 			l := v3Lock(host, svid, true, 0, 0)
 			l.Ino = ino
-			_, _, st := w.V3.LockV3(w.kv, &V3Request{V3Lock: l, State: state, Wait: true, Handle: []byte("fh")})
+			_, _, st := w.V3.LockV3(w.kv, &V3Request{V3Lock: l, NSMState: state, Wait: true, Handle: []byte("fh")})
 			return st
 		}
 
@@ -349,10 +355,10 @@ func TestV3GrantsOverlap(t *testing.T) {
 func TestFreeAllFindsUnmonitoredLocks(t *testing.T) {
 	world := newWorld(t)
 	lock := v3Lock("ws", 1, true, 0, 5)
-	_, _, status := world.V3.LockV3(world.kv, &V3Request{V3Lock: lock, State: 0})
+	_, _, status := world.V3.LockV3(world.kv, &V3Request{V3Lock: lock, NSMState: 0})
 	world.want("lock", status, nfsstatus.OK)
 
-	if found, _ := world.V3.HeldV3(lock.Addr, "ws", 0); !found {
+	if found, _ := world.V3.RestartReleasesV3(lock.Addr, "ws", 0); !found {
 		t.Error("HeldV3 finds no locks, want the one that RestartedV3 would release")
 	}
 }

@@ -26,7 +26,7 @@ func (t *V3) ShareV3(kv KV, args *V3Share) nfsstatus.Status {
 		return nfsstatus.ErrInval
 	}
 
-	client := t.clientV3(kv, &V3Owner{Addr: args.Addr, Name: args.Name}, shareBytes+len(args.OH))
+	client := t.ensureClient(kv, &V3Owner{Addr: args.Addr, Name: args.Name}, shareBytes+len(args.OH))
 	if client == nil {
 		return nfsstatus.ErrDelay
 	}
@@ -39,33 +39,33 @@ func (t *V3) ShareV3(kv KV, args *V3Share) nfsstatus.Status {
 	}
 
 	if previous != nil {
-		previous.file.count(previous.access, previous.deny, -1)
+		previous.file.adjustModeCounts(previous.access, previous.deny, -1)
 		previous.access = args.Access
 		previous.deny = args.Deny
-		previous.file.count(previous.access, previous.deny, 1)
-		t.mirror.putShare(kv, previous)
+		previous.file.adjustModeCounts(previous.access, previous.deny, 1)
+		t.records.putShare(kv, previous)
 		return nfsstatus.OK
 	}
 
 	share := &v3Share{
-		id:          t.mirror.nextID(),
+		id:          t.records.nextID(),
 		client:      client,
 		file:        t.index.fileFor(args.Ino),
 		ownerHandle: string(args.OH),
 		access:      args.Access,
 		deny:        args.Deny,
 	}
-	t.mirror.putMeta(kv)
+	t.records.putCounter(kv)
 	t.addShare(share)
-	t.mirror.putShare(kv, share)
+	t.records.putShare(kv, share)
 	return nfsstatus.OK
 }
 
 // shareConflictWithout is shareConflict, but ignores the reservation that args replaces, if any.
 func (f *file) shareConflictWithout(replaced *v3Share, args *V3Share) bool {
 	if replaced != nil {
-		f.count(replaced.access, replaced.deny, -1)
-		defer f.count(replaced.access, replaced.deny, 1)
+		f.adjustModeCounts(replaced.access, replaced.deny, -1)
+		defer f.adjustModeCounts(replaced.access, replaced.deny, 1)
 	}
 	return f.shareConflict(args.Access, args.Deny)
 }
@@ -83,7 +83,7 @@ func (t *V3) UnshareV3(kv KV, args *V3Share) DropResult {
 
 	t.dropShare(kv, share)
 	t.pruneClient(kv, client)
-	closed := t.index.releaseFile(share.file)
+	closed := t.index.pruneFile(share.file)
 	return DropResult{Closed: closed}
 }
 
@@ -95,14 +95,14 @@ func (c *Client) sharesByID() []*v3Share {
 func (t *V3) addShare(share *v3Share) {
 	share.client.v3.shares[shareKey{ino: share.file.ino, ownerHandle: share.ownerHandle}] = share
 	share.file.v3Refs++
-	share.file.count(share.access, share.deny, 1)
+	share.file.adjustModeCounts(share.access, share.deny, 1)
 	t.budget.Charge(share.client, shareBytes+len(share.ownerHandle))
 }
 
 func (t *V3) dropShare(kv KV, share *v3Share) {
 	delete(share.client.v3.shares, shareKey{ino: share.file.ino, ownerHandle: share.ownerHandle})
 	share.file.v3Refs--
-	share.file.count(share.access, share.deny, -1)
+	share.file.adjustModeCounts(share.access, share.deny, -1)
 	t.budget.Charge(share.client, -shareBytes-len(share.ownerHandle))
-	kv.Del(t.mirror.numberKey(keyV3Share, share.id))
+	kv.Del(t.records.numberKey(keyV3Share, share.id))
 }

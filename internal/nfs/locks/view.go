@@ -79,8 +79,8 @@ type LockView struct {
 	Offset, Length uint64
 	// Waits is true if the client is waiting for the lock. In that case, the field For identifies
 	// the client that holds the lock or has been offered it.
-	Waits bool
-	For   ClientID
+	Waits     bool
+	BlockedBy ClientID
 	// Omitted is the number of the client's further entries that Table.Overview has left out.
 	Omitted int
 }
@@ -259,9 +259,9 @@ func (t *Queue) waitsFor(file *file) []LockView {
 			view.Type = LockWrite
 		}
 		if held, ok := file.locks.Conflict(orNoOwner(owner), byteRange, write); ok {
-			view.For = held.Owner.client.id
+			view.BlockedBy = held.Owner.client.id
 		} else if offer, ok := t.conflictingOffer(file, client.id, name, byteRange, write); ok {
-			view.For = offer.Client
+			view.BlockedBy = offer.Client
 		}
 		all = append(all, wait{id: id, LockView: view})
 	}

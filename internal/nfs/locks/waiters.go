@@ -124,13 +124,15 @@ func (t *Queue) skip(kv KV, waiter *Waiter) {
 	waiter.Skipped = true
 	// Queue.offers has all waiters that are expected to retry, which includes the skipped ones.
 	t.offers[waiter.ID] = waiter
-	t.mirror.putWaiter(kv, waiter)
+	t.records.putWaiter(kv, waiter)
 }
 
-// wait adds a denied request to the queue, or keeps its existing position. A request that cannot be
-// queued is not notified and must poll. The results are the waiters to notify and the status for
-// the request: ErrDeadlock if waiting would deadlock, and otherwise ErrDenied.
-func (t *Queue) wait(kv KV, file *file, client *Client, owner string, args *LockArgs) ([]Waiter, nfsstatus.Status) {
+// queueDenied adds a denied request to the queue, or keeps its existing position. A request that
+// cannot be queued is not notified and must poll. The results are the waiters to notify and the
+// status for the request: ErrDeadlock if waiting would deadlock, and otherwise ErrDenied.
+func (t *Queue) queueDenied(
+	kv KV, file *file, client *Client, owner string, args *LockArgs,
+) ([]Waiter, nfsstatus.Status) {
 	// Opens.Lock has checked the range.
 	byteRange, _ := rangelock.FromOffset(args.Offset, args.Length)
 
@@ -174,13 +176,13 @@ func (t *Queue) wait(kv KV, file *file, client *Client, owner string, args *Lock
 // renewWait records that a waiter has retried and was denied again. It keeps its position.
 func (t *Queue) renewWait(kv KV, waiter *Waiter) {
 	// The counter serves as a clock, by which deadlock tells which waiters have retried since when.
-	waiter.lastRequest = t.mirror.nextID()
+	waiter.lastRequest = t.records.nextID()
 	waiter.offered = false
 	waiter.Skipped = false
 	delete(t.offers, waiter.ID)
 
-	t.mirror.putMeta(kv)
-	t.mirror.putWaiter(kv, waiter)
+	t.records.putCounter(kv)
+	t.records.putWaiter(kv, waiter)
 }
 
 // enqueueV4 adds a request to the end of a file's queue, unless the file, the owner or the volume
@@ -207,11 +209,11 @@ func (t *Queue) enqueueV4(kv KV, file *file, client *Client, owner string, args 
 		return
 	}
 
-	waiter.ID = t.mirror.nextID()
+	waiter.ID = t.records.nextID()
 	waiter.lastRequest = waiter.ID
-	t.mirror.putMeta(kv)
+	t.records.putCounter(kv)
 	t.addV4Waiter(file, waiter)
-	t.mirror.putWaiter(kv, waiter)
+	t.records.putWaiter(kv, waiter)
 }
 
 // bytes returns the number of bytes charged to the budget for w.
@@ -267,7 +269,7 @@ func (t *Queue) forgetV4Waiter(kv KV, waiter *Waiter) {
 
 	t.v4Waits--
 	t.budget.Charge(t.index.clients[waiter.Client], -waiter.bytes())
-	kv.Del(t.mirror.numberKey(keyWaiter, waiter.ID))
+	kv.Del(t.records.numberKey(keyWaiter, waiter.ID))
 }
 
 // setOffered sets whether a waiter has an offer, and reports whether that is a change.
@@ -283,7 +285,7 @@ func (t *Queue) setOffered(kv KV, waiter *Waiter, offered bool) bool {
 	} else {
 		delete(t.offers, waiter.ID)
 	}
-	t.mirror.putWaiter(kv, waiter)
+	t.records.putWaiter(kv, waiter)
 	return true
 }
 
@@ -410,7 +412,7 @@ func (t *Queue) SkipWaiter(kv KV, id uint64, told bool) (result DropResult) {
 	return result
 }
 
-func (t *mirror) putWaiter(kv KV, waiter *Waiter) {
+func (t *recordWriter) putWaiter(kv KV, waiter *Waiter) {
 	e := t.resetValue()
 	e.Uint64(uint64(waiter.Client))
 	e.Uint64(uint64(waiter.Ino))

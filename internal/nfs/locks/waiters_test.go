@@ -74,7 +74,7 @@ func TestQueueIsFair(t *testing.T) {
 	clients.want("the late by v3", clients.lockV3(v3Lock("late by v3", 1, true, 0, 1)), nfsstatus.ErrDenied)
 	var seen []string
 	for _, l := range clients.Locks() {
-		involvesB := l.For == clients.ids["b"] || l.Client == clients.ids["b"]
+		involvesB := l.BlockedBy == clients.ids["b"] || l.Client == clients.ids["b"]
 		if !l.Waits || !involvesB {
 			t.Errorf("got %+v, want a waiter that is b or waits for b", l)
 		}

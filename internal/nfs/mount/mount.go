@@ -123,7 +123,7 @@ func (p *Program) mnt(tx *volume.Tx, req *volume.Request, dir string, reply *xdr
 	}
 
 	reply.Opaque(tx.Handles().Append(nil, handle))
-	rule, _ := req.Listed(handle.Export) // resolve has checked that there is one
+	rule, _ := req.ListedRule(handle.Export) // resolve has checked that there is one
 	flavors := rule.Security.Flavors()
 	reply.Uint32(uint32(len(flavors)))
 	for _, f := range flavors {
@@ -131,8 +131,8 @@ func (p *Program) mnt(tx *volume.Tx, req *volume.Request, dir string, reply *xdr
 	}
 }
 
-// Mounts reports whether a call is MNT, in any version.
-func Mounts(c *rpc.Call) bool { return c.Prog == rpc.ProgMount && c.Proc == procMnt }
+// IsMountCall reports whether a call is MNT, in any version.
+func IsMountCall(c *rpc.Call) bool { return c.Prog == rpc.ProgMount && c.Proc == procMnt }
 
 // Refused reports whether a reply record denies a mount request, and returns the requested path.
 func Refused(req *volume.Request, reply []byte) (dir string, refused bool) {
@@ -164,11 +164,11 @@ func (p *Program) resolve(tx *volume.Tx, req *volume.Request, dir string) (schem
 		// 2.7). A call without the flavor or transport that the export demands may therefore mount
 		// the export's root. It may not mount a path below the root, which would reveal the names
 		// there.
-		listed, ok := req.Listed(export.ID)
-		rule, protected := req.Apply(listed)
+		listed, ok := req.ListedRule(export.ID)
+		rule, protected := req.EffectiveRule(listed)
 		revealsNames := !protected && below != ""
 		if !ok || revealsNames {
-			if audited := tx.Refuses(export.ID, nfsstatus.ErrAccess); audited {
+			if audited := tx.AuditsRefusal(export.ID, nfsstatus.ErrAccess); audited {
 				root := schema.Handle{Export: export.ID, Ino: export.Root}
 				tx.NoteRefusal("mount", nfsstatus.ErrAccess, root, nil /* name */)
 			}
@@ -320,7 +320,7 @@ func (p *Program) exports(tx *volume.Tx, req *volume.Request, reply *xdr.Encoder
 // it. Such an export is not listed, because autofs would put a trigger on its directory, fail to
 // look it up, and then abandon the outer export too. exports is sorted by path.
 func isHiddenNested(exports []schema.Export, inner schema.Export, req *volume.Request) bool {
-	if _, open := req.Listed(inner.ID); open {
+	if _, open := req.ListedRule(inner.ID); open {
 		return false
 	}
 
@@ -328,7 +328,7 @@ func isHiddenNested(exports []schema.Export, inner schema.Export, req *volume.Re
 	for dir := inner.Path; dir != "/"; {
 		dir = path.Dir(dir)
 		if i, ok := slices.BinarySearchFunc(exports, dir, comparePath); ok {
-			if _, open := req.Listed(exports[i].ID); open {
+			if _, open := req.ListedRule(exports[i].ID); open {
 				return true
 			}
 		}

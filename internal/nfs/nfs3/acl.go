@@ -133,7 +133,7 @@ func (ACLProgram) Preview(tx *volume.Tx, req *volume.Request, _ func(*schema.Ino
 
 // getACL is ACLPROC3_GETACL. Like the mode, an ACL can be read without any permission.
 func (c *call) getACL() bool {
-	handle := c.handle()
+	handle := c.decodeHandle()
 	parts := c.args.Uint32()
 	if c.args.Err() != nil {
 		return false
@@ -194,7 +194,7 @@ func (c *call) putACL(inode *schema.Inode, list acl.ACL, tagFlag uint32, wantEnt
 
 // setACL is ACLPROC3_SETACL.
 func (c *call) setACL() bool {
-	handle := c.handle()
+	handle := c.decodeHandle()
 	parts := c.args.Uint32()
 	access, accessStatus := c.decodeACL(parts&aclEntries != 0)
 	defaults, defaultsStatus := c.decodeACL(parts&defaultEntries != 0)

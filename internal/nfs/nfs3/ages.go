@@ -30,10 +30,10 @@ type ageMark struct {
 	index uint64
 }
 
-// Expired returns the command that drops the replies that have expired at nowNS, or nil if there
-// are none. It keeps returning the command until the command is applied. It must be called
+// ExpiryCommand returns the command that drops the replies that have expired at nowNS, or nil if
+// there are none. It keeps returning the command until the command is applied. It must be called
 // regularly, because the calls also record the log positions from which the ages are derived.
-func (a *ReplyAges) Expired(program *Program, vol *volume.Volume, nowNS int64) []byte {
+func (a *ReplyAges) ExpiryCommand(program *Program, vol *volume.Volume, nowNS int64) []byte {
 	markDue := len(a.marks) == 0 || nowNS-a.marks[len(a.marks)-1].atNS >= drcMarkInterval
 	if markDue {
 		a.marks = append(a.marks, ageMark{atNS: nowNS, index: vol.Applied()})

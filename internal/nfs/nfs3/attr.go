@@ -178,7 +178,7 @@ func (c *call) decodeSetTime() (useServerTime bool, clientTime *int64, st status
 
 // getAttr is NFSPROC3_GETATTR (RFC 1813 section 3.3.1).
 func (c *call) getAttr() bool {
-	handle := c.handle()
+	handle := c.decodeHandle()
 	if c.args.Err() != nil {
 		return false
 	}
@@ -196,7 +196,7 @@ func (c *call) getAttr() bool {
 func (c *call) setAttr() bool {
 	var attr namespace.SetAttr
 	var expectedCtime [8]byte
-	handle := c.handle()
+	handle := c.decodeHandle()
 	attrStatus := c.sattr(&attr)
 	guarded := c.args.Bool()
 	if guarded {
@@ -261,7 +261,7 @@ const accessAll = namespace.AccessRead | namespace.AccessLookup | accessChanges 
 
 // access is NFSPROC3_ACCESS (RFC 1813 section 3.3.4).
 func (c *call) access() bool {
-	handle := c.handle()
+	handle := c.decodeHandle()
 	want := c.args.Uint32()
 	if c.args.Err() != nil {
 		return false

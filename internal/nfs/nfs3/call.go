@@ -39,8 +39,8 @@ type object struct {
 // null is NFSPROC3_NULL (RFC 1813 section 3.3.0).
 func (c *call) null() bool { return true }
 
-// handle reads an nfs_fh3. The bytes alias the request.
-func (c *call) handle() []byte { return c.args.Opaque(maxHandleBytes) }
+// decodeHandle reads an nfs_fh3. The bytes alias the request.
+func (c *call) decodeHandle() []byte { return c.args.Opaque(maxHandleBytes) }
 
 // dirOp is diropargs3 (RFC 1813 section 2.6).
 type dirOp struct {
@@ -50,14 +50,15 @@ type dirOp struct {
 
 // dirOp reads a diropargs3.
 func (c *call) dirOp() dirOp {
-	handle := c.handle()
-	name := c.text()
+	handle := c.decodeHandle()
+	name := c.decodeText()
 	return dirOp{handle: handle, name: name}
 }
 
-// text reads a filename3 or nfspath3. The protocol sets no length limit for either, so an overlong
-// value gets an error status instead of GARBAGE_ARGS. Only the record size limits the length.
-func (c *call) text() []byte { return c.args.Opaque(unlimited) }
+// decodeText reads a filename3 or nfspath3. The protocol sets no length limit for either, so an
+// overlong value gets an error status instead of GARBAGE_ARGS. Only the record size limits the
+// length.
+func (c *call) decodeText() []byte { return c.args.Opaque(unlimited) }
 
 // resolve finds the object for a handle, for a procedure that changes nothing. It fills in obj only
 // if it returns stOK.
@@ -128,7 +129,7 @@ func wantDir(obj *object) status {
 // flavor (RFC 2623 section 2.3.2). The second result is false for other calls, and if the export
 // does not list the client or refuses its transport.
 func (c *call) ruleForMounting(handle schema.Handle) (exportfs.Rule, bool) {
-	rule, listed := c.req.Listed(handle.Export)
+	rule, listed := c.req.ListedRule(handle.Export)
 	export, _ := c.tx.Handles().Export(handle.Export)
 
 	examinesRoot := examinesFileSystem(&c.req.Call) && export.Root == handle.Ino
@@ -150,8 +151,8 @@ func examinesFileSystem(rpcCall *rpc.Call) bool {
 func (c *call) refuse(export uint32) status {
 	// If the export lists the client, only the call's flavor or transport is wrong. The gateway
 	// reports that.
-	if _, listed := c.req.Listed(export); listed {
-		c.req.Unprotected = export
+	if _, listed := c.req.ListedRule(export); listed {
+		c.req.RefusingExport = export
 	}
 	if _, exists := c.tx.Handles().Export(export); exists {
 		return stAccess
@@ -164,8 +165,8 @@ func (c *call) refuse(export uint32) status {
 func (c *call) noteRefusal(refusal nfsstatus.Status) {
 	// The procedure has consumed the arguments, so they are decoded again.
 	c.args.Reset(c.req.Call.Args)
-	handle := c.handle()
-	if !c.tx.Refuses(volume.TargetOf(handle).Export, refusal) {
+	handle := c.decodeHandle()
+	if !c.tx.AuditsRefusal(volume.TargetOf(handle).Export, refusal) {
 		return
 	}
 	decoded, errno := c.tx.Handles().Decode(handle)
@@ -181,12 +182,12 @@ func (c *call) noteRefusal(refusal nfsstatus.Status) {
 		operation = strings.ToLower(ACLProcedureNames[proc])
 	case proc >= procCreate && proc <= procMknod: // CREATE, MKDIR, SYMLINK and MKNOD
 		operation = schema.AuditCreate
-		name = c.text()
+		name = c.decodeText()
 	case proc == procRemove || proc == procRmdir:
 		operation = schema.AuditRemove
-		name = c.text()
+		name = c.decodeText()
 	case proc == procLookup || proc == procRename:
-		name = c.text()
+		name = c.decodeText()
 	}
 
 	c.tx.NoteRefusal(operation, refusal, decoded, name)

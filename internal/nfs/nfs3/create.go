@@ -130,7 +130,7 @@ func (c *call) symlink() bool {
 	var attr namespace.CreateAttr
 	arg := c.dirOp()
 	attrStatus := c.sattr(&attr.SetAttr)
-	target := c.text()
+	target := c.decodeText()
 	if attrStatus == stOK {
 		attrStatus = checkTarget(target)
 	}

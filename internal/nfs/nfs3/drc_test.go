@@ -445,7 +445,7 @@ func TestRepliesAge(t *testing.T) {
 	age := func(from, to int64) {
 		t.Helper()
 		for now := from; now <= to; now += 1e9 {
-			if command := ages.Expired(server.p, server.v, now); command != nil {
+			if command := ages.ExpiryCommand(server.p, server.v, now); command != nil {
 				server.apply(&volume.Entry{
 					Kind:    volume.EntryCommand,
 					Payload: volume.CommandPayload(rpc.ProgNFS, Version, command),
@@ -465,7 +465,7 @@ func TestRepliesAge(t *testing.T) {
 
 	age(120e9, 121e9)
 	send("another call that looks the same", true)
-	if ages.Expired(server.p, server.v, 122e9) != nil {
+	if ages.ExpiryCommand(server.p, server.v, 122e9) != nil {
 		t.Error("Expired returned a command, want none: all replies are either dropped or too young")
 	}
 

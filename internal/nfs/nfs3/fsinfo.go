@@ -76,7 +76,7 @@ func (c *call) pathConf() bool {
 // the only argument, and appends the status and attributes. If done is true, the call has failed,
 // and the procedure must return wellFormed without appending more.
 func (c *call) beginInfo(obj *object) (wellFormed, done bool) {
-	handle := c.handle()
+	handle := c.decodeHandle()
 	if c.args.Err() != nil {
 		return false, true
 	}

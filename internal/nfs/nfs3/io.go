@@ -23,7 +23,7 @@ const writeVerifier = 0x686f6c6466617374 // "holdfast"
 // read is NFSPROC3_READ (RFC 1813 section 3.3.6). The data goes from the volume straight into the
 // reply.
 func (c *call) read() bool {
-	handle := c.handle()
+	handle := c.decodeHandle()
 	offset := c.args.Uint64()
 	count := c.args.Uint32()
 	if c.args.Err() != nil {
@@ -68,7 +68,7 @@ func (c *call) read() bool {
 	c.reply.PutUint32(headStart+4, eofFlag)
 	c.reply.PutUint32(headStart+8, uint32(bytesRead))
 	c.reply.Truncate(headStart + headBytes + bytesRead)
-	c.reply.PadTo(bytesRead)
+	c.reply.PadAfter(bytesRead)
 	return true
 }
 
@@ -117,7 +117,7 @@ func (c *call) mayRead(obj *object) status {
 
 // write is NFSPROC3_WRITE (RFC 1813 section 3.3.7). The data aliases the request's record.
 func (c *call) write() bool {
-	handle := c.handle()
+	handle := c.decodeHandle()
 	offset := c.args.Uint64()
 	count := c.args.Uint32()
 	stable := c.args.Uint32()
@@ -171,7 +171,7 @@ func (c *call) mayWrite(obj *object, offset uint64, count uint32, data []byte) s
 // commit is NFSPROC3_COMMIT (RFC 1813 section 3.3.21). It has nothing to do, because every WRITE is
 // stable.
 func (c *call) commit() bool {
-	handle := c.handle()
+	handle := c.decodeHandle()
 	c.args.Uint64() // offset
 	c.args.Uint32() // count
 	if c.args.Err() != nil {

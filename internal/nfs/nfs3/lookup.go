@@ -65,7 +65,7 @@ func (c *call) find(dir *object, name []byte) (*schema.Inode, nfsstatus.Status) 
 
 // readlink is NFSPROC3_READLINK (RFC 1813 section 3.3.5).
 func (c *call) readlink() bool {
-	handle := c.handle()
+	handle := c.decodeHandle()
 	if c.args.Err() != nil {
 		return false
 	}

@@ -246,8 +246,8 @@ func (p *Program) HasReply(vol *volume.Volume, client netip.Addr, xid uint32) (f
 	return found
 }
 
-// Executed returns those of the XIDs under which a reply to the same call is recorded.
-func (p *Program) Executed(vol *volume.Volume, req *volume.Request, xids []uint32) (found []uint32) {
+// ExecutedXIDs returns those of the XIDs under which a reply to the same call is recorded.
+func (p *Program) ExecutedXIDs(vol *volume.Volume, req *volume.Request, xids []uint32) (found []uint32) {
 	if len(xids) == 0 {
 		return nil
 	}

@@ -52,7 +52,7 @@ type listing struct {
 
 // readdir is NFSPROC3_READDIR (RFC 1813 section 3.3.16).
 func (c *call) readdir() bool {
-	handle := c.handle()
+	handle := c.decodeHandle()
 	cookie := c.args.Uint64()
 	verifier := c.args.Uint64()
 	count := c.args.Uint32()
@@ -65,7 +65,7 @@ func (c *call) readdir() bool {
 
 // readdirplus is NFSPROC3_READDIRPLUS (RFC 1813 section 3.3.17).
 func (c *call) readdirplus() bool {
-	handle := c.handle()
+	handle := c.decodeHandle()
 	cookie := c.args.Uint64()
 	verifier := c.args.Uint64()
 	dirCount := c.args.Uint32()

@@ -100,7 +100,7 @@ func checkRename(from, to *object, oldName, newName []byte) status {
 
 // link is NFSPROC3_LINK (RFC 1813 section 3.3.15).
 func (c *call) link() bool {
-	handle := c.handle()
+	handle := c.decodeHandle()
 	arg := c.dirOp()
 	if c.args.Err() != nil {
 		return false

@@ -140,11 +140,11 @@ func (p *Program) applyOffers(kv *locks.TxKV, offers *offerList) {
 	}
 }
 
-// takeOffer grants the offered delegation of a file that has just been opened without the log. An
+// grantOffer grants the offered delegation of a file that has just been opened without the log. An
 // offer is a delegation that was logged in advance, and is granted only once. If the file has no
-// offer for this client, takeOffer asks for one for later OPENs. handle is the encoding of fh's
+// offer for this client, grantOffer asks for one for later OPENs. handle is the encoding of fh's
 // handle.
-func (b *bypass) takeOffer(fh *filehandle, handle []byte) (locks.StateID, bool) {
+func (b *bypass) grantOffer(fh *filehandle, handle []byte) (locks.StateID, bool) {
 	c := b.c
 	offer := b.opens.offers.byFile[clientFile{client: c.client, ino: fh.handle.Ino}]
 	if offer == nil {
@@ -288,10 +288,10 @@ func (w *wish) mayList(tx *volume.Tx, ino, root schema.Ino) bool {
 	return ino == root
 }
 
-// takeOffers adds to batch the offers that end, and those of found that can begin. An offer ends
+// settleOffers adds to batch the offers that end, and those of found that can begin. An offer ends
 // when it has expired or been granted. All offers end, and none begins, if a delegation has been in
 // the way of a change or opens may not bypass the log. The caller holds the volume's lock.
-func (f *Leader) takeOffers(batch *settlement, found []begunOffer, nowNS int64) {
+func (f *Leader) settleOffers(batch *settlement, found []begunOffer, nowNS int64) {
 	unlogged := f.opens
 	offers := &unlogged.offers
 	withdraw := offers.contended || !unlogged.granting
@@ -390,9 +390,9 @@ func (u *unloggedOpens) ungranted(recall *locks.Recall) bool {
 	return recall.Offered && offer != nil && !offer.granted
 }
 
-// Disowned drops an earlier leader's offer, because the client has answered its recall by saying
-// that it has no such delegation.
-func (f *Leader) Disowned(recall *locks.Recall) {
+// DropDeniedOffer drops an earlier leader's offer, because the client has answered its recall by
+// saying that it has no such delegation.
+func (f *Leader) DropDeniedOffer(recall *locks.Recall) {
 	unlogged := f.opens
 	key := clientFile{client: recall.Client, ino: recall.Ino}
 

@@ -29,7 +29,7 @@ func TestCallbacksOfManyLeaders(t *testing.T) {
 					}
 
 					<-conn.calls
-					for _, command := range s.leader.Expired(0) {
+					for _, command := range s.leader.DueCommands(0) {
 						s.apply(commandEntry(command))
 					}
 				}

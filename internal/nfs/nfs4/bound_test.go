@@ -46,7 +46,7 @@ func TestCallbackOnAnUnusedSession(t *testing.T) {
 
 	s.leader.ConnClosed(first)
 	s.through(newFakeConn(t), createSession(c.id, 2))
-	s.leader.Expired(1)
+	s.leader.DueCommands(1)
 
 	if err := s.leader.notifyLock(t.Context(), &locks.Waiter{Client: locks.ClientID(c.id)}); err != nil {
 		t.Error(err)

@@ -111,7 +111,7 @@ func (f *Leader) notifyLocks(ctx context.Context, waiters []locks.Waiter) {
 }
 
 // enqueue queues waiters for notification. It is called in apply and must not block. If the queue
-// is full, checkOffers queues the rest later.
+// is full, checkLockOffers queues the rest later.
 func (f *Leader) enqueue(waiters []locks.Waiter) {
 	for _, waiter := range waiters {
 		select {

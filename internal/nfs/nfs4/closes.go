@@ -101,13 +101,13 @@ func (b *bypass) closeProvisional(inode *schema.Inode, stateid locks.StateID) nf
 	// The table may still call an open provisional while its confirmation is on its way.
 	owner, provisional := c.program.table.Opens.Provisional(c.client, inode.Ino, stateid)
 	if !provisional || stateid.Counter() < unlogged.confirmedBelow {
-		return c.needsLog()
+		return c.deferToLog()
 	}
 
 	// The last CLOSE of a removed file frees it, and a fence means that another request relies on
 	// the table. Both need the CLOSE in the log.
 	if !unlogged.granting || inode.Nlink == 0 || unlogged.fenced(c.client, inode.Ino, owner) {
-		return c.needsLog()
+		return c.deferToLog()
 	}
 
 	clientCloses := 0
@@ -117,12 +117,12 @@ func (b *bypass) closeProvisional(inode *schema.Inode, stateid locks.StateID) nf
 			continue
 		}
 		if closed.counter == stateid.Counter() {
-			return c.needsLog() // The open has been closed already.
+			return c.deferToLog() // The open has been closed already.
 		}
 		clientCloses++
 	}
 	if clientCloses >= maxClosesPerClient || len(unlogged.closes) >= maxCloses {
-		return c.needsLog()
+		return c.deferToLog()
 	}
 
 	unlogged.closes = append(unlogged.closes, unloggedClose{

@@ -74,7 +74,7 @@ type compound struct {
 	cachedReply        []byte   // the reply to replay; aliases the tables
 
 	keepResult   bool // the failed operation has a result besides its status
-	unrepeatable bool // the reply may differ between replicas; see readInApply
+	unrepeatable bool // the reply may differ between replicas; see forbidReplyCaching
 
 	counter         opCounter
 	bypass          bypass
@@ -271,7 +271,7 @@ func (c *compound) runOp(i uint32) nfsstatus.Status {
 	bodyAt := statusAt + wordBytes
 	overLimit := c.reply.Len()-c.replyStart > c.maxReplyBytes
 	if overLimit && !c.isReplay {
-		status = c.tooBig()
+		status = c.tooBigStatus()
 		c.keepResult = false
 	}
 	if status != nfsstatus.OK && !c.keepResult {
@@ -313,16 +313,16 @@ func (c *compound) execute(op uint32, info *opInfo) nfsstatus.Status {
 	if info.flags&opMutates != 0 {
 		// Outside apply, only an OPEN or a CLOSE that bypasses the log may go on.
 		if c.tx.ReadOnly() && !c.bypass.active() {
-			return c.needsLog()
+			return c.deferToLog()
 		}
 		// The space is checked in advance, because a change cannot be undone if its result does not
 		// fit.
 		hasResult := info.flags&opStatusOnly == 0
 		if hasResult && !c.fits(mutatingResultBytes) {
-			return c.tooBig()
+			return c.tooBigStatus()
 		}
 		if c.tx.Overloaded() {
-			return c.tooCostly()
+			return c.tooCostlyStatus()
 		}
 		c.tx.Tick() // Each change in a compound gets its own timestamp.
 	}
@@ -354,7 +354,7 @@ func (c *compound) noteRefusal(op uint32, info *opInfo, status nfsstatus.Status)
 		}
 	}
 
-	if c.tx.Refuses(handle.Export, status) {
+	if c.tx.AuditsRefusal(handle.Export, status) {
 		c.tx.NoteRefusal(strings.ToLower(info.name), status, handle, name)
 	}
 }
@@ -371,17 +371,17 @@ func (c *compound) fits(n int) bool { return n <= c.spaceLeft() }
 
 func (c *compound) spaceLeft() int { return c.maxReplyBytes - (c.reply.Len() - c.replyStart) }
 
-// tooBig returns the error for a result that does not fit (RFC 8881 section 2.10.6.4).
-func (c *compound) tooBig() nfsstatus.Status {
+// tooBigStatus returns the error for a result that does not fit (RFC 8881 section 2.10.6.4).
+func (c *compound) tooBigStatus() nfsstatus.Status {
 	if c.limitedByCache {
 		return nfsstatus.ErrRepTooBigToCache
 	}
 	return nfsstatus.ErrRepTooBig
 }
 
-// tooCostly returns the error for an operation that must be sent again in another compound.
+// tooCostlyStatus returns the error for an operation that must be sent again in another compound.
 // NFSv4.1 has no NFS4ERR_RESOURCE (RFC 7530 section 13.1.3.4).
-func (c *compound) tooCostly() nfsstatus.Status {
+func (c *compound) tooCostlyStatus() nfsstatus.Status {
 	if c.minor == 0 {
 		return nfsstatus.ErrResource
 	}

@@ -108,7 +108,7 @@ func (p *Program) signalDelegations() {
 
 	// Followers take these too, so that they do not pile up in the table.
 	recalling := p.table.Delegations.TakeRecalling()
-	returned := p.table.Delegations.TakeReturned()
+	returned := p.table.Delegations.TakeEnded()
 	revocations := p.table.TakeRevocations()
 
 	leader := p.leader.Load()

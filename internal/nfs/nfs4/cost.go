@@ -126,7 +126,7 @@ func (c *compound) executeMetered(op uint32, info *opInfo) nfsstatus.Status {
 	}
 
 	dataBefore := files.BytesRead + files.BytesWritten
-	recordsBefore := files.Records()
+	recordsBefore := files.TotalEffort()
 	replyBefore := c.reply.Len()
 	status := c.execute(op, info)
 	data := int(files.BytesRead + files.BytesWritten - dataBefore)
@@ -143,7 +143,7 @@ func (c *compound) executeMetered(op uint32, info *opInfo) nfsstatus.Status {
 	case opnumCopy, opnumClone, opnumAllocate, opnumDeallocate:
 		// An operation that has moved no data is charged for the records that map its blocks.
 		if data == 0 {
-			records := max(files.Records()-recordsBefore, 1)
+			records := max(files.TotalEffort()-recordsBefore, 1)
 			costs.Add(volume.MetadataCost(export, records*recordBytes))
 			break
 		}

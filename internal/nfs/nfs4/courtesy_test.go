@@ -52,7 +52,7 @@ func (h *courtesyHolder) pass(d time.Duration) {
 	for end := h.mono + int64(d); h.mono < end; {
 		h.mono += int64(10 * time.Second)
 		h.want(nfsstatus.OK, noBackChannel, h.through(h.conn, h.other.sequence(), putrootfh()))
-		for _, payload := range h.leader.Expired(h.mono) {
+		for _, payload := range h.leader.DueCommands(h.mono) {
 			h.apply(commandEntry(payload))
 		}
 	}

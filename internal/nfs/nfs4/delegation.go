@@ -61,7 +61,7 @@ func (g *opener) newDelegation() (locks.StateID, bool) {
 	var buf [schema.HandleBytes]byte
 	handle := c.tx.Handles().Append(buf[:0], g.fh.handle)
 	if unlogged {
-		return c.bypass.takeOffer(&g.fh, handle)
+		return c.bypass.grantOffer(&g.fh, handle)
 	}
 	return c.program.table.Delegations.Delegate(&c.kv, c.client, g.inode.Ino, handle, c.tx.Now())
 }

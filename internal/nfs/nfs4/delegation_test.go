@@ -320,7 +320,7 @@ func TestUnreturnedDelegationIsRevoked(t *testing.T) {
 		t.Helper()
 		for range seconds / 5 {
 			server.mono += 5e9
-			for _, command := range server.leader.Expired(server.mono) {
+			for _, command := range server.leader.DueCommands(server.mono) {
 				server.apply(commandEntry(command))
 				commands++
 			}

@@ -49,7 +49,7 @@ func (c *compound) resolve(encoded []byte) (filehandle, nfsstatus.Status) {
 		return filehandle{isSet: true, path: path, handle: handle}, nfsstatus.OK
 	}
 
-	listed, admitted := c.req.Listed(handle.Export)
+	listed, admitted := c.req.ListedRule(handle.Export)
 	if _, exists := c.tx.Handles().Export(handle.Export); !exists {
 		return filehandle{}, nfsstatus.ErrStale
 	}
@@ -81,13 +81,13 @@ func (c *compound) atPath(path string) (filehandle, nfsstatus.Status) {
 	if status != nfsstatus.OK {
 		return filehandle{}, status
 	}
-	listed, _ := c.req.Listed(export.ID) // exportAt has found the rule.
+	listed, _ := c.req.ListedRule(export.ID) // exportAt has found the rule.
 	return c.enter(root, listed), nfsstatus.OK
 }
 
 // enter returns the filehandle of an export's root, for a client that comes from the current
 // filehandle. listed is the client's rule for that export, not yet checked against the request's
-// flavor and transport (see Request.Listed).
+// flavor and transport (see Request.ListedRule).
 func (c *compound) enter(root *schema.Inode, listed exportfs.Rule) filehandle {
 	fh := c.inExport(c.atInode(root, listed).handle, listed)
 	fh.absent = c.tx.Handles().Traits(listed.Export).Referral.IsSet()
@@ -121,7 +121,7 @@ func (c *compound) atInode(inode *schema.Inode, rule exportfs.Rule) filehandle {
 // can use a deeper export, in which case it gets a pseudo node.
 func (c *compound) childHandle(inode *schema.Inode, rule exportfs.Rule) (filehandle, nfsstatus.Status) {
 	if export, inner := c.tx.Handles().Inner(inode.Ino); inner && export.ID != rule.Export {
-		listed, usable := c.req.Listed(export.ID)
+		listed, usable := c.req.ListedRule(export.ID)
 		switch {
 		case usable:
 			return c.enter(inode, listed), nfsstatus.OK

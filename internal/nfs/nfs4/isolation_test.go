@@ -31,7 +31,7 @@ func (s *leaderServer) elapse(d time.Duration, alive ...*client) {
 		for _, c := range alive {
 			_ = s.leader.leases.Renew(locks.ClientID(c.id), s.mono, true /* logged */)
 		}
-		for _, command := range s.leader.Expired(s.mono) {
+		for _, command := range s.leader.DueCommands(s.mono) {
 			s.apply(commandEntry(command))
 		}
 	}

@@ -33,7 +33,7 @@ type BackChannel interface {
 //
 // The node calls Admit for every NFSv4 request before reading or proposing it, SeqFlags and Prepare
 // after a successful Admit, Expired every few seconds, and ConnClosed for each closed connection.
-// It runs Run, WatchOffers and RunSettle for as long as it is the leader.
+// It runs Run, WatchLockOffers and RunSettle for as long as it is the leader.
 type Leader struct {
 	program         *Program
 	vol             *volume.Volume
@@ -52,7 +52,7 @@ type Leader struct {
 	// noDelegationsUntil is the monotonic time before which no delegation is granted; see
 	// RecallAll.
 	noDelegationsUntil atomic.Int64
-	// offerStarted is signaled when a lock is offered to a waiter; see WatchOffers.
+	// offerStarted is signaled when a lock is offered to a waiter; see WatchLockOffers.
 	offerStarted chan struct{}
 
 	mu               sync.Mutex // guards the following fields
@@ -232,7 +232,7 @@ func (f *Leader) admitSequence(req *volume.Request, sum *Summary, logged bool, n
 		return status
 	}
 
-	f.noteUse(sum, nowNS)
+	f.noteSuspect(sum, nowNS)
 	return nfsstatus.OK
 }
 
@@ -252,7 +252,7 @@ func (f *Leader) admitBindConn(conn BackChannel, req *volume.Request, op *firstO
 	// A new back channel can deliver the lock offers that have not reached the client.
 	if op.channels != bindFore {
 		f.leases.Bind(op.session, conn, nowNS)
-		f.resendOffers(op.session.Client())
+		f.resendLockOffers(op.session.Client())
 	}
 	return nfsstatus.OK
 }
@@ -416,11 +416,11 @@ func (f *Leader) SeqFlags(sum *Summary) uint32 {
 	return f.leases.StatusFlags(op.seq.session, session.wantsBackChannel)
 }
 
-// Expired returns the command payloads (Program.Command) to propose for clients whose leases have
-// expired, for delegations that were not returned, and for waiters that have not claimed an offered
-// lock. It also removes sessions that no longer exist. If a command is lost, a later call returns
-// it again. Once a client's expiry has been returned, its requests get NFS4ERR_DELAY.
-func (f *Leader) Expired(nowNS int64) [][]byte {
+// DueCommands returns the command payloads (Program.Command) to propose for clients whose leases
+// have expired, for delegations that were not returned, and for waiters that have not claimed an
+// offered lock. It also removes sessions that no longer exist. If a command is lost, a later call
+// returns it again. Once a client's expiry has been returned, its requests get NFS4ERR_DELAY.
+func (f *Leader) DueCommands(nowNS int64) [][]byte {
 	f.bindCreated(nowNS)
 
 	// Requests that prepare40 holds back check again, because their client may be gone by now.
@@ -439,7 +439,7 @@ func (f *Leader) Expired(nowNS int64) [][]byte {
 
 		f.mu.Lock()
 		defer f.mu.Unlock()
-		commands = append(commands, f.checkOffers(nowNS)...)
+		commands = append(commands, f.checkLockOffers(nowNS)...)
 		commands = append(commands, f.overdueCommands(nowNS)...)
 		commands = append(commands, f.outdatedCommands(tx.Handles())...)
 		if command := f.callbackSeqCommand(); command != nil {

@@ -221,7 +221,7 @@ func TestLeaderExpiresClients(t *testing.T) {
 	var commands [][]byte
 	for server.mono = 0; server.mono < int64(DefaultLease)*2; server.mono += step {
 		server.want(nfsstatus.OK, 0, server.through(conn, busy.sequence(), putrootfh()))
-		for _, payload := range server.leader.Expired(server.mono) {
+		for _, payload := range server.leader.DueCommands(server.mono) {
 			commands = append(commands, payload)
 			if len(commands) == 1 {
 				continue // the command is lost
@@ -356,7 +356,7 @@ func TestOffersAfterLeaderChange(t *testing.T) {
 		if now > 3*claimTimeout {
 			t.Fatal("the first waiter is still not skipped after three claim timeouts")
 		}
-		commands = server.leader.Expired(now)
+		commands = server.leader.DueCommands(now)
 	}
 	server.apply(commandEntry(commands[0]))
 	wantNotified(conns[1], "second")

@@ -21,9 +21,9 @@ type lockOffer struct {
 	notified bool
 }
 
-// startOffers queues notifications for waiters that have just been offered the locks that they wait
-// for. It is called in apply and must not block.
-func (f *Leader) startOffers(waiters []locks.Waiter) {
+// startLockOffers queues notifications for waiters that have just been offered the locks that they
+// wait for. It is called in apply and must not block.
+func (f *Leader) startLockOffers(waiters []locks.Waiter) {
 	f.mu.Lock()
 	for _, waiter := range waiters {
 		delete(f.lockOffers, waiter.ID) // discard any earlier offer
@@ -34,16 +34,16 @@ func (f *Leader) startOffers(waiters []locks.Waiter) {
 	wait.Notify(f.offerStarted)
 }
 
-// offerPollInterval is how often WatchOffers checks while an offer is outstanding. WatchOffers
-// measures an offer's age by counting its checks, so that a pause of this process does not use up
-// the offer.
+// offerPollInterval is how often WatchLockOffers checks while an offer is outstanding.
+// WatchLockOffers measures an offer's age by counting its checks, so that a pause of this process
+// does not use up the offer.
 const offerPollInterval = locks.OfferTimeout / 10
 
-// WatchOffers runs until ctx is done, skipping waiters that do not claim an offered lock within
+// WatchLockOffers runs until ctx is done, skipping waiters that do not claim an offered lock within
 // locks.OfferTimeout. Otherwise a dead waiter would stall the queue: the clients behind it send no
 // request that would cause it to be skipped, and Expired is called too rarely. propose submits a
 // command. If that fails, Expired returns the command later.
-func (f *Leader) WatchOffers(ctx context.Context, propose func(command []byte) error) {
+func (f *Leader) WatchLockOffers(ctx context.Context, propose func(command []byte) error) {
 	var ages map[uint64]time.Duration
 	for ctx.Err() == nil {
 		if len(ages) == 0 {
@@ -85,10 +85,10 @@ func (f *Leader) markNotified(id uint64) {
 	f.lockOffers[id] = lockOffer{notified: true}
 }
 
-// checkOffers resends undelivered offer notifications, including those for offers made under an
+// checkLockOffers resends undelivered offer notifications, including those for offers made under an
 // earlier leader. It returns the commands that skip waiters that have not claimed their locks. The
 // caller holds the volume's lock and f.mu.
-func (f *Leader) checkOffers(nowNS int64) (commands [][]byte) {
+func (f *Leader) checkLockOffers(nowNS int64) (commands [][]byte) {
 	// Rebuilding the map drops the offers that have ended.
 	known := f.lockOffers
 	f.lockOffers = make(map[uint64]lockOffer)
@@ -118,9 +118,9 @@ func (f *Leader) checkOffers(nowNS int64) (commands [][]byte) {
 	return commands
 }
 
-// resendOffers notifies a client of the locks that are on offer to its waiters, after it has bound
-// a back channel.
-func (f *Leader) resendOffers(id locks.ClientID) {
+// resendLockOffers notifies a client of the locks that are on offer to its waiters, after it has
+// bound a back channel.
+func (f *Leader) resendLockOffers(id locks.ClientID) {
 	f.vol.View(func(*volume.Tx) {
 		for _, waiter := range f.program.table.Queue.Offers() {
 			if waiter.Client == id {

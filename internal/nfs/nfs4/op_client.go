@@ -152,7 +152,7 @@ func opReclaimComplete(c *compound) nfsstatus.Status {
 	status := c.program.sessions.ReclaimComplete(&c.kv, c.client)
 	if status == nfsstatus.OK {
 		reclaimer, _ := c.reclaimer()
-		c.tx.Grace.Finished(&reclaimer)
+		c.tx.Grace.NoteFinished(&reclaimer)
 	}
 	return status
 }
@@ -160,7 +160,7 @@ func opReclaimComplete(c *compound) nfsstatus.Status {
 // reclaimer describes the compound's client, and reports whether it may reclaim state. That is only
 // possible after a switch from another server, because no state is lost in a failover.
 func (c *compound) reclaimer() (reclaimer schema.Reclaimer, may bool) {
-	owner, ready := c.program.sessions.Reclaimer(c.client)
+	owner, ready := c.program.sessions.ReclaimState(c.client)
 	reclaimer = schema.Reclaimer{Addr: c.addr(), Version: "4." + strconv.Itoa(int(c.minor)), Owner: owner}
 	reclaiming := !ready || c.minor == 0 // NFSv4.0 has no RECLAIM_COMPLETE.
 	return reclaimer, reclaiming && c.tx.Predecessor().MayReclaim(&reclaimer)

@@ -112,14 +112,14 @@ func (c *compound) beginRead(overhead int) (inode *schema.Inode, count uint64, s
 	remaining := inode.Size - min(inode.Size, c.args.offset)
 	count = min(uint64(c.args.count), MaxIOBytes, remaining)
 	if !c.fits(int(count) + overhead) {
-		return inode, count, c.tooBig()
+		return inode, count, c.tooBigStatus()
 	}
 
 	// Inline content is part of the metadata, so only other files can fail to be read on a replica.
 	readsBlocks := count > 0 && !inode.Inline
 	inApply := !c.tx.ReadOnly()
 	if readsBlocks && inApply {
-		return inode, count, c.readInApply()
+		return inode, count, c.forbidReplyCaching()
 	}
 	return inode, count, nfsstatus.OK
 }
@@ -135,16 +135,16 @@ func (c *compound) readData(inode *schema.Inode, off, count uint64) (eof bool, s
 	buf := c.reply.Extend(int(count))
 	got, eof, status := c.tx.Files.Read(inode, off, buf)
 	c.reply.Truncate(lengthAt + wordBytes + got)
-	c.reply.PadTo(got)
+	c.reply.PadAfter(got)
 	c.reply.PutUint32(lengthAt, uint32(got))
 	return eof, status
 }
 
-// readInApply prevents the reply from being cached when a mutating compound reads file data. A
-// replica may be unable to read the content of a large file (filedata.Files.Read), so the cached
+// forbidReplyCaching prevents the reply from being cached when a mutating compound reads file data.
+// A replica may be unable to read the content of a large file (filedata.Files.Read), so the cached
 // replies would differ between replicas. A client that requires the reply to be cached gets
 // NFS4ERR_REP_TOO_BIG_TO_CACHE regardless of the file's state, so that all replicas agree.
-func (c *compound) readInApply() nfsstatus.Status {
+func (c *compound) forbidReplyCaching() nfsstatus.Status {
 	if c.seq.cacheThis {
 		return nfsstatus.ErrRepTooBigToCache
 	}
@@ -287,7 +287,7 @@ func opReadlink(c *compound) nfsstatus.Status {
 	}
 
 	if !c.fits(len(inode.Target) + readlinkOverhead) {
-		return c.tooBig()
+		return c.tooBigStatus()
 	}
 	c.reply.String(inode.Target)
 	return nfsstatus.OK

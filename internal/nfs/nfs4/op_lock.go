@@ -53,7 +53,7 @@ func opLock(c *compound) nfsstatus.Status {
 
 	// The grace period keeps track of which of the predecessor's locks have been reclaimed.
 	if lock.reclaim && !res.Repeated {
-		c.tx.Grace.Reclaimed(inode, predecessor.Lock(inode.Number(), c.addr(), c.args.offset, writes))
+		c.tx.Grace.NoteReclaimed(inode, predecessor.Lock(inode.Number(), c.addr(), c.args.offset, writes))
 	}
 	c.returnStateid(res.StateID)
 	return nfsstatus.OK

@@ -222,7 +222,7 @@ func (g *opener) createFile() nfsstatus.Status {
 		return nfsstatus.ErrROFS
 	}
 	if c.tx.ReadOnly() {
-		return c.needsLog()
+		return c.deferToLog()
 	}
 
 	// The file has no inode number yet, and no open conflicts with one of inode 0.
@@ -309,7 +309,7 @@ func (g *opener) openFile() (locks.StateID, nfsstatus.Status) {
 	// Truncating, recalling a delegation and granting one that was not offered all change
 	// replicated state.
 	if g.truncate || breaksDelegation || g.insistsOnDelegation() {
-		return locks.StateID{}, c.needsLog()
+		return locks.StateID{}, c.deferToLog()
 	}
 	return c.bypass.open(g.inode, args)
 }
@@ -386,14 +386,14 @@ func (g *opener) openLogged(args *locks.OpenArgs, breaksDelegation bool) (locks.
 		return stateid, status
 	}
 
-	c.noteLogged(g.inode.Ino)
+	c.dropReplacedOpen(g.inode.Ino)
 
 	// The grace period keeps track of the predecessor's share reservations. A repeated reclaim
 	// upgrades the open, and is not reported again.
 	isNew := stateid.Seqid == 1
 	if args.Reclaim && denies && isNew {
 		claim := predecessor.Claim{Kind: predecessor.Share, Number: g.inode.Number(), Client: c.addr()}
-		c.tx.Grace.Reclaimed(g.inode, claim)
+		c.tx.Grace.NoteReclaimed(g.inode, claim)
 	}
 	return stateid, nfsstatus.OK
 }

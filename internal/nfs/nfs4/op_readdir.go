@@ -255,7 +255,7 @@ func (r *readdir) add(cookie uint64, name string, obj *object) bool {
 	mark := e.Len()
 	r.encodeHead(cookie, name)
 	r.c.encodeFattr(e, r.c.args.attrMask, obj)
-	return r.keep(mark, name)
+	return r.keepIfFits(mark, name)
 }
 
 // referralAnswers reports whether a referral can be asked for the attributes in want. It has only
@@ -278,7 +278,7 @@ func (r *readdir) addAttrError(cookie uint64, name string, status nfsstatus.Stat
 	bitmapOf(attrRdattrError).encode(e)
 	e.Uint32(wordBytes) // the length of the values
 	e.Uint32(uint32(status))
-	return r.keep(mark, name)
+	return r.keepIfFits(mark, name)
 }
 
 // encodeHead appends the part of an entry4 that precedes its attributes.
@@ -290,10 +290,10 @@ func (r *readdir) encodeHead(cookie uint64, name string) {
 	e.String(name)
 }
 
-// keep reports whether the entry just appended, which starts at offset mark of the reply, fits
-// within maxBytes and maxDirBytes (dircount). If not, it removes the entry and marks the listing as
-// full. dircount is only a hint, so the first entry may exceed it.
-func (r *readdir) keep(mark int, name string) bool {
+// keepIfFits reports whether the entry just appended, which starts at offset mark of the reply,
+// fits within maxBytes and maxDirBytes (dircount). If not, it removes the entry and marks the
+// listing as full. dircount is only a hint, so the first entry may exceed it.
+func (r *readdir) keepIfFits(mark int, name string) bool {
 	const cookieBytes = 8
 	r.dirBytes += cookieBytes + opaqueBytes(len(name))
 	tooBig := r.c.reply.Len()-r.start+readdirTailBytes > r.maxBytes

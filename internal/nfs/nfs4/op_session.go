@@ -329,5 +329,5 @@ func opBackchannelCtl(c *compound) nfsstatus.Status {
 	if sec.offered && !sec.usable {
 		return nfsstatus.ErrInval
 	}
-	return c.program.sessions.BackChannel(&c.kv, c.seq.session, c.args.createSession.cbProgram, sec.encode(c.minor))
+	return c.program.sessions.SetBackChannel(&c.kv, c.seq.session, c.args.createSession.cbProgram, sec.encode(c.minor))
 }

@@ -262,7 +262,7 @@ func (f *Leader) inspectUses(tx *volume.Tx, req *volume.Request, sum *Summary) (
 	client := sum.client()
 	foreign := func(use stateUse) bool {
 		id, _ := use.stateid.OpenID(client)
-		return !table.Knows(id) && !id.Within(f.opens.firstGeneration, f.opens.generations(table))
+		return !table.Knows(id) && !id.InGenerations(f.opens.firstGeneration, f.opens.generations(table))
 	}
 	if !slices.ContainsFunc(sum.stateUses, foreign) {
 		return sum.stateUses, nil
@@ -361,7 +361,7 @@ func (u *unloggedOpens) adopt(table *locks.Opens, key clientOpen, seqid uint32, 
 	if _, fenced := u.fences[fenceKey{ino: proof.ino}]; fenced && u.knowsAllOpens(proof.ino) {
 		return nil
 	}
-	if !table.Admits(client, proof.ino, proof.access, 0 /* ownerBytes */, u.countByClient[client]) {
+	if !table.AdmitsUnlogged(client, proof.ino, proof.access, 0 /* ownerBytes */, u.countByClient[client]) {
 		return nil
 	}
 	if table.HasOwner(client, proof.ino, owner) || u.ofOwner(client, proof.ino, owner) != nil {

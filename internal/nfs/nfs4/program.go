@@ -173,8 +173,8 @@ func BudgetCommand(bytes uint64) []byte {
 	return numberCommand(commandBudget, bytes)
 }
 
-// Command applies a command, such as those of Leader.Expired and Leader.Settle. It is not an error
-// if the client or the state that it names no longer exists.
+// Command applies a command, such as those of Leader.DueCommands and Leader.Settle. It is not an
+// error if the client or the state that it names no longer exists.
 func (p *Program) Command(tx *volume.Tx, payload []byte) error {
 	kv := &locks.TxKV{Tx: tx}
 	d := xdr.NewDecoder(payload)
@@ -263,6 +263,6 @@ func (p *Program) Command(tx *volume.Tx, payload []byte) error {
 // notifyWaiters has the leader tell waiters that their locks are free. A follower does nothing.
 func (p *Program) notifyWaiters(waiters []locks.Waiter) {
 	if leader := p.leader.Load(); leader != nil && len(waiters) > 0 {
-		leader.startOffers(waiters)
+		leader.startLockOffers(waiters)
 	}
 }

@@ -66,7 +66,7 @@ func (fs *pseudoFS) usable() []schema.Export {
 
 	fs.usableExports = fs.usableExports[:0]
 	for _, export := range fs.tx.Exports() {
-		if _, ok := fs.req.Listed(export.ID); ok {
+		if _, ok := fs.req.ListedRule(export.ID); ok {
 			fs.usableExports = append(fs.usableExports, export)
 		}
 	}
@@ -77,7 +77,7 @@ func (fs *pseudoFS) usable() []schema.Export {
 // exportAt returns the usable export whose path is path.
 func (fs *pseudoFS) exportAt(path string) (schema.Export, bool) {
 	if export, ok := exportIn(fs.tx.Exports(), path); ok {
-		if _, ok := fs.req.Listed(export.ID); ok {
+		if _, ok := fs.req.ListedRule(export.ID); ok {
 			return export, true
 		}
 	}
@@ -138,7 +138,7 @@ func (fs *pseudoFS) enclosing(path string) (exportfs.Rule, bool) {
 	}
 
 	// If no export contains path, the ID is 0, for which there is no rule.
-	return fs.req.Listed(around.ID)
+	return fs.req.ListedRule(around.ID)
 }
 
 // pseudoEntry is a child of a pseudo node.

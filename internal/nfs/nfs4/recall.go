@@ -142,7 +142,7 @@ func (f *Leader) recallFrom(ctx context.Context, client locks.ClientID, told map
 			failed = true
 			denies := errors.Is(err, nfsstatus.ErrBadStateID) || errors.Is(err, nfsstatus.ErrBadHandle)
 			if denies && deniedBefore {
-				f.Disowned(&recall)
+				f.DropDeniedOffer(&recall)
 			} else if denies {
 				deniedAt[recall.ID] = waited
 			}
@@ -179,9 +179,9 @@ type recallTimer struct {
 	since   int64
 }
 
-// returnCommands returns the commands that recall the given delegations even though no request
+// recallCommands returns the commands that recall the given delegations even though no request
 // conflicts with them.
-func returnCommands(ids []uint64) (commands [][]byte) {
+func recallCommands(ids []uint64) (commands [][]byte) {
 	for batch := range slices.Chunk(ids, maxReturns) {
 		command := []byte{commandReturn}
 		for _, id := range batch {
@@ -206,7 +206,7 @@ func (f *Leader) RecallAll(ctx context.Context, nowNS int64, propose func(comman
 		var held []uint64
 		f.vol.View(func(*volume.Tx) {
 			delegations := f.program.table.Delegations
-			stays := func(id uint64) bool { return f.program.unwritable(delegations.Export(id)) }
+			stays := func(id uint64) bool { return f.program.unwritable(delegations.ExportOf(id)) }
 			held = slices.DeleteFunc(delegations.Held(0 /* all clients */), stays)
 		})
 		needed := func(recall locks.Recall) bool {
@@ -220,7 +220,7 @@ func (f *Leader) RecallAll(ctx context.Context, nowNS int64, propose func(comman
 		firstNew, _ := slices.BinarySearch(held, proposed+1)
 		if unproposed := held[firstNew:]; len(unproposed) > 0 {
 			proposed = held[len(held)-1]
-			for _, command := range returnCommands(unproposed) {
+			for _, command := range recallCommands(unproposed) {
 				if err := propose(command); err != nil {
 					return err
 				}
@@ -258,14 +258,14 @@ func (f *Leader) outdatedCommands(handles *schema.Handles) [][]byte {
 	// Handles go stale only when the volume replaces its Handles, so one check that finds nothing
 	// is enough until then. nil makes Outdated skip the check.
 	if handles == f.checkedHandles {
-		return returnCommands(f.program.table.Delegations.Outdated(nil /* handles */, entitled))
+		return recallCommands(f.program.table.Delegations.Outdated(nil /* handles */, entitled))
 	}
 
 	ids := f.program.table.Delegations.Outdated(handles, entitled)
 	if handles != nil && len(ids) == 0 {
 		f.checkedHandles = handles
 	}
-	return returnCommands(ids)
+	return recallCommands(ids)
 }
 
 func (p *Program) unwritable(export uint32) bool {
@@ -308,7 +308,7 @@ func (f *Leader) overdueCommands(nowNS int64) (commands [][]byte) {
 			// Recall the client's other delegations now, so that their timeouts run concurrently.
 			// Otherwise other clients would wait a full lease for each file.
 			slow[recall.Client] = true
-			commands = append(commands, returnCommands(f.program.table.Delegations.Held(recall.Client))...)
+			commands = append(commands, recallCommands(f.program.table.Delegations.Held(recall.Client))...)
 		}
 	}
 

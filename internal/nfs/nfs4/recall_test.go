@@ -130,7 +130,7 @@ func TestDeadWaiterDoesNotDelayTheNext(t *testing.T) {
 
 		defer s.run()()
 		holder.ok(putfh(fh), locku(0, 10, sid))
-		go s.leader.WatchOffers(t.Context(), s.propose)
+		go s.leader.WatchLockOffers(t.Context(), s.propose)
 		select {
 		case <-conn.calls:
 		case <-time.After(600 * time.Millisecond):

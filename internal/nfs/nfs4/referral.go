@@ -43,7 +43,7 @@ func (c *compound) encodeLocations(e *xdr.Encoder, fh *filehandle) {
 
 	hosts := export.Traits.Referral.Hosts()
 	if c.referralsByClient() {
-		hosts = export.Traits.Referral.HostsNear(c.req.Client.Addr(), c.req.Called)
+		hosts = export.Traits.Referral.HostsNear(c.req.Client.Addr(), c.req.ServerAddr)
 	}
 
 	e.Uint32(1) // the number of locations

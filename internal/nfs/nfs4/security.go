@@ -13,11 +13,11 @@ import (
 	"holdfast/internal/wire/xdr"
 )
 
-// inExport returns the filehandle of handle, given the result of Request.Listed for its export. If
-// the request lacks the flavor or transport that the export demands, the filehandle is unprotected:
-// its rule has no rights, and keeps the demands for SECINFO.
+// inExport returns the filehandle of handle, given the result of Request.ListedRule for its export.
+// If the request lacks the flavor or transport that the export demands, the filehandle is
+// unprotected: its rule has no rights, and keeps the demands for SECINFO.
 func (c *compound) inExport(handle schema.Handle, listed exportfs.Rule) filehandle {
-	rule, ok := c.req.Apply(listed)
+	rule, ok := c.req.EffectiveRule(listed)
 	if !ok {
 		rule = exportfs.Rule{
 			Export:   listed.Export,
@@ -95,7 +95,7 @@ func (c *compound) checkSecurity(op uint32) nfsstatus.Status {
 
 // wrongSecurity returns NFS4ERR_WRONGSEC, and notes in the request which export has refused it.
 func (c *compound) wrongSecurity() nfsstatus.Status {
-	c.req.Unprotected = c.cur.handle.Export
+	c.req.RefusingExport = c.cur.handle.Export
 	return nfsstatus.ErrWrongSec
 }
 
@@ -125,7 +125,7 @@ func opSecinfo(c *compound) nfsstatus.Status {
 	fh, status := c.lookup(c.args.name)
 	if status == nfsstatus.ErrWrongSec {
 		// The client is told what the directory demands, so there is no refusal to report.
-		c.req.Unprotected = 0
+		c.req.RefusingExport = 0
 		return c.secinfo(&c.cur)
 	}
 	if status != nfsstatus.OK {

@@ -269,7 +269,7 @@ func (f *Leader) fillSettlement(batch *settlement, offers []begunOffer, nowNS in
 	table := f.program.table.Opens
 
 	// Unlogged opens are granted only once the table says that this leader may have some.
-	allowed, _ := table.Unlogged()
+	allowed, _ := table.UnloggedAllowed()
 	begun := unlogged.generations(table) > 0
 	wanted := f.program.sessions.AnySessionClient() && nowNS >= unlogged.logAllUntil
 	unlogged.granting = wanted && allowed && begun
@@ -283,7 +283,7 @@ func (f *Leader) fillSettlement(batch *settlement, offers []begunOffer, nowNS in
 
 	batch.released = unlogged.takeOrphans(nowNS)
 	unlogged.takeCloses(batch, table, nowNS, logAll)
-	f.takeOffers(batch, offers, nowNS)
+	f.settleOffers(batch, offers, nowNS)
 	return opens
 }
 
@@ -443,7 +443,7 @@ func (f *Leader) LogOpens(ctx context.Context, nowNS int64, settle func() error)
 
 		logged := false
 		f.vol.View(func(*volume.Tx) {
-			allowed, _ := f.program.table.Opens.Unlogged()
+			allowed, _ := f.program.table.Opens.UnloggedAllowed()
 			unlogged.mu.Lock()
 			defer unlogged.mu.Unlock()
 

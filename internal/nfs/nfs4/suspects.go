@@ -17,10 +17,10 @@ const (
 	suspectInterval = int64(time.Second)
 )
 
-// noteUse makes the file of a request a suspect: one that the client may have open under an earlier
-// leader. A suspect that has been removed is kept longer. noteUse is called for each request in a
-// session.
-func (f *Leader) noteUse(sum *Summary, nowNS int64) {
+// noteSuspect makes the file of a request a suspect: one that the client may have open under an
+// earlier leader. A suspect that has been removed is kept longer. noteSuspect is called for each
+// request in a session.
+func (f *Leader) noteSuspect(sum *Summary, nowNS int64) {
 	unlogged := f.opens
 	ino := sum.Target.Ino
 	presentsOpen := len(sum.stateUses) > 0 || sum.Operation == opnumClose

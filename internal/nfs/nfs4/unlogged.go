@@ -41,7 +41,7 @@ type unloggedOpens struct {
 	// Leader.Prepare has held back may be able to proceed.
 	work    chan struct{}
 	changed wait.Changes
-	// suspecting is set while Leader.noteUse has anything to do.
+	// suspecting is set while Leader.noteSuspect has anything to do.
 	suspecting atomic.Bool
 	// offering is set while delegationOffers.proposedFiles is not empty.
 	offering atomic.Bool
@@ -136,7 +136,7 @@ func (r slotRecord) answers(seq uint32) bool { return r.reply != nil && r.seq ==
 // newUnloggedOpens returns the record for a new leader. If the table allows for unlogged opens, an
 // earlier leader may have left some.
 func newUnloggedOpens(program *Program, tx *volume.Tx, nowNS int64) *unloggedOpens {
-	inherited, generation := program.table.Opens.Unlogged()
+	inherited, generation := program.table.Opens.UnloggedAllowed()
 	unlogged := &unloggedOpens{
 		firstGeneration:  generation + 1,
 		firstIno:         tx.NextIno(),
@@ -217,14 +217,14 @@ func (u *unloggedOpens) ofOwner(client locks.ClientID, ino schema.Ino, owner loc
 // generations returns how many generations of unlogged opens this leader has started. One starts
 // each time that the table begins to allow for such opens. The caller holds the volume's lock.
 func (u *unloggedOpens) generations(table *locks.Opens) uint32 {
-	_, newest := table.Unlogged()
+	_, newest := table.UnloggedAllowed()
 	return newest + 1 - u.firstGeneration
 }
 
 // adoptable reports whether an open that neither the table nor u has may still be in effect,
 // because an earlier leader granted it.
 func (u *unloggedOpens) adoptable(table *locks.Opens, key clientOpen) bool {
-	return table.Unfinished(key.id) && !key.id.Within(u.firstGeneration, u.generations(table)) &&
+	return table.Unfinished(key.id) && !key.id.InGenerations(u.firstGeneration, u.generations(table)) &&
 		!u.closedInherited[key]
 }
 
@@ -272,11 +272,11 @@ func (p *Program) Retains(tx *volume.Tx, ino schema.Ino) bool {
 	return true
 }
 
-// noteLogged drops the owner's unlogged open of a file after an OPEN has been applied. The leader
-// normally has that open logged first, but after a concurrent RENAME the OPEN's name may lead to
-// another file than the leader predicted. The client has now been given a new stateid, and will
-// never close the old one.
-func (c *compound) noteLogged(ino schema.Ino) {
+// dropReplacedOpen drops the owner's unlogged open of a file after an OPEN has been applied. The
+// leader normally has that open logged first, but after a concurrent RENAME the OPEN's name may
+// lead to another file than the leader predicted. The client has now been given a new stateid, and
+// will never close the old one.
+func (c *compound) dropReplacedOpen(ino schema.Ino) {
 	leader := c.program.leader.Load()
 	if leader == nil {
 		return
@@ -423,9 +423,9 @@ func (u *unloggedOpens) record(id slotID, r slotRecord) {
 	u.slotCount += len(slots) - before
 }
 
-// needsLog abandons a compound that has turned out to change replicated state. The status only ends
-// the execution: the reply is discarded, and the request is proposed.
-func (c *compound) needsLog() nfsstatus.Status {
+// deferToLog abandons a compound that has turned out to change replicated state. The status only
+// ends the execution: the reply is discarded, and the request is proposed.
+func (c *compound) deferToLog() nfsstatus.Status {
 	c.req.NeedsLog = true
 	return nfsstatus.ErrDelay
 }
@@ -441,11 +441,11 @@ func (b *bypass) open(inode *schema.Inode, args *locks.OpenArgs) (locks.StateID,
 	unlogged := b.opens
 	table := c.program.table.Opens
 	owner := locks.TagOf(args.Owner)
-	_, generation := table.Unlogged()
+	_, generation := table.UnloggedAllowed()
 
 	// A file without a name gets no unlogged opens, because apply may free it.
 	if inode.Nlink == 0 || !unlogged.mayGrant(table, args, owner) {
-		return locks.StateID{}, c.needsLog()
+		return locks.StateID{}, c.deferToLog()
 	}
 
 	open := unlogged.ofOwner(args.Client, args.Ino, owner)
@@ -459,11 +459,11 @@ func (b *bypass) open(inode *schema.Inode, args *locks.OpenArgs) (locks.StateID,
 		}}
 		// The fields of an ID wrap around, so a long-lived open in the table may have the same one.
 		if unlogged.full(args.Client) || table.Knows(open.ID) {
-			return locks.StateID{}, c.needsLog()
+			return locks.StateID{}, c.deferToLog()
 		}
 		unlogged.add(open)
 	} else if !open.mayReopen(args) {
-		return locks.StateID{}, c.needsLog()
+		return locks.StateID{}, c.deferToLog()
 	}
 
 	open.Upgrade(args.Access)
@@ -488,7 +488,7 @@ func (u *unloggedOpens) mayGrant(table *locks.Opens, args *locks.OpenArgs, owner
 	if args.Access&locks.AccessWrite != 0 && u.offers.proposedFiles[args.Ino] {
 		return false
 	}
-	return table.Admits(args.Client, args.Ino, args.Access, len(args.Owner), u.countByClient[args.Client])
+	return table.AdmitsUnlogged(args.Client, args.Ino, args.Access, len(args.Owner), u.countByClient[args.Client])
 }
 
 // mayReopen reports whether another OPEN with the same owner tag can be added to the open in
@@ -522,7 +522,7 @@ func (b *bypass) close(inode *schema.Inode, stateid locks.StateID) nfsstatus.Sta
 	open := unlogged.byID[key]
 	logging := open != nil && open.logging
 	if table.Knows(id) || logging {
-		return c.needsLog()
+		return c.deferToLog()
 	}
 
 	// An unknown open may be an earlier leader's, in which case there is nothing to remove.

@@ -63,7 +63,7 @@ func (v *compound40) useStateid() (*state.Client40, *state.Owner, nfsstatus.Stat
 	}
 	c.args.stateid = stateid
 
-	owner := client.Closer(stateid)
+	owner := client.OwnerThatClosed(stateid)
 	if name, status := c.program.table.Opens.OwnerOf(id, stateid); status == nfsstatus.OK {
 		owner = client.StateOwner(name)
 	}
@@ -120,9 +120,9 @@ func (v *compound40) testLock(run func(*compound) nfsstatus.Status) nfsstatus.St
 	return run(v.c)
 }
 
-// advances reports whether a request with the given outcome uses up its sequence number (RFC 7530
-// section 9.1.7).
-func advances(status nfsstatus.Status) bool {
+// advancesSeqid reports whether a request with the given outcome uses up its sequence number (RFC
+// 7530 section 9.1.7).
+func advancesSeqid(status nfsstatus.Status) bool {
 	switch status {
 	case nfsstatus.ErrStaleClientID, nfsstatus.ErrStaleStateID, nfsstatus.ErrBadStateID, nfsstatus.ErrBadSeqID,
 		nfsstatus.ErrBadXDR, nfsstatus.ErrResource, nfsstatus.ErrNoFileHandle:
@@ -195,7 +195,7 @@ func (v *compound40) sequenced(
 		Owner:       last.Owner,
 		Confirmed:   last.Confirmed,
 		Opens:       last.Opens,
-		First:       last.First,
+		FirstFile:   last.FirstFile,
 		Seqid:       c.args.seqid,
 		Fingerprint: digest,
 		Index:       c.tx.Index(),
@@ -204,7 +204,7 @@ func (v *compound40) sequenced(
 	opensBefore := client.OpenCount()
 	next.Status = run(&next)
 	newOwnerFailed := !known && next.Status != nfsstatus.OK
-	if !advances(next.Status) || newOwnerFailed {
+	if !advancesSeqid(next.Status) || newOwnerFailed {
 		return next.Status
 	}
 
@@ -281,7 +281,7 @@ func (v *compound40) open(run func(*compound) nfsstatus.Status) nfsstatus.Status
 		next.Confirmed = next.Confirmed || c.args.open.claim == claimPrevious
 		if !next.Confirmed {
 			flags |= openNeedsConfirm
-			next.First = c.cur.handle.Ino
+			next.FirstFile = c.cur.handle.Ino
 		}
 		c.reply.PutUint32(resultAt+openFlagsAt, flags)
 		next.Handle = string(c.tx.Handles().Append(nil, c.cur.handle))
@@ -293,7 +293,7 @@ func (v *compound40) open(run func(*compound) nfsstatus.Status) nfsstatus.Status
 // it has (RFC 7530 section 16.18.5).
 func (v *compound40) abandon(client *state.Client40, owner *state.Owner) {
 	// The owner is dropped even if its open is gone already.
-	_ = v.c.closeLogged(owner.First, client.OpenOf(owner.Name, owner.First))
+	_ = v.c.closeLogged(owner.FirstFile, client.OpenOf(owner.Name, owner.FirstFile))
 	client.DropOwner(&v.c.kv, owner)
 }
 
@@ -390,7 +390,7 @@ func (v *compound40) lock(run func(*compound) nfsstatus.Status) nfsstatus.Status
 		status := run(c)
 		// The open-owner orders this request and has its result. The lock-owner starts over at the
 		// given sequence number, with no result to replay.
-		if name := string(lock.owner); advances(status) && client.HasLockOwner(name) {
+		if name := string(lock.owner); advancesSeqid(status) && client.HasLockOwner(name) {
 			client.PutOwner(&c.kv, state.Owner{
 				Owner:     locks.Owner{Name: name, Lock: true},
 				Confirmed: true,

@@ -90,7 +90,7 @@ func (s *leaderServer) pass40(d time.Duration, active func()) {
 	for end := s.mono + int64(d); s.mono < end; {
 		s.mono += int64(10 * time.Second)
 		active()
-		for _, payload := range s.leader.Expired(s.mono) {
+		for _, payload := range s.leader.DueCommands(s.mono) {
 			s.apply(commandEntry(payload))
 		}
 	}
@@ -565,7 +565,7 @@ func TestV40ExpiryInFlight(t *testing.T) {
 	fh, sid := c.confirmed("o", "f", 3)
 	c.pass40(DefaultLease*3/2, func() {})
 	c.mono += int64(time.Second)
-	commands := c.leader.Expired(c.mono)
+	commands := c.leader.DueCommands(c.mono)
 
 	c.want40(nfsstatus.ErrDelay, renew(c.id))
 	req := c.request40(putfh(fh), write(sid, 0, "x"))

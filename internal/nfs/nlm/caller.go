@@ -128,8 +128,8 @@ func NewCaller(program *Program, cfg CallerConfig) *Caller {
 // signal reports that there are new grants to deliver.
 func (c *Caller) signal() { wait.Notify(c.newGrants) }
 
-// answer queues the results of a _MSG call, unless the queue is full.
-func (c *Caller) answer(msg message) {
+// queueResults queues the results of a _MSG call, unless the queue is full.
+func (c *Caller) queueResults(msg message) {
 	select {
 	case c.messages <- msg:
 	default:
@@ -163,16 +163,16 @@ func (c *Caller) Run(ctx context.Context) {
 			}
 		}
 
-		if !c.wait(ctx, &work, idle.C) {
+		if !c.serveUntilGrants(ctx, &work, idle.C) {
 			return
 		}
 	}
 }
 
-// wait sends the queued results of _MSG calls, in goroutines of work, until there are new grants.
-// At each tick of idle it cleans up unused connections and old records. It reports false when ctx
-// is done.
-func (c *Caller) wait(ctx context.Context, work *sync.WaitGroup, idle <-chan time.Time) bool {
+// serveUntilGrants sends the queued results of _MSG calls, in goroutines of work, until there are
+// new grants. At each tick of idle it cleans up unused connections and old records. It reports
+// false when ctx is done.
+func (c *Caller) serveUntilGrants(ctx context.Context, work *sync.WaitGroup, idle <-chan time.Time) bool {
 	for {
 		select {
 		case <-ctx.Done():
@@ -265,7 +265,7 @@ func (c *Caller) deliver(ctx context.Context, grant *locks.V3Grant, maybeDeliver
 	}
 
 	backoff := minBackoff
-	for ctx.Err() == nil && c.program.locks.GrantedV3(c.cfg.Volume, grant.ID) {
+	for ctx.Err() == nil && c.program.locks.GrantPendingV3(c.cfg.Volume, grant.ID) {
 		retryCtx := reachCtx
 		if maybeDelivered {
 			// The client may be using the lock, so it is never revoked.
@@ -341,7 +341,7 @@ func (c *Caller) notifyGranted(ctx, reachCtx context.Context, grant *locks.V3Gra
 	defer c.grantSlots.Release(to, 1)
 
 	// The client may have polled in the meantime.
-	if !c.program.locks.GrantedV3(c.cfg.Volume, grant.ID) {
+	if !c.program.locks.GrantPendingV3(c.cfg.Volume, grant.ID) {
 		return undelivered
 	}
 
@@ -360,7 +360,7 @@ func (c *Caller) notifyGranted(ctx, reachCtx context.Context, grant *locks.V3Gra
 	e.Uint64(grant.Offset)
 	e.Uint64(grant.Length)
 
-	notify := c.grant
+	notify := c.sendGrant
 	if udp {
 		notify = c.grantUDP
 	}
@@ -426,10 +426,10 @@ func gotNoReply(err error) bool {
 	return err != nil && !answered
 }
 
-// grant calls NLM_GRANTED on one route. It uses UDP if the client's lock manager has no TCP port.
-// reachCtx limits only the attempt to reach the client. The call itself runs under ctx, because
-// giving it up would leave open whether the client has the lock.
-func (c *Caller) grant(ctx, reachCtx context.Context, via route, args []byte) outcome {
+// sendGrant calls NLM_GRANTED on one route. It uses UDP if the client's lock manager has no TCP
+// port. reachCtx limits only the attempt to reach the client. The call itself runs under ctx,
+// because giving it up would leave open whether the client has the lock.
+func (c *Caller) sendGrant(ctx, reachCtx context.Context, via route, args []byte) outcome {
 	conn, err := c.reach(reachCtx, via)
 	if errors.Is(err, portmap.ErrNotRegistered) {
 		return c.grantUDP(ctx, reachCtx, via, args)

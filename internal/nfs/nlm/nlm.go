@@ -162,7 +162,7 @@ func ruleFor(req *volume.Request, proc, export uint32) (exportfs.Rule, bool) {
 	if proc == procShare {
 		return req.Rule(export)
 	}
-	return req.Listed(export)
+	return req.ListedRule(export)
 }
 
 // fromPrivilegedPort reports whether a call comes from a port that only root may use.
@@ -414,17 +414,17 @@ func (c *call) lock() status {
 	firstReclaim := reclaims && !c.program.locks.Table.V3.HoldsV3(&lock)
 
 	result := c.program.locks.LockV3(c.tx, &locks.V3Request{
-		V3Lock: lock,
-		State:  c.args.nsmState,
-		Wait:   c.args.block,
-		Handle: c.args.handle,
-		OH:     c.args.ownerHandle,
+		V3Lock:   lock,
+		NSMState: c.args.nsmState,
+		Wait:     c.args.block,
+		Handle:   c.args.handle,
+		OH:       c.args.ownerHandle,
 	})
 	if result == nfsstatus.ErrDenied && c.args.block {
 		return blocked
 	}
 	if result == nfsstatus.OK && firstReclaim {
-		c.tx.Grace.Reclaimed(inode, predecessor.Lock(inode.Number(), clientAddr(c.req), lock.Offset, lock.Write))
+		c.tx.Grace.NoteReclaimed(inode, predecessor.Lock(inode.Number(), clientAddr(c.req), lock.Offset, lock.Write))
 	}
 	return statusOf(result)
 }
@@ -448,7 +448,7 @@ func (c *call) fileToRelease() (schema.Ino, status) {
 		if errno != nfsstatus.OK {
 			return 0, staleHandle
 		}
-		if _, ok := c.req.Listed(handle.Export); !ok {
+		if _, ok := c.req.ListedRule(handle.Export); !ok {
 			return 0, failed
 		}
 	}
@@ -476,7 +476,7 @@ func (c *call) release(apply func(*volume.Tx, *locks.V3Lock) nfsstatus.Status) s
 	if abandonsReclaim {
 		inode, errno := c.tx.Inode(ino, anyGeneration)
 		if errno == nfsstatus.OK && c.tx.Grace.Covers(inode) && fromRoot(c.req) {
-			c.tx.Grace.Released(inode, clientAddr(c.req), lock.Offset)
+			c.tx.Grace.NoteReleased(inode, clientAddr(c.req), lock.Offset)
 		}
 	}
 
@@ -607,7 +607,7 @@ func (p *Program) InUse(schema.Ino) bool { return false }
 func (p *Program) answerMessage(req *volume.Request, proc uint32, results []byte) {
 	if c := p.caller.Load(); c != nil {
 		resultProc := proc + 2*messageStep // as from LOCK past LOCK_MSG to LOCK_RES
-		c.answer(message{to: clientAddr(req), proc: resultProc, args: results, udp: overUDP(req)})
+		c.queueResults(message{to: clientAddr(req), proc: resultProc, args: results, udp: overUDP(req)})
 	}
 }
 

@@ -87,11 +87,11 @@ func (m *Monitor) NeedsLogging(vol *volume.Volume, req *volume.Request) bool {
 
 	addr := address(req)
 	if req.Call.Proc == procFreeAll {
-		hasLocks, hasShares := m.locks.HeldV3(vol, addr, restart.name, anyState)
+		hasLocks, hasShares := m.locks.RestartReleasesV3(vol, addr, restart.name, anyState)
 		return hasLocks || hasShares
 	}
 
-	hasLocks, hasShares := m.locks.HeldV3(vol, addr, restart.name, restart.state)
+	hasLocks, hasShares := m.locks.RestartReleasesV3(vol, addr, restart.name, restart.state)
 	switch {
 	case hasLocks:
 		return true

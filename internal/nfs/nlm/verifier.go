@@ -99,7 +99,7 @@ func (v *NotifyVerifier) seemsForged(req *volume.Request, restart notice, curren
 
 	// A mismatch alone proves nothing, because behind a NAT a different machine may have answered.
 	// A lock with the current state number shows that its holder has not restarted since.
-	lockStates := v.monitor.locks.StatesV3(v.cfg.Volume, clientAddr(req).String(), restart.name)
+	lockStates := v.monitor.locks.NSMStatesV3(v.cfg.Volume, clientAddr(req).String(), restart.name)
 	onlyShares := len(lockStates) == 0 // share reservations carry no state number
 	lockedSinceLastStart := slices.Contains(lockStates, currentState)
 	return onlyShares || lockedSinceLastStart

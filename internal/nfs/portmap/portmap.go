@@ -183,10 +183,10 @@ func (s *Server) Status() map[netip.Addr]error {
 	return s.status
 }
 
-// Occupied returns the NFSv3 locking programs that the host already provides, for which rpcbind
-// reports the host's ports instead of ours. This happens if the kernel mounts NFSv3 with locking or
-// serves NFS. The result applies to all addresses of the machine.
-func (s *Server) Occupied() []uint32 {
+// OccupiedPrograms returns the NFSv3 locking programs that the host already provides, for which
+// rpcbind reports the host's ports instead of ours. This happens if the kernel mounts NFSv3 with
+// locking or serves NFS. The result applies to all addresses of the machine.
+func (s *Server) OccupiedPrograms() []uint32 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.occupiedProgs

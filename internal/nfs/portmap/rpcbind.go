@@ -98,7 +98,8 @@ func (r *registrar) register(ctx context.Context, conn *bindConn, reg registrati
 
 	switch reg.prog {
 	case rpc.ProgNLM, rpc.ProgNSM:
-		// The host has its own lock manager or status monitor. Server.Occupied reports that.
+		// The host has its own lock manager or status monitor. Server.OccupiedPrograms reports
+		// that.
 		if !slices.Contains(r.occupiedProgs, reg.prog) {
 			r.occupiedProgs = append(r.occupiedProgs, reg.prog)
 		}

@@ -445,7 +445,7 @@ func TestOccupied(t *testing.T) {
 	s := start(t, Config{})
 	s.Set([]Mapping{{Addr: addr, Services: NFS(2049, 2049)}})
 	_ = await(t, s, addr.String(), true /* answered */)
-	if got := s.Occupied(); !slices.Equal(got, []uint32{rpc.ProgNLM}) {
+	if got := s.OccupiedPrograms(); !slices.Equal(got, []uint32{rpc.ProgNLM}) {
 		t.Errorf("Occupied: got %v, want only NLM", got)
 	}
 
@@ -454,7 +454,7 @@ func TestOccupied(t *testing.T) {
 	}
 	s.Set([]Mapping{{Addr: addr, Services: NFS(2049, 2049)}})
 	until(t, func() string { return "the lock manager's place is free, and not taken" }, func() bool {
-		return len(s.Occupied()) == 0
+		return len(s.OccupiedPrograms()) == 0
 	})
 }
 

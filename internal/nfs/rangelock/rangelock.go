@@ -126,9 +126,9 @@ func overlapping(locks []span, target Range) (lo, hi int) {
 // locking target. Its cost is logarithmic in the number of locks on the file.
 func (s *Set[O]) Conflict(owner O, target Range, write bool) (Lock[O], bool) {
 	// An exclusive lock conflicts with any request, and a shared lock only with a write.
-	first := s.exclusive.first(owner, target.Start)
+	first := s.exclusive.firstOfOthers(owner, target.Start)
 	if write {
-		first = s.shared.earlier(first, s.shared.first(owner, target.Start))
+		first = s.shared.earlier(first, s.shared.firstOfOthers(owner, target.Start))
 	}
 
 	// Later locks start no earlier than this one.

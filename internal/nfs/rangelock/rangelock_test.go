@@ -223,7 +223,7 @@ func TestAgainstModel(t *testing.T) {
 		rng := rand.New(rand.NewPCG(seed, 1))
 		set := New(cmp.Compare[int])
 		var reference model
-		mirror := map[string]Lock[int]{}
+		store := map[string]Lock[int]{}
 		var changes Changes[int]
 
 		for step := range 300 {
@@ -278,14 +278,14 @@ func TestAgainstModel(t *testing.T) {
 			}
 			check(t, fmt.Sprintf("seed %d step %d", seed, step), set, &reference)
 
-			apply(t, mirror, &changes)
-			if len(mirror) != set.Len() {
-				t.Fatalf("seed %d step %d: the mirror has %d locks, want the set's %d",
-					seed, step, len(mirror), set.Len())
+			apply(t, store, &changes)
+			if len(store) != set.Len() {
+				t.Fatalf("seed %d step %d: the store has %d locks, want the set's %d",
+					seed, step, len(store), set.Len())
 			}
 			for l := range set.All() {
-				if mirror[key(l)] != l {
-					t.Fatalf("seed %d step %d: the mirror lacks %v", seed, step, l)
+				if store[key(l)] != l {
+					t.Fatalf("seed %d step %d: the store lacks %v", seed, step, l)
 				}
 			}
 		}
@@ -315,20 +315,20 @@ func conflicts(s *Set[int], owner int, r Range, write bool) (all []Lock[int]) {
 func key(l Lock[int]) string { return fmt.Sprint(l.Owner, l.Start) }
 
 // apply updates a copy of the set from the changes that the set has reported.
-func apply(t *testing.T, mirror map[string]Lock[int], changes *Changes[int]) {
+func apply(t *testing.T, store map[string]Lock[int], changes *Changes[int]) {
 	t.Helper()
 	for _, l := range changes.Removed {
-		if mirror[key(l)] != l {
-			t.Fatalf("the changes remove %v, which the mirror does not have", l)
+		if store[key(l)] != l {
+			t.Fatalf("the changes remove %v, which the store does not have", l)
 		}
-		delete(mirror, key(l))
+		delete(store, key(l))
 	}
 
 	for _, l := range changes.Added {
-		if _, ok := mirror[key(l)]; ok {
-			t.Fatalf("the changes add %v, where the mirror already has %v", l, mirror[key(l)])
+		if _, ok := store[key(l)]; ok {
+			t.Fatalf("the changes add %v, where the store already has %v", l, store[key(l)])
 		}
-		mirror[key(l)] = l
+		store[key(l)] = l
 	}
 }
 

@@ -85,9 +85,9 @@ func (t *tree[O]) cut(root *node[O], start uint64, owner O) *node[O] {
 	return root.balance()
 }
 
-// first returns the first lock that is not owned by owner and ends at or after the given offset, or
-// nil if there is none.
-func (t *tree[O]) first(owner O, offset uint64) *node[O] {
+// firstOfOthers returns the first lock that is not owned by owner and ends at or after the given
+// offset, or nil if there is none.
+func (t *tree[O]) firstOfOthers(owner O, offset uint64) *node[O] {
 	n := t.root
 	for n != nil {
 		switch {

@@ -109,12 +109,12 @@ func (p Program) Execute(tx *volume.Tx, req *volume.Request, reply *xdr.Encoder)
 // unless it is squashed.
 func get(tx *volume.Tx, req *volume.Request, dir string, kind, id uint32) (_ schema.OwnerUsage, status uint32) {
 	export, ok := exportOf(tx.Exports(), dir)
-	listed, admitted := req.Listed(export.ID)
+	listed, admitted := req.ListedRule(export.ID)
 	knownKind := kind == typeUser || kind == typeGroup
 	if !ok || !admitted || !knownKind {
 		return schema.OwnerUsage{}, statusNoQuota // as for a path that does not exist
 	}
-	rule, protected := req.Apply(listed)
+	rule, protected := req.EffectiveRule(listed)
 	if !protected {
 		return schema.OwnerUsage{}, statusDenied
 	}

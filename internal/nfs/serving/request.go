@@ -20,8 +20,8 @@ type Request struct {
 	Conflict *nfs4.Conflict
 	Damage   error
 	// The driver sets RepairErr during AwaitRepair, and Stranded during AwaitSuccessor.
-	RepairErr error
-	Stranded  bool
+	RepairErr   error
+	NoSuccessor bool
 
 	stage     stage
 	begun     bool        // Driver.Begin has been called
@@ -140,7 +140,7 @@ func (s *Server) Step(req *Request, driver Driver) gateway.Wait {
 	case repairing:
 		return req.afterRepair(driver)
 	case seekingSuccessor:
-		if !req.Stranded {
+		if !req.NoSuccessor {
 			// Leadership is being transferred. If it has moved by the next attempt, that drops the
 			// request, and the client repeats it on the successor.
 			req.stage = reading
@@ -161,8 +161,8 @@ func (s *Server) Step(req *Request, driver Driver) gateway.Wait {
 
 // admit resolves a request's users and groups, and directs it to the log or to the local state.
 func (s *Server) admit(req *Request, driver Driver) gateway.Wait {
-	req.Impatient = req.lookups == maxLookups
-	if req.PendingLookup != nil && !req.Impatient {
+	req.LookupsExhausted = req.lookups == maxLookups
+	if req.PendingLookup != nil && !req.LookupsExhausted {
 		return req.awaitIdentities()
 	}
 
@@ -227,7 +227,7 @@ func (s *Server) propose(req *Request, driver Driver) gateway.Wait {
 		req.Drop()
 		return gateway.Proceed
 	default:
-		return s.postpone(req, err)
+		return s.planRetry(req, err)
 	}
 }
 
@@ -269,7 +269,7 @@ func (s *Server) read(req *Request, driver Driver) gateway.Wait {
 		req.stage = admitting
 		return gateway.Proceed
 	default:
-		return s.postpone(req, err)
+		return s.planRetry(req, err)
 	}
 }
 
@@ -292,8 +292,8 @@ func (r *Request) afterRepair(driver Driver) gateway.Wait {
 	}
 }
 
-// postpone decides when to retry a request that the gateway has just rejected.
-func (s *Server) postpone(req *Request, err error) gateway.Wait {
+// planRetry decides when to retry a request that the gateway has just rejected.
+func (s *Server) planRetry(req *Request, err error) gateway.Wait {
 	req.isRetry = true
 
 	if reason, ok := errors.AsType[gateway.Wait](err); ok {

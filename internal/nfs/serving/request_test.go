@@ -178,7 +178,7 @@ func TestDamagedReads(t *testing.T) {
 		d.expect("", gateway.AwaitRetry)
 		d.expect("read", gateway.AwaitSuccessor)
 
-		d.Stranded = true
+		d.NoSuccessor = true
 		d.expect("done, answer", gateway.Finished)
 	})
 }

@@ -54,7 +54,7 @@ func (o *Service) NodeCertificate(ctx context.Context, number uint64, request st
 	if err != nil {
 		return api.CertificateResult{}, err
 	}
-	return o.certificate(cert)
+	return o.certificateResult(cert)
 }
 
 // maxAdminLifetime limits the lifetime of an administrator's certificate.
@@ -72,7 +72,7 @@ func (o *Service) AdminCertificate(
 	}
 	if o.isWitness() {
 		// May returns the usual refusal, with its advice.
-		return api.CertificateResult{}, cluster.PartyWitness.May(right.Certify)
+		return api.CertificateResult{}, cluster.PartyWitness.CheckRight(right.Certify)
 	}
 
 	clusterCA, err := o.authority()
@@ -107,7 +107,7 @@ func (o *Service) AdminCertificate(
 	if err != nil {
 		return api.CertificateResult{}, api.Errorf(http.StatusBadRequest, "%v", err)
 	}
-	result, err := o.certificate(cert)
+	result, err := o.certificateResult(cert)
 	if err != nil {
 		return result, err
 	}
@@ -132,8 +132,8 @@ func (o *Service) AdminCertificate(
 	return result, outcome.Err()
 }
 
-// certificate describes a newly issued certificate.
-func (o *Service) certificate(pem []byte) (api.CertificateResult, error) {
+// certificateResult describes a newly issued certificate.
+func (o *Service) certificateResult(pem []byte) (api.CertificateResult, error) {
 	cert, err := identity.ParseCertificate(pem)
 	if err != nil {
 		return api.CertificateResult{}, fmt.Errorf("read the new certificate: %w", err)

@@ -44,10 +44,10 @@ func Find(sys, dir string, declared bool) Disk {
 	return disk
 }
 
-// Encrypted returns config.EncryptedYes if dm-crypt protects the disk, or else
+// Encryption returns config.EncryptedYes if dm-crypt protects the disk, or else
 // config.EncryptedDeclared if the administrator vouches for it, or else config.EncryptedNo or
 // config.EncryptedUnknown. The result can change while the disk is mounted, as when LVM moves it.
-func (d Disk) Encrypted() string {
+func (d Disk) Encryption() string {
 	found := config.EncryptedUnknown
 	if d.sysfsDir != "" {
 		found = examine(d.sysfsDir)

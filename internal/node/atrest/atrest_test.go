@@ -55,7 +55,7 @@ func TestEncrypted(t *testing.T) {
 		"unknown": {"ebs", "ebspart", "virtio", "iscsi", "verity", "diskless", "halfvirtual", "btrfs"},
 	} {
 		for _, name := range names {
-			if got := (Disk{sysfsDir: devices[name]}).Encrypted(); got != want {
+			if got := (Disk{sysfsDir: devices[name]}).Encryption(); got != want {
 				t.Errorf("%s: %s, want %s", name, got, want)
 			}
 
@@ -63,7 +63,7 @@ func TestEncrypted(t *testing.T) {
 			if want == "yes" {
 				wantDeclared = "yes"
 			}
-			if got := (Disk{sysfsDir: devices[name], declaredEncrypted: true}).Encrypted(); got != wantDeclared {
+			if got := (Disk{sysfsDir: devices[name], declaredEncrypted: true}).Encryption(); got != wantDeclared {
 				t.Errorf("%s with a declaration: %s, want %s", name, got, wantDeclared)
 			}
 		}

@@ -43,18 +43,18 @@ type aloneDecision struct {
 // node restarts.
 func (g *Member) ContinueAlone(by string, now time.Time, volumes, whole []uint32) error {
 	decision := aloneDecision{ID: "alone-" + clock.ID(), By: by, Time: now.UTC(), Volumes: volumes, Whole: whole}
-	if err := vfs.WriteJSON(vfs.OS(), g.aloneName(), decision); err != nil {
+	if err := vfs.WriteJSON(vfs.OS(), g.alonePath(), decision); err != nil {
 		return fmt.Errorf("record the decision to continue alone: %w", err)
 	}
 	return nil
 }
 
-func (g *Member) aloneName() string { return filepath.Join(join.Dir(g.cfg.Data), aloneFile) }
+func (g *Member) alonePath() string { return filepath.Join(join.Dir(g.cfg.Data), aloneFile) }
 
 // loadAlone reads the pending decision, if there is one.
 func (g *Member) loadAlone() error {
 	var decision aloneDecision
-	found, err := vfs.ReadJSON(vfs.OS(), g.aloneName(), &decision)
+	found, err := vfs.ReadJSON(vfs.OS(), g.alonePath(), &decision)
 	if err != nil {
 		return fmt.Errorf("read the decision to continue alone: %w", err)
 	}
@@ -114,7 +114,7 @@ func (g *Member) finishAlone(ctx context.Context, decision *aloneDecision) error
 		}
 	}
 
-	if err := os.Remove(g.aloneName()); err != nil && !errors.Is(err, os.ErrNotExist) {
+	if err := os.Remove(g.alonePath()); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return fmt.Errorf("clear the decision to continue alone: %w", err)
 	}
 	if err := vfs.OS().SyncDir(join.Dir(g.cfg.Data)); err != nil {

@@ -193,7 +193,7 @@ func TestContinueAlone(t *testing.T) {
 		checkRefusals()
 
 		n.mustDo(token("alone"))
-		if _, err := os.Stat(n.aloneName()); len(n.State().Nodes) != 1 || !errors.Is(err, os.ErrNotExist) {
+		if _, err := os.Stat(n.alonePath()); len(n.State().Nodes) != 1 || !errors.Is(err, os.ErrNotExist) {
 			t.Errorf("got the nodes %+v, and %v for the decision's file; want one node and no file",
 				n.State().Nodes, err)
 		}

@@ -50,9 +50,9 @@ func (c *commands) addLocked(id string) *command {
 	return cmd
 }
 
-// applied records a command's result and wakes the callers that wait for it. known says whether
-// result is valid.
-func (c *commands) applied(id string, result cluster.Result, known bool) {
+// recordResult records a command's result and wakes the callers that wait for it. known says
+// whether result is valid.
+func (c *commands) recordResult(id string, result cluster.Result, known bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 

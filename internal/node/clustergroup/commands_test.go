@@ -22,7 +22,7 @@ func TestCommandsTakeEffectOnce(t *testing.T) {
 		t.Error("a command whose leader was lost has a result")
 	}
 
-	table.applied("x", cluster.Result{Index: 7}, true /* known */) // by another leader
+	table.recordResult("x", cluster.Result{Index: 7}, true /* known */) // by another leader
 	cmd, first = table.begin("x")
 	<-cmd.done
 	if first || !cmd.hasResult || cmd.result.Index != 7 {
@@ -35,7 +35,7 @@ func TestCommandsTakeEffectOnce(t *testing.T) {
 	}
 
 	for i := range 3 * commandsKept {
-		table.applied(fmt.Sprint(i), cluster.Result{}, true /* known */)
+		table.recordResult(fmt.Sprint(i), cluster.Result{}, true /* known */)
 	}
 	if len(table.byID) != commandsKept || len(table.appliedIDs) != commandsKept {
 		t.Errorf("%d results are kept by ID and %d in order, want %d each",

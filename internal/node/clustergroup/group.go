@@ -119,7 +119,7 @@ func Open(ctx context.Context, cfg Config) (*Member, error) {
 
 	var err error
 	onChange := func(*cluster.State) { member.Changes.Signal() }
-	member.machine, err = cluster.OpenMachine(vfs.OS(), cluster.Name(dir), onChange)
+	member.machine, err = cluster.OpenMachine(vfs.OS(), cluster.StateFile(dir), onChange)
 	if err != nil {
 		return nil, err
 	}
@@ -132,8 +132,8 @@ func Open(ctx context.Context, cfg Config) (*Member, error) {
 	return member, err
 }
 
-// Begun reports whether this node has ever received anything from the cluster's Raft group.
-func (g *Member) Begun() bool { return g.machine.Applied() > 0 || g.wal.LastIndex() > 0 }
+// HasHistory reports whether this node has ever received anything from the cluster's Raft group.
+func (g *Member) HasHistory() bool { return g.machine.Applied() > 0 || g.wal.LastIndex() > 0 }
 
 // Join creates this node's replica in the group. The replica is inactive until Start is called.
 func (g *Member) Join(network *transport.Transport, hints join.Hints) error {
@@ -149,7 +149,7 @@ func (g *Member) Join(network *transport.Transport, hints join.Hints) error {
 	// its files.
 	_, known := g.cfg.Ledger.Get(cluster.OwnGroup)
 	stateMachine := machine{Machine: g.machine, member: g}
-	meta := g.waiter.Meta(durable.MetaFile{FS: vfs.OS(), Name: filepath.Join(join.Dir(g.cfg.Data), metaFile)})
+	meta := g.waiter.WrapMeta(durable.MetaFile{FS: vfs.OS(), Name: filepath.Join(join.Dir(g.cfg.Data), metaFile)})
 	member := transport.MemberID(g.cfg.Identity.Node) // in this group a node has only one generation
 	err := g.forceQuorum(stateMachine, meta, member)
 	if err != nil {
@@ -164,7 +164,7 @@ func (g *Member) Join(network *transport.Transport, hints join.Hints) error {
 		// The witness needs the state to know the nodes and its volumes. It holds no file data.
 		WitnessState:    true,
 		Timing:          Timing(timing),
-		Log:             g.waiter.Log(g.wal),
+		Log:             g.waiter.WrapLog(g.wal),
 		Meta:            meta,
 		Incarnations:    g.cfg.Ledger.Incarnations(cluster.OwnGroup),
 		StateMachine:    stateMachine,
@@ -199,7 +199,7 @@ type groupLink struct{ *transport.Group }
 
 // Start starts this node's participation in the group.
 func (g *Member) Start() {
-	g.waiter.Begin()
+	g.waiter.MarkRunning()
 	g.replica.Start()
 }
 
@@ -230,8 +230,8 @@ func (g *Member) Checkpoint(ctx context.Context) (uint64, error) {
 // Status returns the Raft status.
 func (g *Member) Status() core.Status { return g.replica.Status() }
 
-// Member returns the underlying Raft replica.
-func (g *Member) Member() *replica.Replica { return g.replica }
+// Replica returns the underlying Raft replica.
+func (g *Member) Replica() *replica.Replica { return g.replica }
 
 // Leads reports whether this node is the cluster leader and ready to execute commands.
 func (g *Member) Leads() bool { return g.leading.Load() }
@@ -318,7 +318,7 @@ func (g *Member) applied(index uint64, entry, reply []byte, _ bool) {
 	var result cluster.Result
 	err := json.Unmarshal(reply, &result)
 	result.Index = index
-	g.commands.applied(cmd.ID, result, err == nil /* known */)
+	g.commands.recordResult(cmd.ID, result, err == nil /* known */)
 }
 
 // ErrUnknownOutcome indicates that the leader was lost while the command was in flight.

@@ -83,14 +83,14 @@ func (s *storage) checkCluster() error {
 
 // open starts serving a volume. previousErr is the error from the previous attempt.
 func (s *storage) open(vol *cluster.Volume, previousErr error) error {
-	if volumeserver.Pausing(previousErr) {
+	if volumeserver.TooSoonToReopen(previousErr) {
 		return previousErr // the volume has failed recently, and must not be reopened yet
 	}
 	if _, err := s.disk.SpaceToOpen(); err != nil {
 		return err
 	}
 
-	cfg := s.cfg.Server(vol)
+	cfg := s.cfg.ServerConfig(vol)
 	cfg.Host = host{Host: s.cfg.Host, storage: s}
 	cfg.Disk = &s.disk
 	cfg.Caches = s.caches
@@ -225,7 +225,7 @@ func (s *storage) reportStarted(vol *cluster.Volume) error {
 	ctx, cancel := context.WithTimeout(s.ctx, commandTimeout+s.cfg.Host.State().Timing.Slack())
 	defer cancel()
 
-	cmd := cluster.Command{VolumeBegun: &cluster.VolumeBegun{Volume: vol.ID, Epoch: s.epoch}}
+	cmd := cluster.Command{VolumeBegun: &cluster.VolumeBegun{Volume: vol.ID, Epoch: s.groupEpoch}}
 	result, err := s.cfg.Host.Do(ctx, "volume "+vol.Spec.Name, cmd)
 	err = errors.Join(err, result.Err())
 	if err != nil {
@@ -279,7 +279,7 @@ func (s *storage) dropDeleted(state *cluster.State) []api.Fault {
 		movedOff := stamp != "" && left[stamp]
 		switch {
 		case movedOff:
-			_, err = s.dir.Keep(dir, time.Now())
+			_, err = s.dir.MoveToKept(dir, time.Now())
 		case deleted:
 			err = s.drop(dir)
 		default:
@@ -323,7 +323,7 @@ func (s *storage) closeDeleted(state *cluster.State) {
 // drop moves a deleted volume's directory to the trash. If an administrator has asked for the
 // volume's files to be handed back, it releases the directory instead.
 func (s *storage) drop(dir string) error {
-	if released, err := s.dir.Release(dir); released || err != nil {
+	if released, err := s.dir.ReleaseIfMarked(dir); released || err != nil {
 		return err
 	}
 	return s.dir.ToTrash(dir, filepath.Base(dir))

@@ -55,7 +55,7 @@ func (s *storage) leave(
 ) (err error) {
 	left := cluster.VolumeLeft{
 		Volume:   vol.ID,
-		Epoch:    s.epoch,
+		Epoch:    s.groupEpoch,
 		Copies:   copies,
 		Restored: fmt.Sprintf("%s-%d", vol.Spec.Name, vol.ID),
 	}
@@ -94,7 +94,7 @@ func (s *storage) leave(
 			Handle:       vol.Handle,
 			Volume:       vol.Spec.Name,
 			Dir:          s.dir.Volume(vol.Spec.Name, vol.ID),
-			SegmentBytes: s.cfg.Server(vol).SegmentBytes,
+			SegmentBytes: s.cfg.ServerConfig(vol).SegmentBytes,
 			Log:          s.log,
 		}
 		copyErr := twin.Complete(ctx, from)

@@ -39,9 +39,10 @@ type Config struct {
 	Host volumeserver.Host
 	// Changes is signaled when the cluster state or this node's activity changes.
 	Changes *wait.Changes
-	// Server returns the server configuration for a volume. The disk-related fields are overridden.
-	Server func(v *cluster.Volume) *volumeserver.Config
-	Data   *datadir.Dir // this node's data directory
+	// ServerConfig returns the server configuration for a volume. The disk-related fields are
+	// overridden.
+	ServerConfig func(v *cluster.Volume) *volumeserver.Config
+	Data         *datadir.Dir // this node's data directory
 	// Device finds the storage of a group's directory.
 	Device func(group, dir string) atrest.Disk
 	// NewEpoch returns a new epoch for a volume whose state may be missing changes that clients
@@ -86,7 +87,7 @@ func (m *Manager) Order(ctx context.Context, group string, order api.StorageOrde
 		changed := m.cfg.Changes.Next()
 		status.State = storage.state()
 		status.StalledFor = storage.blockedFor()
-		if err := storage.failure.Load(); err != nil && storage.epoch == order.Epoch {
+		if err := storage.failure.Load(); err != nil && storage.groupEpoch == order.Epoch {
 			status.Problem = (*err).Error()
 		}
 		onlyQuery := order.Want == ""
@@ -121,7 +122,7 @@ func (m *Manager) startOrder(group string, order api.StorageOrder) *storage {
 	// repeated order then opens it anew.
 	active := storage != nil && storage.state() != api.StorageClosed
 	if active {
-		mustClose := order.Want == api.StorageClosed || order.Epoch != storage.epoch
+		mustClose := order.Want == api.StorageClosed || order.Epoch != storage.groupEpoch
 		if mustClose {
 			storage.stop()
 		}
@@ -132,7 +133,7 @@ func (m *Manager) startOrder(group string, order api.StorageOrder) *storage {
 	if order.Want != api.StorageOpen || nodeStopping {
 		return storage
 	}
-	failedInThisEpoch := storage != nil && storage.epoch == order.Epoch && storage.failure.Load() != nil
+	failedInThisEpoch := storage != nil && storage.groupEpoch == order.Epoch && storage.failure.Load() != nil
 	if failedInThisEpoch {
 		// After a failed sync, the contents of the page cache are unknown until the storage is
 		// remounted.
@@ -184,7 +185,7 @@ func (m *Manager) Encrypted(group string) string {
 	defer m.mu.Unlock()
 
 	if storage := m.storages[group]; storage != nil && storage.device.Load() != nil {
-		return storage.device.Load().Encrypted()
+		return storage.device.Load().Encryption()
 	}
 	return config.EncryptedUnknown
 }

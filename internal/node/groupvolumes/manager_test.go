@@ -77,7 +77,7 @@ func (s *site) Do(_ context.Context, _ string, cmd cluster.Command) (cluster.Res
 func (s *site) change(f func(state *cluster.State)) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.state = s.state.Public()
+	s.state = s.state.WithoutSecrets()
 	f(s.state)
 	s.changes.Signal()
 }
@@ -142,15 +142,15 @@ func (s *site) addNode(node uint64, network *address.Host, log *slog.Logger) {
 	}
 
 	s.nodes[node] = New(s.t.Context(), Config{
-		Self:       node,
-		Host:       s,
-		Changes:    s.changes,
-		Data:       &s.data,
-		NewEpoch:   s.newEpoch,
-		CacheBytes: 16 << 20,
-		Log:        log,
-		Server:     serverConfig,
-		Device:     func(_, _ string) atrest.Disk { return atrest.Disk{} },
+		Self:         node,
+		Host:         s,
+		Changes:      s.changes,
+		Data:         &s.data,
+		NewEpoch:     s.newEpoch,
+		CacheBytes:   16 << 20,
+		Log:          log,
+		ServerConfig: serverConfig,
+		Device:       func(_, _ string) atrest.Disk { return atrest.Disk{} },
 	})
 	s.t.Cleanup(s.nodes[node].Wait)
 }

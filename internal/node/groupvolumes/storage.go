@@ -29,17 +29,17 @@ const retryInterval = 2 * time.Second
 // storage represents the directory of one group's volumes while it is open on this node. It belongs
 // to one assignment of the group to this node, which cluster.FailoverGroup.Epoch numbers.
 type storage struct {
-	cfg    *Config
-	group  string
-	epoch  uint64
-	log    *slog.Logger
-	dir    datadir.Dir
-	disk   capacity.Disk
-	device atomic.Pointer[atrest.Disk] // set before any volume is opened
-	caches *volumeserver.Caches
-	ticks  replica.Ticks
-	users  *wait.Users
-	work   sync.WaitGroup
+	cfg        *Config
+	group      string
+	groupEpoch uint64
+	log        *slog.Logger
+	dir        datadir.Dir
+	disk       capacity.Disk
+	device     atomic.Pointer[atrest.Disk] // set before any volume is opened
+	caches     *volumeserver.Caches
+	ticks      replica.Ticks
+	users      *wait.Users
+	work       sync.WaitGroup
 
 	jobs    chan func() // for the goroutine that opens and closes volumes
 	leaveMu sync.Mutex  // held while a volume is leaving the storage
@@ -62,7 +62,7 @@ func newStorage(ctx context.Context, cfg *Config, group string, order api.Storag
 	s := &storage{
 		cfg:        cfg,
 		group:      group,
-		epoch:      order.Epoch,
+		groupEpoch: order.Epoch,
 		log:        cfg.Log.With("group", group),
 		users:      wait.NewUsers(),
 		closed:     make(chan struct{}),
@@ -157,7 +157,7 @@ func (s *storage) run() {
 	// The order came from the cluster leader, and this node's copy of the state may not have caught
 	// up yet. With an older state, a volume that has already started would be mistaken for a new
 	// volume.
-	s.await(func(group *cluster.FailoverGroup) bool { return group != nil && group.Epoch >= s.epoch })
+	s.await(func(group *cluster.FailoverGroup) bool { return group != nil && group.Epoch >= s.groupEpoch })
 	if state := s.cfg.Host.State(); s.ctx.Err() != nil || s.lost(state.FailoverGroup(s.group)) {
 		return
 	}
@@ -182,7 +182,7 @@ func (s *storage) run() {
 // lost reports whether this node no longer holds the group under the assignment for which the
 // storage was opened.
 func (s *storage) lost(group *cluster.FailoverGroup) bool {
-	return group == nil || group.Epoch != s.epoch || group.Holder != s.cfg.Self
+	return group == nil || group.Epoch != s.groupEpoch || group.Holder != s.cfg.Self
 }
 
 // await waits until the group satisfies a condition or the storage must close.
@@ -229,7 +229,7 @@ func (s *storage) follow() {
 			seen = nil
 		case <-ticker.C:
 			seen = nil
-			if err := s.disk.KeepBallast(); err != nil {
+			if err := s.disk.EnsureBallast(); err != nil {
 				s.log.Info("failed to create the ballast; retrying", "err", err)
 			}
 		}
@@ -283,7 +283,7 @@ func failoverReason(state *cluster.State, broken map[uint32]error) error {
 		vol := state.VolumeByID(id)
 		err := broken[id]
 		lacksResources := capacity.IsFull(err) || vfs.Exhausted(err)
-		waiting := volumeserver.Pausing(err) || errors.Is(err, errNotBegun)
+		waiting := volumeserver.TooSoonToReopen(err) || errors.Is(err, errNotBegun)
 		if vol.Begun && !lacksResources && !waiting {
 			return fmt.Errorf("volume %s: %w", vol.Spec.Name, err)
 		}

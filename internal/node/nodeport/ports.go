@@ -111,7 +111,7 @@ func (p *Ports) Serve(ctx context.Context, port uint16, proxyConfig forward.Prox
 		if len(listeners) == 0 {
 			err = fmt.Errorf("the node's address %s does not resolve, or the machine has no address", p.cfg.Address)
 		}
-		p.cfg.Problems.Note(api.FaultShutOut, setting, err)
+		p.cfg.Problems.SetResult(api.FaultShutOut, setting, err)
 	}
 }
 
@@ -197,7 +197,7 @@ func (p *Ports) listen(ctx context.Context, volume uint64, addr netip.AddrPort, 
 			err = errors.New("another program is using the port; stop it, or choose another --node-port")
 		}
 		if ctx.Err() == nil {
-			p.cfg.Problems.Note(api.FaultShutOut, setting, err)
+			p.cfg.Problems.SetResult(api.FaultShutOut, setting, err)
 		}
 	}
 }

@@ -92,7 +92,7 @@ func (r *Recoverer) Recover(ctx context.Context, requester string, request api.R
 		}
 	}
 
-	status, alone, err := r.lostMajority(ctx)
+	status, alone, err := r.awaitSettledStatus(ctx)
 	if err != nil {
 		return api.Recovery{}, err
 	}
@@ -128,9 +128,9 @@ func (r *Recoverer) Recover(ctx context.Context, requester string, request api.R
 	return planned.Recovery, err
 }
 
-// lostMajority waits until the cluster and every volume either has a leader or has clearly lost its
-// majority, and returns the status. alone is true if the cluster has no leader.
-func (r *Recoverer) lostMajority(ctx context.Context) (status api.Status, alone bool, err error) {
+// awaitSettledStatus waits until the cluster and every volume either has a leader or has clearly
+// lost its majority, and returns the status. alone is true if the cluster has no leader.
+func (r *Recoverer) awaitSettledStatus(ctx context.Context) (status api.Status, alone bool, err error) {
 	slack := r.cfg.Cluster.State().Timing.Slack()
 	longestElection := lostAfter + slack
 

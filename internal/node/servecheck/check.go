@@ -71,7 +71,7 @@ func (c *Checker) checkThisNode(ctx context.Context, spec *config.VolumeSpec) ap
 			return !c.cfg.ListensAt(addr) && errors.Is(platform.From(ctx).CheckPort(addr), syscall.EADDRINUSE)
 		}
 		if persists(ctx, taken) {
-			problems = append(problems, problem("%s", monitor.PortTaken(c.cfg.Name, addr)))
+			problems = append(problems, problem("%s", monitor.DescribePortOwner(c.cfg.Name, addr)))
 			break // the port is probably taken at all addresses
 		}
 	}

@@ -121,7 +121,7 @@ func (bl *blank) membersMayHaveChanged() bool {
 		}
 		// A sync step is encoded as a membership change, but only marks a member as in or out of
 		// sync.
-		if _, _, isSyncStep := durable.SyncStep(change); !isSyncStep {
+		if _, _, isSyncStep := durable.DecodeSyncStep(change); !isSyncStep {
 			changed = true
 		}
 		return nil
@@ -164,13 +164,13 @@ func (bl *blank) stepProbeReply(msg *raftpb.Message) {
 		bl.replies = make(map[uint64]probeReply)
 	}
 	bl.replies[msg.From] = probeReply{term: msg.Term, lastIndex: msg.Index, recovering: msg.Reject}
-	bl.tryEnter()
+	bl.tryRejoin()
 }
 
-// tryEnter requests the write with which a blank replica rejoins the group, once every other member
-// has replied to its probe. It refuses if a majority has lost its state, because an entry that only
-// those members stored would be lost. Core.blankDone continues after the write.
-func (bl *blank) tryEnter() {
+// tryRejoin requests the write with which a blank replica rejoins the group, once every other
+// member has replied to its probe. It refuses if a majority has lost its state, because an entry
+// that only those members stored would be lost. Core.finishRejoin continues after the write.
+func (bl *blank) tryRejoin() {
 	var term, last uint64
 	notIntact := 1 // this replica
 	for _, id := range bl.cfg.Peers {
@@ -216,12 +216,12 @@ func (bl *blank) tryEnter() {
 	bl.out.Appends = append(bl.out.Appends, AppendWork{Meta: &bl.meta, HardState: bl.hardState, Sync: true})
 }
 
-// blankDone makes a blank replica start participating once its Meta and hard state are durable.
-func (c *Core) blankDone(work *AppendWork) {
-	if err := c.enter(*work.Meta, work.HardState); err != nil {
+// finishRejoin makes a blank replica start participating once its Meta and hard state are durable.
+func (c *Core) finishRejoin(work *AppendWork) {
+	if err := c.startRaft(*work.Meta, work.HardState); err != nil {
 		panic("replica: " + err.Error())
 	}
 
-	c.election.reset()
+	c.election.resetTimer()
 	c.afterStep()
 }

@@ -131,7 +131,7 @@ func (b *buffering) classify(entries []raftpb.Entry) {
 		// every possible leader therefore knows which voters may have buffered entries.
 		votersKnown := plan.proofIndex != 0 && b.applied >= plan.proofIndex
 		switch {
-		case raftsOwn(*entry):
+		case isBarrier(*entry):
 			plan.lastStrict = entry.Index
 			plan.lastBarrier = entry.Index
 		case allowed && votersKnown && b.cfg.MayBuffer(entry.Data):
@@ -142,8 +142,8 @@ func (b *buffering) classify(entries []raftpb.Entry) {
 	}
 }
 
-// raftsOwn reports whether an entry is a membership change or empty.
-func raftsOwn(e raftpb.Entry) bool { return e.Type != raftpb.EntryNormal || len(e.Data) == 0 }
+// isBarrier reports whether an entry is a membership change or empty.
+func isBarrier(e raftpb.Entry) bool { return e.Type != raftpb.EntryNormal || len(e.Data) == 0 }
 
 // allows reports whether this leader lets entries be buffered, which requires that all of them
 // follow the last entry that must be flushed.
@@ -196,7 +196,7 @@ func (b *buffering) prepare(work *AppendWork, newTermOrVote bool) {
 		work.Buffered = true
 		b.markedInMeta = true
 		b.lastBufferedAt = b.now
-	case b.markedInMeta && slices.ContainsFunc(work.Entries, raftsOwn):
+	case b.markedInMeta && slices.ContainsFunc(work.Entries, isBarrier):
 		// A membership change or an empty entry ends buffering, so the whole log is made durable.
 		work.Settle = true
 		b.markedInMeta = false

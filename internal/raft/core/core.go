@@ -144,7 +144,7 @@ func New(now int64, cfg Config) (*Core, error) {
 
 	// Any promise that this replica made before it stopped expires by this time.
 	core.lease.promisedUntil = now + int64(cfg.Timing.Lease)
-	core.election.reset()
+	core.election.resetTimer()
 	if cfg.Solitary {
 		// A group of one has no other member to keep a promise to or to wait for.
 		core.lease.promisedUntil = now
@@ -156,11 +156,11 @@ func New(now int64, cfg Config) (*Core, error) {
 		core.blank.nonce = core.rng.Uint64()
 		core.blank.membersHash = hashMembers(cfg.Peers)
 		core.members = cfg.Peers
-		core.blank.tryEnter()
+		core.blank.tryRejoin()
 		return core, nil
 	}
 
-	if err := core.enter(*cfg.Meta, cfg.HardState); err != nil {
+	if err := core.startRaft(*cfg.Meta, cfg.HardState); err != nil {
 		return nil, err
 	}
 	if cfg.PowerLost {
@@ -218,9 +218,9 @@ func assemble(now int64, cfg Config) *Core {
 	return core
 }
 
-// enter starts Raft from the given durable state, which makes the replica a participating member.
-// It runs at startup or, for a blank replica, when the replica rejoins the group.
-func (c *Core) enter(meta durable.Meta, hardState raftpb.HardState) error {
+// startRaft starts Raft from the given durable state, which makes the replica a participating
+// member. It runs at startup or, for a blank replica, when the replica rejoins the group.
+func (c *Core) startRaft(meta durable.Meta, hardState raftpb.HardState) error {
 	c.recoverTerm = meta.Recover
 	c.memory.acked = maps.Clone(meta.Acked)
 	c.memory.rolledBack = meta.RolledBack && meta.Recover != 0
@@ -259,7 +259,7 @@ func (c *Core) enter(meta durable.Meta, hardState raftpb.HardState) error {
 		return fmt.Errorf("start raft: %w", err)
 	}
 	c.state = raftState(c.rawNode)
-	c.setMembers()
+	c.membersChanged()
 	return nil
 }
 
@@ -292,12 +292,12 @@ func raftState(rawNode *raft.RawNode) state {
 	return state{role: status.RaftState, term: status.Term, lead: status.Lead}
 }
 
-// setMembers updates the state that is derived from conf.
-func (c *Core) setMembers() {
+// membersChanged updates the state that is derived from conf.
+func (c *Core) membersChanged() {
 	c.derive()
 	c.confNeedsWrite = c.confIndex > 0 // the initial configuration has no commit to write
 	// A message to a removed member may still refer to the data of existing entries.
-	c.reuse.skip()
+	c.reuse.excludeExisting()
 	c.insync.confChanged()
 
 	// Once a majority can form without this member, it may miss committed entries.
@@ -517,7 +517,7 @@ func (c *Core) afterStep() {
 // stateChanged reacts to a new role, term or leader.
 func (c *Core) stateChanged(before, after state) {
 	// In another role or term, it is no longer known what refers to the data of existing entries.
-	c.reuse.skip()
+	c.reuse.excludeExisting()
 
 	newLeader := after.lead != before.lead
 	newTerm := after.term != before.term
@@ -594,7 +594,7 @@ func (c *Core) endTerm() {
 	c.proposedBytes = 0
 	c.lease.end = 0
 	c.handover.end()
-	c.election.reset()
+	c.election.resetTimer()
 }
 
 // mayLead reports whether this replica may campaign without restrictions. A replica with an invalid
@@ -616,7 +616,7 @@ func (c *Core) mayCampaign() bool {
 	}
 
 	eligible := !c.memory.isRecovering() || c.memory.powerLost
-	return eligible && !c.pair.waits()
+	return eligible && !c.pair.awaitsResume()
 }
 
 // Propose appends each element of data to the log as one entry, and returns how many it accepted.

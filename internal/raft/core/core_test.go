@@ -371,7 +371,7 @@ func TestPromiseIsBoundedByOwnLease(t *testing.T) {
 	group := calm(t, 10, 3)
 	c := group.leader().core
 	ctx := heartbeat{sentAt: 1, leaseNS: uint64(c.cfg.Timing.Lease) + 1}.encode()
-	if _, ok := c.lease.promised(ctx); ok {
+	if _, ok := c.lease.canPromise(ctx); ok {
 		t.Error("a member promised more than its own lease")
 	}
 }
@@ -495,7 +495,7 @@ func TestHasAll(t *testing.T) {
 			t.Fatal(err)
 		}
 
-		if got, err := HasAll(&test.st, log, test.opened); err != nil || got != test.want {
+		if got, err := HasAllAcknowledged(&test.st, log, test.opened); err != nil || got != test.want {
 			t.Errorf("%s: HasAll = %v, %v; want %v", test.name, got, err, test.want)
 		}
 	}

@@ -38,10 +38,10 @@ type election struct {
 // is doubled.
 const maxTimeoutDoublings = 4
 
-// reset restarts the election timer. The timeout, especially its random part, grows after
+// resetTimer restarts the election timer. The timeout, especially its random part, grows after
 // failed elections. A vote requires a disk write, and if that write takes longer than the timeout,
 // each candidate would be superseded by the next before it collects its votes.
-func (el *election) reset() {
+func (el *election) resetTimer() {
 	ticks := int64(el.cfg.Timing.ElectionTicks)
 	failures := max(el.tries-1, 0) // the latest campaign has not failed yet
 	spread := (ticks / 2) << min(failures, maxTimeoutDoublings)
@@ -104,7 +104,7 @@ func (el *election) campaignDue(goesLast bool) int64 {
 
 // trackRequest remembers the outgoing message msg if it requests a vote in the current campaign.
 func (el *election) trackRequest(msg *raftpb.Message) {
-	if !el.campaignsWith(msg) {
+	if !el.isCurrentRequest(msg) {
 		return
 	}
 
@@ -131,7 +131,7 @@ func (el *election) resendRequests() {
 	}
 
 	el.unansweredRequests = slices.DeleteFunc(el.unansweredRequests, func(request raftpb.Message) bool {
-		return !el.campaignsWith(&request)
+		return !el.isCurrentRequest(&request)
 	})
 
 	// trackRequest restarts the timer. It also reorders the list, so the loop runs over a copy.
@@ -147,10 +147,11 @@ type voteRequest struct {
 	term uint64
 }
 
-// answering reports whether msg is a duplicate of a vote request that this replica may still be
-// answering, because the response is waiting for a disk write. A second response would only queue
-// behind the first. The request is also recorded as the sender's latest, for the next call.
-func (el *election) answering(msg *raftpb.Message) bool {
+// isRepeatedRequest reports whether msg is a duplicate of a vote request that this replica may
+// still be answering, because the response is waiting for a disk write. A second response would
+// only queue behind the first. The request is also recorded as the sender's latest, for the next
+// call.
+func (el *election) isRepeatedRequest(msg *raftpb.Message) bool {
 	if msg.Type != raftpb.MsgVote && msg.Type != raftpb.MsgPreVote {
 		return false
 	}
@@ -162,8 +163,8 @@ func (el *election) answering(msg *raftpb.Message) bool {
 	return duplicate && el.disk.appends.pending > 0
 }
 
-// campaignsWith reports whether msg is a vote request of this replica's current campaign.
-func (el *election) campaignsWith(msg *raftpb.Message) bool {
+// isCurrentRequest reports whether msg is a vote request of this replica's current campaign.
+func (el *election) isCurrentRequest(msg *raftpb.Message) bool {
 	switch msg.Type {
 	case raftpb.MsgPreVote:
 		// A pre-vote asks about the next term without entering it.
@@ -184,7 +185,7 @@ func (el *election) campaign() {
 	el.leaderGone = false
 	el.tries++
 	el.memory.forgetBallots()
-	el.reset()
+	el.resetTimer()
 
 	// Raft silently declines to campaign until it has applied all committed membership changes. In
 	// that case this replica tries again later.
@@ -240,7 +241,7 @@ func (el *election) admitVote(msg *raftpb.Message) bool {
 		el.memory.sendRolledBack(msg.From)
 	}
 
-	if el.memory.lostFiles() && !el.onlyOther(msg.From) {
+	if el.memory.lostFiles() && !el.isOnlyOtherVoter(msg.From) {
 		// A vote or acknowledgement that this replica has forgotten may already have been counted.
 		return false
 	}
@@ -293,7 +294,7 @@ func (el *election) learnCommit(msg *raftpb.Message) {
 
 	// Raft accepts a commit index only from the leader of the term, so fake a message from a leader
 	// and then make Raft forget that leader.
-	el.pass(raftpb.Message{
+	el.stepRaft(raftpb.Message{
 		Type:    raftpb.MsgApp,
 		From:    msg.From,
 		To:      el.cfg.ID,
@@ -315,10 +316,10 @@ func (el *election) hasUncommitted(index, term uint64) bool {
 	return err == nil && own == term
 }
 
-// onlyOther reports whether the voters are exactly this replica and id. In that case id has all
-// committed entries, because every commit required both, and may be elected with the vote of a
+// isOnlyOtherVoter reports whether the voters are exactly this replica and id. In that case id has
+// all committed entries, because every commit required both, and may be elected with the vote of a
 // replica that has lost its state.
-func (el *election) onlyOther(id uint64) bool {
+func (el *election) isOnlyOtherVoter(id uint64) bool {
 	twoVoters := len(el.voters[0]) == 2 && len(el.voters[1]) == 0 // and no outgoing ones
 	return twoVoters && el.inVoters(id) && el.inVoters(el.cfg.ID)
 }
@@ -334,12 +335,12 @@ func (el *election) forgetLeader(msg *raftpb.Message) {
 
 // step passes a message to Raft and records what the message reveals about the leader.
 func (el *election) step(msg raftpb.Message) {
-	if el.answering(&msg) {
+	if el.isRepeatedRequest(&msg) {
 		return
 	}
 
 	formerVote := el.rawNode.BasicStatus().Vote
-	if accepted := el.pass(msg); !accepted {
+	if accepted := el.stepRaft(msg); !accepted {
 		return
 	}
 
@@ -356,7 +357,7 @@ func (el *election) step(msg raftpb.Message) {
 			if invariants.Enabled && string(msg.Context) != campaignTransfer {
 				el.lease.assertMaySupport(msg.From)
 			}
-			el.reset() // give the candidate time
+			el.resetTimer() // give the candidate time
 		}
 
 		fromRival := status.RaftState == raft.StateCandidate && status.Term == msg.Term
@@ -389,13 +390,13 @@ func (el *election) onLeaderMessage(msg *raftpb.Message) {
 	el.lease.succession.heard(msg)
 	el.leaderGone = false
 	el.tries = 0
-	el.reset()
+	el.resetTimer()
 
 	// Only a heartbeat asks for a promise.
 	if msg.Type != raftpb.MsgHeartbeat {
 		return
 	}
-	beat, ok := el.lease.promised(msg.Context)
+	beat, ok := el.lease.canPromise(msg.Context)
 	if !ok {
 		return
 	}

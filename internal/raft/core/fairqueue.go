@@ -69,7 +69,7 @@ func (q *FairQueue) Propose(core *Core, now int64, entries [][]byte) (bytes int6
 		if len(entry) > SmallBytes {
 			q.bulkSender = sender
 		} else if q.bulkSender.IsValid() && otherClient {
-			core.flowControl.share(now)
+			core.flowControl.noteContention(now)
 		}
 	}
 

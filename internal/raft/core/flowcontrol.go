@@ -105,9 +105,9 @@ func (f *flowControl) resize(now, took int64) {
 	}
 }
 
-// share records that a client's small entry has met the large entries of another client. For the
-// next two seconds, queueTime then keeps the queue short.
-func (f *flowControl) share(now int64) { f.sharedUntil = now + int64(2*time.Second) }
+// noteContention records that a client's small entry has met the large entries of another client.
+// For the next two seconds, queueTime then keeps the queue short.
+func (f *flowControl) noteContention(now int64) { f.sharedUntil = now + int64(2*time.Second) }
 
 // queueTime returns how many nanoseconds an entry may wait behind the entries that Raft has
 // accepted. That is QueueTime while clients compete. Otherwise a slow disk gets a longer queue,

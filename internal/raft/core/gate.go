@@ -27,7 +27,7 @@ func (s *insync) hold(msg raftpb.Message) {
 	}
 
 	if s.stateless(msg.To) {
-		msg.Entries = strip(msg.Entries)
+		msg.Entries = withoutPayloads(msg.Entries)
 	}
 	s.gates[msg.To] = append(held[:keep], msg)
 }

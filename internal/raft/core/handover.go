@@ -117,7 +117,7 @@ func (h *handover) successor(want uint64, tolerated byte) (uint64, error) {
 func (h *handover) bestSuccessor(tolerated byte, allowed func(id uint64) bool) uint64 {
 	var best, bestMatch uint64
 	h.rawNode.WithProgress(func(id uint64, typ raft.ProgressType, progress tracker.Progress) {
-		if !h.maySucceed(h.now, id, typ, &progress, tolerated) || !allowed(id) {
+		if !h.canTakeOver(h.now, id, typ, &progress, tolerated) || !allowed(id) {
 			return
 		}
 		if best == 0 || progress.Match > bestMatch {
@@ -128,9 +128,9 @@ func (h *handover) bestSuccessor(tolerated byte, allowed func(id uint64) bool) u
 	return best
 }
 
-// maySucceed reports whether Raft could transfer leadership to a member. tolerated holds the flags
+// canTakeOver reports whether Raft could transfer leadership to a member. tolerated holds the flags
 // that the member may have reported.
-func (h *handover) maySucceed(
+func (h *handover) canTakeOver(
 	now int64, id uint64, typ raft.ProgressType, progress *tracker.Progress, tolerated byte,
 ) bool {
 	peer := h.peers[id]
@@ -189,7 +189,7 @@ func (h *handover) advance() (failed bool) {
 	switch {
 	case drained && h.hasAppliedConf(transfer.to):
 		transfer.deadline = h.now + h.electionTimeout()
-		h.release()
+		h.releaseLease()
 		h.rawNode.TransferLeader(transfer.to)
 	case h.diskHangs() && h.mayResignTo(transfer.to):
 		h.resignTo(transfer.to, transfer.note) // the disk has started to hang
@@ -203,9 +203,9 @@ func (h *handover) advance() (failed bool) {
 // hasAppliedConf reports whether a member is known to have applied the last membership change.
 func (h *handover) hasAppliedConf(id uint64) bool { return h.peer(id).report.applied >= h.confIndex }
 
-// release releases the lease. From here on nothing is served in this term, whatever the outcome of
-// the transfer.
-func (h *handover) release() {
+// releaseLease releases the lease. From here on nothing is served in this term, whatever the
+// outcome of the transfer.
+func (h *handover) releaseLease() {
 	h.lease.released = true
 	h.lease.emitEvents()
 	h.lease.succession.released(&h.transfer)

@@ -298,7 +298,7 @@ func (c *Core) EndInstall(
 		c.conf = formerConf
 		c.confIndex = formerConfIndex
 	}
-	c.setMembers()
+	c.membersChanged()
 }
 
 // stepSnapshot tells Raft about an installed snapshot, and reports whether Raft resets the log to

@@ -21,7 +21,7 @@ import (
 //
 //  1. A majority of the present voters, or both majorities of a joint configuration, has echoed in
 //     this term a heartbeat that justifies end. Only renew raises end, and a new term or a new
-//     configuration resets it (Core.startTerm, Core.setMembers).
+//     configuration resets it (Core.startTerm, Core.membersChanged).
 //  2. During a promise, a replica neither campaigns (election.onTick) nor votes for another member
 //     (election.admitVote). A transfer is exempt, because the leader has released its lease first.
 //  3. A promise outlasts a restart. A replica starts as if it had just made one, and never promises
@@ -60,11 +60,11 @@ type lease struct {
 	readyTerm     uint64
 }
 
-// promised decodes the context of a heartbeat, and reports whether this replica can promise to
+// canPromise decodes the context of a heartbeat, and reports whether this replica can promise to
 // support no other leader for as long as the heartbeat asks. It does not make the promise. After a
 // restart a replica stays out of elections only for its own lease duration, so it cannot promise
 // any longer than that.
-func (l *lease) promised(context []byte) (heartbeat, bool) {
+func (l *lease) canPromise(context []byte) (heartbeat, bool) {
 	beat, ok := decodeHeartbeat(context)
 	return beat, ok && beat.leaseNS <= uint64(l.cfg.Timing.Lease)
 }
@@ -179,9 +179,9 @@ func (l *lease) emitEvents() {
 		// served only until its last heartbeat that a majority answered.
 		releasedWhileValid := l.released && !l.lapsed
 		if releasedWhileValid {
-			l.succession.lost(l.now)
+			l.succession.stoppedServing(l.now)
 		} else {
-			l.succession.lost(l.confirmedAt)
+			l.succession.stoppedServing(l.confirmedAt)
 		}
 		l.ready = false
 		l.lapsed = false

@@ -134,8 +134,8 @@ func (mb *member) seenRecently(peer *peer) bool {
 // isActive reports whether a peer, which may be nil, was seen recently and is not known to be dead.
 func (mb *member) isActive(peer *peer) bool { return mb.seenRecently(peer) && !peer.gone }
 
-// pass gives a message to Raft, and reports whether Raft accepted it.
-func (mb *member) pass(msg raftpb.Message) bool {
+// stepRaft gives a message to Raft, and reports whether Raft accepted it.
+func (mb *member) stepRaft(msg raftpb.Message) bool {
 	err := mb.rawNode.Step(msg)
 	if err != nil {
 		mb.cfg.Logger.Debug("Raft ignored a message", "type", msg.Type.String(), "from", msg.From, "err", err)

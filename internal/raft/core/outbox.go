@@ -81,7 +81,7 @@ func (o *outbox) holdCommit(msg *raftpb.Message) bool {
 	if n := len(msg.Entries); n > 0 {
 		if msg.Index < peer.sentIndex {
 			// Entries are being resent, so a later acknowledgement could be for either message.
-			o.reuse.skip()
+			o.reuse.excludeExisting()
 		}
 		peer.sentIndex = msg.Entries[n-1].Index
 		peer.heldCommit = nil // this message carries the commit index too
@@ -123,7 +123,7 @@ func (o *outbox) echoContext(context []byte) []byte {
 	}
 
 	// Echoing the leader's clock is what tells it that the promise was made.
-	if beat, ok := o.lease.promised(context); ok {
+	if beat, ok := o.lease.canPromise(context); ok {
 		reply.beatSentAt = beat.sentAt
 	}
 

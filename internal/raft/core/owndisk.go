@@ -107,7 +107,7 @@ func (c *Core) ReadDone(now int64) { c.disk.reads.end(now) }
 // DiskLatency returns the typical duration of a write to the log's disk, in nanoseconds.
 func (c *Core) DiskLatency() int64 { return c.disk.avgLatency }
 
-// LeadsHung reports whether this replica is the leader and its own disk is hung.
-func (c *Core) LeadsHung() bool {
+// LeadsWithHungDisk reports whether this replica is the leader and its own disk is hung.
+func (c *Core) LeadsWithHungDisk() bool {
 	return !c.isBlank() && c.isLeader() && c.diskHangs()
 }

@@ -93,7 +93,7 @@ func (c *Core) PairStatus(now int64) PairStatus {
 	switch {
 	case c.pair.halfInstalled():
 		status.State = PairBehind
-	case c.pair.waits():
+	case c.pair.awaitsResume():
 		status.State = PairWaits
 	case c.pair.isDroppingPartner() || recordedAlone:
 		status.State = PairAlone
@@ -139,8 +139,8 @@ func (c *Core) canContinueAlone() bool {
 	return c.mayLead() && !c.install.needed && !c.memory.diverged
 }
 
-// waits reports whether this member was alone when it started, and still waits for Resume.
-func (p *pairTracker) waits() bool { return p.conf.Alone && !p.resumed && p.onlyVoter() }
+// awaitsResume reports whether this member was alone when it started, and still waits for Resume.
+func (p *pairTracker) awaitsResume() bool { return p.conf.Alone && !p.resumed && p.onlyVoter() }
 
 // halfInstalled reports whether this member crashed while receiving a snapshot from the other
 // member. It may then wrongly appear to be alone, because it cannot apply the entries that restored
@@ -230,7 +230,7 @@ func (p *pairTracker) isolated() bool {
 	}
 
 	// A half-installed member may only appear to be alone, and needs the other's snapshot.
-	return p.waits() && !p.halfInstalled()
+	return p.awaitsResume() && !p.halfInstalled()
 }
 
 // ignores reports whether msg must be dropped because this member is continuing alone. That

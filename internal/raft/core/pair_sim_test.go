@@ -168,13 +168,13 @@ func (w *world) view(host *machine) *pair.View {
 	// Half of the time, both nodes fence simultaneously.
 	bothFirst := !w.calm && w.now/time.Minute%2 == 1
 	return &pair.View{
-		Now:     w.now,
-		Device:  w.device,
-		Devices: "both",
-		Hold:    w.state.State().BaseLease(),
-		Lease:   core.DefaultTiming().Lease,
-		First:   host.id == 2 || bothFirst,
-		Members: map[uint32]pair.Member{0: host.members[0], 1: host.members[1]},
+		Now:         w.now,
+		Device:      w.device,
+		Devices:     "both",
+		GroupLease:  w.state.State().BaseLease(),
+		LeaderLease: core.DefaultTiming().Lease,
+		FencesFirst: host.id == 2 || bothFirst,
+		Members:     map[uint32]pair.Member{0: host.members[0], 1: host.members[1]},
 	}
 }
 
@@ -318,7 +318,7 @@ func (w *world) work(host *machine) {
 	host.report.Off = host.report.Off && (orders.StayOff || host.fencing)
 	mayKeep := power || host.key || w.mutation == keepsKeyless
 	if orders.Keep > 0 && mayKeep {
-		host.tenant.Keep(w.now, orders.Keep)
+		host.tenant.KeepLeases(w.now, orders.Keep)
 	}
 	if orders.Fence == "" || orders.Fence == host.report.Order || host.fencing {
 		return
@@ -362,7 +362,7 @@ func (w *world) arbitrate(leader *machine) {
 	}
 
 	if leader.node.Status(w.view(leader)).Off {
-		leader.arbiter.TurnedOff(leader.other.id, w.now)
+		leader.arbiter.RecordPowerOff(leader.other.id, w.now)
 	}
 
 	for _, host := range w.machines {
@@ -373,7 +373,7 @@ func (w *world) arbitrate(leader *machine) {
 			}
 		}
 
-		host.tenant.Reset = watchdog
+		host.tenant.WatchdogTimeout = watchdog
 		looked := []failover.ProbeReport{{Name: "g", List: w.state.State().Failover[0].ListRevision}}
 		report := failover.Report{
 			Boot:   fmt.Sprint(host.boot),
@@ -381,7 +381,7 @@ func (w *world) arbitrate(leader *machine) {
 			Groups: host.tenant.Report(),
 			Probes: looked,
 		}
-		answer := leader.arbiter.Ask(w.state.State(), host.id, w.now, report)
+		answer := leader.arbiter.HandleRequest(w.state.State(), host.id, w.now, report)
 		host.tenant.HandleAnswer(w.now, answer)
 	}
 
@@ -419,9 +419,9 @@ func (w *world) iteration(host *machine) {
 		w.note(host, "runs the group:", a.Start)
 		host.runs = a.Start
 		if a.Start {
-			host.tenant.Started(&a.Order)
+			host.tenant.RecordStart(&a.Order)
 		} else {
-			host.tenant.Stopped("g", a.Order.Epoch, w.now, "")
+			host.tenant.RecordStop("g", a.Order.Epoch, w.now, "")
 		}
 	}
 

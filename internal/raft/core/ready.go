@@ -153,7 +153,7 @@ func (c *Core) AppendDone(now int64, work *AppendWork) {
 	c.disk.recordWrite(now, work.Buffered)
 	if c.isBlank() {
 		// The only write of a blank replica is the one with which it rejoins the group.
-		c.blankDone(work)
+		c.finishRejoin(work)
 		return
 	}
 
@@ -217,7 +217,7 @@ func (c *Core) applyConf(entry *raftpb.Entry) {
 	}
 
 	// A sync step only marks a member as in or out of sync, which Raft does not track.
-	if id, out, ok := durable.SyncStep(change); ok {
+	if id, out, ok := durable.DecodeSyncStep(change); ok {
 		c.conf = c.conf.WithSyncStep(id, out)
 	} else {
 		result := c.rawNode.ApplyConfChange(change)
@@ -225,7 +225,7 @@ func (c *Core) applyConf(entry *raftpb.Entry) {
 	}
 	c.confIndex = entry.Index
 
-	c.setMembers()
+	c.membersChanged()
 	c.memory.forgetPeers()
 }
 

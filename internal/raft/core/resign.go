@@ -143,7 +143,7 @@ func (h *handover) quorumWithoutSelf(successor uint64) bool {
 // resignTo releases the lease, regardless of unapplied proposals, and asks a member to campaign.
 func (h *handover) resignTo(to uint64, note string) {
 	h.transfer = transfer{active: true, resigned: true, to: to, note: note, deadline: h.now + h.electionTimeout()}
-	h.release()
+	h.releaseLease()
 	h.rawNode.TransferLeader(to)
 }
 

@@ -17,15 +17,16 @@ type reuse struct {
 	upTo uint64
 }
 
-// skip ensures that no existing entry is ever reported as Reusable, which leaves their buffers to
-// the garbage collector. It is called whenever it is unclear what still references their data.
-func (r *reuse) skip() { r.upTo = max(r.upTo, r.lastIndex) }
+// excludeExisting ensures that no existing entry is ever reported as Reusable, which leaves their
+// buffers to the garbage collector. It is called whenever it is unclear what still references their
+// data.
+func (r *reuse) excludeExisting() { r.upTo = max(r.upTo, r.lastIndex) }
 
 // take returns the entries that have become reusable since the last call.
 func (r *reuse) take() Reusable {
 	// During a snapshot, it is unclear what still refers to the entries.
 	if len(r.install.sends) > 0 || r.install.incoming() {
-		r.skip()
+		r.excludeExisting()
 	}
 
 	// A follower keeps its last entries in case it takes over. A leader waits for the

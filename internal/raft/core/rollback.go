@@ -139,7 +139,7 @@ func (mem *memory) markRolledBack(term uint64) {
 
 	// Raft adopts the term of any message, but accepts responses only from members, and this
 	// replica may have forgotten that it is one.
-	mem.pass(raftpb.Message{Type: raftpb.MsgForgetLeader, From: mem.cfg.ID, To: mem.cfg.ID, Term: term})
+	mem.stepRaft(raftpb.Message{Type: raftpb.MsgForgetLeader, From: mem.cfg.ID, To: mem.cfg.ID, Term: term})
 }
 
 // limitCommit keeps a heartbeat from committing entries unless the log ends in an entry of the
@@ -436,14 +436,14 @@ func (mem *memory) contradicts(msg *raftpb.Message) bool {
 	}
 
 	if found {
-		mem.markAhead(msg.From, msg.Term)
+		mem.markDiverged(msg.From, msg.Term)
 	}
 	return found
 }
 
-// markAhead stops this replica from participating, because the other members have agreed on entries
-// that conflict with entries it has applied.
-func (mem *memory) markAhead(leader, term uint64) {
+// markDiverged stops this replica from participating, because the other members have agreed on
+// entries that conflict with entries it has applied.
+func (mem *memory) markDiverged(leader, term uint64) {
 	mem.diverged = true
 	mem.event(Diverged, term)
 	mem.cfg.Logger.Error("this copy has data that the others are missing: "+
@@ -477,7 +477,7 @@ func (c *Core) ContradictsOffer(from, term, index uint64, past durable.TermHisto
 		return false
 	}
 
-	c.memory.markAhead(from, term)
+	c.memory.markDiverged(from, term)
 	c.afterStep()
 	return true
 }

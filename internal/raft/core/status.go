@@ -177,7 +177,7 @@ func (c *Core) Status(now int64) Status {
 
 	if status.Role == RoleLeader {
 		c.rawNode.WithProgress(func(id uint64, typ raft.ProgressType, progress tracker.Progress) {
-			ready := c.handover.maySucceed(now, id, typ, &progress, flagsMild)
+			ready := c.handover.canTakeOver(now, id, typ, &progress, flagsMild)
 			status.addProgress(transport.MemberID(id), &progress, c.insync.keepsUp(now, id), ready)
 		})
 	}
@@ -233,13 +233,13 @@ func (c *Core) peerStatus(now int64, id uint64) PeerStatus {
 	return status
 }
 
-// HasAll reports whether a running member is known to have everything that its group ever
-// acknowledged, even though it can no longer reach the others. That is the case in a group of two
-// that has never had other members, because every majority included this member. In addition, the
-// log must end in an entry of the current term, and that term must be later than
-// openedTerm, the term in which the log was opened. This proves that the member has caught up even
-// if its files were rolled back before it started (DESIGN.md, "The last copy").
-func HasAll(status *Status, log durable.LogReader, openedTerm uint64) (bool, error) {
+// HasAllAcknowledged reports whether a running member is known to have everything that its group
+// ever acknowledged, even though it can no longer reach the others. That is the case in a group of
+// two that has never had other members, because every majority included this member. In addition,
+// the log must end in an entry of the current term, and that term must be later than openedTerm,
+// the term in which the log was opened. This proves that the member has caught up even if its files
+// were rolled back before it started (DESIGN.md, "The last copy").
+func HasAllAcknowledged(status *Status, log durable.LogReader, openedTerm uint64) (bool, error) {
 	last := log.LastIndex()
 	inEveryMajority := len(status.Voters) <= 2 && status.ConfIndex == 0
 	newTermSinceOpen := status.Term > openedTerm

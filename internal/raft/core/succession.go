@@ -124,9 +124,9 @@ func (s *succession) complete() *Succession {
 	return &facts
 }
 
-// lost records that this replica has stopped serving. lastServed is the latest time at which it is
-// known to have served.
-func (s *succession) lost(lastServed int64) {
+// stoppedServing records that this replica has stopped serving. lastServed is the latest time at
+// which it is known to have served.
+func (s *succession) stoppedServing(lastServed int64) {
 	s.serving = false
 	s.facts.LastServed = lastServed
 }

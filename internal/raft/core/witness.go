@@ -55,9 +55,9 @@ func (s *insync) admitWitness(msg *raftpb.Message) bool {
 	return false
 }
 
-// strip returns entries without the payloads, which a witness does not need. Membership changes are
-// kept, because the witness must know the voters.
-func strip(entries []raftpb.Entry) []raftpb.Entry {
+// withoutPayloads returns entries without the payloads, which a witness does not need. Membership
+// changes are kept, because the witness must know the voters.
+func withoutPayloads(entries []raftpb.Entry) []raftpb.Entry {
 	out := slices.Clone(entries)
 	for i := range out {
 		if out[i].Type == raftpb.EntryNormal {

@@ -117,9 +117,9 @@ func SyncChange(id uint64, out bool) raftpb.ConfChangeV2 {
 	}
 }
 
-// SyncStep decodes a change created by SyncChange. id is the member, and out says whether it is
-// marked as out of sync rather than in sync. ok is false for a real membership change.
-func SyncStep(change raftpb.ConfChangeV2) (id uint64, out, ok bool) {
+// DecodeSyncStep decodes a change created by SyncChange. id is the member, and out says whether it
+// is marked as out of sync rather than in sync. ok is false for a real membership change.
+func DecodeSyncStep(change raftpb.ConfChangeV2) (id uint64, out, ok bool) {
 	context := string(change.Context)
 	isUpdate := len(change.Changes) == 1 && change.Changes[0].Type == raftpb.ConfChangeUpdateNode
 	marked := context == contextIn || context == contextOut

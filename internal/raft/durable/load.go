@@ -257,7 +257,7 @@ func catchUpConf(log LogReader, meta *Meta, applied uint64) error {
 		}
 
 		// A sync step only marks a member as in or out of sync, which Raft does not track.
-		if id, out, ok := SyncStep(change); ok {
+		if id, out, ok := DecodeSyncStep(change); ok {
 			meta.Conf = meta.Conf.WithSyncStep(id, out)
 			meta.ConfIndex = entry.Index
 			return nil

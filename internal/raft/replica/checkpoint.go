@@ -155,9 +155,9 @@ func (s *logSizes) add(last uint64, bytes int64) {
 	}
 }
 
-// before returns the index that lies about the given number of bytes before the end of the log. It
-// returns 0 if fewer bytes have been logged since counting started.
-func (s *logSizes) before(bytes int64) uint64 {
+// indexBeforeEnd returns the index that lies about the given number of bytes before the end of the
+// log. It returns 0 if fewer bytes have been logged since counting started.
+func (s *logSizes) indexBeforeEnd(bytes int64) uint64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
@@ -269,7 +269,7 @@ func (r *Replica) checkpointWorker() {
 			}
 		}
 
-		if err := r.checkpoint(r.ctx, r.do); err != nil {
+		if err := r.checkpoint(r.ctx, r.callAndWait); err != nil {
 			closing := r.ctx.Err() != nil && errors.Is(err, context.Canceled)
 			if closing {
 				return
@@ -341,8 +341,8 @@ func (r *Replica) checkpoint(ctx context.Context, withCore func(func(now int64))
 	// Entries are kept for lagging members back to the index laggingFloor, and for those that are
 	// catching up back to catchUpFloor. keepForSelf is the first entry needed if none are kept for
 	// others.
-	laggingFloor := r.sizes.before(r.capToLogLimit(r.cfg.RetainMaxBytes, halfOfLimit))
-	catchUpFloor := r.sizes.before(r.catchUpBytes())
+	laggingFloor := r.sizes.indexBeforeEnd(r.capToLogLimit(r.cfg.RetainMaxBytes, halfOfLimit))
+	catchUpFloor := r.sizes.indexBeforeEnd(r.catchUpBytes())
 	var keepForAll, keepForSelf uint64
 	var membership durable.Meta
 	var acked map[uint64]uint64
@@ -365,7 +365,7 @@ func (r *Replica) checkpoint(ctx context.Context, withCore func(func(now int64))
 	upTo := min(index, keepForAll-1)
 	if !trim {
 		retained := r.capToLogLimit(r.cfg.RetainBytes, quarterOfLimit)
-		upTo = min(upTo, r.sizes.before(retained))
+		upTo = min(upTo, r.sizes.indexBeforeEnd(retained))
 	}
 
 	// A member that needs a damaged entry gets a snapshot only once that entry is gone.

@@ -54,11 +54,11 @@ func (r *Replica) Resign(ctx context.Context, to transport.MemberID, why, note s
 // handOver has the run loop drive a transfer or resignation, and waits for the result. If call.ctx
 // ends first, a transfer that has already started continues.
 func (r *Replica) handOver(call *transferCall) error {
-	err := r.do(func(int64) {
+	err := r.callAndWait(func(int64) {
 		// A transfer waits for the accepted entries, so new proposals are stopped. A resignation
 		// waits for nothing.
 		if !call.resign {
-			isLeader := r.core.Leads() || r.core.LeadsHung()
+			isLeader := r.core.Leads() || r.core.LeadsWithHungDisk()
 			if !isLeader {
 				call.result <- core.ErrNotLeader
 				return
@@ -99,7 +99,7 @@ func (t *transferCall) advance() (done bool) {
 
 	replica := t.replica
 	// A leader with a hung disk cannot apply its entries first, so its transfer is a resignation.
-	resigning := t.resign || replica.core.LeadsHung()
+	resigning := t.resign || replica.core.LeadsWithHungDisk()
 	mayBegin := resigning || replica.core.Leads()
 	switch {
 	case !mayBegin:

@@ -18,7 +18,7 @@ import (
 )
 
 // inbox holds the input for the next loop iteration. After adding input, a goroutine either calls
-// Replica.work to run the iteration itself, or calls signal to leave it to the run loop.
+// Replica.tryIteration to run the iteration itself, or calls signal to leave it to the run loop.
 type inbox struct {
 	wake chan struct{} // holds at most one token
 	// puts grows whenever there is input that needs an iteration. An iteration that finds it
@@ -164,10 +164,10 @@ func (r *Replica) run() {
 	}
 }
 
-// work runs a loop iteration. If one is already running, the run loop runs another afterwards
-// instead. Goroutines call work after adding to the inbox, so that a request does not wait for the
-// run loop to wake up at each step.
-func (r *Replica) work() {
+// tryIteration runs a loop iteration. If one is already running, the run loop runs another
+// afterwards instead. Goroutines call work after adding to the inbox, so that a request does not
+// wait for the run loop to wake up at each step.
+func (r *Replica) tryIteration() {
 	if r.loopMu.TryLock() {
 		r.iteration()
 	}
@@ -248,7 +248,7 @@ func (r *Replica) processInbox() {
 // running, the calling goroutine runs one, and with it f. Otherwise call does not wait for f.
 func (r *Replica) call(f func(now int64)) {
 	r.inbox.call(f)
-	r.work()
+	r.tryIteration()
 }
 
 // propose passes as many proposals to Raft as it has capacity for.
@@ -462,7 +462,7 @@ func (r *Replica) eventWorker() {
 // Receive accepts messages from the transport. It implements transport.Handler.
 func (r *Replica) Receive(msgs []raftpb.Message) {
 	r.inbox.receive(msgs)
-	r.work()
+	r.tryIteration()
 }
 
 // Unreachable is called by the transport when messages to a node were lost.

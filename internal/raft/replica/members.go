@@ -17,7 +17,7 @@ import (
 // remain in effect. Status reports the progress. Calls must not overlap.
 func (r *Replica) SetMembers(ctx context.Context, want []transport.MemberID) error {
 	call := &memberCall{replica: r, ctx: ctx, result: make(chan error, 1)}
-	err := r.do(func(int64) {
+	err := r.callAndWait(func(int64) {
 		change, err := r.core.NewMemberChange(durable.RaftIDs(want))
 		if err != nil {
 			call.result <- err

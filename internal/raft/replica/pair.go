@@ -34,7 +34,7 @@ func inLoop[T any](r *Replica, stopped T, f func(now int64) T) T {
 	}
 
 	var result T
-	err := r.do(func(now int64) { result = f(now) })
+	err := r.callAndWait(func(now int64) { result = f(now) })
 	if err != nil {
 		return stopped
 	}

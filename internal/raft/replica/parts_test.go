@@ -14,7 +14,7 @@ import (
 func TestLogSizes(t *testing.T) {
 	var sizes logSizes
 	sizes.reset(10)
-	if got := sizes.before(1); got != 0 {
+	if got := sizes.indexBeforeEnd(1); got != 0 {
 		t.Errorf("before(1) of an empty log = %d, want 0", got)
 	}
 
@@ -26,23 +26,23 @@ func TestLogSizes(t *testing.T) {
 		mib  int64
 		want uint64
 	}{{60, 0}, {50, 10}, {10, 90}, {1, 108}} {
-		if got := sizes.before(tt.mib << 20); got != tt.want {
+		if got := sizes.indexBeforeEnd(tt.mib << 20); got != tt.want {
 			t.Errorf("%d MiB before the end lies %d, want %d", tt.mib, got, tt.want)
 		}
 	}
 
 	sizes.add(50, 1) // entries from 50 on were replaced
-	if got := sizes.before(1); got > 50 {
+	if got := sizes.indexBeforeEnd(1); got > 50 {
 		t.Errorf("before(1) after entries were replaced = %d, want at most 50", got)
 	}
 
 	sizes.forget(40)
-	if got := sizes.before(1 << 40); got != 0 {
+	if got := sizes.indexBeforeEnd(1 << 40); got != 0 {
 		t.Errorf("before(1 TiB) = %d, want 0", got)
 	}
 
 	sizes.reset(1000)
-	if got := sizes.before(1); got != 0 {
+	if got := sizes.indexBeforeEnd(1); got != 0 {
 		t.Errorf("before(1) after a reset = %d, want 0", got)
 	}
 }
@@ -66,13 +66,13 @@ func TestLogSizesOfExistingLog(t *testing.T) {
 		bytes int64
 		want  uint64
 	}{{300, 0}, {200, 5}, {150, 5}, {100, 10}, {1, 10}} {
-		if got := sizes.before(tt.bytes); got != tt.want {
+		if got := sizes.indexBeforeEnd(tt.bytes); got != tt.want {
 			t.Errorf("%d bytes before the end lies %d, want %d", tt.bytes, got, tt.want)
 		}
 	}
 
 	sizes.start(segmented{})
-	if got := sizes.before(1); got != 0 {
+	if got := sizes.indexBeforeEnd(1); got != 0 {
 		t.Errorf("before the end of an empty log lies %d, want 0", got)
 	}
 }

@@ -498,9 +498,9 @@ func (r *Replica) Propose(ctx context.Context, data []byte) error {
 	return r.proposals.add(ctx, data)
 }
 
-// Queued reports whether proposals are waiting because more was proposed than the disks can
-// currently absorb. It is cheap.
-func (r *Replica) Queued() bool { return r.hasQueuedProposals.Load() }
+// HasQueuedProposals reports whether proposals are waiting because more was proposed than the disks
+// can currently absorb. It is cheap.
+func (r *Replica) HasQueuedProposals() bool { return r.hasQueuedProposals.Load() }
 
 // onProposal decides when to process a new proposal. waiting is the total size of the waiting
 // proposals. If no append is in progress, running an iteration immediately is fastest. Otherwise
@@ -511,7 +511,7 @@ func (r *Replica) onProposal(waiting int64) {
 	case r.pendingAppends.Load() == 0:
 		// If an iteration is running already, the changed count makes it schedule another.
 		r.inbox.puts.Add(1)
-		r.work()
+		r.tryIteration()
 	case waiting > core.SmallBytes:
 		r.inbox.signal()
 	}
@@ -603,8 +603,8 @@ func (r *Replica) status(now int64) core.Status {
 	return status
 }
 
-// do runs f in a loop iteration and waits for it.
-func (r *Replica) do(f func(now int64)) error {
+// callAndWait runs f in a loop iteration and waits for it.
+func (r *Replica) callAndWait(f func(now int64)) error {
 	done := make(chan struct{})
 	r.call(func(now int64) {
 		f(now)

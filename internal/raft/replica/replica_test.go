@@ -264,7 +264,7 @@ func (n *clusterNode) applied(_ uint64, entry, _ []byte, _ bool) {
 // earlier status.
 func currentStatus(t testing.TB, replica *Replica) (s core.Status) {
 	t.Helper()
-	if err := replica.do(func(now int64) { s = replica.status(now) }); err != nil {
+	if err := replica.callAndWait(func(now int64) { s = replica.status(now) }); err != nil {
 		t.Fatal(err)
 	}
 	return s

@@ -353,7 +353,7 @@ func (r *Replica) beginInstall(
 	stop context.CancelFunc, from transport.MemberID, offer snapshotOffer,
 ) error {
 	result := make(chan error, 1)
-	err := r.do(func(now int64) {
+	err := r.callAndWait(func(now int64) {
 		if r.core.ContradictsOffer(uint64(from), offer.Term, offer.Index, offer.Past) {
 			result <- fmt.Errorf("%w: this copy has data that the others are missing", core.ErrSnapshotRefused)
 			return
@@ -475,7 +475,7 @@ func (r *Replica) installStream(
 // endInstall runs endInstallNow in a loop iteration, and waits for it.
 func (r *Replica) endInstall(from transport.MemberID, meta *durable.SnapshotMeta) {
 	// An error means that the replica has stopped, so its Core no longer needs the outcome.
-	_ = r.do(func(now int64) { r.endInstallNow(now, uint64(from), meta) })
+	_ = r.callAndWait(func(now int64) { r.endInstallNow(now, uint64(from), meta) })
 }
 
 // endInstallNow reports the outcome of an installation to the Core. meta is nil if it failed.

@@ -116,7 +116,7 @@ func (r *Replica) tick(round, missed uint64) {
 	}
 
 	if alone {
-		r.work()
+		r.tryIteration()
 	} else {
 		r.inbox.signal() // a long iteration here would delay the other replicas
 	}

@@ -24,7 +24,7 @@ func (r *Replica) doAppends(works []core.AppendWork) (ok bool) {
 	}
 
 	r.inbox.appendDone(works)
-	r.work()
+	r.tryIteration()
 	return true
 }
 
@@ -224,7 +224,7 @@ func (r *Replica) doApplies(works []core.ApplyWork) (ok bool) {
 		r.inbox.applyDone(works[i])
 	}
 
-	r.work()
+	r.tryIteration()
 	return true
 }
 

@@ -258,10 +258,10 @@ func (l *lane) flush() {
 	}
 }
 
-// begin takes the queued messages and makes the caller the lane's only writer, until it calls end.
-// It returns false if there is nothing to write or another goroutine is writing. The caller must
-// first flush the connection's unsent data, and msgs is empty if there is only such data.
-func (l *lane) begin() (msgs []queuedMessage, ok bool) {
+// beginWrite takes the queued messages and makes the caller the lane's only writer, until it calls
+// end. It returns false if there is nothing to write or another goroutine is writing. The caller
+// must first flush the connection's unsent data, and msgs is empty if there is only such data.
+func (l *lane) beginWrite() (msgs []queuedMessage, ok bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 
@@ -278,8 +278,8 @@ func (l *lane) begin() (msgs []queuedMessage, ok bool) {
 	return msgs, true
 }
 
-// end finishes the write that begin has started.
-func (l *lane) end() {
+// endWrite finishes the write that begin has started.
+func (l *lane) endWrite() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.writing = false
@@ -429,19 +429,19 @@ func (l *lane) use(conn *link.Conn, addr string) error {
 // drain writes to conn until nothing is left to write, or another goroutine is writing.
 func (l *lane) drain(conn *link.Conn) error {
 	for {
-		msgs, ok := l.begin()
+		msgs, ok := l.beginWrite()
 		if !ok {
 			return nil
 		}
 
 		// Data that conn holds from an inline write must go out first.
 		if err := conn.Flush(); err != nil {
-			l.end()
+			l.endWrite()
 			return err
 		}
 
 		err := l.write(conn, msgs)
-		l.end()
+		l.endWrite()
 		if err != nil {
 			return err
 		}

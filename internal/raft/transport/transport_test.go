@@ -112,7 +112,7 @@ type port struct {
 
 func newCluster(t testing.TB, nodes ...uint64) *cluster {
 	t.Helper()
-	if !wait.Virtual() { // a bubble checks this itself
+	if !wait.InVirtualTime() { // a bubble checks this itself
 		checkGoroutines(t)
 	}
 

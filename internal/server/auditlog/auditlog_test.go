@@ -43,10 +43,10 @@ func newReplica(t testing.TB) *replica {
 // crash.
 func (r *replica) restart(dir string) {
 	w := &Writer{
-		Dir:    dir,
-		Volume: r,
-		Spec:   func() *config.VolumeSpec { return &r.spec },
-		Full:   func() bool { return r.full },
+		Dir:        dir,
+		Volume:     r,
+		Spec:       func() *config.VolumeSpec { return &r.spec },
+		IsDiskFull: func() bool { return r.full },
 	}
 	r.w = w
 	r.t.Cleanup(func() { w.Close() })

@@ -37,7 +37,7 @@ func TestSkippedRecordsAreALossIfNoCopyHasThem(t *testing.T) {
 		r := newReplica(t)
 		r.apply(1)
 		r.applied += 3 * keptBacklog
-		if err := r.w.Idle(); err != nil {
+		if err := r.w.SkipWrite(); err != nil {
 			t.Fatal(err)
 		}
 		r.record(666, 1, schema.AuditSetAttr, "/data/noise")

@@ -62,9 +62,9 @@ type Collector struct {
 	OnLoss func(api.AuditLoss)
 
 	flushMu wait.Mutex
-	// flowing means that enough records wait to fill an entry, and that the last attempt to log an
+	// flushDue means that enough records wait to fill an entry, and that the last attempt to log an
 	// entry has not failed.
-	flowing atomic.Bool
+	flushDue atomic.Bool
 
 	mu          sync.Mutex // guards the following fields
 	records     []schema.AuditRecord
@@ -135,9 +135,9 @@ func sizeOf(r *schema.AuditRecord) int {
 	return recordBytes + len(r.Export) + len(r.Principal) + len(r.At.Name) + len(r.Detail)
 }
 
-// Begin records a gap for the change of leader, because the previous leader may have collected
-// records that it has never logged. node is the name of the new leader.
-func (c *Collector) Begin(node string) {
+// NoteNewLeader records a gap for the change of leader, because the previous leader may have
+// collected records that it has never logged. node is the name of the new leader.
+func (c *Collector) NoteNewLeader(node string) {
 	if !volume.Audited(c.Volume.Exports()) {
 		return
 	}
@@ -162,9 +162,9 @@ func (c *Collector) Add(records []schema.AuditRecord) {
 	}
 }
 
-// Applied is like Add for a request that went through the Raft log. Apply has already stored its
+// AddApplied is like Add for a request that went through the Raft log. Apply has already stored its
 // records, except for the opens that the request only implies, so only those are collected.
-func (c *Collector) Applied(records []schema.AuditRecord) {
+func (c *Collector) AddApplied(records []schema.AuditRecord) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 
@@ -250,16 +250,16 @@ func (c *Collector) rememberOpen(record *schema.AuditRecord) {
 func (c *Collector) enqueue(r schema.AuditRecord) {
 	c.records = append(c.records, r)
 	c.queuedBytes.add(callerOf(&r), sizeOf(&r))
-	c.flowing.Store(!c.stuck && c.queuedBytes.total >= entryBytes)
+	c.flushDue.Store(!c.stuck && c.queuedBytes.total >= entryBytes)
 }
 
-// Due reports whether enough records wait to call Flush at once. It does not block.
-func (c *Collector) Due() bool { return c.flowing.Load() }
+// FlushDue reports whether enough records wait to call Flush at once. It does not block.
+func (c *Collector) FlushDue() bool { return c.flushDue.Load() }
 
-// Outruns reports whether a client should wait until more of its records have been logged. No
+// ShouldDelay reports whether a client should wait until more of its records have been logged. No
 // client waits while nothing can be logged, because reading must work on a full disk.
-func (c *Collector) Outruns(client netip.Addr) bool {
-	if !c.flowing.Load() {
+func (c *Collector) ShouldDelay(client netip.Addr) bool {
+	if !c.flushDue.Load() {
 		return false
 	}
 
@@ -309,8 +309,9 @@ func countForEntry(records []schema.AuditRecord) int {
 	return count
 }
 
-// Idle is called in place of Flush while flushing is turned off, so that no client waits for it.
-func (c *Collector) Idle() { c.dequeue(noneLogged) }
+// SkipFlush is called in place of Flush while flushing is turned off, so that no client waits for
+// it.
+func (c *Collector) SkipFlush() { c.dequeue(noneLogged) }
 
 // pending returns the queued records, which stay queued until dequeue. It first reports omitted
 // opens to OnLoss and, unless logging is stuck, enqueues gap records for what admit has omitted.
@@ -356,7 +357,7 @@ func (c *Collector) dequeue(count int) {
 	}
 
 	c.stuck = count == noneLogged
-	c.flowing.Store(!c.stuck && c.queuedBytes.total >= entryBytes)
+	c.flushDue.Store(!c.stuck && c.queuedBytes.total >= entryBytes)
 }
 
 // actions returns records for the administrators' actions among the cluster's events. logged is the

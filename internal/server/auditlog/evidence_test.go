@@ -270,14 +270,14 @@ func TestBacklogSlowsItsClient(t *testing.T) {
 		r.record(0, client, schema.AuditCreate, "/data/f")
 	}
 	r.apply(r.applied)
-	if r.w.Outruns(host(1)) {
+	if r.w.ShouldDelay(host(1)) {
 		t.Error("a client is slowed without a backlog")
 	}
 
 	r.applied += slowingBacklog
-	if !r.w.Outruns(host(1)) || r.w.Outruns(host(2)) {
+	if !r.w.ShouldDelay(host(1)) || r.w.ShouldDelay(host(2)) {
 		t.Errorf("slowed: the busy client %v, the other %v; want true, false",
-			r.w.Outruns(host(1)), r.w.Outruns(host(2)))
+			r.w.ShouldDelay(host(1)), r.w.ShouldDelay(host(2)))
 	}
 }
 
@@ -308,13 +308,13 @@ func TestFloodOfOpensHidesNoOthers(t *testing.T) {
 
 	opens(2000, "mallory", nfsstatus.ErrAccess)
 	opens(2000, "mallory", nfsstatus.OK)
-	if !collector.Outruns(host(1)) || collector.Outruns(host(2)) {
+	if !collector.ShouldDelay(host(1)) || collector.ShouldDelay(host(2)) {
 		t.Errorf("slowed: the busy client %v, the other %v; want true, false",
-			collector.Outruns(host(1)), collector.Outruns(host(2)))
+			collector.ShouldDelay(host(1)), collector.ShouldDelay(host(2)))
 	}
 
 	logErr = cause.NoSpace
-	if collector.Flush(t.Context()) == nil || collector.Outruns(host(1)) {
+	if collector.Flush(t.Context()) == nil || collector.ShouldDelay(host(1)) {
 		t.Error("with a full disk, Flush succeeded or the client is slowed; want an error and no slowing")
 	}
 

@@ -60,10 +60,10 @@ func (Plugin) Open(ctx context.Context, replica *feature.Replica) feature.Featur
 		ctx:     ctx,
 		replica: replica,
 		writer: Writer{
-			Dir:    filepath.Join(replica.Dir, auditDir),
-			Volume: replica.Volume,
-			Spec:   replica.Spec,
-			Full:   replica.Space.BelowReserve,
+			Dir:        filepath.Join(replica.Dir, auditDir),
+			Volume:     replica.Volume,
+			Spec:       replica.Spec,
+			IsDiskFull: replica.Space.BelowReserve,
 		},
 		due:       make(chan struct{}, 1),
 		leaderDue: make(chan struct{}, 1),
@@ -96,14 +96,14 @@ func (a *auditor) UnloggedRecords(records []schema.AuditRecord) {
 // AppliedRecords implements feature.RecordObserver.
 func (a *auditor) AppliedRecords(records []schema.AuditRecord) {
 	if collector := a.collector.Load(); collector != nil {
-		collector.Applied(records)
+		collector.AddApplied(records)
 		a.flushIfDue(collector)
 	}
 }
 
 // flushIfDue has the collected records logged before the next tick, if they fill an entry.
 func (a *auditor) flushIfDue(collector *Collector) {
-	if collector.Due() {
+	if collector.FlushDue() {
 		wait.Notify(a.leaderDue)
 	}
 }
@@ -114,7 +114,7 @@ func (a *auditor) OutrunBy(client netip.Addr) bool {
 	if collector == nil {
 		return false
 	}
-	return collector.Outruns(client) || a.writer.Outruns(client)
+	return collector.ShouldDelay(client) || a.writer.ShouldDelay(client)
 }
 
 // Delay delays a request of a client for which OutrunBy is true, until the log has caught up.
@@ -157,7 +157,7 @@ func (a *auditor) Prepare(ctx context.Context) {
 			return a.replica.Exec(ctx, volume.EntryAudit, payload)
 		},
 	}
-	collector.Begin(a.replica.NodeName)
+	collector.NoteNewLeader(a.replica.NodeName)
 	a.collector.Store(collector)
 
 	a.replica.Go(func() {
@@ -174,7 +174,7 @@ func (a *auditor) Prepare(ctx context.Context) {
 func (a *auditor) flush(ctx context.Context, collector *Collector) error {
 	err := quarantine.Run(a.ctx, "the audit collector", func() error { return collector.Flush(ctx) })
 	if errors.Is(err, quarantine.ErrOff) {
-		collector.Idle()
+		collector.SkipFlush()
 	}
 	return err
 }
@@ -224,7 +224,7 @@ func (a *auditor) write(ctx context.Context) error {
 	})
 	if quarantineErr != nil {
 		// The quarantine has an alert of its own.
-		idleErr := a.writer.Idle()
+		idleErr := a.writer.SkipWrite()
 		return errors.Join(quarantineErr, idleErr)
 	}
 

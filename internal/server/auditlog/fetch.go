@@ -228,7 +228,7 @@ func (w *Writer) splice(ctx context.Context, gap api.AuditRecord, first uint64, 
 	if err != nil {
 		return err
 	}
-	if totalBytes(files) >= fullDiskFiles*w.fileBytes() && w.Full() {
+	if totalBytes(files) >= fullDiskFiles*w.fileBytes() && w.IsDiskFull() {
 		return errors.New("the disk is full")
 	}
 
@@ -250,7 +250,7 @@ func (w *Writer) splice(ctx context.Context, gap api.AuditRecord, first uint64, 
 	// The lines after the gap get a file of their own.
 	if gap.Seq < file.last {
 		later := func(seq uint64, _ []byte) bool { return seq > gap.Seq }
-		if err := filter(ctx, pathOf(w.Dir, gap.Seq+1), []logFile{file}, later); err != nil {
+		if err := writeFiltered(ctx, pathOf(w.Dir, gap.Seq+1), []logFile{file}, later); err != nil {
 			return err
 		}
 	}
@@ -272,7 +272,7 @@ func (w *Writer) splice(ctx context.Context, gap api.AuditRecord, first uint64, 
 	// Unless the page has replaced it, the old file keeps what comes before the page.
 	if first > file.first {
 		file.last = first - 1
-		if err := filter(ctx, file.path, []logFile{file}, everyLine); err != nil {
+		if err := writeFiltered(ctx, file.path, []logFile{file}, everyLine); err != nil {
 			return err
 		}
 	}

@@ -222,8 +222,8 @@ func replace(path string, fill func(out *bufio.Writer) error) error {
 	return vfs.OS().SyncDir(dir)
 }
 
-// filter replaces the file at path by those lines of the given files that keep accepts.
-func filter(ctx context.Context, path string, from []logFile, keep func(seq uint64, line []byte) bool) error {
+// writeFiltered replaces the file at path by those lines of the given files that keep accepts.
+func writeFiltered(ctx context.Context, path string, from []logFile, keep func(seq uint64, line []byte) bool) error {
 	return replace(path, func(out *bufio.Writer) error {
 		return scanAfter(ctx, from, 0 /* after */, func(seq uint64, line []byte) bool {
 			if keep(seq, line) {

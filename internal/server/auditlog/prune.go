@@ -67,7 +67,7 @@ func (w *Writer) prune(ctx context.Context, now time.Time) error {
 		// Thinning reads the whole log, so it must be rare. It therefore makes room for
 		// AuditSize/fileShare bytes, even if one file is smaller than that.
 		pass.slackBytes = int64(spec.AuditSize)/fileShare - fileBytes
-	case total >= fullDiskFiles*fileBytes && w.Full():
+	case total >= fullDiskFiles*fileBytes && w.IsDiskFull():
 		// Freeing as much as the last file has added keeps the log at its size.
 		pass.excessBytes = files[len(files)-1].size
 		pass.lost.DiskFull = true
@@ -198,7 +198,7 @@ func (p *pruning) thin(ctx context.Context, used *usage) error {
 				continue
 			}
 
-			if err := filter(ctx, previous.path, []logFile{*previous, *file}, everyLine); err != nil {
+			if err := writeFiltered(ctx, previous.path, []logFile{*previous, *file}, everyLine); err != nil {
 				return err
 			}
 			previous.last = file.last
@@ -260,7 +260,7 @@ func (t *thinning) thinFile(ctx context.Context, file *logFile) error {
 	excessBefore := t.excessBytes
 
 	var kept int64
-	err = filter(ctx, file.path, []logFile{*file}, func(_ uint64, line []byte) bool {
+	err = writeFiltered(ctx, file.path, []logFile{*file}, func(_ uint64, line []byte) bool {
 		size := int64(len(line))
 		if !t.shouldDelete(line) {
 			kept += size

@@ -65,8 +65,8 @@ func NewQuery(options api.AuditOptions) (*Query, error) {
 	return query, nil
 }
 
-// during reports whether a period overlaps that of the query.
-func (q *Query) during(since, until time.Time) bool {
+// overlapsPeriod reports whether a period overlaps that of the query.
+func (q *Query) overlapsPeriod(since, until time.Time) bool {
 	if until.Before(q.Since) {
 		return false
 	}
@@ -239,7 +239,7 @@ var changeOps = []string{
 
 // matches reports whether a record answers the query.
 func (m *matcher) matches(record *api.AuditRecord) bool {
-	if !m.during(record.Time, record.Time) {
+	if !m.overlapsPeriod(record.Time, record.Time) {
 		return false
 	}
 	if record.Op == schema.AuditGap {
@@ -356,9 +356,9 @@ func concerns(record *api.AuditRecord, recorded, hash, sought string) bool {
 		return false
 	case !path.IsAbs(recorded):
 		// A name could not be found, so the file may have been anywhere in its export.
-		return mayStart(record.Export+"/", sought)
+		return mayBeWithin(record.Export+"/", sought)
 	case hash != "":
-		return mayStart(recorded, sought)
+		return mayBeWithin(recorded, sought)
 	case within(recorded, sought):
 		return true
 	}
@@ -367,8 +367,8 @@ func concerns(record *api.AuditRecord, recorded, hash, sought string) bool {
 	return affectsBelow && exportfs.IsBelow(sought, recorded)
 }
 
-// mayStart reports whether a path of which only the start is known may be at or below sought.
-func mayStart(start, sought string) bool {
+// mayBeWithin reports whether a path of which only the start is known may be at or below sought.
+func mayBeWithin(start, sought string) bool {
 	start, _, _ = strings.Cut(start, abridge.Ellipsis)
 	inRootExport := start == "//" // concerns appends a slash to the export's path
 	return inRootExport || strings.HasPrefix(sought, start) || within(start, sought)

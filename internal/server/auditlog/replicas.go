@@ -77,9 +77,9 @@ func (a *auditor) supply(ctx context.Context, wanted Range) (page Page, err erro
 	return page, err
 }
 
-// complete fetches the records that this replica lacks. It returns the nodes that may have more,
-// but have failed to supply them.
-func (a *auditor) complete(ctx context.Context, _ api.None) (owing []uint64, err error) {
+// fetchMissing fetches the records that this replica lacks. It returns the nodes that may have
+// more, but have failed to supply them.
+func (a *auditor) fetchMissing(ctx context.Context, _ api.None) (owing []uint64, err error) {
 	err = a.replica.Use(ctx, func(ctx context.Context) error {
 		if err := a.write(a.ctx); err != nil {
 			return err
@@ -137,7 +137,7 @@ func (a *auditor) fetchOn(ctx context.Context, node uint64) (owing []uint64, err
 	defer cancel()
 
 	if node == a.replica.Node {
-		return a.complete(ctx, api.None{})
+		return a.fetchMissing(ctx, api.None{})
 	}
 
 	client, err := a.replica.Cluster.Peer(node)

@@ -34,7 +34,7 @@ func (Plugin) Routes(node *feature.Node) []apiserver.Route {
 		apiserver.HandleNamed(api.OpAudit, s.searchAll),
 		apiserver.HandleNamed(opSearch, s.searchHere),
 		feature.OnReplica(node, opSupply, (*auditor).supply),
-		feature.OnReplica(node, opFetch, (*auditor).complete),
+		feature.OnReplica(node, opFetch, (*auditor).fetchMissing),
 	}
 }
 

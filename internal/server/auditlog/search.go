@@ -254,7 +254,7 @@ func (q *Query) Merge(volume string, parts []Part) api.Audit {
 		gap.Volume = volume
 
 		empty := gap.FirstMissing > gap.Seq
-		if !empty && gap.Seq >= oldest && q.during(gap.Since, gap.Time) {
+		if !empty && gap.Seq >= oldest && q.overlapsPeriod(gap.Since, gap.Time) {
 			result.Records = append(result.Records, gap)
 		}
 	}

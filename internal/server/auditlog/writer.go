@@ -58,8 +58,8 @@ type Writer struct {
 	Dir    string
 	Volume Trail
 	Spec   func() *config.VolumeSpec
-	// Full reports whether the disk has no more than the volume's reserve free.
-	Full func() bool
+	// IsDiskFull reports whether the disk has no more than the volume's reserve free.
+	IsDiskFull func() bool
 
 	// These fields are read without waiting for the disk.
 	pace atomic.Pointer[pace] // nil unless the last batch was written
@@ -162,8 +162,9 @@ func (w *Writer) writeUpTo(ctx context.Context, applied uint64) error {
 	return w.drop(w.lastSeq)
 }
 
-// Idle is called in place of Write while writing is turned off, so that no client waits for it.
-func (w *Writer) Idle() error {
+// SkipWrite is called in place of Write while writing is turned off, so that no client waits for
+// it.
+func (w *Writer) SkipWrite() error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 
@@ -182,7 +183,7 @@ func (w *Writer) limitBacklog() error {
 	last := applied - keptBacklog
 	if last > w.lastSeq {
 		w.skipped = Range{First: cmp.Or(w.skipped.First, w.lastSeq+1), Last: last}
-		w.skipCause = api.AuditLoss{DiskFull: w.Full()}
+		w.skipCause = api.AuditLoss{DiskFull: w.IsDiskFull()}
 	}
 	return w.drop(last)
 }
@@ -217,10 +218,10 @@ func (w *Writer) noteLacking(lacking Range) {
 	w.NoteLoss(lost)
 }
 
-// Outruns reports whether a client should wait, because at least slowingBacklog records are
+// ShouldDelay reports whether a client should wait, because at least slowingBacklog records are
 // unwritten, and the client had at least as many records in the last batch as that batch's average
 // client. It does not block.
-func (w *Writer) Outruns(client netip.Addr) bool {
+func (w *Writer) ShouldDelay(client netip.Addr) bool {
 	batch := w.pace.Load()
 	if batch == nil {
 		return false

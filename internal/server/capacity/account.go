@@ -104,9 +104,9 @@ func (a *Account) Close() {
 // Wake signals Due.
 func (a *Account) Wake() { wait.Notify(a.Due) }
 
-// Applied counts an applied entry of the given size, and asks for a Check once the entries have
+// NoteApplied counts an applied entry of the given size, and asks for a Check once the entries have
 // used up the credit that the last Check granted. used is the volume's usage after the entry.
-func (a *Account) Applied(bytes int, used uint64) {
+func (a *Account) NoteApplied(bytes int, used uint64) {
 	usedBefore := a.usedBytes.Swap(used)
 	growth := int64(used - usedBefore) // negative if the entry has freed space
 	cost := max(int64(bytes), growth, entryBytes)
@@ -223,7 +223,7 @@ func (d *Disk) record(own *Account, load Load, free, reserve uint64) needs {
 	// Kept reads metadataBytes, so the new value must be stored first.
 	d.metadataBytes.Store(flushes + compaction)
 	need.floor = floorBytes + flushes + compaction
-	need.reserve = max(reserve, logsAndRemovals+d.Kept())
+	need.reserve = max(reserve, logsAndRemovals+d.MinFree())
 
 	// The account is checked again once an eighth of the space above the reserve has gone.
 	own.wakeBelow = 0
@@ -233,9 +233,9 @@ func (d *Disk) record(own *Account, load Load, free, reserve uint64) needs {
 	return need
 }
 
-// Kept returns the free bytes that copies and reservations must leave, so that the replicas on the
-// disk can go on working.
-func (d *Disk) Kept() uint64 { return KeptFree + d.metadataBytes.Load() }
+// MinFree returns the free bytes that copies and reservations must leave, so that the replicas on
+// the disk can go on working.
+func (d *Disk) MinFree() uint64 { return KeptFree + d.metadataBytes.Load() }
 
 // Check measures the disk, passes what the replica has room for to report, and then limits the
 // replica's log to its share of the free space. reserve is the number of bytes that the volume is

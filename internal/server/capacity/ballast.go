@@ -69,7 +69,7 @@ func (d *Disk) PrepareStart() (full bool, err error) {
 
 	if free >= startSpace && inodes.Enough(inodes.scaled(startFiles)) {
 		// A quota may allow less than the disk statistics show, so try to allocate the space.
-		reserveErr := d.reserve(probeFile, startSpace)
+		reserveErr := d.allocateFile(probeFile, startSpace)
 		removeErr := d.remove(probeFile)
 		if err := errors.Join(reserveErr, removeErr); !IsFull(err) {
 			return false, err
@@ -80,7 +80,7 @@ func (d *Disk) PrepareStart() (full bool, err error) {
 		"the disk is full: free space or enlarge it. The node is starting with the space it reserved for this case",
 		"data", d.Data, "free", humanize.IBytes(free), "disk", humanize.IBytes(total), "free_inodes", inodes.Free)
 	ballastErr := d.dropAllBallast()
-	startErr := d.DropStart()
+	startErr := d.DropStartBallast()
 	return true, errors.Join(ballastErr, startErr)
 }
 
@@ -94,9 +94,9 @@ func (d *Disk) dropAllBallast() error {
 	}
 }
 
-// DropStart releases the space reserved for the next start. Use it only before an operation that
-// frees more space than that.
-func (d *Disk) DropStart() error {
+// DropStartBallast releases the space reserved for the next start. Use it only before an operation
+// that frees more space than that.
+func (d *Disk) DropStartBallast() error {
 	if err := d.remove(startPart); err != nil {
 		return fmt.Errorf("free space: %w", err)
 	}
@@ -135,8 +135,8 @@ func (d *Disk) DropBallast() (had bool, err error) {
 	return false, nil
 }
 
-// KeepBallast creates any missing ballast, if there is enough space.
-func (d *Disk) KeepBallast() error {
+// EnsureBallast creates any missing ballast, if there is enough space.
+func (d *Disk) EnsureBallast() error {
 	d.ballastMu.Lock()
 	defer d.ballastMu.Unlock()
 
@@ -167,11 +167,11 @@ func (d *Disk) KeepBallast() error {
 		return nil
 	}
 
-	if err := d.keepPart(startPart, startSpace, usage.Inodes.scaled(startFiles)); err != nil {
+	if err := d.ensurePart(startPart, startSpace, usage.Inodes.scaled(startFiles)); err != nil {
 		return fmt.Errorf("reserve space for a full disk: %w", err)
 	}
 	for i := parts; i < ballastParts; i++ {
-		if err := d.keepPart(partName(i), partBytes, files/ballastParts); err != nil {
+		if err := d.ensurePart(partName(i), partBytes, files/ballastParts); err != nil {
 			return fmt.Errorf("reserve space for a full disk: %w", err)
 		}
 	}
@@ -181,9 +181,9 @@ func (d *Disk) KeepBallast() error {
 	return nil
 }
 
-// keepPart creates the named part of the ballast, unless it exists. The part occupies the given
+// ensurePart creates the named part of the ballast, unless it exists. The part occupies the given
 // number of bytes and about the given number of inodes.
-func (d *Disk) keepPart(name string, bytes, inodes uint64) error {
+func (d *Disk) ensurePart(name string, bytes, inodes uint64) error {
 	if d.has(name) {
 		return nil
 	}
@@ -202,7 +202,7 @@ func (d *Disk) createPart(name string, bytes, inodes uint64) error {
 	if err := d.files().MkdirAll(dir); err != nil {
 		return err
 	}
-	if err := d.reserve(path.Join(name, "space"), int64(bytes)); err != nil {
+	if err := d.allocateFile(path.Join(name, "space"), int64(bytes)); err != nil {
 		return err
 	}
 
@@ -224,8 +224,9 @@ func (d *Disk) createPart(name string, bytes, inodes uint64) error {
 	return errors.Join(partErr, parentErr, dataErr)
 }
 
-// reserve creates a file in the data directory, and allocates the given bytes of disk space to it.
-func (d *Disk) reserve(name string, bytes int64) error {
+// allocateFile creates a file in the data directory, and allocates the given bytes of disk space to
+// it.
+func (d *Disk) allocateFile(name string, bytes int64) error {
 	file, err := d.files().Create(path.Join(d.Data, name))
 	if err != nil {
 		return err

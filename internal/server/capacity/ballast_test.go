@@ -23,7 +23,7 @@ func TestBallastOutlivesPowerLoss(t *testing.T) {
 			t.Fatal(err)
 		}
 
-		if err := d.KeepBallast(); err != nil {
+		if err := d.EnsureBallast(); err != nil {
 			t.Fatal(err)
 		}
 		disk.Crash()
@@ -50,7 +50,7 @@ func TestStartUnderQuota(t *testing.T) {
 	disk := simdisk.New(1)
 	d := Disk{Data: "/node", Log: slog.New(slog.DiscardHandler), FS: disk, MeasureSpace: disk.Space,
 		MeasureInodes: func(string) (free, total uint64) { return 0, 0 }}
-	if err := errors.Join(disk.MkdirAll(d.Data), d.KeepBallast()); err != nil {
+	if err := errors.Join(disk.MkdirAll(d.Data), d.EnsureBallast()); err != nil {
 		t.Fatal(err)
 	}
 

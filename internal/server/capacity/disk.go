@@ -37,7 +37,7 @@ import (
 )
 
 const (
-	// KeptFree is the least value of Disk.Kept.
+	// KeptFree is the least value of Disk.MinFree.
 	KeptFree = 32 << 20
 	// minToOpen is the free space in bytes needed to open a replica.
 	minToOpen = 2 << 20
@@ -169,7 +169,7 @@ const guardBytes = 1 << 20
 // Guard admits data that reaches a disk without a volume's log, such as a restored volume.
 type Guard struct {
 	Disk        *Disk
-	Reserve     uint64 // the bytes to leave free, if that is more than Disk.Kept
+	Reserve     uint64 // the bytes to leave free, if that is more than Disk.MinFree
 	creditBytes int    // the bytes that may pass until the disk is measured again
 }
 
@@ -187,7 +187,7 @@ func (g *Guard) Admit(bytes int) error {
 	if err != nil {
 		return err
 	}
-	keep := max(g.Reserve, g.Disk.Kept())
+	keep := max(g.Reserve, g.Disk.MinFree())
 	switch {
 	case usage.Free < keep:
 		return fmt.Errorf("%w: only %s is free, and %s must stay free",

@@ -39,15 +39,15 @@ func NewWaiter(ctx context.Context, disk *Disk, end func(error)) *Waiter {
 	return &Waiter{disk: disk, ctx: ctx, stopNode: end}
 }
 
-// Begin marks the Raft group as running. From then on, a write for which no space can be freed
-// waits instead of failing.
-func (w *Waiter) Begin() { w.groupRunning.Store(true) }
+// MarkRunning marks the Raft group as running. From then on, a write for which no space can be
+// freed waits instead of failing.
+func (w *Waiter) MarkRunning() { w.groupRunning.Store(true) }
 
-// Log wraps a log so that its writes wait for space.
-func (w *Waiter) Log(log *wal.Log) Log { return Log{Log: log, waiter: w} }
+// WrapLog wraps a log so that its writes wait for space.
+func (w *Waiter) WrapLog(log *wal.Log) Log { return Log{Log: log, waiter: w} }
 
-// Meta wraps a metadata store so that its writes wait for space.
-func (w *Waiter) Meta(store durable.MetaStore) Meta { return Meta{MetaStore: store, waiter: w} }
+// WrapMeta wraps a metadata store so that its writes wait for space.
+func (w *Waiter) WrapMeta(store durable.MetaStore) Meta { return Meta{MetaStore: store, waiter: w} }
 
 // retry calls write repeatedly for as long as it fails for lack of space. A log that has failed
 // accepts no more writes, whatever the cause was, so that error is final.
@@ -115,8 +115,8 @@ func (w *Waiter) Fail(err error) {
 	}
 }
 
-// Refuses reports whether a write is waiting for space, or was recently.
-func (d *Disk) Refuses() bool {
+// RecentlyRefusedWrite reports whether a write is waiting for space, or was recently.
+func (d *Disk) RecentlyRefusedWrite() bool {
 	at := d.refusedAt.Load()
 	return at != nil && time.Since(*at) < refusalReportTime
 }

@@ -77,7 +77,7 @@ func List(_ context.Context, vol Volume, options api.DatasetOptions) ([]api.Data
 			}
 		}
 		// Only a transfer can stall, so Operation is set.
-		if stall := info.Stall(); stall != nil {
+		if stall := info.StallError(); stall != nil {
 			list[i].Operation.Stalled = stall.Error()
 			list[i].Operation.Cause = cause.Of(stall)
 		}

@@ -28,7 +28,7 @@ func (Plugin) Open(_ context.Context, replica *feature.Replica) feature.Feature 
 		Volume:      replica.Volume,
 		Spec:        replica.Spec,
 		Exec:        opened.execScheduled,
-		Lacks:       replica.Space.Lacks,
+		BytesToFree: replica.Space.Lacks,
 		Receiving:   replica.Receiving,
 		Now:         replica.Now,
 		AgreedTime:  replica.Cluster.AgreedTime,

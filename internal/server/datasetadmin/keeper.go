@@ -45,8 +45,8 @@ type Config struct {
 	Spec func() *config.VolumeSpec
 	// Exec executes a command through the volume's log.
 	Exec func(ctx context.Context, cmd dataset.Command) error
-	// Lacks returns the bytes that must be freed to end an alert about space, or 0.
-	Lacks func() uint64
+	// BytesToFree returns the bytes that must be freed to end an alert about space, or 0.
+	BytesToFree func() uint64
 	// Receiving returns the copy or restore that is running for a dataset, or "".
 	Receiving func(path string) cause.Transfer
 	// Now reads the wall clock.
@@ -113,7 +113,7 @@ func (k *Keeper) Run(ctx context.Context) {
 type surveyor struct {
 	Config
 	// lastFindings is the result of the last successful survey. appliedIndex and lackingBytes are
-	// the applied index and the result of Config.Lacks at that time.
+	// the applied index and the result of Config.BytesToFree at that time.
 	lastFindings               findings
 	appliedIndex, lackingBytes uint64
 	// nextSurveyAt is the earliest time for another survey.
@@ -123,7 +123,7 @@ type surveyor struct {
 // step makes a survey if the volume or the bytes that it lacks have changed since the last one, but
 // not before nextSurveyAt. firstTick means that there is no summary yet, which counts as a change.
 func (s *surveyor) step(ctx context.Context, firstTick bool) {
-	lackingBytes := s.Lacks()
+	lackingBytes := s.BytesToFree()
 	applied := s.Volume.Applied()
 	began := time.Now()
 	outdated := firstTick || applied != s.appliedIndex || lackingBytes != s.lackingBytes
@@ -209,7 +209,7 @@ func (s *scheduler) step(ctx context.Context) {
 	if len(scheduled) > 0 && monotonic.Before(s.pausedUntil) {
 		// Nothing is carried out. One failure is enough to report the pause and to cause retries.
 		clear(s.doneSchedules)
-		s.fail(scheduled[0].Path, fmt.Errorf(
+		s.noteError(scheduled[0].Path, fmt.Errorf(
 			"the leader's clock has jumped, so schedules pause until it has been steady for %v",
 			config.Duration(clockSettle)))
 		return
@@ -238,7 +238,7 @@ func (s *scheduler) detectClockJump(wall, monotonic time.Time) {
 }
 
 // beginPass returns the exports whose schedules have not been carried out in the given hour. It
-// marks them as done in advance, which scheduler.fail undoes.
+// marks them as done in advance, which scheduler.noteError undoes.
 func (s *scheduler) beginPass(spec *config.VolumeSpec, hour time.Time) []*config.Export {
 	needsFullPass := s.passSpec == nil || !hour.Equal(s.passHour)
 	var doneBefore map[string]config.SnapshotSchedule
@@ -281,7 +281,7 @@ func (s *scheduler) carryOut(ctx context.Context, scheduled []*config.Export, no
 		_, drop := s.plan(ctx, export, now)
 		for _, name := range drop {
 			err := s.Exec(ctx, dataset.Command{DeleteSnapshot: &dataset.DeleteSnapshot{Path: export.Path, Name: name}})
-			s.fail(export.Path, unlessGone(err))
+			s.noteError(export.Path, unlessGone(err))
 		}
 	}
 }
@@ -318,13 +318,13 @@ func (s *scheduler) plan(
 		err = errors.New("the export is not in effect yet")
 	}
 	if err != nil {
-		s.fail(export.Path, err)
+		s.noteError(export.Path, err)
 		return nil, nil
 	}
 
 	existing, err := s.Volume.Snapshots(export.Path)
 	if err != nil {
-		s.fail(export.Path, err)
+		s.noteError(export.Path, err)
 		return nil, nil
 	}
 	if info.Mirror {
@@ -363,15 +363,15 @@ func (s *scheduler) take(ctx context.Context, exports []*config.Export, now time
 		// One export must not keep the others from their snapshots, so each is tried alone.
 		for _, path := range paths {
 			err := create(spec, path)
-			s.fail(path, err)
+			s.noteError(path, err)
 		}
 	}
 	return changed
 }
 
-// fail records that an export's schedule has failed, so that the next pass tries it again. Only the
-// export's first error in a pass is kept. It does nothing if err is nil.
-func (s *scheduler) fail(path string, err error) {
+// noteError records that an export's schedule has failed, so that the next pass tries it again.
+// Only the export's first error in a pass is kept. It does nothing if err is nil.
+func (s *scheduler) noteError(path string, err error) {
 	if err == nil {
 		return
 	}

@@ -277,7 +277,7 @@ func (f *fakeVolume) exec(_ context.Context, cmd dataset.Command) error {
 // lead starts a leader, which ends with ctx. run lets time pass, and returns its summary.
 func (f *fakeVolume) lead(ctx context.Context) (run func(d time.Duration) *api.DatasetSummary) {
 	keeper := NewKeeper(Config{
-		Lacks:       func() uint64 { return 0 },
+		BytesToFree: func() uint64 { return 0 },
 		Volume:      f,
 		Spec:        func() *config.VolumeSpec { return &f.spec },
 		Exec:        f.exec,

@@ -62,14 +62,14 @@ func (f *findings) addDataset(info *dataset.Info) {
 	if info.Problem != "" {
 		f.Problems = addTrouble(f.Problems, info.Path, cause.Errorf(cause.Conflict, "%s", info.Problem))
 	}
-	if stall := info.Stall(); stall != nil {
+	if stall := info.StallError(); stall != nil {
 		stall = fmt.Errorf("the %s cannot continue: %w", info.Transfer.Kind, stall)
 		f.Stalled = addTrouble(f.Stalled, info.Path, stall)
 	}
 	if running := runningTransfer(info); running != nil {
 		f.Stalled = addTrouble(f.Stalled, info.Path, running)
 	}
-	if info.Exported && info.AwaitsChanges() != "" {
+	if info.Exported && info.UnfinishedTransfer() != "" {
 		f.unfinishedExports = append(f.unfinishedExports, info.Path)
 	}
 }
@@ -132,7 +132,7 @@ func findReclaim(ctx context.Context, vol Volume, all []dataset.Info, lackingByt
 
 		// The candidates' sizes include blocks that other files share. Frees leaves those out, for
 		// which it must read records, so it may stop once it has found well over what is lacking.
-		for _, names := range candidates(snapshots, holder.Matches, lackingBytes) {
+		for _, names := range candidates(snapshots, holder.MatchingSnapshotID, lackingBytes) {
 			bytes, err := vol.Frees(ctx, holder.Path, names, 2*lackingBytes /* enough */)
 			if err != nil || bytes >= lackingBytes {
 				newest := names[len(names)-1]
@@ -147,7 +147,7 @@ func findReclaim(ctx context.Context, vol Volume, all []dataset.Info, lackingByt
 // Its clients wait for it as they do for one that has stalled. The description is an error only
 // because addTrouble takes one.
 func runningTransfer(info *dataset.Info) error {
-	progressing := info.Transfer != nil && info.Stall() == nil
+	progressing := info.Transfer != nil && info.StallError() == nil
 	ordinaryExport := info.Exported && !info.Mirror
 	if !progressing || !ordinaryExport {
 		return nil

@@ -48,7 +48,7 @@ func (k *Keeper) transferTrouble(path string, leadingFor time.Duration) error {
 	running := before != "" || k.cfg.Receiving(path) != ""
 	interrupted := !running && leadingFor >= resumeGrace
 
-	transfer := info.AwaitsChanges()
+	transfer := info.UnfinishedTransfer()
 	fields := cause.Fields{Path: path, Transfer: transfer}
 	switch {
 	case transfer == cause.Copy && interrupted:

@@ -124,10 +124,10 @@ func (h *Healer) fetch(
 		fetchErr := source.Fetch(limited, rest.ranges, take)
 		cancel()
 		if err := ctx.Err(); err != nil {
-			return written, rest, h.failed(err)
+			return written, rest, h.stopOnDiskError(err)
 		}
 		if writeErr != nil {
-			return written, rest, h.failed(writeErr)
+			return written, rest, h.stopOnDiskError(writeErr)
 		}
 
 		unsupplied = append(unsupplied, unanswered...)
@@ -146,10 +146,10 @@ func (h *Healer) fetch(
 	return written, rest, nil
 }
 
-// failed stops the replica if err, the result of writing blocks, means that the disk has refused
-// the write. Every error counts as a refusal, except an ended context and txn.ErrInvalid. It
-// returns err unchanged.
-func (h *Healer) failed(err error) error {
+// stopOnDiskError stops the replica if err, the result of writing blocks, means that the disk has
+// refused the write. Every error counts as a refusal, except an ended context and txn.ErrInvalid.
+// It returns err unchanged.
+func (h *Healer) stopOnDiskError(err error) error {
 	if err == nil {
 		return nil
 	}
@@ -235,7 +235,7 @@ func (h *Healer) repair(
 	ctx context.Context, ranges []content.Range, missing bool,
 ) (written uint64, rest remainder, err error) {
 	deadline := h.now().Add(repairTimeout)
-	if len(h.unknown(ranges)) == 0 {
+	if len(h.withoutKnownLost(ranges)) == 0 {
 		// All of the blocks are already known to be lost, so they get only one attempt.
 		deadline = h.now()
 	}
@@ -250,7 +250,7 @@ func (h *Healer) repair(
 		written += content.Bytes(got) / content.BlockBytes
 
 		if err := h.recordArrival(ctx, got, missing); err != nil {
-			return written, rest, h.failed(err)
+			return written, rest, h.stopOnDiskError(err)
 		}
 
 		// Clients may have overwritten or deleted some of the blocks meanwhile.
@@ -393,9 +393,9 @@ const answerBytes = (content.MaxRangeBlocks + 1) * content.BlockBytes
 
 var answerBuffers = sync.Pool{New: func() any { return new([answerBytes]byte) }}
 
-// Remote returns a Source.Fetch for a replica on another node. ask must pass the request to that
-// replica's Supply, and return what Supply writes.
-func Remote(
+// RemoteFetch returns a Source.Fetch for a replica on another node. ask must pass the request to
+// that replica's Supply, and return what Supply writes.
+func RemoteFetch(
 	ask func(ctx context.Context, request []byte) (io.ReadCloser, error),
 ) func(context.Context, []content.Range, func(*content.Blocks) error) error {
 	return func(ctx context.Context, ranges []content.Range, yield func(*content.Blocks) error) error {

@@ -249,9 +249,9 @@ func (h *Healer) Tick() {
 	}
 }
 
-// Installing must be called before a Raft snapshot is installed. It forgets which blocks are lost
-// or unobtainable, because the Raft snapshot may bring new versions of them.
-func (h *Healer) Installing() {
+// BeforeInstall must be called before a Raft snapshot is installed. It forgets which blocks are
+// lost or unobtainable, because the Raft snapshot may bring new versions of them.
+func (h *Healer) BeforeInstall() {
 	h.unobtainableBytes.Store(0)
 
 	h.mu.Lock()
@@ -329,7 +329,7 @@ func (h *Healer) fold(ctx context.Context) error {
 
 		// A damaged block must be repaired before it can be folded. Those that are known to be lost
 		// are left to retryLost.
-		repaired, _, err := h.repairAll(ctx, h.unknown(folding.Damaged))
+		repaired, _, err := h.repairAll(ctx, h.withoutKnownLost(folding.Damaged))
 		if err != nil {
 			return err
 		}

@@ -48,7 +48,7 @@ func (r *testReplica) Sources() (all []Source) {
 			Node:   uint64(i + 1),
 			Lost:   other.lost,
 			Former: other.former,
-			Fetch:  Remote(other.answer),
+			Fetch:  RemoteFetch(other.answer),
 		})
 	}
 	return all
@@ -136,7 +136,8 @@ func adopted(t *testing.T, size int) *testReplica {
 	_, _ = rand.NewChaCha8([32]byte{}).Read(data) // never fails
 	must(t, errors.Join(
 		leader.store.WriteObject(fileIno, 0, data),
-		builder.Put(&schema.Inode{Ino: builder.Next(), Type: schema.TypeFile, Nlink: 1, Size: uint64(size)}, nil, nil),
+		builder.Put(&schema.Inode{Ino: builder.AllocateIno(), Type: schema.TypeFile, Nlink: 1, Size: uint64(size)}, nil,
+			nil),
 		builder.Put(&schema.Inode{
 			Ino:     schema.RootIno,
 			Type:    schema.TypeDir,
@@ -396,7 +397,7 @@ func FuzzSupply(f *testing.F) {
 		_ = r.Supply(in, io.Discard)
 
 		ask := func(context.Context, []byte) (io.ReadCloser, error) { return io.NopCloser(bytes.NewReader(in)), nil }
-		_ = Remote(ask)(t.Context(), nil, func(b *content.Blocks) error {
+		_ = RemoteFetch(ask)(t.Context(), nil, func(b *content.Blocks) error {
 			_, err := r.Volume.Blocks.Take(b)
 			return err
 		})

@@ -32,7 +32,7 @@ func (h *Healer) rebuild(ctx context.Context) error {
 		return err
 	}
 	if err := h.Blocks.SaveProgress(ctx); err != nil {
-		return h.failed(err)
+		return h.stopOnDiskError(err)
 	}
 
 	// The rebuild ends once only unobtainable blocks are missing. Later passes that retry those do
@@ -83,7 +83,7 @@ func (h *Healer) fetchMissing(ctx context.Context) (unobtainable uint64, err err
 		// Saving limits what has to be fetched again after a crash.
 		if h.since(savedAt) >= progressInterval {
 			if err := h.Blocks.SaveProgress(ctx); err != nil {
-				localErr = h.failed(err)
+				localErr = h.stopOnDiskError(err)
 				break
 			}
 			savedAt = h.now()
@@ -115,7 +115,7 @@ func (h *Healer) rebuildRanges(ctx context.Context, pass *rebuildPass, ranges []
 	}
 
 	if rest.replicaSilent {
-		knownLost := len(h.unknown(rest.ranges)) == 0
+		knownLost := len(h.withoutKnownLost(rest.ranges)) == 0
 		if knownLost {
 			// The silent replica did not have these blocks when it last answered.
 			pass.unobtainableBytes.Add(content.Bytes(rest.ranges))

@@ -223,7 +223,7 @@ func (h *Healer) Check(ctx context.Context, progress func(findings Findings)) (F
 		return findings, err
 	}
 	if err := h.Blocks.Settle(ctx); err != nil {
-		return findings, h.failed(err)
+		return findings, h.stopOnDiskError(err)
 	}
 	h.nameLost(ctx)
 

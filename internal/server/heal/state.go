@@ -132,8 +132,8 @@ func merged(ranges []content.Range) (all []content.Range) {
 	return all
 }
 
-// unknown returns those of ranges that are not known to be lost.
-func (h *Healer) unknown(ranges []content.Range) []content.Range {
+// withoutKnownLost returns those of ranges that are not known to be lost.
+func (h *Healer) withoutKnownLost(ranges []content.Range) []content.Range {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return slices.DeleteFunc(slices.Clone(ranges), h.state.isLost)
@@ -198,7 +198,7 @@ func (h *Healer) noteLost(ranges []content.Range) {
 		h.OnLost(ranges)
 	}
 
-	ranges = h.unknown(ranges)
+	ranges = h.withoutKnownLost(ranges)
 	if len(ranges) == 0 {
 		return
 	}
@@ -220,7 +220,7 @@ func (h *Healer) noteLost(ranges []content.Range) {
 
 // noteSuspect arranges for blocks to be repaired in the background.
 func (h *Healer) noteSuspect(ranges []content.Range) {
-	ranges = h.unknown(ranges)
+	ranges = h.withoutKnownLost(ranges)
 	if len(ranges) > 0 {
 		h.mu.Lock()
 		defer h.mu.Unlock()
@@ -263,7 +263,7 @@ func (h *Healer) tidy(ctx context.Context) error {
 
 	if unsynced := h.repairsUnsynced.Swap(false); unsynced {
 		if err := h.Blocks.Settle(ctx); err != nil {
-			return h.failed(err)
+			return h.stopOnDiskError(err)
 		}
 	}
 	return nil

@@ -52,10 +52,10 @@ func (r *Ring) volume(name string) (*cluster.Volume, error) {
 // Authority returns the cluster's authority for NFS.
 func (r *Ring) Authority() (*identity.NFSAuthority, error) { return r.authority() }
 
-// keytabOf and privateKeyOf return the purposes under which a volume's secrets are sealed. A secret
-// opens only with the same text, so the wording must not change.
-func keytabOf(volume *cluster.Volume) string     { return "keytab of volume " + volume.Spec.Name }
-func privateKeyOf(volume *cluster.Volume) string { return "TLS key of volume " + volume.Spec.Name }
+// keytabPurpose and privateKeyPurpose return the purposes under which a volume's secrets are
+// sealed. A secret opens only with the same text, so the wording must not change.
+func keytabPurpose(volume *cluster.Volume) string     { return "keytab of volume " + volume.Spec.Name }
+func privateKeyPurpose(volume *cluster.Volume) string { return "TLS key of volume " + volume.Spec.Name }
 
 // Keytab returns a volume's keytab, or nil if it has none.
 func (r *Ring) Keytab(volume *cluster.Volume) (*krb5.Keytab, error) {
@@ -63,7 +63,7 @@ func (r *Ring) Keytab(volume *cluster.Volume) (*krb5.Keytab, error) {
 		return nil, nil
 	}
 
-	file, err := identity.OpenSecret(r.clusterKey, keytabOf(volume), volume.Keys.Keytab.Sealed)
+	file, err := identity.OpenSecret(r.clusterKey, keytabPurpose(volume), volume.Keys.Keytab.Sealed)
 	if err != nil {
 		return nil, err
 	}
@@ -76,7 +76,7 @@ func (r *Ring) Certificate(volume *cluster.Volume) (*tls.Certificate, error) {
 		return nil, nil
 	}
 
-	key, err := identity.OpenSecret(r.clusterKey, privateKeyOf(volume), volume.Keys.Certificate.Sealed)
+	key, err := identity.OpenSecret(r.clusterKey, privateKeyPurpose(volume), volume.Keys.Certificate.Sealed)
 	if err != nil {
 		return nil, err
 	}
@@ -175,7 +175,7 @@ func (r *Ring) sealKeytab(volume *cluster.Volume, file []byte, keepPrevious bool
 
 	// The error is ignored, because an unreadable keytab can only be replaced.
 	if old, _ := r.Keytab(volume); old != nil && keepPrevious {
-		keytab = keytab.Succeeding(old)
+		keytab = keytab.WithPreviousKeys(old)
 	}
 	file, err = keytab.Marshal()
 	if err != nil {
@@ -191,7 +191,7 @@ func (r *Ring) sealKeytab(volume *cluster.Volume, file []byte, keepPrevious bool
 	for _, key := range keytab.Keys() {
 		principals = append(principals, key.Principal())
 	}
-	sealed, err := identity.SealSecret(r.clusterKey, keytabOf(volume), file)
+	sealed, err := identity.SealSecret(r.clusterKey, keytabPurpose(volume), file)
 	return &cluster.Secret{Public: strings.Join(slices.Compact(principals), " "), Sealed: sealed}, err
 }
 
@@ -223,7 +223,7 @@ func (r *Ring) sealCertificate(volume *cluster.Volume, text string) (*cluster.Se
 		return nil, fmt.Errorf("encode the volume's private key: %w", err)
 	}
 	key := pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: der})
-	sealed, err := identity.SealSecret(r.clusterKey, privateKeyOf(volume), key)
+	sealed, err := identity.SealSecret(r.clusterKey, privateKeyPurpose(volume), key)
 	return &cluster.Secret{Public: encodeCertificates(chain), Sealed: sealed}, err
 }
 

@@ -95,7 +95,7 @@ func Handle[S Server, In, Out any](
 func (r *Router) Do(ctx context.Context, op *api.Operation, volume string, options, result any) error {
 	if durable.IsWitness(r.Self) {
 		// A witness has none of the rights that these operations need, so this returns a refusal.
-		return cluster.PartyWitness.May(op.Right)
+		return cluster.PartyWitness.CheckRight(op.Right)
 	}
 	if apiserver.Forwarded(ctx) {
 		// Forwarding it again could loop between two nodes that disagree about the leader.

@@ -25,7 +25,7 @@ func (m *Monitor) describe(obstacles placement.Reasons) string {
 	// The text about an additional network is more precise than that of Partial, and replaces it.
 	var all []string
 	for _, mount := range mounts[1:] {
-		if text := m.Unreachable(mount); text != "" {
+		if text := m.WhyUnreachable(mount); text != "" {
 			all = append(all, text)
 			obstacles &^= placement.Partial
 		}
@@ -69,7 +69,7 @@ func (m *Monitor) Faults() []api.Fault {
 		fault.Detail = api.List(silentClients)
 	}
 	if obstacles&placement.PortTaken != 0 {
-		findOwner := func() string { return PortTaken(m.Name, m.server.Configured().MountAddr()) }
+		findOwner := func() string { return DescribePortOwner(m.Name, m.server.Configured().MountAddr()) }
 		fault.Detail = m.portOwner.get(fault.Detail, findOwner)
 	}
 	return []api.Fault{fault}
@@ -124,8 +124,8 @@ func (m *Monitor) PathFaults() []api.Fault {
 	return []api.Fault{{Kind: api.FaultClientPath, Node: m.Name, Detail: *fault, For: lasted}}
 }
 
-// PortTaken describes which program is using a port on this node.
-func PortTaken(node string, at netip.AddrPort) string {
+// DescribePortOwner describes which program is using a port on this node.
+func DescribePortOwner(node string, at netip.AddrPort) string {
 	owner := doctor.PortOwner(at)
 	if owner == "" {
 		owner = "another program"

@@ -61,7 +61,7 @@ func (k *keepalive) assess(clients func() []*rpc.Conn, uncertain bool, alive fun
 	case heard && !uncertain:
 		// One active client is enough evidence, so only that one is probed from now on.
 		k.conns[0], k.conns[active] = k.conns[active], k.conns[0]
-		k.keep(1)
+		k.stopProbingAfter(1)
 	case len(k.conns) < evidenceClients:
 		k.ask(clients(), alive)
 	}
@@ -104,7 +104,7 @@ func (k *keepalive) ask(clients []*rpc.Conn, alive func(netip.Addr) bool) {
 				continue
 			}
 
-			conn.Probe(true /* on */)
+			conn.SetQuickProbes(true /* on */)
 			slots[machine]++
 			k.began = time.Now()
 			k.conns = append(k.conns, probedConn{Conn: conn, since: k.began})
@@ -156,10 +156,10 @@ func (k *keepalive) poll(alive func(netip.Addr) bool) (heard int) {
 	return heard
 }
 
-// keep stops probing all but the first n connections.
-func (k *keepalive) keep(n int) {
+// stopProbingAfter stops probing all but the first n connections.
+func (k *keepalive) stopProbingAfter(n int) {
 	for _, c := range k.conns[n:] {
-		c.Probe(false /* on */)
+		c.SetQuickProbes(false /* on */)
 	}
 	k.conns = slices.Delete(k.conns, n, len(k.conns))
 }

@@ -156,8 +156,8 @@ func (m *Monitor) PortUnavailable() bool { return m.Obstacles()&placement.PortTa
 // Wake makes Run check immediately.
 func (m *Monitor) Wake() { wait.Notify(m.woken) }
 
-// Bound records the result of binding the volume's port.
-func (m *Monitor) Bound(err error) {
+// NoteBindResult records the result of binding the volume's port.
+func (m *Monitor) NoteBindResult(err error) {
 	if err == nil {
 		m.unboundSinceNS.Store(0)
 	} else {
@@ -193,7 +193,7 @@ func (m *Monitor) Run(ctx context.Context) {
 // closed when the interfaces may have changed.
 func (m *Monitor) assess(ctx context.Context) <-chan struct{} {
 	spec := m.server.Configured()
-	observed, obstacles, changed := assessNetworks(m.follow(ctx, spec))
+	observed, obstacles, changed := assessNetworks(m.updateNetworks(ctx, spec))
 
 	if m.missingListenAddress(ctx, spec) {
 		obstacles |= placement.NoNetwork
@@ -245,10 +245,10 @@ func assessNetworks(networks []*clientNetwork) (reach.Leader, placement.Reasons,
 	return observed, obstacles, changed
 }
 
-// follow returns one clientNetwork for each floating address in spec. It closes the networks of
-// addresses that were removed, and creates those of new addresses, which go on probing until they
-// are closed or ctx is done.
-func (m *Monitor) follow(ctx context.Context, spec *config.VolumeSpec) []*clientNetwork {
+// updateNetworks returns one clientNetwork for each floating address in spec. It closes the
+// networks of addresses that were removed, and creates those of new addresses, which go on probing
+// until they are closed or ctx is done.
+func (m *Monitor) updateNetworks(ctx context.Context, spec *config.VolumeSpec) []*clientNetwork {
 	// A configuration is replaced and never modified, so the same pointer means no change.
 	old := *m.networks.Load()
 	if spec == m.networksSpec {
@@ -296,10 +296,10 @@ func (m *Monitor) networkOf(conn *rpc.Conn) *clientNetwork {
 	return all[0]
 }
 
-// Unreachable explains why clients cannot reach this node at one of the volume's additional
+// WhyUnreachable explains why clients cannot reach this node at one of the volume's additional
 // addresses, or returns "" if they can. It always returns "" for the first address, because losing
 // that address makes another node take over if possible.
-func (m *Monitor) Unreachable(mount config.Mount) string {
+func (m *Monitor) WhyUnreachable(mount config.Mount) string {
 	for i, network := range *m.networks.Load() {
 		obstacles := placement.Reasons(network.obstacles.Load())
 		if i > 0 && network.mount == mount && obstacles != 0 {
@@ -384,7 +384,7 @@ func (m *Monitor) observe(observed *reach.Leader, obstacles placement.Reasons) {
 	if !m.server.IsServing() {
 		m.observation.Store(nil)
 		m.servingSince = time.Time{}
-		m.keepalive.keep(0) // stops probing the clients
+		m.keepalive.stopProbingAfter(0) // stops probing the clients
 		m.notePath("")
 		m.clientsHeard.Store(false)
 		m.clientsServed.Store(false)
@@ -399,7 +399,7 @@ func (m *Monitor) observe(observed *reach.Leader, obstacles placement.Reasons) {
 	observed.Contested = m.server.Contested()
 
 	// At any sign of trouble, more clients are probed for evidence.
-	addressSilent, isMember := m.members()
+	addressSilent, isMember := m.readMemberViews()
 	lossy := observed.Paths.Near == reach.PathUnsure || observed.Paths.Near == reach.PathLossy
 	hostsSilent := len(observed.Lost) > 0 || len(observed.Doubtful) > 0
 	addressInDoubt := m.suspect() || addressSilent
@@ -450,9 +450,10 @@ func (m *Monitor) observe(observed *reach.Leader, obstacles placement.Reasons) {
 	}
 }
 
-// members examines the other members' reports. silent reports whether any member gets no response
-// from the volume's address. isMember reports whether an IP address belongs to one of the members.
-func (m *Monitor) members() (silent bool, isMember func(netip.Addr) bool) {
+// readMemberViews examines the other members' reports. silent reports whether any member gets no
+// response from the volume's address. isMember reports whether an IP address belongs to one of the
+// members.
+func (m *Monitor) readMemberViews() (silent bool, isMember func(netip.Addr) bool) {
 	var memberIDs []reach.ID
 	for _, peer := range m.server.Status().Peers {
 		report, _ := peerreport.Decode(peer.Report)
@@ -465,9 +466,9 @@ func (m *Monitor) members() (silent bool, isMember func(netip.Addr) bool) {
 	return silent, func(ip netip.Addr) bool { return slices.Contains(memberIDs, reach.IDOf(ip)) }
 }
 
-// ClientNode reports whether an address belongs to another member, which probes this node as a
+// IsMemberAddr reports whether an address belongs to another member, which probes this node as a
 // client would.
-func (m *Monitor) ClientNode(ip netip.Addr) bool {
-	_, isMember := m.members()
+func (m *Monitor) IsMemberAddr(ip netip.Addr) bool {
+	_, isMember := m.readMemberViews()
 	return isMember(ip)
 }

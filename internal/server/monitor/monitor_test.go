@@ -242,18 +242,18 @@ func TestPortTaken(t *testing.T) {
 					return s.PortUnavailable()
 				}
 
-				s.Bound(inUse)
+				s.NoteBindResult(inUse)
 				if lacksAfter(portTimeout / 2) {
 					t.Error(
 						"the port is unavailable after half of the timeout, want time for a predecessor to release it")
 				}
 
-				s.Bound(inUse) // a retry does not restart the wait
+				s.NoteBindResult(inUse) // a retry does not restart the wait
 				if got := lacksAfter(portTimeout / 2); got != tt.lasts || s.Hindered() != tt.lasts {
 					t.Errorf("PortUnavailable() = %v, Hindered() = %v; want both %v", got, s.Hindered(), tt.lasts)
 				}
 
-				s.Bound(nil)
+				s.NoteBindResult(nil)
 				if lacksAfter(0) {
 					t.Error("the port is still reported as unavailable after it was bound")
 				}
@@ -271,9 +271,9 @@ func TestMembersAreNotClients(t *testing.T) {
 		s := runMonitor(t, "127.0.0.1:2049")
 		s.set(func(f *facts) { f.peer = &reach.View{Up: true, Own: []reach.ID{reach.IDOf(member)}} })
 
-		if !s.ClientNode(member) || s.ClientNode(client) {
+		if !s.IsMemberAddr(member) || s.IsMemberAddr(client) {
 			t.Errorf("ClientNode is %v for the member and %v for the client, want true and false",
-				s.ClientNode(member), s.ClientNode(client))
+				s.IsMemberAddr(member), s.IsMemberAddr(client))
 		}
 	})
 }

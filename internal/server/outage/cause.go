@@ -19,8 +19,8 @@ type Handover struct {
 	Stalled time.Duration `json:"stalled,omitempty"`
 }
 
-// Note returns h as the note of a leadership transfer, shortened if necessary.
-func (h Handover) Note() string {
+// Encode returns h as the note of a leadership transfer, shortened if necessary.
+func (h Handover) Encode() string {
 	for {
 		encoded, _ := json.Marshal(h) // cannot fail
 		if len(encoded) <= core.MaxNoteBytes {

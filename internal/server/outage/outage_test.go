@@ -45,8 +45,8 @@ func TestWaits(t *testing.T) {
 		all := track(always, func(tr *Tracker) {
 			for i, pause := range []time.Duration{20 * ms, 180 * ms, time.Second, 20 * time.Second} {
 				time.Sleep(pause)
-				tr.Replied(Reply{Client: client(i), Asked: time.Now(), AtAddress: true})
-				tr.Replied(Reply{Client: client(0), Asked: time.Now(), AtAddress: true})
+				tr.NoteReply(Reply{Client: client(i), Asked: time.Now(), AtAddress: true})
+				tr.NoteReply(Reply{Client: client(0), Asked: time.Now(), AtAddress: true})
 			}
 		})
 
@@ -65,7 +65,7 @@ func TestCrowd(t *testing.T) {
 		all := track(func() bool { return time.Since(began) >= 3*time.Second }, func(tr *Tracker) {
 			time.Sleep(3 * time.Second)
 			for i := range 10000 {
-				tr.Replied(Reply{Client: client(i), Asked: time.Now(), AtAddress: true})
+				tr.NoteReply(Reply{Client: client(i), Asked: time.Now(), AtAddress: true})
 				time.Sleep(ms / 5)
 			}
 		})
@@ -119,7 +119,7 @@ func TestRecorder(t *testing.T) {
 }
 
 func TestDescribe(t *testing.T) {
-	note := func(h Handover) string { return h.Note() }
+	note := func(h Handover) string { return h.Encode() }
 	for _, tt := range []struct {
 		succession core.Succession
 		from, want string
@@ -188,9 +188,9 @@ func TestReplyElsewhere(t *testing.T) {
 			began := time.Now()
 			all := track(func() bool { return time.Since(began) >= 20*time.Second }, func(tr *Tracker) {
 				time.Sleep(10 * ms)
-				tr.Replied(Reply{Client: client(1), Asked: time.Now()})
+				tr.NoteReply(Reply{Client: client(1), Asked: time.Now()})
 				time.Sleep(4990 * ms)
-				tr.Replied(Reply{Client: client(2), Asked: time.Now(), AtAddress: tt.atAddress})
+				tr.NoteReply(Reply{Client: client(2), Asked: time.Now(), AtAddress: tt.atAddress})
 			})
 
 			r := all[len(all)-1]

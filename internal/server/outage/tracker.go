@@ -75,8 +75,8 @@ func NewTracker(head cluster.Report) *Tracker {
 	return &Tracker{head: head, admittedAt: time.Now(), visits: make(map[netip.Addr]visit)}
 }
 
-// Replied records a reply. Only each connection's first reply matters.
-func (t *Tracker) Replied(reply Reply) {
+// NoteReply records a reply. Only each connection's first reply matters.
+func (t *Tracker) NoteReply(reply Reply) {
 	client := reply.Client.Unmap()
 	now := time.Now()
 

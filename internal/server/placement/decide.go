@@ -59,16 +59,16 @@ var policies = [causes]struct {
 	Slow:         {tolerates: lastResort, backoff: afterSuspicion},
 	Unreachable:  {tolerates: lastResort, backoff: afterFault},
 	Suspect:      {tolerates: overridable, backoff: afterSuspicion},
-	Unsound:      {tolerates: lastResort, backoff: never},
-	Rebuild:      {tolerates: lastResort, backoff: never},
+	Unsound:      {tolerates: lastResort, backoff: noBackoff},
+	Rebuild:      {tolerates: lastResort, backoff: noBackoff},
 	Publication:  {tolerates: Minor, backoff: afterSuspicion},
-	Evacuation:   {tolerates: Minor, backoff: never},
-	Failback:     {tolerates: 0, backoff: never},
+	Evacuation:   {tolerates: Minor, backoff: noBackoff},
+	Failback:     {tolerates: 0, backoff: noBackoff},
 	Connectivity: {tolerates: 0, backoff: afterSuspicion},
-	Requested:    {tolerates: Minor, backoff: never},
+	Requested:    {tolerates: Minor, backoff: noBackoff},
 	// Exclude successors that would themselves want to step down, because they would transfer
 	// leadership back before the process has exited.
-	Shutdown: {tolerates: overridable | Lagging, backoff: never},
+	Shutdown: {tolerates: overridable | Lagging, backoff: noBackoff},
 }
 
 // Decision describes whether and where leadership should move.
@@ -122,9 +122,9 @@ func Decide(facts *Facts, history *History) Decision {
 	return stay
 }
 
-// Request handles an administrator's request to transfer leadership to a node, or to the best node
-// if node is 0. If the request is refused, waitable reports whether it might succeed shortly.
-func Request(facts *Facts, node uint64) (decision Decision, waitable bool) {
+// DecideRequest handles an administrator's request to transfer leadership to a node, or to the best
+// node if node is 0. If the request is refused, waitable reports whether it might succeed shortly.
+func DecideRequest(facts *Facts, node uint64) (decision Decision, waitable bool) {
 	tolerated := policies[Requested].tolerates
 	among := facts.Others
 	if node != 0 {

@@ -76,7 +76,7 @@ func (w *world) decide() Decision {
 
 // moved carries out a decision and makes node a the leader again.
 func (w *world) moved(d Decision) {
-	w.history.Moved(w.now, d)
+	w.history.NoteMove(w.now, d)
 	w.term++
 }
 
@@ -135,7 +135,7 @@ func TestSuccessor(t *testing.T) {
 	}
 	request := func(node uint64) func(*world) Decision {
 		return func(w *world) Decision {
-			decision, _ := Request(w.facts(), node)
+			decision, _ := DecideRequest(w.facts(), node)
 			return decision
 		}
 	}
@@ -220,7 +220,7 @@ func TestOneAnswer(t *testing.T) {
 		}
 
 		text := status.Reasons[0].Text
-		requested, _ := Request(w.facts(), 0)
+		requested, _ := DecideRequest(w.facts(), 0)
 		for _, d := range []Decision{w.decide(), requested} {
 			if (d.To == b) != status.Eligible() {
 				t.Errorf("%s: got %+v; want a move to b, as in the status: %v", text, d, status.Eligible())
@@ -289,7 +289,7 @@ func TestRequestWaits(t *testing.T) {
 	for reason, fault := range faults {
 		w := newWorld()
 		fault(w, b)
-		if d, waitable := Request(w.facts(), b); waitable != (reason&Transient != 0) {
+		if d, waitable := DecideRequest(w.facts(), b); waitable != (reason&Transient != 0) {
 			t.Errorf("%+v: waitable is %v, want %v", d, waitable, !waitable)
 		}
 	}

@@ -27,7 +27,7 @@ type History struct {
 type backoffKind uint8
 
 const (
-	never backoffKind = iota
+	noBackoff backoffKind = iota
 	// afterFault is for causes that the leader observes itself. The first two moves are not
 	// delayed. If the member then leads for longer than its pause, the next fault counts as a new
 	// one.
@@ -123,9 +123,9 @@ func (h *History) Observe(facts *Facts) {
 	}
 }
 
-// Moved records that the leader has carried out a decision, or has disrupted its clients in the
+// NoteMove records that the leader has carried out a decision, or has disrupted its clients in the
 // attempt.
-func (h *History) Moved(now time.Time, decision Decision) {
+func (h *History) NoteMove(now time.Time, decision Decision) {
 	moves := &h.moveBackoffs[decision.Cause]
 	switch policies[decision.Cause].backoff {
 	case afterFault:

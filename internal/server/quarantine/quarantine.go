@@ -127,8 +127,9 @@ func (g *Guard) Close() {
 // Path returns the path of the file.
 func (g *Guard) Path() string { return g.cfg.Path }
 
-// Off returns the sorted names of the jobs that are turned off. The caller must not modify them.
-func (g *Guard) Off() []string { return *g.disabledJobs.Load() }
+// DisabledJobs returns the sorted names of the jobs that are turned off. The caller must not modify
+// them.
+func (g *Guard) DisabledJobs() []string { return *g.disabledJobs.Load() }
 
 // CheckFile turns all jobs on again if the file has been deleted. It must be called regularly.
 func (g *Guard) CheckFile() {
@@ -178,7 +179,7 @@ func Run(ctx context.Context, job string, work func() error) (err error) {
 	if volume, ok := ctx.Value(volumeKey{}).(string); ok {
 		job += " of volume " + volume
 	}
-	if slices.Contains(guard.Off(), job) {
+	if slices.Contains(guard.DisabledJobs(), job) {
 		return ErrOff
 	}
 

@@ -43,8 +43,8 @@ func (m *machine) wantOff(t *testing.T, want ...string) {
 	t.Helper()
 	guard, _ := m.start()
 	defer guard.Close()
-	if !slices.Equal(guard.Off(), want) {
-		t.Fatalf("%q are turned off, want %q", guard.Off(), want)
+	if !slices.Equal(guard.DisabledJobs(), want) {
+		t.Fatalf("%q are turned off, want %q", guard.DisabledJobs(), want)
 	}
 }
 

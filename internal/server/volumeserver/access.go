@@ -77,7 +77,7 @@ func (a *access) delegates(export uint32) bool {
 // admits reports whether an export admits an address.
 func (a *access) admits(addr netip.Addr, export uint32) bool {
 	request := volume.Request{Rules: a.exports.Rules(addr)}
-	_, listed := request.Listed(export)
+	_, listed := request.ListedRule(export)
 	return listed
 }
 
@@ -92,9 +92,9 @@ func (a *access) mayAdmit(addr netip.Addr) bool {
 	return len(a.exports.UnresolvedRules(netip.AddrPortFrom(addr, privilegedPort))) > 0
 }
 
-// prepare waits for pending lookups of the host names that determine a client's access rights. The
-// connection's reader calls it when a request depends on those names.
-func (a *access) prepare(c *rpc.Conn) {
+// awaitNames waits for pending lookups of the host names that determine a client's access rights.
+// The connection's reader calls it when a request depends on those names.
+func (a *access) awaitNames(c *rpc.Conn) {
 	ctx, cancel := context.WithTimeout(a.ctx, nameTimeout)
 	defer cancel()
 	// If the lookup does not finish, the client is asked to retry.

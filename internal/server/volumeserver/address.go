@@ -53,7 +53,7 @@ func newLeaderAddress(owner *listeners, mount config.Mount, spec *config.VolumeS
 		// It is not known which of the volume's addresses each client is connected to, so all
 		// clients are tickled. A client that is tickled from the wrong address replies that there
 		// is no such connection, which is harmless.
-		Clients: func() (uint16, []netip.AddrPort) { return mount.Addr.Port(), owner.connections() },
+		Clients: func() (uint16, []netip.AddrPort) { return mount.Addr.Port(), owner.clientsToTickle() },
 	})
 	if err != nil {
 		addr.problem = err.Error()
@@ -171,7 +171,7 @@ func (a *leaderAddress) trouble() string {
 	case !status.Held && a.owner.isServing():
 		return "it is about to be acquired"
 	}
-	return a.owner.monitor.Unreachable(a.mount)
+	return a.owner.monitor.WhyUnreachable(a.mount)
 }
 
 // rival returns the link-layer address of another machine that uses the address while this node

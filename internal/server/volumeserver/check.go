@@ -112,10 +112,10 @@ func (d *digests) newest() peerreport.Report {
 	return d.last
 }
 
-// after returns the digest fields of this replica's report. ok is true if they hold a finished
-// digest for a log index greater than floor. If computing such a digest failed, it returns the
-// error.
-func (d *digests) after(floor uint64) (own peerreport.Report, ok bool, err error) {
+// finishedAfter returns the digest fields of this replica's report. ok is true if they hold a
+// finished digest for a log index greater than floor. If computing such a digest failed, it returns
+// the error.
+func (d *digests) finishedAfter(floor uint64) (own peerreport.Report, ok bool, err error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 
@@ -136,8 +136,8 @@ type checker struct {
 	damage   *damage
 	reporter *reporter
 	digests  *digests
-	// escape handles damage that a check has found (mover.escape).
-	escape func(err error) bool
+	// escapeDamage handles damage that a check has found (mover.escapeDamage).
+	escapeDamage func(err error) bool
 
 	progressText atomic.Pointer[string] // progress of a comparison
 	callers      atomic.Int32           // calls of check in progress
@@ -244,14 +244,14 @@ func (ch *checker) await(ctx context.Context, floor uint64) (api.CheckResult, er
 
 	for {
 		news := ch.replica.News().Next()
-		own, ready, err := ch.digests.after(floor)
+		own, ready, err := ch.digests.finishedAfter(floor)
 		if err != nil {
 			return none, fmt.Errorf("volume %s: verify this node's copy: %w", ch.name, err)
 		}
 		if ready && own.Unreadable {
 			// An intact replica should take over, and the router then repeats the check there. If
 			// there is none, the result reports the damage.
-			if moved := ch.escape(errDigestDamaged); moved {
+			if moved := ch.escapeDamage(errDigestDamaged); moved {
 				return none, api.Errorf(leader.StatusNotLeader,
 					"volume %s: this node's copy is damaged, and the node is no longer the leader", ch.name)
 			}

@@ -88,34 +88,35 @@ func TestCompare(t *testing.T) {
 func TestDigests(t *testing.T) {
 	var tracked digests
 	tracked.begin(5)
-	if _, ok, err := tracked.after(4); ok || err != nil {
+	if _, ok, err := tracked.finishedAfter(4); ok || err != nil {
 		t.Errorf("a digest that is under way: got %t, %v; want false, nil", ok, err)
 	}
 
 	tracked.begin(9)
 	tracked.end(5, volume.Digest{5}, heal.Findings{}, nil) // the newer digest wins
-	if _, ok, _ := tracked.after(4); ok {
+	if _, ok, _ := tracked.finishedAfter(4); ok {
 		t.Error("an old digest ended a newer one")
 	}
 
 	tracked.end(9, volume.Digest{9}, heal.Findings{}, nil)
-	if r, ok, err := tracked.after(4); !ok || err != nil || r.DigestIndex != 9 || r.Digest != (volume.Digest{9}) {
+	if r, ok, err := tracked.finishedAfter(4); !ok || err != nil || r.DigestIndex != 9 ||
+		r.Digest != (volume.Digest{9}) {
 		t.Errorf("a finished digest: got %+v, %t, %v; want digest 9 at index 9, true, nil", r, ok, err)
 	}
 
 	failed := errors.New("disk")
 	tracked.begin(12)
 	tracked.end(12, volume.Digest{}, heal.Findings{}, failed)
-	if _, ok, err := tracked.after(9); ok || !errors.Is(err, failed) {
+	if _, ok, err := tracked.finishedAfter(9); ok || !errors.Is(err, failed) {
 		t.Errorf("a digest that failed: got %t, %v; want false, %v", ok, err, failed)
 	}
-	if _, _, err := tracked.after(12); err != nil {
+	if _, _, err := tracked.finishedAfter(12); err != nil {
 		t.Errorf("an old failure ends a new check: %v", err)
 	}
 
 	tracked.begin(15)
 	tracked.end(15, volume.Digest{}, heal.Findings{}, fmt.Errorf("digest: %w", store.ErrUnreadable))
-	if r, ok, err := tracked.after(12); !ok || err != nil ||
+	if r, ok, err := tracked.finishedAfter(12); !ok || err != nil ||
 		r != (peerreport.Report{DigestIndex: 15, Unreadable: true}) {
 		t.Errorf("a copy that cannot be read: got %+v, %t, %v; want Unreadable at index 15, true, nil", r, ok, err)
 	}

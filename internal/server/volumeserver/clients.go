@@ -83,7 +83,7 @@ func (cl *clientState) read(done chan struct{}) {
 	defer close(done)
 
 	var list []api.ClientStatus
-	silentSince := cl.conns.silences()
+	silentSince := cl.conns.silenceLookup()
 	for _, client := range cl.nfs4.Clients(cl.volume) {
 		list = append(list, clientStatus(&client, silentSince(&client)))
 	}
@@ -94,9 +94,9 @@ func (cl *clientState) read(done chan struct{}) {
 	cl.cached = list
 }
 
-// refused lists the clients that have hit a limit on client state, followed by those that have hit
-// a limit on connections. Within each part, the most recent comes last.
-func (cl *clientState) refused() []api.Refusal {
+// limitRefusals lists the clients that have hit a limit on client state, followed by those that
+// have hit a limit on connections. Within each part, the most recent comes last.
+func (cl *clientState) limitRefusals() []api.Refusal {
 	var out []api.Refusal
 	for _, r := range cl.nfs4.Refusals() {
 		setting := api.SettingClientState
@@ -159,7 +159,7 @@ func (cl *clientState) locks(ctx context.Context) ([]api.LockStatus, error) {
 		holders[client.ID] = client
 	}
 	views := cl.nfs4.Locks(cl.volume)
-	silentSince := cl.conns.silences()
+	silentSince := cl.conns.silenceLookup()
 
 	var inos []schema.Ino
 	for _, view := range views {
@@ -196,9 +196,9 @@ func (cl *clientState) locks(ctx context.Context) ([]api.LockStatus, error) {
 			lock.Access = shareBits[view.Access]
 			lock.Deny = shareBits[view.Deny]
 		}
-		if view.For != 0 {
-			lock.WaitsFor = holders[view.For].Owner
-			lock.WaitsForAddress = holders[view.For].Addr
+		if view.BlockedBy != 0 {
+			lock.WaitsFor = holders[view.BlockedBy].Owner
+			lock.WaitsForAddress = holders[view.BlockedBy].Addr
 		}
 		if view.Length == math.MaxUint64 {
 			lock.Length = 0 // the API's value for "to the end of the file"
@@ -270,7 +270,7 @@ func (cl *clientState) release(ctx context.Context, caller, which string) ([]api
 			cl.log.Warn("failed to record the release of a client", "client", client.Owner, "by", caller, "err", err)
 		}
 
-		silentSince := cl.conns.silences()
+		silentSince := cl.conns.silenceLookup()
 		released = append(released, clientStatus(&client, silentSince(&client)))
 	}
 	return released, nil

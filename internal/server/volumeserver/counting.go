@@ -78,11 +78,11 @@ func (q *requests) count(req *request, reply []byte) {
 
 	switch {
 	case reply == nil:
-		q.metrics.Dropped()
+		q.metrics.CountDropped()
 	case result == nfsstatus.OK:
-		q.metrics.Answered(pending.protocol, pending.operation, took, "" /* status */)
+		q.metrics.CountAnswered(pending.protocol, pending.operation, took, "" /* status */)
 	default:
-		q.metrics.Answered(pending.protocol, pending.operation, took, result.String())
+		q.metrics.CountAnswered(pending.protocol, pending.operation, took, result.String())
 	}
 	if pending.isProbe {
 		return
@@ -93,7 +93,7 @@ func (q *requests) count(req *request, reply []byte) {
 	q.inheritance.noteReply(req, succeeded, pending.admittedAt.Add(took))
 
 	// Unlike the metrics, the load includes the time before the request was admitted.
-	load := req.load(result, len(reply))
+	load := req.meterSample(result, len(reply))
 	load.Took = pending.admittedAt.Sub(req.arrived) + took
 	load.Limited = req.ticket != nil
 
@@ -112,8 +112,8 @@ func (q *requests) count(req *request, reply []byte) {
 	}
 }
 
-// load returns the sources and the bytes of a request, given its reply's status and length.
-func (r *request) load(result nfsstatus.Status, replyBytes int) activity.Request {
+// meterSample returns the sources and the bytes of a request, given its reply's status and length.
+func (r *request) meterSample(result nfsstatus.Status, replyBytes int) activity.Request {
 	load := activity.Request{Client: r.Client.Addr(), User: activity.Anonymous, Read: r.BytesRead}
 	if r.Call.Auth.HasUser() {
 		load.User = activity.User(r.Call.Auth.UID)
@@ -156,10 +156,10 @@ func status(pending *pendingRequest, reply []byte) nfsstatus.Status {
 // initMetrics initializes the commonly watched metrics to zero.
 func (q *requests) initMetrics() {
 	const read3, write3, read4, write4 = 6, 7, 25, 38 // RFC 1813 section 3, RFC 8881 section 16.2.1
-	q.metrics.Expect(metrics.NFS3, read3)
-	q.metrics.Expect(metrics.NFS3, write3)
-	q.metrics.Expect(metrics.NFS4, read4)
-	q.metrics.Expect(metrics.NFS4, write4)
+	q.metrics.InitOperation(metrics.NFS3, read3)
+	q.metrics.InitOperation(metrics.NFS3, write3)
+	q.metrics.InitOperation(metrics.NFS4, read4)
+	q.metrics.InitOperation(metrics.NFS4, write4)
 }
 
 // OperationName returns an operation's name in the metrics.

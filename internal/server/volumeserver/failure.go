@@ -60,9 +60,9 @@ func (s *StoppedError) Unwrap() error { return s.cause }
 // Closed returns a channel that is closed once the replica's files are closed.
 func (s *StoppedError) Closed() <-chan struct{} { return s.closed }
 
-// Pausing reports whether err comes from a stopped replica that must not be reopened yet. That is
-// the case until its files are closed and reopenAfter has passed since it stopped.
-func Pausing(err error) bool {
+// TooSoonToReopen reports whether err comes from a stopped replica that must not be reopened yet.
+// That is the case until its files are closed and reopenAfter has passed since it stopped.
+func TooSoonToReopen(err error) bool {
 	stopped, ok := errors.AsType[*StoppedError](err)
 	if !ok {
 		return false

@@ -134,7 +134,7 @@ func (a featureAdapter) TryExec(ctx context.Context, kind volume.EntryKind, payl
 }
 
 func (a featureAdapter) ReportFault(kind api.FaultKind, subject string, err error) {
-	a.server.problems.Note(kind, subject, err)
+	a.server.problems.SetResult(kind, subject, err)
 }
 
 func (a featureAdapter) Repair(ctx context.Context, damage *filedata.BlockError) error {

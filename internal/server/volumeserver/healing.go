@@ -76,7 +76,7 @@ func (o *healOwner) Sources() []heal.Source {
 			Node:   node,
 			Lost:   givenUp && node != raft.Leader.Node(),
 			Former: slices.Contains(former, node) && groupKnown && !inGroup,
-			Fetch:  heal.Remote(fetch),
+			Fetch:  heal.RemoteFetch(fetch),
 		})
 	}
 

@@ -71,9 +71,9 @@ func (h *activityTracker) last(addr netip.Addr) time.Time {
 	return h.since
 }
 
-// silences returns a function that reports when a client fell silent, or the zero time if the
+// silenceLookup returns a function that reports when a client fell silent, or the zero time if the
 // client is active.
-func (cs *connections) silences() func(client *state.ClientView) time.Time {
+func (cs *connections) silenceLookup() func(client *state.ClientView) time.Time {
 	connected := make(map[netip.Addr]time.Time)
 	for _, c := range cs.server.Conns() {
 		conn, ok := c.Value().(*clientConn)

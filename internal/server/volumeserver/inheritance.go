@@ -241,8 +241,9 @@ func (ld *leadership) fullyAvailable() bool {
 	return ld.available() && !slices.ContainsFunc(ld.listeners.all(), missing)
 }
 
-// connections returns the clients' connections to earlier leaders, and those to the predecessor.
-func (s *Server) connections() []netip.AddrPort {
+// clientsToTickle returns the clients' connections to earlier leaders, and those to the
+// predecessor.
+func (s *Server) clientsToTickle() []netip.AddrPort {
 	all := s.volume.Clients()
 	if previous := s.volume.Predecessor(); previous.In(predecessor.Grace) {
 		for _, c := range previous.Clients {

@@ -45,7 +45,7 @@ func (k *kerberos) configure(vol *cluster.Volume) {
 
 	if !bytes.Equal(k.sealedKeytab, vol.Keys.Keytab.Sealed) {
 		keytab, err := k.keyring.Keytab(vol)
-		k.problems.Note(api.FaultNotInEffect, "the keytab", err)
+		k.problems.SetResult(api.FaultNotInEffect, "the keytab", err)
 		k.server.SetKeytab(keytab)
 		k.sealedKeytab = vol.Keys.Keytab.Sealed
 	}
@@ -79,7 +79,7 @@ func (k *kerberos) verify(req *request) gateway.Wait {
 	if outcome.Stale && k.access.mayAdmit(client.Addr()) {
 		// The client will repeat the call with a new context, and perhaps with another XID. The
 		// gateway must know, in case it has executed an earlier transmission.
-		k.gate.Rejected(client, outcome.XID)
+		k.gate.NoteRejection(client, outcome.XID)
 	}
 
 	switch {

@@ -43,7 +43,7 @@ func (s *Server) Completeness() api.LastCopy {
 	if candidate.Problem != "" || s.host.State().IsPair() {
 		return candidate
 	}
-	candidate.Complete, err = core.HasAll(&raft, s.wal, s.openedTerm)
+	candidate.Complete, err = core.HasAllAcknowledged(&raft, s.wal, s.openedTerm)
 	if err != nil {
 		s.log.Warn("failed to determine whether this copy has all acknowledged writes", "err", err)
 	}

@@ -22,27 +22,27 @@ import (
 // leadership starts and stops the leader's work as package serving decides (serving.Host).
 type leadership struct {
 	environment
-	platform      platform.Platform
-	volume        *volume.Volume
-	wal           *wal.Log
-	replica       *Member
-	gate          *gateway.Gateway
-	serving       *serving.Server
-	leader        *forward.Leader
-	space         *space
-	worker        *worker
-	inheritance   *inheritance
-	features      *featureSet
-	meter         *activity.Meter
-	volumeMetrics *metrics.Volume
-	listeners     *listeners
-	conns         *connections
-	lockers       *lockers
-	reconciler    *reconciler
-	phases        *wait.Changes
-	published     func() bool // Server.published
-	reopened      bool        // the replica existed before this server opened it
-	frontMu       wait.Mutex  // serializes newFront, which may wait for the disk and so cannot hold mu
+	platform         platform.Platform
+	volume           *volume.Volume
+	wal              *wal.Log
+	replica          *Member
+	gate             *gateway.Gateway
+	serving          *serving.Server
+	leader           *forward.Leader
+	space            *space
+	worker           *worker
+	inheritance      *inheritance
+	features         *featureSet
+	meter            *activity.Meter
+	volumeMetrics    *metrics.Volume
+	listeners        *listeners
+	conns            *connections
+	lockers          *lockers
+	reconciler       *reconciler
+	phases           *wait.Changes
+	addressPublished func() bool // Server.addressPublished
+	reopened         bool        // the replica existed before this server opened it
+	frontMu          wait.Mutex  // serializes newNFS4Leader, which may wait for the disk and so cannot hold mu
 
 	// mu serializes the handling of Raft events and configuration changes. The methods of
 	// serving.Host are called with it held. It guards the fields below, and the listeners.
@@ -133,7 +133,7 @@ func (ld *leadership) Prepare(term uint64) {
 	leading.ctx, leading.stop = context.WithCancel(ld.ctx)
 	ld.leading = leading
 
-	if clients := ld.volume.FormerClients(); clients != nil {
+	if clients := ld.volume.ForgetClientsPayload(); clients != nil {
 		ld.work.Go(func() { ld.forgetFormer(leading.ctx, clients) })
 	}
 
@@ -145,7 +145,7 @@ func (ld *leadership) Prepare(term uint64) {
 
 		ld.publishUntilKeyed(leading)
 		ld.space.decide(ld.replica.Status())
-		if front := ld.newFront(leading); front != nil {
+		if front := ld.newNFS4Leader(leading); front != nil {
 			ld.prepared(leading, front)
 		}
 
@@ -176,10 +176,10 @@ func (ld *leadership) publishUntilKeyed(leading *tenure) {
 	}
 }
 
-// newFront creates the leader's NFSv4 state for a term, or returns nil if the term has ended.
+// newNFS4Leader creates the leader's NFSv4 state for a term, or returns nil if the term has ended.
 // Entries are applied with the state that was created last, so a term that is over must not create
 // its state after the next term has.
-func (ld *leadership) newFront(leading *tenure) *nfs4.Leader {
+func (ld *leadership) newNFS4Leader(leading *tenure) *nfs4.Leader {
 	ld.frontMu.Lock()
 	defer ld.frontMu.Unlock()
 
@@ -200,7 +200,7 @@ func (ld *leadership) prepared(leading *tenure, front *nfs4.Leader) {
 	}
 
 	ld.work.Go(func() { front.Run(leading.ctx) })
-	ld.work.Go(func() { front.WatchOffers(leading.ctx, ld.gate.CommandNFS4) })
+	ld.work.Go(func() { front.WatchLockOffers(leading.ctx, ld.gate.CommandNFS4) })
 	ld.conns.activity.begin()
 	ld.inheritance.begin()
 	ld.work.Go(func() { ld.inheritance.run(leading.ctx) })
@@ -251,7 +251,7 @@ func (ld *leadership) ResetConns() { ld.conns.server.CloseConns(true /* reset */
 // PhaseChanged implements serving.Host.
 func (ld *leadership) PhaseChanged(to serving.Phase) {
 	ld.phases.Signal()
-	ld.meter.Lead(to != serving.Following)
+	ld.meter.SetLeader(to != serving.Following)
 	if to == serving.Serving {
 		// Connections that wait for this node to serve are woken, although the leader is the same.
 		ld.leader.Announce(ld.node.Number)

@@ -31,13 +31,13 @@ const listenRetry = 5 * time.Millisecond
 // serialized by leadership, except for start and the status methods.
 type listeners struct {
 	environment
-	replica     *Member
-	isServing   func() bool
-	target      func() forward.Target
-	connections func() []netip.AddrPort
-	server      *rpc.Server
-	network     *address.Host
-	monitor     *monitor.Monitor
+	replica         *Member
+	isServing       func() bool
+	target          func() forward.Target
+	clientsToTickle func() []netip.AddrPort
+	server          *rpc.Server
+	network         *address.Host
+	monitor         *monitor.Monitor
 	// serialize is leadership.serialize.
 	serialize func(f func())
 
@@ -229,7 +229,7 @@ func (l *listeners) change(leading context.Context, old, spec *config.VolumeSpec
 
 	l.log.Info("the volume's addresses have changed", "were", old.MountAddrs(), "are", spec.MountAddrs())
 	l.leave(old, spec)
-	l.monitor.Bound(nil) // recheck whether the port can be bound
+	l.monitor.NoteBindResult(nil) // recheck whether the port can be bound
 	l.prepare(spec)
 	l.listenFor(context.WithoutCancel(l.ctx), spec.FloatingMounts())
 	l.open(leading)
@@ -294,7 +294,7 @@ func (l *listeners) listen(ctx context.Context, addr string, bound func()) {
 	for ctx.Err() == nil {
 		socket, err := platform.From(ctx).Listen(ctx, "tcp", addr, options)
 		if ctx.Err() == nil {
-			l.monitor.Bound(err)
+			l.monitor.NoteBindResult(err)
 		}
 		if err == nil {
 			bound()
@@ -317,9 +317,9 @@ func (s *Server) ListensAt(at netip.AddrPort) bool {
 	return slices.Contains(s.spec.Load().MountAddrs(), at) && !s.monitor.PortUnavailable()
 }
 
-// foreign reports the addresses at which this leader listens although its machine does not
-// have them. The listener cannot detect this, because it is allowed to bind to any address.
-func (l *listeners) foreign(spec *config.VolumeSpec) []api.Fault {
+// foreignAddrFaults reports the addresses at which this leader listens although its machine does
+// not have them. The listener cannot detect this, because it is allowed to bind to any address.
+func (l *listeners) foreignAddrFaults(spec *config.VolumeSpec) []api.Fault {
 	foreign := monitor.ForeignAddrs(l.ctx, spec)
 
 	// Without any of its addresses, the volume serves no client at all.

@@ -15,12 +15,12 @@ type Member struct{ *replica.Replica }
 // Transfer transfers leadership to a node, or to the best node if node is 0. See
 // replica.Replica.Transfer.
 func (m Member) Transfer(ctx context.Context, node uint64, handover outage.Handover) error {
-	return m.Replica.Transfer(ctx, m.voterAt(node), handover.Note())
+	return m.Replica.Transfer(ctx, m.voterAt(node), handover.Encode())
 }
 
 // Resign steps down in favor of a node. See replica.Replica.Resign.
 func (m Member) Resign(ctx context.Context, node uint64, handover outage.Handover) error {
-	return m.Replica.Resign(ctx, m.voterAt(node), handover.Cause, handover.Note())
+	return m.Replica.Resign(ctx, m.voterAt(node), handover.Cause, handover.Encode())
 }
 
 // voterAt returns the voter on a node. If there is none, it returns an ID that Raft rejects.

@@ -62,8 +62,8 @@ func (r *mountRefusals) claimLogLine(key refusal, now time.Time) bool {
 	return true
 }
 
-// log returns a function that logs refusals.
-func (r *mountRefusals) log(log *slog.Logger, exports *export.Table) func(gateway.Refusal) {
+// logFunc returns a function that logs refusals.
+func (r *mountRefusals) logFunc(log *slog.Logger, exports *export.Table) func(gateway.Refusal) {
 	return func(refused gateway.Refusal) {
 		switch {
 		case refused.Unprotected.Export != 0:

@@ -269,11 +269,11 @@ type movableMember interface {
 	News() *wait.Changes
 }
 
-// escape handles a request that failed with err because the replica is damaged. It waits until this
-// node has tried to transfer leadership to an undamaged replica, and reports whether the request
-// should be retried. A false result means that there is no undamaged replica, and the client gets
-// the error.
-func (mv *mover) escape(err error) bool {
+// escapeDamage handles a request that failed with err because the replica is damaged. It waits
+// until this node has tried to transfer leadership to an undamaged replica, and reports whether the
+// request should be retried. A false result means that there is no undamaged replica, and the
+// client gets the error.
+func (mv *mover) escapeDamage(err error) bool {
 	if errors.Is(err, store.ErrNotWritten) {
 		// Nothing is damaged, and a restart repeats the write.
 		mv.replica.Fail(err)
@@ -298,7 +298,7 @@ func (mv *mover) facts() *placement.Facts {
 // factsOf gathers the facts from the leader's status.
 func (mv *mover) factsOf(state *cluster.State, vol *cluster.Volume, raft *core.Status) *placement.Facts {
 	var own peerreport.Report
-	mv.reporter.fitness(&own)
+	mv.reporter.fillFitness(&own)
 
 	facts := placement.Gather(time.Now(), state, vol, &own, raft)
 	if mv.isServing() {

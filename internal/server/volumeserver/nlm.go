@@ -135,7 +135,7 @@ func (l *lockers) listenUDPAt(ctx context.Context, addr netip.AddrPort, verifier
 			err = l.serveUDP(ctx, conn, verifier)
 		}
 		if ctx.Err() == nil {
-			l.problems.Note(api.FaultNotInEffect, setting, err)
+			l.problems.SetResult(api.FaultNotInEffect, setting, err)
 		}
 
 		// The previous leader may be a process on this machine that still holds the port.

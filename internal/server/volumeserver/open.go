@@ -111,7 +111,7 @@ func newServer(ctx context.Context, vol *cluster.Volume, cfg *Config) *Server {
 		access:        newAccess(env, cfg.Platform),
 		damage:        newDamage(env),
 		metrics:       cfg.Metrics,
-		volumeMetrics: cfg.Metrics.Volume(name),
+		volumeMetrics: cfg.Metrics.RegisterVolume(name),
 	}
 	server.fullDisk = &fullDisk{waiter: capacity.NewWaiter(ctx, cfg.Disk, server.failureHandler(cfg.Fail))}
 	return server
@@ -153,16 +153,16 @@ func (s *Server) openFiles(vol *cluster.Volume, cfg *Config, programs []volume.P
 			Cache:         cfg.Caches.blocks,
 			MemTableBytes: cfg.Caches.recentBytes,
 			OnDamage:      func(err error) { s.damage.record(err, false /* stops */) },
-			OnFull:        s.fullDisk.refused,
-			KeptFree:      s.disk.Kept,
-			Caches:        s.caches,
+			OnFull:        s.fullDisk.handleRefusal,
+			KeptFree:      s.disk.MinFree,
+			ExpectsReads:  s.cachesWrites,
 		},
 		wrap: cfg.Wrap,
 		log: wal.Options{
 			SegmentBytes: cfg.SegmentBytes,
 			Memory:       cfg.Caches.log,
 			Bulk:         volume.BulkIn,
-			CacheBulk:    s.caches,
+			CacheBulk:    s.cachesWrites,
 		},
 		volume: volume.Config{
 			ID:       vol.Handle,
@@ -222,7 +222,7 @@ func (s *Server) connectGateway(cfg *Config, programs []volume.Program) {
 		Groups:          s.access.groups.Groups,
 		LookUpOwner:     s.access.groups.Owner,
 		Budget:          s.space.budget,
-		OnRefusal:       s.access.refusals.log(s.log, exports),
+		OnRefusal:       s.access.refusals.logFunc(s.log, exports),
 		OnAudit:         s.features.unloggedRecords,
 	})
 	s.serving = serving.New(s.gate, s.leadership, runtime.GOMAXPROCS(0))
@@ -308,15 +308,15 @@ func (s *Server) connectStorage(cfg *Config) {
 	}
 
 	s.checker = &checker{
-		environment: s.environment,
-		volume:      s.volume,
-		replica:     s.replica,
-		gate:        s.gate,
-		healer:      s.healer,
-		damage:      s.damage,
-		reporter:    s.reporter,
-		digests:     s.reporter.digests,
-		escape:      s.mover.escape,
+		environment:  s.environment,
+		volume:       s.volume,
+		replica:      s.replica,
+		gate:         s.gate,
+		healer:       s.healer,
+		damage:       s.damage,
+		reporter:     s.reporter,
+		digests:      s.reporter.digests,
+		escapeDamage: s.mover.escapeDamage,
 	}
 }
 
@@ -335,9 +335,9 @@ func (s *Server) connectNetwork(cfg *Config) {
 		MaxInflightBytes: cfg.InflightBytes,
 		Authorized: func(client netip.Addr) bool {
 			// The other members probe this node as clients would, even if no export admits them.
-			return len(s.access.exports.Rules(client)) > 0 || s.monitor.ClientNode(client.Unmap())
+			return len(s.access.exports.Rules(client)) > 0 || s.monitor.IsMemberAddr(client.Unmap())
 		},
-		Prepare: s.access.prepare,
+		Prepare: s.access.awaitNames,
 		Opened:  s.conns.opened,
 		Closed:  s.conns.closed,
 		Log:     s.log,
@@ -355,16 +355,16 @@ func (s *Server) connectNetwork(cfg *Config) {
 	}
 
 	s.listeners = &listeners{
-		environment: s.environment,
-		replica:     s.replica,
-		isServing:   s.IsServing,
-		target:      s.target,
-		connections: s.connections,
-		server:      server,
-		network:     cfg.Network,
-		monitor:     s.monitor,
-		serialize:   s.leadership.serialize,
-		ports:       make(map[netip.AddrPort]*listener),
+		environment:     s.environment,
+		replica:         s.replica,
+		isServing:       s.IsServing,
+		target:          s.target,
+		clientsToTickle: s.clientsToTickle,
+		server:          server,
+		network:         cfg.Network,
+		monitor:         s.monitor,
+		serialize:       s.leadership.serialize,
+		ports:           make(map[netip.AddrPort]*listener),
 	}
 }
 
@@ -402,7 +402,7 @@ func (s *Server) connectRequests(cfg *Config) {
 		metrics:       s.metrics,
 		namer:         s.namer,
 		limiter:       newLimiter(cfg.InflightBytes, s.volumeMetrics),
-		escape:        s.mover.escape,
+		escapeDamage:  s.mover.escapeDamage,
 		phases:        new(wait.Changes),
 		aside:         tasks{ctx: s.ctx},
 	}
@@ -452,26 +452,26 @@ func (s *Server) connectLeadership(cfg *Config, programs []volume.Program) {
 	}
 
 	*s.leadership = leadership{
-		environment:   s.environment,
-		platform:      s.platform,
-		volume:        s.volume,
-		wal:           s.wal,
-		replica:       s.replica,
-		gate:          s.gate,
-		serving:       s.serving,
-		leader:        &s.leader,
-		space:         s.space,
-		worker:        s.worker,
-		inheritance:   s.inheritance,
-		features:      &s.features,
-		meter:         s.meter,
-		volumeMetrics: s.volumeMetrics,
-		listeners:     s.listeners,
-		conns:         s.conns,
-		lockers:       newLockers(s.environment, s.volume, s.replica, s.gate, programs),
-		reconciler:    s.reconciler,
-		phases:        s.requests.phases,
-		published:     s.published,
-		reopened:      s.openedTerm > 0,
+		environment:      s.environment,
+		platform:         s.platform,
+		volume:           s.volume,
+		wal:              s.wal,
+		replica:          s.replica,
+		gate:             s.gate,
+		serving:          s.serving,
+		leader:           &s.leader,
+		space:            s.space,
+		worker:           s.worker,
+		inheritance:      s.inheritance,
+		features:         &s.features,
+		meter:            s.meter,
+		volumeMetrics:    s.volumeMetrics,
+		listeners:        s.listeners,
+		conns:            s.conns,
+		lockers:          newLockers(s.environment, s.volume, s.replica, s.gate, programs),
+		reconciler:       s.reconciler,
+		phases:           s.requests.phases,
+		addressPublished: s.addressPublished,
+		reopened:         s.openedTerm > 0,
 	}
 }

@@ -137,7 +137,7 @@ func (p *placer) place(current *round) (failed bool) {
 	// With ErrNoSuccessor, clients were not disrupted, so the attempt does not count as a move.
 	if !errors.Is(err, core.ErrNoSuccessor) {
 		p.mu.Lock()
-		p.history.Moved(time.Now(), decision)
+		p.history.NoteMove(time.Now(), decision)
 		p.mu.Unlock()
 		p.obstaclesChanged()
 	}
@@ -177,7 +177,7 @@ func (p *placer) request(
 			return placement.Decision{}, core.ErrNotLeader
 		}
 
-		decision, waitable := placement.Request(facts, node)
+		decision, waitable := placement.DecideRequest(facts, node)
 		if !waitable || limited.Err() != nil {
 			return decision, nil
 		}

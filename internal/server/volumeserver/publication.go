@@ -48,7 +48,7 @@ func failing(report api.Publication) bool {
 }
 
 // note records a report of the agent, and returns whether clients should be tickled now. claim is
-// the Server.Claim under which the agent ran.
+// the Server.LeadershipID under which the agent ran.
 func (p *publication) note(now time.Time, claim string, report api.Publication) (wake bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -106,7 +106,7 @@ func (p *publication) silence(now time.Time) time.Duration {
 }
 
 // status returns the state of the address as the named agent has reported it. claim is the current
-// result of Server.Claim.
+// result of Server.LeadershipID.
 func (p *publication) status(now time.Time, agent, claim string) *api.Publication {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -138,10 +138,10 @@ func (p *publication) unfit(now time.Time) bool {
 	return now.Before(p.unfitUntil) || p.lastReport.Problem != ""
 }
 
-// Claim returns an ID of this node's current leadership, made of the volume's number and the term.
-// It is empty if the node is not serving. The ID ties an agent's report to the term for which it
-// ran.
-func (s *Server) Claim() string {
+// LeadershipID returns an ID of this node's current leadership, made of the volume's number and the
+// term. It is empty if the node is not serving. The ID ties an agent's report to the term for which
+// it ran.
+func (s *Server) LeadershipID() string {
 	if !s.IsServing() {
 		return ""
 	}
@@ -149,8 +149,8 @@ func (s *Server) Claim() string {
 }
 
 // NotePublication records the progress of the address's agent, and tickles the clients if the
-// address was published recently. claim is the result of Server.Claim with which the agent was
-// started.
+// address was published recently. claim is the result of Server.LeadershipID with which the agent
+// was started.
 func (s *Server) NotePublication(claim string, report api.Publication) {
 	wake := s.publication.note(time.Now(), claim, report)
 	if !wake {
@@ -158,7 +158,7 @@ func (s *Server) NotePublication(claim string, report api.Publication) {
 	}
 
 	for _, m := range s.spec.Load().FloatingMounts() {
-		if err := s.listeners.network.Tickle(m.Addr, s.connections()); err != nil {
+		if err := s.listeners.network.Tickle(m.Addr, s.clientsToTickle()); err != nil {
 			s.log.Debug("not all clients could be tickled; they reconnect when they retransmit", "err", err)
 		}
 	}

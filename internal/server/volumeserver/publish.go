@@ -188,8 +188,8 @@ func (rc *reconciler) isPublished(want []schema.ExportSpec) bool {
 	return rc.volume.Handles().Keyed() && slices.EqualFunc(want, rc.volume.Exports(), matches)
 }
 
-// publishLimit sets the replicated size limit to the configured value.
-func (rc *reconciler) publishLimit() error {
+// publishSizeLimit sets the replicated size limit to the configured value.
+func (rc *reconciler) publishSizeLimit() error {
 	want := uint64(rc.spec.Load().Size)
 	if _, limit := rc.volume.Usage(); limit == want {
 		return nil
@@ -197,8 +197,8 @@ func (rc *reconciler) publishLimit() error {
 	return rc.gate.Command(volume.EntryLimit, netip.AddrPort{}, volume.LimitPayload(want))
 }
 
-// publishBudget sets the replicated limit on client state to the configured value.
-func (rc *reconciler) publishBudget() error {
+// publishStateLimit sets the replicated limit on client state to the configured value.
+func (rc *reconciler) publishStateLimit() error {
 	want := uint64(rc.spec.Load().ClientState)
 	if rc.nfs4.Budget(rc.volume) == want {
 		return nil

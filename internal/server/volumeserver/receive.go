@@ -69,7 +69,7 @@ func (r receiver) ReceiveSnapshot(ctx context.Context, from transport.MemberID, 
 	}
 
 	why := disk.Shortages.WaitReason(r.intake.number, total)
-	if why == "" && free < disk.Kept() {
+	if why == "" && free < disk.MinFree() {
 		why = fmt.Sprintf("only %s is free", humanize.IBytes(free))
 		disk.Shortages.Note(r.intake.number, why, total, false /* discard */)
 	}
@@ -108,7 +108,7 @@ func (m *limitedStream) Receive() ([]byte, error) {
 
 // Install implements durable.StateMachine.
 func (m machine) Install(r io.Reader) error {
-	m.intake.healer.Installing()
+	m.intake.healer.BeforeInstall()
 	m.intake.fullDisk.installing.Store(true)
 	err := m.Volume.Install(r)
 	m.intake.fullDisk.installing.Store(false)
@@ -139,9 +139,9 @@ type spaceWait struct {
 // any reports whether the log or the fetching of blocks is waiting for space.
 func (w *spaceWait) any() bool { return w.waiting.Load() || w.fetchStalled.Load() }
 
-// recheck stops reporting a lack of space once no blocks are missing. mayFetch cannot do that,
-// because it is no longer called then.
-func (in *intake) recheck() {
+// clearFetchStall stops reporting a lack of space once no blocks are missing. mayFetch cannot do
+// that, because it is no longer called then.
+func (in *intake) clearFetchStall() {
 	if in.healer.Incomplete() {
 		return
 	}
@@ -160,7 +160,7 @@ func (in *intake) awaitSpace(bytes int64) {
 
 	for in.ctx.Err() == nil && !in.votes() {
 		free, _, err := in.disk.Space()
-		if err != nil || free >= in.disk.Kept() {
+		if err != nil || free >= in.disk.MinFree() {
 			break
 		}
 
@@ -179,7 +179,7 @@ func (in *intake) awaitSpace(bytes int64) {
 // records whether the fetching is stalled, and tells the leader when that changes.
 func (in *intake) mayFetch() bool {
 	const fetchBytes = filedata.MaxSupplyBlocks * content.BlockBytes
-	need := max(in.disk.Kept()+2*fetchBytes, in.space.own.Load().Reserve/4)
+	need := max(in.disk.MinFree()+2*fetchBytes, in.space.own.Load().Reserve/4)
 
 	// If the space is unknown, the fetch is attempted.
 	stalled := false
@@ -247,10 +247,10 @@ func (m machine) Apply(index uint64, entry []byte) ([]byte, error) {
 	m.intake.volumeMetrics.Applies.Observe(time.Since(began))
 
 	// An ALLOCATE may have had to wait until its space is set aside from the other volumes.
-	if bytes := m.TakeClaim(); bytes > 0 {
+	if bytes := m.TakeWantedBytes(); bytes > 0 {
 		m.intake.space.account.Claim(bytes)
 	}
-	m.intake.space.account.Applied(len(entry), m.Footprint().Used)
+	m.intake.space.account.NoteApplied(len(entry), m.Footprint().Used)
 	return reply, err
 }
 
@@ -275,10 +275,10 @@ type fullDisk struct {
 	installing atomic.Bool // a snapshot is being received
 }
 
-// refused implements diskstore.Options.OnFull. It frees space or waits briefly, and returns nil if
-// the write should be retried. While a Raft snapshot is being installed, it fails at once, so that
-// the snapshot is discarded.
-func (d *fullDisk) refused(err error) error {
+// handleRefusal implements diskstore.Options.OnFull. It frees space or waits briefly, and returns
+// nil if the write should be retried. While a Raft snapshot is being installed, it fails at once,
+// so that the snapshot is discarded.
+func (d *fullDisk) handleRefusal(err error) error {
 	if d.installing.Load() {
 		return capacity.ErrNoSpace
 	}

@@ -80,10 +80,11 @@ func (rc *reconciler) once(ctx context.Context, term uint64) error {
 
 	// A setting that cannot be published does not hold back the others.
 	exportsErr := rc.publishExports(term)
-	limitErr := rc.publishLimit()
+	limitErr := rc.publishSizeLimit()
 	versionErr := rc.publishVersion()
-	budgetErr := rc.publishBudget()
-	rc.problems.Note(api.FaultNotInEffect, publishSetting, errors.Join(exportsErr, limitErr, versionErr, budgetErr))
+	budgetErr := rc.publishStateLimit()
+	rc.problems.SetResult(api.FaultNotInEffect, publishSetting,
+		errors.Join(exportsErr, limitErr, versionErr, budgetErr))
 
 	// A replica that is to be rebuilt must not be the source of other replicas, so leave the change
 	// to the next leader.
@@ -100,7 +101,7 @@ func (rc *reconciler) adjustMembers(ctx context.Context, state *cluster.State, v
 	want := vol.MemberIDs()
 	stable := !raft.Joint && len(raft.Learners) == 0
 	// A verification is preliminary while new members have yet to get their votes.
-	preliminary := newcomers(vol, &raft) > 0
+	preliminary := countNewcomers(vol, &raft) > 0
 
 	// The verification before a removal (see retire.go) holds only for the change and the phase for
 	// which it was started.
@@ -147,7 +148,7 @@ func (rc *reconciler) releaseFormer(
 	if len(vol.Former) == 0 || !raft.SelfSufficient {
 		return nil
 	}
-	preliminary := newcomers(vol, raft) > 0
+	preliminary := countNewcomers(vol, raft) > 0
 	if !rc.mayRetire(ctx, state, vol, preliminary) {
 		return nil
 	}

@@ -27,7 +27,7 @@ func (s *Server) openReplica(vol *cluster.Volume, cfg *Config) error {
 	// reserve free. After a snapshot, it fetches only what fits.
 	retain := min(int64(vol.Spec.Reserve/2), replica.DefaultRetainMaxBytes)
 	log := drainingLog{
-		learnerLog: learnerLog{Log: s.fullDisk.waiter.Log(s.wal), intake: s.intake},
+		learnerLog: learnerLog{Log: s.fullDisk.waiter.WrapLog(s.wal), intake: s.intake},
 		store:      s.files.ahead,
 	}
 	member, err := newMember(vol, cfg, s.fullDisk.waiter, replica.Config{
@@ -66,7 +66,7 @@ func (s *Server) openReplica(vol *cluster.Volume, cfg *Config) error {
 
 // newMember creates this node's member of a volume's group, whose files are written through waiter.
 func newMember(vol *cluster.Volume, cfg *Config, waiter *capacity.Waiter, raft replica.Config) (Member, error) {
-	raft.Meta = waiter.Meta(durable.MetaFile{FS: vfs.OS(), Name: filepath.Join(cfg.Dir, MetaFile)})
+	raft.Meta = waiter.WrapMeta(durable.MetaFile{FS: vfs.OS(), Name: filepath.Join(cfg.Dir, MetaFile)})
 	raft.Fatal = waiter.Fail
 	raft.Clock = cfg.Platform
 	raft.Seed = cfg.Platform.Random()
@@ -99,9 +99,9 @@ func (s *Server) applied(index uint64, entry, reply []byte, more bool) {
 	}
 }
 
-// caches reports whether clients may soon read the data that this replica writes. That is so on the
-// leader, and is assumed while the replica is being opened.
-func (s *Server) caches() bool { return s.replica.Replica == nil || s.replica.Serving() }
+// cachesWrites reports whether clients may soon read the data that this replica writes. That is so
+// on the leader, and is assumed while the replica is being opened.
+func (s *Server) cachesWrites() bool { return s.replica.Replica == nil || s.replica.Serving() }
 
 // gatewayRaft is the gateway's view of the Raft group.
 type gatewayRaft struct {

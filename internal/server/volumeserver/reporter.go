@@ -34,7 +34,7 @@ func (rp *reporter) fitnessChanged() {
 // send reports this replica's free space and newest digest to the leader.
 func (rp *reporter) send() {
 	report := rp.digests.newest()
-	rp.fitness(&report)
+	rp.fillFitness(&report)
 	report.Space = *rp.space.own.Load()
 	if rp.space.checkpointHangs() {
 		// One follower must not stop the volume, so it sets no limit on the log.
@@ -45,8 +45,8 @@ func (rp *reporter) send() {
 	rp.replica.SetReport(report.Encode())
 }
 
-// fitness fills in the report fields that show whether this node could lead.
-func (rp *reporter) fitness(report *peerreport.Report) {
+// fillFitness fills in the report fields that show whether this node could lead.
+func (rp *reporter) fillFitness(report *peerreport.Report) {
 	report.Damaged = rp.damage.marked()
 	report.Obstacles = uint64(rp.monitor.Obstacles())
 	report.View = rp.monitor.EncodedView()

@@ -40,8 +40,9 @@ type requests struct {
 	metrics       *metrics.Clients
 	namer         *namer
 	limiter       *throttle.Limiter
-	// escape handles a request that hit damage, and reports whether to retry it (mover.escape).
-	escape func(err error) bool
+	// escapeDamage handles a request that hit damage, and reports whether to retry it
+	// (mover.escapeDamage).
+	escapeDamage func(err error) bool
 
 	phases *wait.Changes // signaled when the serving phase changes
 	stalls stalls
@@ -162,12 +163,12 @@ func (q *requests) await(req *request, next gateway.Wait) {
 
 	switch next {
 	case awaitOwnName:
-		q.access.prepare(req.conn.Conn)
+		q.access.awaitNames(req.conn.Conn)
 		req.namesUntil = time.Now().Add(nameTimeout)
 	case awaitHostNames:
 		wait.AtMost(q.ctx, time.Until(req.namesUntil), req.lookupDone)
 	case awaitPrincipal, gateway.AwaitIdentities:
-		resume := q.excuse(req)
+		resume := q.suspendStallWatch(req)
 		defer resume()
 		idmap.Wait(q.ctx, req.PendingLookup)
 	case awaitLimit:
@@ -191,14 +192,14 @@ func (q *requests) await(req *request, next gateway.Wait) {
 	case gateway.AwaitSource:
 		wait.Pause(q.ctx, serving.SourcePause)
 	case gateway.AwaitSuccessor:
-		req.Stranded = q.stranded(req.Damage)
+		req.NoSuccessor = q.stranded(req.Damage)
 	case gateway.AwaitRetry:
 		wait.Pause(q.ctx, serving.RetryPause)
 	case gateway.AwaitLog:
 		// The limit on the log's size would make the request wait under any leader, so the wait
 		// does not count as a stall, unless this node's own checkpoint hangs.
 		if !q.space.checkpointHangs() {
-			resume := q.excuse(req)
+			resume := q.suspendStallWatch(req)
 			defer resume()
 		}
 		q.space.awaitLog(q.ctx)
@@ -221,7 +222,7 @@ func (q *requests) await(req *request, next gateway.Wait) {
 // stranded tries to move the volume away from damage that a request has hit. It reports whether the
 // client must get the error, because no other node can lead and the disk as a whole still works.
 func (q *requests) stranded(damage error) bool {
-	if retry := q.escape(damage); retry {
+	if retry := q.escapeDamage(damage); retry {
 		return false
 	}
 	err := q.checkDisk()
@@ -261,9 +262,9 @@ func (r *request) send(reply []byte, release func([]byte)) {
 	_ = r.conn.SendRelease(reply, release)
 }
 
-// excuse hides a request from the detection of stalls until resume is called. It is for waits that
-// a failover would not end.
-func (q *requests) excuse(req *request) (resume func()) {
+// suspendStallWatch hides a request from the detection of stalls until resume is called. It is for
+// waits that a failover would not end.
+func (q *requests) suspendStallWatch(req *request) (resume func()) {
 	if req.admission.admittedAt.IsZero() {
 		return func() {} // the request is not being watched yet
 	}
@@ -367,7 +368,7 @@ func (r *request) Done(reply []byte) {
 	}
 
 	if r.limiterRequest != nil {
-		r.owner.limiter.Settle(r.limiterRequest, r.Work(r.limiterRequest.Demand, len(reply)))
+		r.owner.limiter.Settle(r.limiterRequest, r.ActualCosts(r.limiterRequest.Demand, len(reply)))
 	}
 	if r.ticket != nil {
 		r.ticket.Release()

@@ -75,8 +75,8 @@ func (rc *reconciler) worthWaiting(ctx context.Context, vol *cluster.Volume) boo
 	return false
 }
 
-// newcomers counts the replicas that have no vote yet.
-func newcomers(vol *cluster.Volume, raft *core.Status) (count int) {
+// countNewcomers counts the replicas that have no vote yet.
+func countNewcomers(vol *cluster.Volume, raft *core.Status) (count int) {
 	for _, node := range vol.DataMembers() {
 		if !slices.Contains(raft.Voters, vol.MemberID(node)) {
 			count++
@@ -94,7 +94,7 @@ func (rc *reconciler) checksFirst(state *cluster.State, vol *cluster.Volume, raf
 		return false
 	}
 
-	if added := newcomers(vol, raft); added > 0 {
+	if added := countNewcomers(vol, raft); added > 0 {
 		twoOldRemain := len(vol.DataMembers())-added > 1
 		nothingToCompare := len(raft.Voters) == 1
 		alreadyJoining := len(raft.Learners) > 0
@@ -190,7 +190,7 @@ func (rc *reconciler) verify(ctx context.Context, vol *cluster.Volume, prelimina
 	}
 
 	again, err := judgeRemaining(&result, remaining)
-	rc.problems.Note(api.FaultNotInEffect, retireSetting, err)
+	rc.problems.SetResult(api.FaultNotInEffect, retireSetting, err)
 	if err != nil {
 		return err.Error()
 	}

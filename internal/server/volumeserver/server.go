@@ -127,12 +127,12 @@ func (s *Server) Start() {
 	}
 
 	s.listeners.start()
-	s.fullDisk.waiter.Begin()
+	s.fullDisk.waiter.MarkRunning()
 	s.replica.Start()
 	s.space.check()
 
 	s.work.Go(s.space.watch)
-	s.work.Go(s.space.collect)
+	s.work.Go(s.space.collectGarbage)
 	s.work.Go(func() { s.healer.Run(s.ctx) })
 	s.work.Go(func() { s.monitor.Run(s.ctx) })
 	s.work.Go(func() { s.mover.placer.run(s.ctx) })
@@ -153,7 +153,7 @@ func (s *Server) Configure(vol *cluster.Volume) {
 	// The cluster has validated the exports. If this node rejects them nonetheless, the previous
 	// exports stay in effect.
 	err := s.access.setExports(&vol.Spec)
-	s.problems.Note(api.FaultNotInEffect, "the list of exports", err)
+	s.problems.SetResult(api.FaultNotInEffect, "the list of exports", err)
 
 	spec := vol.Spec
 	s.spec.Store(&spec)
@@ -263,7 +263,7 @@ func (s *Server) tick() {
 		}
 
 		s.healer.Tick()
-		s.intake.recheck()
+		s.intake.clearFetchStall()
 		s.clients.reportLosses()
 		s.space.freePacks()
 		if s.replica.Serving() {

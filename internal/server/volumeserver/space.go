@@ -76,7 +76,7 @@ func (sp *space) openAccount() {
 // Load implements capacity.Replica.
 func (sp *space) Load() capacity.Load {
 	load := capacity.Load{Footprint: sp.volume.Footprint(), Log: sp.wal.Stats()}
-	load.Flush, load.Compaction = sp.files.disk.Needs()
+	load.Flush, load.Compaction = sp.files.disk.SpaceNeeded()
 	return load
 }
 
@@ -200,8 +200,8 @@ func (sp *space) exec(ctx context.Context, kind volume.EntryKind, payload []byte
 	return ctx.Err()
 }
 
-// collect frees the garbage in the metadata while the volume is idle or the disk is full.
-func (sp *space) collect() {
+// collectGarbage frees the garbage in the metadata while the volume is idle or the disk is full.
+func (sp *space) collectGarbage() {
 	for sp.ctx.Err() == nil {
 		// Collect is called even if any amount of garbage is tolerated, because it also resumes the
 		// compactions that had no space.
@@ -254,7 +254,7 @@ func (sp *space) freePacks() {
 
 	sp.swept.first = first
 	sp.swept.applied = applied
-	if sp.volume.Unswept() {
+	if sp.volume.HasUnsweptPacks() {
 		sp.replica.RequestCheckpoint()
 	}
 }

@@ -15,7 +15,7 @@ type stalls struct {
 
 // sampleStalls records whether clients are waiting, and returns true if so.
 func (q *requests) sampleStalls() bool {
-	stall := q.stalls.watch.Sample(q.platform.MonotonicNS(), q.isServing(), q.replica.Queued())
+	stall := q.stalls.watch.Sample(q.platform.MonotonicNS(), q.isServing(), q.replica.HasQueuedProposals())
 	q.stalls.totalWaitNS.Store(int64(stall.TotalWait))
 
 	if stall.StalledFor() == 0 {

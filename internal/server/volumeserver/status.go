@@ -29,7 +29,7 @@ func (s *Server) Describe(status *api.VolumeStatus, state *cluster.State, vol *c
 	for _, f := range s.features.all {
 		f.Describe(status, raft.Role == core.RoleLeader)
 	}
-	if since, silent := s.access.exports.Silent(); silent {
+	if since, silent := s.access.exports.NameServerSilent(); silent {
 		status.Faults = append(status.Faults, api.Fault{
 			Kind: api.FaultNames,
 			Node: s.node.Name,
@@ -72,7 +72,7 @@ func (s *Server) Describe(status *api.VolumeStatus, state *cluster.State, vol *c
 	s.describeGroup(status, state, vol, raft)
 
 	status.Clients = s.clients.list()
-	status.Refusals = s.clients.refused()
+	status.Refusals = s.clients.limitRefusals()
 	status.DuplicateOwners = s.clients.duplicateOwners()
 	status.Safety = report.Safety(status, vol, state.IsPair())
 }
@@ -84,7 +84,7 @@ func (s *Server) storageFaults() []api.Fault {
 		faults = append(faults,
 			s.fault(api.FaultNoSpace, "its disk is nearly full, and the copy is waiting for more space"))
 	}
-	if s.disk.Refuses() {
+	if s.disk.RecentlyRefusedWrite() {
 		faults = append(faults,
 			s.fault(api.FaultNoSpace, "its disk is refusing writes, and the copy is waiting for space"))
 	}
@@ -112,7 +112,7 @@ func (s *Server) describeAccess(status *api.VolumeStatus, vol *cluster.Volume) {
 	}
 
 	status.Faults = append(status.Faults, s.tls.faults()...)
-	status.Faults = append(status.Faults, s.listeners.foreign(&vol.Spec)...)
+	status.Faults = append(status.Faults, s.listeners.foreignAddrFaults(&vol.Spec)...)
 	status.Faults = append(status.Faults, s.monitor.RequiredFaults()...)
 	status.Faults = append(status.Faults, s.monitor.PathFaults()...)
 
@@ -120,7 +120,7 @@ func (s *Server) describeAccess(status *api.VolumeStatus, vol *cluster.Volume) {
 		status.Addresses = moving
 	}
 	if agent := vol.Spec.Address.Agent; agent != "" {
-		status.Publication = s.publication.status(time.Now(), agent, s.Claim())
+		status.Publication = s.publication.status(time.Now(), agent, s.LeadershipID())
 	}
 }
 

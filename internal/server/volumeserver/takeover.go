@@ -21,7 +21,7 @@ const formerRetention = time.Minute
 
 // forgetFormer waits for formerRetention and then removes clients' connections to earlier leaders
 // from the replicated state. It tries again after a failure, until ctx ends with the term. former
-// is the result of Volume.FormerClients at the start of the term.
+// is the result of Volume.ForgetClientsPayload at the start of the term.
 func (ld *leadership) forgetFormer(ctx context.Context, former []byte) {
 	for {
 		wait.Pause(ctx, formerRetention)
@@ -81,7 +81,7 @@ func (ld *leadership) available() bool {
 	spec := ld.spec.Load()
 	floating := ld.listeners.all()
 	switch {
-	case spec.Address.Agent != "" && !ld.published():
+	case spec.Address.Agent != "" && !ld.addressPublished():
 		return false
 	case len(floating) > 0:
 		return floating[0].holder != nil && floating[0].holder.Describe().Held
@@ -89,9 +89,9 @@ func (ld *leadership) available() bool {
 	return ld.listeners.openCount.Load() > 0
 }
 
-// published reports whether the address's agent has directed the address to this leader.
-func (s *Server) published() bool {
-	return s.publication.status(time.Now(), s.spec.Load().Address.Agent, s.Claim()).Published
+// addressPublished reports whether the address's agent has directed the address to this leader.
+func (s *Server) addressPublished() bool {
+	return s.publication.status(time.Now(), s.spec.Load().Address.Agent, s.LeadershipID()).Published
 }
 
 // replied records a reply for the report of a takeover. It costs one atomic load at other times.
@@ -105,7 +105,7 @@ func (cs *connections) replied(req *request, reply []byte) {
 		return
 	}
 
-	tracker.Replied(outage.Reply{
+	tracker.NoteReply(outage.Reply{
 		Client:    req.conn.RemoteAddr().Addr(),
 		Asked:     req.admission.admittedAt,
 		AtAddress: connectsTo(req.conn.LocalAddr(), cs.spec.Load().MountAddr()),

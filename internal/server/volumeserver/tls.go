@@ -63,7 +63,7 @@ func (t *transportSecurity) configure(vol *cluster.Volume) {
 	if !slices.Equal(t.keys.Certificate.Sealed, vol.Keys.Certificate.Sealed) {
 		var err error
 		t.adminCert, err = t.keyring.Certificate(vol)
-		t.problems.Note(api.FaultNotInEffect, "the TLS certificate", err)
+		t.problems.SetResult(api.FaultNotInEffect, "the TLS certificate", err)
 	}
 
 	recheck := t.keys.ClientCA != vol.Keys.ClientCA || revoked != t.lastRevokedSerial

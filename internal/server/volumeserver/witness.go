@@ -82,7 +82,7 @@ func OpenWitness(ctx context.Context, vol *cluster.Volume, cfg *Config) (_ *Witn
 
 	var link groupLink
 	witness.replica, err = newMember(vol, cfg, witness.waiter, replica.Config{
-		Log:             witness.waiter.Log(witness.wal),
+		Log:             witness.waiter.WrapLog(witness.wal),
 		Transport:       &link,
 		Logger:          witness.log,
 		CheckpointBytes: witnessSegmentBytes,
@@ -112,7 +112,7 @@ func (w *Witness) HandOver(context.Context) {}
 
 // Start starts the witness.
 func (w *Witness) Start() {
-	w.waiter.Begin()
+	w.waiter.MarkRunning()
 	w.replica.Start()
 }
 

@@ -224,9 +224,9 @@ func removeAll(ctx context.Context, dir string) error {
 // adopt).
 const ReleaseMark = "to-release"
 
-// Release checks whether a replica's directory contains ReleaseMark, and if so moves it to where
-// package adopt expects it.
-func (d *Dir) Release(dir string) (released bool, err error) {
+// ReleaseIfMarked checks whether a replica's directory contains ReleaseMark, and if so moves it to
+// where package adopt expects it.
+func (d *Dir) ReleaseIfMarked(dir string) (released bool, err error) {
 	_, err = os.Lstat(filepath.Join(dir, ReleaseMark))
 	if errors.Is(err, os.ErrNotExist) {
 		return false, nil
@@ -239,8 +239,8 @@ func (d *Dir) Release(dir string) (released bool, err error) {
 	return true, err
 }
 
-// Keep moves the directory of an unused replica to Kept and returns the new path.
-func (d *Dir) Keep(dir string, now time.Time) (string, error) {
+// MoveToKept moves the directory of an unused replica to Kept and returns the new path.
+func (d *Dir) MoveToKept(dir string, now time.Time) (string, error) {
 	if err := os.MkdirAll(d.Join(Kept), 0o700); err != nil {
 		return "", fmt.Errorf("create the directory for kept copies: %w", err)
 	}

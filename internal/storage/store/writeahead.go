@@ -58,9 +58,9 @@ type change struct {
 // NewWriteAhead returns s with its changes ordered after log.
 func NewWriteAhead(s Store, log Log) *WriteAhead { return &WriteAhead{Store: s, log: log} }
 
-// passes reports whether a change may be made right away. That requires that the whole log is
+// canChangeNow reports whether a change may be made right away. That requires that the whole log is
 // durable, and that no earlier change is waiting or has failed.
-func (w *WriteAhead) passes() bool {
+func (w *WriteAhead) canChangeNow() bool {
 	written, synced := w.log.Backlog()
 	return written == synced && !w.needsDrain.Load()
 }
@@ -68,7 +68,7 @@ func (w *WriteAhead) passes() bool {
 // change runs do, which changes the range [off, end) of an object, as soon as everything that is
 // now in the log is durable. It does not wait for that.
 func (w *WriteAhead) change(id uint64, off, end int64, do func() error) error {
-	if w.passes() {
+	if w.canChangeNow() {
 		return do()
 	}
 
@@ -112,8 +112,8 @@ func (w *WriteAhead) Drain() error {
 	return w.err
 }
 
-// settle syncs the log and makes all earlier changes.
-func (w *WriteAhead) settle() error {
+// syncAndDrain syncs the log and makes all earlier changes.
+func (w *WriteAhead) syncAndDrain() error {
 	if err := w.log.Sync(); err != nil {
 		return err
 	}
@@ -135,7 +135,7 @@ func (w *WriteAhead) await(id uint64, off, end int64) error {
 		return nil
 	}
 
-	if err := w.settle(); err != nil {
+	if err := w.syncAndDrain(); err != nil {
 		return fmt.Errorf("%w: %w", ErrNotWritten, err)
 	}
 	return nil
@@ -143,7 +143,7 @@ func (w *WriteAhead) await(id uint64, off, end int64) error {
 
 // WriteObject implements Store.
 func (w *WriteAhead) WriteObject(id uint64, off int64, data []byte) error {
-	if w.passes() {
+	if w.canChangeNow() {
 		return w.Store.WriteObject(id, off, data)
 	}
 
@@ -154,7 +154,7 @@ func (w *WriteAhead) WriteObject(id uint64, off int64, data []byte) error {
 
 // ShareObject implements Store.
 func (w *WriteAhead) ShareObject(id uint64, off int64, data []byte, path string) error {
-	if w.passes() {
+	if w.canChangeNow() {
 		return w.Store.ShareObject(id, off, data, path)
 	}
 
@@ -181,7 +181,7 @@ func (w *WriteAhead) RemoveObject(id uint64) error {
 
 // AllocateObject implements Store. It waits for the log, because the caller needs its result.
 func (w *WriteAhead) AllocateObject(id uint64, off, length int64) error {
-	if err := w.settle(); err != nil {
+	if err := w.syncAndDrain(); err != nil {
 		return err
 	}
 	return w.Store.AllocateObject(id, off, length)
@@ -213,7 +213,7 @@ func (w *WriteAhead) ObjectLength(id uint64) (int64, error) {
 
 // ListObjects implements Store.
 func (w *WriteAhead) ListObjects(fn func(id uint64) bool) error {
-	if err := w.settle(); err != nil {
+	if err := w.syncAndDrain(); err != nil {
 		return err
 	}
 	return w.Store.ListObjects(fn)
@@ -221,7 +221,7 @@ func (w *WriteAhead) ListObjects(fn func(id uint64) bool) error {
 
 // SyncObjects implements Store.
 func (w *WriteAhead) SyncObjects(ctx context.Context) error {
-	if err := w.settle(); err != nil {
+	if err := w.syncAndDrain(); err != nil {
 		return err
 	}
 	return w.Store.SyncObjects(ctx)

@@ -194,13 +194,13 @@ func (l *Log) publish(content frame, places []frameLocation) {
 	}
 
 	if first := content.entries[0].Index; first <= l.lastIndex {
-		l.truncateLocked(first)
+		l.truncateSuffixLocked(first)
 	}
 
 	locs := l.locs
 	for _, place := range places {
 		if place.count > 0 {
-			l.indexLocked(place.seg, place.first, locs[:place.count])
+			l.addToIndexLocked(place.seg, place.first, locs[:place.count])
 			locs = locs[place.count:]
 		}
 	}

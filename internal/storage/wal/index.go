@@ -64,8 +64,8 @@ func (t termRuns) at(index uint64) uint64 {
 	return t[next-1].term
 }
 
-// truncateLocked drops the entries from index on. l.mu must be held.
-func (l *Log) truncateLocked(index uint64) {
+// truncateSuffixLocked drops the entries from index on. l.mu must be held.
+func (l *Log) truncateSuffixLocked(index uint64) {
 	for i := len(l.segs) - 1; i >= 0; i-- {
 		seg := l.segs[i]
 		if len(seg.locs) == 0 {
@@ -85,8 +85,8 @@ func (l *Log) truncateLocked(index uint64) {
 	l.lastIndex = index - 1
 }
 
-// indexLocked adds the entries of a frame in seg to the index. l.mu is held.
-func (l *Log) indexLocked(seg *segment, first uint64, locs []loc) {
+// addToIndexLocked adds the entries of a frame in seg to the index. l.mu is held.
+func (l *Log) addToIndexLocked(seg *segment, first uint64, locs []loc) {
 	if len(seg.locs) == 0 {
 		seg.firstIndex = first
 	}

@@ -50,13 +50,13 @@ func assertSegmentsLocked(l *Log) {
 	last := l.trunc.index
 	for _, seg := range l.segs {
 		// A segment keeps the locations of truncated entries until it is recycled.
-		if seg.lastLocked() <= l.trunc.index {
+		if seg.lastIndexLocked() <= l.trunc.index {
 			continue
 		}
 		if first := max(seg.firstIndex, l.trunc.index+1); first != last+1 {
 			invariants.Failf("wal: entry %d in %s follows entry %d", first, seg.name, last)
 		}
-		last = seg.lastLocked()
+		last = seg.lastIndexLocked()
 	}
 
 	if last != l.lastIndex {

@@ -39,9 +39,9 @@ type Options struct {
 	Memory *Memory
 	// Spares is the number of former segments kept for reuse. A negative value keeps none.
 	Spares int
-	// SyncPrepare makes the Log start no goroutines: Append prepares the next segment on demand,
+	// NoGoroutines makes the Log start no goroutines: Append prepares the next segment on demand,
 	// and writes a pack after its frame. It is for simulations, which must be deterministic.
-	SyncPrepare bool
+	NoGoroutines bool
 	// Bulk returns the part of a normal entry's data that goes into a pack. n must be a multiple of
 	// 4096. If it is 0 or out of range, or if Bulk is nil, the whole entry goes into a segment.
 	// Existing packs are read regardless.
@@ -158,7 +158,7 @@ type Log struct {
 
 	appendWaiting atomic.Bool // an append is waiting for the segment that is being prepared
 
-	requests chan uint64        // sequence numbers of segments to prepare; nil with SyncPrepare
+	requests chan uint64        // sequence numbers of segments to prepare; nil with NoGoroutines
 	prepared chan prepareResult // results of the requests
 	done     chan struct{}      // closed when the preparing goroutine has exited
 
@@ -218,7 +218,7 @@ func Open(fsys vfs.FS, dir string, opts Options) (*Log, error) {
 		return nil, err
 	}
 
-	if !opts.SyncPrepare {
+	if !opts.NoGoroutines {
 		log.requests = make(chan uint64, 1)
 		log.prepared = make(chan prepareResult, 1)
 		log.done = make(chan struct{})
@@ -353,7 +353,7 @@ func (l *Log) Stats() Stats {
 	stats.PackBytes = l.packBytesLocked()
 	stats.Spares = int(l.spareCount.Load())
 	stats.SpareBytes = l.newSegmentBytes()
-	if !l.opts.SyncPrepare {
+	if !l.opts.NoGoroutines {
 		stats.NextBytes = stats.SpareBytes
 	}
 	stats.FirstBytes = l.opts.FirstBytes

@@ -101,10 +101,10 @@ func (l *Log) dropPending() {
 	}
 }
 
-// packBytes returns the size at which a pack is full. A pack's disk space is freed only as a whole.
-// If LimitBytes has set a limit for the log, a pack therefore gets 1/MinSegments of that limit,
-// like a segment, within the range of sizes that segments may have.
-func (l *Log) packBytes() int64 {
+// maxPackBytes returns the size at which a pack is full. A pack's disk space is freed only as a
+// whole. If LimitBytes has set a limit for the log, a pack therefore gets 1/MinSegments of that
+// limit, like a segment, within the range of sizes that segments may have.
+func (l *Log) maxPackBytes() int64 {
 	limit := l.limit.Load()
 	if limit <= 0 {
 		return l.opts.SegmentBytes
@@ -117,7 +117,7 @@ func (l *Log) packBytes() int64 {
 
 // makePackRoom ensures that there is an active pack with room for n bytes.
 func (l *Log) makePackRoom(n int64) error {
-	if l.packer != nil && l.packer.end+n <= l.packBytes() {
+	if l.packer != nil && l.packer.end+n <= l.maxPackBytes() {
 		return nil
 	}
 
@@ -167,7 +167,7 @@ func (l *Log) beginPackWrite(durable bool) (finish func() (int64, error)) {
 		cached = l.opts.CacheBulk()
 	}
 	write := func() error {
-		if err := active.allocate(max(l.packBytes(), active.end)); err != nil {
+		if err := active.allocate(max(l.maxPackBytes(), active.end)); err != nil {
 			return err
 		}
 		return active.write(cached, durable)

@@ -80,7 +80,7 @@ func (l *Log) Entries(lo, hi, maxBytes uint64) ([]raftpb.Entry, error) {
 func (l *Log) read(source segmentRead, entries []raftpb.Entry) error {
 	locs := source.locs // readInto consumes source.locs.
 	if err := source.readInto(entries); err != nil {
-		return l.explain(source.seg, err)
+		return l.readError(source.seg, err)
 	}
 
 	for i, location := range locs {
@@ -252,9 +252,9 @@ func spanOf(locs []loc) int {
 	return len(locs)
 }
 
-// explain returns the error for a failed read of seg. If the segment was recycled in the meantime,
-// that error is ErrCompacted.
-func (l *Log) explain(seg *segment, err error) error {
+// readError returns the error for a failed read of seg. If the segment was recycled in the
+// meantime, that error is ErrCompacted.
+func (l *Log) readError(seg *segment, err error) error {
 	l.mu.RLock()
 	defer l.mu.RUnlock()
 

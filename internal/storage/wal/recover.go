@@ -28,11 +28,11 @@ func (r *recovery) foundFrame() bool { return r.tailSegment >= 0 }
 // firstSeq is the number of a log's first segment.
 const firstSeq = 1
 
-// errCut means that recovery has removed a frame, and must start again.
-var errCut = errors.New("wal: a frame was written without its payload")
+// errFrameErased means that recovery has removed a frame, and must start again.
+var errFrameErased = errors.New("wal: a frame was written without its payload")
 
-// recoverLog returns the Log in dir, ready for writing. If recovery erases a torn frame (errCut),
-// it starts again with a new Log, because the index already includes that frame.
+// recoverLog returns the Log in dir, ready for writing. If recovery erases a torn frame
+// (errFrameErased), it starts again with a new Log, because the index already includes that frame.
 func recoverLog(fsys vfs.FS, dir string, opts Options) (*Log, error) {
 	for {
 		l := &Log{fs: fsys, dir: dir, opts: opts, packs: make(map[uint64]*pack)}
@@ -43,7 +43,7 @@ func recoverLog(fsys vfs.FS, dir string, opts Options) (*Log, error) {
 		}
 
 		closeErr := l.closeFiles()
-		startAgain := errors.Is(err, errCut) && closeErr == nil
+		startAgain := errors.Is(err, errFrameErased) && closeErr == nil
 		if !startAgain {
 			return nil, errors.Join(err, closeErr)
 		}
@@ -300,7 +300,7 @@ func (r *recovery) applyEntries(seg *segment, header *frameHeader, descriptors [
 		return corruptf(seg.name, header.offset, "entry %d follows entry %d", header.first, r.log.lastIndex)
 	}
 	if header.first <= r.log.lastIndex {
-		r.log.truncateLocked(header.first)
+		r.log.truncateSuffixLocked(header.first)
 	}
 
 	locs := make([]loc, len(descriptors))
@@ -319,7 +319,7 @@ func (r *recovery) applyEntries(seg *segment, header *frameHeader, descriptors [
 		off += int64(desc.length)
 		r.log.terms.add(index, desc.term)
 	}
-	r.log.indexLocked(seg, header.first, locs)
+	r.log.addToIndexLocked(seg, header.first, locs)
 	return nil
 }
 
@@ -418,7 +418,7 @@ func (r *recovery) checkState() error {
 }
 
 // checkPayloads verifies the payloads that no frame proves durable, and makes them durable. A frame
-// whose payload is incomplete is torn. checkPayloads erases it and returns errCut.
+// whose payload is incomplete is torn. checkPayloads erases it and returns errFrameErased.
 func (r *recovery) checkPayloads() error {
 	if !r.foundFrame() || len(r.log.segs[r.tailSegment].locs) == 0 {
 		return nil
@@ -457,14 +457,14 @@ func (r *recovery) checkPayloads() error {
 }
 
 // eraseTornFrame erases the frame with bulk whose data includes offset off of seg, the last
-// non-empty segment. It returns errCut if it succeeds.
+// non-empty segment. It returns errFrameErased if it succeeds.
 func (r *recovery) eraseTornFrame(seg *segment, off int64) error {
 	nextFrame, _ := slices.BinarySearch(r.bulkFrameOffsets, off)
 	frameStart := r.bulkFrameOffsets[nextFrame-1]
 	if _, err := seg.file.WriteVSync([][]byte{zeros[:frameHeaderBytes]}, frameStart); err != nil {
 		return fmt.Errorf("wal: erase a torn frame of %s: %w", seg.name, err)
 	}
-	return errCut
+	return errFrameErased
 }
 
 // rewritePayload writes a payload back to its place, because it may exist only in the page cache

@@ -27,8 +27,8 @@ type segment struct {
 	detached   bool   // no longer part of the log; the file's content is arbitrary
 }
 
-// lastLocked returns the index of the last entry in s, or 0. Log.mu is held.
-func (s *segment) lastLocked() uint64 {
+// lastIndexLocked returns the index of the last entry in s, or 0. Log.mu is held.
+func (s *segment) lastIndexLocked() uint64 {
 	if len(s.locs) == 0 {
 		return 0
 	}
@@ -318,7 +318,7 @@ const (
 // preallocated space changes file system metadata, which makes fdatasync take nearly twice as long
 // (on ext4, with or without a journal). fill stops early if an append is waiting for the file.
 func (l *Log) fill(file vfs.File, size int64) error {
-	if l.opts.SyncPrepare {
+	if l.opts.NoGoroutines {
 		return nil // a simulated disk has no such metadata
 	}
 

@@ -189,7 +189,7 @@ func (l *Log) SegmentEnds() []SegmentEnd {
 	}
 	for _, s := range l.segs {
 		if len(s.locs) > 0 {
-			all = append(all, SegmentEnd{Last: s.lastLocked(), Bytes: s.size})
+			all = append(all, SegmentEnd{Last: s.lastIndexLocked(), Bytes: s.size})
 		}
 	}
 

@@ -199,7 +199,7 @@ func TestShrink(t *testing.T) {
 	opts := testOptions(newRand(1))
 	opts.FirstBytes = first
 	opts.SegmentBytes = 16 * first
-	opts.SyncPrepare = false
+	opts.NoGoroutines = false
 	log := mustOpen(t, fsys, opts)
 	for i := range uint64(1000) {
 		must(t, log.Append(Batch{Entries: span(i+1, i+1, 1, 1000)}))

@@ -142,10 +142,10 @@ func (l *Log) syncFiles(scope unsynced) error {
 }
 
 // alongside starts f, and returns a function that waits for its result and must be called once.
-// With Options.SyncPrepare, f does not run until that call. A simulation thus writes a frame before
-// its payload, which is the harder order for recovery.
+// With Options.NoGoroutines, f does not run until that call. A simulation thus writes a frame
+// before its payload, which is the harder order for recovery.
 func (l *Log) alongside(f func() error) (wait func() error) {
-	if l.opts.SyncPrepare {
+	if l.opts.NoGoroutines {
 		return f
 	}
 	result := make(chan error, 1)

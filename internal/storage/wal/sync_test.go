@@ -76,7 +76,7 @@ func TestBufferedAppendsThroughCrashes(t *testing.T) {
 
 func TestBacklogIsBounded(t *testing.T) {
 	var now time.Time
-	log, err := Open(simdisk.New(1), "/log", Options{SyncPrepare: true, Now: func() time.Time { return now }})
+	log, err := Open(simdisk.New(1), "/log", Options{NoGoroutines: true, Now: func() time.Time { return now }})
 	must(t, err)
 	defer log.Close()
 	backlog := func(b Batch) int64 {

@@ -43,7 +43,7 @@ func (l *Log) truncateTo(index uint64) (packs []uint64, err error) {
 	}
 
 	to := point{index: index, term: l.terms.at(index)}
-	releasesSegments := l.removableLocked(index) > 0
+	releasesSegments := l.removableSegmentsLocked(index) > 0
 	releasesFiles := releasesSegments || len(l.unusedPacksLocked(index)) > 0
 	marker := frame{hard: l.hard, trunc: to, freesSpace: releasesSegments}
 	if !releasesFiles {
@@ -80,11 +80,11 @@ func (l *Log) beginAfterLocked(to point) {
 	l.forgetBulksLocked(to.index)
 }
 
-// removableLocked returns how many of the oldest segments hold no entry after index. It never
-// counts the active segment. l.mu must be held.
-func (l *Log) removableLocked(index uint64) int {
+// removableSegmentsLocked returns how many of the oldest segments hold no entry after index. It
+// never counts the active segment. l.mu must be held.
+func (l *Log) removableSegmentsLocked(index uint64) int {
 	n := 0
-	for n < len(l.segs)-1 && l.segs[n].lastLocked() <= index {
+	for n < len(l.segs)-1 && l.segs[n].lastIndexLocked() <= index {
 		n++
 	}
 	return n
@@ -101,7 +101,7 @@ func (l *Log) recycle() error {
 		return l.err
 	}
 
-	count := l.removableLocked(l.trunc.index)
+	count := l.removableSegmentsLocked(l.trunc.index)
 	gone := l.segs[:count:count]
 	l.segs = append([]*segment(nil), l.segs[count:]...)
 	for _, seg := range gone {

@@ -20,7 +20,7 @@ const testDir = "/data/log"
 
 // testOptions returns deterministic options with small segments.
 func testOptions(r *rand.Rand) Options {
-	return Options{SegmentBytes: MinSegmentBytes, SyncPrepare: true, Rand: r.Uint64, CacheBytes: 8 << 10}
+	return Options{SegmentBytes: MinSegmentBytes, NoGoroutines: true, Rand: r.Uint64, CacheBytes: 8 << 10}
 }
 
 func newRand(seed uint64) *rand.Rand { return rand.New(rand.NewPCG(seed, 1)) }
@@ -409,7 +409,7 @@ func TestFullDiskIsSurvived(t *testing.T) {
 	for _, sync := range []bool{true, false} {
 		fsys := simdisk.New(1)
 		opts := testOptions(newRand(1))
-		opts.SyncPrepare = sync
+		opts.NoGoroutines = sync
 		log := mustOpen(t, fsys, opts)
 
 		fsys.SetFree(MinSegmentBytes + 100)
@@ -446,7 +446,7 @@ func TestFullDiskIsSurvived(t *testing.T) {
 func TestFullDiskIsForgotten(t *testing.T) {
 	fsys := simdisk.New(1)
 	opts := testOptions(newRand(1))
-	opts.SyncPrepare = false
+	opts.NoGoroutines = false
 	log := mustOpen(t, fsys, opts)
 	index := uint64(0)
 	fillTo := func(segments int) {

@@ -122,7 +122,7 @@ func (t *Txn) Uninstall(lo, hi []byte) {
 
 // free frees this replica's space for span, which has become a hole.
 func (t *Txn) free(span Range) {
-	t.Received(span) // A hole need not be fetched.
+	t.ClearMissing(span) // A hole need not be fetched.
 	t.unplace(span)
 	if span.End == MaxBlocks {
 		t.Ops = append(t.Ops, Op{kind: opShorten, object: span.File, off: min(span.First*BlockBytes, maxObjectBytes)})
@@ -139,7 +139,7 @@ func (t *Txn) Discard(file uint64) {
 	}
 
 	all := Range{File: file, First: 0, End: MaxBlocks}
-	t.Received(all) // The blocks need no longer be fetched.
+	t.ClearMissing(all) // The blocks need no longer be fetched.
 	t.unplace(all)
 	t.Ops = append(t.Ops, Op{kind: opRemove, object: file})
 }

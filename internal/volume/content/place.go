@@ -70,9 +70,9 @@ func (t *Txn) placesToWrite(file *File, span Range, occupied bool) []place {
 	return all
 }
 
-// share records that span now lies at inPack, where the log has already stored its bytes, data.
-// occupied is false if span was a hole, and packed is File.Packed before the write.
-func (t *Txn) share(span Range, inPack extent, data []byte, occupied, packed bool) {
+// placeInPack records that span now lies at inPack, where the log has already stored its bytes,
+// data. occupied is false if span was a hole, and packed is File.Packed before the write.
+func (t *Txn) placeInPack(span Range, inPack extent, data []byte, occupied, packed bool) {
 	if occupied {
 		// The old blocks are freed: by a sweep if they were in a pack, and otherwise here.
 		var placed []extent
@@ -174,9 +174,9 @@ func (t *Txn) Sweep(pack uint64) Sweep {
 	return sweep
 }
 
-// Swept records that a sweep is done. If more of the pack has become unused since the sweep was
+// MarkSwept records that a sweep is done. If more of the pack has become unused since the sweep was
 // planned, the pack stays due for another.
-func (t *Txn) Swept(sweep *Sweep) {
+func (t *Txn) MarkSwept(sweep *Sweep) {
 	if key := Key(prefixUnswept, sweep.pack, 0); t.number(key) == sweep.version {
 		t.records.Delete(key)
 	}

@@ -86,8 +86,8 @@ func (p *Plan) Unsealed() bool {
 	return false
 }
 
-// Stored returns the number of blocks that Read reads from the disk.
-func (p *Plan) Stored() (blocks uint64) {
+// StoredBlocks returns the number of blocks that Read reads from the disk.
+func (p *Plan) StoredBlocks() (blocks uint64) {
 	for block := p.First; block < p.End; block++ {
 		if p.isStored(block) {
 			blocks++
@@ -298,10 +298,10 @@ func (t *Txn) firstData(span Range) uint64 {
 	return found
 }
 
-// Written returns the first ranges in span whose blocks were written after the index since. Each
-// range has at most maxBlocks blocks, which must be a multiple of ChunkBlocks. next is the block
-// from which to continue, or span.End. The work of one call is bounded.
-func (t *Txn) Written(span Range, since, maxBlocks uint64) (found []Range, next uint64) {
+// WrittenRanges returns the first ranges in span whose blocks were written after the index since.
+// Each range has at most maxBlocks blocks, which must be a multiple of ChunkBlocks. next is the
+// block from which to continue, or span.End. The work of one call is bounded.
+func (t *Txn) WrittenRanges(span Range, since, maxBlocks uint64) (found []Range, next uint64) {
 	const chunksPerCall = 256
 
 	next = span.End

@@ -100,8 +100,8 @@ func LoadMissing(records store.Reader) (uint64, error) {
 	return missing, t.Err()
 }
 
-// Received records that no block of span is missing.
-func (t *Txn) Received(span Range) {
+// ClearMissing records that no block of span is missing.
+func (t *Txn) ClearMissing(span Range) {
 	if t.Missing == 0 {
 		return
 	}
@@ -116,7 +116,7 @@ func (t *Txn) Received(span Range) {
 // markMissing records that the blocks of span are missing.
 func (t *Txn) markMissing(span Range) {
 	// The blocks that are missing already are taken out first, because extents must not overlap.
-	t.Received(span)
+	t.ClearMissing(span)
 
 	t.addExtent(prefixMissing, span.File, extent{first: span.First, end: span.End})
 	t.Missing += span.Blocks()

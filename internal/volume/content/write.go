@@ -40,7 +40,7 @@ func (t *Txn) writeBlocks(file *File, first uint64, data, bulk []byte) {
 		if pack, bulkOff, ok := t.packs.Locate(t.index); ok {
 			offInPack := uint64(bulkOff + int64(offInBulk))
 			inPack := extent{first: span.First, end: span.End, pack: pack, packBlock: offInPack / BlockBytes}
-			t.share(span, inPack, data, occupied, wasPacked)
+			t.placeInPack(span, inPack, data, occupied, wasPacked)
 			return
 		}
 	}
@@ -141,7 +141,7 @@ func (t *Txn) renew(file *File, span Range, sum func(block uint64) uint32) (occu
 
 	if occupied {
 		// Blocks that are overwritten need no longer be fetched from another replica.
-		t.Received(span)
+		t.ClearMissing(span)
 	}
 	if len(allocated) > 0 {
 		t.trimAllocated(file)
@@ -165,9 +165,9 @@ func (t *Txn) trimAllocated(file *File) {
 	}
 }
 
-// Needs returns the number of blocks by which writing or allocating [off, end) would raise
+// BlocksNeeded returns the number of blocks by which writing or allocating [off, end) would raise
 // file.Blocks.
-func (t *Txn) Needs(file *File, off, end uint64) (blocks uint64) {
+func (t *Txn) BlocksNeeded(file *File, off, end uint64) (blocks uint64) {
 	span := Range{File: file.ID, First: off / BlockBytes, End: BlocksTo(end)}
 	for _, gap := range gaps(span, t.allocated(file, span)) {
 		blocks += gap.Blocks() - t.countData(file, gap.First, gap.End)
@@ -178,7 +178,7 @@ func (t *Txn) Needs(file *File, off, end uint64) (blocks uint64) {
 // Allocate reserves space for [off, end) and extends file as needed.
 func (t *Txn) Allocate(file *File, off, end uint64) {
 	span := Range{File: file.ID, First: off / BlockBytes, End: BlocksTo(end)}
-	blocks := t.Needs(file, off, end)
+	blocks := t.BlocksNeeded(file, off, end)
 	if blocks > 0 {
 		for _, gap := range gaps(span, t.allocated(file, span)) {
 			t.addExtent(PrefixAllocated, file.ID, extent{first: gap.First, end: gap.End})
@@ -310,7 +310,7 @@ func (t *Txn) drop(file *File, span Range) {
 		t.dropInChunk(span, hi)
 	}
 
-	t.Received(span) // A hole need not be fetched.
+	t.ClearMissing(span) // A hole need not be fetched.
 	if file.Packed {
 		t.unplace(span)
 	}

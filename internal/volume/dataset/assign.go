@@ -44,7 +44,7 @@ func (dm *Manager) splittable(inode *schema.Inode) bool {
 	}
 
 	// An empty directory can still leave its dataset if no snapshot has seen it.
-	emptyAndUnseen := inode.Entries == 0 && inode.Born > dataset.Latest() && !dm.tx.HasVersions(inode)
+	emptyAndUnseen := inode.Entries == 0 && inode.Born > dataset.LatestSnapshotIndex() && !dm.tx.HasVersions(inode)
 	return emptyAndUnseen && dataset != nil && dataset.Transfer == nil
 }
 
@@ -108,7 +108,7 @@ func (dm *Manager) dissolve(dataset *schema.Dataset) {
 	// The outer snapshots that were taken while the dataset existed lack its files. The range of
 	// log indexes [MergedFrom, Merged) is widened to cover those snapshots.
 	outer := dm.tx.Datasets.Get(parent.Dataset)
-	snapshotsLackFiles := outer.Latest() >= dataset.Created && root.Entries > 0
+	snapshotsLackFiles := outer.LatestSnapshotIndex() >= dataset.Created && root.Entries > 0
 	if snapshotsLackFiles {
 		outer = dm.tx.Datasets.Edit(outer)
 		if outer.MergedFrom == 0 || dataset.Created < outer.MergedFrom {
@@ -186,9 +186,9 @@ func (dm *Manager) mergeTarget(dataset *schema.Dataset) string {
 	return schema.Enclosing(dataset.Path, dm.tx.Datasets.Exported)
 }
 
-// Counting returns the paths of the datasets that are gaining or losing files. The set also has all
-// directories above them.
-func (dm *Manager) Counting() map[string]bool {
+// PathsBeingCounted returns the paths of the datasets that are gaining or losing files. The set
+// also has all directories above them.
+func (dm *Manager) PathsBeingCounted() map[string]bool {
 	paths := map[string]bool{}
 	first := schema.JobKey{Kind: schema.JobAssign}
 	end := schema.JobKey{Kind: schema.JobAssign + 1}
@@ -205,11 +205,11 @@ func (dm *Manager) Counting() map[string]bool {
 	return paths
 }
 
-// Settled checks that a snapshot of dataset would have all its files and no others. It starts the
-// check for hard links to other datasets if that is due. counting comes from Manager.Counting. The
-// refusal is cause.Busy while background work is unfinished, and cause.Conflict for a hard link
-// that the user must remove.
-func (dm *Manager) Settled(dataset *schema.Dataset, counting map[string]bool) *cause.Error {
+// CheckSettled checks that a snapshot of dataset would have all its files and no others. It starts
+// the check for hard links to other datasets if that is due. counting comes from
+// Manager.PathsBeingCounted. The refusal is cause.Busy while background work is unfinished, and
+// cause.Conflict for a hard link that the user must remove.
+func (dm *Manager) CheckSettled(dataset *schema.Dataset, counting map[string]bool) *cause.Error {
 	sweep := schema.JobKey{Kind: schema.JobSweep, Dataset: dataset.Root}
 	awaitsReshape := dataset.Problem.Exists() && len(dataset.Snapshots) == 0
 	switch {
@@ -332,10 +332,10 @@ func (dm *Manager) Graft(cmd *Graft) *cause.Error {
 	if dm.tx.Datasets.Exported(cmd.Path) {
 		return schema.Refuse(cause.Conflict, "%s is exported", cmd.Path)
 	}
-	if refusal := dm.changeable(sourceDir); refusal != nil {
+	if refusal := dm.checkChangeable(sourceDir); refusal != nil {
 		return refusal
 	}
-	if refusal := dm.changeable(targetDir); refusal != nil {
+	if refusal := dm.checkChangeable(targetDir); refusal != nil {
 		return refusal
 	}
 	if _, status := dm.tree.Lookup(nil /* cred */, sourceDir, cmd.Name); status != nfsstatus.OK {

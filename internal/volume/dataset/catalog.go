@@ -46,7 +46,7 @@ func (cat *Catalog) CheckVacant(target string) error {
 			return schema.Refuse(cause.Conflict, "%s is not a directory", path.Dir(target))
 		}
 		// A dataset is busy only until its transfer ends, which does not rule out a later Graft.
-		if refusal := dm.changeable(dir); refusal != nil && refusal.Code != cause.Busy {
+		if refusal := dm.checkChangeable(dir); refusal != nil && refusal.Code != cause.Busy {
 			return refusal
 		}
 		return nil
@@ -99,13 +99,13 @@ type Info struct {
 	Snapshots     int
 	SnapshotBytes uint64
 	Mirror        bool
-	// Matches is the ID of the snapshot that a mirror's files are equal to, if any.
-	Matches  string
-	Transfer *schema.Transfer
+	// MatchingSnapshotID is the ID of the snapshot that a mirror's files are equal to, if any.
+	MatchingSnapshotID string
+	Transfer           *schema.Transfer
 }
 
-// Stall returns why the dataset's rollback or clone cannot continue, or nil.
-func (d *Info) Stall() error {
+// StallError returns why the dataset's rollback or clone cannot continue, or nil.
+func (d *Info) StallError() error {
 	if d.Transfer == nil || d.Transfer.Stalled == "" {
 		return nil
 	}
@@ -122,10 +122,10 @@ func (d *Info) Stall() error {
 // CopyID is the ID of the transfers of all passes of a copy from another server.
 const CopyID = "copy"
 
-// AwaitsChanges returns cause.Copy or cause.Restore if such an operation has begun to fill the
+// UnfinishedTransfer returns cause.Copy or cause.Restore if such an operation has begun to fill the
 // dataset and has more to send, and otherwise "". Only the leader knows whether the operation is
 // still running.
-func (d *Info) AwaitsChanges() cause.Transfer {
+func (d *Info) UnfinishedTransfer() cause.Transfer {
 	transfer := d.Transfer
 	receiving := transfer != nil && transfer.Kind == schema.TransferReceive && !transfer.Finishing
 	if !receiving || d.Mirror {
@@ -174,7 +174,7 @@ func (cat *Catalog) CheckDatasets(exports []string) error {
 			if !isDir || dm.splittable(dir) {
 				continue
 			}
-			if outer := tx.Datasets.Get(dir.Dataset); outer.Latest() != 0 {
+			if outer := tx.Datasets.Get(dir.Dataset); outer.LatestSnapshotIndex() != 0 {
 				return schema.Refuse(cause.Conflict, "%s", splitProblem(outer.Path, export))
 			}
 		}
@@ -194,7 +194,7 @@ func (cat *Catalog) CheckDatasets(exports []string) error {
 	})
 }
 
-// describe returns the public view of a dataset. counting comes from Manager.Counting.
+// describe returns the public view of a dataset. counting comes from Manager.PathsBeingCounted.
 func (dm *Manager) describe(dataset *schema.Dataset, counting map[string]bool) Info {
 	total := schema.CounterKey{Dataset: dataset.Root}
 	info := Info{
@@ -214,7 +214,7 @@ func (dm *Manager) describe(dataset *schema.Dataset, counting map[string]bool) I
 		}
 		info.Snapshots++
 		if snapshot.Index == dataset.Matches {
-			info.Matches = snapshot.ID
+			info.MatchingSnapshotID = snapshot.ID
 		}
 	}
 
@@ -234,7 +234,7 @@ func (cat *Catalog) DatasetsIn(dir string) (infos []Info, err error) {
 	var counting map[string]bool
 	err = cat.inspect(func(_ *txn.Tx, dm *Manager) error {
 		all = slices.Collect(maps.Values(cat.base.Datasets.ByRoot))
-		counting = dm.Counting()
+		counting = dm.PathsBeingCounted()
 		return nil
 	})
 
@@ -268,7 +268,7 @@ func (cat *Catalog) Dataset(path string) (info Info, err error) {
 		if refusal != nil {
 			return refusal
 		}
-		info = dm.describe(dataset, dm.Counting())
+		info = dm.describe(dataset, dm.PathsBeingCounted())
 		return nil
 	})
 	return info, err
@@ -328,7 +328,7 @@ func (cat *Catalog) Frees(ctx context.Context, path string, names []string, enou
 	err = cat.inspect(func(tx *txn.Tx, dm *Manager) error {
 		dataset, _ = tx.Datasets.At(path)
 		undeletable = dataset.Find(func(snapshot *schema.Snapshot) bool {
-			return slices.Contains(names, snapshot.Name) && dm.mayDelete(dataset, snapshot) != nil
+			return slices.Contains(names, snapshot.Name) && dm.checkDeletable(dataset, snapshot) != nil
 		})
 		return nil
 	})
@@ -343,7 +343,7 @@ func (cat *Catalog) Frees(ctx context.Context, path string, names []string, enou
 			continue
 		}
 
-		scan.nextVersion = schema.VersionKey{Epoch: snapshot.Index}
+		scan.nextVersion = schema.VersionKey{Era: snapshot.Index}
 		scan.nextBlock = 0
 		for done := false; !done; {
 			if scan.freedBytes >= enough && scan.versionsExamined >= maxVersionsExamined {
@@ -377,10 +377,10 @@ type freeScan struct {
 	freedBytes       uint64 // the space that they would free
 }
 
-// step examines the next versions that one inode has in the snapshot epoch. It reports whether
+// step examines the next versions that one inode has in an era. It reports whether
 // there were no inodes left.
-func (s *freeScan) step(tx *txn.Tx, files *filedata.Files, epoch uint64) (done bool) {
-	next := tx.ChangedPage(s.root, epoch, s.nextVersion.Ino, 1 /* limit */)
+func (s *freeScan) step(tx *txn.Tx, files *filedata.Files, era uint64) (done bool) {
+	next := tx.ChangedPage(s.root, era, s.nextVersion.Ino, 1 /* limit */)
 	if len(next) == 0 {
 		return true
 	}
@@ -388,13 +388,13 @@ func (s *freeScan) step(tx *txn.Tx, files *filedata.Files, epoch uint64) (done b
 	ino := next[0]
 	first := s.nextVersion
 	if first.Ino != ino {
-		first = schema.VersionKey{Ino: ino, Epoch: epoch}
+		first = schema.VersionKey{Ino: ino, Era: era}
 	}
 	firstBlock := s.nextBlock
-	end := schema.VersionKey{Ino: ino, Epoch: epoch + 1}
+	end := schema.VersionKey{Ino: ino, Era: era + 1}
 
 	// Unless the scan stops early, the next step starts at the next inode.
-	s.nextVersion = schema.VersionKey{Ino: ino + 1, Epoch: epoch}
+	s.nextVersion = schema.VersionKey{Ino: ino + 1, Era: era}
 	s.nextBlock = 0
 
 	tx.ScanVersions(first, end, func(key schema.VersionKey, born uint64, body []byte) bool {
@@ -417,7 +417,7 @@ func (s *freeScan) step(tx *txn.Tx, files *filedata.Files, epoch uint64) (done b
 			return true
 		}
 
-		bytes, nextBlock := files.Unshared(key, born, body, firstBlock, txn.ListPage)
+		bytes, nextBlock := files.UnsharedBytes(key, born, body, firstBlock, txn.ListPage)
 		s.freedBytes += bytes
 		if nextBlock != 0 {
 			// The extent is too large for this step, so the next one continues within it.

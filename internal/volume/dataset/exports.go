@@ -50,7 +50,7 @@ func (dm *Manager) SetExports(payload []byte) error {
 		spec := &specs[i]
 		export, known := before[spec.Path]
 		if !known {
-			root, status := dm.ExportDir(spec)
+			root, status := dm.EnsureExportDir(spec)
 			if dm.tx.Err != nil {
 				return dm.tx.Err
 			}
@@ -103,9 +103,9 @@ func (dm *Manager) stampExports(table []schema.Export, firstNew schema.Ino) {
 	}
 }
 
-// ExportDir finds or creates the directory of an export. Parent directories that it creates are
-// owned by root.
-func (dm *Manager) ExportDir(spec *schema.ExportSpec) (*schema.Inode, nfsstatus.Status) {
+// EnsureExportDir finds or creates the directory of an export. Parent directories that it creates
+// are owned by root.
+func (dm *Manager) EnsureExportDir(spec *schema.ExportSpec) (*schema.Inode, nfsstatus.Status) {
 	// An administrator may create an export's directory no matter how full the volume is. Zero
 	// values turn the volume's size limit and the disks' limits off until this function returns.
 	limit := dm.tx.State.Limit
@@ -204,8 +204,8 @@ func (dm *Manager) resolvePath(path string) (*schema.Inode, *cause.Error) {
 	return inode, nil
 }
 
-// changeable checks that an administrator's command may add or remove an entry of dir.
-func (dm *Manager) changeable(dir *schema.Inode) *cause.Error {
+// checkChangeable checks that an administrator's command may add or remove an entry of dir.
+func (dm *Manager) checkChangeable(dir *schema.Inode) *cause.Error {
 	dataset := dm.tx.Datasets.Get(dir.Dataset)
 	switch {
 	case dataset == nil:
@@ -214,6 +214,6 @@ func (dm *Manager) changeable(dir *schema.Inode) *cause.Error {
 	case dataset.Mirror:
 		return schema.Refuse(cause.Conflict, "%s is a mirror, and cannot be changed", dataset.Path)
 	default:
-		return dataset.Idle()
+		return dataset.CheckIdle()
 	}
 }

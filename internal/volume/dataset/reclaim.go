@@ -13,13 +13,13 @@ import (
 	"holdfast/internal/wire/nfsstatus"
 )
 
-// Reclaim continues the deletion of the snapshot whose index is epoch. The previous snapshot takes
+// Reclaim continues the deletion of the snapshot whose index is era. The previous snapshot takes
 // over the versions that it sees too, and the others are freed. root identifies the dataset. If the
 // budget runs out, position says where the next step continues.
-func (w *Worker) Reclaim(root schema.Ino, epoch uint64, position *txn.JobPosition) (done bool) {
-	previous := w.tx.Datasets.Get(root).Before(epoch)
+func (w *Worker) Reclaim(root schema.Ino, era uint64, position *txn.JobPosition) (done bool) {
+	previous := w.tx.Datasets.Get(root).SnapshotIndexBefore(era)
 	for {
-		changed := w.tx.ChangedPage(root, epoch, position.Ino, max(w.Budget/2, 1))
+		changed := w.tx.ChangedPage(root, era, position.Ino, max(w.Budget/2, 1))
 		if len(changed) == 0 {
 			break
 		}
@@ -29,7 +29,7 @@ func (w *Worker) Reclaim(root schema.Ino, epoch uint64, position *txn.JobPositio
 			if ino != position.Ino {
 				*position = txn.JobPosition{Ino: ino}
 			}
-			if !w.reclaimInode(root, epoch, previous, position) {
+			if !w.reclaimInode(root, era, previous, position) {
 				return false
 			}
 			*position = txn.JobPosition{Ino: ino + 1}
@@ -41,34 +41,34 @@ func (w *Worker) Reclaim(root schema.Ino, epoch uint64, position *txn.JobPositio
 
 	// The versions that no other snapshot saw are all freed now, so their bytes are taken off the
 	// total that the dataset's snapshots hold.
-	left := heldKey(root, epoch, seenByNone)
+	left := heldKey(root, era, seenByNone)
 	all := schema.CounterKey{Dataset: root, Kind: schema.CountAllHeld}
 	w.tx.Space.Counters[all] = w.tx.Space.Counter(all).Minus(w.tx.Space.Counter(left))
 	w.tx.Space.Counters[left] = exportfs.Usage{}
 
 	// The snapshot may have kept the dataset from being split or merged, so Reshape tries again.
 	// The job is deleted first, because no files can leave a dataset that has a JobReclaim.
-	w.tx.Records.Delete(schema.JobKey{Kind: schema.JobReclaim, Dataset: root, N: epoch}.Encode())
+	w.tx.Records.Delete(schema.JobKey{Kind: schema.JobReclaim, Dataset: root, N: era}.Encode())
 	if dataset := w.tx.Datasets.Get(root); dataset != nil && dataset.Problem.Exists() {
 		w.datasets.Reshape()
 	}
 	return true
 }
 
-// reclaimInode frees the versions that the inode position.Ino has in the deleted snapshot epoch, or
+// reclaimInode frees the versions that the inode position.Ino has in the deleted snapshot's era, or
 // passes them to the snapshot previous, which is 0 if there is none. It reports whether it has
 // finished.
-func (w *Worker) reclaimInode(root schema.Ino, epoch, previous uint64, position *txn.JobPosition) (done bool) {
+func (w *Worker) reclaimInode(root schema.Ino, era, previous uint64, position *txn.JobPosition) (done bool) {
 	done = true
 	inode, status := w.tx.Record(position.Ino)
 	hasVersions := status == nfsstatus.OK && inode.Dataset == root && inode.Versioned()
 	if hasVersions {
 		mapper := w.files.Mapper(new(*inode))
 		mapper.Budget = max(w.Budget, 1)
-		done = w.reclaimVersions(&mapper, epoch, previous, position)
+		done = w.reclaimVersions(&mapper, era, previous, position)
 		w.Budget = mapper.Budget
 		mapper.End()
-		w.tx.ChangeQuietly(mapper.N)
+		w.tx.ChangeQuietly(mapper.Inode)
 	}
 
 	// The inode now counts as changed after the previous snapshot, unless it was a remnant that has
@@ -84,7 +84,7 @@ func (w *Worker) reclaimInode(root schema.Ino, epoch, previous uint64, position 
 		}
 	}
 	if done {
-		w.tx.Records.Delete(schema.ChangedKey(root, epoch, position.Ino))
+		w.tx.Records.Delete(schema.ChangedKey(root, era, position.Ino))
 	}
 	return done
 }
@@ -96,11 +96,11 @@ type storedVersion struct {
 	body []byte
 }
 
-// versionPage returns up to limit versions that an inode has in an epoch, from position on. last
+// versionPage returns up to limit versions that an inode has in an era, from position on. last
 // reports that there are no others.
-func (w *Worker) versionPage(epoch uint64, position *txn.JobPosition, limit int) (page []storedVersion, last bool) {
-	first := schema.VersionKey{Ino: position.Ino, Epoch: epoch, Kind: schema.VersionKind(position.Kind), N: position.N}
-	end := schema.VersionKey{Ino: position.Ino, Epoch: epoch + 1}
+func (w *Worker) versionPage(era uint64, position *txn.JobPosition, limit int) (page []storedVersion, last bool) {
+	first := schema.VersionKey{Ino: position.Ino, Era: era, Kind: schema.VersionKind(position.Kind), N: position.N}
+	end := schema.VersionKey{Ino: position.Ino, Era: era + 1}
 
 	last = true
 	w.tx.ScanVersions(first, end, func(key schema.VersionKey, born uint64, body []byte) bool {
@@ -114,14 +114,14 @@ func (w *Worker) versionPage(epoch uint64, position *txn.JobPosition, limit int)
 	return page, last
 }
 
-// reclaimVersions frees the versions of an inode in the snapshot epoch, or moves them to the
+// reclaimVersions frees the versions of an inode in an era, or moves them to the
 // snapshot previous if they already existed when previous was taken. previous is 0 if there is no
 // older snapshot. The inode is position.Ino, and position advances with the work. reclaimVersions
 // reports whether the mapper's budget was enough for all of them.
 func (w *Worker) reclaimVersions(
-	mapper *filedata.Mapper, epoch, previous uint64, position *txn.JobPosition,
+	mapper *filedata.Mapper, era, previous uint64, position *txn.JobPosition,
 ) (done bool) {
-	page, last := w.versionPage(epoch, position, mapper.Budget)
+	page, last := w.versionPage(era, position, mapper.Budget)
 	for _, version := range page {
 		position.Kind = uint64(version.key.Kind)
 		position.N = version.key.N
@@ -133,7 +133,7 @@ func (w *Worker) reclaimVersions(
 		seenByPrevious := previous != 0 && version.born <= previous
 		switch {
 		case seenByPrevious:
-			version.key.Epoch = previous
+			version.key.Era = previous
 			header := schema.AppendUvarints(nil, version.born)
 			w.tx.Records.Set(version.key.Encode(), append(header, version.body...))
 			// A large record costs more, because it takes its space twice until a compaction.
@@ -159,7 +159,7 @@ func (w *Worker) freeExtent(mapper *filedata.Mapper, version storedVersion) (don
 		return false
 	}
 
-	part := mapper.Afford(extent, filedata.Free)
+	part := mapper.SpendOn(extent, filedata.Free)
 	mapper.Release(part)
 	if part.End < extent.End {
 		rest := extent.Clip(part.End, extent.End)
@@ -255,7 +255,7 @@ func (dm *Manager) Destroy(cmd *Destroy) *cause.Error {
 	if status != nfsstatus.OK {
 		return schema.Refuse(cause.NotFound, "%s has no parent", target)
 	}
-	if refusal := dm.changeable(dir); refusal != nil {
+	if refusal := dm.checkChangeable(dir); refusal != nil {
 		return refusal
 	}
 
@@ -263,7 +263,7 @@ func (dm *Manager) Destroy(cmd *Destroy) *cause.Error {
 	doomed := dm.tx.Datasets.Where(func(dataset *schema.Dataset) bool { return inside(dataset.Path) })
 	for _, dataset := range doomed {
 		for _, snapshot := range dataset.Snapshots {
-			if refusal := dm.mayDelete(dataset, snapshot); refusal != nil {
+			if refusal := dm.checkDeletable(dataset, snapshot); refusal != nil {
 				return refusal
 			}
 		}
@@ -271,7 +271,7 @@ func (dm *Manager) Destroy(cmd *Destroy) *cause.Error {
 
 	for _, dataset := range doomed {
 		for _, snapshot := range dataset.Snapshots {
-			dm.retire(dataset, snapshot, 0 /* previous */)
+			dm.startReclaim(dataset, snapshot, 0 /* previous */)
 		}
 		dm.tx.Datasets.Changed[dataset.Root] = nil // nil stands for a deletion
 		// An unfinished transfer may have left loose inodes.

@@ -12,14 +12,14 @@ import (
 	"holdfast/internal/wire/nfsstatus"
 )
 
-// SnapshotAt returns the dataset at path, and its snapshot with the given name.
-func (dm *Manager) SnapshotAt(path, name string) (*schema.Dataset, *schema.Snapshot, *cause.Error) {
+// FindSnapshot returns the dataset at path, and its snapshot with the given name.
+func (dm *Manager) FindSnapshot(path, name string) (*schema.Dataset, *schema.Snapshot, *cause.Error) {
 	dataset, refusal := dm.tx.Datasets.At(path)
 	if refusal != nil {
 		return nil, nil, refusal
 	}
 
-	snapshot := dataset.Named(name)
+	snapshot := dataset.SnapshotNamed(name)
 	if snapshot == nil {
 		return nil, nil, cause.Missing("snapshot", name, "%s has no snapshot %q", path, name)
 	}
@@ -37,7 +37,7 @@ func (dm *Manager) CreateSnapshots(cmd *CreateSnapshot) *cause.Error {
 		return refusal
 	}
 	for _, dataset := range all {
-		if existing := dataset.WithID(cmd.ID); existing != nil && existing.Name == cmd.Name {
+		if existing := dataset.SnapshotByID(cmd.ID); existing != nil && existing.Name == cmd.Name {
 			return nil // the command is a repetition
 		}
 	}
@@ -90,7 +90,7 @@ func (dm *Manager) datasetsToSnapshot(paths []string) ([]*schema.Dataset, *cause
 // admitSnapshots checks that each of the datasets can take a snapshot now, and returns the first
 // refusal.
 func (dm *Manager) admitSnapshots(all []*schema.Dataset, spec *schema.SnapshotSpec) *cause.Error {
-	counting := dm.Counting()
+	counting := dm.PathsBeingCounted()
 	first := dm.tx.Space.CheckRoom(0 /* bytes */)
 	keepFirst := func(refusal *cause.Error) {
 		if first == nil {
@@ -101,9 +101,9 @@ func (dm *Manager) admitSnapshots(all []*schema.Dataset, spec *schema.SnapshotSp
 	// A refusal does not end the loop, so that the checks for hard links, which Settled starts, all
 	// run together.
 	for _, dataset := range all {
-		keepFirst(dataset.HasRoom(spec))
-		keepFirst(dataset.Idle())
-		keepFirst(dm.Settled(dataset, counting))
+		keepFirst(dataset.CheckNewSnapshot(spec))
+		keepFirst(dataset.CheckIdle())
+		keepFirst(dm.CheckSettled(dataset, counting))
 	}
 	return first
 }
@@ -169,7 +169,7 @@ func (dm *Manager) countNested(dataset *schema.Dataset) map[schema.Ino]uint32 {
 
 // LockSnapshot keeps a snapshot from being deleted until cmd.Until.
 func (dm *Manager) LockSnapshot(cmd *LockSnapshot) *cause.Error {
-	dataset, snapshot, refusal := dm.SnapshotAt(cmd.Path, cmd.Name)
+	dataset, snapshot, refusal := dm.FindSnapshot(cmd.Path, cmd.Name)
 	switch {
 	case refusal != nil:
 		return refusal
@@ -212,9 +212,9 @@ func (dm *Manager) setLocks(dataset *schema.Dataset, until int64, selected func(
 
 func formatTime(ns int64) string { return time.Unix(0, ns).UTC().Format(time.RFC3339) }
 
-// mayDelete checks that a snapshot is not locked, and that no other dataset is being cloned from
-// it.
-func (dm *Manager) mayDelete(dataset *schema.Dataset, snapshot *schema.Snapshot) (refusal *cause.Error) {
+// checkDeletable checks that a snapshot is not locked, and that no other dataset is being cloned
+// from it.
+func (dm *Manager) checkDeletable(dataset *schema.Dataset, snapshot *schema.Snapshot) (refusal *cause.Error) {
 	if snapshot.LockedUntil != 0 {
 		return schema.Refuse(cause.Conflict, "snapshot %s of %s is locked until %s",
 			snapshot.Name, dataset.Path, formatTime(snapshot.LockedUntil))
@@ -245,7 +245,7 @@ func (dm *Manager) mayDelete(dataset *schema.Dataset, snapshot *schema.Snapshot)
 
 // DeleteSnapshot applies a DeleteSnapshot command.
 func (dm *Manager) DeleteSnapshot(cmd *DeleteSnapshot) *cause.Error {
-	dataset, snapshot, refusal := dm.SnapshotAt(cmd.Path, cmd.Name)
+	dataset, snapshot, refusal := dm.FindSnapshot(cmd.Path, cmd.Name)
 	if refusal != nil {
 		return refusal
 	}
@@ -257,7 +257,7 @@ func (dm *Manager) DeleteSnapshot(cmd *DeleteSnapshot) *cause.Error {
 	case rollbackNeeds(dataset.Transfer, snapshot):
 		return schema.Refuse(cause.Busy, "the rollback of %s needs snapshot %s", dataset.Path, snapshot.Name)
 	}
-	if refusal := dm.mayDelete(dataset, snapshot); refusal != nil {
+	if refusal := dm.checkDeletable(dataset, snapshot); refusal != nil {
 		return refusal
 	}
 
@@ -284,14 +284,14 @@ func (dm *Manager) DropSnapshot(dataset *schema.Dataset, snapshot *schema.Snapsh
 		dataset.ListChange = dm.tx.Index
 	}
 
-	dm.retire(dataset, snapshot, dataset.Before(snapshot.Index))
+	dm.startReclaim(dataset, snapshot, dataset.SnapshotIndexBefore(snapshot.Index))
 }
 
-// retire deletes the record of a snapshot, and starts the job that reclaims its space. previous is
-// the index of the snapshot before it, or 0. The bytes of the versions that previous sees too move
-// to the counters of previous. The other bytes are counted under seenByNone until the job has freed
-// them.
-func (dm *Manager) retire(dataset *schema.Dataset, snapshot *schema.Snapshot, previous uint64) {
+// startReclaim deletes the record of a snapshot, and starts the job that reclaims its space.
+// previous is the index of the snapshot before it, or 0. The bytes of the versions that previous
+// sees too move to the counters of previous. The other bytes are counted under seenByNone until the
+// job has freed them.
+func (dm *Manager) startReclaim(dataset *schema.Dataset, snapshot *schema.Snapshot, previous uint64) {
 	dm.tx.Batch.Delete(schema.KeyOf(schema.PrefixSnapshot, uint64(dataset.Root), snapshot.Index))
 	dm.tx.Jobs.Add(schema.JobKey{Kind: schema.JobReclaim, Dataset: dataset.Root, N: snapshot.Index})
 

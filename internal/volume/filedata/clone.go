@@ -56,7 +56,7 @@ func (fd *Files) CloneRange(
 	if srcOff%content.BlockBytes != 0 || dstOff%content.BlockBytes != 0 {
 		return nil, 0, nfsstatus.ErrNotSupp
 	}
-	if status := fd.MayExtend(dst, dstOff+length); status != nfsstatus.OK {
+	if status := fd.CheckExtend(dst, dstOff+length); status != nfsstatus.OK {
 		return nil, 0, status
 	}
 
@@ -68,7 +68,7 @@ func (fd *Files) CloneRange(
 		blocks = content.BlocksTo(length)
 	}
 
-	blocks = fd.Shareable(dst, dstBlock, src, srcBlock, blocks, RequestExtents)
+	blocks = fd.ShareableBlocks(dst, dstBlock, src, srcBlock, blocks, RequestExtents)
 	count = min(length, blocks*content.BlockBytes)
 	tooShort := count < length && !partial
 	if count == 0 || tooShort {
@@ -87,7 +87,7 @@ func (fd *Files) CloneRange(
 		return nil, 0, status
 	}
 	updated.Size = max(updated.Size, dstOff+count)
-	updated, status = fd.markAllocated(cred, updated, true /* done */)
+	updated, status = fd.finishRangeChange(cred, updated, true /* done */)
 	return updated, count, status
 }
 
@@ -135,12 +135,14 @@ func (fd *Files) admitClone(
 	}
 
 	growth := max(gained, lost) - lost
-	return fd.tx.Space.CheckQuota(txn.Charge{N: dst, Usage: exportfs.Usage{Bytes: growth}})
+	return fd.tx.Space.CheckQuota(txn.Charge{Inode: dst, Usage: exportfs.Usage{Bytes: growth}})
 }
 
-// Shareable returns how many of the given blocks ShareBlocks can share by changing about budget
-// records of each file. to and from are the first blocks in dst and src.
-func (fd *Files) Shareable(dst *schema.Inode, to uint64, src *schema.Inode, from, blocks uint64, budget int) uint64 {
+// ShareableBlocks returns how many of the given blocks ShareBlocks can share by changing about
+// budget records of each file. to and from are the first blocks in dst and src.
+func (fd *Files) ShareableBlocks(
+	dst *schema.Inode, to uint64, src *schema.Inode, from, blocks uint64, budget int,
+) uint64 {
 	blocks = fd.affordableBlocks(dst, to, blocks, budget, Count)
 
 	// The blocks of a whole file need not be counted, because its inode has their number.
@@ -167,10 +169,10 @@ func (fd *Files) affordableBlocks(inode *schema.Inode, first, blocks uint64, bud
 	}
 
 	// The mapper only measures, so it needs no file of its own.
-	mapper := Mapper{tx: fd.tx, files: fd, N: new(schema.Inode), Budget: budget}
+	mapper := Mapper{tx: fd.tx, files: fd, Inode: new(schema.Inode), Budget: budget}
 	end := min(first+blocks, content.BlocksTo(inode.Size))
 	for extent := range fd.eachExtent(inode, first, end) {
-		part := mapper.Afford(extent, use)
+		part := mapper.SpendOn(extent, use)
 		if part.End < extent.End || mapper.Budget <= 0 {
 			return part.End - first
 		}
@@ -189,9 +191,9 @@ func (fd *Files) usedIn(inode *schema.Inode, first, blocks uint64) (bytes uint64
 	}
 
 	// The mapper only counts, so it needs no file of its own.
-	mapper := Mapper{tx: fd.tx, files: fd, N: new(schema.Inode)}
+	mapper := Mapper{tx: fd.tx, files: fd, Inode: new(schema.Inode)}
 	for extent := range fd.eachExtent(inode, first, end) {
-		bytes += mapper.Taken(extent) * content.BlockBytes
+		bytes += mapper.UsedBlocks(extent) * content.BlockBytes
 	}
 	return bytes
 }
@@ -233,13 +235,13 @@ func (fd *Files) ShareBlocks(
 			// The blocks of a whole file need not be counted, because its inode has their number.
 			inode.Used += src.Used
 			for _, extent := range extents {
-				if mapper.holdsData(extent) || mapper.Taken(extent) > 0 {
+				if mapper.holdsData(extent) || mapper.UsedBlocks(extent) > 0 {
 					shared = append(shared, extent)
 				}
 			}
 		} else {
 			for _, extent := range extents {
-				if taken := mapper.Taken(extent); taken > 0 {
+				if taken := mapper.UsedBlocks(extent); taken > 0 {
 					inode.Used += taken * content.BlockBytes
 					shared = append(shared, extent)
 				}

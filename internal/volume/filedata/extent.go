@@ -57,8 +57,8 @@ func (e Extent) Cost() uint64 { return schema.ExtentCost + uint64(len(e.Patch)) 
 
 // key returns the key of e as an extent of the file ino. Extents are stored under their ends, so
 // that a forward scan finds the one that contains a block.
-func (e Extent) key(ino schema.Ino, epoch uint64) schema.VersionKey {
-	return schema.VersionKey{Ino: ino, Epoch: epoch, Kind: schema.VersionExtent, N: e.End}
+func (e Extent) key(ino schema.Ino, era uint64) schema.VersionKey {
+	return schema.VersionKey{Ino: ino, Era: era, Kind: schema.VersionExtent, N: e.End}
 }
 
 // AppendBody appends the extent's record, apart from the index at which it was born: the uvarints
@@ -93,8 +93,8 @@ func (fd *Files) DecodeExtent(key schema.VersionKey, born uint64, body []byte) (
 // are not clipped to that range.
 func (fd *Files) liveExtents(ino schema.Ino, first, end uint64, limit int) (found []Extent) {
 	// Extents are stored under their ends, so the scan starts at the first that ends after first.
-	lo := schema.VersionKey{Ino: ino, Epoch: schema.LiveEpoch, Kind: schema.VersionExtent, N: first + 1}
-	hi := schema.VersionKey{Ino: ino, Epoch: schema.LiveEpoch, Kind: schema.VersionExtent + 1}
+	lo := schema.VersionKey{Ino: ino, Era: schema.LiveEra, Kind: schema.VersionExtent, N: first + 1}
+	hi := schema.VersionKey{Ino: ino, Era: schema.LiveEra, Kind: schema.VersionExtent + 1}
 	fd.tx.ScanVersions(lo, hi, func(key schema.VersionKey, born uint64, body []byte) bool {
 		extent, ok := fd.DecodeExtent(key, born, body)
 		if !ok {
@@ -111,11 +111,11 @@ func (fd *Files) liveExtents(ino schema.Ino, first, end uint64, limit int) (foun
 
 // ExtentPage returns a page of the extents in the blocks [first, end) of a file, which may be in a
 // snapshot. end must lie within the file. The extents are clipped to [first, next), and next is end
-// on the last page. It reads at most limit records from each epoch.
+// on the last page. It reads at most limit records from each era.
 func (fd *Files) ExtentPage(inode *schema.Inode, first, end uint64, limit int) (found []Extent, next uint64) {
 	ino := inode.Ino.Real()
 	mapped := inode.Mapped
-	index := uint64(schema.LiveEpoch) // The current file sees extents of any age.
+	index := uint64(schema.LiveEra) // The current file sees extents of any age.
 	if !inode.IsCurrent() {
 		record, status := fd.tx.Record(ino)
 		if status != nfsstatus.OK {
@@ -143,14 +143,14 @@ func (fd *Files) ExtentPage(inode *schema.Inode, first, end uint64, limit int) (
 		covered += extent.Clip(first, next).blocks()
 	}
 	if covered < next-first {
-		from := schema.VersionKey{Ino: ino, Epoch: index, Kind: schema.VersionExtent, N: first + 1}
-		fd.tx.ScanEpochs(from, func(key schema.VersionKey, born uint64, body []byte, seen int) bool {
+		from := schema.VersionKey{Ino: ino, Era: index, Kind: schema.VersionExtent, N: first + 1}
+		fd.tx.ScanEras(from, func(key schema.VersionKey, born uint64, body []byte, seen int) bool {
 			extent, ok := fd.DecodeExtent(key, born, body)
 			if ok && extent.born <= index {
 				found = append(found, extent)
 			}
 			if seen+1 == limit {
-				// This epoch may have more extents than were read, so the page ends here.
+				// This era may have more extents than were read, so the page ends here.
 				next = min(next, key.N)
 			}
 			return ok && extent.End < next
@@ -289,7 +289,7 @@ func (b *holeBudget) exhausted() bool { return b.extents == 0 || b.blocks == 0 }
 type Share struct{ First, End, Count uint64 }
 
 func (s Share) key(ino schema.Ino) []byte {
-	return schema.VersionKey{Ino: ino, Epoch: schema.LiveEpoch, Kind: schema.VersionShare, N: s.End}.Encode()
+	return schema.VersionKey{Ino: ino, Era: schema.LiveEra, Kind: schema.VersionShare, N: s.End}.Encode()
 }
 
 // Shares returns up to limit shares of the storage of owner that overlap the given blocks. A share
@@ -301,7 +301,7 @@ func (fd *Files) Shares(owner *schema.Inode, stored content.Range, limit int) (f
 	}
 
 	// Shares are stored under their ends, and are the last of an inode's records.
-	lo := schema.VersionKey{Ino: owner.Ino, Epoch: schema.LiveEpoch, Kind: schema.VersionShare, N: stored.First + 1}
+	lo := schema.VersionKey{Ino: owner.Ino, Era: schema.LiveEra, Kind: schema.VersionShare, N: stored.First + 1}
 	hi := schema.VersionKey{Ino: owner.Ino + 1}
 	fd.tx.ScanVersions(lo, hi, func(key schema.VersionKey, _ uint64, body []byte) bool {
 		var blocks, count uint64
@@ -390,11 +390,11 @@ func (fd *Files) recount(owner *schema.Inode, stored content.Range, add bool) (u
 	return unused
 }
 
-// Unshared returns the bytes that dropping a version would free: those of its record, and of the
-// blocks to which nothing else refers. It counts the blocks of an extent from firstBlock on, until
-// the transaction's Effort reaches budget. next is where to continue, or 0 at the end. key, born
-// and body are the version as txn.Tx.ScanVersions yields it.
-func (fd *Files) Unshared(
+// UnsharedBytes returns the bytes that dropping a version would free: those of its record, and of
+// the blocks to which nothing else refers. It counts the blocks of an extent from firstBlock on,
+// until the transaction's Effort reaches budget. next is where to continue, or 0 at the end. key,
+// born and body are the version as txn.Tx.ScanVersions yields it.
+func (fd *Files) UnsharedBytes(
 	key schema.VersionKey, born uint64, body []byte, firstBlock uint64, budget int,
 ) (bytes, next uint64) {
 	if key.Kind != schema.VersionExtent {
@@ -407,8 +407,8 @@ func (fd *Files) Unshared(
 		return 0, 0
 	}
 
-	mapper := Mapper{tx: fd.tx, files: fd, N: owner, Budget: budget - fd.recordsTouched}
-	extent = mapper.Afford(extent.Clip(firstBlock, extent.End), Count)
+	mapper := Mapper{tx: fd.tx, files: fd, Inode: owner, Budget: budget - fd.recordsTouched}
+	extent = mapper.SpendOn(extent.Clip(firstBlock, extent.End), Count)
 	if extent.End < key.N {
 		next = extent.End
 	} else {
@@ -429,6 +429,6 @@ func (fd *Files) Unshared(
 func (fd *Files) takenIn(owner *schema.Inode, stored content.Range) uint64 {
 	file := owner.File()
 	// The blocks that a write would add are exactly those that take no space yet.
-	holes := fd.tx.Blocks.Needs(&file, stored.First*content.BlockBytes, stored.End*content.BlockBytes)
+	holes := fd.tx.Blocks.BlocksNeeded(&file, stored.First*content.BlockBytes, stored.End*content.BlockBytes)
 	return stored.Blocks() - holes
 }

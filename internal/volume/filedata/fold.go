@@ -182,7 +182,7 @@ func (fd *Files) ApplyFolds(payload []byte) error {
 // changed since the block was read, or if there is no space.
 func (fd *Files) foldExtent(patch content.Patch, block []byte) {
 	inode, extent, ok := fd.patchedExtent(patch)
-	if !ok || extent.born != patch.Version || !fd.tx.Space.DisksHold(content.BlockBytes) {
+	if !ok || extent.born != patch.Version || !fd.tx.Space.FitsOnDisks(content.BlockBytes) {
 		return
 	}
 

@@ -57,7 +57,7 @@ func removable(owner *schema.Inode, extent Extent) bool {
 type Mapper struct {
 	tx      *txn.Tx
 	files   *Files
-	N       *schema.Inode
+	Inode   *schema.Inode
 	dataset *schema.Dataset
 	// otherOwners holds copies of the other inodes whose storage was used.
 	otherOwners []*schema.Inode
@@ -70,7 +70,7 @@ type Mapper struct {
 
 // Mapper returns a Mapper for inode, which must be mapped. Its Budget is Unlimited.
 func (fd *Files) Mapper(inode *schema.Inode) Mapper {
-	return Mapper{tx: fd.tx, files: fd, N: inode, dataset: fd.tx.Datasets.Get(inode.Dataset), Budget: Unlimited}
+	return Mapper{tx: fd.tx, files: fd, Inode: inode, dataset: fd.tx.Datasets.Get(inode.Dataset), Budget: Unlimited}
 }
 
 // Remap calls change with a mapper for inode, which must be an unpublished copy of a regular file.
@@ -82,7 +82,7 @@ func (fd *Files) Remap(inode *schema.Inode, change func(mapper *Mapper)) nfsstat
 	}
 
 	// A snapshot makes an interim mapping permanent.
-	if inode.Interim && mapper.dataset.Sees(inode.Written) {
+	if inode.Interim && mapper.dataset.SnapshotSees(inode.Written) {
 		inode.Interim = false
 	}
 
@@ -107,7 +107,7 @@ func (fd *Files) remapToFree(inode *schema.Inode, change func(mapper *Mapper)) n
 
 // begin makes the file mapped: its blocks become its storage, to which a single extent refers.
 func (m *Mapper) begin() {
-	inode := m.N
+	inode := m.Inode
 	if inode.Inline {
 		// Even an empty change moves the inline content to a block.
 		_ = m.files.changeBlocks(inode, func(*content.File) {}) // The Tx keeps the error.
@@ -132,7 +132,7 @@ func (m *Mapper) begin() {
 func (m *Mapper) unmap() (done bool) {
 	// Merging makes progress only with at least two extents.
 	limit := max(m.Budget, 2)
-	inode := m.N
+	inode := m.Inode
 	page := m.files.liveExtents(inode.Ino, 0, content.BlocksTo(inode.Size), limit)
 	for _, extent := range page {
 		m.unset(extent)
@@ -174,8 +174,8 @@ func (m *Mapper) End() {
 
 // owner returns the mapper's copy of the inode that has the storage of extent.
 func (m *Mapper) owner(extent Extent) *schema.Inode {
-	if extent.File == m.N.Ino {
-		return m.N
+	if extent.File == m.Inode.Ino {
+		return m.Inode
 	}
 	for _, other := range m.otherOwners {
 		if other.Ino == extent.File {
@@ -188,9 +188,9 @@ func (m *Mapper) owner(extent Extent) *schema.Inode {
 	return owner
 }
 
-// Taken returns the number of blocks of extent that count as used, because they hold data or are
-// allocated.
-func (m *Mapper) Taken(extent Extent) uint64 {
+// UsedBlocks returns the number of blocks of extent that count as used, because they hold data or
+// are allocated.
+func (m *Mapper) UsedBlocks(extent Extent) uint64 {
 	switch {
 	case extent.isGap():
 		return 0
@@ -214,11 +214,12 @@ func (m *Mapper) set(extent Extent) {
 	value = extent.AppendBody(value)
 
 	tx := m.tx
-	tx.Records.Set(extent.key(m.N.Ino, schema.LiveEpoch).Encode(), value)
+	tx.Records.Set(extent.key(m.Inode.Ino, schema.LiveEra).Encode(), value)
 	tx.State.Used += extent.Cost()
 
 	if extent.Patch != nil {
-		tx.Records.Set(schema.JobKey{Kind: schema.QueuePatch, ID: m.N.Ino, N: extent.First}.Encode(), schema.Present)
+		tx.Records.Set(schema.JobKey{Kind: schema.QueuePatch, ID: m.Inode.Ino, N: extent.First}.Encode(),
+			schema.Present)
 		tx.Blocks.Patched = true
 	}
 }
@@ -227,11 +228,11 @@ func (m *Mapper) set(extent Extent) {
 func (m *Mapper) unset(extent Extent) {
 	tx := m.tx
 	m.changeCount++
-	tx.Records.Delete(extent.key(m.N.Ino, schema.LiveEpoch).Encode())
+	tx.Records.Delete(extent.key(m.Inode.Ino, schema.LiveEra).Encode())
 	tx.State.Used -= extent.Cost()
 
 	if extent.Patch != nil {
-		tx.Records.Delete(schema.JobKey{Kind: schema.QueuePatch, ID: m.N.Ino, N: extent.First}.Encode())
+		tx.Records.Delete(schema.JobKey{Kind: schema.QueuePatch, ID: m.Inode.Ino, N: extent.First}.Encode())
 	}
 }
 
@@ -259,10 +260,10 @@ func (m *Mapper) add(extent Extent) {
 // storage, if the two can be merged. They cannot if either has a patch, or if a snapshot sees the
 // first.
 func (m *Mapper) continuedBy(next Extent) (Extent, bool) {
-	key := schema.VersionKey{Ino: m.N.Ino, Epoch: schema.LiveEpoch, Kind: schema.VersionExtent, N: next.First}
+	key := schema.VersionKey{Ino: m.Inode.Ino, Era: schema.LiveEra, Kind: schema.VersionExtent, N: next.First}
 	var born uint64
 	body, found := schema.CutUvarints(m.tx.Records.Get(key.Encode()), &born)
-	if !found || next.Patch != nil || m.dataset.Sees(born) {
+	if !found || next.Patch != nil || m.dataset.SnapshotSees(born) {
 		return Extent{}, false
 	}
 
@@ -283,10 +284,10 @@ const (
 	Free             // those that lose their last reference are freed
 )
 
-// Afford returns the longest leading part of extent that m.Budget pays for, and at least one block.
-// use says what the caller will do with the blocks, which decides their cost. The cost is taken
-// from m.Budget, which may become negative.
-func (m *Mapper) Afford(extent Extent, use Use) Extent {
+// SpendOn returns the longest leading part of extent that m.Budget pays for, and at least one
+// block. use says what the caller will do with the blocks, which decides their cost. The cost is
+// taken from m.Budget, which may become negative.
+func (m *Mapper) SpendOn(extent Extent, use Use) Extent {
 	owner := m.owner(extent)
 	file := owner.File()
 	budgetBefore := m.Budget
@@ -332,7 +333,7 @@ func (m *Mapper) Afford(extent Extent, use Use) Extent {
 func (m *Mapper) cut(first, end uint64) (next uint64) {
 	for first < end {
 		limit := min(max(m.Budget, 1), txn.ListPage)
-		page := m.files.liveExtents(m.N.Ino, first, end, limit)
+		page := m.files.liveExtents(m.Inode.Ino, first, end, limit)
 		for _, extent := range page {
 			if m.Budget <= 0 {
 				return first
@@ -340,14 +341,14 @@ func (m *Mapper) cut(first, end uint64) (next uint64) {
 
 			part := extent.Clip(first, end)
 			switch {
-			case m.dataset.Sees(extent.born):
+			case m.dataset.SnapshotSees(extent.born):
 				// A snapshot takes over the blocks, so they are only counted.
-				part = m.Afford(part, Count)
+				part = m.SpendOn(part, Count)
 				m.cutPart(extent, part)
 			case m.parkingAllowed && m.mayPark(part):
 				m.freeOrPark(extent, part)
 			default:
-				part = m.Afford(part, Free)
+				part = m.SpendOn(part, Free)
 				m.cutPart(extent, part)
 			}
 
@@ -381,18 +382,18 @@ func (m *Mapper) mayPark(part Extent) bool {
 		return false
 	}
 	placeBeyondLargestFile := part.Stored().End > firstParkedBlock
-	fileReachesPlace := content.BlocksTo(m.N.Size) > firstParkedBlock
+	fileReachesPlace := content.BlocksTo(m.Inode.Size) > firstParkedBlock
 	if placeBeyondLargestFile || fileReachesPlace {
 		return false
 	}
-	if !m.N.Trimming {
+	if !m.Inode.Trimming {
 		// Nothing is parked yet.
 		return true
 	}
 
 	// An extent of another storage may be parked in the same place.
 	place := part.parked()
-	return len(m.files.liveExtents(m.N.Ino, place.First, place.End, 1 /* limit */)) == 0
+	return len(m.files.liveExtents(m.Inode.Ino, place.First, place.End, 1 /* limit */)) == 0
 }
 
 // freeOrPark frees as much of a part of a current extent as the entry can afford, and parks the
@@ -405,7 +406,7 @@ func (m *Mapper) freeOrPark(extent, part Extent) {
 	freeNow := part.untilStored(end)
 	if freeNow.blocks() > 0 {
 		// The work of freeing was counted above, so only the records remain to be paid for.
-		freeNow = m.Afford(freeNow, Refer)
+		freeNow = m.SpendOn(freeNow, Refer)
 	} else {
 		// Parking alone still changes a record.
 		m.Budget--
@@ -414,7 +415,7 @@ func (m *Mapper) freeOrPark(extent, part Extent) {
 
 	m.remove(extent, part)
 	if freeNow.blocks() > 0 {
-		m.N.Used -= m.Taken(freeNow) * content.BlockBytes
+		m.Inode.Used -= m.UsedBlocks(freeNow) * content.BlockBytes
 		m.Release(freeNow)
 	}
 
@@ -426,8 +427,8 @@ func (m *Mapper) freeOrPark(extent, part Extent) {
 
 // startTrim leaves the extents beyond the end of the file to a job.
 func (m *Mapper) startTrim() {
-	m.N.Trimming = true
-	m.tx.Jobs.Add(schema.JobKey{Kind: schema.JobTrim, Dataset: m.N.Ino})
+	m.Inode.Trimming = true
+	m.tx.Jobs.Add(schema.JobKey{Kind: schema.JobTrim, Dataset: m.Inode.Ino})
 }
 
 // remove deletes the record of a current extent, and stores records for what lies before and after
@@ -444,19 +445,19 @@ func (m *Mapper) remove(extent, part Extent) {
 // cutPart removes a part of a current extent. A snapshot that sees it takes over its blocks.
 func (m *Mapper) cutPart(extent, part Extent) {
 	m.remove(extent, part)
-	bytes := m.Taken(part) * content.BlockBytes
-	m.N.Used -= bytes
+	bytes := m.UsedBlocks(part) * content.BlockBytes
+	m.Inode.Used -= bytes
 
-	if !m.dataset.Sees(extent.born) {
+	if !m.dataset.SnapshotSees(extent.born) {
 		m.Release(part)
 		return
 	}
 
 	// The version refers to the storage, so the file must stay mapped.
-	m.N.Interim = false
+	m.Inode.Interim = false
 	m.tx.State.Used += part.Cost()
-	key := part.key(m.N.Ino, 0) // Keep sets the epoch
-	m.tx.Keep(m.dataset, key, extent.born, part.AppendBody(nil), part.Cost()+bytes)
+	key := part.key(m.Inode.Ino, 0) // Keep sets the era
+	m.tx.KeepVersion(m.dataset, key, extent.born, part.AppendBody(nil), part.Cost()+bytes)
 }
 
 // Release drops the references of an extent, and frees the blocks that have none left.
@@ -490,7 +491,7 @@ type piece struct {
 // the file's own. It reads at most limit extents, and the pieces may stop short of end if there are
 // that many.
 func (m *Mapper) pieces(first, end uint64, limit int) (all []piece) {
-	extents := m.files.liveExtents(m.N.Ino, first, end, limit)
+	extents := m.files.liveExtents(m.Inode.Ino, first, end, limit)
 	for _, whole := range extents {
 		add := func(extent Extent, own bool) {
 			if extent.blocks() > 0 {
@@ -503,11 +504,11 @@ func (m *Mapper) pieces(first, end uint64, limit int) (all []piece) {
 		add(gap, false /* own */)
 		first = rest.End
 
-		own := rest.File == m.N.Ino && rest.Patch == nil && !m.dataset.Sees(rest.born)
+		own := rest.File == m.Inode.Ino && rest.Patch == nil && !m.dataset.SnapshotSees(rest.born)
 		if own {
 			// Other extents may still refer to some of the blocks. Shares are in terms of the
 			// storage.
-			for _, shared := range m.files.Shares(m.N, rest.Stored(), Unlimited) {
+			for _, shared := range m.files.Shares(m.Inode, rest.Stored(), Unlimited) {
 				sharedFirst := rest.First + max(shared.First, rest.At) - rest.At
 				sharedEnd := rest.First + shared.End - rest.At
 				add(rest.Clip(0, sharedFirst), true /* own */)
@@ -525,10 +526,10 @@ func (m *Mapper) pieces(first, end uint64, limit int) (all []piece) {
 	return all
 }
 
-// needs implements Files.Needs for the blocks [first, end).
+// needs implements Files.BytesNeeded for the blocks [first, end).
 func (m *Mapper) needs(first, end uint64) (used, space uint64) {
 	for _, part := range m.pieces(first, end, Unlimited) {
-		holes := part.blocks() - m.Taken(part.Extent)
+		holes := part.blocks() - m.UsedBlocks(part.Extent)
 		used += holes * content.BlockBytes
 		if part.own {
 			space += holes * content.BlockBytes
@@ -544,7 +545,7 @@ func (m *Mapper) needs(first, end uint64) (used, space uint64) {
 // inode. If the blocks of part are not the file's own, part first gets new ones. Those are holes
 // that may lie beyond the end of the storage, so fn must write or allocate up to the last of them.
 func (m *Mapper) change(part piece, fn func(file *content.File, off uint64)) {
-	inode := m.N
+	inode := m.Inode
 	if !part.own {
 		part.At = m.relocate(part)
 	}
@@ -567,7 +568,7 @@ func (m *Mapper) relocate(part piece) uint64 {
 		}
 	}
 
-	inode := m.N
+	inode := m.Inode
 	address := content.BlocksTo(inode.Storage.Size)
 	if inode.Interim {
 		// Each block must stay at its own offset, where the job may not have freed the old one yet.
@@ -582,7 +583,7 @@ func (m *Mapper) relocate(part piece) uint64 {
 
 // write writes data at off, and extends the file as needed.
 func (m *Mapper) write(off uint64, data []byte) {
-	m.N.Size = max(m.N.Size, off+uint64(len(data)))
+	m.Inode.Size = max(m.Inode.Size, off+uint64(len(data)))
 	for len(data) > 0 {
 		block := off / content.BlockBytes
 		offInBlock := off % content.BlockBytes
@@ -634,7 +635,7 @@ func (m *Mapper) writePart(part piece, offInBlock uint64, data []byte) {
 	m.cutPart(part.whole, part.Extent)
 	part.Patch = patch
 	m.add(part.Extent)
-	m.N.Used += content.BlockBytes // cutPart has subtracted the old block.
+	m.Inode.Used += content.BlockBytes // cutPart has subtracted the old block.
 }
 
 // block returns the piece that consists of one block.
@@ -663,7 +664,7 @@ func (m *Mapper) zeroPart(off, end uint64) {
 func (m *Mapper) punch(off, end uint64) (done bool) {
 	firstWhole := content.BlocksTo(off)
 	endWhole := end / content.BlockBytes
-	if end == m.N.Size {
+	if end == m.Inode.Size {
 		// The rest of the last block lies beyond the file, so the block can go as a whole.
 		endWhole = content.BlocksTo(end)
 	}
@@ -684,8 +685,8 @@ func (m *Mapper) punch(off, end uint64) (done bool) {
 // resize truncates or extends the file. A truncation drops about TrimExtents extents, and leaves
 // the others to a job.
 func (m *Mapper) resize(size uint64) {
-	old := m.N.Size
-	m.N.Size = size
+	old := m.Inode.Size
+	m.Inode.Size = size
 	if size >= old {
 		return
 	}
@@ -705,22 +706,22 @@ func (m *Mapper) resize(size uint64) {
 // result of the previous call, or 0. If work remains, the inode's Trimming stays set, and next is
 // where to continue.
 func (m *Mapper) Trim(firstBlock uint64) (next uint64) {
-	next = m.cut(max(firstBlock, content.BlocksTo(m.N.Size)), content.MaxBlocks)
+	next = m.cut(max(firstBlock, content.BlocksTo(m.Inode.Size)), content.MaxBlocks)
 	if next < content.MaxBlocks {
-		m.N.Trimming = true
+		m.Inode.Trimming = true
 		return next
 	}
 
-	mappedOnlyForJob := m.N.Interim && !m.N.Remnant
+	mappedOnlyForJob := m.Inode.Interim && !m.Inode.Remnant
 	if mappedOnlyForJob {
 		if done := m.unmap(); !done {
-			m.N.Trimming = true
+			m.Inode.Trimming = true
 			return next
 		}
 	}
 
-	m.N.Trimming = false
-	m.N.Interim = false
+	m.Inode.Trimming = false
+	m.Inode.Interim = false
 	return next
 }
 
@@ -737,7 +738,7 @@ func (m *Mapper) frees(first, end uint64) bool {
 // allocate reserves space for the holes in [off, end), and extends the file as needed. It returns
 // false if it has stopped early, after RequestExtents changes.
 func (m *Mapper) allocate(off, end uint64) (done bool) {
-	m.N.Size = max(m.N.Size, end)
+	m.Inode.Size = max(m.Inode.Size, end)
 
 	next := off / content.BlockBytes
 	endBlock := content.BlocksTo(end)
@@ -747,7 +748,7 @@ func (m *Mapper) allocate(off, end uint64) (done bool) {
 		for _, part := range m.pieces(next, endBlock, txn.ListPage) {
 			next = part.End
 			// The piece still has holes for as long as some of its blocks take no space.
-			for m.Taken(part.Extent) < part.blocks() {
+			for m.UsedBlocks(part.Extent) < part.blocks() {
 				changes++
 				m.files.recordsTouched++
 				if changes > RequestExtents {

@@ -210,7 +210,7 @@ func (bl *Blocks) recordReceived(ranges []content.Range, installs uint64) error 
 	bl.hasUnsavedProgress.Store(true)
 	return bl.changeLocal(func(records *content.Txn) {
 		for _, span := range ranges {
-			records.Received(span)
+			records.ClearMissing(span)
 		}
 	})
 }

@@ -96,7 +96,7 @@ func (bl *Blocks) scrub(from []byte, unsealedOnly bool) (ScrubStep, error) {
 			return step, fmt.Errorf("volume %s: scrub inode %d: %w", bl.base.Name, span.File, err)
 		}
 
-		step.Bytes += plan.Stored() * content.BlockBytes
+		step.Bytes += plan.StoredBlocks() * content.BlockBytes
 		step.Reads++
 		step.Damaged = append(step.Damaged, faults.Damaged...)
 		if plan.Unsealed() {

@@ -56,7 +56,7 @@ func InlineUsed(size uint64) uint64 {
 
 // snapshotSeesBlocks reports whether a snapshot sees the blocks of inode, which must not be mapped.
 func (fd *Files) snapshotSeesBlocks(inode *schema.Inode) bool {
-	return !inode.Inline && inode.Size > 0 && fd.tx.Datasets.Get(inode.Dataset).Sees(inode.Written)
+	return !inode.Inline && inode.Size > 0 && fd.tx.Datasets.Get(inode.Dataset).SnapshotSees(inode.Written)
 }
 
 // inPlace reports whether the blocks of inode can be changed without a mapper.
@@ -83,9 +83,9 @@ func (fd *Files) freesInPlace(inode *schema.Inode, off, end uint64) bool {
 	return true
 }
 
-// MayExtend returns ErrDelay if inode cannot grow to size yet, because a job has still to drop the
-// extents that a truncation has left there.
-func (fd *Files) MayExtend(inode *schema.Inode, size uint64) nfsstatus.Status {
+// CheckExtend returns ErrDelay if inode cannot grow to size yet, because a job has still to drop
+// the extents that a truncation has left there.
+func (fd *Files) CheckExtend(inode *schema.Inode, size uint64) nfsstatus.Status {
 	first := content.BlocksTo(inode.Size)
 	end := content.BlocksTo(size)
 	if inode.Trimming && first < end && len(fd.liveExtents(inode.Ino, first, end, 1 /* limit */)) > 0 {
@@ -98,8 +98,8 @@ func (fd *Files) MayExtend(inode *schema.Inode, size uint64) nfsstatus.Status {
 // or looked at. It is a measure of work, for comparison with a budget.
 func (fd *Files) Effort() int { return fd.recordsTouched }
 
-// Records is like Effort, but includes the records of the blocks themselves.
-func (fd *Files) Records() int { return fd.recordsTouched + fd.tx.Blocks.Changes() }
+// TotalEffort is like Effort, but includes the records of the blocks themselves.
+func (fd *Files) TotalEffort() int { return fd.recordsTouched + fd.tx.Blocks.Changes() }
 
 // changeBlocks calls change with the blocks of inode, which must be an unpublished copy that can be
 // changed in place. The content of an inline file is first moved to a block.
@@ -143,10 +143,10 @@ func (fd *Files) Write(
 		return nil, nfsstatus.ErrFBig
 	}
 	end := off + uint64(len(data))
-	if status := fd.MayExtend(inode, end); status != nfsstatus.OK {
+	if status := fd.CheckExtend(inode, end); status != nfsstatus.OK {
 		return nil, status
 	}
-	if status := fd.mayGrow(inode, off, end); status != nfsstatus.OK {
+	if status := fd.admitWrite(inode, off, end); status != nfsstatus.OK {
 		return nil, status
 	}
 	if status := fd.tx.Clients.BreakDelegations(inode); status != nfsstatus.OK {
@@ -179,9 +179,9 @@ func (fd *Files) WriteData(inode *schema.Inode, off uint64, data []byte) nfsstat
 	return fd.Remap(inode, func(mapper *Mapper) { mapper.write(off, data) })
 }
 
-// mayGrow checks that there is space to write [off, end). Blocks that hold data or are allocated
+// admitWrite checks that there is space to write [off, end). Blocks that hold data or are allocated
 // take no new space unless they are shared, but Room.Exhausted refuses even those.
-func (fd *Files) mayGrow(inode *schema.Inode, off, end uint64) nfsstatus.Status {
+func (fd *Files) admitWrite(inode *schema.Inode, off, end uint64) nfsstatus.Status {
 	if fd.Omitted {
 		// The leader has left the data out of the entry, because there was no space for it.
 		return fd.tx.Space.Refuse(end - off)
@@ -194,7 +194,7 @@ func (fd *Files) mayGrow(inode *schema.Inode, off, end uint64) nfsstatus.Status 
 		return nfsstatus.OK
 	}
 
-	used, space := fd.Needs(inode, off, end)
+	used, space := fd.BytesNeeded(inode, off, end)
 	if status := fd.tx.Space.Admit(space, inode); status != nfsstatus.OK {
 		return status
 	}
@@ -203,7 +203,7 @@ func (fd *Files) mayGrow(inode *schema.Inode, off, end uint64) nfsstatus.Status 
 		// The record of an inline file grows even if Used, which is rounded up, does not.
 		return fd.tx.Space.Refuse(space)
 	}
-	return fd.tx.Space.CheckQuota(txn.Charge{N: inode, Usage: exportfs.Usage{Bytes: used}})
+	return fd.tx.Space.CheckQuota(txn.Charge{Inode: inode, Usage: exportfs.Usage{Bytes: used}})
 }
 
 // WritableFile returns the current version of inode, or an error if the Tx cannot make changes or
@@ -255,7 +255,7 @@ func (fd *Files) writeInline(inode *schema.Inode, off uint64, data []byte) nfsst
 }
 
 // Resize truncates or extends inode, which must be an unpublished copy. It must not be extended
-// unless MayExtend allows it.
+// unless CheckExtend allows it.
 func (fd *Files) Resize(inode *schema.Inode, size uint64) {
 	if size == inode.Size {
 		return
@@ -326,7 +326,7 @@ func (fd *Files) Allocate(
 	}
 
 	end := off + length
-	if status := fd.MayExtend(inode, end); status != nfsstatus.OK {
+	if status := fd.CheckExtend(inode, end); status != nfsstatus.OK {
 		return nil, status
 	}
 
@@ -366,32 +366,34 @@ func (fd *Files) Allocate(
 	if status != nfsstatus.OK {
 		return nil, status
 	}
-	return fd.markAllocated(cred, &updated, done)
+	return fd.finishRangeChange(cred, &updated, done)
 }
 
 // admitAllocation checks that there is space to allocate [off, end). If the space must first be
 // claimed from the other volumes on the same disks, it asks for that and returns ErrDelay.
 func (fd *Files) admitAllocation(inode *schema.Inode, off, end uint64) nfsstatus.Status {
-	bytes, _ := fd.Needs(inode, off, end) // Shared data stays in place, so only holes take space.
+	bytes, _ := fd.BytesNeeded(inode, off, end) // Shared data stays in place, so only holes take space.
 	if status := fd.tx.Space.Admit(bytes, inode); status != nfsstatus.OK {
 		return status
 	}
-	charge := txn.Charge{N: inode, Usage: exportfs.Usage{Bytes: bytes}}
+	charge := txn.Charge{Inode: inode, Usage: exportfs.Usage{Bytes: bytes}}
 	if status := fd.tx.Space.CheckQuota(charge); status != nfsstatus.OK {
 		return status
 	}
 
 	if !txn.Within(fd.tx.Space.Room.Share, fd.tx.State.Used, bytes) {
-		fd.tx.Base.Claim.Store(bytes)
+		fd.tx.Base.WantedBytes.Store(bytes)
 		return nfsstatus.ErrDelay
 	}
 	return nfsstatus.OK
 }
 
-// markAllocated updates the attributes of inode after ALLOCATE, DEALLOCATE or CLONE, in the same
-// way as after a write. If the range had too many extents for one entry, the caller passes false
-// for done. The result is then ErrDelay, and the client's retry continues the work.
-func (fd *Files) markAllocated(cred *schema.Cred, inode *schema.Inode, done bool) (*schema.Inode, nfsstatus.Status) {
+// finishRangeChange updates the attributes of inode after ALLOCATE, DEALLOCATE or CLONE, in the
+// same way as after a write. If the range had too many extents for one entry, the caller passes
+// false for done. The result is then ErrDelay, and the client's retry continues the work.
+func (fd *Files) finishRangeChange(
+	cred *schema.Cred, inode *schema.Inode, done bool,
+) (*schema.Inode, nfsstatus.Status) {
 	if cred != nil && cred.UID != 0 {
 		inode.Mode = schema.WithoutPrivileges(cred, inode.Mode, inode.GID)
 	}
@@ -429,7 +431,7 @@ func (fd *Files) Deallocate(
 	if status != nfsstatus.OK {
 		return nil, status
 	}
-	return fd.markAllocated(cred, &updated, done)
+	return fd.finishRangeChange(cred, &updated, done)
 }
 
 // admitHole checks that there is space to make [off, end) a hole, which takes some if snapshots or
@@ -469,7 +471,7 @@ func (fd *Files) admitEdge(inode *schema.Inode, edge uint64) nfsstatus.Status {
 		return nfsstatus.OK
 	}
 
-	used, space := fd.Needs(inode, edge, edge+1)
+	used, space := fd.BytesNeeded(inode, edge, edge+1)
 	shared := used == 0 && space > 0
 	if shared {
 		return fd.tx.Space.Admit(space)
@@ -583,10 +585,10 @@ func (fd *Files) FlushObjects() {
 	}
 }
 
-// Needs returns two sizes for the bytes [off, end) of inode. used is by how much writing or
+// BytesNeeded returns two sizes for the bytes [off, end) of inode. used is by how much writing or
 // reserving them would raise inode.Used, which counts against quotas. space is the disk space that
 // writing them would take, which is more if some of the blocks are shared and must be replaced.
-func (fd *Files) Needs(inode *schema.Inode, off, end uint64) (used, space uint64) {
+func (fd *Files) BytesNeeded(inode *schema.Inode, off, end uint64) (used, space uint64) {
 	if inode.Mapped {
 		mapper := fd.Mapper(inode)
 		return mapper.needs(off/content.BlockBytes, content.BlocksTo(end))
@@ -609,7 +611,7 @@ func (fd *Files) needsInPlace(inode *schema.Inode, off, end uint64) uint64 {
 	}
 
 	file := inode.File()
-	blocks := fd.tx.Blocks.Needs(&file, off, end)
+	blocks := fd.tx.Blocks.BlocksNeeded(&file, off, end)
 	if !inode.Inline {
 		return blocks * content.BlockBytes
 	}

@@ -147,13 +147,13 @@ func (a *auditor) lacksTrimJob(inode *schema.Inode) bool {
 	return inode.Interim
 }
 
-// epochExists reports whether a dataset has the snapshot epoch, or a job that is still reclaiming
-// it.
-func (a *auditor) epochExists(root schema.Ino, epoch uint64) bool {
-	if a.tx.Datasets.Get(root).WithIndex(epoch) != nil {
+// eraExists reports whether a dataset has the snapshot that begins an era, or a job that is still
+// reclaiming it.
+func (a *auditor) eraExists(root schema.Ino, era uint64) bool {
+	if a.tx.Datasets.Get(root).SnapshotByIndex(era) != nil {
 		return true
 	}
-	job := schema.JobKey{Kind: schema.JobReclaim, Dataset: root, N: epoch}
+	job := schema.JobKey{Kind: schema.JobReclaim, Dataset: root, N: era}
 	return a.tx.Records.Get(job.Encode()) != nil
 }
 
@@ -189,13 +189,13 @@ func (v *versionAudit) check(key schema.VersionKey, born uint64, body []byte) er
 	}
 	v.previousKey = key
 	v.usedBytes += cost
-	if key.Epoch == schema.LiveEpoch {
+	if key.Era == schema.LiveEra {
 		return nil // a current record belongs to no snapshot
 	}
 
 	// The version counts for the snapshots that still see it, if there are any.
 	root := v.file.Dataset
-	if newest := v.dataset.Before(key.Epoch + 1); newest != 0 && born <= newest {
+	if newest := v.dataset.SnapshotIndexBefore(key.Era + 1); newest != 0 && born <= newest {
 		oldest := v.dataset.Snapshots[v.dataset.Position(born)].Index
 		counter := schema.CounterKey{Dataset: root, Kind: schema.CountHeld, ID: newest, Oldest: oldest}
 		// In a CountHeld, Files stands for the bytes of the records without their blocks.
@@ -203,7 +203,7 @@ func (v *versionAudit) check(key schema.VersionKey, born uint64, body []byte) er
 	}
 
 	// The job that deletes a snapshot visits only the inodes that are listed as changed in it.
-	listed := v.epochExists(root, key.Epoch) && v.tx.Records.Get(schema.ChangedKey(root, key.Epoch, key.Ino)) != nil
+	listed := v.eraExists(root, key.Era) && v.tx.Records.Get(schema.ChangedKey(root, key.Era, key.Ino)) != nil
 	if !listed || !v.file.Versioned() {
 		return badInode(key.Ino, "a version that nothing would free")
 	}
@@ -217,12 +217,12 @@ func (v *versionAudit) checkExtent(
 ) (extent filedata.Extent, blockBytes uint64, err error) {
 	extent, ok := v.files.DecodeExtent(key, born, body)
 	// The N in the key of an extent is its end block.
-	overlaps := v.previousKey.Epoch == key.Epoch && v.previousKey.Kind == key.Kind && extent.First < v.previousKey.N
+	overlaps := v.previousKey.Era == key.Era && v.previousKey.Kind == key.Kind && extent.First < v.previousKey.N
 	if !ok || !v.file.Mapped || overlaps {
 		return extent, 0, badInode(key.Ino, "invalid or overlapping extents")
 	}
 
-	live := key.Epoch == schema.LiveEpoch
+	live := key.Era == schema.LiveEra
 	fileEnd := content.BlocksTo(v.file.Size)
 	if v.file.Interim {
 		// An interim mapping ends by deleting its extents, so each block within the file must be at
@@ -234,7 +234,7 @@ func (v *versionAudit) checkExtent(
 	}
 
 	v.refs[extent.File] = append(v.refs[extent.File], extent.Stored())
-	blockBytes = v.mapper.Taken(extent) * content.BlockBytes
+	blockBytes = v.mapper.UsedBlocks(extent) * content.BlockBytes
 	if !live {
 		return extent, blockBytes, nil
 	}
@@ -297,7 +297,7 @@ func (a *auditor) checkStorage(ino schema.Ino) error {
 		want.Refs += uint64(count) * blocks
 		want.Extra += uint64(extra) * blocks
 		if count > 0 {
-			holes := a.tx.Blocks.Needs(&file, first*content.BlockBytes, end*content.BlockBytes)
+			holes := a.tx.Blocks.BlocksNeeded(&file, first*content.BlockBytes, end*content.BlockBytes)
 			want.Blocks += blocks - holes
 		}
 	}
@@ -318,9 +318,9 @@ func (a *auditor) checkLeftovers() (err error) {
 	}
 
 	a.tx.Records.Scan([]byte{schema.PrefixChanged}, []byte{schema.PrefixChanged + 1}, func(key, _ []byte) bool {
-		var root, epoch, ino uint64
-		schema.ReadNumbers(key[1:], &root, &epoch, &ino)
-		if !a.epochExists(schema.Ino(root), epoch) {
+		var root, era, ino uint64
+		schema.ReadNumbers(key[1:], &root, &era, &ino)
+		if !a.eraExists(schema.Ino(root), era) {
 			err = BadStructure("inode %d is listed for a snapshot that is gone", ino)
 		}
 		return err == nil
@@ -375,7 +375,7 @@ func (a *auditor) checkCounters() error {
 				return true
 			}
 			// If the oldest snapshot has been deleted since, the next one stands for it.
-			if dataset.WithIndex(key.ID) != nil && key.Oldest <= key.ID {
+			if dataset.SnapshotByIndex(key.ID) != nil && key.Oldest <= key.ID {
 				key.Oldest = dataset.Snapshots[dataset.Position(key.Oldest)].Index
 			}
 		}

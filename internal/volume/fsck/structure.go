@@ -193,7 +193,7 @@ func (c *Checker) checkFileBlocks(inode *schema.Inode) error {
 
 // addInode adds an inode to the totals, and notes what the later checks must find for it.
 func (c *Checker) addInode(inode *schema.Inode) {
-	c.State.Inherited += inode.Inherits()
+	c.State.Inherited += inode.InheritedCount()
 	c.State.Used += inode.Cost()
 	if inode.Remnant {
 		// The record of a removed file gets a summary without a type, so no entry can name it.

@@ -107,7 +107,7 @@ func (s *pathSearch) readBatch(after uint64, limit int) (records []Audited) {
 		}
 
 		// Only the first such record counts, since it has the name that the inode had before.
-		if record.takesName() {
+		if record.removesName() {
 			s.laterRemovalSeq[record.Ino] = cmp.Or(s.laterRemovalSeq[record.Ino], record.Seq)
 			s.laterRemovalSeq[record.Replaced] = cmp.Or(s.laterRemovalSeq[record.Replaced], record.Seq)
 		}
@@ -147,8 +147,8 @@ func (s *pathSearch) findNames(records []Audited) (fitting int) {
 	for i := range records {
 		record := &records[i]
 		record.undo(s.removedInBatch)
-		record.follow(given)
-		for _, ino := range record.located() {
+		record.trackName(given)
+		for _, ino := range record.pathInodes() {
 			// An inode that loses a name after the batch gets it from that record (undoLater).
 			if s.laterRemovalSeq[ino] == 0 {
 				s.soughtInodes[ino] = true
@@ -165,7 +165,7 @@ func (s *pathSearch) findNames(records []Audited) (fitting int) {
 			if i > 0 && len(s.names) > batchNames {
 				return i
 			}
-			for _, ino := range records[i].located() {
+			for _, ino := range records[i].pathInodes() {
 				if !done[ino] {
 					done[ino] = true
 					s.path(ino)
@@ -179,8 +179,8 @@ func (s *pathSearch) findNames(records []Audited) (fitting int) {
 	return len(records)
 }
 
-// located returns the inodes whose paths the record needs. Either may be 0.
-func (r *Audited) located() [2]schema.Ino {
+// pathInodes returns the inodes whose paths the record needs. Either may be 0.
+func (r *Audited) pathInodes() [2]schema.Ino {
 	// A record without a place needs the path of the file itself, and not that of a directory.
 	if r.At == (schema.Place{}) {
 		return [2]schema.Ino{r.Ino.Real(), r.To.Dir.Real()}
@@ -188,16 +188,16 @@ func (r *Audited) located() [2]schema.Ino {
 	return [2]schema.Ino{r.At.Dir.Real(), r.To.Dir.Real()}
 }
 
-// takesName reports whether the record's operation has taken a name from a file.
-func (r *Audited) takesName() bool {
+// removesName reports whether the record's operation has taken a name from a file.
+func (r *Audited) removesName() bool {
 	unlinks := r.Op == schema.AuditRemove || r.Op == schema.AuditRename
 	return unlinks && r.Status == nfsstatus.OK
 }
 
-// follow notes in given the name that the record gives to its file. If the record has no place, it
-// gets the name noted earlier. The file's current name would not do, because it may be a hard link
-// that did not exist yet.
-func (r *Audited) follow(given map[schema.Ino]schema.Place) {
+// trackName notes in given the name that the record gives to its file. If the record has no place,
+// it gets the name noted earlier. The file's current name would not do, because it may be a hard
+// link that did not exist yet.
+func (r *Audited) trackName(given map[schema.Ino]schema.Place) {
 	if r.At == (schema.Place{}) {
 		r.At = given[r.Ino]
 		return
@@ -220,7 +220,7 @@ func (r *Audited) follow(given map[schema.Ino]schema.Place) {
 // undo enters in names the old name of the file that the record has removed or renamed, and the
 // name of the file that a rename has replaced.
 func (r *Audited) undo(names map[schema.Ino]placedName) {
-	if !r.takesName() {
+	if !r.removesName() {
 		return
 	}
 	names[r.Ino] = placedName{dir: r.At.Dir, name: r.At.Name}

@@ -118,7 +118,7 @@ func (s *holderSearch) overlaps(stored content.Range) bool {
 // addHolder notes that the extent with the given key refers to a storage. The holder of a current
 // extent is its file, and that of an old one is the snapshots of the file's dataset.
 func (s *holderSearch) addHolder(tx *txn.Tx, storage schema.Ino, key schema.VersionKey) {
-	if key.Epoch == schema.LiveEpoch {
+	if key.Era == schema.LiveEra {
 		s.files[storage] = appendFew(s.files[storage], key.Ino)
 		return
 	}

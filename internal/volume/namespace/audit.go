@@ -14,9 +14,9 @@ func (t *Tree) audits(cred *schema.Cred) bool {
 	return cred != nil && t.tx.Audits(cred.Export, exportfs.AuditChanges)
 }
 
-// noteName records in the audit log that inode has gained or lost a name in dir. op is
+// auditName records in the audit log that inode has gained or lost a name in dir. op is
 // schema.AuditCreate, schema.AuditLink or schema.AuditRemove.
-func (t *Tree) noteName(cred *schema.Cred, op string, dir *schema.Inode, name string, inode *schema.Inode) {
+func (t *Tree) auditName(cred *schema.Cred, op string, dir *schema.Inode, name string, inode *schema.Inode) {
 	if !t.audits(cred) {
 		return
 	}
@@ -37,7 +37,7 @@ func (t *Tree) noteName(cred *schema.Cred, op string, dir *schema.Inode, name st
 	case op == schema.AuditCreate:
 		record.Detail += fmt.Sprintf(", mode %04o, owner %d, group %d", inode.Mode, inode.UID, inode.GID)
 	}
-	t.tx.Note(cred.Export, &record)
+	t.tx.NoteAudit(cred.Export, &record)
 }
 
 var typeNames = [...]string{
@@ -50,8 +50,8 @@ var typeNames = [...]string{
 	schema.TypeFIFO:    "FIFO",
 }
 
-// noteRename records a completed rename in the audit log.
-func (t *Tree) noteRename(cred *schema.Cred, op *renameOp, oldName string) {
+// auditRename records a completed rename in the audit log.
+func (t *Tree) auditRename(cred *schema.Cred, op *renameOp, oldName string) {
 	if !t.audits(cred) {
 		return
 	}
@@ -67,11 +67,11 @@ func (t *Tree) noteRename(cred *schema.Cred, op *renameOp, oldName string) {
 		record.Replaced = op.replaced.Ino
 		record.Detail += ", replacing another"
 	}
-	t.tx.Note(cred.Export, &record)
+	t.tx.NoteAudit(cred.Export, &record)
 }
 
-// notePermissions records how the permissions and owners of a file have changed, if they have.
-func (t *Tree) notePermissions(cred *schema.Cred, before, after *schema.Inode) {
+// auditPermissions records how the permissions and owners of a file have changed, if they have.
+func (t *Tree) auditPermissions(cred *schema.Cred, before, after *schema.Inode) {
 	if !t.audits(cred) {
 		return
 	}
@@ -96,6 +96,6 @@ func (t *Tree) notePermissions(cred *schema.Cred, before, after *schema.Inode) {
 
 	if changes != nil {
 		record := schema.AuditRecord{Op: schema.AuditSetAttr, Ino: after.Ino, Detail: strings.Join(changes, ", ")}
-		t.tx.Note(cred.Export, &record)
+		t.tx.NoteAudit(cred.Export, &record)
 	}
 }

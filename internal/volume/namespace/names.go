@@ -38,9 +38,9 @@ const (
 	RemoveDir                    // RMDIR of NFSv3
 )
 
-// directory returns the current version of dir. It fails unless dir is a directory on which the
+// accessDir returns the current version of dir. It fails unless dir is a directory on which the
 // caller has the permissions in want.
-func (t *Tree) directory(cred *schema.Cred, dir *schema.Inode, want acl.Perm) (*schema.Inode, nfsstatus.Status) {
+func (t *Tree) accessDir(cred *schema.Cred, dir *schema.Inode, want acl.Perm) (*schema.Inode, nfsstatus.Status) {
 	dir, status := t.tx.Current(dir)
 	if status != nfsstatus.OK {
 		return nil, status
@@ -53,7 +53,7 @@ func (t *Tree) directory(cred *schema.Cred, dir *schema.Inode, want acl.Perm) (*
 
 // Lookup finds a name in dir; "." and ".." are found as well.
 func (t *Tree) Lookup(cred *schema.Cred, dir *schema.Inode, name string) (*schema.Inode, nfsstatus.Status) {
-	dir, status := t.directory(cred, dir, schema.PermExec)
+	dir, status := t.accessDir(cred, dir, schema.PermExec)
 	if status != nfsstatus.OK {
 		return nil, status
 	}
@@ -78,7 +78,7 @@ func (t *Tree) Lookup(cred *schema.Cred, dir *schema.Inode, name string) (*schem
 		return nil, status
 	}
 	if !found {
-		return t.lookupListing(cred, dir, name)
+		return t.lookupSnapshotDir(cred, dir, name)
 	}
 
 	// An inode does not record its names, so this hint saves a search when its path is needed.
@@ -98,7 +98,7 @@ func (t *Tree) checkVacant(cred *schema.Cred, dir *schema.Inode, name string) (*
 	if status := t.tx.CheckWritable(dir); status != nfsstatus.OK {
 		return nil, status
 	}
-	dir, status := t.directory(cred, dir, schema.PermExec)
+	dir, status := t.accessDir(cred, dir, schema.PermExec)
 	if status != nfsstatus.OK {
 		return nil, status
 	}
@@ -222,7 +222,7 @@ func (t *Tree) linkNew(
 	if status := t.tx.Space.Admit(grows.Bytes+schema.NameCost, dir); status != nfsstatus.OK {
 		return nil, status
 	}
-	inodeCharge := txn.Charge{N: inode, Usage: grows}
+	inodeCharge := txn.Charge{Inode: inode, Usage: grows}
 	if status := t.tx.Space.CheckQuota(inodeCharge, chargeBytes(dir, schema.NameCost)); status != nfsstatus.OK {
 		return nil, status
 	}
@@ -238,13 +238,13 @@ func (t *Tree) linkNew(
 	}
 	t.tx.Touch(inode)
 
-	t.noteName(cred, schema.AuditCreate, dir, name, inode)
+	t.auditName(cred, schema.AuditCreate, dir, name, inode)
 	return inode, nfsstatus.OK
 }
 
 // chargeBytes returns a charge of bytes to the quotas that inode counts toward.
 func chargeBytes(inode *schema.Inode, bytes uint64) txn.Charge {
-	return txn.Charge{N: inode, Usage: exportfs.Usage{Bytes: bytes}}
+	return txn.Charge{Inode: inode, Usage: exportfs.Usage{Bytes: bytes}}
 }
 
 // admitGrowth checks that the volume and the quotas of charged have space for more bytes. changing
@@ -366,7 +366,7 @@ func (t *Tree) Link(cred *schema.Cred, inode, dir *schema.Inode, name string) nf
 	t.tx.Datasets.Join(&updated, dir)
 	t.tx.Touch(&updated)
 
-	t.noteName(cred, schema.AuditLink, dir, name, inode)
+	t.auditName(cred, schema.AuditLink, dir, name, inode)
 	return nfsstatus.OK
 }
 
@@ -376,7 +376,7 @@ func (t *Tree) Remove(cred *schema.Cred, dir *schema.Inode, name string, kind Re
 	if status := t.tx.CheckWritable(dir); status != nfsstatus.OK {
 		return status
 	}
-	dir, status := t.directory(cred, dir, schema.PermExec)
+	dir, status := t.accessDir(cred, dir, schema.PermExec)
 	if status != nfsstatus.OK {
 		return status
 	}
@@ -413,14 +413,14 @@ func (t *Tree) Remove(cred *schema.Cred, dir *schema.Inode, name string, kind Re
 	if status := t.dropName(dir, cookie, inode); status != nfsstatus.OK {
 		return status
 	}
-	t.noteName(cred, schema.AuditRemove, dir, name, inode)
+	t.auditName(cred, schema.AuditRemove, dir, name, inode)
 	return nfsstatus.OK
 }
 
 // checkRemove checks that the caller may remove a name of inode from dir, and that there is space
 // for what snapshots will keep.
 func (t *Tree) checkRemove(cred *schema.Cred, dir, inode *schema.Inode, kind RemoveKind) nfsstatus.Status {
-	if status := mayRemove(cred, dir, inode); status != nfsstatus.OK {
+	if status := checkRemovePerm(cred, dir, inode); status != nfsstatus.OK {
 		return status
 	}
 
@@ -463,10 +463,10 @@ func (t *Tree) dropName(dir *schema.Inode, cookie uint64, inode *schema.Inode) n
 	return nfsstatus.OK
 }
 
-// lookupListing looks up a name that dir has no entry for. The only such name that can exist is
+// lookupSnapshotDir looks up a name that dir has no entry for. The only such name that can exist is
 // .snapshot, the directory that lists the snapshots. It exists only if the dataset has a snapshot
 // that clients may see, and never within a snapshot or for the volume's own work.
-func (t *Tree) lookupListing(cred *schema.Cred, dir *schema.Inode, name string) (*schema.Inode, nfsstatus.Status) {
+func (t *Tree) lookupSnapshotDir(cred *schema.Cred, dir *schema.Inode, name string) (*schema.Inode, nfsstatus.Status) {
 	if name != schema.SnapshotDir || dir.Ino.IsVirtual() {
 		return nil, nfsstatus.ErrNoEnt
 	}
@@ -478,7 +478,7 @@ func (t *Tree) lookupListing(cred *schema.Cred, dir *schema.Inode, name string) 
 	if !t.tx.Datasets.Get(dir.Dataset).HasPublic() {
 		return nil, nfsstatus.ErrNoEnt
 	}
-	return t.tx.Listing(dir)
+	return t.tx.SnapshotDirOf(dir)
 }
 
 // lookupInView implements Lookup for .snapshot itself, whose view has no snapshot, and for the
@@ -501,13 +501,13 @@ func (t *Tree) lookupInView(cred *schema.Cred, dir *schema.Inode, name string) (
 			return t.tx.Inode(entry.Ino, entry.Gen)
 		}
 	}
-	return t.lookupListing(cred, dir, name)
+	return t.lookupSnapshotDir(cred, dir, name)
 }
 
 // lookupSnapshot implements Lookup for a directory that lists snapshots. For DIR/.snapshot and a
 // snapshot's name, it returns DIR as it was in that snapshot.
 func (t *Tree) lookupSnapshot(listing *schema.Inode, name string) (*schema.Inode, nfsstatus.Status) {
-	snapshot := t.tx.Datasets.Get(listing.Dataset).Named(name)
+	snapshot := t.tx.Datasets.Get(listing.Dataset).SnapshotNamed(name)
 	visible := snapshot != nil && snapshot.Public()
 	if visible && t.tx.VersionOf(listing.Dataset, listing.Parent, snapshot) != nil {
 		return t.tx.Inode(snapshot.Ino(listing.Parent), 0 /* any generation */)

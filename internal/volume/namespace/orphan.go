@@ -56,7 +56,7 @@ func (t *Tree) free(inode *schema.Inode) {
 		t.files.Resize(&freed, 0)
 	}
 
-	hasSnapshots := t.tx.Datasets.Get(freed.Dataset).Latest() != 0
+	hasSnapshots := t.tx.Datasets.Get(freed.Dataset).LatestSnapshotIndex() != 0
 	mayBeNeeded := freed.Versioned() || hasSnapshots
 	if !mayBeNeeded {
 		t.tx.Erase(freed.Ino)

@@ -141,9 +141,9 @@ func (t *Tree) MayOpenAtAll(cred *schema.Cred, inode *schema.Inode, rule exportf
 	return !rule.ReadOnly && t.MayOpen(cred, inode, false /* read */, true /* write */) == nfsstatus.OK
 }
 
-// mayRemove checks that the caller may remove or rename an entry for inode in dir. That takes write
-// and search permission on dir and, if dir is sticky, ownership of dir or of inode.
-func mayRemove(cred *schema.Cred, dir, inode *schema.Inode) nfsstatus.Status {
+// checkRemovePerm checks that the caller may remove or rename an entry for inode in dir. That takes
+// write and search permission on dir and, if dir is sticky, ownership of dir or of inode.
+func checkRemovePerm(cred *schema.Cred, dir, inode *schema.Inode) nfsstatus.Status {
 	if status := checkPerm(cred, dir, schema.PermWrite|schema.PermExec); status != nfsstatus.OK {
 		return status
 	}

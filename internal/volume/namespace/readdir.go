@@ -65,7 +65,7 @@ func (t *Tree) readView(
 ) (eof bool, status nfsstatus.Status) {
 	listsSnapshots := dir.View.Snapshot == nil
 	if listsSnapshots {
-		return t.readListing(dir, cookie, fn)
+		return t.readSnapshotDir(dir, cookie, fn)
 	}
 
 	for next := cookie + 1; next < schema.EndCookie; {
@@ -84,9 +84,9 @@ func (t *Tree) readView(
 	return true, nfsstatus.OK
 }
 
-// readListing implements ReadDir for a directory that lists the snapshots of its parent. It leaves
-// out the entries up to and including cookie.
-func (t *Tree) readListing(
+// readSnapshotDir implements ReadDir for a directory that lists the snapshots of its parent. It
+// leaves out the entries up to and including cookie.
+func (t *Tree) readSnapshotDir(
 	dir *schema.Inode, cookie uint64, fn func(e schema.DirEntry) bool,
 ) (eof bool, status nfsstatus.Status) {
 	dataset := t.tx.Datasets.Get(dir.Dataset)

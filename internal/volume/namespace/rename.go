@@ -34,10 +34,10 @@ func (t *Tree) Rename(
 
 	op := renameOp{newName: newName}
 	var status nfsstatus.Status
-	if op.fromDir, status = t.directory(cred, from, schema.PermExec); status != nfsstatus.OK {
+	if op.fromDir, status = t.accessDir(cred, from, schema.PermExec); status != nfsstatus.OK {
 		return status
 	}
-	if op.toDir, status = t.directory(cred, to, schema.PermExec); status != nfsstatus.OK {
+	if op.toDir, status = t.accessDir(cred, to, schema.PermExec); status != nfsstatus.OK {
 		return status
 	}
 	for _, name := range [2]string{oldName, newName} {
@@ -78,7 +78,7 @@ func (t *Tree) Rename(
 	if status := t.rename(&op); status != nfsstatus.OK {
 		return status
 	}
-	t.noteRename(cred, &op, oldName)
+	t.auditRename(cred, &op, oldName)
 	return nfsstatus.OK
 }
 
@@ -110,7 +110,7 @@ func (t *Tree) lookupRename(op *renameOp, oldName string) nfsstatus.Status {
 // checkRename checks that the caller may take the old name away, and may create or replace the new
 // one.
 func (t *Tree) checkRename(cred *schema.Cred, op *renameOp) nfsstatus.Status {
-	if status := mayRemove(cred, op.fromDir, op.inode); status != nfsstatus.OK {
+	if status := checkRemovePerm(cred, op.fromDir, op.inode); status != nfsstatus.OK {
 		return status
 	}
 
@@ -137,7 +137,7 @@ func (t *Tree) checkRename(cred *schema.Cred, op *renameOp) nfsstatus.Status {
 	if !op.replacesEntry() {
 		return checkPerm(cred, op.toDir, schema.PermWrite|schema.PermExec)
 	}
-	if status := mayRemove(cred, op.toDir, op.replaced); status != nfsstatus.OK {
+	if status := checkRemovePerm(cred, op.toDir, op.replaced); status != nfsstatus.OK {
 		return status
 	}
 	switch {

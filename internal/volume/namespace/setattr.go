@@ -43,14 +43,14 @@ func (t *Tree) SetAttr(
 		return inode, nfsstatus.OK
 	}
 
-	if status := t.maySetAttr(cred, inode, &attr, canWrite); status != nfsstatus.OK {
+	if status := t.checkSetAttr(cred, inode, &attr, canWrite); status != nfsstatus.OK {
 		return nil, status
 	}
 	if status := t.admitSetAttr(cred, inode, &attr); status != nfsstatus.OK {
 		return nil, status
 	}
 	// A file cannot grow into the extents that a job is still dropping after a truncation.
-	if attr.Size != nil && t.files.MayExtend(inode, *attr.Size) != nfsstatus.OK {
+	if attr.Size != nil && t.files.CheckExtend(inode, *attr.Size) != nfsstatus.OK {
 		return nil, nfsstatus.ErrDelay
 	}
 	if status := t.tx.Clients.BreakDelegations(inode); status != nfsstatus.OK {
@@ -82,7 +82,7 @@ func (t *Tree) SetAttr(
 		t.tx.Base.PendingAtimes.Forget(inode.Ino)
 	}
 	t.tx.Touch(&updated)
-	t.notePermissions(cred, inode, &updated)
+	t.auditPermissions(cred, inode, &updated)
 	return &updated, nfsstatus.OK
 }
 
@@ -154,11 +154,11 @@ func spills(inode *schema.Inode, size uint64) bool {
 	return inode.Inline && inode.Size > 0 && size > schema.InlineBytes
 }
 
-// maySetAttr checks that inode can have the attributes, and that the caller may set them. canWrite
-// means that an open stateid has already proved write access.
-func (t *Tree) maySetAttr(cred *schema.Cred, inode *schema.Inode, attr *SetAttr, canWrite bool) nfsstatus.Status {
+// checkSetAttr checks that inode can have the attributes, and that the caller may set them.
+// canWrite means that an open stateid has already proved write access.
+func (t *Tree) checkSetAttr(cred *schema.Cred, inode *schema.Inode, attr *SetAttr, canWrite bool) nfsstatus.Status {
 	if attr.Size != nil {
-		if status := t.mayResize(cred, inode, *attr.Size, canWrite); status != nfsstatus.OK {
+		if status := t.checkResize(cred, inode, *attr.Size, canWrite); status != nfsstatus.OK {
 			return status
 		}
 	}
@@ -192,9 +192,9 @@ func (t *Tree) maySetAttr(cred *schema.Cred, inode *schema.Inode, attr *SetAttr,
 	return nfsstatus.OK
 }
 
-// mayResize checks that inode can have the given size, and that the caller may write to it.
+// checkResize checks that inode can have the given size, and that the caller may write to it.
 // canWrite skips the check of permissions, because an open stateid has already proved write access.
-func (t *Tree) mayResize(cred *schema.Cred, inode *schema.Inode, size uint64, canWrite bool) nfsstatus.Status {
+func (t *Tree) checkResize(cred *schema.Cred, inode *schema.Inode, size uint64, canWrite bool) nfsstatus.Status {
 	switch {
 	case inode.Type == schema.TypeDir:
 		return nfsstatus.ErrIsDir

@@ -116,7 +116,7 @@ func (ds *Dataset) FileID(inode *Inode) FileID {
 
 // BaseUsage returns the usage of a mirror before its current transfer.
 func (ds *Dataset) BaseUsage() exportfs.Usage {
-	if base := ds.WithIndex(ds.Matches); base != nil {
+	if base := ds.SnapshotByIndex(ds.Matches); base != nil {
 		return base.Usage
 	}
 	return exportfs.Usage{}
@@ -125,8 +125,9 @@ func (ds *Dataset) BaseUsage() exportfs.Usage {
 // HasPublic reports whether clients see any snapshot. ds may be nil.
 func (ds *Dataset) HasPublic() bool { return ds.Find((*Snapshot).Public) != nil }
 
-// Latest returns the log index of the newest snapshot, or 0 if there is none. ds may be nil.
-func (ds *Dataset) Latest() uint64 {
+// LatestSnapshotIndex returns the log index of the newest snapshot, or 0 if there is none. ds may
+// be nil.
+func (ds *Dataset) LatestSnapshotIndex() uint64 {
 	if ds == nil || len(ds.Snapshots) == 0 {
 		return 0
 	}
@@ -134,12 +135,12 @@ func (ds *Dataset) Latest() uint64 {
 }
 
 // HasSnapshots reports whether the dataset has any snapshot. ds may be nil.
-func (ds *Dataset) HasSnapshots() bool { return ds.Latest() != 0 }
+func (ds *Dataset) HasSnapshots() bool { return ds.LatestSnapshotIndex() != 0 }
 
-// Sees reports whether any snapshot includes a current record that was written at the log index
-// born. Such a record must be kept as a version before it changes. ds may be nil.
-func (ds *Dataset) Sees(born uint64) bool {
-	latest := ds.Latest()
+// SnapshotSees reports whether any snapshot includes a current record that was written at the log
+// index born. Such a record must be kept as a version before it changes. ds may be nil.
+func (ds *Dataset) SnapshotSees(born uint64) bool {
+	latest := ds.LatestSnapshotIndex()
 	return latest != 0 && born <= latest
 }
 
@@ -152,8 +153,9 @@ func (ds *Dataset) Position(index uint64) int {
 	return i
 }
 
-// Before returns the index of the newest snapshot that is older than index, or 0. ds may be nil.
-func (ds *Dataset) Before(index uint64) uint64 {
+// SnapshotIndexBefore returns the index of the newest snapshot that is older than index, or 0. ds
+// may be nil.
+func (ds *Dataset) SnapshotIndexBefore(index uint64) uint64 {
 	if ds == nil {
 		return 0
 	}
@@ -176,26 +178,27 @@ func (ds *Dataset) Find(match func(s *Snapshot) bool) *Snapshot {
 	return nil
 }
 
-// WithIndex returns the snapshot that was taken at a log index, or nil.
-func (ds *Dataset) WithIndex(index uint64) *Snapshot {
+// SnapshotByIndex returns the snapshot that was taken at a log index, or nil.
+func (ds *Dataset) SnapshotByIndex(index uint64) *Snapshot {
 	return ds.Find(func(s *Snapshot) bool { return s.Index == index })
 }
 
-// WithID returns the snapshot with an ID, or nil.
-func (ds *Dataset) WithID(id string) *Snapshot {
+// SnapshotByID returns the snapshot with an ID, or nil.
+func (ds *Dataset) SnapshotByID(id string) *Snapshot {
 	return ds.Find(func(s *Snapshot) bool { return s.ID == id })
 }
 
-// Named returns the snapshot with a name, or nil.
-func (ds *Dataset) Named(name string) *Snapshot {
+// SnapshotNamed returns the snapshot with a name, or nil.
+func (ds *Dataset) SnapshotNamed(name string) *Snapshot {
 	return ds.Find(func(s *Snapshot) bool { return s.Name == name && !s.Hidden() })
 }
 
-// HasRoom returns a refusal if the snapshot spec cannot be added, because its name or ID is taken
-// or the dataset has MaxSnapshots. A hidden snapshot, which has no name, may exceed that number.
-func (ds *Dataset) HasRoom(spec *SnapshotSpec) *cause.Error {
+// CheckNewSnapshot returns a refusal if the snapshot spec cannot be added, because its name or ID
+// is taken or the dataset has MaxSnapshots. A hidden snapshot, which has no name, may exceed that
+// number.
+func (ds *Dataset) CheckNewSnapshot(spec *SnapshotSpec) *cause.Error {
 	switch {
-	case ds.Named(spec.Name) != nil || ds.WithID(spec.ID) != nil:
+	case ds.SnapshotNamed(spec.Name) != nil || ds.SnapshotByID(spec.ID) != nil:
 		return Refuse(cause.Conflict, "%s already has a snapshot %q: choose another name, or delete that one",
 			ds.Path, spec.Name)
 	case spec.Name != "" && len(ds.Snapshots) >= MaxSnapshots:
@@ -205,9 +208,9 @@ func (ds *Dataset) HasRoom(spec *SnapshotSpec) *cause.Error {
 	return nil
 }
 
-// Idle returns a refusal with the code Busy if a transfer is changing the dataset, and otherwise
-// nil.
-func (ds *Dataset) Idle() *cause.Error {
+// CheckIdle returns a refusal with the code Busy if a transfer is changing the dataset, and
+// otherwise nil.
+func (ds *Dataset) CheckIdle() *cause.Error {
 	if ds.Transfer == nil {
 		return nil
 	}
@@ -224,9 +227,9 @@ func (ds *Dataset) Idle() *cause.Error {
 	return Refuse(cause.Busy, "%s is %s", ds.Path, activity)
 }
 
-// Repeats reports whether the transfer with the given ID is running or was the last to end. ds may
-// be nil.
-func (ds *Dataset) Repeats(id string) bool {
+// KnowsTransfer reports whether the transfer with the given ID is running or was the last to end.
+// ds may be nil.
+func (ds *Dataset) KnowsTransfer(id string) bool {
 	if ds == nil {
 		return false
 	}

@@ -187,17 +187,17 @@ func (f Former) hasHandle(bytes string) bool {
 	return false
 }
 
-// Inherits returns what n adds to State.Inherited: 1 if it is an existing file with handles of the
-// predecessor, and otherwise 0. n may be nil.
-func (n *Inode) Inherits() uint64 {
+// InheritedCount returns what n adds to State.Inherited: 1 if it is an existing file with handles
+// of the predecessor, and otherwise 0. n may be nil.
+func (n *Inode) InheritedCount() uint64 {
 	if n == nil || n.Remnant || !n.Former.HasHandles() {
 		return 0
 	}
 	return 1
 }
 
-// Avoid raises NextIno beyond the number of an inherited file, so that no new file gets it.
-func (s *State) Avoid(former Former) {
+// ReserveNumber raises NextIno beyond the number of an inherited file, so that no new file gets it.
+func (s *State) ReserveNumber(former Former) {
 	// A volume never counts this far, so larger numbers need not be avoided.
 	const unreachable = 1 << (RealBits - 1)
 	if former != "" && former.Number() < unreachable {

@@ -52,10 +52,10 @@ func Diff(
 	ctx context.Context, base *txn.Base, path, from, to string, limit int,
 ) (found []Difference, more bool, err error) {
 	// A made-up snapshot that is newer than every entry sees the current files.
-	current := &schema.Snapshot{Index: schema.LiveEpoch - 1}
+	current := &schema.Snapshot{Index: schema.LiveEra - 1}
 	choose := func(dataset *schema.Dataset) (before, after *schema.Snapshot, ok bool) {
-		before = dataset.Named(from)
-		after = dataset.Named(to)
+		before = dataset.SnapshotNamed(from)
+		after = dataset.SnapshotNamed(to)
 		if to == "" {
 			after = current
 		}

@@ -33,7 +33,7 @@ type differ struct {
 	// lists the files with several names that need not be sent again.
 	sentFiles sentFiles
 	refusal   *cause.Error
-	liveIndex uint64 // SendOptions.Live
+	liveIndex uint64 // SendOptions.LiveIndex
 }
 
 // readsLiveFiles reports whether the target is the current files, rather than a snapshot.
@@ -104,10 +104,10 @@ func (c *cursor) decode(data []byte) bool {
 // run emits changes, and reports whether it has emitted the last. It stops earlier if the budget is
 // spent, emit declines a change, or an error occurs. The next call continues from d.cursor.
 func (d *differ) run() (done bool) {
-	step := d.nextChanged
+	step := d.stepChanged
 	walksWholeTree := d.base == nil
 	if walksWholeTree {
-		step = d.nextEntries
+		step = d.stepWalk
 	}
 
 	for d.cursor.pass < passDone {
@@ -139,7 +139,7 @@ func (d *differ) version(ino schema.Ino, snapshot *schema.Snapshot) *schema.Inod
 	if snapshot == nil {
 		return nil
 	}
-	// A live differ reads the current files in place of a snapshot (SendOptions.Live).
+	// A live differ reads the current files in place of a snapshot (SendOptions.LiveIndex).
 	if d.readsLiveFiles() {
 		return d.liveInode(ino)
 	}
@@ -149,26 +149,26 @@ func (d *differ) version(ino schema.Ino, snapshot *schema.Snapshot) *schema.Inod
 // changedInodes returns up to differPageRecords inodes that have changed between the snapshots, in
 // order of number from d.cursor.ino on.
 func (d *differ) changedInodes() (inos []schema.Ino) {
-	// A schema.ChangedKey is a prefix byte and three numbers, of which the epoch is the second.
-	const keyBytes, epochStart, epochEnd = 25, 9, 17
+	// A schema.ChangedKey is a prefix byte and three numbers, of which the era is the second.
+	const keyBytes, eraStart, eraEnd = 25, 9, 17
 
 	root := d.dataset.Root
 	end := max(d.base.Index, d.target.Index)
-	for epoch := min(d.base.Index, d.target.Index); epoch < end; epoch++ {
-		// Epochs are log indexes and far apart, so the scan skips to the next that has a record:
+	for era := min(d.base.Index, d.target.Index); era < end; era++ {
+		// Eras are log indexes and far apart, so the scan skips to the next that has a record:
 		// ReadNumbers overwrites the loop variable with the number in that record's key.
 		found := false
-		d.tx.Records.Scan(schema.ChangedKey(root, epoch, 0), schema.ChangedKey(root, end, 0), func(key, _ []byte) bool {
-			found = len(key) == keyBytes && schema.ReadNumbers(key[epochStart:epochEnd], &epoch)
+		d.tx.Records.Scan(schema.ChangedKey(root, era, 0), schema.ChangedKey(root, end, 0), func(key, _ []byte) bool {
+			found = len(key) == keyBytes && schema.ReadNumbers(key[eraStart:eraEnd], &era)
 			return false // only the first record is needed
 		})
 		if !found {
 			break
 		}
 
-		// Only the lowest numbers of all epochs are kept. Beyond them, the list could have gaps,
-		// because each epoch is read only in part.
-		inos = append(inos, d.tx.ChangedPage(root, epoch, d.cursor.ino, differPageRecords)...)
+		// Only the lowest numbers of all eras are kept. Beyond them, the list could have gaps,
+		// because each era is read only in part.
+		inos = append(inos, d.tx.ChangedPage(root, era, d.cursor.ino, differPageRecords)...)
 		slices.Sort(inos)
 		inos = slices.Compact(inos)
 		inos = inos[:min(len(inos), differPageRecords)]
@@ -176,9 +176,9 @@ func (d *differ) changedInodes() (inos []schema.Ino) {
 	return inos
 }
 
-// nextChanged emits the changes of the next page of changed inodes, or starts the next pass if
+// stepChanged emits the changes of the next page of changed inodes, or starts the next pass if
 // there are none left. It reports whether the differ can continue.
-func (d *differ) nextChanged() bool {
+func (d *differ) stepChanged() bool {
 	inos := d.changedInodes()
 	if len(inos) == 0 {
 		d.cursor = cursor{pass: d.cursor.pass + 1}
@@ -220,9 +220,9 @@ func (d *differ) emitChanged(ino schema.Ino) (done bool) {
 	return true
 }
 
-// nextEntries continues the walk of the whole tree that a differ without a base makes. It reports
+// stepWalk continues the walk of the whole tree that a differ without a base makes. It reports
 // whether the differ can continue.
-func (d *differ) nextEntries() bool {
+func (d *differ) stepWalk() bool {
 	switch {
 	case d.cursor.pass == passRemove:
 		// The first pass of a walk has only the root, which no entry leads to.

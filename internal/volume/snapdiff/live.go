@@ -12,7 +12,7 @@ import (
 // they may still be assigned to another dataset.
 
 // liveTarget sees the current version of every record.
-var liveTarget = &schema.Snapshot{Index: schema.LiveEpoch}
+var liveTarget = &schema.Snapshot{Index: schema.LiveEra}
 
 // checkUnchanged checks that an inode has not changed after an index.
 func checkUnchanged(tx *txn.Tx, ino schema.Ino, index uint64) *cause.Error {

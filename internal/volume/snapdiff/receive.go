@@ -55,10 +55,10 @@ func (in *receiver) existing(id schema.FileID, typ schema.FileType) *schema.Inod
 	return nil
 }
 
-// checkReceived refuses further changes once a stream alone has added more to the dataset than the
-// export's total quota. The files that a mirror's transfer removes are freed only at its end, so
-// the exact check is in End.
-func (in *receiver) checkReceived() *cause.Error {
+// checkStreamQuota refuses further changes once a stream alone has added more to the dataset than
+// the export's total quota. The files that a mirror's transfer removes are freed only at its end,
+// so the exact check is in End.
+func (in *receiver) checkStreamQuota() *cause.Error {
 	if in.transfer.Kind != schema.TransferReceive {
 		return nil
 	}
@@ -77,8 +77,8 @@ func (in *receiver) misfit(change *Change, why string) *cause.Error {
 		in.dataset.Path, change.ID, why)
 }
 
-// outcome turns the status of an operation for a change into a refusal, or nil for OK.
-func (in *receiver) outcome(change *Change, status nfsstatus.Status) *cause.Error {
+// refusalFor turns the status of an operation for a change into a refusal, or nil for OK.
+func (in *receiver) refusalFor(change *Change, status nfsstatus.Status) *cause.Error {
 	switch status {
 	case nfsstatus.OK:
 		return nil
@@ -104,7 +104,7 @@ func (in *receiver) apply(change *Change) *cause.Error {
 	// The space for a rollback is not checked for each change, because a rollback that has begun
 	// must be able to finish; see admitRollback.
 	if change.Kind.takesSpace() && in.transfer.Kind != schema.TransferRollback {
-		if refusal := in.checkReceived(); refusal != nil {
+		if refusal := in.checkStreamQuota(); refusal != nil {
 			return refusal
 		}
 		if refusal := in.tx.Space.CheckRoom(schema.InodeCost + uint64(len(change.Data))); refusal != nil {
@@ -143,7 +143,7 @@ func (in *receiver) setFormer(change *Change) *cause.Error {
 
 	inode = new(*inode)
 	inode.Former = change.Attr.Former
-	in.tx.State.Avoid(inode.Former) // new files must not get the same number
+	in.tx.State.ReserveNumber(inode.Former) // new files must not get the same number
 	in.tx.Revise(inode)
 	return nil
 }
@@ -162,11 +162,11 @@ func (in *receiver) setInode(change *Change) *cause.Error {
 		in.tx.State.NextIno++
 	case inode.Type != attr.Type:
 		return in.misfit(change, "has another type")
-	case in.files.MayExtend(inode, attr.Size) != nfsstatus.OK:
-		return in.outcome(change, nfsstatus.ErrDelay)
+	case in.files.CheckExtend(inode, attr.Size) != nfsstatus.OK:
+		return in.refusalFor(change, nfsstatus.ErrDelay)
 	default:
 		if status := in.tx.Clients.BreakDelegations(inode); status != nfsstatus.OK {
-			return in.outcome(change, status)
+			return in.refusalFor(change, status)
 		}
 		inode = new(*inode)
 	}
@@ -176,9 +176,9 @@ func (in *receiver) setInode(change *Change) *cause.Error {
 		in.files.Resize(inode, 0)
 		// If a job has to drop the old blocks, the truncation is kept and the change is repeated
 		// later.
-		if in.files.MayExtend(inode, attr.Size) != nfsstatus.OK {
+		if in.files.CheckExtend(inode, attr.Size) != nfsstatus.OK {
 			in.tx.Revise(inode)
-			return in.outcome(change, nfsstatus.ErrDelay)
+			return in.refusalFor(change, nfsstatus.ErrDelay)
 		}
 	}
 
@@ -263,10 +263,10 @@ func (in *receiver) setData(change *Change) *cause.Error {
 		// A rollback takes no new blocks, so it may restore a file whose storage has no room left.
 		inode = in.existing(change.ID, schema.TypeFile)
 	} else if status != nfsstatus.OK {
-		return in.outcome(change, status)
+		return in.refusalFor(change, status)
 	}
 	if status := in.tx.Clients.BreakDelegations(inode); status != nfsstatus.OK {
-		return in.outcome(change, status)
+		return in.refusalFor(change, status)
 	}
 
 	done := true
@@ -281,18 +281,19 @@ func (in *receiver) setData(change *Change) *cause.Error {
 		// The source is in this volume, so its blocks are shared. The change is shortened to what
 		// one step can do, and the differ continues from there.
 		first := change.Off / content.BlockBytes
-		blocks := in.files.Shareable(inode, first, change.source, first, content.BlocksTo(change.Len), txn.StepRecords)
+		blocks := in.files.ShareableBlocks(inode, first, change.source, first, content.BlocksTo(change.Len),
+			txn.StepRecords)
 		change.Len = min(change.Len, blocks*content.BlockBytes)
 		inode, status = in.files.ShareBlocks(inode.Ino, first, change.source, first, blocks)
 	}
 	if status != nfsstatus.OK {
-		return in.outcome(change, status)
+		return in.refusalFor(change, status)
 	}
 
 	in.tx.Revise(inode)
 	if !done {
 		// Only a part of the hole was punched, so the change must be repeated.
-		return in.outcome(change, nfsstatus.ErrDelay)
+		return in.refusalFor(change, nfsstatus.ErrDelay)
 	}
 	if change.Kind == ChangeData {
 		in.transfer.Bytes += change.Len
@@ -309,11 +310,11 @@ func (in *receiver) unlink(change *Change) *cause.Error {
 
 	cookie, entry, found, status := in.tx.Dirents.Find(dir.Ino, change.Name)
 	if !found {
-		return in.outcome(change, status)
+		return in.refusalFor(change, status)
 	}
 	inode, status := in.tx.Newest(entry.Ino)
 	if status != nfsstatus.OK {
-		return in.outcome(change, status)
+		return in.refusalFor(change, status)
 	}
 
 	// Nested exports stay, and so do the directories that lead to them.
@@ -321,12 +322,12 @@ func (in *receiver) unlink(change *Change) *cause.Error {
 		return nil
 	}
 	if status := in.tx.Clients.BreakDelegations(inode); status != nfsstatus.OK {
-		return in.outcome(change, status)
+		return in.refusalFor(change, status)
 	}
 
 	inode, status = in.tree.Detach(dir.Ino, cookie, entry.Ino)
 	if status != nfsstatus.OK {
-		return in.outcome(change, status)
+		return in.refusalFor(change, status)
 	}
 	// The file is not freed yet, because a later change may give it another name.
 	if inode.Nameless() {
@@ -345,7 +346,7 @@ func (in *receiver) link(change *Change) *cause.Error {
 
 	_, entry, found, status := in.tx.Dirents.Find(dir.Ino, change.Name)
 	if status != nfsstatus.OK {
-		return in.outcome(change, status)
+		return in.refusalFor(change, status)
 	}
 	if found && entry.Ino == inode.Ino {
 		return nil
@@ -366,10 +367,10 @@ func (in *receiver) link(change *Change) *cause.Error {
 	}
 
 	if status := in.tx.Clients.BreakDelegations(inode); status != nfsstatus.OK {
-		return in.outcome(change, status)
+		return in.refusalFor(change, status)
 	}
 	if status := in.tx.Dirents.Add(dir.Ino, change.Name, inode.Ino, inode.Type); status != nfsstatus.OK {
-		return in.outcome(change, status)
+		return in.refusalFor(change, status)
 	}
 	in.countLink(dir, inode)
 	return nil
@@ -380,12 +381,12 @@ func (in *receiver) link(change *Change) *cause.Error {
 func (in *receiver) checkLink(change *Change, dir, inode *schema.Inode) *cause.Error {
 	if inode.Type != schema.TypeDir {
 		if inode.Nlink >= schema.MaxLinks {
-			return in.outcome(change, nfsstatus.ErrMLink)
+			return in.refusalFor(change, nfsstatus.ErrMLink)
 		}
 		return nil
 	}
 	if dir.Nlink >= schema.MaxLinks {
-		return in.outcome(change, nfsstatus.ErrMLink)
+		return in.refusalFor(change, nfsstatus.ErrMLink)
 	}
 
 	hasName := inode.Parent != 0

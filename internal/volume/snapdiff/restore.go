@@ -64,9 +64,9 @@ func (in *receiver) restoreIdentity(change *Change) {
 // free.
 func (tr *Runner) restoreDataset(export string, root schema.Ino) (dest *schema.Dataset, refusal *cause.Error) {
 	// The parents are created first, so that none of them takes the number. If that fails,
-	// emptyDataset meets the same error.
-	_, _ = tr.datasets.ExportDir(&schema.ExportSpec{Path: path.Dir(export)})
-	tr.createWithNumber(root, func() { dest, refusal = tr.emptyDataset(export, false /* nesting */) })
+	// ensureEmptyDataset meets the same error.
+	_, _ = tr.datasets.EnsureExportDir(&schema.ExportSpec{Path: path.Dir(export)})
+	tr.createWithNumber(root, func() { dest, refusal = tr.ensureEmptyDataset(export, false /* nesting */) })
 	if refusal != nil {
 		return nil, refusal
 	}

@@ -44,7 +44,7 @@ func (tr *Runner) newReceiver(dest *schema.Dataset, transfer schema.TransferReco
 
 // Rollback starts a rollback.
 func (tr *Runner) Rollback(cmd *dataset.Rollback) *cause.Error {
-	dest, snapshot, refusal := tr.datasets.SnapshotAt(cmd.Path, cmd.Name)
+	dest, snapshot, refusal := tr.datasets.FindSnapshot(cmd.Path, cmd.Name)
 	if refusal != nil {
 		return refusal
 	}
@@ -56,7 +56,7 @@ func (tr *Runner) Rollback(cmd *dataset.Rollback) *cause.Error {
 			return refusal
 		}
 	}
-	if dest.Repeats(cmd.Undo.ID) {
+	if dest.KnowsTransfer(cmd.Undo.ID) {
 		return nil // the command is a repetition
 	}
 
@@ -85,13 +85,13 @@ func (tr *Runner) checkRollbackReady(
 	// A stream of changes is no obstacle, because the rollback abandons it.
 	var busy *cause.Error
 	if !dest.Receiving() {
-		busy = dest.Idle()
+		busy = dest.CheckIdle()
 	}
-	noUndo := dest.HasRoom(undo)
+	noUndo := dest.CheckNewSnapshot(undo)
 	noSpace := tr.admitRollback(dest, snapshot)
 	// Settled may start the check for hard links, even if the rollback is refused for another
 	// reason.
-	unsettled := tr.datasets.Settled(dest, tr.datasets.Counting())
+	unsettled := tr.datasets.CheckSettled(dest, tr.datasets.PathsBeingCounted())
 
 	switch {
 	case busy != nil:
@@ -212,23 +212,25 @@ func (tr *Runner) startRollback(dest *schema.Dataset, snapshot *schema.Snapshot,
 // abandon rolls a mirror back to its last complete state. That is the snapshot that its files were
 // equal to before the stream which it is receiving.
 func (tr *Runner) abandon(dest *schema.Dataset) {
-	tr.startRollback(dest, dest.WithIndex(dest.Matches), schema.SnapshotSpec{ID: fmt.Sprint("abandon-", tr.tx.Index)})
+	tr.startRollback(dest, dest.SnapshotByIndex(dest.Matches), schema.SnapshotSpec{
+		ID: fmt.Sprint("abandon-", tr.tx.Index),
+	})
 }
 
-// emptyDataset returns the dataset at a path, which it creates if necessary. It must have no files
-// and no snapshots, and may contain other datasets only if nesting is set. The result is the
+// ensureEmptyDataset returns the dataset at a path, which it creates if necessary. It must have no
+// files and no snapshots, and may contain other datasets only if nesting is set. The result is the
 // transaction's own copy, which the caller may change.
-func (tr *Runner) emptyDataset(path string, nesting bool) (*schema.Dataset, *cause.Error) {
+func (tr *Runner) ensureEmptyDataset(path string, nesting bool) (*schema.Dataset, *cause.Error) {
 	if err := schema.CheckPath(path); err != nil {
 		return nil, schema.Refuse(cause.Invalid, "%v", err)
 	}
 	for dir := range schema.Ancestors(path) {
 		if outer := tr.datasetAt(dir); outer != nil && outer.Transfer != nil {
-			return nil, outer.Idle() // the refusal says what keeps outer busy
+			return nil, outer.CheckIdle() // the refusal says what keeps outer busy
 		}
 	}
 
-	root, status := tr.datasets.ExportDir(&schema.ExportSpec{Path: path})
+	root, status := tr.datasets.EnsureExportDir(&schema.ExportSpec{Path: path})
 	if status != nfsstatus.OK {
 		return nil, schema.Refuse(cause.Conflict, "%s cannot be created: %v", path, status)
 	}
@@ -245,8 +247,8 @@ func (tr *Runner) emptyDataset(path string, nesting bool) (*schema.Dataset, *cau
 	}
 
 	// Settled may start the check for hard links, even if the dataset is busy.
-	busy := dest.Idle()
-	unsettled := tr.datasets.Settled(dest, tr.datasets.Counting())
+	busy := dest.CheckIdle()
+	unsettled := tr.datasets.CheckSettled(dest, tr.datasets.PathsBeingCounted())
 	if busy != nil {
 		return nil, busy
 	}
@@ -270,14 +272,14 @@ func (tr *Runner) onlyDatasets(dir *schema.Inode) bool {
 
 // Clone starts a clone.
 func (tr *Runner) Clone(cmd *dataset.Clone) *cause.Error {
-	source, snapshot, refusal := tr.datasets.SnapshotAt(cmd.Path, cmd.Name)
+	source, snapshot, refusal := tr.datasets.FindSnapshot(cmd.Path, cmd.Name)
 	if refusal != nil {
 		return refusal
 	}
 	if refusal := schema.CheckID(cmd.ID); refusal != nil {
 		return refusal
 	}
-	if tr.datasetAt(cmd.To).Repeats(cmd.ID) {
+	if tr.datasetAt(cmd.To).KnowsTransfer(cmd.ID) {
 		return nil // the command is a repetition
 	}
 
@@ -287,7 +289,7 @@ func (tr *Runner) Clone(cmd *dataset.Clone) *cause.Error {
 		return refusal
 	}
 
-	dest, refusal := tr.emptyDataset(cmd.To, false /* nesting */)
+	dest, refusal := tr.ensureEmptyDataset(cmd.To, false /* nesting */)
 	if refusal != nil {
 		return refusal
 	}
@@ -318,12 +320,12 @@ func (tr *Runner) SetMirror(cmd *dataset.SetMirror) *cause.Error {
 	promotes := !cmd.Mirror
 	abandons := promotes && dest.Receiving()
 	if dest.Transfer != nil && !abandons {
-		return dest.Idle() // the refusal says what keeps dest busy
+		return dest.CheckIdle() // the refusal says what keeps dest busy
 	}
 
 	// Until its first transfer ends, a mirror is at the hidden, empty snapshot that Begin has
 	// taken.
-	if promotes && dest.Matches != 0 && dest.WithIndex(dest.Matches).Hidden() {
+	if promotes && dest.Matches != 0 && dest.SnapshotByIndex(dest.Matches).Hidden() {
 		return schema.Refuse(cause.Conflict, "the mirror %s has not received a complete copy yet", dest.Path)
 	}
 
@@ -357,10 +359,10 @@ func (tr *Runner) Begin(cmd *dataset.BeginTransfer) *cause.Error {
 	if isMirror && dest.Receiving() {
 		// The new transfer replaces the unfinished one, but has to wait for its rollback.
 		tr.abandon(dest)
-		return tr.tx.Datasets.Get(dest.Root).Idle()
+		return tr.tx.Datasets.Get(dest.Root).CheckIdle()
 	}
 	if busy {
-		return dest.Idle() // the refusal says what keeps dest busy
+		return dest.CheckIdle() // the refusal says what keeps dest busy
 	}
 
 	dest, refusal := tr.startingPoint(cmd)
@@ -384,7 +386,7 @@ func (tr *Runner) Begin(cmd *dataset.BeginTransfer) *cause.Error {
 func (tr *Runner) startingPoint(cmd *dataset.BeginTransfer) (*schema.Dataset, *cause.Error) {
 	startsFromNothing := cmd.Base == "" && !cmd.Copy
 	if startsFromNothing {
-		return tr.emptyDataset(cmd.Path, true /* nesting */)
+		return tr.ensureEmptyDataset(cmd.Path, true /* nesting */)
 	}
 
 	dest, refusal := tr.tx.Datasets.At(cmd.Path)
@@ -397,14 +399,14 @@ func (tr *Runner) startingPoint(cmd *dataset.BeginTransfer) (*schema.Dataset, *c
 		if !dest.Mirror {
 			return nil, schema.Refuse(cause.Conflict, "%s is not a mirror", cmd.Path)
 		}
-		atBase := dest.Matches != 0 && dest.WithIndex(dest.Matches).ID == cmd.Base
+		atBase := dest.Matches != 0 && dest.SnapshotByIndex(dest.Matches).ID == cmd.Base
 		if !atBase {
 			return nil, schema.Refuse(cause.Conflict,
 				"the mirror %s is not at the snapshot that the changes start from", cmd.Path)
 		}
 	}
 
-	if refusal := tr.datasets.Settled(dest, tr.datasets.Counting()); refusal != nil {
+	if refusal := tr.datasets.CheckSettled(dest, tr.datasets.PathsBeingCounted()); refusal != nil {
 		return nil, refusal
 	}
 	return dest, nil
@@ -466,7 +468,7 @@ func (tr *Runner) ApplyBatch(payload []byte) *cause.Error {
 // name, and calls End.
 func (tr *Runner) Finish(cmd *dataset.FinishTransfer) *cause.Error {
 	dest := tr.datasetAt(cmd.Path)
-	alreadyFinished := cmd.ID != "" && dest.Repeats(cmd.ID) && !dest.Receiving()
+	alreadyFinished := cmd.ID != "" && dest.KnowsTransfer(cmd.ID) && !dest.Receiving()
 	if alreadyFinished {
 		return nil
 	}
@@ -479,7 +481,7 @@ func (tr *Runner) Finish(cmd *dataset.FinishTransfer) *cause.Error {
 		if refusal := cmd.Snapshot.Check(); refusal != nil {
 			return refusal
 		}
-		if refusal := dest.HasRoom(cmd.Snapshot); refusal != nil {
+		if refusal := dest.CheckNewSnapshot(cmd.Snapshot); refusal != nil {
 			return refusal
 		}
 	} else if dest.Mirror {
@@ -519,8 +521,8 @@ func (tr *Runner) Continue(worker *dataset.Worker, root schema.Ino) (done bool, 
 		tx:      tr.tx,
 		files:   tr.files,
 		dataset: source,
-		base:    source.WithIndex(transfer.Base),
-		target:  source.WithIndex(transfer.Target),
+		base:    source.SnapshotByIndex(transfer.Base),
+		target:  source.SnapshotByIndex(transfer.Target),
 		budget:  max(worker.Budget, 1),
 	}
 	validCursor := differ.cursor.decode(transfer.Cursor)

@@ -20,9 +20,9 @@ type SendOptions struct {
 	// Base and Target are the IDs of two snapshots, in any order of age. Without a Base, the
 	// changes start from nothing.
 	Base, Target string
-	// Live, if not 0, sends the current files, and Base and Target are ignored. Its value is the
-	// replica's applied index. If a file has changed since, the error's code is cause.Busy.
-	Live uint64
+	// LiveIndex, if not 0, sends the current files, and Base and Target are ignored. Its value is
+	// the replica's applied index. If a file has changed since, the error's code is cause.Busy.
+	LiveIndex uint64
 	// Salvage yields a ChangeLost instead of failing at unreadable blocks. A batch may then exceed
 	// MaxBatchChanges.
 	Salvage bool
@@ -44,7 +44,7 @@ func Send(
 	ctx context.Context, base *txn.Base, options SendOptions, yield func(changes []Change, cursor []byte) error,
 ) error {
 	sender := sender{base: base, SendOptions: &options, buf: make([]byte, MaxBatchData)}
-	differ := differ{sentFiles: sentFiles{}, emit: sender.add, liveIndex: options.Live}
+	differ := differ{sentFiles: sentFiles{}, emit: sender.add, liveIndex: options.LiveIndex}
 	if !differ.cursor.decode(options.Cursor) {
 		return schema.Refuse(cause.Invalid, "the position in the snapshot is malformed")
 	}
@@ -73,12 +73,12 @@ func Send(
 
 // snapshots returns the snapshots that the options ask for, and whether the dataset has them.
 func (o *SendOptions) snapshots(dataset *schema.Dataset) (base, target *schema.Snapshot, ok bool) {
-	if o.Live != 0 {
+	if o.LiveIndex != 0 {
 		return nil, liveTarget, true
 	}
 
-	base = dataset.WithID(o.Base)
-	target = dataset.WithID(o.Target)
+	base = dataset.SnapshotByID(o.Base)
+	target = dataset.SnapshotByID(o.Target)
 	baseMissing := o.Base != "" && base == nil
 	return base, target, target != nil && !baseMissing
 }
@@ -253,8 +253,8 @@ func (s *sender) readOnce(
 		}
 
 		// Unlike a file in a snapshot, a current file may have changed since the differ saw it.
-		if s.Live != 0 {
-			if refusal := checkUnchanged(tx, ino, s.Live); refusal != nil {
+		if s.LiveIndex != 0 {
+			if refusal := checkUnchanged(tx, ino, s.LiveIndex); refusal != nil {
 				return refusal
 			}
 		}

@@ -10,8 +10,8 @@ func (tx *Tx) Audits(export uint32, level exportfs.AuditLevel) bool {
 	return tx.Handles().Traits(export).Audit >= level
 }
 
-// Note adds a record to Audit. The volume fills in the time and the client.
-func (tx *Tx) Note(export uint32, record *schema.AuditRecord) {
+// NoteAudit adds a record to Audit. The volume fills in the time and the client.
+func (tx *Tx) NoteAudit(export uint32, record *schema.AuditRecord) {
 	exported, _ := tx.Handles().Export(export)
 	record.Export = exported.Path
 	tx.Audit = append(tx.Audit, *record)

@@ -58,7 +58,7 @@ type Base struct {
 	Working atomic.Bool
 	// Capacity is the value set by Volume.SetCapacity.
 	Capacity      atomic.Pointer[Capacity]
-	Claim         atomic.Uint64 // see Volume.TakeClaim
+	WantedBytes   atomic.Uint64 // see Volume.TakeWantedBytes
 	PendingAtimes atimeUpdates
 	// Predecessor is nil unless the volume has taken over from another server. It changes under mu.
 	Predecessor atomic.Pointer[schema.Predecessor]

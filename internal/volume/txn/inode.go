@@ -197,9 +197,9 @@ func (tx *Tx) Erase(ino schema.Ino) {
 		// A replica that got the empty storage from an image still has an object for it.
 		tx.Blocks.Remove(&content.File{ID: uint64(ino)})
 	}
-	if epoch := tx.Datasets.Get(old.Dataset).Latest(); epoch != 0 {
+	if era := tx.Datasets.Get(old.Dataset).LatestSnapshotIndex(); era != 0 {
 		// No snapshot sees the inode, so it no longer counts as changed since the newest one.
-		tx.Records.Delete(schema.ChangedKey(old.Dataset, epoch, ino))
+		tx.Records.Delete(schema.ChangedKey(old.Dataset, era, ino))
 	}
 }
 

@@ -57,7 +57,7 @@ type Room struct {
 	Ceiling, Brim uint64
 	// Share is the usage up to which the space is safe from the other volumes on the same disks. A
 	// write takes too little at once to need it. An ALLOCATE beyond it claims the space
-	// (TakeClaim), and its client retries. 0 means no limit.
+	// (TakeWantedBytes), and its client retries. 0 means no limit.
 	Share uint64
 }
 
@@ -73,7 +73,7 @@ func Within(limit, used, bytes uint64) bool {
 // or AdmitTrim instead.
 func (sp *Space) Admit(bytes uint64, changing ...*schema.Inode) nfsstatus.Status {
 	bytes += sp.versionBytes(changing...)
-	if !sp.DisksHold(bytes) || !Within(sp.tx.State.Limit, sp.tx.State.Used, bytes) {
+	if !sp.FitsOnDisks(bytes) || !Within(sp.tx.State.Limit, sp.tx.State.Used, bytes) {
 		return sp.Refuse(bytes)
 	}
 	return nfsstatus.OK
@@ -122,9 +122,9 @@ func (sp *Space) bytesBeingFreed(match func(inode *schema.Inode) bool) (bytes ui
 	return bytes
 }
 
-// DisksHold reports whether the disks of all replicas have room for the volume to grow by bytes,
+// FitsOnDisks reports whether the disks of all replicas have room for the volume to grow by bytes,
 // according to the entry's Room. It ignores the volume's size limit.
-func (sp *Space) DisksHold(bytes uint64) bool {
+func (sp *Space) FitsOnDisks(bytes uint64) bool {
 	if sp.Room.Exhausted {
 		// Even an overwrite, which adds no bytes, is refused.
 		return false
@@ -167,7 +167,7 @@ func (sp *Space) AdmitRemoval(staying ...*schema.Inode) nfsstatus.Status {
 // of them may be nil.
 func (sp *Space) versionBytes(changing ...*schema.Inode) (bytes uint64) {
 	for _, inode := range changing {
-		if inode == nil || !sp.tx.Datasets.Get(inode.Dataset).Sees(inode.Born) {
+		if inode == nil || !sp.tx.Datasets.Get(inode.Dataset).SnapshotSees(inode.Born) {
 			continue
 		}
 
@@ -182,7 +182,7 @@ func (sp *Space) versionBytes(changing ...*schema.Inode) (bytes uint64) {
 // CheckRoom is like Admit for the volume's own work.
 func (sp *Space) CheckRoom(bytes uint64) *cause.Error {
 	switch {
-	case !sp.DisksHold(bytes):
+	case !sp.FitsOnDisks(bytes):
 		return schema.DiskFull(sp.tx.Base.Name)
 	case sp.Admit(bytes) != nfsstatus.OK:
 		return schema.Refuse(cause.NoSpace, "volume %s has reached its size limit", sp.tx.Base.Name).
@@ -196,7 +196,7 @@ const maxCachedCounters = 1 << 14
 
 // Charge is the growth of an inode.
 type Charge struct {
-	N *schema.Inode
+	Inode *schema.Inode
 	exportfs.Usage
 }
 
@@ -317,7 +317,7 @@ func (sp *Space) CheckTotal(dataset *schema.Dataset, from, to exportfs.Usage) *c
 // export's own limit gives ErrNoSpace. That of a user or a group gives ErrDQuot. There must be at
 // least one charge.
 func (sp *Space) CheckQuota(charges ...Charge) nfsstatus.Status {
-	quota := sp.Quota(charges[0].N)
+	quota := sp.Quota(charges[0].Inode)
 	if quota == nil {
 		return nfsstatus.OK
 	}
@@ -327,7 +327,7 @@ func (sp *Space) CheckQuota(charges ...Charge) nfsstatus.Status {
 	for i, refusal := range refusals {
 		for _, charge := range charges {
 			// All charges to the same counter must fit together.
-			key := schema.CountersOf(charge.N)[i]
+			key := schema.CountersOf(charge.Inode)[i]
 			sum := chargedTo(key, i, charges)
 			if status := sp.CheckCounter(quota, key, sum, refusal); status != nfsstatus.OK {
 				return status
@@ -342,7 +342,7 @@ func (sp *Space) CheckQuota(charges ...Charge) nfsstatus.Status {
 func chargedTo(key schema.CounterKey, position int, charges []Charge) exportfs.Usage {
 	var sum exportfs.Usage
 	for _, charge := range charges {
-		if schema.CountersOf(charge.N)[position] == key {
+		if schema.CountersOf(charge.Inode)[position] == key {
 			sum = sum.Plus(charge.Usage)
 		}
 	}

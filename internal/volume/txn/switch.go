@@ -54,7 +54,7 @@ func (s *Switch) Retire() {
 // updates State.Inherited too.
 func (s *Switch) account(old, inode *schema.Inode) {
 	// If the count falls, the unsigned difference wraps around to the right sum.
-	s.tx.State.Inherited += inode.Inherits() - old.Inherits()
+	s.tx.State.Inherited += inode.InheritedCount() - old.InheritedCount()
 
 	var ino schema.Ino
 	var before, after schema.Former

@@ -31,48 +31,48 @@ func (tx *Tx) ScanVersions(
 // decodeVersionKey is the inverse of schema.VersionKey.Encode.
 func decodeVersionKey(key []byte) (version schema.VersionKey, ok bool) {
 	const (
-		kindOffset = 1 + 8 + 8 // after the prefix, the inode and the epoch
+		kindOffset = 1 + 8 + 8 // after the prefix, the inode and the era
 		keyBytes   = kindOffset + 1 + 8
 	)
 	if len(key) != keyBytes {
 		return version, false
 	}
 
-	schema.ReadNumbers(key[1:kindOffset], (*uint64)(&version.Ino), &version.Epoch)
+	schema.ReadNumbers(key[1:kindOffset], (*uint64)(&version.Ino), &version.Era)
 	version.Kind = schema.VersionKind(key[kindOffset])
 	schema.ReadNumbers(key[kindOffset+1:], &version.N)
 	return version, true
 }
 
-// ScanEpochs calls fn for the versions that match from.Ino and from.Kind, in from.Epoch and each
-// later epoch except LiveEpoch. In each, it starts at from.N and continues until fn returns false.
-// seen is the number of earlier calls for the epoch.
-func (tx *Tx) ScanEpochs(
+// ScanEras calls fn for the versions that match from.Ino and from.Kind, in from.Era and each
+// later era except LiveEra. In each, it starts at from.N and continues until fn returns false.
+// seen is the number of earlier calls for the era.
+func (tx *Tx) ScanEras(
 	from schema.VersionKey, fn func(version schema.VersionKey, born uint64, body []byte, seen int) bool,
 ) {
-	end := schema.VersionKey{Ino: from.Ino, Epoch: schema.LiveEpoch}
-	for from.Epoch != schema.LiveEpoch {
-		// Each epoch has a scan of its own, which skips the records before from.Kind and from.N.
-		nextEpoch := uint64(schema.LiveEpoch)
+	end := schema.VersionKey{Ino: from.Ino, Era: schema.LiveEra}
+	for from.Era != schema.LiveEra {
+		// Each era has a scan of its own, which skips the records before from.Kind and from.N.
+		nextEra := uint64(schema.LiveEra)
 		seen := 0
 		tx.ScanVersions(from, end, func(version schema.VersionKey, born uint64, body []byte) bool {
-			if version.Epoch != from.Epoch {
-				nextEpoch = version.Epoch
+			if version.Era != from.Era {
+				nextEra = version.Era
 				return false
 			}
 			if version.Kind != from.Kind {
-				nextEpoch = from.Epoch + 1
+				nextEra = from.Era + 1
 				return false
 			}
 
 			more := fn(version, born, body, seen)
 			seen++
 			if !more {
-				nextEpoch = from.Epoch + 1
+				nextEra = from.Era + 1
 			}
 			return more
 		})
-		from.Epoch = nextEpoch
+		from.Era = nextEra
 	}
 }
 
@@ -91,23 +91,23 @@ func (tx *Tx) HasVersions(inode *schema.Inode) (found bool) {
 	return found
 }
 
-// Keep stores the old version of a record for the newest snapshot of dataset, and sets the key's
-// Epoch accordingly. body is the record, and born is the log index at which it was written. holds
-// is the number of bytes that the version keeps in use, including file data, and is added to the
-// counters of the snapshots. The caller must add the record's cost to State.Used.
-func (tx *Tx) Keep(dataset *schema.Dataset, version schema.VersionKey, born uint64, body []byte, holds uint64) {
-	version.Epoch = dataset.Latest()
+// KeepVersion stores the old version of a record for the newest snapshot of dataset, and sets the
+// key's Era accordingly. body is the record, and born is the log index at which it was written.
+// holds is the number of bytes that the version keeps in use, including file data, and is added to
+// the counters of the snapshots. The caller must add the record's cost to State.Used.
+func (tx *Tx) KeepVersion(dataset *schema.Dataset, version schema.VersionKey, born uint64, body []byte, holds uint64) {
+	version.Era = dataset.LatestSnapshotIndex()
 	value := make([]byte, 0, binary.MaxVarintLen64+len(body))
 	value = schema.AppendUvarints(value, born)
 	value = append(value, body...)
 	tx.Records.Set(version.Encode(), value)
 
 	// Deleting or comparing snapshots visits only the inodes that are listed as changed.
-	tx.Records.Set(schema.ChangedKey(dataset.Root, version.Epoch, version.Ino), schema.Present)
+	tx.Records.Set(schema.ChangedKey(dataset.Root, version.Era, version.Ino), schema.Present)
 
 	oldestSeeing := dataset.Snapshots[dataset.Position(born)]
 	counters := [...]schema.CounterKey{
-		{Dataset: dataset.Root, Kind: schema.CountHeld, ID: version.Epoch, Oldest: oldestSeeing.Index},
+		{Dataset: dataset.Root, Kind: schema.CountHeld, ID: version.Era, Oldest: oldestSeeing.Index},
 		{Dataset: dataset.Root, Kind: schema.CountAllHeld},
 	}
 
@@ -127,8 +127,8 @@ func (tx *Tx) Supersede(inode *schema.Inode) {
 		case newInDataset:
 			// There is no version to keep, but the inode must be listed as changed since the
 			// snapshot.
-			tx.Records.Set(schema.ChangedKey(dataset.Root, dataset.Latest(), inode.Ino), schema.Present)
-		case dataset.Sees(old.Born):
+			tx.Records.Set(schema.ChangedKey(dataset.Root, dataset.LatestSnapshotIndex(), inode.Ino), schema.Present)
+		case dataset.SnapshotSees(old.Born):
 			tx.preserveInode(dataset, old)
 		}
 
@@ -147,7 +147,7 @@ func (tx *Tx) serialAfter(dataset *schema.Dataset, old *schema.Inode) schema.Ino
 
 	// Each version of a file has its own number in snapshots. A directory gets a serial only when
 	// it comes back after its removal, which SnapshotsOf must be able to tell.
-	fileInSnapshot := old.Type != schema.TypeDir && dataset.Sees(old.Born)
+	fileInSnapshot := old.Type != schema.TypeDir && dataset.SnapshotSees(old.Born)
 	if old.Remnant || fileInSnapshot {
 		serial := tx.State.NextIno
 		tx.State.NextIno++
@@ -177,7 +177,7 @@ func (tx *Tx) preserveInode(dataset *schema.Dataset, old *schema.Inode) {
 	cost := schema.VersionCost(body)
 	tx.XattrWork += int(old.Xattrs.Bytes)
 	tx.State.Used += cost
-	tx.Keep(dataset, schema.VersionKey{Ino: old.Ino, Kind: schema.VersionInode}, old.Born, body, cost)
+	tx.KeepVersion(dataset, schema.VersionKey{Ino: old.Ino, Kind: schema.VersionInode}, old.Born, body, cost)
 }
 
 // decodeInodeVersion is the inverse of preserveInode.
@@ -210,22 +210,23 @@ func (tx *Tx) preserveDirent(dir schema.Ino, cookie uint64) (born uint64) {
 
 	old, found, _ := tx.Dirents.get(dir, cookie) // disk errors are in tx.Err
 	isName := found && !old.IsTombstone()
-	if isName && dataset.Sees(old.Born) {
+	if isName && dataset.SnapshotSees(old.Born) {
 		body := old.Encode()
 		cost := schema.VersionCost(body)
 		tx.State.Used += cost
-		tx.Keep(dataset, schema.VersionKey{Ino: dir, Kind: schema.VersionDirent, N: cookie}, old.Born, body, cost)
+		tx.KeepVersion(dataset, schema.VersionKey{Ino: dir, Kind: schema.VersionDirent, N: cookie}, old.Born, body,
+			cost)
 	}
 	return tx.Index
 }
 
-// ChangedPage returns up to limit inodes from first on that have changed after the snapshot epoch
+// ChangedPage returns up to limit inodes from first on that have changed in an era
 // and before the next.
-func (tx *Tx) ChangedPage(root schema.Ino, epoch uint64, first schema.Ino, limit int) (inos []schema.Ino) {
-	const inoOffset = 1 + 8 + 8 // after the prefix, the dataset and the epoch
+func (tx *Tx) ChangedPage(root schema.Ino, era uint64, first schema.Ino, limit int) (inos []schema.Ino) {
+	const inoOffset = 1 + 8 + 8 // after the prefix, the dataset and the era
 
-	lo := schema.ChangedKey(root, epoch, first)
-	hi := schema.ChangedKey(root, epoch+1, 0 /* ino */)
+	lo := schema.ChangedKey(root, era, first)
+	hi := schema.ChangedKey(root, era+1, 0 /* ino */)
 	tx.Records.Scan(lo, hi, func(key, _ []byte) bool {
 		if len(key) != inoOffset+8 {
 			_ = tx.Corrupt("a changed inode", key) // The Tx keeps the error.

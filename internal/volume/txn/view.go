@@ -70,17 +70,17 @@ func (tx *Tx) VersionIn(record *schema.Inode, snapshot *schema.Snapshot) *schema
 // preservedInode returns the version of an inode that was kept for the snapshot with the given
 // index, or nil.
 func (tx *Tx) preservedInode(ino schema.Ino, index uint64) *schema.Inode {
-	from := schema.VersionKey{Ino: ino, Epoch: index}
-	end := schema.VersionKey{Ino: ino, Epoch: schema.LiveEpoch}
+	from := schema.VersionKey{Ino: ino, Era: index}
+	end := schema.VersionKey{Ino: ino, Era: schema.LiveEra}
 
-	// Each scan looks only at the first record of an epoch, which is the inode if the epoch has it.
+	// Each scan looks only at the first record of an era, which is the inode if the era has it.
 	var inode *schema.Inode
-	for tryNextEpoch := true; tryNextEpoch; {
-		tryNextEpoch = false
+	for tryNextEra := true; tryNextEra; {
+		tryNextEra = false
 		tx.ScanVersions(from, end, func(version schema.VersionKey, born uint64, body []byte) bool {
 			if version.Kind != schema.VersionInode {
-				from.Epoch = version.Epoch + 1
-				tryNextEpoch = true
+				from.Era = version.Era + 1
+				tryNextEra = true
 				return false
 			}
 			if born > index {
@@ -119,7 +119,7 @@ func (tx *Tx) virtualInode(ino schema.Ino, gen uint32) (*schema.Inode, nfsstatus
 		if status != nfsstatus.OK {
 			return nil, status
 		}
-		return tx.Listing(dir)
+		return tx.SnapshotDirOf(dir)
 	}
 
 	record, status := tx.Record(ino.Real())
@@ -167,8 +167,8 @@ func (tx *Tx) virtualInode(ino schema.Ino, gen uint32) (*schema.Inode, nfsstatus
 	return inode, nfsstatus.OK
 }
 
-// Listing makes up the inode of a directory's SnapshotDir (.snapshot), which has no record.
-func (tx *Tx) Listing(dir *schema.Inode) (*schema.Inode, nfsstatus.Status) {
+// SnapshotDirOf makes up the inode of a directory's SnapshotDir (.snapshot), which has no record.
+func (tx *Tx) SnapshotDirOf(dir *schema.Inode) (*schema.Inode, nfsstatus.Status) {
 	dataset := tx.Datasets.Get(dir.Dataset)
 	if !dataset.HasPublic() || dir.Type != schema.TypeDir {
 		return nil, nfsstatus.ErrStale
@@ -216,7 +216,7 @@ func (tx *Tx) SnapshotsOf(dataset *schema.Dataset, dir schema.Ino) []*schema.Sna
 
 // EntryPage returns a page of the entries with cookies in [lo, hi) of dir, a directory in a
 // snapshot. The page ends before the cookie next, which is hi on the last page. It reads at most
-// limit records from each epoch. Nested datasets are left out.
+// limit records from each era. Nested datasets are left out.
 func (tx *Tx) EntryPage(dir *schema.Inode, lo, hi uint64, limit int) (entries []schema.DirEntry, next uint64) {
 	snapshot := dir.View.Snapshot
 	next = hi
@@ -255,8 +255,8 @@ func (tx *Tx) EntryPage(dir *schema.Inode, lo, hi uint64, limit int) (entries []
 
 	// The others were kept as versions.
 	if dir.Preserved() {
-		from := schema.VersionKey{Ino: dir.Ino.Real(), Epoch: snapshot.Index, Kind: schema.VersionDirent, N: lo}
-		tx.ScanEpochs(from, func(version schema.VersionKey, _ uint64, body []byte, seen int) bool {
+		from := schema.VersionKey{Ino: dir.Ino.Real(), Era: snapshot.Index, Kind: schema.VersionDirent, N: lo}
+		tx.ScanEras(from, func(version schema.VersionKey, _ uint64, body []byte, seen int) bool {
 			dirent, err := schema.DecodeDirent(body)
 			if err != nil {
 				_ = tx.Corrupt("a version", version.Encode()) // The Tx keeps the error.

@@ -120,7 +120,7 @@ func TestParseOptions(t *testing.T) {
 		"no_root_squash":                 {ReadOnly: true, Squash: SquashNone, AnonUID: 65534, AnonGID: 65534},
 		"all_squash,anonuid=1,anongid=2": {ReadOnly: true, Squash: SquashAll, AnonUID: 1, AnonGID: 2},
 		"sec=none,rw": {
-			Security: Security{Grants: [Flavors]Grant{{Flavor: FlavorNone}}},
+			Security: Security{Grants: [FlavorCount]Grant{{Flavor: FlavorNone}}},
 			AnonUID:  65534,
 			AnonGID:  65534,
 		},

@@ -38,8 +38,8 @@ const (
 	FlavorKrb5i
 	FlavorKrb5p
 
-	// Flavors is the number of flavors.
-	Flavors = int(FlavorKrb5p)
+	// FlavorCount is the number of flavors.
+	FlavorCount = int(FlavorKrb5p)
 )
 
 // flavorNumbers are from RFC 5531 section 8.2 and RFC 2623 section 4.2.
@@ -93,7 +93,7 @@ func (g Grant) isSet() bool { return g.Flavor != 0 }
 // for sec=sys on any connection.
 type Security struct {
 	// Grants lists the accepted flavors, the preferred one first. Unused elements are zero.
-	Grants [Flavors]Grant
+	Grants [FlavorCount]Grant
 	// Refused holds the transports that are not accepted.
 	Refused TransportSet
 }

@@ -80,7 +80,7 @@ func (o *Options) SetGrants(grants []Grant) {
 	// ReadOnly and Squash become the most permissive values of any grant.
 	o.ReadOnly = true
 	o.Squash = SquashAll
-	o.Security.Grants = [Flavors]Grant{}
+	o.Security.Grants = [FlavorCount]Grant{}
 	for _, grant := range grants {
 		o.ReadOnly = o.ReadOnly && grant.ReadOnly
 		if squashRank(grant.Squash) < squashRank(o.Squash) {
@@ -172,7 +172,7 @@ func Demands(r Rule) string {
 // Describe returns the mount options that result in an RPC flavor or pseudo flavor and a transport.
 func Describe(flavor uint32, t Transport) string {
 	name := flavorNames[FlavorNone]
-	for f := FlavorNone; int(f) <= Flavors; f++ {
+	for f := FlavorNone; int(f) <= FlavorCount; f++ {
 		if f.Number() == flavor {
 			name = flavorNames[f]
 		}
@@ -200,7 +200,7 @@ func (o Options) MountOptions() (options []string) {
 	}
 }
 
-// NeedsKerberos reports whether o accepts any Kerberos flavor.
-func (o Options) NeedsKerberos() bool {
+// AcceptsKerberos reports whether o accepts any Kerberos flavor.
+func (o Options) AcceptsKerberos() bool {
 	return slices.ContainsFunc(o.Security.Flavors(), Flavor.Kerberos)
 }

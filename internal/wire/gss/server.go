@@ -262,7 +262,7 @@ func (s *Server) establish(msg *message, now time.Time) Outcome {
 		return msg.reject(rpc.AuthRejected, ErrNoKeytab)
 	}
 	if msg.cred.proc == procContinueInit { // Kerberos needs only one request
-		return msg.refuse(majorNoContext, ErrBadRequest)
+		return msg.failInit(majorNoContext, ErrBadRequest)
 	}
 
 	token := xdr.NewDecoder(msg.record[msg.argsOffset:]).Opaque(maxTokenBytes)
@@ -273,18 +273,18 @@ func (s *Server) establish(msg *message, now time.Time) Outcome {
 		s.mu.Lock()
 		s.clientAhead = skew.Ahead
 		s.mu.Unlock()
-		return msg.refuse(majorFailure, err)
+		return msg.failInit(majorFailure, err)
 	case errors.Is(err, krb5.ErrNoKey):
-		return msg.refuse(majorNoCred, err)
+		return msg.failInit(majorNoCred, err)
 	case errors.Is(err, krb5.ErrExpired):
-		return msg.refuse(majorExpired, err)
+		return msg.failInit(majorExpired, err)
 	case err != nil:
-		return msg.refuse(majorDefectiveToken, err)
+		return msg.failInit(majorDefectiveToken, err)
 	}
 
 	id, ok := s.add(keytab, session, now)
 	if !ok {
-		return msg.refuse(majorFailure|majorDuplicateToken, errTokenReplays)
+		return msg.failInit(majorFailure|majorDuplicateToken, errTokenReplays)
 	}
 
 	// The verifier is the checksum of the window's size (RFC 2203 section 5.2.3.1).
@@ -296,9 +296,9 @@ func (s *Server) establish(msg *message, now time.Time) Outcome {
 	return Outcome{Reply: e.Bytes()}
 }
 
-// refuse returns the outcome of a context creation request that has failed. The RPC itself
+// failInit returns the outcome of a context creation request that has failed. The RPC itself
 // succeeds, and its results carry the GSS-API status major.
-func (m *message) refuse(major uint32, why error) Outcome {
+func (m *message) failInit(major uint32, why error) Outcome {
 	var e xdr.Encoder
 	rpc.AppendAccepted(&e, m.call.XID, rpc.Success)
 	appendInitResult(&e, nil /* handle */, major, nil /* token */)

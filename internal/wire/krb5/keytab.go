@@ -112,10 +112,10 @@ func (k *Keytab) Keys() []Key {
 	return all
 }
 
-// Succeeding returns the keytab to use when k replaces old. It has the keys of k and, for each of
-// their principals, the newest version in old that precedes those in k. Clients keep their tickets
-// for that version until the tickets expire.
-func (k *Keytab) Succeeding(old *Keytab) *Keytab {
+// WithPreviousKeys returns the keytab to use when k replaces old. It has the keys of k and, for
+// each of their principals, the newest version in old that precedes those in k. Clients keep their
+// tickets for that version until the tickets expire.
+func (k *Keytab) WithPreviousKeys(old *Keytab) *Keytab {
 	// Keys lists the newest version first, so the last assignment leaves each principal's oldest
 	// version in the map.
 	oldest := map[string]uint32{}

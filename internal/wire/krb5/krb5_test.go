@@ -174,7 +174,7 @@ func TestKeytab(t *testing.T) {
 		want    string
 	}{{1, "a1"}, {2, "a2a1"}, {2, "a2a1"}, {5, "a5a2"}, {1, "a1"}} {
 		next := must(krb5.ParseKeytab(file("nfs/a", step.version, aes256)))
-		merged := must(next.Succeeding(current).Marshal())
+		merged := must(next.WithPreviousKeys(current).Marshal())
 		current = must(krb5.ParseKeytab(merged))
 
 		var got string

@@ -43,7 +43,7 @@ type counters struct {
 	reconnects, retries, delays, lostState atomic.Uint64
 }
 
-func (c *counters) snapshot() Stats {
+func (c *counters) stats() Stats {
 	return Stats{
 		Reconnects: c.reconnects.Load(),
 		Retries:    c.retries.Load(),

@@ -172,7 +172,7 @@ func (v *V3) callOnce(
 func (v *V3) Root() Handle { return v.root }
 
 // Stats returns the client's counters.
-func (v *V3) Stats() Stats { return v.snapshot() }
+func (v *V3) Stats() Stats { return v.stats() }
 
 // Close closes the connection.
 func (v *V3) Close(context.Context) error {

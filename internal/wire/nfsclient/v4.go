@@ -139,7 +139,7 @@ func (v *V4) walk(ctx context.Context, path string) (handle Handle, limits serve
 func (v *V4) Root() Handle { return v.root }
 
 // Stats returns the client's counters.
-func (v *V4) Stats() Stats { return v.session.snapshot() }
+func (v *V4) Stats() Stats { return v.session.stats() }
 
 // Close destroys the session and the client id.
 func (v *V4) Close(ctx context.Context) error {

@@ -295,7 +295,7 @@ func (s *session) countLostState(err error) error {
 // doSlot executes a request once. again means that the request has changed nothing and must be
 // retried.
 func (s *session) doSlot(ctx context.Context, slot *slot, req *request) (again bool, err error) {
-	if err := s.resolve(ctx, slot); err != nil {
+	if err := s.awaitAbandoned(ctx, slot); err != nil {
 		return false, err
 	}
 
@@ -317,7 +317,7 @@ func (s *session) doSlot(ctx context.Context, slot *slot, req *request) (again b
 		abandonedInFlight := ctx.Err() != nil && call.sendCount > 0
 		if abandonedInFlight {
 			// The server may have executed the request. The slot's next user must find out: see
-			// session.resolve.
+			// session.awaitAbandoned.
 			slot.unresolved = call
 		}
 		return false, err
@@ -387,9 +387,9 @@ func (s *session) parseSequence(slot *slot, reply *results, repeatable bool) (ag
 	return false, nil
 }
 
-// resolve waits for the reply to an abandoned request, so that the slot's sequence number is known
-// again.
-func (s *session) resolve(ctx context.Context, slot *slot) error {
+// awaitAbandoned waits for the reply to an abandoned request, so that the slot's sequence number is
+// known again.
+func (s *session) awaitAbandoned(ctx context.Context, slot *slot) error {
 	if slot.unresolved == nil {
 		return nil
 	}

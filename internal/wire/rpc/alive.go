@@ -34,9 +34,9 @@ const (
 	quickProbeCount    = 120
 )
 
-// Probe enables a keepalive probe every second if on is true, and restores the settings of Tune
-// otherwise. Replies to the probes reset Silence.
-func (c *Conn) Probe(on bool) {
+// SetQuickProbes enables a keepalive probe every second if on is true, and restores the settings of
+// Tune otherwise. Replies to the probes reset Silence.
+func (c *Conn) SetQuickProbes(on bool) {
 	idle := keepAliveIdle
 	interval := keepAliveInterval
 	count := keepAliveCount

@@ -34,7 +34,7 @@ func TestSilence(t *testing.T) {
 		t.Errorf("Silence after %v without traffic: got %v, %t, want at least %v", quiet, d, ok, quiet/2)
 	}
 
-	c.Probe(true)
+	c.SetQuickProbes(true)
 	for began := time.Now(); ; time.Sleep(10 * time.Millisecond) {
 		// Without a reply, the silence would exceed the probing time by at least quiet.
 		probing := time.Since(began)
@@ -46,7 +46,7 @@ func TestSilence(t *testing.T) {
 		}
 	}
 
-	c.Probe(false)
+	c.SetQuickProbes(false)
 	var idle int
 	c.control(func(fd int) (err error) {
 		idle, err = unix.GetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_KEEPIDLE)

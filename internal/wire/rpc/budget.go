@@ -60,10 +60,10 @@ func (s *shared) subOutput(n int) {
 	}
 }
 
-// addOutput records n more bytes of unread output for the peer's address and reports whether the
-// address now has more than its share (1/hostShareDivisor) of the server's limit on output. If so,
-// the peer is not reading, however many connections it uses.
-func (c *Conn) addOutput(n int) bool {
+// addHostOutput records n more bytes of unread output for the peer's address and reports whether
+// the address now has more than its share (1/hostShareDivisor) of the server's limit on output. If
+// so, the peer is not reading, however many connections it uses.
+func (c *Conn) addHostOutput(n int) bool {
 	if c.host == nil {
 		return false
 	}
@@ -110,7 +110,7 @@ func (b *budget) acquire(peer *host, size int, done <-chan struct{}) bool {
 	b.mu.Lock()
 	availableNow := len(b.waiters) == 0 && b.freeBytes >= size && b.withinShareLocked(peer, size)
 	if availableNow {
-		b.takeLocked(peer, size)
+		b.adjustLocked(peer, size)
 		b.mu.Unlock()
 		return true
 	}
@@ -133,7 +133,7 @@ func (b *budget) acquire(peer *host, size int, done <-chan struct{}) bool {
 	select {
 	case <-waiter.ready:
 		// The bytes were granted in the meantime, so they must be given back.
-		b.takeLocked(peer, -size)
+		b.adjustLocked(peer, -size)
 	default:
 		if i := slices.Index(b.waiters, waiter); i >= 0 {
 			b.waiters = slices.Delete(b.waiters, i, i+1)
@@ -146,7 +146,7 @@ func (b *budget) acquire(peer *host, size int, done <-chan struct{}) bool {
 func (b *budget) release(peer *host, size int) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.takeLocked(peer, -size)
+	b.adjustLocked(peer, -size)
 	b.wakeLocked()
 }
 
@@ -157,8 +157,8 @@ func (b *budget) withinShareLocked(peer *host, size int) bool {
 	return peer.inflightBytes+size <= b.hostShareBytes || b.freeBytes-size >= b.halfPoolBytes
 }
 
-// takeLocked moves size bytes from the pool to peer. A negative size gives bytes back.
-func (b *budget) takeLocked(peer *host, size int) {
+// adjustLocked moves size bytes from the pool to peer. A negative size gives bytes back.
+func (b *budget) adjustLocked(peer *host, size int) {
 	b.freeBytes -= size
 	peer.inflightBytes += size
 }
@@ -181,7 +181,7 @@ func (b *budget) wakeLocked() {
 			break
 		}
 
-		b.takeLocked(waiter.host, waiter.size)
+		b.adjustLocked(waiter.host, waiter.size)
 		close(waiter.ready)
 	}
 

@@ -391,7 +391,7 @@ func (c *Conn) dispatch(buf []byte, first bool) error {
 	switch {
 	case kind == msgCall && c.cfg.Handler != nil:
 		// Only the first call may ask for TLS; see startTLS.
-		if first && c.cfg.TLS != nil && isProbe(msg) {
+		if first && c.cfg.TLS != nil && isTLSProbe(msg) {
 			if config := c.cfg.TLS(c); config != nil {
 				c.releaseBudget(len(msg))
 				return c.startTLS(msg, config)

@@ -168,7 +168,7 @@ func (o *output) send(record outRecord) error {
 // chargeLocked adds size bytes to two totals of unread output: that of the peer's address, and that
 // of the whole server. It reports whether the connection must be closed because of either.
 func (o *output) chargeLocked(size int) (tooSlow bool) {
-	hostOverShare := o.conn.addOutput(size)
+	hostOverShare := o.conn.addHostOutput(size)
 	serverFull := o.conn.shared.addOutput(size)
 	if hostOverShare {
 		return true

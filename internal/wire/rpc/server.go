@@ -77,7 +77,7 @@ func NewGate(name string, conns int, log *slog.Logger) *inbound.Gate {
 		connTurnstile.pass()
 		return true
 	}
-	return inbound.NewGate(inbound.Limits{Name: name, Conns: conns, Clients: true, Screen: throttle}, log)
+	return inbound.NewGate(inbound.Limits{Name: name, Conns: conns, ForClients: true, Screen: throttle}, log)
 }
 
 // NewServer creates a server. cfg.Conn.Handler must be set.

@@ -47,8 +47,8 @@ func (c *Conn) TLS() *tls.ConnectionState {
 	return nil
 }
 
-// isProbe reports whether a call asks for TLS: it is a NULL call with the flavor AuthTLS.
-func isProbe(call []byte) bool {
+// isTLSProbe reports whether a call asks for TLS: it is a NULL call with the flavor AuthTLS.
+func isTLSProbe(call []byte) bool {
 	const procOffset = 5 * 4 // after XID, message type, RPC version, program, version
 	return FlavorOf(call) == AuthTLS && binary.BigEndian.Uint32(call[procOffset:]) == procNull
 }

@@ -242,8 +242,8 @@ func (e *Encoder) Extend(n int) []byte {
 	return e.buf[start:]
 }
 
-// PadTo appends the zero bytes that follow n opaque bytes.
-func (e *Encoder) PadTo(n int) { e.pad(n) }
+// PadAfter appends the zero bytes that follow n opaque bytes.
+func (e *Encoder) PadAfter(n int) { e.pad(n) }
 
 func (e *Encoder) pad(n int) {
 	for range Pad(n) {

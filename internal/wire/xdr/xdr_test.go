@@ -122,7 +122,7 @@ func TestExtend(t *testing.T) {
 	at := e.Len()
 	e.Uint32(0)
 	copy(e.Extend(5), "hello")
-	e.PadTo(5)
+	e.PadAfter(5)
 	e.PutUint32(at, 5)
 	e.Uint32(2)
 

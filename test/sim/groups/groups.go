@@ -353,7 +353,7 @@ func (w *World) injectFault() {
 	case 6:
 		if node.runs[name] {
 			w.note("%s fails on machine %d", name, node.number)
-			node.holder.Failed(name, w.state.State().FailoverGroup(name).Epoch, "its monitor failed")
+			node.holder.RecordFailure(name, w.state.State().FailoverGroup(name).Epoch, "its monitor failed")
 		}
 	case 7:
 		standby := w.rand.IntN(2) == 0
@@ -601,11 +601,11 @@ func (w *World) deliver() {
 		case call.answer != nil:
 			w.deliverAnswer(call)
 		case call.former:
-			answer := w.former.arbiter.Ask(w.former.state, call.from.number, w.now, call.report)
+			answer := w.former.arbiter.HandleRequest(w.former.state, call.from.number, w.now, call.report)
 			call.answer = &answer
 			w.calls = append(w.calls, call)
 		case call.leader == w.leader && hasLease:
-			answer := w.arbiter.Ask(w.state.State(), call.from.number, w.now, call.report)
+			answer := w.arbiter.HandleRequest(w.state.State(), call.from.number, w.now, call.report)
 			w.arbiter.SetDependents(call.from.number, nil)
 			call.answer = &answer
 			call.at = w.now + w.delay()
@@ -694,7 +694,7 @@ func (w *World) feedWatchdog(node *machine, now time.Duration) {
 		return
 	}
 
-	node.holder.Reset = resetAfter
+	node.holder.WatchdogTimeout = resetAfter
 	node.armed = true
 	node.fedAt = now + node.holder.Respite(now)
 
@@ -702,7 +702,7 @@ func (w *World) feedWatchdog(node *machine, now time.Duration) {
 	case FullRespite:
 		node.fedAt = now + node.holder.Respite(0)
 	case ForgetWatchdog:
-		node.holder.Reset = 1
+		node.holder.WatchdogTimeout = 1
 	}
 }
 
@@ -730,7 +730,7 @@ func (m *machine) dropJob(group string) {
 func (w *World) sendReport(node *machine, now time.Duration) {
 	report := failover.Report{
 		Boot:   fmt.Sprint(node.boot),
-		Reset:  node.holder.Reset,
+		Reset:  node.holder.WatchdogTimeout,
 		Groups: node.holder.Report(),
 		Probes: w.probe(node),
 		Up:     10*time.Minute + w.now - node.upSince,
@@ -848,16 +848,16 @@ func (w *World) finishJobs(node *machine, now time.Duration) {
 		admitsFailure := stopFails && w.mutation != TrustStops
 		switch {
 		case job.action.Start:
-			node.holder.Started(&order)
+			node.holder.RecordStart(&order)
 		case node.hung[name] || admitsFailure:
-			node.holder.Stopped(name, order.Epoch, now, "the device is busy")
+			node.holder.RecordStop(name, order.Epoch, now, "the device is busy")
 		case stopFails:
 			// TrustStops reports success, although the group still runs.
-			node.holder.Stopped(name, order.Epoch, now, "")
+			node.holder.RecordStop(name, order.Epoch, now, "")
 		default:
 			w.note("machine %d has stopped %s", node.number, name)
 			delete(node.runs, name)
-			node.holder.Stopped(name, order.Epoch, now, "")
+			node.holder.RecordStop(name, order.Epoch, now, "")
 		}
 	}
 }

@@ -40,8 +40,8 @@ type Client struct {
 	Route53     *route53.Client
 	AutoScaling *autoscaling.Client
 	CloudWatch  *cloudwatch.Client
-	// Instance is the ID of the local instance, and Zone is its availability zone.
-	Instance, Zone string
+	// InstanceID is the ID of the local instance, and Zone is its availability zone.
+	InstanceID, Zone string
 
 	metadata *imds.Client
 }
@@ -70,7 +70,7 @@ func Connect(ctx context.Context, options ...func(*config.LoadOptions) error) (*
 		return nil, fmt.Errorf("the instance metadata service does not respond; this must run on an EC2 instance: %w",
 			err)
 	}
-	client.Instance = self.InstanceID
+	client.InstanceID = self.InstanceID
 	client.Zone = self.AvailabilityZone
 
 	cfg.Region = self.Region
@@ -135,9 +135,9 @@ func (c *Client) PowerOff(ctx context.Context, id string) (off bool, err error) 
 	return slices.ContainsFunc(out.StoppingInstances, stopped), nil
 }
 
-// TryPowerOff is a dry run of PowerOff. If the call would be permitted, AWS answers with the error
-// code DryRunOperation.
-func (c *Client) TryPowerOff(ctx context.Context, id string) error {
+// DryRunPowerOff is a dry run of PowerOff. If the call would be permitted, AWS answers with the
+// error code DryRunOperation.
+func (c *Client) DryRunPowerOff(ctx context.Context, id string) error {
 	_, err := c.EC2.StopInstances(ctx, stopInput(id, true /* dryRun */))
 	return err
 }
@@ -179,9 +179,9 @@ func Denied(err error) bool {
 	return slices.Contains([]string{"UnauthorizedOperation", "AccessDenied", "AccessDeniedException"}, Code(err))
 }
 
-// Broken reports whether err is a failure of the service, as opposed to throttling or a problem
-// with the request or the connection.
-func Broken(err error) bool {
+// IsServiceFailure reports whether err is a failure of the service, as opposed to throttling or a
+// problem with the request or the connection.
+func IsServiceFailure(err error) bool {
 	response, responded := errors.AsType[*awshttp.ResponseError](err)
 	_, throttled := retry.DefaultThrottleErrorCodes[Code(err)]
 	return responded && response.HTTPStatusCode() >= http.StatusInternalServerError && !throttled

@@ -41,21 +41,21 @@ type Scope struct {
 	Group string // the Auto Scaling group
 }
 
-// EC2 returns the ARN of an EC2 resource in any region.
-func EC2(kind, id string) string { return "arn:*:ec2:*:*:" + kind + "/" + id }
+// EC2ARN returns the ARN of an EC2ARN resource in any region.
+func EC2ARN(kind, id string) string { return "arn:*:ec2:*:*:" + kind + "/" + id }
 
 // InVPC grants all resources of a kind in the scope's VPC.
 func (s Scope) InVPC(kind string) Grant {
-	grant := Grant{Resource: EC2(kind, "*")}
+	grant := Grant{Resource: EC2ARN(kind, "*")}
 	if s.VPC != "" {
-		grant.Condition = Condition{"ArnLike": {"ec2:Vpc": {EC2("vpc", s.VPC)}}}
+		grant.Condition = Condition{"ArnLike": {"ec2:Vpc": {EC2ARN("vpc", s.VPC)}}}
 	}
 	return grant
 }
 
 // Instances grants the instances of the scope's Auto Scaling group.
 func (s Scope) Instances() Grant {
-	grant := Grant{Resource: EC2("instance", "*")}
+	grant := Grant{Resource: EC2ARN("instance", "*")}
 	if s.Group != "" {
 		grant.Condition = Equals("aws:ResourceTag/aws:autoscaling:groupName", s.Group)
 	}

@@ -83,7 +83,7 @@ func TestReporter(t *testing.T) {
 	}
 
 	want := []bool{true, false, true, false, false, false, false}
-	if got := cloud.Healthy(); !slices.Equal(got, want) {
+	if got := cloud.HealthReports(); !slices.Equal(got, want) {
 		t.Errorf("the metric is %v, want %v\n%s", got, want, strings.Join(said, "\n"))
 	}
 	amazontest.RequireAllUsed(t, cloud.Calls(), needs)
@@ -93,7 +93,7 @@ func TestAfterFailedStart(t *testing.T) {
 	cloud := amazontest.New(t)
 	client := amazontest.Connect(t, cloud, cloud.Launch("a", "10.0.0.11/24", "nfs"))
 	cloud.Inject("*", awstest.Throttled(0))
-	_, throttled := client.Describe(t.Context(), client.Instance)
+	_, throttled := client.Describe(t.Context(), client.InstanceID)
 	claim := &ebs.Claim{Client: client, Selector: ebs.Selector{ID: "vol-1"}, Say: func(string) {}}
 	_, stalled := claim.Run(t.Context())
 

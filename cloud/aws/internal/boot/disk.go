@@ -153,10 +153,10 @@ func probeVolume(ctx context.Context, volume *ebs.Volume, device string) (fileSy
 	return fsys, err
 }
 
-// fileSystem returns the file system of a volume, on the whole device or on its only partition.
-// name is the device's name in /dev. With --format, it creates a file system on a volume that has
-// never held anything.
-func (s *Server) fileSystem(ctx context.Context, volume *ebs.Volume, name string) (fileSystem, error) {
+// ensureFileSystem returns the file system of a volume, on the whole device or on its only
+// partition. name is the device's name in /dev. With --format, it creates a file system on a volume
+// that has never held anything.
+func (s *Server) ensureFileSystem(ctx context.Context, volume *ebs.Volume, name string) (fileSystem, error) {
 	fsys, err := probeVolume(ctx, volume, "/dev/"+name)
 	if err != nil {
 		return fsys, err
@@ -328,7 +328,7 @@ func (s *Server) bindData(ctx context.Context) error {
 		return nil
 	}
 
-	if err := own(dir); err != nil {
+	if err := chownToService(dir); err != nil {
 		return fmt.Errorf("give %s to the user holdfast: %w", dir, err)
 	}
 	_, err := run(ctx, "mount", "--bind", dir, s.Data)
@@ -342,8 +342,9 @@ func (s *Server) isDataBound() bool {
 	return sourceErr == nil && targetErr == nil && os.SameFile(source, target)
 }
 
-// own gives a directory to the service's user, whose ID may differ between machine images.
-func own(dir string) error {
+// chownToService gives a directory to the service's user, whose ID may differ between machine
+// images.
+func chownToService(dir string) error {
 	account, err := user.Lookup("holdfast")
 	if err != nil {
 		return err

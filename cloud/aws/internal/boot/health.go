@@ -32,10 +32,10 @@ type reporter struct {
 	replaceAfter time.Duration // how long the server may fail before it is replaced
 	say          func(text string)
 
-	lastHealth   health
-	reportedAt   time.Time
-	failingSince time.Time
-	condemned    bool // the replacement needs no further request
+	lastHealth           health
+	reportedAt           time.Time
+	failingSince         time.Time
+	replacementRequested bool // the replacement needs no further request
 }
 
 // report sends the result of a check to CloudWatch. If the server has had problems that a new
@@ -51,7 +51,7 @@ func (r *reporter) report(ctx context.Context, now time.Time, current health) {
 	switch {
 	case !current.replaceable:
 		r.failingSince = time.Time{}
-		r.condemned = false
+		r.replacementRequested = false
 	case r.failingSince.IsZero():
 		r.failingSince = now
 	}
@@ -60,7 +60,7 @@ func (r *reporter) report(ctx context.Context, now time.Time, current health) {
 		r.sendMetric(ctx, now, current)
 	}
 	failedTooLong := current.replaceable && now.Sub(r.failingSince) >= r.replaceAfter
-	if failedTooLong && !r.condemned {
+	if failedTooLong && !r.replacementRequested {
 		r.requestReplacement(ctx)
 	}
 }
@@ -90,14 +90,14 @@ func (r *reporter) sendMetric(ctx context.Context, now time.Time, current health
 // requestReplacement tells Auto Scaling that this instance is unhealthy.
 func (r *reporter) requestReplacement(ctx context.Context) {
 	_, err := r.client.AutoScaling.SetInstanceHealth(ctx, &autoscaling.SetInstanceHealthInput{
-		InstanceId:               &r.client.Instance,
+		InstanceId:               &r.client.InstanceID,
 		HealthStatus:             new("Unhealthy"),
 		ShouldRespectGracePeriod: new(false),
 	})
 
 	// An instance outside any Auto Scaling group gets a ValidationError, so asking again is
 	// useless.
-	r.condemned = err == nil || amazon.Code(err) == "ValidationError"
+	r.replacementRequested = err == nil || amazon.Code(err) == "ValidationError"
 	if err != nil {
 		r.say("cannot ask Auto Scaling to replace this instance: " + amazon.Text(err))
 		return

@@ -179,7 +179,7 @@ func (s *Server) openDisk(ctx context.Context, volume *ebs.Volume) error {
 		return err
 	}
 
-	fsys, err := s.fileSystem(ctx, volume, name)
+	fsys, err := s.ensureFileSystem(ctx, volume, name)
 	if err != nil {
 		return err
 	}

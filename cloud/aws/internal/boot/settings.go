@@ -137,7 +137,7 @@ func (s *Settings) agents() (all []agentCall) {
 // targets returns what each of the resource agents publishes, in the order of Settings.agents.
 func (s *Settings) targets() (all []publish.Target, err error) {
 	for _, agent := range s.agents() {
-		target, err := publish.Named(agent.name).Parse(agent.with)
+		target, err := publish.FindAgent(agent.name).Parse(agent.with)
 		if err != nil {
 			return nil, err
 		}

@@ -49,7 +49,7 @@ func connect(ctx context.Context) (*amazon.Client, error) { return amazon.Connec
 // the fence agent, the program acts as that agent.
 func Main(ctx context.Context, version string, args []string, stdin io.Reader, stdout, stderr io.Writer) int {
 	name := filepath.Base(args[0])
-	if agent := publish.Named(name); agent != nil {
+	if agent := publish.FindAgent(name); agent != nil {
 		return agent.Run(ctx, &publish.Call{
 			Action:   strings.Join(args[1:], " "),
 			Environ:  os.Environ(),

@@ -68,7 +68,7 @@ func agentPermissions(name string, with []string, scope amazon.Scope) ([]amazon.
 		return nil, nil
 	}
 
-	agent := publish.Named(kind)
+	agent := publish.FindAgent(kind)
 	if agent == nil {
 		return nil, fmt.Errorf("there is no agent %s", name)
 	}
@@ -227,7 +227,7 @@ func printPolicy(cmd *cobra.Command, all []amazon.Permission) error {
 func grantsEvery(all []amazon.Permission, kind string) bool {
 	for _, permission := range all {
 		for _, grant := range permission.Grants {
-			if grant.Resource == amazon.EC2(kind, "*") && grant.Condition == nil {
+			if grant.Resource == amazon.EC2ARN(kind, "*") && grant.Condition == nil {
 				return true
 			}
 		}
@@ -367,7 +367,7 @@ func checkSnapshot(ctx context.Context, cloud *amazon.Client, settings *boot.Set
 	if err != nil {
 		return problem(err)
 	}
-	_, description, err := settings.Selector().Usable(ctx, cloud, volume, settings.OtherZone)
+	_, description, err := settings.Selector().RecentSnapshot(ctx, cloud, volume, settings.OtherZone)
 	if err != nil {
 		return problem(err)
 	}

@@ -51,21 +51,21 @@ type Claim struct {
 	copyRequested   bool // whether that copy has been requested, by any instance
 }
 
-// phase is what a claim is waiting for. The phase phaseBroken is the only one whose timeout may
-// lose data: Run then replaces the volume with its newest snapshot.
+// phase is what a claim is waiting for. The phase phaseZoneFailing is the only one whose timeout
+// may lose data: Run then replaces the volume with its newest snapshot.
 type phase int
 
 const (
-	phaseUnknown   phase = iota // the step has failed
-	phaseDone                   // nothing: the volume is attached
-	phaseInUse                  // a healthy instance, to release the volume
-	phaseStopping               // a failed instance, to be off
-	phaseDetaching              // the volume, to be available
-	phaseSnapshot               // a snapshot, which may take any time
-	phaseBroken                 // a zone that AWS reports as failing
-	phaseUnlisted               // a requested copy, to be listed
-	phaseCreating               // a copy, to be available
-	phaseAttaching              // the attachment to this instance
+	phaseUnknown     phase = iota // the step has failed
+	phaseDone                     // nothing: the volume is attached
+	phaseInUse                    // a healthy instance, to release the volume
+	phaseStopping                 // a failed instance, to be off
+	phaseDetaching                // the volume, to be available
+	phaseSnapshot                 // a snapshot, which may take any time
+	phaseZoneFailing              // a zone that AWS reports as failing
+	phaseUnlisted                 // a requested copy, to be listed
+	phaseCreating                 // a copy, to be available
+	phaseAttaching                // the attachment to this instance
 )
 
 // progress is the outcome of a step.
@@ -91,7 +91,7 @@ func (c *Claim) Run(ctx context.Context) (*Volume, error) {
 
 	for {
 		volume, outcome, err := c.step(ctx)
-		stillBroken := err == nil && outcome.phase == phaseBroken && current == phaseBroken
+		stillBroken := err == nil && outcome.phase == phaseZoneFailing && current == phaseZoneFailing
 		if stillBroken && time.Since(phaseBegan) > c.Wait {
 			c.Say(fmt.Sprintf("zone %s counts as failed: %s", aws.ToString(volume.AvailabilityZone), outcome.text))
 			outcome, err = c.restore(ctx, volume)
@@ -114,7 +114,7 @@ func (c *Claim) Run(ctx context.Context) (*Volume, error) {
 		}
 
 		// A snapshot may take any time, and a zone that stays broken leads to the restore above.
-		canTimeOut := current != phaseSnapshot && current != phaseBroken
+		canTimeOut := current != phaseSnapshot && current != phaseZoneFailing
 		if outcome.phase != current {
 			current = outcome.phase
 			phaseBegan = time.Now()
@@ -213,7 +213,7 @@ func (c *Claim) step(ctx context.Context) (*Volume, progress, error) {
 // copies the volume to this zone, or detaches and attaches it.
 func (c *Claim) advance(ctx context.Context, volume *Volume) (progress, error) {
 	attachment := volume.attachment()
-	if attachment != nil && aws.ToString(attachment.InstanceId) == c.Client.Instance {
+	if attachment != nil && aws.ToString(attachment.InstanceId) == c.Client.InstanceID {
 		if attachment.State == types.VolumeAttachmentStateAttached {
 			return progress{phase: phaseDone}, nil
 		}
@@ -337,7 +337,7 @@ func (c *Claim) stop(ctx context.Context, volume *Volume, holder *types.Instance
 
 	// Even an instance that is described as stopped may have been started since.
 	off, err := c.Client.PowerOff(ctx, id)
-	failsInVolumeZone := amazon.Broken(err) && c.inOtherZone(volume)
+	failsInVolumeZone := amazon.IsServiceFailure(err) && c.inOtherZone(volume)
 	switch {
 	case off:
 		return progress{phase: phaseDone}, nil
@@ -349,7 +349,7 @@ func (c *Claim) stop(ctx context.Context, volume *Volume, holder *types.Instance
 			return c.unlessImpaired(ctx, volume,
 				phaseStopping.because("AWS cannot confirm that %s is still stopped", id))
 		}
-		return phaseBroken.because("AWS cannot stop %s", id), nil
+		return phaseZoneFailing.because("AWS cannot stop %s", id), nil
 	case err != nil:
 		return progress{}, err
 	}
@@ -370,7 +370,7 @@ func (c *Claim) checkRelated(ctx context.Context, volume *Volume, holder string)
 	if err != nil {
 		return err
 	}
-	ownGroup, err := c.scalingGroup(ctx, c.Client.Instance)
+	ownGroup, err := c.scalingGroup(ctx, c.Client.InstanceID)
 	if err != nil {
 		return err
 	}
@@ -399,7 +399,7 @@ func (c *Claim) scalingGroup(ctx context.Context, id string) (string, error) {
 
 // attach asks AWS to attach a volume to this instance, under the first free device name.
 func (c *Claim) attach(ctx context.Context, volume *Volume) error {
-	self, err := c.Client.Describe(ctx, c.Client.Instance)
+	self, err := c.Client.Describe(ctx, c.Client.InstanceID)
 	if err != nil {
 		return err
 	}
@@ -412,7 +412,7 @@ func (c *Claim) attach(ctx context.Context, volume *Volume) error {
 
 		_, err := c.Client.EC2.AttachVolume(ctx, &ec2.AttachVolumeInput{
 			VolumeId:   volume.VolumeId,
-			InstanceId: &c.Client.Instance,
+			InstanceId: &c.Client.InstanceID,
 			Device:     new("/dev/sd" + string(letter)),
 		})
 		if err != nil {

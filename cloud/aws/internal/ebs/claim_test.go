@@ -76,9 +76,9 @@ func (w *world) claim(zone string, maxLoss time.Duration, brief bool) (*Volume, 
 	}
 
 	w.Change(func() {
-		if got := volume.attachment(); *got.InstanceId != claim.Client.Instance || got.State != "attached" {
+		if got := volume.attachment(); *got.InstanceId != claim.Client.InstanceID || got.State != "attached" {
 			w.t.Errorf("the claim has left the volume %s to %s, want attached to %s",
-				got.State, *got.InstanceId, claim.Client.Instance)
+				got.State, *got.InstanceId, claim.Client.InstanceID)
 		}
 	})
 	return volume, nil
@@ -97,7 +97,7 @@ func TestTakesVolumeFromDeadInstance(t *testing.T) {
 	for name, kill := range map[string]func(w *world){
 		"terminated": func(w *world) { w.Terminate(w.old) },
 		"stopped":    func(w *world) { w.Change(func() { w.old.State = "stopped" }) },
-		"described as stopped, but started since": func(w *world) { w.Change(func() { w.old.Described = "stopped" }) },
+		"described as stopped, but started since": func(w *world) { w.Change(func() { w.old.StaleState = "stopped" }) },
 		"impaired": func(w *world) { w.Change(func() { w.old.Impaired = true }) },
 		"unhealthy, with a failing API": func(w *world) {
 			w.Change(func() { w.old.Unhealthy = true })

@@ -22,12 +22,12 @@ func (s Selector) Permissions(scope amazon.Scope, maxLoss time.Duration) []amazo
 	// Copies are known only by a tag, even if the original is named by its ID.
 	var volumes []amazon.Grant
 	if namedByID {
-		volumes = append(volumes, amazon.Grant{Resource: amazon.EC2("volume", s.ID)})
+		volumes = append(volumes, amazon.Grant{Resource: amazon.EC2ARN("volume", s.ID)})
 	}
 	if !namedByID || mayCopy {
 		key, value := s.inheritedTag()
 		volumes = append(volumes, amazon.Grant{
-			Resource:  amazon.EC2("volume", "*"),
+			Resource:  amazon.EC2ARN("volume", "*"),
 			Condition: amazon.Equals("aws:ResourceTag/"+key, value),
 		})
 	}
@@ -52,8 +52,8 @@ func (s Selector) Permissions(scope amazon.Scope, maxLoss time.Duration) []amazo
 
 // copyPermissions lists the calls that copy one of the given volumes to another zone.
 func (s Selector) copyPermissions(volumes []amazon.Grant) []amazon.Permission {
-	anyVolume := amazon.EC2("volume", "*")
-	anySnapshot := amazon.EC2("snapshot", "*")
+	anyVolume := amazon.EC2ARN("volume", "*")
+	anySnapshot := amazon.EC2ARN("snapshot", "*")
 	takeSnapshot := slices.Concat(volumes, []amazon.Grant{{Resource: anySnapshot}})
 	newSnapshot := amazon.Grant{Resource: anySnapshot, Condition: amazon.Equals("ec2:CreateAction", "CreateSnapshot")}
 	newVolume := amazon.Grant{Resource: anyVolume, Condition: amazon.Equals("ec2:CreateAction", "CreateVolume")}
@@ -65,7 +65,7 @@ func (s Selector) copyPermissions(volumes []amazon.Grant) []amazon.Permission {
 		{Resource: anySnapshot, Condition: amazon.Equals("aws:ResourceTag/"+key, value)},
 	}
 	if s.ID != "" {
-		ofOriginal := amazon.Condition{"ArnLike": {"ec2:ParentVolume": {amazon.EC2("volume", s.ID)}}}
+		ofOriginal := amazon.Condition{"ArnLike": {"ec2:ParentVolume": {amazon.EC2ARN("volume", s.ID)}}}
 		restore = append(restore, amazon.Grant{Resource: anySnapshot, Condition: ofOriginal})
 	}
 
@@ -100,30 +100,30 @@ func (s Selector) tryDescribeVolumes(ctx context.Context, client *amazon.Client)
 }
 
 func tryDescribeInstances(ctx context.Context, client *amazon.Client) error {
-	_, err := client.Describe(ctx, client.Instance)
+	_, err := client.Describe(ctx, client.InstanceID)
 	return err
 }
 
 func tryDescribeInstanceStatus(ctx context.Context, client *amazon.Client) error {
-	input := &ec2.DescribeInstanceStatusInput{InstanceIds: []string{client.Instance}}
+	input := &ec2.DescribeInstanceStatusInput{InstanceIds: []string{client.InstanceID}}
 	_, err := client.EC2.DescribeInstanceStatus(ctx, input)
 	return err
 }
 
 func tryDescribeAutoScalingInstances(ctx context.Context, client *amazon.Client) error {
-	input := &autoscaling.DescribeAutoScalingInstancesInput{InstanceIds: []string{client.Instance}}
+	input := &autoscaling.DescribeAutoScalingInstancesInput{InstanceIds: []string{client.InstanceID}}
 	_, err := client.AutoScaling.DescribeAutoScalingInstances(ctx, input)
 	return err
 }
 
 func tryStopInstances(ctx context.Context, client *amazon.Client) error {
-	return client.TryPowerOff(ctx, client.Instance)
+	return client.DryRunPowerOff(ctx, client.InstanceID)
 }
 
 func tryAttachVolume(ctx context.Context, client *amazon.Client, volume *Volume) error {
 	_, err := client.EC2.AttachVolume(ctx, &ec2.AttachVolumeInput{
 		VolumeId:   volume.VolumeId,
-		InstanceId: &client.Instance,
+		InstanceId: &client.InstanceID,
 		Device:     new("/dev/sdp"),
 		DryRun:     new(true),
 	})
@@ -133,7 +133,7 @@ func tryAttachVolume(ctx context.Context, client *amazon.Client, volume *Volume)
 func tryDetachVolume(ctx context.Context, client *amazon.Client, volume *Volume) error {
 	_, err := client.EC2.DetachVolume(ctx, &ec2.DetachVolumeInput{
 		VolumeId:   volume.VolumeId,
-		InstanceId: &client.Instance,
+		InstanceId: &client.InstanceID,
 		DryRun:     new(true),
 	})
 	return err
@@ -154,7 +154,7 @@ func tryDescribeVolumeStatus(ctx context.Context, client *amazon.Client, volume 
 }
 
 func (s Selector) tryDescribeSnapshots(ctx context.Context, client *amazon.Client, volume *Volume) error {
-	_, err := s.newest(ctx, client, volume)
+	_, err := s.newestSnapshot(ctx, client, volume)
 	return err
 }
 
@@ -167,7 +167,7 @@ func (s Selector) tryCreateSnapshot(ctx context.Context, client *amazon.Client, 
 }
 
 func (s Selector) tryCreateVolume(ctx context.Context, client *amazon.Client, volume *Volume) error {
-	snapshot, err := s.newest(ctx, client, volume)
+	snapshot, err := s.newestSnapshot(ctx, client, volume)
 	if err != nil || snapshot == nil {
 		return fmt.Errorf("%w: no snapshot of %s was found", amazon.ErrNothingToTry, volume.ID())
 	}

@@ -240,7 +240,7 @@ func (c *Claim) Detach(ctx context.Context, id string) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), detachTimeout)
 	defer cancel()
 
-	_, err := c.Client.EC2.DetachVolume(ctx, &ec2.DetachVolumeInput{VolumeId: &id, InstanceId: &c.Client.Instance})
+	_, err := c.Client.EC2.DetachVolume(ctx, &ec2.DetachVolumeInput{VolumeId: &id, InstanceId: &c.Client.InstanceID})
 	if err != nil {
 		return fmt.Errorf("detach %s: %w", id, err)
 	}

@@ -30,8 +30,8 @@ func (c *Claim) move(ctx context.Context, volume *Volume) (progress, error) {
 
 	if needsSnapshot := c.finalSnapshotID == ""; needsSnapshot {
 		out, err := c.Client.EC2.CreateSnapshot(ctx, c.snapshotInput(volume))
-		if amazon.Broken(err) {
-			return phaseBroken.because("AWS cannot take a snapshot of %s", volume.ID()), nil
+		if amazon.IsServiceFailure(err) {
+			return phaseZoneFailing.because("AWS cannot take a snapshot of %s", volume.ID()), nil
 		}
 		if err != nil {
 			return progress{}, err
@@ -68,7 +68,7 @@ func (c *Claim) move(ctx context.Context, volume *Volume) (progress, error) {
 func (c *Claim) snapshotFailed(ctx context.Context, volume *Volume, snapshot *types.Snapshot) (progress, error) {
 	failed := phaseSnapshot.because("the snapshot %s of %s has failed", c.finalSnapshotID, volume.ID())
 	outcome, err := c.unlessImpaired(ctx, volume, failed)
-	if err != nil || outcome.phase == phaseBroken {
+	if err != nil || outcome.phase == phaseZoneFailing {
 		return outcome, err
 	}
 
@@ -95,8 +95,8 @@ func (c *Claim) snapshotInput(volume *Volume) *ec2.CreateSnapshotInput {
 
 // unlessImpaired is called by a step that waits for something in the volume's zone. It returns the
 // step's outcome unchanged, unless the volume is in another zone and AWS reports a fault of the
-// volume. It then returns phaseBroken, which makes Run fall back on an older snapshot if it lasts.
-// Slowness alone never justifies losing writes.
+// volume. It then returns phaseZoneFailing, which makes Run fall back on an older snapshot if it
+// lasts. Slowness alone never justifies losing writes.
 func (c *Claim) unlessImpaired(ctx context.Context, volume *Volume, outcome progress) (progress, error) {
 	if !c.inOtherZone(volume) {
 		return outcome, nil
@@ -111,7 +111,7 @@ func (c *Claim) unlessImpaired(ctx context.Context, volume *Volume, outcome prog
 		return item.VolumeStatus != nil && item.VolumeStatus.Status == types.VolumeStatusInfoStatusImpaired
 	})
 	if impaired || volume.State == types.VolumeStateError {
-		return phaseBroken.because("AWS reports that %s is impaired; %s", volume.ID(), outcome.text), nil
+		return phaseZoneFailing.because("AWS reports that %s is impaired; %s", volume.ID(), outcome.text), nil
 	}
 	return outcome, nil
 }
@@ -146,9 +146,9 @@ func (c *Claim) countFailedCopies(ctx context.Context, all []*Volume, volume *Vo
 	return nil
 }
 
-// newest returns the latest completed snapshot of a volume, or nil. It considers only the snapshots
-// that the IAM policy from Selector.Permissions allows the instance to restore.
-func (s Selector) newest(
+// newestSnapshot returns the latest completed snapshot of a volume, or nil. It considers only the
+// snapshots that the IAM policy from Selector.Permissions allows the instance to restore.
+func (s Selector) newestSnapshot(
 	ctx context.Context, client *amazon.Client, volume *Volume,
 ) (newest *types.Snapshot, err error) {
 	filters := []types.Filter{amazon.Filter("volume-id", volume.ID()), amazon.Filter("status", "completed")}
@@ -178,12 +178,13 @@ func (s Selector) newest(
 	return newest, nil
 }
 
-// Usable returns a volume's latest restorable snapshot, and a text with the snapshot's ID and age.
-// It returns a refusal if there is no such snapshot, or if the snapshot is older than maxLoss.
-func (s Selector) Usable(
+// RecentSnapshot returns a volume's latest restorable snapshot, and a text with the snapshot's ID
+// and age. It returns a refusal if there is no such snapshot, or if the snapshot is older than
+// maxLoss.
+func (s Selector) RecentSnapshot(
 	ctx context.Context, client *amazon.Client, volume *Volume, maxLoss time.Duration,
 ) (*types.Snapshot, string, error) {
-	snapshot, err := s.newest(ctx, client, volume)
+	snapshot, err := s.newestSnapshot(ctx, client, volume)
 	if err != nil {
 		return nil, "", err
 	}
@@ -205,7 +206,7 @@ func (s Selector) Usable(
 
 // restore replaces a volume in a failed zone with its newest snapshot.
 func (c *Claim) restore(ctx context.Context, volume *Volume) (progress, error) {
-	snapshot, text, err := c.Selector.Usable(ctx, c.Client, volume, c.MaxLoss)
+	snapshot, text, err := c.Selector.RecentSnapshot(ctx, c.Client, volume, c.MaxLoss)
 	if err != nil {
 		return progress{}, err
 	}

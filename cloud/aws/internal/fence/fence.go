@@ -95,7 +95,7 @@ func (r *Request) Run(
 
 // execute performs an action that calls AWS. The exit code applies only if there is no error.
 func (r *Request) execute(ctx context.Context, client *amazon.Client, stdout io.Writer) (int, error) {
-	if client.Instance == r.Instance {
+	if client.InstanceID == r.Instance {
 		return exitFailed, fmt.Errorf("%s is this instance; a node's device must name that node's own instance",
 			r.Instance)
 	}
@@ -140,7 +140,7 @@ func (r *Request) status(ctx context.Context, client *amazon.Client) (off bool, 
 		return true, nil
 	}
 
-	if err := client.TryPowerOff(ctx, r.Instance); amazon.Denied(err) {
+	if err := client.DryRunPowerOff(ctx, r.Instance); amazon.Denied(err) {
 		return false, err
 	}
 	return false, nil
@@ -210,7 +210,7 @@ func (r *Request) off(ctx context.Context, client *amazon.Client, instance *type
 
 	// A stop takes seconds, in which two instances could stop each other. An instance that is being
 	// stopped therefore leaves its partner alone.
-	self, err := client.Describe(ctx, client.Instance)
+	self, err := client.Describe(ctx, client.InstanceID)
 	if err != nil {
 		return false, err
 	}
@@ -233,13 +233,13 @@ func (r *Request) on(ctx context.Context, client *amazon.Client, instance *types
 
 // Permissions lists the calls that the agent makes.
 func (r *Request) Permissions() []amazon.Permission {
-	instance := []amazon.Grant{{Resource: amazon.EC2("instance", r.Instance)}}
+	instance := []amazon.Grant{{Resource: amazon.EC2ARN("instance", r.Instance)}}
 	tryDescribe := func(ctx context.Context, client *amazon.Client) error {
 		_, err := client.Describe(ctx, r.Instance)
 		return err
 	}
 	tryStop := func(ctx context.Context, client *amazon.Client) error {
-		return client.TryPowerOff(ctx, r.Instance)
+		return client.DryRunPowerOff(ctx, r.Instance)
 	}
 	tryStart := func(ctx context.Context, client *amazon.Client) error {
 		input := &ec2.StartInstancesInput{InstanceIds: []string{r.Instance}, DryRun: new(true)}

@@ -64,13 +64,13 @@ func TestFence(t *testing.T) {
 	// Descriptions that are out of date.
 	cloud.Change(func() {
 		other.State = "running"
-		other.Described = "stopped"
+		other.StaleState = "stopped"
 	})
 	expect("off", other.ID, exitOK, "", "stopped")
-	cloud.Change(func() { other.Described = "running" })
+	cloud.Change(func() { other.StaleState = "running" })
 	cloud.FailZone("b")
 	expect("on", other.ID, exitOK, "", "pending")
-	cloud.Change(func() { other.Described = "" })
+	cloud.Change(func() { other.StaleState = "" })
 
 	// An instance that is stuck on its way down may still be running.
 	cloud.Change(func() { other.State = "stopping" })

@@ -54,8 +54,8 @@ var interfaceParameter = parameter{
 // Agents lists all agents.
 var Agents = []*Agent{routeAgent, addressAgent, recordAgent}
 
-// Named returns the agent with the given name, or nil.
-func Named(name string) *Agent {
+// FindAgent returns the agent with the given name, or nil.
+func FindAgent(name string) *Agent {
 	for _, agent := range Agents {
 		if agent.Name == name {
 			return agent

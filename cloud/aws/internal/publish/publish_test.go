@@ -22,7 +22,7 @@ type machine struct {
 }
 
 func newMachine(t *testing.T, cloud *awstest.Cloud, address, agent string, with ...string) *machine {
-	m := &machine{Instance: cloud.Launch("a", address, ""), t: t, agent: Named(agent)}
+	m := &machine{Instance: cloud.Launch("a", address, ""), t: t, agent: FindAgent(agent)}
 	m.call = Call{
 		StateDir: t.TempDir(),
 		Connect:  amazontest.Connector(t, cloud, m.Instance),
@@ -75,7 +75,7 @@ func TestFailover(t *testing.T) {
 			cloud.AddTable(true /* gateway */)
 			cloud.AddTable(false /* gateway */)
 
-			target, err := Named(tt.agent).Parse(tt.with)
+			target, err := FindAgent(tt.agent).Parse(tt.with)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -135,7 +135,7 @@ func TestRouteInOtherTablesDespiteFailure(t *testing.T) {
 	m.expect("monitor", ocfNotRunning, "rtb-")
 	m.expect("start", ocfOK, "")
 
-	cloud.Change(func() { m.Filtered = true })
+	cloud.Change(func() { m.SourceDestCheck = true })
 	m.expect("monitor", ocfNotRunning, "source/destination check")
 }
 

@@ -60,10 +60,10 @@ type route struct {
 // routing is the state of a route.
 type routing struct {
 	nic NIC
-	// filtered means that the interface drops traffic for addresses other than its own.
-	filtered    bool
-	tables      []string
-	wrongTables []string // the tables in which the route is missing or leads elsewhere
+	// sourceDestCheck means that the interface drops traffic for addresses other than its own.
+	sourceDestCheck bool
+	tables          []string
+	wrongTables     []string // the tables in which the route is missing or leads elsewhere
 }
 
 // listTables returns the route tables that should have the route.
@@ -128,7 +128,7 @@ func (r *route) survey(ctx context.Context, client *amazon.Client) (*routing, er
 		return nil, err
 	}
 
-	state := &routing{nic: nic, filtered: aws.ToBool(described.SourceDestCheck)}
+	state := &routing{nic: nic, sourceDestCheck: aws.ToBool(described.SourceDestCheck)}
 	for _, table := range tables {
 		right, err := r.leadsTo(nic, table)
 		if err != nil {
@@ -177,7 +177,7 @@ func (r *route) Check(ctx context.Context, client *amazon.Client) (string, error
 	case len(state.wrongTables) > 0:
 		return fmt.Sprintf("%s does not lead to this instance in %s",
 			r.hostPrefix, strings.Join(state.wrongTables, ", ")), nil
-	case state.filtered:
+	case state.sourceDestCheck:
 		return "the source/destination check of " + state.nic.ID + " is on", nil
 	}
 	return "", nil
@@ -190,8 +190,8 @@ func (r *route) Publish(ctx context.Context, client *amazon.Client) error {
 	if err != nil {
 		return err
 	}
-	if state.filtered {
-		if err := unfilter(ctx, client, state.nic.ID, false /* dryRun */); err != nil {
+	if state.sourceDestCheck {
+		if err := disableSourceDestCheck(ctx, client, state.nic.ID, false /* dryRun */); err != nil {
 			return err
 		}
 	}
@@ -230,8 +230,9 @@ func (r *route) upsert(ctx context.Context, client *amazon.Client, table, nic st
 	return err
 }
 
-// unfilter turns an interface's source/destination check off, so that it accepts routed traffic.
-func unfilter(ctx context.Context, client *amazon.Client, nic string, dryRun bool) error {
+// disableSourceDestCheck turns an interface's source/destination check off, so that it accepts
+// routed traffic.
+func disableSourceDestCheck(ctx context.Context, client *amazon.Client, nic string, dryRun bool) error {
 	_, err := client.EC2.ModifyNetworkInterfaceAttribute(ctx, &ec2.ModifyNetworkInterfaceAttributeInput{
 		NetworkInterfaceId: &nic, SourceDestCheck: &types.AttributeBooleanValue{Value: new(false)}, DryRun: &dryRun,
 	})
@@ -275,7 +276,7 @@ func (r *route) Permissions(scope amazon.Scope) []amazon.Permission {
 	scope.VPC = cmp.Or(r.vpc, scope.VPC)
 	var tables []amazon.Grant
 	for _, id := range r.tables {
-		tables = append(tables, amazon.Grant{Resource: amazon.EC2("route-table", id)})
+		tables = append(tables, amazon.Grant{Resource: amazon.EC2ARN("route-table", id)})
 	}
 	if len(tables) == 0 {
 		tables = []amazon.Grant{scope.InVPC("route-table")}
@@ -287,7 +288,7 @@ func (r *route) Permissions(scope amazon.Scope) []amazon.Permission {
 		{Action: "ec2:DescribeRouteTables", Try: r.tryDescribeTables},
 		{Action: "ec2:ReplaceRoute", Grants: tables, Try: r.tryInEachTable(r.replace)},
 		{Action: "ec2:CreateRoute", Grants: tables, Try: r.tryInEachTable(r.create)},
-		{Action: "ec2:ModifyNetworkInterfaceAttribute", Grants: nics, Try: r.tryUnfilter},
+		{Action: "ec2:ModifyNetworkInterfaceAttribute", Grants: nics, Try: r.tryDisableSourceDestCheck},
 	}
 }
 
@@ -328,10 +329,10 @@ func (r *route) tryDescribeTables(ctx context.Context, client *amazon.Client) er
 	return nil
 }
 
-func (r *route) tryUnfilter(ctx context.Context, client *amazon.Client) error {
+func (r *route) tryDisableSourceDestCheck(ctx context.Context, client *amazon.Client) error {
 	nic, err := LocalNIC(ctx, client, r.nic)
 	if err != nil {
 		return err
 	}
-	return unfilter(ctx, client, nic.ID, true /* dryRun */)
+	return disableSourceDestCheck(ctx, client, nic.ID, true /* dryRun */)
 }

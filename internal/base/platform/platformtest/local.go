@@ -13,7 +13,7 @@ import (
 // Local returns the context for a test whose parts talk over loopback addresses: that of a new
 // machine in virtual time, and that of this machine otherwise.
 func Local(t testing.TB) context.Context {
-	if !wait.Virtual() {
+	if !wait.InVirtualTime() {
 		return t.Context()
 	}
 	t.Cleanup(func() { time.Sleep(time.Second) }) // for the last packets and ticks

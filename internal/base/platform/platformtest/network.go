@@ -58,7 +58,7 @@ type Network struct {
 // NewNetwork returns an empty network, whose random choices come from the test's seed. In virtual
 // time, it first advances the clock to a plausible date.
 func NewNetwork(t testing.TB) *Network {
-	if wait.Virtual() {
+	if wait.InVirtualTime() {
 		time.Sleep(time.Until(epoch))
 	}
 	return &Network{

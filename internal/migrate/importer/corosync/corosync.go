@@ -109,14 +109,15 @@ func parse(setup *importer.Setup, name, text string) []*section {
 		title, opens := strings.CutSuffix(line, "{")
 		switch {
 		case opens && len(open) < maxDepth:
-			inner := &section{Token: setup.Word(current.Token, position, prefix+strings.TrimSpace(title))}
+			inner := &section{Token: setup.AddWord(current.Token, position, prefix+strings.TrimSpace(title))}
 			importer.Tokens{inner.Token}.Omit(ignoredSettings)
 			all = append(all, inner)
 			open = append(open, inner)
 		case line == "}" && len(open) > 1:
 			open = open[:len(open)-1]
 		case isSetting:
-			setting := setup.Setting(current.Token, position, prefix+strings.TrimSpace(key), strings.TrimSpace(value))
+			setting := setup.AddSetting(current.Token, position, prefix+strings.TrimSpace(key),
+				strings.TrimSpace(value))
 			importer.Tokens{setting}.Omit(ignoredSettings)
 			current.settings = append(current.settings, setting)
 		default:
@@ -175,14 +176,14 @@ func (Source) Read(name string, text []byte, _ importer.Open) *importer.Setup {
 		}
 	}
 
-	SetToken(membership, timing.Find("totem.token"), timing.Find("totem.token_coefficient"))
+	SetSilence(membership, timing.Find("totem.token"), timing.Find("totem.token_coefficient"))
 	setup.Membership = membership
 	return setup
 }
 
-// SetToken sets membership.Silence from Corosync's token timeout and the amount by which it grows
+// SetSilence sets membership.Silence from Corosync's token timeout and the amount by which it grows
 // for each node after the second. Either may be nil. membership.Nodes must already be filled in.
-func SetToken(membership *importer.Membership, token, coefficient *importer.Token) {
+func SetSilence(membership *importer.Membership, token, coefficient *importer.Token) {
 	if token == nil {
 		return
 	}

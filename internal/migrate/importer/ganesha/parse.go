@@ -121,7 +121,7 @@ func (p *parser) directive(source *file, keyword token) {
 // added to parent in either case. depth is the number of blocks around it.
 func (p *parser) block(source *file, name token, parent *block, depth int) bool {
 	current := &block{
-		Token: p.setup.Word(parent.Token, source.place(name), strings.ToUpper(name.text)),
+		Token: p.setup.AddWord(parent.Token, source.place(name), strings.ToUpper(name.text)),
 		name:  strings.ToLower(name.text),
 		place: source.place(name),
 	}
@@ -166,7 +166,7 @@ func (p *parser) setting(source *file, name token, parent *block) {
 	}
 
 	parent.settings = append(parent.settings, setting{
-		Token:        p.setup.Setting(parent.Token, position, name.text, strings.Join(values, ",")),
+		Token:        p.setup.AddSetting(parent.Token, position, name.text, strings.Join(values, ",")),
 		name:         settingName(name.text),
 		originalName: name.text,
 		values:       values,

@@ -143,7 +143,7 @@ func (c *cluster) read(setup *importer.Setup, file, text string) {
 	for _, line := range lines(text) {
 		position := importer.Position{File: file, Line: line.number}
 		args := line.words[1:]
-		directive := setup.Setting(nil, position, strings.ToLower(line.words[0]), strings.Join(args, " "))
+		directive := setup.AddSetting(nil, position, strings.ToLower(line.words[0]), strings.Join(args, " "))
 		all = append(all, directive)
 
 		switch directive.Name {
@@ -232,7 +232,7 @@ func (c *cluster) group(setup *importer.Setup, position importer.Position, words
 		group.Ask(position, "this line names a node but no resources")
 	}
 
-	group.Spec.Name = setup.NewName(name(&group))
+	group.Spec.Name = setup.NewGroupName(name(&group))
 	return group
 }
 
@@ -243,12 +243,12 @@ func resource(
 	setup *importer.Setup, position importer.Position, word string, hasScript func(name string) bool,
 ) (importer.Resource, bool) {
 	result := importer.Resource{Position: position}
-	token := setup.Word(nil /* parent */, position, word)
+	token := setup.AddWord(nil /* parent */, position, word)
 	parts := strings.Split(token.Use(), "::")
 	script := parts[0]
 	var args importer.Tokens
 	for _, arg := range parts[1:] {
-		args = append(args, setup.Word(token, position, arg))
+		args = append(args, setup.AddWord(token, position, arg))
 	}
 
 	// An argument is claimed only when it is used, so that any others get a remark.
@@ -272,7 +272,7 @@ func resource(
 	case isBareAddress:
 		address(&result, script)
 	case script == "drbddisk":
-		result.Agent("linbit", "drbd", []importer.Param{{Name: "drbd_resource", Value: arg(0)}})
+		result.SetAgent("linbit", "drbd", []importer.Param{{Name: "drbd_resource", Value: arg(0)}})
 	case script == "Filesystem":
 		params := []importer.Param{
 			{Name: "device", Value: arg(0)},
@@ -281,14 +281,14 @@ func resource(
 			{Name: "options", Value: arg(3)},
 		}
 		params = slices.DeleteFunc(params, func(p importer.Param) bool { return p.Value == "" })
-		result.Agent("heartbeat", script, params)
+		result.SetAgent("heartbeat", script, params)
 	case script == "LVM":
 		result.Spec.LVM = arg(0)
 		result.Ask("LVM itself must restrict volume group %s to one node: "+
 			"set system_id_source = \"uname\" in lvm.conf on all nodes, "+
 			"and run `vgchange --systemid $(uname -n) %[1]s` on the node where it is active", arg(0))
 	default:
-		result.Service(script)
+		result.SetService(script)
 		if hasScript(script) {
 			token.Ask("resource.d/%s is a script, not a service; run it as a program (exec), "+
 				"with a check that exits with 0 while it is running", script)
@@ -320,7 +320,7 @@ func address(result *importer.Resource, text string) {
 	bits := next(true /* wantNumeric */)
 	device := next(false /* wantNumeric */)
 	broadcast := rest
-	result.Address(ip, bits, device, broadcast)
+	result.SetAddress(ip, bits, device, broadcast)
 }
 
 // name returns a name for the group, based on its last service.

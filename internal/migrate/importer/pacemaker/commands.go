@@ -78,8 +78,8 @@ func (c *cib) command(position importer.Position, line string) {
 	const wordsInName = 4
 	start := strings.Join(words[:min(len(words), wordsInName)], " ")
 	name, _, _ := strings.Cut(start, "=")
-	cmd := command{Token: c.setup.Word(nil /* parent */, position, name)}
-	cmd.words = c.setup.Words(cmd.Token, position, words)
+	cmd := command{Token: c.setup.AddWord(nil /* parent */, position, name)}
+	cmd.words = c.setup.AddWords(cmd.Token, position, words)
 	claimIDs(cmd.words)
 
 	ranInShell := words[0] == "crm"
@@ -110,7 +110,7 @@ func (c *cib) standby(cmd command, inStandby bool) {
 			cmd.Ask("this command refers to an unknown node; to put a node into standby, run `holdfast standby NODE`")
 			return
 		}
-		n := c.node(cmd.Position, name)
+		n := c.ensureNode(cmd.Position, name)
 		n.position = cmd.Position
 		n.standby = inStandby
 	}
@@ -147,7 +147,7 @@ func (c *cib) addToGroup(position importer.Position, group, resource string) {
 	i := slices.IndexFunc(c.sets, func(k set) bool { return k.id == group && !k.isClone })
 	if i < 0 {
 		i = len(c.sets)
-		c.sets = append(c.sets, set{Token: c.setup.Word(nil, position, "group "+group), id: group})
+		c.sets = append(c.sets, set{Token: c.setup.AddWord(nil, position, "group "+group), id: group})
 	}
 	c.sets[i].members = append(c.sets[i].members, resource)
 }

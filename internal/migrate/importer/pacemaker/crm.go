@@ -52,8 +52,8 @@ func operations(all []section) []operation {
 	for words.Peek() != "" {
 		name := words[0]
 		words = words[1:]
-		attrs := words.Settings()
-		attrs.Within(name)
+		attrs := words.TakeSettings()
+		attrs.SetParent(name)
 		ops = append(ops, operation{Token: name, name: name.Name, attrs: attrs})
 	}
 	return ops
@@ -136,7 +136,7 @@ func (c *cib) crmStatement(cmd command) {
 		if id != "" {
 			cmd.Use()
 			name := strings.TrimSuffix(strings.TrimSuffix(id, ":normal"), ":member")
-			node := c.node(cmd.Position, name)
+			node := c.ensureNode(cmd.Position, name)
 			node.standby = settingsOf(sections, "attributes").Find("standby").Bool(false)
 		}
 	case "primitive":
@@ -191,7 +191,7 @@ func crmPrimitive(cmd command, id string, head importer.Tokens, sections []secti
 func crmLocation(cmd command, id string, words importer.Tokens) location {
 	resource := words.Next()
 	result := location{Token: cmd.Token, id: id, resource: resource, attrs: words, role: words.Use("role")}
-	words.Settings() // skips the options, which are in attrs
+	words.TakeSettings() // skips the options, which are in attrs
 
 	result.score = takeLabel(&words)
 	result.usesRule = result.score == ""

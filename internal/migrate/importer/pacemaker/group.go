@@ -360,7 +360,7 @@ func (t *translation) addGroup(number int) {
 	group.Prerequisites = t.prerequisites(members)
 	t.place(&group, members, stickiness)
 	t.checkCloneLimits(members, len(group.Spec.Nodes))
-	group.Spec.Name = t.setup.NewName(t.groupName(members))
+	group.Spec.Name = t.setup.NewGroupName(t.groupName(members))
 	t.setup.Groups = append(t.setup.Groups, group)
 }
 

@@ -31,8 +31,8 @@ type node struct {
 	standby  bool
 }
 
-// node returns the named node, which it adds if necessary.
-func (c *cib) node(at importer.Position, name string) *node {
+// ensureNode returns the named node, which it adds if necessary.
+func (c *cib) ensureNode(at importer.Position, name string) *node {
 	i := slices.IndexFunc(c.nodes, func(n node) bool { return n.name == name })
 	if i < 0 {
 		i = len(c.nodes)

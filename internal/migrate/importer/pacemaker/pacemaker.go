@@ -130,7 +130,7 @@ func (t *translation) translateCluster() {
 	// This property is the older form of the resource default, which takes precedence.
 	stickiness := t.properties.Find("default-resource-stickiness")
 	if stickiness != nil && t.defaults.Find("resource-stickiness") == nil {
-		asDefault := t.setup.Setting(nil, stickiness.Position, "resource-stickiness", stickiness.Use())
+		asDefault := t.setup.AddSetting(nil, stickiness.Position, "resource-stickiness", stickiness.Use())
 		t.defaults = append(t.defaults, asDefault)
 	}
 

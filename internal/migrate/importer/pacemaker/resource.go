@@ -34,7 +34,7 @@ func checkMeta(meta importer.Tokens) {
 	if threshold.Use() != "3" {
 		threshold.Ask("this cannot be changed: " + restartPolicy)
 	}
-	if duration(expiry) != 10*time.Minute {
+	if useDuration(expiry) != 10*time.Minute {
 		expiry.Ask("this cannot be changed: " + restartPolicy)
 	}
 	threshold.Omit(restartPolicy)
@@ -69,13 +69,13 @@ func (t *translation) resource(unit *unit) importer.Resource {
 	resource := importer.Resource{Position: unit.Position}
 	switch unit.class {
 	case "ocf":
-		resource.Agent(unit.provider, unit.kind, unit.params.Params())
+		resource.SetAgent(unit.provider, unit.kind, unit.params.Params())
 		resource.Spec.Promotable = unit.promotable && resource.Spec.OCF != ""
 		if resource.Spec.DRBD != "" && !unit.promotable {
 			resource.Ask("%s was not in a promotable clone, so Pacemaker never made it primary; Holdfast does", unit.id)
 		}
 	case "systemd", "service", "lsb":
-		resource.Service(unit.kind)
+		resource.SetService(unit.kind)
 	default:
 		resource.RawText = "{" + unit.class + ": " + unit.kind + "}"
 		resource.Held = true
@@ -100,7 +100,7 @@ func (t *translation) resource(unit *unit) importer.Resource {
 			"for example with `systemctl enable`", unit.id)
 	}
 
-	t.operations(&resource, unit.ops)
+	t.applyOperations(&resource, unit.ops)
 	return resource
 }
 
@@ -119,9 +119,9 @@ func (p *primitive) pingAdvice() string {
 // defaultTimeout is Pacemaker's timeout for operations that have none.
 const defaultTimeout = 20 * time.Second
 
-// operations sets a resource's monitor interval, and a timeout that is long enough for all of its
-// operations. Of several monitors, the one with the shortest interval counts.
-func (t *translation) operations(resource *importer.Resource, ops []operation) {
+// applyOperations sets a resource's monitor interval, and a timeout that is long enough for all of
+// its operations. Of several monitors, the one with the shortest interval counts.
+func (t *translation) applyOperations(resource *importer.Resource, ops []operation) {
 	checkOperation("" /* name */, t.opDefaults)
 
 	var every, longestTimeout time.Duration
@@ -141,7 +141,7 @@ func (t *translation) operations(resource *importer.Resource, ops []operation) {
 
 		checkOperation(op.name, op.attrs)
 		interval := op.attrs.Find("interval")
-		if period := duration(interval); period > 0 {
+		if period := useDuration(interval); period > 0 {
 			if op.name != "monitor" {
 				interval.Ask("only monitors are repeated")
 			} else if every == 0 || period < every {
@@ -149,14 +149,14 @@ func (t *translation) operations(resource *importer.Resource, ops []operation) {
 			}
 		}
 
-		timeout := duration(op.attrs.Find("timeout"))
+		timeout := useDuration(op.attrs.Find("timeout"))
 		longestTimeout = max(longestTimeout, timeout)
 		hasTimeout[op.name] = timeout > 0
 	}
 
 	// A start or stop without a timeout had the default one. If the source sets no timeout at all,
 	// the resource gets none either.
-	clusterDefault := duration(t.opDefaults.Find("timeout"))
+	clusterDefault := useDuration(t.opDefaults.Find("timeout"))
 	usesDefault := !hasTimeout["start"] || !hasTimeout["stop"]
 	setsAnyTimeout := longestTimeout+clusterDefault > 0
 	if usesDefault && setsAnyTimeout {
@@ -176,8 +176,8 @@ func (t *translation) operations(resource *importer.Resource, ops []operation) {
 func (t *translation) omitOperation(op operation, why string) {
 	op.Use()
 	// Parsing the durations claims them, and asks about invalid ones.
-	duration(op.attrs.Find("interval"))
-	duration(op.attrs.Find("timeout"))
+	useDuration(op.attrs.Find("interval"))
+	useDuration(op.attrs.Find("timeout"))
 	t.setup.Omitted = append(t.setup.Omitted, importer.Omission{Name: "op " + op.name, Why: why})
 }
 
@@ -191,7 +191,7 @@ func checkOperation(name string, attrs importer.Tokens) {
 	if t := attrs.Find("role"); t != nil && oneOf(t.Value, "master", "slave", "promoted", "unpromoted", "started") {
 		t.Omit("a resource is monitored in all roles, at the shortest of its intervals")
 	}
-	if t := attrs.Find("start-delay"); duration(t) != 0 {
+	if t := attrs.Find("start-delay"); useDuration(t) != 0 {
 		t.Ask("Holdfast does not delay operations")
 	}
 
@@ -220,9 +220,9 @@ var durationUnits = map[string]time.Duration{
 	"h": time.Hour, "hr": time.Hour,
 }
 
-// duration claims a setting with a duration in Pacemaker's format: 20, 20s, 500ms, 2min. It returns
-// 0 if the setting is absent or invalid.
-func duration(t *importer.Token) time.Duration {
+// useDuration claims a setting with a duration in Pacemaker's format: 20, 20s, 500ms, 2min. It
+// returns 0 if the setting is absent or invalid.
+func useDuration(t *importer.Token) time.Duration {
 	text := strings.ToLower(t.Use())
 	if period, isISO := strings.CutPrefix(text, "pt"); isISO { // such as PT1M30S
 		if d, err := time.ParseDuration(period); err == nil && d >= 0 {

@@ -51,7 +51,7 @@ func crmRules(words importer.Tokens) []nodeRule {
 	var rules []nodeRule
 	for words.Take("rule") {
 		var rule nodeRule
-		rule.role = words.Settings().Use("$role")
+		rule.role = words.TakeSettings().Use("$role")
 		rule.score = cmp.Or(takeLabel(&words), "inf")
 
 		for {

@@ -45,13 +45,13 @@ func (c *cib) parseXML(text string) (*element, error) {
 				return nil, errors.New("the XML elements are nested too deeply")
 			}
 
-			inner := &element{Token: c.setup.Word(outer.Token, position, token.Name.Local), name: token.Name.Local}
+			inner := &element{Token: c.setup.AddWord(outer.Token, position, token.Name.Local), name: token.Name.Local}
 			for _, attr := range token.Attr {
 				if attr.Name.Local == "id" {
 					inner.id = attr.Value
 					inner.Name = inner.name + " " + attr.Value // the token's name, which remarks show
 				} else {
-					setting := c.setup.Setting(inner.Token, position, attr.Name.Local, attr.Value)
+					setting := c.setup.AddSetting(inner.Token, position, attr.Name.Local, attr.Value)
 					inner.attrs = append(inner.attrs, setting)
 				}
 			}
@@ -62,7 +62,7 @@ func (c *cib) parseXML(text string) (*element, error) {
 			open = open[:len(open)-1]
 		case xml.CharData:
 			// Nothing claims text between elements, so registering it gets it reported.
-			c.setup.Words(outer.Token, position, strings.Fields(string(token)))
+			c.setup.AddWords(outer.Token, position, strings.Fields(string(token)))
 		}
 	}
 
@@ -94,7 +94,7 @@ func (c *cib) values(e *element, path ...string) importer.Tokens {
 	for _, pair := range e.find(append(path, "nvpair")...) {
 		name := pair.attrs.Use("name")
 		value := pair.attrs.Use("value")
-		all = append(all, c.setup.Setting(pair.Token, pair.Position, name, value))
+		all = append(all, c.setup.AddSetting(pair.Token, pair.Position, name, value))
 	}
 	return all
 }
@@ -132,7 +132,7 @@ func (c *cib) readXML(text string) error {
 	c.opDefaults = c.values(root, "op_defaults", "meta_attributes")
 	for _, e := range root.find("nodes", "node") {
 		claimIfValue(e.attrs, "type", "member", "normal")
-		node := c.node(e.Position, e.attrs.Use("uname"))
+		node := c.ensureNode(e.Position, e.attrs.Use("uname"))
 		node.standby = c.values(e, "instance_attributes").Find("standby").Bool(false)
 	}
 

@@ -252,9 +252,9 @@ func (t *Tables) CountsToward(id locks.ClientID, limit locks.Limit) bool {
 	return limit == LimitSessions && len(t.sessions) >= t.limits.Sessions && len(t.clients[id].sessions) > 0
 }
 
-// Reclaimer returns the client owner of a client, and whether it has sent RECLAIM_COMPLETE. An
+// ReclaimState returns the client owner of a client, and whether it has sent RECLAIM_COMPLETE. An
 // unknown client counts as having sent it, and so does a confirmed NFSv4.0 client.
-func (t *Tables) Reclaimer(id locks.ClientID) (owner string, ready bool) {
+func (t *Tables) ReclaimState(id locks.ClientID) (owner string, ready bool) {
 	if client := t.clients[id]; client != nil {
 		return client.Owner(), client.Ready()
 	}

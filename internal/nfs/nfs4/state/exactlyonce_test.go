@@ -9,7 +9,7 @@ import (
 	"holdfast/test/tier"
 )
 
-// This test models nodes that lead one after another and share the replicated state (the mirrored
+// This test models nodes that lead one after another and share the replicated state (the stored
 // tables). A client with a few slots sends requests, some of them mutating. Each transmission is a
 // copy that goes to the current leader. It may sit there, in a socket or an unscheduled goroutine,
 // for a random time and across any number of leader changes. A copy that a leader receives passes

@@ -13,7 +13,7 @@ import (
 	"holdfast/internal/wire/nfsstatus"
 )
 
-// mapKV is a KV that fails the test when a missing key is deleted, because the mirror and memory
+// mapKV is a KV that fails the test when a missing key is deleted, because the KV and memory
 // must agree.
 type mapKV struct {
 	t testing.TB
@@ -121,7 +121,7 @@ func load(limits Limits, scan func(fn func(key, value []byte) error) error) (*Ta
 	return tables, tables.Load(scan)
 }
 
-// world combines tables with their mirror and common test helpers.
+// world combines tables with their KV and common test helpers.
 type world struct {
 	t testing.TB
 	*Tables
@@ -137,7 +137,7 @@ func newWorld(t testing.TB, change ...func(*Limits)) *world {
 	return &world{t: t, Tables: NewTables(limits, locks.NewTable(limits.Limits)), kv: newKV(t)}
 }
 
-// check verifies that the mirror loads into the same tables, and returns the loaded ones.
+// check verifies that the KV loads into the same tables, and returns the loaded ones.
 func (w *world) check() *Tables {
 	w.t.Helper()
 	loaded, err := load(w.limits, w.kv.scan)

@@ -108,7 +108,7 @@ func (r *randomOps) step() {
 	r.locks.Budget.TakeLimit()
 }
 
-// TestReplicasAgree checks that a replica that restarts from its mirror now and then stays
+// TestReplicasAgree checks that a replica that restarts from its KV now and then stays
 // identical to one that does not, and that nothing is left once all clients are gone.
 func TestReplicasAgree(t *testing.T) {
 	for seed := range uint64(30) {

@@ -246,9 +246,9 @@ func (t *Tables) Session(id SessionID) (SessionInfo, nfsstatus.Status) {
 	}, nfsstatus.OK
 }
 
-// BackChannel replaces the callback program and security of a session (BACKCHANNEL_CTL, RFC 8881
+// SetBackChannel replaces the callback program and security of a session (BACKCHANNEL_CTL, RFC 8881
 // section 18.33).
-func (t *Tables) BackChannel(kv locks.KV, id SessionID, program uint32, sec []byte) nfsstatus.Status {
+func (t *Tables) SetBackChannel(kv locks.KV, id SessionID, program uint32, sec []byte) nfsstatus.Status {
 	session := t.sessions[id]
 	if session == nil {
 		return nfsstatus.ErrBadSession

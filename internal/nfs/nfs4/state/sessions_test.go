@@ -172,7 +172,7 @@ func TestNegotiation(t *testing.T) {
 		t.Errorf("session %v belongs to client %x, want %x", created.Session, created.Session.Client(), id)
 	}
 
-	world.want("BackChannel", world.BackChannel(world.kv, created.Session, 7, []byte("sec")), nfsstatus.OK)
+	world.want("BackChannel", world.SetBackChannel(world.kv, created.Session, 7, []byte("sec")), nfsstatus.OK)
 	info, status := world.Session(created.Session)
 	world.want("Session", status, nfsstatus.OK)
 	if info.Client != id || info.CBProgram != 7 || string(info.CBSec) != "sec" || info.Fore != created.Fore ||

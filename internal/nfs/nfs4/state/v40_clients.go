@@ -45,7 +45,7 @@ func (t *Tables) SetClientID(kv locks.KV, args *SetClientIDArgs) (locks.ClientID
 
 	ownerRecords := t.owners[string(args.Owner)]
 	confirmed := ownerRecords.confirmed
-	if confirmed.refuses(args.Principal) {
+	if confirmed.blocksReplacement(args.Principal) {
 		return 0, nfsstatus.ErrClientInUse
 	}
 
@@ -89,9 +89,9 @@ func (c *client) sameIncarnation40(args *SetClientIDArgs) bool {
 // isV40 reports whether the client uses NFSv4.0.
 func (c *client) isV40() bool { return c.v40 != nil }
 
-// refuses reports whether c, which may be nil, has state that an NFSv4.0 client with the same
-// client owner and the given principal must not replace.
-func (c *client) refuses(principal Principal) bool {
+// blocksReplacement reports whether c, which may be nil, has state that an NFSv4.0 client with the
+// same client owner and the given principal must not replace.
+func (c *client) blocksReplacement(principal Principal) bool {
 	if c == nil || !c.active() {
 		return false
 	}
@@ -141,7 +141,7 @@ func (t *Tables) ConfirmClientID(
 	}
 
 	old := t.owners[client.Owner()].confirmed
-	if old.refuses(principal) {
+	if old.blocksReplacement(principal) {
 		return dropped, replaced, nfsstatus.ErrClientInUse
 	}
 	if old != nil {

@@ -32,8 +32,9 @@ type Owner struct {
 	locks.Owner
 	// Confirmed is false for an open-owner that awaits OPEN_CONFIRM.
 	Confirmed bool
-	// First is the file of an open-owner's first OPEN, which is its only one until it is confirmed.
-	First schema.Ino
+	// FirstFile is the file of an open-owner's first OPEN, which is its only one until it is
+	// confirmed.
+	FirstFile schema.Ino
 	// Opens is the number of an open-owner's stateids.
 	Opens int
 	// Seqid is the sequence number of the last request, Fingerprint its digest and Index its
@@ -72,8 +73,8 @@ func compareOwners(a, b *Owner) int {
 // StateOwner returns one of the client's owners, or nil.
 func (c *Client40) StateOwner(name locks.Owner) *Owner { return c.owners[name] }
 
-// Closer returns the open-owner whose last request closed a stateid, or nil.
-func (c *Client40) Closer(sid locks.StateID) *Owner { return c.closers[sid.Other] }
+// OwnerThatClosed returns the open-owner whose last request closed a stateid, or nil.
+func (c *Client40) OwnerThatClosed(sid locks.StateID) *Owner { return c.closers[sid.Other] }
 
 // PutOwner adds or replaces an owner. It cannot fail: a new owner comes with a new stateid, for
 // which the budget was checked. If the client then has too many idle owners, the one that has been
@@ -87,7 +88,7 @@ func (c *Client40) PutOwner(kv locks.KV, owner Owner) {
 
 	e := c.tables.resetValue()
 	e.Bool(owner.Confirmed)
-	e.Uint64(uint64(owner.First))
+	e.Uint64(uint64(owner.FirstFile))
 	e.Uint32(uint32(owner.Opens))
 	e.Uint32(owner.Seqid)
 	e.Uint32(owner.Fingerprint)
@@ -163,7 +164,7 @@ func (t *Tables) loadOwner(key []byte, d *xdr.Decoder) error {
 	owner := &Owner{
 		Owner:       locks.Owner{Name: string(key[ownerKeyBytes:]), Lock: kind == kindLockOwner},
 		Confirmed:   d.Bool(),
-		First:       schema.Ino(d.Uint64()),
+		FirstFile:   schema.Ino(d.Uint64()),
 		Opens:       int(d.Uint32()),
 		Seqid:       d.Uint32(),
 		Fingerprint: d.Uint32(),

@@ -36,9 +36,9 @@ type Options struct {
 	// KeptFree returns the free bytes that AllocateObject must leave; default 32 MiB. With less,
 	// compactions take precedence over flushes.
 	KeptFree func() uint64
-	// Caches is called before each large write, and reports whether clients may read the data soon.
-	// If it is nil, they may.
-	Caches func() bool
+	// ExpectsReads is called before each large write, and reports whether clients may read the data
+	// soon. If it is nil, they may.
+	ExpectsReads func() bool
 	// BeforeFlush, if not nil, is called before metadata is written to disk, after the batches
 	// concerned were committed. An error stops the store.
 	BeforeFlush func() error
@@ -51,8 +51,8 @@ func (o Options) withDefaults() Options {
 	o.CacheBytes = cmp.Or(o.CacheBytes, 32<<20)
 	o.MemTableBytes = cmp.Or(o.MemTableBytes, 16<<20)
 	o.OpenFiles = cmp.Or(o.OpenFiles, 512)
-	if o.Caches == nil {
-		o.Caches = func() bool { return true }
+	if o.ExpectsReads == nil {
+		o.ExpectsReads = func() bool { return true }
 	}
 	if o.KeptFree == nil {
 		o.KeptFree = func() uint64 { return 32 << 20 }
@@ -116,7 +116,7 @@ func Open(dir string, opt Options) (*Disk, error) {
 		return nil, errors.Join(err, meta.close(), objs.close())
 	}
 
-	objs.caches = opt.Caches
+	objs.expectsReads = opt.ExpectsReads
 	return &Disk{metadata: meta, objects: objs, dir: dir, opt: opt}, nil
 }
 

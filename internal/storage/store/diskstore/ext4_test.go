@@ -139,7 +139,7 @@ func TestLargeWritesStartWriteback(t *testing.T) {
 		{"follower, not whole pages", false, []int64{100, trailBytes + 2<<20 + 100}, false},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			d, err := Open(vfstest.Ext4(t), Options{Caches: func() bool { return tt.caches }})
+			d, err := Open(vfstest.Ext4(t), Options{ExpectsReads: func() bool { return tt.caches }})
 			if err != nil {
 				t.Fatal(err)
 			}

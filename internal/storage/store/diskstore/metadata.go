@@ -411,7 +411,7 @@ func (m *metadata) FlushMeta(ctx context.Context) error { return m.db.flush(ctx)
 
 // flush makes all earlier commits durable.
 func (d *database) flush(ctx context.Context) error {
-	if err := d.drainRecent(); err != nil {
+	if err := d.drainBuffer(); err != nil {
 		return fmt.Errorf("store: flush metadata: %w", err)
 	}
 	flushed, err := d.AsyncFlush()
@@ -440,7 +440,7 @@ func (d *database) flush(ctx context.Context) error {
 func (m *metadata) SnapshotMeta() (store.MetaSnapshot, error) {
 	db := m.db
 	// A Pebble snapshot would not include the commits that are still buffered.
-	if err := db.drainRecent(); err != nil {
+	if err := db.drainBuffer(); err != nil {
 		return nil, fmt.Errorf("store: take a snapshot of metadata: %w", err)
 	}
 	db.refs.Add(1)

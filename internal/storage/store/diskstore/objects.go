@@ -20,11 +20,11 @@ import (
 // where ID has 16 hex digits and XX are the last two. Few host file systems support files of 8 EiB,
 // so data beyond the first chunk goes into additional files objects/XX/ID.d/N.
 type objects struct {
-	offsetBits uint   // number of bits in a chunk offset
-	root       string // objects/
-	files      *fileCache
-	trash      *trash
-	caches     func() bool // Options.Caches
+	offsetBits   uint   // number of bits in a chunk offset
+	root         string // objects/
+	files        *fileCache
+	trash        *trash
+	expectsReads func() bool // Options.ExpectsReads
 
 	writeback writeback
 
@@ -78,10 +78,10 @@ func openObjects(dir string, openFiles int) (*objects, error) {
 	// Redo (package volume) replays those changes, it finds them already done and marks no
 	// directory dirty. So mark all directories dirty now.
 	for i := range shards {
-		objs.markDir(filepath.Join(objs.root, fmt.Sprintf("%02x", i)))
+		objs.markDirDirty(filepath.Join(objs.root, fmt.Sprintf("%02x", i)))
 	}
-	objs.markDir(objs.root)
-	objs.markDir(objs.trash.dir)
+	objs.markDirDirty(objs.root)
+	objs.markDirDirty(objs.trash.dir)
 	return objs, nil
 }
 
@@ -95,7 +95,7 @@ func (o *objects) makeShard(id uint64) error {
 	if err != nil {
 		return fmt.Errorf("store: %w", err)
 	}
-	o.markDir(o.root)
+	o.markDirDirty(o.root)
 	return nil
 }
 
@@ -140,7 +140,7 @@ func (o *objects) open(key fileKey, create bool) (*file, error) {
 	// A killed process may have created the file without syncing its directory. openObjects allows
 	// for that in the other directories, but not in those of additional chunks.
 	if create && key.chunk > 0 {
-		o.markDir(filepath.Dir(o.path(key)))
+		o.markDirDirty(filepath.Dir(o.path(key)))
 	}
 	return f, nil
 }
@@ -163,26 +163,26 @@ func (o *objects) create(key fileKey) (*file, error) {
 		if err := os.Mkdir(dir, 0o700); err != nil && !errors.Is(err, os.ErrExist) {
 			return nil, fmt.Errorf("store: %w", err)
 		}
-		o.markDir(filepath.Dir(dir))
+		o.markDirDirty(filepath.Dir(dir))
 	}
 
 	f, err := o.files.get(key, true /* create */)
 	if err != nil {
 		return nil, err
 	}
-	o.markDir(dir)
+	o.markDirDirty(dir)
 	return f, nil
 }
 
-// markFile makes the next SyncObjects sync a file.
-func (o *objects) markFile(key fileKey) {
+// markFileDirty makes the next SyncObjects sync a file.
+func (o *objects) markFileDirty(key fileKey) {
 	o.mu.Lock()
 	o.dirtyFiles[key] = struct{}{}
 	o.mu.Unlock()
 }
 
-// markDir makes the next SyncObjects sync a directory.
-func (o *objects) markDir(dir string) {
+// markDirDirty makes the next SyncObjects sync a directory.
+func (o *objects) markDirDirty(dir string) {
 	o.mu.Lock()
 	o.dirtyDirs[dir] = struct{}{}
 	o.mu.Unlock()
@@ -204,7 +204,7 @@ func (o *objects) change(id uint64, off, length int64, create bool, fn func(f *f
 		if f != nil {
 			err = fn(f, fileOff, step)
 			o.files.put(f)
-			o.markFile(key)
+			o.markFileDirty(key)
 			if err != nil {
 				return err
 			}
@@ -236,7 +236,7 @@ func (o *objects) LinkObject(id uint64, path string) (string, error) {
 	if err := os.Link(path, link); err != nil {
 		return "", fmt.Errorf("store: %w", err)
 	}
-	o.markDir(filepath.Dir(link))
+	o.markDirDirty(filepath.Dir(link))
 	return link, nil
 }
 
@@ -312,7 +312,7 @@ func (o *objects) TruncateObject(id uint64, size int64) error {
 		return fmt.Errorf("store: truncate object %x: %w", id, err)
 	}
 
-	o.markFile(last)
+	o.markFileDirty(last)
 	return nil
 }
 
@@ -482,7 +482,7 @@ func (o *objects) removeExtraChunks(id uint64) error {
 	if err == unix.ENOENT {
 		return nil
 	}
-	o.markDir(filepath.Dir(dir))
+	o.markDirDirty(filepath.Dir(dir))
 	if err == nil {
 		return nil
 	}
@@ -509,7 +509,7 @@ func (o *objects) discard(key fileKey) error {
 		// A killed process may have removed the file without syncing its directory. openObjects
 		// allows for that in the other directories, but not in those of additional chunks.
 		if key.chunk > 0 {
-			o.markDir(filepath.Dir(path))
+			o.markDirDirty(filepath.Dir(path))
 		}
 		return nil
 	}

@@ -120,7 +120,7 @@ func (d *database) write(ops []store.Op) error {
 		return hasRoom && !deletesRange && d.check() == nil
 	}
 	if !fits() {
-		if err := d.drainRecentLocked(); err != nil {
+		if err := d.drainBufferLocked(); err != nil {
 			return err
 		}
 	}
@@ -137,15 +137,15 @@ func (d *database) write(ops []store.Op) error {
 	return commit(d, copied)
 }
 
-// drainRecent writes all buffered commits to Pebble.
-func (d *database) drainRecent() error {
+// drainBuffer writes all buffered commits to Pebble.
+func (d *database) drainBuffer() error {
 	d.commitBuffer.writeMu.Lock()
 	defer d.commitBuffer.writeMu.Unlock()
-	return d.drainRecentLocked()
+	return d.drainBufferLocked()
 }
 
-// drainRecentLocked is like drainRecent for a caller that holds writeMu.
-func (d *database) drainRecentLocked() error {
+// drainBufferLocked is like drainBuffer for a caller that holds writeMu.
+func (d *database) drainBufferLocked() error {
 	buffer := &d.commitBuffer
 	if len(buffer.ops) == 0 {
 		return nil

@@ -30,7 +30,7 @@ func (d *Disk) ShareObject(id uint64, off int64, data []byte, path string) error
 	}
 
 	// A killed process may have made the link without syncing its directory.
-	d.markDir(filepath.Dir(d.base(id)))
+	d.markDirDirty(filepath.Dir(d.base(id)))
 	d.mu.Lock()
 	d.lastLinkedID = id
 	d.mu.Unlock()

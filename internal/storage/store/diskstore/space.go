@@ -95,9 +95,9 @@ func (f *footprint) unflushed() uint64 {
 	return f.committedPos.Load() - flushed
 }
 
-// Needs returns the free bytes that the metadata needs for its next flush, and for a compaction. It
-// never waits for the disk.
-func (d *Disk) Needs() (flush, compaction uint64) {
+// SpaceNeeded returns the free bytes that the metadata needs for its next flush, and for a
+// compaction. It never waits for the disk.
+func (d *Disk) SpaceNeeded() (flush, compaction uint64) {
 	usage := &d.db.space
 	// A compaction rewrites level 0 and the base level, or one table and those beneath it. What the
 	// running compaction has already written is deducted from that estimate.
@@ -231,7 +231,7 @@ func (s spaceFS) Create(name string, category vfs.DiskWriteCategory) (vfs.File, 
 	case "pebble-compaction":
 		f, err := s.FS.Create(name, category)
 		if err != nil {
-			return nil, starved(err)
+			return nil, wrapStarved(err)
 		}
 		return outputFile{File: f, fs: s}, nil
 	case "pebble-memtable-flush":
@@ -312,15 +312,15 @@ func (f outputFile) Write(b []byte) (int, error) {
 	total := f.fs.db.space.outputBytes.Add(size)
 	checkDue := total%checkBytes < size // the total has crossed a multiple of checkBytes
 	if checkDue && f.fs.freeBelow(flushReserveBytes) {
-		return 0, starved(unix.ENOSPC)
+		return 0, wrapStarved(unix.ENOSPC)
 	}
 
 	n, err := f.File.Write(b)
-	return n, starved(err)
+	return n, wrapStarved(err)
 }
 
-// starved wraps err in errStarved if it means that the host is out of space.
-func starved(err error) error {
+// wrapStarved wraps err in errStarved if it means that the host is out of space.
+func wrapStarved(err error) error {
 	if IsFull(err) {
 		return fmt.Errorf("%w: %w", errStarved, err)
 	}

@@ -284,7 +284,7 @@ func (sc *spanScan) iterate(lo, hi []byte) bool {
 			return false // Close returns the error as well
 		}
 
-		if record := sc.wasteful(1 /* live */); record {
+		if record := sc.countWaste(1 /* live */); record {
 			sc.learn(span{start: bytes.Clone(from), end: keyAfter(key), live: true, value: bytes.Clone(value)})
 		}
 		if !sc.fn(key, value) {
@@ -298,16 +298,16 @@ func (sc *spanScan) iterate(lo, hi []byte) bool {
 	}
 
 	// The rest of the range has no live key, and is recorded as an empty span.
-	record := sc.wasteful(0 /* live */)
+	record := sc.countWaste(0 /* live */)
 	if record && bytes.Compare(from, hi) < 0 {
 		sc.learn(span{start: bytes.Clone(from), end: bytes.Clone(hi)})
 	}
 	return true
 }
 
-// wasteful accounts for a move of the iterator that has found the given number of live keys, and
+// countWaste accounts for a move of the iterator that has found the given number of live keys, and
 // reports whether to record the range that it has passed.
-func (sc *spanScan) wasteful(live int) bool {
+func (sc *spanScan) countWaste(live int) bool {
 	points := sc.iterator.Stats().InternalStats.PointCount
 	dead := int(points-sc.visitedKeys) - live
 	sc.visitedKeys = points

@@ -61,7 +61,7 @@ func TestSpans(t *testing.T) {
 			check(t, disk.Commit(&b))
 			check(t, model.Commit(&b))
 			if rng.IntN(2) == 0 {
-				check(t, disk.db.drainRecent())
+				check(t, disk.db.drainBuffer())
 			}
 		}
 

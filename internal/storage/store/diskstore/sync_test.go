@@ -55,7 +55,7 @@ func TestFailedSyncIsFinal(t *testing.T) {
 	check(t, d.SyncObjects(context.Background()))
 
 	check(t, d.WriteObject(1, 0, []byte("x")))
-	d.markDir("no such name \x00")
+	d.markDirDirty("no such name \x00")
 	failure := d.SyncObjects(ctx)
 	if failure == nil || errors.Is(failure, context.Canceled) {
 		t.Errorf("canceled sync that fails: got %v, want the failure itself", failure)

@@ -43,7 +43,7 @@ func (o *objects) write(f *file, data []byte, off int64) error {
 	// Data that no client will read soon is dropped from the page cache behind the write. Small
 	// pieces help only data that stays there: see pieceBytes.
 	piece := int64(pieceBytes)
-	dropBehind := off > trailBytes && !o.caches()
+	dropBehind := off > trailBytes && !o.expectsReads()
 	if dropBehind {
 		piece = trailBytes
 	}

@@ -24,11 +24,11 @@ import (
 // A Disk starts no goroutines and derives every choice from its seed, so a given sequence of calls
 // always has the same outcome. Its methods may be called concurrently.
 type Disk struct {
-	mu      sync.Mutex
-	rand    *rand.Rand
-	root    *node
-	pending []dirOp // name changes that are not durable yet, oldest first
-	epoch   int     // counts crashes; handles opened before the last one are dead
+	mu         sync.Mutex
+	rand       *rand.Rand
+	root       *node
+	pending    []dirOp // name changes that are not durable yet, oldest first
+	crashCount int     // counts crashes; handles opened before the last one are dead
 
 	faults    []*fault
 	stopAfter int // operations until the power fails; 0 means never
@@ -201,7 +201,7 @@ func (s *Disk) open(op, name string, create, truncate bool) (vfs.File, error) {
 	}
 
 	file.handles++
-	return &simFile{sim: s, node: file, name: name, epoch: s.epoch}, nil
+	return &simFile{sim: s, node: file, name: name, crashCount: s.crashCount}, nil
 }
 
 // changeNames calls change, subject to injected faults and power failures. A change that a power
@@ -428,9 +428,9 @@ func (s *Disk) SetCapacity(bytes int64) {
 	s.capacity = bytes
 }
 
-// Take adds bytes, which may be negative, to the space used by other consumers of the disk. That
-// usage may exceed the capacity, which leaves no space for files.
-func (s *Disk) Take(bytes int64) {
+// AddExternalUsage adds bytes, which may be negative, to the space used by other consumers of the
+// disk. That usage may exceed the capacity, which leaves no space for files.
+func (s *Disk) AddExternalUsage(bytes int64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.externalBytes += bytes

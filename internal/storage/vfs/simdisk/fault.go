@@ -214,7 +214,7 @@ func (s *Disk) Crash() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
-	s.epoch++
+	s.crashCount++
 	s.stopped = false
 	s.stopAfter = 0
 	s.crashNames()

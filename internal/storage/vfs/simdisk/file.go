@@ -8,11 +8,11 @@ import (
 
 // simFile is an open file of a Disk.
 type simFile struct {
-	sim    *Disk
-	node   *node
-	name   string
-	epoch  int
-	closed bool
+	sim        *Disk
+	node       *node
+	name       string
+	crashCount int
+	closed     bool
 }
 
 // begin returns an error if the file is unusable or an injected fault makes the operation fail.
@@ -21,7 +21,7 @@ func (f *simFile) begin(op Op, verb string) error {
 	if f.closed {
 		return pathError(verb, f.name, fs.ErrClosed)
 	}
-	if f.epoch != f.sim.epoch {
+	if f.crashCount != f.sim.crashCount {
 		return pathError(verb, f.name, ErrCrashed)
 	}
 	return f.sim.check(op, verb, f.node.name)
@@ -218,7 +218,7 @@ func (f *simFile) Close() error {
 
 	f.closed = true
 	// A crash has already dropped the handles that were opened before it.
-	if f.epoch == f.sim.epoch {
+	if f.crashCount == f.sim.crashCount {
 		f.node.handles--
 		f.sim.release(f.node)
 	}

@@ -153,7 +153,7 @@ func (t *Tables) load(key, value []byte) error {
 }
 
 func (t *Tables) loadClient(key []byte, d *xdr.Decoder) error {
-	holder := t.locks.Adopt(clientOfKey(key), t)
+	holder := t.locks.AssignProtocol(clientOfKey(key), t)
 	if holder == nil {
 		return locks.Corrupt(key, "no client")
 	}

@@ -15,19 +15,19 @@ const (
 )
 
 // resetValue empties the scratch encoder for the value of the next record, and returns it.
-func (t *mirror) resetValue() *xdr.Encoder {
+func (t *recordWriter) resetValue() *xdr.Encoder {
 	t.value.Reset(t.value.Bytes()[:0])
 	return &t.value
 }
 
-func (t *mirror) putV3Client(kv KV, client *Client) {
+func (t *recordWriter) putV3Client(kv KV, client *Client) {
 	e := t.resetValue()
 	e.String(client.addr)
 	e.String(client.owner)
 	kv.Put(t.numberKey(keyV3Client, uint64(client.id)), e.Bytes())
 }
 
-func (t *mirror) putV3Owner(kv KV, owner *lockOwner) {
+func (t *recordWriter) putV3Owner(kv KV, owner *lockOwner) {
 	e := t.resetValue()
 	e.Uint64(uint64(owner.client.id))
 	e.String(owner.name)
@@ -35,7 +35,7 @@ func (t *mirror) putV3Owner(kv KV, owner *lockOwner) {
 	kv.Put(t.numberKey(keyV3Owner, owner.id), e.Bytes())
 }
 
-func (t *mirror) putShare(kv KV, share *v3Share) {
+func (t *recordWriter) putShare(kv KV, share *v3Share) {
 	e := t.resetValue()
 	e.Uint64(uint64(share.client.id))
 	e.Uint64(uint64(share.file.ino))
@@ -45,7 +45,7 @@ func (t *mirror) putShare(kv KV, share *v3Share) {
 	kv.Put(t.numberKey(keyV3Share, share.id), e.Bytes())
 }
 
-func (t *mirror) putV3Waiter(kv KV, waiter *v3Waiter) {
+func (t *recordWriter) putV3Waiter(kv KV, waiter *v3Waiter) {
 	e := t.resetValue()
 	e.Uint64(waiter.owner.id)
 	e.Uint64(uint64(waiter.file.ino))

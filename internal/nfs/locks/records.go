@@ -27,51 +27,51 @@ const (
 	ProtocolKeys = 'v'
 )
 
-func (t *mirror) metaKey() []byte {
+func (t *recordWriter) counterKey() []byte {
 	t.key = append(t.key[:0], keyMeta)
 	return t.key
 }
 
-func (t *mirror) overdueKey(addr string) []byte {
+func (t *recordWriter) overdueKey(addr string) []byte {
 	t.key = append(t.key[:0], keyOverdue)
 	t.key = append(t.key, addr...)
 	return t.key
 }
 
 // numberKey returns a key with one field. Like all keys, it is valid until the next one is built.
-func (t *mirror) numberKey(table byte, n uint64) []byte {
+func (t *recordWriter) numberKey(table byte, n uint64) []byte {
 	t.key = append(t.key[:0], table)
 	t.key = binary.BigEndian.AppendUint64(t.key, n)
 	return t.key
 }
 
-func (t *mirror) clientKey(id ClientID) []byte { return t.numberKey(keyClient, uint64(id)) }
-func (t *mirror) openKey(id uint64) []byte     { return t.numberKey(keyOpen, id) }
-func (t *mirror) lockKey(id uint64) []byte     { return t.numberKey(keyLock, id) }
+func (t *recordWriter) clientKey(id ClientID) []byte { return t.numberKey(keyClient, uint64(id)) }
+func (t *recordWriter) openKey(id uint64) []byte     { return t.numberKey(keyOpen, id) }
+func (t *recordWriter) lockKey(id uint64) []byte     { return t.numberKey(keyLock, id) }
 
-func (t *mirror) rangeKey(ino schema.Ino, owner, start uint64) []byte {
+func (t *recordWriter) rangeKey(ino schema.Ino, owner, start uint64) []byte {
 	t.key = t.numberKey(keyRange, uint64(ino))
 	t.key = binary.BigEndian.AppendUint64(t.key, owner)
 	t.key = binary.BigEndian.AppendUint64(t.key, start)
 	return t.key
 }
 
-// putMeta stores the counter behind nextID.
-func (t *mirror) putMeta(kv KV) {
+// putCounter stores the counter behind nextID.
+func (t *recordWriter) putCounter(kv KV) {
 	e := t.resetValue()
 	e.Uint64(t.nextCounter)
-	kv.Put(t.metaKey(), e.Bytes())
+	kv.Put(t.counterKey(), e.Bytes())
 }
 
 func (t *Budget) putBudget(kv KV) {
-	e := t.mirror.resetValue()
+	e := t.records.resetValue()
 	e.Uint64(uint64(t.limitBytes))
 
-	t.mirror.key = append(t.mirror.key[:0], keyBudget)
-	kv.Put(t.mirror.key, e.Bytes())
+	t.records.key = append(t.records.key[:0], keyBudget)
+	kv.Put(t.records.key, e.Bytes())
 }
 
-func (t *mirror) putUnlogged(kv KV, opens *Opens) {
+func (t *recordWriter) putUnlogged(kv KV, opens *Opens) {
 	e := t.resetValue()
 	e.Bool(opens.unloggedAllowed)
 	e.Uint32(opens.generation)
@@ -83,7 +83,7 @@ func (t *mirror) putUnlogged(kv KV, opens *Opens) {
 	kv.Put(t.key, e.Bytes())
 }
 
-func (t *mirror) putClient(kv KV, client *Client) {
+func (t *recordWriter) putClient(kv KV, client *Client) {
 	e := t.resetValue()
 	e.String(client.owner)
 	e.String(client.addr)
@@ -93,7 +93,7 @@ func (t *mirror) putClient(kv KV, client *Client) {
 	kv.Put(t.clientKey(client.id), e.Bytes())
 }
 
-func (t *mirror) putOpen(kv KV, open *open) {
+func (t *recordWriter) putOpen(kv KV, open *open) {
 	e := t.resetValue()
 	e.Uint64(uint64(open.client.id))
 	e.Uint64(uint64(open.file.ino))
@@ -105,7 +105,7 @@ func (t *mirror) putOpen(kv KV, open *open) {
 	kv.Put(t.openKey(open.id), e.Bytes())
 }
 
-func (t *mirror) putLockState(kv KV, state *lockState) {
+func (t *recordWriter) putLockState(kv KV, state *lockState) {
 	e := t.resetValue()
 	e.Uint64(state.open.id)
 	e.Uint64(state.owner.id)
@@ -114,7 +114,7 @@ func (t *mirror) putLockState(kv KV, state *lockState) {
 	kv.Put(t.lockKey(state.id), e.Bytes())
 }
 
-func (t *mirror) putRange(kv KV, ino schema.Ino, lock rangelock.Lock[*lockOwner]) {
+func (t *recordWriter) putRange(kv KV, ino schema.Ino, lock rangelock.Lock[*lockOwner]) {
 	e := t.resetValue()
 	e.Uint64(lock.End)
 	e.Bool(lock.Write)
