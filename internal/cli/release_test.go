@@ -32,7 +32,7 @@ func TestReleaseWithoutAnswer(t *testing.T) {
 
 	session.run(ExitFailed, "volume", "release", "files", filepath.Join(session.dir, "plain"), "--yes=files")
 	if kept, err := data.ReleaseIfMarked(dir); !kept || err != nil {
-		t.Errorf("Release: got kept %t and error %v, want the node to keep the files", kept, err)
+		t.Errorf("ReleaseIfMarked: got kept %t and error %v, want the files kept", kept, err)
 	}
 }
 

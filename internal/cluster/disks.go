@@ -151,7 +151,7 @@ func DescribeUnencrypted(storage, encryption string) string {
 	return storage + " is not known to be encrypted"
 }
 
-// EncryptionRemedy is the advice that a message gives after the result of Unencrypted.
+// EncryptionRemedy is the advice that a message gives after the result of DescribeUnencrypted.
 const EncryptionRemedy = "use dm-crypt there, or if the storage itself encrypts, " +
 	"list the directory under `encrypted` in the node's configuration file and restart the node"
 

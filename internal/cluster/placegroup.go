@@ -101,7 +101,7 @@ func (s *State) Lease(group *FailoverGroup) time.Duration {
 	return s.BaseLease() + group.LeaseExtension()
 }
 
-// LongestExtension returns the longest Extension of any group that has a holder.
+// LongestExtension returns the longest LeaseExtension of any group that has a holder.
 func (s *State) LongestExtension() time.Duration {
 	var longest time.Duration
 	for i := range s.Failover {

@@ -138,7 +138,7 @@ type Node struct {
 // Token allows one machine to join. Only a hash of its secret is stored.
 type Token struct {
 	ID      string    `json:"id"`
-	Hash    []byte    `json:"hash,omitempty"` // SHA-256 of the secret; Public omits it
+	Hash    []byte    `json:"hash,omitempty"` // SHA-256 of the secret; WithoutSecrets omits it
 	Role    Role      `json:"role"`
 	Expires time.Time `json:"expires"`
 	// Replaces is the name of the node that the new node replaces.

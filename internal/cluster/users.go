@@ -66,7 +66,7 @@ type User struct {
 	Volume string `json:"volume,omitempty"`
 	// Token is set for a program, which presents an API token instead of a password.
 	Token bool `json:"token,omitempty"`
-	// Hash verifies the password or token; see package login. Public omits it.
+	// Hash verifies the password or token; see package login. WithoutSecrets omits it.
 	Hash    string    `json:"hash,omitempty"`
 	Expires time.Time `json:"expires,omitzero"` // zero means never
 	// Issuers lists the serial numbers of the certificates that were used to set the user's current

@@ -295,7 +295,7 @@ func (t *LeaseHolder) LeaseEnd(name string, epoch uint64) time.Duration {
 }
 
 // OutdatedMark returns the sequence number of the cluster's newest record of an outdated copy of a
-// group's data (Order.OutdatedMark). It returns 0 if no copy is outdated, or if the group is not
+// group's data (Order.Behind). It returns 0 if no copy is outdated, or if the group is not
 // held in that epoch.
 func (t *LeaseHolder) OutdatedMark(name string, epoch uint64) uint64 {
 	if r := t.findInEpoch(name, epoch); r != nil {

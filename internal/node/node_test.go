@@ -82,7 +82,7 @@ func TestFreeSpace(t *testing.T) {
 		t.Errorf("makeSpaceToStart on a full disk leaves %v, %v, want only the complete store", left(), err)
 	}
 	if err := dataDisk.space.EnsureBallast(); err != nil || len(left()) != 1 {
-		t.Errorf("KeepBallast on a full disk leaves %v, %v, want only the complete store", left(), err)
+		t.Errorf("EnsureBallast on a full disk leaves %v, %v, want only the complete store", left(), err)
 	}
 	have, err := dataDisk.space.Usage()
 	if err != nil || !have.Below(0) {
@@ -91,7 +91,7 @@ func TestFreeSpace(t *testing.T) {
 
 	free = 1 << 30
 	if err := dataDisk.space.EnsureBallast(); err != nil || len(left()) != 2 {
-		t.Errorf("KeepBallast with enough space leaves %v, %v, want the ballast and the store", left(), err)
+		t.Errorf("EnsureBallast with enough space leaves %v, %v, want the ballast and the store", left(), err)
 	}
 	if have, err := dataDisk.space.Usage(); err != nil || have.Below(0) {
 		t.Errorf("Usage with the ballast: got %+v, %v, want growth allowed", have, err)

@@ -392,7 +392,7 @@ func (rs *replicas) removeFiles(disk *dataDisk, id uint32, kept keepReason) erro
 		return err
 	}
 
-	// Release acts only if an administrator has asked for the volume's files to be handed back.
+	// ReleaseIfMarked acts only if an administrator has asked to have the files handed back.
 	released, err := disk.dir.ReleaseIfMarked(dir)
 	if err != nil {
 		return err

@@ -25,8 +25,8 @@ func (tx *Tx) AuditsRefusal(export uint32, status nfsstatus.Status) bool {
 }
 
 // NoteRefusal adds an audit record for the operation op, which was refused with a status for which
-// Refuses is true. If name is empty, the operation concerns the file of handle. Otherwise handle is
-// a directory, and the operation concerns that name in it.
+// AuditsRefusal is true. If name is empty, the operation concerns the file of handle. Otherwise
+// handle is a directory, and the operation concerns that name in it.
 func (tx *Tx) NoteRefusal(op string, status nfsstatus.Status, handle schema.Handle, name []byte) {
 	record := schema.AuditRecord{Op: op, Status: status, Ino: handle.Ino}
 	if len(name) > 0 {

@@ -19,8 +19,8 @@ func (r *Request) Rule(export uint32) (exportfs.Rule, bool) {
 	return r.EffectiveRule(listed)
 }
 
-// EffectiveRule returns a rule from Listed with the options for the request's security flavor. It
-// returns false if the rule refuses that flavor or the request's transport.
+// EffectiveRule returns a rule from ListedRule with the options for the request's security flavor.
+// It returns false if the rule refuses that flavor or the request's transport.
 func (r *Request) EffectiveRule(listed exportfs.Rule) (exportfs.Rule, bool) {
 	if rule, ok := listed.For(r.Call.Auth.Flavor); ok && !listed.Security.Refused.Has(r.Transport) {
 		return rule, true

@@ -67,7 +67,7 @@ func TestAimNeedsOneMachineForLoopback(t *testing.T) {
 		"pod.svc:7420":   false,
 	} {
 		if err := new(Config).SetTarget(t.Context(), &config.Spec{}, volume, peer); (err == nil) != works {
-			t.Errorf("Aim on the node at %s: got the error %v, want success: %v", peer, err, works)
+			t.Errorf("SetTarget on the node at %s: got the error %v, want success: %v", peer, err, works)
 		}
 	}
 }

@@ -276,7 +276,7 @@ func FuzzCredentials(f *testing.F) {
 			t.Errorf("Redeem: got %+v, want an error", session)
 		}
 		if caller, err := nodes.a.CallerOfToken(text); err == nil {
-			t.Errorf("Token: got %+v, want an error", caller)
+			t.Errorf("CallerOfToken: got %+v, want an error", caller)
 		}
 	})
 }

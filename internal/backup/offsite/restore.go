@@ -573,7 +573,7 @@ func (js *Jobs) fillDataset(ctx context.Context, reader *repository.Reader, piec
 }
 
 // reread reads the backup of a part that was restored before an interruption, and discards the
-// changes. That makes the reader report the part's losses to piece.source.Lost again.
+// changes. That makes the reader report the part's losses to piece.source.OnLoss again.
 func reread(ctx context.Context, reader *repository.Reader, piece *part, say func(string)) error {
 	return reader.Changes(ctx, piece.source, func([]snapdiff.Change, repository.Position) error {
 		say("checking the backup of " + piece.destination + ", which is restored already")

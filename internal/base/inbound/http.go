@@ -19,11 +19,11 @@ type HTTP struct {
 	TLS *tls.Config
 	// HeaderBytes bounds the header of a request; net/http adds 4 KiB. It must be positive.
 	HeaderBytes int
-	// BodyBytes bounds the body of a request, unless Stall is set.
+	// BodyBytes bounds the body of a request, unless StallTimeout is set.
 	BodyBytes int64
 	// ReadTimeout limits the time to receive a request. WriteTimeout limits the time from the end
 	// of the request header to the end of the response. ReadTimeout must be positive, and so must
-	// either WriteTimeout or Stall.
+	// either WriteTimeout or StallTimeout.
 	ReadTimeout, WriteTimeout time.Duration
 	// StallTimeout is an inactivity timeout for authenticated peers, which send and receive streams
 	// of any length. If it is set, ReadTimeout covers only the header, and a request fails if its

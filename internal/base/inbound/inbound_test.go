@@ -325,7 +325,8 @@ func (r *deadlineRecorder) SetWriteDeadline(time.Time) error {
 	return nil
 }
 
-// TestProgressRenewsDeadline checks that a handler can report progress for longer than Stall.
+// TestProgressRenewsDeadline checks that a handler can report progress for longer than
+// StallTimeout.
 func TestProgressRenewsDeadline(t *testing.T) {
 	rec := &deadlineRecorder{ResponseRecorder: httptest.NewRecorder()}
 	handler := http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {

@@ -48,7 +48,7 @@ func TestToJournal(t *testing.T) {
 	for stream, want := range map[string]bool{"": false, "1:2": false, fmt.Sprintf("%d:%d", stat.Dev, stat.Ino): true} {
 		t.Setenv("JOURNAL_STREAM", stream)
 		if got := IsJournal(f); got != want {
-			t.Errorf("ToJournal with JOURNAL_STREAM=%q: got %t, want %t", stream, got, want)
+			t.Errorf("IsJournal with JOURNAL_STREAM=%q: got %t, want %t", stream, got, want)
 		}
 	}
 }

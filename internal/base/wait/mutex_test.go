@@ -9,7 +9,7 @@ import (
 // TestMutexesLetTimePass would hang with the mutexes of package sync.
 func TestMutexesLetTimePass(t *testing.T) {
 	if InVirtualTime() {
-		t.Error("Virtual outside synctest: got true, want false")
+		t.Error("InVirtualTime outside synctest: got true, want false")
 	}
 
 	var m Mutex
@@ -21,7 +21,7 @@ func TestMutexesLetTimePass(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			if !InVirtualTime() {
-				t.Fatal("Virtual under synctest: got false, want true")
+				t.Fatal("InVirtualTime under synctest: got false, want true")
 			}
 
 			began := time.Now()

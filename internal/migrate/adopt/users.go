@@ -7,7 +7,7 @@ import (
 	"strings"
 )
 
-// maxUsers is the maximum number of programs that Users returns.
+// maxUsers is the maximum number of programs that ProgramsUsing returns.
 const maxUsers = 5
 
 // ProgramsUsing returns the local programs that have a file open in dir or use it as their working
@@ -33,7 +33,7 @@ func ProgramsUsing(dir, data string) (users []string) {
 	return users
 }
 
-// usesDir reports whether a process, given as its directory in /proc, is one of the Users of dir.
+// usesDir reports whether a process, given as its directory in /proc, uses dir (ProgramsUsing).
 func usesDir(process, dir, data string) bool {
 	open, _ := filepath.Glob(process + "/fd/*")
 	for _, link := range append(open, process+"/cwd", process+"/root") {

@@ -16,7 +16,7 @@ type wire struct {
 	net.Conn
 	raw    syscall.RawConn // nil if the connection does not support nonblocking writes
 	reader *bufio.Reader   // nil if reads are not buffered
-	// smallSegmentBytes is nonzero if the connection uses small segments; see put.
+	// smallSegmentBytes is nonzero if the connection uses small segments; see writeBlocking.
 	smallSegmentBytes int
 
 	mu sync.Mutex
@@ -84,7 +84,7 @@ func (w *wire) writeBlocking(data []byte) (written int, err error) {
 }
 
 // send writes as much as the socket has space for. It writes small segments one at a time, so that
-// the kernel does not merge them (see put).
+// the kernel does not merge them (see writeBlocking).
 func (w *wire) send(fd int, data []byte) (sent int, err error) {
 	if !w.usesSmallSegments() {
 		sent, err = unix.Write(fd, data)

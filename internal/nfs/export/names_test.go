@@ -372,7 +372,7 @@ func TestSilentNameServer(t *testing.T) {
 
 		time.Sleep(3 * retryEvery)
 		if since, silent := table.NameServerSilent(); !silent || time.Since(since) < retryEvery {
-			t.Errorf("Silent: got %t since %v, want true for at least %v", silent, since, retryEvery)
+			t.Errorf("NameServerSilent: got %t since %v, want true for at least %v", silent, since, retryEvery)
 		}
 		if waited, err := prepare("10.1.0.1"); waited > 0 || !errors.Is(err, ErrSilent) {
 			t.Errorf("Prepare with a silent name server: took %v with error %v, want ErrSilent at once", waited, err)

@@ -294,7 +294,7 @@ const procNull = 0
 //  2. The owner of the connection (package volumeserver) adds Protector and Domain for a Kerberos
 //     call, and Metered under a rate limit.
 //  3. Package serving waits for PendingLookup and calls ResolveIDs, until there is no lookup left
-//     or it sets Impatient.
+//     or it sets LookupsExhausted.
 //  4. Read or Propose adds what only the leader knows: Time and the notes (see admit). Each attempt
 //     does so again.
 //  5. The volume leaves the results of a read, such as NeedsLog, Costs and Audit. A proposed

@@ -359,6 +359,6 @@ func TestFreeAllFindsUnmonitoredLocks(t *testing.T) {
 	world.want("lock", status, nfsstatus.OK)
 
 	if found, _ := world.V3.RestartReleasesV3(lock.Addr, "ws", 0); !found {
-		t.Error("HeldV3 finds no locks, want the one that RestartedV3 would release")
+		t.Error("RestartReleasesV3 finds no locks, want the one that RestartedV3 would release")
 	}
 }

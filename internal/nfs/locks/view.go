@@ -77,8 +77,8 @@ type LockView struct {
 	Ino            schema.Ino
 	Type           LockType
 	Offset, Length uint64
-	// Waits is true if the client is waiting for the lock. In that case, the field For identifies
-	// the client that holds the lock or has been offered it.
+	// Waits is true if the client is waiting for the lock. In that case, the field BlockedBy
+	// identifies the client that holds the lock or has been offered it.
 	Waits     bool
 	BlockedBy ClientID
 	// Omitted is the number of the client's further entries that Table.Overview has left out.

@@ -466,7 +466,7 @@ func TestRepliesAge(t *testing.T) {
 	age(120e9, 121e9)
 	send("another call that looks the same", true)
 	if ages.ExpiryCommand(server.p, server.v, 122e9) != nil {
-		t.Error("Expired returned a command, want none: all replies are either dropped or too young")
+		t.Error("ExpiryCommand returned a command, want none: all replies are either dropped or too young")
 	}
 
 	remove()

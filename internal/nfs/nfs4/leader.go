@@ -32,8 +32,8 @@ type BackChannel interface {
 // commands). It is safe for concurrent use.
 //
 // The node calls Admit for every NFSv4 request before reading or proposing it, SeqFlags and Prepare
-// after a successful Admit, Expired every few seconds, and ConnClosed for each closed connection.
-// It runs Run, WatchLockOffers and RunSettle for as long as it is the leader.
+// after a successful Admit, DueCommands every few seconds, and ConnClosed for each closed
+// connection. It runs Run, WatchLockOffers and RunSettle for as long as it is the leader.
 type Leader struct {
 	program         *Program
 	vol             *volume.Volume
@@ -106,7 +106,7 @@ func (s *leaderSession) checkLimits(op *firstOp, argBytes int) nfsstatus.Status 
 
 // pendingSession is an admitted CREATE_SESSION. RFC 8881 section 18.36.3 binds its connection to
 // the new session, but the session ID is not known until the request is applied. The connection is
-// therefore bound when the session is first used, or by Expired.
+// therefore bound when the session is first used, or by DueCommands.
 type pendingSession struct {
 	conn       BackChannel
 	clientAddr netip.AddrPort

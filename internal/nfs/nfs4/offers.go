@@ -41,8 +41,8 @@ const offerPollInterval = locks.OfferTimeout / 10
 
 // WatchLockOffers runs until ctx is done, skipping waiters that do not claim an offered lock within
 // locks.OfferTimeout. Otherwise a dead waiter would stall the queue: the clients behind it send no
-// request that would cause it to be skipped, and Expired is called too rarely. propose submits a
-// command. If that fails, Expired returns the command later.
+// request that would cause it to be skipped, and DueCommands is called too rarely. propose submits
+// a command. If that fails, DueCommands returns the command later.
 func (f *Leader) WatchLockOffers(ctx context.Context, propose func(command []byte) error) {
 	var ages map[uint64]time.Duration
 	for ctx.Err() == nil {

@@ -426,9 +426,9 @@ func TestRegister(t *testing.T) {
 	}
 }
 
-// TestOccupied checks that if the kernel has registered the lock manager with rpcbind, Occupied
-// reports it and all other services are registered. The lock manager is registered once the entry
-// is free.
+// TestOccupied checks that if the kernel has registered the lock manager with rpcbind,
+// OccupiedPrograms reports it and all other services are registered. The lock manager is registered
+// once the entry is free.
 func TestOccupied(t *testing.T) {
 	if !isolated(t, "rpcbind") {
 		return
@@ -446,7 +446,7 @@ func TestOccupied(t *testing.T) {
 	s.Set([]Mapping{{Addr: addr, Services: NFS(2049, 2049)}})
 	_ = await(t, s, addr.String(), true /* answered */)
 	if got := s.OccupiedPrograms(); !slices.Equal(got, []uint32{rpc.ProgNLM}) {
-		t.Errorf("Occupied: got %v, want only NLM", got)
+		t.Errorf("OccupiedPrograms: got %v, want only NLM", got)
 	}
 
 	if err := kernel.set(t.Context(), nil); err != nil {

@@ -19,7 +19,7 @@ type Request struct {
 	// Conflict is set for AwaitDelegations, and Damage for AwaitRepair and AwaitSuccessor.
 	Conflict *nfs4.Conflict
 	Damage   error
-	// The driver sets RepairErr during AwaitRepair, and Stranded during AwaitSuccessor.
+	// The driver sets RepairErr during AwaitRepair, and NoSuccessor during AwaitSuccessor.
 	RepairErr   error
 	NoSuccessor bool
 

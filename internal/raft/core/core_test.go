@@ -496,7 +496,7 @@ func TestHasAll(t *testing.T) {
 		}
 
 		if got, err := HasAllAcknowledged(&test.st, log, test.opened); err != nil || got != test.want {
-			t.Errorf("%s: HasAll = %v, %v; want %v", test.name, got, err, test.want)
+			t.Errorf("%s: HasAllAcknowledged = %v, %v; want %v", test.name, got, err, test.want)
 		}
 	}
 }

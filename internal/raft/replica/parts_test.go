@@ -15,7 +15,7 @@ func TestLogSizes(t *testing.T) {
 	var sizes logSizes
 	sizes.reset(10)
 	if got := sizes.indexBeforeEnd(1); got != 0 {
-		t.Errorf("before(1) of an empty log = %d, want 0", got)
+		t.Errorf("indexBeforeEnd(1) of an empty log = %d, want 0", got)
 	}
 
 	for i := range uint64(100) {
@@ -33,17 +33,17 @@ func TestLogSizes(t *testing.T) {
 
 	sizes.add(50, 1) // entries from 50 on were replaced
 	if got := sizes.indexBeforeEnd(1); got > 50 {
-		t.Errorf("before(1) after entries were replaced = %d, want at most 50", got)
+		t.Errorf("indexBeforeEnd(1) after entries were replaced = %d, want at most 50", got)
 	}
 
 	sizes.forget(40)
 	if got := sizes.indexBeforeEnd(1 << 40); got != 0 {
-		t.Errorf("before(1 TiB) = %d, want 0", got)
+		t.Errorf("indexBeforeEnd(1 TiB) = %d, want 0", got)
 	}
 
 	sizes.reset(1000)
 	if got := sizes.indexBeforeEnd(1); got != 0 {
-		t.Errorf("before(1) after a reset = %d, want 0", got)
+		t.Errorf("indexBeforeEnd(1) after a reset = %d, want 0", got)
 	}
 }
 

@@ -294,7 +294,7 @@ func (n *clusterNode) do(ctx context.Context, size int) error {
 	}
 }
 
-// mustDo calls do on node, and returns node.
+// mustDo calls callAndWait on node, and returns node.
 func (c *cluster) mustDo(node *clusterNode, size int) *clusterNode {
 	c.t.Helper()
 	ctx, cancel := context.WithTimeout(c.ctx, time.Minute)

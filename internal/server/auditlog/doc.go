@@ -19,7 +19,7 @@
 // The suspect chooses how many records there are, and what is in them. Hence:
 //
 //   - A line has a fixed limit (encode), and so has every batch, queue and result.
-//   - A client that causes records faster than they are logged or written has to wait (Outruns).
+//   - A client that causes records faster than they are logged or written must wait (ShouldDelay).
 //   - A full log deletes the records of the users that have filled it (prune.go, shares.go), and
 //     reports it if they were young. Refusing requests instead would let one user stop the volume.
 package auditlog

@@ -131,7 +131,7 @@ func (a *auditor) PrepareRetirement(ctx context.Context, retirement feature.Reti
 	return ""
 }
 
-// fetchOn calls complete on the given node.
+// fetchOn calls fetchMissing on the given node.
 func (a *auditor) fetchOn(ctx context.Context, node uint64) (owing []uint64, err error) {
 	ctx, cancel := context.WithTimeout(ctx, fetchTimeout)
 	defer cancel()

@@ -220,7 +220,7 @@ func (d *Disk) record(own *Account, load Load, free, reserve uint64) needs {
 		}
 	}
 
-	// Kept reads metadataBytes, so the new value must be stored first.
+	// MinFree reads metadataBytes, so the new value must be stored first.
 	d.metadataBytes.Store(flushes + compaction)
 	need.floor = floorBytes + flushes + compaction
 	need.reserve = max(reserve, logsAndRemovals+d.MinFree())

@@ -333,7 +333,7 @@ func (m *Monitor) portTaken(ctx context.Context, spec *config.VolumeSpec) bool {
 
 	keepsTrying := spec.Address.Floats() || m.server.IsServing()
 	if keepsTrying {
-		// Bound will record a success.
+		// NoteBindResult will record a success.
 		return true
 	}
 

@@ -272,7 +272,7 @@ func TestMembersAreNotClients(t *testing.T) {
 		s.set(func(f *facts) { f.peer = &reach.View{Up: true, Own: []reach.ID{reach.IDOf(member)}} })
 
 		if !s.IsMemberAddr(member) || s.IsMemberAddr(client) {
-			t.Errorf("ClientNode is %v for the member and %v for the client, want true and false",
+			t.Errorf("IsMemberAddr is %v for the member and %v for the client, want true and false",
 				s.IsMemberAddr(member), s.IsMemberAddr(client))
 		}
 	})

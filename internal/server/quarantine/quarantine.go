@@ -272,7 +272,7 @@ func (g *Guard) countCrash(job string) {
 	g.cfg.Log.Error("a background job has crashed", "job", job, "off", count >= maxCrashes)
 }
 
-// publish updates the result of Off.
+// publish updates the result of DisabledJobs.
 func (g *Guard) publish() {
 	var off []string
 	for job, c := range g.record.Crashes {

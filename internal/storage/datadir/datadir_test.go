@@ -29,7 +29,7 @@ func TestDir(t *testing.T) {
 	now := time.Date(2030, 2, 3, 4, 5, 6, 0, time.UTC)
 	kept, err := data.MoveToKept(dir, now)
 	if err != nil || filepath.Base(kept) != "c-c-1111.20300203-040506" {
-		t.Fatalf("Keep: got %s, %v, want the name c-c-1111.20300203-040506", kept, err)
+		t.Fatalf("MoveToKept: got %s, %v, want the name c-c-1111.20300203-040506", kept, err)
 	}
 
 	// The volume is kept again in the same second, when its name in Kept is taken.
@@ -40,19 +40,19 @@ func TestDir(t *testing.T) {
 		t.Fatal(err)
 	}
 	if again, err := data.MoveToKept(dir, now); err != nil || again == kept || !strings.HasPrefix(again, kept) {
-		t.Errorf("second Keep: got %s, %v, want %s with a suffix", again, err, kept)
+		t.Errorf("second MoveToKept: got %s, %v, want %s with a suffix", again, err, kept)
 	}
 
 	other := data.Volume("b", 11)
 	if released, err := data.ReleaseIfMarked(other); released || err != nil {
-		t.Errorf("Release without the mark: got %t, %v, want false", released, err)
+		t.Errorf("ReleaseIfMarked without the mark: got %t, %v, want false", released, err)
 	}
 
 	if err := os.WriteFile(filepath.Join(other, ReleaseMark), nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
 	if released, err := data.ReleaseIfMarked(other); !released || err != nil {
-		t.Errorf("Release with the mark: got %t, %v, want true", released, err)
+		t.Errorf("ReleaseIfMarked with the mark: got %t, %v, want true", released, err)
 	}
 
 	if err := data.ToTrash(data.Volume("a", 1), "a"); err != nil {

@@ -57,7 +57,7 @@ type Outcome struct {
 }
 
 // Take compares the blocks from another replica with this replica's records, and adds a write to
-// Ops for each that matches. The blocks remain missing, if they were, until Received is called.
+// Ops for each that matches. The blocks remain missing, if they were, until ClearMissing is called.
 func (t *Txn) Take(answer *Blocks) (outcome Outcome) {
 	plan := t.Plan(answer.Range, true /* packed */)
 	for _, where := range plan.places {

@@ -98,8 +98,8 @@ func (dm *Manager) admitSnapshots(all []*schema.Dataset, spec *schema.SnapshotSp
 		}
 	}
 
-	// A refusal does not end the loop, so that the checks for hard links, which Settled starts, all
-	// run together.
+	// A refusal does not end the loop, so that the checks for hard links, which CheckSettled
+	// starts, all run together.
 	for _, dataset := range all {
 		keepFirst(dataset.CheckNewSnapshot(spec))
 		keepFirst(dataset.CheckIdle())

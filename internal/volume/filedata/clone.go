@@ -114,8 +114,8 @@ func (fd *Files) checkCloneRanges(
 }
 
 // admitClone checks that there is room for ShareBlocks. The volume grows only by the extents, which
-// Shareable has counted in fd.recordsTouched, but a quota counts shared blocks for each file that
-// has them.
+// ShareableBlocks has counted in fd.recordsTouched, but a quota counts shared blocks for each file
+// that has them.
 func (fd *Files) admitClone(
 	dst *schema.Inode, dstBlock uint64, src *schema.Inode, srcBlock, blocks uint64,
 ) nfsstatus.Status {

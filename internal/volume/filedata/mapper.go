@@ -456,7 +456,7 @@ func (m *Mapper) cutPart(extent, part Extent) {
 	// The version refers to the storage, so the file must stay mapped.
 	m.Inode.Interim = false
 	m.tx.State.Used += part.Cost()
-	key := part.key(m.Inode.Ino, 0) // Keep sets the era
+	key := part.key(m.Inode.Ino, 0) // KeepVersion sets the era
 	m.tx.KeepVersion(m.dataset, key, extent.born, part.AppendBody(nil), part.Cost()+bytes)
 }
 

@@ -89,7 +89,7 @@ func (tr *Runner) checkRollbackReady(
 	}
 	noUndo := dest.CheckNewSnapshot(undo)
 	noSpace := tr.admitRollback(dest, snapshot)
-	// Settled may start the check for hard links, even if the rollback is refused for another
+	// CheckSettled may start the check for hard links, even if the rollback is refused for another
 	// reason.
 	unsettled := tr.datasets.CheckSettled(dest, tr.datasets.PathsBeingCounted())
 
@@ -246,7 +246,7 @@ func (tr *Runner) ensureEmptyDataset(path string, nesting bool) (*schema.Dataset
 		return nil, schema.Refuse(cause.Conflict, "%s has snapshots or is part of one: choose another path", path)
 	}
 
-	// Settled may start the check for hard links, even if the dataset is busy.
+	// CheckSettled may start the check for hard links, even if the dataset is busy.
 	busy := dest.CheckIdle()
 	unsettled := tr.datasets.CheckSettled(dest, tr.datasets.PathsBeingCounted())
 	if busy != nil {

@@ -27,7 +27,7 @@ func (c *Conn) Silence() (time.Duration, bool) {
 	return progress.Silence, ok
 }
 
-// While Probe is on, the kernel sends a keepalive probe every second on an idle connection
+// While SetQuickProbes is on, the kernel sends a keepalive probe every second on an idle connection
 // (tcp(7)), and declares the peer dead only after many unanswered probes.
 const (
 	quickProbeInterval = time.Second

@@ -41,7 +41,7 @@ type Scope struct {
 	Group string // the Auto Scaling group
 }
 
-// EC2ARN returns the ARN of an EC2ARN resource in any region.
+// EC2ARN returns the ARN of an EC2 resource in any region.
 func EC2ARN(kind, id string) string { return "arn:*:ec2:*:*:" + kind + "/" + id }
 
 // InVPC grants all resources of a kind in the scope's VPC.

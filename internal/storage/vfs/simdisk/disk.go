@@ -39,7 +39,7 @@ type Disk struct {
 	capacity      int64 // bytes; 0: no limit
 	noFiles       bool  // no more files can be created
 	usedBytes     int64 // bytes of pages held
-	externalBytes int64 // bytes used by other consumers of the disk; see Take
+	externalBytes int64 // bytes used by other consumers of the disk; see AddExternalUsage
 	counters      Counters
 }
 
