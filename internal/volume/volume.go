@@ -232,12 +232,10 @@ func (v *Volume) loadRecords() error {
 	}
 	v.space, _ = decodeSpace(space) // There is no record before the first EntrySpace.
 
-	tablesErr := v.base.LoadTables()
-	clientsErr := v.clients.load(v.base.Store)
-	if tablesErr != nil {
-		return tablesErr
+	if err := v.base.LoadTables(); err != nil {
+		return err
 	}
-	return clientsErr
+	return v.clients.load(v.base.Store)
 }
 
 // ID returns the volume's number.

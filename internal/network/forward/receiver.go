@@ -76,13 +76,11 @@ func (r *Receiver) admit(
 	stop := context.AfterFunc(ctx, func() { resetConn(stream) })
 	defer stop()
 
-	tuneErr := rpc.Tune(stream)
-	deadlineErr := stream.SetReadDeadline(time.Now().Add(r.cfg.HeaderTimeout))
-	if tuneErr != nil {
-		return nil, header, fmt.Errorf("set socket options: %w", tuneErr)
+	if err := rpc.Tune(stream); err != nil {
+		return nil, header, fmt.Errorf("set socket options: %w", err)
 	}
-	if deadlineErr != nil {
-		return nil, header, fmt.Errorf("set socket options: %w", deadlineErr)
+	if err := stream.SetReadDeadline(time.Now().Add(r.cfg.HeaderTimeout)); err != nil {
+		return nil, header, fmt.Errorf("set socket options: %w", err)
 	}
 
 	header, err = readHeader(stream)
@@ -103,10 +101,8 @@ func (r *Receiver) admit(
 
 // answerHeader sends the reply to a header, and lifts the deadline for reading that header.
 func answerHeader(stream net.Conn, answer status) error {
-	_, sendErr := stream.Write([]byte{byte(answer)})
-	deadlineErr := stream.SetReadDeadline(time.Time{})
-	if sendErr != nil {
-		return sendErr
+	if _, err := stream.Write([]byte{byte(answer)}); err != nil {
+		return err
 	}
-	return deadlineErr
+	return stream.SetReadDeadline(time.Time{})
 }

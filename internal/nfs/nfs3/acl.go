@@ -196,6 +196,9 @@ func (c *call) putACL(inode *schema.Inode, list acl.ACL, tagFlag uint32, wantEnt
 func (c *call) setACL() bool {
 	handle := c.decodeHandle()
 	parts := c.args.Uint32()
+
+	// An invalid ACL is reported only after the handle is resolved, because the reply carries the
+	// object's attributes.
 	access, accessStatus := c.decodeACL(parts&aclEntries != 0)
 	defaults, defaultsStatus := c.decodeACL(parts&defaultEntries != 0)
 	if c.args.Err() != nil || parts&^aclParts != 0 {

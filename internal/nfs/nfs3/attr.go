@@ -136,6 +136,7 @@ func (c *call) sattr(attr *namespace.SetAttr) status {
 		attr.Size = &size
 	}
 
+	// Both times are decoded even if the first is invalid, because more arguments may follow.
 	var atimeStatus, mtimeStatus status
 	attr.AtimeNow, attr.Atime, atimeStatus = c.decodeSetTime()
 	attr.MtimeNow, attr.Mtime, mtimeStatus = c.decodeSetTime()

@@ -129,6 +129,8 @@ func (l *Log) syncFiles(scope unsynced) error {
 	if scope.pack != nil {
 		awaitPack = l.alongside(scope.pack.file.Sync)
 	}
+
+	// The pack's sync is awaited even if the segment's fails, so that it does not outlive this call.
 	err := scope.seg.file.Sync()
 	packErr := awaitPack()
 
