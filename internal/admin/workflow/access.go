@@ -153,37 +153,46 @@ func joinAddress(status *api.Status, replaced string) string {
 const leaderPolls = 25
 
 // checkReplaceable returns an error if the given node may hold the only copy of a volume's latest
-// data. It first waits for some seconds, in case such a volume is only electing a leader.
+// data. Such a volume may only be electing a leader, so it first waits in two stages: for the
+// ElectionSlack, which is the extra time that elections take in a cluster with slower timing than
+// the default, and then for leaderPolls polls.
 func (a Access) checkReplaceable(ctx context.Context, node string) error {
-	polls := 0
 	began := time.Now()
+	pollsAfterSlack := 0
 
 	return a.await(ctx, func(status *api.Status) (string, error) {
-		var dependents []string
-		for _, volume := range status.Volumes {
-			// A volume without a leader may be waiting for this node's data, or only be in an
-			// election.
-			isMember := volume.Group == "" && slices.Contains(volume.Members, node)
-			hasOnlyCopy := volume.OneCopy && volume.Leader == node
-			mayDepend := volume.Leader == "" || hasOnlyCopy
-			if isMember && mayDepend {
-				dependents = append(dependents, volume.Name)
-			}
-		}
+		dependents := dependentVolumes(status, node)
 		if len(dependents) == 0 {
 			return "", nil
 		}
 
-		// Elections take longer with a long tick, so polls count only once that extra time has
-		// passed.
 		if time.Since(began) >= status.ElectionSlack {
-			polls++
+			pollsAfterSlack++
 		}
-		if polls > leaderPolls {
+		if pollsAfterSlack > leaderPolls {
 			return "", replaceRefusal(status, node, dependents)
 		}
 		return "waiting for " + api.List(dependents) + " to be served without node " + node, nil
 	})
+}
+
+// dependentVolumes returns the names of the volumes whose latest data may be only on node.
+func dependentVolumes(status *api.Status, node string) []string {
+	var names []string
+	for _, volume := range status.Volumes {
+		// The members of a volume on a failover group's storage have no replicas of their own.
+		onGroupStorage := volume.Group != ""
+		if onGroupStorage || !slices.Contains(volume.Members, node) {
+			continue
+		}
+
+		// A volume without a leader may be waiting for this node's data.
+		hasOnlyCopy := volume.OneCopy && volume.Leader == node
+		if volume.Leader == "" || hasOnlyCopy {
+			names = append(names, volume.Name)
+		}
+	}
+	return names
 }
 
 // replaceRefusal explains how to proceed when the given volumes depend on the node to be replaced.

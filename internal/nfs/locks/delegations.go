@@ -594,15 +594,16 @@ func (t *Delegations) revoke(kv KV, delegation *delegation) DropResult {
 // dropDelegation removes the record of a delegation in any phase.
 func (t *Delegations) dropDelegation(kv KV, delegation *delegation) (result DropResult) {
 	switch delegation.phase {
+	case recalled:
+		delegation.file.recallCount--
 	case revoked:
 		delegation.client.revokedCount--
 	case expired:
 		delegation.client.expiredCount--
 	}
 
+	// A held or recalled delegation has a file; a revoked or expired one has none.
 	if file := delegation.file; file != nil {
-		// This takes a recalled delegation out of the file's recallCount.
-		t.setPhase(delegation, held)
 		delete(file.delegations, delegation.client)
 		t.anyEnded = true
 		result.Closed = t.index.pruneFile(file)

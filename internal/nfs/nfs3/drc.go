@@ -50,7 +50,8 @@ const logIndexBytes = 8
 const drcKeyBytes = 32
 
 // datagramClient, a multicast address, stands for the clients of all calls over UDP. Their sources
-// can be forged, so their entries do not count toward drcMaxEntries, and evict only each other.
+// can be forged, so their entries do not count toward drcMaxEntries, and adding one never evicts
+// the entry of a call over TCP.
 var datagramClient = [16]byte{0: 0xff}
 
 // drcEntry is a recorded reply. Each entry is in a global list and in its client's list, both in
@@ -155,7 +156,9 @@ func (rc *replyCache) add(tx *volume.Tx, key *drcKey, reply []byte) {
 // be evicted. When the whole cache is full, it picks the client with the most entries, so that busy
 // clients cannot push out replies that a quiet client may still need.
 func (rc *replyCache) victim(client [16]byte) *drcEntry {
-	// Calls over UDP do not count toward drcMaxEntries; see datagramClient.
+	// Entries of calls over UDP do not count toward drcMaxEntries; see datagramClient. They can
+	// still be picked when a call over TCP overfills the cache. That makes no room, so add goes on
+	// evicting until a TCP entry is picked.
 	datagrams := 0
 	if list := rc.clients[datagramClient]; list != nil {
 		datagrams = list.count

@@ -95,7 +95,7 @@ func (v *compound40) run(tag []byte) {
 
 // runOps executes a request that is not a retransmission. It returns the reply to record for a
 // retransmission, or nil if the compound can be executed again.
-func (v *compound40) runOps(tag []byte) (recorded []byte) {
+func (v *compound40) runOps(tag []byte) []byte {
 	c := v.c
 	c.maxReplyBytes = maxReplyBytes40
 
@@ -108,6 +108,7 @@ func (v *compound40) runOps(tag []byte) (recorded []byte) {
 	status := nfsstatus.OK
 	done := uint32(0)
 	mutated := false
+	var truncated []byte // set at the first result that cannot be recorded
 	for status == nfsstatus.OK && done < c.opCount {
 		resultAt := c.reply.Len()
 		status = status40(c.runOp(done))
@@ -117,15 +118,10 @@ func (v *compound40) runOps(tag []byte) (recorded []byte) {
 		op := binary.BigEndian.Uint32(c.reply.Bytes()[resultAt:])
 		mutated = mutated || opOf(op, 0 /* minor */).flags&opMutates != 0
 
-		// A retransmission gets the results that can be recorded, and then an error.
 		unrecordable := c.unrepeatable || c.reply.Len()-c.replyStart > maxRecordedBytes40
-		if recorded == nil && !c.tx.ReadOnly() && unrecordable {
-			e := xdr.NewEncoder(nil)
-			e.Raw(c.reply.Bytes()[c.replyStart:resultAt])
-			failOp(e, op, nfsstatus.ErrResource)
-			e.PutUint32(0, uint32(nfsstatus.ErrResource)) // the status of the compound
-			e.PutUint32(countAt-c.replyStart, done)
-			recorded = e.Bytes()
+		if unrecordable && truncated == nil && !c.tx.ReadOnly() {
+			recordable := c.reply.Bytes()[c.replyStart:resultAt]
+			truncated = truncatedReply(recordable, countAt-c.replyStart, done, op)
 		}
 	}
 	c.reply.PutUint32(c.replyStart, uint32(status))
@@ -134,10 +130,23 @@ func (v *compound40) runOps(tag []byte) (recorded []byte) {
 	switch {
 	case !mutated:
 		return nil
-	case recorded != nil:
-		return recorded
+	case truncated != nil:
+		return truncated
 	}
 	return c.reply.Bytes()[c.replyStart:]
+}
+
+// truncatedReply returns the reply for a retransmission if the result of op cannot be recorded: a
+// copy of prefix, which is the reply up to that result, and then a failure of op. count is the
+// number of results including that failure, and countAt is the offset of that number in prefix.
+func truncatedReply(prefix []byte, countAt int, count, op uint32) []byte {
+	e := xdr.NewEncoder(nil)
+	e.Raw(prefix)
+	failOp(e, op, nfsstatus.ErrResource)
+
+	e.PutUint32(0, uint32(nfsstatus.ErrResource)) // the status of the compound
+	e.PutUint32(countAt, count)
+	return e.Bytes()
 }
 
 // status40 replaces the statuses that later minor versions introduced.

@@ -98,6 +98,16 @@ type peer struct {
 	udpUntil time.Time
 }
 
+// tryAcquire locks p unless it is busy, and reports whether it did.
+func (p *peer) tryAcquire() bool {
+	select {
+	case p.busy <- struct{}{}:
+		return true
+	default:
+		return false
+	}
+}
+
 func (p *peer) release() { <-p.busy }
 
 // NewCaller returns a Caller for the clients of program's volume. The Caller is active while Run is
@@ -144,7 +154,7 @@ func (c *Caller) Run(ctx context.Context) {
 	var work sync.WaitGroup
 	defer func() {
 		work.Wait()
-		c.closeIdle(time.Time{} /* all */)
+		c.closeIdle(time.Time{} /* any age */)
 		c.conns.Wait()
 	}()
 
@@ -550,20 +560,19 @@ func (c *Caller) connect(ctx context.Context, via route) (*rpc.Conn, error) {
 	return conn, nil
 }
 
-// closeIdle closes the connections that have not been used since the given time, or all connections
-// if it is zero.
+// closeIdle closes the connections that have not been used since the given time, or regardless of
+// their last use if it is zero. In both cases it skips the peers that a call has locked.
 func (c *Caller) closeIdle(since time.Time) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	closeAll := since.IsZero()
+
+	anyAge := since.IsZero()
 	for via, client := range c.peers {
-		select {
-		case client.busy <- struct{}{}:
-		default:
-			continue // a call is connecting
+		if !client.tryAcquire() {
+			continue
 		}
 
-		if closeAll || client.lastUsed.Before(since) {
+		if anyAge || client.lastUsed.Before(since) {
 			if client.conn != nil {
 				client.conn.Close()
 			}

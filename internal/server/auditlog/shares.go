@@ -26,6 +26,9 @@ const (
 	maxSources       = 1 << 15
 )
 
+// maxUserBytes limits the user name in a source. Names in oversized records have the same limit.
+const maxUserBytes = minTextBytes
+
 // usage counts the bytes of each source's lines.
 type usage struct {
 	bytes map[source]int64
@@ -50,12 +53,11 @@ func (u *usage) sourceOf(line []byte) source {
 		user = keyUser.text(line)
 	}
 
-	from := source{
-		byUser:   string(user[:min(len(user), minTextBytes)]),
-		byClient: string(keyClient.text(line)),
-		byExport: string(keyExport.text(line)),
-		byOp:     string(keyOp.text(line)),
-	}
+	var from source
+	from[byUser] = string(user[:min(len(user), maxUserBytes)])
+	from[byClient] = string(keyClient.text(line))
+	from[byExport] = string(keyExport.text(line))
+	from[byOp] = string(keyOp.text(line))
 	if _, known := u.bytes[from]; known {
 		return from
 	}

@@ -146,7 +146,7 @@ func (ld *leadership) Prepare(term uint64) {
 		ld.publishUntilKeyed(leading)
 		ld.space.decide(ld.replica.Status())
 		if front := ld.newNFS4Leader(leading); front != nil {
-			ld.prepared(leading, front)
+			ld.startServing(leading, front)
 		}
 
 		// The reconciler must not run twice at once, and a disk may hold up the last term's run.
@@ -189,9 +189,9 @@ func (ld *leadership) newNFS4Leader(leading *tenure) *nfs4.Leader {
 	return ld.gate.NewLeader()
 }
 
-// prepared starts the leader's background work and admits clients, unless the term has ended. front
-// is the leader's NFSv4 state for that term.
-func (ld *leadership) prepared(leading *tenure, front *nfs4.Leader) {
+// startServing starts the leader's background work and admits clients, unless the term has ended.
+// front is the leader's NFSv4 state for that term.
+func (ld *leadership) startServing(leading *tenure, front *nfs4.Leader) {
 	ld.mu.Lock()
 	defer ld.mu.Unlock()
 
@@ -202,19 +202,25 @@ func (ld *leadership) prepared(leading *tenure, front *nfs4.Leader) {
 	ld.work.Go(func() { front.Run(leading.ctx) })
 	ld.work.Go(func() { front.WatchLockOffers(leading.ctx, ld.gate.CommandNFS4) })
 	ld.conns.activity.begin()
+
+	// The inheritance is the clients that the volume has taken over from another NFS server.
 	ld.inheritance.begin()
 	ld.work.Go(func() { ld.inheritance.run(leading.ctx) })
+
 	ld.work.Go(func() { ld.lockers.run(leading.ctx) })
 	ld.work.Go(func() { ld.worker.run(leading.ctx) })
 	for _, f := range ld.features.all {
 		f.Prepare(leading.ctx)
 	}
 
-	// Prepared admits the clients, so all that their first requests need comes before it.
+	// The tracker collects the report of this takeover. It is nil on a failover group's storage.
 	tracker := ld.newTracker(leading)
 	ld.conns.tracker.Store(tracker)
+
+	// This call admits the clients, so all that their first requests need must be ready by now.
 	ld.serving.Prepared(leading.term, front)
 
+	// Settling logs the state that only this leader knows of, such as opens that have lasted.
 	ld.work.Go(func() { front.RunSettle(leading.ctx, ld.gate.Settle) })
 	for _, f := range ld.features.all {
 		ld.work.Go(func() { f.Lead(leading.ctx) })

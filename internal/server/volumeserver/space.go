@@ -298,13 +298,14 @@ func (sp *space) Lacks() uint64 {
 	status := api.SpaceStatus{FreeBytes: verdict.Least.Free, ReserveBytes: verdict.Least.Reserve, Full: verdict.Full}
 
 	overWarning := api.OverWarning(sp.volume.Usage())
-	if verdict.Full {
+	switch {
+	case verdict.Full:
 		return status.Lacks()
-	}
-	if overWarning > 0 {
+	case overWarning > 0:
 		return overWarning // the volume has nearly reached its own size limit
+	default:
+		return status.Lacks() // 0 unless the disk is nearly full
 	}
-	return status.Lacks()
 }
 
 // status describes the space. Only a leader has the reports of the other replicas.

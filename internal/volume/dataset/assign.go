@@ -48,15 +48,17 @@ func (dm *Manager) splittable(inode *schema.Inode) bool {
 	return emptyAndUnseen && dataset != nil && dataset.Transfer == nil
 }
 
-// Split makes the directory root, which is at path, the root of a dataset, unless snapshots or a
-// transfer tie it to its present dataset. It returns the dataset that the directory belongs to
-// afterwards, which is nil only after an error of the disk or during a deletion.
-func (dm *Manager) Split(root schema.Ino, path string) *schema.Dataset {
-	if dataset := dm.tx.Datasets.Get(root); dataset != nil {
+// Split gives the directory dir, which is at path, a dataset of its own, unless it is tied to its
+// present dataset by snapshots or by an unfinished transfer of one (see package snapdiff). It
+// returns the dataset that the directory belongs to afterwards, which is nil only after an error of
+// the disk or during a deletion.
+func (dm *Manager) Split(dir schema.Ino, path string) *schema.Dataset {
+	// A dataset is identified by the inode number of its top directory.
+	if dataset := dm.tx.Datasets.Get(dir); dataset != nil {
 		return dataset
 	}
 
-	inode, status := dm.tx.Newest(root)
+	inode, status := dm.tx.Newest(dir)
 	switch {
 	case status != nfsstatus.OK:
 		return nil
@@ -64,18 +66,23 @@ func (dm *Manager) Split(root schema.Ino, path string) *schema.Dataset {
 		return dm.tx.Datasets.Get(inode.Dataset)
 	}
 
-	dataset := &schema.Dataset{Root: root, Path: path, Salt: dm.newSalt(root), Created: dm.tx.Index}
-	dm.tx.Datasets.Changed[root] = dataset
+	dataset := &schema.Dataset{Root: dir, Path: path, Salt: dm.newSalt(dir), Created: dm.tx.Index}
+	dm.tx.Datasets.Changed[dir] = dataset
 
-	if root != schema.RootIno {
-		inode = new(*inode)
-		dm.tx.Datasets.Assign(inode, root)
-		dm.tx.Supersede(inode)
-	} else if dm.tx.Space.Counter(schema.CounterKey{Dataset: root}).Files != dm.tx.State.Inodes {
-		// Files belong to the volume's root by default, so none need be assigned. But the counts
-		// differ, so some files are in other datasets, and may have hard links in this one.
-		dataset.Links = schema.LinksSuspect
+	if dir == schema.RootIno {
+		// Files belong to the volume's root by default, so none need be assigned. But those in
+		// other datasets may have hard links in this one.
+		ownFiles := dm.tx.Space.Counter(schema.CounterKey{Dataset: dir}).Files
+		othersHaveFiles := ownFiles != dm.tx.State.Inodes
+		if othersHaveFiles {
+			dataset.Links = schema.LinksSuspect
+		}
+		return dataset
 	}
+
+	nextVersion := *inode
+	dm.tx.Datasets.Assign(&nextVersion, dir)
+	dm.tx.Supersede(&nextVersion)
 	return dataset
 }
 

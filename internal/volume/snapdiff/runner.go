@@ -333,9 +333,11 @@ func (tr *Runner) SetMirror(cmd *dataset.SetMirror) *cause.Error {
 		tr.abandon(dest)
 	}
 
-	// Neither a new mirror nor a writable dataset is known to be equal to a snapshot.
 	dest = tr.tx.Datasets.Edit(dest)
 	dest.Mirror = cmd.Mirror
+
+	// Matches names the snapshot that the files are equal to. None is known now: a new mirror may
+	// have been written to, and a promoted one is about to be.
 	dest.Matches = 0
 	return nil
 }

@@ -131,27 +131,38 @@ func parse(setup *importer.Setup, name, text string) []*section {
 	return all
 }
 
-// Read implements importer.Source.
+// Read implements importer.Source. It claims each section and setting that it understands, with
+// Use, Omit or Ask. Setup.Check later reports the unclaimed ones as unknown.
 func (Source) Read(name string, text []byte, _ importer.Open) *importer.Setup {
 	setup := new(importer.Setup)
 	membership := &importer.Membership{Position: importer.Position{File: name, Line: 1}}
 
-	var timing, otherLinks importer.Tokens
+	var totemSettings importer.Tokens
+	var otherLinks importer.Tokens // the link numbers other than 0
 	for _, section := range parse(setup, name, string(text)) {
 		switch section.Name {
 		case "nodelist", "quorum":
 			// Only the sections within these have settings to import.
 		case "totem":
-			timing = append(timing, section.settings...)
+			totemSettings = append(totemSettings, section.settings...)
 		case "totem.interface":
 			for _, key := range []string{"totem.interface.ringnumber", "totem.interface.linknumber"} {
-				if link := section.settings.Find(key); link != nil && link.Use() != "0" {
+				link := section.settings.Find(key)
+				if link == nil {
+					continue
+				}
+				number := link.Use()
+				if number != "0" {
 					otherLinks = append(otherLinks, link)
 				}
 			}
 		case "nodelist.node":
-			node := cmp.Or(section.settings.Use("nodelist.node.name"), section.settings.Use("nodelist.node.ring0_addr"))
+			nodeName := section.settings.Use("nodelist.node.name")
+			firstAddress := section.settings.Use("nodelist.node.ring0_addr")
+			node := cmp.Or(nodeName, firstAddress)
 			membership.Nodes = append(membership.Nodes, node)
+
+			// Any other number of votes stays unclaimed.
 			if weight := section.settings.Find("nodelist.node.quorum_votes"); weight != nil && weight.Value == "1" {
 				weight.Omit(reasonVotes)
 			}
@@ -176,7 +187,9 @@ func (Source) Read(name string, text []byte, _ importer.Open) *importer.Setup {
 		}
 	}
 
-	SetSilence(membership, timing.Find("totem.token"), timing.Find("totem.token_coefficient"))
+	tokenTimeout := totemSettings.Find("totem.token")
+	extraPerNode := totemSettings.Find("totem.token_coefficient")
+	SetSilence(membership, tokenTimeout, extraPerNode)
 	setup.Membership = membership
 	return setup
 }
