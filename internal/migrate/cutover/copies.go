@@ -241,8 +241,8 @@ func (c *copies) recheckRest(ctx context.Context) error {
 		age := time.Since(time.Unix(0, volume.State.Stopped))
 		if c.isParked(name) && !c.trustsVerification(age) {
 			return fmt.Errorf("volume %s was verified %v ago, and the old server may have run since. "+
-				"If no client has used it, add --force. Otherwise the volume lacks their writes: "+
-				"undo the switch, or add --force and copy the changed files through a mount",
+				"Make sure that it is stopped, and add --force. If clients have written to it, the volume "+
+				"lacks those writes: copy them through a mount afterward, or try `holdfast switch undo` first",
 				name, age.Round(time.Second))
 		}
 	}
