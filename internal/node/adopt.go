@@ -10,6 +10,7 @@ import (
 	"holdfast/internal/cluster"
 	"holdfast/internal/raft/durable"
 	"holdfast/internal/raft/transport"
+	"holdfast/internal/server/capacity"
 	"holdfast/internal/server/volumeserver"
 	"holdfast/internal/storage/datadir"
 	"holdfast/internal/storage/ledger"
@@ -79,6 +80,17 @@ func (rs *replicas) formerGroup(vol *cluster.Volume) (group uint32, ok bool) {
 	return vol.FormerGroups[len(vol.FormerGroups)-1], true
 }
 
+// neededForRecovery reports whether a recovered volume has yet to start from this node's files of
+// the given Raft group. That can take several attempts, for example on a full disk.
+func (rs *replicas) neededForRecovery(state *cluster.State, group uint32) bool {
+	recovered := state.RecoveredFrom(group)
+	if recovered == nil {
+		return false
+	}
+	former, pending := rs.formerGroup(recovered)
+	return pending && former == group
+}
+
 // moveFormer moves the files of a volume's former group to the new group's directory.
 func (rs *replicas) moveFormer(vol *cluster.Volume, disk *dataDisk, dir string) error {
 	group, ok := rs.formerGroup(vol)
@@ -100,7 +112,17 @@ func (rs *replicas) moveFormer(vol *cluster.Volume, disk *dataDisk, dir string) 
 	}
 
 	if _, err := os.Stat(dir); err == nil {
-		return nil // already moved before a crash
+		return nil // already moved by an earlier attempt
+	}
+
+	// A node that restarted with a state from before the recovery would open the former group
+	// without its files.
+	savedIndex, err := rs.cluster.Checkpoint(rs.ctx)
+	if err != nil {
+		return err
+	}
+	if savedIndex == 0 {
+		return fmt.Errorf("%w: the cluster's state cannot be saved", capacity.ErrNoSpace)
 	}
 
 	formerDir, _, err := disk.dir.FindVolume(group)

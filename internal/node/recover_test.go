@@ -187,6 +187,30 @@ func TestRecoverVolume(t *testing.T) {
 	})
 }
 
+// TestRecoverOnFullDisk recovers a volume on a node that has no space to start it. The volume must
+// start once there is space.
+func TestRecoverOnFullDisk(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		c := newCluster(t, nodetest.Options{}).startAll()
+		client := c.Mount("3", "/data")
+		c.MustWrite(client, "f", []byte("acknowledged"))
+		c.AwaitInSync(3)
+
+		last := c.Nodes[0]
+		c.Kill(c.Nodes[1:]...)
+		c.Nodes = c.Nodes[:1]
+		c.mustRecover(last, api.RecoverRequest{})
+
+		last.Disk.Resize(1)
+		c.mustRecover(last, api.RecoverRequest{Do: true})
+		time.Sleep(5 * time.Second) // for the election, and several attempts to start the volume
+		c.AwaitLogged(last, "failed to open this node's replica")
+
+		last.Disk.Resize(1 << 40)
+		c.MustRead(client, "f", []byte("acknowledged"))
+	})
+}
+
 // TestRecoverOlderCopy loses the replica that continued alone with the witness. The other, older
 // replica can continue if an administrator decides so. Its node is also missing the newest entries
 // of the cluster's Raft group, so it abandons the witness too.

@@ -284,12 +284,15 @@ func (rs *replicas) openGroupOn(vol *cluster.Volume, disk *dataDisk) (group, err
 		return volumeserver.OpenWitness(rs.ctx, vol, cfg)
 	}
 
+	// This comes first, because the former group's member must stop even if there is no space for
+	// the new one.
+	if err := rs.moveFormer(vol, disk, cfg.Dir); err != nil {
+		return nil, err
+	}
 	if err := rs.checkSpaceToOpen(vol, disk, cfg.SegmentBytes); err != nil {
 		return nil, err
 	}
-	restoredErr := rs.moveRestored(vol, disk, cfg.Dir)
-	formerErr := rs.moveFormer(vol, disk, cfg.Dir)
-	if err := errors.Join(restoredErr, formerErr); err != nil {
+	if err := rs.moveRestored(vol, disk, cfg.Dir); err != nil {
 		return nil, err
 	}
 	return volumeserver.Open(rs.ctx, vol, cfg)
@@ -305,6 +308,9 @@ func (rs *replicas) unassignedVolumes(state *cluster.State, index uint64) (ids [
 		}
 		if index < entry.Since {
 			continue // the state predates this node's membership in the group
+		}
+		if rs.neededForRecovery(state, uint32(id)) {
+			continue
 		}
 
 		// A replica of an earlier generation must go even if the node has been assigned a new one.

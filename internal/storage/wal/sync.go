@@ -130,7 +130,8 @@ func (l *Log) syncFiles(scope unsynced) error {
 		awaitPack = l.alongside(scope.pack.file.Sync)
 	}
 
-	// The pack's sync is awaited even if the segment's fails, so that it does not outlive this call.
+	// The pack's sync is awaited even if the segment's fails, so that it does not outlive this
+	// call.
 	err := scope.seg.file.Sync()
 	packErr := awaitPack()
 
