@@ -215,6 +215,7 @@ func (d *differ) emitChanged(ino schema.Ino) (done bool) {
 		return d.emitFile(before, after)
 	}
 	if after != nil && after.Type == schema.TypeDir {
+		// The new names are the entries that the earlier version lacks.
 		return d.emitEntries(ChangeLink, after, before)
 	}
 	return true

@@ -179,8 +179,8 @@ func (tr *Runner) lookupInSnapshot(dir *schema.Inode, name string) (ino schema.I
 // startRollback takes the snapshot undo of the current state, and starts a job that applies the
 // changes from there back to snapshot.
 func (tr *Runner) startRollback(dest *schema.Dataset, snapshot *schema.Snapshot, undo schema.SnapshotSpec) {
-	// The clients of a mirror have not seen the half of a transfer that is being undone, so their
-	// handles can stay valid.
+	// A mirror undoes an unfinished transfer by returning to the snapshot that it matched before.
+	// Its clients have seen nothing of that transfer, so their handles can stay valid.
 	keepsHandles := dest.Receiving() && dest.Matches == snapshot.Index
 
 	base := tr.datasets.AddSnapshot(dest, undo)
