@@ -3,6 +3,7 @@
 package lab
 
 import (
+	"context"
 	"testing"
 	"time"
 
@@ -94,7 +95,19 @@ func TestRecoverThroughCrashes(t *testing.T) {
 
 	mustAll(t, servers.Nodes[1].Process.Kill(), servers.Nodes[2].Process.Kill())
 	servers.Nodes = servers.Nodes[:1]
-	_, err := last.api.Recover(t.Context(), api.RecoverRequest{Do: true})
+
+	// There is nothing to recover until the node has noticed that it has lost its majority.
+	ctx, cancel := context.WithTimeout(t.Context(), longWait)
+	defer cancel()
+	for {
+		plan, err := last.api.Recover(ctx, api.RecoverRequest{})
+		mustAll(t, err)
+		if plan.Survivor != "" {
+			break
+		}
+		time.Sleep(100 * time.Millisecond)
+	}
+	_, err := last.api.Recover(ctx, api.RecoverRequest{Do: true})
 	mustAll(t, err)
 
 	// Each process runs a little longer than the one before it.
