@@ -9,6 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"holdfast/internal/base/inbound"
+	"holdfast/internal/base/resources"
 	"holdfast/internal/cluster/config"
 )
 
@@ -24,6 +25,14 @@ const (
 	minDefaultConns = 1024
 	maxDefaultConns = 1 << 16
 )
+
+// resources returns what the kernel says about the process's memory, CPU and pressure at present.
+func (n *Node) resources() resources.Sample {
+	if n.tuning.Resources != nil {
+		return n.tuning.Resources()
+	}
+	return resources.OS()
+}
 
 // maxConns returns how many clients may be connected to a volume on this node.
 func (n *Node) maxConns() int {

@@ -23,6 +23,7 @@ import (
 	"holdfast/internal/admin/workflow"
 	"holdfast/internal/backup/offsite"
 	"holdfast/internal/base/platform"
+	"holdfast/internal/base/resources"
 	"holdfast/internal/base/systemd"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
@@ -142,6 +143,8 @@ type Tuning struct {
 	Ballast vfs.FS
 	// Sys replaces /sys, where the node looks for dm-crypt.
 	Sys string
+	// Resources replaces resources.OS, for a node that shares its process with others.
+	Resources func() resources.Sample
 	// Kill makes the node fail with the error that it receives.
 	Kill <-chan error
 	// Exit stands in for the end of a failed node's process. It must disconnect the node and set
@@ -227,7 +230,7 @@ func runOnce(
 		Boot:     node.platform.Boot(),
 		Now:      node.platform.Now,
 		Memory:   quarantine.Memory,
-		OOMKills: quarantine.OOMKills,
+		OOMKills: func() uint64 { return node.resources().Memory.OOMKills },
 		Cached:   node.caches.Bytes,
 	})
 	defer func() {

@@ -36,6 +36,8 @@ type Node struct {
 	// Machine has the node's links and clock. It is nil in real time.
 	Machine *platformtest.Machine
 	Disk    Disk
+	// Resources has no effect with Options.Program.
+	Resources Resources
 
 	cluster      *Cluster
 	client       *peerapi.Client
@@ -159,6 +161,7 @@ func (n *Node) serve(ctx context.Context, current *run) error {
 
 	tuning := options.Tuning
 	tuning.Sys = n.Dir + "-sys" // The disks of the machine that runs the test must not matter.
+	tuning.Resources = n.Resources.sample
 	if options.Tmpfs == "" {
 		tuning.Ballast = lightBallast{vfs.OS()}
 		// A total of 0 inodes stands for a file system without a limit.

@@ -74,21 +74,3 @@ func Memory() uint64 {
 	metrics.Read(samples)
 	return samples[0].Value.Uint64() - samples[1].Value.Uint64()
 }
-
-// OOMKills returns how many processes the kernel has killed for lack of memory since it booted, or
-// 0 if it does not say. That includes kills at the limit of a cgroup, whose own counter does not
-// outlive a service or a container.
-func OOMKills() uint64 {
-	counters, err := os.ReadFile("/proc/vmstat")
-	if err != nil {
-		return 0
-	}
-
-	for line := range strings.Lines(string(counters)) {
-		if value, ok := strings.CutPrefix(line, "oom_kill "); ok {
-			kills, _ := strconv.ParseUint(strings.TrimSpace(value), 10, 64) // 0 if it is malformed
-			return kills
-		}
-	}
-	return 0
-}

@@ -60,8 +60,9 @@ type Config struct {
 	Release string
 	Boot    string // identifies the machine's current boot
 	Now     func() time.Time
-	// Memory and OOMKills are the functions of the same names, except in tests.
-	Memory   func() uint64
+	// Memory is the function of the same name, except in tests.
+	Memory func() uint64
+	// OOMKills returns the present value of resources.Memory.OOMKills.
 	OOMKills func() uint64
 	// Cached returns the bytes in the node's caches. It must not wait for a disk.
 	Cached func() uint64
