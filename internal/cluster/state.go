@@ -451,3 +451,6 @@ func (s *State) WithoutSecrets() *State {
 	}
 	return public
 }
+
+// TimingInForce returns the floor of the timing of all Raft groups.
+func (s *State) TimingInForce() config.Timing { return s.Timing }

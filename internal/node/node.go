@@ -22,6 +22,7 @@ import (
 	"holdfast/internal/admin/web"
 	"holdfast/internal/admin/workflow"
 	"holdfast/internal/backup/offsite"
+	"holdfast/internal/base/pace"
 	"holdfast/internal/base/platform"
 	"holdfast/internal/base/resources"
 	"holdfast/internal/base/systemd"
@@ -98,6 +99,7 @@ type Node struct {
 	recoverer       *recovery.Recoverer
 	platform        platform.Platform
 	ticks           replica.Ticks // shared by all groups
+	pace            *pace.Meter
 	// groupVolumes manages the volumes on the storage of failover groups. They are not in
 	// replicas.
 	groupVolumes *groupvolumes.Manager
@@ -169,6 +171,9 @@ func Run(ctx context.Context, local *config.Local, release string, log *slog.Log
 func runOnce(
 	ctx context.Context, local *config.Local, release string, log *slog.Logger, tail *diagnostics.Tail, tuning Tuning,
 ) error {
+	meter := new(pace.Meter)
+	ctx = pace.With(ctx, meter)
+
 	node := &Node{
 		local:         local,
 		release:       release,
@@ -178,6 +183,8 @@ func runOnce(
 		tuning:        tuning,
 		fatal:         make(chan error, 1),
 		platform:      platform.From(ctx),
+		pace:          meter,
+		ticks:         replica.Ticks{Pace: meter},
 		network:       address.NewHost(platform.From(ctx), log),
 		clientMetrics: metrics.NewClients(volumeserver.OperationName),
 	}
@@ -684,22 +691,19 @@ const aliveTimeout = 5 * time.Second
 
 // checkAlive returns an error if the groups' event loops are not responding.
 func (n *Node) checkAlive() error {
-	done := make(chan struct{})
-	go func() {
-		defer close(done)
-		// Only whether these calls return matters.
-		n.cluster.Status()
-		for _, member := range n.replicas.all() {
-			member.Raft().Status()
-		}
-	}()
+	timeout := aliveTimeout + n.pace.Allowance()
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(n.ctx), timeout)
+	defer cancel()
 
-	select {
-	case <-done:
-		return nil
-	case <-time.After(aliveTimeout):
-		return fmt.Errorf("the node's Raft groups did not respond for %v", aliveTimeout)
+	if err := n.cluster.Replica().Ping(ctx); err != nil {
+		return fmt.Errorf("the cluster's Raft group did not respond for %v", timeout)
 	}
+	for _, member := range n.replicas.all() {
+		if err := member.Raft().Ping(ctx); err != nil {
+			return fmt.Errorf("the Raft group of a volume did not respond for %v", timeout)
+		}
+	}
+	return nil
 }
 
 // servers returns the volume replicas on this node, wherever their files are stored.

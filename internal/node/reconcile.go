@@ -39,6 +39,7 @@ func (n *Node) reconcile() error {
 		return nil // there is no state yet
 	}
 
+	n.applyTiming(state)
 	n.applyMembership(state)
 	n.nodePorts.CloseStale(state)
 	if err := n.replicas.reconcile(state, index); err != nil {

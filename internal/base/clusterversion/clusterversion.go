@@ -45,3 +45,7 @@ const ReplaceIfLost = release11
 // ForeignCookies fails the directory listings that began on the server that a volume has taken over
 // from, also in logged requests, and makes NFSv3 clients drop what they have cached of them.
 const ForeignCookies = release11
+
+// AdaptiveTiming lets leases grow and shrink, and lets the tick be changed. Release 1.0 grants only
+// leases of one length, and would not wait out a longer one after a restart.
+const AdaptiveTiming = release11

@@ -21,6 +21,10 @@ type Timing struct {
 	Drift Duration `json:"drift"`
 }
 
+// MaxLease is how far a lease grows on slow machines. It bridges a pause of a few seconds, and
+// keeps the replacement of a dead leader well below the timeouts of NFS clients.
+const MaxLease = 3 * time.Second
+
 const (
 	defaultTick     = 20 * time.Millisecond
 	defaultElection = 10

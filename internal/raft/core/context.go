@@ -3,6 +3,7 @@ package core
 import (
 	"encoding/binary"
 	"slices"
+	"time"
 
 	"holdfast/internal/raft/transport"
 )
@@ -16,9 +17,9 @@ const campaignTransfer = "CampaignTransfer"
 
 // heartbeat is the context of a MsgHeartbeat.
 type heartbeat struct {
-	sentAt  int64  // the leader's clock
-	leaseNS uint64 // the requested duration of the promise, in ns
-	acks    []ack  // included periodically
+	sentAt int64         // the leader's clock
+	lease  time.Duration // the requested length of the promise
+	acks   []ack         // included periodically
 }
 
 // ack is the index that a member has acknowledged.
@@ -32,7 +33,7 @@ const (
 func (h heartbeat) encode() []byte {
 	b := make([]byte, 0, heartbeatBytes+len(h.acks)*ackBytes)
 	b = binary.BigEndian.AppendUint64(b, uint64(h.sentAt))
-	b = binary.BigEndian.AppendUint64(b, h.leaseNS)
+	b = binary.BigEndian.AppendUint64(b, uint64(h.lease))
 	for _, a := range h.acks {
 		b = binary.BigEndian.AppendUint64(b, a.member)
 		b = binary.BigEndian.AppendUint64(b, a.index)
@@ -47,8 +48,8 @@ func decodeHeartbeat(b []byte) (heartbeat, bool) {
 	}
 
 	beat := heartbeat{
-		sentAt:  int64(binary.BigEndian.Uint64(b)),
-		leaseNS: binary.BigEndian.Uint64(b[8:]),
+		sentAt: int64(binary.BigEndian.Uint64(b)),
+		lease:  decodeDuration(binary.BigEndian.Uint64(b[8:])),
 	}
 	for rest := b[heartbeatBytes:]; len(rest) >= ackBytes; rest = rest[ackBytes:] {
 		beat.acks = append(beat.acks, ack{
@@ -59,7 +60,12 @@ func decodeHeartbeat(b []byte) (heartbeat, bool) {
 	return beat, true
 }
 
-// echo is the context of a MsgHeartbeatResp.
+// decodeDuration converts the nanoseconds that another member has sent.
+func decodeDuration(ns uint64) time.Duration { return time.Duration(min(ns, maxAge)) }
+
+// echo is the context of a MsgHeartbeatResp. Two more values travel in fields of the message that
+// neither Raft nor release 1.0 uses: Index is the length of the promise, and LogTerm the delay for
+// which the sender was deposed (see lease.deposition). Both are in nanoseconds.
 type echo struct {
 	beatSentAt int64 // the heartbeat's clock value, or 0 if the sender made no promise
 	peerReport
@@ -184,7 +190,7 @@ type testimony struct {
 
 const (
 	testimonyBytes = 49 // without the note
-	// maxAge bounds the durations in a testimony, so that arithmetic on them cannot overflow.
+	// maxAge bounds the durations in a message, so that arithmetic on them cannot overflow.
 	maxAge = 1 << 60
 
 	testimonyGone       = 1

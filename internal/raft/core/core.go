@@ -47,7 +47,9 @@ type Config struct {
 	ID uint64
 	// Peers are the members of the group's initial configuration, and must be the same on all
 	// members. A replica without a Meta must be among them.
-	Peers  []uint64
+	Peers []uint64
+	// Timing is the floor until SetTiming is called. Its Lease must be the same at every start,
+	// because it bounds the promises of a replica that has recorded no other bound.
 	Timing Timing
 	// Solitary means that the group never has another member, so there are no promises to wait for.
 	Solitary bool
@@ -116,7 +118,9 @@ type Core struct {
 	quiet      quiescence
 	outbox     outbox
 
+	// lastTick is the time of the last tick. punctual means that the next one is due a tick later.
 	lastTick int64
+	punctual bool
 	// confNeedsWrite means that a confIndex newer than stableConfIndex must be written.
 	confNeedsWrite bool
 	// proposedBytes is the size of the entries proposed in this term and not yet applied.
@@ -142,12 +146,10 @@ func New(now int64, cfg Config) (*Core, error) {
 
 	core := assemble(now, cfg)
 
-	// Any promise that this replica made before it stopped expires by this time.
-	core.lease.promisedUntil = now + int64(cfg.Timing.Lease)
+	core.lease.waitOutForgotten()
 	core.election.resetTimer()
 	if cfg.Solitary {
-		// A group of one has no other member to keep a promise to or to wait for.
-		core.lease.promisedUntil = now
+		// A group of one has no other member to wait for.
 		core.election.campaignAt = now
 	}
 
@@ -174,19 +176,24 @@ func New(now int64, cfg Config) (*Core, error) {
 // assemble creates the mechanisms of a Core and connects them.
 func assemble(now int64, cfg Config) *Core {
 	shared := &member{
-		cfg:    cfg,
-		log:    &logView{log: cfg.Log},
-		rng:    rand.New(rand.NewPCG(cfg.Seed, cfg.ID)),
-		now:    now,
-		tickNS: int64(cfg.Timing.Tick),
-		peers:  make(map[uint64]*peer),
+		cfg:   cfg,
+		log:   &logView{log: cfg.Log},
+		rng:   rand.New(rand.NewPCG(cfg.Seed, cfg.ID)),
+		now:   now,
+		peers: make(map[uint64]*peer),
 	}
+	shared.pacing.setFloor(now, cfg.Timing)
 
 	core := &Core{member: shared, lastTick: now}
 	core.blank = blank{member: shared}
 	core.install = install{member: shared, sends: make(map[uint64]uint64)}
 	core.succession = succession{member: shared, facts: Succession{LastServed: now}}
-	core.lease = lease{member: shared, install: &core.install, succession: &core.succession}
+	core.lease = lease{
+		member:     shared,
+		install:    &core.install,
+		succession: &core.succession,
+		promises:   promises{member: shared},
+	}
 	core.memory = memory{member: shared, install: &core.install}
 	core.election = election{member: shared, install: &core.install, lease: &core.lease, memory: &core.memory}
 	core.handover = handover{member: shared, install: &core.install, lease: &core.lease}
@@ -315,27 +322,22 @@ func (c *Core) membersChanged() {
 // joining replica learns about the group from its current leader.
 func (mb *member) validSender(id uint64) bool { return id != mb.cfg.ID && id != 0 }
 
-// Tick advances the Core's time. It should be called every Timing.Tick; a quiescent member ignores
-// some calls.
+// Tick advances the Core's time. It should be called every TickInterval; a quiescent member
+// ignores some calls.
 func (c *Core) Tick(now int64) {
 	if c.quiet.skip(c.Quiescent()) {
 		return
 	}
 
 	c.now = now
-	elapsed := now - c.lastTick
-	c.lastTick = now
-	if elapsed > 3*c.tickNS {
-		// This replica itself was stalled. Process the messages that arrived in the meantime before
-		// suspecting the leader.
-		c.election.campaignAt = max(c.election.campaignAt, now+3*c.tickNS)
-		c.disk.discount(elapsed)
-	}
+	c.pacing.update(now)
+	c.noticeStall()
 
 	if c.isBlank() {
 		c.blank.onTick()
 		return
 	}
+	c.lease.adjustBound()
 	c.buffer.onTick()
 	if handled := c.tickQuietly(); handled {
 		return
@@ -353,10 +355,32 @@ func (c *Core) Tick(now int64) {
 	c.quiet.maybeEnter()
 }
 
+// noticeStall reacts to a tick that is late because this replica's own process was stalled.
+func (c *Core) noticeStall() {
+	tick := int64(c.pacing.floor.Tick)
+	late := c.now - c.lastTick - tick
+	if c.punctual {
+		c.pacing.observe(c.now, time.Duration(late))
+	}
+	c.lastTick = c.now
+	c.punctual = true
+
+	if late > QuietStride*tick {
+		// The messages that have arrived in the meantime are processed before the leader is
+		// suspected.
+		c.election.campaignAt = max(c.election.campaignAt, c.now+3*c.tickNS())
+		c.disk.discount(late)
+	}
+}
+
 // tickLeader does a leader's periodic work. Several of the steps can end its leadership.
 func (c *Core) tickLeader() {
-	c.memory.onTick(c.lease.ready)
-	c.rawNode.Tick()
+	// Raft counts its own timeouts in heartbeats, so they follow the timing too.
+	if c.lease.heartbeatDue() {
+		c.memory.onTick(c.lease.ready)
+		c.rawNode.Tick()
+		c.lease.heartbeatSent()
+	}
 	c.outbox.sendCommits()
 	c.lease.renew() // needed only in a group of one; otherwise heartbeat responses renew the lease
 
@@ -550,6 +574,8 @@ func (c *Core) startTerm() {
 	// What the peers have promised, received and acknowledged counts only within one term.
 	for _, peer := range c.peers {
 		peer.echoedBeatAt = 0
+		peer.granted = 0
+		peer.boundUntil = 0
 		peer.sentIndex = 0
 		peer.releasedIndex = 0
 		peer.heldCommit = nil
@@ -569,8 +595,7 @@ func (c *Core) startTerm() {
 	c.buffer.plan = bufferPlan{lastStrict: c.lease.firstOwnIndex, lastChange: c.lease.firstOwnIndex}
 	c.memory.startTerm(c.lease.firstOwnIndex)
 
-	c.lease.released = false
-	c.lease.end = 0
+	c.lease.startTerm()
 
 	// The error of the last transfer is kept for Transferring.
 	c.handover.transfer = transfer{err: c.handover.err}
@@ -580,6 +605,7 @@ func (c *Core) startTerm() {
 	c.insync.start(c.election.formerLeader)
 
 	c.rawNode.Tick() // send heartbeats immediately, because they start the lease
+	c.lease.heartbeatSent()
 	c.lease.renew()
 }
 
@@ -592,7 +618,7 @@ func (c *Core) endTerm() {
 
 	c.insync.reset()
 	c.proposedBytes = 0
-	c.lease.end = 0
+	c.lease.endTerm()
 	c.handover.end()
 	c.election.resetTimer()
 }

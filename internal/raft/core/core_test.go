@@ -370,8 +370,8 @@ func TestStartedReplicaWaitsOneLease(t *testing.T) {
 func TestPromiseIsBoundedByOwnLease(t *testing.T) {
 	group := calm(t, 10, 3)
 	c := group.leader().core
-	ctx := heartbeat{sentAt: 1, leaseNS: uint64(c.cfg.Timing.Lease) + 1}.encode()
-	if _, ok := c.lease.canPromise(ctx); ok {
+	beat := heartbeat{sentAt: 1, lease: c.cfg.Timing.Lease + 1}
+	if c.lease.grantFor(beat) > c.cfg.Timing.Lease {
 		t.Error("a member promised more than its own lease")
 	}
 }

@@ -42,19 +42,26 @@ const maxTimeoutDoublings = 4
 // failed elections. A vote requires a disk write, and if that write takes longer than the timeout,
 // each candidate would be superseded by the next before it collects its votes.
 func (el *election) resetTimer() {
-	ticks := int64(el.cfg.Timing.ElectionTicks)
+	ticks := int64(el.pacing.floor.ElectionTicks)
 	failures := max(el.tries-1, 0) // the latest campaign has not failed yet
 	spread := (ticks / 2) << min(failures, maxTimeoutDoublings)
 	if failures > 0 {
 		ticks *= 2
 	}
 
+	// The back-off and a lengthened timing allow for the same slowness, so the longer one applies.
+	// Their product would leave a group without a leader for half a minute.
+	tick := int64(el.pacing.floor.Tick)
+	lengthened := el.electionTimeout() / tick
+	ticks = max(ticks, lengthened)
+	spread = max(spread, lengthened/2)
+
 	ticks += el.rng.Int64N(spread + 1)
-	el.campaignAt = el.now + ticks*el.tickNS
+	el.campaignAt = el.now + ticks*tick
 }
 
 // campaignSoon makes a replica that has just stepped down campaign before the others time out.
-func (el *election) campaignSoon() { el.campaignAt = el.now + 2*el.tickNS }
+func (el *election) campaignSoon() { el.campaignAt = el.now + 2*int64(el.pacing.floor.Tick) }
 
 // onTick processes deferred vote requests and campaigns when the election timer expires. If mayLead
 // is false, the replica only votes and does not campaign.
@@ -93,7 +100,7 @@ func (el *election) campaignDue(goesLast bool) int64 {
 		// There is no point in waiting for a dead leader any longer than the promise requires.
 		due = min(due, el.lease.promisedUntil+el.stagger())
 	}
-	if el.disk.lastLatency >= el.tickNS {
+	if el.disk.lastLatency >= el.tickNS() {
 		due += min(2*el.disk.lastLatency, 2*el.electionTimeout()) // members with faster disks go first
 	}
 	if goesLast {
@@ -208,7 +215,7 @@ func (el *election) stagger() int64 {
 			rank++
 		}
 	}
-	return rank * 2 * el.tickNS
+	return rank * 2 * el.tickNS()
 }
 
 // PeerGone reports that a member's process is known to be dead: its connections closed and a new
@@ -224,7 +231,10 @@ func (c *Core) PeerGone(now int64, id uint64) {
 		c.election.leaderGone = true
 	}
 
-	c.peer(id).gone = true
+	if peer := c.peer(id); !peer.gone {
+		peer.gone = true
+		c.lease.memberDiedAt = now
+	}
 	c.succession.peerGone(id)
 	c.rawNode.ReportUnreachable(id)
 	c.insync.update()
@@ -390,18 +400,23 @@ func (el *election) onLeaderMessage(msg *raftpb.Message) {
 	el.lease.succession.heard(msg)
 	el.leaderGone = false
 	el.tries = 0
-	el.resetTimer()
+	el.lease.backInContact()
 
-	// Only a heartbeat asks for a promise.
-	if msg.Type != raftpb.MsgHeartbeat {
-		return
+	if msg.Type == raftpb.MsgHeartbeat {
+		el.onHeartbeat(msg)
 	}
-	beat, ok := el.lease.canPromise(msg.Context)
+	el.resetTimer() // the heartbeat may have changed the timing
+}
+
+// onHeartbeat makes the promise that the leader's heartbeat asks for.
+func (el *election) onHeartbeat(msg *raftpb.Message) {
+	beat, ok := decodeHeartbeat(msg.Context)
 	if !ok {
 		return
 	}
 
-	el.lease.promise(msg.From)
+	el.pacing.follow(el.now, beat.lease)
+	el.lease.promise(msg.From, beat)
 	for _, ack := range beat.acks {
 		el.memory.remember(ack.member, ack.index)
 	}

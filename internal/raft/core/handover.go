@@ -1,6 +1,7 @@
 package core
 
 import (
+	"errors"
 	"fmt"
 	"time"
 
@@ -40,7 +41,7 @@ type transfer struct {
 const drainTimeout = 2 * time.Second
 
 var (
-	errDrain = fmt.Errorf("replica: pending proposals were not applied within %v; keeping leadership", drainTimeout)
+	errDrain = errors.New("replica: pending proposals were not applied in time; keeping leadership")
 	// ErrNotTakenOver is returned when a transfer fails after the lease was released. An election
 	// follows, which any member may win.
 	ErrNotTakenOver = fmt.Errorf("replica: the successor did not take over in time; stepped down")
@@ -85,7 +86,7 @@ func (h *handover) start(to uint64, note string) (uint64, error) {
 	if err != nil {
 		return 0, err
 	}
-	h.transfer = transfer{active: true, to: to, note: note, deadline: h.now + int64(drainTimeout)}
+	h.transfer = transfer{active: true, to: to, note: note, deadline: h.now + h.stretched(drainTimeout)}
 	h.advance()
 	return to, nil
 }
@@ -263,7 +264,7 @@ func (h *handover) tickRemoved() {
 		return // retry later
 	}
 
-	h.transfer = transfer{active: true, to: to, deadline: h.now + int64(drainTimeout)}
+	h.transfer = transfer{active: true, to: to, deadline: h.now + h.stretched(drainTimeout)}
 	h.advance()
 }
 

@@ -230,7 +230,7 @@ func (in *install) onTick() {
 	}
 
 	otherLeader := in.state.lead != 0 && in.state.lead != in.sender
-	stalled := in.now-in.progressAt >= int64(installStall)
+	stalled := in.now-in.progressAt >= in.stretched(installStall)
 	if otherLeader && stalled {
 		in.aborted = true
 		in.out.StopInstall = true
@@ -382,7 +382,7 @@ func (in *install) responds(id uint64) bool {
 	if peer == nil || peer.gone {
 		return false
 	}
-	return peer.lastSeen != 0 && in.now-peer.lastSeen < int64(silentAfter)
+	return peer.lastSeen != 0 && in.now-peer.lastSeen < in.stretched(silentAfter)
 }
 
 // incoming reports whether a snapshot is about to replace this replica's state or log: one is

@@ -78,7 +78,7 @@ func (s *insync) start(formerLeader uint64) {
 		}
 
 		peer := s.peer(id)
-		silent := id == formerLeader && s.now-peer.lastSeen >= int64(s.cfg.Timing.Lease)/2
+		silent := id == formerLeader && s.now-peer.lastSeen >= int64(s.pacing.timing.Lease)/2
 		inSync := !peer.gone && !silent && !slices.Contains(s.conf.Out, id)
 		peer.sync = peerSync{gatesWitnesses: inSync, termStartedAt: s.now}
 
@@ -162,7 +162,7 @@ func (s *insync) updateGating(id uint64, peer *peer, progress tracker.Progress) 
 func (s *insync) laggedTooLong(match uint64) bool {
 	for _, mark := range s.marks {
 		if mark.index > match {
-			return s.now-mark.at >= int64(s.cfg.SyncTimeout)
+			return s.now-mark.at >= s.stretched(s.cfg.SyncTimeout)
 		}
 	}
 	return false

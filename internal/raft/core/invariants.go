@@ -8,7 +8,7 @@ import (
 
 // assertJustified asserts that a replica serves only as Raft's leader, and with the promises of a
 // majority (invariants 1 and 4 of lease). It asks Raft and counts the promises, so that it shares
-// no mistake with member.state or majorityEcho.
+// no mistake with member.state or reachedByQuorum.
 func (l *lease) assertJustified() {
 	end := l.servingUntil()
 	if end == 0 {
@@ -20,13 +20,11 @@ func (l *lease) assertJustified() {
 			l.cfg.ID, l.state.term, actual.role, actual.term)
 	}
 
-	// Only a heartbeat that was sent at this time or later justifies a lease until end.
-	sent := end - int64(l.cfg.Timing.Lease-l.cfg.Timing.Drift)
 	for _, voters := range [...][]uint64{l.conf.Voters, l.conf.VotersOutgoing} {
 		promises := 0
 		for _, id := range voters {
 			peer := l.peers[id]
-			promised := peer != nil && peer.echoedBeatAt >= sent
+			promised := peer != nil && peer.boundUntil >= end
 			if id == l.cfg.ID || promised {
 				promises++
 			}

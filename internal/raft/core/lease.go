@@ -3,18 +3,22 @@ package core
 import (
 	"math"
 	"slices"
+	"time"
 
 	"go.etcd.io/raft/v3/raftpb"
+
+	"holdfast/internal/raft/durable"
 )
 
 // lease holds both sides of the leader lease: the promise that this replica made, and the promises
 // made to it.
 //
-// A heartbeat carries the leader's clock at the time of sending. A follower that accepts it
-// promises neither to campaign nor to vote for another member for one lease duration after receipt,
-// and echoes the leader's clock value. The leader's lease extends to the newest value that a
-// majority echoed, plus the lease duration, minus the drift. Because sending precedes receipt, the
-// leader's lease ends before the promises do.
+// A heartbeat carries the leader's clock at the time of sending, and asks for a promise of some
+// length. A follower that accepts it promises neither to campaign nor to vote for another member
+// for at most that long after receipt. It echoes the leader's clock value, and names the length
+// that it has granted. The leader counts on that promise until the echoed value plus the length,
+// minus the drift, and has a lease while it can count on a majority. Because sending precedes
+// receipt, the leader's lease ends before the promises do.
 //
 // No other member can therefore be elected while a leader serves, and the leader can answer reads
 // without sending a message. The proof (DESIGN.md, "The lease") rests on these invariants:
@@ -24,8 +28,8 @@ import (
 //     configuration resets it (Core.startTerm, Core.membersChanged).
 //  2. During a promise, a replica neither campaigns (election.onTick) nor votes for another member
 //     (election.admitVote). A transfer is exempt, because the leader has released its lease first.
-//  3. A promise outlasts a restart. A replica starts as if it had just made one, and never promises
-//     more than that covers (promised).
+//  3. A promise outlasts a restart. A replica starts as if it had just made the longest one that
+//     it may, and records a longer bound before it uses it (promises.adjustBound).
 //  4. A replica serves only while Raft has it as the leader, and after it has applied an entry of
 //     its term, and with it all that earlier leaders acknowledged (servingUntil).
 //
@@ -41,15 +45,22 @@ type lease struct {
 	install    *install
 	succession *succession
 
-	// promisedUntil is when this replica's promise to promisedTo expires. promisedTo is 0 after a
-	// restart: an earlier promise may still be binding, but it is unknown to which member.
-	promisedUntil int64
-	promisedTo    uint64
+	promises
 
 	// end is when the leader's lease expires, by its own clock.
 	end int64
 	// confirmedAt is when the leader sent the newest heartbeat that a majority has answered.
 	confirmedAt int64
+	// granted is the length of promise that a majority has last granted, or 0 if none has yet.
+	granted time.Duration
+	// beatAt is when the leader last sent heartbeats, and beatLease is what those asked for.
+	beatAt    int64
+	beatLease time.Duration
+	// awaitedSince is when the leader sent the heartbeat whose answers it is timing, or 0.
+	awaitedSince int64
+	deposition   deposition
+	// memberDiedAt is when a member's process was last found dead.
+	memberDiedAt int64
 	// firstOwnIndex is the index of the first entry of the leader's term.
 	firstOwnIndex uint64
 	// released means that the lease was released for a transfer. It is not regained in this term.
@@ -60,25 +71,100 @@ type lease struct {
 	readyTerm     uint64
 }
 
-// canPromise decodes the context of a heartbeat, and reports whether this replica can promise to
-// support no other leader for as long as the heartbeat asks. It does not make the promise. After a
-// restart a replica stays out of elections only for its own lease duration, so it cannot promise
-// any longer than that.
-func (l *lease) canPromise(context []byte) (heartbeat, bool) {
-	beat, ok := decodeHeartbeat(context)
-	return beat, ok && beat.leaseNS <= uint64(l.cfg.Timing.Lease)
+// forever is the end of the lease of a sole voter. No other member can be elected without its vote,
+// however long it pauses.
+const forever = math.MaxInt64
+
+// deposition is a former leader's evidence that it lost its leadership although it was alive.
+type deposition struct {
+	// confirmedAt is when a majority last confirmed the leadership, or 0 once that was evaluated.
+	confirmedAt int64
+	// delay is how long the member was then out of contact. It tells the next leader until
+	// reportUntil, so that one lost message does not lose the evidence.
+	delay       time.Duration
+	reportUntil int64
 }
 
-// promise binds this replica to the leader whose heartbeat it has just accepted.
-func (l *lease) promise(leader uint64) {
-	l.promisedUntil = max(l.promisedUntil, l.now+int64(l.cfg.Timing.Lease))
-	l.promisedTo = leader
+// report returns the delay to tell the leader, or 0.
+func (d *deposition) report(now int64) time.Duration {
+	if now >= d.reportUntil {
+		return 0
+	}
+	return d.delay
 }
 
-// forbidsSupporting reports whether a promise to another member keeps this replica from voting for
-// candidate, which may be this replica itself.
-func (l *lease) forbidsSupporting(candidate uint64) bool {
-	return l.now < l.promisedUntil && l.promisedTo != candidate
+// startTerm forgets the lease of an earlier term.
+func (l *lease) startTerm() {
+	l.released = false
+	l.end = 0
+	l.confirmedAt = 0
+	l.granted = 0
+	l.awaitedSince = 0
+
+	l.pacing.takeOver(l.now)
+	l.backInContact()
+}
+
+// endTerm ends the lease of a leader that has stepped down.
+func (l *lease) endTerm() {
+	l.end = 0
+	if !l.released {
+		l.deposition.confirmedAt = l.confirmedAt
+	}
+}
+
+// backInContact is called when this replica hears from a leader or becomes one. If it was deposed a
+// moment ago, a longer lease would have spared the clients that failover.
+func (l *lease) backInContact() {
+	if l.deposition.confirmedAt == 0 {
+		return
+	}
+
+	// The next heartbeat was not due before a tick had passed.
+	delay := l.delaySince(l.deposition.confirmedAt + int64(l.pacing.floor.Tick))
+	l.pacing.observe(l.now, delay)
+	l.deposition = deposition{delay: delay, reportUntil: l.now + l.electionTimeout()}
+}
+
+// delaySince returns the time since start, or 0 if a member has died meanwhile. A wait for a
+// process to restart says nothing about the speed of the machines.
+func (l *lease) delaySince(start int64) time.Duration {
+	// The death is noticed at once, and the next heartbeat may be sent a little later.
+	if l.memberDiedAt != 0 && l.memberDiedAt >= start-QuietStride*l.tickNS() {
+		return 0
+	}
+	return time.Duration(max(l.now-start, 0))
+}
+
+// heartbeatInterval returns how often this leader must renew its lease. The heartbeats follow what
+// the followers have granted, which lags behind the request while they record a longer bound.
+func (l *lease) heartbeatInterval() time.Duration {
+	if l.granted == 0 {
+		return l.pacing.floor.Tick
+	}
+
+	length := min(l.granted, l.pacing.timing.Lease)
+	return max(l.pacing.floor.withLease(length).Tick, min(time.Millisecond, l.pacing.floor.Tick))
+}
+
+// heartbeatDue reports whether the leader sends heartbeats at this tick.
+func (l *lease) heartbeatDue() bool {
+	interval := l.heartbeatInterval()
+	if interval <= l.pacing.floor.Tick || l.pacing.timing.Lease > l.beatLease {
+		return true
+	}
+
+	// The groups of a node share a clock, so they choose the same ticks.
+	return l.now/int64(interval) != l.beatAt/int64(interval)
+}
+
+// heartbeatSent records a round of heartbeats.
+func (l *lease) heartbeatSent() {
+	l.beatAt = l.now
+	l.beatLease = l.pacing.timing.Lease
+	if l.awaitedSince == 0 {
+		l.awaitedSince = l.now
+	}
 }
 
 // takeEcho records a heartbeat response: the sender's status, and its promise, which may renew the
@@ -92,10 +178,26 @@ func (l *lease) takeEcho(msg *raftpb.Message) {
 	peer := l.peer(msg.From)
 	peer.report = echo.peerReport
 
+	// A follower of release 1.0 names no length. It echoes only if it grants all that was asked
+	// for, which is known as long as the timing is fixed.
+	granted := decodeDuration(msg.Index)
+	if granted == 0 && !l.pacing.floor.adapts() {
+		granted = l.pacing.floor.Lease
+	}
+
 	// A value in the future cannot have come from this replica.
-	if echo.beatSentAt > peer.echoedBeatAt && echo.beatSentAt <= l.now {
+	newer := echo.beatSentAt > peer.echoedBeatAt && echo.beatSentAt <= l.now
+	if newer && granted > 0 {
+		promise := l.pacing.floor.withLease(min(granted, l.pacing.floor.longestLease()))
 		peer.echoedBeatAt = echo.beatSentAt
+		peer.granted = promise.Lease
+		peer.boundUntil = max(peer.boundUntil, echo.beatSentAt+int64(promise.Lease-promise.Drift))
 		l.renew()
+	}
+
+	// A witness never leads, so it cannot have been deposed.
+	if !durable.IsWitness(msg.From) {
+		l.pacing.observe(l.now, decodeDuration(msg.LogTerm))
 	}
 
 	// Raft sends no snapshot to a member whose log is intact, even if its state is invalid.
@@ -111,40 +213,57 @@ func (l *lease) renew() {
 		return
 	}
 
-	oldest := int64(math.MaxInt64)
-	for _, voters := range l.voters {
-		if len(voters) > 0 {
-			oldest = min(oldest, l.majorityEcho(voters))
-		}
+	// The leader's own support is always current, and ends only when it steps down.
+	confirmedAt := l.reachedByQuorum(l.now, func(p *peer) int64 { return p.echoedBeatAt })
+	if confirmedAt == 0 {
+		return // no majority has promised yet
 	}
-	if oldest == 0 || oldest == math.MaxInt64 {
-		return // no majority has promised yet, or there are no voters
-	}
+	end := l.reachedByQuorum(forever, func(p *peer) int64 { return p.boundUntil })
+	granted := l.reachedByQuorum(int64(l.pacing.timing.Lease), func(p *peer) int64 { return int64(p.granted) })
 
-	l.confirmedAt = max(l.confirmedAt, oldest)
-	l.end = max(l.end, oldest+int64(l.cfg.Timing.Lease-l.cfg.Timing.Drift))
+	l.confirmedAt = max(l.confirmedAt, confirmedAt)
+	l.end = max(l.end, end)
+	l.granted = time.Duration(granted)
+
+	if l.awaitedSince != 0 && confirmedAt >= l.awaitedSince {
+		l.pacing.observe(l.now, l.delaySince(l.awaitedSince))
+		l.awaitedSince = 0
+	}
 }
 
-// majorityEcho returns when this leader sent the newest heartbeat that a majority of voters has
-// answered with a promise, or 0 if there is none.
-func (l *lease) majorityEcho(voters []uint64) int64 {
-	sent := make([]int64, 0, 8) // the constant capacity avoids an allocation
+// reachedByQuorum returns the highest value that a majority of the voters has reached, or both
+// majorities of a joint configuration. own is this leader's value. A voter that has not been heard
+// from has the value 0.
+func (l *lease) reachedByQuorum(own int64, value func(*peer) int64) int64 {
+	reached := l.reachedByMajority(l.voters[0], own, value)
+	if outgoing := l.voters[1]; len(outgoing) > 0 {
+		reached = min(reached, l.reachedByMajority(outgoing, own, value))
+	}
+	return reached
+}
+
+// reachedByMajority is reachedByQuorum for one set of voters.
+func (l *lease) reachedByMajority(voters []uint64, own int64, value func(*peer) int64) int64 {
+	if len(voters) == 0 {
+		return 0
+	}
+
+	values := make([]int64, 0, 8) // the constant capacity avoids an allocation
 	for _, id := range voters {
 		peer := l.peers[id]
 		switch {
 		case id == l.cfg.ID:
-			// The leader's own support is always current.
-			sent = append(sent, l.now)
+			values = append(values, own)
 		case peer != nil:
-			sent = append(sent, peer.echoedBeatAt)
+			values = append(values, value(peer))
 		default:
-			sent = append(sent, 0)
+			values = append(values, 0)
 		}
 	}
 
-	slices.Sort(sent)
-	majority := len(sent)/2 + 1
-	return sent[len(sent)-majority]
+	slices.Sort(values)
+	majority := len(values)/2 + 1
+	return values[len(values)-majority]
 }
 
 // appliedOwnEntry reports whether this leader has applied an entry of its own term, and with it
@@ -202,9 +321,4 @@ func (l *lease) emitEvents() {
 		l.lapsed = true
 		l.event(LeaseLapsed, l.readyTerm)
 	}
-}
-
-// follows reports whether this member has an unexpired promise to its current leader.
-func (l *lease) follows() bool {
-	return l.state.lead != 0 && l.promisedTo == l.state.lead && l.now < l.promisedUntil
 }

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
+	"time"
 
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
@@ -20,7 +21,7 @@ type member struct {
 	rawNode *raft.RawNode // nil while blank
 	rng     *rand.Rand
 	now     int64
-	tickNS  int64 // Timing.Tick in ns
+	pacing  pacing
 
 	// state is Raft's state as of the last call, used to detect changes.
 	state state
@@ -92,10 +93,14 @@ type peer struct {
 	heartbeatSentAt int64 // local time of the last heartbeat sent to the peer
 	// local send time of the newest heartbeat in this term that the peer answered with a promise
 	echoedBeatAt int64
-	gone         bool // the peer's process is known to be dead, and nothing has been received from it since
-	blank        bool // it is probing, so it has no state
-	report       peerReport
-	sync         peerSync
+	// granted is the length of that promise. boundUntil is the local time until which the peer's
+	// promises of this term are certain to hold.
+	granted    time.Duration
+	boundUntil int64
+	gone       bool // the peer's process is known to be dead, and nothing has been received from it since
+	blank      bool // it is probing, so it has no state
+	report     peerReport
+	sync       peerSync
 	// snapshotRetryAt is the earliest time to send another snapshot after a failure.
 	snapshotRetryAt int64
 	// strandedTerm is the last term in which a snapshot for the peer was unreadable, and detourTerm
@@ -148,7 +153,22 @@ func (mb *member) event(kind EventKind, term uint64) {
 	mb.out.Events = append(mb.out.Events, Event{Kind: kind, Term: term})
 }
 
-func (mb *member) electionTimeout() int64 { return int64(mb.cfg.Timing.ElectionTicks) * mb.tickNS }
+// tickNS returns the tick of the timing in force, in nanoseconds.
+func (mb *member) tickNS() int64 { return int64(mb.pacing.timing.Tick) }
+
+// electionTimeout returns the election timeout that is in force, in nanoseconds.
+func (mb *member) electionTimeout() int64 { return int64(mb.pacing.timing.ElectionTimeout()) }
+
+// stretched returns a timeout that was chosen for a calm machine, in nanoseconds, lengthened by as
+// much as the election timeout is. Work that waits for a CPU looks like work that waits for a disk.
+func (mb *member) stretched(timeout time.Duration) int64 {
+	return int64(timeout) + mb.pacing.allowance()
+}
+
+// isSoleVoter reports whether no other member has a vote.
+func (mb *member) isSoleVoter() bool {
+	return len(mb.voters[0]) == 1 && len(mb.voters[1]) == 0 && mb.voters[0][0] == mb.cfg.ID
+}
 
 // incomplete reports whether the state machine is still fetching data; see Config.Incomplete.
 func (mb *member) incomplete() bool { return mb.cfg.Incomplete != nil && mb.cfg.Incomplete() }
@@ -160,7 +180,9 @@ func (mb *member) stateless(id uint64) bool { return durable.IsWitness(id) && !m
 // replica does not campaign, and tells the leader not to choose it as a successor. The threshold is
 // lower than the leader's so that, if all disks are slow at the same time, the followers report it
 // before the leader looks for a successor.
-func (mb *member) diskHangs() bool { return mb.disk.stalledFor(mb.now) >= int64(mb.cfg.DiskTimeout)/2 }
+func (mb *member) diskHangs() bool {
+	return mb.disk.stalledFor(mb.now) >= mb.stretched(mb.cfg.DiskTimeout)/2
+}
 
 // stepOwn passes Raft a response that it addressed to itself, once the corresponding work is done.
 // Raft rejects the response if this replica has been removed from the group in the meantime.

@@ -47,11 +47,15 @@ func (o *outbox) annotate(msg *raftpb.Message) {
 	case raftpb.MsgApp:
 		o.sums.attach(msg)
 	case raftpb.MsgHeartbeat:
-		beat := heartbeat{sentAt: o.now, leaseNS: uint64(o.cfg.Timing.Lease), acks: o.memory.broadcastAcks}
+		beat := heartbeat{sentAt: o.now, lease: o.pacing.timing.Lease, acks: o.memory.broadcastAcks}
 		msg.Context = beat.encode()
 		o.peer(msg.To).heartbeatSentAt = o.now
 	case raftpb.MsgHeartbeatResp:
-		msg.Context = o.echoContext(msg.Context)
+		// Raft has copied the context of the heartbeat. If that is malformed, nothing is promised.
+		beat, _ := decodeHeartbeat(msg.Context)
+		msg.Context = o.echoContext(beat)
+		msg.Index = uint64(o.lease.grantFor(beat))
+		msg.LogTerm = uint64(o.lease.deposition.report(o.now))
 		if snapshot := o.install.unfinished; snapshot != nil {
 			// The leader may not know that this entry is committed; see Core.learnUnfinished.
 			msg.Commit = snapshot.Index
@@ -110,21 +114,17 @@ func (o *outbox) sendCommits() {
 	}
 }
 
-// echoContext builds the context of a MsgHeartbeatResp from the context that Raft copied from the
-// heartbeat. The promise itself was already recorded when the heartbeat was processed.
-func (o *outbox) echoContext(context []byte) []byte {
+// echoContext builds the context of the response to a heartbeat. The promise itself was already
+// recorded when the heartbeat was processed.
+func (o *outbox) echoContext(beat heartbeat) []byte {
 	reply := echo{
+		beatSentAt: beat.sentAt,
 		peerReport: peerReport{
 			applied:     o.applied,
 			confIndex:   o.stableConfIndex,
 			strayVoters: o.strays(),
 			report:      o.report,
 		},
-	}
-
-	// Echoing the leader's clock is what tells it that the promise was made.
-	if beat, ok := o.lease.canPromise(context); ok {
-		reply.beatSentAt = beat.sentAt
 	}
 
 	if o.install.needed {

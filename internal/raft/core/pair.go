@@ -89,7 +89,7 @@ func (c *Core) PairStatus(now int64) PairStatus {
 
 	// The first case that applies wins. A half-installed member may only appear to be alone, and a
 	// member that waits is also recorded as alone. If no case applies, the state is PairBehind.
-	recordedAlone := c.pair.onlyVoter() && c.conf.Alone
+	recordedAlone := c.isSoleVoter() && c.conf.Alone
 	switch {
 	case c.pair.halfInstalled():
 		status.State = PairBehind
@@ -97,16 +97,13 @@ func (c *Core) PairStatus(now int64) PairStatus {
 		status.State = PairWaits
 	case c.pair.isDroppingPartner() || recordedAlone:
 		status.State = PairAlone
-	case c.pair.onlyVoter():
+	case c.isSoleVoter():
 		status.State = PairSingle
 	case c.canContinueAlone():
 		status.State = PairReady
 	}
 	return status
 }
-
-// onlyVoter reports whether this replica is the group's only voter.
-func (p *pairTracker) onlyVoter() bool { return len(p.voters[0]) == 1 && p.inEveryMajority() }
 
 // inEveryMajority reports whether this replica is one of at most two voters, outside a joint
 // configuration. Nothing can then be committed without it.
@@ -140,7 +137,7 @@ func (c *Core) canContinueAlone() bool {
 }
 
 // awaitsResume reports whether this member was alone when it started, and still waits for Resume.
-func (p *pairTracker) awaitsResume() bool { return p.conf.Alone && !p.resumed && p.onlyVoter() }
+func (p *pairTracker) awaitsResume() bool { return p.conf.Alone && !p.resumed && p.isSoleVoter() }
 
 // halfInstalled reports whether this member crashed while receiving a snapshot from the other
 // member. It may then wrongly appear to be alone, because it cannot apply the entries that restored
@@ -213,7 +210,7 @@ func (c *Core) ContinueAlone(now int64) bool {
 // the other member's vote. It also notes that a sole voter has all committed entries, and so needs
 // no voucher.
 func (p *pairTracker) onTick() {
-	if p.onlyVoter() {
+	if p.isSoleVoter() {
 		p.hasAllCommitted = true
 	}
 

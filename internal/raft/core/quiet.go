@@ -55,7 +55,7 @@ func (c *Core) Quiescent() bool {
 	}
 
 	// A follower must not skip the tick at which its promise expires.
-	return c.isLeader() || c.lease.promisedUntil-c.now > QuietStride*c.tickNS
+	return c.isLeader() || c.lease.promisedUntil-c.now > QuietStride*int64(c.pacing.floor.Tick)
 }
 
 // SetRound sets the number of the next tick. Without it, the Core counts the calls of Tick.
@@ -104,7 +104,7 @@ func (q *quiescence) maybeEnter() {
 	}
 
 	tooEarly := q.now-q.idleSince < quietAfter
-	leaseTooShort := int64(q.cfg.Timing.Lease) < quietLeaseTicks*q.tickNS
+	leaseTooShort := q.pacing.floor.Lease < quietLeaseTicks*q.pacing.floor.Tick
 	if tooEarly || leaseTooShort || q.rawNode.BasicStatus().Commit != q.lastIndex {
 		return
 	}
@@ -149,7 +149,7 @@ func (q *quiescence) settled() bool {
 			continue
 		}
 		peer := q.peers[id]
-		prompt := peer != nil && q.now-peer.echoedBeatAt <= 3*q.tickNS
+		prompt := peer != nil && q.now-peer.echoedBeatAt <= 3*q.tickNS()
 		if !prompt || !q.upToDate(peer) {
 			return false
 		}
@@ -188,12 +188,17 @@ func (c *Core) tickQuietly() bool {
 		}
 	}
 
-	// With other voters, their heartbeat responses renew the lease.
-	if len(c.voters[0]) == 1 {
-		c.lease.renew()
-	}
 	if !c.Serving(c.now) {
 		return false
+	}
+	if !c.lease.heartbeatDue() {
+		return true
+	}
+
+	c.lease.heartbeatSent()
+	// With other voters, their heartbeat responses confirm the leader.
+	if c.isSoleVoter() {
+		c.lease.renew()
 	}
 
 	for _, id := range c.members {

@@ -157,6 +157,9 @@ func (c *Core) AppendDone(now int64, work *AppendWork) {
 		return
 	}
 
+	if work.PromiseBound != 0 {
+		c.lease.boundRecorded(work.PromiseBound)
+	}
 	if work.Snapshot != nil {
 		c.install.resettingLog = false
 		c.memory.markStable(work.Snapshot.Term)

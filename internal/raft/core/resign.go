@@ -153,18 +153,26 @@ func (h *handover) tickDisk() {
 		return
 	}
 	stalled := time.Duration(h.disk.stalledFor(h.now))
-	if stalled < h.cfg.DiskTimeout || h.now < h.mayResignAt() {
+	if int64(stalled) < h.stretched(h.cfg.DiskTimeout) || h.now < h.mayResignAt() {
 		return
 	}
 
 	to, err := h.transferee(0 /* any member */)
-	if err != nil {
+	if err != nil || !h.keepsWriting(to) {
 		return // remain the leader, and check again at the next tick
 	}
 
 	h.cfg.Logger.Warn("this member's disk is hung; resigning leadership",
 		"for", stalled.Round(time.Millisecond), "successor", to)
 	h.resignTo(to, "" /* note */)
+}
+
+// keepsWriting reports whether a member has shown that its disk is better off than this leader's,
+// by storing what the leader has sent. One that is still working through a backlog could not
+// campaign before the transfer times out, and the clients would have been dropped for nothing.
+func (h *handover) keepsWriting(member uint64) bool {
+	acks := &h.peer(member).acks
+	return acks.index >= h.lastIndex || acks.recent(h.now)
 }
 
 // attachResignation records in a MsgTimeoutNow whether it comes from a leader that resigned.

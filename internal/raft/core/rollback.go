@@ -179,7 +179,7 @@ func (mem *memory) deniesAck(msg *raftpb.Message) bool {
 	if !repeated {
 		*denied = denial{term: msg.Term, index: msg.Index, since: mem.now}
 	}
-	return mem.now-denied.since >= denialTimeout
+	return mem.now-denied.since >= denialTimeout+mem.pacing.allowance()
 }
 
 // attachLogEnd adds the end of this replica's log, and whether it was rolled back, to a vote

@@ -28,7 +28,7 @@ import (
 // toy state machines, a network that delays, drops and duplicates messages, slow disks, drifting
 // clocks, and nodes that crash and lose their disks. At every step it checks that
 //
-//   - no two nodes may serve at the same time,
+//   - no two nodes may serve at the same time, and no lease outlasts the promises for it,
 //   - a node that may serve has applied everything that was ever acknowledged,
 //   - all nodes apply the same entries, and no acknowledged entry is ever missing,
 //   - no entry is reported reusable while it still has to be written, applied or sent.
@@ -41,7 +41,10 @@ type sim struct {
 	nodes []*simNode
 	trace uint64 // digest of everything that happened
 
-	timing Timing
+	// timing is the timing with which the nodes start. floor, unless it is zero, then replaces it.
+	timing, floor Timing
+	// mutate, if not nil, injects a bug before a node's output is processed.
+	mutate func(*simNode)
 	// truth maps each index applied on any node to the state hash after that index.
 	truth map[uint64]uint64
 	acked uint64 // highest index acknowledged to its proposer
@@ -229,6 +232,7 @@ func (s *sim) check() {
 		}
 		serving = node
 
+		s.checkPromises(node)
 		s.checkLosses(node)
 		if a := node.sm.Applied(); a < s.acked {
 			s.t.Fatalf("%v: node %d serves at %d, but %d was acknowledged", time.Duration(s.now), node.id, a, s.acked)
@@ -291,6 +295,7 @@ func (n *simNode) start() {
 	if n.core, err = New(n.clock(), cfg); err != nil {
 		group.t.Fatalf("node %d: %v", n.id, err)
 	}
+	n.setFloor()
 	n.core.insync.runAhead = group.ahead
 	n.core.SetBuffering(n.clock(), group.power.buffering)
 
@@ -346,7 +351,7 @@ func (n *simNode) onDisk(d int64, fn func()) {
 
 // tick schedules the node's ticks until it crashes.
 func (n *simNode) tick() {
-	d := int64(float64(n.s.timing.Tick) / n.rate)
+	d := int64(float64(n.core.TickInterval()) / n.rate)
 	if n.s.chaos && n.s.rng.IntN(500) == 0 {
 		d += n.s.rng.Int64N(400 * simMS) // the process stalls, and so, roughly, do its other inputs
 	}
@@ -418,6 +423,11 @@ func (n *simNode) write(work *AppendWork) {
 	if work.Meta != nil {
 		fail(n.meta.Save(work.Meta))
 	}
+	if work.PromiseBound != 0 {
+		stored, _ := n.meta.Load()
+		stored.PromiseBound = work.PromiseBound
+		fail(n.meta.Save(stored))
+	}
 	if work.Recover != 0 {
 		stored, _ := n.meta.Load()
 		stored.Recover = work.Recover
@@ -459,6 +469,10 @@ func (n *simNode) write(work *AppendWork) {
 // flush processes the core's output.
 func (n *simNode) flush() {
 	group := n.s
+	if group.mutate != nil {
+		group.mutate(n)
+	}
+
 	for _, event := range n.core.out.Events {
 		switch event.Kind {
 		case OutOfSync:

@@ -42,6 +42,8 @@ type Status struct {
 	// Serving reports whether the replica may answer requests. LeaseNS is the remaining lease time.
 	Serving bool
 	LeaseNS int64
+	// Timing is the timing in force, and Floor is the timing of a calm group.
+	Timing, Floor Timing
 	// Transferring means that a leadership transfer is in progress.
 	Transferring bool
 	// NeedsSnapshot means that the state machine has no valid state. Recovering means that the
@@ -135,6 +137,8 @@ func (c *Core) Status(now int64) Status {
 		Last:          c.lastIndex,
 		Applied:       c.applied,
 		Serving:       c.Serving(now),
+		Timing:        c.pacing.timing,
+		Floor:         c.pacing.floor,
 		Transferring:  c.handover.active,
 		NeedsSnapshot: c.install.needed,
 		Recovering:    c.memory.isRecovering(),
@@ -152,6 +156,9 @@ func (c *Core) Status(now int64) Status {
 	}
 	if end := c.ServingUntil(); end > now {
 		status.LeaseNS = end - now
+		if end == forever {
+			status.LeaseNS = int64(c.pacing.timing.Lease)
+		}
 	}
 	if c.isBlank() {
 		return status

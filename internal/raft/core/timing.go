@@ -4,11 +4,12 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"math"
 	"time"
 )
 
-// Timing controls how quickly a group detects the loss of its leader. All members must use the same
-// values.
+// Timing controls how quickly a group detects the loss of its leader. A configured Timing is a
+// floor: a group whose members are slow multiplies all of its durations (see pacing).
 type Timing struct {
 	// Tick is the heartbeat interval and the resolution of all timers.
 	Tick time.Duration
@@ -20,6 +21,31 @@ type Timing struct {
 	// Drift is how much earlier a leader's lease ends than its followers' promises, to allow for
 	// clocks that run at different rates. Two clocks may diverge by Drift over a period of Lease.
 	Drift time.Duration
+	// MaxLease is how far the lease may grow. If it is 0, the timing is fixed as in release 1.0,
+	// and must be the same on all members.
+	MaxLease time.Duration
+}
+
+// ElectionTimeout returns the shortest time without a leader after which a follower campaigns.
+func (t Timing) ElectionTimeout() time.Duration { return t.Tick * time.Duration(t.ElectionTicks) }
+
+// adapts reports whether the timing may change.
+func (t Timing) adapts() bool { return t.MaxLease > 0 }
+
+// longestLease returns the longest lease that a member with this floor asks for.
+func (t Timing) longestLease() time.Duration { return max(t.Lease, t.MaxLease) }
+
+// withLease returns the timing that has the given lease and the proportions of t.
+func (t Timing) withLease(lease time.Duration) Timing {
+	if lease == t.Lease {
+		return t
+	}
+
+	factor := float64(lease) / float64(t.Lease)
+	t.Tick = time.Duration(math.Ceil(float64(t.Tick) * factor))
+	t.Drift = time.Duration(math.Ceil(float64(t.Drift) * factor))
+	t.Lease = lease
+	return t
 }
 
 // DefaultTiming returns a timing that fails over within a third of a second in a data center. The
@@ -53,7 +79,7 @@ var errTiming = errors.New("replica: invalid timing")
 
 // Validate returns an error if a lease is not safe or not usable with t.
 func (t Timing) Validate() error {
-	election := t.Tick * time.Duration(t.ElectionTicks)
+	election := t.ElectionTimeout()
 	switch {
 	case t.Tick <= 0 || t.ElectionTicks < 3 || t.Drift < 0:
 		return fmt.Errorf("%w: tick %v, %d election ticks, drift %v", errTiming, t.Tick, t.ElectionTicks, t.Drift)

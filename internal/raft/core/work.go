@@ -1,6 +1,8 @@
 package core
 
 import (
+	"time"
+
 	"go.etcd.io/raft/v3/raftpb"
 
 	"holdfast/internal/raft/durable"
@@ -24,7 +26,7 @@ const (
 // AppendWork is a write to the log. Work items must be performed in order, and several may share
 // one write and one sync. The steps of one item are:
 //
-//   - Durably save Meta, if it is set.
+//   - Durably save Meta and PromiseBound, if they are set.
 //   - If Snapshot is set, reset the log to its index and term.
 //   - If Buffered is set, durably set Meta.Buffering.
 //   - Append HardState (unless it is empty) and Entries, durably if Sync is set and Buffered is
@@ -38,10 +40,12 @@ type AppendWork struct {
 	// existing Meta before the other steps, together with RolledBack.
 	Recover    uint64
 	RolledBack bool
-	Snapshot   *durable.SnapshotMeta
-	HardState  raftpb.HardState
-	Entries    []raftpb.Entry
-	Sums       wal.Sums // checksums of some of the Entries
+	// PromiseBound, if not 0, is the new value of that field of the existing Meta.
+	PromiseBound time.Duration
+	Snapshot     *durable.SnapshotMeta
+	HardState    raftpb.HardState
+	Entries      []raftpb.Entry
+	Sums         wal.Sums // checksums of some of the Entries
 	// Sync reports whether the write must be made before AppendDone. It is not needed when only the
 	// commit index changed.
 	Sync bool
@@ -55,11 +59,15 @@ type AppendWork struct {
 	confIndex uint64 // index of a membership change that HardState marks as committed
 }
 
+// ChangesMeta reports whether w saves the Meta before it appends anything.
+func (w *AppendWork) ChangesMeta() bool {
+	return w.Meta != nil || w.Recover != 0 || w.PromiseBound != 0
+}
+
 // CommitOnly reports whether w changes at most the commit index, and so needs no write.
 func (w *AppendWork) CommitOnly() bool {
-	changesMeta := w.Meta != nil || w.Recover != 0
 	changesLog := w.Snapshot != nil || len(w.Entries) > 0
-	return !w.Sync && !changesMeta && !changesLog
+	return !w.Sync && !w.ChangesMeta() && !changesLog
 }
 
 // ApplyWork is a run of committed entries for the state machine. Work items must be performed in

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io/fs"
 	"syscall"
+	"time"
 
 	"holdfast/internal/storage/vfs"
 )
@@ -25,6 +26,9 @@ type Meta struct {
 	// Buffering, if not empty, is the Config.Boot in which the replica may have acknowledged
 	// entries that were not durable (core/DESIGN.md, "Buffered entries").
 	Buffering string `json:"buffering,omitempty"`
+	// PromiseBound, if not 0, is the longest promise to a leader that the replica may have made
+	// (core/DESIGN.md, "The lease"). It is written from cluster version 18.
+	PromiseBound time.Duration `json:"promiseBound,omitempty"`
 	// Acked holds the index that each other member has acknowledged. It is used to detect that a
 	// member was rolled back.
 	Acked map[uint64]uint64 `json:"acked,omitempty"`

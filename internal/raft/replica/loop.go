@@ -328,6 +328,7 @@ func (r *Replica) publishState() {
 
 	r.diskLatency.Store(r.core.DiskLatency())
 	r.quiescent.Store(r.core.Quiescent())
+	r.publishTiming()
 	if _, index := r.core.Conf(); index != r.votersIndex {
 		r.publishVoters()
 	}

@@ -71,7 +71,8 @@ type Config struct {
 	// leader resigns in favor of a member with a working disk. The default is
 	// core.DefaultDiskTimeout.
 	DiskTimeout time.Duration
-	// Timing must be the same on all members. Zero fields default to DefaultTiming.
+	// Timing is as in core.Config, and Ticks.SetTiming changes the floor. Zero fields default to
+	// DefaultTiming.
 	Timing core.Timing
 	// Ticks is shared by all replicas of the process. If it is nil, this replica uses its own.
 	Ticks        *Ticks
@@ -229,8 +230,10 @@ type Replica struct {
 	// servingTerm is the term that servingUntil belongs to, and is stored first.
 	servingTerm atomic.Uint64
 	missedTicks atomic.Uint64
-	quiescent   atomic.Bool  // Core.Quiescent as of the last iteration
-	diskLatency atomic.Int64 // see DiskLatency
+	quiescent   atomic.Bool            // Core.Quiescent as of the last iteration
+	diskLatency atomic.Int64           // see DiskLatency
+	timing      atomic.Pointer[timing] // as of the last iteration; never nil
+	floor       core.Timing            // the last floor that Ticks has passed on; only Ticks uses it
 	lastStatus  atomic.Pointer[core.Status]
 	news        wait.Changes
 	// voters holds the configuration's voters as of the last iteration. It is never nil and never
@@ -361,6 +364,7 @@ func newReplica(cfg Config, protocol *core.Core, start core.Config) *Replica {
 		r.meta.current = *start.Meta
 	}
 	r.publishVoters()
+	r.publishTiming()
 
 	// Retained bytes are converted to an index only at marks, so they must be close together
 	// compared with what is retained.
@@ -547,6 +551,23 @@ func (r *Replica) Voters() []transport.MemberID { return *r.voters.Load() }
 
 // DiskLatency returns Status.DiskLatencyNS. It is cheap.
 func (r *Replica) DiskLatency() time.Duration { return time.Duration(r.diskLatency.Load()) }
+
+// Ping returns once the replica's loop has run an iteration, or the replica has stopped. Unlike
+// Status, it waits for as long as the loop is stuck, and fails only if ctx ends.
+func (r *Replica) Ping(ctx context.Context) error {
+	// The call is left to the run loop, because an iteration in this goroutine could get stuck.
+	done := make(chan struct{})
+	r.inbox.call(func(int64) { close(done) })
+	r.inbox.signal()
+
+	select {
+	case <-done:
+	case <-r.ctx.Done():
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+	return nil
+}
 
 // statusTimeout is how long Status waits for a loop iteration. A hung disk can block an iteration
 // in one rare case; see the package comment.

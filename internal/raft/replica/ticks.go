@@ -5,6 +5,7 @@ import (
 	"sync"
 	"time"
 
+	"holdfast/internal/base/pace"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/raft/core"
 )
@@ -12,52 +13,61 @@ import (
 // Ticks delivers ticks to all replicas of a process from one goroutine, which also runs the loop
 // iterations of otherwise idle replicas. If each replica were woken separately, a hundred idle
 // groups would keep a small machine busy with context switches. Because all replicas tick together,
-// their heartbeats can also be batched. The zero value is ready for use.
+// their heartbeats can also be batched. They must have the same Config.Timing.
+//
+// The zero value is ready for use. The exported fields must be set before the first replica starts.
 type Ticks struct {
 	// Together, if not nil, calls the given function and batches the heartbeats created during that
-	// call into one packet per peer; see transport.Transport.Together. It must be set before the
-	// first replica starts.
+	// call into one packet per peer; see transport.Transport.Together.
 	Together func(func())
+	// Pace, if not nil, is told of each tick, and of the slowest timing of the replicas.
+	Pace *pace.Meter
 
-	mu sync.Mutex
-	// replicas holds the replicas by tick interval. The slices are never changed in place. Each key
-	// has its own goroutine.
-	replicas map[time.Duration][]*Replica
+	mu       sync.Mutex
+	replicas []*Replica  // never changed in place
+	running  bool        // the goroutine exists
+	floor    core.Timing // zero until SetTiming is called
+}
+
+// SetTiming changes the floor of the timing of all present and future replicas, from their next
+// tick; see core.Core.SetTiming. It returns the error of core.Timing.Validate.
+func (t *Ticks) SetTiming(floor core.Timing) error {
+	floor = floor.WithDefaults()
+	if err := floor.Validate(); err != nil {
+		return err
+	}
+
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.floor = floor
+	return nil
 }
 
 // join starts the ticks of a replica.
 func (t *Ticks) join(r *Replica) {
-	interval := r.cfg.Timing.Tick
 	t.mu.Lock()
 	defer t.mu.Unlock()
 
-	if t.replicas == nil {
-		t.replicas = make(map[time.Duration][]*Replica)
-	}
-
 	// Clip makes append copy the slice, which tick reads without mu.
-	others, running := t.replicas[interval]
-	t.replicas[interval] = append(slices.Clip(others), r)
-	if !running {
-		go t.run(interval)
+	t.replicas = append(slices.Clip(t.replicas), r)
+	if !t.running {
+		t.running = true
+		go t.run(r.cfg.Timing.Tick)
 	}
 }
 
 // leave stops the ticks of a replica. When no replica is left, the goroutine exits at its next
 // tick.
 func (t *Ticks) leave(r *Replica) {
-	interval := r.cfg.Timing.Tick
 	t.mu.Lock()
 	defer t.mu.Unlock()
 
 	// The slice is cloned, because tick reads it without mu.
-	if all, ok := t.replicas[interval]; ok {
-		t.replicas[interval] = slices.DeleteFunc(slices.Clone(all), func(other *Replica) bool { return other == r })
-	}
+	t.replicas = slices.DeleteFunc(slices.Clone(t.replicas), func(other *Replica) bool { return other == r })
 }
 
-// run delivers a tick at each process-wide beat of interval, using the beat's number as the tick
-// number (see wait.Beats).
+// run delivers a tick at each process-wide beat of the interval that the replicas need, using the
+// beat's number as the tick number (see wait.Beats). It starts with the given interval.
 func (t *Ticks) run(interval time.Duration) {
 	previous := wait.Beats(interval)
 	timer := time.NewTimer(wait.UntilBeatNumber(interval, previous+1))
@@ -67,27 +77,70 @@ func (t *Ticks) run(interval time.Duration) {
 		// The number always advances, and skips the beats that have passed if this goroutine is
 		// late.
 		round := max(previous+1, wait.Beats(interval))
-		timer.Reset(wait.UntilBeatNumber(interval, round+1))
-		if running := t.tick(interval, previous, round); !running {
+		ticked := t.tick(previous, round)
+		if len(ticked) == 0 {
+			t.Pace.Ticked(time.Time{}, pace.Timing{})
 			return
 		}
 		previous = round
+
+		needed, slowest := timingOf(ticked)
+		if needed != interval {
+			interval = needed
+			previous = wait.Beats(interval)
+		}
+
+		pause := max(wait.UntilBeatNumber(interval, previous+1), 0)
+		t.Pace.Ticked(time.Now().Add(pause), slowest)
+		timer.Reset(pause)
+	}
+}
+
+// timing is what Ticks must know of a replica's timing.
+type timing struct {
+	inForce      core.Timing
+	tickInterval time.Duration
+}
+
+// timingOf returns the shortest tick interval and the slowest timing of one or more replicas.
+func timingOf(replicas []*Replica) (interval time.Duration, slowest pace.Timing) {
+	interval = replicas[0].timing.Load().tickInterval
+	for _, r := range replicas {
+		current := r.timing.Load()
+		interval = min(interval, current.tickInterval)
+		slowest.Heartbeat = max(slowest.Heartbeat, current.inForce.Tick)
+		slowest.ElectionTimeout = max(slowest.ElectionTimeout, current.inForce.ElectionTimeout())
+	}
+	return interval, slowest
+}
+
+// publishTiming makes the Core's timing known to Ticks.
+func (r *Replica) publishTiming() {
+	current := timing{inForce: r.core.Timing(), tickInterval: r.core.TickInterval()}
+	if published := r.timing.Load(); published == nil || *published != current {
+		r.timing.Store(new(current))
 	}
 }
 
 // tick delivers tick number round to the replicas that need it. previous is the number of the last
-// tick. It returns false if there are no replicas.
-func (t *Ticks) tick(interval time.Duration, previous, round uint64) bool {
+// tick. It returns all replicas. If there are none, the goroutine must exit.
+func (t *Ticks) tick(previous, round uint64) []*Replica {
 	t.mu.Lock()
-	all := t.replicas[interval]
-	if len(all) == 0 {
-		delete(t.replicas, interval)
-	}
+	all := t.replicas
+	floor := t.floor
+	t.running = len(all) > 0
 	t.mu.Unlock()
 
 	deliver := func() {
 		missed := round - previous - 1
 		for _, r := range all {
+			if r.floor != floor {
+				r.floor = floor
+				r.call(func(now int64) {
+					_ = r.core.SetTiming(now, floor) // Ticks.SetTiming has validated it
+				})
+			}
+
 			// A quiescent replica gets only one tick in every core.QuietStride.
 			skipsTick := r.quiescent.Load() && core.SameStride(previous, round)
 			if !skipsTick {
@@ -101,7 +154,7 @@ func (t *Ticks) tick(interval time.Duration, previous, round uint64) bool {
 	} else {
 		t.Together(deliver)
 	}
-	return len(all) > 0
+	return all
 }
 
 // tick delivers tick number round. missed is the number of ticks that were skipped just before it.

@@ -18,34 +18,34 @@ func TestTicks(t *testing.T) {
 	}
 
 	first, second := replicaOf(), replicaOf()
-	ticks.replicas = map[time.Duration][]*Replica{interval: nil} // no goroutine: the test ticks
+	ticks.running = true // no goroutine: the test ticks
 	ticks.join(first)
 	ticks.join(second)
-	ticks.tick(interval, 1, 2)
+	ticks.tick(1, 2)
 	if !first.inbox.take(nil).tick || !second.inbox.take(nil).tick {
 		t.Fatal("a replica does not receive a tick")
 	}
 
 	second.quiescent.Store(true)
-	ticks.tick(interval, 2, 3)
+	ticks.tick(2, 3)
 	if !first.inbox.take(nil).tick || second.inbox.take(nil).tick {
 		t.Error("only the quiescent replica should skip the tick")
 	}
 
 	ticks.leave(first)
-	ticks.tick(interval, 3, 6)
+	ticks.tick(3, 6)
 	if first.inbox.take(nil).tick || first.missedTicks.Load() != 0 {
 		t.Error("a replica that has left still ticks")
 	}
 
 	second.quiescent.Store(false)
-	ticks.tick(interval, 6, 7) // second has not processed the previous tick
+	ticks.tick(6, 7) // second has not processed the previous tick
 	if missed := second.missedTicks.Load(); missed != 3 {
 		t.Errorf("%d ticks were missed, want 3", missed)
 	}
 
 	ticks.leave(second)
-	if ticks.tick(interval, 7, 8) || len(ticks.replicas) != 0 {
+	if len(ticks.tick(7, 8)) > 0 || ticks.running {
 		t.Error("the ticks continue without replicas")
 	}
 }

@@ -101,9 +101,8 @@ func (r *Replica) appendAll(works []core.AppendWork) error {
 		work := &works[i]
 
 		// Earlier items must reach the log before this one changes the Meta or resets the log.
-		changesMeta := work.Meta != nil || work.Recover != 0
 		resetsLog := work.Snapshot != nil
-		if changesMeta || resetsLog {
+		if work.ChangesMeta() || resetsLog {
 			if err := r.write(&pending); err != nil {
 				return err
 			}
@@ -156,6 +155,12 @@ func (r *Replica) appendAll(works []core.AppendWork) error {
 func (r *Replica) prepareAppend(work *core.AppendWork) error {
 	if work.Meta != nil {
 		if err := r.meta.update(func(m *durable.Meta) { *m = *work.Meta }); err != nil {
+			return err
+		}
+	}
+
+	if work.PromiseBound != 0 {
+		if err := r.meta.update(func(m *durable.Meta) { m.PromiseBound = work.PromiseBound }); err != nil {
 			return err
 		}
 	}

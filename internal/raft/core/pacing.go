@@ -1,0 +1,158 @@
+package core
+
+import (
+	"time"
+)
+
+// pacing adapts a member's timing to the delays that it observes (DESIGN.md, "Timing"). It decides
+// only how long a member waits, and what a leader asks for. Safety rests on promises alone.
+//
+// The timing has levels. Level 0 is the floor, and each further level doubles the lease, the
+// heartbeat interval and the election timeout, up to Timing.MaxLease. A delay raises the level at
+// once, to a lease of at least twice the delay. Each level expires by itself, so small delays do
+// not prolong the effect of a large one.
+type pacing struct {
+	floor Timing
+	// timing is the timing in force. update derives it from the other fields.
+	timing Timing
+
+	// neededUntil holds the time until which each level is needed.
+	neededUntil [maxLevels]int64
+	// troubleSince and lastDelayAt are the times of the first and the last delay of the present
+	// episode. Both are 0 before the first delay.
+	troubleSince, lastDelayAt int64
+
+	// asked is the lease that the leader has asked for, which this member follows until askedUntil.
+	asked      time.Duration
+	askedUntil int64
+}
+
+const (
+	// maxLevels suffices to get from a lease of 3 ms to one of 6 s.
+	maxLevels = 12
+
+	// A level is held for as long as the episode has lasted, within these bounds. One pause is thus
+	// forgotten quickly, but pauses that recur every half minute are not.
+	minHold = int64(10 * time.Second)
+	maxHold = int64(time.Minute)
+	// stepDownAfter is how much longer each level is held than the one above it.
+	stepDownAfter = int64(5 * time.Second)
+)
+
+// setFloor changes the shortest timing. The levels are multiples of the old floor, so they are
+// forgotten.
+func (p *pacing) setFloor(now int64, floor Timing) {
+	if floor.Lease != p.floor.Lease {
+		clear(p.neededUntil[:])
+	}
+	p.floor = floor
+	p.update(now)
+}
+
+// leaseAt returns the lease of a level.
+func (p *pacing) leaseAt(level int) time.Duration {
+	return min(p.floor.Lease<<level, p.floor.longestLease())
+}
+
+// isEvidence reports whether a delay calls for a longer timing than the floor. A delay that no
+// permitted lease could bridge is an outage, for which a quick failover is the right remedy.
+func (p *pacing) isEvidence(delay time.Duration) bool {
+	return delay > p.floor.Lease/2 && delay <= p.floor.MaxLease
+}
+
+// observe records that a member which was alive kept the group waiting for delay.
+func (p *pacing) observe(now int64, delay time.Duration) {
+	if !p.isEvidence(delay) {
+		return
+	}
+
+	if p.lastDelayAt == 0 || now-p.lastDelayAt > maxHold {
+		p.troubleSince = now
+	}
+	p.lastDelayAt = now
+
+	hold := min(max(now-p.troubleSince, minHold), maxHold)
+	p.require(now, 2*delay, hold)
+}
+
+// require keeps the lease at least as long as lease for hold nanoseconds. After that, it shrinks by
+// one level at a time.
+func (p *pacing) require(now int64, lease time.Duration, hold int64) {
+	lease = min(lease, p.floor.longestLease())
+	level := 0
+	for level+1 < maxLevels && p.leaseAt(level) < lease {
+		level++
+	}
+
+	until := now + hold
+	for ; level > 0; level-- {
+		p.neededUntil[level] = max(p.neededUntil[level], until)
+		until += stepDownAfter
+	}
+	p.update(now)
+}
+
+// follow records the lease that the leader asks for. Its heartbeats become rarer in proportion, so
+// this member must wait longer for them.
+func (p *pacing) follow(now int64, asked time.Duration) {
+	p.asked = asked
+	p.askedUntil = now + minHold + int64(asked)
+	p.update(now)
+}
+
+// takeOver is called when this member becomes the leader. It inherits the clients that slowed its
+// predecessor, so it starts with that timing. The timing shrinks after one step, unless new delays
+// confirm it.
+func (p *pacing) takeOver(now int64) {
+	if now < p.askedUntil {
+		p.askedUntil = 0
+		p.require(now, p.asked, stepDownAfter)
+	}
+}
+
+// update derives the timing that is in force at now.
+func (p *pacing) update(now int64) {
+	// A level never expires before the one above it.
+	level := 0
+	for level+1 < maxLevels && now < p.neededUntil[level+1] {
+		level++
+	}
+
+	lease := p.leaseAt(level)
+	if now < p.askedUntil {
+		lease = max(lease, min(p.asked, p.floor.longestLease()))
+	}
+	p.timing = p.floor.withLease(lease)
+}
+
+// allowance returns how much longer the election timeout is than at the floor, in nanoseconds.
+// Timeouts that were chosen for a calm machine add it.
+func (p *pacing) allowance() int64 {
+	return int64(p.timing.ElectionTimeout() - p.floor.ElectionTimeout())
+}
+
+// SetTiming changes the floor of the timing, and how far the timing may adapt. The members need not
+// change it at the same time. It returns the error of Timing.Validate.
+func (c *Core) SetTiming(now int64, floor Timing) error {
+	floor = floor.WithDefaults()
+	if err := floor.Validate(); err != nil {
+		return err
+	}
+
+	c.now = now
+	c.pacing.setFloor(now, floor)
+	c.punctual = false // the next tick may still come after the old interval
+	return nil
+}
+
+// Timing returns the timing that is in force.
+func (c *Core) Timing() Timing { return c.pacing.timing }
+
+// TickInterval returns how often Tick must be called. That is the tick of the floor, except just
+// after the floor was raised, while the followers still grant shorter leases.
+func (c *Core) TickInterval() time.Duration {
+	if !c.isLeader() {
+		return c.pacing.floor.Tick
+	}
+	return min(c.pacing.floor.Tick, c.lease.heartbeatInterval())
+}

@@ -1,0 +1,200 @@
+package core
+
+import (
+	"testing"
+	"time"
+)
+
+// adaptiveTiming returns the default timing with another tick, and lets it adapt.
+func adaptiveTiming(tick time.Duration) Timing {
+	return Timing{Tick: tick, MaxLease: 3 * time.Second}.WithDefaults()
+}
+
+// newAdaptiveSim returns a calm group of n members whose timing may adapt, with a leader.
+func newAdaptiveSim(t testing.TB, seed uint64, n int) *sim {
+	group := newSim(t, seed, n)
+	group.steady = true
+	group.floor = adaptiveTiming(group.timing.Tick)
+	group.run(3 * time.Second)
+	if !group.hasLeader() {
+		t.Fatal("a new group has no leader after 3 s")
+	}
+	return group
+}
+
+func (n *simNode) pause(d time.Duration) { n.paused = n.s.now + int64(d) }
+
+// setFloor changes the floor of a running node to that of the group.
+func (n *simNode) setFloor() {
+	if n.core == nil || n.s.floor == (Timing{}) {
+		return
+	}
+	if err := n.core.SetTiming(n.clock(), n.s.floor); err != nil {
+		n.s.t.Fatal(err)
+	}
+}
+
+// failOver crashes the leader, and returns how long the group is without one.
+func (s *sim) failOver() time.Duration {
+	start := s.now
+	s.leader().crash()
+	if !s.until(time.Minute, s.hasLeader) {
+		s.t.Fatal("no leader a minute after a crash")
+	}
+	return time.Duration(s.now - start)
+}
+
+func TestPacing(t *testing.T) {
+	const ms = time.Millisecond
+	type delay struct{ at, length time.Duration }
+	recurring := []delay{{0, 500 * ms}, {30 * time.Second, 500 * ms}, {time.Minute, 500 * ms}}
+
+	for _, tt := range []struct {
+		name     string
+		delays   []delay
+		at, want time.Duration
+	}{
+		{"jitter is ignored", []delay{{0, 80 * ms}}, 0, 160 * ms},
+		{"a pause lengthens at once", []delay{{0, 500 * ms}}, 0, 1280 * ms},
+		{"the lease has a limit", []delay{{0, 2500 * ms}}, 0, 3000 * ms},
+		{"an outage is ignored", []delay{{0, time.Minute}}, 0, 160 * ms},
+		{"the lease shrinks in steps", []delay{{0, 500 * ms}}, 11 * time.Second, 640 * ms},
+		{"one pause is soon forgotten", []delay{{0, 500 * ms}}, 20 * time.Second, 160 * ms},
+		{"recurring pauses are remembered", recurring, 110 * time.Second, 1280 * ms},
+		{"recurring pauses are forgotten too", recurring, 130 * time.Second, 160 * ms},
+		{
+			"a small delay does not prolong a large one",
+			[]delay{{0, 500 * ms}, {9 * time.Second, 100 * ms}}, 16 * time.Second, 320 * ms,
+		},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			const start = int64(time.Hour)
+			var p pacing
+			p.setFloor(start, adaptiveTiming(20*ms))
+			for _, d := range tt.delays {
+				p.observe(start+int64(d.at), d.length)
+			}
+
+			p.update(start + int64(tt.at))
+			if p.timing.Lease != tt.want {
+				t.Errorf("the lease is %v, want %v", p.timing.Lease, tt.want)
+			}
+			if err := p.timing.Validate(); err != nil {
+				t.Error(err)
+			}
+		})
+	}
+}
+
+// TestRecurringPauses pauses members for a second every three seconds. The group must settle on a
+// leader, and return to its floor afterward.
+func TestRecurringPauses(t *testing.T) {
+	everyMember := func(s *sim) {
+		for _, node := range s.nodes {
+			s.after(s.rng.Int64N(2000*simMS), func() { node.pause(time.Second) })
+		}
+	}
+	byRole := func(leader bool) func(*sim) {
+		return func(s *sim) {
+			for _, node := range s.nodes {
+				if node.core.isLeader() == leader {
+					node.pause(time.Second)
+				}
+			}
+		}
+	}
+
+	for _, tt := range []struct {
+		name    string
+		members int
+		pause   func(*sim)
+	}{
+		{"every member", 3, everyMember},
+		{"whoever leads", 3, byRole(true)},
+		{"all followers", 3, byRole(false)},
+		{"a pair", 2, everyMember},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			for seed := range seeds(30) {
+				group := newAdaptiveSim(t, seed, tt.members)
+				before := group.stats.readies
+				for range 15 {
+					tt.pause(group)
+					group.run(3 * time.Second)
+				}
+				if changes := group.stats.readies - before; changes > 2 {
+					t.Errorf("seed %d: %d changes of leader, want at most 2", seed, changes)
+				}
+
+				group.run(90 * time.Second)
+				for _, node := range group.nodes {
+					if got := node.core.Timing(); got != group.floor || node.core.lease.bound != got.Lease {
+						t.Errorf("seed %d: calm node %d has the timing %+v and the bound %v, want %+v",
+							seed, node.id, got, node.core.lease.bound, group.floor)
+					}
+				}
+			}
+		})
+	}
+}
+
+func TestDeathIsNoEvidence(t *testing.T) {
+	group := newAdaptiveSim(t, 1, 3)
+	for range 10 {
+		former := group.leader()
+		if took := group.failOver(); took > 500*time.Millisecond {
+			t.Errorf("a failover took %v, want at most 500ms", took)
+		}
+		former.start()
+		group.run(time.Second)
+
+		if got := group.leader().core.Timing(); got != group.floor {
+			t.Fatalf("the timing after a crash is %+v, want %+v", got, group.floor)
+		}
+	}
+}
+
+func TestOneSlowFollowerDoesNotSlowTheGroup(t *testing.T) {
+	group := newAdaptiveSim(t, 1, 3)
+	leader := group.leader()
+	for range 5 {
+		group.nodes[leader.id%3].pause(time.Second)
+		group.run(2 * time.Second)
+	}
+
+	if got := leader.core.Timing(); group.leader() != leader || got != group.floor {
+		t.Errorf("node %d has the timing %+v, want it to lead with %+v", leader.id, got, group.floor)
+	}
+}
+
+func TestSoleVoterKeepsItsLease(t *testing.T) {
+	group := newAdaptiveSim(t, 1, 1)
+	group.leader().pause(time.Minute)
+	group.run(59 * time.Second)
+	if !group.hasLeader() {
+		t.Error("the only member has lost its lease during a pause")
+	}
+}
+
+// TestFloorChanges changes the tick of a running group, on one member after the other.
+func TestFloorChanges(t *testing.T) {
+	for seed := range uint64(3) {
+		group := newAdaptiveSim(t, seed, 3)
+		leader := group.leader()
+		interrupted := func() bool { return group.leader() != leader }
+
+		for _, tick := range []time.Duration{time.Second, 10 * time.Millisecond, 100 * time.Millisecond} {
+			group.floor = adaptiveTiming(tick)
+			for i := range uint64(3) {
+				group.nodes[(leader.id+seed+i)%3].setFloor()
+				if group.until(4*time.Second, interrupted) {
+					t.Fatalf("seed %d: the change to a tick of %v interrupted the service", seed, tick)
+				}
+			}
+
+			if got := leader.core.Timing(); got != group.floor {
+				t.Errorf("seed %d: the timing is %+v, want %+v", seed, got, group.floor)
+			}
+		}
+	}
+}
