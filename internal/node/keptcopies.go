@@ -12,6 +12,7 @@ import (
 
 	"holdfast/client/api"
 	"holdfast/internal/admin/peers"
+	"holdfast/internal/base/pace"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/event"
 	"holdfast/internal/server/capacity"
@@ -61,7 +62,7 @@ func (n *Node) checkSpaceToKeep(ctx context.Context, rebuild *cluster.RebuildCop
 		return nil
 	}
 
-	limited, cancel := context.WithTimeout(ctx, peers.AnswerTimeout)
+	limited, cancel := pace.WithTimeout(ctx, peers.AnswerTimeout)
 	defer cancel()
 
 	status, err := n.localStatusOf(limited, node.Number)

@@ -10,6 +10,7 @@ import (
 
 	"holdfast/client/api"
 	"holdfast/internal/admin/peers"
+	"holdfast/internal/base/pace"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/internal/network/identity"
@@ -69,7 +70,7 @@ func (rn *returnedNodes) find(ctx context.Context) []api.Fault {
 
 // isUp reports whether a revoked node responds at an address.
 func (rn *returnedNodes) isUp(ctx context.Context, number uint64, addr string) bool {
-	ctx, cancel := context.WithTimeout(ctx, peers.AnswerTimeout)
+	ctx, cancel := pace.WithTimeout(ctx, peers.AnswerTimeout)
 	defer cancel()
 
 	conn, err := rn.dialer.Dial(ctx, addr, number, link.ProtoAPI)

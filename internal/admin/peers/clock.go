@@ -9,6 +9,7 @@ import (
 	"sync"
 	"time"
 
+	"holdfast/internal/base/pace"
 	"holdfast/internal/cluster"
 	"holdfast/internal/network/link"
 )
@@ -16,7 +17,7 @@ import (
 // AgreedTime returns the latest time that the clocks of a majority of the nodes have reached. No
 // minority can advance it, or hold it back while the others respond. own is this node's time.
 func (p *Peers) AgreedTime(ctx context.Context, nodes []cluster.Node, own time.Time) (time.Time, error) {
-	ctx, cancel := context.WithTimeout(ctx, AnswerTimeout)
+	ctx, cancel := pace.WithTimeout(ctx, AnswerTimeout)
 	defer cancel()
 
 	clocks := make([]time.Time, len(nodes)) // zero for a node that does not respond

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"holdfast/client/api"
+	"holdfast/internal/base/pace"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/internal/network/link"
@@ -101,7 +102,7 @@ func (p *Peers) WatchLinks(ctx context.Context) {
 // otherwise "". It also ends the detours to a node whose first address responds again.
 func (p *Peers) checkLinks(ctx context.Context, state *cluster.State, node *cluster.Node) (down string) {
 	reaches := func(addr string) bool {
-		ctx, cancel := context.WithTimeout(ctx, AnswerTimeout)
+		ctx, cancel := pace.WithTimeout(ctx, AnswerTimeout)
 		defer cancel()
 		return p.cfg.Dialer.Reaches(ctx, addr, node.Number)
 	}

@@ -15,6 +15,7 @@ import (
 
 	"holdfast/client/api"
 	"holdfast/internal/admin/peerapi"
+	"holdfast/internal/base/pace"
 	"holdfast/internal/base/platform"
 	"holdfast/internal/cluster"
 	"holdfast/internal/network/link"
@@ -119,7 +120,7 @@ func (p *Peers) dial(ctx context.Context, key clientKey) (net.Conn, error) {
 		return nil, fmt.Errorf("node %d was removed", key.node)
 	}
 
-	limited, cancel := context.WithTimeout(ctx, AnswerTimeout)
+	limited, cancel := pace.WithTimeout(ctx, AnswerTimeout)
 	defer cancel()
 
 	var conn *link.Conn
@@ -146,6 +147,7 @@ func (e *UnreachableError) Error() string { return e.err.Error() }
 func (e *UnreachableError) Unwrap() error { return e.err }
 
 // AnswerTimeout is how long another node may take to respond before it is considered unresponsive.
+// Pass it to pace.WithTimeout, which lengthens it while the nodes are slow.
 const AnswerTimeout = time.Second
 
 // Answers reports whether a node is responding.
@@ -158,7 +160,7 @@ func (p *Peers) Answers(ctx context.Context, number uint64) bool {
 		return false
 	}
 
-	limited, cancel := context.WithTimeout(ctx, AnswerTimeout)
+	limited, cancel := pace.WithTimeout(ctx, AnswerTimeout)
 	defer cancel()
 	_, err = client.Status(limited, true /* local */)
 	return err == nil
@@ -182,7 +184,7 @@ func (p *Peers) AskForNodes(ctx context.Context, nodes map[uint64]string) map[ui
 			client.Distrust()
 		}
 
-		limited, cancel := context.WithTimeout(ctx, AnswerTimeout)
+		limited, cancel := pace.WithTimeout(ctx, AnswerTimeout)
 		status, _ := client.Status(limited, true /* local */) // another node may respond
 		cancel()
 		client.Close()
@@ -256,7 +258,7 @@ func (p *Peers) Resolve(ctx context.Context) {
 			continue // it is an address already
 		}
 
-		limited, cancel := context.WithTimeout(ctx, AnswerTimeout)
+		limited, cancel := pace.WithTimeout(ctx, AnswerTimeout)
 		addrs, err := platform.Lookup(limited, host)
 		cancel()
 		if err != nil {

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"holdfast/internal/admin/peers"
+	"holdfast/internal/base/pace"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 )
@@ -44,7 +45,7 @@ func (g *Member) FindLeader(ctx context.Context) {
 
 // askForLeader asks all other nodes at once, and remembers one that says that it leads.
 func (g *Member) askForLeader(ctx context.Context, state *cluster.State) {
-	ctx, cancel := context.WithTimeout(ctx, peers.AnswerTimeout)
+	ctx, cancel := pace.WithTimeout(ctx, peers.AnswerTimeout)
 	defer cancel()
 
 	var asking sync.WaitGroup

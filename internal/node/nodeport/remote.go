@@ -9,6 +9,7 @@ import (
 
 	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/admin/peers"
+	"holdfast/internal/base/pace"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/internal/network/forward"
@@ -153,7 +154,7 @@ func (p *Ports) watchLeader(ctx context.Context, member uint64, volume string, i
 func (p *Ports) askLeader(
 	ctx context.Context, member uint64, volume string, id uint32, known uint64,
 ) (peerapi.LeaderResult, error) {
-	limited, cancel := context.WithTimeout(ctx, LeaderHold+peers.AnswerTimeout)
+	limited, cancel := pace.WithTimeout(ctx, LeaderHold+peers.AnswerTimeout)
 	defer cancel()
 
 	client, err := p.cfg.Peers.Client(member, "" /* by */)

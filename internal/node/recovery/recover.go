@@ -21,6 +21,7 @@ import (
 	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/admin/peers"
 	"holdfast/internal/admin/report"
+	"holdfast/internal/base/pace"
 	"holdfast/internal/base/platform"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
@@ -216,7 +217,7 @@ func (r *Recoverer) askCopies(ctx context.Context, state *cluster.State) []api.L
 // checkAddresses adds an objection for each volume whose address still responds, which suggests
 // that a node that is unreachable from here is serving it.
 func (r *Recoverer) checkAddresses(ctx context.Context, state *cluster.State, planned *plan) {
-	limited, cancel := context.WithTimeout(ctx, peers.AnswerTimeout)
+	limited, cancel := pace.WithTimeout(ctx, peers.AnswerTimeout)
 	defer cancel()
 
 	// All addresses are tried at once, because a silent one uses up the whole timeout.

@@ -16,6 +16,7 @@ import (
 	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/admin/peers"
 	"holdfast/internal/base/cause"
+	"holdfast/internal/base/pace"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/internal/raft/durable"
@@ -267,7 +268,7 @@ func (r *Router) find(ctx context.Context, vol *cluster.Volume) (uint64, <-chan 
 			continue
 		}
 
-		limited, cancel := context.WithTimeout(ctx, peers.AnswerTimeout)
+		limited, cancel := pace.WithTimeout(ctx, peers.AnswerTimeout)
 		found, err := peerapi.OpLeader.CallNamed(limited, peer.Conn, vol.Spec.Name, peerapi.LeaderOptions{})
 		cancel()
 		if err == nil && found.Node != 0 {

@@ -10,6 +10,7 @@ import (
 
 	"holdfast/client/api"
 	"holdfast/internal/admin/peers"
+	"holdfast/internal/base/pace"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/internal/raft/core"
@@ -268,7 +269,7 @@ func (rc *reconciler) suppliesBlocks(ctx context.Context, node uint64) bool {
 		return true
 	}
 
-	ctx, cancel := context.WithTimeout(ctx, peers.AnswerTimeout)
+	ctx, cancel := pace.WithTimeout(ctx, peers.AnswerTimeout)
 	defer cancel()
 
 	peer, err := rc.host.Peer(node)
