@@ -138,6 +138,10 @@ type Tuning struct {
 	RetainMaxBytes  int64
 	// Store wraps the store of each volume replica on the disk at data.
 	Store func(data string, st store.Store) store.Store
+	// Log wraps the log of each volume replica.
+	Log func(durable.Log) durable.Log
+	// BeforeTick is called when a Raft tick is due, and blocks while the node is to be paused.
+	BeforeTick func()
 	// Space overrides the free and total bytes of a disk, and Files its inode counts.
 	Space func(data string) (free, total uint64, err error)
 	Files func(data string) (free, total uint64)
@@ -403,6 +407,7 @@ func (n *Node) open() error {
 		return fmt.Errorf("open the node's port: %w", err)
 	}
 	n.ticks.Together = n.transport.Together
+	n.ticks.Before = n.tuning.BeforeTick
 	n.raftPeers.transport = n.transport
 
 	if err := n.cluster.Join(n.transport, hints); err != nil {

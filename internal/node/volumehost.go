@@ -81,6 +81,9 @@ func (h volumeHost) NewReplica(vol *cluster.Volume, cfg replica.Config) (*replic
 	cfg.Incarnations = node.ledger.Incarnations(uint64(vol.ID))
 	cfg.Ticks = &node.ticks
 	cfg.Name = func(member transport.MemberID) string { return node.nodeName(member.Node()) }
+	if wrap := node.tuning.Log; wrap != nil {
+		cfg.Log = wrap(cfg.Log)
+	}
 
 	created, err := replica.New(cfg)
 	if err != nil {

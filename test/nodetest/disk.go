@@ -26,12 +26,15 @@ const (
 
 // Disk simulates the size of a node's disk, by which the node decides whether to admit writes. It
 // fills up with the volumes' files, but refuses no write itself; for that, see Options.Tmpfs. It is
-// huge until it is resized.
+// huge until it is resized, and takes no time until SetSpeed is called.
 type Disk struct {
 	mu   sync.Mutex
 	size uint64
 	// The size becomes nextSize once more than resizeAbove bytes are in use, unless that is 0.
 	resizeAbove, nextSize uint64
+
+	speed      Speed
+	dirtyBytes int // written since the last flush
 }
 
 // Resize sets the size, in bytes.

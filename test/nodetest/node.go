@@ -22,6 +22,7 @@ import (
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/node"
+	"holdfast/internal/raft/durable"
 	"holdfast/internal/storage/vfs"
 )
 
@@ -169,6 +170,11 @@ func (n *Node) serve(ctx context.Context, current *run) error {
 		if tuning.Space == nil {
 			tuning.Space = n.Disk.Space
 		}
+	}
+
+	if current.process != nil {
+		tuning.BeforeTick = current.process.AwaitRunning
+		tuning.Log = func(log durable.Log) durable.Log { return slowLog{Log: log, disk: &n.Disk} }
 	}
 
 	// Goroutines cannot be killed. A crashed node is therefore closed, and its files are then put

@@ -3,6 +3,7 @@
 // Within Run, time is virtual, and each node has a machine of its own on a simulated network
 // (package platformtest). A wait then costs only the work that the nodes do meanwhile, and its
 // length does not depend on the load of the real machine. Files are real, and take no time.
+// Node.Pause, Node.LimitCPU and Disk.SetSpeed make a node slow.
 //
 // The seed decides the faults, the data and the nodes' random numbers, but Go still schedules the
 // goroutines, so a failure may need -count to recur. test/sim repeats a run exactly.

@@ -64,7 +64,7 @@ func (c *Cluster) Leader() *Node {
 	var found *Node
 	Await(c.T, func() bool {
 		for _, member := range c.Nodes {
-			if !member.Running() {
+			if !member.Running() || member.paused() {
 				continue
 			}
 

@@ -22,6 +22,8 @@ type Ticks struct {
 	Together func(func())
 	// Pace, if not nil, is told of each tick, and of the slowest timing of the replicas.
 	Pace *pace.Meter
+	// Before, if not nil, is called when a tick is due. Tests block in it to make the tick late.
+	Before func()
 
 	mu       sync.Mutex
 	replicas []*Replica  // never changed in place
@@ -74,6 +76,10 @@ func (t *Ticks) run(interval time.Duration) {
 	defer timer.Stop()
 
 	for range timer.C {
+		if t.Before != nil {
+			t.Before()
+		}
+
 		// The number always advances, and skips the beats that have passed if this goroutine is
 		// late.
 		round := max(previous+1, wait.Beats(interval))

@@ -25,6 +25,7 @@ type conn struct {
 	inbox         net.Buffers
 	finReceived   bool
 	finSent       bool
+	released      bool  // Close has reached the machine, which is later if the process is stopped
 	smallSegments bool  // it uses small segments, which are not subject to Link.MTU
 	resetOnClose  bool  // Close resets the connection
 	err           error // set once the machine has forgotten the connection
@@ -182,7 +183,7 @@ func (c *conn) deliver() {
 	}
 
 	// Once both ends have closed and everything is delivered, the connection is over.
-	if c.closed && c.finReceived {
+	if c.released && c.finReceived {
 		c.end(net.ErrClosed)
 	}
 }
@@ -223,7 +224,7 @@ func (c *conn) arrive(seg segment) bool {
 	}
 
 	unknownConn := seg.destination != peer.owner.Machine || peer.hasEnded()
-	dataAfterClose := peer.closed && len(seg.data) > 0
+	dataAfterClose := peer.released && len(seg.data) > 0
 	if unknownConn || dataAfterClose {
 		c.resetBy(seg.destination)
 		return false
@@ -234,7 +235,7 @@ func (c *conn) arrive(seg segment) bool {
 		peer.info.Bytes_received += uint64(len(seg.data))
 	}
 	peer.finReceived = peer.finReceived || seg.fin
-	if peer.closed && seg.fin && len(peer.queue) == 0 {
+	if peer.released && seg.fin && len(peer.queue) == 0 {
 		// Both ends have closed, and the peer has nothing left to send.
 		peer.end(net.ErrClosed)
 	}
@@ -255,12 +256,17 @@ func (c *conn) resetBy(sender *Machine) {
 func (c *conn) Read(b []byte) (int, error) {
 	defer c.lock()()
 
-	err := c.await(func() bool { return len(c.inbox) > 0 || c.finReceived || c.hasEnded() })
+	if firstRead := c.lastTurn.IsZero(); firstRead {
+		c.awaitTurn(setupCost)
+	}
+
+	err := c.await(readCost, func() bool { return len(c.inbox) > 0 || c.finReceived || c.hasEnded() })
 	switch {
 	case err != nil:
 		return 0, opError("read", "tcp", c.remote, err)
 	case len(c.inbox) > 0:
 		n, _ := c.inbox.Read(b) // its EOF is not the connection's
+		c.owner.cpu.charge(time.Duration(n) * byteCost)
 		return n, nil
 	case c.finReceived:
 		return 0, io.EOF
@@ -275,8 +281,13 @@ func (c *conn) Write(data []byte) (int, error) {
 		return 0, opError("write", "tcp", c.remote, err)
 	}
 
-	c.info.Data_segs_out++
-	c.send(segment{data: slices.Clone(data)})
+	seg := segment{data: slices.Clone(data)}
+	c.owner.transmit(len(data), func() {
+		if !c.hasEnded() && !c.finSent {
+			c.info.Data_segs_out++
+			c.send(seg)
+		}
+	})
 	return len(data), nil
 }
 
@@ -303,7 +314,7 @@ func (c *conn) sendFin() {
 
 func (c *conn) CloseWrite() error {
 	defer c.lock()()
-	c.sendFin()
+	c.owner.whenRunning(c.sendFin)
 	return nil
 }
 
@@ -313,15 +324,20 @@ func (c *conn) Close() error {
 }
 
 func (c *conn) close() error {
-	return c.closeOnce(func() {
-		// Linux also resets a connection that is closed with unread data.
-		resets := c.resetOnClose || len(c.inbox) > 0
-		if !c.hasEnded() && resets {
-			c.peer.resetBy(c.owner.Machine)
-			c.end(net.ErrClosed)
-		}
-		c.sendFin()
-	})
+	return c.closeOnce(func() { c.owner.whenRunning(c.disconnect) })
+}
+
+// disconnect tells the peer that the connection has been closed.
+func (c *conn) disconnect() {
+	c.released = true
+
+	// Linux also resets a connection that is closed with unread data.
+	resets := c.resetOnClose || len(c.inbox) > 0
+	if !c.hasEnded() && resets {
+		c.peer.resetBy(c.owner.Machine)
+		c.end(net.ErrClosed)
+	}
+	c.sendFin()
 }
 
 func (c *conn) SetLinger(seconds int) error {

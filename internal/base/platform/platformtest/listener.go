@@ -68,7 +68,7 @@ func (p *Process) CheckPort(at netip.AddrPort) error {
 
 func (l *listener) Accept() (net.Conn, error) {
 	defer l.lock()()
-	if err := l.await(func() bool { return len(l.backlog) > 0 }); err != nil {
+	if err := l.await(connectionCost, func() bool { return len(l.backlog) > 0 }); err != nil {
 		return nil, opError("accept", "tcp", l.local, err)
 	}
 

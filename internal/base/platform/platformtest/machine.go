@@ -145,6 +145,7 @@ type Process struct {
 	*Machine
 	booted time.Time
 	dead   bool
+	cpu    cpu
 }
 
 // Start starts a process, and first the machine if it is off.
@@ -172,6 +173,11 @@ func (p *Process) Kill() {
 func (p *Process) kill() {
 	p.dead = true
 	maps.DeleteFunc(p.floating, func(_ netip.Addr, c claim) bool { return c.holder == p })
+
+	// The goroutines must run in order to end.
+	p.cpu.pausedUntil = time.Time{}
+	p.cpu.quota = 0
+	p.schedule()
 
 	for _, l := range p.listeners {
 		if l.owner == p {
@@ -210,7 +216,10 @@ func (p *Process) Command(ctx context.Context, name string, args ...string) *exe
 // AddAddress implements address.Virtual.
 func (p *Process) AddAddress(ip netip.Addr, lifetime time.Duration) {
 	defer p.net.lock()()
+	p.whenRunning(func() { p.addAddress(ip, lifetime) })
+}
 
+func (p *Process) addAddress(ip netip.Addr, lifetime time.Duration) {
 	held := claim{holder: p, since: time.Now(), until: time.Now().Add(lifetime)}
 	if p.has(ip) {
 		// A renewal is not a new announcement, so it does not win traffic back (see route).
@@ -227,7 +236,11 @@ const tickleInterval = 500 * time.Millisecond
 // Tickle implements address.Virtual.
 func (p *Process) Tickle(server netip.AddrPort, clients []netip.AddrPort) {
 	defer p.net.lock()()
+	clients = slices.Clone(clients)
+	p.whenRunning(func() { p.tickle(server, clients) })
+}
 
+func (p *Process) tickle(server netip.AddrPort, clients []netip.AddrPort) {
 	for _, client := range clients {
 		to, delay := p.route(client.Addr())
 		if to == nil || p.dead {

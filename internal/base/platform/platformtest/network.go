@@ -6,6 +6,8 @@
 // exponential back-off. A machine sends nothing from an address that it does not have, and resets
 // connections that it does not know. Bandwidth and socket buffers are unlimited, so a write never
 // blocks, and connections have no descriptors.
+//
+// Work takes no time, unless a process is paused (Process.Pause) or slowed (Process.LimitCPU).
 package platformtest
 
 import (

@@ -19,6 +19,9 @@ type socket struct {
 	closed        bool
 
 	readDeadline, writeDeadline time.Time
+
+	lastTurn time.Time     // when its reader last got the CPU
+	ranFor   time.Duration // the cost of the reader's turns since it last blocked
 }
 
 func (p *Process) socket(local, remote netip.AddrPort) socket {
@@ -38,10 +41,30 @@ func (s *socket) check(deadline time.Time) error {
 	return nil
 }
 
-// await waits until ready returns true. It fails if the socket is closed or its read deadline
-// passes. The network's lock must be held.
-func (s *socket) await(ready func() bool) error {
+// await waits until ready returns true and the process has CPU time for work of the given cost. It
+// fails if the socket is closed or its read deadline passes. The network's lock must be held.
+func (s *socket) await(cost time.Duration, ready func() bool) error {
 	for {
+		if err := s.awaitReady(ready); err != nil {
+			return err
+		}
+
+		// Another reader may take the input meanwhile.
+		s.awaitTurn(cost)
+		if !s.closed && ready() {
+			return nil
+		}
+	}
+}
+
+// awaitReady is like await, but needs no CPU time.
+func (s *socket) awaitReady(ready func() bool) error {
+	for {
+		// A deadline that passes during a pause wins against input that has arrived in time, as it
+		// can in Go, which looks at its timers first.
+		if s.owner.paused() {
+			s.awaitTurn(0 /* cost */)
+		}
 		if err := s.check(s.readDeadline); err != nil {
 			return err
 		}
@@ -183,7 +206,9 @@ func (p *Process) Dial(ctx context.Context, network, address string, options net
 		return udp, opError("dial", network, to, err)
 	}
 
+	p.work(connectionCost)
 	tcp, err := p.connect(ctx, from, to)
+	p.work(0 /* cost */) // the process must run to learn the result
 	if err != nil {
 		return nil, opError("dial", network, to, err)
 	}

@@ -47,7 +47,7 @@ func (p *Process) openUDP(local, remote netip.AddrPort, freeBind bool) (platform
 
 func (u *udpConn) ReadMsgUDPAddrPort(buf, _ []byte) (n, oobn, flags int, from netip.AddrPort, err error) {
 	defer u.lock()()
-	if err := u.await(func() bool { return len(u.inbox) > 0 }); err != nil {
+	if err := u.await(readCost, func() bool { return len(u.inbox) > 0 }); err != nil {
 		return 0, 0, 0, from, opError("read", "udp", u.local, err)
 	}
 
@@ -71,6 +71,11 @@ func (u *udpConn) WriteMsgUDPAddrPort(data, _ []byte, to netip.AddrPort) (n, oob
 		packet.from = u.owner.source(&net.UDPAddr{Port: int(packet.from.Port())}, to.Addr())
 	}
 
+	u.owner.transmit(len(data), func() { u.send(packet, to) })
+	return len(data), 0, nil
+}
+
+func (u *udpConn) send(packet datagram, to netip.AddrPort) {
 	if receiver, delay := u.owner.routeFrom(packet.from, to); receiver != nil {
 		receiver.net.after(delay, func() {
 			if peer := bound(receiver.udp, to); peer != nil {
@@ -79,7 +84,6 @@ func (u *udpConn) WriteMsgUDPAddrPort(data, _ []byte, to netip.AddrPort) (n, oob
 			}
 		})
 	}
-	return len(data), 0, nil
 }
 
 func (u *udpConn) Read(b []byte) (int, error) {
