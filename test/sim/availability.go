@@ -65,7 +65,7 @@ func (w *World) lookAtService() {
 		}
 	}
 
-	if since := w.now - timeout; service.served < since && service.stable < since {
+	if since := w.now - timeout - w.slack; service.served < since && service.stable < since {
 		if able := w.couldServe(since); able != nil {
 			w.fail("no node has served for %v, although nodes %v were able to: %s",
 				time.Duration(w.now-service.served), able, w.describe())

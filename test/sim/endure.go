@@ -54,9 +54,9 @@ func (w *World) endure() {
 		// The others have continued once they acknowledge several entries that no node had applied
 		// yet.
 		highestAtStop := w.oracle.highest
-		if !w.runUntil(endureBound, func() bool { return w.oracle.acked > highestAtStop+3 }) {
+		if !w.runUntil(endureBound+w.slack, func() bool { return w.oracle.acked > highestAtStop+3 }) {
 			w.fail("no call was executed within %v without node %d: %s",
-				time.Duration(endureBound), node.id, w.describe())
+				time.Duration(endureBound+w.slack), node.id, w.describe())
 			return
 		}
 		node.start()

@@ -445,6 +445,7 @@ func (sp *serverProcess) join(fsys simFS, stateMachine durable.StateMachine) (er
 		ID:              transport.MemberID(node.id),
 		Peers:           durable.MemberIDs(node.world.first),
 		Fresh:           node.fresh,
+		Timing:          core.Timing{MaxLease: node.world.maxLease()},
 		Incarnations:    incarnations{node},
 		Log:             log,
 		Meta:            meta,
@@ -655,7 +656,10 @@ func (sp *serverProcess) dispatch() {
 func (sp *serverProcess) tick() {
 	interval := int64(float64(20*msec) / sp.node.rate)
 	sp.after(interval+sp.rng.Int64N(msec), func() {
-		sp.turn(func(member *core.Core, now int64) { member.Tick(now) })
+		sp.turn(func(member *core.Core, now int64) {
+			member.Tick(now)
+			sp.world.noteTiming(member.Timing())
+		})
 		sp.changeMembers()
 		sp.tick()
 	})

@@ -134,6 +134,8 @@ func (n *simNode) rollBack(old disk) {
 	n.disks++
 	n.lost = true
 
-	world.after(n.rng.between(10*msec, 300*msec), n.start)
+	// The old disk may not know of a long promise, so restoring a machine must take longer than
+	// one.
+	world.after(int64(world.maxLease())+n.rng.between(10*msec, 300*msec), n.start)
 	n.snapshotRecovery(world.stream("set back again", n.id, n.disks), n.disks)
 }

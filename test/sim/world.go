@@ -109,6 +109,9 @@ type Stats struct {
 
 // World is one run.
 type World struct {
+	// slack is the most by which a lengthened timing can have delayed a change of leader, in ns.
+	slack int64
+
 	cfg       Config
 	faults    Faults
 	now       int64 // true time in ns since the start

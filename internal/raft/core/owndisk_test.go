@@ -103,6 +103,27 @@ func TestLeaderWhoseDiskHangsKeepsLeadership(t *testing.T) {
 	}
 }
 
+// A leader's disk may hang just before those of the others do. They have not reported that yet, but
+// have stopped acknowledging entries, so a resignation would only drop the clients.
+func TestLeaderWhoseDiskHangsWaitsForABetterMember(t *testing.T) {
+	group := calmOf(t, 1, 1, 2, 3)
+	leader := group.leader()
+	group.hang(leader)
+	group.run(DefaultDiskTimeout * 3 / 4)
+	group.hang(group.nodes...)
+
+	if group.until(3*time.Second, func() bool { return group.leader() != leader }) {
+		t.Fatal("the leader has resigned in favor of a member whose disk hangs too")
+	}
+
+	for _, node := range group.nodes {
+		node.hangs = node == leader
+	}
+	if !group.until(time.Second, func() bool { return group.successorOf(leader) != nil }) {
+		t.Error("the leader stays although the other disks have recovered")
+	}
+}
+
 // A disk that is merely slow is no reason to transfer leadership.
 func TestLeaderWithSlowDiskKeepsLeadership(t *testing.T) {
 	group := calmOf(t, 1, 1, 2, 3)

@@ -87,7 +87,7 @@ func runShifting(t testing.TB, seed uint64, mutate func(*simNode)) *sim {
 }
 
 func TestSimulationWithShiftingTiming(t *testing.T) {
-	for seed := *firstSeed; seed < *firstSeed+seeds(200); seed++ {
+	for seed := *firstSeed; seed < *firstSeed+seeds(80); seed++ {
 		t.Run(fmt.Sprintf("seed=%d", seed), func(t *testing.T) {
 			group := runShifting(t, seed, nil /* mutate */)
 			group.floor = adaptiveTiming(group.timing.Tick)

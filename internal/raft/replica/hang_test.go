@@ -109,6 +109,9 @@ func TestStatusWhileTheRunLoopHangs(t *testing.T) {
 	group := newCluster(t, 1, nil)
 	leader := group.leader()
 	before := leader.replica.Status()
+	if err := leader.replica.Ping(t.Context()); err != nil {
+		t.Errorf("Ping of a working replica: %v", err)
+	}
 
 	hangs := make(chan struct{})
 	release := make(chan struct{})
@@ -121,5 +124,11 @@ func TestStatusWhileTheRunLoopHangs(t *testing.T) {
 
 	if got := leader.replica.Status(); got.Last < before.Last || got.DiskHangsNS == 0 {
 		t.Errorf("Status is %+v while the run loop hangs, want DiskHangsNS set and Last at least %d", got, before.Last)
+	}
+
+	ctx, cancel := context.WithTimeout(t.Context(), 2*statusTimeout)
+	defer cancel()
+	if err := leader.replica.Ping(ctx); err == nil {
+		t.Error("Ping succeeds while the run loop hangs")
 	}
 }
