@@ -10,9 +10,10 @@
 // one to three server machines. Package test/lab/slow applies the delays and counts the flushes,
 // without the servers' knowledge.
 //
-// There are five separate benchmarks: Storage of Holdfast's large files, scrubs and rebuilds,
+// There are six separate benchmarks: Storage of Holdfast's large files, scrubs and rebuilds,
 // Failover of how long a client waits when a node is lost, Aging of workloads that never rest,
-// Scaling of more volumes and nodes, and Neighbor of rate limits.
+// Scaling of more volumes and nodes, Neighbor of rate limits, and Overload of nodes that are short
+// of CPU time, memory or disk speed.
 package bench
 
 import (

@@ -50,6 +50,13 @@ type ClusterOptions struct {
 	// DiskBytes gives each node a file system of that size. If it is 0, nodes use the lab's
 	// directory.
 	DiskBytes int64
+	// SlowDisks gives each node a Node.SlowDisk instead.
+	SlowDisks bool
+	// Cgroups gives each node a Node.Cgroup.
+	Cgroups bool
+	// MemoryBytes, if not 0, is the limit of those groups. A node that the kernel has killed
+	// then starts again, as it does under a service manager.
+	MemoryBytes int64
 	// TwoNetworks gives the nodes a private network, separate from the client network.
 	TwoNetworks bool
 	// Volume holds extra flags for `holdfast volume create`.
@@ -75,9 +82,9 @@ type Cluster struct {
 	// Nodes lists the cluster's current members.
 	Nodes []*Node
 
-	lab     *Lab
-	options ClusterOptions
-	made    int // nodes created so far, including removed nodes
+	lab      *Lab
+	options  ClusterOptions
+	machines []*Node
 }
 
 // StartCluster forms a cluster with the given number of data nodes and one volume, and waits until
@@ -162,6 +169,9 @@ func (c *Cluster) CreateVolume(ctx context.Context) error {
 func (c *Cluster) Export() Export {
 	return Export{Addr: clusterAddr, Path: "/data", Port: clusterNFSPort, MountPort: clusterNFSPort}
 }
+
+// Machines returns all nodes in the order of their creation, whether or not they are members.
+func (c *Cluster) Machines() []*Node { return c.machines }
 
 // Node returns the member with the given name, or nil.
 func (c *Cluster) Node(name string) *Node {

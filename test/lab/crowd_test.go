@@ -75,11 +75,10 @@ func serveCrowd(t *testing.T, all crowd) {
 	all.Leader = busiestNode(t, cluster).Process.Pid()
 	all.Others = slices.DeleteFunc(pidsOf(cluster), func(pid int) bool { return pid == all.Leader })
 	for i := range byte(100) {
-		from := netip.AddrFrom4([4]byte{10, 94, 0, 120 + i})
-		if err := ip(lab.Net.hub, "addr", "add", from.String()+"/24", "dev", bridge); err != nil {
-			t.Fatal(err)
-		}
-		all.From = append(all.From, from)
+		all.From = append(all.From, netip.AddrFrom4([4]byte{10, 94, 0, 120 + i}))
+	}
+	if err := lab.Net.AddHubAddrs(all.From); err != nil {
+		t.Fatal(err)
 	}
 
 	text, err := json.Marshal(all)

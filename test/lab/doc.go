@@ -9,6 +9,7 @@
 // servers by opening its sockets in the hub. Nodes may have a second, private network in
 // 10.95.0.0/24 (ClusterOptions.TwoNetworks) and a disk each (DiskBytes). Network.LinkDown, Cut and
 // Lose inject faults into either network. Disk.Freeze, Crawl and Fill inject disk faults.
+// A Cgroup limits a node's CPU time and memory.
 //
 //	Lab ── Network (namespaces, links, partitions)
 //	├─ Guest (a kernel; runs test/lab/work, driven by test/lab/control)

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"net/netip"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -74,6 +75,16 @@ func (n *Network) addNamespace(name string) error {
 	}
 	n.namespaces = append(n.namespaces, name)
 	return ip(name, "link", "set", "lo", "up")
+}
+
+// AddHubAddrs gives the hub more addresses, so that its programs can act as many machines.
+func (n *Network) AddHubAddrs(addrs []netip.Addr) error {
+	for _, addr := range addrs {
+		if err := ip(n.hub, "addr", "add", addr.String()+"/24", "dev", bridge); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // addTap creates a tap device for a guest and attaches it to the bridge.
@@ -243,7 +254,7 @@ func inNamespace(name string, action func() error) error {
 	return <-done
 }
 
-// removeStale removes the namespaces, processes and directories left behind by dead harnesses.
+// removeStale removes the namespaces, processes, directories and cgroups left by dead harnesses.
 // It ignores errors, because the next lab tries again.
 func removeStale() {
 	// A process blocked on a frozen disk cannot be killed.
@@ -264,6 +275,7 @@ func removeStale() {
 		unmountStale(filepath.Join(labsDir, name))
 		_ = os.RemoveAll(filepath.Join(labsDir, name))
 	}
+	removeStaleCgroups()
 }
 
 // killInNamespace kills the processes in a network namespace, as far as it can.

@@ -15,6 +15,7 @@ import (
 	"holdfast/client/api"
 	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/cluster"
+	"holdfast/test/lab/slow"
 )
 
 // Node is one Holdfast process, the machine that it runs on, and its data.
@@ -30,6 +31,9 @@ type Node struct {
 	Role cluster.Role
 	// Disk is the dedicated file system of Data, if any.
 	Disk *Disk
+	// SlowDisk is the device below Data, and Cgroup the group of the process; see ClusterOptions.
+	SlowDisk *slow.Disk
+	Cgroup   *Cgroup
 	// Process is the current process. It changes on every start.
 	Process *Process
 
@@ -51,8 +55,9 @@ log: {format: text, level: info}
 // AddMachine creates a machine that does not belong to a cluster yet.
 func (c *Cluster) AddMachine() (*Node, error) {
 	lab := c.lab
-	node := &Node{Name: string(rune('a' + c.made)), Addr: fmt.Sprintf("10.94.0.%d", firstNodeAddr+c.made), cluster: c}
-	c.made++
+	made := len(c.machines)
+	node := &Node{Name: string(rune('a' + made)), Addr: fmt.Sprintf("10.94.0.%d", firstNodeAddr+made), cluster: c}
+	c.machines = append(c.machines, node)
 	node.Data = filepath.Join(lab.Dir, "node-"+node.Name)
 	node.config = filepath.Join(lab.Dir, "node-"+node.Name+".yaml")
 	node.api = peerapi.NewClient(node.Data)
@@ -74,9 +79,36 @@ func (c *Cluster) AddMachine() (*Node, error) {
 			return nil, err
 		}
 	}
+	if c.options.SlowDisks {
+		if node.SlowDisk, err = lab.MountSlowDisk(node.Data); err != nil {
+			return nil, err
+		}
+	}
+	if c.options.Cgroups {
+		if err := node.addCgroup(c.options.MemoryBytes); err != nil {
+			return nil, err
+		}
+	}
 
 	config := fmt.Appendf(nil, nodeConfig, node.Data, nodePort, healthPort)
 	return node, os.WriteFile(node.config, config, 0o644)
+}
+
+// restartScript runs its arguments again whenever they have ended with SIGKILL.
+const restartScript = `while setpriv --pdeathsig KILL "$@"; [ $? = 137 ]; do sleep 1; done`
+
+// addCgroup makes the node run in a cgroup of its own, with a memory limit unless that is 0.
+func (n *Node) addCgroup(memoryBytes int64) (err error) {
+	if n.Cgroup, err = n.cluster.lab.AddCgroup(n.Name); err != nil {
+		return err
+	}
+	n.wrapper = n.Cgroup.Wrap()
+	if memoryBytes == 0 {
+		return nil
+	}
+
+	n.wrapper = append([]string{"sh", "-c", restartScript, "sh"}, n.wrapper...)
+	return n.Cgroup.LimitMemory(memoryBytes)
 }
 
 // peer returns the address at which other nodes reach the node.
@@ -218,6 +250,11 @@ func (n *Node) LoseDisk() error {
 
 // Log returns the last lines of the node's log.
 func (n *Node) Log(lines int) string { return n.Process.tail(lines) }
+
+// Status asks the node for the status of the whole cluster, without the lists of clients.
+func (n *Node) Status(ctx context.Context) (api.Status, error) {
+	return api.OpStatus.Call(ctx, n.api.Conn, api.StatusOptions{Brief: true})
+}
 
 // volume asks the node for its view of a volume.
 func (n *Node) volume(ctx context.Context, name string) (api.VolumeStatus, error) {

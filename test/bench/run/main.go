@@ -14,11 +14,18 @@ import (
 	"runtime"
 	"strings"
 	"syscall"
+	"time"
 
 	"holdfast/test/bench"
+	"holdfast/test/bench/clients"
 )
 
 func main() {
+	if len(os.Args) == 2 && os.Args[1] == clients.Argument {
+		fmt.Fprintln(os.Stderr, "clients:", clients.Serve())
+		os.Exit(1)
+	}
+
 	// Each slow disk and link blocks a thread, which must not wait for Go's scheduler.
 	runtime.GOMAXPROCS(runtime.NumCPU() + 8)
 
@@ -70,6 +77,13 @@ func run(ctx context.Context) error {
 	neighbor := flag.Bool("neighbor", false,
 		"instead, measure the latency of one export while another is busy, with and without a limit")
 
+	overload := flag.Bool("overload", false, "instead, compare three copies with one on nodes that are overloaded")
+	situations := flag.String("situations", strings.Join(bench.SituationNames(), ","),
+		"`list` of situations for -overload")
+	rest := flag.Duration("rest", 2*time.Minute,
+		"time after a situation of -overload until the leader is killed; 0 omits that")
+	keep := flag.String("keep", "", "`directory` in which -overload leaves logs, status and the rates of each second")
+
 	flag.Parse()
 	if flag.NArg() > 0 {
 		return fmt.Errorf("unexpected argument %q; -help lists the flags", flag.Arg(0))
@@ -82,6 +96,11 @@ func run(ctx context.Context) error {
 	}
 	if *failover {
 		return bench.Failover(ctx, options, os.Stdout)
+	}
+	if *overload {
+		chosen := strings.Split(*situations, ",")
+		overloadOptions := bench.OverloadOptions{Options: options, Situations: chosen, Rest: *rest, Keep: *keep}
+		return bench.Overload(ctx, overloadOptions, os.Stdout)
 	}
 	if *scaling {
 		return bench.Scaling(ctx, options, os.Stdout)
