@@ -334,7 +334,7 @@ func (n *Node) open() error {
 		return err
 	}
 	n.creds.Now = n.platform.Now
-	paths := link.NewPaths(n.log)
+	paths := link.NewPaths(n.log, n.pace)
 	n.dialer = &link.Dialer{Creds: n.creds, Paths: paths}
 	n.peers = peers.New(peers.Config{Self: n.id.Node, State: n.state, Dialer: n.dialer, Log: n.log})
 	n.dialer.Detours = n.peers.Detours
@@ -401,6 +401,7 @@ func (n *Node) open() error {
 		Dial:         n.dialRaft,
 		DialFullSize: n.dialRaftFullSize,
 		Paths:        paths,
+		Pace:         n.pace,
 		Logger:       n.log,
 	}
 	if n.transport, err = transport.New(cfg, n.mux.Listener(link.ProtoRaft)); err != nil {

@@ -21,6 +21,10 @@ type Conn struct {
 	userTimeout time.Duration // 0: the default
 	watchdog    *watchdog     // nil unless the connection allows pauses
 
+	// timeoutMu orders the changes of the socket's user timeout, and guards allowance.
+	timeoutMu sync.Mutex
+	allowance time.Duration // see setAllowance
+
 	// gathering and record are owned by the single writing goroutine.
 	gathering bool
 	record    []byte

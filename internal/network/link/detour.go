@@ -6,6 +6,8 @@ import (
 	"sync/atomic"
 	"syscall"
 	"time"
+
+	"holdfast/internal/base/pace"
 )
 
 // detourAfter is how long a route may stay silent before the next one is tried in parallel.
@@ -83,12 +85,14 @@ func firstRoute(ctx context.Context, routes []route) (*Conn, error) {
 	}
 
 	var directErr error
-	next := time.NewTimer(detourAfter)
+	// A stalled node is slow to notice the direct route's answer, and a detour costs handshakes.
+	pause := detourAfter + pace.From(ctx).Allowance()/time.Duration(len(routes))
+	next := time.NewTimer(pause)
 	defer next.Stop()
 	for {
 		tryAnother := begun < len(routes) && !directResponded.Load()
 		if tryAnother {
-			next.Reset(detourAfter)
+			next.Reset(pause)
 			go try(begun)
 			begun++
 			running++

@@ -1,6 +1,7 @@
 package link
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"crypto/tls"
@@ -13,6 +14,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"holdfast/internal/base/pace"
 	"holdfast/internal/base/platform"
 	"holdfast/internal/network/identity"
 )
@@ -20,6 +22,11 @@ import (
 // dialTimeout bounds the time to connect, including the handshake, unless the context expires
 // sooner.
 const dialTimeout = 5 * time.Second
+
+// HandshakeTimeout replaces dialTimeout between the nodes of a cluster. It is long because a node
+// that is short of CPU would never get a link if each try were given up half done. The kernel
+// detects a dead process or machine much sooner.
+const HandshakeTimeout = 15 * time.Second
 
 // Dialer connects to nodes.
 type Dialer struct {
@@ -64,16 +71,14 @@ func (d *Dialer) dialRoutes(ctx context.Context, node uint64, routes []route) (*
 // direct returns the route to one of a node's addresses.
 func (d *Dialer) direct(addr string, node uint64, proto string) route {
 	return func(ctx context.Context, responded func()) (*Conn, error) {
-		// Paths tracks segment sizes by node, so it cannot help if any node (0) will do.
-		if d.Paths == nil || node == 0 {
-			return d.dial(ctx, addr, node, proto, fullSegments, responded)
+		try := func(ctx context.Context, opts dialOptions) (*Conn, error) {
+			opts.responded = responded
+			return d.dial(ctx, addr, node, proto, opts)
 		}
 
-		try := func(ctx context.Context, segment int, connected func()) (*Conn, error) {
-			return d.dial(ctx, addr, node, proto, segment, func() {
-				responded()
-				connected()
-			})
+		// Paths tracks segment sizes by node, so it cannot help if any node (0) will do.
+		if d.Paths == nil || node == 0 {
+			return try(ctx, dialOptions{})
 		}
 		return d.Paths.connect(ctx, node, try)
 	}
@@ -82,16 +87,13 @@ func (d *Dialer) direct(addr string, node uint64, proto string) route {
 // DialFullSize is like Dial, but uses full-size segments regardless of the path's state, to test
 // whether they get through.
 func (d *Dialer) DialFullSize(ctx context.Context, addr string, node uint64, proto string) (*Conn, error) {
-	return d.dial(ctx, addr, node, proto, fullSegments, nil /* connected */)
+	return d.dial(ctx, addr, node, proto, dialOptions{})
 }
 
-// dial makes one attempt to connect to a node at addr. segment is the maximum TCP segment size in
-// bytes, or fullSegments. connected, if not nil, is called once TCP has connected, before the TLS
-// handshake.
-func (d *Dialer) dial(
-	ctx context.Context, addr string, node uint64, proto string, segment int, connected func(),
-) (*Conn, error) {
-	opts := dialOptions{proto: proto, userTimeout: d.UserTimeout, maxSegmentBytes: segment, onConnect: connected}
+// dial makes one attempt to connect to a node at addr.
+func (d *Dialer) dial(ctx context.Context, addr string, node uint64, proto string, opts dialOptions) (*Conn, error) {
+	opts.proto = proto
+	opts.userTimeout = d.UserTimeout
 	conn, err := dial(ctx, addr, d.Creds.Client(node, proto), opts)
 	switch {
 	case err == nil:
@@ -117,8 +119,15 @@ func DialJoin(ctx context.Context, addr string, pin [sha256.Size]byte) (*Conn, e
 type dialOptions struct {
 	proto           string
 	userTimeout     time.Duration
-	maxSegmentBytes int    // maximum TCP segment size in both directions; 0 uses the interfaces' own limit
-	onConnect       func() // called once TCP has connected; may be nil
+	maxSegmentBytes int // maximum TCP segment size in both directions; 0 uses the interfaces' own limit
+
+	timeout   time.Duration // for connecting and the handshake; 0 selects dialTimeout
+	connectBy time.Time     // an earlier deadline for connecting; may be zero
+
+	// responded and onConnect are called once TCP has connected, and may be nil. An error prevents
+	// the handshake.
+	responded func()
+	onConnect func(*wire) error
 }
 
 // control sets the maximum segment size. It must run before the socket connects, because TCP sends
@@ -135,18 +144,27 @@ func (o *dialOptions) control(_, _ string, raw syscall.RawConn) error {
 	return errors.Join(controlErr, setErr)
 }
 
-// dial opens a TCP connection and performs the TLS handshake, within dialTimeout.
+// connect opens the TCP connection.
+func (o *dialOptions) connect(ctx context.Context, addr string) (net.Conn, error) {
+	if !o.connectBy.IsZero() {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithDeadline(ctx, o.connectBy)
+		defer cancel()
+	}
+	return platform.From(ctx).Dial(ctx, "tcp", addr, net.Dialer{Control: o.control})
+}
+
+// dial opens a TCP connection and performs the TLS handshake.
 func dial(ctx context.Context, addr string, cfg *tls.Config, opts dialOptions) (*Conn, error) {
-	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
+	ctx, cancel := pace.WithTimeout(ctx, cmp.Or(opts.timeout, dialTimeout))
 	defer cancel()
 
-	dialer := net.Dialer{Control: opts.control}
-	conn, err := platform.From(ctx).Dial(ctx, "tcp", addr, dialer)
+	conn, err := opts.connect(ctx, addr)
 	if err != nil {
 		return nil, err
 	}
-	if opts.onConnect != nil {
-		opts.onConnect()
+	if opts.responded != nil {
+		opts.responded()
 	}
 
 	tune(conn, opts.userTimeout)
@@ -156,6 +174,12 @@ func dial(ctx context.Context, addr string, cfg *tls.Config, opts dialOptions) (
 // clientHandshake takes ownership of conn and authenticates both sides.
 func clientHandshake(ctx context.Context, conn net.Conn, cfg *tls.Config, opts dialOptions) (*Conn, error) {
 	transport := newWire(conn)
+	if opts.onConnect != nil {
+		if err := opts.onConnect(transport); err != nil {
+			return nil, errors.Join(err, closeIfOpen(conn))
+		}
+	}
+
 	tlsConn := tls.Client(transport, cfg)
 	if err := tlsConn.HandshakeContext(ctx); err != nil {
 		return nil, errors.Join(identity.Explain(err, opts.proto), closeIfOpen(conn))

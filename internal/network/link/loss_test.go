@@ -3,6 +3,7 @@
 package link
 
 import (
+	"errors"
 	"fmt"
 	"io"
 	"log/slog"
@@ -59,7 +60,7 @@ type nodePair struct {
 func newNodePair(t *testing.T) *nodePair {
 	cluster := identitytest.New(t)
 	log := slog.New(slog.NewTextHandler(os.Stderr, nil))
-	here, there := NewPaths(log), NewPaths(log)
+	here, there := NewPaths(log, nil /* meter */), NewPaths(log, nil /* meter */)
 	port := serve(t, cluster.Node(1), Options{Paths: there})
 	raft := port.Listener(ProtoRaft)
 
@@ -148,7 +149,7 @@ func TestLargePacketsAreLost(t *testing.T) {
 		}
 
 		// A dialer that has not detected the loss yet.
-		nodes.dialer.Paths = NewPaths(slog.Default())
+		nodes.dialer.Paths = NewPaths(slog.Default(), nil /* meter */)
 		c := nodes.connect()
 		if err := ask(c, 20<<10); err != nil {
 			t.Errorf("%q: a new connection: %v", direction, err)
@@ -158,6 +159,24 @@ func TestLargePacketsAreLost(t *testing.T) {
 		nodes.dialer.Paths = nodes.here
 		linktest.Lose(t)
 	}
+}
+
+// TestLargePacketsAreBlocked checks that a sender recovers without the kernel's timeout if its own
+// firewall drops large packets. TCP then retransmits nothing.
+func TestLargePacketsAreBlocked(t *testing.T) {
+	if !linktest.InNetwork(t) {
+		return
+	}
+
+	nodes := newNodePair(t)
+	linktest.Block(t, "meta length > 1400")
+	defer linktest.Block(t)
+
+	_ = nodes.bulk.SetDeadline(time.Now().Add(time.Minute))
+	if err := ask(nodes.bulk, 4<<10); !errors.Is(err, net.ErrClosed) {
+		t.Fatalf("got %v, want the stuck connection to be closed", err)
+	}
+	nodes.exchange()
 }
 
 // TestLossIsMeasured drops every fifth packet that carries data to a node.

@@ -23,7 +23,7 @@ type Options struct {
 	// Logger defaults to slog.Default().
 	Logger *slog.Logger
 	// HandshakeTimeout limits the time for the handshake and for handing the connection to its
-	// listener; default 5 s.
+	// listener; default 15 s.
 	HandshakeTimeout time.Duration
 	// UserTimeout is how long sent bytes may stay unacknowledged before a connection counts as dead
 	// (TCP_USER_TIMEOUT); default 3 s.
@@ -47,7 +47,7 @@ type Options struct {
 
 func (o Options) withDefaults() Options {
 	o.Logger = cmp.Or(o.Logger, slog.Default())
-	o.HandshakeTimeout = cmp.Or(o.HandshakeTimeout, 5*time.Second)
+	o.HandshakeTimeout = cmp.Or(o.HandshakeTimeout, HandshakeTimeout)
 	o.MaxHandshakes = cmp.Or(o.MaxHandshakes, 256)
 	o.MaxPerSource = cmp.Or(o.MaxPerSource, 64)
 	o.MaxPerSecond = cmp.Or(o.MaxPerSecond, 50)

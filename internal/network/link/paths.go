@@ -5,6 +5,8 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"holdfast/internal/base/pace"
 )
 
 // fullSegments is the segment size that stands for the interfaces' own limit.
@@ -17,8 +19,11 @@ var segments = [...]int{fullSegments, 1200, 500}
 // fullSizeIndex is the index of fullSegments in segments.
 const fullSizeIndex = 0
 
+// smallestSizeIndex is the last index of segments.
+const smallestSizeIndex = len(segments) - 1
+
 // smallerSize returns the index of the next smaller segment size, or size if it is the smallest.
-func smallerSize(size int) int { return min(size+1, len(segments)-1) }
+func smallerSize(size int) int { return min(size+1, smallestSizeIndex) }
 
 // Intervals used by Paths.
 const (
@@ -46,11 +51,13 @@ const (
 //
 // Paths has no goroutine of its own. Its owner must call Poll.
 type Paths struct {
-	log *slog.Logger
-	now func() time.Time
+	log  *slog.Logger
+	pace *pace.Meter
+	now  func() time.Time
 
-	mu     sync.Mutex
-	states map[uint64]*pathState
+	mu        sync.Mutex
+	states    map[uint64]*pathState
+	sincePoll pace.Span
 }
 
 // pathState is the state of the path to one node.
@@ -67,6 +74,8 @@ type pathState struct {
 	// whether a new connection would get through.
 	allStuck bool
 	probeAt  time.Time
+	// guessAt is the earliest time for a guess; see attempts.
+	guessAt time.Time
 
 	sizeIndex     int  // index into segments
 	lossConfirmed bool // trials have confirmed that larger segments are lost
@@ -92,9 +101,9 @@ type Path struct {
 	RTT       time.Duration
 }
 
-// NewPaths returns an empty Paths.
-func NewPaths(log *slog.Logger) *Paths {
-	return &Paths{log: log, now: time.Now, states: make(map[uint64]*pathState)}
+// NewPaths returns an empty Paths. meter may be nil.
+func NewPaths(log *slog.Logger, meter *pace.Meter) *Paths {
+	return &Paths{log: log, pace: meter, now: time.Now, states: make(map[uint64]*pathState)}
 }
 
 // pathState returns the state of the path to a node, creating it if necessary. p.mu must be held.
@@ -148,8 +157,15 @@ func (p *Paths) Poll() time.Duration {
 	var toAbort []*Conn
 
 	p.mu.Lock()
+	sincePoll := p.sincePoll
+	p.sincePoll = p.pace.Begin()
+	allowance := p.pace.Allowance()
 	for node, path := range p.states {
-		late, largeLost, stuck := path.poll(p.now())
+		for conn := range path.conns {
+			conn.setAllowance(allowance)
+		}
+
+		late, largeLost, stuck := path.poll(p.now(), sincePoll.Disturbed())
 		if late {
 			pause = stuckPause
 		}
@@ -188,10 +204,11 @@ func (p *Paths) NewlyStalled() bool {
 
 // poll samples the path's connections. It returns whether any of them has an overdue
 // acknowledgment, whether large packets appear to be lost, and which connections to abort.
-func (s *pathState) poll(now time.Time) (late, largeLost bool, toAbort []*Conn) {
+// disturbed means that this node was stalled for most of the time since the last poll.
+func (s *pathState) poll(now time.Time, disturbed bool) (late, largeLost bool, toAbort []*Conn) {
 	conns := make([]*Conn, 0, len(s.conns))
 	steps := make([]connHistory, 0, len(s.conns)) // in the same order as conns
-	var sent, resent uint64
+	var sent, resent, duplicates uint64
 	anyFullyAcked := false
 
 	s.dataArriving = false
@@ -214,6 +231,7 @@ func (s *pathState) poll(now time.Time) (late, largeLost bool, toAbort []*Conn) 
 			// Repeated retransmissions on a stuck connection are no evidence of random loss.
 			sent += stats.sent - history.lastProgress.sent
 			resent += stats.resent - history.lastProgress.resent
+			duplicates += stats.duplicates - history.lastProgress.duplicates
 			history.lastProgress = stats
 		}
 		s.conns[conn] = history
@@ -224,7 +242,11 @@ func (s *pathState) poll(now time.Time) (late, largeLost bool, toAbort []*Conn) 
 	if s.dataArriving || quiet {
 		s.arrivedAt = now
 	}
-	s.losses.add(sent, resent)
+	if disturbed {
+		// A machine that does not run drops packets itself.
+		resent = 0
+	}
+	s.losses.add(sent, resent, duplicates)
 	anyStuck := slices.ContainsFunc(steps, func(history connHistory) bool {
 		return history.stalledSamples >= stuckSamples
 	})
@@ -281,6 +303,7 @@ func (p *Paths) shrink(node uint64, path *pathState, size int) {
 	trial.dueAt = now.Add(trial.pause)
 
 	path.sizeIndex = size
+	path.guessAt = time.Time{} // the new size may still be too large
 	p.log.Info("large packets appear to be lost on the path to a node; switching to smaller packets",
 		"peer", node, "segment", segments[size])
 }
@@ -313,7 +336,7 @@ func (p *Paths) Path(node uint64) Path {
 		return Path{}
 	}
 	return Path{
-		Arrives:   len(path.conns) > 0 && p.now().Sub(path.arrivedAt) < arrivalTimeout,
+		Arrives:   len(path.conns) > 0 && p.now().Sub(path.arrivedAt) < arrivalTimeout+p.pace.Allowance(),
 		Loss:      path.losses.resentFraction(),
 		LargeLost: path.lossConfirmed,
 		RTT:       path.rtt,

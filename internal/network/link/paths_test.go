@@ -18,6 +18,13 @@ func TestStuck(t *testing.T) {
 		return s
 	}
 
+	unsent := func(windowOpen bool) (s connHistory) {
+		for range stuckSamples {
+			s = s.withSample(sample{hasUnsent: true, windowOpen: windowOpen})
+		}
+		return s
+	}
+
 	for name, test := range map[string]struct {
 		steps []connHistory
 		loss  float64
@@ -32,7 +39,9 @@ func TestStuck(t *testing.T) {
 		"the other side is slow to read": {
 			[]connHistory{passing, connHistory{}.withSample(sample{probes: 4})}, 0, nil,
 		},
-		"there are none": {nil, 0, nil},
+		"its own firewall blocks one": {[]connHistory{passing, unsent(true)}, 0, []int{large}},
+		"the window is closed":        {[]connHistory{passing, unsent(false)}, 0, nil},
+		"there are none":              {nil, 0, nil},
 	} {
 		if got := findStuck(test.steps, test.loss); !slices.Equal(got, test.want) {
 			t.Errorf("%s: %v, want %v", name, got, test.want)
@@ -57,11 +66,31 @@ func TestMoved(t *testing.T) {
 	}
 }
 
+// TestPausedMachine checks connections that resume one after the other.
+func TestPausedMachine(t *testing.T) {
+	waiting := sample{awaitingAck: true, timeouts: 3}
+	steps := []connHistory{{before: waiting, latest: sample{ackedBytes: 100}}, {before: waiting, latest: waiting}}
+	if stuckDueToSize(steps, []int{1}) {
+		t.Error("packet size is blamed although all connections were stuck")
+	}
+}
+
+func TestNeedlessRetransmissionsAreNoLoss(t *testing.T) {
+	for duplicates, want := range map[uint64]float64{0: 0.1, 5: 0.05, 10: 0, 11: 0} {
+		var window losses
+		window.add(100, 10, 0)
+		window.add(0, 0, duplicates)
+		if got := window.resentFraction(); got != want {
+			t.Errorf("%d of 10 retransmissions were needless: got a loss of %v, want %v", duplicates, got, want)
+		}
+	}
+}
+
 // TestTrials checks that large packets are used again once they get through, and that trials back
 // off further with each relapse.
 func TestTrials(t *testing.T) {
 	now := time.Unix(0, 0)
-	paths := NewPaths(slog.New(slog.DiscardHandler))
+	paths := NewPaths(slog.New(slog.DiscardHandler), nil /* meter */)
 	paths.now = func() time.Time { return now }
 	// due returns how long it takes until a trial is due.
 	due := func() time.Duration {

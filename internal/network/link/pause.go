@@ -23,19 +23,42 @@ const (
 // unless it does so during a pause. AllowPauses must not be called concurrently with a write.
 // Connections for ProtoAPI allow pauses from the start.
 func (c *Conn) AllowPauses() {
+	c.timeoutMu.Lock()
+	defer c.timeoutMu.Unlock()
+
 	alreadyAllowed := c.watchdog != nil
 	if alreadyAllowed || !c.wire.isKernelSocket() {
 		return
 	}
 
 	// Turn off the user timeout, which would mistake a pause for a dead peer. The watchdog replaces
-	// it. An error means that the connection is closed, which the next write reports.
-	_ = c.wire.raw.Control(func(fd uintptr) {
-		_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, 0)
-	})
+	// it.
+	c.setUserTimeout(0)
 
 	timeout := cmp.Or(c.userTimeout, defaultUserTimeout)
 	c.watchdog = &watchdog{conn: c, interval: timeout / watchSamples}
+}
+
+// setAllowance lengthens the user timeout of a connection for Raft messages, so that it survives
+// any silence that the Raft groups tolerate.
+func (c *Conn) setAllowance(allowance time.Duration) {
+	c.timeoutMu.Lock()
+	defer c.timeoutMu.Unlock()
+
+	applies := c.proto == ProtoRaft && c.watchdog == nil && c.wire.isKernelSocket()
+	if !applies || allowance == c.allowance {
+		return
+	}
+	c.allowance = allowance
+	c.setUserTimeout(cmp.Or(c.userTimeout, defaultUserTimeout) + allowance)
+}
+
+// setUserTimeout sets TCP_USER_TIMEOUT. c.timeoutMu must be held.
+func (c *Conn) setUserTimeout(timeout time.Duration) {
+	// An error means that the connection is closed, which the next write reports.
+	_ = c.wire.raw.Control(func(fd uintptr) {
+		_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(timeout.Milliseconds()))
+	})
 }
 
 // watchdog replaces TCP_USER_TIMEOUT, which does not distinguish a dead peer from a full window. A

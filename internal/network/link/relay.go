@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"holdfast/internal/base/inbound"
+	"holdfast/internal/base/pace"
 	"holdfast/internal/base/platform"
 )
 
@@ -34,10 +35,10 @@ type Relay struct {
 // relayed returns the route to a node through a relay.
 func (d *Dialer) relayed(via Relay, node uint64, proto string) route {
 	return func(ctx context.Context, _ func()) (*Conn, error) {
-		ctx, cancel := context.WithTimeout(ctx, dialTimeout)
+		ctx, cancel := pace.WithTimeout(ctx, dialTimeout)
 		defer cancel()
 
-		outer, err := d.dial(ctx, via.Addr, via.Node, ProtoRelay, fullSegments, nil /* connected */)
+		outer, err := d.dial(ctx, via.Addr, via.Node, ProtoRelay, dialOptions{})
 		if err != nil {
 			return nil, err
 		}
@@ -72,7 +73,7 @@ func relay(ctx context.Context, from net.Conn, addressOf func(node uint64) strin
 	defer stop()
 
 	var target [8]byte
-	_ = from.SetReadDeadline(time.Now().Add(dialTimeout))
+	_ = from.SetReadDeadline(time.Now().Add(HandshakeTimeout))
 	if _, err := io.ReadFull(from, target[:]); err != nil {
 		return fmt.Errorf("read the target: %w", err)
 	}

@@ -14,7 +14,10 @@ import (
 // sample holds the kernel's statistics for one connection at one point in time.
 type sample struct {
 	// sent and resent count data segments. Both include retransmissions.
-	sent, resent              uint64
+	sent, resent uint64
+	// duplicates counts the retransmissions that the peer reported as needless (RFC 2883). A busy
+	// machine causes them by acknowledging late.
+	duplicates                uint64
 	ackedBytes, receivedBytes uint64 // bytes
 	// awaitingAck reports whether sent data is unacknowledged. timeouts counts consecutive
 	// unsuccessful retransmissions, and probes counts consecutive unanswered keepalives.
@@ -24,6 +27,7 @@ type sample struct {
 	// arrive, the kernel keeps resending it without any timeout (RFC 8985).
 	recovering bool
 	hasUnsent  bool // data is waiting for its first transmission
+	windowOpen bool // the peer has room for a segment; always false before Linux 5.4
 	rtt        time.Duration
 }
 
@@ -43,8 +47,10 @@ func (w *wire) tcpInfo() (info *unix.TCPInfo) {
 }
 
 // tcpStats queries the kernel. It returns false if the connection is closed.
-func (c *Conn) tcpStats() (sample, bool) {
-	info := c.wire.tcpInfo()
+func (c *Conn) tcpStats() (sample, bool) { return c.wire.tcpStats() }
+
+func (w *wire) tcpStats() (sample, bool) {
+	info := w.tcpInfo()
 	if info == nil {
 		return sample{}, false
 	}
@@ -52,6 +58,7 @@ func (c *Conn) tcpStats() (sample, bool) {
 	return sample{
 		sent:          uint64(info.Data_segs_out),
 		resent:        uint64(info.Total_retrans),
+		duplicates:    uint64(info.Dsack_dups),
 		ackedBytes:    info.Bytes_acked,
 		receivedBytes: info.Bytes_received,
 		recovering:    info.Lost > 0 || info.Retrans > 0,
@@ -59,6 +66,7 @@ func (c *Conn) tcpStats() (sample, bool) {
 		timeouts:      int(info.Retransmits),
 		probes:        int(info.Probes),
 		hasUnsent:     info.Notsent_bytes > 0,
+		windowOpen:    info.Snd_wnd > info.Snd_mss,
 		rtt:           time.Duration(info.Rtt) * time.Microsecond,
 	}, true
 }
@@ -128,10 +136,14 @@ func (s *sample) late() bool { return s.timeouts > 0 || s.probes > 0 }
 // outstanding reports whether any written data has yet to be sent or acknowledged.
 func (s *sample) outstanding() bool { return s.awaitingAck || s.hasUnsent }
 
-// stalled reports whether sent data is waiting for a segment that was lost.
+// stalled reports whether written data is waiting for a segment that was lost.
 func (s *sample) stalled() bool {
-	retransmitting := s.timeouts > 0 || s.recovering
-	return s.awaitingAck && retransmitting
+	if !s.awaitingAck {
+		// TCP does not count a packet as sent if this machine's own firewall drops it. It neither
+		// awaits an acknowledgment nor retransmits, and the data just stays in the queue.
+		return s.hasUnsent && s.windowOpen
+	}
+	return s.timeouts > 0 || s.recovering
 }
 
 // progressed reports whether data was acknowledged between the two samples and nothing is overdue.
@@ -190,7 +202,9 @@ func findStuck(steps []connHistory, loss float64) (indexes []int) {
 func stuckDueToSize(steps []connHistory, stuck []int) bool {
 	for _, i := range stuck {
 		for _, other := range steps {
-			if other.progressed() && other.addrs == steps[i].addrs {
+			// After a pause of the peer's machine, the connections resume one after the other.
+			unaffected := other.progressed() && !other.before.stalled()
+			if unaffected && other.addrs == steps[i].addrs {
 				return true
 			}
 		}
@@ -207,29 +221,31 @@ const (
 
 // losses counts segments over the most recent samples.
 type losses struct {
-	sent, resent [lossWindow]uint64
-	newestIndex  int
+	sent, resent, duplicates [lossWindow]uint64
+	newestIndex              int
 }
 
-// add records how many segments were sent and retransmitted according to one poll, in place of the
-// oldest counts in the window.
-func (l *losses) add(sent, resent uint64) {
+// add records how many segments were sent, retransmitted and reported as duplicates according to
+// one poll, in place of the oldest counts in the window.
+func (l *losses) add(sent, resent, duplicates uint64) {
 	l.newestIndex = (l.newestIndex + 1) % lossWindow
 	l.sent[l.newestIndex] = sent
 	l.resent[l.newestIndex] = resent
+	l.duplicates[l.newestIndex] = duplicates
 }
 
-// resentFraction returns the fraction of segments that were retransmitted, or 0 if too few were
-// sent to tell.
+// resentFraction returns the fraction of segments that had to be retransmitted, or 0 if too few
+// were sent to tell.
 func (l *losses) resentFraction() float64 {
-	var sent, resent uint64
+	var sent, resent, duplicates uint64
 	for i := range l.sent {
 		sent += l.sent[i]
 		resent += l.resent[i]
+		duplicates += l.duplicates[i]
 	}
 
-	if sent < lossSegments {
+	if sent < lossSegments || resent < duplicates {
 		return 0
 	}
-	return min(float64(resent)/float64(sent), 1)
+	return min(float64(resent-duplicates)/float64(sent), 1)
 }

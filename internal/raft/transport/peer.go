@@ -38,6 +38,8 @@ type peer struct {
 	lastAddr atomic.Pointer[string]
 	// lastDialRefused means that the last connection attempt was refused.
 	lastDialRefused atomic.Bool
+	// probing is set while peer.probe runs.
+	probing atomic.Bool
 	// lastIP is the IP address of the last successful connection.
 	lastIP atomic.Pointer[netip.Addr]
 	// state is nil before the first check.
@@ -310,6 +312,10 @@ func (l *lane) disconnect() {
 // successful connections.
 const maxLoggedDialErrors = 8
 
+// refusalTimeout is how long a connection attempt may take before the refusal of the previous one
+// no longer counts. The peer's process may have started, and be slow.
+const refusalTimeout = time.Second
+
 // run keeps the connection up until the peer's context ends.
 func (l *lane) run() {
 	t := l.peer.transport
@@ -319,7 +325,9 @@ func (l *lane) run() {
 
 	for ctx.Err() == nil {
 		addr := l.peer.address()
+		forgetRefusal := time.AfterFunc(refusalTimeout, func() { l.peer.lastDialRefused.Store(false) })
 		conn, err := t.dialWithFallback(ctx, l.peer, t.cfg.Dial, addr, l.kind)
+		forgetRefusal.Stop()
 		refused := errors.Is(err, unix.ECONNREFUSED)
 		l.peer.lastDialRefused.Store(refused)
 

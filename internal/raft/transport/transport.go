@@ -16,6 +16,7 @@ import (
 
 	"go.etcd.io/raft/v3/raftpb"
 
+	"holdfast/internal/base/pace"
 	"holdfast/internal/network/link"
 )
 
@@ -44,13 +45,15 @@ type Config struct {
 	ID    uint64
 	Peers map[uint64]string
 	// Dial connects to a node at an address and verifies the node's identity. If nothing is
-	// listening there, the error must wrap ECONNREFUSED.
+	// listening there, the error must wrap ECONNREFUSED. Dial must time out by itself.
 	Dial func(ctx context.Context, id uint64, addr string) (*link.Conn, error)
 	// Paths, if not nil, tracks the health of the dialed and accepted connections, and the
 	// transport polls it. DialFullSize must then also be set. It is like Dial, but always uses
 	// full-size segments.
 	Paths        *link.Paths
 	DialFullSize func(ctx context.Context, id uint64, addr string) (*link.Conn, error)
+	// Pace is the node's meter. It may be nil.
+	Pace *pace.Meter
 	// Logger defaults to slog.Default().
 	Logger *slog.Logger
 	// RedialMin and RedialMax bound the pause between connection attempts. The defaults are 20 ms
@@ -93,10 +96,8 @@ type Transport struct {
 	closed bool
 }
 
-const (
-	dialTimeout  = 2 * time.Second
-	helloTimeout = 3 * time.Second
-)
+// helloTimeout bounds the hello exchange, which is the last step of a handshake.
+const helloTimeout = link.HandshakeTimeout
 
 // New returns a transport that accepts connections on ln and connects to the peers. It takes
 // ownership of ln, which must return authenticated connections (link.Conn). Groups may join at any
@@ -113,7 +114,7 @@ func New(cfg Config, ln net.Listener) (*Transport, error) {
 		wakeWatch: make(chan struct{}, 1),
 		groups:    make(map[uint64]*Group),
 	}
-	t.ctx, t.cancel = context.WithCancel(context.Background())
+	t.ctx, t.cancel = context.WithCancel(pace.With(context.Background(), cfg.Pace))
 	t.peers.Store(&map[uint64]*peer{})
 
 	t.SetPeers(cfg.Peers)
@@ -305,7 +306,7 @@ func (t *Transport) dialWithFallback(
 func (t *Transport) dial(
 	ctx context.Context, target *peer, connect dialFunc, addr string, purpose kind,
 ) (*link.Conn, error) {
-	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
+	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	stopCancel := context.AfterFunc(target.ctx, cancel)
 	defer stopCancel()

@@ -133,7 +133,7 @@ func (c *cluster) listen(id uint64, addr string) {
 	c.t.Helper()
 	listener := platformtest.Listen(c.ctx, c.t, addr)
 	creds := c.Node(id)
-	paths := link.NewPaths(quiet)
+	paths := link.NewPaths(quiet, nil /* meter */)
 	mux := link.Listen(listener, creds, link.Options{Logger: quiet, Paths: paths})
 	nodePort := &port{ln: mux.Listener(link.ProtoRaft), creds: creds, paths: paths}
 

@@ -9,6 +9,7 @@ import (
 
 	"go.etcd.io/raft/v3/raftpb"
 
+	"holdfast/internal/base/pace"
 	"holdfast/internal/base/wait"
 )
 
@@ -98,6 +99,11 @@ func (t *Transport) checkLinks() {
 // probe opens a test connection to the peer. If that succeeds, it aborts the stuck connections so
 // that they are reopened.
 func (p *peer) probe() {
+	if already := p.probing.Swap(true); already {
+		return // a slow handshake must not start another
+	}
+	defer p.probing.Store(false)
+
 	conn, err := p.transport.dialWithFallback(p.ctx, p, p.transport.cfg.Dial, p.address(), kindControl)
 	if err != nil {
 		return // the other node is down or unreachable
@@ -110,15 +116,19 @@ func (p *peer) probe() {
 // failure does not affect other traffic. If the packets arrive, entries are sent in large packets
 // again.
 func (p *peer) runTrial() {
-	ctx, cancel := context.WithTimeout(p.ctx, trialTimeout)
+	ctx, cancel := pace.WithTimeout(p.ctx, trialTimeout)
 	defer cancel()
 
+	span := p.transport.cfg.Pace.Begin()
 	err := p.sendLarge(ctx)
 	if p.ctx.Err() != nil {
 		return
 	}
-	if netErr, ok := errors.AsType[*net.OpError](err); ok && netErr.Op == "dial" {
-		// The peer is unreachable, which says nothing about large packets.
+
+	netErr, isNetErr := errors.AsType[*net.OpError](err)
+	unreachable := isNetErr && netErr.Op == "dial"
+	if unreachable || (err != nil && span.Disturbed()) {
+		// The failure says nothing about large packets.
 		p.transport.cfg.Paths.SkipTrial(p.id)
 		return
 	}

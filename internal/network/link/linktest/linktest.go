@@ -38,6 +38,7 @@ func InNetwork(t *testing.T) bool {
 		setup := [][]string{
 			{"ip", "link", "set", "lo", "mtu", "1500", "up"},
 			{"nft", "add table inet lab; add chain inet lab in { type filter hook input priority 0; }"},
+			{"nft", "add chain inet lab out { type filter hook output priority 0; }"},
 		}
 		for _, args := range setup {
 			if out, err := exec.Command(args[0], args[1:]...).CombinedOutput(); err != nil {
@@ -73,10 +74,21 @@ func InNetwork(t *testing.T) bool {
 // earlier calls.
 func Lose(t *testing.T, matches ...string) {
 	t.Helper()
+	drop(t, "in", matches)
+}
 
-	command := "flush chain inet lab in"
+// Block is like Lose, but the sender's own firewall drops the packets, which its kernel notices.
+func Block(t *testing.T, matches ...string) {
+	t.Helper()
+	drop(t, "out", matches)
+}
+
+func drop(t *testing.T, chain string, matches []string) {
+	t.Helper()
+
+	command := "flush chain inet lab " + chain
 	for _, match := range matches {
-		command += "; add rule inet lab in " + match + " drop"
+		command += "; add rule inet lab " + chain + " " + match + " drop"
 	}
 
 	if out, err := exec.Command("nft", command).CombinedOutput(); err != nil {
