@@ -104,6 +104,17 @@ func (n *Network) NextProbes() []netip.Addr {
 	return ips
 }
 
+// DiscardRound takes back the last round of probes, whose replies a stalled process may not have
+// read. Addresses that were lost before that round stay lost.
+func (n *Network) DiscardRound() {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+
+	for _, history := range n.targets {
+		history.missedProbes = max(history.missedProbes-1, 0)
+	}
+}
+
 // RecordReply records that an address responded.
 func (n *Network) RecordReply(ip netip.Addr) {
 	n.mu.Lock()

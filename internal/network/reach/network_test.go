@@ -85,3 +85,22 @@ func FuzzDecodeView(f *testing.F) {
 		}
 	})
 }
+
+func TestDiscardedRoundsChangeNothing(t *testing.T) {
+	network := NewNetwork()
+	reached := netip.MustParseAddr("192.0.2.1")
+	lost := netip.MustParseAddr("192.0.2.2")
+	network.Want(1, []netip.Addr{reached, lost})
+	for range missLost {
+		network.NextProbes()
+		network.RecordReply(reached)
+	}
+
+	for range 2 * missLost {
+		network.NextProbes()
+		network.DiscardRound()
+	}
+	if network.State(reached) != Reached || network.State(lost) != Lost {
+		t.Errorf("got the states %d and %d, want Reached and Lost", network.State(reached), network.State(lost))
+	}
+}

@@ -12,6 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"holdfast/internal/base/pace"
 	"holdfast/internal/base/platform"
 	"holdfast/internal/wire/rpc"
 )
@@ -48,9 +49,10 @@ type Prober struct {
 	reader     sync.WaitGroup // the connection's reader
 }
 
-// Probe sends one probe. It fails if no reply arrives within probeTimeout.
+// Probe sends one probe. It fails if no reply arrives within probeTimeout, or a longer time while
+// the nodes are slow.
 func (p *Prober) Probe(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, cmp.Or(p.timeout, probeTimeout))
+	ctx, cancel := pace.WithTimeout(ctx, cmp.Or(p.timeout, probeTimeout))
 	defer cancel()
 
 	if p.conn == nil || p.conn.Err() != nil || p.probeCount >= probesPerConn {

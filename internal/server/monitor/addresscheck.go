@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"holdfast/client/api"
+	"holdfast/internal/base/pace"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/network/address"
 	"holdfast/internal/network/reach"
@@ -242,7 +243,12 @@ func (n *clientNetwork) askLeader(ctx context.Context) {
 func (n *clientNetwork) probe(ctx context.Context, prober *reach.Prober) bool {
 	reachedBefore := n.hostResponded.Load()
 	prober.Device = *n.link.Load()
+	span := pace.From(ctx).Begin()
 	err := prober.Probe(ctx)
+	if err != nil && span.Disturbed() {
+		return false // the reply may have arrived in time
+	}
+
 	failed := err != nil && ctx.Err() == nil
 	if failed && n.monitor.Neighbors.hasKernel() {
 		// Drop this machine's neighbor entry for the address, because it may be older than the

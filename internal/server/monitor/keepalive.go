@@ -156,6 +156,14 @@ func (k *keepalive) poll(alive func(netip.Addr) bool) (heard int) {
 	return heard
 }
 
+// restart discards the silence so far, and gives the clients the full time to respond.
+func (k *keepalive) restart() {
+	k.began = time.Now()
+	for i := range k.conns {
+		k.conns[i].since = k.began
+	}
+}
+
 // stopProbingAfter stops probing all but the first n connections.
 func (k *keepalive) stopProbingAfter(n int) {
 	for _, c := range k.conns[n:] {

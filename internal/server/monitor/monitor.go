@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"holdfast/internal/base/clock"
+	"holdfast/internal/base/pace"
 	"holdfast/internal/base/platform"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
@@ -120,9 +121,11 @@ type Monitor struct {
 		beat  uint64
 		lacks bool
 	}
+	pace         *pace.Meter
+	sinceCheck   pace.Span
 	keepalive    keepalive
 	diskHealth   diskHealth
-	servingSince time.Time // when this node started serving; zero if it is not serving
+	servingSince time.Time // when this node started serving or last stalled; zero if it is not serving
 
 	portOwner ownerCache
 }
@@ -168,6 +171,7 @@ func (m *Monitor) NoteBindResult(err error) {
 
 // Run checks periodically and whenever an interface changes, until ctx is done.
 func (m *Monitor) Run(ctx context.Context) {
+	m.pace = pace.From(ctx)
 	beat := time.NewTimer(reach.Interval)
 	defer beat.Stop()
 
@@ -192,6 +196,11 @@ func (m *Monitor) Run(ctx context.Context) {
 // assess determines and reports how well this node could serve clients. The returned channel is
 // closed when the interfaces may have changed.
 func (m *Monitor) assess(ctx context.Context) <-chan struct{} {
+	if m.sinceCheck.Disturbed() {
+		m.discardEvidence()
+	}
+	m.sinceCheck = m.pace.Begin()
+
 	spec := m.server.Configured()
 	observed, obstacles, changed := assessNetworks(m.updateNetworks(ctx, spec))
 
@@ -215,6 +224,14 @@ func (m *Monitor) assess(ctx context.Context) <-chan struct{} {
 	m.publish(obstacles, &view)
 	m.observe(&observed, obstacles)
 	return changed
+}
+
+// discardEvidence is called after a stall of this process, which explains why clients were silent,
+// why the other members got no response, and why writes seemed slow.
+func (m *Monitor) discardEvidence() {
+	m.keepalive.restart()
+	m.servingSince = time.Time{}
+	m.diskHealth.distrust(m.server.DiskTakes())
 }
 
 // assessNetworks returns the assessment of the first network. A fault on any of the others only
@@ -395,7 +412,7 @@ func (m *Monitor) observe(observed *reach.Leader, obstacles placement.Reasons) {
 	if justStartedServing {
 		m.servingSince = time.Now()
 	}
-	observed.Settled = time.Since(m.servingSince) > settleTime
+	observed.Settled = time.Since(m.servingSince) > settleTime+m.pace.Allowance()
 	observed.Contested = m.server.Contested()
 
 	// At any sign of trouble, more clients are probed for evidence.

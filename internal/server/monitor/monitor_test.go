@@ -10,6 +10,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"holdfast/internal/base/pace"
 	"holdfast/internal/base/platform"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
@@ -34,8 +35,9 @@ type facts struct {
 // fakeServer serves a volume whose address does not move, so its monitor needs no network.
 type fakeServer struct {
 	*Monitor
-	spec *config.VolumeSpec
-	boot time.Time
+	spec  *config.VolumeSpec
+	boot  time.Time
+	meter pace.Meter
 
 	mu              sync.Mutex
 	facts           facts
@@ -57,7 +59,8 @@ func runMonitor(t *testing.T, listen string) *fakeServer {
 	server.Clock = server
 
 	var running sync.WaitGroup
-	running.Go(func() { server.Run(platform.With(t.Context(), platform.OS)) })
+	ctx := pace.With(t.Context(), &server.meter)
+	running.Go(func() { server.Run(platform.With(ctx, platform.OS)) })
 	t.Cleanup(running.Wait)
 	synctest.Wait()
 	return server

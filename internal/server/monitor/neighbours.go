@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"holdfast/internal/base/clock"
+	"holdfast/internal/base/pace"
 	"holdfast/internal/base/platform"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/network/address"
@@ -89,11 +90,15 @@ func (n *Neighbors) askNeighbors(ctx context.Context, device string, network *re
 
 	checkedAt := time.Now()
 	for {
+		round := pace.From(ctx).Begin()
 		for _, ip := range network.NextProbes() {
 			neighbors.Ask(ip)
 		}
 		if !wait.Pause(ctx, untilNextRound()) {
 			return
+		}
+		if round.Disturbed() {
+			network.DiscardRound()
 		}
 
 		// Now and then, drop the pings that no volume uses, and check that the interface has not

@@ -13,12 +13,15 @@ func (c *Conn) Progress() (Progress, bool) {
 		return Progress{}, false
 	}
 
+	// A reset answers a probe without clearing its count, and a busy process may take seconds to
+	// notice the reset.
+	open := info.State == unix.BPF_TCP_ESTABLISHED
 	return Progress{
 		Silence:         time.Duration(min(info.Last_data_recv, info.Last_ack_recv)) * time.Millisecond,
 		Idle:            time.Duration(info.Last_data_recv) * time.Millisecond,
 		Acknowledged:    info.Bytes_acked,
 		AllAcknowledged: info.Unacked == 0,
-		Unanswered:      info.Probes > 0 || info.Retransmits > 0,
+		Unanswered:      open && (info.Probes > 0 || info.Retransmits > 0),
 	}, true
 }
 
