@@ -16,7 +16,7 @@ func (n *Node) serveForwarded() {
 	receiver := forward.NewReceiver(forward.ReceiverConfig{
 		Server: func(volume uint64) func(ctx context.Context, nc net.Conn) {
 			server := n.server(uint32(volume))
-			if server == nil || !server.IsServing() {
+			if server == nil || !server.KeepsClients() {
 				return nil
 			}
 			return server.ServeConn

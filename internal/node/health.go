@@ -109,7 +109,7 @@ func (n *Node) servesHere(vol *cluster.Volume) (serving bool, why string) {
 		return false, backing.Of(&vol.Spec).WhyAbsent()
 	}
 
-	serving = server.IsServing()
+	serving = server.KeepsClients()
 	leader, _ := server.Leader()
 	switch {
 	case serving && vol.Spec.NodePort != 0 && !n.nodePorts.IsOpen(vol.ID):

@@ -37,6 +37,10 @@ var announceAfter = []time.Duration{
 // of clients, back-to-back rounds would take CPU time away from the clients that are reconnecting.
 const ticklePausePerClient = 200 * time.Microsecond
 
+// tickleBatch is how many clients are tickled at a time. On a slow machine a whole round can take
+// seconds, for which neither a renewal nor a release may wait.
+const tickleBatch = 256
+
 // errMayNotHold means that another node may have the address.
 var errMayNotHold = errors.New("this node may not hold the address at the moment")
 
@@ -104,21 +108,31 @@ type maintainer struct {
 	linksChanged <-chan struct{} // closed when the interfaces change
 	renewTimer   *time.Timer     // next renewal, or next attempt to take the address
 	repeatTimer  *time.Timer     // next repeated announcement
+	tickleTimer  *time.Timer     // next batch of tickles
 
+	expiresAt     time.Time // when the address's lifetime ends
 	takenAt       time.Time
 	repeats       int // number of repeated announcements so far
 	server        netip.AddrPort
 	clients       []netip.AddrPort // clients to tickle again
+	untickled     []netip.AddrPort // the rest of the present round
 	tickledAt     time.Time
 	failing       bool // a failure to take the address was logged, and no attempt has succeeded since
 	retakePending bool // the address must be taken again, and an attempt is scheduled
 }
 
 func newMaintainer(manager *Manager, h *hold) *maintainer {
-	// Both timers stay stopped until take schedules them.
-	k := &maintainer{manager: manager, hold: h, renewTimer: time.NewTimer(0), repeatTimer: time.NewTimer(0)}
+	// The timers stay stopped until take schedules them.
+	k := &maintainer{
+		manager:     manager,
+		hold:        h,
+		renewTimer:  time.NewTimer(0),
+		repeatTimer: time.NewTimer(0),
+		tickleTimer: time.NewTimer(0),
+	}
 	k.renewTimer.Stop()
 	k.repeatTimer.Stop()
+	k.tickleTimer.Stop()
 
 	k.defense = &defense{manager: manager, hold: h, timer: time.NewTimer(watchEvery)}
 	k.unwatch = manager.host.monitor.watch(manager.cfg.Prefix.Addr(), h.lost)
@@ -134,6 +148,7 @@ func (k *maintainer) run(ctx context.Context) {
 	defer k.defense.timer.Stop()
 	defer k.renewTimer.Stop()
 	defer k.repeatTimer.Stop()
+	defer k.tickleTimer.Stop()
 
 	for {
 		// The registration changes when the address moves to another interface. Without one, claims
@@ -164,6 +179,8 @@ func (k *maintainer) run(ctx context.Context) {
 			k.defense.onTimer()
 		case <-k.repeatTimer.C:
 			k.repeat()
+		case <-k.tickleTimer.C:
+			k.tickleNext()
 		}
 	}
 }
@@ -196,18 +213,28 @@ func (k *maintainer) renew(ctx context.Context) {
 		return
 	}
 
-	k.renewTimer.Reset(wait.UntilBeat(k.manager.cfg.Lifetime / renewalsPerLifetime))
-	if !k.manager.cfg.MayHold() {
-		k.manager.cfg.Logger.Warn("releasing the address because another node may hold it",
-			"address", k.manager.cfg.Prefix)
-		k.drop(errMayNotHold)
+	cfg := &k.manager.cfg
+	expired := !time.Now().Before(k.expiresAt)
+	if !cfg.MayHold() {
+		if expired || !cfg.KeepDuringLapse {
+			cfg.Logger.Warn("releasing the address because another node may hold it", "address", cfg.Prefix)
+			k.drop(errMayNotHold)
+		}
 		k.renewTimer.Reset(mayHoldPollInterval)
 		return
 	}
 
-	if err := k.manager.addOrRenew(place); err != nil {
+	k.renewTimer.Reset(wait.UntilBeat(cfg.Lifetime / renewalsPerLifetime))
+	if err := k.addOrRenew(place); err != nil {
 		k.retake(ctx) // possibly on another interface
 	}
+}
+
+// addOrRenew gives the address a new lifetime.
+func (k *maintainer) addOrRenew(place placement) error {
+	lifetime := k.manager.lifetime(place)
+	k.expiresAt = time.Now().Add(lifetime)
+	return k.manager.addOrRenew(place, lifetime)
 }
 
 // restore retakes an address that was removed or has to move, as soon as retakeEvery allows.
@@ -276,6 +303,7 @@ func (k *maintainer) take(ctx context.Context) error {
 	// Remember the clients, because repeat tickles them again.
 	k.server = netip.AddrPort{}
 	k.clients = nil
+	k.untickled = nil
 	if k.manager.cfg.Clients != nil {
 		port, clients := k.manager.cfg.Clients()
 		k.server = netip.AddrPortFrom(k.manager.cfg.Prefix.Addr(), port)
@@ -325,14 +353,14 @@ func (k *maintainer) probeAndAdd(ctx context.Context) (placement, error) {
 		}
 	}
 
-	err = manager.addOrRenew(place)
+	err = k.addOrRenew(place)
 	if errors.Is(err, errNoCarrier) {
 		// The Host has forgotten the lost carrier, so this placement creates a new one.
 		place, err = manager.placement()
 		if err != nil {
 			return place, err
 		}
-		err = manager.addOrRenew(place)
+		err = k.addOrRenew(place)
 	}
 	if err != nil {
 		return place, err
@@ -373,6 +401,7 @@ func (k *maintainer) drop(why error) {
 		k.manager.registration.sentryAnswers.Store(false)
 	}
 	k.repeatTimer.Stop()
+	k.tickleTimer.Stop()
 
 	place, wasUp := k.hold.recordState(placement{}, why)
 	if !wasUp {
@@ -386,14 +415,17 @@ func (k *maintainer) drop(why error) {
 
 // repeat announces the address and tickles its clients once more.
 func (k *maintainer) repeat() {
-	if !k.manager.cfg.MayHold() {
-		return // the next renewal releases the address
+	// The last round of tickles is never skipped, so it waits for the previous one.
+	lastRound := k.repeats == len(announceAfter)-1
+	tooEarly := lastRound && len(k.untickled) > 0
+	if tooEarly || !k.manager.cfg.MayHold() {
+		k.repeatTimer.Reset(mayHoldPollInterval)
+		return
 	}
 
 	k.announce(k.hold.lastPlacement())
 
 	// With many clients, rounds of tickles are skipped, to leave CPU time for their reconnections.
-	lastRound := k.repeats == len(announceAfter)-1
 	pause := time.Duration(len(k.clients)) * ticklePausePerClient
 	if lastRound || time.Since(k.tickledAt) >= pause {
 		k.tickle()
@@ -415,14 +447,30 @@ func (k *maintainer) announce(place placement) {
 	}
 }
 
-// tickle tickles the address's clients.
+// tickle starts a round of tickles, unless one is in progress.
 func (k *maintainer) tickle() {
-	if len(k.clients) == 0 {
+	if len(k.untickled) == 0 {
+		k.untickled = k.clients
+		k.tickleNext()
+	}
+}
+
+// tickleNext tickles one batch of clients, and schedules the next.
+func (k *maintainer) tickleNext() {
+	if len(k.untickled) == 0 {
+		return
+	}
+	if !k.manager.cfg.MayHold() {
+		k.tickleTimer.Reset(mayHoldPollInterval)
 		return
 	}
 
+	batch := k.untickled[:min(len(k.untickled), tickleBatch)]
+	k.untickled = k.untickled[len(batch):]
+	k.tickleTimer.Reset(0)
+
 	k.tickledAt = time.Now()
-	if err := k.manager.host.net.tickle(k.server, k.clients); err != nil {
+	if err := k.manager.host.net.tickle(k.server, batch); err != nil {
 		k.manager.cfg.Logger.Debug("not all clients could be tickled; they reconnect when they retransmit", "err", err)
 	}
 }

@@ -12,6 +12,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"holdfast/internal/base/pace"
 	"holdfast/internal/base/wait"
 )
 
@@ -26,6 +27,10 @@ const (
 	// renewalsPerLifetime is the number of renewals per lifetime, chosen so that two in a row may
 	// fail.
 	renewalsPerLifetime = 3
+	// soleLifetime is the lifetime of an address that no other node can take. soleDirectLifetime
+	// applies without a carrier, where the address would also outlive a killed process.
+	soleLifetime       = 24 * time.Hour
+	soleDirectLifetime = 10 * time.Minute
 )
 
 // Config describes a floating address.
@@ -44,6 +49,15 @@ type Config struct {
 	// leader and holds a lease. It is called before every renewal, because a process that was
 	// paused does not know which events it missed.
 	MayHold func() bool
+	// KeepDuringLapse leaves the address in place while MayHold returns false, for the rest of its
+	// lifetime. It is neither renewed nor announced meanwhile. The owner must call Release when it
+	// learns of a successor.
+	KeepDuringLapse bool
+	// Sole reports whether no other node can take the address, which then outlasts a long pause of
+	// the process. It may be nil, and must not block.
+	Sole func() bool
+	// Pace, if not nil, extends Lifetime while it takes longer to replace a hung leader.
+	Pace *pace.Meter
 	// Peers returns the IP addresses of the cluster's other nodes. Their MAC addresses are queried
 	// on the same interface, to distinguish nodes from foreign hosts. If Peers is nil, the address
 	// is taken without a probe. Peers is called for each Probe, Acquire and suspected conflict, and
@@ -110,6 +124,21 @@ func New(cfg Config) (*Manager, error) {
 // Address returns the floating address.
 func (m *Manager) Address() netip.Prefix { return m.cfg.Prefix }
 
+// lifetime returns how long the kernel should keep the address from now on, in whole seconds.
+func (m *Manager) lifetime(place placement) time.Duration {
+	sole := m.cfg.Sole != nil && m.cfg.Sole()
+	switch {
+	case sole && place.carrier.isCarrier:
+		return soleLifetime
+	case sole:
+		return max(m.cfg.Lifetime, soleDirectLifetime)
+	}
+
+	// A leader steps down after up to two election timeouts without a majority.
+	extension := 2 * m.cfg.Pace.Allowance()
+	return m.cfg.Lifetime + extension.Round(time.Second)
+}
+
 // detectsConflicts reports whether the manager probes for foreign hosts that use the address.
 func (m *Manager) detectsConflicts() bool { return m.cfg.Peers != nil }
 
@@ -161,6 +190,7 @@ func (m *Manager) register(place placement) error {
 	}
 
 	reg := newRegistration(m.cfg.Prefix.Addr(), m.cfg.Peers, place.kernelSilent)
+	reg.mayHold = m.cfg.MayHold
 	if err := m.host.register(place.facing, reg); err != nil {
 		return err
 	}

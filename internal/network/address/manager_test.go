@@ -27,6 +27,9 @@ type fakeNetwork struct {
 	addErr  error
 	where   string // device and prefix of the last add
 
+	tickled     atomic.Int64  // clients, whereas tickles counts the calls
+	tickleTakes time.Duration // for each client
+
 	carrierErr error
 	listenErr  error
 	guardErr   error
@@ -172,10 +175,13 @@ func (f *fakeNetwork) send(_ device, frame []byte) error {
 	return nil
 }
 
-func (f *fakeNetwork) tickle(netip.AddrPort, []netip.AddrPort) error {
+func (f *fakeNetwork) tickle(_ netip.AddrPort, clients []netip.AddrPort) error {
+	time.Sleep(time.Duration(len(clients)) * f.tickleTakes)
+
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.tickles++
+	f.tickled.Add(int64(len(clients)))
 	return nil
 }
 
@@ -458,8 +464,8 @@ func TestManyClientsAreTickledLessOften(t *testing.T) {
 		}
 
 		time.Sleep(10 * time.Second)
-		if _, tickles := fake.counts(); tickles != 2 {
-			t.Errorf("%d rounds of tickles, want the first and the last", tickles)
+		if tickles := fake.tickled.Load(); tickles != 2*20000 {
+			t.Errorf("%d tickles, want only the first and the last round", tickles)
 		}
 	})
 }

@@ -3,6 +3,7 @@ package address
 import (
 	"errors"
 	"net/netip"
+	"time"
 
 	"golang.org/x/sys/unix"
 )
@@ -135,8 +136,8 @@ func (m *Manager) directPlacement(dev device) placement {
 
 // addOrRenew adds or renews the address, together with the route or the guard that the placement
 // needs.
-func (m *Manager) addOrRenew(place placement) error {
-	if err := m.host.net.add(place.carrier, place.prefix, m.cfg.Lifetime); err != nil {
+func (m *Manager) addOrRenew(place placement, lifetime time.Duration) error {
+	if err := m.host.net.add(place.carrier, place.prefix, lifetime); err != nil {
 		return m.handleCarrierError(place, err)
 	}
 
@@ -147,7 +148,7 @@ func (m *Manager) addOrRenew(place placement) error {
 		return nil
 	}
 
-	err := m.host.net.guard(place.carrier, place.prefix.Addr(), m.cfg.Lifetime)
+	err := m.host.net.guard(place.carrier, place.prefix.Addr(), lifetime)
 	if errors.Is(err, unix.ENETDOWN) {
 		// The carrier was brought down externally, which removed its IPv6 addresses.
 		return m.handleCarrierError(place, err)

@@ -16,8 +16,9 @@ type registration struct {
 	ip     netip.Addr
 	// addresses of the other nodes; if nil, foreign hosts cannot be distinguished from nodes
 	peers        func() []netip.Addr
-	kernelSilent bool      // the kernel does not answer neighbors' queries for the address
-	group        io.Closer // membership in the solicited-node multicast group; nil for IPv4
+	kernelSilent bool        // the kernel does not answer neighbors' queries for the address
+	group        io.Closer   // membership in the solicited-node multicast group; nil for IPv4
+	mayHold      func() bool // Config.MayHold; nil if sentryAnswers is never set
 
 	probeStarted  time.Time    // time of the last startProbe; accessed only by the owner
 	sentryAnswers atomic.Bool  // the sentry should answer solicitations
@@ -26,6 +27,10 @@ type registration struct {
 
 // detectsConflicts reports whether foreign hosts can be told from nodes, which requires the peers.
 func (r *registration) detectsConflicts() bool { return r.peers != nil }
+
+// answers reports whether the sentry must answer a query for the address. A process that wakes up
+// finds old queries, and its answers would take their senders away from its successor.
+func (r *registration) answers() bool { return r.sentryAnswers.Load() && r.mayHold() }
 
 // newRegistration returns a registration for ip that belongs to no sentry yet. peers is
 // Config.Peers, and may be nil. silent means that the kernel will not answer neighbors' queries for

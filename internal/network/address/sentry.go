@@ -249,7 +249,7 @@ func (s *sentry) handleMessage(msg *message) {
 	claimed := s.registrations[msg.claim]
 	asked := s.registrations[msg.target]
 	fromNode := msg.claim.IsValid() && slices.Contains(s.peerAddrs, msg.claim)
-	mustAnswer := slices.ContainsFunc(asked, func(reg *registration) bool { return reg.sentryAnswers.Load() })
+	mustAnswer := slices.ContainsFunc(asked, (*registration).answers)
 	for _, reg := range claimed {
 		if reg.detectsConflicts() {
 			select {

@@ -10,6 +10,7 @@ import (
 
 	"golang.org/x/time/rate"
 
+	"holdfast/internal/base/pace"
 	"holdfast/internal/wire/rpc"
 )
 
@@ -79,7 +80,8 @@ func (r *Receiver) admit(
 	if err := rpc.Tune(stream); err != nil {
 		return nil, header, fmt.Errorf("set socket options: %w", err)
 	}
-	if err := stream.SetReadDeadline(time.Now().Add(r.cfg.HeaderTimeout)); err != nil {
+	timeout := r.cfg.HeaderTimeout + pace.From(ctx).Allowance()
+	if err := stream.SetReadDeadline(time.Now().Add(timeout)); err != nil {
 		return nil, header, fmt.Errorf("set socket options: %w", err)
 	}
 

@@ -1,5 +1,5 @@
 // Package health answers the HTTP health checks with which TCP load balancers find the node that
-// serves a volume. Only the leader that holds the lease returns 200; all other nodes return 503.
+// serves a volume. Only the leader returns 200, unless its lease is overdue; all others return 503.
 // The endpoint reveals nothing else, so it needs neither encryption nor authentication.
 //
 //	GET /health/NAME   the volume with that name or number; 404 if unknown
@@ -21,6 +21,7 @@ import (
 	"time"
 
 	"holdfast/internal/base/inbound"
+	"holdfast/internal/base/pace"
 	"holdfast/internal/base/wait"
 )
 
@@ -34,6 +35,8 @@ const (
 	// requestTimeout is the time allowed for receiving a request, and again for sending the
 	// response.
 	requestTimeout = 2 * time.Second
+	// maxAllowance covers the time that a probe gets in addition while the nodes are slow.
+	maxAllowance = 4 * time.Second
 	// maxHeaderBytes is more than enough for a balancer's request; net/http adds 4 KiB.
 	maxHeaderBytes = 4 << 10
 )
@@ -43,7 +46,7 @@ type Volume struct {
 	// ID is the volume's number, and Name its name.
 	ID   uint64
 	Name string
-	// Serving reports whether this node is the leader and holds the lease.
+	// Serving reports whether this node is the leader, and its lease is not overdue.
 	Serving bool
 	// Why is a short, single-line reason why the node is not serving.
 	Why string
@@ -67,7 +70,7 @@ func Cached(check func(context.Context) error) func(context.Context) error {
 
 		if time.Since(checkedAt) >= cacheTime {
 			// A caller that hangs up must not spoil the result for the others.
-			ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), requestTimeout)
+			ctx, cancel := pace.WithTimeout(context.WithoutCancel(ctx), requestTimeout)
 			defer cancel()
 			result = check(ctx)
 			checkedAt = time.Now()
@@ -181,7 +184,7 @@ func serveWithin(
 		Handler:      Handler(volumes, probes),
 		HeaderBytes:  maxHeaderBytes,
 		ReadTimeout:  timeout,
-		WriteTimeout: 2 * timeout, // a probe may use one timeout before the response is written
+		WriteTimeout: 2*timeout + maxAllowance, // a probe runs before the response is written
 	}
 	return server.Serve(ctx, listener, log)
 }

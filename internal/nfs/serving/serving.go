@@ -111,8 +111,7 @@ func (s *Server) Event(event core.Event) {
 		s.leaseLapsed = false
 		s.updatePhase()
 		if s.leads {
-			// The address may have been released while the lease was expired, or may be about to be
-			// released.
+			// The address is gone if the lapse has outlasted its lifetime.
 			s.host.TakeAddress()
 		}
 	}

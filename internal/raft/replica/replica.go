@@ -481,6 +481,13 @@ func (r *Replica) Serving() bool {
 	return until != 0 && r.cfg.Clock.MonotonicNS() < until
 }
 
+// ServedWithin reports whether this replica is the leader, and its lease is valid or lapsed less
+// than d ago. It gives no right to answer requests. It is cheap.
+func (r *Replica) ServedWithin(d time.Duration) bool {
+	until := r.servingUntil.Load()
+	return until != 0 && r.cfg.Clock.MonotonicNS()-int64(d) < until
+}
+
 // ServingTerm returns the term in which this replica is serving, or 0 if it is not serving. Events
 // are delivered with a delay, so the caller's own state may still belong to an earlier term until
 // it has received LeaderLost for that term and LeaderReady for this one.

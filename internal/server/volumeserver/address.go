@@ -4,9 +4,11 @@ import (
 	"context"
 	"errors"
 	"net/netip"
+	"slices"
 	"time"
 
 	"holdfast/internal/base/clock"
+	"holdfast/internal/base/pace"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/network/address"
 )
@@ -54,6 +56,10 @@ func newLeaderAddress(owner *listeners, mount config.Mount, spec *config.VolumeS
 		// clients are tickled. A client that is tickled from the wrong address replies that there
 		// is no such connection, which is harmless.
 		Clients: func() (uint16, []netip.AddrPort) { return mount.Addr.Port(), owner.clientsToTickle() },
+
+		KeepDuringLapse: true,
+		Sole:            owner.isSoleServer,
+		Pace:            pace.From(owner.ctx),
 	})
 	if err != nil {
 		addr.problem = err.Error()
@@ -67,6 +73,15 @@ func newLeaderAddress(owner *listeners, mount config.Mount, spec *config.VolumeS
 		owner.log.Error("this node cannot hold an address of the volume", "address", mount.Prefix, "err", err)
 	}
 	return addr
+}
+
+// isSoleServer reports whether no other node can serve the volume, or is being prepared to.
+func (l *listeners) isSoleServer() bool {
+	vol := l.host.State().VolumeByID(l.number)
+	if vol == nil || vol.OnGroup() {
+		return false // a failover group's storage moves between nodes
+	}
+	return slices.Equal(vol.DataMembers(), []uint64{l.node.Number}) && len(l.replica.Voters()) == 1
 }
 
 // matches reports whether the address was created for this mount, with the settings of spec.

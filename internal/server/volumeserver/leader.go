@@ -6,6 +6,7 @@ import (
 
 	"holdfast/client/api"
 	"holdfast/internal/admin/peerapi"
+	"holdfast/internal/base/pace"
 	"holdfast/internal/network/forward"
 	"holdfast/internal/nfs/serving"
 )
@@ -54,4 +55,11 @@ func (s *Server) target() forward.Target {
 // IsServing reports whether this node is serving clients.
 func (s *Server) IsServing() bool {
 	return s.serving.Phase() == serving.Serving && s.replica.Serving()
+}
+
+// KeepsClients reports whether clients should connect to this node. While the nodes are slow, that
+// includes a short lapse of the lease, during which requests wait. Otherwise a balancer would drop
+// its connections, and each forwarded client would repeat its handshake.
+func (s *Server) KeepsClients() bool {
+	return s.serving.Admits() && s.replica.ServedWithin(pace.From(s.ctx).Allowance())
 }
