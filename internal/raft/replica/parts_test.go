@@ -1,9 +1,11 @@
 package replica
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"holdfast/internal/raft/core"
@@ -153,4 +155,37 @@ func TestProposalsWaitForSpace(t *testing.T) {
 	if err := queue.add(ctx, nil); !errors.Is(err, ErrStopped) {
 		t.Errorf("add after a permanent stop: got %v, want ErrStopped", err)
 	}
+}
+
+// TestProposalsWaitInOrder checks that a full queue admits its waiters in the order of their
+// arrival, except that small ones overtake large ones.
+func TestProposalsWaitInOrder(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const large, count = core.SmallBytes + 1, 8
+		queue := proposals{limit: large, wake: func(int64) {}, spaceFreed: make(chan struct{})}
+		queue.open()
+
+		add := func(size int, mark byte) {
+			go func() { _ = queue.add(t.Context(), bytes.Repeat([]byte{mark}, size)) }()
+			synctest.Wait()
+		}
+		for i := range byte(count) {
+			add(large, i)
+		}
+		add(1, count)
+
+		queue.release(1)
+		for range count {
+			synctest.Wait()
+			queue.release(large)
+		}
+
+		var marks []byte
+		for _, entry := range queue.take() {
+			marks = append(marks, entry[0])
+		}
+		if want := []byte{0, count, 1, 2, 3, 4, 5, 6, 7}; !bytes.Equal(marks, want) {
+			t.Errorf("the order was %v, want %v", marks, want)
+		}
+	})
 }

@@ -1,9 +1,11 @@
 package replica
 
 import (
+	"cmp"
 	"context"
 	"sync"
 
+	"holdfast/internal/base/wait"
 	"holdfast/internal/raft/core"
 )
 
@@ -22,6 +24,10 @@ type proposals struct {
 	list       [][]byte
 	bytes      int64         // accepted and not yet released, including entries already taken from list
 	spaceFreed chan struct{} // closed, and replaced, when bytes shrinks or the queue closes
+	// Proposals wait for space in two lines, so that small ones do not wait behind large ones. Only
+	// the first of each line watches spaceFreed, or each release would wake thousands of clients.
+	// These channels are closed when the last proposal of the line leaves it.
+	lastSmall, lastLarge chan struct{}
 }
 
 // add queues data; it waits while the queue is full.
@@ -31,6 +37,13 @@ func (p *proposals) add(ctx context.Context, data []byte) error {
 	p.mu.Lock()
 	closesAtStart := p.closeCount
 	p.mu.Unlock()
+
+	var leftLine chan struct{} // nil until the proposal has to wait
+	defer func() {
+		if leftLine != nil {
+			close(leftLine)
+		}
+	}()
 
 	for {
 		p.mu.Lock()
@@ -54,14 +67,30 @@ func (p *proposals) add(ctx context.Context, data []byte) error {
 			return nil
 		}
 
-		space := p.spaceFreed
+		retry := p.spaceFreed
+		if leftLine == nil {
+			leftLine = make(chan struct{})
+			retry = cmp.Or(p.lineUpLocked(len(data), leftLine), retry)
+		}
 		p.mu.Unlock()
-		select {
-		case <-space:
-		case <-ctx.Done():
-			return ctx.Err()
+
+		if err := wait.For(ctx, retry); err != nil {
+			return err
 		}
 	}
+}
+
+// lineUpLocked puts a proposal of size bytes at the end of its line. The caller closes left when it
+// leaves the line. The result is the same channel of the proposal before it, or nil.
+func (p *proposals) lineUpLocked(size int, left chan struct{}) (previous chan struct{}) {
+	last := &p.lastSmall
+	if size > core.SmallBytes {
+		last = &p.lastLarge
+	}
+
+	previous = *last
+	*last = left
+	return previous
 }
 
 // take returns the queued entries. Their bytes count against the limit until release.
