@@ -153,7 +153,11 @@ func (p *Program) EachHandle(req *volume.Request, fn func(handle []byte)) {
 func (p *Program) Target(req *volume.Request) volume.Target {
 	d := xdr.NewDecoder(req.Call.Args)
 	target := volume.TargetOf(d.Opaque(maxHandleBytes))
-	if req.Call.Proc == procWrite {
+	switch req.Call.Proc {
+	case procRead:
+		d.Uint64() // offset
+		target.Reads = min(d.Uint32(), maxIOBytes)
+	case procWrite:
 		d.Uint64() // offset
 		d.Uint64() // count and stable
 		data := d.Opaque(unlimited)
