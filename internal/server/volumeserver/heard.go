@@ -1,7 +1,9 @@
 package volumeserver
 
 import (
+	"maps"
 	"net/netip"
+	"slices"
 	"sync"
 	"time"
 
@@ -39,7 +41,7 @@ func (h *activityTracker) end(addr netip.Addr, lastRequest time.Time) {
 		h.ended = make(map[netip.Addr]time.Time)
 	}
 	if _, known := h.ended[addr]; !known && len(h.ended) >= maxEnded {
-		delete(h.ended, h.longestSilent())
+		h.forgetOldest()
 	}
 
 	if lastRequest.After(h.ended[addr]) {
@@ -47,17 +49,12 @@ func (h *activityTracker) end(addr netip.Addr, lastRequest time.Time) {
 	}
 }
 
-// longestSilent returns the address in h.ended with the oldest last request. h.mu must be held.
-func (h *activityTracker) longestSilent() netip.Addr {
-	var oldest netip.Addr
-	first := true
-	for addr, heard := range h.ended {
-		if first || heard.Before(h.ended[oldest]) {
-			oldest = addr
-		}
-		first = false
-	}
-	return oldest
+// forgetOldest removes the eighth of h.ended with the oldest last requests. A search for each single
+// address would take seconds when thousands of clients disconnect. h.mu must be held.
+func (h *activityTracker) forgetOldest() {
+	times := slices.SortedFunc(maps.Values(h.ended), time.Time.Compare)
+	cutoff := times[len(times)/8]
+	maps.DeleteFunc(h.ended, func(_ netip.Addr, heard time.Time) bool { return !heard.After(cutoff) })
 }
 
 // last returns the time of the last request on a closed connection from addr, or the time at which
