@@ -258,9 +258,11 @@ func runOnce(
 func (n *Node) run(ctx context.Context) error {
 	// The servers outlive ctx until the leadership transfers finish.
 	work, stop := context.WithCancel(context.WithoutCancel(ctx))
-	n.ctx = quarantine.With(work, n.jobGuard)
+	turnstile := pace.NewTurnstile()
+	n.ctx = pace.WithTurnstile(quarantine.With(work, n.jobGuard), turnstile)
 	defer n.wait()
 	defer stop()
+	n.work.Go(func() { turnstile.Run(work) })
 
 	shutDown := func(reason error) error {
 		stop()

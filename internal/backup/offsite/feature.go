@@ -9,6 +9,7 @@ import (
 	"holdfast/internal/admin/apiserver"
 	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/base/cause"
+	"holdfast/internal/base/pace"
 	"holdfast/internal/cluster/event"
 	"holdfast/internal/server/feature"
 	"holdfast/internal/server/leader"
@@ -218,7 +219,12 @@ func (o openVolume) Send(
 	ctx context.Context, options snapdiff.SendOptions, yield func([]snapdiff.Change, []byte) error,
 ) error {
 	options.Repair = o.replica.Repair
-	err := o.replica.Use(ctx, func(ctx context.Context) error { return o.replica.Volume.Send(ctx, options, yield) })
+	err := o.replica.Use(ctx, func(ctx context.Context) error {
+		return o.replica.Volume.Send(ctx, options, func(changes []snapdiff.Change, cursor []byte) error {
+			pace.TurnstileFrom(ctx).Yield(ctx)
+			return yield(changes, cursor)
+		})
+	})
 
 	if isUnreadable(err) {
 		// The status is visible to the witness, so this error names no file.

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"holdfast/internal/base/limit"
+	"holdfast/internal/base/pace"
 	"holdfast/internal/base/platform"
 	"holdfast/internal/base/wait"
 )
@@ -41,8 +42,9 @@ type Limits struct {
 	// Essential lets the port use part of the descriptor reserve, so that nodes and administrators
 	// can connect while NFS clients hold all other descriptors.
 	Essential bool
-	// ForClients marks a port that serves NFS clients. If such a port refuses a connection for lack
-	// of resources, Shortage reports it.
+	// ForClients marks a port that serves NFS clients. Such a port accepts connections only as fast
+	// as the context's pace.Turnstile allows, and the others wait in the kernel. If it refuses a
+	// connection for lack of resources, Shortage reports it.
 	ForClients bool
 	// Screen, if set, is called in the accept loop before a connection is counted. It returns
 	// false to refuse the connection.
@@ -140,6 +142,10 @@ func (g *Gate) Serve(ctx context.Context, listener net.Listener, serve func(cont
 func (g *Gate) accept(ctx context.Context, listener net.Listener) (net.Conn, func(), error) {
 	backoff := minBackoff
 	for {
+		if g.limits.ForClients {
+			pace.TurnstileFrom(ctx).PassConn()
+		}
+
 		conn, err := listener.Accept()
 		if err == nil && usesReservedDescriptor(conn, g.limits.Essential) {
 			_ = conn.Close() // the peer retries

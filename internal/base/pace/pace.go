@@ -4,7 +4,9 @@
 // disks and other nodes. A Meter lets an observer tell its own delay from theirs, and lets a
 // timeout follow the Raft groups, whose timing adapts to such delays (core/DESIGN.md, "Timing").
 //
-// The Meter travels in the context, as the platform does.
+// A Turnstile keeps the node's own clients and background jobs from causing such delays.
+//
+// Both travel in the context, as the platform does.
 package pace
 
 import (

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"holdfast/internal/base/buffers"
+	"holdfast/internal/base/pace"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/volume/content"
 	"holdfast/internal/volume/schema"
@@ -318,6 +319,8 @@ func (c *fileCopy) awaitStable(ctx context.Context, stored stamp, version uint64
 
 // throttle waits until the pass may read size more bytes.
 func (p *pass) throttle(ctx context.Context, size int) error {
+	pace.TurnstileFrom(ctx).Yield(ctx)
+
 	err := p.rate.WaitN(ctx, size)
 	if err != nil && ctx.Err() != nil {
 		return context.Cause(ctx)

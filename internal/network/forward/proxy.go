@@ -15,6 +15,7 @@ import (
 	"golang.org/x/time/rate"
 
 	"holdfast/internal/base/inbound"
+	"holdfast/internal/base/pace"
 	"holdfast/internal/base/platform"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/wire/rpc"
@@ -35,6 +36,10 @@ const (
 	// openTimeout bounds one attempt to open a stream, because the node may have just died without
 	// being detected yet.
 	openTimeout = 3 * time.Second
+	// maxOpening is the number of connections that look for the serving node at a time. Each stream
+	// costs both nodes a TLS handshake. A node drops the oldest of a peer's handshakes beyond
+	// link.Options.MaxPerSource, even those for Raft.
+	maxOpening = 16
 	// minRetryDelay and maxRetryDelay bound the delay between attempts to reach the same leader,
 	// which may be about to start serving or may have stopped.
 	minRetryDelay = 10 * time.Millisecond
@@ -83,6 +88,10 @@ type Proxy struct {
 	buffers buffers
 
 	gate *inbound.Gate
+	// opening has a token for each connection that is looking for the serving node. The others wait
+	// in the order of their arrival.
+	opening    chan struct{}
+	lastOpened atomic.Pointer[time.Time] // when a stream was last opened
 
 	failureLog, badHeaderLog rate.Sometimes
 	lastHeaderless           atomic.Pointer[refusal] // the last balancer connection that had no header
@@ -95,6 +104,7 @@ func NewProxy(cfg ProxyConfig) *Proxy {
 	cfg.Log = cmp.Or(cfg.Log, slog.Default())
 
 	p := &Proxy{cfg: cfg, gate: rpc.NewGate("a node port", cfg.MaxConns, cfg.Log)}
+	p.opening = make(chan struct{}, maxOpening)
 	p.buffers.limit = maxBufferedBytes
 	p.failureLog.Interval = logInterval
 	p.badHeaderLog.Interval = logInterval
@@ -183,7 +193,7 @@ func (p *Proxy) refuseUnidentified(ctx context.Context, client net.Conn, err err
 
 // connect finds the serving node and, unless it is this node, opens a stream to it. If this node
 // serves the volume, the stream is nil and Target.Local is set. Failed attempts are repeated until
-// ProxyConfig.Timeout has passed.
+// no connection has reached the serving node for ProxyConfig.Timeout.
 func (p *Proxy) connect(ctx context.Context, client net.Conn) (net.Conn, Target, error) {
 	header := Header{
 		Volume: p.cfg.Volume,
@@ -195,7 +205,20 @@ func (p *Proxy) connect(ctx context.Context, client net.Conn) (net.Conn, Target,
 		return nil, Target{}, err
 	}
 
-	ctx, cancel := context.WithTimeout(ctx, p.cfg.Timeout)
+	// The holders of the tokens arrived earlier, so they give up before this connection must.
+	waitingSince := time.Now()
+	select {
+	case p.opening <- struct{}{}:
+		defer func() { <-p.opening }()
+	case <-ctx.Done():
+		return nil, Target{}, ctx.Err()
+	}
+
+	// Time in a queue that moves does not count. After a reset, the client would only queue again.
+	if opened := p.lastOpened.Load(); opened != nil && opened.After(waitingSince) {
+		waitingSince = *opened
+	}
+	ctx, cancel := context.WithDeadline(ctx, waitingSince.Add(p.cfg.Timeout+pace.From(ctx).Slack()))
 	defer cancel()
 
 	lastErr := errors.New("no node is known to serve the volume")
@@ -211,6 +234,7 @@ func (p *Proxy) connect(ctx context.Context, client net.Conn) (net.Conn, Target,
 		if target.Node != 0 {
 			stream, err := p.openStream(ctx, target, encoded)
 			if err == nil {
+				p.lastOpened.Store(new(time.Now()))
 				return stream, target, nil
 			}
 			lastErr = err
@@ -228,7 +252,7 @@ func (p *Proxy) connect(ctx context.Context, client net.Conn) (net.Conn, Target,
 // encoded Header of the client. The attempt succeeds once the target has replied that it serves the
 // volume.
 func (p *Proxy) openStream(ctx context.Context, target Target, header []byte) (_ net.Conn, err error) {
-	ctx, cancel := context.WithTimeout(ctx, openTimeout)
+	ctx, cancel := context.WithTimeout(ctx, openTimeout+pace.From(ctx).Allowance())
 	watcherDone := make(chan struct{})
 	go func() {
 		defer close(watcherDone)

@@ -7,12 +7,16 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"net/netip"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"holdfast/internal/base/platform"
+	"holdfast/internal/base/wait"
 	"holdfast/internal/wire/rpc"
 )
 
@@ -128,7 +132,7 @@ func TestStreamEnds(t *testing.T) {
 				t.Fatal(err)
 			}
 
-			c.nodes[2].server.CloseConns(reset)
+			c.nodes[2].server.AbandonConns(reset)()
 			if err := awaitEnd(t, conn); !errors.Is(err, syscall.ECONNRESET) {
 				t.Errorf("the connection ended with %v, want a reset", err)
 			}
@@ -262,6 +266,55 @@ func TestRetry(t *testing.T) {
 	c.leader.set(2)
 	if got, err := call(t, conn, nil); err != nil || got.node != 2 {
 		t.Errorf("after a silent leader: got node %d, %v; want node 2", got.node, err)
+	}
+}
+
+// TestCrowdQueuesForStreams checks that a slow leader gets few handshakes at a time, and that the
+// waiting clients time out only if the queue does not move.
+func TestCrowdQueuesForStreams(t *testing.T) {
+	const clients = 30 * maxOpening
+	tests := []struct {
+		answer     status
+		wantOpened int32
+		wantTime   time.Duration
+	}{
+		{statusServing, clients, 30 * time.Second},
+		{statusNotServing, 0, DefaultTimeout},
+	}
+	for _, test := range tests {
+		synctest.Test(t, func(t *testing.T) {
+			var running sync.WaitGroup
+			dial := func(ctx context.Context, _ uint64) (net.Conn, error) {
+				if !wait.Pause(ctx, time.Second) {
+					return nil, ctx.Err()
+				}
+				near, far := net.Pipe()
+				running.Go(func() {
+					_, _ = readHeader(far)
+					_ = answerHeader(far, test.answer)
+				})
+				return near, nil
+			}
+			proxy := NewProxy(ProxyConfig{Volume: 1, Target: func() Target { return Target{Node: 2} }, Dial: dial})
+
+			began := time.Now()
+			addr := netip.MustParseAddrPort("10.0.0.1:800")
+			var opened atomic.Int32
+			for range clients {
+				running.Go(func() {
+					client, _ := net.Pipe()
+					_, _, err := proxy.connect(t.Context(), newConn(client, Header{Client: addr, Local: addr}))
+					if err == nil {
+						opened.Add(1)
+					}
+				})
+			}
+
+			running.Wait()
+			if took := time.Since(began); opened.Load() != test.wantOpened || took != test.wantTime {
+				t.Errorf("%d streams in %v, want %d in %v", opened.Load(), took, test.wantOpened, test.wantTime)
+			}
+		})
 	}
 }
 

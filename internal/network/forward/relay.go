@@ -11,6 +11,9 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"holdfast/internal/base/pace"
+	"holdfast/internal/base/platform"
 )
 
 const (
@@ -33,8 +36,13 @@ func (p *Proxy) relay(ctx context.Context, client, stream net.Conn, target Targe
 		repliesEnded = make(chan struct{})
 	)
 
+	// This node has its own heartbeats to answer, and may lead other volumes.
+	turnstile := pace.TurnstileFrom(ctx)
+	addr := platform.AddrPort(client.RemoteAddr()).Addr()
+	awaitTurn := func(bytes int) { turnstile.Pass(addr, pace.MessageCost(bytes)) }
+
 	wg.Go(func() {
-		if err := p.copyUp(stream, client); !errors.Is(err, io.EOF) {
+		if err := p.copyUp(stream, client, awaitTurn); !errors.Is(err, io.EOF) {
 			close(broken)
 			return
 		}
@@ -47,11 +55,12 @@ func (p *Proxy) relay(ctx context.Context, client, stream net.Conn, target Targe
 		}
 	})
 	wg.Go(func() {
-		p.copyDown(client, stream)
+		p.copyDown(client, stream, awaitTurn)
 		close(repliesEnded)
 	})
 
 	orderly := p.awaitEnd(ctx, target, broken, repliesEnded, &clientClosed)
+	turnstile.Pass(addr, pace.ConnCost) // a change of leader ends all relays at once
 
 	// Unless the client itself ended the connection, it must see a reset. After a graceful close, a
 	// Linux client would wait 3 s before it reconnects.
@@ -104,7 +113,7 @@ func closeWrite(stream net.Conn) bool {
 
 // copyUp copies from the client to the stream and returns the error that stopped it, which is
 // io.EOF if the client closed its side.
-func (p *Proxy) copyUp(stream, client net.Conn) error {
+func (p *Proxy) copyUp(stream, client net.Conn, awaitTurn func(bytes int)) error {
 	src, err := p.buffers.source(client)
 	if err != nil {
 		return err
@@ -121,6 +130,7 @@ func (p *Proxy) copyUp(stream, client net.Conn) error {
 	for {
 		buf, n, err := src.read()
 		if n > 0 {
+			awaitTurn(n)
 			writeErr := write((*buf)[:n])
 			err = errors.Join(err, writeErr)
 		}
@@ -132,7 +142,7 @@ func (p *Proxy) copyUp(stream, client net.Conn) error {
 }
 
 // copyDown copies from the stream to the client until either is closed.
-func (p *Proxy) copyDown(client, stream net.Conn) {
+func (p *Proxy) copyDown(client, stream net.Conn, awaitTurn func(bytes int)) {
 	// TLS returns one record at a time, so a larger buffer would not help.
 	buf := smallPool.Get().(*[]byte)
 	defer smallPool.Put(buf)
@@ -140,6 +150,7 @@ func (p *Proxy) copyDown(client, stream net.Conn) {
 	for {
 		n, err := stream.Read(*buf)
 		if n > 0 {
+			awaitTurn(n)
 			if _, err := client.Write((*buf)[:n]); err != nil {
 				return
 			}

@@ -138,7 +138,7 @@ func (s *Server) Stop() {
 	s.stopped = true
 }
 
-// follow stops serving. When it returns, no client is connected and the address has been released.
+// follow stops serving. When it returns, all connections have ended and the address is released.
 func (s *Server) follow() {
 	if s.term == 0 {
 		return

@@ -6,8 +6,7 @@ import (
 	"holdfast/internal/base/limit"
 )
 
-// A request takes read slots according to the processor time that it needs. Only NFSv4 sets
-// Target.Reads, so an NFSv3 READ takes one slot whatever its size.
+// A request takes read slots according to the processor time that it needs.
 const (
 	bytesPerSlot = 128 << 10 // of file data; every request takes at least one slot
 	// shortListingSlots is for the first part of a listing, which is all of most directories.
@@ -38,6 +37,10 @@ func (r *Request) weight() int {
 	}
 	return longListingSlots
 }
+
+// WorkBytes returns the processor time that a read needs beyond that of a small request, as the
+// amount of file data that takes as long.
+func (r *Request) WorkBytes() int { return (r.weight() - 1) * bytesPerSlot }
 
 // SlotsFree reports whether AcquireSlots would return at once.
 func (s *Server) SlotsFree(req *Request) bool {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"holdfast/internal/base/pace"
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/content"
 	"holdfast/internal/volume/filedata"
@@ -42,8 +43,10 @@ func (h *Healer) pass(
 	rate func() uint64,
 	progress func(next []byte, findings *Findings, bytes uint64) bool,
 ) (findings Findings, err error) {
-	pace := pacer{clock: h.Scheduler}
+	limiter := pacer{clock: h.Scheduler}
 	for {
+		pace.TurnstileFrom(ctx).Yield(ctx)
+
 		began := h.now()
 		result, err := step(position)
 		took := h.since(began)
@@ -92,7 +95,7 @@ func (h *Healer) pass(
 			h.Scheduler.Pause(ctx, took)
 
 			// A small read counts as seekBytes, because its seek keeps the disk busy for as long.
-			pace.wait(ctx, max(result.Bytes, result.Reads*seekBytes), limit)
+			limiter.wait(ctx, max(result.Bytes, result.Reads*seekBytes), limit)
 		}
 	}
 }

@@ -251,8 +251,11 @@ func (ld *leadership) TakeAddress() { ld.listeners.open(ld.leadCtx) }
 // ReleaseAddress implements serving.Host.
 func (ld *leadership) ReleaseAddress() { ld.listeners.release() }
 
-// ResetConns implements serving.Host.
-func (ld *leadership) ResetConns() { ld.conns.server.CloseConns(true /* reset */) }
+// ResetConns implements serving.Host. The next Raft event does not wait for the sockets.
+func (ld *leadership) ResetConns() {
+	closeSockets := ld.conns.server.AbandonConns(true /* reset */)
+	ld.work.Go(closeSockets)
+}
 
 // PhaseChanged implements serving.Host.
 func (ld *leadership) PhaseChanged(to serving.Phase) {

@@ -12,6 +12,7 @@ import (
 
 	"holdfast/internal/admin/report"
 	"holdfast/internal/base/buffers"
+	"holdfast/internal/base/pace"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
@@ -402,6 +403,7 @@ func (s *Server) connectRequests(cfg *Config) {
 		metrics:       s.metrics,
 		namer:         s.namer,
 		limiter:       newLimiter(cfg.InflightBytes, s.volumeMetrics),
+		turnstile:     pace.TurnstileFrom(s.ctx),
 		escapeDamage:  s.mover.escapeDamage,
 		phases:        new(wait.Changes),
 		aside:         tasks{ctx: s.ctx},

@@ -8,6 +8,7 @@ import (
 	"holdfast/internal/admin/activity"
 	"holdfast/internal/admin/metrics"
 	"holdfast/internal/base/buffers"
+	"holdfast/internal/base/pace"
 	"holdfast/internal/base/platform"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/nfs/gateway"
@@ -40,6 +41,7 @@ type requests struct {
 	metrics       *metrics.Clients
 	namer         *namer
 	limiter       *throttle.Limiter
+	turnstile     *pace.Turnstile
 	// escapeDamage handles a request that hit damage, and reports whether to retry it
 	// (mover.escapeDamage).
 	escapeDamage func(err error) bool
@@ -211,11 +213,28 @@ func (q *requests) await(req *request, next gateway.Wait) {
 		}
 	}
 
+	q.awaitTurn(req, next)
+
 	if q.ctx.Err() != nil {
 		// The server is stopping. The remaining stages are skipped, so that package serving ends
 		// the request.
 		req.stage = decoded
 		req.Drop()
+	}
+}
+
+// awaitTurn makes a request pass the turnstile again after the wait that has ended, if its turn in
+// the connection's reader does not cover the work ahead.
+func (q *requests) awaitTurn(req *request, ended gateway.Wait) {
+	switch ended {
+	case gateway.AwaitSlots:
+		// The reader knew only the size of the call.
+		if bytes := req.WorkBytes(); bytes > 0 {
+			q.turnstile.Pass(req.Client.Addr(), pace.MessageCost(bytes))
+		}
+	case gateway.AwaitLease, gateway.AwaitRetry, gateway.AwaitLog, awaitHostNames:
+		// These waits end for the requests of all clients at once.
+		q.turnstile.Pass(req.Client.Addr(), pace.MessageCost(req.WorkBytes()))
 	}
 }
 

@@ -15,7 +15,8 @@ type stalls struct {
 
 // sampleStalls records whether clients are waiting, and returns true if so.
 func (q *requests) sampleStalls() bool {
-	stall := q.stalls.watch.Sample(q.platform.MonotonicNS(), q.isServing(), q.replica.HasQueuedProposals())
+	queued := q.replica.HasQueuedProposals() || q.turnstile.Backlogged()
+	stall := q.stalls.watch.Sample(q.platform.MonotonicNS(), q.isServing(), queued)
 	q.stalls.totalWaitNS.Store(int64(stall.TotalWait))
 
 	if stall.StalledFor() == 0 {

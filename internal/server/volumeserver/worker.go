@@ -5,6 +5,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"holdfast/internal/base/pace"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/nfs/gateway"
 	"holdfast/internal/server/quarantine"
@@ -48,6 +49,8 @@ func (w *worker) applied() {
 func (w *worker) run(ctx context.Context) {
 	retry := minWorkRetry
 	for w.awaitWork(ctx) {
+		pace.TurnstileFrom(ctx).Yield(ctx)
+
 		began := time.Now()
 		err := quarantine.Run(ctx, "the work on snapshots and deleted files", func() error {
 			return w.step(ctx)

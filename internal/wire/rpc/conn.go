@@ -16,7 +16,9 @@ import (
 	"syscall"
 	"time"
 
+	"holdfast/internal/base/pace"
 	"holdfast/internal/base/platform"
+	"holdfast/internal/base/wait"
 )
 
 // Defaults of ConnConfig.
@@ -141,9 +143,10 @@ type Conn struct {
 	local   netip.AddrPort
 	remote  netip.AddrPort
 	shared  *shared // limits shared by the connections of a server; nil for a standalone connection
-	// host and unauthorized are set when a server admits the connection.
+	// host, unauthorized and turnstile are set when a server admits the connection.
 	host         *host
 	unauthorized bool
+	turnstile    *pace.Turnstile
 
 	tls    atomic.Pointer[tlsSession]
 	reader recordReader
@@ -152,6 +155,7 @@ type Conn struct {
 	xid            atomic.Uint32
 	value          atomic.Value
 	closeWithReset atomic.Bool // close with a reset
+	socketClosed   atomic.Bool
 
 	done chan struct{} // closed with the connection
 
@@ -291,6 +295,13 @@ func (c *Conn) setLinger(seconds int) {
 // end closes the connection with the reason err and reports whether this call was the first to do
 // so.
 func (c *Conn) end(err error) bool {
+	first := c.markEnded(err)
+	c.closeSocket()
+	return first
+}
+
+// markEnded is like end, but leaves the socket open. No further call is handled or answered.
+func (c *Conn) markEnded(err error) bool {
 	c.mu.Lock()
 	if c.err != nil {
 		c.mu.Unlock()
@@ -303,6 +314,19 @@ func (c *Conn) end(err error) bool {
 	c.canRead.Broadcast()
 	c.mu.Unlock()
 
+	c.out.abort(err)
+	for _, call := range waiting {
+		call.finish(nil, fmt.Errorf("rpc: call interrupted: %w", err))
+	}
+	return true
+}
+
+// closeSocket closes the socket of a connection that has ended. Further calls do nothing.
+func (c *Conn) closeSocket() {
+	if closed := c.socketClosed.Swap(true); closed {
+		return
+	}
+
 	// A graceful close must be requested too, because resetOnExit has made a reset the default for
 	// a server's connections.
 	if c.closeWithReset.Load() {
@@ -310,13 +334,7 @@ func (c *Conn) end(err error) bool {
 	} else {
 		c.setLinger(lingerGraceful)
 	}
-
 	_ = c.netConn.Close()
-	c.out.abort(err)
-	for _, call := range waiting {
-		call.finish(nil, fmt.Errorf("rpc: call interrupted: %w", err))
-	}
-	return true
 }
 
 // Run reads from the connection until it closes, passing calls to the handler and replies to their
@@ -328,8 +346,8 @@ func (c *Conn) Run() error {
 		err = c.readNext()
 	}
 
-	// Thousands of connections may close at the same time; see connTurnstile.
-	c.passTurnstile()
+	// Thousands of connections may close at the same time.
+	c.passTurnstile(pace.ConnCost)
 	if isPeerFault(err) {
 		c.Fail(err)
 	} else {
@@ -389,6 +407,10 @@ func (c *Conn) dispatch(buf []byte, first bool) error {
 
 	kind := binary.BigEndian.Uint32(msg[4:])
 	switch {
+	case wait.Ended(c.done):
+		// The socket may stay open for a while; see Server.AbandonConns.
+		c.releaseBudget(len(msg))
+		return ErrClosed
 	case kind == msgCall && c.cfg.Handler != nil:
 		// Only the first call may ask for TLS; see startTLS.
 		if first && c.cfg.TLS != nil && isTLSProbe(msg) {

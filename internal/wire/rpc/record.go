@@ -7,6 +7,8 @@ import (
 	"fmt"
 	"io"
 	"time"
+
+	"holdfast/internal/base/pace"
 )
 
 // readBufferBytes is the size of a connection's read buffer. Many small pipelined records arrive in
@@ -25,6 +27,9 @@ type recordReader struct {
 	buffer      *bufio.Reader
 	conn        *Conn
 	receivedAny bool // data has arrived
+
+	unpaid pace.Cost     // of the records that were read since the last turn
+	waited time.Duration // for the last turn
 }
 
 // Each fragment of a record follows a mark, which holds the fragment's length and a flag.
@@ -55,15 +60,12 @@ func (r *recordReader) next() ([]byte, error) {
 	}
 
 	for first := true; ; first = false {
+		pipelined := r.buffer.Buffered() > 0
 		size, last, err := r.readMark(first)
 		if err != nil {
 			return fail(err)
 		}
-		if !r.receivedAny {
-			// After a failover, thousands of connections get their first call at the same time.
-			r.receivedAny = true
-			r.conn.passTurnstile()
-		}
+		r.receivedAny = true
 
 		if taken+size > r.conn.cfg.MaxRecord {
 			return fail(fmt.Errorf("%w: %d bytes, limit %d", ErrTooLarge, taken+size, r.conn.cfg.MaxRecord))
@@ -79,6 +81,9 @@ func (r *recordReader) next() ([]byte, error) {
 			}
 		}
 
+		if err := r.payFor(size, pipelined); err != nil {
+			return fail(err)
+		}
 		if err := r.conn.acquireBudget(size); err != nil {
 			return fail(err)
 		}

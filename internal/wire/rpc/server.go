@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"holdfast/internal/base/inbound"
+	"holdfast/internal/base/pace"
 )
 
 // Defaults of ServerConfig.
@@ -70,14 +71,9 @@ type Server struct {
 // between refusing a connection and replacing an idle connection.
 const extraConns = 1024
 
-// NewGate returns an inbound.Gate for a port that serves RPC clients. It throttles new connections
-// with connTurnstile.
+// NewGate returns an inbound.Gate for a port that serves RPC clients.
 func NewGate(name string, conns int, log *slog.Logger) *inbound.Gate {
-	throttle := func(net.Conn) bool {
-		connTurnstile.pass()
-		return true
-	}
-	return inbound.NewGate(inbound.Limits{Name: name, Conns: conns, ForClients: true, Screen: throttle}, log)
+	return inbound.NewGate(inbound.Limits{Name: name, Conns: conns, ForClients: true}, log)
 }
 
 // NewServer creates a server. cfg.Conn.Handler must be set.
@@ -110,13 +106,14 @@ func (s *Server) Serve(ctx context.Context, listener net.Listener) error {
 }
 
 // admit wraps an accepted connection in a Conn, or closes it and returns nil.
-func (s *Server) admit(netConn net.Conn) *Conn {
+func (s *Server) admit(netConn net.Conn, turnstile *pace.Turnstile) *Conn {
 	if err := Tune(netConn); err != nil {
 		_ = netConn.Close() // the peer is already gone
 		return nil
 	}
 
 	conn := newConn(netConn, s.cfg.Conn, &s.shared)
+	conn.turnstile = turnstile
 	conn.resetOnExit()
 	limit, replaced, ok := s.register(conn)
 	if replaced != nil {
@@ -145,12 +142,18 @@ func (s *Server) admit(netConn net.Conn) *Conn {
 // canceled. The connection counts toward the server's limits and is reset if there are too many.
 // netConn need not be a socket, but should still have TCP addresses. If it has a SetLinger method,
 // that method determines whether the peer sees a reset or a graceful close, as on a socket.
+// Calls are read only as fast as the pace.Turnstile of ctx allows.
 func (s *Server) ServeConn(ctx context.Context, netConn net.Conn) {
-	conn := s.admit(netConn)
+	conn := s.admit(netConn, pace.TurnstileFrom(ctx))
 	if conn == nil {
 		return
 	}
-	stop := context.AfterFunc(ctx, conn.Close)
+	stop := context.AfterFunc(ctx, func() {
+		// All connections of a listener get here at the same time.
+		conn.markEnded(ErrClosed)
+		conn.passTurnstile(pace.ConnCost)
+		conn.closeSocket()
+	})
 	defer stop()
 
 	if s.cfg.Opened != nil {
@@ -173,14 +176,24 @@ func (s *Server) Conns() []*Conn {
 	return slices.Collect(maps.Keys(s.conns))
 }
 
-// CloseConns closes all currently open connections. If reset is true, their peers see a reset. New
-// connections are still accepted.
-func (s *Server) CloseConns(reset bool) {
-	for _, conn := range s.Conns() {
+// AbandonConns ends all currently open connections, so that none of their further calls is handled
+// or answered. New connections are still accepted.
+//
+// Closing thousands of sockets can take seconds, so that is left to closeSockets, which the caller
+// must call. If reset is true, the peers then see a reset.
+func (s *Server) AbandonConns(reset bool) (closeSockets func()) {
+	conns := s.Conns()
+	for _, conn := range conns {
 		if reset {
-			conn.Reset()
-		} else {
-			conn.Close()
+			conn.ResetOnClose()
+		}
+		conn.markEnded(ErrClosed)
+	}
+
+	return func() {
+		for _, conn := range conns {
+			conn.turnstile.PassConn()
+			conn.closeSocket()
 		}
 	}
 }

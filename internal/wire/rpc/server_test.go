@@ -13,6 +13,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"holdfast/internal/base/pace"
 )
 
 type testServer struct {
@@ -34,6 +36,7 @@ func startServer(t testing.TB, cfg ServerConfig) *testServer {
 
 	server := NewServer(cfg)
 	ctx, cancel := context.WithCancel(context.Background())
+	ctx = withTurnstile(ctx, t, (*pace.Turnstile).Run)
 	ended := make(chan error, 1)
 	go func() { ended <- server.Serve(ctx, listener) }()
 
@@ -177,7 +180,7 @@ func TestBudget(t *testing.T) {
 	(<-got).Done()
 	(<-got).Done()
 
-	server.CloseConns(false /* reset */)
+	server.AbandonConns(false /* reset */)()
 	server.stop()
 	if server.shared.budget.freeBytes != 4*size+100000 {
 		t.Errorf("the budget is %d at the end, want %d", server.shared.budget.freeBytes, 4*size+100000)
@@ -224,7 +227,7 @@ func TestReset(t *testing.T) {
 	}
 
 	rec := <-arrived
-	s.CloseConns(true /* reset */)
+	s.AbandonConns(true /* reset */)()
 	if _, err := p.Wait(t.Context()); err == nil || !strings.Contains(err.Error(), "reset") {
 		t.Errorf("pending call: got %v, want a connection reset", err)
 	}

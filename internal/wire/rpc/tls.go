@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"holdfast/internal/base/buffers"
+	"holdfast/internal/base/pace"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/wire/xdr"
 )
@@ -71,8 +72,30 @@ func (c *Conn) startTLS(probe []byte, config *tls.Config) error {
 		if _, err := under.Write(e.Bytes()); err != nil {
 			return nil, err
 		}
-		return tls.Server(under, config), nil
+		return tls.Server(&helloConn{Conn: under, owner: c}, config), nil
 	})
+}
+
+// helloConn makes a server's handshake wait for its turn. It waits once the client's hello has
+// begun to arrive, because only then does the work start.
+type helloConn struct {
+	net.Conn
+	owner    *Conn
+	admitted bool
+}
+
+func (h *helloConn) Read(buf []byte) (int, error) {
+	n, err := h.Conn.Read(buf)
+	if h.admitted || err != nil {
+		return n, err
+	}
+
+	h.admitted = true
+	if err := h.owner.awaitTurn(pace.HandshakeCost); err != nil {
+		return 0, err
+	}
+	// The wait is not the client's fault, so the timeout starts again.
+	return n, h.SetDeadline(time.Now().Add(h.owner.cfg.ReadTimeout))
 }
 
 // UseTLS asks the server for TLS on behalf of a program, and performs the handshake. It must be

@@ -1,49 +1,72 @@
 package rpc
 
 import (
-	"runtime"
+	"fmt"
+	"net/netip"
 	"time"
 
+	"golang.org/x/sys/unix"
+
+	"holdfast/internal/base/pace"
 	"holdfast/internal/base/wait"
 )
 
-// connTurnstile throttles a server's connections when they are accepted, at their first call, and
-// when they close. After a failover, thousands of connections reach these points simultaneously.
-// Goroutines have no priorities, so they would all be ahead of the heartbeats in the run queue, and
-// the new leader would lose its lease. There is one turnstile per process, because all servers
-// share the Go scheduler.
-var connTurnstile turnstile
+// maxUnpaid is the cost of the records that a connection may read in one turn. Only its reader
+// waits at the turnstile. With one record for each turn, a client that pipelines its calls would
+// get a far smaller share than a client with many connections.
+const maxUnpaid pace.Cost = 16
 
-// passTurnstile passes connTurnstile if the connection belongs to a server.
-func (c *Conn) passTurnstile() {
-	if c.shared != nil {
-		connTurnstile.pass()
+// Waited returns how long the current call has waited for its turn before it was read. It may be
+// called only from Handle.
+func (c *Conn) Waited() time.Duration { return c.reader.waited }
+
+// passTurnstile waits until the node can afford work for the peer, and returns how long that took.
+func (c *Conn) passTurnstile(cost pace.Cost) time.Duration {
+	client := c.remote.Addr()
+	if c.unauthorized {
+		client = netip.Addr{} // all such peers together get the share of one client
 	}
+	return c.turnstile.Pass(client, cost)
 }
 
-// turnstile lets goroutines through in batches, so that other goroutines can run in between.
-type turnstile struct {
-	mu     wait.Mutex
-	passed int
+// awaitTurn is like passTurnstile, but fails if the connection is gone afterward. A client that has
+// given up repeats its calls on a new connection, so serving the old one would double the work.
+func (c *Conn) awaitTurn(cost pace.Cost) error {
+	c.reader.waited = c.passTurnstile(cost)
+	if wait.Ended(c.done) {
+		return ErrClosed
+	}
+	if c.reader.waited > pace.Tolerance {
+		return c.socketError()
+	}
+	return nil
 }
 
-const (
-	// turnstileGroup is the batch size. A batch takes a few milliseconds to run.
-	turnstileGroup = 64
-	// turnstileGap is the pause between batches. It lets the processors go idle, which is the only
-	// time that Go polls all sockets.
-	turnstileGap = 100 * time.Microsecond
-)
+// socketError returns an error if the peer has reset the connection. A read would first return the
+// calls that arrived before the reset.
+func (c *Conn) socketError() error {
+	var errno int
+	known := c.control(func(fd int) (err error) {
+		errno, err = unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_ERROR)
+		return err
+	})
 
-// pass lets the caller through. The last goroutine of a batch pauses while it holds mu, which keeps
-// the next batch waiting.
-func (t *turnstile) pass() {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-
-	t.passed++
-	if t.passed%turnstileGroup == 0 {
-		runtime.Gosched() // let the admitted goroutines run
-		time.Sleep(turnstileGap)
+	// Other errors may be passing ones, such as an unreachable host.
+	if known && unix.Errno(errno) == unix.ECONNRESET {
+		return fmt.Errorf("rpc: waiting to read a record: %w", unix.ECONNRESET)
 	}
+	return nil
+}
+
+// payFor waits for the turn of a fragment of size bytes. pipelined says that it arrived together
+// with the previous one.
+func (r *recordReader) payFor(size int, pipelined bool) error {
+	r.unpaid += pace.MessageCost(size)
+	if pipelined && r.unpaid < maxUnpaid {
+		return nil
+	}
+
+	cost := r.unpaid
+	r.unpaid = 0
+	return r.conn.awaitTurn(cost)
 }

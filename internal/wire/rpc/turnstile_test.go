@@ -1,66 +1,101 @@
 package rpc
 
 import (
-	"runtime"
+	"context"
+	"errors"
+	"net"
 	"sync"
-	"sync/atomic"
+	"syscall"
 	"testing"
+	"testing/synctest"
+	"time"
+
+	"holdfast/internal/base/pace"
 )
 
-// TestTurnstileYields counts how many goroutines of a burst run ahead of a goroutine that is ready
-// to run.
-func TestTurnstileYields(t *testing.T) {
-	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1))
-	const all = 40 * turnstileGroup
-	var (
-		gate   turnstile
-		passed atomic.Int64
-		wg     sync.WaitGroup
-	)
-	defer wg.Wait()
+// withTurnstile returns a context with a turnstile, and calls run for it in the background.
+func withTurnstile(ctx context.Context, t testing.TB, run func(*pace.Turnstile, context.Context)) context.Context {
+	turnstile := pace.NewTurnstile()
+	var running sync.WaitGroup
+	running.Go(func() { run(turnstile, ctx) })
+	t.Cleanup(running.Wait)
+	return pace.WithTurnstile(ctx, turnstile)
+}
 
-	start := make(chan struct{})
-	for range all {
-		wg.Go(func() {
-			<-start
-			gate.pass()
-			passed.Add(1)
-		})
+// TestCallsWaitForTheirTurn checks that a call outlasts all timeouts at the turnstile, and is
+// handled only if its connection is still wanted.
+func TestCallsWaitForTheirTurn(t *testing.T) {
+	const busy = 10 * DefaultReadTimeout
+	tests := []struct {
+		name         string
+		abandonAfter time.Duration
+		wantCalls    int
+	}{
+		{"abandoned during the wait", busy / 2, 0},
+		{"abandoned in the middle of the record", busy + time.Second/2, 0},
+		{"served", 2 * busy, 1},
 	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				ctx := withTurnstile(t.Context(), t, func(turnstile *pace.Turnstile, ctx context.Context) {
+					time.Sleep(busy)
+					turnstile.Run(ctx)
+				})
 
-	close(start)
-	for seen := int64(0); seen < all; runtime.Gosched() {
-		now := passed.Load()
-		if now-seen > 4*turnstileGroup {
-			t.Fatalf("%d goroutines passed in a row, want at most %d", now-seen, 4*turnstileGroup)
-		}
-		seen = now
+				calls := 0
+				handle := func(c *Conn, rec Record) {
+					defer rec.Done()
+					calls++
+					if c.Waited() != busy {
+						t.Errorf("the call waited for %v, want %v", c.Waited(), busy)
+					}
+				}
+				server := NewServer(ServerConfig{Conn: ConnConfig{Handler: HandlerFunc(handle)}, Log: quiet()})
+
+				client, accepted := net.Pipe()
+				var running sync.WaitGroup
+				running.Go(func() { server.ServeConn(ctx, accepted) })
+				running.Go(func() {
+					call := fragments(callRecord(1, nil), 1<<30)
+					_, _ = client.Write(call[:markBytes])
+					time.Sleep(busy + time.Second)
+					_, _ = client.Write(call[markBytes:])
+				})
+
+				time.Sleep(test.abandonAfter)
+				closeSockets := server.AbandonConns(true /* reset */)
+				time.Sleep(busy)
+				closeSockets()
+				running.Wait()
+				if calls != test.wantCalls {
+					t.Errorf("%d calls were handled, want %d", calls, test.wantCalls)
+				}
+			})
+		})
 	}
 }
 
-// TestConnectionsPassTheTurnstile checks that a server's connection passes three times: when it is
-// accepted, at its first call, and when it closes.
-func TestConnectionsPassTheTurnstile(t *testing.T) {
-	passed := func() int {
-		connTurnstile.mu.Lock()
-		defer connTurnstile.mu.Unlock()
-		return connTurnstile.passed
+// TestResetIsSeenBeforeUnreadCalls checks that a server can tell that a client has given up.
+func TestResetIsSeenBeforeUnreadCalls(t *testing.T) {
+	opened := make(chan *Conn)
+	holdReader := func(c *Conn) {
+		opened <- c
+		<-c.Done()
+	}
+	s := startServer(t, ServerConfig{Conn: ConnConfig{Handler: HandlerFunc(echo)}, Opened: holdReader})
+	client := dial(t, s.addr, ConnConfig{})
+	conn := <-opened
+
+	if err := client.Send(callRecord(1, nil)); err != nil {
+		t.Fatal(err)
+	}
+	if err := conn.socketError(); err != nil {
+		t.Fatalf("a live connection has the error %v", err)
 	}
 
-	before := passed()
-	s := startServer(t, ServerConfig{Conn: ConnConfig{Handler: HandlerFunc(echo)}})
-	c := dial(t, s.addr, ConnConfig{})
-	for range 2 {
-		if _, err := c.Call(t.Context(), 1, 1, 1, &Auth{}, nil); err != nil {
-			t.Fatal(err)
-		}
-	}
-	if n := passed() - before; n != 2 {
-		t.Errorf("%d passes after the first calls, want 2", n)
-	}
-
-	s.stop()
-	if n := passed() - before; n != 3 {
-		t.Errorf("%d passes after the end, want 3", n)
+	client.Reset()
+	for !errors.Is(conn.socketError(), syscall.ECONNRESET) {
+		time.Sleep(time.Millisecond)
 	}
 }
