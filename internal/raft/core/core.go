@@ -333,6 +333,9 @@ func (c *Core) Tick(now int64) {
 	c.pacing.update(now)
 	c.noticeStall()
 
+	c.disk.age(now)
+	c.flowControl.noteRunning(now, int64(c.pacing.floor.Tick))
+
 	if c.isBlank() {
 		c.blank.onTick()
 		return
@@ -583,7 +586,7 @@ func (c *Core) startTerm() {
 	}
 
 	c.proposedBytes = 0
-	minWindow := min(2*c.cfg.MessageBytes, c.cfg.InflightBytes)
+	minWindow := min(c.cfg.MessageBytes, c.cfg.InflightBytes)
 	c.flowControl = newFlowControl(minWindow, c.cfg.InflightBytes)
 
 	if c.handover.streak.term+1 != c.state.term {

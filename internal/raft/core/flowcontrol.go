@@ -15,109 +15,170 @@ const (
 	SmallBytes = 64 << 10
 )
 
+// The base latency is valid for baseLifetimeFactor times its own length, within these bounds. A
+// probe idles the disks for about one base latency, so probes cost about 1% of the throughput.
+const (
+	baseLifetimeFactor = 100
+	minBaseLifetime    = 2 * time.Second
+	maxBaseLifetime    = 10 * time.Second
+)
+
 // flowControl limits how many bytes may be proposed but not yet applied. It times one sample entry
 // at a time to predict the latency of the next.
+//
+// A high latency has two causes with opposite remedies. If entries wait behind each other, the
+// window must shrink. If each flush or round trip is slow, the window must grow, so that more data
+// shares that cost. The base latency tells them apart. It cannot be seen behind a queue, and disks
+// and links change their speed. So when it has expired and the latency is high, a probe lets the
+// queue drain and measures it again, like the ProbeRTT phase of TCP BBR.
 type flowControl struct {
 	minWindow, maxWindow uint64
 	window               uint64 // bytes; between minWindow and maxWindow
+	sample               flowSample
 
-	sampleProposedAt int64  // when the sample entry was proposed
-	sampleBytesLeft  uint64 // bytes to apply up to and including the sample; 0 if there is no sample
-	sampleWasAlone   bool   // the sample had almost nothing queued ahead of it
-	windowFilled     bool   // the window has been full since the sample was proposed
-	// minLatency is the lowest latency measured in this term with an almost empty queue, or 0 if
-	// there is no such measurement.
-	minLatency int64
+	// baseLatency is the latency of minWindow bytes with no queue ahead of them, or 0 if unknown.
+	baseLatency   int64
+	baseExpiresAt int64
+	probing       bool
 	// sharedUntil is until when other clients are expected to wait behind large writes.
 	sharedUntil int64
 }
 
-// newFlowControl starts with the minimum window, because the speed of the disks is unknown.
+// flowSample describes the entry that is being timed. The zero value means that there is none.
+type flowSample struct {
+	proposedAt   int64
+	bytes        uint64 // in flight at proposedAt, including the entry
+	bytesLeft    uint64 // the part of bytes that is not applied yet
+	windowFilled bool   // the window has been full since proposedAt
+
+	lastRanAt int64 // when this process was last seen to run
+	stalledNS int64 // for how long it has not run since proposedAt
+}
+
+// newFlowControl starts with a small window, because the speed of the disks is unknown. minWindow
+// is the size of one large entry.
 func newFlowControl(minWindow, maxWindow uint64) flowControl {
-	return flowControl{minWindow: minWindow, maxWindow: maxWindow, window: minWindow}
+	return flowControl{minWindow: minWindow, maxWindow: maxWindow, window: min(2*minWindow, maxWindow)}
 }
 
 // admits reports whether an entry of the given size may be proposed while inFlight bytes are not
-// yet applied. Small entries may exceed the window by an eighth.
+// yet applied. Small entries may exceed the window a little, unless the queue must drain.
 func (f *flowControl) admits(inFlight uint64, size int) bool {
-	if size <= SmallBytes {
-		inFlight -= min(inFlight, f.window/8)
+	limit := f.window
+	if f.probing {
+		limit = f.minWindow
 	}
-	return inFlight < f.window
+
+	draining := f.probing && f.sample.bytesLeft == 0
+	if size <= SmallBytes && !draining {
+		limit += max(limit/8, f.minWindow/4)
+	}
+	return inFlight < limit
 }
 
 // proposed records a new proposal, which becomes the sample if there is none. inFlight includes its
 // bytes.
 func (f *flowControl) proposed(now int64, inFlight uint64) {
-	filled := inFlight >= f.window
-	f.windowFilled = f.windowFilled || filled
-
-	if noSample := f.sampleBytesLeft == 0; noSample {
-		f.sampleProposedAt = now
-		f.sampleBytesLeft = inFlight
-		f.sampleWasAlone = inFlight <= SmallBytes
-		f.windowFilled = filled
+	if f.probing && inFlight < f.minWindow {
+		return // a small write takes fewer flushes than a large one
 	}
+
+	// Of several entries that are proposed together, the last has the whole queue ahead of it.
+	if f.sample.bytesLeft == 0 || f.sample.proposedAt == now {
+		f.sample = flowSample{proposedAt: now, lastRanAt: now, bytes: inFlight, bytesLeft: inFlight}
+	}
+	if inFlight >= f.window {
+		f.sample.windowFilled = true
+	}
+}
+
+// noteRunning records that this process is running. It must be called at each tick and before
+// applied. A gap of several ticks between two calls means that the process was stalled.
+func (f *flowControl) noteRunning(now, tickNS int64) {
+	if gap := now - f.sample.lastRanAt; gap > 3*tickNS {
+		f.sample.stalledNS += gap
+	}
+	f.sample.lastRanAt = now
 }
 
 // applied records that the given number of bytes are no longer in flight. Once they include the
-// sample entry, its latency resizes the window.
+// sample entry, its latency ends the probe or resizes the window.
 func (f *flowControl) applied(now int64, bytes uint64) {
-	if f.sampleBytesLeft == 0 {
+	if f.sample.bytesLeft == 0 {
 		return // there is no sample
 	}
-	f.sampleBytesLeft -= min(f.sampleBytesLeft, bytes)
-	if f.sampleBytesLeft > 0 {
+	f.sample.bytesLeft -= min(f.sample.bytesLeft, bytes)
+	if f.sample.bytesLeft > 0 {
 		return
 	}
 
-	took := max(now-f.sampleProposedAt, 1) // a minLatency of 0 would mean "not measured"
-	fastest := f.minLatency == 0 || took < f.minLatency
-	if f.sampleWasAlone && fastest {
-		f.minLatency = took
+	took := max(now-f.sample.proposedAt, 1)
+	if f.probing {
+		// A larger window does not help a process that is short of CPU.
+		f.endProbe(now, took-f.sample.stalledNS)
+		return
+	}
+
+	if f.sample.bytes >= f.minWindow {
+		f.baseLatency = min(f.baseLatency, took)
 	}
 	f.resize(now, took)
+
+	// Up to QueueTime, the window grows whatever the base latency is, so fast disks need no probes.
+	f.probing = f.sample.bytes >= f.minWindow && took > int64(QueueTime) && now >= f.baseExpiresAt
+}
+
+// endProbe records a new base latency, in nanoseconds.
+func (f *flowControl) endProbe(now, latency int64) {
+	// A sudden rise may be one unlucky write, so it lasts only as long as the previous value did.
+	lifetime := baseLifetimeFactor * time.Duration(min(latency, f.baseLatency))
+	lifetime = min(max(lifetime, minBaseLifetime), maxBaseLifetime)
+
+	f.baseLatency = latency
+	f.baseExpiresAt = now + int64(lifetime)
+	f.probing = false
 }
 
 // resize adapts the window to took, the nanoseconds from proposing the sample entry to applying it.
-// If took exceeds the target, the window shrinks in proportion, by at most half. Otherwise the
-// window grows by a quarter, but only if it has been full.
+// The window changes by at most a factor of two, and grows only if it has been full.
 func (f *flowControl) resize(now, took int64) {
-	// Allow for two writes, because an entry must wait for the write in progress before its own
-	// write starts.
-	writeTime := 2 * f.minLatency
-	target := writeTime + f.queueTime(now)
-	grown := f.window + f.window/4
-	longQueue := took > writeTime+int64(QueueTime)
+	target := f.targetLatency(now)
+	scale := float64(target) / float64(took)
 
 	switch {
 	case took > target:
-		scaled := uint64(float64(f.window) * float64(target) / float64(took))
-		f.window = max(scaled, f.window/2, f.minWindow)
-	case f.windowFilled && longQueue:
-		// A queue beyond QueueTime must fit in the log's cache, or its entries would be read back
-		// from the disk to be applied. With the default sizes, 3/8 of maxWindow is 12 MiB, and the
-		// cache holds 16 MiB.
-		cached := min(grown, f.maxWindow*3/8)
-		f.window = max(cached, f.minWindow)
-	case f.windowFilled:
-		f.window = min(grown, f.maxWindow)
+		f.window = max(uint64(float64(f.window)*scale), f.window/2)
+	case f.sample.windowFilled:
+		// The latency grows at most in proportion to the bytes, so this many meet the target.
+		affordable := uint64(float64(f.sample.bytes) * scale)
+		f.window = max(min(affordable, 2*f.window), f.window+f.window/8)
 	}
+
+	// With two large entries in flight, one can travel while the other is written. That doubles
+	// the wait of other clients, so it is guaranteed only while there are none.
+	floor := 2 * f.minWindow
+	if now < f.sharedUntil {
+		floor = f.minWindow
+	}
+	f.window = min(max(f.window, floor), f.maxWindow)
 }
 
 // noteContention records that a client's small entry has met the large entries of another client.
-// For the next two seconds, queueTime then keeps the queue short.
+// For the next two seconds, targetLatency then keeps the queue short.
 func (f *flowControl) noteContention(now int64) { f.sharedUntil = now + int64(2*time.Second) }
 
-// queueTime returns how many nanoseconds an entry may wait behind the entries that Raft has
-// accepted. That is QueueTime while clients compete. Otherwise a slow disk gets a longer queue,
-// which spreads the cost of its flushes over more data. The queue holds two large writes, whose
-// flushes together take about four times minLatency. That is less than a tenth of a queue of fifty
-// times minLatency.
-func (f *flowControl) queueTime(now int64) int64 {
+// targetLatency returns how many nanoseconds may pass from proposing an entry to applying it.
+func (f *flowControl) targetLatency(now int64) int64 {
+	// An entry waits for the write in progress and for its own, however small they are. A little
+	// more time lets each write carry several entries.
+	batching := min(f.baseLatency/2, int64(QueueTime))
+	shared := max(2*f.baseLatency+batching, int64(QueueTime))
 	if now < f.sharedUntil {
-		return int64(QueueTime)
+		return shared
 	}
-	wanted := max(50*f.minLatency, int64(QueueTime))
-	return min(wanted, int64(BulkQueueTime))
+
+	// While no other client waits, a slow disk gets a longer queue. The queue holds two writes,
+	// whose flushes then take less than a quarter of the time.
+	queueTime := min(8*f.baseLatency, int64(BulkQueueTime))
+	return max(f.baseLatency+queueTime, shared)
 }

@@ -13,6 +13,7 @@ type ownDisk struct {
 	lastLatency                      int64 // duration of the last write
 	// moving average of the write duration, weighted toward the last eight writes
 	avgLatency int64
+	updatedAt  int64 // when the latencies last changed
 }
 
 // workQueue tracks a queue of work that is processed in order.
@@ -52,19 +53,19 @@ func (d *ownDisk) stalledFor(now int64) int64 {
 // each of them with the same time. A buffered write says nothing about the disk; its flush does.
 func (d *ownDisk) recordWrite(now int64, buffered bool) {
 	if !buffered {
-		d.sample(d.appends.stalledFor(now))
+		d.sample(now, d.appends.stalledFor(now))
 	}
 	d.appends.end(now)
 }
 
 // recordFlush records a completed flush.
 func (d *ownDisk) recordFlush(now int64) {
-	d.sample(d.flushes.stalledFor(now))
+	d.sample(now, d.flushes.stalledFor(now))
 	d.flushes.end(now)
 }
 
 // sample records the duration of a write or flush.
-func (d *ownDisk) sample(took int64) {
+func (d *ownDisk) sample(now, took int64) {
 	// Of several work items that shared one write, all but the first seem to have taken no time.
 	if took <= 0 {
 		return
@@ -76,6 +77,23 @@ func (d *ownDisk) sample(took int64) {
 	capped := min(took, limit)
 	d.avgLatency += (capped - d.avgLatency) / 8 // a moving average over about eight writes
 	d.lastLatency = took
+	d.updatedAt = now
+}
+
+// latencyHalfLife is how quickly the latencies of an idle disk are forgotten.
+const latencyHalfLife = 10 * time.Second
+
+// age lowers the latencies while there are no writes to measure. Otherwise a disk that was slow
+// during a group's last writes would be reported as slow, and would delay elections, for good.
+func (d *ownDisk) age(now int64) {
+	idle := d.appends.pending == 0 && d.flushes.pending == 0
+	if !idle || now-d.updatedAt < int64(latencyHalfLife) {
+		return
+	}
+
+	d.lastLatency /= 2
+	d.avgLatency /= 2
+	d.updatedAt = now
 }
 
 // discount excludes ns nanoseconds from the stall times, because during that period the process was

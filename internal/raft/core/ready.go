@@ -186,6 +186,7 @@ func (c *Core) ApplyDone(now int64, work *ApplyWork) {
 	c.now = now
 	c.disk.applies.end(now)
 	c.install.pendingApplies--
+	c.flowControl.noteRunning(now, int64(c.pacing.floor.Tick))
 
 	for i := range work.Entries {
 		entry := &work.Entries[i]

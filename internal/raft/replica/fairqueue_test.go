@@ -8,6 +8,8 @@ import (
 	"testing"
 	"time"
 
+	"go.etcd.io/raft/v3/raftpb"
+
 	"holdfast/internal/raft/core"
 	"holdfast/internal/raft/durable/durabletest"
 	"holdfast/internal/raft/transport"
@@ -29,7 +31,12 @@ type slowDisk struct {
 	*Manual
 	latency time.Duration
 	rate    int64 // bytes per second
+	// packLatency is the additional cost of a write with large entries.
+	packLatency time.Duration
+	// throttled means that the process cannot run during a write, as if that used up its CPU quota.
+	throttled bool
 
+	limit   writeLimit
 	now     int64
 	turns   core.FairQueue
 	queue   []core.AppendWork
@@ -57,7 +64,7 @@ func newSlowDisk(t *testing.T, latency time.Duration, rate int64) *slowDisk {
 		StateMachine: durabletest.NewToySM(),
 		Transport:    noTransport{},
 		Clock:        wallClock{},
-		Applied:      func(_ uint64, entry, _ []byte, _ bool) { disk.applied(entry) },
+		Applied:      func(uint64, []byte, []byte, bool) {},
 		Fatal:        func(err error) { t.Error(err) },
 		Logger:       quiet,
 	}, 1)
@@ -70,6 +77,9 @@ func newSlowDisk(t *testing.T, latency time.Duration, rate int64) *slowDisk {
 // run advances the clock to until, one millisecond at a time.
 func (d *slowDisk) run(t *testing.T, until time.Duration, each func()) {
 	for ; d.now < int64(until); d.now += int64(time.Millisecond) {
+		if d.throttled && d.now < d.done {
+			continue
+		}
 		d.Core.Tick(d.now)
 		each()
 
@@ -92,9 +102,7 @@ func (d *slowDisk) run(t *testing.T, until time.Duration, each func()) {
 			}
 			d.queue = append(d.queue, out.Appends...)
 			for i := range out.Applies {
-				if err := d.Apply(out.Applies[i].Entries); err != nil {
-					t.Fatal(err)
-				}
+				d.apply(out.Applies[i].Entries)
 				d.Core.ApplyDone(d.now, &out.Applies[i])
 			}
 		}
@@ -105,10 +113,19 @@ func (d *slowDisk) run(t *testing.T, until time.Duration, each func()) {
 	}
 }
 
-// write starts a write of the queued work, up to maxWriteBytes.
+// apply bypasses the state machine, which would hash gigabytes.
+func (d *slowDisk) apply(entries []raftpb.Entry) {
+	for _, entry := range entries {
+		if entry.Type == raftpb.EntryNormal && len(entry.Data) > 0 {
+			d.applied(entry.Data)
+		}
+	}
+}
+
+// write starts a write of the queued work, up to the limit of one write.
 func (d *slowDisk) write(t *testing.T) {
 	n, bytes := 0, int64(0)
-	for ; n < len(d.queue) && bytes < maxWriteBytes; n++ {
+	for ; n < len(d.queue) && bytes < int64(d.limit.bytes()); n++ {
 		for _, e := range d.queue[n].Entries {
 			bytes += int64(len(e.Data))
 		}
@@ -119,7 +136,13 @@ func (d *slowDisk) write(t *testing.T) {
 	if err := d.Append(d.writing); err != nil {
 		t.Fatal(err)
 	}
-	d.done = d.now + int64(d.latency) + bytes*int64(time.Second)/d.rate
+
+	took := d.latency + time.Duration(bytes*int64(time.Second)/d.rate)
+	if bytes > core.SmallBytes {
+		took += d.packLatency
+	}
+	d.limit.record(int(bytes), took)
+	d.done = d.now + int64(took)
 }
 
 // TestGreedySender keeps 128 MiB from one sender in flight. Another sender's small entries must
@@ -175,7 +198,7 @@ func TestGreedySender(t *testing.T) {
 				t.Errorf("a small entry took %v, want at most %v", longest, most)
 			}
 
-			full := maxWriteBytes * int64(time.Second) / (int64(tt.latency) + maxWriteBytes*int64(time.Second)/tt.rate)
+			full := minWriteLimit * int64(time.Second) / (int64(tt.latency) + minWriteLimit*int64(time.Second)/tt.rate)
 			rate := int64(written) << 20 / int64((end-begin)/time.Second)
 			t.Logf("longest %v, %d MiB/s of %d", longest, rate>>20, full>>20)
 			if rate < full*3/4 {
@@ -229,5 +252,116 @@ func TestLoneSender(t *testing.T) {
 	if slices.Max(waits) > core.BulkQueueTime*3/2 || slices.Max(waits[6:]) > 5*core.QueueTime/2 {
 		t.Errorf("another client waited %v, want at most %v, and %v after the first six",
 			waits, core.BulkQueueTime*3/2, 5*core.QueueTime/2)
+	}
+}
+
+// TestChangingDisk changes the speed of a disk under a stream of large writes that never pauses.
+// Each phase starts with what flow control has learned in the previous one.
+func TestChangingDisk(t *testing.T) {
+	const ms = time.Millisecond
+	disk := newSlowDisk(t, ms, 50<<20)
+	large := make([]byte, 1<<20)
+	large[0] = 'g'
+
+	var writtenMiB int
+	var sent int64 // when the small entry in flight was sent, or 0
+	var waits []time.Duration
+	disk.applied = func(entry []byte) {
+		if entry[0] == 'g' {
+			writtenMiB++
+			disk.fresh = append(disk.fresh, entry)
+			return
+		}
+		waits = append(waits, time.Duration(disk.now-sent))
+		sent = 0
+	}
+	sendSmall := func() {
+		if sent == 0 {
+			sent = disk.now
+			disk.fresh = append(disk.fresh, []byte("modest"))
+		}
+	}
+
+	disk.run(t, 700*ms, func() {})
+	disk.run(t, time.Second, sendSmall)
+	disk.fresh = append(disk.fresh, slices.Repeat([][]byte{large}, 64)...)
+
+	for _, phase := range []struct {
+		name      string
+		flush     time.Duration
+		diskMiB   int64 // per second
+		throttled bool
+		wantMiB   int           // per second
+		wantWait  time.Duration // the median for another client; 0 if there is none
+	}{
+		{name: "fast flushes", diskMiB: 50, wantMiB: 47},
+		{name: "slow flushes", flush: 30 * ms, diskMiB: 100, wantMiB: 60},
+		{name: "slow flushes, shared", flush: 30 * ms, diskMiB: 100, wantMiB: 25, wantWait: 400 * ms},
+		{name: "fast again, shared", diskMiB: 50, wantMiB: 47, wantWait: 150 * ms},
+		{name: "short of CPU, shared", diskMiB: 5, throttled: true, wantMiB: 4, wantWait: 250 * ms},
+	} {
+		disk.latency = phase.flush
+		disk.packLatency = 2 * phase.flush
+		disk.rate = phase.diskMiB << 20
+		disk.throttled = phase.throttled
+		otherClient := func() {}
+		if phase.wantWait > 0 {
+			otherClient = sendSmall
+		}
+
+		const seconds = 10 // to adapt, and again to measure
+		disk.run(t, time.Duration(disk.now)+seconds*time.Second, otherClient)
+		writtenMiB = 0
+		waits = nil
+		disk.run(t, time.Duration(disk.now)+seconds*time.Second, otherClient)
+
+		t.Logf("%s: %d MiB/s", phase.name, writtenMiB/seconds)
+		if got := writtenMiB / seconds; got < phase.wantMiB {
+			t.Errorf("%s: got %d MiB/s, want at least %d", phase.name, got, phase.wantMiB)
+		}
+		slices.Sort(waits)
+		if phase.wantWait > 0 && (len(waits) == 0 || waits[len(waits)/2] > phase.wantWait) {
+			t.Errorf("%s: small entries took %v, want a median of at most %v", phase.name, waits, phase.wantWait)
+		}
+	}
+}
+
+func TestWriteLimit(t *testing.T) {
+	var limit writeLimit
+	for _, step := range []struct {
+		name  string
+		bytes int
+		took  time.Duration
+		want  int
+	}{
+		{"a small write at first", 4096, time.Microsecond, minWriteLimit},
+		{"half the time", 8 << 20, writeTime / 2, 16 << 20},
+		{"a fast disk", 8 << 20, 0, maxWriteLimit},
+		{"a small write in between", 4096, writeTime / 4, maxWriteLimit},
+		{"the disk slows down", 1 << 20, writeTime, minWriteLimit},
+	} {
+		limit.record(step.bytes, step.took)
+		if got := limit.bytes(); got != step.want {
+			t.Errorf("%s: the limit is %d bytes, want %d", step.name, got, step.want)
+		}
+	}
+}
+
+// TestIdleDiskIsForgiven checks that slow writes are not held against a disk for good if no others
+// follow.
+func TestIdleDiskIsForgiven(t *testing.T) {
+	disk := newSlowDisk(t, time.Millisecond, 100<<20)
+	disk.run(t, time.Second, func() {})
+
+	disk.latency = 900 * time.Millisecond
+	disk.fresh = append(disk.fresh, []byte("modest"))
+	disk.run(t, 5*time.Second, func() {})
+	if got := time.Duration(disk.Core.DiskLatency()); got < 100*time.Millisecond {
+		t.Fatalf("after a slow write, the latency is %v, want at least 100ms", got)
+	}
+
+	disk.run(t, time.Minute, func() {})
+	if got := time.Duration(disk.Core.DiskLatency()); got > 20*time.Millisecond {
+		t.Errorf("after an idle minute, the latency is %v, want at most 20ms", got)
 	}
 }

@@ -217,6 +217,7 @@ type Replica struct {
 	// unwrittenState is a hard state that is waiting to be saved with the next write. Only the
 	// appending goroutine uses it.
 	unwrittenState raftpb.HardState
+	writeLimit     writeLimit // owned by the append worker
 	// checkpointInstallMu makes Checkpoint and Install mutually exclusive. Workers hold it across
 	// I/O; the run loop never takes it.
 	checkpointInstallMu wait.Mutex

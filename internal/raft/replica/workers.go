@@ -3,6 +3,7 @@ package replica
 import (
 	"fmt"
 	"slices"
+	"time"
 
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
@@ -18,19 +19,47 @@ func (r *Replica) appendWorker() { r.appends.serve(r.ctx.Done(), r.doAppends) }
 // doAppends performs work items and reports them to the Core as done. After an error, it fails the
 // replica and returns false, which ends the worker.
 func (r *Replica) doAppends(works []core.AppendWork) (ok bool) {
+	began := r.cfg.Clock.MonotonicNS()
 	if err := r.appendAll(works); err != nil {
 		r.fail(fmt.Errorf("%w: log: %w", ErrNotDurable, err))
 		return false
 	}
+
+	bytes := 0
+	for i := range works {
+		bytes += dataBytes(works[i].Entries)
+	}
+	r.writeLimit.record(bytes, time.Duration(r.cfg.Clock.MonotonicNS()-began))
 
 	r.inbox.appendDone(works)
 	r.tryIteration()
 	return true
 }
 
-// maxWriteBytes limits the size of one write, although the last work item in it may exceed the
-// limit. Bounded writes let a slow disk show progress, so that it is not mistaken for a hung disk.
-const maxWriteBytes = 8 << 20
+// One write holds what the disk can write in writeTime, within these bounds in bytes.
+const (
+	writeTime     = core.DefaultDiskTimeout * 2 / 5
+	minWriteLimit = 8 << 20
+	maxWriteLimit = 32 << 20
+)
+
+// writeLimit limits the size of one write, although the last work item in it may exceed the limit.
+// Bounded writes let a slow disk show progress, so that it is not mistaken for a hung disk. But
+// each costs up to three flushes: one for the frame, and two for a pack that has grown.
+type writeLimit struct {
+	affordableBytes int
+}
+
+func (l *writeLimit) bytes() int { return max(l.affordableBytes, minWriteLimit) }
+
+// record adapts the limit to the time that the disk took for the given number of bytes.
+func (l *writeLimit) record(bytes int, took time.Duration) {
+	if bytes < minWriteLimit && took < writeTime {
+		return // this says little about a large write
+	}
+	affordable := int64(bytes) * int64(writeTime) / int64(max(took, 1))
+	l.affordableBytes = int(min(affordable, maxWriteLimit))
+}
 
 // pendingWrite collects the work items that go to the log in one write.
 type pendingWrite struct {
@@ -128,7 +157,7 @@ func (r *Replica) appendAll(works []core.AppendWork) error {
 		}
 		pending.add(work, buffered)
 
-		if pending.bytes >= maxWriteBytes || work.Settle {
+		if pending.bytes >= r.writeLimit.bytes() || work.Settle {
 			if err := r.write(&pending); err != nil {
 				return err
 			}

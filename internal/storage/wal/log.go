@@ -194,7 +194,6 @@ type Stats struct {
 	AppendedBytes         uint64 // written, frame headers included
 	Syncs                 uint64
 	LastSync              time.Duration // duration of the last sync, including the write if they were one call
-	SlowestSync           time.Duration
 }
 
 // DiskBytes returns the disk space used by the log, excluding NextBytes, which is never released.

@@ -179,5 +179,4 @@ func (l *Log) recordSync(scope unsynced, start time.Time) {
 	defer l.mu.Unlock()
 	l.stats.Syncs++
 	l.stats.LastSync = took
-	l.stats.SlowestSync = max(l.stats.SlowestSync, took)
 }
