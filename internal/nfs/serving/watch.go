@@ -1,7 +1,9 @@
 package serving
 
 import (
+	"cmp"
 	"fmt"
+	"slices"
 	"sync/atomic"
 	"time"
 )
@@ -14,13 +16,26 @@ type Watch struct {
 	slots   [watchSlots]slot
 
 	// The following fields are owned by Sample, which is called by one goroutine at a time.
-	completedAtLastSample  int64 // total number of completed requests at the last sample
-	completedInReusedSlots int64 // completed requests carried over from slots that have been reused
-	lastProgress           int64 // the last time that a request had completed or none was waiting
+	completedAtLastSample  int64  // total number of completed requests at the last sample
+	completedInReusedSlots int64  // completed requests carried over from slots that have been reused
+	lastProgress           moment // the last time that a request had completed or none was waiting
 	// ableSince is the time at which this node last became able to answer requests.
-	ableSince int64
+	ableSince moment
 	// lastQueued is the last time that requests were queued while others were being answered.
-	lastQueued int64
+	lastQueued moment
+	paused     time.Duration // see SetPaused
+}
+
+// moment is a point in time, with the total time for which the process had been paused by then.
+type moment struct {
+	ns     int64
+	paused time.Duration
+}
+
+// ranSince returns for how long the process has run between the latest of the given moments and m.
+func (m moment) ranSince(moments ...moment) time.Duration {
+	latest := slices.MaxFunc(moments, func(a, b moment) int { return cmp.Compare(a.ns, b.ns) })
+	return max(time.Duration(m.ns-latest.ns)-(m.paused-latest.paused), 0)
 }
 
 // watchSlots is the number of slots. A slot that still has a request in flight is not reused, so
@@ -33,7 +48,7 @@ const WatchInterval = 100 * time.Millisecond
 // slot counts the requests that started while it was the current slot.
 type slot struct {
 	counts atomic.Uint64 // started requests in the upper half, completed requests in the lower half
-	endNS  int64         // when it stopped being the current slot
+	end    moment        // when it stopped being the current slot
 }
 
 // Adding these to slot.counts changes the number of started requests.
@@ -107,13 +122,19 @@ func (s Stall) String() string {
 	return fmt.Sprintf("%s waited for up to %v, and none was answered", requests, waited)
 }
 
-// Sample returns the state of the waiting requests at now, in monotonic nanoseconds. canAnswer is
+// SetPaused sets the total time for which the process has been paused or has waited for a CPU. That
+// time is no evidence that requests are stuck, and counts only toward Stall.TotalWait. SetPaused
+// must not run concurrently with Sample.
+func (w *Watch) SetPaused(total time.Duration) { w.paused = total }
+
+// Sample returns the state of the waiting requests at nowNS, a monotonic time. canAnswer is
 // true if this node believes that it can answer them. Time during which the node cannot answer,
 // because its lease has expired, counts only toward Stall.TotalWait. queued is true if requests are
 // in the fair queue because a client has sent more than the disks can handle at a time. The age of
 // that client's last requests is then ignored as long as other requests make progress.
-func (w *Watch) Sample(now int64, canAnswer, queued bool) Stall {
-	waiting, completed, oldestStartNS := w.count(now)
+func (w *Watch) Sample(nowNS int64, canAnswer, queued bool) Stall {
+	now := moment{ns: nowNS, paused: w.paused}
+	waiting, completed, oldestStart := w.count(now)
 	if !canAnswer {
 		w.ableSince = now
 	}
@@ -126,17 +147,19 @@ func (w *Watch) Sample(now int64, canAnswer, queued bool) Stall {
 	}
 
 	stall := Stall{Waiting: waiting}
-	stall.NoProgress = time.Duration(now - max(oldestStartNS, w.ableSince, w.lastProgress))
+	stall.NoProgress = now.ranSince(oldestStart, w.ableSince, w.lastProgress)
 	if stall.NoProgress < NoProgressTimeout {
 		// Requests are being answered, so the time that they have spent in the fair queue does not
 		// count.
 		if queued {
 			w.lastQueued = now
 		}
-		oldestStartNS = max(oldestStartNS, w.lastQueued)
+		if w.lastQueued.ns > oldestStart.ns {
+			oldestStart = w.lastQueued
+		}
 	}
-	stall.TotalWait = time.Duration(now - oldestStartNS)
-	stall.Oldest = time.Duration(now - max(oldestStartNS, w.ableSince))
+	stall.TotalWait = time.Duration(now.ns - oldestStart.ns)
+	stall.Oldest = now.ranSince(oldestStart, w.ableSince)
 
 	w.rotate(now)
 	return stall
@@ -144,7 +167,7 @@ func (w *Watch) Sample(now int64, canAnswer, queued bool) Stall {
 
 // count returns the numbers of waiting and completed requests, and the latest time at which the
 // oldest waiting request can have started.
-func (w *Watch) count(now int64) (waiting int, completed, oldest int64) {
+func (w *Watch) count(now moment) (waiting int, completed int64, oldest moment) {
 	current := w.current.Load()
 	completed = w.completedInReusedSlots
 	oldest = now
@@ -158,8 +181,8 @@ func (w *Watch) count(now int64) (waiting int, completed, oldest int64) {
 
 		waiting += int(begun - ended)
 		// A request in the current slot may have started just now.
-		if uint32(i) != current {
-			oldest = min(oldest, w.slots[i].endNS)
+		if uint32(i) != current && w.slots[i].end.ns < oldest.ns {
+			oldest = w.slots[i].end
 		}
 	}
 	return waiting, completed, oldest
@@ -167,7 +190,7 @@ func (w *Watch) count(now int64) (waiting int, completed, oldest int64) {
 
 // rotate makes a slot without in-flight requests the current slot. If there is none, the current
 // slot stays.
-func (w *Watch) rotate(now int64) {
+func (w *Watch) rotate(now moment) {
 	current := w.current.Load()
 	for distance := uint32(1); distance < watchSlots; distance++ {
 		index := (current + distance) % watchSlots
@@ -182,7 +205,7 @@ func (w *Watch) rotate(now int64) {
 		// it.
 		if candidate.counts.CompareAndSwap(counts, 0) {
 			w.completedInReusedSlots += ended
-			w.slots[current].endNS = now
+			w.slots[current].end = now
 			w.current.Store(index)
 			return
 		}

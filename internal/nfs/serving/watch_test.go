@@ -78,6 +78,19 @@ func TestWatch(t *testing.T) {
 			w.unable = false
 			return w.pass(300*ms, nil)
 		}, Stall{1, 300 * ms, 300 * ms, 10200 * ms}, 0},
+		{"the process was paused", func(w *watched) Stall {
+			w.Begin()
+			w.pass(200*ms, nil)
+			w.now += 3 * s
+			w.SetPaused(3 * s)
+			return w.pass(200*ms, nil)
+		}, Stall{1, 300 * ms, 300 * ms, 3300 * ms}, 0},
+		{"an earlier pause is no excuse", func(w *watched) Stall {
+			w.now += 3 * s
+			w.SetPaused(3 * s)
+			w.Begin()
+			return w.pass(1500*ms, nil)
+		}, Stall{1, 1400 * ms, 1400 * ms, 1400 * ms}, 1400 * ms},
 		{"a request is queued behind its client's own requests", func(w *watched) Stall {
 			w.queued = true
 			w.Begin()

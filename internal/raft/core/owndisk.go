@@ -84,7 +84,7 @@ func (d *ownDisk) sample(now, took int64) {
 const latencyHalfLife = 10 * time.Second
 
 // age lowers the latencies while there are no writes to measure. Otherwise a disk that was slow
-// during a group's last writes would be reported as slow, and would delay elections, for good.
+// during a group's last writes would be reported as slow, and would delay elections, permanently.
 func (d *ownDisk) age(now int64) {
 	idle := d.appends.pending == 0 && d.flushes.pending == 0
 	if !idle || now-d.updatedAt < int64(latencyHalfLife) {

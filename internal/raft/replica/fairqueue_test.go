@@ -347,8 +347,8 @@ func TestWriteLimit(t *testing.T) {
 	}
 }
 
-// TestIdleDiskIsForgiven checks that slow writes are not held against a disk for good if no others
-// follow.
+// TestIdleDiskIsForgiven checks that slow writes are not held against a disk permanently if no
+// others follow.
 func TestIdleDiskIsForgiven(t *testing.T) {
 	disk := newSlowDisk(t, time.Millisecond, 100<<20)
 	disk.run(t, time.Second, func() {})

@@ -37,10 +37,21 @@ func (m *Monitor) describe(obstacles placement.Reasons) string {
 	return strings.Join(all, ", and ")
 }
 
+const (
+	// pastFailures are the obstacles whose cause may have ended without this node's knowledge.
+	pastFailures = placement.Stalled | placement.Shunned
+	// blameTime is how long they count as faults. After that, they only make other nodes the
+	// better choice.
+	blameTime = time.Minute
+)
+
 // Faults returns this replica's faults, for the status.
 func (m *Monitor) Faults() []api.Fault {
-	// A full or slow disk does not keep a node from serving.
-	obstacles := m.Obstacles() &^ placement.Minor
+	// A full or slow disk, or a lack of CPU, does not keep a node from serving.
+	obstacles := m.Obstacles() &^ placement.Tolerable
+	if m.Clock.MonotonicNS()-m.failedAtNS.Load() >= int64(blameTime) {
+		obstacles &^= pastFailures
+	}
 	if m.server.IsServing() {
 		// This node serves despite any mild obstacles. The status of each address covers the
 		// additional networks.

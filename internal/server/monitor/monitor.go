@@ -101,6 +101,7 @@ type Monitor struct {
 	unboundSinceNS   atomic.Int64
 	obstacles        atomic.Uint64 // current obstacles
 	obstaclesSinceNS atomic.Int64  // monotonic time, in nanoseconds, at which the obstacles first appeared
+	failedAtNS       atomic.Int64  // likewise, when one of pastFailures last appeared
 	// clientsHeard is set if this node leads and a client was recently active. clientsServed is set
 	// if a client is also getting responses while reachability is uncertain.
 	clientsHeard, clientsServed atomic.Bool
@@ -125,6 +126,7 @@ type Monitor struct {
 	sinceCheck   pace.Span
 	keepalive    keepalive
 	diskHealth   diskHealth
+	starvation   starvation
 	servingSince time.Time // when this node started serving or last stalled; zero if it is not serving
 
 	portOwner ownerCache
@@ -150,8 +152,9 @@ func (m *Monitor) Observation() *reach.Observation { return m.observation.Load()
 func (m *Monitor) Obstacles() placement.Reasons { return placement.Reasons(m.obstacles.Load()) }
 
 // Hindered reports whether other nodes should be preferred as the leader. Partial does not count,
-// because the others may lack the same network.
-func (m *Monitor) Hindered() bool { return m.Obstacles()&^placement.Partial != 0 }
+// because the others may lack the same network. Nor does Starved: overload starves whichever node
+// leads, and if all are starved, a low priority would only delay each election.
+func (m *Monitor) Hindered() bool { return m.Obstacles()&^(placement.Partial|placement.Starved) != 0 }
 
 // PortUnavailable reports whether another program is using the volume's port.
 func (m *Monitor) PortUnavailable() bool { return m.Obstacles()&placement.PortTaken != 0 }
@@ -213,6 +216,7 @@ func (m *Monitor) assess(ctx context.Context) <-chan struct{} {
 		observed.CannotServe = true
 	}
 	obstacles |= m.suspicion.review(m.server.PastObstacles(), m.server.Clients)
+	obstacles |= m.starvation.update(time.Now(), m.pace.Stalled())
 	if free, _, err := m.Disk.Space(); err == nil {
 		obstacles |= m.diskHealth.update(m.server.DiskTakes(), free, uint64(spec.Reserve))
 	}
@@ -373,9 +377,12 @@ func (m *Monitor) publish(obstacles placement.Reasons, view *reach.View) {
 		return
 	}
 
+	if appeared := obstacles &^ oldObstacles; appeared&pastFailures != 0 {
+		m.failedAtNS.Store(m.Clock.MonotonicNS())
+	}
 	m.view.Store(view)
 	m.obstacles.Store(uint64(obstacles))
-	if oldObstacles == 0 {
+	if oldObstacles&^placement.Tolerable == 0 {
 		m.obstaclesSinceNS.Store(m.Clock.MonotonicNS())
 	}
 
@@ -383,7 +390,7 @@ func (m *Monitor) publish(obstacles placement.Reasons, view *reach.View) {
 	if obstaclesChanged {
 		why := m.describe(obstacles)
 		switch {
-		case obstacles&^placement.Mild != 0:
+		case obstacles&^(placement.Mild|placement.Starved) != 0:
 			m.Log.Warn("this node cannot serve the volume's clients", "why", why)
 		case obstacles != 0:
 			m.Log.Warn("other nodes are preferred over this node to serve the volume", "why", why)

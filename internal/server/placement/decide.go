@@ -61,11 +61,11 @@ var policies = [causes]struct {
 	Suspect:      {tolerates: overridable, backoff: afterSuspicion},
 	Unsound:      {tolerates: lastResort, backoff: noBackoff},
 	Rebuild:      {tolerates: lastResort, backoff: noBackoff},
-	Publication:  {tolerates: Minor, backoff: afterSuspicion},
-	Evacuation:   {tolerates: Minor, backoff: noBackoff},
+	Publication:  {tolerates: Tolerable, backoff: afterSuspicion},
+	Evacuation:   {tolerates: Tolerable, backoff: noBackoff},
 	Failback:     {tolerates: 0, backoff: noBackoff},
 	Connectivity: {tolerates: 0, backoff: afterSuspicion},
-	Requested:    {tolerates: Minor, backoff: noBackoff},
+	Requested:    {tolerates: Tolerable, backoff: noBackoff},
 	// Exclude successors that would themselves want to step down, because they would transfer
 	// leadership back before the process has exited.
 	Shutdown: {tolerates: overridable | Lagging, backoff: noBackoff},
@@ -153,16 +153,68 @@ func BeforeShutdown(facts *Facts) Decision {
 	return facts.chooseSuccessor(Shutdown, "node "+facts.State.NodeName(facts.Leader.Node)+" is stopping")
 }
 
+// A stall that looks like overload may still be a fault of the leader. After these times, for the
+// causes Frozen and Slow, another member gets its chance even if it seems no better off.
+const (
+	frozenTimeout = 5 * time.Second
+	slowTimeout   = 20 * time.Second
+)
+
 // stall moves leadership away from a leader whose requests are stuck. The cause is Frozen if the
 // leader answers no requests at all, and Slow if it still answers some.
-func stall(facts *Facts, _ *History) Decision {
+func stall(facts *Facts, history *History) Decision {
+	// Requests also wait for followers, whose pauses the timing allows for.
+	noProgress := facts.Stall.NoProgress - facts.Allowance
+	oldest := facts.Stall.Oldest - facts.Allowance
+
+	var cause Cause
 	switch {
-	case facts.Stall.StalledFor() == 0:
+	case noProgress >= serving.NoProgressTimeout:
+		cause = Frozen
+	case oldest >= serving.OldestTimeout:
+		cause = Slow
+	default:
 		return Decision{}
-	case facts.Stall.NoProgress >= serving.NoProgressTimeout:
-		return facts.chooseSuccessor(Frozen, facts.Stall.String())
 	}
-	return facts.chooseSuccessor(Slow, facts.Stall.String())
+
+	why := facts.Stall.String()
+	decision := facts.chooseSuccessor(cause, why)
+	if decision.To == 0 || noProgress >= frozenTimeout || oldest >= slowTimeout {
+		return decision
+	}
+
+	narrowed := *facts
+	narrowed.Others = slices.DeleteFunc(slices.Clone(facts.Others), func(member Member) bool {
+		return whyNoBetter(facts, history, &member) != ""
+	})
+	if better := narrowed.chooseSuccessor(cause, why); better.To != 0 {
+		return better
+	}
+
+	doubt := whyNoBetter(facts, history, facts.Other(decision.To))
+	return Decision{Cause: cause, Why: why + ", but a failover is unlikely to help: " + doubt}
+}
+
+// whyNoBetter explains why requests that are stuck at the leader would probably be stuck at member
+// too, or returns "" if nothing suggests that. Clients take their load to the next leader, and add
+// their reconnections to it.
+func whyNoBetter(facts *Facts, history *History, member *Member) string {
+	for _, other := range facts.Others {
+		if other.Reasons&Stalled != 0 {
+			return "requests were recently stuck on node " + facts.State.NodeName(other.Node) + " too"
+		}
+	}
+
+	switch {
+	case member.Reasons&Starved != 0:
+		return facts.describe(member.Node, Starved)
+	case facts.Leader.Reasons&Starved != 0:
+		// That a follower has CPU to spare proves nothing, because it has no clients.
+		return facts.describe(facts.Leader.Node, Starved) + ", and its load would move with the volume"
+	case facts.Leader.Applied < history.dueIndex && member.Applied < history.dueIndex:
+		return "node " + facts.State.NodeName(member.Node) + " cannot keep up with the requests either"
+	}
+	return ""
 }
 
 // network moves leadership to a member that clients can reach better than the leader.
@@ -201,8 +253,9 @@ func network(facts *Facts, _ *History) Decision {
 	}
 
 	// Once it has stepped down, this node cannot tell whether such a fault has cleared, so it asks
-	// not to be chosen for a while.
-	decision.shun = decision.Cause == Suspect || why == reach.CutOff || why == reach.Unresponsive
+	// not to be chosen for a while. A lack of CPU has the same symptoms, but its end can be seen.
+	hiddenFault := decision.Cause == Suspect || why == reach.CutOff || why == reach.Unresponsive
+	decision.shun = hiddenFault && facts.Leader.Reasons&Starved == 0
 
 	tolerated := policies[decision.Cause].tolerates
 	var reached []Member // the best-connected members come first
@@ -281,7 +334,7 @@ func connectivity(facts *Facts, history *History) Decision {
 			better = append(better, member)
 		}
 	}
-	if len(better) == 0 || facts.Now.Sub(history.outlinkedSince) < linkDelay {
+	if len(better) == 0 || facts.Now.Sub(history.outlinkedSince) < linkDelay+facts.Allowance {
 		return Decision{}
 	}
 
@@ -312,13 +365,13 @@ func (f *Facts) chooseSuccessor(cause Cause, why string) Decision {
 }
 
 // best returns the node of the member with the mildest reasons, or 0 if members is empty. The first
-// member wins a tie. The bits of Reasons are ordered by severity, so the smallest number is the
-// mildest set.
+// member wins a tie.
 func best(members []Member) uint64 {
 	if len(members) == 0 {
 		return 0
 	}
-	return slices.MinFunc(members, func(a, b Member) int { return cmp.Compare(a.Reasons, b.Reasons) }).Node
+	bySeverity := func(a, b Member) int { return cmp.Compare(a.Reasons.severity(), b.Reasons.severity()) }
+	return slices.MinFunc(members, bySeverity).Node
 }
 
 // objections explains why the other data members are not candidates. It leaves out the tolerated

@@ -29,6 +29,9 @@ type world struct {
 	network *reach.Observation
 	stall   serving.Stall
 	history History
+
+	commit, applied uint64 // on the leader
+	allowance       time.Duration
 }
 
 func newWorld() *world {
@@ -57,7 +60,7 @@ func (w *world) see(node uint64, v reach.View) { w.reports[node].View = string(v
 
 // facts returns what node a knows as the leader.
 func (w *world) facts() *Facts {
-	status := core.Status{ID: a, Term: w.term, Peers: slices.Clone(w.peers[b:])}
+	status := core.Status{ID: a, Term: w.term, Commit: w.commit, Applied: w.applied, Peers: slices.Clone(w.peers[b:])}
 	for i := range status.Peers {
 		status.Peers[i].Report = w.reports[b+i].Encode()
 	}
@@ -65,6 +68,7 @@ func (w *world) facts() *Facts {
 	f := Gather(w.now, &w.state, &w.volume, &w.reports[a], &status)
 	f.Network = w.network
 	f.Stall = w.stall
+	f.Allowance = w.allowance
 	return f
 }
 
@@ -89,6 +93,7 @@ func obstacle(reasons Reasons) func(*world, uint64) {
 var faults = map[Reasons]func(w *world, node uint64){
 	FullDisk:    obstacle(FullDisk),
 	SlowDisk:    obstacle(SlowDisk),
+	Starved:     obstacle(Starved),
 	Standby:     func(w *world, node uint64) { w.state.Node(node).Standby = true },
 	Leaving:     func(w *world, node uint64) { w.state.Node(node).Leaving = true },
 	Partial:     obstacle(Partial),
@@ -141,7 +146,7 @@ func TestSuccessor(t *testing.T) {
 	}
 
 	const (
-		disks = FullDisk | SlowDisk
+		minor = FullDisk | SlowDisk | Starved
 		past  = Stalled | Shunned | Unpublished
 		away  = Standby | Leaving | Partial
 	)
@@ -151,29 +156,34 @@ func TestSuccessor(t *testing.T) {
 		cause  Cause
 		with   Reasons
 	}{
-		{"standby", decide(func(w *world) { faults[Standby](w, a) }), Evacuation, disks},
-		{"removal", decide(func(w *world) { w.volume.Members = []uint64{b, c} }), Evacuation, disks},
-		{"a failing agent", decide(func(w *world) { faults[Unpublished](w, a) }), Publication, disks},
-		{"move", request(0), Requested, disks},
-		{"move to b", request(b), Requested, disks | past},
+		{"standby", decide(func(w *world) { faults[Standby](w, a) }), Evacuation, minor},
+		{"removal", decide(func(w *world) { w.volume.Members = []uint64{b, c} }), Evacuation, minor},
+		{"a failing agent", decide(func(w *world) { faults[Unpublished](w, a) }), Publication, minor},
+		{"move", request(0), Requested, minor},
+		{"move to b", request(b), Requested, minor | past},
 		{"failback", decide(func(w *world) {
 			w.volume.Spec.Prefer = []string{"b"}
 			w.volume.Spec.Failback.Policy = config.FailbackAuto
 		}), Failback, 0},
 		{"fewer links", decide(func(w *world) { w.reports[a].Reaches = 2 }), Connectivity, 0},
-		{"damage", decide(func(w *world) { faults[Damaged](w, a) }), Unsound, disks | past | away},
-		{"incomplete", decide(func(w *world) { faults[Incomplete](w, a) }), Unsound, disks | past | away},
-		{"rebuild", decide(func(w *world) { faults[Rebuilding](w, a) }), Rebuild, disks | past | away},
-		{"no carrier", decide(unplug), Unreachable, disks | past | away},
-		{"broken path", decide(breakPath), Suspect, disks | past},
+		{"damage", decide(func(w *world) { faults[Damaged](w, a) }), Unsound, minor | past | away},
+		{"incomplete", decide(func(w *world) { faults[Incomplete](w, a) }), Unsound, minor | past | away},
+		{"rebuild", decide(func(w *world) { faults[Rebuilding](w, a) }), Rebuild, minor | past | away},
+		{"no carrier", decide(unplug), Unreachable, minor | past | away},
+		{"broken path", decide(breakPath), Suspect, minor | past},
 		{
 			"one slow request",
-			decide(func(w *world) { w.stall.Oldest = serving.OldestTimeout }),
+			decide(func(w *world) { w.stall.Oldest = slowTimeout }),
 			Slow,
-			disks | past | away,
+			minor | past | away,
 		},
-		{"no answers", decide(freeze), Frozen, disks | past | away | Lagging | Isolated | Incomplete | Damaged},
-		{"shutdown", func(w *world) Decision { return BeforeShutdown(w.facts()) }, Shutdown, disks | past | Lagging},
+		{
+			"no answers",
+			decide(func(w *world) { w.stall.NoProgress = frozenTimeout }),
+			Frozen,
+			minor | past | away | Lagging | Isolated | Incomplete | Damaged,
+		},
+		{"shutdown", func(w *world) Decision { return BeforeShutdown(w.facts()) }, Shutdown, minor | past | Lagging},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			w := newWorld()
@@ -253,6 +263,15 @@ func TestChoice(t *testing.T) {
 			faults[Shunned](w, b)
 			faults[Standby](w, c)
 		}, c},
+		{"a fit node before a starved one", func(w *world) {
+			faults[Standby](w, a)
+			faults[Starved](w, b)
+		}, c},
+		{"a starved node before one that clients did not reach", func(w *world) {
+			unplug(w)
+			faults[Shunned](w, b)
+			faults[Starved](w, c)
+		}, c},
 		{"the longest log after a stall", func(w *world) {
 			freeze(w)
 			w.peers[c].Match = 9
@@ -280,6 +299,60 @@ func TestChoice(t *testing.T) {
 			tt.change(w)
 			if d := w.decide(); d.To != tt.want || d.Why == "" {
 				t.Errorf("got %+v, want node %d and an explanation", d, tt.want)
+			}
+		})
+	}
+}
+
+// TestBetterOff checks when a leader whose requests are stuck gives way, and to which node.
+func TestBetterOff(t *testing.T) {
+	const soon, soonIfSlow = serving.NoProgressTimeout, serving.OldestTimeout
+	for _, tt := range []struct {
+		name         string
+		change       func(w *world)
+		to           uint64
+		frozen, slow time.Duration
+	}{
+		{"the others are well", func(*world) {}, b, soon, soonIfSlow},
+		{"a longer timing", func(w *world) { w.allowance = time.Second }, b, soon + time.Second, 3 * time.Second},
+		{"one is starved", func(w *world) { faults[Starved](w, b) }, c, soon, soonIfSlow},
+		{"both are starved", func(w *world) {
+			faults[Starved](w, b)
+			faults[Starved](w, c)
+		}, b, frozenTimeout, slowTimeout},
+		{"the leader is starved", func(w *world) { faults[Starved](w, a) }, b, frozenTimeout, slowTimeout},
+		{"the last move was futile", func(w *world) { faults[Stalled](w, b) }, c, frozenTimeout, slowTimeout},
+		{"entries are costly for all", func(w *world) {
+			w.commit = 9
+			w.peers[b].Applied = 3
+		}, b, frozenTimeout, slowTimeout},
+		{"one keeps up", func(w *world) {
+			w.commit = 9
+			w.peers[c].Applied = 9
+		}, c, soon, soonIfSlow},
+		{"a read hangs beside writes", func(w *world) {
+			w.applied = w.commit
+			w.commit++
+		}, b, soon, soonIfSlow},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			for cause, want := range map[Cause]time.Duration{Frozen: tt.frozen, Slow: tt.slow} {
+				w := newWorld()
+				var d Decision
+				for d.To == 0 && w.stall.Oldest < time.Minute {
+					w.now = w.now.Add(serving.WatchInterval)
+					w.stall.Oldest += serving.WatchInterval
+					if cause == Frozen {
+						w.stall.NoProgress = w.stall.Oldest
+					}
+					tt.change(w)
+					d = w.decide()
+				}
+
+				if d.To != tt.to || d.Cause != cause || w.stall.Oldest != want {
+					t.Errorf("got %+v after %v, want a move to node %d with the cause %v after %v",
+						d, w.stall.Oldest, tt.to, cause, want)
+				}
 			}
 		})
 	}
@@ -401,7 +474,11 @@ func TestObstacles(t *testing.T) {
 	}{
 		"a member sees its own carrier": {unplug, 0, time.Minute},
 		"cut off":                       {cutOff, Shunned, whileShunned.first},
-		"no answers":                    {freeze, Stalled, whileStalled.first},
+		"cut off while short of CPU": {func(w *world) {
+			cutOff(w)
+			faults[Starved](w, a)
+		}, 0, time.Minute},
+		"no answers": {freeze, Stalled, whileStalled.first},
 	} {
 		t.Run(name, func(t *testing.T) {
 			w := newWorld()

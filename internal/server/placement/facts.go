@@ -22,6 +22,8 @@ type Member struct {
 	Reasons Reasons
 	// Match is the last index that is known to be in the member's log.
 	Match uint64
+	// Applied is the last index that the member is known to have applied.
+	Applied uint64
 	// Links is the number of other members with which this member has two-way connectivity, or -1
 	// if unknown.
 	Links int
@@ -46,15 +48,20 @@ type Facts struct {
 	Network *reach.Observation
 	// Stall describes the requests that are waiting at the leader.
 	Stall serving.Stall
+	// Commit is the index of the last committed entry.
+	Commit uint64
+	// Allowance is how much longer than by default a live member may be silent at present.
+	Allowance time.Duration
 }
 
 // Gather assesses the members of a volume from the cluster state, the leader's own report, and the
-// leader's Raft status. The caller adds Network and Stall.
+// leader's Raft status. The caller adds Network, Stall and Allowance.
 func Gather(
 	now time.Time, state *cluster.State, vol *cluster.Volume, own *peerreport.Report, status *core.Status,
 ) *Facts {
-	facts := &Facts{Now: now, Term: status.Term, State: state, Volume: vol}
+	facts := &Facts{Now: now, Term: status.Term, State: state, Volume: vol, Commit: status.Commit}
 	facts.Leader = facts.member(status.ID.Node(), own)
+	facts.Leader.Applied = status.Applied
 
 	peers := status.Peers
 	nodes := make([]uint64, len(peers))
@@ -117,6 +124,7 @@ func (f *Facts) peer(status *core.PeerStatus) Member {
 	}
 	member := f.member(node, &report)
 	member.Match = status.Match
+	member.Applied = status.Applied
 
 	// A partial view of the networks counts against a member only if the leader does better.
 	member.missesNetwork = member.Reasons&Partial != 0

@@ -17,6 +17,10 @@ type History struct {
 	// outlinkedSince is when an eligible member became better connected than the leader, or zero if
 	// there is no such member.
 	outlinkedSince time.Time
+	// dueIndex was committed at least applyTime ago, so a member that keeps up has applied it.
+	// nextDueIndex takes its place at nextDueAt.
+	dueIndex, nextDueIndex uint64
+	nextDueAt              time.Time
 	// moveBackoffs holds a separate back-off for each cause, so that a client that provokes moves
 	// for one cause cannot delay the reaction to another, such as a pulled cable.
 	moveBackoffs              [causes]backoff
@@ -54,6 +58,8 @@ const (
 	stableMargin = 5 * time.Second
 	// forgetAfter is how long after the end of a pause the back-off is reset.
 	forgetAfter = 20 * time.Minute
+	// applyTime is ample time for a member to apply a committed entry and to report that.
+	applyTime = 300 * time.Millisecond
 	// maxDoublings keeps a pause from overflowing.
 	maxDoublings = 10
 )
@@ -113,6 +119,12 @@ func (h *History) Observe(facts *Facts) {
 		eligibleSince[member.Node] = since
 	}
 	h.eligibleSince = eligibleSince
+
+	if !facts.Now.Before(h.nextDueAt) {
+		h.dueIndex = h.nextDueIndex
+		h.nextDueIndex = facts.Commit
+		h.nextDueAt = facts.Now.Add(applyTime)
+	}
 
 	outlinked := slices.ContainsFunc(facts.Others, facts.betterConnected)
 	switch {

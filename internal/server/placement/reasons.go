@@ -12,8 +12,8 @@ import (
 // member is eligible to lead.
 type Reasons uint32
 
-// The reasons are ordered from mildest to worst, so the member with the numerically smaller set is
-// the better choice. Nodes exchange these values, so changing them needs a new cluster version.
+// The reasons up to Witness are ordered from mildest to worst; see severity. Nodes exchange these
+// values, so changing them needs a new cluster version. A node ignores those that it does not know.
 const (
 	// FullDisk means that the member's disk has less free space than the volume's reserve.
 	FullDisk Reasons = 1 << iota
@@ -58,25 +58,29 @@ const (
 	Silent
 	// Witness means that the member holds no data.
 	Witness
+	// Starved means that the member's process is short of CPU or keeps being paused.
+	Starved
 )
 
 // Classes of reasons. Each includes the ones before it.
 const (
-	// Minor reasons do not keep a member from taking over in a planned transfer.
+	// Minor reasons concern a disk that still works.
 	Minor = FullDisk | SlowDisk
+	// Tolerable reasons do not keep a member from taking over in a planned transfer.
+	Tolerable = Minor | Starved
 	// overridable reasons are based on past events, and the member cannot detect whether they have
 	// cleared. If an administrator names the member explicitly, they are assumed to have cleared.
-	overridable = Minor | Stalled | Shunned | Unpublished
+	overridable = Tolerable | Stalled | Shunned | Unpublished
 	// A member with only lastResort reasons is still better than a leader that is failing its
 	// clients.
 	lastResort = overridable | Standby | Leaving | Partial
 	// A member with only desperate reasons is still better than having no leader.
 	desperate = lastResort | Lagging | Isolated | Incomplete | Damaged
 
-	// Mild are the obstacles despite which a node serves clients if no other node can.
-	Mild = overridable | Partial
+	// Mild and Starved are the obstacles despite which a node serves clients if no other node can.
+	Mild = overridable&^Starved | Partial
 	// obstacles are the reasons that a member finds out and reports itself.
-	obstacles = Mild | Isolated | NoCarrier | NoNetwork | PortTaken
+	obstacles = Mild | Starved | Isolated | NoCarrier | NoNetwork | PortTaken
 
 	// Transient reasons often clear within moments, so a request to move waits for them briefly.
 	Transient = Lagging | Incomplete | CatchingUp | Silent
@@ -84,6 +88,14 @@ const (
 
 // within reports whether all of the reasons belong to a class.
 func (r Reasons) within(class Reasons) bool { return r&^class == 0 }
+
+// severity returns a number that is smaller for the better choice of leader.
+func (r Reasons) severity() Reasons {
+	if r&Starved != 0 {
+		return r&^Starved | SlowDisk // it delays clients in the same way
+	}
+	return r
+}
 
 // descriptions has the code and the text of each reason, the worst first.
 var descriptions = []struct {
@@ -113,6 +125,7 @@ var descriptions = []struct {
 	{Partial, "partial", "node $node cannot reach all networks in which the volume has addresses"},
 	{Leaving, "leaving", "node $node is being removed from the volume"},
 	{Standby, api.ReasonStandby, "node $node is in standby"},
+	{Starved, "starved", "node $node is short of CPU or is being paused"},
 	{SlowDisk, "slow-disk", "the disk of node $node is slow"},
 	{FullDisk, "full-disk", "the disk of node $node is full or nearly full"},
 }
@@ -149,7 +162,7 @@ func (r Reasons) Explain(node string, mount config.Mount) []api.Reason {
 // effect returns what the reasons mean for the member's chances to lead, as the status shows it.
 func (r Reasons) effect() api.Effect {
 	switch {
-	case r.within(Minor):
+	case r.within(Tolerable):
 		return api.EffectAvoided
 	case r.within(lastResort | Lagging | Isolated):
 		return api.EffectLastResort

@@ -10,6 +10,7 @@ import (
 
 	"holdfast/client/api"
 	"holdfast/internal/base/cause"
+	"holdfast/internal/base/pace"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/internal/raft/core"
@@ -301,6 +302,7 @@ func (mv *mover) factsOf(state *cluster.State, vol *cluster.Volume, raft *core.S
 	mv.reporter.fillFitness(&own)
 
 	facts := placement.Gather(time.Now(), state, vol, &own, raft)
+	facts.Allowance = pace.From(mv.ctx).Allowance()
 	if mv.isServing() {
 		facts.Network = mv.monitor.Observation()
 		if stall := mv.stalls.current.Load(); stall != nil {

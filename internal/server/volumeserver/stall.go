@@ -3,6 +3,7 @@ package volumeserver
 import (
 	"sync/atomic"
 
+	"holdfast/internal/base/pace"
 	"holdfast/internal/nfs/serving"
 )
 
@@ -15,6 +16,7 @@ type stalls struct {
 
 // sampleStalls records whether clients are waiting, and returns true if so.
 func (q *requests) sampleStalls() bool {
+	q.stalls.watch.SetPaused(pace.From(q.ctx).Stalled())
 	queued := q.replica.HasQueuedProposals() || q.turnstile.Backlogged()
 	stall := q.stalls.watch.Sample(q.platform.MonotonicNS(), q.isServing(), queued)
 	q.stalls.totalWaitNS.Store(int64(stall.TotalWait))
