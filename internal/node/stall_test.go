@@ -2,6 +2,7 @@ package node_test
 
 import (
 	"context"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -130,6 +131,37 @@ func TestLeaderStalls(t *testing.T) {
 			c.ExpectEqualReplicas()
 		})
 	}
+}
+
+// TestPausedNodeIsAvoided checks that the leader learns of a follower's pauses, and forgets them.
+func TestPausedNodeIsAvoided(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		c := newCluster(t, nodetest.Options{}).startAll()
+		paused := c.Other(c.Leader())
+		starvedNodes := func() (names []string) {
+			_, volume, err := c.View(c.Leader())
+			c.Must(err)
+			for _, replica := range volume.Replicas {
+				if slices.ContainsFunc(replica.Reasons, func(r api.Reason) bool { return r.Code == "starved" }) {
+					names = append(names, replica.Node)
+				}
+			}
+			return names
+		}
+
+		for range 3 {
+			paused.Pause(time.Second)
+			time.Sleep(2 * time.Second)
+		}
+		if got := starvedNodes(); !slices.Equal(got, []string{paused.Name}) {
+			t.Errorf("after three pauses, the nodes %v are starved, want only %s", got, paused.Name)
+		}
+
+		time.Sleep(25 * time.Second)
+		if got := starvedNodes(); len(got) > 0 {
+			t.Errorf("long after the pauses, the nodes %v are starved, want none", got)
+		}
+	})
 }
 
 // event waits until the cluster has an event with the given text.
