@@ -30,6 +30,8 @@ const (
 	situationTimeout = 4 * time.Minute
 	// settleTime is how long status gets to become OK in a run without rests.
 	settleTime = 10 * time.Second
+	// killTimeout bounds the failover after a rest, so that the next one is not late.
+	killTimeout = 30 * time.Second
 	// bootTime is enough to start a guest and to mount.
 	bootTime = 8 * time.Second
 )
@@ -100,7 +102,7 @@ func (t *trial) each(f func(*side) error) error {
 	})...)
 }
 
-// run forms the clusters and measures the situation. The clusters keep running without clients.
+// run forms the clusters and measures the situation. The clusters keep running without load.
 func (t *trial) run(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, situationTimeout)
 	defer cancel()
@@ -194,7 +196,7 @@ func (t *trial) rest(ctx context.Context) error {
 	}
 
 	due := t.ended.Add(t.options.Rest)
-	ctx, cancel := context.WithDeadline(ctx, due.Add(situationTimeout))
+	ctx, cancel := context.WithDeadline(ctx, due.Add(killTimeout))
 	defer cancel()
 	if err := sleepUntil(ctx, due.Add(-bootTime)); err != nil {
 		return err
@@ -215,7 +217,7 @@ func (t *trial) rest(ctx context.Context) error {
 		return err
 	}
 
-	// There is only one trial, because a node that restarts forgets the trouble.
+	// It is killed only once, because a node that restarts forgets the trouble.
 	name := fmt.Sprintf("wait when the leader is killed %.0f s later, s", time.Since(t.ended).Seconds())
 	waited, err := three.killLeader(ctx, probe)
 	if err != nil {

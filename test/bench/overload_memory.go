@@ -164,7 +164,10 @@ func timeJob(ctx context.Context, job func(context.Context) error) string {
 	case ctx.Err() != nil:
 		return fmt.Sprintf("not done after %.0f s", time.Since(began).Seconds())
 	}
-	return fmt.Sprintf("failed: %.200s", strings.Join(strings.Fields(err.Error()), " "))
+
+	// The last line has the cause.
+	lines := strings.Split(strings.TrimSpace(err.Error()), "\n")
+	return "failed: " + lines[len(lines)-1]
 }
 
 // replaceNode replaces the last node, and waits until the new one has the data of all volumes.

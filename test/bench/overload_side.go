@@ -179,19 +179,21 @@ func (s *side) stopTasks() {
 	clear(s.tasks)
 }
 
-// dismissClients ends the clients' process and the guest.
-func (s *side) dismissClients() (err error) {
-	if s.clients != nil {
-		err = s.clients.Kill()
+// dismissClients ends the clients' process. The guest stays, because a machine that vanishes would
+// be another trouble.
+func (s *side) dismissClients() error {
+	if s.clients == nil {
+		return nil
 	}
-	if s.guest != nil {
-		err = errors.Join(err, s.guest.PowerOff())
-	}
-	return err
+	return s.clients.Kill()
 }
 
-// bootGuest starts a Linux client, which mounts the first volume on /mnt.
+// bootGuest starts a Linux client, which mounts the first volume on /mnt, unless there is one.
 func (s *side) bootGuest(ctx context.Context, version string) error {
+	if s.guest != nil {
+		return nil
+	}
+
 	guests, err := s.lab.Boot(ctx, 1)
 	if err != nil {
 		return err

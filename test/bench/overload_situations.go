@@ -389,13 +389,18 @@ func measureDD(ctx context.Context, in *lab.Lab) (float64, error) {
 	}
 	disk.SetSpeed(slowFlushes)
 
-	began := time.Now()
-	dd := exec.CommandContext(ctx, "dd", "if=/dev/zero", "of="+filepath.Join(dir, "file"),
-		"bs=1M", fmt.Sprint("count=", sizeMiB), "conv=fsync")
-	if out, err := dd.CombinedOutput(); err != nil {
-		return 0, fmt.Errorf("dd: %w: %s", err, out)
+	// The best run counts, because a disturbed one would flatter Holdfast.
+	best := 0.0
+	for run := range 3 {
+		began := time.Now()
+		dd := exec.CommandContext(ctx, "dd", "if=/dev/zero", "of="+filepath.Join(dir, fmt.Sprint(run)),
+			"bs=1M", fmt.Sprint("count=", sizeMiB), "conv=fsync")
+		if out, err := dd.CombinedOutput(); err != nil {
+			return 0, fmt.Errorf("dd: %w: %s", err, out)
+		}
+		best = max(best, sizeMiB/time.Since(began).Seconds())
 	}
-	return sizeMiB / time.Since(began).Seconds(), nil
+	return best, nil
 }
 
 func measureFresh(ctx context.Context, t *trial) error {

@@ -287,8 +287,8 @@ func idle(ctx context.Context, args Args, ready func()) (work.Trace, error) {
 	})
 }
 
-// RushTimeout is how long the clients of Rush wait for their replies.
-const RushTimeout = 45 * time.Second
+// rushTimeout is how long the clients of Rush wait for their replies.
+const rushTimeout = 45 * time.Second
 
 func rush(ctx context.Context, args Args, ready func()) (work.Trace, error) {
 	mounts := make([]nfsclient.Client, args.Count)
@@ -314,7 +314,7 @@ func rush(ctx context.Context, args Args, ready func()) (work.Trace, error) {
 	ready()
 	<-ctx.Done()
 
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), RushTimeout)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), rushTimeout)
 	defer cancel()
 	return runWorkers(ctx, args.Count, func(i int, trace *work.Trace) error {
 		return trace.Record(func() error {
