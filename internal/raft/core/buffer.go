@@ -245,6 +245,7 @@ func (b *buffering) flush() {
 // FlushDone reports that the flush that Output.Flush requested is done.
 func (c *Core) FlushDone(now int64) {
 	c.now = now
+	c.noticeStall()
 	c.disk.recordFlush(now)
 
 	buffer := &c.buffer

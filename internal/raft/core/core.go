@@ -94,6 +94,12 @@ func (c Config) withDefaults() Config {
 	return c
 }
 
+// incomplete reports whether the state machine is still fetching data.
+func (c *Config) incomplete() bool { return c.Incomplete != nil && c.Incomplete() }
+
+// stateless reports whether id is a witness that gets neither payloads nor state in this group.
+func (c *Config) stateless(id uint64) bool { return durable.IsWitness(id) && !c.WitnessState }
+
 // Core is the protocol state of one member of a Raft group. It performs no I/O. Its methods must be
 // called from one goroutine at a time, and now is a monotonic time in nanoseconds that never
 // decreases. After any call, Take returns the resulting work. A Core panics when an invariant is
@@ -118,9 +124,8 @@ type Core struct {
 	quiet      quiescence
 	outbox     outbox
 
-	// lastTick is the time of the last tick. punctual means that the next one is due a tick later.
-	lastTick int64
-	punctual bool
+	// ranAt is when this replica's process was last seen to run; see noticeStall.
+	ranAt int64
 	// confNeedsWrite means that a confIndex newer than stableConfIndex must be written.
 	confNeedsWrite bool
 	// proposedBytes is the size of the entries proposed in this term and not yet applied.
@@ -184,7 +189,7 @@ func assemble(now int64, cfg Config) *Core {
 	}
 	shared.pacing.setFloor(now, cfg.Timing)
 
-	core := &Core{member: shared, lastTick: now}
+	core := &Core{member: shared, ranAt: now}
 	core.blank = blank{member: shared}
 	core.install = install{member: shared, sends: make(map[uint64]uint64)}
 	core.succession = succession{member: shared, facts: Succession{LastServed: now}}
@@ -320,7 +325,7 @@ func (c *Core) membersChanged() {
 // accepted, even if it is not a known member; the transport has already verified that it belongs to
 // the cluster. The sender may have been added by an entry that has not arrived here yet, and a
 // joining replica learns about the group from its current leader.
-func (mb *member) validSender(id uint64) bool { return id != mb.cfg.ID && id != 0 }
+func (c *Config) validSender(id uint64) bool { return id != c.ID && id != 0 }
 
 // Tick advances the Core's time. It should be called every TickInterval; a quiescent member
 // ignores some calls.
@@ -330,11 +335,9 @@ func (c *Core) Tick(now int64) {
 	}
 
 	c.now = now
-	c.pacing.update(now)
+	c.pacing.onTick(now)
 	c.noticeStall()
-
 	c.disk.age(now)
-	c.flowControl.noteRunning(now, int64(c.pacing.floor.Tick))
 
 	if c.isBlank() {
 		c.blank.onTick()
@@ -358,22 +361,21 @@ func (c *Core) Tick(now int64) {
 	c.quiet.maybeEnter()
 }
 
-// noticeStall reacts to a tick that is late because this replica's own process was stalled.
+// noticeStall keeps a stall of this replica's own process from being blamed on its disk or its
+// leader. It is called at each tick, and before any work is timed, because after a stall the work
+// may be reported first.
 func (c *Core) noticeStall() {
 	tick := int64(c.pacing.floor.Tick)
-	late := c.now - c.lastTick - tick
-	if c.punctual {
-		c.pacing.observe(c.now, time.Duration(late))
+	stalled := c.now - c.ranAt - tick
+	c.ranAt = c.now
+	if stalled <= QuietStride*tick {
+		return
 	}
-	c.lastTick = c.now
-	c.punctual = true
 
-	if late > QuietStride*tick {
-		// The messages that have arrived in the meantime are processed before the leader is
-		// suspected.
-		c.election.campaignAt = max(c.election.campaignAt, c.now+3*c.tickNS())
-		c.disk.discount(late)
-	}
+	// The messages that have arrived in the meantime are processed before the leader is suspected.
+	c.election.campaignAt = max(c.election.campaignAt, c.now+3*c.pacing.tickNS())
+	c.disk.discount(stalled)
+	c.flowControl.discount(c.now, stalled+tick)
 }
 
 // tickLeader does a leader's periodic work. Several of the steps can end its leadership.
@@ -401,7 +403,7 @@ func (c *Core) tickLeader() {
 // Step processes a message from another replica. Invalid messages are dropped.
 func (c *Core) Step(now int64, msg raftpb.Message) {
 	c.now = now
-	if msg.To != c.cfg.ID || !c.validSender(msg.From) {
+	if msg.To != c.cfg.ID || !c.cfg.validSender(msg.From) {
 		return
 	}
 	if durable.IsWitness(msg.From) && !c.insync.admitWitness(&msg) {

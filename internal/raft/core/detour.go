@@ -126,7 +126,7 @@ func (h *handover) isSupplying() bool {
 	if h.streak.count == 0 || elapsed >= int64(maxStandIn) {
 		return false
 	}
-	if elapsed < h.electionTimeout() {
+	if elapsed < h.pacing.electionTimeout() {
 		return true // the members have yet to say where their logs end
 	}
 

@@ -52,7 +52,7 @@ func (el *election) resetTimer() {
 	// The back-off and a lengthened timing allow for the same slowness, so the longer one applies.
 	// Their product would leave a group without a leader for half a minute.
 	tick := int64(el.pacing.floor.Tick)
-	lengthened := el.electionTimeout() / tick
+	lengthened := el.pacing.electionTimeout() / tick
 	ticks = max(ticks, lengthened)
 	spread = max(spread, lengthened/2)
 
@@ -78,7 +78,7 @@ func (el *election) onTick(mayLead bool) {
 		el.step(msg)
 	}
 
-	unfit := el.install.needed || el.lowPriority || el.incomplete()
+	unfit := el.install.needed || el.lowPriority || el.cfg.incomplete()
 	goesLast := unfit || el.memory.powerLost
 	if !mayLead || !el.inVoters(el.cfg.ID) || el.diskHangs() {
 		return
@@ -100,11 +100,11 @@ func (el *election) campaignDue(goesLast bool) int64 {
 		// There is no point in waiting for a dead leader any longer than the promise requires.
 		due = min(due, el.lease.promisedUntil+el.stagger())
 	}
-	if el.disk.lastLatency >= el.tickNS() {
-		due += min(2*el.disk.lastLatency, 2*el.electionTimeout()) // members with faster disks go first
+	if el.disk.lastLatency >= el.pacing.tickNS() {
+		due += min(2*el.disk.lastLatency, 2*el.pacing.electionTimeout()) // members with faster disks go first
 	}
 	if goesLast {
-		due += 2 * el.electionTimeout() // members that can serve and have normal priority go first
+		due += 2 * el.pacing.electionTimeout() // members that can serve and have normal priority go first
 	}
 	return due
 }
@@ -119,7 +119,7 @@ func (el *election) trackRequest(msg *raftpb.Message) {
 		return request.To == msg.To
 	})
 	el.unansweredRequests = append(el.unansweredRequests, *msg)
-	el.resendAt = el.now + el.electionTimeout()/2
+	el.resendAt = el.now + el.pacing.electionTimeout()/2
 }
 
 // trackAnswer forgets the request that msg answers.
@@ -215,7 +215,7 @@ func (el *election) stagger() int64 {
 			rank++
 		}
 	}
-	return rank * 2 * el.tickNS()
+	return rank * 2 * el.pacing.tickNS()
 }
 
 // PeerGone reports that a member's process is known to be dead: its connections closed and a new
@@ -374,7 +374,7 @@ func (el *election) step(msg raftpb.Message) {
 		if fromRival && el.outranks(&msg) {
 			// The vote may be split. Random timeouts could split it again, so one of the rivals
 			// campaigns again before any of them expires.
-			el.campaignAt = min(el.campaignAt, el.now+el.electionTimeout()/2)
+			el.campaignAt = min(el.campaignAt, el.now+el.pacing.electionTimeout()/2)
 		}
 	}
 }

@@ -50,9 +50,7 @@ type flowSample struct {
 	bytes        uint64 // in flight at proposedAt, including the entry
 	bytesLeft    uint64 // the part of bytes that is not applied yet
 	windowFilled bool   // the window has been full since proposedAt
-
-	lastRanAt int64 // when this process was last seen to run
-	stalledNS int64 // for how long it has not run since proposedAt
+	stalledNS    int64  // for how long this process has not run since proposedAt
 }
 
 // newFlowControl starts with a small window, because the speed of the disks is unknown. minWindow
@@ -85,20 +83,16 @@ func (f *flowControl) proposed(now int64, inFlight uint64) {
 
 	// Of several entries that are proposed together, the last has the whole queue ahead of it.
 	if f.sample.bytesLeft == 0 || f.sample.proposedAt == now {
-		f.sample = flowSample{proposedAt: now, lastRanAt: now, bytes: inFlight, bytesLeft: inFlight}
+		f.sample = flowSample{proposedAt: now, bytes: inFlight, bytesLeft: inFlight}
 	}
 	if inFlight >= f.window {
 		f.sample.windowFilled = true
 	}
 }
 
-// noteRunning records that this process is running. It must be called at each tick and before
-// applied. A gap of several ticks between two calls means that the process was stalled.
-func (f *flowControl) noteRunning(now, tickNS int64) {
-	if gap := now - f.sample.lastRanAt; gap > 3*tickNS {
-		f.sample.stalledNS += gap
-	}
-	f.sample.lastRanAt = now
+// discount records that this process has not run for the last stalledNS nanoseconds.
+func (f *flowControl) discount(now, stalledNS int64) {
+	f.sample.stalledNS += min(stalledNS, now-f.sample.proposedAt)
 }
 
 // applied records that the given number of bytes are no longer in flight. Once they include the

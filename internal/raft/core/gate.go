@@ -26,7 +26,7 @@ func (s *insync) hold(msg raftpb.Message) {
 		keep--
 	}
 
-	if s.stateless(msg.To) {
+	if s.cfg.stateless(msg.To) {
 		msg.Entries = withoutPayloads(msg.Entries)
 	}
 	s.gates[msg.To] = append(held[:keep], msg)

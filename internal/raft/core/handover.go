@@ -86,7 +86,7 @@ func (h *handover) start(to uint64, note string) (uint64, error) {
 	if err != nil {
 		return 0, err
 	}
-	h.transfer = transfer{active: true, to: to, note: note, deadline: h.now + h.stretched(drainTimeout)}
+	h.transfer = transfer{active: true, to: to, note: note, deadline: h.now + h.pacing.stretched(drainTimeout)}
 	h.advance()
 	return to, nil
 }
@@ -148,7 +148,7 @@ func (h *handover) canTakeOver(
 		knowsMembers = peer.report.confIndex >= h.confIndex
 	}
 
-	replicating := now-peer.lastSeen < h.electionTimeout() && progress.State == tracker.StateReplicate
+	replicating := now-peer.lastSeen < h.pacing.electionTimeout() && progress.State == tracker.StateReplicate
 	return replicating && knowsMembers && peer.report.hasAtMost(tolerated)
 }
 
@@ -163,7 +163,7 @@ func (c *Core) tickTransfer() {
 	// own campaign.
 	c.election.campaignSoon()
 	if c.handover.resigned {
-		c.election.campaignAt = c.now + 3*c.electionTimeout() // prefer any other member
+		c.election.campaignAt = c.now + 3*c.pacing.electionTimeout() // prefer any other member
 	}
 }
 
@@ -189,7 +189,7 @@ func (h *handover) advance() (failed bool) {
 	drained := h.applied == h.lastIndex
 	switch {
 	case drained && h.hasAppliedConf(transfer.to):
-		transfer.deadline = h.now + h.electionTimeout()
+		transfer.deadline = h.now + h.pacing.electionTimeout()
 		h.releaseLease()
 		h.rawNode.TransferLeader(transfer.to)
 	case h.diskHangs() && h.mayResignTo(transfer.to):
@@ -246,7 +246,7 @@ func (h *handover) tickStandIn() {
 
 	// This leader has not served, so there are no proposals to wait for.
 	h.lease.released = true
-	h.transfer = transfer{active: true, to: to, deadline: h.now + h.electionTimeout()}
+	h.transfer = transfer{active: true, to: to, deadline: h.now + h.pacing.electionTimeout()}
 	h.rawNode.TransferLeader(to)
 }
 
@@ -264,7 +264,7 @@ func (h *handover) tickRemoved() {
 		return // retry later
 	}
 
-	h.transfer = transfer{active: true, to: to, deadline: h.now + h.stretched(drainTimeout)}
+	h.transfer = transfer{active: true, to: to, deadline: h.now + h.pacing.stretched(drainTimeout)}
 	h.advance()
 }
 

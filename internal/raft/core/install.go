@@ -135,7 +135,7 @@ func (c *Core) SnapshotDone(now int64, to uint64, ok bool) {
 func (c *Core) BeginInstall(now int64, from, term, index uint64) error {
 	c.now = now
 	switch {
-	case c.isBlank() || !c.validSender(from) || c.pair.isolated():
+	case c.isBlank() || !c.cfg.validSender(from) || c.pair.isolated():
 		return fmt.Errorf("%w: not participating yet", ErrSnapshotRefused)
 	case durable.IsWitness(from):
 		return fmt.Errorf("%w: a witness may not send full copies", ErrSnapshotRefused)
@@ -230,7 +230,7 @@ func (in *install) onTick() {
 	}
 
 	otherLeader := in.state.lead != 0 && in.state.lead != in.sender
-	stalled := in.now-in.progressAt >= in.stretched(installStall)
+	stalled := in.now-in.progressAt >= in.pacing.stretched(installStall)
 	if otherLeader && stalled {
 		in.aborted = true
 		in.out.StopInstall = true
@@ -382,7 +382,7 @@ func (in *install) responds(id uint64) bool {
 	if peer == nil || peer.gone {
 		return false
 	}
-	return peer.lastSeen != 0 && in.now-peer.lastSeen < in.stretched(silentAfter)
+	return peer.lastSeen != 0 && in.now-peer.lastSeen < in.pacing.stretched(silentAfter)
 }
 
 // incoming reports whether a snapshot is about to replace this replica's state or log: one is

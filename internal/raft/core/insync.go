@@ -132,7 +132,7 @@ func (s *insync) updateGating(id uint64, peer *peer, progress tracker.Progress) 
 	// Reports from another term do not count, and a hung disk is covered by SyncTimeout.
 	reportedInTerm := peer.echoedBeatAt != 0
 	able := !reportedInTerm || peer.report.hasAtMost(flagsMild|flagDiskHangs)
-	heard := !peer.gone && s.now-max(peer.lastSeen, sync.termStartedAt) < s.electionTimeout()
+	heard := !peer.gone && s.now-max(peer.lastSeen, sync.termStartedAt) < s.pacing.electionTimeout()
 
 	if sync.gatesWitnesses {
 		slow := s.laggedTooLong(progress.Match) && s.witnessActive()
@@ -162,7 +162,7 @@ func (s *insync) updateGating(id uint64, peer *peer, progress tracker.Progress) 
 func (s *insync) laggedTooLong(match uint64) bool {
 	for _, mark := range s.marks {
 		if mark.index > match {
-			return s.now-mark.at >= s.stretched(s.cfg.SyncTimeout)
+			return s.now-mark.at >= s.pacing.stretched(s.cfg.SyncTimeout)
 		}
 	}
 	return false

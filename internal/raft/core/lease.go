@@ -123,14 +123,14 @@ func (l *lease) backInContact() {
 	// The next heartbeat was not due before a tick had passed.
 	delay := l.delaySince(l.deposition.confirmedAt + int64(l.pacing.floor.Tick))
 	l.pacing.observe(l.now, delay)
-	l.deposition = deposition{delay: delay, reportUntil: l.now + l.electionTimeout()}
+	l.deposition = deposition{delay: delay, reportUntil: l.now + l.pacing.electionTimeout()}
 }
 
 // delaySince returns the time since start, or 0 if a member has died meanwhile. A wait for a
 // process to restart says nothing about the speed of the machines.
 func (l *lease) delaySince(start int64) time.Duration {
 	// The death is noticed at once, and the next heartbeat may be sent a little later.
-	if l.memberDiedAt != 0 && l.memberDiedAt >= start-QuietStride*l.tickNS() {
+	if l.memberDiedAt != 0 && l.memberDiedAt >= start-QuietStride*l.pacing.tickNS() {
 		return 0
 	}
 	return time.Duration(max(l.now-start, 0))

@@ -133,7 +133,7 @@ func (mb *member) isLeader() bool { return mb.state.role == raft.StateLeader }
 // seenRecently reports whether a peer, which may be nil, has sent anything within an election
 // timeout.
 func (mb *member) seenRecently(peer *peer) bool {
-	return peer != nil && mb.now-peer.lastSeen < mb.electionTimeout()
+	return peer != nil && mb.now-peer.lastSeen < mb.pacing.electionTimeout()
 }
 
 // isActive reports whether a peer, which may be nil, was seen recently and is not known to be dead.
@@ -153,35 +153,17 @@ func (mb *member) event(kind EventKind, term uint64) {
 	mb.out.Events = append(mb.out.Events, Event{Kind: kind, Term: term})
 }
 
-// tickNS returns the tick of the timing in force, in nanoseconds.
-func (mb *member) tickNS() int64 { return int64(mb.pacing.timing.Tick) }
-
-// electionTimeout returns the election timeout that is in force, in nanoseconds.
-func (mb *member) electionTimeout() int64 { return int64(mb.pacing.timing.ElectionTimeout()) }
-
-// stretched returns a timeout that was chosen for a calm machine, in nanoseconds, lengthened by as
-// much as the election timeout is. Work that waits for a CPU looks like work that waits for a disk.
-func (mb *member) stretched(timeout time.Duration) int64 {
-	return int64(timeout) + mb.pacing.allowance()
-}
-
 // isSoleVoter reports whether no other member has a vote.
 func (mb *member) isSoleVoter() bool {
 	return len(mb.voters[0]) == 1 && len(mb.voters[1]) == 0 && mb.voters[0][0] == mb.cfg.ID
 }
-
-// incomplete reports whether the state machine is still fetching data; see Config.Incomplete.
-func (mb *member) incomplete() bool { return mb.cfg.Incomplete != nil && mb.cfg.Incomplete() }
-
-// stateless reports whether id is a witness that gets neither payloads nor state in this group.
-func (mb *member) stateless(id uint64) bool { return durable.IsWitness(id) && !mb.cfg.WitnessState }
 
 // diskHangs reports whether the disk has been stalled for half of DiskTimeout. In that state this
 // replica does not campaign, and tells the leader not to choose it as a successor. The threshold is
 // lower than the leader's so that, if all disks are slow at the same time, the followers report it
 // before the leader looks for a successor.
 func (mb *member) diskHangs() bool {
-	return mb.disk.stalledFor(mb.now) >= mb.stretched(mb.cfg.DiskTimeout)/2
+	return mb.disk.stalledFor(mb.now) >= mb.pacing.stretched(mb.cfg.DiskTimeout)/2
 }
 
 // stepOwn passes Raft a response that it addressed to itself, once the corresponding work is done.

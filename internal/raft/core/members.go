@@ -142,7 +142,7 @@ func (c *Core) selfSufficient() bool {
 			stored++
 		}
 	}
-	return 2*stored > len(c.conf.Voters) && !c.incomplete()
+	return 2*stored > len(c.conf.Voters) && !c.cfg.incomplete()
 }
 
 // propose proposes one step, and makes Advance wait until it is applied.
@@ -223,7 +223,7 @@ func (m *MemberChange) needsLeavers() bool {
 	core := m.core
 	incomplete := func(id uint64) bool {
 		if id == core.cfg.ID {
-			return core.incomplete()
+			return core.cfg.incomplete()
 		}
 		peer := core.peers[id]
 		return core.seenRecently(peer) && peer.report.has(flagIncomplete)

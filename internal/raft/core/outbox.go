@@ -133,7 +133,7 @@ func (o *outbox) echoContext(beat heartbeat) []byte {
 	if o.memory.isRecovering() {
 		reply.flags |= flagRecovering
 	}
-	if o.incomplete() {
+	if o.cfg.incomplete() {
 		reply.flags |= flagIncomplete
 	}
 	if o.lowPriority {
@@ -156,7 +156,7 @@ func (o *outbox) strays() int {
 			continue
 		}
 
-		heard := peer.lastSeen != 0 && o.now-peer.lastSeen < 2*o.electionTimeout()
+		heard := peer.lastSeen != 0 && o.now-peer.lastSeen < 2*o.pacing.electionTimeout()
 		if heard && !peer.gone && !peer.blank {
 			count++
 		}

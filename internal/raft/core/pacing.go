@@ -15,6 +15,8 @@ type pacing struct {
 	floor Timing
 	// timing is the timing in force. update derives it from the other fields.
 	timing Timing
+	// lastTick is the time of the last tick, or 0 if it is unknown when the next one is due.
+	lastTick int64
 
 	// neededUntil holds the time until which each level is needed.
 	neededUntil [maxLevels]int64
@@ -46,6 +48,16 @@ func (p *pacing) setFloor(now int64, floor Timing) {
 		clear(p.neededUntil[:])
 	}
 	p.floor = floor
+	p.lastTick = 0 // the next tick may still come after the old interval
+	p.update(now)
+}
+
+// onTick takes a late tick as evidence, and lets levels expire.
+func (p *pacing) onTick(now int64) {
+	if p.lastTick != 0 {
+		p.observe(now, time.Duration(now-p.lastTick)-p.floor.Tick)
+	}
+	p.lastTick = now
 	p.update(now)
 }
 
@@ -125,6 +137,16 @@ func (p *pacing) update(now int64) {
 	p.timing = p.floor.withLease(lease)
 }
 
+// tickNS returns the tick that is in force, in nanoseconds.
+func (p *pacing) tickNS() int64 { return int64(p.timing.Tick) }
+
+// electionTimeout returns the election timeout that is in force, in nanoseconds.
+func (p *pacing) electionTimeout() int64 { return int64(p.timing.ElectionTimeout()) }
+
+// stretched returns a timeout that was chosen for a calm machine, plus the allowance, in
+// nanoseconds. Work that waits for a CPU looks like work that waits for a disk.
+func (p *pacing) stretched(timeout time.Duration) int64 { return int64(timeout) + p.allowance() }
+
 // allowance returns how much longer the election timeout is than at the floor, in nanoseconds.
 // Timeouts that were chosen for a calm machine add it.
 func (p *pacing) allowance() int64 {
@@ -141,7 +163,6 @@ func (c *Core) SetTiming(now int64, floor Timing) error {
 
 	c.now = now
 	c.pacing.setFloor(now, floor)
-	c.punctual = false // the next tick may still come after the old interval
 	return nil
 }
 

@@ -110,7 +110,7 @@ func TestRecurringPauses(t *testing.T) {
 		pause   func(*sim)
 	}{
 		{"every member", 3, everyMember},
-		{"whoever leads", 3, byRole(true)},
+		{"each leader", 3, byRole(true)},
 		{"all followers", 3, byRole(false)},
 		{"a pair", 2, everyMember},
 	} {
@@ -195,6 +195,20 @@ func TestFloorChanges(t *testing.T) {
 			if got := leader.core.Timing(); got != group.floor {
 				t.Errorf("seed %d: the timing is %+v, want %+v", seed, got, group.floor)
 			}
+		}
+	}
+}
+
+func TestOwnStallIsNotDiskLatency(t *testing.T) {
+	for seed := range uint64(10) {
+		group := newAdaptiveSim(t, seed, 1)
+		leader := group.leader()
+		group.propose()
+		leader.pause(time.Second)
+		group.run(2 * time.Second)
+
+		if got := time.Duration(leader.core.DiskLatency()); got > 10*time.Millisecond {
+			t.Errorf("seed %d: the disk's latency is %v after a pause, want at most 10ms", seed, got)
 		}
 	}
 }

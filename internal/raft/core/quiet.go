@@ -149,7 +149,7 @@ func (q *quiescence) settled() bool {
 			continue
 		}
 		peer := q.peers[id]
-		prompt := peer != nil && q.now-peer.echoedBeatAt <= 3*q.tickNS()
+		prompt := peer != nil && q.now-peer.echoedBeatAt <= 3*q.pacing.tickNS()
 		if !prompt || !q.upToDate(peer) {
 			return false
 		}

@@ -47,8 +47,8 @@ func TestQuietGroup(t *testing.T) {
 				if beats := group.stats.beats - before; (2*beats+ticks/2)/ticks != tt.beats {
 					t.Errorf("seed %d: %d heartbeats in %d ticks, want %d in two", seed, beats, ticks, tt.beats)
 				}
-				want := int64(group.timing.Lease-group.timing.Drift) - tt.used*leader.core.tickNS() -
-					leader.core.tickNS()/2
+				want := int64(group.timing.Lease-group.timing.Drift) - tt.used*leader.core.pacing.tickNS() -
+					leader.core.pacing.tickNS()/2
 				if least < want {
 					t.Errorf("seed %d: %v were left of the lease, want %v",
 						seed, time.Duration(least), time.Duration(want))

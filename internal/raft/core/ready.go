@@ -150,6 +150,7 @@ func (c *Core) appendWork(msg raftpb.Message, votes []raftpb.Message) AppendWork
 // AppendDone reports that work is done. Work items must be completed and reported in order.
 func (c *Core) AppendDone(now int64, work *AppendWork) {
 	c.now = now
+	c.noticeStall()
 	c.disk.recordWrite(now, work.Buffered)
 	if c.isBlank() {
 		// The only write of a blank replica is the one with which it rejoins the group.
@@ -184,9 +185,9 @@ func (c *Core) AppendDone(now int64, work *AppendWork) {
 // ApplyDone reports that work is done. Work items must be completed and reported in order.
 func (c *Core) ApplyDone(now int64, work *ApplyWork) {
 	c.now = now
+	c.noticeStall()
 	c.disk.applies.end(now)
 	c.install.pendingApplies--
-	c.flowControl.noteRunning(now, int64(c.pacing.floor.Tick))
 
 	for i := range work.Entries {
 		entry := &work.Entries[i]
@@ -250,7 +251,7 @@ type lag struct {
 func (mem *memory) anyMemberLags() bool {
 	if mem.now-mem.lag.checkedAt >= 5*ackBroadcastInterval {
 		found := slices.ContainsFunc(mem.members, func(id uint64) bool {
-			return id != mem.cfg.ID && !mem.stateless(id) && mem.acked[id] < mem.lag.lastIndex
+			return id != mem.cfg.ID && !mem.cfg.stateless(id) && mem.acked[id] < mem.lag.lastIndex
 		})
 		mem.lag = lag{checkedAt: mem.now, lastIndex: mem.lastIndex, memberLags: found}
 	}

@@ -142,7 +142,13 @@ func (h *handover) quorumWithoutSelf(successor uint64) bool {
 
 // resignTo releases the lease, regardless of unapplied proposals, and asks a member to campaign.
 func (h *handover) resignTo(to uint64, note string) {
-	h.transfer = transfer{active: true, resigned: true, to: to, note: note, deadline: h.now + h.electionTimeout()}
+	h.transfer = transfer{
+		active:   true,
+		resigned: true,
+		to:       to,
+		note:     note,
+		deadline: h.now + h.pacing.electionTimeout(),
+	}
 	h.releaseLease()
 	h.rawNode.TransferLeader(to)
 }
@@ -153,7 +159,7 @@ func (h *handover) tickDisk() {
 		return
 	}
 	stalled := time.Duration(h.disk.stalledFor(h.now))
-	if int64(stalled) < h.stretched(h.cfg.DiskTimeout) || h.now < h.mayResignAt() {
+	if int64(stalled) < h.pacing.stretched(h.cfg.DiskTimeout) || h.now < h.mayResignAt() {
 		return
 	}
 

@@ -35,7 +35,7 @@ func (r *reuse) take() Reusable {
 	if r.isLeader() {
 		upTo = r.applied
 		for _, id := range r.members {
-			if id != r.cfg.ID && !r.stateless(id) {
+			if id != r.cfg.ID && !r.cfg.stateless(id) {
 				upTo = min(upTo, r.peer(id).acks.index)
 			}
 		}

@@ -225,7 +225,7 @@ func (c *Core) peerStatus(now int64, id uint64) PeerStatus {
 
 	if peer := c.peers[id]; peer != nil && peer.lastSeen != 0 {
 		status.SeenNS = now - peer.lastSeen
-		status.Active = status.SeenNS < c.electionTimeout()
+		status.Active = status.SeenNS < c.pacing.electionTimeout()
 		status.Blank = peer.blank
 		status.Applied = peer.report.applied
 		status.Report = peer.report.report

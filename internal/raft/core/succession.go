@@ -79,7 +79,7 @@ func (s *succession) heard(msg *raftpb.Message) {
 		s.beatAt = sentAt
 	} else if s.beatAt != 0 {
 		// Other messages carry no time, so they count as sent before the next heartbeat was due.
-		sentAt = min(sentAt, s.beatAt+QuietStride*s.tickNS())
+		sentAt = min(sentAt, s.beatAt+QuietStride*s.pacing.tickNS())
 	}
 
 	s.facts.LastServed = max(s.facts.LastServed, sentAt)

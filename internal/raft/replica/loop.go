@@ -277,7 +277,7 @@ func (r *Replica) dispatch(now int64) {
 			r.core.AppendDone(now, &done[i])
 		}
 	}
-	r.advanceWaiters()
+	r.waiters.advance()
 }
 
 // dispatchOnce publishes state changes and then hands out work and sends messages. This order
@@ -328,7 +328,7 @@ func (r *Replica) publishState() {
 
 	r.diskLatency.Store(r.core.DiskLatency())
 	r.quiescent.Store(r.core.Quiescent())
-	r.publishTiming()
+	r.timing.publish(r.core)
 	if _, index := r.core.Conf(); index != r.votersIndex {
 		r.publishVoters()
 	}
@@ -367,15 +367,18 @@ func (r *Replica) startSnapshot(work core.SnapshotWork) {
 	})
 }
 
-// advanceWaiters calls each waiter, and drops the waiters that have finished.
-func (r *Replica) advanceWaiters() {
-	waiting := r.waiters[:0]
-	for _, advance := range r.waiters {
+// waiters holds the functions that are called after each dispatch until they return true.
+type waiters []func() (finished bool)
+
+// advance calls each waiter, and drops the waiters that have finished.
+func (w *waiters) advance() {
+	waiting := (*w)[:0]
+	for _, advance := range *w {
 		if finished := advance(); !finished {
 			waiting = append(waiting, advance)
 		}
 	}
-	r.waiters = waiting
+	*w = waiting
 }
 
 // recordMilestone records for Stages that entries have reached a milestone, such as entryFlushed.

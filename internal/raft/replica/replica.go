@@ -231,10 +231,10 @@ type Replica struct {
 	// servingTerm is the term that servingUntil belongs to, and is stored first.
 	servingTerm atomic.Uint64
 	missedTicks atomic.Uint64
-	quiescent   atomic.Bool            // Core.Quiescent as of the last iteration
-	diskLatency atomic.Int64           // see DiskLatency
-	timing      atomic.Pointer[timing] // as of the last iteration; never nil
-	floor       core.Timing            // the last floor that Ticks has passed on; only Ticks uses it
+	quiescent   atomic.Bool     // Core.Quiescent as of the last iteration
+	diskLatency atomic.Int64    // see DiskLatency
+	timing      publishedTiming // as of the last iteration; never nil
+	floor       core.Timing     // the last floor that Ticks has passed on; only Ticks uses it
 	lastStatus  atomic.Pointer[core.Status]
 	news        wait.Changes
 	// voters holds the configuration's voters as of the last iteration. It is never nil and never
@@ -272,7 +272,7 @@ type Replica struct {
 	spareMessages    []raftpb.Message // buffer for the inbox
 	entriesSinceWake int              // entries for which the apply worker has not been woken
 	pendingReads     pendingReads
-	waiters          []func() bool // called after each dispatch until they return true
+	waiters          waiters
 	snapshotSends    snapshotSends
 	lastProgress     progress
 	// stopInstall aborts the installation in progress.
@@ -365,7 +365,7 @@ func newReplica(cfg Config, protocol *core.Core, start core.Config) *Replica {
 		r.meta.current = *start.Meta
 	}
 	r.publishVoters()
-	r.publishTiming()
+	r.timing.publish(protocol)
 
 	// Retained bytes are converted to an index only at marks, so they must be close together
 	// compared with what is retained.
@@ -423,7 +423,7 @@ func (r *Replica) Close() error {
 	r.loopMu.Unlock()
 	r.wg.Wait()
 
-	failure := r.err()
+	failure := r.Err()
 	if errors.Is(failure, ErrNotDurable) {
 		// The storage has failed, so nothing more is written to it.
 		return failure
@@ -465,9 +465,7 @@ func (r *Replica) fail(err error) {
 func (r *Replica) Fail(err error) { r.fail(err) }
 
 // Err returns the error that the replica failed with, or nil.
-func (r *Replica) Err() error { return r.err() }
-
-func (r *Replica) err() error {
+func (r *Replica) Err() error {
 	if p := r.failure.Load(); p != nil {
 		return *p
 	}

@@ -3,6 +3,7 @@ package replica
 import (
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"holdfast/internal/base/pace"
@@ -120,11 +121,14 @@ func timingOf(replicas []*Replica) (interval time.Duration, slowest pace.Timing)
 	return interval, slowest
 }
 
-// publishTiming makes the Core's timing known to Ticks.
-func (r *Replica) publishTiming() {
-	current := timing{inForce: r.core.Timing(), tickInterval: r.core.TickInterval()}
-	if published := r.timing.Load(); published == nil || *published != current {
-		r.timing.Store(new(current))
+// publishedTiming is a Core's timing, for readers outside its loop.
+type publishedTiming struct{ atomic.Pointer[timing] }
+
+// publish stores the Core's timing. It allocates only if that has changed.
+func (p *publishedTiming) publish(protocol *core.Core) {
+	current := timing{inForce: protocol.Timing(), tickInterval: protocol.TickInterval()}
+	if published := p.Load(); published == nil || *published != current {
+		p.Store(new(current))
 	}
 }
 
@@ -150,7 +154,7 @@ func (t *Ticks) tick(previous, round uint64) []*Replica {
 			// A quiescent replica gets only one tick in every core.QuietStride.
 			skipsTick := r.quiescent.Load() && core.SameStride(previous, round)
 			if !skipsTick {
-				r.tick(round, missed)
+				tickReplica(r, round, missed)
 			}
 		}
 	}
@@ -163,8 +167,9 @@ func (t *Ticks) tick(previous, round uint64) []*Replica {
 	return all
 }
 
-// tick delivers tick number round. missed is the number of ticks that were skipped just before it.
-func (r *Replica) tick(round, missed uint64) {
+// tickReplica delivers tick number round. missed is the number of ticks that were skipped just
+// before it.
+func tickReplica(r *Replica, round, missed uint64) {
 	unseen, alone := r.inbox.tickDue(round)
 	if unseen {
 		// The previous tick was never processed, and this one has replaced it.
