@@ -49,8 +49,8 @@ func (h *activityTracker) end(addr netip.Addr, lastRequest time.Time) {
 	}
 }
 
-// forgetOldest removes the eighth of h.ended with the oldest last requests. A search for each single
-// address would take seconds when thousands of clients disconnect. h.mu must be held.
+// forgetOldest removes the eighth of h.ended with the oldest last requests. A search for each
+// single address would take seconds when thousands of clients disconnect. h.mu must be held.
 func (h *activityTracker) forgetOldest() {
 	times := slices.SortedFunc(maps.Values(h.ended), time.Time.Compare)
 	cutoff := times[len(times)/8]
