@@ -126,6 +126,8 @@ type Core struct {
 
 	// ranAt is when this replica's process was last seen to run; see noticeStall.
 	ranAt int64
+	// raftTickAt is when this replica, as the leader, last advanced Raft's clock.
+	raftTickAt int64
 	// confNeedsWrite means that a confIndex newer than stableConfIndex must be written.
 	confNeedsWrite bool
 	// proposedBytes is the size of the entries proposed in this term and not yet applied.
@@ -380,11 +382,16 @@ func (c *Core) noticeStall() {
 
 // tickLeader does a leader's periodic work. Several of the steps can end its leadership.
 func (c *Core) tickLeader() {
-	// Raft counts its own timeouts in heartbeats, so they follow the timing too.
-	if c.lease.heartbeatDue() {
+	// Raft counts its own timeouts in its ticks, so those follow the timing. Until the followers
+	// grant leases of that length, further heartbeats are needed in between.
+	switch {
+	case c.pacing.isDue(c.now, c.raftTickAt, c.pacing.timing.Tick):
+		c.raftTickAt = c.now
 		c.memory.onTick(c.lease.ready)
 		c.rawNode.Tick()
 		c.lease.heartbeatSent()
+	case c.lease.heartbeatDue():
+		c.outbox.sendHeartbeats(0 /* commit */)
 	}
 	c.outbox.sendCommits()
 	c.lease.renew() // needed only in a group of one; otherwise heartbeat responses renew the lease
@@ -626,6 +633,13 @@ func (c *Core) endTerm() {
 	c.lease.endTerm()
 	c.handover.end()
 	c.election.resetTimer()
+
+	// The followers may be bound to this replica for seconds, in which no other can be elected. So
+	// without a successor, it waits no longer than in a calm group.
+	if !c.lease.released && c.state.lead == 0 {
+		calmTimeout := int64(c.pacing.floor.ElectionTimeout())
+		c.election.campaignAt = min(c.election.campaignAt, c.now+calmTimeout+calmTimeout/2)
+	}
 }
 
 // mayLead reports whether this replica may campaign without restrictions. A replica with an invalid

@@ -149,13 +149,8 @@ func (l *lease) heartbeatInterval() time.Duration {
 
 // heartbeatDue reports whether the leader sends heartbeats at this tick.
 func (l *lease) heartbeatDue() bool {
-	interval := l.heartbeatInterval()
-	if interval <= l.pacing.floor.Tick || l.pacing.timing.Lease > l.beatLease {
-		return true
-	}
-
-	// The groups of a node share a clock, so they choose the same ticks.
-	return l.now/int64(interval) != l.beatAt/int64(interval)
+	needsLongerLease := l.pacing.timing.Lease > l.beatLease
+	return needsLongerLease || l.pacing.isDue(l.now, l.beatAt, l.heartbeatInterval())
 }
 
 // heartbeatSent records a round of heartbeats.

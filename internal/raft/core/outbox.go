@@ -41,6 +41,23 @@ func (o *outbox) send(msg raftpb.Message) {
 	o.out.Messages = append(o.out.Messages, msg)
 }
 
+// sendHeartbeats sends a round of heartbeats without involving Raft. All members must have the
+// entries up to commit.
+func (o *outbox) sendHeartbeats(commit uint64) {
+	for _, id := range o.members {
+		if id != o.cfg.ID {
+			o.send(raftpb.Message{
+				Type:   raftpb.MsgHeartbeat,
+				From:   o.cfg.ID,
+				To:     id,
+				Term:   o.state.term,
+				Commit: commit,
+			})
+		}
+	}
+	o.lease.heartbeatSent()
+}
+
 // annotate adds this package's extensions to an outgoing Raft message.
 func (o *outbox) annotate(msg *raftpb.Message) {
 	switch msg.Type {

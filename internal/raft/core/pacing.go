@@ -137,6 +137,16 @@ func (p *pacing) update(now int64) {
 	p.timing = p.floor.withLease(lease)
 }
 
+// isDue reports whether periodic work that was last done at doneAt is due at this tick.
+func (p *pacing) isDue(now, doneAt int64, interval time.Duration) bool {
+	if interval <= p.floor.Tick {
+		return true
+	}
+
+	// The groups of a node share a clock, so they choose the same ticks.
+	return now/int64(interval) != doneAt/int64(interval)
+}
+
 // tickNS returns the tick that is in force, in nanoseconds.
 func (p *pacing) tickNS() int64 { return int64(p.timing.Tick) }
 

@@ -212,3 +212,34 @@ func TestOwnStallIsNotDiskLatency(t *testing.T) {
 		}
 	}
 }
+
+// A leader that has been paused allows for the same of its followers, before they have granted a
+// longer lease.
+func TestLeaderWaitsForFollowersThatWakeLater(t *testing.T) {
+	group := newAdaptiveSim(t, 1, 3)
+	leader := group.leader()
+	term := leader.core.Term()
+	for _, node := range group.nodes {
+		node.pause(1700 * time.Millisecond)
+	}
+	leader.pause(time.Second)
+
+	group.run(2 * time.Second)
+	if group.leader() != leader || leader.core.Term() != term {
+		t.Errorf("node %d no longer serves in term %d", leader.id, term)
+	}
+}
+
+// Only the former leader can be elected while the promises to it last.
+func TestDeposedLeaderDoesNotWaitOutALongLease(t *testing.T) {
+	group := newAdaptiveSim(t, 1, 3)
+	leader := group.leader()
+	leader.core.pacing.observe(leader.clock(), 2*time.Second)
+	group.run(time.Second)
+
+	leader.core.stepDown()
+	leader.flush()
+	if !group.until(500*time.Millisecond, group.hasLeader) {
+		t.Error("the group has no leader 500ms after its leader has seen a higher term")
+	}
+}

@@ -195,22 +195,10 @@ func (c *Core) tickQuietly() bool {
 		return true
 	}
 
-	c.lease.heartbeatSent()
+	c.outbox.sendHeartbeats(c.lastIndex)
 	// With other voters, their heartbeat responses confirm the leader.
 	if c.isSoleVoter() {
 		c.lease.renew()
-	}
-
-	for _, id := range c.members {
-		if id != c.cfg.ID {
-			c.outbox.emit(raftpb.Message{
-				Type:   raftpb.MsgHeartbeat,
-				From:   c.cfg.ID,
-				To:     id,
-				Term:   c.state.term,
-				Commit: c.lastIndex,
-			})
-		}
 	}
 	return true
 }
