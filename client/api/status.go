@@ -37,7 +37,8 @@ type Status struct {
 	ClusterVersion uint32 `json:"cluster_version"`
 	// Upgrade is present from the first upgraded node until the upgrade is finalized or undone.
 	Upgrade *Upgrade `json:"upgrade,omitempty"`
-	// ElectionSlack is how much longer a change of leader may take than with the default tick.
+	// ElectionSlack is how much longer a change of leader may take at present than in a calm
+	// cluster with the default tick.
 	ElectionSlack time.Duration `json:"election_slack_ns,omitempty"`
 	// Revision counts configuration changes.
 	Revision uint64 `json:"revision"`
@@ -152,6 +153,8 @@ type NodeStatus struct {
 	Serial string `json:"certificate_serial,omitempty"`
 	// Disks are the data directory and the named disks of a data node that was reachable.
 	Disks []DiskStatus `json:"disks,omitempty"`
+	// Resources describes the CPU, memory, disks and network of a node that was reachable.
+	Resources *ResourceStatus `json:"resources,omitempty"`
 	// Faults are the machine's problems, as reported by the node itself and by other nodes.
 	Faults []Fault `json:"faults,omitempty"`
 	// ClockOffset is how far the node's clock is ahead of the responding node's, in nanoseconds; it
@@ -266,6 +269,13 @@ type VolumeStatus struct {
 	// WaitingFor is the age of the oldest request at a stalled leader, or 0 if the leader responds
 	// normally; leader only.
 	WaitingFor time.Duration `json:"waiting_ns,omitempty"`
+	// LongWaits describes the recent long waits of clients, also those under earlier leaders.
+	LongWaits LongWaits `json:"long_waits,omitzero"`
+	// ElectionTimeout is how long the leader must be silent at present before a failover begins.
+	ElectionTimeout time.Duration `json:"election_timeout_ns,omitempty"`
+	// TimingLengthened is set while ElectionTimeout is longer than configured, because nodes were
+	// recently slow to respond.
+	TimingLengthened bool `json:"timing_lengthened,omitempty"`
 	// Probes are the results of the probes that nodes send to Address to check that clients can
 	// reach it.
 	Probes []Answer `json:"answers,omitempty"`

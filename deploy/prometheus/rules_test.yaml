@@ -9,7 +9,14 @@ tests:
       - {series: 'holdfast_repaired_bytes_total{instance="a"}', values: 0x30 4096x30}
       - {series: 'holdfast_disk_usable_bytes{instance="a"}', values: 1000000-1000x90}
       - {series: 'holdfast_disk_usable_bytes{instance="b"}', values: 1000000-10x90}
+      - {series: 'holdfast_resource_scarce{instance="a",resource="cpu"}', values: 0x30 1x30}
+      - {series: 'holdfast_resource_scarce{instance="a",resource="disk"}', values: 0x40 1x3 0x16}
     alert_rule_test:
+      - eval_time: 60m
+        alertname: HoldfastResourceScarce
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a, resource: cpu}
+            exp_annotations: {summary: "a is limited by its cpu. `holdfast status` shows the evidence."}
       - {eval_time: 30m, alertname: HoldfastSlowWrites}
       - eval_time: 60m
         alertname: HoldfastSlowWrites

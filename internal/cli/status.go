@@ -159,6 +159,7 @@ func printStatus(o *options, status api.Status) error {
 	if err := printNodes(o, status); err != nil {
 		return err
 	}
+	printShortages(o, &status)
 	if err := printDisks(o, status); err != nil {
 		return err
 	}
@@ -221,6 +222,35 @@ func printStatusVolumes(o *options, status *api.Status) error {
 		}
 	}
 	return nil
+}
+
+// printShortages prints the resource that limits each node, and the effect on failovers.
+func printShortages(o *options, status *api.Status) {
+	for i := range status.Nodes {
+		node := &status.Nodes[i]
+		if usage := node.Resources; usage != nil && usage.Scarce != "" {
+			fmt.Fprintf(o.out, "Node %s is short of %s: %s.\n", node.Name, usage.Scarce.Noun(), usage.Evidence)
+		}
+	}
+
+	var lengthened []string
+	var longest time.Duration
+	for i := range status.Volumes {
+		if volume := &status.Volumes[i]; volume.TimingLengthened {
+			lengthened = append(lengthened, volume.Name)
+			longest = max(longest, volume.ElectionTimeout)
+		}
+	}
+	if len(lengthened) == 0 {
+		return
+	}
+
+	subject := "volume " + lengthened[0]
+	if len(lengthened) > 1 {
+		subject = count(len(lengthened), "volume", "volumes")
+	}
+	fmt.Fprintf(o.out, "Nodes were recently slow, so a failover of %s may begin only after %.1f s.\n",
+		subject, longest.Seconds())
 }
 
 // printStatusGroups prints the tables of the failover groups and their DRBD resources.

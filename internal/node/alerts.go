@@ -10,6 +10,7 @@ import (
 	"holdfast/internal/admin/peers"
 	"holdfast/internal/admin/report"
 	"holdfast/internal/admin/workflow"
+	"holdfast/internal/base/pace"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/event"
@@ -44,7 +45,8 @@ type alerts struct {
 func (a *alerts) watch() {
 	var last []cluster.AlertKey // alerts at the previous check
 	for a.ctx.Err() == nil {
-		wait.Pause(a.ctx, alertsInterval)
+		// A check costs every node some CPU, so it is rarer while they are slow.
+		wait.Pause(a.ctx, alertsInterval+min(pace.From(a.ctx).Allowance(), alertsInterval))
 		last = a.check(last)
 	}
 }
@@ -61,7 +63,7 @@ func (a *alerts) check(last []cluster.AlertKey) []cluster.AlertKey {
 		return nil
 	}
 
-	ctx, cancel := context.WithTimeout(a.ctx, alertsTimeout+state.Timing.Slack())
+	ctx, cancel := context.WithTimeout(a.ctx, alertsTimeout+pace.From(a.ctx).Slack())
 	defer cancel()
 
 	status := a.status(ctx, false /* local */)

@@ -29,7 +29,7 @@ func (n *Node) diagnostic(ctx context.Context, request api.DiagnosticRequest) (a
 			Doctor:    func(ctx context.Context) ([]api.Finding, error) { return n.doctor(ctx, api.None{}) },
 			Failovers: func(context.Context) ([]api.Failover, error) { return n.alerts.recentFailovers(), nil },
 			Metrics: func(w io.Writer) error {
-				return metrics.Write(w, n.clientMetrics, &metrics.Status{Of: n.Status})
+				return metrics.Write(w, collectorsOf(n)...)
 			},
 		}
 		return source.File(ctx, request)

@@ -1,9 +1,12 @@
 package node
 
 import (
+	"net"
+
+	"github.com/prometheus/client_golang/prometheus"
+
 	"holdfast/internal/admin/metrics"
 	"holdfast/internal/cluster/config"
-	"net"
 )
 
 // serveMetrics serves Prometheus metrics, unless the node's configuration file disables them.
@@ -15,7 +18,16 @@ func (n *Node) serveMetrics() {
 
 	isDefault := address == config.DefaultMetrics
 	n.serveOptional(&n.metricsPort, "metrics", address, isDefault, func(listener net.Listener) error {
-		handler := metrics.Handler(n.log, n.clientMetrics, &metrics.Status{Of: n.Status})
+		handler := metrics.Handler(n.log, collectorsOf(n)...)
 		return metrics.Serve(n.ctx, listener, handler, n.log)
 	})
+}
+
+// collectorsOf returns the sources of a node's metrics.
+func collectorsOf(n *Node) []prometheus.Collector {
+	return []prometheus.Collector{
+		n.clientMetrics,
+		&metrics.Status{Of: briefStatusOf(n)},
+		&metrics.Resources{Kernel: n.resources, Stalled: n.pace.Stalled},
+	}
 }

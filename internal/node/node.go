@@ -90,6 +90,7 @@ type Node struct {
 	problems        *report.Problems
 	jobGuard        *quarantine.Guard
 	asker           *report.Asker
+	usage           *report.Usage
 	alerts          *alerts
 	returnedNodes   *returnedNodes
 	checker         *servecheck.Checker
@@ -465,6 +466,13 @@ func (n *Node) assemble() {
 		Client:  n.peers.StatusClient,
 		ClockOf: n.peers.ClockOf,
 		Now:     n.platform.Now,
+		// The transport does not exist yet.
+		Connected: func(node uint64) bool { return n.transport.Connected(node) },
+	}
+	n.usage = &report.Usage{
+		Kernel:     n.resources,
+		Stalled:    n.pace.Stalled,
+		Backlogged: pace.TurnstileFrom(n.ctx).Backlogged,
 	}
 	n.checker = servecheck.New(servecheck.Config{
 		Self:          n.id.Node,
@@ -507,6 +515,7 @@ func (n *Node) assemble() {
 		Data:         n.disks.data.dir,
 		NewEpoch:     n.replicas.newEpoch,
 		Device:       n.groupDevice,
+		TimeLog:      n.usage.TimeLog,
 		CacheBytes:   int64(n.local.Cache),
 		Log:          n.log,
 	})
@@ -598,6 +607,7 @@ func (n *Node) startLoops() {
 
 	n.work.Go(n.watchRequests)
 	n.work.Go(n.watch)
+	n.work.Go(func() { n.usage.Run(n.ctx) })
 	n.work.Go(n.alerts.watch)
 	n.work.Go(func() { n.alerts.notifier.Run(n.ctx) })
 	n.work.Go(n.watchFile)

@@ -23,7 +23,7 @@ func (n *Node) newAlerts() *alerts {
 		id:        n.id,
 		cluster:   n.cluster,
 		peers:     n.peers,
-		status:    n.Status,
+		status:    briefStatusOf(n),
 		notifyDir: n.local.NotifyDir(),
 		log:       n.log,
 		ctx:       n.ctx,

@@ -10,6 +10,7 @@ import (
 	"holdfast/client/api"
 	"holdfast/internal/admin/alert"
 	"holdfast/internal/admin/report"
+	"holdfast/internal/base/pace"
 	"holdfast/internal/base/platform"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
@@ -23,11 +24,24 @@ import (
 // Status implements workflow.Cluster. With local, it returns only this node's view, without alerts.
 // Otherwise it also asks the other nodes.
 func (n *Node) Status(ctx context.Context, local bool) api.Status {
-	ctx = platform.With(ctx, n.platform) // a Prometheus collector has no context to pass on
+	return collectStatus(ctx, n, local, false /* brief */)
+}
+
+// briefStatusOf returns a function like Node.Status for periodic checks. It spares the other nodes
+// from sending their lists of clients, which may have thousands of entries.
+func briefStatusOf(n *Node) func(ctx context.Context, local bool) api.Status {
+	return func(ctx context.Context, local bool) api.Status { return collectStatus(ctx, n, local, true /* brief */) }
+}
+
+func collectStatus(ctx context.Context, n *Node, local, brief bool) api.Status {
+	// A Prometheus collector has no context to pass on.
+	ctx = platform.With(ctx, n.platform)
+	ctx = pace.With(ctx, n.pace)
+
 	state := n.state()
 	var others *report.Answers
 	if !local {
-		others = n.asker.Ask(ctx, state)
+		others = n.asker.Ask(ctx, state, brief)
 	}
 
 	// Collect the local view last, so that it is not older than the other views when a node was
@@ -71,7 +85,7 @@ func (n *Node) localStatus(ctx context.Context, state *cluster.State) api.Status
 	}
 	status.Quorum.Leaderless = n.cluster.Leaderless()
 	status.Quorum.Pair = state.IsPair()
-	status.ElectionSlack = state.Timing.Slack()
+	status.ElectionSlack = n.pace.Slack()
 	if to, behind := state.PendingUpgrade(); to != 0 {
 		status.Upgrade = &api.Upgrade{ClusterVersion: to, Behind: behind}
 	}
@@ -144,6 +158,8 @@ func (n *Node) nodeStatus(
 	status.Started = n.started
 	status.Expires = n.creds.Certificate().NotAfter
 	status.Faults = n.faults(state)
+	status.Resources = n.usage.Status()
+	status.Resources.Network = bestLink(n.transport.Links())
 	if node.Role == cluster.RoleData {
 		status.Disks = disks
 		status.Page = n.page.url()
@@ -270,6 +286,8 @@ func (n *Node) describeMember(
 	status.Raft.First = raft.First
 	status.Raft.Last = raft.Last
 	status.Raft.MissedTicks = raft.MissedTicks
+	status.ElectionTimeout = raft.Timing.ElectionTimeout()
+	status.TimingLengthened = status.ElectionTimeout > raft.Floor.ElectionTimeout()
 	status.Faults = append(status.Faults, n.dataLossFaults(&raft)...)
 
 	server, isCopy := member.(*volumeserver.Server)

@@ -84,6 +84,7 @@ func (h volumeHost) NewReplica(vol *cluster.Volume, cfg replica.Config) (*replic
 	if wrap := node.tuning.Log; wrap != nil {
 		cfg.Log = wrap(cfg.Log)
 	}
+	cfg.Log = node.usage.TimeLog(cfg.Log)
 
 	created, err := replica.New(cfg)
 	if err != nil {

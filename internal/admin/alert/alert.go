@@ -34,8 +34,11 @@ type Rule struct {
 	// alert's For field. If For is 0, the duration is unknown and the alert is raised.
 	After time.Duration
 	// AllowsForElection is set if the condition is normal during an election. The status's
-	// ElectionSlack is then added to After, because elections take longer with a long tick.
+	// ElectionSlack is then added to After, because elections take longer with slow timing.
 	AllowsForElection bool
+	// Lateness is set if the condition is that answers are late or missing. If a starved node
+	// explains that, the alert gets the remedy for that node.
+	Lateness bool
 	// Local is set if the rule describes only the queried node's view. Its alerts are not recorded
 	// as events.
 	Local bool
@@ -74,7 +77,7 @@ func (r *Rule) findFaults(status *view, found func(api.Alert)) {
 	reported := map[[2]string]bool{} // by node and peer
 	raise := func(volume string, faults []api.Fault) {
 		for _, fault := range faults {
-			if fault.Kind != r.Fault {
+			if fault.Kind != r.Fault || status.isArtifact(&fault) {
 				continue
 			}
 			if r.Link && reported[[2]string{fault.Peer, fault.Node}] {
@@ -181,8 +184,12 @@ func (s *view) apply(rule *Rule) {
 			return
 		}
 
-		// Several nodes may report the same condition.
 		alert.Code = rule.Code
+		if rule.Lateness {
+			s.blameStarvedNode(&alert)
+		}
+
+		// Several nodes may report the same condition.
 		duplicate := slices.ContainsFunc(s.alerts, func(other api.Alert) bool {
 			return other.Code == alert.Code && other.String() == alert.String() && other.Detail == alert.Detail
 		})
@@ -198,8 +205,10 @@ func (s *view) apply(rule *Rule) {
 }
 
 // Fill derives the alerts, worst first, and the verdict from the other fields of the status. It
-// also sets each volume's Down field.
+// also sets each volume's Down field, and each node's scarce resource.
 func Fill(status *api.Status) {
+	(&view{Status: status}).nameScarceResources()
+
 	result := evaluate(status)
 	status.Alerts = result.alerts
 	status.Verdict = result.verdict()

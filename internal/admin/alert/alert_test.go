@@ -188,7 +188,10 @@ var examples = []struct {
 		func(s *api.Status) { silence(s, "b", "c", "w") }, "since 2026-07-01 11:00:00"},
 	{"pair-split", pairFault(api.FaultPairSplit), nil, "--as-is"},
 	{"pair-waits", pairFault(api.FaultPairWaits), nil, "confirm-off b"},
-	{"pair-behind", pairFault(api.FaultPairBehind), nil, "Start node b"},
+	{"pair-behind", func(s *api.Status) {
+		pairFault(api.FaultPairBehind)(s)
+		silence(s, "b")
+	}, nil, "Start node b"},
 	{"pair-fencing", pairFault(api.FaultPairFencing), nil, "the path to why"},
 	{"pair-stuck", pairFault(api.FaultPairStuck), nil, "confirm-off b"},
 	{"pair-alone", pairFault(api.FaultPairAlone), nil, "Bring node b back"},
@@ -391,6 +394,9 @@ var examples = []struct {
 		func(s *api.Status) {
 			s.Nodes[2].Faults = []api.Fault{{Kind: api.FaultDiskHangs, Node: "c", For: time.Millisecond}}
 		}, "5.0 s ago"},
+	{"cpu-short", using(throttled, "a"), using(busy, "a"), "its limit of 0.1 CPUs"},
+	{"memory-short", using(outOfMemory, "a"), using(busy, "a"), "250 MiB of 256 MiB"},
+	{"requests-slow", waitedRepeatedly, waitedOnce, "up to 9.0 s"},
 	{"disk-slow", func(s *api.Status) {
 		s.Nodes[2].Faults = []api.Fault{{Kind: api.FaultDiskSlow, Node: "c", Detail: "480ms"}}
 	}, nil, "a write takes 480ms"},
@@ -1232,6 +1238,7 @@ func TestOneAlertForFullDisk(t *testing.T) {
 
 // judged returns the alerts and the verdict that the rules give for a status.
 func judged(s *api.Status) ([]api.Alert, api.Verdict) {
+	(&view{Status: s}).nameScarceResources()
 	v := evaluate(s)
 	return v.alerts, v.verdict()
 }

@@ -37,16 +37,39 @@ func (s *view) othersGone() bool {
 // known to be running, it returns other advice instead.
 func (s *view) remedyUnlessRunning(name, remedy string) string {
 	if node := s.NodeNamed(name); node != nil && node.Connected {
-		return "Check the load and network of node " + name +
-			", which is still connected, and restart it if it hangs"
+		return slowNodesRemedy([]string{name})
 	}
 	return remedy
+}
+
+// slowNodesRemedy returns the remedy for nodes that are connected, but do not respond in time.
+func slowNodesRemedy(names []string) string {
+	return "Check the CPU, memory and network of " + nodesText(names) +
+		plural(names, ", which is still connected, and restart it if it hangs", ", which are still connected")
+}
+
+// mayBeDown reports whether there is no sign that the named node is running.
+func (s *view) mayBeDown(name string) bool {
+	node := s.NodeNamed(name)
+	return node == nil || (!node.Responds() && !node.Connected)
+}
+
+// startRemedy returns the remedy for silent nodes. It advises starting only those that may be down.
+func (s *view) startRemedy(silent []string) string {
+	down := slices.DeleteFunc(slices.Clone(silent), func(name string) bool { return !s.mayBeDown(name) })
+	if len(down) == 0 {
+		return slowNodesRemedy(silent)
+	}
+	return "Start " + nodesText(down)
 }
 
 // startOrRecoverRemedy returns the remedy for a cluster that cannot continue without the silent
 // nodes.
 func (s *view) startOrRecoverRemedy(silent []string) string {
-	start := "Start " + nodesText(silent)
+	start := s.startRemedy(silent)
+	if slices.ContainsFunc(silent, func(name string) bool { return !s.mayBeDown(name) }) {
+		return start
+	}
 	if s.allGone(silent) {
 		return start + ", or run `holdfast recover` if the loss is permanent"
 	}

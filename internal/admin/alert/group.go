@@ -55,7 +55,7 @@ func (s *view) groupRemedy(group *api.GroupStatus) (remedy string, namesCause bo
 	case inTransition(group):
 		return "Wait, or check `journalctl -u holdfast-groups` on node " + group.Node, false
 	case group.State == api.GroupWaiting && len(silent) > 0:
-		return "Start " + nodesText(silent), false
+		return s.startRemedy(silent), false
 	case groupCause(group) == "":
 		return "Check `journalctl -u holdfast -u holdfast-groups` on the group's nodes", false
 	case group.State == api.GroupWaiting && len(group.Failures) > 0:

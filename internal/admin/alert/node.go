@@ -29,9 +29,9 @@ func eachNode(check func(status *view, node *api.NodeStatus, found func(api.Aler
 
 // eachNodeFault builds a rule for one kind of node fault.
 func eachNodeFault(kind api.FaultKind, describe func(fault *api.Fault) api.Alert) findFunc {
-	return eachNode(func(_ *view, node *api.NodeStatus, found func(api.Alert)) {
+	return eachNode(func(status *view, node *api.NodeStatus, found func(api.Alert)) {
 		for i := range node.Faults {
-			if fault := &node.Faults[i]; fault.Kind == kind {
+			if fault := &node.Faults[i]; fault.Kind == kind && !status.isArtifact(fault) {
 				alert := describe(fault)
 				alert.For = fault.For
 				found(alert)
@@ -83,6 +83,8 @@ func nodeIsolated(status *view, found func(api.Alert)) {
 	switch {
 	case hasFault(status.self(), api.FaultPairFencing):
 		alert.Remedy = "Wait for the fencing to complete"
+	case !slices.ContainsFunc(status.nodesIn(api.NodeSilent), status.mayBeDown):
+		// The other nodes are still connected, so there is none to start.
 	case len(down) > 0 && !status.Quorum.Pair:
 		// A pair is left out because it has alerts of its own.
 		alert.Remedy = "Query another node, or start the other nodes if none responds"
@@ -114,7 +116,8 @@ var nodeSilent = eachNode(func(status *view, node *api.NodeStatus, found func(ap
 		alert.Text = "node " + node.Name + " is not responding and is being removed"
 		alert.Remedy = "Wait for the removal to complete"
 	case holdsUnserved(status, node.Name):
-		alert.Remedy = "Start the node, and do not replace it, because volumes need its data"
+		alert.Remedy = status.remedyUnlessRunning(node.Name,
+			"Start the node, and do not replace it, because volumes need its data")
 	case !node.Gone():
 		alert.Remedy = status.remedyUnlessRunning(node.Name, "Start the node, or check its network")
 	default:
@@ -166,7 +169,7 @@ func noLink(status *view, found func(api.Alert)) {
 	cut := CutLinks(status.Status)
 	for i := range status.Nodes {
 		for _, fault := range status.Nodes[i].Faults {
-			if fault.Kind != api.FaultNoLink || !cut[[2]string{fault.Node, fault.Peer}] {
+			if fault.Kind != api.FaultNoLink || !cut[[2]string{fault.Node, fault.Peer}] || status.isArtifact(&fault) {
 				continue
 			}
 

@@ -89,7 +89,8 @@ var rules = []Rule{
 	},
 	{
 		Code: "node-alone", Severity: api.SeverityCutOff, find: nodeIsolated, Local: true,
-		Message: "node X cannot reach any other node (since DATE)",
+		Lateness: true,
+		Message:  "node X cannot reach any other node (since DATE)",
 		Meaning: "its network is down, or all other nodes are down. " +
 			"It cannot determine which, so it does not know whether volumes are being served. " +
 			"The status shown dates from that time",
@@ -164,6 +165,7 @@ var rules = []Rule{
 		After:             takeoverGrace,
 		AllowsForElection: true,
 		find:              volumeDown,
+		Lateness:          true,
 		Message:           "volume V: it is not being served and its clients are waiting",
 		Meaning:           "too few of the volume's nodes are up, or they cannot reach each other",
 		Action: "start the listed nodes and check the network between them. No data is lost. " +
@@ -171,10 +173,11 @@ var rules = []Rule{
 	},
 	{
 		Code: "requests-wait", Severity: api.SeverityDown, After: stallGrace, find: requestsWait,
-		Message: "volume V: its leader, node X, has not answered any request",
-		Meaning: "the leader is running but making no progress, for example because its disk hangs, " +
-			"and no other node can take over",
-		Action: "check that node's disk and find out why the other copies are not in sync. " +
+		Lateness: true,
+		Message:  "volume V: its leader, node X, has not answered any request",
+		Meaning: "the leader is running but making no progress, for example because its disk hangs or it " +
+			"is short of CPU, and no other node can take over",
+		Action: "check the resource that the alert names, and find out why the other copies are not in sync. " +
 			"Run `holdfast move` once a copy is in sync. If a failover group's storage hangs for long, " +
 			"the machine is reset where that helps",
 	},
@@ -188,7 +191,8 @@ var rules = []Rule{
 	},
 	{
 		Code: codeUnanswered, Severity: api.SeverityDown, After: unreachableGrace, find: addressUnanswered,
-		Message: "volume V: its address X is not responding",
+		Lateness: true,
+		Message:  "volume V: its address X is not responding",
 		Meaning: "other nodes probe the address as a client would and get no response. " +
 			"The fault is in a cable, switch port, VLAN or firewall between the clients and the leader",
 		Action: "check the cables, switches and firewalls between the clients and the leader, " +
@@ -261,6 +265,31 @@ var rules = []Rule{
 		Action: "delete the snapshot that the alert names, free space on that disk (`du -x` shows what is using " +
 			"it), or enlarge it. If `holdfast explain` suggests it, run `systemctl stop holdfast` there so that " +
 			"clients can write again immediately",
+	},
+	{
+		Code: "requests-slow", Severity: api.SeverityAttention, find: requestsSlow,
+		Message: "volume V: clients have repeatedly waited for up to N",
+		Meaning: "more than once in the last 20 seconds, requests took 2 seconds or more, queues included. " +
+			"The alert names the scarce resource if there is evidence: CPU, memory, disk or network",
+		Action: "add [that resource](../how-to/monitor.md#find-the-scarce-resource), or limit the clients that " +
+			"`holdfast top` shows",
+	},
+	{
+		Code: "cpu-short", Severity: api.SeverityAttention,
+		find:    severeShortage(api.ResourceCPU, "is short of CPU or is being paused"),
+		Message: "node X is short of CPU or is being paused",
+		Meaning: "in the last 20 seconds, it was stalled half of the time, or three times for about a second. " +
+			"Requests and failovers take longer",
+		Action: "raise its CPU limit if it is throttled, and check its CPU credits or its host if there is steal " +
+			"time. Otherwise look for other programs, and for snapshots or migrations of its machine",
+	},
+	{
+		Code: "memory-short", Severity: api.SeverityAttention,
+		find:    severeShortage(api.ResourceMemory, "is short of memory"),
+		Message: "node X is short of memory",
+		Meaning: "less than 5 % and less than 256 MiB of its memory are left, so the kernel may kill it. " +
+			"Alternatively, it stalls while the kernel reclaims memory",
+		Action: "raise its memory limit, add memory, or stop other programs on its machine",
 	},
 	{
 		Code: "one-copy", Severity: api.SeverityRisk, find: oneCopy,
@@ -657,16 +686,18 @@ var rules = []Rule{
 	},
 	{
 		Code: "replica-silent", Severity: api.SeverityReduced, find: replicaSilent,
-		Message: "volume V: node X is not responding to the leader",
-		Meaning: "the leader cannot reach that copy, and no other alert explains why",
+		Lateness: true,
+		Message:  "volume V: node X is not responding to the leader",
+		Meaning:  "the leader cannot reach that copy, and no other alert explains why",
 		Action: "run `systemctl status holdfast` and `journalctl -u holdfast` on that node. " +
 			"If its disk is lost, [replace it](../how-to/recover.md#a-disk-or-machine-is-lost)",
 	},
 	{
 		Code: "replica-behind", Severity: api.SeverityReduced, After: MaxLag, find: replicaBehind,
-		Message: "volume V: the copy on node X is N behind",
-		Meaning: "the copy is catching up, or its disk or network is too slow for the write load",
-		Action:  "nothing if it catches up; the status table shows the progress",
+		Lateness: true,
+		Message:  "volume V: the copy on node X is N behind",
+		Meaning:  "the copy is catching up, or its disk or network is too slow for the write load",
+		Action:   "nothing if it catches up; the status table shows the progress",
 	},
 	{
 		Code: "replica-coming", Severity: api.SeverityReduced, find: replicaReceiving,
@@ -694,9 +725,10 @@ var rules = []Rule{
 	},
 	{
 		Code: codeLeaderUnseen, Severity: api.SeverityAttention, find: leaderUnreachable, Local: true,
-		Message: "volume V: this node cannot reach its leader, node X",
-		Meaning: "the queried node cannot reach the leader, but other nodes can",
-		Action:  "query another node, and check the network between the two nodes",
+		Lateness: true,
+		Message:  "volume V: this node cannot reach its leader, node X",
+		Meaning:  "the queried node cannot reach the leader, but other nodes can",
+		Action:   "query another node, and check the network between the two nodes",
 	},
 	{
 		Code: "group-unsettled", Severity: api.SeverityAttention, find: groupUnsettled, Local: true,
@@ -711,6 +743,7 @@ var rules = []Rule{
 		After:             leaderlessGrace,
 		AllowsForElection: true,
 		find:              noQuorum,
+		Lateness:          true,
 		Message:           "the configuration cannot be changed",
 		Meaning: "the cluster has no leader because too few nodes, including the witness, are up and connected. " +
 			"Volumes that have their own majority are still served",

@@ -88,7 +88,7 @@ func recoveryAdvice(status *view, volume *api.VolumeStatus) string {
 // startMembersRemedy returns the remedy for a volume that has too few nodes.
 func (s *view) startMembersRemedy(volume *api.VolumeStatus) string {
 	if silent := s.silentAmong(volume.Members); len(silent) > 0 {
-		return "Start " + nodesText(silent)
+		return s.startRemedy(silent)
 	}
 	if remedy := s.failedDiskRemedy(volume, volume.Members...); remedy != "" {
 		return remedy
@@ -186,7 +186,7 @@ var latestDataUnreachable = eachVolume(func(status *view, volume *api.VolumeStat
 		Remedy: "Fix the certificate problem that makes that node unreachable",
 	}
 	if awaited.State == api.NodeSilent {
-		alert.Remedy = "Start node " + awaited.Name
+		alert.Remedy = status.startRemedy([]string{awaited.Name})
 		alert.Detail = recoveryAdvice(status, volume)
 	}
 	found(alert)
@@ -752,7 +752,7 @@ var replicaSilent = eachVolume(func(status *view, volume *api.VolumeStatus, foun
 
 		remedy := status.failedDiskRemedy(volume, replica.Node)
 		if remedy == "" {
-			remedy = "Start node " + replica.Node + ", or check its network"
+			remedy = status.remedyUnlessRunning(replica.Node, "Start node "+replica.Node+", or check its network")
 		}
 		found(api.Alert{Node: replica.Node, Severity: severity(volume), Text: text, Remedy: remedy})
 	}

@@ -15,12 +15,14 @@ import (
 	"github.com/prometheus/client_golang/prometheus/testutil/promlint"
 
 	"holdfast/client/api"
+	"holdfast/internal/base/resources"
 )
 
 // sample returns the status of node a, with what only the other nodes know unless local is set.
 func sample(_ context.Context, local bool) api.Status {
 	status := api.Status{
 		Cluster: "office", Node: "a", Role: "data", Release: "0.2.0", DiskFreeBytes: 5, DiskTotalBytes: 9, Data: "/",
+		Nodes: []api.NodeStatus{{Name: "a", Resources: &api.ResourceStatus{Scarce: api.ResourceDisk}}},
 		Volumes: []api.VolumeStatus{
 			{
 				Name:      "main",
@@ -57,7 +59,11 @@ func sampleHandler() (*Clients, func() string) {
 	clients.RegisterVolume("main").Takeovers.Observe(300 * time.Millisecond)
 	clients.RegisterVolume("other")
 
-	handler := Handler(slog.New(slog.DiscardHandler), clients, &Status{Of: sample})
+	machine := &Resources{
+		Kernel:  func() resources.Sample { return resources.Sample{Memory: resources.Memory{Machine: 9, Max: 4}} },
+		Stalled: func() time.Duration { return 3 * time.Second },
+	}
+	handler := Handler(slog.New(slog.DiscardHandler), clients, machine, &Status{Of: sample})
 	return clients, func() string {
 		w := httptest.NewRecorder()
 		handler.ServeHTTP(w, httptest.NewRequest("GET", "/metrics", nil))
@@ -89,6 +95,10 @@ func TestMetrics(t *testing.T) {
 		`holdfast_clients_served 0`,
 		`holdfast_group_running{group="web"} 1`,
 		`holdfast_group_running{group="mail"} 0`,
+		`holdfast_resource_scarce{resource="disk"} 1`,
+		`holdfast_resource_scarce{resource="cpu"} 0`,
+		`holdfast_stalled_seconds_total 3`,
+		`holdfast_memory_limit_bytes 4`,
 		`process_resident_memory_bytes`,
 	} {
 		if !strings.Contains(text, want) {

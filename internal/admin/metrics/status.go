@@ -11,8 +11,8 @@ import (
 )
 
 // statusTimeout limits the wait for other nodes, so that a failed node does not make the scrape
-// fail.
-const statusTimeout = 4 * time.Second
+// fail. It exceeds the time that slow nodes get, or they would be reported as unresponsive.
+const statusTimeout = 8 * time.Second
 
 // Status exports the data of `holdfast status`, collected at each scrape.
 type Status struct {
@@ -28,6 +28,12 @@ type statusMetric struct {
 
 // emitFunc sends one value of a metric to Prometheus.
 type emitFunc func(g statusMetric, value float64, labels ...string)
+
+func emitTo(to chan<- prometheus.Metric) emitFunc {
+	return func(g statusMetric, value float64, labels ...string) {
+		to <- prometheus.MustNewConstMetric(g.desc, g.kind, value, labels...)
+	}
+}
 
 func newGauge(name, help string, labels ...string) statusMetric {
 	return statusMetric{desc: prometheus.NewDesc("holdfast_"+name, help, labels, nil), kind: prometheus.GaugeValue}
@@ -74,6 +80,8 @@ var (
 	backlog = newGauge("apply_backlog_entries", "Committed entries that this replica has not applied yet.", "volume")
 	lease   = newGauge("lease_remaining_seconds",
 		"How long the leader may keep serving without another response from its followers.", "volume")
+	electionTimeout = newGauge("election_timeout_seconds",
+		"How long the leader must be silent before a failover begins. It grows while nodes are slow.", "volume")
 
 	logBytes = newGauge("log_size_bytes", "Size of the volume's replicated log on this node's disk.", "volume")
 	logSync  = newGauge("log_last_sync_seconds", "Duration of the most recent sync of the log to disk.", "volume")
@@ -102,9 +110,7 @@ func (s *Status) Describe(chan<- *prometheus.Desc) {}
 func (s *Status) Collect(to chan<- prometheus.Metric) {
 	ctx, cancel := context.WithTimeout(context.Background(), statusTimeout)
 	defer cancel()
-	emit := func(g statusMetric, value float64, labels ...string) {
-		to <- prometheus.MustNewConstMetric(g.desc, g.kind, value, labels...)
-	}
+	emit := emitTo(to)
 
 	own := s.Of(ctx, true /* local */)
 	emit(info, 1, own.Cluster, own.Node, own.Role, own.Release)
@@ -120,6 +126,7 @@ func (s *Status) Collect(to chan<- prometheus.Metric) {
 		emit(groupRuns, boolValue(runsHere), group.Name)
 	}
 	emitAlerts(emit, all)
+	emitScarcity(emit, &all)
 }
 
 // emitDisk emits the metrics of the file system that holds the node's data directory.
@@ -198,6 +205,7 @@ func emitVolume(emit emitFunc, volume *api.VolumeStatus) {
 	}
 	emitOffsite(emit, volume)
 	emit(lease, float64(volume.Raft.LeaseMS)/1e3, volume.Name)
+	emit(electionTimeout, volume.ElectionTimeout.Seconds(), volume.Name)
 	emit(waiting, volume.WaitingFor.Seconds(), volume.Name)
 	emit(used, float64(volume.UsedBytes), volume.Name)
 	emit(limit, float64(volume.SizeBytes), volume.Name)

@@ -18,9 +18,10 @@ type witnessStatus struct {
 	ClusterLeader string    `json:"cluster_leader"`
 
 	Nodes [2 * cluster.MaxNodes]*struct {
-		ID     uint64                           `json:"id"`
-		Peer   string                           `json:"peer"`
-		Faults [2 * cluster.MaxNodes]*api.Fault `json:"faults"`
+		ID        uint64                           `json:"id"`
+		Peer      string                           `json:"peer"`
+		Faults    [2 * cluster.MaxNodes]*api.Fault `json:"faults"`
+		Resources *api.ResourceStatus              `json:"resources"`
 	} `json:"nodes"`
 	Volumes [maxWitnessVolumes]*struct {
 		ID     uint32        `json:"id"`
@@ -44,12 +45,16 @@ func (c *Client) Distrust() {
 // Status returns the cluster's status, or only this node's if local is set. From a witness, it
 // accepts only a subset of bounded size; see Distrust.
 func (c *Client) Status(ctx context.Context, local bool) (api.Status, error) {
+	return c.StatusWith(ctx, api.StatusOptions{Local: local})
+}
+
+// StatusWith is like Status, with all options.
+func (c *Client) StatusWith(ctx context.Context, options api.StatusOptions) (api.Status, error) {
 	if !c.distrusted {
-		return c.Client.Status(ctx, local)
+		return api.OpStatus.Call(ctx, c.Conn, options)
 	}
 
 	var reported witnessStatus
-	options := api.StatusOptions{Local: local}
 	if err := c.Conn.Call(ctx, api.OpStatus.Operation, "" /* name */, options, &reported); err != nil {
 		return api.Status{}, err
 	}
@@ -62,9 +67,10 @@ func (c *Client) Status(ctx context.Context, local bool) (api.Status, error) {
 	}
 	for _, node := range present(reported.Nodes[:]) {
 		status.Nodes = append(status.Nodes, api.NodeStatus{
-			ID:     node.ID,
-			Peer:   node.Peer,
-			Faults: present(node.Faults[:]),
+			ID:        node.ID,
+			Peer:      node.Peer,
+			Faults:    present(node.Faults[:]),
+			Resources: node.Resources,
 		})
 	}
 	for _, volume := range present(reported.Volumes[:]) {

@@ -95,6 +95,7 @@ func (a *Answers) mergeNode(status *api.Status, node *api.NodeStatus) {
 		node.State = api.NodeAnswers
 		node.Release = answer.Release
 		node.Started = answer.Started
+		status.ElectionSlack = max(status.ElectionSlack, answer.ElectionSlack)
 
 		missedLossOfLeader := status.Quorum.Leaderless > 0 && answer.Quorum.Leaderless == 0
 		node.Unaware = missedLossOfLeader || answer.Revision < status.Revision
@@ -102,6 +103,7 @@ func (a *Answers) mergeNode(status *api.Status, node *api.NodeStatus) {
 		if own := nodeByID(&answer, node.ID); own != nil {
 			node.Disks = own.Disks
 			node.Page = own.Page
+			node.Resources = own.Resources
 		}
 	}
 
@@ -120,6 +122,7 @@ func (a *Answers) mergeVolume(status *api.Status, volume *api.VolumeStatus) {
 	probes := volume.Probes
 	scrubs := volume.Scrubs
 	lost := volume.LostFiles
+	waits := volume.LongWaits
 	unservedFor := volume.UnservedFor
 
 	for _, answer := range a.Nodes {
@@ -133,6 +136,7 @@ func (a *Answers) mergeVolume(status *api.Status, volume *api.VolumeStatus) {
 		probes = append(probes, other.Probes...)
 		scrubs = append(scrubs, other.Scrubs...)
 		lost = mergeLostFiles(lost, other.LostFiles)
+		waits = mergeWaits(waits, other.LongWaits)
 
 		// The node that saw the volume served last knows best how long the outage is. 0 means that
 		// a node knows of none.
@@ -160,6 +164,7 @@ func (a *Answers) mergeVolume(status *api.Status, volume *api.VolumeStatus) {
 	volume.Probes = probes
 	volume.Scrubs = scrubs
 	volume.LostFiles = lost
+	volume.LongWaits = waits
 	slices.SortFunc(volume.Scrubs, func(a, b api.ScrubStatus) int { return strings.Compare(a.Node, b.Node) })
 }
 

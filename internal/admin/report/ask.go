@@ -10,6 +10,7 @@ import (
 
 	"holdfast/client/api"
 	"holdfast/internal/admin/peerapi"
+	"holdfast/internal/base/pace"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
@@ -17,8 +18,13 @@ import (
 	"holdfast/internal/raft/core"
 )
 
-// statusTimeout is how long other nodes may take to report their status.
-const statusTimeout = 800 * time.Millisecond
+const (
+	// statusTimeout is how long other nodes may take to report their status in a calm cluster.
+	statusTimeout = 800 * time.Millisecond
+	// maxStatusTimeout applies with the slowest timing. It leaves time to answer a monitoring
+	// system, which usually waits for ten seconds.
+	maxStatusTimeout = 4 * time.Second
+)
 
 // Asker queries the other nodes of a cluster for their status.
 type Asker struct {
@@ -29,13 +35,16 @@ type Asker struct {
 	ClockOf func(ctx context.Context, node uint64) (time.Time, error)
 	// Now reads the wall clock.
 	Now func() time.Time
+	// Connected reports whether this node has an open connection to another.
+	Connected func(node uint64) bool
 
 	refusers refusers
 }
 
 // Ask queries all other nodes concurrently. If a node times out, Ask queries the rest again,
-// because they may have taken over its volumes in the meantime.
-func (a *Asker) Ask(ctx context.Context, state *cluster.State) *Answers {
+// because they may have taken over its volumes in the meantime. With brief, the nodes omit their
+// lists of clients. The timeouts follow the context's pace.Meter.
+func (a *Asker) Ask(ctx context.Context, state *cluster.State, brief bool) *Answers {
 	answers := &Answers{
 		Nodes:     make(map[uint64]api.Status),
 		Clocks:    make(map[uint64]ClockReading),
@@ -49,12 +58,24 @@ func (a *Asker) Ask(ctx context.Context, state *cluster.State) *Answers {
 		}
 	}
 
+	meter := pace.From(ctx)
+	options := api.StatusOptions{Local: true, Brief: brief}
+	stalledBefore := meter.Stalled()
 	began := time.Now()
-	a.ask(ctx, others, statusTimeout, answers)
-	if time.Since(began) >= statusTimeout {
+
+	// A new connection and the request each need an answer.
+	extra := min(2*meter.Allowance(), maxStatusTimeout-statusTimeout)
+	a.ask(ctx, others, options, statusTimeout, extra, answers)
+
+	timedOut := len(answers.Nodes) < len(others) && time.Since(began) >= statusTimeout
+	switch {
+	case timedOut && meter.Stalled()-stalledBefore >= statusTimeout/2:
+		// The delay may be this node's own, so the silent nodes get another chance.
+		a.ask(ctx, others, options, statusTimeout, extra/4, answers)
+	case timedOut:
 		// These nodes have just responded, so a shorter timeout suffices.
 		responsive := slices.Collect(maps.Keys(answers.Nodes))
-		a.ask(ctx, responsive, statusTimeout/4, answers)
+		a.ask(ctx, responsive, options, statusTimeout/4, extra/4, answers)
 	}
 
 	a.refusers.remember(answers)
@@ -92,11 +113,11 @@ func (a *Asker) readRefusersClocks(ctx context.Context, answers *Answers) {
 	a.refusers.copyClocks(answers.Clocks)
 }
 
-// ask queries the given nodes and records the responses that arrive in time.
-func (a *Asker) ask(ctx context.Context, nodes []uint64, timeout time.Duration, answers *Answers) {
-	limited, cancel := context.WithTimeout(ctx, timeout)
-	defer cancel()
-
+// ask queries the given nodes and records the responses that arrive in time. Only connected nodes
+// get the extra time, so that a node that is down does not delay the status further.
+func (a *Asker) ask(
+	ctx context.Context, nodes []uint64, options api.StatusOptions, timeout, extra time.Duration, answers *Answers,
+) {
 	var mu sync.Mutex
 	var wg sync.WaitGroup
 	for _, number := range nodes {
@@ -105,9 +126,17 @@ func (a *Asker) ask(ctx context.Context, nodes []uint64, timeout time.Duration, 
 			continue // The node was just removed.
 		}
 
+		allowed := timeout
+		if extra > 0 && a.Connected(number) {
+			allowed += extra
+		}
+
 		wg.Go(func() {
+			limited, cancel := context.WithTimeout(ctx, allowed)
+			defer cancel()
+
 			sent := a.Now()
-			status, err := client.Status(limited, true /* local */)
+			status, err := client.StatusWith(limited, options)
 			received := a.Now()
 
 			mu.Lock()
@@ -140,7 +169,7 @@ type Inquiry struct {
 	connected func(node uint64) bool
 }
 
-// maxInquiry limits an Inquiry. A node must report its status promptly whatever the tick is,
+// maxInquiry limits an Inquiry. A node must report its status promptly whatever the timing is,
 // because other nodes, load balancers and monitoring systems take a late answer for a failure.
 const maxInquiry = 500 * time.Millisecond
 
@@ -148,21 +177,31 @@ const maxInquiry = 500 * time.Millisecond
 // either sent a new message or become inactive. When all peers are up, this takes two ticks, or up
 // to five in a quiescent group. If it could take longer than maxInquiry, Inquire does not wait, and
 // a peer counts as confirmed if connected reports an open connection to it. members are this node's
-// members of its Raft groups.
+// members of its Raft groups. timing is the floor of the timing in the context's pace.Meter.
 func Inquire(
 	ctx context.Context, timing config.Timing, members []Member, connected func(node uint64) bool,
 ) Inquiry {
 	timing.Complete()
 	inquiry := Inquiry{began: time.Now(), tick: time.Duration(timing.Tick)}
-	if timing.ElectionTimeout() > maxInquiry {
-		inquiry.connected = connected
-		return inquiry
-	}
+	meter := pace.From(ctx)
 
-	limited, cancel := context.WithTimeout(ctx, timing.ElectionTimeout())
-	defer cancel()
-	for _, member := range members {
-		inquiry.await(limited, member)
+	// If this node stalls, the answers may be waiting unread, so it waits a second time.
+	for range 2 {
+		timeout := max(timing.ElectionTimeout(), meter.Timing().ElectionTimeout)
+		if timeout > maxInquiry {
+			inquiry.connected = connected
+			break
+		}
+
+		stalledBefore := meter.Stalled()
+		limited, cancel := context.WithTimeout(ctx, timeout)
+		for _, member := range members {
+			inquiry.await(limited, member)
+		}
+		cancel()
+		if meter.Stalled() == stalledBefore {
+			break
+		}
 	}
 	return inquiry
 }

@@ -114,7 +114,7 @@ func losesQuorum(status *api.Status, volume *api.VolumeStatus, node string, away
 }
 
 // unconfirmed reports whether a node may have failed although leaders still report it as active.
-// With a long tick, which a positive ElectionSlack indicates, leaders report their status without
+// With slow timing, which a positive ElectionSlack indicates, leaders report their status without
 // waiting for a heartbeat; see Inquire. A node that has not answered the status query is then not
 // counted on.
 func unconfirmed(status *api.Status, name string) bool {

@@ -47,6 +47,14 @@ func witnessFaults(state *cluster.State, witness string, reported []api.Fault, k
 	return kept
 }
 
+// witnessResources returns only the numbers of a witness's resources, or nil if it reported none.
+func witnessResources(reported *api.ResourceStatus) *api.ResourceStatus {
+	if reported == nil {
+		return nil
+	}
+	return &api.ResourceStatus{CPU: reported.CPU, Memory: reported.Memory, Network: reported.Network}
+}
+
 // witnessText shortens text and replaces its control characters.
 func witnessText(text string) string {
 	printable := func(r rune) rune {
@@ -86,7 +94,7 @@ func (a *Answers) sanitizeWitnesses(state *cluster.State) {
 		}
 		if own := nodeByID(&answer, number); own != nil {
 			faults := witnessFaults(state, name, own.Faults, witnessNodeFaults)
-			kept.Nodes = []api.NodeStatus{{ID: number, Faults: faults}}
+			kept.Nodes = []api.NodeStatus{{ID: number, Faults: faults, Resources: witnessResources(own.Resources)}}
 		}
 
 		for i := range answer.Volumes {

@@ -68,7 +68,7 @@ func TestWitnessStatusIsNotBelieved(t *testing.T) {
 			}), nil
 		}}
 		state := &cluster.State{Nodes: []cluster.Node{{Number: 1, Name: "a"}, {Number: witnessID, Name: "w"}}}
-		answers := asker.Ask(ctx, state)
+		answers := asker.Ask(ctx, state, false /* brief */)
 		status := api.Status{
 			ID:      1,
 			Nodes:   []api.NodeStatus{{ID: 1, Name: "a"}, {ID: witnessID, Name: "w"}},

@@ -350,5 +350,8 @@ func (h host) NewReplica(vol *cluster.Volume, cfg replica.Config) (*replica.Repl
 	cfg.Ticks = &h.storage.ticks
 	cfg.Solitary = true
 	cfg.Name = func(m transport.MemberID) string { return h.State().NodeName(m.Node()) }
+	if wrap := h.storage.cfg.TimeLog; wrap != nil {
+		cfg.Log = wrap(cfg.Log)
+	}
 	return replica.New(cfg)
 }

@@ -28,6 +28,7 @@ import (
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/node/atrest"
+	"holdfast/internal/raft/durable"
 	"holdfast/internal/server/volumeserver"
 	"holdfast/internal/storage/datadir"
 	"holdfast/internal/volume"
@@ -43,6 +44,8 @@ type Config struct {
 	// overridden.
 	ServerConfig func(v *cluster.Volume) *volumeserver.Config
 	Data         *datadir.Dir // this node's data directory
+	// TimeLog, if not nil, wraps the log of each volume to measure its writes.
+	TimeLog func(durable.Log) durable.Log
 	// Device finds the storage of a group's directory.
 	Device func(group, dir string) atrest.Disk
 	// NewEpoch returns a new epoch for a volume whose state may be missing changes that clients

@@ -48,6 +48,25 @@ func (r *request) recordWait(reason gateway.Wait, since time.Time) {
 	r.waited[reason] += time.Since(since)
 }
 
+// outsideWaits lists the waits that no resource of a node would shorten.
+var outsideWaits = []gateway.Wait{
+	awaitOwnName, awaitHostNames, gateway.AwaitIdentities, awaitPrincipal, awaitLimit, awaitFeature,
+	gateway.AwaitDelegations,
+}
+
+// outsideWait returns how long the request has spent in outsideWaits.
+func (r *request) outsideWait() time.Duration {
+	if r.waited == nil {
+		return 0
+	}
+
+	var total time.Duration
+	for _, reason := range outsideWaits {
+		total += r.waited[reason]
+	}
+	return total
+}
+
 // delay is a part of a request's latency.
 type delay struct {
 	name string

@@ -3,6 +3,7 @@ package volumeserver
 import (
 	"sync/atomic"
 
+	"holdfast/internal/admin/report"
 	"holdfast/internal/base/pace"
 	"holdfast/internal/nfs/serving"
 )
@@ -12,6 +13,7 @@ type stalls struct {
 	watch       serving.Watch
 	current     atomic.Pointer[serving.Stall] // nil unless clients are waiting
 	totalWaitNS atomic.Int64                  // serving.Stall.TotalWait, in ns
+	waits       report.Waits
 }
 
 // sampleStalls records whether clients are waiting, and returns true if so.

@@ -25,6 +25,7 @@ func (s *Server) Describe(status *api.VolumeStatus, state *cluster.State, vol *c
 
 	status.Faults = append(status.Faults, s.monitor.Faults()...)
 	status.Probes = s.monitor.Answers()
+	status.LongWaits = s.requests.stalls.waits.Recent()
 	status.Faults = append(status.Faults, s.problems.Faults(s.node.Name)...)
 	for _, f := range s.features.all {
 		f.Describe(status, raft.Role == core.RoleLeader)

@@ -17,6 +17,9 @@ import { VolumeView } from "./volume.js";
 // A status is old after this many milliseconds even if no request has failed, as after sleep.
 const maxAge = 7000;
 
+// A node waits longer for the others while they are slow. maxAge still reveals one that is silent.
+const statusTimeout = 8000;
+
 function Overview() {
   const { status, old } = useContext(Cluster);
   return html`
@@ -85,7 +88,7 @@ function Elsewhere({ pages, ticket }) {
 
 function Frame({ session, onLogOut }) {
   const [view, name] = useRoute();
-  const { data: status, error, at } = usePoll("/v1/status?brief", 1.5, { background: true });
+  const { data: status, error, at } = usePoll("/v1/status?brief", 1.5, { background: true, timeout: statusTimeout });
   const { ticket } = usePoll("/v1/session", 30, { background: true }).data ?? session;
   const [dialog, open] = useState(null);
   const main = useRef();

@@ -1,7 +1,7 @@
 // The view of one node.
 
 import { html, useContext } from "./lib.js";
-import { bytes, list, time } from "./format.js";
+import { bytes, duration, list, time } from "./format.js";
 import { Badge, Bar, Cluster, Facts, NotFound, Section, Table, nodeState } from "./parts.js";
 import { StandbyButton } from "./actions.js";
 import { Events } from "./events.js";
@@ -20,6 +20,19 @@ const diskColumns = [
     "grow",
   ],
 ];
+
+const resourceNames = { cpu: "CPU", memory: "memory", disk: "disk speed", network: "network speed" };
+
+function resourceFacts({ scarce, evidence, cpu, memory, disk, network }) {
+  const limit = cpu.limit ? `, throttled ${cpu.throttled_percent} % at ${+cpu.limit.toFixed(2)} CPUs` : "";
+  return [
+    ["Short of", scarce ? `${resourceNames[scarce]}: ${evidence}` : "nothing"],
+    ["CPU", `stalled ${cpu.stalled_percent} %${limit}, clients queued ${cpu.queued_percent} %, steal time ${cpu.steal_percent} %, pressure ${cpu.pressure_percent} %`],
+    ["Memory", `${bytes(memory.used_bytes)} of ${bytes(memory.limit_bytes)} used, pressure ${memory.pressure_percent} %`],
+    ["Disk", `${duration(disk.flush_ns)} per flush, busy ${disk.busy_percent} %, pressure ${disk.pressure_percent} %`],
+    ["Network", network.round_trip_ns > 0 && `${duration(network.round_trip_ns)} per round trip, ${network.loss_percent} % lost`],
+  ];
+}
 
 export function NodeView({ name }) {
   const { status } = useContext(Cluster);
@@ -45,6 +58,7 @@ export function NodeView({ name }) {
       <${Section} title="Machine"><${Facts} facts=${facts} /><//>
       ${n.disks && html`<${Section} title="Disks"><${Table} label="List of disks" columns=${diskColumns} rows=${n.disks} /><//>`}
     </div>
+    ${n.resources && html`<${Section} title="Resources in the last 20 seconds"><${Facts} facts=${resourceFacts(n.resources)} /><//>`}
     <${Events} about=${(e) => e.node === name} />
   `;
 }

@@ -59,6 +59,7 @@ function Space({ volume: v }) {
     ["Addresses", v.addresses?.map((a) => html`<div>${a.address}${a.problem && `: ${a.problem}`}</div>`)],
     ["Storage", v.group && html`failover group <${Link} kind="groups" name=${v.group} />`],
     ["Placement", v.placement],
+    ["Failover", v.timing_lengthened && `would begin only after ${duration(v.election_timeout_ns)}, because nodes were recently slow`],
     ["Comparison", v.check],
   ];
   return html`<${Section} title="Space and addresses"><${Facts} facts=${facts} /><//>`;

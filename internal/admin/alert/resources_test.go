@@ -1,0 +1,127 @@
+package alert
+
+import (
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"holdfast/client/api"
+)
+
+var (
+	throttled   = api.ResourceStatus{CPU: api.CPUUsage{StalledPercent: 70, Limit: 0.1, ThrottledPercent: 99}}
+	outOfMemory = api.ResourceStatus{Memory: api.MemoryUsage{UsedBytes: 250 << 20, LimitBytes: 256 << 20}}
+	busy        = api.ResourceStatus{
+		CPU:    api.CPUUsage{StalledPercent: 10, Pauses: 1, PressurePercent: 99},
+		Memory: api.MemoryUsage{UsedBytes: 250 << 30, LimitBytes: 256 << 30},
+		Disk:   api.DiskUsage{Flush: time.Millisecond, BusyPercent: 90, PressurePercent: 60},
+	}
+)
+
+// using returns a change that makes the named nodes report the given resources.
+func using(usage api.ResourceStatus, names ...string) func(s *api.Status) {
+	return func(s *api.Status) {
+		for _, name := range names {
+			s.NodeNamed(name).Resources = new(usage)
+		}
+	}
+}
+
+func waitedOnce(s *api.Status) {
+	s.Volumes[0].LongWaits = api.LongWaits{Longest: 9 * time.Second, FirstAgo: time.Second}
+}
+
+func waitedRepeatedly(s *api.Status) {
+	s.Volumes[0].LongWaits = api.LongWaits{Longest: 9 * time.Second, FirstAgo: 10 * time.Second}
+}
+
+func TestScarceResource(t *testing.T) {
+	paused := api.ResourceStatus{CPU: api.CPUUsage{StalledPercent: 15, Pauses: 4}}
+	stolen := api.ResourceStatus{CPU: api.CPUUsage{StalledPercent: 60, StealPercent: 80}}
+	paging := api.ResourceStatus{CPU: api.CPUUsage{StalledPercent: 60}, Memory: api.MemoryUsage{PressurePercent: 50}}
+	flushing := api.ResourceStatus{Disk: api.DiskUsage{Flush: 30 * time.Millisecond, BusyPercent: 90}}
+	queued := api.ResourceStatus{CPU: api.CPUUsage{QueuedPercent: 90}}
+	distant := api.ResourceStatus{Network: api.NetworkUsage{RoundTrip: 80 * time.Millisecond}}
+
+	for name, tt := range map[string]struct {
+		usage  api.ResourceStatus
+		waits  bool
+		scarce api.Resource
+		remedy string // of the only alert, or "" if the status is OK
+	}{
+		"busy":              {usage: busy},
+		"busy and slow":     {busy, true, api.ResourceCPU, "more CPU"},
+		"throttled":         {throttled, false, api.ResourceCPU, "CPU limit"},
+		"queued":            {usage: queued, scarce: api.ResourceCPU},
+		"paused":            {paused, false, api.ResourceCPU, "what pauses"},
+		"stolen":            {stolen, false, api.ResourceCPU, "CPU credits"},
+		"paging":            {paging, false, api.ResourceMemory, "more memory"},
+		"flushing":          {usage: flushing, scarce: api.ResourceDisk},
+		"flushing and slow": {flushing, true, api.ResourceDisk, "faster disk"},
+		"distant":           {usage: distant},
+		"distant and slow":  {distant, true, api.ResourceNetwork, "bandwidth"},
+		"no evidence":       {waits: true, remedy: "journalctl"},
+	} {
+		s := healthy()
+		using(tt.usage, "a")(s)
+		if tt.waits {
+			waitedRepeatedly(s)
+		}
+		Fill(s)
+
+		if got := s.Nodes[0].Resources; got.Scarce != tt.scarce || (got.Evidence == "") != (tt.scarce == "") {
+			t.Errorf("%s: %q is scarce with the evidence %q, want %q", name, got.Scarce, got.Evidence, tt.scarce)
+		}
+		got := strings.Join(s.Warnings(), "\n")
+		if len(s.Alerts) > 1 || (got == "") != (tt.remedy == "") || !strings.Contains(got, tt.remedy) {
+			t.Errorf("%s: got the alerts %q, want only the remedy %q", name, got, tt.remedy)
+		}
+	}
+}
+
+// TestNoFalseBlame checks which advice goes away when another explanation is known.
+func TestNoFalseBlame(t *testing.T) {
+	fault := func(kind api.FaultKind, peer string, lasted time.Duration) situation {
+		return situation{func(s *api.Status) {
+			s.Nodes[0].Faults = []api.Fault{{Kind: kind, Node: "a", Peer: peer, For: lasted}}
+		}}
+	}
+	waiting := situation{func(s *api.Status) { s.Volumes[0].WaitingFor = 3 * time.Second }}
+	silent := situation{func(s *api.Status) {
+		silence(s, "b", "c")
+		leaderlessFor(s, time.Minute)
+	}}
+	connected := func(s *api.Status) {
+		s.Nodes[1].Connected = true
+		s.Nodes[2].Connected = true
+	}
+	starved := func(names ...string) func(*api.Status) { return using(throttled, names...) }
+
+	for name, tt := range map[string]struct {
+		symptom     situation
+		explanation func(*api.Status)
+		advice      string
+		stays       bool
+	}{
+		"slow disk":        {fault(api.FaultDiskSlow, "", 0), starved("a"), "smartctl", false},
+		"another's disk":   {fault(api.FaultDiskSlow, "", 0), starved("b"), "smartctl", true},
+		"short hang":       {fault(api.FaultDiskHangs, "", 2*time.Second), starved("a"), "dmesg", false},
+		"long hang":        {fault(api.FaultDiskHangs, "", time.Minute), starved("a"), "dmesg", true},
+		"loss":             {fault(api.FaultLossy, "b", 0), starved("b"), "cable", false},
+		"no link":          {fault(api.FaultNoLink, "b", 4*time.Second), starved("a"), "network", false},
+		"waiting requests": {waiting, starved("a"), "Check the disk", false},
+		"slow nodes":       {silent, connected, "Start", false},
+		"lost nodes":       {silent, starved("a"), "Start nodes b and c\n", true},
+		"one follower":     {situation{waitedRepeatedly}, starved("b"), "journalctl", true},
+		"both followers":   {situation{waitedRepeatedly}, starved("b", "c"), "journalctl", false},
+	} {
+		if got := tt.symptom.advice(); !strings.Contains(got, tt.advice) {
+			t.Errorf("%s: got %q without the explanation, want %q", name, got, tt.advice)
+		}
+		got := slices.Concat(tt.symptom, situation{tt.explanation}).advice()
+		if strings.Contains(got, tt.advice) != tt.stays {
+			t.Errorf("%s: got %q, want it to contain %q: %t", name, got, tt.advice, tt.stays)
+		}
+	}
+}
