@@ -104,6 +104,7 @@ const (
 func (q *requests) Handle(c *rpc.Conn, rec rpc.Record) {
 	defer q.replica.catch()
 
+	q.stalls.waits.Record(c.Waited())
 	req := &request{owner: q, conn: connOf(c), record: rec, arrived: time.Now()}
 	if rpc.FlavorOf(rec.Bytes()) == rpc.AuthGSS {
 		req.stage = verifying
