@@ -23,5 +23,11 @@ func (w *World) noteTiming(timing core.Timing) {
 	const timeoutsPerElection = 4 // as in pace.Meter.Slack
 
 	excess := timing.ElectionTimeout() - core.DefaultTiming().ElectionTimeout()
-	w.slack = max(w.slack, timeoutsPerElection*int64(excess))
+	slack := timeoutsPerElection * int64(excess)
+
+	// A timing counts for as long as an outage that it has prolonged can last.
+	if slack >= w.slack || w.now > w.slackSeenAt+w.slack+2*timeout {
+		w.slack = slack
+		w.slackSeenAt = w.now
+	}
 }

@@ -110,7 +110,8 @@ type Stats struct {
 // World is one run.
 type World struct {
 	// slack is the most by which a lengthened timing can have delayed a change of leader, in ns.
-	slack int64
+	// slackSeenAt is when a replica last had that timing.
+	slack, slackSeenAt int64
 
 	cfg       Config
 	faults    Faults

@@ -374,8 +374,7 @@ func (c *Core) noticeStall() {
 		return
 	}
 
-	// The messages that have arrived in the meantime are processed before the leader is suspected.
-	c.election.campaignAt = max(c.election.campaignAt, c.now+3*c.pacing.tickNS())
+	c.election.postpone()
 	c.disk.discount(stalled)
 	c.flowControl.discount(c.now, stalled+tick)
 }

@@ -18,6 +18,8 @@ type election struct {
 
 	// campaignAt is when this replica campaigns unless a leader contacts it first.
 	campaignAt int64
+	// postponed means that a stall of this process has already delayed that campaign.
+	postponed bool
 	// tries counts the campaigns since the last contact with a leader.
 	tries int
 	// leaderGone means that the leader's process is known to be dead. This replica then campaigns
@@ -58,6 +60,18 @@ func (el *election) resetTimer() {
 
 	ticks += el.rng.Int64N(spread + 1)
 	el.campaignAt = el.now + ticks*tick
+	el.postponed = false
+}
+
+// postpone lets a replica that was stalled process the messages that have arrived meanwhile, before
+// it suspects the leader. It does so once for each timeout, or a process that is throttled all the
+// time would never campaign.
+func (el *election) postpone() {
+	earliest := el.now + 3*el.pacing.tickNS()
+	if !el.postponed && el.campaignAt < earliest {
+		el.campaignAt = earliest
+		el.postponed = true
+	}
 }
 
 // campaignSoon makes a replica that has just stepped down campaign before the others time out.

@@ -128,7 +128,8 @@ func TestRecurringPauses(t *testing.T) {
 
 				group.run(90 * time.Second)
 				for _, node := range group.nodes {
-					if got := node.core.Timing(); got != group.floor || node.core.lease.bound != got.Lease {
+					got := node.core.Timing()
+					if got != group.floor || node.core.lease.bound > calmBoundLeases*got.Lease {
 						t.Errorf("seed %d: calm node %d has the timing %+v and the bound %v, want %+v",
 							seed, node.id, got, node.core.lease.bound, group.floor)
 					}
@@ -241,5 +242,24 @@ func TestDeposedLeaderDoesNotWaitOutALongLease(t *testing.T) {
 	leader.flush()
 	if !group.until(500*time.Millisecond, group.hasLeader) {
 		t.Error("the group has no leader 500ms after its leader has seen a higher term")
+	}
+}
+
+// Under a CPU quota, a process is stalled for most of every 100 ms.
+func TestThrottledMembersElectALeader(t *testing.T) {
+	group := newAdaptiveSim(t, 1, 3)
+	former := group.leader()
+	former.pause(time.Hour)
+
+	for range 50 {
+		for _, node := range group.nodes {
+			if node != former {
+				node.pause(90 * time.Millisecond)
+			}
+		}
+		group.run(100 * time.Millisecond)
+	}
+	if !group.hasLeader() {
+		t.Error("the throttled members have no leader after 5 s")
 	}
 }

@@ -21,6 +21,11 @@ type promises struct {
 	recording bool
 }
 
+// calmBoundLeases is how far a raised bound falls, in leases of the floor. Short delays recur on
+// most machines, and each would otherwise cost every group two writes. The price is that a
+// restarted replica waits that long before it votes.
+const calmBoundLeases = 4
+
 // waitOutForgotten makes a starting replica keep any promise that it can have made before.
 func (p *promises) waitOutForgotten() {
 	p.bound = p.cfg.Timing.Lease
@@ -75,7 +80,7 @@ func (p *promises) adjustBound() {
 	wanted := p.bound
 	switch {
 	case needed == floor.Lease:
-		wanted = needed
+		wanted = min(max(p.bound, needed), calmBoundLeases*needed)
 	case needed > p.bound:
 		// A machine in trouble should not have to write again for the next level.
 		wanted = min(2*needed, floor.longestLease())

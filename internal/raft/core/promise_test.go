@@ -2,6 +2,7 @@ package core
 
 import (
 	"fmt"
+	"strings"
 	"testing"
 	"time"
 
@@ -166,7 +167,7 @@ func TestLeaseMutations(t *testing.T) {
 			for seed := range uint64(histories) {
 				failure := &firstFailure{TB: t}
 				runShifting(failure, seed, mutate)
-				if failure.Failed() {
+				if strings.Contains(failure.message, "but the promises of") {
 					t.Logf("seed %d: %s", seed, failure.message)
 					return
 				}
