@@ -10,6 +10,7 @@ import (
 	"sync"
 	"time"
 
+	"holdfast/internal/base/pace"
 	"holdfast/internal/volume/content"
 	"holdfast/internal/volume/filedata"
 	"holdfast/internal/volume/txn"
@@ -234,7 +235,10 @@ func (h *Healer) repairAll(ctx context.Context, damaged []content.Range) (repair
 func (h *Healer) repair(
 	ctx context.Context, ranges []content.Range, missing bool,
 ) (written uint64, rest remainder, err error) {
-	deadline := h.now().Add(repairTimeout)
+	// Neither slow replicas nor a stall of this node may make a block count as lost.
+	meter := pace.From(ctx)
+	span := meter.Begin()
+	deadline := h.now().Add(repairTimeout + meter.Slack())
 	if len(h.withoutKnownLost(ranges)) == 0 {
 		// All of the blocks are already known to be lost, so they get only one attempt.
 		deadline = h.now()
@@ -243,7 +247,7 @@ func (h *Healer) repair(
 	rest.ranges = ranges
 	for pause := firstRepairPause; ; pause *= 2 {
 		var got []content.Range
-		got, rest, err = h.fetch(ctx, rest.ranges, readTimeout)
+		got, rest, err = h.fetch(ctx, rest.ranges, readTimeout+meter.Allowance())
 		if err != nil {
 			return written, rest, err
 		}
@@ -259,7 +263,7 @@ func (h *Healer) repair(
 			return written, rest, err
 		}
 
-		worthRetrying := rest.mayArrive() && deadline.Sub(h.now()) >= pause
+		worthRetrying := rest.mayArrive() && deadline.Sub(h.now())+span.Stalled() >= pause
 		if !worthRetrying {
 			break
 		}
