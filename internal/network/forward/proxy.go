@@ -37,8 +37,7 @@ const (
 	// being detected yet.
 	openTimeout = 3 * time.Second
 	// maxOpening is the number of connections that look for the serving node at a time. Each stream
-	// costs both nodes a TLS handshake. A node drops the oldest of a peer's handshakes beyond
-	// link.Options.MaxPerSource, even those for Raft.
+	// costs both nodes a TLS handshake.
 	maxOpening = 16
 	// minRetryDelay and maxRetryDelay bound the delay between attempts to reach the same leader,
 	// which may be about to start serving or may have stopped.

@@ -36,6 +36,8 @@ type Ports struct {
 	mu sync.Mutex
 	// listenerCount counts the listeners of each volume.
 	listenerCount map[uint64]int
+	// dialing holds a token for each stream that is being opened, by target node.
+	dialing map[uint64]chan struct{}
 }
 
 // Config configures a node's ports.
@@ -63,7 +65,35 @@ type Peers interface {
 
 // New returns the ports of a node.
 func New(c Config) *Ports {
-	return &Ports{cfg: c, remote: make(map[uint32]*remoteVolume), listenerCount: make(map[uint64]int)}
+	return &Ports{
+		cfg:           c,
+		remote:        make(map[uint32]*remoteVolume),
+		listenerCount: make(map[uint64]int),
+		dialing:       make(map[uint64]chan struct{}),
+	}
+}
+
+// maxDialing bounds the handshakes with one node, for all volumes together. That node drops the
+// oldest of a peer's handshakes beyond link.Options.MaxPerSource, even those for Raft.
+const maxDialing = 32
+
+// dial is Config.Dial, within maxDialing.
+func (p *Ports) dial(ctx context.Context, node uint64) (net.Conn, error) {
+	p.mu.Lock()
+	tokens := p.dialing[node]
+	if tokens == nil {
+		tokens = make(chan struct{}, maxDialing)
+		p.dialing[node] = tokens
+	}
+	p.mu.Unlock()
+
+	select {
+	case tokens <- struct{}{}:
+		defer func() { <-tokens }()
+		return p.cfg.Dial(ctx, node)
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
 }
 
 // Serve accepts a volume's clients at a port on this node's own addresses until ctx is done. It
@@ -71,7 +101,7 @@ func New(c Config) *Ports {
 // target; Serve sets its Dial, Balancers and MaxConns. Failures are retried, and recorded in
 // Config.Problems.
 func (p *Ports) Serve(ctx context.Context, port uint16, proxyConfig forward.ProxyConfig) {
-	proxyConfig.Dial = p.cfg.Dial
+	proxyConfig.Dial = p.dial
 	proxyConfig.Balancers = p.cfg.Balancers
 	proxyConfig.MaxConns = p.cfg.MaxConns
 	proxy := forward.NewProxy(proxyConfig)

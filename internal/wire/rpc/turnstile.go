@@ -23,7 +23,7 @@ func (c *Conn) Waited() time.Duration { return c.reader.waited }
 // passTurnstile waits until the node can afford work for the peer, and returns how long that took.
 func (c *Conn) passTurnstile(cost pace.Cost) time.Duration {
 	client := c.remote.Addr()
-	if c.unauthorized {
+	if c.isUnauthorized() {
 		client = netip.Addr{} // all such peers together get the share of one client
 	}
 	return c.turnstile.Pass(client, cost)
