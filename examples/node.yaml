@@ -23,7 +23,7 @@ log:                               # the daemon's messages
 
 limits:
   connections: 10000               # per volume; by default an eighth of memory, at 24 KiB each
-  inflight_bytes: 256MiB           # memory for requests in progress
+  # inflight_bytes: 256MiB         # memory for requests in progress; by default less on a small node
 
-cache: 96MiB                       # shared by all volumes, excluding file contents; at least 32MiB
+# cache: 96MiB                     # shared by all volumes, excluding file contents; at least 32MiB
 log_segment: 64MiB                 # segment size of the replicated logs

@@ -6,7 +6,9 @@ import (
 
 	"holdfast/client/api"
 	"holdfast/internal/admin/doctor"
+	"holdfast/internal/base/memory"
 	"holdfast/internal/cluster"
+	"holdfast/internal/raft/durable"
 )
 
 // doctor implements api.OpDoctor.
@@ -16,7 +18,9 @@ func (n *Node) doctor(ctx context.Context, _ api.None) ([]api.Finding, error) {
 
 	state := n.state()
 	cfg := doctor.Config{Data: n.local.Data, Listen: n.local.Listen, Self: n.id.PeerAddress}
-	cfg.Cache = uint64(n.local.Cache)
+	cfg.Cache = uint64(cacheBytes(n.local, n.memory))
+	cfg.MemoryLimit = uint64(n.memory.Limit())
+	cfg.MemoryProblem = memory.Check(cfg.MemoryLimit, durable.IsWitness(n.id.Node), countVolumes(n.state(), n.id.Node))
 	cfg.Disks = make(map[string]string)
 	for _, disk := range n.disks.working()[1:] { // the first is the data directory
 		cfg.Disks[disk.name] = disk.dir.Path

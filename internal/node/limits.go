@@ -3,26 +3,25 @@ package node
 import (
 	"log/slog"
 	"math"
+	"os"
 	"runtime/debug"
+	"slices"
 
 	"github.com/dustin/go-humanize"
-	"golang.org/x/sys/unix"
 
 	"holdfast/internal/base/inbound"
+	"holdfast/internal/base/memory"
 	"holdfast/internal/base/resources"
+	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
+	"holdfast/internal/storage/vfs"
 )
 
 const (
-	// connBytes is the memory used by an idle connection: its buffer, its goroutine and its kernel
-	// state.
-	connBytes = 24 << 10
 	// connsShare limits a volume's connections to 1/connsShare of the memory.
 	connsShare = 8
-
-	// Bounds for the default connection limit. The upper bound exists because a takeover must wake
-	// every client.
-	minDefaultConns = 1024
+	// maxDefaultConns bounds the default connection limit, because a takeover must wake every
+	// client.
 	maxDefaultConns = 1 << 16
 )
 
@@ -34,44 +33,82 @@ func (n *Node) resources() resources.Sample {
 	return resources.OS()
 }
 
+// planMemory divides the memory that the node may use. If the node has its process to itself, it
+// also sets the limits of the process.
+func planMemory(local *config.Local, available resources.Memory, ownsProcess bool) *memory.Plan {
+	settings := memory.Settings{Conns: local.Limits.Connections}
+	if local.SetsInflightBytes() {
+		settings.InflightBytes = int(min(local.Limits.InflightBytes, math.MaxInt/8))
+	}
+	if !ownsProcess {
+		return memory.NewPlan(available, settings)
+	}
+
+	if os.Getenv("GOMEMLIMIT") != "" {
+		settings.GoLimit = int(debug.SetMemoryLimit(-1)) // A negative argument only reads the limit.
+	} else if available.Limit() != 0 {
+		debug.SetMemoryLimit(memory.HeapLimit(available.Limit()))
+	}
+	plan := memory.NewPlan(available, settings)
+	vfs.LimitStaging(plan.Staging())
+	return plan
+}
+
+// cacheBytes returns the size of the cache that the node's volumes share.
+func cacheBytes(local *config.Local, plan *memory.Plan) int64 {
+	if local.SetsCache() {
+		return int64(local.Cache)
+	}
+	return int64(plan.Cache(int(local.Cache)))
+}
+
+// countVolumes returns the number of volumes that the cluster assigns to a node, or that a
+// failover group may bring to it.
+func countVolumes(state *cluster.State, node uint64) (count int) {
+	for i := range state.Volumes {
+		if vol := &state.Volumes[i]; vol.OnGroup() || slices.Contains(vol.Members, node) {
+			count++
+		}
+	}
+	return count
+}
+
+// logMemory logs how much memory the node has, and what does not fit in it. The node starts anyway,
+// because it may well carry a light load, and its volumes need its vote.
+func logMemory(log *slog.Logger, local *config.Local, plan *memory.Plan, witness bool, volumes int) {
+	limit := uint64(plan.Limit())
+	log = log.With("memory", humanize.IBytes(limit))
+	if err := memory.Check(limit, witness, volumes); err != nil {
+		log.Warn("this node has too little memory, and may be killed under load; raise its limit and restart it",
+			"err", err)
+	}
+	if witness {
+		return
+	}
+
+	cache := uint64(cacheBytes(local, plan))
+	log.Info("all volumes share one cache", "size", humanize.IBytes(cache))
+	if local.SetsCache() && cache > limit/4 {
+		log.Warn("the cache may use more than half of the memory; lower `cache` in the node's configuration file")
+	}
+	if local.SetsInflightBytes() && uint64(local.Limits.InflightBytes) > limit/4 {
+		log.Warn("requests may use more than half of the memory; " +
+			"lower `limits.inflight_bytes` in the node's configuration file")
+	}
+}
+
 // maxConns returns how many clients may be connected to a volume on this node.
 func (n *Node) maxConns() int {
 	if configured := n.local.Limits.Connections; configured != 0 {
 		return configured
 	}
-	return connsFor(memory(), inbound.DescriptorsForConns())
+	return connsFor(uint64(n.memory.Limit()), inbound.DescriptorsForConns())
 }
 
-// connsFor returns the connection limit for the given amount of memory, in bytes, and number of
-// file descriptors. The limit by memory is kept between minDefaultConns and maxDefaultConns, but
-// the result never exceeds descriptors.
-func connsFor(memory, descriptors uint64) int {
-	byMemory := max(memory/connsShare/connBytes, minDefaultConns)
+// connsFor returns the connection limit for the given bytes of memory and number of file
+// descriptors. The limit by memory is kept between memory.MinConns and maxDefaultConns, but the
+// result never exceeds descriptors.
+func connsFor(bytes, descriptors uint64) int {
+	byMemory := max(bytes/connsShare/memory.ConnBytes, memory.MinConns)
 	return int(min(byMemory, maxDefaultConns, descriptors))
-}
-
-// memory returns how many bytes this process may use: the machine's memory, or GOMEMLIMIT if that
-// is lower.
-func memory() uint64 {
-	limit := uint64(math.MaxInt64)
-	// A negative argument only reads the limit.
-	if bound := debug.SetMemoryLimit(-1); bound > 0 {
-		limit = uint64(bound)
-	}
-
-	var info unix.Sysinfo_t
-	if err := unix.Sysinfo(&info); err != nil {
-		return 0 // never happens; fall back to the minimum
-	}
-	return min(limit, info.Totalram*uint64(info.Unit))
-}
-
-// logCacheSize logs the size of the caches, with a warning if they could use up the memory.
-func logCacheSize(log *slog.Logger, cache config.Size) {
-	if all := memory(); uint64(cache) > all/2 {
-		log.Warn("the cache may use more than half of the memory; lower `cache` in the node's configuration file",
-			"cache", cache.String(), "memory", humanize.IBytes(all))
-		return
-	}
-	log.Info("all volumes share one cache", "size", cache.String())
 }

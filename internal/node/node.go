@@ -22,6 +22,7 @@ import (
 	"holdfast/internal/admin/web"
 	"holdfast/internal/admin/workflow"
 	"holdfast/internal/backup/offsite"
+	"holdfast/internal/base/memory"
 	"holdfast/internal/base/pace"
 	"holdfast/internal/base/platform"
 	"holdfast/internal/base/resources"
@@ -110,6 +111,7 @@ type Node struct {
 
 	disks    *disks
 	replicas *replicas
+	memory   *memory.Plan
 	caches   *volumeserver.Caches // shared by all volumes
 
 	meters        *activity.Recorder
@@ -197,8 +199,8 @@ func runOnce(
 	node.offsite = offsite.NewHost(local.SecretsDir())
 	node.meters = activity.NewRecorder(log)
 	node.neighbors = monitor.NewNeighbors(node.platform, volumeHost{node: node}.Run, log)
-	node.caches = volumeserver.NewCaches(int64(local.Cache))
-	logCacheSize(log, local.Cache)
+	node.memory = planMemory(local, node.resources().Memory, tuning.Resources == nil /* ownsProcess */)
+	node.caches = volumeserver.NewCaches(cacheBytes(local, node.memory))
 	defer func() {
 		if err := node.network.Close(); err != nil {
 			log.Warn("failed to unsubscribe from network events", "err", err)
@@ -252,7 +254,7 @@ func runOnce(
 		}
 	}()
 
-	return node.run(ctx)
+	return node.run(memory.With(ctx, node.memory))
 }
 
 // run starts the node, whose disks are open, and returns when it has stopped or failed.
@@ -370,6 +372,7 @@ func (n *Node) open() error {
 	}
 
 	n.assemble()
+	logMemory(n.log, n.local, n.memory, durable.IsWitness(n.id.Node), countVolumes(n.state(), n.id.Node))
 
 	// The ledger is written before any cluster state, so a node with state must have one.
 	if n.ledger.Missing && n.cluster.HasHistory() {
@@ -403,6 +406,7 @@ func (n *Node) open() error {
 		Peers:        hints.Peers,
 		Dial:         n.dialRaft,
 		DialFullSize: n.dialRaftFullSize,
+		QueueBytes:   n.memory.PeerQueue(transport.DefaultQueueBytes),
 		Paths:        paths,
 		Pace:         n.pace,
 		Logger:       n.log,
@@ -516,7 +520,7 @@ func (n *Node) assemble() {
 		NewEpoch:     n.replicas.newEpoch,
 		Device:       n.groupDevice,
 		TimeLog:      n.usage.TimeLog,
-		CacheBytes:   int64(n.local.Cache),
+		CacheBytes:   cacheBytes(n.local, n.memory),
 		Log:          n.log,
 	})
 

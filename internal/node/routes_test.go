@@ -13,6 +13,7 @@ import (
 	"holdfast/client/api"
 	"holdfast/internal/admin/apiserver"
 	"holdfast/internal/admin/peerapi"
+	"holdfast/internal/base/memory"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/cluster/right"
@@ -22,7 +23,12 @@ import (
 
 // routes holds all routes of a node. Their backends are nil, so a request that reaches one panics.
 var routes = func() []apiserver.Route {
-	n := &Node{id: new(identity.Identity), local: new(config.Local), leaders: new(leader.Router)}
+	n := &Node{
+		id:      new(identity.Identity),
+		memory:  new(memory.Plan),
+		local:   new(config.Local),
+		leaders: new(leader.Router),
+	}
 	n.features = n.listFeatures()
 	return n.routes()
 }()

@@ -120,6 +120,7 @@ func (n *Node) volumeConfig(vol *cluster.Volume, disk *dataDisk) *volumeserver.C
 		Features:        n.features,
 		MaxConns:        n.maxConns(),
 		InflightBytes:   int(n.local.Limits.InflightBytes),
+		Volumes:         countVolumes(n.state(), n.id.Node),
 		Caches:          n.caches,
 		Keyring:         n.keyring,
 		Platform:        n.platform,

@@ -37,6 +37,7 @@ server:
   # More keys for the nodes' configuration file, such as `cache` or `log`.
   config: {}
   # Set no CPU limit, because throttling delays heartbeats.
+  # A node fits itself into any memory limit from 256Mi.
   resources:
     requests: {cpu: 250m, memory: 512Mi}
   priorityClassName: system-cluster-critical

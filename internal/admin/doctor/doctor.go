@@ -56,6 +56,10 @@ type Config struct {
 	Listen string
 	// Cache is the maximum size of the node's cache in bytes.
 	Cache uint64
+	// MemoryLimit is the number of bytes that the running node may use, or 0 if none is running.
+	// MemoryProblem is set if that is too little.
+	MemoryLimit   uint64
+	MemoryProblem error
 	// MetricsProblem explains why the running node serves no metrics. It is empty if metrics are
 	// being served or are disabled.
 	MetricsProblem string

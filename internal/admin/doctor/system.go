@@ -1,6 +1,7 @@
 package doctor
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"os"
@@ -38,7 +39,18 @@ const (
 func checkMemory(_ context.Context, machine *host, cfg *Config) []finding {
 	meminfo := parseMeminfo(machine.read("/proc/meminfo"))
 	all := evaluateMemory(meminfo)
-	if total := meminfo["MemTotal"]; total > 0 && cfg.Cache > total/2 {
+
+	total := cmp.Or(cfg.MemoryLimit, meminfo["MemTotal"])
+	if cfg.MemoryProblem != nil {
+		all = append(all, finding{
+			status: api.FindingProblem,
+			found:  fmt.Sprintf("The kernel may kill the node under load: %v.", cfg.MemoryProblem),
+			advice: "Raise the memory limit of the service or container, or add memory, and restart the node.",
+		})
+	} else if total < meminfo["MemTotal"] {
+		all = append(all, fine("The node is limited to %s.", humanize.IBytes(total)))
+	}
+	if total > 0 && cfg.Cache > total/2 {
 		all = append(all, finding{
 			status: api.FindingWarning,
 			found:  fmt.Sprintf("The cache may use up to %s of it.", humanize.IBytes(cfg.Cache)),
@@ -79,7 +91,7 @@ func evaluateMemory(meminfo map[string]uint64) []finding {
 		result.advice = "Add memory, or stop other programs: the kernel kills processes when memory runs out."
 	case total < memoryWarning:
 		result.status = api.FindingWarning
-		result.advice = "Less than 1 GiB is too little for a data node, whose speed depends on caches. " +
+		result.advice = "Less than 1 GiB slows down a data node, whose speed depends on caches. " +
 			"It is plenty for a witness."
 	}
 	all := []finding{result}

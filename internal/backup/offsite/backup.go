@@ -20,6 +20,7 @@ import (
 	"holdfast/internal/backup/repository"
 	"holdfast/internal/base/abridge"
 	"holdfast/internal/base/cause"
+	"holdfast/internal/base/memory"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/volume"
@@ -269,6 +270,12 @@ func (b *backupJob) recordFinding(ctx context.Context, session *repository.Sessi
 func (b *backupJob) makeRoom(
 	ctx context.Context, repo *repository.Repository, session *repository.Session,
 ) (*repository.Session, error) {
+	release, err := repository.Reserve(ctx, memory.Backup)
+	if err != nil {
+		return nil, err
+	}
+	defer release()
+
 	b.setProgress("deleting what failed attempts have left")
 	if err := session.MakeRoom(ctx, b.retained(session.Backups())); err != nil {
 		b.warn("failed to free space in a repository", err)
@@ -318,6 +325,12 @@ func (b *backupJob) prune(ctx context.Context, session *repository.Session, newe
 	if err := b.keepOnly(ctx, newestID); err != nil {
 		return err
 	}
+
+	release, err := repository.Reserve(ctx, memory.Backup)
+	if err != nil {
+		return err
+	}
+	defer release()
 	return session.Prune(ctx, b.retained(session.Backups()))
 }
 
@@ -653,6 +666,12 @@ func (b *backupJob) save(
 	case <-ctx.Done():
 		return next, context.Cause(ctx)
 	}
+
+	release, err := repository.Reserve(ctx, memory.Backup)
+	if err != nil {
+		return next, err
+	}
+	defer release()
 
 	source, err := sourceOf(b.Volume.Identity, b.Spec())
 	if err != nil {
@@ -1019,6 +1038,12 @@ func (js *Jobs) Verify(
 	ctx context.Context, from api.BackupSource, say func(string),
 ) (result api.Verification, err error) {
 	err = js.read(ctx, &from, func(ctx context.Context, repo *repository.Repository, found func(finding)) (err error) {
+		release, err := repository.Reserve(ctx, memory.Verification)
+		if err != nil {
+			return err
+		}
+		defer release()
+
 		result, err = verify(ctx, repo, from.Backup, say, found)
 		return err
 	})

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"holdfast/client/api"
+	"holdfast/internal/base/memory"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/volume/dataset"
@@ -208,6 +209,12 @@ func (m *mirrorJob) transfer(ctx context.Context, other *peer, base string, targ
 	if snapshot == nil {
 		return conflict("the mirror's snapshot of %s was deleted", m.spec.Export)
 	}
+
+	release, err := memory.From(ctx).Reserve(ctx, memory.MirrorSender, streamBytes)
+	if err != nil {
+		return err
+	}
+	defer release()
 
 	begun, err := other.begin(ctx, base, snapshot)
 	if err != nil {

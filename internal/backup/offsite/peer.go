@@ -41,6 +41,8 @@ const (
 	windowBytes = 1 << 20
 	// maxBatchBytes is enough for any batch of Volume.Send, and fits the smallest segment of a log.
 	maxBatchBytes = 2 << 20
+	// streamBytes is about the memory that each end of a stream needs.
+	streamBytes = 2 * (windowBytes + maxBatchBytes)
 )
 
 // stateOptions asks for a peerState.

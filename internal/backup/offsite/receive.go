@@ -14,6 +14,7 @@ import (
 	"holdfast/client/api"
 	"holdfast/internal/admin/apiserver"
 	"holdfast/internal/base/cause"
+	"holdfast/internal/base/memory"
 	"holdfast/internal/server/quarantine"
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/dataset"
@@ -315,6 +316,12 @@ func (m *mirrorJob) receive(ctx context.Context, options *streamOptions, body io
 	defer m.setProgress("")
 	cursor := info.Transfer.Cursor
 	received := tally{files: info.Transfer.Files, bytes: info.Transfer.Bytes}
+	release, err := memory.From(ctx).Reserve(ctx, memory.MirrorReceiver, streamBytes)
+	if err != nil {
+		return err
+	}
+	defer release()
+
 	err = readBatches(body, func(batch *snapdiff.Batch) error {
 		// The batch goes to the export that the sender was authorized for, whatever it says itself.
 		batch.Path = options.Export

@@ -15,6 +15,7 @@ import (
 	"holdfast/client/api"
 	"holdfast/internal/backup/repository"
 	"holdfast/internal/base/cause"
+	"holdfast/internal/base/memory"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/dataset"
@@ -73,6 +74,12 @@ func (js *Jobs) Restore(
 	defer done()
 
 	restore := func(ctx context.Context, repo *repository.Repository, found func(finding)) error {
+		releaseMemory, err := repository.Reserve(ctx, memory.Restore)
+		if err != nil {
+			return err
+		}
+		defer releaseMemory()
+
 		reader, err := js.openBackup(ctx, repo, &request, found)
 		if err != nil {
 			return err

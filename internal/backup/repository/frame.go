@@ -255,18 +255,17 @@ type window struct {
 }
 
 const (
-	readAheadBytes = 4 << 20
-	cacheBytes     = 16 << 20
+	defaultCacheBytes = 16 << 20
 	// frameOverhead allows for what a frame takes besides its content.
 	frameOverhead = 256
 )
 
 func (r *Repository) newFrameReader() *frameReader {
 	f := &frameReader{repo: r}
-	f.frameErrors.limit = cacheBytes
-	f.windows.limit = cacheBytes
-	f.frames.limit = cacheBytes
-	f.blocks.limit = 2 * cacheBytes
+	f.frameErrors.limit = r.cacheBytes
+	f.windows.limit = r.cacheBytes
+	f.frames.limit = r.cacheBytes
+	f.blocks.limit = 2 * r.cacheBytes
 	return f
 }
 
@@ -301,7 +300,7 @@ func (f *frameReader) readFrom(ctx context.Context, name string, off, guess int)
 	if sequential {
 		// Each window is twice as large as the last.
 		raw = last.data[off-last.off:]
-		readAhead := min(2*len(last.data), readAheadBytes)
+		readAhead := min(2*len(last.data), f.repo.cacheBytes/4)
 		guess = max(guess, readAhead)
 	}
 

@@ -20,6 +20,7 @@ import (
 	"golang.org/x/crypto/chacha20poly1305"
 
 	"holdfast/internal/backup/bucket"
+	"holdfast/internal/base/memory"
 	"holdfast/internal/volume"
 )
 
@@ -176,6 +177,7 @@ type Repository struct {
 	badFormats []string
 	aead       cipher.AEAD // nil without encryption
 	limits     limits
+	cacheBytes int // of each cache of a frameReader
 	// Neither has goroutines, so a Repository need not be closed.
 	encoder *zstd.Encoder
 	decoder *zstd.Decoder
@@ -190,17 +192,18 @@ func newRepository(location bucket.Bucket, f format, aead cipher.AEAD) (*Reposit
 	decoder, errDecoder := zstd.NewReader(nil, zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxMemory(maxFrameBytes))
 
 	repo := &Repository{
-		bucket:  location,
-		format:  f,
-		aead:    aead,
-		limits:  defaultLimits,
-		encoder: encoder,
-		decoder: decoder,
+		bucket:     location,
+		format:     f,
+		aead:       aead,
+		limits:     defaultLimits,
+		cacheBytes: defaultCacheBytes,
+		encoder:    encoder,
+		decoder:    decoder,
 	}
 	return repo, errors.Join(errEncoder, errDecoder)
 }
 
-// limits holds the sizes that only tests change.
+// limits holds the sizes that are no part of the format.
 type limits struct {
 	frameBytes  int           // bytes of data in a frame
 	blockBytes  int           // bytes of records in a frame
@@ -217,6 +220,24 @@ var defaultLimits = limits{
 	memoryBytes: 32 << 20,
 	slackBytes:  1 << 20,
 	checkpoint:  30 * time.Second,
+}
+
+// minPackBytes keeps the number of objects, each of which takes memory too, within reason.
+const minPackBytes = 4 << 20
+
+// fitInto reduces the repository's buffers on a node with little memory.
+func (r *Repository) fitInto(plan *memory.Plan) {
+	r.limits.packBytes = max(plan.Scale(r.limits.packBytes), minPackBytes)
+	r.limits.memoryBytes = plan.Scale(r.limits.memoryBytes)
+	r.cacheBytes = plan.Scale(r.cacheBytes)
+}
+
+// Reserve waits until the context's memory.Plan has room for a job that writes or reads a
+// repository, and returns a function that releases it. It fails only if ctx ends.
+func Reserve(ctx context.Context, job memory.Job) (release func(), err error) {
+	const usualBytes = 150 << 20
+	plan := memory.From(ctx)
+	return plan.Reserve(ctx, job, plan.Scale(usualBytes)+minPackBytes)
 }
 
 func hasFormat(names []string) bool {
@@ -257,6 +278,7 @@ func Open(ctx context.Context, location bucket.Bucket, key []byte) (*Repository,
 
 	repo, err := newRepository(location, stored, aead)
 	repo.badFormats = bad
+	repo.fitInto(memory.From(ctx))
 	return repo, err
 }
 

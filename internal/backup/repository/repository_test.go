@@ -35,23 +35,25 @@ var (
 	errAway   = errors.New("the bucket is away")
 )
 
-// memory is a bucket whose handles can fail or pause.
-type memory struct {
+// memoryBucket is a bucket whose handles can fail or pause.
+type memoryBucket struct {
 	mu      *sync.Mutex
 	objects map[string][]byte
 	before  func(op string) error
 }
 
-func newMemory() *memory { return &memory{mu: new(sync.Mutex), objects: map[string][]byte{}} }
+func newMemory() *memoryBucket {
+	return &memoryBucket{mu: new(sync.Mutex), objects: map[string][]byte{}}
+}
 
 // with returns a handle on the same objects that calls before ahead of each request. An error from
 // before fails the request.
-func (m *memory) with(before func(op string) error) *memory {
-	return &memory{mu: m.mu, objects: m.objects, before: before}
+func (m *memoryBucket) with(before func(op string) error) *memoryBucket {
+	return &memoryBucket{mu: m.mu, objects: m.objects, before: before}
 }
 
 // do runs f, the request op, under the lock, unless m.before fails it.
-func (m *memory) do(op string, f func()) error {
+func (m *memoryBucket) do(op string, f func()) error {
 	if m.before != nil {
 		if err := m.before(op); err != nil {
 			return err
@@ -64,17 +66,17 @@ func (m *memory) do(op string, f func()) error {
 	return nil
 }
 
-func (m *memory) String() string { return "memory" }
+func (m *memoryBucket) String() string { return "memory" }
 
-func (m *memory) Put(_ context.Context, name string, data []byte) error {
+func (m *memoryBucket) Put(_ context.Context, name string, data []byte) error {
 	return m.do("put", func() { m.objects[name] = data })
 }
 
-func (m *memory) Delete(_ context.Context, name string) error {
+func (m *memoryBucket) Delete(_ context.Context, name string) error {
 	return m.do("delete", func() { delete(m.objects, name) })
 }
 
-func (m *memory) Get(_ context.Context, name string, off, length int64) ([]byte, error) {
+func (m *memoryBucket) Get(_ context.Context, name string, off, length int64) ([]byte, error) {
 	var data []byte
 	var found bool
 	if err := m.do("get", func() { data, found = m.objects[name] }); err != nil {
@@ -91,7 +93,7 @@ func (m *memory) Get(_ context.Context, name string, off, length int64) ([]byte,
 	return data, nil
 }
 
-func (m *memory) List(_ context.Context, dir string) (names []string, err error) {
+func (m *memoryBucket) List(_ context.Context, dir string) (names []string, err error) {
 	err = m.do("list", func() {
 		for name := range m.objects {
 			if rest, ok := strings.CutPrefix(name, dir+"/"); ok || dir == "" {
@@ -104,7 +106,7 @@ func (m *memory) List(_ context.Context, dir string) (names []string, err error)
 	return names, err
 }
 
-func (m *memory) size() (n int) {
+func (m *memoryBucket) size() (n int) {
 	for _, b := range m.objects {
 		n += len(b)
 	}
@@ -695,7 +697,7 @@ func TestOpenRefuses(t *testing.T) {
 	newer.objects[formatObject] = []byte(`{"holdfast_repository":99}`)
 
 	for _, c := range []struct {
-		b     *memory
+		b     *memoryBucket
 		key   []byte
 		owner Owner
 		want  string

@@ -32,7 +32,7 @@ func verifyAll(t *testing.T, b bucket.Bucket, key []byte) (Verification, map[str
 }
 
 // threeBackups returns a bucket with the backups b0, b1 and b2, and their history.
-func threeBackups(t *testing.T, key []byte) (*history, *memory) {
+func threeBackups(t *testing.T, key []byte) (*history, *memoryBucket) {
 	h, b := newHistory(10), newMemory()
 	for _, steps := range []int{120, 10, 10} {
 		h.churn(steps)
@@ -42,7 +42,7 @@ func threeBackups(t *testing.T, key []byte) (*history, *memory) {
 }
 
 // flipped returns a copy of the bucket with a wrong bit in each of the named objects.
-func (m *memory) flipped(at int, names ...string) *memory {
+func (m *memoryBucket) flipped(at int, names ...string) *memoryBucket {
 	b := newMemory()
 	maps.Copy(b.objects, m.objects)
 	for _, name := range names {
@@ -136,7 +136,7 @@ func TestResumesPastDamage(t *testing.T) {
 
 	var lost []string
 	sel := Selection{Export: "/x", OnLoss: func(l Loss) { lost = append(lost, lossText(l)) }}
-	read := func(b *memory, meanwhile func()) error {
+	read := func(b *memoryBucket, meanwhile func()) error {
 		repo := ok(Open(t.Context(), b, nil))(t)
 		reader := ok(repo.Read(t.Context(), ""))(t)
 		meanwhile()

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"holdfast/internal/base/limit"
+	"holdfast/internal/base/memory"
 	"holdfast/internal/base/pace"
 	"holdfast/internal/base/platform"
 	"holdfast/internal/base/wait"
@@ -132,6 +133,11 @@ func (g *Gate) Serve(ctx context.Context, listener net.Listener, serve func(cont
 
 		handlers.Go(func() {
 			defer leave()
+			if g.limits.ForClients {
+				plan := memory.From(ctx)
+				setBuffers(conn, plan.OpenSocket())
+				defer plan.CloseSocket()
+			}
 			serve(ctx, conn)
 		})
 	}
@@ -230,6 +236,19 @@ func sourceOf(conn net.Conn) string {
 		}
 	}
 	return limit.Source(conn.RemoteAddr()).String()
+}
+
+// setBuffers fixes the size of both buffers of a socket, unless bytes is 0.
+func setBuffers(conn net.Conn, bytes int) {
+	socket, ok := conn.(interface {
+		SetReadBuffer(bytes int) error
+		SetWriteBuffer(bytes int) error
+	})
+	if ok && bytes > 0 {
+		// These fail only if the connection is closed.
+		_ = socket.SetReadBuffer(bytes)
+		_ = socket.SetWriteBuffer(bytes)
+	}
 }
 
 // reset closes a refused connection without leaving its socket in TIME_WAIT.

@@ -40,13 +40,21 @@ type Local struct {
 	// Limits protect the node from being overloaded by clients.
 	Limits Limits `json:"limits"`
 	// Cache is the memory that the node's volumes share to cache everything except file contents.
+	// Unless it is set, it is at most an eighth of the node's memory.
 	Cache Size `json:"cache" default:"96MiB" min:"32MiB"`
 	// LogSegment is the largest size of a segment of the replicated logs. An entry holds up to a
 	// little more than 1 MiB.
 	LogSegment Size `json:"log_segment" default:"64MiB" min:"4MiB"`
 
-	file *localFile // nil unless created by LoadLocal
+	file                         *localFile // nil unless created by LoadLocal
+	setsCache, setsInflightBytes bool
 }
+
+// SetsCache reports whether the file sets Cache. Otherwise a node with little memory uses less.
+func (l *Local) SetsCache() bool { return l.setsCache }
+
+// SetsInflightBytes is like SetsCache for Limits.InflightBytes.
+func (l *Local) SetsInflightBytes() bool { return l.setsInflightBytes }
 
 // Web configures a data node's web page.
 type Web struct {
@@ -83,9 +91,10 @@ type Logging struct {
 // Limits protect a node from being overloaded by clients.
 type Limits struct {
 	// Connections is the maximum number of client connections per volume. The default depends on
-	// the machine's memory.
+	// the node's memory.
 	Connections int `json:"connections" min:"1"`
-	// InflightBytes is the memory for a volume's requests in progress.
+	// InflightBytes is the memory for a volume's requests in progress. Unless it is set, all
+	// volumes together use at most a twelfth of the node's memory.
 	InflightBytes Size `json:"inflight_bytes" default:"256MiB" min:"8MiB"`
 }
 
@@ -166,6 +175,8 @@ func ParseLocal(file string, text []byte) (*Local, error) {
 	local := new(Default[Local]())
 	d.parse(text, local)
 	d.checkLocal(local)
+	local.setsCache = d.has("cache")
+	local.setsInflightBytes = d.has("limits.inflight_bytes")
 	if err := d.result(); err != nil {
 		return nil, err
 	}

@@ -30,6 +30,10 @@ func TestParseLocal(t *testing.T) {
 	limited := *defaults
 	limited.Limits.Connections = 4096
 
+	explicit := *defaults
+	explicit.setsCache = true
+	explicit.setsInflightBytes = true
+
 	example := *defaults
 	example.Limits.Connections = 10000
 	example.Health = "127.0.0.1:7421"
@@ -62,6 +66,7 @@ func TestParseLocal(t *testing.T) {
 		"---\n":                         defaults,
 		"limits: {connections: 4096}\n": &limited,
 		examples.Node:                   &example,
+		"cache: 96MiB\nlimits: {inflight_bytes: 256MiB}\n":                                                 &explicit,
 		"data: /srv\nlisten: '[fd00::1]:7000'\nhealth: localhost:80\nmetrics: none\nlog: {level: debug}\n": &other,
 	} {
 		got, err := ParseLocal("holdfast.yaml", []byte(text))

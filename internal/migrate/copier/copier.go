@@ -28,6 +28,7 @@ import (
 
 	"holdfast/client/api"
 	"holdfast/internal/base/cause"
+	"holdfast/internal/base/memory"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/volume"
@@ -145,7 +146,16 @@ type pass struct {
 // run makes one attempt at a pass, in a session of its own.
 func (c Config) run(ctx context.Context, request api.CopyRequest, passMode mode) (api.CopyResult, error) {
 	began := time.Now()
-	current := c.newPass(request, passMode)
+	// Each byte is held twice: in the predecessor's reply and in the log entry.
+	plan := memory.From(ctx)
+	bufferBytes := max(plan.Scale(maxBufferedBytes), 2*chunkBytes)
+	release, err := plan.Reserve(ctx, memory.Copier, 2*bufferBytes)
+	if err != nil {
+		return api.CopyResult{}, err
+	}
+	defer release()
+
+	current := c.newPass(request, passMode, bufferBytes)
 
 	recorded := c.Volume.Predecessor()
 	if recorded.In(predecessor.Copying) || recorded.In(predecessor.Withdrawn) {
@@ -165,7 +175,7 @@ func (c Config) run(ctx context.Context, request api.CopyRequest, passMode mode)
 	if err := current.finishBlockingTransfers(ctx); err != nil {
 		return current.result, err
 	}
-	err := current.copyExports(ctx, request.Strict)
+	err = current.copyExports(ctx, request.Strict)
 	if errors.Is(err, nfsclient.ErrNoAnswer) {
 		err = fmt.Errorf("%s: %w. Run the command again to continue", request.From, err)
 	}
@@ -175,7 +185,7 @@ func (c Config) run(ctx context.Context, request api.CopyRequest, passMode mode)
 	return current.result, err
 }
 
-func (c Config) newPass(request api.CopyRequest, passMode mode) *pass {
+func (c Config) newPass(request api.CopyRequest, passMode mode, bufferBytes int) *pass {
 	limiter := rate.NewLimiter(rate.Inf, chunkBytes)
 	if request.Rate > 0 {
 		limiter.SetLimit(rate.Limit(request.Rate))
@@ -189,7 +199,7 @@ func (c Config) newPass(request api.CopyRequest, passMode mode) *pass {
 		rate:         limiter,
 		dirSlots:     make(chan struct{}, maxDirs),
 		fileSlots:    make(chan struct{}, maxFiles),
-		bufferBudget: semaphore.NewWeighted(maxBufferedBytes),
+		bufferBudget: semaphore.NewWeighted(int64(bufferBytes)),
 		problems:     map[string]*api.CopyProblem{},
 		linked:       map[linkKey]linkState{},
 	}

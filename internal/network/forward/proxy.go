@@ -15,6 +15,7 @@ import (
 	"golang.org/x/time/rate"
 
 	"holdfast/internal/base/inbound"
+	"holdfast/internal/base/memory"
 	"holdfast/internal/base/pace"
 	"holdfast/internal/base/platform"
 	"holdfast/internal/base/wait"
@@ -76,6 +77,8 @@ type ProxyConfig struct {
 	// MaxConns limits the number of open connections. Further connections are reset. The default is
 	// DefaultMaxConns.
 	MaxConns int
+	// Memory, if not nil, limits the buffers of all proxies together.
+	Memory *memory.Pool
 	// Log receives errors. If nil, slog.Default is used.
 	Log *slog.Logger
 }
@@ -105,6 +108,7 @@ func NewProxy(cfg ProxyConfig) *Proxy {
 	p := &Proxy{cfg: cfg, gate: rpc.NewGate("a node port", cfg.MaxConns, cfg.Log)}
 	p.opening = make(chan struct{}, maxOpening)
 	p.buffers.limit = maxBufferedBytes
+	p.buffers.shared = cfg.Memory
 	p.failureLog.Interval = logInterval
 	p.badHeaderLog.Interval = logInterval
 	return p

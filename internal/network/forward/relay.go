@@ -12,6 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"holdfast/internal/base/memory"
 	"holdfast/internal/base/pace"
 	"holdfast/internal/base/platform"
 )
@@ -176,12 +177,14 @@ func newBuffer(size int) *[]byte {
 // node.
 type buffers struct {
 	limit     int64
+	shared    *memory.Pool // all proxies are one owner
 	usedBytes atomic.Int64 // bytes in big buffers
 }
 
 // get returns a big buffer if the limit allows one more, and a small buffer otherwise.
 func (b *buffers) get() *[]byte {
-	if used := b.usedBytes.Add(bigBufferBytes); used <= b.limit {
+	used := b.usedBytes.Add(bigBufferBytes)
+	if used <= b.limit && b.shared.TryAcquire(memory.Owner{}, bigBufferBytes) {
 		return bigPool.Get().(*[]byte)
 	}
 	b.usedBytes.Add(-bigBufferBytes)
@@ -196,6 +199,7 @@ func (b *buffers) put(buf *[]byte) {
 
 	if len(*buf) == bigBufferBytes {
 		bigPool.Put(buf)
+		b.shared.Release(memory.Owner{}, bigBufferBytes)
 		b.usedBytes.Add(-bigBufferBytes)
 	} else {
 		smallPool.Put(buf)

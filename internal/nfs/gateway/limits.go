@@ -2,6 +2,7 @@ package gateway
 
 import (
 	"holdfast/internal/nfs/nfs3"
+	"holdfast/internal/nfs/nfs4"
 	"holdfast/internal/volume"
 )
 
@@ -49,6 +50,16 @@ func (r *Request) demand3() volume.Demand {
 		demand.Bytes = volume.TypicalMetadataBytes
 	}
 	return demand
+}
+
+// ReplyBytes returns how many bytes of file data and directory entries the reply to a decoded
+// request can have.
+func (r *Request) ReplyBytes() int {
+	if _, lists := nfs3.Listing(&r.Call); lists {
+		return nfs3.MaxReaddirBytes
+	}
+	asked := max(int(r.Target.Reads), nfs3.ReadBytes(&r.Call)) + r.compound.ListingBytes()
+	return min(asked, nfs4.MaxIOBytes)
 }
 
 // ActualCosts returns what a metered request has cost, given the result of Demand and the length of

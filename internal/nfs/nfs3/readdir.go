@@ -17,9 +17,9 @@ const (
 	firstCookie  = 512
 )
 
-// maxReaddirBytes bounds one reply regardless of the client's request, because building a listing
+// MaxReaddirBytes bounds one reply regardless of the client's request, because building a listing
 // holds the volume's lock.
-const maxReaddirBytes = 128 << 10
+const MaxReaddirBytes = 128 << 10
 
 // Sizes of the fixed parts of a listing.
 const (
@@ -35,7 +35,7 @@ const (
 )
 
 // This does not compile unless at least one entry with the longest name fits into a reply.
-const _ = uint(maxReaddirBytes - listingHeadBytes - listingTailBytes - plusFixedBytes - 256)
+const _ = uint(MaxReaddirBytes - listingHeadBytes - listingTailBytes - plusFixedBytes - 256)
 
 // listing is a READDIR or READDIRPLUS reply under construction.
 type listing struct {
@@ -97,9 +97,9 @@ func (c *call) list(handle []byte, cookie, verifier uint64, dirCount, maxCount u
 		dir:            &dir,
 		plus:           plus,
 		mayLookUp:      c.tx.Tree.Access(&dir.cred, dir.inode, namespace.AccessLookup) != 0,
-		maxReplyOffset: c.reply.Len() + int(min(maxCount, maxReaddirBytes)) - listingTailBytes,
+		maxReplyOffset: c.reply.Len() + int(min(maxCount, MaxReaddirBytes)) - listingTailBytes,
 		cookies:        cookies,
-		dirBytesLeft:   int(min(dirCount, maxReaddirBytes)),
+		dirBytesLeft:   int(min(dirCount, MaxReaddirBytes)),
 	}
 	c.postOp(&dir, dir.inode)
 	c.reply.Uint64(cookies.Verifier)

@@ -60,8 +60,9 @@ type Summary struct {
 	// estimate is for Demand.
 	estimate estimator
 	// listsDir and cookie are for Listing.
-	listsDir bool
-	cookie   uint64
+	listsDir     bool
+	listingBytes int
+	cookie       uint64
 }
 
 // firstOp is the first operation of a compound, which determines the leader's admission checks.
@@ -177,6 +178,7 @@ func (s *Summary) recordArgs(op uint32, args *opArgs) {
 		s.recordUse(args.source.stateid, true /* checks */)
 	case opnumReaddir:
 		s.listsDir = true
+		s.listingBytes += int(min(args.count, MaxIOBytes))
 		s.cookie = max(s.cookie, args.cookie)
 		s.askedAttrs = s.askedAttrs.or(args.attrMask)
 	case opnumGetAttr:
@@ -195,6 +197,9 @@ func (s *Summary) recordArgs(op uint32, args *opArgs) {
 		s.recordOwners(args.attrs)
 	}
 }
+
+// ListingBytes returns how many bytes of directory entries the compound asks for.
+func (s *Summary) ListingBytes() int { return s.listingBytes }
 
 // recordFlags keeps what follows from the flags of an operation.
 func (s *Summary) recordFlags(op uint32, info *opInfo, args *opArgs) {

@@ -2,7 +2,6 @@ package serving
 
 import (
 	"errors"
-	"sync"
 	"time"
 
 	"holdfast/internal/nfs/gateway"
@@ -62,21 +61,10 @@ const (
 	maxRepairs = 8
 )
 
-// replyBufferBytes is the size of a pooled reply buffer. Most replies are far smaller. A READ's
-// buffer grows once and then stays in the pool.
-const replyBufferBytes = 4 << 10
-
 // maxLookups is the maximum number of name service lookups that a request waits for: one each for
 // the owner, the group, the caller's groups, and the owner and the group in the reply. The names in
 // an ACL or a listing are looked up together.
 const maxLookups = 5
-
-var replyPool = sync.Pool{New: func() any {
-	buf := make([]byte, 0, replyBufferBytes)
-	return &buf
-}}
-
-func putReply(buf []byte) { replyPool.Put(&buf) }
 
 // stage is the next step of a request.
 type stage uint8
@@ -238,8 +226,7 @@ func (s *Server) read(req *Request, driver Driver) gateway.Wait {
 		// node.
 		req.begun = true
 		driver.Begin()
-		buf := replyPool.Get().(*[]byte)
-		req.reply.Reset(*buf)
+		req.reply.Reset(getReply(req.ReplyBytes()))
 	}
 
 	req.reply.Reset(req.reply.Bytes()[:0])

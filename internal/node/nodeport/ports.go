@@ -18,6 +18,7 @@ import (
 	"holdfast/client/api"
 	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/admin/report"
+	"holdfast/internal/base/memory"
 	"holdfast/internal/base/platform"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
@@ -104,6 +105,7 @@ func (p *Ports) Serve(ctx context.Context, port uint16, proxyConfig forward.Prox
 	proxyConfig.Dial = p.dial
 	proxyConfig.Balancers = p.cfg.Balancers
 	proxyConfig.MaxConns = p.cfg.MaxConns
+	proxyConfig.Memory = memory.From(ctx).Delayed
 	proxy := forward.NewProxy(proxyConfig)
 
 	var work sync.WaitGroup

@@ -56,8 +56,9 @@ func (b *inbox) call(f func(now int64)) {
 	b.puts.Add(1)
 }
 
-// receive adds messages to the inbox, and drops those that exceed maxInboxBytes.
-func (b *inbox) receive(msgs []raftpb.Message) {
+// receive adds messages to the inbox, and drops those that exceed maxInboxBytes. It returns the
+// size of the data that it has dropped.
+func (b *inbox) receive(msgs []raftpb.Message) (droppedBytes int) {
 	b.mu.Lock()
 	for i := range msgs {
 		size := int64(inboxOverhead)
@@ -65,6 +66,7 @@ func (b *inbox) receive(msgs []raftpb.Message) {
 			size += int64(len(msgs[i].Entries[j].Data)) + inboxOverhead
 		}
 		if b.bytes+size > maxInboxBytes {
+			droppedBytes += dataBytes(msgs[i].Entries)
 			continue
 		}
 
@@ -74,6 +76,7 @@ func (b *inbox) receive(msgs []raftpb.Message) {
 	b.mu.Unlock()
 
 	b.puts.Add(1)
+	return droppedBytes
 }
 
 func (b *inbox) appendDone(works []core.AppendWork) {
@@ -199,6 +202,7 @@ func (r *Replica) processAndUnlock() {
 // processInbox feeds all pending input to the Core and dispatches its output.
 func (r *Replica) processInbox() {
 	input := r.inbox.take(r.spareMessages)
+	receivedBytes := entryBytes(input.messages)
 	// Read the time after taking the messages, so that no promise starts before its heartbeat
 	// arrived.
 	now := r.cfg.Clock.MonotonicNS()
@@ -239,6 +243,7 @@ func (r *Replica) processInbox() {
 
 	r.propose(now)
 	r.dispatch(now)
+	r.unwritten.advance(receivedBytes, len(input.appended), r.pendingAppends.Load())
 	if news {
 		r.news.Signal()
 	}
@@ -465,7 +470,13 @@ func (r *Replica) eventWorker() {
 
 // Receive accepts messages from the transport. It implements transport.Handler.
 func (r *Replica) Receive(msgs []raftpb.Message) {
-	r.inbox.receive(msgs)
+	if taken := r.unwritten.acquire(r.ctx, entryBytes(msgs)); !taken {
+		hasData := func(msg raftpb.Message) bool { return dataBytes(msg.Entries) > 0 }
+		msgs = slices.DeleteFunc(slices.Clone(msgs), hasData)
+	}
+
+	droppedBytes := r.inbox.receive(msgs)
+	r.unwritten.release(droppedBytes)
 	r.tryIteration()
 }
 

@@ -1,6 +1,7 @@
 package replica
 
 import (
+	"context"
 	"errors"
 	"fmt"
 
@@ -8,6 +9,7 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 
 	"holdfast/internal/raft/durable"
+	"holdfast/internal/raft/transport"
 	"holdfast/internal/storage/wal"
 )
 
@@ -66,15 +68,22 @@ func (p pendingReads) needsReadWorker(msg *raftpb.Message) bool {
 // readWorker reads the entries that lagging members are missing, and sends them.
 func (r *Replica) readWorker() {
 	r.reads.serve(r.ctx.Done(), func(msgs []raftpb.Message) bool {
+		congested := map[uint64]bool{}
 		for _, msg := range msgs {
 			if r.ctx.Err() != nil {
 				return false
 			}
 
-			loaded, err := r.loadEntries(&msg)
-			if err != nil {
-				r.fail(err)
-				return false
+			// A member would reject the messages that follow a dropped one.
+			congested[msg.To] = congested[msg.To] || !awaitRoom(r.ctx, r.cfg.Transport, msg.To)
+			loaded := false
+			if !congested[msg.To] {
+				var err error
+				loaded, err = r.loadEntries(&msg)
+				if err != nil {
+					r.fail(err)
+					return false
+				}
 			}
 			if loaded {
 				r.cfg.Transport.Send([]raftpb.Message{msg})
@@ -95,6 +104,19 @@ func (r *Replica) readWorker() {
 		}
 		return true
 	})
+}
+
+// awaitRoom reports whether the transport has room for entries within memoryTimeout. When a node
+// returns, all groups would otherwise read their whole windows into memory at once.
+func awaitRoom(ctx context.Context, others Transport, to uint64) bool {
+	paced, ok := others.(pacedTransport)
+	if !ok {
+		return true
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, memoryTimeout)
+	defer cancel()
+	return paced.AwaitRoom(ctx, transport.MemberID(to)) == nil
 }
 
 // loadEntries loads the entry data of msg from the log. It returns false if the log no longer has

@@ -15,6 +15,7 @@ import (
 
 	"go.etcd.io/raft/v3/raftpb"
 
+	"holdfast/internal/base/memory"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/raft/core"
 	"holdfast/internal/raft/durable"
@@ -42,6 +43,14 @@ type Transport interface {
 	// OpenSnapshot connects to a member for sending a snapshot.
 	OpenSnapshot(ctx context.Context, to transport.MemberID) (transport.Stream, error)
 }
+
+// pacedTransport is a Transport whose queues can fill up.
+type pacedTransport interface {
+	// AwaitRoom waits until more entries can be queued for a member. It fails if ctx ends first.
+	AwaitRoom(ctx context.Context, to transport.MemberID) error
+}
+
+var _ pacedTransport = (*transport.Group)(nil)
 
 // Config configures a Replica. ID, Peers, Log, Meta, StateMachine, Transport, Clock and Fatal must
 // be set, except that StateMachine may be nil for a witness.
@@ -132,6 +141,10 @@ type Config struct {
 	RetainBytes, RetainMaxBytes int64
 	// QueueBytes bounds the proposals queued ahead of Raft. Propose blocks when the queue is full.
 	QueueBytes int64
+	// Memory, if not nil, bounds the entries that this replica and others have received and not yet
+	// written. Owner tells this replica from those.
+	Memory *memory.Pool
+	Owner  memory.Owner
 	// MaxEntryBytes bounds one entry. It must fit the log's segments.
 	MaxEntryBytes int
 	// MessageBytes, InflightBytes and ApplyBytes are as in core.Config.
@@ -206,6 +219,7 @@ type Replica struct {
 	failure atomic.Pointer[error]
 
 	inbox     inbox
+	unwritten unwritten
 	proposals proposals
 	appends   queue[core.AppendWork]
 	applies   queue[core.ApplyWork]
@@ -351,6 +365,7 @@ func newReplica(cfg Config, protocol *core.Core, start core.Config) *Replica {
 	r.ctx, r.cancel = context.WithCancel(context.Background())
 	r.burst.began = make(chan struct{}, 1)
 	r.inbox.wake = make(chan struct{}, 1)
+	r.unwritten = unwritten{pool: cfg.Memory, owner: cfg.Owner}
 	r.proposals = proposals{limit: cfg.QueueBytes, wake: r.onProposal, spaceFreed: make(chan struct{})}
 
 	r.appends.init()
@@ -422,6 +437,7 @@ func (r *Replica) Close() error {
 	r.open = false
 	r.loopMu.Unlock()
 	r.wg.Wait()
+	r.unwritten.close()
 
 	failure := r.Err()
 	if errors.Is(failure, ErrNotDurable) {

@@ -51,7 +51,7 @@ func newPeer(t *Transport, id uint64, addr string) *peer {
 	p.ctx, p.cancel = context.WithCancel(t.ctx)
 	p.addr.Store(&addr)
 	p.control = newLane(p, kindControl, maxControlBytes)
-	p.bulk = newLane(p, kindBulk, maxBulkBytes)
+	p.bulk = newLane(p, kindBulk, t.cfg.QueueBytes)
 	return p
 }
 
@@ -73,8 +73,8 @@ func (p *peer) move(addr string) {
 // entries in flight to a follower, so the bulk queue overflows only if many groups share a slow
 // peer.
 const (
-	maxControlBytes = 1 << 20
-	maxBulkBytes    = 128 << 20
+	maxControlBytes   = 1 << 20
+	DefaultQueueBytes = 128 << 20
 )
 
 // send queues a message. Entries and their acknowledgments have their own connection, so that they
@@ -143,6 +143,10 @@ type lane struct {
 	kind           kind
 	maxQueuedBytes int
 	wake           chan struct{} // holds at most one token
+	// unwrittenBytes is the size of the messages that write has taken from the queue and still
+	// holds. drained is signaled when it falls.
+	unwrittenBytes atomic.Int64
+	drained        wait.Changes
 
 	mu          sync.Mutex
 	conn        *link.Conn // nil: not connected
@@ -172,17 +176,36 @@ func newLane(p *peer, purpose kind, limit int) *lane {
 // unreachableInterval is the minimum time between reports that a peer is unreachable.
 const unreachableInterval = 20 * time.Millisecond
 
-// put queues a message, or drops it if there is no connection or the queue is full. The caller must
-// then call flush.
-func (l *lane) put(group *Group, msg *raftpb.Message) {
+// queuedSize returns the bytes that a message counts as in a queue.
+func queuedSize(msg *raftpb.Message) int {
 	size := messageHeaderBytes + len(msg.Context)
 	for i := range msg.Entries {
 		size += descriptorBytes + len(msg.Entries[i].Data)
 	}
+	return size
+}
+
+// heldBytesLocked returns the size of the messages that the lane keeps in memory.
+func (l *lane) heldBytesLocked() int { return l.queuedBytes + int(l.unwrittenBytes.Load()) }
+
+func (l *lane) isHalfEmpty() bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.heldBytesLocked() <= l.maxQueuedBytes/2
+}
+
+// put queues a message, or drops it if there is no connection or the queue is full. The caller must
+// then call flush.
+func (l *lane) put(group *Group, msg *raftpb.Message) {
+	size := queuedSize(msg)
+	limit := l.maxQueuedBytes
+	if msg.Type == raftpb.MsgAppResp {
+		limit += maxControlBytes // The entries of some groups must not stop the commits of others.
+	}
 
 	l.mu.Lock()
 	// An empty queue accepts any message, or one that exceeds the limit could never be sent.
-	fits := l.queuedBytes == 0 || l.queuedBytes+size <= l.maxQueuedBytes
+	fits := l.queuedBytes == 0 || l.heldBytesLocked()+size <= limit
 	if l.connectedLocked() && fits {
 		l.queue = append(l.queue, queuedMessage{group: group, msg: *msg})
 		l.queuedBytes += size
@@ -273,6 +296,7 @@ func (l *lane) beginWrite() (msgs []queuedMessage, ok bool) {
 	}
 
 	msgs = l.queue
+	l.unwrittenBytes.Store(int64(l.queuedBytes))
 	l.hasUnsentData = false
 	l.queue = nil
 	l.queuedBytes = 0
@@ -285,6 +309,8 @@ func (l *lane) endWrite() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.writing = false
+	l.unwrittenBytes.Store(0)
+	l.drained.Signal()
 }
 
 // setConn replaces the connection. It drops the queue, so that a restarted peer receives nothing
@@ -488,6 +514,7 @@ func (l *lane) write(conn *link.Conn, msgs []queuedMessage) error {
 		var n int
 		bufs, n = l.appendFrame(bufs, &msgs[i])
 		bytes += n
+		l.unwrittenBytes.Add(-int64(queuedSize(&msgs[i].msg)))
 		msgs[i] = queuedMessage{} // The entries can be freed as soon as their batch is written.
 		if bytes < batchBytes && i < len(msgs)-1 {
 			continue
@@ -496,6 +523,7 @@ func (l *lane) write(conn *link.Conn, msgs []queuedMessage) error {
 		if err := conn.WriteBuffers(bufs); err != nil {
 			return err
 		}
+		l.drained.Signal()
 		bufs = bufs[:0]
 		bytes = 0
 	}

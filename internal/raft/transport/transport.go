@@ -24,7 +24,7 @@ import (
 var ErrUnknownPeer = errors.New("transport: unknown peer")
 
 // Handler receives a group's incoming traffic. Its methods must not block, except for
-// ReceiveSnapshot.
+// ReceiveSnapshot. Receive may wait briefly for memory for entries, which slows down their sender.
 type Handler interface {
 	// Receive handles messages. Messages from one connection arrive in order. Receive must not
 	// retain the slice.
@@ -54,6 +54,9 @@ type Config struct {
 	DialFullSize func(ctx context.Context, id uint64, addr string) (*link.Conn, error)
 	// Pace is the node's meter. It may be nil.
 	Pace *pace.Meter
+	// QueueBytes bounds the entries that wait to be sent to one peer. The default is
+	// DefaultQueueBytes.
+	QueueBytes int
 	// Logger defaults to slog.Default().
 	Logger *slog.Logger
 	// RedialMin and RedialMax bound the pause between connection attempts. The defaults are 20 ms
@@ -70,6 +73,7 @@ func (c Config) withDefaults() (Config, error) {
 	}
 
 	c.Logger = cmp.Or(c.Logger, slog.Default())
+	c.QueueBytes = cmp.Or(c.QueueBytes, DefaultQueueBytes)
 	c.RedialMin = cmp.Or(c.RedialMin, 20*time.Millisecond)
 	c.RedialMax = cmp.Or(c.RedialMax, 500*time.Millisecond)
 	return c, nil
@@ -239,6 +243,16 @@ func (g *Group) Send(msgs []raftpb.Message) {
 		p.control.flush()
 		p.bulk.flush()
 	}
+}
+
+// AwaitRoom waits until at most half of the queue of entries for a member's node is in use. It
+// fails if ctx ends first.
+func (g *Group) AwaitRoom(ctx context.Context, to MemberID) error {
+	target := g.transport.peer(to.Node())
+	if target == nil {
+		return nil // Send drops the messages.
+	}
+	return target.bulk.drained.Until(ctx, target.bulk.isHalfEmpty)
 }
 
 // OpenSnapshot connects to a member's node for sending a snapshot. The stream closes when ctx ends.

@@ -395,6 +395,9 @@ const MaxRequestBytes = 32 * filedata.MaxSupplyBlocks
 // that precedes the data.
 const answerBytes = (content.MaxRangeBlocks + 1) * content.BlockBytes
 
+// RequestBytes is the memory that each side needs for a request for blocks.
+const RequestBytes = 2 * answerBytes
+
 var answerBuffers = sync.Pool{New: func() any { return new([answerBytes]byte) }}
 
 // RemoteFetch returns a Source.Fetch for a replica on another node. ask must pass the request to

@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"holdfast/internal/base/memory"
 	"holdfast/internal/volume/content"
 )
 
@@ -101,6 +102,11 @@ func (h *Healer) fetchMissing(ctx context.Context) (unobtainable uint64, err err
 
 // rebuildRanges fetches one batch of missing blocks, and records in pass why any are left.
 func (h *Healer) rebuildRanges(ctx context.Context, pass *rebuildPass, ranges []content.Range) error {
+	release, err := memory.From(ctx).Reserve(ctx, memory.BlockFetch, RequestBytes)
+	if err != nil {
+		return err
+	}
+	defer release()
 	written, rest, err := h.fetch(ctx, ranges, rebuildTimeout)
 
 	// Blocks may have been written even if there is an error.

@@ -24,6 +24,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"holdfast/internal/base/memory"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/volume"
 	"holdfast/internal/wire/exportfs"
@@ -51,6 +52,9 @@ type Subject struct {
 type Config struct {
 	// MaxBytes limits the memory of the waiting requests.
 	MaxBytes int
+	// Memory, if not nil, limits it for all volumes together. Group stands for this one.
+	Memory *memory.Pool
+	Group  uint32
 	// Delayed is called when a limit delays a request, and Forget when it has long been unused.
 	Delayed, Forget func(Subject)
 }
@@ -310,11 +314,14 @@ func (l *Limiter) Enter(request *Request) (ticket *Ticket, retryIn time.Duration
 
 	lane := l.openLane(id)
 	size := request.RecordBytes + overheadBytes
-	if !l.hasRoom(lane, size) {
+	owner := memory.Owner{Group: l.cfg.Group, Client: request.Client}
+	mayWait := l.hasRoom(lane, size) && l.cfg.Memory.TryAcquire(owner, size)
+	if !mayWait {
 		return nil, lane.scheduleRetry(request, now)
 	}
 
 	ticket = &Ticket{
+		owner:    owner,
 		limiter:  l,
 		request:  request,
 		lane:     lane,
@@ -415,6 +422,7 @@ func (m limit) partOf(costs volume.Costs) volume.Cost {
 
 // Ticket is a request's place in its lane. Its holder must call Wait and then Release, once each.
 type Ticket struct {
+	owner     memory.Owner
 	limiter   *Limiter
 	request   *Request
 	lane      *lane
@@ -497,6 +505,7 @@ func (t *Ticket) Release() {
 	defer t.limiter.mu.Unlock()
 	t.lane.waitingBytes -= t.size
 	t.limiter.waitingBytes -= t.size
+	t.limiter.cfg.Memory.Release(t.owner, t.size)
 }
 
 // Sweep drops the lanes and buckets that are no longer needed. It must be called regularly.

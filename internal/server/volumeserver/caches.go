@@ -9,7 +9,7 @@ import (
 // Caches holds the in-memory caches of on-disk data that all replicas on a node share.
 type Caches struct {
 	blocks      *diskstore.Cache
-	recentBytes uint64 // bytes for each volume's newest metadata, taken from blocks
+	recentBytes int // bytes for each volume's newest metadata, taken from blocks
 	inodes      *txn.Inodes
 	log         *wal.Memory
 	// places and searches serve to find the paths of busy files.
@@ -26,7 +26,7 @@ func NewCaches(bytes int64) *Caches {
 
 	return &Caches{
 		blocks:      diskstore.NewCache(bytes / 2),
-		recentBytes: uint64(recent),
+		recentBytes: int(recent),
 		inodes:      txn.NewInodes(bytes / 3),
 		places:      new(txn.Places),
 		log:         wal.NewMemory(bytes / 6),

@@ -20,6 +20,8 @@ type environment struct {
 	number uint32
 	name   string
 	dir    string // holds the replica's files
+	// memoryGroup stands for this server in the pools of the node's memory.
+	memoryGroup uint32
 	// spec is the volume's configuration. It is replaced as a whole.
 	spec *atomic.Pointer[config.VolumeSpec]
 

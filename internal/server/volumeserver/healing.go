@@ -10,6 +10,7 @@ import (
 	"sync"
 
 	"holdfast/client/api"
+	"holdfast/internal/base/memory"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/nfs/gateway"
 	"holdfast/internal/raft/core"
@@ -158,6 +159,12 @@ func (s *Server) Supply(ctx context.Context, request io.Reader, w io.Writer) err
 	if err != nil {
 		return err
 	}
+
+	release, err := memory.From(s.ctx).Reserve(ctx, memory.BlockSupply, heal.RequestBytes)
+	if err != nil {
+		return err
+	}
+	defer release()
 	return s.whileOpen(ctx, w, func(_ context.Context, w io.Writer) error { return s.healer.Supply(encoded, w) })
 }
 

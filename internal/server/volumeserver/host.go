@@ -96,6 +96,8 @@ type Config struct {
 	Caches                  *Caches
 	Metrics                 *metrics.Clients
 	Meters                  *activity.Recorder
+	// Volumes is the number of volumes on this node, which share the context's memory.Plan.
+	Volumes int
 	// CheckpointBytes, RetainBytes and RetainMaxBytes are passed to replica.Config.
 	CheckpointBytes, RetainBytes, RetainMaxBytes int64
 	// Wrap, if not nil, wraps the store.

@@ -5,6 +5,7 @@ import (
 
 	"holdfast/internal/admin/metrics"
 	"holdfast/internal/base/buffers"
+	"holdfast/internal/base/memory"
 	"holdfast/internal/nfs/gateway"
 	"holdfast/internal/server/throttle"
 	"holdfast/internal/wire/rpc"
@@ -16,7 +17,7 @@ const maxPutOff = 1 << 17
 
 // newLimiter returns a limiter that counts the requests that it delays, by export or by client.
 // maxBytes limits the memory of the requests that wait in it.
-func newLimiter(maxBytes int, counters *metrics.Volume) *throttle.Limiter {
+func newLimiter(env *environment, maxBytes int, counters *metrics.Volume) *throttle.Limiter {
 	// The counter has the labels export and client, of which a subject sets one.
 	labels := func(s throttle.Subject) []string {
 		if s.Client.IsValid() {
@@ -27,6 +28,8 @@ func newLimiter(maxBytes int, counters *metrics.Volume) *throttle.Limiter {
 
 	return throttle.New(throttle.Config{
 		MaxBytes: maxBytes,
+		Memory:   memory.From(env.ctx).Delayed,
+		Group:    env.memoryGroup,
 		Delayed:  func(s throttle.Subject) { counters.Limited.WithLabelValues(labels(s)...).Inc() },
 		Forget:   func(s throttle.Subject) { counters.Limited.DeleteLabelValues(labels(s)...) },
 	})

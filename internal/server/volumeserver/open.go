@@ -12,6 +12,7 @@ import (
 
 	"holdfast/internal/admin/report"
 	"holdfast/internal/base/buffers"
+	"holdfast/internal/base/memory"
 	"holdfast/internal/base/pace"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
@@ -100,6 +101,7 @@ func newServer(ctx context.Context, vol *cluster.Volume, cfg *Config) *Server {
 		ctx:      ctx,
 		work:     &tasks{ctx: ctx},
 	}
+	env.memoryGroup = memory.From(ctx).OpenGroup()
 	env.spec.Store(&vol.Spec)
 
 	server := &Server{
@@ -152,7 +154,7 @@ func (s *Server) openFiles(vol *cluster.Volume, cfg *Config, programs []volume.P
 	err := s.files.open(cfg.Dir, fileOptions{
 		store: diskstore.Options{
 			Cache:         cfg.Caches.blocks,
-			MemTableBytes: cfg.Caches.recentBytes,
+			MemTableBytes: uint64(memory.From(s.ctx).PerVolume(cfg.Caches.recentBytes, cfg.Volumes)),
 			OnDamage:      func(err error) { s.damage.record(err, false /* stops */) },
 			OnFull:        s.fullDisk.handleRefusal,
 			KeptFree:      s.disk.MinFree,
@@ -324,6 +326,7 @@ func (s *Server) connectStorage(cfg *Config) {
 // connectNetwork creates the parts that accept and track the connections of clients.
 func (s *Server) connectNetwork(cfg *Config) {
 	s.tls = &transportSecurity{environment: s.environment, access: s.access, keyring: cfg.Keyring}
+	plan := memory.From(s.ctx)
 	server := rpc.NewServer(rpc.ServerConfig{
 		Conn: rpc.ConnConfig{
 			Headroom: volume.HeadroomBytes(headroomRules),
@@ -334,6 +337,9 @@ func (s *Server) connectNetwork(cfg *Config) {
 		},
 		MaxConns:         cfg.MaxConns,
 		MaxInflightBytes: cfg.InflightBytes,
+		MaxOutputBytes:   plan.Output(rpc.DefaultMaxOutputBytes),
+		Memory:           plan,
+		Group:            s.memoryGroup,
 		Authorized: func(client netip.Addr) bool {
 			// The other members probe this node as clients would, even if no export admits them.
 			return len(s.access.exports.Rules(client)) > 0 || s.monitor.IsMemberAddr(client.Unmap())
@@ -402,8 +408,8 @@ func (s *Server) connectRequests(cfg *Config) {
 		conns:         s.conns,
 		metrics:       s.metrics,
 		namer:         s.namer,
-		limiter:       newLimiter(cfg.InflightBytes, s.volumeMetrics),
 		turnstile:     pace.TurnstileFrom(s.ctx),
+		limiter:       newLimiter(&s.environment, cfg.InflightBytes, s.volumeMetrics),
 		escapeDamage:  s.mover.escapeDamage,
 		phases:        new(wait.Changes),
 		aside:         tasks{ctx: s.ctx},

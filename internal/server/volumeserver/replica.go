@@ -6,7 +6,9 @@ import (
 	"path/filepath"
 
 	"holdfast/internal/base/buffers"
+	"holdfast/internal/base/memory"
 	"holdfast/internal/cluster"
+	"holdfast/internal/raft/core"
 	"holdfast/internal/raft/durable"
 	"holdfast/internal/raft/replica"
 	"holdfast/internal/raft/transport"
@@ -25,7 +27,8 @@ func (s *Server) openReplica(vol *cluster.Volume, cfg *Config) error {
 
 	// A member that returns must apply the log whether it fits or not, and may have only its
 	// reserve free. After a snapshot, it fetches only what fits.
-	retain := min(int64(vol.Spec.Reserve/2), replica.DefaultRetainMaxBytes)
+	plan := memory.From(s.ctx)
+	retain := min(int64(vol.Spec.Reserve/2), int64(plan.RetainedLog(replica.DefaultRetainMaxBytes, cfg.Volumes)))
 	log := drainingLog{
 		learnerLog: learnerLog{Log: s.fullDisk.waiter.WrapLog(s.wal), intake: s.intake},
 		store:      s.files.ahead,
@@ -46,6 +49,10 @@ func (s *Server) openReplica(vol *cluster.Volume, cfg *Config) error {
 		// The RPC server enforces InflightBytes, and divides it among the clients' addresses.
 		// Raft's queue is larger, so that it is not the limit that clients meet.
 		QueueBytes:      2 * int64(cfg.InflightBytes),
+		InflightBytes:   uint64(plan.RaftWindow(core.DefaultInflightBytes)),
+		ApplyBytes:      uint64(plan.PerVolume(core.DefaultApplyBytes, cfg.Volumes)),
+		Memory:          plan.Appends,
+		Owner:           memory.Owner{Group: vol.ID},
 		CheckpointBytes: cfg.CheckpointBytes,
 		RetainBytes:     cmp.Or(cfg.RetainBytes, min(retain, replica.DefaultRetainBytes)),
 		RetainMaxBytes:  cmp.Or(cfg.RetainMaxBytes, retain),

@@ -63,6 +63,9 @@ type request struct {
 	stage  stage
 	pacer  uint8 // the index of the pacer that has caused awaitFeature
 
+	// replyMemory is set aside before a read, and passes to its reply.
+	replyMemory rpc.Reservation
+
 	// gssRequest is set for a call with RPCSEC_GSS, and identified once its user is known.
 	gssRequest *gss.Request
 	identified bool
@@ -119,6 +122,7 @@ func (q *requests) run(req *request, inReader bool) {
 	for {
 		next := q.step(req)
 		if next == gateway.Finished {
+			req.replyMemory.Release() // empty if the request was answered as a read
 			return
 		}
 		if next == gateway.Proceed {
@@ -152,6 +156,9 @@ func (q *requests) leavesReader(req *request, next gateway.Wait) bool {
 		if req.conn.Buffered() > 0 || req.conn.readsSlowly() {
 			return true
 		}
+		if reserved := req.tryReserveReply(); !reserved {
+			return true
+		}
 	}
 	return q.serving.LeavesReader(&req.Request, next)
 }
@@ -183,6 +190,11 @@ func (q *requests) await(req *request, next gateway.Wait) {
 	case gateway.AwaitOpens:
 		_ = wait.For(q.ctx, req.OpensLogged)
 	case gateway.AwaitSlots:
+		// Memory comes first, so that large reads do not wait with the slots that small ones need.
+		if err := req.reserveReply(); err != nil {
+			req.Drop()
+			break
+		}
 		q.serving.AcquireSlots(q.ctx, &req.Request)
 	case gateway.AwaitRepair:
 		req.RepairErr = q.healer.Repair(q.ctx, req.FaultyBlocks())
@@ -266,6 +278,23 @@ func (q *requests) step(req *request) gateway.Wait {
 	return q.serving.Step(&req.Request, req)
 }
 
+// reserveReply waits until a read has memory for its reply. It fails if the connection closes.
+func (r *request) reserveReply() (err error) {
+	if r.replyMemory.IsEmpty() {
+		r.replyMemory, err = r.conn.ReserveReply(r.ReplyBytes())
+	}
+	return err
+}
+
+// tryReserveReply is like reserveReply, but returns false instead of waiting.
+func (r *request) tryReserveReply() (ok bool) {
+	if !r.replyMemory.IsEmpty() {
+		return true
+	}
+	r.replyMemory, ok = r.conn.TryReserveReply(r.ReplyBytes())
+	return ok
+}
+
 // send sends a reply, and calls release, unless it is nil, when the reply is no longer needed.
 func (r *request) send(reply []byte, release func([]byte)) {
 	if r.gssRequest != nil {
@@ -276,6 +305,15 @@ func (r *request) send(reply []byte, release func([]byte)) {
 		}
 		reply = protected
 		release = buffers.Put
+	}
+
+	if reserved := r.replyMemory; !reserved.IsEmpty() {
+		r.replyMemory = rpc.Reservation{}
+		recycle := release
+		release = func(sent []byte) {
+			recycle(sent)
+			reserved.Release()
+		}
 	}
 
 	// A failure means that the connection is gone.

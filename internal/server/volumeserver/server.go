@@ -11,6 +11,7 @@ import (
 	"holdfast/internal/admin/activity"
 	"holdfast/internal/admin/metrics"
 	"holdfast/internal/base/clock"
+	"holdfast/internal/base/memory"
 	"holdfast/internal/base/platform"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
@@ -220,6 +221,7 @@ func (s *Server) Close() error {
 	s.listeners.accepting.Wait()
 	s.work.Wait()
 	s.requests.aside.Wait()
+	memory.From(s.ctx).CloseGroup(s.memoryGroup)
 
 	for _, f := range s.features.all {
 		f.Close()

@@ -3,6 +3,7 @@ package vfs
 import (
 	"runtime"
 	"sync"
+	"sync/atomic"
 	"unsafe"
 
 	"golang.org/x/sys/unix"
@@ -21,10 +22,34 @@ const (
 
 var (
 	smallStages = sync.Pool{New: func() any { return newStage(smallStageBytes) }}
-	largeStages = sync.Pool{New: func() any { return newStage(largeStageBytes) }}
+	largeStages = sync.Pool{New: func() any { return newLargeStage() }}
 	// zeroStage is never written to, and so takes no memory.
 	zeroStage = sync.OnceValue(func() *stage { return newStage(largeStageBytes) })
 )
+
+// largeStagesBytes is the memory of the large stages that exist, and stagingLimit its limit or 0.
+var largeStagesBytes, stagingLimit atomic.Int64
+
+// LimitStaging limits the bytes that the process uses to stage large direct writes. Beyond that,
+// they fail with ErrNotDirect, and so go through the page cache, which the kernel can reclaim.
+func LimitStaging(bytes int) { stagingLimit.Store(int64(bytes)) }
+
+// newLargeStage is like newStage, but also returns nil at the limit.
+func newLargeStage() *stage {
+	release := func(bytes int64) { largeStagesBytes.Add(-bytes) }
+	used := largeStagesBytes.Add(largeStageBytes)
+
+	var created *stage
+	if limit := stagingLimit.Load(); limit == 0 || used <= limit {
+		created = newStage(largeStageBytes)
+	}
+	if created == nil {
+		release(largeStageBytes)
+		return nil
+	}
+	runtime.AddCleanup(created, release, largeStageBytes)
+	return created
+}
 
 // newStage returns a zeroed stage, or nil if there is no memory.
 func newStage(size int) *stage {

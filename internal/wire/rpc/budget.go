@@ -6,11 +6,15 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"holdfast/internal/base/memory"
 )
 
 // shared holds the state that the connections of one server share. A nil *shared has no limits.
 type shared struct {
 	budget         budget
+	plan           *memory.Plan
+	group          uint32 // see ServerConfig.Group
 	authorized     func(addr netip.Addr) bool
 	prepare        func(c *Conn) // may be nil
 	maxOutputBytes int64
@@ -50,12 +54,14 @@ func (s *shared) addOutput(n int) bool {
 	if s == nil {
 		return false
 	}
+	s.plan.AddOutput(n)
 	total := s.outputBytes.Add(int64(n))
 	return total > s.maxOutputBytes
 }
 
 func (s *shared) subOutput(n int) {
 	if s != nil {
+		s.plan.AddOutput(-n)
 		s.outputBytes.Add(-int64(n))
 	}
 }
@@ -108,7 +114,9 @@ type budgetWaiter struct {
 // nothing, if done is closed first. size must not exceed hostShareBytes, the limit for one address.
 func (b *budget) acquire(peer *host, size int, done <-chan struct{}) bool {
 	b.mu.Lock()
-	availableNow := len(b.waiters) == 0 && b.freeBytes >= size && b.withinShareLocked(peer, size)
+	// A call without data takes too little to delay the writes that are waiting.
+	isNext := len(b.waiters) == 0 || size <= firstBufferBytes
+	availableNow := isNext && b.freeBytes >= size && b.withinShareLocked(peer, size)
 	if availableNow {
 		b.adjustLocked(peer, size)
 		b.mu.Unlock()

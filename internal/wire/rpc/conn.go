@@ -69,7 +69,8 @@ type Record struct {
 	// Off is where the message starts.
 	Off int
 
-	conn *Conn
+	conn     *Conn
+	reserved Reservation
 }
 
 // Bytes returns the message.
@@ -80,6 +81,7 @@ func (r Record) Bytes() []byte { return r.Buf[r.Off:] }
 func (r Record) Done() {
 	if r.conn != nil {
 		r.conn.recordDone(len(r.Buf) - r.Off)
+		r.reserved.Release()
 	}
 }
 
@@ -376,6 +378,9 @@ func (c *Conn) readNext() error {
 		return err
 	}
 
+	// This covers a record that is incomplete, or is not a call.
+	defer func() { c.reader.takeReserved().Release() }()
+
 	first := !c.reader.receivedAny
 	buf, err := c.reader.next()
 	if errors.Is(err, net.ErrClosed) {
@@ -420,10 +425,21 @@ func (c *Conn) dispatch(buf []byte, first bool) error {
 			}
 		}
 
+		// A small call pays only once it is complete, so a peer that stalls holds nothing.
+		reserved := c.reader.takeReserved()
+		if len(msg) <= smallBytes {
+			var err error
+			reserved, err = c.reserve(c.plan().Calls, len(msg)+callOverhead)
+			if err != nil {
+				c.releaseBudget(len(msg))
+				return err
+			}
+		}
+
 		c.mu.Lock()
 		c.inflight++
 		c.mu.Unlock()
-		c.cfg.Handler.Handle(c, Record{Buf: buf, Off: c.cfg.Headroom, conn: c})
+		c.cfg.Handler.Handle(c, Record{Buf: buf, Off: c.cfg.Headroom, conn: c, reserved: reserved})
 		return nil
 	case kind == msgReply:
 		c.releaseBudget(len(msg))
@@ -449,7 +465,9 @@ func (c *Conn) waitCanRead() error {
 // congestedLocked reports whether too many calls are in flight, or the peer has left too many
 // replies unread.
 func (c *Conn) congestedLocked() bool {
-	return c.inflight >= c.cfg.MaxInflight || c.out.unreadReplies() > c.cfg.MaxQueued
+	unread := c.out.unreadReplies()
+	tooManyUnread := unread > c.cfg.MaxQueued || (unread > smallBytes && c.plan().OutputIsFull())
+	return c.inflight >= c.cfg.MaxInflight || tooManyUnread
 }
 
 // recordDone accounts for the end of a call of n bytes, and wakes the reader if it has paused at

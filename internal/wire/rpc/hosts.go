@@ -6,6 +6,8 @@ import (
 	"slices"
 	"sync/atomic"
 	"time"
+
+	"holdfast/internal/base/memory"
 )
 
 // Limits on each address's share of the common resources, and on unauthorized peers (see
@@ -26,6 +28,10 @@ const (
 	// idleScanInterval is the minimum interval between searches for such a connection.
 	idleTime         = 30 * time.Second
 	idleScanInterval = 100 * time.Millisecond
+
+	// guaranteedConns is how many addresses a server admits even if other servers have taken all
+	// memory for connections.
+	guaranteedConns = 32
 
 	maxRefusals  = 64
 	warnInterval = 10 * time.Second
@@ -88,11 +94,19 @@ func (s *Server) register(conn *Conn) (_ Limit, replaced *Conn, ok bool) {
 		// The limit on the connections of one address is enforced only once other addresses might
 		// run short of connections.
 		return LimitHostConns, nil, false
-	case len(s.conns) >= s.cfg.MaxConns:
+	}
+
+	pool := s.shared.plan.Conns
+	owner := conn.owner()
+	hasRoom := len(s.conns) < s.cfg.MaxConns && pool.TryAcquire(owner, memory.ConnBytes)
+	if !hasRoom && len(peer.conns) == 0 && len(s.conns) < min(guaranteedConns, s.cfg.MaxConns) {
+		pool.Overdraw(owner, memory.ConnBytes)
+	} else if !hasRoom {
 		replaced = s.findIdleLocked()
 		if replaced == nil {
 			return LimitConns, nil, false
 		}
+		pool.Overdraw(owner, memory.ConnBytes)
 		s.unregisterLocked(replaced)
 	}
 
@@ -114,6 +128,7 @@ func (s *Server) unregisterLocked(conn *Conn) {
 		return
 	}
 
+	s.shared.plan.Conns.Release(conn.owner(), memory.ConnBytes)
 	delete(s.conns, conn)
 	delete(conn.host.conns, conn)
 	if conn.unauthorized {

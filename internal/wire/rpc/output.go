@@ -229,7 +229,8 @@ func (o *output) nextBatch() bool {
 	o.takeLocked()
 	more := len(o.batch) > 0
 	o.hasDriver = more // if false, we no longer own batch once mu is released
-	relieved := repliesBefore > o.conn.cfg.MaxQueued && o.queuedReplyBytes <= o.conn.cfg.MaxQueued
+	fellTo := func(limit int) bool { return repliesBefore > limit && o.queuedReplyBytes <= limit }
+	relieved := fellTo(o.conn.cfg.MaxQueued) || fellTo(smallBytes)
 	o.mu.Unlock()
 
 	if relieved {

@@ -30,6 +30,8 @@ type recordReader struct {
 
 	unpaid pace.Cost     // of the records that were read since the last turn
 	waited time.Duration // for the last turn
+	// reserved is the node's memory for the current record, until a Record takes it over.
+	reserved Reservation
 }
 
 // Each fragment of a record follows a mark, which holds the fragment's length and a flag.
@@ -84,6 +86,9 @@ func (r *recordReader) next() ([]byte, error) {
 		if err := r.payFor(size, pipelined); err != nil {
 			return fail(err)
 		}
+		if err := r.reserveLarge(taken+size, last); err != nil {
+			return fail(err)
+		}
 		if err := r.conn.acquireBudget(size); err != nil {
 			return fail(err)
 		}
@@ -97,6 +102,27 @@ func (r *recordReader) next() ([]byte, error) {
 			return buf, nil
 		}
 	}
+}
+
+// reserveLarge waits for the node's memory once a record has grown beyond smallBytes. If more
+// fragments follow, it takes enough for all, because readers that each held a part and waited for
+// the rest would deadlock.
+func (r *recordReader) reserveLarge(bytes int, last bool) (err error) {
+	if bytes <= smallBytes || !r.reserved.IsEmpty() {
+		return nil
+	}
+	if !last {
+		bytes = r.conn.cfg.MaxRecord
+	}
+	r.reserved, err = r.conn.reserve(r.conn.plan().Requests, bytes)
+	return err
+}
+
+// takeReserved hands the current record's memory to the caller.
+func (r *recordReader) takeReserved() Reservation {
+	reserved := r.reserved
+	r.reserved = Reservation{}
+	return reserved
 }
 
 // admitLarge checks that the peer is authorized, as it must be to send a record of more than

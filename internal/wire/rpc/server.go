@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"holdfast/internal/base/inbound"
+	"holdfast/internal/base/memory"
 	"holdfast/internal/base/pace"
 )
 
@@ -43,6 +44,10 @@ type ServerConfig struct {
 	// connections whose own queue exceeds ConnConfig.MaxQueued are closed. So is, at any time, a
 	// connection whose output takes its address beyond a quarter of the limit.
 	MaxOutputBytes int
+	// Memory, if set, also limits the connections, calls and replies of this server together with
+	// those of others. Group tells this server from those.
+	Memory *memory.Plan
+	Group  uint32
 	// Opened and Closed, if set, are called for each connection, before its first call is read and
 	// after its last call is dispatched. Closed receives the reason for the close.
 	Opened func(c *Conn)
@@ -92,6 +97,8 @@ func NewServer(cfg ServerConfig) *Server {
 
 	// The budget must be large enough for one record, or a connection could wait forever.
 	server.shared.budget = newBudget(max(cfg.MaxInflightBytes, cfg.Conn.MaxRecord), cfg.Conn.MaxRecord)
+	server.shared.plan = cmp.Or(cfg.Memory, &noLimits)
+	server.shared.group = cfg.Group
 	server.shared.authorized = cfg.Authorized
 	server.shared.prepare = cfg.Prepare
 	server.shared.maxOutputBytes = int64(cfg.MaxOutputBytes)

@@ -232,7 +232,7 @@ func (m *metadata) openDatabase() (*database, error) {
 		// spaceFS makes flushes wait for compactions itself, so Pebble's limit on level 0 is turned
 		// off: see stallSublevels.
 		fs.FS = spaceFS{FS: m.fs, meta: m, db: db}
-		options.MemTableStopWritesThreshold = stallMemTables
+		options.MemTableStopWritesThreshold = max(stallMemTables, int(minStallBytes/m.opt.MemTableBytes))
 		options.L0StopWritesThreshold = math.MaxInt32
 	}
 

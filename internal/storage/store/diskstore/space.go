@@ -31,6 +31,8 @@ const (
 	stallSublevels = 12
 	// stallMemTables is the number of memtables at which Commit blocks. AwaitFlush blocks at half.
 	stallMemTables = 4
+	// minStallBytes raises that number for small memtables, so that a commit fits in between.
+	minStallBytes = 4 << 20
 	// opOverhead is about what a memtable takes for a change besides its key and value.
 	opOverhead = 64
 	// minGarbage is the least that is worth a compaction by Collect.

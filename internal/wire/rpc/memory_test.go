@@ -1,0 +1,71 @@
+package rpc
+
+import (
+	"encoding/binary"
+	"net"
+	"slices"
+	"testing"
+	"testing/synctest"
+
+	"holdfast/internal/base/memory"
+)
+
+// TestSharedMemory has one server keep all calls that it can get. Another one must still be served,
+// also with calls in fragments, and no way of ending a record may lose memory.
+func TestSharedMemory(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		plan := &memory.Plan{
+			Conns:    memory.NewPool(8 << 20),
+			Calls:    memory.NewPool(1 << 20),
+			Requests: memory.NewPool(8 << 20),
+		}
+		kept := make(chan Record, 100)
+		newServer := func(group uint32, handle HandlerFunc) *Server {
+			return NewServer(ServerConfig{Conn: ConnConfig{Handler: handle}, Memory: plan, Group: group})
+		}
+		stuck := newServer(1, func(_ *Conn, rec Record) { kept <- rec })
+		served := make(chan struct{}, 100)
+		healthy := newServer(2, func(_ *Conn, rec Record) {
+			rec.Done()
+			served <- struct{}{}
+		})
+
+		fragment := func(data []byte, flag uint32) []byte {
+			return append(binary.BigEndian.AppendUint32(nil, uint32(len(data))|flag), data...)
+		}
+		send := func(server *Server, parts ...[]byte) {
+			near, far := net.Pipe()
+			go server.ServeConn(t.Context(), far)
+			go func() {
+				_, _ = near.Write(slices.Concat(parts...)) // The server may close the connection.
+				_ = near.Close()
+			}()
+		}
+
+		large := callRecord(1, make([]byte, 1_000_000))
+		for range 10 {
+			send(stuck, fragment(large, lastFragment))
+		}
+		synctest.Wait()
+		send(stuck, fragment(callRecord(2, nil), lastFragment))
+		for range 4 {
+			send(healthy, fragment(large[:700_000], 0), fragment(large[700_000:], lastFragment))
+		}
+		send(healthy, fragment(large, lastFragment)[:500_000])
+		synctest.Wait()
+		if len(kept) != 7 || len(served) != 4 {
+			t.Errorf("%d calls are kept and %d served, want 6 large and 1 small, and 4", len(kept), len(served))
+		}
+
+		for _, conn := range stuck.Conns() {
+			conn.Reset()
+		}
+		synctest.Wait()
+		for len(kept) > 0 {
+			(<-kept).Done()
+		}
+		if used := plan.Conns.Used() + plan.Calls.Used() + plan.Requests.Used(); used != 0 {
+			t.Errorf("%d bytes are in use at the end, want 0", used)
+		}
+	})
+}
