@@ -24,6 +24,17 @@ func (tx *Tx) Put(prog byte, key, value []byte) {
 	}
 }
 
+// Get returns a record of a program's state that an earlier entry has stored. If the record cannot
+// be read, Get returns false, and the Tx fails as on any disk error.
+func (tx *Tx) Get(prog byte, key []byte) (value []byte, ok bool) {
+	value, err := tx.meta.Store.Get(programKey(prog, key))
+	if err != nil {
+		tx.meta.Fail("read program state", err)
+		return nil, false
+	}
+	return value, true
+}
+
 // Del removes a record of a program's state.
 func (tx *Tx) Del(prog byte, key []byte) {
 	if tx.meta.Writable {

@@ -1,7 +1,6 @@
 package nfs3
 
 import (
-	"bytes"
 	"encoding/binary"
 	"fmt"
 	"hash/crc32"
@@ -16,8 +15,8 @@ import (
 // depends only on the order of the log. Its limits are therefore part of the state machine, and
 // changing a limit requires a new cluster version.
 const (
-	// drcMaxEntries bounds the cache of a volume. With replies of about 300 bytes, that is about 10
-	// MiB. Those of NFSv4.0 may have up to 2 KiB.
+	// drcMaxEntries bounds the cache of a volume. That is about 2.5 MiB of memory. The replies
+	// themselves are rarely needed, and stay in the metadata.
 	drcMaxEntries = 16384
 	// drcMaxClientEntries limits the entries per client address. A Linux client can have 16
 	// connections (nconnect) to a node, each with rpc.DefaultMaxInflight calls in flight. The limit
@@ -58,8 +57,7 @@ var datagramClient = [16]byte{0: 0xff}
 // log order.
 type drcEntry struct {
 	key        drcKey
-	index      uint64 // log index
-	reply      []byte
+	index      uint64    // log index
 	prev, next *drcEntry // links in the global list
 	newer      *drcEntry // the client's next entry
 }
@@ -115,13 +113,13 @@ func keyOf(req *volume.Request) drcKey {
 	return key
 }
 
-// find returns the key of a call, and its recorded reply if there is one.
-func (rc *replyCache) find(req *volume.Request) (key drcKey, reply []byte, recorded bool) {
-	key = keyOf(req)
-	if entry, ok := rc.entries[key]; ok {
-		return key, entry.reply, true
+// reply reads the recorded reply from the volume's metadata. It returns nil if that fails the Tx.
+func (e *drcEntry) reply(tx *volume.Tx) []byte {
+	value, ok := tx.Get(drcKeyPrefix, e.recordKey())
+	if !ok {
+		return nil
 	}
-	return key, nil, false
+	return value[drcKeyBytes:]
 }
 
 // expire drops the cached replies whose log index is at most index.
@@ -143,7 +141,7 @@ func (rc *replyCache) add(tx *volume.Tx, key *drcKey, reply []byte) {
 	value = key.append(value)
 	value = append(value, reply...)
 
-	entry := &drcEntry{key: *key, index: tx.Index(), reply: value[drcKeyBytes:]}
+	entry := &drcEntry{key: *key, index: tx.Index()}
 	rc.link(entry)
 	tx.Put(drcKeyPrefix, entry.recordKey(), value)
 
@@ -254,8 +252,7 @@ func (rc *replyCache) load(tx *volume.Tx) error {
 		}
 		last = index
 
-		value = bytes.Clone(value)
-		rc.link(&drcEntry{key: parseDRCKey(value), index: index, reply: value[drcKeyBytes:]})
+		rc.link(&drcEntry{key: parseDRCKey(value), index: index})
 		return nil
 	})
 }

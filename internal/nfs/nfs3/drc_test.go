@@ -328,7 +328,7 @@ func TestCacheLimits(t *testing.T) {
 		if want == nil || got == nil {
 			t.Fatalf("after a restart, the list has another length: got the entry %+v, want %+v", got, want)
 		}
-		if want.key != got.key || want.index != got.index || !bytes.Equal(want.reply, got.reply) {
+		if want.key != got.key || want.index != got.index {
 			t.Fatalf("after a restart: got the entry %+v, want %+v", got, want)
 		}
 	}

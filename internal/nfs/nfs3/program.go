@@ -209,9 +209,9 @@ func (p *Program) Once(
 // Record is like Once, but run returns the results that a retransmission gets, or nil if a
 // retransmission is to be executed. It is exported for NFSv4.0.
 func (p *Program) Record(tx *volume.Tx, req *volume.Request, reply *xdr.Encoder, run func() (results []byte)) {
-	key, recorded, ok := p.drc.find(req)
-	if ok {
-		reply.Raw(recorded)
+	key := keyOf(req)
+	if entry := p.drc.entries[key]; entry != nil {
+		reply.Raw(entry.reply(tx))
 		return
 	}
 
@@ -221,8 +221,9 @@ func (p *Program) Record(tx *volume.Tx, req *volume.Request, reply *xdr.Encoder,
 		former.xid = *req.FormerXID
 		if entry := p.drc.entries[former]; entry != nil {
 			// This reply can be lost too, so it is also recorded under the new XID.
-			p.drc.add(tx, &key, entry.reply)
-			reply.Raw(entry.reply)
+			recorded := entry.reply(tx)
+			p.drc.add(tx, &key, recorded)
+			reply.Raw(recorded)
 			return
 		}
 	}
