@@ -37,20 +37,38 @@ func (a statusAnswer) codes() (codes []string) {
 	return slices.Compact(codes)
 }
 
-// resembles reports whether two answers have the same severity and kinds of alert. Their texts may
-// differ in names and figures.
+// scarce returns the resources that limit any node, which status names even without an alert.
+func (a statusAnswer) scarce() string {
+	var resources []string
+	for _, node := range a.Status.Nodes {
+		if node.Resources != nil && node.Resources.Scarce != "" {
+			resources = append(resources, string(node.Resources.Scarce))
+		}
+	}
+	slices.Sort(resources)
+	return strings.Join(slices.Compact(resources), ", ")
+}
+
+// resembles reports whether two answers have the same severity, kinds of alert and scarce
+// resources. Their texts may differ in names and figures.
 func (a statusAnswer) resembles(other statusAnswer) bool {
-	return a.Status.Verdict.Severity == other.Status.Verdict.Severity && slices.Equal(a.codes(), other.codes())
+	sameSeverity := a.Status.Verdict.Severity == other.Status.Verdict.Severity
+	return sameSeverity && slices.Equal(a.codes(), other.codes()) && a.scarce() == other.scarce()
 }
 
 func (a statusAnswer) String() string {
-	switch {
-	case a.Error != "":
+	if a.Error != "" {
 		return "no answer"
-	case len(a.Status.Alerts) == 0:
-		return a.Status.Verdict.String()
 	}
-	return fmt.Sprintf("%s (`%s`)", a.Status.Verdict, strings.Join(a.codes(), "`, `"))
+
+	text := a.Status.Verdict.String()
+	if codes := a.codes(); len(codes) > 0 {
+		text += " (`" + strings.Join(codes, "`, `") + "`)"
+	}
+	if scarce := a.scarce(); scarce != "" {
+		text += " Scarce: " + scarce + "."
+	}
+	return text
 }
 
 // statusHistory lists answers, oldest first.
