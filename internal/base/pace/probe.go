@@ -8,6 +8,18 @@ import (
 	"holdfast/internal/base/wait"
 )
 
+// simulated is a platform with a run queue of its own, which a probe would not pass.
+type simulated interface{ AwaitTurn() }
+
+// processors returns how many goroutines can run at once. A simulated machine has one processor,
+// whatever its host has.
+func processors() Cost {
+	if wait.InVirtualTime() {
+		return 1
+	}
+	return Cost(runtime.GOMAXPROCS(0))
+}
+
 // probe sends a byte to its own process, on the path that a message from another node takes: the
 // network poller, and then the run queue. runtime.Gosched would skip the poller, and the shortest
 // sleep would leave the processors idle for a millisecond.
@@ -16,10 +28,6 @@ type probe struct {
 }
 
 func newProbe() *probe {
-	if wait.InVirtualTime() {
-		return new(probe) // the virtual network needs no poller
-	}
-
 	reader, writer, err := os.Pipe()
 	if err != nil {
 		return new(probe) // the ports report the lack of descriptors

@@ -3,10 +3,10 @@ package pace
 import (
 	"context"
 	"net/netip"
-	"runtime"
 	"sync/atomic"
 	"time"
 
+	"holdfast/internal/base/platform"
 	"holdfast/internal/base/wait"
 )
 
@@ -123,6 +123,11 @@ func (t *Turnstile) Yield(ctx context.Context) {
 
 // Run starts rounds until ctx is done. Afterward, everything passes at once.
 func (t *Turnstile) Run(ctx context.Context) {
+	if process, ok := platform.From(ctx).(simulated); ok {
+		t.run(ctx, process.AwaitTurn)
+		return
+	}
+
 	probe := newProbe()
 	defer probe.close()
 	t.run(ctx, probe.roundTrip)
@@ -138,7 +143,7 @@ func (t *Turnstile) run(ctx context.Context, probe func()) {
 	for {
 		began := time.Now()
 		stalledBefore := meter.Stalled()
-		t.startRound(perProcessor * Cost(runtime.GOMAXPROCS(0)))
+		t.startRound(perProcessor * processors())
 
 		if err := wait.For(ctx, t.low); err != nil {
 			return

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"holdfast/internal/base/pace"
+	"holdfast/internal/base/platform/platformtest"
 )
 
 // withTurnstile returns a context with a turnstile, and calls run for it in the background.
@@ -38,7 +39,7 @@ func TestCallsWaitForTheirTurn(t *testing.T) {
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				ctx := withTurnstile(t.Context(), t, func(turnstile *pace.Turnstile, ctx context.Context) {
+				ctx := withTurnstile(platformtest.Local(t), t, func(turnstile *pace.Turnstile, ctx context.Context) {
 					time.Sleep(busy)
 					turnstile.Run(ctx)
 				})
