@@ -14,7 +14,7 @@ import (
 type Cost int64
 
 const (
-	// ConnCost is the cost of setting up or closing a connection, with its entry in the log.
+	// ConnCost is the cost of accepting, recording or closing a connection.
 	ConnCost Cost = 4
 	// HandshakeCost is the cost of a TLS handshake.
 	HandshakeCost Cost = 32

@@ -973,6 +973,24 @@ func (g *Gateway) Command(kind volume.EntryKind, client netip.AddrPort, payload 
 	return g.propose(entry.Proposal, entry.Encode(), waiter{reservedBytes: len(payload)})
 }
 
+// RecordConn proposes the entry for a client's new connection. Unless it returns an error, it calls
+// done when the entry has been applied or this node has stopped leading.
+func (g *Gateway) RecordConn(client netip.AddrPort, done func()) error {
+	if g.servingLeadership() == nil {
+		return ErrNotServing
+	}
+
+	entry := volume.Entry{
+		Kind:     volume.EntryClient,
+		Proposal: g.nextProposal(),
+		Time:     g.cfg.Clock.WallNS(),
+		Client:   client,
+		Random:   g.cfg.Clock.Random(),
+		Payload:  volume.ClientOpened,
+	}
+	return g.propose(entry.Proposal, entry.Encode(), waiter{done: func([]byte) { done() }})
+}
+
 // CommandNFS4 proposes a command of nfs4.Program.
 func (g *Gateway) CommandNFS4(command []byte) error {
 	prog, vers := g.cfg.NFS4.Number()

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"holdfast/internal/admin/tunnel"
+	"holdfast/internal/base/pace"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/network/address"
 	"holdfast/internal/nfs/gateway"
@@ -85,17 +86,43 @@ type connections struct {
 	network  *address.Host
 	tls      *transportSecurity
 	activity activityTracker
+	arrivals arrivals
 	tracker  atomic.Pointer[outage.Tracker] // nil unless a takeover is being reported
 }
 
-// received records a request for the procedure proc. It is called in the connection's reader.
-func (cs *connections) received(c *clientConn, proc uint32, at time.Time) {
-	if !c.isRecorded && proc != procNull {
-		// Nothing can be recorded while the lease is lapsed. The next request retries.
-		err := cs.noteClient(c.Conn, volume.ClientOpened)
-		c.isRecorded = err == nil
-	}
+// received records a request for the procedure proc. It is called in the connection's reader. The
+// first request may have to wait, and must be dropped if the connection has ended meanwhile.
+func (cs *connections) received(c *clientConn, proc uint32, at time.Time) (ended bool) {
 	c.lastRequest.Store(at.UnixNano())
+	if c.isRecorded || proc == procNull {
+		return false
+	}
+
+	// Nothing can be recorded while the lease is lapsed. The next request retries.
+	err := cs.record(c)
+	c.isRecorded = err == nil
+	return c.Ended()
+}
+
+// record records a new connection in the replicated state, so that the next leader can tickle its
+// client. Only connections to an address that follows the leader are recorded.
+func (cs *connections) record(c *clientConn) error {
+	if !cs.atMovingAddress(c.Conn) {
+		return nil
+	}
+
+	leave := cs.arrivals.enter()
+	// One batch of applied entries makes room for many connections at once.
+	pace.TurnstileFrom(cs.ctx).Pass(c.RemoteAddr().Addr(), pace.ConnCost)
+
+	err := c.Err()
+	if err == nil {
+		err = cs.gate.RecordConn(c.RemoteAddr(), leave)
+	}
+	if err != nil {
+		leave()
+	}
+	return err
 }
 
 // opened prepares a client's connection before its first request.
@@ -129,7 +156,7 @@ func (cs *connections) closed(conn *rpc.Conn, err error) {
 		cs.network.TickleOrphan(conn.LocalAddr(), conn.RemoteAddr())
 	}
 
-	if !connOf(conn).isRecorded {
+	if !connOf(conn).isRecorded || !cs.atMovingAddress(conn) {
 		return
 	}
 	if cs.ctx.Err() != nil {
@@ -140,17 +167,7 @@ func (cs *connections) closed(conn *rpc.Conn, err error) {
 	}
 
 	// If this fails, the next leader merely sends an unnecessary tickle.
-	_ = cs.noteClient(conn, volume.ClientClosed)
-}
-
-// noteClient records an opened or closed connection in the replicated state, so that the next
-// leader can tickle its client. payload is volume.ClientOpened or volume.ClientClosed. Only
-// connections to an address that follows the leader are recorded.
-func (cs *connections) noteClient(c *rpc.Conn, payload []byte) error {
-	if !cs.atMovingAddress(c) {
-		return nil
-	}
-	return cs.gate.Command(volume.EntryClient, c.RemoteAddr(), payload)
+	_ = cs.gate.Command(volume.EntryClient, conn.RemoteAddr(), volume.ClientClosed)
 }
 
 // atMovingAddress reports whether c is connected to an address that follows the leader. Connections

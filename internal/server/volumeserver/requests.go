@@ -382,9 +382,12 @@ func (q *requests) decode(req *request) gateway.Wait {
 
 // accept records a decoded request that needs the volume's state, and chooses its next step.
 func (q *requests) accept(req *request) gateway.Wait {
-	q.conns.received(req.conn, req.Call.Proc, req.arrived)
-
 	req.stage = decoded
+	if ended := q.conns.received(req.conn, req.Call.Proc, req.arrived); ended {
+		req.Drop()
+		return gateway.Proceed
+	}
+
 	if q.limiter.Active() {
 		req.stage = limiting
 	}

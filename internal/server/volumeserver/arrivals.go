@@ -1,0 +1,37 @@
+package volumeserver
+
+import (
+	"sync"
+	"time"
+)
+
+const (
+	// maxArrivals is the number of new connections whose entries may be in the log at a time.
+	maxArrivals = 256
+	// arrivalTimeout is how long one of them counts. Reads do not need the log, so a log that is
+	// stuck on a full disk must not shut new clients out.
+	arrivalTimeout = 5 * time.Second
+)
+
+// arrivals admits new connections in order, and as fast as the log is applied. It has a token for
+// each connection whose entry has not been applied yet.
+//
+// The turnstile alone would admit clients while any processor is idle. But a single goroutine
+// applies the log, and takes turns with all readers at the volume's lock. After a failover with
+// thousands of clients, it would fall behind by so many seconds that the leader seemed to hang.
+type arrivals chan struct{}
+
+// enter waits until there is room for a connection. leave may be called more than once.
+func (a arrivals) enter() (leave func()) {
+	a <- struct{}{}
+
+	release := sync.OnceFunc(func() { <-a })
+	timer := time.AfterFunc(arrivalTimeout, release)
+	return func() {
+		timer.Stop()
+		release()
+	}
+}
+
+// full reports whether new connections must wait.
+func (a arrivals) full() bool { return len(a) == maxArrivals }
