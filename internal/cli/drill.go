@@ -91,7 +91,7 @@ Exit code: 0 if nothing failed, 1 otherwise.`,
 	return cmd
 }
 
-// aimDrill sets the export, server address and source address in cfg.
+// aimDrill sets the export, server address, source address and slack in cfg.
 func (o *options) aimDrill(cmd *cobra.Command, volume string, cfg *drill.Config) error {
 	cluster, err := ask(cmd, o, o.config)
 	if err != nil {
@@ -102,17 +102,18 @@ func (o *options) aimDrill(cmd *cobra.Command, volume string, cfg *drill.Config)
 		return err
 	}
 
+	status, err := ask(cmd, o, func(ctx context.Context, c *client.Client) (api.Status, error) {
+		return c.Status(ctx, true /* local */)
+	})
+	if err != nil {
+		return err
+	}
+	cfg.Slack = status.ElectionSlack
+
 	peer := ""
-	if o.remoteNode == "" { // the command is running on a node
-		status, err := ask(cmd, o, func(ctx context.Context, c *client.Client) (api.Status, error) {
-			return c.Status(ctx, true /* local */)
-		})
-		if err != nil {
-			return err
-		}
-		if n := status.NodeNamed(status.Node); n != nil {
-			peer = n.Peer
-		}
+	runsOnNode := o.remoteNode == ""
+	if n := status.NodeNamed(status.Node); n != nil && runsOnNode {
+		peer = n.Peer
 	}
 	return cfg.SetTarget(cmd.Context(), &cluster.Spec, spec, peer)
 }

@@ -15,7 +15,7 @@ import (
 func (n *Node) recordEvent(note event.Event) {
 	n.work.Go(func() {
 		for n.ctx.Err() == nil {
-			limited, cancel := context.WithTimeout(n.ctx, clustergroup.LeaderTimeout+n.state().Timing.Slack())
+			limited, cancel := context.WithTimeout(n.ctx, clustergroup.LeaderTimeout+n.pace.Slack())
 			_, err := n.cluster.Do(limited, cmp.Or(note.By, n.id.Name), cluster.Command{Note: &note})
 			cancel()
 			if err == nil {

@@ -12,6 +12,7 @@ import (
 	"holdfast/internal/admin/peers"
 	"holdfast/internal/base/clock"
 	"holdfast/internal/base/clusterversion"
+	"holdfast/internal/base/pace"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/internal/network/identity"
@@ -63,7 +64,7 @@ func (h *housekeeper) run(ctx context.Context) {
 		began := time.Now()
 		h.sentReport = false
 
-		limited, cancel := context.WithTimeout(ctx, housekeepingTimeout+h.cluster.State().Timing.Slack())
+		limited, cancel := context.WithTimeout(ctx, housekeepingTimeout+pace.From(ctx).Slack())
 		err := h.once(limited)
 		if err != nil && ctx.Err() == nil {
 			h.log.Info("failed to update the cluster's record of this node; retrying", "err", err)

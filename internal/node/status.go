@@ -65,7 +65,7 @@ func (n *Node) localStatus(ctx context.Context, state *cluster.State) api.Status
 	for _, member := range n.replicas.all() {
 		members = append(members, member.Raft())
 	}
-	inquiry := report.Inquire(ctx, state.Timing, members, n.transport.Connected)
+	inquiry := report.Inquire(ctx, state.TimingInForce(), members, n.transport.Connected)
 	group := inquiry.ConfirmedStatus(n.cluster)
 
 	status := api.Status{

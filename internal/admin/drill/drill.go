@@ -54,8 +54,10 @@ type Config struct {
 	// SteadyTime is how long the client writes before, between and after the moves. Default 2 s.
 	SteadyTime time.Duration
 	// Timeout is how long one request may take before the drill fails; real clients wait forever.
-	// Default 60 s.
+	// Default 60 s plus Slack.
 	Timeout time.Duration
+	// Slack is how much longer than by default a change of leader may take (pace.Meter.Slack).
+	Slack time.Duration
 	// Mount connects to the server. If it is nil, NFSv4.1 over TCP is used.
 	Mount func(ctx context.Context, cfg nfsclient.Config) (Client, error)
 	// Note, if not nil, is called with a description of each step before it starts.
@@ -85,7 +87,7 @@ func Run(ctx context.Context, cfg Config) (api.DrillResult, error) {
 		cfg.SteadyTime = defaultSteadyTime
 	}
 	if cfg.Timeout <= 0 {
-		cfg.Timeout = defaultTimeout
+		cfg.Timeout = defaultTimeout + cfg.Slack
 	}
 	if cfg.Mount == nil {
 		cfg.Mount = mountV4
@@ -103,7 +105,7 @@ func Run(ctx context.Context, cfg Config) (api.DrillResult, error) {
 	err = rehearse(ctx, &cfg, probe, &result)
 
 	// Clean up even after an interrupt, so that no file or lock is left behind.
-	cleanup, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTimeout)
+	cleanup, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTimeout+cfg.Slack)
 	defer cancel()
 	if cleanErr := probe.close(cleanup); cleanErr != nil && err == nil {
 		addFailure(&result, "clean up: %v", cleanErr)

@@ -47,7 +47,7 @@ type probe struct {
 // newProbe mounts the export twice, creates the file and takes the lock. The second client is for
 // checking the first one's lock and data.
 func newProbe(ctx context.Context, cfg *Config) (_ *probe, err error) {
-	ctx, cancel := context.WithTimeout(ctx, mountTimeout)
+	ctx, cancel := context.WithTimeout(ctx, mountTimeout+cfg.Slack)
 	defer cancel()
 
 	var random [6]byte
@@ -59,7 +59,7 @@ func newProbe(ctx context.Context, cfg *Config) (_ *probe, err error) {
 	}
 	defer func() {
 		if err != nil {
-			cleanup, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTimeout)
+			cleanup, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTimeout+cfg.Slack)
 			defer cancel()
 			err = errors.Join(err, created.close(cleanup))
 		}

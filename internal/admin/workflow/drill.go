@@ -27,6 +27,7 @@ func (r Replicas) Drill(ctx context.Context, name string, request api.DrillReque
 	cfg := drill.Config{
 		Export: request.Export,
 		Moves:  drill.Moves(move, request.To, request.Back),
+		Slack:  status.ElectionSlack,
 		Note:   func(text string) { apiserver.Progress(ctx, text) },
 	}
 

@@ -11,6 +11,7 @@ import (
 	"holdfast/internal/admin/apiserver"
 	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/base/cause"
+	"holdfast/internal/base/pace"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/volume/dataset"
@@ -152,7 +153,7 @@ func (w Volumes) commitExport(
 		change.Warnings = after.NestingWarnings(before)
 	}
 
-	limited, cancel := context.WithTimeout(ctx, effectTimeout+w.electionSlack(ctx))
+	limited, cancel := context.WithTimeout(ctx, effectTimeout+pace.From(ctx).Slack())
 	defer cancel()
 	awaited := peerapi.ExportRevision{Path: set.Path, Revision: change.Revision}
 	problem, err := onLeader(limited, w.Env, peerapi.OpAwaitExport, set.Volume, awaited)
@@ -287,7 +288,7 @@ func (w Volumes) destroy(ctx context.Context, name, path string) (api.Change, er
 // deleteFiles deletes everything at and below path, once the volume's leader has applied the
 // revision in which path is no longer exported.
 func (w Volumes) deleteFiles(ctx context.Context, name, path string, revision uint64) error {
-	limited, cancel := context.WithTimeout(ctx, serveTimeout+w.electionSlack(ctx))
+	limited, cancel := context.WithTimeout(ctx, serveTimeout+pace.From(ctx).Slack())
 	defer cancel()
 	awaited := peerapi.ExportRevision{Path: path, Revision: revision}
 	if _, err := onLeader(limited, w.Env, peerapi.OpAwaitExport, name, awaited); err != nil {

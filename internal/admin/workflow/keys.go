@@ -6,6 +6,7 @@ import (
 
 	"holdfast/client/api"
 	"holdfast/internal/admin/apiserver"
+	"holdfast/internal/base/pace"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 )
@@ -51,7 +52,7 @@ func (k Keys) Set(ctx context.Context, volume string, request api.KeysRequest) (
 	}
 
 	// Wait briefly, so that the next mount can rely on the keys.
-	limited, cancel := context.WithTimeout(ctx, effectTimeout+k.electionSlack(ctx))
+	limited, cancel := context.WithTimeout(ctx, effectTimeout+pace.From(ctx).Slack())
 	defer cancel()
 	outdated := func(v api.VolumeStatus) bool {
 		return v.Name == volume && v.Serving && v.KeysRevision < change.Revision

@@ -11,6 +11,7 @@ import (
 
 	"holdfast/client/api"
 	"holdfast/internal/base/cause"
+	"holdfast/internal/base/pace"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster/config"
 )
@@ -100,7 +101,7 @@ const (
 // AwaitEffect waits briefly until clients see all volumes as configured, so that the caller's next
 // action can rely on a change.
 func (e Env) AwaitEffect(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, effectTimeout+e.electionSlack(ctx))
+	ctx, cancel := context.WithTimeout(ctx, effectTimeout+pace.From(ctx).Slack())
 	defer cancel()
 
 	for ctx.Err() == nil {
@@ -148,7 +149,7 @@ const addressPolls = 25
 // awaitServed waits until a node serves the volume as configured and another node, if there is one,
 // has probed its addresses.
 func (w Volumes) awaitServed(ctx context.Context, name string) error {
-	timeout := serveTimeout + w.electionSlack(ctx)
+	timeout := serveTimeout + pace.From(ctx).Slack()
 	ctx, cancel := withTimeout(ctx, timeout,
 		"no node is serving it after %v (see `holdfast status` and `holdfast explain %s`)", timeout, name)
 	defer cancel()

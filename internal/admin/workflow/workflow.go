@@ -61,16 +61,6 @@ func (e Env) status(ctx context.Context) *api.Status {
 	return &status
 }
 
-// electionSlack returns how much longer an election or a heartbeat may take with the cluster's tick
-// than with the default. It must be added to every timeout that may span one of these.
-func (e Env) electionSlack(ctx context.Context) time.Duration {
-	state, err := e.Cluster.State(ctx)
-	if err != nil {
-		return 0 // The operation fails for the same reason.
-	}
-	return state.Timing.Slack()
-}
-
 // callerName returns the name under which events record the caller.
 func callerName(ctx context.Context) string { return apiserver.CallerOf(ctx).Name }
 

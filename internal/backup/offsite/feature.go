@@ -107,7 +107,6 @@ func (r *runner) Lead(ctx context.Context) {
 		Spec:    r.replica.Spec,
 		ID:      VolumeID(state, vol),
 		Cluster: state.Name,
-		Slack:   state.Timing.Slack(),
 		Log:     r.replica.Log,
 		Admit: func(dir string, bytes int) error {
 			return r.replica.Space.Guard().AdmitIn(dir, bytes)

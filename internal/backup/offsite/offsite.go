@@ -34,6 +34,7 @@ import (
 	"holdfast/internal/backup/repository"
 	"holdfast/internal/base/cause"
 	"holdfast/internal/base/lists"
+	"holdfast/internal/base/pace"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/nfs/gateway"
@@ -95,8 +96,6 @@ type Config struct {
 	ID, Cluster string
 	// Admit, if not nil, is called before a backup puts that many bytes into a directory.
 	Admit func(dir string, bytes int) error
-	// Slack is how much longer than usual a change of the configuration may take to arrive.
-	Slack time.Duration
 	// Note records an event.
 	Note func(text string)
 	Log  *slog.Logger
@@ -289,7 +288,7 @@ const configTimeout = 2 * time.Second
 
 // await calls find, with js.mu held, until it succeeds or configTimeout has passed.
 func await[T any](ctx context.Context, js *Jobs, find func() (T, error)) (T, error) {
-	ctx, cancel := context.WithTimeout(ctx, configTimeout+js.Slack)
+	ctx, cancel := context.WithTimeout(ctx, configTimeout+pace.From(ctx).Slack())
 	defer cancel()
 
 	for {

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"holdfast/internal/base/clusterversion"
+	"holdfast/internal/base/pace"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/network/identity"
@@ -64,8 +65,12 @@ type Response struct {
 // Path is the URL path for join requests on link.ProtoJoin connections.
 const Path = "/v1/join"
 
-// exchangeTimeout limits the whole exchange with one node.
+// exchangeTimeout limits the whole exchange with one node, unless that node asks for more time.
 const exchangeTimeout = 30 * time.Second
+
+// timeoutHeader says how long the body of a response may take, in the syntax of time.ParseDuration.
+// The joining machine cannot know the cluster's timing in any other way.
+const timeoutHeader = "Holdfast-Timeout"
 
 // maxResponseBytes limits the size of a response. maxRequestBytes limits the size of a request, and
 // is smaller because requests come from unauthenticated peers.
@@ -164,8 +169,10 @@ func ask(ctx context.Context, address string, token identity.Token, req *Request
 
 // askOne sends the request to one node. A refusal is in the response, and is not an error.
 func askOne(ctx context.Context, address string, token identity.Token, req *Request) (*Response, error) {
-	ctx, cancel := context.WithTimeout(ctx, exchangeTimeout)
-	defer cancel()
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	limit := time.AfterFunc(exchangeTimeout, func() { cancel(context.DeadlineExceeded) })
+	defer limit.Stop()
 
 	// DialJoin does the TLS handshake, so the URL below is plain HTTP and its host is a
 	// placeholder.
@@ -195,6 +202,9 @@ func askOne(ctx context.Context, address string, token identity.Token, req *Requ
 			"and that this machine can reach it", err, address)
 	}
 	defer answer.Body.Close()
+	if timeout, err := time.ParseDuration(answer.Header.Get(timeoutHeader)); err == nil {
+		limit.Reset(timeout)
+	}
 
 	var resp Response
 	if err := json.NewDecoder(io.LimitReader(answer.Body, maxResponseBytes)).Decode(&resp); err != nil {
@@ -218,11 +228,15 @@ func Handler(admit func(ctx context.Context, r *Request) (*Response, error)) htt
 		if err := http.NewResponseController(w).SetReadDeadline(time.Time{}); err != nil {
 			return nil, err
 		}
+		if err := extendExchange(w, pace.From(r.Context()).Slack()); err != nil {
+			return nil, err
+		}
 		return admit(r.Context(), &req)
 	}
 
 	mux := http.NewServeMux()
 	mux.HandleFunc("POST "+Path, func(w http.ResponseWriter, r *http.Request) {
+		w.Header().Set("Content-Type", "application/json")
 		resp, err := readAndAdmit(w, r)
 		// A refusal may come with a response, which then holds a witness's redirects.
 		if resp == nil {
@@ -232,9 +246,25 @@ func Handler(admit func(ctx context.Context, r *Request) (*Response, error)) htt
 			resp.Error = err.Error()
 		}
 
-		w.Header().Set("Content-Type", "application/json")
 		// If this fails, the joining machine is gone and the error cannot be reported.
 		_ = json.NewEncoder(w).Encode(resp)
 	})
 	return mux
+}
+
+// extendExchange gives both sides more time if the cluster's elections take longer by slack. It
+// then sends the header of the response ahead of the body.
+func extendExchange(w http.ResponseWriter, slack time.Duration) error {
+	if slack == 0 {
+		return nil
+	}
+
+	// The node may wait for the cluster twice: for the token, and to add the machine.
+	timeout := exchangeTimeout + 2*slack
+	control := http.NewResponseController(w)
+	if err := control.SetWriteDeadline(time.Now().Add(timeout)); err != nil {
+		return err
+	}
+	w.Header().Set(timeoutHeader, timeout.String())
+	return control.Flush()
 }

@@ -16,6 +16,7 @@ import (
 	"holdfast/client/api"
 	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/base/clusterversion"
+	"holdfast/internal/base/pace"
 	"holdfast/internal/base/platform"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/join"
@@ -228,9 +229,8 @@ const tokenTimeout = time.Second
 // awaitToken returns the cluster's record of a token, or nil. It waits briefly, because a token
 // created on another node may not have reached this node yet.
 func (o *Service) awaitToken(ctx context.Context, id string) *cluster.Token {
-	// This node may learn of the commit only from a heartbeat, so the wait grows with the tick.
-	tick := time.Duration(o.cluster.State().Timing.Tick)
-	limited, cancel := context.WithTimeout(ctx, tokenTimeout+2*tick)
+	// This node may learn of the commit only from a heartbeat.
+	limited, cancel := pace.WithTimeout(ctx, tokenTimeout)
 	defer cancel()
 
 	for {

@@ -21,6 +21,7 @@ import (
 	"holdfast/internal/admin/report"
 	"holdfast/internal/base/cause"
 	"holdfast/internal/base/clock"
+	"holdfast/internal/base/pace"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
@@ -94,8 +95,7 @@ type Member struct {
 	wal     *wal.Log
 	replica *replica.Replica
 	group   *transport.Group
-	// slack is config.Timing.Slack, kept here because it is needed before the state has arrived.
-	slack time.Duration
+	pace    *pace.Meter
 	// leading is set while this node is the leader and ready to execute commands.
 	leading    atomic.Bool
 	succession atomic.Pointer[core.Succession] // of its latest leadership
@@ -115,7 +115,12 @@ type Member struct {
 // participates in the group only after Join.
 func Open(ctx context.Context, cfg Config) (*Member, error) {
 	dir := join.Dir(cfg.Data)
-	member := &Member{cfg: cfg, Changes: new(wait.Changes), waiter: capacity.NewWaiter(ctx, cfg.Disk, cfg.Fail)}
+	member := &Member{
+		cfg:     cfg,
+		Changes: new(wait.Changes),
+		pace:    pace.From(ctx),
+		waiter:  capacity.NewWaiter(ctx, cfg.Disk, cfg.Fail),
+	}
 
 	var err error
 	onChange := func(*cluster.State) { member.Changes.Signal() }
@@ -143,7 +148,6 @@ func (g *Member) Join(network *transport.Transport, hints join.Hints) error {
 	if state := g.State(); state.ID != "" {
 		timing = state.Timing
 	}
-	g.slack = timing.Slack()
 
 	// The ledger lists the groups that have run here. It tells a new member from one that has lost
 	// its files.
@@ -369,7 +373,7 @@ const (
 // machine refuses the command, the refusal is in the Result and the error is nil. requester is the
 // user for the event log.
 func (g *Member) Do(ctx context.Context, requester string, cmd cluster.Command) (cluster.Result, error) {
-	limited, cancel := context.WithTimeout(ctx, LeaderTimeout+g.slack)
+	limited, cancel := context.WithTimeout(ctx, LeaderTimeout+g.pace.Slack())
 	defer cancel()
 
 	cmd.By = requester
@@ -392,7 +396,9 @@ func (g *Member) Do(ctx context.Context, requester string, cmd cluster.Command) 
 			return result, err
 		}
 
-		poll := time.NewTimer(LeaderPoll)
+		// Each attempt to reach a dead leader costs a handshake with a relay, so a slow election
+		// gets no more attempts than a fast one.
+		poll := time.NewTimer(max(LeaderPoll, g.pace.Timing().Heartbeat))
 		select {
 		case <-changed:
 		case <-poll.C:
@@ -486,7 +492,7 @@ func (g *Member) forward(ctx context.Context, requester string, cmd cluster.Comm
 // AwaitState returns the state once it exists. There is briefly no state while the cluster is being
 // created or after this node has joined.
 func (g *Member) AwaitState(ctx context.Context) (*cluster.State, error) {
-	limited, cancel := context.WithTimeout(ctx, LeaderTimeout+g.slack)
+	limited, cancel := context.WithTimeout(ctx, LeaderTimeout+g.pace.Slack())
 	defer cancel()
 
 	hasState := func() bool { return g.State().ID != "" }

@@ -93,7 +93,7 @@ func (g *Member) reconcileMembers(ctx context.Context, state *cluster.State) err
 		return nil
 	}
 
-	limited, cancel := context.WithTimeout(ctx, memberTimeout+state.Timing.Slack())
+	limited, cancel := context.WithTimeout(ctx, memberTimeout+g.pace.Slack())
 	defer cancel()
 
 	voters := make([]uint64, 0, len(want))

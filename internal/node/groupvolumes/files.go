@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"holdfast/client/api"
+	"holdfast/internal/base/pace"
 	"holdfast/internal/cluster"
 	"holdfast/internal/node/clustergroup"
 	"holdfast/internal/raft/durable"
@@ -222,7 +223,7 @@ func (s *storage) reportStarted(vol *cluster.Volume) error {
 		}
 	}
 
-	ctx, cancel := context.WithTimeout(s.ctx, commandTimeout+s.cfg.Host.State().Timing.Slack())
+	ctx, cancel := context.WithTimeout(s.ctx, commandTimeout+pace.From(s.ctx).Slack())
 	defer cancel()
 
 	cmd := cluster.Command{VolumeBegun: &cluster.VolumeBegun{Volume: vol.ID, Epoch: s.groupEpoch}}

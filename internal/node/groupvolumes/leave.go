@@ -11,6 +11,7 @@ import (
 	"sync"
 
 	"holdfast/client/api"
+	"holdfast/internal/base/pace"
 	"holdfast/internal/cluster"
 	"holdfast/internal/server/volumeserver"
 	"holdfast/internal/storage/datadir"
@@ -112,7 +113,7 @@ func (s *storage) leave(
 
 		// The command runs under the storage's context, so it goes on even if the requester
 		// disconnects.
-		ctx, cancel := context.WithTimeout(s.ctx, commandTimeout+s.cfg.Host.State().Timing.Slack())
+		ctx, cancel := context.WithTimeout(s.ctx, commandTimeout+pace.From(s.ctx).Slack())
 		defer cancel()
 
 		// With this count, the cluster rejects the command if the volume has been reopened since.

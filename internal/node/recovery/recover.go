@@ -132,7 +132,7 @@ func (r *Recoverer) Recover(ctx context.Context, requester string, request api.R
 // awaitSettledStatus waits until the cluster and every volume either has a leader or has clearly
 // lost its majority, and returns the status. alone is true if the cluster has no leader.
 func (r *Recoverer) awaitSettledStatus(ctx context.Context) (status api.Status, alone bool, err error) {
-	slack := r.cfg.Cluster.State().Timing.Slack()
+	slack := pace.From(ctx).Slack()
 	longestElection := lostAfter + slack
 
 	limited, cancel := context.WithTimeout(ctx, lostTimeout+2*slack)

@@ -55,6 +55,9 @@ func (t *Ticks) join(r *Replica) {
 	t.replicas = append(slices.Clip(t.replicas), r)
 	if !t.running {
 		t.running = true
+		// The first tick may be seconds away, and timeouts that start earlier need the timing too.
+		initial := pace.Timing{Heartbeat: r.cfg.Timing.Tick, ElectionTimeout: r.cfg.Timing.ElectionTimeout()}
+		t.Pace.Ticked(time.Time{} /* due */, initial)
 		go t.run(r.cfg.Timing.Tick)
 	}
 }

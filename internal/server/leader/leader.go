@@ -107,7 +107,7 @@ func (r *Router) Do(ctx context.Context, op *api.Operation, volume string, optio
 	if op.Is(api.Prompt) {
 		timeout = promptTimeout
 	}
-	timeout += r.Cluster.State().Timing.Slack()
+	timeout += pace.From(ctx).Slack()
 
 	var deadline time.Time
 	var former uint64 // the leader when the deadline was set
@@ -143,7 +143,8 @@ func (r *Router) Do(ctx context.Context, op *api.Operation, volume string, optio
 			interruptions++
 		}
 
-		canceled := !wait.AtMost(ctx, askInterval, changed)
+		pause := max(askInterval, pace.From(ctx).Timing().Heartbeat)
+		canceled := !wait.AtMost(ctx, pause, changed)
 		if canceled || time.Now().After(deadline) || interruptions > maxInterruptions {
 			return api.Errorf(http.StatusServiceUnavailable,
 				"volume %s is not being served (see `holdfast status`): %v", volume, err)

@@ -8,6 +8,7 @@ import (
 
 	"holdfast/client/api"
 	"holdfast/internal/admin/report"
+	"holdfast/internal/base/pace"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/cluster/event"
 )
@@ -47,5 +48,5 @@ func (e *environment) recordEvent(text string) {
 }
 
 // slack returns the time to add to a timeout that spans an election or a heartbeat. Both take
-// longer in a cluster that is configured with a longer Raft tick.
-func (e *environment) slack() time.Duration { return e.host.State().Timing.Slack() }
+// longer while nodes or their links are slow.
+func (e *environment) slack() time.Duration { return pace.From(e.ctx).Slack() }
