@@ -38,7 +38,7 @@ func (f *newNodeFlags) register(cmd *cobra.Command) {
 // tickFlag adds the flag that sets the timing of a new cluster.
 func tickFlag(cmd *cobra.Command, t *config.Timing) {
 	durationVar(cmd.Flags(), (*time.Duration)(&t.Tick), "tick", 0, 0, time.Minute,
-		"heartbeat interval between nodes (default 20ms); a failover begins after ten. Increase it on a slow network")
+		"shortest interval between heartbeats (default 20ms); the nodes lengthen it by themselves when needed")
 }
 
 func newInit(host *machine) *cobra.Command {

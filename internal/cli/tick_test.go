@@ -1,9 +1,12 @@
 package cli
 
 import (
+	"os"
+	"path/filepath"
 	"testing"
 	"time"
 
+	"holdfast/client/api"
 	"holdfast/test/nodetest"
 )
 
@@ -43,4 +46,55 @@ func TestLongTick(t *testing.T) {
 			site.on("b")(ExitOK, "node", "maintenance", "on")
 		})
 	}
+}
+
+// TestChangeTick raises and lowers the tick of a running cluster.
+func TestChangeTick(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		site := newFleet(t, "abc").initAndJoin()
+		onA := site.on("a")
+		file := filepath.Join(t.TempDir(), "cluster.yaml")
+
+		for _, tt := range []struct {
+			line, shown string
+			slow        bool
+		}{
+			{line: "tick: 2s", shown: "tick: 2s", slow: true},
+			{line: "", shown: "tick: 2s", slow: true},
+			{line: "tick: 20ms", shown: "tick: 20ms"},
+		} {
+			if err := os.WriteFile(file, []byte(tt.line+"\nvolumes: []\n"), 0o600); err != nil {
+				t.Fatal(err)
+			}
+			onA(ExitOK, "config", "apply", "-f", file)
+			onA(ExitOK, "config", "diff", "-f", file)
+			mentions(t, onA(ExitOK, "config", "show"), tt.shown)
+			time.Sleep(time.Minute)
+
+			var status api.Status
+			site.must("b", &status, "status")
+			if slow := status.ElectionSlack > 0; slow != tt.slow {
+				t.Errorf("after %q, the slack is %v; want a slack: %v", tt.line, status.ElectionSlack, tt.slow)
+			}
+		}
+	})
+}
+
+// TestJoinOutlastsElection joins a machine during an election that takes a minute.
+func TestJoinOutlastsElection(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		site := newFleet(t, "abc").initAndJoin()
+		file := filepath.Join(t.TempDir(), "cluster.yaml")
+		if err := os.WriteFile(file, []byte("tick: 6s\nvolumes: []\n"), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		site.on("a")(ExitOK, "config", "apply", "-f", file)
+		time.Sleep(time.Minute)
+
+		var token api.TokenResult
+		site.must("b", &token, "node", "add")
+		site.add("d")
+		site.Kill(site.machines["a"])
+		site.on("d")(ExitOK, "join", site.machines["b"].Peer, "--token", token.Token, "--name", "d", "--no-start")
+	})
 }

@@ -172,6 +172,8 @@ func (c *change) run() error {
 		return c.endGroup(cmd.EndGroup)
 	case cmd.GroupEnded != nil:
 		return c.groupEnded(cmd.GroupEnded)
+	case cmd.SetGroupLease != nil:
+		return c.setGroupLease(cmd.SetGroupLease)
 	case cmd.SetCopies != nil:
 		return c.setCopies(cmd.SetCopies)
 	case cmd.ClearGroupFailures != nil:

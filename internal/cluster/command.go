@@ -75,6 +75,7 @@ type Command struct {
 	GroupEnded         *GroupEnded         `json:"group_ended,omitempty"`
 	GroupStarted       *GroupStarted       `json:"group_started,omitempty"`
 	SetCopies          *SetCopies          `json:"set_copies,omitempty"`
+	SetGroupLease      *SetGroupLease      `json:"set_group_lease,omitempty"`
 	ClearGroupFailures *ClearGroupFailures `json:"forgive_group,omitempty"`
 }
 

@@ -81,24 +81,21 @@ type GroupPlan struct {
 // holdMargin allows for clock drift and for operations in flight.
 const holdMargin = time.Second
 
-// BaseLease returns the shortest lease for failover groups, measured from when a node requests the
-// lease. It must be long enough to outlast several leader elections. It lets a group survive a
-// stall of config.MinHoldTime.
+// BaseLease returns the length of a new lease for failover groups, without a group's extension. It
+// is measured from when a node requests the lease, and outlasts the election of a cluster leader.
 func (s *State) BaseLease() time.Duration {
-	const (
-		shortest  = 6 * time.Second
-		elections = 12
-	)
-	electionTimeout := time.Duration(s.Timing.Tick) * time.Duration(s.Timing.Election)
-	return max(shortest, elections*electionTimeout)
+	if s.GroupLease.Length != 0 {
+		return s.GroupLease.Length
+	}
+	return GroupLeaseFor(s.Timing, 0 /* electionTimeout */)
 }
 
 // LeaseExtension returns how much longer than State.BaseLease the group's lease lasts.
 func (g *FailoverGroup) LeaseExtension() time.Duration { return max(0, g.HoldTime-config.MinHoldTime) }
 
-// Lease returns the duration of a group's lease.
+// Lease returns the longest duration that a running lease of the group can have.
 func (s *State) Lease(group *FailoverGroup) time.Duration {
-	return s.BaseLease() + group.LeaseExtension()
+	return max(s.BaseLease(), s.GroupLease.Former) + group.LeaseExtension()
 }
 
 // LongestExtension returns the longest LeaseExtension of any group that has a holder.
@@ -126,14 +123,19 @@ func (s *State) Expiry(group *FailoverGroup) (time.Duration, bool) {
 	if mayKeepRunning && !group.Spec.MayRunTwice {
 		return 0, false
 	}
+	return group.StopsWithin(s.Lease(group)), true
+}
 
+// StopsWithin returns how long after the start of a lease of the given length the group has
+// stopped, provided that the lease is enforced (see State.Expiry).
+func (g *FailoverGroup) StopsWithin(lease time.Duration) time.Duration {
 	// On exclusive storage, a holder that fails to stop the group must have been reset too.
-	wait := s.Lease(group)
-	if !group.Shared {
-		wait += group.WatchdogTimeout
+	wait := lease
+	if !g.Shared {
+		wait += g.WatchdogTimeout
 	}
 	drift := wait / 50 // allows the clocks' rates to differ by 2%
-	return wait + drift + holdMargin, true
+	return wait + drift + holdMargin
 }
 
 // PlanGroups returns the next action for each failover group. It is a pure function of the state

@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"testing"
+	"time"
 
 	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/cluster/config"
@@ -12,6 +13,7 @@ func TestNewSettingNeedsFinalizedUpgrade(t *testing.T) {
 	for name, cmd := range map[string]*Command{
 		"create": {AddVolume: &AddVolume{Spec: spec}},
 		"set":    {SetVolume: &SetVolume{Spec: spec}},
+		"tick":   {ApplySpec: &ApplySpec{Spec: config.Spec{Tick: config.Duration(time.Second)}}},
 		"apply":  {ApplySpec: &ApplySpec{Spec: config.Spec{Volumes: []config.VolumeSpec{spec}}}},
 	} {
 		if (&State{Version: clusterversion.Oldest}).CheckSettings(cmd) == nil {

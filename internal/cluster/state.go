@@ -33,6 +33,8 @@ type State struct {
 	CA        string        `json:"ca"`
 	SealedKey []byte        `json:"sealed_key,omitempty"`
 	Timing    config.Timing `json:"timing"`
+	// Tick replaces the tick of Timing, which never changes, unless it is 0; see TimingInForce.
+	Tick config.Duration `json:"tick,omitempty"`
 
 	Nodes   []Node   `json:"nodes"`
 	Tokens  []Token  `json:"tokens,omitempty"`
@@ -42,6 +44,8 @@ type State struct {
 	// group is deleted and created again.
 	Failover []FailoverGroup `json:"failover,omitempty"`
 	Epochs   uint64          `json:"epochs,omitempty"`
+	// GroupLease is the length of the failover groups' leases.
+	GroupLease GroupLease `json:"group_lease,omitzero"`
 	// Revoked lists the node numbers and certificates that are no longer admitted.
 	Revoked []Revocation `json:"revoked,omitempty"`
 	// Certificates are the certificates issued to administrators.
@@ -405,7 +409,7 @@ func (g *Group) DataMembers() []uint64 {
 
 // Spec returns the part of the state that administrators declare.
 func (s *State) Spec() *config.Spec {
-	spec := &config.Spec{Cluster: s.Name}
+	spec := &config.Spec{Cluster: s.Name, Tick: s.Tick}
 	for i := range s.Nodes {
 		if node := &s.Nodes[i]; node.Zone != "" || node.SecondPeer != "" || !node.Fence.IsZero() {
 			spec.Nodes = append(spec.Nodes, config.NodeSpec{
@@ -453,4 +457,12 @@ func (s *State) WithoutSecrets() *State {
 }
 
 // TimingInForce returns the floor of the timing of all Raft groups.
-func (s *State) TimingInForce() config.Timing { return s.Timing }
+func (s *State) TimingInForce() config.Timing {
+	if s.Tick == 0 || s.Tick == s.Timing.Tick {
+		return s.Timing
+	}
+
+	timing := config.Timing{Tick: s.Tick}
+	timing.Complete()
+	return timing
+}

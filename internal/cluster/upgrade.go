@@ -76,6 +76,9 @@ func (s *State) CheckSettings(cmd *Command) error {
 	case cmd.SetVolume != nil:
 		volumes = append(volumes, cmd.SetVolume.Spec)
 	case cmd.ApplySpec != nil:
+		if err := cmd.ApplySpec.Spec.CheckVersion(s.Version); err != nil {
+			return refuse(CodeConflict, "%v", err)
+		}
 		volumes = cmd.ApplySpec.Spec.Volumes
 	}
 

@@ -311,8 +311,25 @@ func (c *change) applySpec(request *ApplySpec) error {
 		}
 	}
 
+	c.applyTick(request.Spec.Tick)
 	c.applyChannels(request.Spec.Notify)
 	return c.applyGroups(request)
+}
+
+// applyTick changes the tick, unless the new one is 0.
+func (c *change) applyTick(tick config.Duration) {
+	if tick == 0 || tick == c.state.Tick {
+		return
+	}
+	c.state.Tick = tick
+	c.state.Revision++
+	c.event(event.Config, noNode, noVolume, "the tick is now %v", tick)
+
+	// The next election is already slower. Shortening the lease is left to the cluster's leader.
+	needed := GroupLeaseFor(c.state.TimingInForce(), 0 /* electionTimeout */)
+	if needed > c.state.BaseLease() {
+		c.resizeGroupLease(needed)
+	}
 }
 
 // applyVolume creates or updates a volume for applySpec, which checks for collisions afterward.

@@ -21,6 +21,10 @@ type Arbiter struct {
 	// run the group in that epoch, even if the cluster state does not reflect that yet.
 	endedEpochs map[string]uint64
 
+	// leaseChangedAt is when this leader first saw leaseRevision of cluster.GroupLease.
+	leaseRevision  uint64
+	leaseChangedAt time.Duration
+
 	// term is this node's leadership term, and ordersIssued counts the fencing orders issued in it.
 	term         uint64
 	ordersIssued uint64
@@ -49,13 +53,14 @@ const maxFormerBoots = 8
 // Begin resets the arbiter at the start of a new leadership term.
 func (a *Arbiter) Begin(term uint64, now time.Duration) {
 	*a = Arbiter{
-		termBeganAt:  now,
-		lastCallAt:   now,
-		nodes:        make(map[uint64]*nodeState),
-		endedEpochs:  make(map[string]uint64),
-		term:         term,
-		fencing:      make(map[uint64]*fencing),
-		poweredOffAt: make(map[uint64]time.Duration),
+		termBeganAt:    now,
+		lastCallAt:     now,
+		leaseChangedAt: now,
+		nodes:          make(map[uint64]*nodeState),
+		endedEpochs:    make(map[string]uint64),
+		term:           term,
+		fencing:        make(map[uint64]*fencing),
+		poweredOffAt:   make(map[uint64]time.Duration),
 	}
 }
 
@@ -63,14 +68,10 @@ func (a *Arbiter) Begin(term uint64, now time.Duration) {
 // stalled. The node calls Plan more often than this.
 const stallThreshold = time.Second
 
-// KeepLeasesAfter returns how long a node of a pair must have been out of contact with the other
-// node before it may keep its groups running without a leader (LeaseHolder.KeepLeases). By then any
-// arbiter on either node has been without a leader lease for long enough to detect a stall, so it
-// restarts its timers when it regains the lease. lease is the Raft leader lease, not the lease of a
-// failover group.
-func KeepLeasesAfter(lease time.Duration) time.Duration {
-	return (stallThreshold + lease) * 11 / 10 // with a margin of 10%
-}
+// KeepLeasesAfter is how long neither node of a pair must have had the cluster's leader lease
+// before a node may keep its groups running without a leader (LeaseHolder.KeepLeases). By then any
+// arbiter on either node detects a stall, so it restarts its timers when it regains the lease.
+const KeepLeasesAfter = stallThreshold * 11 / 10 // with a margin of 10%
 
 // detectStall checks whether this node has been stalled since the last call. A stalled node cannot
 // receive requests, so the stall does not count toward the time that other machines have been

@@ -25,6 +25,9 @@
 // started. That is sufficient, because its leadership starts only after the predecessor's leader
 // lease has expired.
 //
+// The length of the leases follows the timing of elections (Arbiter.PlanLease). The cluster state
+// records the longest length that a running lease can have, and every leader waits for that.
+//
 // This package reads no clock and has no side effects. On a real machine, package grouprunner
 // supplies the time and performs the actions; in a simulation, the simulator does.
 package failover

@@ -33,6 +33,8 @@ type run struct {
 	Until  time.Duration `json:"until_ns"`
 	StopAt time.Duration `json:"relent_ns"`
 	Ended  bool          `json:"ended,omitempty"`
+	// Granted is the Answer.For of the last renewal, or 0 if release 1.0 has saved this run.
+	Granted time.Duration `json:"granted_ns,omitempty"`
 	// Failure explains why the group could not run here.
 	Failure string `json:"failure,omitempty"`
 
@@ -114,18 +116,22 @@ func (t *LeaseHolder) handleOrder(order Order, asked, lease time.Duration) {
 	group.Order.Over = group.Order.Over || order.Over
 
 	if !group.Order.Over {
+		group.Granted = lease
 		group.extend(asked, lease)
 	}
 }
 
 // KeepLeases renews the groups' leases for the duration lease, counted from the time asked, without
 // an answer from the cluster. It skips the groups that were already due to stop at that time. It is
-// used by a node of a pair that has lost contact with its peer. This is safe because the peer
-// starts nothing until it has fenced this node.
+// used by a node of a pair that has no leader. This is safe because the peer starts nothing until
+// it has fenced this node, or until a leader has waited for a whole lease.
+//
+// No lease becomes longer than the last one that the cluster granted, because this node's state may
+// not show yet that the cluster has shortened the leases.
 func (t *LeaseHolder) KeepLeases(asked, lease time.Duration) {
 	for _, r := range t.runs {
 		if asked < r.StopAt && !r.Order.Over {
-			r.extend(asked, lease)
+			r.extend(asked, min(lease, cmp.Or(r.Granted, lease)))
 		}
 	}
 }

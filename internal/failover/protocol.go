@@ -18,6 +18,9 @@ type Report struct {
 	// Detached means that the machine's node has no link to the leader, so its cluster state is not
 	// updated. It can keep its groups, but not start any.
 	Detached bool `json:"detached,omitempty"`
+	// ElectionTimeout is the present election timeout of the machine's node, which grows while the
+	// machine is starved. The node adds it, from clusterversion.AdaptiveTiming on.
+	ElectionTimeout time.Duration `json:"election_timeout_ns,omitempty"`
 	// Reset is the machine's watchdog timeout, or 0 if there is no watchdog. The watchdog resets
 	// the machine unless it is fed within this time.
 	Reset time.Duration `json:"reset_ns,omitempty"`
@@ -96,6 +99,9 @@ type Answer struct {
 	Fences []Fence `json:"fences,omitempty"`
 	// Peers lists the known addresses of the other nodes.
 	Peers []netip.Addr `json:"peers,omitempty"`
+	// Slack is pace.Meter.Slack of the machine's own node. The machine adds it to the timeouts of
+	// its checks, because restarting a group does not help a machine that is merely slow.
+	Slack time.Duration `json:"slack_ns,omitempty"`
 }
 
 // grantsLease reports whether the lease was renewed. If not, the answer is empty.

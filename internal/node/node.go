@@ -532,6 +532,7 @@ func (n *Node) assemble() {
 		Members:       n.replicas.members,
 		SetPoweredOff: n.groupController.SetPoweredOff,
 		Note:          n.recordEvent,
+		Pace:          n.pace,
 		Mute:          sync.OnceFunc(n.mute),
 		Fail:          n.fail,
 		Clock:         n.platform,
@@ -735,7 +736,7 @@ func (n *Node) servers() []*volumeserver.Server {
 
 // handOver transfers the leadership of every group that this node leads.
 func (n *Node) handOver() {
-	ctx, cancel := context.WithTimeout(n.ctx, handOverTimeout+n.state().Timing.Slack())
+	ctx, cancel := context.WithTimeout(n.ctx, handOverTimeout+n.pace.Slack())
 	defer cancel()
 
 	var transfers sync.WaitGroup

@@ -114,9 +114,7 @@ func TestHeartbeatSetup(t *testing.T) {
 		site.awaitRuns(other)
 	})
 
-	// On a busy host, the large write and the peer's boot starve the survivor for longer than the
-	// imported deadtime. The manual's remedy for such machines is a longer hold time.
-	site.shell(other, "holdfast group set nfs --hold-time 2m")
+	// On a busy host, the large write and the peer's boot starve the survivor.
 	var since time.Time
 	site.awaitStatus(other, "the group runs", func(status *api.Status) bool {
 		since = status.Groups[0].Since

@@ -30,7 +30,7 @@ server:
     witnessSize: 2Gi
   # Pods never share a node. With DoNotSchedule they must also be spread evenly over the zones.
   zoneSpread: ScheduleAnyway
-  # The heartbeat interval, fixed at the installation. A failover takes 10 to 15 of them.
+  # The shortest heartbeat interval of a new cluster. Leave it: the nodes lengthen it when needed.
   tick: 20ms
   # Allow an upgrade that may stop a second pod. Claims wait while the majority is down.
   upgradeWhileDegraded: false

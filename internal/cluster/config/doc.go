@@ -5,8 +5,8 @@
 //     Diff lists the changes between two Specs and flags the dangerous ones.
 //   - Local is a node's own configuration file: its data directory, listen addresses, limits and
 //     logging.
-//   - Timing determines how quickly failures are detected. It is chosen once, when a cluster is
-//     created.
+//   - Timing determines how quickly failures are detected. It is a floor, which follows from
+//     the tick.
 //
 // Problems are returned together as Errors, each with its line, column, key and source line, and
 // with a suggestion for a misspelled key or value. Errors about values that come from no file
@@ -29,7 +29,8 @@
 //	          removal (it becomes zero), loss (a former value is gone) or =VALUE.
 //	flow      "true" if a struct, or each struct in a list, is one value on one line.
 //	diff      "-" if a change has no effect.
-//	since     The cluster version that a volume's setting needs, if it is newer than release 1.0.
+//	since     The cluster version that a setting of the cluster or of a volume needs, if it is
+//	          newer than release 1.0.
 //
 // Rules that involve several settings are code, starting at checkSpec. So are the warnings that
 // do, which are methods named warning.

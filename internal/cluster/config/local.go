@@ -124,7 +124,7 @@ func (*Local) hint(key string) string {
 
 	switch key {
 	case "timing":
-		return "timing is a cluster setting that is chosen with `holdfast init`"
+		return "the timing adapts by itself, and its floor is the cluster setting tick"
 	case "balancer", "proxy", "send_proxy", "proxy_protocol", "trusted_proxies":
 		return "list the load balancers whose PROXY headers are trusted under balancers"
 	case "node":

@@ -19,7 +19,15 @@ func (v *VolumeSpec) AuditAge() time.Duration {
 // CheckVersion returns an error if v has a setting that nodes at the given cluster version may not
 // know.
 func (v *VolumeSpec) CheckVersion(version uint32) error {
-	value := reflect.ValueOf(v).Elem()
+	return checkVersion(reflect.ValueOf(v).Elem(), version)
+}
+
+// CheckVersion is like VolumeSpec.CheckVersion for the settings of the cluster as a whole.
+func (s *Spec) CheckVersion(version uint32) error {
+	return checkVersion(reflect.ValueOf(s).Elem(), version)
+}
+
+func checkVersion(value reflect.Value, version uint32) error {
 	for _, setting := range schemaOf(value.Type()).fields {
 		if setting.sinceVersion > version && !setting.of(value).IsZero() {
 			return fmt.Errorf("the setting %s needs cluster version %d: upgrade all nodes, and finalize the upgrade",

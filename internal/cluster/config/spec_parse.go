@@ -119,7 +119,7 @@ func (*Spec) hint(key string) string {
 
 	switch key {
 	case "timing":
-		return "timing is chosen with `holdfast init`"
+		return "the timing adapts by itself, and its floor is the setting tick"
 	case "node":
 		return "the same file applies to all nodes, so remove this key"
 	}

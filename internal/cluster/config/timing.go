@@ -6,8 +6,8 @@ import (
 	"time"
 )
 
-// Timing determines how quickly failures are detected. It is chosen when a cluster is created and
-// is stored in the cluster state.
+// Timing determines how quickly failures are detected. It is a floor, which the Raft groups exceed
+// while their members are slow.
 type Timing struct {
 	Tick Duration `json:"tick"`
 	// Election is the minimum number of ticks without a message from the leader before a node
@@ -80,16 +80,4 @@ func (t *Timing) ElectionTimeout() time.Duration {
 	complete := *t
 	complete.Complete()
 	return time.Duration(complete.Tick) * time.Duration(complete.Election)
-}
-
-// Slack returns how much longer a change of leader may take than with the default timing. Timeouts
-// are chosen for the default, so each one around an election, a transfer of leadership, a change of
-// members or a heartbeat must add the slack.
-func (t *Timing) Slack() time.Duration {
-	// One timeout ends the lease, a member with low priority waits for two more, and a split vote
-	// costs another.
-	const timeoutsPerElection = 4
-
-	excess := t.ElectionTimeout() - defaultElection*defaultTick
-	return timeoutsPerElection * max(excess, 0)
 }

@@ -16,6 +16,8 @@ import (
 	"holdfast/internal/admin/apiserver"
 	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/base/clock"
+	"holdfast/internal/base/clusterversion"
+	"holdfast/internal/base/pace"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
@@ -166,8 +168,14 @@ func (c *Controller) HandleLeaseRequest(
 		return c.grantLease(node, report) // a request is forwarded only once
 	}
 
+	meter := pace.From(ctx)
+	if c.cfg.Cluster.State().Version >= clusterversion.AdaptiveTiming {
+		report.ElectionTimeout = meter.Timing().ElectionTimeout
+	}
+
 	answer, err := c.grantLease(c.cfg.Self, report)
 	if err == nil {
+		answer.Slack = meter.Slack()
 		answer.Peers = c.cfg.Peers.Addresses()
 		return answer, nil
 	}
@@ -190,6 +198,7 @@ func (c *Controller) HandleLeaseRequest(
 	}
 
 	answer, err = ownDefinitions(c.cfg.Cluster.State(), &report, answer)
+	answer.Slack = meter.Slack()
 	answer.Peers = c.cfg.Peers.Addresses()
 	return answer, err
 }
@@ -241,15 +250,17 @@ func (c *Controller) Run(ctx context.Context) {
 		if !wait.AtMost(ctx, wait.UntilBeat(planInterval), c.planNow) {
 			return
 		}
-		if len(c.cfg.Cluster.State().Failover) == 0 {
+		// A pair derives its delays from the groups' lease, even if it has no groups.
+		if state := c.cfg.Cluster.State(); len(state.Failover) == 0 && !state.IsPair() {
 			continue
 		}
 
 		var commands []cluster.Command
 		err := c.withArbiter(func(arbiter *failover.Arbiter, state *cluster.State, now time.Duration) {
-			commands = c.arrivals(state)
+			resized := arbiter.PlanLease(state, now, pace.From(ctx).Timing().ElectionTimeout)
+			arrived := c.arrivals(state)
 			planned := arbiter.Plan(state, now, time.Now())
-			commands = append(commands, planned...)
+			commands = slices.Concat(resized, arrived, planned)
 		})
 		if err != nil {
 			continue
@@ -268,7 +279,7 @@ func (c *Controller) propose(ctx context.Context, cmd cluster.Command) {
 		c.measureEnd(cmd.GroupEnded)
 	}
 
-	limited, cancel := context.WithTimeout(ctx, commandTimeout)
+	limited, cancel := context.WithTimeout(ctx, commandTimeout+pace.From(ctx).Slack())
 	result, err := c.cfg.Cluster.Propose(limited, cmd)
 	cancel()
 

@@ -108,6 +108,10 @@ func (g *group) resourceName(i int) string { return g.order.Spec.ResourceName(i)
 func (g *group) act(ctx context.Context, i int, action string, f func(ctx context.Context) error) error {
 	began := time.Now()
 	limit := timeout(g.spec(i), g.resources[i], action)
+	if action == "monitor" {
+		limit += g.runner.slack()
+	}
+
 	err := doWithTimeout(ctx, limit, f)
 	if action != "monitor" {
 		g.runner.cfg.Log.Info(action, "group", g.order.Spec.Name, "resource", g.resourceName(i),

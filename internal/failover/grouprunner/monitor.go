@@ -23,6 +23,7 @@ type monitor struct {
 	config.Monitor
 	name     string
 	children programTracker
+	runner   *Runner
 }
 
 // monitors returns the monitors of a group.
@@ -33,7 +34,7 @@ func (r *Runner) monitors(spec *config.GroupSpec) []monitor {
 			stateDir: filepath.Join(r.cfg.Dir, "monitors"),
 			group:    filepath.Join(spec.Name, strconv.Itoa(i)),
 		}
-		all[i] = monitor{Monitor: spec.Monitors[i], name: spec.MonitorName(i), children: children}
+		all[i] = monitor{Monitor: spec.Monitors[i], name: spec.MonitorName(i), children: children, runner: r}
 	}
 	return all
 }
@@ -41,7 +42,7 @@ func (r *Runner) monitors(spec *config.GroupSpec) []monitor {
 // check retries until the monitor succeeds or times out. A service may need a moment after it
 // starts, and one refused connection is no reason to restart it.
 func (m *monitor) check(ctx context.Context) error {
-	limit := cmp.Or(time.Duration(m.Timeout), config.DefaultMonitorTimeout)
+	limit := cmp.Or(time.Duration(m.Timeout), config.DefaultMonitorTimeout) + m.runner.slack()
 	if err := doWithTimeout(ctx, limit, m.probeUntilHealthy); err != nil {
 		return fmt.Errorf("monitor %q: %w", m.name, err)
 	}

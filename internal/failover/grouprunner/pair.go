@@ -105,7 +105,7 @@ func (p *pairFencer) finishJob(report pair.Report) {
 // fencing order, and last the periodic check of the device.
 func (p *pairFencer) step(ctx context.Context) {
 	asked := now()
-	order, err := withTimeout(ctx, askTimeout, func(ctx context.Context) (pair.Order, error) {
+	order, err := withTimeout(ctx, p.runner.requestTimeout(), func(ctx context.Context) (pair.Order, error) {
 		return p.runner.cfg.Pair(ctx, p.report)
 	})
 	sameDevice := order.Device.Equal(p.device)

@@ -64,7 +64,7 @@ type Config struct {
 const (
 	// stepInterval is how often the runner checks for pending actions and feeds the watchdog.
 	stepInterval = 100 * time.Millisecond
-	// askEvery is the interval between lease requests, and askTimeout is their timeout.
+	// askEvery is the interval between lease requests, and askTimeout is their shortest timeout.
 	askEvery   = time.Second
 	askTimeout = 2 * time.Second
 	// askAgainAfter replaces askEvery after a request has failed, because the lease is running out.
@@ -94,6 +94,9 @@ type Runner struct {
 	fences        map[uint64]*fence // keyed by the node that each device fences
 	peers         atomic.Pointer[[]netip.Addr]
 	drbd          drbdWatcher
+
+	// leaseNS and slackNS are For and Slack of the last failover.Answer that granted a lease.
+	leaseNS, slackNS atomic.Int64
 
 	// poweringOn waits for fenced machines to be powered on again.
 	poweringOn sync.WaitGroup
@@ -452,12 +455,22 @@ func (r *Runner) ask(asked time.Duration) {
 	}
 
 	go func() {
-		ctx, cancel := context.WithTimeout(context.Background(), askTimeout)
+		ctx, cancel := context.WithTimeout(context.Background(), r.requestTimeout())
 		defer cancel()
 		answer, err := r.cfg.Ask(ctx, report)
 		r.call(r.runCtx, func() { r.finishRequest(asked, final, answer, err) })
 	}()
 }
+
+// requestTimeout returns how long the node may take to answer. It grows with the lease, or a
+// starved node could never renew it, but leaves time for a second attempt. Any goroutine may call
+// it.
+func (r *Runner) requestTimeout() time.Duration {
+	return max(askTimeout, time.Duration(r.leaseNS.Load())/4)
+}
+
+// slack returns how much longer than usual a check may take. Any goroutine may call it.
+func (r *Runner) slack() time.Duration { return time.Duration(r.slackNS.Load()) }
 
 // finishRequest processes the result of a lease request. final means that the request reported that
 // this machine has stopped all its groups in order to shut down.
@@ -506,6 +519,8 @@ func (r *Runner) handleAnswer(asked time.Duration, answer failover.Answer) {
 	grantsLease := answer.For > 0
 	if grantsLease {
 		r.watchdogWanted = answer.Watchdog
+		r.leaseNS.Store(int64(answer.For))
+		r.slackNS.Store(int64(answer.Slack))
 		r.peers.Store(&answer.Peers)
 		r.probeOthers(answer.Others)
 		r.drbd.follow(&answer)

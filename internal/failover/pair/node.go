@@ -33,9 +33,9 @@ type View struct {
 	Devices string
 	// FencesFirst means that this node fences first, because it has more to lose.
 	FencesFirst bool
-	// GroupLease is the shortest lease of a failover group (cluster.State.BaseLease), and
-	// LeaderLease is the Raft leader lease.
-	GroupLease, LeaderLease time.Duration
+	// GroupLease is the shortest lease of a failover group (cluster.State.BaseLease). It grows
+	// while a node is starved, and the delay before fencing grows with it.
+	GroupLease time.Duration
 	// Extension is cluster.State.LongestExtension. It delays fencing, so that a stall within a
 	// group's hold time has no consequences.
 	Extension time.Duration
@@ -291,8 +291,10 @@ func (n *Node) HandleReport(view *View, report Report) (order Order, reason Reas
 	}
 
 	// No leader can renew the groups' leases now. Keeping them is safe, because the other node must
-	// fence this one before it starts them.
-	if members.clusterGroupState() == core.PairReady && members.silentFor > failover.KeepLeasesAfter(view.LeaderLease) {
+	// fence this one before it starts them, and the next leader waits for a whole lease. The nodes
+	// may well be in contact, but too slow to elect a leader or to renew its lease.
+	own := members.status[cluster.OwnGroup]
+	if own.State == core.PairReady && own.UnservedFor > failover.KeepLeasesAfter {
 		order.Keep = view.GroupLease
 	}
 

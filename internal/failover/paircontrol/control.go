@@ -19,12 +19,12 @@ import (
 	"holdfast/internal/admin/apiserver"
 	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/base/cause"
+	"holdfast/internal/base/pace"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/event"
 	"holdfast/internal/failover/failoverapi"
 	"holdfast/internal/failover/pair"
-	"holdfast/internal/raft/core"
 )
 
 // Config holds a controller's dependencies.
@@ -44,6 +44,7 @@ type Config struct {
 	// Note records an event in the background, as soon as the cluster can accept it.
 	Note  func(event.Event)
 	Clock Clock
+	Pace  *pace.Meter
 	Log   *slog.Logger
 }
 
@@ -119,17 +120,11 @@ func devicesOf(state *cluster.State) string {
 
 // view returns this node's current situation. other is the other node, or nil if there is none.
 func (c *Controller) view(state *cluster.State, other *cluster.Node) *pair.View {
-	// An upper bound on the leader lease is enough, because a longer one only delays
-	// pair.Order.Keep.
-	electionTimeout := time.Duration(state.Timing.Tick) * time.Duration(state.Timing.Election)
-	lease := max(electionTimeout, time.Duration(state.Timing.Lease), core.DefaultTiming().Lease)
-
 	view := &pair.View{
-		Now:         c.now(),
-		GroupLease:  state.BaseLease(),
-		Extension:   state.LongestExtension(),
-		LeaderLease: lease,
-		Members:     c.cfg.Members(),
+		Now:        c.now(),
+		GroupLease: state.BaseLease(),
+		Extension:  state.LongestExtension(),
+		Members:    c.cfg.Members(),
 	}
 	if other == nil || !state.IsPair() {
 		return view
@@ -236,7 +231,7 @@ func (c *Controller) ask(ctx context.Context, other uint64) {
 		return
 	}
 
-	ctx, cancel := context.WithTimeout(ctx, askTimeout)
+	ctx, cancel := pace.WithTimeout(ctx, askTimeout)
 	defer cancel()
 	asked := c.now()
 	response, err := failoverapi.OpAskPartner.Call(ctx, peer.Conn, c.node.Question())
@@ -321,7 +316,7 @@ func (c *Controller) Leave() {
 
 	// After a recent leadership transfer, a group has no voucher until the new leader has committed
 	// an entry. This polls, because it concerns all groups at once, and a commit sends no signal.
-	deadline := c.now() + leaveTimeout
+	deadline := c.now() + leaveTimeout + c.cfg.Pace.Allowance()
 	for c.now() < deadline {
 		c.decide(func(*pair.View) pair.Reason { return pair.NoReason }) // only refreshes the status
 		if c.status.Load().Vouches {
@@ -338,7 +333,7 @@ func (c *Controller) Leave() {
 	})
 
 	// Two notices are needed, because only a second question shows that the first response arrived.
-	limit := time.After(leaveTimeout)
+	limit := time.After(leaveTimeout + c.cfg.Pace.Allowance())
 	for range cap(c.leaveNotices) {
 		select {
 		case <-c.leaveNotices:

@@ -317,6 +317,7 @@ func (c *Core) membersChanged() {
 	// Once a majority can form without this member, it may miss committed entries.
 	c.pair.hasAllCommitted = c.pair.hasAllCommitted && c.pair.inEveryMajority()
 	c.pair.droppedVoter = 0
+	c.pair.pairedAt = c.now
 
 	// A lease counts the promises of the new voters only (DESIGN.md, "Membership").
 	c.lease.end = 0

@@ -11,6 +11,8 @@ type SimGroup struct{ s *sim }
 // NewSimGroup returns a SimGroup whose members, 1 and 2, are about to start.
 func NewSimGroup(t testing.TB, seed uint64) SimGroup {
 	group := newSim(t, seed, 2)
+	group.floor = group.timing
+	group.floor.MaxLease = 3 * time.Second
 	group.drop = 0.02
 	group.dup = 0.02
 	group.slow = 0.005
@@ -51,7 +53,7 @@ func (m SimMember) Crash()                 { m.n.crash() }
 func (m SimMember) Pause(d time.Duration)  { m.n.paused = m.n.s.now + int64(d) }
 func (m SimMember) Mute(mute bool)         { m.n.s.cut[[2]uint64{m.n.id, 3 - m.n.id}] = mute }
 func (m SimMember) PairStatus() PairStatus { return m.n.core.PairStatus(m.n.clock()) }
-func (m SimMember) Redeem(v Voucher) bool  { return m.n.core.Redeem(v) }
+func (m SimMember) Redeem(v Voucher) bool  { return m.n.core.Redeem(m.n.clock(), v) }
 func (m SimMember) Hang(hangs bool)        { m.n.hangs = hangs }
 func (m SimMember) RevokeVouchers()        { m.n.core.RevokeVouchers() }
 func (m SimMember) Resume()                { m.n.core.Resume() }
@@ -76,3 +78,6 @@ func (m SimMember) ServingTerm() uint64 {
 	}
 	return m.n.core.Term()
 }
+
+// ElectionTimeout returns the member's present election timeout.
+func (m SimMember) ElectionTimeout() time.Duration { return m.n.core.Timing().ElectionTimeout() }

@@ -23,6 +23,9 @@ type pairTracker struct {
 	// hasAllCommitted means that this member has all committed entries and nothing can be committed
 	// without it.
 	hasAllCommitted bool
+	// pairedAt is when the membership last changed, or hasAllCommitted was last gained by a
+	// voucher. Until then, a leader may have served without this member's promise.
+	pairedAt int64
 	// droppedVoter is the ID of the other voter while this member is dropping it: Raft no longer
 	// counts its vote, but the log has not recorded the change yet. Otherwise it is 0.
 	droppedVoter uint64
@@ -67,7 +70,10 @@ type PairStatus struct {
 	// Voucher is the voucher for the other member, or zero if none is available now.
 	Voucher Voucher
 	// SilentFor is the time since the last message from any other member.
-	SilentFor   time.Duration
+	SilentFor time.Duration
+	// UnservedFor is how long no member can have served in a term in which it may serve again. It
+	// is meaningful only in the state PairReady, in which every lease needs both members.
+	UnservedFor time.Duration
 	LowPriority bool
 	// DiskHangs means that the member's disk is making no progress on pending work.
 	DiskHangs bool
@@ -75,7 +81,11 @@ type PairStatus struct {
 
 // PairStatus describes the replica at now.
 func (c *Core) PairStatus(now int64) PairStatus {
+	// The other member's lease rests on this one's promise, whatever length the two have agreed on.
+	servedUntil := max(c.lease.servingUntil(), c.lease.promisedUntil, c.pair.pairedAt)
+
 	status := PairStatus{
+		UnservedFor: time.Duration(now - min(servedUntil, now)),
 		Voucher:     c.pair.voucher(),
 		SilentFor:   math.MaxInt64, // unless a member has been heard from
 		LowPriority: c.lowPriority,
@@ -163,7 +173,7 @@ func (p *pairTracker) voucher() Voucher {
 
 // Redeem accepts the other member's voucher, and reports whether this member has the entry that it
 // names. If so, it has all committed entries, and may later continue alone.
-func (c *Core) Redeem(voucher Voucher) bool {
+func (c *Core) Redeem(now int64, voucher Voucher) bool {
 	current := voucher.Index != 0 && voucher.ConfIndex == c.confIndex
 	if !current || c.pair.partner() == 0 || c.install.active {
 		return false
@@ -172,6 +182,9 @@ func (c *Core) Redeem(voucher Voucher) bool {
 		return false
 	}
 
+	if !c.pair.hasAllCommitted {
+		c.pair.pairedAt = now
+	}
 	c.pair.hasAllCommitted = true
 	return true
 }

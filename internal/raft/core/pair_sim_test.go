@@ -29,7 +29,17 @@ const (
 	justBooted   mutation = "fences right after booting"
 	forgetsLoss  mutation = "keeps its vouchers when it has lost its key"
 	keepsKeyless mutation = "keeps its groups when it has lost its key"
+	keepsEarly   mutation = "keeps its groups as if leader leases never grew"
 )
+
+// fixedLeaseMember is the member of the mutation keepsEarly.
+type fixedLeaseMember struct{ core.SimMember }
+
+func (m fixedLeaseMember) PairStatus() core.PairStatus {
+	status := m.SimMember.PairStatus()
+	status.UnservedFor = status.SilentFor - core.DefaultTiming().Lease
+	return status
+}
 
 const (
 	moment   = 20 * time.Millisecond
@@ -47,6 +57,7 @@ type world struct {
 	now       time.Duration
 	calm      bool
 	unchecked bool
+	starves   bool // see starve
 	device    config.Fence
 	groups    []core.SimGroup
 	machines  [2]*machine
@@ -54,6 +65,9 @@ type world struct {
 	later     map[time.Duration][]func()
 	went      map[pair.Reason]int
 	log       []string
+
+	// leaderless is the time until which only the messages of the cluster's Raft group are lost.
+	leaderless time.Duration
 }
 
 type machine struct {
@@ -94,6 +108,7 @@ func newWorld(t *testing.T, seed uint64, mutation mutation) *world {
 		TB:       t,
 		rng:      rand.New(rand.NewPCG(seed, 2)),
 		mutation: mutation,
+		starves:  seed%4 == 0,
 		later:    map[time.Duration][]func(){},
 		went:     map[pair.Reason]int{},
 	}
@@ -167,14 +182,18 @@ func (w *world) awake(host *machine) bool { return host.node != nil && host.paus
 func (w *world) view(host *machine) *pair.View {
 	// Half of the time, both nodes fence simultaneously.
 	bothFirst := !w.calm && w.now/time.Minute%2 == 1
+	members := map[uint32]pair.Member{0: host.members[0], 1: host.members[1]}
+	if w.mutation == keepsEarly {
+		members[0] = fixedLeaseMember{host.members[0]}
+	}
+
 	return &pair.View{
 		Now:         w.now,
 		Device:      w.device,
 		Devices:     "both",
 		GroupLease:  w.state.State().BaseLease(),
-		LeaderLease: core.DefaultTiming().Lease,
 		FencesFirst: host.id == 2 || bothFirst,
-		Members:     map[uint32]pair.Member{0: host.members[0], 1: host.members[1]},
+		Members:     members,
 	}
 }
 
@@ -205,7 +224,7 @@ func (w *world) trouble() {
 	host := w.machines[w.rng.IntN(2)]
 	duration := w.upTo(40 * time.Second)
 
-	switch kind := w.rng.IntN(10); {
+	switch kind := w.rng.IntN(11); {
 	case kind == 0:
 		w.powerOff(host)
 	case kind == 1:
@@ -224,6 +243,9 @@ func (w *world) trouble() {
 	case kind == 9:
 		w.note(host, "has a disk that hangs for", duration)
 		host.hung = w.now + duration
+	case kind == 10:
+		w.note(host, "has no cluster leader for", duration)
+		w.leaderless = w.now + duration
 	case !w.awake(host):
 		// The remaining faults need a running node.
 	case kind == 6:
@@ -318,6 +340,7 @@ func (w *world) work(host *machine) {
 	host.report.Off = host.report.Off && (orders.StayOff || host.fencing)
 	mayKeep := power || host.key || w.mutation == keepsKeyless
 	if orders.Keep > 0 && mayKeep {
+		w.checkNoLeader()
 		host.tenant.KeepLeases(w.now, orders.Keep)
 	}
 	if orders.Fence == "" || orders.Fence == host.report.Order || host.fencing {
@@ -348,6 +371,19 @@ func (w *world) work(host *machine) {
 			}
 		})
 	})
+}
+
+// checkNoLeader is called when a machine keeps its group. An arbiter that is at work would not
+// know of that lease.
+func (w *world) checkNoLeader() {
+	if w.mutation != "" && w.mutation != keepsEarly {
+		return // the other mutations must be found by the harm that they do later
+	}
+	for _, host := range w.machines {
+		if host.members[0].ServingTerm() != 0 {
+			w.Fatalf("a group is kept although machine %d has the leader lease", host.id)
+		}
+	}
 }
 
 // arbitrate performs the cluster leader's duties for failover groups.
@@ -385,6 +421,7 @@ func (w *world) arbitrate(leader *machine) {
 		host.tenant.HandleAnswer(w.now, answer)
 	}
 
+	w.commit(leader.arbiter.PlanLease(w.state.State(), w.now, leader.members[0].ElectionTimeout())...)
 	w.commit(leader.arbiter.Plan(w.state.State(), w.now, w.wall())...)
 }
 
@@ -412,7 +449,7 @@ func (w *world) iteration(host *machine) {
 	for _, member := range host.members {
 		member.Hang(host.hung > w.now)
 	}
-	host.members[0].Mute(mute)
+	host.members[0].Mute(mute || w.leaderless > w.now)
 	host.members[1].Mute(mute || host.slow > w.now)
 
 	for _, a := range host.tenant.Next(w.now) {
@@ -481,6 +518,17 @@ func (m *machine) serves() bool {
 	return alone && m.members[0].ServingTerm() != 0 && m.members[1].ServingTerm() != 0
 }
 
+// starve makes the leases grow to their longest, in some of the worlds.
+func (w *world) starve() {
+	if !w.starves {
+		return
+	}
+	for _, host := range w.machines {
+		host.members[0].Pause(2 * time.Second)
+	}
+	w.run(4 * time.Second)
+}
+
 // history injects and heals faults. Afterwards the pair must be complete again and survive the loss
 // of a node.
 func (w *world) history() (found finding) {
@@ -502,6 +550,7 @@ func (w *world) history() (found finding) {
 
 	w.calm = true
 	w.await("the pair is made", time.Minute, whole)
+	w.starve()
 
 	w.calm = false
 	host.mute = w.now + 30*time.Second
@@ -518,6 +567,7 @@ func (w *world) history() (found finding) {
 
 	host = w.machines[w.rng.IntN(2)]
 	w.run(5 * time.Second)
+	w.starve()
 	ran := host.runs
 	w.powerOff(host.other)
 	host.other.down += time.Hour
@@ -568,10 +618,12 @@ func TestPairSimulation(t *testing.T) {
 
 // TestPairMutationsAreFound requires each mutation to cause a failure that the checks detect.
 func TestPairMutationsAreFound(t *testing.T) {
-	harm := regexp.MustCompile("both serve|both lead|was acknowledged|another entry|runs twice")
-	for _, mutation := range []mutation{unconfirmed, justBooted, forgetsLoss, keepsKeyless} {
+	harm := regexp.MustCompile("both serve|both lead|was acknowledged|another entry|runs twice|is kept")
+	// Each search starts at a seed that was known to succeed, which only saves time.
+	firstSeeds := map[mutation]uint64{unconfirmed: 1, justBooted: 4, forgetsLoss: 3, keepsKeyless: 7, keepsEarly: 0}
+	for mutation, first := range firstSeeds {
 		t.Run(string(mutation), func(t *testing.T) {
-			for seed := range uint64(100) {
+			for seed := first; seed < first+100; seed++ {
 				if found := newWorld(t, seed, mutation).history(); harm.MatchString(string(found)) {
 					t.Logf("seed %d: %s", seed, found)
 					return
@@ -613,6 +665,22 @@ func TestPairSplit(t *testing.T) {
 				"and service by each machine that is alone", status, want)
 		}
 		sim.kill(a)
+	}
+}
+
+// TestPairWithoutLeader checks that the group keeps running, and that no machine is fenced, while
+// the nodes are in contact but the cluster has no leader.
+func TestPairWithoutLeader(t *testing.T) {
+	w := newWorld(t, 0, "")
+	w.calm = true
+	w.run(5 * time.Second)
+	w.log = nil
+
+	w.leaderless = w.now + 30*time.Second
+	w.run(time.Minute)
+	runs := w.machines[0].runs || w.machines[1].runs
+	if !runs || len(w.log) > 0 {
+		t.Errorf("the group runs: %v, want it to run without any event:\n%s", runs, strings.Join(w.log, ""))
 	}
 }
 

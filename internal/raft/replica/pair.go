@@ -14,7 +14,7 @@ func (r *Replica) PairStatus() core.PairStatus {
 
 // Redeem accepts the other member's voucher; see Core.Redeem.
 func (r *Replica) Redeem(v core.Voucher) bool {
-	return inLoop(r, false /* stopped */, func(int64) bool { return r.core.Redeem(v) })
+	return inLoop(r, false /* stopped */, func(now int64) bool { return r.core.Redeem(now, v) })
 }
 
 // ContinueAlone makes this member the only voter; see Core.ContinueAlone.

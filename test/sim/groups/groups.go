@@ -47,6 +47,8 @@ const (
 	FullRespite
 	// StayUnmanaged lets a holder acknowledge the end of maintenance without acting on it.
 	StayUnmanaged
+	// ForgetLongLease stops waiting for long leases as soon as shorter ones are granted.
+	ForgetLongLease
 	mutations
 )
 
@@ -54,6 +56,7 @@ func (m Mutation) String() string {
 	return [...]string{
 		"none", "hasty leader", "late clock", "answer after lease", "feed always", "forget watchdog", "forget runs",
 		"trust stops", "blind fence", "no look", "hold longer", "full respite", "stay unmanaged",
+		"forget long lease",
 	}[m]
 }
 
@@ -73,6 +76,7 @@ type World struct {
 	arbiter      failover.Arbiter
 	term         uint64
 	hasWatchdogs bool              // the machines have watchdogs
+	timingVaries bool              // machines are starved, and the tick is changed
 	leader       int               // the leader's machine, or -1
 	leaseEnd     time.Duration     // when a deposed leader's lease ends; 0 unless it is deposed
 	nextElection time.Duration     // the earliest start of the next leader
@@ -92,6 +96,7 @@ type machine struct {
 	cutUntil    time.Duration
 	pausedUntil time.Duration
 	killedUntil time.Duration
+	slowUntil   time.Duration // its Raft groups have their slowest timing until then
 	nextReport  time.Duration
 	fedAt       time.Duration
 	armed       bool
@@ -141,7 +146,8 @@ type call struct {
 const (
 	step       = 50 * time.Millisecond
 	resetAfter = 10 * time.Second
-	lease      = 200 * time.Millisecond
+	// slowestElection is the election timeout that goes with config.MaxLease.
+	slowestElection = config.MaxLease * 10 / 9
 )
 
 // New creates a simulation that is determined by its seed.
@@ -153,6 +159,9 @@ func New(seed uint64, mutation Mutation) *World {
 	world := &World{rand: rand.New(rand.NewPCG(seed, 0xfa11)), mutation: mutation, state: state, leader: -1}
 	world.formCluster()
 	world.arbiter.Begin(0, 0)
+
+	// Most runs keep the shortest lease, because a longer one hides bugs that need it to expire.
+	world.timingVaries = seed%4 == 2
 
 	// Runs have watchdogs, fencing devices, or both.
 	const onlyFencing, onlyWatchdogs = 0, 2
@@ -328,6 +337,9 @@ func (w *World) check() error {
 
 // injectFault occasionally injects a fault into the cluster.
 func (w *World) injectFault() {
+	if w.timingVaries {
+		w.changeTiming()
+	}
 	if w.rand.IntN(int(4*time.Second/step)) > 0 {
 		return
 	}
@@ -385,6 +397,37 @@ func (w *World) injectFault() {
 	case 15:
 		w.stopStrays(w.state.State().FailoverGroup(name))
 	}
+}
+
+// changeTiming occasionally starves a machine, or changes the tick.
+func (w *World) changeTiming() {
+	switch w.rand.IntN(int(time.Minute / step)) {
+	case 0, 1:
+		node := w.machines[w.rand.IntN(len(w.machines))]
+		node.slowUntil = w.now + w.between(time.Second, 30*time.Second)
+		w.note("machine %d is starved until %.2f", node.number, node.slowUntil.Seconds())
+	case 2:
+		ticks := []time.Duration{10 * time.Millisecond, 20 * time.Millisecond, 300 * time.Millisecond}
+		w.setTick(ticks[w.rand.IntN(len(ticks))])
+	}
+}
+
+// setTick lets an administrator change the tick.
+func (w *World) setTick(tick time.Duration) {
+	state := w.state.State()
+	spec := state.Spec()
+	spec.Tick = config.Duration(tick)
+	w.commit(cluster.Command{ApplySpec: &cluster.ApplySpec{Base: state.Revision, Spec: *spec}})
+	w.note("the tick is %v", w.state.State().Tick)
+}
+
+// electionTimeout returns a machine's present election timeout, which also bounds its leader lease.
+func (w *World) electionTimeout(node *machine) time.Duration {
+	if node.slowUntil > w.now {
+		return slowestElection
+	}
+	floor := w.state.State().TimingInForce()
+	return floor.ElectionTimeout()
 }
 
 // moveByHand lets an administrator move an unmanaged group without telling the cluster, once its
@@ -511,8 +554,9 @@ func (w *World) depose() {
 	if w.leader < 0 || w.leaseEnd > 0 {
 		return
 	}
-	w.leaseEnd = w.now + w.between(0, lease)
-	w.nextElection = w.leaseEnd + w.between(0, 2*time.Second)
+	timeout := w.electionTimeout(w.machines[w.leader])
+	w.leaseEnd = w.now + w.between(0, timeout)
+	w.nextElection = w.leaseEnd + w.between(0, max(2*time.Second, 3*timeout))
 }
 
 // lead replaces a leader that is gone, and lets the current one commit and propose.
@@ -543,12 +587,24 @@ func (w *World) lead() {
 	w.pending = nil
 
 	if w.now%(200*time.Millisecond) == 0 {
-		w.pending = w.arbiter.Plan(w.state.State(), w.now, w.wall())
+		resized := w.planLease()
+		planned := w.arbiter.Plan(w.state.State(), w.now, w.wall())
+		w.pending = slices.Concat(resized, planned)
 		for _, cmd := range w.pending {
 			b, _ := cmd.Encode()
 			w.note("proposed: %s", b)
 		}
 	}
+}
+
+// planLease returns the leader's command, if any, that changes the length of the leases.
+func (w *World) planLease() []cluster.Command {
+	state := w.state.State()
+	if lease := state.GroupLease; w.mutation == ForgetLongLease && lease.Former != 0 {
+		forget := &cluster.SetGroupLease{Revision: lease.Revision, Length: lease.Length, FormerEnded: true}
+		return []cluster.Command{{SetGroupLease: forget}}
+	}
+	return w.arbiter.PlanLease(state, w.now, w.electionTimeout(w.machines[w.leader]))
 }
 
 // beginTerm makes the machine with the given index the leader.
@@ -734,6 +790,8 @@ func (w *World) sendReport(node *machine, now time.Duration) {
 		Groups: node.holder.Report(),
 		Probes: w.probe(node),
 		Up:     10*time.Minute + w.now - node.upSince,
+
+		ElectionTimeout: w.electionTimeout(node),
 	}
 	for i := range report.Groups {
 		group := &report.Groups[i]

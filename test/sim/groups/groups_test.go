@@ -45,16 +45,7 @@ func TestStallWithinHoldTime(t *testing.T) {
 	for seed := range uint64(20) {
 		world := New(seed, NoMutation)
 		world.calm = true
-		advance := func(d time.Duration) {
-			for end := world.now + d; world.now < end; world.now += step {
-				world.lead()
-				world.deliver()
-				for _, m := range world.machines {
-					world.step(m)
-				}
-			}
-		}
-		advance(2 * time.Minute)
+		world.advance(2 * time.Minute)
 
 		// A machine that holds two groups is fenced after the shorter hold time.
 		groups := world.state.State().Failover
@@ -67,10 +58,67 @@ func TestStallWithinHoldTime(t *testing.T) {
 			holder.cutUntil = world.now + hold
 		}
 
-		advance(2 * time.Minute)
+		world.advance(2 * time.Minute)
 		if world.starts != starts || !world.allRun() {
 			t.Errorf("seed %d: a stall of %v stopped or restarted a group, want all to keep running:\n%s",
 				seed, hold, world.tail())
+		}
+	}
+}
+
+// advance lets time pass without injecting faults.
+func (w *World) advance(duration time.Duration) {
+	for end := w.now + duration; w.now < end; w.now += step {
+		w.lead()
+		w.deliver()
+		for _, node := range w.machines {
+			w.step(node)
+		}
+	}
+}
+
+// TestLeaseFollowsTiming checks that slow timing restarts no group, and that the lease returns to
+// its usual length afterward.
+func TestLeaseFollowsTiming(t *testing.T) {
+	slowElection := func(w *World) {
+		w.advance(3 * time.Second)
+		w.leaseEnd = w.now
+		w.nextElection = w.now + 3*slowestElection
+	}
+
+	for name, slowDown := range map[string]func(*World){
+		"starved leader": func(w *World) {
+			w.machines[w.leader].slowUntil = w.now + 20*time.Second
+			slowElection(w)
+		},
+		"starved holder": func(w *World) {
+			holder := w.machines[w.state.State().Failover[0].Holder-1]
+			holder.slowUntil = w.now + 20*time.Second
+			w.advance(3 * time.Second)
+			holder.pausedUntil = w.now + resetAfter - time.Second
+		},
+		"long tick": func(w *World) {
+			w.setTick(time.Second)
+			slowElection(w)
+			w.advance(20 * time.Second)
+			w.setTick(20 * time.Millisecond)
+		},
+	} {
+		for seed := range uint64(5) {
+			world := New(seed, NoMutation)
+			world.calm = true
+			world.advance(time.Minute)
+			starts := world.starts
+			usual := world.state.State().BaseLease()
+
+			slowDown(world)
+			world.advance(5 * time.Minute)
+			if world.starts != starts || !world.allRun() {
+				t.Errorf("%s, seed %d: a group was stopped, want all to keep running:\n%s", name, seed, world.tail())
+			}
+			if got := world.state.State().GroupLease; got.Length != usual || got.Former != 0 {
+				t.Errorf("%s, seed %d: the lease is %+v in the end, want only %v", name, seed, got, usual)
+			}
 		}
 	}
 }

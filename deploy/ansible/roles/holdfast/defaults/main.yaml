@@ -18,7 +18,7 @@ holdfast_cluster_file: ""
 # More arguments for `holdfast config apply`, such as --yes to confirm changes that can do harm.
 holdfast_apply_flags: []
 
-# More arguments for `holdfast node form`, such as [--tick, 50ms].
+# More arguments for `holdfast node form`.
 holdfast_form_flags: []
 # Lost nodes whose machines are blank now. Pass it once: -e '{"holdfast_replace": ["c"]}'
 holdfast_replace: []
