@@ -247,7 +247,7 @@ func TestOverloadByPauses(t *testing.T) {
 				t.Errorf("got %d writes and a wait of %v, want at least 200 and at most 6s", writes, longest)
 			}
 
-			// Waiting costs more than the rest of the test, and each case ends with the same timing.
+			// The wait costs more than the rest, and all cases end with the same timing.
 			if stagger == time.Second {
 				c.expectCalm()
 			}
