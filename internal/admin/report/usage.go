@@ -153,10 +153,14 @@ func (u *Usage) addSample(sample kernelSample) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 
-	// The counters of different quotas cannot be compared.
-	expired := func(old kernelSample) bool {
-		return sample.at.Sub(old.at) >= api.ResourceWindow || old.CPU.Quota != sample.CPU.Quota
+	// The counters of different quotas cannot be compared. Without them, the stalls under the old
+	// quota would pass for pauses.
+	if len(u.samples) > 0 && u.samples[0].CPU.Quota != sample.CPU.Quota {
+		u.samples = nil
+		u.steps = nil
 	}
+
+	expired := func(old kernelSample) bool { return sample.at.Sub(old.at) >= api.ResourceWindow }
 	u.samples = append(slices.DeleteFunc(u.samples, expired), sample)
 }
 

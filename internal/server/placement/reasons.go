@@ -121,7 +121,7 @@ var descriptions = []struct {
 		"node $node cannot publish the address: check holdfast-groups.service and `holdfast doctor` there",
 	},
 	{Shunned, "shunned", "clients recently could not reach node $node"},
-	{Stalled, "stalled", "node $node recently kept clients waiting: check its disks"},
+	{Stalled, "stalled", "node $node recently kept clients waiting"},
 	{Partial, "partial", "node $node cannot reach all networks in which the volume has addresses"},
 	{Leaving, "leaving", "node $node is being removed from the volume"},
 	{Standby, api.ReasonStandby, "node $node is in standby"},
