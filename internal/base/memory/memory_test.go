@@ -25,11 +25,11 @@ func TestStuckOwners(t *testing.T) {
 		wantHeld int
 		other    Owner
 	}{
-		{"a client, and another on its volume", func(int) Owner { return client(1, 1) }, 50, client(1, 2)},
-		{"a client, and its other volume", func(int) Owner { return client(1, 1) }, 50, client(2, 1)},
-		{"a volume", func(i int) Owner { return client(1, i) }, 75, client(2, 1)},
-		{"a client on all volumes", func(i int) Owner { return client(i, 1) }, 75, client(1, 2)},
-		{"a kind of job", func(int) Owner { return Owner{Group: 1} }, 75, Owner{Group: 2}},
+		{"a client, and another on its volume", func(int) Owner { return client(1, 1) }, 51, client(1, 2)},
+		{"a client, and its other volume", func(int) Owner { return client(1, 1) }, 51, client(2, 1)},
+		{"a volume", func(i int) Owner { return client(1, i) }, 76, client(2, 1)},
+		{"a client on all volumes", func(i int) Owner { return client(i, 1) }, 76, client(1, 2)},
+		{"an owner without a client", func(int) Owner { return Owner{Group: 1} }, 76, Owner{Group: 2}},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -68,6 +68,23 @@ func TestSmallDoesNotOvertakeLarge(t *testing.T) {
 		synctest.Wait()
 		if used := pool.Used(); used != 6 {
 			t.Errorf("%d bytes are in use after it gave up, want 6", used)
+		}
+	})
+}
+
+// TestLargeGetsItsTurn keeps a volume at its share with small requests.
+func TestLargeGetsItsTurn(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		pool := NewPool(100)
+		for host := range 76 {
+			pool.Overdraw(client(1, host), 1)
+		}
+		go pool.Acquire(client(1, 100), 8, t.Context().Done())
+		synctest.Wait()
+
+		pool.Release(client(1, 0), 1)
+		if pool.TryAcquire(client(1, 0), 1) || pool.HasWaiters() {
+			t.Error("a small request has overtaken the large one")
 		}
 	})
 }
@@ -123,7 +140,7 @@ func TestPlan(t *testing.T) {
 	}
 }
 
-// TestJobs checks that backups wait for each other, but that a rebuild does not wait for them.
+// TestJobs checks that backups wait for each other, but that other jobs do not wait for them.
 func TestJobs(t *testing.T) {
 	plan := NewPlan(resources.Memory{Max: 256 << 20}, Settings{})
 	noWait, cancel := context.WithCancel(t.Context())
@@ -131,7 +148,7 @@ func TestJobs(t *testing.T) {
 	for i, step := range []struct {
 		job  Job
 		runs bool
-	}{{Backup, true}, {Backup, false}, {Restore, true}, {Copier, false}, {BlockFetch, true}} {
+	}{{Backup, true}, {Backup, false}, {Restore, true}, {Copier, true}, {BlockFetch, true}} {
 		if _, err := plan.Reserve(noWait, step.job, 20<<20); (err == nil) != step.runs {
 			t.Errorf("job %d: got error %v, want it to run: %t", i, err, step.runs)
 		}

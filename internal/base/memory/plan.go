@@ -109,8 +109,8 @@ func NewPlan(available resources.Memory, settings Settings) *Plan {
 		plan.Calls = NewPool(plan.part(callsDivisor))
 		plan.Delayed = NewPool(max(plan.part(delayedDivisor), settings.InflightBytes))
 		plan.Appends = NewPool(plan.part(appendsDivisor))
-		plan.jobs = NewPool(plan.part(jobsDivisor))
-		plan.transfers = NewPool(plan.part(transfersDivisor))
+		plan.jobs = newJobPool(plan.part(jobsDivisor))
+		plan.transfers = newJobPool(plan.part(transfersDivisor))
 	}
 	return plan
 }
@@ -233,7 +233,10 @@ func (p *Plan) Staging() int { return p.part(stagingDivisor) }
 // charges them to the cgroup, and a client that has to wait keeps them full.
 func (p *Plan) OpenSocket() (bufferBytes int) {
 	open := int(p.sockets.Add(1))
-	if !p.inCgroup || !p.isSmall() {
+
+	// A fixed size costs throughput over long distances, because net.core.rmem_max caps it.
+	const enoughForAutotuning = 1 << 30
+	if !p.inCgroup || p.limit >= enoughForAutotuning {
 		return 0
 	}
 
@@ -245,7 +248,7 @@ func (p *Plan) OpenSocket() (bufferBytes int) {
 // CloseSocket undoes OpenSocket.
 func (p *Plan) CloseSocket() { p.sockets.Add(-1) }
 
-// Job is a kind of background work. No kind can take the memory of all others.
+// Job is a kind of background work. A job waits only while another of its kind is running.
 type Job uint32
 
 // The values of Job.
@@ -256,8 +259,7 @@ const (
 	MirrorSender
 	Copier
 
-	// The remaining kinds do not wait behind those above, which can run for days, and for which
-	// they may be working on behalf of another node.
+	// The remaining kinds have a pool of their own, so that backups do not slow down a rebuild.
 
 	MirrorReceiver
 	BlockFetch

@@ -26,6 +26,9 @@ type Owner struct {
 // that waits for its share does not hold up the others.
 type Pool struct {
 	size int
+	// forJobs is set if owners can keep their bytes for days. Each then always gets one grant, even
+	// beyond the size, and more only while half of the pool stays free.
+	forJobs bool
 
 	mu       sync.Mutex
 	free     int // negative after Overdraw
@@ -67,6 +70,22 @@ type waiter struct {
 // NewPool returns a pool of size bytes.
 func NewPool(size int) *Pool {
 	return &Pool{size: size, free: size, accounts: make(map[accountKey]*account)}
+}
+
+func newJobPool(size int) *Pool {
+	pool := NewPool(size)
+	pool.forJobs = true
+	return pool
+}
+
+// HasWaiters reports whether any owner is waiting for bytes.
+func (p *Pool) HasWaiters() bool {
+	if p == nil {
+		return false
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return len(p.waiters) > 0
 }
 
 // Used returns the bytes that are taken.
@@ -216,11 +235,17 @@ func (p *Pool) tryLocked(accounts claim, bytes int) bool {
 	return true
 }
 
-func (p *Pool) fitsLocked(bytes int) bool { return min(bytes, p.size) <= p.free }
+func (p *Pool) fitsLocked(bytes int) bool { return p.forJobs || min(bytes, p.size) <= p.free }
 
 // withinShareLocked reports whether an owner may have more bytes, once they are free.
 func (p *Pool) withinShareLocked(accounts claim, bytes int) bool {
-	left := max(p.free-bytes, 0)
+	if p.forJobs {
+		return accounts.own.bytes == 0 || p.free-bytes >= p.size/2
+	}
+
+	// A share must not depend on the bytes wanted, or small requests would overtake large ones
+	// forever.
+	left := max(p.free, 0)
 	if accounts.client == nil {
 		return accounts.own.bytes <= groupFactor*left
 	}

@@ -274,6 +274,8 @@ func (r *Request) afterRepair(driver Driver) gateway.Wait {
 		return gateway.Proceed
 	default:
 		// A node that is silent now may still have the blocks.
+		putReply(r.reply.Bytes())
+		r.reply.Reset(nil)
 		r.stage = reading
 		return gateway.AwaitSource
 	}

@@ -74,10 +74,11 @@ func (r *Replica) readWorker() {
 				return false
 			}
 
-			// A member would reject the messages that follow a dropped one.
-			congested[msg.To] = congested[msg.To] || !awaitRoom(r.ctx, r.cfg.Transport, msg.To)
+			// One message goes even to a congested member, so that busy groups cannot starve this
+			// one. The rest are dropped.
 			loaded := false
 			if !congested[msg.To] {
+				congested[msg.To] = !awaitRoom(r.ctx, r.cfg.Transport, msg.To)
 				var err error
 				loaded, err = r.loadEntries(&msg)
 				if err != nil {

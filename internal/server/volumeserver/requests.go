@@ -205,7 +205,13 @@ func (q *requests) await(req *request, next gateway.Wait) {
 			}
 		}
 	case gateway.AwaitSource:
+		// The source may stay silent for long, and reads of other files need the memory.
+		req.replyMemory.Release()
+		req.replyMemory = rpc.Reservation{}
 		wait.Pause(q.ctx, serving.SourcePause)
+		if err := req.reserveReply(); err != nil {
+			req.Drop()
+		}
 	case gateway.AwaitSuccessor:
 		req.NoSuccessor = q.stranded(req.Damage)
 	case gateway.AwaitRetry:

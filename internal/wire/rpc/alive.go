@@ -12,6 +12,8 @@ type Progress struct {
 	Silence time.Duration
 	// Idle is the time since data arrived from the peer.
 	Idle time.Duration
+	// Received is the number of bytes that have arrived from the peer.
+	Received uint64
 	// Acknowledged is the number of bytes that the peer has acknowledged. AllAcknowledged reports
 	// whether that is everything that was sent.
 	Acknowledged    uint64

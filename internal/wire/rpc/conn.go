@@ -429,7 +429,7 @@ func (c *Conn) dispatch(buf []byte, first bool) error {
 		reserved := c.reader.takeReserved()
 		if len(msg) <= smallBytes {
 			var err error
-			reserved, err = c.reserve(c.plan().Calls, len(msg)+callOverhead)
+			reserved, err = c.reserveCall(len(msg))
 			if err != nil {
 				c.releaseBudget(len(msg))
 				return err

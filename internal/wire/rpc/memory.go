@@ -1,6 +1,12 @@
 package rpc
 
-import "holdfast/internal/base/memory"
+import (
+	"errors"
+	"sync/atomic"
+	"time"
+
+	"holdfast/internal/base/memory"
+)
 
 const (
 	// smallBytes is the size up to which a record or a reply takes no more memory than its
@@ -8,7 +14,14 @@ const (
 	smallBytes = readBufferBytes
 	// callOverhead is the memory of a call in progress besides its record.
 	callOverhead = 4 << 10
+
+	// A peer has stalled if stallChecks checks in a row see no progress. Counting checks instead of
+	// time keeps a pause of this process from being blamed on the peer.
+	stallInterval = time.Second
+	stallChecks   = 3
 )
+
+var errStalled = errors.New("rpc: peer has stalled with memory that other clients are waiting for")
 
 // noLimits is the plan of a standalone connection, and the default of a server.
 var noLimits memory.Plan
@@ -53,6 +66,69 @@ func (c *Conn) reserve(pool *memory.Pool, bytes int) (Reservation, error) {
 		return Reservation{}, ErrClosed
 	}
 	return Reservation{conn: c, pool: pool, bytes: bytes}, nil
+}
+
+// reserveCall waits for the memory of a small call.
+func (c *Conn) reserveCall(recordBytes int) (Reservation, error) {
+	pool := c.plan().Calls
+	if pool == nil {
+		return Reservation{}, nil
+	}
+	bytes := recordBytes + callOverhead
+
+	// A client can always renew its lease, even if the reads of others have filled the pool.
+	c.mu.Lock()
+	idle := c.inflight == 0
+	c.mu.Unlock()
+	if idle && recordBytes <= firstBufferBytes {
+		pool.Overdraw(c.owner(), bytes)
+		return Reservation{conn: c, pool: pool, bytes: bytes}, nil
+	}
+	return c.reserve(pool, bytes)
+}
+
+// watchStall closes the connection if its peer stalls while others wait for a pool, until stop is
+// called. A few clients that vanish together would otherwise stop their volume until they time out.
+// moved returns a count that changes with the peer's progress, or false if there is none.
+func (c *Conn) watchStall(pool *memory.Pool, moved func() (uint64, bool)) (stop func()) {
+	if pool == nil {
+		return func() {}
+	}
+
+	var stopped atomic.Bool
+	var check func(before uint64, stalls int)
+	check = func(before uint64, stalls int) {
+		count, known := moved()
+		if stopped.Load() || !known {
+			return
+		}
+		stalls++
+		if count != before {
+			stalls = 0
+		}
+		if stalls >= stallChecks && pool.HasWaiters() {
+			c.ResetOnClose()
+			c.Fail(errStalled)
+			return
+		}
+		time.AfterFunc(stallInterval, func() { check(count, stalls) })
+	}
+
+	first := time.AfterFunc(stallInterval, func() { check(0 /* before */, 0 /* stalls */) })
+	return func() {
+		stopped.Store(true)
+		first.Stop()
+	}
+}
+
+func (c *Conn) bytesReceived() (uint64, bool) {
+	progress, ok := c.Progress()
+	return progress.Received, ok
+}
+
+func (c *Conn) bytesAcknowledged() (uint64, bool) {
+	progress, ok := c.Progress()
+	return progress.Acknowledged, ok
 }
 
 // ReserveReply waits until there is memory for a reply of the given bytes. A handler calls it

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"holdfast/internal/base/memory"
 )
@@ -53,8 +54,8 @@ func TestSharedMemory(t *testing.T) {
 		}
 		send(healthy, fragment(large, lastFragment)[:500_000])
 		synctest.Wait()
-		if len(kept) != 7 || len(served) != 4 {
-			t.Errorf("%d calls are kept and %d served, want 6 large and 1 small, and 4", len(kept), len(served))
+		if len(kept) != 8 || len(served) != 4 {
+			t.Errorf("%d calls are kept and %d served, want 7 large and 1 small, and 4", len(kept), len(served))
 		}
 
 		for _, conn := range stuck.Conns() {
@@ -68,4 +69,38 @@ func TestSharedMemory(t *testing.T) {
 			t.Errorf("%d bytes are in use at the end, want 0", used)
 		}
 	})
+}
+
+func TestWatchStall(t *testing.T) {
+	for _, test := range []struct {
+		name                   string
+		step                   uint64
+		othersWait, wantClosed bool
+	}{
+		{name: "stalled", othersWait: true, wantClosed: true},
+		{name: "slow", step: 1, othersWait: true},
+		{name: "stalled without harm"},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			pool := memory.NewPool(1)
+			pool.Overdraw(memory.Owner{}, 1)
+			if test.othersWait {
+				go pool.Acquire(memory.Owner{Group: 1}, 1, t.Context().Done())
+			}
+
+			near, _ := net.Pipe()
+			conn := NewConn(near, ConnConfig{})
+			var count uint64
+			stop := conn.watchStall(pool, func() (uint64, bool) {
+				count += test.step
+				return count, true
+			})
+			defer stop()
+
+			time.Sleep(5 * time.Second)
+			if err := conn.Err(); (err != nil) != test.wantClosed {
+				t.Errorf("%s: the connection has error %v, want it closed: %t", test.name, err, test.wantClosed)
+			}
+		})
+	}
 }

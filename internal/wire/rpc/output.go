@@ -349,6 +349,8 @@ func consume(vecs *net.Buffers, n int) {
 // is not a socket.
 func (o *output) flush() {
 	defer o.conn.flushWait.Done()
+	stopWatching := o.conn.watchStall(o.conn.plan().Replies, o.conn.bytesAcknowledged)
+	defer stopWatching()
 
 	// The loop continues after a failure, because nextBatch must still drop the batch and give up
 	// the driver's role.

@@ -6,6 +6,7 @@ import (
 	"encoding/binary"
 	"fmt"
 	"io"
+	"os"
 	"time"
 
 	"holdfast/internal/base/pace"
@@ -29,7 +30,7 @@ type recordReader struct {
 	receivedAny bool // data has arrived
 
 	unpaid pace.Cost     // of the records that were read since the last turn
-	waited time.Duration // for the last turn
+	waited time.Duration // for the last turn, and for memory
 	// reserved is the node's memory for the current record, until a Record takes it over.
 	reserved Reservation
 }
@@ -60,6 +61,11 @@ func (r *recordReader) next() ([]byte, error) {
 		r.conn.releaseBudget(taken)
 		return nil, err
 	}
+
+	// These are set once the record holds memory of the node.
+	var reservedAt time.Time
+	stopWatching := func() {}
+	defer func() { stopWatching() }()
 
 	for first := true; ; first = false {
 		pipelined := r.buffer.Buffered() > 0
@@ -94,6 +100,16 @@ func (r *recordReader) next() ([]byte, error) {
 		}
 		taken += size
 
+		switch {
+		case r.reserved.IsEmpty():
+		case reservedAt.IsZero():
+			reservedAt = time.Now()
+			stopWatching = r.conn.watchStall(r.reserved.pool, r.conn.bytesReceived)
+		case time.Since(reservedAt) > r.conn.cfg.ReadTimeout:
+			// Each fragment has a timeout of its own, so tiny ones could keep the memory forever.
+			return fail(fmt.Errorf("rpc: reading a record: %w", os.ErrDeadlineExceeded))
+		}
+
 		buf = r.grow(buf, headroom+taken)
 		if err := r.fill(buf[headroom+taken-size:]); err != nil {
 			return fail(err)
@@ -114,7 +130,10 @@ func (r *recordReader) reserveLarge(bytes int, last bool) (err error) {
 	if !last {
 		bytes = r.conn.cfg.MaxRecord
 	}
+
+	start := time.Now()
 	r.reserved, err = r.conn.reserve(r.conn.plan().Requests, bytes)
+	r.waited += time.Since(start)
 	return err
 }
 

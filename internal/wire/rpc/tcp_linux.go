@@ -19,6 +19,7 @@ func (c *Conn) Progress() (Progress, bool) {
 	return Progress{
 		Silence:         time.Duration(min(info.Last_data_recv, info.Last_ack_recv)) * time.Millisecond,
 		Idle:            time.Duration(info.Last_data_recv) * time.Millisecond,
+		Received:        info.Bytes_received,
 		Acknowledged:    info.Bytes_acked,
 		AllAcknowledged: info.Unacked == 0,
 		Unanswered:      open && (info.Probes > 0 || info.Retransmits > 0),

@@ -16,8 +16,8 @@ import (
 // get a far smaller share than a client with many connections.
 const maxUnpaid pace.Cost = 16
 
-// Waited returns how long the current call has waited for its turn before it was read. It may be
-// called only from Handle.
+// Waited returns how long the current call has waited for its turn, and for memory, before it was
+// read. It may be called only from Handle.
 func (c *Conn) Waited() time.Duration { return c.reader.waited }
 
 // passTurnstile waits until the node can afford work for the peer, and returns how long that took.
