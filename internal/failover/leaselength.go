@@ -7,6 +7,11 @@ import (
 	"holdfast/internal/cluster"
 )
 
+// maxPairStep limits one change of the lease in a pair. Each node waits for half of the lease in
+// its own state before it fences, and the follower may not know of the last commit. The difference
+// must stay well below the head start of the node that fences first.
+const maxPairStep = 2 * time.Second
+
 // PlanLease returns the command, if any, that adapts the length of the groups' leases to the timing
 // of elections. electionTimeout is the present timeout of this node. The arbiter lengthens the
 // lease at once, and shortens it in the two steps that cluster.GroupLease describes.
@@ -32,7 +37,10 @@ func (a *Arbiter) PlanLease(state *cluster.State, now, electionTimeout time.Dura
 			continue
 		}
 		longestRun = max(longestRun, group.StopsWithin(state.Lease(group)))
-		if holder := a.nodes[group.Holder]; holder != nil {
+
+		// A report expires with the lease, because a group may stay assigned to a dead machine.
+		holder := a.nodes[group.Holder]
+		if holder != nil && now-holder.lastGrant <= state.Lease(group) {
 			electionTimeout = max(electionTimeout, holder.report.ElectionTimeout)
 		}
 	}
@@ -41,6 +49,9 @@ func (a *Arbiter) PlanLease(state *cluster.State, now, electionTimeout time.Dura
 	wanted := cluster.GroupLeaseFor(state.TimingInForce(), electionTimeout)
 	if now-a.termBeganAt < current {
 		wanted = max(wanted, current) // a starved holder may not have reported to this leader yet
+	}
+	if state.IsPair() {
+		wanted = min(max(wanted, current-maxPairStep), current+maxPairStep)
 	}
 
 	formerEnded := lease.Former != 0 && unchangedFor > longestRun

@@ -1,6 +1,7 @@
 package failover
 
 import (
+	"slices"
 	"testing"
 	"time"
 
@@ -26,5 +27,40 @@ func TestKeptLeaseIsNoLongerThanGranted(t *testing.T) {
 	holder.KeepLeases(time.Second, 20*time.Second)
 	if got, want := holder.LeaseEnd("x", 1), 7*time.Second; got != want {
 		t.Errorf("the lease ends at %v, want %v", got, want)
+	}
+}
+
+// TestLeaseOfStarvedHolder follows a holder that reports starvation once, and then dies.
+func TestLeaseOfStarvedHolder(t *testing.T) {
+	for name, tt := range map[string]struct {
+		fence       config.Fence
+		first, last time.Duration
+	}{
+		"no pair": {first: 18 * time.Second, last: 6 * time.Second},
+		"pair":    {fence: config.Fence{Agent: "fence_x"}, first: 12 * time.Second, last: 8 * time.Second},
+	} {
+		state := &cluster.State{
+			Version: clusterversion.AdaptiveTiming,
+			Nodes: []cluster.Node{
+				{Number: 1, Name: "a", Role: cluster.RoleData, Fence: tt.fence},
+				{Number: 2, Name: "b", Role: cluster.RoleData, Fence: tt.fence},
+			},
+			Failover:   []cluster.FailoverGroup{{Spec: config.NewGroup("x"), Holder: 2, Epoch: 1}},
+			GroupLease: cluster.GroupLease{Length: 10 * time.Second},
+		}
+		var arbiter Arbiter
+		arbiter.Begin(1, 0)
+		arbiter.HandleRequest(state, 2, 0, Report{Boot: "1", ElectionTimeout: 3 * time.Second})
+
+		var planned []time.Duration
+		for now := time.Duration(0); now < 15*time.Second; now += time.Second {
+			for _, cmd := range arbiter.PlanLease(state, now, 0 /* electionTimeout */) {
+				planned = append(planned, cmd.SetGroupLease.Length)
+			}
+		}
+		planned = slices.Compact(planned)
+		if want := []time.Duration{tt.first, tt.last}; !slices.Equal(planned, want) {
+			t.Errorf("%s: the planned leases are %v, want %v", name, planned, want)
+		}
 	}
 }
