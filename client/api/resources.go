@@ -66,6 +66,10 @@ type MemoryUsage struct {
 	UsedBytes       uint64 `json:"used_bytes"` // without the page cache
 	LimitBytes      uint64 `json:"limit_bytes"`
 	PressurePercent int    `json:"pressure_percent"`
+	// QueuedPercent is the time in which clients waited for buffers that a small limit has reduced.
+	QueuedPercent int `json:"queued_percent"`
+	// ThrashingPercent is the time in which the garbage collector kept running on a full heap.
+	ThrashingPercent int `json:"thrashing_percent"`
 }
 
 // DiskUsage describes the writes to the log of a node's busiest volume, without the node's stalls.

@@ -477,6 +477,7 @@ func (n *Node) assemble() {
 		Kernel:     n.resources,
 		Stalled:    n.pace.Stalled,
 		Backlogged: pace.TurnstileFrom(n.ctx).Backlogged,
+		PoolsFull:  n.memory.KeepsClientsWaiting,
 	}
 	n.checker = servecheck.New(servecheck.Config{
 		Self:          n.id.Node,

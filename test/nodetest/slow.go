@@ -80,3 +80,11 @@ func (l slowLog) Sync() error {
 	l.disk.flush()
 	return l.Log.Sync()
 }
+
+// SegmentEnds passes on the optional method by which a replica learns the size of an existing log.
+func (l slowLog) SegmentEnds() []wal.SegmentEnd {
+	if log, ok := l.Log.(interface{ SegmentEnds() []wal.SegmentEnd }); ok {
+		return log.SegmentEnds()
+	}
+	return nil
+}

@@ -64,7 +64,7 @@ func scarceResource(usage *api.ResourceStatus) api.Resource {
 	cpu := &usage.CPU
 	stalled := cpu.StalledPercent >= notablePercent || cpu.Pauses >= repeatedPauses
 	withheld := cpu.ThrottledPercent >= severePercent || cpu.StealPercent >= notablePercent
-	reclaiming := usage.Memory.PressurePercent >= notablePercent
+	reclaiming := max(usage.Memory.PressurePercent, usage.Memory.ThrashingPercent) >= notablePercent
 
 	// Memory comes first, because paging and garbage collection look like a lack of the others.
 	switch {
@@ -74,6 +74,9 @@ func scarceResource(usage *api.ResourceStatus) api.Resource {
 		return api.ResourceDisk
 	case stalled, withheld, cpu.QueuedPercent >= severePercent:
 		return api.ResourceCPU
+	case usage.Memory.QueuedPercent >= severePercent && !slowNetwork(&usage.Network):
+		// This comes last, because any other shortage fills the buffers too, however large.
+		return api.ResourceMemory
 	}
 	return ""
 }
@@ -83,14 +86,16 @@ func scarceResource(usage *api.ResourceStatus) api.Resource {
 // far apart.
 func likelyResource(usage *api.ResourceStatus) api.Resource {
 	switch {
-	case usage.Memory.PressurePercent >= notablePercent:
+	case usage.Memory.PressurePercent >= notablePercent, usage.Memory.ThrashingPercent >= notablePercent:
 		return api.ResourceMemory
 	case usage.CPU.QueuedPercent >= notablePercent:
 		return api.ResourceCPU
-	case usage.Network.LossPercent > 0, usage.Network.RoundTrip >= slowRoundTrip:
+	case slowNetwork(&usage.Network):
 		return api.ResourceNetwork
 	case usage.Disk.BusyPercent >= notablePercent && usage.Disk.Flush >= slowFlush:
 		return api.ResourceDisk
+	case usage.Memory.QueuedPercent >= notablePercent:
+		return api.ResourceMemory
 	case usage.CPU.PressurePercent >= max(severePercent, usage.Disk.PressurePercent), usage.CPU.Pauses > 1:
 		return api.ResourceCPU
 	case usage.Disk.PressurePercent >= severePercent, usage.Disk.BusyPercent >= severePercent:
@@ -99,11 +104,20 @@ func likelyResource(usage *api.ResourceStatus) api.Resource {
 	return ""
 }
 
-// memoryExhausted reports whether less than 5% of the memory is left. The garbage collector keeps a
-// healthy node below that.
+// memoryExhausted reports whether less than 5% of the memory is left, or the garbage collector
+// thrashes to keep the node below that.
 func memoryExhausted(memory *api.MemoryUsage) bool {
 	free := memory.LimitBytes - min(memory.UsedBytes, memory.LimitBytes)
-	return free < min(memory.LimitBytes/20, ampleMemory)
+	return free < min(memory.LimitBytes/20, ampleMemory) || memory.ThrashingPercent >= severePercent
+}
+
+func slowNetwork(network *api.NetworkUsage) bool {
+	return network.LossPercent > 0 || network.RoundTrip >= slowRoundTrip
+}
+
+// isSevere reports whether a shortage of CPU or memory raises an alert of its own.
+func isSevere(usage *api.ResourceStatus) bool {
+	return severelyStalled(&usage.CPU) || memoryExhausted(&usage.Memory)
 }
 
 func severelyStalled(cpu *api.CPUUsage) bool {
@@ -136,6 +150,8 @@ func evidenceText(usage *api.ResourceStatus) string {
 	case api.ResourceMemory:
 		memory := &usage.Memory
 		facts = append(facts, humanize.IBytes(memory.UsedBytes)+" of "+humanize.IBytes(memory.LimitBytes)+" are in use")
+		addShare("clients queued for memory %d%% of the time", memory.QueuedPercent)
+		addShare("the garbage collector thrashed %d%% of the time", memory.ThrashingPercent)
 		addShare("memory pressure is %d%%", memory.PressurePercent)
 	case api.ResourceDisk:
 		if flush := usage.Disk.Flush.Milliseconds(); flush > 0 {
@@ -225,7 +241,10 @@ func (s *view) isArtifact(fault *api.Fault) bool {
 
 	switch fault.Kind {
 	case api.FaultDiskSlow, api.FaultLossy, api.FaultLargeLost, api.FaultClientPath, api.FaultClientsSilent:
-		return true
+		// A lasting fault may be real, so it stays hidden only behind an alert about the shortage.
+		alerted := func(name string) bool { return s.isStarved(name) && isSevere(s.NodeNamed(name).Resources) }
+		recent := fault.For > 0 && fault.For < longestStall // some faults have no duration
+		return recent || alerted(fault.Node) || alerted(fault.Peer)
 	case api.FaultDiskHangs, api.FaultNoLink, api.FaultOneLink:
 		return fault.For < longestStall
 	default:
@@ -304,7 +323,7 @@ func severeShortage(resource api.Resource, condition string) findFunc {
 		if status.scarceAt(node.Name) != resource {
 			return
 		}
-		if usage := node.Resources; severelyStalled(&usage.CPU) || memoryExhausted(&usage.Memory) {
+		if usage := node.Resources; isSevere(usage) {
 			found(api.Alert{
 				Text:   "node " + node.Name + " " + condition,
 				Remedy: shortageRemedy(node),

@@ -42,6 +42,9 @@ func TestScarceResource(t *testing.T) {
 	paging := api.ResourceStatus{CPU: api.CPUUsage{StalledPercent: 60}, Memory: api.MemoryUsage{PressurePercent: 50}}
 	flushing := api.ResourceStatus{Disk: api.DiskUsage{Flush: 30 * time.Millisecond, BusyPercent: 90}}
 	queued := api.ResourceStatus{CPU: api.CPUUsage{QueuedPercent: 90}}
+	buffering := api.ResourceStatus{Memory: api.MemoryUsage{QueuedPercent: 90}}
+	backedUp := api.ResourceStatus{Memory: buffering.Memory, Disk: flushing.Disk}
+	thrashing := api.ResourceStatus{CPU: throttled.CPU, Memory: api.MemoryUsage{ThrashingPercent: 60}}
 	distant := api.ResourceStatus{Network: api.NetworkUsage{RoundTrip: 80 * time.Millisecond}}
 
 	for name, tt := range map[string]struct {
@@ -61,6 +64,10 @@ func TestScarceResource(t *testing.T) {
 		"flushing and slow": {flushing, true, api.ResourceDisk, "faster disk"},
 		"distant":           {usage: distant},
 		"distant and slow":  {distant, true, api.ResourceNetwork, "bandwidth"},
+		"full pools":        {usage: buffering, scarce: api.ResourceMemory},
+		"full pools, slow":  {buffering, true, api.ResourceMemory, "more memory"},
+		"disk fills pools":  {backedUp, true, api.ResourceDisk, "faster disk"},
+		"thrashing":         {thrashing, false, api.ResourceMemory, "more memory"},
 		"no evidence":       {waits: true, remedy: "journalctl"},
 	} {
 		s := healthy()
@@ -96,6 +103,7 @@ func TestNoFalseBlame(t *testing.T) {
 		s.Nodes[1].Connected = true
 		s.Nodes[2].Connected = true
 	}
+	mildlyStarved := using(api.ResourceStatus{CPU: api.CPUUsage{StalledPercent: 30}}, "b")
 	starved := func(names ...string) func(*api.Status) { return using(throttled, names...) }
 
 	for name, tt := range map[string]struct {
@@ -109,6 +117,8 @@ func TestNoFalseBlame(t *testing.T) {
 		"short hang":       {fault(api.FaultDiskHangs, "", 2*time.Second), starved("a"), "dmesg", false},
 		"long hang":        {fault(api.FaultDiskHangs, "", time.Minute), starved("a"), "dmesg", true},
 		"loss":             {fault(api.FaultLossy, "b", 0), starved("b"), "cable", false},
+		"lasting loss":     {fault(api.FaultLossy, "b", time.Minute), starved("b"), "cable", false},
+		"no other alert":   {fault(api.FaultLossy, "b", time.Minute), mildlyStarved, "cable", true},
 		"no link":          {fault(api.FaultNoLink, "b", 4*time.Second), starved("a"), "network", false},
 		"waiting requests": {waiting, starved("a"), "Check the disk", false},
 		"slow nodes":       {silent, connected, "Start", false},

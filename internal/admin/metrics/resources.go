@@ -24,6 +24,11 @@ var (
 	memoryLimit = newGauge("memory_limit_bytes", "The memory limit of this node's cgroup, or the machine's memory.")
 	memoryUsed  = newGauge("memory_used_bytes", "How much of the memory limit is in use, without the page cache.")
 
+	memoryQueued = newGauge("memory_queued_ratio",
+		"Share of the last 20 seconds in which clients waited for buffers that a small memory limit has reduced.")
+	memoryThrashing = newGauge("memory_thrashing_ratio",
+		"Share of the last 20 seconds in which the garbage collector kept running on a full heap.")
+
 	roundTrip  = newGauge("network_round_trip_seconds", "Round-trip time of the best link to another data node.")
 	packetLoss = newGauge("network_loss_ratio", "Share of packets lost on the best link to another data node.")
 	scarce     = newGauge("resource_scarce", "Whether the resource limits this node at present: 1 or 0.", "resource")
@@ -66,6 +71,8 @@ func emitScarcity(emit emitFunc, all *api.Status) {
 	}
 
 	usage := self.Resources
+	emit(memoryQueued, float64(usage.Memory.QueuedPercent)/100)
+	emit(memoryThrashing, float64(usage.Memory.ThrashingPercent)/100)
 	emit(roundTrip, usage.Network.RoundTrip.Seconds())
 	emit(packetLoss, float64(usage.Network.LossPercent)/100)
 

@@ -169,8 +169,9 @@ type Inquiry struct {
 	connected func(node uint64) bool
 }
 
-// maxInquiry limits an Inquiry. A node must report its status promptly whatever the timing is,
-// because other nodes, load balancers and monitoring systems take a late answer for a failure.
+// maxInquiry limits the wait of an Inquiry, which is repeated once if the node stalls. A node must
+// report its status promptly whatever the timing is, because other nodes, load balancers and
+// monitoring systems take a late answer for a failure.
 const maxInquiry = 500 * time.Millisecond
 
 // Inquire starts an Inquiry. For each member that is a leader, it waits until every active peer has

@@ -38,6 +38,8 @@ type Usage struct {
 	Stalled func() time.Duration
 	// Backlogged is pace.Turnstile.Backlogged.
 	Backlogged func() bool
+	// PoolsFull is memory.Plan.KeepsClientsWaiting.
+	PoolsFull func() bool
 
 	mu      sync.Mutex
 	steps   []usageStep             // those that ended within api.ResourceWindow, oldest first
@@ -51,6 +53,7 @@ type usageStep struct {
 	stalled    time.Duration
 	writes     logWrites // to the busiest log
 	backlogged bool      // at the end
+	poolsFull  bool      // likewise
 }
 
 type kernelSample struct {
@@ -77,6 +80,7 @@ func (u *Usage) Run(ctx context.Context) {
 			stalled:    stalled - stalledBefore,
 			writes:     u.takeWrites(),
 			backlogged: u.Backlogged(),
+			poolsFull:  u.PoolsFull(),
 		})
 		stalledBefore = stalled
 	}
@@ -171,6 +175,7 @@ func (u *Usage) Status() *api.ResourceStatus {
 
 	status := new(api.ResourceStatus)
 	describeSteps(status, u.steps)
+	status.Memory.ThrashingPercent = percent(thrashingTime(u.samples), api.ResourceWindow)
 	if len(u.samples) > 0 {
 		describeKernel(status, &u.samples[0], &u.samples[len(u.samples)-1])
 	}
@@ -179,13 +184,16 @@ func (u *Usage) Status() *api.ResourceStatus {
 
 // describeSteps adds the node's own measurements.
 func describeSteps(status *api.ResourceStatus, steps []usageStep) {
-	var stalled, worstStall, queued, writing, worstWriting time.Duration
+	var stalled, worstStall, queued, poolsFull, writing, worstWriting time.Duration
 	var writes int64
 	for _, step := range steps {
 		stalled += step.stalled
 		worstStall = max(worstStall, step.stalled)
 		if step.stalled >= minPause {
 			status.CPU.Pauses++
+		}
+		if step.poolsFull {
+			poolsFull += usageInterval
 		}
 		if step.backlogged {
 			queued += usageInterval
@@ -197,6 +205,7 @@ func describeSteps(status *api.ResourceStatus, steps []usageStep) {
 	}
 
 	status.CPU.QueuedPercent = percent(queued, api.ResourceWindow)
+	status.Memory.QueuedPercent = percent(poolsFull, api.ResourceWindow)
 
 	// A write seems to last for as long as the process is stalled, however fast the disk is.
 	writing = max(writing-stalled, 0)
@@ -207,6 +216,20 @@ func describeSteps(status *api.ResourceStatus, steps []usageStep) {
 	// One hiccup, however long, is no shortage.
 	status.CPU.StalledPercent = percent(stalled-worstStall, api.ResourceWindow)
 	status.Disk.BusyPercent = percent(writing-worstWriting, api.ResourceWindow)
+}
+
+// thrashingTime returns for how long the garbage collector has run repeatedly with less than an
+// eighth of the usual room for garbage. Its CPU time would not tell, because that includes stalls.
+func thrashingTime(samples []kernelSample) time.Duration {
+	var total time.Duration
+	for i := 1; i < len(samples); i++ {
+		before, after := &samples[i-1], &samples[i]
+		full := after.Heap.Goal < after.Heap.Live+after.Heap.Live/8
+		if full && after.Heap.Collections > before.Heap.Collections+1 {
+			total += after.at.Sub(before.at)
+		}
+	}
+	return total
 }
 
 // describeKernel adds what the kernel has counted between two samples.

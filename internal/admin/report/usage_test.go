@@ -60,6 +60,30 @@ func TestUsageOfKernel(t *testing.T) {
 	}
 }
 
+func TestUsageOfMemory(t *testing.T) {
+	for name, tt := range map[string]struct {
+		heap      resources.Heap
+		poolsFull bool
+		want      api.MemoryUsage
+	}{
+		"busy":       {heap: resources.Heap{Live: 100, Goal: 200, Collections: 50}},
+		"idle":       {heap: resources.Heap{Live: 100, Goal: 105, Collections: 1}},
+		"full pools": {poolsFull: true, want: api.MemoryUsage{QueuedPercent: 5}},
+		"thrashing": {
+			heap: resources.Heap{Live: 100, Goal: 105, Collections: 50},
+			want: api.MemoryUsage{ThrashingPercent: 50},
+		},
+	} {
+		var usage Usage
+		usage.addSample(kernelSample{at: time.Unix(0, 0)})
+		usage.addSample(kernelSample{Sample: resources.Sample{Heap: tt.heap}, at: time.Unix(10, 0)})
+		usage.addStep(usageStep{poolsFull: tt.poolsFull})
+		if got := usage.Status().Memory; got != tt.want {
+			t.Errorf("%s: got %+v, want %+v", name, got, tt.want)
+		}
+	}
+}
+
 func TestWaits(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const s = time.Second

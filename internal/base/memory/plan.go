@@ -164,6 +164,12 @@ func (p *Plan) CloseGroup(group uint32) {
 	}
 }
 
+// KeepsClientsWaiting reports whether requests are waiting for a pool of a node that has less than
+// Ample bytes.
+func (p *Plan) KeepsClientsWaiting() bool {
+	return p.isSmall() && (p.Calls.HasWaiters() || p.Requests.HasWaiters() || p.Replies.HasWaiters())
+}
+
 func (p *Plan) isSmall() bool { return p.limit != 0 && p.limit < Ample }
 
 // part returns a fraction of the limit. Below the minimum, smaller parts would only stop the node.

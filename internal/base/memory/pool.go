@@ -88,6 +88,18 @@ func (p *Pool) HasWaiters() bool {
 	return len(p.waiters) > 0
 }
 
+// HoldsUpOthers reports whether an owner holds bytes while another one is waiting.
+func (p *Pool) HoldsUpOthers(owner Owner) bool {
+	if p == nil {
+		return false
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+
+	own := p.accounts[accountKey{Owner: owner}]
+	return own != nil && own.bytes > 0 && len(p.waiters) > own.waiters
+}
+
 // Used returns the bytes that are taken.
 func (p *Pool) Used() int {
 	if p == nil {

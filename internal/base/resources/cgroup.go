@@ -109,19 +109,19 @@ func parseMount(line, controller string) (subtree, mountPoint string, ok bool) {
 func (c cgroups) memory(dir directory) Memory {
 	if c.version1 {
 		stat := dir.read("memory.stat")
-		pageCache := value(stat, "total_active_file") + value(stat, "total_inactive_file")
 		return Memory{
 			// The hierarchical limit includes the ancestors that a container cannot see.
-			Max:  lower(number(dir.read("memory.limit_in_bytes")), value(stat, "hierarchical_memory_limit")),
-			Used: subtract(number(dir.read("memory.usage_in_bytes")), pageCache),
+			Max: lower(number(dir.read("memory.limit_in_bytes")), value(stat, "hierarchical_memory_limit")),
+			// Version 1 does not say how much of the kernel's memory is reclaimable.
+			Used: value(stat, "total_rss") + value(stat, "total_shmem"),
 		}
 	}
 
 	memory := Memory{Max: number(dir.read("memory.max")), High: number(dir.read("memory.high"))}
 	if memory.Limit() != 0 {
 		stat := dir.read("memory.stat")
-		pageCache := value(stat, "active_file") + value(stat, "inactive_file")
-		memory.Used = subtract(number(dir.read("memory.current")), pageCache)
+		caches := value(stat, "active_file") + value(stat, "inactive_file") + value(stat, "slab_reclaimable")
+		memory.Used = subtract(number(dir.read("memory.current")), caches)
 	}
 	return memory
 }

@@ -7,6 +7,7 @@ package resources
 import (
 	"io/fs"
 	"os"
+	"runtime/metrics"
 	"strconv"
 	"strings"
 	"time"
@@ -18,6 +19,15 @@ type Sample struct {
 	Memory   Memory
 	CPU      CPU
 	Pressure Pressure
+	Heap     Heap
+}
+
+// Heap describes the work of the garbage collector.
+type Heap struct {
+	// Live is the bytes that the last collection kept, and Goal the size at which the next is due.
+	Live, Goal uint64
+	// Collections counts the completed collections.
+	Collections uint64
 }
 
 // Memory describes the memory of the process, in bytes.
@@ -28,7 +38,7 @@ type Memory struct {
 	// is none below Machine. The kernel kills a process at Max, and slows it down above High.
 	Max, High uint64
 	// Used is how much of Limit is taken, by all processes that share it. It excludes the page
-	// cache, which the kernel reclaims.
+	// cache and the caches of inodes and names, which the kernel reclaims.
 	Used uint64
 	// OOMKills counts the processes that the kernel has killed for lack of memory since it booted.
 	// It includes kills at the limit of any cgroup, whose own counter does not outlive a service.
@@ -65,9 +75,23 @@ type Stall struct {
 }
 
 // OS returns a sample of this process. It reads about twenty small files, none of them on a disk.
-func OS() Sample { return Read(os.DirFS("/")) }
+func OS() Sample {
+	sample := Read(os.DirFS("/"))
+	sample.Heap = readHeap()
+	return sample
+}
 
-// Read returns a sample from the directories proc and sys in root.
+func readHeap() Heap {
+	values := []metrics.Sample{
+		{Name: "/gc/heap/live:bytes"},
+		{Name: "/gc/heap/goal:bytes"},
+		{Name: "/gc/cycles/total:gc-cycles"},
+	}
+	metrics.Read(values)
+	return Heap{Live: values[0].Value.Uint64(), Goal: values[1].Value.Uint64(), Collections: values[2].Value.Uint64()}
+}
+
+// Read returns a sample from the directories proc and sys in root. Its Heap is zero.
 func Read(root fs.FS) Sample {
 	top := directory{root: root, path: "."}
 	memberships := top.read("proc/self/cgroup")

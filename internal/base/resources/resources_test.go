@@ -1,6 +1,7 @@
 package resources
 
 import (
+	"runtime"
 	"testing"
 	"testing/fstest"
 	"time"
@@ -58,7 +59,7 @@ func TestRead(t *testing.T) {
 				"cg/slice/memory.max":          "max\n",
 				"cg/slice/memory.high":         "8000\n",
 				"cg/slice/memory.current":      "7000\n",
-				"cg/slice/memory.stat":         "inactive_file 1000\nactive_file 2000\n",
+				"cg/slice/memory.stat":         "inactive_file 1000\nactive_file 1500\nslab_reclaimable 500\n",
 				"cg/slice/cpu.max":             "50000 100000\n",
 				"cg/slice/cpu.stat":            "nr_periods 9\nnr_throttled 4\nthrottled_usec 2000\n",
 			},
@@ -93,7 +94,7 @@ func TestRead(t *testing.T) {
 					"4 1 0:3 / /cpuset ro - cgroup cgroup rw,cpuset\n",
 				"mem/memory.limit_in_bytes": "9223372036854771712\n",
 				"mem/memory.usage_in_bytes": "5000\n",
-				"mem/memory.stat":           "hierarchical_memory_limit 9000\ntotal_inactive_file 1000\n",
+				"mem/memory.stat":           "hierarchical_memory_limit 9000\ntotal_rss 3000\ntotal_shmem 1000\n",
 				"cpu/cpu.cfs_quota_us":      "10000\n",
 				"cpu/cpu.cfs_period_us":     "100000\n",
 				"cpu/cpu.stat":              "nr_periods 9\nnr_throttled 4\nthrottled_time 1000\n",
@@ -121,6 +122,13 @@ func TestRead(t *testing.T) {
 				t.Errorf("got %+v, want %+v", got, test.want)
 			}
 		})
+	}
+}
+
+func TestReadHeap(t *testing.T) {
+	runtime.GC()
+	if heap := readHeap(); heap.Collections == 0 || heap.Live == 0 || heap.Goal < heap.Live {
+		t.Errorf("got %+v, want a collection, and live bytes within the goal", heap)
 	}
 }
 

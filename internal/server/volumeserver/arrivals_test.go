@@ -1,6 +1,7 @@
 package volumeserver
 
 import (
+	"net/netip"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -15,19 +16,37 @@ func TestArrivalsFollowTheLog(t *testing.T) {
 	for _, test := range tests {
 		synctest.Test(t, func(t *testing.T) {
 			const batches = 3
-			queue := make(arrivals, maxArrivals)
+			queue := newArrivals()
 			began := time.Now()
-			for range batches*maxArrivals + 1 {
-				time.AfterFunc(test.logLatency, queue.enter())
+			for i := range batches*maxArrivals + 1 {
+				time.AfterFunc(test.logLatency, queue.enter(netip.AddrFrom4([4]byte{10, 0, 0, byte(i)})))
 			}
 
 			if took, want := time.Since(began), batches*test.wantPerBatch; took != want {
 				t.Errorf("with a latency of %v, the clients took %v, want %v", test.logLatency, took, want)
 			}
 			time.Sleep(2 * test.logLatency)
-			if len(queue) != 0 {
-				t.Errorf("%d tokens are left", len(queue))
+			synctest.Wait()
+			if len(queue.tokens) != 0 || len(queue.hosts) != 0 {
+				t.Errorf("%d tokens and %d hosts are left", len(queue.tokens), len(queue.hosts))
 			}
 		})
 	}
+}
+
+func TestOneHostLeavesRoomForArrivals(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		queue := newArrivals()
+		for range maxArrivals {
+			go queue.enter(netip.MustParseAddr("10.0.0.1"))
+		}
+		synctest.Wait()
+
+		began := time.Now()
+		queue.enter(netip.MustParseAddr("10.0.0.2"))
+		if took := time.Since(began); took != 0 {
+			t.Errorf("another host waited for %v, want no wait", took)
+		}
+		time.Sleep(3 * arrivalTimeout)
+	})
 }

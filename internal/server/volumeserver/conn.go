@@ -86,7 +86,7 @@ type connections struct {
 	network  *address.Host
 	tls      *transportSecurity
 	activity activityTracker
-	arrivals arrivals
+	arrivals *arrivals
 	tracker  atomic.Pointer[outage.Tracker] // nil unless a takeover is being reported
 }
 
@@ -111,9 +111,15 @@ func (cs *connections) record(c *clientConn) error {
 		return nil
 	}
 
-	leave := cs.arrivals.enter()
+	began := time.Now()
+	leave := cs.arrivals.enter(c.RemoteAddr().Addr())
 	// One batch of applied entries makes room for many connections at once.
 	pace.TurnstileFrom(cs.ctx).Pass(c.RemoteAddr().Addr(), pace.ConnCost)
+
+	// This goroutine is the reader, so nothing else notices that the client has given up.
+	if time.Since(began) > pace.Tolerance && c.SocketError() != nil {
+		c.Reset()
+	}
 
 	err := c.Err()
 	if err == nil {

@@ -107,7 +107,7 @@ func (q *requests) count(req *request, reply []byte) {
 		q.volumeMetrics.Requests.Observe(took)
 		q.meter.Count(&load)
 	}
-	q.stalls.waits.Record(load.Took - req.outsideWait())
+	q.stalls.waits.Record(req.queued + load.Took - req.outsideWait())
 	if unintended >= activity.Slow && q.meter.MayLogSlow() {
 		q.logSlow(req, load, answered)
 	}

@@ -353,7 +353,7 @@ func (s *Server) connectNetwork(cfg *Config) {
 
 	*s.conns = connections{
 		environment: s.environment,
-		arrivals:    make(arrivals, maxArrivals),
+		arrivals:    newArrivals(),
 		volume:      s.volume,
 		gate:        s.gate,
 		serving:     s.serving,

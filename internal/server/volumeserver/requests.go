@@ -73,6 +73,7 @@ type request struct {
 	limiterRequest *throttle.Request // nil unless a rate limit may apply to it
 	ticket         *throttle.Ticket  // nil unless a rate limit delays it
 	arrived        time.Time
+	queued         time.Duration             // before it arrived; see rpc.Conn.Waited
 	waited         *[waitKinds]time.Duration // nil until the first wait for anything but a read slot
 
 	namesUntil time.Time       // the end of the wait for host names
@@ -107,8 +108,8 @@ const (
 func (q *requests) Handle(c *rpc.Conn, rec rpc.Record) {
 	defer q.replica.catch()
 
-	q.stalls.waits.Record(c.Waited())
-	req := &request{owner: q, conn: connOf(c), record: rec, arrived: time.Now()}
+	q.stalls.waits.Record(c.Waited()) // in case the request is never admitted
+	req := &request{owner: q, conn: connOf(c), record: rec, arrived: time.Now(), queued: c.Waited()}
 	if rpc.FlavorOf(rec.Bytes()) == rpc.AuthGSS {
 		req.stage = verifying
 	}

@@ -76,7 +76,8 @@ func (c *Conn) reserveCall(recordBytes int) (Reservation, error) {
 	}
 	bytes := recordBytes + callOverhead
 
-	// A client can always renew its lease, even if the reads of others have filled the pool.
+	// A client with no call in flight can renew its lease, even if others have filled the pool.
+	// Any other call keeps its place in the queue.
 	c.mu.Lock()
 	idle := c.inflight == 0
 	c.mu.Unlock()
@@ -84,7 +85,11 @@ func (c *Conn) reserveCall(recordBytes int) (Reservation, error) {
 		pool.Overdraw(c.owner(), bytes)
 		return Reservation{conn: c, pool: pool, bytes: bytes}, nil
 	}
-	return c.reserve(pool, bytes)
+
+	began := time.Now()
+	reserved, err := c.reserve(pool, bytes)
+	c.reader.waited += time.Since(began)
+	return reserved, err
 }
 
 // watchStall closes the connection if its peer stalls while others wait for a pool, until stop is
@@ -106,7 +111,7 @@ func (c *Conn) watchStall(pool *memory.Pool, moved func() (uint64, bool)) (stop 
 		if count != before {
 			stalls = 0
 		}
-		if stalls >= stallChecks && pool.HasWaiters() {
+		if stalls >= stallChecks && pool.HoldsUpOthers(c.owner()) {
 			c.ResetOnClose()
 			c.Fail(errStalled)
 			return

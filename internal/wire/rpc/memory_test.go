@@ -71,21 +71,56 @@ func TestSharedMemory(t *testing.T) {
 	})
 }
 
+// TestWaitForMemory checks that a wait for either pool is reported, and outlasts the timeouts.
+func TestWaitForMemory(t *testing.T) {
+	const size, busy = 8 << 20, 10 * DefaultReadTimeout
+	for _, bytes := range []int{smallBytes / 2, 4 * smallBytes} {
+		synctest.Test(t, func(t *testing.T) {
+			pool := memory.NewPool(size)
+			other := memory.Owner{Group: 1}
+			pool.Overdraw(other, size)
+			time.AfterFunc(busy, func() { pool.Release(other, size) })
+
+			var waited time.Duration
+			handle := HandlerFunc(func(c *Conn, rec Record) {
+				waited = c.Waited()
+				rec.Done()
+			})
+			plan := &memory.Plan{Calls: pool, Requests: pool}
+			server := NewServer(ServerConfig{Conn: ConnConfig{Handler: handle}, Memory: plan})
+
+			near, far := net.Pipe()
+			go func() {
+				_, _ = near.Write(fragments(callRecord(1, make([]byte, bytes)), smallBytes))
+				time.Sleep(2 * busy) // A closed pipe refuses deadlines.
+				_ = near.Close()
+			}()
+			server.ServeConn(t.Context(), far)
+			if waited != busy {
+				t.Errorf("a call of %d bytes waited for %v, want %v", bytes, waited, busy)
+			}
+		})
+	}
+}
+
 func TestWatchStall(t *testing.T) {
 	for _, test := range []struct {
-		name                   string
-		step                   uint64
-		othersWait, wantClosed bool
+		name              string
+		step              uint64
+		holder, waiter    uint32 // groups; the connection's is 0
+		waits, wantClosed bool
 	}{
-		{name: "stalled", othersWait: true, wantClosed: true},
-		{name: "slow", step: 1, othersWait: true},
+		{name: "stalled", waiter: 1, waits: true, wantClosed: true},
+		{name: "slow", step: 1, waiter: 1, waits: true},
 		{name: "stalled without harm"},
+		{name: "waits for itself", waits: true},
+		{name: "holds nothing", holder: 2, waiter: 1, waits: true},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			pool := memory.NewPool(1)
-			pool.Overdraw(memory.Owner{}, 1)
-			if test.othersWait {
-				go pool.Acquire(memory.Owner{Group: 1}, 1, t.Context().Done())
+			pool.Overdraw(memory.Owner{Group: test.holder}, 1)
+			if test.waits {
+				go pool.Acquire(memory.Owner{Group: test.waiter}, 1, t.Context().Done())
 			}
 
 			near, _ := net.Pipe()

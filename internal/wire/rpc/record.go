@@ -62,8 +62,10 @@ func (r *recordReader) next() ([]byte, error) {
 		return nil, err
 	}
 
+	var queued time.Duration // for turns and memory, over all fragments
+
 	// These are set once the record holds memory of the node.
-	var reservedAt time.Time
+	var deadline time.Time
 	stopWatching := func() {}
 	defer func() { stopWatching() }()
 
@@ -89,6 +91,9 @@ func (r *recordReader) next() ([]byte, error) {
 			}
 		}
 
+		// The peer is not to blame for these waits.
+		stopWatching()
+		began := time.Now()
 		if err := r.payFor(size, pipelined); err != nil {
 			return fail(err)
 		}
@@ -100,14 +105,20 @@ func (r *recordReader) next() ([]byte, error) {
 		}
 		taken += size
 
-		switch {
-		case r.reserved.IsEmpty():
-		case reservedAt.IsZero():
-			reservedAt = time.Now()
-			stopWatching = r.conn.watchStall(r.reserved.pool, r.conn.bytesReceived)
-		case time.Since(reservedAt) > r.conn.cfg.ReadTimeout:
+		waited := time.Since(began)
+		queued += waited
+		r.waited = max(r.waited, queued) // a pipelined record shares the wait of the one before
+
+		if !r.reserved.IsEmpty() {
 			// Each fragment has a timeout of its own, so tiny ones could keep the memory forever.
-			return fail(fmt.Errorf("rpc: reading a record: %w", os.ErrDeadlineExceeded))
+			if deadline.IsZero() {
+				deadline = began.Add(r.conn.cfg.ReadTimeout)
+			}
+			if began.After(deadline) {
+				return fail(fmt.Errorf("rpc: reading a record: %w", os.ErrDeadlineExceeded))
+			}
+			deadline = deadline.Add(waited)
+			stopWatching = r.conn.watchStall(r.reserved.pool, r.conn.bytesReceived)
 		}
 
 		buf = r.grow(buf, headroom+taken)
@@ -131,9 +142,7 @@ func (r *recordReader) reserveLarge(bytes int, last bool) (err error) {
 		bytes = r.conn.cfg.MaxRecord
 	}
 
-	start := time.Now()
 	r.reserved, err = r.conn.reserve(r.conn.plan().Requests, bytes)
-	r.waited += time.Since(start)
 	return err
 }
 

@@ -17,7 +17,7 @@ import (
 const maxUnpaid pace.Cost = 16
 
 // Waited returns how long the current call has waited for its turn, and for memory, before it was
-// read. It may be called only from Handle.
+// handled. It may be called only from Handle.
 func (c *Conn) Waited() time.Duration { return c.reader.waited }
 
 // passTurnstile waits until the node can afford work for the peer, and returns how long that took.
@@ -37,14 +37,14 @@ func (c *Conn) awaitTurn(cost pace.Cost) error {
 		return ErrClosed
 	}
 	if c.reader.waited > pace.Tolerance {
-		return c.socketError()
+		return c.SocketError()
 	}
 	return nil
 }
 
-// socketError returns an error if the peer has reset the connection. A read would first return the
-// calls that arrived before the reset.
-func (c *Conn) socketError() error {
+// SocketError returns an error if the peer has reset the connection. A read would first return the
+// calls that arrived before the reset. The error is reported only once.
+func (c *Conn) SocketError() error {
 	var errno int
 	known := c.control(func(fd int) (err error) {
 		errno, err = unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_ERROR)

@@ -91,12 +91,12 @@ func TestResetIsSeenBeforeUnreadCalls(t *testing.T) {
 	if err := client.Send(callRecord(1, nil)); err != nil {
 		t.Fatal(err)
 	}
-	if err := conn.socketError(); err != nil {
+	if err := conn.SocketError(); err != nil {
 		t.Fatalf("a live connection has the error %v", err)
 	}
 
 	client.Reset()
-	for !errors.Is(conn.socketError(), syscall.ECONNRESET) {
+	for !errors.Is(conn.SocketError(), syscall.ECONNRESET) {
 		time.Sleep(time.Millisecond)
 	}
 }

@@ -21,6 +21,13 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "One write in a hundred takes longer than half a second."
+      # The label `resource` is cpu, memory, disk or network.
+      - alert: HoldfastResourceScarce
+        expr: avg_over_time(holdfast_resource_scarce[15m]) > 0.5
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} is limited by its {{ $labels.resource }}. `holdfast status` shows the evidence."
       - alert: HoldfastCopyBehind
         expr: min by (volume, replica) (holdfast_replica_in_sync) == 0
         for: 15m
