@@ -9,6 +9,7 @@ import (
 
 	"holdfast/client/api"
 	"holdfast/internal/cluster"
+	"holdfast/internal/cluster/config"
 	"holdfast/test/nodetest"
 )
 
@@ -110,6 +111,8 @@ func testFrozenLeader(t *testing.T, hasCopy bool) {
 			t.Errorf("%s: got %v after %v, want %s within %v", tt.op.Pattern, err, took, want, limit)
 		}
 
+		// A leader that returned sooner would make the next failover take longer.
+		time.Sleep(config.MaxLease + time.Second - time.Since(began))
 		thaw()
 		c.AwaitInSync(3)
 	}

@@ -243,7 +243,7 @@ func TestOverloadByPauses(t *testing.T) {
 			t.Logf("%d writes, of which the slowest took %v", writes, longest)
 
 			// An election in the first round can take a whole lengthened timeout.
-			if writes < 200 || longest > 6*time.Second {
+			if writes < 200 || longest > 3*time.Second {
 				t.Errorf("got %d writes and a wait of %v, want at least 200 and at most 6s", writes, longest)
 			}
 

@@ -248,7 +248,7 @@ func (r *Router) awaitLoss(ctx context.Context, op *api.Operation, vol *cluster.
 			// A node that no longer leads may win the next election, or the operation itself may
 			// have ended its leadership.
 			heard = time.Now()
-		case time.Since(heard) > silenceTimeout:
+		case time.Since(heard) > silenceTimeout+pace.From(ctx).Allowance():
 			return
 		}
 		wait.AtMost(ctx, askInterval, changed)
