@@ -242,9 +242,8 @@ func TestOverloadByPauses(t *testing.T) {
 			writes, longest := load.results()
 			t.Logf("%d writes, of which the slowest took %v", writes, longest)
 
-			// An election in the first round can take a whole lengthened timeout.
 			if writes < 200 || longest > 3*time.Second {
-				t.Errorf("got %d writes and a wait of %v, want at least 200 and at most 6s", writes, longest)
+				t.Errorf("got %d writes and a wait of %v, want at least 200 and at most 3s", writes, longest)
 			}
 
 			// The wait costs more than the rest, and all cases end with the same timing.
