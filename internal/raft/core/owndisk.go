@@ -49,11 +49,19 @@ func (d *ownDisk) stalledFor(now int64) int64 {
 	return max(d.appends.stalledFor(now), d.applies.stalledFor(now), d.reads.stalledFor(now), d.flushes.stalledFor(now))
 }
 
+// timedWriteBytes is how much of a write counts toward the disk's latency. A long copy is written
+// in larger pieces, which would make a healthy hard disk look slow.
+const timedWriteBytes = 8 << 20
+
 // recordWrite records a completed append. If several work items shared one write, it is called for
 // each of them with the same time. A buffered write says nothing about the disk; its flush does.
-func (d *ownDisk) recordWrite(now int64, buffered bool) {
-	if !buffered {
-		d.sample(now, d.appends.stalledFor(now))
+func (d *ownDisk) recordWrite(now int64, work *AppendWork) {
+	if !work.Buffered {
+		took := d.appends.stalledFor(now)
+		if work.WriteBytes > timedWriteBytes {
+			took = int64(float64(took) * timedWriteBytes / float64(work.WriteBytes))
+		}
+		d.sample(now, took)
 	}
 	d.appends.end(now)
 }

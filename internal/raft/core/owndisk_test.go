@@ -250,7 +250,7 @@ func TestUsualTimeOfWrites(t *testing.T) {
 	var d ownDisk
 	write := func() time.Duration {
 		d.appends.begin(0, 1)
-		d.recordWrite(int64(8*time.Second), false)
+		d.recordWrite(int64(8*time.Second), new(AppendWork))
 		return time.Duration(d.avgLatency)
 	}
 
@@ -259,5 +259,14 @@ func TestUsualTimeOfWrites(t *testing.T) {
 	if first > 150*time.Millisecond || second < time.Second {
 		t.Errorf("after one write that hung, writes usually take %v; after two, %v; want at most 150ms and at least 1s",
 			first, second)
+	}
+}
+
+func TestLargeWriteDoesNotMakeADiskLookSlow(t *testing.T) {
+	var disk ownDisk
+	disk.appends.begin(0 /* now */, 1 /* items */)
+	disk.recordWrite(400*simMS, &AppendWork{WriteBytes: 4 * timedWriteBytes})
+	if got := time.Duration(disk.lastLatency); got != 100*time.Millisecond {
+		t.Errorf("the latency is %v, want 100ms", got)
 	}
 }

@@ -151,7 +151,7 @@ func (c *Core) appendWork(msg raftpb.Message, votes []raftpb.Message) AppendWork
 func (c *Core) AppendDone(now int64, work *AppendWork) {
 	c.now = now
 	c.noticeStall()
-	c.disk.recordWrite(now, work.Buffered)
+	c.disk.recordWrite(now, work)
 	if c.isBlank() {
 		// The only write of a blank replica is the one with which it rejoins the group.
 		c.finishRejoin(work)

@@ -54,6 +54,9 @@ type AppendWork struct {
 	Buffered, Settle bool
 	// Cached is wal.Batch.Cached.
 	Cached bool
+	// WriteBytes is the size of the write that completed the item. The driver may set it before
+	// AppendDone.
+	WriteBytes int
 
 	responses []raftpb.Message
 	confIndex uint64 // index of a membership change that HardState marks as committed

@@ -29,6 +29,9 @@ func (r *Replica) doAppends(works []core.AppendWork) (ok bool) {
 	for i := range works {
 		bytes += dataBytes(works[i].Entries)
 	}
+	for i := range works {
+		works[i].WriteBytes = min(bytes, r.writeLimit.bytes())
+	}
 	r.writeLimit.record(bytes, time.Duration(r.cfg.Clock.MonotonicNS()-began))
 
 	r.inbox.appendDone(works)
