@@ -7,6 +7,7 @@ import (
 	"holdfast/client/api"
 	"holdfast/internal/admin/doctor"
 	"holdfast/internal/base/memory"
+	"holdfast/internal/base/pace"
 	"holdfast/internal/cluster"
 	"holdfast/internal/raft/durable"
 )
@@ -26,7 +27,12 @@ func (n *Node) doctor(ctx context.Context, _ api.None) ([]api.Finding, error) {
 		cfg.Disks[disk.name] = disk.dir.Path
 	}
 	cfg.MetricsProblem = n.metricsPort.problem()
-	cfg.Alerts = n.Status(limited, false /* local */).Alerts
+
+	status := n.Status(limited, false /* local */)
+	cfg.Alerts = status.Alerts
+	if self := status.NodeNamed(status.Node); self != nil {
+		cfg.Resources = self.Resources
+	}
 
 	for i := range state.Nodes {
 		if node := &state.Nodes[i]; node.Number != n.id.Node {
@@ -51,7 +57,7 @@ func (n *Node) doctor(ctx context.Context, _ api.None) ([]api.Finding, error) {
 		}
 	}
 
-	return doctor.Run(limited, cfg), nil
+	return doctor.Run(pace.With(limited, n.pace), cfg), nil
 }
 
 // kerberosFacts collects what the doctor needs to check a volume's Kerberos setup.

@@ -20,6 +20,7 @@ import (
 	"time"
 
 	"holdfast/client/api"
+	"holdfast/internal/base/pace"
 	"holdfast/internal/base/platform"
 	"holdfast/internal/base/wait"
 )
@@ -74,6 +75,8 @@ type Config struct {
 	Peers []Peer
 	// Alerts are those of the running node's status.
 	Alerts []api.Alert
+	// Resources is from the running node's status, or nil if no node is running.
+	Resources *api.ResourceStatus
 	// User is the user that the node will run as. It is set only if no node is running yet and the
 	// checks are run by a different user. Nil means the current user.
 	User *user.User
@@ -136,6 +139,8 @@ func (h *host) read(name string) string {
 type finding struct {
 	status        api.FindingStatus
 	found, advice string
+	// late marks a complaint about a delay, which the node's own stalls can cause too.
+	late bool
 }
 
 func fine(format string, arg ...any) finding {
@@ -160,6 +165,7 @@ var checks = []check{
 	{id: "inodes", name: "Free inodes", run: checkInodes},
 	{id: "fsync", name: "Disk durability", run: checkSync},
 	{id: "clock", name: "Clock", run: checkClock},
+	{id: "cpu", name: "CPU", run: checkCPU},
 	{id: "memory", name: "Memory", run: checkMemory},
 	{id: "kernel", name: "Kernel", run: checkKernel},
 	{id: "files", name: "Open files", run: checkFiles},
@@ -248,6 +254,7 @@ const grace = 200 * time.Millisecond
 // be interrupted.
 func (c check) result(ctx context.Context, machine *host, cfg *Config) api.Finding {
 	start := time.Now()
+	span := pace.From(ctx).Begin()
 
 	// The check's deadline comes before the limit, so that it can still report what it has found.
 	timeToReturn := min(grace, machine.checkTimeout/2)
@@ -257,18 +264,21 @@ func (c check) result(ctx context.Context, machine *host, cfg *Config) api.Findi
 	done := make(chan []finding, 1)
 	go func() { done <- c.run(limited, machine, cfg) }()
 
-	result := api.Finding{ID: c.id, Name: c.name}
+	var findings []finding
 	select {
-	case findings := <-done:
-		summarize(&result, findings)
+	case findings = <-done:
 	case <-time.After(machine.checkTimeout):
-		summarize(&result, []finding{{
+		findings = []finding{{
 			status: api.FindingProblem,
 			found:  fmt.Sprintf("The check took more than %v.", machine.checkTimeout),
 			advice: "Check whether the disk or a network file system is hanging.",
-		}})
+			late:   true,
+		}}
 	}
-	result.Took = time.Since(start)
+
+	result := api.Finding{ID: c.id, Name: c.name, Took: time.Since(start)}
+	evidence := stallEvidence(cfg.Resources, span.Stalled(), result.Took)
+	summarize(&result, discountDelays(findings, cfg.Resources, evidence))
 	return result
 }
 

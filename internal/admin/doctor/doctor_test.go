@@ -154,14 +154,18 @@ func TestSum(t *testing.T) {
 		{[]finding{fine("a."), skip("b.")}, api.Finding{Status: api.FindingOK, Found: "a. b."}},
 		{[]finding{skip("b.")}, api.Finding{Status: api.FindingSkipped, Found: "b."}},
 		{
-			[]finding{fine("a."), {api.FindingWarning, "w.", "do w."}, {api.FindingProblem, "p.", "do p."}},
+			[]finding{
+				fine("a."),
+				{status: api.FindingWarning, found: "w.", advice: "do w."},
+				{status: api.FindingProblem, found: "p.", advice: "do p."},
+			},
 			api.Finding{Status: api.FindingProblem, Found: "p. w.", Advice: "do p. do w."},
 		},
 		{
 			[]finding{
-				{api.FindingOK, "a.", "note."},
-				{api.FindingWarning, "w.", "do."},
-				{api.FindingWarning, "v.", "do."},
+				{status: api.FindingOK, found: "a.", advice: "note."},
+				{status: api.FindingWarning, found: "w.", advice: "do."},
+				{status: api.FindingWarning, found: "v.", advice: "do."},
 			},
 			api.Finding{Status: api.FindingWarning, Found: "w. v. a.", Advice: "do. note."},
 		},
@@ -203,4 +207,11 @@ func fakeHost(t *testing.T, files map[string]string) *host {
 		}
 	}
 	return machine
+}
+
+func TestPortOfRenamedProgram(t *testing.T) {
+	got := evaluatePort(requiredPort{port: nfsPort}, []listener{{port: nfsPort, owner: "holdfast-1.1"}})
+	if got.status != api.FindingOK {
+		t.Errorf("got %+v, want the port to count as Holdfast's own", got)
+	}
 }

@@ -149,12 +149,15 @@ func evaluateSync(times []time.Duration, device disk) []finding {
 		result.advice = cacheAdvice
 		result.found += " That is unusually fast for this kind of disk."
 	case median > syncVerySlow:
+		result.late = true
 		result.status = api.FindingProblem
 		result.advice = "Use a faster disk with power-loss protection: every client write waits for the disk."
 	case median > syncSlow:
+		result.late = true
 		result.status = api.FindingWarning
 		result.advice = "Use a faster disk with power-loss protection: every client write waits for the disk."
 	case longest > syncStall:
+		result.late = true
 		result.status = api.FindingWarning
 		result.advice = "Check what else is using the disk: clients notice these stalls."
 	}

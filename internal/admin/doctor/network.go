@@ -100,17 +100,20 @@ func evaluateSelf(self string, own []netip.Prefix, err error) finding {
 			found: fmt.Sprintf("The other nodes contact this node at %s, which is unreachable from here: %v.",
 				self, err),
 			advice: "If they cannot reach it either (run `holdfast status` there): " + advice,
+			late:   isTimeout(err),
 		}
 	}
 	return fine("The other nodes contact this node at %s, which is correct.", self)
 }
 
+func isTimeout(err error) bool {
+	var netErr net.Error
+	return errors.Is(err, context.DeadlineExceeded) || (errors.As(err, &netErr) && netErr.Timeout())
+}
+
 // evaluatePeer judges the results of roundTrip.
 func evaluatePeer(peer Peer, rtt time.Duration, err error) []finding {
 	var dnsErr *net.DNSError
-	var netErr net.Error
-	timedOut := errors.As(err, &netErr) && netErr.Timeout()
-
 	switch {
 	case errors.Is(err, syscall.ECONNREFUSED):
 		return []finding{{
@@ -130,12 +133,14 @@ func evaluatePeer(peer Peer, rtt time.Duration, err error) []finding {
 			status: api.FindingProblem,
 			found:  fmt.Sprintf("%s cannot be reached: %v.", peer.Name, err),
 			advice: "Add the name to /etc/hosts on all nodes, or use addresses.",
+			late:   isTimeout(err),
 		}}
-	case errors.Is(err, context.DeadlineExceeded) || timedOut:
+	case isTimeout(err):
 		return []finding{{
 			status: api.FindingProblem,
 			found:  fmt.Sprintf("%s is not responding at %s.", peer.Name, peer.Address),
 			advice: "Check that the machine is on and that no firewall between the nodes blocks the port.",
+			late:   true,
 		}}
 	case err != nil:
 		return []finding{{
@@ -148,9 +153,11 @@ func evaluatePeer(peer Peer, rtt time.Duration, err error) []finding {
 	result := fine("%s responds in %v.", peer.Name, rtt.Round(10*time.Microsecond))
 	switch {
 	case rtt > rttProblem:
+		result.late = true
 		result.status = api.FindingProblem
 		result.advice = "Nodes this far apart lose their leader at every network hiccup: move them closer together."
 	case rtt > rttWarning:
+		result.late = true
 		result.status = api.FindingWarning
 		result.advice = "Every write waits for a round trip to another data node, so expect slower writes. " +
 			"This does not matter for a witness."

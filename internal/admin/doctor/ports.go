@@ -8,6 +8,7 @@ import (
 	"os"
 	"slices"
 	"strconv"
+	"strings"
 
 	"github.com/prometheus/procfs"
 	"golang.org/x/sys/unix"
@@ -18,8 +19,9 @@ import (
 // portmapPort is the port of rpcbind (RFC 1833).
 const portmapPort = 111
 
-// ownName is the name of our own process.
-const ownName = "holdfast"
+// isOwnName reports whether a process name is that of Holdfast. The program's file may have a
+// suffix, such as its version.
+func isOwnName(name string) bool { return strings.HasPrefix(name, "holdfast") }
 
 // requiredPort is a port that the node needs to listen on.
 type requiredPort struct {
@@ -110,7 +112,7 @@ func evaluatePort(required requiredPort, have []listener) finding {
 		if !socket.clashes(required) {
 			continue
 		}
-		if socket.owner != ownName {
+		if !isOwnName(socket.owner) {
 			return evaluateTakenPort(required, socket.owner)
 		}
 		result = fine("Holdfast is listening on port %d (%s).", required.port, required.purpose)

@@ -1,0 +1,72 @@
+package doctor
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"holdfast/client/api"
+)
+
+// A node cannot time anything else if it is stalled for stalledPercent of the time, or throttled in
+// throttledPercent of the scheduler's periods. The status uses the same thresholds.
+const (
+	stalledPercent   = 20
+	throttledPercent = 50
+)
+
+// checkCPU warns only about a quota. Any busy machine has stalls, and severe ones raise an alert.
+func checkCPU(_ context.Context, _ *host, cfg *Config) []finding {
+	usage := cfg.Resources
+	if usage == nil {
+		return []finding{skip("This check needs a running node.")}
+	}
+	if usage.CPU.ThrottledPercent >= throttledPercent {
+		return []finding{shortage(api.ResourceCPU, quotaEvidence(&usage.CPU))}
+	}
+	return []finding{fine("The node was recently stalled %d%% of the time.", usage.CPU.StalledPercent)}
+}
+
+func quotaEvidence(cpu *api.CPUUsage) string {
+	return fmt.Sprintf("it hit its limit of %.3g CPUs in %d%% of all periods", cpu.Limit, cpu.ThrottledPercent)
+}
+
+// stallEvidence returns why a check could not measure delays, or "" if it could. stalled is the
+// part of took in which the node was stalled. usage may be nil.
+func stallEvidence(usage *api.ResourceStatus, stalled, took time.Duration) string {
+	switch {
+	case usage != nil && usage.CPU.ThrottledPercent >= throttledPercent:
+		return quotaEvidence(&usage.CPU)
+	case stalled > took*stalledPercent/100:
+		return fmt.Sprintf("it was stalled for %v during the check", min(stalled, took).Round(time.Millisecond))
+	case usage != nil && usage.CPU.StalledPercent >= stalledPercent:
+		return fmt.Sprintf("it was recently stalled %d%% of the time", usage.CPU.StalledPercent)
+	}
+	return ""
+}
+
+// discountDelays replaces complaints about delays with the node's own shortage, unless evidence is
+// empty. They remain warnings, because the shortage may hide a real fault.
+func discountDelays(findings []finding, usage *api.ResourceStatus, evidence string) []finding {
+	isLate := func(f finding) bool { return f.late }
+	if evidence == "" || !slices.ContainsFunc(findings, isLate) {
+		return findings
+	}
+
+	cause := shortage(api.ResourceCPU, evidence)
+	if usage != nil && usage.Scarce == api.ResourceMemory {
+		// Paging and garbage collection stall a node too.
+		cause = shortage(api.ResourceMemory, usage.Evidence)
+	}
+	cause.found = "This could not be measured. " + cause.found
+	return append(slices.DeleteFunc(findings, isLate), cause)
+}
+
+func shortage(resource api.Resource, evidence string) finding {
+	return finding{
+		status: api.FindingWarning,
+		found:  fmt.Sprintf("This node is short of %s: %s.", resource.Noun(), evidence),
+		advice: fmt.Sprintf("Give the node more %s, or stop other programs, and check again.", resource.Noun()),
+	}
+}
