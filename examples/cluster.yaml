@@ -1,6 +1,7 @@
 # A cluster file for "holdfast config apply -f FILE". With --delete, apply deletes any volume not listed.
 # "holdfast config diff -f FILE" previews the changes. "holdfast config show" prints the current file.
 cluster: holdfast                  # optional; prevents applying the file to another cluster
+# tick: 20ms                       # the shortest heartbeat interval; a failover takes about ten ticks
 
 nodes:                             # nodes that have joined; unlisted nodes do not change
   - {name: a, zone: rack1}         # a zone is a failure domain; copies are spread over zones

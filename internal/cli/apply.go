@@ -97,7 +97,7 @@ func (o *options) planFor(ctx context.Context, c *client.Client, file specFile) 
 	// Kubernetes claims come and go without an administrator, so the file does not change them.
 	next := spec.WithClaimsOf(&cfg.Spec)
 	planned := &plan{Revision: cfg.Revision, Changes: config.Diff(&cfg.Spec, next), spec: spec}
-	planned.warnings = next.NestingWarnings(&cfg.Spec)
+	planned.warnings = next.Warnings(&cfg.Spec)
 	if planned.Changes == nil {
 		planned.Changes = []config.Change{} // JSON must have [], not null
 	}

@@ -401,7 +401,7 @@ func (w Volumes) plan(ctx context.Context, old, next *config.Spec, force bool) (
 	}
 
 	warnings, err := w.checkServe(ctx, force, moved...)
-	warnings = append(warnings, next.NestingWarnings(old)...)
+	warnings = append(warnings, next.Warnings(old)...)
 	change.Warnings = warnings
 	return change, err
 }

@@ -9,6 +9,7 @@ import (
 	"reflect"
 	"slices"
 	"strings"
+	"time"
 
 	"holdfast/internal/wire/exportfs"
 )
@@ -87,6 +88,21 @@ func Diff(old, next *Spec) []Change {
 	d := new(differ)
 	d.compareSettings("" /* parent */, reflect.ValueOf(&before).Elem(), reflect.ValueOf(&after).Elem())
 	return d.changes
+}
+
+// Warnings returns the drawbacks of replacing old with s that need no confirmation.
+func (s *Spec) Warnings(old *Spec) []string {
+	// From this tick on, a failover keeps clients waiting for seconds.
+	const longTick = Duration(200 * time.Millisecond)
+
+	warnings := s.NestingWarnings(old)
+	if s.Tick >= longTick && s.Tick != old.Tick {
+		timing := Timing{Tick: s.Tick}
+		warnings = append(warnings, fmt.Sprintf(
+			"with a tick of %v, a failover takes about %v; slow nodes adapt without a longer tick",
+			s.Tick, timing.ElectionTimeout()))
+	}
+	return warnings
 }
 
 // Render formats changes for display, one per line, with each warning on its own line below.

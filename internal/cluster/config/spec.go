@@ -20,7 +20,7 @@ import (
 type Spec struct {
 	// Cluster is the cluster's name, which guards against applying a file to the wrong cluster.
 	Cluster string `json:"cluster,omitempty" check:"name"`
-	// Tick is the shortest interval between heartbeats, normally 20ms. A failover takes at least
+	// Tick is the shortest interval between heartbeats, normally 20ms. A failover takes about
 	// ten ticks. The nodes lengthen the interval by themselves while they or their links are slow.
 	Tick Duration `json:"tick,omitempty" min:"1ms" max:"10s" zero:"that it stays as it is" since:"18"`
 	// Nodes are the settings of nodes that have joined. Nodes that are not listed keep theirs.

@@ -352,8 +352,8 @@ func TestCheckAgainst(t *testing.T) {
 	}
 
 	located := Locate("spec.yaml", []byte(text), spec.CheckAgainst([]string{"a", "b", "c"}))
-	want = "spec.yaml:13:19: volumes[0].nodes[2]: node \"x\" not found; the nodes are a, b, c\n" +
-		"  13 |     nodes: [a, b, x]              # the nodes that hold them; by default the cluster chooses\n" +
+	want = "spec.yaml:14:19: volumes[0].nodes[2]: node \"x\" not found; the nodes are a, b, c\n" +
+		"  14 |     nodes: [a, b, x]              # the nodes that hold them; by default the cluster chooses\n" +
 		"     |                   ^"
 	if located == nil || !strings.HasPrefix(located.Error(), want) {
 		t.Errorf("got %v, want an error that starts with %s", located, want)

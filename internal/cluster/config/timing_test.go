@@ -60,3 +60,20 @@ func textOfError(err error) string {
 	}
 	return err.Error()
 }
+
+func TestLongTickWarning(t *testing.T) {
+	for _, tt := range []struct {
+		old, next time.Duration
+		want      int
+	}{
+		{next: 10 * time.Second, want: 1},
+		{next: 100 * time.Millisecond},
+		{old: time.Second, next: time.Second},
+		{old: time.Second},
+	} {
+		next := Spec{Tick: Duration(tt.next)}
+		if got := next.Warnings(&Spec{Tick: Duration(tt.old)}); len(got) != tt.want {
+			t.Errorf("from %v to %v: got %q, want %d warnings", tt.old, tt.next, got, tt.want)
+		}
+	}
+}
