@@ -155,7 +155,7 @@ func evaluatePeer(peer Peer, rtt time.Duration, err error) []finding {
 	case rtt > rttProblem:
 		result.late = true
 		result.status = api.FindingProblem
-		result.advice = "Nodes this far apart lose their leader at every network hiccup: move them closer together."
+		result.advice = "Nodes this far apart make every write and every failover slow: move them closer together."
 	case rtt > rttWarning:
 		result.late = true
 		result.status = api.FindingWarning

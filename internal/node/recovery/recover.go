@@ -132,7 +132,12 @@ func (r *Recoverer) Recover(ctx context.Context, requester string, request api.R
 // awaitSettledStatus waits until the cluster and every volume either has a leader or has clearly
 // lost its majority, and returns the status. alone is true if the cluster has no leader.
 func (r *Recoverer) awaitSettledStatus(ctx context.Context) (status api.Status, alone bool, err error) {
-	slack := pace.From(ctx).Slack()
+	// A node that has just started may not have applied the cluster's tick yet. Taking an election
+	// for a lost majority would discard copies, so the configured timing counts too.
+	const timeoutsPerElection = 4 // as in pace.Meter.Slack
+	floor := r.cfg.Cluster.State().TimingInForce()
+	configured := timeoutsPerElection * (floor.ElectionTimeout() - pace.DefaultElectionTimeout)
+	slack := max(pace.From(ctx).Slack(), configured)
 	longestElection := lostAfter + slack
 
 	limited, cancel := context.WithTimeout(ctx, lostTimeout+2*slack)

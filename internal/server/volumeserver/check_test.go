@@ -57,6 +57,7 @@ func TestCompare(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				host := nodesOnly(cluster.Node{Number: 1, Name: "a"}, cluster.Node{Number: 2, Name: "b"})
 				leader := &checker{environment: environment{host: host, node: Node{Number: 1, Name: "a"}, name: "v"}}
+				leader.ctx = t.Context()
 				tt.peer.ID = 2
 				tt.peer.Report = tt.report.Encode()
 				var skipped silentMembers
