@@ -24,8 +24,8 @@ type GroupLease struct {
 
 // SetGroupLease changes the GroupLease, unless it has changed since Revision.
 type SetGroupLease struct {
-	Revision uint64        `json:"revision"`
-	Length   time.Duration `json:"length_ns"`
+	Revision uint64        `json:"revision,omitempty"`
+	Length   time.Duration `json:"length_ns,omitempty"`
 	// FormerEnded means that no group can still run under a lease from before Revision.
 	FormerEnded bool `json:"former_ended,omitempty"`
 }

@@ -76,7 +76,7 @@ func TestSurface(t *testing.T) {
 		for line := range strings.Lines(string(text)) {
 			line = moved.Replace(strings.TrimSpace(line))
 			frozen[line] = true
-			if !now[line] {
+			if !now.holds(line) {
 				t.Errorf("changed or removed: %s", line)
 			}
 		}
@@ -101,6 +101,22 @@ func TestSurface(t *testing.T) {
 type lines map[string]bool
 
 func (l lines) add(format string, args ...any) { l[fmt.Sprintf(format, args...)] = true }
+
+// holds reports whether a statement is still true. An unnamed struct is spelled out in its line,
+// and may gain keys at its end, as a named one may.
+func (l lines) holds(statement string) bool {
+	fields, endsInStruct := strings.CutSuffix(statement, "}")
+	if l[statement] || !endsInStruct {
+		return l[statement]
+	}
+
+	for line := range l {
+		if strings.HasPrefix(line, fields+"; ") {
+			return true
+		}
+	}
+	return false
+}
 
 // surface describes what this build stores, sends and offers to its users.
 func surface(t *testing.T) lines {
