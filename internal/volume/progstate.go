@@ -29,7 +29,7 @@ func (tx *Tx) Put(prog byte, key, value []byte) {
 func (tx *Tx) Get(prog byte, key []byte) (value []byte, ok bool) {
 	value, err := tx.meta.Store.Get(programKey(prog, key))
 	if err != nil {
-		tx.meta.Fail("read program state", err)
+		_ = tx.meta.Fail("read program state", err) // the transaction keeps the error
 		return nil, false
 	}
 	return value, true

@@ -56,7 +56,9 @@ func (c *cluster) linked(t testing.TB) map[uint64]*link.Mux {
 func TestLink(t *testing.T) {
 	ends := map[string]func(c *cluster, p *testProxy, ports map[uint64]*link.Mux){
 		"leader changes": func(c *cluster, _ *testProxy, _ map[uint64]*link.Mux) { c.leader.set(3) },
-		"server resets":  func(c *cluster, _ *testProxy, _ map[uint64]*link.Mux) { c.nodes[2].server.AbandonConns(true)() },
+		"server resets": func(c *cluster, _ *testProxy, _ map[uint64]*link.Mux) {
+			c.nodes[2].server.AbandonConns(true)()
+		},
 		"server closes": func(c *cluster, _ *testProxy, _ map[uint64]*link.Mux) {
 			c.nodes[2].server.AbandonConns(false)()
 		},
