@@ -94,6 +94,10 @@ func TestGroupPlacement(t *testing.T) {
 	spec.Failback.Policy = config.FailbackAuto
 	b.must(Command{SetGroup: &SetGroup{Spec: spec}})
 	follow(b, runners)
+	holder(two) // although node a has been healthy for an hour
+
+	runners.Now = b.now.Add(time.Duration(spec.Failback.After))
+	follow(b, runners)
 	holder(1)
 
 	spec.Stopped = true

@@ -250,9 +250,15 @@ func (s *State) planExpired(group *FailoverGroup, runners *Runners) GroupPlan {
 // planMove returns the plan for a healthy group, which moves only if Place chooses another node.
 func (s *State) planMove(group *FailoverGroup, runners *Runners) GroupPlan {
 	eligible, _ := s.eligibleRunners(group, runners)
+
+	// As for a volume, the delay of a failback starts anew with each move. A preferred node that
+	// has stayed healthy would otherwise undo a drill or a manual move at once.
 	since := map[uint64]time.Time{}
 	for _, number := range eligible {
 		since[number] = runners.Nodes[number].Since
+		if group.Since.After(since[number]) {
+			since[number] = group.Since
+		}
 	}
 
 	observed := Observation{Leader: group.Holder, Eligible: eligible, EligibleSince: since, Now: runners.Now}

@@ -171,7 +171,7 @@ const (
 type Failback struct {
 	// Policy is whether to return to a preferred node automatically.
 	Policy string `json:"policy,omitempty" default:"manual" enum:"manual,auto" flag:"failback policy"`
-	// After is how long a preferred node must have been stable.
+	// After is how long a preferred node must have been stable, counted from the last move.
 	After Duration `json:"after,omitempty" default:"5m" max:"720h"`
 }
 
