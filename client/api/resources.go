@@ -92,7 +92,11 @@ type NetworkUsage struct {
 // LongWaits describes the waits of 2 seconds or more that have ended in the last 20 seconds. They
 // include the time in queues, but not that for rate limits, name services and other clients.
 type LongWaits struct {
+	// Longest is the longest wait that a node has measured, or 0.
 	Longest time.Duration `json:"longest_ns"`
+	// Estimated is the longest wait in a client whose writes a node was holding back, or 0. The
+	// node cannot see that queue, and assumes that it has 64 requests.
+	Estimated time.Duration `json:"estimated_ns,omitempty"`
 	// FirstAgo and LastAgo say how long ago the first and the last of them ended.
 	FirstAgo time.Duration `json:"first_ago_ns"`
 	LastAgo  time.Duration `json:"last_ago_ns"`

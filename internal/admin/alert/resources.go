@@ -305,7 +305,7 @@ var requestsSlow = eachVolume(func(status *view, volume *api.VolumeStatus, found
 
 	// The alert has no node, so that it stays the same when the leader changes.
 	alert := api.Alert{
-		Text:   "clients have repeatedly waited for up to " + formatDuration(volume.LongWaits.Longest),
+		Text:   "clients have repeatedly waited for up to " + longestWaitText(volume.LongWaits),
 		Remedy: "Find the load with `holdfast top`, and the cause with `journalctl -u holdfast -g slow` on its leader",
 	}
 	if node := status.bottleneck(volume); node != nil {
@@ -315,6 +315,14 @@ var requestsSlow = eachVolume(func(status *view, volume *api.VolumeStatus, found
 	}
 	found(alert)
 })
+
+// longestWaitText prefers a measurement to an estimate.
+func longestWaitText(waits api.LongWaits) string {
+	if waits.Longest > 0 {
+		return formatDuration(waits.Longest)
+	}
+	return "an estimated " + formatDuration(waits.Estimated)
+}
 
 // severeShortage builds a rule for nodes that cannot keep time, or may be killed, for lack of a
 // resource. condition ends the alert's text.

@@ -107,5 +107,13 @@ func TestWaits(t *testing.T) {
 				t.Errorf("step %d: got %+v, want %+v", i, got, step.want)
 			}
 		}
+
+		waits.RecordEstimate(5 * s)
+		time.Sleep(s)
+		waits.Record(2 * s)
+		want := api.LongWaits{Longest: 2 * s, Estimated: 5 * s, FirstAgo: s}
+		if got := waits.Recent(); got != want {
+			t.Errorf("with an estimate: got %+v, want %+v", got, want)
+		}
 	})
 }

@@ -20,24 +20,35 @@ type Waits struct {
 }
 
 type endedWait struct {
-	at      time.Time
-	longest time.Duration
+	at                 time.Time
+	longest, estimated time.Duration
 }
 
 // Record notes a wait that has just ended. It ignores one that is shorter than LongWait.
 func (w *Waits) Record(waited time.Duration) {
-	if waited < LongWait {
-		return
+	if waited >= LongWait {
+		w.add(endedWait{at: time.Now(), longest: waited})
 	}
+}
+
+// RecordEstimate is like Record for a wait that could not be measured.
+func (w *Waits) RecordEstimate(waited time.Duration) {
+	if waited >= LongWait {
+		w.add(endedWait{at: time.Now(), estimated: waited})
+	}
+}
+
+func (w *Waits) add(ended endedWait) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 
-	if second := &w.seconds[w.newest]; time.Since(second.at) < time.Second {
-		second.longest = max(second.longest, waited)
+	if second := &w.seconds[w.newest]; ended.at.Sub(second.at) < time.Second {
+		second.longest = max(second.longest, ended.longest)
+		second.estimated = max(second.estimated, ended.estimated)
 		return
 	}
 	w.newest = (w.newest + 1) % len(w.seconds)
-	w.seconds[w.newest] = endedWait{at: time.Now(), longest: waited}
+	w.seconds[w.newest] = ended
 }
 
 // Recent summarizes the waits of the last api.ResourceWindow. It returns zero if there were none.
@@ -48,7 +59,8 @@ func (w *Waits) Recent() api.LongWaits {
 	var all api.LongWaits
 	for _, second := range &w.seconds {
 		if ago := time.Since(second.at); ago < api.ResourceWindow {
-			all = mergeWaits(all, api.LongWaits{Longest: second.longest, FirstAgo: ago, LastAgo: ago})
+			one := api.LongWaits{Longest: second.longest, Estimated: second.estimated, FirstAgo: ago, LastAgo: ago}
+			all = mergeWaits(all, one)
 		}
 	}
 	return all
@@ -57,14 +69,15 @@ func (w *Waits) Recent() api.LongWaits {
 // mergeWaits combines two summaries, either of which may be zero.
 func mergeWaits(a, b api.LongWaits) api.LongWaits {
 	switch {
-	case a.Longest == 0:
+	case a == api.LongWaits{}:
 		return b
-	case b.Longest == 0:
+	case b == api.LongWaits{}:
 		return a
 	}
 	return api.LongWaits{
-		Longest:  max(a.Longest, b.Longest),
-		FirstAgo: max(a.FirstAgo, b.FirstAgo),
-		LastAgo:  min(a.LastAgo, b.LastAgo),
+		Longest:   max(a.Longest, b.Longest),
+		Estimated: max(a.Estimated, b.Estimated),
+		FirstAgo:  max(a.FirstAgo, b.FirstAgo),
+		LastAgo:   min(a.LastAgo, b.LastAgo),
 	}
 }

@@ -109,6 +109,7 @@ func (q *requests) Handle(c *rpc.Conn, rec rpc.Record) {
 	defer q.replica.catch()
 
 	q.stalls.waits.Record(c.Waited()) // in case the request is never admitted
+	q.stalls.waits.RecordEstimate(c.Backlog())
 	req := &request{owner: q, conn: connOf(c), record: rec, arrived: time.Now(), queued: c.Waited()}
 	if rpc.FlavorOf(rec.Bytes()) == rpc.AuthGSS {
 		req.stage = verifying

@@ -470,6 +470,13 @@ func (c *Conn) congestedLocked() bool {
 	return c.inflight >= c.cfg.MaxInflight || tooManyUnread
 }
 
+// hasCalls reports whether any call of the peer is in flight.
+func (c *Conn) hasCalls() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.inflight > 0
+}
+
 // recordDone accounts for the end of a call of n bytes, and wakes the reader if it has paused at
 // MaxInflight.
 func (c *Conn) recordDone(n int) {

@@ -78,10 +78,7 @@ func (c *Conn) reserveCall(recordBytes int) (Reservation, error) {
 
 	// A client with no call in flight can renew its lease, even if others have filled the pool.
 	// Any other call keeps its place in the queue.
-	c.mu.Lock()
-	idle := c.inflight == 0
-	c.mu.Unlock()
-	if idle && recordBytes <= firstBufferBytes {
+	if !c.hasCalls() && recordBytes <= firstBufferBytes {
 		pool.Overdraw(c.owner(), bytes)
 		return Reservation{conn: c, pool: pool, bytes: bytes}, nil
 	}

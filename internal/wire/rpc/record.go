@@ -30,7 +30,10 @@ type recordReader struct {
 	receivedAny bool // data has arrived
 
 	unpaid pace.Cost     // of the records that were read since the last turn
-	waited time.Duration // for the last turn, and for memory
+	waited time.Duration // see Conn.Waited
+	// large is set if the current record exceeds smallBytes. Only such records add to backlog.
+	large   bool
+	backlog backlog
 	// reserved is the node's memory for the current record, until a Record takes it over.
 	reserved Reservation
 }
@@ -62,7 +65,7 @@ func (r *recordReader) next() ([]byte, error) {
 		return nil, err
 	}
 
-	var queued time.Duration // for turns and memory, over all fragments
+	var queued time.Duration // over all fragments
 
 	// These are set once the record holds memory of the node.
 	var deadline time.Time
@@ -74,6 +77,9 @@ func (r *recordReader) next() ([]byte, error) {
 		size, last, err := r.readMark(first)
 		if err != nil {
 			return fail(err)
+		}
+		if !r.receivedAny {
+			queued = r.conn.unreadFor()
 		}
 		r.receivedAny = true
 
@@ -90,6 +96,9 @@ func (r *recordReader) next() ([]byte, error) {
 				return fail(err)
 			}
 		}
+
+		r.large = taken+size > smallBytes
+		overlaps := r.large && r.conn.hasCalls()
 
 		// The peer is not to blame for these waits.
 		stopWatching()
@@ -108,6 +117,9 @@ func (r *recordReader) next() ([]byte, error) {
 		waited := time.Since(began)
 		queued += waited
 		r.waited = max(r.waited, queued) // a pipelined record shares the wait of the one before
+		if r.large {
+			r.backlog.add(began, waited, overlaps)
+		}
 
 		if !r.reserved.IsEmpty() {
 			// Each fragment has a timeout of its own, so tiny ones could keep the memory forever.

@@ -16,10 +16,6 @@ import (
 // get a far smaller share than a client with many connections.
 const maxUnpaid pace.Cost = 16
 
-// Waited returns how long the current call has waited for its turn, and for memory, before it was
-// handled. It may be called only from Handle.
-func (c *Conn) Waited() time.Duration { return c.reader.waited }
-
 // passTurnstile waits until the node can afford work for the peer, and returns how long that took.
 func (c *Conn) passTurnstile(cost pace.Cost) time.Duration {
 	client := c.remote.Addr()
