@@ -3,6 +3,7 @@ package sim
 import (
 	"time"
 
+	"holdfast/internal/base/pace"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/raft/core"
 )
@@ -20,10 +21,7 @@ func (w *World) maxLease() time.Duration {
 
 // noteTiming records how much longer than by default a change of leader may take.
 func (w *World) noteTiming(timing core.Timing) {
-	const timeoutsPerElection = 4 // as in pace.Meter.Slack
-
-	excess := timing.ElectionTimeout() - core.DefaultTiming().ElectionTimeout()
-	slack := timeoutsPerElection * int64(excess)
+	slack := int64(pace.SlackFor(timing.ElectionTimeout()))
 
 	// A timing counts for as long as an outage that it has prolonged can last.
 	if slack >= w.slack || w.now > w.slackSeenAt+w.slack+2*timeout {

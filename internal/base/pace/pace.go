@@ -115,9 +115,12 @@ func (m *Meter) Allowance() time.Duration {
 
 // Slack returns how much longer than by default a change of leader may take at present. A timeout
 // around an election, a transfer of leadership or a change of members adds it.
-func (m *Meter) Slack() time.Duration {
+func (m *Meter) Slack() time.Duration { return SlackFor(m.Timing().ElectionTimeout) }
+
+// SlackFor is like Meter.Slack for a given election timeout.
+func SlackFor(electionTimeout time.Duration) time.Duration {
 	// One timeout ends the lease, a member with low priority waits for two more, and a split vote
 	// costs another.
 	const timeoutsPerElection = 4
-	return timeoutsPerElection * m.Allowance()
+	return timeoutsPerElection * max(electionTimeout-DefaultElectionTimeout, 0)
 }

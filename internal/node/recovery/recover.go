@@ -134,9 +134,8 @@ func (r *Recoverer) Recover(ctx context.Context, requester string, request api.R
 func (r *Recoverer) awaitSettledStatus(ctx context.Context) (status api.Status, alone bool, err error) {
 	// A node that has just started may not have applied the cluster's tick yet. Taking an election
 	// for a lost majority would discard copies, so the configured timing counts too.
-	const timeoutsPerElection = 4 // as in pace.Meter.Slack
 	floor := r.cfg.Cluster.State().TimingInForce()
-	configured := timeoutsPerElection * (floor.ElectionTimeout() - pace.DefaultElectionTimeout)
+	configured := pace.SlackFor(floor.ElectionTimeout())
 	slack := max(pace.From(ctx).Slack(), configured)
 	longestElection := lostAfter + slack
 

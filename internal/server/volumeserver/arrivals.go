@@ -1,9 +1,12 @@
 package volumeserver
 
 import (
+	"context"
 	"net/netip"
 	"sync"
 	"time"
+
+	"holdfast/internal/base/limit"
 )
 
 const (
@@ -24,48 +27,22 @@ const (
 // thousands of clients, it would fall behind by so many seconds that the leader seemed to hang.
 type arrivals struct {
 	tokens chan struct{}
-
-	mu    sync.Mutex
-	hosts map[netip.Addr]*hostArrivals
-}
-
-// hostArrivals has the tokens of one address, which a connection takes first.
-type hostArrivals struct {
-	tokens chan struct{}
-	conns  int // that have a token or wait for one
+	hosts  *limit.Semaphores // a connection takes a slot of its address first
 }
 
 func newArrivals() *arrivals {
-	return &arrivals{tokens: make(chan struct{}, maxArrivals), hosts: make(map[netip.Addr]*hostArrivals)}
-}
-
-// count changes the number of an address's connections, and returns its tokens.
-func (a *arrivals) count(client netip.Addr, change int) chan struct{} {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-
-	host := a.hosts[client]
-	if host == nil {
-		host = &hostArrivals{tokens: make(chan struct{}, maxHostArrivals)}
-		a.hosts[client] = host
-	}
-	host.conns += change
-	if host.conns == 0 {
-		delete(a.hosts, client)
-	}
-	return host.tokens
+	return &arrivals{tokens: make(chan struct{}, maxArrivals), hosts: limit.NewSemaphores(maxHostArrivals)}
 }
 
 // enter waits until there is room for a connection. leave may be called more than once.
 func (a *arrivals) enter(client netip.Addr) (leave func()) {
-	hostTokens := a.count(client, 1)
-	hostTokens <- struct{}{}
+	// As at the turnstile, the wait cannot be canceled.
+	a.hosts.Acquire(context.Background(), client, 1)
 	a.tokens <- struct{}{}
 
 	release := sync.OnceFunc(func() {
 		<-a.tokens
-		<-hostTokens
-		a.count(client, -1)
+		a.hosts.Release(client, 1)
 	})
 	timer := time.AfterFunc(arrivalTimeout, release)
 	return func() {

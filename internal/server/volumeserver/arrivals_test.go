@@ -27,8 +27,9 @@ func TestArrivalsFollowTheLog(t *testing.T) {
 			}
 			time.Sleep(2 * test.logLatency)
 			synctest.Wait()
-			if len(queue.tokens) != 0 || len(queue.hosts) != 0 {
-				t.Errorf("%d tokens and %d hosts are left", len(queue.tokens), len(queue.hosts))
+			hostIsFree := queue.hosts.Available(netip.MustParseAddr("10.0.0.0"), maxHostArrivals)
+			if len(queue.tokens) != 0 || !hostIsFree {
+				t.Errorf("%d tokens are left, and a host has all of its slots: %t", len(queue.tokens), hostIsFree)
 			}
 		})
 	}
