@@ -9,7 +9,8 @@ import (
 
 // maxPairStep limits one change of the lease in a pair. Each node waits for half of the lease in
 // its own state before it fences, and the follower may not know of the last commit. The difference
-// must stay well below the head start of the node that fences first.
+// must stay well below the head start of the node that fences first. Only an administrator's
+// change of the tick takes a larger step.
 const maxPairStep = 2 * time.Second
 
 // PlanLease returns the command, if any, that adapts the length of the groups' leases to the timing
@@ -26,8 +27,11 @@ func (a *Arbiter) PlanLease(state *cluster.State, now, electionTimeout time.Dura
 		a.leaseRevision = lease.Revision
 		a.leaseChangedAt = now
 	}
-	// A node of a pair may have kept a lease of the former length during a stall of this arbiter.
-	unchangedFor := now - max(a.leaseChangedAt, a.stallEndedAt)
+	unchangedFor := now - a.leaseChangedAt
+	if len(state.Nodes) == 2 {
+		// Either node may have kept a lease of the former length during a stall of this arbiter.
+		unchangedFor = min(unchangedFor, now-a.stallEndedAt)
+	}
 
 	// A starved holder needs a longer lease even if the other nodes elect their leaders quickly.
 	var longestRun time.Duration

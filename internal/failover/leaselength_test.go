@@ -64,3 +64,20 @@ func TestLeaseOfStarvedHolder(t *testing.T) {
 		}
 	}
 }
+
+// TestFormerLeaseAfterStall checks that a stall keeps a former lease in force only with two nodes.
+func TestFormerLeaseAfterStall(t *testing.T) {
+	for nodes, want := range map[int]int{2: 0, 3: 1} {
+		state := &cluster.State{
+			Version:    clusterversion.AdaptiveTiming,
+			Nodes:      make([]cluster.Node, nodes),
+			Failover:   []cluster.FailoverGroup{{Spec: config.NewGroup("x"), Holder: 2, Epoch: 1}},
+			GroupLease: cluster.GroupLease{Length: 6 * time.Second, Former: 20 * time.Second},
+		}
+		var arbiter Arbiter
+		arbiter.Begin(1, 0)
+		if got := arbiter.PlanLease(state, time.Hour, 0 /* electionTimeout */); len(got) != want {
+			t.Errorf("%d nodes: got %d commands, want %d", nodes, len(got), want)
+		}
+	}
+}

@@ -50,13 +50,15 @@ const (
 	diskDelay  = 3 * time.Second
 	// retryInterval is the delay before a failed order is repeated.
 	retryInterval = 2 * time.Second
-	// stallThreshold is the gap between reports after which this machine assumes that it was
-	// stalled itself, and does not blame the other node for the silence.
-	stallThreshold = 2 * time.Second
 )
 
 // silenceLimit returns how long the other node must be unresponsive before it is considered lost.
 func (v *View) silenceLimit() time.Duration { return v.GroupLease / 2 }
+
+// stallThreshold returns the gap between reports after which this machine assumes that it was
+// stalled itself, and does not blame the other node for the silence. It grows with silenceLimit, or
+// the pauses that have lengthened that limit would keep the machine from ever reaching it.
+func (v *View) stallThreshold() time.Duration { return v.GroupLease / 3 }
 
 // Reason explains why a node continued alone.
 type Reason uint8
@@ -269,7 +271,7 @@ func (n *Node) sameDisk(view *View) bool {
 // HandleReport processes a report on the devices and returns the next order for them. reason is set
 // if this node has continued alone as a result.
 func (n *Node) HandleReport(view *View, report Report) (order Order, reason Reason) {
-	if view.Now-n.lastReportAt > stallThreshold {
+	if view.Now-n.lastReportAt > view.stallThreshold() {
 		// This machine was probably stalled, so the other node's silence until now does not count
 		// toward fencing it.
 		n.awakeSince = view.Now
