@@ -327,15 +327,15 @@ func (r *Replica) catchUpBytes() int64 {
 // withCore runs a function with exclusive access to the Core.
 func (r *Replica) checkpoint(ctx context.Context, withCore func(func(now int64)) error) error {
 	// The counters are read first, so that entries logged meanwhile count toward the next
-	// checkpoint.
-	loggedBytes := r.uncheckpointedBytes.Load()
+	// checkpoint. The count starts anew, or the first such entry would request that checkpoint.
+	loggedBytes := r.uncheckpointedBytes.Swap(0)
 	burstBytes := r.burst.totalBytes.Load()
 	trim := r.trimRequested.Swap(false)
 	index, err := r.checkpointState(ctx)
 	if err != nil || index == 0 {
+		r.uncheckpointedBytes.Add(loggedBytes)
 		return err
 	}
-	r.uncheckpointedBytes.Add(-loggedBytes)
 	r.burst.checkpointedBytes.Store(burstBytes)
 
 	// Entries are kept for lagging members back to the index laggingFloor, and for those that are

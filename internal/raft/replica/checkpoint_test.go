@@ -46,6 +46,31 @@ func TestCheckpointFollowsBurst(t *testing.T) {
 	})
 }
 
+// TestSlowCheckpointIsNotRepeated logs a small entry while a checkpoint is running.
+func TestSlowCheckpointIsNotRepeated(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		checkpoints := make(chan uint64, 1)
+		checkpoints <- 0 // holds up the first checkpoint
+		group := newCluster(t, 1, func(cfg *Config) {
+			cfg.CheckpointInterval = time.Hour
+			cfg.CheckpointBytes = 1 << 20
+			cfg.StateMachine = watchedSM{cfg.StateMachine, checkpoints}
+		})
+		for _, bytes := range []int{100, 1 << 20, 100} {
+			group.mustDo(group.leader(), bytes)
+			synctest.Wait()
+		}
+
+		<-checkpoints
+		<-checkpoints
+		select {
+		case <-checkpoints:
+			t.Error("a second checkpoint follows the first")
+		case <-time.After(time.Second):
+		}
+	})
+}
+
 func TestBurst(t *testing.T) {
 	for _, tt := range []struct {
 		name        string

@@ -242,13 +242,13 @@ func (sp *space) freePacks() {
 
 	own := sp.own.Load()
 	enoughSpace := own.Free/2 > own.Reserve && !own.Below
+	if busy && enoughSpace {
+		// Each checkpoint would release another pack of a long copy, and so cause the next.
+		return
+	}
 
 	// Parts of packs become free when entries are applied, or when the start of the log advances.
-	logTrimmed := first != sp.swept.first
-	newEntries := applied != sp.swept.applied
-	canWait := busy && enoughSpace
-	dueForEntries := newEntries && !canWait
-	if !logTrimmed && !dueForEntries {
+	if first == sp.swept.first && applied == sp.swept.applied {
 		return
 	}
 
