@@ -9,8 +9,8 @@ import (
 	"holdfast/client/api"
 )
 
-// A node cannot time anything else if it is stalled for stalledPercent of the time, or throttled in
-// throttledPercent of the scheduler's periods. The status uses the same thresholds.
+// A node cannot time anything else if it is stalled for stalledPercent of the time. Its quota is
+// too small if it is throttled in throttledPercent of the scheduler's periods.
 const (
 	stalledPercent   = 20
 	throttledPercent = 50
@@ -36,8 +36,6 @@ func quotaEvidence(cpu *api.CPUUsage) string {
 // part of took in which the node was stalled. usage may be nil.
 func stallEvidence(usage *api.ResourceStatus, stalled, took time.Duration) string {
 	switch {
-	case usage != nil && usage.CPU.ThrottledPercent >= throttledPercent:
-		return quotaEvidence(&usage.CPU)
 	case stalled > took*stalledPercent/100:
 		return fmt.Sprintf("it was stalled for %v during the check", min(stalled, took).Round(time.Millisecond))
 	case usage != nil && usage.CPU.StalledPercent >= stalledPercent:
@@ -46,21 +44,37 @@ func stallEvidence(usage *api.ResourceStatus, stalled, took time.Duration) strin
 	return ""
 }
 
-// discountDelays replaces complaints about delays with the node's own shortage, unless evidence is
-// empty. They remain warnings, because the shortage may hide a real fault.
-func discountDelays(findings []finding, usage *api.ResourceStatus, evidence string) []finding {
+// discountDelays adds the node's own shortage to complaints about delays. The complaints stay,
+// because the shortage may hide a real fault. They become warnings only if there is evidence of
+// stalls, since a throttled node may still be prompt.
+func discountDelays(findings []finding, usage *api.ResourceStatus, stalls string) []finding {
 	isLate := func(f finding) bool { return f.late }
-	if evidence == "" || !slices.ContainsFunc(findings, isLate) {
+	if !slices.ContainsFunc(findings, isLate) {
 		return findings
 	}
 
-	cause := shortage(api.ResourceCPU, evidence)
-	if usage != nil && usage.Scarce == api.ResourceMemory {
+	var cause finding
+	switch {
+	case stalls != "" && usage != nil && usage.Scarce == api.ResourceMemory:
 		// Paging and garbage collection stall a node too.
 		cause = shortage(api.ResourceMemory, usage.Evidence)
+	case usage != nil && usage.CPU.ThrottledPercent >= throttledPercent:
+		cause = shortage(api.ResourceCPU, quotaEvidence(&usage.CPU))
+	case stalls != "":
+		cause = shortage(api.ResourceCPU, stalls)
+	default:
+		return findings
 	}
-	cause.found = "This could not be measured. " + cause.found
-	return append(slices.DeleteFunc(findings, isLate), cause)
+	cause.found += " That can cause delays."
+
+	for i := range findings {
+		if findings[i].late && stalls != "" {
+			findings[i].status = api.FindingWarning
+		}
+	}
+
+	// Among the warnings, the shortage is the first thing to fix.
+	return slices.Insert(findings, 0, cause)
 }
 
 func shortage(resource api.Resource, evidence string) finding {

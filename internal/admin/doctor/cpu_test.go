@@ -13,7 +13,7 @@ import (
 	"holdfast/internal/base/pace"
 )
 
-// TestShortOfCPU checks that a starved node blames itself for delays, and only for delays.
+// TestShortOfCPU checks that a starved node adds its shortage to delays, and only to delays.
 func TestShortOfCPU(t *testing.T) {
 	slow := func(context.Context, *host, *Config) []finding {
 		time.Sleep(time.Second)
@@ -39,7 +39,10 @@ func TestShortOfCPU(t *testing.T) {
 		{name: "calm", run: slow, want: api.FindingProblem, found: "b responds in 1s"},
 		{name: "stalled", run: slow, stalls: true, want: api.FindingWarning, found: "CPU: it was stalled for 1s"},
 		{name: "stalled before", run: slow, cpu: busy, want: api.FindingWarning, found: "stalled 30%"},
-		{name: "throttled", run: slow, cpu: throttled, want: api.FindingWarning, found: "0.03 CPUs"},
+		{name: "throttled", run: slow, cpu: throttled, want: api.FindingProblem, found: "0.03 CPUs"},
+		{name: "both", run: slow, cpu: throttled, stalls: true, want: api.FindingWarning, found: "0.03 CPUs"},
+		{name: "dead peer, throttled", run: slow, cpu: throttled, want: api.FindingProblem, found: "c is not resp"},
+		{name: "dead peer, stalled", run: slow, stalls: true, want: api.FindingWarning, found: "c is not resp"},
 		{name: "refused", run: refused, cpu: throttled, want: api.FindingProblem, found: "b refuses"},
 		{name: "quota", run: checkCPU, cpu: throttled, want: api.FindingWarning, found: "short of CPU"},
 		{name: "busy host", run: checkCPU, cpu: busy, want: api.FindingOK, found: "stalled 30%"},
