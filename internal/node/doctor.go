@@ -2,7 +2,6 @@ package node
 
 import (
 	"context"
-	"time"
 
 	"holdfast/client/api"
 	"holdfast/internal/admin/doctor"
@@ -14,9 +13,6 @@ import (
 
 // doctor implements api.OpDoctor.
 func (n *Node) doctor(ctx context.Context, _ api.None) ([]api.Finding, error) {
-	limited, cancel := context.WithTimeout(ctx, 2*doctor.Limit+time.Second)
-	defer cancel()
-
 	state := n.state()
 	cfg := doctor.Config{Data: n.local.Data, Listen: n.local.Listen, Self: n.id.PeerAddress}
 	cfg.Cache = uint64(cacheBytes(n.local, n.memory))
@@ -28,7 +24,7 @@ func (n *Node) doctor(ctx context.Context, _ api.None) ([]api.Finding, error) {
 	}
 	cfg.MetricsProblem = n.metricsPort.problem()
 
-	status := n.Status(limited, false /* local */)
+	status := n.Status(ctx, false /* local */)
 	cfg.Alerts = status.Alerts
 	if self := status.NodeNamed(status.Node); self != nil {
 		cfg.Resources = self.Resources
@@ -57,7 +53,9 @@ func (n *Node) doctor(ctx context.Context, _ api.None) ([]api.Finding, error) {
 		}
 	}
 
-	return doctor.Run(pace.With(limited, n.pace), cfg), nil
+	// The status and each check limit their own time. With a common deadline, a silent peer could
+	// leave no time for the checks.
+	return doctor.Run(pace.With(ctx, n.pace), cfg), nil
 }
 
 // kerberosFacts collects what the doctor needs to check a volume's Kerberos setup.
