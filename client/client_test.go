@@ -1,13 +1,19 @@
 package client
 
 import (
+	"context"
 	"errors"
+	"fmt"
+	"net"
+	"net/http"
+	"net/http/httptest"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
 
+	"holdfast/client/api"
 	"holdfast/internal/network/identity"
 	"holdfast/internal/raft/durable"
 )
@@ -57,5 +63,32 @@ func TestOtherModule(t *testing.T) {
 func TestWitnessBit(t *testing.T) {
 	if (identity.Peer{Node: durable.WitnessBit | 3}).RefuseWitness() == nil {
 		t.Error("RefuseWitness accepts a node with durable.WitnessBit, so Remote would not recognize a witness")
+	}
+}
+
+// TestBriefStatusOfOldNode checks that a node without the parameter "fresh" is asked for a status
+// that it does not cache.
+func TestBriefStatusOfOldNode(t *testing.T) {
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		switch query := r.URL.Query(); {
+		case query.Has("fresh"):
+			http.Error(w, `{"error": "unknown parameter"}`, http.StatusBadRequest)
+		case query.Has("brief"):
+			fmt.Fprint(w, `{"revision": 1}`)
+		default:
+			fmt.Fprint(w, `{"revision": 2}`)
+		}
+	}))
+	defer server.Close()
+
+	dial := func(ctx context.Context) (net.Conn, error) {
+		return new(net.Dialer).DialContext(ctx, "tcp", server.Listener.Addr().String())
+	}
+	client := (*Client)(api.NewConn("a", "" /* by */, dial))
+	defer client.Close()
+
+	status, err := client.BriefStatus(t.Context(), false /* local */)
+	if err != nil || status.Revision != 2 {
+		t.Errorf("got revision %d, %v; want 2", status.Revision, err)
 	}
 }

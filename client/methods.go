@@ -2,6 +2,8 @@ package client
 
 import (
 	"context"
+	"errors"
+	"net/http"
 
 	"holdfast/client/api"
 )
@@ -12,6 +14,18 @@ import (
 // Status returns the cluster's status, or only the responding node's view if local is set.
 func (c *Client) Status(ctx context.Context, local bool) (api.Status, error) {
 	return api.OpStatus.Call(ctx, c.conn(), api.StatusOptions{Local: local})
+}
+
+// BriefStatus is like Status for callers that do not need the lists of clients, which may have
+// thousands of entries. Only a node of release 1.0 may still send them.
+func (c *Client) BriefStatus(ctx context.Context, local bool) (api.Status, error) {
+	// A local status is always fresh.
+	status, err := api.OpStatus.Call(ctx, c.conn(), api.StatusOptions{Local: local, Brief: true, Fresh: !local})
+	if refusal, ok := errors.AsType[*api.Error](err); ok && refusal.Status == http.StatusBadRequest {
+		// In release 1.0, only a full status is fresh.
+		return c.Status(ctx, local)
+	}
+	return status, err
 }
 
 // Events returns the events after a sequence number. If wait is set and there are none, it waits

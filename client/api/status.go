@@ -485,6 +485,8 @@ type StatusOptions struct {
 	Local bool `json:"local,omitempty"`
 	// Brief omits the lists of clients. It is for frequent polling, and may be half a second old.
 	Brief bool `json:"brief,omitempty"`
+	// Fresh makes a brief status as recent as a full one. Release 1.0 rejects it.
+	Fresh bool `json:"fresh,omitempty"`
 }
 
 // EventOptions select events.

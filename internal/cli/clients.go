@@ -35,7 +35,7 @@ Exit code: 0 if the clients were listed, 1 otherwise.`,
 		Args:              cobra.MaximumNArgs(1),
 		ValidArgsFunction: o.complete(volumeNames),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			status, err := ask(cmd, o, o.status)
+			status, err := ask(cmd, o, o.fullStatus)
 			if err != nil {
 				return err
 			}

@@ -89,8 +89,13 @@ func promptly[T any](ctx context.Context, request func(context.Context) (T, erro
 	return v, err
 }
 
-// status fetches the cluster's status.
+// status fetches the cluster's status, without the lists of clients.
 func (o *options) status(ctx context.Context, c *client.Client) (api.Status, error) {
+	return promptly(ctx, func(ctx context.Context) (api.Status, error) { return c.BriefStatus(ctx, false /* local */) })
+}
+
+// fullStatus fetches the cluster's status with the lists of clients.
+func (o *options) fullStatus(ctx context.Context, c *client.Client) (api.Status, error) {
 	return promptly(ctx, func(ctx context.Context) (api.Status, error) { return c.Status(ctx, false /* local */) })
 }
 

@@ -57,7 +57,7 @@ func (o *options) examine(cmd *cobra.Command) ([]api.Finding, error) {
 	if o.remoteNode == "" {
 		ctx, cancel := context.WithTimeout(cmd.Context(), askTimeout)
 		defer cancel()
-		if _, err := conn.Status(ctx, true /* local */); err != nil {
+		if _, err := conn.BriefStatus(ctx, true /* local */); err != nil {
 			return withProgress(cmd.Context(), o, "checking the machine", o.machine.examine)
 		}
 	}

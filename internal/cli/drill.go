@@ -103,7 +103,7 @@ func (o *options) aimDrill(cmd *cobra.Command, volume string, cfg *drill.Config)
 	}
 
 	status, err := ask(cmd, o, func(ctx context.Context, c *client.Client) (api.Status, error) {
-		return c.Status(ctx, true /* local */)
+		return c.BriefStatus(ctx, true /* local */)
 	})
 	if err != nil {
 		return err

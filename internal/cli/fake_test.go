@@ -13,6 +13,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -43,6 +44,8 @@ type fakeNode struct {
 	on *platformtest.Machine
 	t  *testing.T
 	ca *identity.CA
+	// listed is set when a caller asks for the lists of clients.
+	listed atomic.Bool
 
 	mu      sync.Mutex // guards the fields below
 	machine *cluster.Machine
@@ -195,8 +198,25 @@ func (f *fakeNode) runBefore(before func(cmd cluster.Command)) {
 	f.before = before
 }
 
-// Status runs one step of the automatic actions, and returns the status as node a sees it.
+// fullStatus returns the status with the lists of clients.
+func (f *fakeNode) fullStatus(_ context.Context, local bool) api.Status {
+	f.listed.Store(true)
+	return f.collectStatus(local)
+}
+
+// Status is like fullStatus, without the lists of clients.
 func (f *fakeNode) Status(_ context.Context, local bool) api.Status {
+	status := f.collectStatus(local)
+	for i := range status.Volumes {
+		volume := &status.Volumes[i]
+		volume.ClientCount = len(volume.Clients)
+		volume.Clients = nil
+	}
+	return status
+}
+
+// collectStatus runs one step of the automatic actions, and returns the status as node a sees it.
+func (f *fakeNode) collectStatus(local bool) api.Status {
 	f.work()
 	state := f.machine.State()
 	status := api.Status{
@@ -514,7 +534,8 @@ func (f *fakeNode) Doctor(context.Context, api.None) ([]api.Finding, error) {
 // routes returns the routes, with the real workflows.
 func (f *fakeNode) routes() []apiserver.Route {
 	env := workflow.Env{Cluster: f, Poll: time.Millisecond, OnLeader: f.onLeader}
-	return append(publicapi.Routes(publicapi.Backend{Env: env, Issuer: f, Checker: f, Repositories: fakeOffsite{}}),
+	backend := publicapi.Backend{Env: env, FullStatus: f.fullStatus, Issuer: f, Checker: f, Repositories: fakeOffsite{}}
+	return append(publicapi.Routes(backend),
 		apiserver.Handle(peerapi.OpState, func(ctx context.Context, _ api.None) (*cluster.State, error) {
 			return f.State(ctx)
 		}),

@@ -214,7 +214,7 @@ func (m *machine) form(ctx context.Context, run *forming.Run, opts join.Options,
 	c := client.Local(opts.Data)
 	defer c.Close()
 	// An earlier run may have been interrupted before it started the node.
-	if _, err := c.Status(ctx, true /* local */); err != nil {
+	if _, err := c.BriefStatus(ctx, true /* local */); err != nil {
 		if res.Started, err = m.startFormed(ctx, res.PeerAddress); err != nil {
 			return err
 		}

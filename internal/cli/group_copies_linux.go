@@ -82,7 +82,7 @@ var errMustNotWrite = errors.New("this node does not have the failover group")
 func (m *machine) fencePeer(ctx context.Context, conn *peerapi.Client, resource string) (cluster.Result, error) {
 	limited, cancel := context.WithTimeout(ctx, askTimeout)
 	defer cancel()
-	status, err := conn.Status(limited, true /* local */) // the cluster-wide status would wait for the lost node
+	status, err := conn.BriefStatus(limited, true /* local */) // the cluster-wide status would wait for the lost node
 	if err != nil {
 		return cluster.Result{}, err
 	}

@@ -22,6 +22,30 @@ import (
 // These tests run commands as a user would, against a node with the real cluster state machine, and
 // compare the output with files in testdata.
 
+// TestWhoListsClients checks that a command asks for the lists of clients only if it prints them.
+func TestWhoListsClients(t *testing.T) {
+	fake := newFake(t)
+	session := newSession(fake)
+	session.run(ExitOK, "volume", "create", "main", "--address", "10.0.0.50/24")
+
+	for command, want := range map[string]bool{
+		"status":               false,
+		"status --nagios":      false,
+		"status -o json":       true,
+		"explain main":         false,
+		"explain main -o json": true,
+		"node list":            false,
+		"clients":              true,
+		"volume show main":     true,
+	} {
+		fake.listed.Store(false)
+		session.run(ExitOK, strings.Fields(command)...)
+		if got := fake.listed.Load(); got != want {
+			t.Errorf("%s: listed the clients: got %v, want %v", command, got, want)
+		}
+	}
+}
+
 func TestClients(t *testing.T) {
 	fake := newFake(t)
 	session := newSession(fake)

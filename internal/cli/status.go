@@ -63,7 +63,7 @@ seconds: 0 OK, 1 WARNING (something needs attention), 2 CRITICAL (DOWN), 3 UNKNO
 				return watchStatus(cmd.Context(), o, c)
 			}
 
-			fetch := func(ctx context.Context) (api.Status, error) { return o.status(ctx, c) }
+			fetch := func(ctx context.Context) (api.Status, error) { return o.statusToPrint(ctx, c) }
 			status, err := withProgress(cmd.Context(), o, "waiting for the node to respond", fetch)
 			if err != nil {
 				return err
@@ -86,6 +86,14 @@ seconds: 0 OK, 1 WARNING (something needs attention), 2 CRITICAL (DOWN), 3 UNKNO
 	return cmd
 }
 
+// statusToPrint fetches the status. JSON lists the clients, while text only counts them.
+func (o *options) statusToPrint(ctx context.Context, c *client.Client) (api.Status, error) {
+	if o.json() {
+		return o.fullStatus(ctx, c)
+	}
+	return o.status(ctx, c)
+}
+
 const watchInterval = time.Second
 
 // watchStatus shows the status until ctx is done. It continues when the node does not respond,
@@ -93,7 +101,7 @@ const watchInterval = time.Second
 func watchStatus(ctx context.Context, o *options, c *client.Client) error {
 	screen := !o.json() && isTerminal(o.out)
 	for {
-		status, err := o.status(ctx, c)
+		status, err := o.statusToPrint(ctx, c)
 		if ctx.Err() != nil {
 			return nil
 		}
@@ -500,7 +508,7 @@ func clientsText(v api.VolumeStatus) string {
 	if v.Leader == "" {
 		return "-"
 	}
-	return fmt.Sprint(len(v.Clients))
+	return fmt.Sprint(v.ClientCount)
 }
 
 func printNodes(o *options, status api.Status) error {

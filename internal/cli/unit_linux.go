@@ -75,7 +75,7 @@ func (m *machine) startService(ctx context.Context) error {
 	c := client.Local(m.o.dataDir())
 	defer c.Close()
 	return m.o.await(ctx, func(ctx context.Context) (string, bool, error) {
-		s, err := c.Status(ctx, true /* local */)
+		s, err := c.BriefStatus(ctx, true /* local */)
 		if err != nil {
 			return "waiting for the node to respond", false, nil
 		}

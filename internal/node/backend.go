@@ -30,6 +30,7 @@ func (n *Node) routes() []apiserver.Route {
 	self := &feature.Node{Number: n.id.Node, Name: n.id.Name, Cluster: n.cluster, Peers: n.peers, Leaders: n.leaders}
 	workflows := publicapi.Routes(publicapi.Backend{
 		Env:          n.workflowEnv(),
+		FullStatus:   fullStatusOf(n),
 		Secrets:      n.login,
 		Keyring:      n.keyring,
 		Page:         &n.page,

@@ -29,7 +29,7 @@ type backupStorage struct {
 }
 
 func (b *backupStorage) volumes() workflow.Volumes {
-	return workflow.Volumes{Env: b.node.workflowEnv(), Checker: b.node.checker}
+	return workflow.Volumes{Env: b.node.workflowEnv(), Checker: b.node.checker, FullStatus: fullStatusOf(b.node)}
 }
 
 // Exec implements offsite.Storage.

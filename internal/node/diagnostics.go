@@ -25,7 +25,7 @@ func (n *Node) diagnostic(ctx context.Context, request api.DiagnosticRequest) (a
 			Local:     n.local,
 			Log:       n.logTail,
 			State:     n.state,
-			Status:    n.Status,
+			Status:    fullStatusOf(n),
 			Doctor:    func(ctx context.Context) ([]api.Finding, error) { return n.doctor(ctx, api.None{}) },
 			Failovers: func(context.Context) ([]api.Failover, error) { return n.alerts.recentFailovers(), nil },
 			Metrics: func(w io.Writer) error {

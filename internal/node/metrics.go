@@ -27,7 +27,7 @@ func (n *Node) serveMetrics() {
 func collectorsOf(n *Node) []prometheus.Collector {
 	return []prometheus.Collector{
 		n.clientMetrics,
-		&metrics.Status{Of: briefStatusOf(n)},
+		&metrics.Status{Of: n.Status},
 		&metrics.Resources{Kernel: n.resources, Stalled: n.pace.Stalled},
 	}
 }

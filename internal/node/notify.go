@@ -23,7 +23,7 @@ func (n *Node) newAlerts() *alerts {
 		id:        n.id,
 		cluster:   n.cluster,
 		peers:     n.peers,
-		status:    briefStatusOf(n),
+		status:    n.Status,
 		notifyDir: n.local.NotifyDir(),
 		log:       n.log,
 		ctx:       n.ctx,

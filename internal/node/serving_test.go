@@ -111,6 +111,37 @@ func TestAdmin(t *testing.T) {
 	})
 }
 
+// TestClientLists checks that every status counts the clients, and that only a full one lists them.
+func TestClientLists(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		c := newCluster(t, nodetest.Options{}).startAll()
+		c.MustWrite(c.Mount("4.1", "/data"), "f", []byte("x"))
+		leader := c.Leader().API()
+		follower := c.Other(c.Leader()).API()
+
+		for _, tt := range []struct {
+			name   string
+			fetch  func(ctx context.Context, local bool) (api.Status, error)
+			local  bool
+			listed int
+		}{
+			{name: "brief at the leader", fetch: leader.BriefStatus},
+			{name: "brief at a follower", fetch: follower.BriefStatus},
+			{name: "full at a follower", fetch: follower.Status, listed: 1},
+			{name: "a peer's check", fetch: leader.Status, local: true},
+		} {
+			status, err := tt.fetch(c.Context(), tt.local)
+			if err != nil {
+				t.Fatal(err)
+			}
+			if got := status.Volume("v"); got.ClientCount != 1 || len(got.Clients) != tt.listed {
+				t.Errorf("%s: got %d clients and %d listed, want 1 and %d",
+					tt.name, got.ClientCount, len(got.Clients), tt.listed)
+			}
+		}
+	})
+}
+
 // TestCatchUp stops a follower during writes, and lets it catch up from the log, from a snapshot,
 // and from an empty state.
 func TestCatchUp(t *testing.T) {

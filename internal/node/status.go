@@ -24,13 +24,15 @@ import (
 // Status implements workflow.Cluster. With local, it returns only this node's view, without alerts.
 // Otherwise it also asks the other nodes.
 func (n *Node) Status(ctx context.Context, local bool) api.Status {
-	return collectStatus(ctx, n, local, false /* brief */)
+	return collectStatus(ctx, n, local, true /* brief */)
 }
 
-// briefStatusOf returns a function like Node.Status for periodic checks. It spares the other nodes
-// from sending their lists of clients, which may have thousands of entries.
-func briefStatusOf(n *Node) func(ctx context.Context, local bool) api.Status {
-	return func(ctx context.Context, local bool) api.Status { return collectStatus(ctx, n, local, true /* brief */) }
+// fullStatusOf returns a function like Node.Status that also lists the clients. It is only for
+// callers that show them, because a busy node may take seconds to send thousands of entries.
+func fullStatusOf(n *Node) func(ctx context.Context, local bool) api.Status {
+	return func(ctx context.Context, local bool) api.Status {
+		return collectStatus(ctx, n, local, false /* brief */)
+	}
 }
 
 func collectStatus(ctx context.Context, n *Node, local, brief bool) api.Status {
@@ -46,7 +48,7 @@ func collectStatus(ctx context.Context, n *Node, local, brief bool) api.Status {
 
 	// Collect the local view last, so that it is not older than the other views when a node was
 	// slow to respond.
-	status := n.localStatus(ctx, state)
+	status := n.localStatus(ctx, state, brief)
 	if !local {
 		others.Merge(&status)
 	}
@@ -60,7 +62,7 @@ func collectStatus(ctx context.Context, n *Node, local, brief bool) api.Status {
 }
 
 // localStatus returns the status as this node sees it, without querying other nodes.
-func (n *Node) localStatus(ctx context.Context, state *cluster.State) api.Status {
+func (n *Node) localStatus(ctx context.Context, state *cluster.State, brief bool) api.Status {
 	members := []report.Member{n.cluster}
 	for _, member := range n.replicas.all() {
 		members = append(members, member.Raft())
@@ -106,7 +108,7 @@ func (n *Node) localStatus(ctx context.Context, state *cluster.State) api.Status
 	status.Holds = report.Holds(state)
 	status.Groups = n.groupController.Status(state)
 	for i := range state.Volumes {
-		status.Volumes = append(status.Volumes, n.volumeStatus(state, &state.Volumes[i], inquiry, disks))
+		status.Volumes = append(status.Volumes, n.volumeStatus(state, &state.Volumes[i], inquiry, disks, brief))
 	}
 	return status
 }
@@ -178,7 +180,7 @@ func (n *Node) describeContact(other *api.NodeStatus) {
 
 // volumeStatus returns this node's view of a volume. disks describes n.disks.all.
 func (n *Node) volumeStatus(
-	state *cluster.State, vol *cluster.Volume, inquiry report.Inquiry, disks []api.DiskStatus,
+	state *cluster.State, vol *cluster.Volume, inquiry report.Inquiry, disks []api.DiskStatus, brief bool,
 ) api.VolumeStatus {
 	status := configuredStatus(state, vol)
 
@@ -206,7 +208,7 @@ func (n *Node) volumeStatus(
 	}
 
 	if member != nil {
-		n.describeMember(&status, state, vol, member, inquiry)
+		n.describeMember(&status, state, vol, member, inquiry, brief)
 		return status
 	}
 
@@ -276,6 +278,7 @@ func (n *Node) describeOpenError(status *api.VolumeStatus, vol *cluster.Volume, 
 // describeMember adds what this node's open replica or witness knows about its volume.
 func (n *Node) describeMember(
 	status *api.VolumeStatus, state *cluster.State, vol *cluster.Volume, member group, inquiry report.Inquiry,
+	brief bool,
 ) {
 	raft := inquiry.ConfirmedStatus(member.Raft())
 	status.Role = raft.Role.String()
@@ -298,7 +301,9 @@ func (n *Node) describeMember(
 
 	server.Describe(status, state, vol, &raft)
 	n.describeEncryption(status, state, vol)
-	status.ClientCount = len(status.Clients)
+	if raft.Role == core.RoleLeader {
+		server.DescribeClients(status, brief)
+	}
 	if server.Corrupt() {
 		n.markCorrupt(status, vol)
 	}

@@ -258,7 +258,7 @@ func (n *Node) Status(ctx context.Context) (api.Status, error) {
 
 // volume asks the node for its view of a volume.
 func (n *Node) volume(ctx context.Context, name string) (api.VolumeStatus, error) {
-	status, err := n.api.Status(ctx, true /* local */)
+	status, err := api.OpStatus.Call(ctx, n.api.Conn, api.StatusOptions{Local: true})
 	if err != nil {
 		return api.VolumeStatus{}, err
 	}

@@ -39,7 +39,7 @@ func (c *Cluster) AddVolume() {
 
 // View returns a running node's view of the first volume.
 func (c *Cluster) View(member *Node) (api.Status, api.VolumeStatus, error) {
-	status, err := member.API().Status(c.Context(), true /* local */)
+	status, err := member.API().StatusWith(c.Context(), api.StatusOptions{Local: true})
 	if err != nil {
 		return status, api.VolumeStatus{}, err
 	}

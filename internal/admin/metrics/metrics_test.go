@@ -25,10 +25,11 @@ func sample(_ context.Context, local bool) api.Status {
 		Nodes: []api.NodeStatus{{Name: "a", Resources: &api.ResourceStatus{Scarce: api.ResourceDisk}}},
 		Volumes: []api.VolumeStatus{
 			{
-				Name:      "main",
-				Serving:   true,
-				UsedBytes: 7,
-				Scrubs:    []api.ScrubStatus{{}},
+				Name:        "main",
+				Serving:     true,
+				UsedBytes:   7,
+				ClientCount: 4,
+				Scrubs:      []api.ScrubStatus{{}},
 				Replicas: []api.ReplicaStatus{
 					{Node: "b", InSync: true, Lag: 3, Behind: time.Second},
 					{Node: "w", Witness: true},
@@ -93,6 +94,7 @@ func TestMetrics(t *testing.T) {
 		`holdfast_replica_lag_entries{replica="b",volume="main"} 3`,
 		`holdfast_alerts{code="disk-slow",group="",node="b",severity="",volume=""} 2`,
 		`holdfast_clients_served 0`,
+		`holdfast_volume_clients{volume="main"} 4`,
 		`holdfast_group_running{group="web"} 1`,
 		`holdfast_group_running{group="mail"} 0`,
 		`holdfast_resource_scarce{resource="disk"} 1`,

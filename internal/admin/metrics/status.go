@@ -209,7 +209,7 @@ func emitVolume(emit emitFunc, volume *api.VolumeStatus) {
 	emit(waiting, volume.WaitingFor.Seconds(), volume.Name)
 	emit(used, float64(volume.UsedBytes), volume.Name)
 	emit(limit, float64(volume.SizeBytes), volume.Name)
-	emit(clients, float64(len(volume.Clients)), volume.Name)
+	emit(clients, float64(volume.ClientCount), volume.Name)
 	emit(full, boolValue(volume.Space.Full), volume.Name)
 	emitDatasets(emit, volume.Name, volume.Datasets)
 

@@ -42,10 +42,11 @@ func (c *Client) Distrust() {
 	c.Conn.Bound()
 }
 
-// Status returns the cluster's status, or only this node's if local is set. From a witness, it
-// accepts only a subset of bounded size; see Distrust.
+// Status returns the cluster's status. If local is set, it returns only this node's, without the
+// lists of clients, which no check of a peer needs. From a witness, it accepts only a subset of
+// bounded size; see Distrust.
 func (c *Client) Status(ctx context.Context, local bool) (api.Status, error) {
-	return c.StatusWith(ctx, api.StatusOptions{Local: local})
+	return c.StatusWith(ctx, api.StatusOptions{Local: local, Brief: local})
 }
 
 // StatusWith is like Status, with all options.

@@ -60,7 +60,7 @@ func (fakeNode) State(context.Context) (*cluster.State, error) { return &cluster
 
 // routes returns the public routes, with the fake's own handlers for checks and moves.
 func (f fakeNode) routes() []apiserver.Route {
-	routes := Routes(Backend{Env: workflow.Env{Cluster: f}})
+	routes := Routes(Backend{Env: workflow.Env{Cluster: f}, FullStatus: f.Status})
 	routes = slices.DeleteFunc(routes, func(route apiserver.Route) bool {
 		return route.Operation == api.OpMoveVolume.Operation
 	})

@@ -28,12 +28,19 @@ type Backend struct {
 	Keyring      workflow.Keyring
 	Page         workflow.Page
 	NotifyDir    string // see config.Local.NotifyDir
+	// FullStatus is like Env.Cluster.Status, with the lists of clients.
+	FullStatus func(ctx context.Context, local bool) api.Status
 }
 
 // Routes returns the routes.
 func Routes(backend Backend) []apiserver.Route {
 	// The workflows get the shared status too, which limits the cost of their read-only callers.
-	shared := &sharedStatus{Cluster: backend.Env.Cluster}
+	node := backend.Env.Cluster
+	shared := sharingCluster{
+		Cluster: node,
+		brief:   &sharedStatus{cluster: node, collect: node.Status},
+		full:    &sharedStatus{cluster: node, collect: backend.FullStatus},
+	}
 	backend.Env.Cluster = shared
 
 	volumes := workflow.Volumes{
@@ -42,6 +49,7 @@ func Routes(backend Backend) []apiserver.Route {
 		Inspector:    backend.Inspector,
 		Repositories: backend.Repositories,
 		NotifyDir:    backend.NotifyDir,
+		FullStatus:   shared.full.forCaller,
 	}
 	describe := func(context.Context, api.None) (json.RawMessage, error) { return description, nil }
 

@@ -16,20 +16,33 @@ import (
 // sharedAge is how long a shared status is reused.
 const sharedAge = 500 * time.Millisecond
 
-// sharedStatus is a cluster whose status is shared among the callers that poll or may only read, so
-// that many of them cost the nodes no more than one.
-type sharedStatus struct {
+// sharingCluster is a cluster whose status is shared. The two kinds of status are collected
+// separately, so that a brief one never waits for lists of clients.
+type sharingCluster struct {
 	workflow.Cluster
+	brief, full *sharedStatus
+}
+
+// Status implements workflow.Cluster.
+func (c sharingCluster) Status(ctx context.Context, local bool) api.Status {
+	return c.brief.forCaller(ctx, local)
+}
+
+// sharedStatus is a status that is shared among the callers that poll or may only read, so that
+// many of them cost the nodes no more than one.
+type sharedStatus struct {
+	cluster workflow.Cluster
+	collect func(ctx context.Context, local bool) api.Status
 
 	mu          wait.Mutex // held while the status is collected
 	last        api.Status
 	collectedAt time.Time
 }
 
-// Status implements workflow.Cluster. A caller that may act on the status gets a fresh one.
-func (s *sharedStatus) Status(ctx context.Context, local bool) api.Status {
+// forCaller returns the status. A caller that may act on it gets a fresh one.
+func (s *sharedStatus) forCaller(ctx context.Context, local bool) api.Status {
 	if local || !apiserver.CallerOf(ctx).ReadOnly() {
-		return s.Cluster.Status(ctx, local)
+		return s.collect(ctx, local)
 	}
 	return s.get(ctx)
 }
@@ -42,7 +55,7 @@ func (s *sharedStatus) get(ctx context.Context) api.Status {
 	if s.staleLocked(ctx) {
 		// The queries outlast this caller. If they were canceled, the next caller would get a
 		// status in which the other nodes do not respond.
-		s.last = s.Cluster.Status(context.WithoutCancel(ctx), false /* local */)
+		s.last = s.collect(context.WithoutCancel(ctx), false /* local */)
 		s.collectedAt = time.Now()
 	}
 	return s.last
@@ -59,37 +72,28 @@ func (s *sharedStatus) staleLocked(ctx context.Context) bool {
 	}
 
 	// A caller that waits for the effect of a change must not get a status from before it.
-	state, err := s.State(ctx)
+	state, err := s.cluster.State(ctx)
 	return err != nil || state.Revision != s.last.Revision
 }
 
 // status handles api.OpStatus.
-func (s *sharedStatus) status(ctx context.Context, options api.StatusOptions) (api.Status, error) {
+func (c sharingCluster) status(ctx context.Context, options api.StatusOptions) (api.Status, error) {
 	// A witness queries each node itself and must not be able to make a node query all the others.
 	local := options.Local || apiserver.CallerOf(ctx).Party == cluster.PartyWitness
 	switch {
 	case !options.Brief:
-		return s.Status(ctx, local), nil
-	case local:
-		return withoutClients(s.Status(ctx, true /* local */)), nil
+		return c.full.forCaller(ctx, local), nil
+	case local, options.Fresh:
+		return c.brief.forCaller(ctx, local), nil
 	}
 
 	// A brief status is for frequent polling, so it is shared whatever the caller's rights.
-	return withoutClients(s.get(ctx)), nil
-}
-
-// withoutClients returns a copy of a status, which may be shared, without its lists of clients.
-func withoutClients(status api.Status) api.Status {
-	status.Volumes = slices.Clone(status.Volumes)
-	for i := range status.Volumes {
-		status.Volumes[i].Clients = nil
-	}
-	return status
+	return c.brief.get(ctx), nil
 }
 
 // whatIf handles api.OpWhatIf.
-func (s *sharedStatus) whatIf(ctx context.Context, options api.WhatIfOptions) (api.WhatIf, error) {
-	status := s.get(ctx)
+func (c sharingCluster) whatIf(ctx context.Context, options api.WhatIfOptions) (api.WhatIf, error) {
+	status := c.brief.get(ctx)
 
 	var names []string
 	for _, node := range status.Nodes {

@@ -22,16 +22,20 @@ type countingCluster struct {
 
 func (c countingCluster) Status(context.Context, bool) api.Status {
 	*c.queries++
-	return api.Status{
-		Nodes:   []api.NodeStatus{{Name: "a"}},
-		Volumes: []api.VolumeStatus{{Clients: []api.ClientStatus{{Owner: "laptop"}}}},
-	}
+	return api.Status{Nodes: []api.NodeStatus{{Name: "a"}}}
+}
+
+func (c countingCluster) fullStatus(ctx context.Context, local bool) api.Status {
+	status := c.Status(ctx, local)
+	status.Volumes = []api.VolumeStatus{{Clients: []api.ClientStatus{{Owner: "laptop"}}}}
+	return status
 }
 
 func TestStatusIsShared(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		queries := 0
-		handler := apiserver.Handler(Routes(Backend{Env: workflow.Env{Cluster: countingCluster{queries: &queries}}}))
+		node := countingCluster{queries: &queries}
+		handler := apiserver.Handler(Routes(Backend{Env: workflow.Env{Cluster: node}, FullStatus: node.fullStatus}))
 
 		for _, tt := range []struct {
 			party   cluster.Party
@@ -41,10 +45,17 @@ func TestStatusIsShared(t *testing.T) {
 			clients bool
 		}{
 			{cluster.PartyLocal, "/v1/status?brief", 0, 1, false},
-			{cluster.PartyViewer, "/v1/status", 0, 1, true},
-			{cluster.PartyViewer, "/v1/volumes", 0, 1, false},
-			{cluster.PartyLocal, "/v1/status", 0, 2, true},
-			{cluster.PartyViewer, "/v1/status", sharedAge, 3, true},
+			{cluster.PartyLocal, "/v1/status?brief", 0, 1, false},
+			{cluster.PartyLocal, "/v1/what-if", 0, 1, false},
+			{cluster.PartyViewer, "/v1/nodes", 0, 1, false},
+			{cluster.PartyViewer, "/v1/status?brief&fresh", 0, 1, false},
+			{cluster.PartyViewer, "/v1/status", 0, 2, true},
+			{cluster.PartyViewer, "/v1/status", 0, 2, true},
+			{cluster.PartyViewer, "/v1/volumes", 0, 2, false},
+			{cluster.PartyLocal, "/v1/status", 0, 3, true},
+			{cluster.PartyLocal, "/v1/status?brief&fresh", 0, 4, false},
+			{cluster.PartyLocal, "/v1/status?brief&local", 0, 5, false},
+			{cluster.PartyViewer, "/v1/status", sharedAge, 6, true},
 		} {
 			time.Sleep(tt.after)
 			w := httptest.NewRecorder()

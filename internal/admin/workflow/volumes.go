@@ -29,6 +29,8 @@ type Volumes struct {
 	Inspector    Inspector
 	Repositories Repositories
 	NotifyDir    string // see config.Local.NotifyDir
+	// FullStatus is like Cluster.Status, with the lists of clients that an api.Volume includes.
+	FullStatus func(ctx context.Context, local bool) api.Status
 }
 
 // Inspector asks the data nodes whether their machines have what a configuration names.
@@ -72,10 +74,10 @@ func (w Volumes) List(ctx context.Context, _ api.None) ([]api.Volume, error) {
 		return nil, err
 	}
 
-	status := w.status(ctx)
+	status := w.FullStatus(ctx, false /* local */)
 	all := []api.Volume{} // not nil, so that its JSON is always a list
 	for _, volume := range state.Volumes {
-		all = append(all, describeVolume(&volume, status))
+		all = append(all, describeVolume(&volume, &status))
 	}
 	return all, nil
 }
@@ -97,7 +99,8 @@ func (w Volumes) Get(ctx context.Context, name string, options api.VolumeOptions
 	if err != nil {
 		return api.Volume{}, err
 	}
-	return describeVolume(volume, w.status(ctx)), nil
+	status := w.FullStatus(ctx, false /* local */)
+	return describeVolume(volume, &status), nil
 }
 
 // Create creates a volume after checking that some node could serve it.

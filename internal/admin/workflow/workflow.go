@@ -22,7 +22,8 @@ import (
 
 // Cluster is a node's view of the cluster.
 type Cluster interface {
-	// Status returns the status of the whole cluster, or of this node only if local is set.
+	// Status returns the status of the whole cluster, or of this node only if local is set. It
+	// counts the clients, but does not list them.
 	Status(ctx context.Context, local bool) api.Status
 	// State returns the replicated state, without secrets. A new node waits for it, and fails if it
 	// does not arrive.

@@ -15,7 +15,7 @@ import (
 
 // Node is the API of this machine's node.
 type Node interface {
-	Status(ctx context.Context, local bool) (api.Status, error)
+	BriefStatus(ctx context.Context, local bool) (api.Status, error)
 	CreateToken(ctx context.Context, request api.TokenRequest) (api.TokenResult, error)
 	DeleteToken(ctx context.Context, id string) (api.Change, error)
 }
@@ -75,7 +75,7 @@ func (r *Run) Complete(ctx context.Context, node Node, replace []string) (Comple
 // round advances each machine by one step. It describes what it is still waiting for, or returns ""
 // if all machines are done. An error means that waiting would not help.
 func (c *completer) round(ctx context.Context) (obstacle string, err error) {
-	status, err := c.node.Status(ctx, false /* local */)
+	status, err := c.node.BriefStatus(ctx, false /* local */)
 	switch {
 	case err != nil:
 		return fmt.Sprintf("waiting for this machine's node to respond: %v", err), nil

@@ -240,7 +240,7 @@ func (a *Adoption) Run(ctx context.Context, spec *config.VolumeSpec, lossy, forc
 		return nil, nil
 	}
 
-	status, err := a.Node.API.Status(ctx, true /* local */)
+	status, err := a.Node.API.BriefStatus(ctx, true /* local */)
 	if err != nil {
 		return nil, err
 	}

@@ -31,7 +31,7 @@ func (n *Node) State(ctx context.Context) (*cluster.State, error) {
 // Disks returns the directories of the named disks. It asks the node, which knows about its flags
 // and omits failed disks, and falls back on the configuration file.
 func (n *Node) Disks(ctx context.Context) map[string]string {
-	status, err := n.API.Status(ctx, true /* local */)
+	status, err := n.API.BriefStatus(ctx, true /* local */)
 	if err != nil || status.NodeNamed(status.Node) == nil {
 		return n.Config.Disks
 	}

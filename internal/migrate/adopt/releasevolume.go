@@ -223,7 +223,7 @@ func (n *Node) awaitFiles(ctx context.Context, site *Site, name string) (*Releas
 // leftoverReason explains why the node failed to move a deleted volume's files aside. The result is
 // a suffix for a message, or "" if the node reports no failure.
 func (n *Node) leftoverReason(ctx context.Context) string {
-	status, err := n.API.Status(ctx, true /* local */)
+	status, err := n.API.BriefStatus(ctx, true /* local */)
 	if err != nil {
 		return ""
 	}
@@ -241,7 +241,7 @@ func (n *Node) leftoverReason(ctx context.Context) string {
 // awaitOnlyCopy returns the named volume after checking that its only replica is on this node. If
 // other replicas are being removed, it waits until they are gone.
 func (n *Node) awaitOnlyCopy(ctx context.Context, name string) (*cluster.Volume, error) {
-	status, err := n.API.Status(ctx, true /* local */)
+	status, err := n.API.BriefStatus(ctx, true /* local */)
 	if err != nil {
 		return nil, err
 	}

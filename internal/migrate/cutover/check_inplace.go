@@ -106,7 +106,7 @@ func (p *inPlace) checkCluster(ctx context.Context) bool {
 	defer cancel()
 
 	var current api.Config
-	status, err := run.env.Cluster.Status(limited, false /* local */) // only the leader knows whether a group runs
+	status, err := run.env.Cluster.BriefStatus(limited, false /* local */) // only the leader knows whether a group runs
 	if err == nil {
 		current, err = console.Promptly(limited, run.env.Cluster.Config)
 	}

@@ -62,7 +62,7 @@ type Console interface {
 
 // Cluster is the part of client.Client that a switch uses.
 type Cluster interface {
-	Status(ctx context.Context, local bool) (api.Status, error)
+	BriefStatus(ctx context.Context, local bool) (api.Status, error)
 	Config(ctx context.Context) (api.Config, error)
 	Apply(ctx context.Context, request api.ApplyRequest) (api.Change, error)
 	ReportHold(ctx context.Context, hold api.Hold) (api.Change, error)

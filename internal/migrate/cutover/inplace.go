@@ -366,7 +366,7 @@ func (p *inPlace) reinstate(ctx context.Context, volume string, old *knfsd.Ident
 	env := &p.run.env
 
 	// Unlike a request to the volume, the status does not wait for an adoption that is unfinished.
-	status, err := env.Cluster.Status(ctx, false /* local */)
+	status, err := env.Cluster.BriefStatus(ctx, false /* local */)
 	if err != nil {
 		return err
 	}

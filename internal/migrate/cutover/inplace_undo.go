@@ -183,7 +183,7 @@ func (p *inPlace) deleteVolume(ctx context.Context, name, replica string) error 
 func (s *Switch) lockDirectoryHere(ctx context.Context, volume *volumeRecord) (Directory, error) {
 	if group := volume.Spec.Group; group != "" {
 		_, err := console.Ask(ctx, s.env.Console, func(ctx context.Context) (api.GroupStatus, error) {
-			status, err := s.env.Cluster.Status(ctx, true /* local */)
+			status, err := s.env.Cluster.BriefStatus(ctx, true /* local */)
 			if err != nil {
 				return api.GroupStatus{}, err
 			}

@@ -277,7 +277,7 @@ func (m *machine) Shell(ctx context.Context, command string, _ io.Writer) error 
 
 // The cluster.
 
-func (m *machine) Status(ctx context.Context, _ bool) (api.Status, error) {
+func (m *machine) BriefStatus(ctx context.Context, _ bool) (api.Status, error) {
 	if err := m.call(ctx, "status"); err != nil {
 		return api.Status{}, err
 	}

@@ -199,7 +199,7 @@ func (o *observation) askCluster(ctx context.Context) {
 	}
 	o.spec = &current.Spec
 
-	o.status, err = o.run.env.Cluster.Status(ctx, false /* local */)
+	o.status, err = o.run.env.Cluster.BriefStatus(ctx, false /* local */)
 	o.hasStatus = err == nil
 }
 

@@ -52,6 +52,9 @@ func (t *Table) Clients() []ClientView {
 	return views
 }
 
+// ClientCount returns the number of Clients, without listing them.
+func (t *Table) ClientCount() int { return len(t.index.clients) + len(t.V3.clients) }
+
 // Kind is the type of state that a LockView describes.
 type Kind uint8
 

@@ -12,6 +12,12 @@ func (p *Program) Clients(v *volume.Volume) (out []state.ClientView) {
 	return out
 }
 
+// ClientCount returns the number of Clients, without listing them.
+func (p *Program) ClientCount(v *volume.Volume) (count int) {
+	v.View(func(*volume.Tx) { count = p.table.ClientCount() })
+	return count
+}
+
 // Budget returns the volume's memory budget for client state, in bytes.
 func (p *Program) Budget(v *volume.Volume) (limit uint64) {
 	v.View(func(*volume.Tx) { limit, _ = p.table.Budget.Usage() })

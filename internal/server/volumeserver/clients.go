@@ -36,7 +36,7 @@ const (
 	releaseTimeout = 5 * time.Second
 )
 
-// clientsTimeout is how long a status request waits for the client list. Reading the list needs the
+// clientsTimeout is how long a status request waits for the clients. Reading them needs the
 // volume's lock, which stays held if the disk hangs while an entry is being applied.
 const clientsTimeout = 200 * time.Millisecond
 
@@ -50,48 +50,57 @@ type clientState struct {
 	namer   *namer
 	conns   *connections
 
-	mu       sync.Mutex
-	readDone chan struct{}      // closed when the read in progress finishes; nil if there is none
-	cached   []api.ClientStatus // the most recently read list
+	sharedCount sharedRead[int]
+	sharedList  sharedRead[[]api.ClientStatus]
 }
 
-// list lists the clients that hold state. It returns the previous list if the volume's disk is
-// hung.
-func (cl *clientState) list() []api.ClientStatus {
-	// Callers share one read, so that a hung disk holds up only one goroutine.
-	cl.mu.Lock()
-	reading := cl.readDone
-	if reading == nil {
-		reading = make(chan struct{})
-		cl.readDone = reading
-		cl.host.Run(func(context.Context) { cl.read(reading) })
+// sharedRead lets callers share one read of the volume, so that a hung disk holds up only one
+// goroutine.
+type sharedRead[T any] struct {
+	mu   sync.Mutex
+	done chan struct{} // closed when the read in progress finishes; nil if there is none
+	last T
+}
+
+// get returns the result of read, or the previous result after clientsTimeout.
+func (r *sharedRead[T]) get(host Host, read func() T) T {
+	r.mu.Lock()
+	if r.done == nil {
+		r.done = make(chan struct{})
+		host.Run(func(context.Context) { r.finish(read()) })
 	}
-	cl.mu.Unlock()
+	done := r.done
+	r.mu.Unlock()
 
 	select {
-	case <-reading:
+	case <-done:
 	case <-time.After(clientsTimeout):
 	}
 
-	cl.mu.Lock()
-	defer cl.mu.Unlock()
-	return cl.cached
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.last
 }
 
-// read refreshes the cached list, and closes done.
-func (cl *clientState) read(done chan struct{}) {
-	defer close(done)
+func (r *sharedRead[T]) finish(result T) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.last = result
+	close(r.done)
+	r.done = nil
+}
 
+// count returns the number of clients that hold state.
+func (cl *clientState) count() int { return cl.nfs4.ClientCount(cl.volume) }
+
+// list lists the clients that hold state.
+func (cl *clientState) list() []api.ClientStatus {
 	var list []api.ClientStatus
 	silentSince := cl.conns.silenceLookup()
 	for _, client := range cl.nfs4.Clients(cl.volume) {
 		list = append(list, clientStatus(&client, silentSince(&client)))
 	}
-
-	cl.mu.Lock()
-	defer cl.mu.Unlock()
-	cl.readDone = nil
-	cl.cached = list
+	return list
 }
 
 // limitRefusals lists the clients that have hit a limit on client state, followed by those that

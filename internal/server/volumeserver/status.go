@@ -72,10 +72,22 @@ func (s *Server) Describe(status *api.VolumeStatus, state *cluster.State, vol *c
 	status.Faults = append(status.Faults, s.inheritance.faults()...)
 	s.describeGroup(status, state, vol, raft)
 
-	status.Clients = s.clients.list()
 	status.Refusals = s.clients.limitRefusals()
 	status.DuplicateOwners = s.clients.duplicateOwners()
 	status.Safety = report.Safety(status, vol, state.IsPair())
+}
+
+// DescribeClients adds the number of clients that hold state and, unless brief is set, their list.
+// If the volume's disk is hung, it adds what it last read.
+func (s *Server) DescribeClients(status *api.VolumeStatus, brief bool) {
+	clients := s.clients
+	if brief {
+		status.ClientCount = clients.sharedCount.get(s.host, clients.count)
+		return
+	}
+
+	status.Clients = clients.sharedList.get(s.host, clients.list)
+	status.ClientCount = len(status.Clients)
 }
 
 // storageFaults reports whether this replica is out of space or damaged.

@@ -248,7 +248,7 @@ func (s *Server) startNode(ctx context.Context, node *client.Client, volume *ebs
 // awaitNode waits until the node serves all its volumes.
 func (s *Server) awaitNode(ctx context.Context, node *client.Client) (status api.Status, err error) {
 	err = s.retry(ctx, localPoll, func() (err error) {
-		if status, err = node.Status(ctx, false /* local */); err != nil {
+		if status, err = node.BriefStatus(ctx, false /* local */); err != nil {
 			return err
 		}
 
@@ -388,7 +388,7 @@ func (s *Server) updateAddress(ctx context.Context, node *client.Client, primary
 func check(ctx context.Context, node *client.Client) health {
 	ctx, cancel := context.WithTimeout(ctx, checkEvery)
 	defer cancel()
-	status, err := node.Status(ctx, false /* local */)
+	status, err := node.BriefStatus(ctx, false /* local */)
 	if err != nil {
 		return health{problem: "the node does not respond", replaceable: true}
 	}
