@@ -244,7 +244,9 @@ func printShortages(o *options, status *api.Status) {
 	var lengthened []string
 	var longest time.Duration
 	for i := range status.Volumes {
-		if volume := &status.Volumes[i]; volume.TimingLengthened {
+		volume := &status.Volumes[i]
+		electsLeader := len(volume.Members) > 1 && volume.Group == ""
+		if electsLeader && volume.TimingLengthened {
 			lengthened = append(lengthened, volume.Name)
 			longest = max(longest, volume.ElectionTimeout)
 		}

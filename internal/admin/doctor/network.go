@@ -174,9 +174,10 @@ func checkAlerts(_ context.Context, _ *host, cfg *Config) []finding {
 	// If there are alerts, summarize omits this first finding.
 	all := []finding{fine("There are none.")}
 	for _, alert := range cfg.Alerts {
+		alert.Remedy = ""
 		all = append(all, finding{
 			status: api.FindingWarning,
-			found:  alert.Text + ".",
+			found:  alert.String() + ".",
 			advice: "`holdfast status` gives the remedies.",
 		})
 	}
