@@ -172,6 +172,9 @@ func (l *lease) takeEcho(msg *raftpb.Message) {
 
 	peer := l.peer(msg.From)
 	peer.report = echo.peerReport
+	if peer.report.has(flagDiskHangs) {
+		peer.diskHungAt = l.now
+	}
 
 	// A follower of release 1.0 names no length. It echoes only if it grants all that was asked
 	// for, which is known as long as the timing is fixed.

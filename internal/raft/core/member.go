@@ -101,6 +101,8 @@ type peer struct {
 	blank      bool // it is probing, so it has no state
 	report     peerReport
 	sync       peerSync
+	// diskHungAt is when the peer last said that its disk was hung, or 0.
+	diskHungAt int64
 	// snapshotRetryAt is the earliest time to send another snapshot after a failure.
 	snapshotRetryAt int64
 	// strandedTerm is the last term in which a snapshot for the peer was unreadable, and detourTerm

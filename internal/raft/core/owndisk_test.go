@@ -119,8 +119,52 @@ func TestLeaderWhoseDiskHangsWaitsForABetterMember(t *testing.T) {
 	for _, node := range group.nodes {
 		node.hangs = node == leader
 	}
-	if !group.until(time.Second, func() bool { return group.successorOf(leader) != nil }) {
+	// They have just been hung themselves, so the leader gives way only as a last resort.
+	if !group.until(2*time.Second, func() bool { return group.successorOf(leader) != nil }) {
 		t.Error("the leader stays although the other disks have recovered")
+	}
+}
+
+// Disks that stall in turn must not pass leadership around, but the suspicion must end.
+func TestDisksStallInTurn(t *testing.T) {
+	group := calmOf(t, 1, 1, 2, 3)
+	stall := func(node *simNode) {
+		group.hang(node)
+		group.run(2 * DefaultDiskTimeout)
+		node.hangs = false
+		group.run(3 * time.Second)
+	}
+
+	readies := group.stats.readies
+	for range 6 {
+		for _, node := range group.nodes {
+			stall(node)
+		}
+	}
+	if n := group.stats.readies - readies; n > 2 {
+		t.Fatalf("the leader has changed %d times, want at most twice", n)
+	}
+
+	group.run(hangMemory)
+	leader := group.leader()
+	stall(leader)
+	if group.leader() == leader {
+		t.Error("the leader stays although the other disks have worked for a minute")
+	}
+}
+
+// A member that has yet to apply the entry at which the leader is stuck is no better off.
+func TestSlowEntryIsNoReasonToResign(t *testing.T) {
+	group := calmOf(t, 1, 1, 2, 3)
+	leader := group.leader()
+	leader.core.disk.applies.begin(leader.clock(), 1 /* items */)
+
+	resigned := func() bool { return group.leader() != leader }
+	if group.until(4*DefaultDiskTimeout, resigned) {
+		t.Fatal("the leader has resigned in favor of a member that has applied no more")
+	}
+	if !group.until(2*DefaultDiskTimeout, resigned) {
+		t.Error("the leader stays although its state machine is hung")
 	}
 }
 

@@ -1,6 +1,7 @@
 package core
 
 import (
+	"cmp"
 	"fmt"
 	"time"
 
@@ -153,6 +154,10 @@ func (h *handover) resignTo(to uint64, note string) {
 	h.rawNode.TransferLeader(to)
 }
 
+// lastResortTimeouts is the number of disk timeouts after which a stall is unlikely to pass, so the
+// leader gives way even to a member that may be no better off.
+const lastResortTimeouts = 5
+
 // tickDisk makes a leader resign if its own disk or state machine has been stalled for too long.
 func (h *handover) tickDisk() {
 	if !h.isLeader() || h.lease.released {
@@ -163,8 +168,12 @@ func (h *handover) tickDisk() {
 		return
 	}
 
-	to, err := h.transferee(0 /* any member */)
-	if err != nil || !h.keepsWriting(to) {
+	lastResort := int64(stalled) >= h.pacing.stretched(lastResortTimeouts*h.cfg.DiskTimeout)
+	mayHelp := func(member uint64) bool { return h.keepsWriting(member) && (lastResort || !h.sharesStall(member)) }
+
+	// A low-priority leader is better than a leader that cannot serve.
+	to := cmp.Or(h.bestSuccessor(0 /* tolerated */, mayHelp), h.bestSuccessor(flagsMild, mayHelp))
+	if to == 0 || !h.mayResignTo(to) {
 		return // remain the leader, and check again at the next tick
 	}
 
@@ -179,6 +188,25 @@ func (h *handover) tickDisk() {
 func (h *handover) keepsWriting(member uint64) bool {
 	acks := &h.peer(member).acks
 	return acks.index >= h.lastIndex || acks.recent(h.now)
+}
+
+// sharesStall reports whether a member is likely to stall as this leader has. Disks of one kind
+// under the same load stall in turn, and an entry that is slow to apply is slow on every member.
+func (h *handover) sharesStall(member uint64) bool {
+	stuckApplying := h.disk.applies.stalledFor(h.now) >= int64(h.cfg.DiskTimeout)
+	peer := h.peer(member)
+	return h.distrustsDisk(h.now, peer) || (stuckApplying && peer.report.applied <= h.applied)
+}
+
+// hangMemory is how long a disk that was hung is expected to hang again.
+const hangMemory = time.Minute
+
+// distrustsDisk reports whether a peer's disk may have been hung within hangMemory. A follower does
+// not hear of the other followers' disks, so a streak of resignations counts against all of them.
+func (h *handover) distrustsDisk(now int64, peer *peer) bool {
+	isRecent := func(at int64) bool { return at != 0 && now-at < int64(hangMemory) }
+	inStreak := h.streak.diskHung && h.streak.count > 1 && isRecent(h.streak.tookOverAt)
+	return inStreak || isRecent(peer.diskHungAt)
 }
 
 // attachResignation records in a MsgTimeoutNow whether it comes from a leader that resigned.
@@ -209,6 +237,9 @@ func (h *handover) learnResigned(msg *raftpb.Message) {
 			term:        msg.Term,
 			tookOverAt:  h.now,
 		}
+	}
+	if diskHung {
+		h.peer(msg.From).diskHungAt = h.now
 	}
 	msg.Context = rest
 }

@@ -120,6 +120,9 @@ type PeerStatus struct {
 	// DiskHangs means that the member's disk or state machine is making no progress on pending
 	// work, so it can neither follow nor lead.
 	DiskHangs bool
+	// DiskDistrusted means that, within the last minute, the member's disk was hung or several
+	// leaders in a row have resigned, the last one over its disk.
+	DiskDistrusted bool
 	// Incomplete is the member's Config.Incomplete.
 	Incomplete bool
 	// Report is the value that the member passed to SetReport.
@@ -234,6 +237,7 @@ func (c *Core) peerStatus(now int64, id uint64) PeerStatus {
 		status.LowPriority = peer.report.has(flagLowPriority)
 		status.Incomplete = peer.report.has(flagIncomplete)
 		status.DiskHangs = peer.report.has(flagDiskHangs)
+		status.DiskDistrusted = c.handover.distrustsDisk(now, peer)
 	}
 
 	_, status.Snapshot = c.install.sends[id]

@@ -208,6 +208,8 @@ func whyNoBetter(facts *Facts, history *History, member *Member) string {
 	switch {
 	case member.Reasons&Starved != 0:
 		return facts.describe(member.Node, Starved)
+	case member.diskDistrusted:
+		return "another disk was recently hung too"
 	case facts.Leader.Reasons&Starved != 0:
 		// That a follower has CPU to spare proves nothing, because it has no clients.
 		return facts.describe(facts.Leader.Node, Starved) + ", and its load would move with the volume"

@@ -316,6 +316,7 @@ func TestBetterOff(t *testing.T) {
 		{"the others are well", func(*world) {}, b, soon, soonIfSlow},
 		{"a longer timing", func(w *world) { w.allowance = time.Second }, b, soon + time.Second, 3 * time.Second},
 		{"one is starved", func(w *world) { faults[Starved](w, b) }, c, soon, soonIfSlow},
+		{"one disk has hung", func(w *world) { w.peers[b].DiskDistrusted = true }, c, soon, soonIfSlow},
 		{"both are starved", func(w *world) {
 			faults[Starved](w, b)
 			faults[Starved](w, c)

@@ -33,6 +33,8 @@ type Member struct {
 	// missesNetwork is set if the member cannot reach an additional network, whether or not the
 	// leader can.
 	missesNetwork bool
+	// diskDistrusted is as in core.PeerStatus.
+	diskDistrusted bool
 }
 
 // Facts is a snapshot of a volume leader's knowledge.
@@ -125,6 +127,7 @@ func (f *Facts) peer(status *core.PeerStatus) Member {
 	member := f.member(node, &report)
 	member.Match = status.Match
 	member.Applied = status.Applied
+	member.diskDistrusted = status.DiskDistrusted
 
 	// A partial view of the networks counts against a member only if the leader does better.
 	member.missesNetwork = member.Reasons&Partial != 0
