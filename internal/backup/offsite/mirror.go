@@ -35,6 +35,8 @@ type mirrorJob struct {
 	// noRoomErr says why the read-only side had no room for the last transfer. mu guards it.
 	noRoomErr      error
 	nextTransferAt time.Time // when the next transfer is due
+	// endStream ends the last incoming stream, and may be nil. mu guards it.
+	endStream context.CancelFunc
 }
 
 func (m *mirrorJob) status() api.MirrorStatus {

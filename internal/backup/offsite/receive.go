@@ -145,6 +145,10 @@ func (m *mirrorJob) execIfReadOnly(ctx context.Context, command dataset.Command)
 
 // begin starts or resumes a transfer to this side, and tells the sender where to continue.
 func (m *mirrorJob) begin(ctx context.Context, request *beginRequest) (beginResult, error) {
+	// A slow node may still be reading what the other side's former leader has sent. Those batches
+	// would move the cursor after this call has returned it.
+	m.replaceStream(nil)
+
 	info, err := m.awaitSettled(ctx, request.Export)
 	if err != nil {
 		return beginResult{Complete: true}, err
@@ -171,6 +175,16 @@ func (m *mirrorJob) begin(ctx context.Context, request *beginRequest) (beginResu
 		return beginResult{}, err
 	}
 	return beginResult{Cursor: info.Transfer.Cursor}, nil
+}
+
+// replaceStream ends the incoming stream, if any, and records how to end the next. end may be nil.
+func (m *mirrorJob) replaceStream(end context.CancelFunc) {
+	m.withLock(func() {
+		if m.endStream != nil {
+			m.endStream()
+		}
+		m.endStream = end
+	})
 }
 
 // prepareBase brings the export into the state to which the changes of a transfer apply.
@@ -312,6 +326,10 @@ func (m *mirrorJob) receive(ctx context.Context, options *streamOptions, body io
 	if !expected {
 		return conflict("%s is not receiving this snapshot", options.Export)
 	}
+
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	m.replaceStream(cancel)
 
 	defer m.setProgress("")
 	cursor := info.Transfer.Cursor
