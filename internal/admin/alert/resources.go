@@ -316,9 +316,9 @@ var requestsSlow = eachVolume(func(status *view, volume *api.VolumeStatus, found
 	found(alert)
 })
 
-// longestWaitText prefers a measurement to an estimate.
+// longestWaitText prefers a measurement to an estimate, unless it has missed most of the wait.
 func longestWaitText(waits api.LongWaits) string {
-	if waits.Longest > 0 {
+	if waits.Longest >= waits.Estimated/2 {
 		return formatDuration(waits.Longest)
 	}
 	return "an estimated " + formatDuration(waits.Estimated)

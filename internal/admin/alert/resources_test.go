@@ -135,3 +135,15 @@ func TestNoFalseBlame(t *testing.T) {
 		}
 	}
 }
+
+func TestLongestWaitText(t *testing.T) {
+	for waits, want := range map[api.LongWaits]string{
+		{Longest: 3 * time.Second}:                             "3.0 s",
+		{Longest: 3 * time.Second, Estimated: 4 * time.Second}: "3.0 s",
+		{Longest: 3 * time.Second, Estimated: 9 * time.Second}: "an estimated 9.0 s",
+	} {
+		if got := longestWaitText(waits); got != want {
+			t.Errorf("%+v: got %q, want %q", waits, got, want)
+		}
+	}
+}

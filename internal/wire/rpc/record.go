@@ -79,7 +79,8 @@ func (r *recordReader) next() ([]byte, error) {
 			return fail(err)
 		}
 		if !r.receivedAny {
-			queued = r.conn.unreadFor()
+			// The kernel receives data even before the connection is accepted.
+			queued = r.conn.idleFor()
 		}
 		r.receivedAny = true
 

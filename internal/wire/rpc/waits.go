@@ -15,13 +15,6 @@ func (c *Conn) Backlog() time.Duration {
 	return c.reader.backlog.estimate
 }
 
-// unreadFor returns how long ago the data that has just been read arrived, or 0 if that is unknown.
-// The kernel receives data even before the connection is accepted.
-func (c *Conn) unreadFor() time.Duration {
-	progress, _ := c.Progress()
-	return progress.Idle
-}
-
 const (
 	// assumedQueue is the number of calls that a client is assumed to have waiting while it is held
 	// back. It is the default number of session slots of Linux, whose NFSv3 client queues more.
