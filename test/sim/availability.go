@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"slices"
 	"time"
 
 	"holdfast/internal/nfs/serving"
@@ -8,6 +9,13 @@ import (
 
 // timeout is how long an outage may last while some node could serve.
 const timeout = 3 * sec
+
+// A leader whose disk hangs stays for hungLeaderPatience longer if another disk was hung within
+// hangMemory, since a failover is then unlikely to help.
+const (
+	hungLeaderPatience = 4 * sec
+	hangMemory         = 60 * sec
+)
 
 // serviceInterval is how often the simulation checks whether a node is serving or could serve.
 const serviceInterval = 10 * msec
@@ -19,6 +27,8 @@ type watch struct {
 	linked map[[2]*simNode]int64
 	// stable is the time since which the membership has been unchanged.
 	stable int64
+	// patience is how much longer than timeout the present outage may last.
+	patience int64
 }
 
 // watchService periodically checks for an outage during which some node could have served
@@ -48,6 +58,9 @@ func (w *World) lookAtService() {
 	// A cluster that has lost most of its disks must not serve, so that is no outage.
 	if served || w.ruined != nil {
 		service.served = w.now
+		service.patience = 0
+	} else if server != nil && server.node.hangs() && w.otherDiskWasHung(server.node) {
+		service.patience = hungLeaderPatience
 	}
 	if w.wantedMembers != nil {
 		service.stable = w.now
@@ -65,12 +78,21 @@ func (w *World) lookAtService() {
 		}
 	}
 
-	if since := w.now - timeout - w.slack; service.served < since && service.stable < since {
+	since := w.now - timeout - w.slack - service.patience
+	if service.served < since && service.stable < since {
 		if able := w.couldServe(since); able != nil {
 			w.fail("no node has served for %v, although nodes %v were able to: %s",
 				time.Duration(w.now-service.served), able, w.describe())
 		}
 	}
+}
+
+// otherDiskWasHung reports whether another node's disk was hung or very slow within hangMemory.
+func (w *World) otherDiskWasHung(node *simNode) bool {
+	return slices.ContainsFunc(w.nodes, func(other *simNode) bool {
+		until := max(other.hungUntil, other.crawlUntil)
+		return other != node && until != 0 && w.now-until < hangMemory
+	})
 }
 
 // responsive reports whether a node is currently processing requests. That includes a node whose

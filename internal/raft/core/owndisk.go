@@ -14,6 +14,9 @@ type ownDisk struct {
 	// moving average of the write duration, weighted toward the last eight writes
 	avgLatency int64
 	updatedAt  int64 // when the latencies last changed
+	// hungAlone is the total time for which this leader's disk has been hung, beyond DiskTimeout,
+	// since that of a peer last was.
+	hungAlone time.Duration
 }
 
 // workQueue tracks a queue of work that is processed in order.

@@ -153,6 +153,28 @@ func TestDisksStallInTurn(t *testing.T) {
 	}
 }
 
+// One hiccup of the others must not keep a leader whose disk stalls again and again.
+func TestWorstDiskGivesWay(t *testing.T) {
+	group := calmOf(t, 1, 1, 2, 3)
+	leader := group.leader()
+	stall := func(length time.Duration, nodes ...*simNode) {
+		group.hang(nodes...)
+		group.run(length)
+		for _, node := range nodes {
+			node.hangs = false
+		}
+		group.run(time.Second)
+	}
+
+	stall(DefaultDiskTimeout, group.nodes...)
+	for i, wantStays := range []bool{true, false} {
+		stall(4*DefaultDiskTimeout, leader)
+		if stays := group.leader() == leader; stays != wantStays {
+			t.Fatalf("after stall %d, the leader stays: %t, want %t", i+1, stays, wantStays)
+		}
+	}
+}
+
 // A member that has yet to apply the entry at which the leader is stuck is no better off.
 func TestSlowEntryIsNoReasonToResign(t *testing.T) {
 	group := calmOf(t, 1, 1, 2, 3)

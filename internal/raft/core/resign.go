@@ -1,7 +1,6 @@
 package core
 
 import (
-	"cmp"
 	"fmt"
 	"time"
 
@@ -168,11 +167,17 @@ func (h *handover) tickDisk() {
 		return
 	}
 
+	h.disk.hungAlone += h.pacing.floor.Tick
+
 	lastResort := int64(stalled) >= h.pacing.stretched(lastResortTimeouts*h.cfg.DiskTimeout)
 	mayHelp := func(member uint64) bool { return h.keepsWriting(member) && (lastResort || !h.sharesStall(member)) }
 
-	// A low-priority leader is better than a leader that cannot serve.
-	to := cmp.Or(h.bestSuccessor(0 /* tolerated */, mayHelp), h.bestSuccessor(flagsMild, mayHelp))
+	// A member with low priority would soon hand over again, so it is chosen only if none is well.
+	var tolerated byte
+	if _, err := h.successor(0 /* any member */, tolerated); err != nil {
+		tolerated = flagsMild
+	}
+	to := h.bestSuccessor(tolerated, mayHelp)
 	if to == 0 || !h.mayResignTo(to) {
 		return // remain the leader, and check again at the next tick
 	}
@@ -201,9 +206,19 @@ func (h *handover) sharesStall(member uint64) bool {
 // hangMemory is how long a disk that was hung is expected to hang again.
 const hangMemory = time.Minute
 
+// noteHungPeer records that another member's disk is hung.
+func (mb *member) noteHungPeer(id uint64) {
+	mb.peer(id).diskHungAt = mb.now
+	mb.disk.hungAlone = 0
+}
+
 // distrustsDisk reports whether a peer's disk may have been hung within hangMemory. A follower does
 // not hear of the other followers' disks, so a streak of resignations counts against all of them.
 func (h *handover) distrustsDisk(now int64, peer *peer) bool {
+	if h.disk.hungAlone >= lastResortTimeouts*h.cfg.DiskTimeout {
+		return false // this leader's disk is clearly worse
+	}
+
 	isRecent := func(at int64) bool { return at != 0 && now-at < int64(hangMemory) }
 	inStreak := h.streak.diskHung && h.streak.count > 1 && isRecent(h.streak.tookOverAt)
 	return inStreak || isRecent(peer.diskHungAt)
@@ -239,7 +254,7 @@ func (h *handover) learnResigned(msg *raftpb.Message) {
 		}
 	}
 	if diskHung {
-		h.peer(msg.From).diskHungAt = h.now
+		h.noteHungPeer(msg.From)
 	}
 	msg.Context = rest
 }
