@@ -10,11 +10,11 @@ import (
 // timeout is how long an outage may last while some node could serve.
 const timeout = 3 * sec
 
-// A leader whose disk hangs stays for hungLeaderPatience longer if another disk was hung within
+// A leader whose disk hangs stays for hungLeaderDelay longer if another disk was hung within
 // hangMemory, since a failover is then unlikely to help.
 const (
-	hungLeaderPatience = 4 * sec
-	hangMemory         = 60 * sec
+	hungLeaderDelay = 4 * sec
+	hangMemory      = 60 * sec
 )
 
 // serviceInterval is how often the simulation checks whether a node is serving or could serve.
@@ -27,8 +27,8 @@ type watch struct {
 	linked map[[2]*simNode]int64
 	// stable is the time since which the membership has been unchanged.
 	stable int64
-	// patience is how much longer than timeout the present outage may last.
-	patience int64
+	// extension is how much longer than timeout the present outage may last.
+	extension int64
 }
 
 // watchService periodically checks for an outage during which some node could have served
@@ -58,9 +58,9 @@ func (w *World) lookAtService() {
 	// A cluster that has lost most of its disks must not serve, so that is no outage.
 	if served || w.ruined != nil {
 		service.served = w.now
-		service.patience = 0
+		service.extension = 0
 	} else if server != nil && server.node.hangs() && w.otherDiskWasHung(server.node) {
-		service.patience = hungLeaderPatience
+		service.extension = hungLeaderDelay
 	}
 	if w.wantedMembers != nil {
 		service.stable = w.now
@@ -78,7 +78,7 @@ func (w *World) lookAtService() {
 		}
 	}
 
-	since := w.now - timeout - w.slack - service.patience
+	since := w.now - timeout - w.slack - service.extension
 	if service.served < since && service.stable < since {
 		if able := w.couldServe(since); able != nil {
 			w.fail("no node has served for %v, although nodes %v were able to: %s",

@@ -173,7 +173,8 @@ func (l *lease) takeEcho(msg *raftpb.Message) {
 	peer := l.peer(msg.From)
 	peer.report = echo.peerReport
 	if peer.report.has(flagDiskHangs) {
-		l.noteHungPeer(msg.From)
+		peer.diskHungAt = l.now
+		l.disk.hungAlone = 0
 	}
 
 	// A follower of release 1.0 names no length. It echoes only if it grants all that was asked

@@ -206,12 +206,6 @@ func (h *handover) sharesStall(member uint64) bool {
 // hangMemory is how long a disk that was hung is expected to hang again.
 const hangMemory = time.Minute
 
-// noteHungPeer records that another member's disk is hung.
-func (mb *member) noteHungPeer(id uint64) {
-	mb.peer(id).diskHungAt = mb.now
-	mb.disk.hungAlone = 0
-}
-
 // distrustsDisk reports whether a peer's disk may have been hung within hangMemory. A follower does
 // not hear of the other followers' disks, so a streak of resignations counts against all of them.
 func (h *handover) distrustsDisk(now int64, peer *peer) bool {
@@ -254,7 +248,8 @@ func (h *handover) learnResigned(msg *raftpb.Message) {
 		}
 	}
 	if diskHung {
-		h.noteHungPeer(msg.From)
+		h.peer(msg.From).diskHungAt = h.now
+		h.disk.hungAlone = 0
 	}
 	msg.Context = rest
 }
