@@ -71,6 +71,9 @@ func (w *World) lookAtService() {
 		if !a.fine() {
 			a.fineSince = w.now
 		}
+		if a.hangs() || a.crawlUntil > w.now {
+			a.diskStalledAt = w.now
+		}
 		for _, b := range w.nodes[:i] {
 			if w.net.blockedEitherWay(station(a.id), station(b.id)) {
 				service.linked[[2]*simNode{a, b}] = w.now
@@ -90,8 +93,7 @@ func (w *World) lookAtService() {
 // otherDiskWasHung reports whether another node's disk was hung or very slow within hangMemory.
 func (w *World) otherDiskWasHung(node *simNode) bool {
 	return slices.ContainsFunc(w.nodes, func(other *simNode) bool {
-		until := max(other.hungUntil, other.crawlUntil)
-		return other != node && until != 0 && w.now-until < hangMemory
+		return other != node && other.diskStalledAt != 0 && w.now-other.diskStalledAt < hangMemory
 	})
 }
 

@@ -91,6 +91,8 @@ type simNode struct {
 	slowDisk int64
 	// The disk hangs until hungUntil and is very slow until crawlUntil.
 	hungUntil, crawlUntil int64
+	// diskStalledAt is when it last did either, or 0.
+	diskStalledAt int64
 	// fineSince is the time since which the node has been able to serve or vote; see
 	// World.watchService.
 	fineSince int64

@@ -365,8 +365,8 @@ func (c *Core) Tick(now int64) {
 }
 
 // noticeStall keeps a stall of this replica's own process from being blamed on its disk or its
-// leader. It is called at each tick, and before any work is timed, because after a stall the work
-// may be reported first.
+// leader. It is called at each tick, before any work is timed and before a message is answered,
+// because after a stall any of them may come first.
 func (c *Core) noticeStall() {
 	tick := int64(c.pacing.floor.Tick)
 	stalled := c.now - c.ranAt - tick
@@ -410,6 +410,7 @@ func (c *Core) tickLeader() {
 // Step processes a message from another replica. Invalid messages are dropped.
 func (c *Core) Step(now int64, msg raftpb.Message) {
 	c.now = now
+	c.noticeStall()
 	if msg.To != c.cfg.ID || !c.cfg.validSender(msg.From) {
 		return
 	}

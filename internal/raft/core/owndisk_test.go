@@ -153,6 +153,23 @@ func TestDisksStallInTurn(t *testing.T) {
 	}
 }
 
+// A follower that is paused during a write may answer a heartbeat before its next tick.
+func TestPausedFollowerReportsNoHungDisk(t *testing.T) {
+	group := calmOf(t, 1, 1, 2, 3)
+	leader := group.leader()
+	follower := group.nodes[leader.id%3]
+
+	group.hang(follower)
+	group.run(DefaultDiskTimeout / 10)
+	follower.paused = group.now + int64(DefaultDiskTimeout)
+	follower.hangs = false
+	group.run(2 * DefaultDiskTimeout)
+
+	if leader.core.peer(follower.id).diskHungAt != 0 {
+		t.Error("the follower has reported its pause as a hung disk")
+	}
+}
+
 // One hiccup of the others must not keep a leader whose disk stalls again and again.
 func TestWorstDiskGivesWay(t *testing.T) {
 	group := calmOf(t, 1, 1, 2, 3)
