@@ -105,7 +105,14 @@ func TestHeartbeatSetup(t *testing.T) {
 
 	loads, stop := site.probe()
 	site.awaitRedundant()
-	site.timed("a drill", loads, func() { site.follow("Try it") })
+	site.timed("a drill", loads, func() { site.follow("Try it", "holdfast drill") })
+
+	// On a busy host, the status rightly reports that the machines are starved.
+	site.awaitStatus("d1", "nothing else needs attention", func(status *api.Status) bool {
+		return !slices.ContainsFunc(status.Alerts, func(alert api.Alert) bool {
+			return alert.Code != "cpu-short" && alert.Code != "requests-slow"
+		})
+	})
 
 	holder, other := site.awaitRedundant()
 	site.setResyncRate(200) // so that the resynchronization cannot end before status has shown it
