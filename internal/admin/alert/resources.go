@@ -70,7 +70,7 @@ func scarceResource(usage *api.ResourceStatus) api.Resource {
 	switch {
 	case memoryExhausted(&usage.Memory), reclaiming && stalled && !withheld:
 		return api.ResourceMemory
-	case usage.Disk.BusyPercent >= severePercent && usage.Disk.Flush >= slowFlush && !severelyStalled(cpu):
+	case usage.Disk.BusyPercent >= severePercent && slowDisk(usage) && !severelyStalled(cpu):
 		return api.ResourceDisk
 	case stalled, withheld, cpu.QueuedPercent >= severePercent:
 		return api.ResourceCPU
@@ -92,7 +92,7 @@ func likelyResource(usage *api.ResourceStatus) api.Resource {
 		return api.ResourceCPU
 	case slowNetwork(&usage.Network):
 		return api.ResourceNetwork
-	case usage.Disk.BusyPercent >= notablePercent && usage.Disk.Flush >= slowFlush:
+	case usage.Disk.BusyPercent >= notablePercent && slowDisk(usage):
 		return api.ResourceDisk
 	case usage.Memory.QueuedPercent >= notablePercent:
 		return api.ResourceMemory
@@ -109,6 +109,13 @@ func likelyResource(usage *api.ResourceStatus) api.Resource {
 func memoryExhausted(memory *api.MemoryUsage) bool {
 	free := memory.LimitBytes - min(memory.UsedBytes, memory.LimitBytes)
 	return free < min(memory.LimitBytes/20, ampleMemory) || memory.ThrashingPercent >= severePercent
+}
+
+// slowDisk reports whether flushes are slow through the fault of the disk. Their time includes the
+// wait for a CPU, which only the kernel can tell from the wait for the disk.
+func slowDisk(usage *api.ResourceStatus) bool {
+	waitsForCPU := usage.CPU.PressurePercent >= severePercent && usage.Disk.PressurePercent < notablePercent
+	return usage.Disk.Flush >= slowFlush && !waitsForCPU
 }
 
 func slowNetwork(network *api.NetworkUsage) bool {

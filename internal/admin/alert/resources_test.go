@@ -41,6 +41,7 @@ func TestScarceResource(t *testing.T) {
 	stolen := api.ResourceStatus{CPU: api.CPUUsage{StalledPercent: 60, StealPercent: 80}}
 	paging := api.ResourceStatus{CPU: api.CPUUsage{StalledPercent: 60}, Memory: api.MemoryUsage{PressurePercent: 50}}
 	flushing := api.ResourceStatus{Disk: api.DiskUsage{Flush: 30 * time.Millisecond, BusyPercent: 90}}
+	preempted := api.ResourceStatus{CPU: api.CPUUsage{PressurePercent: 100}, Disk: flushing.Disk}
 	queued := api.ResourceStatus{CPU: api.CPUUsage{QueuedPercent: 90}}
 	buffering := api.ResourceStatus{Memory: api.MemoryUsage{QueuedPercent: 90}}
 	backedUp := api.ResourceStatus{Memory: buffering.Memory, Disk: flushing.Disk}
@@ -62,6 +63,7 @@ func TestScarceResource(t *testing.T) {
 		"paging":            {paging, false, api.ResourceMemory, "more memory"},
 		"flushing":          {usage: flushing, scarce: api.ResourceDisk},
 		"flushing and slow": {flushing, true, api.ResourceDisk, "faster disk"},
+		"preempted, slow":   {preempted, true, api.ResourceCPU, "more CPU"},
 		"distant":           {usage: distant},
 		"distant and slow":  {distant, true, api.ResourceNetwork, "bandwidth"},
 		"full pools":        {usage: buffering, scarce: api.ResourceMemory},
