@@ -11,7 +11,6 @@ import (
 	"net/http"
 	"strconv"
 	"strings"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -79,7 +78,7 @@ type Controller struct {
 	// leaveNotices receives a token each time the other node is notified that this node is leaving.
 	leaveNotices chan struct{}
 
-	mu   sync.Mutex
+	mu   wait.Mutex
 	node *pair.Node
 }
 
