@@ -90,7 +90,21 @@ func (m *Mem) Get(key []byte) ([]byte, error) {
 	if !ok {
 		return nil, ErrNotFound
 	}
-	return append([]byte(nil), value...), nil
+	if len(value) == 0 {
+		return nil, nil
+	}
+	return value, nil
+}
+
+// GetCached implements Store. A Mem stands for a disk, so nothing counts as cached.
+func (m *Mem) GetCached([]byte) ([]byte, error) { return nil, ErrNotCached }
+
+// ScanCached implements Store. As for GetCached, nothing counts as cached.
+func (m *Mem) ScanCached(lo, _ []byte, _ func(key, value []byte) bool) (rest []byte) {
+	if lo == nil {
+		return []byte{}
+	}
+	return lo
 }
 
 // Scan implements Store.
@@ -101,6 +115,12 @@ func (m *Mem) Scan(lo, hi []byte, fn func(key, value []byte) bool) error {
 	root.scan(lo, hi, fn)
 	return nil
 }
+
+// Stage implements Store.
+func (m *Mem) Stage(b *Batch) error { return m.Commit(b) }
+
+// Spill implements Store. It has nothing to do.
+func (m *Mem) Spill() error { return nil }
 
 // Commit implements Store.
 func (m *Mem) Commit(b *Batch) error {

@@ -19,6 +19,9 @@ import (
 // ErrNotFound is returned by Get if the key does not exist.
 var ErrNotFound = errors.New("store: key not found")
 
+// ErrNotCached is returned by GetCached, unwrapped, if only Get can tell the value of the key.
+var ErrNotCached = errors.New("store: key not cached")
+
 // ErrNoData is returned by SeekObject when there is no data (or no hole) at or after the offset.
 var ErrNoData = errors.New("store: no data beyond this offset")
 
@@ -41,17 +44,32 @@ func Unreadable(doing string, err error) error {
 // Store is the durable state of one replica. Package diskstore implements it on disk, and NewMem in
 // memory with the same crash semantics.
 //
-// Get, Scan, Commit and the object methods may run concurrently. Commits are applied in call order.
-// Only one goroutine at a time may modify a given object. An error from Commit or from a change of
-// an object, other than ErrNotReserved, means that the disk has failed, and the replica stops.
+// All methods but Close may run concurrently. Batches are applied in call order. Only one goroutine
+// at a time may modify a given object. An error from Commit, Stage or Spill, or from a change of an
+// object, other than ErrNotReserved, means that the disk has failed, and the replica stops.
 type Store interface {
-	// Get returns a copy of the value of key, or ErrNotFound.
+	// Get returns the value of key, or ErrNotFound. The caller may keep the value, but must not
+	// change it. An empty value is nil.
 	Get(key []byte) ([]byte, error)
-	// Scan calls fn for each key in [lo, hi) in order until fn returns false. The slices are valid
-	// during the call only.
+	// GetCached is like Get, but returns ErrNotCached rather than wait for a disk.
+	GetCached(key []byte) ([]byte, error)
+	// Scan calls fn for each key in [lo, hi) in order until fn returns false. A nil hi is no bound.
+	// The slices are valid during the call only, and must not be changed. fn may use the store.
 	Scan(lo, hi []byte, fn func(key, value []byte) bool) error
-	// Commit applies b atomically. It does not wait for a disk.
+	// ScanCached is like Scan, but stops rather than wait for a disk. It returns the key from which
+	// Scan must continue, which must not be changed, or nil if the scan is complete or fn has
+	// stopped it.
+	ScanCached(lo, hi []byte, fn func(key, value []byte) bool) (rest []byte)
+
+	// Commit applies a copy of b atomically. It is Stage followed by Spill.
 	Commit(b *Batch) error
+	// Stage applies a copy of b atomically, for all reads, snapshots and flushes that follow. It
+	// only touches memory and does not wait for a concurrent Spill, unless b deletes a range or is
+	// very large, or the calls of Spill have fallen far behind.
+	Stage(b *Batch) error
+	// Spill passes the staged changes on to the database if they have outgrown their limit. It makes
+	// nothing durable, and waits for a disk only if the database has fallen behind.
+	Spill() error
 
 	// WriteObject writes data at off, creating the object if need be and growing it as pwrite does.
 	WriteObject(id uint64, off int64, data []byte) error

@@ -2,9 +2,12 @@ package store
 
 import (
 	"bytes"
+	"hash/crc32"
 	"slices"
 
 	"github.com/tidwall/btree"
+
+	"holdfast/internal/base/invariants"
 )
 
 // tree is an immutable ordered map: a change returns a new tree that shares most of its memory with
@@ -12,14 +15,29 @@ import (
 // needs no lock. The zero value is empty.
 type tree struct{ pairs *btree.BTreeG[pair] }
 
-type pair struct{ key, value []byte }
+type pair struct {
+	key, value []byte
+	sum        uint32 // of value, if invariants are enabled
+}
+
+// assertUnchanged checks that no reader has changed the value, which all readers share.
+func (p pair) assertUnchanged() {
+	if invariants.Enabled && crc32.ChecksumIEEE(p.value) != p.sum {
+		invariants.Failf("store: a reader has changed the value of the key %x", p.key)
+	}
+}
 
 // copyPair copies key and value into a single allocation.
 func copyPair(key, value []byte) pair {
 	buf := make([]byte, 0, len(key)+len(value))
 	buf = append(buf, key...)
 	buf = append(buf, value...)
-	return pair{key: slices.Clip(buf[:len(key)]), value: buf[len(key):]}
+
+	copied := pair{key: slices.Clip(buf[:len(key)]), value: buf[len(key):]}
+	if invariants.Enabled {
+		copied.sum = crc32.ChecksumIEEE(value)
+	}
+	return copied
 }
 
 func (t tree) get(key []byte) ([]byte, bool) {
@@ -27,6 +45,7 @@ func (t tree) get(key []byte) ([]byte, bool) {
 		return nil, false
 	}
 	p, ok := t.pairs.Get(pair{key: key})
+	p.assertUnchanged()
 	return p.value, ok
 }
 
@@ -57,9 +76,11 @@ func (t tree) apply(b *Batch) tree {
 	for _, op := range b.Ops {
 		switch op.Kind {
 		case OpSet:
-			t.pairs.Set(copyPair(op.Key, op.Value))
+			old, _ := t.pairs.Set(copyPair(op.Key, op.Value))
+			old.assertUnchanged()
 		case OpDelete:
-			t.pairs.Delete(pair{key: op.Key})
+			old, _ := t.pairs.Delete(pair{key: op.Key})
+			old.assertUnchanged()
 		case OpDeleteRange:
 			t.pairs.DeleteRange(pair{key: op.Key}, pair{key: op.Value}, &btree.DeleteRangeOptions{NoReturn: true})
 		}

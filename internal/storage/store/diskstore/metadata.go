@@ -280,6 +280,23 @@ func (m *metadata) Get(key []byte) ([]byte, error) {
 	return value, closer.Close()
 }
 
+// GetCached implements Store.
+func (m *metadata) GetCached([]byte) ([]byte, error) { return nil, store.ErrNotCached }
+
+// ScanCached implements Store.
+func (m *metadata) ScanCached(lo, _ []byte, _ func(key, value []byte) bool) (rest []byte) {
+	if lo == nil {
+		return []byte{}
+	}
+	return lo
+}
+
+// Stage implements Store.
+func (m *metadata) Stage(b *store.Batch) error { return m.Commit(b) }
+
+// Spill implements Store.
+func (m *metadata) Spill() error { return nil }
+
 // Scan implements Store.
 func (m *metadata) Scan(lo, hi []byte, fn func(key, value []byte) bool) error {
 	db := m.db
