@@ -16,6 +16,9 @@ type Semaphores struct {
 
 	mu     sync.Mutex
 	byAddr map[netip.Addr]*addrSemaphore
+	// spare is the semaphore that was last removed from byAddr, or nil. Without it, each operation
+	// of an otherwise idle address would allocate one.
+	spare *addrSemaphore
 }
 
 type addrSemaphore struct {
@@ -28,24 +31,41 @@ func NewSemaphores(each int) *Semaphores {
 	return &Semaphores{slotsPerAddr: each, byAddr: make(map[netip.Addr]*addrSemaphore)}
 }
 
-// adjustUsers adds n, which may be negative, to the slots that an address holds or waits for, and
-// returns the address's semaphore. The semaphore stays in the map only while that count is not
-// zero.
-func (s *Semaphores) adjustUsers(addr netip.Addr, n int) *semaphore.Weighted {
+// join adds n to the slots that an address holds or waits for, and returns the address's semaphore.
+// The semaphore stays in the map only while that count is not zero.
+func (s *Semaphores) join(addr netip.Addr, n int) *semaphore.Weighted {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
 	sem := s.byAddr[addr]
 	if sem == nil {
-		sem = &addrSemaphore{slots: semaphore.NewWeighted(int64(s.slotsPerAddr))}
+		sem = s.spare
+		s.spare = nil
+		if sem == nil {
+			sem = &addrSemaphore{slots: semaphore.NewWeighted(int64(s.slotsPerAddr))}
+		}
 		s.byAddr[addr] = sem
 	}
 
 	sem.users += n
+	return sem.slots
+}
+
+// leave undoes join, and frees the slots if they were acquired.
+func (s *Semaphores) leave(addr netip.Addr, n int, acquired bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	sem := s.byAddr[addr]
+	if acquired {
+		sem.slots.Release(int64(n))
+	}
+
+	sem.users -= n
 	if sem.users == 0 {
 		delete(s.byAddr, addr)
+		s.spare = sem
 	}
-	return sem.slots
 }
 
 // Available reports whether an address has n free slots at the moment.
@@ -58,9 +78,9 @@ func (s *Semaphores) Available(addr netip.Addr, n int) bool {
 
 // Acquire waits for n slots. It returns false if ctx is done first.
 func (s *Semaphores) Acquire(ctx context.Context, addr netip.Addr, n int) bool {
-	slots := s.adjustUsers(addr, n)
+	slots := s.join(addr, n)
 	if err := slots.Acquire(ctx, int64(n)); err != nil {
-		s.adjustUsers(addr, -n)
+		s.leave(addr, n, false /* acquired */)
 		return false
 	}
 	return true
@@ -68,16 +88,13 @@ func (s *Semaphores) Acquire(ctx context.Context, addr netip.Addr, n int) bool {
 
 // TryAcquire takes n slots if they are free, and reports whether it did.
 func (s *Semaphores) TryAcquire(addr netip.Addr, n int) bool {
-	slots := s.adjustUsers(addr, n)
+	slots := s.join(addr, n)
 	if !slots.TryAcquire(int64(n)) {
-		s.adjustUsers(addr, -n)
+		s.leave(addr, n, false /* acquired */)
 		return false
 	}
 	return true
 }
 
 // Release frees n slots that the caller has acquired.
-func (s *Semaphores) Release(addr netip.Addr, n int) {
-	slots := s.adjustUsers(addr, -n)
-	slots.Release(int64(n))
-}
+func (s *Semaphores) Release(addr netip.Addr, n int) { s.leave(addr, n, true /* acquired */) }

@@ -34,6 +34,9 @@ type Pool struct {
 	free     int // negative after Overdraw
 	accounts map[accountKey]*account
 	waiters  []*waiter
+	// spare holds closed accounts for reuse, or each call of an otherwise idle client would
+	// allocate.
+	spare []*account
 }
 
 const (
@@ -41,6 +44,8 @@ const (
 	groupFactor = 3
 	// fewOwners is the number of owners below which a group's share does not keep out another one.
 	fewOwners = 4
+	// maxSpareAccounts limits Pool.spare.
+	maxSpareAccounts = 64
 )
 
 // accountKey names the account of an owner, or the sum for its group or its client.
@@ -210,7 +215,7 @@ func (p *Pool) openLocked(owner Owner) claim {
 	open := func(key accountKey) *account {
 		found := p.accounts[key]
 		if found == nil {
-			found = &account{key: key}
+			found = p.newAccountLocked(key)
 			p.accounts[key] = found
 		}
 		found.waiters++
@@ -225,6 +230,18 @@ func (p *Pool) openLocked(owner Owner) claim {
 	return accounts
 }
 
+func (p *Pool) newAccountLocked(key accountKey) *account {
+	last := len(p.spare) - 1
+	if last < 0 {
+		return &account{key: key}
+	}
+
+	reused := p.spare[last]
+	p.spare = p.spare[:last]
+	*reused = account{key: key}
+	return reused
+}
+
 func (p *Pool) closeLocked(accounts claim) {
 	for _, closing := range [...]*account{accounts.own, accounts.group, accounts.client} {
 		if closing == nil {
@@ -233,6 +250,9 @@ func (p *Pool) closeLocked(accounts claim) {
 		closing.waiters--
 		if closing.waiters == 0 && closing.bytes == 0 {
 			delete(p.accounts, closing.key)
+			if len(p.spare) < maxSpareAccounts {
+				p.spare = append(p.spare, closing)
+			}
 		}
 	}
 }
