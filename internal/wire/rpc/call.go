@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"hash/crc32"
+	"slices"
 
 	"holdfast/internal/wire/xdr"
 )
@@ -146,7 +147,13 @@ func FlavorOf(record []byte) uint32 {
 
 // ParseCall decodes the header of one record into call. It rejects flavors other than AUTH_NONE and
 // AUTH_SYS, after it has set the fields up to call.Auth.Flavor.
+//
+// call.Auth may hold the credential of an earlier call. Its machine name and its groups are then
+// shared if they are the same, instead of being allocated again. They are never overwritten.
 func ParseCall(record []byte, call *Call) error {
+	earlier := call.Auth
+	call.Auth = Auth{}
+
 	d := xdr.NewDecoder(record)
 	call.XID = d.Uint32()
 	if kind := d.Uint32(); d.Err() == nil && kind != msgCall {
@@ -172,13 +179,13 @@ func ParseCall(record []byte, call *Call) error {
 		return fmt.Errorf("rpc: call header: %w", d.Err())
 	}
 
-	call.Auth = Auth{Flavor: flavor}
+	call.Auth.Flavor = flavor
 	switch flavor {
 	case AuthNone:
 		call.Auth.UID = anonymousID
 		call.Auth.GID = anonymousID
 	case AuthSys:
-		if err := parseSys(credential, &call.Auth); err != nil {
+		if err := parseSys(credential, &call.Auth, &earlier); err != nil {
 			return &RejectError{XID: call.XID, AuthStat: AuthBadCred}
 		}
 	case AuthTLS:
@@ -192,20 +199,30 @@ func ParseCall(record []byte, call *Call) error {
 	return nil
 }
 
-// parseSys decodes the body of an AUTH_SYS credential (RFC 5531 appendix A).
-func parseSys(body []byte, auth *Auth) error {
+// parseSys decodes the body of an AUTH_SYS credential (RFC 5531 appendix A) into auth, which shares
+// with earlier what they have in common.
+func parseSys(body []byte, auth, earlier *Auth) error {
 	d := xdr.NewDecoder(body)
 	d.Uint32() // stamp
-	auth.Machine = d.String(maxMachineNameBytes)
+	auth.Machine = earlier.Machine
+	if machine := d.Opaque(maxMachineNameBytes); string(machine) != earlier.Machine {
+		auth.Machine = string(machine)
+	}
 	auth.UID = d.Uint32()
 	auth.GID = d.Uint32()
 
 	const groupBytes = 4
-	if n := d.Count(MaxGroups, groupBytes); n > 0 {
-		auth.Groups = make([]uint32, n)
-		for i := range auth.Groups {
-			auth.Groups[i] = d.Uint32()
-		}
+	var buf [MaxGroups]uint32
+	groups := buf[:d.Count(MaxGroups, groupBytes)]
+	for i := range groups {
+		groups[i] = d.Uint32()
+	}
+
+	if slices.Equal(groups, earlier.Groups) {
+		auth.Groups = earlier.Groups
+	} else if len(groups) > 0 {
+		auth.Groups = make([]uint32, len(groups))
+		copy(auth.Groups, groups)
 	}
 	return d.Err()
 }

@@ -2,6 +2,7 @@ package rpc
 
 import (
 	"errors"
+	"reflect"
 	"testing"
 
 	"holdfast/internal/wire/xdr"
@@ -73,5 +74,30 @@ func TestAppendCallCutsCredentials(t *testing.T) {
 	if len(c.Auth.Machine) != maxMachineNameBytes || len(c.Auth.Groups) != MaxGroups {
 		t.Errorf("got a machine name of %d bytes and %d groups, want %d and %d",
 			len(c.Auth.Machine), len(c.Auth.Groups), maxMachineNameBytes, MaxGroups)
+	}
+}
+
+func TestParseCallKeepsCredentialsApart(t *testing.T) {
+	sent := []Auth{
+		{Flavor: AuthSys, UID: 1, Machine: "one", Groups: []uint32{1, 2}},
+		{Flavor: AuthSys, UID: 2, Machine: "one", Groups: []uint32{1, 2}},
+		{Flavor: AuthSys, UID: 2, Machine: "two", Groups: []uint32{1, 3}},
+		{Flavor: AuthSys, UID: 2},
+		{Flavor: AuthSys, UID: 2, Machine: "two", Groups: []uint32{1}},
+		{Flavor: AuthNone, UID: anonymousID, GID: anonymousID},
+	}
+
+	var call Call
+	var got []Auth
+	for i := range sent {
+		var e xdr.Encoder
+		AppendCall(&e, 1, ProgNFS, 4, 1, &sent[i])
+		if err := ParseCall(e.Bytes(), &call); err != nil {
+			t.Fatal(err)
+		}
+		got = append(got, call.Auth)
+	}
+	if !reflect.DeepEqual(got, sent) {
+		t.Errorf("got the credentials %v, want %v", got, sent)
 	}
 }

@@ -135,8 +135,8 @@ func (cfg *ConnConfig) setDefaults() {
 //
 // One goroutine reads (Run). There is no dedicated writer. Instead, a sender writes as much of the
 // queue as the socket accepts immediately, including records that other senders queued in the
-// meantime. A goroutine is started for the rest, which with TLS is everything (see flush), and
-// exits when the queue is empty. Send therefore never waits for a peer.
+// meantime. A goroutine is started for the rest (see flush), and exits when the queue is empty.
+// Send therefore never waits for a peer.
 type Conn struct {
 	cfg     ConnConfig
 	netConn net.Conn

@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"holdfast/internal/base/buffers"
 )
 
 const (
@@ -80,6 +82,7 @@ type output struct {
 	vecs            net.Buffers // the part of batch that is still unwritten
 	vecsArray       net.Buffers // the backing array of vecs
 	gatherBuf       []byte      // small vectors merged into one piece, for connections without writev
+	encrypted       []byte      // if not nil, batch as TLS records, to which vecs then refers
 	// writeOnce is called by RawConn.Write. It is created once, to avoid an allocation per reply.
 	writeOnce    func(fd uintptr) bool
 	writtenBytes int
@@ -120,6 +123,11 @@ func (c *Conn) Flush() {
 // not it was written.
 func (c *Conn) SendRelease(record []byte, release func([]byte)) error {
 	return c.out.send(outRecord{head: record, release: release})
+}
+
+// QueueRelease is to Queue what SendRelease is to Send.
+func (c *Conn) QueueRelease(record []byte, release func([]byte)) error {
+	return c.out.send(outRecord{head: record, release: release, deferred: true})
 }
 
 // unreadReplies returns the number of reply bytes queued for the peer. Queued calls are not
@@ -219,6 +227,11 @@ func (o *output) nextBatch() bool {
 	for i := range written {
 		written[i].drop()
 	}
+	if o.encrypted != nil {
+		buffers.Put(o.encrypted)
+		o.encrypted = nil
+		clear(o.vecsArray)
+	}
 
 	o.mu.Lock()
 	repliesBefore := o.queuedReplyBytes
@@ -295,10 +308,25 @@ func (o *output) buildVectors() {
 // tryWrite writes as much as the socket accepts without blocking and reports whether the batch is
 // finished. A write error finishes the batch too, and closes the connection.
 func (o *output) tryWrite() bool {
-	// Only a plain socket can be written without blocking. Other connections are left to flush.
-	plainSocket := o.conn.raw != nil && o.conn.tls.Load() == nil
-	if !plainSocket {
+	// Only a socket can be written without blocking. Other connections are left to flush.
+	if o.conn.raw == nil {
 		return false
+	}
+
+	if session := o.conn.tls.Load(); session != nil {
+		// Encrypting more would keep the sender from its own work for too long.
+		if o.batchBytes > tlsBatchBytes {
+			return false
+		}
+
+		var err error
+		o.encrypted, err = o.encrypt(session)
+		if err != nil {
+			o.fail(err)
+			return true
+		}
+		o.vecs = o.vecsArray[:1]
+		o.vecs[0] = o.encrypted
 	}
 
 	for len(o.vecs) > 0 {
@@ -345,8 +373,8 @@ func consume(vecs *net.Buffers, n int) {
 }
 
 // flush writes the queue from a background goroutine, which acts as the driver. It is used while
-// the peer is slow, after a sender has written maxRounds batches, or if the connection has TLS or
-// is not a socket.
+// the peer is slow, after a sender has written maxRounds batches, for a large batch with TLS, or if
+// the connection is not a socket.
 func (o *output) flush() {
 	defer o.conn.flushWait.Done()
 	stopWatching := o.conn.watchStall(o.conn.plan().Replies, o.conn.bytesAcknowledged)
@@ -368,12 +396,8 @@ func (o *output) flush() {
 
 // write writes the entire batch, waiting for the peer as necessary.
 func (o *output) write() error {
-	if session := o.conn.tls.Load(); session != nil {
-		if err := session.under.batch(func() error { return o.writePieces(session.conn) }); err != nil {
-			return err
-		}
-		// The deadline is cleared because the reader may have to answer a key update.
-		return o.conn.netConn.SetWriteDeadline(time.Time{})
+	if session := o.conn.tls.Load(); session != nil && o.encrypted == nil {
+		return o.writeEncrypted(session)
 	}
 
 	isSocket := o.conn.raw != nil
@@ -395,20 +419,46 @@ func (o *output) write() error {
 		return nil
 	}
 
-	return o.writePieces(o.conn.netConn)
+	return o.writePieces(o.conn.netConn, o.batchBytes)
 }
 
-// writePieces writes the batch to a writer that has no writev.
-func (o *output) writePieces(w io.Writer) error {
+// writeEncrypted is like write for a batch that has yet to be encrypted.
+func (o *output) writeEncrypted(session *tlsSession) error {
 	for len(o.vecs) > 0 {
+		records, err := o.encrypt(session)
+		if err == nil {
+			_, err = o.conn.netConn.Write(records)
+		}
+		buffers.Put(records)
+		if err != nil {
+			return err
+		}
+	}
+	return o.conn.netConn.SetWriteDeadline(time.Time{})
+}
+
+// encrypt consumes up to tlsBatchBytes of the batch, and returns their TLS records in a buffer of
+// package buffers. It never waits for the peer.
+func (o *output) encrypt(session *tlsSession) ([]byte, error) {
+	session.under.beginBatch()
+	err := o.writePieces(session.conn, tlsBatchBytes)
+	return session.under.endBatch(), err
+}
+
+// writePieces writes up to limit bytes of the batch to a writer that has no writev.
+func (o *output) writePieces(w io.Writer, limit int) error {
+	for len(o.vecs) > 0 && limit > 0 {
 		piece := o.vecs[0]
 		if len(piece) < gatherBytes {
 			piece = o.gather()
 		}
+		piece = piece[:min(len(piece), limit)]
+
 		if _, err := w.Write(piece); err != nil {
 			return err
 		}
 		consume(&o.vecs, len(piece))
+		limit -= len(piece)
 	}
 	return nil
 }

@@ -8,11 +8,12 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"os"
+	"sync"
 	"time"
 
 	"holdfast/internal/base/buffers"
 	"holdfast/internal/base/pace"
-	"holdfast/internal/base/wait"
 	"holdfast/internal/wire/xdr"
 )
 
@@ -37,6 +38,28 @@ type tlsSession struct {
 	conn  *tls.Conn
 	under *batchingConn
 	state tls.ConnectionState
+}
+
+// Read waits for data, and returns as much as has been taken from the socket. crypto/tls returns
+// one TLS record at a time. Linux sends one for each call, so its calls would never seem pipelined.
+func (s *tlsSession) Read(buf []byte) (int, error) {
+	total, err := s.conn.Read(buf)
+	if err != nil {
+		return total, err
+	}
+
+	s.under.draining = true
+	for err == nil && total < len(buf) {
+		var n int
+		n, err = s.conn.Read(buf[total:])
+		total += n
+	}
+	s.under.draining = false
+
+	if errors.Is(err, os.ErrDeadlineExceeded) {
+		return total, nil
+	}
+	return total, err
 }
 
 // TLS returns the state of the connection's TLS session, or nil if it has none. The caller must not
@@ -143,59 +166,76 @@ func (c *Conn) handshake(timeout time.Duration, begin func(under net.Conn) (*tls
 		return fail(err)
 	}
 
+	under.established = true
 	session := &tlsSession{conn: tlsConn, under: under, state: tlsConn.ConnectionState()}
-	c.reader.source = tlsConn
-	c.reader.buffer = bufio.NewReaderSize(tlsConn, firstBufferBytes)
+	c.reader.source = session
+	c.reader.buffer = bufio.NewReaderSize(session, firstBufferBytes)
 	c.tls.Store(session)
 	return nil
 }
 
-// tlsBatchBytes is the amount of TLS records that are written with one system call.
-const tlsBatchBytes = buffers.MinBytes
+const (
+	// tlsBatchBytes is the amount of data that is encrypted for one system call.
+	tlsBatchBytes = buffers.MinBytes
+	// maxControlBytes limits the TLS records that wait for the next batch.
+	maxControlBytes = 4 << 10
+)
 
-// batchingConn collects the TLS records of a batch of replies. crypto/tls would make a system call
-// for each 16 KiB.
+// batchingConn is the connection under a TLS session. After the handshake, it only collects the
+// records that are written, and the output's driver sends them. crypto/tls would make a system call
+// for each 16 KiB, and wait for the peer with a lock that every sender needs.
+//
+// The reader writes too, when it answers a key update. That record leaves with the next batch, as
+// RFC 8446 section 4.6.3 allows. An alert is lost, because the connection closes after it.
 type batchingConn struct {
 	net.Conn
-	// mu guards pending. The reader writes too, when it sends an alert or answers a key update.
-	mu      wait.Mutex
-	pending []byte // nil outside a batch
+	established bool // the handshake is complete
+	draining    bool // see Read; only the reader uses it
+
+	mu      sync.Mutex // guards the fields below
+	pending []byte
+	inBatch bool
 }
 
-// Write collects data during a batch, and otherwise passes it on at once.
-func (b *batchingConn) Write(data []byte) (int, error) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
+// Read reads from the peer. While draining is set, it reports a timeout instead, which is the only
+// error after which a TLS session can go on.
+func (b *batchingConn) Read(buf []byte) (int, error) {
+	if b.draining {
+		return 0, os.ErrDeadlineExceeded
+	}
+	return b.Conn.Read(buf)
+}
 
-	if b.pending == nil {
+// Write passes on the records of the handshake, and collects all later ones.
+func (b *batchingConn) Write(data []byte) (int, error) {
+	if !b.established {
 		return b.Conn.Write(data)
 	}
 
-	if len(b.pending)+len(data) > cap(b.pending) {
-		if _, err := b.Conn.Write(b.pending); err != nil {
-			return 0, err
-		}
-		b.pending = b.pending[:0]
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if !b.inBatch && len(b.pending) > maxControlBytes {
+		return 0, errors.New("rpc: peer has sent too many TLS key updates")
 	}
 	b.pending = append(b.pending, data...)
 	return len(data), nil
 }
 
-// batch calls write, and then sends what it has written.
-func (b *batchingConn) batch(write func() error) error {
-	b.mu.Lock()
-	b.pending = buffers.Get(tlsBatchBytes)[:0]
-	b.mu.Unlock()
-
-	err := write()
-
+// beginBatch makes room for the records of tlsBatchBytes of data.
+func (b *batchingConn) beginBatch() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if err == nil {
-		_, err = b.Conn.Write(b.pending)
-	}
+	b.pending = append(buffers.Get(tlsBatchBytes)[:0], b.pending...)
+	b.inBatch = true
+}
 
-	buffers.Put(b.pending)
+// endBatch hands the collected records to the caller, which must send them.
+func (b *batchingConn) endBatch() []byte {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+
+	records := b.pending
 	b.pending = nil
-	return err
+	b.inBatch = false
+	return records
 }

@@ -5,10 +5,12 @@ import (
 	"crypto/ed25519"
 	"crypto/tls"
 	"crypto/x509"
+	"errors"
 	"io"
 	"math/big"
 	"net"
 	"sync"
+	"syscall"
 	"testing"
 	"time"
 
@@ -101,4 +103,114 @@ func TestTLS(t *testing.T) {
 		})
 	}
 	calls.Wait()
+}
+
+// tlsEnds returns the ends of a connection with TLS. Neither is reading.
+func tlsEnds(t *testing.T) (client, server *Conn) {
+	a, b := pair(t, "tcp")
+	config := selfSigned(t)
+	client = NewConn(a, ConnConfig{})
+	server = NewConn(b, ConnConfig{TLS: func(*Conn) *tls.Config { return config }, Handler: HandlerFunc(echo)})
+	t.Cleanup(client.Close)
+	t.Cleanup(server.Close)
+
+	accepted := make(chan error, 1)
+	go func() { accepted <- server.readNext() }()
+	err := client.UseTLS(ProgNFS, 4, &tls.Config{InsecureSkipVerify: true}, time.Minute)
+	if err := errors.Join(err, <-accepted); err != nil {
+		t.Fatal(err)
+	}
+	return client, server
+}
+
+// countingSocket counts the writes that senders make themselves.
+type countingSocket struct {
+	syscall.RawConn
+	writes int
+}
+
+func (s *countingSocket) Write(write func(fd uintptr) bool) error {
+	s.writes++
+	return s.RawConn.Write(write)
+}
+
+func TestTLSSenderWritesWithoutWaiting(t *testing.T) {
+	client, server := tlsEnds(t)
+	socket := &countingSocket{RawConn: server.raw}
+	server.raw = socket
+
+	const batchRecords = 16
+	record := func(i int) []byte { return bytes.Repeat([]byte{byte(i)}, 500) }
+	sent := 0
+	sendBatch := func() {
+		for range batchRecords {
+			if err := server.Queue(record(sent)); err != nil {
+				t.Fatal(err)
+			}
+			sent++
+		}
+		server.Flush()
+	}
+
+	sendBatch()
+	if left := server.out.unreadReplies(); socket.writes != 1 || left != 0 {
+		t.Errorf("Flush made %d writes and left %d bytes, want 1 and 0", socket.writes, left)
+	}
+
+	// The socket fills up in the middle of an encrypted batch, which the flusher must finish.
+	for server.out.unreadReplies() < 3*tlsBatchBytes {
+		sendBatch()
+	}
+	for i := range sent {
+		if got, err := client.reader.next(); err != nil || !bytes.Equal(got, record(i)) {
+			t.Fatalf("record %d: got %x, %v, want it unchanged", i, got, err)
+		}
+	}
+}
+
+func TestTLSShowsPipelinedCalls(t *testing.T) {
+	client, server := tlsEnds(t)
+	call := fragments(callRecord(1, nil), 100)
+	session := client.tls.Load()
+	session.under.beginBatch()
+	for range 3 {
+		if _, err := session.conn.Write(call); err != nil {
+			t.Fatal(err)
+		}
+	}
+	records := session.under.endBatch()
+
+	// The third TLS record is incomplete at first.
+	cut := len(records) - 10
+	for i, step := range []struct {
+		arrives  []byte
+		buffered int
+	}{
+		{arrives: records[:cut], buffered: len(call)},
+		{},
+		{arrives: records[cut:]},
+	} {
+		if _, err := client.netConn.Write(step.arrives); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := server.reader.next(); err != nil || server.Buffered() != step.buffered {
+			t.Fatalf("call %d: got %v and %d buffered bytes, want %d", i, err, server.Buffered(), step.buffered)
+		}
+	}
+}
+
+func TestTLSControlRecordsAreBounded(t *testing.T) {
+	under := &batchingConn{established: true}
+	kept := bytes.Repeat([]byte("k"), maxControlBytes+1)
+	if _, err := under.Write(kept); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := under.Write([]byte("more")); err == nil {
+		t.Error("a record beyond the limit was accepted, want an error")
+	}
+
+	under.beginBatch()
+	if got := under.endBatch(); !bytes.Equal(got, kept) {
+		t.Errorf("the next batch has %d bytes, want the %d that were waiting", len(got), len(kept))
+	}
 }
