@@ -344,9 +344,13 @@ func (r *Request) Listing() (cookie uint64, ok bool) {
 
 // Decode parses a record into req. If it returns neither a reply nor an error, the request is ready
 // to be executed. If the RPC layer can answer the call itself (unknown program, bad credentials),
-// Decode returns that reply record. It returns ErrHangUp if no reply is possible.
+// Decode returns that reply record. It returns ErrHangUp if no reply is possible. req.Call.Auth may
+// hold an earlier call's credential, as for rpc.ParseCall.
 func (g *Gateway) Decode(conn Conn, record []byte, req *Request) (reply []byte, err error) {
+	earlier := req.Call.Auth
 	*req = Request{}
+	req.Call.Auth = earlier
+
 	err = rpc.ParseCall(record, &req.Call)
 	if err == nil {
 		return g.route(conn, req)

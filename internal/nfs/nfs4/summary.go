@@ -51,6 +51,7 @@ type Summary struct {
 	wantsDelegation bool
 	// stateUses lists the stateids that may be those of unlogged opens.
 	stateUses []stateUse
+	firstUse  [1]stateUse // the memory of stateUses for most compounds
 	// destroyedClient is the client of a DESTROY_CLIENTID.
 	destroyedClient locks.ClientID
 	// copyBytes is the result of LimitCopy.
@@ -85,6 +86,8 @@ type firstOp struct {
 // Decode attaches s to req, so that nothing before apply decodes a mutating compound again.
 func (s *Summary) Decode(req *volume.Request) {
 	w := walkerPool.Get().(*walker)
+	*s = Summary{}
+	s.stateUses = s.firstUse[:0]
 	s.fill(w, req)
 	req.Decoded = s
 	if s.Mutates && w.all() != nil {
@@ -102,9 +105,9 @@ func (s *Summary) Release() {
 	}
 }
 
-// fill replaces s with the summary of a request, which it decodes with w.
+// fill turns an empty s into the summary of a request, which it decodes with w.
 func (s *Summary) fill(w *walker, req *volume.Request) {
-	*s = Summary{Scoped: true}
+	s.Scoped = true
 	s.Notes.Owners.usesNames = req.Call.Auth.Principal != ""
 
 	var current volume.Target

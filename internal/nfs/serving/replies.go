@@ -15,12 +15,19 @@ const (
 
 var replyPools [maxReplyBits - minReplyBits + 1]sync.Pool // of *[]byte
 
+// spareHeaders holds the slice headers of the buffers that are in use. A pool takes only pointers,
+// so putReply would otherwise allocate one each time.
+var spareHeaders = sync.Pool{New: func() any { return new([]byte) }}
+
 // getReply returns an empty buffer for a reply with the given bytes of data.
 func getReply(dataBytes int) []byte {
 	power := bits.Len(uint(max(dataBytes, 1) - 1)) // the logarithm to base 2, rounded up
 	power = min(max(power, minReplyBits), maxReplyBits)
-	if buf, ok := replyPools[power-minReplyBits].Get().(*[]byte); ok {
-		return (*buf)[:0]
+	if header, ok := replyPools[power-minReplyBits].Get().(*[]byte); ok {
+		buf := *header
+		*header = nil
+		spareHeaders.Put(header)
+		return buf[:0]
 	}
 	return make([]byte, 0, 1<<power+replyHeaderBytes)
 }
@@ -29,6 +36,8 @@ func getReply(dataBytes int) []byte {
 func putReply(buf []byte) {
 	power := bits.Len(uint(cap(buf))) - 1 // rounded down
 	if power >= minReplyBits && power <= maxReplyBits {
-		replyPools[power-minReplyBits].Put(&buf)
+		header := spareHeaders.Get().(*[]byte)
+		*header = buf
+		replyPools[power-minReplyBits].Put(header)
 	}
 }

@@ -32,6 +32,10 @@ type clientConn struct {
 	// takeover.
 	answered atomic.Bool
 	slowness atomic.Int32 // see noteRead
+	reads    readQueue
+	// lastAuth is the credential of the last call, whose memory the next may share (rpc.ParseCall).
+	// Only the connection's reader uses it.
+	lastAuth rpc.Auth
 }
 
 // Each slow read raises a connection's slowness by slowStep, and each fast one lowers it by one.
@@ -51,8 +55,9 @@ func (c *clientConn) noteRead(took time.Duration) {
 	}
 
 	// A lost update does no harm.
-	slowness := max(c.slowness.Load()+step, 0)
-	c.slowness.Store(min(slowness, maxSlowness))
+	if slowness := c.slowness.Load() + step; slowness >= 0 {
+		c.slowness.Store(min(slowness, maxSlowness))
+	}
 }
 
 // readsSlowly reports whether the next read is likely to be slow. One slow read may be chance.
@@ -87,6 +92,7 @@ type connections struct {
 	tls      *transportSecurity
 	activity activityTracker
 	arrivals *arrivals
+	workers  *workerPool
 	tracker  atomic.Pointer[outage.Tracker] // nil unless a takeover is being reported
 }
 
@@ -134,7 +140,12 @@ func (cs *connections) record(c *clientConn) error {
 // opened prepares a client's connection before its first request.
 func (cs *connections) opened(conn *rpc.Conn) {
 	_, tunneled := conn.NetConn().(*tunnel.Conn)
-	conn.SetValue(&clientConn{Conn: conn, openedAt: time.Now(), tunneled: tunneled})
+	conn.SetValue(&clientConn{
+		Conn:     conn,
+		openedAt: time.Now(),
+		tunneled: tunneled,
+		reads:    readQueue{pool: cs.workers, conn: conn},
+	})
 
 	if cs.atMovingAddress(conn) {
 		// If the address moved during a graceful close, the socket would linger. Once the address

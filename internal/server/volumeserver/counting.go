@@ -26,6 +26,7 @@ type pendingRequest struct {
 	operation  uint32
 	isProbe    bool // a NULL request, which other nodes send constantly
 	admittedAt time.Time
+	took       time.Duration // since admittedAt; set by count
 }
 
 // begin starts to time a request, and determines under which operation it is counted.
@@ -74,6 +75,7 @@ func operation4(req *gateway.Request) uint32 {
 func (q *requests) count(req *request, reply []byte) {
 	pending := &req.admission
 	took := time.Since(pending.admittedAt)
+	pending.took = took
 	result := status(pending, reply)
 
 	switch {
@@ -137,8 +139,14 @@ func (r *request) meterSample(result nfsstatus.Status, replyBytes int) activity.
 // countData implements volume.Config.OnIO. All replicas apply each write, but only the leader
 // counts it. There is no Raft member yet while the volume is being opened.
 func (s *Server) countData(read, written int) {
-	if s.replica.Replica != nil && s.replica.Serving() {
+	if s.replica.Replica == nil || !s.replica.Serving() {
+		return
+	}
+
+	if read > 0 {
 		s.volumeMetrics.Read.Add(float64(read))
+	}
+	if written > 0 {
 		s.volumeMetrics.Written.Add(float64(written))
 	}
 }

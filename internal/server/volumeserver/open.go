@@ -354,6 +354,7 @@ func (s *Server) connectNetwork(cfg *Config) {
 	*s.conns = connections{
 		environment: s.environment,
 		arrivals:    newArrivals(),
+		workers:     &s.requests.workers,
 		volume:      s.volume,
 		gate:        s.gate,
 		serving:     s.serving,
@@ -414,6 +415,7 @@ func (s *Server) connectRequests(cfg *Config) {
 		escapeDamage:  s.mover.escapeDamage,
 		phases:        new(wait.Changes),
 		aside:         tasks{ctx: s.ctx},
+		workers:       workerPool{tasks: &s.requests.aside},
 	}
 
 	s.clients = &clientState{

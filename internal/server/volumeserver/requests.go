@@ -46,9 +46,10 @@ type requests struct {
 	// (mover.escapeDamage).
 	escapeDamage func(err error) bool
 
-	phases *wait.Changes // signaled when the serving phase changes
-	stalls stalls
-	aside  tasks // requests that have left their connection's reader
+	phases  *wait.Changes // signaled when the serving phase changes
+	stalls  stalls
+	aside   tasks      // requests that have left their connection's reader
+	workers workerPool // for the reads among those
 	// replyIndex is the index of the entry whose reply is being sent.
 	replyIndex atomic.Uint64
 	putOffs    atomic.Int32 // see maxPutOff
@@ -62,6 +63,7 @@ type request struct {
 	record rpc.Record
 	stage  stage
 	pacer  uint8 // the index of the pacer that has caused awaitFeature
+	corked bool  // it has gone to its connection's readQueue, which flushes the reply
 
 	// replyMemory is set aside before a read, and passes to its reply.
 	replyMemory rpc.Reservation
@@ -118,7 +120,7 @@ func (q *requests) Handle(c *rpc.Conn, rec rpc.Record) {
 }
 
 // run steps a request until it is finished. The request stays in its connection's reader, which
-// keeps mutating requests in order, until a wait needs a goroutine of its own. inReader says
+// keeps mutating requests in order, until a wait needs another goroutine. inReader says
 // whether the caller is that reader.
 func (q *requests) run(req *request, inReader bool) {
 	for {
@@ -132,18 +134,38 @@ func (q *requests) run(req *request, inReader bool) {
 		}
 
 		if inReader && q.leavesReader(req, next) {
-			q.aside.Go(func() {
-				q.await(req, next)
-				q.run(req, false /* inReader */)
-			})
+			q.handOff(req, next)
 			return
 		}
 		q.await(req, next)
 	}
 }
 
-// leavesReader reports whether a request must do its next wait in a goroutine of its own, so that
-// the connection's reader can go on to later requests.
+// handOff continues a request on another goroutine, starting with the wait next.
+func (q *requests) handOff(req *request, next gateway.Wait) {
+	switch {
+	case next != gateway.AwaitSlots:
+		// Thousands of requests may wait like this for seconds, so they get small new stacks.
+		q.aside.Go(func() { q.resume(req, next) })
+	case req.ReplyBytes() > maxBatchedBytes || req.conn.readsSlowly():
+		q.workers.start(req)
+	default:
+		req.corked = true
+		req.conn.reads.add(req)
+	}
+}
+
+// resume finishes a request that has left its connection's reader before the wait next.
+func (q *requests) resume(req *request, next gateway.Wait) {
+	q.await(req, next)
+	q.run(req, false /* inReader */)
+}
+
+// work implements job for a read.
+func (r *request) work() { r.owner.resume(r, gateway.AwaitSlots) }
+
+// leavesReader reports whether a request must do its next wait on another goroutine, so that the
+// connection's reader can go on to later requests.
 func (q *requests) leavesReader(req *request, next gateway.Wait) bool {
 	switch next {
 	case awaitPrincipal:
@@ -155,7 +177,7 @@ func (q *requests) leavesReader(req *request, next gateway.Wait) bool {
 	case gateway.AwaitSlots:
 		// A client with many reads in flight is not served one read at a time, and a read from the
 		// disk does not hold up those that arrive meanwhile.
-		if req.conn.Buffered() > 0 || req.conn.readsSlowly() {
+		if req.conn.Buffered() > 0 || req.conn.reads.busy() || req.conn.readsSlowly() {
 			return true
 		}
 		if reserved := req.tryReserveReply(); !reserved {
@@ -325,7 +347,11 @@ func (r *request) send(reply []byte, release func([]byte)) {
 	}
 
 	// A failure means that the connection is gone.
-	_ = r.conn.SendRelease(reply, release)
+	if r.corked {
+		_ = r.conn.QueueRelease(reply, release)
+	} else {
+		_ = r.conn.SendRelease(reply, release)
+	}
 }
 
 // suspendStallWatch hides a request from the detection of stalls until resume is called. It is for
@@ -342,7 +368,10 @@ func (q *requests) suspendStallWatch(req *request) (resume func()) {
 // form. reply is not nil if the gateway can answer without the volume's state.
 func (q *requests) decodeCall(req *request) (reply []byte, err error) {
 	if req.gssRequest == nil {
-		return q.gate.Decode(req.conn, req.record.Bytes(), &req.Request.Request)
+		req.Call.Auth = req.conn.lastAuth
+		reply, err = q.gate.Decode(req.conn, req.record.Bytes(), &req.Request.Request)
+		req.conn.lastAuth = req.Call.Auth
+		return reply, err
 	}
 
 	reply, err = q.gate.DecodeVerified(req.conn, &req.gssRequest.Call, req.identified, &req.Request.Request)
@@ -447,6 +476,9 @@ func (r *request) Done(reply []byte) {
 
 // Answer implements serving.Driver.
 func (r *request) Answer(reply []byte, release func([]byte)) {
-	r.conn.noteRead(time.Since(r.admission.admittedAt))
+	r.conn.noteRead(r.admission.took)
+	if r.corked {
+		r.conn.reads.noteRead(r.admission.took)
+	}
 	r.send(reply, release)
 }
