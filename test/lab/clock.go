@@ -7,6 +7,8 @@ import (
 	"os"
 	"time"
 
+	"github.com/prometheus/procfs"
+
 	"holdfast/test/lab/work"
 )
 
@@ -84,6 +86,35 @@ func (n *Node) startClock(ctx context.Context) error {
 		case <-time.After(pollEvery):
 		}
 	}
+}
+
+// SetProgramClock sets the wall clock of all processes that are running a Go program ahead of the
+// true time. The program must have its symbols, and at least one process.
+func SetProgramClock(program string, ahead time.Duration) error {
+	binary, err := os.Stat(program)
+	if err != nil {
+		return err
+	}
+	processes, err := procfs.AllProcs()
+	if err != nil {
+		return err
+	}
+
+	found := false
+	for _, process := range processes {
+		running, err := os.Stat(fmt.Sprintf("/proc/%d/exe", process.PID))
+		if err != nil || !os.SameFile(running, binary) {
+			continue
+		}
+		if err := setProcessClock(process.PID, ahead); err != nil {
+			return fmt.Errorf("set the clock of %s: %w", program, err)
+		}
+		found = true
+	}
+	if !found {
+		return fmt.Errorf("no process runs %s", program)
+	}
+	return nil
 }
 
 // SetClock sets the guest's wall clock ahead of the true time by the given duration, or behind it

@@ -111,7 +111,7 @@ func (l *Lab) FormCluster(ctx context.Context, options ClusterOptions) (*Cluster
 	if err != nil {
 		return nil, err
 	}
-	return formed, l.awaitPort(ctx, leader.Process, fmt.Sprintf("%s:%d", clusterAddr, clusterNFSPort))
+	return formed, l.AwaitPort(ctx, leader.Process, fmt.Sprintf("%s:%d", clusterAddr, clusterNFSPort))
 }
 
 // FormNodes forms a cluster without a volume.

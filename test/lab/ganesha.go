@@ -83,7 +83,7 @@ func (l *Lab) StartGanesha(ctx context.Context) (*Ganesha, error) {
 
 	ctx, cancel := context.WithTimeout(ctx, formTimeout)
 	defer cancel()
-	if err := l.awaitPort(ctx, ganesha.Process, fmt.Sprintf("%s:%d", ganesha.addr, ganesha.Export().Port)); err != nil {
+	if err := l.AwaitPort(ctx, ganesha.Process, fmt.Sprintf("%s:%d", ganesha.addr, ganesha.Export().Port)); err != nil {
 		return nil, err
 	}
 	return ganesha, nil
@@ -94,9 +94,9 @@ func (g *Ganesha) Export() Export {
 	return Export{Addr: g.addr, Path: "/data", Port: 2049, MountPort: 20048}
 }
 
-// awaitPort waits until a process accepts connections. It polls, because there is no cross-process
+// AwaitPort waits until a process accepts connections. It polls, because there is no cross-process
 // notification.
-func (l *Lab) awaitPort(ctx context.Context, process *Process, addr string) error {
+func (l *Lab) AwaitPort(ctx context.Context, process *Process, addr string) error {
 	tick := time.NewTicker(10 * time.Millisecond)
 	defer tick.Stop()
 

@@ -147,7 +147,7 @@ func groupsInLDAP(t *testing.T, lab *Lab) (script string) {
 	}
 	lab.onClose(slapd.Kill)
 
-	if err := lab.awaitPort(t.Context(), slapd, ldapAddr+":389"); err != nil {
+	if err := lab.AwaitPort(t.Context(), slapd, ldapAddr+":389"); err != nil {
 		t.Fatal(err)
 	}
 	return fmt.Sprintf(sssdScript, lab.Dir)

@@ -63,7 +63,7 @@ backend nodes
 
 	ctx, cancel := context.WithTimeout(t.Context(), longWait)
 	defer cancel()
-	if err := lab.awaitPort(ctx, haproxy, fmt.Sprintf("%s:%d", balancerAddr, forwardPort)); err != nil {
+	if err := lab.AwaitPort(ctx, haproxy, fmt.Sprintf("%s:%d", balancerAddr, forwardPort)); err != nil {
 		t.Fatal(err)
 	}
 }

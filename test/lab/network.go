@@ -195,11 +195,20 @@ func (n *Network) Pass(port string) error {
 }
 
 // Dial connects from the hub to a TCP port of a node or guest.
-func (n *Network) Dial(ctx context.Context, addr string) (conn net.Conn, err error) {
+func (n *Network) Dial(ctx context.Context, addr string) (net.Conn, error) {
+	return n.dial(ctx, &net.Dialer{}, addr)
+}
+
+// DialFromPort is like Dial with a given local port. Exports require one below 1024 by default.
+func (n *Network) DialFromPort(ctx context.Context, port int, addr string) (net.Conn, error) {
+	return n.dial(ctx, &net.Dialer{LocalAddr: &net.TCPAddr{Port: port}}, addr)
+}
+
+func (n *Network) dial(ctx context.Context, dialer *net.Dialer, addr string) (conn net.Conn, err error) {
 	err = inNamespace(n.hub, func() error {
 		// The address is a literal, so this goroutine creates the socket, which is therefore in the
 		// namespace.
-		conn, err = (&net.Dialer{}).DialContext(ctx, "tcp4", addr)
+		conn, err = dialer.DialContext(ctx, "tcp4", addr)
 		return err
 	})
 	return conn, err

@@ -256,6 +256,12 @@ func (n *Node) Status(ctx context.Context) (api.Status, error) {
 	return api.OpStatus.Call(ctx, n.api.Conn, api.StatusOptions{Brief: true})
 }
 
+// Diagnostic returns one file of the node's bug report, such as its metrics or a profile.
+func (n *Node) Diagnostic(ctx context.Context, request api.DiagnosticRequest) ([]byte, error) {
+	file, err := api.OpDiagnostic.Call(ctx, n.api.Conn, request)
+	return file.Content, err
+}
+
 // volume asks the node for its view of a volume.
 func (n *Node) volume(ctx context.Context, name string) (api.VolumeStatus, error) {
 	status, err := api.OpStatus.Call(ctx, n.api.Conn, api.StatusOptions{Local: true})
