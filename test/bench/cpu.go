@@ -2,10 +2,13 @@ package bench
 
 import (
 	"errors"
+	"fmt"
+	"math"
 	"os"
 	"time"
 
 	"github.com/prometheus/procfs"
+	"golang.org/x/sys/unix"
 
 	"holdfast/test/lab"
 )
@@ -73,6 +76,27 @@ func readCPU(machines []*lab.Machine) (cpuTimes, error) {
 		}
 	}
 	return times, nil
+}
+
+// sharesSince returns the fractions of the host's CPU time that were busy and foreign since before.
+func (t cpuTimes) sharesSince(before cpuTimes) (busy, foreign float64) {
+	all := max(t.all-before.all, 0.01)
+	// The others' time falls if a busy program ends without leaving its time to its parent.
+	return (t.busy - before.busy) / all, math.Abs(t.foreign-before.foreign) / all
+}
+
+// readCPUClocks returns the CPU time of each process so far, in seconds. Unlike the times in /proc,
+// it is not rounded to 10 ms.
+func readCPUClocks(pids []int) (seconds []float64, err error) {
+	for _, pid := range pids {
+		clock := int32(^pid<<3 | 2) // what clock_getcpuclockid(3) returns
+		var used unix.Timespec
+		if err := unix.ClockGettime(clock, &used); err != nil {
+			return nil, fmt.Errorf("read the CPU clock of process %d: %w", pid, err)
+		}
+		seconds = append(seconds, time.Duration(used.Nano()).Seconds())
+	}
+	return seconds, nil
 }
 
 // watchPauses returns a function that ends the watch, and returns the longest time for which this

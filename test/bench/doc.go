@@ -4,19 +4,22 @@
 // It separates waiting from computing. The profile "stretched" has five times the delays of a
 // cloud, so that the CPUs are mostly idle and the rates depend on flushes and round trips. That
 // also makes the kernel's server, which has to run in guests, comparable with servers on the host.
-// The profile "nvme" has hardly any delays, and reports the CPU time of each operation.
+// Queue measures computing: a generator keeps the servers' queues full, which the Linux client in a
+// guest is too slow to do. The profile "nvme" has hardly any delays. It shows what features such as
+// Kerberos cost that client.
 //
 // The servers take turns. Each turn has a fresh lab, with a client in a user-mode Linux guest and
 // one to three server machines. Package test/lab/slow applies the delays and counts the flushes,
 // without the servers' knowledge.
 //
-// There are six separate benchmarks: Storage of Holdfast's large files, scrubs and rebuilds,
+// There are six more benchmarks: Storage of Holdfast's large files, scrubs and rebuilds,
 // Failover of how long a client waits when a node is lost, Aging of workloads that never rest,
 // Scaling of more volumes and nodes, Neighbor of rate limits, and Overload of nodes that are short
 // of CPU time, memory or disk speed.
 package bench
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -34,12 +37,10 @@ import (
 
 // profile is a kind of hardware. The delays are added to the test machine's own.
 type profile struct {
-	name              string
-	disk              slow.Speed
-	between, toClient time.Duration // round-trip times
-	// computing selects tables of CPU time in place of those of waiting.
-	computing          bool
-	servers, workloads []string // the defaults
+	name               string
+	disk               slow.Speed
+	between, toClient  time.Duration // round-trip times
+	servers, workloads []string      // the defaults
 }
 
 var (
@@ -51,15 +52,14 @@ var (
 		servers:  []string{"holdfast", "holdfast-delegations", "knfsd", "drbd", "drbd-fua"},
 		workloads: []string{
 			"untar", "git-clone", "maildir", "pgbench", "vm-image", "create-16", "sync-16", "large-write",
-			"beside-large", "large-read", "read-tree", "web-root",
+			"beside-large", "read-tree-fresh", "web-root-fresh", "read-tree", "web-root",
 		},
 	}
 	nvme = profile{
 		name:      "nvme",
 		disk:      slow.Speed{Flush: 100 * time.Microsecond},
-		computing: true,
 		servers:   []string{"ganesha", "holdfast"},
-		workloads: []string{"image-read", "vm-image", "create-16", "large-write", "large-read"},
+		workloads: []string{"image-read", "vm-image", "create-16"},
 	}
 	profiles = []profile{stretched, nvme}
 )
@@ -106,9 +106,19 @@ type Options struct {
 	// include a checkpoint of the server.
 	Duration time.Duration
 	// Rounds is the number of turns of each server. Every other round has the opposite order.
+	// Zero means 3, or 5 for Queue.
 	Rounds int
 	// Log receives progress messages.
 	Log io.Writer
+}
+
+const defaultRounds = 3
+
+func (o Options) checkLength() error {
+	if o.Rounds < 0 || o.Duration < 0 {
+		return errors.New("the number of rounds and the duration must be positive")
+	}
+	return nil
 }
 
 // Run runs the benchmark. On error, the reports contain the measurements taken so far.
@@ -116,11 +126,8 @@ func Run(ctx context.Context, options Options) (reports []*Report, err error) {
 	chosenProfiles, profileErr := choose("profile", profiles, options.Profiles)
 	_, serverErr := choose("server", servers, options.Servers)
 	_, workloadErr := choose("workload", workloads, options.Workloads)
-	if err := errors.Join(profileErr, serverErr, workloadErr); err != nil {
+	if err := errors.Join(profileErr, serverErr, workloadErr, options.checkLength()); err != nil {
 		return nil, err
-	}
-	if options.Rounds < 1 || options.Duration < 0 {
-		return nil, errors.New("the number of rounds and the duration must be positive")
 	}
 	if reason := lab.Missing() + missing("ping", "mount.nfs", "mkfs.ext4"); reason != "" {
 		return nil, errors.New(reason)
@@ -181,12 +188,12 @@ func (p profile) run(ctx context.Context, options Options, inputs string) (*Repo
 	chosenServers = withBuilds(chosenServers, options)
 	chosenServers = slices.DeleteFunc(chosenServers, func(s server) bool { return skip(s.name, s.needs) })
 
-	report := &Report{Profile: p.name, Workloads: names(chosenWorkloads), computing: p.computing}
+	report := &Report{Profile: p.name, Workloads: names(chosenWorkloads)}
 	for _, server := range chosenServers {
 		report.Servers = append(report.Servers, newColumn(server))
 	}
 
-	for range options.Rounds {
+	for range cmp.Or(options.Rounds, defaultRounds) {
 		for _, server := range chosenServers {
 			t := &turn{Options: options, profile: p, server: server, inputs: inputs}
 			if err := t.run(ctx, chosenWorkloads, report); err != nil {

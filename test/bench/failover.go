@@ -1,6 +1,7 @@
 package bench
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -83,7 +84,7 @@ func failoverColumn(ctx context.Context, options Options, roles []cluster.Role) 
 	}
 
 	for _, loss := range losses {
-		waits := make([]time.Duration, 5*max(options.Rounds, 1))
+		waits := make([]time.Duration, 5*max(cmp.Or(options.Rounds, defaultRounds), 1))
 		for i := range waits {
 			if waits[i], err = loss.measure(ctx, servers, load); err != nil {
 				return nil, fmt.Errorf("%s: %w", loss.name, err)

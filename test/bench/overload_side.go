@@ -79,9 +79,16 @@ func (s *side) addVolume(ctx context.Context) error {
 	s.volumes = append(s.volumes, name)
 	s.addresses = append(s.addresses, addr+":2049")
 
-	return s.holdfast(ctx, "volume", "create", name, "--address", addr+"/24", "--device", "eth0",
-		"--reserve", "64MiB", "--copies", fmt.Sprint(s.copies),
-		"--export", s.cluster.Export().Path, "--mode", "0777", "--client", "10.94.0.0/24:rw,no_root_squash")
+	return s.holdfast(ctx, createVolume(name, addr, s.copies)...)
+}
+
+// createVolume returns the command that adds a volume like the first to a lab.Cluster.
+func createVolume(name, addr string, copies int) []string {
+	return []string{
+		"volume", "create", name, "--address", addr + "/24", "--device", "eth0",
+		"--reserve", "64MiB", "--copies", fmt.Sprint(copies),
+		"--export", "/data", "--mode", "0777", "--client", "10.94.0.0/24:rw,no_root_squash",
+	}
 }
 
 func (s *side) limitCPU(percent int) (err error) {

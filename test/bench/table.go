@@ -17,8 +17,6 @@ type Report struct {
 	Kernel    string    `json:"guest_kernel"`
 	Workloads []string  `json:"workloads"`
 	Servers   []*Column `json:"servers"`
-
-	computing bool // see profile
 }
 
 // Column is the outcome of one server.
@@ -61,10 +59,20 @@ type Measurement struct {
 	CPUSeconds []float64 `json:"cpu_seconds,omitempty"`
 	// LongestMS is the time of the slowest operation, if the workload knows it.
 	LongestMS float64 `json:"longest_ms,omitempty"`
+
+	queue queueCounts
 }
 
 // A round is disturbed if other programs take more of the CPUs, or if the machine pauses longer.
 const maxForeign, maxPauseMS = 0.05, 200
+
+// A figure does not repeat if half the range of its rounds exceeds this fraction of their median.
+const maxSpread = 0.15
+
+// legend explains summary.String.
+var legend = fmt.Sprintf("Medians ± half the range of the rounds, with ! if that is over %.0f%%; "+
+	"one † for each round in which other programs took over %.0f%% of the CPUs, or the machine paused for %d ms.",
+	maxSpread*100, maxForeign*100, maxPauseMS)
 
 func (m Measurement) disturbed() bool  { return m.CPUForeign > maxForeign || m.PauseMS > maxPauseMS }
 func (m Measurement) rate() float64    { return m.Ops / m.Seconds }
@@ -159,13 +167,17 @@ func (f summary) String() string {
 	}
 
 	text := number(f.median)
-	if f.most > f.least {
-		text += fmt.Sprintf(" ±%.0f%%", (f.most-f.least)/2/f.median*100)
+	spread := (f.most - f.least) / 2 / f.median
+	if spread > 0 {
+		text += fmt.Sprintf(" ±%.0f%%", spread*100)
+	}
+	if spread > maxSpread {
+		text += "!"
 	}
 	return text + strings.Repeat("†", f.disturbed)
 }
 
-// table is a Markdown table that omits the rows without any figure.
+// table is a Markdown table that omits the rows without any figure, and its head if none is left.
 type table struct {
 	heads []string
 	cells []func(workload) string
@@ -177,22 +189,30 @@ func (t *table) add(head string, cell func(workload) string) {
 }
 
 func (t *table) print(w io.Writer, title string, rows []workload) {
-	if len(t.heads) == 0 {
-		return
-	}
-
-	rule := strings.Repeat("| --- ", len(t.heads)+1)
-	fmt.Fprintf(w, "\n| %s | %s |\n%s|\n", title, strings.Join(t.heads, " | "), rule)
-
+	var body strings.Builder
 	for _, row := range rows {
 		var cells []string
 		for _, cell := range t.cells {
 			cells = append(cells, cell(row))
 		}
 		if slices.ContainsFunc(cells, func(cell string) bool { return cell != "-" }) {
-			fmt.Fprintf(w, "| %s, %s | %s |\n", row.name, row.unit, strings.Join(cells, " | "))
+			fmt.Fprintf(&body, "| %s, %s | %s |\n", row.name, row.unit, strings.Join(cells, " | "))
 		}
 	}
+	if body.Len() == 0 {
+		return
+	}
+
+	rule := strings.Repeat("| --- ", len(t.heads)+1)
+	fmt.Fprintf(w, "\n| %s | %s |\n%s|\n%s", title, strings.Join(t.heads, " | "), rule, &body)
+}
+
+// ratio formats the ratio of two figures, of which 0 means unknown.
+func ratio(ours, theirs float64) string {
+	if ours > 0 && theirs > 0 {
+		return fmt.Sprintf("%.2f", ours/theirs)
+	}
+	return "-"
 }
 
 // figures returns a table of a quantity, with a column for each server.
@@ -215,12 +235,7 @@ func (r *Report) ratios(quantity func(Measurement) float64) *table {
 			}
 
 			ratios.add(column.Name+" to "+name, func(w workload) string {
-				ours := column.figure(w.name, quantity).median
-				theirs := peer.figure(w.name, quantity).median
-				if ours > 0 && theirs > 0 {
-					return fmt.Sprintf("%.2f", ours/theirs)
-				}
-				return "-"
+				return ratio(column.figure(w.name, quantity).median, peer.figure(w.name, quantity).median)
 			})
 		}
 	}
@@ -236,22 +251,12 @@ func (r *Report) rows() []workload {
 func (r *Report) Print(out io.Writer) error {
 	w := bufio.NewWriter(out)
 	rows := r.rows()
-	fmt.Fprintf(w, "Profile %s, guests with Linux %s. Medians ± half the range of the rounds; "+
-		"one † for each round in which other programs took over %.0f%% of the CPUs, or the machine paused for %d ms.\n",
-		r.Profile, r.Kernel, maxForeign*100, maxPauseMS)
+	fmt.Fprintf(w, "Profile %s, guests with Linux %s. %s\n", r.Profile, r.Kernel, legend)
 
 	r.figures(Measurement.rate).print(w, "per second", rows)
-	if r.computing {
-		serving := func(m Measurement) float64 { return m.cpu(0) * 1e6 }
-		r.figures(serving).print(w, "CPU time of the server or leader for each, µs", rows)
-		r.ratios(serving).print(w, "ratio of that CPU time", rows)
-		following := func(m Measurement) float64 { return m.cpu(1) * 1e6 }
-		r.figures(following).print(w, "CPU time of a follower for each, µs", rows)
-	} else {
-		r.ratios(Measurement.rate).print(w, "ratio of the rates", rows)
-		r.figures(func(m Measurement) float64 { return m.LongestMS }).print(w, "longest wait, ms", rows)
-		r.figures(Measurement.flushes).print(w, "flushes for each", rows)
-	}
+	r.ratios(Measurement.rate).print(w, "ratio of the rates", rows)
+	r.figures(func(m Measurement) float64 { return m.LongestMS }).print(w, "longest wait, ms", rows)
+	r.figures(Measurement.flushes).print(w, "flushes for each", rows)
 	r.figures(Measurement.requests).print(w, "requests for each", rows)
 	r.figures(func(m Measurement) float64 { return m.CPUBusy * 100 }).print(w, "CPUs busy, %", rows)
 

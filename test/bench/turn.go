@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math"
 	"regexp"
 	"slices"
 	"strconv"
@@ -37,6 +36,8 @@ type turn struct {
 	export   string
 	// mountOptions follow the version, with a leading comma.
 	mountOptions string
+	// clockAhead is how far the clocks of Holdfast's nodes have been advanced.
+	clockAhead time.Duration
 }
 
 // duration returns the length of a workload that has no natural end.
@@ -358,10 +359,7 @@ func (t *turn) count(ctx context.Context, work func() (outcome, error)) (Measure
 	if err := errors.Join(workErr, beforeErr, afterErr); err != nil {
 		return measured, err
 	}
-	all := max(after.all-before.all, 0.01)
-	measured.CPUBusy = (after.busy - before.busy) / all
-	// The others' time falls if a busy program ends without leaving its time to its parent.
-	measured.CPUForeign = math.Abs(after.foreign-before.foreign) / all
+	measured.CPUBusy, measured.CPUForeign = after.sharesSince(before)
 	for i := range after.machines {
 		measured.CPUSeconds = append(measured.CPUSeconds, after.machines[i]-before.machines[i])
 	}

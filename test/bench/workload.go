@@ -16,6 +16,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"holdfast/test/lab"
 	"holdfast/test/lab/work"
 )
 
@@ -68,6 +69,19 @@ var (
 	newMaildir = "for d in $dirs; do mkdir -p $d/tmp $d/new; done"
 )
 
+var (
+	readTree = script{
+		setup: "tree",
+		work:  "cd tree; find . -type f -exec cksum {} + >/tmp/got; echo $tree",
+		check: "cd /tmp/tree; find . -type f -exec cksum {} + | sort >/tmp/want; sort /tmp/got | cmp /tmp/want",
+	}
+	webRoot = script{
+		setup: "tree",
+		work:  fmt.Sprintf("cd tree; xargs cat </tmp/requests >/tmp/got; echo %d", webRequests),
+		check: "cd /tmp/tree; xargs cat </tmp/requests | cmp /tmp/got",
+	}
+)
+
 var workloads = []workload{
 	{name: "untar", unit: "files", needs: []string{"tar"}, job: script{
 		work: "repeat tar xf /tmp/small.tar --one-top-level=untar", check: "diff -r /tmp/small untar1",
@@ -93,15 +107,10 @@ var workloads = []workload{
 	{name: "sync-16", unit: "writes", clients: 16, job: stream{kind: work.StreamSync, workers: 16, apart: true}},
 	{name: "large-write", unit: "MiB", job: large{}},
 	{name: "beside-large", unit: "writes", clients: 2, job: beside{}},
+	// This depends on the guest's CPU time and does not repeat, so no profile has it by default.
 	{name: "large-read", unit: "MiB", reads: true, job: large{read: true}},
-	{name: "read-tree", unit: "files", reads: true, job: script{
-		setup: "tree", work: "cd tree; find . -type f -exec cksum {} + >/tmp/got; echo $tree",
-		check: "cd /tmp/tree; find . -type f -exec cksum {} + | sort >/tmp/want; sort /tmp/got | cmp /tmp/want",
-	}},
-	{name: "web-root", unit: "requests", reads: true, job: script{
-		setup: "tree", work: fmt.Sprintf("cd tree; xargs cat </tmp/requests >/tmp/got; echo %d", webRequests),
-		check: "cd /tmp/tree; xargs cat </tmp/requests | cmp /tmp/got",
-	}},
+	{name: "read-tree-fresh", unit: "files", reads: true, job: readTree},
+	{name: "web-root-fresh", unit: "requests", reads: true, job: webRoot},
 	{name: "git-status", unit: "files", reads: true, needs: []string{"git"}, job: script{
 		// The pause and the first status let git trust the times in its index.
 		setup: "git clone -q file:///tmp/small.git; echo >small/new; sleep 1; git -C small status",
@@ -112,6 +121,9 @@ var workloads = []workload{
 		work:  fmt.Sprintf("make -s -C build; echo %d", sources),
 		check: "build/program",
 	}},
+	// These come last, because they leave the server's clock ahead of the client's.
+	{name: "read-tree", unit: "files", reads: true, job: aged{readTree}},
+	{name: "web-root", unit: "requests", reads: true, job: aged{webRoot}},
 }
 
 // functions are available to all scripts. repeat appends 1, 2 and so on to a command that creates
@@ -162,6 +174,23 @@ func (s script) run(ctx context.Context, t *turn, timed timer) (func() error, er
 		return err
 	}
 	return check, err
+}
+
+// aged is a job whose files were written hours ago. Holdfast's default settings delegate only such
+// files, while the other servers ignore their age.
+type aged struct{ job }
+
+// prepare advances the nodes' clocks instead of waiting.
+func (a aged) prepare(ctx context.Context, t *turn) error {
+	if err := a.job.prepare(ctx, t); err != nil {
+		return err
+	}
+	if t.server.binary == "" {
+		return nil
+	}
+
+	t.clockAhead += 2 * time.Hour
+	return lab.SetProgramClock(filepath.Join(t.lab.Dir, "holdfast"), t.clockAhead)
 }
 
 // stream is a job whose workers repeat an operation for the turn's duration.

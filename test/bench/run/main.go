@@ -18,11 +18,16 @@ import (
 
 	"holdfast/test/bench"
 	"holdfast/test/bench/clients"
+	"holdfast/test/bench/queue"
 )
 
 func main() {
 	if len(os.Args) == 2 && os.Args[1] == clients.Argument {
 		fmt.Fprintln(os.Stderr, "clients:", clients.Serve())
+		os.Exit(1)
+	}
+	if len(os.Args) == 3 && os.Args[1] == queue.FloorArgument {
+		fmt.Fprintln(os.Stderr, "floor:", queue.ServeFloor(os.Args[2]))
 		os.Exit(1)
 	}
 
@@ -42,15 +47,17 @@ func run(ctx context.Context) error {
 	options := bench.Options{Log: os.Stderr}
 	storage := bench.StorageOptions{Log: os.Stderr}
 	allProfiles, allServers, allWorkloads := bench.Names()
+	queueServers, queueWorkloads := bench.QueueNames()
 
-	profiles := flag.String("profiles", strings.Join(allProfiles, ","),
-		"`list` of profiles: stretched for rates, nvme for CPU time")
-	serversUsage := "`list` of servers, in place of the profile's: " + strings.Join(allServers, ", ")
+	profiles := flag.String("profiles", allProfiles[0], "`list` of profiles: "+strings.Join(allProfiles, ", "))
+	serversUsage := "`list` of servers, in place of the profile's: " + strings.Join(allServers, ", ") +
+		"\nwith -queue: " + strings.Join(queueServers, ", ")
 	flag.Func("servers", serversUsage, func(list string) error {
 		options.Servers = strings.Split(list, ",")
 		return nil
 	})
-	workloadsUsage := "`list` of workloads, in place of the profile's: " + strings.Join(allWorkloads, ", ")
+	workloadsUsage := "`list` of workloads, in place of the profile's: " + strings.Join(allWorkloads, ", ") +
+		"\nwith -queue: " + strings.Join(queueWorkloads, ", ")
 	flag.Func("workloads", workloadsUsage, func(list string) error {
 		options.Workloads = strings.Split(list, ",")
 		return nil
@@ -62,10 +69,12 @@ func run(ctx context.Context) error {
 	flag.StringVar(&options.Version, "nfs", "4.2", "NFS `version`: 4.1 or 4.2")
 	flag.DurationVar(&options.Duration, "duration", 0,
 		"duration of the workloads without a natural end (default: long enough to include a checkpoint)")
-	flag.IntVar(&options.Rounds, "rounds", 3, "turns of each server; the tables show medians")
+	flag.IntVar(&options.Rounds, "rounds", 0,
+		"turns of each server; the tables show medians (default: 3, or 5 with -queue)")
 	output := flag.String("o", "text", "`format` of the output: text or json")
 	plot := flag.String("plot", "", "also draw the first profile's rates into this SVG `file`")
 
+	fullQueue := flag.Bool("queue", false, "instead, measure the CPU time of each request and stage with a full queue")
 	flag.StringVar(&storage.FileSystem, "storage", "",
 		"instead, measure large files, scrubs and rebuilds on this `file system`: ext4 or xfs")
 	flag.Int64Var(&storage.Bytes, "storage-bytes", 1<<30, "size of the file for -storage")
@@ -93,6 +102,9 @@ func run(ctx context.Context) error {
 	storage.Against = options.Against
 	if storage.FileSystem != "" {
 		return bench.Storage(ctx, storage, os.Stdout)
+	}
+	if *fullQueue {
+		return bench.Queue(ctx, options, os.Stdout)
 	}
 	if *failover {
 		return bench.Failover(ctx, options, os.Stdout)

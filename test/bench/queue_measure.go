@@ -1,0 +1,176 @@
+package bench
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+	"golang.org/x/sys/unix"
+
+	"holdfast/client/api"
+	"holdfast/test/bench/queue"
+	"holdfast/test/lab"
+)
+
+// queueCounts is the part of a Measurement that only Queue takes.
+type queueCounts struct {
+	besideOps        float64
+	generatorSeconds float64
+	allocations      float64         // of the leader
+	samples          [2]stageSamples // of the leader and a follower
+}
+
+// profileMargin is how much longer than a run its profiles last. They thus include the last
+// requests, and the work of encoding them is not counted.
+const profileMargin = 300 * time.Millisecond
+
+// measure runs a row once.
+func (t *target) measure(ctx context.Context, row queueRow, duration time.Duration) (m Measurement, err error) {
+	ctx, cancel := context.WithTimeout(ctx, stepTimeout+duration)
+	defer cancel()
+
+	if row.load.Operation == queue.Create {
+		row.load.Name += fmt.Sprint(t.runs)
+	}
+	loads := []queue.Load{row.load}
+	if row.beside != nil {
+		loads = append(loads, *row.beside)
+	}
+	var generators []*queue.Generator
+	for _, load := range loads {
+		generator, err := t.connect(ctx, t.address, load)
+		if err != nil {
+			return m, err
+		}
+		generators = append(generators, generator)
+	}
+
+	// The other servers overwrite their pages, but Holdfast puts large writes into new files.
+	if t.cluster != nil && row.load.Operation == queue.Write && row.load.Bytes == queue.LargeBytes {
+		if err := touchMemory(2 << 30); err != nil {
+			return m, err
+		}
+	}
+
+	if t.cluster != nil {
+		m, err = t.generateWithProfiles(ctx, generators, duration)
+	} else {
+		m, err = generate(generators, duration, t.process.Pid())
+	}
+	if err != nil {
+		return m, err
+	}
+
+	for _, generator := range generators {
+		err = errors.Join(err, generator.Close())
+	}
+	return m, err
+}
+
+// touchMemory uses and frees memory, which the kernel will hand out next. The first use of a page
+// in a virtual machine faults in the hypervisor, and that would count as the server's CPU time.
+func touchMemory(bytes int) error {
+	const flags = unix.MAP_ANON | unix.MAP_PRIVATE | unix.MAP_POPULATE
+	memory, err := unix.Mmap(-1, 0, bytes, unix.PROT_READ|unix.PROT_WRITE, flags)
+	if err != nil {
+		return fmt.Errorf("touch memory: %w", err)
+	}
+	return unix.Munmap(memory)
+}
+
+// generate runs a row's generator, and the one beside it if there are two. It measures the CPU time
+// of the given processes.
+func generate(generators []*queue.Generator, duration time.Duration, pids ...int) (Measurement, error) {
+	pids = append([]int{os.Getpid()}, pids...)
+	hostBefore, hostBeforeErr := readCPU(nil /* machines */)
+	before, beforeErr := readCPUClocks(pids)
+
+	began := time.Now()
+	endWatch := watchPauses()
+	var counts [2]int
+	var running errgroup.Group
+	for i, generator := range generators {
+		running.Go(func() (err error) {
+			counts[i], err = generator.RunFor(duration)
+			return err
+		})
+	}
+	runErr := running.Wait()
+	took := time.Since(began)
+	pause := endWatch()
+
+	used, afterErr := readCPUClocks(pids)
+	hostAfter, hostAfterErr := readCPU(nil /* machines */)
+	if err := errors.Join(runErr, hostBeforeErr, beforeErr, afterErr, hostAfterErr); err != nil {
+		return Measurement{}, err
+	}
+	for i := range used {
+		used[i] -= before[i]
+	}
+
+	m := Measurement{
+		Ops:        float64(counts[0]),
+		Seconds:    took.Seconds(),
+		PauseMS:    pause.Seconds() * 1e3,
+		CPUSeconds: used[1:],
+		queue:      queueCounts{besideOps: float64(counts[1]), generatorSeconds: used[0]},
+	}
+	m.CPUBusy, m.CPUForeign = hostAfter.sharesSince(hostBefore)
+	return m, nil
+}
+
+// generateWithProfiles is like generate for Holdfast's leader and one follower. It also counts
+// their samples in each stage, and the leader's allocations.
+func (t *target) generateWithProfiles(
+	ctx context.Context, generators []*queue.Generator, duration time.Duration,
+) (Measurement, error) {
+	leader, err := t.cluster.AwaitHealthy(ctx)
+	if err != nil {
+		return Measurement{}, err
+	}
+	nodes := t.cluster.Nodes
+	follower := nodes[(slices.Index(nodes, leader)+1)%len(nodes)]
+
+	// The difference between these two is what asking costs.
+	first, firstErr := countAllocations(ctx, leader)
+	before, beforeErr := countAllocations(ctx, leader)
+
+	var samples [2]stageSamples
+	var profiling errgroup.Group
+	for i, node := range []*lab.Node{leader, follower} {
+		profiling.Go(func() (err error) {
+			samples[i], err = sampleStages(ctx, node, duration+profileMargin)
+			return err
+		})
+	}
+	m, runErr := generate(generators, duration, leader.Process.Pid(), follower.Process.Pid())
+	after, afterErr := countAllocations(ctx, leader)
+	profileErr := profiling.Wait()
+
+	if err := errors.Join(firstErr, beforeErr, runErr, afterErr, profileErr); err != nil {
+		return m, fmt.Errorf("%w\nlog of the leader:\n%s", err, leader.Log(8))
+	}
+	m.queue.samples = samples
+	m.queue.allocations = (after - before) - (before - first)
+	return m, nil
+}
+
+// countAllocations returns the number of objects that a node has allocated so far.
+func countAllocations(ctx context.Context, node *lab.Node) (count float64, err error) {
+	const metric = "go_memstats_mallocs_total"
+	metrics, err := node.Diagnostic(ctx, api.DiagnosticRequest{File: "metrics.txt"})
+	if err != nil {
+		return 0, err
+	}
+
+	_, value, _ := strings.Cut(string(metrics), "\n"+metric+" ")
+	if _, err := fmt.Sscan(value, &count); err != nil {
+		return 0, fmt.Errorf("read the metric %s: %w", metric, err)
+	}
+	return count, nil
+}
