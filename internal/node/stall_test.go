@@ -58,9 +58,9 @@ type diskStore struct {
 	dir   string
 }
 
-func (s diskStore) Commit(b *store.Batch) error {
+func (s diskStore) Stage(b *store.Batch) error {
 	s.disks.await(s.dir, func(h hang) bool { return h.writes })
-	return s.Store.Commit(b)
+	return s.Store.Stage(b)
 }
 
 func (s diskStore) ReadObject(id uint64, off int64, buf []byte) error {

@@ -27,11 +27,77 @@ var ErrUnknownEntry = errors.New("volume: log entry of an unknown kind or versio
 // example, after a disk failure), never that the request failed. An empty entry (internal to Raft)
 // only advances Applied. entry is not retained.
 func (v *Volume) Apply(index uint64, entry []byte) (reply []byte, err error) {
-	v.base.Update(func() { reply, err = v.apply(index, entry) })
-	return reply, err
+	err = v.Execute(index, [][]byte{entry}, func(result []byte) (more bool) {
+		reply = result
+		return false
+	})
+	if err != nil {
+		return nil, err
+	}
+	if err := v.Finish(index); err != nil {
+		return nil, err
+	}
+	return reply, nil
 }
 
-// apply implements Apply, within base.Update.
+// MayOverlap reports whether later entries may be executed before an entry is finished. That is so
+// for the entries that clients cause. The others are large, or their proposer looks at the state.
+func (v *Volume) MayOverlap(entry []byte) bool {
+	if len(entry) == 0 {
+		return false
+	}
+	kind := EntryKind(entry[offsetKind])
+	return kind == EntryCall || kind == EntryCommand || kind == EntryClient
+}
+
+// Execute is the first half of Apply, for entries from the index first on. It takes the volume's
+// lock once, and leaves all writing to Finish. After each entry it calls onReply, which must not
+// block or use the volume, and stops if that returns false. An entry must stay valid, and its reply
+// must not be sent, until Finish has returned for it.
+//
+// A large write should be the first in its batch. Its checksums are then computed without the lock.
+func (v *Volume) Execute(first uint64, entries [][]byte, onReply func(reply []byte) (more bool)) (err error) {
+	// If the entry is malformed, decoding it reports that.
+	off, length := BulkIn(entries[0])
+	if off >= 0 && length > 0 && length <= len(entries[0])-off {
+		v.sums.Compute(entries[0][off : off+length])
+		defer v.sums.Compute(nil) // The entry's memory is reused for other data.
+	}
+
+	v.base.Update(func() {
+		for i, entry := range entries {
+			var reply []byte
+			reply, err = v.apply(first+uint64(i), entry)
+			if err != nil {
+				return
+			}
+			if more := onReply(reply); !more {
+				return
+			}
+		}
+	})
+	return err
+}
+
+// Finish is the second half of Apply. It writes the file data of an executed entry, and passes the
+// metadata of many entries at a time to the database. It does not take the volume's lock, and may
+// run concurrently with Execute. The calls must be in the order of the entries.
+func (v *Volume) Finish(index uint64) error {
+	v.costs.advance(index)
+
+	err := v.base.WriteBacklog(index)
+	if err == nil {
+		err = v.base.Store.Spill()
+	}
+	if err != nil {
+		v.base.Failed.Store(true)
+		err = fmt.Errorf("volume %s: apply entry %d: %w", v.base.Name, index, err)
+		return v.base.ReportDamage(err, true /* stops */)
+	}
+	return nil
+}
+
+// apply executes one entry, within base.Update.
 func (v *Volume) apply(index uint64, entry []byte) (reply []byte, err error) {
 	if !v.base.Valid {
 		return nil, fmt.Errorf("volume %s: apply entry %d: %w", v.base.Name, index, txn.ErrInvalid)
@@ -88,7 +154,7 @@ func (v *Volume) applyDecoded(index uint64, entry *Entry, encoded []byte) (reply
 		}
 	}
 
-	tx.Files.FlushObjects()
+	tx.Files.PostponeObjects()
 	if tx.meta.Err != nil {
 		return nil, tx.meta.Err
 	}
@@ -177,19 +243,23 @@ func (tx *Tx) run(entry *Entry) ([]byte, error) {
 
 // call applies an EntryCall, and returns its reply record.
 func (tx *Tx) call(entry *Entry) []byte {
-	req := entry.Request(tx.meta.Index)
+	req := &tx.v.request
+	*req = entry.Request(tx.meta.Index)
 	req.Time = tx.meta.Now // Unlike the leader's timestamp, this differs from that of the last entry.
 	tx.Grace.caller = req.Client.Addr()
-	reply := xdr.NewEncoder(make([]byte, 0, 512))
+	reply := &tx.v.reply
+	reply.Reset(make([]byte, 0, 512))
+	defer reply.Reset(nil)
 
 	// The costs are always counted, because the entry does not say whether a rate limit applies,
 	// and counting takes only a few additions.
 	req.Metered = true
 	req.Costs = tx.costs[:0]
-	tx.v.execute(tx, &req, reply)
+	tx.v.execute(tx, req, reply)
 	tx.costs = req.Costs
+	tx.v.costs.add(tx.meta.Index, req.Costs)
 
-	records := tx.stampAuditRecords(&req)
+	records := tx.stampAuditRecords(req)
 	if len(records) > 0 && tx.v.onAudit != nil {
 		tx.v.onAudit(records)
 	}

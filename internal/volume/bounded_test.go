@@ -40,6 +40,8 @@ func (s *meteredStore) Scan(lo, hi []byte, fn func(key, value []byte) bool) erro
 	})
 }
 
+func (s *meteredStore) Stage(b *store.Batch) error { return s.Commit(b) }
+
 func (s *meteredStore) Commit(b *store.Batch) error {
 	s.records += len(b.Ops)
 	return s.Store.Commit(b)

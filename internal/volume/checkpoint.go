@@ -4,13 +4,14 @@ import (
 	"context"
 	"encoding/binary"
 	"fmt"
+	"slices"
 
 	"holdfast/internal/storage/store"
 	"holdfast/internal/volume/content"
 	"holdfast/internal/volume/schema"
 )
 
-// Checkpoint makes everything applied so far durable and returns the last index that may be dropped
+// Checkpoint makes all finished entries durable and returns the last index that may be dropped
 // from the log. Apply may run concurrently.
 //
 // The order of the steps matters. The objects are synced first, because a crash may preserve any
@@ -32,10 +33,13 @@ func (v *Volume) Checkpoint(ctx context.Context) (index uint64, err error) {
 
 	var previous, logged uint64
 	err = v.Blocks.ViewBlocks(func(*content.Txn) {
-		logged = v.base.State.Logged
 		previous = v.checkpointIndex
-		// All object writes up to this index have completed.
-		index = v.base.State.Applied
+		index, logged = v.base.Written()
+
+		// An unfinished entry may yet write to a range of a pack that a later one has freed.
+		if index < v.base.State.Applied {
+			sweeps = slices.DeleteFunc(sweeps, func(sweep content.Sweep) bool { return sweep.Follows(index) })
+		}
 	})
 	if err != nil {
 		return 0, fail(err)

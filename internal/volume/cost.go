@@ -1,5 +1,10 @@
 package volume
 
+import (
+	"slices"
+	"sync"
+)
+
 // Cost is the work that a request does in one export, in the units of rate limits. It is not
 // replicated, and must not affect the result of a request.
 type Cost struct {
@@ -64,6 +69,43 @@ const (
 // TypicalMetadataBytes is the estimate for an operation of ClassMetadata whose size is unknown.
 const TypicalMetadataBytes = 32 << 10
 
-// AppliedCosts returns Request.Costs of the last call that was applied. Only the goroutine that
-// calls Apply may use it, and only until the next Apply.
-func (v *Volume) AppliedCosts() Costs { return v.tx.costs }
+// AppliedCosts returns Request.Costs of the last entry that was finished. Only the caller of Finish
+// or Apply may use it, and only until the next such call.
+func (v *Volume) AppliedCosts() Costs { return v.costs.finished }
+
+// costQueue carries the costs of calls from Execute to Finish.
+type costQueue struct {
+	finished Costs // owned by Finish
+
+	mu      sync.Mutex
+	waiting []entryCost // in the order of the log
+}
+
+type entryCost struct {
+	Cost
+	index uint64
+}
+
+func (q *costQueue) add(index uint64, costs Costs) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+
+	for _, cost := range costs {
+		q.waiting = append(q.waiting, entryCost{Cost: cost, index: index})
+	}
+}
+
+// advance moves the costs of the entry at index to finished.
+func (q *costQueue) advance(index uint64) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+
+	q.finished = q.finished[:0]
+	for _, waiting := range q.waiting {
+		if waiting.index > index {
+			break
+		}
+		q.finished = append(q.finished, waiting.Cost)
+	}
+	q.waiting = slices.Delete(q.waiting, 0, len(q.finished))
+}

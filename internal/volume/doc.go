@@ -18,12 +18,12 @@
 //
 // # Applying an entry
 //
-// Apply decodes the entry and has a Program run the call on a Tx. The Tx collects changes in
-// memory, where its own reads see them. At the end, the changes to file data ("object operations",
-// which package content derives) are carried out with the volume's lock released. Everything else
-// is then committed to the store in one batch, together with the applied index, and becomes visible
-// to readers. A reader that meets newer data than its records notices by the checksum, and reads
-// again.
+// Apply has two stages, which a replica runs side by side. Execute takes the volume's lock for a
+// batch of entries, and has a Program run each call on a Tx. The Tx collects changes in memory,
+// where its own reads see them. They are then staged in the store atomically, together with the
+// applied index, and become visible to readers. Finish writes the file data without the lock, and
+// only then may the reply be sent. A reader that needs such data sooner waits for it
+// (txn/backlog.go).
 //
 // # Crashes
 //

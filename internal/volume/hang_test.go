@@ -14,10 +14,10 @@ type hangingStore struct {
 	entered, release chan struct{}
 }
 
-func (s *hangingStore) Commit(b *store.Batch) error {
+func (s *hangingStore) Stage(b *store.Batch) error {
 	s.entered <- struct{}{}
 	<-s.release
-	return s.Store.Commit(b)
+	return s.Store.Stage(b)
 }
 
 // TestStatusWhileDiskHangs checks that a leader whose disk hangs during an entry can still list the

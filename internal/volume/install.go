@@ -380,9 +380,6 @@ func (v *Volume) invalidate(point resumePoint) (err error) {
 
 // markInvalid is the part of invalidate that excludes readers too.
 func (v *Volume) markInvalid(point resumePoint) error {
-	// Reads that are in progress must learn that objects may change under them.
-	v.base.Changes++
-
 	// The log will not be replayed, so the effects of its entries are obsolete.
 	var batch store.Batch
 	batch.DeleteRange([]byte{schema.PrefixEffects}, []byte{schema.PrefixEffects + 1})

@@ -24,6 +24,8 @@ type commitMeter struct {
 	largest int
 }
 
+func (m *commitMeter) Stage(b *store.Batch) error { return m.Commit(b) }
+
 func (m *commitMeter) Commit(b *store.Batch) error {
 	size := 0
 	for _, op := range b.Ops {

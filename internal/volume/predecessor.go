@@ -32,7 +32,7 @@ func (v *Volume) Inherited() uint64 {
 // Translate returns the volume's own handle for old, a handle of its predecessor, or nil if the
 // volume has no record of old. The result gives no access beyond the rules of its export.
 func (v *Volume) Translate(old []byte) (own []byte, err error) {
-	err = v.readYielding(0 /* now */, func(tx *Tx) {
+	err = v.readYielding(0 /* now */, txn.WholeState, func(tx *Tx) {
 		own = nil // An interrupted attempt may have set it.
 		if handle, valid := tx.meta.Switch.Translate(old); handle != (schema.Handle{}) {
 			own = tx.Handles().Append(make([]byte, 0, schema.HandleBytes), handle)

@@ -10,8 +10,8 @@ import (
 const programPrefixBytes = 2
 
 // programKey is the key of a program's own record.
-func programKey(prog byte, key []byte) []byte {
-	full := make([]byte, 0, programPrefixBytes+len(key))
+func (tx *Tx) programKey(prog byte, key []byte) []byte {
+	full := tx.meta.Arena.Buffer(programPrefixBytes + len(key))
 	full = append(full, schema.PrefixProgram, prog)
 	return append(full, key...)
 }
@@ -20,14 +20,14 @@ func programKey(prog byte, key []byte) []byte {
 // key space (4 for nfs4, 3 for nfs3). The caller must not modify key or value afterwards.
 func (tx *Tx) Put(prog byte, key, value []byte) {
 	if tx.meta.Writable {
-		tx.meta.Batch.Set(programKey(prog, key), value)
+		tx.meta.Batch.Set(tx.programKey(prog, key), value)
 	}
 }
 
 // Get returns a record of a program's state that an earlier entry has stored. If the record cannot
 // be read, Get returns false, and the Tx fails as on any disk error.
 func (tx *Tx) Get(prog byte, key []byte) (value []byte, ok bool) {
-	value, err := tx.meta.Store.Get(programKey(prog, key))
+	value, err := tx.meta.Store.Get(tx.programKey(prog, key))
 	if err != nil {
 		_ = tx.meta.Fail("read program state", err) // the transaction keeps the error
 		return nil, false
@@ -38,7 +38,7 @@ func (tx *Tx) Get(prog byte, key []byte) (value []byte, ok bool) {
 // Del removes a record of a program's state.
 func (tx *Tx) Del(prog byte, key []byte) {
 	if tx.meta.Writable {
-		tx.meta.Batch.Delete(programKey(prog, key))
+		tx.meta.Batch.Delete(tx.programKey(prog, key))
 	}
 }
 
@@ -46,7 +46,7 @@ func (tx *Tx) Del(prog byte, key []byte) {
 // Program.Load, and does not see records that the current entry has stored with Put.
 func (tx *Tx) ScanState(prog byte, fn func(key, value []byte) error) error {
 	var failed error
-	err := tx.meta.Store.Scan(programKey(prog, nil), programKey(prog+1, nil), func(key, value []byte) bool {
+	err := tx.meta.Store.Scan(tx.programKey(prog, nil), tx.programKey(prog+1, nil), func(key, value []byte) bool {
 		failed = fn(key[programPrefixBytes:], value)
 		return failed == nil
 	})

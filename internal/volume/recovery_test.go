@@ -157,6 +157,8 @@ type dyingStore struct {
 
 var errDied = errors.New("the process has died")
 
+func (d *dyingStore) Stage(b *store.Batch) error { return d.Commit(b) }
+
 func (d *dyingStore) Commit(b *store.Batch) error {
 	d.commits--
 	if d.commits < 0 {
@@ -488,9 +490,8 @@ func TestDiskErrorStopsApply(t *testing.T) {
 		t.Fatalf("Apply on a failing disk: got %v, want %v", err, s.err)
 	}
 
-	if node.v.Applied() != before || node.current(file).Size != 0 {
-		t.Fatalf("after an entry that failed: got index %d and size %d, want %d and 0",
-			node.v.Applied(), node.current(file).Size, before)
+	if index, err := node.v.Checkpoint(t.Context()); index != before || err != nil {
+		t.Fatalf("a checkpoint after an entry that failed: got index %d, %v, want %d", index, err, before)
 	}
 	if !node.v.Failed() {
 		t.Error("readers are not told that an entry was left half done")

@@ -128,7 +128,10 @@ func (r *Restorer) applyChange(fn func(tx *Tx) error) error {
 	// Redo. A restore is never replayed, and with no log entry to refer to, the record would hold a
 	// copy of all the data.
 	tx.meta.Blocks.Ops = nil
-	return tx.publish()
+	if err := tx.publish(); err != nil {
+		return err
+	}
+	return v.base.Store.Spill()
 }
 
 // Put applies the next changes of the export with the given path. Taken together, an export's

@@ -107,7 +107,7 @@ func (s FSStat) withFreeFilesAtMost(limit uint64) FSStat {
 // WriteGrows reports whether the first WRITE of a call would now do more than overwrite in place.
 func (v *Volume) WriteGrows(program Previewer, req *Request) (grows bool) {
 	// Apply reports any damage.
-	_ = v.readYielding(0 /* now */, func(tx *Tx) {
+	_ = v.readYielding(0 /* now */, txn.WholeState, func(tx *Tx) {
 		// The preview only serves to find the call's WRITEs, for each of which it calls OnWrite.
 		sawWrite := false
 		tx.Files.OnWrite = func(inode *schema.Inode, off, end uint64) {

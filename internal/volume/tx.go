@@ -59,7 +59,9 @@ func (v *Volume) readTx(now int64) *Tx {
 }
 
 func (v *Volume) endRead(tx *Tx) {
+	scratch := tx.meta.Scratch()
 	*tx = Tx{}
+	tx.meta.Reuse(scratch)
 	txPool.Put(tx)
 }
 
@@ -70,6 +72,7 @@ func (tx *Tx) begin(v *Volume, index uint64, entry *Entry, encoded []byte) {
 
 	// Programs execute calls and commands on behalf of clients. All else is the volume's own work.
 	tx.meta.Internal = entry.Kind != EntryCall && entry.Kind != EntryCommand
+	tx.meta.Blocks.Sums = v.sums
 	tx.meta.Random = entry.Random
 	tx.meta.Space.Room = entry.Room
 	tx.meta.Clients = programClients{tx: tx}

@@ -49,9 +49,9 @@ type Config struct {
 
 // Volume is one replica's copy of the state machine.
 //
-// txn.Base has its locks. Apply, AdvanceTo, Redo and Install are called from one goroutine at a
-// time; everything else may be called at any time. Valid, Applied, Version, Exports, Clients and
-// Usage never wait for the disk.
+// txn.Base has its locks. Apply, Execute, AdvanceTo, Redo and Install are called from one goroutine
+// at a time; everything else may be called at any time. Valid, Applied, Version, Exports, Clients
+// and Usage never wait for the disk.
 type Volume struct {
 	// Blocks verifies and repairs the file data.
 	Blocks *filedata.Blocks
@@ -68,6 +68,12 @@ type Volume struct {
 	checkpointMu wait.Mutex
 
 	cachedStatus cachedStatus
+	costs        costQueue
+
+	// Only Execute uses these, for the entry in progress.
+	sums    content.Sums
+	request Request
+	reply   xdr.Encoder
 
 	// The following fields are read within base.View, and change within base.Update or
 	// base.UpdateLocal.
@@ -304,7 +310,15 @@ func (v *Volume) HasClient(addr netip.AddrPort) bool {
 // BlockError, to supply the blocks.
 func (v *Volume) Read(req *Request, reply *xdr.Encoder) error {
 	start := reply.Len()
-	err := v.readYielding(req.Time, func(tx *Tx) {
+
+	// A request that bypasses the log changes the leader's opens, which must agree with the state
+	// of all clients.
+	dependence := txn.OwnFiles
+	if req.Bypass {
+		dependence = txn.WholeState
+	}
+
+	err := v.readYielding(req.Time, dependence, func(tx *Tx) {
 		// An interrupted attempt may have left a part of its reply, and results in req.
 		reply.Truncate(start)
 		if !v.base.Valid {
@@ -321,7 +335,7 @@ func (v *Volume) Read(req *Request, reply *xdr.Encoder) error {
 	})
 
 	if errors.Is(err, store.ErrNotWritten) {
-		// The pending flush of the log meets the error too, and stops the replica.
+		// Finish or the pending flush of the log meets the error too, and stops the replica.
 		v.base.Failed.Store(true)
 	}
 	return v.base.ReportDamage(err, false /* stops */)
@@ -331,7 +345,7 @@ func (v *Volume) Read(req *Request, reply *xdr.Encoder) error {
 // than once. Only the last call saw a consistent state.
 func (v *Volume) Peek(fn func(tx *Tx)) {
 	// The request that the caller prepares meets the same error.
-	_ = v.readYielding(0 /* now */, fn)
+	_ = v.readYielding(0 /* now */, txn.WholeState, fn)
 }
 
 // View runs fn with a read-only Tx on the applied state. If the state is invalid, the Tx finds
@@ -356,14 +370,14 @@ func (v *Volume) TakeAtimes() []byte {
 }
 
 // readYielding calls fn with a read-only Tx that releases the volume's lock while it waits for the
-// store, and returns the failure of that Tx. If the state changes meanwhile, fn is called again.
-// The new attempt keeps the lock for the accesses that the last one made, whose records are in
-// memory now (warm). now is the time of the Tx, or 0 for that of the last entry.
-func (v *Volume) readYielding(now int64, fn func(tx *Tx)) (err error) {
+// store, and returns the failure of that Tx. If what fn depends on changes meanwhile, it is called
+// again. The new attempt keeps the lock for the accesses that the last one made, whose records are
+// in memory now (warm). now is the time of the Tx, or 0 for that of the last entry.
+func (v *Volume) readYielding(now int64, dependence txn.Dependence, fn func(tx *Tx)) (err error) {
 	attempt := func(warm int) (accesses int, done bool) {
 		tx := v.readTx(now)
 		defer v.endRead(tx)
-		tx.meta.Yield(warm)
+		tx.meta.Yield(warm, dependence)
 		fn(tx)
 		err = tx.Files.Failure()
 		return tx.meta.Yielded()

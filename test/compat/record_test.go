@@ -18,11 +18,12 @@ import (
 )
 
 // hook is added to a state machine's file. It appends each entry to a file for the receiver, if
-// that started empty. Its arguments are the receiver's type, the files' directory and their prefix.
+// that started empty. Its arguments are the receiver's type, the files' directory, their prefix,
+// and the method that applies one entry.
 const hook = `
 var hookFiles hooksync.Map
 
-func (m *%[1]s) Apply(index uint64, entry []byte) ([]byte, error) {
+func (m *%[1]s) %[4]s(index uint64, entry []byte) ([]byte, error) {
 	name, ok := hookFiles.Load(m)
 	if !ok {
 		name = ""
@@ -82,18 +83,19 @@ func writeHookOverlay(t *testing.T, logs string) string {
 	const imports = `import (hookjson "encoding/json"; hookos "os"; hooksync "sync"`
 	sources := t.TempDir()
 	replace := map[string]string{}
-	for _, target := range []struct{ kind, receiver, file string }{
-		{kind: "volume", receiver: "Volume", file: "volume/apply.go"},
-		{kind: "cluster", receiver: "Machine", file: "cluster/machine.go"},
+	for _, target := range []struct{ kind, receiver, method, file string }{
+		{kind: "volume", receiver: "Volume", method: "apply", file: "volume/apply.go"},
+		{kind: "cluster", receiver: "Machine", method: "Apply", file: "cluster/machine.go"},
 	} {
 		file, err := filepath.Abs("../../internal/" + target.file)
 		check(t, err)
 		text, err := os.ReadFile(file)
 		check(t, err)
 
-		changed := strings.Replace(string(text), target.receiver+") Apply(", target.receiver+") hookedApply(", 1)
+		declaration := target.receiver + ") " + target.method + "("
+		changed := strings.Replace(string(text), declaration, target.receiver+") hookedApply(", 1)
 		changed = strings.Replace(changed, "import (", imports, 1)
-		changed += fmt.Sprintf(hook, target.receiver, logs, target.kind)
+		changed += fmt.Sprintf(hook, target.receiver, logs, target.kind, target.method)
 
 		replace[file] = filepath.Join(sources, target.kind+".go")
 		check(t, os.WriteFile(replace[file], []byte(changed), 0o600))

@@ -15,20 +15,17 @@ func (w *World) auditLevel() exportfs.AuditLevel {
 	return exportfs.AuditOff
 }
 
-// audited checks that a replica has the last record of the entry that it has just applied, and that
-// the record and its paths are those of the other replicas.
-func (o *oracle) audited(server *serverProcess, index uint64) {
+// audited checks that a replica has the last record of the entries up to index, which it has just
+// executed, and that the record and its paths are those of the other replicas. before is the number
+// of the last record before those entries.
+func (o *oracle) audited(server *serverProcess, index, before uint64) {
 	seq, _ := server.volume.AuditPosition()
-	follows := server.audit.index == index-1 && index > 1
-	before := server.audit.seq
-	server.audit.index = index
-	server.audit.seq = seq
 
 	// The check needs an entry that is known to have added a record. The number also changes
 	// without one when a possible loss of entries starts a new range of numbers.
 	const rangeSize = 1 << 40
 	startsRange := seq%rangeSize == 0
-	if !follows || seq == before || startsRange {
+	if seq == before || startsRange {
 		return
 	}
 

@@ -91,7 +91,7 @@ func (n *simNode) keepsData() bool {
 	if n.witness() || n.bad() || !n.running() {
 		return false
 	}
-	return n.up.healer.Replayed() && !n.up.installing()
+	return n.up.healer.Replayed() && !n.up.installing() && len(n.up.pipeline.unfinished) == 0
 }
 
 // damageData injects a fault into the file data of the node, and often of all other replicas too.

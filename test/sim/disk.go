@@ -42,10 +42,8 @@ type simStore struct {
 	cutting bool
 	// log is the log of the process that uses the store, or nil.
 	log *wal.Log
-	// repairing and settling are set during Blocks.Take and Blocks.Settle. applying is the index
-	// of the entry that is being applied, or 0.
+	// repairing and settling are set during Blocks.Take and Blocks.Settle.
 	repairing, settling bool
-	applying            uint64
 	lastWrite           pastWrite
 	repairs             map[objectOffset]bool // see repairNoter
 	// scars counts the faults that have damaged file data. A scrub has repaired the first healed.
@@ -59,9 +57,9 @@ type simStore struct {
 
 // pastWrite is a write to an object, with the bytes that it replaced.
 type pastWrite struct {
-	index, object uint64
-	off           int64
-	old           []byte
+	object uint64
+	off    int64
+	old    []byte
 }
 
 func newStore(world *World, rng stream) *simStore {
@@ -113,6 +111,8 @@ func (st *simStore) change() error {
 	return nil
 }
 
+func (st *simStore) Stage(batch *store.Batch) error { return st.Commit(batch) }
+
 func (st *simStore) Commit(batch *store.Batch) error {
 	if err := st.change(); err != nil {
 		return err
@@ -151,14 +151,6 @@ func (st *simStore) WriteObject(id uint64, off int64, data []byte) error {
 		st.checkReleased(id)
 	}
 
-	// World.lose needs to know which entries were appends. Only an append begins within a block,
-	// because other writes put zeros before their data.
-	last := &st.lastWrite
-	continues := last.index == st.applying && last.object == id && last.off+int64(len(last.old)) == off
-	if st.applying != 0 && off%content.BlockBytes != 0 && !continues {
-		st.world.oracle.appends[st.applying] = true
-	}
-
 	return st.write(id, off, data)
 }
 
@@ -184,7 +176,7 @@ func (st *simStore) write(id uint64, off int64, data []byte) error {
 	}
 
 	old := slices.Grow(st.lastWrite.old[:0], len(data))[:len(data)]
-	st.lastWrite = pastWrite{index: st.applying, object: id, off: off, old: old}
+	st.lastWrite = pastWrite{object: id, off: off, old: old}
 	_ = st.Mem.ReadObject(id, off, st.lastWrite.old)
 
 	defer st.measure(id)

@@ -19,7 +19,8 @@
 // These invariants are checked at every event:
 //   - At any instant of true time, at most one node may serve according to its own clock.
 //   - A node that may serve has applied everything that was ever acknowledged.
-//   - All replicas apply the same entry at each index and compute the same reply to it.
+//   - All replicas apply the same entry at each index and compute the same reply to it,
+//     however they divide the log into batches. No reply or read precedes its file data.
 //   - An outage lasts at most 3 s if some node could serve, meaning that a majority is up and
 //     connected, their disks are making progress, and one of them has all the data.
 //

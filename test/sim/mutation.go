@@ -138,6 +138,8 @@ const (
 	ForgetOldHandles
 	// ForgetAudit does not store the records of the audit log.
 	ForgetAudit
+	// WriteLate answers an entry before its file data has been written.
+	WriteLate
 	mutations
 )
 
@@ -154,7 +156,7 @@ func (m Mutation) String() string {
 		"keep-orphans", "never-log-opens",
 		"forget-power-loss", "store-ahead-of-log", "hide-loss", "forget-xids", "forget-owners", "misread-acl",
 		"lose-closes", "forget-close-replies", "close-doubtful", "drop-granted-offers", "disown-offers",
-		"skip-grace", "forget-old-handles", "forget-audit",
+		"skip-grace", "forget-old-handles", "forget-audit", "write-late",
 	}
 	if int(m) < len(names) {
 		return names[m]

@@ -7,7 +7,6 @@ import (
 	"io"
 	"log/slog"
 	"runtime/debug"
-	"slices"
 	"time"
 
 	"go.etcd.io/raft/v3/raftpb"
@@ -173,7 +172,7 @@ type serverProcess struct {
 	appends         []core.AppendWork
 	applies         []core.ApplyWork
 	writing         []core.AppendWork // handed to the disk
-	applying        bool
+	pipeline        pipeline
 	events          []core.Event
 	handling        bool
 	open            bool     // proposals are accepted
@@ -191,8 +190,6 @@ type serverProcess struct {
 	changeTo    []uint64
 	view        reach.View // its view of the client network
 	diskShare   diskShare
-	// audit has the last applied entry, and the number of the last record of the audit log then.
-	audit struct{ index, seq uint64 }
 }
 
 // raftStatus returns the current status of the process's replica.
@@ -335,7 +332,7 @@ func (sp *serverProcess) begin() (err error) {
 	sp.volume, err = volume.Open(volume.Config{
 		ID:       volumeID,
 		Name:     "sim",
-		Store:    sp.writeAhead(),
+		Store:    countingStore{Store: sp.writeAhead(), server: sp},
 		Packs:    packs,
 		Programs: node.world.mutate(programs),
 		OnDamage: sp.metDamage,
@@ -421,16 +418,6 @@ func (w *World) mutate(programs []volume.Program) []volume.Program {
 	return programs
 }
 
-// lender invalidates each entry after it is applied, because a real node reuses the buffers of
-// large entries. Simulated entries are too small to trigger that reuse.
-type lender struct{ durable.StateMachine }
-
-func (l lender) Apply(index uint64, entry []byte) ([]byte, error) {
-	lent := slices.Clone(entry)
-	defer clear(lent)
-	return l.StateMachine.Apply(index, lent)
-}
-
 // join creates the replica. stateMachine is nil on a witness. The sizes are small, so that a short
 // run reaches their limits.
 func (sp *serverProcess) join(fsys simFS, stateMachine durable.StateMachine) (err error) {
@@ -438,8 +425,6 @@ func (sp *serverProcess) join(fsys simFS, stateMachine durable.StateMachine) (er
 	retain := node.world.faults.RetainBytes
 	if node.witness() {
 		retain = 4 << 10
-	} else {
-		stateMachine = lender{stateMachine}
 	}
 
 	log, meta := sp.waiting(durable.MetaFile{FS: fsys, Name: node.dir() + "/replica.json"})
@@ -800,21 +785,6 @@ func (n *simNode) hasAll() bool {
 type machine struct {
 	*volume.Volume
 	node *simNode
-}
-
-// Apply implements durable.StateMachine.
-func (m machine) Apply(index uint64, entry []byte) ([]byte, error) {
-	storage := m.node.store
-	storage.applying = index
-	defer func() { storage.applying = 0 }()
-
-	if m.node.world.cfg.Mutation == FoldStalePatch {
-		storage.renewFolds(entry)
-	}
-	if m.node.world.cfg.Mutation == MisreadACL {
-		entry = misreadACL(entry)
-	}
-	return m.Volume.Apply(index, entry)
 }
 
 // Install implements durable.StateMachine.

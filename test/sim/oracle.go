@@ -85,8 +85,6 @@ func (o *oracle) leads(id, term uint64) {
 
 // applied checks an entry and its reply against those of the other replicas.
 func (o *oracle) applied(server *serverProcess, index uint64, entry, reply []byte) {
-	o.audited(server, index)
-
 	got := appliedDigests{entry: digest(entry), reply: digest(reply)}
 	want, known := o.truth[index]
 	if !known {
@@ -191,7 +189,7 @@ func (w *World) converged() bool {
 		}
 
 		status := node.up.raftStatus()
-		if status.Last != last || node.up.appliedIndex() != last {
+		if status.Last != last || node.up.appliedIndex() != last || len(node.up.pipeline.unfinished) > 0 {
 			return false
 		}
 		if status.Recovering || status.Installing || node.up.incomplete() {

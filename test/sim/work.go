@@ -4,8 +4,6 @@ import (
 	"context"
 	"slices"
 
-	"go.etcd.io/raft/v3/raftpb"
-
 	"holdfast/internal/raft/core"
 	"holdfast/internal/volume"
 )
@@ -58,48 +56,8 @@ func (sp *serverProcess) store(works []core.AppendWork) (err error) {
 	return sp.manual.Append(works)
 }
 
-// applyNext mirrors the replica's apply worker.
-func (sp *serverProcess) applyNext() {
-	if sp.applying || len(sp.applies) == 0 {
-		return
-	}
-	sp.applying = true
-
-	delay := sp.rng.between(5*usec, 200*usec)
-	if sp.rng.chance(sp.world.faults.SlowApply) {
-		delay += sp.rng.Int64N(100 * msec)
-	}
-
-	sp.onDisk(delay, func() {
-		if sp.failed != nil {
-			return
-		}
-
-		work := sp.applies[0]
-		sp.applies = slices.Delete(sp.applies, 0, 1)
-		sp.runDiskWork(func() error { return sp.apply(work.Entries) }, func(err error) {
-			sp.applying = false
-			if err != nil {
-				sp.fatal(err)
-				return
-			}
-			sp.turn(func(member *core.Core, now int64) { member.ApplyDone(now, &work) })
-		})
-	})
-}
-
-func (sp *serverProcess) apply(entries []raftpb.Entry) (err error) {
-	defer sp.catch()
-	if err := sp.awaitSpace(entries); err != nil {
-		return err
-	}
-	return sp.manual.Apply(entries)
-}
-
 // applied is called with each applied entry and its reply.
 func (sp *serverProcess) applied(index uint64, entry, reply []byte, more bool) {
-	sp.world.oracle.applied(sp, index, entry, reply)
-
 	// simConn.Reply takes a reply that is sent meanwhile as the acknowledgment of this entry.
 	sp.serve.applying = index
 	sp.gate.Applied(entry, reply, more)

@@ -154,6 +154,7 @@ func (r *Replica) run() {
 	r.open = true
 	r.dispatch(r.cfg.Clock.MonotonicNS()) // a group of one has work from the start
 	r.loopMu.Unlock()
+	r.inbox.signal() // for the input that has arrived before the start
 
 	for {
 		select {

@@ -14,7 +14,7 @@ import (
 // decides when each piece of work runs, and the work uses the same code as a Replica's workers.
 // Manual performs appends and applies; the simulator itself handles messages, events and outgoing
 // snapshots. Methods must be called from one goroutine at a time, except that Install may run
-// concurrently with any method other than Apply and Checkpoint.
+// concurrently with any method other than Execute, Finish and Checkpoint.
 type Manual struct {
 	// Core is the protocol.
 	Core *core.Core
@@ -22,8 +22,8 @@ type Manual struct {
 	replica *Replica
 }
 
-// NewManual is like New, but ignores cfg.Event. cfg.Transport and cfg.Clock must be set, but are
-// not used. seed replaces cfg.Seed.
+// NewManual is like New, but ignores cfg.Event. cfg.Transport and cfg.Clock must be set, and the
+// former is not used. seed replaces cfg.Seed.
 func NewManual(now int64, cfg Config, seed uint64) (*Manual, error) {
 	cfg, err := cfg.withDefaults()
 	if err != nil {
@@ -50,8 +50,15 @@ func (m *Manual) Append(works []core.AppendWork) error { return m.replica.append
 // Flush performs Output.Flush. The caller must then call FlushDone.
 func (m *Manual) Flush() error { return m.replica.syncLog() }
 
-// Apply applies entries. The caller must then call ApplyDone.
-func (m *Manual) Apply(entries []raftpb.Entry) error { return m.replica.apply(entries) }
+// Execute takes a work item through the first stage of applying it.
+func (m *Manual) Execute(work core.ApplyWork) error { return m.replica.applier.execute(&work) }
+
+// Finish takes the executed work items through the second stage, and returns them. The caller must
+// then call ApplyDone for each.
+func (m *Manual) Finish() ([]core.ApplyWork, error) {
+	err := m.replica.applier.finish()
+	return m.replica.inbox.take(nil /* spare */).applied, err
+}
 
 // Complete loads the entry data of msg from the log, and must be called before msg is sent. If it
 // returns false, msg must be dropped.

@@ -31,6 +31,13 @@ func (q *queue[T]) add(items []T) {
 	q.mu.Unlock()
 }
 
+// isEmpty reports whether the worker has taken all items.
+func (q *queue[T]) isEmpty() bool {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return len(q.items) == 0
+}
+
 // signal wakes the worker.
 func (q *queue[T]) signal() { wait.Notify(q.wake) }
 

@@ -102,6 +102,7 @@ type Config struct {
 	// Applied is called with each applied, non-empty normal entry and its reply, in log order and
 	// on every member. The proposing member uses the entry to find the waiting caller. Applied must
 	// not block. If more is true, the next call follows immediately, so replies may be batched.
+	// The state machine may have executed later entries by then; see durable.Pipeline.
 	Applied func(index uint64, entry, reply []byte, more bool)
 	// Reuse, if not nil, is called with the data buffer of each large entry that this replica no
 	// longer needs. The buffer's full capacity may be reused. If Reuse is set, neither StateMachine
@@ -208,9 +209,10 @@ func (c Config) withDefaults() (Config, error) {
 // Replica is a running member of a Raft group.
 //
 // The core and its related state are accessed only by the goroutine that is running a loop
-// iteration (loop.go). The goroutines are run, appendWorker, flushWorker, applyWorker, readWorker,
-// checkpointWorker, eventWorker, and one for each snapshot being sent or received. All exit when
-// ctx is done, and Close waits for them. Ticks come from a goroutine that the replicas share.
+// iteration (loop.go). The goroutines are run, appendWorker, flushWorker, applyWorker,
+// finishWorker, readWorker, checkpointWorker, eventWorker, and one for each snapshot being sent or
+// received. All exit when ctx is done, and Close waits for them. Ticks come from a goroutine that
+// the replicas share.
 type Replica struct {
 	cfg     Config
 	ctx     context.Context
@@ -223,6 +225,7 @@ type Replica struct {
 	proposals proposals
 	appends   queue[core.AppendWork]
 	applies   queue[core.ApplyWork]
+	applier   applier
 	flushes   queue[struct{}]
 	events    queue[core.Event]
 	reads     queue[raftpb.Message]
@@ -265,9 +268,8 @@ type Replica struct {
 	installedBytes atomic.Int64
 	// installedFrames counts the data frames of all snapshots, including empty frames.
 	installedFrames atomic.Uint64
-	// finishedWrites is the number of writes that the workers have finished, and appliedEntries is
-	// the number of entries that they have applied.
-	finishedWrites, appliedEntries atomic.Uint64
+	// finishedWrites is the number of writes that the workers have finished.
+	finishedWrites atomic.Uint64
 
 	// hasQueuedProposals is set while proposals are waiting in the fair queue.
 	hasQueuedProposals atomic.Bool
@@ -371,6 +373,7 @@ func newReplica(cfg Config, protocol *core.Core, start core.Config) *Replica {
 	r.appends.init()
 	r.flushes.init()
 	r.applies.init()
+	r.applier.init(&r.cfg, r.inbox.applyDone)
 	r.events.init()
 	r.reads.init()
 
@@ -396,6 +399,7 @@ func (r *Replica) Start() {
 	r.goRun(r.appendWorker)
 	r.goRun(r.flushWorker)
 	r.goRun(r.applyWorker)
+	r.goRun(r.finishWorker)
 	r.goRun(r.readWorker)
 	r.goRun(r.checkpointWorker)
 	r.goRun(r.eventWorker)

@@ -247,65 +247,6 @@ func (r *Replica) recordAppended(entries []raftpb.Entry) {
 	}
 }
 
-// applyWorker applies committed entries.
-func (r *Replica) applyWorker() { r.applies.serve(r.ctx.Done(), r.doApplies) }
-
-// doApplies applies work items and reports them to the Core as done. After an error, it fails the
-// replica and returns false, which ends the worker.
-func (r *Replica) doApplies(works []core.ApplyWork) (ok bool) {
-	for i := range works {
-		if err := r.apply(works[i].Entries); err != nil {
-			r.fail(fmt.Errorf("replica: apply: %w", err))
-			return false
-		}
-		r.inbox.applyDone(works[i])
-	}
-
-	r.tryIteration()
-	return true
-}
-
-// maxBatchedReplies is the maximum number of replies that are sent together.
-const maxBatchedReplies = 16
-
-// apply applies entries to the state machine, and passes the replies to Config.Applied.
-func (r *Replica) apply(entries []raftpb.Entry) error {
-	// An installed snapshot may already cover some of the entries.
-	applied := r.cfg.StateMachine.Applied()
-	for len(entries) > 0 && entries[0].Index <= applied {
-		entries = entries[1:]
-	}
-
-	// The Core does not wait for the disk, so the entries may still lack their data.
-	entries, err := r.cfg.Log.Complete(entries)
-	if err != nil {
-		return fmt.Errorf("read the log: %w", err)
-	}
-
-	for i := range entries {
-		entry := &entries[i]
-		reply, err := durable.ApplyEntry(r.cfg.StateMachine, entry)
-		if err != nil {
-			return err
-		}
-
-		if entry.Type == raftpb.EntryNormal && len(entry.Data) > 0 {
-			// A reply may wait to be sent with the next one only if that will follow quickly.
-			next := i + 1
-			batchFull := next%maxBatchedReplies == 0
-			more := !batchFull && next < len(entries) && isSmall(&entries[next])
-			r.cfg.Applied(entry.Index, entry.Data, reply, more)
-		}
-		r.appliedEntries.Add(1)
-	}
-	return nil
-}
-
-// isSmall reports whether e is a small state machine entry, which is usually applied very quickly.
-func isSmall(e *raftpb.Entry) bool {
-	return e.Type == raftpb.EntryNormal && len(e.Data) > 0 && len(e.Data) <= core.SmallBytes
-}
-
 // dataBytes returns the total size of the entries' payloads.
 func dataBytes(entries []raftpb.Entry) (n int) {
 	for i := range entries {
@@ -324,7 +265,7 @@ type progress struct {
 func (r *Replica) reportProgress(now int64) {
 	current := progress{
 		finishedWrites:  r.finishedWrites.Load(),
-		appliedEntries:  r.appliedEntries.Load(),
+		appliedEntries:  r.applier.finishedEntries.Load(),
 		installedFrames: r.installedFrames.Load(),
 	}
 

@@ -107,7 +107,7 @@ func (m *limitedStream) Receive() ([]byte, error) {
 }
 
 // Install implements durable.StateMachine.
-func (m machine) Install(r io.Reader) error {
+func (m *machine) Install(r io.Reader) error {
 	m.intake.healer.BeforeInstall()
 	m.intake.fullDisk.installing.Store(true)
 	err := m.Volume.Install(r)
@@ -230,32 +230,50 @@ func (l learnerLog) Append(batch wal.Batch) error {
 	return err
 }
 
-// Apply implements durable.StateMachine.
-func (m machine) Apply(index uint64, entry []byte) ([]byte, error) {
-	if len(entry) > 0 && volume.EntryKind(entry[0]) == volume.EntryWork {
-		// The worker paces the background work by the time that a step takes.
-		stepBegan := time.Now()
-		defer func() { m.worker.lastStepNS.Store(int64(time.Since(stepBegan))) }()
+// Execute implements durable.Pipeline.
+func (m *machine) Execute(first uint64, entries [][]byte, onReply func(reply []byte) (more bool)) error {
+	if len(entries[0]) > 0 && volume.EntryKind(entries[0][0]) == volume.EntryWork {
+		m.worker.beginStep(first)
 	}
 
 	// These waits precede the volume's lock, so that reads go on while the disk is full.
-	m.intake.awaitSpace(int64(len(entry)))
+	for _, entry := range entries {
+		m.intake.awaitSpace(int64(len(entry)))
+	}
 	m.intake.space.files.disk.AwaitFlush(m.intake.ctx)
 
 	began := time.Now()
-	reply, err := m.Volume.Apply(index, entry)
-	m.intake.volumeMetrics.Applies.Observe(time.Since(began))
+	if err := m.Volume.Execute(first, entries, onReply); err != nil {
+		return err
+	}
+	executed := entries[:m.Applied()+1-first]
+	m.executeNS.Add(int64(time.Since(began)))
 
 	// An ALLOCATE may have had to wait until its space is set aside from the other volumes.
 	if bytes := m.TakeWantedBytes(); bytes > 0 {
 		m.intake.space.account.Claim(bytes)
 	}
-	m.intake.space.account.NoteApplied(len(entry), m.Footprint().Used)
-	return reply, err
+	used := m.Footprint().Used
+	for _, entry := range executed {
+		m.intake.space.account.NoteApplied(len(entry), used)
+	}
+	return nil
+}
+
+// Finish implements durable.Pipeline.
+func (m *machine) Finish(index uint64) error {
+	began := time.Now()
+	err := m.Volume.Finish(index)
+	m.worker.endStep(index)
+
+	// The first entry of a batch waits for the execution of all, and is charged for it.
+	executing := time.Duration(m.executeNS.Swap(0))
+	m.intake.volumeMetrics.Applies.Observe(executing + time.Since(began))
+	return err
 }
 
 // Checkpoint implements durable.StateMachine.
-func (m machine) Checkpoint(ctx context.Context) (uint64, error) {
+func (m *machine) Checkpoint(ctx context.Context) (uint64, error) {
 	// space.checkpointHangs watches the start time.
 	m.intake.space.checkpointAt.Store(new(time.Now()))
 	defer m.intake.space.checkpointAt.Store(nil)

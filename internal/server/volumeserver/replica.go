@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"path/filepath"
+	"sync/atomic"
 
 	"holdfast/internal/base/buffers"
 	"holdfast/internal/base/memory"
@@ -35,7 +36,7 @@ func (s *Server) openReplica(vol *cluster.Volume, cfg *Config) error {
 	}
 	member, err := newMember(vol, cfg, s.fullDisk.waiter, replica.Config{
 		Log:          log,
-		StateMachine: machine{stateMachine: stateMachine{Volume: s.volume}, intake: s.intake, worker: s.worker},
+		StateMachine: &machine{stateMachine: stateMachine{Volume: s.volume}, intake: s.intake, worker: s.worker},
 		Transport:    others,
 		Applied:      s.applied,
 		Sender:       volume.Sender,
@@ -143,13 +144,18 @@ func (m stateMachine) ResumeSnapshot(point []byte) (durable.Snapshot, error) {
 	return snapshot{Image: image}, nil
 }
 
-var _ durable.Resumer = machine{}
+var (
+	_ durable.Resumer  = (*machine)(nil)
+	_ durable.Pipeline = (*machine)(nil)
+)
 
 // machine is the state machine of a server's replica, with checks for disk space.
 type machine struct {
 	stateMachine
 	intake *intake
 	worker *worker
+	// executeNS is the time spent in Execute that no entry has been charged for yet.
+	executeNS atomic.Int64
 }
 
 // snapshot adapts a volume's snapshot to Raft's interface.

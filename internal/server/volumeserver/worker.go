@@ -28,6 +28,10 @@ type worker struct {
 	idle       atomic.Bool // run is waiting for wake
 	wake       chan struct{}
 	lastStepNS atomic.Int64 // how long the last step took to apply
+
+	// stepIndex is the entry of the last step. stepBegan changes only after that entry is finished.
+	stepIndex atomic.Uint64
+	stepBegan time.Time
 }
 
 func newWorker(v *volume.Volume, gate *gateway.Gateway) *worker {
@@ -35,6 +39,19 @@ func newWorker(v *volume.Volume, gate *gateway.Gateway) *worker {
 		hasWork: v.HasWork,
 		step:    func(ctx context.Context) error { return gate.Exec(ctx, volume.EntryWork, nil) },
 		wake:    make(chan struct{}, 1),
+	}
+}
+
+// beginStep starts timing the step at index, because its duration sets the pace of the work.
+func (w *worker) beginStep(index uint64) {
+	w.stepBegan = time.Now()
+	w.stepIndex.Store(index)
+}
+
+// endStep is called with the index of each finished entry, which may be that of the step.
+func (w *worker) endStep(index uint64) {
+	if w.stepIndex.Load() == index {
+		w.lastStepNS.Store(int64(time.Since(w.stepBegan)))
 	}
 }
 

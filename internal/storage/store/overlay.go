@@ -125,10 +125,21 @@ func (o *Overlay) Scan(lo, hi []byte, fn func(key, value []byte) bool) {
 		return
 	}
 
-	// The overlay's changes are merged into the scan of the base. newer holds those still to come.
 	from, _ := o.find(lo)
 	to, _ := o.find(hi)
-	newer := o.pointOps[from:to]
+	var err error
+	if from == to && len(o.rangeDeletions) == 0 {
+		err = o.base.Scan(lo, hi, fn)
+	} else {
+		err = o.scanMerged(lo, hi, o.pointOps[from:to], fn)
+	}
+	if err != nil {
+		o.Fail(fmt.Errorf("read the records from %x: %w", lo, err))
+	}
+}
+
+// scanMerged merges the overlay's changes into a scan of the base. newer holds those still to come.
+func (o *Overlay) scanMerged(lo, hi []byte, newer []Op, fn func(key, value []byte) bool) error {
 	more := true
 	emitNewer := func() {
 		op := newer[0]
@@ -155,12 +166,12 @@ func (o *Overlay) Scan(lo, hi []byte, fn func(key, value []byte) bool) {
 		return more
 	})
 	if err != nil {
-		o.Fail(fmt.Errorf("read the records from %x: %w", lo, err))
-		return
+		return err
 	}
 
 	// The remaining changes follow the last key of the base.
 	for more && len(newer) > 0 {
 		emitNewer()
 	}
+	return nil
 }

@@ -12,8 +12,8 @@ import (
 	"holdfast/internal/base/wait"
 )
 
-// ErrNotWritten is wrapped by the error of a read from a WriteAhead that cannot make an earlier
-// change. Nothing is damaged: replaying the log repeats the change.
+// ErrNotWritten is wrapped by the error of a read that needs an earlier change, which was
+// deferred and cannot be made. Nothing is damaged: replaying the log repeats the change.
 var ErrNotWritten = errors.New("store: a deferred write has failed")
 
 // Log is the log whose entries are applied to a store. It is implemented by *wal.Log.

@@ -4,6 +4,8 @@ import (
 	"encoding/binary"
 	"math/bits"
 	"sync"
+
+	"holdfast/internal/storage/store"
 )
 
 // chunk describes ChunkBlocks consecutive blocks of a file. Bit i of each mask stands for block i.
@@ -74,8 +76,8 @@ func eachRun(chunkNum, mask uint64) func(yield func(first, end uint64) bool) {
 // encode returns the record: the version and the three masks as uvarints, then for each block that
 // holds data its sum (u32) and its age, the uvarint difference between the chunk's version and the
 // block's.
-func (c *chunk) encode() []byte {
-	b := make([]byte, 0, 32+8*countBlocks(c.dataMask))
+func (c *chunk) encode(arena *store.Arena) []byte {
+	b := arena.Buffer(32 + 8*int(countBlocks(c.dataMask)))
 	for _, v := range [...]uint64{c.version, c.dataMask, c.unsealedMask, c.patchedMask} {
 		b = binary.AppendUvarint(b, v)
 	}
@@ -166,7 +168,7 @@ func (t *Txn) putChunk(file, chunkNum uint64, record *chunk) {
 	}
 
 	record.version = t.index
-	t.records.Set(Key(PrefixChunk, file, chunkNum), record.encode())
+	t.records.Set(t.key(PrefixChunk, file, chunkNum), record.encode(&t.arena))
 }
 
 var chunkPool = sync.Pool{New: func() any { return new(chunk) }}

@@ -1,6 +1,11 @@
 package content
 
-import "encoding/binary"
+import (
+	"encoding/binary"
+	"sync"
+
+	"holdfast/internal/storage/store"
+)
 
 // extent is a range of blocks in one of the maps of ranges: allocated, placed, missing or live. The
 // extents of a file or pack do not overlap. Each is stored under its end, so that a forward scan
@@ -26,8 +31,8 @@ func (e extent) clip(first, end uint64) extent {
 }
 
 // encode returns the record: the uvarints length, pack and block in the pack.
-func (e extent) encode() []byte {
-	b := binary.AppendUvarint(make([]byte, 0, 20), e.blocks())
+func (e extent) encode(arena *store.Arena) []byte {
+	b := binary.AppendUvarint(arena.Buffer(20), e.blocks())
 	b = binary.AppendUvarint(b, e.pack)
 	return binary.AppendUvarint(b, e.packBlock)
 }
@@ -69,25 +74,62 @@ func (t *Txn) scanExtents(lo, hi []byte, fn func(id uint64, e extent) bool) {
 	})
 }
 
+// extentSearch is the state of a search for extents. Whatever is passed to the store escapes to the
+// heap, so it is pooled.
+type extentSearch struct {
+	lo, hi [keyBytes]byte
+	end    uint64 // the block at which the search ends
+	found  []extent
+	err    error
+	visit  func(key, value []byte) bool // add, which is bound only once
+}
+
+var searchPool = sync.Pool{New: func() any {
+	search := new(extentSearch)
+	search.visit = search.add
+	return search
+}}
+
+func (s *extentSearch) add(key, value []byte) (more bool) {
+	_, e, err := decodeExtent(key, value)
+	if err != nil {
+		s.err = err
+		return false
+	}
+
+	if e.first < s.end {
+		s.found = append(s.found, e)
+	}
+	return e.end < s.end
+}
+
+// fewExtents is a buffer that holds the result of most searches, and can be on the stack.
+type fewExtents [4]extent
+
 // overlapping returns the whole extents that overlap span, in the map with the given key prefix.
-func (t *Txn) overlapping(prefix byte, span Range) (found []extent) {
+// The result uses the memory of buf, which may be nil, if it fits.
+func (t *Txn) overlapping(buf []extent, prefix byte, span Range) []extent {
 	if span.First >= span.End {
 		return nil
 	}
 
+	search := searchPool.Get().(*extentSearch)
+	defer searchPool.Put(search)
+	search.end = span.End
+	search.found = search.found[:0]
+	search.err = nil
+
 	// Extents are stored under their ends, so the scan starts at the first that ends after First.
-	t.scanExtents(Key(prefix, span.File, span.First+1), Key(prefix, span.File+1, 0), func(_ uint64, e extent) bool {
-		if e.first < span.End {
-			found = append(found, e)
-		}
-		return e.end < span.End
-	})
-	return found
+	lo := putKey(&search.lo, prefix, span.File, span.First+1)
+	hi := putKey(&search.hi, prefix, span.File+1, 0)
+	t.records.Scan(lo, hi, search.visit)
+	t.records.Fail(search.err) // A nil error has no effect.
+	return append(buf[:0], search.found...)
 }
 
 // extents is like overlapping, but clips the extents to span.
 func (t *Txn) extents(prefix byte, span Range) []extent {
-	found := t.overlapping(prefix, span)
+	found := t.overlapping(nil /* buf */, prefix, span)
 	for i := range found {
 		found[i] = found[i].clip(span.First, span.End)
 	}
@@ -95,14 +137,15 @@ func (t *Txn) extents(prefix byte, span Range) []extent {
 }
 
 // cut removes span from the map with the given key prefix, and returns the parts that were in it.
-func (t *Txn) cut(prefix byte, span Range) []extent {
-	found := t.overlapping(prefix, span)
+// buf is as for overlapping.
+func (t *Txn) cut(buf []extent, prefix byte, span Range) []extent {
+	found := t.overlapping(buf, prefix, span)
 	for i, whole := range found {
-		t.records.Delete(Key(prefix, span.File, whole.end))
+		t.records.Delete(t.key(prefix, span.File, whole.end))
 		// What sticks out of span on either side stays in the map.
 		for _, rest := range [...]extent{whole.clip(0, span.First), whole.clip(span.End, MaxBlocks)} {
 			if rest.blocks() > 0 {
-				t.records.Set(Key(prefix, span.File, rest.end), rest.encode())
+				t.records.Set(t.key(prefix, span.File, rest.end), rest.encode(&t.arena))
 			}
 		}
 		found[i] = whole.clip(span.First, span.End)
@@ -114,7 +157,7 @@ func (t *Txn) cut(prefix byte, span Range) []extent {
 // can, so that a file that is written in order needs one record for each pack.
 func (t *Txn) addExtent(prefix byte, id uint64, added extent) {
 	// Extents are stored under their ends, so this is the key of one that ends where added begins.
-	key := Key(prefix, id, added.first)
+	key := t.key(prefix, id, added.first)
 	if value := t.records.Get(key); value != nil {
 		_, before, err := decodeExtent(key, value)
 		t.records.Fail(err) // A nil error has no effect.
@@ -128,7 +171,7 @@ func (t *Txn) addExtent(prefix byte, id uint64, added extent) {
 		}
 	}
 
-	t.records.Set(Key(prefix, id, added.end), added.encode())
+	t.records.Set(t.key(prefix, id, added.end), added.encode(&t.arena))
 }
 
 // gaps returns the parts of span that are not in extents, which must be sorted and lie within span.

@@ -5,6 +5,8 @@ import (
 	"reflect"
 	"slices"
 	"testing"
+
+	"holdfast/internal/storage/store"
 )
 
 func FuzzChunk(f *testing.F) {
@@ -13,7 +15,7 @@ func FuzzChunk(f *testing.F) {
 		c.sums[i] = 100
 		c.versions[i] = 1 + i%8
 	}
-	f.Add(c.encode())
+	f.Add(c.encode(new(store.Arena)))
 
 	f.Fuzz(func(t *testing.T, b []byte) {
 		var c, again chunk
@@ -21,7 +23,7 @@ func FuzzChunk(f *testing.F) {
 			return
 		}
 
-		if !again.decode(c.encode()) || again != c {
+		if !again.decode(c.encode(new(store.Arena))) || again != c {
 			t.Fatalf("%+v became %+v, want it unchanged", c, again)
 		}
 		for i := range eachBit(c.dataMask) {
@@ -54,14 +56,14 @@ func FuzzPatch(f *testing.F) {
 }
 
 func FuzzExtent(f *testing.F) {
-	f.Add(Key(prefixPlaced, 5, 9), extent{2, 9, 7, 100}.encode())
+	f.Add(Key(prefixPlaced, 5, 9), extent{2, 9, 7, 100}.encode(new(store.Arena)))
 	f.Fuzz(func(t *testing.T, key, b []byte) {
 		_, e, err := decodeExtent(key, b)
 		if err != nil {
 			return
 		}
 
-		_, again, err := decodeExtent(key, e.encode())
+		_, again, err := decodeExtent(key, e.encode(new(store.Arena)))
 		if err != nil || again != e || e.first >= e.end || e.end > MaxBlocks {
 			t.Fatalf("%+v became %+v (error %v), want it unchanged, not empty and within MaxBlocks", e, again, err)
 		}
@@ -70,7 +72,7 @@ func FuzzExtent(f *testing.F) {
 
 func FuzzDecodeOps(f *testing.F) {
 	entry := bytes.Repeat([]byte("entry"), 20)
-	f.Add(EncodeOps([]Op{
+	f.Add(AppendOps(nil, []Op{
 		{opWrite, 5, 9, 10, entry[50:60]}, {opWrite, 6, 0, 3, []byte("own")}, {opShare, packBit | 1, 0, 100, entry},
 		{opTruncate, 7, 3, 0, nil}, {opPunch, 8, 1, 2, nil}, {opZero, 8, 1, 2, nil}, {opRemove, 9, 0, 0, nil},
 	}, entry))
@@ -86,7 +88,8 @@ func FuzzDecodeOps(f *testing.F) {
 			equal := a.kind == b.kind && sameRange && bytes.Equal(a.data, b.data)
 			return equal && a.off+a.length <= maxObjectBytes
 		}
-		if again, err := DecodeOps(EncodeOps(ops, entry), entry); err != nil || !slices.EqualFunc(ops, again, same) {
+		if again, err := DecodeOps(AppendOps(nil, ops, entry), entry); err != nil ||
+			!slices.EqualFunc(ops, again, same) {
 			t.Fatalf("%+v became %+v (error %v), want them unchanged and within maxBytes", ops, again, err)
 		}
 	})

@@ -212,7 +212,11 @@ func (t *Txn) Check(file *File) (records uint64, err error) {
 	}
 
 	var unwritten, previousEnd uint64
-	for _, allocated := range t.overlapping(PrefixAllocated, Range{File: file.ID, First: 0, End: MaxBlocks}) {
+	for _, allocated := range t.overlapping(nil /* buf */, PrefixAllocated, Range{
+		File:  file.ID,
+		First: 0,
+		End:   MaxBlocks,
+	}) {
 		misplaced := allocated.first < previousEnd || allocated.end > end
 		if misplaced || allocated.pack != 0 || file.Unwritten == 0 {
 			return bad("invalid allocated ranges")

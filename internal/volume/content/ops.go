@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"slices"
 	"unsafe"
 
 	"holdfast/internal/storage/store"
@@ -32,6 +33,9 @@ type Op struct {
 	off, length uint64
 	data        []byte
 }
+
+// Object returns the object that op changes.
+func (op *Op) Object() uint64 { return op.object }
 
 // write adds a write to t.Ops, or extends the preceding write if it is adjacent on disk and in
 // memory.
@@ -120,6 +124,11 @@ func Apply(ops []Op, objects store.Store, packs Packs) error {
 	return nil
 }
 
+// Reserves reports whether any of the changes reserves space.
+func Reserves(ops []Op) bool {
+	return slices.ContainsFunc(ops, func(op Op) bool { return op.kind == opAllocate })
+}
+
 // OffsetIn returns the offset of part within whole, if part is a subslice of whole.
 func OffsetIn(whole, part []byte) (int, bool) {
 	if len(part) == 0 || len(whole) == 0 {
@@ -134,10 +143,9 @@ func OffsetIn(whole, part []byte) (int, bool) {
 	return int(at), true
 }
 
-// EncodeOps encodes the changes of a log entry. Each is a kind u8 and the uvarints object, offset
+// AppendOps encodes the changes of a log entry. Each is a kind u8 and the uvarints object, offset
 // and length. Any data follows, or its uvarint offset if it is part of the entry.
-func EncodeOps(ops []Op, entry []byte) []byte {
-	encoded := make([]byte, 0, 32*len(ops))
+func AppendOps(encoded []byte, ops []Op, entry []byte) []byte {
 	for i := range ops {
 		op := &ops[i]
 		kind := op.kind
@@ -159,7 +167,7 @@ func EncodeOps(ops []Op, entry []byte) []byte {
 	return encoded
 }
 
-// DecodeOps is the inverse of EncodeOps. The result aliases both arguments.
+// DecodeOps is the inverse of AppendOps. The result aliases both arguments.
 func DecodeOps(encoded, entry []byte) (ops []Op, err error) {
 	readUvarint := func() uint64 {
 		v, n := binary.Uvarint(encoded)

@@ -31,7 +31,7 @@ func (t *Txn) places(packed bool, span Range) []place {
 func (t *Txn) appendPlaces(all []place, packed bool, span Range) []place {
 	var placed []extent
 	if packed {
-		placed = t.extents(prefixPlaced, span)
+		placed = t.overlapping(new(fewExtents)[:], prefixPlaced, span)
 	}
 
 	addHome := func(first, end uint64) {
@@ -42,6 +42,7 @@ func (t *Txn) appendPlaces(all []place, packed bool, span Range) []place {
 
 	next := span.First
 	for _, inPack := range placed {
+		inPack = inPack.clip(span.First, span.End)
 		addHome(next, inPack.first)
 		all = append(all, place{
 			first:  inPack.first,
@@ -88,7 +89,7 @@ func (t *Txn) placeInPack(span Range, inPack extent, data []byte, occupied, pack
 	t.addExtent(prefixLive, inPack.pack, extent{first: inPack.packBlock, end: inPack.packBlock + inPack.blocks()})
 
 	// The pack may also hold data that no file refers to, so it needs a sweep.
-	t.setNumber(Key(prefixUnswept, inPack.pack, 0), t.index)
+	t.setNumber(t.key(prefixUnswept, inPack.pack, 0), t.index)
 	t.Ops = append(t.Ops, Op{
 		kind:   opShare,
 		object: inPack.pack | packBit,
@@ -100,20 +101,20 @@ func (t *Txn) placeInPack(span Range, inPack extent, data []byte, occupied, pack
 
 // unplace takes the blocks of span out of their packs, and returns where they were.
 func (t *Txn) unplace(span Range) []extent {
-	placed := t.cut(prefixPlaced, span)
+	placed := t.cut(nil /* buf */, prefixPlaced, span)
 
 	// A Txn takes many changes in linear time only if they come in the order of their keys.
-	byPack := slices.Clone(placed)
+	byPack := append(new(fewExtents)[:0], placed...)
 	slices.SortFunc(byPack, func(a, b extent) int {
 		return cmp.Or(cmp.Compare(a.pack, b.pack), cmp.Compare(a.packBlock, b.packBlock))
 	})
 	for _, e := range byPack {
-		t.cut(prefixLive, Range{File: e.pack, First: e.packBlock, End: e.packBlock + e.blocks()})
+		t.cut(new(fewExtents)[:], prefixLive, Range{File: e.pack, First: e.packBlock, End: e.packBlock + e.blocks()})
 	}
 
 	// A later sweep frees the space.
 	for _, e := range byPack {
-		t.setNumber(Key(prefixUnswept, e.pack, 0), t.index)
+		t.setNumber(t.key(prefixUnswept, e.pack, 0), t.index)
 	}
 	return placed
 }
@@ -125,6 +126,9 @@ type Sweep struct {
 
 	pack, version uint64
 }
+
+// Follows reports whether the plan rests on an entry after index.
+func (s *Sweep) Follows(index uint64) bool { return s.version > index }
 
 // maxPackBlocks bounds the size of a pack.
 const maxPackBlocks = 1 << 31 / BlockBytes
@@ -187,7 +191,7 @@ func (t *Txn) UsesPack(pack uint64) bool {
 	if unswept := t.number(Key(prefixUnswept, pack, 0)) != 0; unswept {
 		return true
 	}
-	live := t.overlapping(prefixLive, Range{File: pack, First: 0, End: maxPackBlocks})
+	live := t.overlapping(nil /* buf */, prefixLive, Range{File: pack, First: 0, End: maxPackBlocks})
 	return len(live) > 0
 }
 

@@ -86,6 +86,15 @@ func (p *Plan) Unsealed() bool {
 	return false
 }
 
+// NewestVersion returns the index of the last entry that wrote one of the blocks, or 0 if they are
+// all holes.
+func (p *Plan) NewestVersion() (index uint64) {
+	for i := range p.blocks {
+		index = max(index, p.blocks[i].version)
+	}
+	return index
+}
+
 // StoredBlocks returns the number of blocks that Read reads from the disk.
 func (p *Plan) StoredBlocks() (blocks uint64) {
 	for block := p.First; block < p.End; block++ {

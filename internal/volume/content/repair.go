@@ -106,7 +106,7 @@ func (t *Txn) ClearMissing(span Range) {
 		return
 	}
 
-	received := t.cut(prefixMissing, span)
+	received := t.cut(nil /* buf */, prefixMissing, span)
 	if blocks := totalBlocks(received); blocks > 0 {
 		t.Missing -= blocks
 		t.setNumber(Key(prefixCount, 0, 0), t.Missing)

@@ -59,12 +59,15 @@ type Txn struct {
 	Missing uint64
 	// Patched is set if a patch was stored.
 	Patched bool
+	// Sums may be set after Begin, to the checksums of data that is about to be written.
+	Sums Sums
 
 	records store.Overlay
 	packs   Packs
 	index   uint64
 	fence   int // see Fence
 
+	arena    store.Arena    // for the changed records
 	placeBuf []place        // see places
 	keyBuf   [keyBytes]byte // saves each lookup of a chunk an allocation
 }
@@ -74,7 +77,15 @@ type Txn struct {
 func (t *Txn) Begin(records store.Reader, packs Packs, index, missing uint64) {
 	t.records.Reset(records)
 	clear(t.Ops) // The slice is reused, and must not keep the data of old entries alive.
-	*t = Txn{records: t.records, packs: packs, index: index, Missing: missing, Ops: t.Ops[:0], placeBuf: t.placeBuf}
+	*t = Txn{
+		Ops:      t.Ops[:0],
+		Missing:  missing,
+		records:  t.records,
+		packs:    packs,
+		index:    index,
+		arena:    t.arena,
+		placeBuf: t.placeBuf,
+	}
 }
 
 // Err returns the first error.
@@ -85,6 +96,9 @@ func (t *Txn) Changes() int { return t.records.Len() }
 
 // Publish appends the changes of records to b.
 func (t *Txn) Publish(b *store.Batch) { t.records.Publish(b) }
+
+// key is like Key, but saves an allocation.
+func (t *Txn) key(prefix byte, id, n uint64) []byte { return t.arena.Copy(Key(prefix, id, n)) }
 
 // number returns the value of a record that holds one u64, or 0 if there is no such record.
 func (t *Txn) number(key []byte) uint64 {
@@ -100,5 +114,5 @@ func (t *Txn) number(key []byte) uint64 {
 }
 
 func (t *Txn) setNumber(key []byte, n uint64) {
-	t.records.Set(key, binary.BigEndian.AppendUint64(nil, n))
+	t.records.Set(key, binary.BigEndian.AppendUint64(t.arena.Buffer(8), n))
 }

@@ -27,7 +27,7 @@ func (t *Txn) writeBlocks(file *File, first uint64, data, bulk []byte) {
 	span := Range{File: file.ID, First: first, End: first + uint64(len(data))/BlockBytes}
 	occupied := t.renew(file, span, func(block uint64) uint32 {
 		start := (block - first) * BlockBytes
-		return sumAt(0, data[start:start+BlockBytes])
+		return t.Sums.of(data[start : start+BlockBytes])
 	})
 	file.Size = max(file.Size, span.End*BlockBytes)
 
@@ -282,7 +282,7 @@ func (t *Txn) drop(file *File, span Range) {
 	dataBlocks := t.countData(file, span.First, span.End)
 	unwritten := uint64(0)
 	if file.Unwritten > 0 {
-		for _, allocated := range t.cut(PrefixAllocated, span) {
+		for _, allocated := range t.cut(nil /* buf */, PrefixAllocated, span) {
 			unwritten += allocated.blocks() - t.countData(file, allocated.first, allocated.end)
 		}
 		file.Unwritten -= unwritten

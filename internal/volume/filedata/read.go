@@ -6,7 +6,6 @@ import (
 	"slices"
 	"sync"
 
-	"holdfast/internal/storage/store"
 	"holdfast/internal/volume/content"
 	"holdfast/internal/volume/schema"
 	"holdfast/internal/volume/txn"
@@ -154,13 +153,16 @@ func (fd *Files) read(
 	var found readFault
 	var err error
 	mark := fd.tx.Base.ChangeMark()
-	fd.tx.Unlocked(func() { found, err = readParts(parts, fd.tx.Base.Store, off, buf) })
+	fd.tx.Unlocked(func() { found, err = readParts(parts, fd.tx.Base, off, buf) })
 	if err != nil {
 		return 0, false, nil, fd.tx.Fail("read file data", err)
 	}
 
-	// A block without a checksum does not show that an entry has changed it during the read.
-	maybeTorn := unsealed && fd.tx.Base.ChangedSince(mark)
+	// A block without a checksum does not show that an entry has changed it during the read. It is
+	// always in its home object.
+	maybeTorn := unsealed && slices.ContainsFunc(parts, func(part readPart) bool {
+		return fd.tx.Base.ObjectChangedSince(part.plan.File, mark)
+	})
 	if found.Any() || maybeTorn {
 		// This is a copy, so that other reads allocate nothing for it.
 		faults = new(found)
@@ -201,7 +203,7 @@ var blockBuffers = sync.Pool{New: func() any { return new([]byte) }}
 
 // readParts fills buf with the bytes of a file from the offset off, including all patches. fault
 // describes the first part with damaged or missing blocks, which do not count as an error.
-func readParts(parts []readPart, objects store.Store, off uint64, buf []byte) (fault readFault, err error) {
+func readParts(parts []readPart, base *txn.Base, off uint64, buf []byte) (fault readFault, err error) {
 	first := off / content.BlockBytes
 	offInBlock := off % content.BlockBytes
 
@@ -224,7 +226,7 @@ func readParts(parts []readPart, objects store.Store, off uint64, buf []byte) (f
 		filled = start + part.plan.Blocks()*content.BlockBytes
 
 		data := blocks[start:filled]
-		faults, err := part.plan.Read(objects, content.Cache, data)
+		faults, err := readPlan(base, part.plan, content.Cache, data)
 		if err != nil {
 			return fault, err
 		}
@@ -240,6 +242,14 @@ func readParts(parts []readPart, objects store.Store, off uint64, buf []byte) (f
 	}
 	clear(blocks[filled:])
 	return fault, nil
+}
+
+// readPlan is like Plan.Read, but first waits until the blocks have been written.
+func readPlan(base *txn.Base, plan *content.Plan, from content.Source, buf []byte) (content.Faults, error) {
+	if err := base.WriteBacklog(plan.NewestVersion()); err != nil {
+		return content.Faults{}, err
+	}
+	return plan.Read(base.Store, from, buf)
 }
 
 // ReadBlocks reads and verifies a short range without its patches, into the start of buf. The
@@ -271,7 +281,7 @@ func (bl *Blocks) tryBlocks(
 		return plan, faults, true, err
 	}
 
-	faults, err = plan.Read(bl.base.Store, from, buf)
+	faults, err = readPlan(bl.base, plan, from, buf)
 	if err != nil {
 		return plan, faults, true, err
 	}

@@ -21,9 +21,10 @@ type Files struct {
 	BytesRead, BytesWritten uint32
 	// Damage is the first read that met damaged or missing blocks.
 	Damage         *BlockError
-	recordsTouched int    // the records that mappers have changed or looked at
-	freeingWork    uint64 // see freeable
-	opsDone        int    // tx.Blocks.Ops[:opsDone] have run
+	recordsTouched int          // the records that mappers have changed or looked at
+	freeingWork    uint64       // see freeable
+	opsDone        int          // tx.Blocks.Ops[:opsDone] have run
+	changedFile    content.File // saves changeBlocks an allocation
 }
 
 // NewFiles returns the Files of a transaction, of which there must be only one.
@@ -104,18 +105,19 @@ func (fd *Files) TotalEffort() int { return fd.recordsTouched + fd.tx.Blocks.Cha
 // changeBlocks calls change with the blocks of inode, which must be an unpublished copy that can be
 // changed in place. The content of an inline file is first moved to a block.
 func (fd *Files) changeBlocks(inode *schema.Inode, change func(file *content.File)) nfsstatus.Status {
-	file := inode.File()
+	file := &fd.changedFile
+	*file = inode.File()
 	if inode.Inline && inode.Size > 0 {
 		data, status := fd.tx.InlineContent(inode)
 		if status != nfsstatus.OK {
 			return status
 		}
-		fd.tx.Blocks.Write(&file, 0, data, nil /* bulk */)
+		fd.tx.Blocks.Write(file, 0, data, nil /* bulk */)
 		fd.tx.Inline[inode.Ino] = nil
 	}
 
-	change(&file)
-	inode.SetFile(&file)
+	change(file)
+	inode.SetFile(file)
 	if fd.tx.Datasets.Get(inode.Dataset).HasSnapshots() {
 		// No existing snapshot sees these blocks, so the next change can be in place too.
 		inode.Written = fd.tx.Index
@@ -560,6 +562,22 @@ func UsedAfterResize(inode *schema.Inode, size uint64) uint64 {
 // Redo replays the effects in log order. Redo does not use the other metadata, which would be too
 // new. Written data is not duplicated in the effects, because it is in the log entry.
 
+// PostponeObjects ends an entry by leaving its pending object changes to txn.Base.WriteBacklog.
+func (fd *Files) PostponeObjects() {
+	ops := fd.tx.Blocks.Ops[fd.opsDone:]
+
+	// With unsealed blocks, the next entry needs the objects' lengths (content.Txn.NoteLost). And a
+	// reservation can be huge, so it must not count as used while the disk reports it as free.
+	if fd.tx.Base.Unsealed.Load() || content.Reserves(ops) {
+		fd.FlushObjects()
+		return
+	}
+
+	if fd.tx.Status() == nfsstatus.OK {
+		fd.tx.Postpone(ops)
+	}
+}
+
 // FlushObjects carries out the pending object changes with the lock released.
 func (fd *Files) FlushObjects() {
 	if fd.tx.Base.Unsealed.Load() {
@@ -575,11 +593,16 @@ func (fd *Files) FlushObjects() {
 	fd.opsDone = fd.tx.Blocks.Fence()
 
 	// Reads that overlap the changes must learn that objects are ahead of the records.
-	fd.tx.Base.Changes++
+	fd.tx.Base.NoteChanges(ops)
 	fd.tx.Base.Changing = true
 
 	var err error
-	fd.tx.Unlocked(func() { err = content.Apply(ops, fd.tx.Base.Store, fd.tx.Base.Packs) })
+	fd.tx.Unlocked(func() {
+		err = fd.tx.Base.WriteBacklog(txn.AllEntries)
+		if err == nil {
+			err = content.Apply(ops, fd.tx.Base.Store, fd.tx.Base.Packs)
+		}
+	})
 	if err != nil {
 		_ = fd.tx.Fail("change", err) // The Tx keeps the error.
 	}

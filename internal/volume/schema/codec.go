@@ -77,8 +77,10 @@ const (
 )
 
 // Encode returns the record under KeyState.
-func (s *State) Encode() []byte {
-	b := make([]byte, 0, StateBytes)
+func (s *State) Encode() []byte { return s.Append(make([]byte, 0, StateBytes)) }
+
+// Append is like Encode, but appends to b.
+func (s *State) Append(b []byte) []byte {
 	b = binary.BigEndian.AppendUint64(b, s.Applied)
 	b = binary.BigEndian.AppendUint64(b, uint64(s.LastTime))
 	b = binary.BigEndian.AppendUint64(b, uint64(s.NextIno))
@@ -270,10 +272,15 @@ func (n *Inode) recordFlags() (first, second byte) {
 
 // EncodeInode returns the record of an inode.
 func EncodeInode(inode *Inode) []byte {
-	const usualOptionalBytes = 40
 	variableBytes := int(inode.ACLBytes()) + len(inode.Former) + len(inode.Target)
-	record := make([]byte, 0, InodeFixedBytes+usualOptionalBytes+variableBytes)
+	return AppendInode(make([]byte, 0, UsualInodeBytes+variableBytes), inode)
+}
 
+// UsualInodeBytes is enough for the record of most inodes.
+const UsualInodeBytes = InodeFixedBytes + 40
+
+// AppendInode is like EncodeInode, but appends to record.
+func AppendInode(record []byte, inode *Inode) []byte {
 	flags, secondFlags := inode.recordFlags()
 	record = append(record, inodeVersion, flags, byte(inode.Type), secondFlags)
 	for _, field := range [...]uint32{inode.Gen, inode.Mode, inode.Nlink, inode.UID, inode.GID} {

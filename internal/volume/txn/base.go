@@ -20,12 +20,13 @@ import (
 //
 //	scope           applyMu  mu         purpose
 //	View, Inspect   -        shared     read the state
-//	Update          held     exclusive  apply an entry, or load an image
+//	Update          held     exclusive  execute entries, or load an image
 //	UpdateLocal     -        exclusive  change state that is not replicated
 //	BetweenEntries  held     -          compare or repair objects
 //
 // One lock would not do, because mu is released around the I/O of file data (Tx.Unlocked), and
 // while a client's request reads metadata (yielder), so that a slow disk does not stop readers.
+// Most file data is written outside both, after its entry has been published (backlog).
 //
 // The lock order is applyMu, mu. BetweenEntries may therefore contain View, Inspect, UpdateLocal
 // and CommitLocal, and no other scopes nest. A reader that must hold off entries after all calls
@@ -43,9 +44,9 @@ type Base struct {
 	OnIO        func(read, written int)
 	Places      *Places // may be nil
 
-	// applyMu is the lock held while an entry is applied. Any other holder therefore sees objects
-	// and metadata at the same index. It is acquired before mu.
+	// applyMu is the lock held while entries are executed. It is acquired before mu.
 	applyMu wait.Mutex
+	backlog backlog
 	Failed  atomic.Bool
 	// Missing is the number of blocks that this replica has not received. It changes under applyMu
 	// and mu.
@@ -66,15 +67,16 @@ type Base struct {
 	mu    stateLock // guards the following fields
 	Valid bool
 	State schema.State
-	// Changes counts the times that an entry has begun to change objects. Changing is set from then
-	// until the entry is published.
-	Changes  uint64
-	Changing bool
-	Exports  []schema.Export
-	Handles  *schema.Handles // handle codec for the current exports
-	Datasets datasetTable
-	counters map[schema.CounterKey]exportfs.Usage // a cache that only Apply fills
-	Cache    inodeCache
+	// changes counts the times that an entry has begun to change objects, and is the counter of
+	// objectStamps. Changing is set while objects may have changes of an unpublished entry.
+	changes, changesBeforeEntry uint64
+	objectStamps                stamps
+	Changing                    bool
+	Exports                     []schema.Export
+	Handles                     *schema.Handles // handle codec for the current exports
+	Datasets                    datasetTable
+	counters                    map[schema.CounterKey]exportfs.Usage // a cache that only Apply fills
+	Cache                       inodeCache
 }
 
 // IsDamage reports whether err means that the replica's own metadata is corrupt or unreadable.
@@ -125,21 +127,13 @@ var ErrInvalid = errors.New("volume: the state of this replica is incomplete; it
 // FirstCookie returns the lowest cookie (ordinal 0) for a name's hash.
 func (base *Base) FirstCookie(name string) uint64 { return schema.CookieOfHash(base.Hash(name)) }
 
-// ChangeMark returns the argument for ChangedSince. It needs a View or an Update.
-func (base *Base) ChangeMark() uint64 {
-	if base.Changing {
-		// The change in progress has been counted already, but ChangedSince must report it.
-		return base.Changes - 1
-	}
-	return base.Changes
-}
-
-// ChangedSince reports whether objects may have differed from the records at any time since the
-// mark. A block without a checksum cannot tell by itself. It needs a View or an Update.
-func (base *Base) ChangedSince(mark uint64) bool { return base.Changes != mark }
-
 // Reset drops everything that was read from the store, and leaves the state invalid.
 func (base *Base) Reset() {
+	// Reads that are in progress must learn that anything may change under them.
+	base.changes++
+	base.objectStamps.all = base.changes
+	base.mu.stampAll()
+
 	base.Cache.Clear()
 	base.State = schema.State{}
 	base.Valid = false

@@ -10,7 +10,8 @@ import (
 )
 
 // Commit stores the entry's changes in one batch and makes them visible to readers. The order in
-// which the maps are visited does not matter, because their keys are distinct.
+// which the maps are visited does not matter, because their keys are distinct. The caller should
+// call Store.Spill once it has released the lock.
 func (tx *Tx) Commit() error {
 	if invariants.Enabled && !tx.failed() {
 		tx.Space.assertEntry()
@@ -30,11 +31,13 @@ func (tx *Tx) Commit() error {
 	tx.Blocks.Publish(batch)
 	if len(tx.Blocks.Ops) > 0 {
 		// Redo repeats the changes of objects from this record if a crash loses them.
-		batch.Set(schema.EffectsKey(tx.Index), content.EncodeOps(tx.Blocks.Ops, tx.Entry))
+		const usualOpBytes = 32
+		effects := content.AppendOps(tx.Arena.Buffer(usualOpBytes*len(tx.Blocks.Ops)), tx.Blocks.Ops, tx.Entry)
+		batch.Set(tx.Arena.Copy(schema.EffectsKey(tx.Index)), effects)
 	}
-	batch.Set(schema.KeyState, tx.State.Encode())
+	batch.Set(schema.KeyState, tx.State.Append(tx.Arena.Buffer(schema.StateBytes)))
 
-	if err := tx.Base.Store.Commit(batch); err != nil {
+	if err := tx.Base.Store.Stage(batch); err != nil {
 		return fmt.Errorf("commit metadata: %w", err)
 	}
 
@@ -49,7 +52,8 @@ func (tx *Tx) publishFiles(batch *store.Batch) {
 		if inode == nil {
 			batch.Delete(schema.InodeKey(ino))
 		} else {
-			batch.Set(schema.InodeKey(ino), schema.EncodeInode(inode))
+			record := schema.AppendInode(tx.Arena.Buffer(schema.UsualInodeBytes), inode)
+			batch.Set(tx.Arena.Copy(schema.InodeKey(ino)), record)
 		}
 	}
 
@@ -81,6 +85,8 @@ func (tx *Tx) publishFiles(batch *store.Batch) {
 // updateBase brings what the Base keeps in memory up to date with the committed changes.
 func (tx *Tx) updateBase() {
 	base := tx.Base
+	tx.stampRecords()
+	base.Changing = false
 	base.State = tx.State
 	base.Exports = tx.exports
 	base.Handles = tx.handles

@@ -34,7 +34,7 @@ func (dirs *Dirents) get(dir schema.Ino, cookie uint64) (dirent schema.Dirent, f
 		}
 	}
 
-	value, err := dirs.tx.Store.Get(schema.DirentKey(dir, cookie))
+	value, err := dirs.tx.Store.Get(dirs.tx.Arena.Copy(schema.DirentKey(dir, cookie)))
 	found = !errors.Is(err, store.ErrNotFound)
 	if found {
 		if err != nil {

@@ -74,6 +74,8 @@ func (tx *Tx) Record(ino schema.Ino) (*schema.Inode, nfsstatus.Status) {
 		}
 	}
 
+	tx.yielder.files.add(uint64(ino))
+
 	// An invalid volume must look empty, whatever is in the cache.
 	useCache := tx.Store != noStore
 	if useCache {
@@ -233,7 +235,7 @@ func (tx *Tx) InlineContent(inode *schema.Inode) ([]byte, nfsstatus.Status) {
 		}
 	}
 
-	data, err := tx.Store.Get(schema.InlineKey(inode.Ino.Real()))
+	data, err := tx.Store.Get(tx.Arena.Copy(schema.InlineKey(inode.Ino.Real())))
 	if err != nil {
 		return nil, tx.Fail("read inline content", err)
 	}

@@ -6,24 +6,21 @@ import "holdfast/internal/storage/store"
 // nest. Each scope ends even if fn panics.
 
 // View calls fn to read the published state. The state stays the same until fn returns, except
-// while a Tx of fn waits for the disk (Tx.Unlocked, Tx.Yield). Objects may be ahead of it; see
-// ChangeMark.
+// while a Tx of fn waits for the disk (Tx.Unlocked, Tx.Yield). Objects may be ahead of it or behind
+// it; see ChangeMark and WriteBacklog.
 func (base *Base) View(fn func()) {
 	base.mu.RLock()
 	defer base.mu.RUnlock()
 	fn()
 }
 
-// Update calls fn to move the volume to another index, by an entry or an image. Views run only
+// Update calls fn to move the volume to another index, by entries or an image. Views run only
 // while a Tx of fn writes file data, and then see the state before the entry.
 func (base *Base) Update(fn func()) {
 	base.applyMu.Lock()
 	defer base.applyMu.Unlock()
 	base.mu.Lock()
 	defer base.mu.Unlock()
-
-	// fn sets Changing when it begins to change objects, and has published the records by its end.
-	defer func() { base.Changing = false }()
 	fn()
 }
 
@@ -40,11 +37,15 @@ func (base *Base) UpdateLocal(fn func()) {
 func (base *Base) BetweenEntries(fn func()) {
 	base.applyMu.Lock()
 	defer base.applyMu.Unlock()
+
+	// After a failure, each read of the affected blocks returns the error, and the replica stops.
+	_ = base.WriteBacklog(AllEntries)
 	fn()
 }
 
 // BetweenEntries is like Base.BetweenEntries for a read-only Tx, which is inside a view already.
 // Entries may be applied before fn starts, so fn must not rely on what the Tx has read earlier.
+// The backlog is left alone, because a read waits for the part that it needs.
 func (tx *Tx) BetweenEntries(fn func()) {
 	// The entry in progress needs mu to finish.
 	tx.Unlocked(tx.Base.applyMu.Lock)
@@ -61,6 +62,7 @@ func (base *Base) CommitLocal(batch *store.Batch, missing uint64) error {
 	base.mu.Lock()
 	defer base.mu.Unlock()
 
+	base.mu.stampAll()
 	if err := base.Store.Commit(batch); err != nil {
 		return err
 	}

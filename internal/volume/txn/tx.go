@@ -35,7 +35,8 @@ type Tx struct {
 	// PrefixFormer, KeyWork and ReclaimKey.
 	Records store.Overlay
 	Blocks  content.Txn
-	Err     error // see Fail
+	Arena   store.Arena // for keys and values
+	Err     error       // see Fail
 	// Audit holds the records for the audit log. Commit stores them.
 	Audit []schema.AuditRecord
 
@@ -121,6 +122,21 @@ func (tx *Tx) BeginRead(base *Base, now int64) {
 	}
 }
 
+// Scratch is the memory of a read-only Tx that is worth keeping for its next use.
+type Scratch struct {
+	arena store.Arena
+	visit func(key, value []byte) bool
+}
+
+// Scratch returns the argument for Reuse.
+func (tx *Tx) Scratch() Scratch { return Scratch{arena: tx.Arena, visit: tx.yielder.visit} }
+
+// Reuse gives a Tx that has been zeroed its own memory back.
+func (tx *Tx) Reuse(scratch Scratch) {
+	tx.Arena = scratch.arena
+	tx.yielder.visit = scratch.visit
+}
+
 // readFrom directs all reads of a read-only Tx to source.
 func (tx *Tx) readFrom(source store.Store) {
 	tx.Store = source
@@ -132,6 +148,7 @@ func (tx *Tx) readFrom(source store.Store) {
 func (tx *Tx) BeginApply(base *Base, index uint64, stamp int64, entry []byte) {
 	tx.connect(base)
 	tx.dropChanges()
+	base.changesBeforeEntry = base.changes
 	tx.Records.Reset(base.Store)
 	tx.Blocks.Begin(base.Store, base.Packs, index, base.Missing.Load())
 

@@ -13,6 +13,7 @@ import (
 type stateLock struct {
 	wait.RWMutex
 	writeLocks uint64 // calls of Lock so far
+	stamps     stamps // of the records of files; writeLocks is their counter
 }
 
 // Lock acquires the lock exclusively.
@@ -21,15 +22,29 @@ func (l *stateLock) Lock() {
 	l.writeLocks++
 }
 
+// stampAll records that the holder of the exclusive lock may change any record.
+func (l *stateLock) stampAll() { l.stamps.all = l.writeLocks }
+
+// Dependence says which changes interrupt a read.
+type Dependence uint8
+
+const (
+	// WholeState lets every entry interrupt the read.
+	WholeState Dependence = iota
+	// OwnFiles lets the read go on if clients have changed none of the inodes that it has looked
+	// at. It then continues in the newer state, as it does after it has read file data.
+	OwnFiles
+)
+
 // errStateChanged ends an attempt at a read during which the state has changed.
 var errStateChanged = errors.New("volume: the state changed during a read")
 
-// yielder is the store as a client's read sees it. The store cannot tell whether a record is in
-// memory, and a reader that waited for the disk under the volume's lock would stop Apply, and with
-// it all other readers. A yielder therefore releases the lock for each access. If the state changes
-// meanwhile, the access and all later ones fail, so the reader never sees a mixture of two states.
-// The read is then repeated, and keeps the lock for the accesses that it has already made, since
-// their records are in memory now. Each attempt thus gets further than the last.
+// yielder is the store as a client's read sees it. A reader that waited for the disk under the
+// volume's lock would stop Apply, and with it all other readers. A yielder therefore releases the
+// lock for each access that the store's cache cannot answer. If something that the read depends on
+// changes meanwhile, the access and all later ones fail, so the reader never sees a mixture of two
+// states. The read is then repeated, and keeps the lock for the accesses that it has already made,
+// since their records are in memory now. Each attempt thus gets further than the last.
 type yielder struct {
 	store.Store
 	tx           *Tx
@@ -37,12 +52,22 @@ type yielder struct {
 	warmAccesses int  // the number of initial accesses that keep the lock
 	keepsLock    bool // see Tx.Hold
 	interrupted  bool
+	dependence   Dependence
+	files        fileSet // the inodes that the read has asked for
+
+	// visit is visitCached, which is bound only once, and visitor is the callback that it serves.
+	visit, visitor func(key, value []byte) bool
 }
 
 // Yield makes a read-only Tx release the lock while it accesses the store. warm is the number of
 // initial accesses that keep the lock.
-func (tx *Tx) Yield(warm int) {
-	tx.yielder = yielder{Store: tx.Store, tx: tx, warmAccesses: warm}
+func (tx *Tx) Yield(warm int, dependence Dependence) {
+	visit := tx.yielder.visit
+	if visit == nil {
+		visit = tx.yielder.visitCached
+	}
+
+	tx.yielder = yielder{Store: tx.Store, tx: tx, warmAccesses: warm, dependence: dependence, visit: visit}
 	if tx.Base.Valid {
 		tx.readFrom(&tx.yielder)
 	}
@@ -59,11 +84,14 @@ func (y *yielder) beginAccess() (release bool) {
 	return y.accesses > y.warmAccesses && !y.keepsLock
 }
 
-// changedDuring calls wait without the lock, and reports whether the state may have changed.
-func (tx *Tx) changedDuring(wait func()) bool {
-	before := tx.Base.mu.writeLocks
-	tx.Unlocked(wait)
-	return tx.Base.mu.writeLocks != before
+// disturbed reports whether something that the read depends on may have changed since
+// stateLock.writeLocks had the given value.
+func (y *yielder) disturbed(since uint64) bool {
+	mu := &y.tx.Base.mu
+	if mu.writeLocks == since {
+		return false
+	}
+	return y.dependence == WholeState || mu.stamps.anyChanged(&y.files, since)
 }
 
 // Get implements store.Store.
@@ -75,7 +103,14 @@ func (y *yielder) Get(key []byte) (value []byte, err error) {
 		return y.Store.Get(key)
 	}
 
-	y.interrupted = y.tx.changedDuring(func() { value, err = y.Store.Get(key) })
+	value, err = y.Store.GetCached(key)
+	if !errors.Is(err, store.ErrNotCached) {
+		return value, err
+	}
+
+	writersBefore := y.tx.Base.mu.writeLocks
+	y.tx.Unlocked(func() { value, err = y.Store.Get(key) })
+	y.interrupted = y.disturbed(writersBefore)
 	if y.interrupted {
 		return nil, errStateChanged
 	}
@@ -88,6 +123,28 @@ func (y *yielder) Scan(lo, hi []byte, fn func(key, value []byte) bool) error {
 		return errStateChanged
 	}
 
+	outer := y.visitor // fn may scan too
+	y.visitor = fn
+	rest := y.Store.ScanCached(lo, hi, y.visit)
+	y.visitor = outer
+
+	if y.interrupted {
+		return errStateChanged
+	}
+	if rest == nil {
+		return nil
+	}
+	return y.scanUncached(rest, hi, fn)
+}
+
+func (y *yielder) visitCached(key, value []byte) bool {
+	y.accesses++
+	more := y.visitor(key, value)
+	return more && !y.interrupted
+}
+
+// scanUncached is the part of Scan that may wait for the disk.
+func (y *yielder) scanUncached(lo, hi []byte, fn func(key, value []byte) bool) error {
 	mu := &y.tx.Base.mu
 	released := false
 	var writersBefore uint64
@@ -102,7 +159,7 @@ func (y *yielder) Scan(lo, hi []byte, fn func(key, value []byte) bool) error {
 		if released {
 			mu.RLock()
 			released = false
-			y.interrupted = mu.writeLocks != writersBefore
+			y.interrupted = y.disturbed(writersBefore)
 		}
 	}
 
@@ -281,7 +338,8 @@ func (tx *Tx) warmInodes(entries []schema.DirEntry) {
 	}
 
 	var loaded []*schema.Inode
-	changed := tx.changedDuring(func() {
+	writersBefore := tx.Base.mu.writeLocks
+	tx.Unlocked(func() {
 		for _, ino := range cold {
 			if inode, err := schema.LoadInode(tx.Base.Store, ino); err == nil && inode != nil {
 				loaded = append(loaded, inode)
@@ -290,8 +348,8 @@ func (tx *Tx) warmInodes(entries []schema.DirEntry) {
 	})
 
 	// The cache must hold only the published state, and an entry may have replaced these inodes.
-	if !changed {
-		for _, inode := range loaded {
+	for _, inode := range loaded {
+		if !tx.Base.mu.stamps.changed(uint64(inode.Ino), writersBefore) {
 			cache.put(inode)
 		}
 	}

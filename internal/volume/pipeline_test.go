@@ -1,0 +1,206 @@
+package volume
+
+import (
+	"errors"
+	"math/rand/v2"
+	"slices"
+	"testing"
+
+	"holdfast/internal/storage/store"
+	"holdfast/internal/volume/content"
+	"holdfast/internal/volume/schema"
+	"holdfast/internal/wire/rpc/rpctest"
+	"holdfast/internal/wire/xdr"
+)
+
+// execute takes the rest of log through Execute in one batch, and leaves it unfinished.
+func (s *site) execute(log []logged) {
+	s.t.Helper()
+	s.log = log
+	first := s.v.Applied() + 1
+	var entries [][]byte
+	for _, next := range log[first-1:] {
+		entries = append(entries, next.entry)
+	}
+
+	s.fn = func(tx *Tx) { log[tx.Index()-1].fn(tx) }
+	check(s.t, s.v.Execute(first, entries, func([]byte) bool { return true }))
+}
+
+// laggingSite returns a replica with two files, of which the first has an unfinished overwrite.
+func laggingSite(t *testing.T) (node *site, written, other schema.Ino) {
+	leader := newSite(t)
+	written = leader.create("written")
+	other = leader.create("other")
+	leader.ok(leader.write(written, 0, oldBlocks, false /* bulk */))
+	leader.ok(leader.write(other, 0, oldBlocks, false /* bulk */))
+
+	node = newSite(t)
+	node.follow(leader.log, leader.v.Applied())
+	leader.ok(leader.write(written, 0, newBlocks, false /* bulk */))
+	node.execute(leader.log)
+	return node, written, other
+}
+
+var oldBlocks, newBlocks = noise(1, 2*content.BlockBytes), noise(2, 2*content.BlockBytes)
+
+func (s *site) wantObject(ino schema.Ino, want []byte, after string) {
+	s.t.Helper()
+	got := make([]byte, len(want))
+	check(s.t, s.mem.ReadObject(uint64(ino), 0, got))
+	if !slices.Equal(got, want) {
+		s.t.Fatalf("after %s: the object begins with %.4x, want %.4x", after, got, want)
+	}
+}
+
+func TestOnlyReadsOfNewBlocksWaitForThem(t *testing.T) {
+	node, written, other := laggingSite(t)
+	node.wantData(other, 0, oldBlocks)
+	node.wantObject(written, oldBlocks, "a read of another file")
+
+	node.wantData(written, 0, newBlocks)
+}
+
+func TestFinishWritesData(t *testing.T) {
+	node, written, _ := laggingSite(t)
+	check(t, node.v.Finish(node.v.Applied()))
+	node.wantObject(written, newBlocks, "Finish")
+}
+
+func TestCheckpointStopsShortOfUnwrittenData(t *testing.T) {
+	node, written, _ := laggingSite(t)
+	node.checkpoint()
+	node.wantObject(written, oldBlocks, "a checkpoint, which must not wait for a full disk")
+
+	node.crash(rand.New(rand.NewPCG(1, 1)))
+	node.wantData(written, 0, newBlocks)
+}
+
+// A sweep that removed the pack first would let the write create it again, for good.
+func TestSweepAwaitsWritesToItsPack(t *testing.T) {
+	leader := newSite(t)
+	ino := leader.create("f")
+	leader.ok(leader.write(ino, 0, oldBlocks, true /* bulk */))
+	node := newSite(t)
+	node.follow(leader.log, leader.v.Applied())
+	node.sweep()
+
+	leader.ok(leader.write(ino, 0, newBlocks, false /* bulk */))
+	leader.remove("f")
+	node.execute(leader.log)
+	node.checkpoint()
+	check(t, node.v.Finish(node.v.Applied()-1))
+	check(t, node.v.Finish(node.v.Applied()))
+
+	node.sweep()
+	if left := node.hostBytes(); left != 0 {
+		t.Errorf("the objects of an empty volume take %d bytes, want 0", left)
+	}
+}
+
+func TestReservationIsNotPostponed(t *testing.T) {
+	leader := newSite(t)
+	leader.ok(leader.allocate(leader.create("f"), 0, 8*content.BlockBytes))
+
+	node := newSite(t)
+	node.execute(leader.log)
+	if got := len(node.mem.reserved); got != 8 {
+		t.Errorf("%d blocks are reserved when 8 count as used", got)
+	}
+}
+
+func TestFailedWriteIsNeitherReadNorLost(t *testing.T) {
+	node, written, _ := laggingSite(t)
+	fault := errors.New("disk on fire")
+	node.v.base.Store = &failingStore{Store: node.mem, err: fault}
+
+	if _, _, err := node.read(written, 0, len(newBlocks)); !errors.Is(err, store.ErrNotWritten) {
+		t.Errorf("reading: got %v, want %v", err, store.ErrNotWritten)
+	}
+	node.v.base.Store = node.mem
+	if err := node.v.Finish(node.v.Applied()); !errors.Is(err, fault) {
+		t.Errorf("Finish: got %v, want the error that the reader has met", err)
+	}
+
+	node.checkpoint()
+	node.crash(rand.New(rand.NewPCG(1, 1)))
+	node.wantData(written, 0, newBlocks)
+}
+
+// TestBatchesGiveTheSameState divides a log into batches at random, and finishes them late.
+func TestBatchesGiveTheSameState(t *testing.T) {
+	for seed := range *seeds {
+		log, _, want := randomLog(t, seed, 200)
+		_, _, node := randomLog(t, seed, 0)
+		random := rand.New(rand.NewPCG(seed, 0))
+
+		finished := node.v.Applied()
+		for finished < uint64(len(log)) {
+			applied := node.v.Applied()
+			if applied < uint64(len(log)) {
+				check(t, node.v.Execute(applied+1, log[applied:], func([]byte) bool { return random.IntN(8) > 0 }))
+			}
+			for finished < node.v.Applied() && random.IntN(8) > 0 {
+				finished++
+				check(t, node.v.Finish(finished))
+			}
+		}
+
+		if node.checksum() != want.checksum() {
+			t.Fatalf("seed %d: got checksum %x, want %x", seed, node.checksum(), want.checksum())
+		}
+	}
+}
+
+// TestAttemptsBesideWrites writes to a file whenever a cold read of file 0 waits for the disk.
+func TestAttemptsBesideWrites(t *testing.T) {
+	for _, tc := range []struct {
+		name         string
+		written      schema.Ino
+		bypass       bool
+		want         string
+		wantsRestart bool
+	}{
+		{name: "another file", written: schema.RootIno + 2, want: "0"},
+		{name: "the same file", written: schema.RootIno + 1, want: "new", wantsRestart: true},
+		{name: "an unlogged open", written: schema.RootIno + 2, bypass: true, want: "0", wantsRestart: true},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			var got string
+			attempts := 0
+			read := func(tx *Tx) {
+				attempts++
+				got, _ = readByName(tx, "0")
+			}
+			node := coldHarness(t, 2, func(node *harness, unlocked bool) {
+				if unlocked {
+					node.do(func(tx *Tx) {
+						must(t)(tx.Files.Write(nil, node.inodeIn(tx, tc.written), 0, []byte("new")))
+					})
+					node.fn = read
+				}
+			})
+
+			node.fn = read
+			request := Request{Call: rpctest.MustParse(callRecord(harnessProg, 1, 0, nil)), Bypass: tc.bypass}
+			check(t, node.v.Read(&request, new(xdr.Encoder)))
+			if restarted := attempts > 1; restarted != tc.wantsRestart || got != tc.want {
+				t.Errorf("read %q in %d attempts; want %q, restarted %t", got, attempts, tc.want, tc.wantsRestart)
+			}
+		})
+	}
+}
+
+func TestCostsFollowTheirEntries(t *testing.T) {
+	costs := []Costs{{{Export: 1, Ops: 1}, {Export: 2, Ops: 2}}, nil, {{Export: 1, Ops: 3}}}
+	var queue costQueue
+	for i, cost := range costs {
+		queue.add(uint64(i), cost)
+	}
+	for i, want := range costs {
+		queue.advance(uint64(i))
+		if !slices.Equal(queue.finished, want) {
+			t.Errorf("entry %d: got %v, want %v", i, queue.finished, want)
+		}
+	}
+}

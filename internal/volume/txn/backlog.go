@@ -1,0 +1,148 @@
+package txn
+
+import (
+	"errors"
+	"fmt"
+	"math"
+	"slices"
+	"sync"
+	"sync/atomic"
+
+	"holdfast/internal/base/wait"
+	"holdfast/internal/storage/store"
+	"holdfast/internal/volume/content"
+)
+
+// backlog holds the changes of objects that published entries have yet to make, so that the next
+// entries need not wait for the host's file system. A crash can leave the objects behind the
+// metadata anyway, and Redo repairs that. While the volume runs, four rules hide the lag:
+//
+//  1. The changes are made in the order of the log, by any goroutine that needs them.
+//  2. An entry is answered only after its changes have been made.
+//  3. A block is read only after the changes of the entry that is its version have been made. Later
+//     entries leave its place alone unless they replace it, which a reader notices.
+//  4. A checkpoint stops short of the backlog. It must not wait, because on a full disk the backlog
+//     waits for the space that the checkpoint frees.
+type backlog struct {
+	// oldest is the index of the first entry in changes, or 0. It spares most readers the locks.
+	oldest atomic.Uint64
+
+	writeMu wait.Mutex // held while changes are made; taken before mu
+	err     error      // of the first change, which then stays in the backlog; guarded by writeMu
+
+	mu      sync.Mutex
+	changes []objectChange // each stays until it has been made
+}
+
+// objectChange is a change in the backlog. It refers to the data in the log entry.
+type objectChange struct {
+	op           content.Op
+	index        uint64
+	loggedBefore uint64 // State.Logged before the entry
+}
+
+// errAbandoned is the error of a change that has panicked, or follows the failure of an entry.
+var errAbandoned = errors.New("the replica has failed")
+
+// Postpone adds the last changes of an entry to the backlog. The entry must be committed before the
+// volume's lock is released, and its bytes must stay valid until WriteBacklog has covered it.
+func (tx *Tx) Postpone(ops []content.Op) {
+	if len(ops) == 0 {
+		return
+	}
+	base := tx.Base
+	base.NoteChanges(ops)
+
+	pending := &base.backlog
+	pending.mu.Lock()
+	defer pending.mu.Unlock()
+	if len(pending.changes) == cap(pending.changes) {
+		// The queue moves through its array, so it would otherwise allocate for nearly every entry.
+		const spare = 32
+		pending.changes = slices.Grow(pending.changes, spare)
+	}
+	for _, op := range ops {
+		change := objectChange{op: op, index: tx.Index, loggedBefore: base.State.Logged}
+		pending.changes = append(pending.changes, change)
+	}
+	pending.oldest.Store(pending.changes[0].index)
+}
+
+// AllEntries makes WriteBacklog write the whole backlog.
+const AllEntries = math.MaxUint64
+
+// WriteBacklog returns when the objects have all changes of the published entries up to index. It
+// may wait for the disk, so the caller must not hold the volume's lock. An error wraps
+// store.ErrNotWritten, and means that the volume has failed.
+func (base *Base) WriteBacklog(index uint64) error {
+	for base.backlog.holds(index) {
+		if err := base.writeOldest(index); err != nil {
+			base.Failed.Store(true)
+			return fmt.Errorf("%w: %w", store.ErrNotWritten, err)
+		}
+	}
+	return nil
+}
+
+// holds reports whether an entry up to index has a change in the backlog.
+func (b *backlog) holds(index uint64) bool {
+	oldest := b.oldest.Load()
+	return oldest != 0 && oldest <= index
+}
+
+// writeOldest makes the first change in the backlog, unless it follows the entry at index.
+func (base *Base) writeOldest(index uint64) error {
+	pending := &base.backlog
+	pending.writeMu.Lock()
+	defer pending.writeMu.Unlock()
+
+	change, ok := pending.first()
+	if !ok || change.index > index {
+		return nil // another goroutine was quicker
+	}
+	if pending.err != nil {
+		return pending.err
+	}
+
+	// This error remains if the change panics.
+	pending.err = errAbandoned
+	if !base.Failed.Load() {
+		pending.err = content.Apply([]content.Op{change.op}, base.Store, base.Packs)
+	}
+	if pending.err == nil {
+		pending.dropFirst()
+	}
+	return pending.err
+}
+
+func (b *backlog) first() (change objectChange, ok bool) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+
+	if len(b.changes) == 0 {
+		return objectChange{}, false
+	}
+	return b.changes[0], true
+}
+
+func (b *backlog) dropFirst() {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+
+	b.changes[0] = objectChange{} // The array must not keep the entry alive.
+	b.changes = b.changes[1:]
+	if len(b.changes) == 0 {
+		b.oldest.Store(0)
+	} else {
+		b.oldest.Store(b.changes[0].index)
+	}
+}
+
+// Written returns the index up to which the objects have the changes of all entries, and
+// State.Logged at that index. It needs a View.
+func (base *Base) Written() (index, logged uint64) {
+	if change, ok := base.backlog.first(); ok {
+		return change.index - 1, change.loggedBefore
+	}
+	return base.State.Applied, base.State.Logged
+}
