@@ -54,11 +54,16 @@ type Store interface {
 	// GetCached is like Get, but returns ErrNotCached rather than wait for a disk.
 	GetCached(key []byte) ([]byte, error)
 	// Scan calls fn for each key in [lo, hi) in order until fn returns false. A nil hi is no bound.
-	// The slices are valid during the call only, and must not be changed. fn may use the store.
+	// The slices are valid during the call only, and must not be changed. fn may use the store,
+	// but the scan sees the state in which it began.
+	//
+	// Caches hide no damage from a pass over all keys: a scan whose keys can differ in their first
+	// byte uses nothing that was cached before the last scan with an empty lo. Only such a pass
+	// should have an empty lo, because that empties a cache.
 	Scan(lo, hi []byte, fn func(key, value []byte) bool) error
 	// ScanCached is like Scan, but stops rather than wait for a disk. It returns the key from which
 	// Scan must continue, which must not be changed, or nil if the scan is complete or fn has
-	// stopped it.
+	// stopped it. It is much cheaper than Scan, so frequent scans should begin with it.
 	ScanCached(lo, hi []byte, fn func(key, value []byte) bool) (rest []byte)
 
 	// Commit applies a copy of b atomically. It is Stage followed by Spill.

@@ -12,8 +12,7 @@ import (
 	"holdfast/internal/storage/store"
 )
 
-// damageTables flips a bit in each data block of all tables that contain text. The store must be
-// closed.
+// damageTables flips a bit in each data block of all tables that contain text.
 func damageTables(t *testing.T, dir string, text []byte) {
 	t.Helper()
 	tables, err := filepath.Glob(filepath.Join(dir, "meta", "db-*", "*.sst"))
@@ -25,7 +24,10 @@ func damageTables(t *testing.T, dir string, text []byte) {
 		check(t, err)
 		if at := bytes.Index(content, text); at >= 0 {
 			content[at] ^= 1
-			check(t, os.WriteFile(name, content, 0o600))
+			file, err := os.OpenFile(name, os.O_WRONLY, 0)
+			check(t, err)
+			_, err = file.WriteAt(content[at:at+1], int64(at))
+			check(t, errors.Join(err, file.Close()))
 			damaged++
 		}
 	}
@@ -144,4 +146,26 @@ func TestDamageInCompaction(t *testing.T) {
 
 	// Close works despite the failure.
 	_ = disk.Close()
+}
+
+// TestCachesHideNoDamage damages a record that is in every cache, and then scans as a scrub does.
+func TestCachesHideNoDamage(t *testing.T) {
+	disk := openWith(t, Options{})
+	key := numberedKey('q', 1)
+	var batch store.Batch
+	batch.Set(key, damageValue(1))
+	check(t, disk.Commit(&batch))
+	check(t, disk.FlushMeta(t.Context()))
+
+	_, err := disk.Get(key)
+	check(t, err)
+	check(t, disk.Scan(numberedKey('q', 0), numberedKey('q', 2), continueScan))
+	damageTables(t, disk.dir, damageValue(1)[:64])
+
+	for _, from := range [][]byte{nil, key} {
+		err := cachedFirst{disk}.Scan(from, []byte{0xff}, stopScan)
+		if !errors.Is(err, store.ErrUnreadable) {
+			t.Errorf("scan from %x: got %v, want ErrUnreadable", from, err)
+		}
+	}
 }

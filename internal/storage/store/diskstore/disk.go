@@ -8,10 +8,8 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"runtime"
 	"sync/atomic"
 
-	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"golang.org/x/sys/unix"
 
@@ -21,8 +19,8 @@ import (
 // Options tune a Disk; a zero field takes its default.
 type Options struct {
 	Cache         *Cache // metadata cache, which stores can share; if nil, the store has a private cache
-	CacheBytes    int64  // size of the private cache, excluding one memtable; default 32 MiB
-	MemTableBytes uint64 // default 16 MiB; during a flush, a second memtable is taken from the cache
+	CacheBytes    int64  // size of the private cache; default 32 MiB
+	MemTableBytes uint64 // default 16 MiB; a store that is written to has two, besides the cache
 	OpenFiles     int    // object files kept open; default 512
 	// OnDamage, if not nil, is called once if a compaction finds unreadable metadata. It must not
 	// block or use the store. The store then stops compacting, and accepts changes until the
@@ -60,20 +58,6 @@ func (o Options) withDefaults() Options {
 	o.abandoned = new(atomic.Bool)
 	return o
 }
-
-// Cache keeps metadata blocks in memory. Memtables are also charged to it.
-type Cache struct{ blocks *pebble.Cache }
-
-// NewCache returns a Cache of the given size. There is no Close, because Pebble kills the process
-// if a store is opened with a closed cache, which could happen during node shutdown.
-func NewCache(bytes int64) *Cache {
-	c := &Cache{blocks: pebble.NewCache(bytes)}
-	runtime.AddCleanup(c, (*pebble.Cache).Unref, c.blocks)
-	return c
-}
-
-// Bytes returns the size of the cached blocks.
-func (c *Cache) Bytes() int64 { return c.blocks.Size() }
 
 // Disk is a Store in a directory: meta/ belongs to Pebble, objects/ holds one sparse file per
 // object, and trash/ holds files being deleted.

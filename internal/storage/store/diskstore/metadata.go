@@ -1,12 +1,10 @@
 package diskstore
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
 	"math"
-	"runtime"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -39,10 +37,15 @@ type database struct {
 	*pebble.DB
 	refs atomic.Int64
 
-	commitBuffer commitBuffer
-	spans        spanCache
-	scannedKeys  atomic.Uint64 // see Scanned
-	space        footprint
+	staging    staging
+	records    storeRecords
+	spans      spanCache
+	cache      *Cache
+	leaveCache func()
+	space      footprint
+
+	scannedKeys        atomic.Uint64 // see Scanned
+	lookups, iterators atomic.Uint64 // see Misses
 
 	failOnce sync.Once
 	failure  error
@@ -171,6 +174,9 @@ func (d *database) release() error {
 	if d.refs.Add(-1) > 0 {
 		return nil
 	}
+
+	defer d.leaveCache()
+	d.spans.clear()
 	return d.DB.Close()
 }
 
@@ -199,15 +205,16 @@ func openMetadata(fs vfs.FS, dir string, opt Options) (*metadata, error) {
 func (m *metadata) openDatabase() (*database, error) {
 	db := &database{failed: make(chan struct{}), onDamage: m.opt.OnDamage, mayWait: m.opt.mayWait}
 	db.refs.Store(1)
-	db.spans.init(int(m.opt.MemTableBytes / 2))
 
 	cache := m.opt.Cache
 	if cache == nil {
-		// Pebble charges its memtables to the cache. Without the extra space, two memtables would
-		// leave no space for cached blocks.
-		cache = NewCache(m.opt.CacheBytes + int64(m.opt.MemTableBytes))
+		cache = NewCache(m.opt.CacheBytes)
 	}
-	defer runtime.KeepAlive(cache) // until Pebble has its own reference
+	memTableBytes := int(m.opt.MemTableBytes)
+	db.cache = cache
+	db.staging.init(memTableBytes)
+	db.records.init(&cache.records)
+	db.spans.init(cache, memTableBytes/2)
 
 	fs := &manifestFS{FS: m.fs, db: db, beforeFlush: m.opt.BeforeFlush}
 	options := &pebble.Options{
@@ -255,172 +262,9 @@ func (m *metadata) openDatabase() (*database, error) {
 	}
 
 	db.DB = instance
+	db.leaveCache = cache.join(memTableBytes)
 	db.scheduler.start()
 	return db, nil
-}
-
-// Get implements Store.
-func (m *metadata) Get(key []byte) ([]byte, error) {
-	db := m.db
-	if op, ok := db.commitBuffer.get(key); ok {
-		if op.Kind == store.OpDelete {
-			return nil, store.ErrNotFound
-		}
-		return append([]byte(nil), op.Value...), nil
-	}
-
-	borrowed, closer, err := db.Get(key)
-	if errors.Is(err, pebble.ErrNotFound) {
-		return nil, store.ErrNotFound
-	}
-	if err != nil {
-		return nil, store.Unreadable("get", err)
-	}
-	value := append([]byte(nil), borrowed...)
-	return value, closer.Close()
-}
-
-// GetCached implements Store.
-func (m *metadata) GetCached([]byte) ([]byte, error) { return nil, store.ErrNotCached }
-
-// ScanCached implements Store.
-func (m *metadata) ScanCached(lo, _ []byte, _ func(key, value []byte) bool) (rest []byte) {
-	if lo == nil {
-		return []byte{}
-	}
-	return lo
-}
-
-// Stage implements Store.
-func (m *metadata) Stage(b *store.Batch) error { return m.Commit(b) }
-
-// Spill implements Store.
-func (m *metadata) Spill() error { return nil }
-
-// Scan implements Store.
-func (m *metadata) Scan(lo, hi []byte, fn func(key, value []byte) bool) error {
-	db := m.db
-	buffer := &db.commitBuffer
-
-	// The lock makes the buffered changes, the spans and the iterator reflect the same state.
-	buffer.mu.RLock()
-	newer := buffer.between(lo, hi)
-	view := db.spans.view.Load()
-	uncached := buffer.bypassed || hi == nil // the spans may be stale, and cannot cover an open range
-	iterator, err := db.NewIter(&pebble.IterOptions{LowerBound: lo, UpperBound: hi})
-	buffer.mu.RUnlock()
-	if err != nil {
-		return store.Unreadable("scan", err)
-	}
-
-	// merge passes on the newer changes up to a stored pair, and then the pair itself unless one of
-	// them has superseded it.
-	merge := func(key, value []byte) bool {
-		for len(newer) > 0 && bytes.Compare(newer[0].Key, key) <= 0 {
-			op := newer[0]
-			newer = newer[1:]
-			if op.Kind == store.OpSet && !fn(op.Key, op.Value) {
-				return false
-			}
-			if bytes.Equal(op.Key, key) {
-				return true
-			}
-		}
-		return fn(key, value)
-	}
-
-	scan := spanScan{iterator: iterator, fn: merge}
-	var reachedEnd bool
-	if uncached {
-		reachedEnd = iterate(iterator, merge)
-	} else {
-		reachedEnd = scan.run(view, lo, hi)
-	}
-	if reachedEnd {
-		// The remaining changes follow the last stored pair.
-		for _, op := range newer {
-			if op.Kind == store.OpSet && !fn(op.Key, op.Value) {
-				break
-			}
-		}
-	}
-
-	db.scannedKeys.Add(iterator.Stats().InternalStats.PointCount)
-	if err := closeIterator(iterator); err != nil {
-		return err
-	}
-	if len(scan.learned) > 0 {
-		db.spans.learn(scan.learned, view.next)
-	}
-	return nil
-}
-
-// Scanned returns the number of keys that calls of Scan have visited in Pebble, including deleted
-// and overwritten ones.
-func (m *metadata) Scanned() uint64 { return m.db.scannedKeys.Load() }
-
-// iterate calls fn for each pair of an iterator, and reports whether it has reached the end.
-func iterate(iterator *pebble.Iterator, fn func(key, value []byte) bool) bool {
-	for ok := iterator.First(); ok; ok = iterator.Next() {
-		value, err := iterator.ValueAndErr()
-		if err != nil {
-			return false // Close returns the error as well
-		}
-		if !fn(iterator.Key(), value) {
-			return false
-		}
-	}
-	return iterator.Error() == nil
-}
-
-func closeIterator(iterator *pebble.Iterator) error {
-	if err := iterator.Close(); err != nil {
-		return store.Unreadable("scan", err)
-	}
-	return nil
-}
-
-// Commit implements Store.
-func (m *metadata) Commit(b *store.Batch) error {
-	if err := m.db.write(b.Ops); err != nil {
-		return fmt.Errorf("store: commit: %w", err)
-	}
-	return nil
-}
-
-// commit writes ops to Pebble. The span cache retains them, so the caller must not change them
-// afterward.
-func commit(db *database, ops []store.Op) error {
-	if err := db.check(); err != nil {
-		return err
-	}
-
-	batch := db.NewBatch()
-	defer batch.Close()
-	for i := range ops {
-		op := &ops[i]
-		var err error
-		switch op.Kind {
-		case store.OpSet:
-			err = batch.Set(op.Key, op.Value, nil)
-		case store.OpDelete:
-			err = batch.Delete(op.Key, nil)
-		case store.OpDeleteRange:
-			if bytes.Compare(op.Key, op.Value) < 0 {
-				err = batch.DeleteRange(op.Key, op.Value, nil)
-			}
-		}
-		if err != nil {
-			return err
-		}
-	}
-
-	db.space.committedPos.Add(uint64(batch.Len() + len(ops)*opOverhead))
-	if err := db.Apply(batch, pebble.NoSync); err != nil {
-		return err
-	}
-	db.spans.committed(ops)
-	return nil
 }
 
 // FlushMeta implements Store.
@@ -428,7 +272,7 @@ func (m *metadata) FlushMeta(ctx context.Context) error { return m.db.flush(ctx)
 
 // flush makes all earlier commits durable.
 func (d *database) flush(ctx context.Context) error {
-	if err := d.drainBuffer(); err != nil {
+	if err := d.spill(); err != nil {
 		return fmt.Errorf("store: flush metadata: %w", err)
 	}
 	flushed, err := d.AsyncFlush()
@@ -456,8 +300,8 @@ func (d *database) flush(ctx context.Context) error {
 // SnapshotMeta implements Store.
 func (m *metadata) SnapshotMeta() (store.MetaSnapshot, error) {
 	db := m.db
-	// A Pebble snapshot would not include the commits that are still buffered.
-	if err := db.drainBuffer(); err != nil {
+	// A Pebble snapshot would not include the commits that are still staged.
+	if err := db.spill(); err != nil {
 		return nil, fmt.Errorf("store: take a snapshot of metadata: %w", err)
 	}
 	db.refs.Add(1)

@@ -40,7 +40,7 @@ func TestCompactionsWait(t *testing.T) {
 	for range 6 {
 		set := store.Op{Kind: store.OpSet, Key: []byte("key"), Value: make([]byte, 100)}
 		check(t, meta.Commit(&store.Batch{Ops: []store.Op{set}}))
-		check(t, meta.db.drainBuffer())
+		check(t, meta.db.spill())
 		flushed, err := meta.db.AsyncFlush()
 		check(t, err)
 		<-flushed

@@ -11,15 +11,21 @@ import (
 	"holdfast/internal/storage/store"
 )
 
-// spanCache holds the content of the key ranges in which Pebble has many dead keys: tombstones and
-// overwritten versions. An iterator steps over each of those until a compaction has dropped it,
-// which a busy directory or file never leaves time for. The scan that meets them therefore records
-// what it has found, commits keep that up to date, and later scans do not ask Pebble.
+// spanCache holds the content of key ranges in Pebble. A scan records what it has found, commits
+// keep that up to date, and later scans do not ask Pebble. Two kinds of scans are recorded:
 //
-// The cache lies beneath the commitBuffer. Any span may be evicted at any time.
+//   - short ones, such as that for the extent that holds a block, for which positioning an iterator
+//     is most of the cost;
+//   - those that meet many dead keys: tombstones and overwritten versions. An iterator steps over
+//     each until a compaction has dropped it, which a busy directory or file never leaves time for.
+//
+// Any span may be evicted at any time.
 type spanCache struct {
-	limit int // in bytes
-	view  atomic.Pointer[spanView]
+	shared   *Cache
+	minLimit int // the bytes that the spans may take however small their share is
+	view     atomic.Pointer[spanView]
+
+	scansWhileFull atomic.Uint64
 
 	mu             sync.Mutex // held while view is replaced
 	evictionCursor []byte     // where eviction continues
@@ -47,7 +53,15 @@ func (s span) key() []byte { return s.end[: len(s.end)-1 : len(s.end)-1] }
 // size estimates the memory that s takes.
 func (s span) size() int {
 	const overhead = 128
-	return overhead + len(s.end) + len(s.value)
+	return overhead + s.payloadSize()
+}
+
+func (s span) payloadSize() int { return len(s.start) + len(s.end) + len(s.value) }
+
+// clone returns a copy of s in a single allocation.
+func (s span) clone() span {
+	copies := make(arena, 0, s.payloadSize())
+	return span{start: copies.clone(s.start), end: copies.clone(s.end), live: s.live, value: copies.clone(s.value)}
 }
 
 // spanView is a state of a spanCache. It does not change once it is published.
@@ -64,11 +78,31 @@ type commitLink struct {
 	next *commitLink
 }
 
-func (c *spanCache) init(limit int) {
+func (c *spanCache) init(shared *Cache, minLimit int) {
 	less := func(a, b span) bool { return bytes.Compare(a.end, b.end) < 0 }
 	spans := btree.NewBTreeGOptions(less, btree.Options{Degree: 8, NoLocks: true})
-	c.limit = limit
+	c.shared = shared
+	c.minLimit = minLimit
 	c.view.Store(&spanView{spans: spans, next: new(commitLink)})
+}
+
+// limit returns the bytes that the spans may take.
+func (c *spanCache) limit() int { return max(c.minLimit, c.shared.spanShare()) }
+
+// clear evicts all spans.
+func (c *spanCache) clear() {
+	c.update(func(view *spanView) {
+		view.spans.Clear()
+		view.bytes = 0
+	})
+}
+
+// admitsShortScan reports whether the next scan should be recorded if it is short. A full cache
+// takes only some. Hot ranges still get in, while a pass over many files costs and evicts little.
+func (c *spanCache) admitsShortScan() bool {
+	const admitOneIn = 7 // a prime, so that it is not always the same one of a request's scans
+	hasRoom := c.view.Load().bytes+maxShortBytes <= c.limit()
+	return hasRoom || c.scansWhileFull.Add(1)%admitOneIn == 0
 }
 
 // committed applies changes that Pebble has accepted. It retains ops.
@@ -97,18 +131,38 @@ func (c *spanCache) learn(spans []span, since *commitLink) {
 	})
 }
 
+// learnIfCheap is like learn, but does nothing rather than wait or catch up with commits.
+func (c *spanCache) learnIfCheap(spans []span, since *commitLink) {
+	if !c.mu.TryLock() {
+		return
+	}
+	defer c.mu.Unlock()
+	if c.view.Load().next != since {
+		return
+	}
+
+	c.updateLocked(func(view *spanView) {
+		for _, s := range spans {
+			view.put(s)
+		}
+	})
+}
+
 // update publishes a changed copy of the view.
 func (c *spanCache) update(change func(v *spanView)) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	c.updateLocked(change)
+}
 
+func (c *spanCache) updateLocked(change func(v *spanView)) {
 	view := *c.view.Load()
 	view.spans = view.spans.Copy()
 	change(&view)
 
 	// Spans are evicted in the order of keys, so that what remains is contiguous. After the last
 	// span evictionCursor becomes nil, and so starts over.
-	for view.bytes > c.limit {
+	for view.bytes > c.limit() {
 		victim, ok := view.first(c.evictionCursor)
 		c.evictionCursor = victim.end
 		if ok {
@@ -116,7 +170,8 @@ func (c *spanCache) update(change func(v *spanView)) {
 		}
 	}
 
-	c.view.Store(&view)
+	old := c.view.Swap(&view)
+	c.shared.spanBytes.Add(int64(view.bytes - old.bytes))
 }
 
 // first returns the span that contains key, or else the next one.
@@ -132,6 +187,45 @@ func (v *spanView) first(key []byte) (first span, ok bool) {
 	return first, ok
 }
 
+// get is like Store.GetCached.
+func (v *spanView) get(key []byte) ([]byte, error) {
+	s, ok := v.first(key)
+	if !ok || bytes.Compare(s.start, key) > 0 {
+		return nil, store.ErrNotCached
+	}
+	if !s.live || !bytes.Equal(s.key(), key) {
+		return nil, store.ErrNotFound
+	}
+	return s.value, nil
+}
+
+// scan calls fn for the pairs in [lo, hi) up to the first gap between spans. It returns the key at
+// which it has ended, which is at most hi, and false if fn has stopped it.
+func (v *spanView) scan(lo, hi []byte, fn func(key, value []byte) bool) (end []byte, more bool) {
+	end = lo
+	more = true
+	v.spans.Ascend(span{end: lo}, func(s span) bool {
+		if bytes.Equal(s.end, lo) {
+			return true // a span does not contain its end
+		}
+		if bytes.Compare(s.start, end) > 0 {
+			return false
+		}
+
+		end = s.end
+		order := bytes.Compare(end, hi)
+		if s.live && order <= 0 {
+			more = fn(s.key(), s.value)
+		}
+		return more && order < 0
+	})
+
+	if bytes.Compare(end, hi) > 0 {
+		return hi, more
+	}
+	return end, more
+}
+
 // apply brings the spans up to date with a commit. It ignores keys that no span contains.
 func (v *spanView) apply(ops []store.Op) {
 	for _, op := range ops {
@@ -141,15 +235,25 @@ func (v *spanView) apply(ops []store.Op) {
 		}
 
 		s, ok := v.first(op.Key)
-		if ok && bytes.Compare(s.start, op.Key) <= 0 {
-			// A key can only be at the end of a span, so put splits s after it.
-			v.put(span{
-				start: s.start,
-				end:   keyAfter(op.Key),
-				live:  op.Kind == store.OpSet,
-				value: bytes.Clone(op.Value),
-			})
+		if !ok || bytes.Compare(s.start, op.Key) > 0 {
+			continue
 		}
+
+		if op.Kind == store.OpSet {
+			v.set(s, op.Key, op.Value)
+		} else if s.live && bytes.Equal(s.key(), op.Key) {
+			v.put(span{start: s.start, end: s.end})
+		}
+	}
+}
+
+// set stores a pair whose key lies in s. A key can only be at the end of a span, so s is split.
+func (v *spanView) set(s span, key, value []byte) {
+	end := keyAfter(key)
+	v.add(span{start: s.start, end: end, live: true, value: value})
+	if !bytes.Equal(end, s.end) {
+		s.start = end
+		v.add(s)
 	}
 }
 
@@ -203,8 +307,12 @@ func (v *spanView) put(added span) {
 	v.add(added)
 }
 
+// add adds a copy of s, in place of any span with the same end.
 func (v *spanView) add(s span) {
-	v.spans.Set(s)
+	old, replaced := v.spans.Set(s.clone())
+	if replaced {
+		v.bytes -= old.size()
+	}
 	v.bytes += s.size()
 }
 
@@ -224,10 +332,25 @@ const (
 	maxLearnedBytes = 512 << 10
 )
 
+// A short scan finds at most this much that is not cached.
+const (
+	maxShortSpans = 32
+	maxShortBytes = 16 << 10
+)
+
+// isNarrow reports whether [lo, hi) is a small part of one kind of keys, such as those of a file. A
+// scan of more is not recorded for being short, because the cache would then have to take in every
+// key of that kind that is written later.
+func isNarrow(lo, hi []byte) bool {
+	const commonBytes = 4
+	return len(lo) >= commonBytes && bytes.HasPrefix(hi, lo[:commonBytes])
+}
+
 // spanScan is a scan that takes from a view what it can, and the rest from an iterator.
 type spanScan struct {
 	iterator *pebble.Iterator
-	fn       func(key, value []byte) bool
+	short    bool // everything is recorded, until that turns out to be too much
+	wasteful bool // waste has reached minWaste
 
 	visitedKeys  uint64 // the keys that it has visited, dead or live
 	waste        int
@@ -236,7 +359,7 @@ type spanScan struct {
 }
 
 // run scans [lo, hi), and reports whether it has reached the end.
-func (sc *spanScan) run(view *spanView, lo, hi []byte) bool {
+func (sc *spanScan) run(view *spanView, lo, hi []byte, fn func(key, value []byte) bool) bool {
 	pos := lo // everything before it has been scanned
 	more := true
 	view.spans.Ascend(span{end: lo}, func(cached span) bool {
@@ -249,14 +372,14 @@ func (sc *spanScan) run(view *spanView, lo, hi []byte) bool {
 
 		// Only Pebble knows the gap before the span.
 		if bytes.Compare(pos, cached.start) < 0 {
-			more = sc.iterate(pos, cached.start)
+			more = sc.iterate(pos, cached.start, fn)
 			sc.waste += minWaste // the extra seek is costly too, so the next gap is worth recording
 		}
 
 		pos = cached.end
 		hasKeyInRange := cached.live && bytes.Compare(cached.end, hi) <= 0
 		if more && hasKeyInRange {
-			more = sc.fn(cached.key(), cached.value)
+			more = fn(cached.key(), cached.value)
 		}
 		return more
 	})
@@ -267,16 +390,17 @@ func (sc *spanScan) run(view *spanView, lo, hi []byte) bool {
 	if bytes.Compare(pos, hi) >= 0 {
 		return true
 	}
-	return sc.iterate(pos, hi)
+	return sc.iterate(pos, hi, fn)
 }
 
 // iterate is like run for a range that is not cached.
-func (sc *spanScan) iterate(lo, hi []byte) bool {
+func (sc *spanScan) iterate(lo, hi []byte, fn func(key, value []byte) bool) bool {
 	iterator := sc.iterator
 	iterator.SetBounds(lo, hi)
 
 	// The next span starts at from, which directly follows the last live key: that key and a zero.
 	from := append(make([]byte, 0, 64), lo...)
+	end := make([]byte, 0, 64)
 	for ok := iterator.First(); ok; ok = iterator.Next() {
 		key := iterator.Key()
 		value, err := iterator.ValueAndErr()
@@ -284,14 +408,15 @@ func (sc *spanScan) iterate(lo, hi []byte) bool {
 			return false // Close returns the error as well
 		}
 
+		end = append(end[:0], key...)
+		end = append(end, 0)
 		if record := sc.countWaste(1 /* live */); record {
-			sc.learn(span{start: bytes.Clone(from), end: keyAfter(key), live: true, value: bytes.Clone(value)})
+			sc.learn(span{start: from, end: end, live: true, value: value})
 		}
-		if !sc.fn(key, value) {
+		if !fn(key, value) {
 			return false
 		}
-		from = append(from[:0], key...)
-		from = append(from, 0)
+		from, end = end, from
 	}
 	if iterator.Error() != nil {
 		return false
@@ -300,7 +425,7 @@ func (sc *spanScan) iterate(lo, hi []byte) bool {
 	// The rest of the range has no live key, and is recorded as an empty span.
 	record := sc.countWaste(0 /* live */)
 	if record && bytes.Compare(from, hi) < 0 {
-		sc.learn(span{start: bytes.Clone(from), end: bytes.Clone(hi)})
+		sc.learn(span{start: from, end: hi})
 	}
 	return true
 }
@@ -314,10 +439,24 @@ func (sc *spanScan) countWaste(live int) bool {
 
 	sc.waste += dead*deadWaste - live
 	sc.waste = min(max(sc.waste, 0), maxWaste)
-	return sc.waste >= minWaste && sc.learnedBytes < maxLearnedBytes
+	if sc.waste < minWaste {
+		return sc.short
+	}
+
+	sc.wasteful = true
+	return sc.learnedBytes < maxLearnedBytes
 }
 
+// learn records a copy of s.
 func (sc *spanScan) learn(s span) {
-	sc.learned = append(sc.learned, s)
+	sc.learned = append(sc.learned, s.clone())
 	sc.learnedBytes += s.size()
+
+	if len(sc.learned) > maxShortSpans || sc.learnedBytes > maxShortBytes {
+		sc.short = false
+		if !sc.wasteful {
+			sc.learned = sc.learned[:0]
+			sc.learnedBytes = 0
+		}
+	}
 }

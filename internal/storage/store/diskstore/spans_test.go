@@ -11,8 +11,8 @@ import (
 	"holdfast/internal/storage/store"
 )
 
-func openSpans(t testing.TB) *Disk {
-	d, err := Open(t.TempDir(), Options{})
+func openWith(t testing.TB, opt Options) *Disk {
+	d, err := Open(t.TempDir(), opt)
 	check(t, err)
 	t.Cleanup(func() { check(t, d.Close()) })
 	return d
@@ -32,13 +32,13 @@ func pairs(t testing.TB, s store.Reader, lo, hi []byte, most int, during func())
 // commits overtake scans. Some keys directly follow others.
 func TestSpans(t *testing.T) {
 	for _, limit := range []int{4 << 10, 1 << 20} {
-		disk := openSpans(t)
+		disk := openWith(t, Options{CacheBytes: int64(limit) * 16})
 		model := store.NewMem()
 		rng := rand.New(rand.NewPCG(1, uint64(limit)))
-		disk.db.spans.limit = limit
+		disk.db.spans.minLimit = limit
 
 		key := func() []byte {
-			return append(fmt.Appendf(nil, "%02d", rng.IntN(100)), make([]byte, rng.IntN(3))...)
+			return append(fmt.Appendf(nil, "file%02d", rng.IntN(100)), make([]byte, rng.IntN(3))...)
 		}
 		change := func() {
 			var b store.Batch
@@ -61,7 +61,7 @@ func TestSpans(t *testing.T) {
 			check(t, disk.Commit(&b))
 			check(t, model.Commit(&b))
 			if rng.IntN(2) == 0 {
-				check(t, disk.db.drainBuffer())
+				check(t, disk.db.spill())
 			}
 		}
 
@@ -69,7 +69,7 @@ func TestSpans(t *testing.T) {
 		for step := range 3000 {
 			change()
 			if step%50 == 0 {
-				disk.db.spans.init(limit)
+				disk.db.spans.clear()
 			}
 
 			lo := key()
@@ -104,7 +104,7 @@ func TestSpans(t *testing.T) {
 
 // TestSpansSeeWholeCommits scans cached and other keys while commits change both.
 func TestSpansSeeWholeCommits(t *testing.T) {
-	disk := openSpans(t)
+	disk := openWith(t, Options{})
 
 	done := make(chan struct{})
 	var readers sync.WaitGroup
@@ -117,7 +117,7 @@ func TestSpansSeeWholeCommits(t *testing.T) {
 			}
 
 			var values []string
-			err := disk.Scan([]byte("a"), []byte("z"), func(_, v []byte) bool {
+			err := disk.Scan([]byte("ka"), []byte("kz"), func(_, v []byte) bool {
 				values = append(values, string(v))
 				return len(values) < 2
 			})
@@ -128,12 +128,12 @@ func TestSpansSeeWholeCommits(t *testing.T) {
 		}
 	})
 
-	disk.db.spans.learn([]span{{start: []byte("b"), end: []byte("c")}}, disk.db.spans.view.Load().next)
+	disk.db.spans.learn([]span{{start: []byte("kb"), end: []byte("kc")}}, disk.db.spans.view.Load().next)
 	for i := range 3000 {
 		var b store.Batch
-		b.DeleteRange([]byte("x"), []byte("y")) // bypasses the buffer
-		b.Set([]byte("a"), fmt.Append(nil, i))
-		b.Set([]byte("b"), fmt.Append(nil, i))
+		b.DeleteRange([]byte("kx"), []byte("ky")) // cannot be staged
+		b.Set([]byte("ka"), fmt.Append(nil, i))
+		b.Set([]byte("kb"), fmt.Append(nil, i))
 		check(t, disk.Commit(&b))
 		if i%100 == 0 {
 			check(t, disk.FlushMeta(t.Context()))

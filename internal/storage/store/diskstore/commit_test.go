@@ -12,8 +12,8 @@ import (
 	"holdfast/internal/storage/store"
 )
 
-// TestRecent compares the store with a map while keys are in recent, in Pebble, or in both.
-func TestRecent(t *testing.T) {
+// TestStaged compares the store with a map while keys are staged, in Pebble, or in both.
+func TestStaged(t *testing.T) {
 	dir := t.TempDir()
 	rng := rand.New(rand.NewPCG(1, 2))
 	model := map[string][]byte{}
@@ -21,7 +21,7 @@ func TestRecent(t *testing.T) {
 	check(t, err)
 	defer func() { check(t, disk.Close()) }()
 
-	key := func() []byte { return fmt.Appendf(nil, "%03d", rng.IntN(2*recentKeys)) }
+	key := func() []byte { return fmt.Appendf(nil, "%03d", rng.IntN(512)) }
 	within := func(k string, lo, hi []byte) bool { return k >= string(lo) && (hi == nil || k < string(hi)) }
 	compare := func(scan func(lo, hi []byte, fn func(k, v []byte) bool) error, lo, hi []byte, most int) {
 		t.Helper()
@@ -73,7 +73,6 @@ func TestRecent(t *testing.T) {
 		if want, ok := model[string(k)]; ok == errors.Is(err, store.ErrNotFound) || !bytes.Equal(got, want) {
 			t.Fatalf("%s is %q, %v; want %q, %v", k, got, err, want, ok)
 		}
-		clear(got)
 		compare(disk.Scan, k, []byte{k[0], k[1] + 2}, 1+rng.IntN(20))
 
 		switch step % 1000 {
