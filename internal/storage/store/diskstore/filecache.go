@@ -1,7 +1,6 @@
 package diskstore
 
 import (
-	"container/list"
 	"errors"
 	"fmt"
 	"sync"
@@ -19,11 +18,31 @@ type fileKey struct {
 
 // file is an open host file.
 type file struct {
-	fd          int
-	key         fileKey
-	users       int
-	dropped     bool          // no longer in the cache: the last user closes it
-	idleElement *list.Element // element of fileCache.idle while the file is unused
+	fd      int
+	key     fileKey
+	users   int
+	dropped bool // no longer in the cache: the last user closes it
+	// older and newer link the ring of fileCache.idle, and are nil while the file is in use.
+	older, newer *file
+}
+
+// leaveRing takes f out of the ring of idle files, if it is there.
+func (f *file) leaveRing() {
+	if f.newer == nil {
+		return
+	}
+	f.older.newer = f.newer
+	f.newer.older = f.older
+	f.older = nil
+	f.newer = nil
+}
+
+// joinRing inserts f before next.
+func (f *file) joinRing(next *file) {
+	f.older = next.older
+	f.newer = next
+	f.older.newer = f
+	next.older = f
 }
 
 // fileCache keeps up to maxOpen files open, and more only while all of them are in use.
@@ -33,7 +52,7 @@ type fileCache struct {
 
 	mu    sync.Mutex
 	files map[fileKey]*file
-	idle  *list.List // of *file, least recently used first
+	idle  file // the head of a ring; idle.newer is the least recently used file
 	// forgetCount is the number of calls to forget. If it changes between opening a file and
 	// caching it, the file may have been removed.
 	forgetCount uint64
@@ -41,8 +60,13 @@ type fileCache struct {
 }
 
 func newFileCache(limit int, path func(fileKey) string) *fileCache {
-	return &fileCache{maxOpen: limit, path: path, files: map[fileKey]*file{}, idle: list.New()}
+	c := &fileCache{maxOpen: limit, path: path, files: map[fileKey]*file{}}
+	c.idle.older = &c.idle
+	c.idle.newer = &c.idle
+	return c
 }
+
+func (c *fileCache) hasIdleLocked() bool { return c.idle.newer != &c.idle }
 
 // get returns a cached file or opens it. The caller must release it with put.
 func (c *fileCache) get(key fileKey, create bool) (*file, error) {
@@ -72,6 +96,9 @@ func (c *fileCache) get(key fileKey, create bool) (*file, error) {
 		if err == unix.EINTR {
 			continue
 		}
+		if err == unix.ENOENT && !create {
+			return nil, err // expected for every new object, and never shown
+		}
 		if err != nil {
 			return nil, fmt.Errorf("store: open object %x: %w", key.id, err)
 		}
@@ -88,8 +115,8 @@ func (c *fileCache) get(key fileKey, create bool) (*file, error) {
 func (c *fileCache) closeIdle() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for c.idle.Len() > 0 {
-		c.dropLocked(c.idle.Front().Value.(*file))
+	for c.hasIdleLocked() {
+		c.dropLocked(c.idle.newer)
 	}
 }
 
@@ -105,8 +132,8 @@ func (c *fileCache) add(key fileKey, fd int, forgetCount uint64) *file {
 
 	f := &file{fd: fd, key: key, users: 1}
 	c.files[key] = f
-	for len(c.files) > c.maxOpen && c.idle.Len() > 0 {
-		c.dropLocked(c.idle.Front().Value.(*file))
+	for len(c.files) > c.maxOpen && c.hasIdleLocked() {
+		c.dropLocked(c.idle.newer)
 	}
 	return f
 }
@@ -114,10 +141,7 @@ func (c *fileCache) add(key fileKey, fd int, forgetCount uint64) *file {
 // useLocked adds a user to f, which keeps it open until put.
 func (c *fileCache) useLocked(f *file) {
 	f.users++
-	if f.idleElement != nil {
-		c.idle.Remove(f.idleElement)
-		f.idleElement = nil
-	}
+	f.leaveRing()
 }
 
 // put releases a file returned by get.
@@ -137,7 +161,7 @@ func (c *fileCache) put(used *file) {
 		// add exceeds the limit if all files are in use.
 		c.dropLocked(used)
 	default:
-		used.idleElement = c.idle.PushBack(used)
+		used.joinRing(&c.idle)
 	}
 }
 
@@ -145,10 +169,7 @@ func (c *fileCache) put(used *file) {
 func (c *fileCache) dropLocked(f *file) {
 	delete(c.files, f.key)
 	f.dropped = true
-	if f.idleElement != nil {
-		c.idle.Remove(f.idleElement)
-		f.idleElement = nil
-	}
+	f.leaveRing()
 	if f.users == 0 {
 		c.closeLocked(f)
 	}

@@ -43,3 +43,30 @@ func TestNoDescriptors(t *testing.T) {
 		t.Errorf("write without descriptors: got %v, want success", err)
 	}
 }
+
+func BenchmarkObjects(b *testing.B) {
+	const files = 2000 // more than stay open
+	disk := openWith(b, Options{})
+	block := make([]byte, 4096)
+	for id := range uint64(files) {
+		check(b, disk.WriteObject(id, 0, block))
+	}
+
+	for _, bench := range []struct {
+		name string
+		do   func(i uint64) error
+	}{
+		{"read-open", func(i uint64) error { return disk.ReadObject(i%500, 0, block) }},
+		{"read-closed", func(i uint64) error { return disk.ReadObject(i%files, 0, block) }},
+		{"overwrite", func(i uint64) error { return disk.WriteObject(0, int64(i%files)*4096, block) }},
+		{"create", func(i uint64) error { return disk.WriteObject(files+i, 0, block) }},
+	} {
+		b.Run(bench.name, func(b *testing.B) {
+			for i := uint64(0); b.Loop(); i++ {
+				if err := bench.do(i); err != nil {
+					b.Fatal(err)
+				}
+			}
+		})
+	}
+}

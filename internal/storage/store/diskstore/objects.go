@@ -1,6 +1,8 @@
 package diskstore
 
 import (
+	"encoding/binary"
+	"encoding/hex"
 	"errors"
 	"fmt"
 	"os"
@@ -112,7 +114,11 @@ func (o *objects) path(key fileKey) string {
 func (o *objects) base(id uint64) string { return basePath(o.root, id) }
 
 func basePath(root string, id uint64) string {
-	return fmt.Sprintf("%s/%02x/%016x", root, id%shards, id)
+	var number [8]byte
+	binary.BigEndian.PutUint64(number[:], id)
+	var digits [16]byte
+	hex.Encode(digits[:], number[:])
+	return root + "/" + string(digits[14:]) + "/" + string(digits[:])
 }
 
 // ObjectFile returns the path of an object's host file in the store in dir, whether or not the file
@@ -147,10 +153,6 @@ func (o *objects) open(key fileKey, create bool) (*file, error) {
 
 // create creates and opens a file, with the directories that it needs.
 func (o *objects) create(key fileKey) (*file, error) {
-	if err := o.makeShard(key.id); err != nil {
-		return nil, err
-	}
-
 	o.mu.Lock()
 	if o.lastLinkedID == key.id {
 		// The link that ShareObject made has been lost, and the new file shares nothing.
@@ -158,20 +160,39 @@ func (o *objects) create(key fileKey) (*file, error) {
 	}
 	o.mu.Unlock()
 
-	dir := filepath.Dir(o.path(key))
-	if key.chunk > 0 {
-		if err := os.Mkdir(dir, 0o700); err != nil && !errors.Is(err, os.ErrExist) {
-			return nil, fmt.Errorf("store: %w", err)
-		}
-		o.markDirDirty(filepath.Dir(dir))
-	}
-
 	f, err := o.files.get(key, true /* create */)
+	if isNotExist(err) {
+		if err := o.makeDirs(key); err != nil {
+			return nil, err
+		}
+		f, err = o.files.get(key, true /* create */)
+	}
 	if err != nil {
 		return nil, err
 	}
+
+	dir := filepath.Dir(o.path(key))
 	o.markDirDirty(dir)
+	if key.chunk > 0 {
+		o.markDirDirty(filepath.Dir(dir))
+	}
 	return f, nil
+}
+
+// makeDirs creates the missing directories of a file.
+func (o *objects) makeDirs(key fileKey) error {
+	if err := o.makeShard(key.id); err != nil {
+		return err
+	}
+	if key.chunk == 0 {
+		return nil
+	}
+
+	err := os.Mkdir(filepath.Dir(o.path(key)), 0o700)
+	if err != nil && !errors.Is(err, os.ErrExist) {
+		return fmt.Errorf("store: %w", err)
+	}
+	return nil
 }
 
 // markFileDirty makes the next SyncObjects sync a file.
