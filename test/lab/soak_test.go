@@ -52,6 +52,9 @@ func (u *resourceUsage) recordPeak(t *testing.T, pid int, dir string) {
 // and remove files. The nodes must use no more resources in the last third of the run than in the
 // middle third.
 func TestSoak(t *testing.T) {
+	// The caches of a larger node would still be filling at the end.
+	t.Setenv("GOMEMLIMIT", "3GiB")
+
 	cluster, err := demo.NewCluster(holdfastBinary(t), t.TempDir(), 2, true /* witness */)
 	if err != nil {
 		t.Fatal(err)

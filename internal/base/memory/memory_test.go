@@ -126,7 +126,8 @@ func TestPlan(t *testing.T) {
 		want      mebibytes
 	}{
 		{"unknown", resources.Memory{}, Settings{}, mebibytes{96, 256, 32}},
-		{"large", resources.Memory{Machine: 12 << 30}, Settings{}, mebibytes{96, 1024, 32}},
+		{"large", resources.Memory{Machine: 12 << 30}, Settings{}, mebibytes{384, 1024, 32}},
+		{"huge", resources.Memory{Machine: 768 << 30}, Settings{}, mebibytes{4096, 65536, 32}},
 		{"cgroup", resources.Memory{Machine: 12 << 30, Max: 256 << 20}, Settings{}, mebibytes{32, 21, 8}},
 		{"GOMEMLIMIT", resources.Memory{Max: 1 << 30}, Settings{GoLimit: 256 << 20}, mebibytes{32, 21, 8}},
 		{"explicit", resources.Memory{High: 256 << 20}, Settings{InflightBytes: 48 << 20}, mebibytes{32, 64, 8}},

@@ -38,6 +38,7 @@ const (
 // Each use may take the limit divided by one of these.
 const (
 	cacheDivisor      = 8
+	largeCacheDivisor = 32
 	connsDivisor      = 6 // of which one volume gets three quarters
 	requestsDivisor   = 12
 	callsDivisor      = 32
@@ -189,8 +190,13 @@ func (p *Plan) Scale(usual int) int {
 	return p.atMost(usual, usual*p.part(mib)/(Ample/mib))
 }
 
-// Cache reduces the size of the cache that the volumes share.
-func (p *Plan) Cache(usual int) int { return p.atMost(usual, p.part(cacheDivisor)) }
+// Cache returns the size of the cache that the volumes share. Unlike the other sizes, it also grows
+// beyond usual, but slowly: the garbage collector doubles it, and file contents need the page cache.
+func (p *Plan) Cache(usual int) int {
+	const maxBytes = 4 << 30
+	grown := min(p.limit/largeCacheDivisor, maxBytes)
+	return p.atMost(max(usual, grown), p.part(cacheDivisor))
+}
 
 // PerVolume reduces the size of something that each of the volumes has to itself: a memtable, or a
 // batch of entries to apply. A volume keeps that size while more volumes are added, so the first

@@ -40,7 +40,8 @@ type Local struct {
 	// Limits protect the node from being overloaded by clients.
 	Limits Limits `json:"limits"`
 	// Cache is the memory that the node's volumes share to cache everything except file contents.
-	// Unless it is set, it is at most an eighth of the node's memory.
+	// Unless it is set, it is at most an eighth of the node's memory, and on a node with more than
+	// 3GiB it is 1/32 of the memory, up to 4GiB.
 	Cache Size `json:"cache" default:"96MiB" min:"32MiB"`
 	// LogSegment is the largest size of a segment of the replicated logs. An entry holds up to a
 	// little more than 1 MiB.

@@ -12,6 +12,7 @@ import (
 
 	"holdfast/internal/admin/report"
 	"holdfast/internal/base/buffers"
+	"holdfast/internal/base/inbound"
 	"holdfast/internal/base/memory"
 	"holdfast/internal/base/pace"
 	"holdfast/internal/base/wait"
@@ -151,10 +152,12 @@ func (s *Server) openFiles(vol *cluster.Volume, cfg *Config, programs []volume.P
 		return err
 	}
 
+	plan := memory.From(s.ctx)
 	err := s.files.open(cfg.Dir, fileOptions{
 		store: diskstore.Options{
-			Cache:         cfg.Caches.blocks,
-			MemTableBytes: uint64(memory.From(s.ctx).PerVolume(cfg.Caches.recentBytes, cfg.Volumes)),
+			Cache:         cfg.Caches.metadata,
+			MemTableBytes: cfg.Caches.memTableBytes(plan, cfg.Volumes),
+			OpenFiles:     openObjects(plan, inbound.DescriptorsForConns(), cfg.Volumes),
 			OnDamage:      func(err error) { s.damage.record(err, false /* stops */) },
 			OnFull:        s.fullDisk.handleRefusal,
 			KeptFree:      s.disk.MinFree,
