@@ -13,6 +13,7 @@ import (
 	"holdfast/internal/storage/store"
 	"holdfast/internal/volume/content"
 	"holdfast/internal/volume/schema"
+	"holdfast/internal/volume/txn"
 )
 
 // Install brings this replica's metadata to the state of the image in r. File data that has changed
@@ -366,6 +367,10 @@ func (in *installer) commit() error {
 func (v *Volume) invalidate(point resumePoint) (err error) {
 	v.base.BetweenEntries(func() {
 		v.Blocks.ForgetReceived()
+		err = v.base.WriteBacklog(txn.AllEntries)
+		if err != nil {
+			return
+		}
 
 		// The blocks that the image leaves alone must be durable, because the log will not be
 		// replayed.

@@ -226,7 +226,7 @@ func readParts(parts []readPart, base *txn.Base, off uint64, buf []byte) (fault 
 		filled = start + part.plan.Blocks()*content.BlockBytes
 
 		data := blocks[start:filled]
-		faults, err := readPlan(base, part.plan, content.Cache, data)
+		faults, err := part.plan.Read(base.ObjectsFor(part.plan), content.Cache, data)
 		if err != nil {
 			return fault, err
 		}
@@ -242,14 +242,6 @@ func readParts(parts []readPart, base *txn.Base, off uint64, buf []byte) (fault 
 	}
 	clear(blocks[filled:])
 	return fault, nil
-}
-
-// readPlan is like Plan.Read, but first waits until the blocks have been written.
-func readPlan(base *txn.Base, plan *content.Plan, from content.Source, buf []byte) (content.Faults, error) {
-	if err := base.WriteBacklog(plan.NewestVersion()); err != nil {
-		return content.Faults{}, err
-	}
-	return plan.Read(base.Store, from, buf)
 }
 
 // ReadBlocks reads and verifies a short range without its patches, into the start of buf. The
@@ -281,7 +273,10 @@ func (bl *Blocks) tryBlocks(
 		return plan, faults, true, err
 	}
 
-	faults, err = readPlan(bl.base, plan, from, buf)
+	if err := bl.base.WriteBacklog(plan.NewestVersion()); err != nil {
+		return plan, faults, true, err
+	}
+	faults, err = plan.Read(bl.base.Store, from, buf)
 	if err != nil {
 		return plan, faults, true, err
 	}

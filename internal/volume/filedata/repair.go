@@ -94,7 +94,12 @@ var RangeBuffers = sync.Pool{New: func() any { return new(RangeBuffer) }}
 // were missing remain so until Settle is called.
 func (bl *Blocks) Take(answer *content.Blocks) (outcome content.Outcome, err error) {
 	// No entry may change the blocks between the comparison and the write.
-	bl.base.BetweenEntries(func() { outcome, err = bl.take(answer) })
+	bl.base.BetweenEntries(func() {
+		err = bl.base.WriteBacklog(txn.AllEntries)
+		if err == nil {
+			outcome, err = bl.take(answer)
+		}
+	})
 	return outcome, err
 }
 

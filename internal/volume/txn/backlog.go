@@ -19,8 +19,8 @@ import (
 //
 //  1. The changes are made in the order of the log, by any goroutine that needs them.
 //  2. An entry is answered only after its changes have been made.
-//  3. A block is read only after the changes of the entry that is its version have been made. Later
-//     entries leave its place alone unless they replace it, which a reader notices.
+//  3. A client reads the newest data from the backlog itself (ObjectsFor), because reading must not
+//     wait for space. Whatever verifies or repairs a block first waits until it has been written.
 //  4. A checkpoint stops short of the backlog. It must not wait, because on a full disk the backlog
 //     waits for the space that the checkpoint frees.
 type backlog struct {
@@ -41,8 +41,8 @@ type objectChange struct {
 	loggedBefore uint64 // State.Logged before the entry
 }
 
-// errAbandoned is the error of a change that has panicked, or follows the failure of an entry.
-var errAbandoned = errors.New("the replica has failed")
+// errAbandoned is the error of a change that has panicked.
+var errAbandoned = errors.New("an earlier attempt has panicked")
 
 // Postpone adds the last changes of an entry to the backlog. The entry must be committed before the
 // volume's lock is released, and its bytes must stay valid until WriteBacklog has covered it.
@@ -84,6 +84,28 @@ func (base *Base) WriteBacklog(index uint64) error {
 	return nil
 }
 
+// ObjectsFor returns a store from which plan can be read, whether or not its blocks have been
+// written. A later entry leaves their places alone unless it replaces them, which a reader notices.
+func (base *Base) ObjectsFor(plan *content.Plan) store.Store {
+	pending := &base.backlog
+	version := plan.NewestVersion()
+	if !pending.holds(version) {
+		return base.Store
+	}
+
+	// The lock keeps the entries from being finished, and so their memory from being reused.
+	pending.mu.Lock()
+	defer pending.mu.Unlock()
+
+	objects := &content.Unwritten{Store: base.Store}
+	for i := range pending.changes {
+		if change := &pending.changes[i]; change.index <= version {
+			objects.Add(&change.op, plan)
+		}
+	}
+	return objects
+}
+
 // holds reports whether an entry up to index has a change in the backlog.
 func (b *backlog) holds(index uint64) bool {
 	oldest := b.oldest.Load()
@@ -106,9 +128,7 @@ func (base *Base) writeOldest(index uint64) error {
 
 	// This error remains if the change panics.
 	pending.err = errAbandoned
-	if !base.Failed.Load() {
-		pending.err = content.Apply([]content.Op{change.op}, base.Store, base.Packs)
-	}
+	pending.err = content.Apply([]content.Op{change.op}, base.Store, base.Packs)
 	if pending.err == nil {
 		pending.dropFirst()
 	}

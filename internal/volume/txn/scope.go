@@ -32,20 +32,17 @@ func (base *Base) UpdateLocal(fn func()) {
 	fn()
 }
 
-// BetweenEntries calls fn while no entry is being applied, so that objects and metadata are at the
-// same index. Views continue, but only one call of BetweenEntries runs at a time.
+// BetweenEntries calls fn while no entry is being executed, so that no object is ahead of the
+// metadata. If fn changes objects, it must call WriteBacklog first. Views continue, but only one
+// call of BetweenEntries runs at a time.
 func (base *Base) BetweenEntries(fn func()) {
 	base.applyMu.Lock()
 	defer base.applyMu.Unlock()
-
-	// After a failure, each read of the affected blocks returns the error, and the replica stops.
-	_ = base.WriteBacklog(AllEntries)
 	fn()
 }
 
 // BetweenEntries is like Base.BetweenEntries for a read-only Tx, which is inside a view already.
 // Entries may be applied before fn starts, so fn must not rely on what the Tx has read earlier.
-// The backlog is left alone, because a read waits for the part that it needs.
 func (tx *Tx) BetweenEntries(fn func()) {
 	// The entry in progress needs mu to finish.
 	tx.Unlocked(tx.Base.applyMu.Lock)

@@ -29,8 +29,9 @@ type Tx struct {
 	Index        uint64
 	UpdatesAtime bool // the Tx serves a client's read, which updates access times
 	// Internal is set for the volume's own work, to which quotas and mirrors do not apply.
-	Internal bool
-	yielder  yielder // the store of a Tx that serves a client's read
+	Internal   bool
+	yielder    yielder    // the store of a Tx that serves a client's read
+	applyStore cacheFirst // the store of a Tx that applies an entry
 	// Records holds those under PrefixVersion, PrefixChanged, PrefixJob, PrefixOrigin,
 	// PrefixFormer, KeyWork and ReclaimKey.
 	Records store.Overlay
@@ -149,11 +150,12 @@ func (tx *Tx) BeginApply(base *Base, index uint64, stamp int64, entry []byte) {
 	tx.connect(base)
 	tx.dropChanges()
 	base.changesBeforeEntry = base.changes
-	tx.Records.Reset(base.Store)
-	tx.Blocks.Begin(base.Store, base.Packs, index, base.Missing.Load())
+	tx.applyStore = cacheFirst{Store: base.Store}
+	tx.Store = &tx.applyStore
+	tx.Records.Reset(tx.Store)
+	tx.Blocks.Begin(tx.Store, base.Packs, index, base.Missing.Load())
 
 	tx.Base = base
-	tx.Store = base.Store
 	tx.Writable = true
 	tx.Index = index
 	tx.Entry = entry
@@ -166,6 +168,18 @@ func (tx *Tx) BeginApply(base *Base, index uint64, stamp int64, entry []byte) {
 	tx.State.Applied = index
 	tx.State.LastTime = tx.State.TimeOf(stamp)
 	tx.Now = tx.State.LastTime
+}
+
+// cacheFirst is a store whose scans open an iterator only for what is not cached. The two parts of
+// such a scan agree only under the volume's lock.
+type cacheFirst struct{ store.Store }
+
+// Scan implements store.Store.
+func (s *cacheFirst) Scan(lo, hi []byte, fn func(key, value []byte) bool) error {
+	if rest := s.ScanCached(lo, hi, fn); rest != nil {
+		return s.Store.Scan(rest, hi, fn)
+	}
+	return nil
 }
 
 // dropChanges forgets the changes of the previous entry, and keeps their memory for the next.
