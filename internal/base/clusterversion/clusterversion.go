@@ -46,6 +46,14 @@ const ReplaceIfLost = release11
 // from, also in logged requests, and makes NFSv3 clients drop what they have cached of them.
 const ForeignCookies = release11
 
+// OldFileDelegations records which files were recently locked, delegates the old files of writable
+// exports, and protects the locks that a client takes under a delegation.
+const OldFileDelegations = release11
+
+// OpenXorDelegation lets a delegation take the place of an open (RFC 9754 section 4). A client
+// remembers that until it unmounts, and release 1.0 would refuse all of its OPENs.
+const OpenXorDelegation = release11
+
 // AdaptiveTiming lets leases grow and shrink, and lets the tick be changed. Release 1.0 grants only
 // leases of one length, and would not wait out a longer one after a restart.
 const AdaptiveTiming = release11

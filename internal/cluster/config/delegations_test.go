@@ -2,7 +2,7 @@ package config
 
 import "testing"
 
-func TestDelegationsAreOptInWhereClientsWrite(t *testing.T) {
+func TestDelegationsOfNewFilesAreOptInWhereClientsWrite(t *testing.T) {
 	for setting, want := range map[string][2]bool{
 		"":              {false, true},
 		DelegationsAuto: {false, true},

@@ -99,8 +99,9 @@ type VolumeSpec struct {
 	// lose power at once.
 	Durability string `json:"durability,omitempty" default:"disk" enum:"disk,memory" flag:"durability where"`
 	// Delegations says where NFSv4 clients get read delegations: with auto, in the exports that no
-	// client may write, and with read, in all. They save requests, but a writer may wait for an
-	// idle or dead holder.
+	// client may write and, for Linux clients, of files that were neither changed nor locked for an
+	// hour; with read, everywhere. They save requests, but the first change of a delegated file may
+	// wait for an idle or dead holder.
 	Delegations string `json:"delegations,omitempty" default:"auto" enum:"auto,none,read" flag:"delegations which"`
 	// NFS4Root is the export that NFSv4 clients see as /, like fsid=0 in exports(5). NFSv3 clients
 	// mount full paths regardless.
@@ -500,8 +501,9 @@ func (v *VolumeSpec) KerberosExport() string {
 	return ""
 }
 
-// Delegates reports whether the clients of an export get delegations. unwritable says that no
-// client may write to that export, which is the condition of DelegationsAuto.
+// Delegates reports whether the clients of an export get delegations of files of any age.
+// unwritable says that no client may write to that export, which is the condition of
+// DelegationsAuto.
 func (v *VolumeSpec) Delegates(unwritable bool) bool {
 	if v.Delegations == DelegationsRead {
 		return true

@@ -911,9 +911,16 @@ func (g *Gateway) Conflict(req *Request) *nfs4.Conflict {
 	}
 
 	conflict := current.leader.Conflict(&req.Request, &req.compound, changer)
-	if conflict != nil && conflict.Recall != nil {
+	if conflict == nil {
+		return nil
+	}
+
+	if conflict.Recall != nil {
 		// If the proposal fails, the request itself starts the recall.
 		_ = g.CommandNFS4(conflict.Recall)
+	}
+	for _, command := range conflict.Ahead {
+		_ = g.CommandNFS4(command) // It only saves time.
 	}
 	return conflict
 }

@@ -126,6 +126,8 @@ func (s *corruptStore) Get(key []byte) ([]byte, error) {
 // clock and the connections.
 type harness struct {
 	noDelegations bool
+	// onlyOld restricts delegations to old files.
+	onlyOld bool
 
 	t      testing.TB
 	g      *Gateway
@@ -146,6 +148,12 @@ type harness struct {
 // newHarness returns a leading gateway whose volume has one export, which the client may write.
 func newHarness(t testing.TB) *harness {
 	t.Helper()
+	return newHarnessAt(t, clusterversion.Newest)
+}
+
+// newHarnessAt is like newHarness, with a given cluster version.
+func newHarnessAt(t testing.TB, version uint32) *harness {
+	t.Helper()
 	h := &harness{
 		t:     t,
 		auth:  rpc.Auth{Flavor: rpc.AuthSys, Machine: "test"},
@@ -156,8 +164,9 @@ func newHarness(t testing.TB) *harness {
 
 	program3 := nfs3.New()
 	program4 := nfs4.New(nfs4.Config{
-		Replies: program3, Delegates: func(uint32) bool { return !h.noDelegations },
-		Admits: func(_ netip.Addr, export uint32) bool { return h.rules[0].Export == export },
+		Replies: program3, Delegates: func(uint32) bool { return !h.noDelegations && !h.onlyOld },
+		DelegatesOld: func(uint32) bool { return h.onlyOld },
+		Admits:       func(_ netip.Addr, export uint32) bool { return h.rules[0].Export == export },
 	})
 	programs := []volume.Program{
 		program4,
@@ -189,7 +198,7 @@ func newHarness(t testing.TB) *harness {
 
 	h.g.Lead(1, h.g.NewLeader())
 	h.must(h.g.Command(volume.EntryVersion, netip.AddrPort{},
-		volume.VersionPayload(clusterversion.Newest, schema.Secret{1})))
+		volume.VersionPayload(version, schema.Secret{1})))
 	h.setExports(schema.ExportSpec{Path: testExport, Mode: 0o777})
 
 	root := h.volume.Exports()[0].Root

@@ -284,6 +284,22 @@ func (t *Delegations) Held(id ClientID) (ids []uint64) {
 	return ids
 }
 
+// HeldOf returns the sorted IDs of a file's delegations that have not been recalled.
+func (t *Delegations) HeldOf(ino schema.Ino) (ids []uint64) {
+	file := t.index.files[ino]
+	if file == nil {
+		return nil
+	}
+
+	for _, delegation := range file.delegations {
+		if delegation.phase == held {
+			ids = append(ids, delegation.id)
+		}
+	}
+	slices.Sort(ids)
+	return ids
+}
+
 // ExportOf returns the export through which a delegation was granted.
 func (t *Delegations) ExportOf(id uint64) uint32 {
 	export, _ := schema.HandleExport([]byte(t.byID[id].handle))
@@ -307,16 +323,30 @@ func (t *Delegations) allStale(ino schema.Ino, handles *schema.Handles) bool {
 	return true
 }
 
+// Coverage says which files of an export may be delegated to a client.
+type Coverage uint8
+
+// The values of Coverage.
+const (
+	NoFiles Coverage = iota
+	// OldFiles are those for which Delegations.IsOld is true.
+	OldFiles
+	AllFiles
+)
+
 // Outdated returns the sorted IDs of the delegations that should be recalled and have not been yet.
-// A delegation should be recalled if its file handle is stale, or if entitled returns false for its
-// holder's address and its export. If handles is nil, file handles are not checked.
-func (t *Delegations) Outdated(handles *schema.Handles, entitled func(addr string, export uint32) bool) (ids []uint64) {
+// A delegation should be recalled if its file handle is stale, or if entitled, for its holder and
+// its export, returns NoFiles, or returns OldFiles and the file was recently locked. If handles is
+// nil, file handles are not checked. now is a Unix time in nanoseconds.
+func (t *Delegations) Outdated(
+	handles *schema.Handles, now int64, entitled func(client ClientID, addr string, export uint32) Coverage,
+) (ids []uint64) {
 	// entitled is called only once for each client and export.
 	type holding struct {
 		client *Client
 		export uint32
 	}
-	answers := make(map[holding]bool)
+	answers := make(map[holding]Coverage)
 
 	for id, delegation := range t.byID {
 		if delegation.phase != held {
@@ -324,13 +354,14 @@ func (t *Delegations) Outdated(handles *schema.Handles, entitled func(addr strin
 		}
 
 		key := holding{client: delegation.client, export: t.ExportOf(id)}
-		isEntitled, known := answers[key]
+		coverage, known := answers[key]
 		if !known {
-			isEntitled = entitled(delegation.client.addr, key.export)
-			answers[key] = isEntitled
+			coverage = entitled(delegation.client.id, delegation.client.addr, key.export)
+			answers[key] = coverage
 		}
 
-		if !isEntitled {
+		locked := coverage == OldFiles && t.RecentlyLocked(delegation.file.ino, now)
+		if coverage == NoFiles || locked {
 			ids = append(ids, id)
 		} else if handles != nil && delegation.stale(handles) {
 			ids = append(ids, id)
@@ -496,6 +527,25 @@ func (t *Delegations) Delegated(id ClientID, ino schema.Ino) bool {
 	client := t.index.clients[id]
 	file := t.index.files[ino]
 	return client != nil && file != nil && file.delegations[client] != nil
+}
+
+// Lost reports whether a client's delegation of a file was revoked, and the client has not
+// acknowledged that yet.
+func (t *Delegations) Lost(id ClientID, ino schema.Ino) bool {
+	client := t.index.clients[id]
+	if client == nil || client.revokedCount == 0 {
+		return false
+	}
+
+	for _, delegation := range client.delegations {
+		if delegation.phase != revoked {
+			continue
+		}
+		if lost, ok := schema.HandleInode([]byte(delegation.handle)); ok && lost == ino {
+			return true
+		}
+	}
+	return false
 }
 
 // findDelegation returns the delegation for a stateid. If the stateid was revoked or has the wrong

@@ -58,6 +58,7 @@ var keyBytes = map[byte]int{
 	keyV3Waiter:     1 + 8,
 	keyDelegation:   1 + 8,
 	keyRecentRecall: 1 + 8,
+	keyHistory:      1 + 8,
 	keyRange:        1 + 8 + 8 + 8,
 }
 
@@ -112,6 +113,8 @@ func (l *loader) record(key, value []byte) error {
 		err = l.delegation(key, d)
 	case keyRecentRecall:
 		l.table.Delegations.recentRecalls[schema.Ino(keyNumber(key))] = d.Int64()
+	case keyHistory:
+		l.table.index.history.load(key, d)
 	case keyOverdue:
 		l.table.Delegations.overdueAtByAddr[string(key[1:])] = d.Int64()
 	case keyBudget:

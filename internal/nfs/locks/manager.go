@@ -69,6 +69,10 @@ func (m *Manager) BreakDelegations(tx *volume.Tx, ino schema.Ino) nfsstatus.Stat
 		}
 	}
 
+	// A file that is opened for writing but never changed must not make its users wait each time.
+	m.Table.BeginEntry(tx)
+	m.Table.index.history.record(&TxKV{Tx: tx}, ino)
+
 	mustWait, dropped := m.Table.Delegations.BreakDelegations(&TxKV{Tx: tx}, ClientID(tx.Client()), ino, tx.Now())
 	for _, closed := range dropped.Closed {
 		tx.Tree.ReleaseOrphan(closed)
@@ -228,7 +232,7 @@ func (m *Manager) serveV3(
 	tx *volume.Tx, client string, fn func(kv KV) (DropResult, nfsstatus.Status),
 ) nfsstatus.Status {
 	kv := &TxKV{Tx: tx}
-	m.Table.SetTime(tx.Now())
+	m.Table.BeginEntry(tx)
 
 	// A command that the leader itself has proposed has no client, and gets the zero address.
 	addr, _ := netip.ParseAddr(client)

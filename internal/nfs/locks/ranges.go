@@ -329,6 +329,10 @@ func decrement[K comparable](counts map[K]int32, key K) bool {
 // for them to client, which owns them all. t.changes is shared scratch space: the caller resets it
 // and passes it to one operation on file.locks first.
 func (t *index) storeRanges(kv KV, file *file, client *Client) {
+	if len(t.changes.Removed)+len(t.changes.Added) > 0 {
+		t.history.record(kv, file.ino)
+	}
+
 	for _, lock := range t.changes.Removed {
 		kv.Del(t.records.rangeKey(file.ino, lock.Owner.id, lock.Start))
 	}

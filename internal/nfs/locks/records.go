@@ -21,6 +21,7 @@ const (
 	keyDelegation   = 'k' // counter of the stateid
 	keyRecentRecall = 'l' // inode
 	keyOverdue      = 'm' // address
+	keyHistory      = 'n' // bucket
 
 	// ProtocolKeys is the start of the key range reserved for a Protocol: its keys start with this
 	// byte or a greater one.

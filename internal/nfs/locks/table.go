@@ -3,7 +3,9 @@ package locks
 import (
 	"cmp"
 
+	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/nfs/rangelock"
+	"holdfast/internal/volume"
 	"holdfast/internal/volume/schema"
 	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/xdr"
@@ -91,6 +93,7 @@ type index struct {
 	limits  *Limits
 	budget  *Budget
 	records *recordWriter
+	history *history
 
 	files      map[schema.Ino]*file
 	clients    map[ClientID]*Client
@@ -128,6 +131,7 @@ func NewTable(limits Limits) *Table {
 		limits:     &limits,
 		budget:     budget,
 		records:    records,
+		history:    newHistory(records, limits.OldAge),
 		files:      make(map[schema.Ino]*file),
 		clients:    make(map[ClientID]*Client),
 		openCounts: make(map[clientOnFile]int32),
@@ -178,6 +182,15 @@ func (t *index) inUse(ino schema.Ino) bool { return t.files[ino] != nil }
 // SetTime sets the time of the entry that is about to change the table, as Unix time in
 // nanoseconds.
 func (t *Table) SetTime(now int64) { t.Queue.now = now }
+
+// BeginEntry tells the table the time and the cluster version of the entry that is about to change
+// it.
+func (t *Table) BeginEntry(tx *volume.Tx) {
+	t.SetTime(tx.Now())
+	if tx.Version() >= clusterversion.OldFileDelegations {
+		t.index.history.now = tx.Now()
+	}
+}
 
 // Client is a holder of opens, locks and delegations. A client with a lease belongs to a Protocol.
 // An NFSv3 client exists only while it holds or waits for something.

@@ -95,6 +95,7 @@ type Limits struct {
 	Delegations          int   // in total; beyond it, none are granted
 	DelegationsPerClient int   // like Delegations, per client
 	RecallBackoff        int64 // nanoseconds after a recall during which the file is not delegated
+	OldAge               int64 // nanoseconds without a change or a lock after which a file is old
 	OwnerBytes           int   // length of client, open and lock owners (NFS4_OPAQUE_LIMIT); beyond it, NFS4ERR_INVAL
 }
 
@@ -113,6 +114,7 @@ var DefaultLimits = Limits{
 	Delegations:          1 << 16,
 	DelegationsPerClient: 4096,
 	RecallBackoff:        int64(time.Minute),
+	OldAge:               int64(time.Hour),
 	OwnerBytes:           1024,
 }
 

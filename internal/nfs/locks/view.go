@@ -137,6 +137,12 @@ func (t *Table) Overview(limit int) []LockView {
 	type party struct {
 		client ClientID
 		waits  bool
+		// idle separates the delegations that are in nobody's way. A client may have thousands,
+		// which must not hide its locks.
+		idle bool
+	}
+	partyOf := func(view LockView) party {
+		return party{client: view.Client, waits: view.Waits, idle: view.Kind == KindDelegation && !view.Recalled}
 	}
 	selectAll := func(keep func(LockView) bool) []LockView {
 		return append(t.selectReservations(keep), t.selectLocks(keep)...)
@@ -146,14 +152,14 @@ func (t *Table) Overview(limit int) []LockView {
 	// entries of each party, to find how many of them each may keep.
 	total := map[party]int{}
 	selectAll(func(view LockView) bool {
-		total[party{client: view.Client, waits: view.Waits}]++
+		total[partyOf(view)]++
 		return false
 	})
 	share := fairShare(slices.Sorted(maps.Values(total)), limit)
 
 	seen := map[party]int{}
 	views := selectAll(func(view LockView) bool {
-		key := party{client: view.Client, waits: view.Waits}
+		key := partyOf(view)
 		seen[key]++
 		return seen[key] <= share
 	})
@@ -161,7 +167,7 @@ func (t *Table) Overview(limit int) []LockView {
 	// The last entry of each party reports how many were left out. Deleting the party's total makes
 	// Omitted 0 in its earlier entries.
 	for i, view := range slices.Backward(views) {
-		key := party{client: view.Client, waits: view.Waits}
+		key := partyOf(view)
 		views[i].Omitted = max(total[key]-share, 0)
 		delete(total, key)
 	}

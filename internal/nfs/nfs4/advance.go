@@ -26,6 +26,10 @@ const (
 	maxScans  = 8
 	maxWishes = 256
 	maxOffers = 1 << 13
+	// Each offer that is granted makes up for offersPerGrant that expire unused. When more than
+	// maxWaste are not made up for, the clients are reading at random.
+	offersPerGrant = 16
+	maxWaste       = 1 << 12
 	// maxDepth bounds the walk from a neighbor to the root of its export.
 	maxDepth = 64
 )
@@ -41,6 +45,8 @@ type delegationOffers struct {
 	// scansLeft is the number of neighborhoods that may still be offered before scansUntil.
 	scansLeft  int
 	scansUntil int64
+	// waste counts unused offers; see maxWaste. It is at least -maxWaste.
+	waste int
 }
 
 type clientFile struct {
@@ -61,6 +67,9 @@ type wish struct {
 	handle         schema.Handle
 	cred           schema.Cred
 	wantsNeighbors bool
+	// onlyOld restricts the neighbors to those that were old at madeAt, a Unix time in nanoseconds.
+	onlyOld bool
+	madeAt  int64
 }
 
 // offerList is the part of a settlement that begins and ends offers.
@@ -188,6 +197,8 @@ func (b *bypass) wishForOffer(fh *filehandle) {
 		handle:         fh.handle,
 		cred:           cred,
 		wantsNeighbors: neighbors,
+		onlyOld:        c.notes.OnlyOld,
+		madeAt:         c.tx.Now(),
 	})
 	if neighbors {
 		offers.scansLeft--
@@ -233,7 +244,7 @@ func (f *Leader) findOffers() (found []begunOffer) {
 			// Peek may call the function again, which must then drop what it has appended.
 			before := len(found)
 			f.vol.Peek(func(tx *volume.Tx) {
-				found = w.appendNeighbors(found[:before], tx, f.program.cfg.Neighborhood)
+				found = w.appendNeighbors(found[:before], tx, f.program)
 			})
 		}
 	}
@@ -241,9 +252,10 @@ func (f *Leader) findOffers() (found []begunOffer) {
 }
 
 // appendNeighbors appends the nearby files that the user whose OPEN made the wish could have found
-// and opened. Nearby means within neighborhood inode numbers of the opened file. Other files are
-// not offered, because a recall would reveal their handles to the client.
-func (w *wish) appendNeighbors(found []begunOffer, tx *volume.Tx, neighborhood schema.Ino) []begunOffer {
+// and opened. Nearby means within Config.Neighborhood inode numbers of the opened file. Other files
+// are not offered, because a recall would reveal their handles to the client.
+func (w *wish) appendNeighbors(found []begunOffer, tx *volume.Tx, program *Program) []begunOffer {
+	neighborhood := program.cfg.Neighborhood
 	export, _ := tx.Handles().Export(w.handle.Export)
 	listable := make(map[schema.Ino]bool)                     // by directory
 	first := max(w.handle.Ino, neighborhood+1) - neighborhood // at least 1
@@ -251,6 +263,9 @@ func (w *wish) appendNeighbors(found []begunOffer, tx *volume.Tx, neighborhood s
 	for ino := first; ino < min(w.handle.Ino+neighborhood, tx.NextIno()); ino++ {
 		inode, status := tx.Inode(ino, anyGeneration)
 		if status != nfsstatus.OK || inode.Type != schema.TypeFile || inode.Nlink != 1 {
+			continue
+		}
+		if w.onlyOld && !program.table.Delegations.IsOld(inode, w.madeAt) {
 			continue
 		}
 		if tx.Immutable(inode) || tx.Tree.Access(&w.cred, inode, accessRead) == 0 {
@@ -296,9 +311,10 @@ func (f *Leader) settleOffers(batch *settlement, found []begunOffer, nowNS int64
 	offers := &unlogged.offers
 	withdraw := offers.contended || !unlogged.granting
 
-	if offers.contended {
-		// Offering the neighbors of opened files now costs the writers more than it saves the
-		// readers, so it pauses for RecallBackoff.
+	if offers.contended || offers.waste > maxWaste {
+		// Offering the neighbors of opened files now costs the writers or the log more than it
+		// saves the readers, so it pauses for RecallBackoff.
+		offers.waste = 0
 		offers.contended = false
 		offers.scansLeft = 0
 		offers.scansUntil = nowNS + f.program.cfg.Limits.RecallBackoff
@@ -355,9 +371,15 @@ func (f *Leader) offersSettled(offers *offerList, applied bool) {
 		f.delegationsEnded.Signal()
 	}
 
+	if !applied {
+		return
+	}
 	for _, offer := range offers.ended {
-		if applied {
-			delete(unlogged.offers.byFile, offer.clientFile)
+		delete(unlogged.offers.byFile, offer.clientFile)
+		if offer.granted {
+			unlogged.offers.waste = max(unlogged.offers.waste-offersPerGrant, -maxWaste)
+		} else {
+			unlogged.offers.waste++
 		}
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"time"
 
+	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/nfs/locks"
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/filedata"
@@ -92,7 +93,9 @@ func (c *compound) encodeServerAttr(e *xdr.Encoder, attr uint, obj *object) bool
 	case attrXattrSupport:
 		e.Bool(!obj.fh.pseudo())
 	case attrOpenArguments:
-		encodeOpenArguments(e)
+		// A client remembers the answer, so it must also hold for any server that it may return to.
+		openXor := c.tx.Version() >= clusterversion.OpenXorDelegation && !maySwitchBack(c.tx)
+		encodeOpenArguments(e, openXor)
 	case attrLeaseTime:
 		seconds := uint32(c.program.leaseOf(c.client) / time.Second)
 		// The switch from the old server can be undone until the volume has been written to. Until
@@ -142,15 +145,20 @@ func (c *compound) encodeServerAttr(e *xdr.Encoder, attr uint, obj *object) bool
 }
 
 // encodeOpenArguments appends an open_arguments4, which lists the OPEN arguments that the server
-// supports (RFC 9754 section 3). In each bitmap, the bit number is the argument's value. That RFC's
-// own extensions to OPEN are not included.
-func encodeOpenArguments(e *xdr.Encoder) {
+// supports (RFC 9754 section 3). In each bitmap, the bit number is the argument's value. openXor
+// adds OPEN_XOR_DELEGATION.
+func encodeOpenArguments(e *xdr.Encoder, openXor bool) {
 	const denyNone = 0
 	const wantShift = 8 // the position of wantMask in share_access
 
+	wants := bitmapOf(wantAny>>wantShift, wantNoDeleg>>wantShift, wantCancel>>wantShift)
+	if openXor {
+		wants = wants.or(bitmapOf(wantOpenXorBit))
+	}
+
 	bitmapOf(uint(locks.AccessRead), uint(locks.AccessWrite), uint(locks.AccessBoth)).encode(e)
 	bitmapOf(denyNone, uint(locks.DenyRead), uint(locks.DenyWrite), uint(locks.DenyBoth)).encode(e)
-	bitmapOf(wantAny>>wantShift, wantNoDeleg>>wantShift, wantCancel>>wantShift).encode(e)
+	wants.encode(e)
 	bitmapOf(claimNull, claimPrevious, claimDelegateCur, claimFH, claimDelegCurFH).encode(e)
 	bitmapOf(createUnchecked, createGuarded, createExclusive, createExclusive41).encode(e)
 }

@@ -25,10 +25,13 @@ type Conflict struct {
 	// Recall is the payload of the command (Program.Command) that starts the recall, or nil if the
 	// recall is already in progress.
 	Recall []byte
+	// Ahead holds the commands that recall delegations which later requests are likely to conflict
+	// with; see bulkChange.
+	Ahead [][]byte
 }
 
-// Conflict returns the delegations that conflict with a mutating request, or nil if there are none.
-// program is the request's program.
+// Conflict returns the delegations that conflict with a mutating request, or nil if there is
+// nothing to wait for or to recall. program is the request's program.
 func (f *Leader) Conflict(req *volume.Request, sum *Summary, program volume.Changer) *Conflict {
 	if !f.program.delegated.Load() && !f.opens.offering.Load() {
 		return nil
@@ -36,12 +39,19 @@ func (f *Leader) Conflict(req *volume.Request, sum *Summary, program volume.Chan
 
 	conflict := Conflict{leader: f, client: sum.client()}
 	var toRecall []schema.Ino
+	var ahead []uint64
 	offered := false
 	f.vol.Peek(func(tx *volume.Tx) {
 		// Peek may call this function more than once.
 		conflict.files = nil
 		toRecall = nil
+		ahead = nil
+		if sum.opensToWrite && f.program.returnsBeforeWriting(tx, sum.client()) {
+			conflict.client = 0 // No holder is exempt.
+		}
+
 		program.Changes(tx, req, func(inode *schema.Inode) {
+			ahead = append(ahead, f.recallAhead(tx, inode)...)
 			delegated, recalling := f.program.table.Delegations.DelegatedToOthers(conflict.client, inode.Ino)
 			coming := f.opens.proposesOffer(inode.Ino)
 			offered = offered || coming || f.program.table.Delegations.AnyOffered(inode.Ino)
@@ -58,10 +68,11 @@ func (f *Leader) Conflict(req *volume.Request, sum *Summary, program volume.Chan
 	if offered {
 		f.opens.withdrawOffers()
 	}
-	if conflict.files == nil {
+	if conflict.files == nil && ahead == nil {
 		return nil
 	}
 
+	conflict.Ahead = recallCommands(ahead)
 	if toRecall != nil {
 		conflict.Recall = clientCommand(commandRecall, conflict.client)
 		for _, ino := range toRecall {

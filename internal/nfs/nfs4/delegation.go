@@ -4,15 +4,15 @@ import (
 	"encoding/binary"
 	"time"
 
+	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/nfs/locks"
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/schema"
 	"holdfast/internal/wire/nfsstatus"
 )
 
-// delegate grants the client a delegation of the file that it has just opened, if it can have one,
-// and appends an open_delegation4 (RFC 8881 section 18.16.2).
-func (g *opener) delegate() {
+// delegate grants the client a delegation of the file that it has just opened, if it can have one.
+func (g *opener) delegate() (stateid locks.StateID, granted bool) {
 	c := g.c
 	open := g.args
 
@@ -20,13 +20,27 @@ func (g *opener) delegate() {
 	if leader := c.program.leader.Load(); leader != nil && open.readOnly() {
 		leader.openHistory.record(c.client, g)
 	}
+	return g.newDelegation()
+}
 
-	stateid, given := g.newDelegation()
-	if !given {
-		g.encodeNoDelegation(open.access)
-		return
+// dropOpen undoes the open that this OPEN has added, because the client wants only the delegation
+// that it has been granted (RFC 9754 section 4). The delegation keeps the file, and the client
+// reports its opens before it returns that. dropOpen reports false and does nothing if the owner
+// had the file open before, since that open needs its CLOSE anyway.
+func (g *opener) dropOpen(stateid locks.StateID) bool {
+	c := g.c
+	if c.tx.ReadOnly() {
+		return c.bypass.dropAdded()
 	}
+	if g.reopened {
+		return false
+	}
+	return c.closeLogged(g.inode.Ino, stateid) == nfsstatus.OK
+}
 
+// encodeDelegation appends an open_delegation4 (RFC 8881 section 18.16.2) that grants a delegation.
+func (g *opener) encodeDelegation(stateid locks.StateID) {
+	c := g.c
 	c.reply.Uint32(delegateRead)
 	c.encodeStateid(stateid)
 	c.reply.Bool(false) // no immediate recall
@@ -91,11 +105,48 @@ func (g *opener) mayDelegate() bool {
 	if !g.c.acceptsCallbacks || g.c.tx.Immutable(g.inode) || g.c.tx.Grace.Active() {
 		return false
 	}
+	if g.c.notes.OnlyOld && !g.mayDelegateAsOld() {
+		return false
+	}
 
 	open := g.args
 	onlyReads := open.readOnly() && open.deny == 0
 	accepts := open.access&wantMask == 0 || open.wantsDelegation()
 	return onlyReads && accepts && open.ordinaryClaim()
+}
+
+// mayDelegateAsOld reports whether the file may be delegated in an export that delegates only old
+// files. Only for Linux is it known how long a holder can make a writer wait, and what becomes of
+// its locks.
+func (g *opener) mayDelegateAsOld() bool {
+	c := g.c
+	table := c.program.table
+	return table.IsLinux(c.client) && table.Delegations.IsOld(g.inode, c.tx.Now()) && !maySwitchBack(c.tx)
+}
+
+// maySwitchBack reports whether the clients may yet return to the server that the volume has taken
+// over from.
+func maySwitchBack(tx *volume.Tx) bool {
+	old := tx.Predecessor()
+	return old != nil && !old.Written
+}
+
+// returnsBeforeWriting reports whether a client must return its own delegation of a file before it
+// may open the file for writing. Linux does so by itself, unless it has not yet learned which file
+// the name stands for. With both the open and the delegation, it would take even exclusive locks
+// locally, while the server grants shared ones to others.
+func (p *Program) returnsBeforeWriting(tx *volume.Tx, client locks.ClientID) bool {
+	return tx.Version() >= clusterversion.OldFileDelegations && p.table.IsLinux(client)
+}
+
+// breakDelegations recalls the delegations that conflict with the OPEN.
+func (g *opener) breakDelegations() nfsstatus.Status {
+	c := g.c
+	if !g.args.readOnly() && g.args.ordinaryClaim() && c.program.returnsBeforeWriting(c.tx, c.client) {
+		defer c.tx.SetClient(c.tx.Client())
+		c.tx.SetClient(0) // No holder is exempt.
+	}
+	return c.tx.BreakDelegations(g.inode)
 }
 
 // leaseOf returns the lease time to advertise to a client. A client's locks can be revoked after

@@ -495,7 +495,7 @@ func TestLeaseTime(t *testing.T) {
 
 // The open_arguments attribute, five one-word bitmaps, matches the arguments that OPEN accepts.
 func TestOpenArguments(t *testing.T) {
-	const want = "000000010000000e000000010000000f00000001000000380000000100000037000000010000000f"
+	const want = "000000010000000e000000010000000f00000001002000380000000100000037000000010000000f"
 	f := attrsOf(newServer(t).newClient("a").ok(putrootfh(), getattr(attrOpenArguments))[1])
 	if got := hex.EncodeToString(f.AttrVals); got != want {
 		t.Errorf("got %s, want %s", got, want)

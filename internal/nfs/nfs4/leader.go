@@ -48,6 +48,7 @@ type Leader struct {
 	// leasesEnded is signaled when the expiry of a lease may have been completed.
 	leasesEnded wait.Changes
 	openHistory openHistory
+	bulkChange  bulkChange
 	opens       *unloggedOpens
 	// noDelegationsUntil is the monotonic time before which no delegation is granted; see
 	// RecallAll.
@@ -441,7 +442,7 @@ func (f *Leader) DueCommands(nowNS int64) [][]byte {
 		defer f.mu.Unlock()
 		commands = append(commands, f.checkLockOffers(nowNS)...)
 		commands = append(commands, f.overdueCommands(nowNS)...)
-		commands = append(commands, f.outdatedCommands(tx.Handles())...)
+		commands = append(commands, f.outdatedCommands(tx)...)
 		if command := f.callbackSeqCommand(); command != nil {
 			commands = append(commands, command)
 		}

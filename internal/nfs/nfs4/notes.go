@@ -22,6 +22,8 @@ type Notes struct {
 	Delegate bool
 	// Offer means that the OPEN may get an offered delegation, or cause offers. It is not logged.
 	Offer bool
+	// OnlyOld restricts Delegate and Offer to old files and Linux clients.
+	OnlyOld bool
 	// Unlogged means that the leader vouches for the call's stateids of unlogged opens, which the
 	// replicated state does not have.
 	Unlogged bool
@@ -36,6 +38,24 @@ type Notes struct {
 type sourceData struct {
 	ino  schema.Ino
 	data []byte
+}
+
+// The encodings of Notes.Delegate and Notes.OnlyOld. The last one needs
+// clusterversion.OldFileDelegations.
+const (
+	recommendNone   = 0
+	recommendAlways = 1
+	recommendIfOld  = 2
+)
+
+func (n *Notes) recommendation() uint32 {
+	switch {
+	case !n.Delegate:
+		return recommendNone
+	case n.OnlyOld:
+		return recommendIfOld
+	}
+	return recommendAlways
 }
 
 // empty reports whether there is nothing to log.
@@ -55,7 +75,7 @@ func (n *Notes) Encode() []byte {
 	var e xdr.Encoder
 	e.Reset(locks.AppendSettled(n.buf[:0], n.Settled))
 	e.Uint32(n.SeqFlags)
-	e.Bool(n.Delegate)
+	e.Uint32(n.recommendation())
 	e.Bool(n.Unlogged)
 	n.closes.encode(&e)
 	e.Opaque(n.source.data)
@@ -87,7 +107,9 @@ func (n *Notes) decode(b []byte) (ok bool) {
 	// No field can be longer than the notes themselves.
 	limit := uint32(len(b))
 	n.SeqFlags = d.Uint32()
-	n.Delegate = d.Bool()
+	recommendation := d.Uint32()
+	n.Delegate = recommendation != recommendNone
+	n.OnlyOld = recommendation == recommendIfOld
 	n.Unlogged = d.Bool()
 	n.closes = decodeCloses(&d)
 	n.source.data = d.Opaque(limit)
@@ -101,5 +123,5 @@ func (n *Notes) decode(b []byte) (ok bool) {
 		translation := d.String(limit)
 		n.Owners.add(owner, translation)
 	}
-	return d.Err() == nil
+	return d.Err() == nil && recommendation <= recommendIfOld
 }

@@ -1,6 +1,9 @@
 package nfs4
 
 import (
+	"math"
+
+	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/nfs/locks"
 	"holdfast/internal/volume/schema"
 	"holdfast/internal/wire/nfsstatus"
@@ -27,6 +30,14 @@ func opLock(c *compound) nfsstatus.Status {
 	}
 	if status != nfsstatus.OK {
 		return status
+	}
+
+	// A client that returns a delegation reports its local locks with ordinary LOCKs. If the
+	// delegation was revoked meanwhile, another client may have had the lock in between. A denial
+	// makes Linux treat the lock as lost (nfs4_handle_delegation_recall_error).
+	mayBeLocal := !writes && c.tx.Version() >= clusterversion.OldFileDelegations
+	if mayBeLocal && c.program.table.Delegations.Lost(c.client, inode.Ino) {
+		return c.encodeDenied(&locks.LockConflict{Length: math.MaxUint64, Type: locks.LockWrite})
 	}
 
 	var handle [schema.HandleBytes]byte

@@ -1,6 +1,7 @@
 package nfs4
 
 import (
+	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/nfs/locks"
 	"holdfast/internal/volume/namespace"
 	"holdfast/internal/volume/schema"
@@ -18,11 +19,20 @@ const (
 	wantCancel     = 0x0500
 	wantWhenBits   = 0x30000 // SIGNAL_DELEG_WHEN_RESRC_AVAIL, PUSH_DELEG_WHEN_UNCONTENDED
 	shareKnownBits = locks.AccessBoth | wantMask | wantWhenBits
+
+	// These are from RFC 9754. The server does not offer wantTimestamps and ignores it, but a
+	// client that mounted the volume's predecessor may send it.
+	wantTimestamps = 0x100000
+	wantOpenXorBit = 21
+	wantOpenXor    = 1 << wantOpenXorBit
 )
 
 // openResultFlags tells the client that locks are POSIX locks, that an open file survives
 // unlinking, and that CB_NOTIFY_LOCK may follow a denied lock.
 const openResultFlags = 0x04 | 0x08 | 0x20
+
+// resultNoOpenStateid tells the client that it has a delegation in place of an open.
+const resultNoOpenStateid = 0x10
 
 // Delegation types and reasons of OPEN4resok.
 const (
@@ -49,13 +59,16 @@ type opener struct {
 	// created it. The caller may then use the file regardless of its mode.
 	created  bool
 	truncate bool
+	// reopened is true if the table had an open of the file by this owner before. It is set only
+	// in apply, and only if the client prefers a delegation to an open.
+	reopened bool
 }
 
 // opOpen is OPEN (RFC 8881 section 18.16).
 func opOpen(c *compound) nfsstatus.Status {
 	open := &c.args.open
 	c.bypass.reachedOpen = true // From here on, bypass.end does not send a failure through the log.
-	if !open.valid() {
+	if !open.valid(c.tx.Version()) {
 		return nfsstatus.ErrInval
 	}
 	if !c.cur.isSet {
@@ -87,7 +100,22 @@ func opOpen(c *compound) nfsstatus.Status {
 	c.tx.NoteOpen(opening.fh.handle, opening.writes())
 	c.setCurrent(opening.fh)
 
-	c.returnStateid(stateid)
+	delegation, delegated := opening.delegate()
+	dropped := false
+	if delegated && open.access&wantOpenXor != 0 {
+		dropped = opening.dropOpen(stateid)
+	}
+
+	flags := uint32(openResultFlags)
+	if dropped {
+		flags |= resultNoOpenStateid
+		c.encodeStateid(locks.StateID{})
+		c.curState = delegation
+		c.curStateSet = true
+	} else {
+		c.returnStateid(stateid)
+	}
+
 	openedByName := opening.dir != nil
 	if openedByName {
 		c.changeInfo(opening.dir)
@@ -97,15 +125,28 @@ func opOpen(c *compound) nfsstatus.Status {
 		c.reply.Uint64(0)
 		c.reply.Uint64(0)
 	}
-	c.reply.Uint32(openResultFlags)
+	c.reply.Uint32(flags)
 	opening.attrset.encode(c.reply)
-	opening.delegate()
+	if delegated {
+		opening.encodeDelegation(delegation)
+	} else {
+		opening.encodeNoDelegation(open.access)
+	}
 	return nfsstatus.OK
 }
 
-// valid reports whether the share access and deny modes are defined.
-func (o *openArgs) valid() bool {
-	return o.access&locks.AccessBoth != 0 && o.access&^uint32(shareKnownBits) == 0 && o.deny&^locks.DenyBoth == 0
+// valid reports whether an OPEN may have these share access and deny modes.
+func (o *openArgs) valid(version uint32) bool {
+	return o.access&locks.AccessBoth != 0 && o.defined(version)
+}
+
+// defined reports whether a cluster version knows all bits of the share access and deny modes.
+func (o *openArgs) defined(version uint32) bool {
+	known := shareKnownBits
+	if version >= clusterversion.OpenXorDelegation {
+		known |= wantTimestamps | wantOpenXor
+	}
+	return o.access&^known == 0 && o.deny&^locks.DenyBoth == 0
 }
 
 // writes reports whether the OPEN needs write permission.
@@ -369,7 +410,7 @@ func (g *opener) openLogged(args *locks.OpenArgs, breaksDelegation bool) (locks.
 	}
 
 	if breaksDelegation {
-		if status := c.tx.BreakDelegations(g.inode); status != nfsstatus.OK {
+		if status := g.breakDelegations(); status != nfsstatus.OK {
 			return locks.StateID{}, status
 		}
 	}
@@ -381,6 +422,9 @@ func (g *opener) openLogged(args *locks.OpenArgs, breaksDelegation bool) (locks.
 		}
 	}
 
+	if g.args.access&wantOpenXor != 0 {
+		g.reopened = c.program.table.Opens.HasOwner(c.client, g.inode.Ino, locks.TagOf(args.Owner))
+	}
 	stateid, status := c.program.table.Opens.Open(&c.kv, args)
 	if status != nfsstatus.OK {
 		return stateid, status
@@ -474,7 +518,7 @@ func opOpenDowngrade(c *compound) nfsstatus.Status {
 	}
 
 	open := &c.args.open
-	if open.access&^uint32(shareKnownBits) != 0 || open.deny&^locks.DenyBoth != 0 {
+	if !open.defined(c.tx.Version()) {
 		return nfsstatus.ErrInval
 	}
 

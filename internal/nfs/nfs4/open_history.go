@@ -3,6 +3,7 @@ package nfs4
 import (
 	"sync"
 
+	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/nfs/locks"
 	"holdfast/internal/volume"
 )
@@ -68,7 +69,7 @@ func (o *openHistory) seenRecently(key *openHistoryKey, nowNS int64) bool {
 }
 
 // MayDelegate reports whether a request is an OPEN that may get a delegation. The caller stores the
-// result in Notes.Offer.
+// result in Notes.Offer. MayDelegate sets Notes.OnlyOld.
 func (f *Leader) MayDelegate(sum *Summary, nowNS int64) bool {
 	if !sum.opensToRead || nowNS < f.noDelegationsUntil.Load() {
 		return false
@@ -82,7 +83,21 @@ func (f *Leader) MayDelegate(sum *Summary, nowNS int64) bool {
 	if !staysInExport {
 		export = 0 // Config.Delegates takes this for all exports.
 	}
-	return f.program.cfg.Delegates == nil || f.program.cfg.Delegates(export)
+	coverage := f.program.coverage(export, f.vol.Version())
+	sum.Notes.OnlyOld = coverage == locks.OldFiles
+	return coverage != locks.NoFiles
+}
+
+// coverage returns which files of an export are delegated under a cluster version.
+func (p *Program) coverage(export, version uint32) locks.Coverage {
+	cfg := &p.cfg
+	switch {
+	case cfg.Delegates == nil || cfg.Delegates(export):
+		return locks.AllFiles
+	case cfg.DelegatesOld != nil && cfg.DelegatesOld(export) && version >= clusterversion.OldFileDelegations:
+		return locks.OldFiles
+	}
+	return locks.NoFiles
 }
 
 // ShouldDelegate reports whether a request is an OPEN whose file is worth a delegation by itself.

@@ -382,6 +382,7 @@ func (u *unloggedOpens) adopt(table *locks.Opens, key clientOpen, seqid uint32, 
 		}
 	}
 	u.add(open)
+	u.wake()
 	return open
 }
 
@@ -442,7 +443,7 @@ func (p *Program) preview(
 // mightOpen reports whether the OPEN in c.args is valid, and its caller may open the current file.
 func (c *compound) mightOpen(inode *schema.Inode) bool {
 	open := &c.args.open
-	if !open.valid() {
+	if !open.valid(c.tx.Version()) {
 		return false
 	}
 

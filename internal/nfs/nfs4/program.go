@@ -45,6 +45,10 @@ type Config struct {
 	// all. Unwritable, if set, reports whether no client may write to an export. Only the leader
 	// calls them, so they may differ between replicas.
 	Delegates, Unwritable func(export uint32) bool
+	// DelegatesOld, if set, reports whether Linux clients get delegations of the old files
+	// (locks.Delegations.IsOld) of an export for which Delegates is false. Only the leader calls
+	// it.
+	DelegatesOld func(export uint32) bool
 	// Admits, if set, reports whether an export admits an address. Only the leader calls it.
 	Admits func(addr netip.Addr, export uint32) bool
 	// Neighborhood is how many inode numbers on each side of an opened file the leader offers
@@ -117,7 +121,7 @@ func (p *Program) Execute(tx *volume.Tx, req *volume.Request, reply *xdr.Encoder
 	if !c.notes.decode(tx.Notes()) {
 		return rpc.SystemErr
 	}
-	p.table.SetTime(tx.Now())
+	p.table.BeginEntry(tx)
 	defer p.recordLimitHit(req.Client.Addr(), tx.Now())
 	defer p.locks.Signal()
 
@@ -184,7 +188,7 @@ func (p *Program) Command(tx *volume.Tx, payload []byte) error {
 		d.Reset(payload[1:])
 	}
 
-	p.table.SetTime(tx.Now())
+	p.table.BeginEntry(tx)
 	var dropped locks.DropResult
 	switch kind {
 	case commandExpire:

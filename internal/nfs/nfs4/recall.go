@@ -243,25 +243,31 @@ func (f *Leader) RecallAll(ctx context.Context, nowNS int64, propose func(comman
 }
 
 // outdatedCommands returns the commands that recall the delegations which would no longer be
-// granted, because an export has changed. Their holders send no requests, and would never learn of
-// that. The caller holds the tables' lock.
-func (f *Leader) outdatedCommands(handles *schema.Handles) [][]byte {
+// granted, because an export has changed or an old file has been locked. Their holders send no
+// requests, and would never learn of that. The caller holds the tables' lock.
+func (f *Leader) outdatedCommands(tx *volume.Tx) [][]byte {
 	cfg := &f.program.cfg
-	entitled := func(addr string, export uint32) bool {
-		if cfg.Delegates != nil && !cfg.Delegates(export) {
-			return false
-		}
+	handles := tx.Handles()
+	entitled := func(id locks.ClientID, addr string, export uint32) locks.Coverage {
 		client, err := netip.ParseAddrPort(addr)
-		return cfg.Admits == nil || err != nil || cfg.Admits(client.Addr(), export)
+		if err == nil && cfg.Admits != nil && !cfg.Admits(client.Addr(), export) {
+			return locks.NoFiles
+		}
+
+		coverage := f.program.coverage(export, tx.Version())
+		if coverage == locks.OldFiles && !f.program.table.IsLinux(id) {
+			return locks.NoFiles
+		}
+		return coverage
 	}
 
 	// Handles go stale only when the volume replaces its Handles, so one check that finds nothing
 	// is enough until then. nil makes Outdated skip the check.
 	if handles == f.checkedHandles {
-		return recallCommands(f.program.table.Delegations.Outdated(nil /* handles */, entitled))
+		return recallCommands(f.program.table.Delegations.Outdated(nil /* handles */, tx.Now(), entitled))
 	}
 
-	ids := f.program.table.Delegations.Outdated(handles, entitled)
+	ids := f.program.table.Delegations.Outdated(handles, tx.Now(), entitled)
 	if handles != nil && len(ids) == 0 {
 		f.checkedHandles = handles
 	}

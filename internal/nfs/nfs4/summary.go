@@ -49,6 +49,8 @@ type Summary struct {
 	opensToRead     bool
 	open            openHistoryKey
 	wantsDelegation bool
+	// opensToWrite is set if the main operation is an OPEN with write access and an ordinary claim.
+	opensToWrite bool
 	// stateUses lists the stateids that may be those of unlogged opens.
 	stateUses []stateUse
 	firstUse  [1]stateUse // the memory of stateUses for most compounds
@@ -274,6 +276,7 @@ func (s *Summary) recordOperation(op uint32, info *opInfo, args *opArgs, current
 	case opnumOpen:
 		s.open.client = s.client()
 		s.opensToRead = args.open.readOnly()
+		s.opensToWrite = !s.opensToRead && args.open.ordinaryClaim()
 		if args.open.claim == claimNull {
 			s.open.name = args.open.name
 		}

@@ -177,7 +177,6 @@ func (u *unloggedOpens) add(open *unloggedOpen) {
 	u.byID[clientOpen{client: open.Client, id: open.ID}] = open
 	u.byFile[open.Ino] = append(u.byFile[open.Ino], open)
 	u.countByClient[open.Client]++
-	u.wake()
 }
 
 func (u *unloggedOpens) remove(open *unloggedOpen) {
@@ -317,8 +316,9 @@ type bypass struct {
 	// locked is set once the compound holds opens.mu. It keeps the lock until its reply is
 	// recorded, so that neither a retry nor Leader.Settle sees its effect without the reply.
 	locked      bool
-	slotClaimed bool // see claimSlot
-	reachedOpen bool // it has reached an OPEN
+	slotClaimed bool          // see claimSlot
+	reachedOpen bool          // it has reached an OPEN
+	added       *unloggedOpen // the open that it has added, if any
 }
 
 // active reports whether the compound is trying to bypass the log.
@@ -403,6 +403,10 @@ func (b *bypass) end(status nfsstatus.Status) {
 		return
 	}
 
+	if b.added != nil {
+		b.opens.wake()
+	}
+
 	record := slotRecord{seq: c.seq.seqid, fingerprint: c.requestFingerprint}
 	if !c.req.NeedsLog {
 		record.reply = bytes.Clone(c.reply.Bytes()[c.replyStart:])
@@ -462,6 +466,7 @@ func (b *bypass) open(inode *schema.Inode, args *locks.OpenArgs) (locks.StateID,
 			return locks.StateID{}, c.deferToLog()
 		}
 		unlogged.add(open)
+		b.added = open
 	} else if !open.mayReopen(args) {
 		return locks.StateID{}, c.deferToLog()
 	}
@@ -471,6 +476,17 @@ func (b *bypass) open(inode *schema.Inode, args *locks.OpenArgs) (locks.StateID,
 		open.slots = append(open.slots, slot)
 	}
 	return open.StateID(), nfsstatus.OK
+}
+
+// dropAdded removes the open that the compound has added, and reports whether there was one.
+// Nothing else has seen that open, because the compound still holds the lock.
+func (b *bypass) dropAdded() bool {
+	if b.added == nil {
+		return false
+	}
+	b.opens.remove(b.added)
+	b.added = nil
+	return true
 }
 
 // mayGrant reports whether the leader's state and the table let an OPEN bypass the log.

@@ -54,6 +54,7 @@ func (a *access) setExports(spec *config.VolumeSpec) error {
 		readOnly[id] = !slices.ContainsFunc(entry.Clients, mayWrite)
 		if entry.Traits.Audit == exportfs.AuditOpens {
 			opensAudited[id] = true
+			opensAudited[0] = true // stands for a request that may reach any export
 		}
 	}
 
@@ -72,6 +73,11 @@ func (a *access) auditsOpens(export uint32) bool { return (*a.opensAudited.Load(
 // delegates reports whether clients may get delegations for the files of an export.
 func (a *access) delegates(export uint32) bool {
 	return a.spec.Load().Delegates(a.unwritable(export)) && !a.auditsOpens(export)
+}
+
+// delegatesOld reports whether clients may get delegations for the old files of an export.
+func (a *access) delegatesOld(export uint32) bool {
+	return a.spec.Load().Delegations != config.DelegationsNone && !a.auditsOpens(export)
 }
 
 // admits reports whether an export admits an address.

@@ -57,9 +57,10 @@ func Open(ctx context.Context, vol *cluster.Volume, cfg *Config) (_ *Server, err
 
 	var programs []volume.Program
 	nfs4Config := nfs4.Config{
-		Delegates:  server.access.delegates,
-		Unwritable: server.access.unwritable,
-		Admits:     server.access.admits,
+		Delegates:    server.access.delegates,
+		DelegatesOld: server.access.delegatesOld,
+		Unwritable:   server.access.unwritable,
+		Admits:       server.access.admits,
 	}
 	server.nfs4, programs = NewPrograms(nfs4Config, server.access.exports.ClientList)
 	if err := server.openFiles(vol, cfg, programs); err != nil {
