@@ -299,6 +299,15 @@ func TestLocksUnderDelegation(t *testing.T) {
 	}
 }
 
+func TestMoveKeepsDelegationsOfOldFiles(t *testing.T) {
+	h, linux, _ := oldFiles(t, clusterversion.Newest, "f")
+	linux.ask("f", wantReadDelegation|wantOpenXor)
+	h.inUse(1)
+
+	h.raft.refuse = func() error { return errRefused } // A recall would need an entry.
+	h.must(h.g.RecallDelegations(t.Context()))
+}
+
 func numbered(count int) (names []string) {
 	for i := range count {
 		names = append(names, fmt.Sprint(i))

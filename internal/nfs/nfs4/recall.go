@@ -195,23 +195,29 @@ func recallCommands(ids []uint64) (commands [][]byte) {
 // RecallAll recalls all delegations before a planned move, and waits until clients with a valid
 // lease have returned them or ctx is done. This leader can still reach idle holders, whereas the
 // next leader could not until they reconnect. No new delegations are granted meanwhile. Those of
-// exports that no client can write stay, because no client will wait for them. propose submits a
+// exports that no client can write stay, because no client will wait for them. So do those of old
+// files, of which there may be thousands that are unlikely to be changed. propose submits a
 // command.
 func (f *Leader) RecallAll(ctx context.Context, nowNS int64, propose func(command []byte) error) error {
 	f.noDelegationsUntil.Store(nowNS + moveHoldNS)
 	var proposed uint64 // IDs increase, so any delegation above this one is new
+
+	version := f.vol.Version()
+	keeps := func(export uint32) bool {
+		return f.program.unwritable(export) || f.program.coverage(export, version) == locks.OldFiles
+	}
 
 	for f.program.delegated.Load() {
 		returned := f.delegationsEnded.Next()
 		var held []uint64
 		f.vol.View(func(*volume.Tx) {
 			delegations := f.program.table.Delegations
-			stays := func(id uint64) bool { return f.program.unwritable(delegations.ExportOf(id)) }
+			stays := func(id uint64) bool { return keeps(delegations.ExportOf(id)) }
 			held = slices.DeleteFunc(delegations.Held(0 /* all clients */), stays)
 		})
 		needed := func(recall locks.Recall) bool {
 			export, _ := schema.HandleExport([]byte(recall.Handle))
-			return !f.program.unwritable(export)
+			return !keeps(export)
 		}
 		if len(held) == 0 && !slices.ContainsFunc(f.Recalls(), needed) {
 			break
