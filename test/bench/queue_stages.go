@@ -34,13 +34,19 @@ var serialStages = []stage{
 	{name: "each sender", functions: []string{"raft/transport.(*lane).use"}, perPeer: true},
 	{name: "each peer reader", functions: []string{"raft/transport.(*Transport).serveMessages"}, perPeer: true},
 	{name: "apply", functions: []string{"raft/replica.(*Replica).doApplies"}},
+	{
+		name:      "file writes and replies",
+		functions: []string{"raft/replica.(*Replica).doFinishes", "raft/replica.(*applier).finish"},
+	},
 }
 
 var (
 	// workerStage is the work on requests that no serial stage does.
 	workerStage = stage{
-		name:      "parallel workers",
-		functions: []string{"server/volumeserver.(*requests).run", "wire/rpc.(*output).flush"},
+		name: "parallel workers",
+		functions: []string{
+			"server/volumeserver.(*workerPool).run", "server/volumeserver.(*requests).run", "wire/rpc.(*output).flush",
+		},
 	}
 	// backgroundStage is the rest: checkpoints, compactions, garbage collection and scheduling.
 	backgroundStage = stage{name: "background"}
