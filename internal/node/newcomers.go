@@ -5,6 +5,7 @@ import (
 	"sync/atomic"
 
 	"holdfast/internal/admin/peers"
+	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/join"
 	"holdfast/internal/network/identity"
@@ -68,6 +69,9 @@ func (p *raftPeers) updateTransport(ctx context.Context, state *cluster.State) {
 	}
 
 	p.transport.SetPeers(p.known(state))
+	if state.Version >= clusterversion.SplitFrames {
+		p.transport.AllowSplitting()
+	}
 }
 
 // known returns the addresses of the other nodes by their numbers.

@@ -33,6 +33,8 @@ var serialStages = []stage{
 	{name: "log writer", functions: []string{"raft/replica.(*Replica).doAppends", "storage/wal.(*Log).alongside"}},
 	{name: "each sender", functions: []string{"raft/transport.(*lane).use"}, perPeer: true},
 	{name: "each peer reader", functions: []string{"raft/transport.(*Transport).serveMessages"}, perPeer: true},
+	{name: "each side sender", functions: []string{"raft/transport.(*outgoingSide).writeHalf"}, perPeer: true},
+	{name: "each side reader", functions: []string{"raft/transport.(*peer).serveSide"}, perPeer: true},
 	{name: "apply", functions: []string{"raft/replica.(*Replica).doApplies"}},
 	{
 		name:      "file writes and replies",

@@ -54,6 +54,9 @@ const OldFileDelegations = release11
 // remembers that until it unmounts, and release 1.0 would refuse all of its OPENs.
 const OpenXorDelegation = release11
 
+// SplitFrames lets a node send the halves of a large Raft message on two connections.
+const SplitFrames = release11
+
 // AdaptiveTiming lets leases grow and shrink, and lets the tick be changed. Release 1.0 grants only
 // leases of one length, and would not wait out a longer one after a restart.
 const AdaptiveTiming = release11

@@ -65,10 +65,14 @@ func smallSegment(raw syscall.RawConn) (size int) {
 // one at a time with MSG_EOR, so that the kernel does not merge them. Otherwise it would pass
 // several segments to a device as one packet, which software along the path may treat as oversized
 // and drop.
-func (w *wire) writeBlocking(data []byte) (written int, err error) {
+func (w *wire) writeBlocking(data []byte) (int, error) {
 	if !w.usesSmallSegments() {
 		return w.Conn.Write(data)
 	}
+
+	// These escape to the heap, so they must not be named results.
+	var written int
+	var err error
 
 	// RawConn.Write waits for space and calls again for as long as the function returns false.
 	waitErr := w.raw.Write(func(fd uintptr) bool {
@@ -170,17 +174,15 @@ func (w *wire) tryFlushLocked() {
 		return
 	}
 
-	sent := 0
 	// A broken connection accepts no data, so any error surfaces when flush writes the rest.
 	_ = w.raw.Write(func(fd uintptr) bool {
-		sent, _ = w.send(int(fd), w.out)
+		sent, _ := w.send(int(fd), w.out)
+		if sent > 0 {
+			left := copy(w.out, w.out[sent:])
+			w.out = w.out[:left]
+		}
 		return true // do not wait for space
 	})
-
-	if sent > 0 {
-		left := copy(w.out, w.out[sent:])
-		w.out = w.out[:left]
-	}
 }
 
 // keepBytes is the maximum size of a buffer that a wire keeps for reuse.

@@ -80,13 +80,19 @@ func (t *Transport) serve(conn *link.Conn) {
 	if from := platform.AddrPort(conn.RemoteAddr()).Addr(); from.IsValid() {
 		sender.sourceIP.Store(&from)
 	}
-	sender.inboundConns.Add(1)
-	defer sender.inboundConns.Add(-1)
+	// A side connection may stay open for orphanTimeout after the peer's death.
+	if purpose != kindSide {
+		sender.inboundConns.Add(1)
+		defer sender.inboundConns.Add(-1)
+	}
 
 	reader := bufio.NewReaderSize(conn, recordBytes)
-	if purpose == kindSnapshot {
+	switch purpose {
+	case kindSnapshot:
 		err = t.serveSnapshot(conn, reader, sender.id)
-	} else {
+	case kindSide:
+		err = sender.serveSide(conn, reader)
+	default:
 		lanes := sender.acceptedLanes.Add(1)
 		defer sender.acceptedLanes.Add(-1)
 		if lanes > maxPeerLanes {
@@ -118,7 +124,7 @@ type batch struct {
 func (t *Transport) serveMessages(reader *bufio.Reader, sender *peer, purpose kind) error {
 	var received batch
 	for {
-		err := t.readBatch(reader, sender.id, &received)
+		err := t.readBatch(reader, sender, &received)
 		if sender.ctx.Err() != nil { // the connection is about to be closed
 			return nil
 		}
@@ -137,12 +143,12 @@ func (t *Transport) serveMessages(reader *bufio.Reader, sender *peer, purpose ki
 	}
 }
 
-// readBatch waits for one message from the node from, then also reads the messages that are already
+// readBatch waits for one message from sender, then also reads the messages that are already
 // buffered, up to maxBatch. It appends them to received, where they remain even if it returns an
 // error.
-func (t *Transport) readBatch(reader *bufio.Reader, from uint64, received *batch) error {
+func (t *Transport) readBatch(reader *bufio.Reader, sender *peer, received *batch) error {
 	for {
-		frame, err := readFrame(reader, MaxFrameBytes)
+		frame, err := sender.readFrame(reader)
 		if err != nil {
 			return err
 		}
@@ -150,7 +156,7 @@ func (t *Transport) readBatch(reader *bufio.Reader, from uint64, received *batch
 		if err != nil {
 			return err
 		}
-		if err := t.checkRoute(&msg, from); err != nil {
+		if err := t.checkRoute(&msg, sender.id); err != nil {
 			return err
 		}
 

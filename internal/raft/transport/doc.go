@@ -3,7 +3,8 @@
 // A node opens two outgoing connections to each peer, and the peer opens two in return. One carries
 // small, urgent messages (heartbeats, votes and leases), and the other carries entries and their
 // acknowledgements. All groups share these connections. Each snapshot uses a temporary third
-// connection.
+// connection. Once many large entries are sent, they are split between their connection and a side
+// connection, so that two cores can encrypt them.
 //
 // Package link dials and accepts the connections, using TLS to authenticate the other end. Each
 // connection starts with a hello in which both sides confirm their identities. The rest is frames,

@@ -30,7 +30,8 @@ func readFrame(r *bufio.Reader, limit int) ([]byte, error) {
 	return frame, nil
 }
 
-// holdsFrame reports whether r has buffered the entire next frame.
+// holdsFrame reports whether r has buffered the entire next frame. That is never so for a split
+// frame, whose flag reads as a huge length.
 func holdsFrame(r *bufio.Reader) bool {
 	if r.Buffered() < frameHeaderBytes {
 		return false

@@ -24,6 +24,7 @@ const (
 	kindControl  kind = 1
 	kindBulk     kind = 2
 	kindSnapshot kind = 3
+	kindSide     kind = 4 // see split.go
 )
 
 func (k kind) String() string {
@@ -34,6 +35,8 @@ func (k kind) String() string {
 		return "bulk"
 	case kindSnapshot:
 		return "full copy"
+	case kindSide:
+		return "side"
 	}
 	return "unknown"
 }
@@ -92,7 +95,7 @@ func welcome(conn net.Conn, known bool) (kind, error) {
 
 	version := request[0]
 	purpose := kind(request[1])
-	validPurpose := purpose >= kindControl && purpose <= kindSnapshot
+	validPurpose := purpose >= kindControl && purpose <= kindSide
 	verdict := accepted
 	switch {
 	case version != protocolVersion || !validPurpose:

@@ -19,16 +19,34 @@ func TestLargePacketsAreLost(t *testing.T) {
 	if !linktest.InNetwork(t) {
 		return
 	}
-	for name, heartbeats := range map[string]int{"few heartbeats": 1, "many heartbeats": 40} {
+	for name, tt := range map[string]struct {
+		heartbeats int
+		split      bool
+	}{
+		"few heartbeats":  {heartbeats: 1},
+		"many heartbeats": {heartbeats: 40},
+		"split frames":    {heartbeats: 1, split: true},
+	} {
 		t.Run(name, func(t *testing.T) {
 			defer linktest.Lose(t)
 			first, second, _ := pair(t)
 			reach(t, first, second, bulk)
 			reach(t, second, first, raftpb.Message{Type: raftpb.MsgHeartbeatResp, From: 2, To: 1, Term: 1})
 
+			appended := bulk
+			if tt.split {
+				appended.Entries = []raftpb.Entry{{Index: 1, Term: 1, Data: make([]byte, minSplitBytes)}}
+				first.busyBytes = minSplitBytes
+				first.AllowSplitting()
+				for second.peer(1).side.Load() == nil {
+					first.group.Send([]raftpb.Message{appended})
+					second.next(t)
+				}
+			}
+
 			beats := slices.Repeat([]raftpb.Message{
 				{Type: raftpb.MsgHeartbeat, From: 1, To: 2, Term: 1, Context: make([]byte, 100)},
-			}, heartbeats)
+			}, tt.heartbeats)
 			// send acts as a leader until met returns true, and returns the elapsed time.
 			send := func(met func(msg raftpb.Message) bool) time.Duration {
 				t.Helper()
@@ -36,7 +54,7 @@ func TestLargePacketsAreLost(t *testing.T) {
 				defer tick.Stop()
 				began := time.Now()
 				for time.Since(began) < time.Minute {
-					first.group.Send(append(slices.Clone(beats), bulk))
+					first.group.Send(append(slices.Clone(beats), appended))
 					<-tick.C
 					for len(second.received) > 0 {
 						if met(<-second.received) {

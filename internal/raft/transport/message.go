@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"slices"
 
 	"go.etcd.io/raft/v3/raftpb"
 )
@@ -71,6 +72,7 @@ func AppendFrame(bufs [][]byte, group uint64, msg *raftpb.Message) ([][]byte, in
 		return bufs, 0, fmt.Errorf("transport: message of %d bytes is too large", size)
 	}
 
+	bufs = slices.Grow(bufs, 1+len(msg.Entries))
 	bufs = append(bufs, head)
 	for i := range msg.Entries {
 		if data := msg.Entries[i].Data; len(data) > 0 {

@@ -31,6 +31,8 @@ type peer struct {
 	inboundConns atomic.Int32
 	// acceptedLanes counts the accepted connections that carry messages.
 	acceptedLanes atomic.Int32
+	// side is the side connection accepted from the peer, or nil.
+	side atomic.Pointer[incomingSide]
 	// sourceIP is the address that the peer's connections come from.
 	sourceIP atomic.Pointer[netip.Addr]
 	// lastAddr is the address of the last connection to the peer. It is reset to nil when the peer
@@ -423,9 +425,14 @@ var errMoved = errors.New("transport: the peer's address has changed")
 // use sends queued messages on conn, a connection to addr, until it breaks. The peer never sends
 // data on it, so a read returns only when the connection closes.
 func (l *lane) use(conn *link.Conn, addr string) error {
+	connCtx, connEnded := context.WithCancel(l.peer.ctx)
+	split := &splitter{peer: l.peer, primary: conn, ctx: connCtx}
+
 	broken := make(chan error, 1)
 	var reader sync.WaitGroup
 	reader.Go(func() {
+		defer connEnded()
+
 		var b [1]byte
 		_, err := conn.Read(b[:])
 		if err == nil {
@@ -454,14 +461,14 @@ func (l *lane) use(conn *link.Conn, addr string) error {
 		case <-l.wake:
 		}
 
-		if err := l.drain(conn); err != nil {
+		if err := l.drain(conn, split); err != nil {
 			return err
 		}
 	}
 }
 
 // drain writes to conn until nothing is left to write, or another goroutine is writing.
-func (l *lane) drain(conn *link.Conn) error {
+func (l *lane) drain(conn *link.Conn, split *splitter) error {
 	for {
 		msgs, ok := l.beginWrite()
 		if !ok {
@@ -474,7 +481,7 @@ func (l *lane) drain(conn *link.Conn) error {
 			return err
 		}
 
-		err := l.write(conn, msgs)
+		err := l.write(conn, split, msgs)
 		l.endWrite()
 		if err != nil {
 			return err
@@ -485,7 +492,7 @@ func (l *lane) drain(conn *link.Conn) error {
 // encode returns the frames of msgs as the buffers of one write. It leaves out any message that
 // cannot be encoded.
 func (l *lane) encode(msgs []queuedMessage) [][]byte {
-	bufs := make([][]byte, 0, len(msgs)+1)
+	var bufs [][]byte
 	for i := range msgs {
 		bufs, _ = l.appendFrame(bufs, &msgs[i])
 	}
@@ -505,24 +512,33 @@ func (l *lane) appendFrame(bufs [][]byte, queued *queuedMessage) ([][]byte, int)
 }
 
 // write sends messages with as few system calls as their size allows.
-func (l *lane) write(conn *link.Conn, msgs []queuedMessage) error {
+func (l *lane) write(conn *link.Conn, split *splitter, msgs []queuedMessage) error {
 	const batchBytes = 1 << 20
 
 	var bufs [][]byte
 	bytes := 0
 	for i := range msgs {
+		start := len(bufs)
 		var n int
 		bufs, n = l.appendFrame(bufs, &msgs[i])
 		bytes += n
 		l.unwrittenBytes.Add(-int64(queuedSize(&msgs[i].msg)))
 		msgs[i] = queuedMessage{} // The entries can be freed as soon as their batch is written.
-		if bytes < batchBytes && i < len(msgs)-1 {
+
+		var err error
+		side := split.sideFor(n)
+		switch {
+		case side != nil:
+			err = side.write(conn, bufs, start, n)
+		case bytes >= batchBytes || i == len(msgs)-1:
+			err = conn.WriteBuffers(bufs)
+		default:
 			continue
 		}
-
-		if err := conn.WriteBuffers(bufs); err != nil {
+		if err != nil {
 			return err
 		}
+
 		l.drained.Signal()
 		bufs = bufs[:0]
 		bytes = 0

@@ -81,16 +81,19 @@ func (c Config) withDefaults() (Config, error) {
 
 // Transport connects a node to its peers.
 type Transport struct {
-	cfg      Config
-	ctx      context.Context
-	cancel   context.CancelFunc
-	wg       sync.WaitGroup
-	listener net.Listener
+	cfg       Config
+	ctx       context.Context
+	cancel    context.CancelFunc
+	wg        sync.WaitGroup
+	listener  net.Listener
+	busyBytes int // defaultBusyBytes, except in tests
 	// peers is replaced as a whole, with mu held.
 	peers atomic.Pointer[map[uint64]*peer]
 
-	rejectedUnknown atomic.Bool  // see RejectedUnknown
-	batchCalls      atomic.Int32 // calls of Together in progress
+	rejectedUnknown atomic.Bool   // see RejectedUnknown
+	batchCalls      atomic.Int32  // calls of Together in progress
+	maySplit        atomic.Bool   // see AllowSplitting
+	lastSideID      atomic.Uint64 // of the accepted side connections
 	// sentLarge is set, and wakeWatch signaled, when a message needs a large packet; see watch.
 	sentLarge atomic.Bool
 	wakeWatch chan struct{}
@@ -115,6 +118,7 @@ func New(cfg Config, ln net.Listener) (*Transport, error) {
 	t := &Transport{
 		cfg:       cfg,
 		listener:  ln,
+		busyBytes: defaultBusyBytes,
 		wakeWatch: make(chan struct{}, 1),
 		groups:    make(map[uint64]*Group),
 	}
