@@ -669,6 +669,11 @@ func (c *Core) mayCampaign() bool {
 // It accepts fewer than all when too many bytes are in flight. An accepted entry may still be lost
 // if this replica loses leadership (LeaderLost). The log takes ownership of the slices.
 func (c *Core) Propose(now int64, data [][]byte) (int, error) {
+	return c.propose(now, data, nil /* prepared */)
+}
+
+// propose is like Propose, and uses up the prepared checksums of the entries that it accepts.
+func (c *Core) propose(now int64, data [][]byte, prepared preparedSums) (int, error) {
 	c.now = now
 	if !c.Leads() {
 		return 0, ErrNotLeader
@@ -690,10 +695,14 @@ func (c *Core) Propose(now int64, data [][]byte) (int, error) {
 	}
 
 	// afterStep hands the checksums to the log and to the followers, along with the entries.
-	c.outbox.sums.compute(data[:taken])
+	c.outbox.sums.compute(data[:taken], prepared)
 	c.afterStep()
 	return taken, nil
 }
+
+// HasProposals reports whether entries that Propose has accepted in this term are yet to be
+// applied.
+func (c *Core) HasProposals() bool { return c.proposedBytes > 0 }
 
 // nextBatch returns entries for as many of the first elements of data as fit into maxBytes, at
 // least one, and their total size.

@@ -3,6 +3,8 @@ package core
 import (
 	"container/heap"
 	"net/netip"
+
+	"holdfast/internal/storage/wal"
 )
 
 // FairQueue holds the proposals that Raft has no capacity for yet. It shares capacity among senders
@@ -19,6 +21,7 @@ type FairQueue struct {
 	virtualNow   uint64                // virtual finish time of the last dequeued entry
 	entriesAdded uint64
 	bulkSender   netip.Addr // sender of the last large entry
+	sums         preparedSums
 }
 
 // fairEntry is a queued entry. A sender's entries lie end to end on a virtual time axis measured in
@@ -58,6 +61,17 @@ func (q *FairQueue) Len() int { return len(q.waiting) }
 // Drop discards all queued entries.
 func (q *FairQueue) Drop() { *q = FairQueue{Sender: q.Sender} }
 
+// AddSums supplies the results of SumsFor for entries of the next call of Propose. Checksums that
+// are not supplied are computed when Raft accepts their entries.
+func (q *FairQueue) AddSums(sums wal.Sums) {
+	if q.sums == nil {
+		q.sums = make(preparedSums)
+	}
+	for _, sum := range sums {
+		q.sums[&sum.Data[0]] = sum
+	}
+}
+
 // Propose adds entries to the queue and passes as many to Raft as it has capacity for. It returns
 // the number of bytes that Raft accepted.
 func (q *FairQueue) Propose(core *Core, now int64, entries [][]byte) (bytes int64) {
@@ -76,7 +90,7 @@ func (q *FairQueue) Propose(core *Core, now int64, entries [][]byte) (bytes int6
 	// In the common case nothing is waiting, and Raft accepts everything. The errors of Propose can
 	// be ignored: either a LeaderLost event follows, or the transfer ends and proposing resumes.
 	if len(q.waiting) == 0 {
-		taken, _ := core.Propose(now, entries)
+		taken, _ := core.propose(now, entries, q.sums)
 		q.add(entries[taken:])
 		return totalBytes(entries[:taken])
 	}
@@ -92,7 +106,7 @@ func (q *FairQueue) Propose(core *Core, now int64, entries [][]byte) (bytes int6
 		batch[i] = next[i].entry
 	}
 
-	taken, _ := core.Propose(now, batch)
+	taken, _ := core.propose(now, batch, q.sums)
 	for _, refused := range next[taken:] {
 		q.put(refused)
 	}

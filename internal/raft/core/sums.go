@@ -16,10 +16,30 @@ const minChecksumBytes = 128 << 10
 // checksums holds the known checksums of large entries.
 type checksums struct{ wal.Sums }
 
-// compute caches the checksums of the proposed entries until the end of the current call.
-func (cs *checksums) compute(data [][]byte) {
+// SumsFor returns the checksum that proposing data needs, if any, for FairQueue.AddSums. It lets a
+// driver do that work without holding up the Core.
+func SumsFor(data []byte) (sums wal.Sums) {
+	if len(data) >= minChecksumBytes {
+		sums.Compute(data)
+	}
+	return sums
+}
+
+// preparedSums holds the checksums of waiting proposals, by the address of their data.
+type preparedSums map[*byte]wal.Sum
+
+// compute caches the checksums of the proposed entries until the end of the current call. It takes
+// them out of prepared if they are there, because their buffers are going to be reused.
+func (cs *checksums) compute(data [][]byte, prepared preparedSums) {
 	for _, payload := range data {
-		if len(payload) >= minChecksumBytes {
+		if len(payload) < minChecksumBytes {
+			continue
+		}
+
+		if sum, ok := prepared[&payload[0]]; ok {
+			delete(prepared, &payload[0])
+			cs.Sums = append(cs.Sums, sum)
+		} else {
 			cs.Compute(payload)
 		}
 	}

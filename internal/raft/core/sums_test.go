@@ -50,3 +50,21 @@ func TestSumsTravel(t *testing.T) {
 		})
 	}
 }
+
+// TestPreparedSums checks that a prepared checksum is not computed again, and that it does not
+// apply to the next entry in the same buffer.
+func TestPreparedSums(t *testing.T) {
+	data := make([]byte, minChecksumBytes)
+	prepared := SumsFor(data)
+	data[0]++
+
+	var queue FairQueue
+	queue.AddSums(prepared)
+	for i, want := range []uint32{prepared[0].CRC, SumsFor(data)[0].CRC} {
+		lead := calm(t, 1, 2).leader() // Its window has room for only one such entry.
+		queue.Propose(lead.core, lead.clock(), [][]byte{data})
+		if got, _ := lead.core.Take().Appends[0].Sums.Of(data); got != want {
+			t.Errorf("entry %d has the checksum %x, want %x", i, got, want)
+		}
+	}
+}

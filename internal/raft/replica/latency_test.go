@@ -33,6 +33,8 @@ type cloudDisk struct {
 	vfs.FS
 	slow    atomic.Bool
 	flushes atomic.Int64
+	// batches counts the messages with entries that the disk's member has sent.
+	batches atomic.Int64
 
 	mu   sync.Mutex
 	idle time.Time // when the transfers so far will be done
@@ -191,6 +193,9 @@ func cloudGroup(t *testing.T, clients int, buffering bool) (propose func(entry [
 		for d := range network.queue {
 			time.Sleep(time.Until(d.due))
 			for _, m := range d.msgs {
+				if len(m.Entries) > 0 {
+					disks[m.From-1].batches.Add(1)
+				}
 				replicas[m.To-1].Receive([]raftpb.Message{m})
 			}
 		}
@@ -271,4 +276,28 @@ func TestLatencyInCloud(t *testing.T) {
 			})
 		})
 	}
+}
+
+// TestOneMessageForEachWrite checks that small entries which arrive at any time are sent to each
+// follower in the same batches in which the leader writes them.
+func TestOneMessageForEachWrite(t *testing.T) {
+	now := time.Now()
+	synctest.Test(t, func(t *testing.T) {
+		time.Sleep(time.Until(now)) // ticks count from the start of the process
+		const clients, followers = 1000, 2
+		propose, disk := cloudGroup(t, clients, false /* buffering */)
+
+		var wg sync.WaitGroup
+		for client := range uint16(clients) {
+			wg.Go(func() { propose(binary.BigEndian.AppendUint16(nil, client)) })
+			time.Sleep(cloudFlush / 17)
+		}
+		wg.Wait()
+
+		// Ticks start a few more batches.
+		messages := disk.batches.Load() / followers
+		if writes := disk.flushes.Load(); messages > writes*5/4 {
+			t.Errorf("a follower got %d messages for %d writes, want about one for each", messages, writes)
+		}
+	})
 }

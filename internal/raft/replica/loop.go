@@ -242,7 +242,9 @@ func (r *Replica) processInbox() {
 		f(now)
 	}
 
-	r.propose(now)
+	if !r.batchesProposals(&input) {
+		r.propose(now)
+	}
 	r.dispatch(now)
 	r.unwritten.advance(receivedBytes, len(input.appended), r.pendingAppends.Load())
 	if news {
@@ -257,14 +259,28 @@ func (r *Replica) call(f func(now int64)) {
 	r.tryIteration()
 }
 
+// batchesProposals reports whether an iteration leaves new proposals to the end of the log write in
+// progress, as onProposal does. Each batch causes several iterations, for its acknowledgments and
+// its apply. If each of those started another batch, batches would shrink until the loop was never
+// idle.
+func (r *Replica) batchesProposals(input *iteration) bool {
+	stillWriting := len(input.appended) == 0 && r.pendingAppends.Load() > 0
+	// A call may start a leadership transfer, which must find the accepted proposals in the log.
+	if !stillWriting || input.tick || len(input.calls) > 0 {
+		return false
+	}
+	return r.fairQueue.Len() == 0 && r.proposals.waitingBytes() <= core.SmallBytes
+}
+
 // propose passes as many proposals to Raft as it has capacity for.
 func (r *Replica) propose(now int64) {
-	entries := r.proposals.take()
+	entries, sums := r.proposals.take()
 	if len(entries) == 0 && r.fairQueue.Len() == 0 {
 		return
 	}
 
 	// Proposals count against Config.QueueBytes until Raft has accepted them.
+	r.fairQueue.AddSums(sums)
 	freed := r.fairQueue.Propose(r.core, now, entries)
 	r.proposals.release(freed)
 	r.hasQueuedProposals.Store(r.fairQueue.Len() > 0)
@@ -333,6 +349,7 @@ func (r *Replica) publishState() {
 	}
 
 	r.diskLatency.Store(r.core.DiskLatency())
+	r.replicating.Store(r.core.HasProposals())
 	r.quiescent.Store(r.core.Quiescent())
 	r.timing.publish(r.core)
 	if _, index := r.core.Conf(); index != r.votersIndex {

@@ -133,8 +133,8 @@ func TestProposalsWaitForSpace(t *testing.T) {
 
 	result := make(chan error)
 	go func() { result <- queue.add(ctx, make([]byte, 1)) }()
-	if n := len(queue.take()); n != 1 {
-		t.Fatalf("%d proposals are in the queue, want 1", n)
+	if list, _ := queue.take(); len(list) != 1 {
+		t.Fatalf("%d proposals are in the queue, want 1", len(list))
 	}
 	queue.release(20)
 	if err := <-result; err != nil {
@@ -146,8 +146,8 @@ func TestProposalsWaitForSpace(t *testing.T) {
 	if err := <-result; !errors.Is(err, core.ErrNotLeader) {
 		t.Fatalf("a waiter of a queue that closes gets %v, want ErrNotLeader", err)
 	}
-	if n := len(queue.take()); n != 0 {
-		t.Errorf("%d proposals are left after close, want 0", n)
+	if list, _ := queue.take(); len(list) != 0 {
+		t.Errorf("%d proposals are left after close, want 0", len(list))
 	}
 
 	queue.close(ErrStopped)
@@ -181,7 +181,8 @@ func TestProposalsWaitInOrder(t *testing.T) {
 		}
 
 		var marks []byte
-		for _, entry := range queue.take() {
+		list, _ := queue.take()
+		for _, entry := range list {
 			marks = append(marks, entry[0])
 		}
 		if want := []byte{0, count, 1, 2, 3, 4, 5, 6, 7}; !bytes.Equal(marks, want) {

@@ -7,6 +7,7 @@ import (
 
 	"holdfast/internal/base/wait"
 	"holdfast/internal/raft/core"
+	"holdfast/internal/storage/wal"
 )
 
 // proposals is the queue of entries waiting for the run loop. It is open while this replica is the
@@ -22,6 +23,7 @@ type proposals struct {
 	// waiting for space from being accepted in a later term.
 	closeCount uint64
 	list       [][]byte
+	sums       wal.Sums      // of the large entries in list
 	bytes      int64         // accepted and not yet released, including entries already taken from list
 	spaceFreed chan struct{} // closed, and replaced, when bytes shrinks or the queue closes
 	// Proposals wait for space in two lines, so that small ones do not wait behind large ones. Only
@@ -37,6 +39,9 @@ func (p *proposals) add(ctx context.Context, data []byte) error {
 	p.mu.Lock()
 	closesAtStart := p.closeCount
 	p.mu.Unlock()
+
+	// The proposer has the data in its processor's cache, and holds up nobody else.
+	sums := core.SumsFor(data)
 
 	var leftLine chan struct{} // nil until the proposal has to wait
 	defer func() {
@@ -61,6 +66,7 @@ func (p *proposals) add(ctx context.Context, data []byte) error {
 		if fits {
 			p.bytes += int64(len(data))
 			p.list = append(p.list, data)
+			p.sums = append(p.sums, sums...)
 			waiting := p.bytes
 			p.mu.Unlock()
 			p.wake(waiting)
@@ -93,13 +99,29 @@ func (p *proposals) lineUpLocked(size int, left chan struct{}) (previous chan st
 	return previous
 }
 
-// take returns the queued entries. Their bytes count against the limit until release.
-func (p *proposals) take() [][]byte {
+// take returns the queued entries and their checksums. Their bytes count against the limit until
+// release.
+func (p *proposals) take() ([][]byte, wal.Sums) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	list := p.list
-	p.list = nil
-	return list
+	sums := p.sums
+	if len(list) == 0 {
+		return nil, nil
+	}
+
+	// The next batch is likely to be as long as this one.
+	p.list = make([][]byte, 0, len(list))
+	p.sums = nil
+	return list, sums
+}
+
+// waitingBytes returns the size of the entries that Raft has not accepted yet.
+func (p *proposals) waitingBytes() int64 {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.bytes
 }
 
 // release frees n bytes of queue space.
@@ -148,6 +170,7 @@ func (p *proposals) close(reason error) {
 	}
 
 	p.list = nil
+	p.sums = nil
 	p.bytes = 0
 	p.wakeWaitersLocked()
 }

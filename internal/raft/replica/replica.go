@@ -249,6 +249,7 @@ type Replica struct {
 	servingTerm atomic.Uint64
 	missedTicks atomic.Uint64
 	quiescent   atomic.Bool     // Core.Quiescent as of the last iteration
+	replicating atomic.Bool     // Core.HasProposals as of the last iteration
 	diskLatency atomic.Int64    // see DiskLatency
 	timing      publishedTiming // as of the last iteration; never nil
 	floor       core.Timing     // the last floor that Ticks has passed on; only Ticks uses it
@@ -533,16 +534,18 @@ func (r *Replica) Propose(ctx context.Context, data []byte) error {
 func (r *Replica) HasQueuedProposals() bool { return r.hasQueuedProposals.Load() }
 
 // onProposal decides when to process a new proposal. waiting is the total size of the waiting
-// proposals. If no append is in progress, running an iteration immediately is fastest. Otherwise
-// the proposals must wait for the disk anyway, so they are batched until the write finishes. The
-// exception is a large backlog, which followers should start receiving now.
+// proposals. In an idle group, running an iteration immediately is fastest. In a busy one, the
+// proposer probably has further requests, which can join this one while the run loop wakes up.
+// During an append, the proposals must wait for the disk anyway, so they are batched until the
+// write finishes. The exception is a large backlog, which followers should start receiving now.
 func (r *Replica) onProposal(waiting int64) {
+	writing := r.pendingAppends.Load() > 0
 	switch {
-	case r.pendingAppends.Load() == 0:
+	case !writing && !r.replicating.Load():
 		// If an iteration is running already, the changed count makes it schedule another.
 		r.inbox.puts.Add(1)
 		r.tryIteration()
-	case waiting > core.SmallBytes:
+	case !writing || waiting > core.SmallBytes:
 		r.inbox.signal()
 	}
 }
