@@ -52,8 +52,19 @@ func (l *closeList) encode(e *xdr.Encoder) {
 	e.Uint64(l.doubtBelow)
 }
 
+// itemBytes returns how much longer the encoding of l is than that of an empty list.
+func (l *closeList) itemBytes() int {
+	size := len(l.counters) * hyperBytes
+	for i := range l.replies {
+		size += emptyReplyBytes + len(l.replies[i].reply)
+	}
+	return size
+}
+
 func decodeCloses(d *xdr.Decoder) (closes closeList) {
-	for range d.Count(maxCloses, hyperBytes) {
+	count := d.Count(maxCloses, hyperBytes)
+	closes.counters = slices.Grow(closes.counters, count)
+	for range count {
 		closes.counters = append(closes.counters, d.Uint64())
 	}
 	closes.replies = decodeReplies(d)
@@ -160,9 +171,18 @@ func (u *unloggedOpens) listCloses(superseded slotID, match func(*unloggedClose)
 			continue
 		}
 
+		// A busy client's entries each carry many CLOSEs, so the lists should not grow in steps.
+		expected := min(len(u.closes)-i, maxClosesPerClient)
+		if closes.counters == nil {
+			closes.counters = make([]uint64, 0, expected)
+		}
 		closes.counters = append(closes.counters, closed.counter)
+
 		record := u.slots[closed.slot.session][closed.slot.slot]
 		if record.answers(closed.seq) && closed.slot != superseded {
+			if closes.replies == nil {
+				closes.replies = make([]settledReply, 0, expected)
+			}
 			closes.replies = append(closes.replies, settledReply{slotID: closed.slot, slotRecord: record})
 		}
 	}

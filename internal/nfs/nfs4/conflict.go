@@ -36,6 +36,9 @@ func (f *Leader) Conflict(req *volume.Request, sum *Summary, program volume.Chan
 	if !f.program.delegated.Load() && !f.opens.offering.Load() {
 		return nil
 	}
+	if _, isNFS4 := program.(*Program); isNFS4 && onlyWrites(req) {
+		return nil
+	}
 
 	conflict := Conflict{leader: f, client: sum.client()}
 	var toRecall []schema.Ino
@@ -80,6 +83,17 @@ func (f *Leader) Conflict(req *volume.Request, sum *Summary, program volume.Chan
 		}
 	}
 	return &conflict
+}
+
+// onlyWrites reports whether a compound has no mutating operation other than WRITE. Program.Changes
+// lists no file for such a compound, so it need not wait for the volume's lock.
+func onlyWrites(req *volume.Request) bool {
+	only := true
+	walk(req, func(op uint32, info *opInfo, _ *opArgs) bool {
+		only = op == opnumWrite || info.flags&opMutates == 0
+		return only
+	})
+	return only
 }
 
 // Wait returns when the conflict is resolved, or after MaxConflictWait.

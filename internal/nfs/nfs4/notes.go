@@ -72,8 +72,11 @@ func (n *Notes) Encode() []byte {
 		return nil
 	}
 
+	const emptyBytes = 36 // with the flags, and all lists empty
+	buf := slices.Grow(n.buf[:0], emptyBytes+len(n.Settled)*hyperBytes+n.closes.itemBytes())
+
 	var e xdr.Encoder
-	e.Reset(locks.AppendSettled(n.buf[:0], n.Settled))
+	e.Reset(locks.AppendSettled(buf, n.Settled))
 	e.Uint32(n.SeqFlags)
 	e.Uint32(n.recommendation())
 	e.Bool(n.Unlogged)

@@ -103,8 +103,6 @@ func (f *Leader) Prepare(
 	sum.Notes.Unlogged = false
 	sum.Notes.Settled = nil
 
-	var keys []fenceKey
-	denies := false
 	willBeProposed := program != nil
 	if willBeProposed {
 		if sum.namesV40Client() {
@@ -115,22 +113,31 @@ func (f *Leader) Prepare(
 		if sum.copyBytes > 0 {
 			f.vol.Peek(func(tx *volume.Tx) { sum.Notes.source = f.program.readCopySource(tx, req, sum.copyBytes) })
 		}
-		keys, denies = f.predictFences(req, sum, program)
 	}
-
-	// The CLOSEs are listed last, once the fences keep further ones from bypassing the log.
-	unlogged := f.opens
-	if _, isNFS4 := program.(*Program); isNFS4 {
-		defer unlogged.carryCloses(sum, keys)
-	}
-	dependsOnOpens := len(keys) > 0 || len(sum.stateUses) > 0 || sum.destroyedClient != 0
-	if !dependsOnOpens {
+	namesOpens := len(sum.stateUses) > 0 || sum.destroyedClient != 0
+	if !willBeProposed && !namesOpens {
 		return nil, nil
 	}
 
+	// The CLOSEs are listed last, once the fences keep further ones from bypassing the log.
+	var keys []fenceKey
+	unlogged := f.opens
+	if _, isNFS4 := program.(*Program); isNFS4 {
+		defer func() { unlogged.carryCloses(sum, keys) }()
+	}
+
+	// One Peek does everything, because each may have to wait for a batch of entries to be applied.
 	ready := true
 	f.vol.Peek(func(tx *volume.Tx) {
 		uses, adoptions := f.inspectUses(tx, req, sum)
+		denies := false
+		if willBeProposed {
+			keys, denies = predictFences(tx, req, sum, program)
+		}
+		if len(keys) == 0 && !namesOpens {
+			return
+		}
+
 		if !tx.Hold() {
 			return // Peek calls this function again.
 		}
@@ -169,42 +176,50 @@ func (f *Leader) Prepare(
 		return nil, retry
 	}
 
-	release = func() {
-		unlogged.mu.Lock()
-		defer unlogged.mu.Unlock()
-		unlogged.releaseFences(keys)
+	return unlogged.releaser(keys), nil
+}
+
+// releaser returns a function that locks u and calls releaseFences.
+func (u *unloggedOpens) releaser(keys []fenceKey) func() {
+	return func() {
+		u.mu.Lock()
+		defer u.mu.Unlock()
+		u.releaseFences(keys)
 	}
-	return release, nil
 }
 
 // predictFences returns the keys of the opens that a request will look for in the table, and
 // whether it asks for a share reservation.
-func (f *Leader) predictFences(
-	req *volume.Request, sum *Summary, program volume.Previewer,
+func predictFences(
+	tx *volume.Tx, req *volume.Request, sum *Summary, program volume.Previewer,
 ) (keys []fenceKey, denies bool) {
-	f.vol.Peek(func(tx *volume.Tx) {
-		// Peek may call this function more than once.
-		keys = keys[:0]
-		denies = false
+	v4, isNFS4 := program.(*Program)
+	if !isNFS4 {
+		// This variable escapes to the heap, which the one below does not.
+		var predicted fencePrediction
+		program.Preview(tx, req, predicted.addFile)
+		return predicted.keys, predicted.denies
+	}
 
-		fenceFile := func(inode *schema.Inode, deny bool) {
-			keys = append(keys, fenceKey{ino: inode.Ino})
-			denies = denies || deny
-		}
-		fenceOwner := func(ino schema.Ino, owner []byte) {
-			// An NFSv4.0 client has no session, and no unlogged opens.
-			if client := sum.client(); client != 0 {
-				keys = append(keys, fenceKey{ino: ino, client: client, owner: locks.TagOf(owner)})
-			}
-		}
-
-		if v4, ok := program.(*Program); ok {
-			v4.preview(tx, req, fenceFile, fenceOwner)
-		} else {
-			program.Preview(tx, req, fenceFile)
+	var predicted fencePrediction
+	v4.preview(tx, req, predicted.addFile, func(ino schema.Ino, owner []byte) {
+		// An NFSv4.0 client has no session, and no unlogged opens.
+		if client := sum.client(); client != 0 {
+			predicted.keys = append(predicted.keys, fenceKey{ino: ino, client: client, owner: locks.TagOf(owner)})
 		}
 	})
-	return keys, denies
+	return predicted.keys, predicted.denies
+}
+
+// fencePrediction collects the results of predictFences.
+type fencePrediction struct {
+	keys   []fenceKey
+	denies bool
+}
+
+func (p *fencePrediction) addFile(inode *schema.Inode, denies bool) {
+	p.keys = append(p.keys, fenceKey{ino: inode.Ino})
+	p.denies = p.denies || denies
 }
 
 // eachOfClient calls fn for each unlogged open of a client.

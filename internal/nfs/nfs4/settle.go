@@ -66,9 +66,13 @@ func encodeReplies(e *xdr.Encoder, replies []settledReply) {
 	}
 }
 
+// emptyReplyBytes is the encoded size of a settledReply, apart from the reply itself.
+const emptyReplyBytes = 32
+
 func decodeReplies(d *xdr.Decoder) (replies []settledReply) {
-	const minReplyBytes = 32
-	for range d.Count(maxListed, minReplyBytes) {
+	count := d.Count(maxListed, emptyReplyBytes)
+	replies = slices.Grow(replies, count)
+	for range count {
 		var settled settledReply
 		copy(settled.session[:], d.Fixed(len(state.SessionID{})))
 		settled.slot = d.Uint32()
