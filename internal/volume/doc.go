@@ -22,8 +22,9 @@
 // batch of entries, and has a Program run each call on a Tx. The Tx collects changes in memory,
 // where its own reads see them. They are then staged in the store atomically, together with the
 // applied index, and become visible to readers. Finish writes the file data without the lock, and
-// only then may the reply be sent. A reader that needs such data sooner waits for it
-// (txn/backlog.go).
+// only then may the reply be sent. A reader that needs such data sooner takes it from the entry
+// (txn/backlog.go). A reader that meets newer data than its records notices by the checksum, and
+// reads again.
 //
 // # Crashes
 //

@@ -9,6 +9,7 @@ import (
 	"holdfast/internal/storage/store"
 	"holdfast/internal/volume/content"
 	"holdfast/internal/volume/schema"
+	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/rpc/rpctest"
 	"holdfast/internal/wire/xdr"
 )
@@ -27,19 +28,17 @@ func (s *site) execute(log []logged) {
 	check(s.t, s.v.Execute(first, entries, func([]byte) bool { return true }))
 }
 
-// laggingSite returns a replica with two files, of which the first has an unfinished overwrite.
-func laggingSite(t *testing.T) (node *site, written, other schema.Ino) {
+// laggingSite returns a replica with a file that has an unfinished overwrite.
+func laggingSite(t *testing.T) (node *site, written schema.Ino) {
 	leader := newSite(t)
 	written = leader.create("written")
-	other = leader.create("other")
 	leader.ok(leader.write(written, 0, oldBlocks, false /* bulk */))
-	leader.ok(leader.write(other, 0, oldBlocks, false /* bulk */))
 
 	node = newSite(t)
 	node.follow(leader.log, leader.v.Applied())
 	leader.ok(leader.write(written, 0, newBlocks, false /* bulk */))
 	node.execute(leader.log)
-	return node, written, other
+	return node, written
 }
 
 var oldBlocks, newBlocks = noise(1, 2*content.BlockBytes), noise(2, 2*content.BlockBytes)
@@ -53,22 +52,59 @@ func (s *site) wantObject(ino schema.Ino, want []byte, after string) {
 	}
 }
 
-func TestOnlyReadsOfNewBlocksWaitForThem(t *testing.T) {
-	node, written, other := laggingSite(t)
-	node.wantData(other, 0, oldBlocks)
-	node.wantObject(written, oldBlocks, "a read of another file")
+// On a full disk, the writes would wait for space.
+func TestReadsDoNotWaitForWrites(t *testing.T) {
+	const block = content.BlockBytes
+	leader := newSite(t)
+	ino := leader.create("f")
+	leader.ok(leader.write(ino, 0, oldBlocks, false /* bulk */))
+	node := newSite(t)
+	node.follow(leader.log, leader.v.Applied())
 
-	node.wantData(written, 0, newBlocks)
+	for _, change := range []func() nfsstatus.Status{
+		func() nfsstatus.Status { return leader.write(ino, block, newBlocks[:block+10], false /* bulk */) },
+		func() nfsstatus.Status { return leader.write(ino, 2*block+10, []byte("append"), false /* bulk */) },
+		func() nfsstatus.Status { return leader.truncate(ino, block) },
+		func() nfsstatus.Status { return leader.write(ino, block+100, []byte("in a hole"), false /* bulk */) },
+		func() nfsstatus.Status { return leader.write(ino, 3*block, newBlocks, true /* bulk */) },
+	} {
+		leader.ok(change())
+		node.execute(leader.log)
+
+		want, _, err := leader.read(ino, 0, 8*block)
+		check(t, err)
+		node.wantData(ino, 0, want)
+		node.wantData(ino, block-1, want[block-1:])
+		node.wantObject(ino, oldBlocks, "a read")
+	}
+}
+
+func TestCheckpointSweepsWithoutWaitingForWrites(t *testing.T) {
+	leader := newSite(t)
+	ino := leader.create("f")
+	leader.ok(leader.write(ino, 0, oldBlocks, false /* bulk */))
+	leader.ok(leader.write(leader.create("packed"), 0, oldBlocks, true /* bulk */))
+	leader.remove("packed")
+	node := newSite(t)
+	node.follow(leader.log, leader.v.Applied())
+
+	leader.ok(leader.write(ino, 0, newBlocks, false /* bulk */))
+	node.execute(leader.log)
+	node.sweep()
+	node.wantObject(ino, oldBlocks, "a sweep")
+	if got := node.hostBytes(); got != uint64(len(oldBlocks)) {
+		t.Errorf("the objects take %d bytes, want %d", got, len(oldBlocks))
+	}
 }
 
 func TestFinishWritesData(t *testing.T) {
-	node, written, _ := laggingSite(t)
+	node, written := laggingSite(t)
 	check(t, node.v.Finish(node.v.Applied()))
 	node.wantObject(written, newBlocks, "Finish")
 }
 
 func TestCheckpointStopsShortOfUnwrittenData(t *testing.T) {
-	node, written, _ := laggingSite(t)
+	node, written := laggingSite(t)
 	node.checkpoint()
 	node.wantObject(written, oldBlocks, "a checkpoint, which must not wait for a full disk")
 
@@ -109,13 +145,15 @@ func TestReservationIsNotPostponed(t *testing.T) {
 	}
 }
 
-func TestFailedWriteIsNeitherReadNorLost(t *testing.T) {
-	node, written, _ := laggingSite(t)
+func TestFailedWriteIsReportedAndRedone(t *testing.T) {
+	node, written := laggingSite(t)
 	fault := errors.New("disk on fire")
 	node.v.base.Store = &failingStore{Store: node.mem, err: fault}
 
-	if _, _, err := node.read(written, 0, len(newBlocks)); !errors.Is(err, store.ErrNotWritten) {
-		t.Errorf("reading: got %v, want %v", err, store.ErrNotWritten)
+	span := content.Range{File: uint64(written), First: 0, End: 1}
+	_, _, err := node.v.Blocks.ReadBlocks(span, content.Disk, make([]byte, content.BlockBytes))
+	if !errors.Is(err, store.ErrNotWritten) {
+		t.Errorf("verifying: got %v, want %v", err, store.ErrNotWritten)
 	}
 	node.v.base.Store = node.mem
 	if err := node.v.Finish(node.v.Applied()); !errors.Is(err, fault) {
