@@ -73,7 +73,8 @@ func TestPrintQueue(t *testing.T) {
 		"their ratio":              "| write-64, writes | 5.00 |",
 		"the baseline":             "| write-64, writes | 0.25 of write-1 | - |",
 		"the allocations":          "| write-64, writes | 30 | - |",
-		"one sender and apply":     "| 40 | - | 50 |",
+		"one of two senders":       "| - | 40 | - |",
+		"apply":                    "| - | 50 | - |",
 		"the slowest serial stage": "| 70 | 300 | 1.25 |",
 	} {
 		if !strings.Contains(out.String(), want) {
