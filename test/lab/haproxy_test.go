@@ -45,16 +45,22 @@ backend nodes
 			n.Name, n.Addr, forwardPort)
 	}
 
-	file := filepath.Join(lab.Dir, "haproxy.cfg")
-	if err := os.WriteFile(file, []byte(config.String()), 0o644); err != nil {
+	runHaproxy(t, lab, "balancer", balancerAddr, config.String())
+}
+
+// runHaproxy runs haproxy on a new machine, and waits until it listens on forwardPort.
+func runHaproxy(t *testing.T, lab *Lab, name, addr, config string) {
+	t.Helper()
+	file := filepath.Join(lab.Dir, name+".cfg")
+	if err := os.WriteFile(file, []byte(config), 0o644); err != nil {
 		t.Fatal(err)
 	}
 
-	netns, err := lab.Net.AddNode("balancer", balancerAddr)
+	netns, err := lab.Net.AddNode(name, addr)
 	if err != nil {
 		t.Fatal(err)
 	}
-	haproxy, err := startProcess(lab.spawn, netns, "haproxy", filepath.Join(lab.Dir, "haproxy.log"), "haproxy", "-db",
+	haproxy, err := startProcess(lab.spawn, netns, "haproxy", filepath.Join(lab.Dir, name+".log"), "haproxy", "-db",
 		"-f", file)
 	if err != nil {
 		t.Fatal(err)
@@ -63,7 +69,7 @@ backend nodes
 
 	ctx, cancel := context.WithTimeout(t.Context(), longWait)
 	defer cancel()
-	if err := lab.AwaitPort(ctx, haproxy, fmt.Sprintf("%s:%d", balancerAddr, forwardPort)); err != nil {
+	if err := lab.AwaitPort(ctx, haproxy, fmt.Sprintf("%s:%d", addr, forwardPort)); err != nil {
 		t.Fatal(err)
 	}
 }

@@ -60,3 +60,7 @@ const SplitFrames = release11
 // AdaptiveTiming lets leases grow and shrink, and lets the tick be changed. Release 1.0 grants only
 // leases of one length, and would not wait out a longer one after a restart.
 const AdaptiveTiming = release11
+
+// PromptRevocation ends a writer's wait for a delegation before the holder's lease has expired, if
+// the holder is dead or has never received the delegation.
+const PromptRevocation = release11

@@ -2,6 +2,7 @@ package locks
 
 import (
 	"cmp"
+	"iter"
 	"maps"
 	"slices"
 	"time"
@@ -19,9 +20,9 @@ import (
 // because they save too few requests.
 //
 // The holder may have locked the file locally, so only a conflicting request revokes a delegation,
-// and only when it could also revoke an ordinary lock: the holder is a courtesy client, or has left
-// a recall unanswered for a full lease. The leader determines both conditions by its clock (package
-// nfs4) and records them with commands.
+// and only if the holder is a courtesy client or the delegation is overdue: its holder has not
+// returned it for a full lease, or has shown no sign of life since the recall. The leader
+// determines these conditions by its clock (package nfs4) and records them with commands.
 
 const (
 	delegationBytes = 640 // plus the file handle
@@ -71,6 +72,7 @@ type delegation struct {
 	// overdue is true if the recall was not answered in time, so that a conflicting request revokes
 	// the delegation.
 	overdue bool
+	silent  bool // it is overdue because of MarkSilent
 	offered bool // see offered.go
 }
 
@@ -185,8 +187,8 @@ func (t *Delegations) BreakDelegations(
 		switch {
 		case delegation.client.id == requester:
 			continue
-		case delegation.client.Lapsed():
-			// A courtesy client's address is penalized only if it has left a recall unanswered.
+		case delegation.client.Lapsed(), delegation.silent:
+			// An absent client's address is penalized only if it has left a recall unanswered.
 			if delegation.phase == recalled {
 				t.penalizeHost(kv, delegation.client.host, now)
 			}
@@ -245,6 +247,7 @@ func (t *Delegations) MarkOverdue(kv KV, id uint64) {
 	}
 
 	delegation.overdue = true
+	t.anyEnded = true // It no longer holds up a request.
 	t.records.putDelegation(kv, delegation)
 }
 
@@ -257,6 +260,7 @@ func (t *Delegations) renewRecalls(kv KV, client *Client) {
 		}
 		if delegation.overdue {
 			delegation.overdue = false
+			delegation.silent = false
 			t.records.putDelegation(kv, delegation)
 		}
 	}
@@ -447,9 +451,12 @@ func (t *Delegations) ForgetRevoked(kv KV, id uint64) {
 
 // Recalls returns the recalled and revoked delegations, sorted by ID. Revoked opens and locks
 // appear as revoked delegations; see Delegations.keepRevokedStateID.
-func (t *Delegations) Recalls() []Recall {
-	recalls := make([]Recall, 0, len(t.recalls))
-	for _, delegation := range slices.SortedFunc(maps.Values(t.recalls), compareDelegations) {
+func (t *Delegations) Recalls() []Recall { return describeRecalls(maps.Values(t.recalls)) }
+
+func describeRecalls(delegations iter.Seq[*delegation]) []Recall {
+	sorted := slices.SortedFunc(delegations, compareDelegations)
+	recalls := make([]Recall, 0, len(sorted))
+	for _, delegation := range sorted {
 		recall := Recall{
 			ID:       delegation.id,
 			Client:   delegation.client.id,
@@ -755,6 +762,7 @@ func (t *Delegations) clearRecentRecall(kv KV, ino schema.Ino) {
 const (
 	overdueBit = 1 << 31
 	offeredBit = 1 << 30
+	silentBit  = 1 << 29 // needs clusterversion.PromptRevocation
 )
 
 func (t *recordWriter) putDelegation(kv KV, delegation *delegation) {
@@ -764,6 +772,9 @@ func (t *recordWriter) putDelegation(kv KV, delegation *delegation) {
 	}
 	if delegation.offered {
 		phaseAndFlags |= offeredBit
+	}
+	if delegation.silent {
+		phaseAndFlags |= silentBit
 	}
 
 	ino := schema.Ino(0)
@@ -787,7 +798,8 @@ func (l *loader) delegation(key []byte, d *xdr.Decoder) error {
 	delegation := &delegation{
 		id:      keyNumber(key),
 		client:  client,
-		phase:   phase(phaseAndFlags &^ (overdueBit | offeredBit)),
+		phase:   phase(phaseAndFlags &^ (overdueBit | offeredBit | silentBit)),
+		silent:  phaseAndFlags&silentBit != 0,
 		overdue: phaseAndFlags&overdueBit != 0,
 		offered: phaseAndFlags&offeredBit != 0,
 		handle:  d.String(MaxStoredBytes),

@@ -36,12 +36,36 @@ type backSlot struct {
 	seqIsExact bool
 }
 
+// callback is an operation for a client. The zero value sends only CB_SEQUENCE.
+type callback struct {
+	op []byte
+	// referring lists requests whose replies the client must have processed before it executes op.
+	// Until then it answers NFS4ERR_DELAY (RFC 8881 section 2.10.6.3).
+	referring []state.Call
+}
+
+// encodeReferring appends csa_referring_call_lists.
+func (c *callback) encodeReferring(e *xdr.Encoder, id state.SessionID) {
+	if len(c.referring) == 0 {
+		e.Uint32(0)
+		return
+	}
+
+	e.Uint32(1)
+	e.Fixed(id[:])
+	e.Uint32(uint32(len(c.referring)))
+	for _, call := range c.referring {
+		e.Uint32(call.Seq)
+		e.Uint32(call.Slot)
+	}
+}
+
 // call sends a CB_COMPOUND consisting of CB_SEQUENCE and op. If the slot's sequence number is
 // uncertain, call first probes for it with CB_SEQUENCE alone. Otherwise the client might answer a
 // used number with a cached reply, which would look as if it had executed op (RFC 8881 section
 // 2.10.6.1).
 func (b *backSlot) call(
-	ctx context.Context, conn BackChannel, id state.SessionID, info *state.SessionInfo, op []byte,
+	ctx context.Context, conn BackChannel, id state.SessionID, info *state.SessionInfo, op callback,
 ) ([]byte, error) {
 	select {
 	case b.busy <- struct{}{}:
@@ -52,7 +76,7 @@ func (b *backSlot) call(
 
 	for range maxSeqProbes {
 		// Without op, the compound is a probe.
-		var sent []byte
+		var sent callback
 		if b.seqIsExact {
 			sent = op
 		}
@@ -74,7 +98,7 @@ func (b *backSlot) call(
 			return nil, fmt.Errorf("%w: CB_SEQUENCE: %w", errCallbackRefused, seqStatus)
 		}
 
-		wasProbe := sent == nil
+		wasProbe := sent.op == nil
 		executed := !wasProbe && seqStatus == nfsstatus.OK
 		if !executed {
 			continue
@@ -88,17 +112,17 @@ func (b *backSlot) call(
 }
 
 // try sends the compound once. It returns the status of CB_SEQUENCE, the overall status, and the
-// result of op, which may be nil (RFC 8881 sections 19.2 and 20.9).
+// result of sent.op, which may be nil (RFC 8881 sections 19.2 and 20.9).
 func (b *backSlot) try(
-	ctx context.Context, conn BackChannel, id state.SessionID, info *state.SessionInfo, op []byte,
+	ctx context.Context, conn BackChannel, id state.SessionID, info *state.SessionInfo, sent callback,
 ) (seq, overall nfsstatus.Status, result []byte, err error) {
 	minor, auth := decodeCallbackSec(info.CBSec)
 	ops := uint32(1)
-	if len(op) > 0 {
+	if len(sent.op) > 0 {
 		ops++
 	}
 
-	e := xdr.NewEncoder(make([]byte, 0, 128+len(op)))
+	e := xdr.NewEncoder(make([]byte, 0, 128+len(sent.op)))
 	e.String("") // tag
 	e.Uint32(minor)
 	e.Uint32(0) // callback_ident
@@ -109,8 +133,8 @@ func (b *backSlot) try(
 	e.Uint32(0)                    // csa_slotid
 	e.Uint32(0)                    // csa_highest_slotid
 	e.Bool(false)                  // csa_cachethis
-	e.Uint32(0)                    // csa_referring_call_lists
-	e.Raw(op)
+	sent.encodeReferring(e, id)
+	e.Raw(sent.op)
 
 	reply, err := conn.Call(ctx, info.CBProgram, callbackVersion, cbProcCompound, &auth, e.Bytes())
 	if err != nil {

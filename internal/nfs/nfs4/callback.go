@@ -130,12 +130,14 @@ func (f *Leader) notifyLock(ctx context.Context, waiter *locks.Waiter) error {
 	op.Uint64(uint64(waiter.Client))
 	op.String(waiter.Owner)
 
-	_, err := f.call(ctx, waiter.Client, op.Bytes())
+	_, err := f.call(ctx, waiter.Client, op.Bytes(), false /* afterReplies */)
 	return err
 }
 
-// call sends a single-operation callback to a client and returns its nfs_cb_resop4.
-func (f *Leader) call(ctx context.Context, client locks.ClientID, op []byte) ([]byte, error) {
+// call sends a single-operation callback to a client and returns its nfs_cb_resop4. If
+// afterReplies is set, the client executes it only once it has the replies to all of its mutating
+// requests so far.
+func (f *Leader) call(ctx context.Context, client locks.ClientID, op []byte, afterReplies bool) ([]byte, error) {
 	id, conn, ok := f.leases.BackChannelOf(client)
 	if !ok {
 		return nil, errNoBackChannel
@@ -158,9 +160,14 @@ func (f *Leader) call(ctx context.Context, client locks.ClientID, op []byte) ([]
 		return nil, errNoBackChannel
 	}
 
+	sent := callback{op: op}
+	if afterReplies {
+		f.vol.View(func(*volume.Tx) { sent.referring = f.leases.LastMutations(f.program.sessions, id) })
+	}
+
 	ctx, cancel := context.WithTimeout(ctx, callbackTimeout)
 	defer cancel()
-	return session.back.call(ctx, conn, id, &info, op)
+	return session.back.call(ctx, conn, id, &info, sent)
 }
 
 // callNull calls a client's CB_NULL procedure.

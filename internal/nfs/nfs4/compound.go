@@ -179,6 +179,10 @@ func (c *compound) run() rpc.AcceptStat {
 	c.reply.PutUint32(c.replyStart, uint32(status))
 	c.reply.PutUint32(countAt, done)
 
+	if status != nfsstatus.OK {
+		c.noteFailure(status)
+	}
+
 	if c.bypass.active() {
 		c.bypass.end(status)
 	}

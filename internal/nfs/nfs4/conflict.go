@@ -3,6 +3,7 @@ package nfs4
 import (
 	"context"
 	"encoding/binary"
+	"net/netip"
 	"slices"
 	"time"
 
@@ -11,8 +12,19 @@ import (
 	"holdfast/internal/volume/schema"
 )
 
-// MaxConflictWait is how long a request waits for delegations before its client is told to retry.
-const MaxConflictWait = 500 * time.Millisecond
+const (
+	// MaxConflictWait is how long a request waits for delegations before its client is told to
+	// retry. The client's pauses then do not add to the wait for a dead holder: with any version of
+	// NFS, Linux has a request here from 12 to 15 s after its first attempt.
+	MaxConflictWait = 5 * time.Second
+	// maxLongWaits limits such requests for each address, because a client needs the slots of its
+	// session for other files, and to return its own delegations. Calls of more than
+	// smallCallBytes share one such limit, because they occupy memory. Further requests wait for
+	// shortConflictWait.
+	maxLongWaits      = 8
+	smallCallBytes    = 16 << 10
+	shortConflictWait = 500 * time.Millisecond
+)
 
 // Conflict describes other clients' delegations of the files that a request changes. Apply would
 // tell the client to retry, but clients retry slowly: Linux waits 100 ms with NFSv4 and 5 s with
@@ -22,6 +34,11 @@ type Conflict struct {
 	leader *Leader
 	client locks.ClientID
 	files  []schema.Ino
+	// account is the request's key in Leader.longWaits. It is zero for a large call.
+	account netip.Addr
+	// rebinds is set if the client has to bind a back channel, as after a failover. Linux blocks
+	// all its other requests until it has every reply, so this one must not wait long.
+	rebinds bool
 	// Recall is the payload of the command (Program.Command) that starts the recall, or nil if the
 	// recall is already in progress.
 	Recall []byte
@@ -75,6 +92,11 @@ func (f *Leader) Conflict(req *volume.Request, sum *Summary, program volume.Chan
 		return nil
 	}
 
+	if len(req.Call.Args) <= smallCallBytes {
+		conflict.account = req.Client.Addr()
+	}
+	conflict.rebinds = sum.InSession() && f.leases.StatusFlags(sum.first.seq.session, true /* wantsBack */) != 0
+
 	conflict.Ahead = recallCommands(ahead)
 	if toRecall != nil {
 		conflict.Recall = clientCommand(commandRecall, conflict.client)
@@ -96,9 +118,15 @@ func onlyWrites(req *volume.Request) bool {
 	return only
 }
 
-// Wait returns when the conflict is resolved, or after MaxConflictWait.
+// Wait returns when the conflict is resolved, or after MaxConflictWait at most.
 func (c *Conflict) Wait(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, MaxConflictWait)
+	patience := shortConflictWait
+	acquired := !c.rebinds && c.leader.longWaits.TryAcquire(c.account, 1)
+	if acquired {
+		defer c.leader.longWaits.Release(c.account, 1)
+		patience = MaxConflictWait
+	}
+	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
 
 	for {

@@ -72,12 +72,32 @@ func (g *opener) newDelegation() (locks.StateID, bool) {
 		return locks.StateID{}, false
 	}
 
+	// For a logged OPEN, Leader.ShouldDelegate has checked that the client is reachable.
+	g.wantRenewals()
+	if unlogged && c.notes.unreachable {
+		return locks.StateID{}, false
+	}
+
 	var buf [schema.HandleBytes]byte
 	handle := c.tx.Handles().Append(buf[:0], g.fh.handle)
 	if unlogged {
 		return c.bypass.grantOffer(&g.fh, handle)
 	}
 	return c.program.table.Delegations.Delegate(&c.kv, c.client, g.inode.Ino, handle, c.tx.Now())
+}
+
+// wantRenewals has the leader hold the client's renewals if a writer may need the delegation that
+// the OPEN could get.
+func (g *opener) wantRenewals() {
+	program := g.c.program
+	leader := program.leader.Load()
+	if leader == nil || !program.cfg.HoldsRenewals {
+		return
+	}
+
+	if program.table.IsLinux(g.c.client) && !program.unwritable(g.fh.handle.Export) {
+		leader.renewals.want(g.c.client)
+	}
 }
 
 // insistsOnDelegation reports whether the client asks for a delegation that only the log can grant.

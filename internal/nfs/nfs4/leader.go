@@ -9,6 +9,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"holdfast/internal/base/limit"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/nfs/locks"
 	"holdfast/internal/nfs/nfs4/state"
@@ -32,7 +33,7 @@ type BackChannel interface {
 // commands). It is safe for concurrent use.
 //
 // The node calls Admit for every NFSv4 request before reading or proposing it, SeqFlags and Prepare
-// after a successful Admit, DueCommands every few seconds, and ConnClosed for each closed
+// after a successful Admit, DueCommands every second, and ConnClosed for each closed
 // connection. It runs Run, WatchLockOffers and RunSettle for as long as it is the leader.
 type Leader struct {
 	program         *Program
@@ -50,6 +51,9 @@ type Leader struct {
 	openHistory openHistory
 	bulkChange  bulkChange
 	opens       *unloggedOpens
+	renewals    *renewals
+	// longWaits limits the requests that wait for MaxConflictWait.
+	longWaits *limit.Semaphores
 	// noDelegationsUntil is the monotonic time before which no delegation is granted; see
 	// RecallAll.
 	noDelegationsUntil atomic.Int64
@@ -61,6 +65,7 @@ type Leader struct {
 	pendingSessions  map[locks.ClientID]pendingSession
 	recallTimer      map[uint64]recallTimer // by delegation
 	lastOverdueCheck int64
+	silence          silence
 	checkedHandles   *schema.Handles // under which no delegation's handle was stale
 	refusals         []Refusal
 	replacedOwners   []owner // owners whose records were replaced, most recent last
@@ -95,9 +100,9 @@ func (s *leaderSession) checkLimits(op *firstOp, argBytes int) nfsstatus.Status 
 		return nfsstatus.ErrReqTooBig
 	}
 
-	limit, cache := op.seq.replyLimit(&s.fore)
+	maxBytes, cache := op.seq.replyLimit(&s.fore)
 	switch {
-	case sequenceResultBytes+len(op.tag) <= limit:
+	case sequenceResultBytes+len(op.tag) <= maxBytes:
 		return nfsstatus.OK
 	case cache:
 		return nfsstatus.ErrRepTooBigToCache
@@ -131,6 +136,9 @@ func NewLeader(program *Program, vol *volume.Volume, nowNS int64) *Leader {
 		probeQueue:       make(chan locks.ClientID, maxProbes),
 		probes:           make(map[locks.ClientID]*probeState),
 		lastOverdueCheck: nowNS,
+		silence:          newSilence(nowNS),
+		renewals:         newRenewals(program.cfg.Lease),
+		longWaits:        limit.NewSemaphores(maxLongWaits),
 		sessions:         make(map[state.SessionID]*leaderSession),
 		pendingSessions:  make(map[locks.ClientID]pendingSession),
 		lockOffers:       make(map[uint64]lockOffer),
@@ -144,6 +152,7 @@ func NewLeader(program *Program, vol *volume.Volume, nowNS int64) *Leader {
 		for _, id := range program.table.CourtesyClientIDs() {
 			leader.leases.MarkLapsed(id, nowNS)
 		}
+		leader.sweepRenewals(nowNS) // It finds the holders. No reply is held yet.
 		program.leader.Store(leader)
 	})
 	return leader
@@ -209,7 +218,8 @@ func (f *Leader) admitSequence(req *volume.Request, sum *Summary, logged bool, n
 	op := &sum.first
 	seq := &op.seq
 
-	if session := f.session(seq.session, nowNS); session != nil {
+	session := f.session(seq.session, nowNS)
+	if session != nil {
 		if status := f.admitProtected(req, op, session); status != nfsstatus.OK {
 			return status
 		}
@@ -223,8 +233,14 @@ func (f *Leader) admitSequence(req *volume.Request, sum *Summary, logged bool, n
 	}
 
 	slots := slotRecorder{leader: f}
-	args := state.SequenceArgs{Session: seq.session, Slot: seq.slot, Highest: seq.highestSlot, Seq: seq.seqid}
-	if status := f.leases.Admit(slots, args, nowNS, sum.Mutates, logged); status != nfsstatus.OK {
+	args := state.SequenceArgs{
+		Session: seq.session,
+		Slot:    seq.slot,
+		Highest: seq.highestSlot,
+		Seq:     seq.seqid,
+		XID:     req.Call.XID,
+	}
+	if status := f.admitSlot(session, args, sum, logged, nowNS); status != nfsstatus.OK {
 		// NFS4ERR_BADSESSION takes precedence over errors of the slot, because only that status
 		// makes the client create a new session.
 		if _, slotStatus := slots.Slot(seq.session, seq.slot); slotStatus == nfsstatus.ErrBadSession {
@@ -421,6 +437,7 @@ func (f *Leader) SeqFlags(sum *Summary) uint32 {
 // have expired, for delegations that were not returned, and for waiters that have not claimed an
 // offered lock. It also removes sessions that no longer exist. If a command is lost, a later call
 // returns it again. Once a client's expiry has been returned, its requests get NFS4ERR_DELAY.
+// DueCommands also sends the replies of HoldRenewal that are due.
 func (f *Leader) DueCommands(nowNS int64) [][]byte {
 	f.bindCreated(nowNS)
 
@@ -428,6 +445,7 @@ func (f *Leader) DueCommands(nowNS int64) [][]byte {
 	defer f.leasesEnded.Signal()
 
 	var commands [][]byte
+	var replies []heldRenewal
 	f.vol.View(func(tx *volume.Tx) {
 		for _, end := range f.leases.Expired(f.program.sessions, nowNS) {
 			kind := byte(commandExpire)
@@ -443,6 +461,8 @@ func (f *Leader) DueCommands(nowNS int64) [][]byte {
 		commands = append(commands, f.checkLockOffers(nowNS)...)
 		commands = append(commands, f.overdueCommands(nowNS)...)
 		commands = append(commands, f.outdatedCommands(tx)...)
+		commands = append(commands, f.silenceCommands(tx.Version(), nowNS)...)
+		replies = f.sweepRenewals(nowNS)
 		if command := f.callbackSeqCommand(); command != nil {
 			commands = append(commands, command)
 		}
@@ -456,6 +476,8 @@ func (f *Leader) DueCommands(nowNS int64) [][]byte {
 			return !probe.pending && nowNS-probe.startedAt >= probeFailureTTL
 		})
 	})
+
+	sendHeld(replies)
 	return commands
 }
 

@@ -24,6 +24,9 @@ type Notes struct {
 	Offer bool
 	// OnlyOld restricts Delegate and Offer to old files and Linux clients.
 	OnlyOld bool
+	// unreachable means that the client gets no old files yet, because a new leader could not
+	// recall them in time. It is not logged.
+	unreachable bool
 	// Unlogged means that the leader vouches for the call's stateids of unlogged opens, which the
 	// replicated state does not have.
 	Unlogged bool

@@ -85,6 +85,7 @@ func (f *Leader) MayDelegate(sum *Summary, nowNS int64) bool {
 	}
 	coverage := f.program.coverage(export, f.vol.Version())
 	sum.Notes.OnlyOld = coverage == locks.OldFiles
+	sum.Notes.unreachable = sum.Notes.OnlyOld && f.program.cfg.HoldsRenewals && !f.renewals.reachable(sum.client())
 	return coverage != locks.NoFiles
 }
 
@@ -104,7 +105,7 @@ func (p *Program) coverage(export, version uint32) locks.Coverage {
 // That is the case if the client asks for one, or has recently opened the file for reading. The
 // caller stores the result in Notes.Delegate.
 func (f *Leader) ShouldDelegate(sum *Summary, nowNS int64) bool {
-	if !f.MayDelegate(sum, nowNS) {
+	if may := f.MayDelegate(sum, nowNS); !may || sum.Notes.unreachable {
 		return false
 	}
 	return sum.wantsDelegation || f.openHistory.seenRecently(&sum.open, nowNS)

@@ -51,6 +51,12 @@ type Config struct {
 	DelegatesOld func(export uint32) bool
 	// Admits, if set, reports whether an export admits an address. Only the leader calls it.
 	Admits func(addr netip.Addr, export uint32) bool
+	// HoldsRenewals says that the node passes replies to Leader.HoldRenewal. Only the leader uses
+	// it.
+	HoldsRenewals bool
+	// Backlogged, if set, reports whether requests are waiting for this node for seconds. A silent
+	// client is then not taken for dead. Only the leader calls it.
+	Backlogged func() bool
 	// Neighborhood is how many inode numbers on each side of an opened file the leader offers
 	// delegations for. Zero means 256.
 	Neighborhood schema.Ino
@@ -159,6 +165,10 @@ const (
 	commandCallbackSeq = 11 // pairs of session ID and u32 callback sequence number
 	commandReturn      = 12 // u64 delegations: recall them, although no request conflicts with them
 	commandSettle      = 13 // see settlement
+
+	// These need clusterversion.PromptRevocation.
+	commandSilent    = 14 // u64 client ID: it has shown no sign of life since a recall
+	commandLostGrant = 15 // u64 delegation: its client has never received it
 )
 
 func clientCommand(kind byte, id locks.ClientID) []byte {
@@ -206,6 +216,7 @@ func (p *Program) Command(tx *volume.Tx, payload []byte) error {
 			// Apply has no monotonic time, so the tracker uses that of its last sweep.
 			leader.leases.MarkLapsed(id, 0 /* now */)
 			leader.leasesEnded.Signal()
+			leader.delegationsEnded.Signal() // Writers need not wait for it any longer.
 		}
 	case commandBudget:
 		budget := d.Uint64()
@@ -222,6 +233,16 @@ func (p *Program) Command(tx *volume.Tx, payload []byte) error {
 		id := d.Uint64()
 		if d.Err() == nil {
 			p.table.Delegations.MarkOverdue(kv, id)
+		}
+	case commandSilent:
+		id := locks.ClientID(d.Uint64())
+		if d.Err() == nil {
+			p.table.Delegations.MarkSilent(kv, id)
+		}
+	case commandLostGrant:
+		id := d.Uint64()
+		if d.Err() == nil {
+			dropped = p.table.Delegations.DropLostGrant(kv, id)
 		}
 	case commandForget:
 		id := d.Uint64()

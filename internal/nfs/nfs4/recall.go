@@ -25,10 +25,13 @@ const (
 	// client may first need to reconnect after a leader change, or to receive the reply that
 	// granted the delegation.
 	minRecallBackoff = 10 * time.Millisecond
-	maxRecallBackoff = 500 * time.Millisecond
+	maxRecallBackoff = 250 * time.Millisecond
 	// denialTime is how long a client must deny having an offered delegation. At first it may still
 	// be processing the reply that granted it.
 	denialTime = time.Second
+	// lostGrantTime is the same for a delegation that was granted. It is longer, because Linux also
+	// denies having one that it is about to return.
+	lostGrantTime = 3 * time.Second
 	// forgetLeases is the number of lease periods for which the record of a revoked delegation is
 	// kept. By then the client has either received a reply that reports the revocation or become a
 	// courtesy client.
@@ -53,45 +56,45 @@ func (f *Leader) runRecalls(ctx context.Context) {
 
 	told := make(map[uint64]bool)         // the delegations whose recalls have been delivered
 	busy := make(map[locks.ClientID]bool) // the clients that have a goroutine
-	type outcome struct {
-		client   locks.ClientID
-		notified map[uint64]bool
-	}
-	done := make(chan outcome)
 
-	for {
+	// One pass deals with all the clients that have finished, because each pass lists all recalls.
+	var mu sync.Mutex
+	finished := make(map[locks.ClientID]map[uint64]bool)
+
+	for ctx.Err() == nil {
+		mu.Lock()
+		for client, delivered := range finished {
+			delete(busy, client)
+			maps.Copy(told, delivered)
+		}
+		clear(finished)
+		mu.Unlock()
+
 		// Rebuilding the set drops the delegations that have been returned.
 		stillTold := make(map[uint64]bool)
+		toldByClient := make(map[locks.ClientID][]uint64)
+		var due []locks.ClientID
 		for _, recall := range f.Recalls() {
 			if told[recall.ID] {
 				stillTold[recall.ID] = true
-				continue
+				toldByClient[recall.Client] = append(toldByClient[recall.Client], recall.ID)
+			} else if !busy[recall.Client] {
+				busy[recall.Client] = true
+				due = append(due, recall.Client)
 			}
-
-			if busy[recall.Client] {
-				continue
-			}
-			busy[recall.Client] = true
-			known := maps.Clone(told)
-			wait.Go(ctx, &calls, func() {
-				notified := f.recallFrom(ctx, recall.Client, known)
-				result := outcome{client: recall.Client, notified: notified}
-				select {
-				case done <- result:
-				case <-ctx.Done():
-				}
-			})
 		}
 		told = stillTold
 
-		select {
-		case <-ctx.Done():
-			return
-		case <-f.recallStarted:
-		case result := <-done:
-			delete(busy, result.client)
-			maps.Copy(told, result.notified)
+		for _, client := range due {
+			wait.Go(ctx, &calls, func() {
+				delivered := f.recallFrom(ctx, client, toldByClient[client])
+				mu.Lock()
+				finished[client] = delivered
+				mu.Unlock()
+				f.signalRecalls()
+			})
 		}
+		_ = wait.For(ctx, f.recallStarted) // It fails only if ctx is done.
 	}
 }
 
@@ -99,68 +102,98 @@ func (f *Leader) runRecalls(ctx context.Context) {
 // granted. Courtesy clients are left out until they are reinstated, and so are offers that this
 // leader has not granted.
 func (f *Leader) Recalls() (out []locks.Recall) {
-	f.vol.View(func(*volume.Tx) {
-		for _, recall := range f.program.table.Delegations.Recalls() {
-			if !recall.Revoked && !recall.Courtesy && !f.opens.ungranted(&recall) {
-				out = append(out, recall)
-			}
-		}
-	})
+	f.vol.View(func(*volume.Tx) { out = f.toSend(f.program.table.Delegations.Recalls()) })
 	return out
 }
 
-// recallFrom sends one client the recalls that it has not received yet, and retries until none is
-// left or ctx is done. told holds the IDs of the delegations whose recalls have been delivered.
-// recallFrom adds to it and returns it.
-func (f *Leader) recallFrom(ctx context.Context, client locks.ClientID, told map[uint64]bool) map[uint64]bool {
-	var waited time.Duration
-	// deniedAt has the value of waited at which the client first denied having a delegation.
-	deniedAt := make(map[uint64]time.Duration)
-
-	for pause := minRecallBackoff; ; pause = min(2*pause, maxRecallBackoff) {
-		failed := false
-		for _, recall := range f.Recalls() {
-			if recall.Client != client || told[recall.ID] {
-				continue
-			}
-
-			// A client that denies having an offered delegation may still be processing the reply
-			// that granted it. It is believed if it does so again after denialTime.
-			since, deniedBefore := deniedAt[recall.ID]
-			recentlyDenied := deniedBefore && waited-since < denialTime
-			if recall.Offered && recentlyDenied {
-				failed = true
-				continue
-			}
-
-			err := f.sendRecall(ctx, &recall)
-			if err == nil {
-				told[recall.ID] = true
-				continue
-			}
-
-			failed = true
-			denies := errors.Is(err, nfsstatus.ErrBadStateID) || errors.Is(err, nfsstatus.ErrBadHandle)
-			if denies && deniedBefore {
-				f.DropDeniedOffer(&recall)
-			} else if denies {
-				deniedAt[recall.ID] = waited
-			}
-		}
-
-		if !failed {
-			return told
-		}
-		waited += pause
-		wait.Pause(ctx, pause)
-		if ctx.Err() != nil {
-			return told
-		}
-	}
+// toSend removes from recalls what Recalls leaves out. The caller holds the volume's lock.
+func (f *Leader) toSend(recalls []locks.Recall) []locks.Recall {
+	return slices.DeleteFunc(recalls, func(recall locks.Recall) bool {
+		return recall.Revoked || recall.Courtesy || f.opens.ungranted(&recall)
+	})
 }
 
-// sendRecall sends one CB_RECALL (RFC 8881 section 20.2).
-func (f *Leader) sendRecall(ctx context.Context, recall *locks.Recall) error {
+// recaller sends the recalls of one client.
+type recaller struct {
+	leader *Leader
+	client locks.ClientID
+	told   map[uint64]bool // the delegations whose recalls have been delivered
+	// waited is the sum of the pauses between rounds, and deniedAt has its value when the client
+	// first denied having a delegation.
+	waited   time.Duration
+	deniedAt map[uint64]time.Duration
+}
+
+// recallFrom sends one client the recalls that it has not received yet, and retries until none is
+// left or ctx is done. told lists the delegations whose recalls have been delivered before. The
+// result has those and the new ones.
+func (f *Leader) recallFrom(ctx context.Context, client locks.ClientID, told []uint64) map[uint64]bool {
+	r := recaller{leader: f, client: client, told: make(map[uint64]bool), deniedAt: make(map[uint64]time.Duration)}
+	for _, id := range told {
+		r.told[id] = true
+	}
+
+	for pause := minRecallBackoff; ctx.Err() == nil; pause = min(2*pause, maxRecallBackoff) {
+		if complete := r.round(ctx); complete {
+			break
+		}
+		r.waited += pause
+		wait.Pause(ctx, pause)
+	}
+	return r.told
+}
+
+// round tries each undelivered recall once, and reports whether none is left.
+func (r *recaller) round(ctx context.Context) (complete bool) {
+	leader := r.leader
+	var recalls []locks.Recall
+	leader.vol.View(func(*volume.Tx) { recalls = leader.toSend(leader.program.table.Delegations.RecallsOf(r.client)) })
+
+	complete = true
+	for _, recall := range recalls {
+		if r.told[recall.ID] {
+			continue
+		}
+
+		// A client that denies having a delegation may still be processing the reply that granted
+		// it. It is believed if it does so again later, when it awaits no such reply.
+		since, deniedBefore := r.deniedAt[recall.ID]
+		patience := lostGrantTime
+		if recall.Offered {
+			patience = denialTime
+		}
+		final := deniedBefore && r.waited-since >= patience
+		if recall.Offered && deniedBefore && !final {
+			complete = false
+			continue
+		}
+
+		err := leader.sendRecall(ctx, &recall, final)
+		if err != nil && !errors.Is(err, errCallbackRefused) {
+			return false // The remaining recalls would fail too.
+		}
+		leader.RecallAnswered(&recall)
+		if err == nil {
+			r.told[recall.ID] = true
+			continue
+		}
+
+		complete = false
+		denies := errors.Is(err, nfsstatus.ErrBadStateID) || errors.Is(err, nfsstatus.ErrBadHandle)
+		switch {
+		case denies && !deniedBefore:
+			r.deniedAt[recall.ID] = r.waited
+		case denies && final && recall.Offered:
+			leader.DropDeniedOffer(&recall)
+		case denies && final:
+			leader.DropLostGrant(&recall)
+		}
+	}
+	return complete
+}
+
+// sendRecall sends one CB_RECALL (RFC 8881 section 20.2). afterReplies is as for call.
+func (f *Leader) sendRecall(ctx context.Context, recall *locks.Recall, afterReplies bool) error {
 	op := xdr.NewEncoder(nil)
 	op.Uint32(opnumCBRecall)
 	op.Uint32(recall.StateID.Seqid)
@@ -168,7 +201,7 @@ func (f *Leader) sendRecall(ctx context.Context, recall *locks.Recall) error {
 	op.Bool(false) // the file is not about to be truncated
 	op.String(f.vol.ClientHandle(recall.Handle))
 
-	_, err := f.call(ctx, recall.Client, op.Bytes())
+	_, err := f.call(ctx, recall.Client, op.Bytes(), afterReplies)
 	return err
 }
 

@@ -51,6 +51,9 @@ type Summary struct {
 	wantsDelegation bool
 	// opensToWrite is set if the main operation is an OPEN with write access and an ordinary claim.
 	opensToWrite bool
+	// ordinaryOpen is set if the main operation is an OPEN with openArgs.ordinaryClaim.
+	ordinaryOpen bool
+	renewal      renewalNote
 	// stateUses lists the stateids that may be those of unlogged opens.
 	stateUses []stateUse
 	firstUse  [1]stateUse // the memory of stateUses for most compounds
@@ -275,6 +278,7 @@ func (s *Summary) recordOperation(op uint32, info *opInfo, args *opArgs, current
 		s.open.ino, _ = schema.HandleInode(args.fh)
 	case opnumOpen:
 		s.open.client = s.client()
+		s.ordinaryOpen = args.open.ordinaryClaim()
 		s.opensToRead = args.open.readOnly()
 		s.opensToWrite = !s.opensToRead && args.open.ordinaryClaim()
 		if args.open.claim == claimNull {

@@ -138,6 +138,10 @@ func (s *Server) Step(req *Request, driver Driver) gateway.Wait {
 		fallthrough
 	case replying:
 		driver.Done(req.reply.Bytes())
+		if held := s.gate.Hold(driver.Conn(), &req.Request, req.reply.Bytes()); held {
+			putReply(req.reply.Bytes())
+			break
+		}
 		driver.Answer(req.reply.Bytes(), putReply)
 	case dropping:
 		driver.Done(nil)
@@ -169,6 +173,7 @@ func (s *Server) admit(req *Request, driver Driver) gateway.Wait {
 
 	req.Conflict = s.gate.Conflict(&req.Request)
 	if req.Conflict != nil {
+		req.isRetry = true // The wait may outlast the connection or the term.
 		return gateway.AwaitDelegations
 	}
 	return gateway.Proceed

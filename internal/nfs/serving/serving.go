@@ -61,6 +61,7 @@ type Gateway interface {
 	ResolveIDs(req *gateway.Request)
 	Conflict(req *gateway.Request) *nfs4.Conflict
 	Read(conn gateway.Conn, req *gateway.Request, reply *xdr.Encoder) error
+	Hold(conn gateway.Conn, req *gateway.Request, reply []byte) bool
 	Propose(conn gateway.Conn, req *gateway.Request, buf []byte, done func(reply []byte)) error
 	ConnClosed(conn gateway.Conn)
 }

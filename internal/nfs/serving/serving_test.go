@@ -46,10 +46,12 @@ func (f *fake) PhaseChanged(to Phase) { f.note("%v", to) }
 // gate is a gateway that records its calls in the same way.
 type gate struct{ *fake }
 
-func (g gate) Lead(term uint64, _ *nfs4.Leader)         { g.note("gateway leads in %d", term) }
-func (g gate) Follow()                                  { g.note("gateway follows") }
-func (g gate) ConnClosed(gateway.Conn)                  { g.note("closed") }
-func (g gate) ResolveIDs(*gateway.Request)              { g.note("resolve") }
+func (g gate) Lead(term uint64, _ *nfs4.Leader)               { g.note("gateway leads in %d", term) }
+func (g gate) Follow()                                        { g.note("gateway follows") }
+func (g gate) ConnClosed(gateway.Conn)                        { g.note("closed") }
+func (g gate) ResolveIDs(*gateway.Request)                    { g.note("resolve") }
+func (gate) Hold(gateway.Conn, *gateway.Request, []byte) bool { return false }
+
 func (g gate) Conflict(*gateway.Request) *nfs4.Conflict { return g.conflict }
 func (g gate) Read(_ gateway.Conn, req *gateway.Request, _ *xdr.Encoder) error {
 	g.note("read")

@@ -81,7 +81,7 @@ func (q *requests) count(req *request, reply []byte) {
 	switch {
 	case reply == nil:
 		q.metrics.CountDropped()
-	case result == nfsstatus.OK:
+	case result == nfsstatus.OK || req.Prompts():
 		q.metrics.CountAnswered(pending.protocol, pending.operation, took, "" /* status */)
 	default:
 		q.metrics.CountAnswered(pending.protocol, pending.operation, took, result.String())

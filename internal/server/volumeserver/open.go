@@ -61,6 +61,9 @@ func Open(ctx context.Context, vol *cluster.Volume, cfg *Config) (_ *Server, err
 		DelegatesOld: server.access.delegatesOld,
 		Unwritable:   server.access.unwritable,
 		Admits:       server.access.admits,
+
+		HoldsRenewals: true,
+		Backlogged:    func() bool { return server.requests.stalls.backlogged() },
 	}
 	server.nfs4, programs = NewPrograms(nfs4Config, server.access.exports.ClientList)
 	if err := server.openFiles(vol, cfg, programs); err != nil {

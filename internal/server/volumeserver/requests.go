@@ -210,6 +210,8 @@ func (q *requests) await(req *request, next gateway.Wait) {
 	case awaitFeature:
 		q.features.delay(req.Client.Addr().Unmap(), req.pacer)
 	case gateway.AwaitDelegations:
+		resume := q.suspendStallWatch(req)
+		defer resume()
 		req.Conflict.Wait(q.ctx)
 	case gateway.AwaitOpens:
 		_ = wait.For(q.ctx, req.OpensLogged)

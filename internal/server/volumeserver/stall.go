@@ -2,7 +2,9 @@ package volumeserver
 
 import (
 	"sync/atomic"
+	"time"
 
+	"holdfast/client/api"
 	"holdfast/internal/admin/report"
 	"holdfast/internal/base/pace"
 	"holdfast/internal/nfs/serving"
@@ -29,4 +31,13 @@ func (q *requests) sampleStalls() bool {
 	}
 	q.stalls.current.Store(&stall)
 	return true
+}
+
+// backlogged reports whether a request is waiting long for this node, or has just done so.
+func (s *stalls) backlogged() bool {
+	if time.Duration(s.totalWaitNS.Load()) >= report.LongWait {
+		return true
+	}
+	recent := s.waits.Recent()
+	return recent != api.LongWaits{} && recent.LastAgo < report.LongWait
 }

@@ -2,6 +2,7 @@ package state
 
 import (
 	"cmp"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -16,6 +17,7 @@ type SequenceArgs struct {
 	Slot    uint32
 	Highest uint32 // sa_highest_slotid
 	Seq     uint32
+	XID     uint32 // of the call
 }
 
 // Recorder provides the replicated state of a slot. Tables implements it. A caller of Admit that
@@ -116,6 +118,7 @@ type trackedSlot struct {
 	// since an earlier term. Forward jumps therefore remain allowed. Only going backward is unsafe,
 	// and that is still rejected.
 	adopted bool
+	prompt  *prompt // the last one on this slot, or nil
 }
 
 type slotSeen uint8
@@ -306,6 +309,12 @@ func (s *trackedSession[C]) checkSeq(args SequenceArgs, mutating bool) (status n
 	}
 
 	slot := &s.slots[args.Slot]
+	if slot.prompt != nil {
+		if status := slot.checkPrompt(args); status != nfsstatus.OK {
+			return status, false
+		}
+	}
+
 	isNext := args.Seq == slot.lastSeq+1
 	permittedJump := slot.adopted && int32(args.Seq-slot.lastSeq) > 0
 	if isNext || permittedJump {
@@ -367,4 +376,46 @@ func (f *SessionTracker[C]) IsProposed(id SessionID, slot, seq uint32) bool {
 		return false
 	}
 	return session.slots[slot].seen == seenMutating && session.slots[slot].lastSeq == seq
+}
+
+// RenewedAt returns when a client last renewed its lease, or 0 if it is unknown.
+func (f *SessionTracker[C]) RenewedAt(id locks.ClientID) int64 {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+
+	if client := f.clients[id]; client != nil {
+		return client.renewedAt
+	}
+	return 0
+}
+
+// Call identifies a request within its session.
+type Call struct{ Slot, Seq uint32 }
+
+// LastMutations returns the mutating requests of a session whose replies the client may still
+// await, because it has not used their slots again.
+func (f *SessionTracker[C]) LastMutations(recorder Recorder, id SessionID) (calls []Call) {
+	var seen []trackedSlot
+	f.mu.Lock()
+	if session := f.sessions[id]; session != nil {
+		seen = slices.Clone(session.slots)
+	}
+	f.mu.Unlock()
+
+	for slot := uint32(0); ; slot++ {
+		info, status := recorder.Slot(id, slot)
+		if status != nfsstatus.OK {
+			return calls
+		}
+
+		var last trackedSlot
+		if int(slot) < len(seen) {
+			last = seen[slot]
+		}
+		if last.seen == seenMutating {
+			calls = append(calls, Call{Slot: slot, Seq: last.lastSeq})
+		} else if last.seen == seenNothing && info.Used {
+			calls = append(calls, Call{Slot: slot, Seq: info.Seq})
+		}
+	}
 }

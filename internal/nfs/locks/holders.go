@@ -1,0 +1,74 @@
+package locks
+
+import "slices"
+
+// LinuxHolders returns the Linux clients with a valid lease that have a delegation in an export for
+// which exempt returns false.
+func (t *Delegations) LinuxHolders(exempt func(export uint32) bool) map[ClientID]bool {
+	if !t.HasDelegations() {
+		return nil
+	}
+
+	holders := make(map[ClientID]bool)
+	answers := make(map[uint32]bool) // exempt is called only once for each export.
+	for _, client := range t.index.clients {
+		if !client.isLinux() || client.Lapsed() {
+			continue
+		}
+
+		for id, delegation := range client.delegations {
+			export := t.ExportOf(id)
+			if _, known := answers[export]; !known {
+				answers[export] = exempt(export)
+			}
+			if !answers[export] && !delegation.phase.lost() {
+				holders[client.id] = true
+				break
+			}
+		}
+	}
+	return holders
+}
+
+// RecallsOf is like Recalls for one client.
+func (t *Delegations) RecallsOf(id ClientID) []Recall {
+	client := t.index.clients[id]
+	if client == nil {
+		return nil
+	}
+
+	// Either set may be huge: that of a busy reader, or that of a file which all clients use.
+	candidates := t.recalls
+	if len(client.delegations) < len(candidates) {
+		candidates = client.delegations
+	}
+
+	var found []*delegation
+	for _, delegation := range candidates {
+		if delegation.client == client && delegation.phase != held {
+			found = append(found, delegation)
+		}
+	}
+	return describeRecalls(slices.Values(found))
+}
+
+// MarkSilent marks all of a client's recalled delegations as overdue, so that writers wait for a
+// dead client only once. Its opens and ordinary locks are not affected.
+func (t *Delegations) MarkSilent(kv KV, id ClientID) {
+	for _, recall := range t.RecallsOf(id) {
+		if !recall.Revoked && !recall.Courtesy && !recall.Overdue {
+			t.byID[recall.ID].silent = true
+			t.MarkOverdue(kv, recall.ID)
+		}
+	}
+}
+
+// DropLostGrant removes a recalled delegation that its client has never received. Unlike a
+// revocation, this leaves no record, because the client could not acknowledge one.
+func (t *Delegations) DropLostGrant(kv KV, id uint64) DropResult {
+	delegation := t.byID[id]
+	if delegation == nil || delegation.phase != recalled {
+		return DropResult{}
+	}
+	return t.dropDelegation(kv, delegation)
+}
