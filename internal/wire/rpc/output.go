@@ -25,6 +25,9 @@ const (
 	// background goroutine. The batches may include other senders' records, and a sender is often a
 	// worker with more important work to do.
 	maxRounds = 8
+	// maxDeferredBytes is the amount of output at which Queue stops delaying it. One more small
+	// reply still fits into what a sender encrypts itself.
+	maxDeferredBytes = tlsBatchBytes - 2*smallBytes
 	// slowPeerBytesPerSecond is the minimum rate at which a peer must read for a write to continue
 	// beyond WriteTimeout.
 	slowPeerBytesPerSecond = 64 << 10
@@ -103,7 +106,7 @@ func (o *output) init(c *Conn) {
 func (c *Conn) Send(record []byte) error { return c.out.send(outRecord{head: record}) }
 
 // Queue is like Send, but delays the record until the next Send or Flush, so that they share one
-// system call.
+// system call. It does not delay more than maxDeferredBytes.
 func (c *Conn) Queue(record []byte) error { return c.out.send(outRecord{head: record, deferred: true}) }
 
 // Flush writes the records added by Queue. Like Send, it never waits for the peer.
@@ -157,7 +160,8 @@ func (o *output) send(record outRecord) error {
 	if !record.isCall {
 		o.queuedReplyBytes += size
 	}
-	becameDriver := !o.hasDriver && !record.deferred
+	deferred := record.deferred && o.queuedBytes <= maxDeferredBytes
+	becameDriver := !o.hasDriver && !deferred
 	if becameDriver {
 		o.hasDriver = true
 	}
@@ -189,9 +193,16 @@ func (o *output) chargeLocked(size int) (tooSlow bool) {
 // drive writes batches until the queue is empty, the socket is full or maxRounds is reached. The
 // caller must be the driver, and loses that role on return.
 func (o *output) drive() {
+	takenBytes := 0
 	for range maxRounds {
 		if !o.nextBatch() {
 			return
+		}
+
+		// Encrypting more would keep the sender from its own work for too long.
+		takenBytes += o.batchBytes
+		if takenBytes > tlsBatchBytes && o.conn.tls.Load() != nil {
+			break
 		}
 		if !o.tryWrite() {
 			break
@@ -306,7 +317,8 @@ func (o *output) buildVectors() {
 }
 
 // tryWrite writes as much as the socket accepts without blocking and reports whether the batch is
-// finished. A write error finishes the batch too, and closes the connection.
+// finished. A write error finishes the batch too, and closes the connection. With TLS, the batch
+// must not exceed tlsBatchBytes.
 func (o *output) tryWrite() bool {
 	// Only a socket can be written without blocking. Other connections are left to flush.
 	if o.conn.raw == nil {
@@ -314,11 +326,6 @@ func (o *output) tryWrite() bool {
 	}
 
 	if session := o.conn.tls.Load(); session != nil {
-		// Encrypting more would keep the sender from its own work for too long.
-		if o.batchBytes > tlsBatchBytes {
-			return false
-		}
-
 		var err error
 		o.encrypted, err = o.encrypt(session)
 		if err != nil {
