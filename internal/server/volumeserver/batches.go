@@ -105,7 +105,9 @@ func (p *workerPool) awaitJob(inbox chan job, timeout *time.Timer) job {
 //
 // Invariant: a worker that starts a read while others are queued or replies are corked makes sure
 // that another worker is on its way. That one takes over as soon as it gets a processor, as a
-// goroutine for each read would. If the reads are warm, it usually finds nothing left to do.
+// goroutine for each read would. If none is idle, the runtime first has to take one from a blocked
+// system call, which can last 10 ms; a connection that keeps reading slowly therefore bypasses its
+// queue. Idle processors thus shorten the batches, and busy ones leave them whole.
 //
 // A timer would not do in its place. Timers take a millisecond, which is ten reads from a fast
 // disk.
@@ -113,7 +115,6 @@ type readQueue struct {
 	pool *workerPool
 	conn interface{ Flush() }
 
-	unfinished atomic.Int32 // reads that are queued or in progress
 	readTimeNS atomic.Int64 // a moving average; see noteRead
 
 	mu       sync.Mutex
@@ -122,9 +123,6 @@ type readQueue struct {
 	corked   int // reads that have ended since the last flush
 	arriving int // workers that were started for this queue, and have not looked at it yet
 }
-
-// busy reports whether any read is queued or in progress.
-func (q *readQueue) busy() bool { return q.unfinished.Load() > 0 }
 
 // noteRead updates the estimate of how long a read takes. A lost update does no harm.
 func (q *readQueue) noteRead(took time.Duration) {
@@ -136,8 +134,6 @@ func (q *readQueue) noteRead(took time.Duration) {
 
 // add queues a read, which must leave its reply in the connection's output.
 func (q *readQueue) add(read job) {
-	q.unfinished.Add(1)
-
 	q.mu.Lock()
 	// The slice must not grow forever if the queue never runs empty.
 	if q.head > len(q.reads)/2 {
@@ -187,7 +183,6 @@ func (q *readQueue) work() {
 			q.pool.start(q)
 		}
 		read.work()
-		q.unfinished.Add(-1)
 
 		q.mu.Lock()
 		q.corked++

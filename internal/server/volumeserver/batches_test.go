@@ -7,6 +7,7 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"runtime"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -101,8 +102,22 @@ type readRig struct {
 	data   []byte // what the call reads
 }
 
-func newReadRig(t *testing.T, version string) *readRig {
-	rig := &readRig{t: t, data: bytes.Repeat([]byte("data"), testReadBytes/4)}
+// withReadRig runs a test in virtual time, with reads of the given size.
+func withReadRig(t *testing.T, version string, readBytes int, test func(t *testing.T, rig *readRig)) {
+	// Pebble pools channels, which must not pass from one synctest.Test to another. A pool's
+	// contents survive one collection.
+	emptyPools := func() {
+		runtime.GC()
+		runtime.GC()
+	}
+	emptyPools()
+	defer emptyPools()
+
+	synctest.Test(t, func(t *testing.T) { test(t, newReadRig(t, version, readBytes)) })
+}
+
+func newReadRig(t *testing.T, version string, readBytes int) *readRig {
+	rig := &readRig{t: t, data: bytes.Repeat([]byte("data"), readBytes/4)}
 	ctx, v, cfg := soloVolume(t)
 	export := config.Default[config.Export]()
 	export.Path = "/e"
@@ -149,12 +164,12 @@ func (r *readRig) recordCall(ctx context.Context, version string) {
 
 	file, err := client.Open(ctx, client.Root(), "f", nfsclient.OpenOptions{Create: nfsclient.Unchecked, Mode: 0o644})
 	r.check(err)
-	r.check(file.Write(ctx, bytes.Repeat(r.data, 256), 0))
+	r.check(file.Write(ctx, bytes.Repeat(r.data, (1<<20)/len(r.data)), 0))
 	r.check(file.Close(ctx))
 
 	file, err = client.Open(ctx, client.Root(), "f", nfsclient.OpenOptions{Read: true})
 	r.check(err)
-	_, _, err = file.Read(ctx, make([]byte, testReadBytes), testReadBytes)
+	_, _, err = file.Read(ctx, make([]byte, len(r.data)), testReadBytes)
 	r.check(err)
 	r.call = *machine.last.Load()
 }
@@ -184,34 +199,37 @@ func (r *readRig) expectReplies(want int) {
 }
 
 func TestHungReadHoldsUpNothing(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		rig := newReadRig(t, "4.1")
-		recovered := make(chan struct{})
-		sent := 0
-		hanging := 0
+	withReadRig(t, "4.1", testReadBytes, testHungReads)
+	withReadRig(t, "3", 2*maxBatchedBytes, testHungReads)
+}
 
-		// Each list has the places in a batch at which reads hang. Those of earlier batches stay.
-		for _, places := range [][]int32{{1}, {}, {7}, {testDepth}, {1, 2, 3, 9, 15, testDepth}} {
-			var reads atomic.Int32
-			rig.disk.beforeRead.Store(new(func() {
-				if slices.Contains(places, reads.Add(1)) {
-					<-recovered
-				}
-			}))
-			rig.send(bytes.Repeat(rig.call, testDepth))
-			sent += testDepth
-			hanging += len(places)
-			rig.expectReplies(sent - hanging)
+func testHungReads(_ *testing.T, rig *readRig) {
+	recovered := make(chan struct{})
+	sent := 0
+	hanging := 0
 
-			rig.send(rig.call)
-			sent++
-			rig.expectReplies(sent - hanging)
-		}
+	// Each list has the places in a batch at which reads hang. Those of earlier batches stay,
+	// so no call looks like a lone one, which the connection's reader would serve itself.
+	for _, places := range [][]int32{{1}, {}, {7}, {testDepth}, {1, 2, 3, 9, 15, testDepth}} {
+		var reads atomic.Int32
+		rig.disk.beforeRead.Store(new(func() {
+			if slices.Contains(places, reads.Add(1)) {
+				<-recovered
+			}
+		}))
+		rig.send(bytes.Repeat(rig.call, testDepth))
+		sent += testDepth
+		hanging += len(places)
+		rig.expectReplies(sent - hanging)
 
-		close(recovered)
-		synctest.Wait()
-		rig.expectReplies(sent)
-	})
+		rig.send(rig.call)
+		sent++
+		rig.expectReplies(sent - hanging)
+	}
+
+	close(recovered)
+	synctest.Wait()
+	rig.expectReplies(sent)
 }
 
 type funcJob func()
@@ -269,8 +287,8 @@ func TestRepliesLeaveWhileReadsKeepComing(t *testing.T) {
 	if want := []int{maxCorked, 2 * maxCorked, 2*maxCorked + 1}; !slices.Equal(flushedAt, want) {
 		t.Errorf("replies were sent after %v reads, want %v", flushedAt, want)
 	}
-	if queue.busy() || len(queue.reads) > 2 {
-		t.Errorf("the queue is busy: %v, and has grown to %d; want it idle and short", queue.busy(), len(queue.reads))
+	if len(queue.reads) > 2 {
+		t.Errorf("the queue has grown to %d places for one read at a time", len(queue.reads))
 	}
 }
 

@@ -30,9 +30,10 @@ type clientConn struct {
 	lastRequest atomic.Int64 // time of the last request, in nanoseconds since the Unix epoch; 0 if none
 	// answered is set once this connection's first reply has been passed to the report of a
 	// takeover.
-	answered atomic.Bool
-	slowness atomic.Int32 // see noteRead
-	reads    readQueue
+	answered   atomic.Bool
+	slowness   atomic.Int32 // see noteRead
+	reads      readQueue
+	readsAside atomic.Int32 // unfinished reads that have gone to workers
 	// lastAuth is the credential of the last call, whose memory the next may share (rpc.ParseCall).
 	// Only the connection's reader uses it.
 	lastAuth rpc.Auth
@@ -62,6 +63,9 @@ func (c *clientConn) noteRead(took time.Duration) {
 
 // readsSlowly reports whether the next read is likely to be slow. One slow read may be chance.
 func (c *clientConn) readsSlowly() bool { return c.slowness.Load() > slowStep }
+
+// keepsReadingSlowly reports whether more reads were slow than a pause of the process explains.
+func (c *clientConn) keepsReadingSlowly() bool { return c.slowness.Load() > maxSlowness/2 }
 
 // heardAt returns the time of the client's last request on this connection.
 func (c *clientConn) heardAt() time.Time {

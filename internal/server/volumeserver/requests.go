@@ -2,6 +2,7 @@ package volumeserver
 
 import (
 	"errors"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -58,12 +59,13 @@ type requests struct {
 // request is a request in progress, and its serving.Driver.
 type request struct {
 	serving.Request
-	owner  *requests
-	conn   *clientConn
-	record rpc.Record
-	stage  stage
-	pacer  uint8 // the index of the pacer that has caused awaitFeature
-	corked bool  // it has gone to its connection's readQueue, which flushes the reply
+	owner    *requests
+	conn     *clientConn
+	record   rpc.Record
+	stage    stage
+	pacer    uint8 // the index of the pacer that has caused awaitFeature
+	corked   bool  // it has gone to its connection's readQueue, which flushes the reply
+	answered bool  // Answer has been called
 
 	// replyMemory is set aside before a read, and passes to its reply.
 	replyMemory rpc.Reservation
@@ -82,6 +84,10 @@ type request struct {
 	lookupDone <-chan struct{} // closed at the name server's next answer
 	admission  pendingRequest  // zero until it counts as waiting for this node
 }
+
+// requestPool holds zeroed requests, which are most of the memory that a read would allocate. Only
+// those that were answered as reads return, because the gateway may still refer to any other.
+var requestPool = sync.Pool{New: func() any { return new(request) }}
 
 // stage is the next step of a request.
 type stage uint8
@@ -112,7 +118,13 @@ func (q *requests) Handle(c *rpc.Conn, rec rpc.Record) {
 
 	q.stalls.waits.Record(c.Waited()) // in case the request is never admitted
 	q.stalls.waits.RecordEstimate(c.Backlog())
-	req := &request{owner: q, conn: connOf(c), record: rec, arrived: time.Now(), queued: c.Waited()}
+
+	req := requestPool.Get().(*request)
+	req.owner = q
+	req.conn = connOf(c)
+	req.record = rec
+	req.arrived = time.Now()
+	req.queued = c.Waited()
 	if rpc.FlavorOf(rec.Bytes()) == rpc.AuthGSS {
 		req.stage = verifying
 	}
@@ -127,6 +139,10 @@ func (q *requests) run(req *request, inReader bool) {
 		next := q.step(req)
 		if next == gateway.Finished {
 			req.replyMemory.Release() // empty if the request was answered as a read
+			if req.answered {
+				*req = request{}
+				requestPool.Put(req)
+			}
 			return
 		}
 		if next == gateway.Proceed {
@@ -143,16 +159,19 @@ func (q *requests) run(req *request, inReader bool) {
 
 // handOff continues a request on another goroutine, starting with the wait next.
 func (q *requests) handOff(req *request, next gateway.Wait) {
-	switch {
-	case next != gateway.AwaitSlots:
+	if next != gateway.AwaitSlots {
 		// Thousands of requests may wait like this for seconds, so they get small new stacks.
 		q.aside.Go(func() { q.resume(req, next) })
-	case req.ReplyBytes() > maxBatchedBytes || req.conn.readsSlowly():
-		q.workers.start(req)
-	default:
-		req.corked = true
-		req.conn.reads.add(req)
+		return
 	}
+
+	req.conn.readsAside.Add(1)
+	if req.ReplyBytes() > maxBatchedBytes || req.conn.keepsReadingSlowly() {
+		q.workers.start(req)
+		return
+	}
+	req.corked = true
+	req.conn.reads.add(req)
 }
 
 // resume finishes a request that has left its connection's reader before the wait next.
@@ -162,7 +181,11 @@ func (q *requests) resume(req *request, next gateway.Wait) {
 }
 
 // work implements job for a read.
-func (r *request) work() { r.owner.resume(r, gateway.AwaitSlots) }
+func (r *request) work() {
+	conn := r.conn // resume recycles r
+	r.owner.resume(r, gateway.AwaitSlots)
+	conn.readsAside.Add(-1)
+}
 
 // leavesReader reports whether a request must do its next wait on another goroutine, so that the
 // connection's reader can go on to later requests.
@@ -177,7 +200,7 @@ func (q *requests) leavesReader(req *request, next gateway.Wait) bool {
 	case gateway.AwaitSlots:
 		// A client with many reads in flight is not served one read at a time, and a read from the
 		// disk does not hold up those that arrive meanwhile.
-		if req.conn.Buffered() > 0 || req.conn.reads.busy() || req.conn.readsSlowly() {
+		if req.conn.Buffered() > 0 || req.conn.readsAside.Load() > 0 || req.conn.readsSlowly() {
 			return true
 		}
 		if reserved := req.tryReserveReply(); !reserved {
@@ -478,6 +501,7 @@ func (r *request) Done(reply []byte) {
 
 // Answer implements serving.Driver.
 func (r *request) Answer(reply []byte, release func([]byte)) {
+	r.answered = true
 	r.conn.noteRead(r.admission.took)
 	if r.corked {
 		r.conn.reads.noteRead(r.admission.took)
