@@ -55,7 +55,9 @@ func TestLayersAgreeWithMem(t *testing.T) {
 		var model *store.Mem
 
 		key := func() []byte {
-			return append(numberedKey(byte('a'+rnd.IntN(2)), rnd.IntN(60)), make([]byte, rnd.IntN(2))...)
+			// Some keys directly follow others, and some differ only beyond their keyPrefix.
+			suffix := []string{"", "\x00", "a long name", "a long name too"}[rnd.IntN(4)]
+			return append(numberedKey(byte('a'+rnd.IntN(2)), rnd.IntN(30)), suffix...)
 		}
 		bounds := func() (lo, hi []byte) {
 			lo, hi = key(), key()
@@ -318,6 +320,10 @@ func BenchmarkMetadata(b *testing.B) {
 			b.Fatal(err)
 		}
 		return chunk
+	}
+
+	for range 8 * chunks {
+		read()
 	}
 
 	b.Run("read", func(b *testing.B) {

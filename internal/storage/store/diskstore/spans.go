@@ -2,6 +2,7 @@ package diskstore
 
 import (
 	"bytes"
+	"slices"
 	"sync"
 	"sync/atomic"
 
@@ -58,15 +59,39 @@ func (s span) size() int {
 
 func (s span) payloadSize() int { return len(s.start) + len(s.end) + len(s.value) }
 
-// clone returns a copy of s in a single allocation.
-func (s span) clone() span {
-	copies := make(arena, 0, s.payloadSize())
-	return span{start: copies.clone(s.start), end: copies.clone(s.end), live: s.live, value: copies.clone(s.value)}
+// packedSpan is a span in a single allocation, in a form that is quick to compare and to copy.
+type packedSpan struct {
+	prefix     keyPrefix // of end
+	end        []byte    // its spare capacity holds the start and then the value
+	startBytes uint32
+	live       bool
 }
+
+// pack returns a copy of s.
+func (s span) pack() packedSpan {
+	data := make([]byte, 0, s.payloadSize())
+	data = append(data, s.end...)
+	data = append(data, s.start...)
+	data = append(data, s.value...)
+	return packedSpan{prefix: prefixOf(s.end), end: data[:len(s.end)], startBytes: uint32(len(s.start)), live: s.live}
+}
+
+// unpack returns the span, which shares the memory of p.
+func (p packedSpan) unpack() span {
+	rest := p.end[len(p.end):cap(p.end)]
+	s := span{start: slices.Clip(rest[:p.startBytes]), end: slices.Clip(p.end), live: p.live}
+	if len(rest) > len(s.start) {
+		s.value = rest[p.startBytes:]
+	}
+	return s
+}
+
+// endingAt returns what to search for to find the span with the given end.
+func endingAt(end []byte) packedSpan { return packedSpan{prefix: prefixOf(end), end: end} }
 
 // spanView is a state of a spanCache. It does not change once it is published.
 type spanView struct {
-	spans *btree.BTreeG[span] // disjoint, and sorted by their ends
+	spans *btree.BTreeG[packedSpan] // disjoint, and sorted by their ends
 	bytes int
 	next  *commitLink
 }
@@ -79,7 +104,7 @@ type commitLink struct {
 }
 
 func (c *spanCache) init(shared *Cache, minLimit int) {
-	less := func(a, b span) bool { return bytes.Compare(a.end, b.end) < 0 }
+	less := func(a, b packedSpan) bool { return keyLess(&a.prefix, &b.prefix, a.end, b.end) }
 	spans := btree.NewBTreeGOptions(less, btree.Options{Degree: 8, NoLocks: true})
 	c.shared = shared
 	c.minLimit = minLimit
@@ -174,9 +199,14 @@ func (c *spanCache) updateLocked(change func(v *spanView)) {
 	c.shared.spanBytes.Add(int64(view.bytes - old.bytes))
 }
 
+// ascend calls fn for the spans that end at or after key, in order, until it returns false.
+func (v *spanView) ascend(key []byte, fn func(span) bool) {
+	v.spans.Ascend(endingAt(key), func(p packedSpan) bool { return fn(p.unpack()) })
+}
+
 // first returns the span that contains key, or else the next one.
 func (v *spanView) first(key []byte) (first span, ok bool) {
-	v.spans.Ascend(span{end: key}, func(s span) bool {
+	v.ascend(key, func(s span) bool {
 		if bytes.Equal(s.end, key) {
 			return true // a span does not contain its end
 		}
@@ -204,7 +234,7 @@ func (v *spanView) get(key []byte) ([]byte, error) {
 func (v *spanView) scan(lo, hi []byte, fn func(key, value []byte) bool) (end []byte, more bool) {
 	end = lo
 	more = true
-	v.spans.Ascend(span{end: lo}, func(s span) bool {
+	v.ascend(lo, func(s span) bool {
 		if bytes.Equal(s.end, lo) {
 			return true // a span does not contain its end
 		}
@@ -273,7 +303,7 @@ func (v *spanView) evictRange(lo, hi []byte) {
 // live.
 func (v *spanView) put(added span) {
 	touched := make([]span, 0, 4)
-	v.spans.Ascend(span{end: added.start}, func(old span) bool {
+	v.ascend(added.start, func(old span) bool {
 		if bytes.Compare(old.start, added.end) > 0 {
 			return false
 		}
@@ -309,15 +339,15 @@ func (v *spanView) put(added span) {
 
 // add adds a copy of s, in place of any span with the same end.
 func (v *spanView) add(s span) {
-	old, replaced := v.spans.Set(s.clone())
+	old, replaced := v.spans.Set(s.pack())
 	if replaced {
-		v.bytes -= old.size()
+		v.bytes -= old.unpack().size()
 	}
 	v.bytes += s.size()
 }
 
 func (v *spanView) remove(s span) {
-	v.spans.Delete(s)
+	v.spans.Delete(endingAt(s.end))
 	v.bytes -= s.size()
 }
 
@@ -362,7 +392,7 @@ type spanScan struct {
 func (sc *spanScan) run(view *spanView, lo, hi []byte, fn func(key, value []byte) bool) bool {
 	pos := lo // everything before it has been scanned
 	more := true
-	view.spans.Ascend(span{end: lo}, func(cached span) bool {
+	view.ascend(lo, func(cached span) bool {
 		if bytes.Compare(cached.start, hi) >= 0 {
 			return false
 		}
@@ -449,7 +479,7 @@ func (sc *spanScan) countWaste(live int) bool {
 
 // learn records a copy of s.
 func (sc *spanScan) learn(s span) {
-	sc.learned = append(sc.learned, s.clone())
+	sc.learned = append(sc.learned, s.pack().unpack())
 	sc.learnedBytes += s.size()
 
 	if len(sc.learned) > maxShortSpans || sc.learnedBytes > maxShortBytes {

@@ -2,6 +2,7 @@ package diskstore
 
 import (
 	"bytes"
+	"encoding/binary"
 	"hash/maphash"
 	"math/bits"
 	"slices"
@@ -14,9 +15,11 @@ import (
 // same few keys, such as the applied index, a session slot or a directory. Only the last version of
 // each reaches Pebble, which would otherwise have to store the old ones and search past them.
 //
-// It is a skip list to which one writer at a time adds, and from which nothing is removed. Readers
-// take no lock: they ignore the versions of batches that were incomplete when they began.
+// Its keys are in a hash table for lookups, and in a skip list for scans. One writer at a time adds
+// to both, and nothing is removed. Readers take no lock: they ignore the versions of batches that
+// were incomplete when they began.
 type stagedTable struct {
+	buckets [spillKeys]atomic.Pointer[stagedKey]
 	head    stagedKey
 	batches atomic.Uint64 // the number of complete batches
 
@@ -30,13 +33,43 @@ type stagedTable struct {
 // stagedLevels suits some thousands of keys, since each level has a quarter of those beneath it.
 const stagedLevels = 6
 
-// levelSeed keeps clients from choosing keys that unbalance the skip list.
-var levelSeed = maphash.MakeSeed()
+// stagedSeed keeps clients from choosing keys that unbalance a table.
+var stagedSeed = maphash.MakeSeed()
 
 type stagedKey struct {
-	key    []byte
-	newest atomic.Pointer[stagedVersion]
-	next   [stagedLevels]atomic.Pointer[stagedKey]
+	prefix       keyPrefix
+	next         [stagedLevels]atomic.Pointer[stagedKey]
+	key          []byte
+	newest       atomic.Pointer[stagedVersion]
+	nextInBucket *stagedKey
+}
+
+// keyPrefix is the start of a key, padded with zeros. It decides most comparisons without the miss
+// in the CPU's cache that reading the key would cost.
+type keyPrefix struct{ high, middle, low uint64 }
+
+func prefixOf(key []byte) keyPrefix {
+	var padded [24]byte
+	copy(padded[:], key)
+	return keyPrefix{
+		high:   binary.BigEndian.Uint64(padded[:]),
+		middle: binary.BigEndian.Uint64(padded[8:]),
+		low:    binary.BigEndian.Uint64(padded[16:]),
+	}
+}
+
+// keyLess reports whether the key a sorts before b, given their prefixes.
+func keyLess(prefixA, prefixB *keyPrefix, a, b []byte) bool {
+	switch {
+	case prefixA.high != prefixB.high:
+		return prefixA.high < prefixB.high
+	case prefixA.middle != prefixB.middle:
+		return prefixA.middle < prefixB.middle
+	case prefixA.low != prefixB.low:
+		return prefixA.low < prefixB.low
+	default:
+		return string(a) < string(b)
+	}
 }
 
 type stagedVersion struct {
@@ -58,11 +91,12 @@ func (k *stagedKey) asOf(batches uint64) *stagedVersion {
 // seek returns the first key that is not less than key, or nil. If path is not nil, it receives the
 // predecessor at each level.
 func (t *stagedTable) seek(key []byte, path *[stagedLevels]*stagedKey) *stagedKey {
+	prefix := prefixOf(key)
 	before := &t.head
 	var after *stagedKey
 	for level := stagedLevels - 1; level >= 0; level-- {
 		next := before.next[level].Load()
-		for next != nil && next != after && bytes.Compare(next.key, key) < 0 {
+		for next != nil && next != after && keyLess(&next.prefix, &prefix, next.key, key) {
 			before = next
 			next = before.next[level].Load()
 		}
@@ -75,14 +109,24 @@ func (t *stagedTable) seek(key []byte, path *[stagedLevels]*stagedKey) *stagedKe
 	return after
 }
 
+// find returns the entry of a key or nil, and the key's hash.
+func (t *stagedTable) find(key []byte) (found *stagedKey, hash uint64) {
+	hash = maphash.Bytes(stagedSeed, key)
+	found = t.buckets[hash%spillKeys].Load()
+	for found != nil && !bytes.Equal(found.key, key) {
+		found = found.nextInBucket
+	}
+	return found, hash
+}
+
 // get returns the current version of a key, or nil. A nil table is empty.
 func (t *stagedTable) get(key []byte) *stagedVersion {
 	if t == nil {
 		return nil
 	}
 
-	found := t.seek(key, nil /* path */)
-	if found == nil || !bytes.Equal(found.key, key) {
+	found, _ := t.find(key)
+	if found == nil {
 		return nil
 	}
 	return found.asOf(t.batches.Load())
@@ -110,18 +154,24 @@ func (t *stagedTable) add(ops []store.Op) {
 
 // findOrInsert returns the entry of a key. A new one has no version, and has its key in copies.
 func (t *stagedTable) findOrInsert(key []byte, copies *arena) *stagedKey {
-	var path [stagedLevels]*stagedKey
-	found := t.seek(key, &path)
-	if found != nil && bytes.Equal(found.key, key) {
+	found, hash := t.find(key)
+	if found != nil {
 		return found
 	}
 
 	added := takeSpare(&t.spareKeys)
 	added.key = copies.clone(key)
+	added.prefix = prefixOf(key)
 	t.keys++
 
+	bucket := &t.buckets[hash%spillKeys]
+	added.nextInBucket = bucket.Load()
+	bucket.Store(added)
+
 	// The lowest level comes first, so that a reader can descend from wherever it meets the key.
-	levels := min(1+bits.TrailingZeros64(maphash.Bytes(levelSeed, key))/2, stagedLevels)
+	var path [stagedLevels]*stagedKey
+	t.seek(key, &path)
+	levels := min(1+bits.LeadingZeros64(hash)/2, stagedLevels)
 	for level := range levels {
 		link := &path[level].next[level]
 		added.next[level].Store(link.Load())
@@ -188,7 +238,7 @@ func payloadSize(ops []store.Op) (size int) {
 
 // stagedSize estimates the memory that ops take in a stagedTable.
 func stagedSize(ops []store.Op) int {
-	const overhead = 96
+	const overhead = 128
 	return payloadSize(ops) + len(ops)*overhead
 }
 
