@@ -62,6 +62,12 @@ func cacheBytes(local *config.Local, plan *memory.Plan) int64 {
 	return int64(plan.Cache(int(local.Cache)))
 }
 
+// groupCacheBytes returns the size of the cache that each storage of a failover group has. It does
+// not grow with the memory, because any number of groups may come to the node.
+func groupCacheBytes(local *config.Local, plan *memory.Plan) int64 {
+	return min(cacheBytes(local, plan), int64(local.Cache))
+}
+
 // countVolumes returns the number of volumes that the cluster assigns to a node, or that a
 // failover group may bring to it.
 func countVolumes(state *cluster.State, node uint64) (count int) {

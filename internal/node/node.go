@@ -521,7 +521,7 @@ func (n *Node) assemble() {
 		NewEpoch:     n.replicas.newEpoch,
 		Device:       n.groupDevice,
 		TimeLog:      n.usage.TimeLog,
-		CacheBytes:   cacheBytes(n.local, n.memory),
+		CacheBytes:   groupCacheBytes(n.local, n.memory),
 		Log:          n.log,
 	})
 

@@ -191,7 +191,8 @@ func (p *Plan) Scale(usual int) int {
 }
 
 // Cache returns the size of the cache that the volumes share. Unlike the other sizes, it also grows
-// beyond usual, but slowly: the garbage collector doubles it, and file contents need the page cache.
+// beyond usual, but slowly: the garbage collector doubles it, and file contents need the page
+// cache.
 func (p *Plan) Cache(usual int) int {
 	const maxBytes = 4 << 30
 	grown := min(p.limit/largeCacheDivisor, maxBytes)

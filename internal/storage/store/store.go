@@ -57,9 +57,9 @@ type Store interface {
 	// The slices are valid during the call only, and must not be changed. fn may use the store,
 	// but the scan sees the state in which it began.
 	//
-	// Caches hide no damage from a pass over all keys: a scan whose keys can differ in their first
-	// byte uses nothing that was cached before the last scan with an empty lo. Only such a pass
-	// should have an empty lo, because that empties a cache.
+	// Caches hide no old damage from a pass over all keys: a scan whose keys can differ in their
+	// first byte uses nothing that was cached over an hour before the last scan with an empty lo.
+	// Only such a pass should have an empty lo, because that may empty a cache.
 	Scan(lo, hi []byte, fn func(key, value []byte) bool) error
 	// ScanCached is like Scan, but stops rather than wait for a disk. It returns the key from which
 	// Scan must continue, which must not be changed, or nil if the scan is complete or fn has
@@ -72,8 +72,8 @@ type Store interface {
 	// only touches memory and does not wait for a concurrent Spill, unless b deletes a range or is
 	// very large, or the calls of Spill have fallen far behind.
 	Stage(b *Batch) error
-	// Spill passes the staged changes on to the database if they have outgrown their limit. It makes
-	// nothing durable, and waits for a disk only if the database has fallen behind.
+	// Spill passes the staged changes on to the database if they have outgrown their limit. It
+	// makes nothing durable, and waits for a disk only if the database has fallen behind.
 	Spill() error
 
 	// WriteObject writes data at off, creating the object if need be and growing it as pwrite does.

@@ -2,7 +2,9 @@ package diskstore
 
 import (
 	"runtime"
+	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/cockroachdb/pebble/v2"
 )
@@ -13,11 +15,12 @@ type Cache struct {
 	blocks  *pebble.Cache
 	records recordCache
 
-	maxSpanBytes int64 // divided equally among the stores
+	maxSpanBytes int64 // see spanCache.limit
 	spanBytes    atomic.Int64
 
 	stores        atomic.Int64
-	memTableBytes atomic.Int64 // of all stores
+	memTableBytes atomic.Int64              // of all stores
+	droppedAt     atomic.Pointer[time.Time] // see dropBlocks
 }
 
 // NewCache returns a Cache of the given size. There is no Close, because Pebble kills the process
@@ -25,7 +28,7 @@ type Cache struct {
 func NewCache(bytes int64) *Cache {
 	// Blocks get the most, because they hold the most records in a byte.
 	sixteenth := bytes / 16
-	c := &Cache{blocks: pebble.NewCache(12 * sixteenth), maxSpanBytes: sixteenth}
+	c := &Cache{blocks: pebble.NewCache(11 * sixteenth), maxSpanBytes: 2 * sixteenth}
 	c.records.init(3 * sixteenth)
 	runtime.AddCleanup(c, (*pebble.Cache).Unref, c.blocks)
 	return c
@@ -34,28 +37,54 @@ func NewCache(bytes int64) *Cache {
 // Bytes returns the size of the cached metadata.
 func (c *Cache) Bytes() int64 { return c.blocks.Size() + c.records.size() + c.spanBytes.Load() }
 
-// join counts a store as a user of the cache until it calls leave.
-func (c *Cache) join(memTableBytes int) (leave func()) {
-	// Pebble reserves the memory of its memtables in the block cache, and keeps two of them even when
-	// idle. A few stores would leave no room for blocks, so a negative reservation makes up for it.
-	both := 2 * memTableBytes
-	release := c.blocks.Reserve(-both)
-	c.memTableBytes.Add(int64(both))
-	c.stores.Add(1)
+// memTableCredit gives back to the block cache what Pebble has reserved there for the memtables of
+// a store. A few stores that are written to would otherwise leave no room for blocks.
+type memTableCredit struct {
+	mu      sync.Mutex
+	bytes   uint64
+	release func() // nil if bytes is 0
+}
 
-	return func() {
-		c.stores.Add(-1)
-		c.memTableBytes.Add(-int64(both))
-		release()
+// set changes the credit, which is a negative reservation.
+func (m *memTableCredit) set(cache *Cache, bytes uint64) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if bytes == m.bytes {
+		return
 	}
+
+	// The old credit ends last, so that no blocks are evicted in between.
+	if m.release != nil {
+		defer m.release()
+	}
+	m.release = nil
+	if bytes > 0 {
+		m.release = cache.blocks.Reserve(-int(bytes))
+	}
+	cache.memTableBytes.Add(int64(bytes) - int64(m.bytes))
+	m.bytes = bytes
+}
+
+// creditMemTables brings the store's memTableCredit up to date. It covers the two memtables that
+// Pebble keeps. A backlog of more is taken from the blocks, so that it needs no further memory.
+func (d *database) creditMemTables(metrics *pebble.Metrics) {
+	reserved := metrics.MemTable.Size + metrics.MemTable.ZombieSize
+	d.credit.set(d.cache, min(reserved, 2*d.memTableBytes))
 }
 
 // dropBlocks evicts the blocks of all stores, since Pebble can neither bypass its cache nor evict
-// those of one. Hot records and spans stay.
+// those of one. Hot records and spans stay. It does so at most once an hour, however many volumes
+// are scrubbed, and however often a scrub fails and starts over.
 func (c *Cache) dropBlocks() {
+	last := c.droppedAt.Load()
+	if last != nil && time.Since(*last) < time.Hour {
+		return
+	}
+	c.droppedAt.Store(new(time.Now()))
+
 	release := c.blocks.Reserve(int(c.blocks.MaxSize() + c.memTableBytes.Load()))
 	release()
 }
 
-// spanShare returns the bytes that each store may use for spans.
+// spanShare returns the bytes that each store may use for spans, whatever the others use.
 func (c *Cache) spanShare() int { return int(c.maxSpanBytes / max(c.stores.Load(), 1)) }

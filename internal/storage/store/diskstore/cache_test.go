@@ -39,6 +39,7 @@ func fill(t testing.TB, disk *Disk, kind byte, count, size int) {
 		check(t, disk.Commit(&batch))
 	}
 	check(t, disk.FlushMeta(t.Context()))
+	disk.db.measure()
 }
 
 func stopScan(_, _ []byte) bool     { return false }
@@ -201,7 +202,7 @@ func TestConcurrentReads(t *testing.T) {
 // nor an allocation, whatever else the store does.
 func TestHotReadsStayCached(t *testing.T) {
 	const hot, cold = 50, 12000
-	disk := openWith(t, Options{CacheBytes: 4 << 20, MemTableBytes: 512 << 10})
+	disk := openWith(t, Options{Cache: NewCache(4 << 20), MemTableBytes: 512 << 10})
 	fill(t, disk, 'b', hot, 100)
 	fill(t, disk, 'q', hot, 10)
 	fill(t, disk, 'd', cold, 100)
@@ -229,9 +230,11 @@ func TestHotReadsStayCached(t *testing.T) {
 		{"one read", func() {}},
 		{"overwrites", func() { fill(t, disk, 'b', hot, 101) }},
 		{"new keys in the range", func() { fill(t, disk, 'q', 2*hot, 11) }},
-		{"the deletion of another range", func() {
+		{"the deletion of other ranges", func() {
 			var batch store.Batch
 			batch.DeleteRange([]byte{'a'}, []byte{'b'})
+			otherFile := binary.BigEndian.AppendUint64([]byte{'b'}, 2)
+			batch.DeleteRange(otherFile, keyAfter(otherFile))
 			check(t, disk.Commit(&batch))
 		}},
 		{"a long scan", func() {
@@ -261,7 +264,7 @@ func TestHotReadsStayCached(t *testing.T) {
 
 // TestWrittenStoresLeaveTheCache has ten stores whose memtables together exceed their cache.
 func TestWrittenStoresLeaveTheCache(t *testing.T) {
-	opt := Options{Cache: NewCache(2 << 20), MemTableBytes: 512 << 10}
+	opt := Options{Cache: NewCache(4 << 20), MemTableBytes: 512 << 10}
 	reader := openWith(t, opt)
 	fill(t, reader, 'b', 3000, 100)
 	read := func() (misses int64) {
@@ -278,6 +281,26 @@ func TestWrittenStoresLeaveTheCache(t *testing.T) {
 	// Pebble reads a few blocks of each new table in the background.
 	if warm := read(); warm > cold/2 {
 		t.Errorf("a repeated scan missed %d blocks, want far fewer than the %d of the first", warm, cold)
+	}
+}
+
+// TestQuietStoresStayWithinTheCache reads more than the cache holds from stores whose memtables are
+// far below their limit.
+func TestQuietStoresStayWithinTheCache(t *testing.T) {
+	const cacheBytes, records = 1 << 20, 500
+	opt := Options{Cache: NewCache(cacheBytes)}
+	for range 6 {
+		disk := openWith(t, opt)
+		fill(t, disk, 'q', records, 1000)
+		for i := range records {
+			check(t, disk.Scan(numberedKey('q', 2*i), numberedKey('q', 2*records), stopScan))
+		}
+	}
+
+	// A store gives up the spans beyond its share only when it is next used.
+	const most = cacheBytes * 5 / 4
+	if got := opt.Cache.Bytes(); got > most {
+		t.Errorf("the cache holds %d bytes, want at most %d", got, most)
 	}
 }
 

@@ -37,12 +37,13 @@ type database struct {
 	*pebble.DB
 	refs atomic.Int64
 
-	staging    staging
-	records    storeRecords
-	spans      spanCache
-	cache      *Cache
-	leaveCache func()
-	space      footprint
+	staging       staging
+	records       storeRecords
+	spans         spanCache
+	cache         *Cache
+	credit        memTableCredit
+	memTableBytes uint64 // Options.MemTableBytes
+	space         footprint
 
 	scannedKeys        atomic.Uint64 // see Scanned
 	lookups, iterators atomic.Uint64 // see Misses
@@ -175,7 +176,8 @@ func (d *database) release() error {
 		return nil
 	}
 
-	defer d.leaveCache()
+	defer d.credit.set(d.cache, 0)
+	d.cache.stores.Add(-1)
 	d.spans.clear()
 	return d.DB.Close()
 }
@@ -208,10 +210,12 @@ func (m *metadata) openDatabase() (*database, error) {
 
 	cache := m.opt.Cache
 	if cache == nil {
-		cache = NewCache(m.opt.CacheBytes)
+		// Without calls of Collect, the memtables are taken from the cache.
+		cache = NewCache(m.opt.CacheBytes + 2*int64(m.opt.MemTableBytes))
 	}
 	memTableBytes := int(m.opt.MemTableBytes)
 	db.cache = cache
+	db.memTableBytes = m.opt.MemTableBytes
 	db.staging.init(memTableBytes)
 	db.records.init(&cache.records)
 	db.spans.init(cache, memTableBytes/2)
@@ -262,7 +266,7 @@ func (m *metadata) openDatabase() (*database, error) {
 	}
 
 	db.DB = instance
-	db.leaveCache = cache.join(memTableBytes)
+	cache.stores.Add(1)
 	db.scheduler.start()
 	return db, nil
 }

@@ -126,6 +126,9 @@ func (m *metadata) Scan(lo, hi []byte, fn func(key, value []byte) bool) error {
 	}
 
 	if scan.wasteful {
+		if scan.deadKeys*deadWaste >= minWaste {
+			db.spans.metDeadKeys.Store(true)
+		}
 		db.spans.learn(scan.learned, state.spans.next)
 	} else if len(scan.learned) > 0 {
 		db.spans.learnIfCheap(scan.learned, state.spans.next)
@@ -177,8 +180,8 @@ func (d *database) openScan(lo, hi []byte) (scanState, *pebble.Iterator, error) 
 	}
 }
 
-// usesSpans reports whether the span cache takes part in a scan of [lo, hi). A scan of several kinds
-// of keys serves no request, and may be looking for damage, which the cache would hide.
+// usesSpans reports whether the span cache takes part in a scan of [lo, hi). A scan of several
+// kinds of keys serves no request, and may be looking for damage, which the cache would hide.
 func (s *scanState) usesSpans(lo, hi []byte) bool {
 	return !s.view.bypassed && hi != nil && lastKindBefore(hi) <= kindOf(lo)
 }

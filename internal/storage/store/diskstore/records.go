@@ -11,8 +11,8 @@ import (
 )
 
 // recordCache holds the results of lookups in Pebble, including those that found nothing. Stores
-// share it, each through its own storeRecords. Only reads add to it, so a store that is merely
-// written to takes no room from the others.
+// share it, each through its own storeRecords. Only lookups add to it, and writes update what is
+// there.
 type recordCache struct {
 	shards  [recordShards]recordShard
 	lastTag atomic.Uint64
@@ -35,7 +35,7 @@ type recordShard struct {
 // record is the state of a key in Pebble. The garbage collector sees one object without pointers.
 type record struct {
 	data     []byte // the key and then the value; never changed, since readers keep the value
-	tag      uint64 // see storeRecords.tags
+	tag      uint64 // see storeRecords.kindTags
 	keyBytes uint32
 	exists   bool
 	reused   bool // since it entered its queue
@@ -137,11 +137,18 @@ func (s *recordShard) reviewOldestLocked() {
 type storeRecords struct {
 	cache *recordCache
 	seed  maphash.Seed
-	// tags has a number for each kind of key, which no other store uses. A record is valid only if
-	// it has that number. A hash table cannot find the keys of a deleted range, so their whole kind
-	// gets a new number.
-	tags [math.MaxUint8 + 1]atomic.Uint64
+	// A hash table cannot find the keys of a deleted range. A record is therefore valid only if it
+	// has the higher of the tags of its kind and its group, and the deletion raises one of those.
+	// No two stores use the same tag.
+	kindTags  [math.MaxUint8 + 1]atomic.Uint64
+	groupTags [groupSlots]atomic.Uint64 // by hash
 }
+
+const (
+	// groupBytes is the length of the prefix that the keys of a group share: a kind and a file.
+	groupBytes = 1 + 8
+	groupSlots = 1024
+)
 
 // kindOf returns the first byte of a key, by which the store's users tell their records apart.
 func kindOf(key []byte) int {
@@ -169,11 +176,32 @@ func (r *storeRecords) init(cache *recordCache) {
 func (r *storeRecords) invalidate(first, last int) {
 	tag := r.cache.lastTag.Add(1)
 	for kind := first; kind <= last; kind++ {
-		r.tags[kind].Store(tag)
+		r.kindTags[kind].Store(tag)
 	}
 }
 
-func (r *storeRecords) tag(key []byte) uint64 { return r.tags[kindOf(key)].Load() }
+// invalidateRange forgets at least the records in [lo, hi).
+func (r *storeRecords) invalidateRange(lo, hi []byte) {
+	if len(lo) >= groupBytes && bytes.HasPrefix(hi, lo[:groupBytes]) {
+		r.groupTag(lo).Store(r.cache.lastTag.Add(1))
+		return
+	}
+	r.invalidate(kindOf(lo), lastKindBefore(hi))
+}
+
+func (r *storeRecords) groupTag(key []byte) *atomic.Uint64 {
+	// Files have consecutive numbers, which this spreads evenly.
+	var hash uint
+	for _, b := range key[:min(len(key), groupBytes)] {
+		hash = hash*257 + uint(b)
+	}
+	return &r.groupTags[hash%groupSlots]
+}
+
+// tag returns the tag that a valid record of key has.
+func (r *storeRecords) tag(key []byte) uint64 {
+	return max(r.kindTags[kindOf(key)].Load(), r.groupTag(key).Load())
+}
 
 func (r *storeRecords) locate(key []byte) (shard *recordShard, hash uint64) {
 	hash = maphash.Bytes(r.seed, key)
@@ -197,8 +225,8 @@ func (r *storeRecords) get(key []byte) (record, bool) {
 	return found, true
 }
 
-// learn adds a record that was read from Pebble, if isCurrent reports that no write has begun since.
-// A write that begins after that call finds the record and updates it.
+// learn adds a record that was read from Pebble, if isCurrent reports that no write has begun
+// since. A write that begins after that call finds the record and updates it.
 func (r *storeRecords) learn(read record, isCurrent func() bool) {
 	shard, hash := r.locate(read.key())
 	shard.mu.Lock()
@@ -213,7 +241,7 @@ func (r *storeRecords) learn(read record, isCurrent func() bool) {
 func (r *storeRecords) committed(ops []store.Op) {
 	for _, op := range ops {
 		if op.Kind == store.OpDeleteRange {
-			r.invalidate(kindOf(op.Key), lastKindBefore(op.Value))
+			r.invalidateRange(op.Key, op.Value)
 			continue
 		}
 

@@ -122,6 +122,7 @@ func (d *Disk) AwaitFlush(ctx context.Context) {
 // garbage may exceed the given fraction of the size of all tables. Pebble alone frees garbage only
 // under further writes. Collect reports whether it did a step. With Options.OnFull, one goroutine
 // must call it about every second, because it also resumes the compactions that had no space.
+// So must a store that shares its cache, to keep its memtables from displacing blocks.
 func (d *Disk) Collect(ctx context.Context, fraction float64) (more bool, err error) {
 	wantsSpace := fraction < 1
 	if wantsSpace {
@@ -139,7 +140,7 @@ func (d *Disk) Collect(ctx context.Context, fraction float64) (more bool, err er
 		db.scheduler.start()
 	}
 
-	db.estimateGarbage()
+	db.measure()
 	tolerated := fraction * float64(usage.tableBytes.Load())
 	littleGarbage := usage.garbageBytes < minGarbage || float64(usage.garbageBytes) <= tolerated
 	if littleGarbage {
@@ -153,11 +154,12 @@ func (d *Disk) Collect(ctx context.Context, fraction float64) (more bool, err er
 	return db.compactStep(ctx)
 }
 
-// estimateGarbage updates the size of the tables and of their garbage, if the tables have changed.
-func (d *database) estimateGarbage() {
+// measure updates the sizes of the tables, their garbage and the memtables, if they may have
+// changed.
+func (d *database) measure() {
 	usage := &d.space
 	changedAt := usage.changedAt.Load()
-	if changedAt == 0 {
+	if changedAt == 0 && usage.unflushed() == 0 {
 		return // the figures are up to date
 	}
 
@@ -168,6 +170,7 @@ func (d *database) estimateGarbage() {
 	}
 
 	metrics := d.Metrics()
+	d.creditMemTables(metrics)
 	usage.tableBytes.Store(metrics.Table.Local.LiveSize)
 	deleted := metrics.Table.Garbage
 	usage.garbageBytes = deleted.PointDeletionsBytesEstimate + deleted.RangeDeletionsBytesEstimate

@@ -23,9 +23,10 @@ import (
 // Any span may be evicted at any time.
 type spanCache struct {
 	shared   *Cache
-	minLimit int // the bytes that the spans may take however small their share is
+	minLimit int // the bytes that the spans may take in any case, once metDeadKeys is set
 	view     atomic.Pointer[spanView]
 
+	metDeadKeys    atomic.Bool
 	scansWhileFull atomic.Uint64
 
 	mu             sync.Mutex // held while view is replaced
@@ -111,8 +112,15 @@ func (c *spanCache) init(shared *Cache, minLimit int) {
 	c.view.Store(&spanView{spans: spans, next: new(commitLink)})
 }
 
-// limit returns the bytes that the spans may take.
-func (c *spanCache) limit() int { return max(c.minLimit, c.shared.spanShare()) }
+// limit returns the bytes that the spans may take: their share, or what the other stores leave.
+func (c *spanCache) limit() int {
+	unused := int(c.shared.maxSpanBytes - c.shared.spanBytes.Load())
+	limit := max(c.shared.spanShare(), c.view.Load().bytes+unused)
+	if c.metDeadKeys.Load() {
+		return max(limit, c.minLimit)
+	}
+	return limit
+}
 
 // clear evicts all spans.
 func (c *spanCache) clear() {
@@ -187,7 +195,8 @@ func (c *spanCache) updateLocked(change func(v *spanView)) {
 
 	// Spans are evicted in the order of keys, so that what remains is contiguous. After the last
 	// span evictionCursor becomes nil, and so starts over.
-	for view.bytes > c.limit() {
+	limit := c.limit()
+	for view.bytes > limit {
 		victim, ok := view.first(c.evictionCursor)
 		c.evictionCursor = victim.end
 		if ok {
@@ -383,6 +392,7 @@ type spanScan struct {
 	wasteful bool // waste has reached minWaste
 
 	visitedKeys  uint64 // the keys that it has visited, dead or live
+	deadKeys     int
 	waste        int
 	learned      []span
 	learnedBytes int
@@ -466,6 +476,7 @@ func (sc *spanScan) countWaste(live int) bool {
 	points := sc.iterator.Stats().InternalStats.PointCount
 	dead := int(points-sc.visitedKeys) - live
 	sc.visitedKeys = points
+	sc.deadKeys += dead
 
 	sc.waste += dead*deadWaste - live
 	sc.waste = min(max(sc.waste, 0), maxWaste)

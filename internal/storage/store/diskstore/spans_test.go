@@ -32,7 +32,7 @@ func pairs(t testing.TB, s store.Reader, lo, hi []byte, most int, during func())
 // commits overtake scans. Some keys directly follow others.
 func TestSpans(t *testing.T) {
 	for _, limit := range []int{4 << 10, 1 << 20} {
-		disk := openWith(t, Options{CacheBytes: int64(limit) * 16})
+		disk := openWith(t, Options{Cache: NewCache(int64(limit) * 8)})
 		model := store.NewMem()
 		rng := rand.New(rand.NewPCG(1, uint64(limit)))
 		disk.db.spans.minLimit = limit
