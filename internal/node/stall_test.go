@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -17,6 +18,8 @@ import (
 type disks struct {
 	mu   sync.Mutex
 	hung map[string]hang // by data directory
+	// inSecondStage makes writes hang after their entries have been executed.
+	inSecondStage atomic.Bool
 }
 
 // hang describes the operations that a disk blocks until it is released.
@@ -59,8 +62,13 @@ type diskStore struct {
 }
 
 func (s diskStore) Stage(b *store.Batch) error {
-	s.disks.await(s.dir, func(h hang) bool { return h.writes })
+	s.disks.await(s.dir, func(h hang) bool { return h.writes && !s.disks.inSecondStage.Load() })
 	return s.Store.Stage(b)
+}
+
+func (s diskStore) Spill() error {
+	s.disks.await(s.dir, func(h hang) bool { return h.writes && s.disks.inSecondStage.Load() })
+	return s.Store.Spill()
 }
 
 func (s diskStore) ReadObject(id uint64, off int64, buf []byte) error {
@@ -74,10 +82,12 @@ func TestLeaderStalls(t *testing.T) {
 	for _, tc := range []struct {
 		name          string
 		reads, writes bool
+		inSecondStage bool
 		why           string
 	}{
-		{"one read, while others are answered", true, false, "a request has waited for"},
-		{"all that changes", false, true, ""},
+		{name: "one read, while others are answered", reads: true, why: "a request has waited for"},
+		{name: "all that changes", writes: true},
+		{name: "the writes that follow execution", writes: true, inSecondStage: true},
 	} {
 		nodetest.Subtest(t, tc.name, func(t *testing.T) {
 			c, hanging := newClusterOnHangingDisks(t, nil)
@@ -88,6 +98,7 @@ func TestLeaderStalls(t *testing.T) {
 			c.AwaitOps(workload, 100)
 
 			bad := c.Leader()
+			hanging.inSecondStage.Store(tc.inSecondStage)
 			release := hanging.hang(bad, tc.reads, tc.writes)
 			defer release()
 			from := time.Now()
