@@ -2,7 +2,6 @@ package sim
 
 import (
 	"encoding/binary"
-	"fmt"
 	"net/netip"
 	"slices"
 
@@ -631,7 +630,7 @@ func (ss *clientSession) make() {
 func (ss *clientSession) exchange() {
 	args := newCompound().op(opExchangeID)
 	args.Uint64(ss.verifier)
-	args.String(fmt.Sprintf("client %d", ss.client.num))
+	args.String(ss.client.ownerName())
 	args.Uint32(exchangeNonPNFS)
 	args.Uint32(0) // SP4_NONE
 	args.Uint32(0) // no implementation ID

@@ -36,6 +36,7 @@ const (
 	opBindConn       = 41
 	opFreeStateID    = 45
 	wantRead         = 0x100
+	wantOpenXor      = 0x200000
 	cbPathDown       = 1
 	delegsRevoked    = 0x40
 	someStateExpired = 0x10
@@ -81,6 +82,10 @@ func (p *clientProcess) readShared(file *simFile, then func()) {
 	if !p.client.v40 && p.rng.chance(0.2) {
 		access |= wantRead
 	}
+	if !p.client.v40 && p.rng.chance(0.5) {
+		access |= wantOpenXor
+	}
+	lastUse := p.client.world.old.uses[clientFile{client: p.client, fh: file.fh}]
 
 	p.compound(cacheReply, func(args *compound) {
 		args.putFH(oracle.tree.root)
@@ -101,10 +106,17 @@ func (p *clientProcess) readShared(file *simFile, then func()) {
 		}
 
 		if reply.delegation != "" {
+			p.client.checkOld(file, lastUse)
 			p.client.delegations[file.fh] = &delegation{id: reply.delegation, generation: p.generation}
 			if access&wantRead == 0 && isUnlogged(id) {
 				p.client.world.stats.Offered++
 			}
+		}
+
+		// The delegation has taken the place of the open.
+		if id == anonymousStateID {
+			p.readOpened(file, reply.delegation, then)
+			return
 		}
 
 		p.opens[file.fh] = id
@@ -125,7 +137,11 @@ func (p *clientProcess) readOpened(file *simFile, id string, then func()) {
 		args.Uint32(uint32(file.blockBytes))
 	}, func(reply *results) {
 		reply.skip(opPutFH, opRead)
-		if reply.last == stLost {
+
+		// If id is a delegation's, that may have been revoked or returned meanwhile.
+		current := p.client.delegations[file.fh]
+		givenBack := p.opens[file.fh] != id && (current == nil || current.id != id)
+		if reply.last == stLost || reply.last == stDelegRevoked || (reply.last == stBadStateID && givenBack) {
 			pending.drop()
 			then()
 			return
@@ -180,12 +196,16 @@ func (p *clientProcess) writeShared(file *simFile, then func()) {
 		then()
 	})
 
+	succeeded := p.client.world.beginUse(file)
 	var try func()
 	try = func() {
 		p.write(file, anonymousStateID, 0, contentOf(value, file.blockBytes), func(status nfsStatus) {
 			if status == stDelay {
 				p.client.world.after(20*msec, try)
 				return
+			}
+			if status == stOK {
+				succeeded()
 			}
 			done(status)
 		})

@@ -260,6 +260,9 @@ func (w *World) inflict(fault *fault) {
 		fault.changeMembers(node)
 	case faultWallClock:
 		node.wallStep = fault.wallStep()
+		old := &node.world.old
+		old.minStep = min(old.minStep, node.wallStep)
+		old.maxStep = max(old.maxStep, node.wallStep)
 	case faultClientDrop, faultClientSleep, faultReboot:
 		fault.injectClientFault()
 	default:

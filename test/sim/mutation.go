@@ -132,6 +132,10 @@ const (
 	DropGrantedOffers
 	// DisownOffers lets a new leader assume that its predecessor granted none of its offers.
 	DisownOffers
+	// DelegateNewFiles takes files for old too early.
+	DelegateNewFiles
+	// ForgetLockHistory does not store which files were recently locked.
+	ForgetLockHistory
 	// SkipGrace grants a lock that a client of the predecessor has yet to reclaim.
 	SkipGrace
 	// ForgetOldHandles leaves the handles of the predecessor out of the index.
@@ -156,6 +160,7 @@ func (m Mutation) String() string {
 		"keep-orphans", "never-log-opens",
 		"forget-power-loss", "store-ahead-of-log", "hide-loss", "forget-xids", "forget-owners", "misread-acl",
 		"lose-closes", "forget-close-replies", "close-doubtful", "drop-granted-offers", "disown-offers",
+		"delegate-new-files", "forget-lock-history",
 		"skip-grace", "forget-old-handles", "forget-audit", "write-late",
 	}
 	if int(m) < len(names) {
@@ -263,6 +268,9 @@ func (m Mutation) loses(op store.Op) bool {
 	case ForgetOwners:
 		const nfs4Program, keyOwner = 4, locks.ProtocolKeys + 5 // as in package nfs4
 		return bytes.HasPrefix(op.Key, []byte{schema.PrefixProgram, nfs4Program, keyOwner})
+	case ForgetLockHistory:
+		const nfs4Program, keyHistory = 4, 'n' // as in package locks
+		return bytes.HasPrefix(op.Key, []byte{schema.PrefixProgram, nfs4Program, keyHistory})
 	case ForgetOldHandles:
 		// after the prefix, the length and the first byte of an oldHandle
 		const nameAt = 3
@@ -399,7 +407,7 @@ func (m Mutation) faults() *Faults {
 		mix.AtLeader = 1
 		mix.Weights[faultTransfer] = 1
 		mix.Weights[faultClientDrop] = 1
-	case LoseOpens, KeepOrphans, NeverLogOpens, LoseCloses, DropGrantedOffers:
+	case LoseOpens, KeepOrphans, NeverLogOpens, LoseCloses, DropGrantedOffers, DelegateNewFiles, ForgetLockHistory:
 		mix.Interval = time.Second // they need no faults
 	case ForgetPowerLoss:
 		mix.Interval = 400 * time.Millisecond

@@ -379,7 +379,14 @@ func (w *World) nfs4Server(replies nfs4.ReplyCache) *nfs4.Program {
 
 	limits := state.DefaultLimits
 	limits.RecallBackoff = 50 * msec // a run lasts only seconds
+	limits.OldAge = oldAge
+	if w.cfg.Mutation == DelegateNewFiles {
+		limits.OldAge = oldAge / 4
+	}
+
 	return nfs4.New(nfs4.Config{
+		Delegates:    func(uint32) bool { return !w.delegatesOld() },
+		DelegatesOld: func(uint32) bool { return true },
 		Lease:        w.cfg.Lease,
 		Courtesy:     w.courtesy(),
 		Limits:       limits,

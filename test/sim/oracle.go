@@ -237,6 +237,10 @@ func (o *oracle) final() {
 		return
 	}
 
+	if world.delegatesOld() {
+		lead.checkLockHistory()
+	}
+
 	var want volume.Digest
 	used, _ := lead.volume.Usage()
 	for i, node := range world.dataNodes() {

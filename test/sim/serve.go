@@ -6,6 +6,7 @@ import (
 	"net/netip"
 	"slices"
 
+	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/nfs/nfs4"
 	"holdfast/internal/nfs/serving"
 	"holdfast/internal/raft/core"
@@ -82,7 +83,8 @@ func (sp *serverProcess) event(event core.Event) {
 // host carries out the decisions of package serving.
 type host struct{ server *serverProcess }
 
-// Prepare implements serving.Host. It publishes the export table before clients can request it.
+// Prepare implements serving.Host. It publishes the cluster version and the export table before
+// clients can use them.
 func (h host) Prepare(term uint64) {
 	server := h.server
 	proposed := false
@@ -92,7 +94,7 @@ func (h host) Prepare(term uint64) {
 		if server.serve.Term() != term {
 			return
 		}
-		if len(server.volume.Exports()) > 0 {
+		if len(server.volume.Exports()) > 0 && server.volume.Version() == clusterversion.Newest {
 			server.serve.Prepared(term, server.newFront())
 			return
 		}
@@ -105,7 +107,11 @@ func (h host) Prepare(term uint64) {
 				Traits:   exportfs.Traits{Audit: server.world.auditLevel()},
 			}
 			payload := schema.EncodeExports([]schema.ExportSpec{spec})
-			err := server.gate.Command(volume.EntryExports, netip.AddrPort{}, payload)
+			version := volume.VersionPayload(clusterversion.Newest, schema.Secret{})
+			err := server.gate.Command(volume.EntryVersion, netip.AddrPort{}, version)
+			if err == nil {
+				err = server.gate.Command(volume.EntryExports, netip.AddrPort{}, payload)
+			}
 			proposed = err == nil
 		}
 		server.after(msec, look)

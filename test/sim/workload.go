@@ -306,6 +306,8 @@ func (p *clientProcess) act() {
 	}
 
 	switch {
+	case p.client.isLinux() || (usesShared && world.delegatesOld()):
+		p.useOld(pickFile(p.rng, tree.shared), p.think)
 	case world.admin != nil && p.rng.chance(0.1):
 		p.useSnapshot(p.think)
 	case p.rng.chance(world.oracle.notes.share):

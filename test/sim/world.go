@@ -125,6 +125,7 @@ type World struct {
 	regrow    bool   // a replica was discarded and must be rebuilt
 	limit     uint64 // maximum number of events; 0 means no limit
 	stats     Stats
+	old       oldFiles
 	takeovers []uint64        // applied index at which each leader after the first took over
 	vague     map[uint32]bool // calls whose replies give a file's size without consulting the delegation holder
 
