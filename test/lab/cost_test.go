@@ -3,46 +3,14 @@
 package lab
 
 import (
-	"context"
 	"fmt"
-	"io"
-	"net"
-	"net/http"
 	"strings"
 	"testing"
 
 	"github.com/prometheus/client_golang/prometheus/testutil/promlint"
 
-	"holdfast/internal/cluster/config"
 	"holdfast/test/lab/work"
 )
-
-// scrape returns a node's metrics.
-func scrape(t *testing.T, n *Node) string {
-	t.Helper()
-	client := http.Client{Transport: &http.Transport{
-		DisableKeepAlives: true,
-		DialContext: func(_ context.Context, network, addr string) (conn net.Conn, err error) {
-			err = inNamespace(n.netns, func() error {
-				conn, err = net.Dial(network, addr)
-				return err
-			})
-			return conn, err
-		},
-	}}
-
-	answer, err := client.Get("http://" + config.DefaultMetrics + "/metrics")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer answer.Body.Close()
-
-	text, err := io.ReadAll(answer.Body)
-	if err != nil {
-		t.Fatal(err)
-	}
-	return string(text)
-}
 
 // allocated returns the total bytes of memory that the nodes have allocated so far.
 func allocated(t *testing.T, c *Cluster) (sum float64) {
@@ -56,13 +24,6 @@ func allocated(t *testing.T, c *Cluster) (sum float64) {
 		sum += bytes
 	}
 	return sum
-}
-
-func atMost(t *testing.T, what string, got, most float64) {
-	t.Helper()
-	if got > most {
-		t.Errorf("%s: got %.1f, want at most %.1f", what, got, most)
-	}
 }
 
 // TestCostOfWork bounds the total cost of Linux client operations on three nodes, to catch

@@ -1,16 +1,21 @@
-//go:build clients
+//go:build clients || kernels
 
 package lab
 
 import (
+	"context"
 	"fmt"
+	"io"
 	"math/rand/v2"
+	"net"
+	"net/http"
 	"regexp"
 	"strconv"
 	"strings"
 	"testing"
 	"time"
 
+	"holdfast/internal/cluster/config"
 	"holdfast/test/lab/work"
 )
 
@@ -187,4 +192,38 @@ func TestOffersOutliveTheirLeader(t *testing.T) {
 			t.Errorf("node %s has revoked a delegation, want none revoked", n.Name)
 		}
 	}
+}
+
+func atMost(t *testing.T, what string, got, most float64) {
+	t.Helper()
+	if got > most {
+		t.Errorf("%s: got %.1f, want at most %.1f", what, got, most)
+	}
+}
+
+// scrape returns a node's metrics.
+func scrape(t *testing.T, n *Node) string {
+	t.Helper()
+	client := http.Client{Transport: &http.Transport{
+		DisableKeepAlives: true,
+		DialContext: func(_ context.Context, network, addr string) (conn net.Conn, err error) {
+			err = inNamespace(n.netns, func() error {
+				conn, err = net.Dial(network, addr)
+				return err
+			})
+			return conn, err
+		},
+	}}
+
+	answer, err := client.Get("http://" + config.DefaultMetrics + "/metrics")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer answer.Body.Close()
+
+	text, err := io.ReadAll(answer.Body)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return string(text)
 }

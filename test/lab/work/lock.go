@@ -18,7 +18,9 @@ type LockStep struct {
 	File string
 	// Handle distinguishes multiple opens of the same path.
 	Handle string
-	// Do is "fcntl", "test" (F_GETLK), "flock", "write", "fsync" or "close".
+	// ReadOnly opens an existing file for reading only.
+	ReadOnly bool
+	// Do is "fcntl", "test" (F_GETLK), "flock", "read", "write", "fsync" or "close".
 	Do string
 	// Kind is 'r', 'w' or 'u': shared, exclusive, unlock.
 	Kind string
@@ -56,7 +58,11 @@ func lockFile(step LockStep) (*os.File, error) {
 		return file, nil
 	}
 
-	file, err := os.OpenFile(step.File, os.O_CREATE|os.O_RDWR, 0o666)
+	flags := os.O_CREATE | os.O_RDWR
+	if step.ReadOnly {
+		flags = os.O_RDONLY
+	}
+	file, err := os.OpenFile(step.File, flags, 0o666)
 	if err != nil {
 		return nil, err
 	}
@@ -76,6 +82,9 @@ func lockStep(_ context.Context, step LockStep, _ func(any)) (LockOutcome, error
 	switch step.Do {
 	case "close":
 		return LockOutcome{}, nil // lockFile has closed it
+	case "read":
+		_, err := file.ReadAt(make([]byte, 1), step.Start)
+		return outcome(err)
 	case "write":
 		_, err := file.WriteAt([]byte("written under a lock"), step.Start)
 		return outcome(err)

@@ -1,0 +1,199 @@
+//go:build clients || kernels
+
+package lab
+
+import (
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"testing"
+	"time"
+
+	"holdfast/test/lab/work"
+)
+
+// oldLab is a volume with the default settings, whose files were written two hours ago.
+type oldLab struct {
+	t              *testing.T
+	lab            *Lab
+	cluster        *Cluster
+	reader, writer *Guest
+}
+
+func oldFile(i int) string { return fmt.Sprint("/mnt/page", i) }
+
+// newOldLab mounts the volume on the reader with NFSv4.2, and on the writer with writerVersion.
+func newOldLab(t *testing.T, files int, writerVersion string) *oldLab {
+	lab := ForTest(t)
+	cluster, guests := startCluster(t, lab, 2)
+	old := &oldLab{t: t, lab: lab, cluster: cluster, reader: guests[0], writer: guests[1]}
+
+	mount(t, old.writer, cluster.Export(), writerVersion, "/mnt")
+	for i := range files {
+		fileStep(t, old.writer, work.FileStep{Path: oldFile(i), Do: "write", Size: 1000}, "")
+	}
+	for _, node := range cluster.Nodes {
+		mustAll(t, node.SetClock(t.Context(), 2*time.Hour))
+	}
+	mount(t, old.reader, cluster.Export(), "4.2", "/mnt")
+	return old
+}
+
+func (x *oldLab) read(i int, want int64) {
+	x.t.Helper()
+	if got := fileStep(x.t, x.reader, work.FileStep{Path: oldFile(i), Do: "read"}, ""); got.Size != want {
+		x.t.Fatalf("reading %s: got %d bytes, want %d", oldFile(i), got.Size, want)
+	}
+}
+
+// count calls fn steps times, and returns the requests and the log entries for each step.
+func (x *oldLab) count(what string, steps int, fn func(i int)) (sent, entries float64) {
+	x.t.Helper()
+	before := requests(x.t, x.cluster)
+	firstEntry := committed(x.t, x.cluster)
+	began := time.Now()
+	for i := range steps {
+		fn(i)
+	}
+	took := time.Since(began)
+
+	byOperation := make(map[string]float64)
+	for operation, total := range requests(x.t, x.cluster) {
+		n := total - before[operation]
+		if n > 0 && operation != "NULL" { // NULL comes from health checks.
+			byOperation[operation] = n
+			sent += n / float64(steps)
+		}
+	}
+	entries = float64(committed(x.t, x.cluster)-firstEntry) / float64(steps)
+	x.t.Logf("%s: %d steps in %v, with %.2f requests and %.2f entries each: %v",
+		what, steps, took, sent, entries, byOperation)
+	return sent, entries
+}
+
+// lock performs a lock step, whose result must be errno. The reader opens files only for reading.
+func (x *oldLab) lock(guest *Guest, file int, action, kind, errno string) {
+	x.t.Helper()
+	ctx, cancel := context.WithTimeout(x.t.Context(), longWait)
+	defer cancel()
+
+	var outcome work.LockOutcome
+	step := work.LockStep{File: oldFile(file), Do: action, Kind: kind, ReadOnly: guest == x.reader}
+	mustAll(x.t, guest.Run(ctx, "lock", step, &outcome))
+	if outcome.Errno != errno {
+		x.t.Errorf("%s: %+v: got %q, want %q", guest.Name, step, outcome.Errno, errno)
+	}
+}
+
+// TestOldFilesAreDelegated counts the requests for reading a tree and a web root with the default
+// settings. As with the kernel's server, a file takes an OPEN and a READ once, and a CLOSE before
+// Linux 6.11.
+func TestOldFilesAreDelegated(t *testing.T) {
+	t.Parallel()
+	const files, visits = 480, 1500
+	old := newOldLab(t, files, "3")
+	perFile := 2.0
+	if os.Getenv("LAB_KERNEL") == "" {
+		perFile++
+	}
+	// The files that are read while the first offers are being logged get no delegation.
+	perFile *= 1.15
+
+	sent, entries := old.count("tree", files, func(i int) { old.read(i, 1000) })
+	atMost(t, "requests for each file of a tree", sent, perFile)
+	atMost(t, "log entries for each file of a tree", entries, 0.1)
+
+	unmount(t, old.reader, "/mnt")
+	mount(t, old.reader, old.cluster.Export(), "4.2", "/mnt")
+	popular := rand.NewZipf(rand.New(rand.NewPCG(1, 2)), 1.1, 4, files-1)
+	seen := make(map[int]bool)
+	sent, _ = old.count("web root", visits, func(int) {
+		i := int(popular.Uint64())
+		seen[i] = true
+		old.read(i, 1000)
+	})
+	// At the second visit, which about half of the files get, Linux asks for the access time.
+	atMost(t, "requests for each file of a web root", sent*visits/float64(len(seen)), perFile+0.6)
+
+	// The holder changes some of the files, and an NFSv3 client the others.
+	old.count("reading the rest", files, func(i int) { old.read(i, 1000) })
+	const part = files / 3
+	old.count("removal by the holder", part, func(i int) {
+		fileStep(t, old.reader, work.FileStep{Path: oldFile(i), Do: "remove"}, "")
+	})
+	for n, guest := range []*Guest{old.reader, old.writer} {
+		old.count("overwriting by "+guest.Name, part, func(i int) {
+			fileStep(t, guest, work.FileStep{Path: oldFile((n+1)*part + i), Do: "write", Size: 2000}, "")
+		})
+	}
+	for i := part; i < files; i++ {
+		old.read(i, 2000)
+	}
+	awaitDelegations(t, old.cluster, 0)
+}
+
+// newLocallyLocked returns a lab whose reader has a shared lock on each file, which it has taken
+// under a delegation without telling the server.
+func newLocallyLocked(t *testing.T, files int) *oldLab {
+	old := newOldLab(t, files, "4.2")
+	awaitDelegations(t, old.cluster, files, func() {
+		for i := range files {
+			old.read(i, 1000)
+		}
+	})
+
+	for i := range files {
+		old.lock(old.reader, i, "fcntl", "r", "")
+	}
+	if got := requests(t, old.cluster)["LOCK"]; got != 0 {
+		t.Fatalf("got %v LOCK requests, want the locks taken locally", got)
+	}
+	return old
+}
+
+// emptyCache makes the reader's next reads go to the server. It touches no locked file, because
+// closing one would release its lock.
+func (x *oldLab) emptyCache() {
+	fileStep(x.t, x.reader, work.FileStep{Path: "/mnt/missing", Do: "digest"}, "ENOENT")
+}
+
+// TestLocalLocksSurviveFailover checks that the next leader's recalls preserve the opens and locks
+// that only the holder knows.
+func TestLocalLocksSurviveFailover(t *testing.T) {
+	t.Parallel()
+	const contested, removed, files = 0, 1, 2
+	old := newLocallyLocked(t, files)
+
+	_, err := old.cluster.Lose(t.Context(), awaitHealthy(t, old.cluster), LossKill)
+	mustAll(t, err)
+	old.lock(old.writer, contested, "fcntl", "w", "EAGAIN")
+	fileStep(t, old.writer, work.FileStep{Path: oldFile(removed), Do: "remove"}, "")
+
+	old.emptyCache()
+	old.lock(old.reader, contested, "read", "", "")
+	old.lock(old.reader, removed, "read", "", "")
+}
+
+// TestLocalLocksOfCutOffHolder checks that a holder loses only the lock that another client needs,
+// and learns of that although the lock is free again when it returns.
+func TestLocalLocksOfCutOffHolder(t *testing.T) {
+	t.Parallel()
+	const lost, kept, files = 0, 1, 2
+	old := newLocallyLocked(t, files)
+	reader, writer := old.reader, old.writer
+
+	mustAll(t, old.lab.Net.Cut(reader.Name))
+	began := time.Now()
+	old.lock(writer, lost, "fcntl", "w", "")
+	t.Logf("the writer has its lock after %v", time.Since(began))
+	old.lock(writer, lost, "write", "", "")
+	old.lock(writer, lost, "close", "", "")
+	mustAll(t, old.lab.Net.Reconnect(reader.Name))
+
+	fileStep(t, reader, work.FileStep{Path: "/mnt", Do: "space"}, "")
+	old.lock(writer, kept, "fcntl", "w", "EAGAIN")
+	old.emptyCache()
+	old.lock(reader, lost, "read", "", "EIO")
+	old.lock(reader, kept, "read", "", "")
+}
