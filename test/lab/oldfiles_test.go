@@ -192,6 +192,7 @@ func TestLocalLocksOfCutOffHolder(t *testing.T) {
 	mustAll(t, old.lab.Net.Reconnect(reader.Name))
 
 	fileStep(t, reader, work.FileStep{Path: "/mnt", Do: "space"}, "")
+	awaitDelegations(t, old.cluster, 0) // Until it is returned, the other one may be revoked too.
 	old.lock(writer, kept, "fcntl", "w", "EAGAIN")
 	old.emptyCache()
 	old.lock(reader, lost, "read", "", "EIO")
