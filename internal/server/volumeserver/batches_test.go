@@ -26,6 +26,7 @@ import (
 const (
 	testReadBytes = 4 << 10
 	testDepth     = 16
+	testSlots     = 64
 )
 
 // tappedMachine keeps what was last written to any connection that it has dialed.
@@ -100,10 +101,15 @@ type readRig struct {
 	input  net.Conn
 	call   []byte // with its record mark
 	data   []byte // what the call reads
+
+	client  nfsclient.Client
+	machine *tappedMachine // the client's
 }
 
 // withReadRig runs a test in virtual time, with reads of the given size.
-func withReadRig(t *testing.T, version string, readBytes int, test func(t *testing.T, rig *readRig)) {
+func withReadRig(
+	t *testing.T, version string, readBytes int, test func(t *testing.T, rig *readRig), tweaks ...func(*Config),
+) {
 	// Pebble pools channels, which must not pass from one synctest.Test to another. A pool's
 	// contents survive one collection.
 	emptyPools := func() {
@@ -113,10 +119,10 @@ func withReadRig(t *testing.T, version string, readBytes int, test func(t *testi
 	emptyPools()
 	defer emptyPools()
 
-	synctest.Test(t, func(t *testing.T) { test(t, newReadRig(t, version, readBytes)) })
+	synctest.Test(t, func(t *testing.T) { test(t, newReadRig(t, version, readBytes, tweaks...)) })
 }
 
-func newReadRig(t *testing.T, version string, readBytes int) *readRig {
+func newReadRig(t *testing.T, version string, readBytes int, tweaks ...func(*Config)) *readRig {
 	rig := &readRig{t: t, data: bytes.Repeat([]byte("data"), readBytes/4)}
 	ctx, v, cfg := soloVolume(t)
 	export := config.Default[config.Export]()
@@ -127,6 +133,9 @@ func newReadRig(t *testing.T, version string, readBytes int) *readRig {
 	cfg.Wrap = func(disk store.Store) store.Store {
 		rig.disk.Store = disk
 		return &rig.disk
+	}
+	for _, tweak := range tweaks {
+		tweak(cfg)
 	}
 
 	server, err := Open(ctx, v, cfg)
@@ -158,9 +167,12 @@ func (r *readRig) recordCall(ctx context.Context, version string) {
 		Export:  "/e",
 		Version: version,
 		Auth:    auth,
+		Slots:   testSlots,
 	})
 	r.check(err)
 	r.t.Cleanup(func() { _ = client.Close(ctx) }) // ctx is done by then, so this only disconnects
+	r.client = client
+	r.machine = machine
 
 	file, err := client.Open(ctx, client.Root(), "f", nfsclient.OpenOptions{Create: nfsclient.Unchecked, Mode: 0o644})
 	r.check(err)
