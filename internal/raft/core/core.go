@@ -700,9 +700,8 @@ func (c *Core) propose(now int64, data [][]byte, prepared preparedSums) (int, er
 	return taken, nil
 }
 
-// HasProposals reports whether entries that Propose has accepted in this term are yet to be
-// applied.
-func (c *Core) HasProposals() bool { return c.proposedBytes > 0 }
+// Unapplied returns the number of entries in the log, written or not, that are yet to be applied.
+func (c *Core) Unapplied() uint64 { return c.lastIndex - min(c.applied, c.lastIndex) }
 
 // nextBatch returns entries for as many of the first elements of data as fit into maxBytes, at
 // least one, and their total size.

@@ -278,19 +278,19 @@ func TestLatencyInCloud(t *testing.T) {
 	}
 }
 
-// TestOneMessageForEachWrite checks that small entries which arrive at any time are sent to each
-// follower in the same batches in which the leader writes them.
+// TestOneMessageForEachWrite checks that a busy leader sends small entries, which arrive at any
+// time, in the same batches in which it writes them.
 func TestOneMessageForEachWrite(t *testing.T) {
 	now := time.Now()
 	synctest.Test(t, func(t *testing.T) {
 		time.Sleep(time.Until(now)) // ticks count from the start of the process
-		const clients, followers = 1000, 2
+		const clients, followers = 2000, 2
 		propose, disk := cloudGroup(t, clients, false /* buffering */)
 
 		var wg sync.WaitGroup
 		for client := range uint16(clients) {
 			wg.Go(func() { propose(binary.BigEndian.AppendUint16(nil, client)) })
-			time.Sleep(cloudFlush / 17)
+			time.Sleep(cloudFlush / 29)
 		}
 		wg.Wait()
 

@@ -259,14 +259,22 @@ func (r *Replica) call(f func(now int64)) {
 	r.tryIteration()
 }
 
+// busyEntries is the number of unapplied entries from which a group is busy. It then forms larger
+// batches, which saves CPU time but can add a few percent to the latency.
+const busyEntries = 16
+
 // batchesProposals reports whether an iteration leaves new proposals to the end of the log write in
 // progress, as onProposal does. Each batch causes several iterations, for its acknowledgments and
 // its apply. If each of those started another batch, batches would shrink until the loop was never
 // idle.
 func (r *Replica) batchesProposals(input *iteration) bool {
 	stillWriting := len(input.appended) == 0 && r.pendingAppends.Load() > 0
+	if !stillWriting || !r.busy.Load() {
+		return false
+	}
+
 	// A call may start a leadership transfer, which must find the accepted proposals in the log.
-	if !stillWriting || input.tick || len(input.calls) > 0 {
+	if input.tick || len(input.calls) > 0 {
 		return false
 	}
 	return r.fairQueue.Len() == 0 && r.proposals.waitingBytes() <= core.SmallBytes
@@ -349,7 +357,7 @@ func (r *Replica) publishState() {
 	}
 
 	r.diskLatency.Store(r.core.DiskLatency())
-	r.replicating.Store(r.core.HasProposals())
+	r.busy.Store(r.core.Unapplied() >= busyEntries)
 	r.quiescent.Store(r.core.Quiescent())
 	r.timing.publish(r.core)
 	if _, index := r.core.Conf(); index != r.votersIndex {

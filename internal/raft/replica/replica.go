@@ -249,7 +249,7 @@ type Replica struct {
 	servingTerm atomic.Uint64
 	missedTicks atomic.Uint64
 	quiescent   atomic.Bool     // Core.Quiescent as of the last iteration
-	replicating atomic.Bool     // Core.HasProposals as of the last iteration
+	busy        atomic.Bool     // as of the last iteration; see busyEntries
 	diskLatency atomic.Int64    // see DiskLatency
 	timing      publishedTiming // as of the last iteration; never nil
 	floor       core.Timing     // the last floor that Ticks has passed on; only Ticks uses it
@@ -534,14 +534,14 @@ func (r *Replica) Propose(ctx context.Context, data []byte) error {
 func (r *Replica) HasQueuedProposals() bool { return r.hasQueuedProposals.Load() }
 
 // onProposal decides when to process a new proposal. waiting is the total size of the waiting
-// proposals. In an idle group, running an iteration immediately is fastest. In a busy one, the
+// proposals. Running an iteration immediately is usually fastest. But in a busy group, the
 // proposer probably has further requests, which can join this one while the run loop wakes up.
 // During an append, the proposals must wait for the disk anyway, so they are batched until the
 // write finishes. The exception is a large backlog, which followers should start receiving now.
 func (r *Replica) onProposal(waiting int64) {
 	writing := r.pendingAppends.Load() > 0
 	switch {
-	case !writing && !r.replicating.Load():
+	case !writing && !r.busy.Load():
 		// If an iteration is running already, the changed count makes it schedule another.
 		r.inbox.puts.Add(1)
 		r.tryIteration()
