@@ -573,6 +573,21 @@ func TestUnloggedCloses(t *testing.T) {
 			o.write(bad)
 			o.close(bad)
 		},
+		"a WRITE repeats only the CLOSEs of its own file": func(h *harness, a, _ *session4, o *opened) {
+			a.create("g")
+			other := a.open("g", both)
+			o.close(ok)
+
+			// These entries are overtaken by the last WRITE.
+			write := &nfsv4.NfsArgop4_OP_WRITE{Opwrite: nfsv4.Write4args{Stateid: other.sid}}
+			h.submit(a.next(other.fh, write))
+			h.submit(a.next(other.fh, write))
+			if first, second := len(h.raft.entries[0]), len(h.raft.entries[1]); second >= first {
+				h.t.Errorf("the entries have %d and %d bytes, want CLOSEs only in the first", first, second)
+			}
+			h.raft.entries = nil
+			o.write(bad)
+		},
 		"the owner starts over": func(h *harness, a, _ *session4, o *opened) {
 			o.close(ok)
 			if again := a.open("f", read); again.sid.Seqid != 1 {

@@ -30,6 +30,7 @@ type unloggedClose struct {
 	slot     slotID
 	seq      uint32
 	dueAt    int64 // as in unloggedOpen
+	carried  bool  // the notes of a request have listed it
 }
 
 // closeList is the form in which unlogged CLOSEs enter the log. Applying it again has no effect.
@@ -194,15 +195,26 @@ func (u *unloggedOpens) listCloses(superseded slotID, match func(*unloggedClose)
 // carries a CLOSE until one of these entries has been applied. If the leader has already answered
 // the compound from its memory, the notes also carry that reply, or apply would execute the retry
 // as a new request.
+//
+// A plain WRITE cannot meet the opens of other files, so it repeats only the CLOSEs of its own.
+// Long notes would not fit in front of its data, which would then have to be copied.
 func (u *unloggedOpens) carryCloses(sum *Summary, keys []fenceKey) {
+	plainWrite := sum.isPlainWrite()
+
 	u.mu.Lock()
 	defer u.mu.Unlock()
 
 	client := sum.client()
 	slot := sum.first.seq.slotID()
 	sum.Notes.closes = u.listCloses(slot, func(closed *unloggedClose) bool {
-		return closed.client == client || closed.client == sum.destroyedClient ||
+		if plainWrite && closed.carried && closed.ino != sum.Target.Ino {
+			return false
+		}
+
+		carries := closed.client == client || closed.client == sum.destroyedClient ||
 			slices.Contains(keys, fenceKey{ino: closed.ino})
+		closed.carried = closed.carried || carries
+		return carries
 	})
 
 	if record := u.slots[slot.session][slot.slot]; record.answers(sum.first.seq.seqid) {

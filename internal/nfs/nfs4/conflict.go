@@ -53,8 +53,8 @@ func (f *Leader) Conflict(req *volume.Request, sum *Summary, program volume.Chan
 	if !f.program.delegated.Load() && !f.opens.offering.Load() {
 		return nil
 	}
-	if _, isNFS4 := program.(*Program); isNFS4 && onlyWrites(req) {
-		return nil
+	if sum.isPlainWrite() {
+		return nil // Program.Changes would list no file, after a wait for the volume's lock.
 	}
 
 	conflict := Conflict{leader: f, client: sum.client()}
@@ -105,17 +105,6 @@ func (f *Leader) Conflict(req *volume.Request, sum *Summary, program volume.Chan
 		}
 	}
 	return &conflict
-}
-
-// onlyWrites reports whether a compound has no mutating operation other than WRITE. Program.Changes
-// lists no file for such a compound, so it need not wait for the volume's lock.
-func onlyWrites(req *volume.Request) bool {
-	only := true
-	walk(req, func(op uint32, info *opInfo, _ *opArgs) bool {
-		only = op == opnumWrite || info.flags&opMutates == 0
-		return only
-	})
-	return only
 }
 
 // Wait returns when the conflict is resolved, or after MaxConflictWait at most.

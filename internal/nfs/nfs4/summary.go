@@ -296,6 +296,23 @@ func (s *Summary) client() locks.ClientID {
 	return s.first.seq.session.Client()
 }
 
+// isPlainWrite reports whether the compound is known to be SEQUENCE, PUTFH, WRITE and perhaps
+// GETATTR, as clients send it.
+func (s *Summary) isPlainWrite() bool {
+	ops := []uint32{opnumSequence, opnumPutFH, opnumWrite, opnumGetAttr}
+	steps := s.decoded.all()
+	if len(steps) < len(ops)-1 || len(steps) > len(ops) {
+		return false
+	}
+
+	for i := range steps {
+		if steps[i].op != ops[i] {
+			return false
+		}
+	}
+	return true
+}
+
 // InSession reports whether the compound starts with SEQUENCE.
 func (s *Summary) InSession() bool { return s.first.op == opnumSequence }
 
