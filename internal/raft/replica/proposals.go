@@ -40,7 +40,7 @@ func (p *proposals) add(ctx context.Context, data []byte) error {
 	closesAtStart := p.closeCount
 	p.mu.Unlock()
 
-	// The proposer has the data in its processor's cache, and holds up nobody else.
+	// The proposer has the data in its processor's cache, and holds up no other connection.
 	sums := core.SumsFor(data)
 
 	var leftLine chan struct{} // nil until the proposal has to wait

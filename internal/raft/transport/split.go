@@ -19,7 +19,7 @@ import (
 // the large writes of all volumes together. A busy bulk lane therefore opens a side connection, and
 // sends the second half of each large frame on it:
 //
-//	lane's connection: splitFlag | length u32, side ID u64, the first length/2 bytes of the message
+//	lane's connection: splitFlag | length u32, side ID u64, the first length/2 bytes
 //	side connection:   the rest of the message
 //
 // Both nodes finish one frame before they start the next, so messages stay in order and need no
