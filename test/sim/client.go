@@ -48,6 +48,8 @@ type call struct {
 	sent   int64 // time of the first transmission
 	last   int64 // time of the latest transmission
 	done   func(results []byte)
+	// patience is how much longer than usual the client waits for the reply.
+	patience int64
 }
 
 // Client timeouts, in simulated time. With the kernel's one-minute timeouts, little would happen in
@@ -338,7 +340,7 @@ func (c *simClient) watch() {
 		}
 
 		for _, pending := range c.calls {
-			if c.conn != nil && c.world.now-pending.last > c.timeout {
+			if c.conn != nil && c.world.now-pending.last > c.timeout+pending.patience {
 				c.drop()
 				return
 			}
@@ -584,6 +586,9 @@ type clientSession struct {
 	// renewed is the send time of the last call that the server answered. The client may rely on
 	// its state for one lease period from then.
 	renewed int64
+	// See renewals.go.
+	spares   []spareSlot
+	silentAt int64
 }
 
 // slotCount is the number of slots, one per client process. An extra slot is used to return
@@ -660,13 +665,13 @@ func (ss *clientSession) create(seq uint32) {
 	args.Uint32(2) // CREATE_SESSION4_FLAG_CONN_BACK_CHAN
 
 	for range 2 { // the fore channel and the back channel
-		args.Uint32(0)             // header padding
-		args.Uint32(64 << 10)      // largest request
-		args.Uint32(64 << 10)      // largest reply
-		args.Uint32(8 << 10)       // largest cached reply
-		args.Uint32(16)            // operations per request
-		args.Uint32(slotCount + 1) // slots
-		args.Uint32(0)             // no RDMA
+		args.Uint32(0)        // header padding
+		args.Uint32(64 << 10) // largest request
+		args.Uint32(64 << 10) // largest reply
+		args.Uint32(8 << 10)  // largest cached reply
+		args.Uint32(16)       // operations per request
+		args.Uint32(ss.client.sessionSlots())
+		args.Uint32(0) // no RDMA
 	}
 
 	args.Uint32(callbackProgram)
@@ -732,6 +737,7 @@ func (ss *clientSession) established(id string, began int64) {
 	ss.making = false
 	ss.renewed = began
 	ss.generation++
+	ss.resetSpares()
 	ss.client.world.oracle.begins(ss.client)
 
 	waiting := ss.waiting
@@ -819,6 +825,7 @@ func (p *clientProcess) renew() bool {
 	}
 
 	p.generation = session.generation
+	p.slot = uint32(p.num)
 	p.seq = 0
 	if p.slot == 0 {
 		p.seq = 1 // clientSession.complete has sent the slot's first request
@@ -838,6 +845,7 @@ type request struct {
 	began      int64
 	build      func(args *compound)
 	cache      bool
+	skipped    bool // a prompt has made it skip a sequence number
 	done       func(reply *results)
 }
 
@@ -850,6 +858,7 @@ func (p *clientProcess) inSession(cache bool, build func(args *compound), done f
 
 	session := p.client.session
 	p.renew()
+	p.takeLowestSlot()
 
 	args := newCompound().op(opSequence)
 	args.client = p.client
@@ -891,6 +900,9 @@ func (p *clientProcess) exchange(req *request) {
 			req.done(&results{last: stLost})
 			return
 		default:
+			if repeated := p.followPrompt(req, status); repeated {
+				return
+			}
 			p.client.world.fail("client %d slot %d: SEQUENCE %d: status %d", p.client.num, p.slot, p.seq+1, status)
 			return
 		}
@@ -922,6 +934,7 @@ func (p *clientProcess) exchange(req *request) {
 			return
 		}
 
+		session.noteSilence()
 		session.renewed = max(session.renewed, req.began)
 		p.client.flagged(flags)
 		req.done(reply)

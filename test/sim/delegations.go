@@ -48,7 +48,8 @@ const (
 // delegation is a client's delegation of a file.
 type delegation struct {
 	id         string
-	generation int // of the session
+	generation int   // of the session
+	requested  int64 // when its OPEN began
 	// value is the file's content, if known.
 	value uint64
 	known bool
@@ -62,7 +63,8 @@ type ownWrites struct{ underWay, begun int }
 // delegated returns the client's delegation of a file if it may rely on it.
 func (c *simClient) delegated(file *simFile) *delegation {
 	held := c.delegations[file.fh]
-	if held == nil || !c.session.protects(held.generation) {
+	c.session.noteSilence()
+	if held == nil || !c.session.protects(held.generation) || held.requested <= c.session.silentAt {
 		return nil
 	}
 	return held
@@ -87,6 +89,7 @@ func (p *clientProcess) readShared(file *simFile, then func()) {
 	}
 	lastUse := p.client.world.old.uses[clientFile{client: p.client, fh: file.fh}]
 
+	began := p.client.world.now
 	p.compound(cacheReply, func(args *compound) {
 		args.putFH(oracle.tree.root)
 		args.open(p, access, 0 /* deny */)
@@ -107,7 +110,7 @@ func (p *clientProcess) readShared(file *simFile, then func()) {
 
 		if reply.delegation != "" {
 			p.client.checkOld(file, lastUse)
-			p.client.delegations[file.fh] = &delegation{id: reply.delegation, generation: p.generation}
+			p.client.delegations[file.fh] = &delegation{id: reply.delegation, generation: p.generation, requested: began}
 			if access&wantRead == 0 && isUnlogged(id) {
 				p.client.world.stats.Offered++
 			}
@@ -330,6 +333,9 @@ func (sp *serverProcess) callBack(recall *locks.Recall) {
 				return
 			}
 			known := client.recalled(id)
+			if !world.net.blocked(client.station(), from) {
+				sp.after(0, func() { front.RecallAnswered(recall) })
+			}
 
 			// A client that is connected to this leader gets no more replies from an earlier one.
 			if !known && client.conn != nil && client.conn.serverProcess == sp {

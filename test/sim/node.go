@@ -392,6 +392,8 @@ func (w *World) nfs4Server(replies nfs4.ReplyCache) *nfs4.Program {
 		Limits:       limits,
 		Replies:      replies,
 		Neighborhood: neighborhood,
+
+		HoldsRenewals: true,
 	})
 }
 

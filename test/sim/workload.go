@@ -291,7 +291,7 @@ func (p *clientProcess) proceed() {
 
 // onlyReads reports whether this is its client's reading process, which continues while the writers
 // have to wait.
-func (p *clientProcess) onlyReads() bool { return p.slot == slotCount-1 }
+func (p *clientProcess) onlyReads() bool { return p.num == slotCount-1 }
 
 // act performs one random operation and then calls think.
 func (p *clientProcess) act() {

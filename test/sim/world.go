@@ -84,6 +84,7 @@ type Stats struct {
 	Endured       int // times that a node was stopped in a healthy cluster
 	Expired       int // sessions that clients lost by being silent
 	Cached        int // reads served from a client's cache under a delegation
+	HeldRenewals  int // prompted renewals whose replies came late
 	RecallWaits   int // requests that waited for the return of delegations
 	Unlogged      int // opens of notes that a leader granted without the log
 	Offered       int // delegations that a leader granted without the log

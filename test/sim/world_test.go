@@ -116,3 +116,15 @@ func TestFreshSeeds(t *testing.T) {
 		})
 	}
 }
+
+// TestRenewalsAreHeld tries the seeds that may have a Linux client.
+func TestRenewalsAreHeld(t *testing.T) {
+	faults := Faults{Interval: time.Second}
+	for seed := uint64(3); seed < 40; seed += 4 {
+		stats := run(t, Config{Seed: seed, Nodes: 1, Faults: &faults, Duration: 2 * time.Second}).Stats()
+		if stats.HeldRenewals > 0 && stats.Cached > 0 {
+			return
+		}
+	}
+	t.Error("no run has both held renewals and reads under delegations, want one")
+}
