@@ -10,6 +10,7 @@ import (
 	"holdfast/internal/volume/schema"
 	"holdfast/internal/wire/exportfs"
 	"holdfast/internal/wire/rpc"
+	"holdfast/internal/wire/xdr"
 )
 
 func TestNull(t *testing.T) {
@@ -168,5 +169,20 @@ func TestSquash(t *testing.T) {
 	s.rules[0] = exportfs.Rule{Export: s.rules[0].Export, Squash: exportfs.SquashRoot, AnonUID: 5, AnonGID: 6}
 	if a := s.getattr(s.create(s.root("/data"), "f", attrs{})); a.Uid != 5 || a.Gid != 6 {
 		t.Errorf("owner is %d:%d, want 5:6 for a caller without credentials", a.Uid, a.Gid)
+	}
+}
+
+func TestPeekTruncates(t *testing.T) {
+	for want, words := range map[bool][]uint32{
+		false: {createUnchecked, 1, 0o644, 0, 0, 0, 0, 0},
+		true:  {createUnchecked, 1, 0o644, 0, 0, 1, 0, 0, 0, 0},
+	} {
+		var e xdr.Encoder
+		for _, word := range words {
+			e.Uint32(word)
+		}
+		if got := peekTruncates(xdr.NewDecoder(e.Bytes())); got != want {
+			t.Errorf("createhow3 %v: got %v, want %v", words, got, want)
+		}
 	}
 }

@@ -27,7 +27,13 @@ func (p *Program) Changes(tx *volume.Tx, req *volume.Request, fn func(*schema.In
 	switch req.Call.Proc {
 	case procSetAttr, procWrite:
 		reportFile(peekHandle(tx, d))
-	case procCreate, procRemove:
+	case procCreate:
+		// Linux sends CREATE for each open with O_CREAT, also if the file exists.
+		existing := peekName(tx, d)
+		if peekTruncates(d) {
+			reportFile(existing)
+		}
+	case procRemove:
 		reportFile(peekName(tx, d))
 	case procRename:
 		reportFile(peekName(tx, d)) // the source
@@ -97,4 +103,19 @@ func (p *Program) Preview(tx *volume.Tx, req *volume.Request, fn func(inode *sch
 	if removed != nil {
 		fn(removed, false /* denies */)
 	}
+}
+
+// peekTruncates decodes the start of a createhow3, and reports whether it sets the size of an
+// existing file.
+func peekTruncates(d *xdr.Decoder) bool {
+	if how := d.Uint32(); how != createUnchecked {
+		return false
+	}
+
+	for range 3 { // the mode, the owner and the group
+		if set := d.Bool(); set {
+			d.Uint32()
+		}
+	}
+	return d.Bool()
 }
