@@ -294,6 +294,32 @@ func TestHolderUnmounts(t *testing.T) {
 	t.Logf("the client is gone after %v", time.Since(began))
 }
 
+// TestPromptsAreInvisible makes one kind of request after another the first that a new leader can
+// refuse as a prompt.
+func TestPromptsAreInvisible(t *testing.T) {
+	t.Parallel()
+	h := newHolderLab(t, 1)
+	holder := h.holders[0]
+	h.createOld("/mnt/file")
+	h.mount(holder, clusterAddr, 0)
+	h.earn(1, func(int) []string { return []string{"/mnt/file"} })
+
+	for _, step := range []work.FileStep{
+		{Path: "/mnt/new", Do: "hold", Size: 100}, // OPEN
+		{Path: "/mnt/new", Do: "close"},           // WRITE
+		{Path: "/mnt/file", Do: "digest"},         // READ
+		{Path: "/mnt/new", Do: "remove"},
+		{Path: "/mnt/new", Do: "directory"},
+	} {
+		_, err := h.cluster.Lose(t.Context(), awaitHealthy(t, h.cluster), LossTransfer)
+		mustAll(t, err)
+		time.Sleep(time.Second) // The holder binds its new connection.
+		h.read(holder, "/mnt/file", 100)
+		fileStep(t, holder, step, "")
+	}
+	awaitDelegations(t, h.cluster, 1)
+}
+
 // TestDeadHolder changes the files of a holder that has lost power. Writers wait only once, and not
 // until its lease has expired.
 func TestDeadHolder(t *testing.T) {

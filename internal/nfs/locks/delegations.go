@@ -97,6 +97,8 @@ type Recall struct {
 	Revoked, Courtesy bool
 	// Overdue is true if the next conflicting request revokes the delegation.
 	Overdue bool
+	// Silent is true if it is overdue because of MarkSilent, and has not been revoked.
+	Silent bool
 	// Offered is true if the client may never have received the delegation.
 	Offered bool
 }
@@ -465,6 +467,7 @@ func describeRecalls(delegations iter.Seq[*delegation]) []Recall {
 			Revoked:  delegation.phase.lost(),
 			Courtesy: delegation.client.Lapsed(),
 			Overdue:  delegation.overdue,
+			Silent:   delegation.silent && delegation.phase == recalled,
 			Offered:  delegation.offered,
 		}
 		if delegation.file != nil {

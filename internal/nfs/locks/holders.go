@@ -63,12 +63,24 @@ func (t *Delegations) MarkSilent(kv KV, id ClientID) {
 	}
 }
 
+// MarkHeard undoes MarkSilent for the delegations that the client still has.
+func (t *Delegations) MarkHeard(kv KV, id ClientID) {
+	if client := t.index.clients[id]; client != nil {
+		t.renewRecalls(kv, client)
+	}
+}
+
 // DropLostGrant removes a recalled delegation that its client has never received. Unlike a
-// revocation, this leaves no record, because the client could not acknowledge one.
+// revocation, this leaves no record, because the client could not acknowledge one. If the
+// client has the file open, it may have local locks after all, and the delegation is revoked.
 func (t *Delegations) DropLostGrant(kv KV, id uint64) DropResult {
 	delegation := t.byID[id]
 	if delegation == nil || delegation.phase != recalled {
 		return DropResult{}
+	}
+
+	if t.index.openCounts[clientOnFile{file: delegation.file, client: delegation.client}] > 0 {
+		return t.revoke(kv, delegation)
 	}
 	return t.dropDelegation(kv, delegation)
 }

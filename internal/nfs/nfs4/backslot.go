@@ -40,7 +40,7 @@ type backSlot struct {
 type callback struct {
 	op []byte
 	// referring lists requests whose replies the client must have processed before it executes op.
-	// Until then it answers NFS4ERR_DELAY (RFC 8881 section 2.10.6.3).
+	// Until then it should answer NFS4ERR_DELAY (RFC 8881 section 2.10.6.3).
 	referring []state.Call
 }
 

@@ -135,8 +135,8 @@ func (f *Leader) notifyLock(ctx context.Context, waiter *locks.Waiter) error {
 }
 
 // call sends a single-operation callback to a client and returns its nfs_cb_resop4. If
-// afterReplies is set, the client executes it only once it has the replies to all of its mutating
-// requests so far.
+// afterReplies is set, the client should execute it only once it has the replies to all of its
+// mutating requests so far.
 func (f *Leader) call(ctx context.Context, client locks.ClientID, op []byte, afterReplies bool) ([]byte, error) {
 	id, conn, ok := f.leases.BackChannelOf(client)
 	if !ok {

@@ -95,7 +95,8 @@ func (g *opener) wantRenewals() {
 		return
 	}
 
-	if program.table.IsLinux(g.c.client) && !program.unwritable(g.fh.handle.Export) {
+	matters := program.table.IsLinux(g.c.client) && !program.unwritable(g.fh.handle.Export)
+	if matters && program.table.Delegations.MayOffer(g.c.client, g.inode.Ino) {
 		leader.renewals.want(g.c.client)
 	}
 }

@@ -221,6 +221,7 @@ func (f *Leader) admitSequence(req *volume.Request, sum *Summary, logged bool, n
 	session := f.session(seq.session, nowNS)
 	if session != nil {
 		if status := f.admitProtected(req, op, session); status != nfsstatus.OK {
+			f.renewals.noteRefusal(sum.client(), nowNS)
 			return status
 		}
 		// Without state protection, using a connection is enough to bind it.
@@ -228,6 +229,7 @@ func (f *Leader) admitSequence(req *volume.Request, sum *Summary, logged bool, n
 			session.conns.add(req.Client)
 		}
 		if status := session.checkLimits(op, len(req.Call.Args)); status != nfsstatus.OK {
+			f.renewals.noteRefusal(sum.client(), nowNS)
 			return status
 		}
 	}
@@ -240,7 +242,7 @@ func (f *Leader) admitSequence(req *volume.Request, sum *Summary, logged bool, n
 		Seq:     seq.seqid,
 		XID:     req.Call.XID,
 	}
-	if status := f.admitSlot(session, args, sum, logged, nowNS); status != nfsstatus.OK {
+	if status := f.admitSlot(session, args, req.Call.Auth.Principal, sum, logged, nowNS); status != nfsstatus.OK {
 		// NFS4ERR_BADSESSION takes precedence over errors of the slot, because only that status
 		// makes the client create a new session.
 		if _, slotStatus := slots.Slot(seq.session, seq.slot); slotStatus == nfsstatus.ErrBadSession {

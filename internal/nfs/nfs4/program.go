@@ -169,6 +169,7 @@ const (
 	// These need clusterversion.PromptRevocation.
 	commandSilent    = 14 // u64 client ID: it has shown no sign of life since a recall
 	commandLostGrant = 15 // u64 delegation: its client has never received it
+	commandHeard     = 16 // u64 client ID: it has answered a recall after commandSilent
 )
 
 func clientCommand(kind byte, id locks.ClientID) []byte {
@@ -238,6 +239,11 @@ func (p *Program) Command(tx *volume.Tx, payload []byte) error {
 		id := locks.ClientID(d.Uint64())
 		if d.Err() == nil {
 			p.table.Delegations.MarkSilent(kv, id)
+		}
+	case commandHeard:
+		id := locks.ClientID(d.Uint64())
+		if d.Err() == nil {
+			p.table.Delegations.MarkHeard(kv, id)
 		}
 	case commandLostGrant:
 		id := d.Uint64()

@@ -32,6 +32,9 @@ const (
 	// lostGrantTime is the same for a delegation that was granted. It is longer, because Linux also
 	// denies having one that it is about to return.
 	lostGrantTime = 3 * time.Second
+	// maxFinalDenial is the time within which the final denial must come. Linux waits 500 ms for a
+	// reply to which a callback refers, but then executes the callback instead of delaying it.
+	maxFinalDenial = 400 * time.Millisecond
 	// forgetLeases is the number of lease periods for which the record of a revoked delegation is
 	// kept. By then the client has either received a reply that reports the revocation or become a
 	// courtesy client.
@@ -168,7 +171,10 @@ func (r *recaller) round(ctx context.Context) (complete bool) {
 			continue
 		}
 
+		stopwatch, stop := context.WithTimeout(ctx, maxFinalDenial)
 		err := leader.sendRecall(ctx, &recall, final)
+		hesitated := stopwatch.Err() != nil
+		stop()
 		if err != nil && !errors.Is(err, errCallbackRefused) {
 			return false // The remaining recalls would fail too.
 		}
@@ -181,7 +187,7 @@ func (r *recaller) round(ctx context.Context) (complete bool) {
 		complete = false
 		denies := errors.Is(err, nfsstatus.ErrBadStateID) || errors.Is(err, nfsstatus.ErrBadHandle)
 		switch {
-		case denies && !deniedBefore:
+		case denies && (!deniedBefore || hesitated):
 			r.deniedAt[recall.ID] = r.waited
 		case denies && final && recall.Offered:
 			leader.DropDeniedOffer(&recall)

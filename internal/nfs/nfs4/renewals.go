@@ -23,7 +23,7 @@ const (
 	// minSlotsToHold is the size of the smallest session that can spare those slots.
 	minSlotsToHold = 8
 	// maxIgnoredPrompts is the number of prompts in a row without a renewal after which a client
-	// gets no more. Linux before 5.8 does not react to them.
+	// gets no more. Linux before 5.8 sends none.
 	maxIgnoredPrompts = 2
 )
 
@@ -64,6 +64,9 @@ type holder struct {
 	prompted        state.SequenceArgs
 	promptedAt      int64
 	awaited, reacts bool
+	// principal is the Kerberos principal, if any, with which that renewal must come. If Linux
+	// cannot use it, its state manager fills the gap with the machine's.
+	principal string
 
 	// lastRequest leaves out held renewals, and lastUse also the requests that release state, which
 	// Linux sends together with its renewals. lastContact is any request or released reply.
@@ -128,8 +131,9 @@ func (s *Summary) mayPrompt() bool {
 
 // admitSlot checks a request against its slot and renews its client's lease. For a holder, it also
 // decides whether the request becomes a prompt, and whether its reply is held. session may be nil.
+// principal is the caller's Kerberos principal, or empty.
 func (f *Leader) admitSlot(
-	session *leaderSession, args state.SequenceArgs, sum *Summary, logged bool, nowNS int64,
+	session *leaderSession, args state.SequenceArgs, principal string, sum *Summary, logged bool, nowNS int64,
 ) nfsstatus.Status {
 	slots := slotRecorder{leader: f}
 	sum.renewal = renewalNote{}
@@ -141,14 +145,18 @@ func (f *Leader) admitSlot(
 	// A client that is told to bind a back channel first waits for all of its replies.
 	mayHold := session != nil && session.fore.MaxRequests >= minSlotsToHold &&
 		f.leases.StatusFlags(args.Session, true /* wantsBack */) == 0
-	if mayHold && promptDue && sum.mayPrompt() {
+
+	// A client with state protection would send the renewal with Kerberos, as a user who may have
+	// no ticket.
+	mayRenew := mayHold && (principal != "" || !session.hasStateProtection())
+	if mayRenew && promptDue && sum.mayPrompt() {
 		if prompted := f.leases.Prompt(slots, args); prompted {
 			f.renewals.notePrompt(holder, args, nowNS)
 		}
 	}
 
 	status := f.leases.Admit(slots, args, nowNS, sum.Mutates, logged)
-	sendHeld(f.renewals.noteRequest(holder, sum, status, mayHold, nowNS))
+	sendHeld(f.renewals.noteRequest(holder, sum, principal, status, mayHold, nowNS))
 	return status
 }
 
@@ -221,7 +229,7 @@ func (r *renewals) notePrompt(h *holder, args state.SequenceArgs, now int64) {
 // noteRequest records a holder's request, whose SEQUENCE has the given status, and fills in
 // sum.renewal. It returns the replies that must be sent now.
 func (r *renewals) noteRequest(
-	h *holder, sum *Summary, status nfsstatus.Status, mayHold bool, now int64,
+	h *holder, sum *Summary, principal string, status nfsstatus.Status, mayHold bool, now int64,
 ) (released []heldRenewal) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -229,8 +237,11 @@ func (r *renewals) noteRequest(
 	seq := &sum.first.seq
 	onPromptedSlot := seq.session == h.prompted.Session && seq.slot == h.prompted.Slot
 	skips := onPromptedSlot && seq.seqid == h.prompted.Seq+1 && status == nfsstatus.ErrSeqMisordered
-	fillsGap := onPromptedSlot && seq.seqid == h.prompted.Seq && h.awaited
+	fillsGap := onPromptedSlot && seq.seqid == h.prompted.Seq && h.awaited && principal == h.principal
 	periodic := now-h.lastUse >= r.times.calm && now-h.lastContact <= r.times.late
+	if onPromptedSlot && seq.seqid == h.prompted.Seq && h.awaited {
+		periodic = false // The search for a ticket may have taken seconds.
+	}
 	h.lastContact = now
 
 	switch {
@@ -239,7 +250,12 @@ func (r *renewals) noteRequest(
 	case skips:
 		sum.renewal.prompts = true
 		h.awaited = !sum.isRenewal() // A lone SEQUENCE would fill the gap itself.
+		h.principal = principal
 	case status != nfsstatus.OK:
+		// Old kernels try the number 1 instead of filling the gap, and then replace their session.
+		if onPromptedSlot && h.awaited && seq.seqid == 1 {
+			r.ignoredPrompts[sum.client()] = maxIgnoredPrompts
+		}
 		h.recoversUntil = now + r.times.calm
 		released = h.releaseAll(now)
 	case !mayHold || h.holdsSlot(seq.slot):
@@ -260,6 +276,19 @@ func (r *renewals) noteRequest(
 		h.lastUse = now
 	}
 	return released
+}
+
+// noteRefusal sends a client's replies, because its SEQUENCE has failed before admitSlot.
+func (r *renewals) noteRefusal(client locks.ClientID, now int64) {
+	var released []heldRenewal
+	r.mu.Lock()
+	if h := r.holders[client]; h != nil {
+		h.recoversUntil = now + r.times.calm
+		released = h.releaseAll(now)
+	}
+	r.mu.Unlock()
+
+	sendHeld(released)
 }
 
 // want records that a client could get a delegation in a writable export.

@@ -2,6 +2,7 @@ package nfs4
 
 import (
 	"math/rand/v2"
+	"net/netip"
 	"slices"
 	"testing"
 	"time"
@@ -21,6 +22,7 @@ type linuxHolder struct {
 	conn       *fakeConn
 	fh         []byte
 	delegation nfsv4.Stateid4
+	principal  string
 
 	seqs    [8]uint32 // the last number that each slot has used
 	pending [8]bool   // the slot's renewal is unanswered
@@ -54,6 +56,7 @@ func (h *linuxHolder) waiting() bool { return slices.Contains(h.pending[:], true
 func (h *linuxHolder) transmit(slot int, seq uint32, ops ...nfsv4.NfsArgop4) nfsstatus.Status {
 	args := nfsv4.Sequence4args{SaSessionid: h.client.session, SaSlotid: uint32(slot), SaSequenceid: seq}
 	req := h.request(append([]nfsv4.NfsArgop4{&nfsv4.NfsArgop4_OP_SEQUENCE{Opsequence: args}}, ops...)...)
+	req.Call.Auth.Principal = h.principal
 	sum := summarize(req)
 	if reply, done := h.leader.Admit(h.conn, req, sum, sum.Mutates, h.mono); done {
 		_, results, _ := rpc.ParseReply(reply)
@@ -162,6 +165,11 @@ func TestHeldRenewalIsReleased(t *testing.T) {
 		},
 		"the renewal is sent again": func(h *linuxHolder) { h.transmit(0, h.seqs[0]) },
 		"a SEQUENCE fails":          func(h *linuxHolder) { h.transmit(1, h.seqs[1]-1) },
+		"a connection is not bound": func(h *linuxHolder) {
+			h.leader.sessions[h.client.session].machineCred = new(state.Principal)
+			h.from = netip.MustParseAddrPort("192.0.2.9:700")
+			h.stat()
+		},
 		"a stateid is refused": func(h *linuxHolder) {
 			h.call(putfh(h.fh), read(nfsv4.Stateid4{Seqid: 1, Other: [12]byte{9}}, 0, 1))
 			h.second()
@@ -231,6 +239,29 @@ func TestPromptKeepsRequestsUnique(t *testing.T) {
 	h.elapse(5 * time.Second)
 	if got := h.transmit(0, next+1, change...); got != nfsstatus.OK {
 		t.Errorf("the retry of an executed request while a prompt is due: got %v, want its reply", got)
+	}
+}
+
+func TestOtherReactionsToAPrompt(t *testing.T) {
+	for _, oldKernel := range []bool{false, true} {
+		h := newLinuxHolder(t)
+		next := h.seqs[0] + 1
+		for _, seq := range []uint32{next, next + 1} {
+			h.transmit(0, seq, putfh(h.fh), getattr(attrSize))
+			h.calls++
+		}
+
+		if oldKernel {
+			h.transmit(0, 1, putfh(h.fh), getattr(attrSize))
+			h.elapse(5 * time.Second)
+			h.stat()
+		} else {
+			h.principal = "host/holder" // The state manager fills the gap.
+			h.transmit(0, next)
+		}
+		if h.waiting() || h.prompts > 0 {
+			t.Errorf("old kernel: %v; got a held renewal or another prompt, want neither", oldKernel)
+		}
 	}
 }
 

@@ -47,6 +47,7 @@ func (f *Leader) RecallAnswered(recall *locks.Recall) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.silence.answered[recall.ID] = true
+	delete(f.silence.denied, recall.ID)
 }
 
 // DropLostGrant has DueCommands drop a delegation that its client denies having, although it awaits
@@ -69,6 +70,7 @@ func (f *Leader) silenceCommands(version uint32, nowNS int64) (commands [][]byte
 	backlogged := cfg.Backlogged != nil && cfg.Backlogged()
 	if backlogged || nowNS-known.lastSweep > maxSweepGap {
 		known.attentiveSince = nowNS
+		clear(known.denied)
 	}
 	known.lastSweep = nowNS
 
@@ -85,11 +87,25 @@ func (f *Leader) silenceCommands(version uint32, nowNS int64) (commands [][]byte
 
 	judged := make(map[locks.ClientID]bool)
 	for _, recall := range recalls {
-		if known.denied[recall.ID] {
-			commands = append(commands, numberCommand(commandLostGrant, recall.ID))
-		}
 		if known.answered[recall.ID] {
 			judged[recall.Client] = true
+		}
+		if !known.denied[recall.ID] {
+			continue
+		}
+
+		// A client with an open may be reporting its locks, before it returns the delegation.
+		recent := nowNS-f.recallTimer[recall.ID].since < int64(SilenceLimit(cfg.Lease))
+		if !recent || !f.program.table.Opens.HasOpen(recall.Client, recall.Ino) {
+			commands = append(commands, numberCommand(commandLostGrant, recall.ID))
+		}
+	}
+
+	back := make(map[locks.ClientID]bool)
+	for _, recall := range recalls {
+		if recall.Silent && judged[recall.Client] && !back[recall.Client] {
+			back[recall.Client] = true
+			commands = append(commands, clientCommand(commandHeard, recall.Client))
 		}
 	}
 

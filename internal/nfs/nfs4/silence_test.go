@@ -100,17 +100,16 @@ func (d *denyingConn) Call(ctx context.Context, prog, vers, proc uint32, auth *r
 		return nil, err
 	}
 
-	status := nfsstatus.ErrBadHandle
 	for _, list := range call.Argarray[0].(*nfsv4.NfsCbArgop4_OP_CB_SEQUENCE).Opcbsequence.CsaReferringCallLists {
 		if slices.Contains(list.RclReferringCalls, nfsv4.ReferringCall4{RcSequenceid: d.awaited.Load()}) {
-			status = nfsstatus.ErrDelay
+			time.Sleep(500 * time.Millisecond) // Linux gives up after that, and goes on.
 		}
 	}
 
 	reply, err := d.fakeConn.Call(ctx, prog, vers, proc, auth, args)
 	if len(d.calls) > 0 {
 		<-d.calls
-		binary.BigEndian.PutUint32(reply, uint32(status))
+		binary.BigEndian.PutUint32(reply, uint32(nfsstatus.ErrBadHandle))
 	}
 	return reply, err
 }
@@ -141,7 +140,7 @@ func TestLostGrantIsDropped(t *testing.T) {
 		removeAfter(10*time.Second, nfsstatus.ErrDelay)
 
 		conn.awaited.Store(0)
-		removeAfter(time.Second, nfsstatus.OK)
+		removeAfter(5*time.Second, nfsstatus.OK)
 		s.want(nfsstatus.OK, 0 /* flags */, s.through(conn, holder.sequence(), putrootfh()))
 	})
 }
@@ -175,4 +174,31 @@ func TestLongWaitsAreLimited(t *testing.T) {
 			t.Errorf("a client without a back channel waits for %v, want %v", got, shortConflictWait)
 		}
 	})
+}
+
+func TestHolderThatIsBackKeepsItsDelegations(t *testing.T) {
+	h := newLinuxHolder(t)
+	writer := h.newClient("writer")
+	writer.want(nfsstatus.ErrDelay, putfh(writer.data()), remove("f"))
+	h.elapse(20 * time.Second)
+
+	h.leader.RecallAnswered(&h.leader.Recalls()[0])
+	h.elapse(time.Second)
+	writer.want(nfsstatus.ErrDelay, putfh(writer.data()), remove("f"))
+}
+
+func TestDeniedDelegationOfOpenFileIsRevoked(t *testing.T) {
+	h := newLinuxHolder(t)
+	h.call(putrootfh(), lookup(testDir[1:]), open("o", "f", 1, 0, noCreate()))
+	writer := h.newClient("writer")
+	writer.want(nfsstatus.ErrDelay, putfh(writer.data()), remove("f"))
+	h.leader.RecallAnswered(&h.leader.Recalls()[0])
+	h.leader.DropLostGrant(&h.leader.Recalls()[0])
+
+	for _, want := range []uint32{0, locks.StatusRevoked} {
+		h.elapse(7 * time.Second)
+		if got := h.program.table.Delegations.StatusFlags(locks.ClientID(h.client.id)); got != want {
+			t.Errorf("after %v: got the flags %#x, want %#x", time.Duration(h.mono), got, want)
+		}
+	}
 }
