@@ -48,8 +48,8 @@ type call struct {
 	sent   int64 // time of the first transmission
 	last   int64 // time of the latest transmission
 	done   func(results []byte)
-	// patience is how much longer than usual the client waits for the reply.
-	patience int64
+	// extraTime is how much longer than usual the client waits for the reply.
+	extraTime int64
 }
 
 // Client timeouts, in simulated time. With the kernel's one-minute timeouts, little would happen in
@@ -340,7 +340,7 @@ func (c *simClient) watch() {
 		}
 
 		for _, pending := range c.calls {
-			if c.conn != nil && c.world.now-pending.last > c.timeout+pending.patience {
+			if c.conn != nil && c.world.now-pending.last > c.timeout+pending.extraTime {
 				c.drop()
 				return
 			}

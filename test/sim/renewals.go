@@ -92,7 +92,7 @@ func (p *clientProcess) fillGap(req *request) {
 		}
 	}
 	renewer.exchange(renewal)
-	p.client.calls[len(p.client.calls)-1].patience = int64(world.cfg.Lease)
+	p.client.calls[len(p.client.calls)-1].extraTime = int64(world.cfg.Lease)
 }
 
 // Offsets in a COMPOUND that has an empty tag and starts with SEQUENCE.

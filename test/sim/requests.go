@@ -124,7 +124,14 @@ func (r *serverRequest) await(next gateway.Wait) {
 	case gateway.AwaitDelegations:
 		world.stats.RecallWaits++
 		deadline := world.now + int64(nfs4.MaxConflictWait)
-		r.resumeWhen(func() bool { return world.now >= deadline || (!server.installing() && !r.Conflict.Remains()) })
+		server.serve.watch.Suspend(r.watched)
+		r.resumeWhen(func() bool {
+			over := world.now >= deadline || (!server.installing() && !r.Conflict.Remains())
+			if over {
+				r.watched = server.serve.watch.Begin()
+			}
+			return over
+		})
 	case gateway.AwaitOpens:
 		r.resumeWhen(func() bool { return tryReceive(r.OpensLogged) })
 	case gateway.AwaitSlots:

@@ -109,13 +109,13 @@ func (f *Leader) Conflict(req *volume.Request, sum *Summary, program volume.Chan
 
 // Wait returns when the conflict is resolved, or after MaxConflictWait at most.
 func (c *Conflict) Wait(ctx context.Context) {
-	patience := shortConflictWait
+	timeout := shortConflictWait
 	acquired := !c.rebinds && c.leader.longWaits.TryAcquire(c.account, 1)
 	if acquired {
 		defer c.leader.longWaits.Release(c.account, 1)
-		patience = MaxConflictWait
+		timeout = MaxConflictWait
 	}
-	ctx, cancel := context.WithTimeout(ctx, patience)
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 
 	for {

@@ -161,11 +161,11 @@ func (r *recaller) round(ctx context.Context) (complete bool) {
 		// A client that denies having a delegation may still be processing the reply that granted
 		// it. It is believed if it does so again later, when it awaits no such reply.
 		since, deniedBefore := r.deniedAt[recall.ID]
-		patience := lostGrantTime
+		timeout := lostGrantTime
 		if recall.Offered {
-			patience = denialTime
+			timeout = denialTime
 		}
-		final := deniedBefore && r.waited-since >= patience
+		final := deniedBefore && r.waited-since >= timeout
 		if recall.Offered && deniedBefore && !final {
 			complete = false
 			continue
