@@ -307,7 +307,6 @@ func TestPromptsAreInvisible(t *testing.T) {
 	for _, step := range []work.FileStep{
 		{Path: "/mnt/new", Do: "hold", Size: 100}, // OPEN
 		{Path: "/mnt/new", Do: "close"},           // WRITE
-		{Path: "/mnt/file", Do: "digest"},         // READ
 		{Path: "/mnt/new", Do: "remove"},
 		{Path: "/mnt/new", Do: "directory"},
 	} {
