@@ -30,7 +30,7 @@ volumes:
     # rebuild_rate: 320MiB         # received per second by a new copy; no limit by default
     # client_state: 512MiB         # memory per node for clients' sessions, opens and locks
     # durability: disk             # or memory: faster, but at risk if most nodes lose power
-    # delegations: auto            # for NFSv4 clients: auto, none or read
+    # delegations: auto            # for NFSv4 clients: auto, none, old or read
     # nfs4_root: /data             # the export that NFSv4 clients see as /, like fsid=0
     prefer: [a, b]                 # preferred leaders, best first
     failback:

@@ -13,6 +13,7 @@ func TestNewSettingNeedsFinalizedUpgrade(t *testing.T) {
 	for name, cmd := range map[string]*Command{
 		"create": {AddVolume: &AddVolume{Spec: spec}},
 		"set":    {SetVolume: &SetVolume{Spec: spec}},
+		"value":  {SetVolume: &SetVolume{Spec: config.VolumeSpec{Name: "v", Delegations: config.DelegationsOld}}},
 		"tick":   {ApplySpec: &ApplySpec{Spec: config.Spec{Tick: config.Duration(time.Second)}}},
 		"apply":  {ApplySpec: &ApplySpec{Spec: config.Spec{Volumes: []config.VolumeSpec{spec}}}},
 	} {

@@ -52,7 +52,7 @@ var (
 		servers:  []string{"holdfast", "holdfast-delegations", "knfsd", "drbd", "drbd-fua"},
 		workloads: []string{
 			"untar", "git-clone", "maildir", "pgbench", "vm-image", "create-16", "sync-16", "large-write",
-			"beside-large", "read-tree-fresh", "web-root-fresh", "read-tree", "web-root",
+			"beside-large", "read-tree", "web-root",
 		},
 	}
 	nvme = profile{

@@ -43,7 +43,7 @@ var servers = []server{
 		name:     "holdfast-delegations",
 		machines: 3,
 		binary:   "holdfast",
-		start:    startHoldfast("--delegations read"),
+		start:    startHoldfast("--delegations old"),
 		peers:    holdfastPeers,
 		skips:    workload.writes,
 	},

@@ -109,8 +109,6 @@ var workloads = []workload{
 	{name: "beside-large", unit: "writes", clients: 2, job: beside{}},
 	// This depends on the guest's CPU time and does not repeat, so no profile has it by default.
 	{name: "large-read", unit: "MiB", reads: true, job: large{read: true}},
-	{name: "read-tree-fresh", unit: "files", reads: true, job: readTree},
-	{name: "web-root-fresh", unit: "requests", reads: true, job: webRoot},
 	{name: "git-status", unit: "files", reads: true, needs: []string{"git"}, job: script{
 		// The pause and the first status let git trust the times in its index.
 		setup: "git clone -q file:///tmp/small.git; echo >small/new; sleep 1; git -C small status",
@@ -176,7 +174,7 @@ func (s script) run(ctx context.Context, t *turn, timed timer) (func() error, er
 	return check, err
 }
 
-// aged is a job whose files were written hours ago. Holdfast's default settings delegate only such
+// aged is a job whose files were written hours ago. Holdfast's `delegations: old` covers only such
 // files, while the other servers ignore their age.
 type aged struct{ job }
 

@@ -18,7 +18,7 @@ import (
 	"holdfast/test/lab/work"
 )
 
-// holderLab has a cluster and clients that get delegations of old files with the default settings.
+// holderLab has a cluster and clients that get delegations of old files.
 // Such a client gets none unless it has reacted to a prompt, and the leader holds its renewal.
 type holderLab struct {
 	t       *testing.T
@@ -35,6 +35,7 @@ func newHolderLab(t *testing.T, holders int) *holderLab {
 	cluster, guests := startClusterOf(t, lab, options, holders+1)
 	command(t, cluster.Nodes[0], "export", "set", clusterVolume, "/data", "--client",
 		"10.94.0.0/24:rw,no_root_squash,insecure")
+	command(t, cluster.Nodes[0], "volume", "set", clusterVolume, "--delegations", "old")
 	mount(t, guests[0], cluster.Export(), "4.2", "/mnt")
 	return &holderLab{t: t, lab: lab, cluster: cluster, writer: guests[0], holders: guests[1:]}
 }

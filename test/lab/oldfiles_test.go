@@ -13,7 +13,7 @@ import (
 	"holdfast/test/lab/work"
 )
 
-// oldLab is a volume with the default settings, whose files were written two hours ago.
+// oldLab is a volume with `delegations: old`, whose files were written two hours ago.
 type oldLab struct {
 	t              *testing.T
 	lab            *Lab
@@ -26,7 +26,8 @@ func oldFile(i int) string { return fmt.Sprint("/mnt/page", i) }
 // newOldLab mounts the volume on the reader with NFSv4.2, and on the writer with writerVersion.
 func newOldLab(t *testing.T, files int, writerVersion string) *oldLab {
 	lab := ForTest(t)
-	cluster, guests := startCluster(t, lab, 2)
+	options := ClusterOptions{Roles: DataNodes(3), Volume: []string{"--delegations", "old"}}
+	cluster, guests := startClusterOf(t, lab, options, 2)
 	old := &oldLab{t: t, lab: lab, cluster: cluster, reader: guests[0], writer: guests[1]}
 
 	mount(t, old.writer, cluster.Export(), writerVersion, "/mnt")
@@ -86,9 +87,8 @@ func (x *oldLab) lock(guest *Guest, file int, action, kind, errno string) {
 	}
 }
 
-// TestOldFilesAreDelegated counts the requests for reading a tree and a web root with the default
-// settings. As with the kernel's server, a file takes an OPEN and a READ once, and a CLOSE before
-// Linux 6.11.
+// TestOldFilesAreDelegated counts the requests for reading a tree and a web root. As with the
+// kernel's server, a file takes an OPEN and a READ once, and a CLOSE before Linux 6.11.
 func TestOldFilesAreDelegated(t *testing.T) {
 	t.Parallel()
 	const files, visits = 480, 1500

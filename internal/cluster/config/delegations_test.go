@@ -6,6 +6,7 @@ func TestDelegationsOfNewFilesAreOptInWhereClientsWrite(t *testing.T) {
 	for setting, want := range map[string][2]bool{
 		"":              {false, true},
 		DelegationsAuto: {false, true},
+		DelegationsOld:  {false, true},
 		"none":          {},
 		"read":          {true, true},
 	} {

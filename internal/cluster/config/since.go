@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"reflect"
 	"time"
+
+	"holdfast/internal/base/clusterversion"
 )
 
 // defaultAuditDays is the default of VolumeSpec.AuditDays. A default tag would put the key into
@@ -19,6 +21,9 @@ func (v *VolumeSpec) AuditAge() time.Duration {
 // CheckVersion returns an error if v has a setting that nodes at the given cluster version may not
 // know.
 func (v *VolumeSpec) CheckVersion(version uint32) error {
+	if v.Delegations == DelegationsOld && version < clusterversion.OldFileDelegations {
+		return needsVersion("`delegations: old`", clusterversion.OldFileDelegations)
+	}
 	return checkVersion(reflect.ValueOf(v).Elem(), version)
 }
 
@@ -30,11 +35,15 @@ func (s *Spec) CheckVersion(version uint32) error {
 func checkVersion(value reflect.Value, version uint32) error {
 	for _, setting := range schemaOf(value.Type()).fields {
 		if setting.sinceVersion > version && !setting.of(value).IsZero() {
-			return fmt.Errorf("the setting %s needs cluster version %d: upgrade all nodes, and finalize the upgrade",
-				setting.key, setting.sinceVersion)
+			return needsVersion(setting.key, setting.sinceVersion)
 		}
 	}
 	return nil
+}
+
+func needsVersion(setting string, version uint32) error {
+	return fmt.Errorf("the setting %s needs cluster version %d: upgrade all nodes, and finalize the upgrade",
+		setting, version)
 }
 
 // KeepNewSettings copies from old those settings that v omits and that release 1.0 does not know.

@@ -99,10 +99,10 @@ type VolumeSpec struct {
 	// lose power at once.
 	Durability string `json:"durability,omitempty" default:"disk" enum:"disk,memory" flag:"durability where"`
 	// Delegations says where NFSv4 clients get read delegations: with auto, in the exports that no
-	// client may write and, for Linux clients, of files that were neither changed nor locked for an
-	// hour; with read, everywhere. They save requests, but the first change of a delegated file may
-	// wait for an idle or dead holder.
-	Delegations string `json:"delegations,omitempty" default:"auto" enum:"auto,none,read" flag:"delegations which"`
+	// client may write; with old, Linux clients also get them for files that were neither changed
+	// nor locked for an hour; with read, everywhere. They save requests, but a writer may wait for
+	// an idle or dead holder.
+	Delegations string `json:"delegations,omitempty" default:"auto" enum:"auto,none,old,read" flag:"delegations which"`
 	// NFS4Root is the export that NFSv4 clients see as /, like fsid=0 in exports(5). NFSv3 clients
 	// mount full paths regardless.
 	NFS4Root string `json:"nfs4_root,omitempty" flag:"nfs4-root path" warn:"change: NFSv4 clients will have to use different paths the next time they mount"`
@@ -155,6 +155,7 @@ const MemoryRisk = "the last moments of acknowledged writes can be lost if most 
 // Values of VolumeSpec.Delegations.
 const (
 	DelegationsAuto = "auto"
+	DelegationsOld  = "old"
 	DelegationsRead = "read"
 	DelegationsNone = "none"
 )
@@ -503,7 +504,7 @@ func (v *VolumeSpec) KerberosExport() string {
 
 // Delegates reports whether the clients of an export get delegations of files of any age.
 // unwritable says that no client may write to that export, which is the condition of
-// DelegationsAuto.
+// DelegationsAuto and DelegationsOld.
 func (v *VolumeSpec) Delegates(unwritable bool) bool {
 	if v.Delegations == DelegationsRead {
 		return true

@@ -77,7 +77,7 @@ func (a *access) delegates(export uint32) bool {
 
 // delegatesOld reports whether clients may get delegations for the old files of an export.
 func (a *access) delegatesOld(export uint32) bool {
-	return a.spec.Load().Delegations != config.DelegationsNone && !a.auditsOpens(export)
+	return a.spec.Load().Delegations == config.DelegationsOld && !a.auditsOpens(export)
 }
 
 // admits reports whether an export admits an address.

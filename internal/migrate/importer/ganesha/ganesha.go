@@ -87,7 +87,7 @@ var ignoredSettings = map[string]string{
 	"trust_readdir_negative_cache": reasonCaches,
 	"usecookieverifier":            reasonCaches,
 	"delegations": "delegations are a volume setting, and writable exports have none unless it has " +
-		"`delegations: read`",
+		"`delegations: old` or `read`",
 	"disabledircaching":  reasonCaches,
 	"disablereaddirplus": "clients choose how to list directories",
 }
