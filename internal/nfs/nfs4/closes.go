@@ -148,7 +148,7 @@ func (b *bypass) closeProvisional(inode *schema.Inode, stateid locks.StateID) nf
 }
 
 // closedUnlogged reports whether stateid belongs to an open that only the leader knows to be
-// closed. In apply there is none, because an entry carries the CLOSEs of its client.
+// closed. In apply there is none, because an entry carries the CLOSEs that it could meet.
 func (c *compound) closedUnlogged(stateid locks.StateID) bool {
 	leader := c.program.leader.Load()
 	if leader == nil || !c.tx.ReadOnly() || !c.program.table.Opens.IsProvisional(stateid.Counter()) {

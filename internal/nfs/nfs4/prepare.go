@@ -123,7 +123,11 @@ func (f *Leader) Prepare(
 	var keys []fenceKey
 	unlogged := f.opens
 	if _, isNFS4 := program.(*Program); isNFS4 {
-		defer func() { unlogged.carryCloses(sum, keys) }()
+		defer func() {
+			if retry == nil {
+				unlogged.carryCloses(sum, keys)
+			}
+		}()
 	}
 
 	// One Peek does everything, because each may have to wait for a batch of entries to be applied.
