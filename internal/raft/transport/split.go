@@ -7,8 +7,9 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"os"
 	"slices"
-	"sync/atomic"
+	"sync"
 	"time"
 
 	"holdfast/internal/base/buffers"
@@ -25,7 +26,7 @@ import (
 // Both nodes finish one frame before they start the next, so messages stay in order and need no
 // more memory. The halves of different frames cannot be joined: the acceptor gives each side
 // connection a new ID after the hello, the dialer uses that ID on only one connection of the lane,
-// and a failure of either connection closes both.
+// and the acceptor closes that connection if a half is missing.
 const (
 	splitFlag   = 1 << 31
 	sideIDBytes = 8
@@ -36,6 +37,8 @@ const (
 	// link, a second connection would only lengthen the queues that heartbeats have to pass.
 	defaultBusyBytes = 32 << 20
 	busyPeriod       = time.Second
+	// retireAfter is the least time for which a side connection stays open after its last use.
+	retireAfter = 10 * time.Second
 	// orphanTimeout is how long a second half waits for the start of its frame, which never comes
 	// if the lane's connection has broken.
 	orphanTimeout = helloTimeout
@@ -55,10 +58,10 @@ type splitter struct {
 	primary *link.Conn
 	ctx     context.Context // ends with primary
 
-	running atomic.Bool                  // the side connection is open or being dialed
-	side    atomic.Pointer[outgoingSide] // nil until it is open
-
-	// These are owned by the lane's goroutine.
+	mu          sync.Mutex
+	running     bool          // the side connection is open or being dialed
+	side        *outgoingSide // nil unless it is open
+	busyUntil   time.Time     // frames are split until then
 	periodStart time.Time
 	periodBytes int
 }
@@ -75,9 +78,9 @@ func (s *splitter) sideFor(frameBytes int) *outgoingSide {
 	if frameBytes < minSplitBytes || !s.peer.transport.maySplit.Load() || s.primary.UsesSmallSegments() {
 		return nil
 	}
-	if s.running.Load() {
-		return s.side.Load()
-	}
+
+	s.mu.Lock()
+	defer s.mu.Unlock()
 
 	if time.Since(s.periodStart) >= busyPeriod {
 		s.periodStart = time.Now()
@@ -86,19 +89,31 @@ func (s *splitter) sideFor(frameBytes int) *outgoingSide {
 	busyBytes := s.peer.transport.busyBytes
 	wasBusy := s.periodBytes >= busyBytes
 	s.periodBytes += frameBytes
+	isBusy := s.periodBytes >= busyBytes
+	if isBusy {
+		s.busyUntil = time.Now().Add(2 * busyPeriod) // This covers the whole next period.
+	}
 
 	// A failed dial is not repeated within the same period.
-	if s.periodBytes >= busyBytes && !wasBusy {
-		s.running.Store(true)
+	if isBusy && !wasBusy && !s.running {
+		s.running = true
 		// The lane does not wait for this goroutine, whose hello must not delay a reconnection.
 		s.peer.transport.wg.Go(s.run)
 	}
-	return nil
+
+	if time.Now().After(s.busyUntil) {
+		return nil
+	}
+	return s.side
 }
 
-// run opens the side connection, and keeps it until either connection ends.
+// run opens the side connection, and keeps it until it is unused or either connection ends.
 func (s *splitter) run() {
-	defer s.running.Store(false)
+	defer func() {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		s.running = false
+	}()
 
 	t := s.peer.transport
 	conn, err := t.dialWithFallback(s.ctx, s.peer, t.cfg.Dial, s.peer.address(), kindSide)
@@ -118,12 +133,33 @@ func (s *splitter) run() {
 	if _, err := io.ReadFull(conn, side.id[:]); err != nil {
 		return
 	}
-	s.side.Store(side)
 
-	// The peer sends nothing more, so the read returns when the connection ends. Halves of frames
-	// may be lost then, and Raft learns of that through the lane's reconnection.
-	_, _ = conn.Read(make([]byte, 1))
-	_ = s.primary.Close()
+	s.mu.Lock()
+	s.side = side
+	s.mu.Unlock()
+
+	// The peer sends nothing more, so a read returns at its deadline or when the connection ends.
+	for {
+		_ = conn.SetReadDeadline(time.Now().Add(retireAfter)) // If this fails, so does the read.
+		_, err := conn.Read(make([]byte, 1))
+		broken := !errors.Is(err, os.ErrDeadlineExceeded)
+
+		s.mu.Lock()
+		unusedFor := time.Since(s.busyUntil)
+		ends := broken || unusedFor >= retireAfter
+		if ends {
+			s.side = nil
+		}
+		s.mu.Unlock()
+
+		// Halves of frames are probably lost, and the peer may take seconds to notice that.
+		if broken && unusedFor < 0 {
+			_ = s.primary.Close()
+		}
+		if ends {
+			return
+		}
+	}
 }
 
 // write sends whole frames, of which it splits the last. That one has frameBytes bytes, and starts
@@ -259,8 +295,14 @@ func (s *incomingSide) join(primary io.Reader, length int) ([]byte, error) {
 	}
 	select {
 	case <-second.filled:
-		return frame, nil
 	case <-s.closed:
+	}
+
+	// The connection may have closed right after a complete half.
+	select {
+	case <-second.filled:
+		return frame, nil
+	default:
 		return nil, errSideClosed
 	}
 }

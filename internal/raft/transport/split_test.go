@@ -25,6 +25,7 @@ type splitPair struct {
 	t                *testing.T
 	sender, receiver *node
 	dialFails        atomic.Bool
+	lastDialed       atomic.Pointer[link.Conn]
 	data             []byte
 	index            uint64
 }
@@ -41,7 +42,9 @@ func newSplitPair(t *testing.T) *splitPair {
 			if p.dialFails.Load() {
 				return nil, io.ErrClosedPipe
 			}
-			return dial(ctx, id, addr)
+			conn, err := dial(ctx, id, addr)
+			p.lastDialed.Store(conn)
+			return conn, err
 		}
 	})
 	p.sender.busyBytes = 3 << 20
@@ -105,10 +108,41 @@ func TestSplitting(t *testing.T) {
 			t.Error("the peer was reported as unreachable")
 		}
 
+		synctest.Wait()
+
+		// A half without a frame keeps the receiver from seeing the end of the side connection.
+		if _, err := p.lastDialed.Load().Write([]byte{0}); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(time.Second)
 		p.sender.Close()
 		time.Sleep(time.Second)
 		if len(p.receiver.gone) == 0 {
 			t.Error("the death of a peer with a side connection went unnoticed")
+		}
+	})
+}
+
+func TestUnusedSideEndsAlone(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := newSplitPair(t)
+		p.sender.AllowSplitting()
+
+		for _, breaks := range []bool{true, false, true} {
+			side := p.load(0)
+			time.Sleep(2 * busyPeriod)
+			if breaks {
+				_ = side.conn.Close()
+			}
+
+			// Light traffic does not keep the connection.
+			for range 3 {
+				p.exchange([]int{minSplitBytes})
+				time.Sleep(retireAfter * 3 / 4)
+			}
+			if p.receiver.peer(1).side.Load() != nil || len(p.sender.unreachable) > 0 {
+				t.Fatalf("broken: %v: the side connection is still open, or has ended the lane's", breaks)
+			}
 		}
 	})
 }
