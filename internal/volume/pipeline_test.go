@@ -112,7 +112,7 @@ func TestCheckpointStopsShortOfUnwrittenData(t *testing.T) {
 	node.wantData(written, 0, newBlocks)
 }
 
-// A sweep that removed the pack first would let the write create it again, for good.
+// A sweep that removed the pack first would let the write create it again, and leak it.
 func TestSweepAwaitsWritesToItsPack(t *testing.T) {
 	leader := newSite(t)
 	ino := leader.create("f")

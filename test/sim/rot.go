@@ -78,6 +78,31 @@ func (st *simStore) Scan(lo, hi []byte, fn func(key, value []byte) bool) error {
 	return st.scan(st.Mem, lo, hi, fn)
 }
 
+// isCached reports whether a key counts as cached, as about half of them do.
+func (st *simStore) isCached(key []byte) bool {
+	chosen := (digest(key)+st.world.cfg.Seed)%2 == 0
+	return chosen && !st.unreadable(key, append(bytes.Clone(key), 0))
+}
+
+func (st *simStore) GetCached(key []byte) ([]byte, error) {
+	if !st.isCached(key) {
+		return nil, store.ErrNotCached
+	}
+	return st.Mem.Get(key)
+}
+
+func (st *simStore) ScanCached(lo, hi []byte, fn func(key, value []byte) bool) (rest []byte) {
+	// A store.Mem cannot fail.
+	_ = st.Mem.Scan(lo, hi, func(key, value []byte) bool {
+		if !st.isCached(key) {
+			rest = bytes.Clone(key)
+			return false
+		}
+		return fn(key, value)
+	})
+	return rest
+}
+
 // scanner is a store or a snapshot of its metadata.
 type scanner interface {
 	Scan(lo, hi []byte, fn func(key, value []byte) bool) error
