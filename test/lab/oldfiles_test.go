@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"holdfast/client/api"
 	"holdfast/test/lab/work"
 )
 
@@ -104,7 +105,14 @@ func TestOldFilesAreDelegated(t *testing.T) {
 	atMost(t, "requests for each file of a tree", sent, perFile)
 	atMost(t, "log entries for each file of a tree", entries, 0.1)
 
-	unmount(t, old.reader, "/mnt")
+	// Each delegation costs a logged DELEGRETURN in the end.
+	sent, entries = old.count("returns", 1, func(int) {
+		unmount(t, old.reader, "/mnt")
+		awaitDelegations(t, old.cluster, 0)
+	})
+	atMost(t, "requests to return each file", sent/files, 1.1)
+	atMost(t, "log entries to return each file", entries/files, 1.1)
+
 	mount(t, old.reader, old.cluster.Export(), "4.2", "/mnt")
 	popular := rand.NewZipf(rand.New(rand.NewPCG(1, 2)), 1.1, 4, files-1)
 	seen := make(map[int]bool)
@@ -197,4 +205,50 @@ func TestLocalLocksOfCutOffHolder(t *testing.T) {
 	old.emptyCache()
 	old.lock(reader, lost, "read", "", "EIO")
 	old.lock(reader, kept, "read", "", "")
+}
+
+// TestOpenFileLosesItsDelegation checks that a delegation ends although its holder can no longer
+// report its local open.
+func TestOpenFileLosesItsDelegation(t *testing.T) {
+	t.Parallel()
+	for name, change := range map[string][]string{
+		"rollback":       {"snapshot", "rollback", clusterVolume, "/data", "old", "--yes=old"},
+		"removed client": {"export", "set", clusterVolume, "/data", "--client", "192.0.2.1:rw"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			old := newLocallyLocked(t, 1)
+			// A client that no export admits could send no request at all.
+			command(t, old.cluster.Nodes[0], "export", "add", clusterVolume, "/spare", "--client", "10.94.0.0/24:rw")
+			command(t, old.cluster.Nodes[0], "snapshot", "create", clusterVolume, "/data", "old")
+			command(t, old.cluster.Nodes[0], change...)
+			awaitDelegations(t, old.cluster, 0)
+
+			// The delegation would let the holder read from its cache.
+			var outcome work.LockOutcome
+			step := work.LockStep{File: oldFile(0), Do: "read", ReadOnly: true}
+			ctx, cancel := context.WithTimeout(t.Context(), longWait)
+			defer cancel()
+			_, err := old.cluster.AwaitStatus(ctx, "a failed read", func(*api.VolumeStatus) bool {
+				mustAll(t, old.reader.Run(t.Context(), "lock", step, &outcome))
+				return outcome.Errno != ""
+			})
+			mustAll(t, err)
+		})
+	}
+}
+
+// TestChangeThroughAnotherMount checks that a delegation does not hide what its holder changes
+// through a mount with a separate cache.
+func TestChangeThroughAnotherMount(t *testing.T) {
+	t.Parallel()
+	h := newHolderLab(t, 1)
+	holder := h.holders[0]
+	h.createOld("/mnt/page")
+	h.mount(holder, clusterAddr, 0 /* port */)
+	mount(t, holder, h.cluster.Export(), "4.2", "/other")
+	h.earn(1, func(int) []string { return []string{"/mnt/page"} })
+
+	fileStep(t, holder, work.FileStep{Path: "/other/page", Do: "remove"}, "")
+	fileStep(t, holder, work.FileStep{Path: "/mnt/page", Do: "read"}, "ENOENT")
 }

@@ -8,7 +8,7 @@ import (
 	"holdfast/internal/volume"
 )
 
-// In some runs, only old files are delegated, as in a writable export with the default settings.
+// In some runs, only old files are delegated, as in a writable export with `delegations: old`.
 // The clients then write or lock each shared file so rarely that it grows old in between.
 
 // oldAge is locks.Limits.OldAge.

@@ -29,7 +29,9 @@ func oldFiles(t *testing.T, version uint32, names ...string) (h *harness, linux,
 	linux = h.newCallableSession("Linux NFSv4.2 a")
 	other = h.newCallableSession("b")
 	for _, name := range names {
-		other.create(name)
+		file := other.openWith(open4(name, shareBoth, 0, unchecked))
+		file.write(nfsv4.NFS4_OK)
+		file.close(nfsv4.NFS4_OK)
 	}
 	h.pass(2 * time.Hour)
 	return h, linux, other
@@ -244,18 +246,66 @@ func TestDelegationInPlaceOfOpen(t *testing.T) {
 		}
 		held.close(ok)
 	})
+}
 
-	onBothPaths(t, "the holder removes the file", func(t *testing.T, wants uint32) {
-		h, linux, _ := oldFiles(t, clusterversion.Newest, "first", "f")
-		linux.causeOffers(wants)
-		held := linux.ask("f", wants|wantOpenXor)
-		held.sid = held.delegation
-		linux.remove("f")
-		h.pass(10 * time.Second)
-		held.read(ok)
-		held.giveBack()
-		held.read(nfsv4.NFS4ERR_STALE)
-	})
+// A Linux holder may make the change through another mount, which has its own cache.
+func TestChangeByTheHolder(t *testing.T) {
+	for _, test := range []struct {
+		owner   string
+		version uint32
+		want    nfsv4.Nfsstat4
+	}{
+		{"Linux NFSv4.2 c", clusterversion.Newest, nfsv4.NFS4ERR_DELAY},
+		{"Linux NFSv4.2 c", clusterversion.Oldest, nfsv4.NFS4_OK},
+		{"another system", clusterversion.Newest, nfsv4.NFS4_OK},
+	} {
+		h, _, _ := oldFiles(t, test.version, "f")
+		h.onlyOld = false
+		holder := h.newCallableSession(test.owner)
+		holder.ask("f", wantReadDelegation)
+
+		request := holder.next(holder.putfh(), remove4("f"))
+		waits := h.g.Conflict(h.decode(request, true /* mutates */)) != nil
+		h.applyAll()
+		got := h.serve(request).Status
+		if got != test.want || waits != (got == nfsv4.NFS4ERR_DELAY) {
+			t.Errorf("%+v: got status %d, with a conflict: %v", test, got, waits)
+		}
+	}
+}
+
+func TestRefusedClaimRevokes(t *testing.T) {
+	for version, want := range map[uint32]nfsv4.Nfsstat4{
+		clusterversion.Oldest: nfsv4.NFS4ERR_DELAY,
+		clusterversion.Newest: nfsv4.NFS4_OK,
+	} {
+		h, linux, other := oldFiles(t, version, "f", "g")
+		h.onlyOld = false
+		held := linux.ask("f", wantReadDelegation)
+
+		h.rules[0].Export++ // The export no longer admits the client.
+		claim := open4("", shareRead, 0, nil)
+		claim.Opopen.Claim = &nfsv4.OpenClaim4_CLAIM_DELEG_CUR_FH{OcDelegateStateid: held.delegation}
+		status := h.serve(linux.next(held.fh, claim)).Status
+		h.rules[0].Export--
+
+		other.want(want, other.putfh(), remove4("f"))
+		if revoked := status == nfsv4.NFS4ERR_DELEG_REVOKED; revoked != (want == nfsv4.NFS4_OK) {
+			t.Errorf("version %d: the claim got status %d", version, status)
+		}
+		if !other.ask("g", wantReadDelegation).delegated {
+			t.Errorf("version %d: the holder's address gets no more delegations", version)
+		}
+	}
+}
+
+func TestEmptyFileIsNotOld(t *testing.T) {
+	h, linux, other := oldFiles(t, clusterversion.Newest)
+	other.create("lock")
+	h.pass(2 * time.Hour)
+	if linux.ask("lock", wantReadDelegation).delegated {
+		t.Error("got a delegation, want none")
+	}
 }
 
 func TestLocksUnderDelegation(t *testing.T) {

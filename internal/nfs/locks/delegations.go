@@ -35,6 +35,9 @@ const (
 	// time. maxOverdue limits the number of such addresses.
 	overduePenalty = int64(time.Hour)
 	maxOverdue     = 1024
+	// silencePenalty replaces overduePenalty for a holder that was marked silent. It has delayed
+	// writers much less, and usually by accident.
+	silencePenalty = int64(10 * time.Minute)
 )
 
 // Flags of sr_status_flags that are set until the client acknowledges the loss with FREE_STATEID,
@@ -136,6 +139,7 @@ func (t *Delegations) delegate(kv KV, id ClientID, file *file, delegation *deleg
 	delegation.client = client
 	delegation.file = file
 
+	t.grants++
 	t.records.putCounter(kv)
 	t.addDelegation(delegation)
 	t.records.putDelegation(kv, delegation)
@@ -144,10 +148,37 @@ func (t *Delegations) delegate(kv KV, id ClientID, file *file, delegation *deleg
 
 // delegable reports whether the use of a file allows a new delegation. Existing locks also prevent
 // it, because the holder will take locks locally.
-func (f *file) delegable() bool {
+func (t *Delegations) delegable(f *file) bool {
 	onlyReaders := !f.hasAccess(AccessWrite) && !f.denies(AccessBoth)
 	locked := f.v3Refs != 0 || f.locks.Len() != 0
-	return onlyReaders && !locked && f.recallCount == 0
+	return onlyReaders && !locked && !t.awaitsReturn(f)
+}
+
+// awaitsReturn reports whether a writer may be waiting for a recalled delegation of a file. None
+// waits for those of a dead holder, which stay recalled for a day.
+func (t *Delegations) awaitsReturn(f *file) bool {
+	if f.recallCount == 0 || !t.upgraded {
+		return f.recallCount > 0
+	}
+
+	for client, delegation := range f.delegations {
+		if delegation.phase == recalled && !delegation.overdue && !client.Lapsed() {
+			return true
+		}
+	}
+	return false
+}
+
+// atLimit reports whether the volume has Limits.Delegations. Those of courtesy clients count only
+// toward the budget, or a few machines that have vanished would take them all for a day.
+func (t *Delegations) atLimit() bool {
+	count := len(t.byID)
+	if count >= t.limits.Delegations && t.upgraded {
+		for _, client := range t.courtesy {
+			count -= len(client.delegations)
+		}
+	}
+	return count >= t.limits.Delegations
 }
 
 // mayDelegate reports whether a delegation can be granted. file is nil if the file is not in use.
@@ -159,11 +190,11 @@ func (t *Delegations) mayDelegate(client *Client, file *file, handleBytes int) b
 	}
 	if file != nil {
 		alreadyHeld := file.delegations[client] != nil
-		if alreadyHeld || !file.delegable() {
+		if alreadyHeld || !t.delegable(file) {
 			return false
 		}
 	}
-	if len(client.delegations) >= t.limits.DelegationsPerClient || len(t.byID) >= t.limits.Delegations {
+	if len(client.delegations) >= t.limits.DelegationsPerClient || t.atLimit() {
 		return false
 	}
 
@@ -192,7 +223,7 @@ func (t *Delegations) BreakDelegations(
 		case delegation.client.Lapsed(), delegation.silent:
 			// An absent client's address is penalized only if it has left a recall unanswered.
 			if delegation.phase == recalled {
-				t.penalizeHost(kv, delegation.client.host, now)
+				t.penalizeHost(kv, delegation, now)
 			}
 			effects := t.revoke(kv, delegation)
 			result.Add(effects)
@@ -200,7 +231,7 @@ func (t *Delegations) BreakDelegations(
 			// The holder is alive and ignores recalls. It must not delay other clients again.
 			delegation.client.ignoredRecall = true
 			t.records.putClient(kv, delegation.client)
-			t.penalizeHost(kv, delegation.client.host, now)
+			t.penalizeHost(kv, delegation, now)
 			effects := t.revoke(kv, delegation)
 			result.Add(effects)
 		default:
@@ -340,20 +371,46 @@ const (
 	AllFiles
 )
 
+// Entitlement returns the Coverage of an export for a client at an address.
+type Entitlement func(client ClientID, addr string, export uint32) Coverage
+
+// Scan holds the inputs with which Outdated last found nothing. It saves visiting every delegation
+// each second while apply waits. The zero value is ready for use.
+type Scan struct {
+	table   *Delegations // Table.Load replaces it
+	handles *schema.Handles
+	changes uint64
+	answers map[holding]Coverage
+}
+
+// holding stands for a client's delegations in one export.
+type holding struct {
+	client *Client
+	export uint32
+}
+
+func (s *Scan) sameAnswers(entitled Entitlement) bool {
+	for key, coverage := range s.answers {
+		if entitled(key.client.id, key.client.addr, key.export) != coverage {
+			return false
+		}
+	}
+	return true
+}
+
 // Outdated returns the sorted IDs of the delegations that should be recalled and have not been yet.
 // A delegation should be recalled if its file handle is stale, or if entitled, for its holder and
 // its export, returns NoFiles, or returns OldFiles and the file was recently locked. If handles is
 // nil, file handles are not checked. now is a Unix time in nanoseconds.
-func (t *Delegations) Outdated(
-	handles *schema.Handles, now int64, entitled func(client ClientID, addr string, export uint32) Coverage,
-) (ids []uint64) {
-	// entitled is called only once for each client and export.
-	type holding struct {
-		client *Client
-		export uint32
+func (t *Delegations) Outdated(last *Scan, handles *schema.Handles, now int64, entitled Entitlement) (ids []uint64) {
+	// Handles go stale only when the volume replaces its Handles.
+	sameHandles := last.table == t && last.handles == handles
+	changes := t.grants + t.index.history.writes
+	if sameHandles && last.changes == changes && last.sameAnswers(entitled) {
+		return nil
 	}
-	answers := make(map[holding]Coverage)
 
+	answers := make(map[holding]Coverage)
 	for id, delegation := range t.byID {
 		if delegation.phase != held {
 			continue
@@ -369,11 +426,14 @@ func (t *Delegations) Outdated(
 		locked := coverage == OldFiles && t.RecentlyLocked(delegation.file.ino, now)
 		if coverage == NoFiles || locked {
 			ids = append(ids, id)
-		} else if handles != nil && delegation.stale(handles) {
+		} else if !sameHandles && handles != nil && delegation.stale(handles) {
 			ids = append(ids, id)
 		}
 	}
 
+	if len(ids) == 0 {
+		*last = Scan{table: t, handles: handles, changes: changes, answers: answers}
+	}
 	slices.Sort(ids)
 	return ids
 }
@@ -398,20 +458,28 @@ func (t *Delegations) RecallExports(kv KV, ino schema.Ino) {
 	}
 }
 
-// penalizeHost recalls all delegations held by an address and grants it none for a while. Otherwise
-// a client could make writers wait for one file after another, and then start over under another
-// name.
-func (t *Delegations) penalizeHost(kv KV, host *host, now int64) {
+// penalizeHost recalls all delegations held by the address that has not returned one, and grants it
+// none for a while. Otherwise a client could make writers wait for one file after another, and then
+// start over under another name.
+func (t *Delegations) penalizeHost(kv KV, unreturned *delegation, now int64) {
+	host := unreturned.client.host
 	if t.isPenalized(kv, host, now) {
+		// A short penalty must not shield a live holder from the long one.
+		ignoresRecalls := !unreturned.silent && !unreturned.client.Lapsed()
+		if t.upgraded && ignoresRecalls {
+			t.putPenalty(kv, host.addr, now)
+		}
 		return
 	}
 
 	if len(t.overdueAtByAddr) >= maxOverdue {
 		t.endPenalty(kv, oldest(t.overdueAtByAddr))
 	}
-	t.overdueAtByAddr[host.addr] = now
-	t.records.resetValue().Int64(now)
-	kv.Put(t.records.overdueKey(host.addr), t.records.value.Bytes())
+	since := now
+	if unreturned.silent {
+		since -= overduePenalty - silencePenalty // The record has no field for the length.
+	}
+	t.putPenalty(kv, host.addr, since)
 
 	for _, id := range t.Held(0 /* all clients */) {
 		if t.byID[id].client.host == host {
@@ -435,6 +503,12 @@ func (t *Delegations) isPenalized(kv KV, host *host, now int64) bool {
 // back to before its start.
 func periodOver(start, length, now int64) bool {
 	return now-start >= length || now < start
+}
+
+func (t *Delegations) putPenalty(kv KV, addr string, since int64) {
+	t.overdueAtByAddr[addr] = since
+	t.records.resetValue().Int64(since)
+	kv.Put(t.records.overdueKey(addr), t.records.value.Bytes())
 }
 
 func (t *Delegations) endPenalty(kv KV, addr string) {
@@ -635,12 +709,16 @@ func (t *Delegations) setPhase(delegation *delegation, to phase) {
 	}
 }
 
-// revoke detaches a delegation from its file. The record remains until the client learns of the
-// revocation.
+// revoke takes a delegation from a client that has not returned it, and reports that.
 func (t *Delegations) revoke(kv KV, delegation *delegation) DropResult {
-	file := delegation.file
-	t.index.recordRevocation(delegation.client, file.ino, RevokedDelegation)
+	t.index.recordRevocation(delegation.client, delegation.file.ino, RevokedDelegation)
+	return t.detach(kv, delegation)
+}
 
+// detach marks a delegation as revoked and removes it from its file. The record remains until the
+// client learns of the revocation.
+func (t *Delegations) detach(kv KV, delegation *delegation) DropResult {
+	file := delegation.file
 	t.setPhase(delegation, revoked)
 	delete(file.delegations, delegation.client)
 	delegation.file = nil

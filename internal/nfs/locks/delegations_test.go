@@ -296,3 +296,85 @@ func TestRecentRecallsAreBounded(t *testing.T) {
 	}
 	w.check()
 }
+
+func TestDeadHolderBlocksNoGrants(t *testing.T) {
+	for name, die := range map[string]func(w *world, id ClientID){
+		"silent": func(w *world, id ClientID) {
+			w.Delegations.Recall(w.kv, w.delegationOf(id))
+			w.Delegations.MarkSilent(w.kv, id)
+		},
+		"lapsed": func(w *world, id ClientID) {
+			w.Delegations.Recall(w.kv, w.delegationOf(id))
+			w.Lapse(w.kv, id, 100*second)
+		},
+		"at the limit": func(w *world, id ClientID) {
+			w.limits.Delegations = 1
+			w.Lapse(w.kv, id, 100*second)
+		},
+	} {
+		for _, upgraded := range []bool{false, true} {
+			w, ids, _ := delegated(t, "dead")
+			other := w.client("other")
+			die(w, ids[0])
+
+			w.Delegations.upgraded = upgraded
+			if got := w.Delegations.MayOffer(other, 5); got != upgraded {
+				t.Errorf("%s, upgraded %v: MayOffer is %v", name, upgraded, got)
+			}
+		}
+	}
+}
+
+func TestLengthOfPenalty(t *testing.T) {
+	const now = 100 * second
+	w, ids, _ := delegated(t, "silent")
+	id := ids[0]
+	w.Delegations.upgraded = true
+	w.Delegations.Offer(w.kv, id, 6, []byte("fh"), now)
+	ignored := w.Delegations.HeldOf(6)[0]
+	wantPenalty := func(ino schema.Ino, length int64) {
+		t.Helper()
+		w.Delegations.BreakDelegations(w.kv, 0, ino, now)
+		if !w.Delegations.Penalized(id, now+length-1) || w.Delegations.Penalized(id, now+length) {
+			t.Errorf("the penalty does not last %d s", length/second)
+		}
+	}
+
+	w.Delegations.BreakDelegations(w.kv, 0, 5, now)
+	w.Delegations.MarkSilent(w.kv, id)
+	wantPenalty(5, silencePenalty)
+
+	w.Delegations.MarkOverdue(w.kv, ignored)
+	wantPenalty(6, overduePenalty)
+	w.check()
+}
+
+func TestOutdatedNoticesChanges(t *testing.T) {
+	const now = 100 * second
+	for name, change := range map[string]func(w *world, entitled *ClientID){
+		"export": func(_ *world, entitled *ClientID) { *entitled = 0 },
+		"grant":  func(w *world, _ *ClientID) { w.Delegations.Offer(w.kv, w.client("b"), 6, []byte("fh"), now) },
+		"lock": func(w *world, _ *ClientID) {
+			w.index.history.now = now
+			w.index.history.record(w.kv, 5)
+		},
+	} {
+		w, ids, _ := delegated(t, "a")
+		entitled := func(id ClientID, _ string, _ uint32) Coverage {
+			if id == ids[0] {
+				return OldFiles
+			}
+			return NoFiles
+		}
+
+		var last Scan
+		before := w.Delegations.Outdated(&last, nil /* handles */, now, entitled)
+		change(w, &ids[0])
+		for range 2 { // The first command may be lost.
+			after := w.Delegations.Outdated(&last, nil /* handles */, now, entitled)
+			if len(before) != 0 || len(after) != 1 {
+				t.Errorf("%s: got %v and then %v, want no delegation and then one", name, before, after)
+			}
+		}
+	}
+}

@@ -29,6 +29,7 @@ type history struct {
 	// history.
 	now     int64
 	buckets map[uint64]historyBucket
+	writes  uint64 // counts the changes of buckets, for Scan
 }
 
 // historyBucket is a ring with the spans of the current period and of those that precede it.
@@ -70,6 +71,7 @@ func (h *history) record(kv KV, ino schema.Ino) {
 		span.high = max(span.high, ino)
 	}
 	h.buckets[number] = bucket
+	h.writes++
 
 	e := h.records.resetValue()
 	for _, stored := range bucket {
@@ -104,6 +106,7 @@ func (t *Delegations) RecentlyLocked(ino schema.Ino, now int64) bool {
 
 // IsOld reports whether a file has been neither changed nor locked within Limits.OldAge before now,
 // a Unix time in nanoseconds. It goes by the ctime, because tar and rsync set the mtime back.
+// An empty file is never old, because it may be a lock file whose locks the server has yet to see.
 func (t *Delegations) IsOld(inode *schema.Inode, now int64) bool {
-	return inode.Ctime <= now-t.limits.OldAge && !t.RecentlyLocked(inode.Ino, now)
+	return inode.Size > 0 && inode.Ctime <= now-t.limits.OldAge && !t.RecentlyLocked(inode.Ino, now)
 }

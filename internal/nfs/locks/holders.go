@@ -1,6 +1,23 @@
 package locks
 
-import "slices"
+import (
+	"slices"
+
+	"holdfast/internal/base/clusterversion"
+)
+
+// ExemptHolder returns the client whose delegations a change by requester does not recall under a
+// cluster version, or 0 if there is none.
+//
+// Linux is not exempt. Its mounts with different options share a client ID but no cache, so the one
+// with the delegation would miss the change. And with both a delegation and an open for writing, it
+// would take even exclusive locks locally, while the server grants shared ones to others.
+func (t *Table) ExemptHolder(version uint32, requester ClientID) ClientID {
+	if version >= clusterversion.OldFileDelegations && t.IsLinux(requester) {
+		return 0
+	}
+	return requester
+}
 
 // LinuxHolders returns the Linux clients with a valid lease that have a delegation in an export for
 // which exempt returns false.
@@ -83,4 +100,21 @@ func (t *Delegations) DropLostGrant(kv KV, id uint64) DropResult {
 		return t.revoke(kv, delegation)
 	}
 	return t.dropDelegation(kv, delegation)
+}
+
+// RevokeUnreturnable revokes a delegation that its client has tried in vain to return. The client
+// is neither penalized nor reported as unresponsive. sid must have passed CheckDelegation.
+func (t *Delegations) RevokeUnreturnable(kv KV, sid StateID) DropResult {
+	return t.detach(kv, t.byID[sid.Counter()])
+}
+
+// Penalized reports whether a client's address gets no delegations at a Unix time in nanoseconds.
+func (t *Delegations) Penalized(id ClientID, now int64) bool {
+	client := t.index.clients[id]
+	if client == nil {
+		return false
+	}
+
+	since, ok := t.overdueAtByAddr[client.host.addr]
+	return ok && !periodOver(since, overduePenalty, now)
 }

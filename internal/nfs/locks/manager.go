@@ -73,7 +73,8 @@ func (m *Manager) BreakDelegations(tx *volume.Tx, ino schema.Ino) nfsstatus.Stat
 	m.Table.BeginEntry(tx)
 	m.Table.index.history.record(&TxKV{Tx: tx}, ino)
 
-	mustWait, dropped := m.Table.Delegations.BreakDelegations(&TxKV{Tx: tx}, ClientID(tx.Client()), ino, tx.Now())
+	exempt := m.Table.ExemptHolder(tx.Version(), ClientID(tx.Client()))
+	mustWait, dropped := m.Table.Delegations.BreakDelegations(&TxKV{Tx: tx}, exempt, ino, tx.Now())
 	for _, closed := range dropped.Closed {
 		tx.Tree.ReleaseOrphan(closed)
 	}

@@ -46,7 +46,10 @@ func (t *Delegations) findOffer(id ClientID, ino schema.Ino) *delegation {
 // opened the file with the given handle.
 func (t *Delegations) Offered(id ClientID, ino schema.Ino, handle []byte) (StateID, bool) {
 	delegation := t.findOffer(id, ino)
-	if delegation == nil || delegation.handle != string(handle) || !delegation.file.delegable() {
+	if delegation == nil || delegation.handle != string(handle) {
+		return StateID{}, false
+	}
+	if delegation.phase != held || !t.delegable(delegation.file) {
 		return StateID{}, false
 	}
 	return delegation.stateID(), true

@@ -72,6 +72,10 @@ type Delegations struct {
 	overdueAtByAddr map[string]int64       // when each address failed to return a delegation in time
 	hasNewRecalls   bool                   // a recall is due; cleared by TakeRecalling
 	anyEnded        bool                   // a delegation has ended; cleared by TakeEnded
+	courtesy        map[ClientID]*Client   // the same map as Table.courtesy
+	grants          uint64                 // counts new delegations, for Scan
+	// upgraded is true if the entry that is being applied has clusterversion.OldFileDelegations.
+	upgraded bool
 }
 
 // Queue holds the requests of all protocols that wait for a lock.
@@ -148,6 +152,7 @@ func NewTable(limits Limits) *Table {
 		parts:           shared,
 		byID:            make(map[uint64]*delegation),
 		recalls:         make(map[uint64]*delegation),
+		courtesy:        make(map[ClientID]*Client),
 		recentRecalls:   make(map[schema.Ino]int64),
 		overdueAtByAddr: make(map[string]int64),
 	}
@@ -170,7 +175,7 @@ func NewTable(limits Limits) *Table {
 		Queue:       queue,
 		Budget:      budget,
 		parts:       shared,
-		courtesy:    make(map[ClientID]*Client),
+		courtesy:    delegations.courtesy,
 	}
 }
 
@@ -187,7 +192,8 @@ func (t *Table) SetTime(now int64) { t.Queue.now = now }
 // it.
 func (t *Table) BeginEntry(tx *volume.Tx) {
 	t.SetTime(tx.Now())
-	if tx.Version() >= clusterversion.OldFileDelegations {
+	t.Delegations.upgraded = tx.Version() >= clusterversion.OldFileDelegations
+	if t.Delegations.upgraded {
 		t.index.history.now = tx.Now()
 	}
 }

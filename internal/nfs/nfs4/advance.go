@@ -189,6 +189,10 @@ func (b *bypass) wishForOffer(fh *filehandle) {
 	if len(offers.wishes) >= maxWishes || !b.opens.mayOffer(c.program, c.client, fh.handle) {
 		return
 	}
+	// Apply would drop the offers, and they would count as waste against all clients.
+	if c.program.table.Delegations.Penalized(c.client, c.tx.Now()) {
+		return
+	}
 
 	cred := *c.cred(fh.rule)
 	cred.Groups = slices.Clone(cred.Groups) // The wish outlives the request.

@@ -270,6 +270,9 @@ func (c *compound) runOp(i uint32) nfsstatus.Status {
 	}
 	if status != nfsstatus.OK {
 		c.noteRefusal(op, info, status)
+		if op == opnumOpen {
+			status = c.revokeIfClaimRefused(status)
+		}
 	}
 
 	bodyAt := statusAt + wordBytes

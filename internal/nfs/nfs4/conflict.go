@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"net/netip"
 	"slices"
+	"sync"
 	"time"
 
 	"holdfast/internal/nfs/locks"
@@ -57,7 +58,7 @@ func (f *Leader) Conflict(req *volume.Request, sum *Summary, program volume.Chan
 		return nil // Program.Changes would list no file, after a wait for the volume's lock.
 	}
 
-	conflict := Conflict{leader: f, client: sum.client()}
+	conflict := Conflict{leader: f}
 	var toRecall []schema.Ino
 	var ahead []uint64
 	offered := false
@@ -66,9 +67,7 @@ func (f *Leader) Conflict(req *volume.Request, sum *Summary, program volume.Chan
 		conflict.files = nil
 		toRecall = nil
 		ahead = nil
-		if sum.opensToWrite && f.program.returnsBeforeWriting(tx, sum.client()) {
-			conflict.client = 0 // No holder is exempt.
-		}
+		conflict.client = f.program.table.ExemptHolder(tx.Version(), sum.client())
 
 		program.Changes(tx, req, func(inode *schema.Inode) {
 			ahead = append(ahead, f.recallAhead(tx, inode)...)
@@ -118,6 +117,9 @@ func (c *Conflict) Wait(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 
+	c.leader.awaited.add(c.files, 1)
+	defer c.leader.awaited.add(c.files, -1)
+
 	for {
 		// The channel is taken before the check, so that a return in between is not missed.
 		next := c.leader.delegationsEnded.Next()
@@ -141,6 +143,33 @@ func (c *Conflict) Remains() (remains bool) {
 		})
 	})
 	return remains
+}
+
+// awaitedFiles counts the requests in Conflict.Wait for each file.
+type awaitedFiles struct {
+	mu     sync.Mutex
+	counts map[schema.Ino]int
+}
+
+func (a *awaitedFiles) add(files []schema.Ino, delta int) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+
+	if a.counts == nil {
+		a.counts = make(map[schema.Ino]int)
+	}
+	for _, ino := range files {
+		a.counts[ino] += delta
+		if a.counts[ino] == 0 {
+			delete(a.counts, ino)
+		}
+	}
+}
+
+func (a *awaitedFiles) contains(ino schema.Ino) bool {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return a.counts[ino] > 0
 }
 
 // signalDelegations notifies the Leader of the recalls, returns and revocations that happened in

@@ -152,22 +152,30 @@ func maySwitchBack(tx *volume.Tx) bool {
 	return old != nil && !old.Written
 }
 
-// returnsBeforeWriting reports whether a client must return its own delegation of a file before it
-// may open the file for writing. Linux does so by itself, unless it has not yet learned which file
-// the name stands for. With both the open and the delegation, it would take even exclusive locks
-// locally, while the server grants shared ones to others.
-func (p *Program) returnsBeforeWriting(tx *volume.Tx, client locks.ClientID) bool {
-	return tx.Version() >= clusterversion.OldFileDelegations && p.table.IsLinux(client)
-}
-
-// breakDelegations recalls the delegations that conflict with the OPEN.
-func (g *opener) breakDelegations() nfsstatus.Status {
-	c := g.c
-	if !g.args.readOnly() && g.args.ordinaryClaim() && c.program.returnsBeforeWriting(c.tx, c.client) {
-		defer c.tx.SetClient(c.tx.Client())
-		c.tx.SetClient(0) // No holder is exempt.
+// revokeIfClaimRefused returns the final status of an OPEN that has failed. If a client cannot
+// report a local open, because the handle is stale or the access is gone, Linux abandons the return
+// and goes on using the delegation. The delegation is therefore revoked.
+func (c *compound) revokeIfClaimRefused(status nfsstatus.Status) nfsstatus.Status {
+	open := &c.args.open
+	refused := status == nfsstatus.ErrStale || status == nfsstatus.ErrAccess || status == nfsstatus.ErrPerm
+	if !refused || open.claim != claimDelegCurFH || c.cur.unprotected {
+		return status
 	}
-	return c.tx.BreakDelegations(g.inode)
+	if c.tx.Version() < clusterversion.OldFileDelegations {
+		return status
+	}
+
+	delegations := c.program.table.Delegations
+	if delegations.CheckDelegation(c.client, c.cur.handle.Ino, open.delegation) != nfsstatus.OK {
+		return status
+	}
+	if c.tx.ReadOnly() {
+		return c.deferToLog()
+	}
+
+	dropped := delegations.RevokeUnreturnable(&c.kv, open.delegation)
+	c.addDropResult(&dropped)
+	return nfsstatus.ErrDelegRevoked
 }
 
 // leaseOf returns the lease time to advertise to a client. A client's locks can be revoked after

@@ -14,7 +14,6 @@ import (
 	"holdfast/internal/nfs/locks"
 	"holdfast/internal/nfs/nfs4/state"
 	"holdfast/internal/volume"
-	"holdfast/internal/volume/schema"
 	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
@@ -54,6 +53,7 @@ type Leader struct {
 	renewals    *renewals
 	// longWaits limits the requests that wait for MaxConflictWait.
 	longWaits *limit.Semaphores
+	awaited   awaitedFiles
 	// noDelegationsUntil is the monotonic time before which no delegation is granted; see
 	// RecallAll.
 	noDelegationsUntil atomic.Int64
@@ -66,7 +66,7 @@ type Leader struct {
 	recallTimer      map[uint64]recallTimer // by delegation
 	lastOverdueCheck int64
 	silence          silence
-	checkedHandles   *schema.Handles // under which no delegation's handle was stale
+	outdatedScan     locks.Scan
 	refusals         []Refusal
 	replacedOwners   []owner // owners whose records were replaced, most recent last
 	probes           map[locks.ClientID]*probeState

@@ -410,7 +410,7 @@ func (g *opener) openLogged(args *locks.OpenArgs, breaksDelegation bool) (locks.
 	}
 
 	if breaksDelegation {
-		if status := g.breakDelegations(); status != nfsstatus.OK {
+		if status := c.tx.BreakDelegations(g.inode); status != nfsstatus.OK {
 			return locks.StateID{}, status
 		}
 	}

@@ -256,7 +256,7 @@ func (p *Program) Command(tx *volume.Tx, payload []byte) error {
 			p.table.Delegations.ForgetRevoked(kv, id)
 		}
 	case commandRecall:
-		// The requesting client keeps its own delegations.
+		// The client that the command names keeps its own delegations.
 		tx.SetClient(d.Uint64())
 		for d.Err() == nil && d.Remaining() > 0 {
 			// The command only starts the recall, so it does not matter that delegations remain.

@@ -26,6 +26,9 @@ const (
 	// granted the delegation.
 	minRecallBackoff = 10 * time.Millisecond
 	maxRecallBackoff = 250 * time.Millisecond
+	// maxRoundTime is the time after which a round of recalls is interrupted, so that a recall for
+	// which a request waits does not queue behind thousands of others.
+	maxRoundTime = 250 * time.Millisecond
 	// denialTime is how long a client must deny having an offered delegation. At first it may still
 	// be processing the reply that granted it.
 	denialTime = time.Second
@@ -121,8 +124,11 @@ type recaller struct {
 	leader *Leader
 	client locks.ClientID
 	told   map[uint64]bool // the delegations whose recalls have been delivered
-	// waited is the sum of the pauses between rounds, and deniedAt has its value when the client
-	// first denied having a delegation.
+	// pause is the time until the next round, and resumeAt the delegation at which that begins.
+	pause    time.Duration
+	resumeAt uint64
+	// waited is the sum of the pauses and the interrupted rounds, and deniedAt has its value when
+	// the client first denied having a delegation.
 	waited   time.Duration
 	deniedAt map[uint64]time.Duration
 }
@@ -136,26 +142,63 @@ func (f *Leader) recallFrom(ctx context.Context, client locks.ClientID, told []u
 		r.told[id] = true
 	}
 
-	for pause := minRecallBackoff; ctx.Err() == nil; pause = min(2*pause, maxRecallBackoff) {
+	for r.pause = minRecallBackoff; ctx.Err() == nil; r.pause = min(2*r.pause, maxRecallBackoff) {
 		if complete := r.round(ctx); complete {
 			break
 		}
-		r.waited += pause
-		wait.Pause(ctx, pause)
+		r.waited += r.pause
+		wait.Pause(ctx, r.pause)
 	}
 	return r.told
 }
 
-// round tries each undelivered recall once, and reports whether none is left.
-func (r *recaller) round(ctx context.Context) (complete bool) {
+// undelivered returns the recalls to send, beginning with those for which requests wait.
+func (r *recaller) undelivered() []locks.Recall {
 	leader := r.leader
 	var recalls []locks.Recall
 	leader.vol.View(func(*volume.Tx) { recalls = leader.toSend(leader.program.table.Delegations.RecallsOf(r.client)) })
 
+	var awaited, next, last []locks.Recall
+	for _, recall := range recalls {
+		switch {
+		case r.told[recall.ID]:
+		case leader.awaited.contains(recall.Ino):
+			awaited = append(awaited, recall)
+		case recall.ID >= r.resumeAt:
+			next = append(next, recall)
+		default:
+			last = append(last, recall)
+		}
+	}
+	return slices.Concat(awaited, next, last)
+}
+
+// interrupt ends a round that has taken maxRoundTime, before the recall of the delegation next.
+func (r *recaller) interrupt(next uint64) {
+	// The denials of this round may have come at its very end.
+	for id, since := range r.deniedAt {
+		if since == r.waited {
+			r.deniedAt[id] += maxRoundTime
+		}
+	}
+
+	r.waited += maxRoundTime
+	r.pause = minRecallBackoff
+	r.resumeAt = next
+}
+
+// round tries each undelivered recall at most once, and reports whether none is left.
+func (r *recaller) round(ctx context.Context) (complete bool) {
+	leader := r.leader
+	recalls := r.undelivered()
+	roundTime, cancel := context.WithTimeout(ctx, maxRoundTime)
+	defer cancel()
+
 	complete = true
 	for _, recall := range recalls {
-		if r.told[recall.ID] {
-			continue
+		if roundTime.Err() != nil && !leader.awaited.contains(recall.Ino) {
+			r.interrupt(recall.ID)
+			return false
 		}
 
 		// A client that denies having a delegation may still be processing the reply that granted
@@ -292,7 +335,6 @@ func (f *Leader) RecallAll(ctx context.Context, nowNS int64, propose func(comman
 // requests, and would never learn of that. The caller holds the tables' lock.
 func (f *Leader) outdatedCommands(tx *volume.Tx) [][]byte {
 	cfg := &f.program.cfg
-	handles := tx.Handles()
 	entitled := func(id locks.ClientID, addr string, export uint32) locks.Coverage {
 		client, err := netip.ParseAddrPort(addr)
 		if err == nil && cfg.Admits != nil && !cfg.Admits(client.Addr(), export) {
@@ -306,17 +348,7 @@ func (f *Leader) outdatedCommands(tx *volume.Tx) [][]byte {
 		return coverage
 	}
 
-	// Handles go stale only when the volume replaces its Handles, so one check that finds nothing
-	// is enough until then. nil makes Outdated skip the check.
-	if handles == f.checkedHandles {
-		return recallCommands(f.program.table.Delegations.Outdated(nil /* handles */, tx.Now(), entitled))
-	}
-
-	ids := f.program.table.Delegations.Outdated(handles, tx.Now(), entitled)
-	if handles != nil && len(ids) == 0 {
-		f.checkedHandles = handles
-	}
-	return recallCommands(ids)
+	return recallCommands(f.program.table.Delegations.Outdated(&f.outdatedScan, tx.Handles(), tx.Now(), entitled))
 }
 
 func (p *Program) unwritable(export uint32) bool {

@@ -214,7 +214,8 @@ func TestOnlyPeriodicRenewalsAreHeld(t *testing.T) {
 
 func TestPromptKeepsRequestsUnique(t *testing.T) {
 	h := newLinuxHolder(t)
-	change := []nfsv4.NfsArgop4{putfh(h.fh), write(nfsv4.Stateid4{}, 0, "x")}
+	undelegated := h.newClient("other").create("g", "content")
+	change := []nfsv4.NfsArgop4{putfh(undelegated), write(nfsv4.Stateid4{}, 0, "x")}
 	next := h.seqs[0] + 1
 
 	for _, step := range []struct {

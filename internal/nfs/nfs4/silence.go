@@ -119,7 +119,8 @@ func (f *Leader) silenceCommands(version uint32, nowNS int64) (commands [][]byte
 		known.unanswered[recall.Client] = true
 
 		silentFor := nowNS - max(since, f.leases.RenewedAt(recall.Client))
-		reconnects := cfg.HoldsRenewals && f.program.table.IsLinux(recall.Client)
+		export := f.program.table.Delegations.ExportOf(recall.ID)
+		reconnects := cfg.HoldsRenewals && f.program.table.IsLinux(recall.Client) && !f.program.unwritable(export)
 		if reconnects && attentive && silentFor >= int64(SilenceLimit(cfg.Lease)) {
 			judged[recall.Client] = true
 			commands = append(commands, clientCommand(commandSilent, recall.Client))

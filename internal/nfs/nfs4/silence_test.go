@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"encoding/binary"
+	"fmt"
 	"slices"
 	"sync/atomic"
 	"testing"
@@ -27,6 +28,9 @@ func TestWaitForSilentHolder(t *testing.T) {
 	}{
 		{name: "dead", owner: linux, want: 14},
 		{name: "not Linux", owner: "other system", want: 91},
+		{name: "read-only export", owner: linux, want: 91, each: func(s *leaderServer, _ *client, _ int) {
+			s.program.cfg.Unwritable = func(uint32) bool { return true }
+		}},
 		{name: "sends requests", owner: linux, want: 92, each: func(s *leaderServer, holder *client, _ int) {
 			s.leader.leases.Renew(locks.ClientID(holder.id), s.mono, false /* logged */)
 		}},
@@ -201,4 +205,43 @@ func TestDeniedDelegationOfOpenFileIsRevoked(t *testing.T) {
 			t.Errorf("after %v: got the flags %#x, want %#x", time.Duration(h.mono), got, want)
 		}
 	}
+}
+
+// distantConn is a back channel with a round trip of 100 ms.
+type distantConn struct{ *fakeConn }
+
+func (d distantConn) Call(ctx context.Context, prog, vers, proc uint32, auth *rpc.Auth, args []byte) ([]byte, error) {
+	time.Sleep(100 * time.Millisecond)
+	return d.fakeConn.Call(ctx, prog, vers, proc, auth, args)
+}
+
+func TestAwaitedRecallGoesFirst(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const files = 30
+		s := newLeaderServer(t)
+		conn := distantConn{newFakeConn(t)}
+		holder := s.session(conn, "holder")
+		writer := s.session(newFakeConn(t), "writer")
+		var last nfsv4.Stateid4
+		for i := range files {
+			holder.create(fmt.Sprint(i), "content")
+			last = holder.reader(t, fmt.Sprint(i))
+		}
+		if err := s.propose(recallCommands(s.program.table.Delegations.Held(0 /* all clients */))[0]); err != nil {
+			t.Fatal(err)
+		}
+
+		dir := writer.data()
+		req := s.request(writer.peekSequence(), putfh(dir), remove(fmt.Sprint(files-1)))
+		defer s.run()()
+		<-conn.calls
+		go s.leader.Conflict(req, summarize(req), s.program).Wait(t.Context())
+
+		for sent := 1; sent < files; sent++ {
+			recall := (<-conn.calls).Argarray[1].(*nfsv4.NfsCbArgop4_OP_CB_RECALL).Opcbrecall
+			if recall.Stateid == last && sent > 3 {
+				t.Errorf("the awaited recall follows %d others, want at most 3", sent)
+			}
+		}
+	})
 }

@@ -49,8 +49,6 @@ type Summary struct {
 	opensToRead     bool
 	open            openHistoryKey
 	wantsDelegation bool
-	// opensToWrite is set if the main operation is an OPEN with write access and an ordinary claim.
-	opensToWrite bool
 	// ordinaryOpen is set if the main operation is an OPEN with openArgs.ordinaryClaim.
 	ordinaryOpen bool
 	renewal      renewalNote
@@ -280,7 +278,6 @@ func (s *Summary) recordOperation(op uint32, info *opInfo, args *opArgs, current
 		s.open.client = s.client()
 		s.ordinaryOpen = args.open.ordinaryClaim()
 		s.opensToRead = args.open.readOnly()
-		s.opensToWrite = !s.opensToRead && args.open.ordinaryClaim()
 		if args.open.claim == claimNull {
 			s.open.name = args.open.name
 		}
