@@ -5,13 +5,15 @@ import (
 	"fmt"
 	"reflect"
 	"time"
-
-	"holdfast/internal/base/clusterversion"
 )
 
 // defaultAuditDays is the default of VolumeSpec.AuditDays. A default tag would put the key into
 // every volume, and release 1.0 would refuse it.
 const defaultAuditDays = 7
+
+// delegationsOldSince is the cluster version that DelegationsOld needs. A since tag would apply to
+// all values of the setting.
+const delegationsOldSince = 18
 
 // AuditAge returns the age up to which the audit log should keep its records.
 func (v *VolumeSpec) AuditAge() time.Duration {
@@ -21,8 +23,8 @@ func (v *VolumeSpec) AuditAge() time.Duration {
 // CheckVersion returns an error if v has a setting that nodes at the given cluster version may not
 // know.
 func (v *VolumeSpec) CheckVersion(version uint32) error {
-	if v.Delegations == DelegationsOld && version < clusterversion.OldFileDelegations {
-		return needsVersion("`delegations: old`", clusterversion.OldFileDelegations)
+	if v.Delegations == DelegationsOld && version < delegationsOldSince {
+		return needsVersion("`delegations: old`", delegationsOldSince)
 	}
 	return checkVersion(reflect.ValueOf(v).Elem(), version)
 }
