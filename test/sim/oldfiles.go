@@ -83,8 +83,9 @@ func (p *clientProcess) useOld(file *simFile, then func()) {
 		return
 	}
 
+	empty := old.nextUse[file.fh] == 0 // An empty file never grows old.
 	old.nextUse[file.fh] = world.now + 2*oldAge
-	if p.client.v3 || p.client.v40 || p.rng.chance(0.2) {
+	if empty || p.client.v3 || p.client.v40 || p.rng.chance(0.2) {
 		p.writeShared(file, then)
 	} else {
 		p.lockShared(file, then)

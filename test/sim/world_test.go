@@ -121,7 +121,7 @@ func TestFreshSeeds(t *testing.T) {
 func TestRenewalsAreHeld(t *testing.T) {
 	faults := Faults{Interval: time.Second}
 	for seed := uint64(3); seed < 40; seed += 4 {
-		stats := run(t, Config{Seed: seed, Nodes: 1, Faults: &faults, Duration: 2 * time.Second}).Stats()
+		stats := run(t, Config{Seed: seed, Nodes: 1, Faults: &faults, Duration: 6 * time.Second}).Stats()
 		if stats.HeldRenewals > 0 && stats.Cached > 0 {
 			return
 		}
