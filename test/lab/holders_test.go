@@ -268,6 +268,27 @@ func TestLiveHolders(t *testing.T) {
 	}
 }
 
+// TestHolderAfterTwoMoves moves the volume again before an idle holder has sent another renewal.
+// Nothing can wake that holder, so the writer waits longest. The delegation must not be revoked.
+func TestHolderAfterTwoMoves(t *testing.T) {
+	t.Parallel()
+	h := newHolderLab(t, 1)
+	files := []string{"/mnt/file"}
+	h.createOld(files...)
+	h.mount(h.holders[0], clusterAddr, 0)
+	h.earn(1, func(int) []string { return files })
+
+	for range 2 {
+		_, err := h.cluster.Lose(t.Context(), awaitHealthy(t, h.cluster), LossTransfer)
+		mustAll(t, err)
+		h.read(h.holders[0], files[0], 100)
+	}
+
+	t.Logf("the writer waits %v", h.change(files...)[0])
+	h.read(h.holders[0], files[0], 101)
+	h.wantNotLogged("was revoked")
+}
+
 // TestHolderUnmounts checks that a held renewal does not keep a client from ending its session, or
 // from mounting again at once.
 func TestHolderUnmounts(t *testing.T) {

@@ -41,6 +41,7 @@ func newLinuxHolder(t *testing.T) *linuxHolder {
 
 	// The requests above have bypassed the Leader. A new one accepts the slots' sequence numbers.
 	h.leader = NewLeader(h.program, h.volume, h.mono)
+	h.leader.silence.leadsSince -= int64(time.Hour)
 	h.bind(h.conn, h.client)
 	h.seqs[0] = h.client.seq
 	h.call(putrootfh())

@@ -16,12 +16,18 @@ const maxSweepGap = int64(2500 * time.Millisecond)
 // waits for 13 to 14 s.
 func SilenceLimit(lease time.Duration) time.Duration { return lease * 125 / 600 }
 
-// reconnectLimit returns how long a new leader may have to wait for a live Linux client that awaits
+// reconnectLimit returns how long a leader may have to wait for a live Linux client that awaits
 // no reply: 13.7 s for DefaultLease.
 func reconnectLimit(lease time.Duration) time.Duration { return lease * 137 / 600 }
 
+// takeoverLimit returns how long a live Linux client may need to find a new leader: 24 s for
+// DefaultLease. One that has missed its tickle notices only at its keepalive, after 20 s. A
+// failover must not cost it its locks.
+func takeoverLimit(lease time.Duration) time.Duration { return lease * 2 / 5 }
+
 // silence is what the leader knows about how clients react to recalls. Leader.mu guards it.
 type silence struct {
+	leadsSince int64
 	// attentiveSince is the time since which this leader would have heard any client promptly.
 	attentiveSince, lastSweep int64
 	// answered holds the delegations whose recalls were answered, and denied those that their
@@ -33,6 +39,7 @@ type silence struct {
 
 func newSilence(nowNS int64) silence {
 	return silence{
+		leadsSince:     nowNS,
 		attentiveSince: nowNS,
 		lastSweep:      nowNS,
 		unanswered:     make(map[locks.ClientID]bool),
@@ -109,7 +116,8 @@ func (f *Leader) silenceCommands(version uint32, nowNS int64) (commands [][]byte
 		}
 	}
 
-	attentive := nowNS-known.attentiveSince >= int64(reconnectLimit(cfg.Lease))
+	attentive := nowNS-known.attentiveSince >= int64(reconnectLimit(cfg.Lease)) &&
+		nowNS-known.leadsSince >= int64(takeoverLimit(cfg.Lease))
 	for _, recall := range recalls {
 		awaited := !recall.Revoked && !recall.Courtesy && !recall.Overdue
 		since := f.recallTimer[recall.ID].since

@@ -24,9 +24,11 @@ func TestWaitForSilentHolder(t *testing.T) {
 	for _, test := range []struct {
 		name, owner string
 		each        func(s *leaderServer, holder *client, second int)
+		newLeader   bool
 		want        int // seconds
 	}{
 		{name: "dead", owner: linux, want: 14},
+		{name: "has yet to find a new leader", owner: linux, newLeader: true, want: 24},
 		{name: "not Linux", owner: "other system", want: 91},
 		{name: "read-only export", owner: linux, want: 91, each: func(s *leaderServer, _ *client, _ int) {
 			s.program.cfg.Unwritable = func(uint32) bool { return true }
@@ -57,6 +59,10 @@ func TestWaitForSilentHolder(t *testing.T) {
 			}
 			locked := holder.create("locked", "content")
 			holder.ok(putfh(locked), lock(2, 0, 10, holder.openForWriting("locked"), "l"))
+
+			if !test.newLeader {
+				s.leader.silence.leadsSince -= int64(time.Hour)
+			}
 
 			dir := writer.data()
 			waited := 0
