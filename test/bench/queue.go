@@ -30,8 +30,11 @@ type queueRow struct {
 func (r queueRow) String() string { return r.name }
 
 const (
-	queueRounds                 = 5
-	shortQueueRun, longQueueRun = time.Second, 3 * time.Second
+	queueRounds = 5
+	// runsPerRound is the number of runs of a row that make up one round. They are spread over the
+	// whole series, because the speed of a shared host drifts by a third within seconds.
+	runsPerRound                = 3
+	shortQueueRun, longQueueRun = 500 * time.Millisecond, 1500 * time.Millisecond
 	// writtenVolumeFiles make a volume's memtables grow to their full size.
 	writtenVolumeFiles = 4500
 )
@@ -144,6 +147,7 @@ func Queue(ctx context.Context, options Options, out io.Writer) error {
 type queueTurn struct {
 	row    queueRow
 	target *target
+	rounds []Measurement
 }
 
 // runSeries adds all rounds of the rows to the report. The servers run side by side, and all but
@@ -181,19 +185,25 @@ func runSeries(
 			if err := targets[id].prepare(ctx, row); err != nil {
 				return fmt.Errorf("prepare %s on %s: %w", row, server, err)
 			}
-			turns = append(turns, queueTurn{row, targets[id]})
+			turns = append(turns, queueTurn{row: row, target: targets[id]})
 		}
 	}
 	return takeTurns(ctx, options, turns, report)
 }
 
+// takeTurns runs the turns in alternating order, and adds their rounds to the report.
 func takeTurns(ctx context.Context, options Options, turns []queueTurn, report *queueReport) error {
-	// Round 0 warms the caches, and does not count.
-	for round := range options.Rounds + 1 {
+	for i := range turns {
+		turns[i].rounds = make([]Measurement, options.Rounds)
+	}
+
+	// Pass 0 warms the caches, and does not count.
+	passes := options.Rounds * runsPerRound
+	for pass := range passes + 1 {
 		for _, turn := range turns {
 			row, server := turn.row, turn.target.server
 			duration := shortQueueRun
-			if row.long && server.binary != "" && round > 0 {
+			if row.long && server.binary != "" {
 				duration = longQueueRun
 			}
 
@@ -201,13 +211,19 @@ func takeTurns(ctx context.Context, options Options, turns []queueTurn, report *
 			if err != nil {
 				return fmt.Errorf("%s on %s: %w", row, server, err)
 			}
-			fmt.Fprintf(options.Log, "bench: round %d: %s on %s: %s %s/s, each %.1f+%.1f µs of CPU\n",
-				round, row, server, number(m.rate()), row.unit, m.cpu(0)*1e6, m.cpu(1)*1e6)
-			if round > 0 {
-				report.find(server.name).add(row.name, m)
+			fmt.Fprintf(options.Log, "bench: pass %d of %d: %s on %s: %s %s/s, each %.1f+%.1f µs of CPU\n",
+				pass, passes, row, server, number(m.rate()), row.unit, m.cpu(0)*1e6, m.cpu(1)*1e6)
+			if pass > 0 {
+				turn.rounds[pass%options.Rounds].addRun(m)
 			}
 		}
 		slices.Reverse(turns)
+	}
+
+	for _, turn := range turns {
+		for _, round := range turn.rounds {
+			report.find(turn.target.server.name).add(turn.row.name, round)
+		}
 	}
 	return nil
 }

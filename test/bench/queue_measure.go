@@ -25,6 +25,32 @@ type queueCounts struct {
 	samples          [2]stageSamples // of the leader and a follower
 }
 
+// addRun adds one of the runsPerRound runs to a round.
+func (m *Measurement) addRun(run Measurement) {
+	if m.CPUSeconds == nil {
+		m.CPUSeconds = make([]float64, len(run.CPUSeconds))
+		m.queue.samples = [2]stageSamples{{}, {}}
+	}
+
+	m.Ops += run.Ops
+	m.Seconds += run.Seconds
+	m.PauseMS = max(m.PauseMS, run.PauseMS)
+	m.CPUBusy += run.CPUBusy / runsPerRound
+	m.CPUForeign += run.CPUForeign / runsPerRound
+	for i, seconds := range run.CPUSeconds {
+		m.CPUSeconds[i] += seconds
+	}
+
+	m.queue.besideOps += run.queue.besideOps
+	m.queue.generatorSeconds += run.queue.generatorSeconds
+	m.queue.allocations += run.queue.allocations
+	for node, samples := range run.queue.samples {
+		for stage, count := range samples {
+			m.queue.samples[node][stage] += count
+		}
+	}
+}
+
 // profileMargin is how much longer than a run its profiles last. They thus include the last
 // requests, and the work of encoding them is not counted.
 const profileMargin = 300 * time.Millisecond
@@ -34,6 +60,11 @@ func (t *target) measure(ctx context.Context, row queueRow, duration time.Durati
 	ctx, cancel := context.WithTimeout(ctx, stepTimeout+duration)
 	defer cancel()
 
+	if row.load.Operation == queue.Read {
+		if err := t.keepCached(ctx, row.load.Name); err != nil {
+			return m, err
+		}
+	}
 	if row.load.Operation == queue.Create {
 		row.load.Name += fmt.Sprint(t.runs)
 	}

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"time"
 
 	"holdfast/test/bench/queue"
 	"holdfast/test/lab"
@@ -21,6 +22,7 @@ type target struct {
 
 	prepared map[string]bool // by queue.Load.Name
 	runs     int
+	cachedAt time.Time // see keepCached
 }
 
 // startTarget starts one of queueServers. The caller must close its lab.
@@ -150,6 +152,18 @@ func (t *target) prepareLoad(ctx context.Context, load queue.Load) error {
 		return err
 	}
 	return t.perform(ctx, t.address, largeTransfers(queue.Read, load.Name), count)
+}
+
+// keepCached reads the file of the reading rows again from time to time. Some hosts reclaim idle
+// pages although they have free memory, and the rows would then measure the disk.
+func (t *target) keepCached(ctx context.Context, file string) error {
+	const interval = 15 * time.Second
+	if time.Since(t.cachedAt) < interval {
+		return nil
+	}
+
+	t.cachedAt = time.Now()
+	return t.perform(ctx, t.address, largeTransfers(queue.Read, file), queue.FileBytes/queue.LargeBytes)
 }
 
 // writeVolume writes small files to a volume, which it creates unless it is number 0.
