@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"slices"
 
 	"holdfast/internal/volume/content"
 	"holdfast/internal/volume/schema"
@@ -67,7 +68,7 @@ func (tx *Tx) applyRestored(entry *Entry) error {
 	if err != nil {
 		return err
 	}
-	history = append(history, backup...)
+	history = slices.Concat(history, backup)
 	history = binary.BigEndian.AppendUint64(history, tx.meta.Index)
 	tx.meta.Batch.Set(schema.KeyHistory, history)
 	return nil

@@ -79,6 +79,36 @@ func TestReadsDoNotWaitForWrites(t *testing.T) {
 	}
 }
 
+func TestUnwrittenDataIsCopiedOnce(t *testing.T) {
+	leader := newSite(t)
+	ino := leader.create("f")
+	for range 100 {
+		leader.ok(leader.write(ino, 0, oldBlocks, false /* bulk */))
+	}
+	leader.ok(leader.write(ino, 0, newBlocks, false /* bulk */))
+	node := newSite(t)
+	node.execute(leader.log)
+
+	var plan *content.Plan
+	span := content.Range{File: uint64(ino), First: 0, End: 2}
+	check(t, node.v.Blocks.ViewBlocks(func(records *content.Txn) { plan = records.Plan(span, false /* packed */) }))
+	var objects store.Store
+	if got := testing.AllocsPerRun(10, func() { objects = node.v.base.ObjectsFor(plan) }); got > 10 {
+		t.Errorf("got %v allocations, want none for the overwritten data", got)
+	}
+
+	// The entries' memory is reused before the read takes place.
+	for i, finished := range leader.log {
+		check(t, node.v.Finish(uint64(i+1)))
+		clear(finished.entry)
+	}
+	got := make([]byte, len(newBlocks))
+	faults, err := plan.Read(objects, content.Cache, got)
+	if err != nil || faults.Any() || !slices.Equal(got, newBlocks) {
+		t.Errorf("got %.4x, %+v, %v, want %.4x", got, faults, err, newBlocks)
+	}
+}
+
 func TestCheckpointSweepsWithoutWaitingForWrites(t *testing.T) {
 	leader := newSite(t)
 	ino := leader.create("f")

@@ -152,7 +152,8 @@ func (s *splitter) run() {
 		}
 		s.mu.Unlock()
 
-		// Halves of frames are probably lost, and the peer may take seconds to notice that.
+		// Halves of frames are probably lost, and the peer may take seconds to notice that. After a
+		// timeout, the lane no longer counts as busy, and is ended by its own timeouts.
 		if broken && unusedFor < 0 {
 			_ = s.primary.Close()
 		}

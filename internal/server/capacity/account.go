@@ -241,7 +241,8 @@ func (d *Disk) MinFree() uint64 { return KeptFree + d.metadataBytes.Load() }
 // replica's log to its share of the free space. reserve is the number of bytes that the volume is
 // configured to leave free. Check must be called about every second, and whenever Due is signaled.
 func (a *Account) Check(now time.Time, reserve uint64, report func(peerreport.Space)) error {
-	// The load is read before the free space, which then errs on the low side.
+	// The load is read before the free space, which then errs on the low side. The reserve
+	// covers the few entries whose data has yet to be written.
 	load := a.replica.Load()
 	usage, err := a.disk.Usage()
 	if err != nil {

@@ -2,6 +2,7 @@ package content
 
 import (
 	"bytes"
+	"slices"
 
 	"holdfast/internal/storage/store"
 )
@@ -12,23 +13,43 @@ import (
 // again is first written as a whole.
 type Unwritten struct {
 	store.Store
-	writes []Op
+	plan   *Plan
+	writes []Op // the newest first; each within one block
+	// replaced marks the plan's blocks to which older writes no longer matter.
+	replaced []bool
 }
 
-// Add copies the data that op writes to the blocks of plan. The calls must be in the order of the
-// changes, and precede the reads. It does no harm if op is carried out in between.
-func (u *Unwritten) Add(op *Op, plan *Plan) {
+// NewUnwritten returns a store from which to read plan.
+func NewUnwritten(objects store.Store, plan *Plan) *Unwritten {
+	return &Unwritten{Store: objects, plan: plan, replaced: make([]bool, plan.Blocks())}
+}
+
+// Add copies the data that op writes to the plan's blocks. The calls must begin with the newest
+// change, and precede the reads. It does no harm if op is carried out in between.
+func (u *Unwritten) Add(op *Op) {
 	data := op.data
 	if op.kind == opZero {
 		data = zeros[:op.length]
 	}
 
-	for _, where := range plan.places {
+	for _, where := range u.plan.places {
+		if where.object != op.object {
+			continue
+		}
+
 		from := max(op.off, where.off)
-		to := min(op.off+uint64(len(data)), where.offsetOf(where.end))
-		if where.object == op.object && from < to {
-			part := bytes.Clone(data[from-op.off : to-op.off])
-			u.writes = append(u.writes, Op{kind: opWrite, object: op.object, off: from, data: part})
+		end := min(op.off+uint64(len(data)), where.offsetOf(where.end))
+		for from < end {
+			block := where.first + (from-where.off)/BlockBytes
+			to := min(end, where.offsetOf(block+1))
+			if replaced := &u.replaced[block-u.plan.First]; !*replaced {
+				part := bytes.Clone(data[from-op.off : to-op.off])
+				u.writes = append(u.writes, Op{kind: opWrite, object: op.object, off: from, data: part})
+
+				// An entry that writes the first byte of a block goes on to write all of it.
+				*replaced = from == where.offsetOf(block)
+			}
+			from = to
 		}
 	}
 }
@@ -40,7 +61,7 @@ func (u *Unwritten) ReadObject(id uint64, off int64, buf []byte) error {
 	}
 
 	start := uint64(off)
-	for _, write := range u.writes {
+	for _, write := range slices.Backward(u.writes) {
 		from := max(write.off, start)
 		to := min(write.off+uint64(len(write.data)), start+uint64(len(buf)))
 		if write.object == id && from < to {

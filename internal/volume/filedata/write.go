@@ -130,7 +130,7 @@ func (fd *Files) MaxFile() uint64 {
 	return schema.MaxGrowBytes
 }
 
-// Write writes data at off. data aliases the log entry and is not retained. cred is used only to
+// Write writes data at off. data must stay valid until the entry is finished. cred is used only to
 // decide whether to clear setuid and setgid.
 func (fd *Files) Write(
 	cred *schema.Cred, inode *schema.Inode, off uint64, data []byte,

@@ -23,6 +23,9 @@ import (
 //     wait for space. Whatever verifies or repairs a block first waits until it has been written.
 //  4. A checkpoint stops short of the backlog. It must not wait, because on a full disk the backlog
 //     waits for the space that the checkpoint frees.
+//
+// Repairs, and entries that write at once (filedata.Files.FlushObjects), wait for the backlog while
+// they hold off other entries. Only then can a sweep or a repeated read wait for it too.
 type backlog struct {
 	// oldest is the index of the first entry in changes, or 0. It spares most readers the locks.
 	oldest atomic.Uint64
@@ -97,10 +100,10 @@ func (base *Base) ObjectsFor(plan *content.Plan) store.Store {
 	pending.mu.Lock()
 	defer pending.mu.Unlock()
 
-	objects := &content.Unwritten{Store: base.Store}
-	for i := range pending.changes {
+	objects := content.NewUnwritten(base.Store, plan)
+	for i := range slices.Backward(pending.changes) {
 		if change := &pending.changes[i]; change.index <= version {
-			objects.Add(&change.op, plan)
+			objects.Add(&change.op)
 		}
 	}
 	return objects

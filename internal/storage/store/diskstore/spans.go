@@ -112,14 +112,18 @@ func (c *spanCache) init(shared *Cache, minLimit int) {
 	c.view.Store(&spanView{spans: spans, next: new(commitLink)})
 }
 
-// limit returns the bytes that the spans may take: their share, or what the other stores leave.
-func (c *spanCache) limit() int {
+// sharedLimit returns the spans' share of the node's budget, or what the other stores leave of it.
+func (c *spanCache) sharedLimit() int {
 	unused := int(c.shared.maxSpanBytes - c.shared.spanBytes.Load())
-	limit := max(c.shared.spanShare(), c.view.Load().bytes+unused)
+	return max(c.shared.spanShare(), c.view.Load().bytes+unused)
+}
+
+// limit returns the bytes that the spans may take.
+func (c *spanCache) limit() int {
 	if c.metDeadKeys.Load() {
-		return max(limit, c.minLimit)
+		return max(c.sharedLimit(), c.minLimit)
 	}
-	return limit
+	return c.sharedLimit()
 }
 
 // clear evicts all spans.
@@ -134,7 +138,7 @@ func (c *spanCache) clear() {
 // takes only some. Hot ranges still get in, while a pass over many files costs and evicts little.
 func (c *spanCache) admitsShortScan() bool {
 	const admitOneIn = 7 // a prime, so that it is not always the same one of a request's scans
-	hasRoom := c.view.Load().bytes+maxShortBytes <= c.limit()
+	hasRoom := c.view.Load().bytes+maxShortBytes <= c.sharedLimit()
 	return hasRoom || c.scansWhileFull.Add(1)%admitOneIn == 0
 }
 
@@ -174,7 +178,9 @@ func (c *spanCache) learnIfCheap(spans []span, since *commitLink) {
 		return
 	}
 
-	c.updateLocked(func(view *spanView) {
+	// Beyond the shared budget, a short scan can only take the place of other spans.
+	limit := max(c.sharedLimit(), min(c.view.Load().bytes, c.limit()))
+	c.updateLocked(limit, func(view *spanView) {
 		for _, s := range spans {
 			view.put(s)
 		}
@@ -185,17 +191,16 @@ func (c *spanCache) learnIfCheap(spans []span, since *commitLink) {
 func (c *spanCache) update(change func(v *spanView)) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.updateLocked(change)
+	c.updateLocked(c.limit(), change)
 }
 
-func (c *spanCache) updateLocked(change func(v *spanView)) {
+func (c *spanCache) updateLocked(limit int, change func(v *spanView)) {
 	view := *c.view.Load()
 	view.spans = view.spans.Copy()
 	change(&view)
 
 	// Spans are evicted in the order of keys, so that what remains is contiguous. After the last
 	// span evictionCursor becomes nil, and so starts over.
-	limit := c.limit()
 	for view.bytes > limit {
 		victim, ok := view.first(c.evictionCursor)
 		c.evictionCursor = victim.end
