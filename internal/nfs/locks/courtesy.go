@@ -267,6 +267,8 @@ const (
 	RevokedDelegation Revoked = "delegation"
 	RevokedLock       Revoked = "lock"
 	RevokedOpen       Revoked = "open"
+	// RevokedUnreturnable is a delegation whose holder was refused an open that it had to report.
+	RevokedUnreturnable Revoked = "unreturnable"
 	// RevokedAll means that a courtesy client with locks or delegations lost all of its state.
 	RevokedAll Revoked = "all"
 )

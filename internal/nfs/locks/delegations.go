@@ -19,10 +19,12 @@ import (
 // previous leader's guarantees and repeats outstanding recalls. Write delegations are not granted,
 // because they save too few requests.
 //
-// The holder may have locked the file locally, so only a conflicting request revokes a delegation,
-// and only if the holder is a courtesy client or the delegation is overdue: its holder has not
+// The holder may have locked the file locally, so a conflicting request revokes a delegation
+// only if the holder is a courtesy client or the delegation is overdue: its holder has not
 // returned it for a full lease, or has shown no sign of life since the recall. The leader
-// determines these conditions by its clock (package nfs4) and records them with commands.
+// determines these conditions by its clock (package nfs4) and records them with commands. Without a
+// conflict, a delegation is revoked only if its holder cannot return it; see RevokeUnreturnable and
+// DropLostGrant.
 
 const (
 	delegationBytes = 640 // plus the file handle
@@ -262,8 +264,8 @@ func (t *Delegations) CheckDelegation(id ClientID, ino schema.Ino, sid StateID) 
 	return status
 }
 
-// Recall starts the recall of a delegation. A recall alone never leads to a revocation. It does
-// nothing unless the delegation is held and not yet recalled.
+// Recall starts the recall of a delegation. It does nothing unless the delegation is held and not
+// yet recalled.
 func (t *Delegations) Recall(kv KV, id uint64) {
 	if delegation := t.byID[id]; delegation != nil && delegation.phase == held {
 		t.setPhase(delegation, recalled)

@@ -105,7 +105,9 @@ func (t *Delegations) DropLostGrant(kv KV, id uint64) DropResult {
 // RevokeUnreturnable revokes a delegation that its client has tried in vain to return. The client
 // is neither penalized nor reported as unresponsive. sid must have passed CheckDelegation.
 func (t *Delegations) RevokeUnreturnable(kv KV, sid StateID) DropResult {
-	return t.detach(kv, t.byID[sid.Counter()])
+	delegation := t.byID[sid.Counter()]
+	t.index.recordRevocation(delegation.client, delegation.file.ino, RevokedUnreturnable)
+	return t.detach(kv, delegation)
 }
 
 // Penalized reports whether a client's address gets no delegations at a Unix time in nanoseconds.

@@ -70,7 +70,7 @@ func (m *Manager) BreakDelegations(tx *volume.Tx, ino schema.Ino) nfsstatus.Stat
 	}
 
 	// A file that is opened for writing but never changed must not make its users wait each time.
-	m.Table.BeginEntry(tx)
+	m.Table.prepareDelegations(tx)
 	m.Table.index.history.record(&TxKV{Tx: tx}, ino)
 
 	exempt := m.Table.ExemptHolder(tx.Version(), ClientID(tx.Client()))

@@ -192,6 +192,12 @@ func (t *Table) SetTime(now int64) { t.Queue.now = now }
 // it.
 func (t *Table) BeginEntry(tx *volume.Tx) {
 	t.SetTime(tx.Now())
+	t.prepareDelegations(tx)
+}
+
+// prepareDelegations is the part of BeginEntry that may be repeated within an entry. The queue's
+// time must not advance there, because it is stored, and release 1.0 stores the entry's first time.
+func (t *Table) prepareDelegations(tx *volume.Tx) {
 	t.Delegations.upgraded = tx.Version() >= clusterversion.OldFileDelegations
 	if t.Delegations.upgraded {
 		t.index.history.now = tx.Now()

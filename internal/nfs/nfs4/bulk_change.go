@@ -1,6 +1,7 @@
 package nfs4
 
 import (
+	"slices"
 	"sync"
 	"time"
 
@@ -64,5 +65,7 @@ func (f *Leader) recallAhead(tx *volume.Tx, inode *schema.Inode) (ids []uint64) 
 			ids = append(ids, delegations.HeldOf(ino)...)
 		}
 	}
-	return ids
+
+	// The inode numbers of exports interleave, and the change cannot reach a read-only export.
+	return slices.DeleteFunc(ids, func(id uint64) bool { return f.program.unwritable(delegations.ExportOf(id)) })
 }

@@ -3,7 +3,10 @@ package nfs4
 import (
 	"context"
 	"encoding/hex"
+	"fmt"
+	"slices"
 	"testing"
+	"time"
 
 	"github.com/buildbarn/go-xdr/pkg/protocols/nfsv4"
 
@@ -499,5 +502,55 @@ func TestOpenArguments(t *testing.T) {
 	f := attrsOf(newServer(t).newClient("a").ok(putrootfh(), getattr(attrOpenArguments))[1])
 	if got := hex.EncodeToString(f.AttrVals); got != want {
 		t.Errorf("got %s, want %s", got, want)
+	}
+}
+
+// Release 1.0 stores the time of the entry in a lock offer, whatever the compound has done before.
+func TestDelegationDoesNotAffectOfferTime(t *testing.T) {
+	offersWith := func(delegated string) []locks.Waiter {
+		s := newLeaderServer(t)
+		holder := s.session(newFakeConn(t), "holder")
+		waiter := s.session(newFakeConn(t), "waiter")
+		for _, name := range []string{"first", "second", "unrelated"} {
+			holder.create(name, "content")
+		}
+		holder.reader(t, delegated)
+
+		fh := holder.create("locked", "content")
+		res := holder.ok(putfh(fh), lock(nfsv4.WRITE_LT, 0, 10, holder.openForWriting("locked"), "l"))
+		waiter.want(nfsstatus.ErrDenied, putfh(fh), lock(nfsv4.WRITEW_LT, 0, 10, waiter.openForWriting("locked"), "l"))
+
+		unlock := locku(0, 10, lockOf(res[len(res)-1]))
+		holder.ok(putfh(holder.data()), remove("first"), remove("second"), putfh(fh), unlock)
+		return s.program.table.Queue.Offers()
+	}
+
+	got := offersWith("second")
+	want := offersWith("unrelated")
+	if len(got) != 1 || !slices.Equal(got, want) {
+		t.Errorf("got the offers %+v, want exactly one, as in %+v", got, want)
+	}
+}
+
+func TestBulkChangeSparesReadOnlyExports(t *testing.T) {
+	for _, readOnly := range []bool{false, true} {
+		h := newLinuxHolder(t)
+		h.program.cfg.Unwritable = func(uint32) bool { return readOnly }
+		writer := h.newClient("writer")
+		for i := range bulkFiles {
+			writer.create(fmt.Sprint(i), "content")
+		}
+		h.now += int64(2 * time.Hour)
+		writer.create("new", "content") // The volume learns of the time.
+
+		var conflict *Conflict
+		for i := range bulkFiles {
+			dir := writer.data()
+			req := h.request(writer.peekSequence(), putfh(dir), remove(fmt.Sprint(i)))
+			conflict = h.leader.Conflict(req, summarize(req), h.program)
+		}
+		if spared := conflict == nil; spared != readOnly {
+			t.Errorf("the holder's export is read-only: %v; it is spared: %v, want the same", readOnly, spared)
+		}
 	}
 }

@@ -152,7 +152,7 @@ func NewLeader(program *Program, vol *volume.Volume, nowNS int64) *Leader {
 		for _, id := range program.table.CourtesyClientIDs() {
 			leader.leases.MarkLapsed(id, nowNS)
 		}
-		leader.sweepRenewals(nowNS) // It finds the holders. No reply is held yet.
+		leader.sweepRenewals(tx.Version(), nowNS) // It finds the holders. No reply is held yet.
 		program.leader.Store(leader)
 	})
 	return leader
@@ -464,7 +464,7 @@ func (f *Leader) DueCommands(nowNS int64) [][]byte {
 		commands = append(commands, f.overdueCommands(nowNS)...)
 		commands = append(commands, f.outdatedCommands(tx)...)
 		commands = append(commands, f.silenceCommands(tx.Version(), nowNS)...)
-		replies = f.sweepRenewals(nowNS)
+		replies = f.sweepRenewals(tx.Version(), nowNS)
 		if command := f.callbackSeqCommand(); command != nil {
 			commands = append(commands, command)
 		}

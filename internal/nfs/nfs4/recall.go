@@ -355,6 +355,13 @@ func (p *Program) unwritable(export uint32) bool {
 	return p.cfg.Unwritable != nil && p.cfg.Unwritable(export)
 }
 
+// delegatesWritable reports whether an export is writable and set to have delegations. Only that
+// choice justifies held renewals and early revocations. Delegations that remain from the time when
+// an export was read-only do not.
+func (p *Program) delegatesWritable(export, version uint32) bool {
+	return !p.unwritable(export) && p.coverage(export, version) != locks.NoFiles
+}
+
 // overdueCommands returns the commands that mark delegations as overdue if they were not returned
 // in time, and that delete the records of delegations revoked long ago. A holder may have taken
 // locks under the delegation, so it gets as much time as any client has to renew its lease. If this

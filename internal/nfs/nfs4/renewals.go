@@ -341,12 +341,13 @@ func (c *compound) noteFailure(status nfsstatus.Status) {
 
 // sweepRenewals brings the set of holders up to date, and returns the replies that are due. The
 // caller holds the tables' lock, and f.mu once the Leader is in use.
-func (f *Leader) sweepRenewals(nowNS int64) (due []heldRenewal) {
+func (f *Leader) sweepRenewals(version uint32, nowNS int64) (due []heldRenewal) {
 	if !f.program.cfg.HoldsRenewals {
 		return nil
 	}
 	table := f.program.table
-	holding := table.Delegations.LinuxHolders(f.program.unwritable)
+	exempt := func(export uint32) bool { return !f.program.delegatesWritable(export, version) }
+	holding := table.Delegations.LinuxHolders(exempt)
 
 	r := f.renewals
 	r.mu.Lock()

@@ -180,6 +180,10 @@ func TestHeldRenewalIsReleased(t *testing.T) {
 			other.want(nfsstatus.ErrDelay, putfh(other.data()), remove("f"))
 			h.elapse(2 * time.Second)
 		},
+		"the export is no longer delegated": func(h *linuxHolder) {
+			h.program.cfg.Delegates = func(uint32) bool { return false }
+			h.second()
+		},
 		"no client can write": func(h *linuxHolder) {
 			h.program.cfg.Unwritable = func(uint32) bool { return true }
 			h.second()
@@ -307,6 +311,6 @@ func BenchmarkSweepRenewals(b *testing.B) {
 	}
 
 	for b.Loop() {
-		leader.sweepRenewals(0)
+		leader.sweepRenewals(s.volume.Version(), 0)
 	}
 }

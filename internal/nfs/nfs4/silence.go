@@ -128,7 +128,8 @@ func (f *Leader) silenceCommands(version uint32, nowNS int64) (commands [][]byte
 
 		silentFor := nowNS - max(since, f.leases.RenewedAt(recall.Client))
 		export := f.program.table.Delegations.ExportOf(recall.ID)
-		reconnects := cfg.HoldsRenewals && f.program.table.IsLinux(recall.Client) && !f.program.unwritable(export)
+		reconnects := cfg.HoldsRenewals && f.program.table.IsLinux(recall.Client) &&
+			f.program.delegatesWritable(export, version)
 		if reconnects && attentive && silentFor >= int64(SilenceLimit(cfg.Lease)) {
 			judged[recall.Client] = true
 			commands = append(commands, clientCommand(commandSilent, recall.Client))

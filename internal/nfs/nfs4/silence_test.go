@@ -33,6 +33,9 @@ func TestWaitForSilentHolder(t *testing.T) {
 		{name: "read-only export", owner: linux, want: 91, each: func(s *leaderServer, _ *client, _ int) {
 			s.program.cfg.Unwritable = func(uint32) bool { return true }
 		}},
+		{name: "export made writable", owner: linux, want: 91, each: func(s *leaderServer, _ *client, _ int) {
+			s.program.cfg.Delegates = func(uint32) bool { return false }
+		}},
 		{name: "sends requests", owner: linux, want: 92, each: func(s *leaderServer, holder *client, _ int) {
 			s.leader.leases.Renew(locks.ClientID(holder.id), s.mono, false /* logged */)
 		}},

@@ -73,6 +73,11 @@ func lossText(loss *nfs4.Loss, path string) string {
 	if loss.Count > 1 {
 		file += fmt.Sprintf(" and %d more", loss.Count-1)
 	}
+
+	if loss.Kind == locks.RevokedUnreturnable {
+		return fmt.Sprintf("%s lost its delegation of %s, and any locks under it, because a user who had "+
+			"the file open may no longer open it", client, file)
+	}
 	return fmt.Sprintf("%s did not respond, and its %s of %s was revoked because another client needed it",
 		client, loss.Kind, file)
 }
