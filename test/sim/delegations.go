@@ -110,7 +110,11 @@ func (p *clientProcess) readShared(file *simFile, then func()) {
 
 		if reply.delegation != "" {
 			p.client.checkOld(file, lastUse)
-			p.client.delegations[file.fh] = &delegation{id: reply.delegation, generation: p.generation, requested: began}
+			p.client.delegations[file.fh] = &delegation{
+				id:         reply.delegation,
+				generation: p.generation,
+				requested:  began,
+			}
 			if access&wantRead == 0 && isUnlogged(id) {
 				p.client.world.stats.Offered++
 			}

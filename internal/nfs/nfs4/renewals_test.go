@@ -95,7 +95,7 @@ func (h *linuxHolder) call(ops ...nfsv4.NfsArgop4) {
 		case nfsstatus.ErrSeqMisordered:
 			h.seqs[slot]--
 			h.calls++
-			h.transmit(slot, h.seqs[slot])
+			_ = h.transmit(slot, h.seqs[slot])
 		default:
 			return
 		}
@@ -164,8 +164,8 @@ func TestHeldRenewalIsReleased(t *testing.T) {
 			h.leader.ConnClosed(h.conn)
 			h.second()
 		},
-		"the renewal is sent again": func(h *linuxHolder) { h.transmit(0, h.seqs[0]) },
-		"a SEQUENCE fails":          func(h *linuxHolder) { h.transmit(1, h.seqs[1]-1) },
+		"the renewal is sent again": func(h *linuxHolder) { _ = h.transmit(0, h.seqs[0]) },
+		"a SEQUENCE fails":          func(h *linuxHolder) { _ = h.transmit(1, h.seqs[1]-1) },
 		"a connection is not bound": func(h *linuxHolder) {
 			h.leader.sessions[h.client.session].machineCred = new(state.Principal)
 			h.from = netip.MustParseAddrPort("192.0.2.9:700")
@@ -253,17 +253,17 @@ func TestOtherReactionsToAPrompt(t *testing.T) {
 		h := newLinuxHolder(t)
 		next := h.seqs[0] + 1
 		for _, seq := range []uint32{next, next + 1} {
-			h.transmit(0, seq, putfh(h.fh), getattr(attrSize))
+			_ = h.transmit(0, seq, putfh(h.fh), getattr(attrSize))
 			h.calls++
 		}
 
 		if oldKernel {
-			h.transmit(0, 1, putfh(h.fh), getattr(attrSize))
+			_ = h.transmit(0, 1, putfh(h.fh), getattr(attrSize))
 			h.elapse(5 * time.Second)
 			h.stat()
 		} else {
 			h.principal = "host/holder" // The state manager fills the gap.
-			h.transmit(0, next)
+			_ = h.transmit(0, next)
 		}
 		if h.waiting() || h.prompts > 0 {
 			t.Errorf("old kernel: %v; got a held renewal or another prompt, want neither", oldKernel)

@@ -37,7 +37,7 @@ func TestWaitForSilentHolder(t *testing.T) {
 			s.program.cfg.Delegates = func(uint32) bool { return false }
 		}},
 		{name: "sends requests", owner: linux, want: 92, each: func(s *leaderServer, holder *client, _ int) {
-			s.leader.leases.Renew(locks.ClientID(holder.id), s.mono, false /* logged */)
+			_ = s.leader.leases.Renew(locks.ClientID(holder.id), s.mono, false /* logged */)
 		}},
 		{name: "answers the recall", owner: linux, want: 91, each: func(s *leaderServer, _ *client, _ int) {
 			s.leader.RecallAnswered(&s.leader.Recalls()[0])

@@ -104,7 +104,8 @@ func (t *Txn) unplace(span Range) []extent {
 	placed := t.cut(nil /* buf */, prefixPlaced, span)
 
 	// A Txn takes many changes in linear time only if they come in the order of their keys.
-	byPack := append(new(fewExtents)[:0], placed...)
+	byPack := new(fewExtents)[:0]
+	byPack = append(byPack, placed...)
 	slices.SortFunc(byPack, func(a, b extent) int {
 		return cmp.Or(cmp.Compare(a.pack, b.pack), cmp.Compare(a.packBlock, b.packBlock))
 	})

@@ -20,7 +20,7 @@ import (
 )
 
 const (
-	// FloorArgument, followed by a directory, makes the benchmark's program call ServeFloor.
+	// FloorArgument makes the benchmark's program call ServeFloor. A directory follows it.
 	FloorArgument = "serve-floor"
 	// FloorPort is where the floor listens.
 	FloorPort = ":2049"
