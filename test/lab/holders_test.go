@@ -326,19 +326,64 @@ func TestPromptsAreInvisible(t *testing.T) {
 	h.mount(holder, clusterAddr, 0)
 	h.earn(1, func(int) []string { return []string{"/mnt/file"} })
 
-	for _, step := range []work.FileStep{
-		{Path: "/mnt/new", Do: "hold", Size: 100}, // OPEN
-		{Path: "/mnt/new", Do: "close"},           // WRITE
-		{Path: "/mnt/new", Do: "remove"},
-		{Path: "/mnt/new", Do: "directory"},
+	onName := func(action string) { fileStep(t, holder, work.FileStep{Path: "/mnt/new", Do: action}, "") }
+	onOpenFile := func(action string) {
+		var outcome work.LockOutcome
+		mustAll(t, holder.Run(t.Context(), "lock", work.LockStep{File: "/mnt/new", Do: action}, &outcome))
+		if outcome.Errno != "" {
+			t.Errorf("%s: got %s, want success", action, outcome.Errno)
+		}
+	}
+
+	for _, tt := range []struct {
+		operation string
+		do        func(action string)
+		actions   []string
+	}{
+		{"OPEN", onOpenFile, []string{"write", "fsync"}},
+		{"WRITE", onOpenFile, []string{"write", "fsync", "close"}},
+		{"REMOVE", onName, []string{"remove"}},
+		{"CREATE", onName, []string{"directory"}},
 	} {
-		_, err := h.cluster.Lose(t.Context(), awaitHealthy(t, h.cluster), LossTransfer)
-		mustAll(t, err)
-		time.Sleep(time.Second) // The holder binds its new connection.
+		h.moveAndAwaitBinding(holder)
 		h.read(holder, "/mnt/file", 100)
-		fileStep(t, holder, step, "")
+
+		_, before := h.callsOf(holder, tt.operation)
+		for _, action := range tt.actions {
+			tt.do(action)
+		}
+		if _, after := h.callsOf(holder, tt.operation); after == before {
+			t.Errorf("no %s was refused, want a prompt", tt.operation)
+		}
 	}
 	awaitDelegations(t, h.cluster, 1)
+}
+
+// callsOf returns how many calls of an operation a guest has completed, and how many have failed.
+func (h *holderLab) callsOf(guest *Guest, operation string) (calls, failures int) {
+	h.t.Helper()
+	// A script has another root directory than process 1, and does not see its mounts.
+	script := fmt.Sprintf(`awk '$1 == "%s:" { print $2, $NF }' /proc/1/mountstats`, operation)
+	_, err := fmt.Sscan(sh(h.t, guest, script), &calls, &failures)
+	mustAll(h.t, err)
+	return calls, failures
+}
+
+// moveAndAwaitBinding moves the volume, and waits until a holder has bound its new connection.
+func (h *holderLab) moveAndAwaitBinding(holder *Guest) {
+	h.t.Helper()
+	ctx, cancel := context.WithTimeout(h.t.Context(), longWait)
+	defer cancel()
+
+	before, _ := h.callsOf(holder, "BIND_CONN_TO_SESSION")
+	_, err := h.cluster.Lose(ctx, awaitHealthy(h.t, h.cluster), LossTransfer)
+	mustAll(h.t, err)
+
+	_, err = h.cluster.AwaitStatus(ctx, "a bound connection", func(*api.VolumeStatus) bool {
+		calls, _ := h.callsOf(holder, "BIND_CONN_TO_SESSION")
+		return calls > before
+	})
+	mustAll(h.t, err)
 }
 
 // TestDeadHolder changes the files of a holder that has lost power. Writers wait only once, and not

@@ -234,6 +234,7 @@ func TestOpenFileLosesItsDelegation(t *testing.T) {
 				return outcome.Errno != ""
 			})
 			mustAll(t, err)
+			awaitLog(ctx, t, awaitHealthy(t, old.cluster), 0, "may no longer open it")
 		})
 	}
 }
