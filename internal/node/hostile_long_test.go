@@ -20,6 +20,9 @@ func TestHostileTenantMemory(t *testing.T) {
 		t.Fatalf("%v: %s", err, output)
 	}
 
+	// The manual's figure is for a node of this size, whatever the test's machine has.
+	t.Setenv("GOMEMLIMIT", "3GiB")
+
 	node := plannedMemory(t, `(\d+) MiB with a full cache`)
 	busyVolume := plannedMemory(t, `large extended attributes \| up to (\d+) MiB`)
 	backup := plannedMemory(t, `each running backup.* about (\d+) MiB`)

@@ -425,6 +425,8 @@ func TestMemoryOfLargeVolume(t *testing.T) {
 	saved := t.TempDir()
 	backUpEmptyFiles(t, saved, dirs)
 
+	// The cache would otherwise grow with the memory of the test's machine.
+	t.Setenv("GOMEMLIMIT", "3GiB")
 	cluster := startLocal(t, 1, "", 0)
 	ctx := t.Context()
 	file := filepath.Join(t.TempDir(), "cluster.yaml")
