@@ -102,7 +102,7 @@ type VolumeSpec struct {
 	// client may write; with old, Linux clients also get them for files that were neither changed
 	// nor locked for an hour; with read, everywhere. They save requests, but a writer may wait for
 	// an idle or dead holder.
-	Delegations string `json:"delegations,omitempty" default:"auto" enum:"auto,none,old,read" flag:"delegations which"`
+	Delegations string `json:"delegations,omitempty" default:"auto" enum:"auto,none,old,read" flag:"delegations which" warn:"=old: the first change of an old file may wait 15 seconds or more for a client that has read it and is down"`
 	// NFS4Root is the export that NFSv4 clients see as /, like fsid=0 in exports(5). NFSv3 clients
 	// mount full paths regardless.
 	NFS4Root string `json:"nfs4_root,omitempty" flag:"nfs4-root path" warn:"change: NFSv4 clients will have to use different paths the next time they mount"`
