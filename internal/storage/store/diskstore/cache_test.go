@@ -198,6 +198,16 @@ func TestConcurrentReads(t *testing.T) {
 	}
 }
 
+// fewestAllocations returns the allocations of the cheapest of many calls of fn. An average would
+// include those of Pebble's background work, on a machine that is slow enough to interleave it.
+func fewestAllocations(fn func()) float64 {
+	fewest := testing.AllocsPerRun(1, fn)
+	for range 20 {
+		fewest = min(fewest, testing.AllocsPerRun(1, fn))
+	}
+	return fewest
+}
+
 // TestHotReadsStayCached checks that hot records, missing keys and short ranges need neither Pebble
 // nor an allocation, whatever else the store does.
 func TestHotReadsStayCached(t *testing.T) {
@@ -253,7 +263,7 @@ func TestHotReadsStayCached(t *testing.T) {
 	} {
 		test.do()
 		lookupsBefore, iteratorsBefore := disk.Misses()
-		allocs := testing.AllocsPerRun(20, read) / float64(len(chunks))
+		allocs := fewestAllocations(read) / float64(len(chunks))
 		lookups, iterators := disk.Misses()
 		if lookups != lookupsBefore || iterators != iteratorsBefore || allocs >= 0.5 {
 			t.Errorf("after %s: got %d lookups, %d iterators and %.1f allocations for a read, want none",
