@@ -33,8 +33,8 @@ const (
 	queueRounds = 5
 	// runsPerRound is the number of runs of a row that make up one round. They are spread over the
 	// whole series, because the speed of a shared host drifts by a third within seconds.
-	runsPerRound                = 3
-	shortQueueRun, longQueueRun = 500 * time.Millisecond, 1500 * time.Millisecond
+	runsPerRound                = 5
+	shortQueueRun, longQueueRun = 400 * time.Millisecond, time.Second
 	// writtenVolumeFiles make a volume's memtables grow to their full size.
 	writtenVolumeFiles = 4500
 )

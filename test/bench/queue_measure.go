@@ -81,9 +81,10 @@ func (t *target) measure(ctx context.Context, row queueRow, duration time.Durati
 		generators = append(generators, generator)
 	}
 
-	// The other servers overwrite their pages, but Holdfast puts large writes into new files.
-	if t.cluster != nil && row.load.Operation == queue.Write && row.load.Bytes == queue.LargeBytes {
-		if err := touchMemory(2 << 30); err != nil {
+	// Holdfast puts large writes into new files. The other servers overwrite their pages, but need
+	// new ones too after the host has reclaimed those.
+	if row.load.Operation == queue.Write && row.load.Bytes == queue.LargeBytes {
+		if err := touchMemory(1 << 30); err != nil {
 			return m, err
 		}
 	}
