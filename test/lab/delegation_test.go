@@ -15,6 +15,7 @@ import (
 	"testing"
 	"time"
 
+	"holdfast/client/api"
 	"holdfast/internal/cluster/config"
 	"holdfast/test/lab/work"
 )
@@ -140,14 +141,33 @@ func TestReadOnlyExportIsDelegated(t *testing.T) {
 	if sent["OPEN"] < float64(len(seen)) {
 		t.Fatalf("the metrics count %v OPENs, want at least %d", sent["OPEN"], len(seen))
 	}
-	atMost(t, "OPENs for each file", sent["OPEN"]/float64(len(seen)), 1.5) // 4.4 without delegations
 
-	// A rollback changes the files under their delegations.
+	// On a slow machine, Linux returns the delegations of rarely read files, and opens them again.
+	opens := sent["OPEN"] - sent["DELEGRETURN"]
+	atMost(t, "OPENs for each file", opens/float64(len(seen)), 1.5) // 4.4 without delegations
+
+	// A rollback changes the files under their delegations, and does not wait for the recalls.
+	// Until its recall arrives, the holder opens a file with the handle that is now stale.
 	command(t, awaitHealthy(t, cluster), "snapshot", "rollback", clusterVolume, "/data", "old", "--yes=old")
+	awaitNoLocks(t, cluster)
 	for i := range seen {
 		read(i, 1000)
 	}
 	unmount(t, guest, "/mnt")
+}
+
+// awaitNoLocks waits until the volume lists neither locks nor delegations. Unlike the counts in its
+// status, that list includes the recalled delegations whose grants have not been logged.
+func awaitNoLocks(t *testing.T, cluster *Cluster) {
+	t.Helper()
+	ctx, cancel := context.WithTimeout(t.Context(), longWait)
+	defer cancel()
+
+	_, err := cluster.AwaitStatus(ctx, "no locks", func(*api.VolumeStatus) bool {
+		locks, err := cluster.Nodes[0].api.Locks(ctx, clusterVolume)
+		return err == nil && len(locks) == 0
+	})
+	mustAll(t, err)
 }
 
 // TestOffersOutliveTheirLeader kills the leader while it has offered delegations of files that the

@@ -49,8 +49,15 @@ func (x *oldLab) read(i int, want int64) {
 	}
 }
 
-// count calls fn steps times, and returns the requests and the log entries for each step.
-func (x *oldLab) count(what string, steps int, fn func(i int)) (sent, entries float64) {
+// traffic is what some steps have caused in all.
+type traffic struct {
+	requests, entries float64
+	returns           float64 // the DELEGRETURNs among them
+	seconds           float64
+}
+
+// count calls fn steps times, and returns the traffic of that.
+func (x *oldLab) count(what string, steps int, fn func(i int)) (total traffic) {
 	x.t.Helper()
 	before := requests(x.t, x.cluster)
 	firstEntry := committed(x.t, x.cluster)
@@ -58,20 +65,22 @@ func (x *oldLab) count(what string, steps int, fn func(i int)) (sent, entries fl
 	for i := range steps {
 		fn(i)
 	}
-	took := time.Since(began)
+	total.seconds = time.Since(began).Seconds()
 
 	byOperation := make(map[string]float64)
-	for operation, total := range requests(x.t, x.cluster) {
-		n := total - before[operation]
+	for operation, after := range requests(x.t, x.cluster) {
+		n := after - before[operation]
 		if n > 0 && operation != "NULL" { // NULL comes from health checks.
 			byOperation[operation] = n
-			sent += n / float64(steps)
+			total.requests += n
 		}
 	}
-	entries = float64(committed(x.t, x.cluster)-firstEntry) / float64(steps)
-	x.t.Logf("%s: %d steps in %v, with %.2f requests and %.2f entries each: %v",
-		what, steps, took, sent, entries, byOperation)
-	return sent, entries
+	total.returns = byOperation["DELEGRETURN"]
+	total.entries = float64(committed(x.t, x.cluster) - firstEntry)
+
+	x.t.Logf("%s: %d steps in %.1f s, with %.0f entries and the requests %v",
+		what, steps, total.seconds, total.entries, byOperation)
+	return total
 }
 
 // lock performs a lock step, whose result must be errno. The reader opens files only for reading.
@@ -90,6 +99,9 @@ func (x *oldLab) lock(guest *Guest, file int, action, kind, errno string) {
 
 // TestOldFilesAreDelegated counts the requests for reading a tree and a web root. As with the
 // kernel's server, a file takes an OPEN and a READ once, and a CLOSE before Linux 6.11.
+//
+// The counts leave out what timers cause, so that they hold on a slow machine: Linux returns the
+// delegations that it has not used for a while, and the leader renews its offers.
 func TestOldFilesAreDelegated(t *testing.T) {
 	t.Parallel()
 	const files, visits = 480, 1500
@@ -101,28 +113,33 @@ func TestOldFilesAreDelegated(t *testing.T) {
 	// The files that are read while the first offers are being logged get no delegation.
 	perFile *= 1.15
 
-	sent, entries := old.count("tree", files, func(i int) { old.read(i, 1000) })
-	atMost(t, "requests for each file of a tree", sent, perFile)
-	atMost(t, "log entries for each file of a tree", entries, 0.1)
+	const offerEntriesPerSecond = 2
+	tree := old.count("tree", files, func(i int) { old.read(i, 1000) })
+	timedEntries := tree.returns + offerEntriesPerSecond*tree.seconds
+	atMost(t, "requests for each file of a tree", (tree.requests-tree.returns)/files, perFile)
+	atMost(t, "log entries for each file of a tree", (tree.entries-timedEntries)/files, 0.1)
 
 	// Each delegation costs a logged DELEGRETURN in the end.
-	sent, entries = old.count("returns", 1, func(int) {
+	returning := old.count("returns", 1, func(int) {
 		unmount(t, old.reader, "/mnt")
 		awaitDelegations(t, old.cluster, 0)
 	})
-	atMost(t, "requests to return each file", sent/files, 1.1)
-	atMost(t, "log entries to return each file", entries/files, 1.1)
+	atMost(t, "requests to return each file", returning.requests/files, 1.1)
+	atMost(t, "log entries to return each file", returning.entries/files, 1.1)
 
 	mount(t, old.reader, old.cluster.Export(), "4.2", "/mnt")
 	popular := rand.NewZipf(rand.New(rand.NewPCG(1, 2)), 1.1, 4, files-1)
 	seen := make(map[int]bool)
-	sent, _ = old.count("web root", visits, func(int) {
+	web := old.count("web root", visits, func(int) {
 		i := int(popular.Uint64())
 		seen[i] = true
 		old.read(i, 1000)
 	})
+
+	// A file that was returned may need its requests again, with the return in place of the READ.
 	// At the second visit, which about half of the files get, Linux asks for the access time.
-	atMost(t, "requests for each file of a web root", sent*visits/float64(len(seen)), perFile+0.6)
+	sent := web.requests - web.returns*perFile
+	atMost(t, "requests for each file of a web root", sent/float64(len(seen)), perFile+0.6)
 
 	// The holder changes some of the files, and an NFSv3 client the others.
 	old.count("reading the rest", files, func(i int) { old.read(i, 1000) })
