@@ -17,8 +17,6 @@ import (
 type queueRow struct {
 	name, unit string
 	load       queue.Load
-	// beside, if set, runs on a second connection. Its CPU time counts as that of load.
-	beside *queue.Load
 	// volumes, if not 0, is the number of volumes to which small files have been written.
 	volumes int
 	// long gives Holdfast more time, to include background work and more samples of the stages.
@@ -69,7 +67,6 @@ var queueSeries = [][]queueRow{
 		{name: "write-1", unit: "writes", load: smallWrites(1)},
 		{name: "write-16", unit: "writes", load: smallWrites(16), long: true, baseline: "write-1"},
 		{name: "write-64", unit: "writes", load: smallWrites(64), long: true, baseline: "write-1"},
-		{name: "read-beside", unit: "reads", load: smallReads(16), beside: new(smallWrites(16)), baseline: "read-16"},
 	},
 	{{name: "create-64", unit: "files", load: creates("created"), long: true}},
 	{{name: "large-write", unit: "MiB", load: largeTransfers(queue.Write, "written"), long: true}},
@@ -92,7 +89,7 @@ func (r queueRow) suits(s server) bool {
 	if r.volumes > 0 {
 		return s.binary != ""
 	}
-	return s.name != floorName || (r.load.Operation != queue.Create && r.beside == nil)
+	return s.name != floorName || r.load.Operation != queue.Create
 }
 
 // QueueNames returns the names of the servers and workloads of Queue.

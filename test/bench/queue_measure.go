@@ -19,7 +19,6 @@ import (
 
 // queueCounts is the part of a Measurement that only Queue takes.
 type queueCounts struct {
-	besideOps        float64
 	generatorSeconds float64
 	allocations      float64         // of the leader
 	samples          [2]stageSamples // of the leader and a follower
@@ -41,7 +40,6 @@ func (m *Measurement) addRun(run Measurement) {
 		m.CPUSeconds[i] += seconds
 	}
 
-	m.queue.besideOps += run.queue.besideOps
 	m.queue.generatorSeconds += run.queue.generatorSeconds
 	m.queue.allocations += run.queue.allocations
 	for node, samples := range run.queue.samples {
@@ -68,17 +66,9 @@ func (t *target) measure(ctx context.Context, row queueRow, duration time.Durati
 	if row.load.Operation == queue.Create {
 		row.load.Name += fmt.Sprint(t.runs)
 	}
-	loads := []queue.Load{row.load}
-	if row.beside != nil {
-		loads = append(loads, *row.beside)
-	}
-	var generators []*queue.Generator
-	for _, load := range loads {
-		generator, err := t.connect(ctx, t.address, load)
-		if err != nil {
-			return m, err
-		}
-		generators = append(generators, generator)
+	generator, err := t.connect(ctx, t.address, row.load)
+	if err != nil {
+		return m, err
 	}
 
 	// Holdfast puts large writes into new files. The other servers overwrite their pages, but need
@@ -90,18 +80,14 @@ func (t *target) measure(ctx context.Context, row queueRow, duration time.Durati
 	}
 
 	if t.cluster != nil {
-		m, err = t.generateWithProfiles(ctx, generators, duration)
+		m, err = t.generateWithProfiles(ctx, generator, duration)
 	} else {
-		m, err = generate(generators, duration, t.process.Pid())
+		m, err = generate(generator, duration, t.process.Pid())
 	}
 	if err != nil {
 		return m, err
 	}
-
-	for _, generator := range generators {
-		err = errors.Join(err, generator.Close())
-	}
-	return m, err
+	return m, generator.Close()
 }
 
 // touchMemory uses and frees memory, which the kernel will hand out next. The first use of a page
@@ -115,24 +101,15 @@ func touchMemory(bytes int) error {
 	return unix.Munmap(memory)
 }
 
-// generate runs a row's generator, and the one beside it if there are two. It measures the CPU time
-// of the given processes.
-func generate(generators []*queue.Generator, duration time.Duration, pids ...int) (Measurement, error) {
+// generate runs a generator, and measures the CPU time of the given processes.
+func generate(generator *queue.Generator, duration time.Duration, pids ...int) (Measurement, error) {
 	pids = append([]int{os.Getpid()}, pids...)
 	hostBefore, hostBeforeErr := readCPU(nil /* machines */)
 	before, beforeErr := readCPUClocks(pids)
 
 	began := time.Now()
 	endWatch := watchPauses()
-	var counts [2]int
-	var running errgroup.Group
-	for i, generator := range generators {
-		running.Go(func() (err error) {
-			counts[i], err = generator.RunFor(duration)
-			return err
-		})
-	}
-	runErr := running.Wait()
+	count, runErr := generator.RunFor(duration)
 	took := time.Since(began)
 	pause := endWatch()
 
@@ -146,11 +123,11 @@ func generate(generators []*queue.Generator, duration time.Duration, pids ...int
 	}
 
 	m := Measurement{
-		Ops:        float64(counts[0]),
+		Ops:        float64(count),
 		Seconds:    took.Seconds(),
 		PauseMS:    pause.Seconds() * 1e3,
 		CPUSeconds: used[1:],
-		queue:      queueCounts{besideOps: float64(counts[1]), generatorSeconds: used[0]},
+		queue:      queueCounts{generatorSeconds: used[0]},
 	}
 	m.CPUBusy, m.CPUForeign = hostAfter.sharesSince(hostBefore)
 	return m, nil
@@ -159,7 +136,7 @@ func generate(generators []*queue.Generator, duration time.Duration, pids ...int
 // generateWithProfiles is like generate for Holdfast's leader and one follower. It also counts
 // their samples in each stage, and the leader's allocations.
 func (t *target) generateWithProfiles(
-	ctx context.Context, generators []*queue.Generator, duration time.Duration,
+	ctx context.Context, generator *queue.Generator, duration time.Duration,
 ) (Measurement, error) {
 	leader, err := t.cluster.AwaitHealthy(ctx)
 	if err != nil {
@@ -180,7 +157,7 @@ func (t *target) generateWithProfiles(
 			return err
 		})
 	}
-	m, runErr := generate(generators, duration, leader.Process.Pid(), follower.Process.Pid())
+	m, runErr := generate(generator, duration, leader.Process.Pid(), follower.Process.Pid())
 	after, afterErr := countAllocations(ctx, leader)
 	profileErr := profiling.Wait()
 

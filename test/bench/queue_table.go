@@ -35,11 +35,10 @@ func (r *queueReport) print(out io.Writer) error {
 		}
 	}
 	allocations := func(m Measurement) float64 { return m.queue.allocations / m.Ops }
-	besideRate := func(m Measurement) float64 { return m.queue.besideOps / m.Seconds }
 	generator := func(m Measurement) float64 { return m.queue.generatorSeconds * 1e6 / m.Ops }
 
 	w := bufio.NewWriter(out)
-	fmt.Fprintln(w, legend, "The costs of read-beside include the writes beside it.")
+	fmt.Fprintln(w, legend)
 	r.figures(micros(leaderNode)).print(w, "CPU time of the server or leader for each, µs", rows)
 	r.ratios(micros(leaderNode)).print(w, "ratio of that CPU time", rows)
 	r.baselines().print(w, "ratio to another row's CPU time", rows)
@@ -47,7 +46,6 @@ func (r *queueReport) print(out io.Writer) error {
 	r.figures(generator).print(w, "CPU time of the generator for each, µs", rows)
 	r.figures(allocations).print(w, "allocations of the leader for each", rows)
 	r.figures(Measurement.rate).print(w, "per second", rows)
-	r.figures(besideRate).print(w, "writes per second beside", rows)
 
 	for _, column := range r.Servers {
 		r.stages(column, leaderNode).print(w, "stages of "+column.Name+"'s leader, µs", rows)

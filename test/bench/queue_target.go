@@ -123,11 +123,6 @@ func (t *target) prepare(ctx context.Context, row queueRow) error {
 	if err := t.prepareLoad(ctx, row.load); err != nil {
 		return err
 	}
-	if row.beside != nil {
-		if err := t.prepareLoad(ctx, *row.beside); err != nil {
-			return err
-		}
-	}
 	for i := range row.volumes {
 		if err := t.writeVolume(ctx, i); err != nil {
 			return err
