@@ -123,6 +123,7 @@ func TestReadOnlyExportIsDelegated(t *testing.T) {
 	seen := make(map[int]bool)
 	before := requests(t, cluster)
 	entries := committed(t, cluster)
+	began := time.Now()
 	for range visits {
 		i := int(popular.Uint64())
 		seen[i] = true
@@ -143,7 +144,7 @@ func TestReadOnlyExportIsDelegated(t *testing.T) {
 	}
 
 	// On a slow machine, Linux returns the delegations of rarely read files, and opens them again.
-	opens := sent["OPEN"] - sent["DELEGRETURN"]
+	opens := sent["OPEN"] - timedReturns(sent["DELEGRETURN"], len(seen), time.Since(began))
 	atMost(t, "OPENs for each file", opens/float64(len(seen)), 1.5) // 4.4 without delegations
 
 	// A rollback changes the files under their delegations, and does not wait for the recalls.
@@ -154,6 +155,14 @@ func TestReadOnlyExportIsDelegated(t *testing.T) {
 		read(i, 1000)
 	}
 	unmount(t, guest, "/mnt")
+}
+
+// timedReturns returns how many of the DELEGRETURNs for the given number of files can be due to
+// Linux's timer, which runs with its renewals. Any others must count against the server.
+func timedReturns(returns float64, files int, elapsed time.Duration) float64 {
+	const shortestUnusedTime = 10 * time.Second
+	periods := int(elapsed / shortestUnusedTime)
+	return min(returns, float64(files*periods))
 }
 
 // awaitNoLocks waits until the volume lists neither locks nor delegations. Unlike the counts in its

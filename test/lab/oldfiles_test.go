@@ -53,7 +53,7 @@ func (x *oldLab) read(i int, want int64) {
 type traffic struct {
 	requests, entries float64
 	returns           float64 // the DELEGRETURNs among them
-	seconds           float64
+	elapsed           time.Duration
 }
 
 // count calls fn steps times, and returns the traffic of that.
@@ -65,7 +65,7 @@ func (x *oldLab) count(what string, steps int, fn func(i int)) (total traffic) {
 	for i := range steps {
 		fn(i)
 	}
-	total.seconds = time.Since(began).Seconds()
+	total.elapsed = time.Since(began)
 
 	byOperation := make(map[string]float64)
 	for operation, after := range requests(x.t, x.cluster) {
@@ -79,7 +79,7 @@ func (x *oldLab) count(what string, steps int, fn func(i int)) (total traffic) {
 	total.entries = float64(committed(x.t, x.cluster) - firstEntry)
 
 	x.t.Logf("%s: %d steps in %.1f s, with %.0f entries and the requests %v",
-		what, steps, total.seconds, total.entries, byOperation)
+		what, steps, total.elapsed.Seconds(), total.entries, byOperation)
 	return total
 }
 
@@ -115,8 +115,9 @@ func TestOldFilesAreDelegated(t *testing.T) {
 
 	const offerEntriesPerSecond = 2
 	tree := old.count("tree", files, func(i int) { old.read(i, 1000) })
-	timedEntries := tree.returns + offerEntriesPerSecond*tree.seconds
-	atMost(t, "requests for each file of a tree", (tree.requests-tree.returns)/files, perFile)
+	returns := timedReturns(tree.returns, files, tree.elapsed)
+	timedEntries := returns + offerEntriesPerSecond*tree.elapsed.Seconds()
+	atMost(t, "requests for each file of a tree", (tree.requests-returns)/files, perFile)
 	atMost(t, "log entries for each file of a tree", (tree.entries-timedEntries)/files, 0.1)
 
 	// Each delegation costs a logged DELEGRETURN in the end.
@@ -138,7 +139,7 @@ func TestOldFilesAreDelegated(t *testing.T) {
 
 	// A file that was returned may need its requests again, with the return in place of the READ.
 	// At the second visit, which about half of the files get, Linux asks for the access time.
-	sent := web.requests - web.returns*perFile
+	sent := web.requests - timedReturns(web.returns, len(seen), web.elapsed)*perFile
 	atMost(t, "requests for each file of a web root", sent/float64(len(seen)), perFile+0.6)
 
 	// The holder changes some of the files, and an NFSv3 client the others.
