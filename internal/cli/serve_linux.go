@@ -30,8 +30,8 @@ func newServe(host *machine) *cobra.Command {
 On SIGTERM or SIGINT, it hands its volumes over to other nodes and stops.
 
 Volumes are configured in the cluster. An optional file holds this machine's settings, such as the
-data directory and the log level. Unless it sets the cache and the limits, the node fits them to
-its memory when it starts, and --check shows them before that step.
+data directory and the log level. If the file leaves out the cache or a limit, --check shows its
+nominal size. The running node fits that size to its memory.
 
 Exit code: 0 after a signal, 2 if the file is invalid, 1 if the node failed (see the log).`,
 		Example: `  holdfast serve
