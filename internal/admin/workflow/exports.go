@@ -261,9 +261,11 @@ func (w Volumes) destroy(ctx context.Context, name, path string) (api.Change, er
 		}
 	}
 	if exported {
+		// Another request may have removed the export meanwhile, or before this node learned of it.
+		// The files must go all the same, and the refusal has a revision without the export.
 		remove := cluster.Command{SetExport: &cluster.SetExport{Volume: name, Path: path}}
 		change, err = w.doAt(ctx, 0 /* any revision */, remove)
-		if err != nil {
+		if ignoreNotFound(err) != nil {
 			return change, err
 		}
 	}
