@@ -39,6 +39,10 @@ func (c claim) hasExport() bool { return c.config != nil }
 // hasDataset reports whether the dataset for the claim's files exists.
 func (c claim) hasDataset() bool { return c.dataset != nil }
 
+// inEffect reports whether the volume's leader exports the claim. A node's configuration, on which
+// hasExport rests, may be ahead of the leader or behind it.
+func (c claim) inEffect() bool { return c.hasDataset() && c.dataset.Exported }
+
 // again returns an error that makes backend.Cluster.Do repeat the operation shortly.
 func again(format string, args ...any) error {
 	return fmt.Errorf("%w: %s", backend.ErrAgain, fmt.Sprintf(format, args...))
@@ -48,6 +52,15 @@ func again(format string, args ...any) error {
 func ignoreStatus(code int, err error) error {
 	if api.HTTPStatus(err) == code {
 		return nil
+	}
+	return err
+}
+
+// againIfNotFound turns "not found" into another attempt. That refusal of a change shows only that
+// the preceding lookup is out of date: one part of the claim is gone, but the other may remain.
+func againIfNotFound(err error) error {
+	if api.HTTPStatus(err) == http.StatusNotFound {
+		return again("%v", err)
 	}
 	return err
 }
@@ -76,7 +89,7 @@ func (v volume) lookup(ctx context.Context, id string) (found claim, err error) 
 		found.config = &config
 	case api.HTTPStatus(err) != http.StatusNotFound:
 		return found, err
-	case found.hasDataset() && found.dataset.Exported:
+	case found.inEffect():
 		// The leader exports the dataset, but this node's configuration has no such export.
 		return found, again("the export %s is being added or removed", id)
 	}
@@ -114,13 +127,12 @@ func (v volume) create(ctx context.Context, want client.Export, sizes *csi.Capac
 
 	have := found.config.Export
 	asRequested := have.Claim == want.Claim && fits(have.Quota.Size, sizes)
-	inEffect := found.hasDataset() && found.dataset.Exported
 	switch {
 	case !asRequested:
 		return want, status.Errorf(codes.AlreadyExists,
 			"%s exists with another size or source (%v, %v): choose another name",
 			have.Path, have.Quota.Size, have.Claim)
-	case !inEffect:
+	case !found.inEffect():
 		return want, again("%s is not in effect yet: see `holdfast status`", want.Path)
 	case found.dataset.Operation != nil:
 		cloning := found.dataset.Operation
@@ -313,17 +325,16 @@ func (v volume) delete(ctx context.Context, id string) error {
 	switch {
 	case !keepsFiles:
 		_, err := v.api.DestroyExport(ctx, v.name, id)
-		return ignoreStatus(http.StatusNotFound, err)
+		return againIfNotFound(err)
 	case !hasTombstone:
 		// The tombstone tells deleteSnapshot to delete the files with the last snapshot.
 		if _, err := v.api.CreateSnapshot(ctx, v.name, api.SnapshotRequest{Path: id, Name: tombstone}); err != nil {
-			return ignoreStatus(http.StatusNotFound, err)
+			return againIfNotFound(err)
 		}
 		return again("%s is being deleted", id)
 	case found.hasExport():
-		_, err := v.api.DeleteExport(ctx, v.name, id)
-		if err := ignoreStatus(http.StatusNotFound, err); err != nil {
-			return err
+		if _, err := v.api.DeleteExport(ctx, v.name, id); err != nil {
+			return againIfNotFound(err)
 		}
 		// Look again, because the last snapshot may go while the export still exists.
 		return again("%s is being deleted", id)

@@ -123,12 +123,15 @@ func (v volume) deleteSnapshot(ctx context.Context, id snapshotID) error {
 	}
 
 	found, err := v.lookup(ctx, id.path)
-	if err != nil {
+	switch {
+	case err != nil:
 		return err
-	}
-	if found.hasExport() {
+	case found.inEffect():
 		// The export exists: delete is still at work, or an administrator has rescued the files.
 		return nil
+	case found.hasExport():
+		// Either this node has not learned of the removal yet, or a rescue is not in effect yet.
+		return again("the export %s is being added or removed: see `holdfast status`", id.path)
 	}
 	return v.delete(ctx, id.path)
 }
