@@ -306,8 +306,7 @@ func (v volume) delete(ctx context.Context, id string) error {
 	}
 	if !found.hasDataset() {
 		// There are no files, so only the export is left to remove.
-		_, err := v.api.DeleteExport(ctx, v.name, id)
-		return ignoreStatus(http.StatusNotFound, err)
+		return v.unexport(ctx, id)
 	}
 
 	if found.hasExport() {
@@ -333,15 +332,20 @@ func (v volume) delete(ctx context.Context, id string) error {
 		}
 		return again("%s is being deleted", id)
 	case found.hasExport():
-		if _, err := v.api.DeleteExport(ctx, v.name, id); err != nil {
-			return againIfNotFound(err)
-		}
-		// Look again, because the last snapshot may go while the export still exists.
-		return again("%s is being deleted", id)
+		return v.unexport(ctx, id)
 	}
 
 	// Only the files remain, until their last snapshot is deleted.
 	return nil
+}
+
+// unexport is the step of delete that removes a claim's export. It always asks for another look,
+// because the dataset may have appeared, or lost its last snapshot, while the export still existed.
+func (v volume) unexport(ctx context.Context, id string) error {
+	if _, err := v.api.DeleteExport(ctx, v.name, id); err != nil {
+		return againIfNotFound(err)
+	}
+	return again("%s is being deleted", id)
 }
 
 // list returns the claims.
