@@ -155,6 +155,45 @@ func TestDeathIsNoEvidence(t *testing.T) {
 	}
 }
 
+// TestOutageIsNoEvidence takes leader after leader away for longer than any lease, as a person does
+// who tries out failover. Each of them comes back alive, but no failover may get slower.
+func TestOutageIsNoEvidence(t *testing.T) {
+	const outage = 4 * time.Second
+	freeze := func(_ *sim, leader *simNode) { leader.pause(outage) }
+	cutOff := func(s *sim, leader *simNode) {
+		for _, other := range s.nodes {
+			s.cutLink(leader.id, other.id)
+		}
+		s.after(int64(outage), func() { clear(s.cut) })
+	}
+
+	for _, tt := range []struct {
+		name string
+		lose func(*sim, *simNode)
+	}{
+		{"frozen", freeze},
+		{"cut off", cutOff},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			group := newAdaptiveSim(t, 1, 3)
+			for round := range 10 {
+				former := group.leader()
+				tt.lose(group, former)
+				group.run(outage + time.Second)
+
+				if !group.hasLeader() || group.leader() == former {
+					t.Fatalf("round %d: node %d has no successor", round, former.id)
+				}
+				for _, node := range group.nodes {
+					if got := node.core.Timing(); got != group.floor {
+						t.Fatalf("round %d: node %d has the timing %+v, want %+v", round, node.id, got, group.floor)
+					}
+				}
+			}
+		})
+	}
+}
+
 func TestOneSlowFollowerDoesNotSlowTheGroup(t *testing.T) {
 	group := newAdaptiveSim(t, 1, 3)
 	leader := group.leader()
