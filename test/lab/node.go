@@ -32,7 +32,7 @@ type Node struct {
 	// Disk is the dedicated file system of Data, if any.
 	Disk *Disk
 	// SlowDisk is the device below Data, and Cgroup the group of the process; see ClusterOptions.
-	SlowDisk *slow.Disk
+	SlowDisk *slow.Mounted
 	Cgroup   *Cgroup
 	// Process is the current process. It changes on every start.
 	Process *Process

@@ -2,7 +2,7 @@
 // applied outside the machine under test, so every server gets the same ones.
 //
 // A Disk is attached to a user-mode Linux guest as a SCSI disk (ServeVirtio), or to the
-// host as a file for a loop device (ServeFile). A Line delays the frames of a tap device. They need
+// host as a file for a loop device (Mount). A Line delays the frames of a tap device. They need
 // neither netem nor dm-delay, which many kernels lack, and user-mode Linux's own block device does
 // not pass flushes on.
 package slow
@@ -20,6 +20,8 @@ import (
 type Speed struct {
 	// Flush is how long a flush takes after all earlier writes have been transferred.
 	Flush time.Duration
+	// Seek is added to each read or write that does not begin where the last one ended.
+	Seek time.Duration
 	// BytesPerSecond is shared by reads and writes. Zero means no limit.
 	BytesPerSecond int64
 	// FUA offers a guest writes that are durable without a flush, from when it next scans the disk.
@@ -27,10 +29,28 @@ type Speed struct {
 	FUA bool
 }
 
+// HardDisk is the speed of a disk of 7,200 rpm. A flush waits for half a revolution.
+var HardDisk = Speed{Seek: 8 * time.Millisecond, Flush: 4 * time.Millisecond, BytesPerSecond: 150e6}
+
 // Counts is what a disk has done so far.
 type Counts struct {
 	Flushes      int64 `json:"flushes"`
 	BytesWritten int64 `json:"bytes_written"`
+	// Seeks counts the reads and writes that did not begin where the last one ended, at any speed.
+	Seeks     int64 `json:"seeks"`
+	Reads     int64 `json:"reads"`
+	BytesRead int64 `json:"bytes_read"`
+}
+
+// Sub returns what the disk has done since it had the earlier counts.
+func (c Counts) Sub(earlier Counts) Counts {
+	return Counts{
+		Flushes:      c.Flushes - earlier.Flushes,
+		BytesWritten: c.BytesWritten - earlier.BytesWritten,
+		Seeks:        c.Seeks - earlier.Seeks,
+		Reads:        c.Reads - earlier.Reads,
+		BytesRead:    c.BytesRead - earlier.BytesRead,
+	}
 }
 
 // writeCache is how far the acknowledgment of a write may be ahead of its transfer. It keeps the
@@ -46,6 +66,7 @@ type Disk struct {
 	speed  Speed
 	counts Counts
 	idle   time.Time // when the accepted requests will be complete
+	head   uint64    // the offset at which the last read or write ended
 }
 
 // NewDisk returns a disk of zeros. Only the parts that are written take up memory.
@@ -69,10 +90,11 @@ func (d *Disk) SetSpeed(s Speed) {
 	d.speed = s
 }
 
-func (d *Disk) offersFUA() bool {
+// Speed returns the current speed.
+func (d *Disk) Speed() Speed {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	return d.speed.FUA
+	return d.speed
 }
 
 // Counts returns the disk's counters.
@@ -91,18 +113,28 @@ const (
 )
 
 // schedule accounts for a request that arrives at now, and returns when to acknowledge it.
-func (d *Disk) schedule(now time.Time, op operation, bytes int) time.Time {
+func (d *Disk) schedule(now time.Time, op operation, offset uint64, bytes int) time.Time {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 
 	if d.idle.Before(now) {
 		d.idle = now
 	}
+	if op != flush {
+		if offset != d.head {
+			d.counts.Seeks++
+			d.idle = d.idle.Add(d.speed.Seek)
+		}
+		d.head = offset + uint64(bytes)
+	}
 	if d.speed.BytesPerSecond > 0 {
 		d.idle = d.idle.Add(time.Duration(bytes) * time.Second / time.Duration(d.speed.BytesPerSecond))
 	}
 
 	switch op {
+	case read:
+		d.counts.Reads++
+		d.counts.BytesRead += int64(bytes)
 	case write:
 		d.counts.BytesWritten += int64(bytes)
 		return d.idle.Add(-writeCache)
@@ -130,7 +162,7 @@ func (d *Disk) do(op operation, offset uint64, buffers ...[]byte) bool {
 		position += uint64(len(buffer))
 	}
 
-	due := d.schedule(now, op, int(position-offset))
+	due := d.schedule(now, op, offset, int(position-offset))
 	for left := time.Until(due); left > 0; left = time.Until(due) {
 		ts := unix.NsecToTimespec(int64(left))
 		_ = unix.Nanosleep(&ts, nil) // Go's timers round up to a millisecond

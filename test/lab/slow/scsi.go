@@ -52,7 +52,7 @@ func (d *Disk) command(buffers [][]byte) (stored uint32) {
 		answer(binary.BigEndian.AppendUint32(capacity, sectorBytes))
 	case scsiModeSense6: // a header of 4 bytes, and the caching page (8) with the write cache enabled (4)
 		page := []byte{23, 0, 0, 0, 8, 18, 4, 23: 0}
-		if d.offersFUA() {
+		if d.Speed().FUA {
 			page[2] = scsiSupportsFUA
 		}
 		answer(page)
