@@ -198,6 +198,20 @@ type DiskStatus struct {
 	Encrypted string `json:"encrypted,omitempty"`
 	// Failed is set if the disk is out of use until the node restarts.
 	Failed bool `json:"failed,omitempty"`
+	// Fast is the disk's fast part, if one is configured.
+	Fast *FastStatus `json:"fast,omitempty"`
+}
+
+// FastStatus describes the directory that holds the logs and the metadata of a disk's copies.
+// Several disks may share one.
+type FastStatus struct {
+	Path       string `json:"path"`
+	FreeBytes  uint64 `json:"free_bytes"`
+	TotalBytes uint64 `json:"total_bytes"` // 0 if unknown
+	// Encrypted has the same values as for a disk.
+	Encrypted string `json:"encrypted,omitempty"`
+	// Failed is set if the directory is out of use until the node restarts.
+	Failed bool `json:"failed,omitempty"`
 }
 
 // NodeState is a node's reachability as seen by the responding node.

@@ -21,7 +21,7 @@ import (
 func newServe(host *machine) *cobra.Command {
 	var file, listen string
 	var check bool
-	var disks []string
+	var disks, fast []string
 
 	cmd := &cobra.Command{
 		Use:   "serve",
@@ -36,7 +36,7 @@ nominal size. The running node fits that size to its memory.
 Exit code: 0 after a signal, 2 if the file is invalid, 1 if the node failed (see the log).`,
 		Example: `  holdfast serve
   holdfast serve --data /srv/holdfast --listen :7430
-  holdfast serve --disk fast=/srv/nvme --disk bulk=/srv/hdd
+  holdfast serve --disk bulk=/srv/hdd --fast bulk=/srv/ssd
   holdfast serve --config /etc/holdfast/holdfast.yaml --check   # check the file only`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -46,6 +46,9 @@ Exit code: 0 after a signal, 2 if the file is invalid, 1 if the node failed (see
 			}
 			if listen != "" {
 				local.Listen = listen
+			}
+			if err := addFast(local, fast); err != nil {
+				return err
 			}
 			if err := addDisks(local, disks); err != nil {
 				return err
@@ -66,6 +69,9 @@ Exit code: 0 after a signal, 2 if the file is invalid, 1 if the node failed (see
 	cmd.Flags().StringVar(&listen, "listen", "", "listen on this `host:port`; overrides the file")
 	cmd.Flags().StringArrayVar(&disks, "disk", nil,
 		"an additional disk for volumes, as `NAME=DIR`; can be repeated, and overrides that name in the file")
+	cmd.Flags().StringArrayVar(&fast, "fast", nil,
+		"keep a disk's logs and metadata on an SSD, as `NAME=DIR`; the name data is the data directory; "+
+			"can be repeated")
 	cmd.Flags().BoolVar(&check, "check", false, "check the file and exit; with -o json, also print the settings")
 	return cmd
 }
@@ -88,12 +94,31 @@ func (m *machine) serve(ctx context.Context, local *config.Local, log *slog.Logg
 	for _, name := range local.DiskNames() {
 		warnOwner(log, local.Disks[name])
 	}
+	for _, dir := range local.Fast {
+		warnOwner(log, dir)
+	}
 	if !isFlusher() {
 		log.Info("heavy writes from this machine to its own volumes may hang it when memory is short; " +
 			"preventing that requires Linux 5.6 and CAP_SYS_RESOURCE")
 	}
 
 	return node.Run(ctx, local, m.o.release, log, node.Tuning{})
+}
+
+// addFast adds the fast parts from --fast flags to the settings. addDisks validates them.
+func addFast(local *config.Local, flags []string) error {
+	fast := make(map[string]string) // Local.CheckFile needs the file's own map unchanged
+	maps.Copy(fast, local.Fast)
+	for _, text := range flags {
+		name, dir, ok := strings.Cut(text, "=")
+		if !ok {
+			return usagef("--fast %s: specify a disk and a directory, such as data=/srv/ssd", text)
+		}
+		fast[name] = dir
+	}
+
+	local.Fast = fast
+	return nil
 }
 
 // addDisks adds the disks from --disk flags to the settings.

@@ -18,6 +18,7 @@ import (
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/server/volumeserver"
 	"holdfast/internal/storage/datadir"
+	"holdfast/internal/storage/fastpart"
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/dataset"
 )
@@ -72,8 +73,10 @@ func (b *backupStorage) findKept(kept string) string {
 		if err != nil {
 			continue
 		}
-		if _, err := os.Stat(disk.Join(datadir.Kept, kept, volumeserver.MetaFile)); err == nil {
-			return disk.Join(datadir.Kept, kept)
+		for _, file := range []string{volumeserver.MetaFile, fastpart.Pointer} {
+			if _, err := os.Stat(disk.Join(datadir.Kept, kept, file)); err == nil {
+				return disk.Join(datadir.Kept, kept)
+			}
 		}
 	}
 	return ""

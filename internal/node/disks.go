@@ -40,14 +40,18 @@ const diskInterval = 2 * time.Second
 // dataDirName is the name that stands for the data directory among the disks.
 const dataDirName = ""
 
-// dataDisk is the data directory or a named disk.
+// dataDisk is the data directory, a named disk, or the directory of a fast part.
 type dataDisk struct {
-	name    string // dataDirName for the data directory
+	name    string // dataDirName for the data directory, and the path for one of disks.fastOnly
 	dir     *datadir.Dir
 	space   capacity.Disk
 	storage atrest.Disk
 	mark    string // see datadir.Dir.Claim
 	failure atomic.Pointer[error]
+	fast    *dataDisk // the configured fast part, or nil
+	// retired is set for a fast part that is no longer configured. It is neither locked nor
+	// watched, so that it can be unmounted as soon as the replicas have left it.
+	retired bool
 }
 
 // failed returns the reason why the disk is out of use, or nil.
@@ -63,6 +67,8 @@ type disks struct {
 	id   *identity.Identity
 	data *dataDisk   // the data directory
 	all  []*dataDisk // data, followed by the named disks
+	// fastOnly holds the directories of fast parts that are not in all.
+	fastOnly []*dataDisk
 	// onFailure is called once for each named disk that fails while in use. It must not block.
 	onFailure func(*dataDisk)
 }
@@ -105,6 +111,7 @@ func (ds *disks) open(local *config.Local, tuning Tuning, log *slog.Logger) (unl
 		}
 		unlocks = append(unlocks, unlock)
 	}
+	unlocks = append(unlocks, ds.openFast(local, tuning, log)...)
 
 	return func() {
 		for _, unlock := range unlocks {
@@ -117,7 +124,12 @@ func (ds *disks) open(local *config.Local, tuning Tuning, log *slog.Logger) (unl
 func (ds *disks) openOne(disk *dataDisk) (unlock func(), err error) {
 	// Claim comes first, so that not even a lock file is left in a bare mount point.
 	owner := fmt.Sprintf("%s/%d", ds.id.ClusterID, ds.id.Node)
-	if disk.mark, err = disk.dir.Claim(ds.data.dir, owner, disk.name); err != nil {
+	if slices.Contains(ds.fastOnly, disk) {
+		disk.mark, err = disk.dir.ClaimFast(ds.data.dir, owner)
+	} else {
+		disk.mark, err = disk.dir.Claim(ds.data.dir, owner, disk.name)
+	}
+	if err != nil {
 		return nil, err
 	}
 
@@ -190,7 +202,7 @@ func (ds *disks) workingNames() []string {
 func (ds *disks) encrypted() map[string]string {
 	all := map[string]string{}
 	for _, disk := range ds.working() {
-		encrypted := disk.storage.Encryption()
+		encrypted := disk.encryption()
 		if encrypted != config.EncryptedUnknown && !durable.IsWitness(ds.id.Node) {
 			all[disk.name] = encrypted
 		}
@@ -213,12 +225,18 @@ func (ds *disks) holding(member group) *dataDisk {
 // checkMounted fails a named disk if the mark that this node left on it is gone, as after an
 // unmount. A lack of file descriptors or memory says nothing about the disk.
 func (ds *disks) checkMounted(disk *dataDisk) {
-	if disk.name == dataDirName || disk.failed() != nil {
+	if disk.name == dataDirName || disk.retired || disk.failed() != nil {
 		return
 	}
 	if err := disk.dir.CheckMark(disk.mark); err != nil && !vfs.Exhausted(err) {
 		ds.fail(disk, err)
 	}
+}
+
+// works reports whether a disk is still mounted and has not failed.
+func (ds *disks) works(disk *dataDisk) bool {
+	ds.checkMounted(disk)
+	return disk.failed() == nil
 }
 
 // watch looks after a named disk until it fails or the node stops. Each disk has its own
@@ -297,9 +315,22 @@ func (ds *disks) status() (all []api.DiskStatus) {
 			status.FreeBytes, status.TotalBytes, _ = disk.space.Space() // zero stands for unknown
 			status.Encrypted = disk.storage.Encryption()
 		}
+		if disk.fast != nil {
+			status.Fast = disk.fast.fastStatus()
+		}
 		all = append(all, status)
 	}
 	return all
+}
+
+// fastStatus describes the directory of a fast part.
+func (d *dataDisk) fastStatus() *api.FastStatus {
+	status := &api.FastStatus{Path: d.dir.Path, Failed: d.failed() != nil}
+	if !status.Failed {
+		status.FreeBytes, status.TotalBytes, _ = d.space.Space() // zero stands for unknown
+		status.Encrypted = d.storage.Encryption()
+	}
+	return status
 }
 
 // faults reports the disks that have failed, and those that were removed from the
@@ -311,8 +342,8 @@ func (ds *disks) faults(state *cluster.State) (all []api.Fault) {
 		}
 	}
 
-	for _, disk := range ds.all {
-		if err := disk.failed(); err != nil {
+	for _, disk := range ds.devices() {
+		if err := disk.failed(); err != nil && !disk.retired {
 			add(disk.name, err.Error())
 		}
 	}

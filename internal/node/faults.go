@@ -97,7 +97,7 @@ func (n *Node) linkFaults(state *cluster.State) []api.Fault {
 // one, then a slow one. A disk counts as hung if a replica has made no progress for
 // core.DefaultDiskTimeout, the time after which a leader transfers leadership.
 func (n *Node) diskFaults() []api.Fault {
-	for _, disk := range n.disks.all {
+	for _, disk := range n.disks.devices() {
 		if disk.space.RecentlyRefusedWrite() {
 			return []api.Fault{n.fault(api.FaultDiskFull, disk.dir.Path)}
 		}

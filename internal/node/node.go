@@ -604,8 +604,10 @@ func (n *Node) startLoops() {
 		log:         n.log,
 	}
 	n.work.Go(func() { keeper.run(n.ctx) })
-	for _, disk := range n.disks.all[1:] { // the housekeeper looks after the data directory
-		n.work.Go(func() { n.disks.watch(n.ctx, disk) })
+	for _, disk := range n.disks.devices()[1:] { // the housekeeper looks after the data directory
+		if !disk.retired {
+			n.work.Go(func() { n.disks.watch(n.ctx, disk) })
+		}
 	}
 	if !durable.IsWitness(n.id.Node) {
 		n.work.Go(func() { n.activity.Run(n.ctx) })

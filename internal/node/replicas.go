@@ -178,7 +178,7 @@ func (rs *replicas) stopFailed(vol *cluster.Volume) {
 	}
 
 	// A replica with a fatal failure is left as it is, because the process is about to exit.
-	if err := member.Raft().Failure(); err != nil && !rs.isFatal(rs.disks.holding(member), err) {
+	if err := member.Raft().Failure(); err != nil && !rs.isFatal(rs.disks.causing(member, err), err) {
 		delete(rs.groups, vol.ID)
 		rs.openErrors[vol.ID] = volumeserver.Stop(member, err, rs.log.With("volume", vol.Spec.Name), rs.work.Go)
 	}
@@ -243,6 +243,9 @@ func (rs *replicas) ensureReplica(vol *cluster.Volume) error {
 	member.Start()
 	// The disk may have failed while the replica was being opened.
 	rs.disks.holding(member).stopIfFailed(member)
+	if fast := rs.disks.fastHolding(member); fast != nil {
+		fast.stopIfFailed(member)
+	}
 
 	state := rs.cluster.State()
 	// The first leader of a new volume is its home node, if that node is up.
@@ -263,6 +266,9 @@ func (rs *replicas) openGroup(vol *cluster.Volume) (group, error) {
 	}
 
 	member, err := rs.openGroupOn(vol, disk)
+	for _, device := range rs.disks.devices() {
+		disk = blame(disk, device, err)
+	}
 	if disk != rs.disks.data && breaksDisk(err) {
 		rs.disks.fail(disk, err)
 	}
@@ -289,6 +295,16 @@ func (rs *replicas) openGroupOn(vol *cluster.Volume, disk *dataDisk) (group, err
 	if err := rs.moveFormer(vol, disk, cfg.Dir); err != nil {
 		return nil, err
 	}
+
+	fast, err := rs.prepareFast(vol, disk, cfg.Dir)
+	if err != nil {
+		return nil, err
+	}
+	if fast != nil {
+		cfg.Fast = &fast.space
+		cfg.Fail = func(err error) { rs.handleFailure(blame(disk, fast, err), err) }
+	}
+
 	if err := rs.checkSpaceToOpen(vol, disk, cfg.SegmentBytes); err != nil {
 		return nil, err
 	}
@@ -407,6 +423,8 @@ func (rs *replicas) removeFiles(disk *dataDisk, id uint32, kept keepReason) erro
 		if kept.preservesFiles() {
 			err = rs.setAside(disk, dir, cmp.Or(kept.volume, name), kept.why)
 		} else {
+			// The fast part goes first, because only dir says where it is.
+			rs.disks.discardFast(dir)
 			err = disk.dir.ToTrash(dir, filepath.Base(dir))
 		}
 		if err != nil {
@@ -422,7 +440,7 @@ func (rs *replicas) removeFiles(disk *dataDisk, id uint32, kept keepReason) erro
 func (rs *replicas) stopOn(disk *dataDisk) {
 	rs.work.Go(func() {
 		for _, server := range rs.servers() {
-			if rs.disks.holding(server) == disk {
+			if rs.disks.holding(server) == disk || rs.disks.fastHolding(server) == disk {
 				disk.stopIfFailed(server)
 			}
 		}
@@ -432,7 +450,10 @@ func (rs *replicas) stopOn(disk *dataDisk) {
 
 // emptyTrash empties the trash of all disks in the background.
 func (rs *replicas) emptyTrash() error {
-	for _, disk := range rs.disks.working() {
+	for _, disk := range rs.disks.devices() {
+		if disk.failed() != nil {
+			continue
+		}
 		trashErr := disk.dir.EmptyTrash(rs.ctx, rs.work.Go)
 		if err := rs.disks.containError(disk, trashErr); err != nil {
 			return err
@@ -514,7 +535,7 @@ func (rs *replicas) close() error {
 		err := member.Close()
 		// The error of a replica that has already failed counts only if it is fatal to the node.
 		healthy := member.Raft().Failure() == nil
-		if healthy || rs.isFatal(rs.disks.holding(member), err) {
+		if healthy || rs.isFatal(rs.disks.causing(member, err), err) {
 			errs = append(errs, err)
 		}
 	}

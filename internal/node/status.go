@@ -214,7 +214,8 @@ func (n *Node) volumeStatus(
 
 	status.Role = "none"
 	// An unusable disk is reported by disks.faults.
-	if diskUsable && openErr != nil {
+	fastFailed := diskUsable && disk.fast != nil && disk.fast.failed() != nil && errors.Is(openErr, errDiskUnusable)
+	if diskUsable && !fastFailed && openErr != nil {
 		n.describeOpenError(&status, vol, openErr)
 	}
 	return status

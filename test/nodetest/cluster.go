@@ -59,6 +59,8 @@ type Options struct {
 	// Tmpfs gives each node a file system with these tmpfs(5) options, which refuses writes when it
 	// is full. It requires root; see also Disk.
 	Tmpfs string
+	// Fast gives the data directory of each node a fast part, in Node.Fast.
+	Fast bool
 	// Prepare is called for each new node.
 	Prepare func(*Node)
 	// Panics allows stack traces of recovered panics in the logs.

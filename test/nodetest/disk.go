@@ -64,6 +64,7 @@ func (d *Disk) Space(data string) (free, total uint64, err error) {
 	}
 
 	used := Usage(filepath.Join(data, datadir.Volumes)) + Usage(filepath.Join(data, datadir.Trash))
+	used += Usage(filepath.Join(data, datadir.FastParts))
 	if d.resizeAbove > 0 && used > d.resizeAbove {
 		d.size = d.nextSize
 		d.resizeAbove = 0

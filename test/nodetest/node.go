@@ -31,6 +31,7 @@ type Node struct {
 	Name string
 	Role cluster.Role
 	Dir  string // data directory
+	Fast string // the fast part that Configure gives to the data directory, or ""
 	Peer string // peer address
 	File string // configuration file
 	Log  string // path of its log
@@ -42,8 +43,9 @@ type Node struct {
 
 	cluster      *Cluster
 	client       *peerapi.Client
-	run          *run        // nil unless the node is running
-	discardFiles atomic.Bool // the test is over, so a crash need not preserve the files
+	run          *run            // nil unless the node is running
+	usedDirs     map[string]bool // of all runs, because a node still uses a former fast part
+	discardFiles atomic.Bool     // the test is over, so a crash need not preserve the files
 }
 
 // run is a node's process from one start to its end.
@@ -62,21 +64,26 @@ func (c *Cluster) NewNode(name string) *Node {
 	dir := filepath.Join(c.Dir, name)
 	number := len(c.all) + 1
 	member := &Node{
-		Name:    name,
-		Role:    cluster.RoleData,
-		Dir:     dir,
-		File:    dir + ".yaml",
-		Log:     dir + ".log",
-		Peer:    fmt.Sprintf("%s.%d:7420", c.Network, number),
-		Machine: c.Clients,
-		cluster: c,
-		client:  peerapi.NewClient(dir),
+		Name:     name,
+		Role:     cluster.RoleData,
+		Dir:      dir,
+		File:     dir + ".yaml",
+		Log:      dir + ".log",
+		Peer:     fmt.Sprintf("%s.%d:7420", c.Network, number),
+		Machine:  c.Clients,
+		cluster:  c,
+		usedDirs: map[string]bool{},
+		client:   peerapi.NewClient(dir),
 	}
 	if !c.Options.OneMachine {
 		member.Machine = c.NewMachine(number)
 	}
 	c.T.Cleanup(member.client.Close)
 
+	if c.Options.Fast {
+		member.Fast = dir + "-ssd"
+		c.Must(os.Mkdir(member.Fast, 0o700))
+	}
 	member.Configure()
 	if c.Options.Tmpfs != "" {
 		mkdirErr := os.Mkdir(dir, 0o700)
@@ -96,6 +103,9 @@ func (c *Cluster) NewNode(name string) *Node {
 func (n *Node) Configure(lines ...string) {
 	text := fmt.Appendf(nil, "data: %s\nlisten: %s\nmetrics: %s\n%s\n%s\n",
 		n.Dir, n.Peer, n.MetricsAddr(), n.cluster.Options.Local, strings.Join(lines, "\n"))
+	if n.Fast != "" {
+		text = fmt.Appendf(text, "fast: {data: %s}\n", n.Fast)
+	}
 	n.cluster.Must(os.WriteFile(n.File, text, 0o600))
 }
 
@@ -180,6 +190,12 @@ func (n *Node) serve(ctx context.Context, current *run) error {
 	// Goroutines cannot be killed. A crashed node is therefore closed, and its files are then put
 	// back as they were at the crash.
 	var saved []string
+	n.usedDirs[n.Dir] = true
+	for _, dirs := range []map[string]string{local.Disks, local.Fast} {
+		for _, dir := range dirs {
+			n.usedDirs[dir] = true
+		}
+	}
 	tuning.Kill = current.kill
 	tuning.Exit = func() {
 		log.Close()
@@ -188,7 +204,7 @@ func (n *Node) serve(ctx context.Context, current *run) error {
 		}
 		current.process.Kill()
 		if !n.discardFiles.Load() {
-			saved = slices.AppendSeq([]string{n.Dir}, maps.Values(local.Disks))
+			saved = slices.Sorted(maps.Keys(n.usedDirs))
 			n.cluster.save(saved)
 		}
 	}

@@ -54,6 +54,10 @@ const OldFileDelegations = release11
 // remembers that until it unmounts, and release 1.0 would refuse all of its OPENs.
 const OpenXorDelegation = release11
 
+// FastParts lets a replica keep its log and metadata on another disk than its file data. Release
+// 1.0 would take such a replica for one that has lost its files.
+const FastParts = release11
+
 // SplitFrames lets a node send the halves of a large Raft message on two connections.
 const SplitFrames = release11
 

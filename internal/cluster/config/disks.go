@@ -74,6 +74,13 @@ func (d *decoder) checkDisks(local *Local) {
 			d.failAt(key, "%v", err)
 		}
 	}
+
+	for _, name := range slices.Sorted(maps.Keys(local.Fast)) {
+		key := "fast." + name
+		if err := local.checkFast(name); err != nil && d.usable(key) {
+			d.failAt(key, "%v", err)
+		}
+	}
 }
 
 // CheckDisks validates the directories of the disks after flags have changed the settings.
@@ -81,6 +88,11 @@ func (l *Local) CheckDisks() error {
 	for _, name := range l.DiskNames() {
 		if err := l.checkDisk(name); err != nil {
 			return fmt.Errorf("disk %s: %w", name, err)
+		}
+	}
+	for _, name := range slices.Sorted(maps.Keys(l.Fast)) {
+		if err := l.checkFast(name); err != nil {
+			return fmt.Errorf("the fast part of %s: %w", name, err)
 		}
 	}
 	return nil
@@ -102,6 +114,41 @@ func (l *Local) checkDisk(name string) error {
 		if other != name && inside {
 			return fmt.Errorf("%s is part of disk %s; give each disk its own directory", dir, other)
 		}
+	}
+	return nil
+}
+
+// fastOfData is the key of the data directory in Local.Fast.
+const fastOfData = "data"
+
+// FastDir returns the directory of a disk's fast part, or "" if it has none. The empty name stands
+// for the data directory.
+func (l *Local) FastDir(disk string) string {
+	if disk == "" && l.Disks[fastOfData] == "" {
+		disk = fastOfData
+	}
+	if l.Fast[disk] == "" {
+		return ""
+	}
+	return filepath.Clean(l.Fast[disk])
+}
+
+// checkFast checks one entry of Fast.
+func (l *Local) checkFast(name string) error {
+	slow := l.Disks[name]
+	if slow == "" && name == fastOfData {
+		slow = l.Data
+	}
+
+	dir := l.Fast[name]
+	switch {
+	case slow == "":
+		return fmt.Errorf("no disk is named %q; use a name from `disks`, or %q for the data directory",
+			name, fastOfData)
+	case !filepath.IsAbs(dir):
+		return fmt.Errorf("%q must be an absolute path", dir)
+	case filepath.Clean(dir) == filepath.Clean(slow):
+		return fmt.Errorf("%s is the disk itself; specify a directory on an SSD", dir)
 	}
 	return nil
 }

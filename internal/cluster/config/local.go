@@ -18,8 +18,13 @@ type Local struct {
 	Data string `json:"data" default:"/var/lib/holdfast" check:"path"`
 	// Disks are additional disks for volumes, as a mapping from name to directory.
 	Disks map[string]string `json:"disks,omitempty"`
+	// Fast gives slow disks a fast part, as a mapping from a disk's name to a directory on an SSD.
+	// That directory holds the logs, the metadata and the smallest files of the disk's volumes.
+	// The name "data" stands for the data directory, unless a disk has that name.
+	Fast map[string]string `json:"fast,omitempty"`
 	// Encrypted are the directories that you declare to be encrypted by means that the node cannot
-	// see, as in a cloud: the data directory, those of disks, and those of groups' volumes.
+	// see, as in a cloud: the data directory, those of disks and their fast parts, and those of
+	// groups' volumes.
 	Encrypted []string `json:"encrypted,omitempty" check:"directory"`
 	// Listen is the host and port for other nodes and remote commands. An empty host means all of
 	// the node's addresses.

@@ -234,7 +234,7 @@ func belongsToNode(data, path string) bool {
 	first, _, _ := strings.Cut(below, "/")
 	switch first {
 	case datadir.Volumes, datadir.Trash, datadir.Restored, datadir.Kept, datadir.Adopted, datadir.Released, "identity",
-		"cluster":
+		datadir.FastParts, "cluster":
 		return true
 	}
 

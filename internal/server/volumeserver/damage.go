@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"holdfast/internal/base/wait"
+	"holdfast/internal/storage/fastpart"
 	"holdfast/internal/storage/store/diskstore"
 	"holdfast/internal/storage/vfs"
 	"holdfast/internal/storage/wal"
@@ -97,6 +98,9 @@ func (s *Server) Corrupt() bool { return s.damage.marked() }
 // damaged. Other causes, such as a bug or files of another member, are left to an administrator.
 func IsCorrupt(err error) bool {
 	if _, marked := errors.AsType[*stoppedError](err); marked {
+		return true
+	}
+	if errors.Is(err, fastpart.ErrMissing) || errors.Is(err, fastpart.ErrMismatch) {
 		return true
 	}
 	return errors.Is(err, wal.ErrCorrupt) || txn.IsDamage(err) || diskstore.IsCorrupt(err)

@@ -110,6 +110,9 @@ func SyncFailed(err error) bool {
 // path to shared storage. In that case clients must wait, and not get an I/O error.
 func (q *requests) checkDisk() error {
 	err := vfs.Touch(q.dir, q.platform.Now())
+	if logDir := q.space.files.logDir; err == nil && logDir != q.dir {
+		err = vfs.Touch(logDir, q.platform.Now())
+	}
 	if !DiskFailed(err) || capacity.IsFull(err) {
 		return nil
 	}

@@ -78,6 +78,7 @@ type Config struct {
 	Dir       string // the volume's directory
 	Log       *slog.Logger
 	Disk      *capacity.Disk
+	Fast      *capacity.Disk       // holds the log and the metadata; nil if this replica has no fast part
 	Transport *transport.Transport // nil for a volume that never has another member
 	// Fail is called when the replica has failed. It must not block. The owner calls Stop
 	// afterward.

@@ -115,6 +115,7 @@ func newServer(ctx context.Context, vol *cluster.Volume, cfg *Config) *Server {
 		stop:          stop,
 		users:         wait.NewUsers(),
 		disk:          cfg.Disk,
+		fast:          cfg.Fast,
 		replica:       member,
 		access:        newAccess(env, cfg.Platform),
 		damage:        newDamage(env),

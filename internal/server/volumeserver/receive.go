@@ -21,6 +21,7 @@ import (
 	"holdfast/internal/raft/transport"
 	"holdfast/internal/server/capacity"
 	"holdfast/internal/server/heal"
+	"holdfast/internal/storage/fastpart"
 	"holdfast/internal/storage/store"
 	"holdfast/internal/storage/vfs"
 	"holdfast/internal/storage/wal"
@@ -282,6 +283,9 @@ func (m *machine) Checkpoint(ctx context.Context) (uint64, error) {
 	index, err := m.Volume.Checkpoint(ctx)
 	if m.Footprint().Checkpointed != was {
 		m.intake.space.account.Wake() // the log has room again
+		if err == nil {
+			err = m.intake.space.files.checkpointed()
+		}
 	}
 	return index, err
 }
@@ -364,13 +368,22 @@ func DiscardPartial(dir string, trash func(dir, name string) error, log *slog.Lo
 		return err
 	}
 
-	meta, err := durable.MetaFile{FS: vfs.OS(), Name: filepath.Join(dir, MetaFile)}.Load()
+	logDir, err := fastpart.Locate(dir)
+	if err != nil {
+		return err
+	}
+	meta, err := durable.MetaFile{FS: vfs.OS(), Name: filepath.Join(logDir, MetaFile)}.Load()
 	if err != nil {
 		return err
 	}
 
 	// The mark alone is not enough to delete a store. Raft must confirm that it is incomplete.
 	if meta != nil && meta.Installing != nil {
+		if logDir != dir {
+			if err := fastpart.Discard(logDir, fastpart.MetadataDir); err != nil {
+				return fmt.Errorf("discard a partially received copy: %w", err)
+			}
+		}
 		err := trash(filepath.Join(dir, storeDir), filepath.Base(dir)+"."+storeDir)
 		if err != nil && !errors.Is(err, os.ErrNotExist) {
 			return fmt.Errorf("discard a partially received copy: %w", err)

@@ -14,6 +14,7 @@ import (
 	"holdfast/internal/raft/replica"
 	"holdfast/internal/raft/transport"
 	"holdfast/internal/server/capacity"
+	"holdfast/internal/storage/fastpart"
 	"holdfast/internal/storage/vfs"
 	"holdfast/internal/volume"
 )
@@ -74,7 +75,12 @@ func (s *Server) openReplica(vol *cluster.Volume, cfg *Config) error {
 
 // newMember creates this node's member of a volume's group, whose files are written through waiter.
 func newMember(vol *cluster.Volume, cfg *Config, waiter *capacity.Waiter, raft replica.Config) (Member, error) {
-	raft.Meta = waiter.WrapMeta(durable.MetaFile{FS: vfs.OS(), Name: filepath.Join(cfg.Dir, MetaFile)})
+	logDir, err := fastpart.Locate(cfg.Dir)
+	if err != nil {
+		return Member{}, err
+	}
+
+	raft.Meta = waiter.WrapMeta(durable.MetaFile{FS: vfs.OS(), Name: filepath.Join(logDir, MetaFile)})
 	raft.Fatal = waiter.Fail
 	raft.Clock = cfg.Platform
 	raft.Seed = cfg.Platform.Random()

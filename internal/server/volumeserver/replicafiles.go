@@ -6,10 +6,12 @@ import (
 	"fmt"
 	"path/filepath"
 	"sync/atomic"
+	"time"
 
 	"holdfast/internal/nfs/nfs4"
 	"holdfast/internal/raft/durable"
 	"holdfast/internal/raft/transport"
+	"holdfast/internal/storage/fastpart"
 	"holdfast/internal/storage/store"
 	"holdfast/internal/storage/store/diskstore"
 	"holdfast/internal/storage/vfs"
@@ -19,7 +21,12 @@ import (
 
 // ReplicaFiles holds the open files of a volume's replica.
 type ReplicaFiles struct {
-	dir   string
+	dir string
+	// logDir holds the log and the metadata. It is dir, unless the replica has a fast part.
+	logDir string
+	// advancedAt is when the generation of the two parts was last raised.
+	advancedAt time.Time
+
 	disk  *diskstore.Disk
 	store store.Store
 	// ahead is store as the volume uses it.
@@ -30,6 +37,14 @@ type ReplicaFiles struct {
 
 // openStore opens or creates the store in a volume's directory.
 func openStore(dir string, options diskstore.Options) (*diskstore.Disk, error) {
+	located, err := fastpart.Locate(dir)
+	if err != nil {
+		return nil, err
+	}
+	if located != dir {
+		options.MetadataDir = filepath.Join(located, fastpart.MetadataDir)
+	}
+
 	disk, err := diskstore.Open(filepath.Join(dir, storeDir), options)
 	if err != nil {
 		return nil, fmt.Errorf("open its store: %w", err)
@@ -57,11 +72,17 @@ func (f *ReplicaFiles) open(dir string, options fileOptions) error {
 		return nil
 	}
 
+	logDir, err := fastpart.Open(dir)
+	if err != nil {
+		return err
+	}
 	disk, err := openStore(dir, options.store)
 	if err != nil {
 		return err
 	}
 	f.dir = dir
+	f.logDir = logDir
+	f.advancedAt = time.Now()
 	f.disk = disk
 	f.store = disk
 	if options.wrap != nil {
@@ -69,7 +90,7 @@ func (f *ReplicaFiles) open(dir string, options fileOptions) error {
 	}
 
 	options.log.FirstBytes = firstSegmentBytes
-	f.Log, err = wal.Open(vfs.OS(), filepath.Join(dir, "log"), options.log)
+	f.Log, err = wal.Open(vfs.OS(), filepath.Join(logDir, fastpart.LogDir), options.log)
 	if err != nil {
 		return fmt.Errorf("open its log: %w", err)
 	}
@@ -96,7 +117,24 @@ func (f *ReplicaFiles) close(checkpoint bool) error {
 	if f.store != nil {
 		errs = append(errs, f.store.Close())
 	}
-	return errors.Join(errs...)
+
+	err := errors.Join(errs...)
+	if err == nil && checkpoint && f.logDir != f.dir {
+		return fastpart.Advance(f.dir)
+	}
+	return err
+}
+
+// advanceInterval limits how often checkpoints spend flushes on fastpart.Advance.
+const advanceInterval = time.Minute
+
+// checkpointed is called after each of Raft's checkpoints that had something to save.
+func (f *ReplicaFiles) checkpointed() error {
+	if f.logDir == f.dir || time.Since(f.advancedAt) < advanceInterval {
+		return nil
+	}
+	f.advancedAt = time.Now()
+	return fastpart.Advance(f.dir)
 }
 
 // offlineVolume returns the configuration of a volume that serves no clients. handle is the number
@@ -108,7 +146,7 @@ func offlineVolume(handle uint32, name string, storage store.Store) volume.Confi
 
 // meta returns the replica's metadata file.
 func (f *ReplicaFiles) meta() durable.MetaFile {
-	return durable.MetaFile{FS: vfs.OS(), Name: filepath.Join(f.dir, MetaFile)}
+	return durable.MetaFile{FS: vfs.OS(), Name: filepath.Join(f.logDir, MetaFile)}
 }
 
 // InitLog creates the Raft log and membership for a volume that starts a new epoch. The group
@@ -202,5 +240,5 @@ func Build(
 // storeDir is the subdirectory of a volume's directory that holds its state.
 const storeDir = "store"
 
-// MetaFile holds a replica's metadata in the volume's directory.
-const MetaFile = "replica.json"
+// MetaFile holds a replica's metadata in the directory that has its log.
+const MetaFile = fastpart.MemberFile

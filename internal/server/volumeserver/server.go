@@ -46,6 +46,7 @@ type Server struct {
 	isAssembled bool
 
 	disk       *capacity.Disk
+	fast       *capacity.Disk // may be nil
 	files      ReplicaFiles
 	wal        *wal.Log
 	volume     *volume.Volume
@@ -108,6 +109,9 @@ func (s *Server) Volume() *volume.Volume { return s.volume }
 
 // Disk returns the disk that holds this replica.
 func (s *Server) Disk() *capacity.Disk { return s.disk }
+
+// Fast returns the disk that holds this replica's fast part, or nil if it has none.
+func (s *Server) Fast() *capacity.Disk { return s.fast }
 
 // FloatingMounts returns the volume's addresses that follow the leader.
 func (s *Server) FloatingMounts() []config.Mount { return s.spec.Load().FloatingMounts() }

@@ -30,6 +30,8 @@ const (
 	// Kept holds replicas that were replaced. They are not deleted, because the decision to replace
 	// them may have been wrong.
 	Kept = "kept"
+	// FastParts holds the logs and the metadata of replicas on other disks (package fastpart).
+	FastParts = "fast-parts"
 )
 
 // Unfinished ends the name of a directory in Restored for as long as the node is writing it.

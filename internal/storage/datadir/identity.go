@@ -1,6 +1,7 @@
 package datadir
 
 import (
+	"crypto/sha256"
 	"errors"
 	"fmt"
 	"os"
@@ -26,12 +27,23 @@ const (
 // A mark is a line of text in the disk's file DiskMark, of which the data directory keeps a copy,
 // so that a bare mount point is not mistaken for an empty disk.
 func (d *Dir) Claim(data *Dir, owner, name string) (mark string, err error) {
+	return d.claim(data.Join("disk."+name+".id"), owner+" "+name+" ")
+}
+
+// ClaimFast is like Claim for a directory that holds only fast parts. The node knows it by its
+// path, but accepts it at a new one too.
+func (d *Dir) ClaimFast(data *Dir, owner string) (mark string, err error) {
+	sum := sha256.Sum256([]byte(d.Path))
+	return d.claim(data.Join(fmt.Sprintf("fast.%x.id", sum[:8])), owner+" (fast) ")
+}
+
+// claim implements Claim. recordFile is the data directory's copy of the mark, and prefix is how
+// the mark begins.
+func (d *Dir) claim(recordFile, prefix string) (mark string, err error) {
 	if _, err := os.Stat(d.Path); err != nil {
 		return "", fmt.Errorf("%w: mount the disk or create the directory", err)
 	}
 
-	recordFile := data.Join("disk." + name + ".id")
-	prefix := owner + " " + name + " "
 	recorded, err := readMark(recordFile)
 	if err != nil {
 		return "", err

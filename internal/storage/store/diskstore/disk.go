@@ -22,6 +22,9 @@ type Options struct {
 	CacheBytes    int64  // size of the private cache; default 32 MiB
 	MemTableBytes uint64 // default 16 MiB; a store that is written to has two, besides the cache
 	OpenFiles     int    // object files kept open; default 512
+	// MetadataDir, if not empty, replaces meta/. It is on a faster disk, together with the files
+	// that ShareObject is given.
+	MetadataDir string
 	// OnDamage, if not nil, is called once if a compaction finds unreadable metadata. It must not
 	// block or use the store. The store then stops compacting, and accepts changes until the
 	// backlog grows too large.
@@ -76,14 +79,15 @@ func Open(dir string, opt Options) (*Disk, error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, fmt.Errorf("store: %w", err)
 	}
+	metadataDir := cmp.Or(opt.MetadataDir, filepath.Join(dir, "meta"))
 	if opt.OnFull != nil {
 		// Pebble needs space to write its manifest.
-		if err := opt.retryIfFull(func() error { return probeSpace(dir) }); err != nil {
+		if err := opt.retryIfFull(func() error { return probeSpace(filepath.Dir(metadataDir)) }); err != nil {
 			return nil, fmt.Errorf("store: %w", err)
 		}
 	}
 
-	meta, err := openMetadata(awaitFS{vfs.Default}, filepath.Join(dir, "meta"), opt)
+	meta, err := openMetadata(awaitFS{vfs.Default}, metadataDir, opt)
 	if err != nil {
 		return nil, err
 	}
@@ -96,7 +100,11 @@ func Open(dir string, opt Options) (*Disk, error) {
 	if err != nil {
 		return nil, errors.Join(err, meta.close())
 	}
-	if err := syncDir(dir); err != nil {
+	err = syncDir(dir)
+	if err == nil && opt.MetadataDir != "" {
+		err = syncDir(filepath.Dir(metadataDir))
+	}
+	if err != nil {
 		return nil, errors.Join(err, meta.close(), objs.close())
 	}
 

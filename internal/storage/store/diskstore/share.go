@@ -8,6 +8,11 @@ import (
 // ShareObject implements Store. It falls back to writing if the host has no hard links, or if the
 // object was created by a repair after its link had been lost.
 func (d *Disk) ShareObject(id uint64, off int64, data []byte, path string) error {
+	if d.opt.MetadataDir != "" {
+		// The file at path is on the other disk.
+		return d.WriteObject(id, off, data)
+	}
+
 	d.mu.Lock()
 	linked := d.lastLinkedID == id
 	d.mu.Unlock()

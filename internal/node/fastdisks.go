@@ -1,0 +1,223 @@
+package node
+
+import (
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"holdfast/internal/base/clusterversion"
+	"holdfast/internal/cluster"
+	"holdfast/internal/cluster/config"
+	"holdfast/internal/raft/durable"
+	"holdfast/internal/server/capacity"
+	"holdfast/internal/server/volumeserver"
+	"holdfast/internal/storage/datadir"
+	"holdfast/internal/storage/fastpart"
+)
+
+// A disk can have a fast part: a directory on an SSD for the logs and the metadata of its replicas
+// (package fastpart). That directory is a dataDisk too. It may be the data directory or a named
+// disk, and several disks may share it. If it fails, it takes only the replicas that use it.
+
+// openFast opens the directories of the fast parts, and returns functions that unlock them. One
+// that cannot be opened counts as failed.
+func (ds *disks) openFast(local *config.Local, tuning Tuning, log *slog.Logger) (unlocks []func()) {
+	add := func(path string) *dataDisk {
+		fast := newDisk(path, path, local, tuning, log)
+		ds.fastOnly = append(ds.fastOnly, fast)
+		return fast
+	}
+
+	for _, disk := range ds.all {
+		path := local.FastDir(disk.name)
+		if path == "" || durable.IsWitness(ds.id.Node) {
+			continue
+		}
+		disk.fast = ds.at(path)
+		if disk.fast != nil {
+			continue
+		}
+
+		disk.fast = add(path)
+		unlock, err := ds.openOne(disk.fast)
+		if err != nil {
+			disk.fast.failure.Store(&err)
+			disk.fast.dir.Log.Error("this fast part cannot be used; the node is starting without its copies",
+				"err", err)
+			continue
+		}
+		unlocks = append(unlocks, unlock)
+	}
+
+	parts, _ := ds.usedFastParts() // a replica reports its own error when it is opened
+	for _, part := range parts {
+		if path := fastpart.DiskOf(part); ds.at(path) == nil {
+			add(path).retired = true
+		}
+	}
+	return unlocks
+}
+
+// devices returns the disks and the directories of their fast parts, each once, starting with the
+// data directory.
+func (ds *disks) devices() []*dataDisk { return slices.Concat(ds.all, ds.fastOnly) }
+
+// at returns the device with the given directory, or nil.
+func (ds *disks) at(path string) *dataDisk {
+	for _, device := range ds.devices() {
+		if filepath.Clean(device.dir.Path) == path {
+			return device
+		}
+	}
+	return nil
+}
+
+// usedFastParts returns the paths of the fast parts of the replicas on the working disks. It may
+// return both paths and an error.
+func (ds *disks) usedFastParts() (parts []string, err error) {
+	for _, disk := range ds.working() {
+		names, listErr := disk.dir.VolumeDirs()
+		err = errors.Join(err, listErr)
+		for _, name := range names {
+			part, readErr := fastpart.Path(disk.dir.Join(datadir.Volumes, name))
+			err = errors.Join(err, readErr)
+			if part != "" {
+				parts = append(parts, part)
+			}
+		}
+	}
+	return parts, err
+}
+
+// fastOf returns the device that holds the fast part of the replica in dir, or nil if it has none.
+func (ds *disks) fastOf(dir string) (*dataDisk, error) {
+	part, err := fastpart.Path(dir)
+	if err != nil || part == "" {
+		return nil, err
+	}
+
+	fast := ds.at(fastpart.DiskOf(part))
+	if fast == nil {
+		return nil, fmt.Errorf("its fast part has changed to %s since the node started: restart the node", part)
+	}
+	return fast, nil
+}
+
+// fastHolding returns the device that holds the fast part of an open member, or nil.
+func (ds *disks) fastHolding(member group) *dataDisk {
+	if server, ok := member.(*volumeserver.Server); ok {
+		for _, device := range ds.devices() {
+			if server.Fast() == &device.space {
+				return device
+			}
+		}
+	}
+	return nil
+}
+
+// causing returns the device to which the failure of an open member is due.
+func (ds *disks) causing(member group, err error) *dataDisk {
+	return blame(ds.holding(member), ds.fastHolding(member), err)
+}
+
+// blame returns which of a replica's disk and its fast part, which may be nil, has caused an error.
+// It goes by the path in the text, because not every layer reports an fs.PathError.
+func blame(disk, fast *dataDisk, err error) *dataDisk {
+	if fast == nil || err == nil {
+		return disk
+	}
+	if errors.Is(err, fast.failed()) || strings.Contains(err.Error(), fast.dir.Join(datadir.FastParts)+"/") {
+		return fast
+	}
+	return disk
+}
+
+// encryption says whether a disk is encrypted. A fast part holds names and file data, so the less
+// protected of the two counts.
+func (d *dataDisk) encryption() string {
+	own := d.storage.Encryption()
+	if d.fast == nil || d.fast.failed() != nil {
+		return own
+	}
+
+	fast := d.fast.storage.Encryption()
+	for _, weakest := range []string{config.EncryptedNo, config.EncryptedUnknown, config.EncryptedDeclared} {
+		if own == weakest || fast == weakest {
+			return weakest
+		}
+	}
+	return config.EncryptedYes
+}
+
+// whyNotFast explains why a volume's replica must not use the fast part of its disk, or returns "".
+func (rs *replicas) whyNotFast(vol *cluster.Volume, disk *dataDisk) string {
+	if rs.cluster.State().Version < clusterversion.FastParts {
+		return "release 1.0 could not read it, so it is used only once the upgrade is finalized"
+	}
+
+	if vol.Spec.Encryption == config.EncryptionRequired {
+		if encryption := disk.fast.storage.Encryption(); !config.IsEncrypted(encryption) {
+			problem := cluster.DescribeUnencrypted(disk.fast.dir.Path, encryption)
+			return "the volume requires encryption, but " + problem + "; " + cluster.EncryptionRemedy
+		}
+	}
+	return ""
+}
+
+// prepareFast returns the device with the fast part of the replica that is about to be opened in
+// dir, or nil if it has none. A new replica gets a fast part if it can, and otherwise moves later.
+func (rs *replicas) prepareFast(vol *cluster.Volume, disk *dataDisk, dir string) (*dataDisk, error) {
+	if disk.fast != nil && rs.disks.works(disk.fast) {
+		if err := fastpart.Follow(dir, disk.fast.dir.Path); err != nil {
+			return nil, err
+		}
+		if !rs.restoredHere(vol) && rs.whyNotFast(vol, disk) == "" {
+			if err := fastpart.Create(dir, disk.fast.dir.Path); err != nil {
+				return nil, fmt.Errorf("create its fast part: %w", err)
+			}
+		}
+	}
+
+	fast, err := rs.disks.fastOf(dir)
+	if err != nil || fast == nil {
+		return nil, err
+	}
+	if !rs.disks.works(fast) {
+		return nil, fmt.Errorf("%w: the fast part in %s has failed: %s",
+			errDiskUnusable, fast.dir.Path, fast.failed().Error())
+	}
+
+	// No mark tells whether a retired disk is mounted, so this must not count as damage, which
+	// would have the replica rebuilt.
+	if _, err := fastpart.Locate(dir); fast.retired && errors.Is(err, fastpart.ErrMissing) {
+		return nil, fmt.Errorf("its log and metadata are still in %s: mount that disk until they have moved",
+			fast.dir.Path)
+	}
+	return fast, nil
+}
+
+// discardFast moves the fast part of the replica in dir to the trash. If that is impossible now,
+// the part stays, and is reported as unused when its disk is back.
+func (ds *disks) discardFast(dir string) {
+	part, err := fastpart.Path(dir)
+	if err != nil || part == "" {
+		return
+	}
+	fast := ds.at(fastpart.DiskOf(part))
+	if fast == nil || !ds.works(fast) {
+		return
+	}
+
+	err = fastpart.Discard(part)
+	if capacity.IsFull(err) {
+		// Even the trash needs space.
+		err = os.RemoveAll(part)
+	}
+	if err != nil {
+		fast.dir.Log.Warn("failed to delete the fast part of a copy", "directory", part, "err", err)
+	}
+}
