@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/storage/store"
 	"holdfast/internal/volume/content"
 	"holdfast/internal/volume/filedata"
@@ -31,7 +32,10 @@ const (
 	packSlotBytes = 1 << 20
 )
 
-func (p *testPacks) Holds(pack uint64) bool { return pack*packEntries-1 > p.released.Load() }
+func (p *testPacks) Holds(pack uint64) bool {
+	return !content.IsBundle(pack) && pack*packEntries-1 > p.released.Load()
+}
+
 func (p *testPacks) PackPath(uint64) string { return "" }
 
 func (p *testPacks) Locate(index uint64) (pack uint64, off int64, ok bool) {
@@ -150,6 +154,12 @@ func (s *site) propose(entry Entry, fn func(tx *Tx)) (reply []byte) {
 	entry.Room = s.room
 	s.log = append(s.log, logged{entry: entry.Encode(), fn: fn})
 	return s.follow(s.log, uint64(len(s.log)))
+}
+
+// upgrade raises the volume to the newest cluster version.
+func (s *site) upgrade() {
+	s.t.Helper()
+	s.propose(Entry{Kind: EntryVersion, Payload: VersionPayload(clusterversion.Newest, schema.Secret{1})}, nil)
 }
 
 func (s *site) call(fn func(tx *Tx)) (reply []byte) {
@@ -296,6 +306,35 @@ func (s *site) hostBytes() (total uint64) {
 	return total
 }
 
+// wantNoObjects checks that only the bundles that are still being filled are left, and are empty.
+func (s *site) wantNoObjects() {
+	s.t.Helper()
+	check(s.t, s.mem.ListObjects(func(id uint64) bool {
+		pack, isPack := content.IsPack(id)
+		size, _ := s.mem.ObjectBytes(id)
+		if !isPack || !content.IsBundle(pack) || size > 0 {
+			s.t.Errorf("object %x is left with %d bytes, want none", id, size)
+		}
+		return true
+	}))
+}
+
+// locate returns where the site keeps a block of a file's storage.
+func (s *site) locate(ino schema.Ino, block uint64) (object, off uint64) {
+	s.t.Helper()
+	check(s.t, s.v.Blocks.ViewBlocks(func(records *content.Txn) {
+		object, off = records.Plan(content.Range{File: uint64(ino), First: block, End: block + 1}).Locate(block)
+	}))
+	return object, off
+}
+
+// flipBlock damages a block of a file's storage.
+func (s *site) flipBlock(ino schema.Ino, block uint64) {
+	s.t.Helper()
+	object, off := s.locate(ino, block)
+	s.mem.FlipObject(object, int64(off), 0)
+}
+
 // noise returns random bytes that depend only on the seed.
 func noise(seed uint64, length int) []byte {
 	data := make([]byte, length)
@@ -371,6 +410,11 @@ type fileModel struct {
 
 func newFileModel(t testing.TB, seed uint64) *fileModel {
 	model := &fileModel{site: newSite(t), rnd: rand.New(rand.NewPCG(seed, 27))}
+
+	// Every fourth seed stays at the cluster version that has no bundles.
+	if seed%4 != 3 {
+		model.upgrade()
+	}
 	for i := range model.files {
 		model.renew(i)
 	}

@@ -10,6 +10,7 @@ import (
 	"io"
 	"slices"
 
+	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/storage/store"
 	"holdfast/internal/volume/content"
 	"holdfast/internal/volume/schema"
@@ -36,13 +37,15 @@ func (v *Volume) Install(r io.Reader) error {
 // installer applies the pieces of an image in place.
 type installer struct {
 	metaWriter
-	v      *Volume
-	blocks content.Txn
-	index  uint64 // of the image; 0 before its header
-	base   resumePoint
+	v       *Volume
+	blocks  content.Txn
+	index   uint64 // of the image; 0 before its header
+	version uint64 // the image's cluster version
+	base    resumePoint
 	// All inodes before currentIno are installed. mustReserve is set if that inode has allocated
 	// blocks.
 	currentIno     schema.Ino
+	currentFile    content.File
 	mustReserve    bool
 	unflushedBytes int // bytes since the last flush
 }
@@ -161,7 +164,7 @@ func (in *installer) putPiece(kind PieceKind, key, value []byte) error {
 func (in *installer) setRecord(key, value []byte) error {
 	if key[0] == content.PrefixChunk {
 		// Chunk records describe blocks, which become missing if they have changed.
-		in.blocks.Install(key, bytes.Clone(value))
+		in.blocks.Install(&in.currentFile, key, bytes.Clone(value))
 		return nil
 	}
 
@@ -212,8 +215,15 @@ func (in *installer) begin(header []byte) error {
 	missing, err := content.LoadMissing(in.store)
 	in.index = index
 	in.base = base
-	in.blocks.Begin(in.store, in.v.base.Packs, index, missing)
+	in.version = version
+	in.beginBlocks(missing)
 	return err
+}
+
+// beginBlocks starts the next batch of content records.
+func (in *installer) beginBlocks(missing uint64) {
+	in.blocks.Begin(in.store, in.v.base.Packs, in.index, missing)
+	in.blocks.Bundles = in.version >= clusterversion.Bundles
 }
 
 // includes reports whether p has every inode at least at the index at which other has it.
@@ -259,6 +269,7 @@ func (in *installer) beginInode(ino schema.Ino, record []byte) error {
 	if err := in.advance(ino); err != nil {
 		return err
 	}
+	in.currentFile = inode.File()
 	in.mustReserve = inode.Unwritten > 0
 
 	old, err := schema.LoadInode(in.store, ino)
@@ -352,7 +363,7 @@ func (in *installer) commit() error {
 	if err := in.metaWriter.commit(); err != nil {
 		return err
 	}
-	in.blocks.Begin(in.store, in.v.base.Packs, in.index, in.blocks.Missing)
+	in.beginBlocks(in.blocks.Missing)
 
 	// An occasional flush bounds the progress that a crash can undo.
 	if in.unflushedBytes < installFlushBytes {

@@ -202,10 +202,7 @@ func TestFilesMatchModel(t *testing.T) {
 				model.remove(fmt.Sprint(i))
 			}
 			model.sweep()
-			check(t, model.mem.ListObjects(func(id uint64) bool {
-				t.Errorf("object %x is left, want none", id)
-				return true
-			}))
+			model.wantNoObjects()
 			check(t, model.mem.Scan([]byte{'q'}, []byte{'u'}, func(key, _ []byte) bool {
 				t.Errorf("record %x is left, want none", key)
 				return true

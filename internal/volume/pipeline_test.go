@@ -91,7 +91,7 @@ func TestUnwrittenDataIsCopiedOnce(t *testing.T) {
 
 	var plan *content.Plan
 	span := content.Range{File: uint64(ino), First: 0, End: 2}
-	check(t, node.v.Blocks.ViewBlocks(func(records *content.Txn) { plan = records.Plan(span, false /* packed */) }))
+	check(t, node.v.Blocks.ViewBlocks(func(records *content.Txn) { plan = records.Plan(span) }))
 	var objects store.Store
 	if got := testing.AllocsPerRun(10, func() { objects = node.v.base.ObjectsFor(plan) }); got > 10 {
 		t.Errorf("got %v allocations, want none for the overwritten data", got)

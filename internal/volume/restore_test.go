@@ -139,7 +139,7 @@ func TestRestoreSalvagedFiles(t *testing.T) {
 	want := slices.Clone(data)
 	got := make([]byte, len(data))
 	for _, block := range []int{0, 2, 5} {
-		node.mem.FlipObject(uint64(node.inodeAt("/a/f").Ino), int64(block*content.BlockBytes), 0)
+		node.flipBlock(node.inodeAt("/a/f").Ino, uint64(block))
 		clear(want[block*content.BlockBytes : min(len(want), (block+1)*content.BlockBytes)])
 	}
 

@@ -889,10 +889,7 @@ func (s *site) wantNoLeak() {
 		s.t.Errorf("an empty volume uses %d bytes, want %d", used, schema.InodeCost)
 	}
 
-	check(s.t, s.mem.ListObjects(func(id uint64) bool {
-		s.t.Errorf("object %x is left, want none", id)
-		return true
-	}))
+	s.wantNoObjects()
 	check(s.t, s.mem.Scan([]byte{0}, []byte{0xff}, func(key, _ []byte) bool {
 		const bookkeepingPrefixes = "emux"
 		if strings.ContainsRune(bookkeepingPrefixes, rune(key[0])) {

@@ -44,7 +44,7 @@ func census(from store.Store) map[blockID]blockState {
 
 		// With the faults left out, Intact only says whether a block is stored. That tells damaged
 		// blocks from missing ones.
-		plan := txn.Plan(chunk, true /* packed */)
+		plan := txn.Plan(chunk)
 		faults, _ := plan.Read(from, content.Disk, buf)
 		stored := plan.Answer(buf, &content.Faults{})
 		read := plan.Answer(buf, &faults)
@@ -313,11 +313,34 @@ func (n *simNode) checkData() {
 			continue
 		}
 
+		mayBeEmpty := false
+		if content.IsBundle(pack) {
+			size, mayBeEmpty = measureBundle(storage.Mem, id)
+		}
+
 		// The unused parts of a pack can be freed only once the log has released it.
-		wastesSpace := size > used.bytes[id] || used.bytes[id] == 0
+		wastesSpace := size > used.bytes[id] || (used.bytes[id] == 0 && !mayBeEmpty)
 		if !server.log.Holds(pack) && wastesSpace {
 			world.fail("node %d keeps %d bytes of pack %x, of which files use %d", n.id, size, pack, used.bytes[id])
 		}
+	}
+}
+
+// measureBundle returns the space that the filled part of a bundle takes, and whether the bundle
+// has room for more. What a crash has left in that room will be overwritten.
+func measureBundle(from *store.Mem, id uint64) (size int64, hasRoom bool) {
+	var txn content.Txn
+	txn.Begin(from, content.NoPacks{}, 0 /* index */, 0 /* missing */)
+	bundle, _ := content.IsPack(id)
+	filled := int64(txn.FilledBytes(bundle))
+
+	for off := int64(0); ; off += content.BlockBytes {
+		var err error
+		off, err = from.SeekObject(id, off, false /* hole */)
+		if err != nil || off >= filled {
+			return size, filled < content.BundleBlocks*content.BlockBytes
+		}
+		size += content.BlockBytes
 	}
 }
 

@@ -68,3 +68,7 @@ const AdaptiveTiming = release11
 // PromptRevocation ends a writer's wait for a delegation before the holder's lease has expired, if
 // the holder is dead or has never received the delegation.
 const PromptRevocation = release11
+
+// Bundles lets a replica keep blocks of any file in host files that it shares with others. Release
+// 1.0 would not look for them there.
+const Bundles = release11

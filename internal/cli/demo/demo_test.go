@@ -210,7 +210,13 @@ func TestDemoFindsLoss(t *testing.T) {
 			return nil
 		}
 		defer f.Close()
-		if n, err := f.WriteAt(make([]byte, 4096), 0); err == nil {
+
+		// One host file may hold many files, of which the first have been removed.
+		info, err := f.Stat()
+		if err != nil {
+			return nil
+		}
+		if n, err := f.WriteAt(make([]byte, info.Size()), 0); err == nil {
 			zeroed += n
 		}
 		return nil

@@ -7,6 +7,7 @@ import (
 
 	"github.com/buildbarn/go-xdr/pkg/protocols/nfsv4"
 
+	"holdfast/internal/volume/content"
 	"holdfast/internal/volume/schema"
 	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/rpc"
@@ -42,7 +43,15 @@ func TestRecordedReplyHoldsNoFileData(t *testing.T) {
 			if status != nfsstatus.OK {
 				t.Fatalf("decoding the handle: got %v, want NFS4_OK", status)
 			}
-			if err := server.store.WriteObject(uint64(handle.Ino), 0, []byte("from the future")); err != nil {
+
+			var object, off uint64
+			err := server.volume.Blocks.ViewBlocks(func(records *content.Txn) {
+				object, off = records.Plan(content.Range{File: uint64(handle.Ino), End: 1}).Locate(0)
+			})
+			if err != nil {
+				t.Fatal(err)
+			}
+			if err := server.store.WriteObject(object, int64(off), []byte("from the future")); err != nil {
 				t.Fatal(err)
 			}
 		}

@@ -180,6 +180,15 @@ func (r *testReplica) follower(t *testing.T) *testReplica {
 	return follower
 }
 
+// flip damages a byte of the file.
+func (r *testReplica) flip(t *testing.T, off int64) {
+	block := uint64(off) / content.BlockBytes
+	must(t, r.Volume.Blocks.ViewBlocks(func(records *content.Txn) {
+		object, start := records.Plan(content.Range{File: fileIno, First: block, End: block + 1}).Locate(block)
+		r.store.FlipObject(object, int64(start)+off%content.BlockBytes, 0)
+	}))
+}
+
 // firstBlock returns the error of reading the first block.
 func (r *testReplica) firstBlock(t *testing.T) *filedata.BlockError {
 	faults, err := r.Volume.Blocks.Verify(content.Range{File: fileIno, End: 1}, content.Cache)
@@ -276,11 +285,11 @@ func TestRepair(t *testing.T) {
 				replica := other.follower(t)
 				if !tt.missing {
 					replica.runFor(t, 5*time.Second)
-					replica.store.FlipObject(fileIno, 7, 0)
+					replica.flip(t, 7)
 				}
 				other.setSilent(tt.silent)
 				if tt.damaged {
-					other.store.FlipObject(fileIno, 9, 0)
+					other.flip(t, 9)
 				}
 
 				err := replica.Repair(t.Context(), replica.firstBlock(t))
@@ -301,7 +310,7 @@ func TestRepair(t *testing.T) {
 				// The other replica comes back, after a restart of this one.
 				other.setSilent(false)
 				if tt.damaged {
-					other.store.FlipObject(fileIno, 9, 0)
+					other.flip(t, 9)
 				}
 				replica.open(replica.Volume)
 				replica.runFor(t, 5*time.Minute)
@@ -319,7 +328,7 @@ func TestConcurrentRepairsCountOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := sealed(t, 64<<10).follower(t)
 		r.runFor(t, 5*time.Second)
-		r.store.FlipObject(fileIno, 7, 0)
+		r.flip(t, 7)
 		found := r.firstBlock(t)
 
 		must(t, errors.Join(r.Repair(t.Context(), found), r.Repair(t.Context(), found)))
@@ -377,7 +386,7 @@ func TestRebuildWaitsForOnlySource(t *testing.T) {
 func TestLostBlockIsNotAwaited(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		other := sealed(t, 64<<10)
-		other.store.FlipObject(fileIno, 9, 0)
+		other.flip(t, 9)
 		follower := other.follower(t)
 		follower.runFor(t, time.Minute)
 

@@ -231,9 +231,9 @@ func (sp *space) collectGarbage() {
 	}
 }
 
-// freePacks requests a checkpoint if that would free unused parts of packs. It is called at each
-// tick. If the volume is busy and has enough space, the data of removed files waits for the next
-// regular checkpoint.
+// freePacks requests a checkpoint if that would free unused parts of packs or bundles. It is called
+// at each tick. If the volume is busy and has enough space, the data of removed files waits for the
+// next regular checkpoint.
 func (sp *space) freePacks() {
 	first := sp.wal.Stats().FirstIndex
 	applied := sp.volume.Applied()
@@ -252,11 +252,19 @@ func (sp *space) freePacks() {
 		return
 	}
 
+	// A few small files are worth a checkpoint only if their space is needed.
+	worthwhile := uint64(1)
+	if enoughSpace {
+		worthwhile = 4 << 20
+	}
+
+	// One checkpoint may not free everything, so the next tick looks again.
+	if sp.volume.HasUnswept(worthwhile) {
+		sp.replica.RequestCheckpoint()
+		return
+	}
 	sp.swept.first = first
 	sp.swept.applied = applied
-	if sp.volume.HasUnsweptPacks() {
-		sp.replica.RequestCheckpoint()
-	}
 }
 
 // publish replicates the free space, so that apply reports the same on every replica. It proposes

@@ -27,13 +27,21 @@ const (
 	PrefixPatch     = 'h' // file, block -> patch
 
 	// The other records differ between replicas.
-	prefixPlaced  = 'q' // file, end block -> extent in a pack
+	prefixPlaced  = 'q' // file, end block -> extent in a pack or a bundle
 	prefixMissing = 'r' // file, end block -> extent
 	prefixLive    = 's' // pack, end block -> extent
 	prefixUnswept = 't' // pack, 0 -> index of the last change to the pack's live ranges
-	prefixCount   = 'u' // 0, 0 -> number of missing blocks
+	prefixCount   = 'u' // object, one of the counts below -> number of blocks
+	prefixFreed   = 'z' // object, end block -> Freed
 
 	keyBytes = 17
+)
+
+// The numbers of blocks that are stored under prefixCount.
+const (
+	countMissing = 0 // those that the replica lacks; the object is 0
+	countFilled  = 1 // those that a series of bundles has handed out
+	countSwept   = 2 // those of a bundle whose space has returned to the host
 )
 
 // sumBytes is the size of an encoded checksum.
@@ -42,7 +50,7 @@ const sumBytes = 4
 // packBit distinguishes the object of a pack from the home object of a file.
 const packBit = 1 << 63
 
-// IsPack reports whether an object is a pack, and if so returns the pack's number.
+// IsPack reports whether an object is a pack or a bundle, and if so returns its number.
 func IsPack(object uint64) (pack uint64, ok bool) { return object &^ packBit, object&packBit != 0 }
 
 // ErrCorrupt is returned for a record that this program cannot have written.
@@ -57,7 +65,8 @@ type File struct {
 	// Blocks counts the blocks that hold data or are allocated. Unwritten counts those among them
 	// that hold no data.
 	Blocks, Unwritten uint64
-	// Packed is set if a replica may keep some of the file's blocks in packs.
+	// Packed is set if a replica may keep some of the file's blocks in packs. Any file may have
+	// blocks in bundles.
 	Packed bool
 }
 

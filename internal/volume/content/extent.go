@@ -158,7 +158,12 @@ func (t *Txn) cut(buf []extent, prefix byte, span Range) []extent {
 func (t *Txn) addExtent(prefix byte, id uint64, added extent) {
 	// Extents are stored under their ends, so this is the key of one that ends where added begins.
 	key := t.key(prefix, id, added.first)
-	if value := t.records.Get(key); value != nil {
+	var value []byte
+	if added.first > 0 {
+		value = t.records.Get(key)
+	}
+
+	if value != nil {
 		_, before, err := decodeExtent(key, value)
 		t.records.Fail(err) // A nil error has no effect.
 

@@ -70,6 +70,16 @@ func FuzzExtent(f *testing.F) {
 	})
 }
 
+func FuzzFreed(f *testing.F) {
+	f.Add(Key(prefixFreed, packBit|bundleBit, 9), []byte{2, 77})
+	f.Fuzz(func(t *testing.T, key, value []byte) {
+		freed, err := decodeFreed(key, value)
+		if err == nil && (freed.First >= freed.End || freed.End > MaxBlocks) {
+			t.Fatalf("got %+v, want a range that is not empty and within MaxBlocks", freed)
+		}
+	})
+}
+
 func FuzzDecodeOps(f *testing.F) {
 	entry := bytes.Repeat([]byte("entry"), 20)
 	f.Add(AppendOps(nil, []Op{

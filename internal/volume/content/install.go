@@ -56,7 +56,8 @@ func Changes(records Scanner, file, since uint64, set, gone func(key, value []by
 }
 
 // Install stores a chunk record of another replica. The blocks that have changed become missing.
-func (t *Txn) Install(key, value []byte) {
+// owner is the file that the record belongs to, as the other replica has it.
+func (t *Txn) Install(owner *File, key, value []byte) {
 	file, chunkNum, err := splitKey(key)
 	var old, record chunk
 	valid := record.decode(value)
@@ -79,12 +80,21 @@ func (t *Txn) Install(key, value []byte) {
 		t.free(Range{File: file, First: first, End: end})
 	}
 
+	// Small files get their places now, so that they lie in order however their data arrives. A
+	// reservation needs a home object, and so does a block whose loss no checksum would show.
+	isSmall := BlocksTo(owner.Size) <= maxInstalledBlocks
+	bundled := t.Bundles && isSmall && owner.Unwritten == 0 && record.unsealedMask == 0
+
 	for first, end := range eachRun(chunkNum, changed) {
 		span := Range{File: file, First: first, End: end}
-		if old.dataMask&maskOf(chunkNum, first, end) != 0 {
-			// The new blocks must go to the home object, because the log may hold the old ones'
-			// pack.
-			t.unplace(span)
+		atHome := countBlocks(old.dataMask & maskOf(chunkNum, first, end))
+		if atHome > 0 {
+			// The new blocks must go elsewhere, because the log may hold the old ones' pack.
+			placed := t.unplace(span)
+			atHome -= totalBlocks(placed)
+		}
+		if bundled && atHome == 0 {
+			t.placeBuf = t.placeInBundle(t.placeBuf[:0], span)
 		}
 		t.markMissing(span)
 	}
@@ -147,7 +157,7 @@ func (t *Txn) Discard(file uint64) {
 // Reserve reserves the host's space for the allocated ranges of a file.
 func (t *Txn) Reserve(file uint64) {
 	for _, allocated := range t.extents(PrefixAllocated, Range{File: file, First: 0, End: MaxBlocks}) {
-		t.reserve(Range{File: file, First: allocated.first, End: allocated.end}, true /* packed */)
+		t.reserve(Range{File: file, First: allocated.first, End: allocated.end})
 	}
 }
 

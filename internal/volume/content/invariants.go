@@ -23,7 +23,7 @@ func (t *Txn) AssertEntry() {
 
 	// opShare only links a pack into the store, and leaves its bytes alone.
 	for _, op := range t.Ops {
-		if pack, ok := IsPack(op.object); ok && op.kind != opShare && t.packs.Holds(pack) {
+		if pack, ok := IsPack(op.object); ok && op.kind != opShare && t.logHolds(pack) {
 			invariants.Failf("content: entry %d changes pack %x, which the log holds", t.index, pack)
 		}
 	}

@@ -124,6 +124,25 @@ func Apply(ops []Op, objects store.Store, packs Packs) error {
 	return nil
 }
 
+// WholeBlocks joins each write with the zeros that fill its last block. The host must read a block
+// that is not cached before it can change a part of it, which would cost a replay a seek for each
+// file. The result reuses the memory of ops.
+func WholeBlocks(ops []Op) []Op {
+	joined := ops[:0]
+	for _, op := range ops {
+		if len(joined) > 0 && op.kind == opZero {
+			last := &joined[len(joined)-1]
+			if last.kind == opWrite && last.object == op.object && last.off+last.length == op.off {
+				last.data = slices.Concat(last.data, zeros[:op.length])
+				last.length += op.length
+				continue
+			}
+		}
+		joined = append(joined, op)
+	}
+	return joined
+}
+
 // Reserves reports whether any of the changes reserves space.
 func Reserves(ops []Op) bool {
 	return slices.ContainsFunc(ops, func(op Op) bool { return op.kind == opAllocate })

@@ -3,6 +3,7 @@ package content
 import (
 	"cmp"
 	"slices"
+	"sort"
 )
 
 // place is where this replica keeps the blocks [first, end) of a file.
@@ -20,66 +21,73 @@ func (p place) part(first, end uint64) place {
 }
 
 // places returns where the blocks of span are, in order. Holes are in the home object, which has
-// the file's number, and so is everything if packed is false. The result is valid until the next
-// call.
-func (t *Txn) places(packed bool, span Range) []place {
-	t.placeBuf = t.appendPlaces(t.placeBuf[:0], packed, span)
+// the file's number. The result is valid until the next call.
+func (t *Txn) places(span Range) []place {
+	t.placeBuf = t.appendPlaces(t.placeBuf[:0], span)
 	return t.placeBuf
 }
 
 // appendPlaces is like places, but appends to the caller's slice.
-func (t *Txn) appendPlaces(all []place, packed bool, span Range) []place {
-	var placed []extent
-	if packed {
-		placed = t.overlapping(new(fewExtents)[:], prefixPlaced, span)
-	}
-
-	addHome := func(first, end uint64) {
-		if first < end {
-			all = append(all, place{first: first, end: end, object: span.File, off: first * BlockBytes})
-		}
-	}
-
+func (t *Txn) appendPlaces(all []place, span Range) []place {
 	next := span.First
-	for _, inPack := range placed {
+	for _, inPack := range t.overlapping(new(fewExtents)[:], prefixPlaced, span) {
 		inPack = inPack.clip(span.First, span.End)
-		addHome(next, inPack.first)
-		all = append(all, place{
-			first:  inPack.first,
-			end:    inPack.end,
-			object: inPack.pack | packBit,
-			off:    inPack.packBlock * BlockBytes,
-		})
+		all = appendHome(all, Range{File: span.File, First: next, End: inPack.first})
+		all = append(all, inPack.place())
 		next = inPack.end
 	}
-	addHome(next, span.End)
-	return all
+	return appendHome(all, Range{File: span.File, First: next, End: span.End})
 }
 
-// placesToWrite returns where to write all of span. A pack that the log still holds must not
-// change, so its blocks move to the home object. The caller passes false for occupied if span was a
-// hole, which saves the lookup, because no pack has the blocks of a hole.
+// appendHome appends the place of span in its home object, unless span is empty.
+func appendHome(all []place, span Range) []place {
+	if span.First >= span.End {
+		return all
+	}
+	return append(all, place{first: span.First, end: span.End, object: span.File, off: span.First * BlockBytes})
+}
+
+// place returns where the blocks of a placed extent are.
+func (e extent) place() place {
+	return place{first: e.first, end: e.end, object: e.pack | packBit, off: e.packBlock * BlockBytes}
+}
+
+// placesToWrite returns where to write all of span. file.Size must be that before the write, and
+// occupied is false if span was a hole. The result is valid until the next call.
 func (t *Txn) placesToWrite(file *File, span Range, occupied bool) []place {
-	all := t.places(file.Packed && occupied, span)
+	firstNew := span.First
+	if occupied {
+		firstNew = min(span.End, BlocksTo(file.Size))
+	}
+
+	// A pack that the log still holds must not change, so its blocks move to the home object.
+	all := t.places(Range{File: span.File, First: span.First, End: firstNew})
 	for i, where := range all {
-		if pack, ok := IsPack(where.object); ok && t.packs.Holds(pack) {
+		if pack, ok := IsPack(where.object); ok && t.logHolds(pack) {
 			t.unplace(Range{File: span.File, First: where.first, End: where.end})
 			all[i].object = span.File
 			all[i].off = where.first * BlockBytes
 		}
 	}
-	return all
+
+	added := Range{File: span.File, First: firstNew, End: span.End}
+	if t.belongsInBundle(file, added) {
+		t.placeBuf = t.placeInBundle(all, added)
+	} else {
+		t.placeBuf = appendHome(all, added)
+	}
+	return t.placeBuf
 }
 
+// logHolds reports whether a result of IsPack is a pack that the log may still read or extend.
+func (t *Txn) logHolds(pack uint64) bool { return !IsBundle(pack) && t.packs.Holds(pack) }
+
 // placeInPack records that span now lies at inPack, where the log has already stored its bytes,
-// data. occupied is false if span was a hole, and packed is File.Packed before the write.
-func (t *Txn) placeInPack(span Range, inPack extent, data []byte, occupied, packed bool) {
+// data. occupied is false if span was a hole.
+func (t *Txn) placeInPack(span Range, inPack extent, data []byte, occupied bool) {
 	if occupied {
 		// The old blocks are freed: by a sweep if they were in a pack, and otherwise here.
-		var placed []extent
-		if packed {
-			placed = t.unplace(span)
-		}
+		placed := t.unplace(span)
 		for _, home := range gaps(span, placed) {
 			t.opBlocks(opPunch, home)
 		}
@@ -99,7 +107,7 @@ func (t *Txn) placeInPack(span Range, inPack extent, data []byte, occupied, pack
 	})
 }
 
-// unplace takes the blocks of span out of their packs, and returns where they were.
+// unplace takes the blocks of span out of their packs and bundles, and returns where they were.
 func (t *Txn) unplace(span Range) []extent {
 	placed := t.cut(nil /* buf */, prefixPlaced, span)
 
@@ -109,13 +117,22 @@ func (t *Txn) unplace(span Range) []extent {
 	slices.SortFunc(byPack, func(a, b extent) int {
 		return cmp.Or(cmp.Compare(a.pack, b.pack), cmp.Compare(a.packBlock, b.packBlock))
 	})
-	for _, e := range byPack {
+
+	// Bundles have higher numbers than packs.
+	packed := 0
+	for packed < len(byPack) && !IsBundle(byPack[packed].pack) {
+		packed++
+	}
+	for _, e := range byPack[:packed] {
 		t.cut(new(fewExtents)[:], prefixLive, Range{File: e.pack, First: e.packBlock, End: e.packBlock + e.blocks()})
 	}
 
 	// A later sweep frees the space.
-	for _, e := range byPack {
+	for _, e := range byPack[:packed] {
 		t.setNumber(t.key(prefixUnswept, e.pack, 0), t.index)
+	}
+	for _, e := range byPack[packed:] {
+		t.release(e)
 	}
 	return placed
 }
@@ -187,13 +204,22 @@ func (t *Txn) MarkSwept(sweep *Sweep) {
 	}
 }
 
-// UsesPack reports whether a pack is referred to, or will be freed by a sweep.
+// UsesPack reports whether a pack or a bundle is referred to, or will be freed by a sweep.
 func (t *Txn) UsesPack(pack uint64) bool {
+	if IsBundle(pack) {
+		return t.FilledBytes(pack) > 0
+	}
 	if unswept := t.number(Key(prefixUnswept, pack, 0)) != 0; unswept {
 		return true
 	}
 	live := t.overlapping(nil /* buf */, prefixLive, Range{File: pack, First: 0, End: maxPackBlocks})
 	return len(live) > 0
+}
+
+// Locate returns the object that holds one of the plan's blocks, and the offset there in bytes.
+func (p *Plan) Locate(block uint64) (object, off uint64) {
+	i := sort.Search(len(p.places), func(i int) bool { return p.places[i].end > block })
+	return p.places[i].object, p.places[i].offsetOf(block)
 }
 
 // CopyHome returns the writes that copy the plan's intact blocks from packs to the home object, and

@@ -38,12 +38,11 @@ type plannedPatch struct {
 	record []byte
 }
 
-// Plan returns the plan for reading span, which must be short. packed is File.Packed, or true if
-// that is not known.
-func (t *Txn) Plan(span Range, packed bool) *Plan {
+// Plan returns the plan for reading span, which must be short.
+func (t *Txn) Plan(span Range) *Plan {
 	plan := planPool.Get().(*Plan)
 	plan.Range = span
-	plan.places = t.appendPlaces(plan.places[:0], packed, span)
+	plan.places = t.appendPlaces(plan.places[:0], span)
 	plan.patches = plan.patches[:0]
 	plan.blocks = append(plan.blocks[:0], make([]block, span.Blocks())...)
 

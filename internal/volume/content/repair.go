@@ -59,7 +59,7 @@ type Outcome struct {
 // Take compares the blocks from another replica with this replica's records, and adds a write to
 // Ops for each that matches. The blocks remain missing, if they were, until ClearMissing is called.
 func (t *Txn) Take(answer *Blocks) (outcome Outcome) {
-	plan := t.Plan(answer.Range, true /* packed */)
+	plan := t.Plan(answer.Range)
 	for _, where := range plan.places {
 		for block := where.first; block < where.end; block++ {
 			i := block - plan.First
@@ -96,7 +96,7 @@ func (t *Txn) Take(answer *Blocks) (outcome Outcome) {
 func LoadMissing(records store.Reader) (uint64, error) {
 	var t Txn
 	t.records.Reset(records)
-	missing := t.number(Key(prefixCount, 0, 0))
+	missing := t.number(Key(prefixCount, 0, countMissing))
 	return missing, t.Err()
 }
 
@@ -109,7 +109,7 @@ func (t *Txn) ClearMissing(span Range) {
 	received := t.cut(nil /* buf */, prefixMissing, span)
 	if blocks := totalBlocks(received); blocks > 0 {
 		t.Missing -= blocks
-		t.setNumber(Key(prefixCount, 0, 0), t.Missing)
+		t.setNumber(Key(prefixCount, 0, countMissing), t.Missing)
 	}
 }
 
@@ -120,7 +120,7 @@ func (t *Txn) markMissing(span Range) {
 
 	t.addExtent(prefixMissing, span.File, extent{first: span.First, end: span.End})
 	t.Missing += span.Blocks()
-	t.setNumber(Key(prefixCount, 0, 0), t.Missing)
+	t.setNumber(Key(prefixCount, 0, countMissing), t.Missing)
 }
 
 // NextMissing returns missing ranges that follow the given range, with at most the given number of

@@ -61,6 +61,8 @@ type Txn struct {
 	Patched bool
 	// Sums may be set after Begin, to the checksums of data that is about to be written.
 	Sums Sums
+	// Bundles may be set after Begin, to let small files share objects.
+	Bundles bool
 
 	records store.Overlay
 	packs   Packs

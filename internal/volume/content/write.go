@@ -13,6 +13,7 @@ func (t *Txn) Write(file *File, off uint64, data, bulk []byte) {
 	if wholeBytes := uint64(len(data)) / BlockBytes * BlockBytes; wholeBytes > 0 {
 		t.writeBlocks(file, off/BlockBytes, data[:wholeBytes], bulk)
 		off += wholeBytes
+		file.Size = max(file.Size, off)
 		data = data[wholeBytes:]
 	}
 
@@ -22,25 +23,23 @@ func (t *Txn) Write(file *File, off uint64, data, bulk []byte) {
 }
 
 // writeBlocks writes whole blocks. first is the number of the first block, and bulk is the part of
-// the entry that the log stores in a pack, or nil.
+// the entry that the log stores in a pack, or nil. The caller extends the file.
 func (t *Txn) writeBlocks(file *File, first uint64, data, bulk []byte) {
 	span := Range{File: file.ID, First: first, End: first + uint64(len(data))/BlockBytes}
 	occupied := t.renew(file, span, func(block uint64) uint32 {
 		start := (block - first) * BlockBytes
 		return t.Sums.of(data[start : start+BlockBytes])
 	})
-	file.Size = max(file.Size, span.End*BlockBytes)
 
 	// Blocks that the log has stored in a pack are not written again.
 	if offInBulk, ok := OffsetIn(bulk, data); ok && offInBulk%BlockBytes == 0 {
 		// The flag is replicated, so it is set whether or not this replica's log has a pack.
-		wasPacked := file.Packed
 		file.Packed = true
 
 		if pack, bulkOff, ok := t.packs.Locate(t.index); ok {
 			offInPack := uint64(bulkOff + int64(offInBulk))
 			inPack := extent{first: span.First, end: span.End, pack: pack, packBlock: offInPack / BlockBytes}
-			t.placeInPack(span, inPack, data, occupied, wasPacked)
+			t.placeInPack(span, inPack, data, occupied)
 			return
 		}
 	}
@@ -77,7 +76,7 @@ func (t *Txn) writePart(file *File, off uint64, data []byte) {
 		record.sums[i] ^= sumAt(offInBlock, data) ^ zeroSum
 		record.versions[i] = t.index
 		t.putChunk(file.ID, chunkNum, &record)
-		where := t.places(file.Packed, Range{File: file.ID, First: block, End: block + 1})[0]
+		where := t.places(Range{File: file.ID, First: block, End: block + 1})[0]
 		t.write(where.object, where.off+offInBlock, data)
 	default:
 		// A new checksum would need the rest of the block, and Apply never reads file data.
@@ -182,7 +181,7 @@ func (t *Txn) Allocate(file *File, off, end uint64) {
 	if blocks > 0 {
 		for _, gap := range gaps(span, t.allocated(file, span)) {
 			t.addExtent(PrefixAllocated, file.ID, extent{first: gap.First, end: gap.End})
-			t.reserve(gap, file.Packed)
+			t.reserve(gap)
 		}
 	}
 
@@ -191,10 +190,9 @@ func (t *Txn) Allocate(file *File, off, end uint64) {
 	file.Size = max(file.Size, end)
 }
 
-// reserve reserves the host's space for the blocks of span that are not in packs. packed is
-// File.Packed, or true if that is not known.
-func (t *Txn) reserve(span Range, packed bool) {
-	for _, where := range t.places(packed, span) {
+// reserve reserves the host's space for the blocks of span that are not in packs.
+func (t *Txn) reserve(span Range) {
+	for _, where := range t.places(span) {
 		if where.object == span.File {
 			t.opBlocks(opAllocate, Range{File: span.File, First: where.first, End: where.end})
 		}
@@ -311,9 +309,7 @@ func (t *Txn) drop(file *File, span Range) {
 	}
 
 	t.ClearMissing(span) // A hole need not be fetched.
-	if file.Packed {
-		t.unplace(span)
-	}
+	t.unplace(span)
 }
 
 // dropInChunk turns the blocks of span that lie in one chunk into holes.

@@ -183,13 +183,10 @@ func (fd *Files) planRead(parts []readPart, inode *schema.Inode, first, end uint
 	if !inode.Mapped && inode.IsCurrent() {
 		// Each block is at its own offset in the file's storage.
 		span := content.Range{File: uint64(inode.Ino), First: first, End: end}
-		parts = append(parts, readPart{first: first, plan: fd.tx.Blocks.Plan(span, inode.Packed)})
+		parts = append(parts, readPart{first: first, plan: fd.tx.Blocks.Plan(span)})
 	} else {
 		for extent := range fd.eachExtent(inode, first, end) {
-			// inode.Packed says nothing of another file's storage, and may be out of date in a
-			// snapshot.
-			maybePacked := inode.Packed || extent.File != inode.Ino || !inode.IsCurrent()
-			plan := fd.tx.Blocks.Plan(extent.Stored(), maybePacked)
+			plan := fd.tx.Blocks.Plan(extent.Stored())
 			parts = append(parts, readPart{first: extent.First, plan: plan, patch: extent.Patch})
 		}
 	}
@@ -266,7 +263,7 @@ func (bl *Blocks) tryBlocks(
 ) (plan *content.Plan, faults content.Faults, steady bool, err error) {
 	var mark uint64
 	err = bl.ViewBlocks(func(records *content.Txn) {
-		plan = records.Plan(span, true /* packed */)
+		plan = records.Plan(span)
 		mark = bl.base.ChangeMark()
 	})
 	if err != nil {

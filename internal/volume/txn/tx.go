@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 
+	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/base/invariants"
 	"holdfast/internal/storage/store"
 	"holdfast/internal/volume/content"
@@ -154,6 +155,7 @@ func (tx *Tx) BeginApply(base *Base, index uint64, stamp int64, entry []byte) {
 	tx.Store = &tx.applyStore
 	tx.Records.Reset(tx.Store)
 	tx.Blocks.Begin(tx.Store, base.Packs, index, base.Missing.Load())
+	tx.Blocks.Bundles = base.State.Version >= clusterversion.Bundles
 
 	tx.Base = base
 	tx.Writable = true
