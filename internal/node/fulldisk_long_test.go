@@ -3,33 +3,62 @@
 package node_test
 
 import (
-	"os/exec"
+	"errors"
+	"os"
 	"path/filepath"
 	"testing"
 
+	"golang.org/x/sys/unix"
+
+	"holdfast/internal/storage/vfs/vfstest"
 	"holdfast/test/nodetest"
 )
 
 // TestFullFileSystems runs the tests of full disks on real file systems and in real time, in which
 // clients can outrun checkpoints and compactions.
 func TestFullFileSystems(t *testing.T) {
-	for kind, mkfs := range map[string]string{"ext4": "-m 0", "xfs": ""} {
+	for _, kind := range vfstest.Kinds() {
 		newOptions := func(t *testing.T) nodetest.Options {
-			const script = `umount "$1" && truncate -s 420M "$2" && mkfs.$3 -q $4 "$2" && ` +
-				`mount -o loop "$2" "$1" && rm -rf "$1"/lost+found`
+			replace := tmpfsReplacer(t, kind)
 			options := fullOptions()
-			images := t.TempDir()
-			options.Prepare = func(n *nodetest.Node) {
-				image := filepath.Join(images, n.Name)
-				create := exec.Command("sh", "-c", script, "sh", n.Dir, image, kind, mkfs)
-				if out, err := create.CombinedOutput(); err != nil {
-					t.Fatalf("create a file system, which needs e2fsprogs and xfsprogs: %v: %s", err, out)
-				}
-			}
+			options.Prepare = func(n *nodetest.Node) { replace(n.Dir) }
 			return options
 		}
 
 		t.Run(kind+"/clients", func(t *testing.T) { testLifeOnFullDisks(t, newOptions(t), 2) })
 		t.Run(kind+"/another program", func(t *testing.T) { testLastByte(t, newOptions(t)) })
+		if vfstest.CopiesOnWrite(kind) {
+			t.Run(kind+"/restart", func(t *testing.T) { testFullToTheBrim(t, newOptions(t)) })
+		}
+	}
+}
+
+// tmpfsReplacer returns a function that replaces a node's tmpfs with a small file system of the
+// given type. It must be called before the cluster is created, so that it cleans up last.
+func tmpfsReplacer(t *testing.T, kind string) func(dir string) {
+	size := int64(420 << 20)
+	if vfstest.CopiesOnWrite(kind) {
+		size = 720 << 20 // they keep more for themselves
+	}
+
+	files := t.TempDir()
+	var images []vfstest.Image
+	t.Cleanup(func() {
+		for _, image := range images {
+			if err := image.Release(); err != nil {
+				t.Error(err)
+			}
+		}
+	})
+
+	return func(dir string) {
+		image := vfstest.Image{Kind: kind, File: filepath.Join(files, filepath.Base(dir)), Dir: dir}
+		unmountErr := unix.Unmount(dir, 0)
+		createErr := image.Create(size)
+		removeErr := os.RemoveAll(filepath.Join(dir, "lost+found"))
+		if err := errors.Join(unmountErr, createErr, removeErr); err != nil {
+			t.Fatalf("create a file system: %v", err)
+		}
+		images = append(images, image)
 	}
 }

@@ -19,6 +19,7 @@ import (
 	"holdfast/internal/wire/nfsclient"
 	"holdfast/internal/wire/nfsstatus"
 	"holdfast/test/nodetest"
+	"holdfast/test/seed"
 )
 
 // fill has several clients write files of the given size until each gets a no-space error. It
@@ -316,10 +317,11 @@ func TestLogsShareDisk(t *testing.T) {
 // takeAll writes a file to each disk until the disk is full, as another program might.
 func (c *testCluster) takeAll(name string) {
 	c.T.Helper()
+	noise := seed.Bytes(c.T, 128<<10) // a file system may compress
 	for _, n := range c.Nodes {
 		file, err := os.Create(filepath.Join(n.Dir, name))
 		for err == nil {
-			_, err = file.Write(make([]byte, 64<<10))
+			_, err = file.Write(noise)
 		}
 		err = errors.Join(file.Close(), err)
 		if !errors.Is(err, unix.ENOSPC) {
@@ -328,44 +330,46 @@ func (c *testCluster) takeAll(name string) {
 	}
 }
 
-// TestFullToTheBrim has another program fill all disks twice, so that the ballast is used up, and
-// then starts all nodes on full disks. Clients can still remove files.
 func TestFullToTheBrim(t *testing.T) {
-	nodetest.Run(t, func(t *testing.T) {
-		c := newCluster(t, nodetest.Options{Tmpfs: "size=200m"}).startAll()
-		client := c.Mount("4.1", "/data")
+	nodetest.Run(t, func(t *testing.T) { testFullToTheBrim(t, nodetest.Options{Tmpfs: "size=200m"}) })
+}
+
+// testFullToTheBrim has another program fill all disks twice, so that the ballast is used up, and
+// then starts all nodes on full disks. Clients can still remove files.
+func testFullToTheBrim(t *testing.T, options nodetest.Options) {
+	c := newCluster(t, options).startAll()
+	client := c.Mount("4.1", "/data")
+	for i := range 10 {
+		c.MustWrite(client, fmt.Sprint("old", i), make([]byte, 1<<20))
+	}
+	c.awaitBallast()
+	overwrite := func() {
+		t.Helper()
 		for i := range 10 {
-			c.MustWrite(client, fmt.Sprint("old", i), make([]byte, 1<<20))
+			c.MustWrite(client, fmt.Sprint("old", i), bytes.Repeat([]byte{1}, 1<<20))
 		}
-		c.awaitBallast()
-		overwrite := func() {
-			t.Helper()
-			for i := range 10 {
-				c.MustWrite(client, fmt.Sprint("old", i), bytes.Repeat([]byte{1}, 1<<20))
-			}
-		}
+	}
 
-		c.takeAll("stolen-1")
-		overwrite()
-		c.takeAll("stolen-2")
+	c.takeAll("stolen-1")
+	overwrite()
+	c.takeAll("stolen-2")
 
-		for _, n := range c.Nodes {
-			_ = c.Stop(n) // it reports the failed write
+	for _, n := range c.Nodes {
+		_ = c.Stop(n) // it reports the failed write
+	}
+	c.Start(c.Nodes...)
+	for i := range 10 {
+		if err := client.Remove(c.Context(), client.Root(), fmt.Sprint("old", i)); err != nil {
+			t.Fatalf("remove a file on a full disk: %v", err)
 		}
-		c.Start(c.Nodes...)
-		for i := range 10 {
-			if err := client.Remove(c.Context(), client.Root(), fmt.Sprint("old", i)); err != nil {
-				t.Fatalf("remove a file on a full disk: %v", err)
-			}
-		}
-		c.allRun()
+	}
+	c.allRun()
 
-		for _, n := range c.Nodes {
-			give(t, n.Dir)
-		}
-		c.awaitRoom(client, "new", 1<<20)
-		c.ExpectEqualReplicas()
-	})
+	for _, n := range c.Nodes {
+		give(t, n.Dir)
+	}
+	c.awaitRoom(client, "new", 1<<20)
+	c.ExpectEqualReplicas()
 }
 
 // TestDeleteOnFullDisk deletes a volume after another program has filled all disks, including the

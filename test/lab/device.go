@@ -92,6 +92,24 @@ func (d *Disk) Throttle(rate int64) error {
 // CutPower stops the file system at once. Whatever it has not sent to its device is lost, including
 // the end of its journal. Remount brings it back.
 func (d *Disk) CutPower() error {
+	switch d.image.Kind {
+	case "btrfs":
+		// Few kernels can shut Btrfs down, so its device fails, and loses its cache too.
+		return d.below.CutPower()
+	case "zfs":
+		// A pool whose device fails hangs until the machine restarts. So the processes that use it
+		// are killed, and an atomic copy of the device is kept for Remount.
+		const script = `fuser -s -k -M -m "$0"; cp --reflink=always "$1" "$2"`
+		return run("sh", "-c", script, d.Dir, d.image.File, d.image.File+cutSuffix)
+	default:
+		return d.shutDown()
+	}
+}
+
+// cutSuffix names the copy of an image as it was at a power cut.
+const cutSuffix = ".cut"
+
+func (d *Disk) shutDown() error {
 	const (
 		shutdown   = 0x8004587d // FS_IOC_SHUTDOWN, the same for ext4 and XFS
 		noLogFlush = 2
@@ -111,14 +129,24 @@ func (d *Disk) CutPower() error {
 
 // Remount unmounts the disk, which empties its page cache, and mounts it again.
 func (d *Disk) Remount() error {
-	if err := run("umount", d.Dir); err != nil {
+	if err := d.image.Unmount(); err != nil {
 		return err
 	}
 
 	// Mounting would return the old file system if another mount namespace had a copy of the mount.
 	const awaitDetach = `while [ -n "$(losetup -j "$0")" ]; do sleep .1; done`
-	if err := run("timeout", "120", "sh", "-c", awaitDetach, d.image); err != nil {
-		return fmt.Errorf("%s is still mounted in another namespace: %w", d.image, err)
+	if err := run("timeout", "120", "sh", "-c", awaitDetach, d.image.File); err != nil {
+		return fmt.Errorf("%s is still mounted in another namespace: %w", d.image.File, err)
 	}
-	return run("mount", "-o", "loop", d.image, d.Dir)
+
+	if d.below != nil {
+		if err := d.below.Remount(); err != nil {
+			return err
+		}
+	}
+	err := os.Rename(d.image.File+cutSuffix, d.image.File)
+	if err != nil && !errors.Is(err, os.ErrNotExist) {
+		return err
+	}
+	return d.image.Mount()
 }

@@ -13,6 +13,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"holdfast/internal/storage/vfs/vfstest"
 )
 
 // Disk is a small, separate file system that can be filled or frozen. It is backed by a sparse
@@ -22,37 +24,35 @@ type Disk struct {
 	Dir string
 
 	lab   *Lab
-	image string
+	image vfstest.Image
+	below *Disk     // the disk that holds the image, or nil; see CutPower
 	guard io.Closer // see startGuard
 }
 
 // AddDisk creates an ext4 file system of the given size and mounts it in the lab's directory.
 func (l *Lab) AddDisk(name string, size int64) (*Disk, error) { return l.AddDiskOf("ext4", name, size) }
 
-// AddDiskOf is like AddDisk for a file system of the given type, ext4 or xfs.
+// AddDiskOf is like AddDisk for a file system of the given type: ext4, xfs, btrfs or zfs.
 func (l *Lab) AddDiskOf(kind, name string, size int64) (*Disk, error) {
-	disk := &Disk{Dir: filepath.Join(l.Dir, name), lab: l, image: filepath.Join(l.Dir, name+".img")}
-	image, err := os.Create(disk.image)
+	disk := &Disk{Dir: filepath.Join(l.Dir, name), lab: l}
+	disk.image = vfstest.Image{Kind: kind, File: disk.Dir + ".img", Dir: disk.Dir}
+	err := os.Mkdir(disk.Dir, 0o755)
 	if err != nil {
 		return nil, err
 	}
-	if err := errors.Join(image.Truncate(size), image.Close(), os.Mkdir(disk.Dir, 0o755)); err != nil {
-		return nil, err
+
+	if vfstest.CopiesOnWrite(kind) {
+		disk.below, err = l.AddDiskOf("xfs", name+"-below", 2*size)
+		if err != nil {
+			return nil, err
+		}
+		disk.image.File = filepath.Join(disk.below.Dir, "image")
 	}
 
-	flags := []string{"-q", "-f"}
-	if kind == "ext4" {
-		// With lazy initialization, the kernel would write the inode tables during the test.
-		flags = []string{"-q", "-F", "-m", "0", "-E", "lazy_itable_init=0,lazy_journal_init=0"}
-	}
-	if err := run("mkfs."+kind, append(flags, disk.image)...); err != nil {
+	if err := disk.image.Create(size); err != nil {
 		return nil, err
 	}
-
-	if err := run("mount", "-o", "loop", disk.image, disk.Dir); err != nil {
-		return nil, err
-	}
-	l.onClose(func() error { return errors.Join(disk.Thaw(), disk.guard.Close(), run("umount", disk.Dir)) })
+	l.onClose(func() error { return errors.Join(disk.Thaw(), disk.guard.Close(), disk.image.Unmount()) })
 	if disk.guard, err = startGuard(disk.Dir); err != nil {
 		return nil, err
 	}

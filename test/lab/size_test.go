@@ -27,6 +27,7 @@ import (
 	"holdfast/internal/cli/demo"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/storage/store/diskstore"
+	"holdfast/internal/storage/vfs/vfstest"
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/schema"
 	"holdfast/internal/wire/nfsclient"
@@ -228,9 +229,8 @@ func (s *scribbler) verify(t *testing.T) (written int64) {
 // TestPowerCuts cuts the power of all nodes at once, on file systems that lose what was not
 // flushed. No acknowledged byte is lost, and no block is left with the wrong checksum.
 func TestPowerCuts(t *testing.T) {
-	for _, kind := range []string{"ext4", "xfs"} {
+	for _, kind := range vfstest.Kinds() {
 		t.Run(kind, func(t *testing.T) {
-			needPrograms(t, "mkfs."+kind)
 			cluster := startLocal(t, 3, kind, 4<<30)
 			cluster.createVolume()
 			nfs := cluster.mount()
