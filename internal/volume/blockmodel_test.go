@@ -116,9 +116,10 @@ type logged struct {
 // site is a replica whose log has packs.
 type site struct {
 	*harness
-	mem   *strictStore
-	packs *testPacks
-	log   []logged // log[i] is entry i+1
+	mem          *strictStore
+	packs        *testPacks
+	log          []logged      // log[i] is entry i+1
+	defragmenter *Defragmenter // see defragmentStep
 }
 
 func newSite(t testing.TB) *site {
@@ -287,6 +288,7 @@ func (s *site) sweep() {
 // crash cuts the power, and recovers to the index that the metadata has kept.
 func (s *site) crash(rnd *rand.Rand) {
 	s.t.Helper()
+	s.defragmenter = nil
 	s.mem.Crash(rnd)
 	s.mem.reserved = maps.Clone(s.mem.synced)
 

@@ -206,7 +206,7 @@ func TestSweepLeavesTheLengthAlone(t *testing.T) {
 
 	const bundle = 0xc000_0000_0000_0000
 	check(t, disk.WriteObject(bundle, 0, noise(1, 2*content.BlockBytes)))
-	check(t, content.SweepBundles(disk, []content.Range{{File: bundle, First: 1, End: 5}}))
+	check(t, content.SweepBundles(t.Context(), disk, []content.Range{{File: bundle, First: 1, End: 5}}))
 	if length, err := disk.ObjectLength(bundle); length != 2*content.BlockBytes || err != nil {
 		t.Errorf("got the length %d and %v, want 2 blocks", length, err)
 	}

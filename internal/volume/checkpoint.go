@@ -163,7 +163,7 @@ func (v *Volume) sweepBundles(ctx context.Context, index uint64) error {
 		return err
 	}
 
-	if err := content.SweepBundles(v.base.Store, unused); err != nil {
+	if err := content.SweepBundles(ctx, v.base.Store, unused); err != nil {
 		return err
 	}
 	return v.markFreed(ctx, unused)

@@ -169,6 +169,9 @@ func TestFilesMatchModel(t *testing.T) {
 			crashes := seed%2 == 1
 			for range 250 {
 				changed := model.step()
+				if seed%3 == 0 || seed%8 == 1 {
+					model.defragmentStep()
+				}
 				model.compare(model.site, changed)
 
 				switch choice := model.rnd.IntN(40); {
@@ -189,6 +192,7 @@ func TestFilesMatchModel(t *testing.T) {
 				}
 			}
 
+			model.defragment()
 			model.sweep()
 			stored := model.compareAll(model.site)
 			if host := model.hostBytes(); !crashes && host != stored {
@@ -257,6 +261,9 @@ func runSnapshotModel(t *testing.T, seed uint64, unshared bool) {
 	for _, node := range []*site{model.site, model.mirror, follower} {
 		model.tune(node, records)
 	}
+	if seed%3 != 2 {
+		model.upgrade()
+	}
 
 	for _, pathname := range []string{"/one", "/two"} {
 		model.datasets = append(model.datasets, &modelDataset{
@@ -269,6 +276,7 @@ func runSnapshotModel(t *testing.T, seed uint64, unshared bool) {
 	deferred := 0
 	for i := range 500 {
 		model.change()
+		model.defragmentStep()
 		if unshared {
 			deferred += model.mappedFiles()
 		}
@@ -292,6 +300,7 @@ func runSnapshotModel(t *testing.T, seed uint64, unshared bool) {
 		}
 	}
 
+	model.defragment()
 	model.compare(model.site)
 	if unshared {
 		model.settle()

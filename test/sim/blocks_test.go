@@ -67,11 +67,11 @@ func TestDamagedBlocks(t *testing.T) {
 	}
 
 	t.Logf("%d faults, %d repaired reads (%d in vain), %d fetched blocks, %d resumed snapshots, "+
-		"%d void runs (%d by appends)",
-		damaged, sum.ReadRepairs, sum.Unrepaired, sum.Fetched, sum.Resumed, sum.Void, sum.LostAppends)
-	rarest := min(damaged, sum.ReadRepairs, sum.Fetched, sum.Resumed, sum.Packed, sum.Folds)
+		"%d defragmented blocks, %d void runs (%d by appends)",
+		damaged, sum.ReadRepairs, sum.Unrepaired, sum.Fetched, sum.Resumed, sum.Defragmented, sum.Void, sum.LostAppends)
+	rarest := min(damaged, sum.ReadRepairs, sum.Fetched, sum.Resumed, sum.Packed, sum.Defragmented, sum.Folds)
 	if rarest == 0 || sum.Void > int(seeds) {
-		t.Errorf("got %d faults and %+v; want some faults, ReadRepairs, Fetched, Resumed, Packed and Folds, "+
-			"and Void at most %d", damaged, sum, seeds)
+		t.Errorf("got %d faults and %+v; want some faults, ReadRepairs, Fetched, Resumed, Packed, "+
+			"Defragmented and Folds, and Void at most %d", damaged, sum, seeds)
 	}
 }

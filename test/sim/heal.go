@@ -66,15 +66,16 @@ func newHealer(server *serverProcess) *healer {
 	}
 
 	healer.Healer = heal.New(heal.Config{
-		Volume:        server.volume,
-		Blocks:        healedBlocks{server.volume.Blocks, healer},
-		Owner:         healer,
-		FS:            server.node.store.healFiles,
-		File:          "scrub.json",
-		Log:           quiet,
-		Scheduler:     &healer.tasks,
-		ScrubInterval: time.Duration(scarredInterval * taskSpeed),
-		OnLost:        healer.lost,
+		Volume:             server.volume,
+		Blocks:             healedBlocks{server.volume.Blocks, healer},
+		Owner:              healer,
+		FS:                 server.node.store.healFiles,
+		File:               "scrub.json",
+		Log:                quiet,
+		Scheduler:          &healer.tasks,
+		ScrubInterval:      time.Duration(scarredInterval * taskSpeed),
+		DefragmentInterval: time.Duration(healInterval * taskSpeed),
+		OnLost:             healer.lost,
 	})
 	return healer
 }
@@ -126,6 +127,30 @@ func (h *healer) HasSpace() bool {
 	size := min(h.server.volume.Blocks.Missing(), 3*rebuildBlocks*content.BlockBytes)
 	disk := h.server.node.shared
 	return disk == nil || disk.room(size, size/content.BlockBytes)
+}
+
+func (h *healer) MayDefragment() bool {
+	const copiedBytes = 256 << 10 // the files of a simulation are small
+	disk := h.server.node.shared
+	hasSpace := disk == nil || disk.room(copiedBytes, 1)
+	return hasSpace && h.server.volume.CanDefragment()
+}
+
+func (h *healer) NewDefragmenter(since uint64, from volume.DefragmentPosition) heal.Defragmenter {
+	return slowDefragmenter{h.server.volume.NewDefragmenter(since, from), h}
+}
+
+// slowDefragmenter lets entries and faults fall between the copying of blocks and their move.
+type slowDefragmenter struct {
+	*volume.Defragmenter
+	healer *healer
+}
+
+func (d slowDefragmenter) Step(ctx context.Context) (volume.DefragmentStep, error) {
+	d.healer.useDisk(20 * msec)
+	step, err := d.Defragmenter.Step(ctx)
+	d.healer.server.world.stats.Defragmented += int(step.MovedBytes / content.BlockBytes)
+	return step, err
 }
 
 // Propose divides an entry of folds, each of which stands alone, because the simulated log takes

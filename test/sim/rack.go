@@ -152,6 +152,7 @@ func (s *Stats) add(other *Stats) {
 	s.Snapshots += other.Snapshots
 	s.Refused += other.Refused
 	s.FullWaits += other.FullWaits
+	s.Defragmented += other.Defragmented
 	s.Packed += other.Packed
 	s.Fetched += other.Fetched
 	s.Folds += other.Folds

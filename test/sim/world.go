@@ -71,6 +71,7 @@ type Stats struct {
 	Unknown       int // histories that the checker gave up on
 	Checks        int // comparisons of all replicas
 	Resumed       int // snapshots that continued an interrupted one
+	Defragmented  int // blocks that a replica has defragmented
 	Packed        int // writes that a replica left in a pack
 	Folds         int // proposed
 	Fetched       int // blocks received from another replica

@@ -1,7 +1,7 @@
 // Package heal keeps the file data of one replica whole. It repairs damaged blocks from other
-// replicas, fetches the blocks that a Raft snapshot left out, scrubs the disk, and on the leader
-// folds patches and gives adopted blocks their checksums. internal/volume/content/DESIGN.md
-// explains why these are safe while the volume is in use.
+// replicas, fetches the blocks that a Raft snapshot left out, scrubs and defragments the disk, and
+// on the leader folds patches and gives adopted blocks their checksums.
+// internal/volume/content/DESIGN.md explains why these are safe while the volume is in use.
 package heal
 
 import (
@@ -49,6 +49,10 @@ type Owner interface {
 	Rates() (scrub, rebuild uint64)
 	// HasSpace reports whether the disk can take more of the missing data.
 	HasSpace() bool
+	// MayDefragment reports whether the volume and its disk allow defragmentation now. It must not
+	// wait for the disk.
+	MayDefragment() bool
+	NewDefragmenter(since uint64, from volume.DefragmentPosition) Defragmenter
 	// Changed is called when a rebuild has ended.
 	Changed()
 	// Event records an event.
@@ -90,18 +94,19 @@ type Config struct {
 	File string
 	Log  *slog.Logger
 
-	// The remaining fields are optional. Scheduler replaces the Go runtime, and ScrubInterval
-	// overrides the constant of the same name. OnLost is called whenever blocks are given up.
-	Scheduler     Scheduler
-	ScrubInterval time.Duration
-	OnLost        func(ranges []content.Range)
+	// The remaining fields are optional. Scheduler replaces the Go runtime, and the intervals
+	// override the constants of the same names. OnLost is called whenever blocks are given up.
+	Scheduler          Scheduler
+	ScrubInterval      time.Duration
+	DefragmentInterval time.Duration
+	OnLost             func(ranges []content.Range)
 }
 
 // Healer looks after one replica. It is safe for concurrent use.
 type Healer struct {
 	Config
-	started                         time.Time
-	rebuilds, scrubs, folds, chores signal
+	started                                time.Time
+	rebuilds, scrubs, folds, moves, chores signal
 
 	// unobtainableBytes is the number of missing bytes that no replica could supply in the last
 	// pass of the rebuild.
@@ -144,6 +149,7 @@ func New(cfg Config) *Healer {
 		rebuilds:       make(signal, 1),
 		scrubs:         make(signal, 1),
 		folds:          make(signal, 1),
+		moves:          make(signal, 1),
 		chores:         make(signal, 1),
 	}
 	h.load()
@@ -169,6 +175,7 @@ func (h *Healer) Workers(ctx context.Context) []func() {
 		func() { h.serve(ctx, "the scrub", h.scrubs, h.scrub) },
 		func() { h.serve(ctx, "the merging of partial blocks", h.folds, h.fold) },
 		func() { h.serve(ctx, "the repair", h.chores, h.tidy) },
+		func() { h.serve(ctx, "the defragmentation", h.moves, h.defragment) },
 	}
 }
 
@@ -242,6 +249,10 @@ func (h *Healer) Tick() {
 		}
 	}
 
+	if h.defragmentDueLocked(now) {
+		h.moves.send()
+	}
+
 	repairsDue := retryDue || len(h.suspectRanges) > 0
 	unrecorded := h.stateDirty || h.unreportedBlocks > 0 || h.repairsUnsynced.Load()
 	if repairsDue || unrecorded {
@@ -264,6 +275,7 @@ func (h *Healer) BeforeInstall() {
 	if h.Volume.Applied() == 0 {
 		h.state.Began = time.Time{}
 		h.state.Scrubbed = time.Time{}
+		h.state.Defragmentation = defragmentation{}
 	}
 }
 

@@ -93,6 +93,12 @@ func (r *testReplica) Changed()                       {}
 func (r *testReplica) Event(string)                   {}
 func (r *testReplica) Fail(err error)                 { panic(err) }
 
+func (r *testReplica) MayDefragment() bool { return r.Volume.CanDefragment() }
+
+func (r *testReplica) NewDefragmenter(since uint64, from volume.DefragmentPosition) Defragmenter {
+	return r.Volume.NewDefragmenter(since, from)
+}
+
 // open gives the replica a new healer for v. Its disk stays, as in a restart.
 func (r *testReplica) open(v *volume.Volume) {
 	r.Volume = v

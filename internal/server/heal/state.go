@@ -31,6 +31,8 @@ type state struct {
 	Lost  []content.Range   `json:"lost,omitempty"`
 	Paths map[uint64]string `json:"paths,omitempty"`
 
+	Defragmentation defragmentation `json:"defragmentation,omitzero"`
+
 	sealAt time.Time // the earliest time of the next search for unsealed blocks
 }
 

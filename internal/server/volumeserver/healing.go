@@ -141,6 +141,19 @@ func (o *healOwner) IsServing() bool { return o.isServing() }
 // HasSpace implements heal.Owner.
 func (o *healOwner) HasSpace() bool { return o.intake.mayFetch() }
 
+// MayDefragment implements heal.Owner. The copies must not take space that clients are about to
+// need.
+func (o *healOwner) MayDefragment() bool {
+	own := o.intake.space.own.Load()
+	hasSpace := !own.Below && own.Free > own.Reserve+4*volume.DefragmentBytes
+	return hasSpace && o.volume.CanDefragment()
+}
+
+// NewDefragmenter implements heal.Owner.
+func (o *healOwner) NewDefragmenter(since uint64, from volume.DefragmentPosition) heal.Defragmenter {
+	return o.volume.NewDefragmenter(since, from)
+}
+
 // Changed tells the leader and the node's watchers that a rebuild has ended.
 func (o *healOwner) Changed() {
 	o.reporter.send()

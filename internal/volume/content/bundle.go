@@ -1,6 +1,7 @@
 package content
 
 import (
+	"context"
 	"encoding/binary"
 
 	"holdfast/internal/storage/store"
@@ -177,8 +178,12 @@ func ScanFreed(records Scanner, fn func(freed Freed) bool) error {
 // SweepBundles gives the space of unused ranges back to the host. They must come from ScanFreed, in
 // order, and a checkpoint must cover them. Entries may be applied meanwhile. The caller then syncs
 // the objects and calls MarkFreed.
-func SweepBundles(objects store.Store, unused []Range) error {
+func SweepBundles(ctx context.Context, objects store.Store, unused []Range) error {
 	for len(unused) > 0 {
+		if err := ctx.Err(); err != nil {
+			return err
+		}
+
 		count := 1
 		for count < len(unused) && unused[count].File == unused[0].File {
 			count++

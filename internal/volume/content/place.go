@@ -207,7 +207,8 @@ func (t *Txn) MarkSwept(sweep *Sweep) {
 // UsesPack reports whether a pack or a bundle is referred to, or will be freed by a sweep.
 func (t *Txn) UsesPack(pack uint64) bool {
 	if IsBundle(pack) {
-		return t.FilledBytes(pack) > 0
+		// A Move may be writing beyond the end of its series, and tidies up there itself.
+		return seriesOf(pack) == movedSeries || t.FilledBytes(pack) > 0
 	}
 	if unswept := t.number(Key(prefixUnswept, pack, 0)) != 0; unswept {
 		return true

@@ -53,9 +53,22 @@ func (tx *Tx) Postpone(ops []content.Op) {
 	if len(ops) == 0 {
 		return
 	}
-	base := tx.Base
-	base.NoteChanges(ops)
+	tx.Base.NoteChanges(ops)
+	tx.Base.postpone(ops, tx.Index)
+}
 
+// PostponeLocal adds changes that no reader can notice to the backlog, ahead of those of the next
+// entry. It returns the index for WriteBacklog, and needs a View within BetweenEntries.
+func (base *Base) PostponeLocal(ops []content.Op) (index uint64) {
+	// With the applied index, the changes would set the next checkpoint back behind the last.
+	index = base.State.Applied + 1
+	if len(ops) > 0 {
+		base.postpone(ops, index)
+	}
+	return index
+}
+
+func (base *Base) postpone(ops []content.Op, index uint64) {
 	pending := &base.backlog
 	pending.mu.Lock()
 	defer pending.mu.Unlock()
@@ -65,7 +78,7 @@ func (tx *Tx) Postpone(ops []content.Op) {
 		pending.changes = slices.Grow(pending.changes, spare)
 	}
 	for _, op := range ops {
-		change := objectChange{op: op, index: tx.Index, loggedBefore: base.State.Logged}
+		change := objectChange{op: op, index: index, loggedBefore: base.State.Logged}
 		pending.changes = append(pending.changes, change)
 	}
 	pending.oldest.Store(pending.changes[0].index)

@@ -59,6 +59,8 @@ func (base *Base) CommitLocal(batch *store.Batch, missing uint64) error {
 	base.mu.Lock()
 	defer base.mu.Unlock()
 
+	// Blocks may have moved, and a read of their old places must not count as damage.
+	base.changes++
 	base.mu.stampAll()
 	if err := base.Store.Commit(batch); err != nil {
 		return err

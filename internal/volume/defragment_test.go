@@ -1,0 +1,250 @@
+package volume
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"testing"
+
+	"holdfast/internal/storage/store"
+	"holdfast/internal/volume/content"
+	"holdfast/internal/volume/schema"
+	"holdfast/internal/wire/nfsstatus"
+)
+
+// defragmentStep takes the next step of a pass over all files, and starts one if need be.
+func (s *site) defragmentStep() DefragmentStep {
+	s.t.Helper()
+	if !s.v.CanDefragment() {
+		return DefragmentStep{Done: true}
+	}
+	if s.defragmenter == nil {
+		s.defragmenter = s.v.NewDefragmenter(0 /* since */, DefragmentPosition{})
+	}
+
+	step, err := s.defragmenter.Step(s.t.Context())
+	check(s.t, err)
+	if step.Done {
+		s.defragmenter = nil
+	}
+	return step
+}
+
+// defragment finishes a pass, and returns the bytes that have moved.
+func (s *site) defragment() (movedBytes uint64) {
+	s.t.Helper()
+	for {
+		step := s.defragmentStep()
+		movedBytes += step.MovedBytes
+		if step.Done {
+			return movedBytes
+		}
+	}
+}
+
+// watchedStore counts the reads that do not continue the last, and can fail at a chosen change.
+type watchedStore struct {
+	store.Store
+	readEnd    [2]uint64 // object and offset
+	seeks      int
+	beforeRead func()
+	failAfter  int // the number of the change that fails, or 0
+}
+
+var errPowerCut = errors.New("the power is cut")
+
+func (s *watchedStore) ReadObject(id uint64, off int64, buf []byte) error {
+	if hook := s.beforeRead; hook != nil {
+		s.beforeRead = nil
+		hook()
+	}
+
+	if s.readEnd != [2]uint64{id, uint64(off)} {
+		s.seeks++
+	}
+	s.readEnd = [2]uint64{id, uint64(off) + uint64(len(buf))}
+	return s.Store.ReadObject(id, off, buf)
+}
+
+func (s *watchedStore) change(do func() error) error {
+	s.failAfter--
+	if s.failAfter == 0 {
+		return errPowerCut
+	}
+	return do()
+}
+
+func (s *watchedStore) Commit(b *store.Batch) error {
+	return s.change(func() error { return s.Store.Commit(b) })
+}
+
+func (s *watchedStore) SyncObjects(ctx context.Context) error {
+	return s.change(func() error { return s.Store.SyncObjects(ctx) })
+}
+
+func (s *watchedStore) FlushMeta(ctx context.Context) error {
+	return s.change(func() error { return s.Store.FlushMeta(ctx) })
+}
+
+// agedImage is a file of which a tenth has been overwritten in small pieces after a snapshot.
+type agedImage struct {
+	*site
+	disk      *watchedStore
+	ino       schema.Ino
+	old, data []byte
+}
+
+const agedBytes = 2 << 20
+
+func newAgedImage(t *testing.T, bulk bool) *agedImage {
+	image := &agedImage{site: newKeyedSite(t), old: noise(1, agedBytes)}
+	image.disk = &watchedStore{Store: image.mem}
+	image.store = image.disk
+	image.open()
+
+	image.export("/a")
+	image.ok(image.put("/a/f", 0, nil))
+	image.ino = image.inodeAt("/a/f").Ino
+	image.ok(image.truncate(image.ino, agedBytes))
+	for off := 0; off < agedBytes; off += packSlotBytes {
+		image.ok(image.write(image.ino, uint64(off), image.old[off:off+packSlotBytes], bulk))
+	}
+
+	image.snapshot("/a", "s")
+	image.data = slices.Clone(image.old)
+	image.scatter(image.ino, image.data)
+	image.sweep()
+	return image
+}
+
+// scatter overwrites a tenth of the blocks of a file and of its model, in random order.
+func (a *agedImage) scatter(ino schema.Ino, data []byte) {
+	const blocks = agedBytes / content.BlockBytes
+	order := rand.New(rand.NewPCG(a.v.Applied(), 4)).Perm(blocks)
+	for _, block := range order[:blocks/10] {
+		written := noise(a.v.Applied(), content.BlockBytes)
+		a.ok(a.write(ino, uint64(block*content.BlockBytes), written, false /* bulk */))
+		copy(data[block*content.BlockBytes:], written)
+	}
+}
+
+// verify checks the file and its snapshot, and returns the seeks that reading the file takes.
+func (a *agedImage) verify() (seeks int) {
+	a.t.Helper()
+	a.wantData(a.inodeAt("/a/.snapshot/s/f").Ino, 0, a.old)
+	a.disk.seeks = 0
+	a.wantData(a.ino, 0, a.data)
+	return a.disk.seeks
+}
+
+func TestDefragment(t *testing.T) {
+	for _, bulk := range []bool{false, true} {
+		t.Run(fmt.Sprintf("packs=%t", bulk), func(t *testing.T) {
+			image := newAgedImage(t, bulk)
+			digest := image.digest()
+			space := image.hostBytes()
+			if seeks := image.verify(); seeks < 50 {
+				t.Fatalf("the aged image takes %d seeks, want at least 50", seeks)
+			}
+
+			if moved := image.defragment(); moved != agedBytes {
+				t.Errorf("%d bytes have moved, want %d", moved, agedBytes)
+			}
+			if seeks := image.verify(); seeks != 1 {
+				t.Errorf("the image takes %d seeks, want 1", seeks)
+			}
+			if image.hostBytes() != space || image.digest() != digest {
+				t.Errorf("got %d bytes and the digest %x, want %d and %x as before",
+					image.hostBytes(), image.digest(), space, digest)
+			}
+			if moved := image.defragment(); moved != 0 {
+				t.Errorf("a second pass has moved %d bytes, want none", moved)
+			}
+		})
+	}
+}
+
+// TestDefragmentSparesWhatClonesShare must not order the same blocks for one file after the other.
+func TestDefragmentSparesWhatClonesShare(t *testing.T) {
+	image := newAgedImage(t, false /* bulk */)
+	image.defragment()
+	image.ok(image.put("/a/g", 0, nil))
+	clone := image.inodeAt("/a/g").Ino
+	image.ok(image.on(clone, func(tx *Tx, inode *schema.Inode) (*schema.Inode, nfsstatus.Status) {
+		inode, _, status := tx.Files.CloneRange(nil, inode, 0, image.inodeIn(tx, image.ino), 0, agedBytes,
+			false /* partial */)
+		return inode, status
+	}))
+	cloned := slices.Clone(image.data)
+	image.scatter(clone, cloned)
+
+	const ownBytes = agedBytes / content.BlockBytes / 10 * content.BlockBytes
+	for _, want := range []uint64{ownBytes, 0} {
+		if moved := image.defragment(); moved != want {
+			t.Errorf("%d bytes have moved, want %d", moved, want)
+		}
+	}
+	image.wantData(clone, 0, cloned)
+	if seeks := image.verify(); seeks != 1 {
+		t.Errorf("the original takes %d seeks, want 1", seeks)
+	}
+}
+
+// TestDefragmentSurvivesPowerCuts cuts the power at each commit and sync of a pass.
+func TestDefragmentSurvivesPowerCuts(t *testing.T) {
+	for cut := 1; ; cut++ {
+		image := newAgedImage(t, false /* bulk */)
+		space := image.hostBytes()
+		image.disk.failAfter = cut
+
+		var step DefragmentStep
+		var err error
+		pass := image.v.NewDefragmenter(0 /* since */, DefragmentPosition{})
+		for err == nil && !step.Done {
+			step, err = pass.Step(t.Context())
+		}
+		if !errors.Is(err, errPowerCut) {
+			check(t, err)
+			return
+		}
+
+		image.crash(rand.New(rand.NewPCG(uint64(cut), 5)))
+		image.verify()
+		image.defragment()
+		image.checkpoint()
+		if seeks := image.verify(); seeks > 6 || image.hostBytes() != space {
+			t.Errorf("after a cut at change %d: got %d seeks and %d bytes, want at most 6 and %d",
+				cut, seeks, image.hostBytes(), space)
+		}
+	}
+}
+
+// TestBlocksMoveDuringARead frees the places that a reader has just looked up.
+func TestBlocksMoveDuringARead(t *testing.T) {
+	image := newAgedImage(t, false /* bulk */)
+	image.disk.beforeRead = func() { image.defragment() }
+	image.wantData(image.ino, 0, image.data)
+
+	image = newAgedImage(t, false /* bulk */)
+	image.disk.beforeRead = func() { image.defragment() }
+	faults, err := image.v.Blocks.Verify(content.Range{File: uint64(image.ino), End: 16}, content.Cache)
+	if faults.Any() || err != nil {
+		t.Errorf("got %+v and %v, want no damage", faults, err)
+	}
+}
+
+func TestDefragmentLeavesDamageToTheScrub(t *testing.T) {
+	image := newAgedImage(t, false /* bulk */)
+	const block = agedBytes / content.BlockBytes // the first that was written after the snapshot
+	image.flipBlock(image.ino, block)
+
+	if moved := image.defragment(); moved != agedBytes-content.BlockBytes {
+		t.Errorf("%d bytes have moved, want all but one block", moved)
+	}
+	want := []content.Range{{File: uint64(image.ino), First: block, End: block + 1}}
+	if damaged := scrubAll(t, image.v); !slices.Equal(damaged, want) {
+		t.Errorf("the scrub finds %v, want %v", damaged, want)
+	}
+}
