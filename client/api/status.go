@@ -470,6 +470,31 @@ type SpaceStatus struct {
 	LowNodes []string `json:"low,omitempty"`
 	// FewInodes lists the nodes in Low whose file systems have too few free inodes.
 	FewInodes []string `json:"few_inodes,omitempty"`
+	// Fast is present if a replica has a fast part. Full, Exhausted and Low cover both parts, and
+	// the other fields describe the disks with the file data.
+	Fast *FastSpaceStatus `json:"fast,omitempty"`
+}
+
+// FastSpaceStatus describes the space for a volume's log and metadata on the fast part that has the
+// least of it.
+type FastSpaceStatus struct {
+	Node       string `json:"node,omitempty"` // the node with that fast part
+	FreeBytes  uint64 `json:"free_bytes"`
+	TotalBytes uint64 `json:"total_bytes"`
+	// ReserveBytes is the space that must stay free there for the volume to grow.
+	ReserveBytes uint64 `json:"reserve_bytes"`
+	// MetadataBytes is about what the volume's metadata and smallest files take on each fast part.
+	MetadataBytes uint64 `json:"metadata_bytes"`
+	// LowNodes lists the nodes whose fast parts keep the volume from growing.
+	LowNodes []string `json:"low,omitempty"`
+	// FewInodes lists the nodes in Low whose fast parts have too few free inodes.
+	FewInodes []string `json:"few_inodes,omitempty"`
+}
+
+// Lacks is like SpaceStatus.Lacks for the fast part.
+func (s *FastSpaceStatus) Lacks() uint64 {
+	space := SpaceStatus{FreeBytes: s.FreeBytes, ReserveBytes: s.ReserveBytes, Full: len(s.LowNodes) > 0}
+	return space.Lacks()
 }
 
 // Lacks returns the bytes that must be freed to end the alert about a full or nearly full disk,

@@ -101,18 +101,20 @@ const (
 	fieldPrincipal = 8 // the caller's Kerberos principal
 	fieldFormerXID = 9
 	fieldOmitted   = 10 // offset in the arguments, length
-	lastField      = fieldOmitted
+	fieldMetadata  = 11 // txn.MetadataRoom: ceiling u64, brim u64
+	lastField      = fieldMetadata
 
 	// A field starts with a word that holds its tag above fieldLengthBits of length.
 	fieldTagBytes   = 4
 	fieldLengthBits = 24
 	fieldLengthMask = 1<<fieldLengthBits - 1
 
-	wordBytes        = 4
-	callBytes        = 4 * wordBytes
-	callerFixedBytes = 3 * wordBytes // without the supplementary GIDs
-	ruleBytes        = 24
-	encodedSpanBytes = 8
+	wordBytes         = 4
+	callBytes         = 4 * wordBytes
+	callerFixedBytes  = 3 * wordBytes // without the supplementary GIDs
+	ruleBytes         = 24
+	encodedSpanBytes  = 8
+	metadataRoomBytes = 16
 	// maxOmittedBytes exceeds the size of any call.
 	maxOmittedBytes = 4 << 20
 )
@@ -146,7 +148,8 @@ const (
 // the call need no extra space, because they are never longer than the RPC header.
 func HeadroomBytes(rules int) int {
 	const usualNotes = 32
-	return entryFixedBytes + rules*ruleBytes + fieldBytes(encodedSpanBytes) + fieldBytes(usualNotes)
+	fields := fieldBytes(encodedSpanBytes) + fieldBytes(metadataRoomBytes) + fieldBytes(usualNotes)
+	return entryFixedBytes + rules*ruleBytes + fields
 }
 
 // HeaderBytes returns the length of the header that AppendHeader writes.
@@ -164,6 +167,9 @@ func (e *Entry) HeaderBytes() int {
 	}
 	if e.FormerXID != nil {
 		size += fieldBytes(wordBytes)
+	}
+	if e.Room.Metadata.Limited() {
+		size += fieldBytes(metadataRoomBytes)
 	}
 
 	if e.Kind == EntryCall {
@@ -324,6 +330,10 @@ func (e *Entry) appendFields(buf []byte) []byte {
 		buf = appendTag(buf, fieldFormerXID, wordBytes)
 		buf = appendWords(buf, *e.FormerXID)
 	}
+	if room := e.Room.Metadata; room.Limited() {
+		buf = appendTag(buf, fieldMetadata, metadataRoomBytes)
+		buf = schema.AppendNumbers(buf, room.Ceiling, room.Brim)
+	}
 	buf = appendText(buf, fieldNotes, e.Notes)
 	buf = appendTag(buf, fieldGroups, len(e.Groups)*wordBytes)
 	return appendWords(buf, e.Groups...)
@@ -424,6 +434,8 @@ func (e *Entry) decodeField(tag byte, value []byte) error {
 		e.Groups = decodeWords(value)
 	case tag == fieldNotes:
 		e.Notes = value
+	case tag == fieldMetadata && len(value) == metadataRoomBytes:
+		schema.ReadNumbers(value, &e.Room.Metadata.Ceiling, &e.Room.Metadata.Brim)
 	case tag > lastField:
 		return fmt.Errorf("%w: header field %d", ErrUnknownEntry, tag)
 	case e.Kind == EntryCall:

@@ -17,6 +17,11 @@ type Footprint struct {
 	// Logged is the size of all entries that were ever applied. It is replicated, so it is a
 	// position that all replicas understand. Checkpointed is its value at the last checkpoint.
 	Logged, Checkpointed uint64
+	// Admitted is the bytes of metadata that were ever admitted under a txn.MetadataRoom. It is a
+	// replicated position too.
+	Admitted uint64
+	// Unwritten is the bytes of file data that Used counts, but that the host has yet to be given.
+	Unwritten uint64
 }
 
 // FSStat holds the values reported by FSSTAT, FSINFO and the file-system-wide attributes.
@@ -144,6 +149,7 @@ func (v *Volume) Footprint() Footprint {
 		Used:         state.Used,
 		Files:        state.Inodes,
 		Logged:       state.Logged,
+		Admitted:     state.Admitted,
 		Checkpointed: min(v.checkpointedBytes.Load(), state.Logged),
 	}
 }

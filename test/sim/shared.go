@@ -314,7 +314,7 @@ func (sp *serverProcess) share() {
 	sp.diskShare = diskShare{
 		ctx:     ctx,
 		waiter:  capacity.NewWaiter(ctx, &disk.capacity, sp.fatal),
-		account: disk.capacity.NewAccount(sharedReplica{sp}),
+		account: capacity.Parts{Data: &disk.capacity}.NewAccount(sharedReplica{sp}),
 	}
 	sp.stops = append(sp.stops, sp.diskShare.account.Close)
 	sp.after(0, sp.spaceTick)

@@ -51,10 +51,26 @@ type Load struct {
 	// Flush and Compaction are the free space that the replica's metadata needs for a flush and for
 	// a compaction.
 	Flush, Compaction uint64
+	// Checkpointing is set while a checkpoint is running. The account must be woken after it.
+	Checkpointing bool
 }
 
 // minLog returns the fewest bytes to which the log's files can be limited.
 func (l *Load) minLog() int64 { return wal.MinSegments * l.Log.FirstBytes }
+
+// split divides the load between the disk with the file data and the fast part.
+func (l *Load) split() (data, fast Load) {
+	// The large disk limits the log too, although it does not hold it: the space of the blocks that
+	// entries replace or remove comes back only after a checkpoint.
+	data.Used = l.Used
+	data.Unwritten = l.Unwritten
+	data.Log.FirstBytes = l.Log.FirstBytes
+
+	fast = *l
+	fast.Used = l.Admitted
+	fast.Unwritten = 0
+	return data, fast
+}
 
 // Replica is a replica as its Account sees it.
 type Replica interface {
@@ -66,17 +82,26 @@ type Replica interface {
 	Checkpoint(trim bool)
 }
 
-// Account is one replica's part in a Disk. Only one goroutine may call Check.
+// Account is one replica's use of its disks. Only one goroutine may call Check.
 type Account struct {
 	// Due is signaled when Check should be called before its next regular time.
 	Due chan struct{}
 
-	disk        *Disk
 	replica     Replica
+	data, fast  *tenant      // fast is nil without a fast part
 	creditBytes atomic.Int64 // the bytes that may be applied until the next check
 	usedBytes   atomic.Uint64
-	wantedBytes atomic.Uint64 // see Claim
 	idle        atomic.Bool
+
+	quietSince  time.Time
+	quietLogged uint64 // Load.Logged at quietSince
+}
+
+// tenant is the share of an Account in one Disk.
+type tenant struct {
+	account     *Account
+	disk        *Disk
+	wantedBytes atomic.Uint64 // see Claim
 
 	// These fields are guarded by Disk.mu. The account is woken if less than wakeBelow is free.
 	load      Load
@@ -84,21 +109,31 @@ type Account struct {
 	claim     claim
 
 	aboveFloorAt time.Time // when the disk was last seen above its floor
-	quietSince   time.Time
-	quietLogged  uint64 // Load.Logged at quietSince
 }
 
 // NewAccount returns an account that counts from its first Check until it is closed.
-func (d *Disk) NewAccount(r Replica) *Account {
-	return &Account{disk: d, replica: r, Due: make(chan struct{}, 1)}
+func (p Parts) NewAccount(r Replica) *Account {
+	account := &Account{replica: r, Due: make(chan struct{}, 1)}
+	account.data = &tenant{account: account, disk: p.Data}
+	if p.Fast != nil {
+		account.fast = &tenant{account: account, disk: p.Fast}
+	}
+	return account
 }
 
-// Close takes the replica out of the disk's sums.
+// Close takes the replica out of the disks' sums.
 func (a *Account) Close() {
-	disk := a.disk
+	a.data.leave()
+	if a.fast != nil {
+		a.fast.leave()
+	}
+}
+
+func (t *tenant) leave() {
+	disk := t.disk
 	disk.mu.Lock()
 	defer disk.mu.Unlock()
-	disk.accounts = slices.DeleteFunc(disk.accounts, func(other *Account) bool { return a == other })
+	disk.tenants = slices.DeleteFunc(disk.tenants, func(other *tenant) bool { return t == other })
 }
 
 // Wake signals Due.
@@ -126,26 +161,26 @@ type claim struct {
 // Claim asks to set bytes aside for an ALLOCATE. If they fit, they become part of the replica's
 // txn.Room.Share, and the other replicas no longer count on them.
 func (a *Account) Claim(bytes uint64) {
-	a.wantedBytes.Store(bytes)
+	a.data.wantedBytes.Store(bytes)
 	a.Wake()
 }
 
 // settleClaims drops the claims (see Claim) that have ended, and updates that of own. spare is the
 // free space above the reserve. unclaimed is the part of it that no other account has claimed. safe
 // is the part that own can count on: its own claim and an equal share of the rest.
-func (d *Disk) settleClaims(own *Account, now time.Time, spare uint64) (unclaimed, safe uint64) {
+func (d *Disk) settleClaims(own *tenant, now time.Time, spare uint64) (unclaimed, safe uint64) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 
 	unclaimed = spare
-	for _, account := range d.accounts {
+	for _, tenant := range d.tenants {
 		// The space counts as spent once the volume has grown by half of it. The growth can be
 		// smaller than the allocation, because files may have been removed meanwhile.
-		spent := account.load.Used >= account.claim.usedAtStart+account.claim.bytes/2
-		if spent || now.After(account.claim.endsAt) {
-			account.claim = claim{}
-		} else if account != own {
-			unclaimed -= min(unclaimed, account.claim.bytes)
+		spent := tenant.load.Used >= tenant.claim.usedAtStart+tenant.claim.bytes/2
+		if spent || now.After(tenant.claim.endsAt) {
+			tenant.claim = claim{}
+		} else if tenant != own {
+			unclaimed -= min(unclaimed, tenant.claim.bytes)
 		}
 	}
 
@@ -160,8 +195,8 @@ func (d *Disk) settleClaims(own *Account, now time.Time, spare uint64) (unclaime
 			startsAt:    now.Add(claimDelay),
 			endsAt:      now.Add(claimTime),
 		}
-		for _, account := range d.accounts {
-			account.Wake()
+		for _, tenant := range d.tenants {
+			tenant.account.Wake()
 		}
 	} else if wanted > 0 {
 		// The client is still asking, so any claim that it has must not lapse.
@@ -173,7 +208,7 @@ func (d *Disk) settleClaims(own *Account, now time.Time, spare uint64) (unclaime
 	if inEffect {
 		granted = min(own.claim.bytes, unclaimed)
 	}
-	equalShare := (unclaimed - granted) / uint64(len(d.accounts))
+	equalShare := (unclaimed - granted) / uint64(len(d.tenants))
 	return unclaimed, granted + equalShare
 }
 
@@ -186,37 +221,39 @@ type needs struct {
 	logBytes    int64  // what those logs have now
 	floor       uint64 // for the next checkpoint of each replica, and for one compaction
 	reserve     uint64 // the least that works: also for the logs' growth, and to remove all files
+	unwritten   uint64 // file data that has been applied, and is yet to take its space
 }
 
-// record stores load in the account own, which it registers on the first call, and returns what all
+// record stores load in the tenant own, which it registers on the first call, and returns what all
 // replicas on the disk need together. It wakes the other accounts if much of the space that was
 // free at their last check has gone. free is the disk's free bytes, and reserve is the bytes that
 // own's volume is configured to leave free.
-func (d *Disk) record(own *Account, load Load, free, reserve uint64) needs {
+func (d *Disk) record(own *tenant, load Load, free, reserve uint64) needs {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 
 	own.load = load
-	if !slices.Contains(d.accounts, own) {
-		d.accounts = append(d.accounts, own)
+	if !slices.Contains(d.tenants, own) {
+		d.tenants = append(d.tenants, own)
 	}
 
 	var need needs
 	var flushes, compaction, logsAndRemovals uint64
-	for _, account := range d.accounts {
+	for _, tenant := range d.tenants {
 		// Idle replicas keep the smallest log, so they take no part in sharing the space for logs.
-		if account == own || !account.Idle() {
+		if tenant == own || !tenant.account.Idle() {
 			need.growingLogs++
-			need.logBytes += account.load.Log.DiskBytes()
+			need.logBytes += tenant.load.Log.DiskBytes()
 		}
 
 		// There must be room for all replicas to flush, but only for one compaction.
-		flushes += account.load.Flush
-		compaction = max(compaction, account.load.Compaction)
-		logsAndRemovals += uint64(account.load.minLog()/2) + account.load.Files*removalBytes
+		flushes += tenant.load.Flush
+		compaction = max(compaction, tenant.load.Compaction)
+		logsAndRemovals += uint64(tenant.load.minLog()/2) + tenant.load.Files*removalBytes
+		need.unwritten += tenant.load.Unwritten
 
-		if account != own && free < account.wakeBelow {
-			account.Wake()
+		if tenant != own && free < tenant.wakeBelow {
+			tenant.account.Wake()
 		}
 	}
 
@@ -244,29 +281,21 @@ func (a *Account) Check(now time.Time, reserve uint64, report func(peerreport.Sp
 	// The load is read before the free space, which then errs on the low side. The reserve
 	// covers the few entries whose data has yet to be written.
 	load := a.replica.Load()
-	usage, err := a.disk.Usage()
+	measured, err := a.measure(now, &load, reserve)
 	if err != nil {
 		return err
 	}
-
-	need := a.disk.record(a, load, usage.Free, reserve)
-	space := a.assess(now, usage, need)
-	a.limitGrowth(now, &space, load.Used, need)
-
-	// The growing logs divide half of the spare space equally, so they shrink as the disk fills.
-	// The spare space includes what they occupy now. It also includes an eighth of the reserve, or
-	// overwriting would be slow on a full disk.
-	withheld := int64(min(need.reserve-need.reserve/8, math.MaxInt64))
-	spare := int64(usage.Free) + need.logBytes - withheld
-	logShare := max(spare/2/need.growingLogs, load.minLog())
+	space := measured.space
+	logShare := measured.logShare
 	entryShare := logShare / 2 // the rest is for segments that are partly used or prepared
 
-	// A checkpoint starts halfway to LogEnd, where clients would have to wait for it.
+	// A checkpoint starts halfway to LogEnd, where clients would have to wait for it. A request
+	// during a checkpoint would start another right after it, however little was left to do.
 	space.LogEnd = load.Checkpointed + uint64(entryShare/2)
-	if load.Logged-load.Checkpointed > uint64(entryShare/4) {
+	if load.Logged-load.Checkpointed > uint64(entryShare/4) && !load.Checkpointing {
 		a.replica.Checkpoint(false /* trim */)
 	}
-	a.creditBytes.Store(creditFor(entryShare, usage.Inodes))
+	a.creditBytes.Store(measured.credit)
 	report(space)
 
 	// An idle replica gives back the log space that only makes it faster.
@@ -280,7 +309,7 @@ func (a *Account) Check(now time.Time, reserve uint64, report func(peerreport.Sp
 	// trigger one.
 	if rested {
 		trim := load.Log.Packs > 0 || load.Log.DiskBytes()+load.Log.NextBytes > load.minLog()
-		pendingOnFullDisk := space.Below && load.Logged > load.Checkpointed
+		pendingOnFullDisk := space.Full() && load.Logged > load.Checkpointed
 		if trim || pendingOnFullDisk {
 			a.replica.Checkpoint(trim)
 		}
@@ -288,10 +317,66 @@ func (a *Account) Check(now time.Time, reserve uint64, report func(peerreport.Sp
 	return nil
 }
 
+// allowance is what a replica may use until its next check.
+type allowance struct {
+	space    peerreport.Space // without LogEnd
+	logShare int64            // the bytes for the log's files
+	credit   int64            // see creditFor
+}
+
+// measure applies the same rule to each of the replica's disks, and returns what fits all of them.
+func (a *Account) measure(now time.Time, load *Load, reserve uint64) (allowance, error) {
+	usage, err := a.data.disk.Usage()
+	if err != nil {
+		return allowance{}, err
+	}
+	if a.fast == nil {
+		return a.data.allow(now, *load, usage, reserve), nil
+	}
+
+	fastUsage, err := a.fast.disk.Usage()
+	if err != nil {
+		return allowance{}, err
+	}
+	dataLoad, fastLoad := load.split()
+	both := a.data.allow(now, dataLoad, usage, reserve)
+	fast := a.fast.allow(now, fastLoad, fastUsage, FastReserve(reserve, fastUsage.Total))
+
+	both.logShare = min(both.logShare, fast.logShare)
+	both.credit = min(both.credit, fast.credit)
+	both.space.Exhausted = both.space.Exhausted || fast.space.Exhausted
+	both.space.Fast = peerreport.FastSpace{
+		Free:     fast.space.Free,
+		Total:    fast.space.Total,
+		Reserve:  fast.space.Reserve,
+		Files:    fast.space.Files,
+		AllFiles: fast.space.AllFiles,
+		Below:    fast.space.Below,
+		Ceiling:  fast.space.Ceiling,
+		Brim:     fast.space.Brim,
+	}
+	return both, nil
+}
+
+// allow records the tenant's load, and returns what its disk has room for.
+func (t *tenant) allow(now time.Time, load Load, usage Usage, reserve uint64) allowance {
+	need := t.disk.record(t, load, usage.Free, reserve)
+	space := t.assess(now, usage, need)
+	t.limitGrowth(now, &space, load.Used, need)
+
+	// The growing logs divide half of the spare space equally, so they shrink as the disk fills.
+	// The spare space includes what they occupy now. It also includes an eighth of the reserve, or
+	// overwriting would be slow on a full disk.
+	withheld := int64(min(need.reserve-need.reserve/8, math.MaxInt64))
+	spare := int64(usage.Free) + need.logBytes - withheld
+	logShare := max(spare/2/need.growingLogs, load.minLog())
+	return allowance{space: space, logShare: logShare, credit: creditFor(logShare/2, usage.Inodes)}
+}
+
 // assess returns the part of a report that says how full the disk is. The floor is the free space
 // that checkpoints and compactions need. A disk that stays below its floor is exhausted, which
 // means that it cannot even take overwrites.
-func (a *Account) assess(now time.Time, usage Usage, need needs) peerreport.Space {
+func (t *tenant) assess(now time.Time, usage Usage, need needs) peerreport.Space {
 	space := peerreport.Space{
 		Free:     usage.Free,
 		Total:    usage.Total,
@@ -302,7 +387,7 @@ func (a *Account) assess(now time.Time, usage Usage, need needs) peerreport.Spac
 
 	// Ballast that has been released must be recreated, so its space is not for growth.
 	fullBallast := ballastSize(usage.Total)
-	ballast := a.disk.ballastParts.Load() * (fullBallast / ballastParts)
+	ballast := t.disk.ballastParts.Load() * (fullBallast / ballastParts)
 	if usage.BallastUsed {
 		space.Reserve += fullBallast - ballast
 	}
@@ -310,14 +395,14 @@ func (a *Account) assess(now time.Time, usage Usage, need needs) peerreport.Spac
 	// The disk may be below its floor for floorGrace, because the space that a compaction frees
 	// comes back with a delay.
 	obtainable := usage.Free + ballast
-	firstCheck := a.aboveFloorAt.IsZero()
+	firstCheck := t.aboveFloorAt.IsZero()
 	if firstCheck || obtainable >= need.floor {
-		a.aboveFloorAt = now
+		t.aboveFloorAt = now
 	}
 
-	longBelowFloor := now.Sub(a.aboveFloorAt) > floorGrace
+	longBelowFloor := now.Sub(t.aboveFloorAt) > floorGrace
 	farBelowFloor := obtainable < floorBytes/2
-	writesWaiting := a.disk.waitingWrites.Load() > 0
+	writesWaiting := t.disk.waitingWrites.Load() > 0
 	space.Exhausted = writesWaiting || farBelowFloor || longBelowFloor
 	space.Below = space.Exhausted || usage.Below(space.Reserve)
 	return space
@@ -326,10 +411,11 @@ func (a *Account) assess(now time.Time, usage Usage, need needs) peerreport.Spac
 // limitGrowth sets a report's limits on the volume's usage: Ceiling for growth, Brim for removals
 // and rollbacks, and Share for what is safe from other volumes (see txn.Room). used is the volume's
 // usage now.
-func (a *Account) limitGrowth(now time.Time, space *peerreport.Space, used uint64, need needs) {
+func (t *tenant) limitGrowth(now time.Time, space *peerreport.Space, used uint64, need needs) {
 	// usageLeaving returns the usage at which the given bytes are left free. It is at least 1,
 	// because 0 means no limit.
-	usageLeaving := func(bytes uint64) uint64 { return max(used+space.Free, bytes+1) - bytes }
+	free := space.Free - min(space.Free, need.unwritten)
+	usageLeaving := func(bytes uint64) uint64 { return max(used+free, bytes+1) - bytes }
 
 	// Removals may use a part of the reserve, but stay clear of the floor.
 	brimMargin := min((need.reserve-need.floor)/2, 8*KeptFree)
@@ -341,7 +427,7 @@ func (a *Account) limitGrowth(now time.Time, space *peerreport.Space, used uint6
 	space.Share = space.Ceiling
 
 	if space.Ceiling > used {
-		unclaimed, safe := a.disk.settleClaims(a, now, space.Ceiling-used)
+		unclaimed, safe := t.disk.settleClaims(t, now, space.Ceiling-used)
 		space.Ceiling = used + unclaimed
 		space.Share = used + safe
 	}
@@ -367,9 +453,9 @@ func creditFor(entryShare int64, inodes Inodes) int64 {
 // bytes that the log's files may take.
 func idlePeriod(space *peerreport.Space, load *Load, logShare int64) time.Duration {
 	switch {
-	case space.Below || load.Log.DiskBytes() > logShare:
+	case space.Full() || load.Log.DiskBytes() > logShare:
 		return fullIdleTime
-	case space.Free/2 < space.Reserve:
+	case space.NearlyFull():
 		return lowIdleTime
 	default:
 		return idleTime
@@ -394,15 +480,15 @@ func (a *Account) trackIdleness(now time.Time, logged uint64, period time.Durati
 // compactLogs drops at once what the logs can spare. It is called when the host refuses a write.
 func (d *Disk) compactLogs() {
 	d.mu.Lock()
-	accounts := slices.Clone(d.accounts)
+	tenants := slices.Clone(d.tenants)
 	d.mu.Unlock()
 
-	for _, account := range accounts {
-		load := account.replica.Load()
+	for _, tenant := range tenants {
+		load := tenant.account.replica.Load()
 
 		// As in Check, half of the log's bytes are for entries.
-		account.replica.LimitLog(load.minLog()/2, load.minLog())
-		account.replica.Checkpoint(false /* trim */)
-		account.Wake()
+		tenant.account.replica.LimitLog(load.minLog()/2, load.minLog())
+		tenant.account.replica.Checkpoint(false /* trim */)
+		tenant.account.Wake()
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"holdfast/internal/raft/core"
 	"holdfast/internal/server/peerreport"
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
 )
 
 // NodeSpace is the report of one node's replica.
@@ -18,6 +19,9 @@ type NodeSpace struct {
 // Inodes returns the inode counts of the node's disk.
 func (s *NodeSpace) Inodes() Inodes { return Inodes{Free: s.Files, Total: s.AllFiles} }
 
+// FastInodes returns the inode counts of the node's fast part.
+func (s *NodeSpace) FastInodes() Inodes { return Inodes{Free: s.Fast.Files, Total: s.Fast.AllFiles} }
+
 // Verdict is what all replicas of a volume together have room for.
 type Verdict struct {
 	gateway.Budget
@@ -27,6 +31,10 @@ type Verdict struct {
 	Inodes Inodes
 	// Short lists the replicas that keep the volume from growing.
 	Short []NodeSpace
+	// LeastFast and ShortFast are the same for the fast parts, which the fields above leave out.
+	// LeastFast is zero if no replica has one.
+	LeastFast NodeSpace
+	ShortFast []NodeSpace
 }
 
 // Available returns the bytes by which the volume can grow.
@@ -35,6 +43,23 @@ func (v *Verdict) Available() uint64 {
 		return 0
 	}
 	return v.Least.Free - min(v.Least.Free, v.Least.Reserve)
+}
+
+// FreeFiles returns about how many more files the disks have room for, if anything but the bytes of
+// their data limits that.
+func (v *Verdict) FreeFiles() (files uint64, limited bool) {
+	files = v.Inodes.Free - min(v.Inodes.Free, v.Inodes.Reserved())
+	limited = v.Inodes.Total > 0
+
+	fast := &v.LeastFast.Fast
+	if fast.Total == 0 {
+		return files, limited
+	}
+	records := (fast.Free - min(fast.Free, fast.Reserve)) / (schema.InodeCost + schema.NameCost)
+	if limited {
+		return min(files, records), true
+	}
+	return records, true
 }
 
 // pacedLag is how far the log may be beyond a replica's LogEnd while the leader still waits for
@@ -140,6 +165,27 @@ func (v *Verdict) add(replica NodeSpace, footprint volume.Footprint, paced bool)
 		v.LogEnd = lowerLimit(v.LogEnd, replica.LogEnd)
 		v.Share = lowerLimit(v.Share, replica.Share)
 	}
+
+	if replica.Fast.Total > 0 {
+		v.addFast(replica, footprint)
+	}
+}
+
+// addFast is like add for the replica's fast part.
+func (v *Verdict) addFast(replica NodeSpace, footprint volume.Footprint) {
+	fast := &replica.Fast
+	if fast.Below || fast.Ceiling <= footprint.Admitted {
+		v.Full = true
+		v.ShortFast = append(v.ShortFast, replica)
+	}
+
+	least := &v.LeastFast.Fast
+	if least.Total == 0 || fast.Free+least.Reserve < least.Free+fast.Reserve {
+		v.LeastFast = replica
+	}
+
+	v.Metadata.Ceiling = lowerLimit(v.Metadata.Ceiling, fast.Ceiling)
+	v.Metadata.Brim = lowerLimit(v.Metadata.Brim, fast.Brim)
 }
 
 // lowerLimit returns the lower of two limits. A current limit of 0 has not been set yet.

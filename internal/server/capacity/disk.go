@@ -11,6 +11,9 @@
 // never less than the floor plus what the logs and removals can add. Logs, garbage and other
 // volumes all count in the same way, by the free space that they leave.
 //
+// A replica with a fast part (Parts) is subject to this rule on both disks. The large disk limits
+// the volume's usage, the fast part limits its metadata, and the tighter of the two limits the log.
+//
 // Another program can still take the last byte. A write that the host refuses then gets the ballast
 // and the logs' spare files, and otherwise waits (Waiter) while reads go on.
 //
@@ -51,7 +54,7 @@ func IsFull(err error) bool {
 	return errors.Is(err, ErrNoSpace) || diskstore.IsFull(err)
 }
 
-// Disk is the disk that holds a node's data directory and is shared by its volumes. Set its
+// Disk is a file system that a node's volumes share, for file data or as a fast part. Set its
 // exported fields before use.
 type Disk struct {
 	Data string // the data directory
@@ -72,8 +75,8 @@ type Disk struct {
 	refusedAt     atomic.Pointer[time.Time] // when the host last refused a required write; nil if never
 	metadataBytes atomic.Uint64             // the bytes that the replicas need for flushes and a compaction
 
-	mu       sync.Mutex
-	accounts []*Account
+	mu      sync.Mutex
+	tenants []*tenant
 }
 
 func (d *Disk) files() vfs.FS {
@@ -169,6 +172,7 @@ const guardBytes = 1 << 20
 // Guard admits data that reaches a disk without a volume's log, such as a restored volume.
 type Guard struct {
 	Disk        *Disk
+	Fast        *Disk  // the fast part, or nil
 	Reserve     uint64 // the bytes to leave free, if that is more than Disk.MinFree
 	creditBytes int    // the bytes that may pass until the disk is measured again
 }
@@ -183,20 +187,52 @@ func (g *Guard) Admit(bytes int) error {
 		return nil
 	}
 
+	if err := g.checkData(); err != nil {
+		return err
+	}
+	if err := g.checkFast(); err != nil {
+		return err
+	}
+
+	g.creditBytes = guardBytes
+	return nil
+}
+
+func (g *Guard) checkData() error {
 	usage, err := g.Disk.Usage()
 	if err != nil {
 		return err
 	}
-	keep := max(g.Reserve, g.Disk.MinFree())
-	switch {
-	case usage.Free < keep:
-		return fmt.Errorf("%w: only %s is free, and %s must stay free",
-			ErrNoSpace, humanize.IBytes(usage.Free), humanize.IBytes(keep))
-	case !usage.Inodes.Enough(usage.Inodes.Reserved() / 2):
-		return fmt.Errorf("%w: only %d inodes are free", ErrNoSpace, usage.Inodes.Free)
+	return usage.leaves(max(g.Reserve, g.Disk.MinFree()), "")
+}
+
+func (g *Guard) checkFast() error {
+	if g.Fast == nil {
+		return nil
+	}
+	usage, err := g.Fast.Usage()
+	if err != nil {
+		return err
 	}
 
-	g.creditBytes = guardBytes
+	// A volume that has filled one fast part must fit on another of the same size.
+	reserve := FastReserve(g.Reserve, usage.Total) / 2
+	return usage.leaves(max(reserve, g.Fast.MinFree()), OnFastPart)
+}
+
+// OnFastPart follows "free" in a message about the space of a fast part.
+const OnFastPart = " on the fast part"
+
+// leaves returns an error that wraps ErrNoSpace unless keep bytes and some inodes are free. where
+// is OnFastPart or empty.
+func (u Usage) leaves(keep uint64, where string) error {
+	switch {
+	case u.Free < keep:
+		return fmt.Errorf("%w: only %s is free%s, and %s must stay free",
+			ErrNoSpace, humanize.IBytes(u.Free), where, humanize.IBytes(keep))
+	case !u.Inodes.Enough(u.Inodes.Reserved() / 2):
+		return fmt.Errorf("%w: only %d inodes are free%s", ErrNoSpace, u.Inodes.Free, where)
+	}
 	return nil
 }
 
@@ -211,8 +247,18 @@ func (g *Guard) Write(b []byte) (int, error) {
 // AdmitIn is like Admit for a backup to a directory. If the directory is on another disk, the
 // backup takes no space from the volumes, and is always admitted.
 func (g *Guard) AdmitIn(dir string, bytes int) error {
-	err := g.Admit(bytes)
-	if err != nil && sameDevice(g.Disk.Data, dir) {
+	if g.Admit(bytes) == nil {
+		return nil
+	}
+
+	// Only the part that holds the directory matters.
+	var err error
+	if sameDevice(g.Disk.Data, dir) {
+		err = g.checkData()
+	} else if g.Fast != nil && sameDevice(g.Fast.Data, dir) {
+		err = g.checkFast()
+	}
+	if err != nil {
 		return fmt.Errorf("%s is on the volume's own disk, so back up to another: %w", dir, err)
 	}
 	return nil

@@ -82,6 +82,7 @@ type Config struct {
 	Log       *slog.Logger
 	Clock     replica.Clock
 	Disk      *capacity.Disk
+	Fast      *capacity.Disk // the fast part, or nil
 	Host      *address.Host
 	Neighbors *Neighbors
 	// PeerAddresses returns the known addresses of the other nodes.
@@ -217,8 +218,8 @@ func (m *Monitor) assess(ctx context.Context) <-chan struct{} {
 	}
 	obstacles |= m.suspicion.review(m.server.PastObstacles(), m.server.Clients)
 	obstacles |= m.starvation.update(time.Now(), m.pace.Stalled())
-	if free, _, err := m.Disk.Space(); err == nil {
-		obstacles |= m.diskHealth.update(m.server.DiskTakes(), free, uint64(spec.Reserve))
+	if free, reserve, err := m.leastSpace(uint64(spec.Reserve)); err == nil {
+		obstacles |= m.diskHealth.update(m.server.DiskTakes(), free, reserve)
 	}
 
 	view := reach.View{Up: observed.Up, Own: observed.Own, Reached: observed.Reached, Paths: observed.Paths}
@@ -495,4 +496,19 @@ func (m *Monitor) readMemberViews() (silent bool, isMember func(netip.Addr) bool
 func (m *Monitor) IsMemberAddr(ip netip.Addr) bool {
 	_, isMember := m.readMemberViews()
 	return isMember(ip)
+}
+
+// leastSpace returns the free bytes and the reserve of the part that is closer to its reserve.
+func (m *Monitor) leastSpace(configured uint64) (free, reserve uint64, err error) {
+	free, _, err = m.Disk.Space()
+	if err != nil || m.Fast == nil {
+		return free, configured, err
+	}
+
+	fastFree, fastTotal, err := m.Fast.Space()
+	fastReserve := capacity.FastReserve(configured, fastTotal)
+	if float64(fastFree)/float64(fastReserve) < float64(free)/float64(configured) {
+		return fastFree, fastReserve, err
+	}
+	return free, configured, err
 }

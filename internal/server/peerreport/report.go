@@ -21,6 +21,26 @@ type Space struct {
 	Below, Exhausted bool
 	// Ceiling, Brim, Share and LogEnd are the replica's limits for a gateway.Budget.
 	Ceiling, Brim, Share, LogEnd uint64
+	// Fast is zero unless the replica has a fast part. Exhausted and LogEnd then cover both parts,
+	// and the other fields above describe the disk with the file data.
+	Fast FastSpace
+}
+
+// FastSpace is like Space for the disk that holds a replica's log and metadata.
+type FastSpace struct {
+	Free, Total, Reserve uint64
+	Files, AllFiles      uint64
+	Below                bool
+	// Ceiling and Brim are the replica's limits for a txn.MetadataRoom.
+	Ceiling, Brim uint64
+}
+
+// Full reports whether either part keeps the volume from growing.
+func (s *Space) Full() bool { return s.Below || s.Fast.Below }
+
+// NearlyFull reports whether either part is full, or has less than twice its reserve free.
+func (s *Space) NearlyFull() bool {
+	return s.Full() || s.Free/2 < s.Reserve || s.Fast.Free/2 < s.Fast.Reserve
 }
 
 // Report is the information that a replica sends to the leader with its heartbeats.
@@ -56,16 +76,17 @@ type Report struct {
 
 // numbers and flags list the fields in the order of the encoding. A later release may only append
 // to them: a reader ignores what it does not know, and takes what is missing as zero.
-func (r *Report) numbers() [18]*uint64 {
+func (r *Report) numbers() [25]*uint64 {
 	return [...]*uint64{
 		&r.Free, &r.Total, &r.Reserve, &r.Files, &r.AllFiles, &r.Ceiling, &r.Brim, &r.Share, &r.LogEnd,
 		&r.DigestIndex, &r.Checked, &r.Repaired, &r.Lost, &r.Obstacles, &r.Reaches, &r.Missing, &r.Fetched, &r.Rate,
+		&r.Fast.Free, &r.Fast.Total, &r.Fast.Reserve, &r.Fast.Files, &r.Fast.AllFiles, &r.Fast.Ceiling, &r.Fast.Brim,
 	}
 }
 
 // flags lists the boolean fields in the order of their bits in the encoding, the lowest first.
-func (r *Report) flags() [6]*bool {
-	return [...]*bool{&r.Below, &r.Exhausted, &r.Digesting, &r.Unreadable, &r.Damaged, &r.NoSpace}
+func (r *Report) flags() [7]*bool {
+	return [...]*bool{&r.Below, &r.Exhausted, &r.Digesting, &r.Unreadable, &r.Damaged, &r.NoSpace, &r.Fast.Below}
 }
 
 // Encode serializes the report: the digest, the view after a byte with its length, and then the

@@ -12,6 +12,7 @@ func TestReport(t *testing.T) {
 	space := Space{
 		Free: 1 << 40, Total: 1 << 41, Reserve: 3, Files: 4, AllFiles: 5, Below: true, Exhausted: true,
 		Ceiling: 6, Brim: 7, Share: 8, LogEnd: 9,
+		Fast: FastSpace{Free: 10, Total: 11, Reserve: 12, Files: 13, AllFiles: 14, Below: true, Ceiling: 15, Brim: 16},
 	}
 	want := Report{
 		Space:       space,

@@ -110,3 +110,5 @@ type Config struct {
 	// ones.
 	Begin func(f *ReplicaFiles) error
 }
+
+func (c *Config) parts() capacity.Parts { return capacity.Parts{Data: c.Disk, Fast: c.Fast} }

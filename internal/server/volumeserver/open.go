@@ -122,7 +122,11 @@ func newServer(ctx context.Context, vol *cluster.Volume, cfg *Config) *Server {
 		metrics:       cfg.Metrics,
 		volumeMetrics: cfg.Metrics.RegisterVolume(name),
 	}
-	server.fullDisk = &fullDisk{waiter: capacity.NewWaiter(ctx, cfg.Disk, server.failureHandler(cfg.Fail))}
+	fail := server.failureHandler(cfg.Fail)
+	server.fullDisk = &fullDisk{
+		data:     capacity.NewWaiter(ctx, cfg.Disk, fail),
+		metadata: capacity.NewWaiter(ctx, cfg.parts().Metadata(), fail),
+	}
 	return server
 }
 
@@ -164,9 +168,12 @@ func (s *Server) openFiles(vol *cluster.Volume, cfg *Config, programs []volume.P
 			MemTableBytes: cfg.Caches.memTableBytes(plan, cfg.Volumes),
 			OpenFiles:     openObjects(plan, inbound.DescriptorsForConns(), cfg.Volumes),
 			OnDamage:      func(err error) { s.damage.record(err, false /* stops */) },
-			OnFull:        s.fullDisk.handleRefusal,
+			OnFull:        s.fullDisk.onFull(s.fullDisk.data),
 			KeptFree:      s.disk.MinFree,
 			ExpectsReads:  s.cachesWrites,
+
+			OnMetadataFull:   s.fullDisk.onFull(s.fullDisk.metadata),
+			MetadataKeptFree: cfg.parts().Metadata().MinFree,
 		},
 		wrap: cfg.Wrap,
 		log: wal.Options{
@@ -245,6 +252,7 @@ func (s *Server) connectGateway(cfg *Config, programs []volume.Program) {
 		Name:          cfg.Node.Name,
 		Log:           s.log,
 		Disk:          cfg.Disk,
+		Fast:          cfg.Fast,
 		Host:          cfg.Network,
 		Neighbors:     cfg.Neighbors,
 		PeerAddresses: cfg.Host.PeerAddresses,
@@ -288,7 +296,7 @@ func (s *Server) connectStorage(cfg *Config) {
 
 	*s.space = space{
 		environment: s.environment,
-		disk:        s.disk,
+		parts:       cfg.parts(),
 		volume:      s.volume,
 		wal:         s.wal,
 		replica:     s.replica,
@@ -299,11 +307,12 @@ func (s *Server) connectStorage(cfg *Config) {
 	s.space.openAccount()
 
 	s.peerSpace = &peerSpace{
-		environment: s.environment,
-		volume:      s.volume,
-		wal:         s.wal,
-		replica:     s.replica,
-		kick:        s.kick,
+		environment:   s.environment,
+		metadataBytes: s.files.disk.MetadataBytes,
+		volume:        s.volume,
+		wal:           s.wal,
+		replica:       s.replica,
+		kick:          s.kick,
 	}
 
 	*s.intake = intake{
@@ -315,6 +324,7 @@ func (s *Server) connectStorage(cfg *Config) {
 		volumeMetrics: s.volumeMetrics,
 		reporter:      s.reporter,
 		fullDisk:      s.fullDisk,
+		applied:       &s.changes,
 		spaceWait:     s.reporter.spaceWait,
 	}
 

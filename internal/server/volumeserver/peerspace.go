@@ -107,6 +107,8 @@ type peerSpace struct {
 	wal       *wal.Log
 	replica   raftObserver
 	fullNodes fullNodes
+	// metadataBytes is diskstore.Disk.MetadataBytes.
+	metadataBytes func() (all, live uint64)
 	// kick wakes the leader's loops.
 	kick func()
 
@@ -138,6 +140,31 @@ func (ps *peerSpace) shortfall(free uint64, hasLog bool) string {
 		humanize.IBytes(free), humanize.IBytes(used+overhead), humanize.IBytes(used), logText)
 }
 
+// splitShortfall is like shortfall for a node with a fast part of fastTotal bytes.
+func (ps *peerSpace) splitShortfall(free, fastFree, fastTotal uint64, hasLog bool) string {
+	reserve := uint64(ps.spec.Load().Reserve)
+	allMetadata, metadata := ps.metadataBytes()
+	footprint := ps.volume.Footprint()
+
+	data := capacity.LeastFileData(footprint.Used, footprint.Files, allMetadata)
+	need := data + max(reserve/2, capacity.KeptFree)
+	if free < need {
+		return fmt.Sprintf("at most %s is free, and a copy needs %s: the file data (%s), and the space kept free",
+			humanize.IBytes(free), humanize.IBytes(need), humanize.IBytes(data))
+	}
+
+	need = metadata + max(capacity.FastReserve(reserve, fastTotal)/2, capacity.KeptFree)
+	if !hasLog {
+		need += uint64(2 * ps.wal.Stats().FirstBytes)
+	}
+	if fastFree < need {
+		return fmt.Sprintf("at most %s is free on the fast part, and a copy needs %s there: "+
+			"the volume's metadata (%s), its log, and the space kept free",
+			humanize.IBytes(fastFree), humanize.IBytes(need), humanize.IBytes(metadata))
+	}
+	return ""
+}
+
 // peerShortfall explains why a member's node has no space for the snapshot it needs. It returns ""
 // if the node has space or its space is unknown.
 func (ps *peerSpace) peerShortfall(peer *core.PeerStatus) string {
@@ -146,16 +173,25 @@ func (ps *peerSpace) peerShortfall(peer *core.PeerStatus) string {
 	case !ok || !peer.Active:
 		return ""
 	case report.NoSpace:
-		return fmt.Sprintf("the copy sent to it does not fit, and %s is free now; it will be retried later",
-			humanize.IBytes(report.Free))
-	case peer.Applied == 0:
-		// The member has no data yet, so all of it must fit into the free space.
-		return ps.shortfall(report.Free, true /* hasLog */)
+		free := humanize.IBytes(report.Free) + " is free now"
+		if report.Fast.Total > 0 {
+			free += " for file data and " + humanize.IBytes(report.Fast.Free) + capacity.OnFastPart
+		}
+		return "the copy sent to it does not fit, and " + free + "; it will be retried later"
 	}
 
-	// Compare with the whole disk, because the member's old data is removed gradually and only the
-	// member knows how large that data is. The member stops receiving before its disk is full.
-	return ps.shortfall(report.Total, true /* hasLog */)
+	// If the member has no data yet, all of it must fit into the free space. Otherwise compare with
+	// the whole disk, because its old data is removed gradually and only the member knows how large
+	// that data is. The member stops receiving before its disk is full.
+	room, fastRoom := report.Free, report.Fast.Free
+	if peer.Applied > 0 {
+		room, fastRoom = report.Total, report.Fast.Total
+	}
+
+	if report.Fast.Total > 0 {
+		return ps.splitShortfall(room, fastRoom, report.Fast.Total, true /* hasLog */)
+	}
+	return ps.shortfall(room, true /* hasLog */)
 }
 
 // ask asks a node that is not a member of the group yet whether it has space for a replica. It

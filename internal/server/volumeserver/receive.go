@@ -49,6 +49,7 @@ type intake struct {
 	reporter      *reporter
 	fullDisk      *fullDisk
 	spaceWait     *spaceWait
+	applied       *wait.Changes // signaled when entries have been applied
 
 	outgrown atomic.Bool // the replica did not fit, and the server is about to be reopened
 }
@@ -64,14 +65,15 @@ type receiver struct {
 // full, or if an earlier one did not fit and the next attempt is not due yet.
 func (r receiver) ReceiveSnapshot(ctx context.Context, from transport.MemberID, stream transport.Stream) error {
 	disk := r.intake.disk
-	free, total, err := disk.Space()
+	parts := r.intake.space.parts
+	_, total, err := disk.Space()
 	if err != nil {
 		return err
 	}
 
 	why := disk.Shortages.WaitReason(r.intake.number, total)
-	if why == "" && free < disk.MinFree() {
-		why = fmt.Sprintf("only %s is free", humanize.IBytes(free))
+	if shortage := parts.Shortage(); why == "" && shortage != "" {
+		why = shortage
 		disk.Shortages.Note(r.intake.number, why, total, false /* discard */)
 	}
 	if why != "" {
@@ -82,7 +84,7 @@ func (r receiver) ReceiveSnapshot(ctx context.Context, from transport.MemberID, 
 		return fmt.Errorf("%w: %s", capacity.ErrNoSpace, why)
 	}
 
-	limited := &limitedStream{Stream: stream, intake: r.intake, guard: capacity.Guard{Disk: disk}}
+	limited := &limitedStream{Stream: stream, intake: r.intake, guard: capacity.Guard{Disk: disk, Fast: parts.Fast}}
 	return r.Replica.ReceiveSnapshot(ctx, from, limited)
 }
 
@@ -160,18 +162,37 @@ func (in *intake) awaitSpace(bytes int64) {
 	in.spaceWait.uncheckedBytes.Store(0)
 
 	for in.ctx.Err() == nil && !in.votes() {
-		free, _, err := in.disk.Space()
-		if err != nil || free >= in.disk.MinFree() {
+		shortage := in.space.parts.Shortage()
+		if shortage == "" {
 			break
 		}
 
 		if in.spaceWait.waiting.CompareAndSwap(false, true) {
 			in.log.Error("not enough disk space for this volume's copy, which is waiting for more. "+
-				"Free space, enlarge the disk, or move the copy to another node", "free", humanize.IBytes(free))
+				"Free space, enlarge the disk, or move the copy to another node", "why", shortage)
 		}
 		wait.Pause(in.ctx, spacePoll)
 	}
 	in.spaceWait.waiting.Store(false)
+}
+
+// awaitApply keeps the log on a fast part from running far ahead of a large disk that is slow or
+// full. The leader does not wait for a replica that has fallen behind, whose log would fill the
+// fast part and leave no room for the checkpoint that frees it.
+func (in *intake) awaitApply() {
+	if in.space.parts.Fast == nil {
+		return
+	}
+	stats := in.space.wal.Stats()
+	withinLimit := stats.DiskBytes() <= in.space.logLimit.Load()
+	if withinLimit || in.fullDisk.installing.Load() {
+		return
+	}
+
+	// These entries can be applied without another write to the log.
+	committed := min(in.space.wal.HardState().Commit, stats.LastIndex)
+	caughtUp := func() bool { return in.space.volume.Applied() >= committed }
+	_ = in.applied.Until(in.ctx, caughtUp) // it fails only if the server is stopping
 }
 
 // mayFetch reports whether the disk has space for more of the blocks that this replica is missing.
@@ -223,6 +244,9 @@ func (l learnerLog) Append(batch wal.Batch) error {
 		size += int64(len(batch.Entries[i].Data))
 	}
 	l.intake.awaitSpace(size)
+	if size > 0 {
+		l.intake.awaitApply()
+	}
 
 	began := time.Now()
 	err := l.Log.Append(batch)
@@ -277,10 +301,10 @@ func (m *machine) Finish(index uint64) error {
 func (m *machine) Checkpoint(ctx context.Context) (uint64, error) {
 	// space.checkpointHangs watches the start time.
 	m.intake.space.checkpointAt.Store(new(time.Now()))
-	defer m.intake.space.checkpointAt.Store(nil)
-
 	was := m.Footprint().Checkpointed
 	index, err := m.Volume.Checkpoint(ctx)
+	m.intake.space.checkpointAt.Store(nil)
+
 	if m.Footprint().Checkpointed != was {
 		m.intake.space.account.Wake() // the log has room again
 		if err == nil {
@@ -293,18 +317,20 @@ func (m *machine) Checkpoint(ctx context.Context) (uint64, error) {
 // fullDisk handles the writes that the disk refuses. It is apart from intake because opening the
 // files already writes.
 type fullDisk struct {
-	waiter     *capacity.Waiter
-	installing atomic.Bool // a snapshot is being received
+	// data waits for the disk of the objects, and metadata for that of the log and the metadata.
+	data, metadata *capacity.Waiter
+	installing     atomic.Bool // a snapshot is being received
 }
 
-// handleRefusal implements diskstore.Options.OnFull. It frees space or waits briefly, and returns
-// nil if the write should be retried. While a Raft snapshot is being installed, it fails at once,
-// so that the snapshot is discarded.
-func (d *fullDisk) handleRefusal(err error) error {
-	if d.installing.Load() {
-		return capacity.ErrNoSpace
+// onFull returns a diskstore.Options.OnFull that frees space through waiter or waits briefly. While
+// a Raft snapshot is being installed, it fails at once, so that the snapshot is discarded.
+func (d *fullDisk) onFull(waiter *capacity.Waiter) func(error) error {
+	return func(err error) error {
+		if d.installing.Load() {
+			return capacity.ErrNoSpace
+		}
+		return waiter.HandleRefusal(err)
 	}
-	return d.waiter.HandleRefusal(err)
 }
 
 // noteOutgrown records that an incoming snapshot did not fit, and arranges for the partial data to
@@ -320,6 +346,10 @@ func (in *intake) noteOutgrown(err error) {
 		in.log.Error("failed to get the free space", "err", spaceErr)
 	}
 	why := fmt.Sprintf("a copy did not fit, with %s left", humanize.IBytes(free))
+	if fast := in.space.parts.Fast; fast != nil {
+		fastFree, _, _ := fast.Space() // zero stands for unknown
+		why += " for file data and " + humanize.IBytes(fastFree) + capacity.OnFastPart
+	}
 	in.disk.Shortages.Note(in.number, why, total, true /* discard */)
 
 	in.log.Error("not enough disk space for this volume's copy: the received data is discarded, "+

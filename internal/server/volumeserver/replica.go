@@ -32,10 +32,10 @@ func (s *Server) openReplica(vol *cluster.Volume, cfg *Config) error {
 	plan := memory.From(s.ctx)
 	retain := min(int64(vol.Spec.Reserve/2), int64(plan.RetainedLog(replica.DefaultRetainMaxBytes, cfg.Volumes)))
 	log := drainingLog{
-		learnerLog: learnerLog{Log: s.fullDisk.waiter.WrapLog(s.wal), intake: s.intake},
+		learnerLog: learnerLog{Log: s.fullDisk.metadata.WrapLog(s.wal), intake: s.intake},
 		store:      s.files.ahead,
 	}
-	member, err := newMember(vol, cfg, s.fullDisk.waiter, replica.Config{
+	member, err := newMember(vol, cfg, s.fullDisk.metadata, replica.Config{
 		Log:          log,
 		StateMachine: &machine{stateMachine: stateMachine{Volume: s.volume}, intake: s.intake, worker: s.worker},
 		Transport:    others,

@@ -132,7 +132,8 @@ func (s *Server) Start() {
 	}
 
 	s.listeners.start()
-	s.fullDisk.waiter.MarkRunning()
+	s.fullDisk.data.MarkRunning()
+	s.fullDisk.metadata.MarkRunning()
 	s.replica.Start()
 	s.space.check()
 

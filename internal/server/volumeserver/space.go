@@ -5,10 +5,12 @@ import (
 	"errors"
 	"math"
 	"net/netip"
+	"slices"
 	"sync/atomic"
 	"time"
 
 	"holdfast/client/api"
+	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/nfs/gateway"
 	"holdfast/internal/raft/core"
@@ -44,7 +46,7 @@ const (
 // which the leader admits entries.
 type space struct {
 	environment
-	disk     *capacity.Disk
+	parts    capacity.Parts
 	volume   *volume.Volume
 	wal      *wal.Log
 	replica  *Member
@@ -57,6 +59,7 @@ type space struct {
 	verdict       atomic.Pointer[capacity.Verdict]
 	decided       wait.Changes // signaled by each verdict
 	awaitsReports atomic.Bool  // a request in awaitLog is waiting for reports
+	logLimit      atomic.Int64 // the bytes that the log's files should not exceed
 	// checkpointAt is when the running checkpoint began, or nil.
 	checkpointAt atomic.Pointer[time.Time]
 
@@ -68,7 +71,7 @@ type space struct {
 
 // openAccount must be called before the other methods.
 func (sp *space) openAccount() {
-	sp.account = sp.disk.NewAccount(sp)
+	sp.account = sp.parts.NewAccount(sp)
 	sp.own.Store(new(peerreport.Space))
 	sp.verdict.Store(new(capacity.Verdict))
 }
@@ -77,6 +80,7 @@ func (sp *space) openAccount() {
 func (sp *space) Load() capacity.Load {
 	load := capacity.Load{Footprint: sp.volume.Footprint(), Log: sp.wal.Stats()}
 	load.Flush, load.Compaction = sp.files.disk.SpaceNeeded()
+	load.Checkpointing = sp.checkpointAt.Load() != nil
 	return load
 }
 
@@ -84,6 +88,7 @@ func (sp *space) Load() capacity.Load {
 // one for its files.
 func (sp *space) LimitLog(entries, files int64) {
 	sp.replica.LimitLog(entries)
+	sp.logLimit.Store(files)
 	if err := sp.wal.LimitBytes(files); err != nil && sp.ctx.Err() == nil {
 		sp.log.Warn("failed to remove unneeded log segments", "err", err)
 	}
@@ -140,23 +145,32 @@ func (sp *space) decide(raft core.Status) *capacity.Verdict {
 	}
 	own := capacity.NodeSpace{Node: sp.node.Number, Space: *sp.own.Load()}
 	verdict := capacity.Decide(own, sp.volume.Footprint(), &raft)
+	if sp.volume.Version() < clusterversion.MetadataRoom {
+		verdict.Metadata = txn.MetadataRoom{}
+	}
 
 	previous := sp.verdict.Swap(&verdict)
 	crossed := previous.Full != verdict.Full || previous.Exhausted != verdict.Exhausted
 	if crossed && sp.replica.Serving() {
+		fullest := verdict.Least.Node
+		fastPart := len(verdict.ShortFast) > 0
+		if fastPart {
+			fullest = verdict.ShortFast[0].Node
+		}
 		sp.log.Warn("free space crossed the reserve",
 			"growth_refused", verdict.Full, "overwriting_refused", verdict.Exhausted,
-			"fullest", sp.nodeName(verdict.Least.Node))
+			"fullest", sp.nodeName(fullest), "fast_part", fastPart)
 	}
 
 	// The total is 0 until the disk has been measured.
 	if verdict.Least.Total > 0 {
+		files, filesLimited := verdict.FreeFiles()
 		sp.volume.SetCapacity(txn.Capacity{
 			Free:      verdict.Least.Free,
 			Total:     verdict.Least.Total,
 			Available: verdict.Available(),
-			Inodes:    surplus(verdict.Inodes.Free, verdict.Inodes.Reserved()),
-			FewInodes: verdict.Inodes.Total > 0,
+			Inodes:    files,
+			FewInodes: filesLimited,
 		})
 	}
 
@@ -206,7 +220,7 @@ func (sp *space) collectGarbage() {
 		// Collect is called even if any amount of garbage is tolerated, because it also resumes the
 		// compactions that had no space.
 		tolerated := math.MaxFloat32
-		if sp.own.Load().Below {
+		if sp.own.Load().Full() {
 			tolerated = fullGarbage
 		} else if sp.account.Idle() {
 			tolerated = idleGarbage
@@ -219,7 +233,7 @@ func (sp *space) collectGarbage() {
 		})
 		if capacity.IsFull(err) {
 			// A compaction needs space before it frees any.
-			_, err = sp.disk.DropBallast()
+			_, err = sp.parts.Metadata().DropBallast()
 		}
 		if err != nil && !errors.Is(err, quarantine.ErrOff) {
 			sp.log.Warn("failed to compact the metadata", "err", err)
@@ -240,9 +254,7 @@ func (sp *space) freePacks() {
 	busy := applied != sp.applied
 	sp.applied = applied
 
-	own := sp.own.Load()
-	enoughSpace := own.Free/2 > own.Reserve && !own.Below
-	if busy && enoughSpace {
+	if busy && !sp.own.Load().NearlyFull() {
 		// Each checkpoint would release another pack of a long copy, and so cause the next.
 		return
 	}
@@ -289,25 +301,27 @@ func (sp *space) publish() {
 
 // BelowReserve implements feature.Space.
 func (sp *space) BelowReserve() bool {
-	usage, err := sp.disk.Usage()
+	usage, err := sp.parts.Data.Usage()
 	return err == nil && usage.Below(uint64(sp.spec.Load().Reserve))
 }
 
 // Guard implements feature.Space. A feature's files may take half of the reserve, because a full
 // volume needs its features too.
 func (sp *space) Guard() *capacity.Guard {
-	return &capacity.Guard{Disk: sp.disk, Reserve: sp.own.Load().Reserve / 2}
+	return &capacity.Guard{Disk: sp.parts.Data, Fast: sp.parts.Fast, Reserve: sp.own.Load().Reserve / 2}
 }
 
 // Lacks implements feature.Space. It returns the bytes that must be freed to end the most urgent
 // shortage: first a full disk, then a volume that is near its size limit, then a nearly full disk.
+// It ignores fast parts, to which the bytes of file data make no difference.
 func (sp *space) Lacks() uint64 {
 	verdict := sp.verdict.Load()
-	status := api.SpaceStatus{FreeBytes: verdict.Least.Free, ReserveBytes: verdict.Least.Reserve, Full: verdict.Full}
+	status := api.SpaceStatus{FreeBytes: verdict.Least.Free, ReserveBytes: verdict.Least.Reserve}
+	status.Full = len(verdict.Short) > 0
 
 	overWarning := api.OverWarning(sp.volume.Usage())
 	switch {
-	case verdict.Full:
+	case status.Full:
 		return status.Lacks()
 	case overWarning > 0:
 		return overWarning // the volume has nearly reached its own size limit
@@ -331,6 +345,34 @@ func (sp *space) status(raft *core.Status) api.SpaceStatus {
 	for _, short := range verdict.Short {
 		status.LowNodes = append(status.LowNodes, sp.nodeName(short.Node))
 		if inodes := short.Inodes(); !inodes.Enough(inodes.Reserved()) {
+			status.FewInodes = append(status.FewInodes, sp.nodeName(short.Node))
+		}
+	}
+
+	if verdict.LeastFast.Fast.Total > 0 {
+		status.Fast = sp.fastStatus(verdict)
+		for _, node := range status.Fast.LowNodes {
+			if !slices.Contains(status.LowNodes, node) {
+				status.LowNodes = append(status.LowNodes, node)
+			}
+		}
+	}
+	return status
+}
+
+func (sp *space) fastStatus(verdict *capacity.Verdict) *api.FastSpaceStatus {
+	least := &verdict.LeastFast
+	status := &api.FastSpaceStatus{
+		Node:         sp.nodeName(least.Node),
+		FreeBytes:    least.Fast.Free,
+		TotalBytes:   least.Fast.Total,
+		ReserveBytes: least.Fast.Reserve,
+	}
+	status.MetadataBytes, _ = sp.files.disk.MetadataBytes()
+
+	for _, short := range verdict.ShortFast {
+		status.LowNodes = append(status.LowNodes, sp.nodeName(short.Node))
+		if inodes := short.FastInodes(); !inodes.Enough(inodes.Reserved()) {
 			status.FewInodes = append(status.FewInodes, sp.nodeName(short.Node))
 		}
 	}

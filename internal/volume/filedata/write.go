@@ -192,12 +192,12 @@ func (fd *Files) admitWrite(inode *schema.Inode, off, end uint64) nfsstatus.Stat
 	// If the most that the write can take fits, the exact amount need not be looked up. That is
 	// its length, a partial block at each end, and a block for inline content.
 	worstCase := end - off + 3*content.BlockBytes
-	if fd.tx.Space.Quota(inode) == nil && fd.tx.Space.Admit(worstCase, inode) == nfsstatus.OK {
+	if fd.tx.Space.Quota(inode) == nil && fd.tx.Space.AdmitData(worstCase, inode) == nfsstatus.OK {
 		return nfsstatus.OK
 	}
 
 	used, space := fd.BytesNeeded(inode, off, end)
-	if status := fd.tx.Space.Admit(space, inode); status != nfsstatus.OK {
+	if status := fd.tx.Space.AdmitData(space, inode); status != nfsstatus.OK {
 		return status
 	}
 	extendsInline := inode.Inline && end > inode.Size
@@ -375,7 +375,7 @@ func (fd *Files) Allocate(
 // claimed from the other volumes on the same disks, it asks for that and returns ErrDelay.
 func (fd *Files) admitAllocation(inode *schema.Inode, off, end uint64) nfsstatus.Status {
 	bytes, _ := fd.BytesNeeded(inode, off, end) // Shared data stays in place, so only holes take space.
-	if status := fd.tx.Space.Admit(bytes, inode); status != nfsstatus.OK {
+	if status := fd.tx.Space.AdmitData(bytes, inode); status != nfsstatus.OK {
 		return status
 	}
 	charge := txn.Charge{Inode: inode, Usage: exportfs.Usage{Bytes: bytes}}
@@ -476,7 +476,7 @@ func (fd *Files) admitEdge(inode *schema.Inode, edge uint64) nfsstatus.Status {
 	used, space := fd.BytesNeeded(inode, edge, edge+1)
 	shared := used == 0 && space > 0
 	if shared {
-		return fd.tx.Space.Admit(space)
+		return fd.tx.Space.AdmitData(space)
 	}
 	return nfsstatus.OK
 }

@@ -67,11 +67,14 @@ type State struct {
 	Inherited    uint64 // inodes with handles of the predecessor
 	Audited      uint64 // the number of the last record of the audit log
 	AuditedEvent uint64 // the last of the cluster's events that the audit log covers; 0 while it is off
+	Admitted     uint64 // see Footprint.Admitted
 }
 
 const (
-	// StateBytes is the size of a state record.
+	// StateBytes is the size of a state record without Admitted, which follows unless it is 0.
 	StateBytes = 96
+	// MaxStateBytes is the size with Admitted.
+	MaxStateBytes = StateBytes + 8
 	// stateVersionAt is the offset of the version, which no later format may change.
 	stateVersionAt = 40
 )
@@ -90,7 +93,11 @@ func (s *State) Append(b []byte) []byte {
 	b = binary.BigEndian.AppendUint64(b, s.Used)
 	b = binary.BigEndian.AppendUint64(b, s.Limit)
 	b = binary.BigEndian.AppendUint32(b, s.Losses)
-	return AppendNumbers(b, s.Logged, s.Inherited, s.Audited, s.AuditedEvent)
+	b = AppendNumbers(b, s.Logged, s.Inherited, s.Audited, s.AuditedEvent)
+	if s.Admitted > 0 {
+		b = AppendNumbers(b, s.Admitted)
+	}
+	return b
 }
 
 // CheckVersion refuses a cluster version that this program does not support. Its error is never
@@ -115,7 +122,12 @@ func DecodeState(record []byte) (State, error) {
 			return State{}, err
 		}
 	}
-	if len(record) != StateBytes {
+
+	var admitted uint64
+	if len(record) == MaxStateBytes {
+		admitted = binary.BigEndian.Uint64(record[StateBytes:])
+	}
+	if len(record) != StateBytes && admitted == 0 {
 		return State{}, fmt.Errorf("%w: state record of %d bytes", content.ErrCorrupt, len(record))
 	}
 
@@ -130,8 +142,9 @@ func DecodeState(record []byte) (State, error) {
 		Limit:      binary.BigEndian.Uint64(record[52:]),
 		Losses:     binary.BigEndian.Uint32(record[60:]),
 		Logged:     binary.BigEndian.Uint64(record[64:]),
+		Admitted:   admitted,
 	}
-	ReadNumbers(record[72:], &state.Inherited, &state.Audited, &state.AuditedEvent)
+	ReadNumbers(record[72:StateBytes], &state.Inherited, &state.Audited, &state.AuditedEvent)
 	return state, nil
 }
 

@@ -644,7 +644,7 @@ func (tr *Runner) admitRollback(dest *schema.Dataset, snapshot *schema.Snapshot)
 	})
 
 	// A rollback may use a part of the disks' reserve, and the volume's size limit does not apply.
-	if tr.tx.Space.Room.Exhausted || !txn.Within(tr.tx.Space.Room.Brim, tr.tx.State.Used, bytes) {
+	if tr.tx.Space.Room.Exhausted || !tr.tx.Space.FitsToBrim(bytes) {
 		mebibytes := bytes>>20 + 1 // rounded up
 		refusal := schema.Refuse(cause.NoSpace,
 			"a disk of volume %s is too full for the %d MiB of metadata that the rollback restores: free space first",

@@ -35,7 +35,7 @@ func (tx *Tx) Commit() error {
 		effects := content.AppendOps(tx.Arena.Buffer(usualOpBytes*len(tx.Blocks.Ops)), tx.Blocks.Ops, tx.Entry)
 		batch.Set(tx.Arena.Copy(schema.EffectsKey(tx.Index)), effects)
 	}
-	batch.Set(schema.KeyState, tx.State.Append(tx.Arena.Buffer(schema.StateBytes)))
+	batch.Set(schema.KeyState, tx.State.Append(tx.Arena.Buffer(schema.MaxStateBytes)))
 
 	if err := tx.Base.Store.Stage(batch); err != nil {
 		return fmt.Errorf("commit metadata: %w", err)

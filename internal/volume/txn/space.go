@@ -59,7 +59,21 @@ type Room struct {
 	// write takes too little at once to need it. An ALLOCATE beyond it claims the space
 	// (TakeWantedBytes), and its client retries. 0 means no limit.
 	Share uint64
+	// Metadata holds the limits of the replicas that keep their metadata on a fast part.
+	Metadata MetadataRoom
 }
+
+// MetadataRoom is like Room.Ceiling and Room.Brim for State.Admitted, which leaves out file data.
+// The zero value refuses nothing.
+//
+// A limit on the usage would not suit a fast part, because one ALLOCATE may exceed its whole size.
+// Nor would the limit on the log be enough, because a small entry can make a snapshot copy a
+// megabyte of attributes. State.Admitted never falls, and need only be an upper bound: each
+// measurement of the free space sets the limits anew, relative to its value at that time.
+type MetadataRoom struct{ Ceiling, Brim uint64 }
+
+// Limited reports whether any limit is set.
+func (r MetadataRoom) Limited() bool { return r != MetadataRoom{} }
 
 // Within reports whether used may grow by bytes without exceeding limit. A limit of 0 means no
 // limit. Growth by 0 always fits, even if used is above the limit already.
@@ -68,15 +82,45 @@ func Within(limit, used, bytes uint64) bool {
 	return limit == 0 || bytes <= left
 }
 
-// Admit checks that the volume may grow by bytes, and by the old versions of the changing inodes
-// that snapshots will keep. It must precede the change. Removals and truncations call AdmitRemoval
-// or AdmitTrim instead.
+// Admit checks that the volume may grow by bytes of metadata, and by the old versions of the
+// changing inodes that snapshots will keep. It must precede the change. Removals and truncations
+// call AdmitRemoval or AdmitTrim instead.
 func (sp *Space) Admit(bytes uint64, changing ...*schema.Inode) nfsstatus.Status {
-	bytes += sp.versionBytes(changing...)
-	if !sp.FitsOnDisks(bytes) || !Within(sp.tx.State.Limit, sp.tx.State.Used, bytes) {
+	return sp.admit(0 /* data */, bytes+sp.versionBytes(changing...))
+}
+
+// AdmitData is like Admit for bytes of file data. Checksums and inline content take space on a fast
+// part too, but they grow with the log, whose limit therefore bounds them.
+func (sp *Space) AdmitData(bytes uint64, changing ...*schema.Inode) nfsstatus.Status {
+	return sp.admit(bytes, sp.versionBytes(changing...))
+}
+
+func (sp *Space) admit(data, metadata uint64) nfsstatus.Status {
+	bytes := data + metadata
+	withinLimit := Within(sp.tx.State.Limit, sp.tx.State.Used, bytes)
+	if !withinLimit || !sp.FitsOnDisks(bytes) || !sp.fitsOnFastParts(metadata) {
 		return sp.Refuse(bytes)
 	}
+
+	sp.countMetadata(metadata)
 	return nfsstatus.OK
+}
+
+func (sp *Space) fitsOnFastParts(metadata uint64) bool {
+	return Within(sp.Room.Metadata.Ceiling, sp.tx.State.Admitted, metadata)
+}
+
+// countMetadata keeps the entries that follow from being granted the same bytes of a fast part.
+func (sp *Space) countMetadata(bytes uint64) {
+	if sp.Room.Metadata.Limited() {
+		sp.tx.State.Admitted += bytes
+	}
+}
+
+// FitsToBrim reports whether bytes of metadata fit if they may use a part of the disks' reserve.
+func (sp *Space) FitsToBrim(bytes uint64) bool {
+	state := &sp.tx.State
+	return Within(sp.Room.Brim, state.Used, bytes) && Within(sp.Room.Metadata.Brim, state.Admitted, bytes)
 }
 
 // Refuse returns the error for growth by bytes that has no space. That is ErrDelay if it may fit
@@ -139,9 +183,11 @@ func (sp *Space) FitsOnDisks(bytes uint64) bool {
 // may use a part of the disks' reserve (Room.Brim), and the volume's limit does not apply.
 func (sp *Space) AdmitTrim(bytes uint64, changing ...*schema.Inode) nfsstatus.Status {
 	bytes += sp.versionBytes(changing...)
-	if !Within(sp.Room.Brim, sp.tx.State.Used, bytes) {
+	if !sp.FitsToBrim(bytes) {
 		return sp.refuse(bytes, sp.Room.Brim, 0 /* volumeLimit */)
 	}
+
+	sp.countMetadata(bytes)
 	return nfsstatus.OK
 }
 
@@ -157,7 +203,12 @@ func (sp *Space) AdmitRemoval(staying ...*schema.Inode) nfsstatus.Status {
 	bytes := sp.versionBytes(staying...)
 	coveredByReserve := bytes <= 2*schema.InodeCost*uint64(len(staying))
 	fitsInSlack := !sp.Room.Exhausted && sp.tx.State.Used+bytes <= sp.Room.Brim+removalSlackBytes
+	if fast := sp.Room.Metadata; fast.Limited() {
+		fitsInSlack = fitsInSlack && sp.tx.State.Admitted+bytes <= fast.Brim+removalSlackBytes
+	}
+
 	if coveredByReserve || fitsInSlack {
+		sp.countMetadata(bytes)
 		return nfsstatus.OK
 	}
 	return sp.AdmitTrim(0 /* bytes */, staying...)
@@ -182,7 +233,7 @@ func (sp *Space) versionBytes(changing ...*schema.Inode) (bytes uint64) {
 // CheckRoom is like Admit for the volume's own work.
 func (sp *Space) CheckRoom(bytes uint64) *cause.Error {
 	switch {
-	case !sp.FitsOnDisks(bytes):
+	case !sp.FitsOnDisks(bytes), !sp.fitsOnFastParts(bytes):
 		return schema.DiskFull(sp.tx.Base.Name)
 	case sp.Admit(bytes) != nfsstatus.OK:
 		return schema.Refuse(cause.NoSpace, "volume %s has reached its size limit", sp.tx.Base.Name).

@@ -37,6 +37,10 @@ type Options struct {
 	// KeptFree returns the free bytes that AllocateObject must leave; default 32 MiB. With less,
 	// compactions take precedence over flushes.
 	KeptFree func() uint64
+	// OnMetadataFull and MetadataKeptFree take the place of those two for the metadata, which may
+	// be on another file system than the objects. They default to OnFull and KeptFree.
+	OnMetadataFull   func(error) error
+	MetadataKeptFree func() uint64
 	// ExpectsReads is called before each large write, and reports whether clients may read the data
 	// soon. If it is nil, they may.
 	ExpectsReads func() bool
@@ -62,6 +66,17 @@ func (o Options) withDefaults() Options {
 	return o
 }
 
+// forMetadata returns the options for writes to the file system of the metadata.
+func (o Options) forMetadata() Options {
+	if o.OnMetadataFull != nil {
+		o.OnFull = o.OnMetadataFull
+	}
+	if o.MetadataKeptFree != nil {
+		o.KeptFree = o.MetadataKeptFree
+	}
+	return o
+}
+
 // Disk is a Store in a directory: meta/ belongs to Pebble, objects/ holds one sparse file per
 // object, and trash/ holds files being deleted.
 type Disk struct {
@@ -80,14 +95,15 @@ func Open(dir string, opt Options) (*Disk, error) {
 		return nil, fmt.Errorf("store: %w", err)
 	}
 	metadataDir := cmp.Or(opt.MetadataDir, filepath.Join(dir, "meta"))
+	metaOpt := opt.forMetadata()
 	if opt.OnFull != nil {
 		// Pebble needs space to write its manifest.
-		if err := opt.retryIfFull(func() error { return probeSpace(filepath.Dir(metadataDir)) }); err != nil {
+		if err := metaOpt.retryIfFull(func() error { return probeSpace(filepath.Dir(metadataDir)) }); err != nil {
 			return nil, fmt.Errorf("store: %w", err)
 		}
 	}
 
-	meta, err := openMetadata(awaitFS{vfs.Default}, metadataDir, opt)
+	meta, err := openMetadata(awaitFS{vfs.Default}, metadataDir, metaOpt)
 	if err != nil {
 		return nil, err
 	}

@@ -46,6 +46,7 @@ var errStarved = errors.New("no space for a compaction")
 type footprint struct {
 	committedPos, flushingPos, flushedPos atomic.Uint64 // positions in the stream of changes, in bytes
 	tableBytes                            atomic.Uint64 // bytes, as of the last Collect
+	liveBytes                             atomic.Uint64 // tableBytes without garbageBytes
 	outputBytes                           atomic.Uint64 // bytes that the running compaction has written
 	waitingWrites                         atomic.Int32  // writes that are waiting
 	// when a compaction ran out of space; nil once they may run again
@@ -107,6 +108,12 @@ func (d *Disk) SpaceNeeded() (flush, compaction uint64) {
 	compaction = min(tables, 192<<20+tables/32)
 	written := min(compaction, usage.outputBytes.Load())
 	return usage.unflushed(), compaction - written
+}
+
+// MetadataBytes returns the disk space of the metadata as of the last Collect: all of it, and a low
+// estimate of what would remain without garbage. It never waits for the disk.
+func (d *Disk) MetadataBytes() (all, live uint64) {
+	return d.db.space.tableBytes.Load(), d.db.space.liveBytes.Load()
 }
 
 // AwaitFlush waits while Commit might block because a flush is waiting for space. A caller that
@@ -179,6 +186,8 @@ func (d *database) measure() {
 	for _, level := range metrics.Levels[:len(metrics.Levels)-1] {
 		usage.garbageBytes += uint64(level.TablesSize)
 	}
+	tables := metrics.Table.Local.LiveSize
+	usage.liveBytes.Store(tables - min(tables, usage.garbageBytes))
 }
 
 // compactStep compacts the first table of the topmost level that has one, and reports whether it
