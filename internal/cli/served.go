@@ -40,6 +40,11 @@ func (o *options) warnOfLimits(cmd *cobra.Command) {
 // belowReserve returns a warning if a volume's disk has less free space than its reserve, and ""
 // otherwise.
 func belowReserve(v *api.VolumeStatus) string {
+	if fast := v.Space.Fast; fast != nil && fast.FreeBytes < fast.ReserveBytes {
+		return fmt.Sprintf("clients cannot write to volume %s: the fast part of node %s has %s free, "+
+			"but its reserve is %s. Free up space there",
+			v.Name, fast.Node, humanize.IBytes(fast.FreeBytes), humanize.IBytes(fast.ReserveBytes))
+	}
 	if v.Space.FreeBytes >= v.Space.ReserveBytes {
 		return ""
 	}

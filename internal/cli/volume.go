@@ -305,16 +305,18 @@ func storageLines(spec *config.VolumeSpec, status *api.VolumeStatus, line func(k
 	if status.Space.ReserveBytes > uint64(spec.Reserve) {
 		notes = ", whose volumes need a reserve of " + humanize.IBytes(status.Space.ReserveBytes)
 	}
-	if status.Space.Full {
-		notes += "; FULL: growth is refused until there is more space on " + api.List(status.Space.LowNodes)
-		if len(status.Space.FewInodes) > 0 {
-			notes += ", with too few free inodes on " + api.List(status.Space.FewInodes)
-		}
+	fast := status.Space.Fast
+	onlyFastIsFull := fast != nil && len(fast.LowNodes) > 0 && status.Space.FreeBytes >= status.Space.ReserveBytes
+	if status.Space.Full && !onlyFastIsFull {
+		notes += fullNote(status.Space.LowNodes, status.Space.FewInodes)
 	}
 	free := humanize.IBytes(status.Space.FreeBytes)
 	total := humanize.IBytes(status.Space.TotalBytes)
 	node := cmp.Or(status.Space.Node, leaderText(*status))
 	line("disk", fmt.Sprintf("%s free of %s on %s%s", free, total, node, notes))
+	if fast != nil {
+		line("fast part", fastSpaceText(fast))
+	}
 
 	raft := status.Raft
 	segments := count(int(raft.Log.Segments), "segment", "segments")
@@ -444,4 +446,24 @@ func printParts(o *options, volume *api.Volume) error {
 		}
 	}
 	return nil
+}
+
+// fastSpaceText describes the fullest fast part of a volume.
+func fastSpaceText(fast *api.FastSpaceStatus) string {
+	text := fmt.Sprintf("%s free of %s on %s, with a reserve of %s; the metadata takes %s",
+		humanize.IBytes(fast.FreeBytes), humanize.IBytes(fast.TotalBytes), fast.Node,
+		humanize.IBytes(fast.ReserveBytes), humanize.IBytes(fast.MetadataBytes))
+	if len(fast.LowNodes) > 0 {
+		text += fullNote(fast.LowNodes, fast.FewInodes)
+	}
+	return text
+}
+
+// fullNote ends the description of a disk that keeps a volume from growing.
+func fullNote(lowNodes, fewInodes []string) string {
+	note := "; FULL: growth is refused until there is more space on " + api.List(lowNodes)
+	if len(fewInodes) > 0 {
+		note += ", with too few free inodes on " + api.List(fewInodes)
+	}
+	return note
 }

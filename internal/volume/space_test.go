@@ -81,6 +81,34 @@ func TestAllocateCeiling(t *testing.T) {
 	node.ok(node.allocate(fileB, 0, 9*mib))
 }
 
+// TestMetadataRoom changes files without newer statistics of a fast part. Its space must not be
+// promised twice, and file data must neither use it up nor add to it.
+func TestMetadataRoom(t *testing.T) {
+	node := newSite(t)
+	node.export("/x")
+	node.ok(node.put("/x/a", 0, noise(1, 3000)))
+	node.ok(node.put("/x/b", 0, noise(2, 3000)))
+	node.snapshot("/x", "s")
+	large := node.create("large")
+	if got := node.v.Footprint().Admitted; got != 0 {
+		t.Errorf("without a fast part, %d bytes are counted, want 0", got)
+	}
+
+	node.room.Metadata = txn.MetadataRoom{Ceiling: 5000, Brim: 5000}
+	node.ok(node.allocate(large, 0, 9<<20))
+	node.ok(node.put("/x/a", 0, []byte{1}))
+	node.remove("large")
+	node.settle()
+	if status := node.put("/x/b", 0, []byte{1}); status != nfsstatus.ErrNoSpace {
+		t.Errorf("a second copy for the snapshot: got %v, want ErrNoSpace", status)
+	}
+
+	want := node.v.base.State
+	if got, err := schema.DecodeState(want.Encode()); err != nil || got != want {
+		t.Errorf("the stored state is %+v (%v), want %+v", got, err, want)
+	}
+}
+
 // withoutData is a store that discards file data.
 type withoutData struct{ store.Store }
 
@@ -170,6 +198,9 @@ func TestRoom(t *testing.T) {
 			{txn.Room{Ceiling: 1 << 30}, true, growth},
 			{txn.Room{Ceiling: 1}, false, overwrite},
 			{txn.Room{Ceiling: 1}, true, trim},
+			{txn.Room{Metadata: txn.MetadataRoom{Ceiling: 1 << 30, Brim: 1 << 30}}, true, growth},
+			{txn.Room{Metadata: txn.MetadataRoom{Ceiling: 1, Brim: 1 << 30}}, true, trim},
+			{txn.Room{Metadata: txn.MetadataRoom{Ceiling: 1, Brim: 1}}, true, removal},
 			{txn.Room{Full: true}, false, overwrite},
 			{txn.Room{Full: true}, true, trim},
 			{txn.Room{Full: true, Exhausted: true, Ceiling: 1, Brim: 1, Share: 1}, false, trim},

@@ -450,6 +450,17 @@ var examples = []struct {
 	{"volume-full", func(s *api.Status) {
 		s.Volumes[0].Space = api.SpaceStatus{Full: true, LowNodes: []string{"b", "c"}, FewInodes: []string{"c"}}
 	}, nil, "node c is low on inodes"},
+	{"volume-full", func(s *api.Status) {
+		s.Volumes[0].Space = api.SpaceStatus{Full: true, Node: "a", LowNodes: []string{"b"}}
+		s.Volumes[0].Space.Fast = &api.FastSpaceStatus{Node: "b", ReserveBytes: 60 << 20, LowNodes: []string{"b"}}
+	}, nil, "the fast part of node b is full. Free 64 MiB on the fast part"},
+	{"volume-full", func(s *api.Status) {
+		s.Volumes[0].Space = api.SpaceStatus{Full: true, Node: "a"}
+		s.Volumes[0].Space.Fast = &api.FastSpaceStatus{Node: "b", FreeBytes: 3 << 30, ReserveBytes: 2 << 30}
+	}, nil, "the disk of node a is full"},
+	{"nearly-full", func(s *api.Status) {
+		s.Volumes[0].Space.Fast = &api.FastSpaceStatus{Node: "b", FreeBytes: 3 << 30, ReserveBytes: 2 << 30}
+	}, nil, "the fast part of node b is nearly full"},
 	{"size-limit", usedOf(90, nil), usedOf(89, nil), "`holdfast volume set main --size SIZE`"},
 	{
 		"size-limit",

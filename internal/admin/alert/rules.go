@@ -261,7 +261,8 @@ var rules = []Rule{
 		Message: "volume V: clients cannot write because the disk of node X is full",
 		Meaning: "a copy has less free space than the volume's reserve. Every copy must store what clients write, " +
 			"so the volume cannot grow. Other programs may have used the space. Reading and removing go on. " +
-			"Volumes on the same disks share one alert",
+			"Volumes on the same disks share one alert. " +
+			"It says so if the full disk is a [fast part](volumes.md#free-space-with-a-fast-part)",
 		Action: "delete the snapshot that the alert names, free space on that disk (`du -x` shows what is using " +
 			"it), or enlarge it. If `holdfast explain` suggests it, run `systemctl stop holdfast` there so that " +
 			"clients can write again immediately",
@@ -621,7 +622,7 @@ var rules = []Rule{
 		Meaning: "the free space above the volume's reserve is smaller than the reserve itself. " +
 			"When it is used up, the volume cannot grow",
 		Action: "delete the snapshot that the alert names, remove files, or enlarge the file system that holds " +
-			"`/var/lib/holdfast` on that node",
+			"`/var/lib/holdfast` on that node, or the disk or fast part that the alert names",
 	},
 	{
 		Code: "size-limit", Severity: api.SeverityAttention, find: sizeLimit, Benign: true,

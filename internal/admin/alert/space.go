@@ -45,12 +45,12 @@ func eachDisk(
 			nodes = slices.Compact(nodes)
 
 			worst := slices.MaxFunc(volumes, func(a, b *api.VolumeStatus) int {
-				return cmp.Compare(a.Space.Lacks(), b.Space.Lacks())
+				return cmp.Compare(lacks(a), lacks(b))
 			})
 			alert := describe(worst, nodes)
-			if len(worst.Space.FewInodes) == 0 {
+			if len(worst.Space.FewInodes) == 0 && shortFastPart(worst) == nil {
 				// The snapshot is chosen by the bytes that it frees, which says nothing about
-				// inodes.
+				// inodes or metadata.
 				alert = withReclaim(alert, worst.Space.Lacks(), volumes...)
 			}
 			alert = withStalledClone(alert, volumes)
@@ -78,7 +78,7 @@ func (s *view) shortVolumesByDisks(shortNodes func(*api.VolumeStatus) []string) 
 		}
 
 		members := slices.Sorted(slices.Values(volume.Members))
-		disks := fmt.Sprint(storageText(volume), members)
+		disks := fmt.Sprint(storageText(volume), members, shortFastPart(volume) != nil)
 		if set, ok := setOf[disks]; ok {
 			sets[set] = append(sets[set], volume)
 		} else {
@@ -89,11 +89,70 @@ func (s *view) shortVolumesByDisks(shortNodes func(*api.VolumeStatus) []string) 
 	return sets
 }
 
+// shortFastPart returns a volume's fast part if its alert about space is about that, or else nil. A
+// full part comes before a nearly full one, and then the fast part before the large disk.
+func shortFastPart(volume *api.VolumeStatus) *api.FastSpaceStatus {
+	fast := volume.Space.Fast
+	if fast == nil || fast.Lacks() == 0 {
+		return nil
+	}
+	if volume.Space.Full && len(fast.LowNodes) == 0 {
+		return nil
+	}
+	return fast
+}
+
+// lacks returns the bytes that must be freed to end a volume's alert about space.
+func lacks(volume *api.VolumeStatus) uint64 {
+	if fast := shortFastPart(volume); fast != nil {
+		return fast.Lacks()
+	}
+	return volume.Space.Lacks()
+}
+
+// fastPartAlert describes the full or nearly full fast parts of the given nodes.
+func fastPartAlert(volume *api.VolumeStatus, nodes []string) api.Alert {
+	fast := volume.Space.Fast
+	lacking := humanize.IBytes(fast.Lacks())
+	alert := api.Alert{
+		Text: "the fast part of node " + fast.Node + " is nearly full",
+		Detail: fmt.Sprintf("Node %s has %s free there, and the reserve is %s. The metadata and smallest files of "+
+			"volume %s take %s. Removing many small files, and the snapshots that have them, frees space there; "+
+			"removing large files hardly does",
+			fast.Node, humanize.IBytes(fast.FreeBytes), humanize.IBytes(fast.ReserveBytes),
+			volume.Name, humanize.IBytes(fast.MetadataBytes)),
+	}
+
+	switch {
+	case len(fast.FewInodes) > 0:
+		alert.Text = "clients cannot write because the fast part of node " + fast.FewInodes[0] + " is low on inodes"
+		alert.Detail = "Holdfast needs few inodes there, and `du -x --inodes` shows what is using them"
+		lacking = "inodes"
+	case volume.Space.Full:
+		parts := plural(nodes, "the fast part of node ", "the fast parts of nodes ") + api.List(nodes)
+		alert.Text = "clients cannot write because " + parts + plural(nodes, " is", " are") + " full"
+	}
+
+	alert.Remedy = "Free " + lacking + " on the fast part of " + storageText(volume) +
+		", enlarge it, or remove it from `fast` in the node's file and restart the node"
+	if volume.Space.FreeBytes < volume.Space.ReserveBytes {
+		alert.Detail += ". The disk with the file data is full too, on node " + volume.Space.Node
+	}
+	if volume.Space.Exhausted {
+		alert.Detail += ". " + exhaustedDetail
+	}
+	return alert
+}
+
+const exhaustedDetail = "The reserve is used up, so overwriting is refused too"
+
 // fullNodes lists the nodes that keep a volume from growing.
 func fullNodes(volume *api.VolumeStatus) []string {
 	switch {
 	case !volume.Space.Full:
 		return nil
+	case shortFastPart(volume) != nil:
+		return volume.Space.Fast.LowNodes
 	case len(volume.Space.LowNodes) == 0:
 		// Without a list, only the node with the least space is known.
 		return []string{volume.Space.Node}
@@ -126,6 +185,10 @@ func freeSpaceRemedy(volume *api.VolumeStatus) string {
 
 // volumeFull reports volumes that cannot grow because a disk is short of bytes or inodes.
 var volumeFull = eachDisk(fullNodes, func(volume *api.VolumeStatus, nodes []string) api.Alert {
+	if shortFastPart(volume) != nil {
+		return fastPartAlert(volume, nodes)
+	}
+
 	disks := plural(nodes, "the disk of node ", "the disks of nodes ") + api.List(nodes)
 	alert := api.Alert{
 		Text:   "clients cannot write because " + disks + plural(nodes, " is", " are") + " full",
@@ -137,12 +200,12 @@ var volumeFull = eachDisk(fullNodes, func(volume *api.VolumeStatus, nodes []stri
 
 	if few := volume.Space.FewInodes; len(few) > 0 {
 		alert.Text = "clients cannot write because node " + few[0] + " is low on inodes"
-		alert.Detail = "Each file over 4 KiB needs an inode"
+		alert.Detail = "Each file over 4 KiB may need an inode"
 		alert.Remedy = "Remove files, or move " + storageText(volume) +
 			" to a file system with more inodes (`mkfs.ext4 -i 4096`, or xfs)"
 	}
 	if volume.Space.Exhausted {
-		alert.Detail += ". The reserve is used up, so overwriting is refused too"
+		alert.Detail += ". " + exhaustedDetail
 	}
 
 	// Stopping the full nodes lets clients write again if the other copies are a majority. It gains
@@ -160,14 +223,21 @@ var volumeFull = eachDisk(fullNodes, func(volume *api.VolumeStatus, nodes []stri
 
 // nearlyFullNodes lists the node that will soon keep a volume from growing, if there is one.
 func nearlyFullNodes(volume *api.VolumeStatus) []string {
-	if volume.Space.Full || volume.Space.Lacks() == 0 {
+	if volume.Space.Full || lacks(volume) == 0 {
 		return nil
+	}
+	if fast := shortFastPart(volume); fast != nil {
+		return []string{fast.Node}
 	}
 	return []string{volume.Space.Node}
 }
 
 // nearlyFull reports volumes whose disks will soon be full.
-var nearlyFull = eachDisk(nearlyFullNodes, func(volume *api.VolumeStatus, _ []string) api.Alert {
+var nearlyFull = eachDisk(nearlyFullNodes, func(volume *api.VolumeStatus, nodes []string) api.Alert {
+	if shortFastPart(volume) != nil {
+		return fastPartAlert(volume, nodes)
+	}
+
 	space := &volume.Space
 	writable := space.FreeBytes - min(space.FreeBytes, space.ReserveBytes)
 	return api.Alert{

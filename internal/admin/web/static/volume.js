@@ -46,6 +46,7 @@ function Space({ volume: v }) {
   const { space } = v;
   const tone = (fraction) => (fraction > 0.9 ? "bad" : "");
   const disk = 1 - space.free_bytes / space.total_bytes;
+  const fast = space.fast && 1 - space.fast.free_bytes / space.fast.total_bytes;
   const facts = [
     ["Stored", v.serving && html`
       ${bytes(v.used_bytes)}${v.size_bytes ? ` of ${bytes(v.size_bytes)}` : ", no limit"}
@@ -54,7 +55,11 @@ function Space({ volume: v }) {
     ["In snapshots", v.datasets?.snapshots > 0 && `${bytes(v.datasets.snapshot_bytes)}, held by ${count(v.datasets.snapshots, "snapshot")}`],
     ["Fullest disk", space.total_bytes > 0 && html`
       ${Math.round(disk * 100)} % used, ${bytes(space.free_bytes)} free${space.node && ` on node ${space.node}`}
-      <${Bar} fraction=${disk} tone=${space.full ? "bad" : tone(disk)} />
+      <${Bar} fraction=${disk} tone=${space.full && !space.fast?.low ? "bad" : tone(disk)} />
+    `],
+    ["Fullest fast part", space.fast && html`
+      ${Math.round(fast * 100)} % used, ${bytes(space.fast.free_bytes)} free on node ${space.fast.node}
+      <${Bar} fraction=${fast} tone=${space.fast.low ? "bad" : tone(fast)} />
     `],
     ["Addresses", v.addresses?.map((a) => html`<div>${a.address}${a.problem && `: ${a.problem}`}</div>`)],
     ["Storage", v.group && html`failover group <${Link} kind="groups" name=${v.group} />`],

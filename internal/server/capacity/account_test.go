@@ -1,0 +1,148 @@
+package capacity
+
+import (
+	"errors"
+	"strings"
+	"testing"
+	"time"
+
+	"holdfast/internal/raft/core"
+	"holdfast/internal/server/peerreport"
+	"holdfast/internal/volume"
+)
+
+const (
+	mib = 1 << 20
+	gib = 1 << 30
+	tib = 1 << 40
+)
+
+// fakeReplica records what its account asks of it.
+type fakeReplica struct {
+	load        Load
+	logLimit    int64
+	checkpoints int
+}
+
+func newFakeReplica(footprint volume.Footprint) *fakeReplica {
+	replica := &fakeReplica{load: Load{Footprint: footprint}}
+	replica.load.Log.FirstBytes = 8 * mib
+	return replica
+}
+
+func (r *fakeReplica) Load() Load              { return r.load }
+func (r *fakeReplica) LimitLog(_, files int64) { r.logLimit = files }
+func (r *fakeReplica) Checkpoint(bool)         { r.checkpoints++ }
+
+// verdict opens an account for the replica, and decides as a leader without followers.
+func (r *fakeReplica) verdict(t *testing.T, parts Parts, reserve uint64) (verdict Verdict) {
+	t.Helper()
+	err := parts.NewAccount(r).Check(time.Unix(1, 0), reserve, func(space peerreport.Space) {
+		verdict = Decide(NodeSpace{Space: space}, r.load.Footprint, &core.Status{})
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return verdict
+}
+
+func diskWith(free, total uint64) *Disk {
+	return &Disk{
+		MeasureSpace:  func(string) (uint64, uint64, error) { return free, total, nil },
+		MeasureInodes: func(string) (uint64, uint64) { return 0, 0 },
+	}
+}
+
+// TestTwoParts puts a small fast part before a large disk, whose reserve exceeds the fast part.
+func TestTwoParts(t *testing.T) {
+	const reserve = 200 * gib
+	for _, tt := range []struct {
+		name             string
+		free, fastFree   uint64
+		short, shortFast int
+		exhausted        bool
+		available        uint64
+		maxLog           int64
+	}{
+		{name: "both have room", free: 10 * tib, fastFree: 90 * gib, available: 10*tib - reserve, maxLog: 45 * gib},
+		{name: "the fast part is full", free: 10 * tib, fastFree: 2 * gib, shortFast: 1, maxLog: 32 * mib},
+		{name: "the large disk is full", free: 100 * gib, fastFree: 90 * gib, short: 1, maxLog: 32 * mib},
+		{name: "the fast part is exhausted", free: 10 * tib, shortFast: 1, exhausted: true, maxLog: 32 * mib},
+		{name: "the large disk is exhausted", fastFree: 90 * gib, short: 1, exhausted: true, maxLog: 32 * mib},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			replica := newFakeReplica(volume.Footprint{Used: tib, Admitted: 500 * gib})
+			parts := Parts{Data: diskWith(tt.free, 20*tib), Fast: diskWith(tt.fastFree, 100*gib)}
+			got := replica.verdict(t, parts, reserve)
+
+			if len(got.Short) != tt.short || len(got.ShortFast) != tt.shortFast || got.Exhausted != tt.exhausted {
+				t.Errorf("got %+v, want %+v", got, tt)
+			}
+			if got.Available() != tt.available || got.Least.Total != 20*tib {
+				t.Errorf("df shows %d of %d bytes, want %d of 20 TiB", got.Available(), got.Least.Total, tt.available)
+			}
+			if !got.Full && got.Share < tib+tt.available {
+				t.Errorf("ALLOCATE may raise the usage to %d, want all that is available", got.Share)
+			}
+			if limit := 500*gib + tt.fastFree; got.Metadata.Brim == 0 || got.Metadata.Brim > limit {
+				t.Errorf("the metadata may grow to %+v, want a limit below %d", got.Metadata, limit)
+			}
+			if replica.logLimit > tt.maxLog {
+				t.Errorf("the log may take %d bytes, want at most %d", replica.logLimit, tt.maxLog)
+			}
+		})
+	}
+}
+
+// TestSharedFastPart checks that a fast part keeps room to remove the files of all disks behind it,
+// and that those disks do not.
+func TestSharedFastPart(t *testing.T) {
+	const files = 50_000_000
+	fast := diskWith(90*gib, 100*gib)
+	var last Verdict
+	for range 2 {
+		replica := newFakeReplica(volume.Footprint{Files: files})
+		last = replica.verdict(t, Parts{Data: diskWith(tib, tib), Fast: fast}, gib)
+	}
+
+	if got := last.LeastFast.Fast.Reserve; got < 2*files*removalBytes {
+		t.Errorf("the reserve of the fast part is %d, want at least %d", got, uint64(2*files*removalBytes))
+	}
+	if got := last.Least.Reserve; got != gib {
+		t.Errorf("the reserve of the large disk is %d, want the setting", got)
+	}
+}
+
+func TestUnwrittenDataIsNotGrantedAgain(t *testing.T) {
+	written := newFakeReplica(volume.Footprint{Used: 3 * gib})
+	want := written.verdict(t, Parts{Data: diskWith(7*gib, 10*gib)}, gib).Ceiling
+
+	lagging := newFakeReplica(volume.Footprint{Used: 3 * gib, Unwritten: 2 * gib})
+	got := lagging.verdict(t, Parts{Data: diskWith(9*gib, 10*gib)}, gib).Ceiling
+	if got != want {
+		t.Errorf("the ceiling is %d, want %d as after the writes", got, want)
+	}
+}
+
+func TestOneCheckpointAtATime(t *testing.T) {
+	for running, want := range map[bool]int{false: 1, true: 0} {
+		replica := newFakeReplica(volume.Footprint{Logged: gib})
+		replica.load.Checkpointing = running
+		replica.verdict(t, Parts{Data: diskWith(2*gib, 2*gib)}, gib)
+		if replica.checkpoints != want {
+			t.Errorf("checkpoint running %t: got %d requests, want %d", running, replica.checkpoints, want)
+		}
+	}
+}
+
+func TestGuardOfFastPart(t *testing.T) {
+	guard := Guard{Disk: diskWith(tib, tib), Fast: diskWith(3*gib, 100*gib), Reserve: 200 * gib}
+	if err := guard.Admit(guardBytes); err != nil {
+		t.Errorf("with room on both parts: got %v, want nil", err)
+	}
+
+	guard.Fast = diskWith(gib, 100*gib)
+	if err := guard.Admit(guardBytes); !errors.Is(err, ErrNoSpace) || !strings.Contains(err.Error(), OnFastPart) {
+		t.Errorf("with a full fast part: got %v, want an ErrNoSpace that names it", err)
+	}
+}
