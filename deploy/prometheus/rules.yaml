@@ -45,6 +45,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "At the current rate, the disk will be full within a week."
+      - alert: HoldfastFastPartFills
+        expr: predict_linear(holdfast_fast_usable_bytes[1d], 7 * 86400) <= 0
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "At the current rate, the fast part of a disk will be full within a week."
       - alert: HoldfastNoMetrics
         expr: up{job="holdfast"} == 0
         for: 5m

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"path/filepath"
 
 	"github.com/dustin/go-humanize"
 
@@ -12,6 +13,7 @@ import (
 	"holdfast/internal/server/capacity"
 	"holdfast/internal/server/volumeserver"
 	"holdfast/internal/storage/datadir"
+	"holdfast/internal/storage/fastpart"
 	"holdfast/internal/storage/vfs"
 	"holdfast/internal/storage/wal"
 )
@@ -43,6 +45,16 @@ func (d *dataDisk) makeSpaceToStart() error {
 		}
 	}
 
+	parts, err := fastpart.List(d.dir)
+	if err != nil {
+		return fmt.Errorf("free space: %w", err)
+	}
+	for _, part := range parts {
+		if err := wal.RemoveSpares(vfs.OS(), filepath.Join(part, fastpart.LogDir)); err != nil {
+			return fmt.Errorf("free space: %w", err)
+		}
+	}
+
 	if err := os.RemoveAll(d.dir.Join(datadir.Trash)); err != nil {
 		return fmt.Errorf("free space: %w", err)
 	}
@@ -66,6 +78,15 @@ func (rs *replicas) checkSpaceToOpen(vol *cluster.Volume, disk *dataDisk, segmen
 			capacity.ErrNoSpace, humanize.IBytes(free), humanize.IBytes(need))
 	}
 	return nil
+}
+
+// hasRoomForFastPart reports whether the fast part of an empty replica would leave this device its
+// reserve. Otherwise the replica would keep its volume from growing.
+func (d *dataDisk) hasRoomForFastPart(vol *cluster.Volume) bool {
+	usage, err := d.space.Usage()
+	reserve := max(capacity.FastReserve(uint64(vol.Spec.Reserve), usage.Total), d.space.MinFree())
+	logBytes := uint64(volumeserver.EmptyLogBytes(wal.DefaultSegmentBytes))
+	return err == nil && !usage.Below(reserve+logBytes)
 }
 
 // closeIfOutOfSpace closes a replica that ran out of space while receiving a copy. Reconciliation

@@ -175,7 +175,7 @@ func (rs *replicas) prepareFast(vol *cluster.Volume, disk *dataDisk, dir string)
 		if err := fastpart.Follow(dir, disk.fast.dir.Path); err != nil {
 			return nil, err
 		}
-		if !rs.restoredHere(vol) && rs.whyNotFast(vol, disk) == "" {
+		if !rs.restoredHere(vol) && rs.whyNotFast(vol, disk) == "" && disk.fast.hasRoomForFastPart(vol) {
 			if err := fastpart.Create(dir, disk.fast.dir.Path); err != nil {
 				return nil, fmt.Errorf("create its fast part: %w", err)
 			}

@@ -86,11 +86,13 @@ func (g *glutton) create(size int) error {
 	return errors.Join(writeErr, closeErr)
 }
 
+const xattrBytes = 65000
+
 func (g *glutton) setXattr(handle nfsclient.Handle, name string) error {
 	return g.client.Do(g.c.Context(), handle, handle, opSetXattr, func(e *xdr.Encoder) {
 		e.Uint32(0) // SETXATTR4_EITHER
 		e.String(name)
-		e.Opaque(g.bytes(65000))
+		e.Opaque(g.bytes(xattrBytes))
 	})
 }
 
@@ -407,7 +409,11 @@ func testLifeOnFullDisks(t *testing.T, options nodetest.Options, rounds int) {
 	}
 
 	// The jobs begin once the disks are full.
+	fastFills := smallerPart(t, c.Nodes[0]) == c.Nodes[0].Fast
 	for gluttons[0].refused["append"] == 0 && !t.Failed() {
+		if fastFills {
+			c.Must(gluttons[0].hoard(1 << 30))
+		}
 		round(func() {})
 	}
 	for range rounds {
@@ -457,7 +463,11 @@ func testLifeOnFullDisks(t *testing.T, options nodetest.Options, rounds int) {
 		_, _ = admin.DeleteSnapshots(c.Context(), "v", api.DeleteSnapshotOptions{Name: "last", Older: true})
 		used = 0
 		for _, n := range c.Nodes {
-			used = max(used, nodetest.Usage(filepath.Join(n.Dir, datadir.Volumes)))
+			bytes := nodetest.Usage(filepath.Join(n.Dir, datadir.Volumes))
+			if n.Fast != "" {
+				bytes += nodetest.Usage(filepath.Join(n.Fast, datadir.FastParts))
+			}
+			used = max(used, bytes)
 		}
 		return used < 36<<20
 	}, func() string { return fmt.Sprintf("an idle volume of 1 MiB keeps %d MiB, want less than 36", used>>20) })
@@ -503,7 +513,7 @@ func testLastByte(t *testing.T, options nodetest.Options) {
 	c.MustRead(c.Mount("3", "/data"), "keep", noise)
 
 	for _, n := range c.Nodes {
-		give(t, n.Dir)
+		give(t, smallerPart(t, n))
 	}
 	writers.Wait()
 	c.Must(client.Remove(c.Context(), client.Root(), "gone"))

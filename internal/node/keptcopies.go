@@ -12,6 +12,7 @@ import (
 
 	"holdfast/client/api"
 	"holdfast/internal/admin/peers"
+	"holdfast/internal/admin/workflow"
 	"holdfast/internal/base/pace"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/event"
@@ -86,6 +87,12 @@ func (n *Node) checkSpaceToKeep(ctx context.Context, rebuild *cluster.RebuildCop
 			"node %s has %s free, which is not enough for a second copy of volume %s (%s) next to the copy being "+
 				"replaced: free space there, or delete the old copy immediately with --discard",
 			node.Name, humanize.IBytes(disk.FreeBytes), rebuild.Volume, humanize.IBytes(vol.UsedBytes))
+	}
+	if !workflow.SecondFastPartFits(vol, disk) {
+		return api.Errorf(http.StatusConflict,
+			"the fast part of node %s has %s free, which is not enough for a second copy of the metadata of "+
+				"volume %s: free space there, or delete the old copy immediately with --discard",
+			node.Name, humanize.IBytes(disk.Fast.FreeBytes), rebuild.Volume)
 	}
 	return nil
 }

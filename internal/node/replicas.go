@@ -301,6 +301,9 @@ func (rs *replicas) openGroupOn(vol *cluster.Volume, disk *dataDisk) (group, err
 		return nil, err
 	}
 	if fast != nil {
+		if _, err := fast.space.SpaceToOpen(); err != nil {
+			return nil, fmt.Errorf("the fast part in %s: %w", fast.dir.Path, err)
+		}
 		cfg.Fast = &fast.space
 		cfg.Fail = func(err error) { rs.handleFailure(blame(disk, fast, err), err) }
 	}

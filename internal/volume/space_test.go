@@ -200,7 +200,7 @@ func TestRoom(t *testing.T) {
 			{txn.Room{Ceiling: 1}, true, trim},
 			{txn.Room{Metadata: txn.MetadataRoom{Ceiling: 1 << 30, Brim: 1 << 30}}, true, growth},
 			{txn.Room{Metadata: txn.MetadataRoom{Ceiling: 1, Brim: 1 << 30}}, true, trim},
-			{txn.Room{Metadata: txn.MetadataRoom{Ceiling: 1, Brim: 1}}, true, removal},
+			{txn.Room{Exhausted: true, Metadata: txn.MetadataRoom{Ceiling: 1, Brim: 1}}, true, removal},
 			{txn.Room{Full: true}, false, overwrite},
 			{txn.Room{Full: true}, true, trim},
 			{txn.Room{Full: true, Exhausted: true, Ceiling: 1, Brim: 1, Share: 1}, false, trim},

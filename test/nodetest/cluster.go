@@ -61,6 +61,8 @@ type Options struct {
 	Tmpfs string
 	// Fast gives the data directory of each node a fast part, in Node.Fast.
 	Fast bool
+	// FastTmpfs is like Tmpfs for the fast part, and requires both options.
+	FastTmpfs string
 	// Prepare is called for each new node.
 	Prepare func(*Node)
 	// Panics allows stack traces of recovered panics in the logs.

@@ -122,6 +122,9 @@ func (c *Cluster) makeDir() {
 			if c.Options.Tmpfs != "" {
 				c.Must(unix.Unmount(member.Dir, unix.MNT_DETACH))
 			}
+			if c.Options.FastTmpfs != "" {
+				c.Must(unix.Unmount(member.Dir+fastSuffix, unix.MNT_DETACH))
+			}
 		}
 		c.Must(os.RemoveAll(dir))
 	})

@@ -48,6 +48,9 @@ type Node struct {
 	discardFiles atomic.Bool     // the test is over, so a crash need not preserve the files
 }
 
+// fastSuffix turns a node's data directory into that of Options.Fast.
+const fastSuffix = "-ssd"
+
 // run is a node's process from one start to its end.
 type run struct {
 	process *platformtest.Process
@@ -81,7 +84,7 @@ func (c *Cluster) NewNode(name string) *Node {
 	c.T.Cleanup(member.client.Close)
 
 	if c.Options.Fast {
-		member.Fast = dir + "-ssd"
+		member.Fast = dir + fastSuffix
 		c.Must(os.Mkdir(member.Fast, 0o700))
 	}
 	member.Configure()
@@ -89,6 +92,9 @@ func (c *Cluster) NewNode(name string) *Node {
 		mkdirErr := os.Mkdir(dir, 0o700)
 		mountErr := unix.Mount("tmpfs", dir, "tmpfs", 0, c.Options.Tmpfs)
 		c.Must(mkdirErr, mountErr)
+	}
+	if c.Options.FastTmpfs != "" {
+		c.Must(unix.Mount("tmpfs", member.Fast, "tmpfs", 0, c.Options.FastTmpfs))
 	}
 	if c.Options.Prepare != nil {
 		c.Options.Prepare(member)

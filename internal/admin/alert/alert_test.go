@@ -460,7 +460,7 @@ var examples = []struct {
 	}, nil, "the disk of node a is full"},
 	{"nearly-full", func(s *api.Status) {
 		s.Volumes[0].Space.Fast = &api.FastSpaceStatus{Node: "b", FreeBytes: 3 << 30, ReserveBytes: 2 << 30}
-	}, nil, "the fast part of node b is nearly full"},
+	}, nil, "the fast part of the disk of node b is nearly full"},
 	{"size-limit", usedOf(90, nil), usedOf(89, nil), "`holdfast volume set main --size SIZE`"},
 	{
 		"size-limit",

@@ -618,7 +618,7 @@ var rules = []Rule{
 	},
 	{
 		Code: "nearly-full", Severity: api.SeverityAttention, find: nearlyFull, Benign: true,
-		Message: "volume V: the disk of node X is nearly full",
+		Message: "the disk of node X is nearly full",
 		Meaning: "the free space above the volume's reserve is smaller than the reserve itself. " +
 			"When it is used up, the volume cannot grow",
 		Action: "delete the snapshot that the alert names, remove files, or enlarge the file system that holds " +

@@ -115,7 +115,7 @@ func fastPartAlert(volume *api.VolumeStatus, nodes []string) api.Alert {
 	fast := volume.Space.Fast
 	lacking := humanize.IBytes(fast.Lacks())
 	alert := api.Alert{
-		Text: "the fast part of node " + fast.Node + " is nearly full",
+		Text: "the fast part of the disk of node " + fast.Node + " is nearly full",
 		Detail: fmt.Sprintf("Node %s has %s free there, and the reserve is %s. The metadata and smallest files of "+
 			"volume %s take %s. Removing many small files, and the snapshots that have them, frees space there; "+
 			"removing large files hardly does",
@@ -133,8 +133,8 @@ func fastPartAlert(volume *api.VolumeStatus, nodes []string) api.Alert {
 		alert.Text = "clients cannot write because " + parts + plural(nodes, " is", " are") + " full"
 	}
 
-	alert.Remedy = "Free " + lacking + " on the fast part of " + storageText(volume) +
-		", enlarge it, or remove it from `fast` in the node's file and restart the node"
+	alert.Remedy = "Free " + lacking + " on the fast part of " + storageText(volume) + ", or enlarge it"
+	alert.Detail += ". To move everything to the large disk, remove `fast` from the node's file and restart it"
 	if volume.Space.FreeBytes < volume.Space.ReserveBytes {
 		alert.Detail += ". The disk with the file data is full too, on node " + volume.Space.Node
 	}

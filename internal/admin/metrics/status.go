@@ -62,6 +62,10 @@ var (
 	diskTotal   = newGauge("disk_size_bytes", "Size of the file system that holds the node's data.")
 	usableBytes = newGauge("disk_usable_bytes",
 		"Free space left before the first of the node's volumes refuses to grow.")
+	fastFree   = newGauge("fast_free_bytes", "Free space on the file system of a fast part.", "path")
+	fastTotal  = newGauge("fast_size_bytes", "Size of the file system of a fast part.", "path")
+	fastUsable = newGauge("fast_usable_bytes",
+		"Free space left on a fast part before the first of its volumes refuses to grow.", "path")
 	freeInodes = newGauge("disk_free_inodes",
 		"Free inodes on the node's data file system. Absent if the file system allocates inodes on demand.")
 	allInodes = newGauge("disk_size_inodes", "Total inodes on the node's data file system.")
@@ -116,6 +120,7 @@ func (s *Status) Collect(to chan<- prometheus.Metric) {
 	emit(info, 1, own.Cluster, own.Node, own.Role, own.Release)
 	emit(upgrading, boolValue(own.Upgrade != nil))
 	emitDisk(emit, &own)
+	emitFastParts(emit, &own)
 	for i := range own.Volumes {
 		emitVolume(emit, &own.Volumes[i])
 	}
@@ -150,6 +155,36 @@ func emitDisk(emit emitFunc, own *api.Status) {
 	if err := unix.Statfs(own.Data, &stats); err == nil && stats.Files > 0 {
 		emit(freeInodes, float64(stats.Ffree))
 		emit(allInodes, float64(stats.Files))
+	}
+}
+
+// emitFastParts emits the metrics of each fast part once, although several disks may share it.
+func emitFastParts(emit emitFunc, own *api.Status) {
+	self := own.NodeNamed(own.Node)
+	if self == nil {
+		return
+	}
+
+	parts := map[string]*api.FastStatus{}
+	reserves := map[string]uint64{}
+	for _, disk := range self.Disks {
+		if disk.Fast == nil || disk.Fast.Failed {
+			continue
+		}
+
+		path := disk.Fast.Path
+		parts[path] = disk.Fast
+		for i := range own.Volumes {
+			if volume := &own.Volumes[i]; volume.Disk == disk.Name && volume.Space.Fast != nil {
+				reserves[path] = max(reserves[path], volume.Space.Fast.ReserveBytes)
+			}
+		}
+	}
+
+	for path, part := range parts {
+		emit(fastFree, float64(part.FreeBytes), path)
+		emit(fastTotal, float64(part.TotalBytes), path)
+		emit(fastUsable, float64(part.FreeBytes-min(part.FreeBytes, reserves[path])), path)
 	}
 }
 

@@ -39,9 +39,6 @@ const TokensObeyLocks = release11
 // BoundedXattrWork limits the extended attributes that one entry copies or drops.
 const BoundedXattrWork = release11
 
-// MetadataRoom lets an entry limit the growth of the metadata apart from that of the file data.
-const MetadataRoom = release11
-
 // ReplaceIfLost lets a join token record that it replaces a node only while that node is lost.
 const ReplaceIfLost = release11
 

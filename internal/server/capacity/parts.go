@@ -24,6 +24,16 @@ func (p Parts) Metadata() *Disk {
 	return p.Data
 }
 
+// Size returns the bytes of both parts together, for Shortages. An unknown size counts as 0.
+func (p Parts) Size() uint64 {
+	_, total, _ := p.Data.Space()
+	if p.Fast == nil {
+		return total
+	}
+	_, fastTotal, _ := p.Fast.Space()
+	return total + fastTotal
+}
+
 // Shortage says which part is known to have less than its Disk.MinFree, or returns "".
 func (p Parts) Shortage() string {
 	why := p.Data.shortage("")

@@ -1,6 +1,7 @@
 package volumeserver
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -211,11 +212,12 @@ func (ps *peerSpace) ask(ctx context.Context, node uint64) string {
 	}
 
 	var reported string // the shortage that the node itself reports
-	var hasLog bool
+	var hasLog, undivided bool
 	isThisVolume := func(v api.VolumeStatus) bool { return v.ID == ps.number }
 	if i := slices.IndexFunc(status.Volumes, isThisVolume); i >= 0 {
 		vol := &status.Volumes[i]
 		hasLog = vol.Role != "none" // the node has opened its replica
+		undivided = hasLog && vol.Space.Fast == nil
 		if fault := vol.FaultAt(api.FaultNoSpace, status.Node); fault != nil {
 			reported = fault.Detail
 		}
@@ -230,22 +232,21 @@ func (ps *peerSpace) ask(ctx context.Context, node uint64) string {
 		}
 	}
 
-	disk := &api.DiskStatus{FreeBytes: status.DiskFreeBytes, TotalBytes: status.DiskTotalBytes}
-	if name := ps.spec.Load().Disk; name != "" {
-		self := status.NodeNamed(status.Node)
-		if self == nil {
-			// A node that has just joined does not list itself yet.
-			self = &api.NodeStatus{}
-		}
-		disk = self.Disk(name)
+	// A node that has just joined does not list itself yet.
+	self := cmp.Or(status.NodeNamed(status.Node), &api.NodeStatus{})
+	name := ps.spec.Load().Disk
+	disk := self.Disk(name)
+	if disk == nil && name == "" {
+		disk = &api.DiskStatus{FreeBytes: status.DiskFreeBytes, TotalBytes: status.DiskTotalBytes}
+	}
+	if disk == nil || disk.TotalBytes == 0 {
+		return reported
 	}
 
-	if disk != nil && disk.TotalBytes > 0 {
-		if why := ps.shortfall(disk.FreeBytes, hasLog); why != "" {
-			return why
-		}
+	if fast := disk.Fast; fast != nil && fast.TotalBytes > 0 && !undivided {
+		return cmp.Or(ps.splitShortfall(disk.FreeBytes, fast.FreeBytes, fast.TotalBytes, hasLog), reported)
 	}
-	return reported
+	return cmp.Or(ps.shortfall(disk.FreeBytes, hasLog), reported)
 }
 
 // note records why a node has no space for its replica, or "" if it is not known to lack any. When

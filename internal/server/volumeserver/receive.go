@@ -66,10 +66,7 @@ type receiver struct {
 func (r receiver) ReceiveSnapshot(ctx context.Context, from transport.MemberID, stream transport.Stream) error {
 	disk := r.intake.disk
 	parts := r.intake.space.parts
-	_, total, err := disk.Space()
-	if err != nil {
-		return err
-	}
+	total := parts.Size()
 
 	why := disk.Shortages.WaitReason(r.intake.number, total)
 	if shortage := parts.Shortage(); why == "" && shortage != "" {
@@ -350,7 +347,7 @@ func (in *intake) noteOutgrown(err error) {
 		fastFree, _, _ := fast.Space() // zero stands for unknown
 		why += " for file data and " + humanize.IBytes(fastFree) + capacity.OnFastPart
 	}
-	in.disk.Shortages.Note(in.number, why, total, true /* discard */)
+	in.disk.Shortages.Note(in.number, why, in.space.parts.Size(), true /* discard */)
 
 	in.log.Error("not enough disk space for this volume's copy: the received data is discarded, "+
 		"and the copy will be retried later. Free space, enlarge the disk, or move the copy to another node",

@@ -40,7 +40,8 @@ func (rp *reporter) send() {
 		// One follower must not stop the volume, so it sets no limit on the log.
 		report.LogEnd = math.MaxInt64
 	}
-	report.NoSpace = rp.spaceWait.any() || rp.disk.Shortages.WaitReason(rp.number, report.Total) != ""
+	diskBytes := report.Total + report.Fast.Total
+	report.NoSpace = rp.spaceWait.any() || rp.disk.Shortages.WaitReason(rp.number, diskBytes) != ""
 
 	rp.replica.SetReport(report.Encode())
 }

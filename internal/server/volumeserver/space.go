@@ -145,7 +145,7 @@ func (sp *space) decide(raft core.Status) *capacity.Verdict {
 	}
 	own := capacity.NodeSpace{Node: sp.node.Number, Space: *sp.own.Load()}
 	verdict := capacity.Decide(own, sp.volume.Footprint(), &raft)
-	if sp.volume.Version() < clusterversion.MetadataRoom {
+	if sp.volume.Version() < clusterversion.FastParts {
 		verdict.Metadata = txn.MetadataRoom{}
 	}
 
