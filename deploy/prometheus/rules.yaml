@@ -46,7 +46,7 @@ groups:
         annotations:
           summary: "At the current rate, the disk will be full within a week."
       - alert: HoldfastFastPartFills
-        expr: predict_linear(holdfast_fast_usable_bytes[1d], 7 * 86400) <= 0
+        expr: predict_linear(holdfast_fast_part_usable_bytes[1d], 7 * 86400) <= 0
         for: 1h
         labels: {severity: warning}
         annotations:

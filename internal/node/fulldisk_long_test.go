@@ -30,6 +30,18 @@ func TestFullFileSystems(t *testing.T) {
 		if vfstest.CopiesOnWrite(kind) {
 			t.Run(kind+"/restart", func(t *testing.T) { testFullToTheBrim(t, newOptions(t)) })
 		}
+
+		for part, fastFills := range fillingParts {
+			newOptions := func(t *testing.T) nodetest.Options {
+				replace := tmpfsReplacer(t, kind)
+				options := withFastPart(fullOptions(), fastFills)
+				options.Prepare = func(n *nodetest.Node) { replace(smallerPart(t, n)) }
+				return options
+			}
+
+			t.Run(kind+"/"+part+"/clients", func(t *testing.T) { testLifeOnFullDisks(t, newOptions(t), 1) })
+			t.Run(kind+"/"+part+"/another program", func(t *testing.T) { testLastByte(t, newOptions(t)) })
+		}
 	}
 }
 

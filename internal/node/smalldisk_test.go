@@ -189,7 +189,7 @@ func (c *testCluster) awaitBallast() {
 	c.T.Helper()
 	for _, n := range c.Nodes {
 		nodetest.Await(c.T, func() bool {
-			_, err := os.Stat(filepath.Join(n.Dir, "ballast", "7"))
+			_, err := os.Stat(filepath.Join(smallerPart(c.T, n), "ballast", "7"))
 			return err == nil
 		}, func() string { return "node " + n.Name + " does not have its ballast" })
 	}
@@ -319,7 +319,7 @@ func (c *testCluster) takeAll(name string) {
 	c.T.Helper()
 	noise := seed.Bytes(c.T, 128<<10) // a file system may compress
 	for _, n := range c.Nodes {
-		file, err := os.Create(filepath.Join(n.Dir, name))
+		file, err := os.Create(filepath.Join(smallerPart(c.T, n), name))
 		for err == nil {
 			_, err = file.Write(noise)
 		}
@@ -366,7 +366,7 @@ func testFullToTheBrim(t *testing.T, options nodetest.Options) {
 	c.allRun()
 
 	for _, n := range c.Nodes {
-		give(t, n.Dir)
+		give(t, smallerPart(t, n))
 	}
 	c.awaitRoom(client, "new", 1<<20)
 	c.ExpectEqualReplicas()

@@ -42,6 +42,7 @@ type localCluster struct {
 	*demo.Cluster
 	t     testing.TB
 	disks []*Disk
+	fast  []*Disk // the fast parts of disks, if they have any
 }
 
 // startLocal starts nodes that have no volume yet. If kind is not empty, each has a file system of
@@ -51,14 +52,36 @@ func startLocal(t testing.TB, nodes int, kind string, size int64) *localCluster 
 	lab := ForTest(t)
 	cluster := &localCluster{t: t}
 	if kind != "" {
-		for i := range nodes {
-			disk, err := lab.AddDiskOf(kind, string(rune('a'+i)), size)
-			mustAll(t, err)
-			mustAll(t, os.RemoveAll(filepath.Join(disk.Dir, "lost+found")))
-			cluster.disks = append(cluster.disks, disk)
-		}
+		cluster.disks = addLocalDisks(t, lab, nodes, kind, size, "")
 	}
+	return formLocal(t, lab, cluster, nodes)
+}
 
+// startLocalWithFast is like startLocal, but gives each node a second file system as its fast part.
+func startLocalWithFast(t testing.TB, nodes int, kind string, size int64) *localCluster {
+	t.Helper()
+	lab := ForTest(t)
+	cluster := &localCluster{t: t}
+	cluster.disks = addLocalDisks(t, lab, nodes, kind, size, "")
+	cluster.fast = addLocalDisks(t, lab, nodes, kind, size/4, "-fast")
+	return formLocal(t, lab, cluster, nodes)
+}
+
+// addLocalDisks creates an empty file system for each node, named after it with a suffix.
+func addLocalDisks(t testing.TB, lab *Lab, nodes int, kind string, size int64, suffix string) (disks []*Disk) {
+	t.Helper()
+	for i := range nodes {
+		disk, err := lab.AddDiskOf(kind, string(rune('a'+i))+suffix, size)
+		mustAll(t, err)
+		mustAll(t, os.RemoveAll(filepath.Join(disk.Dir, "lost+found")))
+		disks = append(disks, disk)
+	}
+	return disks
+}
+
+// formLocal starts the nodes of a cluster that has its disks.
+func formLocal(t testing.TB, lab *Lab, cluster *localCluster, nodes int) *localCluster {
+	t.Helper()
 	var err error
 	cluster.Cluster, err = demo.NewCluster(holdfastBinary(t), lab.Dir, nodes, false /* witness */)
 	mustAll(t, err)
@@ -68,8 +91,12 @@ func startLocal(t testing.TB, nodes int, kind string, size int64) *localCluster 
 	})
 
 	// The nodes get the default settings, not those of the demo.
-	for _, node := range cluster.Nodes {
-		mustAll(t, os.WriteFile(node.Config, fmt.Appendf(nil, "data: %s\nlisten: %s\n", node.Dir, node.Peer), 0o600))
+	for i, node := range cluster.Nodes {
+		text := fmt.Appendf(nil, "data: %s\nlisten: %s\n", node.Dir, node.Peer)
+		if cluster.fast != nil {
+			text = fmt.Appendf(text, "fast: {data: %s}\n", cluster.fast[i].Dir)
+		}
+		mustAll(t, os.WriteFile(node.Config, text, 0o600))
 	}
 	mustAll(t, cluster.FormNodes(t.Context(), t.Logf))
 	return cluster
@@ -230,39 +257,109 @@ func (s *scribbler) verify(t *testing.T) (written int64) {
 // flushed. No acknowledged byte is lost, and no block is left with the wrong checksum.
 func TestPowerCuts(t *testing.T) {
 	for _, kind := range vfstest.Kinds() {
-		t.Run(kind, func(t *testing.T) {
-			cluster := startLocal(t, 3, kind, 4<<30)
-			cluster.createVolume()
-			nfs := cluster.mount()
-			writers := []*scribbler{
-				startScribbler(t, nfs, "a"), startScribbler(t, nfs, "b"), startScribbler(t, nfs, "c"),
-			}
-
-			for range rounds(8) {
-				_, before := cluster.await("three copies", func(v *api.VolumeStatus) bool {
-					return v.Safety == api.SafetyFull
-				})
-				more := uint64(100 + seed.Rand(t).IntN(2000))
-				cluster.await("more writes", func(v *api.VolumeStatus) bool {
-					return v.Raft.Commit > before.Raft.Commit+more
-				})
-
-				for _, d := range cluster.disks {
-					mustAll(t, d.CutPower())
-				}
-				for i, node := range cluster.Nodes {
-					_ = cluster.Kill(node) // it may have ended by itself
-					mustAll(t, cluster.disks[i].Remount(), cluster.Start(node))
-				}
-			}
-
-			for _, writer := range writers {
-				written := writer.verify(t)
-				t.Logf("%d MiB were written", written>>20)
-			}
-			cluster.checkUnrepaired()
-			t.Logf("in all: %d cuts on %s", rounds(8), kind)
+		t.Run(kind, func(t *testing.T) { testPowerCuts(t, startLocal(t, 3, kind, 4<<30), kind) })
+		t.Run(kind+" with a fast part", func(t *testing.T) {
+			testPowerCuts(t, startLocalWithFast(t, 3, kind, 4<<30), kind+" with a fast part")
 		})
+	}
+}
+
+func testPowerCuts(t *testing.T, cluster *localCluster, storage string) {
+	cluster.createVolume()
+	nfs := cluster.mount()
+	writers := []*scribbler{startScribbler(t, nfs, "a"), startScribbler(t, nfs, "b"), startScribbler(t, nfs, "c")}
+	verifySmallFiles := startSmallFiles(t, nfs)
+	random := seed.Rand(t)
+
+	for cut := range rounds(8) {
+		_, before := cluster.await("three copies", func(v *api.VolumeStatus) bool { return v.Safety == api.SafetyFull })
+		more := uint64(100 + random.IntN(2000))
+		cluster.await("more writes", func(v *api.VolumeStatus) bool { return v.Raft.Commit > before.Raft.Commit+more })
+
+		// With a fast part, each device loses its cache alone, and then both do.
+		losing := cluster.disks
+		if cluster.fast != nil {
+			choices := [][]*Disk{cluster.disks, cluster.fast, slices.Concat(cluster.disks, cluster.fast)}
+			losing = choices[cut%len(choices)]
+		}
+		cluster.cutPower(losing)
+	}
+
+	for _, writer := range writers {
+		written := writer.verify(t)
+		t.Logf("%d MiB were written", written>>20)
+	}
+	verifySmallFiles()
+	cluster.checkUnrepaired()
+	t.Logf("in all: %d cuts on %s", rounds(8), storage)
+}
+
+// cutPower restarts all nodes. The given disks lose what was not flushed, and the others keep it,
+// as if their caches had a battery.
+func (c *localCluster) cutPower(losing []*Disk) {
+	c.t.Helper()
+	if c.fast != nil {
+		// No node must live to record on one device that the other has failed.
+		for _, pid := range c.PIDs() {
+			mustAll(c.t, syscall.Kill(pid, syscall.SIGKILL))
+		}
+	}
+	for _, disk := range losing {
+		mustAll(c.t, disk.CutPower())
+	}
+
+	for i, node := range c.Nodes {
+		_ = c.Kill(node) // it may have ended already
+		if c.fast != nil {
+			mustAll(c.t, c.fast[i].Remount())
+		}
+		mustAll(c.t, c.disks[i].Remount(), c.Start(node))
+	}
+}
+
+// startSmallFiles creates files that lie in the metadata or share host files, and removes every
+// other one. The result stops that, and compares the files that remain.
+func startSmallFiles(t *testing.T, nfs nfsclient.Client) (verify func()) {
+	t.Helper()
+	ctx := t.Context()
+	content := func(i int) []byte { return pattern(i, 1000+i%5*7000) }
+	create := func(i int) (nfsclient.File, error) {
+		file, err := nfs.Open(ctx, nfs.Root(), fmt.Sprint(i), createNew)
+		if err != nil {
+			return nil, err
+		}
+		if err := file.Write(ctx, content(i), 0); err != nil || i%2 == 0 {
+			return file, err
+		}
+		return file, nfs.Remove(ctx, nfs.Root(), fmt.Sprint(i-1))
+	}
+
+	var files []nfsclient.File
+	var stopped atomic.Bool
+	var writer errgroup.Group
+	writer.Go(func() error {
+		for !stopped.Load() {
+			file, err := create(len(files))
+			if err != nil {
+				return err
+			}
+			files = append(files, file)
+		}
+		return nil
+	})
+	t.Cleanup(func() { _ = writer.Wait() }) // ctx has ended by then
+
+	return func() {
+		stopped.Store(true)
+		mustAll(t, writer.Wait())
+		for i := 1; i < len(files); i += 2 {
+			want := content(i)
+			got := make([]byte, len(want))
+			if _, _, err := files[i].Read(ctx, got, 0); err != nil || !bytes.Equal(got, want) {
+				t.Errorf("read small file %d: got other content or an error (%v)", i, err)
+			}
+		}
+		t.Logf("%d small files were written", len(files))
 	}
 }
 

@@ -39,6 +39,10 @@ func sample(_ context.Context, local bool) api.Status {
 		},
 	}
 
+	// Two disks share a fast part.
+	fast := &api.FastStatus{Path: "/ssd", FreeBytes: 3, TotalBytes: 4}
+	status.Nodes[0].Disks = []api.DiskStatus{{Fast: fast}, {Name: "bulk", Fast: fast}}
+
 	if !local {
 		status.Volumes[1].Down = true
 		status.Groups = []api.GroupStatus{

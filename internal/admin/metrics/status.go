@@ -62,9 +62,9 @@ var (
 	diskTotal   = newGauge("disk_size_bytes", "Size of the file system that holds the node's data.")
 	usableBytes = newGauge("disk_usable_bytes",
 		"Free space left before the first of the node's volumes refuses to grow.")
-	fastFree   = newGauge("fast_free_bytes", "Free space on the file system of a fast part.", "path")
-	fastTotal  = newGauge("fast_size_bytes", "Size of the file system of a fast part.", "path")
-	fastUsable = newGauge("fast_usable_bytes",
+	fastFree   = newGauge("fast_part_free_bytes", "Free space on the file system of a fast part.", "path")
+	fastTotal  = newGauge("fast_part_size_bytes", "Size of the file system of a fast part.", "path")
+	fastUsable = newGauge("fast_part_usable_bytes",
 		"Free space left on a fast part before the first of its volumes refuses to grow.", "path")
 	freeInodes = newGauge("disk_free_inodes",
 		"Free inodes on the node's data file system. Absent if the file system allocates inodes on demand.")

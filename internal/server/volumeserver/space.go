@@ -254,7 +254,8 @@ func (sp *space) freePacks() {
 	busy := applied != sp.applied
 	sp.applied = applied
 
-	if busy && !sp.own.Load().NearlyFull() {
+	enoughSpace := !sp.own.Load().NearlyFull()
+	if busy && enoughSpace {
 		// Each checkpoint would release another pack of a long copy, and so cause the next.
 		return
 	}
