@@ -15,7 +15,7 @@
 // There are six more benchmarks: Storage of Holdfast's large files, scrubs and rebuilds,
 // Failover of how long a client waits when a node is lost, Aging of workloads that never rest,
 // Scaling of more volumes and nodes, Neighbor of rate limits, and Overload of nodes that are short
-// of CPU time, memory or disk speed.
+// of CPU time, memory or disk speed. Package size measures volumes of many files.
 package bench
 
 import (

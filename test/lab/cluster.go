@@ -52,6 +52,8 @@ type ClusterOptions struct {
 	DiskBytes int64
 	// SlowDisks gives each node a Node.SlowDisk instead.
 	SlowDisks bool
+	// LargeDiskBytes, if not 0, gives each node a Node.SlowDisk of that size that is not in memory.
+	LargeDiskBytes int64
 	// Cgroups gives each node a Node.Cgroup.
 	Cgroups bool
 	// MemoryBytes, if not 0, is the limit of those groups. A node that the kernel has killed

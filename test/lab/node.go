@@ -84,6 +84,11 @@ func (c *Cluster) AddMachine() (*Node, error) {
 			return nil, err
 		}
 	}
+	if c.options.LargeDiskBytes > 0 {
+		if node.SlowDisk, err = lab.mountLargeDisk(node.Data, c.options.LargeDiskBytes); err != nil {
+			return nil, err
+		}
+	}
 	if c.options.Cgroups {
 		if err := node.addCgroup(c.options.MemoryBytes); err != nil {
 			return nil, err

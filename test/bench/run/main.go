@@ -9,6 +9,7 @@ import (
 	"errors"
 	"flag"
 	"fmt"
+	"io"
 	"os"
 	"os/signal"
 	"runtime"
@@ -19,6 +20,7 @@ import (
 	"holdfast/test/bench"
 	"holdfast/test/bench/clients"
 	"holdfast/test/bench/queue"
+	"holdfast/test/bench/size"
 )
 
 func main() {
@@ -29,6 +31,13 @@ func main() {
 	if len(os.Args) == 3 && os.Args[1] == queue.FloorArgument {
 		fmt.Fprintln(os.Stderr, "floor:", queue.ServeFloor(os.Args[2]))
 		os.Exit(1)
+	}
+	if len(os.Args) == 3 && os.Args[1] == size.FillArgument {
+		if err := size.Fill(os.Args[2], os.Stderr); err != nil {
+			fmt.Fprintln(os.Stderr, "fill:", err)
+			os.Exit(1)
+		}
+		return
 	}
 
 	// Each slow disk and link blocks a thread, which must not wait for Go's scheduler.
@@ -72,7 +81,7 @@ func run(ctx context.Context) error {
 	flag.IntVar(&options.Rounds, "rounds", 0,
 		"turns of each server; the tables show medians (default: 3, or 5 with -queue)")
 	output := flag.String("o", "text", "`format` of the output: text or json")
-	plot := flag.String("plot", "", "also draw the first profile's rates into this SVG `file`")
+	plot := flag.String("plot", "", "also draw the first profile's rates, or the costs of -size, into this SVG `file`")
 
 	fullQueue := flag.Bool("queue", false, "instead, measure the CPU time of each request and stage with a full queue")
 	flag.StringVar(&storage.FileSystem, "storage", "",
@@ -91,7 +100,11 @@ func run(ctx context.Context) error {
 		"`list` of situations for -overload")
 	rest := flag.Duration("rest", 2*time.Minute,
 		"time after a situation of -overload until the leader is killed; 0 omits that")
-	keep := flag.String("keep", "", "`directory` in which -overload leaves logs, status and the rates of each second")
+	keep := flag.String("keep", "", "`directory` in which -overload leaves logs, status and the rates of each second,\n"+
+		"and -size its logs and results; it does not measure a volume again whose result is there")
+
+	bySize := flag.Bool("size", false, "instead, measure how the costs of a volume grow with its number of files")
+	millions := flag.String("millions", "0.2,2,20", "`list` of the numbers of files for -size, in millions")
 
 	flag.Parse()
 	if flag.NArg() > 0 {
@@ -114,6 +127,15 @@ func run(ctx context.Context) error {
 		overloadOptions := bench.OverloadOptions{Options: options, Situations: chosen, Rest: *rest, Keep: *keep}
 		return bench.Overload(ctx, overloadOptions, os.Stdout)
 	}
+	if *bySize {
+		sizeOptions := size.Options{Holdfast: options.Holdfast, Millions: *millions, Keep: *keep, Log: os.Stderr}
+		report, err := size.Run(ctx, sizeOptions)
+		report.Print(os.Stdout)
+		if *plot != "" {
+			err = errors.Join(err, writePlot(*plot, report.Plot))
+		}
+		return err
+	}
 	if *scaling {
 		return bench.Scaling(ctx, options, os.Stdout)
 	}
@@ -130,7 +152,7 @@ func run(ctx context.Context) error {
 	options.Profiles = strings.Split(*profiles, ",")
 	reports, err := bench.Run(ctx, options)
 	if *plot != "" && err == nil {
-		err = writePlot(*plot, reports[0])
+		err = writePlot(*plot, reports[0].Plot)
 	}
 
 	// After an error, the measurements taken so far are still printed.
@@ -145,9 +167,9 @@ func run(ctx context.Context) error {
 	return err
 }
 
-func writePlot(file string, report *bench.Report) error {
+func writePlot(file string, plot func(io.Writer) error) error {
 	var svg bytes.Buffer
-	if err := report.Plot(&svg); err != nil {
+	if err := plot(&svg); err != nil {
 		return err
 	}
 	return os.WriteFile(file, svg.Bytes(), 0o644)

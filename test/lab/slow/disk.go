@@ -8,7 +8,10 @@
 package slow
 
 import (
+	"errors"
 	"fmt"
+	"io"
+	"os"
 	"runtime"
 	"sync"
 	"time"
@@ -57,10 +60,11 @@ func (c Counts) Sub(earlier Counts) Counts {
 // disk busy between requests.
 const writeCache = 2 * time.Millisecond
 
-// Disk is a disk in memory that has a volatile write cache and serves one request at a time. The
-// kernel's block layer merges the flushes that wait for it, as it does for any disk.
+// Disk is a disk that has a volatile write cache and serves one request at a time. The kernel's
+// block layer merges the flushes that wait for it, as it does for any disk.
 type Disk struct {
-	data []byte
+	medium medium
+	size   uint64
 
 	mu     sync.Mutex
 	speed  Speed
@@ -77,11 +81,38 @@ func NewDisk(size int) (*Disk, error) {
 		return nil, fmt.Errorf("allocate a disk: %w", err)
 	}
 	_ = unix.Madvise(data, unix.MADV_HUGEPAGE) // only saves page faults
-	return &Disk{data: data}, nil
+	return &Disk{medium: memory(data), size: uint64(size)}, nil
 }
 
+// NewLargeDisk is like NewDisk, but keeps the content in a nameless file in dir. The delays of that
+// file come on top of the disk's own.
+func NewLargeDisk(dir string, size int64) (*Disk, error) {
+	file, err := os.CreateTemp(dir, "disk")
+	if err != nil {
+		return nil, fmt.Errorf("allocate a disk: %w", err)
+	}
+	if err := errors.Join(os.Remove(file.Name()), file.Truncate(size)); err != nil {
+		return nil, errors.Join(err, file.Close())
+	}
+	return &Disk{medium: file, size: uint64(size)}, nil
+}
+
+// medium holds the content of a Disk.
+type medium interface {
+	io.ReaderAt
+	io.WriterAt
+	io.Closer
+}
+
+// memory is a medium in an anonymous mapping.
+type memory []byte
+
+func (m memory) ReadAt(b []byte, offset int64) (int, error)  { return copy(b, m[offset:]), nil }
+func (m memory) WriteAt(b []byte, offset int64) (int, error) { return copy(m[offset:], b), nil }
+func (m memory) Close() error                                { return unix.Munmap(m) }
+
 // Close frees the disk, which must no longer be served.
-func (d *Disk) Close() error { return unix.Munmap(d.data) }
+func (d *Disk) Close() error { return d.medium.Close() }
 
 // SetSpeed changes the speed for future requests.
 func (d *Disk) SetSpeed(s Speed) {
@@ -145,19 +176,22 @@ func (d *Disk) schedule(now time.Time, op operation, offset uint64, bytes int) t
 	return d.idle
 }
 
-// do carries out a request on consecutive buffers. It returns false if they exceed the disk.
+// do carries out a request on consecutive buffers. It returns false if they exceed the disk, or
+// if the medium fails.
 func (d *Disk) do(op operation, offset uint64, buffers ...[]byte) bool {
 	now := time.Now()
-	size := uint64(len(d.data))
+	transfer := d.medium.ReadAt
+	if op == write {
+		transfer = d.medium.WriteAt
+	}
+
 	position := offset
 	for _, buffer := range buffers {
-		if position > size || uint64(len(buffer)) > size-position {
+		if position > d.size || uint64(len(buffer)) > d.size-position {
 			return false
 		}
-		if op == write {
-			copy(d.data[position:], buffer)
-		} else {
-			copy(buffer, d.data[position:])
+		if _, err := transfer(buffer, int64(position)); err != nil {
+			return false
 		}
 		position += uint64(len(buffer))
 	}

@@ -38,7 +38,7 @@ func TestSchedule(t *testing.T) {
 }
 
 func TestData(t *testing.T) {
-	disk := &Disk{data: make([]byte, 8)}
+	disk := &Disk{medium: make(memory, 8), size: 8}
 	got := make([]byte, 5)
 	want := []byte("\x00abcd")
 

@@ -89,11 +89,11 @@ func (d *Disk) answerFUSE(opcode uint32, request, reply []byte) (int, unix.Errno
 		return 64, 0
 
 	case fuseGetattr: // struct fuse_attr_out
-		le.PutUint64(reply, 1<<20)                    // seconds for which it is valid
-		le.PutUint64(reply[16:], 1)                   // inode number
-		le.PutUint64(reply[24:], uint64(len(d.data))) // size
-		le.PutUint32(reply[76:], unix.S_IFREG|0o600)  // mode
-		le.PutUint32(reply[80:], 1)                   // links
+		le.PutUint64(reply, 1<<20)                   // seconds for which it is valid
+		le.PutUint64(reply[16:], 1)                  // inode number
+		le.PutUint64(reply[24:], d.size)             // size
+		le.PutUint32(reply[76:], unix.S_IFREG|0o600) // mode
+		le.PutUint32(reply[80:], 1)                  // links
 		return 104, 0
 
 	case fuseOpen: // struct fuse_open_out

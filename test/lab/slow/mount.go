@@ -30,8 +30,12 @@ func Mount(dir string, size int) (*Mounted, error) {
 	if err != nil {
 		return nil, err
 	}
+	return disk.Mount(dir)
+}
 
-	m := &Mounted{Disk: disk, Dir: dir, undo: []func() error{disk.Close}}
+// Mount is like the function Mount for a new disk, which it takes over even if it fails.
+func (d *Disk) Mount(dir string) (*Mounted, error) {
+	m := &Mounted{Disk: d, Dir: dir, undo: []func() error{d.Close}}
 	for _, step := range []func() error{m.serve, m.format, m.mount} {
 		if err := step(); err != nil {
 			return nil, errors.Join(err, m.Close())

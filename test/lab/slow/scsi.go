@@ -47,7 +47,7 @@ func (d *Disk) command(buffers [][]byte) (stored uint32) {
 	case scsiInquiry: // a disk of SCSI-2, which Linux asks for no further pages
 		answer([]byte("\x00\x00\x02\x02\x1f\x00\x00\x02HoldfastSlow disk       0001"))
 	case scsiReadCapacity10:
-		lastSector := uint32(len(d.data)/sectorBytes - 1)
+		lastSector := uint32(d.size/sectorBytes - 1)
 		capacity := binary.BigEndian.AppendUint32(nil, lastSector)
 		answer(binary.BigEndian.AppendUint32(capacity, sectorBytes))
 	case scsiModeSense6: // a header of 4 bytes, and the caching page (8) with the write cache enabled (4)
