@@ -118,7 +118,7 @@ func (d *Defragmenter) begin(ctx context.Context) error {
 
 // list finds the candidates among the next inodes.
 func (d *Defragmenter) list() (bytes uint64, err error) {
-	page, err := readInodePage(d.v.base.Store, d.unlisted, schema.AllInodes)
+	page, err := readInodePage(d.v.base.Store, d.unlisted, schema.AllInodes, inodesPerPage)
 	if err != nil {
 		return 0, err
 	}

@@ -163,6 +163,55 @@ func TestImageIsNotResent(t *testing.T) {
 	}
 }
 
+// inodeReadCounter counts the lookups and scans of inodes.
+type inodeReadCounter struct {
+	store.Store
+	reads int
+}
+
+func (c *inodeReadCounter) count(key []byte) {
+	if bytes.HasPrefix(key, []byte{schema.PrefixInode}) {
+		c.reads++
+	}
+}
+
+func (c *inodeReadCounter) Get(key []byte) ([]byte, error) {
+	c.count(key)
+	return c.Store.Get(key)
+}
+
+func (c *inodeReadCounter) Scan(lo, hi []byte, fn func(key, value []byte) bool) error {
+	c.count(lo)
+	return c.Store.Scan(lo, hi, fn)
+}
+
+// TestInstallReadsFewInodes installs images of a volume in which every other inode is gone.
+func TestInstallReadsFewInodes(t *testing.T) {
+	sender, receiver := newSite(t), newSite(t)
+	for i := range 400 {
+		sender.create(fmt.Sprint(i))
+		if i%2 == 1 {
+			sender.remove(fmt.Sprint(i))
+		}
+	}
+	counter := &inodeReadCounter{Store: receiver.store}
+	receiver.store = counter
+	receiver.open()
+
+	// The first image is a full one. The later removals lie around the end of a page of inodes.
+	for _, name := range []string{"0", "128", "126", "398"} {
+		sender.remove(name)
+		counter.reads = 0
+		installFrom(t, sender.v, receiver.v)
+		if counter.reads > 10 {
+			t.Errorf("without file %s: got %d reads of inodes, want at most 10", name, counter.reads)
+		}
+		if receiver.digest() != sender.digest() {
+			t.Errorf("without file %s: the copies differ, want them equal", name)
+		}
+	}
+}
+
 // TestSenderKeepsTheOnlyCopy has the sender of an image lose power while the receiver still lacks
 // the blocks, and then get an image from that receiver before it has applied any entry again.
 func TestSenderKeepsTheOnlyCopy(t *testing.T) {

@@ -48,6 +48,10 @@ type installer struct {
 	currentFile    content.File
 	mustReserve    bool
 	unflushedBytes int // bytes since the last flush
+	// oldInodes has the next inodes that the replica had before the image. oldInodesEnded means
+	// that no others follow them.
+	oldInodes      []schema.Ino
+	oldInodesEnded bool
 }
 
 const (
@@ -258,6 +262,31 @@ func (in *installer) advance(ino schema.Ino) error {
 	return nil
 }
 
+// nextOldInode returns the first inode from currentIno on that the replica had before the image, or
+// AllInodes. It reads ahead, because an image asks about each new inode, and about each gap between
+// the volume's inodes however old it is.
+func (in *installer) nextOldInode() (schema.Ino, error) {
+	const readAhead = 64
+
+	passed, _ := slices.BinarySearch(in.oldInodes, in.currentIno)
+	in.oldInodes = in.oldInodes[passed:]
+	if len(in.oldInodes) == 0 && !in.oldInodesEnded {
+		page, err := readInodePage(in.store, in.currentIno, schema.AllInodes, readAhead)
+		if err != nil {
+			return 0, err
+		}
+		for _, inode := range page {
+			in.oldInodes = append(in.oldInodes, inode.Ino)
+		}
+		in.oldInodesEnded = len(page) < readAhead
+	}
+
+	if len(in.oldInodes) == 0 {
+		return schema.AllInodes, nil
+	}
+	return in.oldInodes[0], nil
+}
+
 // beginInode ends the previous inode, and prepares for the records of ino. record is the encoded
 // inode from the image, which the caller stores. If the replica has an earlier state of the inode,
 // beginInode drops what the following pieces would not replace.
@@ -272,7 +301,11 @@ func (in *installer) beginInode(ino schema.Ino, record []byte) error {
 	in.currentFile = inode.File()
 	in.mustReserve = inode.Unwritten > 0
 
-	old, err := schema.LoadInode(in.store, ino)
+	var old *schema.Inode
+	nextOld, err := in.nextOldInode()
+	if err == nil && nextOld == ino {
+		old, err = schema.LoadInode(in.store, ino)
+	}
 	if old == nil {
 		in.reindex(ino, "" /* old */, inode.Former)
 		return err
@@ -321,7 +354,12 @@ func (in *installer) removeInodes(first, end schema.Ino) error {
 		return err
 	}
 
-	err := eachInode(in.store, first, end, func(inode *schema.Inode) error {
+	nextOld, err := in.nextOldInode()
+	if err != nil {
+		return err
+	}
+
+	err = eachInode(in.store, nextOld, end, func(inode *schema.Inode) error {
 		if err := in.removeInode(inode); err != nil {
 			return err
 		}

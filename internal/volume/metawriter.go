@@ -97,7 +97,7 @@ const inodeKeyBytes = 1 + 8
 // eachInode calls fn for the inodes in [first, end), until fn fails. fn may change the store.
 func eachInode(source store.Store, first, end schema.Ino, fn func(inode *schema.Inode) error) error {
 	for first < end {
-		page, err := readInodePage(source, first, end)
+		page, err := readInodePage(source, first, end, inodesPerPage)
 		if err != nil {
 			return err
 		}
@@ -115,8 +115,8 @@ func eachInode(source store.Store, first, end schema.Ino, fn func(inode *schema.
 	return nil
 }
 
-// readInodePage returns the first inodes in [first, end), at most inodesPerPage of them.
-func readInodePage(source store.Store, first, end schema.Ino) ([]*schema.Inode, error) {
+// readInodePage returns the first inodes in [first, end), at most limit of them.
+func readInodePage(source store.Store, first, end schema.Ino, limit int) ([]*schema.Inode, error) {
 	var page []*schema.Inode
 	var corrupt error
 	err := source.Scan(schema.InodeKey(first), schema.InodeKey(end), func(key, value []byte) bool {
@@ -131,7 +131,7 @@ func readInodePage(source store.Store, first, end schema.Ino) ([]*schema.Inode, 
 		}
 
 		page = append(page, inode)
-		return len(page) < inodesPerPage
+		return len(page) < limit
 	})
 	return page, errors.Join(corrupt, err)
 }
