@@ -214,6 +214,15 @@ func (p *Plan) RetainedLog(usual, volumes int) int {
 	return p.atMost(usual, max(p.part(max(volumes, 1)), minBytes))
 }
 
+// CatchUpEntries returns how many entries each of the volumes may keep in its log for a member that
+// is catching up. Their index takes an eighth of the memory. That is divided among only a few
+// volumes, because a volume must be both large and busy to reach its share.
+func (p *Plan) CatchUpEntries(volumes int) int {
+	const indexDivisor, bytesPerEntry, maxShares = 8, 16, 4
+	shares := min(max(volumes, 1), maxShares)
+	return p.part(indexDivisor) / shares / bytesPerEntry
+}
+
 // RaftWindow reduces the size of the entries that one leader has in flight.
 func (p *Plan) RaftWindow(usual int) int { return p.atMost(usual, p.part(raftWindowDivisor)) }
 

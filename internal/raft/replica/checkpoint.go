@@ -323,6 +323,17 @@ func (r *Replica) catchUpBytes() int64 {
 	return catchUpFactor * r.cfg.RetainMaxBytes
 }
 
+// catchUpFloor returns the index back to which a checkpoint at index keeps the log for members that
+// are catching up. One that needs more gets another snapshot, of what has changed since its last.
+func (r *Replica) catchUpFloor(index, laggingFloor uint64) uint64 {
+	byBytes := r.sizes.indexBeforeEnd(r.catchUpBytes())
+	if r.cfg.CatchUpEntries == 0 || index <= r.cfg.CatchUpEntries {
+		return byBytes
+	}
+	byEntries := min(index-r.cfg.CatchUpEntries, laggingFloor)
+	return max(byBytes, byEntries)
+}
+
 // checkpoint checkpoints the state machine and drops the part of the log that is no longer needed.
 // withCore runs a function with exclusive access to the Core.
 func (r *Replica) checkpoint(ctx context.Context, withCore func(func(now int64)) error) error {
@@ -342,7 +353,7 @@ func (r *Replica) checkpoint(ctx context.Context, withCore func(func(now int64))
 	// catching up back to catchUpFloor. keepForSelf is the first entry needed if none are kept for
 	// others.
 	laggingFloor := r.sizes.indexBeforeEnd(r.capToLogLimit(r.cfg.RetainMaxBytes, halfOfLimit))
-	catchUpFloor := r.sizes.indexBeforeEnd(r.catchUpBytes())
+	catchUpFloor := r.catchUpFloor(index, laggingFloor)
 	var keepForAll, keepForSelf uint64
 	var membership durable.Meta
 	var acked map[uint64]uint64

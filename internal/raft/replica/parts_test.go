@@ -190,3 +190,30 @@ func TestProposalsWaitInOrder(t *testing.T) {
 		}
 	})
 }
+
+func TestCatchUpFloor(t *testing.T) {
+	// The log has 1,000 entries of 1 MiB, and the disk has room to keep 600 of them.
+	const index, laggingFloor = 1000, 900
+	var replica Replica
+	replica.LimitLog(900 << 20)
+	for i := range uint64(index) {
+		replica.sizes.total += 1 << 20
+		replica.sizes.marks = append(replica.sizes.marks, sizeMark{index: i + 1, total: replica.sizes.total})
+	}
+
+	for _, test := range []struct {
+		name          string
+		entries, want uint64
+	}{
+		{name: "no bound", entries: 0, want: 400},
+		{name: "more than the log has", entries: 2000, want: 400},
+		{name: "the disk is scarcer", entries: 800, want: 400},
+		{name: "memory is scarcer", entries: 300, want: 700},
+		{name: "less than any member gets", entries: 10, want: laggingFloor},
+	} {
+		replica.cfg.CatchUpEntries = test.entries
+		if got := replica.catchUpFloor(index, laggingFloor); got != test.want {
+			t.Errorf("%s: got the floor %d, want %d", test.name, got, test.want)
+		}
+	}
+}

@@ -140,6 +140,9 @@ type Config struct {
 	// RetainMaxBytes is kept for members that are known to lag. More is kept while they are
 	// catching up: two thirds of the limit set by LimitLog, or else 16 times RetainMaxBytes.
 	RetainBytes, RetainMaxBytes int64
+	// CatchUpEntries, if not 0, also bounds what is kept beyond RetainMaxBytes. Each entry takes
+	// memory in the log's index, and the snapshot of a large state can take hours.
+	CatchUpEntries uint64
 	// QueueBytes bounds the proposals queued ahead of Raft. Propose blocks when the queue is full.
 	QueueBytes int64
 	// Memory, if not nil, bounds the entries that this replica and others have received and not yet

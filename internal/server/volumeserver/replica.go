@@ -58,6 +58,7 @@ func (s *Server) openReplica(vol *cluster.Volume, cfg *Config) error {
 		CheckpointBytes: cfg.CheckpointBytes,
 		RetainBytes:     cmp.Or(cfg.RetainBytes, min(retain, replica.DefaultRetainBytes)),
 		RetainMaxBytes:  cmp.Or(cfg.RetainMaxBytes, retain),
+		CatchUpEntries:  uint64(plan.CatchUpEntries(cfg.Volumes)),
 	})
 	if err != nil {
 		return err
