@@ -52,7 +52,8 @@ func (c *Caches) memTableBytes(plan *memory.Plan, volumes int) uint64 {
 }
 
 // openObjects returns how many object files each of the volumes keeps open, given the process's
-// file descriptors. Opening a file costs more than reading a block from it.
+// file descriptors. Opening a file costs more than reading a block from it. A volume with very
+// much metadata keeps as many tables open besides.
 func openObjects(plan *memory.Plan, descriptors uint64, volumes int) int {
 	const minFiles, maxFiles = 512, 8192
 	// An open file pins about 2 KiB in the kernel, and most descriptors are for connections.

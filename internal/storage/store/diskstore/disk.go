@@ -21,7 +21,7 @@ type Options struct {
 	Cache         *Cache // metadata cache, which stores can share; if nil, the store has a private cache
 	CacheBytes    int64  // size of the private cache; default 32 MiB
 	MemTableBytes uint64 // default 16 MiB; a store that is written to has two, besides the cache
-	OpenFiles     int    // object files kept open; default 512
+	OpenFiles     int    // object files kept open, and tables of metadata besides; default 512
 	// MetadataDir, if not empty, replaces meta/. It is on a faster disk, together with the files
 	// that ShareObject is given.
 	MetadataDir string

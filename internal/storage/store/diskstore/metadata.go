@@ -31,6 +31,10 @@ const databaseDir = "db-1"
 // supports the newer format must ship first.
 const formatVersion = pebble.FormatFlushableIngestExcises
 
+// minOpenTables is the least number of tables that Pebble may keep open, enough for about 5 GB of
+// metadata. Opening a table costs several times as much as a lookup in it.
+const minOpenTables = 500
+
 // database is a reference-counted Pebble instance. The store and each open snapshot hold a
 // reference, and the last release closes it.
 type database struct {
@@ -229,7 +233,7 @@ func (m *metadata) openDatabase() (*database, error) {
 		MemTableSize:          m.opt.MemTableBytes,
 		L0CompactionThreshold: 4,
 		MaxManifestFileSize:   1 << 20, // the default would let it grow by 256 MiB on a full disk
-		MaxOpenFiles:          500,
+		MaxOpenFiles:          max(m.opt.OpenFiles, minOpenTables),
 		Logger:                silentLogger{},
 		// Without a DataCorruption listener, Pebble would kill the process on finding damage. With
 		// one, only the read that hit the damage fails.
