@@ -1,6 +1,7 @@
 package volumeserver
 
 import (
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -133,7 +134,7 @@ func (d *damage) open(dir string, previousErr error) error {
 		return mark.errStopped()
 	}
 
-	d.log.Info("this copy was stopped by damage; reading all of its metadata", "since", mark.Since)
+	d.log.Info("this copy was stopped by damage; reading its metadata", "since", mark.Since)
 	err := d.readMetadata(dir)
 	if vfs.Exhausted(err) {
 		return fmt.Errorf("read the metadata of a stopped copy: %w", err)
@@ -150,14 +151,21 @@ func (d *damage) open(dir string, previousErr error) error {
 	return d.save(&resumed)
 }
 
-// readMetadata reads all metadata of the replica in dir, to find out whether it is readable.
+// maxMetadataRead bounds readMetadata, for which the node's start and its other volumes wait. A
+// replica whose damage is not found in that time stays marked, and stops again if it needs the
+// data.
+const maxMetadataRead = 10 * time.Second
+
+// readMetadata reads the metadata of the replica in dir, to find out whether it is readable.
 func (d *damage) readMetadata(dir string) error {
 	metadata, err := openStore(dir, diskstore.Options{})
 	if err != nil {
 		return err
 	}
 
-	untilStopped := func(_, _ []byte) bool { return d.ctx.Err() == nil }
+	ctx, cancel := context.WithTimeout(d.ctx, maxMetadataRead)
+	defer cancel()
+	untilStopped := func(_, _ []byte) bool { return ctx.Err() == nil }
 	lowestKey := []byte{0}
 	aboveAllKeys := []byte{0xff}
 	scanErr := metadata.Scan(lowestKey, aboveAllKeys, untilStopped)
