@@ -225,8 +225,8 @@ func (t *trial) awaitCopies(ctx context.Context) error {
 	})
 }
 
-// settle waits until a node has stopped writing, so that its compactions do not count toward the
-// next step.
+// settle waits until a node's disk is quiet, so that compactions and other background work do not
+// count toward the next step.
 func settle(ctx context.Context, node *lab.Node) error {
 	const quietTime, quietBytes = time.Second, 256 << 10
 	for {
@@ -234,7 +234,8 @@ func settle(ctx context.Context, node *lab.Node) error {
 		if !wait.Pause(ctx, quietTime) {
 			return ctx.Err()
 		}
-		if node.SlowDisk.Counts().Sub(before).BytesWritten < quietBytes {
+		done := node.SlowDisk.Counts().Sub(before)
+		if done.BytesRead+done.BytesWritten < quietBytes {
 			return nil
 		}
 	}
