@@ -7,6 +7,8 @@ import (
 	"errors"
 	"fmt"
 
+	"holdfast/internal/base/pace"
+	"holdfast/internal/storage/store"
 	"holdfast/internal/volume/content"
 )
 
@@ -28,7 +30,7 @@ func (v *Volume) Checksum(ctx context.Context) (index uint64, sum Digest, err er
 
 // Digest returns the digest of the image's state.
 func (s *Image) Digest(ctx context.Context) (Digest, error) {
-	sum, err := digest(ctx, s.meta)
+	sum, err := digest(ctx, s.meta, s.v.base.MetadataDisk)
 	if err != nil {
 		return sum, s.v.base.ReportDamage(fmt.Errorf("volume %s: checksum: %w", s.v.base.Name, err), false /* stops */)
 	}
@@ -36,7 +38,7 @@ func (s *Image) Digest(ctx context.Context) (Digest, error) {
 }
 
 // digest hashes the replicated keys and values, each preceded by its length.
-func digest(ctx context.Context, meta content.Scanner) (sum Digest, err error) {
+func digest(ctx context.Context, meta content.Scanner, disk *pace.Disk) (sum Digest, err error) {
 	hasher := sha256.New()
 	var size [8]byte
 	add := func(b []byte) {
@@ -46,7 +48,7 @@ func digest(ctx context.Context, meta content.Scanner) (sum Digest, err error) {
 	}
 
 	// This range covers all keys.
-	err = meta.Scan([]byte{0}, []byte{0xff}, func(key, value []byte) bool {
+	err = store.ScanInTurns(ctx, meta, disk, []byte{0}, []byte{0xff}, func(key, value []byte) bool {
 		if isReplicatedKey(key) {
 			add(key)
 			add(value)

@@ -139,6 +139,11 @@ func (s *Image) WriteTo(w io.Writer) (int64, error) {
 	return out.Written, nil
 }
 
+// records returns a reader for one pass over the image's inodes and their records.
+func (s *Image) records() *store.ReadAhead {
+	return store.NewReadAhead(context.Background(), s.meta, s.v.base.MetadataDisk)
+}
+
 // errStreamStopped ends the scan of an image whose stream has failed. The stream knows the cause.
 var errStreamStopped = errors.New("the stream has failed")
 
@@ -160,7 +165,7 @@ func (s *Image) writePairs(out *store.StreamWriter, destination io.Writer) error
 		return add(piece.Kind, piece.Key, piece.Data)
 	}
 
-	scan := changes{ctx: context.Background(), meta: s.meta, yield: addPiece}
+	scan := changes{ctx: context.Background(), meta: s.records(), yield: addPiece}
 	if flusher, ok := destination.(interface{ Flush() error }); ok {
 		// A long run of unchanged inodes yields no pieces, and must not look like a stalled sender.
 		scan.keepAlive = func() error {
@@ -202,7 +207,7 @@ func (s *Image) checkReadable(w io.Writer) error {
 		}
 		return nil
 	}
-	scan := changes{ctx: context.Background(), meta: s.meta, yield: discard, keepAlive: alive}
+	scan := changes{ctx: context.Background(), meta: s.records(), yield: discard, keepAlive: alive}
 	return scan.yieldAll(s.base.indexOf)
 }
 

@@ -8,6 +8,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"holdfast/internal/base/pace"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/storage/store"
 	"holdfast/internal/volume/content"
@@ -34,6 +35,9 @@ type Config struct {
 	Places *txn.Places
 	// Packs is the log, if it stores large writes in packs.
 	Packs content.Packs
+	// Disk and MetadataDisk, if not nil, make background jobs yield the disks of the objects and of
+	// the metadata to clients.
+	Disk, MetadataDisk *pace.Disk
 	// OnDamage, if not nil, is called whenever a read of this replica's metadata fails while
 	// serving a request or creating an image, a digest or a copy. The stops argument is true if the
 	// replica cannot continue. OnDamage runs on the goroutine that found the damage, so it must not
@@ -120,15 +124,17 @@ func Open(cfg Config) (*Volume, error) { return open(cfg, false /* restoring */)
 // invalid.
 func open(cfg Config, restoring bool) (*Volume, error) {
 	volume := &Volume{base: txn.Base{
-		ID:          cfg.ID,
-		Name:        cfg.Name,
-		Store:       cfg.Store,
-		Hash:        schema.HashName,
-		StepRecords: txn.StepRecords,
-		WalkLevels:  snapdiff.WalkLevels,
-		OnDamage:    cfg.OnDamage,
-		OnIO:        cfg.OnIO,
-		Places:      cfg.Places,
+		ID:           cfg.ID,
+		Name:         cfg.Name,
+		Store:        cfg.Store,
+		Hash:         schema.HashName,
+		StepRecords:  txn.StepRecords,
+		WalkLevels:   snapdiff.WalkLevels,
+		OnDamage:     cfg.OnDamage,
+		OnIO:         cfg.OnIO,
+		Places:       cfg.Places,
+		Disk:         cfg.Disk,
+		MetadataDisk: cfg.MetadataDisk,
 	}}
 	volume.onAudit = cfg.OnAudit
 	volume.Blocks = filedata.NewBlocks(&volume.base)
@@ -374,6 +380,9 @@ func (v *Volume) TakeAtimes() []byte {
 // again. The new attempt keeps the lock for the accesses that the last one made, whose records are
 // in memory now (warm). now is the time of the Tx, or 0 for that of the last entry.
 func (v *Volume) readYielding(now int64, dependence txn.Dependence, fn func(tx *Tx)) (err error) {
+	use := v.base.Disk.Begin()
+	defer use.End()
+
 	attempt := func(warm int) (accesses int, done bool) {
 		tx := v.readTx(now)
 		defer v.endRead(tx)

@@ -7,6 +7,8 @@
 // A Turnstile keeps the node's own clients and background jobs from causing such delays.
 //
 // Both travel in the context, as the platform does.
+//
+// A Disk makes background jobs yield a disk to clients.
 package pace
 
 import (

@@ -34,6 +34,7 @@ import (
 	"github.com/dustin/go-humanize"
 	"golang.org/x/sys/unix"
 
+	"holdfast/internal/base/pace"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/storage/store/diskstore"
 	"holdfast/internal/storage/vfs"
@@ -66,6 +67,9 @@ type Disk struct {
 	// MeasureSpace and MeasureInodes override the disk's byte and inode counts in tests.
 	MeasureSpace  func(data string) (free, total uint64, err error)
 	MeasureInodes func(data string) (free, total uint64)
+
+	// Pace divides the disk's time between clients and background jobs.
+	Pace pace.Disk
 
 	Shortages     Shortages                 // copies that did not fit
 	ballastUsed   atomic.Bool               // the ballast was released and has not been recreated

@@ -41,6 +41,9 @@ type drainingLog struct {
 
 // Sync implements durable.Log.
 func (l drainingLog) Sync() error {
+	use := l.beginUse()
+	defer use.End()
+
 	if err := l.Log.Sync(); err != nil {
 		return err
 	}

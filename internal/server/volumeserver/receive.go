@@ -15,6 +15,7 @@ import (
 	"github.com/dustin/go-humanize"
 
 	"holdfast/internal/admin/metrics"
+	"holdfast/internal/base/pace"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/raft/durable"
 	"holdfast/internal/raft/replica"
@@ -232,6 +233,15 @@ func (in *intake) votes() bool {
 type learnerLog struct {
 	capacity.Log
 	intake *intake
+	disk   *pace.Disk
+}
+
+// beginUse makes background jobs yield the log's disk, unless no client waits for this replica.
+func (l learnerLog) beginUse() pace.Use {
+	if !l.intake.votes() {
+		return pace.Use{}
+	}
+	return l.disk.Begin()
 }
 
 // Append implements durable.Log.
@@ -244,6 +254,8 @@ func (l learnerLog) Append(batch wal.Batch) error {
 	if size > 0 {
 		l.intake.awaitApply()
 	}
+	use := l.beginUse()
+	defer use.End()
 
 	began := time.Now()
 	err := l.Log.Append(batch)

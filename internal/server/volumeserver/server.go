@@ -1,6 +1,7 @@
 package volumeserver
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"net/http"
@@ -12,6 +13,7 @@ import (
 	"holdfast/internal/admin/metrics"
 	"holdfast/internal/base/clock"
 	"holdfast/internal/base/memory"
+	"holdfast/internal/base/pace"
 	"holdfast/internal/base/platform"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
@@ -112,6 +114,9 @@ func (s *Server) Disk() *capacity.Disk { return s.disk }
 
 // Fast returns the disk that holds this replica's fast part, or nil if it has none.
 func (s *Server) Fast() *capacity.Disk { return s.fast }
+
+// metadataPace returns the pace.Disk of the log and the metadata.
+func (s *Server) metadataPace() *pace.Disk { return &cmp.Or(s.fast, s.disk).Pace }
 
 // FloatingMounts returns the volume's addresses that follow the leader.
 func (s *Server) FloatingMounts() []config.Mount { return s.spec.Load().FloatingMounts() }

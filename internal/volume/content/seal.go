@@ -42,8 +42,13 @@ func (t *Txn) Adopt(file *File, from, to uint64) {
 // AppendSeals appends the checksums of the unsealed blocks that a Read has put in data. Each run of
 // blocks is a range followed by a u32 for each block.
 func (p *Plan) AppendSeals(seals, data []byte, faults *Faults) []byte {
+	return p.appendSeals(seals, faults, func(block uint64) uint32 { return sumAt(0, p.slice(data, block, block+1)) })
+}
+
+// appendSeals is like AppendSeals, and calls sum for the checksum of a block.
+func (p *Plan) appendSeals(seals []byte, faults *Faults, sum func(block uint64) uint32) []byte {
 	var runs []Range
-	intact := p.Answer(data, faults).Intact
+	intact := p.Answer(nil /* data */, faults).Intact
 	for i := range p.blocks {
 		if p.blocks[i].unsealed && intact[i] {
 			runs = appendBlock(runs, p.File, p.First+uint64(i))
@@ -53,7 +58,7 @@ func (p *Plan) AppendSeals(seals, data []byte, faults *Faults) []byte {
 	for _, span := range runs {
 		seals = AppendRange(seals, span)
 		for block := span.First; block < span.End; block++ {
-			seals = binary.BigEndian.AppendUint32(seals, sumAt(0, p.slice(data, block, block+1)))
+			seals = binary.BigEndian.AppendUint32(seals, sum(block))
 		}
 	}
 	return seals

@@ -27,6 +27,8 @@ type Blocks struct {
 	// hasUnsavedProgress is set, under settleMu, while a crash could make received blocks missing
 	// again.
 	hasUnsavedProgress atomic.Bool
+	// windowMu serializes readWindow, or the disk would seek between the requests of a rebuild.
+	windowMu wait.Mutex
 }
 
 // NewBlocks returns the Blocks of a volume, of which there must be only one.
@@ -182,9 +184,7 @@ func (bl *Blocks) settleReceived(ctx context.Context, save bool) error {
 		return failed(err)
 	}
 
-	// The steps are short, because Apply waits for each.
-	const rangesPerStep = 64
-	for ranges := range slices.Chunk(received, rangesPerStep) {
+	for ranges := range slices.Chunk(received, rangesPerLock) {
 		var err error
 		bl.base.BetweenEntries(func() { err = bl.recordReceived(ranges, installs) })
 		if err != nil {

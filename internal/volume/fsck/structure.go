@@ -2,6 +2,7 @@ package fsck
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"slices"
@@ -37,6 +38,7 @@ const (
 // bytes of memory for each inode, and more for directories and inodes with extended attributes.
 type Checker struct {
 	store    store.Store
+	ahead    *store.ReadAhead // of store, for the records of one file after another
 	hash     func(name string) uint64
 	State    schema.State
 	Counters map[schema.CounterKey]exportfs.Usage // of usage
@@ -74,6 +76,7 @@ func (d *dirSummary) allEntriesSeen() bool { return d.unseenEntries == 0 && d.un
 func Structure(s store.Store, hash func(string) uint64) (*Checker, error) {
 	checker := &Checker{
 		store:    s,
+		ahead:    store.NewReadAhead(context.Background(), s, nil /* disk */),
 		hash:     hash,
 		Counters: map[schema.CounterKey]exportfs.Usage{},
 		dirs:     map[schema.Ino]*dirSummary{},
@@ -180,7 +183,7 @@ func (c *Checker) checkInodes() error {
 // checkFileBlocks verifies and counts the records that package content has for a file.
 func (c *Checker) checkFileBlocks(inode *schema.Inode) error {
 	var blocks content.Txn
-	blocks.Begin(c.store, content.NoPacks{}, c.State.Applied, 0 /* missing */)
+	blocks.Begin(c.ahead, content.NoPacks{}, c.State.Applied, 0 /* missing */)
 
 	file := inode.File()
 	records, err := blocks.Check(&file)

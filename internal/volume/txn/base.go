@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 
 	"holdfast/internal/base/clusterversion"
+	"holdfast/internal/base/pace"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/storage/store"
 	"holdfast/internal/volume/content"
@@ -43,6 +44,8 @@ type Base struct {
 	OnDamage    func(err error, stops bool)
 	OnIO        func(read, written int)
 	Places      *Places // may be nil
+	// Disk holds the objects, and MetadataDisk the metadata. They may be the same, or nil.
+	Disk, MetadataDisk *pace.Disk
 
 	// applyMu is the lock held while entries are executed. It is acquired before mu.
 	applyMu wait.Mutex

@@ -20,20 +20,12 @@ func (o *objects) ReadObjectUncached(id uint64, off int64, buf []byte) error {
 		return o.ReadObject(id, off, buf)
 	}
 
-	fd, err := vfs.Await(func() (int, error) {
-		return unix.Open(o.path(key), unix.O_RDONLY|unix.O_CLOEXEC|unix.O_NOFOLLOW|unix.O_DIRECT, 0)
-	})
+	fd, err := vfs.Await(func() (int, error) { return o.openDirect(key) })
 	if err != nil {
 		// The file is missing, or the host has no direct I/O. ReadObject deals with both.
-		if isNotExist(err) {
-			o.forgetLost(key)
-		}
 		return o.ReadObject(id, off, buf)
 	}
 	defer unix.Close(fd)
-	if !o.files.matches(key, fd) {
-		o.forgetLost(key)
-	}
 
 	n, err := unix.Pread(fd, buf, fileOff)
 	switch {
@@ -46,6 +38,16 @@ func (o *objects) ReadObjectUncached(id uint64, off int64, buf []byte) error {
 
 	// Part of buf is left at the end of the file, or after a short read.
 	return o.ReadObject(id, off+int64(n), buf[n:])
+}
+
+// openDirect opens a file by name for direct reads, and notices if it was deleted or replaced.
+func (o *objects) openDirect(key fileKey) (fd int, err error) {
+	fd, err = unix.Open(o.path(key), unix.O_RDONLY|unix.O_CLOEXEC|unix.O_NOFOLLOW|unix.O_DIRECT, 0)
+	replaced := err == nil && !o.files.matches(key, fd)
+	if replaced || isNotExist(err) {
+		o.forgetLost(key)
+	}
+	return fd, err
 }
 
 // forgetLost closes a file that no longer has its name, so that a repair creates a new one. The
