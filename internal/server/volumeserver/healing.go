@@ -145,7 +145,7 @@ func (o *healOwner) HasSpace() bool { return o.intake.mayFetch() }
 // need.
 func (o *healOwner) MayDefragment() bool {
 	own := o.intake.space.own.Load()
-	hasSpace := !own.Below && own.Free > own.Reserve+4*volume.DefragmentBytes
+	hasSpace := !own.Full() && own.Free > own.Reserve+4*volume.DefragmentBytes
 	return hasSpace && o.volume.CanDefragment()
 }
 
