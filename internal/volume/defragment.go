@@ -80,7 +80,7 @@ func (d *Defragmenter) Step(ctx context.Context) (step DefragmentStep, err error
 		step.MovedBytes, err = d.commit(ctx)
 		step.Done = atEnd
 	case len(d.candidates) == 0:
-		step.Bytes, err = d.list()
+		step.Bytes, err = d.list(ctx)
 	default:
 		step.Bytes, err = d.copyNext(ctx)
 	}
@@ -117,8 +117,12 @@ func (d *Defragmenter) begin(ctx context.Context) error {
 }
 
 // list finds the candidates among the next inodes.
-func (d *Defragmenter) list() (bytes uint64, err error) {
-	page, err := readInodePage(d.v.base.Store, d.unlisted, schema.AllInodes, inodesPerPage)
+func (d *Defragmenter) list(ctx context.Context) (bytes uint64, err error) {
+	var page []*schema.Inode
+	err = d.v.base.MetadataDisk.Each(ctx, 1, func(int) (err error) {
+		page, err = readInodePage(d.v.base.Store, d.unlisted, schema.AllInodes, inodesPerPage)
+		return err
+	})
 	if err != nil {
 		return 0, err
 	}
@@ -165,18 +169,19 @@ func (d *Defragmenter) copy(ctx context.Context, ranges []content.Range) error {
 	defer filedata.RangeBuffers.Put(buf)
 
 	var ops []content.Op
-	rest := buf[:]
-	for _, span := range ranges {
-		plan, faults, err := d.v.Blocks.ReadBlocks(span, content.Cache, rest)
-		if err != nil {
-			return err
-		}
-		ops = d.move.Copy(ops, plan, rest, &faults)
-		rest = rest[span.Blocks()*content.BlockBytes:]
+	add := func(plan *content.Plan, data []byte, faults *content.Faults) error {
+		ops = d.move.Copy(ops, plan, data, faults)
+		return nil
+	}
+
+	// All ranges fit in buf, so their data is still there afterward.
+	if err := d.v.Blocks.ReadRanges(ctx, ranges, buf[:], add); err != nil {
+		return err
 	}
 
 	d.copiedBytes += content.Bytes(ranges)
-	return content.Apply(ops, d.v.base.Store, d.v.base.Packs)
+	base := &d.v.base
+	return base.Disk.Each(ctx, len(ops), func(i int) error { return ops[i].Run(base.Store, base.Packs) })
 }
 
 // commit makes the copies take the place of the originals, and frees those.

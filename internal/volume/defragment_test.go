@@ -47,10 +47,10 @@ func (s *site) defragment() (movedBytes uint64) {
 // watchedStore counts the reads that do not continue the last, and can fail at a chosen change.
 type watchedStore struct {
 	store.Store
-	readEnd    [2]uint64 // object and offset
-	seeks      int
-	beforeRead func()
-	failAfter  int // the number of the change that fails, or 0
+	readEnd      [2]uint64 // object and offset
+	seeks, reads int
+	beforeRead   func()
+	failAfter    int // the number of the change that fails, or 0
 }
 
 var errPowerCut = errors.New("the power is cut")
@@ -61,6 +61,7 @@ func (s *watchedStore) ReadObject(id uint64, off int64, buf []byte) error {
 		hook()
 	}
 
+	s.reads++
 	if s.readEnd != [2]uint64{id, uint64(off)} {
 		s.seeks++
 	}
@@ -135,6 +136,7 @@ func (a *agedImage) verify() (seeks int) {
 	a.t.Helper()
 	a.wantData(a.inodeAt("/a/.snapshot/s/f").Ino, 0, a.old)
 	a.disk.seeks = 0
+	a.disk.reads = 0
 	a.wantData(a.ino, 0, a.data)
 	return a.disk.seeks
 }
@@ -152,8 +154,8 @@ func TestDefragment(t *testing.T) {
 			if moved := image.defragment(); moved != agedBytes {
 				t.Errorf("%d bytes have moved, want %d", moved, agedBytes)
 			}
-			if seeks := image.verify(); seeks != 1 {
-				t.Errorf("the image takes %d seeks, want 1", seeks)
+			if seeks := image.verify(); seeks != 1 || image.disk.reads != 1 {
+				t.Errorf("the image takes %d seeks and %d reads, want 1 of each", seeks, image.disk.reads)
 			}
 			if image.hostBytes() != space || image.digest() != digest {
 				t.Errorf("got %d bytes and the digest %x, want %d and %x as before",

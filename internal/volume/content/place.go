@@ -223,6 +223,12 @@ func (p *Plan) Locate(block uint64) (object, off uint64) {
 	return p.places[i].object, p.places[i].offsetOf(block)
 }
 
+// LiesAt reports whether all of the plan's blocks lie together at an offset of a bundle or a pack.
+func (p *Plan) LiesAt(object, off uint64) bool {
+	_, inPack := IsPack(object)
+	return inPack && len(p.places) == 1 && p.places[0].object == object && p.places[0].off == off
+}
+
 // CopyHome returns the writes that copy the plan's intact blocks from packs to the home object, and
 // the ranges that they cover. data and faults are the results of Read.
 func (p *Plan) CopyHome(data []byte, faults *Faults) (ops []Op, copied []Range) {

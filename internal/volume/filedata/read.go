@@ -6,6 +6,7 @@ import (
 	"slices"
 	"sync"
 
+	"holdfast/internal/storage/store"
 	"holdfast/internal/volume/content"
 	"holdfast/internal/volume/schema"
 	"holdfast/internal/volume/txn"
@@ -216,14 +217,24 @@ func readParts(parts []readPart, base *txn.Base, off uint64, buf []byte) (fault 
 	}
 
 	filled := uint64(0)
-	for _, part := range parts {
+	fetched := 0 // the parts before this one are in blocks already
+	for i, part := range parts {
 		// The blocks between the parts are holes.
 		start := (part.first - first) * content.BlockBytes
 		clear(blocks[filled:start])
 		filled = start + part.plan.Blocks()*content.BlockBytes
 
 		data := blocks[start:filled]
-		faults, err := part.plan.Read(base.ObjectsFor(part.plan), content.Cache, data)
+		if i >= fetched {
+			fetched = i + fetchAdjacent(parts[i:], base, blocks[start:])
+		}
+		var objects store.Store
+		if i < fetched {
+			objects = alreadyRead{base.Store}
+		} else {
+			objects = base.ObjectsFor(part.plan)
+		}
+		faults, err := part.plan.Read(objects, content.Cache, data)
 		if err != nil {
 			return fault, err
 		}
@@ -240,6 +251,39 @@ func readParts(parts []readPart, base *txn.Base, off uint64, buf []byte) (fault 
 	clear(blocks[filled:])
 	return fault, nil
 }
+
+// fetchAdjacent reads the first parts into buf with one request if they follow each other on the
+// disk, as the extents of a defragmented file do. It returns their number, or 0 if there are fewer
+// than two or the read has failed.
+func fetchAdjacent(parts []readPart, base *txn.Base, buf []byte) (count int) {
+	if len(parts) < 2 {
+		return 0
+	}
+
+	object, off := parts[0].plan.Locate(parts[0].plan.First)
+	var blocks uint64
+	for _, part := range parts {
+		follows := part.first == parts[0].first+blocks && part.plan.LiesAt(object, off+blocks*content.BlockBytes)
+		if !follows || !base.IsWritten(part.plan) {
+			break
+		}
+		blocks += part.plan.Blocks()
+		count++
+	}
+	if count < 2 {
+		return 0
+	}
+
+	if err := base.Store.ReadObject(object, int64(off), buf[:blocks*content.BlockBytes]); err != nil {
+		return 0 // The separate reads find out which blocks are affected.
+	}
+	return count
+}
+
+// alreadyRead is a store for a plan whose buffer holds its blocks, which only need to be verified.
+type alreadyRead struct{ store.Store }
+
+func (alreadyRead) ReadObject(uint64, int64, []byte) error { return nil }
 
 // ReadBlocks reads and verifies a short range without its patches, into the start of buf. The
 // caller must not hold any lock of the volume.

@@ -122,6 +122,11 @@ func (base *Base) ObjectsFor(plan *content.Plan) store.Store {
 	return objects
 }
 
+// IsWritten reports whether the objects are known to have all blocks of plan.
+func (base *Base) IsWritten(plan *content.Plan) bool {
+	return !base.backlog.holds(plan.NewestVersion())
+}
+
 // holds reports whether an entry up to index has a change in the backlog.
 func (b *backlog) holds(index uint64) bool {
 	oldest := b.oldest.Load()
