@@ -260,7 +260,7 @@ func (d *Disk) record(own *tenant, load Load, free, reserve uint64) needs {
 	// MinFree reads metadataBytes, so the new value must be stored first.
 	d.metadataBytes.Store(flushes + compaction)
 	need.floor = floorBytes + flushes + compaction
-	need.reserve = max(reserve, logsAndRemovals+d.MinFree())
+	need.reserve = max(reserve, logsAndRemovals+d.MinFree()+d.marginBytes.Load())
 
 	// The account is checked again once an eighth of the space above the reserve has gone.
 	own.wakeBelow = 0

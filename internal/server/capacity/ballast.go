@@ -81,6 +81,7 @@ func (d *Disk) PrepareStart() (full bool, err error) {
 		"data", d.Data, "free", humanize.IBytes(free), "disk", humanize.IBytes(total), "free_inodes", inodes.Free)
 	ballastErr := d.dropAllBallast()
 	startErr := d.DropStartBallast()
+	d.awaitStartSpace()
 	return true, errors.Join(ballastErr, startErr)
 }
 
@@ -232,7 +233,7 @@ func (d *Disk) allocateFile(name string, bytes int64) error {
 		return err
 	}
 
-	err = file.Preallocate(0, bytes)
+	err = occupy(file, bytes)
 	if err == nil {
 		err = file.Sync()
 	}

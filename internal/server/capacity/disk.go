@@ -77,6 +77,8 @@ type Disk struct {
 	ballastMu     wait.Mutex                // held while the ballast changes
 	waitingWrites atomic.Int32              // writes that are waiting for space
 	refusedAt     atomic.Pointer[time.Time] // when the host last refused a required write; nil if never
+	marginBytes   atomic.Uint64             // vfs.Space.Margin, as last measured
+	settledAt     atomic.Pointer[time.Time] // when Settle last began a commit; nil if never
 	metadataBytes atomic.Uint64             // the bytes that the replicas need for flushes and a compaction
 
 	mu      sync.Mutex
@@ -96,11 +98,9 @@ func (d *Disk) Space() (free, total uint64, err error) {
 		return d.MeasureSpace(d.Data)
 	}
 
-	var stat unix.Statfs_t
-	if err := unix.Statfs(d.Data, &stat); err != nil {
-		return 0, 0, fmt.Errorf("get the free space of %s: %w", d.Data, err)
-	}
-	return stat.Bavail * uint64(stat.Frsize), stat.Blocks * uint64(stat.Frsize), nil
+	space, err := vfs.SpaceOf(d.Data)
+	d.marginBytes.Store(space.Margin())
+	return space.Free, space.Total, err
 }
 
 // SpaceToOpen returns the free space, and an error if it is too little to open a replica. Opening a
@@ -277,5 +277,5 @@ func sameDevice(a, b string) bool {
 	if err := unix.Stat(b, &statB); err != nil {
 		return false
 	}
-	return statA.Dev == statB.Dev
+	return statA.Dev == statB.Dev || sameBtrfs(a, b)
 }

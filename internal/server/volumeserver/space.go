@@ -217,10 +217,14 @@ func (sp *space) exec(ctx context.Context, kind volume.EntryKind, payload []byte
 // collectGarbage frees the garbage in the metadata while the volume is idle or the disk is full.
 func (sp *space) collectGarbage() {
 	for sp.ctx.Err() == nil {
+		full := sp.own.Load().Full()
+		sp.parts.Data.Settle(full)
+		sp.parts.Fast.Settle(full)
+
 		// Collect is called even if any amount of garbage is tolerated, because it also resumes the
 		// compactions that had no space.
 		tolerated := math.MaxFloat32
-		if sp.own.Load().Full() {
+		if full {
 			tolerated = fullGarbage
 		} else if sp.account.Idle() {
 			tolerated = idleGarbage
@@ -236,7 +240,7 @@ func (sp *space) collectGarbage() {
 			_, err = sp.parts.Metadata().DropBallast()
 		}
 		if err != nil && !errors.Is(err, quarantine.ErrOff) {
-			sp.log.Warn("failed to compact the metadata", "err", err)
+			sp.log.Warn("failed to free unused space", "err", err)
 		}
 
 		if !more {

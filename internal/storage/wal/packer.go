@@ -142,6 +142,9 @@ func (l *Log) makePackRoom(n int64) error {
 	}
 
 	l.packer = &packer{id: id, file: file, direct: vfs.OpenDirect(file)}
+	if vfs.KindOf(file).CopiesOnWrite() {
+		l.packer.allocatedEnd = math.MaxInt64 // Btrfs would not free the unused end of a preallocation
+	}
 	l.mu.Lock()
 	l.packs[id] = new(pack)
 	l.mu.Unlock()

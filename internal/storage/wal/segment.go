@@ -296,6 +296,15 @@ func (l *Log) newSpare() (spare, error) {
 	}
 
 	created := spare{file: file, name: name, size: size}
+	if vfs.KindOf(file).CopiesOnWrite() {
+		// Frames would not reuse the space that is set aside, and Btrfs would keep all of it for as
+		// long as a single page had not been overwritten.
+		if err := file.Truncate(size); err != nil {
+			return spare{}, errors.Join(err, l.discardSpare(created))
+		}
+		return created, nil
+	}
+
 	if err := file.Preallocate(0, size); err != nil {
 		// On a full disk, freeing the space matters more than keeping it for the next attempt.
 		return spare{}, errors.Join(err, l.discardSpare(created))

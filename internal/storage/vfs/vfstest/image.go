@@ -58,6 +58,14 @@ func (i Image) Mount() error {
 	}
 }
 
+// Sync waits until all changes are durable, and are reflected in the free space.
+func (i Image) Sync() error {
+	if i.Kind == "zfs" {
+		return i.shell(`zpool sync $pool`)
+	}
+	return i.shell(`sync -f "$dir"`)
+}
+
 // Unmount undoes Mount. It fails while a file is open.
 func (i Image) Unmount() error {
 	if err := i.shell(`umount "$dir"`); err != nil {
