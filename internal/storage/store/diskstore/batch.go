@@ -2,7 +2,6 @@ package diskstore
 
 import (
 	"slices"
-	"unsafe"
 
 	"golang.org/x/sys/unix"
 
@@ -10,24 +9,6 @@ import (
 )
 
 var _ store.BatchReader = (*Disk)(nil)
-
-// fiemap is struct fiemap of linux/fiemap.h, with room for its result.
-type fiemap struct {
-	start, length          uint64
-	_, mapped, capacity, _ uint32
-	extents                [64]struct {
-		logical, physical, length uint64
-		_                         [2]uint64
-		flags                     uint32
-		_                         [3]uint32
-	}
-}
-
-const (
-	ioctlFiemap = 0xc020660b // FS_IOC_FIEMAP
-	// extentUnknown marks an extent without an address, such as one that is only in the page cache.
-	extentUnknown = 0x2
-)
 
 // MapObject implements store.BatchReader. It maps only the host file in which the range begins.
 func (o *objects) MapObject(id uint64, off, length int64) (extents []store.Extent) {
@@ -40,29 +21,15 @@ func (o *objects) MapObject(id uint64, off, length int64) (extents []store.Exten
 	}
 	defer unix.Close(fd)
 
-	const maxExtents = 1 << 16
-	chunkStart := uint64(off - fileOff)
-	end := uint64(fileOff + min(length, o.chunkSize()-fileOff))
-	for next := uint64(fileOff); next < end && len(extents) < maxExtents; {
-		request := fiemap{start: next, length: end - next}
-		request.capacity = uint32(len(request.extents))
-		_, _, errno := unix.Syscall(unix.SYS_IOCTL, uintptr(fd), ioctlFiemap, uintptr(unsafe.Pointer(&request)))
-		if errno != 0 {
-			break
-		}
-
-		for _, e := range request.extents[:request.mapped] {
-			next = e.logical + e.length
-			if e.flags&extentUnknown == 0 {
-				extents = append(extents, store.Extent{
-					Off:     chunkStart + e.logical,
-					Length:  e.length,
-					Address: e.physical,
-				})
-			}
-		}
-		if request.mapped < request.capacity {
-			break
+	chunkStart := off - fileOff
+	pieces, _ := extentsIn(fd, fileOff, min(length, o.chunkSize()-fileOff)) // not every host can tell
+	for _, piece := range pieces {
+		if piece.flags&extentUnknown == 0 {
+			extents = append(extents, store.Extent{
+				Off:     uint64(chunkStart + piece.logical),
+				Length:  uint64(piece.length),
+				Address: uint64(piece.physical),
+			})
 		}
 	}
 	return extents

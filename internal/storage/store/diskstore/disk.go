@@ -11,9 +11,9 @@ import (
 	"sync/atomic"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
-	"golang.org/x/sys/unix"
 
 	"holdfast/internal/storage/store"
+	hostfs "holdfast/internal/storage/vfs"
 )
 
 // Options tune a Disk; a zero field takes its default.
@@ -132,11 +132,8 @@ func Open(dir string, opt Options) (*Disk, error) {
 func (d *Disk) Space() (free, total uint64, err error) { return space(d.dir) }
 
 func space(dir string) (free, total uint64, err error) {
-	var stat unix.Statfs_t
-	if err := unix.Statfs(dir, &stat); err != nil {
-		return 0, 0, fmt.Errorf("store: statfs %s: %w", dir, err)
-	}
-	return stat.Bavail * uint64(stat.Frsize), stat.Blocks * uint64(stat.Frsize), nil
+	host, err := hostfs.SpaceOf(dir)
+	return host.Free, host.Total, err
 }
 
 // Close flushes the metadata and closes the store. All snapshots must be closed first. It does not

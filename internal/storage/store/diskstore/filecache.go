@@ -24,6 +24,8 @@ type file struct {
 	dropped bool // no longer in the cache: the last user closes it
 	// older and newer link the ring of fileCache.idle, and are nil while the file is in use.
 	older, newer *file
+
+	changeMu sync.Mutex // see pinnedSpace.track
 }
 
 // leaveRing takes f out of the ring of idle files, if it is there.

@@ -29,6 +29,7 @@ type objects struct {
 	expectsReads func() bool // Options.ExpectsReads
 
 	writeback writeback
+	pinned    *pinnedSpace // nil unless the files are on Btrfs
 
 	syncMu sync.Mutex // held by SyncObjects, so that no call returns while another has its files
 
@@ -68,7 +69,14 @@ func openObjects(dir string, openFiles int) (*objects, error) {
 	objs.files = newFileCache(openFiles, objs.path)
 	objs.writeback.start = objs.startWriteback
 
-	var err error
+	host, err := vfs.SpaceOf(objs.root)
+	if err != nil {
+		return nil, fmt.Errorf("store: %w", err)
+	}
+	if host.Kind == vfs.Btrfs && !vfs.HasNoCOW(objs.root) {
+		objs.pinned = &pinnedSpace{regions: map[region]regionChanges{}}
+	}
+
 	if objs.offsetBits, err = chooseChunkBits(dir, objs.root); err != nil {
 		return nil, err
 	}
@@ -223,7 +231,7 @@ func (o *objects) change(id uint64, off, length int64, create bool, fn func(f *f
 			return err
 		}
 		if f != nil {
-			err = fn(f, fileOff, step)
+			err = o.pinned.track(f, fileOff, step, func() error { return fn(f, fileOff, step) })
 			o.files.put(f)
 			o.markFileDirty(key)
 			if err != nil {
@@ -329,7 +337,8 @@ func (o *objects) TruncateObject(id uint64, size int64) error {
 		return err
 	}
 	defer o.files.put(f)
-	if err := truncate(f, lastSize); err != nil {
+	err = o.pinned.track(f, lastSize, o.chunkSize()-lastSize, func() error { return truncate(f, lastSize) })
+	if err != nil {
 		return fmt.Errorf("store: truncate object %x: %w", id, err)
 	}
 

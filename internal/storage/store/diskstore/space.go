@@ -130,6 +130,8 @@ func (d *Disk) AwaitFlush(ctx context.Context) {
 // under further writes. Collect reports whether it did a step. With Options.OnFull, one goroutine
 // must call it about every second, because it also resumes the compactions that had no space.
 // So must a store that shares its cache, to keep its memtables from displacing blocks.
+//
+// On Btrfs, Collect also frees the space that partly used extents of objects pin.
 func (d *Disk) Collect(ctx context.Context, fraction float64) (more bool, err error) {
 	wantsSpace := fraction < 1
 	if wantsSpace {
@@ -137,6 +139,13 @@ func (d *Disk) Collect(ctx context.Context, fraction float64) (more bool, err er
 		d.files.closeIdle()
 	}
 
+	// A busy store rewrites no more than one step each second.
+	rewrote, unpinErr := d.unpin(wantsSpace)
+	compacted, err := d.collectMetadata(ctx, fraction)
+	return compacted || (rewrote && wantsSpace), errors.Join(err, unpinErr)
+}
+
+func (d *Disk) collectMetadata(ctx context.Context, fraction float64) (more bool, err error) {
 	db := d.db
 	usage := &db.space
 	if starvedAt := usage.starvedAt.Load(); starvedAt != nil {
