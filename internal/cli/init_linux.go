@@ -6,14 +6,17 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"maps"
 	"net"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
 
+	"holdfast/internal/admin/doctor"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/cluster/join"
@@ -207,6 +210,11 @@ func (m *machine) startNode(cmd *cobra.Command, id *identity.Identity, flags *ne
 	if err := chownDataDir(m.o.dataDir()); err != nil {
 		return err
 	}
+
+	dirs := []string{m.o.dataDir()}
+	dirs = append(dirs, slices.Sorted(maps.Values(m.o.local().Disks))...)
+	dirs = append(dirs, slices.Compact(slices.Sorted(maps.Values(m.o.local().Fast)))...)
+	m.o.warnOfFindings(doctor.RunCopyOnWrite(cmd.Context(), dirs))
 
 	started := false
 	if !flags.noStart && m.serviceInstalled(cmd.Context()) {

@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"holdfast/client/api"
+	"holdfast/internal/storage/vfs"
 )
 
 const (
@@ -44,12 +45,8 @@ const (
 var fsKinds = map[uint32]fsKind{
 	unix.EXT4_SUPER_MAGIC: {"ext4", api.FindingOK, ""}, // ext2 and ext3 have the same number
 	unix.XFS_SUPER_MAGIC:  {"xfs", api.FindingOK, ""},
-	unix.BTRFS_SUPER_MAGIC: {
-		"btrfs",
-		api.FindingWarning,
-		"copies every block that is overwritten, which makes a log slow and files fragmented",
-	},
-	0x2fc12fc1:            {"zfs", api.FindingWarning, "writes data twice and is not tested with Holdfast"},
+	uint32(vfs.Btrfs):     {name: "btrfs"}, // see copyOnWriteLimits
+	uint32(vfs.ZFS):       {name: "zfs"},
 	unix.F2FS_SUPER_MAGIC: {"f2fs", api.FindingWarning, "is not tested with Holdfast"},
 	0xca451a4e:            {"bcachefs", api.FindingWarning, "is not tested with Holdfast"},
 	unix.NFS_SUPER_MAGIC:  {"nfs", api.FindingProblem, networkFS},
@@ -109,7 +106,7 @@ func statfs(cfg *Config) (dir string, stats unix.Statfs_t, failure []finding) {
 	return dir, stats, nil
 }
 
-func checkFilesystem(_ context.Context, machine *host, cfg *Config) []finding {
+func checkFilesystem(ctx context.Context, machine *host, cfg *Config) []finding {
 	dir, stats, failure := statfs(cfg)
 	if failure != nil {
 		return failure
@@ -126,6 +123,12 @@ func checkFilesystem(_ context.Context, machine *host, cfg *Config) []finding {
 
 	if m, ok := findMount(machine.mounts(), dir); ok {
 		all = append(all, evaluateMount(m)...)
+		switch vfs.Kind(stats.Type) {
+		case vfs.Btrfs:
+			all = append(all, evaluateBtrfs(m.point, machine.btrfsFacts(dir, m))...)
+		case vfs.ZFS:
+			all = append(all, evaluateZFS(m.source, machine.zfsProperties(ctx, m.source))...)
+		}
 	}
 	return append(all, checkLongFile(dir)...)
 }
@@ -141,6 +144,8 @@ func evaluateKind(directory string, magic uint32) []finding {
 			found:  fmt.Sprintf("The %s is on a file system of unknown type (%#x).", directory, magic),
 			advice: "Use ext4 or xfs.",
 		}}
+	case vfs.Kind(magic).CopiesOnWrite():
+		return []finding{copyOnWriteLimits(directory, kind.name)}
 	case kind.status == api.FindingOK:
 		return []finding{fine("The %s is on %s.", directory, kind.name)}
 	default:

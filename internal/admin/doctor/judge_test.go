@@ -71,6 +71,18 @@ func TestJudge(t *testing.T) {
 		{"tmpfs", evaluateKind("data directory", unix.TMPFS_MAGIC), api.FindingProblem, "in memory"},
 		{"overlay", evaluateKind("data directory", unix.OVERLAYFS_SUPER_MAGIC), api.FindingProblem, "container"},
 		{"btrfs", evaluateKind("data directory", unix.BTRFS_SUPER_MAGIC), api.FindingWarning, "btrfs"},
+		{"zfs", evaluateKind("data directory", 0x2fc12fc1), api.FindingWarning, "fallocate"},
+		{"nodatacow", evaluateBtrfs("/d", btrfsFacts{noCopyOnWrite: true}), api.FindingWarning, "RAID"},
+		{"btrfs quotas", evaluateBtrfs("/d", btrfsFacts{quotas: true}), api.FindingWarning, "quotas"},
+		{
+			"no room for metadata",
+			evaluateBtrfs("/d", btrfsFacts{devices: 1 << 40, allocated: 1 << 40, dataFree: 50 << 30}),
+			api.FindingWarning,
+			"although 50 GiB",
+		},
+		{"zfs without sync", evaluateZFS("p", map[string]string{"sync": "disabled"}), api.FindingProblem, "power cut"},
+		{"zfs uncompressed", evaluateZFS("p", map[string]string{"compression": "off"}), api.FindingWarning, "records"},
+		{"zfs unreadable", evaluateZFS("p", nil), api.FindingWarning, "cannot read"},
 		{"unknown file system", evaluateKind("data directory", 1), api.FindingWarning, "0x1"},
 
 		{"space", evaluateSpace(50<<30, 100<<30, 1<<30), api.FindingOK, "50 GiB of 100 GiB"},
