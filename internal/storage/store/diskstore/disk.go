@@ -16,10 +16,14 @@ import (
 	hostfs "holdfast/internal/storage/vfs"
 )
 
+// DefaultDirtyBytes is the default of Options.DirtyBytes.
+const DefaultDirtyBytes = 256 << 20
+
 // Options tune a Disk; a zero field takes its default.
 type Options struct {
 	Cache         *Cache // metadata cache, which stores can share; if nil, the store has a private cache
 	CacheBytes    int64  // size of the private cache; default 32 MiB
+	DirtyBytes    int    // file data in the page cache at which AwaitWriteback waits; default DefaultDirtyBytes
 	MemTableBytes uint64 // default 16 MiB; a store that is written to has two, besides the cache
 	OpenFiles     int    // object files kept open, and tables of metadata besides; default 512
 	// MetadataDir, if not empty, replaces meta/. It is on a faster disk, together with the files
@@ -55,6 +59,7 @@ type Options struct {
 func (o Options) withDefaults() Options {
 	o.CacheBytes = cmp.Or(o.CacheBytes, 32<<20)
 	o.MemTableBytes = cmp.Or(o.MemTableBytes, 16<<20)
+	o.DirtyBytes = cmp.Or(o.DirtyBytes, DefaultDirtyBytes)
 	o.OpenFiles = cmp.Or(o.OpenFiles, 512)
 	if o.ExpectsReads == nil {
 		o.ExpectsReads = func() bool { return true }
@@ -110,7 +115,7 @@ func Open(dir string, opt Options) (*Disk, error) {
 
 	var objs *objects
 	err = opt.retryIfFull(func() (err error) {
-		objs, err = openObjects(dir, opt.OpenFiles)
+		objs, err = openObjects(dir, opt)
 		return err
 	})
 	if err != nil {

@@ -11,9 +11,11 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 
 	"golang.org/x/sys/unix"
 
+	"holdfast/internal/base/wait"
 	"holdfast/internal/storage/store"
 	"holdfast/internal/storage/vfs"
 )
@@ -28,10 +30,14 @@ type objects struct {
 	trash        *trash
 	expectsReads func() bool // Options.ExpectsReads
 
+	host      hostFS
 	writeback writeback
 	pinned    *pinnedSpace // nil unless the files are on Btrfs
+	// cachesStreams is the last result of expectsReads, which only writers may call.
+	cachesStreams atomic.Bool
 
-	syncMu sync.Mutex // held by SyncObjects, so that no call returns while another has its files
+	syncMu     wait.Mutex // held by SyncObjects, so that no call returns while another has its files
+	syncedHost bool       // host.sync has been called; guarded by syncMu
 
 	mu sync.Mutex
 	// the object that ShareObject has last found to be a link to its file, or noObject
@@ -57,7 +63,7 @@ const noObject = 0
 
 func isNotExist(err error) bool { return errors.Is(err, os.ErrNotExist) }
 
-func openObjects(dir string, openFiles int) (*objects, error) {
+func openObjects(dir string, opt Options) (*objects, error) {
 	objs := &objects{
 		root:       filepath.Join(dir, "objects"),
 		dirtyFiles: map[fileKey]struct{}{},
@@ -66,8 +72,10 @@ func openObjects(dir string, openFiles int) (*objects, error) {
 	if err := os.MkdirAll(objs.root, 0o700); err != nil {
 		return nil, fmt.Errorf("store: %w", err)
 	}
-	objs.files = newFileCache(openFiles, objs.path)
-	objs.writeback.start = objs.startWriteback
+	objs.files = newFileCache(opt.OpenFiles, objs.path)
+	logIsElsewhere := opt.MetadataDir != ""
+	objs.writeback.init(objs.writeRanges, logIsElsewhere, opt.DirtyBytes)
+	objs.cachesStreams.Store(true)
 
 	host, err := vfs.SpaceOf(objs.root)
 	if err != nil {
@@ -80,15 +88,22 @@ func openObjects(dir string, openFiles int) (*objects, error) {
 	if objs.offsetBits, err = chooseChunkBits(dir, objs.root); err != nil {
 		return nil, err
 	}
-	if objs.trash, err = openTrash(filepath.Join(dir, "trash")); err != nil {
+	usedShards, err := readDir(objs.root)
+	if err != nil {
+		return nil, fmt.Errorf("store: %w", err)
+	}
+	if objs.host, err = openHostFS(objs.root); err != nil {
 		return nil, err
+	}
+	if objs.trash, err = openTrash(filepath.Join(dir, "trash")); err != nil {
+		return nil, errors.Join(err, objs.host.dir.Close())
 	}
 
 	// A killed process may have created or removed files without syncing their directories. When
 	// Redo (package volume) replays those changes, it finds them already done and marks no
 	// directory dirty. So mark all directories dirty now.
-	for i := range shards {
-		objs.markDirDirty(filepath.Join(objs.root, fmt.Sprintf("%02x", i)))
+	for _, shard := range usedShards {
+		objs.markDirDirty(filepath.Join(objs.root, shard.Name()))
 	}
 	objs.markDirDirty(objs.root)
 	objs.markDirDirty(objs.trash.dir)
@@ -586,6 +601,6 @@ func (o *objects) ListObjects(fn func(id uint64) bool) error {
 
 func (o *objects) close() error {
 	o.trash.close()
-	o.writeback.worker.Wait()
-	return o.files.close()
+	o.writeback.close()
+	return errors.Join(o.files.close(), o.host.dir.Close())
 }

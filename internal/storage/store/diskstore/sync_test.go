@@ -6,6 +6,7 @@ import (
 	"maps"
 	"slices"
 	"testing"
+	"testing/synctest"
 )
 
 // TestNamesOfKilledProcess kills a process, leaving its changes in the page cache, and replays them
@@ -68,15 +69,19 @@ func TestFailedSyncIsFinal(t *testing.T) {
 
 // TestSmallWritesDoNotPileUp checks that no write waits for writeback until more than
 // writebackBytes have followed it, and that writeback does not start for each write.
-func TestSmallWritesDoNotPileUp(t *testing.T) {
+func TestSmallWritesDoNotPileUp(t *testing.T) { synctest.Test(t, testSmallWritesDoNotPileUp) }
+
+func testSmallWritesDoNotPileUp(t *testing.T) {
 	const files, writes = 3, 4 * writebackBytes / 4096
 	d := openDisk(t, t.TempDir())
 	cached := map[uint64]int{} // the bytes of each object that wait for writeback
 	starts := 0
-	d.writeback.start = func(k fileKey) {
-		d.startWriteback(k)
-		delete(cached, k.id)
-		starts++
+	d.writeback.stepRuns = maxStepRuns
+	d.writeback.write = func(ranges []fileRange) {
+		for _, part := range ranges {
+			delete(cached, part.key.id)
+			starts++
+		}
 	}
 
 	for i := range writes {

@@ -32,18 +32,22 @@ func (o *objects) WriteObject(id uint64, off int64, data []byte) error {
 }
 
 // write writes to one host file and arranges for writeback: at once for a write of at least
-// streamBytes, and together with other writes for a smaller one.
+// streamBytes if the log shares the disk, and otherwise together with other writes.
 func (o *objects) write(f *file, data []byte, off int64) error {
 	fd := f.fd
-	if len(data) < streamBytes {
-		defer o.writeback.add(f.key, len(data))
+	streams := len(data) >= streamBytes
+	if streams {
+		o.cachesStreams.Store(o.expectsReads())
+	}
+	if !streams || o.writeback.lazy {
+		defer o.writeback.add(f.key, off, len(data))
 		return writePieces(fd, data, off, pieceBytes)
 	}
 
 	// Data that no client will read soon is dropped from the page cache behind the write. Small
 	// pieces help only data that stays there: see pieceBytes.
 	piece := int64(pieceBytes)
-	dropBehind := off > trailBytes && !o.expectsReads()
+	dropBehind := off > trailBytes && !o.cachesStreams.Load()
 	if dropBehind {
 		piece = trailBytes
 	}

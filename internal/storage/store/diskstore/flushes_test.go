@@ -1,0 +1,111 @@
+//go:build integration
+
+package diskstore
+
+import (
+	"bytes"
+	"fmt"
+	"os"
+	"os/exec"
+	"strconv"
+	"strings"
+	"testing"
+
+	"golang.org/x/sys/unix"
+)
+
+func shell(t *testing.T, script string, args ...string) {
+	t.Helper()
+	if out, err := exec.Command("sh", append([]string{"-ec", script}, args...)...).CombinedOutput(); err != nil {
+		t.Fatalf("%s (needs root, loop devices and e2fsprogs): %v\n%s", script, err, out)
+	}
+}
+
+// thinDisk mounts ext4 on an image in a tmpfs. Once that is full, writes to new blocks fail.
+func thinDisk(t *testing.T) (dir, pool string) {
+	dir, pool = t.TempDir(), t.TempDir()
+	const script = `mount -t tmpfs -o size=32m none "$1"; mkfs.ext4 -q -b 4096 "$1/image" 64M
+mount -o loop "$1/image" "$0"`
+	t.Cleanup(func() { shell(t, `umount -l "$0" "$1"`, dir, pool) })
+	shell(t, script, dir, pool)
+	return dir, pool
+}
+
+// flushes returns how often the store's device has been flushed.
+func flushes(t *testing.T, d *Disk) int {
+	const flushesField = 15
+	device := d.host.device
+	text, err := os.ReadFile(fmt.Sprintf("/sys/dev/block/%d:%d/stat", unix.Major(device), unix.Minor(device)))
+	check(t, err)
+	count, err := strconv.Atoi(strings.Fields(string(text))[flushesField])
+	check(t, err)
+	return count
+}
+
+var smallFile = bytes.Repeat([]byte("data"), 2<<10)
+
+func TestManyFilesShareFlushes(t *testing.T) {
+	const files = 500
+	dir, pool := thinDisk(t)
+	d := openDisk(t, dir)
+	for id := range uint64(files) {
+		check(t, d.WriteObject(id, 0, smallFile))
+	}
+
+	before := flushes(t, d)
+	check(t, d.SyncObjects(t.Context()))
+	if got := flushes(t, d) - before; got == 0 || got > 12 {
+		t.Errorf("got %d flushes, want 1 to 12", got)
+	}
+
+	// A copy of the image has what a power cut would leave.
+	after := t.TempDir()
+	shell(t, `cp "$1/image" "$1/copy"; mount -o loop "$1/copy" "$0"`, after, pool)
+	defer shell(t, `umount -l "$0"`, after)
+	check(t, d.Close())
+	for id := range uint64(files) {
+		path, _ := ObjectFile(after, id)
+		if got, err := os.ReadFile(path); !bytes.Equal(got, smallFile) {
+			t.Fatalf("object %d after a power cut: got %.8q, %v, want its data", id, got, err)
+		}
+	}
+}
+
+// TestWriteErrorsAreKept fails the data of one file, while the journal goes on working.
+func TestWriteErrorsAreKept(t *testing.T) {
+	for name, meetError := range map[string]func(d *Disk){
+		"by writeback": func(d *Disk) { d.writeRanges([]fileRange{{key: fileKey{id: 1}, end: 4 * dirtyRegionBytes}}) },
+		"by syncfs": func(d *Disk) {
+			for id := range uint64(maxSeparateSyncs) {
+				d.markFileDirty(fileKey{id: 2 + id})
+			}
+		},
+		"unknown to syncfs, as before Linux 5.8": func(d *Disk) {
+			_ = d.host.sync()
+			for id := range uint64(maxSeparateSyncs) {
+				d.markFileDirty(fileKey{id: 2 + id})
+			}
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			dir, pool := thinDisk(t)
+			d, err := Open(dir, Options{})
+			check(t, err)
+			for id := range uint64(maxSeparateSyncs + 2) {
+				check(t, d.WriteObject(id, 0, smallFile))
+			}
+			check(t, d.SyncObjects(t.Context()))
+
+			shell(t, `! cat /dev/zero >"$0/filler"`, pool)
+			check(t, d.WriteObject(1, dirtyRegionBytes, smallFile))
+			// Another descriptor leaves the error for the store's own.
+			shell(t, `! sync -d "$0" && rm "$1/filler"`, d.base(1), pool)
+
+			meetError(d)
+			if err := d.SyncObjects(t.Context()); err == nil {
+				t.Error("the sync succeeded, want the error of the write")
+			}
+			_ = d.Close() // it may fail too
+		})
+	}
+}
