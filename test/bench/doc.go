@@ -6,7 +6,7 @@
 // also makes the kernel's server, which has to run in guests, comparable with servers on the host.
 // Queue measures computing: a generator keeps the servers' queues full, which the Linux client in a
 // guest is too slow to do. The profile "nvme" has hardly any delays. It shows what features such as
-// Kerberos cost that client.
+// Kerberos cost that client. The profile "hard-disk" has seeks, and shows what a fast part gains.
 //
 // The servers take turns. Each turn has a fresh lab, with a client in a user-mode Linux guest and
 // one to three server machines. Package test/lab/slow applies the delays and counts the flushes,
@@ -61,7 +61,13 @@ var (
 		servers:   []string{"ganesha", "holdfast"},
 		workloads: []string{"image-read", "vm-image", "create-16"},
 	}
-	profiles = []profile{stretched, nvme}
+	hardDisk = profile{
+		name:      "hard-disk",
+		disk:      slow.HardDisk,
+		servers:   []string{"holdfast", "holdfast-fast", "holdfast-ssd", "knfsd"},
+		workloads: []string{"untar", "maildir", "pgbench", "vm-image", "checkpoint", "list-cold"},
+	}
+	profiles = []profile{stretched, nvme, hardDisk}
 )
 
 func (p profile) String() string  { return p.name }

@@ -19,6 +19,7 @@ type server struct {
 	modules  []string
 	needs    []string // programs
 	fua      bool     // of the disks, which only guests can use
+	ssd      ssdUse
 	start    starter
 	// skips, if set, selects the workloads in which the server does not differ from another.
 	skips func(workload) bool
@@ -39,6 +40,15 @@ var (
 
 var servers = []server{
 	{name: "holdfast", machines: 3, binary: "holdfast", start: startHoldfast(""), peers: holdfastPeers},
+	{
+		name:     "holdfast-fast",
+		machines: 3,
+		binary:   "holdfast",
+		ssd:      ssdAsFastPart,
+		start:    startHoldfast(""),
+		peers:    []string{"holdfast-ssd", "knfsd"},
+	},
+	{name: "holdfast-ssd", machines: 3, binary: "holdfast", ssd: ssdAlone, start: startHoldfast("")},
 	{
 		name:     "holdfast-delegations",
 		machines: 3,
@@ -132,12 +142,12 @@ func withBuilds(chosen []server, options Options) (all []server) {
 	return all
 }
 
-// format creates the file system of any server on a device. Nothing is left for the background.
+// mkfs leaves nothing for the background.
+const mkfs = "mkfs.ext4 -qF -b4096 -N262144 -J size=64 -E nodiscard,lazy_itable_init=0,lazy_journal_init=0"
+
+// format creates the file system of any server on a device.
 func format(device string) string {
-	const script = `mkfs.ext4 -qF -b4096 -N262144 -J size=64 -E nodiscard,lazy_itable_init=0,lazy_journal_init=0 %[1]s
-mount -t ext4 %[1]s /mnt; mkdir -m 777 /mnt/data
-`
-	return fmt.Sprintf(script, device)
+	return fmt.Sprintf("%s %[2]s; mount -t ext4 %[2]s /mnt; mkdir -m 777 /mnt/data\n", mkfs, device)
 }
 
 // withoutDirectoryDelegations keeps a client from asking for them, which Ganesha 4 cannot handle.
@@ -222,7 +232,9 @@ const (
 	// serve starts a node, and waits until it has heard from its cluster.
 	serve = `
 echo 'data: /mnt/data/node' >/run/node.yaml
-$binary serve --config /run/node.yaml >/run/log 2>&1 &
+[ ! -d /run/fast ] || echo 'fast: {data: /run/fast}' >>/run/node.yaml
+$binary serve --config /run/node.yaml >>/run/log 2>&1 &
+echo $! >/run/pid
 until holdfast status -o json 2>/dev/null | grep -q "\"$name\""; do kill -0 $!; sleep .2; done`
 )
 

@@ -47,6 +47,8 @@ type Measurement struct {
 	Seconds float64 `json:"seconds"`
 	// Disks has the counts of each machine's disk, starting with the one that serves.
 	Disks []slow.Counts `json:"disks"`
+	// FastDisks has those of their fast parts, if any.
+	FastDisks []slow.Counts `json:"fast_disks,omitempty"`
 	// Requests counts the client's requests by name.
 	Requests map[string]int `json:"requests"`
 	// CPUBusy is the fraction of all the host's CPU time that was used, by any program.
@@ -77,6 +79,14 @@ var legend = fmt.Sprintf("Medians ± half the range of the rounds, with ! if tha
 func (m Measurement) disturbed() bool  { return m.CPUForeign > maxForeign || m.PauseMS > maxPauseMS }
 func (m Measurement) rate() float64    { return m.Ops / m.Seconds }
 func (m Measurement) flushes() float64 { return float64(m.Disks[0].Flushes) / m.Ops }
+func (m Measurement) seeks() float64   { return float64(m.Disks[0].Seeks) / m.Ops }
+
+func (m Measurement) fastFlushes() float64 {
+	if len(m.FastDisks) == 0 {
+		return 0
+	}
+	return float64(m.FastDisks[0].Flushes) / m.Ops
+}
 
 // requests returns the number of requests for each operation.
 func (m Measurement) requests() (each float64) {
@@ -103,9 +113,9 @@ func (m Measurement) details() string {
 
 	kilobytes := float64(m.Disks[0].BytesWritten) / 1e3 / m.Ops
 	text := fmt.Sprintf("CPUs %.0f%% busy, %.0f%% for others, paused %.0f ms; longest %.0f ms; "+
-		"each %.0f+%.0f µs of CPU, %s flushes, %s KB",
+		"each %.0f+%.0f µs of CPU, %s flushes, %.2f seeks, %s KB",
 		m.CPUBusy*100, m.CPUForeign*100, m.PauseMS, m.LongestMS,
-		m.cpu(0)*1e6, m.cpu(1)*1e6, strings.Join(flushes, "+"), number(kilobytes))
+		m.cpu(0)*1e6, m.cpu(1)*1e6, strings.Join(flushes, "+"), m.seeks(), number(kilobytes))
 
 	for _, name := range slices.Sorted(maps.Keys(m.Requests)) {
 		if each := float64(m.Requests[name]) / m.Ops; each >= 0.05 {
@@ -257,6 +267,8 @@ func (r *Report) Print(out io.Writer) error {
 	r.ratios(Measurement.rate).print(w, "ratio of the rates", rows)
 	r.figures(func(m Measurement) float64 { return m.LongestMS }).print(w, "longest wait, ms", rows)
 	r.figures(Measurement.flushes).print(w, "flushes for each", rows)
+	r.figures(Measurement.fastFlushes).print(w, "flushes of the fast part for each", rows)
+	r.figures(Measurement.seeks).print(w, "seeks for each", rows)
 	r.figures(Measurement.requests).print(w, "requests for each", rows)
 	r.figures(func(m Measurement) float64 { return m.CPUBusy * 100 }).print(w, "CPUs busy, %", rows)
 

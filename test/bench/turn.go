@@ -33,11 +33,16 @@ type turn struct {
 	lab      *lab.Lab
 	client   *lab.Machine
 	machines []*lab.Machine
-	export   string
+	// fastDisks has the second disk of each machine, if the server has fast parts.
+	fastDisks []*slow.Disk
+	export    string
 	// mountOptions follow the version, with a leading comma.
 	mountOptions string
 	// clockAhead is how far the clocks of Holdfast's nodes have been advanced.
 	clockAhead time.Duration
+	// failoversAtStop were counted when the nodes were last stopped. plannedChanges is the number
+	// of changes of leader that restarts have caused.
+	failoversAtStop, plannedChanges int
 }
 
 // duration returns the length of a workload that has no natural end.
@@ -70,6 +75,9 @@ func (t *turn) inLab(ctx context.Context, measure func(Delays) error) (err error
 func (t *turn) run(ctx context.Context, chosen []workload, report *Report) error {
 	if t.server.skips != nil {
 		chosen = slices.DeleteFunc(slices.Clone(chosen), t.server.skips)
+	}
+	if t.server.binary == "" {
+		chosen = slices.DeleteFunc(slices.Clone(chosen), func(w workload) bool { return w.onlyHoldfast })
 	}
 	if len(chosen) == 0 {
 		return nil
@@ -113,7 +121,7 @@ func (t *turn) failovers(ctx context.Context) int {
 		log, _ := m.Shell(ctx, "cat /run/log")
 		starts += strings.Count(log, "now serving the volume")
 	}
-	return max(0, starts-1)
+	return max(0, starts-1-t.plannedChanges)
 }
 
 // withLogs adds the end of the servers' logs to an error.
@@ -156,6 +164,9 @@ func (t *turn) start(ctx context.Context) (Delays, error) {
 	if err := t.lab.Delay(t.machines, t.profile.between, t.client, t.profile.toClient); err != nil {
 		return Delays{}, err
 	}
+	if err := t.addSSDs(ctx); err != nil {
+		return Delays{}, err
+	}
 	t.profile.disk.FUA = t.server.fua
 	t.limitTransfers(false)
 	if t.server.fua {
@@ -177,12 +188,13 @@ func (t *turn) start(ctx context.Context) (Delays, error) {
 	return t.probe(ctx)
 }
 
-// limitTransfers sets the disks' speed. Outside the measurements they transfer without a limit,
+// limitTransfers sets the disks' speed. Outside the measurements they seek and transfer at once,
 // which saves minutes, but flush as slowly as ever, because servers adapt to that.
 func (t *turn) limitTransfers(limit bool) {
 	speed := t.profile.disk
 	if !limit {
 		speed.BytesPerSecond = 0
+		speed.Seek = 0
 	}
 	for _, m := range t.machines {
 		m.Disk.SetSpeed(speed)
@@ -337,10 +349,12 @@ func (t *turn) measure(ctx context.Context, workload workload) (measured Measure
 // count runs work, and measures its time and its use of the CPUs, the disks and the server.
 func (t *turn) count(ctx context.Context, work func() (outcome, error)) (Measurement, error) {
 	sentBefore, sentBeforeErr := t.requestsSent(ctx)
-	var disks []slow.Counts
+	var disks []*slow.Disk
 	for _, machine := range t.machines {
-		disks = append(disks, machine.Disk.Counts())
+		disks = append(disks, machine.Disk)
 	}
+	countDisks := startCounting(disks)
+	countFastDisks := startCounting(t.fastDisks)
 	before, beforeErr := readCPU(t.machines)
 
 	began := time.Now()
@@ -364,13 +378,8 @@ func (t *turn) count(ctx context.Context, work func() (outcome, error)) (Measure
 		measured.CPUSeconds = append(measured.CPUSeconds, after.machines[i]-before.machines[i])
 	}
 
-	for i, machine := range t.machines {
-		now := machine.Disk.Counts()
-		measured.Disks = append(measured.Disks, slow.Counts{
-			Flushes:      now.Flushes - disks[i].Flushes,
-			BytesWritten: now.BytesWritten - disks[i].BytesWritten,
-		})
-	}
+	measured.Disks = countDisks()
+	measured.FastDisks = countFastDisks()
 
 	sent, sentErr := t.requestsSent(ctx)
 	for name := range sent {
@@ -381,6 +390,21 @@ func (t *turn) count(ctx context.Context, work func() (outcome, error)) (Measure
 	}
 	measured.Requests = sent
 	return measured, errors.Join(sentBeforeErr, sentErr)
+}
+
+// startCounting returns a function that tells what the disks have done since.
+func startCounting(disks []*slow.Disk) func() []slow.Counts {
+	var before []slow.Counts
+	for _, disk := range disks {
+		before = append(before, disk.Counts())
+	}
+
+	return func() (since []slow.Counts) {
+		for i, disk := range disks {
+			since = append(since, disk.Counts().Sub(before[i]))
+		}
+		return since
+	}
 }
 
 // requestsSent returns the number of requests that the client has sent on its mounts, by name.

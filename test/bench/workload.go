@@ -22,10 +22,11 @@ import (
 
 // workload is a row of the table. It does not depend on other workloads.
 type workload struct {
-	name, unit string
-	needs      []string // programs
-	clients    int      // 0 means 1
-	reads      bool     // it writes little or nothing
+	name, unit   string
+	needs        []string // programs
+	clients      int      // 0 means 1
+	reads        bool     // it writes little or nothing
+	onlyHoldfast bool
 	job
 }
 
@@ -119,6 +120,9 @@ var workloads = []workload{
 		work:  fmt.Sprintf("make -s -C build; echo %d", sources),
 		check: "build/program",
 	}},
+	{name: "scatter", unit: "writes", job: scatter},
+	{name: "checkpoint", unit: "stops", onlyHoldfast: true, job: checkpoint{}},
+	{name: "list-cold", unit: "files", reads: true, job: coldListing{}},
 	// These come last, because they leave the server's clock ahead of the client's.
 	{name: "read-tree", unit: "files", reads: true, job: aged{readTree}},
 	{name: "web-root", unit: "requests", reads: true, job: aged{webRoot}},
@@ -193,11 +197,12 @@ func (a aged) prepare(ctx context.Context, t *turn) error {
 
 // stream is a job whose workers repeat an operation for the turn's duration.
 type stream struct {
-	kind    work.StreamKind
-	workers int
-	series  int    // see work.StreamArgs
-	apart   bool   // each worker has its own client and directory
-	setup   string // a script that prepares $dirs, or the first of them, $dir
+	kind       work.StreamKind
+	workers    int
+	series     int    // see work.StreamArgs
+	imageBytes int64  // likewise
+	apart      bool   // each worker has its own client and directory
+	setup      string // a script that prepares $dirs, or the first of them, $dir
 }
 
 // dirs returns the workers' directories, either on their own mounts or on the first.
@@ -224,6 +229,7 @@ func (s stream) run(ctx context.Context, t *turn, timed timer) (func() error, er
 	guest := t.client.Guest()
 	dirs := s.dirs(true /* ownMounts */)
 	args := work.StreamArgs{Kind: s.kind, Dirs: onHost(dirs...), Duration: t.duration(), Series: s.series}
+	args.ImageBytes = s.imageBytes
 	if s.kind == work.StreamRead && t.Duration == 0 {
 		args.Duration = shortRun
 	}

@@ -111,7 +111,7 @@ func (l *Lab) listenVirtio() (disk *slow.Disk, socket string, err error) {
 // machineInit is the first process of a machine on the host. It creates the file $0 when it is
 // ready.
 const machineInit = `for dir in /run /tmp /mnt; do mount -t tmpfs none $dir; done; ` +
-	`touch /run/disk "$0"; exec sleep infinity`
+	`touch "$0"; exec sleep infinity`
 
 // AddMachines adds machines that consist of namespaces on the host.
 func (l *Lab) AddMachines(ctx context.Context, count int) ([]*Machine, error) {
@@ -142,18 +142,6 @@ func (l *Lab) startMachine(ctx context.Context, machine *Machine) error {
 		return err
 	}
 
-	if machine.Disk, err = slow.NewDisk(machineDiskBytes); err != nil {
-		return err
-	}
-	l.onClose(machine.Disk.Close)
-
-	fd, err := unix.Open("/dev/fuse", unix.O_RDWR|unix.O_CLOEXEC, 0)
-	if err != nil {
-		return fmt.Errorf("open /dev/fuse: %w", err)
-	}
-	fuse := os.NewFile(uintptr(fd), "/dev/fuse")
-	l.onClose(fuse.Close)
-
 	ready := filepath.Join(l.Dir, machine.Name+".ready")
 	machine.init, err = startProcess(l.spawn, netns, machine.Name, filepath.Join(l.Dir, machine.Name+".log"),
 		"unshare", "--pid", "--kill-child", "--mount-proc", "sh", "-ec", machineInit, ready)
@@ -171,21 +159,41 @@ func (l *Lab) startMachine(ctx context.Context, machine *Machine) error {
 		}
 	}
 
-	mount := machine.command(ctx, "mount -i -c -t fuse -o fd=3,"+slow.FileOptions+" disk "+machine.Device)
+	machine.Disk, err = l.AttachDisk(ctx, machine, machine.Device)
+	return err
+}
+
+// AttachDisk gives a machine on the host a new disk, which appears there as the file device.
+func (l *Lab) AttachDisk(ctx context.Context, machine *Machine, device string) (*slow.Disk, error) {
+	disk, err := slow.NewDisk(machineDiskBytes)
+	if err != nil {
+		return nil, err
+	}
+	l.onClose(disk.Close)
+
+	fd, err := unix.Open("/dev/fuse", unix.O_RDWR|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return nil, fmt.Errorf("open /dev/fuse: %w", err)
+	}
+	fuse := os.NewFile(uintptr(fd), "/dev/fuse")
+	l.onClose(fuse.Close)
+
+	script := fmt.Sprintf("touch %[1]s; mount -i -c -t fuse -o fd=3,%[2]s disk %[1]s", device, slow.FileOptions)
+	mount := machine.command(ctx, script)
 	mount.ExtraFiles = []*os.File{fuse} // becomes descriptor 3
 	if out, err := mount.CombinedOutput(); err != nil {
-		return fmt.Errorf("mount the disk: %w: %s", err, out)
+		return nil, fmt.Errorf("mount the disk: %w: %s", err, out)
 	}
 
 	done := make(chan error, 1)
-	go func() { done <- machine.Disk.ServeFile(fd) }()
+	go func() { done <- disk.ServeFile(fd) }()
 	// The disk is served until the end of the namespaces has unmounted it.
 	l.onClose(func() error {
 		machine.Disk.SetSpeed(slow.Speed{}) // so that the last writes are not delayed
 		err := machine.init.Kill()
 		return errors.Join(err, <-done)
 	})
-	return nil
+	return disk, nil
 }
 
 // command prepares a script to run in the namespaces of a machine on the host.

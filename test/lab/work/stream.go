@@ -2,6 +2,7 @@ package work
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/binary"
 	"errors"
@@ -54,6 +55,10 @@ type StreamArgs struct {
 	Counts []int
 	// Series distinguishes the names of the messages from those of an earlier stream.
 	Series int
+	// Bytes, if not 0, is the size of the files of StreamCreate. It is a multiple of 4 KiB.
+	Bytes int
+	// ImageBytes, if not 0, makes StreamImage write to the file "large-image" of that size.
+	ImageBytes int64
 }
 
 // StreamResult is the result of the task "stream".
@@ -72,7 +77,7 @@ type streamer struct {
 
 // eachStreamer calls run concurrently for all workers.
 func eachStreamer(args StreamArgs, run func(*streamer) error) error {
-	size := 4 << 10
+	size := cmp.Or(args.Bytes, 4<<10)
 	if args.Kind == StreamLarge {
 		size = 1 << 20
 	}
@@ -112,8 +117,11 @@ func (s *streamer) prepare(i int) (path string, offset int64) {
 		// Multiplying by a prime permutes the blocks.
 		const prime = 2654435761
 		sequence := int64(i*len(s.Dirs) + s.worker)
-		block := (sequence * prime) % (ImageBytes / blockSize)
+		block := (sequence * prime) % (cmp.Or(s.ImageBytes, ImageBytes) / blockSize)
 		name = "image"
+		if s.ImageBytes > 0 {
+			name = "large-image"
+		}
 		offset = block * blockSize
 		stamp = 0 // another worker may write the same block later
 	default:
