@@ -111,6 +111,9 @@ func (n *Node) diskFaults() []api.Fault {
 		hungFor = max(hungFor, status.DiskHangsNS)
 		latency = max(latency, status.DiskLatencyNS)
 	}
+	for _, server := range n.replicas.servers() {
+		hungFor = max(hungFor, int64(server.DataDiskHungFor()))
+	}
 
 	switch {
 	case vfs.Awaiting():

@@ -14,6 +14,7 @@ import (
 
 	"holdfast/client/api"
 	"holdfast/internal/base/clock"
+	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/event"
 	"holdfast/internal/failover/pair"
@@ -533,15 +534,17 @@ func (rs *replicas) close() error {
 	}
 	leaving.Wait()
 
-	var errs []error
-	for _, member := range groups {
+	// The replicas close at the same time, so that they share the disk's flushes, and the time that
+	// each gives to its last checkpoint does not add up.
+	errs := wait.Each(slices.Collect(maps.Values(groups)), func(member group) error {
 		err := member.Close()
 		// The error of a replica that has already failed counts only if it is fatal to the node.
 		healthy := member.Raft().Failure() == nil
-		if healthy || rs.isFatal(rs.disks.causing(member, err), err) {
-			errs = append(errs, err)
+		if healthy || rs.isFatal(rs.disks.holding(member), err) {
+			return err
 		}
-	}
+		return nil
+	})
 	return errors.Join(errs...)
 }
 

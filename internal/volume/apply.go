@@ -81,11 +81,15 @@ func (v *Volume) Execute(first uint64, entries [][]byte, onReply func(reply []by
 
 // Finish is the second half of Apply. It writes the file data of an executed entry, and passes the
 // metadata of many entries at a time to the database. It does not take the volume's lock, and may
-// run concurrently with Execute. The calls must be in the order of the entries.
+// run concurrently with Execute. The calls must be in the order of the entries. If the Backlog
+// lags, the file data stays there.
 func (v *Volume) Finish(index uint64) error {
 	v.costs.advance(index)
 
-	err := v.base.WriteBacklog(index)
+	var err error
+	if !v.Backlog.Lags() {
+		err = v.base.WriteBacklog(index)
+	}
 	if err == nil {
 		err = v.base.Store.Spill()
 	}

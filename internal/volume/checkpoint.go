@@ -12,7 +12,7 @@ import (
 )
 
 // Checkpoint makes all finished entries durable and returns the last index that may be dropped
-// from the log. Apply may run concurrently.
+// from the log. It stops short of the Backlog. Apply may run concurrently.
 //
 // The order of the steps matters. The objects are synced first, because a crash may preserve any
 // later metadata change. Only then are the effect records deleted. Finally the metadata is flushed,
@@ -129,6 +129,9 @@ func (v *Volume) sweepPacks(ctx context.Context, sweeps []content.Sweep) error {
 	}
 
 	for i := range sweeps {
+		if err := ctx.Err(); err != nil {
+			return err
+		}
 		if err := content.Apply(sweeps[i].Ops, v.base.Store, v.base.Packs); err != nil {
 			return err
 		}

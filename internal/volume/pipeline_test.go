@@ -133,6 +133,31 @@ func TestFinishWritesData(t *testing.T) {
 	node.wantObject(written, newBlocks, "Finish")
 }
 
+func TestDetachedBacklogOutlivesEntries(t *testing.T) {
+	leader := newSite(t)
+	ino := leader.create("f")
+	leader.ok(leader.write(ino, 0, oldBlocks, false /* bulk */))
+	node := newSite(t)
+	node.follow(leader.log, leader.v.Applied())
+	node.v.Backlog.Detach()
+
+	leader.ok(leader.write(ino, 0, newBlocks, false /* bulk */))
+	node.execute(leader.log)
+	check(t, node.v.Finish(node.v.Applied()))
+	clear(leader.log[len(leader.log)-1].entry)
+	node.wantObject(ino, oldBlocks, "Finish")
+	node.wantData(ino, 0, newBlocks)
+	if got := node.v.Footprint().Unwritten; got < uint64(len(newBlocks)) {
+		t.Errorf("%d bytes are unwritten, want at least %d", got, len(newBlocks))
+	}
+
+	check(t, node.v.Backlog.WriteNext())
+	node.wantObject(ino, newBlocks, "WriteNext")
+	if got := node.v.Footprint().Unwritten; got != 0 {
+		t.Errorf("%d bytes are unwritten after WriteNext, want none", got)
+	}
+}
+
 func TestCheckpointStopsShortOfUnwrittenData(t *testing.T) {
 	node, written := laggingSite(t)
 	node.checkpoint()
@@ -164,14 +189,14 @@ func TestSweepAwaitsWritesToItsPack(t *testing.T) {
 	}
 }
 
-func TestReservationIsNotPostponed(t *testing.T) {
+func TestLargeReservationIsNotPostponed(t *testing.T) {
 	leader := newSite(t)
-	leader.ok(leader.allocate(leader.create("f"), 0, 8*content.BlockBytes))
+	leader.ok(leader.allocate(leader.create("f"), 0, 300*content.BlockBytes))
 
 	node := newSite(t)
 	node.execute(leader.log)
-	if got := len(node.mem.reserved); got != 8 {
-		t.Errorf("%d blocks are reserved when 8 count as used", got)
+	if got := len(node.mem.reserved); got != 300 {
+		t.Errorf("%d blocks are reserved when 300 count as used", got)
 	}
 }
 

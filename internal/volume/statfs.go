@@ -151,6 +151,7 @@ func (v *Volume) Footprint() Footprint {
 		Logged:       state.Logged,
 		Admitted:     state.Admitted,
 		Checkpointed: min(v.checkpointedBytes.Load(), state.Logged),
+		Unwritten:    uint64(v.Backlog.Bytes()),
 	}
 }
 

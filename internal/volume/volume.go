@@ -59,6 +59,8 @@ type Config struct {
 type Volume struct {
 	// Blocks verifies and repairs the file data.
 	Blocks *filedata.Blocks
+	// Backlog has the file data that has yet to be written.
+	Backlog txn.Backlog
 
 	base     txn.Base
 	catalog  dataset.Catalog
@@ -138,6 +140,7 @@ func open(cfg Config, restoring bool) (*Volume, error) {
 	}}
 	volume.onAudit = cfg.OnAudit
 	volume.Blocks = filedata.NewBlocks(&volume.base)
+	volume.Backlog = txn.NewBacklog(&volume.base)
 	volume.catalog = dataset.NewCatalog(&volume.base)
 
 	volume.base.Packs = cfg.Packs

@@ -58,9 +58,12 @@ func (r *Request) ReplyBytes() int {
 	if _, lists := nfs3.Listing(&r.Call); lists {
 		return nfs3.MaxReaddirBytes
 	}
-	asked := max(int(r.Target.Reads), nfs3.ReadBytes(&r.Call)) + r.compound.ListingBytes()
+	asked := r.ReadBytes() + r.compound.ListingBytes()
 	return min(asked, nfs4.MaxIOBytes)
 }
+
+// ReadBytes returns how much file data the request asks for.
+func (r *Request) ReadBytes() int { return max(int(r.Target.Reads), nfs3.ReadBytes(&r.Call)) }
 
 // ActualCosts returns what a metered request has cost, given the result of Demand and the length of
 // its reply. It does not use the arguments, whose memory may have been reused.

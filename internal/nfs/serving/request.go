@@ -21,6 +21,9 @@ type Request struct {
 	// The driver sets RepairErr during AwaitRepair, and NoSuccessor during AwaitSuccessor.
 	RepairErr   error
 	NoSuccessor bool
+	// MaySeek is set by the driver, before the first step, if the request reads from a slower disk
+	// than that of the metadata. Such reads have slots of their own.
+	MaySeek bool
 
 	stage     stage
 	begun     bool        // Driver.Begin has been called

@@ -69,10 +69,10 @@ type Gateway interface {
 // Server serves one volume on one node. Event, Prepared and Stop must be called by one goroutine at
 // a time. The other methods are safe for concurrent use.
 type Server struct {
-	gate  Gateway
-	host  Host
-	phase atomic.Uint32
-	slots *limit.Semaphores // see newReadSlots
+	gate             Gateway
+	host             Host
+	phase            atomic.Uint32
+	slots, seekSlots *limit.Semaphores // see newReadSlots
 
 	term        uint64 // the term in which this node is the leader; 0 if it is not
 	leads       bool   // preparation is complete and the gateway is leading
@@ -82,7 +82,7 @@ type Server struct {
 
 // New returns a Server in the Following phase, for a node with that many processors.
 func New(gate Gateway, host Host, processors int) *Server {
-	return &Server{gate: gate, host: host, slots: newReadSlots(processors)}
+	return &Server{gate: gate, host: host, slots: newReadSlots(processors), seekSlots: newReadSlots(processors)}
 }
 
 // Phase returns the current phase.

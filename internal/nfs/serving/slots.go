@@ -42,22 +42,29 @@ func (r *Request) weight() int {
 // amount of file data that takes as long.
 func (r *Request) WorkBytes() int { return (r.weight() - 1) * bytesPerSlot }
 
+func (s *Server) slotsFor(req *Request) *limit.Semaphores {
+	if req.MaySeek {
+		return s.seekSlots
+	}
+	return s.slots
+}
+
 // SlotsFree reports whether AcquireSlots would return at once.
 func (s *Server) SlotsFree(req *Request) bool {
-	return s.slots.Available(req.Client.Addr(), req.weight())
+	return s.slotsFor(req).Available(req.Client.Addr(), req.weight())
 }
 
 // AcquireSlots waits until the request has its read slots, or ctx is done.
 func (s *Server) AcquireSlots(ctx context.Context, req *Request) {
 	weight := req.weight()
-	if s.slots.Acquire(ctx, req.Client.Addr(), weight) {
+	if s.slotsFor(req).Acquire(ctx, req.Client.Addr(), weight) {
 		req.heldSlots = weight
 	}
 }
 
 func (s *Server) releaseSlots(req *Request) {
 	if req.heldSlots > 0 {
-		s.slots.Release(req.Client.Addr(), req.heldSlots)
+		s.slotsFor(req).Release(req.Client.Addr(), req.heldSlots)
 		req.heldSlots = 0
 	}
 }

@@ -10,6 +10,7 @@ type Pipeline interface {
 	// Execute executes a batch of entries, of which the first has the index Applied()+1. It calls
 	// onReply after each, and stops if that returns false. onReply must not block or use the state
 	// machine. An entry must stay valid, and its reply must not be sent, until it is finished.
+	// Execute may also stop by itself, after at least one entry.
 	Execute(first uint64, entries [][]byte, onReply func(reply []byte) (more bool)) error
 	// Finish completes an executed entry. It is called for each, in order and from one goroutine at
 	// a time, and may run concurrently with Execute.

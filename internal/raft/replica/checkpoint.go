@@ -348,6 +348,10 @@ func (r *Replica) checkpoint(ctx context.Context, withCore func(func(now int64))
 		return err
 	}
 	r.burst.checkpointedBytes.Store(burstBytes)
+	if index < r.cfg.StateMachine.Applied() {
+		// The rest is due after the next interval, even if nothing more is logged.
+		r.uncheckpointedBytes.Add(1)
+	}
 
 	// Entries are kept for lagging members back to the index laggingFloor, and for those that are
 	// catching up back to catchUpFloor. keepForSelf is the first entry needed if none are kept for

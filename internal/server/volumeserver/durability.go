@@ -6,7 +6,6 @@ import (
 	"holdfast/client/api"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/raft/core"
-	"holdfast/internal/storage/store"
 	"holdfast/internal/volume"
 )
 
@@ -36,7 +35,7 @@ func lossEntry() []byte {
 // back until their log entries were durable.
 type drainingLog struct {
 	learnerLog
-	store *store.WriteAhead
+	writer *dataWriter
 }
 
 // Sync implements durable.Log.
@@ -47,5 +46,5 @@ func (l drainingLog) Sync() error {
 	if err := l.Log.Sync(); err != nil {
 		return err
 	}
-	return l.store.Drain()
+	return l.writer.logSynced()
 }

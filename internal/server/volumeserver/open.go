@@ -166,6 +166,7 @@ func (s *Server) openFiles(vol *cluster.Volume, cfg *Config, programs []volume.P
 		store: diskstore.Options{
 			Cache:         cfg.Caches.metadata,
 			MemTableBytes: cfg.Caches.memTableBytes(plan, cfg.Volumes),
+			DirtyBytes:    plan.Scale(diskstore.DefaultDirtyBytes),
 			OpenFiles:     openObjects(plan, inbound.DescriptorsForConns(), cfg.Volumes),
 			OnDamage:      func(err error) { s.damage.record(err, false /* stops */) },
 			OnFull:        s.fullDisk.onFull(s.fullDisk.data),
@@ -218,6 +219,7 @@ func (s *Server) connect(cfg *Config, programs []volume.Program) {
 	s.mover = new(mover)
 	s.leadership = new(leadership)
 
+	s.dataWriter = s.newDataWriter(cfg)
 	s.connectGateway(cfg, programs)
 	s.connectStorage(cfg)
 	s.connectNetwork(cfg)
@@ -304,6 +306,7 @@ func (s *Server) connectStorage(cfg *Config) {
 		replica:     s.replica,
 		gate:        s.gate,
 		files:       &s.files,
+		dataWriter:  s.dataWriter,
 		reporter:    s.reporter,
 	}
 	s.space.openAccount()
@@ -430,6 +433,7 @@ func (s *Server) connectRequests(cfg *Config) {
 		conns:         s.conns,
 		metrics:       s.metrics,
 		namer:         s.namer,
+		hasFastPart:   s.files.hasFastPart(),
 		turnstile:     pace.TurnstileFrom(s.ctx),
 		limiter:       newLimiter(&s.environment, cfg.InflightBytes, s.volumeMetrics),
 		escapeDamage:  s.mover.escapeDamage,

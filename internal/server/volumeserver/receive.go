@@ -270,7 +270,15 @@ func (m *machine) Execute(first uint64, entries [][]byte, onReply func(reply []b
 		m.worker.beginStep(first)
 	}
 
-	// These waits precede the volume's lock, so that reads go on while the disk is full.
+	// These waits precede the volume's lock, so that reads go on while the disk is slow or full.
+	writer := m.intake.space.dataWriter
+	admitted, err := writer.admit(m.intake.ctx, len(entries))
+	if err != nil {
+		return err
+	}
+	entries = entries[:admitted]
+	defer writer.executed()
+
 	for _, entry := range entries {
 		m.intake.awaitSpace(int64(len(entry)))
 	}

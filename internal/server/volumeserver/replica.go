@@ -33,7 +33,7 @@ func (s *Server) openReplica(vol *cluster.Volume, cfg *Config) error {
 	retain := min(int64(vol.Spec.Reserve/2), int64(plan.RetainedLog(replica.DefaultRetainMaxBytes, cfg.Volumes)))
 	log := drainingLog{
 		learnerLog: learnerLog{Log: s.fullDisk.metadata.WrapLog(s.wal), intake: s.intake, disk: s.metadataPace()},
-		store:      s.files.ahead,
+		writer:     s.dataWriter,
 	}
 	member, err := newMember(vol, cfg, s.fullDisk.metadata, replica.Config{
 		Log:          log,

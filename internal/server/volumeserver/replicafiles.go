@@ -103,12 +103,31 @@ func (f *ReplicaFiles) open(dir string, options fileOptions) error {
 	return err
 }
 
+// hasFastPart reports whether the log and the metadata are on another disk than the file data.
+func (f *ReplicaFiles) hasFastPart() bool { return f.logDir != f.dir }
+
+// lastCheckpoint makes a checkpoint before the files are closed, unless the deadline of ctx comes
+// first. The log has whatever is left.
+func (f *ReplicaFiles) lastCheckpoint(ctx context.Context) (err error) {
+	for err == nil && ctx.Err() == nil && f.Volume.Backlog.Bytes() > 0 {
+		err = f.Volume.Backlog.WriteNext()
+	}
+
+	// A write that waited for space has been canceled, and the checkpoint stops short of it.
+	if err == nil || errors.Is(err, context.Canceled) {
+		_, err = f.Volume.Checkpoint(ctx)
+	}
+	if errors.Is(err, context.DeadlineExceeded) {
+		return nil
+	}
+	return err
+}
+
 // close closes the files that are open. With checkpoint, the next start has little to replay.
-func (f *ReplicaFiles) close(checkpoint bool) error {
+func (f *ReplicaFiles) close(ctx context.Context, checkpoint bool) error {
 	var errs []error
 	if checkpoint && f.Volume != nil && f.Volume.Valid() {
-		_, err := f.Volume.Checkpoint(context.Background())
-		errs = append(errs, err)
+		errs = append(errs, f.lastCheckpoint(ctx))
 	}
 
 	if f.Log != nil {
@@ -119,7 +138,7 @@ func (f *ReplicaFiles) close(checkpoint bool) error {
 	}
 
 	err := errors.Join(errs...)
-	if err == nil && checkpoint && f.logDir != f.dir {
+	if err == nil && checkpoint && f.hasFastPart() {
 		return fastpart.Advance(f.dir)
 	}
 	return err
@@ -130,7 +149,7 @@ const advanceInterval = time.Minute
 
 // checkpointed is called after each of Raft's checkpoints that had something to save.
 func (f *ReplicaFiles) checkpointed() error {
-	if f.logDir == f.dir || time.Since(f.advancedAt) < advanceInterval {
+	if !f.hasFastPart() || time.Since(f.advancedAt) < advanceInterval {
 		return nil
 	}
 	f.advancedAt = time.Now()

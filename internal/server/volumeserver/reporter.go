@@ -3,6 +3,7 @@ package volumeserver
 import (
 	"math"
 
+	"holdfast/internal/raft/replica"
 	"holdfast/internal/raft/transport"
 	"holdfast/internal/server/capacity"
 	"holdfast/internal/server/heal"
@@ -40,6 +41,11 @@ func (rp *reporter) send() {
 		// One follower must not stop the volume, so it sets no limit on the log.
 		report.LogEnd = math.MaxInt64
 	}
+	if writer := rp.space.dataWriter; writer.backlog.Lags() && writer.setsPace() {
+		// The log on the fast part would otherwise run ahead of the large disk until it is full.
+		report.LogEnd = min(report.LogEnd, rp.space.volume.Footprint().Logged+replica.DefaultCheckpointBytes)
+	}
+
 	diskBytes := report.Total + report.Fast.Total
 	report.NoSpace = rp.spaceWait.any() || rp.disk.Shortages.WaitReason(rp.number, diskBytes) != ""
 

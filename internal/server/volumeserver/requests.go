@@ -43,6 +43,7 @@ type requests struct {
 	namer         *namer
 	limiter       *throttle.Limiter
 	turnstile     *pace.Turnstile
+	hasFastPart   bool
 	// escapeDamage handles a request that hit damage, and reports whether to retry it
 	// (mover.escapeDamage).
 	escapeDamage func(err error) bool
@@ -200,7 +201,7 @@ func (q *requests) leavesReader(req *request, next gateway.Wait) bool {
 	case gateway.AwaitSlots:
 		// A client with many reads in flight is not served one read at a time, and a read from the
 		// disk does not hold up those that arrive meanwhile.
-		if req.conn.Buffered() > 0 || req.conn.readsAside.Load() > 0 || req.conn.readsSlowly() {
+		if req.MaySeek || req.conn.Buffered() > 0 || req.conn.readsAside.Load() > 0 || req.conn.readsSlowly() {
 			return true
 		}
 		if reserved := req.tryReserveReply(); !reserved {
@@ -268,7 +269,7 @@ func (q *requests) await(req *request, next gateway.Wait) {
 	case gateway.AwaitLog:
 		// The limit on the log's size would make the request wait under any leader, so the wait
 		// does not count as a stall, unless this node's own checkpoint hangs.
-		if !q.space.checkpointHangs() {
+		if !q.space.checkpointHangs() || q.space.dataWriter.isBusy() {
 			resume := q.suspendStallWatch(req)
 			defer resume()
 		}
@@ -445,6 +446,7 @@ func (q *requests) decode(req *request) gateway.Wait {
 // accept records a decoded request that needs the volume's state, and chooses its next step.
 func (q *requests) accept(req *request) gateway.Wait {
 	req.stage = decoded
+	req.MaySeek = q.hasFastPart && req.ReadBytes() > 0
 	if ended := q.conns.received(req.conn, req.Call.Proc, req.arrived); ended {
 		req.Drop()
 		return gateway.Proceed

@@ -35,6 +35,9 @@ import (
 // client leases.
 const tickInterval = time.Second
 
+// lastCheckpointTimeout is how long a stop tries to spare the next start its replay.
+const lastCheckpointTimeout = 10 * time.Second
+
 // Server is this node's replica of one volume. It connects the parts that the package comment
 // lists, and starts and stops them. Parts get what they need from it, but never the Server itself.
 type Server struct {
@@ -78,6 +81,8 @@ type Server struct {
 	intake    *intake
 	fullDisk  *fullDisk
 	reporter  *reporter
+
+	dataWriter *dataWriter
 
 	leader      forward.Leader
 	publication publication
@@ -139,6 +144,7 @@ func (s *Server) Start() {
 	s.listeners.start()
 	s.fullDisk.data.MarkRunning()
 	s.fullDisk.metadata.MarkRunning()
+	s.startDataWriter()
 	s.replica.Start()
 	s.space.check()
 
@@ -214,7 +220,7 @@ func (s *Server) Close() error {
 	s.stop()
 	if !s.isAssembled {
 		// Nothing has been started.
-		return s.files.close(false /* checkpoint */)
+		return s.files.close(s.ctx, false /* checkpoint */)
 	}
 
 	leaveErr := s.leadership.leave()
@@ -243,7 +249,9 @@ func (s *Server) Close() error {
 	// Do not checkpoint after a failure, because a repeated sync may succeed although the data is
 	// lost, or without a replica, because recovery may be half done.
 	checkpoint := replicaOpened && replicaErr == nil
-	filesErr := s.files.close(checkpoint)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(s.ctx), lastCheckpointTimeout)
+	defer cancel()
+	filesErr := s.files.close(ctx, checkpoint)
 	return errors.Join(leaveErr, replicaErr, filesErr)
 }
 

@@ -55,6 +55,8 @@ type space struct {
 	reporter *reporter
 	account  *capacity.Account
 
+	dataWriter *dataWriter
+
 	own           atomic.Pointer[peerreport.Space]
 	verdict       atomic.Pointer[capacity.Verdict]
 	decided       wait.Changes // signaled by each verdict
@@ -117,6 +119,7 @@ func (sp *space) watch() {
 		case <-sp.account.Due:
 		case <-timer.C:
 			timer.Reset(wait.UntilBeat(tickInterval))
+			sp.dataWriter.sample(sp.checkpointAt.Load() != nil)
 		}
 		sp.check()
 	}

@@ -21,7 +21,8 @@ type stalls struct {
 // sampleStalls records whether clients are waiting, and returns true if so.
 func (q *requests) sampleStalls() bool {
 	q.stalls.watch.SetPaused(pace.From(q.ctx).Stalled())
-	queued := q.replica.HasQueuedProposals() || q.turnstile.Backlogged() || q.conns.arrivals.full()
+	queued := q.replica.HasQueuedProposals() || q.turnstile.Backlogged() || q.conns.arrivals.full() ||
+		q.space.dataWriter.setsPace()
 	stall := q.stalls.watch.Sample(q.platform.MonotonicNS(), q.isServing(), queued)
 	q.stalls.totalWaitNS.Store(int64(stall.TotalWait))
 

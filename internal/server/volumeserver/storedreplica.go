@@ -186,6 +186,6 @@ func (k *privateReplica) close() error {
 	if k.replica != nil {
 		replicaErr = k.replica.Close()
 	}
-	filesErr := k.files.close(true /* checkpoint */)
+	filesErr := k.files.close(context.Background(), true /* checkpoint */)
 	return errors.Join(replicaErr, filesErr)
 }

@@ -37,6 +37,21 @@ type Op struct {
 // Object returns the object that op changes.
 func (op *Op) Object() uint64 { return op.object }
 
+// Bytes returns the most disk space that op can take.
+func (op *Op) Bytes() uint64 {
+	if op.kind == opAllocate {
+		return op.length
+	}
+	return uint64(len(op.data))
+}
+
+// Clone returns op with its own copy of the data.
+func (op *Op) Clone() Op {
+	clone := *op
+	clone.data = slices.Clone(op.data)
+	return clone
+}
+
 // write adds a write to t.Ops, or extends the preceding write if it is adjacent on disk and in
 // memory.
 func (t *Txn) write(object, off uint64, data []byte) {
@@ -143,9 +158,14 @@ func WholeBlocks(ops []Op) []Op {
 	return joined
 }
 
-// Reserves reports whether any of the changes reserves space.
-func Reserves(ops []Op) bool {
-	return slices.ContainsFunc(ops, func(op Op) bool { return op.kind == opAllocate })
+// ReservedBytes returns the space that the changes reserve.
+func ReservedBytes(ops []Op) (bytes uint64) {
+	for i := range ops {
+		if ops[i].kind == opAllocate {
+			bytes += ops[i].length
+		}
+	}
+	return bytes
 }
 
 // OffsetIn returns the offset of part within whole, if part is a subslice of whole.

@@ -562,13 +562,16 @@ func UsedAfterResize(inode *schema.Inode, size uint64) uint64 {
 // Redo replays the effects in log order. Redo does not use the other metadata, which would be too
 // new. Written data is not duplicated in the effects, because it is in the log entry.
 
+// maxPostponedReservation is the size of the largest write, whose space is taken late too.
+const maxPostponedReservation = 1 << 20
+
 // PostponeObjects ends an entry by leaving its pending object changes to txn.Base.WriteBacklog.
 func (fd *Files) PostponeObjects() {
 	ops := fd.tx.Blocks.Ops[fd.opsDone:]
 
 	// With unsealed blocks, the next entry needs the objects' lengths (content.Txn.NoteLost). And a
 	// reservation can be huge, so it must not count as used while the disk reports it as free.
-	if fd.tx.Base.Unsealed.Load() || content.Reserves(ops) {
+	if fd.tx.Base.Unsealed.Load() || content.ReservedBytes(ops) > maxPostponedReservation {
 		fd.FlushObjects()
 		return
 	}

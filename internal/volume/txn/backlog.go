@@ -18,7 +18,7 @@ import (
 // metadata anyway, and Redo repairs that. While the volume runs, four rules hide the lag:
 //
 //  1. The changes are made in the order of the log, by any goroutine that needs them.
-//  2. An entry is answered only after its changes have been made.
+//  2. An entry is answered only after its changes have been made, unless the backlog is detached.
 //  3. A client reads the newest data from the backlog itself (ObjectsFor), because reading must not
 //     wait for space. Whatever verifies or repairs a block first waits until it has been written.
 //  4. A checkpoint stops short of the backlog. It must not wait, because on a full disk the backlog
@@ -28,7 +28,9 @@ import (
 // they hold off other entries. Only then can a sweep or a repeated read wait for it too.
 type backlog struct {
 	// oldest is the index of the first entry in changes, or 0. It spares most readers the locks.
-	oldest atomic.Uint64
+	oldest   atomic.Uint64
+	bytes    atomic.Int64 // see Backlog.Bytes
+	detached atomic.Bool  // see Backlog.Detach
 
 	writeMu wait.Mutex // held while changes are made; taken before mu
 	err     error      // of the first change, which then stays in the backlog; guarded by writeMu
@@ -37,18 +39,47 @@ type backlog struct {
 	changes []objectChange // each stays until it has been made
 }
 
-// objectChange is a change in the backlog. It refers to the data in the log entry.
+// objectChange is a change in the backlog. It refers to the data in the log entry, or to a copy if
+// the backlog is detached.
 type objectChange struct {
 	op           content.Op
 	index        uint64
 	loggedBefore uint64 // State.Logged before the entry
 }
 
+// bytes returns what the change counts for. Even one without data may cost a block and a seek.
+func (c *objectChange) bytes() int64 { return int64(c.op.Bytes()) + content.BlockBytes }
+
+// Backlog lets the owner of a volume make the changes of objects after their entries have been
+// answered. That is worth a copy of the data if the objects are on a slower disk than the log.
+type Backlog struct{ base *Base }
+
+// NewBacklog returns the backlog of base.
+func NewBacklog(base *Base) Backlog { return Backlog{base: base} }
+
+// Detach makes the caller responsible for calling WriteNext, and for bounding Bytes. No entry may
+// be unfinished.
+func (b Backlog) Detach() { b.base.backlog.detached.Store(true) }
+
+// Lags reports whether entries are finished without their changes of objects. They never are while
+// some blocks have no checksums; see filedata.Files.PostponeObjects.
+func (b Backlog) Lags() bool { return b.base.backlog.detached.Load() && !b.base.Unsealed.Load() }
+
+// Bytes returns a bound on the memory of the changes, and on the disk space that they will take. It
+// is 0 only if there are none, and never waits.
+func (b Backlog) Bytes() int64 { return b.base.backlog.bytes.Load() }
+
+// WriteNext makes the changes of the oldest entry, if there is one. See Base.WriteBacklog.
+func (b Backlog) WriteNext() error {
+	err := b.base.WriteBacklog(b.base.backlog.oldest.Load())
+	return b.base.ReportDamage(err, true /* stops */)
+}
+
 // errAbandoned is the error of a change that has panicked.
 var errAbandoned = errors.New("an earlier attempt has panicked")
 
 // Postpone adds the last changes of an entry to the backlog. The entry must be committed before the
-// volume's lock is released, and its bytes must stay valid until WriteBacklog has covered it.
+// volume's lock is released, and its bytes must stay valid until it is finished.
 func (tx *Tx) Postpone(ops []content.Op) {
 	if len(ops) == 0 {
 		return
@@ -77,11 +108,17 @@ func (base *Base) postpone(ops []content.Op, index uint64) {
 		const spare = 32
 		pending.changes = slices.Grow(pending.changes, spare)
 	}
+	var bytes int64
 	for _, op := range ops {
+		if pending.detached.Load() {
+			op = op.Clone()
+		}
 		change := objectChange{op: op, index: index, loggedBefore: base.State.Logged}
 		pending.changes = append(pending.changes, change)
+		bytes += change.bytes()
 	}
 	pending.oldest.Store(pending.changes[0].index)
+	pending.bytes.Add(bytes)
 }
 
 // AllEntries makes WriteBacklog write the whole backlog.
@@ -170,6 +207,7 @@ func (b *backlog) dropFirst() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 
+	b.bytes.Add(-b.changes[0].bytes())
 	b.changes[0] = objectChange{} // The array must not keep the entry alive.
 	b.changes = b.changes[1:]
 	if len(b.changes) == 0 {

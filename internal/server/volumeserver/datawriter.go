@@ -1,0 +1,248 @@
+package volumeserver
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"holdfast/internal/base/memory"
+	"holdfast/internal/base/wait"
+	"holdfast/internal/raft/core"
+)
+
+const (
+	// maxEntryDelay is how long an entry waits for a backlog that is half full. The other half thus
+	// bridges the pauses of a busy disk, which Raft would take for a hang after half a second.
+	maxEntryDelay = 200 * time.Millisecond
+	// A disk that completes nothing for pausedDisk is no longer bridged, so its leader gives way.
+	// After hungDisk it is reported even if no client waits. Linux gives a command that long too.
+	pausedDisk = 5 * time.Second
+	hungDisk   = 30 * time.Second
+	// delayMemory is how long a replica counts as limited by its disk after it has delayed an
+	// entry.
+	delayMemory = 2 * time.Second
+)
+
+// backlogBytes returns the memory for the unwritten file data of each copy with a fast part.
+func backlogBytes(plan *memory.Plan, volumes int) int64 {
+	const minBytes, maxBytes, totalBytes = 8 << 20, 32 << 20, 128 << 20
+	share := min(max(totalBytes/max(volumes, 1), minBytes), maxBytes)
+	return int64(plan.PerVolume(share, volumes))
+}
+
+// dataDisk is the part of diskstore.Disk that a dataWriter uses.
+type dataDisk interface {
+	WritebackIsBehind() bool
+	AwaitWriteback(ctx context.Context)
+	Writing() bool
+	WriteProgress() uint64
+}
+
+// dataBacklog is the part of txn.Backlog that a dataWriter uses.
+type dataBacklog interface {
+	Lags() bool
+	Bytes() int64
+	WriteNext() error
+}
+
+// dataWriter keeps entries at the pace of the disk that holds the file data, so that a checkpoint
+// never has more to write than that disk manages in a minute or so.
+//
+// With a fast part, it also writes the volume's backlog, and entries are answered without waiting
+// for that. The disk then sets the pace of the backlog, and entries wait only for room in it.
+type dataWriter struct {
+	disk     dataDisk
+	backlog  dataBacklog
+	maxBytes int64 // of the backlog
+	// isUrgent reports whether the volume may be unavailable until the log has been applied.
+	isUrgent func() bool
+	// drain makes the changes that have waited for a sync of the log; see store.WriteAhead.
+	drain func() error
+
+	wake      chan struct{} // wakes run; holds at most one token
+	written   wait.Changes  // signaled after each change
+	changes   atomic.Uint64 // counts them
+	delayedAt atomic.Pointer[time.Time]
+
+	mu         sync.Mutex
+	position   uint64 // the disk's progress at progressAt
+	progressAt time.Time
+	stalled    time.Duration // as of the last sample
+}
+
+// newDataWriter returns the dataWriter for a server's open files.
+func (s *Server) newDataWriter(cfg *Config) *dataWriter {
+	lastIndexAtOpen := s.wal.LastIndex()
+	isUrgent := func() bool {
+		if s.replica.Serving() {
+			return false
+		}
+		return s.volume.Applied() < lastIndexAtOpen || s.replica.Status().Role == core.RoleLeader
+	}
+
+	return &dataWriter{
+		disk:     s.files.disk,
+		backlog:  s.volume.Backlog,
+		maxBytes: backlogBytes(memory.From(s.ctx), cfg.Volumes),
+		isUrgent: isUrgent,
+		drain:    s.files.ahead.Drain,
+		wake:     make(chan struct{}, 1),
+	}
+}
+
+// run writes the backlog until ctx ends or the disk fails.
+func (w *dataWriter) run(ctx context.Context) error {
+	for wait.For(ctx, w.wake) == nil {
+		for w.backlog.Bytes() > 0 && ctx.Err() == nil {
+			w.awaitDisk(ctx)
+			if err := w.backlog.WriteNext(); err != nil {
+				return fmt.Errorf("write file data: %w", err)
+			}
+			w.changes.Add(1)
+			w.written.Signal()
+		}
+
+		if err := w.drain(); err != nil {
+			return fmt.Errorf("write file data: %w", err)
+		}
+	}
+	return nil
+}
+
+// executed is called after entries were executed.
+func (w *dataWriter) executed() {
+	if w.backlog.Lags() && w.backlog.Bytes() > 0 {
+		wait.Notify(w.wake)
+	}
+}
+
+// logSynced sees to it that drain is called. The log must not wait for another disk than its own.
+func (w *dataWriter) logSynced() error {
+	if !w.backlog.Lags() {
+		return w.drain()
+	}
+	wait.Notify(w.wake)
+	return nil
+}
+
+// admit waits until some of the given number of entries may be executed, and returns how many.
+// While the disk sets the pace, they go one at a time, which keeps each wait short.
+func (w *dataWriter) admit(ctx context.Context, entries int) (int, error) {
+	var delayed bool
+	if w.backlog.Lags() {
+		delayed = w.awaitRoom(ctx)
+	} else {
+		delayed = w.awaitDisk(ctx)
+	}
+	if delayed {
+		w.delayedAt.Store(new(time.Now()))
+	}
+
+	// Raft goes on for a while after ctx, and so run, has ended.
+	for ctx.Err() != nil && w.backlog.Bytes() >= w.maxBytes {
+		if err := w.backlog.WriteNext(); err != nil {
+			return 0, err
+		}
+	}
+
+	if w.setsPace() {
+		return 1, nil
+	}
+	return entries, nil
+}
+
+// setsPace reports whether entries have just had to wait for the disk.
+func (w *dataWriter) setsPace() bool {
+	at := w.delayedAt.Load()
+	return at != nil && time.Since(*at) < delayMemory
+}
+
+// awaitDisk waits briefly if too many pages are dirty, and reports whether it did.
+func (w *dataWriter) awaitDisk(ctx context.Context) bool {
+	if !w.disk.WritebackIsBehind() || w.isUrgent() {
+		return false
+	}
+	w.disk.AwaitWriteback(ctx)
+	return true
+}
+
+// awaitRoom waits until the backlog may grow, and reports whether it had to.
+func (w *dataWriter) awaitRoom(ctx context.Context) bool {
+	hasRoom := func() bool { return w.backlog.Bytes() <= w.maxBytes/2 }
+	if hasRoom() {
+		return false
+	}
+
+	for ctx.Err() == nil {
+		delay, cancel := context.WithTimeout(ctx, maxEntryDelay)
+		err := w.written.Until(delay, hasRoom)
+		cancel()
+
+		bridges := w.backlog.Bytes() < w.maxBytes && w.stalledFor() < pausedDisk
+		if err == nil || bridges {
+			break
+		}
+	}
+	return true
+}
+
+// sample must be called about every second. It never waits for the disk.
+func (w *dataWriter) sample(checkpointing bool) {
+	var position uint64
+	pending := true
+	switch {
+	case checkpointing || w.disk.Writing():
+		// The page cache takes changes even if the disk hangs, so they are no progress.
+		position = w.disk.WriteProgress()
+	case w.backlog.Bytes() > 0:
+		position = w.disk.WriteProgress() + w.changes.Load()
+	default:
+		pending = false
+	}
+
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	now := time.Now()
+	if !pending || position != w.position || w.progressAt.IsZero() {
+		w.position = position
+		w.progressAt = now
+	}
+	w.stalled = now.Sub(w.progressAt)
+}
+
+// stalledFor returns how long the disk has made no progress on pending work.
+func (w *dataWriter) stalledFor() time.Duration {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.stalled
+}
+
+// isBusy reports whether file data is waiting for a disk that works.
+func (w *dataWriter) isBusy() bool { return w.disk.Writing() && w.stalledFor() < pausedDisk }
+
+// DataDiskHungFor returns how long the disk with the file data has been hung, or 0. It is for a
+// copy with a fast part, whose log and entries can go on without that disk.
+func (s *Server) DataDiskHungFor() time.Duration {
+	if stalled := s.dataWriter.stalledFor(); stalled >= hungDisk && s.files.hasFastPart() {
+		return stalled
+	}
+	return 0
+}
+
+// startDataWriter takes the writing of file data out of apply, if the copy has a fast part.
+func (s *Server) startDataWriter() {
+	if !s.files.hasFastPart() {
+		return
+	}
+
+	s.volume.Backlog.Detach()
+	s.work.Go(func() {
+		// A stop cancels a write that is waiting for space.
+		if err := s.dataWriter.run(s.ctx); err != nil && !errors.Is(err, context.Canceled) {
+			s.replica.Fail(err)
+		}
+	})
+}
