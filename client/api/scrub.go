@@ -33,6 +33,13 @@ type ScrubStatus struct {
 	// Running is set during a pass, which has read ReadBytes so far.
 	Running   bool   `json:"running,omitempty"`
 	ReadBytes uint64 `json:"read_bytes,omitempty"`
+	// Remaining is the estimated time until the pass ends, in seconds, or 0 if unknown.
+	Remaining float64 `json:"remaining_seconds,omitempty"`
+	// RateLimit is the most that the pass may read per second.
+	RateLimit uint64 `json:"limit_bytes_per_second,omitempty"`
+	// NeededRate is the rate that would finish a pass before the next is due. It is set only while
+	// the scrub is too slow for that.
+	NeededRate uint64 `json:"needed_bytes_per_second,omitempty"`
 	// RepairedBytes is the damaged file data that reads, scrubs and checks have ever repaired on
 	// this replica, the last at RepairedAt.
 	RepairedBytes uint64    `json:"repaired_bytes"`

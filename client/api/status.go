@@ -330,6 +330,8 @@ type VolumeStatus struct {
 	Predecessor *PredecessorStatus `json:"predecessor,omitempty"`
 	// Check is the progress of a running replica comparison.
 	Check string `json:"check,omitempty"`
+	// CheckRemaining is the estimated time until the comparison ends, in seconds, or 0 if unknown.
+	CheckRemaining float64 `json:"check_remaining_seconds,omitempty"`
 	// Addresses are all addresses that clients can mount, starting with Address.
 	Addresses []AddressStatus `json:"addresses,omitempty"`
 	// Publication is set if a resource agent publishes Address.

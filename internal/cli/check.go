@@ -125,7 +125,7 @@ func (o *options) compare(
 		case <-tick.C:
 			status, _ := o.status(ctx, conn) // only for the progress
 			if v := status.Volume(volume); v != nil && v.Check != "" {
-				line.say("volume " + volume + ": " + v.Check)
+				line.say("volume " + volume + ": " + v.Check + remainingText(v.CheckRemaining))
 			} else if text, ok := reported.Load().(string); ok {
 				line.say(text)
 			}

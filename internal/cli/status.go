@@ -323,6 +323,12 @@ func scrubSummary(volume *api.VolumeStatus) string {
 	if oldest.Finished.IsZero() {
 		text = "last scrub of " + volume.Name + ": not finished on " + oldest.Node
 	}
+	slowest := slices.MaxFunc(volume.Scrubs, func(a, b api.ScrubStatus) int {
+		return cmp.Compare(a.Remaining, b.Remaining)
+	})
+	if slowest.Remaining > 0 {
+		text += "; one is running" + remainingText(slowest.Remaining)
+	}
 
 	var repaired []string
 	for _, s := range volume.Scrubs {
@@ -334,6 +340,15 @@ func scrubSummary(volume *api.VolumeStatus) string {
 		return text + "; nothing was repaired"
 	}
 	return text + "; repaired so far: " + api.List(repaired)
+}
+
+// remainingText returns the end of a progress text, or "" if the remaining time is unknown.
+func remainingText(seconds float64) string {
+	if seconds <= 0 {
+		return ""
+	}
+	const maxSeconds = 1e9 // fits in a Duration
+	return ", " + durationText(time.Duration(min(seconds, maxSeconds)*float64(time.Second))) + " left"
 }
 
 // addressesText lists the addresses at which clients mount a volume.
@@ -475,9 +490,7 @@ func replicaState(volume *api.VolumeStatus, replica api.ReplicaStatus) string {
 	if replica.Rate > 0 {
 		text += ", " + humanize.IBytes(uint64(replica.Rate)) + "/s"
 	}
-	if replica.Remaining > 0 {
-		text += ", " + durationText(time.Duration(replica.Remaining*float64(time.Second))) + " left"
-	}
+	text += remainingText(replica.Remaining)
 	return text
 }
 

@@ -243,7 +243,7 @@ func printVolume(o *options, volume *api.Volume) error {
 		line("state", safetyCell(*status))
 		line("led by", fmt.Sprintf("%s, term %d", leaderText(*status), status.Term))
 		if status.Check != "" {
-			line("check", status.Check)
+			line("check", status.Check+remainingText(status.CheckRemaining))
 		}
 		if status.Placement != "" {
 			line("because", status.Placement)
@@ -349,7 +349,7 @@ func scrubText(scrub *api.ScrubStatus) string {
 		text = "last complete pass " + scrub.Finished.Local().Format(time.DateTime)
 	}
 	if scrub.Running {
-		text += "; running, " + humanize.IBytes(scrub.ReadBytes) + " read"
+		text += "; running, " + humanize.IBytes(scrub.ReadBytes) + " read" + remainingText(scrub.Remaining)
 	}
 	if scrub.RepairedBytes == 0 {
 		return text + "; nothing repaired"

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"sync"
 	"syscall"
 	"testing"
 	"time"
@@ -41,6 +42,24 @@ func TestAlertsOnGrowingCluster(t *testing.T) {
 		c.Isolate(third)
 		c.Start(third)
 		c.ExpectAlert(third, "not-contacted")
+	})
+}
+
+func TestAlertsOnSlowScrub(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		const rates = "    scrub_rate: 1MiB\n    rebuild_rate: 1MiB\n"
+		options := nodetest.Options{Roles: oneDataNode, Tuning: nodetest.SmallLogs, Extra: rates}
+		options.Tuning.ScrubInterval = 5 * time.Second
+		c := newCluster(t, options).startAll()
+		c.MustWrite(c.Mount("3", "/data"), "f", seed.Bytes(t, 14<<20))
+
+		c.ExpectAlert(c.Nodes[0], "scrub-slow", "scrub_rate to 4MiB")
+		c.awaitVolume("the end of the scrub", func(v *api.VolumeStatus) bool { return v.Scrubs[0].Remaining > 0 })
+
+		var checking sync.WaitGroup
+		defer checking.Wait()
+		checking.Go(func() { _, _ = c.Nodes[0].API().Check(c.Context(), "v") })
+		c.awaitVolume("the end of the check", func(v *api.VolumeStatus) bool { return v.CheckRemaining > 0 })
 	})
 }
 

@@ -139,6 +139,7 @@ type Tuning struct {
 	CheckpointBytes int64 // this field and the next two are passed to replica.Config
 	RetainBytes     int64
 	RetainMaxBytes  int64
+	ScrubInterval   time.Duration
 	// Store wraps the store of each volume replica on the disk at data.
 	Store func(data string, st store.Store) store.Store
 	// Log wraps the log of each volume replica.

@@ -128,6 +128,7 @@ func (n *Node) volumeConfig(vol *cluster.Volume, disk *dataDisk) *volumeserver.C
 		CheckpointBytes: n.tuning.CheckpointBytes,
 		RetainBytes:     n.tuning.RetainBytes,
 		RetainMaxBytes:  n.tuning.RetainMaxBytes,
+		ScrubInterval:   n.tuning.ScrubInterval,
 		Metrics:         n.clientMetrics,
 		Meters:          n.meters,
 	}

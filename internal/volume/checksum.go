@@ -7,9 +7,7 @@ import (
 	"errors"
 	"fmt"
 
-	"holdfast/internal/base/pace"
 	"holdfast/internal/storage/store"
-	"holdfast/internal/volume/content"
 )
 
 // Digest is a SHA-256 of a replica's replicated records. They include the checksums of all file
@@ -30,7 +28,7 @@ func (v *Volume) Checksum(ctx context.Context) (index uint64, sum Digest, err er
 
 // Digest returns the digest of the image's state.
 func (s *Image) Digest(ctx context.Context) (Digest, error) {
-	sum, err := digest(ctx, s.meta, s.v.base.MetadataDisk)
+	sum, err := s.digest(ctx)
 	if err != nil {
 		return sum, s.v.base.ReportDamage(fmt.Errorf("volume %s: checksum: %w", s.v.base.Name, err), false /* stops */)
 	}
@@ -38,7 +36,7 @@ func (s *Image) Digest(ctx context.Context) (Digest, error) {
 }
 
 // digest hashes the replicated keys and values, each preceded by its length.
-func digest(ctx context.Context, meta content.Scanner, disk *pace.Disk) (sum Digest, err error) {
+func (s *Image) digest(ctx context.Context) (sum Digest, err error) {
 	hasher := sha256.New()
 	var size [8]byte
 	add := func(b []byte) {
@@ -48,10 +46,13 @@ func digest(ctx context.Context, meta content.Scanner, disk *pace.Disk) (sum Dig
 	}
 
 	// This range covers all keys.
-	err = store.ScanInTurns(ctx, meta, disk, []byte{0}, []byte{0xff}, func(key, value []byte) bool {
+	err = store.ScanInTurns(ctx, s.meta, s.v.base.MetadataDisk, []byte{0}, []byte{0xff}, func(key, value []byte) bool {
 		if isReplicatedKey(key) {
 			add(key)
 			add(value)
+		}
+		if s.OnDigest != nil {
+			s.OnDigest(len(key) + len(value))
 		}
 		return ctx.Err() == nil
 	})

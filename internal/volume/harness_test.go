@@ -5,6 +5,7 @@ import (
 
 	"holdfast/internal/storage/store"
 	"holdfast/internal/volume/content"
+	"holdfast/internal/volume/filedata"
 	"holdfast/internal/volume/namespace"
 	"holdfast/internal/volume/schema"
 	"holdfast/internal/volume/txn"
@@ -153,7 +154,7 @@ func scrubAll(t testing.TB, v *Volume) (damaged []content.Range) {
 	t.Helper()
 	var cursor []byte
 	for {
-		step, err := v.Blocks.Scrub(cursor)
+		step, err := v.Blocks.Scrub(t.Context(), cursor, filedata.ScrubOptions{})
 		check(t, err)
 
 		damaged = append(damaged, step.Damaged...)

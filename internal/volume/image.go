@@ -32,6 +32,8 @@ var ErrBadImage = errors.New("volume: the full copy is damaged")
 // holds no file data; the receiver fetches that afterwards (Blocks.NextMissing).
 type Image struct {
 	Index uint64
+	// OnDigest may be set to a function that Digest calls with the bytes of each record.
+	OnDigest func(bytes int)
 
 	v       *Volume
 	version uint32

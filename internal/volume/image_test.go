@@ -249,7 +249,7 @@ func TestOnlyChangedBlocksAreMissing(t *testing.T) {
 	}
 
 	installFrom(t, sender.v, receiver.v)
-	got, err := receiver.v.Blocks.NextMissing(content.Range{})
+	got, err := receiver.v.Blocks.NextMissing(content.Range{}, filedata.MaxSupplyBlocks)
 	want := []content.Range{blocksOf(ino, 3, 5), blocksOf(ino, 199, 201)}
 	if err != nil || !slices.Equal(got, want) || receiver.v.Blocks.Missing() != 4*content.BlockBytes {
 		t.Errorf("missing %v (%d bytes, %v), want %v", got, receiver.v.Blocks.Missing(), err, want)

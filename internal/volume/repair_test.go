@@ -262,16 +262,20 @@ func adoptedPair(t *testing.T, data []byte) (node, other *harness, ino schema.In
 	return node, other, ino
 }
 
+func (h *harness) scrubUnsealed(from []byte) (filedata.ScrubStep, error) {
+	return h.v.Blocks.Scrub(h.t.Context(), from, filedata.ScrubOptions{UnsealedOnly: true})
+}
+
 // seal makes one pass over the unsealed blocks of node, and applies the seals to all replicas.
 func seal(node *harness, others ...*harness) {
 	var cursor []byte
 	for {
-		step, err := node.v.Blocks.ScrubUnsealed(cursor)
+		step, err := node.scrubUnsealed(cursor)
 		check(node.t, err)
 
-		if step.Seals != nil {
+		for _, seals := range step.Seals {
 			for _, member := range append(others, node) {
-				member.mustApply(Entry{Kind: EntrySeal, Payload: step.Seals})
+				member.mustApply(Entry{Kind: EntrySeal, Payload: seals})
 			}
 		}
 
@@ -285,7 +289,7 @@ func seal(node *harness, others ...*harness) {
 func TestSeals(t *testing.T) {
 	data := noise(1, 300*content.BlockBytes+100)
 	node, behind, ino := adoptedPair(t, data)
-	stale, err := node.v.Blocks.ScrubUnsealed(nil)
+	stale, err := node.scrubUnsealed(nil)
 	check(t, err)
 
 	// These writes come between the reading of the seals and their entry.
@@ -300,10 +304,10 @@ func TestSeals(t *testing.T) {
 	}
 	node.wantData(ino, 0, data)
 
-	node.mustApply(Entry{Kind: EntrySeal, Payload: stale.Seals})
+	node.mustApply(Entry{Kind: EntrySeal, Payload: stale.Seals[0]})
 	installFrom(t, node.v, behind.v)
 	seal(node)
-	if step, err := node.v.Blocks.ScrubUnsealed(nil); err != nil || step.Reads > 0 || !node.v.Blocks.Unsealed() {
+	if step, err := node.scrubUnsealed(nil); err != nil || step.Ranges > 0 || !node.v.Blocks.Unsealed() {
 		t.Errorf("after a pass: got %+v, %v, unsealed %t; want no reads, no error, true",
 			step, err, node.v.Blocks.Unsealed())
 	}

@@ -224,7 +224,7 @@ func (h *healer) ask(ctx context.Context, source *simNode, request []byte) (answ
 		from.onDisk(h.rng.Int64N(2*msec), func() {
 			defer from.catch()
 			var out bytes.Buffer
-			ok := from.failed == nil && from.healer.Supply(request, &out) == nil
+			ok := from.failed == nil && from.healer.Supply(context.Background(), request, &out) == nil
 			hop(func() {
 				answer = out.Bytes()
 				whole = ok
@@ -275,26 +275,13 @@ type healedBlocks struct {
 
 // NextMissing slows a rebuild down: it hands out few blocks at a time, and pauses before each step
 // but the first, for which after is zero.
-func (v healedBlocks) NextMissing(after content.Range) ([]content.Range, error) {
+func (v healedBlocks) NextMissing(after content.Range, _ uint64) ([]content.Range, error) {
 	most := msec
 	if after != (content.Range{}) {
 		most += int64(v.healer.server.world.faults.RebuildPause)
 	}
 	v.healer.useDisk(most)
-	ranges, err := v.Blocks.NextMissing(after)
-	return firstBlocks(ranges, rebuildBlocks), err
-}
-
-// firstBlocks shortens ranges to at most limit blocks.
-func firstBlocks(ranges []content.Range, limit uint64) []content.Range {
-	for i, r := range ranges {
-		if r.Blocks() >= limit {
-			ranges[i].End = r.First + limit
-			return ranges[:i+1]
-		}
-		limit -= r.Blocks()
-	}
-	return ranges
+	return v.Blocks.NextMissing(after, rebuildBlocks)
 }
 
 func (v healedBlocks) Supply(ranges []content.Range, yield func(*content.Blocks) error) ([]content.Range, error) {
@@ -305,7 +292,7 @@ func (v healedBlocks) Supply(ranges []content.Range, yield func(*content.Blocks)
 
 // Take stores blocks from another replica. It marks the writes as repairs, which may change a pack
 // that the log holds.
-func (v healedBlocks) Take(blocks *content.Blocks) (content.Outcome, error) {
+func (v healedBlocks) Take(answers ...*content.Blocks) (content.Outcome, error) {
 	healer := v.healer
 	server := v.healer.server
 	state := &v.healer.tasks.current.fetch
@@ -313,12 +300,13 @@ func (v healedBlocks) Take(blocks *content.Blocks) (content.Outcome, error) {
 
 	server.node.store.repairing = true
 	defer func() { server.node.store.repairing = false }()
-	outcome, err := v.Blocks.Take(blocks)
+	outcome, err := v.Blocks.Take(answers...)
 
 	healer.unsynced = healer.unsynced || len(outcome.Written) > 0
 	state.inconclusive = state.inconclusive || len(outcome.Other) > 0
 	server.world.stats.Fetched += int(content.Bytes(outcome.Written) / content.BlockBytes)
-	server.world.note("accept", server.node.id, blocks.File, blocks.First, blocks.End, content.Bytes(outcome.Written))
+	first := answers[0]
+	server.world.note("accept", server.node.id, first.File, first.First, first.End, content.Bytes(outcome.Written))
 	return outcome, err
 }
 
@@ -350,7 +338,9 @@ func (v healedBlocks) Folds(after content.Patch) (filedata.Folding, error) {
 
 // Scrub counts the store as healed when a whole pass has found no damage, and the repairs are
 // durable.
-func (v healedBlocks) Scrub(from []byte) (filedata.ScrubStep, error) {
+func (v healedBlocks) Scrub(
+	ctx context.Context, from []byte, options filedata.ScrubOptions,
+) (filedata.ScrubStep, error) {
 	healer := v.healer
 	storage := v.healer.server.node.store
 	healer.useDisk(20 * msec)
@@ -359,7 +349,8 @@ func (v healedBlocks) Scrub(from []byte) (filedata.ScrubStep, error) {
 		healer.cleared = storage.scars
 	}
 
-	step, err := v.Blocks.Scrub(from)
+	options.Bytes = 0 // the shortest steps, so that faults can fall between them
+	step, err := v.Blocks.Scrub(ctx, from, options)
 	healer.found(step.Damaged)
 
 	repairsAtRisk := healer.unsynced && storage.scarred()

@@ -589,6 +589,12 @@ var examples = []struct {
 		r.Learner = true
 		r.FullCopy = true
 	}, nil, "node b"},
+	{"scrub-slow", func(s *api.Status) {
+		s.Volumes[0].Scrubs = []api.ScrubStatus{{Node: "b", RateLimit: 20 << 20, NeededRate: 50 << 20}}
+	}, nil, "scrub_rate to 50MiB"},
+	{"scrub-slow", func(s *api.Status) {
+		s.Volumes[0].Scrubs = []api.ScrubStatus{{Node: "b", RateLimit: 20 << 20, NeededRate: 10 << 20}}
+	}, nil, "Take load off"},
 	{"job-off", func(s *api.Status) {
 		s.Nodes[1].Faults = []api.Fault{
 			{

@@ -443,6 +443,12 @@ var rules = []Rule{
 		Action: "check for other load on the disk and for a failing disk or controller (`dmesg`, `smartctl`)",
 	},
 	{
+		Code: "scrub-slow", Severity: api.SeverityAttention, find: scrubSlow, Benign: true,
+		Message: "volume V: the scrub on node X cannot finish before the next is due",
+		Meaning: "at its speed so far, a pass takes more than 14 days, so damage stays unnoticed for longer",
+		Action:  "[raise `scrub_rate`](../how-to/verify-data.md#change-the-pace), or take load off the disk",
+	},
+	{
 		Code: "job-off", Severity: api.SeverityAttention, Fault: api.FaultJobOff,
 		Text:    "$setting has crashed twice, and is turned off on node $node",
 		Remedy:  "Run `holdfast doctor report` there, then delete $detail to turn it on again",

@@ -499,6 +499,22 @@ var dataLost = eachVolume(func(_ *view, volume *api.VolumeStatus, found func(api
 	})
 })
 
+// scrubSlow reports a volume with a copy whose scrub takes longer than its interval.
+var scrubSlow = eachVolume(func(_ *view, volume *api.VolumeStatus, found func(api.Alert)) {
+	i := slices.IndexFunc(volume.Scrubs, func(scrub api.ScrubStatus) bool { return scrub.NeededRate > 0 })
+	if i < 0 {
+		return
+	}
+	scrub := volume.Scrubs[i]
+
+	remedy := "Take load off that node's disk, or move the volume to a faster one"
+	if scrub.NeededRate > scrub.RateLimit {
+		const mib = 1 << 20
+		remedy = fmt.Sprintf("Raise the volume's scrub_rate to %dMiB", (scrub.NeededRate+mib-1)/mib)
+	}
+	found(api.Alert{Text: "the scrub on node " + scrub.Node + " cannot finish before the next is due", Remedy: remedy})
+})
+
 // replicaDamaged reports copies that are damaged or cannot be opened.
 func replicaDamaged(status *view, found func(api.Alert)) {
 	find := eachFault(api.FaultDamaged, status.damageAlert)

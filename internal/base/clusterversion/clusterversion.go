@@ -72,3 +72,6 @@ const PromptRevocation = release11
 // Bundles lets a replica keep blocks of any file in host files that it shares with others. Release
 // 1.0 would not look for them there.
 const Bundles = release11
+
+// BulkRequests lets a rebuild ask for more blocks at once than release 1.0 accepts.
+const BulkRequests = release11

@@ -84,6 +84,7 @@ type Plan struct {
 	limit           int
 	inCgroup        bool // the limit is that of a cgroup
 	jobs, transfers *Pool
+	bulk            *Pool
 	lastGroup       atomic.Uint32
 	sockets         atomic.Int64
 	outputBytes     atomic.Int64
@@ -101,6 +102,7 @@ func NewPlan(available resources.Memory, settings Settings) *Plan {
 	forVolume := func(bytes int) int { return bytes + bytes/groupFactor }
 	plan.Requests = NewPool(max(plan.part(requestsDivisor), forVolume(settings.InflightBytes)))
 	plan.Replies = NewPool(plan.part(repliesDivisor))
+	plan.bulk = newJobPool(min(plan.part(transfersDivisor), Ample/transfersDivisor))
 	if settings.Conns == 0 {
 		plan.Conns = NewPool(max(plan.part(connsDivisor), forVolume(MinConns*ConnBytes)))
 	}
@@ -286,13 +288,18 @@ const (
 	MirrorReceiver
 	BlockFetch
 	BlockSupply
+
+	// BulkSupply has large buffers for each volume, so its pool is limited on any node.
+	BulkSupply
 )
 
 // Reserve waits until there are bytes for a job, and returns a function that releases them. It
 // fails only if ctx ends.
 func (p *Plan) Reserve(ctx context.Context, job Job, bytes int) (release func(), err error) {
 	pool := p.jobs
-	if job >= MirrorReceiver {
+	if job == BulkSupply {
+		pool = p.bulk
+	} else if job >= MirrorReceiver {
 		pool = p.transfers
 	}
 	return pool.reserve(ctx, Owner{Group: uint32(job)}, bytes)

@@ -1,6 +1,7 @@
 package heal
 
 import (
+	"cmp"
 	"context"
 	"encoding/binary"
 	"errors"
@@ -10,6 +11,7 @@ import (
 	"sync"
 	"time"
 
+	"holdfast/internal/base/memory"
 	"holdfast/internal/base/pace"
 	"holdfast/internal/volume/content"
 	"holdfast/internal/volume/filedata"
@@ -84,9 +86,9 @@ func (h *Healer) sources() []Source {
 // fetch asks the other replicas for ranges, one after the other, and writes the blocks that match
 // this replica's records. It returns the blocks that it has written, and those that no replica has
 // supplied. An error means that this replica could not write, or that ctx has ended. timeout
-// applies to each replica separately.
+// applies to each replica separately. paceWrite is Config.PaceWrite, or nil to write at once.
 func (h *Healer) fetch(
-	ctx context.Context, ranges []content.Range, timeout time.Duration,
+	ctx context.Context, ranges []content.Range, timeout time.Duration, paceWrite func(context.Context, func()) error,
 ) (written []content.Range, rest remainder, err error) {
 	rest.ranges = ranges
 	for _, source := range h.sources() {
@@ -94,46 +96,25 @@ func (h *Healer) fetch(
 			break
 		}
 
-		var unsupplied []content.Range
-		var writeErr error
-		unanswered := rest.ranges
-		take := func(blocks *content.Blocks) error {
-			// A replica answers the ranges in the order of the request.
-			if len(unanswered) == 0 || blocks.Range != unanswered[0] {
-				return content.ErrBadMessage
-			}
-
-			var outcome content.Outcome
-			outcome, writeErr = h.Blocks.Take(blocks)
-			if writeErr != nil {
-				return writeErr
-			}
-
-			unanswered = unanswered[1:]
-			unsupplied = slices.Concat(unsupplied, outcome.Lacking, outcome.Other)
-			written = append(written, outcome.Written...)
-
-			// Another version of a block means that one of the two replicas is behind, so asking
-			// again may help. A former member never catches up, though.
-			if len(outcome.Other) > 0 && !source.Former {
-				rest.replicaBehind = true
-			}
-			return nil
-		}
-
+		in := inbox{ctx: ctx, blocks: h.Blocks, paceWrite: paceWrite, unanswered: rest.ranges}
 		limited, cancel := h.Scheduler.WithTimeout(ctx, timeout)
-		fetchErr := source.Fetch(limited, rest.ranges, take)
+		fetchErr := source.Fetch(limited, rest.ranges, in.add)
 		cancel()
-		if err := ctx.Err(); err != nil {
+		in.close()
+
+		written = append(written, in.written...)
+		if err := cmp.Or(ctx.Err(), in.err); err != nil {
 			return written, rest, h.stopOnDiskError(err)
 		}
-		if writeErr != nil {
-			return written, rest, h.stopOnDiskError(writeErr)
+
+		// Another version of a block means that one of the two replicas is behind, so asking again
+		// may help. A former member never catches up, though.
+		if in.otherVersions && !source.Former {
+			rest.replicaBehind = true
 		}
 
-		unsupplied = append(unsupplied, unanswered...)
-		rest.ranges = unsupplied
-		answered := len(unanswered) == 0
+		rest.ranges = slices.Concat(in.unsupplied, in.unanswered)
+		answered := len(in.unanswered) == 0
 		if !answered {
 			h.Log.Debug("a replica did not supply blocks", "node", source.Node, "err", fetchErr)
 
@@ -247,7 +228,7 @@ func (h *Healer) repair(
 	rest.ranges = ranges
 	for pause := firstRepairPause; ; pause *= 2 {
 		var got []content.Range
-		got, rest, err = h.fetch(ctx, rest.ranges, readTimeout+meter.Allowance())
+		got, rest, err = h.fetch(ctx, rest.ranges, readTimeout+meter.Allowance(), nil /* paceWrite */)
 		if err != nil {
 			return written, rest, err
 		}
@@ -309,8 +290,12 @@ func (h *Healer) stillFaulty(ranges []content.Range) (faulty []content.Range, er
 	return faulty, nil
 }
 
+// maxRepairBlocks is the size of the largest request of a repair, which a client may be waiting
+// for. Larger requests are those of rebuilds, and yield the disk.
+const maxRepairBlocks = 2 * content.MaxRangeBlocks
+
 // batches divides ranges into lists that a replica accepts in one request. Each range in the result
-// has at most content.MaxRangeBlocks blocks, and each list at most filedata.MaxSupplyBlocks.
+// has at most content.MaxRangeBlocks blocks, and each list at most maxRepairBlocks.
 func batches(ranges []content.Range) (all [][]content.Range) {
 	var room uint64 // the blocks that still fit in the last batch
 	for _, r := range ranges {
@@ -318,7 +303,7 @@ func batches(ranges []content.Range) (all [][]content.Range) {
 			part := content.Range{File: r.File, First: r.First, End: min(r.End, r.First+content.MaxRangeBlocks)}
 			if part.Blocks() > room {
 				all = append(all, nil)
-				room = filedata.MaxSupplyBlocks
+				room = maxRepairBlocks
 			}
 
 			all[len(all)-1] = append(all[len(all)-1], part)
@@ -338,26 +323,52 @@ func overlaps(ranges []content.Range, r content.Range) bool {
 // lengthBytes is the size of the length that precedes the answer for each range.
 const lengthBytes = 4
 
+// decodeRequest returns the ranges of a request for blocks.
+func decodeRequest(request []byte) (ranges []content.Range, err error) {
+	for len(request) > 0 {
+		span, rest, err := content.DecodeRange(request)
+		if err != nil {
+			return nil, err
+		}
+		ranges = append(ranges, span)
+		request = rest
+	}
+	if content.Bytes(ranges) > filedata.MaxBulkBlocks*content.BlockBytes {
+		return nil, content.ErrBadMessage
+	}
+	return ranges, nil
+}
+
+func isBulk(ranges []content.Range) bool {
+	return content.Bytes(ranges) > maxRepairBlocks*content.BlockBytes
+}
+
+// ReserveSupply waits for the memory that Supply needs for a request. See memory.Plan.Reserve.
+func ReserveSupply(ctx context.Context, request []byte) (release func(), err error) {
+	ranges, err := decodeRequest(request)
+	if err != nil {
+		return nil, err
+	}
+
+	plan := memory.From(ctx)
+	if isBulk(ranges) {
+		return plan.Reserve(ctx, memory.BulkSupply, answerBytes+filedata.BulkBytes(plan))
+	}
+	return plan.Reserve(ctx, memory.BlockSupply, requestBytes)
+}
+
 // Supply answers another replica's request for blocks. The request is a series of ranges, encoded
 // by content.AppendRange. For each range, w receives a 32-bit length and an encoded content.Blocks.
 // Blocks that turn out to be damaged here are queued for repair.
-func (h *Healer) Supply(request []byte, w io.Writer) error {
-	var ranges []content.Range
-	for len(request) > 0 {
-		r, rest, err := content.DecodeRange(request)
-		if err != nil {
-			return err
-		}
-		ranges = append(ranges, r)
-		request = rest
-	}
-	if content.Bytes(ranges) > filedata.MaxSupplyBlocks*content.BlockBytes {
-		return content.ErrBadMessage
+func (h *Healer) Supply(ctx context.Context, request []byte, w io.Writer) error {
+	ranges, err := decodeRequest(request)
+	if err != nil {
+		return err
 	}
 
 	replayed := h.Owner.Replayed()
 	var head []byte
-	damaged, err := h.Blocks.Supply(ranges, func(blocks *content.Blocks) error {
+	send := func(blocks *content.Blocks) error {
 		// While the log is replayed after a restart, a block that fails its checksum may be right
 		// in a moment. Version 0 differs from the asker's version, so the asker tries again instead
 		// of giving the block up.
@@ -379,7 +390,14 @@ func (h *Healer) Supply(request []byte, w io.Writer) error {
 		}
 		_, err := w.Write(blocks.Data)
 		return err
-	})
+	}
+
+	var damaged []content.Range
+	if isBulk(ranges) {
+		damaged, err = h.Blocks.SupplyBulk(ctx, ranges, send)
+	} else {
+		damaged, err = h.Blocks.Supply(ranges, send)
+	}
 
 	// During the replay, a block can be newer than its checksum without being damaged.
 	if replayed {
@@ -389,14 +407,14 @@ func (h *Healer) Supply(request []byte, w io.Writer) error {
 }
 
 // MaxRequestBytes bounds the size of a request for blocks.
-const MaxRequestBytes = 32 * filedata.MaxSupplyBlocks
+const MaxRequestBytes = 32 * filedata.MaxBulkBlocks
 
 // answerBytes bounds the size of the answer for one range. The extra block is room for the head
 // that precedes the data.
 const answerBytes = (content.MaxRangeBlocks + 1) * content.BlockBytes
 
-// RequestBytes is the memory that each side needs for a request for blocks.
-const RequestBytes = 2 * answerBytes
+// requestBytes is the memory that each side needs for a request for blocks.
+const requestBytes = 2 * answerBytes
 
 var answerBuffers = sync.Pool{New: func() any { return new([answerBytes]byte) }}
 

@@ -5,6 +5,7 @@
 package heal
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"log/slog"
@@ -65,6 +66,7 @@ type Owner interface {
 type Volume interface {
 	Valid() bool
 	Applied() uint64
+	Usage() (used, limit uint64)
 	Holders(ctx context.Context, blocks []content.Range) (map[schema.Ino]string, error)
 }
 
@@ -73,14 +75,14 @@ type Blocks interface {
 	Missing() uint64
 	Patched() bool
 	Unsealed() bool
-	NextMissing(after content.Range) ([]content.Range, error)
+	NextMissing(after content.Range, blocks uint64) ([]content.Range, error)
 	Supply(ranges []content.Range, yield func(b *content.Blocks) error) (damaged []content.Range, err error)
-	Take(b *content.Blocks) (content.Outcome, error)
+	SupplyBulk(ctx context.Context, ranges []content.Range, yield func(*content.Blocks) error) ([]content.Range, error)
+	Take(answers ...*content.Blocks) (content.Outcome, error)
 	Settle(ctx context.Context) error
 	SaveProgress(ctx context.Context) error
 	Verify(r content.Range, from content.Source) (content.Faults, error)
-	Scrub(from []byte) (filedata.ScrubStep, error)
-	ScrubUnsealed(from []byte) (filedata.ScrubStep, error)
+	Scrub(ctx context.Context, from []byte, options filedata.ScrubOptions) (filedata.ScrubStep, error)
 	Folds(after content.Patch) (filedata.Folding, error)
 }
 
@@ -100,6 +102,12 @@ type Config struct {
 	ScrubInterval      time.Duration
 	DefragmentInterval time.Duration
 	OnLost             func(ranges []content.Range)
+	// MayAskInBulk reports whether the other replicas accept requests of filedata.MaxBulkBlocks,
+	// and the disk has room for several.
+	MayAskInBulk func() bool
+	// PaceWrite calls write, which writes up to 1 MiB for a rebuild, when the disk can afford that.
+	// It fails only if ctx ends.
+	PaceWrite func(ctx context.Context, write func()) error
 }
 
 // Healer looks after one replica. It is safe for concurrent use.
@@ -121,6 +129,7 @@ type Healer struct {
 	stateDirty     bool                 // state differs from the file
 	avoidedSources map[uint64]avoidance // the sources that have failed to answer
 	meter          meter
+	scrubSpeed     scrubSpeed
 	// unreportedBlocks counts the blocks that were repaired since the last event, which was at
 	// reportedAt.
 	unreportedBlocks uint64
@@ -141,6 +150,7 @@ func New(cfg Config) *Healer {
 	if cfg.Scheduler == nil {
 		cfg.Scheduler = goRuntime{}
 	}
+	cfg.ScrubInterval = cmp.Or(cfg.ScrubInterval, ScrubInterval)
 
 	h := &Healer{
 		Config:         cfg,
@@ -292,6 +302,11 @@ type Status struct {
 	Scrubbed   time.Time
 	Scrubbing  bool
 	ScrubBytes uint64
+	// ScrubLeft is the time that the pass still needs, or 0 if that is unknown.
+	ScrubLeft time.Duration
+	// ScrubNeeds is 0 unless the scrub is too slow to finish a pass within its interval. It then is
+	// the rate that would do, in bytes per second.
+	ScrubNeeds uint64
 	// Repaired is the number of damaged blocks that have ever been repaired, the last at
 	// RepairedAt.
 	Repaired   uint64
@@ -314,6 +329,7 @@ func (h *Healer) Status() Status {
 		RepairedAt: h.state.RepairedAt,
 		Lost:       h.state.lostFiles(),
 	}
+	status.ScrubLeft, status.ScrubNeeds = h.forecastLocked()
 	if h.Incomplete() {
 		status.Missing = h.Blocks.Missing()
 		status.Fetched = h.meter.totalBytes

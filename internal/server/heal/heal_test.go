@@ -40,6 +40,7 @@ type testReplica struct {
 	leads   bool
 	rebuild uint64
 	asked   uint64 // bytes that other replicas have asked for
+	largest int    // the bytes of the largest answer
 }
 
 func (r *testReplica) Sources() (all []Source) {
@@ -65,10 +66,11 @@ func (r *testReplica) answer(ctx context.Context, request []byte) (io.ReadCloser
 	}
 
 	var out bytes.Buffer
-	err := r.Supply(request, &out)
+	err := r.Supply(ctx, request, &out)
 
 	r.mu.Lock()
 	defer r.mu.Unlock()
+	r.largest = max(r.largest, out.Len())
 	r.asked += uint64(out.Len())
 	return io.NopCloser(&out), err
 }
@@ -226,6 +228,68 @@ func TestScrubKeepsItsPaceAndPlace(t *testing.T) {
 			r.runFor(t, time.Minute)
 			if r.Status().Scrubbed.After(first.Scrubbed) != due {
 				t.Errorf("got %+v; want a pass after that of %v: %t", r.Status(), first.Scrubbed, due)
+			}
+		}
+	})
+}
+
+// slowBlocks takes a second to scrub each MiB.
+type slowBlocks struct{ Blocks }
+
+func (b slowBlocks) Scrub(ctx context.Context, from []byte, options filedata.ScrubOptions) (filedata.ScrubStep, error) {
+	progress := func(bytes uint64) {
+		wait.Pause(ctx, time.Duration(bytes)*time.Second>>20)
+		options.Progress(bytes)
+	}
+	return b.Blocks.Scrub(ctx, from, filedata.ScrubOptions{Progress: progress})
+}
+
+func TestScrubKeepsItsInterval(t *testing.T) {
+	for _, tt := range []struct {
+		name                        string
+		interval, shortest, longest time.Duration
+		tooSlow                     bool
+	}{
+		{"time to spare", time.Minute, 31 * time.Second, 34 * time.Second, false},
+		{"in a hurry", 28 * time.Second, 16 * time.Second, 26 * time.Second, false},
+		{"too slow", 10 * time.Second, 16 * time.Second, 20 * time.Second, true},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				r := adopted(t, 16<<20)
+				r.Blocks = slowBlocks{r.Blocks}
+				r.ScrubInterval = tt.interval
+
+				const probeAt = 10 * time.Second
+				probe := make(chan Status, 1)
+				time.AfterFunc(probeAt, func() { probe <- r.Status() })
+				began := time.Now()
+				must(t, r.scrub(t.Context()))
+
+				took := time.Since(began)
+				if took < tt.shortest || took > tt.longest {
+					t.Errorf("the pass took %v, want %v to %v", took, tt.shortest, tt.longest)
+				}
+				status := <-probe
+				if (probeAt+status.ScrubLeft-took).Abs() > took/4 || (status.ScrubNeeds > 0) != tt.tooSlow {
+					t.Errorf("got %+v, want about %v left and a needed rate: %t", status, took-probeAt, tt.tooSlow)
+				}
+			})
+		})
+	}
+}
+
+// TestRebuildRequestSize expects large requests only if all replicas accept them.
+func TestRebuildRequestSize(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		leader := sealed(t, 20<<20)
+		for _, allowed := range []bool{false, true} {
+			follower := leader.follower(t)
+			follower.MayAskInBulk = func() bool { return allowed }
+			must(t, follower.Healer.rebuild(t.Context()))
+
+			if follower.Incomplete() || (leader.largest > 5<<20) != allowed {
+				t.Errorf("bulk %t: got %+v, and an answer of %d bytes", allowed, follower.Status(), leader.largest)
 			}
 		}
 	})
@@ -409,7 +473,7 @@ func FuzzSupply(f *testing.F) {
 	f.Add(content.AppendRange(nil, content.Range{File: fileIno, End: 2}))
 	f.Fuzz(func(t *testing.T, in []byte) {
 		r := adopted(t, 8192)
-		_ = r.Supply(in, io.Discard)
+		_ = r.Supply(t.Context(), in, io.Discard)
 
 		ask := func(context.Context, []byte) (io.ReadCloser, error) { return io.NopCloser(bytes.NewReader(in)), nil }
 		_ = RemoteFetch(ask)(t.Context(), nil, func(b *content.Blocks) error {

@@ -1,6 +1,7 @@
 package heal
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"sync/atomic"
@@ -8,20 +9,26 @@ import (
 
 	"holdfast/internal/base/memory"
 	"holdfast/internal/volume/content"
+	"holdfast/internal/volume/filedata"
 )
 
 const (
 	// rebuildRequests is the number of concurrent requests, so that the two disks and the network
 	// work at the same time.
 	rebuildRequests = 2
-	// progressInterval bounds the progress that a crash can undo.
-	progressInterval = 2 * time.Second
+	// The progress is saved whenever a pass has run a tenth longer, within these bounds. Each time
+	// costs a hard disk a dozen seeks.
+	minProgressInterval = 2 * time.Second
+	maxProgressInterval = 10 * time.Second
+	// quickRequest is the duration up to which a larger request is in no danger of a timeout.
+	quickRequest = rebuildTimeout / 12
 )
 
 // rebuildPass is what the concurrent requests of one pass have found.
 type rebuildPass struct {
 	unobtainableBytes atomic.Uint64 // the bytes that no replica can supply
 	allReplicasSilent atomic.Bool   // no replica answers, which ends the pass
+	quick             atomic.Bool   // the last request took less than quickRequest
 }
 
 // rebuild makes one pass over the missing blocks, and tells the Owner if the pass has completed the
@@ -65,13 +72,15 @@ func (h *Healer) fetchMissing(ctx context.Context) (unobtainable uint64, err err
 		position content.Range
 		localErr error
 	)
-	savedAt := h.now()
+	began := h.now()
+	savedAt := began
 	pace := pacer{clock: h.Scheduler}
 	requests, running := h.Scheduler.Group(ctx, rebuildRequests)
+	saves, saving := h.Scheduler.Group(ctx, 1 /* limit */)
 
-	for running.Err() == nil && !pass.allReplicasSilent.Load() && h.Owner.HasSpace() {
+	for running.Err() == nil && saving.Err() == nil && !pass.allReplicasSilent.Load() && h.Owner.HasSpace() {
 		var ranges []content.Range
-		ranges, localErr = h.Blocks.NextMissing(position)
+		ranges, localErr = h.Blocks.NextMissing(position, h.requestBlocks(&pass))
 		if len(ranges) == 0 {
 			break // no more are missing, or localErr is set
 		}
@@ -81,33 +90,44 @@ func (h *Healer) fetchMissing(ctx context.Context) (unobtainable uint64, err err
 		_, rate := h.Owner.Rates()
 		pace.wait(running, content.Bytes(ranges), rate)
 
-		// Saving limits what has to be fetched again after a crash.
-		if h.since(savedAt) >= progressInterval {
-			if err := h.Blocks.SaveProgress(ctx); err != nil {
-				localErr = h.stopOnDiskError(err)
-				break
-			}
+		// Saving limits what has to be fetched again after a crash. The requests go on meanwhile,
+		// but only until the next save is due.
+		if h.since(savedAt) >= min(max(h.since(began)/10, minProgressInterval), maxProgressInterval) {
+			saves.Go(func() error { return h.stopOnDiskError(h.Blocks.SaveProgress(ctx)) })
 			savedAt = h.now()
 		}
 	}
 
-	if err := requests.Wait(); err != nil {
+	requestErr := requests.Wait()
+	saveErr := saves.Wait()
+	if err := cmp.Or(requestErr, saveErr, localErr); err != nil {
 		return 0, err
-	}
-	if localErr != nil {
-		return 0, localErr
 	}
 	return pass.unobtainableBytes.Load(), ctx.Err()
 }
 
+// requestBlocks returns the size of the next request. The source sorts each by the order of its
+// disk, so larger ones save seeks.
+func (h *Healer) requestBlocks(pass *rebuildPass) uint64 {
+	rate := h.rebuildRate()
+	tooBursty := rate > 0 && rate < filedata.MaxBulkBlocks*content.BlockBytes
+	if tooBursty || !pass.quick.Load() || h.MayAskInBulk == nil || !h.MayAskInBulk() {
+		return filedata.MaxSupplyBlocks
+	}
+	return filedata.MaxBulkBlocks
+}
+
 // rebuildRanges fetches one batch of missing blocks, and records in pass why any are left.
 func (h *Healer) rebuildRanges(ctx context.Context, pass *rebuildPass, ranges []content.Range) error {
-	release, err := memory.From(ctx).Reserve(ctx, memory.BlockFetch, RequestBytes)
+	release, err := memory.From(ctx).Reserve(ctx, memory.BlockFetch, requestBytes)
 	if err != nil {
 		return err
 	}
 	defer release()
-	written, rest, err := h.fetch(ctx, ranges, rebuildTimeout)
+
+	began := h.now()
+	written, rest, err := h.fetch(ctx, ranges, rebuildTimeout, h.PaceWrite)
+	pass.quick.Store(h.since(began) < quickRequest)
 
 	// Blocks may have been written even if there is an error.
 	h.mu.Lock()

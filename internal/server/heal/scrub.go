@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"holdfast/internal/base/memory"
 	"holdfast/internal/base/pace"
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/content"
@@ -13,9 +14,10 @@ import (
 const (
 	// ScrubInterval is the time from the start of one pass to the start of the next.
 	ScrubInterval = 14 * 24 * time.Hour
-	// seekBytes is the least that a read counts for against the rate, because a disk could have
-	// transferred about as much while it was seeking.
-	seekBytes = 256 << 10
+	// maxStepBytes is the file data that is sorted by its place on the disk. If the rate is
+	// limited, a step lasts at most stepSeconds, since clients change the blocks meanwhile.
+	maxStepBytes = 256 << 20
+	stepSeconds  = 4
 	// saveInterval bounds the progress of a pass that a crash can undo.
 	saveInterval = 30 * time.Second
 	// sealRetry is the delay after a search for unsealed blocks that could not seal any.
@@ -32,24 +34,45 @@ type Findings struct {
 	sealed, unsealed bool
 }
 
-// pass verifies and repairs the replica from a position to the end. step verifies the blocks at one
-// position, and returns the next position, or nil after the last. rate returns the current limit in
-// bytes per second, or 0 for none. progress is called after each step with the next position, the
-// findings so far and the bytes that the step has read. It ends the pass by returning false.
-func (h *Healer) pass(
-	ctx context.Context,
-	step func([]byte) (filedata.ScrubStep, error),
-	position []byte,
-	rate func() uint64,
-	progress func(next []byte, findings *Findings, bytes uint64) bool,
-) (findings Findings, err error) {
+// passOptions describes a pass over the replica.
+type passOptions struct {
+	position     []byte // where to start; nil is the beginning
+	unsealedOnly bool
+	// rate returns the current limit in bytes per second, or 0 for none.
+	rate func() uint64
+	// read is called after every few reads with their bytes. It reports whether the pass has time
+	// to spare.
+	read func(bytes uint64) (leisurely bool)
+	// stepped is called after each step with its bytes and the next position, which is nil after
+	// the last. It ends the pass by returning false.
+	stepped func(next []byte, bytes uint64) bool
+}
+
+// pass verifies and repairs the replica from a position to the end.
+func (h *Healer) pass(ctx context.Context, options passOptions) (findings Findings, err error) {
 	limiter := pacer{clock: h.Scheduler}
+	var resumed time.Time
+	step := filedata.ScrubOptions{UnsealedOnly: options.unsealedOnly}
+	step.Progress = func(bytes uint64) {
+		// Scattered files can keep a disk busy at any rate, and pace.Disk knows nothing of other
+		// programs. So the disk is left alone for half of the time.
+		if leisurely := options.read(bytes); leisurely {
+			h.Scheduler.Pause(ctx, h.since(resumed))
+		}
+		limiter.wait(ctx, bytes, options.rate())
+		resumed = h.now()
+	}
+
+	position := options.position
 	for {
 		pace.TurnstileFrom(ctx).Yield(ctx)
 
-		began := h.now()
-		result, err := step(position)
-		took := h.since(began)
+		step.Bytes = uint64(memory.From(ctx).Scale(maxStepBytes))
+		if limit := options.rate(); limit > 0 {
+			step.Bytes = min(step.Bytes/stepSeconds, limit) * stepSeconds
+		}
+		resumed = h.now()
+		result, err := h.Blocks.Scrub(ctx, position, step)
 		if err != nil {
 			return findings, err
 		}
@@ -70,32 +93,27 @@ func (h *Healer) pass(
 		findings.Bytes += result.Bytes
 		findings.Repaired += repaired
 		findings.Lost += lost
-		if result.Reads > 0 {
+		if result.Ranges > 0 {
 			// This matters only to seal, whose steps read nothing but blocks without checksums.
 			findings.unsealed = true
 		}
 
 		// Seals are the checksums of blocks that had none. They reach all replicas through the log.
 		// If the proposal fails, a later search finds the blocks again.
-		if result.Seals != nil && h.Owner.IsServing() {
-			if err := h.Owner.Propose(volume.EntrySeal, result.Seals); err == nil {
-				findings.sealed = true
+		for _, seals := range result.Seals {
+			if !h.Owner.IsServing() {
+				break
 			}
+			if err := h.Owner.Propose(volume.EntrySeal, seals); err != nil {
+				break
+			}
+			findings.sealed = true
 		}
 
 		position = result.Next
-		proceed := progress(position, &findings, result.Bytes)
+		proceed := options.stepped(position, result.Bytes)
 		if !proceed || position == nil {
 			return findings, nil
-		}
-
-		if limit := rate(); limit > 0 {
-			// Pausing for as long as the step took leaves a busy disk to the clients at least half
-			// of the time.
-			h.Scheduler.Pause(ctx, took)
-
-			// A small read counts as seekBytes, because its seek keeps the disk busy for as long.
-			limiter.wait(ctx, max(result.Bytes, result.Reads*seekBytes), limit)
 		}
 	}
 }
@@ -152,7 +170,7 @@ func (h *Healer) scrubFrom(ctx context.Context, position []byte, now time.Time) 
 	}
 
 	savedAt := now
-	recordProgress := func(next []byte, _ *Findings, bytes uint64) bool {
+	recordProgress := func(next []byte, bytes uint64) bool {
 		h.mu.Lock()
 		defer h.mu.Unlock()
 
@@ -167,6 +185,8 @@ func (h *Healer) scrubFrom(ctx context.Context, position []byte, now time.Time) 
 		finished := next == nil
 		if finished {
 			h.state.Scrubbed = h.now()
+			used, _ := h.Volume.Usage()
+			h.state.UnreadBytes = used - min(used, h.state.ScrubBytes)
 		}
 		if finished || h.since(savedAt) > saveInterval {
 			h.stateDirty = true
@@ -174,7 +194,14 @@ func (h *Healer) scrubFrom(ctx context.Context, position []byte, now time.Time) 
 		}
 		return h.scrubRate() > 0 // a rate of 0 turns the scrub off
 	}
-	_, err := h.pass(ctx, h.Blocks.Scrub, position, h.scrubRate, recordProgress)
+
+	defer h.forgetScrubSpeed()
+	_, err := h.pass(ctx, passOptions{
+		position: position,
+		rate:     h.scrubRate,
+		read:     h.noteScrubbed,
+		stepped:  recordProgress,
+	})
 	return err
 }
 
@@ -184,11 +211,16 @@ const leaderWait = 10 * time.Second
 // seal computes and proposes the checksums of the adopted blocks that still have none.
 func (h *Healer) seal(ctx context.Context) error {
 	finished := false
-	proceed := func(next []byte, _ *Findings, _ uint64) bool {
+	proceed := func(next []byte, _ uint64) bool {
 		finished = next == nil
 		return h.Owner.IsServing() && h.scrubRate() > 0
 	}
-	findings, err := h.pass(ctx, h.Blocks.ScrubUnsealed, nil /* position */, h.scrubRate, proceed)
+	findings, err := h.pass(ctx, passOptions{
+		unsealedOnly: true,
+		rate:         h.scrubRate,
+		read:         func(uint64) bool { return true },
+		stepped:      proceed,
+	})
 	if err != nil || !finished {
 		return err
 	}
@@ -209,14 +241,17 @@ func (h *Healer) seal(ctx context.Context) error {
 }
 
 // Check verifies and repairs the whole replica now, as fast as a rebuild may. progress is called
-// with the findings so far. The check counts as a pass of the scrub.
-func (h *Healer) Check(ctx context.Context, progress func(findings Findings)) (Findings, error) {
+// with the bytes just read. The check counts as a pass of the scrub.
+func (h *Healer) Check(ctx context.Context, progress func(bytes uint64)) (Findings, error) {
 	began := h.now()
-	report := func(_ []byte, soFar *Findings, _ uint64) bool {
-		progress(*soFar)
-		return true
-	}
-	findings, err := h.pass(ctx, h.Blocks.Scrub, nil /* position */, h.rebuildRate, report)
+	findings, err := h.pass(ctx, passOptions{
+		rate: h.rebuildRate,
+		read: func(bytes uint64) bool {
+			progress(bytes)
+			return false
+		},
+		stepped: func([]byte, uint64) bool { return true },
+	})
 	if err != nil {
 		return findings, err
 	}

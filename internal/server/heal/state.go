@@ -23,6 +23,9 @@ type state struct {
 	Began      time.Time `json:"began,omitzero"`
 	ScrubBytes uint64    `json:"scrub_bytes,omitempty"`
 	Scrubbed   time.Time `json:"scrubbed,omitzero"`
+	// UnreadBytes is the part of the volume's usage that the last pass did not have to read, such
+	// as allocated ranges.
+	UnreadBytes uint64 `json:"unread_bytes,omitempty"`
 
 	Repaired   uint64    `json:"repaired_blocks,omitempty"`
 	RepairedAt time.Time `json:"repaired_at,omitzero"`
@@ -51,8 +54,7 @@ const (
 func (h *Healer) scrubDueLocked(now time.Time) bool {
 	// Began is in the future if the clock has been set back.
 	sinceBegan := now.Sub(h.state.Began).Abs()
-	interval := cmp.Or(h.ScrubInterval, ScrubInterval)
-	return h.state.Position != nil || sinceBegan >= interval
+	return h.state.Position != nil || sinceBegan >= h.ScrubInterval
 }
 
 // LostFile is a file with blocks that no replica could supply.
@@ -288,7 +290,7 @@ func (h *Healer) retryLost(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		written, rest, err := h.fetch(ctx, faulty, readTimeout)
+		written, rest, err := h.fetch(ctx, faulty, readTimeout, nil /* paceWrite */)
 		if err != nil {
 			return err
 		}

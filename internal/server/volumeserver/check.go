@@ -65,13 +65,13 @@ func (d *digests) begin(index uint64) {
 	}
 }
 
-// advance records how many bytes the check of the mark at index has verified so far. It does
-// nothing if a newer check has started.
+// advance adds to the bytes that the check of the mark at index has read. It does nothing
+// if a newer check has started.
 func (d *digests) advance(index, bytes uint64) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if index == d.last.DigestIndex {
-		d.last.Checked = bytes
+		d.last.Checked += bytes
 	}
 }
 
@@ -98,7 +98,7 @@ func (d *digests) end(index uint64, sum volume.Digest, found heal.Findings, err 
 		d.last = peerreport.Report{
 			DigestIndex: index,
 			Digest:      sum,
-			Checked:     found.Bytes,
+			Checked:     max(d.last.Checked, found.Bytes),
 			Repaired:    found.Repaired * content.BlockBytes,
 			Lost:        found.Lost * content.BlockBytes,
 		}
@@ -139,9 +139,16 @@ type checker struct {
 	// escapeDamage handles damage that a check has found (mover.escapeDamage).
 	escapeDamage func(err error) bool
 
-	progressText atomic.Pointer[string] // progress of a comparison
-	callers      atomic.Int32           // calls of check in progress
-	cancel       context.CancelFunc     // ends this replica's part of the last check; used by the apply worker
+	shown         atomic.Pointer[checkStatus] // progress of a comparison
+	digestedBytes atomic.Uint64               // the metadata that this replica's last check has read
+	callers       atomic.Int32                // calls of check in progress
+	cancel        context.CancelFunc          // ends this replica's part of the last check; used by the apply worker
+}
+
+// checkStatus is the progress of a comparison.
+type checkStatus struct {
+	text        string
+	secondsLeft float64 // 0 if unknown
 }
 
 // handleMark handles the mark at index, the entry that was just applied. It is called by the apply
@@ -168,6 +175,14 @@ func (ch *checker) handleMark(index uint64, entry []byte) {
 		return
 	}
 
+	// The digest of a large volume takes many minutes, which must not look like a stall.
+	progress := func(bytes uint64) { ch.digests.advance(index, bytes) }
+	ch.digestedBytes.Store(0)
+	image.OnDigest = func(bytes int) {
+		ch.digestedBytes.Add(uint64(bytes))
+		progress(uint64(bytes))
+	}
+
 	ctx, cancel := context.WithCancel(ch.ctx)
 	ch.cancel = cancel
 	began := time.Now()
@@ -186,7 +201,6 @@ func (ch *checker) handleMark(index uint64, entry []byte) {
 
 		var found heal.Findings
 		if err == nil {
-			progress := func(f heal.Findings) { ch.digests.advance(index, f.Bytes) }
 			err = quarantine.Run(ctx, job, func() (err error) {
 				found, err = ch.healer.Check(ctx, progress)
 				return err
@@ -214,7 +228,7 @@ func (ch *checker) check(ctx context.Context) (api.CheckResult, error) {
 			return
 		}
 
-		ch.progressText.Store(nil)
+		ch.shown.Store(nil)
 		if ctx.Err() != nil {
 			// If this fails, the replicas finish a scrub that has no reader.
 			_ = ch.gate.Command(volume.EntryMark, netip.AddrPort{}, []byte(markCancel))
@@ -241,6 +255,7 @@ func (ch *checker) await(ctx context.Context, floor uint64) (api.CheckResult, er
 	var skipped silentMembers
 	progress := checkProgress{}
 	term := ch.replica.Status().Term
+	began := time.Now()
 
 	for {
 		news := ch.replica.News().Next()
@@ -270,7 +285,7 @@ func (ch *checker) await(ctx context.Context, floor uint64) (api.CheckResult, er
 				ch.name)
 		}
 
-		ch.showProgress(own, raft.Peers)
+		ch.showProgress(own, raft.Peers, time.Since(began))
 		if err := wait.For(ctx, news); err != nil {
 			return none, fmt.Errorf("volume %s: check: %w", ch.name, context.Cause(ctx))
 		}
@@ -278,7 +293,7 @@ func (ch *checker) await(ctx context.Context, floor uint64) (api.CheckResult, er
 }
 
 // showProgress puts the progress of the slowest replica in the status.
-func (ch *checker) showProgress(own peerreport.Report, peers []core.PeerStatus) {
+func (ch *checker) showProgress(own peerreport.Report, peers []core.PeerStatus, elapsed time.Duration) {
 	least := own.Checked
 	for _, peer := range peers {
 		report, ok := peerreport.Decode(peer.Report)
@@ -289,9 +304,15 @@ func (ch *checker) showProgress(own peerreport.Report, peers []core.PeerStatus) 
 	}
 
 	used, _ := ch.volume.Usage()
-	text := fmt.Sprintf("its copies are being verified, %s of about %s",
-		humanize.IBytes(least), humanize.IBytes(max(used, least)))
-	ch.progressText.Store(&text)
+	total := max(used+ch.digestedBytes.Load(), least)
+
+	var status checkStatus
+	status.text = fmt.Sprintf("its copies are being verified, %s of about %s",
+		humanize.IBytes(least), humanize.IBytes(total))
+	if least > 0 && elapsed >= checkSilence {
+		status.secondsLeft = elapsed.Seconds() * float64(total-least) / float64(least)
+	}
+	ch.shown.Store(&status)
 }
 
 // silentMembers tracks the members that have applied a check's mark but not reported a digest, with

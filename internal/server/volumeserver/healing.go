@@ -10,12 +10,15 @@ import (
 	"sync"
 
 	"holdfast/client/api"
+	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/base/memory"
+	"holdfast/internal/base/pace"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/nfs/gateway"
 	"holdfast/internal/raft/core"
 	"holdfast/internal/raft/durable"
 	"holdfast/internal/server/heal"
+	"holdfast/internal/storage/store/diskstore"
 	"holdfast/internal/storage/wal"
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/content"
@@ -29,6 +32,7 @@ type healOwner struct {
 	environment
 	volume    *volume.Volume
 	wal       *wal.Log
+	store     *diskstore.Disk
 	replica   *Member
 	gate      *gateway.Gateway
 	reporter  *reporter
@@ -154,6 +158,33 @@ func (o *healOwner) NewDefragmenter(since uint64, from volume.DefragmentPosition
 	return o.volume.NewDefragmenter(since, from)
 }
 
+// mayAskInBulk implements heal.Config.MayAskInBulk. intake.mayFetch leaves a margin only for small
+// requests.
+func (o *healOwner) mayAskInBulk() bool {
+	const ampleBytes, ampleInodes = 256 << 20, 64 << 10
+
+	disk := o.intake.disk
+	have, err := disk.Usage()
+	ample := err == nil && have.Free > disk.MinFree()+ampleBytes && have.Inodes.Enough(ampleInodes)
+	return ample && o.host.State().Version >= clusterversion.BulkRequests
+}
+
+// paceWrite implements heal.Config.PaceWrite. Waiting for each write costs throughput, so it takes
+// turns only while clients need the disk.
+func (o *healOwner) paceWrite(ctx context.Context, write func()) error {
+	o.store.AwaitWriteback(ctx)
+
+	disk := &o.intake.disk.Pace
+	if !disk.Contended() {
+		write()
+		return nil
+	}
+	return disk.Do(ctx, func(*pace.Turn) {
+		write()
+		o.store.WriteBackNow(ctx)
+	})
+}
+
 // Changed tells the leader and the node's watchers that a rebuild has ended.
 func (o *healOwner) Changed() {
 	o.reporter.send()
@@ -173,12 +204,14 @@ func (s *Server) Supply(ctx context.Context, request io.Reader, w io.Writer) err
 		return err
 	}
 
-	release, err := memory.From(s.ctx).Reserve(ctx, memory.BlockSupply, heal.RequestBytes)
+	ctx = memory.With(ctx, memory.From(s.ctx))
+	ctx = pace.WithTurnstile(ctx, pace.TurnstileFrom(s.ctx))
+	release, err := heal.ReserveSupply(ctx, encoded)
 	if err != nil {
 		return err
 	}
 	defer release()
-	return s.whileOpen(ctx, w, func(_ context.Context, w io.Writer) error { return s.healer.Supply(encoded, w) })
+	return s.whileOpen(ctx, w, func(ctx context.Context, w io.Writer) error { return s.healer.Supply(ctx, encoded, w) })
 }
 
 // describeData adds the state of this replica's file data to the volume's status.
@@ -193,6 +226,9 @@ func (s *Server) describeData(status *api.VolumeStatus) {
 	}
 	if healing.Scrubbing {
 		scrub.ReadBytes = healing.ScrubBytes
+		scrub.Remaining = healing.ScrubLeft.Seconds()
+		scrub.NeededRate = healing.ScrubNeeds
+		scrub.RateLimit = uint64(s.spec.Load().ScrubRate)
 	}
 
 	status.Scrubs = []api.ScrubStatus{scrub}

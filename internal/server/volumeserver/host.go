@@ -26,6 +26,7 @@ import (
 	"context"
 	"log/slog"
 	"net/netip"
+	"time"
 
 	"holdfast/internal/admin/activity"
 	"holdfast/internal/admin/metrics"
@@ -101,6 +102,8 @@ type Config struct {
 	Volumes int
 	// CheckpointBytes, RetainBytes and RetainMaxBytes are passed to replica.Config.
 	CheckpointBytes, RetainBytes, RetainMaxBytes int64
+	// ScrubInterval is passed to heal.Config.
+	ScrubInterval time.Duration
 	// Wrap, if not nil, wraps the store.
 	Wrap func(store.Store) store.Store
 	// PreviousErr is the error from the previous attempt to open the volume.

@@ -274,6 +274,7 @@ func (s *Server) connectStorage(cfg *Config) {
 		reporter:        s.reporter,
 		intake:          s.intake,
 		isServing:       s.IsServing,
+		store:           s.files.disk,
 		lastIndexAtOpen: s.wal.LastIndex(),
 	}
 	s.healer = heal.New(heal.Config{
@@ -283,6 +284,10 @@ func (s *Server) connectStorage(cfg *Config) {
 		FS:     vfs.OS(),
 		File:   filepath.Join(cfg.Dir, healFile),
 		Log:    s.log,
+
+		ScrubInterval: cfg.ScrubInterval,
+		MayAskInBulk:  owner.mayAskInBulk,
+		PaceWrite:     owner.paceWrite,
 	})
 
 	*s.reporter = reporter{

@@ -147,8 +147,9 @@ func (s *Server) describeWaits(status *api.VolumeStatus) {
 			status.Check = *text
 		}
 	}
-	if text := s.checker.progressText.Load(); text != nil {
-		status.Check = *text
+	if check := s.checker.shown.Load(); check != nil {
+		status.Check = check.text
+		status.CheckRemaining = check.secondsLeft
 	}
 
 	if stall := s.requests.stalls.current.Load(); stall != nil {

@@ -79,6 +79,7 @@ func (t *Twin) copy(ctx context.Context, from *volume.Volume) (bytes int64, err 
 	}
 
 	err = t.volume.Blocks.Fill(ctx, from.Blocks, func(n uint64) error {
+		t.store.AwaitWriteback(ctx)
 		bytes += int64(n)
 		return t.guard.Admit(int(n))
 	})

@@ -60,6 +60,8 @@ type Outcome struct {
 // Ops for each that matches. The blocks remain missing, if they were, until ClearMissing is called.
 func (t *Txn) Take(answer *Blocks) (outcome Outcome) {
 	plan := t.Plan(answer.Range)
+	defer plan.Release()
+
 	for _, where := range plan.places {
 		for block := where.first; block < where.end; block++ {
 			i := block - plan.First

@@ -8,6 +8,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"holdfast/internal/base/memory"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/storage/store"
 	"holdfast/internal/volume/content"
@@ -34,8 +35,12 @@ type Blocks struct {
 // NewBlocks returns the Blocks of a volume, of which there must be only one.
 func NewBlocks(base *txn.Base) *Blocks { return &Blocks{base: base} }
 
-// MaxSupplyBlocks is the number of blocks that one call of Supply may be asked for.
+// MaxSupplyBlocks is the number of blocks that a replica of any release may be asked for at once.
 const MaxSupplyBlocks = 4 * content.MaxRangeBlocks
+
+// MaxBulkBlocks is the same from clusterversion.BulkRequests on. A hard disk takes about fourteen
+// times as long to read them as to seek.
+const MaxBulkBlocks = 4 * MaxSupplyBlocks
 
 // Missing returns the number of bytes of file data that this replica has not received since it
 // installed an Image. It never waits for the disk.
@@ -50,14 +55,17 @@ func (bl *Blocks) Missing() uint64 {
 	return blocks * content.BlockBytes
 }
 
-// NextMissing returns the missing ranges that follow the given one, as many as Supply accepts. The
+// NextMissing returns the missing ranges that follow the given one, up to a number of blocks. The
 // zero Range starts at the beginning.
-func (bl *Blocks) NextMissing(after content.Range) (found []content.Range, err error) {
-	err = bl.ViewBlocks(func(records *content.Txn) { found = records.NextMissing(after, MaxSupplyBlocks) })
+func (bl *Blocks) NextMissing(after content.Range, blocks uint64) (found []content.Range, err error) {
+	err = bl.ViewBlocks(func(records *content.Txn) { found = records.NextMissing(after, blocks) })
 	if err != nil {
 		err = fmt.Errorf("volume %s: list missing blocks: %w", bl.base.Name, err)
 		return nil, bl.base.ReportDamage(err, false /* stops */)
 	}
+
+	// Take would otherwise wait for the disk while it holds off Apply.
+	content.Preload(bl.base.Store, found)
 	return found, nil
 }
 
@@ -85,6 +93,37 @@ func (bl *Blocks) Supply(
 	return damaged, nil
 }
 
+// BulkBytes returns the size of the buffer that SupplyBulk uses on a node.
+func BulkBytes(plan *memory.Plan) int {
+	const most = MaxBulkBlocks * content.BlockBytes
+	return min(max(plan.Scale(3*most), len(RangeBuffer{})), most)
+}
+
+var bulkBuffers = sync.Pool{New: func() any { return new([]byte) }}
+
+// SupplyBulk is like Supply for blocks that no client is waiting for. It reads them in the order of
+// the disk, and yields to clients.
+func (bl *Blocks) SupplyBulk(
+	ctx context.Context, ranges []content.Range, yield func(answer *content.Blocks) error,
+) (damaged []content.Range, err error) {
+	size := min(BulkBytes(memory.From(ctx)), int(content.Bytes(ranges)))
+	buf := bulkBuffers.Get().(*[]byte)
+	defer bulkBuffers.Put(buf)
+	if len(*buf) < size {
+		*buf = make([]byte, size)
+	}
+
+	err = bl.ReadRanges(ctx, ranges, (*buf)[:size],
+		func(plan *content.Plan, data []byte, faults *content.Faults) error {
+			damaged = append(damaged, faults.Damaged...)
+			return yield(new(plan.Answer(data, faults)))
+		})
+	if err != nil {
+		return damaged, fmt.Errorf("volume %s: supply blocks: %w", bl.base.Name, err)
+	}
+	return damaged, nil
+}
+
 // RangeBuffer holds the longest range. The runtime aligns objects of this size to pages, as direct
 // I/O requires.
 type RangeBuffer [content.MaxRangeBlocks * content.BlockBytes]byte
@@ -94,25 +133,32 @@ var RangeBuffers = sync.Pool{New: func() any { return new(RangeBuffer) }}
 
 // Take writes those blocks from another replica that match this replica's records. Blocks that
 // were missing remain so until Settle is called.
-func (bl *Blocks) Take(answer *content.Blocks) (outcome content.Outcome, err error) {
+func (bl *Blocks) Take(answers ...*content.Blocks) (outcome content.Outcome, err error) {
+	// Apply need not wait for most of the backlog.
+	var applied uint64
+	bl.base.View(func() { applied = bl.base.State.Applied })
+	if err := bl.base.WriteBacklog(applied); err != nil {
+		return outcome, err
+	}
+
 	// No entry may change the blocks between the comparison and the write.
 	bl.base.BetweenEntries(func() {
 		err = bl.base.WriteBacklog(txn.AllEntries)
 		if err == nil {
-			outcome, err = bl.take(answer)
+			outcome, err = bl.take(answers)
 		}
 	})
 	return outcome, err
 }
 
 // take implements Take, within base.BetweenEntries.
-func (bl *Blocks) take(answer *content.Blocks) (content.Outcome, error) {
+func (bl *Blocks) take(answers []*content.Blocks) (content.Outcome, error) {
 	if bl.base.Failed.Load() {
 		// An entry is half applied, so the records may not describe the objects.
 		return content.Outcome{}, fmt.Errorf("volume %s: write received blocks: %w", bl.base.Name, txn.ErrInvalid)
 	}
 
-	outcome, err := bl.writeMatching(answer)
+	outcome, err := bl.writeMatching(answers)
 	if err != nil {
 		err = fmt.Errorf("volume %s: write received blocks: %w", bl.base.Name, err)
 		return content.Outcome{}, bl.base.ReportDamage(err, false /* stops */)
@@ -125,12 +171,17 @@ func (bl *Blocks) take(answer *content.Blocks) (content.Outcome, error) {
 	return outcome, nil
 }
 
-// writeMatching writes the blocks of answer whose versions and checksums match this replica's.
-func (bl *Blocks) writeMatching(answer *content.Blocks) (outcome content.Outcome, err error) {
+// writeMatching writes the blocks of answers whose versions and checksums match this replica's.
+func (bl *Blocks) writeMatching(answers []*content.Blocks) (outcome content.Outcome, err error) {
 	var ops []content.Op
 	missingBefore := bl.base.Missing.Load()
 	err = bl.changeLocal(func(records *content.Txn) {
-		outcome = records.Take(answer)
+		for _, answer := range answers {
+			one := records.Take(answer)
+			outcome.Written = append(outcome.Written, one.Written...)
+			outcome.Lacking = append(outcome.Lacking, one.Lacking...)
+			outcome.Other = append(outcome.Other, one.Other...)
+		}
 		ops = records.Ops
 		if bl.base.Unsealed.Load() {
 			records.NoteLost(bl.base.Store, 0 /* from */)
@@ -242,9 +293,12 @@ func (bl *Blocks) Fill(ctx context.Context, from *Blocks, step func(bytes uint64
 		return err
 	}
 
+	// Settling now and then bounds the list of received ranges.
+	const batchesPerSettle = 64
+
 	var last content.Range
-	for {
-		ranges, err := bl.NextMissing(last)
+	for batch := 1; ; batch++ {
+		ranges, err := bl.NextMissing(last, MaxBulkBlocks)
 		if err != nil || len(ranges) == 0 {
 			settleErr := bl.Settle(ctx)
 			return errors.Join(err, settleErr)
@@ -260,8 +314,13 @@ func (bl *Blocks) Fill(ctx context.Context, from *Blocks, step func(bytes uint64
 			return stepErr
 		}
 
-		if _, err := from.Supply(ranges, take); err != nil {
+		if _, err := from.SupplyBulk(ctx, ranges, take); err != nil {
 			return err
+		}
+		if batch%batchesPerSettle == 0 {
+			if err := bl.Settle(ctx); err != nil {
+				return err
+			}
 		}
 	}
 }

@@ -65,9 +65,13 @@ function Space({ volume: v }) {
     ["Storage", v.group && html`failover group <${Link} kind="groups" name=${v.group} />`],
     ["Placement", v.placement],
     ["Failover", v.timing_lengthened && `would begin only after ${duration(v.election_timeout_ns)}, because nodes were recently slow`],
-    ["Comparison", v.check],
+    ["Comparison", v.check && v.check + timeLeft(v.check_remaining_seconds)],
   ];
   return html`<${Section} title="Space and addresses"><${Facts} facts=${facts} /><//>`;
+}
+
+function timeLeft(seconds) {
+  return seconds ? `, ${duration(seconds * 1e9)} left` : "";
 }
 
 function progressOf(r) {
@@ -79,7 +83,7 @@ function progressOf(r) {
 
 function scrubOf(v, s) {
   if (!s) return "";
-  const parts = [s.running && `${bytes(s.read_bytes)} verified so far`, s.finished ? `last finished ${time(s.finished)}` : "none finished yet", s.repaired_bytes && `${bytes(s.repaired_bytes)} repaired`];
+  const parts = [s.running && `${bytes(s.read_bytes)} verified so far${timeLeft(s.remaining_seconds)}`, s.finished ? `last finished ${time(s.finished)}` : "none finished yet", s.repaired_bytes && `${bytes(s.repaired_bytes)} repaired`];
   return html`${parts.filter(Boolean).join("; ")}${s.running && html`<${Bar} fraction=${s.read_bytes / v.used_bytes} />`}`;
 }
 

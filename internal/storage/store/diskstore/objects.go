@@ -43,6 +43,7 @@ type objects struct {
 	// the object that ShareObject has last found to be a link to its file, or noObject
 	lastLinkedID uint64
 	dirtyFiles   map[fileKey]struct{} // written since they were last synced
+	lastStream   fileRange            // the last write that went to the disk at once
 	dirtyDirs    map[string]struct{}
 	syncErr      error // first sync error; the state of the page cache is unknown after it
 }

@@ -55,6 +55,10 @@ func (o *objects) write(f *file, data []byte, off int64) error {
 		return err
 	}
 
+	o.mu.Lock()
+	o.lastStream = fileRange{key: f.key, off: off, end: off + int64(len(data))}
+	o.mu.Unlock()
+
 	// Both calls are advisory and do not wait for the disk. Disk errors are reported by the
 	// checkpoint's fdatasync.
 	_ = unix.SyncFileRange(fd, off, int64(len(data)), unix.SYNC_FILE_RANGE_WRITE)

@@ -77,6 +77,7 @@ type writeback struct {
 	// draining is set during drain, and syncing from then until endSync.
 	draining, syncing bool
 	running, closed   bool
+	stepWanted        bool // see WriteBackNow
 }
 
 // dirtyRegion identifies dirtyRegionBytes of a host file.
@@ -163,7 +164,7 @@ func (w *writeback) dueLocked() bool {
 	switch {
 	case w.closed || len(w.dirty) == 0:
 		return false
-	case w.draining || w.overLimitLocked():
+	case w.draining || w.stepWanted || w.overLimitLocked():
 		return true
 	case w.lazy:
 		return w.pages > w.maxPages/4 || w.exceedsLocked(maxDirtyRuns/2)
@@ -179,6 +180,7 @@ func (w *writeback) run() {
 
 	for w.dueLocked() {
 		ranges, runs := w.takeStepLocked()
+		w.stepWanted = false
 		w.mu.Unlock()
 		began := time.Now()
 		w.write(ranges)
@@ -327,6 +329,28 @@ func (o *objects) WritebackIsBehind() bool { return o.writeback.holds.Load() }
 // AwaitWriteback waits briefly if the writes to objects are too far ahead of the disk. A writer
 // that calls it after each write goes at the disk's pace, which bounds the time of SyncObjects.
 func (o *objects) AwaitWriteback(ctx context.Context) { o.writeback.await(ctx) }
+
+// WriteBackNow starts a step of writeback even if none is due, and waits for one or until ctx ends.
+// A background job thus uses the disk during its own turn, and not in a long burst later.
+func (o *objects) WriteBackNow(ctx context.Context) {
+	o.mu.Lock()
+	stream := o.lastStream
+	o.lastStream = fileRange{}
+	o.mu.Unlock()
+
+	// The step then also waits for that write, and records its error for the next sync.
+	w := &o.writeback
+	if stream.end > 0 {
+		w.add(stream.key, stream.off, int(stream.end-stream.off))
+	}
+
+	w.mu.Lock()
+	w.stepWanted = len(w.dirty) > 0
+	w.updateLocked()
+	w.mu.Unlock()
+
+	_ = w.awaitStep(ctx) // the callers check ctx
+}
 
 // writeRanges does one step of writeback. It starts all writes first, so that the disk can merge
 // and sort them.
