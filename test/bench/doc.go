@@ -16,6 +16,8 @@
 // Failover of how long a client waits when a node is lost, Aging of workloads that never rest,
 // Scaling of more volumes and nodes, Neighbor of rate limits, and Overload of nodes that are short
 // of CPU time, memory or disk speed. Package size measures volumes of many files.
+//
+// Scans measures the jobs that read a whole volume of small files, on hard disks.
 package bench
 
 import (

@@ -404,6 +404,11 @@ func startWithVolume(ctx context.Context, cluster *demo.Cluster) error {
 	if err != nil {
 		return err
 	}
+	return formWithVolume(ctx, cluster)
+}
+
+// formWithVolume is like startWithVolume for nodes that are configured.
+func formWithVolume(ctx context.Context, cluster *demo.Cluster) error {
 	if err := cluster.FormNodes(ctx, func(string, ...any) {}); err != nil {
 		return err
 	}
@@ -412,6 +417,6 @@ func startWithVolume(ctx context.Context, cluster *demo.Cluster) error {
 	if err := cluster.Holdfast(ctx, cluster.Nodes[0], create...); err != nil {
 		return err
 	}
-	_, err = cluster.AwaitInSync(ctx, 30*time.Second)
+	_, err := cluster.AwaitInSync(ctx, 30*time.Second)
 	return err
 }

@@ -88,6 +88,8 @@ func run(ctx context.Context) error {
 		"instead, measure large files, scrubs and rebuilds on this `file system`: ext4 or xfs")
 	flag.Int64Var(&storage.Bytes, "storage-bytes", 1<<30, "size of the file for -storage")
 	flag.IntVar(&storage.Overwrites, "overwrites", 1_000_000, "number of random writes for -storage")
+	scans := flag.Int("scans", 0,
+		"instead, measure a check, a backup and a rebuild of this many small `files` on hard disks")
 	failover := flag.Bool("failover", false, "instead, measure how long a client waits when a node is lost")
 	aging := flag.Int("aging", 0,
 		"instead, measure the CPU time of workloads that run for this many `minutes` without a pause")
@@ -100,8 +102,9 @@ func run(ctx context.Context) error {
 		"`list` of situations for -overload")
 	rest := flag.Duration("rest", 2*time.Minute,
 		"time after a situation of -overload until the leader is killed; 0 omits that")
-	keep := flag.String("keep", "", "`directory` in which -overload leaves logs, status and the rates of each second,\n"+
-		"and -size its logs and results; it does not measure a volume again whose result is there")
+	keep := flag.String("keep", "",
+		"`directory` in which -overload leaves logs, status and the rates of each second,\n"+
+			"and -size its logs and results; it does not measure a volume again whose result is there")
 
 	bySize := flag.Bool("size", false, "instead, measure how the costs of a volume grow with its number of files")
 	millions := flag.String("millions", "0.2,2,20", "`list` of the numbers of files for -size, in millions")
@@ -115,6 +118,9 @@ func run(ctx context.Context) error {
 	storage.Against = options.Against
 	if storage.FileSystem != "" {
 		return bench.Storage(ctx, storage, os.Stdout)
+	}
+	if *scans > 0 {
+		return bench.Scans(ctx, options, *scans, os.Stdout)
 	}
 	if *fullQueue {
 		return bench.Queue(ctx, options, os.Stdout)
