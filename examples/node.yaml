@@ -2,6 +2,8 @@
 data: /var/lib/holdfast            # the data directory; preferably on a dedicated disk
 # More disks, by name. A volume chooses one with `disk`.
 # disks: {fast: /srv/nvme, bulk: /srv/hdd}
+# An SSD for the logs and metadata of a hard disk. The name data means the data directory.
+# fast: {bulk: /srv/nvme}
 # Directories on storage that encrypts without dm-crypt, such as an encrypted cloud disk.
 # encrypted: [/var/lib/holdfast]
 listen: ":7420"                    # for other nodes and remote holdfast commands

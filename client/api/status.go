@@ -2,6 +2,7 @@ package api
 
 import (
 	"encoding/json"
+	"fmt"
 	"slices"
 	"strings"
 	"time"
@@ -200,6 +201,30 @@ type DiskStatus struct {
 	Failed bool `json:"failed,omitempty"`
 	// Fast is the disk's fast part, if one is configured.
 	Fast *FastStatus `json:"fast,omitempty"`
+	// Moves lists the copies on this disk that have yet to get, change or lose their fast part.
+	Moves []FastMove `json:"moves,omitempty"`
+}
+
+// FastMove describes the move of a copy's log and metadata to another directory of its node.
+type FastMove struct {
+	Volume     string `json:"volume"`
+	To         string `json:"to"`
+	DoneBytes  uint64 `json:"done_bytes"`
+	TotalBytes uint64 `json:"total_bytes"` // 0 until the move has begun
+	// Problem is why the last attempt failed. The node will try again.
+	Problem string `json:"problem,omitempty"`
+}
+
+// Progress describes the state of the move in a few words.
+func (m *FastMove) Progress() string {
+	switch {
+	case m.Problem != "":
+		return m.Problem
+	case m.TotalBytes == 0:
+		return "waiting"
+	default:
+		return fmt.Sprintf("%d %% copied", 100*m.DoneBytes/m.TotalBytes)
+	}
 }
 
 // FastStatus describes the directory that holds the logs and the metadata of a disk's copies.

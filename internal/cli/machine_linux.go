@@ -97,6 +97,7 @@ func (m *machine) examine(ctx context.Context) ([]api.Finding, error) {
 		User:    account,
 		Data:    m.o.dataDir(),
 		Disks:   m.o.local().Disks,
+		Fast:    m.o.local().FastDirs(),
 		Reserve: uint64(config.NewVolume("").Reserve), // the default
 		Listen:  m.o.local().Listen,
 		NFS:     []string{fmt.Sprintf(":%d", config.DefaultNFSPort)},

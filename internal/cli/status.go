@@ -544,11 +544,26 @@ func printNodes(o *options, status api.Status) error {
 
 // printDisks lists the disks of all nodes, unless they have only their data directories.
 func printDisks(o *options, status api.Status) error {
-	if !slices.ContainsFunc(status.Nodes, func(n api.NodeStatus) bool { return len(n.Disks) > 1 }) {
+	isNotable := func(d api.DiskStatus) bool { return d.Name != "" || d.Fast != nil || len(d.Moves) > 0 }
+	hasNotable := func(n api.NodeStatus) bool { return slices.ContainsFunc(n.Disks, isNotable) }
+	if !slices.ContainsFunc(status.Nodes, hasNotable) {
 		return nil
 	}
 
 	t := newTable("NODE", "DISK", "STATE", "FREE", "SIZE", "ENCRYPTED", "DIRECTORY", "VOLUMES")
+	addRow := func(node string, disk api.DiskStatus, volumes []string) {
+		state := cell{"ok", good}
+		free := humanize.IBytes(disk.FreeBytes)
+		size := humanize.IBytes(disk.TotalBytes)
+		if disk.Failed {
+			state = cell{"FAILED", bad}
+			free = "-"
+			size = "-"
+		}
+		t.row(node, disk.Name, state, free, size, cmp.Or(disk.Encrypted, "-"), disk.Path, strings.Join(volumes, " "))
+	}
+
+	var moves []string
 	for _, node := range status.Nodes {
 		for _, disk := range node.Disks {
 			var volumes []string
@@ -558,21 +573,38 @@ func printDisks(o *options, status api.Status) error {
 				}
 			}
 
-			state := cell{"ok", good}
-			free := humanize.IBytes(disk.FreeBytes)
-			size := humanize.IBytes(disk.TotalBytes)
-			if disk.Failed {
-				state = cell{"FAILED", bad}
-				free = "-"
-				size = "-"
+			disk.Name = cmp.Or(disk.Name, "(default)")
+			addRow(node.Name, disk, volumes)
+			if disk.Fast != nil {
+				addRow(node.Name, fastAsDisk(&disk), nil /* volumes */)
 			}
-			t.row(node.Name, cmp.Or(disk.Name, "(default)"), state, free, size, cmp.Or(disk.Encrypted, "-"), disk.Path,
-				strings.Join(volumes, " "))
+			for _, move := range disk.Moves {
+				moves = append(moves, fmt.Sprintf("Node %s is moving the log and metadata of volume %s to %s: %s.",
+					node.Name, move.Volume, move.To, move.Progress()))
+			}
 		}
 	}
 
 	fmt.Fprintln(o.out)
-	return t.print(o.out, o.painter())
+	if err := t.print(o.out, o.painter()); err != nil {
+		return err
+	}
+	for _, move := range moves {
+		fmt.Fprintln(o.out, move)
+	}
+	return nil
+}
+
+// fastAsDisk describes a disk's fast part as if it were another disk.
+func fastAsDisk(disk *api.DiskStatus) api.DiskStatus {
+	return api.DiskStatus{
+		Name:       disk.Name + ", fast part",
+		Path:       disk.Fast.Path,
+		FreeBytes:  disk.Fast.FreeBytes,
+		TotalBytes: disk.Fast.TotalBytes,
+		Encrypted:  disk.Fast.Encrypted,
+		Failed:     disk.Fast.Failed,
+	}
 }
 
 func nodeCell(node api.NodeStatus) cell {

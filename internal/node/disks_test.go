@@ -68,9 +68,15 @@ func awaitFiles(t *testing.T, count int, pattern ...string) (found []string) {
 // awaitFailedDisk waits for the alert about a failed disk to contain text.
 func (c *testCluster) awaitFailedDisk(text string) {
 	c.T.Helper()
+	c.awaitAlertText("disk-failed", text)
+}
+
+// awaitAlertText waits for an alert with the given code to contain text.
+func (c *testCluster) awaitAlertText(code, text string) {
+	c.T.Helper()
 	c.awaitStatus(c.Nodes[0], func(s *api.Status) bool {
 		return slices.ContainsFunc(s.Alerts, func(a api.Alert) bool {
-			return a.Code == "disk-failed" && strings.Contains(a.Text+a.Detail, text)
+			return a.Code == code && strings.Contains(a.Text+a.Detail, text)
 		})
 	})
 }

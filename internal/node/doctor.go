@@ -22,6 +22,13 @@ func (n *Node) doctor(ctx context.Context, _ api.None) ([]api.Finding, error) {
 	for _, disk := range n.disks.working()[1:] { // the first is the data directory
 		cfg.Disks[disk.name] = disk.dir.Path
 	}
+	cfg.Witness = durable.IsWitness(n.id.Node)
+	cfg.Fast = make(map[string]string)
+	for _, disk := range n.disks.working() {
+		if disk.fast != nil && disk.fast.failed() == nil {
+			cfg.Fast[disk.dir.Path] = disk.fast.dir.Path
+		}
+	}
 	cfg.MetricsProblem = n.metricsPort.problem()
 
 	status := n.Status(ctx, false /* local */)

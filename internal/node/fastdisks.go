@@ -13,10 +13,10 @@ import (
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/raft/durable"
-	"holdfast/internal/server/capacity"
 	"holdfast/internal/server/volumeserver"
 	"holdfast/internal/storage/datadir"
 	"holdfast/internal/storage/fastpart"
+	"holdfast/internal/storage/wal"
 )
 
 // A disk can have a fast part: a directory on an SSD for the logs and the metadata of its replicas
@@ -55,8 +55,17 @@ func (ds *disks) openFast(local *config.Local, tuning Tuning, log *slog.Logger) 
 
 	parts, _ := ds.usedFastParts() // a replica reports its own error when it is opened
 	for _, part := range parts {
-		if path := fastpart.DiskOf(part); ds.at(path) == nil {
-			add(path).retired = true
+		if ds.at(fastpart.DiskOf(part)) != nil {
+			continue
+		}
+		former := add(fastpart.DiskOf(part))
+		former.retired = true
+
+		// It may have been given up because it is full. A bare mount point is left alone.
+		if _, err := os.Stat(part); err == nil {
+			if err := former.makeSpaceToStart(); err != nil {
+				former.dir.Log.Warn("failed to make space on a former fast part", "err", err)
+			}
 		}
 	}
 	return unlocks
@@ -125,12 +134,20 @@ func (ds *disks) causing(member group, err error) *dataDisk {
 }
 
 // blame returns which of a replica's disk and its fast part, which may be nil, has caused an error.
-// It goes by the path in the text, because not every layer reports an fs.PathError.
 func blame(disk, fast *dataDisk, err error) *dataDisk {
 	if fast == nil || err == nil {
 		return disk
 	}
-	if errors.Is(err, fast.failed()) || strings.Contains(err.Error(), fast.dir.Join(datadir.FastParts)+"/") {
+
+	var path string
+	if pathErr, ok := errors.AsType[*os.PathError](err); ok {
+		path = pathErr.Path
+	} else if linkErr, ok := errors.AsType[*os.LinkError](err); ok {
+		path = linkErr.Old
+	}
+
+	onFast := strings.HasPrefix(path, fast.dir.Join(datadir.FastParts))
+	if onFast || errors.Is(err, wal.ErrFailed) || errors.Is(err, fast.failed()) {
 		return fast
 	}
 	return disk
@@ -154,8 +171,8 @@ func (d *dataDisk) encryption() string {
 }
 
 // whyNotFast explains why a volume's replica must not use the fast part of its disk, or returns "".
-func (rs *replicas) whyNotFast(vol *cluster.Volume, disk *dataDisk) string {
-	if rs.cluster.State().Version < clusterversion.FastParts {
+func whyNotFast(state *cluster.State, vol *cluster.Volume, disk *dataDisk) string {
+	if state.Version < clusterversion.FastParts {
 		return "release 1.0 could not read it, so it is used only once the upgrade is finalized"
 	}
 
@@ -175,9 +192,10 @@ func (rs *replicas) prepareFast(vol *cluster.Volume, disk *dataDisk, dir string)
 		if err := fastpart.Follow(dir, disk.fast.dir.Path); err != nil {
 			return nil, err
 		}
-		if !rs.restoredHere(vol) && rs.whyNotFast(vol, disk) == "" && disk.fast.hasRoomForFastPart(vol) {
+		allowed := whyNotFast(rs.cluster.State(), vol, disk) == ""
+		if allowed && !rs.restoredHere(vol) && disk.fast.hasRoomForFastPart(vol) {
 			if err := fastpart.Create(dir, disk.fast.dir.Path); err != nil {
-				return nil, fmt.Errorf("create its fast part: %w", err)
+				rs.log.Warn("failed to create the fast part of a copy", "volume", vol.Spec.Name, "err", err)
 			}
 		}
 	}
@@ -212,12 +230,7 @@ func (ds *disks) discardFast(dir string) {
 		return
 	}
 
-	err = fastpart.Discard(part)
-	if capacity.IsFull(err) {
-		// Even the trash needs space.
-		err = os.RemoveAll(part)
-	}
-	if err != nil {
+	if err := fastpart.Discard(part); err != nil {
 		fast.dir.Log.Warn("failed to delete the fast part of a copy", "directory", part, "err", err)
 	}
 }

@@ -1,12 +1,18 @@
 package node_test
 
 import (
+	"os"
 	"path/filepath"
+	"strconv"
+	"strings"
+	"sync/atomic"
 	"testing"
+	"time"
 
 	"holdfast/client"
 	"holdfast/client/api"
 	"holdfast/internal/cluster"
+	"holdfast/internal/cluster/config"
 	"holdfast/internal/storage/datadir"
 	"holdfast/internal/storage/fastpart"
 	"holdfast/test/nodetest"
@@ -61,6 +67,105 @@ func TestFastPart(t *testing.T) {
 		_, err := admin.TakeOver(c.Context(), "v", api.TakeOverRequest{Repository: repository})
 		c.Must(err)
 		c.AwaitInSync(3)
+		awaitFastPart(t, first)
 		c.MustRead(c.Mount("4.1", "/data"), "f", content)
+	})
+}
+
+// restartWithFast restarts a node with the fast part in dir, or without one if dir is empty.
+func (c *testCluster) restartWithFast(n *nodetest.Node, dir string, lines ...string) {
+	c.T.Helper()
+	c.MustStop(n)
+	if dir != "" {
+		c.Must(os.MkdirAll(dir, 0o700))
+	}
+	n.Fast = dir
+	n.Configure(lines...)
+	c.Start(n)
+}
+
+// TestFastPartMoves gives the only copy a fast part, then another, then none, while a client
+// writes.
+func TestFastPartMoves(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		var tooSmall atomic.Bool
+		tune := nodetest.SmallLogs
+		tune.Space = func(dir string) (free, total uint64, err error) {
+			if tooSmall.Load() && strings.HasSuffix(dir, "-ssd") {
+				return 16 << 20, 1 << 40, nil
+			}
+			return 1 << 40, 1 << 40, nil
+		}
+		c := newCluster(t, nodetest.Options{Roles: []cluster.Role{cluster.RoleData}, Tuning: tune}).startAll()
+		only := c.Nodes[0]
+		mounted := c.Mount("4.1", "/data")
+		content := []byte(text(t, 200<<10))
+		c.MustWrite(mounted, "0", content)
+
+		tooSmall.Store(true)
+		c.restartWithFast(only, only.Dir+"-ssd")
+		c.awaitAlertText("not-in-effect", "do not fit in "+only.Fast)
+		awaitFiles(t, 0, only.Fast, datadir.Restored, "*")
+		tooSmall.Store(false)
+
+		files := 1
+		for _, dir := range []string{only.Fast, only.Dir + "-nvme", ""} {
+			if dir != only.Fast {
+				c.restartWithFast(only, dir)
+			}
+			c.awaitStatus(only, func(s *api.Status) bool { return len(s.Nodes[0].Disks[0].Moves) == 1 })
+			c.awaitStatus(only, func(s *api.Status) bool {
+				c.MustWrite(mounted, strconv.Itoa(files), content)
+				files++
+				time.Sleep(time.Second)
+				return len(s.Nodes[0].Disks[0].Moves) == 0
+			})
+			awaitFastPart(t, only)
+
+			c.Kill(only)
+			c.Start(only)
+			for file := range files {
+				c.MustRead(mounted, strconv.Itoa(file), content)
+			}
+		}
+	})
+}
+
+// TestFastPartEncryption keeps a volume that requires encryption off an SSD that lacks it.
+func TestFastPartEncryption(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		c := newCluster(t, nodetest.Options{
+			Roles:   []cluster.Role{cluster.RoleData},
+			Prepare: func(n *nodetest.Node) { n.Configure("encrypted: [" + n.Dir + "]") },
+		}).startAll()
+		only := c.Nodes[0]
+		c.changeVolume(func(spec *config.VolumeSpec) { spec.Encryption = config.EncryptionRequired })
+
+		c.restartWithFast(only, only.Dir+"-ssd", "encrypted: ["+only.Dir+"]")
+		c.awaitAlertText("not-in-effect", only.Fast+" is not known to be encrypted")
+		time.Sleep(15 * time.Second)
+		awaitFiles(t, 0, only.Fast, datadir.FastParts, "*")
+
+		c.restartWithFast(only, only.Fast, "encrypted: ["+only.Dir+", "+only.Fast+"]")
+		awaitFastPart(t, only)
+	})
+}
+
+// TestFastPartShared makes the data directory the fast part of a named disk.
+func TestFastPartShared(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		c := newFastCluster(t, nodetest.Options{Roles: []cluster.Role{cluster.RoleData}}, "a")
+		only := c.Nodes[0]
+		c.MustWrite(c.Mount("4.1", "/data"), "f", []byte("kept"))
+
+		c.restartWithFast(only, "", "disks: {fast: "+fast(only)+"}", "fast: {fast: "+only.Dir+"}")
+		awaitFiles(t, 1, only.Dir, datadir.FastParts, "*", fastpart.LogDir)
+		c.MustRead(c.Mount("4.1", "/data"), "f", []byte("kept"))
+
+		// A release needs the whole copy on the large disk.
+		dir := awaitFiles(t, 1, fast(only), datadir.Volumes, "*")[0]
+		c.Must(os.WriteFile(filepath.Join(dir, datadir.ReleaseMark), nil, 0o600))
+		awaitFiles(t, 0, dir, fastpart.Pointer)
+		c.MustRead(c.Mount("4.1", "/data"), "f", []byte("kept"))
 	})
 }

@@ -25,7 +25,7 @@ func (n *Node) faults(state *cluster.State) []api.Fault {
 		n.disks.faults(state),
 		n.replicas.exhaustionFaults(),
 		n.crowdFaults(state),
-		n.disks.keptFaults(),
+		n.replicas.keptFaults(),
 		n.returnedNodes.faults(),
 		n.addressFaults(),
 		n.lockerFaults(),

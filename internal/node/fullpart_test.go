@@ -12,6 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"holdfast/internal/cluster"
 	"holdfast/internal/wire/nfsclient"
 	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/xdr"
@@ -91,6 +92,34 @@ func TestFullFastPart(t *testing.T) {
 		c.awaitRoom(client, "new", 1<<20)
 		c.ExpectEqualReplicas()
 	})
+}
+
+// TestLeaveFullFastPart moves the only copy off a fast part that has no byte free.
+func TestLeaveFullFastPart(t *testing.T) {
+	for _, hasBallast := range []bool{true, false} {
+		nodetest.Run(t, func(t *testing.T) {
+			options := nodetest.Options{Roles: []cluster.Role{cluster.RoleData}, Tmpfs: "size=200m"}
+			c := newCluster(t, withFastPart(options, true /* fastFills */)).startAll()
+			only := c.Nodes[0]
+			awaitFastPart(t, only)
+			noise := seed.Bytes(t, 100<<10)
+			c.MustWrite(c.Mount("4.1", "/data"), "f", noise)
+
+			c.MustStop(only)
+			if !hasBallast {
+				c.Must(os.RemoveAll(filepath.Join(only.Fast, "ballast")))
+			}
+			c.takeAll("stolen-1")
+			only.Fast = ""
+			only.Configure()
+			c.Start(only)
+
+			awaitFastPart(t, only)
+			client := c.Mount("4.1", "/data")
+			c.MustRead(client, "f", noise)
+			c.awaitRoom(client, "new", 1<<20)
+		})
+	}
 }
 
 // hoard creates directories with about the given bytes of extended attributes, which take space

@@ -40,19 +40,23 @@ func (rs *replicas) setAside(disk *dataDisk, dir, volume, why string) error {
 	return nil
 }
 
-// keptFaults reports the copies that were set aside.
-func (ds *disks) keptFaults() []api.Fault {
+// keptFaults reports the copies that were set aside, and the fast parts that no replica uses.
+func (rs *replicas) keptFaults() []api.Fault {
 	var dirs []string
-	for _, disk := range ds.working() {
+	for _, disk := range rs.disks.working() {
 		if entries, err := os.ReadDir(disk.dir.Join(datadir.Kept)); err == nil && len(entries) > 0 {
 			dirs = append(dirs, disk.dir.Join(datadir.Kept))
 		}
 	}
 
+	rs.mu.Lock()
+	dirs = append(dirs, rs.unusedFast...)
+	rs.mu.Unlock()
+
 	if len(dirs) == 0 {
 		return nil // the usual case
 	}
-	return []api.Fault{{Kind: api.FaultKept, Node: ds.id.Name, Detail: api.List(dirs)}}
+	return []api.Fault{{Kind: api.FaultKept, Node: rs.id.Name, Detail: api.List(dirs)}}
 }
 
 // checkSpaceToKeep refuses to rebuild a replica if there is not enough space for both the old and

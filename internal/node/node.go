@@ -443,6 +443,7 @@ func (n *Node) assemble() {
 		fail:         n.fail,
 		groups:       map[uint32]group{},
 		openErrors:   map[uint32]error{},
+		moveTurn:     make(chan struct{}, 1),
 	}
 	n.disks.onFailure = n.replicas.stopOn
 

@@ -22,6 +22,7 @@ import (
 	"holdfast/internal/node/clustergroup"
 	"holdfast/internal/raft/durable"
 	"holdfast/internal/server/volumeserver"
+	"holdfast/internal/storage/fastpart"
 	"holdfast/internal/storage/ledger"
 	"holdfast/internal/storage/vfs"
 )
@@ -59,12 +60,18 @@ type replicas struct {
 	recordEvent  func(event.Event)
 	fail         func(error) // stops the node
 
-	stateSavedAt time.Time // owned by replicas.reconcile
+	stateSavedAt time.Time     // owned by replicas.reconcile
+	moveTurn     chan struct{} // holds a value while a move is copying
 
 	mu     sync.Mutex
 	groups map[uint32]group // nil once the node is stopping
 	// openErrors holds the error of each replica that failed to open, also for lack of space.
 	openErrors map[uint32]error
+
+	// Only replicas.reconcile changes the following fields, so it reads them without the lock.
+	moves        map[uint32]*fastMove
+	fastRefusals map[uint32]string // why a volume does not use its disk's fast part
+	unusedFast   []string          // see unusedFastParts
 }
 
 // isClosedLocked reports whether close has begun, because the node is stopping. rs.mu must be held.
@@ -75,6 +82,7 @@ func (rs *replicas) isClosedLocked() bool { return rs.groups == nil }
 // index must be that of the last entry in this very state. After a crash, the saved state can be
 // older than a replica, and only the index tells such a replica from that of a deleted volume.
 func (rs *replicas) reconcile(state *cluster.State, index uint64) error {
+	var assigned []*cluster.Volume
 	for i := range state.Volumes {
 		vol := &state.Volumes[i]
 		entry, inLedger := rs.ledger.Get(uint64(vol.ID))
@@ -91,8 +99,10 @@ func (rs *replicas) reconcile(state *cluster.State, index uint64) error {
 		rs.stopFailed(vol)
 		err := rs.ensureReplica(vol)
 		rs.recordOpenError(vol, err)
+		assigned = append(assigned, vol)
 	}
 
+	rs.reconcileMoves(state, assigned)
 	return rs.saveAndDrop(state, index)
 }
 
@@ -267,11 +277,13 @@ func (rs *replicas) openGroup(vol *cluster.Volume) (group, error) {
 	}
 
 	member, err := rs.openGroupOn(vol, disk)
-	for _, device := range rs.disks.devices() {
-		disk = blame(disk, device, err)
+	if !breaksDisk(err) {
+		return member, err
 	}
-	if disk != rs.disks.data && breaksDisk(err) {
-		rs.disks.fail(disk, err)
+
+	fast, _ := rs.disks.fastOf(disk.dir.Volume(vol.Spec.Name, vol.ID)) // if that fails, so has disk
+	if broken := blame(disk, fast, err); broken != rs.disks.data {
+		rs.disks.fail(broken, err)
 	}
 	return member, err
 }
@@ -315,7 +327,15 @@ func (rs *replicas) openGroupOn(vol *cluster.Volume, disk *dataDisk) (group, err
 	if err := rs.moveRestored(vol, disk, cfg.Dir); err != nil {
 		return nil, err
 	}
-	return volumeserver.Open(rs.ctx, vol, cfg)
+
+	server, err := volumeserver.Open(rs.ctx, vol, cfg)
+	if err != nil {
+		return nil, err
+	}
+	if err := fastpart.DropLeftovers(cfg.Dir, disk.dir); err != nil {
+		rs.log.Warn("failed to delete the files of an unfinished move", "volume", vol.Spec.Name, "err", err)
+	}
+	return server, nil
 }
 
 // unassignedVolumes returns the IDs of the volumes that have a replica on this node but are no

@@ -96,6 +96,7 @@ func (n *Node) localStatus(ctx context.Context, state *cluster.State, brief bool
 	}
 
 	disks := n.disks.status()
+	n.replicas.describeMoves(disks)
 	dataDir := disks[0]
 	status.DiskFreeBytes = dataDir.FreeBytes
 	status.DiskTotalBytes = dataDir.TotalBytes
@@ -206,6 +207,7 @@ func (n *Node) volumeStatus(
 	if shortage != "" {
 		status.Faults = append(status.Faults, n.fault(api.FaultNoSpace, shortage))
 	}
+	status.Faults = append(status.Faults, n.replicas.fastFaults(vol.ID)...)
 
 	if member != nil {
 		n.describeMember(&status, state, vol, member, inquiry, brief)

@@ -3,6 +3,7 @@ package alert
 import (
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"holdfast/client/api"
@@ -152,8 +153,14 @@ var hangingDisks = eachNodeFault(api.FaultDiskHangs, func(fault *api.Fault) api.
 
 // diskFailed reports named disks that have failed or are missing.
 var diskFailed = eachNodeFault(api.FaultDiskFailed, func(fault *api.Fault) api.Alert {
+	// A directory that holds only fast parts has no name but its path.
+	device := "disk " + fault.Setting
+	if strings.HasPrefix(fault.Setting, "/") {
+		device = "the fast part " + fault.Setting
+	}
+
 	return api.Alert{
-		Text: "disk " + fault.Setting + " of node " + fault.Node +
+		Text: device + " of node " + fault.Node +
 			" has failed or is missing, so its copies are stopped",
 		Cause:  api.Cause{Code: cause.Failed, Fields: cause.Fields{Disk: fault.Setting}},
 		Remedy: "Mount, repair or replace the disk, and restart holdfast there",

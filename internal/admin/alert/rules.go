@@ -370,8 +370,8 @@ var rules = []Rule{
 	{
 		Code: "disk-failed", Severity: api.SeverityAttention, find: diskFailed,
 		Message: "disk Y of node X has failed or is missing",
-		Meaning: "a named disk refused a write, is not mounted, or is not the disk that the node used before. " +
-			"The node's other disks are not affected",
+		Meaning: "a named disk or a fast part refused a write, is not mounted, or is not the disk that the node " +
+			"used before. The node's other disks are not affected",
 		Action: "check the mount and the kernel log (`dmesg`), then restart the node. " +
 			"To replace the disk, see [recovery](../how-to/recover.md#a-named-disk-has-failed)",
 	},

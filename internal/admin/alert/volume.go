@@ -597,8 +597,15 @@ func (s *view) failedDiskRemedy(volume *api.VolumeStatus, nodes ...string) strin
 	isFailure := func(f api.Fault) bool { return f.Kind == api.FaultDiskFailed && f.Setting == volume.Disk }
 	for _, name := range nodes {
 		node := s.NodeNamed(name)
-		if node != nil && slices.ContainsFunc(node.Faults, isFailure) {
+		if node == nil {
+			continue
+		}
+
+		if slices.ContainsFunc(node.Faults, isFailure) {
 			return "Bring back disk " + volume.Disk + " of node " + name
+		}
+		if disk := node.Disk(volume.Disk); disk != nil && disk.Fast != nil && disk.Fast.Failed {
+			return "Bring back the fast part " + disk.Fast.Path + " of node " + name
 		}
 	}
 	return ""

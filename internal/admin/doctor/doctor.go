@@ -49,6 +49,10 @@ type Config struct {
 	Data string
 	// Disks maps the names of the node's other disks to their directories.
 	Disks map[string]string
+	// Fast maps Data and the directories in Disks to the directories of their fast parts.
+	Fast map[string]string
+	// Witness is set for a node that stores no files, and so cannot have a fast part.
+	Witness bool
 	// isDisk means that Data is the directory of a named disk.
 	isDisk bool
 	// Reserve is the number of bytes that the node keeps free on the data directory's file system.
@@ -186,7 +190,7 @@ func Run(ctx context.Context, cfg Config) []api.Finding {
 	if cfg.Resolver == nil {
 		cfg.Resolver = platform.From(ctx)
 	}
-	return run(ctx, realHost(), &cfg, slices.Concat(checks, diskChecks(cfg.Disks)))
+	return run(ctx, realHost(), &cfg, slices.Concat(checks, diskChecks(cfg.Disks), fastChecks(&cfg)))
 }
 
 // RunPorts runs only the checks of the ports and the firewall, which change nothing.

@@ -74,7 +74,13 @@ func checkSync(ctx context.Context, machine *host, cfg *Config) []finding {
 			advice: "Run this as the user that Holdfast runs as, and check the kernel log for disk errors.",
 		}}
 	}
-	return evaluateSync(times, machine.diskOf(dir))
+
+	device := machine.diskOf(dir)
+	findings := evaluateSync(times, device)
+	if !cfg.Witness && !cfg.isFastPart() {
+		findings[0] = considerFastPart(findings[0], times, device, cfg.Fast[cfg.Data])
+	}
+	return findings
 }
 
 // measureSync writes to a preallocated file, as the log does, and returns how long each write took

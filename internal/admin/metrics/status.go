@@ -70,6 +70,10 @@ var (
 		"Free inodes on the node's data file system. Absent if the file system allocates inodes on demand.")
 	allInodes = newGauge("disk_size_inodes", "Total inodes on the node's data file system.")
 
+	fastFailed = newGauge("fast_part_failed", "Whether a fast part is out of use: 1 or 0.", "path")
+	fastMoving = newGauge("fast_part_move_remaining_bytes",
+		"What remains to be copied while the volume's log and metadata move to another disk of this node.", "volume")
+
 	serving = newGauge("volume_serving",
 		"Whether this node serves the volume's clients: 1 or 0. The sum over all nodes is 1.", "volume")
 	waiting = newGauge("volume_waiting_seconds",
@@ -121,6 +125,7 @@ func (s *Status) Collect(to chan<- prometheus.Metric) {
 	emit(upgrading, boolValue(own.Upgrade != nil))
 	emitDisk(emit, &own)
 	emitFastParts(emit, &own)
+	emitFastStates(emit, &own)
 	for i := range own.Volumes {
 		emitVolume(emit, &own.Volumes[i])
 	}
@@ -132,6 +137,25 @@ func (s *Status) Collect(to chan<- prometheus.Metric) {
 	}
 	emitAlerts(emit, all)
 	emitScarcity(emit, &all)
+}
+
+// emitFastStates emits whether the node's fast parts work, and how far its moves have come.
+func emitFastStates(emit emitFunc, own *api.Status) {
+	self := own.NodeNamed(own.Node)
+	if self == nil {
+		return
+	}
+
+	seen := map[string]bool{} // disks may share a fast part
+	for _, disk := range self.Disks {
+		if disk.Fast != nil && !seen[disk.Fast.Path] {
+			seen[disk.Fast.Path] = true
+			emit(fastFailed, boolValue(disk.Fast.Failed), disk.Fast.Path)
+		}
+		for _, move := range disk.Moves {
+			emit(fastMoving, float64(move.TotalBytes-move.DoneBytes), move.Volume)
+		}
+	}
 }
 
 // emitDisk emits the metrics of the file system that holds the node's data directory.

@@ -126,7 +126,9 @@ func (n Nodes) Remove(ctx context.Context, name string, options api.RemoveNodeOp
 	// If the node is marked as lost, the other replicas do not wait for data that only it has. A
 	// node that is slow but still connected can supply that data, so it does not count as silent.
 	silent := !node.Responds() && !node.Connected
-	diskFailed := slices.ContainsFunc(node.Disks, func(d api.DiskStatus) bool { return d.Failed })
+	diskFailed := slices.ContainsFunc(node.Disks, func(d api.DiskStatus) bool {
+		return d.Failed || (d.Fast != nil && d.Fast.Failed)
+	})
 	lost := silent || diskFailed
 	remove := &cluster.RemoveNode{Name: name, Force: options.Force, Lost: options.Force && lost}
 	if _, err := n.do(ctx, cluster.Command{RemoveNode: remove}); err != nil {

@@ -1,6 +1,7 @@
 package config
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"path/filepath"
@@ -131,6 +132,15 @@ func (l *Local) FastDir(disk string) string {
 		return ""
 	}
 	return filepath.Clean(l.Fast[disk])
+}
+
+// FastDirs maps the directories of the disks that have a fast part to those of the parts.
+func (l *Local) FastDirs() map[string]string {
+	dirs := map[string]string{}
+	for name := range l.Fast {
+		dirs[cmp.Or(l.Disks[name], l.Data)] = l.FastDir(name)
+	}
+	return dirs
 }
 
 // checkFast checks one entry of Fast.

@@ -160,14 +160,19 @@ func TestCheckFile(t *testing.T) {
 
 func TestLocalDisks(t *testing.T) {
 	for text, want := range map[string]string{
-		"disks: {fast: /a, bulk: /ab}":     "",
-		"disks:\n  fast: /a\n":             "",
-		"disks: [/a]":                      "expected a mapping",
-		"disks: {fast: a}":                 "absolute path",
-		"disks: {'-x': /a}":                "invalid name",
-		"disks: {fast: /a, fast: /b}":      "duplicate key",
-		"disks: {fast: /a, bulk: /a/b}":    "part of disk fast",
-		"disks: {fast: /var/lib/holdfast}": "is the data directory",
+		"disks: {fast: /a, bulk: /ab}":                       "",
+		"disks:\n  fast: /a\n":                               "",
+		"disks: {fast: /a}\nfast: {data: /a}":                "",
+		"disks: {fast: /a}\nfast: {fast: /var/lib/holdfast}": "",
+		"fast: {bulk: /ssd}":                                 "no disk is named",
+		"fast: {data: ssd}":                                  "absolute path",
+		"disks: {data: /a}\nfast: {data: /a/}":               "the disk itself",
+		"disks: [/a]":                                        "expected a mapping",
+		"disks: {fast: a}":                                   "absolute path",
+		"disks: {'-x': /a}":                                  "invalid name",
+		"disks: {fast: /a, fast: /b}":                        "duplicate key",
+		"disks: {fast: /a, bulk: /a/b}":                      "part of disk fast",
+		"disks: {fast: /var/lib/holdfast}":                   "is the data directory",
 	} {
 		l, err := ParseLocal("holdfast.yaml", []byte(text))
 		if !errorMatches(err, want) {

@@ -17,6 +17,7 @@ import (
 
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/storage/datadir"
+	"holdfast/internal/storage/fastpart"
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/content"
 	"holdfast/internal/volume/schema"
@@ -264,6 +265,13 @@ func (r *Release) Finish(
 	}
 
 	if !r.Built {
+		// Root must not write at a path that the service has chosen.
+		if hasFastPart(r.dir(copyDir)) {
+			return fmt.Errorf("the volume was deleted before its metadata had left the fast part: copy the contents "+
+				"of the directory that %s names next to that file, and delete the file",
+				r.dir(copyDir, fastpart.Pointer))
+		}
+
 		replica := open(r.dir(copyDir))
 		if err := r.build(ctx, replica, privileged, say); err != nil {
 			return err
@@ -293,6 +301,12 @@ func (r *Release) Finish(
 		return err
 	}
 	return os.RemoveAll(r.dir())
+}
+
+// hasFastPart reports whether the replica in dir may have its metadata on another disk.
+func hasFastPart(dir string) bool {
+	_, err := os.Lstat(filepath.Join(dir, fastpart.Pointer))
+	return !errors.Is(err, os.ErrNotExist)
 }
 
 // commitStep syncs the changes of a step to disk, and then records the step by setting done, which

@@ -1,6 +1,7 @@
 package adopt
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -198,11 +199,40 @@ func (n *Node) deleteVolume(
 	if err := site.BeginRelease(release); err != nil {
 		return nil, err
 	}
+	if err := n.awaitOneDisk(ctx, volume, replica); err != nil {
+		return nil, fmt.Errorf("%w. No file is lost: run this command again to resume", err)
+	}
 	if _, err := n.API.DeleteVolume(ctx, name); err != nil {
 		return nil, fmt.Errorf("%w. Clients may still lose the volume. "+
 			"No file is lost: run this command again to resume", err)
 	}
 	return n.awaitFiles(ctx, site, name)
+}
+
+// awaitOneDisk waits until the replica in dir has no fast part. The node moves that part to the
+// large disk when it finds the replica marked for release.
+func (n *Node) awaitOneDisk(ctx context.Context, volume *cluster.Volume, dir string) error {
+	const waiting = "waiting for the node to move the metadata from the fast part"
+	return n.Console.Await(ctx, func(ctx context.Context) (string, bool, error) {
+		// The status comes first, because a move in the other direction may be about to end.
+		status, err := n.API.BriefStatus(ctx, true /* local */)
+		if err != nil {
+			return "", false, err
+		}
+		self := cmp.Or(status.NodeNamed(status.Node), &api.NodeStatus{})
+		for _, disk := range self.Disks {
+			for _, move := range disk.Moves {
+				if move.Volume == volume.Spec.Name {
+					return waiting + ": " + move.Progress(), false, nil
+				}
+			}
+		}
+
+		if hasFastPart(dir) {
+			return waiting, false, nil
+		}
+		return "", true, nil
+	})
 }
 
 // awaitFiles waits until the node has moved the files of a deleted volume aside.

@@ -2,10 +2,12 @@ package volumeserver
 
 import (
 	"context"
+	"time"
 
 	"holdfast/client/api"
 	"holdfast/internal/admin/apiserver"
 	"holdfast/internal/admin/peerapi"
+	"holdfast/internal/base/wait"
 	"holdfast/internal/nfs/gateway"
 	"holdfast/internal/server/leader"
 	"holdfast/internal/volume"
@@ -63,6 +65,22 @@ func (s *Server) readAsLeader(ctx context.Context, f func(ctx context.Context, v
 
 // HandOver transfers leadership before the node stops, if this node leads and another node can.
 func (s *Server) HandOver(ctx context.Context) { s.mover.handOver(ctx) }
+
+// PrepareMove waits for a checkpoint, so that Close will have little to write, and returns the
+// sealed files of the log for fastpart.Move. The wait is limited, because the disk may be full.
+func (s *Server) PrepareMove(ctx context.Context) (sealed []string) {
+	const timeout, interval = time.Minute, 20 * time.Millisecond
+	limited, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+
+	// The counters can be read even if the server is closed meanwhile.
+	logged := s.volume.Footprint().Logged
+	for limited.Err() == nil && s.volume.Footprint().Checkpointed < logged {
+		s.replica.RequestCheckpoint()
+		wait.Pause(limited, interval)
+	}
+	return s.wal.SealedFiles()
+}
 
 // LowPriority reports whether this node should have low election priority in the volume's group.
 func (s *Server) LowPriority() bool { return s.reporter.lowPriority() }

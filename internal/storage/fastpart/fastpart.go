@@ -151,11 +151,13 @@ func Advance(dir string) error {
 		err = accepted.write(part.Path)
 	}
 
-	if errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) {
+	if isFull(err) {
 		return nil
 	}
 	return err
 }
+
+func isFull(err error) bool { return errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) }
 
 // checkGeneration returns the generations that a fast part accepts, or ErrMismatch if the pointer's
 // is not among them.
@@ -195,7 +197,21 @@ func Create(dir, fast string) error {
 	if err := (generations{}).write(part); err != nil {
 		return errors.Join(err, os.RemoveAll(part))
 	}
-	return pointer{Path: part}.write(dir)
+	return point(dir, part)
+}
+
+// point gives the replica in dir a new fast part. If that fails, it deletes the part, unless the
+// pointer may have changed nevertheless.
+func point(dir, part string) error {
+	err := pointer{Path: part}.write(dir)
+	if err == nil {
+		return nil
+	}
+
+	if current, readErr := Path(dir); readErr == nil && current != part {
+		return errors.Join(err, Discard(part))
+	}
+	return err
 }
 
 // newName returns the name for a new fast part of the replica in dir.
@@ -254,7 +270,17 @@ func discard(disk *datadir.Dir, path string) error {
 	if _, err := os.Lstat(path); errors.Is(err, os.ErrNotExist) {
 		return nil
 	}
-	return disk.ToTrash(path, filepath.Base(path))
+
+	err := disk.ToTrash(path, filepath.Base(path))
+	if !isFull(err) {
+		return err
+	}
+
+	// Even the trash needs space.
+	if err := os.RemoveAll(path); err != nil {
+		return err
+	}
+	return vfs.OS().SyncDir(filepath.Dir(path))
 }
 
 // List returns the paths of the fast parts on a disk.

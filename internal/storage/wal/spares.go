@@ -206,9 +206,35 @@ func RemoveSpares(fsys vfs.FS, dir string) error {
 	}
 
 	for _, name := range names {
-		if path.Ext(name) == spareSuffix {
+		if IsSpare(name) {
 			err = errors.Join(err, fsys.Remove(path.Join(dir, name)))
 		}
 	}
 	return err
+}
+
+// IsSpare reports whether a file in a log's directory is a spare, whose content is meaningless.
+func IsSpare(name string) bool { return path.Ext(name) == spareSuffix }
+
+// SealedFiles returns the names of the segments and packs that will not change for as long as the
+// log is open and they have those names.
+func (l *Log) SealedFiles() (names []string) {
+	l.writeMu.Lock()
+	defer l.writeMu.Unlock()
+	l.mu.RLock()
+	defer l.mu.RUnlock()
+
+	for _, seg := range l.segs {
+		if seg != l.active {
+			names = append(names, path.Base(l.segmentName(seg.seq)))
+		}
+	}
+	for id := range l.packs {
+		if l.packer == nil || id != l.packer.id {
+			names = append(names, path.Base(l.PackPath(id)))
+		}
+	}
+
+	slices.Sort(names)
+	return names
 }

@@ -21,6 +21,18 @@ const diskColumns = [
   ],
 ];
 
+const withFastPart = (d) => (d.fast ? [d, { ...d.fast, name: `${d.name ?? "(default)"}, fast part` }] : [d]);
+
+const moveColumns = [
+  ["Volume", (m) => m.volume],
+  ["To", (m) => m.to],
+  [
+    "Progress",
+    (m) => m.problem ?? (m.total_bytes ? html`${bytes(m.done_bytes)} of ${bytes(m.total_bytes)}<${Bar} fraction=${m.done_bytes / m.total_bytes} />` : "waiting"),
+    "grow",
+  ],
+];
+
 const resourceNames = { cpu: "CPU", memory: "memory", disk: "disk speed", network: "network speed" };
 
 function resourceFacts({ scarce, evidence, cpu, memory, disk, network }) {
@@ -39,6 +51,7 @@ export function NodeView({ name }) {
   const n = status.nodes?.find((n) => n.name === name);
   if (!n) return html`<${NotFound} kind="node" name=${name} />`;
   const serves = [...(status.volumes ?? []).filter((v) => v.leader === name && v.serving), ...(status.groups ?? []).filter((g) => g.node === name)];
+  const moves = n.disks?.flatMap((d) => d.moves ?? []) ?? [];
   const facts = [
     ["Role", n.role === "witness" ? "witness: it votes, but holds no data" : "data node"],
     ["Serves", list(serves.map((x) => x.name), 20) || "nothing"],
@@ -56,8 +69,9 @@ export function NodeView({ name }) {
     <${Alerts} alerts=${status.alerts?.filter((a) => a.node === name)} />
     <div class="columns">
       <${Section} title="Machine"><${Facts} facts=${facts} /><//>
-      ${n.disks && html`<${Section} title="Disks"><${Table} label="List of disks" columns=${diskColumns} rows=${n.disks} /><//>`}
+      ${n.disks && html`<${Section} title="Disks"><${Table} label="List of disks" columns=${diskColumns} rows=${n.disks.flatMap(withFastPart)} /><//>`}
     </div>
+    ${moves.length > 0 && html`<${Section} title="Logs and metadata being moved"><${Table} label="List of moves" columns=${moveColumns} rows=${moves} /><//>`}
     ${n.resources && html`<${Section} title="Resources in the last 20 seconds"><${Facts} facts=${resourceFacts(n.resources)} /><//>`}
     <${Events} about=${(e) => e.node === name} />
   `;

@@ -5,8 +5,10 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"os"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2"
@@ -40,6 +42,7 @@ const minOpenTables = 500
 type database struct {
 	*pebble.DB
 	refs atomic.Int64
+	dir  string
 
 	staging       staging
 	records       storeRecords
@@ -158,6 +161,13 @@ func (l limitedDB) GetAllowedWithoutPermission() int {
 
 // fail records an error after which no more writes are accepted. A failing disk is treated as lost.
 func (d *database) fail(err error) {
+	// Pebble's syncs return bare errors, but the owner must be able to tell which disk has failed.
+	_, fromKernel := errors.AsType[syscall.Errno](err)
+	_, hasPath := errors.AsType[*os.PathError](err)
+	if fromKernel && !hasPath {
+		err = &os.PathError{Op: "update", Path: d.dir, Err: err}
+	}
+
 	d.failOnce.Do(func() {
 		d.failure = err
 		close(d.failed)
@@ -209,7 +219,7 @@ func openMetadata(fs vfs.FS, dir string, opt Options) (*metadata, error) {
 
 // openDatabase opens or creates the database. Pebble creates missing directories durably.
 func (m *metadata) openDatabase() (*database, error) {
-	db := &database{failed: make(chan struct{}), onDamage: m.opt.OnDamage, mayWait: m.opt.mayWait}
+	db := &database{dir: m.dir, failed: make(chan struct{}), onDamage: m.opt.OnDamage, mayWait: m.opt.mayWait}
 	db.refs.Store(1)
 
 	cache := m.opt.Cache

@@ -1,0 +1,173 @@
+//go:build long
+
+package node_test
+
+import (
+	"context"
+	"os"
+	"path/filepath"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"testing/synctest"
+
+	"holdfast/internal/storage/datadir"
+	"holdfast/internal/storage/fastpart"
+	"holdfast/internal/storage/store"
+	"holdfast/test/nodetest"
+)
+
+// TestFastPartLost takes a fast part away in several ways, and follows the advice of the status.
+func TestFastPartLost(t *testing.T) {
+	// Each case begins with the node stopped, an empty directory at Node.Fast, the real fast part
+	// next to it with the suffix ".away", and an earlier state of it with the suffix ".old".
+	mount := func(c *testCluster, n *nodetest.Node, suffix string) {
+		c.Must(os.RemoveAll(n.Fast))
+		c.Must(os.Rename(n.Fast+suffix, n.Fast))
+	}
+	for name, lose := range map[string]func(*testing.T, *testCluster, *nodetest.Node){
+		"unmounted, then another node's": func(t *testing.T, c *testCluster, n *nodetest.Node) {
+			c.Start(n)
+			c.awaitFailedDisk("the fast part " + n.Fast + " of node c")
+			c.MustStop(n)
+			awaitFiles(t, 0, n.Fast, "*")
+
+			c.Must(os.Link(filepath.Join(c.Nodes[0].Fast, datadir.DiskMark), filepath.Join(n.Fast, datadir.DiskMark)))
+			c.Start(n)
+			c.awaitFailedDisk("belongs to another node")
+			c.MustStop(n)
+			mount(c, n, ".away")
+			c.Start(n)
+			awaitFiles(t, 0, n.Dir, datadir.Kept, "*")
+		},
+		"mounted elsewhere": func(_ *testing.T, c *testCluster, n *nodetest.Node) {
+			n.Fast += ".away"
+			n.Configure()
+			c.Start(n)
+		},
+		"replaced": func(_ *testing.T, c *testCluster, n *nodetest.Node) {
+			c.Must(os.WriteFile(filepath.Join(n.Fast, datadir.NewDisk), nil, 0o600))
+			c.Start(n)
+			c.awaitAutomaticRebuild(n)
+		},
+		"rolled back": func(_ *testing.T, c *testCluster, n *nodetest.Node) {
+			mount(c, n, ".old")
+			c.Start(n)
+			c.AwaitLogged(n, "its two parts do not match")
+			c.awaitAutomaticRebuild(n)
+			c.awaitAlertText("copies-kept", filepath.Join(n.Fast, datadir.FastParts))
+		},
+		"given up": func(_ *testing.T, c *testCluster, n *nodetest.Node) {
+			n.Fast = ""
+			n.Configure()
+			c.Start(n)
+			c.awaitAlertText("replica-damaged", "mount that disk")
+			c.remake(n)
+		},
+		"the large part instead": func(_ *testing.T, c *testCluster, n *nodetest.Node) {
+			mount(c, n, ".away")
+			c.Must(os.RemoveAll(filepath.Join(n.Dir, datadir.Volumes)))
+			c.Start(n)
+			c.awaitAlertText("copies-kept", filepath.Join(n.Fast, datadir.FastParts))
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			nodetest.Run(t, func(t *testing.T) {
+				c := newCluster(t, nodetest.Options{Fast: true}).startAll()
+				affected := c.Nodes[2]
+				c.AwaitInSync(3)
+				synctest.Wait()
+				c.Must(nodetest.CopyDir(affected.Fast, affected.Fast+".old"))
+				c.MustWrite(c.Mount("4.1", "/data"), "f", []byte(text(t, 20<<10)))
+
+				c.MustStop(affected)
+				c.Must(os.Rename(affected.Fast, affected.Fast+".away"))
+				c.Must(os.Mkdir(affected.Fast, 0o700))
+				lose(t, c, affected)
+				c.AwaitInSync(3)
+				c.ExpectEqualReplicas()
+			})
+		})
+	}
+}
+
+// unflushedStore fails to flush its metadata when told to.
+type unflushedStore struct {
+	store.Store
+	failure func() error
+}
+
+func (s unflushedStore) FlushMeta(ctx context.Context) error {
+	if err := s.failure(); err != nil {
+		return err
+	}
+	return s.Store.FlushMeta(ctx)
+}
+
+// TestFastPartFails fails a sync on the leader's fast part. Its data directory stays in use.
+func TestFastPartFails(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		var broken atomic.Value // the data directory whose fast part fails its next sync
+		tune := nodetest.SmallLogs
+		tune.Store = func(dir string, st store.Store) store.Store {
+			return unflushedStore{st, func() error {
+				if !broken.CompareAndSwap(dir, "") {
+					return nil
+				}
+				return &os.PathError{
+					Op:   "sync",
+					Path: filepath.Join(dir+"-ssd", datadir.FastParts, "x"),
+					Err:  syscall.EIO,
+				}
+			}}
+		}
+		c := newCluster(t, nodetest.Options{Fast: true, Tuning: tune}).startAll()
+		bad := c.Leader()
+		mounted := c.Mount("4.1", "/data")
+
+		broken.Store(bad.Dir)
+		content := []byte(text(t, 256<<10))
+		nodetest.Await(t, func() bool {
+			c.MustWrite(mounted, "f", content)
+			return broken.Load() == ""
+		}, func() string { return "there is no checkpoint" })
+		c.awaitFailedDisk("the fast part " + bad.Fast)
+
+		// A new copy does without the fast part until that is back.
+		c.remake(bad)
+		c.AwaitInSync(3)
+		awaitFiles(t, 1, bad.Dir, datadir.Volumes, "*", fastpart.LogDir)
+		c.restartWithFast(bad, bad.Fast)
+		awaitFiles(t, 0, bad.Dir, datadir.Volumes, "*", fastpart.LogDir)
+		c.AwaitInSync(3)
+		c.ExpectEqualReplicas()
+	})
+}
+
+// TestFastPartInPair moves a copy of a pair without any fencing, and then replaces its SSD.
+func TestFastPartInPair(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		c, orders := newPair(t, false /* devicesHang */)
+		a, b := c.Nodes[0], c.Nodes[1]
+		c.awaitReport(a, noRisk)
+		c.restartWithFast(b, b.Dir+"-ssd")
+		awaitFastPart(t, b)
+		c.awaitReport(a, noRisk)
+		if len(orders[a])+len(orders[b]) > 0 {
+			t.Error("a node was fenced during the move, want none")
+		}
+
+		c.Must(os.Remove(filepath.Join(b.Fast, datadir.DiskMark)))
+		if err := c.AwaitExit(b); err == nil {
+			t.Error("the node has ended without an error, want the failure of its fast part")
+		}
+		c.MustWrite(c.Mount("4.1", "/data"), "alone", []byte("kept"))
+
+		c.Must(os.RemoveAll(filepath.Join(b.Fast, datadir.FastParts)))
+		c.Must(os.WriteFile(filepath.Join(b.Fast, datadir.NewDisk), nil, 0o600))
+		c.Start(b)
+		awaitFiles(t, 1, b.Dir, datadir.Kept, "*")
+		c.AwaitInSync(2)
+		c.ExpectEqualReplicas()
+	})
+}
