@@ -560,7 +560,7 @@ func (rs *replicas) close() error {
 		err := member.Close()
 		// The error of a replica that has already failed counts only if it is fatal to the node.
 		healthy := member.Raft().Failure() == nil
-		if healthy || rs.isFatal(rs.disks.holding(member), err) {
+		if healthy || rs.isFatal(rs.disks.causing(member, err), err) {
 			return err
 		}
 		return nil
