@@ -194,6 +194,45 @@ func TestDefragmentSparesWhatClonesShare(t *testing.T) {
 	}
 }
 
+// TestReorderedBlocksAreFreedInSteps removes a file with a single extent, each of whose blocks has
+// been moved to a place of its own.
+func TestReorderedBlocksAreFreedInSteps(t *testing.T) {
+	const size = 128 * content.BlockBytes
+	node := newKeyedSite(t)
+	reverse := func(from schema.Ino, name string) schema.Ino {
+		to := node.create(name)
+		for off := uint64(0); off < size; off += content.BlockBytes {
+			node.ok(node.on(to, func(tx *Tx, inode *schema.Inode) (*schema.Inode, nfsstatus.Status) {
+				inode, _, status := tx.Files.CloneRange(nil, inode, off, node.inodeIn(tx, from),
+					size-content.BlockBytes-off, content.BlockBytes, false /* partial */)
+				return inode, status
+			}))
+		}
+		node.ok(node.truncate(from, 0))
+		node.settle()
+		return to
+	}
+
+	backward := reverse(node.writeFiles(1, size)[0], "backward")
+	if moved := node.defragment(); moved != size {
+		t.Fatalf("%d bytes have moved, want %d", moved, size)
+	}
+	forward := reverse(backward, "forward")
+	node.wantData(forward, 0, noise(0, size))
+
+	node.v.base.StepRecords = 4
+	node.remove("forward")
+	if node.v.HasUnswept(size / 2) {
+		t.Error("one entry has freed most of the blocks, want them left to a job")
+	}
+
+	node.settle()
+	node.checkpoint()
+	if got := node.hostBytes(); got != 0 {
+		t.Errorf("the host stores %d bytes, want none", got)
+	}
+}
+
 // TestDefragmentSurvivesPowerCuts cuts the power at each commit and sync of a pass.
 func TestDefragmentSurvivesPowerCuts(t *testing.T) {
 	for cut := 1; ; cut++ {

@@ -74,7 +74,7 @@ type File struct {
 func (f *File) Dense() bool { return f.Unwritten == 0 && f.Blocks == BlocksTo(f.Size) }
 
 // Simple reports whether f has no extents in packs and no allocated ranges, so that Remove takes
-// the same time for any size.
+// the same time for any size, unless a Move has reordered its blocks.
 func (f *File) Simple() bool { return !f.Packed && f.Unwritten == 0 }
 
 // Range is the blocks [First, End) of a file.

@@ -4,6 +4,7 @@ import (
 	"math"
 	"slices"
 
+	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/volume/content"
 	"holdfast/internal/volume/schema"
 	"holdfast/internal/volume/txn"
@@ -45,9 +46,16 @@ func (fd *Files) freeable(file *content.File, span content.Range) (end, work uin
 	return fd.tx.Blocks.Weigh(file, span, true /* free */, limit-fd.freeingWork)
 }
 
-// removable reports whether freeing extent removes the whole storage of owner, which takes the same
-// time for any size. The extent must cover the storage, and no block may have another reference.
-func removable(owner *schema.Inode, extent Extent) bool {
+// removable reports whether freeing extent removes the whole storage of owner, at the cost of about
+// one record. The extent must cover the storage, and no block may have another reference.
+func (fd *Files) removable(owner *schema.Inode, extent Extent) bool {
+	// A replica may have defragmented a file that had these blocks in another order. It then has a
+	// record for the place of each.
+	mayHaveMoved := fd.tx.Base.State.Version >= clusterversion.Bundles
+	if mayHaveMoved && extent.blocks() > fd.blocksFreedPerRecord() {
+		return false
+	}
+
 	file := owner.File()
 	return extent.blocks() == content.BlocksTo(file.Size) && owner.Storage.Extra == 0 && file.Simple()
 }
@@ -303,7 +311,7 @@ func (m *Mapper) SpendOn(extent Extent, use Use) Extent {
 		countedByInode := extent.blocks() == content.BlocksTo(file.Size) && file.Unwritten == 0
 		cheap = file.Dense() || countedByInode
 	case Free:
-		cheap = removable(owner, extent)
+		cheap = m.files.removable(owner, extent)
 		blocksPerRecord = m.files.blocksFreedPerRecord()
 	}
 
@@ -377,7 +385,7 @@ func (e Extent) parked() Extent {
 // of the file for a job to free. It may not if it is cheap to free at once, or if its place there
 // is not available.
 func (m *Mapper) mayPark(part Extent) bool {
-	cheapToFree := part.Patch != nil || removable(m.owner(part), part)
+	cheapToFree := part.Patch != nil || m.files.removable(m.owner(part), part)
 	if cheapToFree {
 		return false
 	}
