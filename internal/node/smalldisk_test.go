@@ -22,9 +22,25 @@ import (
 	"holdfast/test/seed"
 )
 
-// fill has several clients write files of the given size until each gets a no-space error. It
-// returns the names of the files written.
-func (c *testCluster) fill(size, clients int) (names []string) {
+// beyondBundles is an offset at which a small write gives its file a host file of its own.
+const beyondBundles = 2 << 20
+
+// writeAt creates a file, and writes size bytes at an offset.
+func (c *testCluster) writeAt(client nfsclient.Client, name string, off uint64, size int) error {
+	ctx := c.Context()
+	file, err := client.Open(ctx, client.Root(), name, nfsclient.OpenOptions{Create: nfsclient.Unchecked})
+	if err != nil {
+		return err
+	}
+	if err := file.Write(ctx, make([]byte, size), off); err != nil {
+		return err
+	}
+	return file.Close(ctx)
+}
+
+// fill has several clients write files with size bytes at an offset, until each gets a no-space
+// error. It returns the names of the files written.
+func (c *testCluster) fill(off uint64, size, clients int) (names []string) {
 	c.T.Helper()
 	var mu sync.Mutex
 	var wg sync.WaitGroup
@@ -33,7 +49,7 @@ func (c *testCluster) fill(size, clients int) (names []string) {
 		wg.Go(func() {
 			for k := 0; ; k++ {
 				name := fmt.Sprintf("%d-%d", i, k)
-				err := c.Write(client, name, make([]byte, size))
+				err := c.writeAt(client, name, off, size)
 				if errors.Is(err, nfsstatus.ErrNoSpace) {
 					return
 				}
@@ -73,14 +89,34 @@ func (c *testCluster) awaitRoom(client nfsclient.Client, name string, size int) 
 	}, func() string { return fmt.Sprintf("writing %d bytes: got %v, want room for them", size, err) })
 }
 
+// TestFullOfSmallFiles fills the disks with bundles. Removing every other file empties no bundle,
+// and must make room all the same.
+func TestFullOfSmallFiles(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		const size = 30_000
+		c := newCluster(t, nodetest.Options{Tmpfs: "size=140m"}).startAll()
+		names := c.fill(0 /* off */, size, 8)
+		if len(names) < 500 {
+			t.Fatalf("%d files were written, want at least 500", len(names))
+		}
+
+		client := c.Mount("4.1", "/data")
+		for i := 0; i < len(names); i += 2 {
+			c.Must(client.Remove(c.Context(), client.Root(), names[i]))
+		}
+		c.awaitRoom(client, "again", len(names)/3*size)
+		c.ExpectEqualReplicas()
+	})
+}
+
 // TestFewInodes has clients create files until the nodes' disks run out of inodes. The clients get
 // an error, all nodes keep running, even after a restart, and removing files frees space again.
 func TestFewInodes(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		c := newCluster(t, nodetest.Options{Tmpfs: "size=400m,nr_inodes=3000"}).startAll()
-		names := c.fill(5000, 8)
-		if len(names) < 500 {
-			t.Errorf("%d files were written, want at least 500", len(names))
+		names := c.fill(beyondBundles, 5000, 8)
+		if len(names) < 500 || len(names) > 3000 {
+			t.Errorf("%d files were written, want 500 to 3000", len(names))
 		}
 		c.allRun()
 		if all := c.Alerts(c.Leader(), "volume-full"); len(all) != 1 {
@@ -119,9 +155,9 @@ func TestTinyInodeTable(t *testing.T) {
 	} {
 		nodetest.Subtest(t, tt.name, func(t *testing.T) {
 			c := newCluster(t, nodetest.Options{Tmpfs: fmt.Sprint("size=400m,nr_inodes=", tt.inodes)}).startAll()
-			names := c.fill(5000, tt.clients)
-			if len(names) < tt.least {
-				t.Errorf("%d files were written, want at least %d", len(names), tt.least)
+			names := c.fill(beyondBundles, 5000, tt.clients)
+			if len(names) < tt.least || len(names) > tt.inodes {
+				t.Errorf("%d files were written, want %d to %d", len(names), tt.least, tt.inodes)
 			}
 
 			c.AwaitInSync(3)
@@ -136,7 +172,7 @@ func TestTinyInodeTable(t *testing.T) {
 			file, err := client.Open(c.Context(), client.Root(), names[0], nfsclient.OpenOptions{Write: true})
 			c.Must(err)
 			for range 600 {
-				if err := file.Write(c.Context(), make([]byte, 4096), 0); err != nil {
+				if err := file.Write(c.Context(), make([]byte, 4096), beyondBundles); err != nil {
 					t.Fatalf("overwrite a file: %v", err)
 				}
 			}
@@ -209,7 +245,7 @@ func TestStolenInodes(t *testing.T) {
 		for _, n := range c.Nodes {
 			steal(t, n.Dir)
 		}
-		c.fill(5000, 2)
+		c.fill(beyondBundles, 5000, 2)
 		for i := range 10 {
 			if err := client.Remove(c.Context(), client.Root(), fmt.Sprint("old", i)); err != nil {
 				t.Errorf("remove a file on a full disk: %v", err)
