@@ -54,7 +54,8 @@ func (i Image) Mount() error {
 	case "btrfs":
 		return i.shell(`mount -o loop,noatime "$file" "$dir"`)
 	default:
-		return i.shell(`mount -o loop "$file" "$dir"`)
+		// The type cannot be detected if the file system holds the image of a ZFS pool.
+		return i.shell(`mount -o loop "$file" "$dir" -t ` + i.Kind)
 	}
 }
 
