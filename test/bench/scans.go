@@ -34,7 +34,8 @@ const (
 // Scans measures the jobs that read a whole volume of small files, on three nodes with an emulated
 // hard disk each, and prints a Markdown table. Each job runs twice with empty caches: alone, and
 // beside a client that reads and writes random blocks. options.Servers may choose among "hdd",
-// "hdd+fast" and "before". It needs root, and about 100 KiB of memory for each file.
+// "hdd+fast" and "before", and options.Workloads among "check", "backup" and "rebuild".
+// It needs root, and about 100 KiB of memory for each file.
 func Scans(ctx context.Context, options Options, files int, out io.Writer) error {
 	fmt.Fprintln(out, "| disk | job | s | of the sequential rate | the same by the disk's time | seeks "+
 		"| with a client, s | its p99, ms | of the quiet p99 |")
@@ -53,7 +54,7 @@ func Scans(ctx context.Context, options Options, files int, out io.Writer) error
 		run := &scanRun{scanSetup: setup, storageRun: storageRun{ctx: ctx}, random: rand.New(rand.NewPCG(1, 1))}
 		run.do(func() error { return run.start(files) })
 		run.do(func() error { return run.fill(files) })
-		run.measure(out)
+		run.measure(options.Workloads, out)
 		if err := errors.Join(run.err, run.close()); err != nil {
 			return fmt.Errorf("%s: %w", setup.name, err)
 		}
@@ -209,12 +210,13 @@ type scanResult struct {
 	seeks    int64
 }
 
-func (r *scanRun) measure(out io.Writer) {
+// measure prints a row for each of the chosen jobs, or for all if chosen is nil.
+func (r *scanRun) measure(chosen []string, out io.Writer) {
 	repository := filepath.Join(r.dir, "backup")
 	jobs := []scanJob{
 		{name: "check", prepare: func() {}, args: []string{"volume", "check", demo.Volume}},
 		{
-			name: "full backup",
+			name: "backup",
 			prepare: func() {
 				r.do(func() error { return os.RemoveAll(repository) })
 				r.do(func() error { return os.Mkdir(repository, 0o700) })
@@ -231,6 +233,10 @@ func (r *scanRun) measure(out io.Writer) {
 	r.do(r.startCold)
 	quiet := r.clientP99(after(15 * time.Second))
 	for _, job := range jobs {
+		if chosen != nil && !slices.Contains(chosen, job.name) {
+			continue
+		}
+
 		alone := r.runJob(job, false /* withClient */)
 		shared := r.runJob(job, true /* withClient */)
 		if r.err != nil {
