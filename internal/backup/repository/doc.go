@@ -26,6 +26,9 @@
 // logarithmic. When much of the data is hidden, the whole stack is merged, and the rest of the
 // mostly dead packs is copied. A pack is deleted when no table of any backup refers to it.
 //
+// A full backup gets its files in the order of their IDs. Its tables then do not overlap, and are
+// joined by a new index alone.
+//
 // Memory holds a bounded number of records, the tables' indexes (one entry per 64 KiB of records),
 // and one entry per pack.
 //

@@ -2,6 +2,7 @@ package repository
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/rand"
 	"crypto/sha256"
@@ -117,10 +118,18 @@ func (id objectID) in(dir string) string {
 	return fmt.Sprintf("%s/%016x-%08x", dir, id.Session, id.Number)
 }
 
+func (id objectID) compare(other objectID) int {
+	return cmp.Or(cmp.Compare(id.Session, other.Session), cmp.Compare(id.Number, other.Number))
+}
+
 // place is where a frame starts.
 type place struct {
 	Pack objectID `json:"pack"`
 	Off  uint32   `json:"off"`
+}
+
+func (p place) compare(other place) int {
+	return cmp.Or(p.Pack.compare(other.Pack), cmp.Compare(p.Off, other.Off))
 }
 
 // packer writes frames to packs. One upload runs while the next pack is filled.
@@ -143,8 +152,14 @@ func (p *packer) nextPlace() place {
 // add appends a frame to the pack, and sends the pack if it is full.
 func (p *packer) add(ctx context.Context, plain []byte) error {
 	name := p.nextPlace().Pack.in(packsDir)
+	limits := &p.session.repo.limits
+	if len(p.object) > limits.packBytes/8 {
+		// The pack will probably be filled. Growing it in steps would copy it five times.
+		p.object = slices.Grow(p.object, limits.packBytes+limits.frameBytes+frameOverhead-len(p.object))
+	}
+
 	p.object = p.session.repo.appendFrame(p.object, name, plain)
-	if len(p.object) < p.session.repo.limits.packBytes {
+	if len(p.object) < limits.packBytes {
 		return nil
 	}
 	return p.send(ctx)
@@ -246,6 +261,7 @@ type frameReader struct {
 	frameErrors cache[place, error] // thousands of files may need one damaged frame
 	frames      cache[place, []byte]
 	blocks      cache[place, []record]
+	ahead       *prefetcher // may be nil
 }
 
 // window is a part of a pack.
@@ -266,6 +282,14 @@ func (r *Repository) newFrameReader() *frameReader {
 	f.windows.limit = r.cacheBytes
 	f.frames.limit = r.cacheBytes
 	f.blocks.limit = 2 * r.cacheBytes
+	return f
+}
+
+// newScanReader returns a frameReader for a pass that hardly returns to a block.
+func (r *Repository) newScanReader() *frameReader {
+	f := r.newFrameReader()
+	f.windows.limit /= 2
+	f.blocks.limit /= 16
 	return f
 }
 
@@ -296,10 +320,12 @@ func (f *frameReader) read(ctx context.Context, start place, guess int) ([]byte,
 func (f *frameReader) readFrom(ctx context.Context, name string, off, guess int) ([]byte, error) {
 	var raw []byte
 	last, ok := f.windows.get(name)
-	sequential := ok && off >= last.off && off <= last.off+len(last.data)
+	// A walk that needs only the directories skips the few blocks between them.
+	maxGap := 2 * f.repo.limits.blockBytes
+	sequential := ok && off >= last.off && off <= last.off+len(last.data)+maxGap
 	if sequential {
 		// Each window is twice as large as the last.
-		raw = last.data[off-last.off:]
+		raw = last.data[min(off-last.off, len(last.data)):]
 		readAhead := min(2*len(last.data), f.repo.cacheBytes/4)
 		guess = max(guess, readAhead)
 	}
@@ -331,7 +357,11 @@ func (f *frameReader) readFrom(ctx context.Context, name string, off, guess int)
 func (f *frameReader) data(ctx context.Context, extent *record) (_ []byte, err error) {
 	frame, ok := f.frames.get(extent.frame)
 	if !ok {
-		if frame, err = f.read(ctx, extent.frame, f.repo.limits.frameBytes); err != nil {
+		frame, ok = f.ahead.read(extent.frame)
+		if !ok {
+			frame, err = f.read(ctx, extent.frame, f.repo.limits.frameBytes)
+		}
+		if err != nil {
 			return nil, err
 		}
 		f.frames.put(extent.frame, frame, len(frame))
@@ -359,7 +389,14 @@ func (s *Session) newDataWriter() *dataWriter {
 // gets a part of it. The data is certain to be in the bucket only after flush.
 func (w *dataWriter) write(ctx context.Context, start key, data []byte, yield func(record) error) error {
 	for len(data) > 0 {
-		n := min(len(data), w.session.repo.limits.frameBytes-len(w.frame))
+		n := w.fitting(start.off, len(data))
+		if n == 0 {
+			if err := w.endFrame(ctx); err != nil {
+				return err
+			}
+			continue
+		}
+
 		extent := record{key: start, len: uint64(n), frame: w.nextPlace(), skip: uint32(len(w.frame))}
 		w.totals[extent.frame.Pack] += extent.len
 		w.frame = append(w.frame, data[:n]...)
@@ -369,13 +406,22 @@ func (w *dataWriter) write(ctx context.Context, start key, data []byte, yield fu
 		if err := yield(extent); err != nil {
 			return err
 		}
-		if len(w.frame) == w.session.repo.limits.frameBytes {
-			if err := w.endFrame(ctx); err != nil {
-				return err
-			}
-		}
 	}
 	return nil
+}
+
+// fitting returns how many of the bytes at an offset of a file go into the current frame. It splits
+// them only between the volume's blocks, which a restore would otherwise write in two parts.
+func (w *dataWriter) fitting(off uint64, bytes int) int {
+	frameBytes := w.session.repo.limits.frameBytes
+	room := frameBytes - len(w.frame)
+	if bytes <= room {
+		return bytes
+	}
+
+	const blocksPerFrame = 64
+	partial := (off + uint64(room)) % uint64(frameBytes/blocksPerFrame)
+	return max(room-int(partial), 0)
 }
 
 // endFrame passes the collected data to the packer.

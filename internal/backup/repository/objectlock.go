@@ -3,6 +3,7 @@ package repository
 import (
 	"context"
 	"errors"
+	"iter"
 	"maps"
 	"time"
 
@@ -41,7 +42,7 @@ func (s *Session) Lock(ctx context.Context, until time.Time, lock bucket.LockFun
 			return err
 		}
 	}
-	alreadyLocked := maps.Clone(needs.objects)
+	alreadyLocked := &marker{packs: maps.Clone(needs.packs), objects: maps.Clone(needs.objects)}
 
 	for _, backup := range due {
 		if err := mark(backup); err != nil {
@@ -49,7 +50,7 @@ func (s *Session) Lock(ctx context.Context, until time.Time, lock bucket.LockFun
 		}
 	}
 	if len(due) > 0 {
-		if err := lockAll(ctx, needs.objects, alreadyLocked, until, lock); err != nil {
+		if err := lockAll(ctx, needs.each, alreadyLocked, until, lock); err != nil {
 			return err
 		}
 		for _, backup := range due {
@@ -70,16 +71,18 @@ func (s *Session) Lock(ctx context.Context, until time.Time, lock bucket.LockFun
 		roots[name+firstSuffix] = true
 		roots[name+spareSuffix] = true
 	}
-	return lockAll(ctx, roots, alreadyLocked, until, lock)
+	return lockAll(ctx, maps.Keys(roots), alreadyLocked, until, lock)
 }
 
 // lockAll locks the objects that are not in except. It ignores lost objects, which Prune and Verify
 // report.
-func lockAll(ctx context.Context, objects, except map[string]bool, until time.Time, lock bucket.LockFunc) error {
+func lockAll(
+	ctx context.Context, objects iter.Seq[string], except *marker, until time.Time, lock bucket.LockFunc,
+) error {
 	group, groupCtx := errgroup.WithContext(ctx)
 	group.SetLimit(lockRequests)
 	for name := range objects {
-		if except[name] || groupCtx.Err() != nil {
+		if except.has(name) || groupCtx.Err() != nil {
 			continue
 		}
 		group.Go(func() error {

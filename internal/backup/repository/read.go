@@ -83,6 +83,10 @@ type Selection struct {
 	// As, if set, makes the selection the only entry of a top directory, under this name. Otherwise
 	// the selection is the top directory itself.
 	As string
+	// FilesFirst yields all other files before the directories and the names, which reads the
+	// repository in order. It has no effect if there is a Path. A Position is valid only for the
+	// same value, and release 1.0 knows only false.
+	FilesFirst bool
 	// After is the position of the last batch that has been applied already.
 	After Position
 	// OnLoss, if set, is called for each part that damage has made unreadable, including those
@@ -97,6 +101,8 @@ type Position struct{ Changes, Losses uint64 }
 var ErrDamageChanged = errors.New("the repository was damaged or repaired while the restore was interrupted")
 
 var errLostInVolume = damaged("some data was unreadable in the volume when the backup was made")
+
+var errStrayRecord = damaged("the file has a stray record")
 
 // LossKind says what is lost of a path.
 type LossKind string
@@ -127,6 +133,13 @@ func (rd *Reader) Changes(
 	}
 	walk.yield = yield
 	walk.path = []string{sel.Export, sel.Path}
+	if sel.FilesFirst && sel.Path == "" {
+		walk.filePass = walk.newFilePass()
+		walk.maxSeenWords = maxSeenDirWords
+	} else if rd.intactSizes == nil {
+		stop := rd.frames.prefetch(ctx, walk.scout(ctx, top))
+		defer stop()
+	}
 
 	err = walk.run(ctx, top, sel.As)
 	if errors.Is(err, ErrDamaged) {
@@ -164,20 +177,14 @@ func (rd *Reader) find(ctx context.Context, sel Selection) (*walker, schema.File
 	if export == nil {
 		return nil, 0, fmt.Errorf("export %s %w in backup %s", sel.Export, ErrNotFound, rd.Name)
 	}
-	stack, err := rd.frames.indexes(ctx, export.Tables)
+	stack, err := rd.frames.indexes(ctx, export.Tables, false /* withPacks */)
 	if err != nil {
 		return nil, 0, err
 	}
-	walk := &walker{
-		frames:      rd.frames,
-		indexes:     stack,
-		intactSizes: rd.intactSizes,
-		resumeAfter: sel.After,
-		onLoss:      sel.OnLoss,
-		holes:       map[schema.FileID][]Loss{},
-		seen:        map[schema.FileID]uint64{},
-		ancestors:   map[schema.FileID]bool{},
-	}
+	walk := newWalker(rd.frames, stack)
+	walk.intactSizes = rd.intactSizes
+	walk.resumeAfter = sel.After
+	walk.onLoss = sel.OnLoss
 
 	id := schema.RootID
 	for _, name := range strings.FieldsFunc(sel.Path, func(r rune) bool { return r == '/' }) {
@@ -222,6 +229,11 @@ type walker struct {
 	// unloadedDirs is the number of outermost dirs whose entries were dropped; see unload.
 	unloadedDirs int
 
+	maxSeenWords int
+	filePass     *filePass // nil without Selection.FilesFirst
+	// preview, if set, gets the arguments of emit in its place.
+	preview func(change *snapdiff.Change, extent *record) error
+
 	// intactSizes is Reader.intactSizes: the sizes of the packs that Verify has checked, by name.
 	intactSizes map[string]int
 	onLoss      func(Loss)
@@ -232,6 +244,17 @@ type walker struct {
 	batch                 []snapdiff.Change
 	batchBytes            int
 	yield                 func([]snapdiff.Change, Position) error
+}
+
+func newWalker(frames *frameReader, indexes []*index) *walker {
+	return &walker{
+		frames:       frames,
+		indexes:      indexes,
+		maxSeenWords: maxSeenWords,
+		holes:        map[schema.FileID][]Loss{},
+		seen:         map[schema.FileID]uint64{},
+		ancestors:    map[schema.FileID]bool{},
+	}
 }
 
 // directory is what remains to be visited of a directory.
@@ -288,6 +311,11 @@ func (w *walker) run(ctx context.Context, top schema.FileID, name string) error 
 	if err := w.sendFile(ctx, top, parent, name); err != nil {
 		return err
 	}
+	if w.filePass != nil && len(w.dirs) > 0 {
+		if err := w.filePass.run(ctx); err != nil {
+			return err
+		}
+	}
 	for len(w.dirs) > 0 {
 		if err := w.step(ctx); err != nil {
 			return err
@@ -299,12 +327,19 @@ func (w *walker) run(ctx context.Context, top schema.FileID, name string) error 
 // sendFile sends a file and its name in the directory parent, if there is one. It leaves a
 // directory's entries to step.
 func (w *walker) sendFile(ctx context.Context, id, parent schema.FileID, name string) error {
+	link := snapdiff.Change{Kind: snapdiff.ChangeLink, ID: parent, Name: name, Child: id + w.idShift}
+	if w.filePass.knowsSent(id) {
+		return w.sendName(ctx, id, link)
+	}
+
 	inode, records, err := w.inode(ctx, id)
 	if err != nil {
 		return w.lose(Loss{Kind: LostFile, Err: err})
 	}
 	attr := inode.attr
-	link := snapdiff.Change{Kind: snapdiff.ChangeLink, ID: parent, Name: name, Child: id + w.idShift}
+	if attr.Type != schema.TypeDir && w.filePass.covers(id) {
+		return w.sendName(ctx, id, link)
+	}
 
 	// The bitmap can forget files, so only w.ancestors is sure to catch a cycle.
 	seen := w.markSeen(id)
@@ -313,20 +348,10 @@ func (w *walker) sendFile(ctx context.Context, id, parent schema.FileID, name st
 		return w.lose(Loss{Kind: LostFile, Err: damaged("the directory has two names")})
 	}
 	if seen {
-		// This is another hard link. Only the name is sent, but the file's losses apply to it too.
-		for _, loss := range w.holes[id] {
-			w.report(loss)
-		}
-		return w.emit(ctx, link, nil)
+		return w.sendName(ctx, id, link) // another hard link
 	}
 
-	creation := snapdiff.Change{
-		Kind:  snapdiff.ChangeInode,
-		ID:    id + w.idShift,
-		Attr:  *attr,
-		Fresh: attr.Type == schema.TypeFile,
-	}
-	if err := w.emit(ctx, creation, nil); err != nil {
+	if err := w.emitInode(ctx, inode); err != nil {
 		return err
 	}
 	hasParent := parent != 0
@@ -344,6 +369,36 @@ func (w *walker) sendFile(ctx context.Context, id, parent schema.FileID, name st
 	return w.sendExtents(ctx, id, attr.Size, records)
 }
 
+// sendName sends a name of a file that has been sent. The file's losses apply to each of its names.
+func (w *walker) sendName(ctx context.Context, id schema.FileID, link snapdiff.Change) error {
+	for _, loss := range w.holes[id] {
+		if err := w.lose(loss); err != nil {
+			return err
+		}
+	}
+	return w.emit(ctx, link, nil)
+}
+
+// emitInode emits the change that creates a file.
+func (w *walker) emitInode(ctx context.Context, inode *record) error {
+	creation := snapdiff.Change{
+		Kind:  snapdiff.ChangeInode,
+		ID:    inode.id + w.idShift,
+		Attr:  *inode.attr,
+		Fresh: inode.attr.Type == schema.TypeFile,
+	}
+	return w.emit(ctx, creation, nil)
+}
+
+// emitExtent emits the data of an extent that is no hole.
+func (w *walker) emitExtent(ctx context.Context, extent *record) error {
+	if extent.skip == skipLost {
+		return errLostInVolume
+	}
+	change := snapdiff.Change{Kind: snapdiff.ChangeData, ID: extent.id + w.idShift, Off: extent.off, Len: extent.len}
+	return w.emit(ctx, change, extent)
+}
+
 // sendExtents sends the data of a file, given the records that follow its inode. size is the file's
 // size, which no extent may exceed. Unreadable ranges go to loseData.
 func (w *walker) sendExtents(ctx context.Context, id schema.FileID, size uint64, records source) error {
@@ -353,15 +408,11 @@ func (w *walker) sendExtents(ctx context.Context, id schema.FileID, size uint64,
 			return nil
 		}
 		if rec.kind != kindExtent || rec.end() > size {
-			return damaged("the file has a stray record")
+			return errStrayRecord
 		}
 
 		end = rec.end()
-		if rec.skip == skipLost {
-			return w.loseData(id, rec.off, end, errLostInVolume)
-		}
-		change := snapdiff.Change{Kind: snapdiff.ChangeData, ID: id + w.idShift, Off: rec.off, Len: rec.len}
-		if err := w.emit(ctx, change, rec); err != nil {
+		if err := w.emitExtent(ctx, rec); err != nil {
 			return w.loseData(id, rec.off, end, err)
 		}
 		return nil
@@ -420,7 +471,7 @@ func (w *walker) report(loss Loss) {
 
 // markSeen marks a file as seen, and reports whether it already was.
 func (w *walker) markSeen(id schema.FileID) bool {
-	if len(w.seen) == maxSeenWords {
+	if len(w.seen) == w.maxSeenWords {
 		// This bounds the memory. At worst, a file with several names is sent again.
 		clear(w.seen)
 	}
@@ -567,6 +618,12 @@ func (w *walker) reload(ctx context.Context, dir *directory) error {
 // emit adds a change to the batch, with the data of an extent if there is one. A change that an
 // interrupted restore has already applied is only counted.
 func (w *walker) emit(ctx context.Context, change snapdiff.Change, extent *record) (err error) {
+	if w.preview != nil {
+		return w.preview(new(change), extent)
+	}
+	if extent != nil {
+		w.frames.nextExtent()
+	}
 	applied := w.position.Changes < w.resumeAfter.Changes
 
 	// Data that has been applied is read only to find the losses in it again. If their number

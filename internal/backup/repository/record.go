@@ -70,6 +70,12 @@ func (r *record) isTombstone() bool {
 
 func (r *record) end() uint64 { return r.off + r.len }
 
+// precedes reports whether a record ends before the one with the given key begins.
+func (r *record) precedes(next *key) bool {
+	overlaps := r.id == next.id && r.end() > next.off
+	return r.compare(next) < 0 && !overlaps
+}
+
 // clip returns the part of an extent that lies in a range, which may be empty.
 func (r record) clip(from, to uint64) record {
 	from = max(from, r.off)
@@ -257,7 +263,8 @@ func (r *record) valid() bool {
 
 // decodeBlock decodes the records of a frame, which must be in order.
 func decodeBlock(b []byte) ([]record, error) {
-	var records []record
+	const usualRecordBytes = 56
+	records := make([]record, 0, min(len(b), defaultLimits.blockBytes)/usualRecordBytes)
 	d := xdr.NewDecoder(b)
 	for d.Remaining() > 0 {
 		rec := decodeRecord(d)

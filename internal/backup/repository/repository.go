@@ -437,6 +437,14 @@ type catalog struct {
 	Damage string `json:"damage,omitempty"`
 	// ReadBack is the last pack that was read again before a backup expired.
 	ReadBack string `json:"read_back,omitempty"`
+	// Unread has the packs before ReadBack that are yet to be read. Release 1.0 ignores it.
+	Unread *packRange `json:"unread,omitempty"`
+}
+
+// packRange stands for the packs whose names sort after After, up to and including Last.
+type packRange struct {
+	After string `json:"after"`
+	Last  string `json:"last"`
 }
 
 // progress is an unfinished backup.

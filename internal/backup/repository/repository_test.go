@@ -407,9 +407,9 @@ func (h *history) checkAll(t *testing.T, target bucket.Bucket, key []byte) int {
 	all, err := r.Backups(t.Context())
 	check(t, err)
 
-	for _, backup := range all {
+	for i, backup := range all {
 		m := model{}
-		check(t, restore(t.Context(), r, backup.Name, Selection{Export: "/x"}, m))
+		check(t, restore(t.Context(), r, backup.Name, Selection{Export: "/x", FilesFirst: i%2 == 0}, m))
 		if diff := cmp.Diff(h.states[backup.ID], m.tree()); diff != "" {
 			t.Fatalf("backup %s (-want +got):\n%s", backup.Name, diff)
 		}
@@ -814,7 +814,7 @@ func FuzzDecode(f *testing.F) {
 
 	f.Fuzz(func(t *testing.T, b []byte) {
 		_, errBlock := decodeBlock(b)
-		_, errIndex := decodeIndex(b)
+		_, errIndex := splitIndex(b)
 		_, errFrame := r.openFrame(b, "n", 0)
 		for _, err := range []error{errBlock, errIndex, errFrame} {
 			if err != nil && !errors.Is(err, ErrDamaged) {

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"math"
 	"math/rand/v2"
 	"slices"
 	"strconv"
@@ -161,7 +162,7 @@ func (s *Session) commit(ctx context.Context) error {
 		return ErrSuperseded
 	}
 
-	needed := map[string]bool{name + firstSuffix: true, name + spareSuffix: true}
+	needed := func(object string) bool { return object == name+firstSuffix || object == name+spareSuffix }
 	return s.sweep(ctx, catalogsDir, 0 /* spared */, needed)
 }
 
@@ -250,6 +251,8 @@ type Export struct {
 	Usage exportfs.Usage
 	// HasBase means that the snapshot of the newest backup still exists, and is to be used.
 	HasBase bool
+	// Expect, if not nil, is told the arguments that Send will get, before any export is sent.
+	Expect func(base string, cursor []byte)
 	// Send is snapdiff.Send for this export and snapshot.
 	Send func(base string, cursor []byte, yield func(changes []snapdiff.Change, cursor []byte) error) error
 }
@@ -276,6 +279,9 @@ func (s *Session) Save(ctx context.Context, backup Backup, source *Source, expor
 	trees := make([]tree, len(exports))
 	for i, export := range exports {
 		trees[i] = startingTree(export, baseID, baseTrees, pending.Exports)
+		if export.Expect != nil && !trees[i].Done {
+			export.Expect(trees[i].Base, trees[i].Cursor)
+		}
 	}
 	pending.Exports = trees
 
@@ -401,7 +407,13 @@ func (w *treeWriter) add(ctx context.Context, changes []snapdiff.Change, cursor 
 			return err
 		}
 	}
-	if w.records.bytes < w.session.repo.limits.memoryBytes && !w.session.checkpointDue() {
+
+	limit := w.session.repo.limits.memoryBytes
+	if w.records.bytes < limit && !w.session.checkpointDue() {
+		return nil
+	}
+	// Names do not arrive in order, so tables that share a directory cannot be concatenated.
+	if endsInDirectory(changes) && w.records.bytes < limit*3/2 {
 		return nil
 	}
 
@@ -410,6 +422,12 @@ func (w *treeWriter) add(ctx context.Context, changes []snapdiff.Change, cursor 
 	}
 	w.tree.Cursor = bytes.Clone(cursor)
 	return w.session.commit(ctx)
+}
+
+// endsInDirectory reports whether the last changes are part of the listing of a directory.
+func endsInDirectory(changes []snapdiff.Change) bool {
+	last := len(changes) - 1
+	return last > 0 && changes[last].Kind == snapdiff.ChangeLink && changes[last-1].ID == changes[last].ID
 }
 
 // addChange turns a change into records. File data goes to the packs right away.
@@ -458,8 +476,8 @@ func (w *treeWriter) flush(ctx context.Context) error {
 
 // Prune deletes the backups for which keep reports false, except for the newest, and frees the
 // space that no backup needs, including an unfinished one's. It first checks that the newest backup
-// has all its objects. Before it deletes a backup, it also reads those of the newest one's packs
-// that have never been read. If either check fails, no backup is deleted: see Damage.
+// has all its objects. Before it deletes a backup, it also reads some of the newest one's packs
+// (see readBack). If either check fails, no backup is deleted: see Damage.
 func (s *Session) Prune(ctx context.Context, keep func(backup Backup) bool) error {
 	s.catalog.Pending = nil
 	return s.MakeRoom(ctx, keep)
@@ -502,7 +520,7 @@ func (s *Session) MakeRoom(ctx context.Context, keep func(backup Backup) bool) e
 	needs.objects[s.claimName()] = true
 
 	for _, dir := range []string{manifestsDir, packsDir, sessionsDir} {
-		if err := s.sweep(ctx, dir, spared, needs.objects); err != nil {
+		if err := s.sweep(ctx, dir, spared, needs.has); err != nil {
 			return err
 		}
 	}
@@ -535,15 +553,14 @@ func (s *Session) expire(ctx context.Context, needs *marker, keep func(Backup) b
 }
 
 // checkNewest marks the packs of the newest backup in needs, and checks that they exist. If keep
-// reports false for an older backup, which is thus about to expire, it also reads the packs that
-// have not been read before.
+// reports false for an older backup, which is thus about to expire, it also calls readBack.
 func (s *Session) checkNewest(ctx context.Context, needs *marker, keep func(Backup) bool) error {
 	backups := s.catalog.Backups
 	newest := len(backups) - 1
 	if err := needs.markBackup(ctx, backups[newest]); err != nil {
 		return err
 	}
-	if err := s.checkPacks(ctx, needs.objects); err != nil {
+	if err := s.checkPacks(ctx, needs.packs); err != nil {
 		return err
 	}
 
@@ -551,21 +568,37 @@ func (s *Session) checkNewest(ctx context.Context, needs *marker, keep func(Back
 	if s.catalog.Damage != "" || !slices.ContainsFunc(backups[:newest], expired) {
 		return nil
 	}
-	return s.readBack(ctx, needs.objects)
+	return s.readBack(ctx, needs.packs)
 }
 
 // marker collects the objects that tables need.
 type marker struct {
 	frames  *frameReader
 	tables  map[place]bool
-	objects map[string]bool
+	packs   packSet
+	objects map[string]bool // other than packs
 }
 
 func (r *Repository) newMarker() *marker {
-	return &marker{frames: r.newFrameReader(), tables: map[place]bool{}, objects: map[string]bool{}}
+	return &marker{frames: r.newFrameReader(), tables: map[place]bool{}, packs: packSet{}, objects: map[string]bool{}}
 }
 
-// add marks an object, and its spare copy if spare is set.
+// has reports whether an object is marked.
+func (m *marker) has(name string) bool {
+	return m.objects[name] || (strings.HasPrefix(name, packsDir) && m.packs.has(name))
+}
+
+// each yields the names of the marked objects.
+func (m *marker) each(yield func(name string) bool) {
+	for _, name := range slices.Sorted(maps.Keys(m.objects)) {
+		if !yield(name) {
+			return
+		}
+	}
+	m.packs.after("")(yield)
+}
+
+// add marks an object that is no pack, and its spare copy if spare is set.
 func (m *marker) add(name string, spare bool) {
 	m.objects[name] = true
 	if spare {
@@ -595,35 +628,77 @@ func (m *marker) mark(ctx context.Context, trees []tree) error {
 			}
 
 			m.tables[table.Index] = true
-			m.add(table.Index.Pack.in(packsDir), table.Spare)
-			for _, block := range index.blocks {
-				m.add(block.frame.Pack.in(packsDir), table.Spare)
+			m.packs.add(table.Index.Pack, table.Spare)
+			for block := range index.eachBlock {
+				m.packs.add(block.frame.Pack, table.Spare)
 			}
-			for id := range index.packs {
-				m.add(id.in(packsDir), false /* spare */)
+			for id := range index.eachPack {
+				m.packs.add(id, false /* spare */)
 			}
 		}
 	}
 	return nil
 }
 
-// readBack checks those of the packs that have not been read since they were written.
-func (s *Session) readBack(ctx context.Context, packs map[string]bool) error {
-	// The names sort in the order in which the packs were written, so one name records the
+// readBack checks packs of the newest backup that have not been read since they were written. There
+// must be an older backup.
+//
+// A backup must not expire in favor of one that has damage which it does not have itself, so all
+// packs that were added after the oldest backup are read now. The others, which are those of the
+// first full backup, are part of every backup. They are left to readShared.
+func (s *Session) readBack(ctx context.Context, packs packSet) error {
+	// The names sort in the order in which the objects were written, so one name records the
 	// progress.
-	for _, name := range slices.Sorted(maps.Keys(packs)) {
-		if name > s.catalog.ReadBack {
-			if _, err := s.repo.checkObject(ctx, name); err != nil {
-				return err
-			}
-			s.catalog.ReadBack = name
-		}
+	sharedEnd := packsDir + strings.TrimPrefix(s.catalog.Backups[0].Manifest, manifestsDir)
+	if s.catalog.ReadBack == "" {
+		s.catalog.Unread = &packRange{Last: sharedEnd}
+		s.catalog.ReadBack = sharedEnd
 	}
+
+	for name := range packs.after(s.catalog.ReadBack) {
+		if _, err := s.repo.checkObject(ctx, name); err != nil {
+			return err
+		}
+		s.catalog.ReadBack = name
+	}
+	return s.readShared(ctx, packs)
+}
+
+// readShared checks the next of the packs in catalog.Unread. Their number follows from the time
+// that has passed, so that all are read in about a month, however often backups are made.
+func (s *Session) readShared(ctx context.Context, packs packSet) error {
+	const period, maxShare = 30 * 24 * time.Hour, 0.25
+
+	unread := s.catalog.Unread
+	if unread == nil {
+		return nil
+	}
+
+	// Only whole hours count, or rounding up would make frequent backups read far too much.
+	latest := s.catalog.Backups[len(s.catalog.Backups)-2:]
+	passed := latest[1].Time.Truncate(time.Hour).Sub(latest[0].Time.Truncate(time.Hour)).Abs()
+	share := min(passed.Seconds()/period.Seconds(), maxShare)
+	left := int(math.Ceil(share * float64(packs.len())))
+
+	for name := range packs.after(unread.After) {
+		if name > unread.Last {
+			break
+		}
+		if left == 0 {
+			return nil
+		}
+		if _, err := s.repo.checkObject(ctx, name); err != nil {
+			return err
+		}
+		unread.After = name
+		left--
+	}
+	s.catalog.Unread = nil
 	return nil
 }
 
 // checkPacks returns an error if a needed pack is missing, as after a bucket's own expiry rule.
-func (s *Session) checkPacks(ctx context.Context, needed map[string]bool) error {
+func (s *Session) checkPacks(ctx context.Context, needed packSet) error {
 	names, err := s.repo.bucket.List(ctx, packsDir)
 	if err != nil {
 		return err
@@ -631,18 +706,17 @@ func (s *Session) checkPacks(ctx context.Context, needed map[string]bool) error 
 
 	missing := maps.Clone(needed)
 	for _, name := range names {
-		delete(missing, packsDir+"/"+name)
+		missing.remove(name)
 	}
-	if len(missing) > 0 {
-		first := slices.Min(slices.Collect(maps.Keys(missing)))
-		return damaged("%s is missing from %s", first, s.repo.bucket)
+	for name := range missing.after("") {
+		return damaged("%s is missing from %s", name, s.repo.bucket)
 	}
 	return nil
 }
 
 // sweep deletes the objects in a directory that are not needed. It keeps those of later sessions,
 // which another writer may be using, and those of the sessions up to spared.
-func (s *Session) sweep(ctx context.Context, dir string, spared uint64, needed map[string]bool) error {
+func (s *Session) sweep(ctx context.Context, dir string, spared uint64, needed func(object string) bool) error {
 	names, err := s.repo.bucket.List(ctx, dir)
 	if err != nil {
 		return err
@@ -651,7 +725,7 @@ func (s *Session) sweep(ctx context.Context, dir string, spared uint64, needed m
 	for _, name := range names {
 		object := dir + "/" + name
 		session, ok := sessionOf(name)
-		if !ok || needed[object] {
+		if !ok || needed(object) {
 			continue
 		}
 		fromLaterWriter := session > s.lastID.Session

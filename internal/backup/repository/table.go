@@ -3,6 +3,7 @@ package repository
 import (
 	"bytes"
 	"context"
+	"encoding/binary"
 	"maps"
 	"math"
 	"slices"
@@ -55,40 +56,67 @@ func (x *index) encode() []byte {
 	return e.Bytes()
 }
 
-func decodeIndex(b []byte) (*index, error) {
-	d := xdr.NewDecoder(b)
-	decoded := &index{packs: map[objectID]packUse{}}
-
-	for n := d.Uint32(); n > 0 && d.Err() == nil; n-- {
-		decoded.blocks = append(decoded.blocks, block{first: decodeKey(d), frame: decodePlace(d)})
-	}
-	for d.Remaining() > 0 && d.Err() == nil {
-		id := decodeID(d)
-		decoded.packs[id] = packUse{live: d.Uint64(), total: d.Uint64()}
-	}
-
-	if d.Err() != nil {
-		return nil, damaged("a table has a malformed index")
-	}
-	return decoded, nil
+// rawIndex is an index whose entries are still encoded, which takes a fraction of the memory.
+type rawIndex struct {
+	blockCount    uint32
+	blocks, packs []byte
 }
 
-func (f *frameReader) index(ctx context.Context, t table) (*index, error) {
+// splitIndex checks an encoded index, and finds its parts.
+func splitIndex(b []byte) (rawIndex, error) {
+	const countBytes, packEntryBytes = 4, 28
+
+	d := xdr.NewDecoder(b)
+	count := d.Uint32()
+	for n := count; n > 0 && d.Err() == nil; n-- {
+		decodeKey(d)
+		decodePlace(d)
+	}
+	if d.Err() != nil || d.Remaining()%packEntryBytes != 0 {
+		return rawIndex{}, damaged("a table has a malformed index")
+	}
+
+	end := len(b) - d.Remaining()
+	return rawIndex{blockCount: count, blocks: b[countBytes:end], packs: b[end:]}, nil
+}
+
+func (x rawIndex) eachBlock(yield func(block) bool) {
+	for d := xdr.NewDecoder(x.blocks); d.Remaining() > 0; {
+		if !yield(block{first: decodeKey(d), frame: decodePlace(d)}) {
+			return
+		}
+	}
+}
+
+func (x rawIndex) eachPack(yield func(objectID, packUse) bool) {
+	for d := xdr.NewDecoder(x.packs); d.Remaining() > 0; {
+		if !yield(decodeID(d), packUse{live: d.Uint64(), total: d.Uint64()}) {
+			return
+		}
+	}
+}
+
+func (f *frameReader) index(ctx context.Context, t table) (rawIndex, error) {
 	frame, err := f.read(ctx, t.Index, f.repo.limits.blockBytes)
 	if err != nil {
-		return nil, err
+		return rawIndex{}, err
 	}
-	return decodeIndex(frame)
+	return splitIndex(frame)
 }
 
-func (f *frameReader) indexes(ctx context.Context, tables []table) ([]*index, error) {
+// indexes returns the indexes of tables. Only a merge needs their packs.
+func (f *frameReader) indexes(ctx context.Context, tables []table, withPacks bool) ([]*index, error) {
 	stack := make([]*index, len(tables))
 	for i, table := range tables {
-		index, err := f.index(ctx, table)
+		raw, err := f.index(ctx, table)
 		if err != nil {
 			return nil, err
 		}
-		stack[i] = index
+
+		stack[i] = &index{blocks: slices.AppendSeq(make([]block, 0, raw.blockCount), raw.eachBlock)}
+		if withPacks {
+			stack[i].packs = maps.Collect(raw.eachPack)
+		}
 	}
 	return stack, nil
 }
@@ -248,11 +276,11 @@ func (s *Session) writeTable(
 // merge replaces tree.Tables[from:] with a single table, and returns its index. If move is not nil,
 // the data in the packs for which it reports true is copied to new packs.
 func (s *Session) merge(ctx context.Context, tree *tree, from int, move func(objectID) bool) (*index, error) {
-	reader := s.repo.newFrameReader()
+	reader := s.repo.newScanReader()
 	moved := s.newDataWriter()
 	defer moved.abandon()
 
-	stack, err := reader.indexes(ctx, tree.Tables[from:])
+	stack, err := reader.indexes(ctx, tree.Tables[from:], true /* withPacks */)
 	if err != nil {
 		return nil, err
 	}
@@ -300,6 +328,70 @@ func (s *Session) merge(ctx context.Context, tree *tree, from int, move func(obj
 	return index, nil
 }
 
+// concatenate is like merge if each table begins after the previous one ends, as those of a full
+// backup do. It then writes only an index of their blocks, where merges would copy each record
+// about ten times in a hundred million files. It does nothing if the tables overlap.
+func (s *Session) concatenate(ctx context.Context, tree *tree, from int) (joined bool, _ error) {
+	reader := s.repo.newScanReader()
+	result := table{Spare: true}
+	var blocks, packs [][]byte
+	var blockCount uint32
+	var last *record
+
+	for _, part := range tree.Tables[from:] {
+		raw, err := reader.index(ctx, part)
+		if err != nil || !part.Spare {
+			return false, err
+		}
+		last, err = reader.lastIfAfter(ctx, raw, last)
+		if last == nil {
+			return false, err
+		}
+
+		// The tables of a tree have no pack of file data in common.
+		packs = append(packs, raw.packs)
+		blocks = append(blocks, raw.blocks)
+		blockCount += raw.blockCount
+		result.Records += part.Records
+		result.Bytes += part.Bytes
+	}
+
+	writer := packer{session: s, spare: true}
+	defer writer.abandon()
+	result.Index = writer.nextPlace()
+	header := [][]byte{binary.BigEndian.AppendUint32(nil, blockCount)}
+	if err := writer.add(ctx, bytes.Join(slices.Concat(header, blocks, packs), nil)); err != nil {
+		return false, err
+	}
+	if err := writer.flush(ctx); err != nil {
+		return false, err
+	}
+
+	// Clip forces a copy, because the slice may be shared with the tree of the base backup.
+	tree.Tables = append(slices.Clip(tree.Tables[:from]), result)
+	return true, nil
+}
+
+// lastIfAfter returns the last record of a table, or nil unless the table lies wholly after
+// previous. previous may be nil.
+func (f *frameReader) lastIfAfter(ctx context.Context, raw rawIndex, previous *record) (*record, error) {
+	var lastBlock block
+	for lastBlock = range raw.eachBlock {
+		if previous != nil && !previous.precedes(&lastBlock.first) {
+			return nil, nil
+		}
+	}
+	if raw.blockCount == 0 {
+		return nil, nil
+	}
+
+	records, err := f.block(ctx, lastBlock.frame)
+	if len(records) == 0 {
+		return nil, err
+	}
+	return &records[len(records)-1], nil
+}
+
 // mergeSimilar merges the newest tables until each is more than twice as large as all newer ones
 // together. It never touches the oldest table, which only compact merges.
 func (s *Session) mergeSimilar(ctx context.Context, tree *tree) error {
@@ -318,7 +410,12 @@ func (s *Session) mergeSimilar(ctx context.Context, tree *tree) error {
 	if len(tree.Tables[from:]) < 2 {
 		return nil
 	}
-	_, err := s.merge(ctx, tree, from, nil /* move */)
+
+	joined, err := s.concatenate(ctx, tree, from)
+	if joined || err != nil {
+		return err
+	}
+	_, err = s.merge(ctx, tree, from, nil /* move */)
 	return err
 }
 
@@ -335,6 +432,15 @@ func (s *Session) compact(ctx context.Context, tree *tree, usage uint64) error {
 	}
 	slack := s.repo.limits.slackBytes
 	if !tree.worthMerging(usage, slack) {
+		return nil
+	}
+
+	joined, err := s.concatenate(ctx, tree, 0 /* from */)
+	if err != nil {
+		return err
+	}
+	if joined {
+		tree.Excess = int64(tree.Tables[0].Bytes - usage)
 		return nil
 	}
 
@@ -419,11 +525,7 @@ func (m *memtable) setInode(change *snapdiff.Change) {
 		file.entries = nil
 	} else {
 		// The record outlives the change, so it gets its own copy of the attributes.
-		inode.attr = new(change.Attr)
-		inode.attr.Xattrs = slices.Clone(change.Attr.Xattrs)
-		for i, xattr := range change.Attr.Xattrs {
-			inode.attr.Xattrs[i].Value = bytes.Clone(xattr.Value)
-		}
+		inode.attr = cloneAttr(&change.Attr)
 		m.bytes += change.Attr.Bytes()
 
 		// The old data remains up to the new size. A fresh or deleted file keeps none, so its cut
@@ -442,6 +544,16 @@ func (m *memtable) setInode(change *snapdiff.Change) {
 		inode.wipe = inode.wipe || file.inode.wipe
 	}
 	file.inode = inode
+}
+
+// cloneAttr returns a copy of attributes that shares no bytes with them.
+func cloneAttr(attr *snapdiff.FileAttr) *snapdiff.FileAttr {
+	clone := new(*attr)
+	clone.Xattrs = slices.Clone(attr.Xattrs)
+	for i, xattr := range attr.Xattrs {
+		clone.Xattrs[i].Value = bytes.Clone(xattr.Value)
+	}
+	return clone
 }
 
 // setEntry records a directory entry, or its removal if child is 0.

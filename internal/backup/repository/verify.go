@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"slices"
 
 	"holdfast/internal/volume/snapdiff"
@@ -242,7 +241,7 @@ func (v *verifier) checkObjects(
 		}
 	}
 
-	for _, name := range slices.Sorted(maps.Keys(needs.objects)) {
+	for name := range needs.each {
 		err := v.checkOnce(ctx, name)
 		if errors.Is(err, ErrDamaged) {
 			damage = append(damage, err)

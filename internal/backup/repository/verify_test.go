@@ -91,7 +91,7 @@ func TestEveryObjectDamaged(t *testing.T) {
 					lost = append(lost, l)
 					listed = append(listed, lossText(l))
 				}
-				err := restore(t.Context(), r, id, Selection{Export: "/x", OnLoss: noteLoss}, m)
+				err := restore(t.Context(), r, id, Selection{Export: "/x", OnLoss: noteLoss, FilesFirst: id != "b1"}, m)
 				if len(m) == 0 && bothCopies && len(predicted[id]) == 1 {
 					continue // the top directory is lost
 				}
@@ -126,6 +126,11 @@ func TestFormatIsRepaired(t *testing.T) {
 
 // TestResumesPastDamage lists the losses from before an interruption, or refuses to continue.
 func TestResumesPastDamage(t *testing.T) {
+	t.Run("walk", func(t *testing.T) { testResumesPastDamage(t, false /* filesFirst */) })
+	t.Run("files first", func(t *testing.T) { testResumesPastDamage(t, true /* filesFirst */) })
+}
+
+func testResumesPastDamage(t *testing.T, filesFirst bool) {
 	h, intact := newHistory(11), newMemory()
 	h.do(snapdiff.Change{Kind: snapdiff.ChangeInode, ID: 2, Attr: snapdiff.FileAttr{Type: schema.TypeFile, Size: 9000}},
 		snapdiff.Change{Kind: snapdiff.ChangeLink, ID: schema.RootID, Name: "f", Child: 2},
@@ -135,7 +140,7 @@ func TestResumesPastDamage(t *testing.T) {
 	b := intact.flipped(100, packsDir+"/"+packs[0])
 
 	var lost []string
-	sel := Selection{Export: "/x", OnLoss: func(l Loss) { lost = append(lost, lossText(l)) }}
+	sel := Selection{Export: "/x", FilesFirst: filesFirst, OnLoss: func(l Loss) { lost = append(lost, lossText(l)) }}
 	read := func(b *memoryBucket, meanwhile func()) error {
 		repo := ok(Open(t.Context(), b, nil))(t)
 		reader := ok(repo.Read(t.Context(), ""))(t)

@@ -53,6 +53,8 @@ type Change struct {
 
 	// source is the file that holds the Len bytes of a ChangeData without Data.
 	source *schema.Inode
+	// unread takes the place of source in a batch that Send has yet to yield.
+	unread schema.Ino
 	// before and after are the old and the new version of the file. In a ChangeLink or
 	// ChangeUnlink, before is instead the directory, and after is the file that the entry names.
 	before, after *schema.Inode
@@ -286,4 +288,24 @@ func (a *FileAttr) valid() bool {
 		inode.Xattrs.Add(xattr.Name, xattr.Value)
 	}
 	return inode.Flaw() == "" && inode.Xattrs.List <= schema.MaxXattrList
+}
+
+// Amount counts the changes of a transfer.
+type Amount struct{ Files, Names, Bytes uint64 }
+
+// Add counts a change, whose data need not have been read.
+func (a *Amount) Add(change *Change) {
+	switch change.Kind {
+	case ChangeInode:
+		a.Files++
+	case ChangeLink, ChangeUnlink:
+		a.Names++
+	case ChangeData:
+		a.Bytes += change.Len
+	}
+}
+
+// Plus returns the sum of two amounts.
+func (a Amount) Plus(other Amount) Amount {
+	return Amount{Files: a.Files + other.Files, Names: a.Names + other.Names, Bytes: a.Bytes + other.Bytes}
 }
