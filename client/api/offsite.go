@@ -38,6 +38,9 @@ type JobState struct {
 	MaxAge time.Duration `json:"max_age_ns"`
 	// Progress describes the running transfer.
 	Progress string `json:"progress,omitempty"`
+	// Remaining is the estimated time until the running transfer ends. It is absent in the first
+	// seconds, and on the read-only side of a mirror.
+	Remaining float64 `json:"remaining_seconds,omitempty"`
 	// Error says why the last attempt failed, and FailingFor is the time since the first such
 	// attempt.
 	Error      string        `json:"error,omitempty"`
@@ -57,6 +60,16 @@ type BackupStatus struct {
 	// LockedUntil is the time up to which the job has locked the newest backup.
 	LockedUntil time.Time `json:"locked_until,omitzero"`
 	JobState
+}
+
+// RestoreStatus is the state of a running restore.
+type RestoreStatus struct {
+	// Export is the export of the backup that is being read.
+	Export string `json:"export"`
+	// Progress describes how far the whole restore has got.
+	Progress string `json:"progress"`
+	// Remaining is the estimated time until it ends. It is absent until its size is known.
+	Remaining float64 `json:"remaining_seconds,omitempty"`
 }
 
 // MirrorStatus is the state of one side of a mirror. Its Age is the lag.

@@ -351,6 +351,8 @@ type VolumeStatus struct {
 	// Backups and Mirrors describe the copies outside the cluster; leader only.
 	Backups []BackupStatus `json:"backups,omitempty"`
 	Mirrors []MirrorStatus `json:"mirrors,omitempty"`
+	// Restores lists the running restores from backups; leader only.
+	Restores []RestoreStatus `json:"restores,omitempty"`
 	// Predecessor is set if the volume has taken over from another NFS server; leader only.
 	Predecessor *PredecessorStatus `json:"predecessor,omitempty"`
 	// Check is the progress of a running replica comparison.

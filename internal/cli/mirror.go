@@ -159,6 +159,14 @@ func sideText(m *api.MirrorStatus) string {
 	return "writable"
 }
 
+// runningText continues the line of a job whose transfer is long enough to have an estimated end.
+func runningText(job *api.JobState) string {
+	if job.Remaining == 0 {
+		return ""
+	}
+	return "; " + api.Printable(job.Progress)
+}
+
 // offsiteSummary returns the lines of `holdfast status` for a volume's backups, its old
 // server, and its slowest mirror.
 func offsiteSummary(volume *api.VolumeStatus) (lines []string) {
@@ -167,7 +175,10 @@ func offsiteSummary(volume *api.VolumeStatus) (lines []string) {
 		if b.Newest.IsZero() {
 			age = "none is known"
 		}
-		lines = append(lines, "last backup of "+volume.Name+" by job "+b.Name+": "+age)
+		lines = append(lines, "last backup of "+volume.Name+" by job "+b.Name+": "+age+runningText(&b.JobState))
+	}
+	for _, r := range volume.Restores {
+		lines = append(lines, "restore from "+api.Printable(r.Export)+" in "+volume.Name+": "+api.Printable(r.Progress))
 	}
 
 	if p := volume.Predecessor; p != nil && p.Stage != predecessor.Retired {
@@ -183,6 +194,7 @@ func offsiteSummary(volume *api.VolumeStatus) (lines []string) {
 	if slowest.Newest.IsZero() {
 		text += " (no complete transfer is known)"
 	}
+	text += runningText(&slowest.JobState)
 	if n := len(volume.Mirrors) - 1; n > 0 {
 		text += "; " + count(n, "other mirror has", "other mirrors have") + " less"
 	}

@@ -51,6 +51,11 @@ func (v *Volume) CheckDatasets(exports []string) error { return v.catalog.CheckD
 // CheckVacant checks that a path could be created; see dataset.Catalog.
 func (v *Volume) CheckVacant(path string) error { return v.catalog.CheckVacant(path) }
 
+// MeasureSend returns about the amount that Send yields; see snapdiff.Measure.
+func (v *Volume) MeasureSend(ctx context.Context, options snapdiff.SendOptions) (snapdiff.Amount, error) {
+	return snapdiff.Measure(ctx, &v.base, options)
+}
+
 // Send yields the changes between two snapshots; see snapdiff.Send.
 func (v *Volume) Send(
 	ctx context.Context, options snapdiff.SendOptions, yield func(changes []snapdiff.Change, cursor []byte) error,

@@ -162,6 +162,8 @@ func (r *Restorer) Finish() (*Volume, error) {
 
 // restoreExports exports the restored directories, with the seals that their handles had.
 func (r *Restorer) restoreExports(tx *Tx) error {
+	tx.transfers.FinishRestore()
+
 	var specs []schema.ExportSpec
 	since := map[string]uint64{}
 	for _, export := range r.former.Exports {

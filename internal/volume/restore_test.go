@@ -62,6 +62,34 @@ func newKeyedSite(t *testing.T) *site {
 	return node
 }
 
+// TestLongSend takes so many steps that Send renews its view of the metadata, while the files that
+// it has yet to reach are overwritten.
+func TestLongSend(t *testing.T) {
+	const files = 1200
+	node := newKeyedSite(t)
+	node.export("/x")
+	for i := range files {
+		node.ok(node.put(fmt.Sprint("/x/f", i), 0, []byte("old")))
+	}
+	node.snapshot("/x", "s")
+	node.v.base.StepRecords = 1
+
+	var sent snapdiff.Amount
+	overwritten := 0
+	options := snapdiff.SendOptions{Path: "/x", Target: named("s").ID, WindowBytes: 1}
+	check(t, node.v.Send(t.Context(), options, func(changes []snapdiff.Change, _ []byte) error {
+		for i := range changes {
+			sent.Add(&changes[i])
+		}
+		overwritten++
+		node.ok(node.put(fmt.Sprint("/x/f", files-overwritten), 0, []byte("longer")))
+		return nil
+	}))
+	if want := (snapdiff.Amount{Files: files + 1, Names: files, Bytes: 3 * files}); sent != want {
+		t.Errorf("sent %+v, want %+v", sent, want)
+	}
+}
+
 func TestRestoreKeepsHandles(t *testing.T) {
 	for _, top := range []string{"/", "/top/a"} {
 		for _, settled := range []bool{true, false} { // whether the files have been assigned to their exports

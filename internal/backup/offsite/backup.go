@@ -678,10 +678,13 @@ func (b *backupJob) save(
 		return next, err
 	}
 
-	var sent tally
+	var sent *tally
 	begin := time.Now()
 	err = b.withRemaining(paths, next.ID, func(paths []string) error {
-		exports, err := b.sources(ctx, paths, base, next.ID, &sent)
+		sent = new(tally)
+		defer sent.stop()
+
+		exports, err := b.sources(ctx, paths, base, next.ID, sent)
 		if err != nil {
 			return err
 		}
@@ -697,7 +700,7 @@ func (b *backupJob) save(
 		return next, adviseFull(err)
 	}
 
-	b.log.Info("backup complete", "name", next.Name, "changes", sent.String(),
+	b.log.Info("backup complete", "name", next.Name, "changes", sent.counts(),
 		"added", humanize.IBytes(made.AddedBytes), "took", time.Since(begin))
 	return b.noteNewest(session), nil
 }
@@ -717,10 +720,12 @@ func (b *backupJob) sources(
 			return nil, conflict("the backup's snapshot of %s was deleted", path)
 		}
 
+		options := func(base string, cursor []byte) snapdiff.SendOptions {
+			return snapdiff.SendOptions{Path: path, Base: base, Target: id, Cursor: cursor, EarlyNames: true}
+		}
 		send := func(base string, cursor []byte, yield func([]snapdiff.Change, []byte) error) error {
-			options := snapdiff.SendOptions{Path: path, Base: base, Target: id, Cursor: cursor}
-			return b.Volume.Send(ctx, options, func(changes []snapdiff.Change, cursor []byte) error {
-				b.count("saving "+path, sent, changes)
+			return b.Volume.Send(ctx, options(base, cursor), func(changes []snapdiff.Change, cursor []byte) error {
+				b.count(ctx, "saving "+path, sent, amountOf(changes))
 				return yield(changes, cursor)
 			})
 		}
@@ -728,6 +733,7 @@ func (b *backupJob) sources(
 			Path:    path,
 			Usage:   target.Usage,
 			HasBase: findSnapshot(own, base) != nil,
+			Expect:  func(base string, cursor []byte) { sent.expectSend(b.Volume, options(base, cursor)) },
 			Send:    send,
 		})
 	}

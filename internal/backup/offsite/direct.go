@@ -74,16 +74,17 @@ func (h *Host) BackUp(
 	}
 
 	var sent tally
+	defer sent.stop()
 	count := func(path string, changes []snapdiff.Change) {
 		for i := range changes {
 			if changes[i].Kind == snapdiff.ChangeLost {
 				result.LostBytes += changes[i].Len
 			}
 		}
-		sent.add(changes)
+		sent.add(ctx, amountOf(changes))
 		say("saving " + path + ": " + sent.String())
 	}
-	exports, err := replica.exports(ctx, &next, source.Identity.Applied, count)
+	exports, err := replica.exports(ctx, &next, source.Identity.Applied, &sent, count)
 	if err != nil {
 		result.Backup = describe(next)
 		return result, adviseManual(err)
@@ -191,7 +192,8 @@ func (c *Copy) takeSnapshots(ctx context.Context, id string) error {
 // called with the changes of each export as they are read. applied is the index of the log entry at
 // which the exports without a snapshot are read; see snapdiff.SendOptions.LiveIndex.
 func (c *Copy) exports(
-	ctx context.Context, backup *repository.Backup, applied uint64, count func(path string, changes []snapdiff.Change),
+	ctx context.Context, backup *repository.Backup, applied uint64,
+	sent *tally, count func(path string, changes []snapdiff.Change),
 ) (exports []repository.Export, _ error) {
 	all, err := c.Volume.Datasets()
 	for _, info := range all {
@@ -200,7 +202,13 @@ func (c *Copy) exports(
 			return nil, err
 		}
 
-		options := snapdiff.SendOptions{Path: info.Path, Salvage: true, Repair: c.Repair}
+		options := snapdiff.SendOptions{
+			Path:        info.Path,
+			Salvage:     true,
+			Repair:      c.Repair,
+			EarlyNames:  true,
+			WindowBytes: readAheadBytes(ctx),
+		}
 		switch {
 		case strings.HasPrefix(info.Path, scratchPrefix):
 			continue
@@ -218,6 +226,8 @@ func (c *Copy) exports(
 			backup.Omitted = append(backup.Omitted, info.Path)
 			continue
 		}
+
+		sent.expectSend(c.Volume, options)
 
 		// A manual backup is always full and never resumed, so it has no base and no cursor.
 		send := func(_ string, _ []byte, yield func([]snapdiff.Change, []byte) error) error {

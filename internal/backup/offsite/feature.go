@@ -133,6 +133,7 @@ func (r *runner) Describe(status *api.VolumeStatus, leads bool) {
 	jobs := r.jobs.Load()
 	if leads && jobs != nil {
 		status.Backups, status.Mirrors = jobs.Status()
+		status.Restores = jobs.Restores()
 	}
 }
 
@@ -218,6 +219,7 @@ func (o openVolume) Send(
 	ctx context.Context, options snapdiff.SendOptions, yield func([]snapdiff.Change, []byte) error,
 ) error {
 	options.Repair = o.replica.Repair
+	options.WindowBytes = readAheadBytes(ctx)
 	err := o.replica.Use(ctx, func(ctx context.Context) error {
 		return o.replica.Volume.Send(ctx, options, func(changes []snapdiff.Change, cursor []byte) error {
 			pace.TurnstileFrom(ctx).Yield(ctx)
@@ -238,3 +240,24 @@ func (o openVolume) Send(
 func (o openVolume) Exec(ctx context.Context, kind volume.EntryKind, payload []byte) error {
 	return o.replica.Use(ctx, func(ctx context.Context) error { return o.replica.Exec(ctx, kind, payload) })
 }
+
+// TryExecAll implements Volume.
+func (o openVolume) TryExecAll(ctx context.Context, kind volume.EntryKind, payloads [][]byte) (count int, err error) {
+	err = o.replica.Use(ctx, func(ctx context.Context) (err error) {
+		count, err = o.replica.TryExecAll(ctx, kind, payloads)
+		return err
+	})
+	return count, err
+}
+
+// MeasureSend implements Volume.
+func (o openVolume) MeasureSend(ctx context.Context, options snapdiff.SendOptions) (total snapdiff.Amount, err error) {
+	err = o.replica.Use(ctx, func(ctx context.Context) (err error) {
+		total, err = o.replica.Volume.MeasureSend(ctx, options)
+		return err
+	})
+	return total, err
+}
+
+// Version implements Volume.
+func (o openVolume) Version() uint32 { return o.replica.Volume.Version() }

@@ -212,7 +212,7 @@ func (m *mirrorJob) transfer(ctx context.Context, other *peer, base string, targ
 		return conflict("the mirror's snapshot of %s was deleted", m.spec.Export)
 	}
 
-	release, err := memory.From(ctx).Reserve(ctx, memory.MirrorSender, streamBytes)
+	release, err := memory.From(ctx).Reserve(ctx, memory.MirrorSender, streamBytes+2*readAheadBytes(ctx))
 	if err != nil {
 		return err
 	}
@@ -242,9 +242,12 @@ func (m *mirrorJob) produceBatches(
 	ctx context.Context, options snapdiff.SendOptions, write func(*snapdiff.Batch) error,
 ) error {
 	var sent tally
+	sent.expectSend(m.Volume, options)
+	defer sent.stop()
+
 	after := options.Cursor
 	return m.Volume.Send(ctx, options, func(changes []snapdiff.Change, cursor []byte) error {
-		m.count("sending", &sent, changes)
+		m.count(ctx, "sending", &sent, amountOf(changes))
 		batch := &snapdiff.Batch{After: after, Cursor: slices.Clone(cursor), Changes: changes}
 		after = batch.Cursor
 		return write(batch)

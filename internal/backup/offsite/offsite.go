@@ -26,7 +26,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/dustin/go-humanize"
 	"golang.org/x/time/rate"
 
 	"holdfast/client/api"
@@ -49,6 +48,8 @@ import (
 // Volume is a volume on its leader. The methods are those of volume.Volume and feature.Server.
 type Volume interface {
 	applier
+	measurer
+	Version() uint32
 	Datasets() ([]dataset.Info, error)
 	Dataset(path string) (dataset.Info, error)
 	Snapshots(path string) ([]dataset.Snapshot, error)
@@ -57,6 +58,7 @@ type Volume interface {
 	Diff(ctx context.Context, path, from, to string, limit int) ([]snapdiff.Difference, bool, error)
 	Send(ctx context.Context, o snapdiff.SendOptions, yield func(changes []snapdiff.Change, cursor []byte) error) error
 	Exec(ctx context.Context, kind volume.EntryKind, payload []byte) error
+	TryExecAll(ctx context.Context, kind volume.EntryKind, payloads [][]byte) (int, error)
 }
 
 // Host holds what the volumes of a node share.
@@ -107,6 +109,8 @@ type Jobs struct {
 	ctx             context.Context
 	changed         chan struct{}
 	reconciliations *wait.Changes
+	// groupMu is held shared while a group of batches is being proposed and applied.
+	groupMu wait.RWMutex
 
 	mu           sync.Mutex
 	backups      map[string]*backupJob // by name
@@ -114,7 +118,7 @@ type Jobs struct {
 	restoring    map[string]bool       // the datasets that are being restored
 	readerCounts map[string]int        // the number of readers of each location
 
-	destinations []string // of the running restores
+	restores []*restoreProgress // the running ones
 }
 
 // New returns the jobs for a leadership that lasts as long as ctx.
@@ -349,9 +353,10 @@ type job struct {
 	newestTime   time.Time  // of the newest snapshot that was transferred
 	since        time.Time  // stands in for newestTime while there is none
 	progress     string
-	err          error     // of the last attempt
-	failingSince time.Time // when the attempts began to fail
-	sentBytes    uint64    // bytes of data
+	remaining    time.Duration // of the running transfer, if known
+	err          error         // of the last attempt
+	failingSince time.Time     // when the attempts began to fail
+	sentBytes    uint64        // bytes of data
 }
 
 func (js *Jobs) newJob(kind, name string) *job {
@@ -494,7 +499,12 @@ func (j *job) recordOutcome(err error) error {
 }
 
 // setProgress sets the progress that the status shows.
-func (j *job) setProgress(text string) { j.withLock(func() { j.progress = text }) }
+func (j *job) setProgress(text string) {
+	j.withLock(func() {
+		j.progress = text
+		j.remaining = 0
+	})
+}
 
 // noteOldestAttempt moves j.since back to the oldest of the job's snapshots, so that a failover
 // does not reset the age of a job that has never succeeded.
@@ -519,6 +529,7 @@ func (j *job) state(limit time.Duration) api.JobState {
 		Age:       max(0, time.Since(j.newestTime)),
 		MaxAge:    limit,
 		Progress:  j.progress,
+		Remaining: j.remaining.Seconds(),
 		SentBytes: j.sentBytes,
 	}
 	if j.newestTime.IsZero() {
@@ -530,34 +541,6 @@ func (j *job) state(limit time.Duration) api.JobState {
 		state.Cause = cause.Of(j.err)
 	}
 	return state
-}
-
-// tally counts the changes of a transfer.
-type tally struct{ files, bytes uint64 }
-
-// add counts changes, and returns the bytes of data in them.
-func (t *tally) add(changes []snapdiff.Change) (bytes uint64) {
-	for i := range changes {
-		bytes += uint64(len(changes[i].Data))
-		if changes[i].Kind == snapdiff.ChangeInode {
-			t.files++
-		}
-	}
-	t.bytes += bytes
-	return bytes
-}
-
-func (t *tally) String() string {
-	return fmt.Sprintf("%d files, %s", t.files, humanize.IBytes(t.bytes))
-}
-
-// count adds changes to the job's progress.
-func (j *job) count(doing string, total *tally, changes []snapdiff.Change) {
-	added := total.add(changes)
-	j.withLock(func() {
-		j.sentBytes += added
-		j.progress = doing + ": " + total.String()
-	})
 }
 
 // applier is a replica that applies log entries.

@@ -22,6 +22,7 @@ import (
 	"time"
 
 	"holdfast/client/api"
+	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/network/identity"
@@ -49,6 +50,8 @@ type testVolume struct {
 	rand   *rand.Rand
 	// unreadable is the ID of a snapshot that has a lost block.
 	unreadable string
+	// contended puts another entry before each, as a client that writes would.
+	contended bool
 }
 
 func check(t testing.TB, err error) {
@@ -59,6 +62,18 @@ func check(t testing.TB, err error) {
 }
 
 func newTestVolume(t *testing.T, exports ...string) *testVolume {
+	vol := newOldVolume(t, exports...)
+	vol.finalize()
+	return vol
+}
+
+// finalize raises the volume to the newest cluster version.
+func (v *testVolume) finalize() {
+	v.apply(volume.EntryVersion, volume.VersionPayload(clusterversion.Newest, schema.Secret{1}))
+}
+
+// newOldVolume returns a volume with the cluster version of release 1.0.
+func newOldVolume(t *testing.T, exports ...string) *testVolume {
 	opened, err := volume.Open(volume.Config{ID: 1, Name: "v", Store: store.NewMem()})
 	check(t, err)
 	vol := &testVolume{Volume: opened, t: t, rand: seed.Rand(t), spec: config.NewVolume("v")}
@@ -113,6 +128,9 @@ func (v *testVolume) Exec(ctx context.Context, kind volume.EntryKind, payload []
 			return err
 		}
 	}
+	if v.contended {
+		v.apply(volume.EntryWork, nil)
+	}
 	if v.commit == 0 {
 		return volume.Outcome(v.apply(kind, payload))
 	}
@@ -127,9 +145,23 @@ func (v *testVolume) Exec(ctx context.Context, kind volume.EntryKind, payload []
 	}
 }
 
+func (v *testVolume) TryExecAll(ctx context.Context, kind volume.EntryKind, payloads [][]byte) (count int, err error) {
+	for _, payload := range payloads {
+		outcome := v.Exec(ctx, kind, payload)
+		if err == nil {
+			err = outcome
+		}
+		if err == nil {
+			count++
+		}
+	}
+	return count, err
+}
+
 func (v *testVolume) Send(
 	ctx context.Context, options snapdiff.SendOptions, yield func([]snapdiff.Change, []byte) error,
 ) error {
+	options.WindowBytes = readAheadBytes(ctx)
 	return v.Volume.Send(ctx, options, func(changes []snapdiff.Change, cursor []byte) error {
 		if err := v.step(ctx); err != nil {
 			return err
@@ -311,8 +343,13 @@ func TestSchedule(t *testing.T) {
 
 // TestInterruptions changes the leader in the middle of a backup, and of its restore.
 func TestInterruptions(t *testing.T) {
+	t.Run("newest", func(t *testing.T) { testInterruptions(t, newTestVolume) })
+	t.Run("finalized meanwhile", func(t *testing.T) { testInterruptions(t, newOldVolume) })
+}
+
+func testInterruptions(t *testing.T, newVolume func(*testing.T, ...string) *testVolume) {
 	synctest.Test(t, func(t *testing.T) {
-		vol := newTestVolume(t, "/a", "/b")
+		vol := newVolume(t, "/a", "/b")
 		vol.fill("/a", 2, 1000)
 		vol.fill("/b", 12, 1<<20)
 		job := vol.addJob()
@@ -322,6 +359,7 @@ func TestInterruptions(t *testing.T) {
 		time.Sleep(10 * vol.pace)
 		stop()
 
+		vol.finalize()
 		vol.batches = 0
 		jobs, _ := vol.lead()
 		time.Sleep(time.Hour)
@@ -330,7 +368,7 @@ func TestInterruptions(t *testing.T) {
 				vol.batches, got)
 		}
 
-		target := newTestVolume(t, "/a", "/b")
+		target := newVolume(t, "/a", "/b")
 		hourly := schema.SnapshotSpec{Name: "hourly", ID: "1", Owner: "schedule"}
 		target.do(dataset.Command{CreateSnapshot: &dataset.CreateSnapshot{SnapshotSpec: hourly}})
 		target.pace = time.Second
@@ -350,6 +388,7 @@ func TestInterruptions(t *testing.T) {
 			t.Error("an interrupted restore is reported as running")
 		}
 
+		target.finalize()
 		target.batches = 0
 		jobs, _ = target.lead()
 		_, err := jobs.Restore(t.Context(), request, quiet)

@@ -298,8 +298,12 @@ func (p *peer) stream(
 	defer stop()
 
 	err := writeBatches(writer, func(write func(*snapdiff.Batch) error) error {
+		// Only waiting for the other side counts. This side may read for long between two batches.
+		stalled.Stop()
+		defer stalled.Reset(stallTimeout)
 		return produce(ctx, func(batch *snapdiff.Batch) error {
 			stalled.Reset(stallTimeout)
+			defer stalled.Stop()
 			return write(batch)
 		})
 	})

@@ -2,6 +2,7 @@ package offsite
 
 import (
 	"crypto/sha256"
+	"errors"
 	"fmt"
 	"maps"
 	"math/rand/v2"
@@ -171,4 +172,47 @@ func TestRandomBackups(t *testing.T) {
 			}
 		}
 	})
+}
+
+// TestOrdersAgree sends an export in each order, and resumes after every batch.
+func TestOrdersAgree(t *testing.T) {
+	vol := newOldVolume(t, "/a", "/other")
+	vol.fill("/other", 3, 10)
+	vol.fill("/a", 600, 10)
+	vol.takeSnapshot("s", "/a", "/other")
+
+	send := func(earlyNames bool) (all []string, byNumber bool) {
+		var inos []schema.Ino
+		options := snapdiff.SendOptions{Path: "/a", Target: "s", EarlyNames: earlyNames}
+		oneBatch := func(changes []snapdiff.Change, cursor []byte) error {
+			for _, c := range changes {
+				all = append(all, fmt.Sprint(c.Kind, c.ID, c.Name, c.Child, c.Data))
+				if c.Kind == snapdiff.ChangeInode {
+					inos = append(inos, c.Attr.Ino)
+				}
+			}
+			options.Cursor = cursor
+			return ErrInterrupted
+		}
+		for before := -1; len(all) > before; {
+			before = len(all)
+			if err := vol.Send(t.Context(), options, oneBatch); !errors.Is(err, ErrInterrupted) {
+				t.Fatal(err)
+			}
+		}
+		slices.Sort(all)
+		return all, slices.IsSorted(inos)
+	}
+
+	want, byNumber := send(true /* earlyNames */)
+	if byNumber {
+		t.Error("the order has changed before the upgrade is final")
+	}
+	vol.finalize()
+	for _, earlyNames := range []bool{false, true} {
+		if got, byNumber := send(earlyNames); !byNumber || !slices.Equal(got, want) {
+			t.Errorf("earlyNames=%t: got %d changes (by number: %t), want the walk's %d by number",
+				earlyNames, len(got), byNumber, len(want))
+		}
+	}
 }

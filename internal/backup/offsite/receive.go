@@ -16,7 +16,6 @@ import (
 	"holdfast/internal/base/cause"
 	"holdfast/internal/base/memory"
 	"holdfast/internal/server/quarantine"
-	"holdfast/internal/volume"
 	"holdfast/internal/volume/dataset"
 	"holdfast/internal/volume/schema"
 	"holdfast/internal/volume/snapdiff"
@@ -147,7 +146,9 @@ func (m *mirrorJob) execIfReadOnly(ctx context.Context, command dataset.Command)
 func (m *mirrorJob) begin(ctx context.Context, request *beginRequest) (beginResult, error) {
 	// A slow node may still be reading what the other side's former leader has sent. Those batches
 	// would move the cursor after this call has returned it.
+	m.groupMu.Lock()
 	m.replaceStream(nil)
+	m.groupMu.Unlock()
 
 	info, err := m.awaitSettled(ctx, request.Export)
 	if err != nil {
@@ -329,26 +330,38 @@ func (m *mirrorJob) receive(ctx context.Context, options *streamOptions, body io
 
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	m.replaceStream(cancel)
+
+	// The batches that have arrived are applied even if the connection breaks, which ends ctx.
+	applyCtx, stopApplying := context.WithCancel(m.ctx)
+	defer stopApplying()
+	m.replaceStream(func() {
+		cancel()
+		stopApplying()
+	})
 
 	defer m.setProgress("")
 	cursor := info.Transfer.Cursor
-	received := tally{files: info.Transfer.Files, bytes: info.Transfer.Bytes}
-	release, err := memory.From(ctx).Reserve(ctx, memory.MirrorReceiver, streamBytes)
+	var received tally
+	received.skip(info.Transfer.Files, info.Transfer.Bytes)
+
+	queuedBytes := (2*groupBatches(ctx) - 1) * snapdiff.MaxBatchData
+	release, err := memory.From(ctx).Reserve(ctx, memory.MirrorReceiver, streamBytes+queuedBytes)
 	if err != nil {
 		return err
 	}
 	defer release()
 
-	err = readBatches(body, func(batch *snapdiff.Batch) error {
-		// The batch goes to the export that the sender was authorized for, whatever it says itself.
-		batch.Path = options.Export
-		batch.Transfer = options.Target
-		cursor = batch.Cursor
-		m.count("receiving", &received, batch.Changes)
-		return m.exec(ctx, volume.EntryReceive, batch.Encode())
-	})
-	if err != nil {
+	produce := func(write func(*snapdiff.Batch) error) error {
+		return readBatches(body, func(batch *snapdiff.Batch) error {
+			// The batch goes to the export that the sender was authorized for, whatever it says.
+			batch.Path = options.Export
+			batch.Transfer = options.Target
+			cursor = batch.Cursor
+			return write(batch)
+		})
+	}
+	count := func(amount snapdiff.Amount) { m.count(ctx, "receiving", &received, amount) }
+	if err := m.applyBatches(applyCtx, produce, count); err != nil {
 		return err
 	}
 

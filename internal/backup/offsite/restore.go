@@ -15,9 +15,9 @@ import (
 	"holdfast/client/api"
 	"holdfast/internal/backup/repository"
 	"holdfast/internal/base/cause"
+	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/base/memory"
 	"holdfast/internal/cluster/config"
-	"holdfast/internal/volume"
 	"holdfast/internal/volume/dataset"
 	"holdfast/internal/volume/schema"
 	"holdfast/internal/volume/snapdiff"
@@ -70,7 +70,8 @@ func (js *Jobs) Restore(
 			"specify what to restore and where as absolute paths in the volume, such as /data/report.txt")
 	}
 
-	done := js.announce(&request)
+	progress := &restoreProgress{destination: destinationOf(&request), say: say}
+	done := js.announce(progress)
 	defer done()
 
 	restore := func(ctx context.Context, repo *repository.Repository, found func(finding)) error {
@@ -98,7 +99,7 @@ func (js *Jobs) Restore(
 			defer release()
 		}
 
-		result.BackupLosses, err = js.restoreParts(ctx, reader, parts, found, say)
+		result.BackupLosses, err = js.restoreParts(ctx, reader, parts, found, progress)
 		if err != nil {
 			return err
 		}
@@ -154,8 +155,15 @@ func (js *Jobs) openBackup(
 // restoreParts restores the parts in order, and returns their losses with the paths in the
 // destination. It passes the first damage to found.
 func (js *Jobs) restoreParts(
-	ctx context.Context, reader *repository.Reader, parts []part, found func(finding), say func(string),
+	ctx context.Context, reader *repository.Reader, parts []part, found func(finding), progress *restoreProgress,
 ) (api.BackupLosses, error) {
+	defer progress.stop()
+	for i := range parts {
+		if parts[i].damage == nil {
+			progress.expectRestore(reader, parts[i].source)
+		}
+	}
+
 	var losses api.BackupLosses
 	room := maxLosses
 	for i := range parts {
@@ -174,7 +182,7 @@ func (js *Jobs) restoreParts(
 			piece.source.OnLoss(repository.Loss{Kind: repository.LostFile, Path: top, Err: piece.damage})
 			continue
 		}
-		if err := js.restore(ctx, reader, piece, say); err != nil {
+		if err := js.restore(ctx, reader, piece, progress); err != nil {
 			return losses, err
 		}
 	}
@@ -482,18 +490,16 @@ func (js *Jobs) discard(ctx context.Context, piece *part) {
 
 // announce records a running restore, until done is called. Opening a repository may take long, and
 // the restore claims its datasets only after that.
-func (js *Jobs) announce(request *api.BackupRestoreRequest) (done func()) {
-	destination := destinationOf(request)
-
+func (js *Jobs) announce(restore *restoreProgress) (done func()) {
 	js.mu.Lock()
 	defer js.mu.Unlock()
-	js.destinations = append(js.destinations, destination)
+	js.restores = append(js.restores, restore)
 
 	return func() {
 		js.mu.Lock()
 		defer js.mu.Unlock()
-		i := slices.Index(js.destinations, destination)
-		js.destinations = slices.Delete(js.destinations, i, i+1)
+		i := slices.Index(js.restores, restore)
+		js.restores = slices.Delete(js.restores, i, i+1)
 	}
 }
 
@@ -502,8 +508,8 @@ func (js *Jobs) Restoring(datasetPath string) bool {
 	js.mu.Lock()
 	defer js.mu.Unlock()
 
-	covers := func(destination string) bool { return contains(destination, datasetPath) }
-	return js.restoring[datasetPath] || slices.ContainsFunc(js.destinations, covers)
+	covers := func(restore *restoreProgress) bool { return contains(restore.destination, datasetPath) }
+	return js.restoring[datasetPath] || slices.ContainsFunc(js.restores, covers)
 }
 
 // errOccupied returns the refusal to restore to a dataset that has another transfer.
@@ -512,7 +518,7 @@ func (js *Jobs) errOccupied(info *dataset.Info) error {
 	defer js.mu.Unlock()
 
 	// Each running restore has announced itself, including the one that is being refused.
-	if info.UnfinishedTransfer() == cause.Restore && len(js.destinations) == 1 {
+	if info.UnfinishedTransfer() == cause.Restore && len(js.restores) == 1 {
 		return conflict("%s is the destination of another transfer, a restore that was interrupted: "+
 			"finish that, or discard it with `holdfast export remove --delete-data`", info.Path)
 	}
@@ -538,20 +544,20 @@ func (js *Jobs) reserveDataset(datasetPath string) (release func()) {
 }
 
 // restore restores one part, or does what an interrupted restore has left to do.
-func (js *Jobs) restore(ctx context.Context, reader *repository.Reader, piece *part, say func(string)) error {
+func (js *Jobs) restore(ctx context.Context, reader *repository.Reader, piece *part, progress *restoreProgress) error {
 	if piece.inPlace() {
-		return js.fillDataset(ctx, reader, piece, say)
+		return js.fillDataset(ctx, reader, piece, progress)
 	}
 
 	if js.isGrafted(piece) {
-		return reread(ctx, reader, piece, say)
+		return reread(ctx, reader, piece, progress)
 	}
 	if err := js.Volume.CheckVacant(piece.destination); errors.Is(err, cause.Conflict) {
 		return conflict("%v, so export %s of the backup was not restored: move that away, and repeat the command",
 			err, piece.source.Export)
 	}
 
-	err := js.fillDataset(ctx, reader, piece, say)
+	err := js.fillDataset(ctx, reader, piece, progress)
 	if err == nil {
 		graft := &dataset.Graft{Path: piece.dataset, Name: scratchName, To: piece.destination}
 		err = js.command(ctx, dataset.Command{Graft: graft})
@@ -567,29 +573,36 @@ func (js *Jobs) restore(ctx context.Context, reader *repository.Reader, piece *p
 }
 
 // fillDataset gives a part's dataset its files. If it has them already, it only finds their losses.
-func (js *Jobs) fillDataset(ctx context.Context, reader *repository.Reader, piece *part, say func(string)) error {
+func (js *Jobs) fillDataset(
+	ctx context.Context, reader *repository.Reader, piece *part, progress *restoreProgress,
+) error {
 	info, err := js.awaitSettled(ctx, piece.dataset)
 	complete := info.Transfer == nil && js.isReceived(piece)
 	if err == nil && complete {
-		return reread(ctx, reader, piece, say)
+		return reread(ctx, reader, piece, progress)
 	}
 	if err != nil && !errors.Is(err, cause.NotFound) {
 		return err
 	}
-	return js.receiveBackup(ctx, reader, piece, say)
+	return js.receiveBackup(ctx, reader, piece, progress)
 }
 
 // reread reads the backup of a part that was restored before an interruption, and discards the
 // changes. That makes the reader report the part's losses to piece.source.OnLoss again.
-func reread(ctx context.Context, reader *repository.Reader, piece *part, say func(string)) error {
-	return reader.Changes(ctx, piece.source, func([]snapdiff.Change, repository.Position) error {
-		say("checking the backup of " + piece.destination + ", which is restored already")
+func reread(ctx context.Context, reader *repository.Reader, piece *part, progress *restoreProgress) error {
+	from := piece.source
+	from.FilesFirst = true
+	return reader.Changes(ctx, from, func(changes []snapdiff.Change, _ repository.Position) error {
+		progress.count(ctx, "checking the backup of "+piece.destination+", which is restored already",
+			piece, amountOf(changes))
 		return context.Cause(ctx)
 	})
 }
 
 // receiveBackup fills a part's dataset, or continues to.
-func (js *Jobs) receiveBackup(ctx context.Context, reader *repository.Reader, piece *part, say func(string)) error {
+func (js *Jobs) receiveBackup(
+	ctx context.Context, reader *repository.Reader, piece *part, progress *restoreProgress,
+) error {
 	if err := js.beginTransfer(ctx, piece); err != nil {
 		return fmt.Errorf("restore %s: %w", piece.destination, err)
 	}
@@ -604,25 +617,28 @@ func (js *Jobs) receiveBackup(ctx context.Context, reader *repository.Reader, pi
 	// A new transfer has no cursor yet.
 	cursor := info.Transfer.Cursor
 	from := piece.source
-	if len(cursor) == cursorBytes {
+	from.FilesFirst = js.Volume.Version() >= clusterversion.TransfersInDiskOrder
+	if len(cursor) >= cursorBytes {
 		from.After = decodeCursor(cursor)
+		from.FilesFirst = len(cursor) > cursorBytes
 	}
 
-	sent := tally{files: info.Transfer.Files, bytes: info.Transfer.Bytes}
-	err = reader.Changes(ctx, from, func(changes []snapdiff.Change, done repository.Position) error {
-		batch := snapdiff.Batch{
-			Path:     piece.dataset,
-			Transfer: piece.id,
-			After:    cursor,
-			Cursor:   encodeCursor(done),
-			Changes:  changes,
-		}
-		cursor = batch.Cursor
-		sent.add(changes)
-		say("restoring " + piece.destination + ": " + sent.String())
-		return js.exec(ctx, volume.EntryReceive, batch.Encode())
-	})
-	if err != nil {
+	progress.skip(info.Transfer.Files, info.Transfer.Bytes)
+	produce := func(write func(*snapdiff.Batch) error) error {
+		return reader.Changes(ctx, from, func(changes []snapdiff.Change, done repository.Position) error {
+			batch := snapdiff.Batch{
+				Path:     piece.dataset,
+				Transfer: piece.id,
+				After:    cursor,
+				Cursor:   encodeCursor(done, from.FilesFirst),
+				Changes:  changes,
+			}
+			cursor = batch.Cursor
+			return write(&batch)
+		})
+	}
+	count := func(amount snapdiff.Amount) { progress.count(ctx, "restoring "+piece.destination, piece, amount) }
+	if err := js.applyBatches(ctx, produce, count); err != nil {
 		return adviseIncomplete(ctx, err, piece)
 	}
 
@@ -665,12 +681,16 @@ func adviseIncomplete(ctx context.Context, err error, piece *part) error {
 }
 
 // cursorBytes is the length of a restore's cursor, which holds the two numbers of a
-// repository.Position.
+// repository.Position. One more byte stands for Selection.FilesFirst.
 const cursorBytes = 16
 
-func encodeCursor(position repository.Position) []byte {
+func encodeCursor(position repository.Position, filesFirst bool) []byte {
 	cursor := binary.BigEndian.AppendUint64(nil, position.Changes)
-	return binary.BigEndian.AppendUint64(cursor, position.Losses)
+	cursor = binary.BigEndian.AppendUint64(cursor, position.Losses)
+	if filesFirst {
+		cursor = append(cursor, 1)
+	}
+	return cursor
 }
 
 func decodeCursor(cursor []byte) repository.Position {

@@ -76,11 +76,17 @@ func (s *Successor) Fill(
 	lost := func(loss repository.Loss) { addLoss(&result.BackupLosses, loss, &room) }
 
 	var sent tally
+	defer sent.stop()
+	for _, export := range result.Paths {
+		sent.expectRestore(s.backup, repository.Selection{Export: export})
+	}
+
 	for _, export := range result.Paths {
 		put := func(changes []snapdiff.Change, _ repository.Position) error {
 			canceled := context.Cause(ctx)
-			dataBytes := sent.add(changes)
-			admitErr := admit(int(dataBytes) + recordBytes*len(changes))
+			amount := amountOf(changes)
+			sent.add(ctx, amount)
+			admitErr := admit(int(amount.Bytes) + recordBytes*len(changes))
 			if canceled != nil {
 				return canceled
 			}
@@ -92,7 +98,7 @@ func (s *Successor) Fill(
 			return restorer.Put(export, changes)
 		}
 
-		err := s.backup.Changes(ctx, repository.Selection{Export: export, OnLoss: lost}, put)
+		err := s.backup.Changes(ctx, repository.Selection{Export: export, FilesFirst: true, OnLoss: lost}, put)
 		if errors.Is(err, repository.ErrDamaged) {
 			lost(repository.Loss{Kind: repository.LostFile, Path: export})
 		} else if err != nil {

@@ -58,6 +58,10 @@ const OpenXorDelegation = release11
 // 1.0 would take such a replica for one that has lost its files.
 const FastParts = release11
 
+// TransfersInDiskOrder lets a full backup, a first mirror and a restore go by the numbers of files.
+// Release 1.0 reads the results, but could not continue such a transfer after a failover.
+const TransfersInDiskOrder = release11
+
 // SplitFrames lets a node send the halves of a large Raft message on two connections.
 const SplitFrames = release11
 

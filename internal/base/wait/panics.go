@@ -2,6 +2,8 @@ package wait
 
 import (
 	"context"
+	"fmt"
+	"runtime/debug"
 	"sync"
 )
 
@@ -31,4 +33,28 @@ func Go(ctx context.Context, group *sync.WaitGroup, work func()) {
 		}()
 		work()
 	})
+}
+
+// Fork runs work in a new goroutine. The caller must call join, which waits for the result and may
+// be called again. A panic in work continues in join, so that it counts against the caller's job.
+func Fork(work func() error) (join func() error) {
+	var group sync.WaitGroup
+	var err error
+	var crash string
+	group.Go(func() {
+		defer func() {
+			if p := recover(); p != nil {
+				crash = fmt.Sprintf("%v\n\n%s", p, debug.Stack())
+			}
+		}()
+		err = work()
+	})
+
+	return func() error {
+		group.Wait()
+		if crash != "" {
+			panic(crash)
+		}
+		return err
+	}
 }

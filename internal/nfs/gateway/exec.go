@@ -19,17 +19,48 @@ var ErrInterrupted = fmt.Errorf("%w any longer, and the request may or may not h
 // holds, if any. kind must be one whose replies volume.Outcome can decode. If ctx ends first, the
 // entry may still be applied. It can return AwaitLog.
 func (g *Gateway) Exec(ctx context.Context, kind volume.EntryKind, payload []byte) error {
+	_, err := g.ExecAll(ctx, kind, [][]byte{payload})
+	return err
+}
+
+// ExecAll is like Exec for several entries, which it proposes in order before it waits for any. It
+// returns the first error, and the number of entries before that one. Those after it may have been
+// applied too.
+func (g *Gateway) ExecAll(ctx context.Context, kind volume.EntryKind, payloads [][]byte) (succeeded int, err error) {
+	var outcomes []func(context.Context) error
+	for _, payload := range payloads {
+		outcome, proposeErr := g.beginExec(kind, payload)
+		if proposeErr != nil {
+			err = proposeErr
+			break
+		}
+		outcomes = append(outcomes, outcome)
+	}
+
+	// Every outcome is awaited, so that no entry is still on its way when the caller repeats it.
+	succeeded = len(outcomes)
+	for i, outcome := range outcomes {
+		if failure := outcome(ctx); failure != nil && i < succeeded {
+			succeeded = i
+			err = failure
+		}
+	}
+	return succeeded, err
+}
+
+// beginExec proposes an entry. Unless that fails, the caller must call outcome, which waits for it.
+func (g *Gateway) beginExec(kind volume.EntryKind, payload []byte) (outcome func(context.Context) error, _ error) {
 	budget := g.cfg.Budget()
 
 	// Entries of the other kinds need no reservation: they are small, and may be what frees space.
 	reserved := 0
 	if kind == volume.EntryReceive || kind == volume.EntryAudit {
 		if budget.Exhausted {
-			return schema.DiskFull(g.cfg.Volume.Name())
+			return nil, schema.DiskFull(g.cfg.Volume.Name())
 		}
 		reserved = len(payload)
 		if err := g.reserve(&budget, reserved); err != nil {
-			return err
+			return nil, err
 		}
 	}
 
@@ -45,24 +76,28 @@ func (g *Gateway) Exec(ctx context.Context, kind volume.EntryKind, payload []byt
 	replied := make(chan []byte, 1)
 	done := func(reply []byte) { replied <- bytes.Clone(reply) }
 	g.register(entry.Proposal, waiter{reservedBytes: reserved, done: done})
-	defer g.takeWaiter(entry.Proposal)
 
 	// The waiter is registered first, so that no Follow after this check can miss it.
 	if g.servingLeadership() == nil {
-		return ErrNotServing
+		g.takeWaiter(entry.Proposal)
+		return nil, ErrNotServing
 	}
 	if err := g.cfg.Raft.Propose(entry.Encode()); err != nil {
-		return errors.Join(ErrNotServing, err)
+		g.takeWaiter(entry.Proposal)
+		return nil, errors.Join(ErrNotServing, err)
 	}
 
-	select {
-	case reply := <-replied:
-		if reply == nil {
-			// Follow has dropped the waiter.
-			return ErrInterrupted
+	return func(ctx context.Context) error {
+		defer g.takeWaiter(entry.Proposal)
+		select {
+		case reply := <-replied:
+			if reply == nil {
+				// Follow has dropped the waiter.
+				return ErrInterrupted
+			}
+			return volume.Outcome(reply)
+		case <-ctx.Done():
+			return ctx.Err()
 		}
-		return volume.Outcome(reply)
-	case <-ctx.Done():
-		return ctx.Err()
-	}
+	}, nil
 }

@@ -62,6 +62,8 @@ type Server interface {
 	Exec(ctx context.Context, kind volume.EntryKind, payload []byte) error
 	// TryExec is like Exec, but fails instead of waiting if the log has no room.
 	TryExec(ctx context.Context, kind volume.EntryKind, payload []byte) error
+	// TryExecAll is like TryExec for several entries; see gateway.Gateway.ExecAll.
+	TryExecAll(ctx context.Context, kind volume.EntryKind, payloads [][]byte) (int, error)
 
 	// ReportFault puts a fault in the status, until it is called for that subject with a nil error.
 	ReportFault(kind api.FaultKind, subject string, err error)

@@ -133,6 +133,10 @@ func (a featureAdapter) TryExec(ctx context.Context, kind volume.EntryKind, payl
 	return a.server.gate.Exec(ctx, kind, payload)
 }
 
+func (a featureAdapter) TryExecAll(ctx context.Context, kind volume.EntryKind, payloads [][]byte) (int, error) {
+	return a.server.gate.ExecAll(ctx, kind, payloads)
+}
+
 func (a featureAdapter) ReportFault(kind api.FaultKind, subject string, err error) {
 	a.server.problems.SetResult(kind, subject, err)
 }

@@ -17,18 +17,23 @@ import (
 //
 // With a base, it makes two passes over the inodes that have changed between the snapshots. The
 // first removes names and the second adds them, so that a directory never has two and no cycle
-// arises. Without a base, it walks the tree.
+// arises. Without a base, it walks the tree, unless Send has chosen another order.
 type differ struct {
 	tx           *txn.Tx
 	files        *filedata.Files
 	dataset      *schema.Dataset
 	base, target *schema.Snapshot // base may be nil
 	cursor       cursor
+	order        order
+	// idsAreNumbers means that the ID of every file is known to follow from its number.
+	idsAreNumbers bool
 	// budget is the number of records that may still be read or changed.
 	budget int
 	// emit takes a change, or returns false if the change must wait. It may shorten a ChangeData
 	// that has a source to whole blocks.
 	emit func(change *Change) bool
+	// extent has the blocks of such a change while it is emitted.
+	extent filedata.Extent
 	// sentFiles is not nil if data is copied rather than shared. Holes are then left out, and it
 	// lists the files with several names that need not be sent again.
 	sentFiles sentFiles
@@ -105,7 +110,7 @@ func (c *cursor) decode(data []byte) bool {
 // spent, emit declines a change, or an error occurs. The next call continues from d.cursor.
 func (d *differ) run() (done bool) {
 	step := d.stepChanged
-	walksWholeTree := d.base == nil
+	walksWholeTree := d.base == nil && d.order == orderWalk
 	if walksWholeTree {
 		step = d.stepWalk
 	}
@@ -152,6 +157,11 @@ func (d *differ) changedInodes() (inos []schema.Ino) {
 	// A schema.ChangedKey is a prefix byte and three numbers, of which the era is the second.
 	const keyBytes, eraStart, eraEnd = 25, 9, 17
 
+	if d.base == nil {
+		// Those that the target does not have yield no changes.
+		return d.tx.InodePage(d.cursor.ino, differPageRecords)
+	}
+
 	root := d.dataset.Root
 	end := max(d.base.Index, d.target.Index)
 	for era := min(d.base.Index, d.target.Index); era < end; era++ {
@@ -182,6 +192,9 @@ func (d *differ) stepChanged() bool {
 	inos := d.changedInodes()
 	if len(inos) == 0 {
 		d.cursor = cursor{pass: d.cursor.pass + 1}
+		if d.order == orderOnePass {
+			d.cursor.pass = passDone
+		}
 	}
 
 	for _, ino := range inos {
@@ -212,7 +225,10 @@ func (d *differ) emitChanged(ino schema.Ino) (done bool) {
 	// The first pass emits everything but new names. Those wait until all old ones are removed, so
 	// that a directory never has two.
 	if d.cursor.pass == passRemove {
-		return d.emitFile(before, after)
+		done = d.emitFile(before, after)
+		if !done || d.order != orderOnePass {
+			return done
+		}
 	}
 	if after != nil && after.Type == schema.TypeDir {
 		// The new names are the entries that the earlier version lacks.
@@ -408,6 +424,12 @@ func (d *differ) compareContent(before, after *schema.Inode) (inline []byte, fre
 
 // emitName emits a ChangeLink or a ChangeUnlink for an entry of dir.
 func (d *differ) emitName(kind ChangeKind, dir *schema.Inode, entry schema.DirEntry) (done bool) {
+	if d.idsAreNumbers {
+		// This saves a random read for each name.
+		id := d.fileID(&schema.Inode{Ino: entry.Ino})
+		return d.emit(&Change{Kind: kind, ID: d.fileID(dir), Name: entry.Name, Child: id})
+	}
+
 	child, status := d.tx.Record(entry.Ino.Real())
 	if status != nfsstatus.OK {
 		// The transaction keeps the error.
@@ -561,6 +583,7 @@ func (d *differ) emitExtent(id schema.FileID, file *schema.Inode, oldExtent, new
 	if !isGap(newExtent) {
 		change.Kind = ChangeData
 		change.source = file
+		d.extent = newExtent
 	}
 	if !same {
 		if !d.emit(&change) {

@@ -44,6 +44,16 @@ func (tr *Runner) Restore(export string, changes []Change) error {
 	return nil
 }
 
+// FinishRestore starts jobs that free the restored files that have got no name, as when their
+// directory was lost to damage.
+func (tr *Runner) FinishRestore() {
+	for _, dest := range tr.tx.Datasets.All() {
+		if _, _, found := tr.tx.Jobs.First(schema.LooseKey(dest.Root, 0), schema.LooseKey(dest.Root+1, 0)); found {
+			tr.tx.Jobs.Add(schema.JobKey{Kind: schema.JobSweep, Dataset: dest.Root})
+		}
+	}
+}
+
 // restoreIdentity gives a file that has regained its number its former generation too, and its
 // identity on the volume's predecessor.
 func (in *receiver) restoreIdentity(change *Change) {

@@ -7,10 +7,13 @@ import (
 	"slices"
 
 	"holdfast/internal/base/cause"
+	"holdfast/internal/base/pace"
+	"holdfast/internal/base/wait"
 	"holdfast/internal/volume/content"
 	"holdfast/internal/volume/filedata"
 	"holdfast/internal/volume/schema"
 	"holdfast/internal/volume/txn"
+	"holdfast/internal/wire/exportfs"
 	"holdfast/internal/wire/nfsstatus"
 )
 
@@ -26,6 +29,12 @@ type SendOptions struct {
 	// Salvage yields a ChangeLost instead of failing at unreadable blocks. A batch may then exceed
 	// MaxBatchChanges.
 	Salvage bool
+	// EarlyNames allows a name to precede the ChangeInode of its file, which saves a pass. A volume
+	// cannot apply such changes.
+	EarlyNames bool
+	// WindowBytes is how much is read at once, in the order of the disk. Send reads one such window
+	// while it yields another. If it is 0, each batch is read when it is due.
+	WindowBytes int
 	// Cursor is that of an earlier batch for the same snapshots, from any replica, or nil.
 	Cursor []byte
 	// Repair is called for blocks that this replica cannot deliver. If it returns nil, they are
@@ -38,37 +47,80 @@ type SendOptions struct {
 // is proportional to the changed files and directories. If a snapshot is deleted meanwhile, the
 // error's code is cause.NotFound.
 //
-// The ChangeInode of a file precedes its data and its new names. Without a Base, the order is depth
-// first, and a file with several names may be sent again after a resumption.
+// The ChangeInode of a file precedes its data and its new names. Without a Base, a file with
+// several names may be sent again after a resumption.
 func Send(
 	ctx context.Context, base *txn.Base, options SendOptions, yield func(changes []Change, cursor []byte) error,
 ) error {
-	sender := sender{base: base, SendOptions: &options, buf: make([]byte, MaxBatchData)}
-	differ := differ{sentFiles: sentFiles{}, emit: sender.add, liveIndex: options.LiveIndex}
-	if !differ.cursor.decode(options.Cursor) {
-		return schema.Refuse(cause.Invalid, "the position in the snapshot is malformed")
+	producer, err := newProducer(base, &options)
+	if err != nil {
+		return err
+	}
+	defer producer.release()
+
+	// All windows share one context, because the producer's view of the metadata keeps it.
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+
+	// Small windows at first get the receiver started, and are all that most transfers need.
+	limit := min(MaxBatchData, options.WindowBytes)
+	current, next := new(window), new(window)
+	if err := producer.fill(ctx, current, limit); err != nil {
+		return err
 	}
 
-	for done := false; !done; {
-		sender.changes = sender.changes[:0]
-		sender.bytesLeft = MaxBatchData
-		sender.full = false
-		for !done && !sender.full {
-			var err error
-			done, err = differStep(ctx, base, &differ, options.Path, options.snapshots)
-			if err != nil {
-				return err
-			}
+	sender := sender{base: base, SendOptions: &options, yield: yield}
+	for !current.last {
+		limit = min(2*limit, options.WindowBytes)
+		fillNext := func() error { return producer.fill(ctx, next, limit) }
+		if err := sender.sendAndFill(ctx, current, fillNext, cancel); err != nil {
+			return err
+		}
+		current, next = next, current
+	}
+	return sender.send(ctx, current)
+}
+
+// Measure returns about the amount that Send yields for the same options. It reads only metadata,
+// and none for a transfer that starts from nothing.
+func Measure(ctx context.Context, base *txn.Base, options SendOptions) (total Amount, _ error) {
+	if options.Base == "" && len(options.Cursor) == 0 {
+		usage, err := options.targetUsage(base)
+		return Amount{Files: usage.Files, Names: usage.Files, Bytes: usage.Bytes}, err
+	}
+
+	producer, err := newProducer(base, &options)
+	if err != nil {
+		return total, err
+	}
+	defer producer.release()
+
+	producer.differ.emit = func(change *Change) bool {
+		total.Add(change)
+		return true
+	}
+	for done := false; !done && err == nil; {
+		pace.TurnstileFrom(ctx).Yield(ctx)
+		done, err = producer.step(ctx)
+	}
+	return total, err
+}
+
+// targetUsage returns the usage of the target. It fails if one of the snapshots is gone.
+func (o *SendOptions) targetUsage(base *txn.Base) (usage exportfs.Usage, err error) {
+	err = base.Inspect(func(tx *txn.Tx) error {
+		var differ differ
+		if refusal := differ.attach(tx, nil /* files */, o.Path, o.snapshots); refusal != nil {
+			return refusal
 		}
 
-		if err := sender.read(ctx); err != nil {
-			return err
+		usage = differ.target.Usage
+		if o.LiveIndex != 0 {
+			usage = tx.Space.Counter(schema.CounterKey{Dataset: differ.dataset.Root})
 		}
-		if err := yield(sender.changes, differ.cursor.encode()); err != nil {
-			return err
-		}
-	}
-	return nil
+		return nil
+	})
+	return usage, err
 }
 
 // snapshots returns the snapshots that the options ask for, and whether the dataset has them.
@@ -83,36 +135,47 @@ func (o *SendOptions) snapshots(dataset *schema.Dataset) (base, target *schema.S
 	return base, target, target != nil && !baseMissing
 }
 
-// differStep runs a differ for one step, which is short because Apply waits meanwhile. choose
-// returns the snapshots. They are looked up for each step, because they may have been deleted.
+// A chooseFunc returns the snapshots to compare, and whether the dataset has them.
+type chooseFunc func(ds *schema.Dataset) (base, target *schema.Snapshot, ok bool)
+
+// differStep runs a differ for one step, which is short because Apply waits meanwhile.
 func differStep(
-	ctx context.Context,
-	base *txn.Base,
-	differ *differ,
-	path string,
-	choose func(ds *schema.Dataset) (base, target *schema.Snapshot, ok bool),
+	ctx context.Context, base *txn.Base, differ *differ, path string, choose chooseFunc,
 ) (done bool, err error) {
 	err = filedata.Inspect(base, func(tx *txn.Tx, files *filedata.Files) error {
-		differ.dataset, differ.refusal = tx.Datasets.At(path)
-		if differ.refusal != nil {
-			return differ.refusal
+		if refusal := differ.attach(tx, files, path, choose); refusal != nil {
+			return refusal
 		}
-		var ok bool
-		differ.base, differ.target, ok = choose(differ.dataset)
-		if !ok {
-			return schema.Refuse(cause.NotFound, "%s has no such snapshot", path)
-		}
-
-		differ.tx = tx
-		differ.files = files
-		differ.budget = base.StepRecords
 		done = differ.run()
-		if differ.refusal != nil {
-			return differ.refusal
-		}
-		return ctx.Err()
+		return differ.failure(ctx)
 	})
 	return done, err
+}
+
+// attach prepares a step. It looks up the snapshots again, because they may have been deleted.
+func (d *differ) attach(tx *txn.Tx, files *filedata.Files, path string, choose chooseFunc) *cause.Error {
+	d.dataset, d.refusal = tx.Datasets.At(path)
+	if d.refusal != nil {
+		return d.refusal
+	}
+	var ok bool
+	d.base, d.target, ok = choose(d.dataset)
+	if !ok {
+		return schema.Refuse(cause.NotFound, "%s has no such snapshot", path)
+	}
+
+	d.tx = tx
+	d.files = files
+	d.budget = tx.Base.StepRecords
+	return nil
+}
+
+// failure returns why no further step may follow, or nil.
+func (d *differ) failure(ctx context.Context) error {
+	if d.refusal != nil {
+		return d.refusal
+	}
+	return ctx.Err()
 }
 
 // sentFiles is a sparse bitmap of inodes. Each word has the bits of 64 consecutive numbers.
@@ -131,58 +194,67 @@ func (s sentFiles) add(ino schema.Ino) {
 	}
 }
 
-// sender collects one batch.
+// sender yields the batches of windows.
 type sender struct {
 	base *txn.Base
 	*SendOptions
-	changes   []Change
-	bytesLeft uint64 // bytes that the batch can still take
-	full      bool
-	buf       []byte
+	yield   func(changes []Change, cursor []byte) error
+	changes []Change // the current batch
 }
 
-// add takes a change from the differ, or returns false if the batch is full. It shortens data that
-// is yet to be read to the whole blocks that fit.
-func (s *sender) add(change *Change) bool {
-	unread := change.source != nil
-	blocksLeft := s.bytesLeft / content.BlockBytes
-	if unread && change.Len > s.bytesLeft && blocksLeft > 0 {
-		change.Len = blocksLeft * content.BlockBytes
+// sendAndFill yields the batches of a window, and calls fill meanwhile if the options ask for
+// reading ahead, or else afterward. After a failure, it calls cancel to end fill.
+func (s *sender) sendAndFill(ctx context.Context, w *window, fill func() error, cancel func()) error {
+	if s.WindowBytes == 0 {
+		if err := s.send(ctx, w); err != nil {
+			return err
+		}
+		return fill()
 	}
 
-	size := uint64(change.Attr.Bytes())
-	if change.Kind == ChangeData {
-		size = change.Len
-	}
-	// The first change is taken whatever its size, since no other batch would have more room.
-	tooLarge := len(s.changes) > 0 && size > s.bytesLeft
-	s.full = tooLarge || len(s.changes) == MaxBatchChanges
-	if s.full {
-		return false
-	}
+	filled := wait.Fork(fill)
+	defer func() { _ = filled() }() // even a panic must not leave it running
 
-	// The batch must not keep inodes of snapshots, which include their extended attributes.
-	change.before = nil
-	change.after = nil
-	if unread {
-		change.source = &schema.Inode{Ino: change.source.Ino}
+	if err := s.send(ctx, w); err != nil {
+		cancel()
+		return err
 	}
-	s.changes = append(s.changes, *change)
-	s.bytesLeft -= min(size, s.bytesLeft)
-	return true
+	return filled()
 }
 
-// read fills in the Data of the changes that so far only name their source file. The data lies in
-// s.buf, and is valid until the next batch.
-func (s *sender) read(ctx context.Context) error {
-	buf := s.buf
+// send yields the batches of a window.
+func (s *sender) send(ctx context.Context, w *window) error {
+	// The window comes from an earlier state, which does not show that a snapshot has been deleted.
+	if _, err := s.targetUsage(s.base); err != nil {
+		return err
+	}
+
+	for _, batch := range w.batches {
+		s.changes = slices.Clip(w.changes[batch.first:batch.end])
+		if err := s.readRest(ctx); err != nil {
+			return err
+		}
+		if err := ctx.Err(); err != nil {
+			return err
+		}
+		if err := s.yield(s.changes, batch.cursor); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// readRest fills in the Data that the window could not read, one change at a time.
+func (s *sender) readRest(ctx context.Context) error {
+	var buf []byte
 	for i := 0; i < len(s.changes); i++ {
 		change := &s.changes[i]
-		if change.source == nil {
+		if change.unread == 0 {
 			continue
 		}
 
-		count, err := s.readFull(ctx, change.source.Ino, change.Off, buf[:change.Len])
+		buf = slices.Grow(buf[:0], int(change.Len))[:change.Len]
+		count, err := s.readFull(ctx, change.unread, change.Off, buf)
 		_, damaged := errors.AsType[*filedata.BlockError](err)
 		salvages := damaged && s.Salvage
 		if err != nil && !salvages {
@@ -192,7 +264,7 @@ func (s *sender) read(ctx context.Context) error {
 		// An unreadable block splits the change. This one keeps the data before that block, or
 		// reports the block as lost, and the rest becomes the next change.
 		rest := *change
-		change.source = nil
+		change.unread = 0
 		if count == 0 {
 			change.Kind = ChangeLost
 			change.Len = min(change.Len, content.BlockBytes)

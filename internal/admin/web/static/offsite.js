@@ -26,7 +26,12 @@ export function Offsite({ volume: v }) {
     ["Lag", (m) => duration(m.age_ns)],
     ["State", (m) => html`<${State} job=${m} />`],
   ];
+  const restores = [
+    ["From export", (r) => html`<${Name} text=${r.export} />`],
+    ["Progress", (r) => r.progress],
+  ];
   return html`
+    ${v.restores && html`<${Section} title="Restores"><${Table} label="List of running restores" columns=${restores} rows=${v.restores} /><//>`}
     ${v.backups && html`<${Section} title="Backups"><${Table} label="List of backup jobs" columns=${backups} rows=${v.backups} /><//>`}
     ${v.mirrors && html`<${Section} title="Mirrors"><${Table} label="List of mirrors" columns=${mirrors} rows=${v.mirrors} /><//>`}
   `;
