@@ -9,6 +9,7 @@ import (
 	"math/rand/v2"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/storage/store"
@@ -120,6 +121,7 @@ type site struct {
 	packs        *testPacks
 	log          []logged      // log[i] is entry i+1
 	defragmenter *Defragmenter // see defragmentStep
+	idled        time.Duration // is added to the time of entries
 }
 
 func newSite(t testing.TB) *site {
@@ -151,7 +153,7 @@ func (s *site) follow(log []logged, index uint64) (reply []byte) {
 // propose appends an entry to the log and applies it. If the entry is a call, fn executes it.
 func (s *site) propose(entry Entry, fn func(tx *Tx)) (reply []byte) {
 	s.t.Helper()
-	entry.Time = int64(len(s.log))
+	entry.Time = int64(len(s.log)) + int64(s.idled)
 	entry.Room = s.room
 	s.log = append(s.log, logged{entry: entry.Encode(), fn: fn})
 	return s.follow(s.log, uint64(len(s.log)))

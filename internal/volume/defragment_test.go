@@ -7,6 +7,7 @@ import (
 	"math/rand/v2"
 	"slices"
 	"testing"
+	"time"
 
 	"holdfast/internal/storage/store"
 	"holdfast/internal/volume/content"
@@ -288,4 +289,23 @@ func TestDefragmentLeavesDamageToTheScrub(t *testing.T) {
 	if damaged := scrubAll(t, image.v); !slices.Equal(damaged, want) {
 		t.Errorf("the scrub finds %v, want %v", damaged, want)
 	}
+}
+
+func TestDefragmentJoinsAppends(t *testing.T) {
+	const size = 8 * content.BlockBytes
+	node := newKeyedSite(t)
+	slow, quick := node.create("slow"), node.create("quick")
+	data := noise(1, size)
+	for off := 0; off < size; off += content.BlockBytes {
+		node.ok(node.write(quick, uint64(off), data[off:][:content.BlockBytes], false /* bulk */))
+		if isLast := off+content.BlockBytes == size; isLast {
+			node.idled = time.Hour
+		}
+		node.ok(node.write(slow, uint64(off), data[off:][:content.BlockBytes], false /* bulk */))
+	}
+
+	if moved := node.defragment(); moved != size {
+		t.Errorf("%d bytes have moved, want the %d of the file that has grown for an hour", moved, size)
+	}
+	node.wantData(slow, 0, data)
 }

@@ -45,8 +45,9 @@ func Unreadable(doing string, err error) error {
 // memory with the same crash semantics.
 //
 // All methods but Close may run concurrently. Batches are applied in call order. Only one goroutine
-// at a time may modify a given object. An error from Commit, Stage or Spill, or from a change of an
-// object, other than ErrNotReserved, means that the disk has failed, and the replica stops.
+// at a time may modify a given range of an object, and none while another sets its length. An error
+// from Commit, Stage or Spill, or from a change of an object, other than ErrNotReserved, means that
+// the disk has failed, and the replica stops.
 type Store interface {
 	// Get returns the value of key, or ErrNotFound. The caller may keep the value, but must not
 	// change it. An empty value is nil.

@@ -1,6 +1,8 @@
 package filedata
 
 import (
+	"time"
+
 	"holdfast/internal/volume/content"
 	"holdfast/internal/volume/schema"
 	"holdfast/internal/volume/txn"
@@ -11,11 +13,17 @@ import (
 // overwritten piece, so that a single small write never causes a copy of 256 blocks.
 const maxFragments = 3
 
-// MayBeScattered reports whether a file's blocks can be out of order. Those of all other files are
-// overwritten in place.
+// MayBeScattered reports whether a file's blocks are likely enough to be out of order that they
+// are worth a look.
 func MayBeScattered(inode *schema.Inode) bool {
-	large := content.BlocksTo(inode.Size) > maxFragments
-	return inode.HasBlocks() && !inode.Remnant && large && (inode.Mapped || inode.Packed)
+	blocks := content.BlocksTo(inode.Size)
+	if !inode.HasBlocks() || inode.Remnant || blocks <= maxFragments {
+		return false
+	}
+
+	// A small file that is appended to now and then lies in pieces between other files.
+	grewSlowly := blocks <= content.MaxRangeBlocks && inode.Mtime-inode.Btime > int64(time.Minute)
+	return inode.Mapped || inode.Packed || grewSlowly
 }
 
 // Scattered looks at the next MiB of a file that holds data, from the block first on. If that lies
