@@ -17,7 +17,8 @@
 // Scaling of more volumes and nodes, Neighbor of rate limits, and Overload of nodes that are short
 // of CPU time, memory or disk speed. Package size measures volumes of many files.
 //
-// Scans measures the jobs that read a whole volume of small files, on hard disks.
+// Scans measures the jobs that read a whole volume of small files, on hard disks, and AgedImage
+// the fragmentation of a large one.
 package bench
 
 import (

@@ -90,6 +90,8 @@ func run(ctx context.Context) error {
 	flag.IntVar(&storage.Overwrites, "overwrites", 1_000_000, "number of random writes for -storage")
 	scans := flag.Int("scans", 0,
 		"instead, measure a check, a backup and a rebuild of this many small `files` on hard disks")
+	agedImage := flag.Bool("aged-image", false,
+		"instead, measure the reading of an image that was overwritten after a snapshot, on hard disks")
 	failover := flag.Bool("failover", false, "instead, measure how long a client waits when a node is lost")
 	aging := flag.Int("aging", 0,
 		"instead, measure the CPU time of workloads that run for this many `minutes` without a pause")
@@ -121,6 +123,9 @@ func run(ctx context.Context) error {
 	}
 	if *scans > 0 {
 		return bench.Scans(ctx, options, *scans, os.Stdout)
+	}
+	if *agedImage {
+		return bench.AgedImage(ctx, options, os.Stdout)
 	}
 	if *fullQueue {
 		return bench.Queue(ctx, options, os.Stdout)
