@@ -10,11 +10,15 @@ import (
 	"syscall"
 	"testing"
 	"testing/synctest"
+	"time"
 
+	"holdfast/internal/raft/durable"
 	"holdfast/internal/storage/datadir"
 	"holdfast/internal/storage/fastpart"
 	"holdfast/internal/storage/store"
+	"holdfast/internal/storage/wal"
 	"holdfast/test/nodetest"
+	"holdfast/test/seed"
 )
 
 // TestFastPartLost takes a fast part away in several ways, and follows the advice of the status.
@@ -169,5 +173,48 @@ func TestFastPartInPair(t *testing.T) {
 		awaitFiles(t, 1, b.Dir, datadir.Kept, "*")
 		c.AwaitInSync(2)
 		c.ExpectEqualReplicas()
+	})
+}
+
+// queueingLog takes so long to append, while slow is set, that further entries queue up.
+type queueingLog struct {
+	durable.Log
+	slow *atomic.Bool
+}
+
+func (l queueingLog) Append(batch wal.Batch) error {
+	if l.slow.Load() {
+		time.Sleep(300 * time.Millisecond)
+	}
+	return l.Log.Append(batch)
+}
+
+// TestFastPartCatchesUp sends a follower more committed entries than one write holds, while its log
+// is over its limit.
+func TestFastPartCatchesUp(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		var slow atomic.Bool
+		var full atomic.Value // a directory
+		tune := nodetest.SmallLogs
+		tune.RetainBytes = 128 << 20
+		tune.RetainMaxBytes = 128 << 20
+		tune.Log = func(log durable.Log) durable.Log { return queueingLog{log, &slow} }
+		tune.Space = func(dir string) (free, total uint64, err error) {
+			if full.Load() == dir {
+				return 48 << 20, 1 << 40, nil
+			}
+			return 1 << 40, 1 << 40, nil
+		}
+		c := newCluster(t, nodetest.Options{Fast: true, Tuning: tune}).startAll()
+		c.AwaitInSync(3)
+		behind := c.Nodes[2]
+
+		c.MustStop(behind)
+		c.MustWrite(c.Mount("4.1", "/data"), "f", seed.Bytes(t, 48<<20))
+		full.Store(behind.Dir)
+		slow.Store(true)
+		c.Start(behind)
+		c.AwaitInSync(3)
+		slow.Store(false)
 	})
 }

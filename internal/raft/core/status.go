@@ -86,6 +86,8 @@ type Status struct {
 	Installing  bool
 	// InstalledBytes is the number of snapshot bytes received.
 	InstalledBytes int64
+	// Applying means that the state machine has been given entries that it has not finished.
+	Applying bool
 }
 
 // PeerStatus is a replica's view of another member. Most fields are known only on the leader.
@@ -148,6 +150,7 @@ func (c *Core) Status(now int64) Status {
 		RolledBack:    c.memory.rolledBack,
 		Ahead:         c.memory.diverged,
 		Installing:    c.install.active,
+		Applying:      c.install.pendingApplies > 0,
 		Voters:        c.Voters(),
 		Outgoing:      durable.MemberIDs(c.voters[1]),
 		Learners:      durable.MemberIDs(c.conf.Learners),

@@ -174,6 +174,10 @@ func (in *intake) awaitSpace(bytes int64) {
 	in.spaceWait.waiting.Store(false)
 }
 
+// applyPoll is how often awaitApply looks for what is not signaled: an entry without data, and the
+// end of the state machine's work.
+const applyPoll = 20 * time.Millisecond
+
 // awaitApply keeps the log on a fast part from running far ahead of a large disk that is slow or
 // full. The leader does not wait for a replica that has fallen behind, whose log would fill the
 // fast part and leave no room for the checkpoint that frees it.
@@ -187,10 +191,16 @@ func (in *intake) awaitApply() {
 		return
 	}
 
-	// These entries can be applied without another write to the log.
+	// Only work in progress is worth waiting for. Raft holds committed entries back while it needs
+	// a snapshot, and until their batch is in the log, of which this write may be a later part.
 	committed := min(in.space.wal.HardState().Commit, stats.LastIndex)
-	caughtUp := func() bool { return in.space.volume.Applied() >= committed }
-	_ = in.applied.Until(in.ctx, caughtUp) // it fails only if the server is stopping
+	for in.ctx.Err() == nil {
+		applied := in.applied.Next()
+		if in.space.volume.Applied() >= committed || !in.replica.Status().Applying {
+			return
+		}
+		wait.AtMost(in.ctx, applyPoll, applied)
+	}
 }
 
 // mayFetch reports whether the disk has space for more of the blocks that this replica is missing.
