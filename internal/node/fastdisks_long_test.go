@@ -218,3 +218,22 @@ func TestFastPartCatchesUp(t *testing.T) {
 		slow.Store(false)
 	})
 }
+
+// TestFastPartAwaitsFencing keeps the survivor of a pair from restarting its copy for a move.
+func TestFastPartAwaitsFencing(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		c, _ := newPair(t, true /* devicesHang */)
+		a, b := c.Nodes[0], c.Nodes[1]
+		c.awaitReport(a, noRisk)
+		c.restartWithFast(b, b.Dir+"-ssd")
+		c.awaitReport(b, noRisk)
+		time.Sleep(time.Second)
+
+		c.Kill(a)
+		time.Sleep(30 * time.Second)
+		awaitFiles(t, 0, b.Dir, datadir.Volumes, "*", fastpart.Pointer)
+
+		c.Start(a)
+		awaitFastPart(t, b)
+	})
+}

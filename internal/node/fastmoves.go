@@ -234,9 +234,13 @@ func (rs *replicas) mayRestart(server *volumeserver.Server) bool {
 	}
 
 	switching := server.Volume().Predecessor().In(predecessor.Copying, predecessor.Grace)
-	pairState := server.Raft().PairStatus().State
-	alone := pairState == core.PairAlone || pairState == core.PairWaits
-	return server.Volume().Valid() && !switching && !alone
+	status := server.Raft().PairStatus()
+	alone := status.State == core.PairAlone || status.State == core.PairWaits
+
+	// Closing forgets the voucher, without which this replica cannot continue alone.
+	timing := server.Raft().Status().Timing
+	awaitsFencing := status.State == core.PairReady && status.SilentFor > timing.ElectionTimeout()
+	return server.Volume().Valid() && !switching && !alone && !awaitsFencing
 }
 
 // errNoRoomToMove is wrapped by the error of a move that has not begun for lack of space.
