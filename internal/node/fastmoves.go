@@ -243,7 +243,7 @@ func (rs *replicas) mayRestart(server *volumeserver.Server) bool {
 	return server.Volume().Valid() && !switching && !alone && !awaitsFencing
 }
 
-// errNoRoomToMove is wrapped by the error of a move that has not begun for lack of space.
+// errNoRoomToMove is wrapped by the error of a move that lacks the space to begin or to end.
 var errNoRoomToMove = errors.New("the log and metadata do not fit")
 
 // checkRoom returns an error unless the target has room for more bytes besides the volume's
@@ -256,7 +256,12 @@ func (m *fastMove) checkRoom(bytes int64) (*capacity.Guard, error) {
 
 	reserve := uint64(m.vol.Spec.Reserve)
 	if m.target != m.disk {
-		reserve = capacity.FastReserve(reserve, total)
+		// Many files raise the reserve, and a move must not leave any volume unable to grow.
+		var load capacity.Load
+		if m.server != nil {
+			load = m.server.Load()
+		}
+		reserve = m.target.space.ReserveWith(load, capacity.FastReserve(reserve, total))
 	}
 	need := uint64(bytes) + reserve + m.target.space.MinFree()
 	if free < need {
@@ -299,7 +304,10 @@ func (m *fastMove) copyAhead(ctx context.Context) (err error) {
 			break
 		}
 	}
-	return nil
+
+	// The previous move has been committed meanwhile, and may have raised the reserve.
+	_, err = m.checkRoom(0 /* bytes */)
+	return err
 }
 
 // copyRound copies the files that have been completed since the previous round.

@@ -58,6 +58,9 @@ type Load struct {
 // minLog returns the fewest bytes to which the log's files can be limited.
 func (l *Load) minLog() int64 { return wal.MinSegments * l.Log.FirstBytes }
 
+// logAndRemovals returns the bytes of the reserve for the log's growth and for removing all files.
+func (l *Load) logAndRemovals() uint64 { return uint64(l.minLog()/2) + l.Files*removalBytes }
+
 // split divides the load between the disk with the file data and the fast part.
 func (l *Load) split() (data, fast Load) {
 	// The large disk limits the log too, although it does not hold it: the space of the blocks that
@@ -105,6 +108,7 @@ type tenant struct {
 
 	// These fields are guarded by Disk.mu. The account is woken if less than wakeBelow is free.
 	load      Load
+	reserve   uint64 // as configured for the volume
 	wakeBelow uint64
 	claim     claim
 
@@ -224,6 +228,20 @@ type needs struct {
 	unwritten   uint64 // file data that has been applied, and is yet to take its space
 }
 
+// ReserveWith returns the bytes that must stay free for all volumes on the disk to grow, once it
+// also has the log and the metadata of a replica with the given load and configured reserve.
+func (d *Disk) ReserveWith(load Load, reserve uint64) uint64 {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+
+	least := d.MinFree() + d.marginBytes.Load() + load.Flush + load.Compaction + load.logAndRemovals()
+	for _, tenant := range d.tenants {
+		least += tenant.load.logAndRemovals()
+		reserve = max(reserve, tenant.reserve)
+	}
+	return max(reserve, least)
+}
+
 // record stores load in the tenant own, which it registers on the first call, and returns what all
 // replicas on the disk need together. It wakes the other accounts if much of the space that was
 // free at their last check has gone. free is the disk's free bytes, and reserve is the bytes that
@@ -233,6 +251,7 @@ func (d *Disk) record(own *tenant, load Load, free, reserve uint64) needs {
 	defer d.mu.Unlock()
 
 	own.load = load
+	own.reserve = reserve
 	if !slices.Contains(d.tenants, own) {
 		d.tenants = append(d.tenants, own)
 	}
@@ -249,7 +268,7 @@ func (d *Disk) record(own *tenant, load Load, free, reserve uint64) needs {
 		// There must be room for all replicas to flush, but only for one compaction.
 		flushes += tenant.load.Flush
 		compaction = max(compaction, tenant.load.Compaction)
-		logsAndRemovals += uint64(tenant.load.minLog()/2) + tenant.load.Files*removalBytes
+		logsAndRemovals += tenant.load.logAndRemovals()
 		need.unwritten += tenant.load.Unwritten
 
 		if tenant != own && free < tenant.wakeBelow {

@@ -146,3 +146,22 @@ func TestGuardOfFastPart(t *testing.T) {
 		t.Errorf("with a full fast part: got %v, want an ErrNoSpace that names it", err)
 	}
 }
+
+// TestReserveWith predicts the reserve of a fast part before each replica arrives.
+func TestReserveWith(t *testing.T) {
+	fast := diskWith(90*gib, 100*gib)
+	newFakeReplica(volume.Footprint{}).verdict(t, Parts{Data: fast}, 2*gib)
+	if got := fast.ReserveWith(Load{}, gib); got != 2*gib {
+		t.Errorf("got %d, want the 2 GiB of the volume that is there already", got)
+	}
+
+	for range 2 {
+		replica := newFakeReplica(volume.Footprint{Files: 50_000_000})
+		replica.load.Flush = 64 * mib
+		got := fast.ReserveWith(replica.load, gib)
+		verdict := replica.verdict(t, Parts{Data: diskWith(tib, tib), Fast: fast}, gib)
+		if want := verdict.LeastFast.Fast.Reserve; got != want {
+			t.Errorf("got %d, want %d", got, want)
+		}
+	}
+}

@@ -120,6 +120,9 @@ func (s *Server) Disk() *capacity.Disk { return s.disk }
 // Fast returns the disk that holds this replica's fast part, or nil if it has none.
 func (s *Server) Fast() *capacity.Disk { return s.fast }
 
+// Load returns what this replica needs of its disks. It may be called after Close.
+func (s *Server) Load() capacity.Load { return s.space.Load() }
+
 // metadataPace returns the pace.Disk of the log and the metadata.
 func (s *Server) metadataPace() *pace.Disk { return &cmp.Or(s.fast, s.disk).Pace }
 
