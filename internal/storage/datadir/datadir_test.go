@@ -86,3 +86,33 @@ func TestLock(t *testing.T) {
 	}
 	unlock()
 }
+
+// TestClaimInAnotherRole claims a disk twice. The empty name stands for a directory of fast parts.
+func TestClaimInAnotherRole(t *testing.T) {
+	for _, tt := range []struct {
+		first, second, secondOwner string
+		accepted                   bool
+	}{
+		{first: "", second: "ssd", secondOwner: "c/11", accepted: true},
+		{first: "ssd", second: "", secondOwner: "c/11", accepted: true},
+		{first: "ssd", second: "hdd", secondOwner: "c/11"},
+		{first: "", second: "ssd", secondOwner: "c/1"},
+		{first: "ssd", second: "", secondOwner: "c/1"},
+	} {
+		data := &Dir{Path: t.TempDir()}
+		disk := &Dir{Path: t.TempDir()}
+		claim := func(owner, name string) (string, error) {
+			if name == "" {
+				return disk.ClaimFast(data, owner)
+			}
+			return disk.Claim(data, owner, name)
+		}
+
+		if _, err := claim("c/11", tt.first); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := claim(tt.secondOwner, tt.second); (err == nil) != tt.accepted {
+			t.Errorf("got %v, want %+v", err, tt)
+		}
+	}
+}

@@ -22,24 +22,28 @@ const (
 	NewDisk = "new-disk"
 )
 
+// fastName follows the owner in the mark of a directory that was first used only for fast parts.
+const fastName = " (fast) "
+
 // Claim verifies that d is the disk that the node with the given data directory knows by name, and
 // returns its mark. A disk that is used for the first time gets a mark. owner identifies the node.
 // A mark is a line of text in the disk's file DiskMark, of which the data directory keeps a copy,
 // so that a bare mount point is not mistaken for an empty disk.
 func (d *Dir) Claim(data *Dir, owner, name string) (mark string, err error) {
-	return d.claim(data.Join("disk."+name+".id"), owner+" "+name+" ")
+	return d.claim(data.Join("disk."+name+".id"), owner+" "+name+" ", owner+fastName)
 }
 
 // ClaimFast is like Claim for a directory that holds only fast parts. The node knows it by its
 // path, but accepts it at a new one too.
 func (d *Dir) ClaimFast(data *Dir, owner string) (mark string, err error) {
 	sum := sha256.Sum256([]byte(d.Path))
-	return d.claim(data.Join(fmt.Sprintf("fast.%x.id", sum[:8])), owner+" (fast) ")
+	return d.claim(data.Join(fmt.Sprintf("fast.%x.id", sum[:8])), owner+fastName, owner+" ")
 }
 
 // claim implements Claim. recordFile is the data directory's copy of the mark, and prefix is how
-// the mark begins.
-func (d *Dir) claim(recordFile, prefix string) (mark string, err error) {
+// a new mark begins. A mark that begins with formerPrefix is accepted at the first use, because the
+// directory of a fast part may become a named disk, or cease to be one.
+func (d *Dir) claim(recordFile, prefix, formerPrefix string) (mark string, err error) {
 	if _, err := os.Stat(d.Path); err != nil {
 		return "", fmt.Errorf("%w: mount the disk or create the directory", err)
 	}
@@ -55,12 +59,13 @@ func (d *Dir) claim(recordFile, prefix string) (mark string, err error) {
 	replaced := err == nil
 	firstUse := recorded == "" && mark == ""
 	firstUseInterrupted := recorded == "" && strings.HasPrefix(mark, prefix)
+	roleChanged := recorded == "" && strings.HasPrefix(mark, formerPrefix)
 	recognized := recorded != "" && mark == recorded
 
 	switch {
 	case recognized:
 		return mark, d.removeNewDisk()
-	case firstUseInterrupted:
+	case firstUseInterrupted || roleChanged:
 		// The disk has its mark already. Only the record is missing.
 	case replaced || firstUse:
 		mark = prefix + clock.ID()
