@@ -258,5 +258,5 @@ func (d *Defragmenter) vacate(ctx context.Context) error {
 			return err
 		}
 	}
-	return d.v.markFreed(ctx, vacated)
+	return sweeperOf(d.v).markFreed(ctx, vacated)
 }
