@@ -175,6 +175,20 @@ func TestReplayWritesWholeBlocks(t *testing.T) {
 	node.wantData(files[2], 0, noise(2, 9000))
 }
 
+// A crash usually loses the metadata too, so that the entries are applied again instead of redone.
+func TestRepeatedEntriesWriteWholeBlocks(t *testing.T) {
+	node, hooks := newHookedSite(t)
+	node.v.Backlog.SetReplayEnd(node.v.Applied() + 100)
+	hooks.onWrite = func(off int64, data []byte) {
+		if len(data)%content.BlockBytes != 0 {
+			t.Errorf("got a write of %d bytes at %d, want whole blocks", len(data), off)
+		}
+	}
+
+	files := node.writeFiles(3, 9000)
+	node.wantData(files[2], 0, noise(2, 9000))
+}
+
 // TestRebuildBundlesOldFiles copies files that were written before the upgrade.
 func TestRebuildBundlesOldFiles(t *testing.T) {
 	const size = 3 * content.BlockBytes

@@ -100,7 +100,11 @@ func (f *ReplicaFiles) open(dir string, options fileOptions) error {
 	options.volume.Store = f.ahead
 	options.volume.Packs = f.Log
 	f.Volume, err = volume.Open(options.volume)
-	return err
+	if err != nil {
+		return err
+	}
+	f.Volume.Backlog.SetReplayEnd(f.Log.LastIndex())
+	return nil
 }
 
 // hasFastPart reports whether the log and the metadata are on another disk than the file data.

@@ -28,9 +28,10 @@ import (
 // they hold off other entries. Only then can a sweep or a repeated read wait for it too.
 type backlog struct {
 	// oldest is the index of the first entry in changes, or 0. It spares most readers the locks.
-	oldest   atomic.Uint64
-	bytes    atomic.Int64 // see Backlog.Bytes
-	detached atomic.Bool  // see Backlog.Detach
+	oldest    atomic.Uint64
+	bytes     atomic.Int64 // see Backlog.Bytes
+	detached  atomic.Bool  // see Backlog.Detach
+	replayEnd uint64       // see Backlog.SetReplayEnd
 
 	writeMu wait.Mutex // held while changes are made; taken before mu
 	err     error      // of the first change, which then stays in the backlog; guarded by writeMu
@@ -61,6 +62,10 @@ func NewBacklog(base *Base) Backlog { return Backlog{base: base} }
 // be unfinished.
 func (b Backlog) Detach() { b.base.backlog.detached.Store(true) }
 
+// SetReplayEnd says that the entries up to index may have been applied before a crash, so that the
+// host may have their blocks on the disk; see content.WholeBlocks. It must precede all entries.
+func (b Backlog) SetReplayEnd(index uint64) { b.base.backlog.replayEnd = index }
+
 // Lags reports whether entries are finished without their changes of objects. They never are while
 // some blocks have no checksums; see filedata.Files.PostponeObjects.
 func (b Backlog) Lags() bool { return b.base.backlog.detached.Load() && !b.base.Unsealed.Load() }
@@ -85,6 +90,10 @@ func (tx *Tx) Postpone(ops []content.Op) {
 		return
 	}
 	tx.Base.NoteChanges(ops)
+	if tx.Index <= tx.Base.backlog.replayEnd {
+		// The entry has yet to record ops as its effects.
+		ops = content.WholeBlocks(slices.Clone(ops))
+	}
 	tx.Base.postpone(ops, tx.Index)
 }
 
