@@ -53,6 +53,7 @@ func Scans(ctx context.Context, options Options, files int, out io.Writer) error
 
 		run := &scanRun{scanSetup: setup, storageRun: storageRun{ctx: ctx}, random: rand.New(rand.NewPCG(1, 1))}
 		run.do(func() error { return run.start(files) })
+		run.do(run.stopScrub)
 		run.do(func() error { return run.fill(files) })
 		run.measure(options.Workloads, out)
 		if err := errors.Join(run.err, run.close()); err != nil {
@@ -105,7 +106,7 @@ func (r *scanRun) start(files int) error {
 		return err
 	}
 	r.client = client
-	return r.stopScrub()
+	return nil
 }
 
 // addDisk mounts a disk on a node's data directory, and writes the node's configuration.
