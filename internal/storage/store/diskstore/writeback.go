@@ -254,16 +254,19 @@ func (w *writeback) await(ctx context.Context) {
 
 // drain writes until little is left for a sync, and keeps it so until endSync, which must follow.
 // It fails only if ctx ends.
-func (w *writeback) drain(ctx context.Context) error {
+func (w *writeback) drain(ctx context.Context) error { return w.changes.Until(ctx, w.beginDrain()) }
+
+// beginDrain returns a function that must be called, at once and after each step, until it reports
+// that the drain has ended.
+func (w *writeback) beginDrain() (advance func() bool) {
 	w.mu.Lock()
 	start, initialRuns := w.writtenRuns, w.runs
 	w.syncing = true
-	w.draining = w.runs > w.syncRunsLocked()
 	w.creditRuns = w.stepRuns / 2
 	w.updateLocked()
 	w.mu.Unlock()
 
-	return w.changes.Until(ctx, func() bool {
+	return func() bool {
 		w.mu.Lock()
 		defer w.mu.Unlock()
 
@@ -272,6 +275,9 @@ func (w *writeback) drain(ctx context.Context) error {
 		written := w.writtenRuns - start
 		caughtUp := w.runs <= w.syncRunsLocked() || (written >= initialRuns && !w.overLimitLocked())
 		if !caughtUp && written < 3*initialRuns {
+			// The decision to wait must itself start the worker, or no step might ever follow.
+			w.draining = true
+			w.updateLocked()
 			return false
 		}
 
@@ -283,7 +289,7 @@ func (w *writeback) drain(ctx context.Context) error {
 		w.draining = false
 		w.updateLocked()
 		return true
-	})
+	}
 }
 
 // endSync lifts the limit that drain has set.

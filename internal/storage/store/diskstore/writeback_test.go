@@ -99,3 +99,22 @@ func TestDrainIsInterrupted(t *testing.T) {
 		}
 	})
 }
+
+// TestWriteAtStartOfDrain makes a drain necessary just after it has begun.
+func TestWriteAtStartOfDrain(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := onHardDisk(t, true /* lazy */)
+		w.add(fileKey{}, 0, 1)
+		advance := w.beginDrain()
+		defer w.endSync()
+		for id := range uint64(fewRegions) {
+			w.add(fileKey{id: id}, 0, 1)
+		}
+
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		if err := w.changes.Until(ctx, advance); err != nil {
+			t.Errorf("drain: got %v, want success", err)
+		}
+	})
+}
