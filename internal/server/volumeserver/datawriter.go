@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -77,10 +78,8 @@ type dataWriter struct {
 func (s *Server) newDataWriter(cfg *Config) *dataWriter {
 	lastIndexAtOpen := s.wal.LastIndex()
 	isUrgent := func() bool {
-		if s.replica.Serving() {
-			return false
-		}
-		return s.volume.Applied() < lastIndexAtOpen || s.replica.Status().Role == core.RoleLeader
+		replays := !s.replica.Serving() && s.volume.Applied() < lastIndexAtOpen
+		return replays || changesLeader(new(s.replica.Status()))
 	}
 
 	return &dataWriter{
@@ -91,6 +90,18 @@ func (s *Server) newDataWriter(cfg *Config) *dataWriter {
 		drain:    s.files.ahead.Drain,
 		wake:     make(chan struct{}, 1),
 	}
+}
+
+// changesLeader reports whether a change of leader may be waiting for this replica's entries. A
+// leader must apply all of them to begin serving, and within seconds to hand over. A follower
+// cannot even campaign until it has reached the last change of membership.
+func changesLeader(raft *core.Status) bool {
+	if raft.Role == core.RoleLeader {
+		return !raft.Serving || raft.Transferring
+	}
+
+	isSilentLeader := func(peer core.PeerStatus) bool { return peer.ID == raft.Leader && !peer.Active }
+	return raft.Leader == 0 || slices.ContainsFunc(raft.Peers, isSilentLeader)
 }
 
 // run writes the backlog until ctx ends or the disk fails.

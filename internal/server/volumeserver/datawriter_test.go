@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"holdfast/internal/base/wait"
+	"holdfast/internal/raft/core"
 )
 
 // pausingDisk is a dataDisk and a dataBacklog. Each change has one byte, and takes pause.
@@ -88,5 +89,25 @@ func TestBusyDiskIsNotHung(t *testing.T) {
 				}
 			})
 		})
+	}
+}
+
+func TestChangesLeader(t *testing.T) {
+	peers := []core.PeerStatus{{ID: 1, Active: true}, {ID: 2}}
+	for _, tt := range []struct {
+		name string
+		raft core.Status
+		want bool
+	}{
+		{"serving", core.Status{Role: core.RoleLeader, Serving: true}, false},
+		{"taking over", core.Status{Role: core.RoleLeader}, true},
+		{"handing over", core.Status{Role: core.RoleLeader, Serving: true, Transferring: true}, true},
+		{"following", core.Status{Role: core.RoleFollower, Leader: 1, Peers: peers}, false},
+		{"a silent leader", core.Status{Role: core.RoleFollower, Leader: 2, Peers: peers}, true},
+		{"no leader", core.Status{Role: core.RoleFollower, Peers: peers}, true},
+	} {
+		if got := changesLeader(&tt.raft); got != tt.want {
+			t.Errorf("%s: got %t, want %t", tt.name, got, tt.want)
+		}
 	}
 }
