@@ -9,9 +9,12 @@ import (
 	"testing"
 	"time"
 
+	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/storage/store"
 	"holdfast/internal/volume/content"
+	"holdfast/internal/volume/filedata"
 	"holdfast/internal/volume/schema"
+	"holdfast/internal/volume/txn"
 	"holdfast/internal/wire/nfsstatus"
 )
 
@@ -308,4 +311,44 @@ func TestDefragmentJoinsAppends(t *testing.T) {
 		t.Errorf("%d bytes have moved, want the %d of the file that has grown for an hour", moved, size)
 	}
 	node.wantData(slow, 0, data)
+}
+
+// TestPlanFromBeforeSeal keeps a plan without checksums, as a slow backup does, until its blocks
+// have been sealed and their old place has been freed.
+func TestPlanFromBeforeSeal(t *testing.T) {
+	const size = 2 * content.BlockBytes
+	mem := store.NewMem()
+	builder, err := NewBuilder(mem, Epoch{Version: clusterversion.Newest})
+	check(t, err)
+
+	file := &schema.Inode{Ino: builder.AllocateIno(), Type: schema.TypeFile, Nlink: 1, Size: size}
+	root := &schema.Inode{Ino: schema.RootIno, Type: schema.TypeDir, Nlink: 2, Parent: schema.RootIno, Entries: 1}
+	span := content.Range{File: uint64(file.Ino), End: 2}
+	check(t, mem.WriteObject(span.File, 0, noise(1, size)))
+	check(t, builder.Put(file, nil, nil))
+	check(t, builder.Put(root, nil, nil))
+	check(t, builder.PutNames(root.Ino, []schema.DirEntry{{Name: "f", Ino: file.Ino, Type: file.Type}}))
+	v, err := builder.Finish(Config{})
+	check(t, err)
+
+	requests := []content.Request{{Buf: make([]byte, size)}}
+	var options txn.ReadOptions
+	check(t, v.Blocks.ViewBlocks(func(records *content.Txn) {
+		requests[0].Plan = records.Plan(span)
+		options.Mark = v.base.ChangeMark()
+	}))
+
+	step, err := v.Blocks.Scrub(t.Context(), nil /* from */, filedata.ScrubOptions{})
+	check(t, err)
+	for _, payload := range append(step.Seals, nil) {
+		entry := Entry{Kind: EntrySeal, Payload: payload}
+		_, err := v.Apply(v.Applied()+1, entry.Encode())
+		check(t, err)
+	}
+	check(t, mem.PunchObject(span.File, 0, size))
+
+	check(t, v.base.ReadPlans(t.Context(), requests, options))
+	if !requests[0].Failed {
+		t.Error("the old plan has delivered the zeros of the freed place")
+	}
 }

@@ -37,10 +37,12 @@ func (base *Base) ReadPlans(ctx context.Context, requests []content.Request, opt
 	}
 
 	// A block without a checksum does not show that an entry has changed it during the read. It is
-	// always in its home object.
+	// in its home object until all blocks have checksums. From then on, the defragmentation may
+	// move it without an entry, and an old plan would find zeros.
 	base.View(func() {
+		mayHaveMoved := !base.Unsealed.Load()
 		for _, request := range unsealed {
-			if base.ObjectChangedSince(request.Plan.File, options.Mark) {
+			if mayHaveMoved || base.ObjectChangedSince(request.Plan.File, options.Mark) {
 				request.Failed = true
 			}
 		}
