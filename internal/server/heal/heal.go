@@ -130,6 +130,7 @@ type Healer struct {
 	avoidedSources map[uint64]avoidance // the sources that have failed to answer
 	meter          meter
 	scrubSpeed     scrubSpeed
+	urgentUntil    time.Time // see urgentPeriod
 	// unreportedBlocks counts the blocks that were repaired since the last event, which was at
 	// reportedAt.
 	unreportedBlocks uint64

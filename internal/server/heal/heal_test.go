@@ -295,6 +295,29 @@ func TestRebuildRequestSize(t *testing.T) {
 	})
 }
 
+// crowdedBlocks gets too few turns on its disk to answer a large request in time.
+type crowdedBlocks struct{ Blocks }
+
+func (crowdedBlocks) SupplyBulk(
+	ctx context.Context, _ []content.Range, _ func(*content.Blocks) error,
+) ([]content.Range, error) {
+	<-ctx.Done()
+	return nil, ctx.Err()
+}
+
+func TestRebuildFromCrowdedDisk(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		leader := sealed(t, 4<<20)
+		leader.Blocks = crowdedBlocks{leader.Blocks}
+		follower := leader.follower(t)
+
+		follower.runFor(t, 3*rebuildTimeout)
+		if follower.Blocks.Missing() > 0 {
+			t.Errorf("got %+v, want a complete replica", follower.Status())
+		}
+	})
+}
+
 func TestRebuildRateAndEstimate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const size = 48 << 20

@@ -22,6 +22,10 @@ const (
 	maxProgressInterval = 10 * time.Second
 	// quickRequest is the duration up to which a larger request is in no danger of a timeout.
 	quickRequest = rebuildTimeout / 12
+	// A source answers a large request only after reading it, in turns with its clients and other
+	// jobs. If no source manages that in time, the requests are like those of a repair for
+	// urgentPeriod. They take no turns, and are answered range by range.
+	urgentPeriod = 10 * rebuildTimeout
 )
 
 // rebuildPass is what the concurrent requests of one pass have found.
@@ -109,6 +113,13 @@ func (h *Healer) fetchMissing(ctx context.Context) (unobtainable uint64, err err
 // requestBlocks returns the size of the next request. The source sorts each by the order of its
 // disk, so larger ones save seeks.
 func (h *Healer) requestBlocks(pass *rebuildPass) uint64 {
+	h.mu.Lock()
+	urgent := h.now().Before(h.urgentUntil)
+	h.mu.Unlock()
+	if urgent {
+		return maxRepairBlocks
+	}
+
 	rate := h.rebuildRate()
 	tooBursty := rate > 0 && rate < filedata.MaxBulkBlocks*content.BlockBytes
 	if tooBursty || !pass.quick.Load() || h.MayAskInBulk == nil || !h.MayAskInBulk() {
@@ -132,6 +143,9 @@ func (h *Healer) rebuildRanges(ctx context.Context, pass *rebuildPass, ranges []
 	// Blocks may have been written even if there is an error.
 	h.mu.Lock()
 	h.meter.totalBytes += content.Bytes(written)
+	if len(written) == 0 && h.since(began) >= rebuildTimeout {
+		h.urgentUntil = h.now().Add(urgentPeriod)
+	}
 	h.mu.Unlock()
 	if len(written) > 0 {
 		h.unobtainableBytes.Store(0) // the last pass has given up too early
