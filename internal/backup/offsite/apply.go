@@ -25,9 +25,17 @@ func groupBatches(ctx context.Context) int { return max(memory.From(ctx).Scale(8
 // are being committed are proposed together, so that they share a flush and a round trip. count is
 // called from another goroutine for what has been applied.
 func (js *Jobs) applyBatches(
-	ctx context.Context, produce func(write func(*snapdiff.Batch) error) error, count func(snapdiff.Amount),
+	ctx context.Context, job memory.Job,
+	produce func(write func(*snapdiff.Batch) error) error, count func(snapdiff.Amount),
 ) (err error) {
-	queue := make(chan queuedBatch, groupBatches(ctx)-1)
+	waiting := groupBatches(ctx) - 1
+	release, mayGroup := memory.From(ctx).TryExtra(job, 2*waiting*snapdiff.MaxBatchData)
+	defer release()
+	if !mayGroup {
+		waiting = 0
+	}
+
+	queue := make(chan queuedBatch, waiting)
 	stopped := make(chan struct{})
 	applied := wait.Fork(func() error {
 		defer close(stopped)

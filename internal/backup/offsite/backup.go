@@ -721,7 +721,14 @@ func (b *backupJob) sources(
 		}
 
 		options := func(base string, cursor []byte) snapdiff.SendOptions {
-			return snapdiff.SendOptions{Path: path, Base: base, Target: id, Cursor: cursor, EarlyNames: true}
+			return snapdiff.SendOptions{
+				Path:        path,
+				Base:        base,
+				Target:      id,
+				Cursor:      cursor,
+				EarlyNames:  true,
+				WindowBytes: readAheadBytes(ctx),
+			}
 		}
 		send := func(base string, cursor []byte, yield func([]snapdiff.Change, []byte) error) error {
 			return b.Volume.Send(ctx, options(base, cursor), func(changes []snapdiff.Change, cursor []byte) error {

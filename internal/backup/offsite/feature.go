@@ -219,7 +219,6 @@ func (o openVolume) Send(
 	ctx context.Context, options snapdiff.SendOptions, yield func([]snapdiff.Change, []byte) error,
 ) error {
 	options.Repair = o.replica.Repair
-	options.WindowBytes = readAheadBytes(ctx)
 	err := o.replica.Use(ctx, func(ctx context.Context) error {
 		return o.replica.Volume.Send(ctx, options, func(changes []snapdiff.Change, cursor []byte) error {
 			pace.TurnstileFrom(ctx).Yield(ctx)

@@ -241,6 +241,13 @@ func (m *mirrorJob) transfer(ctx context.Context, other *peer, base string, targ
 func (m *mirrorJob) produceBatches(
 	ctx context.Context, options snapdiff.SendOptions, write func(*snapdiff.Batch) error,
 ) error {
+	// A large node runs all its mirrors at once, and may have hundreds.
+	release, mayReadAhead := memory.From(ctx).TryExtra(memory.MirrorSender, 2*readAheadBytes(ctx))
+	defer release()
+	if mayReadAhead {
+		options.WindowBytes = readAheadBytes(ctx)
+	}
+
 	var sent tally
 	sent.expectSend(m.Volume, options)
 	defer sent.stop()

@@ -10,6 +10,7 @@ import (
 
 	"holdfast/client/api"
 	"holdfast/internal/base/cause"
+	"holdfast/internal/base/memory"
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/dataset"
 	"holdfast/internal/volume/schema"
@@ -93,7 +94,7 @@ func TestBatchesAreGrouped(t *testing.T) {
 				return err
 			}
 			jobs := New(t.Context(), Config{Volume: vol})
-			check(t, jobs.applyBatches(t.Context(), produce, func(snapdiff.Amount) {}))
+			check(t, jobs.applyBatches(t.Context(), memory.Restore, produce, func(snapdiff.Amount) {}))
 
 			vol.do(dataset.Command{FinishTransfer: &dataset.FinishTransfer{Path: "/a", ID: "t", Cursor: cursor}})
 			if vol.largest != want {

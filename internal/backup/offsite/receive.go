@@ -361,7 +361,7 @@ func (m *mirrorJob) receive(ctx context.Context, options *streamOptions, body io
 		})
 	}
 	count := func(amount snapdiff.Amount) { m.count(ctx, "receiving", &received, amount) }
-	if err := m.applyBatches(applyCtx, produce, count); err != nil {
+	if err := m.applyBatches(applyCtx, memory.MirrorReceiver, produce, count); err != nil {
 		return err
 	}
 

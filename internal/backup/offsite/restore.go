@@ -638,7 +638,7 @@ func (js *Jobs) receiveBackup(
 		})
 	}
 	count := func(amount snapdiff.Amount) { progress.count(ctx, "restoring "+piece.destination, piece, amount) }
-	if err := js.applyBatches(ctx, produce, count); err != nil {
+	if err := js.applyBatches(ctx, memory.Restore, produce, count); err != nil {
 		return adviseIncomplete(ctx, err, piece)
 	}
 

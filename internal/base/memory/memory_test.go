@@ -156,6 +156,26 @@ func TestJobs(t *testing.T) {
 	}
 }
 
+func TestExtrasAreLimitedOnLargeNodes(t *testing.T) {
+	const bytes = 32 << 20
+	plan := NewPlan(resources.Memory{Max: Ample}, Settings{})
+
+	var releases []func()
+	for range 100 {
+		if release, ok := plan.TryExtra(MirrorSender, bytes); ok {
+			releases = append(releases, release)
+		}
+	}
+	if len(releases) != 4 {
+		t.Fatalf("%d jobs got their buffers, want 4", len(releases))
+	}
+
+	releases[0]()
+	if _, ok := plan.TryExtra(MirrorSender, bytes); !ok {
+		t.Error("a job did not get the buffers that another has released")
+	}
+}
+
 func TestCheck(t *testing.T) {
 	for _, test := range []struct {
 		limit   uint64

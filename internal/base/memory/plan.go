@@ -84,7 +84,7 @@ type Plan struct {
 	limit           int
 	inCgroup        bool // the limit is that of a cgroup
 	jobs, transfers *Pool
-	bulk            *Pool
+	bulk, extras    *Pool
 	lastGroup       atomic.Uint32
 	sockets         atomic.Int64
 	outputBytes     atomic.Int64
@@ -103,6 +103,7 @@ func NewPlan(available resources.Memory, settings Settings) *Plan {
 	plan.Requests = NewPool(max(plan.part(requestsDivisor), forVolume(settings.InflightBytes)))
 	plan.Replies = NewPool(plan.part(repliesDivisor))
 	plan.bulk = newJobPool(min(plan.part(transfersDivisor), Ample/transfersDivisor))
+	plan.extras = newJobPool(plan.part(transfersDivisor))
 	if settings.Conns == 0 {
 		plan.Conns = NewPool(max(plan.part(connsDivisor), forVolume(MinConns*ConnBytes)))
 	}
@@ -303,4 +304,15 @@ func (p *Plan) Reserve(ctx context.Context, job Job, bytes int) (release func(),
 		pool = p.transfers
 	}
 	return pool.reserve(ctx, Owner{Group: uint32(job)}, bytes)
+}
+
+// TryExtra limits the buffers that only make a job faster, on a node of any size. It reports
+// whether the job may use that many bytes for them, and never waits. The caller must call release
+// in either case.
+func (p *Plan) TryExtra(job Job, bytes int) (release func(), ok bool) {
+	owner := Owner{Group: uint32(job)}
+	if !p.extras.TryAcquire(owner, bytes) {
+		return func() {}, false
+	}
+	return func() { p.extras.Release(owner, bytes) }, true
 }
