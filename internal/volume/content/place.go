@@ -29,6 +29,10 @@ func (t *Txn) places(span Range) []place {
 
 // appendPlaces is like places, but appends to the caller's slice.
 func (t *Txn) appendPlaces(all []place, span Range) []place {
+	if whole, ok := t.placedAsOne(span); ok {
+		return append(all, whole.place())
+	}
+
 	next := span.First
 	for _, inPack := range t.overlapping(new(fewExtents)[:], prefixPlaced, span) {
 		inPack = inPack.clip(span.First, span.End)
@@ -37,6 +41,22 @@ func (t *Txn) appendPlaces(all []place, span Range) []place {
 		next = inPack.end
 	}
 	return appendHome(all, Range{File: span.File, First: next, End: span.End})
+}
+
+// placedAsOne returns the extent that is exactly span, if span begins a file. That is so when a
+// small file is read as a whole, which then takes a lookup in place of a much slower scan.
+func (t *Txn) placedAsOne(span Range) (extent, bool) {
+	if span.First != 0 || span.End == 0 {
+		return extent{}, false
+	}
+
+	key := putKey(&t.keyBuf, prefixPlaced, span.File, span.End)
+	value := t.records.Get(key)
+	if value == nil {
+		return extent{}, false
+	}
+	_, found, err := decodeExtent(key, value) // The scan reports any error.
+	return found, err == nil && found.first == 0
 }
 
 // appendHome appends the place of span in its home object, unless span is empty.
