@@ -453,8 +453,8 @@ func testLifeOnFullDisks(t *testing.T, options nodetest.Options, rounds int) {
 	c.MustDo(cluster.Command{RemoveVolume: &cluster.RemoveVolume{Name: "w"}})
 	discard("/side")
 
-	// This comes before the removals, for which snapshots copy the attributes. Until a compaction has
-	// dropped the originals, a disk that is full of metadata may refuse a snapshot.
+	// This comes before the removals, for which snapshots copy the attributes. Until a compaction
+	// has dropped the originals, a disk that is full of metadata may refuse a snapshot.
 	c.Must(errOf(admin.CreateSnapshot(c.Context(), "v", api.SnapshotRequest{Name: "last"})))
 	for _, g := range gluttons[:3] {
 		c.Must(g.clean())

@@ -17,8 +17,8 @@ const DefragmentBytes = 32 << 20
 // DefragmentPosition is the place from which a Defragmenter goes on. It stays valid across
 // restarts. The zero value is the beginning.
 type DefragmentPosition struct {
-	Ino   schema.Ino `json:"inode"`
-	Block uint64     `json:"block"`
+	Ino   schema.Ino `json:"inode,omitzero"`
+	Block uint64     `json:"block,omitzero"`
 }
 
 // DefragmentStep is the result of one step of a Defragmenter.
@@ -56,7 +56,7 @@ func (v *Volume) CanDefragment() bool {
 }
 
 // NewDefragmenter returns a Defragmenter for the files that have changed after the index since.
-func (v *Volume) NewDefragmenter(since uint64, from DefragmentPosition) *Defragmenter {
+func NewDefragmenter(v *Volume, since uint64, from DefragmentPosition) *Defragmenter {
 	d := &Defragmenter{v: v, since: since, unlisted: from.Ino, resume: from}
 	if from.Block > 0 {
 		d.candidates = []schema.Ino{from.Ino}

@@ -25,7 +25,7 @@ func (s *site) defragmentStep() DefragmentStep {
 		return DefragmentStep{Done: true}
 	}
 	if s.defragmenter == nil {
-		s.defragmenter = s.v.NewDefragmenter(0 /* since */, DefragmentPosition{})
+		s.defragmenter = NewDefragmenter(s.v, 0 /* since */, DefragmentPosition{})
 	}
 
 	step, err := s.defragmenter.Step(s.t.Context())
@@ -246,7 +246,7 @@ func TestDefragmentSurvivesPowerCuts(t *testing.T) {
 
 		var step DefragmentStep
 		var err error
-		pass := image.v.NewDefragmenter(0 /* since */, DefragmentPosition{})
+		pass := NewDefragmenter(image.v, 0 /* since */, DefragmentPosition{})
 		for err == nil && !step.Done {
 			step, err = pass.Step(t.Context())
 		}

@@ -137,7 +137,7 @@ func (h *healer) MayDefragment() bool {
 }
 
 func (h *healer) NewDefragmenter(since uint64, from volume.DefragmentPosition) heal.Defragmenter {
-	return slowDefragmenter{h.server.volume.NewDefragmenter(since, from), h}
+	return slowDefragmenter{volume.NewDefragmenter(h.server.volume, since, from), h}
 }
 
 // slowDefragmenter lets entries and faults fall between the copying of blocks and their move.

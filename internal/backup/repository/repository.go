@@ -443,8 +443,8 @@ type catalog struct {
 
 // packRange stands for the packs whose names sort after After, up to and including Last.
 type packRange struct {
-	After string `json:"after"`
-	Last  string `json:"last"`
+	After string `json:"after,omitzero"`
+	Last  string `json:"last,omitzero"`
 }
 
 // progress is an unfinished backup.

@@ -1,7 +1,6 @@
 package heal
 
 import (
-	"cmp"
 	"context"
 	"encoding/binary"
 	"errors"
@@ -103,7 +102,7 @@ func (h *Healer) fetch(
 		in.close()
 
 		written = append(written, in.written...)
-		if err := cmp.Or(ctx.Err(), in.err); err != nil {
+		if err := errors.Join(ctx.Err(), in.err); err != nil {
 			return written, rest, h.stopOnDiskError(err)
 		}
 

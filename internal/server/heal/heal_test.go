@@ -98,7 +98,7 @@ func (r *testReplica) Fail(err error)                 { panic(err) }
 func (r *testReplica) MayDefragment() bool { return r.Volume.CanDefragment() }
 
 func (r *testReplica) NewDefragmenter(since uint64, from volume.DefragmentPosition) Defragmenter {
-	return r.Volume.NewDefragmenter(since, from)
+	return volume.NewDefragmenter(r.Volume, since, from)
 }
 
 // open gives the replica a new healer for v. Its disk stays, as in a restart.

@@ -1,8 +1,8 @@
 package heal
 
 import (
-	"cmp"
 	"context"
+	"errors"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -104,7 +104,7 @@ func (h *Healer) fetchMissing(ctx context.Context) (unobtainable uint64, err err
 
 	requestErr := requests.Wait()
 	saveErr := saves.Wait()
-	if err := cmp.Or(requestErr, saveErr, localErr); err != nil {
+	if err := errors.Join(requestErr, saveErr, localErr); err != nil {
 		return 0, err
 	}
 	return pass.unobtainableBytes.Load(), ctx.Err()

@@ -40,7 +40,7 @@ type drainingLog struct {
 
 // Sync implements durable.Log.
 func (l drainingLog) Sync() error {
-	use := l.beginUse()
+	use := l.intake.beginUse(l.disk)
 	defer use.End()
 
 	if err := l.Log.Sync(); err != nil {

@@ -155,7 +155,7 @@ func (o *healOwner) MayDefragment() bool {
 
 // NewDefragmenter implements heal.Owner.
 func (o *healOwner) NewDefragmenter(since uint64, from volume.DefragmentPosition) heal.Defragmenter {
-	return o.volume.NewDefragmenter(since, from)
+	return volume.NewDefragmenter(o.volume, since, from)
 }
 
 // mayAskInBulk implements heal.Config.MayAskInBulk. intake.mayFetch leaves a margin only for small

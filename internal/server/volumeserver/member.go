@@ -15,17 +15,17 @@ type Member struct{ *replica.Replica }
 // Transfer transfers leadership to a node, or to the best node if node is 0. See
 // replica.Replica.Transfer.
 func (m Member) Transfer(ctx context.Context, node uint64, handover outage.Handover) error {
-	return m.Replica.Transfer(ctx, m.voterAt(node), handover.Encode())
+	return m.Replica.Transfer(ctx, voterAt(m.Voters(), node), handover.Encode())
 }
 
 // Resign steps down in favor of a node. See replica.Replica.Resign.
 func (m Member) Resign(ctx context.Context, node uint64, handover outage.Handover) error {
-	return m.Replica.Resign(ctx, m.voterAt(node), handover.Cause, handover.Encode())
+	return m.Replica.Resign(ctx, voterAt(m.Voters(), node), handover.Cause, handover.Encode())
 }
 
 // voterAt returns the voter on a node. If there is none, it returns an ID that Raft rejects.
-func (m Member) voterAt(node uint64) transport.MemberID {
-	for _, id := range m.Voters() {
+func voterAt(voters []transport.MemberID, node uint64) transport.MemberID {
+	for _, id := range voters {
 		if id.Node() == node {
 			return id
 		}

@@ -246,12 +246,12 @@ type learnerLog struct {
 	disk   *pace.Disk
 }
 
-// beginUse makes background jobs yield the log's disk, unless no client waits for this replica.
-func (l learnerLog) beginUse() pace.Use {
-	if !l.intake.votes() {
+// beginUse makes background jobs yield a disk, unless no client waits for this replica.
+func (in *intake) beginUse(disk *pace.Disk) pace.Use {
+	if !in.votes() {
 		return pace.Use{}
 	}
-	return l.disk.Begin()
+	return disk.Begin()
 }
 
 // Append implements durable.Log.
@@ -264,7 +264,7 @@ func (l learnerLog) Append(batch wal.Batch) error {
 	if size > 0 {
 		l.intake.awaitApply()
 	}
-	use := l.beginUse()
+	use := l.intake.beginUse(l.disk)
 	defer use.End()
 
 	began := time.Now()

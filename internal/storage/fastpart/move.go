@@ -243,7 +243,7 @@ func (m *Move) Commit() error {
 	return Discard(m.source)
 }
 
-// syncStaging makes the names of the copies durable, and checks that nobody has deleted any.
+// syncStaging makes the names of the copies durable, and checks that none has been deleted.
 func (m *Move) syncStaging() error {
 	files := 0
 	err := filepath.WalkDir(m.staging, func(path string, entry fs.DirEntry, err error) error {
