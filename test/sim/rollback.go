@@ -51,6 +51,11 @@ func (n *simNode) restoreLater(rng stream) {
 	world := n.world
 	old := disk{files: n.disk.Copy(rng.Uint64()), store: newStore(world, n.rng)}
 	old.store.Mem = n.store.Copy()
+
+	// Blocks that are damaged now come back damaged, even if they are repaired in between.
+	old.store.scars = n.store.scars
+	old.store.healed = n.store.healed
+
 	number := n.disks
 	last := n.up.log.LastIndex()
 
