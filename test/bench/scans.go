@@ -226,7 +226,7 @@ func (r *scanRun) measure(chosen []string, out io.Writer) {
 		},
 		{
 			name:    "rebuild",
-			prepare: func() { r.holdfast("volume", "set", demo.Volume, "--copies", "2", "--force") },
+			prepare: r.dropCopy,
 			args:    []string{"volume", "set", demo.Volume, "--copies", "3"},
 		},
 	}
@@ -249,6 +249,24 @@ func (r *scanRun) measure(chosen []string, out io.Writer) {
 			alone.took.Seconds(), sequential/alone.took.Seconds(), sequential/alone.diskTime.Seconds(), alone.seeks,
 			shared.took.Seconds(), shared.p99.Seconds()*1e3, shared.p99.Seconds()/quiet.Seconds())
 	}
+}
+
+// dropCopy takes the third copy away. It waits until the files are gone, because a copy that is
+// added sooner would have nothing to fetch.
+func (r *scanRun) dropCopy() {
+	r.holdfast("volume", "set", demo.Volume, "--copies", "2", "--force")
+	r.do(func() error {
+		ctx, cancel := context.WithTimeout(r.ctx, 2*time.Minute)
+		defer cancel()
+
+		for wait.Pause(ctx, 100*time.Millisecond) {
+			copies, err := filepath.Glob(filepath.Join(r.dir, "*", "volumes", "*"))
+			if err != nil || len(copies) == 2 {
+				return err
+			}
+		}
+		return fmt.Errorf("wait for the removal of the third copy: %w", ctx.Err())
+	})
 }
 
 func (r *scanRun) setSpeed(speed slow.Speed) {
