@@ -1,26 +1,42 @@
 package node_test
 
 import (
+	"context"
 	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
 
+	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/internal/storage/store"
 	"holdfast/test/nodetest"
 )
 
-// stoppableStore is a store whose objects cannot be read or written while stopped is set.
-type stoppableStore struct {
-	store.Store
-	stopped *atomic.Bool
+// diskSwitch stops and resumes disks.
+type diskSwitch struct {
+	stopped atomic.Bool
+	changes wait.Changes
+	// heldRead is signaled by a read that finds its disk stopped.
+	heldRead chan struct{}
 }
 
-func (s stoppableStore) await() {
-	for s.stopped.Load() {
-		time.Sleep(100 * time.Millisecond)
-	}
+func (d *diskSwitch) stop() { d.stopped.Store(true) }
+
+func (d *diskSwitch) resume() {
+	d.stopped.Store(false)
+	d.changes.Signal()
+}
+
+func (d *diskSwitch) await() {
+	running := func() bool { return !d.stopped.Load() }
+	_ = d.changes.Until(context.Background(), running) // the context never ends
+}
+
+// stoppableStore is a store whose objects cannot be read or written while its disk is stopped.
+type stoppableStore struct {
+	store.Store
+	*diskSwitch
 }
 
 func (s stoppableStore) WriteObject(id uint64, off int64, data []byte) error {
@@ -29,6 +45,9 @@ func (s stoppableStore) WriteObject(id uint64, off int64, data []byte) error {
 }
 
 func (s stoppableStore) ReadObject(id uint64, off int64, buf []byte) error {
+	if s.stopped.Load() {
+		wait.Notify(s.heldRead)
+	}
 	s.await()
 	return s.Store.ReadObject(id, off, buf)
 }
@@ -36,10 +55,10 @@ func (s stoppableStore) ReadObject(id uint64, off int64, buf []byte) error {
 // TestOnlyReadsWaitForLargeDisk stops the large disks of nodes with fast parts.
 func TestOnlyReadsWaitForLargeDisk(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
-		var stopped atomic.Bool
-		defer stopped.Store(false)
+		disks := &diskSwitch{heldRead: make(chan struct{}, 1)}
+		defer disks.resume()
 		tune := nodetest.SmallLogs
-		tune.Store = func(_ string, st store.Store) store.Store { return stoppableStore{st, &stopped} }
+		tune.Store = func(_ string, st store.Store) store.Store { return stoppableStore{st, disks} }
 		c := newCluster(t, nodetest.Options{Fast: true, Tuning: tune})
 		c.MustDo(cluster.Command{AddVolume: &cluster.AddVolume{Spec: c.Spec()}})
 		c.AwaitInSync(3)
@@ -47,23 +66,28 @@ func TestOnlyReadsWaitForLargeDisk(t *testing.T) {
 		content := []byte(text(t, 10<<10))
 		c.MustWrite(client, "cold", content)
 
-		stopped.Store(true)
+		disks.stop()
 		var reader sync.WaitGroup
 		reader.Go(func() { c.MustRead(client, "cold", content) })
-		time.Sleep(100 * time.Millisecond)
+		select {
+		case <-disks.heldRead:
+		case <-time.After(10 * time.Second):
+			t.Error("the read has not reached the large disk, want it to wait there")
+		}
+
 		began := time.Now()
 		c.MustWrite(client, "beside", content)
 		if took := time.Since(began); took > 100*time.Millisecond {
 			t.Errorf("a write beside a cold read took %v, want no wait", took)
 		}
-		stopped.Store(false)
+		disks.resume()
 		reader.Wait()
 
-		stopped.Store(true)
+		disks.stop()
 		c.MustWrite(client, "unwritten", content)
-		time.Sleep(30 * time.Second)
+		time.Sleep(30 * time.Second) // a disk counts as hung only after this long
 		c.ExpectAlert(c.Nodes[0], "disk-hangs")
-		stopped.Store(false)
+		disks.resume()
 		c.MustRead(client, "unwritten", content)
 	})
 }
