@@ -159,35 +159,44 @@ func TestFramesEndBetweenBlocks(t *testing.T) {
 	}
 }
 
-// TestFirstBackupIsReadGradually makes daily backups after a large one whose last data is damaged.
-func TestFirstBackupIsReadGradually(t *testing.T) {
-	source := scatteredFiles(1, 1000)
-	target := &meteredBucket{memoryBucket: newMemory()}
-	backUp := func(day int) *Session {
-		session := claimSmall(t, target, nil)
-		session.repo.limits.memoryBytes = 1 << 20
-		backup := Backup{ID: fmt.Sprint(day), Time: time.Time{}.AddDate(1, 0, day)}
-		source.ends[backup.ID] = len(source.changes)
-		ok(session.Save(t.Context(), backup, new(Source), []Export{source.export(backup.ID)}))(t)
-		check(t, session.Prune(t.Context(), func(Backup) bool { return false }))
-		return session
-	}
+// TestLargeBackupIsSampled lets a backup expire in a repository that has got nearly all its data at
+// once.
+func TestLargeBackupIsSampled(t *testing.T) {
+	source := scatteredFiles(1, 4000)
+	all := len(source.changes)
 
-	backUp(0)
-	data := slices.DeleteFunc(slices.Collect(maps.Keys(target.objects)), func(name string) bool {
-		hasTwin := strings.HasSuffix(name, spareSuffix) || target.objects[name+spareSuffix] != nil
-		return hasTwin || !strings.HasPrefix(name, packsDir)
-	})
-	target.memoryBucket = target.flipped(100, slices.Max(data))
+	for name, firstChanges := range map[string]int{"in the first backup": all, "in the second": 1} {
+		t.Run(name, func(t *testing.T) {
+			written := newMemory()
+			for i, changes := range []int{firstChanges, all} {
+				session := claimSmall(t, written, nil)
+				session.repo.limits.memoryBytes = 8 << 20
+				id := fmt.Sprint(i)
+				source.ends[id] = changes
+				ok(session.Save(t.Context(), Backup{ID: id}, new(Source), []Export{source.export(id)}))(t)
+			}
 
-	for day := 1; day <= 30; day++ {
-		session := backUp(day)
-		if read := int(target.bytes.Swap(0)); read > target.size()/5 {
-			t.Fatalf("day %d: read %d bytes of %d, want at most a fifth", day, read, target.size())
-		}
-		if errors.Is(session.Damage(), ErrDamaged) {
-			return
-		}
+			expire := func(objects *memoryBucket) (readBytes int, damage error) {
+				target := &meteredBucket{memoryBucket: objects}
+				session := claimSmall(t, target, nil)
+				check(t, session.Prune(t.Context(), func(Backup) bool { return false }))
+				return int(target.bytes.Load()), session.Damage()
+			}
+
+			data := slices.DeleteFunc(slices.Sorted(maps.Keys(written.objects)), func(name string) bool {
+				hasTwin := strings.HasSuffix(name, spareSuffix) || written.objects[name+spareSuffix] != nil
+				return hasTwin || !strings.HasPrefix(name, packsDir)
+			})
+			middleFifth := data[len(data)*2/5 : len(data)*3/5]
+			if _, damage := expire(written.flipped(100, middleFifth...)); !errors.Is(damage, ErrDamaged) {
+				t.Errorf("with a fifth of the data damaged: got %v, want ErrDamaged", damage)
+			}
+
+			read, damage := expire(written)
+			if damage != nil || read > written.size()/4 {
+				t.Errorf("read %d bytes of %d with the result %v, want at most a quarter and no damage",
+					read, written.size(), damage)
+			}
+		})
 	}
-	t.Error("the damage was not found within 30 days")
 }

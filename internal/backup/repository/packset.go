@@ -67,9 +67,10 @@ func (s packSet) remove(name string) {
 	s[word] &^= bit
 }
 
-func (s packSet) len() (count int) {
-	for _, word := range s {
-		count += bits.OnesCount64(word)
+// countAfter returns the number of names that after yields.
+func (s packSet) countAfter(last string) (count int) {
+	for range s.after(last) {
+		count++
 	}
 	return count
 }

@@ -435,16 +435,8 @@ type catalog struct {
 	Unpruned bool `json:"unpruned,omitempty"`
 	// Damage says why the newest backup cannot be relied on.
 	Damage string `json:"damage,omitempty"`
-	// ReadBack is the last pack that was read again before a backup expired.
+	// ReadBack is the last pack that Session.readBack has read or passed over.
 	ReadBack string `json:"read_back,omitempty"`
-	// Unread has the packs before ReadBack that are yet to be read. Release 1.0 ignores it.
-	Unread *packRange `json:"unread,omitempty"`
-}
-
-// packRange stands for the packs whose names sort after After, up to and including Last.
-type packRange struct {
-	After string `json:"after,omitzero"`
-	Last  string `json:"last,omitzero"`
 }
 
 // progress is an unfinished backup.

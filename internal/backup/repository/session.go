@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"math"
 	"math/rand/v2"
 	"slices"
 	"strconv"
@@ -640,62 +639,51 @@ func (m *marker) mark(ctx context.Context, trees []tree) error {
 	return nil
 }
 
-// readBack checks packs of the newest backup that have not been read since they were written. There
-// must be an older backup.
-//
-// A backup must not expire in favor of one that has damage which it does not have itself, so all
-// packs that were added after the oldest backup are read now. The others, which are those of the
-// first full backup, are part of every backup. They are left to readShared.
+// readBack checks packs of the newest backup that were written since the last call, so that no
+// backup expires in favor of a damaged one. There must be an older backup.
 func (s *Session) readBack(ctx context.Context, packs packSet) error {
+	// The oldest backup may be the first full one, whose size must not keep the changes since then
+	// from being read completely.
+	backups := s.catalog.Backups
+	for _, backup := range []Backup{backups[0], backups[len(backups)-1]} {
+		if err := s.readBackThrough(ctx, packs, backup); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// readBackThrough is like readBack for the packs that were written up to the end of a backup.
+//
+// If those are most of the repository, it reads an evenly spread sample. That still finds storage
+// that does not keep what it gets, whereas terabytes would take days, and are often charged for.
+func (s *Session) readBackThrough(ctx context.Context, packs packSet, backup Backup) error {
 	// The names sort in the order in which the objects were written, so one name records the
 	// progress.
-	sharedEnd := packsDir + strings.TrimPrefix(s.catalog.Backups[0].Manifest, manifestsDir)
-	if s.catalog.ReadBack == "" {
-		s.catalog.Unread = &packRange{Last: sharedEnd}
-		s.catalog.ReadBack = sharedEnd
+	end := packsDir + strings.TrimPrefix(backup.Manifest, manifestsDir)
+	unread := packs.countAfter(s.catalog.ReadBack) - packs.countAfter(end)
+	stride := 1
+	if unread > packs.countAfter("")/2 {
+		stride = (unread + samplePacks - 1) / samplePacks
 	}
 
 	for name := range packs.after(s.catalog.ReadBack) {
-		if _, err := s.repo.checkObject(ctx, name); err != nil {
-			return err
+		if name > end {
+			break
+		}
+		unread--
+		if unread%stride == 0 {
+			if _, err := s.repo.checkObject(ctx, name); err != nil {
+				return err
+			}
 		}
 		s.catalog.ReadBack = name
 	}
-	return s.readShared(ctx, packs)
-}
-
-// readShared checks the next of the packs in catalog.Unread. Their number follows from the time
-// that has passed, so that all are read in about a month, however often backups are made.
-func (s *Session) readShared(ctx context.Context, packs packSet) error {
-	const period, maxShare = 30 * 24 * time.Hour, 0.25
-
-	unread := s.catalog.Unread
-	if unread == nil {
-		return nil
-	}
-
-	// Only whole hours count, or rounding up would make frequent backups read far too much.
-	latest := s.catalog.Backups[len(s.catalog.Backups)-2:]
-	passed := latest[1].Time.Truncate(time.Hour).Sub(latest[0].Time.Truncate(time.Hour)).Abs()
-	share := min(passed.Seconds()/period.Seconds(), maxShare)
-	left := int(math.Ceil(share * float64(packs.len())))
-
-	for name := range packs.after(unread.After) {
-		if name > unread.Last {
-			break
-		}
-		if left == 0 {
-			return nil
-		}
-		if _, err := s.repo.checkObject(ctx, name); err != nil {
-			return err
-		}
-		unread.After = name
-		left--
-	}
-	s.catalog.Unread = nil
 	return nil
 }
+
+// samplePacks is the largest sample that readBackThrough takes, which is about 1 GiB.
+const samplePacks = 64
 
 // checkPacks returns an error if a needed pack is missing, as after a bucket's own expiry rule.
 func (s *Session) checkPacks(ctx context.Context, needed packSet) error {
