@@ -231,14 +231,21 @@ func (r *scanRun) measure(chosen []string, out io.Writer) {
 		},
 	}
 
+	if chosen != nil {
+		jobs = slices.DeleteFunc(jobs, func(job scanJob) bool { return !slices.Contains(chosen, job.name) })
+	}
+
+	// The runs without the client come first, because its writes scatter its file over the disk.
+	// AgedImage measures the cost of that.
+	var withoutClient []scanResult
+	for _, job := range jobs {
+		withoutClient = append(withoutClient, r.runJob(job, false /* withClient */))
+	}
+
 	r.do(r.startCold)
 	quiet := r.clientP99(after(15 * time.Second))
-	for _, job := range jobs {
-		if chosen != nil && !slices.Contains(chosen, job.name) {
-			continue
-		}
-
-		alone := r.runJob(job, false /* withClient */)
+	for i, job := range jobs {
+		alone := withoutClient[i]
 		shared := r.runJob(job, true /* withClient */)
 		if r.err != nil {
 			return

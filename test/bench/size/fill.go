@@ -117,9 +117,6 @@ func (f *filler) fill(progress io.Writer) error {
 	if err != nil {
 		return err
 	}
-	if err := f.addSparseFile(root); err != nil {
-		return err
-	}
 
 	for dir := range f.shape.dirs() {
 		if dir%dirsPerParent == 0 {
@@ -133,14 +130,24 @@ func (f *filler) fill(progress io.Writer) error {
 		}
 
 		files := (dir + 1) * filesPerDir
-		if files%checkpointFiles == 0 || files == f.shape.Files {
+		if files%checkpointFiles == 0 {
 			fmt.Fprintf(progress, "bench: %s: created %d\n", f.shape, files)
 			if _, err := f.volume.Checkpoint(context.Background()); err != nil {
 				return err
 			}
 		}
 	}
-	return nil
+	if _, err := f.volume.Checkpoint(context.Background()); err != nil {
+		return err
+	}
+
+	// ext4 puts each block of this file megabytes from the last. On so small a disk, that would
+	// leave no long run of free space for the other files.
+	if err := f.addSparseFile(root); err != nil {
+		return err
+	}
+	_, err = f.volume.Checkpoint(context.Background())
+	return err
 }
 
 // addDirectory creates a directory with its files. One entry has the first writes of all files.

@@ -12,6 +12,7 @@ import (
 	"strings"
 	"time"
 
+	"holdfast/client"
 	"holdfast/client/api"
 	"holdfast/internal/cluster"
 	"holdfast/internal/wire/nfsclient"
@@ -70,7 +71,25 @@ func (t *trial) form(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
+	if err := t.stopScrub(ctx); err != nil {
+		return err
+	}
 	return t.awaitRest(ctx, t.leader)
+}
+
+// stopScrub turns the scrub off, whose reads would count toward other steps.
+func (t *trial) stopScrub(ctx context.Context) error {
+	admin := client.Local(t.leader.Data)
+	defer admin.Close()
+
+	current, err := admin.Config(ctx)
+	if err != nil {
+		return err
+	}
+	spec := current.Spec.Volume(volumeName)
+	spec.ScrubRate = 0
+	_, err = admin.UpdateVolume(ctx, volumeName, api.VolumeRequest{Spec: *spec, Base: current.Revision, Force: true})
+	return err
 }
 
 // fill creates the files while the node is stopped, and starts it with its memory limit.
