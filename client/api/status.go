@@ -183,6 +183,16 @@ func (n *NodeStatus) Gone() bool {
 // ConnectionLinger is how long the connections to a silent machine may stay open.
 const ConnectionLinger = 7 * time.Second
 
+// FastPartFits reports false if the disk's fast part is known to have no room for another copy of a
+// volume's metadata.
+func (d *DiskStatus) FastPartFits(volume *VolumeStatus) bool {
+	space := volume.Space.Fast
+	if space == nil || d.Fast == nil || d.Fast.TotalBytes == 0 {
+		return true
+	}
+	return d.Fast.FreeBytes >= space.MetadataBytes+space.ReserveBytes
+}
+
 // Disk returns the node's disk with the given name, or nil. The empty name stands for the data
 // directory.
 func (n *NodeStatus) Disk(name string) *DiskStatus {
@@ -423,6 +433,8 @@ type ReplicaStatus struct {
 	MissingBytes uint64 `json:"missing_bytes,omitempty"`
 	// Remaining is the estimated time until the copy is complete, in seconds, or 0 if unknown.
 	Remaining float64 `json:"remaining_seconds,omitempty"`
+	// MetadataRemaining is like Remaining for the metadata alone, which is sent first.
+	MetadataRemaining float64 `json:"metadata_remaining_seconds,omitzero"`
 	// Reasons explains why the replica should not become the next leader, most serious reason
 	// first.
 	Reasons []Reason `json:"reasons,omitempty"`

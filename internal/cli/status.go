@@ -490,6 +490,9 @@ func replicaState(volume *api.VolumeStatus, replica api.ReplicaStatus) string {
 	if replica.Rate > 0 {
 		text += ", " + humanize.IBytes(uint64(replica.Rate)) + "/s"
 	}
+	if replica.MetadataRemaining > 0 {
+		text += remainingText(replica.MetadataRemaining) + " for the metadata"
+	}
 	text += remainingText(replica.Remaining)
 	return text
 }

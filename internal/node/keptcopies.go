@@ -12,7 +12,6 @@ import (
 
 	"holdfast/client/api"
 	"holdfast/internal/admin/peers"
-	"holdfast/internal/admin/workflow"
 	"holdfast/internal/base/pace"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/event"
@@ -92,7 +91,7 @@ func (n *Node) checkSpaceToKeep(ctx context.Context, rebuild *cluster.RebuildCop
 				"replaced: free space there, or delete the old copy immediately with --discard",
 			node.Name, humanize.IBytes(disk.FreeBytes), rebuild.Volume, humanize.IBytes(vol.UsedBytes))
 	}
-	if !workflow.SecondFastPartFits(vol, disk) {
+	if !disk.FastPartFits(vol) {
 		return api.Errorf(http.StatusConflict,
 			"the fast part of node %s has %s free, which is not enough for a second copy of the metadata of "+
 				"volume %s: free space there, or delete the old copy immediately with --discard",

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"math"
 	"slices"
+	"sync/atomic"
 
 	"holdfast/internal/volume/content"
 	"holdfast/internal/volume/schema"
@@ -72,6 +73,8 @@ type changes struct {
 	yield func(p *Piece) error
 	// keepAlive, if not nil, is called now and then while unchanged inodes are skipped.
 	keepAlive func() error
+	// scanned is increased for each inode.
+	scanned *atomic.Uint64
 }
 
 // inodesPerKeepAlive is the number of inodes between calls of changes.keepAlive.
@@ -132,6 +135,7 @@ func (c *changes) yieldAll(since func(ino schema.Ino) uint64) error {
 			}
 		}
 		next = inode.Ino + 1
+		c.scanned.Add(1)
 
 		if index := since(inode.Ino); inode.ChangedAfter(index) {
 			return c.yieldInode(inode, index)

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"slices"
+	"sync/atomic"
 
 	"holdfast/internal/storage/store"
 	"holdfast/internal/volume/content"
@@ -42,6 +43,9 @@ type Image struct {
 	// replacesValidState means that the receiver has a valid state, which it gives up for the
 	// image.
 	replacesValidState bool
+
+	inodes  uint64
+	scanned atomic.Uint64 // inodes, in all passes of WriteTo
 }
 
 // Image captures the volume at its applied index, for a replica that has applied all entries up to
@@ -105,7 +109,19 @@ func (v *Volume) capture(base resumePoint) (*Image, error) {
 	if err != nil {
 		return nil, fmt.Errorf("volume %s: create full copy: %w", v.base.Name, err)
 	}
-	return &Image{Index: v.base.State.Applied, v: v, version: v.base.State.Version, base: base, meta: meta}, nil
+	state := &v.base.State
+	return &Image{Index: state.Applied, v: v, version: state.Version, base: base, meta: meta, inodes: state.Inodes}, nil
+}
+
+// Progress estimates the share of WriteTo that is done, from 0 to 1. It is safe for concurrent use.
+func (s *Image) Progress() float64 {
+	total := max(s.inodes, 1)
+	if s.replacesValidState {
+		total *= 2 // see checkReadable
+	}
+
+	// Inodes that only snapshots have are scanned, but not part of the total.
+	return min(float64(s.scanned.Load())/float64(total), 1)
 }
 
 // Close releases the image.
@@ -167,7 +183,7 @@ func (s *Image) writePairs(out *store.StreamWriter, destination io.Writer) error
 		return add(piece.Kind, piece.Key, piece.Data)
 	}
 
-	scan := changes{ctx: context.Background(), meta: s.records(), yield: addPiece}
+	scan := changes{ctx: context.Background(), meta: s.records(), yield: addPiece, scanned: &s.scanned}
 	if flusher, ok := destination.(interface{ Flush() error }); ok {
 		// A long run of unchanged inodes yields no pieces, and must not look like a stalled sender.
 		scan.keepAlive = func() error {
@@ -209,7 +225,7 @@ func (s *Image) checkReadable(w io.Writer) error {
 		}
 		return nil
 	}
-	scan := changes{ctx: context.Background(), meta: s.records(), yield: discard, keepAlive: alive}
+	scan := changes{ctx: context.Background(), meta: s.records(), yield: discard, keepAlive: alive, scanned: &s.scanned}
 	return scan.yieldAll(s.base.indexOf)
 }
 

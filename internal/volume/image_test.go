@@ -359,3 +359,34 @@ func TestImageOfTheFuture(t *testing.T) {
 			err, to.v.Valid())
 	}
 }
+
+// progressRecorder notes an image's progress at each write of its stream.
+type progressRecorder struct {
+	image  *Image
+	shares []float64
+}
+
+func (r *progressRecorder) Write(data []byte) (int, error) {
+	r.shares = append(r.shares, r.image.Progress())
+	return len(data), nil
+}
+
+func TestImageProgress(t *testing.T) {
+	sender := newSite(t)
+	for i := range 20 {
+		sender.create(fmt.Sprint(i))
+	}
+
+	// An image that replaces a valid state is read once before its stream begins.
+	for since, wantFirst := range []float64{0, 0.5} {
+		image, err := sender.v.Image(uint64(since))
+		check(t, err)
+		recorder := &progressRecorder{image: image}
+		_, err = image.WriteTo(recorder)
+		check(t, errors.Join(err, image.Close()))
+
+		if shares := recorder.shares; shares[0] != wantFirst || shares[len(shares)-1] != 1 {
+			t.Errorf("since %d: got the progress %v, want it to go from %v to 1", since, shares, wantFirst)
+		}
+	}
+}

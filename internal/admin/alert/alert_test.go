@@ -358,6 +358,11 @@ var examples = []struct {
 		s.Volumes[0].Faults = []api.Fault{{Kind: api.FaultDamaged, Node: "c", Detail: "bad checksum", Corrupt: true}}
 	}, nil, "is rebuilt automatically"},
 	{"replica-damaged", func(s *api.Status) {
+		s.Volumes[1].Faults = []api.Fault{{Kind: api.FaultDamaged, Node: "b", Detail: "bad checksum", Corrupt: true}}
+		s.Volumes[1].UsedBytes = 600 << 30
+		s.Nodes[1].Disks = []api.DiskStatus{{FreeBytes: 400 << 30, TotalBytes: 1000 << 30}}
+	}, nil, "Free space on node b"},
+	{"replica-damaged", func(s *api.Status) {
 		s.Volumes[0].Faults = []api.Fault{
 			{Kind: api.FaultDamaged, Node: s.Volumes[0].Leader, Detail: "bad checksum", Corrupt: true},
 		}

@@ -565,12 +565,37 @@ func (s *view) damageAlert(volume *api.VolumeStatus, fault *api.Fault) api.Alert
 		alert.Remedy = "Replace its disk, or rebuild the copy again with " + repairCommand(volume, fault.Node)
 		alert.Detail += ". It was already rebuilt automatically on " + date(fault.Rebuilt) +
 			", which happens at most once a week, because a disk that keeps corrupting data needs an administrator"
+	case s.lacksRoomToRebuild(volume, fault.Node):
+		alert.Detail += ". It is not rebuilt automatically, because a new copy does not fit beside it, and the " +
+			"only other copy may have damage that has not been found yet"
+		alert.Remedy = "Free space on node " + fault.Node + ", or see \"A copy is damaged\" in the manual"
 	case !inMaintenance:
 		// During maintenance nothing is rebuilt automatically, so the manual remedy would stand.
 		alert.Remedy = "Check the disk, and wait until all other copies are healthy and in sync, " +
 			"when the copy is rebuilt automatically"
 	}
 	return alert
+}
+
+// lacksRoomToRebuild reports whether one of two copies could be rebuilt only by deleting it first,
+// which is left to the administrator.
+func (s *view) lacksRoomToRebuild(volume *api.VolumeStatus, name string) bool {
+	copies := 0
+	for _, replica := range volume.Replicas {
+		if !replica.Witness {
+			copies++
+		}
+	}
+	node := s.NodeNamed(name)
+	if copies != 2 || node == nil {
+		return false
+	}
+
+	disk := node.Disk(volume.Disk)
+	if disk == nil || disk.TotalBytes == 0 {
+		return false
+	}
+	return disk.FreeBytes < volume.UsedBytes+volume.Space.ReserveBytes || !disk.FastPartFits(volume)
 }
 
 // adviseDuringMove completes the alert for the damaged follower on node while the volume's copies

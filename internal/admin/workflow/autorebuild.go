@@ -66,7 +66,7 @@ func automaticRebuild(
 	needed := live.UsedBytes + uint64(volume.Spec.Reserve) + keptFree
 	disk := bad.Disk(volume.Spec.Disk)
 	spaceKnown := disk != nil && disk.TotalBytes > 0
-	if spaceKnown && (disk.FreeBytes < needed || !SecondFastPartFits(live, disk)) {
+	if spaceKnown && (disk.FreeBytes < needed || !disk.FastPartFits(live)) {
 		if len(volume.DataMembers()) < 3 {
 			// The only other copy may have damage that no scrub has found yet.
 			return nil
@@ -75,16 +75,6 @@ func automaticRebuild(
 		rebuild.Why += "; the damaged files are deleted because both copies do not fit"
 	}
 	return rebuild
-}
-
-// SecondFastPartFits reports false if a disk's fast part is known to have no room for another copy
-// of a volume's metadata.
-func SecondFastPartFits(volume *api.VolumeStatus, disk *api.DiskStatus) bool {
-	space := volume.Space.Fast
-	if space == nil || disk.Fast == nil || disk.Fast.TotalBytes == 0 {
-		return true
-	}
-	return disk.Fast.FreeBytes >= space.MetadataBytes+space.ReserveBytes
 }
 
 // rebuildableFault returns a fault that justifies an automatic rebuild, and the reason in words. It

@@ -211,6 +211,9 @@ func copyProgress(replica *api.ReplicaStatus) string {
 	if replica.FullCopy {
 		text += fmt.Sprintf(", %d MiB so far", replica.SentBytes/mib)
 	}
+	if replica.MetadataRemaining > 0 {
+		text += fmt.Sprintf(", %.0f s left for the metadata", replica.MetadataRemaining)
+	}
 	if replica.Remaining > 0 {
 		text += fmt.Sprintf(", %.0f MiB/s, %.0f s left", replica.Rate/mib, replica.Remaining)
 	}

@@ -111,9 +111,11 @@ type PeerStatus struct {
 	InSync        bool
 	Snapshot      bool // a snapshot is being sent to the member
 	SnapshotBytes int64
-	NeedsSnapshot bool
-	Recovering    bool
-	Blank         bool
+	// SnapshotLeftNS is the estimated time until the snapshot is sent, or 0 if unknown.
+	SnapshotLeftNS int64
+	NeedsSnapshot  bool
+	Recovering     bool
+	Blank          bool
 	// Ready means that Raft could transfer leadership to the member. The caller decides whether
 	// that is advisable.
 	Ready bool

@@ -110,6 +110,13 @@ type Snapshot interface {
 	Close() error
 }
 
+// MeasuredSnapshot is a Snapshot that can tell how far WriteTo has come.
+type MeasuredSnapshot interface {
+	// Progress returns the estimated share of the work that is done, from 0 to 1. It never blocks,
+	// and may be called at any time, also after Close.
+	Progress() float64
+}
+
 // ApplyEntry applies an entry to a state machine. Raft's own entries only advance the applied
 // index.
 func ApplyEntry(machine StateMachine, entry *raftpb.Entry) (reply []byte, err error) {

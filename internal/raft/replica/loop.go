@@ -384,12 +384,12 @@ func (r *Replica) publishEvents(events []core.Event) {
 // startSnapshot starts a goroutine that sends a snapshot.
 func (r *Replica) startSnapshot(work core.SnapshotWork) {
 	ctx, stop := context.WithCancel(r.ctx)
-	send := &snapshotSend{term: work.Term, stop: stop}
+	send := &snapshotSend{term: work.Term, stop: stop, beganNS: r.cfg.Clock.MonotonicNS()}
 	r.snapshotSends[work.To] = send
 
 	r.goRun(func() {
 		defer stop()
-		r.sendSnapshot(ctx, work, &send.bytes)
+		r.sendSnapshot(ctx, work, send)
 	})
 }
 

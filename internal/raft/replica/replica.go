@@ -651,6 +651,7 @@ func (r *Replica) status(now int64) core.Status {
 	for i := range status.Peers {
 		if send := r.snapshotSends[uint64(status.Peers[i].ID)]; send != nil {
 			status.Peers[i].SnapshotBytes = send.bytes.Load()
+			status.Peers[i].SnapshotLeftNS = int64(send.timeLeft(now))
 		}
 	}
 	return status

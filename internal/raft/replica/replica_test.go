@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
 	"maps"
 	"net"
@@ -21,6 +22,7 @@ import (
 
 	"holdfast/internal/base/platform"
 	"holdfast/internal/base/platform/platformtest"
+	"holdfast/internal/base/wait"
 	"holdfast/internal/network/identity"
 	"holdfast/internal/network/identity/identitytest"
 	"holdfast/internal/network/link"
@@ -421,6 +423,54 @@ func TestReplicaCatchesUpWithSnapshot(t *testing.T) {
 			cfg.CheckpointInterval = 50 * time.Millisecond
 		})
 		group.outrun()
+	})
+}
+
+// pausingSM has snapshots that call pause when they claim to be a quarter done.
+type pausingSM struct {
+	durable.StateMachine
+	pause func()
+}
+
+type pausingSnapshot struct {
+	durable.Snapshot
+	pause func()
+}
+
+func (s pausingSM) Snapshot(since uint64) (durable.Snapshot, error) {
+	snapshot, err := s.StateMachine.Snapshot(since)
+	return pausingSnapshot{Snapshot: snapshot, pause: s.pause}, err
+}
+
+func (pausingSnapshot) Progress() float64 { return 0.25 }
+
+func (s pausingSnapshot) WriteTo(w io.Writer) (int64, error) {
+	s.pause()
+	return s.Snapshot.WriteTo(w)
+}
+
+func TestSnapshotShowsTimeLeft(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var group *cluster
+		var left atomic.Int64
+		pause := func() {
+			wait.Pause(t.Context(), time.Second)
+			for _, peer := range group.leader().replica.Status().Peers {
+				left.CompareAndSwap(0, peer.SnapshotLeftNS)
+			}
+		}
+		group = newCluster(t, 3, func(cfg *Config) {
+			cfg.RetainBytes = 1 << 20
+			cfg.RetainMaxBytes = 2 << 20
+			cfg.CheckpointBytes = 2 << 20
+			cfg.CheckpointInterval = 50 * time.Millisecond
+			cfg.StateMachine = pausingSM{StateMachine: cfg.StateMachine, pause: pause}
+		})
+		group.outrun()
+
+		if got := time.Duration(left.Load()).Round(time.Second); got != 3*time.Second {
+			t.Errorf("after a second for a quarter: got %v left, want 3s", got)
+		}
 	})
 }
 

@@ -175,21 +175,38 @@ type snapshotSend struct {
 	term  uint64
 	bytes atomic.Int64 // sent so far
 	stop  context.CancelFunc
+
+	beganNS  int64
+	measured atomic.Pointer[durable.MeasuredSnapshot]
 }
 
-// sendSnapshot sends a snapshot to the member work.To, and reports the outcome to the Core. It adds
-// the bytes to sent as they go out, for Status.
-func (r *Replica) sendSnapshot(ctx context.Context, work core.SnapshotWork, sent *atomic.Int64) {
-	began := r.cfg.Clock.MonotonicNS()
+// timeLeft estimates how long the rest will take. It returns 0 if that is unknown.
+func (s *snapshotSend) timeLeft(now int64) time.Duration {
+	const minProgress = 0.001
+
+	measured := s.measured.Load()
+	if measured == nil {
+		return 0
+	}
+	done := (*measured).Progress()
+	if done < minProgress {
+		return 0
+	}
+	return time.Duration(float64(now-s.beganNS) * (1 - done) / done)
+}
+
+// sendSnapshot sends a snapshot to the member work.To, and reports the outcome to the Core. It
+// records its progress in send, for Status.
+func (r *Replica) sendSnapshot(ctx context.Context, work core.SnapshotWork, send *snapshotSend) {
 	log := r.cfg.Logger.With("peer", r.cfg.Name(transport.MemberID(work.To)))
 	log.Info("sending a full copy", "index", work.Index)
 
-	index, err := r.trySnapshot(ctx, work, sent)
+	index, err := r.trySnapshot(ctx, work, send)
 	if err != nil {
-		log.Warn("sending a full copy failed", "bytes", sent.Load(), "err", err)
+		log.Warn("sending a full copy failed", "bytes", send.bytes.Load(), "err", err)
 	} else {
-		took := time.Duration(r.cfg.Clock.MonotonicNS() - began)
-		log.Info("sent a full copy", "index", index, "bytes", sent.Load(), "took", took)
+		took := time.Duration(r.cfg.Clock.MonotonicNS() - send.beganNS)
+		log.Info("sent a full copy", "index", index, "bytes", send.bytes.Load(), "took", took)
 	}
 
 	r.call(func(now int64) {
@@ -202,9 +219,9 @@ func (r *Replica) sendSnapshot(ctx context.Context, work core.SnapshotWork, sent
 }
 
 // trySnapshot performs the sender's side of the protocol, and returns the index of the snapshot
-// that the receiver has installed. It adds the bytes to sent as they go out.
+// that the receiver has installed. It records its progress in send.
 func (r *Replica) trySnapshot(
-	ctx context.Context, work core.SnapshotWork, sent *atomic.Int64,
+	ctx context.Context, work core.SnapshotWork, send *snapshotSend,
 ) (index uint64, err error) {
 	stream, err := r.cfg.Transport.OpenSnapshot(ctx, transport.MemberID(work.To))
 	if err != nil {
@@ -238,7 +255,10 @@ func (r *Replica) trySnapshot(
 		return 0, err
 	}
 
-	out := &snapshotWriter{stream: stream, sentBytes: sent}
+	if measured, ok := snap.(durable.MeasuredSnapshot); ok {
+		send.measured.Store(&measured)
+	}
+	out := &snapshotWriter{stream: stream, sentBytes: &send.bytes}
 	if _, err := snap.WriteTo(out); err != nil {
 		// If the connection is intact, the failure is that of this replica's state machine.
 		if !out.broken {

@@ -154,6 +154,8 @@ func (m stateMachine) ResumeSnapshot(point []byte) (durable.Snapshot, error) {
 var (
 	_ durable.Resumer  = (*machine)(nil)
 	_ durable.Pipeline = (*machine)(nil)
+
+	_ durable.MeasuredSnapshot = snapshot{}
 )
 
 // machine is the state machine of a server's replica, with checks for disk space.

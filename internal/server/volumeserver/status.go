@@ -246,9 +246,9 @@ func (s *Server) replicaStatus(
 	}
 
 	if peer.Snapshot {
-		// The size of the metadata is not known, so there is no estimate yet.
 		member.InSync = false
 		member.SentBytes = peer.SnapshotBytes
+		member.MetadataRemaining = time.Duration(peer.SnapshotLeftNS).Seconds()
 	} else if peer.Incomplete {
 		progress, _ := peerreport.Decode(peer.Report)
 		describeFetching(&member, progress.Missing, progress.Fetched, progress.Rate)

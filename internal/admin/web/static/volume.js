@@ -78,6 +78,7 @@ function progressOf(r) {
   if (!r?.full_copy) return r?.behind_ns > 1e9 && html`<small>${duration(r.behind_ns)} behind</small>`;
   const [sent, missing] = [r.sent_bytes ?? 0, r.missing_bytes ?? 0];
   const parts = [`${bytes(sent)} so far`, missing && `${bytes(missing)} to go`, r.bytes_per_second && rate(r.bytes_per_second), r.remaining_seconds && `${duration(r.remaining_seconds * 1e9)} left`];
+  if (r.metadata_remaining_seconds) parts.push(`${duration(r.metadata_remaining_seconds * 1e9)} left for the metadata`);
   return html`<small>${parts.filter(Boolean).join(", ")}</small>${missing > 0 && html`<${Bar} fraction=${sent / (sent + missing)} />`}`;
 }
 
