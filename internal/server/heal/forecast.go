@@ -18,15 +18,6 @@ const (
 	judgedShare = 1.0 / 14
 )
 
-// SufficientScrubRate doubles rate, in bytes per second, until a pass over bytes ends in time.
-// Finer steps would restart the measurement of the scrub whenever the volume grows.
-func SufficientScrubRate(rate, bytes uint64) uint64 {
-	for rate > 0 && float64(rate)*plannedShare*ScrubInterval.Seconds() < float64(bytes) {
-		rate *= 2
-	}
-	return rate
-}
-
 // noteScrubbed counts bytes that the scrub has read, and reports whether it is ahead of its plan.
 func (h *Healer) noteScrubbed(bytes uint64) (ahead bool) {
 	h.mu.Lock()

@@ -14,7 +14,6 @@ import (
 	"holdfast/internal/base/memory"
 	"holdfast/internal/base/pace"
 	"holdfast/internal/base/wait"
-	"holdfast/internal/cluster/config"
 	"holdfast/internal/nfs/gateway"
 	"holdfast/internal/raft/core"
 	"holdfast/internal/raft/durable"
@@ -137,19 +136,7 @@ func (o *healOwner) Replayed() bool {
 // Rates implements heal.Owner.
 func (o *healOwner) Rates() (scrub, rebuild uint64) {
 	spec := o.spec.Load()
-	used, _ := o.volume.Usage()
-	return scrubLimit(spec.ScrubRate, used), uint64(spec.RebuildRate)
-}
-
-var defaultScrubRate = config.Default[config.VolumeSpec]().ScrubRate
-
-// scrubLimit returns the most bytes per second that the scrub of a volume reads. The default grows
-// with the volume, whereas another rate is the administrator's choice and stands.
-func scrubLimit(configured config.Size, usedBytes uint64) uint64 {
-	if configured != defaultScrubRate {
-		return uint64(configured)
-	}
-	return heal.SufficientScrubRate(uint64(configured), usedBytes)
+	return uint64(spec.ScrubRate), uint64(spec.RebuildRate)
 }
 
 // IsServing implements heal.Owner.
@@ -241,7 +228,7 @@ func (s *Server) describeData(status *api.VolumeStatus) {
 		scrub.ReadBytes = healing.ScrubBytes
 		scrub.Remaining = healing.ScrubLeft.Seconds()
 		scrub.NeededRate = healing.ScrubNeeds
-		scrub.RateLimit, _ = s.healer.Owner.Rates()
+		scrub.RateLimit = uint64(s.spec.Load().ScrubRate)
 	}
 
 	status.Scrubs = []api.ScrubStatus{scrub}

@@ -224,15 +224,12 @@ func (sp *space) collectGarbage() {
 		sp.parts.Data.Settle(full)
 		sp.parts.Fast.Settle(full)
 
-		// A replica that is receiving its metadata applies no entries, but is far from idle.
-		idle := sp.account.Idle() && sp.volume.Valid()
-
 		// Collect is called even if any amount of garbage is tolerated, because it also resumes the
 		// compactions that had no space.
 		tolerated := math.MaxFloat32
 		if full {
 			tolerated = fullGarbage
-		} else if idle {
+		} else if sp.account.Idle() {
 			tolerated = idleGarbage
 		}
 
