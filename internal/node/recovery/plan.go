@@ -92,9 +92,9 @@ func (p *plan) continueVolumes(only string) {
 		for _, node := range p.status.Nodes {
 			if slices.Contains(volume.Members, node.ID) {
 				p.checkStopped(&node)
-				p.checkDisk(&node, volume)
 			}
 		}
+		p.checkDisks(volume)
 		if p.healthyMembers(volume) == len(volume.Members) {
 			p.addObjection("all nodes of volume %s are up and have their copies, "+
 				"so it should continue automatically: check `holdfast status` to see what it is waiting for", name)
@@ -144,8 +144,7 @@ func (p *plan) healthyMembers(volume *cluster.Volume) int {
 			continue
 		}
 
-		usableThere := func(c api.LastCopy) bool { return c.Group == volume.ID && c.ID == node.ID && c.Problem == "" }
-		if slices.ContainsFunc(p.copies, usableThere) || durable.IsWitness(node.ID) {
+		if p.hasUsableCopy(node, volume) || durable.IsWitness(node.ID) {
 			count++
 		}
 	}
@@ -185,6 +184,7 @@ func (p *plan) continueAlone() {
 		} else {
 			p.choose(own)
 		}
+		p.checkDisks(volume)
 
 		betterElsewhere := best != nil && best != own && best.Problem == ""
 		if status := p.status.Volume(name); status != nil && report.IsServed(status) {
@@ -213,13 +213,25 @@ func (p *plan) checkStopped(node *api.NodeStatus) {
 	}
 }
 
-// checkDisk objects to continuing without a replica whose disk may only be unmounted or
-// missing from the configuration.
-func (p *plan) checkDisk(node *api.NodeStatus, volume *cluster.Volume) {
-	remedy := node.DiskRemedy(volume.Spec.Name, volume.Spec.Disk)
-	if remedy != "" {
-		p.addObjection("%s", remedy)
+// checkDisks objects to continuing without a replica whose disk or fast part may only be unmounted
+// or missing from the configuration.
+func (p *plan) checkDisks(volume *cluster.Volume) {
+	for i := range p.status.Nodes {
+		node := &p.status.Nodes[i]
+		if !slices.Contains(volume.Members, node.ID) || p.hasUsableCopy(node, volume) {
+			continue
+		}
+		if remedy := node.DiskRemedy(volume.Spec.Name, volume.Spec.Disk); remedy != "" {
+			p.addObjection("%s", remedy)
+		}
 	}
+}
+
+// hasUsableCopy reports whether a node has offered a replica from which the volume could continue.
+func (p *plan) hasUsableCopy(node *api.NodeStatus, volume *cluster.Volume) bool {
+	return slices.ContainsFunc(p.copies, func(replica api.LastCopy) bool {
+		return replica.Group == volume.ID && replica.ID == node.ID && replica.Problem == ""
+	})
 }
 
 // checkPair objects to the recovery if this node belongs to a pair and is missing no data, because

@@ -126,6 +126,11 @@ func TestRecover(t *testing.T) {
 	served := func(w *world) { w.status.Volumes[0] = api.VolumeStatus{Name: "main", Leader: "b", Role: "follower"} }
 	copyAt := func(node uint64, c api.LastCopy) func(*world) { return func(w *world) { w.has(node, c) } }
 	newer := copyAt(2, api.LastCopy{Term: 3, Index: 8})
+	lacksFastPart := func(node int) func(*world) {
+		return func(w *world) {
+			w.status.Nodes[node-1].Disks = []api.DiskStatus{{Fast: &api.FastStatus{Path: "/srv/ssd", Failed: true}}}
+		}
+	}
 	type setup []func(*world)
 
 	for _, tt := range []struct {
@@ -246,6 +251,20 @@ func TestRecover(t *testing.T) {
 			w.status.Nodes[0].Disks = []api.DiskStatus{{Name: "fast"}}
 			w.status.Nodes[1].Disks = []api.DiskStatus{{Name: "fast", Failed: true}}
 		}}},
+		{
+			name:    "a missing fast part",
+			setup:   setup{led, lacksFastPart(2)},
+			request: execute,
+			refusal: "the fast part /srv/ssd of node b",
+		},
+		{
+			name:    "the survivor's fast part is missing",
+			setup:   setup{lacksFastPart(1), func(w *world) { clear(w.copies) }},
+			request: execute,
+			refusal: "the fast part /srv/ssd of node a",
+			lost:    true,
+		},
+		{name: "the copy needs no fast part", setup: setup{lacksFastPart(1)}, request: execute, change: alone},
 		{name: "an election with a long tick", request: force, setup: setup{func(w *world) {
 			w.state.Timing.Tick = config.Duration(time.Second)
 			w.elapsed = func(d time.Duration) {
