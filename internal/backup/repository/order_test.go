@@ -165,15 +165,25 @@ func TestLargeBackupIsSampled(t *testing.T) {
 	source := scatteredFiles(1, 4000)
 	all := len(source.changes)
 
-	for name, firstChanges := range map[string]int{"in the first backup": all, "in the second": 1} {
-		t.Run(name, func(t *testing.T) {
+	for _, tt := range []struct {
+		name         string
+		firstChanges int
+		secondIsFull bool
+	}{
+		{name: "in the first backup", firstChanges: all},
+		{name: "in the second", firstChanges: 1},
+		{name: "in a second full one", firstChanges: 1, secondIsFull: true},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
 			written := newMemory()
-			for i, changes := range []int{firstChanges, all} {
+			for i, changes := range []int{tt.firstChanges, all} {
 				session := claimSmall(t, written, nil)
 				session.repo.limits.memoryBytes = 8 << 20
 				id := fmt.Sprint(i)
 				source.ends[id] = changes
-				ok(session.Save(t.Context(), Backup{ID: id}, new(Source), []Export{source.export(id)}))(t)
+				export := source.export(id)
+				export.HasBase = !tt.secondIsFull
+				ok(session.Save(t.Context(), Backup{ID: id}, new(Source), []Export{export}))(t)
 			}
 
 			expire := func(objects *memoryBucket) (readBytes int, damage error) {
@@ -193,9 +203,9 @@ func TestLargeBackupIsSampled(t *testing.T) {
 			}
 
 			read, damage := expire(written)
-			if damage != nil || read > written.size()/4 {
-				t.Errorf("read %d bytes of %d with the result %v, want at most a quarter and no damage",
-					read, written.size(), damage)
+			check(t, damage)
+			if sampled := read <= written.size()/4; sampled == tt.secondIsFull {
+				t.Errorf("read %d bytes of %d, want a sample: %t", read, written.size(), !tt.secondIsFull)
 			}
 		})
 	}

@@ -639,31 +639,39 @@ func (m *marker) mark(ctx context.Context, trees []tree) error {
 	return nil
 }
 
-// readBack checks packs of the newest backup that were written since the last call, so that no
-// backup expires in favor of a damaged one. There must be an older backup.
+// readBack checks packs of the newest backup that were written since the last call. Older backups
+// do not expire if it finds damage. There must be an older backup.
 func (s *Session) readBack(ctx context.Context, packs packSet) error {
 	// The oldest backup may be the first full one, whose size must not keep the changes since then
 	// from being read completely.
 	backups := s.catalog.Backups
-	for _, backup := range []Backup{backups[0], backups[len(backups)-1]} {
-		if err := s.readBackThrough(ctx, packs, backup); err != nil {
-			return err
-		}
+	if err := s.readBackThrough(ctx, packs, backups[0], true /* maySample */); err != nil {
+		return err
 	}
-	return nil
+
+	// A later full backup shares nothing with the older ones, so their expiry deletes the only
+	// other copy of all data. It is no routine, and often follows damage.
+	replacesAll := slices.ContainsFunc(backups[1:], func(backup Backup) bool {
+		return backup.Full && endOfPacks(backup) > s.catalog.ReadBack
+	})
+	return s.readBackThrough(ctx, packs, backups[len(backups)-1], !replacesAll)
+}
+
+// endOfPacks returns a name that sorts after those of a backup's packs, and before those of later
+// ones. Names sort in the order in which the objects were written.
+func endOfPacks(backup Backup) string {
+	return packsDir + strings.TrimPrefix(backup.Manifest, manifestsDir)
 }
 
 // readBackThrough is like readBack for the packs that were written up to the end of a backup.
 //
-// If those are most of the repository, it reads an evenly spread sample. That still finds storage
+// If those are most of all packs, it may read an evenly spread sample. That still finds storage
 // that does not keep what it gets, whereas terabytes would take days, and are often charged for.
-func (s *Session) readBackThrough(ctx context.Context, packs packSet, backup Backup) error {
-	// The names sort in the order in which the objects were written, so one name records the
-	// progress.
-	end := packsDir + strings.TrimPrefix(backup.Manifest, manifestsDir)
+func (s *Session) readBackThrough(ctx context.Context, packs packSet, backup Backup, maySample bool) error {
+	end := endOfPacks(backup)
 	unread := packs.countAfter(s.catalog.ReadBack) - packs.countAfter(end)
 	stride := 1
-	if unread > packs.countAfter("")/2 {
+	if maySample && unread > packs.countAfter("")/2 {
 		stride = (unread + samplePacks - 1) / samplePacks
 	}
 
