@@ -63,7 +63,7 @@ func automaticRebuild(
 
 	// The damaged files are kept beside the new copy if both fit.
 	// Count the reserve too, or keeping the old files would make the clients' writes fail.
-	needed := live.UsedBytes + uint64(volume.Spec.Reserve) + keptFree
+	needed := live.UsedBytes + max(uint64(volume.Spec.Reserve), live.Space.ReserveBytes) + keptFree
 	disk := bad.Disk(volume.Spec.Disk)
 	spaceKnown := disk != nil && disk.TotalBytes > 0
 	if spaceKnown && (disk.FreeBytes < needed || !disk.FastPartFits(live)) {

@@ -41,6 +41,9 @@ func TestAutomaticRebuilds(t *testing.T) {
 		{"both would use up the reserve", discard, func(v *cluster.Volume, _ *api.Status, _ *api.VolumeStatus) {
 			v.Spec.Reserve = 450
 		}},
+		{"both would use up a raised reserve", discard, func(_ *cluster.Volume, _ *api.Status, vs *api.VolumeStatus) {
+			vs.Space.ReserveBytes = 450
+		}},
 		{"no space, and only one other copy", wait, func(v *cluster.Volume, s *api.Status, _ *api.VolumeStatus) {
 			v.Members = []uint64{1, 3}
 			s.Nodes[2].Disks[0].FreeBytes = 99
