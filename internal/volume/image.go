@@ -159,7 +159,7 @@ func (s *Image) WriteTo(w io.Writer) (int64, error) {
 
 // records returns a reader for one pass over the image's inodes and their records.
 func (s *Image) records() *store.ReadAhead {
-	return store.NewReadAhead(context.Background(), s.meta, s.v.base.MetadataDisk)
+	return store.NewReadAhead(context.Background(), s.meta, s.v.base.MetadataDisk, s.v.base.ReadAheadBytes)
 }
 
 // errStreamStopped ends the scan of an image whose stream has failed. The stream knows the cause.

@@ -38,6 +38,8 @@ type Config struct {
 	// Disk and MetadataDisk, if not nil, make background jobs yield the disks of the objects and of
 	// the metadata to clients.
 	Disk, MetadataDisk *pace.Disk
+	// ReadAheadBytes limits the windows of each store.ReadAhead. 0 means the default.
+	ReadAheadBytes int
 	// OnDamage, if not nil, is called whenever a read of this replica's metadata fails while
 	// serving a request or creating an image, a digest or a copy. The stops argument is true if the
 	// replica cannot continue. OnDamage runs on the goroutine that found the damage, so it must not
@@ -126,17 +128,18 @@ func Open(cfg Config) (*Volume, error) { return open(cfg, false /* restoring */)
 // invalid.
 func open(cfg Config, restoring bool) (*Volume, error) {
 	volume := &Volume{base: txn.Base{
-		ID:           cfg.ID,
-		Name:         cfg.Name,
-		Store:        cfg.Store,
-		Hash:         schema.HashName,
-		StepRecords:  txn.StepRecords,
-		WalkLevels:   snapdiff.WalkLevels,
-		OnDamage:     cfg.OnDamage,
-		OnIO:         cfg.OnIO,
-		Places:       cfg.Places,
-		Disk:         cfg.Disk,
-		MetadataDisk: cfg.MetadataDisk,
+		ID:             cfg.ID,
+		Name:           cfg.Name,
+		Store:          cfg.Store,
+		Hash:           schema.HashName,
+		StepRecords:    txn.StepRecords,
+		WalkLevels:     snapdiff.WalkLevels,
+		OnDamage:       cfg.OnDamage,
+		OnIO:           cfg.OnIO,
+		Places:         cfg.Places,
+		Disk:           cfg.Disk,
+		MetadataDisk:   cfg.MetadataDisk,
+		ReadAheadBytes: cfg.ReadAheadBytes,
 	}}
 	volume.onAudit = cfg.OnAudit
 	volume.Blocks = filedata.NewBlocks(&volume.base)

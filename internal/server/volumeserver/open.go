@@ -29,6 +29,7 @@ import (
 	"holdfast/internal/server/heal"
 	"holdfast/internal/server/monitor"
 	"holdfast/internal/server/quarantine"
+	"holdfast/internal/storage/store"
 	"holdfast/internal/storage/store/diskstore"
 	"holdfast/internal/storage/vfs"
 	"holdfast/internal/storage/wal"
@@ -184,16 +185,17 @@ func (s *Server) openFiles(vol *cluster.Volume, cfg *Config, programs []volume.P
 			CacheBulk:    s.cachesWrites,
 		},
 		volume: volume.Config{
-			ID:           vol.Handle,
-			Name:         s.name,
-			Programs:     programs,
-			Inodes:       cfg.Caches.inodes,
-			Places:       cfg.Caches.places,
-			OnDamage:     s.damage.record,
-			Disk:         &s.disk.Pace,
-			MetadataDisk: s.metadataPace(),
-			OnIO:         s.countData,
-			OnAudit:      s.features.appliedRecords,
+			ID:             vol.Handle,
+			Name:           s.name,
+			Programs:       programs,
+			Inodes:         cfg.Caches.inodes,
+			Places:         cfg.Caches.places,
+			OnDamage:       s.damage.record,
+			Disk:           &s.disk.Pace,
+			MetadataDisk:   s.metadataPace(),
+			ReadAheadBytes: plan.PerVolume(store.DefaultWindowBytes, cfg.Volumes),
+			OnIO:           s.countData,
+			OnAudit:        s.features.appliedRecords,
 		},
 	})
 	if err != nil {

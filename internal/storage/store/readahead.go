@@ -2,6 +2,7 @@ package store
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/binary"
 	"math"
@@ -47,9 +48,8 @@ func ScanInTurns(
 const (
 	// The size of a window doubles while the reads are sequential.
 	minWindowBytes = 1 << 10
-	maxWindowBytes = 1 << 20
-	// pacedWindowBytes is the size from which a window is worth waiting for a turn.
-	pacedWindowBytes = 256 << 10
+	// DefaultWindowBytes is the usual limit of a window. A pass takes about eight times as much.
+	DefaultWindowBytes = 1 << 20
 	// pairBytes is the memory of a pair without its contents.
 	pairBytes = 48
 )
@@ -63,6 +63,8 @@ type ReadAhead struct {
 	ctx     context.Context
 	records Scanner
 	disk    *pace.Disk
+	// maxBytes limits each window.
+	maxBytes int
 	// Each kind has two windows, so that a stray read does not displace that of the pass.
 	windows map[byte]*[2]window
 }
@@ -97,9 +99,16 @@ func leadingNumber(key []byte) uint64 {
 }
 
 // NewReadAhead returns a reader of records, which lie on disk. Its reads may take turns on that
-// disk, and may fail once ctx has ended.
-func NewReadAhead(ctx context.Context, records Scanner, disk *pace.Disk) *ReadAhead {
-	return &ReadAhead{ctx: ctx, records: records, disk: disk, windows: map[byte]*[2]window{}}
+// disk, and may fail once ctx has ended. windowBytes limits each window, and 0 means
+// DefaultWindowBytes.
+func NewReadAhead(ctx context.Context, records Scanner, disk *pace.Disk, windowBytes int) *ReadAhead {
+	return &ReadAhead{
+		ctx:      ctx,
+		records:  records,
+		disk:     disk,
+		maxBytes: cmp.Or(windowBytes, DefaultWindowBytes),
+		windows:  map[byte]*[2]window{},
+	}
 }
 
 // Get implements Reader.
@@ -172,9 +181,11 @@ func (r *ReadAhead) windowAt(lo []byte) (window, error) {
 
 // refill replaces a window by one of about size bytes that starts at lo, and returns that.
 func (r *ReadAhead) refill(old *window, lo []byte, size int) (window, error) {
-	next := window{lo: bytes.Clone(lo), hi: []byte{lo[0] + 1}, bytes: min(size, maxWindowBytes)}
+	next := window{lo: bytes.Clone(lo), hi: []byte{lo[0] + 1}, bytes: min(size, r.maxBytes)}
+
+	// Only the large windows of a sequential pass are worth waiting for a turn.
 	var disk *pace.Disk
-	if next.bytes >= pacedWindowBytes {
+	if next.bytes >= r.maxBytes/4 {
 		disk = r.disk
 	}
 

@@ -49,7 +49,7 @@ func TestReadAhead(t *testing.T) {
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			counter := &scanCounter{Scanner: records}
-			ahead := NewReadAhead(t.Context(), counter, nil /* disk */)
+			ahead := NewReadAhead(t.Context(), counter, nil /* disk */, DefaultWindowBytes)
 			get := func(key []byte) {
 				got, err := ahead.Get(key)
 				want, wantErr := records.Get(key)

@@ -76,7 +76,7 @@ func (d *dirSummary) allEntriesSeen() bool { return d.unseenEntries == 0 && d.un
 func Structure(s store.Store, hash func(string) uint64) (*Checker, error) {
 	checker := &Checker{
 		store:    s,
-		ahead:    store.NewReadAhead(context.Background(), s, nil /* disk */),
+		ahead:    store.NewReadAhead(context.Background(), s, nil /* disk */, store.DefaultWindowBytes),
 		hash:     hash,
 		Counters: map[schema.CounterKey]exportfs.Usage{},
 		dirs:     map[schema.Ino]*dirSummary{},

@@ -46,6 +46,8 @@ type Base struct {
 	Places      *Places // may be nil
 	// Disk holds the objects, and MetadataDisk the metadata. They may be the same, or nil.
 	Disk, MetadataDisk *pace.Disk
+	// ReadAheadBytes limits the windows of each store.ReadAhead. 0 means the default.
+	ReadAheadBytes int
 
 	// applyMu is the lock held while entries are executed. It is acquired before mu.
 	applyMu wait.Mutex

@@ -43,12 +43,13 @@ func (base *Base) Freeze(ctx context.Context) (*Frozen, error) {
 		return nil, fmt.Errorf("volume %s: %w", base.Name, err)
 	}
 	frozen.meta = meta
+	records := store.NewReadAhead(ctx, meta, base.MetadataDisk, base.ReadAheadBytes)
 
 	base.View(func() {
 		frozen.Base = Base{
 			ID:          base.ID,
 			Name:        base.Name,
-			Store:       frozenStore{Store: noStore, records: store.NewReadAhead(ctx, meta, base.MetadataDisk)},
+			Store:       frozenStore{Store: noStore, records: records},
 			Packs:       base.Packs,
 			StepRecords: base.StepRecords,
 			WalkLevels:  base.WalkLevels,
