@@ -66,3 +66,10 @@ func LeastFileData(used, files, metadataBytes uint64) uint64 {
 	elsewhere := files*(schema.InodeCost+schema.NameCost+schema.InlineBytes) + metadataBytes
 	return used - min(used, elsewhere)
 }
+
+// LeastCopy is like LeastFileData for a whole copy on one disk. liveBytes is the part of
+// metadataBytes that is not garbage. The usage alone would not do: it counts several times as much
+// for a tiny file as that takes, so a copy could seem too large for a disk like its own.
+func LeastCopy(used, files, metadataBytes, liveBytes uint64) uint64 {
+	return min(LeastFileData(used, files, metadataBytes)+liveBytes, used)
+}

@@ -121,7 +121,9 @@ type peerSpace struct {
 // shortfall explains why free bytes are not enough for a replica, or returns "" if they are. hasLog
 // means that the node has already created the replica's log; otherwise the log needs space too.
 func (ps *peerSpace) shortfall(free uint64, hasLog bool) string {
-	used, _ := ps.volume.Usage()
+	allMetadata, metadata := ps.metadataBytes()
+	footprint := ps.volume.Footprint()
+	used := capacity.LeastCopy(footprint.Used, footprint.Files, allMetadata, metadata)
 
 	// A full volume must fit on a disk of the same size, so a replica may take a part of the
 	// reserve.

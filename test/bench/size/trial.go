@@ -221,6 +221,9 @@ func (t *trial) awaitCopies(ctx context.Context) error {
 		return !replica.Counts() || replica.FullCopy || replica.MissingBytes > 0
 	}
 	return t.await(ctx, func(status *api.VolumeStatus) (bool, error) {
+		if fault := status.FaultAt(api.FaultNoSpace, t.follower.Name); fault != nil {
+			return false, fmt.Errorf("node %s has no space for its copy: %s", fault.Node, fault.Detail)
+		}
 		return len(status.Replicas) == 3 && !slices.ContainsFunc(status.Replicas, lags), nil
 	})
 }
