@@ -231,7 +231,7 @@ func (m *FastMove) Progress() string {
 	case m.Problem != "":
 		return m.Problem
 	case m.TotalBytes == 0:
-		return "waiting"
+		return "not begun yet"
 	default:
 		return fmt.Sprintf("%d %% copied", 100*m.DoneBytes/m.TotalBytes)
 	}

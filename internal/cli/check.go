@@ -35,6 +35,7 @@ week, if all other copies are healthy.
 --repair replaces copies whose metadata is damaged, or the copy on the node given with --wrong,
 while the volume stays in use. The old copy is kept in a directory that the command prints; delete it
 when you no longer need it. If there is no space for both, --discard deletes it immediately.
+Nothing is replaced if all copies are equal.
 
 Exit code: 0 if all copies are equal and intact afterward, 3 if they differ or data is lost, 1 if
 not all of them could be compared.`,

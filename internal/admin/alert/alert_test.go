@@ -363,6 +363,10 @@ var examples = []struct {
 		s.Nodes[1].Disks = []api.DiskStatus{{FreeBytes: 400 << 30, TotalBytes: 1000 << 30}}
 	}, nil, "Free space on node b"},
 	{"replica-damaged", func(s *api.Status) {
+		s.Volumes[0] = volume("main", 1, "a")
+		s.Volumes[0].Faults = []api.Fault{{Kind: api.FaultDamaged, Node: "a", Detail: "bad checksum", Corrupt: true}}
+	}, nil, "No other copy exists"},
+	{"replica-damaged", func(s *api.Status) {
 		s.Volumes[0].Faults = []api.Fault{
 			{Kind: api.FaultDamaged, Node: s.Volumes[0].Leader, Detail: "bad checksum", Corrupt: true},
 		}

@@ -161,9 +161,9 @@ var diskFailed = eachNodeFault(api.FaultDiskFailed, func(fault *api.Fault) api.A
 
 	return api.Alert{
 		Text: device + " of node " + fault.Node +
-			" has failed or is missing, so its copies are stopped",
+			" has failed or is missing, so any copies on it are stopped",
 		Cause:  api.Cause{Code: cause.Failed, Fields: cause.Fields{Disk: fault.Setting}},
-		Remedy: "Mount, repair or replace the disk, and restart holdfast there",
+		Remedy: "Mount or repair the disk and restart holdfast there, or see \"A named disk has failed\" in the manual",
 		Detail: fault.Detail +
 			". If you replace the disk with an empty one, create the file `new-disk` in its directory before " +
 			"the restart",

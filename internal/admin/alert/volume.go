@@ -93,6 +93,9 @@ func (s *view) startMembersRemedy(volume *api.VolumeStatus) string {
 	if remedy := s.failedDiskRemedy(volume, volume.Members...); remedy != "" {
 		return remedy
 	}
+	if len(volume.Members) == 1 {
+		return "Check the disk and the log of node " + volume.Members[0]
+	}
 	return "Check that " + api.List(volume.Members) + " are up and can reach each other"
 }
 
@@ -538,6 +541,10 @@ func (s *view) damageAlert(volume *api.VolumeStatus, fault *api.Fault) api.Alert
 		Text:     "the copy on node " + fault.Node + " is damaged or cannot be opened",
 		Detail:   fault.Detail,
 		Remedy:   "If this persists, check the disk and rebuild the copy with " + repairCommand(volume, fault.Node),
+	}
+	if isOnlyCopy := slices.Equal(volume.Members, []string{fault.Node}) && !fault.Moving; isOnlyCopy {
+		alert.Remedy = "No other copy exists, so check the node's disks and their mounts, and keep their files"
+		return alert
 	}
 	if !fault.Corrupt {
 		// Only proven damage to the metadata or the log leads to an automatic rebuild.

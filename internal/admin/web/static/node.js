@@ -28,7 +28,7 @@ const moveColumns = [
   ["To", (m) => m.to],
   [
     "Progress",
-    (m) => m.problem ?? (m.total_bytes ? html`${bytes(m.done_bytes)} of ${bytes(m.total_bytes)}<${Bar} fraction=${m.done_bytes / m.total_bytes} />` : "waiting"),
+    (m) => m.problem ?? (m.total_bytes ? html`${bytes(m.done_bytes)} of ${bytes(m.total_bytes)}<${Bar} fraction=${m.done_bytes / m.total_bytes} />` : "not begun yet"),
     "grow",
   ],
 ];
