@@ -46,9 +46,10 @@ chmod +x "$work/init"
 
 # The kernel constantly switches between its own processes, which is far cheaper on a single core.
 # It signals its whole process group when it ends, so job control gives it one of its own.
+# Its tick is periodic, because with one-shot timers it has been left idle with no timer armed.
 set -m
 taskset -c $(($(nproc) - 1)) linux.uml mem=3G rootfstype=hostfs rootflags=/ ro init="$work/init" ubd0="$disk" \
-	uml_dir="$work" con=null con0=null,fd:1 quiet </dev/null > >(tee "$work/console") 2>&1 &
+	uml_dir="$work" con=null con0=null,fd:1 nohz=off highres=off quiet </dev/null > >(tee "$work/console") 2>&1 &
 trap "kill -KILL -- -$!" INT TERM
 wait $! || true
 grep -q 'guest: exit status 0' "$work/console"
