@@ -11,9 +11,10 @@ import (
 
 // pipeline is the state of the two stages in which a process applies entries. Time passes between
 // them, so that reads, checkpoints, repairs, later entries and crashes meet unwritten file data.
+// A process with a fast part writes that data in a third stage, after its replies.
 type pipeline struct {
-	executing, finishing bool // the stage is scheduled or running
-	unfinished           []unfinishedEntry
+	executing, finishing, writing bool // the stage is scheduled or running
+	unfinished                    []unfinishedEntry
 	// writes counts the writes to objects. owed is what that count must reach
 	// for the executed entries.
 	writes, owed int
@@ -56,6 +57,7 @@ func (sp *serverProcess) applyNext() {
 				return
 			}
 			sp.finishSoon()
+			sp.writeSoon()
 			sp.applyNext()
 		})
 	})
@@ -101,6 +103,51 @@ func (sp *serverProcess) finish() {
 			member.ApplyDone(now, &works[i])
 		}
 	})
+}
+
+// hasFastPart draws whether the process behaves as one whose file data is on a slower disk than its
+// log. A node can gain or lose that at each start. A shared disk has only one account of space.
+func (sp *serverProcess) hasFastPart() bool {
+	rng := sp.world.stream("fast part", sp.node.id, uint64(sp.node.starts))
+	return sp.node.shared == nil && rng.chance(1.0/3)
+}
+
+// writeSoon mirrors the server's data writer, on a disk that pauses often.
+func (sp *serverProcess) writeSoon() {
+	if sp.volume == nil || sp.pipeline.writing || !sp.volume.Backlog.Lags() || sp.volume.Backlog.Bytes() == 0 {
+		return
+	}
+
+	delay := sp.stageDelay()
+	if sp.rng.chance(0.1) {
+		delay += sp.rng.Int64N(50 * msec)
+	}
+	sp.pipeline.writing = true
+	sp.after(delay, func() { sp.whenMoving(sp.write) })
+}
+
+func (sp *serverProcess) write() {
+	sp.pipeline.writing = false
+	if sp.failed != nil {
+		return
+	}
+	defer sp.catch()
+
+	if err := sp.volume.Backlog.WriteNext(); err != nil {
+		sp.fatal(err)
+		return
+	}
+	sp.writeSoon()
+}
+
+// writeBacklog does all that is left to writeSoon, for a check that reads the objects directly.
+func (sp *serverProcess) writeBacklog() error {
+	for sp.volume.Backlog.Lags() && sp.volume.Backlog.Bytes() > 0 {
+		if err := sp.volume.Backlog.WriteNext(); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // Execute implements durable.Pipeline. It ends batches at random, so that no two replicas divide
@@ -151,7 +198,8 @@ func (m machine) mutateEntry(entry []byte) []byte {
 	return entry
 }
 
-// Finish implements durable.Pipeline. It checks that no reply outruns its data.
+// Finish implements durable.Pipeline. It checks that no reply outruns its data, unless the process
+// has a fast part.
 func (m machine) Finish(index uint64) error {
 	if err := m.Volume.Finish(index); err != nil {
 		return err
@@ -161,7 +209,7 @@ func (m machine) Finish(index uint64) error {
 	entry := stages.unfinished[0]
 	stages.unfinished = stages.unfinished[1:]
 	clear(entry.lent)
-	if stages.writes < entry.owed {
+	if stages.writes < entry.owed && !m.Backlog.Lags() {
 		m.node.world.fail("node %d answers entry %d before it has written the data", m.node.id, index)
 	}
 	return nil

@@ -91,7 +91,8 @@ func (n *simNode) keepsData() bool {
 	if n.witness() || n.bad() || !n.running() {
 		return false
 	}
-	return n.up.healer.Replayed() && !n.up.installing() && len(n.up.pipeline.unfinished) == 0
+	written := len(n.up.pipeline.unfinished) == 0 && n.up.volume.Backlog.Bytes() == 0
+	return n.up.healer.Replayed() && !n.up.installing() && written
 }
 
 // damageData injects a fault into the file data of the node, and often of all other replicas too.
@@ -287,6 +288,9 @@ func (n *simNode) checkData() {
 	world := n.world
 	server := n.up
 	storage := n.store
+	if err := server.writeBacklog(); err != nil {
+		return // a fault that was still armed
+	}
 	if _, err := server.volume.Checkpoint(context.Background()); err != nil {
 		return // a fault that was still armed
 	}

@@ -341,6 +341,10 @@ func (sp *serverProcess) begin() (err error) {
 		return err
 	}
 
+	if sp.hasFastPart() {
+		sp.volume.Backlog.Detach()
+	}
+
 	sp.healer = newHealer(sp)
 	if err := sp.join(fsys, machine{Volume: sp.volume, node: node}); err != nil {
 		return err

@@ -180,6 +180,10 @@ func (sp *serverProcess) mayHaveLost() {
 // checkUndamaged checks that lost entries have left no trace in the objects, before the other
 // replicas can repair any.
 func (sp *serverProcess) checkUndamaged() {
+	if err := sp.writeBacklog(); err != nil {
+		return // the writer meets the same error, and stops the process
+	}
+
 	damaged := 0
 	for _, state := range census(sp.ahead) {
 		if state == blockDamaged {
