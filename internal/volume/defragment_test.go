@@ -266,6 +266,36 @@ func TestDefragmentSurvivesPowerCuts(t *testing.T) {
 	}
 }
 
+// TestImageArrivesDuringAMove installs an image that changes blocks after they have been copied.
+func TestImageArrivesDuringAMove(t *testing.T) {
+	for _, fetchedFirst := range []bool{false, true} {
+		leader := newAgedImage(t, false /* bulk */)
+		follower := newAgedImage(t, false /* bulk */)
+		for follower.defragmenter == nil || !follower.defragmenter.move.Pending() {
+			follower.defragmentStep()
+		}
+
+		// The blocks that the snapshot does not share are overwritten in place.
+		for range 10 {
+			leader.scatter(leader.ino, leader.data)
+		}
+		follower.data = leader.data
+		installFrom(t, leader.v, follower.v)
+		fetch := func() {
+			check(t, follower.v.Blocks.Fill(t.Context(), leader.v.Blocks, func(uint64) error { return nil }))
+		}
+
+		if fetchedFirst {
+			fetch()
+		}
+		if moved := follower.defragment(); moved == 0 {
+			t.Error("no block has moved, want those that the image has not changed")
+		}
+		fetch()
+		follower.verify()
+	}
+}
+
 // TestBlocksMoveDuringARead frees the places that a reader has just looked up.
 func TestBlocksMoveDuringARead(t *testing.T) {
 	image := newAgedImage(t, false /* bulk */)

@@ -148,6 +148,12 @@ type slowDefragmenter struct {
 
 func (d slowDefragmenter) Step(ctx context.Context) (volume.DefragmentStep, error) {
 	d.healer.useDisk(20 * msec)
+
+	// A step may need the lock that a suspended Install holds, and would block the simulation.
+	for d.healer.server.installing() {
+		d.healer.useDisk(20 * msec)
+	}
+
 	step, err := d.Defragmenter.Step(ctx)
 	d.healer.server.world.stats.Defragmented += int(step.MovedBytes / content.BlockBytes)
 	return step, err
