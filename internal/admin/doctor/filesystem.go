@@ -121,6 +121,7 @@ func checkFilesystem(ctx context.Context, machine *host, cfg *Config) []finding 
 		})
 	}
 
+	all = append(all, evaluateFstab(machine.read("/etc/fstab"), machine.mounts(), dir)...)
 	if m, ok := findMount(machine.mounts(), dir); ok {
 		all = append(all, evaluateMount(m)...)
 		switch vfs.Kind(stats.Type) {
@@ -184,6 +185,7 @@ func checkLongFile(dir string) []finding {
 // mount is a line of /proc/self/mountinfo (proc_pid_mountinfo(5)).
 type mount struct {
 	point, kind, source string
+	device, root        string   // the file system's major:minor, and its directory that is mounted
 	options             []string // both mount options and superblock options
 }
 
@@ -196,7 +198,13 @@ func (h *host) mounts() (all []mount) {
 
 	table, _ := proc.GetMounts() // empty after an error
 	for _, info := range table {
-		entry := mount{point: unescape(info.MountPoint), kind: info.FSType, source: unescape(info.Source)}
+		entry := mount{
+			point:  unescape(info.MountPoint),
+			kind:   info.FSType,
+			source: unescape(info.Source),
+			device: info.MajorMinorVer,
+			root:   unescape(info.Root),
+		}
 		for _, options := range []map[string]string{info.Options, info.SuperOptions} {
 			for name, value := range options {
 				option := strings.TrimSuffix(name+"="+value, "=") // a flag has no value
@@ -225,6 +233,34 @@ func findMount(all []mount, dir string) (found mount, ok bool) {
 		}
 	}
 	return found, ok
+}
+
+// evaluateFstab warns if the fstab(5) puts dir on a file system that is not among those mounted.
+func evaluateFstab(fstab string, mounted []mount, dir string) []finding {
+	var listed []mount
+	for line := range strings.Lines(fstab) {
+		fields := strings.Fields(line)
+		if len(fields) >= 2 && !strings.HasPrefix(fields[0], "#") {
+			listed = append(listed, mount{source: unescape(fields[0]), point: filepath.Clean(unescape(fields[1]))})
+		}
+	}
+	want, isListed := findMount(listed, dir)
+	if !isListed || want.point == "/" {
+		return nil
+	}
+
+	// A mount of a part of the parent does not count, since ReadWritePaths= makes one of those.
+	actual, known := findMount(mounted, dir)
+	parent, _ := findMount(mounted, filepath.Dir(want.point))
+	pathInParent := filepath.Join(parent.root, strings.TrimPrefix(actual.point, parent.point))
+	if !known || actual.device != parent.device || actual.root != pathInParent {
+		return nil
+	}
+	return []finding{{
+		status: api.FindingWarning,
+		found:  fmt.Sprintf("/etc/fstab lists %s at %s, but it is not mounted there.", want.source, want.point),
+		advice: "Stop the node, and move any files beneath the mount point onto that disk before you mount it there.",
+	}}
 }
 
 func evaluateMount(mounted mount) []finding {

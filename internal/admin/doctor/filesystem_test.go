@@ -1,0 +1,27 @@
+package doctor
+
+import "testing"
+
+func TestEvaluateFstab(t *testing.T) {
+	const (
+		root  = "1 0 8:1 / / rw - ext4 /dev/sda1 rw\n"
+		fstab = "/dev/sda1 / ext4\n/dev/sda2 none swap\n#/dev/sdc /srv/old ext4\n/dev/sdb /srv/ssd/ ext4 nofail\n"
+	)
+	for _, tt := range []struct {
+		name, dir, mountinfo string
+		warns                bool
+	}{
+		{"mounted", "/srv/ssd", root + "2 1 8:16 / /srv/ssd rw - ext4 /dev/sdb rw", false},
+		{"not mounted", "/srv/ssd", root, true},
+		{"a subdirectory", "/srv/ssd/holdfast", root, true},
+		{"only made writable", "/srv/ssd", root + "2 1 8:1 /srv/ssd /srv/ssd rw - ext4 /dev/sda1 rw", true},
+		{"bound from elsewhere", "/srv/ssd", root + "2 1 8:1 /opt /srv/ssd rw - ext4 /dev/sda1 rw", false},
+		{"commented out", "/srv/old", root, false},
+		{"unknown mounts", "/srv/ssd", "", false},
+	} {
+		machine := fakeHost(t, map[string]string{"/proc/self/mountinfo": tt.mountinfo})
+		if got := evaluateFstab(fstab, machine.mounts(), tt.dir); (got != nil) != tt.warns {
+			t.Errorf("%s: got %+v, want a warning: %t", tt.name, got, tt.warns)
+		}
+	}
+}
