@@ -61,6 +61,8 @@ type Release struct {
 
 	site     *Site
 	stepHook func(name string) error // lets tests simulate a crash after a step
+	// firstAttempt means that BeginRelease has found the replica unmarked.
+	firstAttempt bool
 }
 
 const (
@@ -181,8 +183,8 @@ func errOtherLinks(object string) error {
 }
 
 // BeginRelease records a release and marks its replica. The node keeps a marked replica when the
-// volume is deleted. The marker is never removed, because an unanswered delete command may take
-// effect at any later time.
+// volume is deleted. The marker must stay once that has been requested, because an unanswered
+// delete command may take effect at any later time.
 func (s *Site) BeginRelease(release *Release) (err error) {
 	defer s.explain(&err)
 
@@ -192,11 +194,32 @@ func (s *Site) BeginRelease(release *Release) (err error) {
 	}
 
 	return s.withServiceDir(filepath.Join(datadir.Volumes, release.Copy), func(replica *dir) error {
-		if err := create(replica.path(datadir.ReleaseMark), nil); err != nil && !errors.Is(err, os.ErrExist) {
+		err := create(replica.path(datadir.ReleaseMark), nil)
+		if err != nil && !errors.Is(err, os.ErrExist) {
+			return err
+		}
+		release.firstAttempt = err == nil
+		return replica.file.Sync()
+	})
+}
+
+// withdraw undoes BeginRelease for a caller that has not asked to delete the volume. It does
+// nothing if an earlier attempt may have asked.
+func (r *Release) withdraw() error {
+	if !r.firstAttempt {
+		return nil
+	}
+
+	err := r.site.withServiceDir(filepath.Join(datadir.Volumes, r.Copy), func(replica *dir) error {
+		if err := os.Remove(replica.path(datadir.ReleaseMark)); err != nil {
 			return err
 		}
 		return replica.file.Sync()
 	})
+	if err != nil {
+		return fmt.Errorf("withdraw the release: %w", err)
+	}
+	return os.Remove(r.dir(releaseFile))
 }
 
 // Releasing reports whether a release of the volume has been recorded in the data directory, and so

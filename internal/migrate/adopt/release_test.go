@@ -70,7 +70,15 @@ func (f *fixture) startRelease(t *testing.T) string {
 	must(t, f.site.CheckRelease(release))
 
 	must(t, f.site.BeginRelease(release))
-	must(t, f.site.BeginRelease(release)) // it can be repeated
+	must(t, release.withdraw())
+	if _, err := os.Stat(filepath.Join(dir, datadir.ReleaseMark)); err == nil || Releasing(f.Data, "files") {
+		t.Fatal("a withdrawn release has left its mark or its record, want neither")
+	}
+
+	// It can be repeated, but then no longer withdrawn.
+	must(t, f.site.BeginRelease(release))
+	must(t, f.site.BeginRelease(release))
+	must(t, release.withdraw())
 	if found, err := f.site.FindRelease("files"); found != nil || err != nil {
 		t.Fatalf("FindRelease while the node has the copy: got %+v, %v; want no release", found, err)
 	}

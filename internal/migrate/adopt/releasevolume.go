@@ -200,7 +200,9 @@ func (n *Node) deleteVolume(
 		return nil, err
 	}
 	if err := n.awaitOneDisk(ctx, volume, replica); err != nil {
-		return nil, fmt.Errorf("%w. No file is lost: run this command again to resume", err)
+		// If the administrator has given up, the mark would keep the volume off its fast part.
+		err = errors.Join(err, release.withdraw())
+		return nil, fmt.Errorf("%w. No file is lost: run this command again to release the volume", err)
 	}
 	if _, err := n.API.DeleteVolume(ctx, name); err != nil {
 		return nil, fmt.Errorf("%w. Clients may still lose the volume. "+
