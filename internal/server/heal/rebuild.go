@@ -84,7 +84,7 @@ func (h *Healer) fetchMissing(ctx context.Context) (unobtainable uint64, err err
 
 	for running.Err() == nil && saving.Err() == nil && !pass.allReplicasSilent.Load() && h.Owner.HasSpace() {
 		var ranges []content.Range
-		ranges, localErr = h.Blocks.NextMissing(position, h.requestBlocks(&pass))
+		ranges, localErr = h.Blocks.NextMissing(position, h.requestBlocks(&pass, memory.From(ctx)))
 		if len(ranges) == 0 {
 			break // no more are missing, or localErr is set
 		}
@@ -112,7 +112,7 @@ func (h *Healer) fetchMissing(ctx context.Context) (unobtainable uint64, err err
 
 // requestBlocks returns the size of the next request. The source sorts each by the order of its
 // disk, so larger ones save seeks.
-func (h *Healer) requestBlocks(pass *rebuildPass) uint64 {
+func (h *Healer) requestBlocks(pass *rebuildPass, plan *memory.Plan) uint64 {
 	h.mu.Lock()
 	urgent := h.now().Before(h.urgentUntil)
 	h.mu.Unlock()
@@ -125,7 +125,11 @@ func (h *Healer) requestBlocks(pass *rebuildPass) uint64 {
 	if tooBursty || !pass.quick.Load() || h.MayAskInBulk == nil || !h.MayAskInBulk() {
 		return filedata.MaxSupplyBlocks
 	}
-	return filedata.MaxBulkBlocks
+
+	// The source probably has as much memory as this node. If it had to read the concurrent
+	// requests in parts, those would alternate, and both disks would seek between them.
+	window := uint64(filedata.BulkBytes(plan)) / content.BlockBytes
+	return max(window, filedata.MaxSupplyBlocks)
 }
 
 // rebuildRanges fetches one batch of missing blocks, and records in pass why any are left.

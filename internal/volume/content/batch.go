@@ -280,28 +280,3 @@ func (p *piece) verify(objects store.Store, data []byte) bool {
 	length, err := objects.ObjectLength(p.object)
 	return err == nil && adoptedEnd <= uint64(length)
 }
-
-// Preload brings the records for the plans of ascending ranges into memory, with one scan for each
-// kind. Txn.Plan would seek for each of their blocks, and do so under the volume's lock.
-func Preload(records Scanner, ranges []Range) {
-	if len(ranges) == 0 {
-		return
-	}
-	first, last := ranges[0], ranges[len(ranges)-1]
-	if cmp.Or(cmp.Compare(first.File, last.File), cmp.Compare(first.First, last.First)) >= 0 {
-		return
-	}
-
-	scan := func(prefix byte, from, to uint64) {
-		// Ranges that are far apart are not worth all the records between them.
-		room := Bytes(ranges) / BlockBytes
-
-		// The plans report any error.
-		_ = records.Scan(Key(prefix, first.File, from), Key(prefix, last.File, to), func(_, _ []byte) bool {
-			room--
-			return room > 0
-		})
-	}
-	scan(PrefixChunk, first.First/ChunkBlocks, chunksTo(last.End))
-	scan(prefixPlaced, first.First, last.End+1)
-}

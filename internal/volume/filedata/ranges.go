@@ -67,7 +67,7 @@ const rangesPerLock = 64
 
 // planRanges returns a request without a buffer for each range, and the mark for ReadPlans.
 func (bl *Blocks) planRanges(ranges []content.Range) (requests []content.Request, mark uint64, err error) {
-	content.Preload(bl.base.Store, ranges)
+	bl.readPreloader.Preload(bl.base.Store, ranges)
 	bl.base.View(func() { mark = bl.base.ChangeMark() })
 
 	requests = make([]content.Request, 0, len(ranges))

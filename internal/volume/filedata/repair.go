@@ -30,6 +30,8 @@ type Blocks struct {
 	hasUnsavedProgress atomic.Bool
 	// windowMu serializes readWindow, or the disk would seek between the requests of a rebuild.
 	windowMu wait.Mutex
+	// These follow the calls to ReadRanges and to NextMissing.
+	readPreloader, missingPreloader content.Preloader
 }
 
 // NewBlocks returns the Blocks of a volume, of which there must be only one.
@@ -65,7 +67,7 @@ func (bl *Blocks) NextMissing(after content.Range, blocks uint64) (found []conte
 	}
 
 	// Take would otherwise wait for the disk while it holds off Apply.
-	content.Preload(bl.base.Store, found)
+	bl.missingPreloader.Preload(bl.base.Store, found)
 	return found, nil
 }
 
