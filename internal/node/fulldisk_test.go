@@ -474,6 +474,12 @@ func testLifeOnFullDisks(t *testing.T, options nodetest.Options, rounds int) {
 		}
 		return used < 36<<20
 	}, func() string { return fmt.Sprintf("an idle volume of 1 MiB keeps %d MiB, want less than 36", used>>20) })
+
+	// One compaction may have freed it all, and each replica measures its disk once a second.
+	nodetest.Await(t, func() bool {
+		status, err := admin.Status(c.Context(), false /* local */)
+		return err == nil && !status.Volume("v").Space.Full
+	}, func() string { return "the volume still counts as full" })
 	c.MustWrite(gluttons[0].client, "again", noise)
 }
 
