@@ -26,6 +26,8 @@ import (
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cli/demo"
 	"holdfast/internal/cluster/config"
+	"holdfast/internal/storage/datadir"
+	"holdfast/internal/storage/fastpart"
 	"holdfast/internal/storage/store/diskstore"
 	"holdfast/internal/storage/vfs/vfstest"
 	"holdfast/internal/volume"
@@ -90,16 +92,21 @@ func formLocal(t testing.TB, lab *Lab, cluster *localCluster, nodes int) *localC
 		return nil
 	})
 
-	// The nodes get the default settings, not those of the demo.
-	for i, node := range cluster.Nodes {
-		text := fmt.Appendf(nil, "data: %s\nlisten: %s\n", node.Dir, node.Peer)
-		if cluster.fast != nil {
-			text = fmt.Appendf(text, "fast: {data: %s}\n", cluster.fast[i].Dir)
-		}
-		mustAll(t, os.WriteFile(node.Config, text, 0o600))
-	}
+	cluster.configure(cluster.fast != nil)
 	mustAll(t, cluster.FormNodes(t.Context(), t.Logf))
 	return cluster
+}
+
+// configure gives the nodes the default settings, not those of the demo.
+func (c *localCluster) configure(withFast bool) {
+	c.t.Helper()
+	for i, node := range c.Nodes {
+		text := fmt.Appendf(nil, "data: %s\nlisten: %s\n", node.Dir, node.Peer)
+		if withFast {
+			text = fmt.Appendf(text, "fast: {data: %s}\n", c.fast[i].Dir)
+		}
+		mustAll(c.t, os.WriteFile(node.Config, text, 0o600))
+	}
 }
 
 func (c *localCluster) holdfast(args ...string) {
@@ -292,6 +299,49 @@ func testPowerCuts(t *testing.T, cluster *localCluster, storage string) {
 	verifySmallFiles()
 	cluster.checkUnrepaired()
 	t.Logf("in all: %d cuts on %s", rounds(8), storage)
+}
+
+// TestMoveLosesPower cuts the power while the only copy gets or loses its fast part: once while the
+// files are being copied, and once just after the switch.
+func TestMoveLosesPower(t *testing.T) {
+	cluster := startLocalWithFast(t, 1, "ext4", 4<<30)
+	cluster.createVolume()
+	nfs := cluster.mount()
+	writer := startScribbler(t, nfs, "a")
+	verifySmallFiles := startSmallFiles(t, nfs)
+
+	awaitPath := func(exists bool, pattern ...string) {
+		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
+		defer cancel()
+		for wait.Pause(ctx, time.Millisecond) {
+			if found, _ := filepath.Glob(filepath.Join(pattern...)); (found != nil) == exists {
+				return
+			}
+		}
+		t.Fatalf("timed out waiting for %s; want it to exist: %t", filepath.Join(pattern...), exists)
+	}
+
+	large, fast := cluster.disks[0], cluster.fast[0]
+	for _, losing := range [][]*Disk{{large}, {fast}, {large, fast}} {
+		for _, target := range []*Disk{large, fast} {
+			awaitSwitch := func() { awaitPath(target == fast, large.Dir, datadir.Volumes, "*", fastpart.Pointer) }
+			cluster.configure(target == fast)
+			cluster.cutPower(nil)
+
+			awaitPath(true /* exists */, target.Dir, datadir.Restored, "*", fastpart.MetadataDir, "*")
+			cluster.cutPower(losing)
+			awaitSwitch()
+			cluster.cutPower(losing)
+
+			// The cut may have undone the switch.
+			awaitSwitch()
+			cluster.await("the volume", func(v *api.VolumeStatus) bool { return v.Serving })
+		}
+	}
+
+	t.Logf("%d MiB were written", writer.verify(t)>>20)
+	verifySmallFiles()
+	cluster.holdfast("volume", "check")
 }
 
 // cutPower restarts all nodes. The given disks lose what was not flushed, and the others keep it,
