@@ -32,6 +32,9 @@ type LastCopy struct {
 	MissingBytes uint64 `json:"missing_bytes,omitempty"`
 	// Problem explains why the volume cannot be recovered from this replica. It is empty if it can.
 	Problem string `json:"problem,omitempty"`
+	// Unopened means that the Problem only keeps the node from opening the replica, as a full disk
+	// does. The replica may be intact and the newest.
+	Unopened bool `json:"unopened,omitzero"`
 }
 
 // Newer reports whether c is a better replica to recover from than other. A replica without a

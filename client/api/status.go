@@ -183,6 +183,15 @@ func (n *NodeStatus) Gone() bool {
 // ConnectionLinger is how long the connections to a silent machine may stay open.
 const ConnectionLinger = 7 * time.Second
 
+// FitsSecondCopy reports false if the disk or its fast part is known to have no room for another
+// copy of a volume, with spare bytes left free on the disk.
+func (d *DiskStatus) FitsSecondCopy(volume *VolumeStatus, spare uint64) bool {
+	if d == nil || d.TotalBytes == 0 {
+		return true
+	}
+	return d.FreeBytes >= volume.UsedBytes+spare && d.FastPartFits(volume)
+}
+
 // FastPartFits reports false if the disk's fast part is known to have no room for another copy of a
 // volume's metadata.
 func (d *DiskStatus) FastPartFits(volume *VolumeStatus) bool {

@@ -116,6 +116,16 @@ func (ds *disks) fastOf(dir string) (*dataDisk, error) {
 	return fast, nil
 }
 
+// lacksFastPart reports whether the replica in dir has a fast part that has failed or is not there.
+func (ds *disks) lacksFastPart(dir string) bool {
+	// A failed disk is not touched, because it may hang.
+	if fast, _ := ds.fastOf(dir); fast != nil && fast.failed() != nil {
+		return true
+	}
+	_, err := fastpart.Locate(dir)
+	return errors.Is(err, fastpart.ErrMissing)
+}
+
 // fastHolding returns the device that holds the fast part of an open member, or nil.
 func (ds *disks) fastHolding(member group) *dataDisk {
 	if server, ok := member.(*volumeserver.Server); ok {
@@ -185,6 +195,10 @@ func whyNotFast(state *cluster.State, vol *cluster.Volume, disk *dataDisk) strin
 	return ""
 }
 
+// errMountFormerFast is wrapped by the error of a replica whose fast part is neither configured nor
+// mounted any longer.
+var errMountFormerFast = errors.New("mount that disk until they have moved")
+
 // prepareFast returns the device with the fast part of the replica that is about to be opened in
 // dir, or nil if it has none. A new replica gets a fast part if it can, and otherwise moves later.
 func (rs *replicas) prepareFast(vol *cluster.Volume, disk *dataDisk, dir string) (*dataDisk, error) {
@@ -211,9 +225,8 @@ func (rs *replicas) prepareFast(vol *cluster.Volume, disk *dataDisk, dir string)
 
 	// No mark tells whether a retired disk is mounted, so this must not count as damage, which
 	// would have the replica rebuilt.
-	if _, err := fastpart.Locate(dir); fast.retired && errors.Is(err, fastpart.ErrMissing) {
-		return nil, fmt.Errorf("its log and metadata are still in %s: mount that disk until they have moved",
-			fast.dir.Path)
+	if fast.retired && rs.disks.lacksFastPart(dir) {
+		return nil, fmt.Errorf("its log and metadata are still in %s: %w", fast.dir.Path, errMountFormerFast)
 	}
 	return fast, nil
 }

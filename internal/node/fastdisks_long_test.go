@@ -12,6 +12,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"holdfast/client/api"
+	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/raft/durable"
 	"holdfast/internal/storage/datadir"
 	"holdfast/internal/storage/fastpart"
@@ -61,12 +63,18 @@ func TestFastPartLost(t *testing.T) {
 			c.awaitAutomaticRebuild(n)
 			c.awaitAlertText("copies-kept", filepath.Join(n.Fast, datadir.FastParts))
 		},
-		"given up": func(_ *testing.T, c *testCluster, n *nodetest.Node) {
+		"given up": func(t *testing.T, c *testCluster, n *nodetest.Node) {
 			n.Fast = ""
 			n.Configure()
 			c.Start(n)
 			c.awaitAlertText("replica-damaged", "mount that disk")
+			copies, err := peerapi.OpCopies.Call(c.Context(), n.API().Conn, api.None{})
+			if err != nil || len(copies) != 1 || !copies[0].Unopened {
+				t.Errorf("a recovery would learn of the copies %+v (%v), want one that is unopened", copies, err)
+			}
+
 			c.remake(n)
+			c.event("It cannot be read without its fast part")
 		},
 		"the large part instead": func(_ *testing.T, c *testCluster, n *nodetest.Node) {
 			mount(c, n, ".away")
@@ -235,5 +243,22 @@ func TestFastPartAwaitsFencing(t *testing.T) {
 
 		c.Start(a)
 		awaitFastPart(t, b)
+	})
+}
+
+// TestFastPartAwaitsMajority keeps a copy from restarting for a move while the volume needs it.
+func TestFastPartAwaitsMajority(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		c := newCluster(t, nodetest.Options{}).startAll()
+		moving, absent := c.Nodes[0], c.Nodes[2]
+		c.AwaitInSync(3)
+		c.restartWithFast(moving, moving.Dir+"-ssd")
+
+		c.MustStop(absent)
+		time.Sleep(30 * time.Second)
+		awaitFiles(t, 0, moving.Dir, datadir.Volumes, "*", fastpart.Pointer)
+
+		c.Start(absent)
+		awaitFastPart(t, moving)
 	})
 }

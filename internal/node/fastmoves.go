@@ -217,7 +217,7 @@ func (rs *replicas) prepareMove(ctx context.Context, move *fastMove) error {
 
 		if rs.mayRestart(move.server) {
 			limited, cancel := pace.WithTimeout(ctx, handOverTimeout)
-			move.server.HandOver(limited)
+			move.server.HandOver(limited, "the copy on node "+rs.id.Name+" restarts to change its fast part")
 			cancel()
 			break
 		}
@@ -226,8 +226,8 @@ func (rs *replicas) prepareMove(ctx context.Context, move *fastMove) error {
 }
 
 // mayRestart reports whether closing and reopening a replica would cost no more than a pause. It
-// would cost more while the replica receives a full copy, takes over another server's clients, or
-// is in a pair without its partner.
+// would cost more while the replica receives a full copy, takes over another server's clients, is
+// in a pair without its partner, or is needed for a majority until another node is back.
 func (rs *replicas) mayRestart(server *volumeserver.Server) bool {
 	if server == nil {
 		return true
@@ -238,9 +238,25 @@ func (rs *replicas) mayRestart(server *volumeserver.Server) bool {
 	alone := status.State == core.PairAlone || status.State == core.PairWaits
 
 	// Closing forgets the voucher, without which this replica cannot continue alone.
-	timing := server.Raft().Status().Timing
-	awaitsFencing := status.State == core.PairReady && status.SilentFor > timing.ElectionTimeout()
-	return server.Volume().Valid() && !switching && !alone && !awaitsFencing
+	raft := server.Raft().Status()
+	awaitsFencing := status.State == core.PairReady && status.SilentFor > raft.Timing.ElectionTimeout()
+	return server.Volume().Valid() && !switching && !alone && !awaitsFencing && !rs.awaitsVoters(&raft)
+}
+
+// awaitsVoters reports whether some voters are absent, and the rest are no majority without this
+// node.
+func (rs *replicas) awaitsVoters(raft *core.Status) bool {
+	var present, absent int
+	for _, voter := range raft.Voters {
+		switch {
+		case voter == raft.ID:
+		case rs.connected(voter.Node()):
+			present++
+		default:
+			absent++
+		}
+	}
+	return absent > 0 && 2*present <= len(raft.Voters)
 }
 
 // errNoRoomToMove is wrapped by the error of a move that lacks the space to begin or to end.

@@ -29,12 +29,17 @@ func (rs *replicas) setAside(disk *dataDisk, dir, volume, why string) error {
 
 	rs.log.Warn("kept a copy that is no longer in use; delete it when it is no longer needed",
 		"volume", volume, "directory", keptDir, "why", why)
+
+	howToRead := fmt.Sprintf("Run `holdfast backup run %s --repository DIR --kept %s` on that node to back it up",
+		volume, filepath.Base(keptDir))
+	if rs.disks.lacksFastPart(keptDir) {
+		howToRead = "It cannot be read without its fast part, which is missing"
+	}
 	rs.recordEvent(event.Event{
 		Kind: event.Member, Volume: volume, Node: rs.id.Name,
-		Text: fmt.Sprintf("the former copy on node %s is kept in %s because %s. "+
-			"Run `holdfast backup run %s --repository DIR --kept %s` on that node to back it up; "+
-			"delete the directory once `holdfast volume check %[4]s` has passed and no file is missing",
-			rs.id.Name, keptDir, why, volume, filepath.Base(keptDir)),
+		Text: fmt.Sprintf("the former copy on node %s is kept in %s because %s. %s; "+
+			"delete the directory once `holdfast volume check %s` has passed and no file is missing",
+			rs.id.Name, keptDir, why, howToRead, volume),
 	})
 	return nil
 }
@@ -80,24 +85,20 @@ func (n *Node) checkSpaceToKeep(ctx context.Context, rebuild *cluster.RebuildCop
 		return nil
 	}
 	disk := nodeStatus.Disk(vol.Disk)
-	if disk == nil || disk.Failed {
+	if vol.UsedBytes == 0 || disk.FitsSecondCopy(vol, capacity.KeptFree) {
 		return nil
 	}
 
-	secondCopyFits := vol.UsedBytes == 0 || disk.FreeBytes >= vol.UsedBytes+capacity.KeptFree
-	if !secondCopyFits {
-		return api.Errorf(http.StatusConflict,
-			"node %s has %s free, which is not enough for a second copy of volume %s (%s) next to the copy being "+
-				"replaced: free space there, or delete the old copy immediately with --discard",
-			node.Name, humanize.IBytes(disk.FreeBytes), rebuild.Volume, humanize.IBytes(vol.UsedBytes))
-	}
 	if !disk.FastPartFits(vol) {
 		return api.Errorf(http.StatusConflict,
 			"the fast part of node %s has %s free, which is not enough for a second copy of the metadata of "+
 				"volume %s: free space there, or delete the old copy immediately with --discard",
 			node.Name, humanize.IBytes(disk.Fast.FreeBytes), rebuild.Volume)
 	}
-	return nil
+	return api.Errorf(http.StatusConflict,
+		"node %s has %s free, which is not enough for a second copy of volume %s (%s) next to the copy being "+
+			"replaced: free space there, or delete the old copy immediately with --discard",
+		node.Name, humanize.IBytes(disk.FreeBytes), rebuild.Volume, humanize.IBytes(vol.UsedBytes))
 }
 
 // localStatusOf returns the status as the given node sees it.

@@ -440,6 +440,7 @@ func (n *Node) assemble() {
 		work:         &n.work,
 		serverConfig: n.volumeConfig,
 		recordEvent:  n.recordEvent,
+		connected:    func(node uint64) bool { return n.transport.Connected(node) },
 		fail:         n.fail,
 		groups:       map[uint32]group{},
 		openErrors:   map[uint32]error{},
@@ -746,7 +747,7 @@ func (n *Node) handOver() {
 
 	var transfers sync.WaitGroup
 	for _, member := range n.replicas.all() {
-		transfers.Go(func() { member.HandOver(ctx) })
+		transfers.Go(func() { member.HandOver(ctx, "node "+n.id.Name+" is stopping") })
 	}
 	transfers.Go(func() { n.cluster.HandOver(ctx) })
 	transfers.Wait()

@@ -21,6 +21,7 @@ import (
 	"holdfast/internal/network/identity"
 	"holdfast/internal/node/clustergroup"
 	"holdfast/internal/raft/durable"
+	"holdfast/internal/server/capacity"
 	"holdfast/internal/server/volumeserver"
 	"holdfast/internal/storage/fastpart"
 	"holdfast/internal/storage/ledger"
@@ -34,8 +35,8 @@ type group interface {
 	Start()
 	// Configure applies a change to the volume's configuration.
 	Configure(vol *cluster.Volume)
-	// HandOver transfers leadership away if this node is the leader.
-	HandOver(ctx context.Context)
+	// HandOver transfers leadership away if this node is the leader. why is the reported cause.
+	HandOver(ctx context.Context, why string)
 	// Close stops the member and leaves its files in place.
 	Close() error
 	// Raft returns this node's member of the volume's group.
@@ -58,6 +59,7 @@ type replicas struct {
 
 	serverConfig func(*cluster.Volume, *dataDisk) *volumeserver.Config
 	recordEvent  func(event.Event)
+	connected    func(node uint64) bool
 	fail         func(error) // stops the node
 
 	stateSavedAt time.Time     // owned by replicas.reconcile
@@ -503,6 +505,21 @@ func (rs *replicas) lastCopies() []api.LastCopy {
 	copies := []api.LastCopy{}
 	for _, server := range rs.servers() {
 		copies = append(copies, server.Completeness())
+	}
+
+	for _, vol := range rs.cluster.State().Volumes {
+		member, err := rs.lookup(vol.ID)
+		mayBeIntact := errors.Is(err, errMountFormerFast) || capacity.IsFull(err) || vfs.Exhausted(err)
+		if member == nil && mayBeIntact && !durable.IsWitness(rs.id.Node) {
+			copies = append(copies, api.LastCopy{
+				Volume:   vol.Spec.Name,
+				Group:    vol.ID,
+				Node:     rs.id.Name,
+				ID:       rs.id.Node,
+				Problem:  err.Error(),
+				Unopened: true,
+			})
+		}
 	}
 	return copies
 }

@@ -597,12 +597,7 @@ func (s *view) lacksRoomToRebuild(volume *api.VolumeStatus, name string) bool {
 	if copies != 2 || node == nil {
 		return false
 	}
-
-	disk := node.Disk(volume.Disk)
-	if disk == nil || disk.TotalBytes == 0 {
-		return false
-	}
-	return disk.FreeBytes < volume.UsedBytes+volume.Space.ReserveBytes || !disk.FastPartFits(volume)
+	return !node.Disk(volume.Disk).FitsSecondCopy(volume, volume.Space.ReserveBytes)
 }
 
 // adviseDuringMove completes the alert for the damaged follower on node while the volume's copies

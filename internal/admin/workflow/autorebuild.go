@@ -63,10 +63,8 @@ func automaticRebuild(
 
 	// The damaged files are kept beside the new copy if both fit.
 	// Count the reserve too, or keeping the old files would make the clients' writes fail.
-	needed := live.UsedBytes + max(uint64(volume.Spec.Reserve), live.Space.ReserveBytes) + keptFree
-	disk := bad.Disk(volume.Spec.Disk)
-	spaceKnown := disk != nil && disk.TotalBytes > 0
-	if spaceKnown && (disk.FreeBytes < needed || !disk.FastPartFits(live)) {
+	spare := max(uint64(volume.Spec.Reserve), live.Space.ReserveBytes) + keptFree
+	if !bad.Disk(volume.Spec.Disk).FitsSecondCopy(live, spare) {
 		if len(volume.DataMembers()) < 3 {
 			// The only other copy may have damage that no scrub has found yet.
 			return nil

@@ -213,9 +213,16 @@ func (p *plan) checkStopped(node *api.NodeStatus) {
 	}
 }
 
-// checkDisks objects to continuing without a replica whose disk or fast part may only be unmounted
-// or missing from the configuration.
+// checkDisks objects to continuing without a replica whose disk or fast part may only be unmounted,
+// full, or missing from the configuration.
 func (p *plan) checkDisks(volume *cluster.Volume) {
+	for _, replica := range p.copies {
+		if replica.Group == volume.ID && replica.Unopened {
+			p.addObjection("node %s may have the latest data of volume %s, but cannot open its copy: %s",
+				replica.Node, volume.Spec.Name, replica.Problem)
+		}
+	}
+
 	for i := range p.status.Nodes {
 		node := &p.status.Nodes[i]
 		if !slices.Contains(volume.Members, node.ID) || p.hasUsableCopy(node, volume) {

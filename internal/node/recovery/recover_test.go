@@ -264,6 +264,12 @@ func TestRecover(t *testing.T) {
 			refusal: "the fast part /srv/ssd of node a",
 			lost:    true,
 		},
+		{
+			name:    "a copy that cannot be opened",
+			setup:   setup{led, copyAt(2, api.LastCopy{Problem: "the disk is full", Unopened: true})},
+			request: execute,
+			refusal: "cannot open its copy: the disk is full",
+		},
 		{name: "the copy needs no fast part", setup: setup{lacksFastPart(1)}, request: execute, change: alone},
 		{name: "an election with a long tick", request: force, setup: setup{func(w *world) {
 			w.state.Timing.Tick = config.Duration(time.Second)

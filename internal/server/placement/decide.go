@@ -42,7 +42,7 @@ const (
 	Connectivity
 	// Requested means that an administrator has asked for a transfer.
 	Requested
-	// Shutdown means that the leader's process is about to exit.
+	// Shutdown means that the leader is about to be closed.
 	Shutdown
 
 	causes
@@ -148,9 +148,9 @@ func DecideRequest(facts *Facts, node uint64) (decision Decision, waitable bool)
 	return Decision{Cause: Requested, Why: narrowed.objections(tolerated)}, waitable
 }
 
-// BeforeShutdown chooses the successor of a leader whose process is about to exit.
-func BeforeShutdown(facts *Facts) Decision {
-	return facts.chooseSuccessor(Shutdown, "node "+facts.State.NodeName(facts.Leader.Node)+" is stopping")
+// BeforeShutdown chooses the successor of a leader that is about to be closed for the reason why.
+func BeforeShutdown(facts *Facts, why string) Decision {
+	return facts.chooseSuccessor(Shutdown, why)
 }
 
 // A stall that looks like overload may still be a fault of the leader. After these times, for the

@@ -183,7 +183,10 @@ func TestSuccessor(t *testing.T) {
 			Frozen,
 			minor | past | away | Lagging | Isolated | Incomplete | Damaged,
 		},
-		{"shutdown", func(w *world) Decision { return BeforeShutdown(w.facts()) }, Shutdown, minor | past | Lagging},
+		{
+			"shutdown", func(w *world) Decision { return BeforeShutdown(w.facts(), "it is stopping") },
+			Shutdown, minor | past | Lagging,
+		},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			w := newWorld()

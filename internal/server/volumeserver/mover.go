@@ -132,13 +132,13 @@ func awaitApplied(ctx context.Context, status func() core.Status, node uint64) {
 }
 
 // handOver implements Server.HandOver.
-func (mv *mover) handOver(ctx context.Context) {
+func (mv *mover) handOver(ctx context.Context, why string) {
 	facts := mv.facts()
 	if facts == nil || !mv.replica.Serving() {
 		return
 	}
 
-	decision := placement.BeforeShutdown(facts)
+	decision := placement.BeforeShutdown(facts, why)
 	if decision.To == 0 {
 		mv.log.Warn("clients must wait until this node is back or another node can lead", "why", decision.Why)
 		return

@@ -63,8 +63,9 @@ func (s *Server) readAsLeader(ctx context.Context, f func(ctx context.Context, v
 	})
 }
 
-// HandOver transfers leadership before the node stops, if this node leads and another node can.
-func (s *Server) HandOver(ctx context.Context) { s.mover.handOver(ctx) }
+// HandOver transfers leadership before the server is closed, if it leads and another node can. why
+// is the cause that the failover report gives.
+func (s *Server) HandOver(ctx context.Context, why string) { s.mover.handOver(ctx, why) }
 
 // PrepareMove waits for a checkpoint, so that Close will have little to write, and returns the
 // sealed files of the log for fastpart.Move. The wait is limited, because the disk may be full.

@@ -108,7 +108,7 @@ func (w *Witness) LowPriority() bool { return isDraining(w.host, w.node) }
 func (w *Witness) Configure(*cluster.Volume) {}
 
 // HandOver does nothing, because a witness does not lead.
-func (w *Witness) HandOver(context.Context) {}
+func (w *Witness) HandOver(context.Context, string) {}
 
 // Start starts the witness.
 func (w *Witness) Start() {
