@@ -112,6 +112,11 @@ func checkFilesystem(ctx context.Context, machine *host, cfg *Config) []finding 
 		return failure
 	}
 
+	// The other findings would be about the wrong file system.
+	if unmounted := evaluateFstab(machine.read("/etc/fstab"), machine.mounts(), dir); unmounted != nil {
+		return unmounted
+	}
+
 	all := evaluateKind(cfg.directoryLabel(), uint32(stats.Type))
 	if stats.Flags&unix.ST_RDONLY != 0 {
 		return append(all, finding{
@@ -121,7 +126,6 @@ func checkFilesystem(ctx context.Context, machine *host, cfg *Config) []finding 
 		})
 	}
 
-	all = append(all, evaluateFstab(machine.read("/etc/fstab"), machine.mounts(), dir)...)
 	if m, ok := findMount(machine.mounts(), dir); ok {
 		all = append(all, evaluateMount(m)...)
 		switch vfs.Kind(stats.Type) {
@@ -235,7 +239,7 @@ func findMount(all []mount, dir string) (found mount, ok bool) {
 	return found, ok
 }
 
-// evaluateFstab warns if the fstab(5) puts dir on a file system that is not among those mounted.
+// evaluateFstab objects if the fstab(5) puts dir on a file system that is not among those mounted.
 func evaluateFstab(fstab string, mounted []mount, dir string) []finding {
 	var listed []mount
 	for line := range strings.Lines(fstab) {
@@ -256,10 +260,17 @@ func evaluateFstab(fstab string, mounted []mount, dir string) []finding {
 	if !known || actual.device != parent.device || actual.root != pathInParent {
 		return nil
 	}
+
+	// A Btrfs subvolume or a bind mount may be meant to appear where the parent has it anyway.
+	subvolume := filepath.Join(parent.root, strings.TrimPrefix(want.point, parent.point))
+	if slices.Contains(actual.options, "subvol="+subvolume) || want.source == want.point {
+		return nil
+	}
 	return []finding{{
-		status: api.FindingWarning,
+		status: api.FindingProblem,
 		found:  fmt.Sprintf("/etc/fstab lists %s at %s, but it is not mounted there.", want.source, want.point),
-		advice: "Stop the node, and move any files beneath the mount point onto that disk before you mount it there.",
+		advice: "Stop the node and mount the disk. Only if the disk has none of this node's files yet, " +
+			"first move those beneath the mount point onto it.",
 	}}
 }
 

@@ -9,19 +9,20 @@ func TestEvaluateFstab(t *testing.T) {
 	)
 	for _, tt := range []struct {
 		name, dir, mountinfo string
-		warns                bool
+		objects              bool
 	}{
 		{"mounted", "/srv/ssd", root + "2 1 8:16 / /srv/ssd rw - ext4 /dev/sdb rw", false},
 		{"not mounted", "/srv/ssd", root, true},
 		{"a subdirectory", "/srv/ssd/holdfast", root, true},
 		{"only made writable", "/srv/ssd", root + "2 1 8:1 /srv/ssd /srv/ssd rw - ext4 /dev/sda1 rw", true},
 		{"bound from elsewhere", "/srv/ssd", root + "2 1 8:1 /opt /srv/ssd rw - ext4 /dev/sda1 rw", false},
+		{"a subvolume", "/srv/ssd", root + "2 1 8:1 /srv/ssd /srv/ssd rw - btrfs /dev/sda1 subvol=/srv/ssd", false},
 		{"commented out", "/srv/old", root, false},
 		{"unknown mounts", "/srv/ssd", "", false},
 	} {
 		machine := fakeHost(t, map[string]string{"/proc/self/mountinfo": tt.mountinfo})
-		if got := evaluateFstab(fstab, machine.mounts(), tt.dir); (got != nil) != tt.warns {
-			t.Errorf("%s: got %+v, want a warning: %t", tt.name, got, tt.warns)
+		if got := evaluateFstab(fstab, machine.mounts(), tt.dir); (got != nil) != tt.objects {
+			t.Errorf("%s: got %+v, want a finding: %t", tt.name, got, tt.objects)
 		}
 	}
 }
