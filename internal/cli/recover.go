@@ -90,7 +90,7 @@ confirmed; 3 if no copy of a volume remains; 1 otherwise.`,
 			hasMajority := plan.Survivor == ""
 			hasUsableCopy := len(plan.Volumes) > 0
 			if hasMajority && !hasUsableCopy {
-				return o.noCopyLeft(cmd, plan.Lost)
+				return o.noCopyLeft(cmd, &plan)
 			}
 
 			fmt.Fprint(o.errOut, recoveryText(&plan))
@@ -163,14 +163,14 @@ func (o *options) askRecover(cmd *cobra.Command, r api.RecoverRequest) (api.Reco
 }
 
 // noCopyLeft returns an error that says where the replicas of the unrecoverable volumes are.
-func (o *options) noCopyLeft(cmd *cobra.Command, lost []string) error {
+func (o *options) noCopyLeft(cmd *cobra.Command, plan *api.Recovery) error {
 	status, err := ask(cmd, o, o.status)
 	if err != nil {
 		return err
 	}
 
 	var where, nodesToStart []string
-	for _, name := range lost {
+	for _, name := range plan.Lost {
 		volume := status.Volume(name)
 		if volume == nil {
 			continue
@@ -189,6 +189,12 @@ func (o *options) noCopyLeft(cmd *cobra.Command, lost []string) error {
 				where = append(where, remedy)
 			}
 		}
+	}
+
+	if len(plan.Objections) > 0 {
+		// A copy is probably intact, and would be newer than any backup.
+		where = append(where, plan.Objections...)
+		return withCode(ExitAttention, fmt.Errorf("nothing was changed: %s", strings.Join(where, "; ")))
 	}
 
 	slices.Sort(nodesToStart)

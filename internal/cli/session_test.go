@@ -176,6 +176,8 @@ func TestRecover(t *testing.T) {
 	fake.recovery = api.Recovery{Cluster: "office", Lost: []string{"single"}}
 	session.run(ExitOK, "volume", "create", "single", "--address", "10.0.0.51/24", "--copies", "1", "--nodes", "c")
 	session.run(ExitAttention, "recover", "single")
+	fake.recovery.Objections = []string{"node c cannot open its copy: the disk is full"}
+	session.run(ExitAttention, "recover", "single")
 
 	fake.tweakWith(func(s *api.Status) { s.Quorum.Leaderless = time.Minute })
 	session.run(ExitFailed, "node", "replace", "b", "--force")

@@ -255,7 +255,10 @@ func TestFastPartAwaitsMajority(t *testing.T) {
 		c.restartWithFast(moving, moving.Dir+"-ssd")
 
 		c.MustStop(absent)
-		time.Sleep(30 * time.Second)
+		c.awaitStatus(moving, func(s *api.Status) bool {
+			moves := s.NodeNamed(moving.Name).Disks[0].Moves
+			return len(moves) == 1 && moves[0].Problem == "waiting until the volume's other nodes are back"
+		})
 		awaitFiles(t, 0, moving.Dir, datadir.Volumes, "*", fastpart.Pointer)
 
 		c.Start(absent)

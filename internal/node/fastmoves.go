@@ -53,7 +53,8 @@ type fastMove struct {
 	cancel context.CancelFunc
 
 	doneBytes, totalBytes atomic.Int64
-	problem               atomic.Pointer[error] // why the move is not making progress
+	problem               atomic.Pointer[error]  // why the move is not making progress
+	awaited               atomic.Pointer[string] // the last result of whyNotRestart, which raises no alert
 
 	// ended is closed when the background work has ended, which owns the following fields until
 	// then.
@@ -198,7 +199,9 @@ func (rs *replicas) startMove(move *fastMove, delay time.Duration) {
 // prepareMove does all that is possible while the replica is open, and gives up its leadership.
 func (rs *replicas) prepareMove(ctx context.Context, move *fastMove) error {
 	for ctx.Err() == nil {
-		if !rs.mayRestart(move.server) {
+		awaited := rs.whyNotRestart(move.server)
+		move.awaited.Store(&awaited)
+		if awaited != "" {
 			wait.Pause(ctx, moveDelay)
 			continue
 		}
@@ -215,7 +218,7 @@ func (rs *replicas) prepareMove(ctx context.Context, move *fastMove) error {
 			return err
 		}
 
-		if rs.mayRestart(move.server) {
+		if rs.whyNotRestart(move.server) == "" {
 			limited, cancel := pace.WithTimeout(ctx, handOverTimeout)
 			move.server.HandOver(limited, "the copy on node "+rs.id.Name+" restarts to change its fast part")
 			cancel()
@@ -225,22 +228,29 @@ func (rs *replicas) prepareMove(ctx context.Context, move *fastMove) error {
 	return ctx.Err()
 }
 
-// mayRestart reports whether closing and reopening a replica would cost no more than a pause. It
-// would cost more while the replica receives a full copy, takes over another server's clients, is
-// in a pair without its partner, or is needed for a majority until another node is back.
-func (rs *replicas) mayRestart(server *volumeserver.Server) bool {
+// whyNotRestart says what a replica must wait for before closing and reopening it costs no more
+// than a pause. It returns "" if that is so now.
+func (rs *replicas) whyNotRestart(server *volumeserver.Server) string {
 	if server == nil {
-		return true
+		return ""
 	}
 
-	switching := server.Volume().Predecessor().In(predecessor.Copying, predecessor.Grace)
 	status := server.Raft().PairStatus()
 	alone := status.State == core.PairAlone || status.State == core.PairWaits
 
 	// Closing forgets the voucher, without which this replica cannot continue alone.
 	raft := server.Raft().Status()
 	awaitsFencing := status.State == core.PairReady && status.SilentFor > raft.Timing.ElectionTimeout()
-	return server.Volume().Valid() && !switching && !alone && !awaitsFencing && !rs.awaitsVoters(&raft)
+
+	switch {
+	case !server.Volume().Valid():
+		return "the copy has been received"
+	case server.Volume().Predecessor().In(predecessor.Copying, predecessor.Grace):
+		return "the volume has taken over from the other server"
+	case alone || awaitsFencing || rs.awaitsVoters(&raft):
+		return "the volume's other nodes are back"
+	}
+	return ""
 }
 
 // awaitsVoters reports whether some voters are absent, and the rest are no majority without this
@@ -248,9 +258,14 @@ func (rs *replicas) mayRestart(server *volumeserver.Server) bool {
 func (rs *replicas) awaitsVoters(raft *core.Status) bool {
 	var present, absent int
 	for _, voter := range raft.Voters {
+		// Only a leader hears from all replicas. The others know whether their nodes are running.
+		silent := raft.Role == core.RoleLeader && slices.ContainsFunc(raft.Peers, func(peer core.PeerStatus) bool {
+			return peer.ID == voter && !peer.Active
+		})
+
 		switch {
 		case voter == raft.ID:
-		case rs.connected(voter.Node()):
+		case rs.connected(voter.Node()) && !silent:
 			present++
 		default:
 			absent++
@@ -446,6 +461,9 @@ func (rs *replicas) describeMoves(disks []api.DiskStatus) {
 		}
 		if problem := move.problem.Load(); problem != nil {
 			status.Problem = (*problem).Error()
+		}
+		if awaited := move.awaited.Load(); awaited != nil && *awaited != "" {
+			status.Problem = "waiting until " + *awaited
 		}
 
 		disk := &disks[slices.Index(rs.disks.all, move.disk)]

@@ -510,7 +510,8 @@ func (rs *replicas) lastCopies() []api.LastCopy {
 	for _, vol := range rs.cluster.State().Volumes {
 		member, err := rs.lookup(vol.ID)
 		mayBeIntact := errors.Is(err, errMountFormerFast) || capacity.IsFull(err) || vfs.Exhausted(err)
-		if member == nil && mayBeIntact && !durable.IsWitness(rs.id.Node) {
+		_, exists := rs.ledger.Get(uint64(vol.ID))
+		if exists && member == nil && mayBeIntact && !durable.IsWitness(rs.id.Node) {
 			copies = append(copies, api.LastCopy{
 				Volume:   vol.Spec.Name,
 				Group:    vol.ID,

@@ -85,6 +85,7 @@ func (p *plan) continueVolumes(only string) {
 		best, _ := p.bestCopy(volume)
 		if best == nil || best.Problem != "" {
 			p.Lost = append(p.Lost, name)
+			p.checkUnopened(volume)
 			continue
 		}
 		p.choose(best)
@@ -124,6 +125,7 @@ func (p *plan) continueAfterRollback(name string, leaderless bool) error {
 	best, _ := p.bestCopy(volume)
 	if best == nil || best.Problem != "" {
 		p.Lost = append(p.Lost, name)
+		p.checkUnopened(volume)
 		return nil
 	}
 
@@ -216,12 +218,7 @@ func (p *plan) checkStopped(node *api.NodeStatus) {
 // checkDisks objects to continuing without a replica whose disk or fast part may only be unmounted,
 // full, or missing from the configuration.
 func (p *plan) checkDisks(volume *cluster.Volume) {
-	for _, replica := range p.copies {
-		if replica.Group == volume.ID && replica.Unopened {
-			p.addObjection("node %s may have the latest data of volume %s, but cannot open its copy: %s",
-				replica.Node, volume.Spec.Name, replica.Problem)
-		}
-	}
+	p.checkUnopened(volume)
 
 	for i := range p.status.Nodes {
 		node := &p.status.Nodes[i]
@@ -230,6 +227,16 @@ func (p *plan) checkDisks(volume *cluster.Volume) {
 		}
 		if remedy := node.DiskRemedy(volume.Spec.Name, volume.Spec.Disk); remedy != "" {
 			p.addObjection("%s", remedy)
+		}
+	}
+}
+
+// checkUnopened objects to giving up a replica that its node only fails to open.
+func (p *plan) checkUnopened(volume *cluster.Volume) {
+	for _, replica := range p.copies {
+		if replica.Group == volume.ID && replica.Unopened {
+			p.addObjection("node %s may have the latest data of volume %s, but cannot open its copy: %s",
+				replica.Node, volume.Spec.Name, replica.Problem)
 		}
 	}
 }

@@ -270,6 +270,17 @@ func TestRecover(t *testing.T) {
 			request: execute,
 			refusal: "cannot open its copy: the disk is full",
 		},
+		{
+			name: "the last copy cannot be opened",
+			setup: setup{
+				led,
+				func(w *world) { clear(w.copies) },
+				copyAt(1, api.LastCopy{Problem: "the disk is full", Unopened: true}),
+			},
+			request: execute,
+			refusal: "cannot open its copy: the disk is full",
+			lost:    true,
+		},
 		{name: "the copy needs no fast part", setup: setup{lacksFastPart(1)}, request: execute, change: alone},
 		{name: "an election with a long tick", request: force, setup: setup{func(w *world) {
 			w.state.Timing.Tick = config.Duration(time.Second)

@@ -14,6 +14,8 @@ import (
 	"time"
 
 	"holdfast/internal/base/clusterversion"
+	"holdfast/internal/base/memory"
+	"holdfast/internal/base/resources"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/storage/store"
 	"holdfast/internal/storage/vfs/simdisk"
@@ -279,17 +281,27 @@ func TestScrubKeepsItsInterval(t *testing.T) {
 	}
 }
 
-// TestRebuildRequestSize expects large requests only if all replicas accept them.
+// TestRebuildRequestSize expects large requests only if all replicas accept them, and have the
+// memory to read them at once.
 func TestRebuildRequestSize(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		leader := sealed(t, 20<<20)
-		for _, allowed := range []bool{false, true} {
+		for _, tt := range []struct {
+			allowed     bool
+			memoryBytes uint64
+			large       bool
+		}{
+			{allowed: false, memoryBytes: memory.Ample},
+			{allowed: true, memoryBytes: 256 << 20},
+			{allowed: true, memoryBytes: memory.Ample, large: true},
+		} {
 			follower := leader.follower(t)
-			follower.MayAskInBulk = func() bool { return allowed }
-			must(t, follower.Healer.rebuild(t.Context()))
+			follower.MayAskInBulk = func() bool { return tt.allowed }
+			plan := memory.NewPlan(resources.Memory{Machine: tt.memoryBytes}, memory.Settings{})
+			must(t, follower.Healer.rebuild(memory.With(t.Context(), plan)))
 
-			if follower.Incomplete() || (leader.largest > 5<<20) != allowed {
-				t.Errorf("bulk %t: got %+v, and an answer of %d bytes", allowed, follower.Status(), leader.largest)
+			if follower.Incomplete() || (leader.largest > 5<<20) != tt.large {
+				t.Errorf("%+v: got %+v, and an answer of %d bytes", tt, follower.Status(), leader.largest)
 			}
 		}
 	})
