@@ -32,7 +32,7 @@ func TestPrometheus(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	c := newCluster(t, nodetest.Options{}).startAll()
+	c := newCluster(t, nodetest.Options{Fast: true}).startAll()
 	c.Workload()
 	addr := c.Network + ".200:9090"
 	const settings = "global: {scrape_interval: 2s, evaluation_interval: 1s}\n" +

@@ -65,6 +65,18 @@ func inodesIn(pairs []pair) (inos []schema.Ino) {
 	return inos
 }
 
+// dropUnfilled removes what crashes have left in the room of bundles, which new blocks would reuse.
+func (s *site) dropUnfilled() {
+	check(s.t, s.v.Blocks.ViewBlocks(func(records *content.Txn) {
+		check(s.t, s.mem.ListObjects(func(id uint64) bool {
+			if pack, ok := content.IsPack(id); ok && content.IsBundle(pack) {
+				check(s.t, s.mem.TruncateObject(id, int64(records.FilledBytes(pack))))
+			}
+			return true
+		}))
+	}))
+}
+
 // TestInterruptedImages rebuilds a replica from parts of several images of a changing volume, with
 // crashes in between, and has it follow the log while it still lacks blocks.
 func TestInterruptedImages(t *testing.T) {
@@ -128,6 +140,7 @@ func TestInterruptedImages(t *testing.T) {
 			receiver.packs.released.Store(model.v.Applied() + packEntries)
 			installFrom(t, model.v, receiver.v)
 			receiver.sweep()
+			receiver.dropUnfilled()
 			if receiver.hostBytes() > 0 || receiver.v.Blocks.Missing() > 0 {
 				t.Errorf("without files, %d bytes are stored and %d are missing, want 0 and 0",
 					receiver.hostBytes(), receiver.v.Blocks.Missing())

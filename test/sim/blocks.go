@@ -199,20 +199,33 @@ func (f *fault) drawDamage(storage *simStore, objects []uint64) func(m *store.Me
 	case kind == 1:
 		return func(m *store.Mem) { _ = m.RemoveObject(id) }
 	case kind == 2 && last.old != nil: // the last write was lost
-		return func(m *store.Mem) { _ = m.WriteObject(last.object, last.off, last.old) }
+		return func(m *store.Mem) { overwrite(m, last.object, last.off, last.old) }
 	case kind == 3 && last.old != nil: // it went to another place
 		data := make([]byte, len(last.old))
 		_ = storage.Mem.ReadObject(last.object, last.off, data)
 		at := off - off%content.BlockBytes
 		data = data[:min(int64(len(data)), length-at)]
 		return func(m *store.Mem) {
-			_ = m.WriteObject(last.object, last.off, last.old)
+			overwrite(m, last.object, last.off, last.old)
 			if was, _ := m.SeekObject(id, at, true /* hole */); was >= at+int64(len(data)) { // a hole would leak
 				_ = m.WriteObject(id, at, data)
 			}
 		}
 	}
 	return func(m *store.Mem) { m.FlipObject(id, off, bit) }
+}
+
+// overwrite writes data, except into holes. Losing a write does not take back the space that has
+// been freed since.
+func overwrite(m *store.Mem, id uint64, off int64, data []byte) {
+	for len(data) > 0 {
+		length := min(int64(len(data)), content.BlockBytes-off%content.BlockBytes)
+		if at, err := m.SeekObject(id, off, false /* hole */); err == nil && at == off {
+			_ = m.WriteObject(id, off, data[:length])
+		}
+		off += length
+		data = data[length:]
+	}
 }
 
 // flipUnnoticed adds the polynomial of CRC-32C to the first block of objects. Their checksums stay
