@@ -195,6 +195,9 @@ func (f *fault) drawDamage(storage *simStore, objects []uint64) func(m *store.Me
 	case f.world.cfg.Mutation == SkipVerification:
 		return func(m *store.Mem) { flipUnnoticed(m, objects) }
 	case kind == 0:
+		if off%content.BlockBytes != 0 {
+			storage.cutBlocks = append(storage.cutBlocks, objectOffset{id: id, off: off - off%content.BlockBytes})
+		}
 		return func(m *store.Mem) { _ = m.TruncateObject(id, off) }
 	case kind == 1:
 		return func(m *store.Mem) { _ = m.RemoveObject(id) }
@@ -332,7 +335,7 @@ func (n *simNode) checkData() {
 
 		mayBeEmpty := false
 		if content.IsBundle(pack) {
-			size, mayBeEmpty = measureBundle(storage.Mem, id)
+			size, mayBeEmpty = storage.measureBundle(id)
 		}
 
 		// The unused parts of a pack can be freed only once the log has released it.
@@ -344,8 +347,10 @@ func (n *simNode) checkData() {
 }
 
 // measureBundle returns the space that the filled part of a bundle takes, and whether the bundle
-// has room for more. What a crash has left in that room will be overwritten.
-func measureBundle(from *store.Mem, id uint64) (size int64, hasRoom bool) {
+// has room for more. What a crash has left in that room will be overwritten. A block that a fault
+// has cut short does not count either, because a sweep must not punch beyond the end of a bundle.
+func (st *simStore) measureBundle(id uint64) (size int64, hasRoom bool) {
+	from := st.Mem
 	var txn content.Txn
 	txn.Begin(from, content.NoPacks{}, 0 /* index */, 0 /* missing */)
 	bundle, _ := content.IsPack(id)
@@ -357,7 +362,9 @@ func measureBundle(from *store.Mem, id uint64) (size int64, hasRoom bool) {
 		if err != nil || off >= filled {
 			return size, filled < content.BundleBlocks*content.BlockBytes
 		}
-		size += content.BlockBytes
+		if !slices.Contains(st.cutBlocks, objectOffset{id: id, off: off}) {
+			size += content.BlockBytes
+		}
 	}
 }
 
