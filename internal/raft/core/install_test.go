@@ -1,6 +1,7 @@
 package core
 
 import (
+	"slices"
 	"testing"
 	"time"
 
@@ -67,4 +68,39 @@ func TestStartDuringInstallAfterTruncation(t *testing.T) {
 	node.meta.Saved.Installing = &durable.SnapshotMeta{Index: node.log.LastIndex(), Term: 1}
 	node.sm = durabletest.NewToySM()
 	group.settle()
+}
+
+// A member acknowledges entries right after a snapshot, but tells of the data that it must still
+// fetch only in response to a later heartbeat.
+func TestMemberIsIncompleteFromTheEndOfItsSnapshot(t *testing.T) {
+	for seed := range uint64(10) {
+		group := calm(t, seed, 3)
+		leader := group.leader()
+		group.work(time.Second)
+		leader.checkpoint()
+
+		joiner := group.joiner()
+		joiner.fetchesAfterInstall = true
+		group.want = []uint64{1, 2, 3, joiner.id}
+		seemsComplete := func() bool {
+			return slices.ContainsFunc(leader.core.Status(leader.clock()).Peers, func(peer PeerStatus) bool {
+				return uint64(peer.ID) == joiner.id && peer.InSync && !peer.Snapshot && !peer.Incomplete
+			})
+		}
+
+		for range 5000 {
+			group.run(time.Millisecond)
+			if seemsComplete() {
+				t.Fatalf("seed %d: the member counts as complete before it has fetched its data", seed)
+			}
+		}
+		if !joiner.fetching {
+			t.Fatalf("seed %d: the member has installed no snapshot", seed)
+		}
+
+		joiner.fetching = false
+		if !group.until(5*time.Second, seemsComplete) {
+			t.Fatalf("seed %d: the member counts as incomplete although it has its data", seed)
+		}
+	}
 }

@@ -171,7 +171,7 @@ func (l *lease) takeEcho(msg *raftpb.Message) {
 	}
 
 	peer := l.peer(msg.From)
-	peer.report = echo.peerReport
+	peer.setReport(echo.peerReport, echo.beatSentAt)
 	if peer.report.has(flagDiskHangs) {
 		peer.diskHungAt = l.now
 		l.disk.hungAlone = 0

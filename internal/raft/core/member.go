@@ -103,6 +103,8 @@ type peer struct {
 	sync       peerSync
 	// diskHungAt is when the peer last said that its disk was hung, or 0.
 	diskHungAt int64
+	// installedAt is when the peer last confirmed the installation of a snapshot, or 0.
+	installedAt int64
 	// snapshotRetryAt is the earliest time to send another snapshot after a failure.
 	snapshotRetryAt int64
 	// strandedTerm is the last term in which a snapshot for the peer was unreadable, and detourTerm
@@ -114,6 +116,23 @@ type peer struct {
 	heldCommit *raftpb.Message
 	acks       acks
 	denial     denial
+}
+
+// setReport records what the peer has said in response to the heartbeat sent at beatSentAt, which
+// is 0 if it is not known.
+func (p *peer) setReport(report peerReport, beatSentAt int64) {
+	p.report = report
+	if beatSentAt != 0 && beatSentAt <= p.installedAt {
+		p.report.flags |= flagIncomplete // see noteInstalled
+	}
+}
+
+// noteInstalled records that the peer has installed a snapshot that may have left it with data to
+// fetch. It acknowledges entries at once, so it counts as incomplete until its response to a later
+// heartbeat says otherwise.
+func (p *peer) noteInstalled(now int64) {
+	p.installedAt = now
+	p.report.flags |= flagIncomplete
 }
 
 // peer returns the record for a member, creating it if necessary.

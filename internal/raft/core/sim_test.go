@@ -72,36 +72,38 @@ type sim struct {
 }
 
 type simNode struct {
-	s             *sim
-	id            uint64
-	core          *Core // nil while down
-	life          int   // counts starts
-	boots         int   // counts power failures
-	fetching      bool  // see Config.Incomplete
-	log           *durabletest.MemLog
-	meta          *durabletest.MemMeta
-	sm            *durabletest.ToySM
-	witness       *durable.WitnessStateMachine // used instead of sm; recreated on each start
-	rate          float64                      // of its clock
-	offset        int64
-	succession    *Succession // from its last LeaderReady
-	appends       []AppendWork
-	applies       []ApplyWork
-	sending       []*raftpb.Message // messages with entries that have not arrived yet
-	writing       bool
-	applying      bool
-	commit        raftpb.HardState
-	proposed      map[uint64]bool // numbers proposed since the last start
-	onInstallable func()
-	fresh         bool  // has never hosted the group
-	lost          bool  // permanently
-	outs          int   // OutOfSync events
-	paused        int64 // stalled until this time
-	change        *MemberChange
-	slow          int64 // minimum time to apply
-	unread        bool  // its state is unreadable, so it cannot produce snapshots
-	hangs         bool  // its disk is hung
-	crawls        int64 // maximum duration of each write
+	s        *sim
+	id       uint64
+	core     *Core // nil while down
+	life     int   // counts starts
+	boots    int   // counts power failures
+	fetching bool  // see Config.Incomplete
+	// fetchesAfterInstall makes the installation of a snapshot set fetching.
+	fetchesAfterInstall bool
+	log                 *durabletest.MemLog
+	meta                *durabletest.MemMeta
+	sm                  *durabletest.ToySM
+	witness             *durable.WitnessStateMachine // used instead of sm; recreated on each start
+	rate                float64                      // of its clock
+	offset              int64
+	succession          *Succession // from its last LeaderReady
+	appends             []AppendWork
+	applies             []ApplyWork
+	sending             []*raftpb.Message // messages with entries that have not arrived yet
+	writing             bool
+	applying            bool
+	commit              raftpb.HardState
+	proposed            map[uint64]bool // numbers proposed since the last start
+	onInstallable       func()
+	fresh               bool  // has never hosted the group
+	lost                bool  // permanently
+	outs                int   // OutOfSync events
+	paused              int64 // stalled until this time
+	change              *MemberChange
+	slow                int64 // minimum time to apply
+	unread              bool  // its state is unreadable, so it cannot produce snapshots
+	hangs               bool  // its disk is hung
+	crawls              int64 // maximum duration of each write
 }
 
 type simEvent struct {
@@ -788,6 +790,7 @@ func (s *sim) install(
 			if err := to.machine().Install(&b); err != nil {
 				s.t.Fatal(err)
 			}
+			to.fetching = to.fetching || to.fetchesAfterInstall
 			to.core.EndInstall(to.clock(), node.id, &meta, to.machine().Applied(), nil)
 			to.flush()
 			done(true)
