@@ -50,7 +50,7 @@ volume's name and --rolled-back before clients can reach it. They then do not mi
 for the ones that they have open or cached.
 
 Exit code: 0 if the volumes are served again or nothing was lost; 2 if the recovery was not
-confirmed; 3 if no copy of a volume remains; 1 otherwise.`,
+confirmed; 3 if a volume has no usable copy; 1 otherwise.`,
 		Example: `  holdfast recover
   holdfast recover main --yes
   holdfast recover web --on b
@@ -116,11 +116,7 @@ confirmed; 3 if no copy of a volume remains; 1 otherwise.`,
 			if err != nil {
 				return err
 			}
-			if len(plan.Lost) > 0 {
-				return withCode(ExitAttention, fmt.Errorf(
-					"no copy is left of %s: restore a backup (`holdfast backup restore`)", api.List(plan.Lost)))
-			}
-			return nil
+			return unrecoveredError(&plan)
 		},
 	}
 
@@ -160,6 +156,22 @@ func (o *options) recoverGroup(cmd *cobra.Command, name string, request api.Grou
 
 func (o *options) askRecover(cmd *cobra.Command, r api.RecoverRequest) (api.Recovery, error) {
 	return ask(cmd, o, func(ctx context.Context, c *client.Client) (api.Recovery, error) { return c.Recover(ctx, r) })
+}
+
+// unrecoveredError returns an error that names the volumes that a recovery has left out, or nil if
+// there are none.
+func unrecoveredError(plan *api.Recovery) error {
+	switch {
+	case len(plan.Lost) == 0:
+		return nil
+	case len(plan.Objections) > 0:
+		// An objection may name a copy that is intact, and newer than any backup.
+		return withCode(ExitAttention, fmt.Errorf("no usable copy of %s was found: "+
+			"see the warnings above before you restore a backup", api.List(plan.Lost)))
+	default:
+		return withCode(ExitAttention, fmt.Errorf(
+			"no copy is left of %s: restore a backup (`holdfast backup restore`)", api.List(plan.Lost)))
+	}
 }
 
 // noCopyLeft returns an error that says where the replicas of the unrecoverable volumes are.

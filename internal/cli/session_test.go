@@ -172,6 +172,8 @@ func TestRecover(t *testing.T) {
 		Lost:      []string{"other"},
 	}
 	session.run(ExitAttention, "recover", "--yes")
+	fake.recovery.Objections = []string{"node a cannot open its copy: the disk is full"}
+	session.run(ExitAttention, "recover", "--yes", "--force")
 
 	fake.recovery = api.Recovery{Cluster: "office", Lost: []string{"single"}}
 	session.run(ExitOK, "volume", "create", "single", "--address", "10.0.0.51/24", "--copies", "1", "--nodes", "c")

@@ -270,7 +270,8 @@ func evaluateFstab(fstab string, mounted []mount, dir string) []finding {
 		status: api.FindingProblem,
 		found:  fmt.Sprintf("/etc/fstab lists %s at %s, but it is not mounted there.", want.source, want.point),
 		advice: "Stop the node and mount the disk. Only if the disk has none of this node's files yet, " +
-			"first move those beneath the mount point onto it.",
+			"first move those beneath the mount point onto it. " +
+			"If the disk is no longer meant to be there, remove the line and run this check again.",
 	}}
 }
 
