@@ -818,7 +818,7 @@ func (m machine) Install(r io.Reader) error {
 	healer.unsynced = false
 
 	// The healer starts at once to fetch the blocks that the snapshot has left missing.
-	healer.Tick()
+	healer.AfterInstall()
 	healer.tasks.poll()
 	return nil
 }

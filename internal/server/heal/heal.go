@@ -119,6 +119,8 @@ type Healer struct {
 	// unobtainableBytes is the number of missing bytes that no replica could supply in the last
 	// pass of the rebuild.
 	unobtainableBytes atomic.Uint64
+	// installs counts the calls of AfterInstall. It changes only while mu is held.
+	installs atomic.Uint64
 	// repairsUnsynced is set if repaired blocks may not be durable yet.
 	repairsUnsynced atomic.Bool
 
@@ -288,6 +290,17 @@ func (h *Healer) BeforeInstall() {
 		h.state.Scrubbed = time.Time{}
 		h.state.Defragmentation = defragmentation{}
 	}
+}
+
+// AfterInstall must be called once a Raft snapshot is installed. It starts to fetch the file data,
+// which the snapshot does not contain, and voids the result of a pass that began before.
+func (h *Healer) AfterInstall() {
+	h.mu.Lock()
+	h.installs.Add(1)
+	h.unobtainableBytes.Store(0)
+	h.mu.Unlock()
+
+	h.Tick()
 }
 
 // Incomplete reports whether the replica lacks data that another replica may have. It is cheap.

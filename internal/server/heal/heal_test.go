@@ -330,6 +330,37 @@ func TestRebuildFromCrowdedDisk(t *testing.T) {
 	})
 }
 
+// interruptedBlocks calls a function whenever the progress of a rebuild is saved.
+type interruptedBlocks struct {
+	Blocks
+	onSave func()
+}
+
+func (b interruptedBlocks) SaveProgress(ctx context.Context) error {
+	b.onSave()
+	return b.Blocks.SaveProgress(ctx)
+}
+
+// What no replica could supply before a Raft snapshot says nothing about the blocks after it.
+func TestRebuildPassSpansInstall(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		leader := sealed(t, 64<<10)
+		leader.flip(t, 9)
+
+		for _, installs := range []bool{false, true} {
+			follower := leader.follower(t)
+			if installs {
+				follower.Blocks = interruptedBlocks{Blocks: follower.Blocks, onSave: follower.AfterInstall}
+			}
+
+			must(t, follower.Healer.rebuild(t.Context()))
+			if got := follower.Incomplete(); got != installs {
+				t.Errorf("with a snapshot during the pass: %t; incomplete: %t, want %[1]t", installs, got)
+			}
+		}
+	})
+}
+
 func TestRebuildRateAndEstimate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const size = 48 << 20

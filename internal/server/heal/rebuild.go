@@ -38,6 +38,7 @@ type rebuildPass struct {
 // rebuild makes one pass over the missing blocks, and tells the Owner if the pass has completed the
 // replica. Otherwise it returns errFruitless if no fewer blocks are missing than before.
 func (h *Healer) rebuild(ctx context.Context) error {
+	installs := h.installs.Load()
 	missingBefore := h.Blocks.Missing()
 	unobtainable, err := h.fetchMissing(ctx)
 	if err != nil {
@@ -47,9 +48,16 @@ func (h *Healer) rebuild(ctx context.Context) error {
 		return h.stopOnDiskError(err)
 	}
 
+	// After a Raft snapshot, other blocks are missing than those that this pass has given up on.
+	h.mu.Lock()
+	if h.installs.Load() != installs {
+		unobtainable = 0
+	}
+	unobtainableBefore := h.unobtainableBytes.Swap(unobtainable)
+	h.mu.Unlock()
+
 	// The rebuild ends once only unobtainable blocks are missing. Later passes that retry those do
 	// not report the end again.
-	unobtainableBefore := h.unobtainableBytes.Swap(unobtainable)
 	wasIncomplete := missingBefore > unobtainableBefore
 	if !h.Incomplete() && wasIncomplete {
 		h.mu.Lock()

@@ -115,7 +115,7 @@ func (m *machine) Install(r io.Reader) error {
 	m.intake.fullDisk.installing.Store(false)
 	if err == nil {
 		m.intake.disk.Shortages.Forget(m.intake.number)
-		m.intake.healer.Tick() // a snapshot has no file data, which the healer now fetches
+		m.intake.healer.AfterInstall()
 		return nil
 	}
 
