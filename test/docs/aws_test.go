@@ -328,7 +328,9 @@ func (v *vpc) apply(effect awstest.Effect) {
 		var loop string
 		loop, err = v.loop(effect.What)
 		if err == nil {
-			err = inside(target, "cp -a "+loop+" "+device)
+			// The machine's /dev is a copy, which lacks the loop devices that were created since.
+			numbers := "$(tr : ' ' </sys/block/" + filepath.Base(loop) + "/dev)"
+			err = inside(target, "rm -f "+device+"; mknod "+device+" b "+numbers)
 			v.holders[effect.What] = target
 		}
 	case "detach":
