@@ -80,12 +80,13 @@ type Guard struct {
 	file    *os.File // nil if it could not be opened
 	record  record
 	running []*run // oldest first
+	// sampler calls sample while there are runs. It is nil before the first.
+	sampler *time.Timer
 }
 
 // run is one call of Run.
 type run struct {
-	job   string
-	timer *time.Timer
+	job string
 	// memoryAtStart and cachedAtStart are the measurements at its start.
 	memoryAtStart, cachedAtStart uint64
 	// mostCached is the peak since then, because memory is returned long after a cache shrinks.
@@ -202,17 +203,19 @@ func (g *Guard) begin(job string) *run {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.running = append(g.running, current)
-	current.timer = time.AfterFunc(sampleInterval, func() { g.sample(current) })
+	if len(g.running) == 1 {
+		g.sampler = time.AfterFunc(sampleInterval, g.sample)
+	}
 	return current
 }
 
-// sample measures the memory and schedules the next sample, unless the run has ended.
-func (g *Guard) sample(current *run) {
+// sample measures the memory and schedules the next sample, unless all runs have ended.
+func (g *Guard) sample() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if slices.Contains(g.running, current) {
+	if len(g.running) > 0 {
 		g.updateSuspect()
-		current.timer.Reset(sampleInterval)
+		g.sampler.Reset(sampleInterval)
 	}
 }
 
@@ -221,8 +224,10 @@ func (g *Guard) end(finished *run, panicked bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 
-	finished.timer.Stop()
 	g.running = slices.DeleteFunc(g.running, func(other *run) bool { return other == finished })
+	if len(g.running) == 0 {
+		g.sampler.Stop()
+	}
 
 	// A run that has ended must not be blamed if the process runs out of memory later.
 	if g.record.Suspect.Job == finished.job {

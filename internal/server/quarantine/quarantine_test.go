@@ -217,7 +217,7 @@ func crashProcess(m *machine, crash func(), inJob bool) {
 	suspected := make(chan struct{})
 	go during(ctx, "the job", func() {
 		m.memory.Add(1 << 30)
-		guard.sample(guard.running[0])
+		guard.sample()
 		close(suspected)
 		if inJob {
 			crash()
@@ -230,4 +230,35 @@ func crashProcess(m *machine, crash func(), inJob bool) {
 		go crash()
 	}
 	time.Sleep(time.Minute)
+}
+
+// A sample reads several files, and a node with many volumes runs many long jobs at once.
+func TestJobsShareSamples(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		guard, ctx := newMachine(t.TempDir()).start()
+		defer guard.Close()
+
+		var samples atomic.Int64
+		guard.cfg.Memory = func() uint64 {
+			samples.Add(1)
+			return 100 << 20
+		}
+
+		const intervals = 10
+		for _, jobs := range []int64{20, 0, 1} {
+			ended := make(chan struct{})
+			for range jobs {
+				go during(ctx, "scrub", func() { <-ended })
+			}
+			synctest.Wait()
+
+			samples.Store(0)
+			<-time.After(intervals*sampleInterval + sampleInterval/2)
+			if got, want := samples.Load(), min(jobs, 1)*intervals; got != want {
+				t.Errorf("%d jobs: got %d samples, want %d", jobs, got, want)
+			}
+			close(ended)
+			synctest.Wait()
+		}
+	})
 }
