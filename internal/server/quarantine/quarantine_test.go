@@ -253,7 +253,7 @@ func TestJobsShareSamples(t *testing.T) {
 			synctest.Wait()
 
 			samples.Store(0)
-			<-time.After(intervals*sampleInterval + sampleInterval/2)
+			time.Sleep(intervals*sampleInterval + sampleInterval/2) // virtual time
 			if got, want := samples.Load(), min(jobs, 1)*intervals; got != want {
 				t.Errorf("%d jobs: got %d samples, want %d", jobs, got, want)
 			}
