@@ -182,6 +182,12 @@ func (c *Client) ConfirmOff(ctx context.Context, node string) (api.OffResult, er
 	return api.OpConfirmOff.CallNamed(ctx, c.conn(), node, api.None{})
 }
 
+// Readmit creates a token with which a node that has missed a rotation gets new keys. It needs no
+// majority, and only the responding node accepts the token.
+func (c *Client) Readmit(ctx context.Context, node string, options api.ReadmitRequest) (api.TokenResult, error) {
+	return api.OpReadmit.CallNamed(ctx, c.conn(), node, options)
+}
+
 // Resume takes a node out of standby.
 func (c *Client) Resume(ctx context.Context, node string, options api.ResumeRequest) (api.NodeStatus, error) {
 	return api.OpResume.CallNamed(ctx, c.conn(), node, options)
@@ -195,6 +201,11 @@ func (c *Client) Standby(ctx context.Context, node string, options api.StandbyRe
 // Recover recovers volumes that have permanently lost their majority, or reports how it would.
 func (c *Client) Recover(ctx context.Context, options api.RecoverRequest) (api.Recovery, error) {
 	return api.OpRecover.Call(ctx, c.conn(), options)
+}
+
+// Rotate replaces the cluster's authority and keys, or ends what the former ones have issued.
+func (c *Client) Rotate(ctx context.Context, options api.RotateRequest) (api.Rotation, error) {
+	return api.OpRotate.Call(ctx, c.conn(), options)
 }
 
 // EndSessions ends all sessions of the web page.

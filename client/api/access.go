@@ -39,6 +39,8 @@ type TokenResult struct {
 	// Address is the peer address at which the new node can join.
 	Address  string   `json:"address"`
 	Warnings []string `json:"warnings,omitempty"`
+	// HasKeys is set if the token replaces a node whose data directory has the cluster's keys.
+	HasKeys bool `json:"has_keys,omitzero"`
 }
 
 // CertificateRequest asks for a certificate for remote use of the API, or for an NFS client.

@@ -21,7 +21,8 @@ type Keys struct {
 	Certificate *CertificateSummary `json:"certificate,omitempty"`
 	// ClientCAs lists the authorities for clients' certificates besides Authority.
 	ClientCAs []CertificateSummary `json:"client_cas"`
-	// Authority is the certificate of the cluster's authority for NFS, in PEM.
+	// Authority is the certificate of the cluster's authority for NFS, in PEM. The former one
+	// follows it until a rotation is finished.
 	Authority string   `json:"authority"`
 	Warnings  []string `json:"warnings,omitempty"`
 }

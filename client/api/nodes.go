@@ -58,7 +58,9 @@ type RemoveNodeOptions struct {
 
 // Removal is the outcome of removing a node.
 type Removal struct {
-	Node string `json:"node"`
+	// HasKeys is set if the node's data directory has the cluster's keys.
+	HasKeys bool   `json:"has_keys,omitzero"`
+	Node    string `json:"node"`
 	// Done is unset if the removal is still in progress. A node cannot observe the end of its own
 	// removal.
 	Done bool `json:"done"`

@@ -58,6 +58,8 @@ type Status struct {
 	// data directory.
 	DiskFreeBytes  uint64 `json:"disk_free_bytes,omitempty"`
 	DiskTotalBytes uint64 `json:"disk_total_bytes,omitempty"`
+	// Authority describes the cluster's certificate authority.
+	Authority AuthorityStatus `json:"authority,omitzero"`
 	// Revoked is set if the responding node knows that its certificate was revoked.
 	Revoked bool `json:"revoked,omitempty"`
 	// Data is the responding node's data directory.
@@ -89,10 +91,10 @@ func (s *Status) Warnings() (all []string) {
 func (s *Status) CutOff() bool {
 	certificateProblem := false
 	for i := range s.Nodes {
-		switch s.Nodes[i].State {
-		case NodeAnswers:
+		switch state := s.Nodes[i].State; {
+		case state == NodeAnswers:
 			return false
-		case NodeRefuses, NodeExpired:
+		case state.Untrusted():
 			certificateProblem = true
 		}
 	}
@@ -266,10 +268,17 @@ const (
 	NodeSelf    NodeState = "self"
 	NodeAnswers NodeState = "up"
 	NodeSilent  NodeState = "unresponsive"
-	NodeUnknown NodeState = "unknown" // not queried yet
-	NodeRefuses NodeState = "refuses" // rejects the querying node's certificate
-	NodeExpired NodeState = "expired" // its certificate has expired by the querying node's clock
+	NodeUnknown NodeState = "unknown"    // not queried yet
+	NodeRefuses NodeState = "refuses"    // rejects the querying node's certificate
+	NodeExpired NodeState = "expired"    // its certificate has expired by the querying node's clock
+	NodeOldKeys NodeState = "old keys"   // has missed a rotation of the cluster's keys
+	NodeNewKeys NodeState = "newer keys" // the querying node has missed a rotation
 )
+
+// Untrusted reports whether the node is running, but a certificate keeps the two from connecting.
+func (s NodeState) Untrusted() bool {
+	return s == NodeRefuses || s == NodeExpired || s == NodeOldKeys || s == NodeNewKeys
+}
 
 // Safety summarizes how many more failures a volume can survive.
 type Safety string

@@ -29,7 +29,7 @@ type User struct {
 	Volume string `json:"volume,omitempty"`
 	// Token is set for a program, which presents an API token instead of a password.
 	Token   bool      `json:"token,omitempty"`
-	Expires time.Time `json:"expires,omitzero"` // when the token expires
+	Expires time.Time `json:"expires,omitzero"` // when the token expires, or when a rotation ended the password
 	Changed time.Time `json:"changed"`
 }
 

@@ -32,7 +32,7 @@ certificates and renew them automatically.
 Exit code: 2 without a subcommand.`,
 		Example: "  holdfast cert create alice --out alice.pem\n  holdfast cert list\n  holdfast cert revoke 1f2e3d",
 	}
-	cmd.AddCommand(newCertCreate(o), newCertList(o), newCertRevoke(o))
+	cmd.AddCommand(newCertCreate(o), newCertList(o), newCertRevoke(o), newCertRotate(o))
 	return cmd
 }
 

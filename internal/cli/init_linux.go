@@ -16,7 +16,9 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"holdfast/client/api"
 	"holdfast/internal/admin/doctor"
+	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/cluster/join"
@@ -112,6 +114,8 @@ witness, and identifies the cluster so that no other machine can impersonate it.
 
 If holdfast.service is installed, the command starts it and waits for the node to respond.
 
+On a running node, a token from ` + "`holdfast node readmit`" + ` gives that node new keys.
+
 Command arguments are visible to all users of a machine. To keep the token secret, use --token FILE,
 or --token - for standard input.
 
@@ -125,6 +129,11 @@ otherwise.`,
 			secret, err := host.readToken(token)
 			if err != nil {
 				return err
+			}
+
+			if member := host.runningMember(cmd.Context()); member != nil {
+				request := peerapi.ReturnRequest{Address: args[0], Token: secret}
+				return host.returnToCluster(cmd.Context(), member, request)
 			}
 
 			opts := join.Options{
@@ -159,6 +168,35 @@ otherwise.`,
 	cmd.Flags().BoolVar(&witness, "witness", false, "join only if the token is for a witness")
 	flags.register(cmd)
 	return cmd
+}
+
+// runningMember returns the identity of the node that runs on this machine, or nil if none does.
+func (m *machine) runningMember(ctx context.Context) *identity.Identity {
+	id, err := identity.Load(identity.Dir(m.o.dataDir()))
+	if err != nil {
+		return nil
+	}
+
+	if _, err := m.state(ctx); err != nil {
+		return nil
+	}
+	return id
+}
+
+// returnToCluster has the node on this machine fetch new keys. The node writes them itself, because
+// root must not write to a directory that the service controls.
+func (m *machine) returnToCluster(ctx context.Context, id *identity.Identity, request peerapi.ReturnRequest) error {
+	node := m.internalClient()
+	defer node.Close()
+
+	fetch := func(ctx context.Context) (api.None, error) { return peerapi.OpReturn.Call(ctx, node.Conn, request) }
+	if _, err := withProgress(ctx, m.o, "asking the cluster to readmit this node", fetch); err != nil {
+		return err
+	}
+	return m.o.print(formResult{Identity: id, Data: m.o.dataDir(), Started: true}, func() error {
+		m.o.sayf("node %s has new keys, and is catching up; `holdfast status` shows the progress", id.Name)
+		return nil
+	})
 }
 
 // maxTokenBytes limits how much is read of a join token on standard input, and of the secret for

@@ -29,7 +29,7 @@ Exit code: 2 without a subcommand.`,
 	}
 	cmd.AddCommand(newToken(o), newRoll(o), newFinalizeUpgrade(o), newMaintenance(o))
 	cmd.AddCommand(newNodeList(o), newNodeAdd(o), newNodeRemove(o), newNodeReplace(o), newNodeSet(o),
-		newNodeConfirmOff(o))
+		newNodeConfirmOff(o), newNodeReadmit(o))
 	return cmd
 }
 
@@ -175,6 +175,9 @@ Exit code: 0 if the node was removed, 1 otherwise.`,
 				default:
 					o.sayf("node %s is being removed; because it is the node that you are connected to, "+
 						"run `holdfast status` on another node to see when that is done", name)
+				}
+				if res.HasKeys {
+					o.suggestRotation(name)
 				}
 				return nil
 			})

@@ -619,6 +619,10 @@ func nodeCell(node api.NodeStatus) cell {
 		state = cell{"REJECTS CERTIFICATE", bad}
 	case api.NodeExpired:
 		state = cell{"CERTIFICATE EXPIRED", bad}
+	case api.NodeOldKeys:
+		state = cell{"HAS OLD KEYS", bad}
+	case api.NodeNewKeys:
+		state = cell{"HAS NEWER KEYS", bad}
 	case api.NodeUnknown:
 		state = cell{"not queried yet", plain}
 	}

@@ -73,6 +73,9 @@ func createToken(cmd *cobra.Command, o *options, req api.TokenRequest) error {
 		fmt.Fprintf(o.out, "  holdfast join %s --token %s%s\n\n", res.Address, res.Token, name)
 		fmt.Fprintf(o.out, "The token %s can be used once and is not shown again. "+
 			"`--token -` reads it from the terminal, which keeps it out of the process list.\n", res.ID)
+		if res.HasKeys {
+			o.suggestRotation(req.Replaces)
+		}
 		return nil
 	})
 }

@@ -119,6 +119,12 @@ func (c *change) run() error {
 		return c.revoke(*cmd.Revoke)
 	case cmd.AddCertificate != nil:
 		return c.addCertificate(*cmd.AddCertificate)
+	case cmd.BeginRotation != nil:
+		return c.beginRotation()
+	case cmd.Rotate != nil:
+		return c.rotate(cmd.Rotate)
+	case cmd.FinishRotation != nil:
+		return c.finishRotation()
 	case cmd.SetUser != nil:
 		return c.setUser(cmd.SetUser)
 	case cmd.RemoveUser != nil:

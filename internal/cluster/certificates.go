@@ -33,6 +33,8 @@ type Certificate struct {
 	SignedBy string    `json:"on"`
 	Issued   time.Time `json:"made"`
 	Expires  time.Time `json:"expires"`
+	// Generation is that of the authority that signed it.
+	Generation uint64 `json:"generation,omitzero"`
 }
 
 // Certificate returns the administrator certificate with the given serial number, or nil.
@@ -62,6 +64,10 @@ func (s *State) Descendants(serial string) []Certificate {
 }
 
 func (c *change) addCertificate(cert Certificate) error {
+	if err := c.checkGeneration(cert.Generation); err != nil {
+		return err
+	}
+
 	cert.By = c.cmd.By
 	cert.Issued = c.cmd.Time
 	c.dropCertificates()

@@ -66,6 +66,11 @@ type Command struct {
 	Note           *event.Event    `json:"note,omitempty"`
 	Takeovers      *Takeovers      `json:"takeovers,omitempty"`
 
+	// The steps that replace the cluster's keys; see rotation.go.
+	BeginRotation  *BeginRotation  `json:"begin_rotation,omitzero"`
+	Rotate         *Rotate         `json:"rotate,omitzero"`
+	FinishRotation *FinishRotation `json:"finish_rotation,omitzero"`
+
 	// Failover group commands; see failover.go.
 	SetGroup           *SetGroup           `json:"set_group,omitempty"`
 	RemoveGroup        *RemoveGroup        `json:"remove_group,omitempty"`
@@ -112,6 +117,8 @@ type ReportNode struct {
 	MaxVersion uint32    `json:"max_version,omitempty"`
 	Serial     string    `json:"serial,omitempty"`
 	Expires    time.Time `json:"expires,omitzero"`
+	// Generation is that of the certificate with Serial.
+	Generation uint64 `json:"generation,omitzero"`
 	// Disks lists the named disks that are working.
 	Disks *[]string `json:"disks,omitempty"`
 	// Encrypted replaces Node.Encrypted if Disks is set.

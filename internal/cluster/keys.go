@@ -31,12 +31,17 @@ type SetKeys struct {
 	Keytab      *Secret `json:"keytab,omitempty"`
 	Certificate *Secret `json:"certificate,omitempty"`
 	ClientCA    *string `json:"client_ca,omitempty"`
+	// Generation is that of the cluster key that has sealed the secrets.
+	Generation uint64 `json:"generation,omitzero"`
 }
 
 func (c *change) setKeys(set *SetKeys) error {
 	volume := c.state.Volume(set.Volume)
 	if volume == nil {
 		return notFound("volume", set.Volume, c.state.volumesHint())
+	}
+	if err := c.checkGeneration(set.Generation); err != nil {
+		return err
 	}
 
 	var changes []string

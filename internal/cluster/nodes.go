@@ -73,6 +73,7 @@ func (c *change) addNode(request *AddNode) error {
 	node.Number = c.state.NextNode
 	node.Role = token.Role
 	node.Joined = c.cmd.Time
+	node.Generation = c.state.Rotation.Generation
 	node.Standby = false
 	node.Leaving = false
 	node.Lost = false
@@ -161,7 +162,10 @@ func (c *change) reportNode(report *ReportNode) error {
 	if report.MaxVersion != 0 {
 		node.MaxVersion = report.MaxVersion
 	}
-	if report.Serial != "" && report.Serial != node.Serial {
+	// A report that was overtaken by a rotation must not bring the node's old key back.
+	ofCurrentKeys := report.Generation == c.state.Rotation.Generation
+	if report.Serial != "" && report.Serial != node.Serial && ofCurrentKeys {
+		node.Generation = report.Generation
 		node.Serial = report.Serial
 		node.Expires = report.Expires
 	}

@@ -148,6 +148,7 @@ func (c *Command) needsVouching() bool {
 		return true
 	}
 	return c.Init != nil ||
+		c.isRotation() ||
 		c.AddNode != nil ||
 		c.ReportNode != nil ||
 		c.AddCertificate != nil ||

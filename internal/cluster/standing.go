@@ -33,7 +33,7 @@ func (s *State) StandingOf(peer identity.Peer) Standing {
 		return StandingUnknown
 	}
 
-	sameOwner := peer.Kind == record.kind() && peer.Name == record.Name
+	sameOwner := peer.Kind == record.Kind() && peer.Name == record.Name
 	extended := peer.Expires.After(record.Expires)
 	if !sameOwner || extended || !peer.Key.FitsSerial(record.Serial) {
 		return StandingRefused
@@ -41,13 +41,20 @@ func (s *State) StandingOf(peer identity.Peer) Standing {
 	return StandingRecorded
 }
 
-// standingOfNode recognizes a node by its key, which never changes. Its certificate may be newer
-// than the recorded one, because a node renews it without a majority, or older after a rollback.
+// standingOfNode recognizes a node by its key, which lasts for a generation. Its certificate may be
+// newer than the recorded one, because a node renews it without a majority, or older after a
+// rollback.
 func (s *State) standingOfNode(peer identity.Peer) Standing {
 	node := s.Node(peer.Node)
 	// A number that this state has not assigned yet may belong to a node that has just joined.
 	notYetAssigned := peer.Node&^durable.WitnessBit >= s.NextNode
 	switch {
+	case s.IsOld(peer.Generation):
+		return StandingRefused
+	case node != nil && peer.Generation > node.Generation:
+		// Either this state is from before a rotation, or the node has just been readmitted. Its
+		// new key is not on record then, but no old disk can sign for the new authority.
+		return StandingRecorded
 	case node != nil && peer.Key.FitsSerial(node.Serial):
 		return StandingRecorded
 	case node == nil && notYetAssigned:
@@ -57,7 +64,8 @@ func (s *State) standingOfNode(peer identity.Peer) Standing {
 	}
 }
 
-func (c *Certificate) kind() identity.Kind {
+// Kind returns the kind of the certificate's bearer.
+func (c *Certificate) Kind() identity.Kind {
 	switch {
 	case c.NFS:
 		return identity.KindNFSClient

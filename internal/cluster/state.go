@@ -71,6 +71,9 @@ type State struct {
 	SealedBy []byte `json:"sealed_by,omitempty"`
 	Count    uint64 `json:"count,omitempty"`
 
+	// Rotation says which generation CA, SealedKey and SealedBy belong to.
+	Rotation Rotation `json:"rotation,omitzero"`
+
 	// Abandoned lists the Raft groups of volumes that were abandoned along with their nodes
 	// (Recover).
 	Abandoned []uint32 `json:"given_up,omitempty"`
@@ -119,6 +122,9 @@ type Node struct {
 	// a node that has joined but never run has a placeholder.
 	Serial  string    `json:"serial,omitempty"`
 	Expires time.Time `json:"expires,omitzero"`
+	// Generation is that of the certificate with Serial. It is old if the node has missed a
+	// rotation.
+	Generation uint64 `json:"generation,omitzero"`
 	// Standby means that the node keeps its replicas, but leads only when no other node can.
 	// StandbyBy is the user that requested it.
 	Standby   bool   `json:"standby,omitempty"`
@@ -442,6 +448,9 @@ func (s *State) Spec() *config.Spec {
 func (s *State) WithoutSecrets() *State {
 	public := s.clone()
 	public.SealedKey = nil
+	if former := s.Rotation.Former; former != nil {
+		public.Rotation.Former = &FormerKeys{Generation: former.Generation, CA: former.CA}
+	}
 	for i := range public.Volumes {
 		keys := &public.Volumes[i].Keys
 		keys.Keytab.Sealed = nil

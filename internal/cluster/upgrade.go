@@ -71,6 +71,9 @@ func (s *State) MayQuoteSecrets(e *event.Event) bool {
 func (s *State) CheckSettings(cmd *Command) error {
 	var volumes []config.VolumeSpec
 	switch {
+	case cmd.isRotation() && s.Version < clusterversion.Rotation:
+		return refuse(CodeConflict, "the keys can be replaced once the upgrade is final: "+
+			"upgrade all nodes, and run `holdfast node finalize-upgrade`")
 	case cmd.AddVolume != nil:
 		volumes = append(volumes, cmd.AddVolume.Spec)
 	case cmd.SetVolume != nil:

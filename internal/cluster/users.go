@@ -73,6 +73,8 @@ type User struct {
 	// secret and role. Revoking one of them removes the user.
 	Issuers []string  `json:"issuers,omitempty"`
 	Changed time.Time `json:"changed"`
+	// Generation is that of the cluster key in Hash.
+	Generation uint64 `json:"generation,omitzero"`
 }
 
 // EndedSession is a session of the web page whose user has logged out.
@@ -124,6 +126,9 @@ func (c *change) setUser(set *SetUser) error {
 	case next.Volume != "" && c.state.Volume(next.Volume) == nil:
 		return notFound("volume", next.Volume, c.state.volumesHint())
 	}
+	if err := c.checkGeneration(next.Generation); err != nil {
+		return err
+	}
 
 	// Issuers lists the certificates whose revocation removes the user. A new password or token
 	// starts that list anew. Any other change keeps both the old secret and the old list.
@@ -136,6 +141,7 @@ func (c *change) setUser(set *SetUser) error {
 	case next.Hash == "":
 		what = "was changed"
 		next.Hash = old.Hash
+		next.Generation = old.Generation
 		next.Token = old.Token
 		next.Expires = old.Expires
 		next.Issuers = old.Issuers

@@ -37,6 +37,7 @@ func (n *Node) routes() []apiserver.Route {
 		NotifyDir:    n.local.NotifyDir(),
 		Pair:         n.pair,
 		Issuer:       n.joinService,
+		Rotator:      n.joinService,
 		Checker:      n.checker,
 		Inspector:    n.groupController,
 		Repositories: offsite.Repositories{Host: n.offsite, Node: self, Status: n.Status},
@@ -56,7 +57,7 @@ func (n *Node) routes() []apiserver.Route {
 		}),
 		apiserver.Handle(peerapi.OpCommand, n.command),
 		apiserver.Handle(peerapi.OpRenew, func(ctx context.Context, request string) (api.CertificateResult, error) {
-			return n.joinService.NodeCertificate(ctx, apiserver.CallerOf(ctx).Node, request)
+			return n.joinService.NodeCertificate(ctx, apiserver.CallerOf(ctx).Certificate, request)
 		}),
 		apiserver.Handle(peerapi.OpCanServe, n.checker.CanServeHere),
 		apiserver.Handle(peerapi.OpCopies, func(context.Context, api.None) ([]api.LastCopy, error) {
@@ -82,6 +83,7 @@ func (n *Node) routes() []apiserver.Route {
 		activity.Routes(n.activity),
 		n.groupController.Routes(),
 		n.pair.Routes(),
+		n.joinService.Routes(),
 	)
 	for _, plugin := range n.features {
 		all = append(all, plugin.Routes(self)...)
@@ -342,3 +344,13 @@ func (v clusterView) Do(ctx context.Context, requester string, cmd cluster.Comma
 
 // Next returns a channel that is closed at the next change.
 func (v clusterView) Next() <-chan struct{} { return v.node.cluster.Changes.Next() }
+
+// Checkpoint saves the cluster state.
+func (v clusterView) Checkpoint(ctx context.Context) (uint64, error) {
+	return v.node.cluster.Checkpoint(ctx)
+}
+
+// AnyPeer returns a client for the API of another node, which may be a witness.
+func (v clusterView) AnyPeer(node uint64) (*peerapi.Client, error) {
+	return v.node.peers.StatusClient(node, "" /* by */)
+}

@@ -8,6 +8,7 @@ import (
 	"holdfast/internal/base/memory"
 	"holdfast/internal/base/pace"
 	"holdfast/internal/cluster"
+	"holdfast/internal/network/identity"
 	"holdfast/internal/raft/durable"
 )
 
@@ -55,7 +56,7 @@ func (n *Node) doctor(ctx context.Context, _ api.None) ([]api.Finding, error) {
 
 		// A witness has no cluster key, so it cannot read the keytab.
 		usesKerberos := vol.Keys.Keytab.Public != "" || vol.Spec.KerberosExport() != ""
-		if usesKerberos && n.id.ClusterKey != nil {
+		if usesKerberos && n.id.Role == identity.RoleData {
 			cfg.Kerberos = append(cfg.Kerberos, n.kerberosFacts(vol))
 		}
 	}

@@ -118,6 +118,11 @@ func (g *gatekeeper) checkRequest(ctx context.Context, operation *api.Operation)
 	if firstContact || g.standing(peer) == cluster.StandingRecorded {
 		return nil
 	}
+
+	// The connection is about to be closed, and a node that has new keys will come back with them.
+	if peer.Kind == identity.KindNode && g.cluster.State().IsOld(peer.Generation) {
+		return api.Errorf(http.StatusServiceUnavailable, "the cluster has just replaced its keys: try again")
+	}
 	return errNotRecorded(peer)
 }
 

@@ -18,6 +18,7 @@ import (
 	"holdfast/internal/network/identity"
 	"holdfast/internal/node/admission"
 	"holdfast/internal/node/clustergroup"
+	"holdfast/internal/node/vault"
 	"holdfast/internal/raft/durable"
 	"holdfast/internal/storage/ledger"
 )
@@ -39,6 +40,7 @@ const (
 type housekeeper struct {
 	id          *identity.Identity
 	creds       *identity.Credentials
+	vault       *vault.Vault
 	release     string
 	cluster     *clustergroup.Member
 	peers       *peers.Peers
@@ -104,6 +106,10 @@ func (h *housekeeper) once(ctx context.Context) error {
 		return nil // there is no state yet, or this node was removed
 	}
 
+	if err := h.vault.Save(ctx, h.cluster); err != nil {
+		h.log.Warn("failed to save this node's new keys; retrying", "err", err)
+	}
+
 	h.peers.Resolve(ctx)
 	h.renewIfDue(ctx)
 	if err := h.reportDropped(ctx); err != nil {
@@ -122,7 +128,8 @@ func (h *housekeeper) reportChanges(ctx context.Context, self *cluster.Node) err
 		Release:    h.release,
 		MaxVersion: clusterversion.Newest,
 		Serial:     cert.Serial,
-		Expires:    h.creds.Certificate().NotAfter,
+		Expires:    cert.Expires,
+		Generation: cert.Generation,
 		Disks:      &disks,
 		Encrypted:  h.disks.encrypted(),
 	}
@@ -250,7 +257,7 @@ func (h *housekeeper) renew(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	renewed, err := h.joinService.NodeCertificate(ctx, h.id.Node, string(request))
+	renewed, err := h.joinService.NodeCertificate(ctx, h.creds.Self(), string(request))
 	if err != nil {
 		return err
 	}
@@ -258,12 +265,7 @@ func (h *housekeeper) renew(ctx context.Context) error {
 		return err
 	}
 
-	h.id.Certificate = []byte(renewed.Certificate)
-	h.id.CA = []byte(renewed.CA)
-	if err := h.id.Save(identity.Dir(h.disks.data.dir.Path)); err != nil {
-		return err
-	}
-	if err := h.creds.Update(h.id.Certificate, h.id.CA); err != nil {
+	if err := h.vault.Renew(ctx, h.cluster, renewed.Certificate); err != nil {
 		return err
 	}
 

@@ -43,6 +43,7 @@ import (
 	"holdfast/internal/node/nodeport"
 	"holdfast/internal/node/recovery"
 	"holdfast/internal/node/servecheck"
+	"holdfast/internal/node/vault"
 	"holdfast/internal/raft/durable"
 	"holdfast/internal/raft/replica"
 	"holdfast/internal/raft/transport"
@@ -72,6 +73,7 @@ type Node struct {
 	started time.Time
 	tuning  Tuning
 
+	vault           *vault.Vault // has the keys in force, which may be newer than those in id
 	creds           *identity.Credentials
 	mux             *link.Mux
 	dialer          *link.Dialer
@@ -336,10 +338,10 @@ func (n *Node) continueAlone(ctx context.Context, requester string, volumes, who
 // everything else that the node runs.
 func (n *Node) open() error {
 	var err error
-	if n.creds, err = n.id.Credentials(); err != nil {
+	if n.vault, err = vault.Open(identity.Dir(n.local.Data), n.id, n.platform.Now, n.log); err != nil {
 		return err
 	}
-	n.creds.Now = n.platform.Now
+	n.creds = n.vault.Credentials()
 	paths := link.NewPaths(n.log, n.pace)
 	n.dialer = &link.Dialer{Creds: n.creds, Paths: paths}
 	n.peers = peers.New(peers.Config{Self: n.id.Node, State: n.state, Dialer: n.dialer, Log: n.log})
@@ -355,6 +357,7 @@ func (n *Node) open() error {
 
 	n.cluster, err = clustergroup.Open(n.ctx, clustergroup.Config{
 		Identity:   n.id,
+		Vault:      n.vault,
 		Data:       n.local.Data,
 		Disk:       &n.disks.data.space,
 		Ledger:     n.ledger,
@@ -448,13 +451,13 @@ func (n *Node) assemble() {
 	}
 	n.disks.onFailure = n.replicas.stopOn
 
-	n.joinService = admission.New(clusterView{volumeHost{node: n}}, n.id, n.platform.Now)
+	n.joinService = admission.New(clusterView{volumeHost{node: n}}, n.id, n.vault, n.platform.Now)
 	n.joinService.CheckLost = workflow.Access{Env: workflow.Env{Cluster: n, Poll: workflow.DefaultPoll}}.CheckLost
 	n.problems = report.NewProblems(n.log)
 	n.alerts = n.newAlerts()
 	n.returnedNodes = &returnedNodes{id: n.id, cluster: n.cluster, dialer: n.dialer, log: n.log}
-	n.keyring = keyring.New(n.id.ClusterKey, n.id.CA, n.state, n.platform.Now)
-	n.login = login.New(n.id.ClusterKey, n.state)
+	n.keyring = keyring.New(n.vault.ClusterKey, n.state, n.platform.Now)
+	n.login = login.New(n.vault.ClusterKey, n.state)
 	n.preparePage()
 
 	n.nodePorts = nodeport.New(nodeport.Config{
@@ -597,6 +600,7 @@ func (n *Node) startLoops() {
 	keeper := &housekeeper{
 		id:          n.id,
 		creds:       n.creds,
+		vault:       n.vault,
 		release:     n.release,
 		cluster:     n.cluster,
 		peers:       n.peers,

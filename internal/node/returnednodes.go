@@ -78,8 +78,8 @@ func (rn *returnedNodes) isUp(ctx context.Context, number uint64, addr string) b
 		conn.Close()
 	}
 
-	// The handshake fails with this error once the other side has presented a revoked certificate.
-	return errors.Is(err, identity.ErrRevoked)
+	// The handshake fails with these errors once the other side has presented its certificate.
+	return errors.Is(err, identity.ErrRevoked) || errors.Is(err, identity.ErrOldKeys)
 }
 
 // faults returns the faults for the nodes that watch found.

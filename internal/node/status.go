@@ -84,6 +84,7 @@ func (n *Node) localStatus(ctx context.Context, state *cluster.State, brief bool
 		Quorum:         n.quorumStatus(state, &group),
 		Revoked:        state.ID != "" && state.IsRevoked(n.id.Node, n.creds.Self().Serial),
 		Data:           n.local.Data,
+		Authority:      report.Authority(state),
 	}
 	status.Quorum.Leaderless = n.cluster.Leaderless()
 	status.Quorum.Pair = state.IsPair()

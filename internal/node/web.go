@@ -26,24 +26,25 @@ type page struct {
 // preparePage creates the page's server, unless the node is a witness or the page is turned off.
 func (n *Node) preparePage() {
 	address := n.local.WebAddress()
-	isWitness := n.id.ClusterKey == nil
+	isWitness := n.id.Role == identity.RoleWitness
 	if address == "" || isWitness {
 		return
 	}
 
 	host, port, _ := net.SplitHostPort(address) // the configuration was validated
+	keys := cluster.KeySource(n.vault.ClusterKey)
 	n.page.certificates = &web.Certificates{
 		Names:   n.pageNames(host),
 		File:    n.local.Web.Certificate,
 		KeyFile: n.local.Web.Key,
+		Signer:  func() uint64 { return keys.Presented(n.state()).Generation },
 		Sign: func(names []string) (*tls.Certificate, error) {
-			state := n.state()
-			ca, err := identity.OpenCA([]byte(state.CA), state.SealedKey, n.id.ClusterKey)
+			authority := keys.Presented(n.state())
+			ca, err := authority.Open()
 			if err != nil {
-				return nil, api.Errorf(http.StatusServiceUnavailable,
-					"open the cluster's certificate authority: %v", err)
+				return nil, api.Errorf(http.StatusServiceUnavailable, "%v", err)
 			}
-			return ca.WebCertificate(n.id.ClusterKey, names, n.platform.Now())
+			return ca.WebCertificate(authority.ClusterKey, names, n.platform.Now())
 		},
 	}
 

@@ -229,7 +229,7 @@ func TestLargeCluster(t *testing.T) {
 
 	key := identity.NewClusterKey()
 	server := web.New(web.Config{
-		Login: login.New(key, func() *cluster.State { return &cluster.State{} }),
+		Login: login.New(cluster.FixedKey(key), func() *cluster.State { return &cluster.State{} }),
 		Port:  port,
 		Log:   slog.New(slog.DiscardHandler),
 		Certificates: &web.Certificates{

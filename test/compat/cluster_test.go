@@ -210,7 +210,7 @@ func openCluster(t *testing.T, file string) {
 	stored, err := cluster.OpenMachine(vfs.OS(), cluster.StateFile(filepath.Join(nodes.Nodes[0].Dir, "cluster")), nil)
 	nodes.Must(err)
 
-	users := login.New(id.ClusterKey, stored.State)
+	users := login.New(cluster.FixedKey(id.ClusterKey), stored.State)
 	_, errPassword := users.LogIn(ctx, netip.Prefix{}, "alice", password)
 	_, errToken := users.CallerOfToken(had.Token)
 	nodes.Must(errPassword, errToken)

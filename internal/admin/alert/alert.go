@@ -262,10 +262,10 @@ func isIsolated(status *api.Status) bool {
 
 	asked := false
 	for i := range status.Nodes {
-		switch status.Nodes[i].State {
-		case api.NodeAnswers:
+		switch state := status.Nodes[i].State; {
+		case state == api.NodeAnswers:
 			return false
-		case api.NodeSilent, api.NodeRefuses, api.NodeExpired:
+		case state == api.NodeSilent || state.Untrusted():
 			asked = true
 		}
 	}

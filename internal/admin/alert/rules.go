@@ -63,6 +63,13 @@ var rules = []Rule{
 			"Do not delete any data directory before doing so",
 	},
 	{
+		Code: "old-keys", Severity: api.SeverityAttention, find: oldKeys, Local: true,
+		Message: "node X is shut out, because it has missed the replacement of the cluster's keys",
+		Meaning: "the node was down during `holdfast cert rotate`, or was restored from an older image",
+		Action: "unless its disks have been in the wrong hands, run `holdfast node readmit X` on another data node, " +
+			"and the printed command on X",
+	},
+	{
 		Code: "own-certificate-expired", Severity: api.SeverityAttention, find: ownCertificateExpired, Local: true,
 		Message: "this node's certificate expired on DATE",
 		Meaning: "a clock is wrong, or the node was offline for longer than its certificate's lifetime",
@@ -869,6 +876,18 @@ var rules = []Rule{
 		Meaning: "nodes renew their certificates automatically when a third of the lifetime remains, " +
 			"but this node has not",
 		Action: "start the node and make sure that it can reach a data node",
+	},
+	{
+		Code: "authority-expiring", Severity: api.SeverityAttention, find: authorityExpiring, Benign: true,
+		Message: "the cluster's certificate authority expires on DATE",
+		Meaning: "less than a year of its 20 years is left. Afterward, the nodes cannot connect to each other",
+		Action:  "[replace the keys](../how-to/replace-the-keys.md) with `holdfast cert rotate`",
+	},
+	{
+		Code: "rotation-unfinished", Severity: api.SeverityAttention, find: rotationUnfinished, Benign: true,
+		Message: "certificates, passwords and tokens from before DATE are still accepted",
+		Meaning: "the cluster's keys were replaced, and those who rely on the old ones are given time to change over",
+		Action:  "replace what `holdfast cert rotate --dry-run` lists, then run `holdfast cert rotate --finish`",
 	},
 	{
 		Code: "clients-refused", Severity: api.SeverityAttention, find: clientsRefused,

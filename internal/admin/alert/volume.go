@@ -160,8 +160,7 @@ func awaitedDataNode(status *view, volume *api.VolumeStatus) *api.NodeStatus {
 		if isWitness(node) {
 			hasWitness = true
 		}
-		switch node.State {
-		case api.NodeSilent, api.NodeRefuses, api.NodeExpired:
+		if node.State == api.NodeSilent || node.State.Untrusted() {
 			away++
 			if node.Role == string(cluster.RoleData) {
 				awaited = node

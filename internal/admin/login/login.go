@@ -6,7 +6,8 @@
 // request. One-time links and failed attempts are known only to the node that handled them.
 //
 // All hashes and signatures are keyed with the cluster key. A witness stores the cluster state but
-// does not have that key, so its disk is of no use for guessing passwords.
+// does not have that key, so its disk is of no use for guessing passwords. Sessions end when that
+// key is replaced. Passwords and tokens last until the rotation is finished.
 package login
 
 import (
@@ -34,7 +35,7 @@ import (
 
 // Authenticator verifies passwords, tokens, links and sessions. It is safe for concurrent use.
 type Authenticator struct {
-	key   []byte
+	keys  cluster.KeySource
 	state func() *cluster.State
 	// hashing admits one password hash at a time, so that logins take at most one processor from
 	// NFS clients.
@@ -49,9 +50,9 @@ type Authenticator struct {
 }
 
 // New returns an Authenticator. state returns the node's current cluster state.
-func New(clusterKey []byte, state func() *cluster.State) *Authenticator {
+func New(keys cluster.KeySource, state func() *cluster.State) *Authenticator {
 	return &Authenticator{
-		key:     clusterKey,
+		keys:    keys,
 		state:   state,
 		hashing: make(chan struct{}, 1),
 		links:   map[string]link{},
@@ -61,12 +62,27 @@ func New(clusterKey []byte, state func() *cluster.State) *Authenticator {
 
 var encoding = base64.RawURLEncoding.Strict()
 
-// mac returns the HMAC of text under the cluster key. It covers the purpose too, so that a value
-// that was made for one purpose is useless for another.
+// mac returns the HMAC of text under the current cluster key.
 func (a *Authenticator) mac(purpose string, text ...string) string {
-	h := hmac.New(sha256.New, a.key)
+	return macWith(a.keys(a.state()), purpose, text...)
+}
+
+// macWith returns the HMAC of text under a cluster key. It covers the purpose too, so that a value
+// that was made for one purpose is useless for another.
+func macWith(key []byte, purpose string, text ...string) string {
+	h := hmac.New(sha256.New, key)
 	fmt.Fprintf(h, "holdfast login %s %q", purpose, text)
 	return encoding.EncodeToString(h.Sum(nil))
+}
+
+// secretOf returns a user's stored hash, and the cluster key that is in it. The hash is empty, and
+// so matches nothing, if that key is no longer accepted.
+func (a *Authenticator) secretOf(state *cluster.State, user *cluster.User) (hash string, key []byte) {
+	key, accepted := a.keys.Of(state, user.Generation)
+	if !accepted {
+		return "", nil
+	}
+	return user.Hash, key
 }
 
 // equal compares two secrets in constant time.
@@ -98,12 +114,12 @@ func (a *Authenticator) HashPassword(ctx context.Context, password string) (stri
 			MinPassword, maxPassword)
 	}
 	salt := rand.Text()
-	return a.hash(ctx, password, salt)
+	return a.hash(ctx, a.keys(a.state()), password, salt)
 }
 
 // hash returns the stored form of a password with the given salt. Only one hash is computed at a
 // time. Canceling ctx ends the wait for the others, but not the computation.
-func (a *Authenticator) hash(ctx context.Context, password, salt string) (string, error) {
+func (a *Authenticator) hash(ctx context.Context, key []byte, password, salt string) (string, error) {
 	select {
 	case a.hashing <- struct{}{}:
 		defer func() { <-a.hashing }()
@@ -112,7 +128,7 @@ func (a *Authenticator) hash(ctx context.Context, password, salt string) (string
 	}
 
 	// Mixing in the cluster key means that the stored hash alone is of no use for guessing.
-	keyed := a.mac("password", password)
+	keyed := macWith(key, "password", password)
 	sum := argon2.IDKey([]byte(keyed), []byte(salt), argonPasses, argonKiB, argonLanes, argonBytes)
 	return argonPrefix + salt + "$" + encoding.EncodeToString(sum), nil
 }
@@ -128,14 +144,15 @@ func (a *Authenticator) LogIn(ctx context.Context, from netip.Prefix, name, pass
 	state := a.state()
 	user := state.User(name)
 	var stored string
+	var key []byte
 	if user != nil && !user.Token {
-		stored = user.Hash
+		stored, key = a.secretOf(state, user)
 	}
 
 	// The hash is computed even for an unknown user, so that the delay does not reveal which names
 	// exist.
 	salt, _, _ := strings.Cut(strings.TrimPrefix(stored, argonPrefix), "$")
-	hash, err := a.hash(ctx, password, salt)
+	hash, err := a.hash(ctx, key, password, salt)
 	if err != nil {
 		return Session{}, err
 	}
@@ -193,9 +210,14 @@ func (a *Authenticator) HashToken(user, token string) (string, error) {
 // are not limited.
 func (a *Authenticator) CallerOfToken(token string) (apiserver.Caller, error) {
 	name, _ := UserOfToken(token) // no user has the empty name
-	user := a.state().User(name)
-	genuine := user != nil && user.Token && equal(a.mac("token", token), user.Hash)
-	if !genuine {
+	state := a.state()
+	user := state.User(name)
+	var stored string
+	var key []byte
+	if user != nil && user.Token {
+		stored, key = a.secretOf(state, user)
+	}
+	if user == nil || !equal(macWith(key, "token", token), stored) {
 		return apiserver.Caller{}, denied(
 			"the token is unknown, or was replaced: create one with `holdfast user add NAME --token`")
 	}

@@ -30,8 +30,8 @@ func newFixture(t testing.TB) *fixture {
 	}
 	state := func() *cluster.State { return nodes.state }
 	key := bytes.Repeat([]byte{1}, 32)
-	nodes.a = New(key, state)
-	nodes.b = New(key, state)
+	nodes.a = New(cluster.FixedKey(key), state)
+	nodes.b = New(cluster.FixedKey(key), state)
 
 	hash, err := nodes.a.HashPassword(t.Context(), password)
 	if err != nil {
@@ -71,7 +71,7 @@ func TestPassword(t *testing.T) {
 		t.Errorf("the right password: got %+v, %v; want a session of %+v", session, err, alice)
 	}
 
-	witness := New(nil, func() *cluster.State { return nodes.state })
+	witness := New(cluster.FixedKey(nil), func() *cluster.State { return nodes.state })
 	if _, err := witness.LogIn(t.Context(), home, "alice", password); err == nil {
 		t.Error("a password can be tested without the cluster key")
 	}

@@ -17,6 +17,7 @@ import (
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/cluster/right"
+	"holdfast/internal/network/identity"
 )
 
 // Prefix starts the path of every internal route.
@@ -58,6 +59,22 @@ var (
 	// OpAwaitExport waits until clients see an export as configured, or returns why they cannot.
 	OpAwaitExport = api.Declare[ExportRevision, string]("POST "+Prefix+"/volumes/{volume}/await-export", right.Command)
 )
+
+// The steps by which a node gets new keys; see cluster.Rotation.
+var (
+	// OpPrepareKeys stores the keys that the cluster is about to change over to.
+	OpPrepareKeys = api.Declare[identity.Keys, api.None]("POST "+Prefix+"/keys/next", right.Vouch)
+	// OpSaveKeys waits until the node has saved the keys that a revision calls for.
+	OpSaveKeys = api.Declare[uint64, api.None]("POST "+Prefix+"/keys/save", right.Vouch)
+	// OpReturn makes a node that is shut out fetch new keys.
+	OpReturn = api.Declare[ReturnRequest, api.None]("POST "+Prefix+"/keys/return", right.Local)
+)
+
+// ReturnRequest has a token from api.OpReadmit, and the address of the node that has issued it.
+type ReturnRequest struct {
+	Address string `json:"address"`
+	Token   string `json:"token" secret:"text"`
+}
 
 // LeaderOptions are the options of OpLeader.
 type LeaderOptions struct {

@@ -21,6 +21,7 @@ type Backend struct {
 	Env          workflow.Env
 	Pair         workflow.Pair
 	Issuer       workflow.Issuer
+	Rotator      workflow.Rotator
 	Checker      workflow.Checker
 	Inspector    workflow.Inspector
 	Repositories workflow.Repositories
@@ -59,6 +60,7 @@ func Routes(backend Backend) []apiserver.Route {
 		workflow.Replicas{Env: backend.Env}.Routes(),
 		workflow.Groups{Env: backend.Env}.Routes(),
 		workflow.Access{Env: backend.Env, Issuer: backend.Issuer}.Routes(),
+		workflow.Rotations{Env: backend.Env, Rotator: backend.Rotator}.Routes(),
 		workflow.Keys{Env: backend.Env, Keyring: backend.Keyring}.Routes(),
 		workflow.Users{Env: backend.Env, Secrets: backend.Secrets, Page: backend.Page}.Routes(),
 		[]apiserver.Route{

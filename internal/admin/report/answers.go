@@ -19,7 +19,7 @@ import (
 type Answers struct {
 	Nodes  map[uint64]api.Status
 	Clocks map[uint64]ClockReading // for the nodes that reported their time
-	// Untrusted holds api.NodeRefuses or api.NodeExpired for nodes with a certificate problem.
+	// Untrusted holds the states of the nodes with a certificate problem.
 	Untrusted map[uint64]api.NodeState
 }
 

@@ -149,6 +149,10 @@ func (a *Asker) ask(
 				}
 			case errors.Is(err, identity.ErrCertificate):
 				answers.Untrusted[number] = api.NodeRefuses
+			case errors.Is(err, identity.ErrOldKeys):
+				answers.Untrusted[number] = api.NodeOldKeys
+			case errors.Is(err, identity.ErrNewKeys):
+				answers.Untrusted[number] = api.NodeNewKeys
 			case errors.Is(err, identity.ErrExpired):
 				answers.Untrusted[number] = api.NodeExpired
 			}

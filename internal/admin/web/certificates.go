@@ -22,12 +22,15 @@ type Certificates struct {
 	Names []string
 	// Sign issues a certificate from the cluster's authority.
 	Sign func(names []string) (*tls.Certificate, error)
+	// Signer, if set, returns the generation of the authority that Sign would use.
+	Signer func() uint64
 	// File and KeyFile, if set, hold the administrator's own certificate and its key.
 	File, KeyFile string
 
 	mu          sync.Mutex
 	adminCert   *tls.Certificate
 	signedCerts map[string]*tls.Certificate // by first name
+	signedBy    uint64                      // what Signer returned for them
 }
 
 // Reload reads the administrator's certificate, and returns an error if it cannot be used. The page
@@ -95,6 +98,13 @@ func (c *Certificates) For(host, ip string) (*tls.Certificate, error) {
 
 	if c.adminCert != nil {
 		return c.adminCert, nil
+	}
+
+	if c.Signer != nil {
+		if signer := c.Signer(); signer != c.signedBy {
+			c.signedBy = signer
+			c.signedCerts = nil
+		}
 	}
 
 	names := c.Names

@@ -48,7 +48,8 @@ func newSite(t *testing.T) *site {
 	}
 
 	page.server = New(Config{
-		Login:        login.New(identity.NewClusterKey(), func() *cluster.State { return page.state }),
+		Login: login.New(cluster.FixedKey(identity.NewClusterKey()),
+			func() *cluster.State { return page.state }),
 		Certificates: newIssuer(t).node("10.0.0.1"),
 		Port:         "7423",
 		State:        func() *cluster.State { return page.state },

@@ -87,6 +87,7 @@ func (a Access) CreateToken(ctx context.Context, request api.TokenRequest) (resu
 
 	request.Role = old.Role
 	result, err = a.Issuer.Token(ctx, callerName(ctx), request)
+	result.HasKeys = old.Role != api.RoleWitness
 	result.Address = cmp.Or(joinAddress(status, old.Name), result.Address)
 	if request.Force && isRunning(old) {
 		result.Warnings = []string{
@@ -106,10 +107,10 @@ func errNoLeaderToReplace(status *api.Status) error {
 	return conflict(text)
 }
 
-// isRunning reports whether a node shows a sign of life. Presenting an expired certificate does not
-// count as one, because a witness with such a certificate must be replaced.
+// isRunning reports whether a node shows a sign of life. Presenting an expired or replaced
+// certificate does not count as one, because such a node takes no part in the cluster.
 func isRunning(node *api.NodeStatus) bool {
-	unreachable := node.State == api.NodeSilent || node.State == api.NodeExpired
+	unreachable := node.State == api.NodeSilent || node.State == api.NodeExpired || node.State == api.NodeOldKeys
 	return node.Connected || !unreachable
 }
 

@@ -115,6 +115,7 @@ func (n Nodes) Remove(ctx context.Context, name string, options api.RemoveNodeOp
 	if err != nil {
 		return result, err
 	}
+	result.HasKeys = node.Role != api.RoleWitness
 	if options.Force && node.Slow() {
 		// A machine that has just failed looks slow too, until its connections time out.
 		node, err = n.settledNode(ctx, name)

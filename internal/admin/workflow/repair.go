@@ -321,7 +321,7 @@ func requireUp(status *api.Status, name string) error {
 	}
 
 	switch {
-	case node.State == api.NodeRefuses || node.State == api.NodeExpired:
+	case node.State.Untrusted():
 		return conflict("node %s is unreachable because of a certificate problem, so its copy cannot be rebuilt: "+
 			"see `holdfast status`", name)
 	case node.State == api.NodeSilent && !node.Gone():

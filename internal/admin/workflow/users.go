@@ -94,13 +94,19 @@ func (u Users) set(ctx context.Context, request api.UserRequest, add bool) (api.
 		return api.UserResult{}, err
 	}
 
+	// If the cluster key changes after this point, the cluster refuses the hash.
+	before, err := u.Cluster.State(ctx)
+	if err != nil {
+		return api.UserResult{}, err
+	}
+
 	var result api.UserResult
-	var err error
 	user := cluster.User{
-		Name:   request.Name,
-		Role:   cluster.UserRole(request.Role),
-		Volume: request.Volume,
-		Token:  request.Token,
+		Name:       request.Name,
+		Role:       cluster.UserRole(request.Role),
+		Volume:     request.Volume,
+		Token:      request.Token,
+		Generation: before.Rotation.Generation,
 	}
 
 	switch {

@@ -222,7 +222,7 @@ func errNoLeader(errs []error) error {
 // isSilence reports whether a request has failed without a sign of a running node. A failed TLS
 // handshake, for example, is such a sign.
 func isSilence(err error) bool {
-	if errors.Is(err, identity.ErrRefused) || errors.Is(err, identity.ErrCertificate) {
+	if errors.Is(err, identity.ErrRefused) || errors.Is(err, identity.ErrNewKeys) {
 		return false
 	}
 	if opErr, ok := errors.AsType[*net.OpError](err); ok {

@@ -79,3 +79,6 @@ const Bundles = release11
 
 // BulkRequests lets a rebuild ask for more blocks at once than release 1.0 accepts.
 const BulkRequests = release11
+
+// Rotation lets a cluster replace its authority and keys.
+const Rotation = release11

@@ -486,15 +486,22 @@ func (e *Export) Traits() exportfs.Traits {
 
 func (c Client) equal(o Client) bool { return c.Match == o.Match && slices.Equal(c.Options, o.Options) }
 
+// MentionsTLS reports whether an export names TLS among its transports.
+func (v *VolumeSpec) MentionsTLS() bool { return v.exportWithOption("xprtsec=", "tls") != "" }
+
 // KerberosExport returns the path of an export that accepts Kerberos, or "" if there is none.
-func (v *VolumeSpec) KerberosExport() string {
-	kerberos := func(option string) bool {
-		return strings.HasPrefix(option, "sec=") && strings.Contains(option, "krb5")
+func (v *VolumeSpec) KerberosExport() string { return v.exportWithOption("sec=", "krb5") }
+
+// exportWithOption returns the path of an export with an option that starts with prefix and
+// contains value, or "" if there is none.
+func (v *VolumeSpec) exportWithOption(prefix, value string) string {
+	matches := func(option string) bool {
+		return strings.HasPrefix(option, prefix) && strings.Contains(option, value)
 	}
 
 	for i := range v.Exports {
 		for _, c := range v.Exports[i].Clients {
-			if slices.ContainsFunc(c.Options, kerberos) {
+			if slices.ContainsFunc(c.Options, matches) {
 				return v.Exports[i].Path
 			}
 		}

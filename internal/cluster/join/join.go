@@ -34,6 +34,8 @@ type Request struct {
 	MaxVersion uint32       `json:"max_version"`
 	// CSR is the certificate request (PEM).
 	CSR string `json:"csr"`
+	// Member is the number of the node if it is a member already, and only needs new keys.
+	Member uint64 `json:"member,omitzero"`
 }
 
 // CheckRole rejects a request for a role other than the token's.
@@ -140,6 +142,31 @@ func Join(ctx context.Context, address, token string, options Options) (*identit
 	// The identity is saved last, because Join cannot be repeated once it exists.
 	err = id.Save(identity.Dir(options.Data))
 	return id, err
+}
+
+// Return obtains new keys for a member that is shut out, from the node at address, which has issued
+// the token. It writes nothing.
+func Return(ctx context.Context, address, token string, member *identity.Identity) (identity.Keys, error) {
+	parsedToken, err := identity.ParseToken(token)
+	if err != nil {
+		return identity.Keys{}, err
+	}
+	keys, csr, err := identity.NewKeys(member.Name)
+	if err != nil {
+		return identity.Keys{}, err
+	}
+
+	// The request has no address, so release 1.0 refuses it instead of adding a node.
+	req := Request{Token: token, Name: member.Name, Member: member.Node, CSR: string(csr)}
+	resp, err := ask(ctx, config.WithPort(address), parsedToken, &req)
+	if err != nil {
+		return identity.Keys{}, err
+	}
+
+	keys.Certificate = resp.Certificate
+	keys.CA = resp.CA
+	keys.ClusterKey = resp.ClusterKey
+	return keys, nil
 }
 
 // ask sends the request to the node at address. If that node redirects it, as a witness does, ask

@@ -47,8 +47,13 @@ func NewClusterKey() []byte {
 	return key
 }
 
-// NewCA creates a certificate authority with a new key.
+// NewCA creates the first certificate authority of a cluster, with a new key.
 func NewCA(clusterName, clusterID string, now time.Time) (*CA, error) {
+	return NewCAOfGeneration(clusterName, clusterID, 0, now)
+}
+
+// NewCAOfGeneration is like NewCA, for an authority that is to replace an earlier one.
+func NewCAOfGeneration(clusterName, clusterID string, generation uint64, now time.Time) (*CA, error) {
 	if err := checkClusterID(clusterID); err != nil {
 		return nil, err
 	}
@@ -60,7 +65,7 @@ func NewCA(clusterName, clusterID string, now time.Time) (*CA, error) {
 
 	template := &x509.Certificate{
 		SerialNumber:          newSerial(),
-		Subject:               pkix.Name{CommonName: truncateName("Holdfast CA of " + clusterName)},
+		Subject:               caName("Holdfast CA of "+clusterName, generation),
 		URIs:                  []*url.URL{caURI(clusterID)},
 		NotBefore:             now.Add(-clockSlack),
 		NotAfter:              now.Add(CAValidity),

@@ -53,6 +53,9 @@ type credentials struct {
 	// the hash of the CA.
 	chain tls.Certificate
 	roots *x509.CertPool
+
+	// next and former belong to other generations, and may be nil; see Credentials.Replace.
+	next, former *credentials
 }
 
 // NewCredentials returns the credentials for a certificate and its key. caPEM is a bundle of the
@@ -104,32 +107,15 @@ func newState(certPEM []byte, key crypto.Signer, caPEM []byte) (*credentials, er
 				ErrForeign, cluster, self.Cluster)
 		}
 		state.roots.AddCert(ca)
-		state.chain.Certificate = append(state.chain.Certificate, ca.Raw)
+		if generationOf(ca.Subject) == self.Generation {
+			state.chain.Certificate = append(state.chain.Certificate, ca.Raw)
+		}
 	}
 
 	if err := verifyChain(leaf, state.roots, x509.ExtKeyUsageAny); err != nil {
 		return nil, err
 	}
 	return state, nil
-}
-
-// Update replaces the certificate and the CA bundle for all future handshakes. The certificate must
-// be for the same owner and key.
-func (c *Credentials) Update(certPEM, caPEM []byte) error {
-	old := c.state.Load()
-	state, err := newState(certPEM, old.cert.PrivateKey.(crypto.Signer), caPEM)
-	if err != nil {
-		return err
-	}
-
-	sameOwner := state.self.Kind == old.self.Kind && state.self.Node == old.self.Node &&
-		state.self.Name == old.self.Name
-	if !sameOwner || state.self.Cluster != old.self.Cluster {
-		return fmt.Errorf("%w: it belongs to %v, but this is %v", ErrWrongNode, state.self, old.self)
-	}
-
-	c.state.Store(state)
-	return nil
 }
 
 // Self returns the identity that the credentials prove.
@@ -161,20 +147,22 @@ func (c *Credentials) Server(allowed func(proto string) Access) *tls.Config {
 
 			for _, proto := range hello.SupportedProtos {
 				if access := allowed(proto); access != Nobody {
-					return c.server(proto, access), nil
+					return c.server(proto, access, hello.SupportedProtos), nil
 				}
 			}
 
 			// Select a protocol that the client did not offer, so that the handshake fails with the
 			// TLS alert for an unsupported protocol.
-			return c.server("holdfast", Nobody), nil
+			return c.server("holdfast", Nobody, hello.SupportedProtos), nil
 		},
 	}
 }
 
-// server returns the configuration for one handshake, once the protocol has been selected.
-func (c *Credentials) server(proto string, access Access) *tls.Config {
+// server returns the configuration for one handshake, once the protocol has been selected. offers
+// is the client's ALPN list.
+func (c *Credentials) server(proto string, access Access, offers []string) *tls.Config {
 	state := c.state.Load()
+	answer := state.answerTo(offers)
 	cfg := &tls.Config{
 		MinVersion: tls.VersionTLS13,
 		NextProtos: []string{proto},
@@ -184,10 +172,10 @@ func (c *Credentials) server(proto string, access Access) *tls.Config {
 		// Connections either carry bulk data or wait for small messages. Neither benefits from
 		// starting with small records.
 		DynamicRecordSizingDisabled: true,
-		Certificates:                []tls.Certificate{state.cert},
+		Certificates:                []tls.Certificate{answer.cert},
 		ClientAuth:                  tls.RequireAnyClientCert, // verified below
 		VerifyConnection: func(handshake tls.ConnectionState) error {
-			peer, err := c.verify(state.roots, handshake, x509.ExtKeyUsageClientAuth)
+			peer, err := c.verify(state, handshake, x509.ExtKeyUsageClientAuth)
 			if err != nil {
 				return err
 			}
@@ -198,6 +186,11 @@ func (c *Credentials) server(proto string, access Access) *tls.Config {
 			}
 			return nil
 		},
+	}
+
+	// This only tells a node that has two certificates which one to present.
+	if slices.Contains(offers, offerAsNode) {
+		cfg.ClientCAs = answer.roots
 	}
 
 	if access == Anyone {
@@ -216,14 +209,14 @@ func (c *Credentials) Client(node uint64, proto string) *tls.Config {
 	state := c.state.Load()
 	return &tls.Config{
 		MinVersion:                  tls.VersionTLS13,
-		NextProtos:                  []string{proto},
+		NextProtos:                  state.offers(proto),
 		Time:                        c.now,
 		SessionTicketsDisabled:      true,
 		DynamicRecordSizingDisabled: true,
-		Certificates:                []tls.Certificate{state.cert},
+		GetClientCertificate:        state.clientCertificate,
 		InsecureSkipVerify:          true, // there are no host names; verified below
 		VerifyConnection: func(handshake tls.ConnectionState) error {
-			peer, err := c.verify(state.roots, handshake, x509.ExtKeyUsageServerAuth)
+			peer, err := c.verify(state, handshake, x509.ExtKeyUsageServerAuth)
 			revoked := errors.Is(err, ErrRevoked)
 			if err != nil && !revoked {
 				return err
@@ -264,7 +257,8 @@ func JoinClient(pin [sha256.Size]byte, proto string, now func() time.Time) *tls.
 			isPinned := func(cert *x509.Certificate) bool { return Pin(cert) == pin }
 			caIndex := slices.IndexFunc(handshake.PeerCertificates, isPinned)
 			if caIndex <= 0 {
-				return fmt.Errorf("%w: the peer is not in the cluster that issued the token", ErrForeign)
+				return fmt.Errorf("%w: the peer is not in the cluster that issued the token, "+
+					"or that cluster has replaced its keys since", ErrForeign)
 			}
 
 			roots := x509.NewCertPool()
@@ -290,13 +284,21 @@ func JoinClient(pin [sha256.Size]byte, proto string, now func() time.Time) *tls.
 // for usage, belongs to this cluster and is not revoked. The peer is also returned with an error,
 // provided that its certificate names one.
 func (c *Credentials) verify(
-	roots *x509.CertPool, handshake tls.ConnectionState, usage x509.ExtKeyUsage,
+	state *credentials, handshake tls.ConnectionState, usage x509.ExtKeyUsage,
 ) (Peer, error) {
 	if len(handshake.PeerCertificates) == 0 {
 		return Peer{}, fmt.Errorf("%w: no certificate was presented", ErrForeign)
 	}
 
-	peer, err := verify(handshake.PeerCertificates[0], roots, c.now(), usage)
+	claimed, err := PeerOfCertificate(handshake.PeerCertificates[0])
+	if err != nil {
+		return claimed, err
+	}
+	judge, err := state.judgeOf(claimed)
+	if err != nil {
+		return claimed, err
+	}
+	peer, err := verify(handshake.PeerCertificates[0], judge.roots, c.now(), usage)
 	if err != nil {
 		return peer, err
 	}

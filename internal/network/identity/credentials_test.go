@@ -288,10 +288,18 @@ func TestUpdate(t *testing.T) {
 		return cert
 	}
 
-	if err := creds.Update(sign(authority, 2), authority.CertificatePEM()); !errors.Is(err, ErrWrongNode) {
+	update := func(cert, bundle []byte) error {
+		renewed, err := NewCredentials(cert, creds.Key(), bundle)
+		if err != nil {
+			return err
+		}
+		return creds.Replace(renewed, nil /* next */, nil /* former */)
+	}
+
+	if err := update(sign(authority, 2), authority.CertificatePEM()); !errors.Is(err, ErrWrongNode) {
 		t.Errorf("another number: got %v, want ErrWrongNode", err)
 	}
-	if err := creds.Update(sign(testCA(t), 1), authority.CertificatePEM()); !errors.Is(err, ErrForeign) {
+	if err := update(sign(testCA(t), 1), authority.CertificatePEM()); !errors.Is(err, ErrForeign) {
 		t.Errorf("another cluster: got %v, want ErrForeign", err)
 	}
 	if !creds.Certificate().Equal(before) {
@@ -305,7 +313,7 @@ func TestUpdate(t *testing.T) {
 		t.Fatal(err)
 	}
 	bundle := append(authority.CertificatePEM(), second.CertificatePEM()...)
-	if err := creds.Update(sign(authority, 1), bundle); err != nil {
+	if err := update(sign(authority, 1), bundle); err != nil {
 		t.Fatal(err)
 	}
 	if creds.Certificate().Equal(before) {

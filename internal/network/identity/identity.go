@@ -75,32 +75,9 @@ func Load(dir string) (*Identity, error) {
 		return nil, damagedError(dir, nodeFile, err)
 	}
 
-	keyPEM, err := readFile(dir, keyFile)
-	if err != nil {
+	if err := id.loadKeys(dir); err != nil {
 		return nil, err
 	}
-	if id.Key, err = ParseKey(keyPEM); err != nil {
-		return nil, damagedError(dir, keyFile, err)
-	}
-
-	if id.Certificate, err = readFile(dir, certFile); err != nil {
-		return nil, err
-	}
-	if id.CA, err = readFile(dir, caFile); err != nil {
-		return nil, err
-	}
-
-	// A witness has no cluster key.
-	if id.Role != RoleWitness {
-		text, err := readFile(dir, clusterKeyFile)
-		if err != nil {
-			return nil, err
-		}
-		if id.ClusterKey, err = hex.DecodeString(string(bytes.TrimSpace(text))); err != nil {
-			return nil, damagedError(dir, clusterKeyFile, err)
-		}
-	}
-
 	if err := id.check(); err != nil {
 		return nil, damagedError(dir, "" /* name */, err)
 	}
@@ -110,6 +87,49 @@ func Load(dir string) (*Identity, error) {
 			"node as HOST:PORT, such as 10.0.0.11:7420", filepath.Join(dir, nodeFile), id.PeerAddress)
 	}
 	return id, nil
+}
+
+// loadKeys reads the keys and certificates of the identity.
+func (id *Identity) loadKeys(dir string) error {
+	installing, err := readKeys(dir, installFile)
+	if err != nil {
+		return err
+	}
+	if installing != nil {
+		installed, err := id.WithKeys(*installing)
+		if err != nil {
+			return damagedError(dir, installFile, err)
+		}
+		*id = *installed
+		return nil
+	}
+
+	keyPEM, err := readFile(dir, keyFile)
+	if err != nil {
+		return err
+	}
+	if id.Key, err = ParseKey(keyPEM); err != nil {
+		return damagedError(dir, keyFile, err)
+	}
+
+	if id.Certificate, err = readFile(dir, certFile); err != nil {
+		return err
+	}
+	if id.CA, err = readFile(dir, caFile); err != nil {
+		return err
+	}
+
+	// A witness has no cluster key.
+	if id.Role != RoleWitness {
+		text, err := readFile(dir, clusterKeyFile)
+		if err != nil {
+			return err
+		}
+		if id.ClusterKey, err = hex.DecodeString(string(bytes.TrimSpace(text))); err != nil {
+			return damagedError(dir, clusterKeyFile, err)
+		}
+	}
+	return nil
 }
 
 // readFile reads one file of an identity. Any failure counts as ErrDamaged.
@@ -175,17 +195,33 @@ func (id *Identity) Save(dir string) error {
 		return fmt.Errorf("save the identity of this node: %w", err)
 	}
 
-	key, err := MarshalKey(id.Key)
-	if err != nil {
-		return err
-	}
 	description, err := json.MarshalIndent(id, "", "  ")
 	if err != nil {
 		return fmt.Errorf("encode the identity of this node: %w", err)
 	}
 
-	// Write the CA bundle before the certificate, which a new CA may have signed. Write nodeFile
-	// last, because Load takes its presence to mean that the identity is complete.
+	// Write nodeFile last, because Load takes its presence to mean that the identity is complete.
+	if err := id.saveKeys(dir); err != nil {
+		return err
+	}
+	if err := replaceFile(dir, nodeFile, append(description, '\n')); err != nil {
+		return fmt.Errorf("save the identity of this node: %w", err)
+	}
+
+	// The directory itself may be new.
+	if err := syncDir(filepath.Dir(dir)); err != nil {
+		return fmt.Errorf("save the identity of this node: %w", err)
+	}
+	return nil
+}
+
+// saveKeys writes the keys and certificates to their separate files, which completes any Install.
+func (id *Identity) saveKeys(dir string) error {
+	key, err := MarshalKey(id.Key)
+	if err != nil {
+		return err
+	}
+
 	files := []struct {
 		name string
 		data []byte
@@ -194,7 +230,6 @@ func (id *Identity) Save(dir string) error {
 		{name: caFile, data: id.CA},
 		{name: certFile, data: id.Certificate},
 		{name: clusterKeyFile, data: []byte(hex.EncodeToString(id.ClusterKey) + "\n")},
-		{name: nodeFile, data: append(description, '\n')},
 	}
 	for _, file := range files {
 		if file.name == clusterKeyFile && id.Role == RoleWitness {
@@ -204,12 +239,7 @@ func (id *Identity) Save(dir string) error {
 			return fmt.Errorf("save the identity of this node: %w", err)
 		}
 	}
-
-	// The directory itself may be new.
-	if err := syncDir(filepath.Dir(dir)); err != nil {
-		return fmt.Errorf("save the identity of this node: %w", err)
-	}
-	return nil
+	return removeFile(dir, installFile)
 }
 
 // checkReplaces returns an error if dir holds an identity that this one may not replace.

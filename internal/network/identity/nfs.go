@@ -3,7 +3,6 @@ package identity
 import (
 	"crypto/tls"
 	"crypto/x509"
-	"crypto/x509/pkix"
 	"fmt"
 	"net/url"
 	"time"
@@ -36,7 +35,7 @@ func NewNFSAuthority(clusterKey, caPEM []byte) (*NFSAuthority, error) {
 
 	template := &x509.Certificate{
 		SerialNumber:          serial,
-		Subject:               pkix.Name{CommonName: truncateName("Holdfast NFS CA " + cluster)},
+		Subject:               caName("Holdfast NFS CA "+cluster, generationOf(root.Subject)),
 		URIs:                  []*url.URL{caURI(cluster)},
 		NotBefore:             root.NotBefore,
 		NotAfter:              root.NotAfter,

@@ -56,6 +56,8 @@ type Peer struct {
 	Serial  string // the certificate's serial number, in hexadecimal
 	Key     KeyHash
 	Expires time.Time
+	// Generation is that of the certificate's CA.
+	Generation uint64
 }
 
 // String describes the peer for logs and events.
@@ -112,10 +114,11 @@ func PeerOfCertificate(cert *x509.Certificate) (Peer, error) {
 // bearerOf returns the parts of a Peer that certificates of all kinds have.
 func bearerOf(cert *x509.Certificate) Peer {
 	return Peer{
-		Name:    cert.Subject.CommonName,
-		Serial:  cert.SerialNumber.Text(16),
-		Key:     sha256.Sum256(cert.RawSubjectPublicKeyInfo),
-		Expires: cert.NotAfter,
+		Name:       cert.Subject.CommonName,
+		Serial:     cert.SerialNumber.Text(16),
+		Key:        sha256.Sum256(cert.RawSubjectPublicKeyInfo),
+		Expires:    cert.NotAfter,
+		Generation: generationOf(cert.Issuer),
 	}
 }
 

@@ -351,7 +351,11 @@ func TestRenewal(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := creds.Update(cert, cluster.CA.CertificatePEM()); err != nil {
+	renewed, err := identity.NewCredentials(cert, creds.Key(), cluster.CA.CertificatePEM())
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := creds.Replace(renewed, nil /* next */, nil /* former */); err != nil {
 		t.Fatal(err)
 	}
 

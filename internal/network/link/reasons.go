@@ -15,7 +15,7 @@ var errTooManyConns = errors.New("too many connections")
 // reasons lists the errors that Mux.rejections distinguishes.
 var reasons = []error{
 	identity.ErrForeign, identity.ErrExpired, identity.ErrNotNode, identity.ErrRevoked, identity.ErrProtocol,
-	identity.ErrRefused, errTooManyConns, context.DeadlineExceeded,
+	identity.ErrRefused, identity.ErrOldKeys, identity.ErrNewKeys, errTooManyConns, context.DeadlineExceeded,
 }
 
 // reason describes an error in terms that are useful to an administrator.

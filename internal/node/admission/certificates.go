@@ -13,33 +13,34 @@ import (
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/right"
 	"holdfast/internal/network/identity"
+	"holdfast/internal/server/keyring"
 )
 
-// sign issues a certificate to the node with the given number and name. request is the node's
-// certificate signing request. The request and the result are in PEM.
-func (o *Service) sign(request string, number uint64, name string) ([]byte, error) {
-	ca, err := o.authority()
+// sign issues a certificate to the node with the given number and name, from the authority of
+// state. request is the node's certificate signing request, in PEM.
+func (o *Service) sign(
+	state *cluster.State, request string, number uint64, name string,
+) (api.CertificateResult, error) {
+	ca, err := o.keys.Current(state).Open()
 	if err != nil {
-		return nil, err
+		return api.CertificateResult{}, err
 	}
-	return ca.SignNode([]byte(request), identity.NodeInfo{Number: number, Name: name}, o.now())
+	cert, err := ca.SignNode([]byte(request), identity.NodeInfo{Number: number, Name: name}, o.now())
+	if err != nil {
+		return api.CertificateResult{}, err
+	}
+	return certificateResult(ca, cert)
 }
 
-// authority opens the cluster's certificate authority. Only data nodes can do this.
-func (o *Service) authority() (*identity.CA, error) {
+// NodeCertificate renews the certificate of the requesting node. owner describes its present
+// certificate, and request is its certificate signing request in PEM.
+func (o *Service) NodeCertificate(
+	ctx context.Context, owner identity.Peer, request string,
+) (api.CertificateResult, error) {
+	// A request that was admitted just before a rotation must not get a certificate from after it.
 	state := o.cluster.State()
-	ca, err := identity.OpenCA([]byte(state.CA), state.SealedKey, o.id.ClusterKey)
-	if err != nil {
-		return nil, fmt.Errorf("open the cluster's certificate authority: %w", err)
-	}
-	return ca, nil
-}
-
-// NodeCertificate renews the certificate of the requesting node. number is that node's number, and
-// request is its certificate signing request in PEM.
-func (o *Service) NodeCertificate(ctx context.Context, number uint64, request string) (api.CertificateResult, error) {
-	member := o.cluster.State().Node(number)
-	if member == nil || number == 0 {
+	member := state.Node(owner.Node)
+	if member == nil || owner.Generation != state.Rotation.Generation {
 		return api.CertificateResult{}, api.Errorf(http.StatusForbidden,
 			"only nodes of the cluster can renew a node's certificate")
 	}
@@ -50,11 +51,7 @@ func (o *Service) NodeCertificate(ctx context.Context, number uint64, request st
 		})
 	}
 
-	cert, err := o.sign(request, number, member.Name)
-	if err != nil {
-		return api.CertificateResult{}, err
-	}
-	return o.certificateResult(cert)
+	return o.sign(state, request, member.Number, member.Name)
 }
 
 // maxAdminLifetime limits the lifetime of an administrator's certificate.
@@ -75,7 +72,8 @@ func (o *Service) AdminCertificate(
 		return api.CertificateResult{}, cluster.PartyWitness.CheckRight(right.Certify)
 	}
 
-	clusterCA, err := o.authority()
+	state := o.cluster.State()
+	clusterCA, err := o.keys.Current(state).Open()
 	if err != nil {
 		return api.CertificateResult{}, err
 	}
@@ -91,12 +89,12 @@ func (o *Service) AdminCertificate(
 		return api.CertificateResult{}, api.Errorf(http.StatusBadRequest,
 			"a certificate is either read-only, or for a mirror, or for an NFS client")
 	case request.NFS:
-		nfs, err := identity.NewNFSAuthority(o.id.ClusterKey, clusterCA.CertificatePEM())
+		nfs, err := keyring.DeriveAuthorities(o.keys.Accepted(state))
 		if err != nil {
 			return api.CertificateResult{}, err
 		}
-		sign = nfs.SignClient
-		nfsCAPEM = string(nfs.CertificatePEM())
+		sign = nfs.ForClients().SignClient
+		nfsCAPEM = nfs.PEM()
 	case request.ReadOnly:
 		sign = clusterCA.SignReader
 	case request.Mirror:
@@ -107,7 +105,7 @@ func (o *Service) AdminCertificate(
 	if err != nil {
 		return api.CertificateResult{}, api.Errorf(http.StatusBadRequest, "%v", err)
 	}
-	result, err := o.certificateResult(cert)
+	result, err := certificateResult(clusterCA, cert)
 	if err != nil {
 		return result, err
 	}
@@ -116,14 +114,15 @@ func (o *Service) AdminCertificate(
 
 	// Never hand out a certificate that the cluster has not recorded.
 	record := &cluster.Certificate{
-		Serial:   result.Serial,
-		Name:     request.Name,
-		ReadOnly: request.ReadOnly,
-		Mirror:   request.Mirror,
-		NFS:      request.NFS,
-		Issuer:   request.Issuer,
-		SignedBy: o.id.Name,
-		Expires:  result.Expires,
+		Serial:     result.Serial,
+		Name:       request.Name,
+		ReadOnly:   request.ReadOnly,
+		Mirror:     request.Mirror,
+		NFS:        request.NFS,
+		Issuer:     request.Issuer,
+		SignedBy:   o.id.Name,
+		Expires:    result.Expires,
+		Generation: clusterCA.Generation(),
 	}
 	outcome, err := o.cluster.Do(ctx, requester, cluster.Command{AddCertificate: record})
 	if err != nil {
@@ -133,14 +132,14 @@ func (o *Service) AdminCertificate(
 }
 
 // certificateResult describes a newly issued certificate.
-func (o *Service) certificateResult(pem []byte) (api.CertificateResult, error) {
+func certificateResult(ca *identity.CA, pem []byte) (api.CertificateResult, error) {
 	cert, err := identity.ParseCertificate(pem)
 	if err != nil {
 		return api.CertificateResult{}, fmt.Errorf("read the new certificate: %w", err)
 	}
 	return api.CertificateResult{
 		Certificate: string(pem),
-		CA:          o.cluster.State().CA,
+		CA:          string(ca.CertificatePEM()),
 		Serial:      cert.SerialNumber.Text(16),
 		Expires:     cert.NotAfter,
 	}, nil

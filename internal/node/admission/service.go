@@ -1,5 +1,5 @@
 // Package admission controls admission to the cluster on one node. It admits machines that present
-// a token, and issues certificates.
+// a token, issues certificates, and replaces the cluster's keys.
 package admission
 
 import (
@@ -19,15 +19,16 @@ import (
 	"holdfast/internal/base/pace"
 	"holdfast/internal/base/platform"
 	"holdfast/internal/cluster"
+	"holdfast/internal/cluster/event"
 	"holdfast/internal/cluster/join"
 	"holdfast/internal/network/identity"
+	"holdfast/internal/node/vault"
 	"holdfast/internal/raft/durable"
 )
 
 // Cluster is this node's view of the cluster.
 type Cluster interface {
-	// State returns this node's view of the cluster state.
-	State() *cluster.State
+	vault.Cluster
 	// AwaitState returns the state once it exists. A node that has just joined briefly has no
 	// state.
 	AwaitState(ctx context.Context) (*cluster.State, error)
@@ -37,6 +38,10 @@ type Cluster interface {
 	Do(ctx context.Context, by string, cmd cluster.Command) (cluster.Result, error)
 	// Peer returns a client for another node's API.
 	Peer(node uint64) (*peerapi.Client, error)
+	// AnyPeer is like Peer, but also for a witness.
+	AnyPeer(node uint64) (*peerapi.Client, error)
+	// Note records an event in the background.
+	Note(e event.Event)
 }
 
 // Service is a node's join service. It admits machines to the cluster and signs certificates.
@@ -46,18 +51,22 @@ type Service struct {
 	CheckLost func(ctx context.Context, node string) error
 
 	cluster Cluster
-	id      *identity.Identity // this node's identity
-	now     func() time.Time   // the wall clock
+	id      *identity.Identity // who this node is; its keys are in the vault
+	vault   *vault.Vault
+	keys    cluster.KeySource
+	now     func() time.Time // the wall clock
+
+	readmissions readmissions
 }
 
 // isWitness reports whether this node is a witness, which has no cluster key and so cannot sign.
 func (o *Service) isWitness() bool {
-	return o.id.ClusterKey == nil
+	return o.id.Role == identity.RoleWitness
 }
 
 // New returns the join service of the node with the given identity. now reads the wall clock.
-func New(c Cluster, id *identity.Identity, now func() time.Time) *Service {
-	return &Service{cluster: c, id: id, now: now}
+func New(c Cluster, id *identity.Identity, keys *vault.Vault, now func() time.Time) *Service {
+	return &Service{cluster: c, id: id, vault: keys, keys: keys.ClusterKey, now: now}
 }
 
 // Admit admits a machine that presents a token. A witness returns an error together with a
@@ -70,6 +79,9 @@ func (o *Service) Admit(ctx context.Context, request *join.Request) (*join.Respo
 	state, err := o.cluster.AwaitState(ctx)
 	if err != nil {
 		return nil, err
+	}
+	if request.Member != 0 {
+		return o.readmit(ctx, token, request)
 	}
 	known, err := o.findToken(ctx, token)
 	if err != nil {
@@ -127,23 +139,23 @@ func (o *Service) Admit(ctx context.Context, request *join.Request) (*join.Respo
 		return nil, err
 	}
 
-	cert, err := o.sign(request.CSR, result.Number, request.Name)
+	state = o.cluster.State()
+	cert, err := o.sign(state, request.CSR, result.Number, request.Name)
 	if err != nil {
 		return nil, err
 	}
-	return o.joinResponse(result.Number, cert), nil
+	return o.joinResponse(state, result.Number, cert), nil
 }
 
 // joinResponse returns what a node that has just been admitted needs to start. Only a data node
 // gets the cluster key.
-func (o *Service) joinResponse(number uint64, cert []byte) *join.Response {
-	state := o.cluster.State()
+func (o *Service) joinResponse(state *cluster.State, number uint64, cert api.CertificateResult) *join.Response {
 	resp := &join.Response{
 		Number:      number,
 		Role:        cluster.RoleData,
 		ClusterID:   state.ID,
 		ClusterName: state.Name,
-		Certificate: string(cert),
+		Certificate: cert.Certificate,
 		CA:          state.CA,
 		Hints:       join.Hints{Peers: map[uint64]string{}, Serials: map[uint64]string{}, Timing: state.Timing},
 	}
@@ -151,7 +163,7 @@ func (o *Service) joinResponse(number uint64, cert []byte) *join.Response {
 	if durable.IsWitness(number) {
 		resp.Role = cluster.RoleWitness
 	} else {
-		resp.ClusterKey = o.id.ClusterKey
+		resp.ClusterKey = o.keys(state)
 	}
 
 	for i := range state.Nodes {

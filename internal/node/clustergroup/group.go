@@ -28,6 +28,7 @@ import (
 	"holdfast/internal/cluster/event"
 	"holdfast/internal/cluster/join"
 	"holdfast/internal/network/identity"
+	"holdfast/internal/node/vault"
 	"holdfast/internal/raft/core"
 	"holdfast/internal/raft/durable"
 	"holdfast/internal/raft/replica"
@@ -41,6 +42,7 @@ import (
 // Config configures a node's member of the group.
 type Config struct {
 	Identity *identity.Identity // this node's identity
+	Vault    *vault.Vault       // its keys
 	Data     string             // this node's data directory
 	Disk     *capacity.Disk
 	Ledger   *ledger.Ledger
@@ -123,11 +125,16 @@ func Open(ctx context.Context, cfg Config) (*Member, error) {
 	}
 
 	var err error
-	onChange := func(*cluster.State) { member.Changes.Signal() }
+	onChange := func(state *cluster.State) {
+		cfg.Vault.Follow(state)
+		member.Changes.Signal()
+	}
 	member.machine, err = cluster.OpenMachine(vfs.OS(), cluster.StateFile(dir), onChange)
 	if err != nil {
 		return nil, err
 	}
+	cfg.Vault.Follow(member.State())
+
 	member.wal, err = wal.Open(vfs.OS(), filepath.Join(dir, "log"), wal.Options{SegmentBytes: segmentBytes})
 	if err != nil {
 		return nil, fmt.Errorf("open its log: %w", err)
@@ -341,7 +348,7 @@ func (g *Member) Propose(ctx context.Context, cmd cluster.Command) (cluster.Resu
 	// If the ID is in flight or was applied recently, this call only waits for that result.
 	tracked, first := g.commands.begin(cmd.ID)
 	if first {
-		if err := g.submit(ctx, cmd); err != nil {
+		if err := g.submit(ctx, cmd, tracked); err != nil {
 			g.commands.drop(cmd.ID)
 			return cluster.Result{}, err
 		}

@@ -73,7 +73,7 @@ func (g *Member) createCluster(ctx context.Context) error {
 		return errors.New("this node leads an empty cluster that it did not create: its data directory is incomplete")
 	}
 
-	first.SealedBy = cluster.NewSealer(g.cfg.Identity.ClusterKey).Public()
+	first.SealedBy = cluster.NewSealer(g.cfg.Vault.ClusterKey(g.State())).Public()
 	result, err := g.Propose(ctx, cluster.Command{By: "init", Init: first})
 	if err != nil {
 		return err

@@ -13,15 +13,31 @@ import (
 type seal struct {
 	mu    wait.Mutex // serializes proposals, so that counts increase in log order
 	count uint64     // sequence number of the last sealed command
+	// rotation is the last cluster.Rotate that this node has proposed, or nil.
+	rotation *command
 }
 
 // submit seals and proposes a command.
-func (g *Member) submit(ctx context.Context, cmd cluster.Command) error {
+func (g *Member) submit(ctx context.Context, cmd cluster.Command, tracked *command) error {
 	g.seal.mu.Lock()
 	defer g.seal.mu.Unlock()
 
+	// The outcome of a rotation decides which key must seal the next command.
+	if g.seal.rotation != nil {
+		select {
+		case <-g.seal.rotation.done:
+		case <-ctx.Done():
+			return context.Cause(ctx)
+		}
+	}
+	g.seal.rotation = nil
+	if cmd.Rotate != nil {
+		g.seal.rotation = tracked
+	}
+
 	state := g.State()
-	sealed := g.cfg.Identity.ClusterKey != nil
+	clusterKey := g.cfg.Vault.ClusterKey(state)
+	sealed := clusterKey != nil
 	if sealed {
 		// The count must exceed those of the applied commands and of this node's commands in
 		// flight, or the command is rejected as a replay.
@@ -34,7 +50,7 @@ func (g *Member) submit(ctx context.Context, cmd cluster.Command) error {
 		return err
 	}
 	if sealed {
-		entry = cluster.NewSealer(g.cfg.Identity.ClusterKey).Seal(entry)
+		entry = cluster.NewSealer(clusterKey).Seal(entry)
 	}
 
 	if len(entry) > maxEntryBytes {

@@ -204,7 +204,9 @@ func (p *plan) continueAlone() {
 // replicas, which may be the most recent ones.
 func (p *plan) checkStopped(node *api.NodeStatus) {
 	switch {
-	case node.State == api.NodeRefuses || node.State == api.NodeExpired:
+	case node.State == api.NodeOldKeys || node.State == api.NodeNewKeys:
+		p.addObjection("node %s is not lost, but has other keys: see `holdfast node readmit --help`", node.Name)
+	case node.State.Untrusted():
 		p.addObjection(
 			"node %s is not lost, but unreachable because of a certificate: compare the clocks (`date`) of both nodes",
 			node.Name)

@@ -4,6 +4,7 @@
 package keyring
 
 import (
+	"bytes"
 	"crypto/tls"
 	"crypto/x509"
 	"encoding/pem"
@@ -28,17 +29,19 @@ const maxPEMBytes = 64 << 10
 
 // Ring is a node's access to the keys of all volumes. It is safe for concurrent use.
 type Ring struct {
-	clusterKey []byte
-	state      func() *cluster.State
-	now        func() time.Time
-	authority  func() (*identity.NFSAuthority, error)
+	keys  cluster.KeySource
+	state func() *cluster.State
+	now   func() time.Time
+
+	mu sync.Mutex
+	// authorities caches the result of Authorities for the accepted generations in derivedFrom.
+	authorities Authorities
+	derivedFrom []cluster.Authority
 }
 
-// New returns the keyring of a node. ca is the certificate of the cluster's CA, in PEM, and state
-// returns the node's cluster state with its secrets.
-func New(clusterKey, ca []byte, state func() *cluster.State, now func() time.Time) *Ring {
-	authority := func() (*identity.NFSAuthority, error) { return identity.NewNFSAuthority(clusterKey, ca) }
-	return &Ring{clusterKey: clusterKey, state: state, now: now, authority: sync.OnceValues(authority)}
+// New returns the keyring of a node. state returns the node's cluster state with its secrets.
+func New(keys cluster.KeySource, state func() *cluster.State, now func() time.Time) *Ring {
+	return &Ring{keys: keys, state: state, now: now}
 }
 
 func (r *Ring) volume(name string) (*cluster.Volume, error) {
@@ -49,8 +52,103 @@ func (r *Ring) volume(name string) (*cluster.Volume, error) {
 		"volume %q not found: see `holdfast volume list`", name))
 }
 
-// Authority returns the cluster's authority for NFS.
-func (r *Ring) Authority() (*identity.NFSAuthority, error) { return r.authority() }
+// Authorities lists the cluster's authorities for NFS: the current one, and then the former one
+// until its rotation is finished.
+type Authorities []*identity.NFSAuthority
+
+// DeriveAuthorities returns the authorities for NFS of the accepted generations.
+func DeriveAuthorities(accepted []cluster.Authority) (Authorities, error) {
+	var all Authorities
+	for _, generation := range accepted {
+		authority, err := identity.NewNFSAuthority(generation.ClusterKey, generation.CA)
+		if err != nil {
+			return nil, err
+		}
+		all = append(all, authority)
+	}
+	return all, nil
+}
+
+// ForClients returns the authority that signs new certificates of clients.
+func (a Authorities) ForClients() *identity.NFSAuthority { return a[0] }
+
+// ForServers returns the authority that signs the certificates of volumes; see
+// cluster.KeySource.Presented.
+func (a Authorities) ForServers() *identity.NFSAuthority { return a[len(a)-1] }
+
+// PEM returns the certificates that clients must trust.
+func (a Authorities) PEM() string {
+	var text strings.Builder
+	for _, authority := range a {
+		text.Write(authority.CertificatePEM())
+	}
+	return text.String()
+}
+
+// Authorities returns the cluster's authorities for NFS.
+func (r *Ring) Authorities() (Authorities, error) {
+	accepted := r.keys.Accepted(r.state())
+	same := func(a, b cluster.Authority) bool {
+		return a.Generation == b.Generation && bytes.Equal(a.ClusterKey, b.ClusterKey)
+	}
+
+	r.mu.Lock()
+	defer r.mu.Unlock()
+
+	if !slices.EqualFunc(accepted, r.derivedFrom, same) {
+		authorities, err := DeriveAuthorities(accepted)
+		if err != nil {
+			return nil, err
+		}
+		r.authorities = authorities
+		r.derivedFrom = accepted
+	}
+	return r.authorities, nil
+}
+
+// open decrypts a secret. The caller may have taken it from the state just before a rotation.
+func (r *Ring) open(purpose string, sealed []byte) (secret []byte, err error) {
+	for _, generation := range r.keys.Accepted(r.state()) {
+		secret, err = identity.OpenSecret(generation.ClusterKey, purpose, sealed)
+		if err == nil {
+			break
+		}
+	}
+	return secret, err
+}
+
+// Reseal returns the keys of the volumes that have secrets, by name, sealed with a new cluster key.
+func Reseal(state *cluster.State, oldKey, newKey []byte) (map[string]cluster.Keys, error) {
+	reseal := func(secret *cluster.Secret, purpose string) error {
+		if secret.Public == "" {
+			return nil
+		}
+		plain, err := identity.OpenSecret(oldKey, purpose, secret.Sealed)
+		if err != nil {
+			return fmt.Errorf("%w: replace or remove it with `holdfast volume keys set`", err)
+		}
+		secret.Sealed, err = identity.SealSecret(newKey, purpose, plain)
+		return err
+	}
+
+	resealed := map[string]cluster.Keys{}
+	for i := range state.Volumes {
+		volume := &state.Volumes[i]
+		keys := volume.Keys
+		if keys.Keytab.Public == "" && keys.Certificate.Public == "" {
+			continue
+		}
+
+		if err := reseal(&keys.Keytab, keytabPurpose(volume)); err != nil {
+			return nil, err
+		}
+		if err := reseal(&keys.Certificate, privateKeyPurpose(volume)); err != nil {
+			return nil, err
+		}
+		resealed[volume.Spec.Name] = keys
+	}
+	return resealed, nil
+}
 
 // keytabPurpose and privateKeyPurpose return the purposes under which a volume's secrets are
 // sealed. A secret opens only with the same text, so the wording must not change.
@@ -63,7 +161,7 @@ func (r *Ring) Keytab(volume *cluster.Volume) (*krb5.Keytab, error) {
 		return nil, nil
 	}
 
-	file, err := identity.OpenSecret(r.clusterKey, keytabPurpose(volume), volume.Keys.Keytab.Sealed)
+	file, err := r.open(keytabPurpose(volume), volume.Keys.Keytab.Sealed)
 	if err != nil {
 		return nil, err
 	}
@@ -76,7 +174,7 @@ func (r *Ring) Certificate(volume *cluster.Volume) (*tls.Certificate, error) {
 		return nil, nil
 	}
 
-	key, err := identity.OpenSecret(r.clusterKey, privateKeyPurpose(volume), volume.Keys.Certificate.Sealed)
+	key, err := r.open(privateKeyPurpose(volume), volume.Keys.Certificate.Sealed)
 	if err != nil {
 		return nil, err
 	}
@@ -89,13 +187,15 @@ func (r *Ring) Certificate(volume *cluster.Volume) (*tls.Certificate, error) {
 
 // ClientCAs returns the authorities whose clients a volume accepts.
 func (r *Ring) ClientCAs(volume *cluster.Volume) (*x509.CertPool, error) {
-	own, err := r.authority()
+	own, err := r.Authorities()
 	if err != nil {
 		return nil, err
 	}
 
 	pool := x509.NewCertPool()
-	pool.AddCert(own.Certificate())
+	for _, authority := range own {
+		pool.AddCert(authority.Certificate())
+	}
 	pool.AppendCertsFromPEM([]byte(volume.Keys.ClientCA))
 	return pool, nil
 }
@@ -118,7 +218,8 @@ func (r *Ring) Change(name string, request api.KeysRequest) (*cluster.SetKeys, e
 // change checks a request and returns the command for it. In the command, a nil field leaves a key
 // as it is, and an empty value removes it.
 func (r *Ring) change(volume *cluster.Volume, request api.KeysRequest) (set *cluster.SetKeys, err error) {
-	set = &cluster.SetKeys{Volume: volume.Spec.Name}
+	// If the cluster key changes after this point, the cluster refuses the command.
+	set = &cluster.SetKeys{Volume: volume.Spec.Name, Generation: r.state().Rotation.Generation}
 	for _, what := range request.Remove {
 		switch what {
 		case api.KeyKeytab:
@@ -191,7 +292,7 @@ func (r *Ring) sealKeytab(volume *cluster.Volume, file []byte, keepPrevious bool
 	for _, key := range keytab.Keys() {
 		principals = append(principals, key.Principal())
 	}
-	sealed, err := identity.SealSecret(r.clusterKey, keytabPurpose(volume), file)
+	sealed, err := identity.SealSecret(r.keys(r.state()), keytabPurpose(volume), file)
 	return &cluster.Secret{Public: strings.Join(slices.Compact(principals), " "), Sealed: sealed}, err
 }
 
@@ -223,7 +324,7 @@ func (r *Ring) sealCertificate(volume *cluster.Volume, text string) (*cluster.Se
 		return nil, fmt.Errorf("encode the volume's private key: %w", err)
 	}
 	key := pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: der})
-	sealed, err := identity.SealSecret(r.clusterKey, privateKeyPurpose(volume), key)
+	sealed, err := identity.SealSecret(r.keys(r.state()), privateKeyPurpose(volume), key)
 	return &cluster.Secret{Public: encodeCertificates(chain), Sealed: sealed}, err
 }
 
@@ -290,7 +391,7 @@ func (r *Ring) Describe(name string) (api.Keys, error) {
 		return api.Keys{}, err
 	}
 
-	own, authorityErr := r.authority()
+	own, authorityErr := r.Authorities()
 	keytab, keytabErr := r.Keytab(volume)
 	cert, certErr := r.Certificate(volume)
 	if err := errors.Join(authorityErr, keytabErr, certErr); err != nil {
@@ -301,7 +402,7 @@ func (r *Ring) Describe(name string) (api.Keys, error) {
 	keys := api.Keys{
 		Keytab:    []api.KerberosKey{},
 		ClientCAs: []api.CertificateSummary{},
-		Authority: string(own.CertificatePEM()),
+		Authority: own.PEM(),
 	}
 	if keytab != nil {
 		for _, key := range keytab.Keys() {

@@ -26,13 +26,15 @@ func must[T any](v T, err error) T {
 
 func newRing(v *cluster.Volume) (*Ring, *identity.CA) {
 	ca := must(identity.NewCA("test", identity.NewClusterID(), time.Now()))
-	state := func() *cluster.State { return &cluster.State{Volumes: []cluster.Volume{*v}} }
-	return New(identity.NewClusterKey(), ca.CertificatePEM(), state, time.Now), ca
+	state := func() *cluster.State {
+		return &cluster.State{CA: string(ca.CertificatePEM()), Volumes: []cluster.Volume{*v}}
+	}
+	return New(cluster.FixedKey(identity.NewClusterKey()), state, time.Now), ca
 }
 
 // serverPEM returns a certificate for a name, and its key.
 func serverPEM(ring *Ring, name string) (cert, key string) {
-	authority := must(ring.Authority())
+	authority := must(ring.Authorities()).ForClients()
 	issued := must(authority.ServerCertificate([]string{name}))
 	keyBlock := &pem.Block{Type: "PRIVATE KEY", Bytes: must(x509.MarshalPKCS8PrivateKey(issued.PrivateKey))}
 	return encodeCertificates([]*x509.Certificate{issued.Leaf}), string(pem.EncodeToMemory(keyBlock))
@@ -102,12 +104,12 @@ func TestAuthoritiesAreSeparate(t *testing.T) {
 	v := new(cluster.Volume)
 	ring, ca := newRing(v)
 	request := must(identity.NewRequest(must(identity.NewKey()), "a"))
-	signedClient := must(must(ring.Authority()).SignClient(request, "a", time.Hour, time.Now()))
+	signedClient := must(must(ring.Authorities()).ForClients().SignClient(request, "a", time.Hour, time.Now()))
 	client := must(identity.ParseCertificate(signedClient))
 	signedNode := must(ca.SignNode(request, identity.NodeInfo{Number: 1, Name: "a"}, time.Now()))
 	node := must(identity.ParseCertificate(signedNode))
 
-	otherNode := New(ring.clusterKey, ca.CertificatePEM(), nil, time.Now)
+	otherNode := New(ring.keys, ring.state, time.Now)
 	options := x509.VerifyOptions{
 		Roots:     must(otherNode.ClientCAs(v)),
 		KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth},

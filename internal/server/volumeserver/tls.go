@@ -37,6 +37,7 @@ type transportSecurity struct {
 	keys              cluster.Keys
 	names             []string
 	lastRevokedSerial string           // the certificate that was revoked last, as of the last check of the connections
+	trustedCAs        string           // cluster.State.TrustedCAs, from which the authorities for NFS derive
 	adminCert         *tls.Certificate // the administrator's, or nil
 	clientCAs         *x509.CertPool   // nil until it is needed
 	issuedCerts       map[netip.Addr]*tls.Certificate
@@ -46,19 +47,23 @@ type transportSecurity struct {
 // clients that are no longer trusted.
 func (t *transportSecurity) configure(vol *cluster.Volume) {
 	names := keyring.Names(&vol.Spec)
+	state := t.host.State()
+	trustedCAs := state.TrustedCAs()
 
 	// The last revoked serial number stands for the whole list: it changes with each revocation.
 	var revoked string
-	for _, revocation := range t.host.State().Revoked {
+	for _, revocation := range state.Revoked {
 		if revocation.Serial != "" {
 			revoked = revocation.Serial
 		}
 	}
 
 	t.mu.Lock()
-	if !slices.Equal(names, t.names) {
+	rotated := t.trustedCAs != "" && t.trustedCAs != trustedCAs
+	t.trustedCAs = trustedCAs
+	if rotated || !slices.Equal(names, t.names) {
 		t.names = names
-		t.issuedCerts = nil // those certificates have the old names
+		t.issuedCerts = nil // those certificates have the old names or the old authority
 	}
 	if !slices.Equal(t.keys.Certificate.Sealed, vol.Keys.Certificate.Sealed) {
 		var err error
@@ -66,7 +71,7 @@ func (t *transportSecurity) configure(vol *cluster.Volume) {
 		t.problems.SetResult(api.FaultNotInEffect, "the TLS certificate", err)
 	}
 
-	recheck := t.keys.ClientCA != vol.Keys.ClientCA || revoked != t.lastRevokedSerial
+	recheck := rotated || t.keys.ClientCA != vol.Keys.ClientCA || revoked != t.lastRevokedSerial
 	t.keys = vol.Keys
 	t.lastRevokedSerial = revoked
 	if recheck {
@@ -163,7 +168,7 @@ func (t *transportSecurity) certificate(local netip.Addr) (*tls.Certificate, err
 		return cert, nil
 	}
 
-	authority, err := t.keyring.Authority()
+	authorities, err := t.keyring.Authorities()
 	if err != nil {
 		return nil, err
 	}
@@ -171,7 +176,7 @@ func (t *transportSecurity) certificate(local netip.Addr) (*tls.Certificate, err
 	if !slices.Contains(names, local.String()) {
 		names = append(slices.Clip(names), local.String())
 	}
-	cert, err := authority.ServerCertificate(names)
+	cert, err := authorities.ForServers().ServerCertificate(names)
 
 	if t.issuedCerts == nil || len(t.issuedCerts) >= maxIssued {
 		t.issuedCerts = map[netip.Addr]*tls.Certificate{}
@@ -215,15 +220,17 @@ func (t *transportSecurity) verify(chain []*x509.Certificate, at time.Time) (err
 // checkRecorded refuses a certificate that bears the signature of the cluster's own authority, but
 // that the cluster has no record of having issued.
 func (t *transportSecurity) checkRecorded(cert *x509.Certificate) error {
-	authority, err := t.keyring.Authority()
+	authorities, err := t.keyring.Authorities()
 	if err != nil {
 		return err
 	}
 
-	client, own := authority.ClientOf(cert)
-	if own && t.host.State().StandingOf(client) != cluster.StandingRecorded {
-		return fmt.Errorf("the cluster has no record of the certificate of %.100s; "+
-			"issue one with `holdfast cert create --nfs`", cert.Subject)
+	for _, authority := range authorities {
+		client, own := authority.ClientOf(cert)
+		if own && t.host.State().StandingOf(client) != cluster.StandingRecorded {
+			return fmt.Errorf("the cluster has no record of the certificate of %.100s; "+
+				"issue one with `holdfast cert create --nfs`", cert.Subject)
+		}
 	}
 	return nil
 }

@@ -11,7 +11,7 @@ const tones = {
   good: ["ok", "safe", "up", "self", "running"],
   warn: ["attention", "reduced", "starting", "stopping", "unmanaged", "standby"],
   risk: ["at risk", "one copy"],
-  bad: ["down", "unresponsive", "waiting", "refuses", "expired", "cut off", "removed"],
+  bad: ["down", "unresponsive", "waiting", "refuses", "expired", "old keys", "newer keys", "cut off", "removed"],
 };
 
 export const toneOf = (word) => Object.keys(tones).find((tone) => tones[tone].includes(word)) ?? "plain";
