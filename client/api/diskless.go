@@ -15,13 +15,14 @@ func (n *NodeStatus) DiskRemedy(volume, diskName string) string {
 	switch {
 	case disk != nil && disk.Failed:
 		return fmt.Sprintf("disk %s of node %s may have the latest data of volume %s: "+
-			"if it is only not mounted, mount it and restart the node", diskName, n.Name, volume)
+			"if it is only not mounted, mount it and run `holdfast node disk add %[1]s` there",
+			diskName, n.Name, volume)
 	case disk != nil && disk.Fast != nil && disk.Fast.Failed:
 		return fmt.Sprintf("the fast part %s of node %s may have the latest data of volume %s: "+
 			"if it is only not mounted, mount it and restart the node", disk.Fast.Path, n.Name, volume)
 	case lacksDisk && running && n.Role != RoleWitness:
 		return fmt.Sprintf("node %s is up, but lacks disk %s, which may have the latest data of "+
-			"volume %s: add it under `disks` in the node's configuration file and restart the node",
+			"volume %s: run `holdfast node disk add %[2]s DIR` there",
 			n.Name, diskName, volume)
 	}
 	return ""

@@ -210,6 +210,28 @@ func (n *NodeStatus) Disk(name string) *DiskStatus {
 	return lists.Find(n.Disks, func(d *DiskStatus) bool { return d.Name == name })
 }
 
+// MoveOf returns the move of the node's copy of a volume to another disk, or nil.
+func (n *NodeStatus) MoveOf(volume string) *DiskMove {
+	for i := range n.Disks {
+		move := lists.Find(n.Disks[i].Moves, func(m *DiskMove) bool { return m.Whole && m.Volume == volume })
+		if move != nil {
+			return move
+		}
+	}
+	return nil
+}
+
+// DiskOn returns the name of the disk that holds the volume's copy on a node.
+func (v *VolumeStatus) DiskOn(node string) string {
+	if disk, moving := v.MovingFrom[node]; moving {
+		return disk
+	}
+	return v.Disk
+}
+
+// SettingDisk is the Fault.Setting of a copy that cannot move to its volume's disk.
+const SettingDisk = "the setting `disk`"
+
 // DiskStatus describes a directory in which a node stores volumes, and its file system.
 type DiskStatus struct {
 	Name       string `json:"name,omitempty"` // empty for the data directory
@@ -218,26 +240,30 @@ type DiskStatus struct {
 	TotalBytes uint64 `json:"total_bytes"` // 0 if unknown
 	// Encrypted is yes, no or unknown, or declared if only the node's configuration says so.
 	Encrypted string `json:"encrypted,omitempty"`
-	// Failed is set if the disk is out of use until the node restarts.
+	// Failed is set if the disk is out of use until it is added again or replaced.
 	Failed bool `json:"failed,omitempty"`
 	// Fast is the disk's fast part, if one is configured.
 	Fast *FastStatus `json:"fast,omitempty"`
-	// Moves lists the copies on this disk that have yet to get, change or lose their fast part.
-	Moves []FastMove `json:"moves,omitempty"`
+	// Moves lists the copies on this disk that have yet to leave it, or to get, change or lose
+	// their fast part.
+	Moves []DiskMove `json:"moves,omitempty"`
 }
 
-// FastMove describes the move of a copy's log and metadata to another directory of its node.
-type FastMove struct {
+// DiskMove describes the move of a copy, or of its log and metadata, to another directory of its
+// node.
+type DiskMove struct {
 	Volume     string `json:"volume"`
 	To         string `json:"to"`
 	DoneBytes  uint64 `json:"done_bytes"`
 	TotalBytes uint64 `json:"total_bytes"` // 0 until the move has begun
+	// Whole is set if the file data moves too, because the volume has a new disk.
+	Whole bool `json:"whole,omitzero"`
 	// Problem is why the last attempt failed. The node will try again.
 	Problem string `json:"problem,omitempty"`
 }
 
 // Progress describes the state of the move in a few words.
-func (m *FastMove) Progress() string {
+func (m *DiskMove) Progress() string {
 	switch {
 	case m.Problem != "":
 		return m.Problem
@@ -256,7 +282,7 @@ type FastStatus struct {
 	TotalBytes uint64 `json:"total_bytes"` // 0 if unknown
 	// Encrypted has the same values as for a disk.
 	Encrypted string `json:"encrypted,omitempty"`
-	// Failed is set if the directory is out of use until the node restarts.
+	// Failed is set if the directory is out of use until it is added again or replaced.
 	Failed bool `json:"failed,omitempty"`
 }
 
@@ -318,6 +344,8 @@ type VolumeStatus struct {
 	Group string `json:"group,omitempty"`
 	// Disk names the disk that holds the volume on each node. It is empty for the data directory.
 	Disk string `json:"disk,omitempty"`
+	// MovingFrom maps the nodes whose copies have yet to move to Disk to the disks that have them.
+	MovingFrom map[string]string `json:"moving_from,omitzero"`
 	// Down is set if an alert reports that the volume's clients get no response.
 	Down bool `json:"down,omitempty"`
 	// OneCopy is set if one of two data nodes is lost and only the other has the newest data.

@@ -196,7 +196,7 @@ func (o *options) noCopyLeft(cmd *cobra.Command, plan *api.Recovery) error {
 		nodesToStart = append(nodesToStart, volume.Members...)
 
 		for i := range status.Nodes {
-			remedy := status.Nodes[i].DiskRemedy(name, volume.Disk)
+			remedy := status.Nodes[i].DiskRemedy(name, volume.DiskOn(status.Nodes[i].Name))
 			if remedy != "" && slices.Contains(volume.Members, status.Nodes[i].Name) {
 				where = append(where, remedy)
 			}

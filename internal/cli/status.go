@@ -571,7 +571,7 @@ func printDisks(o *options, status api.Status) error {
 		for _, disk := range node.Disks {
 			var volumes []string
 			for _, v := range status.Volumes {
-				if v.Group == "" && v.Disk == disk.Name && slices.Contains(v.Members, node.Name) {
+				if v.Group == "" && v.DiskOn(node.Name) == disk.Name && slices.Contains(v.Members, node.Name) {
 					volumes = append(volumes, v.Name)
 				}
 			}
@@ -582,8 +582,12 @@ func printDisks(o *options, status api.Status) error {
 				addRow(node.Name, fastAsDisk(&disk), nil /* volumes */)
 			}
 			for _, move := range disk.Moves {
-				moves = append(moves, fmt.Sprintf("Node %s is moving the log and metadata of volume %s to %s: %s.",
-					node.Name, move.Volume, move.To, move.Progress()))
+				what := "the log and metadata"
+				if move.Whole {
+					what = "its copy"
+				}
+				moves = append(moves, fmt.Sprintf("Node %s is moving %s of volume %s to %s: %s.",
+					node.Name, what, move.Volume, move.To, move.Progress()))
 			}
 		}
 	}

@@ -97,9 +97,13 @@ cluster file has a few more; see ` + "`holdfast config`" + `.
 of retained addresses are unaffected. The command returns when new addresses respond. An address is
 refused if no node could serve it or another machine has it.
 
+--disk moves the volume to another disk while it is served, one copy at a time, and --disk '' to the
+data directory. The command returns when all copies have moved. The move goes on if you interrupt it.
+
 Exit code: 0 if the settings were changed, 2 if the command line is wrong, 1 otherwise.`,
 		Example: `  holdfast volume set main --prefer a,b --failback auto
   holdfast volume set main --copies 3 --size 2TiB
+  holdfast volume set main --disk big
   holdfast volume set main --nodes ""       # the cluster chooses`,
 		Args:              cobra.ExactArgs(1),
 		ValidArgsFunction: o.complete(volumeNames),
@@ -119,19 +123,24 @@ Exit code: 0 if the settings were changed, 2 if the command line is wrong, 1 oth
 				return err
 			}
 
-			if len(change.NewAddresses) == 0 || noWait {
-				return nil
+			if len(change.NewAddresses) > 0 && !noWait {
+				if err := o.awaitServed(cmd, args[0], "the address was changed"); err != nil {
+					return err
+				}
 			}
-			return o.awaitServed(cmd, args[0], "the address was changed")
+			if cmd.Flags().Changed("disk") && !noWait {
+				return o.awaitDiskMove(cmd, args[0])
+			}
+			return nil
 		},
 	}
 
 	flags.register(o, cmd)
-	// These two flags exist here only to be refused with advice.
+	// This flag exists here only to be refused with advice.
 	cmd.Flag("group").Hidden = true
-	cmd.Flag("disk").Hidden = true
 	forceFlag(cmd, &force)
-	cmd.Flags().BoolVar(&noWait, "no-wait", false, "return without waiting for a new address to respond")
+	cmd.Flags().BoolVar(&noWait, "no-wait", false,
+		"return without waiting for a new address or for a move to another disk")
 	return cmd
 }
 

@@ -159,6 +159,8 @@ func (c *change) run() error {
 		return c.rebuildCopy(cmd.RebuildCopy)
 	case cmd.CopyDropped != nil:
 		return c.copyDropped(cmd.CopyDropped)
+	case cmd.CopyMoved != nil:
+		return c.copyMoved(cmd.CopyMoved)
 	case cmd.Recover != nil:
 		return c.recover(cmd.Recover)
 	case cmd.RaiseVersion != nil:

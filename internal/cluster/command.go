@@ -60,6 +60,7 @@ type Command struct {
 	VolumeLeft     *VolumeLeft     `json:"volume_left,omitempty"`
 	RebuildCopy    *RebuildCopy    `json:"rebuild_copy,omitempty"`
 	CopyDropped    *CopyDropped    `json:"copy_dropped,omitempty"`
+	CopyMoved      *CopyMoved      `json:"copy_moved,omitzero"`
 	Recover        *Recover        `json:"recover,omitempty"`
 	RaiseVersion   *RaiseVersion   `json:"raise_version,omitempty"`
 	Notified       *Notified       `json:"notified,omitempty"`

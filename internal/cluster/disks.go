@@ -43,16 +43,20 @@ func (c *change) setDisks(node *Node, disks []string, encrypted map[string]strin
 	return nil
 }
 
-// checkDisks rejects any change that moves a volume to another disk, or that places a replica on a
-// node without the volume's disk or the encryption that it requires.
+// checkDisks rejects any change that places a replica on a node without the volume's disk or the
+// encryption that it requires. It also records the replicas that must move to another disk.
 func (c *change) checkDisks(before *State) error {
 	configuresVolumes := c.cmd.AddVolume != nil || c.cmd.SetVolume != nil || c.cmd.ApplySpec != nil
 	for i := range c.state.Volumes {
 		volume := &c.state.Volumes[i]
 		old := before.VolumeByID(volume.ID)
 		if old != nil && old.Spec.Disk != volume.Spec.Disk {
-			return refuse(CodeInvalid, "the disk of volume %s cannot be changed; to move the volume, "+
-				"back it up and restore it on the other disk", volume.Spec.Name)
+			if err := c.checkNewDisk(volume); err != nil {
+				return err
+			}
+			volume.trackMoves(old.ReplicaNodes(), old.DiskOn)
+		} else if len(volume.MovingFrom) > 0 {
+			volume.trackMoves(volume.ReplicaNodes(), volume.DiskOn) // a node may have lost its replica
 		}
 
 		// Other commands are exempt, because a replacement node inherits its place in Spec.Nodes
@@ -95,9 +99,8 @@ func (c *change) checkAddedNodes(old, volume *Volume) error {
 func errNoDisk(volume *Volume, problem string) error {
 	fields := cause.Fields{Volume: volume.Spec.Name, Disk: volume.Spec.Disk}
 	return cause.Errorf(cause.Conflict,
-		"volume %s: %s named %s; add it under `disks` in the node's configuration file and restart the "+
-			"node (`holdfast status` lists the disks)",
-		volume.Spec.Name, problem, volume.Spec.Disk).With(fields)
+		"volume %s: %s named %s; %s (`holdfast status` lists the disks)",
+		volume.Spec.Name, problem, volume.Spec.Disk, DiskRemedy(volume.Spec.Disk)).With(fields)
 }
 
 // unmetDisk reports a volume that lacks replicas because nodes lack its disk.
@@ -117,7 +120,7 @@ func (s *State) unmetDisk(volume *Volume) []UnmetSetting {
 	}
 
 	why := "there is no working disk named " + volume.Spec.Disk + " on " + s.joinNodeNames(without) +
-		"; add it under `disks` in the node's configuration file and restart the node"
+		"; " + DiskRemedy(volume.Spec.Disk)
 	return []UnmetSetting{{Setting: SettingCopies, Why: why}}
 }
 

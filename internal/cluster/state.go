@@ -219,6 +219,9 @@ type Volume struct {
 	Group
 	Keys    Keys      `json:"keys,omitzero"`
 	Created time.Time `json:"created"`
+	// MovingFrom maps the nodes whose replicas are not on Spec.Disk yet to the disks that have
+	// them.
+	MovingFrom map[uint64]string `json:"moving_from,omitzero"`
 	// Restored is the backup that the volume starts from, or empty if the volume starts empty.
 	Restored string `json:"restored,omitempty"`
 	// LockedUntil is when the last lock of its snapshots ends. It keeps the volume from being

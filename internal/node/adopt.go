@@ -65,7 +65,7 @@ func (rs *replicas) initRestored(vol *cluster.Volume, files *volumeserver.Replic
 	}
 
 	// The ledger entry comes last, because it marks the initialization as complete.
-	return rs.ledger.Add(uint64(vol.ID), ledger.Entry{Since: rs.cluster.Applied(), Disk: vol.Spec.Disk})
+	return rs.ledger.Add(uint64(vol.ID), ledger.Entry{Since: rs.cluster.Applied(), Disk: rs.diskOf(vol)})
 }
 
 // A recovered volume (cluster.Recover) gets a new Raft group, which starts from the files that one
@@ -163,7 +163,7 @@ func (rs *replicas) initFromFormer(vol *cluster.Volume, files *volumeserver.Repl
 		return err
 	}
 
-	entry := ledger.Entry{Since: rs.cluster.Applied(), Disk: vol.Spec.Disk}
+	entry := ledger.Entry{Since: rs.cluster.Applied(), Disk: rs.diskOf(vol)}
 	if err := rs.ledger.Add(uint64(vol.ID), entry); err != nil {
 		return err
 	}

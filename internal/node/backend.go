@@ -59,6 +59,7 @@ func (n *Node) routes() []apiserver.Route {
 		apiserver.Handle(peerapi.OpRenew, func(ctx context.Context, request string) (api.CertificateResult, error) {
 			return n.joinService.NodeCertificate(ctx, apiserver.CallerOf(ctx).Certificate, request)
 		}),
+		apiserver.Handle(peerapi.OpChangeDisk, n.diskAdmin.change),
 		apiserver.Handle(peerapi.OpCanServe, n.checker.CanServeHere),
 		apiserver.Handle(peerapi.OpCopies, func(context.Context, api.None) ([]api.LastCopy, error) {
 			return n.replicas.lastCopies(), nil

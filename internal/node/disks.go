@@ -6,14 +6,17 @@ import (
 	"fmt"
 	"log/slog"
 	"net/http"
+	"path/filepath"
 	"slices"
+	"strings"
+	"sync"
 	"sync/atomic"
 	"syscall"
 	"time"
 
 	"holdfast/client/api"
+	"holdfast/internal/base/lists"
 	"holdfast/internal/base/wait"
-	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/network/identity"
 	"holdfast/internal/node/atrest"
@@ -27,9 +30,9 @@ import (
 
 // A node stores replicas in its data directory and on any number of named disks. The node cannot
 // run without its data directory, but a named disk that fails takes only its own replicas. The disk
-// then stays out of use until the node restarts, because after a failed sync, a later sync may
-// succeed although the data is lost. In a pair, the failure of those replicas stops the node too;
-// see replicas.isFatal.
+// then stays out of use until an administrator adds it again or restarts the node, because after a
+// failed sync, a later sync may succeed although the data is lost. In a pair, the failure of those
+// replicas stops the node too; see replicas.isFatal.
 
 // errDiskUnusable is wrapped by the error of a replica whose disk has failed or is not configured.
 var errDiskUnusable = errors.New("its disk cannot be used")
@@ -42,13 +45,16 @@ const dataDirName = ""
 
 // dataDisk is the data directory, a named disk, or the directory of a fast part.
 type dataDisk struct {
-	name    string // dataDirName for the data directory, and the path for one of disks.fastOnly
+	name    string // dataDirName for the data directory, and the path if it holds only fast parts
 	dir     *datadir.Dir
 	space   capacity.Disk
 	storage atrest.Disk
 	mark    string // see datadir.Dir.Claim
 	failure atomic.Pointer[error]
-	fast    *dataDisk // the configured fast part, or nil
+	// fastPart is the configured fast part. It changes only when that device is replaced.
+	fastPart atomic.Pointer[dataDisk]
+	// unlock releases the directory, so that it can be unmounted. It may be called more than once.
+	unlock func()
 	// retired is set for a fast part that is no longer configured. It is neither locked nor
 	// watched, so that it can be unmounted as soon as the replicas have left it.
 	retired bool
@@ -62,13 +68,19 @@ func (d *dataDisk) failed() error {
 	return nil
 }
 
+// fast returns the configured fast part, or nil.
+func (d *dataDisk) fast() *dataDisk { return d.fastPart.Load() }
+
+// isFastOnly reports whether the directory holds nothing but fast parts.
+func (d *dataDisk) isFastOnly() bool { return filepath.IsAbs(d.name) }
+
 // disks holds a node's disks.
 type disks struct {
 	id   *identity.Identity
-	data *dataDisk   // the data directory
-	all  []*dataDisk // data, followed by the named disks
-	// fastOnly holds the directories of fast parts that are not in all.
-	fastOnly []*dataDisk
+	data *dataDisk // the data directory
+	// others holds the named disks and the directories of fast parts. It is replaced, never
+	// changed.
+	others atomic.Pointer[[]*dataDisk]
 	// onFailure is called once for each named disk that fails while in use. It must not block.
 	onFailure func(*dataDisk)
 }
@@ -80,6 +92,7 @@ func newDisk(name, path string, local *config.Local, tuning Tuning, log *slog.Lo
 
 	disk := &dataDisk{
 		name:    name,
+		unlock:  func() {},
 		dir:     &datadir.Dir{Path: path, Log: log},
 		storage: atrest.Find(tuning.Sys, path, local.DeclaresEncrypted(path)),
 	}
@@ -91,10 +104,38 @@ func newDisk(name, path string, local *config.Local, tuning Tuning, log *slog.Lo
 	return disk
 }
 
-// open opens the named disks, and returns a function that unlocks them. A disk that cannot be
-// opened counts as failed.
-func (ds *disks) open(local *config.Local, tuning Tuning, log *slog.Logger) (unlock func()) {
-	var unlocks []func()
+// devices returns the disks and the directories of their fast parts, each once, starting with the
+// data directory.
+func (ds *disks) devices() []*dataDisk {
+	devices := []*dataDisk{ds.data}
+	if others := ds.others.Load(); others != nil {
+		devices = append(devices, *others...)
+	}
+	return devices
+}
+
+// all returns the data directory, followed by the named disks in order.
+func (ds *disks) all() []*dataDisk { return slices.DeleteFunc(ds.devices(), (*dataDisk).isFastOnly) }
+
+// exchange takes one device out of the set, and puts another in its place. Either may be nil. Calls
+// must not overlap.
+func (ds *disks) exchange(old, next *dataDisk) {
+	others := slices.DeleteFunc(ds.devices()[1:], func(d *dataDisk) bool { return d == old })
+	if next != nil {
+		others = append(others, next)
+	}
+	slices.SortFunc(others, func(a, b *dataDisk) int { return strings.Compare(a.name, b.name) })
+	ds.others.Store(&others)
+
+	if old != nil && next != nil {
+		for _, disk := range ds.all() {
+			disk.fastPart.CompareAndSwap(old, next)
+		}
+	}
+}
+
+// open opens the named disks. A disk that cannot be opened counts as failed.
+func (ds *disks) open(local *config.Local, tuning Tuning, log *slog.Logger) {
 	for _, name := range local.DiskNames() {
 		if durable.IsWitness(ds.id.Node) {
 			log.Warn("a witness stores no data, so it does not use this disk", "disk", name)
@@ -102,61 +143,61 @@ func (ds *disks) open(local *config.Local, tuning Tuning, log *slog.Logger) (unl
 		}
 
 		disk := newDisk(name, local.Disks[name], local, tuning, log)
-		ds.all = append(ds.all, disk)
-		unlock, err := ds.openOne(disk)
-		if err != nil {
+		if err := ds.openOne(disk); err != nil {
 			disk.failure.Store(&err)
 			disk.dir.Log.Error("this disk cannot be used; the node is starting without its copies", "err", err)
-			continue
 		}
-		unlocks = append(unlocks, unlock)
+		ds.exchange(nil, disk)
 	}
-	unlocks = append(unlocks, ds.openFast(local, tuning, log)...)
+	ds.openFast(local, tuning, log)
+}
 
-	return func() {
-		for _, unlock := range unlocks {
-			unlock()
-		}
+// close unlocks the named disks and the directories of the fast parts.
+func (ds *disks) close() {
+	for _, device := range ds.devices() {
+		device.unlock()
 	}
 }
 
 // openOne claims and locks a named disk, and makes room on it if it is full.
-func (ds *disks) openOne(disk *dataDisk) (unlock func(), err error) {
+func (ds *disks) openOne(disk *dataDisk) (err error) {
 	// Claim comes first, so that not even a lock file is left in a bare mount point.
 	owner := fmt.Sprintf("%s/%d", ds.id.ClusterID, ds.id.Node)
-	if slices.Contains(ds.fastOnly, disk) {
+	if disk.isFastOnly() {
 		disk.mark, err = disk.dir.ClaimFast(ds.data.dir, owner)
 	} else {
 		disk.mark, err = disk.dir.Claim(ds.data.dir, owner, disk.name)
 	}
 	if err != nil {
-		return nil, err
+		return err
 	}
 
-	if unlock, err = disk.dir.Lock(); err != nil {
-		return nil, err
+	unlock, err := disk.dir.Lock()
+	if err != nil {
+		return err
 	}
 	if err := disk.makeSpaceToStart(); err != nil {
 		unlock()
-		return nil, err
+		return err
 	}
-	return unlock, nil
+	disk.unlock = sync.OnceFunc(unlock)
+	return nil
 }
 
-// named returns a disk even if it has failed, or nil if none has that name.
+// named returns a device even if it has failed, or nil if none has that name.
 func (ds *disks) named(name string) *dataDisk {
-	if at := slices.IndexFunc(ds.all, func(d *dataDisk) bool { return d.name == name }); at >= 0 {
-		return ds.all[at]
+	for _, device := range ds.devices() {
+		if device.name == name {
+			return device
+		}
 	}
 	return nil
 }
 
-// nameFor returns the name of the disk that holds this node's member of a volume.
-func (ds *disks) nameFor(v *cluster.Volume) string {
-	if durable.IsWitness(ds.id.Node) {
-		return dataDirName // a witness uses no named disks
-	}
-	return v.Spec.Disk
+// isWorking reports whether a disk has that name, and is not known to have failed.
+func (ds *disks) isWorking(name string) bool {
+	disk := ds.named(name)
+	return disk != nil && disk.failed() == nil
 }
 
 // usable returns a disk to which files may be written.
@@ -184,7 +225,7 @@ func (ds *disks) dir(name string) (*datadir.Dir, error) {
 
 // working returns the disks that have not failed, starting with the data directory.
 func (ds *disks) working() []*dataDisk {
-	return slices.DeleteFunc(slices.Clone(ds.all), func(d *dataDisk) bool { return d.failed() != nil })
+	return slices.DeleteFunc(ds.all(), func(d *dataDisk) bool { return d.failed() != nil })
 }
 
 // workingNames returns the names of the named disks that have not failed. It never returns nil,
@@ -213,7 +254,7 @@ func (ds *disks) encrypted() map[string]string {
 // holding returns the disk that holds an open member.
 func (ds *disks) holding(member group) *dataDisk {
 	if server, ok := member.(*volumeserver.Server); ok {
-		for _, disk := range ds.all {
+		for _, disk := range ds.all() {
 			if server.Disk() == &disk.space {
 				return disk
 			}
@@ -244,7 +285,11 @@ func (ds *disks) works(disk *dataDisk) bool {
 func (ds *disks) watch(ctx context.Context, disk *dataDisk) {
 	for {
 		ds.checkMounted(disk)
-		if ctx.Err() != nil || disk.failed() != nil {
+		if disk.failed() != nil {
+			disk.unlock()
+			return
+		}
+		if ctx.Err() != nil {
 			return
 		}
 
@@ -274,7 +319,7 @@ func (ds *disks) fail(disk *dataDisk, cause error) {
 	if !disk.failure.CompareAndSwap(nil, &cause) {
 		return
 	}
-	disk.dir.Log.Error("this disk has failed, and its copies are stopping. Repair or replace it, and restart the node",
+	disk.dir.Log.Error("this disk has failed, and its copies are stopping; see `holdfast node disk --help`",
 		"err", cause)
 	ds.onFailure(disk)
 }
@@ -309,18 +354,23 @@ func (ds *disks) containError(disk *dataDisk, err error) error {
 
 // status describes this node's disks.
 func (ds *disks) status() (all []api.DiskStatus) {
-	for _, disk := range ds.all {
+	for _, disk := range ds.all() {
 		status := api.DiskStatus{Name: disk.name, Path: disk.dir.Path, Failed: disk.failed() != nil}
 		if !status.Failed {
 			status.FreeBytes, status.TotalBytes, _ = disk.space.Space() // zero stands for unknown
 			status.Encrypted = disk.storage.Encryption()
 		}
-		if disk.fast != nil {
-			status.Fast = disk.fast.fastStatus()
+		if disk.fast() != nil {
+			status.Fast = disk.fast().fastStatus()
 		}
 		all = append(all, status)
 	}
 	return all
+}
+
+// statusOfDisk returns the named disk in the result of disks.status, or nil.
+func statusOfDisk(disks []api.DiskStatus, name string) *api.DiskStatus {
+	return lists.Find(disks, func(d *api.DiskStatus) bool { return d.Name == name })
 }
 
 // fastStatus describes the directory of a fast part.
@@ -331,28 +381,4 @@ func (d *dataDisk) fastStatus() *api.FastStatus {
 		status.Encrypted = d.storage.Encryption()
 	}
 	return status
-}
-
-// faults reports the disks that have failed, and those that were removed from the
-// configuration although replicas are assigned to them.
-func (ds *disks) faults(state *cluster.State) (all []api.Fault) {
-	add := func(name, why string) {
-		if !slices.ContainsFunc(all, func(f api.Fault) bool { return f.Setting == name }) {
-			all = append(all, api.Fault{Kind: api.FaultDiskFailed, Node: ds.id.Name, Setting: name, Detail: why})
-		}
-	}
-
-	for _, disk := range ds.devices() {
-		if err := disk.failed(); err != nil && !disk.retired {
-			add(disk.name, err.Error())
-		}
-	}
-
-	for i := range state.Volumes {
-		vol := &state.Volumes[i]
-		if slices.Contains(vol.Members, ds.id.Node) && ds.named(ds.nameFor(vol)) == nil {
-			add(vol.Spec.Disk, "it is not listed under `disks` in the node's configuration file")
-		}
-	}
-	return all
 }

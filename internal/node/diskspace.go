@@ -92,7 +92,7 @@ func (d *dataDisk) hasRoomForFastPart(vol *cluster.Volume) bool {
 // closeIfOutOfSpace closes a replica that ran out of space while receiving a copy. Reconciliation
 // then reopens it without the received data.
 func (rs *replicas) closeIfOutOfSpace(vol *cluster.Volume) {
-	disk := rs.disks.named(rs.disks.nameFor(vol))
+	disk := rs.disks.named(rs.diskOf(vol))
 	if disk == nil {
 		return
 	}

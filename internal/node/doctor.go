@@ -26,8 +26,8 @@ func (n *Node) doctor(ctx context.Context, _ api.None) ([]api.Finding, error) {
 	cfg.Witness = durable.IsWitness(n.id.Node)
 	cfg.Fast = make(map[string]string)
 	for _, disk := range n.disks.working() {
-		if disk.fast != nil && disk.fast.failed() == nil {
-			cfg.Fast[disk.dir.Path] = disk.fast.dir.Path
+		if disk.fast() != nil && disk.fast().failed() == nil {
+			cfg.Fast[disk.dir.Path] = disk.fast().dir.Path
 		}
 	}
 	cfg.MetricsProblem = n.metricsPort.problem()

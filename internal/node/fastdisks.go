@@ -6,7 +6,6 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 
 	"holdfast/internal/base/clusterversion"
@@ -23,43 +22,47 @@ import (
 // (package fastpart). That directory is a dataDisk too. It may be the data directory or a named
 // disk, and several disks may share it. If it fails, it takes only the replicas that use it.
 
-// openFast opens the directories of the fast parts, and returns functions that unlock them. One
-// that cannot be opened counts as failed.
-func (ds *disks) openFast(local *config.Local, tuning Tuning, log *slog.Logger) (unlocks []func()) {
-	add := func(path string) *dataDisk {
-		fast := newDisk(path, path, local, tuning, log)
-		ds.fastOnly = append(ds.fastOnly, fast)
-		return fast
+// openFast opens the directories of the fast parts that are not open yet. One that cannot be opened
+// counts as failed.
+func (ds *disks) openFast(local *config.Local, tuning Tuning, log *slog.Logger) {
+	for _, disk := range ds.all() {
+		ds.openFastOf(disk, local, tuning, log)
+	}
+	ds.findRetired(local, tuning, log)
+}
+
+// openFastOf gives a disk its configured fast part. It returns that device if it is a new one.
+func (ds *disks) openFastOf(disk *dataDisk, local *config.Local, tuning Tuning, log *slog.Logger) *dataDisk {
+	path := local.FastDir(disk.name)
+	if path == "" || durable.IsWitness(ds.id.Node) {
+		return nil
+	}
+	if known := ds.at(path); known != nil {
+		disk.fastPart.Store(known)
+		return nil
 	}
 
-	for _, disk := range ds.all {
-		path := local.FastDir(disk.name)
-		if path == "" || durable.IsWitness(ds.id.Node) {
-			continue
-		}
-		disk.fast = ds.at(path)
-		if disk.fast != nil {
-			continue
-		}
-
-		disk.fast = add(path)
-		unlock, err := ds.openOne(disk.fast)
-		if err != nil {
-			disk.fast.failure.Store(&err)
-			disk.fast.dir.Log.Error("this fast part cannot be used; the node is starting without its copies",
-				"err", err)
-			continue
-		}
-		unlocks = append(unlocks, unlock)
+	fast := newDisk(path, path, local, tuning, log)
+	if err := ds.openOne(fast); err != nil {
+		fast.failure.Store(&err)
+		fast.dir.Log.Error("this fast part cannot be used; the node continues without its copies", "err", err)
 	}
+	ds.exchange(nil, fast)
+	disk.fastPart.Store(fast)
+	return fast
+}
 
+// findRetired adds the directories that hold fast parts although they are no longer configured.
+func (ds *disks) findRetired(local *config.Local, tuning Tuning, log *slog.Logger) {
 	parts, _ := ds.usedFastParts() // a replica reports its own error when it is opened
 	for _, part := range parts {
-		if ds.at(fastpart.DiskOf(part)) != nil {
+		path := fastpart.DiskOf(part)
+		if ds.at(path) != nil {
 			continue
 		}
-		former := add(fastpart.DiskOf(part))
+		former := newDisk(path, path, local, tuning, log)
 		former.retired = true
+		ds.exchange(nil, former)
 
 		// It may have been given up because it is full. A bare mount point is left alone.
 		if _, err := os.Stat(part); err == nil {
@@ -68,12 +71,7 @@ func (ds *disks) openFast(local *config.Local, tuning Tuning, log *slog.Logger) 
 			}
 		}
 	}
-	return unlocks
 }
-
-// devices returns the disks and the directories of their fast parts, each once, starting with the
-// data directory.
-func (ds *disks) devices() []*dataDisk { return slices.Concat(ds.all, ds.fastOnly) }
 
 // at returns the device with the given directory, or nil.
 func (ds *disks) at(path string) *dataDisk {
@@ -167,11 +165,11 @@ func blame(disk, fast *dataDisk, err error) *dataDisk {
 // protected of the two counts.
 func (d *dataDisk) encryption() string {
 	own := d.storage.Encryption()
-	if d.fast == nil || d.fast.failed() != nil {
+	if d.fast() == nil || d.fast().failed() != nil {
 		return own
 	}
 
-	fast := d.fast.storage.Encryption()
+	fast := d.fast().storage.Encryption()
 	for _, weakest := range []string{config.EncryptedNo, config.EncryptedUnknown, config.EncryptedDeclared} {
 		if own == weakest || fast == weakest {
 			return weakest
@@ -187,8 +185,8 @@ func whyNotFast(state *cluster.State, vol *cluster.Volume, disk *dataDisk) strin
 	}
 
 	if vol.Spec.Encryption == config.EncryptionRequired {
-		if encryption := disk.fast.storage.Encryption(); !config.IsEncrypted(encryption) {
-			problem := cluster.DescribeUnencrypted(disk.fast.dir.Path, encryption)
+		if encryption := disk.fast().storage.Encryption(); !config.IsEncrypted(encryption) {
+			problem := cluster.DescribeUnencrypted(disk.fast().dir.Path, encryption)
 			return "the volume requires encryption, but " + problem + "; " + cluster.EncryptionRemedy
 		}
 	}
@@ -202,13 +200,13 @@ var errMountFormerFast = errors.New("mount that disk until they have moved")
 // prepareFast returns the device with the fast part of the replica that is about to be opened in
 // dir, or nil if it has none. A new replica gets a fast part if it can, and otherwise moves later.
 func (rs *replicas) prepareFast(vol *cluster.Volume, disk *dataDisk, dir string) (*dataDisk, error) {
-	if disk.fast != nil && rs.disks.works(disk.fast) {
-		if err := fastpart.Follow(dir, disk.fast.dir.Path); err != nil {
+	if disk.fast() != nil && rs.disks.works(disk.fast()) {
+		if err := fastpart.Follow(dir, disk.fast().dir.Path); err != nil {
 			return nil, err
 		}
 		allowed := whyNotFast(rs.cluster.State(), vol, disk) == ""
-		if allowed && !rs.restoredHere(vol) && disk.fast.hasRoomForFastPart(vol) {
-			if err := fastpart.Create(dir, disk.fast.dir.Path); err != nil {
+		if allowed && !rs.restoredHere(vol) && disk.fast().hasRoomForFastPart(vol) {
+			if err := fastpart.Create(dir, disk.fast().dir.Path); err != nil {
 				rs.log.Warn("failed to create the fast part of a copy", "volume", vol.Spec.Name, "err", err)
 			}
 		}

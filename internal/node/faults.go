@@ -22,7 +22,7 @@ func (n *Node) faults(state *cluster.State) []api.Fault {
 		n.linkFaults(state),
 		n.peers.LinkFaults(),
 		n.diskFaults(),
-		n.disks.faults(state),
+		n.replicas.missingDisks(state),
 		n.replicas.exhaustionFaults(),
 		n.crowdFaults(state),
 		n.replicas.keptFaults(),

@@ -115,7 +115,39 @@ func (h *housekeeper) once(ctx context.Context) error {
 	if err := h.reportDropped(ctx); err != nil {
 		return err
 	}
-	return h.reportChanges(ctx, self)
+	if err := h.reportChanges(ctx, self); err != nil {
+		return err
+	}
+	return h.reportMoved(ctx)
+}
+
+// reportMoved notifies the cluster of replicas that are on another disk than it has on record.
+func (h *housekeeper) reportMoved(ctx context.Context) error {
+	state := h.cluster.State()
+	if state.Version < clusterversion.DiskMoves {
+		return nil
+	}
+
+	for i := range state.Volumes {
+		vol := &state.Volumes[i]
+		entry, held := h.ledger.Get(uint64(vol.ID))
+		moved := held && entry.Disk != vol.DiskOn(h.id.Node)
+
+		// The old directory goes once the replica has opened on its new disk.
+		if entry.Leftover != nil && h.disks.isWorking(*entry.Leftover) {
+			continue
+		}
+		if !moved || !slices.Contains(vol.DataMembers(), h.id.Node) {
+			continue
+		}
+
+		h.sentReport = true
+		cmd := cluster.Command{CopyMoved: &cluster.CopyMoved{Volume: vol.ID, Node: h.id.Node, Disk: entry.Disk}}
+		if err := h.do(ctx, h.id.Name, cmd); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // reportChanges updates self, the cluster's record of this node, if it is out of date.

@@ -9,6 +9,7 @@ import (
 	"net/netip"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"holdfast/client/api"
@@ -65,13 +66,15 @@ const handOverTimeout = 5 * time.Second
 
 // Node is one running node.
 type Node struct {
-	local   *config.Local
-	id      *identity.Identity
-	release string
-	log     *slog.Logger
-	logTail *diagnostics.Tail // the end of the log
-	started time.Time
-	tuning  Tuning
+	local *config.Local // as of the start
+	// settings is local with the disks that were added or removed since.
+	settings *atomic.Pointer[config.Local]
+	id       *identity.Identity
+	release  string
+	log      *slog.Logger
+	logTail  *diagnostics.Tail // the end of the log
+	started  time.Time
+	tuning   Tuning
 
 	vault           *vault.Vault // has the keys in force, which may be newer than those in id
 	creds           *identity.Credentials
@@ -111,10 +114,11 @@ type Node struct {
 	ctx  context.Context // canceled when the node stops
 	work sync.WaitGroup  // the node's own goroutines
 
-	disks    *disks
-	replicas *replicas
-	memory   *memory.Plan
-	caches   *volumeserver.Caches // shared by all volumes
+	disks     *disks
+	diskAdmin *diskAdmin
+	replicas  *replicas
+	memory    *memory.Plan
+	caches    *volumeserver.Caches // shared by all volumes
 
 	meters        *activity.Recorder
 	activity      *activity.Service
@@ -170,8 +174,11 @@ type Tuning struct {
 func Run(ctx context.Context, local *config.Local, release string, log *slog.Logger, tuning Tuning) error {
 	tail := new(diagnostics.Tail)
 	log = tail.Attach(log)
+	var settings atomic.Pointer[config.Local]
+	settings.Store(local)
+
 	for {
-		if err := runOnce(ctx, local, release, log, tail, tuning); !errors.Is(err, errRestart) {
+		if err := runOnce(ctx, &settings, release, log, tail, tuning); !errors.Is(err, errRestart) {
 			return err
 		}
 	}
@@ -179,13 +186,16 @@ func Run(ctx context.Context, local *config.Local, release string, log *slog.Log
 
 // runOnce is like Run, but returns errRestart when the node must restart.
 func runOnce(
-	ctx context.Context, local *config.Local, release string, log *slog.Logger, tail *diagnostics.Tail, tuning Tuning,
+	ctx context.Context, settings *atomic.Pointer[config.Local], release string, log *slog.Logger,
+	tail *diagnostics.Tail, tuning Tuning,
 ) error {
+	local := settings.Load()
 	meter := new(pace.Meter)
 	ctx = pace.With(ctx, meter)
 
 	node := &Node{
 		local:         local,
+		settings:      settings,
 		release:       release,
 		log:           log,
 		logTail:       tail,
@@ -221,7 +231,7 @@ func runOnce(
 	}
 
 	data := newDisk(dataDirName, local.Data, local, tuning, log)
-	node.disks = &disks{id: node.id, data: data, all: []*dataDisk{data}}
+	node.disks = &disks{id: node.id, data: data}
 	unlock, err := data.dir.Lock()
 	if err != nil {
 		return err
@@ -237,8 +247,8 @@ func runOnce(
 	if err := node.disks.data.makeSpaceToStart(); err != nil {
 		return err
 	}
-	unlockDisks := node.disks.open(local, tuning, log)
-	defer unlockDisks()
+	node.disks.open(local, tuning, log)
+	defer node.disks.close()
 
 	node.jobGuard = quarantine.Open(quarantine.Config{
 		Path:     data.dir.Join(quarantine.FileName),
@@ -450,6 +460,7 @@ func (n *Node) assemble() {
 		moveTurn:     make(chan struct{}, 1),
 	}
 	n.disks.onFailure = n.replicas.stopOn
+	n.diskAdmin = &diskAdmin{replicas: n.replicas, cluster: n, settings: n.settings, tuning: n.tuning}
 
 	n.joinService = admission.New(clusterView{volumeHost{node: n}}, n.id, n.vault, n.platform.Now)
 	n.joinService.CheckLost = workflow.Access{Env: workflow.Env{Cluster: n, Poll: workflow.DefaultPoll}}.CheckLost

@@ -62,8 +62,13 @@ type replicas struct {
 	connected    func(node uint64) bool
 	fail         func(error) // stops the node
 
-	stateSavedAt time.Time     // owned by replicas.reconcile
-	moveTurn     chan struct{} // holds a value while a move is copying
+	// reconciling is held by replicas.reconcile, and while a disk is taken away. It guards the next
+	// two fields.
+	reconciling  wait.Mutex
+	stateSavedAt time.Time
+	halted       bool // the node has failed, and no replica may be opened
+
+	moveTurn chan struct{} // holds a value while a move is copying
 
 	mu     sync.Mutex
 	groups map[uint32]group // nil once the node is stopping
@@ -71,8 +76,8 @@ type replicas struct {
 	openErrors map[uint32]error
 
 	// Only replicas.reconcile changes the following fields, so it reads them without the lock.
-	moves        map[uint32]*fastMove
-	fastRefusals map[uint32]string // why a volume does not use its disk's fast part
+	moves        map[uint32]*replicaMove
+	moveRefusals map[uint32]string // why a replica is not on its disk, or does not use its fast part
 	unusedFast   []string          // see unusedFastParts
 }
 
@@ -84,6 +89,9 @@ func (rs *replicas) isClosedLocked() bool { return rs.groups == nil }
 // index must be that of the last entry in this very state. After a crash, the saved state can be
 // older than a replica, and only the index tells such a replica from that of a deleted volume.
 func (rs *replicas) reconcile(state *cluster.State, index uint64) error {
+	rs.reconciling.Lock()
+	defer rs.reconciling.Unlock()
+
 	var assigned []*cluster.Volume
 	for i := range state.Volumes {
 		vol := &state.Volumes[i]
@@ -226,13 +234,15 @@ func (rs *replicas) ensureReplica(vol *cluster.Volume) error {
 	rs.mu.Unlock()
 
 	switch {
-	case stopping:
+	case stopping || rs.halted:
 		return nil
 	case volumeserver.TooSoonToReopen(openErr):
 		return openErr // the replica has failed recently, and must not be reopened yet
 	case member != nil:
 		member.Configure(vol)
 		return nil
+	case rs.staysClosedToMove(vol):
+		return openErr
 	}
 
 	// Opening adds the ledger entry, so whether the replica is new must be read first.
@@ -273,7 +283,7 @@ func (rs *replicas) ensureReplica(vol *cluster.Volume) error {
 // openGroup opens this node's member of a volume. A named disk that turns out to be broken is taken
 // out of use.
 func (rs *replicas) openGroup(vol *cluster.Volume) (group, error) {
-	disk, err := rs.disks.usable(rs.disks.nameFor(vol))
+	disk, err := rs.disks.usable(rs.diskOf(vol))
 	if err != nil {
 		return nil, err
 	}
@@ -331,6 +341,9 @@ func (rs *replicas) openGroupOn(vol *cluster.Volume, disk *dataDisk) (group, err
 	}
 
 	server, err := volumeserver.Open(rs.ctx, vol, cfg)
+	if move := rs.moves[vol.ID]; move != nil && move.whole && move.copying.Load() {
+		move.reopened = true
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -412,6 +425,10 @@ func (rs *replicas) drop(id uint32, kept keepReason) error {
 		if err := member.Close(); err != nil {
 			rs.log.Warn("failed to close a replica that is being deleted", "id", id, "err", err)
 		}
+	}
+
+	if err := rs.dropLeftover(id); err != nil {
+		rs.log.Warn("failed to delete the files that a move has left", "id", id, "err", err)
 	}
 
 	// The ledger entry stays while the disk is out of use, so that the files are removed when it

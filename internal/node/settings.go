@@ -61,7 +61,7 @@ const configFileInterval = 10 * time.Second
 // It also rereads the page's certificate, and notices when crashed jobs are turned on again.
 func (n *Node) watchFile() {
 	for n.ctx.Err() == nil {
-		n.problems.SetResult(api.FaultNotInEffect, "the file "+n.local.File(), n.local.CheckFile())
+		n.problems.SetResult(api.FaultNotInEffect, "the file "+n.local.File(), n.settings.Load().CheckFile())
 		n.reloadPageCertificate()
 		n.jobGuard.CheckFile()
 		wait.Pause(n.ctx, wait.UntilBeat(configFileInterval))

@@ -180,7 +180,7 @@ func (n *Node) describeContact(other *api.NodeStatus) {
 	other.AbsentFor = n.transport.AbsentFor(other.ID)
 }
 
-// volumeStatus returns this node's view of a volume. disks describes n.disks.all.
+// volumeStatus returns this node's view of a volume. disks describes its disks.
 func (n *Node) volumeStatus(
 	state *cluster.State, vol *cluster.Volume, inquiry report.Inquiry, disks []api.DiskStatus, brief bool,
 ) api.VolumeStatus {
@@ -199,16 +199,17 @@ func (n *Node) volumeStatus(
 		openErr = err
 	}
 
-	disk := n.disks.named(n.disks.nameFor(vol))
-	diskIndex := slices.Index(n.disks.all, disk)
-	diskUsable := diskIndex >= 0 && !disks[diskIndex].Failed
+	diskName := n.replicas.diskOf(vol)
+	disk := n.disks.named(diskName)
+	diskStatus := statusOfDisk(disks, diskName)
+	diskUsable := disk != nil && diskStatus != nil && !diskStatus.Failed
 	if diskUsable && shortage == "" {
-		shortage = disk.space.Shortages.WaitReason(vol.ID, disks[diskIndex].TotalBytes)
+		shortage = disk.space.Shortages.WaitReason(vol.ID, diskStatus.TotalBytes)
 	}
 	if shortage != "" {
 		status.Faults = append(status.Faults, n.fault(api.FaultNoSpace, shortage))
 	}
-	status.Faults = append(status.Faults, n.replicas.fastFaults(vol.ID)...)
+	status.Faults = append(status.Faults, n.replicas.moveFaults(vol)...)
 
 	if member != nil {
 		n.describeMember(&status, state, vol, member, inquiry, brief)
@@ -216,8 +217,8 @@ func (n *Node) volumeStatus(
 	}
 
 	status.Role = "none"
-	// An unusable disk is reported by disks.faults.
-	fastFailed := diskUsable && disk.fast != nil && disk.fast.failed() != nil && errors.Is(openErr, errDiskUnusable)
+	// An unusable disk is reported by replicas.missingDisks.
+	fastFailed := diskUsable && diskStatus.Fast != nil && diskStatus.Fast.Failed && errors.Is(openErr, errDiskUnusable)
 	if diskUsable && !fastFailed && openErr != nil {
 		n.describeOpenError(&status, vol, openErr)
 	}
@@ -240,6 +241,12 @@ func configuredStatus(state *cluster.State, vol *cluster.Volume) api.VolumeStatu
 	}
 	if vol.Spec.Durability == config.DurabilityMemory {
 		status.Durability = config.DurabilityMemory
+	}
+	if len(vol.MovingFrom) > 0 {
+		status.MovingFrom = map[string]string{}
+		for node, disk := range vol.MovingFrom {
+			status.MovingFrom[state.NodeName(node)] = disk
+		}
 	}
 
 	for _, addr := range vol.Spec.MountAddrs() {
@@ -322,7 +329,7 @@ func (n *Node) describeEncryption(status *api.VolumeStatus, state *cluster.State
 		replica := &status.Replicas[i]
 		if !vol.OnGroup() {
 			if node := state.NodeNamed(replica.Node); node != nil && !replica.Witness {
-				replica.Encrypted = node.DiskEncryption(vol.Spec.Disk)
+				replica.Encrypted = node.DiskEncryption(vol.DiskOn(node.Number))
 			}
 			continue
 		}

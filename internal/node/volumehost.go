@@ -97,7 +97,7 @@ func (h volumeHost) NewReplica(vol *cluster.Volume, cfg replica.Config) (*replic
 	entry := ledger.Entry{
 		Since:      node.cluster.Applied(),
 		Generation: vol.Generations[node.id.Node],
-		Disk:       node.disks.nameFor(vol),
+		Disk:       node.replicas.diskOf(vol),
 	}
 	if err := node.ledger.Add(uint64(vol.ID), entry); err != nil {
 		return nil, fmt.Errorf("record the new replica: %w", err)

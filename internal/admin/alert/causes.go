@@ -38,7 +38,7 @@ func (s *view) outageAlertIndex(symptom *api.Alert) int {
 			return false
 		}
 		copyDamaged := alert.Code == "replica-damaged" && alert.Volume == volume.Name
-		diskLost := alert.Code == "disk-failed" && alert.Cause.Fields.Disk == volume.Disk
+		diskLost := alert.Code == "disk-failed" && alert.Cause.Fields.Disk == volume.DiskOn(failedNode)
 		return alert.Code == "node-silent" || copyDamaged || diskLost
 	})
 }

@@ -163,10 +163,9 @@ var diskFailed = eachNodeFault(api.FaultDiskFailed, func(fault *api.Fault) api.A
 		Text: device + " of node " + fault.Node +
 			" has failed or is missing, so any copies on it are stopped",
 		Cause:  api.Cause{Code: cause.Failed, Fields: cause.Fields{Disk: fault.Setting}},
-		Remedy: "Mount or repair the disk and restart holdfast there, or see \"A named disk has failed\" in the manual",
-		Detail: fault.Detail +
-			". If you replace the disk with an empty one, create the file `new-disk` in its directory before " +
-			"the restart",
+		Remedy: "Mount or repair the disk, and run `holdfast node disk add " + fault.Setting + "` there",
+		Detail: fault.Detail + ". If the disk is dead, mount an empty one and run `holdfast node disk replace " +
+			fault.Setting + "`",
 	}
 })
 

@@ -596,7 +596,7 @@ func (s *view) lacksRoomToRebuild(volume *api.VolumeStatus, name string) bool {
 	if copies != 2 || node == nil {
 		return false
 	}
-	return !node.Disk(volume.Disk).FitsSecondCopy(volume, volume.Space.ReserveBytes)
+	return !node.Disk(volume.DiskOn(name)).FitsSecondCopy(volume, volume.Space.ReserveBytes)
 }
 
 // adviseDuringMove completes the alert for the damaged follower on node while the volume's copies
@@ -620,17 +620,17 @@ func adviseDuringMove(alert *api.Alert, volume *api.VolumeStatus, node string) {
 // failedDiskRemedy returns the remedy if a volume's disk has failed on one of the nodes, and
 // otherwise "".
 func (s *view) failedDiskRemedy(volume *api.VolumeStatus, nodes ...string) string {
-	isFailure := func(f api.Fault) bool { return f.Kind == api.FaultDiskFailed && f.Setting == volume.Disk }
 	for _, name := range nodes {
 		node := s.NodeNamed(name)
 		if node == nil {
 			continue
 		}
 
+		isFailure := func(f api.Fault) bool { return f.Kind == api.FaultDiskFailed && f.Setting == volume.DiskOn(name) }
 		if slices.ContainsFunc(node.Faults, isFailure) {
-			return "Bring back disk " + volume.Disk + " of node " + name
+			return "Bring back disk " + volume.DiskOn(name) + " of node " + name
 		}
-		if disk := node.Disk(volume.Disk); disk != nil && disk.Fast != nil && disk.Fast.Failed {
+		if disk := node.Disk(volume.DiskOn(name)); disk != nil && disk.Fast != nil && disk.Fast.Failed {
 			return "Bring back the fast part " + disk.Fast.Path + " of node " + name
 		}
 	}
@@ -755,10 +755,7 @@ func storageText(volume *api.VolumeStatus) string {
 	if volume.Group != "" {
 		return "group " + volume.Group
 	}
-	if volume.Disk != "" {
-		return "disk " + volume.Disk
-	}
-	return "the data directory"
+	return cluster.DescribeDisk(volume.DiskOn(volume.Space.Node))
 }
 
 // replicaReceiving reports nodes that are receiving a copy or are about to. Those that are silent

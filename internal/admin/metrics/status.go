@@ -167,7 +167,7 @@ func emitDisk(emit emitFunc, own *api.Status) {
 	var reserve uint64
 	for i := range own.Volumes {
 		volume := &own.Volumes[i]
-		inDataDir := volume.Disk == "" && volume.Group == ""
+		inDataDir := volume.DiskOn(own.Node) == "" && volume.Group == ""
 		if inDataDir {
 			reserve = max(reserve, volume.Space.ReserveBytes)
 		}
@@ -199,7 +199,7 @@ func emitFastParts(emit emitFunc, own *api.Status) {
 		path := disk.Fast.Path
 		parts[path] = disk.Fast
 		for i := range own.Volumes {
-			if volume := &own.Volumes[i]; volume.Disk == disk.Name && volume.Space.Fast != nil {
+			if volume := &own.Volumes[i]; volume.DiskOn(own.Node) == disk.Name && volume.Space.Fast != nil {
 				reserves[path] = max(reserves[path], volume.Space.Fast.ReserveBytes)
 			}
 		}

@@ -76,6 +76,38 @@ type ReturnRequest struct {
 	Token   string `json:"token" secret:"text"`
 }
 
+// OpChangeDisk starts or stops using a disk, as the node's configuration file now says.
+var OpChangeDisk = api.Declare[DiskChange, DiskChanged]("POST "+Prefix+"/disks", right.Local)
+
+// DiskAction is what to do with a disk.
+type DiskAction string
+
+// The values of DiskAction.
+const (
+	DiskAdd     DiskAction = "add"     // use a new disk, or a failed one again
+	DiskReplace DiskAction = "replace" // use an empty disk in place of a failed one
+	DiskRemove  DiskAction = "remove"
+)
+
+// DiskChange holds the options of OpChangeDisk.
+type DiskChange struct {
+	Action DiskAction `json:"action"`
+	// Name is that of a disk, or the path of a directory that holds only fast parts.
+	Name string `json:"name"`
+	Dir  string `json:"dir,omitzero"`
+	// Force gives up a failed disk even if no other node serves a volume on it.
+	Force bool `json:"force,omitzero"`
+	// DryRun only checks that the change is allowed. The file need not have been changed yet.
+	DryRun bool `json:"dry_run,omitzero"`
+}
+
+// DiskChanged is the result of OpChangeDisk.
+type DiskChanged struct {
+	// Rebuilding names the volumes of which the node gets new copies.
+	Rebuilding []string `json:"rebuilding,omitzero"`
+	Warnings   []string `json:"warnings,omitzero"`
+}
+
 // LeaderOptions are the options of OpLeader.
 type LeaderOptions struct {
 	// Wait delays the response for up to a few seconds, until the leader's node ID differs from

@@ -207,7 +207,7 @@ func replaceRefusal(status *api.Status, node string, dependents []string) error 
 
 		for i := range status.Nodes {
 			other := &status.Nodes[i]
-			remedy := other.DiskRemedy(name, volume.Disk)
+			remedy := other.DiskRemedy(name, volume.DiskOn(other.Name))
 			if remedy != "" && other.Name != node && slices.Contains(volume.Members, other.Name) {
 				remedies = append(remedies, remedy)
 			}

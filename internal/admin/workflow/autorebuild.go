@@ -164,7 +164,7 @@ func othersHealthy(
 			continue
 		}
 
-		if disk := node.Disk(volume.Spec.Disk); disk != nil && disk.Failed {
+		if disk := node.Disk(volume.DiskOn(member)); disk != nil && disk.Failed {
 			return false
 		}
 		if slices.ContainsFunc(node.Faults, inDoubt) || !isHealthyVoter(live, member) {

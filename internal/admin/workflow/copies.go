@@ -106,7 +106,7 @@ func copyFlaws(status *api.Status, volume *api.VolumeStatus, name string) []bool
 
 	// As in api.SpaceStatus.Lacks, a disk is nearly full if less than twice the reserve is free.
 	nearlyFull := slices.ContainsFunc(node.Disks, func(d api.DiskStatus) bool {
-		return d.Name == volume.Disk && d.FreeBytes/2 < volume.Space.ReserveBytes
+		return d.Name == volume.DiskOn(name) && d.FreeBytes/2 < volume.Space.ReserveBytes
 	})
 
 	// Lagging does not count against a copy, because under load any follower is a few entries

@@ -378,9 +378,14 @@ func (w Volumes) checkChannels(state *cluster.State, next *config.Spec) (err err
 
 // plan returns the differences between two configurations, and changes nothing. It checks that
 // added and removed exports do not conflict with snapshots and, unless force is set, that the new
-// addresses could be served.
+// addresses could be served and the volumes fit on their new disks.
 func (w Volumes) plan(ctx context.Context, old, next *config.Spec, force bool) (api.Change, error) {
 	change := api.Change{Changes: config.Diff(old, next)}
+	if !force {
+		if err := w.checkMovesFit(ctx, old, next); err != nil {
+			return change, err
+		}
+	}
 
 	var moved []*config.VolumeSpec
 	for i := range next.Volumes {

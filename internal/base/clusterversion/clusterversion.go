@@ -82,3 +82,7 @@ const BulkRequests = release11
 
 // Rotation lets a cluster replace its authority and keys.
 const Rotation = release11
+
+// DiskMoves lets a volume's disk be changed. Release 1.0 looks for a replica only on the disk that
+// its volume names.
+const DiskMoves = release11

@@ -57,8 +57,8 @@ type VolumeSpec struct {
 	// The volume then has one copy and is served by the node that runs the group.
 	Group string `json:"group,omitempty" check:"name" flag:"group group"`
 	// Disk is the named disk that holds the volume on each node. The default is the data
-	// directory. It cannot be changed.
-	Disk string `json:"disk,omitempty" check:"name" flag:"disk name" warn:"change: the cluster refuses this change; back the volume up, and restore it on the other disk"`
+	// directory. After a change, the copies move there one at a time.
+	Disk string `json:"disk,omitempty" check:"name" flag:"disk name" warn:"change: each node copies the whole volume to the other disk, which slows its clients meanwhile"`
 	// Encryption says whether a copy needs encrypted storage. With required, a node gets a new copy
 	// only if its data directory and the volume's disk are known to be encrypted.
 	Encryption string `json:"encryption,omitempty" default:"optional" enum:"optional,required" flag:"encryption need" warn:"=optional: copies may be placed on disks that are not encrypted"`

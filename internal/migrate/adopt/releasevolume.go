@@ -127,6 +127,10 @@ func (n *Node) releaseSourceDir(ctx context.Context, request *ReleaseRequest) (s
 	// A release that has already started can be resumed without a running node.
 	if state, err := n.State(ctx); err == nil {
 		if volume := state.Volume(request.Volume); volume != nil {
+			if len(volume.MovingFrom) > 0 {
+				return "", fmt.Errorf("volume %s is moving to another disk: wait until it has arrived, "+
+					"or name the former disk with `holdfast volume set %[1]s --disk`", request.Volume)
+			}
 			return n.volumesDir(ctx, volume.Spec.Group, volume.Spec.Disk)
 		}
 		// The volume may have been deleted by a release that was then interrupted.

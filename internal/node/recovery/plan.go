@@ -227,7 +227,7 @@ func (p *plan) checkDisks(volume *cluster.Volume) {
 		if !slices.Contains(volume.Members, node.ID) || p.hasUsableCopy(node, volume) {
 			continue
 		}
-		if remedy := node.DiskRemedy(volume.Spec.Name, volume.Spec.Disk); remedy != "" {
+		if remedy := node.DiskRemedy(volume.Spec.Name, volume.DiskOn(node.ID)); remedy != "" {
 			p.addObjection("%s", remedy)
 		}
 	}

@@ -10,6 +10,7 @@ import (
 	"holdfast/internal/base/wait"
 	"holdfast/internal/nfs/gateway"
 	"holdfast/internal/server/leader"
+	"holdfast/internal/storage/store/diskstore"
 	"holdfast/internal/volume"
 )
 
@@ -92,4 +93,13 @@ func (s *Server) WatchRequests() {
 	if s.requests.sampleStalls() {
 		s.mover.placer.wake()
 	}
+}
+
+// RepeatOn implements relocate.Replica.
+func (s *Server) RepeatOn(duplicate *diskstore.Duplicate) { s.files.disk.RepeatOn(duplicate) }
+
+// UsedBytes implements relocate.Replica. It may be called after Close.
+func (s *Server) UsedBytes() uint64 {
+	used, _ := s.volume.Usage()
+	return used
 }

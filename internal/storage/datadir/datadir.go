@@ -166,6 +166,24 @@ func (d *Dir) ToTrash(dir, name string) error {
 	return move(dir, d.Join(Trash, name+"."+clock.ID()))
 }
 
+// Discard durably removes a file or directory on the disk, if it exists.
+func (d *Dir) Discard(path string) error {
+	if _, err := os.Lstat(path); errors.Is(err, os.ErrNotExist) {
+		return nil
+	}
+
+	err := d.ToTrash(path, filepath.Base(path))
+	if !errors.Is(err, unix.ENOSPC) && !errors.Is(err, unix.EDQUOT) {
+		return err
+	}
+
+	// Even the trash needs space.
+	if err := os.RemoveAll(path); err != nil {
+		return err
+	}
+	return vfs.OS().SyncDir(filepath.Dir(path))
+}
+
 // DropUnfinished moves what a crash has left of restores to the trash. It must not run during a
 // restore. A failure is only logged, because it costs nothing but space.
 func (d *Dir) DropUnfinished() {

@@ -30,7 +30,25 @@ const fastName = " (fast) "
 // A mark is a line of text in the disk's file DiskMark, of which the data directory keeps a copy,
 // so that a bare mount point is not mistaken for an empty disk.
 func (d *Dir) Claim(data *Dir, owner, name string) (mark string, err error) {
-	return d.claim(data.Join("disk."+name+".id"), owner+" "+name+" ", owner+fastName)
+	return d.claim(data.recordOf(name), owner+" "+name+" ", owner+fastName)
+}
+
+// recordOf returns the path of a data directory's copy of the named disk's mark.
+func (d *Dir) recordOf(name string) string { return d.Join("disk." + name + ".id") }
+
+// Unclaim makes a data directory forget the named disk, so that another can take its name.
+func (d *Dir) Unclaim(name string) error {
+	if err := os.Remove(d.recordOf(name)); err != nil && !errors.Is(err, os.ErrNotExist) {
+		return fmt.Errorf("forget the disk's mark: %w", err)
+	}
+	return vfs.OS().SyncDir(d.Path)
+}
+
+// RemoveMark makes an empty disk usable under any name.
+func (d *Dir) RemoveMark() {
+	if err := os.Remove(d.Join(DiskMark)); err != nil {
+		d.Log.Warn("failed to remove the mark of a disk that is no longer used", "err", err)
+	}
 }
 
 // ClaimFast is like Claim for a directory that holds only fast parts. The node knows it by its

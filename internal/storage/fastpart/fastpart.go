@@ -262,25 +262,7 @@ func Follow(dir, fast string) error {
 // error if that does not exist.
 func Discard(part string, within ...string) error {
 	disk := &datadir.Dir{Path: DiskOf(part)}
-	return discard(disk, filepath.Join(part, filepath.Join(within...)))
-}
-
-// discard durably removes a file or directory on a disk, if it exists.
-func discard(disk *datadir.Dir, path string) error {
-	if _, err := os.Lstat(path); errors.Is(err, os.ErrNotExist) {
-		return nil
-	}
-
-	err := disk.ToTrash(path, filepath.Base(path))
-	if !isFull(err) {
-		return err
-	}
-
-	// Even the trash needs space.
-	if err := os.RemoveAll(path); err != nil {
-		return err
-	}
-	return vfs.OS().SyncDir(filepath.Dir(path))
+	return disk.Discard(filepath.Join(part, filepath.Join(within...)))
 }
 
 // List returns the paths of the fast parts on a disk.

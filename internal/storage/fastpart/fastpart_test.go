@@ -63,7 +63,7 @@ func (m *machine) verify() string {
 	m.t.Helper()
 	located, err := Open(m.dir)
 	must(m.t, err)
-	files, err := (&Move{source: located}).list()
+	files, err := stage(located, "").List()
 	must(m.t, err)
 
 	got := map[string]string{}

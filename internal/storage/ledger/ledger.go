@@ -32,6 +32,8 @@ type Entry struct {
 	Generation uint32 `json:"part"`
 	// Disk names the disk that holds the files. It is empty for the data directory.
 	Disk string `json:"disk,omitempty"`
+	// Leftover names another disk on which a move has left a directory of the group, if any.
+	Leftover *string `json:"leftover,omitzero"`
 	// Incarnation is the number of times that the node has rejoined the group after losing its
 	// files (see durable.IncarnationStore).
 	Incarnation uint64 `json:"incarnation,omitempty"`
@@ -94,12 +96,20 @@ func (i Incarnations) Incarnation() uint64 {
 // SetIncarnation implements durable.IncarnationStore. It does nothing if the group is not in the
 // ledger yet, as while its member is first being created.
 func (i Incarnations) SetIncarnation(n uint64) error {
-	entry, ok := i.ledger.Get(i.group)
-	if !ok {
+	return i.ledger.Edit(i.group, func(entry *Entry) { entry.Incarnation = n })
+}
+
+// Edit durably changes the entry of a group. It does nothing if there is none.
+func (l *Ledger) Edit(group uint64, edit func(*Entry)) error {
+	if _, ok := l.Get(group); !ok {
 		return nil
 	}
-	entry.Incarnation = n
-	return i.ledger.change(func(groups map[uint64]Entry) { groups[i.group] = entry })
+	return l.change(func(groups map[uint64]Entry) {
+		if entry, ok := groups[group]; ok {
+			edit(&entry)
+			groups[group] = entry
+		}
+	})
 }
 
 // Remove removes a group whose files have been permanently deleted.

@@ -71,7 +71,7 @@ export function NodeView({ name }) {
       <${Section} title="Machine"><${Facts} facts=${facts} /><//>
       ${n.disks && html`<${Section} title="Disks"><${Table} label="List of disks" columns=${diskColumns} rows=${n.disks.flatMap(withFastPart)} /><//>`}
     </div>
-    ${moves.length > 0 && html`<${Section} title="Logs and metadata being moved"><${Table} label="List of moves" columns=${moveColumns} rows=${moves} /><//>`}
+    ${moves.length > 0 && html`<${Section} title="Moves to other disks"><${Table} label="List of moves" columns=${moveColumns} rows=${moves} /><//>`}
     ${n.resources && html`<${Section} title="Resources in the last 20 seconds"><${Facts} facts=${resourceFacts(n.resources)} /><//>`}
     <${Events} about=${(e) => e.node === name} />
   `;

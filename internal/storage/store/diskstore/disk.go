@@ -87,8 +87,9 @@ func (o Options) forMetadata() Options {
 type Disk struct {
 	*metadata
 	*objects
-	dir string
-	opt Options
+	dir       string
+	opt       Options
+	duplicate atomic.Pointer[Duplicate] // see RepeatOn
 }
 
 var _ store.Store = (*Disk)(nil)

@@ -44,27 +44,37 @@ func probeSpace(dir string) error {
 // mayWait reports whether Pebble may keep retrying while the host is out of space.
 func (o *Options) mayWait() bool { return o.OnFull != nil && !o.abandoned.Load() }
 
+// modify makes a change to an object, and repeats it on any duplicate. All changes must go through
+// it or repeat.
+func (d *Disk) modify(id uint64, change func(*objects) error) error {
+	if err := d.opt.retryIfFull(func() error { return change(d.objects) }); err != nil {
+		return err
+	}
+	d.repeat(id, change)
+	return nil
+}
+
 // WriteObject implements Store.
 func (d *Disk) WriteObject(id uint64, off int64, data []byte) error {
-	return d.opt.retryIfFull(func() error { return d.objects.WriteObject(id, off, data) })
+	return d.modify(id, func(o *objects) error { return o.WriteObject(id, off, data) })
 }
 
 // TruncateObject implements Store.
 func (d *Disk) TruncateObject(id uint64, size int64) error {
-	return d.opt.retryIfFull(func() error { return d.objects.TruncateObject(id, size) })
+	return d.modify(id, func(o *objects) error { return o.TruncateObject(id, size) })
 }
 
 // PunchObject implements Store.
 func (d *Disk) PunchObject(id uint64, off, length int64) error {
-	return d.opt.retryIfFull(func() error { return d.objects.PunchObject(id, off, length) })
+	return d.modify(id, func(o *objects) error { return o.PunchObject(id, off, length) })
 }
 
 // AllocateObject implements Store.
 func (d *Disk) AllocateObject(id uint64, off, length int64) error {
-	return d.opt.retryIfFull(func() error { return d.allocate(id, off, length, d.opt.KeptFree()) })
+	return d.modify(id, func(o *objects) error { return o.allocate(id, off, length, d.opt.KeptFree()) })
 }
 
 // RemoveObject implements Store. A copy-on-write file system may need space even for that.
 func (d *Disk) RemoveObject(id uint64) error {
-	return d.opt.retryIfFull(func() error { return d.objects.RemoveObject(id) })
+	return d.modify(id, func(o *objects) error { return o.RemoveObject(id) })
 }

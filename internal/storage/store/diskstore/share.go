@@ -8,17 +8,30 @@ import (
 // ShareObject implements Store. It falls back to writing if the host has no hard links, or if the
 // object was created by a repair after its link had been lost.
 func (d *Disk) ShareObject(id uint64, off int64, data []byte, path string) error {
-	if d.opt.MetadataDir != "" {
-		// The file at path is on the other disk.
+	linked, err := d.link(id, path)
+	if err != nil {
+		return err
+	}
+	if !linked {
 		return d.WriteObject(id, off, data)
+	}
+
+	// The object is the file at path, which already holds the data.
+	d.repeat(id, func(o *objects) error { return o.WriteObject(id, off, data) })
+	return nil
+}
+
+// link makes an object a hard link to the file at path, and reports whether it is one now.
+func (d *Disk) link(id uint64, path string) (bool, error) {
+	if d.opt.MetadataDir != "" {
+		return false, nil // the file is on the other disk
 	}
 
 	d.mu.Lock()
 	linked := d.lastLinkedID == id
 	d.mu.Unlock()
 	if linked {
-		// The object is the file at path, which already holds the data.
-		return nil
+		return true, nil
 	}
 
 	err := d.opt.retryIfFull(func() error {
@@ -26,12 +39,12 @@ func (d *Disk) ShareObject(id uint64, off int64, data []byte, path string) error
 		return err
 	})
 	if IsFull(err) {
-		return err
+		return false, err
 	}
 
 	linkExists := err == nil || sameFile(path, d.base(id)) // an earlier call may have made it
 	if !linkExists {
-		return d.WriteObject(id, off, data)
+		return false, nil
 	}
 
 	// A killed process may have made the link without syncing its directory.
@@ -39,7 +52,7 @@ func (d *Disk) ShareObject(id uint64, off int64, data []byte, path string) error
 	d.mu.Lock()
 	d.lastLinkedID = id
 	d.mu.Unlock()
-	return nil
+	return true, nil
 }
 
 func sameFile(a, b string) bool {

@@ -332,10 +332,6 @@ func (w *writeback) close() {
 // WritebackIsBehind reports whether AwaitWriteback would wait. It is cheap.
 func (o *objects) WritebackIsBehind() bool { return o.writeback.holds.Load() }
 
-// AwaitWriteback waits briefly if the writes to objects are too far ahead of the disk. A writer
-// that calls it after each write goes at the disk's pace, which bounds the time of SyncObjects.
-func (o *objects) AwaitWriteback(ctx context.Context) { o.writeback.await(ctx) }
-
 // WriteBackNow starts a step of writeback even if none is due, and waits for one or until ctx ends.
 // A background job thus uses the disk during its own turn, and not in a long burst later.
 func (o *objects) WriteBackNow(ctx context.Context) {

@@ -22,19 +22,25 @@ import (
 	"holdfast/internal/raft/core"
 	"holdfast/internal/server/capacity"
 	"holdfast/internal/server/volumeserver"
-	"holdfast/internal/storage/datadir"
 	"holdfast/internal/storage/fastpart"
+	"holdfast/internal/storage/relocate"
+	"holdfast/internal/storage/staging"
+	"holdfast/internal/storage/store"
 	"holdfast/internal/wire/predecessor"
 )
 
 // A replica whose log and metadata are not where the node's configuration wants them is moved in
-// the background (fastpart.Move). When little is left to copy, reconciliation closes the replica,
-// commits the move and reopens it, so that nothing else can open or drop the replica meanwhile.
+// the background (fastpart.Move), and so is one that is not on its volume's disk (diskmoves.go).
+// When little is left to copy, reconciliation closes the replica, commits the move and reopens it,
+// so that nothing else can open or drop the replica meanwhile.
 
 const (
 	// moveDelay is how long a replica runs before its move begins, times its position among the
 	// volume's members. Finalizing an upgrade thus does not restart all replicas at once.
 	moveDelay = 10 * time.Second
+	// moveGap is how often a move checks whether it may go on. It also gives the replica that has
+	// moved before it time to catch up.
+	moveGap = 2 * time.Second
 	// moveRetry is the pause after a move that has failed although it had room. Each attempt may
 	// copy everything, and restart the replica.
 	moveRetry = time.Hour
@@ -44,14 +50,26 @@ const (
 	moveRounds    = 20
 )
 
-// fastMove is one attempt to move a replica's log and metadata.
-type fastMove struct {
+// movingFiles is a fastpart.Move or a relocate.Copy.
+type movingFiles interface {
+	Survey() (done, total int64, err error)
+	CopyAhead(sealed []string, pace staging.Pacer) error
+	Commit() error
+	Close() error
+}
+
+// replicaMove is one attempt to move a replica, or its log and metadata.
+type replicaMove struct {
 	vol    *cluster.Volume
 	disk   *dataDisk
 	target *dataDisk            // disk, if the replica loses its fast part
 	server *volumeserver.Server // nil if the replica lacks the space to open
+	whole  bool                 // the replica leaves disk
 	cancel context.CancelFunc
+	// reopened is set if the files of a closed replica may have changed after copying began.
+	reopened bool
 
+	copying               atomic.Bool // set before the first file is read
 	doneBytes, totalBytes atomic.Int64
 	problem               atomic.Pointer[error]  // why the move is not making progress
 	awaited               atomic.Pointer[string] // the last result of whyNotRestart, which raises no alert
@@ -59,28 +77,27 @@ type fastMove struct {
 	// ended is closed when the background work has ended, which owns the following fields until
 	// then.
 	ended chan struct{}
-	files *fastpart.Move
+	files movingFiles
 	err   error
 }
 
 // fastTarget returns the device that should hold a replica's log and metadata, which now are on
 // current. why explains it if that is not the configured one.
 func (rs *replicas) fastTarget(vol *cluster.Volume, disk, current *dataDisk) (target *dataDisk, why string) {
-	if disk.fast == nil {
+	if disk.fast() == nil {
 		return disk, ""
 	}
 
 	// The release runs as root, and must not follow a path that the service has written.
-	mark := filepath.Join(disk.dir.Volume(vol.Spec.Name, vol.ID), datadir.ReleaseMark)
-	if _, err := os.Lstat(mark); err == nil {
-		return disk, "`holdfast volume release` has begun: run it again if it was interrupted"
+	if isBeingReleased(vol, disk) {
+		return disk, releaseBegun
 	}
 
-	if disk.fast.failed() != nil {
+	if disk.fast().failed() != nil {
 		return current, "" // the failure has its own fault
 	}
 	why = whyNotFast(rs.cluster.State(), vol, disk)
-	if why != "" && current == disk.fast {
+	if why != "" && current == disk.fast() {
 		// Moving would not erase what the SSD has seen, and the volume reports its lack of
 		// encryption.
 		return current, ""
@@ -88,27 +105,21 @@ func (rs *replicas) fastTarget(vol *cluster.Volume, disk, current *dataDisk) (ta
 	if why != "" {
 		return current, why
 	}
-	return disk.fast, ""
+	return disk.fast(), ""
 }
 
 // reconcileMoves starts, commits and cancels the moves of the volumes that are assigned to this
 // node, and records the reasons against them.
 func (rs *replicas) reconcileMoves(state *cluster.State, assigned []*cluster.Volume) {
-	moves := map[uint32]*fastMove{}
+	moves := map[uint32]*replicaMove{}
 	refusals := map[uint32]string{}
 	for _, vol := range assigned {
-		disk := rs.disks.named(rs.disks.nameFor(vol))
-		server, current := rs.movable(vol, disk)
-		if current == nil {
-			continue
-		}
-
-		target, why := rs.fastTarget(vol, disk, current)
+		wanted, why := rs.wantedMove(vol)
 		refusals[vol.ID] = why
-		if target == current {
+		if wanted == nil {
 			continue
 		}
-		if move := rs.advanceMove(&fastMove{vol: vol, disk: disk, target: target, server: server}); move != nil {
+		if move := rs.advanceMove(wanted); move != nil {
 			moves[vol.ID] = move
 		}
 	}
@@ -124,32 +135,78 @@ func (rs *replicas) reconcileMoves(state *cluster.State, assigned []*cluster.Vol
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
 	rs.moves = moves
-	rs.fastRefusals = refusals
+	rs.moveRefusals = refusals
 	rs.unusedFast = unused
 }
 
-// movable returns the device that holds the log of this node's replica of a volume, or nil if there
-// is no replica that could be moved. server is nil for a replica that lacks the space to open.
-func (rs *replicas) movable(vol *cluster.Volume, disk *dataDisk) (server *volumeserver.Server, current *dataDisk) {
-	member, openErr := rs.lookup(vol.ID)
-	if server, ok := member.(*volumeserver.Server); ok && server.Raft().Failure() == nil {
-		return server, cmp.Or(rs.disks.fastHolding(server), disk)
+// wantedMove returns the move that this node's replica of a volume needs, or nil. why explains it
+// if the replica cannot go where it is configured to be.
+func (rs *replicas) wantedMove(vol *cluster.Volume) (wanted *replicaMove, why string) {
+	disk := rs.disks.named(rs.diskOf(vol))
+	server, movable := rs.movable(vol)
+	rs.tidyAfterMove(vol, server)
+
+	if rs.mustChangeDisk(vol) {
+		if disk == nil || disk.failed() != nil {
+			return nil, "the disk that has the copy is missing; bring it back, or give it up with " +
+				"`holdfast node disk remove " + rs.diskOf(vol) + "`"
+		}
+		target, why := rs.diskTarget(vol, disk)
+		if target == nil || !movable {
+			return nil, why
+		}
+		return &replicaMove{vol: vol, disk: disk, target: target, server: server, whole: true}, ""
+	}
+	if !movable || disk == nil {
+		return nil, ""
 	}
 
-	if member != nil || !capacity.IsFull(openErr) || volumeserver.TooSoonToReopen(openErr) {
-		return nil, nil
+	var fast *dataDisk
+	if server != nil {
+		fast = rs.disks.fastHolding(server)
+	} else {
+		fast, _ = rs.disks.fastOf(disk.dir.Volume(vol.Spec.Name, vol.ID)) // opening reports the error
 	}
-	current, _ = rs.disks.fastOf(disk.dir.Volume(vol.Spec.Name, vol.ID)) // opening reports the error
-	return nil, current
+	if server == nil && fast == nil {
+		return nil, ""
+	}
+
+	// A replica that has moved to the disk of its fast part has no more use for two parts.
+	current := cmp.Or(fast, disk)
+	target, why := rs.fastTarget(vol, disk, current)
+	if target == current && fast != disk {
+		return nil, why
+	}
+	return &replicaMove{vol: vol, disk: disk, target: target, server: server}, why
+}
+
+// movable reports whether this node has a replica of a volume that could be moved. server is nil
+// for one that lacks the space to open.
+func (rs *replicas) movable(vol *cluster.Volume) (server *volumeserver.Server, ok bool) {
+	member, openErr := rs.lookup(vol.ID)
+	if server, ok := member.(*volumeserver.Server); ok && server.Raft().Failure() == nil {
+		return server, true
+	}
+	return nil, member == nil && capacity.IsFull(openErr) && !volumeserver.TooSoonToReopen(openErr)
+}
+
+// continues reports whether the attempt is still good for a move that is wanted.
+func (m *replicaMove) continues(wanted *replicaMove) bool {
+	samePlaces := m.disk == wanted.disk && m.target == wanted.target && m.whole == wanted.whole
+	return samePlaces && m.server == wanted.server && !m.reopened
 }
 
 // advanceMove takes the next step toward a move that has not been started. It returns the attempt
 // that is now in progress, or nil if the replica has moved.
-func (rs *replicas) advanceMove(wanted *fastMove) *fastMove {
+func (rs *replicas) advanceMove(wanted *replicaMove) *replicaMove {
 	move := rs.moves[wanted.vol.ID]
-	if move == nil || move.target != wanted.target || move.server != wanted.server {
+	if move == nil || !move.continues(wanted) {
 		position := max(slices.Index(wanted.vol.Members, rs.id.Node), 0)
-		rs.startMove(wanted, time.Duration(1+position)*moveDelay)
+		delay := time.Duration(1+position) * moveDelay
+		if wanted.whole {
+			delay = 0 // the nodes take turns; see movesFirst
+		}
+		rs.startMove(wanted, delay)
 		return wanted
 	}
 
@@ -162,28 +219,48 @@ func (rs *replicas) advanceMove(wanted *fastMove) *fastMove {
 	err := move.err
 	if err == nil {
 		err = rs.commitMove(move)
+		if errors.Is(err, errSwitchInDoubt) {
+			rs.halted = true
+			rs.fail(err)
+			return nil
+		}
+
+		move.copying.Store(false)
 		rs.recordOpenError(wanted.vol, rs.ensureReplica(wanted.vol))
-		wanted.server, _ = rs.movable(wanted.vol, wanted.disk)
+		wanted.server, _ = rs.movable(wanted.vol)
+		rs.tidyAfterMove(wanted.vol, wanted.server)
 	}
 	if err == nil || rs.ctx.Err() != nil {
 		return nil
 	}
 
 	if move.problem.Load() == nil {
-		rs.log.Error("failed to move the log and metadata of a copy; retrying",
+		rs.log.Error("failed to move "+move.subject()+"; retrying",
 			"volume", move.vol.Spec.Name, "err", err)
 	}
 	delay := moveRetry
-	if errors.Is(err, errNoRoomToMove) {
+	wasCostly := move.whole && move.copying.Load()
+	if errors.Is(err, errNoRoomToMove) && !wasCostly {
 		delay = moveDelay
+	}
+	if errors.Is(err, store.ErrUnreadable) {
+		err = fmt.Errorf("%w; `holdfast volume check %s` repairs or lists the damaged files", err, move.vol.Spec.Name)
 	}
 	wanted.problem.Store(&err)
 	rs.startMove(wanted, delay)
 	return wanted
 }
 
+// subject says what moves, for the log.
+func (m *replicaMove) subject() string {
+	if m.whole {
+		return "a copy"
+	}
+	return "the log and metadata of a copy"
+}
+
 // startMove starts the background work of a move after a delay.
-func (rs *replicas) startMove(move *fastMove, delay time.Duration) {
+func (rs *replicas) startMove(move *replicaMove, delay time.Duration) {
 	ctx, cancel := context.WithCancel(rs.ctx)
 	move.cancel = cancel
 	move.ended = make(chan struct{})
@@ -197,13 +274,10 @@ func (rs *replicas) startMove(move *fastMove, delay time.Duration) {
 }
 
 // prepareMove does all that is possible while the replica is open, and gives up its leadership.
-func (rs *replicas) prepareMove(ctx context.Context, move *fastMove) error {
+func (rs *replicas) prepareMove(ctx context.Context, move *replicaMove) error {
 	for ctx.Err() == nil {
-		awaited := rs.whyNotRestart(move.server)
-		move.awaited.Store(&awaited)
-		if awaited != "" {
-			wait.Pause(ctx, moveDelay)
-			continue
+		if err := rs.awaitMayMove(ctx, move); err != nil {
+			return err
 		}
 
 		// One move at a time keeps a hard disk from seeking, and the check for room truthful.
@@ -220,8 +294,33 @@ func (rs *replicas) prepareMove(ctx context.Context, move *fastMove) error {
 
 		if rs.whyNotRestart(move.server) == "" {
 			limited, cancel := pace.WithTimeout(ctx, handOverTimeout)
-			move.server.HandOver(limited, "the copy on node "+rs.id.Name+" restarts to change its fast part")
+			move.server.HandOver(limited, "the copy on node "+rs.id.Name+" restarts to change its disk or fast part")
 			cancel()
+			break
+		}
+	}
+	return ctx.Err()
+}
+
+// awaitMayMove waits until it is the turn of a replica, and the replica could be restarted.
+func (rs *replicas) awaitMayMove(ctx context.Context, move *replicaMove) error {
+	for ctx.Err() == nil {
+		awaited := rs.whyNotRestart(move.server)
+		begun := move.copying.Load()
+		if first := rs.movesFirst(move.vol.ID); move.whole && !begun && first != "" {
+			awaited = "the copy on node " + first + " has moved"
+		}
+		move.awaited.Store(&awaited)
+
+		// The clients' writes keep reaching the target.
+		if move.whole && begun {
+			if _, err := move.checkRoom(0 /* bytes */); err != nil {
+				return err
+			}
+		}
+
+		wait.Pause(ctx, moveGap)
+		if awaited == "" {
 			break
 		}
 	}
@@ -275,18 +374,18 @@ func (rs *replicas) awaitsVoters(raft *core.Status) bool {
 }
 
 // errNoRoomToMove is wrapped by the error of a move that lacks the space to begin or to end.
-var errNoRoomToMove = errors.New("the log and metadata do not fit")
+var errNoRoomToMove = errors.New("the files do not fit")
 
 // checkRoom returns an error unless the target has room for more bytes besides the volume's
 // reserve. The guard notices if that changes.
-func (m *fastMove) checkRoom(bytes int64) (*capacity.Guard, error) {
+func (m *replicaMove) checkRoom(bytes int64) (*capacity.Guard, error) {
 	free, total, err := m.target.space.Space()
 	if err != nil {
 		return nil, err
 	}
 
 	reserve := uint64(m.vol.Spec.Reserve)
-	if m.target != m.disk {
+	if m.target != m.disk && !m.whole {
 		// Many files raise the reserve, and a move must not leave any volume unable to grow.
 		var load capacity.Load
 		if m.server != nil {
@@ -302,10 +401,26 @@ func (m *fastMove) checkRoom(bytes int64) (*capacity.Guard, error) {
 	return &capacity.Guard{Disk: &m.target.space, Reserve: reserve}, nil
 }
 
+func (m *replicaMove) planFiles() (movingFiles, error) {
+	dir := m.disk.dir.Volume(m.vol.Spec.Name, m.vol.ID)
+	switch {
+	case m.whole && m.server == nil:
+		return relocate.New(dir, nil /* replica */, m.target.dir), nil
+	case m.whole:
+		return relocate.New(dir, m.server, m.target.dir), nil
+	}
+
+	files, err := fastpart.NewMove(dir, m.disk.dir, m.target.dir)
+	if err != nil {
+		return nil, err
+	}
+	return files, nil
+}
+
 // copyAhead copies files until closing the replica and committing will be quick.
-func (m *fastMove) copyAhead(ctx context.Context) (err error) {
+func (m *replicaMove) copyAhead(ctx context.Context) (err error) {
 	if m.files == nil {
-		m.files, err = fastpart.NewMove(m.disk.dir.Volume(m.vol.Spec.Name, m.vol.ID), m.disk.dir, m.target.dir)
+		m.files, err = m.planFiles()
 		if err != nil {
 			return err
 		}
@@ -320,6 +435,7 @@ func (m *fastMove) copyAhead(ctx context.Context) (err error) {
 		return err
 	}
 	m.problem.Store(nil)
+	m.copying.Store(true)
 
 	for range moveRounds {
 		var sealed []string
@@ -342,7 +458,7 @@ func (m *fastMove) copyAhead(ctx context.Context) (err error) {
 }
 
 // copyRound copies the files that have been completed since the previous round.
-func (m *fastMove) copyRound(ctx context.Context, sealed []string, guard *capacity.Guard) error {
+func (m *replicaMove) copyRound(ctx context.Context, sealed []string, guard *capacity.Guard) error {
 	done, total, err := m.files.Survey()
 	if err != nil {
 		return err
@@ -352,7 +468,8 @@ func (m *fastMove) copyRound(ctx context.Context, sealed []string, guard *capaci
 
 	// The move yields to the clients of the slowest disk that it uses.
 	slowest := &m.disk.space
-	if m.target != m.disk && m.server != nil && m.server.Fast() != nil {
+	toFastPart := m.target != m.disk && !m.whole
+	if toFastPart && m.server != nil && m.server.Fast() != nil {
 		slowest = m.server.Fast()
 	}
 
@@ -369,9 +486,14 @@ func (m *fastMove) copyRound(ctx context.Context, sealed []string, guard *capaci
 }
 
 // commitMove closes a replica whose move is prepared, and completes the move.
-func (rs *replicas) commitMove(move *fastMove) error {
+func (rs *replicas) commitMove(move *replicaMove) error {
 	if !rs.disks.works(move.target) {
 		return move.target.failed()
+	}
+	if move.whole {
+		if err := rs.announceCopy(move); err != nil {
+			return err
+		}
 	}
 
 	rs.mu.Lock()
@@ -393,9 +515,17 @@ func (rs *replicas) commitMove(move *fastMove) error {
 	if err := move.files.Commit(); err != nil {
 		return err
 	}
+	if move.whole {
+		if err := rs.switchDisk(move); err != nil {
+			return err
+		}
+	}
 
-	rs.log.Info("moved the log and metadata of a copy",
+	rs.log.Info("moved "+move.subject(),
 		"volume", move.vol.Spec.Name, "to", move.target.dir.Path, "closed_for", time.Since(began))
+	if move.whole {
+		return nil // the housekeeper reports it
+	}
 	rs.recordEvent(event.Event{
 		Kind: event.Member, Volume: move.vol.Spec.Name, Node: rs.id.Name,
 		Text: fmt.Sprintf("the log and metadata of the copy on node %s have moved to %s",
@@ -405,7 +535,7 @@ func (rs *replicas) commitMove(move *fastMove) error {
 }
 
 // cleanUp deletes what an attempt has left, once its background work has ended.
-func (m *fastMove) cleanUp() {
+func (m *replicaMove) cleanUp() {
 	<-m.ended
 	if m.files == nil {
 		return
@@ -418,7 +548,7 @@ func (m *fastMove) cleanUp() {
 // unusedFastParts returns the fast parts of kept copies, and of copies whose large disk was
 // replaced. The node never deletes them, because their other parts may only be absent.
 func (rs *replicas) unusedFastParts(state *cluster.State) (unused []string) {
-	if len(rs.disks.faults(state)) > 0 {
+	if len(rs.missingDisks(state)) > 0 {
 		return nil // a missing disk may use any of them
 	}
 
@@ -453,11 +583,12 @@ func (rs *replicas) describeMoves(disks []api.DiskStatus) {
 	for _, id := range slices.Sorted(maps.Keys(rs.moves)) {
 		move := rs.moves[id]
 		total := move.totalBytes.Load()
-		status := api.FastMove{
+		status := api.DiskMove{
 			Volume:     move.vol.Spec.Name,
 			To:         move.target.dir.Path,
 			DoneBytes:  uint64(min(move.doneBytes.Load(), total)),
 			TotalBytes: uint64(total),
+			Whole:      move.whole,
 		}
 		if problem := move.problem.Load(); problem != nil {
 			status.Problem = (*problem).Error()
@@ -466,18 +597,25 @@ func (rs *replicas) describeMoves(disks []api.DiskStatus) {
 			status.Problem = "waiting until " + *awaited
 		}
 
-		disk := &disks[slices.Index(rs.disks.all, move.disk)]
-		disk.Moves = append(disk.Moves, status)
+		if disk := statusOfDisk(disks, move.disk.name); disk != nil {
+			disk.Moves = append(disk.Moves, status)
+		}
 	}
 }
 
-// fastFaults reports it if a volume's log and metadata cannot go where they are configured to be.
-func (rs *replicas) fastFaults(id uint32) []api.Fault {
+// moveFaults reports it if a replica, or its log and metadata, cannot go where they are configured
+// to be.
+func (rs *replicas) moveFaults(vol *cluster.Volume) []api.Fault {
+	setting := "the setting `fast`"
+	if rs.mustChangeDisk(vol) {
+		setting = api.SettingDisk
+	}
+
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
 
-	why := rs.fastRefusals[id]
-	if move := rs.moves[id]; move != nil {
+	why := rs.moveRefusals[vol.ID]
+	if move := rs.moves[vol.ID]; move != nil {
 		why = ""
 		if problem := move.problem.Load(); problem != nil {
 			why = (*problem).Error()
@@ -487,5 +625,5 @@ func (rs *replicas) fastFaults(id uint32) []api.Fault {
 	if why == "" {
 		return nil
 	}
-	return []api.Fault{{Kind: api.FaultNotInEffect, Node: rs.id.Name, Setting: "the setting `fast`", Detail: why}}
+	return []api.Fault{{Kind: api.FaultNotInEffect, Node: rs.id.Name, Setting: setting, Detail: why}}
 }

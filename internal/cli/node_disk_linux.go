@@ -1,0 +1,305 @@
+package cli
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+
+	"github.com/spf13/cobra"
+
+	"holdfast/client/api"
+	"holdfast/internal/admin/doctor"
+	"holdfast/internal/admin/peerapi"
+	"holdfast/internal/cluster"
+	"holdfast/internal/cluster/config"
+	"holdfast/internal/storage/datadir"
+)
+
+func newNodeDisk(host *machine) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:     "disk",
+		Aliases: []string{"disks"},
+		Short:   "Add, replace and remove the disks of this node while it runs",
+		Long: `A disk is a directory on a file system that you have mounted. Give it the same name on each node.
+Run these commands as root on the node. They change its configuration file and its systemd unit for
+you, and need no restart. ` + "`holdfast status`" + ` lists the disks.
+
+Exit code: 2 without a subcommand.`,
+		Example: `  holdfast node disk add big /srv/big
+  holdfast volume set main --disk big
+  holdfast node disk remove small`,
+	}
+	cmd.AddCommand(host.localOnly(newDiskAdd(host), newDiskReplace(host), newDiskRemove(host))...)
+	return cmd
+}
+
+func newDiskAdd(host *machine) *cobra.Command {
+	change := &diskChange{host: host, DiskChange: peerapi.DiskChange{Action: peerapi.DiskAdd}}
+	cmd := &cobra.Command{
+		Use:   "add NAME [DIR]",
+		Short: "Use a new disk, or one that is back after a failure",
+		Long: `Make this node use the directory DIR as the disk NAME. Mount the disk first, and add it to
+/etc/fstab with the option nofail. An empty directory is given to the node's user.
+
+Without DIR, the node uses the directory in its configuration file. Do that after you have mounted
+or repaired a disk that had failed. Its copies then catch up.
+
+Exit code: 0 if the node uses the disk, 3 if it does but there is a warning, 2 if the command line
+is wrong, 1 otherwise.`,
+		Example: `  holdfast node disk add big /srv/big
+  holdfast node disk add bulk /srv/hdd --fast /srv/ssd
+  holdfast node disk add big   # after mounting it again`,
+		Args: cobra.RangeArgs(1, 2),
+	}
+	change.register(cmd, "accept a directory on the root file system")
+	cmd.Flags().StringVar(&change.fast, "fast", "",
+		"`directory` on an SSD for the logs and metadata of the disk's volumes")
+	return cmd
+}
+
+func newDiskReplace(host *machine) *cobra.Command {
+	change := &diskChange{host: host, DiskChange: peerapi.DiskChange{Action: peerapi.DiskReplace}}
+	cmd := &cobra.Command{
+		Use:   "replace NAME [DIR]",
+		Short: "Use an empty disk in place of a dead one",
+		Long: `Give up a disk that has failed, and use the empty one that is now mounted in its place, or in DIR.
+The node gets new copies of its volumes from the other nodes, and no longer accepts the old disk.
+For an SSD that held only fast parts, NAME is its directory.
+
+The command is refused unless other nodes serve all volumes that were on the disk.
+
+Exit code: 0 if the node uses the new disk, 3 if it does but there is a warning, 2 if the command
+line is wrong, 1 otherwise.`,
+		Example: "  holdfast node disk replace big",
+		Args:    cobra.RangeArgs(1, 2),
+	}
+	change.register(cmd, "give up data that no other node has, and accept a directory on the root file system")
+	return cmd
+}
+
+func newDiskRemove(host *machine) *cobra.Command {
+	change := &diskChange{host: host, DiskChange: peerapi.DiskChange{Action: peerapi.DiskRemove}}
+	cmd := &cobra.Command{
+		Use:     "remove NAME",
+		Aliases: []string{"rm"},
+		Short:   "Stop using a disk, so that it can be unmounted",
+		Long: `Stop using a disk. First move its volumes away with ` + "`holdfast volume set --disk`" + `.
+If the disk has failed, the copies that could not leave it are rebuilt on their new disks.
+
+Exit code: 0 if the node no longer uses the disk, 3 if so but there is a warning, 2 if the command
+line is wrong, 1 otherwise.`,
+		Example: "  holdfast node disk remove small",
+		Args:    cobra.ExactArgs(1),
+	}
+	change.register(cmd, "give up a failed disk even if no other node has its data")
+	return cmd
+}
+
+// diskChange is one run of a `holdfast node disk` command.
+type diskChange struct {
+	peerapi.DiskChange
+	host       *machine
+	file, fast string
+
+	local *config.Local // the file before the change
+	// fromNode is set if only the node knows the directory, because a flag has named it. Root does
+	// nothing to such a directory, as the node may be compromised.
+	fromNode bool
+}
+
+func (c *diskChange) register(cmd *cobra.Command, forceUsage string) {
+	cmd.RunE = func(cmd *cobra.Command, args []string) error { return c.run(cmd.Context(), args) }
+	cmd.Flags().BoolVar(&c.Force, "force", false, forceUsage)
+	cmd.Flags().StringVarP(&c.file, "config", "c", "",
+		"configuration `file` with which the node was started (default: "+config.DefaultLocalPath+")")
+}
+
+func (c *diskChange) run(ctx context.Context, args []string) (err error) {
+	o := c.host.o
+	c.file = cmp.Or(c.file, o.localFile, config.DefaultLocalPath)
+	o.localFile = c.file
+	if c.local, err = c.host.loadLocal(c.file); err != nil {
+		return err
+	}
+
+	node := c.host.internalClient()
+	defer node.Close()
+	if err := c.resolve(ctx, node, args); err != nil {
+		return err
+	}
+	check := c.DiskChange
+	check.DryRun = true
+	if _, err := peerapi.OpChangeDisk.Call(ctx, node.Conn, check); err != nil {
+		return err
+	}
+
+	result, err := c.apply(ctx, node)
+	if err != nil {
+		return err
+	}
+	if err := o.print(result, func() error { return c.describe(&result) }); err != nil {
+		return err
+	}
+	if len(result.Warnings) > 0 {
+		return withCode(ExitAttention, errors.New(strings.Join(result.Warnings, "; ")))
+	}
+	return nil
+}
+
+// resolve sets the name and the directories from the arguments.
+func (c *diskChange) resolve(ctx context.Context, node *peerapi.Client, args []string) error {
+	c.Name = args[0]
+	if filepath.IsAbs(c.Name) {
+		if len(args) > 1 {
+			return usagef("name the disk before its directory, as in `big /srv/big`")
+		}
+		c.Name = filepath.Clean(c.Name)
+		c.Dir = c.Name
+		return nil
+	}
+	if err := cluster.CheckName("disk", c.Name); err != nil {
+		return withCode(ExitUsage, err)
+	}
+
+	status, err := node.BriefStatus(ctx, true /* local */)
+	if err != nil {
+		return err
+	}
+	self := cmp.Or(status.NodeNamed(status.Node), &api.NodeStatus{})
+	inUse := self.Disk(c.Name)
+	missed := slices.ContainsFunc(self.Faults, func(f api.Fault) bool {
+		return f.Kind == api.FaultDiskFailed && f.Setting == c.Name
+	})
+	known := inUse != nil || missed || c.local.Disks[c.Name] != ""
+
+	switch {
+	case !known && c.Action == peerapi.DiskRemove:
+		return fmt.Errorf("this node has no disk named %s: `holdfast status` lists the disks", c.Name)
+	case c.Action == peerapi.DiskRemove:
+		return nil
+	case len(args) > 1:
+		c.Dir = args[1]
+	case c.local.Disks[c.Name] != "":
+		c.Dir = c.local.Disks[c.Name]
+	case inUse != nil:
+		c.Dir = inUse.Path
+		c.fromNode = true
+	default:
+		return usagef("this node has no disk named %s: also specify its directory", c.Name)
+	}
+
+	// In the mapping of fast parts, that name stands for the data directory until a disk has it.
+	if c.Name == "data" && c.local.FastDir("") != "" {
+		return usagef("the name data stands for the data directory under `fast` in %s: choose another", c.file)
+	}
+	c.fast = cmp.Or(c.fast, c.local.Fast[c.Name])
+	c.Dir, err = filepath.Abs(c.Dir)
+	return err
+}
+
+// apply prepares the machine, and then has the node make the change.
+func (c *diskChange) apply(ctx context.Context, node *peerapi.Client) (none peerapi.DiskChanged, err error) {
+	before, err := os.ReadFile(c.file)
+	if err != nil && !errors.Is(err, os.ErrNotExist) {
+		return none, err
+	}
+	after := before
+	if !c.fromNode && !filepath.IsAbs(c.Name) {
+		if after, err = config.SetDisk(c.file, before, c.Name, c.Dir, c.fast); err != nil {
+			return none, err
+		}
+	}
+
+	// The unit comes before the file, or a node that restarts in between would find the disk
+	// read-only.
+	if c.Action != peerapi.DiskRemove {
+		if err := c.prepareDirs(ctx); err != nil {
+			return none, err
+		}
+	}
+	edits := !bytes.Equal(before, after)
+	if edits {
+		if err := replaceSettings(c.file, after); err != nil {
+			return none, err
+		}
+	}
+
+	call := func(ctx context.Context) (peerapi.DiskChanged, error) {
+		return peerapi.OpChangeDisk.Call(ctx, node.Conn, c.DiskChange)
+	}
+	result, err := withProgress(ctx, c.host.o, "waiting for the node", call)
+	if refused := api.HTTPStatus(err) == http.StatusConflict; refused && edits {
+		undoErr := replaceSettings(c.file, before)
+		return none, errors.Join(err, undoErr)
+	}
+	if err != nil {
+		return none, err
+	}
+
+	if former := c.local.Disks[c.Name]; former != "" && filepath.Clean(former) != c.Dir {
+		if err := c.host.forbidDir(ctx, former); err != nil {
+			result.Warnings = append(result.Warnings, err.Error())
+		}
+	}
+	return result, nil
+}
+
+// prepareDirs lets the service write to the disk and to a new fast part.
+func (c *diskChange) prepareDirs(ctx context.Context) error {
+	if err := c.checkMounted(c.Dir); err != nil || c.fromNode {
+		return err
+	}
+	dirs := []string{c.Dir}
+	if c.fast != "" {
+		dirs = append(dirs, c.fast)
+	}
+
+	for _, dir := range dirs {
+		if err := c.host.giveToService(dir); err != nil {
+			return err
+		}
+		if err := c.host.allowDir(ctx, dir); err != nil {
+			return err
+		}
+	}
+	c.host.o.warnOfFindings(doctor.RunCopyOnWrite(ctx, dirs))
+	return nil
+}
+
+// checkMounted refuses a directory that looks like the mount point of a disk that is not mounted.
+func (c *diskChange) checkMounted(dir string) error {
+	var disk, root syscall.Stat_t
+	if err := syscall.Stat(dir, &disk); err != nil {
+		return fmt.Errorf("%s: %w: create the directory, and mount the disk there", dir, err)
+	}
+	if c.Force || fileExists(filepath.Join(dir, datadir.DiskMark)) {
+		return nil
+	}
+
+	if syscall.Stat("/", &root) == nil && disk.Dev == root.Dev {
+		return fmt.Errorf("%s is on the root file system: mount the disk there or, if that is intended, add --force",
+			dir)
+	}
+	return nil
+}
+
+func (c *diskChange) describe(result *peerapi.DiskChanged) error {
+	o := c.host.o
+	if c.Action == peerapi.DiskRemove {
+		o.sayf("this node no longer uses disk %s: unmount it, and wipe it before it leaves your hands", c.Name)
+	} else {
+		o.sayf("this node uses disk %s in %s", c.Name, c.Dir)
+	}
+	if len(result.Rebuilding) > 0 {
+		o.sayf("it is receiving new copies of %s; `holdfast status` shows the progress", api.List(result.Rebuilding))
+	}
+	return nil
+}

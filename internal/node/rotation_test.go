@@ -1,0 +1,302 @@
+package node_test
+
+import (
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"net"
+	"os"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"holdfast/client"
+	"holdfast/client/api"
+	"holdfast/internal/admin/peerapi"
+	"holdfast/internal/base/platform"
+	"holdfast/internal/base/wait"
+	"holdfast/internal/cluster"
+	"holdfast/internal/network/identity"
+	"holdfast/internal/network/link"
+	"holdfast/internal/wire/nfsclient"
+	"holdfast/test/nodetest"
+)
+
+func (c *testCluster) rotate(request api.RotateRequest) api.Rotation {
+	c.T.Helper()
+	result, err := c.Nodes[0].API().Rotate(c.Context(), request)
+	c.Must(err)
+	if !result.Changed || len(result.Unconfirmed) > 0 {
+		c.T.Fatalf("%+v: got %+v, want a change that all nodes have confirmed", request, result)
+	}
+	return result
+}
+
+// awaitAllRespond waits until each node gets an answer from all others.
+func (c *testCluster) awaitAllRespond() {
+	c.T.Helper()
+	for _, member := range c.Nodes {
+		c.awaitStatus(member, func(s *api.Status) bool {
+			silent := slices.ContainsFunc(s.Nodes, func(n api.NodeStatus) bool { return !n.Responds() })
+			return !silent && s.ClusterLeader != ""
+		})
+	}
+}
+
+// opens reports whether the second node's port answers a client that presents creds, and that
+// trusts any server, as an attacker would.
+func (c *testCluster) opens(creds *identity.Credentials) bool {
+	config := creds.Client(0 /* any node */, link.ProtoAPI)
+	config.VerifyConnection = nil
+	remote := peerapi.NewRemoteClient("b", "", func(ctx context.Context) (net.Conn, error) {
+		return platform.DialTLS(ctx, c.Nodes[1].Peer, config)
+	})
+	defer remote.Close()
+	_, err := remote.Status(c.Context(), true /* local */)
+	return err == nil
+}
+
+func TestRotationWithoutPause(t *testing.T) {
+	for name, roles := range map[string][]cluster.Role{"three": nil, "witness": twoAndWitness, "one": oneDataNode} {
+		nodetest.Subtest(t, name, func(t *testing.T) {
+			c := newCluster(t, nodetest.Options{Roles: roles}).startAll()
+			waited := c.longestWait(func() {
+				for range 2 {
+					c.rotate(api.RotateRequest{})
+					c.rotate(api.RotateRequest{Finish: true})
+				}
+			})
+			if waited > transferLimit {
+				t.Errorf("the longest wait: got %v, want at most %v", waited, transferLimit)
+			}
+
+			// A new node applies commands that were sealed with all three keys.
+			c.Kill(c.Nodes...)
+			c.Start(c.Nodes...)
+			c.awaitAllRespond()
+			c.Join(c.NewNode("d"), cluster.RoleData, "")
+			c.awaitAllRespond()
+			c.rotate(api.RotateRequest{})
+		})
+	}
+}
+
+// bearers holds a credential of each kind.
+type bearers struct {
+	admin *identity.Credentials
+	nfs   *tls.Config
+	token string
+	roots *x509.CertPool
+}
+
+func (c *testCluster) issueBearers(user string) bearers {
+	c.T.Helper()
+	added, err := c.Nodes[0].API().AddUser(c.Context(), api.UserRequest{Name: user, Token: true})
+	c.Must(err)
+
+	issued := bearers{admin: c.issueAdmin(time.Hour), token: added.Token, roots: x509.NewCertPool()}
+	issued.nfs, _ = c.clientTLS(time.Hour)
+	issued.roots.AppendCertsFromPEM(c.identityOf(c.Nodes[0]).CA)
+	return issued
+}
+
+// expectAccess checks whether each of the credentials works.
+func (c *testCluster) expectAccess(what string, issued bearers, want bool) {
+	c.T.Helper()
+	host, _, _ := net.SplitHostPort(c.Nodes[0].Peer)
+	web := client.Web(host+":7423", issued.token, issued.roots)
+	defer web.Close()
+	_, tokenErr := web.Status(c.Context(), true /* local */)
+	_, adminErr := c.dialAs(issued.admin).Status(c.Context(), true /* local */)
+
+	ctx, cancel := context.WithTimeout(c.Context(), 2*time.Second)
+	defer cancel()
+	mounted, nfsErr := c.TryMount(ctx, nfsclient.Config{Export: "/data", Version: "4.1", TLS: issued.nfs})
+	if nfsErr == nil {
+		c.Must(mounted.Close(c.Context()))
+	}
+
+	for kind, err := range map[string]error{"token": tokenErr, "administrator": adminErr, "NFS client": nfsErr} {
+		if works := err == nil; works != want {
+			c.T.Errorf("%s %s: got error %v, want access: %t", what, kind, err, want)
+		}
+	}
+}
+
+func TestRotationEndsOldAccess(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		c := newCluster(t, nodetest.Options{Exports: exportWith("xprtsec=mtls")}).startAll()
+		stolen := c.identityOf(c.Nodes[2])
+		thief, err := stolen.Credentials()
+		c.Must(err)
+		connected := c.dialAs(thief)
+		_, err = connected.Status(c.Context(), true /* local */)
+		c.Must(err)
+		if !c.opens(thief) {
+			t.Fatal("a member's keys do not open the port")
+		}
+		old := c.issueBearers("old")
+		token, err := c.Nodes[0].API().CreateToken(c.Context(), api.TokenRequest{})
+		c.Must(err)
+
+		var kinds []string
+		for _, bearer := range c.rotate(api.RotateRequest{}).Bearers {
+			kinds = append(kinds, bearer.Kind)
+		}
+		if want := []string{"administrator", "NFS client", "API token", "TLS clients"}; !slices.Equal(kinds, want) {
+			t.Errorf("the bearers: got %q, want %q", kinds, want)
+		}
+		c.ExpectAlert(c.Nodes[0], "rotation-unfinished", "holdfast cert rotate --finish")
+
+		if _, err := connected.Status(c.Context(), true /* local */); err == nil || c.opens(thief) {
+			t.Error("a node's old keys open the port")
+		}
+		if _, err := c.Nodes[0].API().DeleteToken(c.Context(), token.ID); err == nil {
+			t.Error("an old join token is left")
+		}
+
+		current := c.issueBearers("new")
+		c.Kill(c.Nodes...)
+		c.Start(c.Nodes...)
+		c.AwaitInSync(3)
+		c.expectAccess("before the end, an old", old, true)
+		c.expectAccess("before the end, a new", current, true)
+		if _, err := c.dialAs(old.admin).Rotate(c.Context(), api.RotateRequest{Finish: true}); err == nil {
+			t.Error("an administrator has ended its own certificate")
+		}
+
+		// The server must refuse them, even if the clients trust it.
+		c.rotate(api.RotateRequest{Finish: true})
+		old.roots = current.roots
+		old.nfs.RootCAs = current.nfs.RootCAs
+		c.expectAccess("an old", old, false)
+		c.expectAccess("a new", current, true)
+		if c.opens(old.admin) {
+			t.Error("an old certificate opens the port")
+		}
+	})
+}
+
+// TestCrashDuringRotation kills the cluster's leader after more and more of a rotation's messages,
+// until the rotation is faster. The command runs on that node or on another.
+func TestCrashDuringRotation(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		c := newCluster(t, nodetest.Options{Roles: twoAndWitness}).startAll()
+		mounted := c.Mount("4.1", "/data")
+
+		began := time.Now()
+		c.rotate(api.RotateRequest{})
+		whole := min(time.Since(began), 50*time.Millisecond)
+		t.Log(time.Since(began))
+		c.rotate(api.RotateRequest{Finish: true})
+
+		const attempts = 16
+		for attempt := range attempts {
+			status := c.awaitStatus(c.Nodes[0], func(s *api.Status) bool { return s.ClusterLeader != "" })
+			leader := c.Nodes[status.NodeNamed(status.ClusterLeader).ID-1]
+
+			var rotating sync.WaitGroup
+			asked := c.Nodes[attempt%2].API()
+			rotating.Go(func() { _, err := asked.Rotate(c.Context(), api.RotateRequest{}); t.Log(err) }) // it may fail
+			wait.Pause(c.Context(), whole*time.Duration(attempt)/attempts)
+			c.Kill(leader)
+			c.MustWrite(mounted, "f", []byte("without the leader"))
+			c.Start(leader)
+			rotating.Wait()
+
+			c.awaitAllRespond()
+			c.AwaitInSync(3)
+			_, err := c.Nodes[0].API().Rotate(c.Context(), api.RotateRequest{})
+			c.Must(err)
+			c.rotate(api.RotateRequest{Finish: true})
+		}
+	})
+}
+
+// readmit gives a running node new keys from the first node.
+func (c *testCluster) readmit(n *nodetest.Node) {
+	c.T.Helper()
+	token, err := c.Nodes[0].API().Readmit(c.Context(), n.Name, api.ReadmitRequest{})
+	c.Must(err)
+
+	request := peerapi.ReturnRequest{Address: token.Address, Token: token.Token}
+	_, err = peerapi.OpReturn.Call(c.Context(), n.API().Conn, request)
+	c.Must(err)
+	if _, err := peerapi.OpReturn.Call(c.Context(), n.API().Conn, request); err == nil {
+		c.T.Error("a token works twice")
+	}
+}
+
+func TestReadmissionWithoutMajority(t *testing.T) {
+	for name, roles := range map[string][]cluster.Role{"data node": nil, "witness": twoAndWitness} {
+		nodetest.Subtest(t, name, func(t *testing.T) {
+			c := newCluster(t, nodetest.Options{Roles: roles}).startAll()
+			first, off := c.Nodes[0], c.Nodes[2]
+			mounted := c.Mount("4.1", "/data")
+			without := api.RotateRequest{Without: []string{off.Name}}
+			if _, err := first.API().Rotate(c.Context(), without); err == nil {
+				t.Fatal("a running node was left out")
+			}
+
+			c.MustStop(off)
+			_, err := first.API().Rotate(c.Context(), api.RotateRequest{})
+			if err == nil || !strings.Contains(err.Error(), "--without c") {
+				t.Fatalf("with a node that is down: got %v, want the advice --without c", err)
+			}
+			c.rotate(without)
+			c.rotate(api.RotateRequest{Finish: true})
+			c.rotate(without)
+
+			c.MustStop(c.Nodes[1])
+			c.Start(off)
+			c.ExpectAlert(first, "old-keys", "holdfast node readmit c")
+			c.ExpectAlert(off, "old-keys", "holdfast node readmit c")
+			c.readmit(off)
+			c.MustWrite(mounted, "f", []byte("with the readmitted node"))
+
+			c.Start(c.Nodes[1])
+			c.awaitAllRespond()
+			c.ExpectEqualReplicas()
+			if result := c.rotate(api.RotateRequest{Finish: true}); len(result.ShutOut) > 0 {
+				t.Errorf("after the readmission: got %q shut out, want none", result.ShutOut)
+			}
+		})
+	}
+}
+
+func TestReadmissionAfterRollback(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		c := newCluster(t, nodetest.Options{}).startAll()
+		restored := c.Nodes[2]
+		c.MustStop(restored)
+		c.Must(nodetest.CopyDir(restored.Dir, restored.Dir+".image"))
+		c.Start(restored)
+		c.awaitAllRespond()
+		c.rotate(api.RotateRequest{})
+
+		c.MustStop(restored)
+		c.Must(os.RemoveAll(restored.Dir))
+		c.Must(os.Rename(restored.Dir+".image", restored.Dir))
+		c.Start(restored)
+		c.ExpectAlert(restored, "old-keys")
+		c.readmit(restored)
+		c.awaitAllRespond()
+		c.ExpectEqualReplicas()
+	})
+}
+
+func TestAuthorityExpiry(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		c := newCluster(t, nodetest.Options{Roles: oneDataNode})
+		only := c.Nodes[0]
+		only.Machine.SetClockOffset(identity.CAValidity - 360*24*time.Hour)
+		c.ExpectAlert(only, "authority-expiring", "holdfast cert rotate")
+
+		c.rotate(api.RotateRequest{})
+		if alerts := c.Alerts(only, "authority-expiring"); len(alerts) > 0 {
+			t.Errorf("after the rotation: got %v, want no such alert", alerts)
+		}
+	})
+}

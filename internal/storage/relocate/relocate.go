@@ -1,0 +1,154 @@
+// Package relocate copies the directory of a running replica to another disk of its node.
+//
+// The copy is the same member of its Raft group, with the same log, so a move involves no other
+// node and works for a volume's only replica. File data goes through a diskstore.Duplicate. Nearly
+// all other bytes are in files that never change (package staging). The replica is closed only for
+// the rest. A fast part stays where it is.
+//
+// The copy grows in a directory that datadir.Dir.DropUnfinished removes, and the original is never
+// changed. The caller records which of the two counts.
+package relocate
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"path"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"holdfast/internal/base/clock"
+	"holdfast/internal/storage/datadir"
+	"holdfast/internal/storage/fastpart"
+	"holdfast/internal/storage/staging"
+	"holdfast/internal/storage/store/diskstore"
+	"holdfast/internal/storage/vfs"
+	"holdfast/internal/storage/wal"
+)
+
+// These are subdirectories of a replica's directory.
+const (
+	storeDir = "store"
+	auditDir = "audit"
+)
+
+// Replica is an open replica.
+type Replica interface {
+	// RepeatOn is diskstore.Disk.RepeatOn for its store.
+	RepeatOn(*diskstore.Duplicate)
+	// UsedBytes estimates its file data.
+	UsedBytes() uint64
+}
+
+// Copy is one attempt to copy a replica. The replica must not be reopened before Commit.
+type Copy struct {
+	source  string
+	replica Replica // nil if it is closed
+	target  *datadir.Dir
+	files   *staging.Area
+
+	objects     *diskstore.Duplicate // nil unless open
+	objectBytes int64                // copied so far
+	passEnded   bool
+}
+
+// New plans to copy the replica in source to target. replica is nil if it is not open.
+func New(source string, replica Replica, target *datadir.Dir) *Copy {
+	name := filepath.Base(source) + "." + clock.ID() + datadir.Unfinished
+	files := &staging.Area{Source: source, Dir: target.Join(datadir.Restored, name), Roots: []string{"."}, Omits: omits}
+	return &Copy{source: source, replica: replica, target: target, files: files}
+}
+
+// omits reports whether a path within the replica's directory is not copied as a whole file.
+func omits(name string) bool {
+	isFileData := path.Dir(name) == storeDir && slices.Contains(diskstore.ObjectNames, path.Base(name))
+	return isFileData || wal.IsSpare(name)
+}
+
+// Survey returns the bytes that have been copied, and an estimate of all.
+func (c *Copy) Survey() (done, total int64, err error) {
+	done, total, err = c.files.Survey()
+
+	allObjects := c.objectBytes
+	if c.replica != nil && !c.passEnded {
+		allObjects = max(allObjects, int64(c.replica.UsedBytes()))
+	}
+	return done + c.objectBytes, total + allObjects, err
+}
+
+// CopyAhead copies what it can while the replica is open. sealed is the result of
+// wal.Log.SealedFiles. After an error, only Close may be called.
+func (c *Copy) CopyAhead(sealed []string, pace staging.Pacer) error {
+	if !c.passEnded {
+		if err := c.copyObjects(pace); err != nil {
+			return err
+		}
+		c.passEnded = true
+	}
+
+	err := c.files.Copy(pace, func(name string) bool {
+		// The audit log only appends, so the size reveals a file that was copied too early.
+		return fastpart.IsSettled(name, sealed) || strings.HasPrefix(name, auditDir+"/")
+	})
+	if err != nil {
+		return err
+	}
+	return c.objects.Sync()
+}
+
+func (c *Copy) copyObjects(pace staging.Pacer) (err error) {
+	c.objects, err = diskstore.NewDuplicate(filepath.Join(c.source, storeDir), filepath.Join(c.files.Dir, storeDir))
+	if err != nil {
+		return err
+	}
+	if c.replica != nil {
+		c.replica.RepeatOn(c.objects)
+	}
+
+	return c.objects.CopyAll(func(step func(limit int64) (int64, error)) error {
+		return pace(func(limit int64) (int64, error) {
+			copied, err := step(limit)
+			c.objectBytes += copied
+			return copied, err
+		})
+	})
+}
+
+// Commit copies the rest of the closed replica, and durably gives the copy the original's name on
+// the target disk. That name must be free.
+func (c *Copy) Commit() error {
+	syncErr := c.objects.Sync()
+	closeErr := c.closeObjects()
+	if err := errors.Join(syncErr, closeErr); err != nil {
+		return err
+	}
+	if err := c.files.Complete(); err != nil {
+		return err
+	}
+
+	// A disk that was unmounted meanwhile has looked empty.
+	if _, err := os.Stat(filepath.Join(c.source, storeDir)); err != nil {
+		return fmt.Errorf("the original has disappeared: %w", err)
+	}
+	if err := c.target.MoveInto(c.files.Dir, c.target.Join(datadir.Volumes, filepath.Base(c.source))); err != nil {
+		return err
+	}
+	return vfs.OS().SyncDir(c.target.Path) // this may be the disk's first volume
+}
+
+func (c *Copy) closeObjects() error {
+	objects := c.objects
+	c.objects = nil
+	if objects == nil {
+		return nil
+	}
+	return objects.Close()
+}
+
+// Close discards the copy, unless Commit has succeeded.
+func (c *Copy) Close() error {
+	closeErr := c.closeObjects()
+	discardErr := c.target.Discard(c.files.Dir)
+	return errors.Join(closeErr, discardErr)
+}
