@@ -12,10 +12,24 @@
 // Everything but file data has a spare copy, whose name ends in -b, so that one damaged object
 // costs at most the data in it. If both catalogs are lost, the manifests replace them.
 //
-// Only the format is ever replaced, to repair it or to change the owner. Everything but the first
-// two kinds consists of frames: a length (u32, big-endian) and a Zstandard frame that is either
-// sealed with XChaCha20-Poly1305 or followed by a SHA-256. Both cover the object's name and the
-// frame's offset, so frames cannot be swapped.
+// Only the format is ever replaced, to repair it or to change the owner or the key. Everything but
+// the first two kinds consists of frames: a length (u32, big-endian) and a Zstandard frame that is
+// either sealed with XChaCha20-Poly1305 or followed by a SHA-256. Both cover the object's name and
+// the frame's offset, so frames cannot be swapped.
+//
+// # Keys
+//
+// Frames are sealed with a data key that is derived from the key file, so a new key file means a
+// new data key. The format keeps the former data keys, sealed with the current one. Nothing leads
+// from an old key to a newer one, not even in the old versions that a bucket may keep.
+//
+// A job's configuration and its repository cannot change at the same instant. A new key is
+// therefore first offered, after which both keys open the repository. The first writer that has the
+// new key confirms it, and only then seals frames with it.
+//
+// A reader tries the keys in turn. Recording which sessions used which key would save little, and
+// a deposed writer could overwrite that record with an older one. As it is, the format holds
+// nothing that repeating the change with the same key files would not bring back.
 //
 // # Tables
 //

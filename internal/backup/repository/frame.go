@@ -42,19 +42,20 @@ func (r *Repository) appendFrame(object []byte, name string, plain []byte) []byt
 	associated := associatedData(name, start)
 	object = append(object, make([]byte, lengthBytes)...)
 
-	if r.aead == nil {
+	if len(r.keys) == 0 {
 		object = r.encoder.EncodeAll(plain, object)
 		object = append(object, checksum(associated, object[start+lengthBytes:])...)
 	} else {
-		nonce := make([]byte, r.aead.NonceSize())
+		current := r.keys[0]
+		nonce := make([]byte, current.NonceSize())
 		_, _ = rand.Read(nonce) // it never fails
 		object = append(object, nonce...)
 
 		// The body is sealed in place, which takes room for the tag behind it.
 		bodyStart := len(object)
 		object = r.encoder.EncodeAll(plain, object)
-		object = slices.Grow(object, r.aead.Overhead())
-		object = r.aead.Seal(object[:bodyStart], nonce, object[bodyStart:], associated)
+		object = slices.Grow(object, current.Overhead())
+		object = current.Seal(object[:bodyStart], nonce, object[bodyStart:], associated)
 	}
 
 	length := len(object) - start - lengthBytes
@@ -91,20 +92,24 @@ func (r *Repository) openFrame(b []byte, name string, off int) ([]byte, error) {
 
 // unseal checks the body of a frame, decrypts it if need be, and returns its compressed content.
 func (r *Repository) unseal(body, associated []byte) (packed []byte, ok bool) {
-	// This also protects the encrypted case, whose nonce is shorter than a checksum.
+	// A nonce and a tag together are longer than a checksum.
 	if len(body) < sha256.Size {
 		return nil, false
 	}
 
-	if r.aead == nil {
+	if len(r.keys) == 0 {
 		packed = body[:len(body)-sha256.Size]
 		sum := body[len(packed):]
 		return packed, bytes.Equal(checksum(associated, packed), sum)
 	}
 
-	nonce := body[:r.aead.NonceSize()]
-	packed, err := r.aead.Open(nil, nonce, body[len(nonce):], associated)
-	return packed, err == nil
+	// A frame does not say which key has sealed it: see "Keys" in the package's documentation.
+	for _, candidate := range r.keys {
+		if packed, ok := candidate.open(body, associated); ok {
+			return packed, true
+		}
+	}
+	return nil, false
 }
 
 // objectID names a pack, a manifest or a catalog.

@@ -61,7 +61,7 @@ func (s *Session) Lock(ctx context.Context, until time.Time, lock bucket.LockFun
 		}
 	}
 
-	// Any commit replaces the catalog, and a take-over or a repair replaces the format.
+	// Any commit replaces the catalog. A take-over, a new key or a repair replaces the format.
 	catalogs, err := s.repo.catalogs(ctx)
 	if err != nil {
 		return err

@@ -2,11 +2,7 @@ package repository
 
 import (
 	"bytes"
-	"cmp"
 	"context"
-	"crypto/cipher"
-	"crypto/hkdf"
-	"crypto/sha256"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -17,7 +13,6 @@ import (
 	"time"
 
 	"github.com/klauspost/compress/zstd"
-	"golang.org/x/crypto/chacha20poly1305"
 
 	"holdfast/internal/backup/bucket"
 	"holdfast/internal/base/memory"
@@ -25,12 +20,16 @@ import (
 )
 
 const (
-	formatVersion = 1
-	formatObject  = "format"
-	sessionsDir   = "sessions"
-	catalogsDir   = "catalogs"
-	manifestsDir  = "manifests"
-	packsDir      = "packs"
+	// firstVersion is the format of a new repository, which release 1.0 can read.
+	firstVersion = 1
+	// changedKeyVersion is the format of a repository that has been offered another key.
+	changedKeyVersion = 2
+
+	formatObject = "format"
+	sessionsDir  = "sessions"
+	catalogsDir  = "catalogs"
+	manifestsDir = "manifests"
+	packsDir     = "packs"
 	// firstSuffix ends the name of a catalog's first copy.
 	firstSuffix = "-a"
 	// spareSuffix ends the name of an object's second copy.
@@ -38,9 +37,6 @@ const (
 
 	// maxFormatBytes is how much of a format object is read.
 	maxFormatBytes = 1 << 16
-
-	// minKeyBytes rules out passwords, which the key derivation does not protect against guessing.
-	minKeyBytes = 32
 )
 
 var (
@@ -86,13 +82,18 @@ type Owner struct {
 	Name string `json:"name"` // for messages
 }
 
-// format is the content of formatObject. It has no random part, because two writers may create it.
+// format is the content of formatObject. At first it has no random part, because two writers may
+// create it.
 type format struct {
 	Version  int    `json:"holdfast_repository"`
 	Owner    Owner  `json:"owner"`
 	KeyCheck []byte `json:"key_check,omitempty"`
 	// Salt is the ID of the first owner, if that is not Owner.
 	Salt string `json:"salt,omitempty"`
+	// FormerKeys has the previous data keys, newest first, sealed with the current one.
+	FormerKeys []byte `json:"former_keys,omitzero"`
+	// Offer is set while the key is being changed.
+	Offer *keyOffer `json:"offer,omitzero"`
 	// Sum covers the other fields. Early builds wrote neither it nor a spare copy.
 	Sum []byte `json:"sum,omitempty"`
 }
@@ -108,9 +109,10 @@ func (f format) encode(withSum bool) []byte {
 }
 
 // decodeFormat decodes as much of a format as it can, and reports whether it is an intact one of
-// this version.
+// a known version.
 func decodeFormat(text []byte) (decoded format, intact bool) {
-	if err := json.Unmarshal(text, &decoded); err != nil || decoded.Version != formatVersion {
+	err := json.Unmarshal(text, &decoded)
+	if err != nil || decoded.Version < firstVersion || decoded.Version > changedKeyVersion {
 		return decoded, false
 	}
 
@@ -161,7 +163,7 @@ func readFormat(ctx context.Context, location bucket.Bucket) (good format, bad [
 	if found {
 		return good, bad, nil
 	}
-	if newest > formatVersion {
+	if newest > changedKeyVersion {
 		return format{}, nil, fmt.Errorf("%s was written by a newer release, in format %d: use that release",
 			location, newest)
 	}
@@ -175,7 +177,10 @@ type Repository struct {
 	format format
 	// badFormats lists the damaged copies of the format.
 	badFormats []string
-	aead       cipher.AEAD // nil without encryption
+	// keys is empty without encryption. Only the first encrypts; the others are former ones.
+	keys []dataKey
+	// keyOffered means that the first key was only offered when the repository was opened.
+	keyOffered bool
 	limits     limits
 	cacheBytes int // of each cache of a frameReader
 	// Neither has goroutines, so a Repository need not be closed.
@@ -183,7 +188,7 @@ type Repository struct {
 	decoder *zstd.Decoder
 }
 
-func newRepository(location bucket.Bucket, f format, aead cipher.AEAD) (*Repository, error) {
+func newRepository(location bucket.Bucket, f format, keys []dataKey) (*Repository, error) {
 	// The window is as large as a frame of file data. Frames have a check of their own, and need no
 	// CRC.
 	const windowBytes = 1 << 18
@@ -194,7 +199,7 @@ func newRepository(location bucket.Bucket, f format, aead cipher.AEAD) (*Reposit
 	repo := &Repository{
 		bucket:     location,
 		format:     f,
-		aead:       aead,
+		keys:       keys,
 		limits:     defaultLimits,
 		cacheBytes: defaultCacheBytes,
 		encoder:    encoder,
@@ -266,17 +271,13 @@ func Open(ctx context.Context, location bucket.Bucket, key []byte) (*Repository,
 			location)
 	}
 
-	// The salt is the ID of the first owner, which is stored separately only after a take-over.
-	salt := cmp.Or(stored.Salt, stored.Owner.ID)
-	aead, check, err := deriveKeys(key, salt)
+	unlocked, keys, err := stored.unlock(location, key)
 	if err != nil {
 		return nil, err
 	}
-	if !bytes.Equal(check, stored.KeyCheck) {
-		return nil, fmt.Errorf("wrong key for %s: specify the key file with which its backups were made", location)
-	}
 
-	repo, err := newRepository(location, stored, aead)
+	repo, err := newRepository(location, unlocked, keys)
+	repo.keyOffered = !bytes.Equal(unlocked.KeyCheck, stored.KeyCheck)
 	repo.badFormats = bad
 	repo.fitInto(memory.From(ctx))
 	return repo, err
@@ -324,6 +325,9 @@ func OpenAs(ctx context.Context, location bucket.Bucket, key []byte, owner Owner
 	return repo, nil
 }
 
+// Owner returns the repository's owner.
+func (r *Repository) Owner() Owner { return r.format.Owner }
+
 // CheckOwner returns an error that wraps ErrForeign unless the repository belongs to owner.
 func (r *Repository) CheckOwner(owner Owner) error {
 	if r.format.Owner.ID != owner.ID {
@@ -337,7 +341,7 @@ func (r *Repository) CheckOwner(owner Owner) error {
 func (r *Repository) TakeOver(ctx context.Context, owner Owner) error {
 	// The keys must stay the same, so the salt remains the ID of the first owner.
 	updated := r.format
-	updated.Salt = cmp.Or(updated.Salt, updated.Owner.ID)
+	updated.Salt = updated.salt()
 	updated.Owner = owner
 
 	session, err := r.Claim(ctx)
@@ -350,12 +354,6 @@ func (r *Repository) TakeOver(ctx context.Context, owner Owner) error {
 	return session.commit(ctx)
 }
 
-// CheckKey returns an error if key cannot encrypt a new repository.
-func CheckKey(key []byte) error {
-	_, _, err := deriveKeys(key, "" /* salt */)
-	return err
-}
-
 // ProbeName returns a name for an object that is written to test the access to a location. A
 // location that holds only such objects still counts as empty.
 func ProbeName(id string) string {
@@ -364,34 +362,12 @@ func ProbeName(id string) string {
 
 // create turns an empty location into a repository by writing its format.
 func create(ctx context.Context, location bucket.Bucket, key []byte, owner Owner) error {
-	_, check, err := deriveKeys(key, owner.ID)
+	_, check, err := deriveKey(key, owner.ID)
 	if err != nil {
 		return err
 	}
-	initial := format{Version: formatVersion, Owner: owner, KeyCheck: check}
+	initial := format{Version: firstVersion, Owner: owner, KeyCheck: check}
 	return initial.write(ctx, location, formatObjects)
-}
-
-// deriveKeys returns the cipher, and a value by which the key is recognized. Both are nil without a
-// key.
-func deriveKeys(key []byte, salt string) (cipher.AEAD, []byte, error) {
-	if key == nil {
-		return nil, nil, nil
-	}
-	key = bytes.TrimSpace(key)
-	if len(key) < minKeyBytes {
-		return nil, nil, fmt.Errorf("the key is shorter than %d characters: create one with `openssl rand -hex 32`",
-			minKeyBytes)
-	}
-
-	derived, err := hkdf.Key(sha256.New, key, []byte(salt), "holdfast repository 1", 2*chacha20poly1305.KeySize)
-	if err != nil {
-		return nil, nil, err
-	}
-	cipherKey := derived[:chacha20poly1305.KeySize]
-	check := derived[chacha20poly1305.KeySize:]
-	aead, err := chacha20poly1305.NewX(cipherKey)
-	return aead, check, err
 }
 
 // Backup describes a complete backup.
@@ -564,6 +540,9 @@ func (r *Repository) readCatalog(ctx context.Context) (catalog, error) {
 		// therefore final only if that catalog is still the last.
 		last := names[len(names)-1]
 		if last == tried {
+			if err := r.checkKeyFits(ctx); err != nil {
+				return catalog{}, err
+			}
 			return catalog{}, readErr
 		}
 		tried = last

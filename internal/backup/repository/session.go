@@ -56,8 +56,15 @@ func (r *Repository) lastSession(ctx context.Context, dir string) (last uint64, 
 }
 
 // Claim starts a session, which supersedes those of all earlier writers. It writes the first
-// catalog of a new repository, and rebuilds a lost catalog from the manifests.
+// catalog of a new repository, and rebuilds a lost catalog from the manifests. If the repository
+// was opened with an offered key, that becomes its current one.
 func (r *Repository) Claim(ctx context.Context) (*Session, error) {
+	if r.keyOffered {
+		if err := r.ConfirmKey(ctx); err != nil {
+			return nil, err
+		}
+	}
+
 	lastClaimant, err := r.lastSession(ctx, sessionsDir)
 	if err != nil {
 		return nil, err
@@ -74,6 +81,12 @@ func (r *Repository) Claim(ctx context.Context) (*Session, error) {
 		savedAt: time.Now(),
 	}
 	if err := r.bucket.Put(ctx, session.claimName(), nil); err != nil {
+		return nil, err
+	}
+
+	// A new key is confirmed before its first claim. Either this check notices that key, or its
+	// claim will supersede this one.
+	if err := r.checkKeyFits(ctx); err != nil {
 		return nil, err
 	}
 

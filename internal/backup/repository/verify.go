@@ -53,6 +53,9 @@ func (r *Repository) Verify(
 		onLoss:       lost,
 	}
 	err := v.run(ctx, name)
+	if err == nil && len(v.Damage) > 0 {
+		err = r.checkKeyFits(ctx)
+	}
 	return v.Verification, err
 }
 
