@@ -72,6 +72,11 @@ func (c *Client) TestAlerts(ctx context.Context, options api.AlertTestRequest) (
 	return api.OpTestAlerts.Call(ctx, c.conn(), options)
 }
 
+// ChangeRepositoryKey has the responding node replace the key of a repository without a job.
+func (c *Client) ChangeRepositoryKey(ctx context.Context, options api.RepositoryKeyRequest) (api.ChangedKey, error) {
+	return api.OpChangeRepositoryKey.Call(ctx, c.conn(), options)
+}
+
 // Certificates lists the certificates of administrators and NFS clients.
 func (c *Client) Certificates(ctx context.Context) ([]api.Certificate, error) {
 	return api.OpCertificates.Call(ctx, c.conn(), api.None{})
@@ -308,6 +313,12 @@ func (c *Client) RunBackup(ctx context.Context, volume string, options api.Backu
 // BackUpCopy makes a full backup of the responding node's copy, without a job.
 func (c *Client) BackUpCopy(ctx context.Context, volume string, options api.CopyBackupRequest) (api.CopyBackup, error) {
 	return api.OpBackUpCopy.CallNamed(ctx, c.conn(), volume, options)
+}
+
+// ChangeBackupKey replaces the key of a job and its repository, without writing the data again.
+// Repeating it finishes an interrupted change.
+func (c *Client) ChangeBackupKey(ctx context.Context, volume string, options api.BackupKeyRequest) (api.ChangedKey, error) {
+	return api.OpChangeBackupKey.CallNamed(ctx, c.conn(), volume, options)
 }
 
 // RestoreBackup restores exports, a directory or a file from a backup, without replacing any file.

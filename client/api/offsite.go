@@ -24,6 +24,11 @@ var (
 	// OpTakeOver creates a volume from a backup, in place of the permanently lost original, whose
 	// clients keep their mounts.
 	OpTakeOver = public[TakeOverRequest, RestoredBackup]("POST /v1/volumes/{volume}/backups/take-over", right.Data)
+	// OpChangeBackupKey replaces the key of a job and its repository, without writing the data
+	// again. Repeating it finishes an interrupted change.
+	OpChangeBackupKey = public[BackupKeyRequest, ChangedKey]("POST /v1/volumes/{volume}/backups/key", right.Data)
+	// OpChangeRepositoryKey has the responding node replace the key of a repository without a job.
+	OpChangeRepositoryKey = public[RepositoryKeyRequest, ChangedKey]("POST /v1/backups/key", right.Data)
 	// OpMirror sends a mirror's changes now, or makes this side writable or read-only.
 	OpMirror = public[MirrorRequest, MirrorResult]("POST /v1/volumes/{volume}/mirror", right.Change)
 )
@@ -139,6 +144,34 @@ type BackupRequest struct {
 	Job string `json:"job,omitempty"`
 	// Full sends everything again, so that the backup shares nothing with earlier ones.
 	Full bool `json:"full,omitempty"`
+}
+
+// BackupKeyRequest asks for a new key for a backup job.
+type BackupKeyRequest struct {
+	// Job may be omitted if the volume has only one.
+	Job string `json:"job,omitzero"`
+	// NewKeyFile is a file in /etc/holdfast/secrets on each data node.
+	NewKeyFile string `json:"new_key_file,omitzero"`
+}
+
+// RepositoryKeyRequest asks for a new key for a repository without a job.
+type RepositoryKeyRequest struct {
+	// Repository names the old key.
+	Repository config.Repository `json:"repository,omitzero"`
+	// NewKeyFile is a file in /etc/holdfast/secrets on the responding node.
+	NewKeyFile string `json:"new_key_file,omitzero"`
+	// Force accepts the repository of a job, which can then no longer open it.
+	Force bool `json:"force,omitzero"`
+}
+
+// ChangedKey is the result of changing a repository's key.
+type ChangedKey struct {
+	Location string `json:"location,omitzero"`
+	KeyFile  string `json:"key_file,omitzero"`
+	// Already means that an earlier request has made the change.
+	Already bool `json:"already,omitzero"`
+	// Warnings names the jobs that still use the old key file, and the nodes that were not checked.
+	Warnings []string `json:"warnings,omitzero"`
 }
 
 // BackupSource selects a backup.

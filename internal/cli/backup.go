@@ -31,7 +31,7 @@ Exit code: 2 without a subcommand.`,
   holdfast backup restore main --path /data/report.txt --to /data/report.old`,
 	}
 	cmd.AddCommand(newBackupSet(o), newBackupRemove(o), newBackupRun(o), newBackupList(o), newBackupVerify(o),
-		newBackupRestore(o))
+		newBackupRestore(o), newBackupChangeKey(o))
 	return cmd
 }
 
@@ -64,7 +64,8 @@ func newBackupSet(o *options) *cobra.Command {
 A directory must exist on all data nodes, be the same storage on each, and be writable by the node.
 Keep a copy of the key outside the cluster: without it, the backups cannot be read.
 
-Every node of the volume first tries out a new location, key or access key.
+Every node of the volume first tries out a new location, key or access key. To replace the key of
+existing backups, use ` + "`holdfast backup change-key`" + `.
 
 --take-over continues the repository of a volume or cluster that is permanently gone. Restore the files
 first. The job keeps to its schedule from the newest backup there. The existing backups expire under

@@ -21,6 +21,11 @@ func TestBackupsAndMirrors(t *testing.T) {
 	session.run(ExitUsage, "backup", "set", "main", "nightly", "--keep", "last=2")
 	session.run(ExitOK, "backup", "set", "main", "nightly", "--every", "6h", "--keep", "last=2", "--yes")
 
+	session.run(ExitUsage, "backup", "change-key", "main")
+	session.run(ExitUsage, "backup", "change-key", "main", "--key-file", "main.key", "--new-key-file", "new.key")
+	session.run(ExitOK, "backup", "change-key", "main", "--new-key-file", "new.key")
+	session.run(ExitOK, "backup", "change-key", "main", "nightly", "--new-key-file", "new.key", "-o", "json")
+
 	session.run(ExitOK, "export", "set", "main", "/data", "--snapshots", "daily=7")
 	session.run(ExitUsage, "export", "set", "main", "/data", "--snapshots", "daily=1")
 

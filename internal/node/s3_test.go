@@ -152,3 +152,44 @@ func TestRansomware(t *testing.T) {
 	_, err = admin.BackUpCopy(ctx, "v", api.CopyBackupRequest{Repository: from.Repository})
 	wantRefusal(t, "a backup to the past", err, "omit --as-of")
 }
+
+// TestChangeBackupKeyInLockedBucket also reads the bucket as it was before the change.
+func TestChangeBackupKeyInLockedBucket(t *testing.T) {
+	server := miniotest.Start(t)
+	server.MakeLockedBucket("locked", minio.Compliance)
+	c := newSite(t, oneDataNode, nil)
+	c.putSecret("old", strings.Repeat("o", 32))
+	c.putSecret("new", strings.Repeat("n", 32))
+	c.putSecret("s3", miniotest.Credentials)
+	ctx := c.Context()
+	admin := c.Leader().API()
+
+	const month = 30 * 24 * time.Hour
+	where := config.Repository{
+		Location:        "s3://locked/v",
+		Endpoint:        server.Endpoint,
+		CredentialsFile: "s3",
+		KeyFile:         "old",
+	}
+	c.MustWrite(c.Mount("3", "/data"), "f", []byte("text"))
+	c.setOffsite([]config.Backup{{Name: "job", Repository: where, Lock: config.Duration(month)}}, nil)
+	c.runBackup(c.Leader())
+	past := where
+	past.AsOf = time.Now().Format(time.RFC3339Nano)
+
+	_, err := admin.ChangeBackupKey(ctx, "v", api.BackupKeyRequest{NewKeyFile: "new"})
+	c.Must(err)
+	c.runBackup(c.Leader())
+	c.expectNewKey(where)
+
+	_, until, err := server.Client.GetObjectRetention(ctx, "locked", "v/format", "" /* versionID */)
+	if err != nil || time.Until(*until) < month-time.Hour {
+		t.Errorf("the new format is locked until %v, %v, want a month from now", until, err)
+	}
+	for _, keyFile := range []string{"old", "new"} {
+		past.KeyFile = keyFile
+		if v, err := admin.VerifyBackup(ctx, "v", api.BackupSource{Repository: past}); err != nil || !v.Intact {
+			t.Errorf("the past with the %s key: got %+v, %v, want it intact", keyFile, v, err)
+		}
+	}
+}

@@ -16,6 +16,7 @@ import (
 
 	"holdfast/client/api"
 	"holdfast/internal/admin/login"
+	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/network/identity"
@@ -204,6 +205,8 @@ func openCluster(t *testing.T, file string) {
 
 	nodes.Join(nodes.NewNode("d"), cluster.RoleData, "") // needs the sealed key of the certificate authority
 
+	changeBackupKey(t, nodes)
+
 	nodes.MustStop(nodes.Nodes[0])
 	id, err := identity.Load(filepath.Join(nodes.Nodes[0].Dir, "identity"))
 	nodes.Must(err)
@@ -214,4 +217,28 @@ func openCluster(t *testing.T, file string) {
 	_, errPassword := users.LogIn(ctx, netip.Prefix{}, "alice", password)
 	_, errToken := users.CallerOfToken(had.Token)
 	nodes.Must(errPassword, errToken)
+}
+
+// changeBackupKey finalizes the upgrade, and reads the release's backup with a new key.
+func changeBackupKey(t *testing.T, nodes *nodetest.Cluster) {
+	ctx := nodes.Context()
+	admin := nodes.Leader().API()
+	nodes.Must(os.WriteFile(filepath.Join(nodes.Dir, "secrets", "new"), bytes.Repeat([]byte("n"), 32), 0o600))
+	request := api.RepositoryKeyRequest{Repository: backups(nodes), NewKeyFile: "new"}
+
+	_, earlyErr := admin.ChangeRepositoryKey(ctx, request)
+	time.Sleep(time.Minute) // virtual time, in which a new node reports its release
+	finalized, err := admin.FinalizeUpgrade(ctx)
+	nodes.Must(err)
+	if allowed := finalized.PreviousVersion >= clusterversion.BackupKeyChanges; allowed != (earlyErr == nil) {
+		t.Errorf("a new key at version %d: got %v, want success = %t", finalized.PreviousVersion, earlyErr, allowed)
+	}
+
+	_, err = admin.ChangeRepositoryKey(ctx, request)
+	nodes.Must(err)
+	request.Repository.KeyFile = request.NewKeyFile
+	verified, err := admin.VerifyBackup(ctx, "v", api.BackupSource{Repository: request.Repository})
+	if err != nil || !verified.Intact {
+		t.Errorf("the backup with a new key: got %+v and error %v, want it intact", verified, err)
+	}
 }

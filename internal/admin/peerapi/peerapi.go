@@ -56,6 +56,12 @@ var (
 	// OpCheckExports refuses a change of exports that the volume's snapshots are in the way of.
 	OpCheckExports = api.Declare[ExportsChange, api.None]("POST "+Prefix+"/volumes/{volume}/check-exports",
 		right.Command)
+	// OpOfferBackupKey lets a new key open a job's repository too.
+	OpOfferBackupKey = api.Declare[BackupKey, api.None]("POST "+Prefix+"/volumes/{volume}/offer-backup-key",
+		right.Command)
+	// OpConfirmBackupKey waits until the job has the new key, and retires the old one.
+	OpConfirmBackupKey = api.Declare[BackupKey, api.None]("POST "+Prefix+"/volumes/{volume}/confirm-backup-key",
+		right.Command)
 	// OpAwaitExport waits until clients see an export as configured, or returns why they cannot.
 	OpAwaitExport = api.Declare[ExportRevision, string]("POST "+Prefix+"/volumes/{volume}/await-export", right.Command)
 )
@@ -132,6 +138,14 @@ type BlocksOptions struct {
 type ExportsChange struct {
 	Add    []string `json:"add,omitempty"`
 	Remove []string `json:"remove,omitempty"`
+}
+
+// BackupKey describes the change of a backup job's key.
+type BackupKey struct {
+	Job string `json:"job,omitzero"`
+	// Repository names the old key. The leader's own configuration may be behind.
+	Repository config.Repository `json:"repository,omitzero"`
+	NewKeyFile string            `json:"new_key_file,omitzero"`
 }
 
 // ExportRevision is an export as of a revision of the configuration.

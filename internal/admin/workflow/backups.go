@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"holdfast/client/api"
+	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 )
@@ -49,6 +50,9 @@ func (w Volumes) checkBackups(
 		switch {
 		case err != nil && takeOver:
 			return conflict("%s cannot continue the repository: %v", subject, err)
+		case err != nil && replacesKeyFile(old, job):
+			return conflict("nothing was changed, because %s could not run: %v. To replace the repository's key, "+
+				"use `holdfast backup change-key`", subject, err)
 		case err != nil && volumeExists:
 			return conflict("nothing was changed, because %s could not run: %v. To skip this check, add --force",
 				subject, err)
@@ -70,6 +74,18 @@ func hasSameRepository(volume *cluster.Volume, job *config.Backup) bool {
 	}
 	old := volume.Spec.Backup(job.Name)
 	return old != nil && old.Repository == job.Repository && old.Lock == job.Lock
+}
+
+// replacesKeyFile reports whether a volume, which may be nil, has the job with the same location
+// but another key file.
+func replacesKeyFile(volume *cluster.Volume, job *config.Backup) bool {
+	if volume == nil || volume.Spec.Backup(job.Name) == nil {
+		return false
+	}
+
+	old := volume.Spec.Backup(job.Name).Repository
+	bothEncrypted := old.KeyFile != "" && job.Repository.KeyFile != ""
+	return bothEncrypted && old.Location == job.Repository.Location && old.KeyFile != job.Repository.KeyFile
 }
 
 // checkTakeOver returns an error if the job that request.TakeOver names must not continue an
@@ -111,4 +127,90 @@ func (w Volumes) checkTakeOver(ctx context.Context, state *cluster.State, reques
 			"or add --force", request.Spec.Name)
 	}
 	return nil
+}
+
+// ChangeBackupKey replaces the key of a job and its repository. The repository accepts both keys
+// while the configuration changes, so the job can open it wherever this is interrupted.
+func (w Volumes) ChangeBackupKey(
+	ctx context.Context, name string, request api.BackupKeyRequest,
+) (api.ChangedKey, error) {
+	state, volume, err := w.volume(ctx, name)
+	if err != nil {
+		return api.ChangedKey{}, err
+	}
+	job, err := selectBackupJob(&volume.Spec, request.Job)
+	if err != nil {
+		return api.ChangedKey{}, err
+	}
+	if err := state.CheckBackupKeyChange(&job.Repository, request.NewKeyFile); err != nil {
+		return api.ChangedKey{}, invalid("%v", err)
+	}
+
+	step := peerapi.BackupKey{Job: job.Name, Repository: job.Repository, NewKeyFile: request.NewKeyFile}
+	result := api.ChangedKey{
+		Location: job.Repository.Location,
+		KeyFile:  request.NewKeyFile,
+		Already:  job.Repository.KeyFile == request.NewKeyFile,
+	}
+	if !result.Already {
+		if _, err := onLeader(ctx, w.Env, peerapi.OpOfferBackupKey, name, step); err != nil {
+			return api.ChangedKey{}, err
+		}
+		change, err := api.RetryStale(func() (api.Change, error) { return w.setKeyFile(ctx, name, &step) })
+		if err != nil {
+			return api.ChangedKey{}, err
+		}
+		result.Warnings = change.Warnings
+	}
+
+	_, err = onLeader(ctx, w.Env, peerapi.OpConfirmBackupKey, name, step)
+	return result, err
+}
+
+// setKeyFile configures a job with the key that its repository has been offered, provided that all
+// responding nodes have that key.
+func (w Volumes) setKeyFile(ctx context.Context, name string, step *peerapi.BackupKey) (api.Change, error) {
+	state, err := w.Cluster.State(ctx)
+	if err != nil {
+		return api.Change{}, err
+	}
+	next := state.Spec().Clone()
+	spec := next.Volume(name)
+	if spec == nil || spec.Backup(step.Job) == nil || spec.Backup(step.Job).Repository != step.Repository {
+		return api.Change{}, conflict("backup job %s was changed in the meantime: repeat the command", step.Job)
+	}
+	job := spec.Backup(step.Job)
+	job.Repository.KeyFile = step.NewKeyFile
+
+	// The retention stays the same, so no expiry needs a confirmation.
+	silent, err := w.Repositories.CheckRepository(ctx, &api.VolumeRequest{Spec: *spec, Confirm: true}, job)
+	if err != nil {
+		return api.Change{}, conflict("backup job %s keeps its old key, because it could not run with the new one: "+
+			"%v. Check that %s is the same on all data nodes, and repeat the command", job.Name, err, step.NewKeyFile)
+	}
+
+	set := &cluster.SetVolume{Base: state.Revision, Spec: *spec}
+	change, err := w.doAt(ctx, set.Base, cluster.Command{SetVolume: set})
+	change.Warnings = next.OldKeyWarnings(step.Repository.KeyFile)
+	if len(silent) > 0 {
+		change.Warnings = append(change.Warnings,
+			fmt.Sprintf("%s was not checked on %s, which did not respond", step.NewKeyFile, api.List(silent)))
+	}
+	return change, err
+}
+
+// selectBackupJob returns a job of a volume. The name may be empty if there is only one.
+func selectBackupJob(spec *config.VolumeSpec, name string) (*config.Backup, error) {
+	names := namesOf(spec.Backups, func(b config.Backup) string { return b.Name })
+	switch {
+	case len(names) == 0:
+		return nil, invalid("volume %s has no backup job: specify the location with --repository", spec.Name)
+	case name == "" && len(names) == 1:
+		return &spec.Backups[0], nil
+	case name == "":
+		return nil, invalid("specify one of the backup jobs %s", api.List(names))
+	case spec.Backup(name) == nil:
+		return nil, api.NotFound("backup job", name, names)
+	}
+	return spec.Backup(name), nil
 }

@@ -64,6 +64,7 @@ func (w Volumes) Routes() []apiserver.Route {
 		apiserver.HandleNamed(api.OpLockSnapshot, w.LockSnapshot),
 		apiserver.HandleNamed(api.OpRollback, w.Rollback),
 		apiserver.HandleNamed(api.OpClone, w.Clone),
+		apiserver.HandleNamed(api.OpChangeBackupKey, w.ChangeBackupKey),
 	}
 }
 

@@ -913,10 +913,11 @@ func Open(
 
 	// AsOf is empty unless a past state of the repository is to be read.
 	if asOf, parseErr := time.Parse(time.RFC3339, where.AsOf); parseErr == nil {
-		place, err = bucket.AsOf(ctx, place, asOf)
+		past, err := bucket.AsOf(ctx, place, asOf)
 		if err != nil {
 			return nil, err
 		}
+		return repository.OpenPast(ctx, past, place, key)
 	}
 	return repository.Open(ctx, place, key)
 }

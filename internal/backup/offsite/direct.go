@@ -99,6 +99,9 @@ func (h *Host) BackUp(
 	return result, adviseManual(err)
 }
 
+// manualOwner starts the owner's ID in a repository of manual backups.
+const manualOwner = "manual/"
+
 // claimManual opens or creates a repository for the manual backups of a volume, and starts a
 // session.
 func (h *Host) claimManual(ctx context.Context, replica *Copy, where *config.Repository) (*repository.Session, error) {
@@ -113,7 +116,7 @@ func (h *Host) claimManual(ctx context.Context, replica *Copy, where *config.Rep
 
 	// All copies of a volume share the secret, also kept ones and those of its successors.
 	owner := repository.Owner{
-		ID:   fmt.Sprintf("manual/%.16x", sha256.Sum256(id.Secret[:])),
+		ID:   fmt.Sprintf("%s%.16x", manualOwner, sha256.Sum256(id.Secret[:])),
 		Name: "manual backups of volume " + replica.Volume.Name(),
 	}
 	repo, err := repository.OpenAs(ctx, place, key, owner)

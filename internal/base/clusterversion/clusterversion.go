@@ -62,6 +62,9 @@ const FastParts = release11
 // Release 1.0 reads the results, but could not continue such a transfer after a failover.
 const TransfersInDiskOrder = release11
 
+// BackupKeyChanges lets the key of a repository be changed. Release 1.0 cannot open it afterward.
+const BackupKeyChanges = release11
+
 // SplitFrames lets a node send the halves of a large Raft message on two connections.
 const SplitFrames = release11
 

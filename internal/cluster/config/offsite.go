@@ -2,6 +2,7 @@ package config
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"net/url"
 	"path"
@@ -49,7 +50,7 @@ type Repository struct {
 	// aws_secret_access_key=. The default is the machine's IAM role.
 	CredentialsFile string `json:"credentials_file,omitempty" flag:"credentials-file file"`
 	// KeyFile is a file in /etc/holdfast/secrets with at least 32 random characters, with which
-	// the backups are encrypted. It cannot be added or changed later.
+	// the backups are encrypted. The command "holdfast backup change-key" replaces it.
 	KeyFile string `json:"key_file,omitempty" flag:"key-file file"`
 	// AsOf is a past time, such as 2026-03-01T12:00:00Z, as of which to read a bucket with
 	// versioning. A job cannot have it.
@@ -174,6 +175,35 @@ func (r *Repository) Validate() error {
 	checker := newChecker()
 	checker.checkRepository(r, "repository")
 	return checker.result()
+}
+
+// CheckKeyChange validates a request to replace the repository's key with the one in newKeyFile.
+func (r *Repository) CheckKeyChange(newKeyFile string) error {
+	switch {
+	case r.AsOf != "":
+		return errors.New("a repository's past keeps its key: omit --as-of")
+	case newKeyFile == "":
+		return errors.New("specify the file with the new key")
+	}
+
+	checker := newChecker()
+	checker.checkSecretFile("new_key_file", newKeyFile)
+	return checker.result()
+}
+
+// OldKeyWarnings returns a warning for each backup job that uses a key file which has been replaced
+// for another repository.
+func (s *Spec) OldKeyWarnings(keyFile string) (warnings []string) {
+	for i := range s.Volumes {
+		volume := &s.Volumes[i]
+		for _, job := range volume.Backups {
+			if job.Repository.KeyFile == keyFile {
+				warnings = append(warnings, fmt.Sprintf("backup job %s of volume %s still uses %s: "+
+					"keep that file until you have changed its key too", job.Name, volume.Name, keyFile))
+			}
+		}
+	}
+	return warnings
 }
 
 // checkOffsite validates a volume's backup jobs and mirrors. locations collects the repositories of
