@@ -109,8 +109,9 @@ Exit code: 0 if the settings were changed, 2 if the command line is wrong, 1 oth
 		ValidArgsFunction: o.complete(volumeNames),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if cmd.Flags().Changed("group") {
-				return usagef(
-					"a volume's group cannot be changed; `holdfast volume replicate` moves it to the nodes' own disks")
+				return usagef("`holdfast volume replicate` moves a volume from a group's storage to the nodes' own " +
+					"disks. The other way, create a volume with --group, and send it the exports with " +
+					"`holdfast mirror set --to-volume`, because a group's storage takes no part in replication")
 			}
 
 			change, err := o.changeVolume(cmd, args[0], force, func(spec *config.VolumeSpec) error {

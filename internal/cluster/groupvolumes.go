@@ -166,8 +166,9 @@ func (c *change) checkStorage(before *State, volume *Volume) error {
 			"use `holdfast volume replicate %[1]s` to move it to the nodes' local disks", name, old.Spec.Group)
 	}
 	if old != nil && old.Spec.Group != groupName {
-		return refuse(CodeInvalid, "the storage of volume %s cannot be changed; to move the volume, "+
-			"back it up and restore it on the other storage", name)
+		return refuse(CodeInvalid, "volume %s cannot move to group %s, because a group's storage "+
+			"takes no part in replication; create a volume there, and send it the exports with "+
+			"`holdfast mirror set --to-volume` while clients work", name, groupName)
 	}
 	if old != nil && group != nil {
 		oldDir := before.FailoverGroup(groupName).Spec.VolumesDir()

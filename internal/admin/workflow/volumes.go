@@ -177,7 +177,8 @@ func (w Volumes) Update(ctx context.Context, name string, request api.VolumeRequ
 		return api.Change{}, err
 	}
 	if request.Spec.Name != name {
-		return api.Change{}, invalid("volume %s cannot be renamed to %q", name, request.Spec.Name)
+		return api.Change{}, invalid("volume %s cannot be renamed to %q, because its copies, keys and backups "+
+			"are bound to its name; clients never see that name", name, request.Spec.Name)
 	}
 	if err := cluster.CheckVolume(&request.Spec); err != nil {
 		return api.Change{}, invalid("%v", err)
