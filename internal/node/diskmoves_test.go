@@ -16,8 +16,6 @@ import (
 	"holdfast/test/seed"
 )
 
-var oneDataNode = []cluster.Role{cluster.RoleData}
-
 // newMovingCluster starts a cluster whose volume is in the data directories, and whose nodes also
 // have the disk named "fast".
 func newMovingCluster(t *testing.T, options nodetest.Options) *testCluster {

@@ -291,7 +291,7 @@ func TestAuthorityExpiry(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		c := newCluster(t, nodetest.Options{Roles: oneDataNode})
 		only := c.Nodes[0]
-		only.Machine.SetClockOffset(identity.CAValidity - 360*24*time.Hour)
+		only.Machine.SetSkew(identity.CAValidity - 360*24*time.Hour)
 		c.ExpectAlert(only, "authority-expiring", "holdfast cert rotate")
 
 		c.rotate(api.RotateRequest{})
