@@ -52,6 +52,7 @@ type Bearer struct {
 	Remedy string `json:"remedy"`
 	// Forgeable is set for a certificate of release 1.0, of which a duplicate can be made with the
 	// old keys.
+	// From the rotation on, it can only read.
 	Forgeable bool `json:"forgeable,omitzero"`
 }
 

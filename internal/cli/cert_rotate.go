@@ -96,6 +96,8 @@ func (o *options) printRotation(request api.RotateRequest, result *api.Rotation)
 	switch {
 	case request.Finish && !result.Authority.AcceptsOld:
 		o.sayf("No certificate, password or token from before %s is accepted.", rotated)
+		o.sayf("Browsers, programs and NFS clients should stop trusting the old authority too: " +
+			"give them identity/ca.crt, or the output of `holdfast volume keys show VOLUME --authority`, once more.")
 		return nil
 	case result.Changed:
 		o.sayf("The cluster has new keys. Old nodes' keys, join tokens and sessions of the web page have ended.")
@@ -116,7 +118,8 @@ func (o *options) printRotation(request api.RotateRequest, result *api.Rotation)
 	}
 	for _, bearer := range result.Bearers {
 		if bearer.Forgeable {
-			o.sayf("The certificate of %s is from release 1.0, and can be forged with an old disk. "+
+			o.sayf("The certificate of %s is from release 1.0, and can be forged with an old disk, "+
+				"so the rotation ends its right to administer. "+
 				"After a theft, run `holdfast cert revoke %s` now.", printable(bearer.Name), bearer.Serial)
 		}
 	}

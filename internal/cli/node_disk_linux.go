@@ -220,10 +220,13 @@ func (c *diskChange) apply(ctx context.Context, node *peerapi.Client) (none peer
 
 	// The unit comes before the file, or a node that restarts in between would find the disk
 	// read-only.
-	if c.Action != peerapi.DiskRemove {
-		if err := c.prepareDirs(ctx); err != nil {
-			return none, err
-		}
+	if c.Action == peerapi.DiskRemove {
+		err = c.checkNoAdoption()
+	} else {
+		err = c.prepareDirs(ctx)
+	}
+	if err != nil {
+		return none, err
 	}
 	edits := !bytes.Equal(before, after)
 	if edits {
@@ -244,12 +247,54 @@ func (c *diskChange) apply(ctx context.Context, node *peerapi.Client) (none peer
 		return none, err
 	}
 
-	if former := c.local.Disks[c.Name]; former != "" && filepath.Clean(former) != c.Dir {
-		if err := c.host.forbidDir(ctx, former); err != nil {
-			result.Warnings = append(result.Warnings, err.Error())
-		}
+	if err := c.forbidUnused(ctx, node); err != nil {
+		result.Warnings = append(result.Warnings, err.Error())
 	}
 	return result, nil
+}
+
+// checkNoAdoption refuses to give up a disk that has users' files which are in no volume.
+func (c *diskChange) checkNoAdoption() error {
+	dir := c.local.Disks[c.Name]
+	if dir == "" {
+		return nil
+	}
+
+	work := filepath.Join(dir, datadir.Adopted)
+	if entries, _ := os.ReadDir(work); len(entries) > 0 { // it usually does not exist
+		return fmt.Errorf("%s may have files from an interrupted `holdfast volume adopt`, `volume release` or "+
+			"`switch`: run that command again first", filepath.Join(work, entries[0].Name()))
+	}
+	return nil
+}
+
+// forbidUnused takes away the service's access to the disk's former directories, unless the node
+// still uses them.
+func (c *diskChange) forbidUnused(ctx context.Context, node *peerapi.Client) error {
+	status, err := node.BriefStatus(ctx, true /* local */)
+	if err != nil {
+		return err
+	}
+	used := map[string]bool{}
+	for _, disk := range cmp.Or(status.NodeNamed(status.Node), &api.NodeStatus{}).Disks {
+		if len(disk.Moves) > 0 {
+			used[c.local.FastDir(c.Name)] = true // a copy may be about to leave it
+		}
+		used[filepath.Clean(disk.Path)] = true
+		if disk.Fast != nil {
+			used[disk.Fast.Path] = true
+		}
+	}
+
+	for _, dir := range []string{c.local.Disks[c.Name], c.local.FastDir(c.Name)} {
+		if dir == "" || used[filepath.Clean(dir)] {
+			continue
+		}
+		if err := c.host.forbidDir(ctx, dir); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // prepareDirs lets the service write to the disk and to a new fast part.
@@ -263,9 +308,6 @@ func (c *diskChange) prepareDirs(ctx context.Context) error {
 	}
 
 	for _, dir := range dirs {
-		if err := c.host.giveToService(dir); err != nil {
-			return err
-		}
 		if err := c.host.allowDir(ctx, dir); err != nil {
 			return err
 		}

@@ -26,19 +26,8 @@ var hiddenDirs = []string{"/home", "/root", "/run/user", "/tmp", "/var/tmp", "/e
 
 func isWithin(path, dir string) bool { return strings.HasPrefix(path+"/", filepath.Clean(dir)+"/") }
 
-// giveToService gives an empty directory to the owner of the data directory.
-func (m *machine) giveToService(dir string) error {
-	data, err := os.Stat(m.o.dataDir())
-	if err != nil {
-		return err
-	}
-	uid, gid, _ := ownerOf(data)
-
-	// The directory may be inside one that the service controls, so it is opened only once, and
-	// never through a link that the service could have set.
-	if err := checkLinks(dir); err != nil {
-		return err
-	}
+// giveToService gives an empty directory to the node's user.
+func giveToService(dir string, uid, gid int) error {
 	opened, err := os.Open(dir)
 	if err != nil {
 		return err
@@ -63,19 +52,28 @@ func (m *machine) giveToService(dir string) error {
 	return opened.Chown(uid, gid)
 }
 
-// checkLinks refuses a path with a symbolic link that does not belong to root or the caller.
-func checkLinks(path string) error {
-	for ; path != "/"; path = filepath.Dir(path) {
-		info, err := os.Lstat(path)
-		if err != nil {
-			return err
-		}
-		owner, _, _ := ownerOf(info)
-		if info.Mode()&fs.ModeSymlink != 0 && owner != 0 && owner != os.Geteuid() {
-			return fmt.Errorf("%s is another user's symbolic link: specify the real directory", path)
+// resolveSafely returns a directory's path without symbolic links. It returns an error if the
+// node's user could make that path lead elsewhere, which would let it choose what root gives to it.
+func resolveSafely(dir string, service int) (string, error) {
+	resolved, err := filepath.EvalSymlinks(dir)
+	if err != nil || service == os.Geteuid() {
+		return resolved, err
+	}
+
+	for _, path := range []string{dir, resolved} {
+		for parent := filepath.Dir(path); parent != "/"; parent = filepath.Dir(parent) {
+			info, err := os.Stat(parent)
+			if err != nil {
+				return "", err
+			}
+			const writableByAll = 0o002
+			if owner, _, _ := ownerOf(info); owner == service || info.Mode()&writableByAll != 0 {
+				return "", fmt.Errorf("the node's user can change %s, so root does not trust the path %s: "+
+					"mount the disk elsewhere, for example under /srv", parent, dir)
+			}
 		}
 	}
-	return nil
+	return resolved, nil
 }
 
 // dropInOf returns the path of the drop-in for a directory.
@@ -100,21 +98,29 @@ ReadWritePaths=%q
 `, strings.Join(mounts, " "), "-"+strings.ReplaceAll(dir, "%", "%%"))
 }
 
-// allowDir lets the node's service write to a directory, now and after a restart. It does nothing
-// if systemd does not run the node.
+// allowDir lets the node write to a directory, now and after a restart.
 func (m *machine) allowDir(ctx context.Context, dir string) error {
-	pid := m.servicePID(ctx)
-	if pid == 0 {
-		return nil
+	if isWithin(dir, m.o.dataDir()) {
+		return nil // the unit allows that, and the rest is up to the administrator
 	}
-	resolved, err := filepath.EvalSymlinks(dir)
+	data, err := os.Stat(m.o.dataDir())
 	if err != nil {
 		return err
 	}
+	uid, gid, _ := ownerOf(data)
+	resolved, err := resolveSafely(dir, uid)
+	if err != nil {
+		return err
+	}
+
+	pid := m.servicePID(ctx)
 	for _, hidden := range hiddenDirs {
-		if isWithin(resolved, hidden) {
+		if pid != 0 && isWithin(resolved, hidden) {
 			return fmt.Errorf("%s may not use %s: mount the disk elsewhere, for example under /srv", unit, hidden)
 		}
+	}
+	if err := giveToService(resolved, uid, gid); err != nil || pid == 0 {
+		return err
 	}
 
 	if err := replaceSettings(dropInOf(dir), []byte(dropInText(resolved))); err != nil {
@@ -133,7 +139,7 @@ func (m *machine) allowDir(ctx context.Context, dir string) error {
 // forbidDir undoes allowDir.
 func (m *machine) forbidDir(ctx context.Context, dir string) error {
 	pid := m.servicePID(ctx)
-	if pid == 0 {
+	if pid == 0 || isWithin(dir, m.o.dataDir()) {
 		return nil
 	}
 

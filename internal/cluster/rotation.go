@@ -28,6 +28,8 @@ type Rotation struct {
 	Time       time.Time `json:"time,omitzero"`
 	// Reserved is the generation of the last BeginRotation.
 	Reserved uint64 `json:"reserved,omitzero"`
+	// Exposed is set once a data node with the keys of a rotation has left the cluster.
+	Exposed bool `json:"exposed,omitzero"`
 	// Former is present from Rotate until FinishRotation.
 	Former *FormerKeys `json:"former,omitzero"`
 }
@@ -111,6 +113,7 @@ func (c *change) rotate(request *Rotate) error {
 	}
 	state.Rotation.Generation = request.Generation
 	state.Rotation.Time = c.cmd.Time
+	state.Rotation.Exposed = false
 	state.CA = request.CA
 	state.SealedKey = request.SealedKey
 	state.SealedBy = request.SealedBy
@@ -163,6 +166,21 @@ func (c *change) finishRotation() error {
 	c.event(event.Config, noNode, noVolume,
 		"the certificates, passwords and API tokens from before the replacement of the keys have ended")
 	return nil
+}
+
+// recordExposure sets Rotation.Exposed if the command has removed a node that has the current keys.
+// before is the state without the command.
+func (c *change) recordExposure(before *State) {
+	if before.Rotation.Generation == 0 {
+		return // no node can have missed a rotation
+	}
+	for i := range before.Nodes {
+		node := &before.Nodes[i]
+		hasKeys := node.Role == RoleData && !before.IsOld(node.Generation)
+		if hasKeys && c.state.Node(node.Number) == nil {
+			c.state.Rotation.Exposed = true
+		}
+	}
 }
 
 // checkGeneration refuses something that was signed, hashed or sealed just before a rotation.

@@ -51,9 +51,10 @@ func (s *State) standingOfNode(peer identity.Peer) Standing {
 	switch {
 	case s.IsOld(peer.Generation):
 		return StandingRefused
-	case node != nil && peer.Generation > node.Generation:
-		// Either this state is from before a rotation, or the node has just been readmitted. Its
-		// new key is not on record then, but no old disk can sign for the new authority.
+	case node != nil && peer.Generation > s.Rotation.Generation:
+		// This state is from before a rotation, and only the other nodes can bring it up to date.
+		return StandingRecorded
+	case node != nil && s.AcceptsAnyKeyOf(node):
 		return StandingRecorded
 	case node != nil && peer.Key.FitsSerial(node.Serial):
 		return StandingRecorded
@@ -62,6 +63,13 @@ func (s *State) standingOfNode(peer identity.Peer) Standing {
 	default:
 		return StandingRefused
 	}
+}
+
+// AcceptsAnyKeyOf reports whether the authority's signature is enough for a node. That is so for
+// one that has missed a rotation, and thus has no key on record, as long as no data node has left
+// with the current authority's key.
+func (s *State) AcceptsAnyKeyOf(node *Node) bool {
+	return s.IsOld(node.Generation) && !s.Rotation.Exposed
 }
 
 // Kind returns the kind of the certificate's bearer.

@@ -68,8 +68,8 @@ func (b *backupStorage) ReadKept(
 
 // findKept returns the directory of a kept copy, or "".
 func (b *backupStorage) findKept(kept string) string {
-	for _, name := range append([]string{dataDirName}, b.node.local.DiskNames()...) {
-		disk, err := b.node.disks.dir(name)
+	for _, candidate := range b.node.disks.all() {
+		disk, err := b.node.disks.dir(candidate.name)
 		if err != nil {
 			continue
 		}

@@ -22,7 +22,7 @@ func (n *Node) diagnostic(ctx context.Context, request api.DiagnosticRequest) (a
 	if request.Node == "" || request.Node == n.id.Name {
 		source := diagnostics.Source{
 			Release:   n.release,
-			Local:     n.local,
+			Local:     n.settings.Load(),
 			Log:       n.logTail,
 			State:     n.state,
 			Status:    fullStatusOf(n),

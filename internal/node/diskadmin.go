@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"net/http"
 	"os"
 	"path/filepath"
@@ -167,8 +168,18 @@ func (a *diskAdmin) checkEmpty(disk *dataDisk) error {
 		return diskConflict("volume %s has not left disk %s yet: `holdfast status` shows the progress",
 			volumes[0].Spec.Name, disk.name)
 	}
+	if fast := disk.fast(); fast != nil && fast.isFastOnly() {
+		for _, vol := range a.volumesOn(fast.name) {
+			if home := a.replicas.disks.named(a.replicas.diskOf(vol)); home != nil && home.fast() != fast {
+				return diskConflict("the log and metadata of volume %s have not left %s yet: "+
+					"`holdfast status` shows the progress", vol.Spec.Name, fast.name)
+			}
+		}
+	}
 
-	for _, name := range []string{datadir.Volumes, datadir.Kept, datadir.Restored, datadir.Released} {
+	// The command checks datadir.Adopted, which only root can read.
+	valuable := []string{datadir.Volumes, datadir.Kept, datadir.Restored, datadir.Released, datadir.FastParts}
+	for _, name := range valuable {
 		if entries, _ := os.ReadDir(disk.dir.Join(name)); len(entries) > 0 { // it usually does not exist
 			return diskConflict("disk %s still has %s: wait for any restore or release, or delete it if you no "+
 				"longer need it", disk.name, disk.dir.Join(name, entries[0].Name()))
@@ -271,6 +282,7 @@ func (a *diskAdmin) open(request peerapi.DiskChange, settings *config.Local) err
 	rs.reconciling.Lock()
 	rs.disks.exchange(old, disk)
 	rs.disks.findRetired(settings, a.tuning, rs.log)
+	a.reopenSoon()
 	rs.reconciling.Unlock()
 
 	for _, device := range []*dataDisk{disk, newFast} {
@@ -280,6 +292,18 @@ func (a *diskAdmin) open(request peerapi.DiskChange, settings *config.Local) err
 	}
 	a.note("now uses disk %s in %s", disk.name, disk.dir.Path)
 	return nil
+}
+
+// reopenSoon ends the pause of the replicas that have stopped with their disk, and are closed.
+func (a *diskAdmin) reopenSoon() {
+	rs := a.replicas
+	rs.mu.Lock()
+	defer rs.mu.Unlock()
+
+	maps.DeleteFunc(rs.openErrors, func(_ uint32, err error) bool {
+		stopped, ok := errors.AsType[*volumeserver.StoppedError](err)
+		return ok && errors.Is(err, errDiskUnusable) && wait.Ended(stopped.Closed())
+	})
 }
 
 // checkStopped returns an error while a replica on a failed device has yet to be taken out of use.
@@ -334,18 +358,37 @@ func (a *diskAdmin) remove(name string) error {
 	if working {
 		disk.dir.RemoveMark()
 	}
+	a.releaseFast(disk.fast())
 	a.note("no longer uses disk %s", name)
 	return nil
 }
 
-// isLost reports whether this node's replica of a volume has lost files with a disk, and is not
-// running without them.
+// releaseFast stops using the fast part of a removed disk, which may be nil, unless it has another
+// use.
+func (a *diskAdmin) releaseFast(fast *dataDisk) {
+	if fast == nil || !fast.isFastOnly() {
+		return
+	}
+	if a.checkUnwanted(fast.name) != nil || len(a.volumesOn(fast.name)) > 0 {
+		return
+	}
+
+	fast.failure.CompareAndSwap(nil, &errDiskRemoved)
+	a.replicas.disks.exchange(fast, nil)
+	fast.unlock()
+}
+
+// isLost reports whether this node's replica of a volume has lost files with a disk, and has not
+// begun to get them back.
 func (a *diskAdmin) isLost(vol *cluster.Volume) bool {
 	rs := a.replicas
 	member, openErr := rs.lookup(vol.ID)
 	_, existed := rs.ledger.Get(uint64(vol.ID))
-	if member != nil || !existed || !slices.Contains(vol.Members, rs.id.Node) {
+	if !existed || !slices.Contains(vol.Members, rs.id.Node) {
 		return false
+	}
+	if member != nil {
+		return member.Raft().Status().Role == core.RoleBlank
 	}
 
 	disk := rs.disks.named(rs.diskOf(vol))
@@ -366,13 +409,15 @@ func (a *diskAdmin) isLost(vol *cluster.Volume) bool {
 func (a *diskAdmin) rebuildLost(ctx context.Context, name string) (result peerapi.DiskChanged) {
 	rs := a.replicas
 	for _, vol := range a.volumesOn(name) {
-		result.Rebuilding = append(result.Rebuilding, vol.Spec.Name)
-
-		// A member with which the volume was created can start without files. That needs no change
-		// of members, for which the others may be too few.
-		isFounder := slices.Contains(vol.First, vol.MemberID(rs.id.Node)) && len(vol.DataMembers()) > 1
-		recoversByItself := isFounder && rs.diskOf(vol) == name && rs.disks.isWorking(name)
-		if recoversByItself || !a.isLost(vol) || slices.Contains(vol.Rebuild, rs.id.Node) {
+		// While a volume has the members with which it was created, one of them can start without
+		// files. That needs no change of members, for which the others may be too few.
+		hasFirstMembers := vol.Changes == 0 && len(vol.DataMembers()) > 1
+		recoversByItself := hasFirstMembers && rs.diskOf(vol) == name && rs.disks.isWorking(name)
+		if recoversByItself || slices.Contains(vol.Rebuild, rs.id.Node) {
+			result.Rebuilding = append(result.Rebuilding, vol.Spec.Name)
+			continue
+		}
+		if !a.isLost(vol) {
 			continue
 		}
 
@@ -380,9 +425,10 @@ func (a *diskAdmin) rebuildLost(ctx context.Context, name string) (result peerap
 		rebuild := &cluster.RebuildCopy{Volume: vol.Spec.Name, Node: rs.id.Name, Why: why, Discard: true}
 		outcome, err := a.cluster.Do(ctx, apiserver.CallerOf(ctx).Name, cluster.Command{RebuildCopy: rebuild})
 		if err := errors.Join(err, outcome.Err()); err != nil {
-			result.Rebuilding = result.Rebuilding[:len(result.Rebuilding)-1]
 			result.Warnings = append(result.Warnings, fmt.Sprintf("volume %s is not rebuilt: %v", vol.Spec.Name, err))
+			continue
 		}
+		result.Rebuilding = append(result.Rebuilding, vol.Spec.Name)
 	}
 	return result
 }

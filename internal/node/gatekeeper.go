@@ -9,6 +9,7 @@ import (
 	"holdfast/internal/admin/apiserver"
 	"holdfast/internal/base/clock"
 	"holdfast/internal/cluster"
+	"holdfast/internal/cluster/right"
 	"holdfast/internal/network/identity"
 	"holdfast/internal/network/link"
 	"holdfast/internal/node/clustergroup"
@@ -115,8 +116,11 @@ func (g *gatekeeper) checkRequest(ctx context.Context, operation *api.Operation)
 	// The state's ID is empty until this node has received the state. The leader sends it only to a
 	// node that answers, and may be unknown here. Until then, the status has nothing to reveal.
 	firstContact := g.cluster.State().ID == "" && operation == api.OpStatus.Operation
-	if firstContact || g.standing(peer) == cluster.StandingRecorded {
+	if firstContact {
 		return nil
+	}
+	if g.standing(peer) == cluster.StandingRecorded {
+		return g.checkNotForgeable(peer, operation.Right)
 	}
 
 	// The connection is about to be closed, and a node that has new keys will come back with them.
@@ -124,6 +128,18 @@ func (g *gatekeeper) checkRequest(ctx context.Context, operation *api.Operation)
 		return api.Errorf(http.StatusServiceUnavailable, "the cluster has just replaced its keys: try again")
 	}
 	return errNotRecorded(peer)
+}
+
+// checkNotForgeable keeps an administrator's certificate of release 1.0 from changing anything
+// after a rotation. The old keys can duplicate it, and their thief could otherwise obtain new ones.
+func (g *gatekeeper) checkNotForgeable(peer identity.Peer, needed right.Right) error {
+	forgeable := g.cluster.State().IsOld(peer.Generation) && !identity.BindsKey(peer.Serial)
+	onlyReads := cluster.PartyReader.CheckRight(needed) == nil
+	if !forgeable || peer.Kind != identity.KindAdmin || onlyReads {
+		return nil
+	}
+	return api.Errorf(http.StatusForbidden, "your certificate is from release 1.0, and can only read since the "+
+		"cluster has replaced its keys: get a new one with `holdfast cert create` on a node")
 }
 
 func errNotRecorded(peer identity.Peer) error {

@@ -84,7 +84,7 @@ func (n *Node) checkSpaceToKeep(ctx context.Context, rebuild *cluster.RebuildCop
 	if vol == nil || nodeStatus == nil {
 		return nil
 	}
-	disk := nodeStatus.Disk(vol.DiskOn(node.Name))
+	disk := nodeStatus.Disk(vol.Disk)
 	if vol.UsedBytes == 0 || disk.FitsSecondCopy(vol, capacity.KeptFree) {
 		return nil
 	}

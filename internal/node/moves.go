@@ -41,9 +41,10 @@ const (
 	// moveGap is how often a move checks whether it may go on. It also gives the replica that has
 	// moved before it time to catch up.
 	moveGap = 2 * time.Second
-	// moveRetry is the pause after a move that has failed although it had room. Each attempt may
-	// copy everything, and restart the replica.
-	moveRetry = time.Hour
+	// After a failure, a move pauses moveRetryFactor times as long as it has copied, but at most
+	// for moveRetry.
+	moveRetryFactor = 4
+	moveRetry       = time.Hour
 	// A move copies what has changed meanwhile until that takes less than moveLastRound, but at
 	// most moveRounds times.
 	moveLastRound = 500 * time.Millisecond
@@ -76,9 +77,10 @@ type replicaMove struct {
 
 	// ended is closed when the background work has ended, which owns the following fields until
 	// then.
-	ended chan struct{}
-	files movingFiles
-	err   error
+	ended     chan struct{}
+	files     movingFiles
+	copiedFor time.Duration
+	err       error
 }
 
 // fastTarget returns the device that should hold a replica's log and metadata, which now are on
@@ -152,6 +154,9 @@ func (rs *replicas) wantedMove(vol *cluster.Volume) (wanted *replicaMove, why st
 				"`holdfast node disk remove " + rs.diskOf(vol) + "`"
 		}
 		target, why := rs.diskTarget(vol, disk)
+		if _, openErr := rs.lookup(vol.ID); !movable && openErr != nil {
+			why = "the copy cannot be opened, and must be repaired or rebuilt first: " + openErr.Error()
+		}
 		if target == nil || !movable {
 			return nil, why
 		}
@@ -238,17 +243,24 @@ func (rs *replicas) advanceMove(wanted *replicaMove) *replicaMove {
 		rs.log.Error("failed to move "+move.subject()+"; retrying",
 			"volume", move.vol.Spec.Name, "err", err)
 	}
-	delay := moveRetry
-	wasCostly := move.whole && move.copying.Load()
-	if errors.Is(err, errNoRoomToMove) && !wasCostly {
-		delay = moveDelay
-	}
 	if errors.Is(err, store.ErrUnreadable) {
 		err = fmt.Errorf("%w; `holdfast volume check %s` repairs or lists the damaged files", err, move.vol.Spec.Name)
+	}
+	delay := move.retryDelay()
+	if delay > moveDelay {
+		err = fmt.Errorf("%w; the next attempt is at %s", err, rs.clock.Now().Add(delay).Format("15:04 MST"))
 	}
 	wanted.problem.Store(&err)
 	rs.startMove(wanted, delay)
 	return wanted
+}
+
+// retryDelay returns the pause after a failed attempt, which grows with what that has cost.
+func (m *replicaMove) retryDelay() time.Duration {
+	if restartedReplica := m.err == nil; restartedReplica {
+		return moveRetry
+	}
+	return min(max(moveDelay, moveRetryFactor*m.copiedFor), moveRetry)
 }
 
 // subject says what moves, for the log.
@@ -286,7 +298,9 @@ func (rs *replicas) prepareMove(ctx context.Context, move *replicaMove) error {
 		case <-ctx.Done():
 			return ctx.Err()
 		}
+		began := time.Now()
 		err := move.copyAhead(ctx)
+		move.copiedFor += time.Since(began)
 		<-rs.moveTurn
 		if err != nil || move.server == nil {
 			return err
@@ -373,9 +387,6 @@ func (rs *replicas) awaitsVoters(raft *core.Status) bool {
 	return absent > 0 && 2*present <= len(raft.Voters)
 }
 
-// errNoRoomToMove is wrapped by the error of a move that lacks the space to begin or to end.
-var errNoRoomToMove = errors.New("the files do not fit")
-
 // checkRoom returns an error unless the target has room for more bytes besides the volume's
 // reserve. The guard notices if that changes.
 func (m *replicaMove) checkRoom(bytes int64) (*capacity.Guard, error) {
@@ -395,8 +406,8 @@ func (m *replicaMove) checkRoom(bytes int64) (*capacity.Guard, error) {
 	}
 	need := uint64(bytes) + reserve + m.target.space.MinFree()
 	if free < need {
-		return nil, fmt.Errorf("%w in %s: free %s there",
-			errNoRoomToMove, m.target.dir.Path, humanize.IBytes(need-free))
+		return nil, fmt.Errorf("the files do not fit in %s: free %s there",
+			m.target.dir.Path, humanize.IBytes(need-free))
 	}
 	return &capacity.Guard{Disk: &m.target.space, Reserve: reserve}, nil
 }

@@ -8,6 +8,7 @@ import (
 	"holdfast/client/api"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
+	"holdfast/internal/network/identity"
 	"holdfast/internal/nfs/portmap"
 	"holdfast/internal/storage/vfs"
 	"holdfast/internal/wire/rpc"
@@ -84,6 +85,7 @@ func (n *Node) lockerFaults() []api.Fault {
 // in each group.
 func (n *Node) applyMembership(state *cluster.State) {
 	n.mux.Disconnect(n.gatekeeper.evicts)
+	n.dialer.Disconnect(func(peer identity.Peer) bool { return state.IsOld(peer.Generation) })
 
 	self := state.Node(n.id.Node)
 	if self == nil {

@@ -4,7 +4,9 @@ import (
 	"context"
 	"crypto/tls"
 	"crypto/x509"
+	"math/big"
 	"net"
+	"net/http"
 	"os"
 	"slices"
 	"strings"
@@ -179,28 +181,31 @@ func TestRotationEndsOldAccess(t *testing.T) {
 	})
 }
 
-// TestCrashDuringRotation kills the cluster's leader after more and more of a rotation's messages,
-// until the rotation is faster. The command runs on that node or on another.
+// TestCrashDuringRotation kills the cluster's leader later and later in a rotation. The command
+// runs on that node or on another.
 func TestCrashDuringRotation(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		c := newCluster(t, nodetest.Options{Roles: twoAndWitness}).startAll()
 		mounted := c.Mount("4.1", "/data")
 
-		began := time.Now()
-		c.rotate(api.RotateRequest{})
-		whole := min(time.Since(began), 50*time.Millisecond)
-		t.Log(time.Since(began))
-		c.rotate(api.RotateRequest{Finish: true})
+		// A message takes a millisecond, so that the steps of a rotation are apart in time.
+		for _, member := range c.Nodes {
+			member.Machine.SetDelay(time.Millisecond)
+		}
 
-		const attempts = 16
+		const attempts = 20
+		prevented := 0
 		for attempt := range attempts {
 			status := c.awaitStatus(c.Nodes[0], func(s *api.Status) bool { return s.ClusterLeader != "" })
 			leader := c.Nodes[status.NodeNamed(status.ClusterLeader).ID-1]
 
 			var rotating sync.WaitGroup
-			asked := c.Nodes[attempt%2].API()
+			asked := leader.API()
+			if attempt%2 == 1 {
+				asked = c.Other(leader).API()
+			}
 			rotating.Go(func() { _, err := asked.Rotate(c.Context(), api.RotateRequest{}); t.Log(err) }) // it may fail
-			wait.Pause(c.Context(), whole*time.Duration(attempt)/attempts)
+			wait.Pause(c.Context(), time.Duration(attempt)*5*time.Millisecond)
 			c.Kill(leader)
 			c.MustWrite(mounted, "f", []byte("without the leader"))
 			c.Start(leader)
@@ -208,9 +213,17 @@ func TestCrashDuringRotation(t *testing.T) {
 
 			c.awaitAllRespond()
 			c.AwaitInSync(3)
-			_, err := c.Nodes[0].API().Rotate(c.Context(), api.RotateRequest{})
+			again, err := c.Nodes[0].API().Rotate(c.Context(), api.RotateRequest{})
 			c.Must(err)
+			if again.Changed {
+				prevented++
+			}
 			c.rotate(api.RotateRequest{Finish: true})
+		}
+
+		if prevented == 0 || prevented >= attempts-2 {
+			t.Errorf("%d of %d crashes came before the change of keys, want some before and some after",
+				prevented, attempts)
 		}
 	})
 }
@@ -297,6 +310,34 @@ func TestAuthorityExpiry(t *testing.T) {
 		c.rotate(api.RotateRequest{})
 		if alerts := c.Alerts(only, "authority-expiring"); len(alerts) > 0 {
 			t.Errorf("after the rotation: got %v, want no such alert", alerts)
+		}
+	})
+}
+
+// An old disk can duplicate a certificate of release 1.0, which must not yield new credentials.
+func TestForgeableCertificateOnlyReads(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		c := newCluster(t, nodetest.Options{})
+		c.awaitAllRespond()
+		id := c.identityOf(c.Nodes[0])
+		member, err := id.Credentials()
+		c.Must(err)
+
+		template := *c.issueAdmin(time.Hour).Certificate()
+		template.SerialNumber = new(big.Int).Lsh(big.NewInt(1), 126)
+		record := &cluster.Certificate{Serial: template.SerialNumber.Text(16), Name: "ada", Expires: template.NotAfter}
+		_, err = c.dialAs(member).Do(c.Context(), cluster.Command{AddCertificate: record})
+		c.Must(err)
+		unbound, err := identity.NewCredentials(c.signFromDisk(template, id.Key.Public()), id.Key, id.CA)
+		c.Must(err)
+		remote := c.dialAs(unbound)
+
+		_, err = remote.Rotate(c.Context(), api.RotateRequest{})
+		c.Must(err)
+		_, err = remote.Certificates(c.Context())
+		c.Must(err)
+		if _, err := remote.CreateToken(c.Context(), api.TokenRequest{}); api.HTTPStatus(err) != http.StatusForbidden {
+			t.Errorf("a request for a join token: got %v, want a refusal", err)
 		}
 	})
 }

@@ -43,6 +43,8 @@ var scenarios = []struct {
 		"docs/how-to/migrate-an-nfs-server.md",
 	}},
 	{"groups", []string{"docs/how-to/use-failover-groups.md"}},
+	{"disks", []string{"docs/how-to/get-more-space.md", "docs/how-to/replace-a-dead-disk.md"}},
+	{"keys", []string{"docs/how-to/replace-the-keys.md"}},
 	{"mirror", []string{"docs/how-to/mirror-an-export.md"}},
 	{"cloud-addresses", []string{"docs/how-to/move-addresses-in-a-cloud.md"}},
 	{"movable-disk", []string{"docs/how-to/serve-a-movable-disk.md"}},

@@ -657,6 +657,11 @@ var examples = []struct {
 			s.Quorum.Majority = 2
 			s.Quorum.Changing = true
 		}, "a and b"},
+	{"old-keys", func(s *api.Status) { s.Nodes[1].State = api.NodeOldKeys }, nil, "node readmit b"},
+	{"rotation-unfinished", func(s *api.Status) { s.Authority.AcceptsOld = true }, nil, "--finish"},
+	{"authority-expiring",
+		func(s *api.Status) { s.Authority.Expires = s.Time.AddDate(0, 11, 0) },
+		func(s *api.Status) { s.Authority.Expires = s.Time.AddDate(0, 13, 0) }, "2027-06-01"},
 	{"certificate-expiring", func(s *api.Status) { s.Nodes[1].Expires = s.Time.AddDate(0, 0, 7) }, nil, "2026-07-08"},
 	{"clients-refused",
 		func(s *api.Status) {

@@ -17,7 +17,7 @@ func oldKeys(status *view, found func(api.Alert)) {
 	if len(status.nodesIn(api.NodeNewKeys)) > 0 {
 		found(api.Alert{
 			Node:     status.Node,
-			Severity: api.SeverityCutOff,
+			Severity: certSeverity(status),
 			Text:     "node " + status.Node + missed,
 			Remedy:   "Run `holdfast node readmit " + status.Node + "` on another data node",
 			Detail:   caution,

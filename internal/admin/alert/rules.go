@@ -379,8 +379,8 @@ var rules = []Rule{
 		Message: "disk Y of node X has failed or is missing",
 		Meaning: "a named disk or a fast part refused a write, is not mounted, or is not the disk that the node " +
 			"used before. The node's other disks are not affected",
-		Action: "check the mount and the kernel log (`dmesg`), then restart the node. " +
-			"To replace the disk, see [recovery](../how-to/recover.md#a-named-disk-has-failed)",
+		Action: "check the mount and the kernel log (`dmesg`), then run `holdfast node disk add Y` there, " +
+			"or [replace the disk](../how-to/replace-a-dead-disk.md)",
 	},
 	{
 		Code: "replica-damaged", Severity: api.SeverityReduced, find: replicaDamaged,
@@ -635,7 +635,8 @@ var rules = []Rule{
 		Meaning: "the free space above the volume's reserve is smaller than the reserve itself. " +
 			"When it is used up, the volume cannot grow",
 		Action: "delete the snapshot that the alert names, remove files, or enlarge the file system that holds " +
-			"`/var/lib/holdfast` on that node, or the disk or fast part that the alert names",
+			"`/var/lib/holdfast` on that node, or the disk or fast part that the alert names. " +
+			"Or [move the volume to a larger disk](../how-to/get-more-space.md)",
 	},
 	{
 		Code: "size-limit", Severity: api.SeverityAttention, find: sizeLimit, Benign: true,

@@ -596,7 +596,7 @@ func (s *view) lacksRoomToRebuild(volume *api.VolumeStatus, name string) bool {
 	if copies != 2 || node == nil {
 		return false
 	}
-	return !node.Disk(volume.DiskOn(name)).FitsSecondCopy(volume, volume.Space.ReserveBytes)
+	return !node.Disk(volume.Disk).FitsSecondCopy(volume, volume.Space.ReserveBytes)
 }
 
 // adviseDuringMove completes the alert for the damaged follower on node while the volume's copies

@@ -12,6 +12,7 @@ import (
 
 	"holdfast/internal/admin/apiserver"
 	"holdfast/internal/cluster"
+	"holdfast/internal/network/identity"
 )
 
 const password = "correct horse battery"
@@ -279,4 +280,34 @@ func FuzzCredentials(f *testing.F) {
 			t.Errorf("CallerOfToken: got %+v, want an error", caller)
 		}
 	})
+}
+
+// A rotation ends sessions at once, and passwords only when it is finished.
+func TestRotation(t *testing.T) {
+	nodes := newFixture(t)
+	stolen := nodes.a
+	session, err := stolen.LogIn(t.Context(), home, "alice", password)
+	if err != nil {
+		t.Fatal(err)
+	}
+	session.Secret = "" // as if a link had started it
+
+	key := identity.NewClusterKey()
+	former, err := identity.SealSecret(key, cluster.FormerKeyPurpose, stolen.keys(nodes.state))
+	if err != nil {
+		t.Fatal(err)
+	}
+	nodes.state.Rotation = cluster.Rotation{Generation: 1, Former: &cluster.FormerKeys{ClusterKey: former}}
+	rotated := New(cluster.FixedKey(key), stolen.state)
+
+	if _, err := rotated.Resume(stolen.Cookie(&session)); err == nil {
+		t.Error("a session that the old key has signed is accepted")
+	}
+	if _, err := rotated.LogIn(t.Context(), home, "alice", password); err != nil {
+		t.Errorf("an old password before the end: %v", err)
+	}
+	nodes.state.Rotation.Former = nil
+	if _, err := rotated.LogIn(t.Context(), home, "alice", password); err == nil {
+		t.Error("an old password is accepted after the end")
+	}
 }

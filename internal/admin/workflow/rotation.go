@@ -250,7 +250,10 @@ func userBearer(user *cluster.User) api.Bearer {
 		Remedy: "holdfast user set " + user.Name + " --token, and the new identity/ca.crt",
 	}
 	if user.Role == cluster.UserProvisioner {
+		// With a second user, both tokens work while the kubelets update the Secret.
 		bearer.Kind = "CSI driver"
+		bearer.Remedy = "unless the chart runs the servers: holdfast user add NEW-NAME --token --role provisioner " +
+			"--volume " + user.Volume + ", and the new identity/ca.crt"
 	}
 	return bearer
 }
@@ -263,7 +266,7 @@ func foreignSecrets(state *cluster.State) []string {
 		volume := &state.Volumes[i]
 		of := " of volume " + volume.Spec.Name
 		if volume.Keys.Keytab.Public != "" {
-			secrets = append(secrets, "the keytab"+of)
+			secrets = append(secrets, "the keytab"+of+" (add `--remove keytab`, or its old keys stay valid)")
 		}
 		if volume.Keys.Certificate.Public != "" {
 			secrets = append(secrets, "the TLS key"+of)
@@ -312,6 +315,9 @@ func (r Rotations) Readmit(ctx context.Context, name string, request api.Readmit
 		return api.TokenResult{}, conflict("a node cannot readmit itself: run this command on another data node")
 	case node.State == api.NodeNewKeys:
 		return api.TokenResult{}, conflict("node %s has newer keys than this node: readmit this node there", name)
+	case node.Expires.IsZero():
+		return api.TokenResult{}, conflict(
+			"node %s has never run, so it has no data: use `holdfast node replace %[1]s`", name)
 	case node.Responds():
 		return api.TokenResult{}, conflict("node %s is responding, so it needs no new keys", name)
 	}

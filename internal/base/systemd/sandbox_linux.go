@@ -18,9 +18,13 @@ import (
 // AllowWrites makes a directory writable for a running process, as ReadWritePaths= would have. dir
 // must be absolute, and have no symbolic links.
 func AllowWrites(pid int, dir string) error {
-	outside, err := os.Stat(dir)
-	if err != nil {
-		return err
+	outside := map[string]os.FileInfo{}
+	for point := dir; point != "/"; point = filepath.Dir(point) {
+		info, err := os.Stat(point)
+		if err != nil {
+			return err
+		}
+		outside[point] = info
 	}
 
 	return inMountNamespace(pid, func() error {
@@ -53,18 +57,24 @@ func AllowWrites(pid int, dir string) error {
 }
 
 // detachStale detaches the mounts of a former disk that hide dir. A disk that is unmounted outside
-// stays mounted in the namespace if a directory on it is bound there. outside is dir as it should
-// be.
-func detachStale(dir string, outside os.FileInfo) error {
-	for point := dir; point != "/"; {
-		if inside, err := os.Stat(dir); err == nil && os.SameFile(inside, outside) {
-			return nil
-		}
+// stays mounted in the namespace if a directory on it is bound there. outside describes dir and its
+// ancestors as they should be.
+func detachStale(dir string, outside map[string]os.FileInfo) error {
+	matches := func(path string) bool {
+		inside, err := os.Stat(path)
+		return err == nil && os.SameFile(inside, outside[path])
+	}
+
+	// An ancestor that is as it should be may have other disks below it.
+	for point := dir; point != "/" && !matches(point); {
 		if err := unix.Unmount(point, unix.MNT_DETACH|unix.UMOUNT_NOFOLLOW); err != nil {
 			point = filepath.Dir(point)
 		}
 	}
-	return fmt.Errorf("the service does not see the disk in %s", dir)
+	if !matches(dir) {
+		return fmt.Errorf("the service does not see the disk in %s", dir)
+	}
+	return nil
 }
 
 // Unbind undoes the mount that AllowWrites or ReadWritePaths= has made for a directory that is no

@@ -36,7 +36,8 @@ type Setup struct {
 	TokenFile string
 
 	initialApplied bool
-	acceptedToken  string // the content of TokenFile that the cluster has accepted
+	acceptedToken  string    // the content of TokenFile that the cluster has accepted
+	acceptedAfter  time.Time // the last rotation of the cluster's keys before that
 }
 
 const (
@@ -132,7 +133,14 @@ func (s *Setup) applyToken(ctx context.Context, node Administered) error {
 	if err != nil {
 		return err
 	}
-	if request.ChosenToken == s.acceptedToken {
+
+	// Only the file says which token is valid. It is set again after a rotation, whose end would
+	// otherwise stop all claims.
+	status, err := node.BriefStatus(ctx, true /* local */)
+	if err != nil {
+		return err
+	}
+	if request.ChosenToken == s.acceptedToken && status.Authority.Rotated.Equal(s.acceptedAfter) {
 		return nil
 	}
 
@@ -146,6 +154,7 @@ func (s *Setup) applyToken(ctx context.Context, node Administered) error {
 	}
 
 	s.acceptedToken = request.ChosenToken
+	s.acceptedAfter = status.Authority.Rotated
 	return nil
 }
 

@@ -7,7 +7,9 @@ import (
 	"crypto/tls"
 	"errors"
 	"fmt"
+	"maps"
 	"net"
+	"slices"
 	"sync"
 	"syscall"
 	"time"
@@ -81,6 +83,19 @@ func (d *Dialer) direct(addr string, node uint64, proto string) route {
 			return try(ctx, dialOptions{})
 		}
 		return d.Paths.connect(ctx, node, try)
+	}
+}
+
+// Disconnect closes the connections to matching nodes.
+func (d *Dialer) Disconnect(match func(identity.Peer) bool) {
+	d.mu.Lock()
+	conns := slices.Collect(maps.Keys(d.detoured))
+	d.mu.Unlock()
+
+	for _, conn := range append(conns, d.Paths.conns()...) {
+		if match(conn.peer) {
+			_ = conn.Close()
+		}
 	}
 }
 

@@ -2,6 +2,7 @@ package link
 
 import (
 	"log/slog"
+	"maps"
 	"slices"
 	"sync"
 	"time"
@@ -140,6 +141,20 @@ func (p *Paths) add(conn *Conn, accepted bool) {
 	}
 	path.arrivedAt = p.now() // the handshake has just got through
 	conn.paths = p
+}
+
+// conns returns the connections that are monitored. p may be nil.
+func (p *Paths) conns() (all []*Conn) {
+	if p == nil {
+		return nil
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+
+	for _, path := range p.states {
+		all = slices.AppendSeq(all, maps.Keys(path.conns))
+	}
+	return all
 }
 
 func (p *Paths) remove(conn *Conn) {

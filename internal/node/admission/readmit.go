@@ -26,9 +26,10 @@ type readmissions struct {
 }
 
 type readmission struct {
-	hash    []byte
-	expires time.Time
-	by      string
+	hash       []byte
+	expires    time.Time
+	by         string
+	generation uint64 // a rotation ends the token
 }
 
 // add replaces the token of a node.
@@ -65,7 +66,12 @@ func (o *Service) ReadmissionToken(requester string, node uint64, lifetime time.
 
 	token := identity.NewToken(ca.Certificate)
 	expires := time.Now().Add(cmp.Or(lifetime, defaultTokenLifetime))
-	o.readmissions.add(node, readmission{hash: token.Hash(), expires: expires, by: requester})
+	o.readmissions.add(node, readmission{
+		hash:       token.Hash(),
+		expires:    expires,
+		by:         requester,
+		generation: ca.Generation(),
+	})
 	return api.TokenResult{
 		ID:      token.ID,
 		Token:   token.String(),
@@ -79,7 +85,7 @@ func (o *Service) readmit(ctx context.Context, token identity.Token, request *jo
 	state := o.cluster.State()
 	node := state.Node(request.Member)
 	granted, valid := o.readmissions.take(request.Member, token)
-	if !valid || node == nil {
+	if !valid || node == nil || state.IsOld(granted.generation) {
 		return nil, fmt.Errorf("this machine already has the data of node %.63s, and the token does not readmit it. "+
 			"If that node is still a member, get a token with `holdfast node readmit %.63s`. "+
 			"If it was removed or is to be replaced, stop it and empty its data directory first",
@@ -91,9 +97,8 @@ func (o *Service) readmit(ctx context.Context, token identity.Token, request *jo
 		return nil, err
 	}
 
-	// A node that has missed the rotation has no key on record. Any other node has lost the key
-	// that is, for example to an old image of its machine, and changing that takes a majority.
-	if !state.IsOld(node.Generation) {
+	// Unless the signature is enough, the new key must go on record, which takes a majority.
+	if !state.AcceptsAnyKeyOf(node) {
 		report := &cluster.ReportNode{
 			Number:     node.Number,
 			Serial:     cert.Serial,

@@ -121,7 +121,8 @@ func (o *Service) newRotate(state *cluster.State, ca *identity.CA, clusterKey []
 }
 
 // handKeys makes new keys for a node, and returns when the node has stored them. The keys go to the
-// node's address. If nodes fetched them, so could anyone with a copy of a node's disk.
+// node's address. If nodes fetched them, so could anyone with a copy of a node's disk, without a
+// trace.
 func (o *Service) handKeys(
 	ctx context.Context, node *cluster.Node, ca *identity.CA, clusterKey []byte,
 ) (cluster.RotatedNode, error) {

@@ -124,3 +124,24 @@ func TestAuthoritiesAreSeparate(t *testing.T) {
 		t.Error("the nodes' CA has signed a client's certificate")
 	}
 }
+
+func TestReseal(t *testing.T) {
+	volume := &cluster.Volume{Spec: config.VolumeSpec{Name: "main"}}
+	old, _ := newRing(volume)
+	cert, key := serverPEM(old, "files")
+	set := must(old.Change("main", api.KeysRequest{Keytab: krb5test.New(t).Keytab(), Certificate: key + cert}))
+	volume.Keys = cluster.Keys{Keytab: *set.Keytab, Certificate: *set.Certificate}
+
+	newKey := identity.NewClusterKey()
+	volume.Keys = must(Reseal(old.state(), old.keys(old.state()), newKey))["main"]
+
+	rotated := New(cluster.FixedKey(newKey), old.state, time.Now)
+	if must(rotated.Keytab(volume)) == nil || must(rotated.Certificate(volume)) == nil {
+		t.Error("a secret is gone")
+	}
+	_, keytabErr := old.Keytab(volume)
+	_, certErr := old.Certificate(volume)
+	if keytabErr == nil || certErr == nil {
+		t.Errorf("with the old key: got %v and %v, want two errors", keytabErr, certErr)
+	}
+}

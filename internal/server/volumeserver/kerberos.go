@@ -29,6 +29,8 @@ type kerberos struct {
 	rules        atomic.Pointer[[]exportfs.Principal]
 	domain       atomic.Pointer[string] // config.VolumeSpec.OwnerDomain
 	sealedKeytab []byte                 // the keytab in effect; owned by configure
+	// unreadable is set if that could not be opened, as happens until a node is readmitted.
+	unreadable bool
 }
 
 // configure applies a volume's keytab and rules.
@@ -43,9 +45,10 @@ func (k *kerberos) configure(vol *cluster.Volume) {
 	k.rules.Store(&rules)
 	k.domain.Store(new(vol.Spec.OwnerDomain))
 
-	if !bytes.Equal(k.sealedKeytab, vol.Keys.Keytab.Sealed) {
+	if k.unreadable || !bytes.Equal(k.sealedKeytab, vol.Keys.Keytab.Sealed) {
 		keytab, err := k.keyring.Keytab(vol)
 		k.problems.SetResult(api.FaultNotInEffect, "the keytab", err)
+		k.unreadable = err != nil
 		k.server.SetKeytab(keytab)
 		k.sealedKeytab = vol.Keys.Keytab.Sealed
 	}

@@ -65,7 +65,9 @@ func (t *transportSecurity) configure(vol *cluster.Volume) {
 		t.names = names
 		t.issuedCerts = nil // those certificates have the old names or the old authority
 	}
-	if !slices.Equal(t.keys.Certificate.Sealed, vol.Keys.Certificate.Sealed) {
+	// The key cannot be opened while this node waits to be readmitted.
+	unreadable := t.adminCert == nil && vol.Keys.Certificate.Public != ""
+	if unreadable || !slices.Equal(t.keys.Certificate.Sealed, vol.Keys.Certificate.Sealed) {
 		var err error
 		t.adminCert, err = t.keyring.Certificate(vol)
 		t.problems.SetResult(api.FaultNotInEffect, "the TLS certificate", err)

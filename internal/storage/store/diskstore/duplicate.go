@@ -7,7 +7,9 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"sync"
 	"sync/atomic"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -25,13 +27,15 @@ import (
 // A change is repeated after it was made, and under the lock under which the pass reads and writes
 // a piece of that object. Either the pass has seen the change, or the repetition comes after it.
 //
-// A failure of the duplicate never reaches the store's callers. It only ends the duplicate.
+// A failure of the duplicate never reaches the store's callers. It only ends the duplicate. So does
+// a disk that hangs, after it has held up a change for duplicateTimeout.
 type Duplicate struct {
 	// source supplies the paths of the originals. It has no open files.
-	source *objects
-	target *objects
-	locks  [64]wait.Mutex // by the ID of the object
-	err    atomic.Pointer[error]
+	source  *objects
+	target  *objects
+	locks   [64]wait.Mutex // by the ID of the object
+	working sync.WaitGroup // see locked
+	err     atomic.Pointer[error]
 
 	// The pass owns the remaining fields.
 	buffer        []byte
@@ -48,11 +52,16 @@ const (
 	// disk never wait behind much. Each step counts as at least duplicateMinCost.
 	duplicateSyncBytes = 16 << 20
 	duplicateMinCost   = 16 << 10
+	// duplicateTimeout is generous, because a failure may cost days of copying.
+	duplicateTimeout = 30 * time.Second
 	// duplicateKeptFree is the space that a reservation leaves free on the target.
 	duplicateKeptFree = 128 << 20
 )
 
-var errDuplicateClosed = errors.New("store: the duplicate is closed")
+var (
+	errDuplicateClosed = errors.New("store: the duplicate is closed")
+	errDuplicateHangs  = fmt.Errorf("one of the two disks has not responded for %v", duplicateTimeout)
+)
 
 // NewDuplicate creates an empty duplicate in targetDir of the store in sourceDir. If that store is
 // open, the caller must pass the result to Disk.RepeatOn before calling CopyAll.
@@ -82,13 +91,8 @@ func (d *Disk) RepeatOn(duplicate *Duplicate) {
 
 // repeat makes a change on the duplicate, if there is one.
 func (d *Disk) repeat(id uint64, change func(*objects) error) {
-	duplicate := d.duplicate.Load()
-	if duplicate == nil {
-		return
-	}
-
-	if err := duplicate.locked(id, func() error { return change(duplicate.target) }); err != nil {
-		d.duplicate.CompareAndSwap(duplicate, nil)
+	if duplicate := d.liveDuplicate(); duplicate != nil {
+		_ = duplicate.locked(id, func() error { return change(duplicate.target) }) // Sync reports it
 	}
 }
 
@@ -96,13 +100,35 @@ func (d *Disk) repeat(id uint64, change func(*objects) error) {
 // that calls it after each write goes at the disk's pace, which bounds the time of SyncObjects.
 func (d *Disk) AwaitWriteback(ctx context.Context) {
 	d.writeback.await(ctx)
-	if duplicate := d.duplicate.Load(); duplicate != nil {
-		duplicate.target.writeback.await(ctx)
+
+	duplicate := d.liveDuplicate()
+	if duplicate == nil || !duplicate.target.writeback.holds.Load() {
+		return
+	}
+	limited, cancel := context.WithTimeout(ctx, duplicateTimeout)
+	defer cancel()
+	duplicate.target.writeback.await(limited)
+	if limited.Err() != nil && ctx.Err() == nil {
+		duplicate.fail(errDuplicateHangs)
 	}
 }
 
+// WritebackIsBehind reports whether AwaitWriteback would wait. It is cheap.
+func (d *Disk) WritebackIsBehind() bool {
+	duplicate := d.liveDuplicate()
+	return d.writeback.holds.Load() || (duplicate != nil && duplicate.target.writeback.holds.Load())
+}
+
+// liveDuplicate returns the duplicate on which changes are repeated, or nil.
+func (d *Disk) liveDuplicate() *Duplicate {
+	if duplicate := d.duplicate.Load(); duplicate != nil && duplicate.Err() == nil {
+		return duplicate
+	}
+	return nil
+}
+
 // locked runs work under the lock of an object, unless the duplicate has failed. An error of work
-// fails it.
+// fails it. After an error, work may still be running, but what it writes no longer matters.
 func (d *Duplicate) locked(id uint64, work func() error) error {
 	lock := &d.locks[id%uint64(len(d.locks))]
 	lock.Lock()
@@ -111,7 +137,18 @@ func (d *Duplicate) locked(id uint64, work func() error) error {
 	if err := d.Err(); err != nil {
 		return err
 	}
-	err := work()
+
+	// A system call cannot be interrupted, so another goroutine makes it.
+	done := make(chan error, 1)
+	d.working.Go(func() { done <- work() })
+	timeout := time.NewTimer(duplicateTimeout)
+	defer timeout.Stop()
+
+	err := errDuplicateHangs
+	select {
+	case err = <-done:
+	case <-timeout.C:
+	}
 	if err != nil {
 		d.fail(err)
 	}
@@ -136,14 +173,24 @@ type Pacer = func(step func(limit int64) (int64, error)) error
 // error wraps store.ErrUnreadable.
 func (d *Duplicate) CopyAll(pace Pacer) error {
 	d.buffer = make([]byte, duplicateStepBytes)
-	defer func() { d.buffer = nil }()
 
 	var copyErr error
 	listErr := d.source.ListObjects(func(id uint64) bool {
 		copyErr = d.copyObject(id, pace)
 		return copyErr == nil
 	})
-	return errors.Join(listErr, copyErr)
+	if err := errors.Join(listErr, copyErr); err != nil {
+		return err
+	}
+	return d.checkSource()
+}
+
+// checkSource tells a disk that was unmounted from one whose objects were removed.
+func (d *Duplicate) checkSource() error {
+	if _, err := os.Stat(d.source.root); err != nil {
+		return fmt.Errorf("store: the originals have disappeared: %w", err)
+	}
+	return nil
 }
 
 func (d *Duplicate) copyObject(id uint64, pace Pacer) error {
@@ -184,14 +231,15 @@ type chunkCursor struct {
 
 // step copies the next piece of a host file. It opens the file anew, because the object may have
 // been removed or replaced since the last step.
-func (d *Duplicate) step(cursor *chunkCursor, limit int64) (copied int64, err error) {
-	err = d.locked(cursor.key.id, func() error {
+func (d *Duplicate) step(cursor *chunkCursor, limit int64) (int64, error) {
+	var copied int64
+	err := d.locked(cursor.key.id, func() error {
 		original, err := vfs.Await(func() (*os.File, error) {
 			return os.OpenFile(d.source.path(cursor.key), os.O_RDONLY|unix.O_NOFOLLOW, 0)
 		})
 		if isNotExist(err) {
 			cursor.done = true
-			return nil
+			return d.checkSource()
 		}
 		if err != nil {
 			return store.Unreadable("open an object", err)
@@ -213,9 +261,12 @@ func (d *Duplicate) step(cursor *chunkCursor, limit int64) (copied int64, err er
 		cursor.done = true
 		return d.copyShape(original, cursor.key, info.Size())
 	})
+	if err != nil {
+		return 0, err
+	}
 
 	d.unsyncedBytes += max(copied, duplicateMinCost)
-	return copied, err
+	return copied, nil
 }
 
 // start returns the offset within its object at which a host file of the source begins. The target
@@ -292,5 +343,7 @@ func (d *Duplicate) Close() error {
 	for id := range uint64(len(d.locks)) {
 		_ = d.locked(id, nil) // it only waits for a change that is being repeated
 	}
+	d.working.Wait()
+	d.buffer = nil // the store may keep its pointer to d
 	return d.target.close()
 }

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"sync"
 	"testing"
+	"testing/synctest"
 
 	"golang.org/x/sys/unix"
 
@@ -159,5 +160,42 @@ func TestFailedDuplicateSparesStore(t *testing.T) {
 	check(t, os.Mkdir(filepath.Join(dir, "objects"), 0o700))
 	if err := duplicate.Sync(); err == nil {
 		t.Error("Sync of a duplicate that has missed a write: got no error")
+	}
+}
+
+func TestHangingDuplicateIsGivenUp(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		duplicate, err := NewDuplicate(t.TempDir(), t.TempDir())
+		check(t, err)
+		d := new(Disk)
+		d.RepeatOn(duplicate)
+
+		thaw := make(chan error)
+		for range 2 {
+			d.repeat(1, func(*objects) error { return <-thaw })
+		}
+		if err := duplicate.Err(); !errors.Is(err, errDuplicateHangs) {
+			t.Errorf("got %v, want %v", err, errDuplicateHangs)
+		}
+		close(thaw)
+		check(t, duplicate.Close())
+	})
+}
+
+func TestDuplicateOfUnmountedStore(t *testing.T) {
+	d := openDisk(t, t.TempDir())
+	defer d.Close()
+	check(t, d.WriteObject(1, 0, []byte("data")))
+	duplicate, err := NewDuplicate(d.dir, t.TempDir())
+	check(t, err)
+	defer duplicate.Close()
+
+	err = duplicate.CopyAll(func(step func(int64) (int64, error)) error {
+		check(t, os.Rename(d.root, d.root+".away"))
+		defer os.Rename(d.root+".away", d.root)
+		return unpaced(step)
+	})
+	if err == nil {
+		t.Error("CopyAll has skipped an object without an error")
 	}
 }

@@ -329,9 +329,6 @@ func (w *writeback) close() {
 	w.worker.Wait()
 }
 
-// WritebackIsBehind reports whether AwaitWriteback would wait. It is cheap.
-func (o *objects) WritebackIsBehind() bool { return o.writeback.holds.Load() }
-
 // WriteBackNow starts a step of writeback even if none is due, and waits for one or until ctx ends.
 // A background job thus uses the disk during its own turn, and not in a long burst later.
 func (o *objects) WriteBackNow(ctx context.Context) {
