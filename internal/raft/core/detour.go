@@ -86,9 +86,7 @@ func (h *handover) supplier() uint64 {
 
 	var best uint64
 	h.rawNode.WithProgress(func(id uint64, typ raft.ProgressType, progress tracker.Progress) {
-		// A member that is receiving a snapshot would not campaign.
-		_, receiving := h.install.sends[id]
-		if receiving || !h.canTakeOver(h.now, id, typ, &progress, tolerated) {
+		if !h.canTakeOver(h.now, id, typ, &progress, tolerated) {
 			return
 		}
 		if best == 0 || h.peer(id).detourTerm < h.peer(best).detourTerm {

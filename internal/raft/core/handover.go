@@ -140,6 +140,15 @@ func (h *handover) canTakeOver(
 		return false
 	}
 
+	// A member that is receiving a snapshot would not campaign.
+	if h.install.sendsTo(id) {
+		return false
+	}
+	mustBeComplete := tolerated&flagIncomplete == 0
+	if mustBeComplete && !h.install.hasAllData(now, id, progress) {
+		return false
+	}
+
 	// Raft does not campaign until it has applied all committed membership changes, so the member
 	// must at least be close to the last one.
 	knowsMembers := peer.report.applied+maxCatchUpLag >= h.confIndex

@@ -123,7 +123,10 @@ func (c *Core) SnapshotDone(now int64, to uint64, ok bool) {
 	if !ok {
 		status = raft.SnapshotFailure
 		c.peer(to).snapshotRetryAt = now + int64(snapshotRetry)
-	} else if c.cfg.Incomplete != nil && !durable.IsWitness(to) {
+	}
+
+	// Even after a failure the member may have the snapshot, if only its confirmation was lost.
+	if c.cfg.Incomplete != nil && !durable.IsWitness(to) {
 		c.peer(to).noteInstalled(now)
 	}
 	c.rawNode.ReportSnapshot(to, status)

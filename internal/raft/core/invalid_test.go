@@ -65,6 +65,7 @@ func TestInvalidStateMachineMissesMembershipChange(t *testing.T) {
 	group, lead := ledSim(t, 3)
 	invalid := group.nodes[lead.id%3]
 	removed := group.nodes[(lead.id+1)%3]
+	removed.fetching = true // a complete voter would stay
 
 	invalid.checkpoint()
 	invalid.crash()
@@ -83,6 +84,7 @@ func TestInvalidStateMachineMissesMembershipChange(t *testing.T) {
 			"and the other member in need of a snapshot", lead.core.conf, invalid.core.Status(invalid.clock()))
 	}
 
+	skipped := lead.sm.Applied() // the crash may reset it
 	lead.hangs = true
 	group.propose()
 	group.run(20 * time.Millisecond)
@@ -97,7 +99,7 @@ func TestInvalidStateMachineMissesMembershipChange(t *testing.T) {
 	if c.conf.Has(removed.id) {
 		t.Fatalf("the member still counts on %v, want node %d removed", c.conf.Voters, removed.id)
 	}
-	err := c.BeginInstall(invalid.clock(), lead.id, c.Term(), lead.sm.Applied()-1)
+	err := c.BeginInstall(invalid.clock(), lead.id, c.Term(), skipped-1)
 	if !errors.Is(err, ErrSnapshotRefused) {
 		t.Fatalf("a snapshot that does not cover the skipped entries: got %v, want ErrSnapshotRefused", err)
 	}

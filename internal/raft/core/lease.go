@@ -166,12 +166,21 @@ func (l *lease) heartbeatSent() {
 // lease.
 func (l *lease) takeEcho(msg *raftpb.Message) {
 	echo, ok := decodeEcho(msg.Context)
-	if !ok || !l.isLeader() || msg.Term != l.state.term {
+	if !ok || msg.Term != l.state.term {
+		return
+	}
+	if !l.isLeader() {
+		// If a round trip outlasts the election timeout, every leader steps down before its first
+		// answer. That answer is then the only evidence that the timing is too short.
+		if l.confirmedAt == 0 && echo.beatSentAt != 0 && !durable.IsWitness(msg.From) {
+			l.pacing.observe(l.now, l.delaySince(echo.beatSentAt))
+		}
 		return
 	}
 
 	peer := l.peer(msg.From)
 	peer.setReport(echo.peerReport, echo.beatSentAt)
+	peer.reportTerm = l.state.term
 	if peer.report.has(flagDiskHangs) {
 		peer.diskHungAt = l.now
 		l.disk.hungAlone = 0

@@ -101,9 +101,11 @@ type peer struct {
 	blank      bool // it is probing, so it has no state
 	report     peerReport
 	sync       peerSync
+	// reportTerm is the term in which report arrived.
+	reportTerm uint64
 	// diskHungAt is when the peer last said that its disk was hung, or 0.
 	diskHungAt int64
-	// installedAt is when the peer last confirmed the installation of a snapshot, or 0.
+	// installedAt is when the last snapshot for the peer ended, or 0.
 	installedAt int64
 	// snapshotRetryAt is the earliest time to send another snapshot after a failure.
 	snapshotRetryAt int64
@@ -127,7 +129,7 @@ func (p *peer) setReport(report peerReport, beatSentAt int64) {
 	}
 }
 
-// noteInstalled records that the peer has installed a snapshot that may have left it with data to
+// noteInstalled records that the peer may have installed a snapshot that has left it with data to
 // fetch. It acknowledges entries at once, so it counts as incomplete until its response to a later
 // heartbeat says otherwise.
 func (p *peer) noteInstalled(now int64) {

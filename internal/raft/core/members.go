@@ -142,7 +142,7 @@ func (c *Core) selfSufficient() bool {
 			stored++
 		}
 	}
-	return 2*stored > len(c.conf.Voters) && !c.cfg.incomplete()
+	return 2*stored > len(c.conf.Voters) && c.install.ownCopyComplete()
 }
 
 // propose proposes one step, and makes Advance wait until it is applied.
@@ -212,25 +212,48 @@ func (m *MemberChange) mayPromote(id uint64, progress *tracker.Progress) bool {
 	}
 
 	knowsMembers := peer.report.confIndex >= core.confIndex
-	_, receivesSnapshot := core.install.sends[id]
-	return knowsMembers && !receivesSnapshot && core.insync.nearlyCaughtUp(progress)
+	filled := core.install.hasAllData(core.now, id, progress)
+	if durable.IsWitness(id) {
+		filled = !core.install.sendsTo(id)
+	}
+	return knowsMembers && filled && core.insync.nearlyCaughtUp(progress)
 }
 
-// needsLeavers reports whether the data voters that this change would remove are still needed. They
-// are needed while a wanted member is still fetching data, because they may hold the last copies of
-// that data. A leaving voter counts even if it is silent, because it may only be restarting.
+// needsLeavers reports whether the data voters that this change would remove are still needed.
 func (m *MemberChange) needsLeavers() bool {
 	core := m.core
-	incomplete := func(id uint64) bool {
-		if id == core.cfg.ID {
-			return core.cfg.incomplete()
-		}
-		peer := core.peers[id]
-		return core.seenRecently(peer) && peer.report.has(flagIncomplete)
-	}
 	leaves := func(id uint64) bool { return !slices.Contains(m.wantedVoters, id) && !durable.IsWitness(id) }
+	if !slices.ContainsFunc(core.conf.Voters, leaves) {
+		return false
+	}
 
-	return slices.ContainsFunc(m.wantedVoters, incomplete) && slices.ContainsFunc(core.conf.Voters, leaves)
+	// A leaving voter may hold the last copy of data that is being fetched. It counts even if it is
+	// silent, because it may only be restarting.
+	if core.lease.awaitsReports(core.now) || slices.ContainsFunc(m.wantedVoters, m.fetchesData) {
+		return true
+	}
+
+	// A member may wait for a snapshot forever, as on a full disk. So it holds up only a change
+	// that costs a complete copy, which the replacement of a dead voter does not.
+	lacksData := func(id uint64) bool {
+		return !durable.IsWitness(id) && core.seenRecently(core.peers[id]) && core.install.countComplete(id) == 0
+	}
+	costsCopy := core.install.countComplete(m.wantedVoters...) < core.install.countComplete(core.conf.Voters...)
+	return costsCopy && slices.ContainsFunc(m.wantedVoters, lacksData)
+}
+
+// fetchesData reports whether a member is past its snapshot, and is fetching the data that the
+// snapshot has left out.
+func (m *MemberChange) fetchesData(id uint64) bool {
+	core := m.core
+	if id == core.cfg.ID {
+		return core.cfg.incomplete()
+	}
+	peer := core.peers[id]
+	if !core.seenRecently(peer) || core.install.sendsTo(id) {
+		return false
+	}
+	return peer.report.has(flagIncomplete) && !peer.report.has(flagNeedsSnapshot|flagDiskHangs)
 }
 
 // voterChanges returns the changes that make goal the voters.

@@ -150,7 +150,9 @@ func (o *outbox) echoContext(beat heartbeat) []byte {
 	if o.memory.isRecovering() {
 		reply.flags |= flagRecovering
 	}
-	if o.cfg.incomplete() {
+	// The leader may not know of a snapshot: its predecessor has sent it, or it has given up on it.
+	willFetch := o.install.active && o.cfg.Incomplete != nil
+	if o.cfg.incomplete() || willFetch {
 		reply.flags |= flagIncomplete
 	}
 	if o.lowPriority {

@@ -66,6 +66,9 @@ type Status struct {
 	ConfIndex                  uint64
 	// SelfSufficient means that this replica is the leader, and that former members may be deleted.
 	SelfSufficient bool
+	// Complete means that this replica has all data. AwaitsReports means that it has only just
+	// become the leader, and that PeerStatus.Complete may be unset for lack of an answer.
+	Complete, AwaitsReports bool
 	// LowPriority is set by SetLowPriority.
 	LowPriority bool
 	// Out lists the data members that may be missing committed entries, in a group with a witness.
@@ -127,7 +130,9 @@ type PeerStatus struct {
 	// DiskDistrusted means that, within the last minute, the member's disk was hung or several
 	// leaders in a row have resigned, the last one over its disk.
 	DiskDistrusted bool
-	// Incomplete is the member's Config.Incomplete.
+	// Complete means that the member responds and is known to have all data.
+	Complete bool
+	// Incomplete is the member's Config.Incomplete, which is only one reason not to be Complete.
 	Incomplete bool
 	// Report is the value that the member passed to SetReport.
 	Report []byte
@@ -174,6 +179,7 @@ func (c *Core) Status(now int64) Status {
 
 	status.Commit = c.rawNode.BasicStatus().Commit
 	status.SelfSufficient = c.Leads() && c.selfSufficient()
+	status.Complete = c.install.ownCopyComplete()
 	status.PowerLost = c.memory.powerLost
 	status.Buffering = c.buffer.atRisk()
 	status.OneCopy = c.conf.Alone
@@ -191,17 +197,20 @@ func (c *Core) Status(now int64) Status {
 	}
 
 	if status.Role == RoleLeader {
+		status.AwaitsReports = c.lease.awaitsReports(now)
 		c.rawNode.WithProgress(func(id uint64, typ raft.ProgressType, progress tracker.Progress) {
 			ready := c.handover.canTakeOver(now, id, typ, &progress, flagsMild)
-			status.addProgress(transport.MemberID(id), &progress, c.insync.keepsUp(now, id), ready)
+			complete := c.install.hasAllData(now, id, &progress)
+			status.addProgress(transport.MemberID(id), &progress, c.insync.keepsUp(now, id), ready, complete)
 		})
 	}
 	return status
 }
 
 // addProgress adds the leader's view of a member's log to s. keepsUp means that the member is
-// missing at most very recent entries, and ready that it could take over.
-func (s *Status) addProgress(id transport.MemberID, progress *tracker.Progress, keepsUp, ready bool) {
+// missing at most very recent entries, ready that it could take over, and complete that it has all
+// data.
+func (s *Status) addProgress(id transport.MemberID, progress *tracker.Progress, keepsUp, ready, complete bool) {
 	for i := range s.Peers {
 		peer := &s.Peers[i]
 		if peer.ID != id {
@@ -209,6 +218,7 @@ func (s *Status) addProgress(id transport.MemberID, progress *tracker.Progress, 
 		}
 		peer.Match = progress.Match
 		peer.Ready = ready
+		peer.Complete = complete
 
 		// Indexes before the start of the log do not count as lag, because a restored volume
 		// starts at a high index.
@@ -245,7 +255,7 @@ func (c *Core) peerStatus(now int64, id uint64) PeerStatus {
 		status.DiskDistrusted = c.handover.distrustsDisk(now, peer)
 	}
 
-	_, status.Snapshot = c.install.sends[id]
+	status.Snapshot = c.install.sendsTo(id)
 	return status
 }
 

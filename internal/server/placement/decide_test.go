@@ -44,11 +44,12 @@ func newWorld() *world {
 		w.state.Nodes = append(w.state.Nodes, cluster.Node{Number: node, Name: name})
 		w.reports[node] = peerreport.Report{Reaches: 3}
 		w.peers[node] = core.PeerStatus{
-			ID:     transport.MemberID(node),
-			Voter:  true,
-			Active: true,
-			InSync: true,
-			Ready:  true,
+			ID:       transport.MemberID(node),
+			Voter:    true,
+			Active:   true,
+			InSync:   true,
+			Ready:    true,
+			Complete: true,
 		}
 		w.see(node, reach.View{Up: true})
 	}

@@ -120,8 +120,9 @@ func (f *Facts) peer(status *core.PeerStatus) Member {
 	}
 
 	report, _ := peerreport.Decode(status.Report) // empty if there is none yet
-	if status.Incomplete {
-		// Raft's flag is more recent than the report. Any missing byte makes the member Incomplete.
+	// A member that is not Ready, as during a snapshot, gets the stronger reason CatchingUp below.
+	if status.Incomplete || (status.Ready && !status.Complete) {
+		// Raft's view is more recent than the report. Any missing byte makes the member Incomplete.
 		report.Missing = max(report.Missing, 1)
 	}
 	member := f.member(node, &report)

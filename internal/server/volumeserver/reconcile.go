@@ -107,7 +107,8 @@ func (rc *reconciler) adjustMembers(ctx context.Context, state *cluster.State, v
 	// which it was started.
 	if current := rc.retirement.Load(); current != nil {
 		replanned := current.changes != vol.Changes || current.rebuilds != len(vol.Rebuild)
-		if replanned || current.preliminary != preliminary || len(retiring(state, vol)) == 0 {
+		phaseEnded := current.preliminary != preliminary || len(retiring(state, vol)) == 0
+		if replanned || phaseEnded || rc.isOutdated(current, vol, &raft) {
 			rc.endRetirement()
 		}
 	}
@@ -125,6 +126,11 @@ func (rc *reconciler) adjustMembers(ctx context.Context, state *cluster.State, v
 	}
 	if stable && slices.Equal(have, want) {
 		// The new members have no space yet.
+		return nil
+	}
+
+	if raft.AwaitsReports && len(retiring(state, vol)) > 0 {
+		// A working voter would be taken for a failed one, and be removed without a check.
 		return nil
 	}
 

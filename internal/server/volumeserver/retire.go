@@ -43,6 +43,7 @@ type retirement struct {
 	preliminary bool // the new members have yet to join
 	cancel      context.CancelFunc
 	verified    atomic.Bool
+	passed      atomic.Bool // verified by a check, and not because the former members are given up
 	waitsFor    atomic.Pointer[string]
 }
 
@@ -113,11 +114,20 @@ func (rc *reconciler) checksFirst(state *cluster.State, vol *cluster.Volume, raf
 // isWorking reports whether a member responds and has all file data.
 func (rc *reconciler) isWorking(raft *core.Status, node uint64) bool {
 	if node == rc.node.Number {
-		return !rc.healer.Incomplete()
+		return raft.Complete && !rc.healer.Incomplete() // the healer may know more by now
 	}
 	return slices.ContainsFunc(raft.Peers, func(p core.PeerStatus) bool {
-		return p.ID.Node() == node && p.Active && !p.Incomplete
+		return p.ID.Node() == node && p.Complete
 	})
+}
+
+// isOutdated reports whether a replica has stopped working since it passed the verification, for
+// example because it is now being sent a snapshot.
+func (rc *reconciler) isOutdated(current *retirement, vol *cluster.Volume, raft *core.Status) bool {
+	if current.preliminary || !current.passed.Load() {
+		return false
+	}
+	return slices.ContainsFunc(vol.DataMembers(), func(node uint64) bool { return !rc.isWorking(raft, node) })
 }
 
 // mayRetire reports whether the former members can be given up, because the remaining replicas have
@@ -150,6 +160,7 @@ func (rc *reconciler) runRetirement(ctx context.Context, vol *cluster.Volume, cu
 			began := time.Now()
 			why = rc.verify(ctx, vol, current.preliminary)
 			if why == "" {
+				current.passed.Store(true)
 				break
 			}
 			pause = retirePause + retirePauseFactor*time.Since(began)

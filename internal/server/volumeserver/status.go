@@ -231,7 +231,7 @@ func (s *Server) replicaStatus(
 		Match:    peer.Match,
 		Lag:      peer.Lag,
 		Active:   peer.Active,
-		InSync:   peer.InSync,
+		InSync:   peer.InSync && (peer.Complete || peer.Witness),
 		Learner:  peer.Learner,
 		Witness:  durable.IsWitness(peer.ID.Node()),
 		FullCopy: peer.Snapshot,
