@@ -84,6 +84,7 @@ func (t *Transport) serve(conn *link.Conn) {
 	if purpose != kindSide {
 		sender.inboundConns.Add(1)
 		defer sender.inboundConns.Add(-1)
+		sender.accepted.Signal()
 	}
 
 	reader := bufio.NewReaderSize(conn, recordBytes)

@@ -29,6 +29,8 @@ type peer struct {
 	control, bulk *lane
 	// inboundConns counts the connections accepted from the peer.
 	inboundConns atomic.Int32
+	// accepted is signaled when inboundConns rises.
+	accepted wait.Changes
 	// acceptedLanes counts the accepted connections that carry messages.
 	acceptedLanes atomic.Int32
 	// side is the side connection accepted from the peer, or nil.
@@ -117,6 +119,15 @@ func (p *peer) fallbackAddr(addr string) (string, bool) {
 		return "", false
 	}
 	return net.JoinHostPort(from.String(), port), true
+}
+
+// awaitFallbackAddr is like fallbackAddr, but first waits until there is one or ctx is done.
+func (p *peer) awaitFallbackAddr(ctx context.Context, addr string) (string, bool) {
+	_ = p.accepted.Until(ctx, func() bool {
+		_, ok := p.fallbackAddr(addr)
+		return ok
+	})
+	return p.fallbackAddr(addr)
 }
 
 // onRefused records that a connection to the peer at addr was refused. If the peer was previously

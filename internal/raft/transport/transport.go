@@ -17,6 +17,7 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 
 	"holdfast/internal/base/pace"
+	"holdfast/internal/base/wait"
 	"holdfast/internal/network/link"
 )
 
@@ -293,28 +294,51 @@ func (g *Group) OpenSnapshot(ctx context.Context, to MemberID) (Stream, error) {
 // dialFunc connects to a node.
 type dialFunc func(ctx context.Context, id uint64, addr string) (*link.Conn, error)
 
+// fallbackAfter is the head start of a peer's configured addresses, including its second one.
+const fallbackAfter = 400 * time.Millisecond
+
 // dialWithFallback connects to a peer at addr, falling back to the source address of the peer's own
-// connections.
+// connections. An abandoned address takes seconds to fail, and a peer that has moved may be needed
+// for a majority, so the fallback does not wait for that.
 func (t *Transport) dialWithFallback(
 	ctx context.Context, target *peer, connect dialFunc, addr string, purpose kind,
 ) (*link.Conn, error) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	dialing, endDialing := context.WithCancel(ctx)
+	defer endDialing()
+
+	found := make(chan *link.Conn, 1)
+	go func() {
+		defer close(found)
+		wait.Pause(dialing, fallbackAfter+t.cfg.Pace.Allowance())
+		fallback, ok := target.awaitFallbackAddr(dialing, addr)
+		if !ok || ctx.Err() != nil {
+			return
+		}
+		if conn, err := t.dial(ctx, target, connect, fallback, purpose); err == nil {
+			found <- conn
+			cancel()
+		}
+	}()
+
 	conn, err := t.dial(ctx, target, connect, addr, purpose)
 	if err == nil {
+		cancel()
+		if spare := <-found; spare != nil {
+			spare.Abort()
+		}
 		return conn, nil
 	}
 
-	fallback, ok := target.fallbackAddr(addr)
-	if !ok {
-		return nil, err
-	}
-	conn, fallbackErr := t.dial(ctx, target, connect, fallback, purpose)
-	if fallbackErr != nil {
+	endDialing()
+	conn = <-found
+	if conn == nil {
 		// Callers judge the peer by what happened at its configured address.
 		return nil, err
 	}
-
 	t.cfg.Logger.Warn("peer is not at its configured address; reached it at the address it connects from",
-		"peer", target.id, "address", addr, "found", fallback)
+		"peer", target.id, "address", addr, "found", conn.RemoteAddr().String())
 	return conn, nil
 }
 
