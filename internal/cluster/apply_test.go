@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -146,6 +147,33 @@ func TestReplace(t *testing.T) {
 	}
 	if n := b.m.State().NodeNamed("2"); n == nil || n.Number != four || b.m.State().Node(two) != nil {
 		t.Error("the old node is still there, or the new one is not")
+	}
+}
+
+func TestReplaceInFullCluster(t *testing.T) {
+	b := newBench(t)
+	for number := 2; number <= MaxNodes; number++ {
+		b.join(strconv.Itoa(number), RoleData)
+	}
+	add := func(id, replaces string) Result {
+		token := &Token{ID: id, Hash: []byte("h"), Role: RoleData, Expires: b.now.Add(time.Hour), Replaces: replaces}
+		b.must(Command{AddToken: token})
+		node := Node{Name: id, Peer: id + ":7420", MaxVersion: clusterversion.Newest}
+		return b.do(Command{AddNode: &AddNode{Token: id, Hash: token.Hash, Node: node}})
+	}
+
+	notFinal := State{Version: clusterversion.Oldest, Nodes: b.m.State().Nodes}
+	if hasRoomForNode(&notFinal, "2") {
+		t.Error("a replacement is admitted before the upgrade is final, want the refusal of release 1.0")
+	}
+	if result := add("tenth", ""); result.Code != CodeConflict {
+		t.Errorf("a tenth node: got %+v, want a conflict", result)
+	}
+	if result := add("replacement", "2"); result.Err() != nil {
+		t.Errorf("a replacement: got %+v, want success", result)
+	}
+	if result := add("again", "2"); result.Code != CodeConflict {
+		t.Errorf("a second replacement of the same node: got %+v, want a conflict", result)
 	}
 }
 

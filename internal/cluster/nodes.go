@@ -59,7 +59,7 @@ func (c *change) addNode(request *AddNode) error {
 
 	addsWitness := token.Role == RoleWitness && token.Replaces == ""
 	switch {
-	case len(c.state.Nodes) >= MaxNodes:
+	case !hasRoomForNode(c.state, token.Replaces):
 		return refuse(CodeConflict, "the cluster already has the maximum of %d nodes", len(c.state.Nodes))
 	case node.MaxVersion < c.state.Version:
 		return refuse(CodeConflict, "the cluster version is %d, but this release only supports versions up to %d; "+
@@ -96,6 +96,24 @@ func (c *change) addNode(request *AddNode) error {
 	return nil
 }
 
+// hasRoomForNode reports whether another node may join. replaces names the node whose place it
+// takes, or is empty.
+func hasRoomForNode(s *State, replaces string) bool {
+	if s.Version < clusterversion.ReplaceInFullCluster {
+		return len(s.Nodes) < MaxNodes
+	}
+
+	staying := 0
+	for i := range s.Nodes {
+		if node := &s.Nodes[i]; !node.Leaving && node.Name != replaces {
+			staying++
+		}
+	}
+
+	// Leaving nodes stay listed until their copies have moved, and lists of nodes are bounded.
+	return staying < MaxNodes && len(s.Nodes) < 2*MaxNodes
+}
+
 // replaceNode starts the removal of the named node, and gives its place to a replacement.
 func (c *change) replaceNode(name string, replacement *Node) {
 	old := c.state.NodeNamed(name)
@@ -128,6 +146,18 @@ func (s *State) witness() *Node {
 	return lists.Find(s.Nodes, func(n *Node) bool { return n.Role == RoleWitness && !n.Leaving })
 }
 
+// CheckNodeAddress rejects the address of a volume or group as a node's peer address. If a node
+// claimed it, every later change to that volume or group would fail the collision check.
+func CheckNodeAddress(s *State, name, address string) error {
+	if peer, err := netip.ParseAddrPort(address); err == nil {
+		if s.HasFloatingAddress(peer.Addr()) || s.groupAt([]netip.AddrPort{peer}) != "" {
+			return refuse(CodeConflict, "%s belongs to a volume or a failover group; node %s needs its own address",
+				peer.Addr(), name)
+		}
+	}
+	return nil
+}
+
 // reportNode records what a node says about itself. Zero fields in the report change nothing.
 func (c *change) reportNode(report *ReportNode) error {
 	node := c.state.Node(report.Number)
@@ -139,13 +169,8 @@ func (c *change) reportNode(report *ReportNode) error {
 			"a node cannot be downgraded to this release", c.state.Version, report.MaxVersion)
 	}
 
-	// Reject the address of a volume or group. If a node claimed such an address, every later
-	// change to that volume or group would fail the collision check.
-	if peer, err := netip.ParseAddrPort(report.Peer); err == nil {
-		if c.state.HasFloatingAddress(peer.Addr()) || c.state.groupAt([]netip.AddrPort{peer}) != "" {
-			return refuse(CodeConflict, "%s belongs to a volume or a failover group; node %s needs its own address",
-				peer.Addr(), node.Name)
-		}
+	if err := CheckNodeAddress(c.state, node.Name, report.Peer); err != nil {
+		return err
 	}
 
 	if report.Peer != "" && report.Peer != node.Peer {

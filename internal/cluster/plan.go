@@ -79,6 +79,32 @@ func (s *State) membershipReason(resource *Resource, want []uint64) string {
 	return "the volume is configured for fewer copies"
 }
 
+// LeavingSources returns the nodes that are being removed, but may have to lead a volume until its
+// new copies are complete, because all of its copies are being replaced.
+func LeavingSources(s *State) []uint64 {
+	var sources []uint64
+	for i := range s.Volumes {
+		volume := &s.Volumes[i]
+		var leaving []uint64
+		for _, number := range volume.ReplicaNodes() {
+			if node := s.Node(number); node != nil && node.Leaving && node.Role == RoleData {
+				leaving = append(leaving, number)
+			}
+		}
+		if len(leaving) == 0 {
+			continue
+		}
+
+		wanted := slices.DeleteFunc(s.wantMembers(volume.Resource()), durable.IsWitness)
+		if len(leaving) >= len(wanted) {
+			sources = append(sources, leaving...)
+		}
+	}
+
+	slices.Sort(sources)
+	return slices.Compact(sources)
+}
+
 // Voters returns the nodes that should vote in the cluster's Raft group, which are all nodes that
 // are not being removed.
 func (s *State) Voters() []uint64 {

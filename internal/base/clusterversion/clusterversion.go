@@ -42,6 +42,10 @@ const BoundedXattrWork = release11
 // ReplaceIfLost lets a join token record that it replaces a node only while that node is lost.
 const ReplaceIfLost = release11
 
+// ReplaceInFullCluster does not count nodes that are being replaced or removed toward the largest
+// number of nodes.
+const ReplaceInFullCluster = release11
+
 // ForeignCookies fails the directory listings that began on the server that a volume has taken over
 // from, also in logged requests, and makes NFSv3 clients drop what they have cached of them.
 const ForeignCookies = release11

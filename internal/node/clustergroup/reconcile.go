@@ -86,7 +86,16 @@ func (g *Member) createCluster(ctx context.Context) error {
 func (g *Member) reconcileMembers(ctx context.Context, state *cluster.State) error {
 	have := durable.NodesOf(g.replica.Voters())
 	want := state.Voters()
+
+	// Only members receive the state, from which a volume's leader learns where its copies go.
+	for _, node := range cluster.LeavingSources(state) {
+		if g.cfg.Peers.Answers(ctx, node) {
+			want = append(want, node)
+		}
+	}
+
 	slices.Sort(have)
+	slices.Sort(want)
 	status := g.replica.Status()
 	changing := status.Joint || len(status.Learners) > 0
 	if slices.Equal(have, want) && !changing {
