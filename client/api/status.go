@@ -143,8 +143,11 @@ type NodeStatus struct {
 	// Connected is set if the node's process has a connection open to another node that responds.
 	// It is then running, even if it is too slow to report its status.
 	Connected bool `json:"connected,omitempty"`
-	// AbsentFor is how long none of the responding nodes has had a connection to the node.
+	// AbsentFor is how long none of the responding nodes has had a connection to the node. It is
+	// zero while they may be looking for it at the wrong address.
 	AbsentFor time.Duration `json:"absent_ns,omitempty"`
+	// NewPeer is an address from `holdfast node set --peer` that the cluster has not recorded yet.
+	NewPeer string `json:"new_peer,omitzero"`
 	// Unaware is set if the node has not noticed that the cluster has no leader, or has an older
 	// configuration than the responding node. It is only for that node's own use.
 	Unaware bool `json:"-"`
@@ -166,6 +169,17 @@ type NodeStatus struct {
 	// not report their time.
 	ClockOffset      *time.Duration `json:"clock_offset_ns,omitempty"`
 	ClockUncertainty time.Duration  `json:"clock_uncertainty_ns,omitempty"`
+}
+
+// StrandedByMove reports whether the responding node has no leader, and is not at the address that
+// the cluster has recorded. The other nodes have then probably moved too.
+func (s *Status) StrandedByMove() bool {
+	self := s.NodeNamed(s.Node)
+	hasLeader := s.ClusterLeader != "" && s.Quorum.Leaderless == 0
+	if self == nil || hasLeader {
+		return false
+	}
+	return self.NewPeer != "" || slices.ContainsFunc(self.Faults, func(f Fault) bool { return f.Kind == FaultForeign })
 }
 
 // Responds reports whether the node has reported its status.

@@ -10,11 +10,11 @@ import (
 	"regexp"
 	"slices"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
 	"holdfast/client/api"
+	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/test/nodetest"
 	"holdfast/test/seed"
@@ -24,7 +24,7 @@ import (
 type fleet struct {
 	*nodetest.Cluster
 	machines map[string]*nodetest.Node
-	booting  sync.Mutex
+	booting  wait.Mutex
 	// secret and list are the arguments of `holdfast node form`.
 	secret string
 	list   []string
@@ -69,6 +69,12 @@ func (f *fleet) run(name, input string, args ...string) outcome {
 	systemctl := func(_ context.Context, args ...string) (string, error) {
 		f.booting.Lock()
 		defer f.booting.Unlock()
+
+		if args[0] == "restart" && node.Running() {
+			if err := f.Stop(node); err != nil {
+				return "", err
+			}
+		}
 
 		starts := slices.Contains(args, "--now") || args[0] == "restart"
 		if starts && !node.Running() {

@@ -32,3 +32,5 @@ func (*machine) listRepository(*cobra.Command, config.Repository) ([]api.Backup,
 func (*machine) verifyRepository(*cobra.Command, api.BackupSource) (api.Verification, error) {
 	return api.Verification{}, errNeedsLinux
 }
+
+func (*machine) setPeers(context.Context, []string) error { return errNeedsLinux }

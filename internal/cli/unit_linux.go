@@ -51,6 +51,17 @@ func (m *machine) serviceInstalled(ctx context.Context) bool {
 	return err == nil && state == "loaded"
 }
 
+// restartService starts the node's service, after stopping it if it is running.
+func (m *machine) restartService(ctx context.Context) error {
+	_, err := withProgress(ctx, m.o, "starting "+unit, func(ctx context.Context) (string, error) {
+		return m.systemctl(ctx, "restart", unit)
+	})
+	if err != nil {
+		return fmt.Errorf("start %s: %w; see its log: journalctl -u holdfast", unit, err)
+	}
+	return nil
+}
+
 // startService enables and starts the node's service, and waits until the node responds and knows
 // the cluster's leader.
 func (m *machine) startService(ctx context.Context) error {
@@ -60,11 +71,8 @@ func (m *machine) startService(ctx context.Context) error {
 
 	// Restart, because a start would do nothing if the service were already running with another
 	// identity.
-	_, err := withProgress(ctx, m.o, "starting "+unit, func(ctx context.Context) (string, error) {
-		return m.systemctl(ctx, "restart", unit)
-	})
-	if err != nil {
-		return fmt.Errorf("start %s: %w; see its log: journalctl -u holdfast", unit, err)
+	if err := m.restartService(ctx); err != nil {
+		return err
 	}
 
 	timedOut := fmt.Errorf("%s was started, but after %v the node is not responding or has not found the cluster's "+

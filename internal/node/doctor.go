@@ -40,7 +40,7 @@ func (n *Node) doctor(ctx context.Context, _ api.None) ([]api.Finding, error) {
 
 	for i := range state.Nodes {
 		if node := &state.Nodes[i]; node.Number != n.id.Node {
-			cfg.Peers = append(cfg.Peers, doctor.Peer{Name: node.Name, Address: node.Peer})
+			cfg.Peers = append(cfg.Peers, doctor.Peer{Name: node.Name, Address: n.peers.Address(node.Number)})
 		}
 	}
 

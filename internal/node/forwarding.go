@@ -47,7 +47,7 @@ func (n *Node) dialNFS(ctx context.Context, node uint64) (net.Conn, error) {
 	if member == nil {
 		return nil, fmt.Errorf("node %d not found", node)
 	}
-	return n.dialer.Dial(ctx, member.Peer, node, link.ProtoNFS)
+	return n.dialer.Dial(ctx, n.peers.AddressOf(member), node, link.ProtoNFS)
 }
 
 // balancers returns the networks whose PROXY headers are trusted.

@@ -208,7 +208,12 @@ func (h *housekeeper) doOnAnyPeer(ctx context.Context, cmd cluster.Command) bool
 		if err != nil {
 			continue
 		}
-		if _, err := client.Do(ctx, cmd); err == nil {
+
+		// If this node is elected meanwhile, the peer cannot pass the command on to it.
+		limited, cancel := pace.WithTimeout(ctx, 2*peers.AnswerTimeout)
+		_, err = client.Do(limited, cmd)
+		cancel()
+		if err == nil {
 			return true
 		}
 	}

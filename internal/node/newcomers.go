@@ -86,7 +86,7 @@ func (p *raftPeers) known(state *cluster.State) map[uint64]string {
 	}
 
 	for i := range state.Nodes {
-		addresses[state.Nodes[i].Number] = state.Nodes[i].Peer
+		addresses[state.Nodes[i].Number] = p.peers.AddressOf(&state.Nodes[i])
 	}
 	delete(addresses, p.self)
 	return addresses

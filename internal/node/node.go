@@ -99,6 +99,7 @@ type Node struct {
 	usage           *report.Usage
 	alerts          *alerts
 	returnedNodes   *returnedNodes
+	movedNodes      *movedNodes
 	checker         *servecheck.Checker
 	offsite         *offsite.Host
 	features        []feature.Plugin
@@ -347,6 +348,10 @@ func (n *Node) continueAlone(ctx context.Context, requester string, volumes, who
 // open creates the node's port, the transport and the cluster's Raft group, whose state determines
 // everything else that the node runs.
 func (n *Node) open() error {
+	if err := join.AdoptAddress(n.local.Data, n.id); err != nil {
+		n.log.Warn("failed to save this node's new address; using it anyway", "err", err)
+	}
+
 	var err error
 	if n.vault, err = vault.Open(identity.Dir(n.local.Data), n.id, n.platform.Now, n.log); err != nil {
 		return err
@@ -469,6 +474,7 @@ func (n *Node) assemble() {
 	n.returnedNodes = &returnedNodes{id: n.id, cluster: n.cluster, dialer: n.dialer, log: n.log}
 	n.keyring = keyring.New(n.vault.ClusterKey, n.state, n.platform.Now)
 	n.login = login.New(n.vault.ClusterKey, n.state)
+	n.movedNodes = &movedNodes{id: n.id, data: n.local.Data, cluster: n.cluster, peers: n.peers, log: n.log}
 	n.preparePage()
 
 	n.nodePorts = nodeport.New(nodeport.Config{
@@ -638,6 +644,7 @@ func (n *Node) startLoops() {
 	n.work.Go(func() { n.alerts.notifier.Run(n.ctx) })
 	n.work.Go(n.watchFile)
 	n.work.Go(func() { n.returnedNodes.watch(n.ctx) })
+	n.work.Go(func() { n.movedNodes.watch(n.ctx) })
 	n.work.Go(func() { n.peers.WatchLinks(n.ctx) })
 	n.work.Go(func() { n.cluster.FindLeader(n.ctx) })
 	n.work.Go(func() { n.fail(n.portmap.Run(n.ctx)) })

@@ -419,7 +419,11 @@ var examples = []struct {
 	}, nil, "cannot serve any clients"},
 	{"foreign-address", func(s *api.Status) {
 		s.Nodes[1].Faults = []api.Fault{{Kind: api.FaultForeign, Node: "b", Detail: "10.0.0.99:7420"}}
-	}, nil, "`peer_address`"},
+	}, nil, "node set b --peer"},
+	{"nodes-moved", func(s *api.Status) {
+		state(s, api.NodeSilent, api.NodeSilent, api.NodeSilent)
+		s.Nodes[0].NewPeer = "10.1.0.11:7420"
+	}, func(s *api.Status) { s.Nodes[0].NewPeer = "10.1.0.11:7420" }, "a=10.1.0.11:7420,b=ADDRESS"},
 	{
 		"large-packets-lost",
 		func(s *api.Status) { s.Nodes[1].Faults = []api.Fault{{Kind: api.FaultLargeLost, Node: "b", Peer: "c"}} },

@@ -1,6 +1,7 @@
 package alert
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -57,10 +58,36 @@ func clusterUnknown(status *view, found func(api.Alert)) {
 	}
 }
 
+// nodesMoved reports that the queried node has a new address, and finds no majority from there.
+func nodesMoved(status *view, found func(api.Alert)) {
+	if !status.StrandedByMove() || status.CutOff() || len(status.nodesIn(api.NodeSilent)) == 0 {
+		return
+	}
+
+	var entries []string
+	for i := range status.Nodes {
+		node := &status.Nodes[i]
+		entries = append(entries, node.Name+"="+cmp.Or(node.NewPeer, "ADDRESS"))
+	}
+
+	alert := api.Alert{
+		Node:   status.Node,
+		Text:   "node " + status.Node + " is no longer at its recorded address, and finds no majority",
+		Remedy: "If the nodes have moved, run `holdfast node set --peer " + strings.Join(entries, ",") + "` on each",
+		Detail: "That command needs no majority, and gives up no copy and no lock. " +
+			"If it has run on each node, check the addresses, and that the nodes are up",
+	}
+	if !status.isolated {
+		alert.Severity = api.SeverityAttention
+	}
+	found(alert)
+}
+
 // nodeIsolated reports that no other node responds to the queried node.
 func nodeIsolated(status *view, found func(api.Alert)) {
-	// If certificates are the cause (CutOff), the rules in trust.go report that instead.
-	if !status.isolated || status.CutOff() {
+	// If certificates are the cause (CutOff), the rules in trust.go report that instead. If a move
+	// is, nodesMoved does.
+	if !status.isolated || status.CutOff() || status.StrandedByMove() {
 		return
 	}
 
@@ -116,6 +143,9 @@ var nodeSilent = eachNode(func(status *view, node *api.NodeStatus, found func(ap
 	case node.Leaving:
 		alert.Text = "node " + node.Name + " is not responding and is being removed"
 		alert.Remedy = "Wait for the removal to complete"
+	case node.NewPeer != "":
+		alert.Text += " or " + node.NewPeer
+		alert.Remedy = "Check its new address, and run `holdfast node set --peer NAME=ADDRESS,...` there too"
 	case holdsUnserved(status, node.Name):
 		alert.Remedy = status.remedyUnlessRunning(node.Name,
 			"Start the node, and do not replace it, because volumes need its data")

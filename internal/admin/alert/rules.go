@@ -95,6 +95,13 @@ var rules = []Rule{
 			"Do not delete any data directory before doing so",
 	},
 	{
+		Code: "nodes-moved", Severity: api.SeverityCutOff, find: nodesMoved, Local: true,
+		Message: "node X is no longer at its recorded address, and finds no majority",
+		Meaning: "the machine's address has changed, and probably those of the other nodes too",
+		Action: "[tell each node the new addresses](../how-to/move-to-another-network.md). " +
+			"If nothing has moved, restore the machine's address",
+	},
+	{
 		Code: "node-alone", Severity: api.SeverityCutOff, find: nodeIsolated, Local: true,
 		Lateness: true,
 		Message:  "node X cannot reach any other node (since DATE)",
@@ -407,13 +414,12 @@ var rules = []Rule{
 	{
 		Code: "foreign-address", Severity: api.SeverityAttention, Fault: api.FaultForeign, Benign: true,
 		Text:    "other nodes expect node $node at $detail, but its machine does not have that address",
-		Remedy:  "Assign that address to the machine, or correct the node's `peer_address`",
-		Detail:  "To correct it, stop holdfast there and edit `identity/node.json` in its data directory",
+		Remedy:  "Assign that address to the machine, or run `holdfast node set $node --peer ADDRESS` there",
 		Message: "other nodes expect node X at Y, but its machine does not have that address",
 		Meaning: "the machine's address has changed, or the node was set up with the wrong address. " +
 			"The other nodes can reach it only while it can connect to them",
 		Action: "assign that address to the machine, " +
-			"or [configure the node](../how-to/maintain-a-cluster.md#change-a-nodes-address) with its actual address",
+			"or [configure the node](../how-to/move-to-another-network.md) with its actual address",
 	},
 	{
 		Code: "exhausted", Severity: api.SeverityAttention, Fault: api.FaultExhausted,

@@ -81,8 +81,7 @@ func checkSelf(ctx context.Context, _ *host, cfg *Config) []finding {
 // evaluateSelf evaluates the address that other nodes use to reach this node. own lists the
 // machine's addresses, and err is the result of connecting to self.
 func evaluateSelf(self string, own []netip.Prefix, err error) finding {
-	const advice = "Stop holdfast, set `peer_address` in `identity/node.json` in the data directory to the correct " +
-		"address, and start it again."
+	const advice = "If the address is wrong, run `holdfast node set NAME --peer ADDRESS` on this machine."
 
 	endpoint, parseErr := netip.ParseAddrPort(self)
 	isIP := parseErr == nil

@@ -41,7 +41,7 @@ func (p *Peers) Detours(number uint64) link.Detours {
 			node := &state.Nodes[i]
 			isThird := node != self && node != target
 			if node.Role == role && isThird && len(detours.Relays) < maxRelays {
-				detours.Relays = append(detours.Relays, link.Relay{Node: node.Number, Addr: node.Peer})
+				detours.Relays = append(detours.Relays, link.Relay{Node: node.Number, Addr: p.AddressOf(node)})
 			}
 		}
 	}
@@ -51,7 +51,7 @@ func (p *Peers) Detours(number uint64) link.Detours {
 // Address returns a node's peer address, or "" if there is no such node.
 func (p *Peers) Address(number uint64) string {
 	if node := p.cfg.State().Node(number); node != nil {
-		return node.Peer
+		return p.AddressOf(node)
 	}
 	return ""
 }
@@ -117,7 +117,7 @@ func (p *Peers) checkLinks(ctx context.Context, state *cluster.State, node *clus
 		return ""
 	}
 
-	firstUp := reaches(node.Peer)
+	firstUp := reaches(p.AddressOf(node))
 	if firstUp {
 		p.endDetours(node.Number, detoured)
 	}
@@ -130,7 +130,7 @@ func (p *Peers) checkLinks(ctx context.Context, state *cluster.State, node *clus
 	case firstUp && !secondUp:
 		return node.SecondAddress()
 	case secondUp && !firstUp:
-		return node.Peer
+		return p.AddressOf(node)
 	}
 	return ""
 }

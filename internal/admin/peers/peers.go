@@ -30,6 +30,9 @@ type Peers struct {
 	mu      sync.Mutex
 	clients map[clientKey]*peerapi.Client
 
+	sightingsMu sync.Mutex
+	sightings   map[uint64]sighting // by node
+
 	// hosts holds the last resolved addresses of the nodes that are configured by name.
 	hosts      atomic.Pointer[map[string][]netip.Addr]
 	linkFaults atomic.Pointer[[]api.Fault]
@@ -48,13 +51,17 @@ type clientKey struct {
 	node uint64
 	by   string // the caller on whose behalf requests are forwarded, if any
 	bulk bool   // for file data, which relays do not carry
+	// address keeps requests from waiting on connections to where the node used to be.
+	address string
 }
 
 // maxClients limits the number of cached clients and thus their connections.
 const maxClients = 64
 
 // New returns the peers of a node.
-func New(cfg Config) *Peers { return &Peers{cfg: cfg, clients: make(map[clientKey]*peerapi.Client)} }
+func New(cfg Config) *Peers {
+	return &Peers{cfg: cfg, clients: make(map[clientKey]*peerapi.Client), sightings: make(map[uint64]sighting)}
+}
 
 // Client returns an API client for another data node. It returns an error for a witness, even if
 // the witness leads the cluster, because callers act on the responses, in some cases as root.
@@ -88,6 +95,7 @@ func (p *Peers) client(key clientKey) (*peerapi.Client, error) {
 	if member == nil {
 		return nil, api.Errorf(http.StatusNotFound, "there is no node %d", key.node)
 	}
+	key.address = p.AddressOf(member)
 
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -102,7 +110,7 @@ func (p *Peers) client(key clientKey) (*peerapi.Client, error) {
 		clear(p.clients)
 	}
 
-	where := fmt.Sprintf("node %s at %s", member.Name, member.Peer)
+	where := fmt.Sprintf("node %s at %s", member.Name, key.address)
 	dial := func(ctx context.Context) (net.Conn, error) { return p.dial(ctx, key) }
 	client := peerapi.NewRemoteClient(where, key.by, dial)
 	if durable.IsWitness(key.node) {
@@ -127,9 +135,9 @@ func (p *Peers) dial(ctx context.Context, key clientKey) (net.Conn, error) {
 	var err error
 	// Only DialCalls tries relays, which are not meant for file data.
 	if key.bulk {
-		conn, err = p.cfg.Dialer.Dial(limited, member.Peer, key.node, link.ProtoAPI)
+		conn, err = p.cfg.Dialer.Dial(limited, p.AddressOf(member), key.node, link.ProtoAPI)
 	} else {
-		conn, err = p.cfg.Dialer.DialCalls(limited, member.Peer, key.node)
+		conn, err = p.cfg.Dialer.DialCalls(limited, p.AddressOf(member), key.node)
 	}
 	if err != nil {
 		return nil, &UnreachableError{err: err}
@@ -232,7 +240,7 @@ func (p *Peers) peerHosts() []string {
 	state := p.cfg.State()
 	for i := range state.Nodes {
 		node := &state.Nodes[i]
-		if host, _, err := net.SplitHostPort(node.Peer); err == nil && node.Number != p.cfg.Self {
+		if host, _, err := net.SplitHostPort(p.AddressOf(node)); err == nil && node.Number != p.cfg.Self {
 			hosts = append(hosts, host)
 		}
 	}

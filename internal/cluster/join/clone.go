@@ -108,9 +108,8 @@ func checkOriginal(data string, id *identity.Identity, alone bool, machine host)
 	if !alone && hardwareKnown && !machine.hasHardware(last.Hardware) {
 		return fmt.Errorf("%s belongs to node %s, but this machine has neither that node's address (%s) nor its "+
 			"network interface (%s). %s. If the node has moved here permanently, give this machine that address, "+
-			"or change peer_address in %s",
-			data, id.Name, id.PeerAddress, last.Hardware, CloneRemedy(data),
-			filepath.Join(identity.Dir(data), "node.json"))
+			"or run `holdfast node set --peer %[2]s=ADDRESS,...` with all nodes that have moved",
+			data, id.Name, id.PeerAddress, last.Hardware, CloneRemedy(data))
 	}
 	return nil
 }

@@ -159,6 +159,11 @@ func (p *plan) healthyMembers(volume *cluster.Volume) int {
 func (p *plan) continueAlone() {
 	self := p.status.ID
 	p.Survivor = p.status.Node
+	if p.status.StrandedByMove() {
+		p.addObjection("the address of node %s has changed: if the other nodes have moved too, "+
+			"`holdfast node set --peer NAME=ADDRESS,...` reconnects them without any loss", p.Survivor)
+	}
+
 	for i := range p.status.Nodes {
 		node := &p.status.Nodes[i]
 		if node.ID == self {
