@@ -42,6 +42,8 @@ var scenarios = []struct {
 		"docs/how-to/secure-exports.md",
 		"docs/how-to/migrate-an-nfs-server.md",
 	}},
+	{"new-servers", []string{"docs/how-to/replace-the-servers.md"}},
+	{"moving", []string{"docs/how-to/move-to-another-network.md"}},
 	{"groups", []string{"docs/how-to/use-failover-groups.md"}},
 	{"disks", []string{"docs/how-to/get-more-space.md", "docs/how-to/replace-a-dead-disk.md"}},
 	{"keys", []string{"docs/how-to/replace-the-keys.md"}},
