@@ -155,8 +155,8 @@ func newNodeReadmit(o *options) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "readmit NAME",
 		Short: "Print the command that gives new keys to a node that is shut out",
-		Long: `Create a token for a node that was down during ` + "`holdfast cert rotate`" + `, or for a witness whose
-certificate has expired, and print the command to run there. The node keeps its copies.
+		Long: `Create a token for a node that was down during ` + "`holdfast cert rotate`" + `, or was restored from an
+older image, and print the command to run there. The node keeps its copies.
 
 Run this on another data node. Only that node accepts the token, and only until it restarts. A node
 that has missed a rotation can be readmitted even while the cluster has no majority.

@@ -47,7 +47,7 @@ func (o *options) awaitDiskMove(cmd *cobra.Command, name string) error {
 func diskMoveProgress(status *api.Status, volume *api.VolumeStatus) (string, error) {
 	for _, fault := range volume.Faults {
 		if fault.Kind == api.FaultNotInEffect && fault.Setting == api.SettingDisk {
-			return "", fmt.Errorf("the copy on node %s has not moved: %s", fault.Node, printable(fault.Detail))
+			return "", fmt.Errorf("the copy on node %s has not moved: %s", fault.Node, api.Printable(fault.Detail))
 		}
 	}
 

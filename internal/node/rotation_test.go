@@ -204,7 +204,7 @@ func TestCrashDuringRotation(t *testing.T) {
 			if attempt%2 == 1 {
 				asked = c.Other(leader).API()
 			}
-			rotating.Go(func() { _, err := asked.Rotate(c.Context(), api.RotateRequest{}); t.Log(err) }) // it may fail
+			rotating.Go(func() { _, _ = asked.Rotate(c.Context(), api.RotateRequest{}) }) // it may fail
 			wait.Pause(c.Context(), time.Duration(attempt)*5*time.Millisecond)
 			c.Kill(leader)
 			c.MustWrite(mounted, "f", []byte("without the leader"))
