@@ -86,7 +86,7 @@ func (o *options) confirmFinish(cmd *cobra.Command) error {
 func (o *options) printBearers(w io.Writer, bearers []api.Bearer) error {
 	t := newTable("WHO", "NAME", "REPLACEMENT")
 	for _, bearer := range bearers {
-		t.row(bearer.Kind, printable(bearer.Name), printable(bearer.Remedy))
+		t.row(bearer.Kind, printable(bearer.Name), api.Printable(bearer.Remedy))
 	}
 	return t.print(w, o.painter())
 }
@@ -141,7 +141,7 @@ func rotationOutcome(request api.RotateRequest, result *api.Rotation) error {
 	case len(result.Unconfirmed) > 0:
 		return withCode(ExitAttention, fmt.Errorf(
 			"not all nodes have confirmed the change; they accept the old keys until they have caught up: %s",
-			printable(strings.Join(result.Unconfirmed, "; "))))
+			api.Printable(strings.Join(result.Unconfirmed, "; "))))
 	case !result.Changed && !request.DryRun && !request.Finish:
 		return withCode(ExitAttention, errors.New(
 			"the keys were not replaced again, because the last rotation must be finished first"))

@@ -3,6 +3,7 @@ package cli
 import (
 	"fmt"
 	"net/netip"
+	"os"
 	"slices"
 	"strings"
 	"testing"
@@ -13,6 +14,7 @@ import (
 	"holdfast/internal/cli/loadgen"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/join"
+	"holdfast/internal/network/identity"
 	"holdfast/test/nodetest"
 	"holdfast/test/seed"
 )
@@ -226,6 +228,48 @@ func TestMoveWithMishaps(t *testing.T) {
 	})
 }
 
+// TestRefusedCloneKeepsNoAddress restores a node elsewhere while its original runs.
+func TestRefusedCloneKeepsNoAddress(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		site := newServingFleet(t, "abc")
+		site.add("clone")
+		original, clone := site.machines["c"], site.machines["clone"]
+		site.MustStop(original)
+		site.Must(os.RemoveAll(clone.Dir))
+		site.Must(nodetest.CopyDir(original.Dir, clone.Dir))
+		site.Start(original)
+		site.AwaitInSync(3)
+
+		site.on("clone")(ExitFailed, "node", "set", "c", "--peer", clone.Peer)
+		mentions(t, fmt.Sprint(site.AwaitExit(clone)), "is already running")
+
+		// With an address of its own, the clone would start as soon as its original was down.
+		id, err := identity.Load(identity.Dir(clone.Dir))
+		site.Must(err)
+		if got := join.LoadMoves(clone.Dir).AddressOf(id); got != original.Peer {
+			t.Errorf("the clone's address: got %s, want its original's, %s", got, original.Peer)
+		}
+	})
+}
+
+// TestFormAfterMove starts a moved node as a container does, which has no service manager.
+func TestFormAfterMove(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		site := newFleet(t, "a")
+		site.form("a")
+		node := site.machines["a"]
+		site.relocateAll("10.1.0.%d:7420")
+		site.list = []string{"a=" + node.Peer + ",zone=zone-a"}
+		site.failed(site.start("a")(), "holdfast node set --peer")
+
+		id, err := identity.Load(identity.Dir(node.Dir))
+		site.Must(err)
+		site.Must(savePeers(node.Dir, id, []peerChange{{Peer: node.Peer, number: id.Node}}))
+		site.form("a")
+		site.await("a", node.Peer, "node", "list")
+	})
+}
+
 // TestRenumberWhileServing gives each node a new address, and kills the leader as soon as the
 // cluster has recorded it.
 func TestRenumberWhileServing(t *testing.T) {
@@ -345,6 +389,33 @@ func TestReplaceTheServers(t *testing.T) {
 			site.on("new-a")(ExitOK, "volume", "check", "v")
 		})
 	}
+}
+
+func TestReplaceServerOfPair(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		site := newServingFleet(t, "ab")
+		onB := site.on("b")
+		site.on("a")(ExitOK, "volume", "set", "v", "--copies", "2")
+		workload := site.lightWorkload()
+		began := time.Now()
+
+		var token api.TokenResult
+		site.add("d")
+		site.must("b", &token, "node", "add")
+		site.on("d")(ExitOK, "join", token.Address, "--token", token.Token, "--name", "d")
+		onB(ExitOK, "node", "set", "d", "--fence", "fence_test")
+		onB(ExitOK, "node", "remove", "a")
+		_ = site.Stop(site.machines["a"]) // it may have noticed its removal
+		site.Forget(site.machines["a"])
+
+		site.AwaitInSync(2)
+		site.AwaitOps(workload, 20)
+		site.expectShortWaits(workload, began)
+		site.Verify(workload)
+		if state, err := site.Leader().API().State(site.Context()); err != nil || !state.IsPair() {
+			t.Errorf("got the state %+v (error %v), want a pair", state, err)
+		}
+	})
 }
 
 // TestOnlyCopyIsDownAtItsRemoval needs a node to learn of a move that was decided without it.

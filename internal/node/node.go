@@ -348,8 +348,8 @@ func (n *Node) continueAlone(ctx context.Context, requester string, volumes, who
 // open creates the node's port, the transport and the cluster's Raft group, whose state determines
 // everything else that the node runs.
 func (n *Node) open() error {
-	if err := join.AdoptAddress(n.local.Data, n.id); err != nil {
-		n.log.Warn("failed to save this node's new address; using it anyway", "err", err)
+	if err := join.AdoptAddress(n.ctx, n.local.Data, n.id, n.log); err != nil {
+		return err
 	}
 
 	var err error

@@ -20,6 +20,7 @@ import (
 	"holdfast/internal/base/platform"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
+	"holdfast/internal/cluster/config"
 	"holdfast/internal/network/identity"
 	"holdfast/internal/network/link"
 	"holdfast/internal/wire/nfsclient"
@@ -338,6 +339,63 @@ func TestForgeableCertificateOnlyReads(t *testing.T) {
 		c.Must(err)
 		if _, err := remote.CreateToken(c.Context(), api.TokenRequest{}); api.HTTPStatus(err) != http.StatusForbidden {
 			t.Errorf("a request for a join token: got %v, want a refusal", err)
+		}
+	})
+}
+
+func TestMirrorThroughRotation(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		source := newSite(t, oneDataNode, nil)
+		target := newSite(t, oneDataNode, source.Cluster)
+		source.putSecret("b.pem", target.mirrorCertificate("a"))
+		target.setOffsite(nil, []config.Mirror{{Export: "/data", Accept: "a"}})
+		target.mustMirror(api.MirrorDemote)
+		source.setOffsite(nil, []config.Mirror{{
+			Export:          "/data",
+			To:              []string{target.Nodes[0].Peer},
+			CertificateFile: "b.pem",
+			Every:           config.Duration(time.Hour),
+		}})
+
+		writer := source.Mount("3", "/data")
+		expectSent := func(name string) {
+			source.MustWrite(writer, name, []byte(name))
+			source.mustMirror(api.MirrorSync)
+			target.MustRead(target.Mount("3", "/data"), name, []byte(name))
+		}
+		expectSent("before")
+
+		source.rotate(api.RotateRequest{})
+		source.rotate(api.RotateRequest{Finish: true})
+		if got := target.rotate(api.RotateRequest{}).Bearers; len(got) != 1 || got[0].Kind != "mirror" {
+			t.Errorf("the bearers: got %+v, want the mirror", got)
+		}
+		expectSent("meanwhile")
+
+		renewed := target.mirrorCertificate("a")
+		target.rotate(api.RotateRequest{Finish: true})
+		if _, err := source.mirror(api.MirrorSync); err == nil {
+			t.Error("a mirror's old certificate is accepted")
+		}
+		source.putSecret("b.pem", renewed)
+		expectSent("after")
+	})
+}
+
+// The nodes of a pair must not take the change of connections for a failure.
+func TestRotationFencesNoPartner(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		c, fenced := newPair(t, false /* devicesHang */)
+		c.awaitReport(c.Nodes[0], noRisk)
+		c.rotate(api.RotateRequest{})
+		c.rotate(api.RotateRequest{Finish: true})
+		wait.Pause(c.Context(), 10*time.Second)
+
+		c.awaitReport(c.Nodes[0], noRisk)
+		for node, requests := range fenced {
+			if len(requests) > 0 {
+				t.Errorf("node %s has fenced its partner", node.Name)
+			}
 		}
 	})
 }

@@ -199,6 +199,10 @@ func TestFailoverGroup(t *testing.T) {
 	}
 	checkHasAddress(holder)
 
+	t.Log("new keys do not restart the application")
+	command(t, holder, "cert", "rotate")
+	command(t, holder, "cert", "rotate", "--finish", "--yes")
+
 	t.Log("moved by hand")
 	next := other(t, cluster, holder)
 	command(t, holder, "move", "app", "--to", next.Name)

@@ -127,6 +127,7 @@ func (r *Run) lock(ctx context.Context, data string) (unlock func(), err error) 
 
 // checkIdentity returns an error if the node in the data directory is not the listed one.
 func (r *Run) checkIdentity(id *identity.Identity, data string) error {
+	peer := join.LoadMoves(data).AddressOf(id)
 	switch {
 	case id.ClusterName != r.Plan.Cluster:
 		return fmt.Errorf("this machine is node %s of cluster %s, not of cluster %s: correct --cluster, "+
@@ -134,9 +135,10 @@ func (r *Run) checkIdentity(id *identity.Identity, data string) error {
 	case id.Name != r.Self.Name:
 		return fmt.Errorf("the list describes this machine as %s, but %s belongs to node %s. %s",
 			r.Self.Name, data, id.Name, join.CloneRemedy(data))
-	case id.PeerAddress != r.Self.Peer || string(id.Role) != string(r.Self.Role):
-		return fmt.Errorf("node %s is a %s node at %s, but the list describes it as a %s node at %s: correct the list",
-			id.Name, id.Role, id.PeerAddress, r.Self.Role, r.Self.Peer)
+	case peer != r.Self.Peer || string(id.Role) != string(r.Self.Role):
+		return fmt.Errorf("node %s is a %s node at %s, but the list describes it as a %s node at %s: "+
+			"correct the list or, if the node has moved, run `holdfast node set --peer` first",
+			id.Name, id.Role, peer, r.Self.Role, r.Self.Peer)
 	}
 	return nil
 }

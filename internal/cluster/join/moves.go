@@ -1,9 +1,11 @@
 package join
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io/fs"
+	"log/slog"
 	"os"
 	"path/filepath"
 
@@ -64,19 +66,46 @@ func EditMoves(data string, edit func(*Moves)) error {
 	return dir.Sync()
 }
 
-// AdoptAddress gives a starting node the address in Moves.Own, if there is one. id has it even
-// after an error, and the next start then saves it.
-func AdoptAddress(data string, id *identity.Identity) error {
+// AddressOf returns the peer address that a node will have after its next start.
+func (m Moves) AddressOf(id *identity.Identity) string {
+	if m.Own != "" && m.OwnBefore == id.PeerAddress {
+		return m.Own
+	}
+	return id.PeerAddress
+}
+
+// AdoptAddress gives a starting node the address in Moves.Own, if there is one. It returns an error
+// if the node must not start, because its original still runs at the old address.
+func AdoptAddress(ctx context.Context, data string, id *identity.Identity, log *slog.Logger) error {
 	adopted := LoadMoves(data)
 	if adopted.Own == "" {
 		return nil
 	}
+	creds, err := id.Credentials()
+	if err != nil {
+		return err
+	}
 
-	if id.PeerAddress == adopted.OwnBefore {
-		id.PeerAddress = adopted.Own
-		if err := id.Save(identity.Dir(data)); err != nil {
-			return err
-		}
+	// The service manager keeps starting a refused clone. If the clone kept the addresses, it would
+	// get through as soon as its original was down for a moment.
+	moved := *id
+	moved.PeerAddress = adopted.AddressOf(id)
+	if err := CheckOriginal(ctx, data, &moved, creds, true /* alone */); err != nil {
+		return errors.Join(err, EditMoves(data, func(moves *Moves) { *moves = Moves{} }))
+	}
+
+	// A full disk must not keep the node from starting. The next start saves the address.
+	id.PeerAddress = moved.PeerAddress
+	if err := saveAddress(data, id, adopted); err != nil {
+		log.Warn("failed to save this node's new address; using it anyway", "err", err)
+	}
+	return nil
+}
+
+// saveAddress saves a node's identity, and then forgets the move that it has adopted.
+func saveAddress(data string, id *identity.Identity, adopted Moves) error {
+	if err := id.Save(identity.Dir(data)); err != nil {
+		return err
 	}
 
 	return EditMoves(data, func(moves *Moves) {

@@ -32,10 +32,15 @@ func Touch(name string, now time.Time) error {
 type osFS struct{}
 
 func (osFS) Open(name string) (File, error)       { return openOS(name, os.O_RDWR) }
-func (osFS) Create(name string) (File, error)     { return openOS(name, os.O_RDWR|os.O_CREATE|os.O_TRUNC) }
 func (osFS) Rename(oldName, newName string) error { return os.Rename(oldName, newName) }
 func (osFS) Remove(name string) error             { return os.Remove(name) }
 func (osFS) MkdirAll(dir string) error            { return os.MkdirAll(dir, 0o700) }
+
+// Create does not follow a symbolic link, because root's commands write into directories that
+// belong to the service.
+func (osFS) Create(name string) (File, error) {
+	return openOS(name, os.O_RDWR|os.O_CREATE|os.O_TRUNC|unix.O_NOFOLLOW)
+}
 
 func (osFS) List(dir string) ([]string, error) {
 	f, err := openFile(dir, os.O_RDONLY)

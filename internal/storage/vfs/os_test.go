@@ -2,6 +2,10 @@ package vfs
 
 import (
 	"bytes"
+	"errors"
+	"os"
+	"path/filepath"
+	"syscall"
 	"testing"
 )
 
@@ -11,5 +15,16 @@ func TestSkip(t *testing.T) {
 		if got := string(bytes.Join(skip(bufs, int64(n)), nil)); got != want {
 			t.Errorf("skip %d: %q, want %q", n, got, want)
 		}
+	}
+}
+
+func TestCreateFollowsNoLink(t *testing.T) {
+	dir := t.TempDir()
+	link := filepath.Join(dir, "link")
+	if err := os.Symlink(filepath.Join(dir, "target"), link); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := OS().Create(link); !errors.Is(err, syscall.ELOOP) {
+		t.Errorf("Create: got %v, want ELOOP", err)
 	}
 }
