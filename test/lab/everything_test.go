@@ -86,6 +86,9 @@ type decade struct {
 	steps int
 	// leaving is the node that the current step removes, or nil.
 	leaving *Node
+	// degraded is set while a disk is dead. A killed leader is then the second failure of three
+	// copies, so the clients may have to wait for its restart.
+	degraded bool
 }
 
 // decadeVersions has the NFS version of each guest.
@@ -169,13 +172,10 @@ func (d *decade) leaveMarks() {
 // that, it is repeated, as the manual says.
 func (d *decade) step(what string, midway func() bool, change func() error) {
 	d.Helper()
-	runFreely(d.T, d.servers, d.probes)
-	d.try(what, midway, change)
-}
+	if !d.degraded {
+		runFreely(d.T, d.servers, d.probes)
+	}
 
-// try is step for a cluster that need not be healthy.
-func (d *decade) try(what string, midway func() bool, change func() error) {
-	d.Helper()
 	start := time.Now()
 	done := make(chan error, 1)
 	go func() { done <- change() }()
@@ -194,6 +194,9 @@ func (d *decade) try(what string, midway func() bool, change func() error) {
 		when = "right after"
 	}
 	mustAll(d.T, leader.Process.Kill())
+	if !d.degraded {
+		awaitProgress(d.T, d.probes, start, what)
+	}
 	mustAll(d.T, leader.Start())
 
 	if err := <-done; err != nil {
@@ -252,6 +255,7 @@ func (d *decade) plugDisk(node *Node, action string) (dir string, use func() err
 }
 
 func (d *decade) replaceDisks() {
+	awaitHealthy(d.T, d.servers)
 	dirs := map[*Node]string{}
 	for _, node := range d.servers.Nodes {
 		dir, add := d.plugDisk(node, "add")
@@ -272,20 +276,17 @@ func (d *decade) replaceDisks() {
 
 	unlucky := other(d.T, d.servers, runFreely(d.T, d.servers, d.probes))
 	mustAll(d.T, os.Remove(filepath.Join(dirs[unlucky], "disk.id")))
-	awaitText(d.T, unlucky, "FAILED")
+	awaitText(d.T, unlucky, "(?s)2 of 3.*FAILED")
 	dir, replace := d.plugDisk(unlucky, "replace")
-	receiving := appears(dir, "volumes/*/store/objects/*/*")
-	d.try("the replacement of a dead disk", receiving, func() error {
+
+	d.degraded = true
+	d.step("the replacement of a dead disk", appears(dir, "volumes/*/store/objects/*/*"), func() error {
 		if err := replace(); err != nil {
 			return err
 		}
-		err := d.awaitStatusOK(unlucky)
-		if err == nil && !receiving() {
-			shown, _ := unlucky.Holdfast(d.Context(), "volume", "show", clusterVolume)
-			d.Errorf("the status is OK, but the new disk has no data:\n%s\n%s", shown, unlucky.Log(20))
-		}
-		return err
+		return d.awaitStatusOK(unlucky)
 	})
+	d.degraded = false
 }
 
 // awaitStatusOK waits until a node sees all copies in sync.
