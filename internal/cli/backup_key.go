@@ -58,13 +58,14 @@ Exit code: 0 if the repository has the new key, 2 if the command line is wrong, 
 			}
 			result, err := askSaying(cmd, o, "changing the key", change)
 			if err != nil {
-				return err
+				return ifInterrupted(err, repeatToFinish)
 			}
 
 			o.warn(result.Warnings)
 			return o.print(result, func() error {
 				if result.Already {
-					o.sayf("%s already has the key in %s", result.Location, result.KeyFile)
+					o.sayf("%s already has the key in %s; keep a copy of it outside the cluster",
+						result.Location, result.KeyFile)
 					return nil
 				}
 				o.sayf("%s now has the key in %s; keep a copy of it outside the cluster",

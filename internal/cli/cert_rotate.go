@@ -64,9 +64,13 @@ replaced already and only --finish remains; 2 if confirmation is missing; 1 othe
 }
 
 func (o *options) rotate(cmd *cobra.Command, request api.RotateRequest) (api.Rotation, error) {
-	return ask(cmd, o, func(ctx context.Context, c *client.Client) (api.Rotation, error) {
+	result, err := ask(cmd, o, func(ctx context.Context, c *client.Client) (api.Rotation, error) {
 		return c.Rotate(ctx, request)
 	})
+	if request.DryRun {
+		return result, err
+	}
+	return result, ifInterrupted(err, repeatToFinish)
 }
 
 // confirmFinish asks before a rotation is finished while anyone may still rely on the old keys.

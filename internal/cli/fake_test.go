@@ -681,6 +681,6 @@ func (f *fakeNode) onLeader(ctx context.Context, op *api.Operation, volume strin
 // fakeOffsite accepts every repository.
 type fakeOffsite struct{}
 
-func (fakeOffsite) CheckRepository(context.Context, *api.VolumeRequest, *config.Backup) ([]string, error) {
+func (fakeOffsite) CheckRepository(context.Context, *api.VolumeRequest, *config.Backup, ...uint64) ([]string, error) {
 	return nil, nil
 }

@@ -142,9 +142,11 @@ func newNodeRemove(o *options) *cobra.Command {
 		Short:   "Remove a node from the cluster",
 		Long: `Remove a node from the cluster. Other nodes take over its volumes and copies, and then its
 certificate is revoked. Copying can take a long time; the removal continues if you interrupt the
-command. Run it on another node, because the removed node cannot tell when the removal is done.
+command, and cannot be called off. Run it on another node, because the removed node cannot tell when
+the removal is done.
 
-The command is refused if volumes would survive fewer failures without the node, unless you add
+The command is refused if volumes would survive fewer failures without the node, or if the nodes
+that would get its copies lack the space or cannot run the backup jobs, unless you add
 --force. If a volume is limited to certain nodes (` + "`holdfast volume set --nodes`" + `), --force also removes
 the node from that list. If it is the only node on the list, add another one first.
 
@@ -163,13 +165,14 @@ Exit code: 0 if the node was removed, 1 otherwise.`,
 				return c.RemoveNode(ctx, name, api.RemoveNodeOptions{Force: force, NoWait: noWait})
 			})
 			if err != nil {
-				return err
+				return ifInterrupted(err, "a removal that has begun continues, as `holdfast status` shows")
 			}
 
 			return o.print(res, func() error {
 				switch {
 				case res.Done:
-					o.sayf("node %s is removed: on its machine, stop holdfast and delete the data directory", name)
+					o.sayf("node %s is removed: on its machine, stop holdfast, and empty the data directory and "+
+						"any other disks, which may still have users' files", name)
 				case noWait:
 					o.sayf("node %s is being removed; `holdfast status` shows the progress", name)
 				default:

@@ -74,14 +74,15 @@ func newDiskReplace(host *machine) *cobra.Command {
 The node gets new copies of its volumes from the other nodes, and no longer accepts the old disk.
 For an SSD that held only fast parts, NAME is its directory.
 
-The command is refused unless other nodes serve all volumes that were on the disk.
+The command is refused unless other nodes serve all volumes that were on the disk, and they fit
+on the new one.
 
 Exit code: 0 if the node uses the new disk, 3 if it does but there is a warning, 2 if the command
 line is wrong, 1 otherwise.`,
 		Example: "  holdfast node disk replace big",
 		Args:    cobra.RangeArgs(1, 2),
 	}
-	change.register(cmd, "give up data that no other node has, and accept a directory on the root file system")
+	change.register(cmd, "give up data that no other node has, and accept a small disk or the root file system")
 	return cmd
 }
 

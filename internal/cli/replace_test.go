@@ -144,3 +144,33 @@ func TestRotateCommands(t *testing.T) {
 		f.await("b", "", "status")
 	})
 }
+
+// TestTooSmallReplacements offers disks that are smaller than the volume's reserve.
+func TestTooSmallReplacements(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		f := newServingFleet(t, "abc")
+		for name := range f.machines {
+			f.expect(name, ExitOK, "", "node disk add --force big "+f.diskDir(name, "big"))
+		}
+		f.expect("a", ExitOK, "", "volume set v --disk big")
+		f.Transfer(f.machines["a"])
+		f.add("d")
+		var token api.TokenResult
+		f.must("a", &token, "node", "add")
+		f.on("d")(ExitOK, "join", token.Address, "--token", token.Token, "--name", "d")
+		f.expect("d", ExitOK, "", "node disk add --force big "+f.diskDir("d", "big"))
+		f.await("a", "", "status")
+
+		f.expect("a", ExitOK, "", "volume set v --reserve 900TiB --force")
+		f.expect("a", ExitFailed, "disk big of node d has", "node remove c")
+
+		// The mark shows the command that this is a mounted disk.
+		dir := f.diskDir("c", "big")
+		f.Must(os.WriteFile(filepath.Join(dir, datadir.DiskMark), []byte("another"), 0o600))
+		f.ExpectAlert(f.machines["a"], "disk-failed")
+		f.expect("c", ExitFailed, "use a larger one", "node disk replace big")
+
+		f.expect("a", ExitOK, "", "node remove b --force --no-wait")
+		f.expect("a", ExitFailed, "cannot be called off", "volume set v --nodes a,b,c")
+	})
+}

@@ -218,6 +218,18 @@ func (o *options) printError(err error, exit int) {
 	fmt.Fprintf(o.errOut, "%s\n", escapeControls(text))
 }
 
+// ifInterrupted adds what becomes of a command's work to an interruption. It returns any other
+// error as it is.
+func ifInterrupted(err error, outcome string) error {
+	if !errors.Is(err, context.Canceled) {
+		return err
+	}
+	return withCode(ExitFailed, cause.Errorf(cause.Interrupted, "interrupted; %s", outcome))
+}
+
+// repeatToFinish is the outcome of a command that may have stopped between two steps.
+const repeatToFinish = "the change may have been made in part: run the command again"
+
 // withDefaultCode attaches an exit code to a command's error if it has none.
 func withDefaultCode(err error) error {
 	_, hasCode := errors.AsType[*exitError](err)

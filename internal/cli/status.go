@@ -571,7 +571,10 @@ func printDisks(o *options, status api.Status) error {
 		for _, disk := range node.Disks {
 			var volumes []string
 			for _, v := range status.Volumes {
-				if v.Group == "" && v.DiskOn(node.Name) == disk.Name && slices.Contains(v.Members, node.Name) {
+				// A copy that is being replaced is no member, but may be the only complete one.
+				isHere := func(replica api.ReplicaStatus) bool { return replica.Node == node.Name }
+				hasCopy := slices.Contains(v.Members, node.Name) || slices.ContainsFunc(v.Replicas, isHere)
+				if v.Group == "" && v.DiskOn(node.Name) == disk.Name && hasCopy {
 					volumes = append(volumes, v.Name)
 				}
 			}

@@ -34,8 +34,9 @@ func (o *options) awaitDiskMove(cmd *cobra.Command, name string) error {
 		return progress, progress == "", err
 	})
 	if err != nil {
-		return fmt.Errorf("%w. The nodes keep trying to move the volume: run this command again to follow them, "+
-			"or name the former disk to go back", err)
+		const outcome = "the nodes keep trying to move the volume: run this command again to follow them, " +
+			"or name the former disk to go back"
+		return ifInterrupted(fmt.Errorf("%w; %s", err, outcome), outcome)
 	}
 
 	o.sayf("all copies of volume %s have moved to %s", name, cluster.DescribeDisk(disk))

@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"fmt"
+	"slices"
 
 	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/cluster/config"
@@ -68,6 +69,7 @@ func (s *State) MayQuoteSecrets(e *event.Event) bool {
 
 // CheckSettings refuses a command that has a setting which the cluster version does not allow yet.
 // Such a command must not be proposed, because it would stop the nodes of the previous release.
+// It also refuses what the state machine must accept only because that release did.
 func (s *State) CheckSettings(cmd *Command) error {
 	var volumes []config.VolumeSpec
 	switch {
@@ -88,6 +90,21 @@ func (s *State) CheckSettings(cmd *Command) error {
 	for i := range volumes {
 		if err := volumes[i].CheckVersion(s.Version); err != nil {
 			return refuse(CodeConflict, "volume %s: %v", volumes[i].Name, err)
+		}
+		if err := checkNamesNoLeaver(s, &volumes[i]); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// checkNamesNoLeaver refuses a volume that names a node which is being removed. The name would
+// outlive the node, and make the configuration invalid.
+func checkNamesNoLeaver(s *State, spec *config.VolumeSpec) error {
+	for _, name := range slices.Concat(spec.Nodes, spec.Prefer) {
+		if node := s.NodeNamed(name); node != nil && node.Leaving {
+			return refuse(CodeConflict, "volume %s: node %s is being removed, which cannot be called off; "+
+				"name other nodes with --nodes and --prefer", spec.Name, name)
 		}
 	}
 	return nil

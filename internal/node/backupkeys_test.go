@@ -151,3 +151,21 @@ func testKeyChangeWithCrash(t *testing.T, steps int, askLeader bool) {
 	}
 	c.expectNewKey(where)
 }
+
+// The old machines may be the last ones that have the key.
+func TestRemovalNeedsBackupKeyOnSuccessor(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		c, _ := newKeySite(t)
+		c.Join(c.NewNode("d"), cluster.RoleData, "")
+		c.awaitAllRespond()
+		remove := func() error {
+			_, err := c.Nodes[0].API().RemoveNode(c.Context(), "c", api.RemoveNodeOptions{NoWait: true})
+			return err
+		}
+
+		c.putSecret("old", strings.Repeat("x", 32))
+		wantRefusal(t, "a removal", remove(), "could not run afterward: on node d")
+		c.putSecret("old", strings.Repeat("o", 32))
+		c.Must(remove())
+	})
+}

@@ -12,6 +12,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/dustin/go-humanize"
+
 	"holdfast/client/api"
 	"holdfast/internal/admin/apiserver"
 	"holdfast/internal/admin/peerapi"
@@ -67,7 +69,7 @@ func (a *diskAdmin) change(ctx context.Context, request peerapi.DiskChange) (pee
 	if request.Action == peerapi.DiskRemove {
 		err = a.remove(request.Name)
 	} else {
-		err = a.open(request, settings)
+		err = a.open(ctx, request, settings)
 	}
 	if err != nil {
 		return peerapi.DiskChanged{}, err
@@ -252,7 +254,7 @@ func (a *diskAdmin) reread(request peerapi.DiskChange) (*config.Local, error) {
 }
 
 // open starts to use a disk, in place of any failed one of that name.
-func (a *diskAdmin) open(request peerapi.DiskChange, settings *config.Local) error {
+func (a *diskAdmin) open(ctx context.Context, request peerapi.DiskChange, settings *config.Local) error {
 	rs := a.replicas
 	old := rs.disks.named(request.Name)
 	if old != nil && old.failed() == nil {
@@ -267,6 +269,10 @@ func (a *diskAdmin) open(request peerapi.DiskChange, settings *config.Local) err
 
 	disk := newDisk(request.Name, request.Dir, settings, a.tuning, rs.log)
 	if request.Action == peerapi.DiskReplace {
+		if err := a.checkFits(ctx, request, disk); err != nil {
+			return err
+		}
+
 		declaration := disk.dir.Join(datadir.NewDisk)
 		if err := os.WriteFile(declaration, nil, 0o600); err != nil {
 			return diskConflict("the node cannot write to the new disk: %v", err)
@@ -274,6 +280,9 @@ func (a *diskAdmin) open(request peerapi.DiskChange, settings *config.Local) err
 		defer os.Remove(declaration) // it must not outlive a failure
 	}
 	if err := rs.disks.openOne(disk); err != nil {
+		if request.Action == peerapi.DiskReplace {
+			return diskConflict("%v", err)
+		}
 		return diskConflict("%v. If this is an empty disk in place of a dead one, use `holdfast node disk replace`",
 			err)
 	}
@@ -291,6 +300,29 @@ func (a *diskAdmin) open(request peerapi.DiskChange, settings *config.Local) err
 		}
 	}
 	a.note("now uses disk %s in %s", disk.name, disk.dir.Path)
+	return nil
+}
+
+// checkFits returns an error if a new disk is too small for the volumes of the one that it
+// replaces. That of a fast part is not checked, because its volumes can do without it.
+func (a *diskAdmin) checkFits(ctx context.Context, request peerapi.DiskChange, disk *dataDisk) error {
+	_, size, err := disk.space.Space()
+	if err != nil || request.Force {
+		return nil // opening reports the error
+	}
+
+	var used, reserve uint64
+	status := a.cluster.Status(ctx, false /* local */)
+	for _, vol := range a.volumesOn(disk.name) {
+		if live := status.Volume(vol.Spec.Name); live != nil && vol.Spec.Disk == disk.name {
+			used += live.UsedBytes
+			reserve = max(reserve, uint64(vol.Spec.Reserve))
+		}
+	}
+	if size < used+reserve {
+		return diskConflict("the new disk has %s, but its volumes need %s and a reserve of %s: use a larger one",
+			humanize.IBytes(size), humanize.IBytes(used), humanize.IBytes(reserve))
+	}
 	return nil
 }
 

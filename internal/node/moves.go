@@ -150,8 +150,8 @@ func (rs *replicas) wantedMove(vol *cluster.Volume) (wanted *replicaMove, why st
 
 	if rs.mustChangeDisk(vol) {
 		if disk == nil || disk.failed() != nil {
-			return nil, "the disk that has the copy is missing; bring it back, or give it up with " +
-				"`holdfast node disk remove " + rs.diskOf(vol) + "`"
+			return nil, "the disk that has the copy is missing; bring it back or, if other nodes have copies, " +
+				"give it up with `holdfast node disk remove " + rs.diskOf(vol) + "`"
 		}
 		target, why := rs.diskTarget(vol, disk)
 		if _, openErr := rs.lookup(vol.ID); !movable && openErr != nil {

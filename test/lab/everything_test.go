@@ -284,24 +284,18 @@ func (d *decade) replaceDisks() {
 		if err := replace(); err != nil {
 			return err
 		}
-		return d.awaitStatusOK(unlucky)
+		return d.awaitInSync()
 	})
 	d.degraded = false
 }
 
-// awaitStatusOK waits until a node sees all copies in sync.
-func (d *decade) awaitStatusOK(node *Node) error {
+// awaitInSync waits until all copies are complete and in sync.
+func (d *decade) awaitInSync() error {
 	ctx, cancel := context.WithTimeout(d.Context(), formTimeout)
 	defer cancel()
-	for {
-		status, err := node.Status(ctx)
-		if err == nil && status.Volume(clusterVolume).Safety == api.SafetyFull {
-			return nil
-		}
-		if err := node.Process.pause(ctx, time.Second); err != nil {
-			return fmt.Errorf("%w: %q", err, status.Warnings())
-		}
-	}
+
+	_, err := d.servers.AwaitHealthy(ctx)
+	return err
 }
 
 func (d *decade) replaceNodes() {
@@ -339,7 +333,7 @@ func (d *decade) replaceAddresses() {
 				func() error { return ip(node.netns, "address", "add", node.Addr+"/24", "dev", "eth0") },
 				set,
 				node.Start, // the lab has no service manager, which the command would ask
-				func() error { return d.awaitStatusOK(node) },
+				d.awaitInSync,
 			} {
 				if err := action(); err != nil {
 					return err

@@ -39,7 +39,7 @@ func (s *view) outageAlertIndex(symptom *api.Alert) int {
 		}
 		copyDamaged := alert.Code == "replica-damaged" && alert.Volume == volume.Name
 		diskLost := alert.Code == "disk-failed" && alert.Cause.Fields.Disk == volume.DiskOn(failedNode)
-		return alert.Code == "node-silent" || copyDamaged || diskLost
+		return alert.Code == "node-silent" || alert.Code == "old-keys" || copyDamaged || diskLost
 	})
 }
 

@@ -333,9 +333,12 @@ func twoVoters(status *view, found func(api.Alert)) {
 // other cause of rejection is a wrong clock: the peer's if only one peer rejects this node, and
 // this node's if several do.
 func nodeRemoved(status *view, found func(api.Alert)) {
-	rejectedBySeveral := status.CutOff() && len(status.unexplainedRefusers()) > 1
+	// One rejection is enough for a node that knows that it is being removed.
+	refusers := len(status.unexplainedRefusers())
+	expected := refusers == 1 && status.self() != nil && status.self().Leaving
+	rejected := status.CutOff() && (refusers > 1 || expected)
 	explainedByTime := certExpired(status, status.self()) || !futureEventTime(status).IsZero()
-	looksRemoved := rejectedBySeveral && !explainedByTime
+	looksRemoved := rejected && !explainedByTime
 	removed := status.Revoked || looksRemoved
 	if !removed {
 		return

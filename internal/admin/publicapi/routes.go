@@ -56,7 +56,7 @@ func Routes(backend Backend) []apiserver.Route {
 
 	return slices.Concat(
 		volumes.Routes(),
-		workflow.Nodes{Env: backend.Env, Pair: backend.Pair}.Routes(),
+		workflow.Nodes{Env: backend.Env, Pair: backend.Pair, Repositories: backend.Repositories}.Routes(),
 		workflow.Replicas{Env: backend.Env}.Routes(),
 		workflow.Groups{Env: backend.Env}.Routes(),
 		workflow.Access{Env: backend.Env, Issuer: backend.Issuer}.Routes(),

@@ -16,7 +16,10 @@ type Repositories interface {
 	// CheckRepository returns an error if a node of the volume could not run the job. silent lists
 	// the nodes that did not respond. If change.TakeOver names the job, a repository that belongs
 	// to another job is accepted and, except in a dry run, reassigned to this one.
-	CheckRepository(ctx context.Context, change *api.VolumeRequest, job *config.Backup) (silent []string, err error)
+	// If nodes are given, they take the place of the volume's.
+	CheckRepository(
+		ctx context.Context, change *api.VolumeRequest, job *config.Backup, nodes ...uint64,
+	) (silent []string, err error)
 }
 
 // checkBackups checks the repositories that a request adds or changes, and adds its warnings to
@@ -185,8 +188,9 @@ func (w Volumes) setKeyFile(ctx context.Context, name string, step *peerapi.Back
 	// The retention stays the same, so no expiry needs a confirmation.
 	silent, err := w.Repositories.CheckRepository(ctx, &api.VolumeRequest{Spec: *spec, Confirm: true}, job)
 	if err != nil {
-		return api.Change{}, conflict("backup job %s keeps its old key, because it could not run with the new one: "+
-			"%v. Check that %s is the same on all data nodes, and repeat the command", job.Name, err, step.NewKeyFile)
+		return api.Change{}, conflict("backup job %s keeps its old key, because a node could not use the one that "+
+			"the volume's leader has. Check that %s is the same on all data nodes, and repeat the command (%v)",
+			job.Name, step.NewKeyFile, err)
 	}
 
 	set := &cluster.SetVolume{Base: state.Revision, Spec: *spec}

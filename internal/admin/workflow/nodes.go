@@ -21,7 +21,8 @@ type Pair interface {
 // Nodes implements the operations on nodes.
 type Nodes struct {
 	Env
-	Pair Pair
+	Pair         Pair
+	Repositories Repositories
 }
 
 // Routes returns the routes of the operations.
@@ -124,6 +125,12 @@ func (n Nodes) Remove(ctx context.Context, name string, options api.RemoveNodeOp
 		}
 	}
 
+	if !options.Force {
+		if err := n.checkSuccessors(ctx, name); err != nil {
+			return result, err
+		}
+	}
+
 	// If the node is marked as lost, the other replicas do not wait for data that only it has. A
 	// node that is slow but still connected can supply that data, so it does not count as silent.
 	silent := !node.Responds() && !node.Connected
@@ -188,6 +195,11 @@ func moveProgress(status *api.Status, volume *api.VolumeStatus, leaving string) 
 	text := ""
 	if volume.Check != "" {
 		text += ": " + volume.Check
+	}
+	for _, fault := range volume.Faults {
+		if fault.Kind == api.FaultNoSpace {
+			return text + ": node " + fault.Node + " has too little disk space for a copy"
+		}
 	}
 
 	i := slices.IndexFunc(volume.Replicas, func(r api.ReplicaStatus) bool {

@@ -46,7 +46,7 @@ func TestConfirmOff(t *testing.T) {
 			Epoch:  uint64(7 + i),
 		})
 	}
-	nodes := Nodes{Env{Cluster: fake}, fake}
+	nodes := Nodes{Env: Env{Cluster: fake}, Pair: fake}
 
 	if _, err := nodes.ConfirmOff(t.Context(), "c", api.None{}); err == nil {
 		t.Error("ConfirmOff of a node without groups succeeded, want an error")
@@ -155,7 +155,7 @@ func TestFinalizeUpgrade(t *testing.T) {
 				},
 			}
 
-			_, err := Nodes{Env{Cluster: fake}, fake}.FinalizeUpgrade(t.Context(), api.None{})
+			_, err := Nodes{Env: Env{Cluster: fake}, Pair: fake}.FinalizeUpgrade(t.Context(), api.None{})
 			var got uint32
 			if len(fake.done) > 0 {
 				got = fake.done[0].RaiseVersion.To

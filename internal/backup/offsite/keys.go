@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"net/http"
 	"strings"
 
@@ -58,6 +59,8 @@ func (js *Jobs) offerKey(ctx context.Context, step peerapi.BackupKey, _ func(str
 	if errors.Is(err, repository.ErrNone) {
 		err = fmt.Errorf("%w: mount its storage, or if the job has yet to use it, run "+
 			"`holdfast backup set %s %s --key-file %s`", err, js.Spec().Name, step.Job, step.NewKeyFile)
+	} else if errors.Is(err, fs.ErrNotExist) {
+		err = fmt.Errorf("on the volume's leader, %w", err)
 	}
 	return api.None{}, err
 }

@@ -30,9 +30,13 @@ type Repositories struct {
 // CheckRepository implements workflow.Repositories. The first node leaves a probe for the others.
 // silent lists the nodes that were skipped because they do not respond.
 func (r Repositories) CheckRepository(
-	ctx context.Context, change *api.VolumeRequest, job *config.Backup,
+	ctx context.Context, change *api.VolumeRequest, job *config.Backup, nodes ...uint64,
 ) (silent []string, err error) {
 	state := r.Node.Cluster.State()
+	if len(nodes) == 0 {
+		nodes = backing.Of(&change.Spec).Candidates(state)
+	}
+
 	status := r.Status(ctx, false /* local */)
 	takeOver := change.TakeOver == job.Name
 	request := api.RepositoryCheck{
@@ -45,7 +49,7 @@ func (r Repositories) CheckRepository(
 	}
 
 	var first uint64 // the node that has left the probe
-	for _, node := range backing.Of(&change.Spec).Candidates(state) {
+	for _, node := range nodes {
 		contact := status.NodeNamed(state.NodeName(node))
 		responds := contact != nil && (contact.State == api.NodeSelf || contact.State == api.NodeAnswers)
 		if !responds {
