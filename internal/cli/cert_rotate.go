@@ -39,16 +39,16 @@ replaced already and only --finish remains; 2 if confirmation is missing; 1 othe
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if request.Finish && !request.DryRun && !yes {
-				if err := o.confirmFinish(cmd); err != nil {
+				if err := confirmFinish(cmd, o); err != nil {
 					return err
 				}
 			}
 
-			result, err := o.rotate(cmd, request)
+			result, err := requestRotation(cmd, o, request)
 			if err != nil {
 				return err
 			}
-			if err := o.print(result, func() error { return o.printRotation(request, &result) }); err != nil {
+			if err := o.print(result, func() error { return printRotation(o, request, &result) }); err != nil {
 				return err
 			}
 			return rotationOutcome(request, &result)
@@ -63,7 +63,7 @@ replaced already and only --finish remains; 2 if confirmation is missing; 1 othe
 	return cmd
 }
 
-func (o *options) rotate(cmd *cobra.Command, request api.RotateRequest) (api.Rotation, error) {
+func requestRotation(cmd *cobra.Command, o *options, request api.RotateRequest) (api.Rotation, error) {
 	result, err := ask(cmd, o, func(ctx context.Context, c *client.Client) (api.Rotation, error) {
 		return c.Rotate(ctx, request)
 	})
@@ -74,28 +74,28 @@ func (o *options) rotate(cmd *cobra.Command, request api.RotateRequest) (api.Rot
 }
 
 // confirmFinish asks before a rotation is finished while anyone may still rely on the old keys.
-func (o *options) confirmFinish(cmd *cobra.Command) error {
-	plan, err := o.rotate(cmd, api.RotateRequest{Finish: true, DryRun: true})
+func confirmFinish(cmd *cobra.Command, o *options) error {
+	plan, err := requestRotation(cmd, o, api.RotateRequest{Finish: true, DryRun: true})
 	if err != nil || len(plan.Bearers) == 0 {
 		return err
 	}
 
 	fmt.Fprintln(o.errOut, "These will lose access, unless they use a replacement already:")
-	if err := o.printBearers(o.errOut, plan.Bearers); err != nil {
+	if err := printBearers(o, o.errOut, plan.Bearers); err != nil {
 		return err
 	}
 	return o.confirmYes(cmd, false /* yes */)
 }
 
-func (o *options) printBearers(w io.Writer, bearers []api.Bearer) error {
-	t := newTable("WHO", "NAME", "REPLACEMENT")
+func printBearers(o *options, w io.Writer, bearers []api.Bearer) error {
+	t := newTable("KIND", "NAME", "REPLACEMENT")
 	for _, bearer := range bearers {
 		t.row(bearer.Kind, printable(bearer.Name), api.Printable(bearer.Remedy))
 	}
 	return t.print(w, o.painter())
 }
 
-func (o *options) printRotation(request api.RotateRequest, result *api.Rotation) error {
+func printRotation(o *options, request api.RotateRequest, result *api.Rotation) error {
 	rotated := timeText(result.Authority.Rotated)
 	switch {
 	case request.Finish && !result.Authority.AcceptsOld:
@@ -116,7 +116,7 @@ func (o *options) printRotation(request api.RotateRequest, result *api.Rotation)
 
 	if len(result.Bearers) > 0 {
 		o.sayf("\nThese rely on the old keys, and keep working until the rotation is finished:")
-		if err := o.printBearers(o.out, result.Bearers); err != nil {
+		if err := printBearers(o, o.out, result.Bearers); err != nil {
 			return err
 		}
 	}

@@ -184,7 +184,7 @@ func replaceSettings(path string, text []byte) (err error) {
 	if err != nil {
 		return err
 	}
-	defer os.Remove(temp.Name()) // after a success, it has been renamed
+	defer func() { _ = os.Remove(temp.Name()) }() // after a success, it has been renamed
 	defer temp.Close()
 
 	mode := fs.FileMode(0o644)

@@ -7,7 +7,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"holdfast/client/api"
-	"holdfast/internal/cluster"
+	"holdfast/internal/cluster/config"
 )
 
 // awaitDiskMove shows the progress of a volume's move until all copies are on its disk.
@@ -39,7 +39,7 @@ func (o *options) awaitDiskMove(cmd *cobra.Command, name string) error {
 		return ifInterrupted(fmt.Errorf("%w; %s", err, outcome), outcome)
 	}
 
-	o.sayf("all copies of volume %s have moved to %s", name, cluster.DescribeDisk(disk))
+	o.sayf("all copies of volume %s have moved to %s", name, config.DescribeDisk(disk))
 	return nil
 }
 

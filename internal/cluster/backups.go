@@ -9,7 +9,7 @@ import (
 
 // CheckBackupKeyChange returns an error unless the cluster may replace the key of a repository with
 // the one in newKeyFile. It accesses neither.
-func (s *State) CheckBackupKeyChange(where *config.Repository, newKeyFile string) error {
+func CheckBackupKeyChange(s *State, where *config.Repository, newKeyFile string) error {
 	if s.Version < clusterversion.BackupKeyChanges {
 		return fmt.Errorf("changing a backup's key needs cluster version %d: "+
 			"upgrade all nodes, and finalize the upgrade", clusterversion.BackupKeyChanges)

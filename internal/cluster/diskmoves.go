@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"holdfast/internal/base/clusterversion"
+	"holdfast/internal/cluster/config"
 	"holdfast/internal/cluster/event"
 	"holdfast/internal/raft/durable"
 )
@@ -12,8 +13,8 @@ import (
 
 // CopyMoved reports the disk that holds a node's replica.
 type CopyMoved struct {
-	Volume uint32 `json:"volume"`
-	Node   uint64 `json:"node"`
+	Volume uint32 `json:"volume,omitzero"`
+	Node   uint64 `json:"node,omitzero"`
 	Disk   string `json:"disk,omitzero"`
 }
 
@@ -28,14 +29,6 @@ func (v *Volume) DiskOn(node uint64) string {
 
 // DiskRemedy is the advice for a node that lacks the named disk.
 func DiskRemedy(name string) string { return "run `holdfast node disk add " + name + " DIR` there" }
-
-// DescribeDisk returns a noun phrase for the named disk.
-func DescribeDisk(name string) string {
-	if name == "" {
-		return "the data directory"
-	}
-	return "disk " + name
-}
 
 // checkNewDisk returns an error unless all members can move to the disk that a volume now names.
 func (c *change) checkNewDisk(volume *Volume) error {
@@ -90,6 +83,6 @@ func (c *change) copyMoved(report *CopyMoved) error {
 	})
 	name := c.state.NodeName(report.Node)
 	c.event(event.Member, name, volume.Spec.Name, "the copy on node %s has moved to %s",
-		name, DescribeDisk(report.Disk))
+		name, config.DescribeDisk(report.Disk))
 	return nil
 }

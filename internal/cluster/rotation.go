@@ -38,7 +38,7 @@ type Rotation struct {
 type FormerKeys struct {
 	Generation uint64 `json:"generation,omitzero"`
 	// CA and SealedKey are the former values of those fields of the State.
-	CA        string `json:"ca"`
+	CA        string `json:"ca,omitzero"`
 	SealedKey []byte `json:"sealed_key,omitzero"`
 	// ClusterKey is the former cluster key, sealed with the current one for FormerKeyPurpose.
 	ClusterKey []byte `json:"cluster_key,omitzero"`
@@ -52,26 +52,26 @@ type BeginRotation struct{}
 
 // Rotate makes the cluster use the keys that the nodes have been handed.
 type Rotate struct {
-	Generation uint64 `json:"generation"`
+	Generation uint64 `json:"generation,omitzero"`
 	// Base is the Revision from which Nodes and Volumes were derived.
-	Base uint64 `json:"base"`
+	Base uint64 `json:"base,omitzero"`
 	// CA, SealedKey and SealedBy replace those fields of the State.
-	CA        string `json:"ca"`
-	SealedKey []byte `json:"sealed_key"`
-	SealedBy  []byte `json:"sealed_by"`
+	CA        string `json:"ca,omitzero"`
+	SealedKey []byte `json:"sealed_key,omitzero"`
+	SealedBy  []byte `json:"sealed_by,omitzero"`
 	// FormerKey becomes FormerKeys.ClusterKey.
-	FormerKey []byte `json:"former_key"`
+	FormerKey []byte `json:"former_key,omitzero"`
 	// Nodes lists the nodes that have stored their new keys.
-	Nodes []RotatedNode `json:"nodes"`
+	Nodes []RotatedNode `json:"nodes,omitzero"`
 	// Volumes has the keys of each volume by its name, sealed with the new cluster key.
 	Volumes map[string]Keys `json:"volumes,omitzero"`
 }
 
 // RotatedNode describes a node's new certificate.
 type RotatedNode struct {
-	Number  uint64    `json:"number"`
-	Serial  string    `json:"serial"`
-	Expires time.Time `json:"expires"`
+	Number  uint64    `json:"number,omitzero"`
+	Serial  string    `json:"serial,omitzero"`
+	Expires time.Time `json:"expires,omitzero"`
 }
 
 // FinishRotation ends everything that was issued before the last Rotate.
@@ -150,13 +150,13 @@ func (c *change) finishRotation() error {
 
 	// A revocation leaves the record, and with it the trail to what was issued through it.
 	for _, cert := range state.Certificates {
-		if state.IsOld(cert.Generation) && !state.IsRevoked(0 /* node */, cert.Serial) {
+		if state.Rotation.IsOld(cert.Generation) && !state.IsRevoked(0 /* node */, cert.Serial) {
 			c.addRevoked(Revocation{Serial: cert.Serial, Why: "its authority was replaced", Time: c.cmd.Time})
 		}
 	}
 	// The users stay, so that they only need a new password or token.
 	for i := range state.Users {
-		if user := &state.Users[i]; state.IsOld(user.Generation) {
+		if user := &state.Users[i]; state.Rotation.IsOld(user.Generation) {
 			user.Hash = ""
 			user.Expires = c.cmd.Time
 		}
@@ -176,7 +176,7 @@ func (c *change) recordExposure(before *State) {
 	}
 	for i := range before.Nodes {
 		node := &before.Nodes[i]
-		hasKeys := node.Role == RoleData && !before.IsOld(node.Generation)
+		hasKeys := node.Role == RoleData && !before.Rotation.IsOld(node.Generation)
 		if hasKeys && c.state.Node(node.Number) == nil {
 			c.state.Rotation.Exposed = true
 		}
@@ -192,7 +192,7 @@ func (c *change) checkGeneration(generation uint64) error {
 }
 
 // IsOld reports whether a generation of keys has been replaced.
-func (s *State) IsOld(generation uint64) bool { return generation < s.Rotation.Generation }
+func (r *Rotation) IsOld(generation uint64) bool { return generation < r.Generation }
 
 // TrustedCAs returns the certificates of the authorities that users may rely on, in PEM, starting
 // with the current one.

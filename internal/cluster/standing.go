@@ -49,12 +49,12 @@ func (s *State) standingOfNode(peer identity.Peer) Standing {
 	// A number that this state has not assigned yet may belong to a node that has just joined.
 	notYetAssigned := peer.Node&^durable.WitnessBit >= s.NextNode
 	switch {
-	case s.IsOld(peer.Generation):
+	case s.Rotation.IsOld(peer.Generation):
 		return StandingRefused
 	case node != nil && peer.Generation > s.Rotation.Generation:
 		// This state is from before a rotation, and only the other nodes can bring it up to date.
 		return StandingRecorded
-	case node != nil && s.AcceptsAnyKeyOf(node):
+	case node != nil && s.Rotation.AcceptsAnyKeyOf(node):
 		return StandingRecorded
 	case node != nil && peer.Key.FitsSerial(node.Serial):
 		return StandingRecorded
@@ -68,8 +68,8 @@ func (s *State) standingOfNode(peer identity.Peer) Standing {
 // AcceptsAnyKeyOf reports whether the authority's signature is enough for a node. That is so for
 // one that has missed a rotation, and thus has no key on record, as long as no data node has left
 // with the current authority's key.
-func (s *State) AcceptsAnyKeyOf(node *Node) bool {
-	return s.IsOld(node.Generation) && !s.Rotation.Exposed
+func (r *Rotation) AcceptsAnyKeyOf(node *Node) bool {
+	return r.IsOld(node.Generation) && !r.Exposed
 }
 
 // Kind returns the kind of the certificate's bearer.

@@ -155,7 +155,7 @@ func (a *diskAdmin) checkUnwanted(name string) error {
 	for _, disk := range rs.disks.all() {
 		if fast := disk.fast(); fast != nil && fast.name == name {
 			return diskConflict("disk %s is the fast part of %s: remove that from `fast` in the configuration file "+
-				"first, and restart", name, cluster.DescribeDisk(disk.name))
+				"first, and restart", name, config.DescribeDisk(disk.name))
 		}
 	}
 	return nil
@@ -277,7 +277,7 @@ func (a *diskAdmin) open(ctx context.Context, request peerapi.DiskChange, settin
 		if err := os.WriteFile(declaration, nil, 0o600); err != nil {
 			return diskConflict("the node cannot write to the new disk: %v", err)
 		}
-		defer os.Remove(declaration) // it must not outlive a failure
+		defer func() { _ = os.Remove(declaration) }() // it must not outlive a failure
 	}
 	if err := rs.disks.openOne(disk); err != nil {
 		if request.Action == peerapi.DiskReplace {

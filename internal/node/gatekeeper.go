@@ -124,7 +124,7 @@ func (g *gatekeeper) checkRequest(ctx context.Context, operation *api.Operation)
 	}
 
 	// The connection is about to be closed, and a node that has new keys will come back with them.
-	if peer.Kind == identity.KindNode && g.cluster.State().IsOld(peer.Generation) {
+	if peer.Kind == identity.KindNode && g.cluster.State().Rotation.IsOld(peer.Generation) {
 		return api.Errorf(http.StatusServiceUnavailable, "the cluster has just replaced its keys: try again")
 	}
 	return errNotRecorded(peer)
@@ -133,7 +133,7 @@ func (g *gatekeeper) checkRequest(ctx context.Context, operation *api.Operation)
 // checkNotForgeable keeps an administrator's certificate of release 1.0 from changing anything
 // after a rotation. The old keys can duplicate it, and their thief could otherwise obtain new ones.
 func (g *gatekeeper) checkNotForgeable(peer identity.Peer, needed right.Right) error {
-	forgeable := g.cluster.State().IsOld(peer.Generation) && !identity.BindsKey(peer.Serial)
+	forgeable := g.cluster.State().Rotation.IsOld(peer.Generation) && !identity.BindsKey(peer.Serial)
 	onlyReads := cluster.PartyReader.CheckRight(needed) == nil
 	if !forgeable || peer.Kind != identity.KindAdmin || onlyReads {
 		return nil

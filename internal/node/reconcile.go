@@ -85,7 +85,7 @@ func (n *Node) lockerFaults() []api.Fault {
 // in each group.
 func (n *Node) applyMembership(state *cluster.State) {
 	n.mux.Disconnect(n.gatekeeper.evicts)
-	n.dialer.Disconnect(func(peer identity.Peer) bool { return state.IsOld(peer.Generation) })
+	n.dialer.Disconnect(func(peer identity.Peer) bool { return state.Rotation.IsOld(peer.Generation) })
 
 	self := state.Node(n.id.Node)
 	if self == nil {

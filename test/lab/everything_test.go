@@ -463,3 +463,36 @@ func (d *decade) checkProtection() {
 	d.admin(verifyWith("new.key")...)
 	refused(d.T, d.servers.adminNode(), verifyWith("old.key")...)
 }
+
+// TestMoveOnlyCopy logs how long a move takes, and how long a writing client waits for it when no
+// other node can take over.
+func TestMoveOnlyCopy(t *testing.T) {
+	needPrograms(t, "mount.nfs")
+	lab := ForTest(t)
+	booted := startGuests(t, lab, 1)
+	disk, err := lab.AddDisk("big", 8<<30)
+	mustAll(t, err)
+	servers, err := lab.FormCluster(t.Context(), ClusterOptions{Binary: holdfastBinary(t), Roles: DataNodes(1)})
+	mustAll(t, err)
+	checkLogs(t, servers)
+	node := servers.Nodes[0]
+	command(t, node, "node", "disk", "add", "big", disk.Dir, "--config", node.config)
+
+	const content = "yes 0123456789 | head -c 512M"
+	guest := booted()[0]
+	sh(t, guest, "mount -t nfs "+clusterAddr+":/data /mnt; "+content+" >/mnt/large")
+	probe, err := guest.StartLoad(t.Context(), work.LoadArgs{Dir: work.HostDir + "/mnt", Name: "p", ProbeOnly: true})
+	mustAll(t, err)
+
+	for _, target := range []string{"big", "", "big"} {
+		runFreely(t, servers, []*Load{probe})
+		start := time.Now()
+		command(t, node, "volume", "set", clusterVolume, "--disk="+target)
+		gap := awaitProgress(t, []*Load{probe}, start, "the move")
+		t.Logf("512 MiB to %s: done after %v, longest wait %v",
+			config.DescribeDisk(target), round(time.Since(start)), gap)
+	}
+
+	stopProbe(t, probe)
+	sh(t, guest, "echo 3 >/proc/sys/vm/drop_caches; "+content+" | cmp - /mnt/large")
+}

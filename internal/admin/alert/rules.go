@@ -893,7 +893,7 @@ var rules = []Rule{
 	{
 		Code: "rotation-unfinished", Severity: api.SeverityAttention, find: rotationUnfinished, Benign: true,
 		Message: "certificates, passwords and tokens from before DATE are still accepted",
-		Meaning: "the cluster's keys were replaced, and those who rely on the old ones are given time to change over",
+		Meaning: "the cluster's keys were replaced, and the users of the old ones are given time to change over",
 		Action:  "replace what `holdfast cert rotate --dry-run` lists, then run `holdfast cert rotate --finish`",
 	},
 	{

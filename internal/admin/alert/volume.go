@@ -11,6 +11,7 @@ import (
 	"holdfast/client/api"
 	"holdfast/internal/base/lists"
 	"holdfast/internal/cluster"
+	"holdfast/internal/cluster/config"
 )
 
 // eachVolume builds a rule that applies a check to every volume.
@@ -755,7 +756,7 @@ func storageText(volume *api.VolumeStatus) string {
 	if volume.Group != "" {
 		return "group " + volume.Group
 	}
-	return cluster.DescribeDisk(volume.DiskOn(volume.Space.Node))
+	return config.DescribeDisk(volume.DiskOn(volume.Space.Node))
 }
 
 // replicaReceiving reports nodes that are receiving a copy or are about to. Those that are silent

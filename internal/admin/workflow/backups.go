@@ -145,7 +145,7 @@ func (w Volumes) ChangeBackupKey(
 	if err != nil {
 		return api.ChangedKey{}, err
 	}
-	if err := state.CheckBackupKeyChange(&job.Repository, request.NewKeyFile); err != nil {
+	if err := cluster.CheckBackupKeyChange(state, &job.Repository, request.NewKeyFile); err != nil {
 		return api.ChangedKey{}, invalid("%v", err)
 	}
 

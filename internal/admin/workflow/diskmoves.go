@@ -7,7 +7,6 @@ import (
 	"github.com/dustin/go-humanize"
 
 	"holdfast/client/api"
-	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 )
 
@@ -84,7 +83,7 @@ func checkMoveFits(node *api.NodeStatus, spec *config.VolumeSpec, bytes uint64) 
 	if need := bytes + uint64(spec.Reserve); disk.FreeBytes < need {
 		return conflict("nothing was changed, because volume %s does not fit: %s of node %s has %s free, and needs "+
 			"%s for the data that moves there and %s as the reserve. Free space there, or choose a larger disk",
-			spec.Name, cluster.DescribeDisk(spec.Disk), node.Name, humanize.IBytes(disk.FreeBytes),
+			spec.Name, config.DescribeDisk(spec.Disk), node.Name, humanize.IBytes(disk.FreeBytes),
 			humanize.IBytes(bytes), humanize.IBytes(uint64(spec.Reserve)))
 	}
 	return nil

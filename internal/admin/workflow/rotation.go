@@ -121,7 +121,7 @@ func (r Rotations) finish(ctx context.Context, state *cluster.State, dryRun bool
 	if state.Rotation.Generation == 0 {
 		return api.Rotation{}, conflict("the keys have not been replaced: run `holdfast cert rotate` first")
 	}
-	if own := state.Certificate(apiserver.CallerOf(ctx).Serial); own != nil && state.IsOld(own.Generation) {
+	if own := state.Certificate(apiserver.CallerOf(ctx).Serial); own != nil && state.Rotation.IsOld(own.Generation) {
 		return api.Rotation{}, conflict(
 			"your own certificate would end: get a new one with `holdfast cert create`, and use that")
 	}
@@ -150,7 +150,7 @@ func (r Rotations) confirm(ctx context.Context) (api.Rotation, error) {
 	result.Changed = true
 	for i := range state.Nodes {
 		node := &state.Nodes[i]
-		if state.IsOld(node.Generation) || node.Lost {
+		if state.Rotation.IsOld(node.Generation) || node.Lost {
 			continue
 		}
 
@@ -168,7 +168,7 @@ func describeRotation(state *cluster.State) api.Rotation {
 		result.Bearers = bearersOf(state, former.Generation)
 	}
 	for i := range state.Nodes {
-		if node := &state.Nodes[i]; state.IsOld(node.Generation) && !node.Lost {
+		if node := &state.Nodes[i]; state.Rotation.IsOld(node.Generation) && !node.Lost {
 			result.ShutOut = append(result.ShutOut, node.Name)
 		}
 	}

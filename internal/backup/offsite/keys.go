@@ -114,7 +114,7 @@ func (m *manualBackups) changeKey(ctx context.Context, request api.RepositoryKey
 	if err != nil {
 		return api.ChangedKey{}, err
 	}
-	if err := state.CheckBackupKeyChange(where, request.NewKeyFile); err != nil {
+	if err := cluster.CheckBackupKeyChange(state, where, request.NewKeyFile); err != nil {
 		return api.ChangedKey{}, api.Errorf(http.StatusBadRequest, "%v", err)
 	}
 

@@ -283,3 +283,11 @@ func WithPort(address string) string {
 	}
 	return net.JoinHostPort(strings.Trim(address, "[]"), strconv.Itoa(DefaultPort))
 }
+
+// DescribeDisk returns a noun phrase for the named disk.
+func DescribeDisk(name string) string {
+	if name == "" {
+		return "the data directory"
+	}
+	return "disk " + name
+}

@@ -85,7 +85,7 @@ func (o *Service) readmit(ctx context.Context, token identity.Token, request *jo
 	state := o.cluster.State()
 	node := state.Node(request.Member)
 	granted, valid := o.readmissions.take(request.Member, token)
-	if !valid || node == nil || state.IsOld(granted.generation) {
+	if !valid || node == nil || state.Rotation.IsOld(granted.generation) {
 		return nil, fmt.Errorf("this machine already has the data of node %.63s, and the token does not readmit it. "+
 			"If that node is still a member, get a token with `holdfast node readmit %.63s`. "+
 			"If it was removed or is to be replaced, stop it and empty its data directory first",
@@ -98,7 +98,7 @@ func (o *Service) readmit(ctx context.Context, token identity.Token, request *jo
 	}
 
 	// Unless the signature is enough, the new key must go on record, which takes a majority.
-	if !state.AcceptsAnyKeyOf(node) {
+	if !state.Rotation.AcceptsAnyKeyOf(node) {
 		report := &cluster.ReportNode{
 			Number:     node.Number,
 			Serial:     cert.Serial,

@@ -25,7 +25,7 @@ import (
 //     restarts can open the secrets in its state. Only a readmitted node is ahead of its state.
 type Vault struct {
 	dir   string
-	id    *identity.Identity // only for who the node is; its keys may be out of date
+	id    *identity.Identity // only to identify the node; its keys may be out of date
 	creds *identity.Credentials
 	now   func() time.Time
 	log   *slog.Logger

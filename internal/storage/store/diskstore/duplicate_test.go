@@ -192,7 +192,7 @@ func TestDuplicateOfUnmountedStore(t *testing.T) {
 
 	err = duplicate.CopyAll(func(step func(int64) (int64, error)) error {
 		check(t, os.Rename(d.root, d.root+".away"))
-		defer os.Rename(d.root+".away", d.root)
+		defer func() { _ = os.Rename(d.root+".away", d.root) }()
 		return unpaced(step)
 	})
 	if err == nil {
