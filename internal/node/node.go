@@ -418,8 +418,15 @@ func (n *Node) open() error {
 	}
 	n.mux = link.Listen(listener, n.creds, link.Options{Logger: n.log, Paths: paths, Authorize: n.authorize})
 
-	// The transport starts with the other nodes that were members when this one joined.
+	// The transport starts with the other nodes that were members when this one joined. A dial
+	// to an address that one of them has left since would hang for seconds.
 	delete(hints.Peers, n.id.Node)
+	for number := range hints.Peers {
+		if node := n.state().Node(number); node != nil {
+			hints.Peers[number] = node.Peer
+		}
+	}
+
 	cfg := transport.Config{
 		ID:           n.id.Node,
 		Peers:        hints.Peers,

@@ -172,6 +172,9 @@ func New(now int64, cfg Config) (*Core, error) {
 	if err := core.startRaft(*cfg.Meta, cfg.HardState); err != nil {
 		return nil, err
 	}
+	if core.isSoleVoter() {
+		core.election.campaignAt = now // it has no rival, and waits only for its forgotten promises
+	}
 	if cfg.PowerLost {
 		cfg.Logger.Warn("the machine went down while this copy had acknowledged changes in memory; "+
 			"it does not count until it has caught up", "last", core.lastIndex)

@@ -22,6 +22,9 @@ type election struct {
 	postponed bool
 	// tries counts the campaigns since the last contact with a leader.
 	tries int
+	// blocksCandidate means that this replica has refused a candidate with a shorter log. Low
+	// priority then does not delay its next campaign, because no other member may be able to win.
+	blocksCandidate bool
 	// leaderGone means that the leader's process is known to be dead. This replica then campaigns
 	// as soon as its promise expires, without waiting for campaignAt.
 	leaderGone bool
@@ -92,7 +95,8 @@ func (el *election) onTick(mayLead bool) {
 		el.step(msg)
 	}
 
-	unfit := el.install.needed || el.lowPriority || el.cfg.incomplete()
+	yields := el.lowPriority && !el.blocksCandidate
+	unfit := el.install.needed || yields || el.cfg.incomplete()
 	goesLast := unfit || el.memory.powerLost
 	if !mayLead || !el.inVoters(el.cfg.ID) || el.diskHangs() {
 		return
@@ -204,6 +208,7 @@ func (el *election) campaign() {
 
 	el.lease.succession.campaigning()
 	el.leaderGone = false
+	el.blocksCandidate = false
 	el.tries++
 	el.memory.forgetBallots()
 	el.resetTimer()
@@ -375,6 +380,10 @@ func (el *election) step(msg raftpb.Message) {
 		if followsSender {
 			el.onLeaderMessage(&msg)
 		}
+	case raftpb.MsgPreVote:
+		if status.Lead == 0 && msg.LogTerm == el.lastTerm && msg.Index < el.lastIndex {
+			el.blocksCandidate = true
+		}
 	case raftpb.MsgVote:
 		justGranted := status.Vote == msg.From && formerVote != msg.From
 		if justGranted {
@@ -414,6 +423,7 @@ func (el *election) onLeaderMessage(msg *raftpb.Message) {
 	el.lease.succession.heard(msg)
 	el.leaderGone = false
 	el.tries = 0
+	el.blocksCandidate = false
 	el.lease.backInContact()
 
 	if msg.Type == raftpb.MsgHeartbeat {

@@ -444,6 +444,39 @@ func TestLowPriorityMemberIsLast(t *testing.T) {
 	}
 }
 
+// A member in standby is often the only one with the dead leader's last entry.
+func TestLowPriorityMemberWithLongestLog(t *testing.T) {
+	for seed := range uint64(20) {
+		group := calm(t, 30+seed, 3)
+		leader := group.leader()
+		standby := group.nodes[leader.id%3]
+		other := group.nodes[(leader.id+1)%3]
+		standby.core.SetLowPriority(true)
+
+		other.crash()
+		group.propose()
+		group.run(100 * time.Millisecond)
+		leader.crash()
+		other.start()
+
+		limit := 2 * standby.core.cfg.Timing.ElectionTimeout()
+		if !group.until(limit, group.hasLeader) {
+			t.Fatalf("seed %d: no member leads after %v", seed, limit)
+		}
+	}
+}
+
+func TestOnlyVoterRestartsWithinTimeout(t *testing.T) {
+	group := calm(t, 24, 1)
+	only := group.leader()
+	limit := only.core.cfg.Timing.ElectionTimeout() - time.Millisecond
+	only.crash()
+	only.start()
+	if !group.until(limit, group.hasLeader) {
+		t.Errorf("the only voter does not lead after %v", limit)
+	}
+}
+
 func TestBadMembers(t *testing.T) {
 	group := calm(t, 24, 1)
 	for _, want := range [][]uint64{nil, {0}, {1, 1}} {
