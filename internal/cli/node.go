@@ -145,8 +145,8 @@ certificate is revoked. Copying can take a long time; the removal continues if y
 command, and cannot be called off. Run it on another node, because the removed node cannot tell when
 the removal is done.
 
-The command is refused if volumes would survive fewer failures without the node, or if the nodes
-that would get its copies lack the space or cannot run the backup jobs, unless you add
+The command is refused if volumes would survive fewer failures without the node, or if the
+remaining nodes lack the space for its copies or cannot run the backup jobs, unless you add
 --force. If a volume is limited to certain nodes (` + "`holdfast volume set --nodes`" + `), --force also removes
 the node from that list. If it is the only node on the list, add another one first.
 

@@ -33,8 +33,8 @@ func TestDisks(t *testing.T) {
 	members(second)
 
 	moved, pinned := v, v
-	moved.Disk = ""
-	b.refused(CodeInvalid, Command{SetVolume: &SetVolume{Spec: moved}})
+	moved.Disk = "missing"
+	b.refused(CodeConflict, Command{SetVolume: &SetVolume{Spec: moved}})
 	pinned.Copies = 1
 	pinned.Nodes = []string{"c"}
 	b.refused(CodeConflict, Command{SetVolume: &SetVolume{Spec: pinned}})

@@ -72,6 +72,7 @@ func (s *State) MayQuoteSecrets(e *event.Event) bool {
 // It also refuses what the state machine must accept only because that release did.
 func (s *State) CheckSettings(cmd *Command) error {
 	var volumes []config.VolumeSpec
+	var groups []config.GroupSpec
 	switch {
 	case cmd.isRotation() && s.Version < clusterversion.Rotation:
 		return refuse(CodeConflict, "the keys can be replaced once the upgrade is final: "+
@@ -80,31 +81,40 @@ func (s *State) CheckSettings(cmd *Command) error {
 		volumes = append(volumes, cmd.AddVolume.Spec)
 	case cmd.SetVolume != nil:
 		volumes = append(volumes, cmd.SetVolume.Spec)
+	case cmd.SetGroup != nil:
+		groups = append(groups, cmd.SetGroup.Spec)
 	case cmd.ApplySpec != nil:
 		if err := cmd.ApplySpec.Spec.CheckVersion(s.Version); err != nil {
 			return refuse(CodeConflict, "%v", err)
 		}
 		volumes = cmd.ApplySpec.Spec.Volumes
+		groups = cmd.ApplySpec.Spec.Groups
 	}
 
 	for i := range volumes {
 		if err := volumes[i].CheckVersion(s.Version); err != nil {
 			return refuse(CodeConflict, "volume %s: %v", volumes[i].Name, err)
 		}
-		if err := checkNamesNoLeaver(s, &volumes[i]); err != nil {
+		if err := checkNamesNoLeaver(s, "volume "+volumes[i].Name, volumes[i].Nodes, volumes[i].Prefer); err != nil {
+			return err
+		}
+	}
+
+	for i := range groups {
+		if err := checkNamesNoLeaver(s, "group "+groups[i].Name, groups[i].Nodes, groups[i].Prefer); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// checkNamesNoLeaver refuses a volume that names a node which is being removed. The name would
+// checkNamesNoLeaver refuses lists that name a node which is being removed. The name would
 // outlive the node, and make the configuration invalid.
-func checkNamesNoLeaver(s *State, spec *config.VolumeSpec) error {
-	for _, name := range slices.Concat(spec.Nodes, spec.Prefer) {
+func checkNamesNoLeaver(s *State, owner string, nodes, prefer []string) error {
+	for _, name := range slices.Concat(nodes, prefer) {
 		if node := s.NodeNamed(name); node != nil && node.Leaving {
-			return refuse(CodeConflict, "volume %s: node %s is being removed, which cannot be called off; "+
-				"name other nodes with --nodes and --prefer", spec.Name, name)
+			return refuse(CodeConflict, "%s: node %s is being removed, which cannot be called off; "+
+				"name other nodes with --nodes and --prefer", owner, name)
 		}
 	}
 	return nil

@@ -156,16 +156,21 @@ func testKeyChangeWithCrash(t *testing.T, steps int, askLeader bool) {
 func TestRemovalNeedsBackupKeyOnSuccessor(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		c, _ := newKeySite(t)
-		c.Join(c.NewNode("d"), cluster.RoleData, "")
+
+		// A node looks for secrets beside its configuration file.
+		successor := c.NewNode("d")
+		etc := t.TempDir()
+		successor.File = filepath.Join(etc, "holdfast.yaml")
+		successor.Configure()
+		c.Join(successor, cluster.RoleData, "")
 		c.awaitAllRespond()
 		remove := func() error {
 			_, err := c.Nodes[0].API().RemoveNode(c.Context(), "c", api.RemoveNodeOptions{NoWait: true})
 			return err
 		}
 
-		c.putSecret("old", strings.Repeat("x", 32))
 		wantRefusal(t, "a removal", remove(), "could not run afterward: on node d")
-		c.putSecret("old", strings.Repeat("o", 32))
+		c.Must(os.Symlink(filepath.Join(c.Dir, "secrets"), filepath.Join(etc, "secrets")))
 		c.Must(remove())
 	})
 }

@@ -320,7 +320,8 @@ func (a *diskAdmin) checkFits(ctx context.Context, request peerapi.DiskChange, d
 		}
 	}
 	if size < used+reserve {
-		return diskConflict("the new disk has %s, but its volumes need %s and a reserve of %s: use a larger one",
+		return diskConflict("the new disk has %s, but its volumes need %s and a reserve of %s: use a larger one. "+
+			"If its file system compresses, you can skip all checks with --force",
 			humanize.IBytes(size), humanize.IBytes(used), humanize.IBytes(reserve))
 	}
 	return nil

@@ -219,7 +219,7 @@ func (d *decade) step(what string, midway func() bool, change func() error) {
 
 	for i, guest := range d.guests {
 		lockStep(d.T, guest, work.HostDir+lockedBy(i), "write")
-		sh(d.T, guest, "! flock -n "+lockedBy(1-i)+" true")
+		sh(d.T, guest, "flock -n -E 42 "+lockedBy(1-i)+" false || test $? = 42")
 	}
 	d.leaveMarks()
 }

@@ -82,7 +82,8 @@ func checkMoveFits(node *api.NodeStatus, spec *config.VolumeSpec, bytes uint64) 
 
 	if need := bytes + uint64(spec.Reserve); disk.FreeBytes < need {
 		return conflict("nothing was changed, because volume %s does not fit: %s of node %s has %s free, and needs "+
-			"%s for the data that moves there and %s as the reserve. Free space there, or choose a larger disk",
+			"%s for the data that moves there and %s as the reserve. Free space there, or choose a larger disk. "+
+			"If its file system compresses, you can skip all checks with --force",
 			spec.Name, config.DescribeDisk(spec.Disk), node.Name, humanize.IBytes(disk.FreeBytes),
 			humanize.IBytes(bytes), humanize.IBytes(uint64(spec.Reserve)))
 	}

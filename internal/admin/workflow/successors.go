@@ -6,40 +6,82 @@ import (
 
 	"holdfast/client/api"
 	"holdfast/internal/cluster"
-	"holdfast/internal/cluster/config"
 )
 
-// checkSuccessors refuses the planned removal of a node if the nodes that would get its copies lack
-// the space for them, or could not back them up. A removal cannot be called off, and the old
+// checkSuccessors refuses the planned removal of a data node if the remaining nodes lack the space
+// for its copies, or could not run the backup jobs. A removal cannot be called off, and the old
 // machines may be the last ones that have a backup's key.
-func (n Nodes) checkSuccessors(ctx context.Context, leaving string) error {
+func (n Nodes) checkSuccessors(ctx context.Context, name string) error {
+	status := n.status(ctx)
+	leaving := status.NodeNamed(name)
+	planned := leaving != nil && !leaving.Leaving && (leaving.Responds() || leaving.Connected)
+	if !planned || leaving.Role == api.RoleWitness || status.Role == api.RoleWitness {
+		return nil
+	}
+
 	state, err := n.Cluster.State(ctx)
 	if err != nil {
 		return err
 	}
-	status := n.status(ctx)
-	if node := status.NodeNamed(leaving); node == nil || node.Leaving || !node.Responds() {
-		return nil
+	successors := successorsOf(state, leaving.ID)
+	if err := checkSuccessorsHaveRoom(state, status, successors); err != nil {
+		return err
 	}
 
+	for i := range state.Volumes {
+		volume := &state.Volumes[i]
+		holders := volume.DataMembers()
+		if volume.OnGroup() {
+			holders = state.GroupNodes(volume.Spec.Group)
+		}
+		if len(holders) > 1 {
+			holders = slices.DeleteFunc(slices.Clone(holders), func(node uint64) bool { return node == leaving.ID })
+		}
+
+		// A node that has the volume goes first, so that the others must see the same storage.
+		if err := n.checkCanBackUp(ctx, volume, slices.Concat(holders, successors[volume.ID])); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// successorsOf returns the data nodes that would get copies if a node were removed, by volume.
+func successorsOf(state *cluster.State, leaving uint64) map[uint32][]uint64 {
+	after := *state
+	after.Nodes = slices.Clone(state.Nodes)
+	if node := after.Node(leaving); node != nil {
+		node.Leaving = true
+	}
+
+	successors := map[uint32][]uint64{}
+	for _, command := range after.Plan(nil /* inGroup */) {
+		if change := command.SetMembers; change != nil {
+			successors[change.Volume] = slices.DeleteFunc(change.Members, func(node uint64) bool {
+				return slices.Contains(change.Was, node) || state.Node(node).Role != cluster.RoleData
+			})
+		}
+	}
+	return successors
+}
+
+func checkSuccessorsHaveRoom(state *cluster.State, status *api.Status, successors map[uint32][]uint64) error {
 	type place struct{ node, disk string }
 	arriving := map[place]uint64{}
-	for _, change := range planWithout(state, leaving) {
-		spec := &state.VolumeByID(change.Volume).Spec
-		live := status.Volume(spec.Name)
-		for _, number := range change.Members {
+
+	for i := range state.Volumes {
+		volume := &state.Volumes[i]
+		live := status.Volume(volume.Spec.Name)
+		for _, number := range successors[volume.ID] {
 			node := status.NodeNamed(state.NodeName(number))
-			isSuccessor := node != nil && node.Role != api.RoleWitness && !slices.Contains(change.Was, number)
-			if !isSuccessor || !node.Responds() || live == nil {
+			stillHasCopy := slices.Contains(volume.ReplicaNodes(), number)
+			if node == nil || live == nil || stillHasCopy {
 				continue
 			}
 
-			at := place{node.Name, spec.Disk}
+			at := place{node.Name, volume.Spec.Disk}
 			arriving[at] += live.UsedBytes
-			if err := checkMoveFits(node, spec, arriving[at]); err != nil {
-				return err
-			}
-			if err := n.checkCanBackUp(ctx, number, spec); err != nil {
+			if err := checkMoveFits(node, &volume.Spec, arriving[at]); err != nil {
 				return err
 			}
 		}
@@ -47,31 +89,16 @@ func (n Nodes) checkSuccessors(ctx context.Context, leaving string) error {
 	return nil
 }
 
-// planWithout returns the changes of members that the removal of a node would cause.
-func planWithout(state *cluster.State, leaving string) (changes []*cluster.SetMembers) {
-	after := *state
-	after.Nodes = slices.Clone(state.Nodes)
-	if node := after.NodeNamed(leaving); node != nil {
-		node.Leaving = true
-	}
-
-	for _, command := range after.Plan(nil /* inGroup */) {
-		if command.SetMembers != nil {
-			changes = append(changes, command.SetMembers)
-		}
-	}
-	return changes
-}
-
-// checkCanBackUp returns an error unless a node could run all backup jobs of a volume.
-func (n Nodes) checkCanBackUp(ctx context.Context, node uint64, spec *config.VolumeSpec) error {
+// checkCanBackUp returns an error unless the nodes could run all backup jobs of a volume.
+func (n Nodes) checkCanBackUp(ctx context.Context, volume *cluster.Volume, nodes []uint64) error {
 	// The retention stays the same, so no expiry needs a confirmation.
-	request := &api.VolumeRequest{Spec: *spec, Confirm: true}
+	request := &api.VolumeRequest{Spec: volume.Spec, Confirm: true}
 
-	for i := range spec.Backups {
-		if _, err := n.Repositories.CheckRepository(ctx, request, &spec.Backups[i], node); err != nil {
-			return conflict("nothing was changed, because backup job %s of volume %s could not run afterward: %v",
-				spec.Backups[i].Name, spec.Name, err)
+	for i := range volume.Spec.Backups {
+		job := &volume.Spec.Backups[i]
+		if _, err := n.Repositories.CheckRepository(ctx, request, job, nodes...); err != nil {
+			return conflict("nothing was changed, because backup job %s of volume %s could not run afterward: %v. "+
+				"Correct that, or skip all checks with --force", job.Name, volume.Spec.Name, err)
 		}
 	}
 	return nil
