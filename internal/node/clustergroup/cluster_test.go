@@ -21,6 +21,7 @@ import (
 	"holdfast/internal/cluster/join"
 	"holdfast/internal/network/identity"
 	"holdfast/internal/network/link"
+	"holdfast/internal/node/vault"
 	"holdfast/internal/raft/core"
 	"holdfast/internal/raft/replica"
 	"holdfast/internal/raft/transport"
@@ -74,8 +75,12 @@ func (n *founder) start(opened func()) {
 	listener, err := platform.Listen(ctx, "tcp", n.id.PeerAddress)
 	n.must(ledgerErr, hintsErr, err)
 
+	keys, err := vault.Open(identity.Dir(n.data), n.id, platform.From(ctx).Now, quiet)
+	n.must(err)
+
 	n.Member, err = Open(ctx, Config{
 		Identity:   n.id,
+		Vault:      keys,
 		Data:       n.data,
 		Disk:       &capacity.Disk{Data: n.data, Log: quiet},
 		Ledger:     book,
