@@ -442,6 +442,10 @@ func (c *Core) Step(now int64, msg raftpb.Message) {
 		return
 	}
 
+	// The return of a blank member deposes the leader, which must not take that for slowness.
+	if peer.blank {
+		c.lease.memberDiedAt = now
+	}
 	peer.blank = false
 
 	// A replica that has lost its state, or whose log conflicts with the group's, takes no part.

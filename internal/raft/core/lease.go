@@ -59,7 +59,7 @@ type lease struct {
 	// awaitedSince is when the leader sent the heartbeat whose answers it is timing, or 0.
 	awaitedSince int64
 	deposition   deposition
-	// memberDiedAt is when a member's process was last found dead.
+	// memberDiedAt is when a member's process was last found dead, or a member returned blank.
 	memberDiedAt int64
 	// firstOwnIndex is the index of the first entry of the leader's term.
 	firstOwnIndex uint64

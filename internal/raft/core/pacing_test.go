@@ -194,6 +194,23 @@ func TestOutageIsNoEvidence(t *testing.T) {
 	}
 }
 
+// A member that rejoins without its files deposes the leader, however fast the machines are.
+func TestNewDiskIsNoEvidence(t *testing.T) {
+	for seed := range uint64(10) {
+		group := newAdaptiveSim(t, seed, 3)
+		floor := group.leader().core.Timing()
+		emptied := group.nodes[group.leader().id%3]
+		emptied.wipe()
+		group.run(floor.ElectionTimeout())
+		emptied.start()
+		group.run(4 * floor.ElectionTimeout())
+
+		if got := group.leader().core.Timing(); got != floor {
+			t.Errorf("seed %d: got the timing %+v, want %+v", seed, got, floor)
+		}
+	}
+}
+
 func TestOneSlowFollowerDoesNotSlowTheGroup(t *testing.T) {
 	group := newAdaptiveSim(t, 1, 3)
 	leader := group.leader()
