@@ -80,7 +80,7 @@ func (f *fleet) expectSettled() {
 // expectNoLoss checks that a node's status gives nothing up, however long the others are silent.
 func (f *fleet) expectNoLoss(name string) {
 	f.T.Helper()
-	time.Sleep(70 * time.Second) // see api.NodeStatus.Gone
+	time.Sleep(70 * time.Second) // virtual time; see api.NodeStatus.Gone
 	status := f.run(name, "", "status", "-o", "json").out
 	if strings.Contains(status, "holdfast recover") || strings.Contains(status, "node replace") {
 		f.T.Errorf("want no advice to give up a node, got:\n%s", status)
@@ -167,7 +167,7 @@ func TestMoveLateAndFar(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		site := newServingFleet(t, "abc")
 		command := site.relocateAll("10.0.0.5%d:7420")
-		time.Sleep(200 * 24 * time.Hour)
+		time.Sleep(200 * 24 * time.Hour) // virtual time, in which the certificates expire
 		for _, node := range site.Nodes {
 			node.Machine.SetDelay(60 * time.Millisecond)
 		}
@@ -280,7 +280,7 @@ func TestRenumberWhileServing(t *testing.T) {
 			began := time.Now()
 
 			for i, node := range site.Nodes {
-				time.Sleep(time.Second) // until the nodes of a pair vouch for each other
+				time.Sleep(time.Second) // virtual time, in which a pair exchanges vouchers
 				site.MustStop(node)
 				node.Machine.PowerOff()
 				site.relocate(node, fmt.Sprintf("10.0.0.5%d:7420", i))
@@ -320,7 +320,7 @@ func TestLeaderDiesBeforeNewAddressIsRecorded(t *testing.T) {
 			// The node first spends two seconds looking for an original at its old address.
 			ran := make(chan outcome, 1)
 			go func() { ran <- site.run(moved.Name, "", "node", "set", "--peer", entry) }()
-			time.Sleep(2 * time.Second)
+			time.Sleep(2 * time.Second) // virtual time
 			site.Kill(leader)
 			result := <-ran
 
@@ -426,11 +426,15 @@ func TestOnlyCopyIsDownAtItsRemoval(t *testing.T) {
 		site.AwaitInSync(1)
 		site.MustWrite(site.Mount("3", "/data"), "f", []byte("kept"))
 		holder := site.Leader()
-		onOther := site.on(site.Other(holder).Name)
+		other := site.Other(holder)
+		onOther := site.on(other.Name)
 
 		site.Kill(holder)
 		onOther(ExitOK, "node", "remove", holder.Name, "--no-wait")
-		time.Sleep(5 * time.Second) // until it has lost its vote
+		nodetest.Await(t, func() bool {
+			status, err := other.API().Status(site.Context(), false /* local */)
+			return err == nil && len(status.Quorum.Voters) == 2
+		}, func() string { return "the node has not lost its vote" })
 		site.Start(holder)
 		nodetest.Await(t, func() bool { return !strings.Contains(onOther(ExitOK, "node", "list"), holder.Peer) },
 			func() string { return "the node is not removed" })
@@ -461,7 +465,7 @@ func (f *fleet) replaceServer(old *nodetest.Node, copies int, crash func()) {
 		via = name
 		f.AwaitInSync(len(f.Nodes) - 1)
 		f.on(via)(ExitOK, "node", "remove", old.Name, "--no-wait")
-		time.Sleep(700 * time.Millisecond) // the new copy takes over a second
+		f.AwaitLogged(f.machines[name], "installed a full copy") // the file data follows
 		crash()
 	}
 
