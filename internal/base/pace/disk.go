@@ -148,6 +148,9 @@ func (d *Disk) Do(ctx context.Context, work func(turn *Turn)) error {
 	case <-d.free:
 		defer wait.Notify(d.free)
 		d.rest(ctx)
+		if err := ctx.Err(); err != nil {
+			return err
+		}
 		d.runTurn(work)
 	}
 	return nil

@@ -2,6 +2,7 @@ package pace
 
 import (
 	"context"
+	"errors"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -122,5 +123,26 @@ func TestHungJobStopsNoOther(t *testing.T) {
 			t.Error(err)
 		}
 		hung.Wait()
+	})
+}
+
+// A job that is stopped while it leaves the disk to a client must not take one more turn.
+func TestStoppedJobTakesNoTurn(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var disk Disk
+		slowRequest := disk.Begin()
+		if err := disk.Do(t.Context(), func(*Turn) { wait.Pause(t.Context(), seekTime) }); err != nil {
+			t.Fatal(err)
+		}
+		slowRequest.End()
+		nextRequest := disk.Begin()
+		defer nextRequest.End()
+
+		ctx, cancel := context.WithTimeout(t.Context(), seekTime)
+		defer cancel()
+		err := disk.Do(ctx, func(*Turn) { t.Error("the job took a turn during the client's request") })
+		if !errors.Is(err, context.DeadlineExceeded) {
+			t.Errorf("got error %v, want %v", err, context.DeadlineExceeded)
+		}
 	})
 }
