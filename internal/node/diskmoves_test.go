@@ -156,10 +156,11 @@ func TestCrashDuringDiskMove(t *testing.T) {
 // others wait for their turn.
 func TestDiskMoveNeedsRoom(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
+		const reserve = 64 << 20 // as in Spec
 		var roomy atomic.Bool
 		c := newMovingCluster(t, nodetest.Options{Tuning: withSpace(func(dir string) (uint64, uint64, error) {
 			if strings.HasSuffix(dir, "a-fast") && !roomy.Load() {
-				return 1 << 20, 1 << 40, nil
+				return reserve + 1<<20, 1 << 40, nil // enough only for an empty volume
 			}
 			return 1 << 40, 1 << 40, nil
 		})})
