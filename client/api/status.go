@@ -479,6 +479,11 @@ type ReplicaStatus struct {
 	InSync bool   `json:"in_sync"`
 	// Behind is the age of the replica's newest data, if newer data has been committed since.
 	Behind time.Duration `json:"behind_ns,omitempty"`
+	// Recovering is set while the member may lack data that it once had, as after its disk was
+	// replaced. Match and Behind may still describe the lost data.
+	Recovering bool `json:"recovering,omitzero"`
+	// DiskFailed is set if the replica has stopped because its disk or fast part has failed.
+	DiskFailed bool `json:"disk_failed,omitzero"`
 	// A Learner is catching up and has no vote yet. A Witness votes but stores no data.
 	Learner bool `json:"learner,omitempty"`
 	Witness bool `json:"witness,omitempty"`

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
@@ -70,6 +71,7 @@ func TestDiskLifecycle(t *testing.T) {
 			f.Transfer(f.machines["a"])
 			f.diskDir(name, "big")
 			f.ExpectAlert(f.machines["a"], "disk-failed", "holdfast node disk add big")
+			f.expect("a", ExitOK, "has a failed disk", "volume show v")
 			f.expect(name, ExitFailed, "probably not mounted", "node disk add --force big")
 			f.expect(name, ExitOK, "new copies of v", "node disk replace --force big")
 			f.awaitAlertsEnded()
@@ -145,7 +147,7 @@ func TestRotateCommands(t *testing.T) {
 	})
 }
 
-// TestTooSmallReplacements offers disks that are smaller than the volume's reserve.
+// TestTooSmallReplacements offers disks that are too small for the volume's data and reserve.
 func TestTooSmallReplacements(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		f := newServingFleet(t, "abc")
@@ -161,7 +163,12 @@ func TestTooSmallReplacements(t *testing.T) {
 		f.expect("d", ExitOK, "", "node disk add --force big "+f.diskDir("d", "big"))
 		f.await("a", "", "status")
 
-		f.expect("a", ExitOK, "", "volume set v --reserve 900TiB --force")
+		// All disks share one file system, on which the reserve alone would just fit.
+		f.MustWrite(f.Mount("3", "/data"), "f", seed.Bytes(t, 4<<20))
+		var status api.Status
+		f.must("a", &status, "status")
+		reserveMiB := status.NodeNamed("c").Disk("big").TotalBytes>>20 - 1
+		f.expect("a", ExitOK, "", fmt.Sprintf("volume set v --reserve %dMiB --force", reserveMiB))
 		f.expect("a", ExitFailed, "disk big of node d has", "node remove c")
 
 		// The mark shows the command that this is a mounted disk.

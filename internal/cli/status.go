@@ -472,6 +472,8 @@ func replicaState(volume *api.VolumeStatus, replica api.ReplicaStatus) string {
 	switch {
 	case volume.FaultAt(api.FaultAhead, replica.Node) != nil:
 		return "has data that the others are missing"
+	case replica.DiskFailed:
+		return "has a failed disk"
 	case !replica.Active:
 		return "is not responding"
 	case replica.FullCopy:
@@ -479,6 +481,8 @@ func replicaState(volume *api.VolumeStatus, replica api.ReplicaStatus) string {
 		if replica.MissingBytes > 0 {
 			text += ", " + humanize.IBytes(replica.MissingBytes) + " to go"
 		}
+	case replica.Recovering:
+		text = "is catching up" // its lag may be that of the data that it has lost
 	case replica.Witness:
 		return "votes"
 	case replica.InSync && !replica.Learner:

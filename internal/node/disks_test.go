@@ -249,3 +249,29 @@ func TestUnmountedDisk(t *testing.T) {
 		c.awaitFailedDisk("a disk that was replaced")
 	})
 }
+
+// A copy that was in sync a moment before it lost its files must not pass for slightly behind.
+func TestEmptiedCopyDoesNotCount(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		c := newFastCluster(t, nodetest.Options{}, "a", "b", "c")
+		c.AwaitInSync(3)
+		leader, emptied := c.Nodes[0], c.Nodes[2]
+		c.Transfer(leader)
+		mounted := c.Mount("4.1", "/data")
+		c.awaitStatus(leader, func(s *api.Status) bool { return len(s.Alerts) == 0 })
+
+		c.Kill(emptied)
+		c.MustWrite(mounted, "f", []byte("meanwhile"))
+		c.Must(os.RemoveAll(fast(emptied)))
+		c.Must(os.Mkdir(fast(emptied), 0o700))
+		c.Must(os.WriteFile(filepath.Join(fast(emptied), datadir.NewDisk), nil, 0o600))
+		c.Start(emptied)
+
+		status := c.awaitStatus(leader, func(s *api.Status) bool { return s.Volume("v").Safety == api.SafetyFull })
+		for _, replica := range status.Volume("v").Replicas {
+			if !replica.InSync {
+				t.Errorf("the volume counts as safe with the copy %+v", replica)
+			}
+		}
+	})
+}

@@ -80,6 +80,7 @@ func (a *Answers) Merge(status *api.Status) {
 	for i := range status.Volumes {
 		volume := &status.Volumes[i]
 		a.mergeVolume(status, volume)
+		markFailedDisks(status, volume)
 		if group := status.GroupOf(volume); group != nil {
 			applyGroupStatus(volume, group)
 		}

@@ -55,7 +55,23 @@ func countsForMajority(replica *api.ReplicaStatus) bool {
 	// A Behind of 0 gives no age, so it does not show that the replica is recent.
 	slightlyBehind := !replica.FullCopy && replica.Behind != 0 && replica.Behind < alert.MaxLag
 	recent := replica.InSync || slightlyBehind || replica.Witness
-	return replica.Active && recent
+	return replica.Active && recent && !replica.Recovering
+}
+
+// markFailedDisks sets ReplicaStatus.DiskFailed. The leader knows only that those replicas are
+// silent.
+func markFailedDisks(status *api.Status, volume *api.VolumeStatus) {
+	for i := range volume.Replicas {
+		replica := &volume.Replicas[i]
+		node := status.NodeNamed(replica.Node)
+		if node == nil || replica.Active || replica.Witness {
+			continue
+		}
+
+		if disk := node.Disk(volume.DiskOn(node.Name)); disk != nil {
+			replica.DiskFailed = disk.Failed || (disk.Fast != nil && disk.Fast.Failed)
+		}
+	}
 }
 
 // downgradeWithoutSuccessor downgrades the safety of volumes that have enough replicas but would

@@ -202,6 +202,9 @@ func (e Env) group(ctx context.Context, name string) (*cluster.State, *cluster.F
 
 // copyProgress describes a replica that is not in sync yet.
 func copyProgress(replica *api.ReplicaStatus) string {
+	if replica.DiskFailed {
+		return "node " + replica.Node + " has a failed disk"
+	}
 	if !replica.Active {
 		return "node " + replica.Node + " is not responding"
 	}

@@ -236,6 +236,8 @@ func (s *Server) replicaStatus(
 		Witness:  durable.IsWitness(peer.ID.Node()),
 		FullCopy: peer.Snapshot,
 		Behind:   s.recency.behind(peer, status.Raft.Commit),
+
+		Recovering: peer.Blank || peer.Recovering || peer.NeedsSnapshot,
 	}
 
 	switch {

@@ -11,6 +11,7 @@ export function replicaOn(v, node) {
   const r = v.replicas?.find((r) => r.node === node.name);
   if (!r && !v.members?.includes(node.name)) return null;
   if (v.leader === node.name && v.serving) return v.down ? ["bad", "not reachable"] : ["serving", "serves clients"];
+  if (r?.disk_failed) return ["bad", "disk failed"];
   if (r ? !r.active : !responds(node)) return ["bad", "no contact"];
   if (v.group) return ["idle", "spare"];
   if (node.role === "witness") return ["idle", "votes"];
