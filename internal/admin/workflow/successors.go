@@ -5,7 +5,9 @@ import (
 	"slices"
 
 	"holdfast/client/api"
+	"holdfast/internal/base/lists"
 	"holdfast/internal/cluster"
+	"holdfast/internal/cluster/config"
 )
 
 // checkSuccessors refuses the planned removal of a data node if the remaining nodes lack the space
@@ -65,28 +67,60 @@ func successorsOf(state *cluster.State, leaving uint64) map[uint32][]uint64 {
 	return successors
 }
 
+// checkSuccessorsHaveRoom returns an error unless each volume that gets a new copy keeps its
+// reserve once all copies have arrived on that disk, including those of an earlier removal.
 func checkSuccessorsHaveRoom(state *cluster.State, status *api.Status, successors map[uint32][]uint64) error {
 	type place struct{ node, disk string }
+	type newCopy struct {
+		node *api.NodeStatus
+		spec *config.VolumeSpec
+	}
 	arriving := map[place]uint64{}
+	var newCopies []newCopy
 
 	for i := range state.Volumes {
 		volume := &state.Volumes[i]
 		live := status.Volume(volume.Spec.Name)
+		if live == nil {
+			continue
+		}
+
+		for _, member := range live.Members {
+			arriving[place{member, volume.Spec.Disk}] += bytesToReceive(live, member)
+		}
 		for _, number := range successors[volume.ID] {
 			node := status.NodeNamed(state.NodeName(number))
 			stillHasCopy := slices.Contains(volume.ReplicaNodes(), number)
-			if node == nil || live == nil || stillHasCopy {
-				continue
-			}
-
-			at := place{node.Name, volume.Spec.Disk}
-			arriving[at] += live.UsedBytes
-			if err := checkMoveFits(node, &volume.Spec, arriving[at]); err != nil {
-				return err
+			if node != nil && !stillHasCopy {
+				arriving[place{node.Name, volume.Spec.Disk}] += live.UsedBytes
+				newCopies = append(newCopies, newCopy{node, &volume.Spec})
 			}
 		}
 	}
+
+	for _, added := range newCopies {
+		if err := checkMoveFits(added.node, added.spec, arriving[place{added.node.Name, added.spec.Disk}]); err != nil {
+			return err
+		}
+	}
 	return nil
+}
+
+// bytesToReceive estimates how much of a volume has yet to reach one of its members.
+func bytesToReceive(volume *api.VolumeStatus, member string) uint64 {
+	replica := lists.Find(volume.Replicas, func(r *api.ReplicaStatus) bool { return r.Node == member })
+	switch {
+	case volume.Group != "" || len(volume.Replicas) == 0:
+		return 0 // only the leader of a replicated volume sends copies
+	case replica == nil:
+		return volume.UsedBytes
+	case replica.MissingBytes > 0:
+		return replica.MissingBytes
+	case replica.Learner && !replica.InSync:
+		return volume.UsedBytes
+	default:
+		return 0
+	}
 }
 
 // checkCanBackUp returns an error unless the nodes could run all backup jobs of a volume.

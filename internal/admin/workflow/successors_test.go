@@ -8,22 +8,30 @@ import (
 	"holdfast/internal/cluster/config"
 )
 
-// TestSuccessorNeedsRoomForAllVolumes gives one node two volumes of 100 bytes with a reserve of 10.
+// TestSuccessorNeedsRoomForAllVolumes gives two volumes of 100 bytes to a node that has yet to
+// receive 30 bytes of a third. The largest reserve is 20 bytes.
 func TestSuccessorNeedsRoomForAllVolumes(t *testing.T) {
 	state := &cluster.State{
 		Nodes: []cluster.Node{{Number: 2, Name: "new"}},
 		Volumes: []cluster.Volume{
-			{ID: 1, Spec: config.VolumeSpec{Name: "v", Reserve: 10}},
+			{ID: 1, Spec: config.VolumeSpec{Name: "v", Reserve: 20}},
 			{ID: 2, Spec: config.VolumeSpec{Name: "w", Reserve: 10}},
+			{ID: 3, Spec: config.VolumeSpec{Name: "x", Reserve: 10}},
 		},
 	}
+	underWay := api.VolumeStatus{
+		Name:      "x",
+		UsedBytes: 100,
+		Members:   []string{"new"},
+		Replicas:  []api.ReplicaStatus{{Node: "new", Learner: true, MissingBytes: 30}},
+	}
 
-	for free, wantFits := range map[uint64]bool{209: false, 210: true} {
+	for free, wantFits := range map[uint64]bool{249: false, 250: true} {
 		node := api.NodeStatus{Name: "new", State: api.NodeAnswers}
 		node.Disks = []api.DiskStatus{{FreeBytes: free, TotalBytes: 1000}}
 		status := &api.Status{
 			Nodes:   []api.NodeStatus{node},
-			Volumes: []api.VolumeStatus{{Name: "v", UsedBytes: 100}, {Name: "w", UsedBytes: 100}},
+			Volumes: []api.VolumeStatus{{Name: "v", UsedBytes: 100}, {Name: "w", UsedBytes: 100}, underWay},
 		}
 
 		err := checkSuccessorsHaveRoom(state, status, map[uint32][]uint64{1: {2}, 2: {2}})
