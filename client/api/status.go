@@ -479,9 +479,9 @@ type ReplicaStatus struct {
 	InSync bool   `json:"in_sync"`
 	// Behind is the age of the replica's newest data, if newer data has been committed since.
 	Behind time.Duration `json:"behind_ns,omitempty"`
-	// Recovering is set while the member may lack data that it once had, as after its disk was
-	// replaced. Match and Behind may still describe the lost data.
-	Recovering bool `json:"recovering,omitzero"`
+	// Incomplete is set if an active member may lack more than the latest entries, as after its
+	// disk was replaced. Match and Behind may then describe the data that it has lost.
+	Incomplete bool `json:"incomplete,omitzero"`
 	// DiskFailed is set if the replica has stopped because its disk or fast part has failed.
 	DiskFailed bool `json:"disk_failed,omitzero"`
 	// A Learner is catching up and has no vote yet. A Witness votes but stores no data.
@@ -507,6 +507,12 @@ type ReplicaStatus struct {
 
 // Counts reports whether the member votes, responds and is in sync.
 func (r *ReplicaStatus) Counts() bool { return r.Active && r.InSync && !r.Learner }
+
+// Dependable is like Counts, but lets a witness lag, because it needs no data to catch up.
+func (r *ReplicaStatus) Dependable() bool {
+	votingWitness := r.Witness && r.Active && !r.Learner && !r.Incomplete
+	return r.Counts() || votingWitness
+}
 
 // Eligible reports whether the leader would choose the replica's node in a planned transfer.
 func (r *ReplicaStatus) Eligible() bool {

@@ -71,7 +71,7 @@ func TestDiskLifecycle(t *testing.T) {
 			f.Transfer(f.machines["a"])
 			f.diskDir(name, "big")
 			f.ExpectAlert(f.machines["a"], "disk-failed", "holdfast node disk add big")
-			f.expect("a", ExitOK, "has a failed disk", "volume show v")
+			f.await("a", "has a failed disk", "volume", "show", "v")
 			f.expect(name, ExitFailed, "probably not mounted", "node disk add --force big")
 			f.expect(name, ExitOK, "new copies of v", "node disk replace --force big")
 			f.awaitAlertsEnded()

@@ -437,10 +437,10 @@ func copiesText(volume api.VolumeStatus, pair bool) string {
 	for _, replica := range volume.Replicas {
 		isDamage := func(f api.Fault) bool { return f.Kind == api.FaultDamaged && f.Node == replica.Node }
 		switch {
-		case replica.Witness && replica.Active:
+		case replica.Witness && replica.Active && !replica.Incomplete:
 			witness = " and a witness"
 		case replica.Witness:
-			notes = append(notes, "witness "+replica.Node+" is not responding")
+			notes = append(notes, "witness "+replica.Node+" "+replicaState(&volume, replica))
 		case slices.ContainsFunc(volume.Faults, isDamage):
 			notes = append(notes, replica.Node+" is damaged")
 		case replica.InSync && replica.Active:
@@ -481,7 +481,7 @@ func replicaState(volume *api.VolumeStatus, replica api.ReplicaStatus) string {
 		if replica.MissingBytes > 0 {
 			text += ", " + humanize.IBytes(replica.MissingBytes) + " to go"
 		}
-	case replica.Recovering:
+	case replica.Incomplete:
 		text = "is catching up" // its lag may be that of the data that it has lost
 	case replica.Witness:
 		return "votes"

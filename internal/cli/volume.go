@@ -423,7 +423,7 @@ func printParts(o *options, volume *api.Volume) error {
 			state := cell{replicaState(status, replica), good}
 			if !replica.Active {
 				state.style = bad
-			} else if !replica.InSync && !replica.Witness {
+			} else if !replica.Dependable() {
 				state.style = warn
 			}
 			copies.row(replica.Node, state, replica.Match, replica.Lag, cmp.Or(replica.Encrypted, "-"))

@@ -875,9 +875,7 @@ func awaitCopiesRemedy(volume *api.VolumeStatus) string {
 	var late []string
 	for _, name := range volume.Members {
 		inSync := slices.ContainsFunc(volume.Replicas, func(replica api.ReplicaStatus) bool {
-			activeWitness := replica.Witness && replica.Active
-			ready := replica.Counts() || activeWitness
-			return replica.Node == name && ready
+			return replica.Node == name && replica.Dependable()
 		})
 		if !inSync {
 			late = append(late, name)

@@ -94,12 +94,11 @@ func losesQuorum(status *api.Status, volume *api.VolumeStatus, node string, away
 		}
 		voters++
 
-		upToDate := replica.InSync || replica.Witness
 		stays := !away(replica.Node) && !unconfirmed(status, replica.Node)
 		switch {
 		case replica.Node == node:
 			isVoter = true
-		case replica.Active && upToDate && stays:
+		case replica.Dependable() && stays:
 			present++
 		}
 	}

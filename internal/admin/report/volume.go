@@ -55,7 +55,7 @@ func countsForMajority(replica *api.ReplicaStatus) bool {
 	// A Behind of 0 gives no age, so it does not show that the replica is recent.
 	slightlyBehind := !replica.FullCopy && replica.Behind != 0 && replica.Behind < alert.MaxLag
 	recent := replica.InSync || slightlyBehind || replica.Witness
-	return replica.Active && recent && !replica.Recovering
+	return replica.Active && recent && !replica.Incomplete
 }
 
 // markFailedDisks sets ReplicaStatus.DiskFailed. The leader knows only that those replicas are

@@ -117,3 +117,20 @@ func TestWhatIf(t *testing.T) {
 		t.Errorf("the tolerance of an empty cluster: got %+v, want nil", got)
 	}
 }
+
+// A witness that has lost its log responds, but does not vote.
+func TestEmptiedWitnessDoesNotCount(t *testing.T) {
+	for _, emptied := range []bool{false, true} {
+		status := healthy("abw")
+		witness := &status.Volumes[0].Replicas[2]
+		witness.InSync = false
+		witness.Incomplete = emptied
+
+		if hurt := HurtByStop(status, "b"); (len(hurt) > 0) != emptied {
+			t.Errorf("emptied: %t; stopping b hurts %q", emptied, hurt)
+		}
+		if tolerance := Tolerance(status); (tolerance.Nodes == 0) != emptied {
+			t.Errorf("emptied: %t; got the tolerance %+v", emptied, tolerance)
+		}
+	}
+}

@@ -194,9 +194,7 @@ func allInSync(status *api.Status, volumes []string) bool {
 		}
 
 		for _, replica := range volume.Replicas {
-			votes := replica.Active && !replica.Learner
-			upToDate := replica.InSync || replica.Witness
-			if !votes || !upToDate {
+			if !replica.Dependable() {
 				return false
 			}
 		}

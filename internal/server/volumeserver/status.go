@@ -224,6 +224,12 @@ func (s *Server) health(ctx context.Context, _ api.None) (health api.Health, err
 func (s *Server) replicaStatus(
 	state *cluster.State, peer *core.PeerStatus, status *api.VolumeStatus,
 ) api.ReplicaStatus {
+	// A witness has no data, but does not vote after it has lost its log.
+	complete := peer.Complete
+	if peer.Witness {
+		complete = !peer.Blank && !peer.Recovering
+	}
+
 	member := api.ReplicaStatus{
 		Node:     state.NodeName(peer.ID.Node()),
 		ID:       peer.ID.Node(),
@@ -231,13 +237,13 @@ func (s *Server) replicaStatus(
 		Match:    peer.Match,
 		Lag:      peer.Lag,
 		Active:   peer.Active,
-		InSync:   peer.InSync && (peer.Complete || peer.Witness),
+		InSync:   peer.InSync && complete,
 		Learner:  peer.Learner,
 		Witness:  durable.IsWitness(peer.ID.Node()),
 		FullCopy: peer.Snapshot,
 		Behind:   s.recency.behind(peer, status.Raft.Commit),
 
-		Recovering: peer.Blank || peer.Recovering || peer.NeedsSnapshot,
+		Incomplete: peer.Active && !complete,
 	}
 
 	switch {

@@ -14,7 +14,7 @@ export function replicaOn(v, node) {
   if (r?.disk_failed) return ["bad", "disk failed"];
   if (r ? !r.active : !responds(node)) return ["bad", "no contact"];
   if (v.group) return ["idle", "spare"];
-  if (node.role === "witness") return ["idle", "votes"];
+  if (node.role === "witness") return r?.incomplete ? ["warn", "catching up"] : ["idle", "votes"];
   if (v.faults?.some((f) => f.node === node.name && ["replica-damaged", "files-gone"].includes(f.kind))) return ["bad", "damaged"];
   if (!r || r.role === "leader") return ["idle", v.safety === "down" ? "copy, waiting" : "copy"];
   if (r.full_copy) return ["warn", "rebuilding"];
