@@ -15,11 +15,11 @@ package nodetest
 import (
 	"cmp"
 	"os"
-	"runtime"
 	"runtime/debug"
 	"testing"
-	"testing/synctest"
 	"time"
+
+	"holdfast/test/bubble"
 )
 
 // Timeout limits each wait in a test.
@@ -40,10 +40,7 @@ func Run(t *testing.T, test func(t *testing.T)) {
 	previousPercent := debug.SetGCPercent(400)
 	defer debug.SetGCPercent(previousPercent)
 
-	emptyPools()
-	defer emptyPools()
-
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		// Some goroutines end only at their next timer.
 		t.Cleanup(func() { time.Sleep(Timeout) })
 		test(t)
@@ -54,14 +51,6 @@ func Run(t *testing.T, test func(t *testing.T)) {
 func Subtest(t *testing.T, name string, test func(t *testing.T)) {
 	t.Helper()
 	t.Run(name, func(t *testing.T) { Run(t, test) })
-}
-
-// emptyPools empties every sync.Pool. Pebble pools channels, and a channel that was made within
-// synctest.Test must not be used outside it.
-func emptyPools() {
-	// A pool's contents survive one collection.
-	runtime.GC()
-	runtime.GC()
 }
 
 // Await polls until ok returns true, and fails the test with the result of why after Timeout. The

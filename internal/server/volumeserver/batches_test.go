@@ -7,7 +7,6 @@ import (
 	"net"
 	"os"
 	"path/filepath"
-	"runtime"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -21,6 +20,7 @@ import (
 	"holdfast/internal/storage/store"
 	"holdfast/internal/wire/nfsclient"
 	"holdfast/internal/wire/rpc"
+	"holdfast/test/bubble"
 )
 
 const (
@@ -110,16 +110,7 @@ type readRig struct {
 func withReadRig(
 	t *testing.T, version string, readBytes int, test func(t *testing.T, rig *readRig), tweaks ...func(*Config),
 ) {
-	// Pebble pools channels, which must not pass from one synctest.Test to another. A pool's
-	// contents survive one collection.
-	emptyPools := func() {
-		runtime.GC()
-		runtime.GC()
-	}
-	emptyPools()
-	defer emptyPools()
-
-	synctest.Test(t, func(t *testing.T) { test(t, newReadRig(t, version, readBytes, tweaks...)) })
+	bubble.Test(t, func(t *testing.T) { test(t, newReadRig(t, version, readBytes, tweaks...)) })
 }
 
 func newReadRig(t *testing.T, version string, readBytes int, tweaks ...func(*Config)) *readRig {

@@ -11,12 +11,12 @@ import (
 	"path/filepath"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"golang.org/x/sys/unix"
 
 	"holdfast/internal/storage/store"
+	"holdfast/test/bubble"
 	"holdfast/test/seed"
 )
 
@@ -156,7 +156,7 @@ func TestAllocateLeavesSpace(t *testing.T) {
 // the garbage must be freed once there is room.
 func TestStarvedCompaction(t *testing.T) {
 	dir := smallDisk(t, "size=40m")
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		disk, err := Open(filepath.Join(dir, "store"), Options{OnFull: func(err error) error { return err }})
 		check(t, err)
 		defer disk.Close()

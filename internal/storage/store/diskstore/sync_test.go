@@ -6,7 +6,8 @@ import (
 	"maps"
 	"slices"
 	"testing"
-	"testing/synctest"
+
+	"holdfast/test/bubble"
 )
 
 // TestNamesOfKilledProcess kills a process, leaving its changes in the page cache, and replays them
@@ -69,7 +70,7 @@ func TestFailedSyncIsFinal(t *testing.T) {
 
 // TestSmallWritesDoNotPileUp checks that no write waits for writeback until more than
 // writebackBytes have followed it, and that writeback does not start for each write.
-func TestSmallWritesDoNotPileUp(t *testing.T) { synctest.Test(t, testSmallWritesDoNotPileUp) }
+func TestSmallWritesDoNotPileUp(t *testing.T) { bubble.Test(t, testSmallWritesDoNotPileUp) }
 
 func testSmallWritesDoNotPileUp(t *testing.T) {
 	const files, writes = 3, 4 * writebackBytes / 4096
