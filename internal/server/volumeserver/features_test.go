@@ -32,6 +32,7 @@ import (
 	"holdfast/internal/server/capacity"
 	"holdfast/internal/server/feature"
 	"holdfast/internal/server/monitor"
+	"holdfast/test/bubble"
 )
 
 // soloHost is the node of a volume with one replica.
@@ -194,7 +195,7 @@ func statusOf(server *Server, v *cluster.Volume) *api.VolumeStatus {
 }
 
 func TestFeatureLifeCycle(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		plugin := new(recorder)
 		server, v := openSolo(t, plugin)
 		plugin.expect(t, "Open")
@@ -234,7 +235,7 @@ func TestFeatureLifeCycle(t *testing.T) {
 }
 
 func TestFeatureOfServerThatNeverStarts(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		plugin := new(recorder)
 		server, _ := openSolo(t, plugin)
 		closeSolo(t, server)
@@ -256,7 +257,7 @@ func TestFailedOpenReachesNoFeature(t *testing.T) {
 		"without parts":    func(c *Config) { c.Begin = func(*ReplicaFiles) error { return errRefused } },
 		"without a member": func(c *Config) { c.Host = refusingHost{c.Host} },
 	} {
-		synctest.Test(t, func(t *testing.T) {
+		bubble.Test(t, func(t *testing.T) {
 			plugin := new(recorder)
 			ctx, v, cfg := soloVolume(t, plugin)
 			spoil(cfg)
@@ -270,7 +271,7 @@ func TestFailedOpenReachesNoFeature(t *testing.T) {
 }
 
 func TestFeaturesInStatus(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		first := &recorder{name: "first"}
 		server, v := openSolo(t, first, &recorder{name: "second"})
 		defer closeSolo(t, server)
@@ -295,7 +296,7 @@ func TestFeaturesInStatus(t *testing.T) {
 }
 
 func TestPanicOfFeatureStopsReplica(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		plugin := new(recorder)
 		server, _ := openSolo(t, plugin)
 		server.Start()
