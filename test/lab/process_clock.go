@@ -91,6 +91,9 @@ func setProcessClock(pid int, ahead time.Duration) error {
 			_, err = mem.WriteAt(code, pointer)
 		}
 	}
+	if errors.Is(err, io.ErrUnexpectedEOF) {
+		return errNoClockYet // it has called exec since the read, so nothing was written
+	}
 	if err != nil {
 		return fmt.Errorf("change the process's memory: %w", err)
 	}
