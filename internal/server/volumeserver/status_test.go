@@ -22,3 +22,22 @@ func TestReceivingReplicaDoesNotCount(t *testing.T) {
 		}
 	}
 }
+
+// The leader's record of a witness's log outlasts that log.
+func TestWitnessWithoutLogIsNotDependable(t *testing.T) {
+	for _, tt := range []struct {
+		name              string
+		blank, recovering bool
+		want              bool
+	}{
+		{name: "healthy", want: true},
+		{name: "blank", blank: true},
+		{name: "recovering", recovering: true},
+	} {
+		peer := core.PeerStatus{Witness: true, Active: true, InSync: true, Blank: tt.blank, Recovering: tt.recovering}
+		replica := new(Server).replicaStatus(new(cluster.State), &peer, new(api.VolumeStatus))
+		if replica.Dependable() != tt.want || replica.Incomplete == tt.want {
+			t.Errorf("%s: got %+v, want it dependable and complete: %t", tt.name, replica, tt.want)
+		}
+	}
+}
