@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"holdfast/client/api"
+	"holdfast/internal/admin/report"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cli/loadgen"
 	"holdfast/internal/cluster"
@@ -75,6 +76,17 @@ func (f *fleet) expectSettled() {
 			return moves.Own == "" && len(moves.Others) == 0
 		}, func() string { return fmt.Sprintf("node %s keeps %+v", node.Name, join.LoadMoves(node.Dir)) })
 	}
+}
+
+// awaitMayStop waits until all nodes vote in the cluster's own Raft group, and stopping the given
+// node would interrupt no volume.
+func (f *fleet) awaitMayStop(node *nodetest.Node) {
+	f.T.Helper()
+	nodetest.Await(f.T, func() bool {
+		status, err := node.API().Status(f.Context(), false /* local */)
+		allVote := len(status.Quorum.Voters) == len(f.Nodes) && !status.Quorum.Changing
+		return err == nil && allVote && len(report.HurtByStop(&status, node.Name)) == 0
+	}, func() string { return "the cluster still needs node " + node.Name })
 }
 
 // expectNoLoss checks that a node's status gives nothing up, however long the others are silent.
@@ -280,7 +292,7 @@ func TestRenumberWhileServing(t *testing.T) {
 			began := time.Now()
 
 			for i, node := range site.Nodes {
-				time.Sleep(time.Second) // virtual time, in which a pair exchanges vouchers
+				site.awaitMayStop(node)
 				site.MustStop(node)
 				node.Machine.PowerOff()
 				site.relocate(node, fmt.Sprintf("10.0.0.5%d:7420", i))

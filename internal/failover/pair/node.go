@@ -422,6 +422,9 @@ type Status struct {
 	// Lost means that the other node is not responding. Off means that it has been powered off
 	// since the last contact.
 	Lost, Off bool
+	// Unintroduced means that the other node has started again since it last answered this one, and
+	// so would ignore a leave notice.
+	Unintroduced bool
 	// FencingFor is how long the other node has been unresponsive, if this node is fencing it or
 	// waiting to do so. Otherwise it is 0.
 	FencingFor time.Duration
@@ -449,6 +452,8 @@ func (n *Node) Status(view *View) Status {
 		Blocking: n.diskIsBlocking() && view.Now-n.blockingSince > view.DiskTimeout(),
 		Vouches:  !slices.ContainsFunc(members.paired(), lacksVoucher),
 	}
+
+	status.Unintroduced = n.otherIncarnation != "" && n.otherIncarnation != n.lastResponse.Incarnation
 
 	if status.Lost && n.mayFence(view, members) {
 		status.FencingFor = members.silentFor

@@ -315,10 +315,11 @@ func (c *Controller) Leave() {
 
 	// After a recent leadership transfer, a group has no voucher until the new leader has committed
 	// an entry. This polls, because it concerns all groups at once, and a commit sends no signal.
+	// If the other node has just returned, this node's last question to it may also still hang.
 	deadline := c.now() + leaveTimeout + c.cfg.Pace.Allowance()
 	for c.now() < deadline {
 		c.decide(func(*pair.View) pair.Reason { return pair.NoReason }) // only refreshes the status
-		if c.status.Load().Vouches {
+		if status := c.status.Load(); status.Vouches && !status.Unintroduced {
 			break
 		}
 		time.Sleep(askEvery / 10)
