@@ -65,16 +65,17 @@ func (s *State) PartyOf(peer identity.Peer) Party {
 // them (right.Command).
 var rights = map[Party][]right.Right{
 	PartyLocal: {
-		right.Local, right.Status, right.Run, right.Command, right.Read, right.Change, right.Data, right.Certify,
+		right.Local, right.Status, right.Run, right.Command, right.Read, right.Change, right.Data, right.Files,
+		right.Certify,
 	},
-	PartyAdmin:    {right.Status, right.Read, right.Change, right.Data, right.Certify},
+	PartyAdmin:    {right.Status, right.Read, right.Change, right.Data, right.Files, right.Certify},
 	PartyReader:   {right.Status, right.Read},
 	PartyWebAdmin: {right.Status, right.Read, right.Change},
 	PartyViewer:   {right.Status, right.Read},
 	PartyMirror:   {right.Mirror},
 	PartyData: {
 		right.Vote, right.Forward, right.Status, right.Report, right.Run, right.Renew, right.Vouch, right.Command,
-		right.Read, right.Change, right.Data,
+		right.Read, right.Change, right.Data, right.Files,
 	},
 	PartyWitness: {right.Vote, right.Status, right.Report, right.Renew},
 }

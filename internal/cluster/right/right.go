@@ -18,6 +18,7 @@ const (
 	Read    Right = "read the configuration and client activity"
 	Change  Right = "make changes"
 	Data    Right = "read or write entire volumes"
+	Files   Right = "browse and restore files"
 	Mirror  Right = "send the changes of a mirror"
 	Certify Right = "grant access to the cluster"
 )
