@@ -4,6 +4,7 @@ package apigen
 
 import (
 	"bytes"
+	"cmp"
 	"encoding"
 	"encoding/json"
 	"flag"
@@ -99,7 +100,6 @@ type media struct {
 // reflector returns a generator of schemas that takes their descriptions from the Go comments.
 func reflector(t *testing.T) *jsonschema.Reflector {
 	generator := &jsonschema.Reflector{Anonymous: true, AllowAdditionalProperties: true}
-	generator.Namer = func(typ reflect.Type) string { return renamed[typ.String()] }
 	generator.Mapper = func(typ reflect.Type) *jsonschema.Schema {
 		switch {
 		case typ == reflect.TypeFor[json.RawMessage]():
@@ -151,7 +151,16 @@ func describe(t *testing.T) *document {
 	}
 	doc.Components.Schemas = jsonschema.Definitions{}
 
+	structs := map[string]reflect.Type{} // by the names of their schemas
 	generator := reflector(t)
+	generator.Namer = func(typ reflect.Type) string {
+		name := cmp.Or(renamed[typ.String()], typ.Name())
+		if typ.Kind() == reflect.Struct {
+			structs[name] = typ
+		}
+		return name
+	}
+
 	text := &jsonschema.Schema{Type: "string"}
 	bodyOf := func(description string, typ reflect.Type) *body {
 		if typ == reflect.TypeFor[api.Stream]() {
@@ -196,8 +205,11 @@ func describe(t *testing.T) *document {
 		doc.Paths[path][strings.ToLower(method)] = op
 	}
 
-	for _, schema := range doc.Components.Schemas {
+	for name, schema := range doc.Components.Schemas {
 		relax(schema)
+		if declared, ok := structs[name]; ok {
+			addSettings(schema, declared)
+		}
 	}
 	return doc
 }

@@ -5,6 +5,7 @@ package browser
 import (
 	"bufio"
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -201,7 +202,7 @@ func (b *Browser) retry(f func() error) {
 			return
 		}
 		if time.Now().After(deadline) {
-			b.t.Fatalf("%v\nThe page shows:\n%.5000s", err, b.Text("body"))
+			b.t.Fatalf("%v\nThe page shows:\n%.5000s", err, cmp.Or(b.Text("dialog[open]"), b.Text("body")))
 		}
 		time.Sleep(50 * time.Millisecond)
 	}
@@ -226,33 +227,68 @@ func (b *Browser) Await(selector, pattern string) {
 	})
 }
 
-// act sends a command to the last element that an XPath finds. A dialog comes last in the page.
+// findElement is a script that returns the last usable element that an XPath finds. A dialog comes
+// last in the page, and makes everything else unusable.
+const findElement = `
+const found = document.evaluate(%q, document, null, XPathResult.ORDERED_NODE_SNAPSHOT_TYPE);
+const all = Array.from({length: found.snapshotLength}, (_, i) => found.snapshotItem(i));
+const scope = document.querySelector("dialog[open]") ?? document;
+const last = all.findLast(e => scope.contains(e) && (e.closest("select") ?? e).checkVisibility());
+last?.scrollIntoView({block: "center"});
+window.clicked = false;
+last?.addEventListener("click", () => { window.clicked = true }, {once: true});
+return last`
+
+// act sends a command to the element that findElement finds.
 func (b *Browser) act(xpath, command string, body object) {
 	b.t.Helper()
 	b.retry(func() error {
 		var found map[string]string
-		err := b.post("/element", object{"using": "xpath", "value": "(" + xpath + ")[last()]"}, &found)
+		b.Eval(fmt.Sprintf(findElement, xpath), &found)
+
 		// An element is a map with a single entry, whose value is its ID.
 		for _, id := range found {
 			return b.post("/element/"+id+command, body, nil)
 		}
-		return errors.Join(err, errors.New("nothing matches "+xpath))
+		return errors.New("nothing matches " + xpath)
 	})
 }
 
-// Click clicks with the mouse on the button or link that has the given text or label.
+// Click clicks with the mouse on the button, link, label or summary that has the given text or
+// label.
 func (b *Browser) Click(name string) {
 	b.t.Helper()
-	xpath := fmt.Sprintf(`//*[self::button or self::a][normalize-space()=%q or @aria-label=%[1]q][not(@disabled)]`,
-		name)
-	b.act(xpath, "/click", object{})
+	const clickable = `//*[self::button or self::a or self::label or self::summary][not(@disabled)]`
+	xpath := fmt.Sprintf(`%s[normalize-space()=%q or @aria-label=%[2]q]`, clickable, name)
+
+	// New data can move the element while the mouse is on its way.
+	b.retry(func() error {
+		b.settle()
+		b.act(xpath, "/click", object{})
+
+		var missed bool
+		b.Eval(`return window.clicked === false`, &missed)
+		if missed {
+			return errors.New("the mouse misses " + name)
+		}
+		return nil
+	})
+}
+
+// settle waits until the page has been drawn, and nothing on it is loading.
+func (b *Browser) settle() {
+	b.t.Helper()
+	b.Eval(`do {
+		await new Promise(done => requestAnimationFrame(() => requestAnimationFrame(done)));
+	} while (document.querySelector("[aria-busy]"))`, nil)
 }
 
 // Fill replaces the text of the field that has the given label.
 func (b *Browser) Fill(label, text string) {
 	b.t.Helper()
 	const selectAll = "\uE009a\uE000\uE003" // Control and A, then Backspace
-	xpath := fmt.Sprintf(`//input[@id=//label[.=%q]/@for or @aria-label=%[1]q]`, label)
+	xpath := fmt.Sprintf(`//*[self::input or self::textarea][@id=//label[.=%q]/@for or @aria-label=%[1]q]`, label)
+	b.settle()
 	b.act(xpath, "/value", object{"text": selectAll + text})
 }
 
@@ -296,16 +332,17 @@ func (b *Browser) Emulate(s Screen, scheme string) {
 	b.devTools("Emulation.setDeviceMetricsOverride", metrics, nil)
 	media := object{"features": []object{{"name": "prefers-color-scheme", "value": scheme}}}
 	b.devTools("Emulation.setEmulatedMedia", media, nil)
-
-	// By the second frame, the page has been drawn with the new settings.
-	b.Eval(`return new Promise(done => requestAnimationFrame(() => requestAnimationFrame(done)))`, nil)
+	b.settle()
 }
 
 // Screenshot writes a PNG file of the page, up to the given height in pixels.
 func (b *Browser) Screenshot(file string, maxHeight int) {
 	b.t.Helper()
 	var page Screen
-	b.Eval(`const e = document.documentElement; return {Width: e.clientWidth, Height: e.scrollHeight}`, &page)
+	b.Eval(`const e = document.documentElement;
+		scrollTo(0, 0);
+		const hasDialog = document.querySelector("dialog[open]");
+		return {Width: e.clientWidth, Height: hasDialog ? e.clientHeight : e.scrollHeight}`, &page)
 
 	var shot struct{ Data []byte }
 	clip := object{"x": 0, "y": 0, "width": page.Width, "height": min(page.Height, maxHeight), "scale": 1}

@@ -3,11 +3,14 @@
 package browser
 
 import (
+	"bytes"
 	"context"
 	"crypto/tls"
+	"encoding/json"
 	"fmt"
 	"log/slog"
 	"net"
+	"os"
 	"sync"
 	"testing"
 	"time"
@@ -19,6 +22,7 @@ import (
 	"holdfast/internal/admin/report"
 	"holdfast/internal/admin/web"
 	"holdfast/internal/cluster"
+	"holdfast/internal/cluster/config"
 	"holdfast/internal/cluster/event"
 	"holdfast/internal/network/identity"
 )
@@ -45,6 +49,7 @@ func largeStatus() api.Status {
 			State: states[i],
 		}
 		node.Disks = []api.DiskStatus{{Path: "/var/lib/holdfast", FreeBytes: 9 << 40, TotalBytes: 16 << 40}}
+		node.Disks[0].Forecast = &api.Forecast{BytesPerDay: 100 << 30, FullIn: 92 * 24 * time.Hour}
 		status.Nodes = append(status.Nodes, node)
 		status.Quorum.Voters = append(status.Quorum.Voters, api.VoterStatus{
 			Node:  node.Name,
@@ -135,32 +140,40 @@ func largeStatus() api.Status {
 	return status
 }
 
-// largeRoutes serves largeStatus, with 10,000 clients and a full hour of history for any volume.
-func largeRoutes() []apiserver.Route {
+// largeRoutes serves largeStatus, with 10,000 clients and exports, and an hour of history.
+func largeRoutes(t *testing.T) []apiserver.Route {
 	status := largeStatus()
-	crowded := status.Volumes[0]
-	for i := range 10_000 {
+	full := largeStatus()
+	crowded := &full.Volumes[0]
+	spec := config.NewVolume(crowded.Name)
+	spec.Backups = []config.Backup{{Name: "nightly", Repository: config.Repository{Location: "s3://backups/00"}}}
+	spec.Mirrors = []config.Mirror{{Export: "/data", Accept: "paris"}}
+
+	var datasets []api.Dataset
+	for i := range uint64(10_000) {
 		crowded.Clients = append(crowded.Clients, api.ClientStatus{
 			ID:      fmt.Sprint(i),
 			Owner:   fmt.Sprint("Linux NFSv4.2 host-", i),
 			Address: fmt.Sprintf("10.1.%d.%d", i/250, i%250),
 		})
-	}
 
-	var datasets []api.Dataset
-	for i := range uint64(5000) {
+		export := config.NewExport(fmt.Sprint("/home/", i))
+		export.Clients = []config.Client{{Match: "10.1.0.0/16", Options: []string{"rw"}}}
+		spec.Exports = append(spec.Exports, export)
 		datasets = append(datasets, api.Dataset{
-			Path:     fmt.Sprint("/home/", i),
+			Path:     export.Path,
 			Exported: true,
 			Used:     api.Usage{Bytes: i << 20, Files: i},
-			Limit:    api.Usage{Bytes: 5 << 30},
+			Limit:    api.Usage{Bytes: 10 << 30},
 		})
 	}
+	spec.Complete()
+
 	var events []event.Event
 	for i := range 1000 {
 		events = append(events, event.Event{
 			Seq:    uint64(i),
-			Time:   status.Time,
+			Time:   status.Time.Add(time.Duration(i-1000) * 10 * time.Minute),
 			Kind:   event.Config,
 			Volume: status.Volumes[i%100].Name,
 			By:     "root",
@@ -175,7 +188,11 @@ func largeRoutes() []apiserver.Route {
 		}
 		load := float64(400 + i*7%90)
 		history.Points = append(history.Points, api.HistoryPoint{
-			Time: status.Time.Add(time.Duration(i-359) * history.Step),
+			Time:      status.Time.Add(time.Duration(i-359) * history.Step),
+			P50:       time.Duration(load * 2e3),
+			P95:       time.Duration(load * 9e3),
+			P99:       time.Duration(load * 2e4),
+			UsedBytes: 7<<30 + uint64(i)<<21,
 			Load: api.Load{
 				Ops:          load,
 				ReadBytes:    load * 3e5,
@@ -196,19 +213,48 @@ func largeRoutes() []apiserver.Route {
 	}
 
 	return []apiserver.Route{
-		constant(api.OpStatus, status),
+		apiserver.Handle(api.OpStatus, func(_ context.Context, options api.StatusOptions) (api.Status, error) {
+			if options.Brief {
+				return status, nil
+			}
+			return full, nil
+		}),
+		constant(api.OpOpenAPI, descriptionWithNewSetting(t)),
+		constant(api.OpConfig, api.Config{Spec: config.Spec{Volumes: []config.VolumeSpec{spec}}}),
 		constant(api.OpFinalizeUpgrade, api.Finalized{PreviousVersion: 16, ClusterVersion: 17}),
 		constant(api.OpEvents, events),
 		constant(api.OpTop, api.Top{Window: 10 * time.Second}),
 		constant(api.OpFailovers, []api.Failover{failover}),
-		constant(api.OpVolume, api.Volume{Status: &crowded}),
 		constant(api.OpDatasets, datasets),
-		constant(api.OpHistory, history),
+		constant(api.OpVolumeHistory, history),
 		apiserver.Handle(api.OpWhatIf, func(_ context.Context, o api.WhatIfOptions) (api.WhatIf, error) {
 			return report.WhatIf(&status, o.Without), nil
 		}),
 	}
 }
+
+// descriptionWithNewSetting returns the OpenAPI description with a setting of volumes that no
+// script knows.
+func descriptionWithNewSetting(t *testing.T) json.RawMessage {
+	text, err := os.ReadFile("../../internal/admin/publicapi/openapi.json")
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	const neighbor = `"scrub_rate": {`
+	const added = `"idle_policy": {"type": "string", "description": "What to do with idle clients.",
+		"x-setting": {"enum": "keep,close", "default": "keep"}},`
+	return bytes.Replace(text, []byte(neighbor), []byte(added+neighbor), 1)
+}
+
+// timeSearch is a script that returns how many milliseconds the page takes to react to a search.
+const timeSearch = `
+const input = document.querySelector("input[type=search]");
+const start = performance.now();
+input.value = "9876";
+input.dispatchEvent(new Event("input"));
+await new Promise(done => requestAnimationFrame(() => setTimeout(done)));
+return performance.now() - start`
 
 func constant[O, T any](op api.Op[O, T], v T) apiserver.Route {
 	return apiserver.Handle(op, func(context.Context, O) (T, error) { return v, nil })
@@ -239,7 +285,7 @@ func TestLargeCluster(t *testing.T) {
 	})
 
 	var serving sync.WaitGroup
-	serving.Go(func() { _ = server.Serve(t.Context(), listener, largeRoutes()) })
+	serving.Go(func() { _ = server.Serve(t.Context(), listener, largeRoutes(t)) })
 	t.Cleanup(serving.Wait)
 	link, err := server.Link(apiserver.Caller{Name: "root"}, cluster.UserAdministrator)
 	if err != nil {
@@ -263,6 +309,7 @@ func TestLargeCluster(t *testing.T) {
 
 	browser.Click("Finalize the upgrade")
 	browser.Await("dialog", `no node can return.*holdfast node finalize-upgrade`)
+	browser.Fill("To confirm, type large", "large")
 	browser.Click("Finalize")
 	browser.Await("dialog [role=status]", "final: cluster version 17")
 	browser.Click("Close")
@@ -274,14 +321,43 @@ func TestLargeCluster(t *testing.T) {
 	browser.Await("main", `drbd r0.*systemd postgresql.*SyncTarget 42 %`)
 	browser.Audit("group")
 	browser.Click("nfs-2")
-	browser.Await("main", `Node nfs-2.*9 TiB free`)
-	browser.Audit("node")
+	browser.Await("main", `Node nfs-2.*7 TiB of 16 TiB.*grows by 100 GiB a day; full in about 92 days`)
 
 	browser.Open(server.URL() + "#/volumes/department-00")
-	browser.Await("main", `3 GiB so far, 5 GiB to go.*Showing 10 of 10,000`)
+	browser.Await("main", `3 GiB so far, 5 GiB to go`)
+	browser.Audit("large-volume")
+	browser.Click("History")
+	browser.Await("main", `Failovers: 1`)
+	browser.Audit("large-history")
+	browser.Click("Protection")
 	browser.Await("[aria-label='List of backup jobs']", `nightly.*s3://backups/00.*failed.*Wrong key`)
 	browser.Await("[aria-label='List of mirrors']", `/data.*read-only.*40.*ok`)
-	browser.Audit("large-volume")
-	browser.Fill("Find a client", "host-9876")
-	browser.Await("[aria-label='List of clients']", `10.1.39.126`)
+
+	browser.Click("Settings")
+	browser.Click("Change idle_policy")
+	browser.Choose("Idle policy", "close")
+	browser.Await("dialog", "What to do with idle clients")
+	browser.Click("Cancel")
+
+	for _, list := range []struct{ view, match string }{
+		{"exports", "/home/9876"},
+		{"volumes/department-00/exports", "/home/9876"},
+		{"clients", "10.1.39.126"},
+	} {
+		start := time.Now()
+		browser.Open(server.URL() + "#/" + list.view)
+		browser.Await("main", `Showing 25 of 10,000`)
+		opened := time.Since(start)
+
+		var searchMS float64
+		browser.Eval(timeSearch, &searchMS)
+		browser.Await("tbody td:first-child", `^`+list.match+`\s*$`)
+		t.Logf("| %s: 10,000 rows opened in %d ms, and a search took %.0f ms",
+			list.view, opened.Milliseconds(), searchMS)
+	}
+
+	browser.Click("Volumes")
+	browser.Click("Sort by Stored")
+	browser.Await("tbody tr:first-child", "department-99")
+	browser.Audit("large-volumes")
 }

@@ -3,14 +3,11 @@
 package browser
 
 import (
-	"context"
 	"flag"
-	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
+	"regexp"
 	"strings"
-	"sync"
 	"testing"
 
 	"holdfast/client"
@@ -21,118 +18,32 @@ import (
 
 var readme = flag.String("readme", "", "write the README's screenshot to this `file`")
 
-// site is a cluster of three processes in three zones, under load.
-type site struct {
-	*demo.Cluster
-	t      *testing.T
-	api    *client.Client // of node a
-	binary string
-}
-
-// startSite starts nodes with the given heartbeat interval.
-func startSite(t *testing.T, tick string) *site {
-	dir := t.TempDir()
-	binary := filepath.Join(dir, "holdfast")
-	if out, err := exec.Command("go", "build", "-o", binary, "holdfast/cmd/holdfast").CombinedOutput(); err != nil {
-		t.Fatalf("build holdfast: %v\n%s", err, out)
-	}
-
-	// The cluster runs a wrapper that adds the interval to `holdfast init`.
-	script := fmt.Appendf(nil, "#!/bin/sh\n[ $1 != init ] || set -- \"$@\" --tick %s\nexec %s \"$@\"\n", tick, binary)
-	if err := os.WriteFile(binary+".sh", script, 0o755); err != nil {
-		t.Fatal(err)
-	}
-
-	cluster, err := demo.NewCluster(binary+".sh", dir, 3, false /* witness */)
-	if err != nil {
-		t.Fatal(err)
-	}
-	site := &site{Cluster: cluster, t: t, api: client.Local(cluster.Nodes[0].Dir), binary: binary}
-	t.Cleanup(func() {
-		site.api.Close()
-		site.check(cluster.Close())
-	})
-
-	_, err = cluster.Form(t.Context(), func(string, ...any) {})
-	site.check(err)
-	for i, zone := range []string{"east", "north", "west"} {
-		_, err := site.api.SetNode(t.Context(), cluster.Nodes[i].Name, api.NodeSettings{Zone: &zone})
-		site.check(err)
-	}
-
-	var load sync.WaitGroup
-	load.Go(func() {
-		if err := cluster.RunLoad(t.Context()); err != nil {
-			t.Error(err)
-		}
-	})
-	t.Cleanup(load.Wait)
-	return site
-}
-
-func (s *site) check(err error) {
-	s.t.Helper()
-	if err != nil {
-		s.t.Fatal(err)
-	}
-}
-
-func (s *site) link(n *demo.Node) string {
-	s.t.Helper()
-	link, err := n.Link(s.t.Context())
-	s.check(err)
-	return link.URL
-}
-
-// address returns another address for a volume.
-func (s *site) address(n int) string { return fmt.Sprintf("127.0.1.%d:%s", n, s.Port()) }
-
-// TestPage uses the page of a real cluster as an administrator does, and then pulls its plugs.
-func TestPage(t *testing.T) {
-	site := startSite(t, "100ms") // a busy machine must not cause elections
-	const password = "correct horse battery"
-	for name, role := range map[string]string{"alice": "administrator", "bob": "viewer"} {
-		_, err := site.api.AddUser(t.Context(), api.UserRequest{Name: name, Role: role, Password: password})
-		site.check(err)
-	}
-
+// TestFailures watches the page while its cluster's plugs are pulled.
+func TestFailures(t *testing.T) {
+	site := startSite(t, calmTick)
+	site.startLoad()
 	nodeA, nodeC := site.Nodes[0], site.Nodes[2]
-	page, _, _ := strings.Cut(site.link(nodeA), "#")
-	browser := Start(t, Host{})
-	logIn := func(name, password string) {
-		browser.Fill("Name", name)
-		browser.Fill("Password", password+Enter)
-	}
-
-	browser.Open(page)
-	logIn("bob", "not the password")
-	browser.Await("[role=alert]", "password is wrong")
-	if text := browser.Text("body"); strings.Contains(text, "demo") {
-		t.Errorf("the cluster's name is shown without login:\n%s", text)
-	}
-	browser.Audit("login")
-
-	logIn("bob", password)
+	site.check(site.Holdfast(t.Context(), nodeA, "move", demo.Volume, "--to", "a"))
+	browser := site.open(nodeA)
 	browser.Await(".verdict", `OK.*Yes.*4 clients.*At least 3 copies.*1 node.*any one zone`)
-	if text := browser.Text("button"); strings.Contains(text, "Move") || strings.Contains(text, "standby") {
-		t.Errorf("a viewer is offered actions:\n%s", text)
-	}
 
-	browser.Click("Log out")
-	logIn("alice", password)
-	browser.Await("h1", "OK")
-	browser.Audit("ok")
-
-	act(t, site, browser)
-	hostileNames(t, site, browser)
+	browser.Click("What if it fails? Node a")
+	browser.Await("main", `demo would move to another node.*fails.*demo moves to node`)
+	browser.Audit("what-if")
+	browser.Click("What if it fails? Node b")
+	browser.Await("main", `demo would stop`)
+	browser.Click("End simulation")
 
 	// The node that serves the page dies.
-	browser.Click("Overview")
-	browser.Await("h1", "OK")
 	site.check(site.Kill(nodeA))
 	browser.Await("main", `No contact with node a.*old data.*UNKNOWN`)
 	browser.Audit("no-contact")
+	browser.Click("Clients")
+	browser.Await("main", `could not be loaded.*did not respond.*Try again`)
+	browser.Audit("failed")
 	browser.Click("Open on node c")
+	browser.Await("[aria-label='List of clients']", "db-1.example.com")
+	browser.Click("Overview")
 	browser.Await("main", `AT RISK.*Yes.*None.*What to do.*not responding.*failover`)
 	browser.Audit("at-risk")
 
@@ -160,7 +71,7 @@ func TestPage(t *testing.T) {
 	browser.Await(".verdict", `One copy.*scratch`)
 	site.check(site.Kill(site.Nodes[1]))
 	browser.Await(".verdict",
-		`DOWN.*Partly.*No response from scratch. Still served: demo and projects.*disks of b survive`)
+		`DOWN.*Partly.*No response from scratch. Still served: demo.*disks of b survive`)
 	browser.Audit("down")
 
 	_, err = site.api.EndSessions(t.Context())
@@ -168,180 +79,151 @@ func TestPage(t *testing.T) {
 	browser.Await("[role=alert]", "session has ended")
 }
 
-// act takes each action once, and checks its effect.
-func act(t *testing.T, site *site, browser *Browser) {
-	confirm := func(command, button, result string) {
-		t.Helper()
-		browser.Await("dialog .command code", "^holdfast "+command+"$")
-
-		// With --help, the command only parses its flags.
-		line := "\"$0\"" + strings.TrimPrefix(browser.Text("dialog .command code"), "holdfast") + " --help"
-		if out, err := exec.Command("sh", "-c", line, site.binary).CombinedOutput(); err != nil {
-			t.Errorf("the dialog's command %s: got %v, want it to parse\n%s", line, err, out)
-		}
-
-		browser.Click(button)
-		browser.Await("dialog [role=status]", result)
-		browser.Click("Close")
-	}
-
-	leader, _, err := site.Leader(t.Context())
-	site.check(err)
-	to := map[string]string{"a": "b", "b": "c", "c": "a"}[leader.Name]
-
-	browser.Click("What if it fails? Node " + leader.Name)
-	browser.Await("main", `demo would move to another node.*fails.*demo moves to node`)
-	browser.Audit("what-if")
-	browser.Click("What if it fails? Node " + to)
-	browser.Await("main", `demo would stop`)
-	browser.Click("End simulation")
-
-	// By keyboard alone.
-	for presses := 0; ; presses++ {
-		if focused := browser.Press(Tab); focused == "Move demo" {
-			break
-		}
-		if presses > 60 {
-			t.Fatal("the Tab key does not reach the button")
-		}
-	}
-	browser.Press(Enter)
-	browser.Await("dialog", "Move demo")
-	if focused := browser.Press(Escape); focused != "Move demo" {
-		t.Errorf("after the dialog, the focus is on %.40q, want \"Move demo\"", focused)
-	}
-
-	browser.Click("Move demo")
-	browser.Choose("Move to", to)
-	browser.Audit("move")
-	confirm("move demo --to "+to, "Move", "moved from node "+leader.Name+" to node "+to)
-	browser.Click("Put in standby node " + to)
-	confirm("standby "+to, "Standby", "can be stopped")
-	browser.Click("End standby of node " + to)
-	confirm("unstandby "+to, "End standby", "no longer")
-
-	browser.Await("main", "Nothing to do") // the button moves when the alert ends
-	browser.Click("Create a volume")
-	browser.Fill("Name", "projects")
-	browser.Fill("Address", "nonsense")
-	browser.Fill("Path of the export", "/my files")
-	browser.Fill("Client 1", "127.0.0.0/8")
-	browser.Click("Create")
-	browser.Await("dialog [role=status]", "nonsense")
-	browser.Fill("Address", site.address(1))
-	browser.Fill("Owner (UID)", "1000")
-	browser.Audit("create")
-	confirm(`volume create projects --listen \S+ --copies 3 --export '/my files' --client 127.0.0.0/8:rw --uid 1000`,
-		"Create", `is served.*mount -t nfs .* '127.0.1.1:/my files'`)
-
-	browser.Click("projects")
-	browser.Click("Edit /my files")
-	browser.Fill("Options 1", "ro")
-	confirm(`export set projects '/my files' --client 127.0.0.0/8:ro`, "Save", "was changed")
-
-	browser.Click("Add an export")
-	browser.Fill("Path of the export", "/iso")
-	browser.Fill("Client 1", "*")
-	confirm(`export add projects /iso --client '\*:rw'`, "Export", "exports /iso")
-	browser.Click("Remove /iso")
-	confirm("export remove projects /iso", "Remove", "no longer exports")
-
-	exports, err := site.api.Exports(t.Context(), "projects")
-	if err != nil || len(exports) != 1 || fmt.Sprint(exports[0].Clients) != "[127.0.0.0/8(ro)]" {
-		t.Errorf("the exports are %+v, %v; want one, for 127.0.0.0/8(ro)", exports, err)
-	}
-
-	browser.Click("Details of /my files")
-	browser.Click("Quota of /my files")
-	browser.Fill("Size", "1GiB")
-	confirm(`quota set projects '/my files' --size 1GiB`, "Save", "from none to 1GiB")
-
-	browser.Click("Take a snapshot of /my files")
-	browser.Fill("Name (optional)", "first")
-	confirm(`snapshot create projects '/my files' first`, "Take it", "snapshot/first")
-	browser.Await("main", `of 1 GiB.*Snapshots of /my files.*first.*user 1000`)
-	browser.Audit("snapshots")
-
-	browser.Click("Clone first")
-	browser.Fill("Path of the clone", "/copy")
-	confirm(`snapshot clone projects '/my files' first /copy`, "Clone", "exports /copy")
-	browser.Click("Roll back first")
-	confirm(`snapshot rollback projects '/my files' first`, "Roll back", "before-rollback.* has the previous state")
-	browser.Click("Delete first")
-	confirm(`snapshot delete projects '/my files' first`, "Delete", "was deleted")
-
-	browser.Click("Schedule snapshots of /my files")
-	browser.Fill("Keep daily", "7")
-	confirm(`export set projects '/my files' --snapshots daily=7`, "Save", "from none to daily=7")
-
-	browser.Click("Settings of /copy")
-	browser.Fill("Bytes per second", "5MiB")
-	browser.Choose("Audit log", "changes")
-	confirm(`export set projects /copy --limit bytes=5MiB --audit changes --refer none`,
-		"Save", "from none to bytes=5MiB")
-
-	browser.Click("Limit a client")
-	browser.Fill("Address or network", "127.0.0.9")
-	browser.Fill("Requests per second", "100")
-	confirm(`clients limit projects 127.0.0.9 ops=100`, "Save", "127.0.0.9")
-	browser.Await("main", `limit bytes=5MiB; audit changes.*127.0.0.9.*ops=100`)
-
-	browser.Click("Search the log")
-	browser.Await("[aria-label='Records of the audit log']", "user alice")
-	browser.Audit("audit log")
-
-	browser.Click("Overview")
-	browser.Click("demo")
-	browser.Click("Run a drill")
-	confirm("drill demo --back", "Run the drill", "the client waited.*Nothing was lost")
-
-	pager := filepath.Join(filepath.Dir(site.Nodes[0].Config), "notify", "pager")
-	site.check(os.Mkdir(filepath.Dir(pager), 0o700))
-	site.check(os.Symlink("/bin/true", pager))
-	site.check(site.Holdfast(t.Context(), site.Nodes[0], "alert", "add", "pager", "--command", pager))
-	browser.Click("Events")
-	browser.Click("Send a test")
-	confirm("alert test", "Send", "Sent 3 messages")
-	browser.Fill("Search the events", "alice")
-	browser.Await("main", `moved here.*user alice.*projects.*standby.*moved here[^\n]*user alice`)
+// views lists every view with a pattern for what the demo's cluster shows there.
+var views = []struct{ name, address, shows string }{
+	{"overview", "", `OK.*What is missing.*Latest events`},
+	{"volumes", "volumes", `demo.*safe.*vault`},
+	{"exports", "exports", `/home.*/media`},
+	{"groups", "groups", `No failover groups`},
+	{"nodes", "nodes", `east.*north.*west`},
+	{"schedules", "protection", `/home.*24 hourly, 7 daily`},
+	{"backups", "backups", `nightly.*demo.*ok`},
+	{"mirrors", "mirrors", `writable.*read-only`},
+	{"restore", "restore", `Which export.*/home`},
+	{"clients", "clients", `db-1.example.com`},
+	{"load", "load", `127.0.0.11.*999.*/data.*orders.db`},
+	{"events", "events?kind=config", `export /home › snapshots.*hourly=24`},
+	{"failovers", "failovers", `move.*demo.*The hour before`},
+	{"notifications", "settings", `not sent anywhere`},
+	{"users", "users", `alice.*bob.*viewer`},
+	{"secrets", "secrets", `projects.*mirror.*valid`},
+	{"cluster", "cluster", `Cluster version.*Maintenance`},
+	{"volume", "volumes/demo", `serves clients.*Operations.*all \d`},
+	{"volume-exports", "volumes/demo/exports", `/home.*of 100 MiB`},
+	{"export", "volumes/demo/exports?path=/home", `mount -t nfs.*first-draft.*user 1001`},
+	{"files", "volumes/demo/files?path=/home/alice/thesis", `chapter-2.tex\s+deleted`},
+	{"files-in-backup", "volumes/demo/files?path=/home/alice/thesis&job=nightly", `chapter-2.tex`},
+	{"versions", "volumes/demo/files?versions=true&path=" + demo.DeletedFile, `user 1001.*removed it.*first-draft`},
+	{"volume-protection", "volumes/demo/protection", `24 hourly.*nightly.*writable`},
+	{"backups-of-job", "volumes/demo/protection?job=nightly", `Backups of job nightly.*MiB`},
+	{"volume-clients", "volumes/demo/clients?locks=true", `helpdesk.*tickets.db.*Rate limits`},
+	{"volume-history", "volumes/demo/history", `written \d.*median \d.*stored \d`},
+	{"volume-events", "volumes/demo/events", `Failovers and moves.*Volume demo`},
+	{"audit", "volumes/demo/audit", `remove.*chapter-2.tex`},
+	{"volume-settings", "volumes/demo/settings", `Scrub rate.*20MiB`},
+	{"node", "nodes/a", `east.*Data directory`},
+	{"node-history", "nodes/b/history", `CPU.*used \d.*Memory.*per flush \d.*received \d`},
+	{"node-events", "nodes/b/events", `north`},
+	{"node-checks", "nodes/a/checks", `Checks of the machine.*ok`},
+	{"not-found", "volumes/nothing", `no volume named nothing`},
 }
 
-// hostileNames lets a client choose names that would be markup, finds it on the page, and releases
-// it.
-func hostileNames(t *testing.T, site *site, browser *Browser) {
+// TestViews opens every view of the demo's cluster by its address, as an owner and as a viewer.
+func TestViews(t *testing.T) {
+	site := startSite(t, calmTick)
+	password, err := site.Populate(t.Context())
+	site.check(err)
+	site.startLoad()
+	page := site.open(site.Nodes[0])
+	site.check(site.Holdfast(t.Context(), site.Nodes[0], "move", demo.Volume))
+
+	for _, view := range views {
+		page.visit(view.address)
+		page.Await("main", view.shows)
+		page.Audit(view.name)
+	}
+
+	page.Click("Log out")
+	page.logIn("bob", "not the password")
+	page.Await("[role=alert]", "password is wrong")
+	if text := page.Text("body"); strings.Contains(text, "demo") {
+		t.Errorf("the cluster's name is shown without login:\n%s", text)
+	}
+	page.Audit("login")
+
+	page.logIn("bob", password)
+	page.Await("header", "bob.*viewer")
+	fileName := regexp.MustCompile(`chapter-[13]|references.bib|orders.db|tickets.db|announcement.md`)
+	for _, view := range views {
+		page.visit(view.address)
+		if name := fileName.FindString(page.Text("main")); name != "" {
+			t.Errorf("%s shows a viewer the file %s", view.name, name)
+		}
+		if buttons := page.Text("main [aria-haspopup=dialog]"); buttons != "" {
+			t.Errorf("%s offers a viewer actions:\n%s", view.name, buttons)
+		}
+	}
+	page.visit("restore")
+	page.Audit("not-allowed")
+
+	// The node refuses a viewer too, whatever the page offers.
+	var admitted []string
+	page.Eval(`
+		const {op} = await import("./base/api.js");
+		const admitted = [];
+		for (const [name, operation] of Object.entries(op)) {
+			const mayRead = operation.method === "GET" && !["Files", "FileVersions", "Diff", "Audit"].includes(name);
+			if (mayRead) continue;
+			const refusal = await operation.of("demo").call().catch(error => error);
+			if (refusal.status !== 403) admitted.push(name);
+		}
+		return admitted`, &admitted)
+	if len(admitted) > 0 {
+		t.Errorf("a viewer may call %v, want status 403", admitted)
+	}
+}
+
+// TestHostileNames lets a client and a user choose names that would be markup. A script would open
+// a message box or violate the page's policy, either of which fails the test.
+func TestHostileNames(t *testing.T) {
 	const hostile = `<img src=x onerror=alert(1)>` + "\u202e"
 	const shown = `<img src=x onerror=alert\(1\)>\\u\{202e\}`
-	ctx, cancel := context.WithCancel(t.Context())
-	mount, err := nfsclient.MountV4(ctx, nfsclient.Config{Address: site.Addr, Export: demo.Export, Name: hostile})
-	site.check(err)
-	defer mount.Close(ctx)
-	defer cancel()
+	site := startSite(t, calmTick)
+	ctx := t.Context()
+	page := site.open(site.Nodes[0])
+	site.check(site.Holdfast(ctx, site.Nodes[0], "export", "set", demo.Volume, demo.Export, "--audit=changes"))
 
+	mount := site.mount(site.Addr, demo.Export, hostile)
 	file, err := mount.OpenFile(ctx, mount.Root(), hostile, nfsclient.OpenOptions{Create: nfsclient.Guarded})
 	site.check(err)
 	site.check(file.Lock(ctx, "owner", nfsclient.WriteLock, 0, nfsclient.ToEnd))
 
-	browser.Click("Load")
-	browser.Await("main", `127.0.0.11.*999.*/data.*orders.db`)
-	browser.Audit("load")
+	// This name has the special characters of a URL and of a shell.
+	const awkward = "a&b=c?d#e%f $(false) 'g'"
+	site.writeFile(mount, awkward, "kept")
+	site.check(site.Holdfast(ctx, site.Nodes[0], "snapshot", "create", demo.Volume, demo.Export, "first"))
+	site.check(mount.Remove(ctx, mount.Root(), awkward))
 
-	browser.Click("Overview")
-	browser.Click("demo")
-	// These sections move the button when they appear.
-	browser.Await("main", `Users and Unix groups in.*Sources of the load.*orders.db.*Clients \(\d`)
-	browser.Click("Show locks")
-	browser.Await("[aria-label='List of locks']", shown)
-	browser.Await(".charts", `written \d.*Operations.*all \d`)
-	browser.Audit("volume")
+	page.visit("volumes/demo/files")
+	page.Await("[aria-label='List of files']", shown)
+	page.follow("Versions of "+awkward, "Restore "+awkward+" from first")
+	page.confirm(`.*restore demo '/data/a&b.*' --snapshot first`, "Restore", "Restored")
+	site.expectFile(mount, awkward, "kept")
 
-	browser.Fill("Find a client", "onerror")
-	browser.Await("[aria-label='List of clients'] td:nth-child(2)", "^"+shown+"$")
-	browser.Click("Release " + browser.Text("[aria-label='List of clients'] td:first-child"))
-	browser.Await("dialog", shown+".*1 lock.*holdfast clients release demo")
-	browser.Click("Release")
-	browser.Await("dialog", "Released 1 client")
-	browser.Click("Close")
-	browser.Await("main", "No client matches")
+	page.Click("Audit log")
+	page.Await("main", shown)
+	page.follow("Clients", "Show locks")
+	page.Await("[aria-label='List of locks']", shown)
+	page.Await("[aria-label='List of clients'] td:nth-child(2)", "^"+shown+"$")
+
+	address := page.Text("[aria-label='List of clients'] td:first-child")
+	page.Click("Release " + address)
+	page.Await("dialog", shown+".*1 lock")
+	page.typeName(address)
+	page.confirm(`clients release demo \S+`, "Release", "Released 1 client")
+
+	page.visit("cluster")
+	page.Click("Start maintenance")
+	page.Fill("Reason", "<script>alert(1)</script>")
+	page.confirm(`node maintenance on --for 1h --why .*`, "Start", "has started")
+	page.Click("Events")
+	page.Await(".events", `<script>alert\(1\)</script>`)
+
+	var elements int
+	page.Eval(`return document.querySelectorAll("main img, main script").length`, &elements)
+	if elements > 0 {
+		t.Errorf("the names have become %d elements, want none", elements)
+	}
 }
 
 // TestReadme takes the README's screenshot, after a failover.
@@ -349,10 +231,11 @@ func TestReadme(t *testing.T) {
 	tick := "20ms"
 	if *readme == "" {
 		*readme = filepath.Join(t.TempDir(), "overview.png")
-		tick = "100ms"
+		tick = calmTick
 	}
 
 	site := startSite(t, tick)
+	site.startLoad()
 	for i, name := range []string{"home", "projects"} {
 		site.check(site.Holdfast(t.Context(), site.Nodes[0], "volume", "create", name, "--listen", site.address(i+1),
 			"--export", "/"+name, "--client", "127.0.0.0/8:rw"))
@@ -366,6 +249,8 @@ func TestReadme(t *testing.T) {
 	browser := Start(t, Host{})
 	browser.Open(site.link(site.PageNode()))
 	browser.Await("h1", "OK")
+	_, err := site.api.SetChecklist(t.Context(), api.ChecklistRequest{Dismissed: api.ChecklistCodes})
+	site.check(err)
 
 	site.check(site.KillLeader(t.Context(), t.Logf))
 	browser.Await("main", "AT RISK.*clients waited")

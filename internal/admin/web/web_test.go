@@ -8,12 +8,10 @@ import (
 	"encoding/json"
 	"encoding/pem"
 	"fmt"
-	"io/fs"
 	"log/slog"
 	"net/http"
 	"net/http/httptest"
 	"os"
-	"path"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -265,9 +263,7 @@ func TestFiles(t *testing.T) {
 		}
 	}
 
-	scripts, _ := fs.Glob(embedded, "static/*.js")
-	for _, file := range scripts {
-		name := path.Base(file)
+	for name := range scripts(t) {
 		if !strings.Contains(index.Body.String(), `"`+name+`"`) {
 			t.Errorf("index.html does not preload %s", name)
 		}

@@ -1,59 +1,24 @@
 // The frame of the page: login, navigation, and the status that all views share.
 
-import { html, render, useContext, useEffect, useRef, useState } from "./lib.js";
-import { call, logIn, signals, usePoll } from "./api.js";
-import { duration, time } from "./format.js";
-import { Badge, Cluster, Prose, isolated } from "./parts.js";
-import { Field, Upgrade, useFields } from "./actions.js";
-import { Events, EventsView } from "./events.js";
-import { Failovers, FailoversView, useFailovers } from "./failovers.js";
-import { GroupView } from "./group.js";
-import { LoadView } from "./load.js";
-import { ClusterMap } from "./map.js";
-import { NodeView } from "./node.js";
-import { Alerts, Verdict } from "./verdict.js";
-import { VolumeView } from "./volume.js";
+import { html, render, useContext, useEffect, useMemo, useRef, useState } from "./base/lib.js";
+import { loadDeclarations, logIn, op, send, signals, usePoll } from "./base/api.js";
+import { byName, duration, list, time } from "./base/format.js";
+import { useListener, useRoute } from "./base/route.js";
+import { Act, Dialog } from "./parts/dialog.js";
+import { Field } from "./parts/form.js";
+import { Badge, Cluster, Loading, Note, Tabs, isolated } from "./parts/parts.js";
+import { finalizeUpgrade } from "./actions/cluster.js";
+import { View, locate, sections } from "./views/index.js";
 
 // A status is old after this many milliseconds even if no request has failed, as after sleep.
 const maxAge = 7000;
 
 // A node waits longer for the others while they are slow. maxAge still reveals one that is silent.
-const statusTimeout = 8000;
+const statusPolling = { every: 1.5, timeout: 8, background: true };
 
-function Overview() {
-  const { status, old } = useContext(Cluster);
-  return html`
-    <${Verdict} />
-    <div class="stack ${old ? "old" : ""}">
-      <${Alerts} alerts=${status.alerts} />
-      <${ClusterMap} />
-      <div class="columns">
-        <${Failovers} poll=${useFailovers("", 4)} tools=${html`<a href="#/failovers">All reports</a>`} />
-        <${Events} first=${6} />
-      </div>
-    </div>
-  `;
-}
-
-const tabs = [["", "Overview"], ["load", "Load"], ["failovers", "Failovers"], ["events", "Events"]];
-const views = new Map(Object.entries({ load: LoadView, failovers: FailoversView, events: EventsView, volumes: VolumeView, groups: GroupView, nodes: NodeView }));
-
-function useListener(target, type, listener) {
-  useEffect(() => {
-    target.addEventListener(type, listener);
-    return () => target.removeEventListener(type, listener);
-  }, []);
-}
-
-/** useRoute returns the view and the name in the address, which is #/VIEW/NAME. */
-function useRoute() {
-  const [hash, setHash] = useState(location.hash);
-  useListener(window, "hashchange", () => setHash(location.hash));
-  const [, view = "", name = ""] = hash.split("/");
-  return [views.has(view) ? view : "", name];
-}
-
-/** useAge renders its caller again once the time `at` is older than maxAge, and then every second. */
+/**
+ * useAge renders its caller again once the time `at` is older than maxAge, and then every second.
+ */
 function useAge(at) {
   const [, tick] = useState();
   const age = Date.now() - at;
@@ -71,7 +36,9 @@ function useAge(at) {
 function otherPages(status) {
   if (!status?.nodes) return [];
   const known = new Map(JSON.parse(localStorage.pages ?? "[]"));
-  const reported = status.nodes.map((n) => [n.name, n.state === "unresponsive" ? known.get(n.name) : n.page]).filter(([, page]) => page);
+  const reported = status.nodes
+    .map((n) => [n.name, n.state === "unresponsive" ? known.get(n.name) : n.page])
+    .filter(([, page]) => page);
   localStorage.pages = JSON.stringify(reported);
   const guess = (n) => n.state === "unresponsive" && `https://${n.peer.replace(/\d+$/, location.port || 443)}/`;
   return status.nodes
@@ -80,97 +47,156 @@ function otherPages(status) {
     .filter(({ page, guess }) => page || guess);
 }
 
-/** Elsewhere offers the other nodes' pages. The ticket saves a login, but a guess does not get it. */
+/**
+ * Elsewhere offers the other nodes' pages. The ticket saves a login, but a guess does not get it.
+ */
 function Elsewhere({ pages, ticket }) {
-  const go = ({ page, guess }) => location.assign(page ? `${page}#login=${ticket}` : guess);
-  return html`<span class="buttons">${pages.map((p) => html`<button onClick=${() => go(p)}>Open on node ${p.name}</button>`)}</span>`;
+  const { status } = useContext(Cluster);
+  function go({ page, guess }) {
+    // The page of release 1.0 would take the view for a part of the ticket.
+    const view = status.upgrade ? "" : location.hash.slice(1);
+    location.assign(page ? `${page}#login=${ticket}${view}` : `${guess}#${view}`);
+  }
+  const buttons = pages.map((other) => html`<button onClick=${() => go(other)}>Open on node ${other.name}</button>`);
+  return html`<span class="buttons">${buttons}</span>`;
 }
 
-function Frame({ session, onLogOut }) {
-  const [view, name] = useRoute();
-  const { data: status, error, at } = usePoll("/v1/status?brief", 1.5, { background: true, timeout: statusTimeout });
-  const { ticket } = usePoll("/v1/session", 30, { background: true }).data ?? session;
-  const [dialog, open] = useState(null);
-  const main = useRef();
-  const age = useAge(at ?? Date.now());
-  // Browsers delay the timers of a hidden tab, so age alone means nothing there.
-  const old = !!error || (age > maxAge && !document.hidden);
+/** Contact warns if the page has lost its node, or the node has lost the cluster. */
+function Contact({ age }) {
+  const { status, session, old, at } = useContext(Cluster);
+  const { ticket } = usePoll("/v1/session", { every: 30, background: true }).data ?? session;
   const pages = otherPages(status);
-  const severity = old ? "unknown" : status?.verdict.severity;
+  if (!old && !(status && isolated(status))) return null;
 
-  useEffect(() => {
-    document.title = [severity?.toUpperCase(), name || tabs.find(([key]) => key && key === view)?.[1], status?.cluster, "Holdfast"].filter(Boolean).join(" · ");
-  }, [severity, view, name]);
-  const first = useRef(true);
-  useEffect(() => {
-    if (!first.current) main.current.focus({ preventScroll: true });
-    first.current = false;
-    scrollTo(0, 0);
-  }, [view, name]);
-
-  const View = views.get(view) ?? Overview;
+  const fact = old
+    ? `No contact with ${status ? `node ${status.node}` : "the node"}, which serves this page.`
+    : `Node ${status.node}, which serves this page, reaches no other node.`;
+  const ago = duration(Math.round(age / 1000) * 1e9);
+  const consequence = old
+    ? `Everything below is old data from ${time(at)}, ${ago} ago. The other nodes may still be serving.`
+    : "What it shows may be out of date.";
   return html`
-    <header>
-      <a class="brand" href="#/"><img src="icon.svg" alt="" width="26" height="26" />Holdfast <span>${status?.cluster}</span></a>
-      <nav aria-label="Views">
-        ${tabs.map(([key, label]) => html`<a href="#/${key}" aria-current=${key === view ? "page" : undefined}>${label}</a>`)}
-      </nav>
-      <div class="tools">
-        ${severity && view && html`<span role="status"><a href="#/" aria-label="The cluster is ${severity}"><${Badge} word=${severity} /></a></span>`}
-        <span class="muted wide">${status && `node ${status.node} · `}${session.name}${session.role === "viewer" && ", viewer"}</span>
-        <button onClick=${onLogOut}>Log out</button>
-      </div>
-    </header>
-    <main ref=${main} tabindex="-1">
-      ${old &&
-      html`
-        <div class="note bad sticky">
-          <span>
-            <b role="alert">No contact with ${status ? `node ${status.node}` : "the node"}, which serves this page.</b>
-            ${status && ` Everything below is old data from ${time(at)}, ${duration(Math.round(age / 1000) * 1e9)} ago. The other nodes may still be serving.`}
-          </span>
-          <${Elsewhere} pages=${pages} ticket=${ticket} />
+    <div class="note bad sticky">
+      <span><b role="alert">${fact}</b> ${status && consequence}</span>
+      <${Elsewhere} pages=${pages} ticket=${ticket} />
+    </div>
+  `;
+}
+
+function Upgrade({ status }) {
+  const { behind } = status.upgrade;
+  return html`
+    <p class="note">
+      <span><b>The upgrade is not final,</b> and can be undone. ${behind && `Not upgraded: ${list(behind, 9)}.`}</span>
+      ${!behind && html`<${Act} action=${finalizeUpgrade(status)} />`}
+    </p>
+  `;
+}
+
+/**
+ * useDialogs returns the open dialogs, and a function that opens one. Closed ones may still be
+ * working.
+ */
+function useDialogs() {
+  const [opened, setOpened] = useState([]);
+  const open = (action) => setOpened((all) => [...all, { action }]);
+  const end = (entry) => setOpened((all) => all.filter((other) => other !== entry));
+  return [
+    opened.map((entry) => html`<${Dialog} key=${entry} action=${entry.action} onEnd=${() => end(entry)} />`),
+    open,
+  ];
+}
+
+/** inOrder sorts a status by name. The cluster lists a node that has replaced another last. */
+function inOrder(status) {
+  const sorted = (all) => (all ?? []).toSorted((a, b) => byName(a.name, b.name));
+  return status && { ...status, nodes: sorted(status.nodes), volumes: sorted(status.volumes) };
+}
+
+const Health = ({ severity }) => html`
+  <span role="status"><a href="#/" aria-label="The cluster is ${severity}"><${Badge} word=${severity} /></a></span>
+`;
+
+function Frame({ session, onLogOut }) {
+  const { path, parameters } = useRoute();
+  const [key = "", name, tab] = path;
+  const { section, page } = locate(key);
+  const { data, error, at } = usePoll(op.Status.url({ brief: true }), statusPolling);
+  const status = useMemo(() => inOrder(data), [data]);
+  const [dialogs, open] = useDialogs();
+  const age = useAge(at ?? Date.now());
+
+  // Browsers delay the timers of a hidden tab, so age alone means nothing there.
+  const old = Boolean(error) || (age > maxAge && !document.hidden);
+  const severity = old ? "unknown" : status?.verdict.severity;
+  const title = [severity?.toUpperCase(), name ?? (key && page?.label), tab, status?.cluster, "Holdfast"];
+  useEffect(() => {
+    document.title = title.filter(Boolean).join(" · ");
+  }, title);
+
+  // After a link was followed, the keyboard continues in the new view, or in its bar of tabs.
+  const main = useRef();
+  const isFirstView = useRef(true);
+  useEffect(() => {
+    const keepsFocus = isFirstView.current || document.activeElement.closest("main nav, dialog");
+    if (!keepsFocus) main.current.focus({ preventScroll: true });
+    isFirstView.current = false;
+    scrollTo(0, 0);
+  }, [key, name, tab, parameters.path]);
+
+  const onNode = status && ` · node ${status.node}`;
+  return html`
+    <${Cluster.Provider} value=${{ status, session, old, at, open }}>
+      <header>
+        <button class="skip" onClick=${() => main.current.focus()}>Skip to the content</button>
+        <a class="brand" href="#/">
+          <img src="icon.svg" alt="" width="26" height="26" />Holdfast <span>${status?.cluster}</span>
+        </a>
+        <${Tabs} label="Views" tabs=${sections} current=${section} />
+        <div class="tools">
+          ${severity && key && html`<${Health} severity=${severity} />`}
+          <span class="muted wide account">${session.name}<br />${session.role}${onNode}</span>
+          <button onClick=${onLogOut}>Log out</button>
         </div>
-      `}
-      ${!old && status && isolated(status) &&
-      html`
-        <div class="note bad sticky">
-          <span role="alert"><b>Node ${status.node}, which serves this page, reaches no other node.</b> What it shows may be out of date.</span>
-          <${Elsewhere} pages=${pages} ticket=${ticket} />
-        </div>
-      `}
-      ${status?.maintenance && html`<p class="note warn"><span><b>Maintenance:</b> ${status.maintenance}</span></p>`}
-      ${status &&
-      html`
-        <${Cluster.Provider} value=${{ status, session, old, at, open }}>
-          ${status.upgrade && html`<${Upgrade} behind=${status.upgrade.behind} />`}
-          <div class="stack ${old && view ? "old" : ""}"><${View} key=${view + "/" + name} name=${name} /></div>
-          ${dialog}
-        <//>
-      `}
-    </main>
+      </header>
+      <main ref=${main} tabindex="-1">
+        <${Contact} age=${age} />
+        ${status?.maintenance && html`<p class="note warn"><span><b>Maintenance:</b> ${status.maintenance}</span></p>`}
+        ${status?.upgrade && html`<${Upgrade} status=${status} />`}
+        ${status && html`<div class="stack ${old && key ? "old" : ""}"><${View} path=${path} /></div>`}
+        ${!status && !old && html`<${Loading} />`}
+        ${dialogs}
+      </main>
+    <//>
   `;
 }
 
 function Login({ problem, onSession }) {
-  const [credentials, field] = useFields({ name: "", password: "" });
+  const [name, setName] = useState("");
+  const [password, setPassword] = useState("");
   const [error, setError] = useState();
-  useEffect(() => void (document.title = "Log in · Holdfast"), []);
+  useEffect(() => {
+    document.title = "Log in · Holdfast";
+  }, []);
+
   function submit(event) {
     event.preventDefault();
     setError("");
-    logIn(credentials).then(onSession, (error) => setError(error.message));
+    logIn({ name, password }).then(onSession, (error) => setError(error.message));
   }
   const message = error ?? problem;
   return html`
     <main class="login">
       <form class="card" onSubmit=${submit}>
         <h1 class="brand"><img src="icon.svg" alt="" width="32" height="32" />Holdfast</h1>
-        <${Field} label="Name" autocomplete="username" required ...${field("name")} />
-        <${Field} label="Password" type="password" autocomplete="current-password" required ...${field("password")} />
-        <div role="alert">${message && html`<p class="note bad"><span><${Prose} text=${message} /></span></p>`}</div>
+        <${Field} label="Name" name="name" autocomplete="username" required value=${name} onInput=${setName} />
+        <${Field} label="Password" name="password" type="password" autocomplete="current-password" required
+          value=${password} onInput=${setPassword} />
+        <div role="alert">${message && html`<${Note} tone="bad" text=${message} />`}</div>
         <button class="primary">Log in</button>
-        <p class="muted">No password? Run <code>holdfast web</code> as root on this node for a link that logs you in.</p>
+        <p class="muted">
+          No password? Run <code>holdfast web</code> as root on this node for a link that logs you in.
+        </p>
       </form>
     </main>
   `;
@@ -178,18 +204,24 @@ function Login({ problem, onSession }) {
 
 /** resume returns the `session` of the link in the address or of the browser, or the `problem`. */
 async function resume() {
-  const secret = location.hash.match(/^#login=(.+)/)?.[1];
+  const [, secret, view] = location.hash.match(/^#login=([^/]+)(.*)/) ?? [];
   let problem = "";
   if (secret) {
-    history.replaceState(null, "", "#/");
+    history.replaceState(null, "", `#${view || "/"}`);
     try {
       return { session: await logIn({ secret }) };
     } catch (error) {
       problem = error.message;
     }
   }
-  const session = localStorage.proof && (await call("GET", "/v1/session").catch(() => null));
-  return { session, problem };
+  if (!localStorage.proof) return { problem };
+
+  try {
+    const [session] = await Promise.all([send("GET", "/v1/session"), loadDeclarations()]);
+    return { session, problem };
+  } catch (error) {
+    return { problem: error.status === 401 ? problem : error.message };
+  }
 }
 
 function App() {
@@ -197,9 +229,11 @@ function App() {
   const start = () => resume().then(setState);
   useEffect(() => void start(), []);
   useListener(window, "hashchange", () => location.hash.startsWith("#login=") && start());
-  useListener(signals, "ended", () => setState((old) => (old.session ? { problem: "your session has ended: log in again" } : old)));
+  useListener(signals, "ended", () =>
+    setState((old) => (old.session ? { problem: "your session has ended: log in again" } : old)),
+  );
   async function logOut() {
-    const ending = call("DELETE", "/v1/session");
+    const ending = send("DELETE", "/v1/session");
     delete localStorage.proof; // without the proof, the cookie is useless even if the node is down
     setState({ problem: "" });
     await ending.catch((error) => setState((old) => (old.session || !error.status ? old : { problem: error.message })));

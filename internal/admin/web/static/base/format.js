@@ -30,8 +30,20 @@ const calendar = new Intl.DateTimeFormat(undefined, { dateStyle: "medium", timeS
 /** time formats a time in the browser's zone, with its date unless that is today. */
 export function time(value) {
   const date = new Date(value);
+  if (isNaN(date)) return "unknown";
   return (date.toDateString() === new Date().toDateString() ? clock : calendar).format(date);
 }
+
+/** localTime formats a time as the value of an input of the type datetime-local. */
+export function localTime(value) {
+  const date = new Date(value);
+  return new Date(date - date.getTimezoneOffset() * 60_000).toISOString().slice(0, 16);
+}
+
+export const percent = (n) => `${number(n)} %`;
+
+/** byName orders names as people do, with nfs-2 before nfs-10. */
+export const byName = new Intl.Collator("en", { numeric: true }).compare;
 
 export const count = (n, one, many = one + "s") => `${n.toLocaleString("en")} ${n === 1 ? one : many}`;
 
@@ -41,15 +53,27 @@ export function list(names, most = 5) {
   return shown.length < 2 ? shown.join("") : `${shown.slice(0, -1).join(", ")} and ${shown.at(-1)}`;
 }
 
+export const capitalize = (text) => text.charAt(0).toUpperCase() + text.slice(1);
+
 /** sentence capitalizes a message and ends it with a period. */
-export const sentence = (text) => text.charAt(0).toUpperCase() + text.slice(1) + (/[.?]$/.test(text) ? "" : ".");
+export const sentence = (text) => capitalize(text) + (/[.?:]$/.test(text) ? "" : ".");
+
+const invisible = /[\p{Cc}\p{Cf}\p{Zl}\p{Zp}]/gu;
 
 /** visible reveals the characters with which a name could hide or reorder the text around it. */
 export const visible = (text) =>
-  text.replace(/[\p{Cc}\p{Cf}\p{Zl}\p{Zp}]/gu, (c) => `\\u{${c.codePointAt(0).toString(16)}}`);
+  text.replace(invisible, (c) => `\\u{${c.codePointAt(0).toString(16)}}`);
+
+function quote(word) {
+  if (/^[\w@%+=:,./-]+$/.test(word)) return word;
+
+  // Pasted into a terminal, a control character could escape from the quotes.
+  const hex = (byte) => `\\x${byte.toString(16).padStart(2, "0")}`;
+  const escaped = (character) => `'$'${Array.from(new TextEncoder().encode(character), hex).join("")}''`;
+  return `'${word.replaceAll("'", `'\\''`).replace(invisible, escaped)}'`;
+}
 
 /** command joins words into a holdfast command that a shell reads back as the same words. */
 export function command(...words) {
-  const quote = (word) => (/^[\w@%+=:,./-]+$/.test(word) ? word : `'${word.replaceAll("'", `'\\''`)}'`);
-  return ["holdfast", ...words.flat(2).filter(Boolean).map(String).map(quote)].join(" ");
+  return ["holdfast", ...words.flat(Infinity).filter(Boolean).map(String).map(quote)].join(" ");
 }

@@ -1,0 +1,226 @@
+// The actions on exports and their clients.
+
+import { html } from "../base/lib.js";
+import { op, schemas } from "../base/api.js";
+import { noFlag, pairsText } from "../base/fields.js";
+import { count } from "../base/format.js";
+import { href } from "../base/route.js";
+import { Command, Name } from "../parts/parts.js";
+import { editing, inExport, inVolume, modifying, removing } from "./edit.js";
+
+export const clientText = ({ match = "CLIENT", options }) => (options?.length ? `${match}:${options.join()}` : match);
+
+const newClient = { options: ["rw"] };
+export const newExport = { clients: [newClient] };
+
+const rateFields = {
+  ops: { label: "Requests per second" },
+  bytes: { label: "Bytes per second", example: "50MiB" },
+  burst: { example: "1s" },
+};
+
+export const exportFields = {
+  path: { ...noFlag, example: "/data" },
+  clients: {
+    hint: "A client is an address, a network, a host name or *. Options are as in exports(5), such as rw or ro.",
+    noun: "client",
+    newRow: newClient,
+    fields: { match: { label: "Client", example: "10.0.0.0/24" } },
+    flags: (clients = []) => clients.map((client) => ["--client", clientText(client)]),
+  },
+  uid: { label: "Owner (UID)", default: "0" },
+  gid: { label: "Group (GID)", default: "0" },
+  mode: { hint: "Root is mapped to an unprivileged user by default, so choose an owner, or the mode 1777." },
+  snapshots: {
+    label: "Snapshots to keep",
+    hint: "Older ones are deleted. With an empty field, no more are taken, and the existing ones stay.",
+    fields: { locked_until: { type: "date" } },
+  },
+  limit: { label: "Rate limit", hint: "Requests that exceed it are delayed.", fields: rateFields },
+  audit: {
+    label: "Audit log",
+    hint: "The log tells you later which user has removed a file.",
+    options: [
+      ["", "Off"],
+      ["changes", "Changes and refusals"],
+      ["opens", "Opens as well"],
+    ],
+  },
+};
+
+export const mountAdvice = (mount) => mount && ["on a client, run this as root:", html`<${Command} text=${mount} />`];
+
+/** lockWarning is the warning of a form that has a snapshot schedule. */
+export const lockWarning = ({ snapshots }, before) =>
+  snapshots?.locked_until > (before.snapshots?.locked_until ?? "") &&
+  `a lock cannot be undone. Before ${snapshots.locked_until}, you can neither shorten the schedule, nor delete its ` +
+    "snapshots, the export or the volume. Adding or removing a node then needs a shell on a node";
+
+/** appendExport previews a new export as a change of its volume, because AddExport has no dry run. */
+function appendExport(settings, added) {
+  settings.exports = [...(settings.exports ?? []), added];
+}
+
+export const addExport = (volume) => ({
+  operation: op.AddExport.of(volume),
+  label: "Add an export",
+  title: `Add an export to ${volume}`,
+  confirm: "Export",
+  effect: "the listed clients can mount this directory and everything below it. It is created if necessary",
+  warning: lockWarning,
+  destroys: (values, before) => lockWarning(values, before) && values.path,
+  subject: ({ path }) => path,
+  preview: true,
+  send: (values, options) => (options.dryRun ? modifying(inVolume(volume), appendExport).send(values, options) : op.AddExport.of(volume).call(values)),
+  schema: schemas.Export,
+  layout: {
+    first: ["path", "clients", "uid", "mode"],
+    omit: ["claim"],
+    fields: { ...exportFields, quota: { only: ["size"] } },
+  },
+  initial: newExport,
+  command: ({ path = "PATH" }) => ["export", "add", volume, path],
+  result: (change, { path }) => [`volume ${volume} exports ${path}`, mountAdvice(change.mount)],
+});
+
+export const editExport = (volume, path) => ({
+  ...editing(inExport(volume, path)),
+  operation: op.UpdateExport,
+  label: "Edit",
+  about: path,
+  subject: path,
+  title: `Edit the export ${path}`,
+  effect: "the change applies immediately, even to existing mounts",
+  schema: schemas.Export,
+  layout: { first: ["clients", "audit"], omit: ["path", "claim", "quota", "snapshots"], fields: exportFields },
+  command: ["export", "set", volume, path],
+});
+
+export const removeExport = (volume, path) => ({
+  operation: op.DeleteExport.of(volume),
+  label: "Remove",
+  about: path,
+  title: `Remove the export ${path}`,
+  effect: ({ delete_data }) => [
+    "clients that have mounted it get errors immediately",
+    !delete_data && "its files stay in the volume, and return if you export the path again",
+  ],
+  warning: ({ delete_data }) => delete_data && `all files and snapshots in ${path} are deleted. This cannot be undone`,
+  destroys: path,
+  fixed: { path },
+  layout: { fields: { delete_data: { label: "Also delete its files and snapshots", hint: "" } } },
+  command: ["export", "remove", volume, path],
+  result: () => `volume ${volume} no longer exports ${path}`,
+  leadsTo: href(["volumes", volume, "exports"]),
+});
+
+/** limitIn returns the part of a quota that applies to an owner, and creates it if necessary. */
+function limitIn(quota, kind, id) {
+  if (!kind) return quota;
+  if (id === undefined) return (quota[`each_${kind}`] ??= {});
+
+  const entries = (quota[`${kind}s`] ??= []);
+  if (!entries.some((entry) => entry.id === id)) {
+    // A new entry starts from the limit for each owner, from which root is exempt.
+    entries.push({ ...(id !== 0 && quota[`each_${kind}`]), id });
+  }
+  return entries.find((entry) => entry.id === id);
+}
+
+function changeQuota(settings, { kind, id, size, files }) {
+  if (!size && !files) throw new Error("enter a size or a number of files");
+  if (parseFloat(size) === 0) throw new Error("a limit of zero is not allowed; for no limit, enter none");
+  if (files && !/^([1-9]\d*|none)$/.test(files)) throw new Error("the number of files must be positive, or none");
+
+  settings.quota ??= {};
+  const limit = limitIn(settings.quota, kind, id);
+  if (size) limit.size = size === "none" ? 0 : size;
+  if (files) limit.files = files === "none" ? 0 : Number(files);
+}
+
+export const setQuota = (volume, path, owner) => ({
+  ...modifying(inExport(volume, path), changeQuota),
+  operation: op.UpdateExport,
+  label: "Set a quota",
+  about: owner ? `for ${owner.kind} ${owner.id}` : `in ${path}`,
+  subject: path,
+  title: `Set a quota in ${path}`,
+  effect: "at the limit, writes fail. An empty field leaves that limit as it is, and the word none removes it",
+  initial: owner,
+  layout: {
+    only: ["kind", "id", "size", "files"],
+    fields: {
+      kind: {
+        ...noFlag,
+        label: "Applies to",
+        options: [
+          ["", "The whole export"],
+          ["user", "A user"],
+          ["group", "A Unix group"],
+        ],
+      },
+      id: {
+        ...noFlag,
+        kind: "number",
+        hint: "Empty means each that has no quota of its own.",
+        when: ({ kind }) => kind,
+      },
+      size: { example: "50GiB" },
+      files: { label: "Number of files" },
+    },
+  },
+  command: ({ kind, id = "default" }) => ["quota", "set", volume, path, kind && [`--${kind}`, String(id)]],
+});
+
+/** limitClient adds a limit, or edits the given one. */
+export function limitClient(volume, limit) {
+  function modify(settings, { match = limit.match, ...rates }) {
+    const others = (settings.client_limits ?? []).filter((other) => other.match !== match);
+    settings.client_limits = [...others, { match, ...rates }];
+  }
+
+  const fields = {
+    match: { ...noFlag, label: "Address or network", hint: "Each address of a network gets the whole limit." },
+    ...Object.fromEntries(Object.entries(rateFields).map(([key, field]) => [key, { ...field, ...noFlag }])),
+  };
+  return {
+    ...modifying(inVolume(volume), modify),
+    operation: op.UpdateVolume,
+    label: limit ? "Edit" : "Limit a client",
+    about: limit?.match,
+    title: `Limit ${limit?.match ?? "a client"} in ${volume}`,
+    effect: "requests that exceed the limit are delayed. Empty rates exempt a client from the limit of its network",
+    schema: schemas.ClientLimit,
+    initial: limit,
+    layout: { omit: limit ? ["match"] : [], fields },
+    command: ({ match = limit.match, ...rates }) => ["clients", "limit", volume, match, pairsText(rates) || "exempt"],
+  };
+}
+
+export const removeClientLimit = (volume, { match }) => ({
+  ...removing(inVolume(volume), "client_limits", "match", match),
+  operation: op.UpdateVolume,
+  about: match,
+  title: `Remove the limit of ${match}`,
+  effect: "the limits of the exports, and of any network around it, still apply",
+  destroys: false,
+  command: ["clients", "limit", volume, match, "none"],
+});
+
+export function releaseClient(volume, client) {
+  const state = `${count(client.opens, "open file")} and ${count(client.locks, "lock")}`;
+  return {
+    operation: op.Release.of(volume),
+    label: "Release",
+    about: client.address,
+    title: "Release a client",
+    effect: html`<p>Client <${Name} text=${client.owner} /> at ${client.address} loses its ${state} in ${volume}.</p>`,
+    warning:
+      "do this only if the machine is permanently gone. If it is still running, its programs lose their locks " +
+      "without warning and may overwrite other clients' data",
+    destroys: client.address || client.id,
+    fixed: { client: client.id },
+    command: ["clients", "release", volume, client.id],
+    result: (released) => `released ${count(released.length, "client")} at ${client.address}`,
+  };
+}

@@ -1,0 +1,268 @@
+// The actions on backups and mirrors.
+
+import { html } from "../base/lib.js";
+import { op, schemas } from "../base/api.js";
+import { noFlag } from "../base/fields.js";
+import { bytes, count, list, time } from "../base/format.js";
+import { Copy, Download } from "../parts/parts.js";
+import { editing, inItem, inVolume, modifying, removing } from "./edit.js";
+
+/**
+ * addingTo returns the properties of an action that adds an item to a list of the chosen volume.
+ */
+function addingTo(listKey) {
+  function modify(settings, { volume: _chosen, take_over, confirm, ...item }) {
+    settings[listKey] = [...(settings[listKey] ?? []), item];
+    return { take_over: take_over && item.name, confirm };
+  }
+  const send = (values, options) => modifying(inVolume(values.volume), modify).send(values, options);
+  return { operation: op.UpdateVolume, preview: true, confirm: "Add", subject: ({ volume }) => volume, send };
+}
+
+const volumeField = (volumes) => ({ ...noFlag, options: volumes.map(({ name }) => [name, name]) });
+
+const inS3 = ({ location }) => location.trim().startsWith("s3:");
+
+const backupFields = {
+  name: { ...noFlag, hint: "" },
+  repository: {
+    hint: "",
+    omit: ["as_of"],
+    fields: {
+      location: { example: "s3://backups/main" },
+      endpoint: { when: inS3 },
+      region: { when: inS3 },
+      credentials_file: { label: "Credentials", unset: "The machine's IAM role", when: inS3 },
+      key_file: { label: "Encryption" },
+    },
+  },
+  keep: { label: "Backups to keep", hint: "The last ones, and the newest of so many days, weeks and months." },
+};
+
+const backupEffect = "each backup reads a snapshot, so clients do not pause. Only the first one sends all data";
+
+export const addBackupJob = (volumes) => ({
+  ...addingTo("backups"),
+  label: "Add a backup job",
+  title: "Add a backup job",
+  effect: backupEffect,
+  schema: schemas.BackupJob,
+  layout: {
+    first: ["volume", "name", "repository", "every", "keep"],
+    fields: {
+      ...backupFields,
+      volume: volumeField(volumes),
+      confirm: { kind: "boolean", flag: "yes", label: "Let old backups expire", hint: "Accept that the job deletes the repository's existing backups by its own rules." },
+      take_over: {
+        kind: "boolean",
+        flag: "take-over",
+        hint: "Continue the repository of another job, which then stops.",
+      },
+    },
+  },
+  initial: { name: "nightly" },
+  destroys: ({ take_over, confirm, name }) => (take_over || confirm) && name,
+  command: ({ volume, name }) => ["backup", "set", volume, name],
+  result: (_change, { name }) => `job ${name} was added. The list of backup jobs shows its progress`,
+});
+
+export const editBackupJob = (volume, job) => ({
+  ...editing(inItem(inVolume(volume), "backups", "name", job)),
+  operation: op.UpdateVolume,
+  label: "Edit",
+  about: job,
+  subject: job,
+  title: `Edit backup job ${job}`,
+  effect: backupEffect,
+  schema: schemas.BackupJob,
+  layout: { first: ["every", "at", "keep"], omit: ["name"], fields: backupFields },
+  command: ["backup", "set", volume, job],
+});
+
+export const removeBackupJob = (volume, job) => ({
+  ...removing(inVolume(volume), "backups", "name", job),
+  operation: op.UpdateVolume,
+  about: job,
+  title: `Remove backup job ${job}`,
+  effect: "clients notice nothing. Keep the job's key for as long as you need its backups",
+  command: ["backup", "remove", volume, job],
+});
+
+export const runBackup = (volume, job, full) => ({
+  operation: op.RunBackup.of(volume),
+  label: "Back up now",
+  about: job && `with ${job}`,
+  title: `Back up ${volume} now`,
+  effect: "the backup reads a snapshot, so clients do not pause",
+  fixed: { job },
+  initial: { full },
+  command: ["backup", "run", volume, job],
+  result: ({ name, files, added_bytes }) =>
+    `backup ${name} has ${count(files, "file")}, and added ${bytes(added_bytes)}`,
+});
+
+export const verifyBackups = (volume, job, backup) => ({
+  operation: op.VerifyBackup.of(volume),
+  label: "Verify",
+  about: backup ?? job,
+  title: backup ? `Verify backup ${backup}` : `Verify the backups of job ${job}`,
+  effect: "this downloads and checks all of the data, for which a cloud may charge. Clients keep working",
+  fixed: { job, backup },
+  layout: { omit: ["repository"] },
+  command: ["backup", "verify", volume, job, backup && ["--backup", backup]],
+  result(verification) {
+    if (!verification.intact) throw new Error(`the repository is damaged: ${list(verification.damage)}`);
+    const backups = count(verification.backups?.length ?? 0, "backup");
+    return `read ${bytes(verification.bytes)} in ${backups}, and found no damage`;
+  },
+});
+
+export const restoreBackup = (volume, job, backup) => ({
+  operation: op.RestoreBackup.of(volume),
+  label: "Restore an export",
+  about: `from ${backup}`,
+  title: `Restore an export from backup ${backup}`,
+  confirm: "Restore",
+  effect: "no file is replaced, and clients keep working. The clients of the destination can reach the restored files",
+  fixed: { job, backup },
+  layout: {
+    omit: ["repository"],
+    fields: { path: { required: true, hint: "An export or a directory of the backup." }, to: { label: "Destination", hint: "A new path or an empty export. Empty means the original path." } },
+  },
+  command: ["backup", "restore", volume, job, "--backup", backup],
+  result({ complete, lost, paths, unexported, missing }) {
+    if (!complete) {
+      throw new Error(
+        `the backup is damaged. The restore lacks parts of ${list(lost?.map(({ path }) => path) ?? paths)}`,
+      );
+    }
+    return [
+      `restored ${list(paths)}`,
+      unexported && `add an export for ${list(unexported)}, so that clients can mount it`,
+      missing && `the backup does not have ${list(missing)}`,
+    ];
+  },
+});
+
+export const changeBackupKey = (volume, job) => ({
+  operation: op.ChangeBackupKey.of(volume),
+  label: "Change the key",
+  about: `of ${job}`,
+  title: `Change the key of backup job ${job}`,
+  effect: "the new key opens all backups, and no data is written again. Clients notice nothing",
+  warning: "the old key no longer opens the repository, and release 1.0 cannot read it afterward",
+  destroys: job,
+  fixed: { job },
+  layout: { fields: { new_key_file: { label: "Encryption", required: true } } },
+  command: ["backup", "change-key", volume, job],
+  result: ({ location }) => `the repository ${location} has the new key`,
+});
+
+const mirrorLayout = {
+  first: ["accept", "to", "certificate_file", "every"],
+  fields: {
+    accept: {
+      label: "Accept changes from",
+      hint: "The name of the certificate that you issued for the other cluster.",
+    },
+    to: { label: "Send changes to" },
+    certificate_file: { label: "Certificate from the other cluster" },
+  },
+};
+
+const mirrorEffect = "the writable side sends its changes at an interval, so its clients never wait for the other site";
+
+export const addMirror = (volumes) => ({
+  ...addingTo("mirrors"),
+  label: "Add a mirror",
+  title: "Add this cluster's side of a mirror",
+  effect: mirrorEffect,
+  schema: schemas.Mirror,
+  layout: {
+    first: ["volume", "export", ...mirrorLayout.first],
+    fields: {
+      ...mirrorLayout.fields,
+      volume: volumeField(volumes),
+      export: { ...noFlag, suggestions: volumes.flatMap((volume) => volume.exports ?? []).slice(0, 200) },
+    },
+  },
+  command: (values) => ["mirror", "set", values.volume, values.export],
+  result: () => 'this side was added. On the side that is to receive the changes, choose "Make read-only"',
+});
+
+export const editMirror = (volume, path) => ({
+  ...editing(inItem(inVolume(volume), "mirrors", "export", path)),
+  operation: op.UpdateVolume,
+  label: "Edit",
+  about: `the mirror of ${path}`,
+  subject: path,
+  title: `Edit the mirror of ${path}`,
+  effect: mirrorEffect,
+  schema: schemas.Mirror,
+  layout: { ...mirrorLayout, omit: ["export"] },
+  command: ["mirror", "set", volume, path],
+});
+
+export const removeMirror = (volume, path) => ({
+  ...removing(inVolume(volume), "mirrors", "export", path),
+  operation: op.UpdateVolume,
+  about: `the mirror of ${path}`,
+  title: `Remove the mirror of ${path}`,
+  effect: "the files stay. A read-only side stays read-only, so make it writable first if clients are to write to it",
+  command: ["mirror", "remove", volume, path],
+});
+
+const mirrorSteps = {
+  sync: { label: "Send now", effect: "this sends the changes since the last transfer. Clients do not pause" },
+  promote: {
+    label: "Make writable",
+    effect: "clients can then change the export, which has the content of the last complete transfer",
+    warning: "unless the other side was made read-only first, its latest changes are missing here",
+  },
+  demote: {
+    label: "Make read-only",
+    effect: "writes to the export fail from now on",
+    warning:
+      "the other side's next transfer makes this export equal to it. Changes that were made only here are kept in " +
+      'a snapshot whose name starts with "unsent-"',
+  },
+};
+
+/** operateMirror returns the action for the step "sync", "promote" or "demote". */
+export const operateMirror = (volume, path, step) => ({
+  ...mirrorSteps[step],
+  operation: op.Mirror.of(volume),
+  about: path,
+  title: `${mirrorSteps[step].label}: ${path} in ${volume}`,
+  destroys: step !== "sync" && path,
+  fixed: { export: path, action: step },
+  layout: step === "sync" ? { only: [] } : { first: [] },
+  command: ["mirror", step, volume, path],
+  result: ({ read_only, note }) => [
+    step === "sync" ? "the changes were sent" : `${path} is ${read_only ? "read-only" : "writable"}`,
+    note,
+  ],
+});
+
+export const issueMirrorCertificate = () => ({
+  operation: op.CreateCertificate,
+  label: "Issue a certificate",
+  title: "Issue a certificate for another cluster",
+  confirm: "Issue",
+  effect: "with it, the other cluster can do nothing but send changes to the mirrors here that accept its name",
+  fixed: { mirror: true },
+  layout: {
+    omit: ["request", "read_only", "nfs"],
+    fields: {
+      name: { ...noFlag, label: "Name of the other cluster", required: true },
+      lifetime_ns: { required: true },
+    },
+  },
+  initial: { lifetime_ns: "1825d" },
+  command: ({ name = "NAME" }) => ["cert", "create", name, "--mirror", "--out", `${name}.pem`],
+  result: ({ bundle, expires }, { name }) => [
+    `paste this into the mirror's form in the other cluster. It is not shown again, and expires on ${time(expires)}`,
+    html`<textarea readonly rows="5" aria-label="The certificate" value=${bundle} />`,
+    html`<div class="tools"><${Copy} text=${bundle} /><${Download} name="${name}.pem" text=${bundle} /></div>`,
+  ],
+});

@@ -1,0 +1,158 @@
+// Requests to the public API. docs/reference/api.md describes the messages.
+
+import { useEffect, useState } from "./lib.js";
+
+/** An ApiError has the HTTP status and the code of a refusal, or 0 if the node did not respond. */
+export class ApiError extends Error {
+  constructor(status, message, code) {
+    super(message);
+    this.status = status;
+    this.code = code;
+  }
+}
+
+/**
+ * The event "ended" means that the user must log in, and "changed" that all data is out of date.
+ */
+export const signals = new EventTarget();
+
+export const refresh = () => signals.dispatchEvent(new Event("changed"));
+
+/** send sends a request and returns its result, or throws an ApiError. */
+export async function send(method, path, body, signal) {
+  const { proof = "" } = localStorage;
+  let response, result;
+  try {
+    response = await fetch(path, {
+      method,
+      signal,
+      headers: { "Content-Type": "application/json", "Holdfast-Proof": proof },
+      body: body && JSON.stringify(body),
+    });
+    result = await response.json();
+  } catch {
+    throw new ApiError(0, "the node did not respond");
+  }
+  if (response.ok) return result;
+
+  // A late refusal of a former session says nothing about the current one.
+  const sameSession = proof === (localStorage.proof ?? "");
+  const isLogin = method === "POST" && path === "/v1/session";
+  if (response.status === 401 && sameSession && !isLogin) {
+    signals.dispatchEvent(new Event("ended"));
+  }
+  throw new ApiError(response.status, result.error, result.code);
+}
+
+/** queryOf returns the options that are set as the query of a URL, with its question mark. */
+export function queryOf(options = {}) {
+  const query = new URLSearchParams();
+  for (const [key, values] of Object.entries(options)) {
+    for (const value of [values].flat().filter(Boolean)) query.append(key, value);
+  }
+  return query.size > 0 ? `?${query}` : "";
+}
+
+/** An Operation is one entry of the OpenAPI description. */
+class Operation {
+  constructor(method, pattern, declared) {
+    this.method = method.toUpperCase();
+    this.pattern = pattern;
+    this.right = declared["x-right"];
+
+    const inQuery = (declared.parameters ?? []).filter((parameter) => parameter.in === "query");
+    const properties = Object.fromEntries(inQuery.map((parameter) => [parameter.name, parameter.schema]));
+    this.options = declared.requestBody?.content["application/json"].schema ?? { type: "object", properties };
+  }
+
+  /** of returns the operation for one volume, node or whatever else its path names. */
+  of(name) {
+    const bound = Object.create(this);
+    bound.pattern = this.pattern.replace(/\{\w+\}/, encodeURIComponent(name));
+    return bound;
+  }
+
+  url(options) {
+    return this.pattern + queryOf(options);
+  }
+
+  call(options = {}) {
+    const hasBody = !["GET", "DELETE"].includes(this.method);
+    return hasBody ? send(this.method, this.pattern, options) : send(this.method, this.url(options));
+  }
+}
+
+/** op has the operations by their names in the Go client, and schemas has the messages. */
+export const op = {};
+export const schemas = {};
+
+/** loadDeclarations fills in op and schemas. It needs a session. */
+export async function loadDeclarations() {
+  const description = await send("GET", "/v1/openapi.json");
+  Object.assign(schemas, description.components.schemas);
+  for (const [pattern, methods] of Object.entries(description.paths)) {
+    for (const [method, declared] of Object.entries(methods)) {
+      op[declared.operationId] = new Operation(method, pattern, declared);
+    }
+  }
+}
+
+/** logIn starts a session with a name and a password, or with the secret of a link. */
+export async function logIn(credentials) {
+  const session = await send("POST", "/v1/session", credentials);
+  localStorage.proof = session.proof;
+  await loadDeclarations();
+  return session;
+}
+
+/** onRequest are the options of usePoll for a search that is too costly to repeat unasked. */
+export const onRequest = { every: 0, timeout: 300 };
+
+/**
+ * usePoll fetches a URL now, `every` so many seconds, and after each action. It returns the latest
+ * `data`, the time `at` which it arrived, and the `error` of the last attempt. Without a URL, it
+ * fetches nothing. Hidden tabs do not poll unless `background` is set. With `keep`, the data of the
+ * previous URL stays until that of the new one arrives.
+ */
+export function usePoll(url, { every, timeout = 20, background = false, keep = false }) {
+  const [state, setState] = useState({});
+  useEffect(() => {
+    if (!url) return;
+    let timer, request;
+
+    async function poll() {
+      clearTimeout(timer);
+      request?.abort();
+      request = undefined;
+      if (every && document.hidden && !background) return;
+
+      const mine = new AbortController();
+      request = mine;
+      const limit = setTimeout(() => mine.abort(), 1000 * timeout);
+      const result = await send("GET", url, undefined, mine.signal).then(
+        (data) => ({ data: data ?? [], at: Date.now() }), // Go sends an empty list as null
+        (error) => ({ error }),
+      );
+      clearTimeout(limit);
+      if (request !== mine) return;
+
+      setState((old) => ({ ...((keep || old.url === url) && old), url, error: undefined, ...result }));
+      if (every) timer = setTimeout(poll, 1000 * (result.error ? Math.min(every, 3) : every));
+    }
+
+    poll();
+    if (every) document.addEventListener("visibilitychange", poll);
+    signals.addEventListener("changed", poll);
+    return () => {
+      document.removeEventListener("visibilitychange", poll);
+      signals.removeEventListener("changed", poll);
+      clearTimeout(timer);
+      request?.abort();
+      request = undefined;
+    };
+  }, [url]);
+  return keep || state.url === url ? state : {};
+}
+
+/** useConfig polls the whole configuration, which can have megabytes. */
+export const useConfig = () => usePoll(op.Config.url(), { every: 15 });

@@ -1,0 +1,327 @@
+// The buttons and the dialog for the actions in ../actions. An action is an object with:
+//
+//   operation   what it calls. Only users with its right get the button
+//   label       the text of the button, which `about` completes for screen readers
+//   title       the heading of the dialog, and `confirm`, the text of its button
+//   effect      a sentence or a list of them that says what clients will notice
+//   warning     a sentence about what can be lost
+//   destroys    the name that the user has to type
+//   command     the words of the equivalent command. The flags for the fields follow by themselves
+//   fixed       the options that the user does not choose. The others make up the form
+//   schema      replaces the operation's options as the source of the form
+//   layout      refines the form; see base/fields.js
+//   initial     the first values of the form. With `edits`, they are the present settings
+//   advised     drafts that an alert puts in the place of those
+//   load        a function that fetches further properties when the dialog opens
+//   preview     set if a dry run shows the changes first. A harmful one asks for the name in
+//               `subject`
+//   send        a function of the values and { dryRun, before } that replaces the plain call
+//   result      a function from the response and the values to what is then shown
+//   leadsTo     the address to go to afterward
+//   worksAlone  set if the button stays enabled on a node that reaches no other
+//
+// The properties effect, warning, destroys, subject and command may be functions of the values and of
+// the values before the edit.
+
+import { html, useContext, useEffect, useId, useLayoutEffect, useMemo, useRef, useState } from "../base/lib.js";
+import { op, refresh } from "../base/api.js";
+import { draftOf, fieldOf, flagsOf, newSecrets, valueOf } from "../base/fields.js";
+import { command, duration, list, visible } from "../base/format.js";
+import { Field, Fields } from "./form.js";
+import { Cluster, Command, Diff, Loading, Name, Note, Prose, isolated, useRights } from "./parts.js";
+
+const spoken = (label, about = "") => `${label} ${visible(about)}`.trim();
+
+/** Act is the button of an action. */
+export function Act({ action, label = action.label, primary, onOpen }) {
+  const { status, old, open } = useContext(Cluster);
+  const may = useRights();
+  if (!may(action.operation)) return null;
+
+  function press() {
+    onOpen?.();
+    open(action);
+  }
+  const disabled = old || (isolated(status) && !action.worksAlone);
+  return html`
+    <button type="button" class=${primary ? "primary" : undefined} aria-label=${spoken(label, action.about)}
+      aria-haspopup="dialog" disabled=${disabled} onClick=${press}>${label}</button>
+  `;
+}
+
+function Menu({ actions, about }) {
+  const id = useId();
+  const button = useRef();
+  const menu = useRef();
+
+  function place() {
+    const { top, bottom, right } = button.current.getBoundingClientRect();
+    const opensUpward = bottom > 0.65 * innerHeight;
+    menu.current.style.top = `${scrollY + (opensUpward ? top : bottom)}px`;
+    menu.current.style.left = `max(0.5rem, ${right}px - var(--width))`;
+    menu.current.classList.toggle("upward", opensUpward);
+  }
+  function leave() {
+    // A dialog returns the focus to where it was, which must not be inside the hidden menu.
+    menu.current.hidePopover();
+    button.current.focus();
+  }
+  return html`
+    <button type="button" class="opener" ref=${button} popovertarget=${id} onClick=${place}
+      aria-label=${spoken("More for", about)}>More</button>
+    <div class="menu" popover="auto" id=${id} ref=${menu}>
+      ${actions.map((action) => html`<${Act} action=${action} onOpen=${leave} />`)}
+    </div>
+  `;
+}
+
+/** Actions has buttons for the first actions that the user may take, and a menu for the others. */
+export function Actions({ actions, about, shown = 1 }) {
+  const may = useRights();
+  const allowed = actions.filter((action) => action && may(action.operation));
+  const inMenu = allowed.length > shown + 1 ? allowed.splice(shown) : [];
+  return html`
+    ${allowed.map((action) => html`<${Act} action=${action} />`)}
+    ${inMenu.length > 0 && html`<${Menu} actions=${inMenu} about=${about} />`}
+  `;
+}
+
+/** actionsColumn returns the last column of a Table. */
+export const actionsColumn = (nameOf, actionsOf) => ({
+  heading: "Actions",
+  kind: "actions",
+  cell: (row) => html`<${Actions} about=${nameOf(row)} actions=${actionsOf(row)} />`,
+});
+
+/** Paragraphs shows a sentence, a component, or a list of them. */
+const Paragraphs = ({ parts }) =>
+  [parts]
+    .flat(2)
+    .filter(Boolean)
+    .map((part) => (typeof part === "string" ? html`<p><${Prose} text=${part} /></p>` : part));
+
+const Warnings = ({ of }) => of?.warnings?.map((text) => html`<${Note} tone="warn" text=${text} />`);
+
+const Checking = () => html`<p class="note working">Checking… Nothing is changed yet.</p>`;
+
+function Working() {
+  const [seconds, setSeconds] = useState(0);
+  useEffect(() => {
+    const start = Date.now();
+    const timer = setInterval(() => setSeconds(Math.round((Date.now() - start) / 1000)), 1000);
+    return () => clearInterval(timer);
+  }, []);
+  return html`
+    <p class="note working">
+      <span>Working… Keep this tab open. If you close the dialog, it returns with the result.</span>
+      <span aria-hidden="true">${seconds > 0 && duration(seconds * 1e9)}</span>
+    </p>
+  `;
+}
+
+function Equivalent({ words, flags, secrets, where = "" }) {
+  const store = ({ name, kind }) => `${command("config", "secret", "set", name, "--kind", kind)} < FILE`;
+  const needsFile = !words || flags.inFile.length > 0;
+  const lines = [
+    ...secrets.map(store),
+    needsFile ? command("config", "apply", "-f", "FILE") : command(words, flags.words),
+  ];
+  const introduction = needsFile
+    ? `from a shell, change ${list(flags.inFile) || "this"} in the output of \`holdfast config show\`, and run:`
+    : `the same from a shell${where}:`;
+  return html`
+    <div class="equivalent">
+      <small><${Prose} text=${introduction} /></small>
+      ${lines.map((line) => html`<${Command} text=${line} />`)}
+    </div>
+  `;
+}
+
+/** withSecrets stores the secrets that a change refers to, and removes them if it is refused. */
+async function withSecrets(secrets, change) {
+  try {
+    for (const { name, kind, value } of secrets) {
+      await op.SetSecret.of(name).call({ kind, value, replace: true });
+    }
+    return await change();
+  } catch (error) {
+    // After a timeout or a failure halfway, a repository may already depend on its new key.
+    const refused = error.status >= 400 && error.status < 500;
+    const unneeded = secrets.filter(({ kind }) => refused && kind !== "backup-key");
+    await Promise.allSettled(unneeded.map(({ name }) => op.RemoveSecret.of(name).call()));
+    throw error;
+  }
+}
+
+function formOf({ schema, operation, layout = {}, fixed = {} }) {
+  const omit = ["dry_run", ...Object.keys(fixed), ...(layout.omit ?? [])];
+  return fieldOf(schema ?? operation.options, { ...layout, omit });
+}
+
+const lostConnection = "the connection was lost, so it is not known whether this took effect: see the events";
+
+/** Steps leads from the form through the review, if there is one, to the result. */
+function Steps({ action, close, onBusy }) {
+  const form = useMemo(() => formOf(action), []);
+  const [firstDraft] = useState(() => draftOf(form, action.initial));
+  const [draft, setDraft] = useState({ ...firstDraft, ...action.advised });
+  const [typedName, setTypedName] = useState("");
+  const [{ busy, error, plan, response, report }, setState] = useState({});
+  const done = response !== undefined;
+  const element = useRef();
+
+  const values = valueOf(form, draft) ?? {};
+  const before = (action.edits && valueOf(form, firstDraft)) || {};
+  const secrets = newSecrets(form, draft);
+  const property = (name) => (typeof action[name] === "function" ? action[name](values, before) : action[name]);
+  const hasFields = form.children.length > 0;
+  const needsReview = action.preview && !plan;
+  const harmful = plan?.changes?.some((change) => change.danger);
+  const nameToType = !needsReview && (property("destroys") || (harmful && property("subject")));
+
+  function send(dryRun) {
+    if (action.send) return action.send(values, { dryRun, before });
+    return action.operation.call({ ...action.fixed, ...values, ...(dryRun && { dry_run: true }) });
+  }
+  async function review() {
+    setState({ busy: true });
+    try {
+      setState({ plan: await send(true) });
+    } catch (error) {
+      setState({ error: error.message });
+    }
+  }
+  async function execute() {
+    setState({ plan, busy: true });
+    onBusy(true);
+    let response;
+    try {
+      response = await withSecrets(secrets, () => send(false));
+      setState({ response, report: await action.result(response, values) });
+      if (action.leadsTo) location.hash = action.leadsTo;
+    } catch (error) {
+      // With a response, the action has run and reports a bad outcome. It is not offered again.
+      setState({ response, error: error.status === 0 ? lostConnection : error.message });
+    }
+    onBusy(false);
+    refresh();
+  }
+  function submit(event) {
+    event.preventDefault();
+    if (busy) return;
+    if (needsReview) return review();
+    if (nameToType && typedName.trim() !== nameToType) {
+      return setState({ plan, error: "the name that you typed is different, so nothing was changed" });
+    }
+    execute();
+  }
+
+  useEffect(() => {
+    if (needsReview && !hasFields) review();
+  }, []);
+  useEffect(() => {
+    // The focus never starts on the confirming button, so that a repeated Enter changes nothing.
+    const controls = [...element.current.querySelectorAll("input, select, textarea, .buttons button")];
+    controls.find((control) => !control.closest("details:not([open])"))?.focus();
+  }, [Boolean(plan), done]);
+  useEffect(() => {
+    if (error) element.current.querySelector("[role=status]").scrollIntoView({ block: "nearest" });
+  }, [error]);
+
+  // The browser cannot point at an invalid field that is folded away.
+  const unfold = (event) => event.target.closest("details")?.setAttribute("open", "");
+  const unchanged = plan && action.edits && !plan.changes;
+  const fields =
+    !plan &&
+    hasFields &&
+    html`
+      <fieldset class="fields" disabled=${busy}>
+        <${Fields} field=${form} value=${draft} onInput=${setDraft} />
+      </fieldset>
+    `;
+  const confirmation =
+    nameToType &&
+    html`
+      <${Field} label="To confirm, type ${visible(nameToType)}" required value=${typedName} onInput=${setTypedName} />
+    `;
+  const equivalent =
+    !needsReview &&
+    !unchanged &&
+    html`
+      <${Equivalent} words=${property("command")} where=${action.where} secrets=${secrets}
+        flags=${flagsOf(form, before, values, !action.schema)} />
+    `;
+
+  const question = html`
+    <${Paragraphs} parts=${[property("effect"), plan?.effect]} />
+    ${fields}
+    ${plan?.changes && html`<${Diff} changes=${plan.changes} />`}
+    ${unchanged && html`<${Note} text="these are the present settings, so nothing will change" />`}
+    <${Warnings} of=${plan} />
+    ${property("warning") && html`<${Note} tone="warn" text=${property("warning")} />`}
+    ${confirmation}
+    ${equivalent}
+  `;
+
+  const goesBack = plan && hasFields && !busy;
+  const outcome = report && html`<div class="note good result"><${Paragraphs} parts=${report} /></div>`;
+  // A double click on Review must not confirm what the user has not seen.
+  const ignoreRepeat = (event) => event.detail > 1 && event.preventDefault();
+  const submitButton =
+    !done &&
+    html`
+      <button class=${nameToType ? "danger" : "primary"} aria-disabled=${busy} onClick=${ignoreRepeat}>
+        ${needsReview ? "Review" : (action.confirm ?? action.label)}
+      </button>
+    `;
+  return html`
+    <form ref=${element} onSubmit=${submit} onInvalidCapture=${unfold}>
+      ${!done && question}
+      <div role="status" class="stack">
+        ${busy && html`<${needsReview ? Checking : Working} />`}
+        ${error && html`<${Note} tone="bad" text=${error} />`}
+        ${outcome}
+        <${Warnings} of=${response} />
+      </div>
+      <div class="buttons">
+        ${goesBack && html`<button type="button" onClick=${() => setState({})}>Back</button>`}
+        <button type="button" onClick=${close}>${done || busy ? "Close" : "Cancel"}</button>
+        ${submitButton}
+      </div>
+    </form>
+  `;
+}
+
+/** Dialog carries out an action. If it is closed while it works, it returns with the outcome. */
+export function Dialog({ action: given, onEnd }) {
+  const [{ action, error }, setLoaded] = useState(given.load ? {} : { action: given });
+  const element = useRef();
+  const working = useRef(false);
+  const id = useId();
+  useLayoutEffect(() => {
+    element.current.showModal();
+    given.load?.().then(
+      (more) => setLoaded({ action: { ...given, ...more } }),
+      (error) => setLoaded({ error }),
+    );
+  }, []);
+
+  function onBusy(busy) {
+    working.current = busy;
+    if (element.current && !element.current.open) element.current.showModal();
+  }
+  function onClose() {
+    if (!working.current && !element.current.open) onEnd();
+  }
+  const close = () => element.current.close();
+  const waiting = html`
+    ${error ? html`<div role="status"><${Note} tone="bad" text=${error.message} /></div>` : html`<${Loading} />`}
+    <div class="buttons"><button type="button" onClick=${close}>Cancel</button></div>
+  `;
+  return html`
+    <dialog ref=${element} aria-labelledby=${id} onClose=${onClose}>
+      <h2 id=${id}><${Name} text=${given.title} /></h2>
+      ${action ? html`<${Steps} action=${action} close=${close} onBusy=${onBusy} />` : waiting}
+    </dialog>
+  `;
+}

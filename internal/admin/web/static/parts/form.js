@@ -1,0 +1,193 @@
+// The controls for the fields of base/fields.js.
+
+import { html, useId } from "../base/lib.js";
+import { op, usePoll } from "../base/api.js";
+import { applicable, draftOf, newSecret, rowOf, spanPattern, storedPrefix, valueOf } from "../base/fields.js";
+import { sentence } from "../base/format.js";
+import { Copy, Download, Prose } from "./parts.js";
+
+const Hint = ({ id, text }) => text && html`<small id=${id}><${Prose} text=${text} /></small>`;
+
+/** Field is a labeled input. With `options`, which are [value, text] pairs, it is a list. */
+export function Field({ label, hint, value, onInput, options, suggestions, multiline, ...rest }) {
+  const id = useId();
+  const report = (event) => onInput(event.target.value);
+  const props = { id, value, onInput: report, "aria-describedby": hint ? `${id}-hint` : undefined, ...rest };
+
+  let control;
+  if (options) {
+    // A list must not misrepresent a value that is set but no longer on offer.
+    const all = options.some(([key]) => key === value) ? options : [[value, value], ...options];
+    const items = all.map(([key, text]) => html`<option value=${key}>${text}</option>`);
+    control = html`<select ...${props} onChange=${report}>${items}</select>`;
+  } else if (multiline) {
+    control = html`<textarea rows="3" spellcheck=${false} ...${props} />`;
+  } else {
+    const suggestion = (text) => html`<option value=${text} />`;
+    control = html`
+      <input autocapitalize="none" autocomplete="off" spellcheck=${false}
+        list=${suggestions && `${id}-list`} ...${props} />
+      ${suggestions && html`<datalist id="${id}-list">${suggestions.map(suggestion)}</datalist>`}
+    `;
+  }
+  return html`
+    <div class="field"><label for=${id}>${label}</label>${control}<${Hint} id="${id}-hint" text=${hint} /></div>
+  `;
+}
+
+export function Check({ label, hint, value, onInput, required }) {
+  const id = useId();
+  return html`
+    <div class="field check">
+      <input type="checkbox" id=${id} checked=${Boolean(value)} required=${required}
+        aria-describedby=${hint ? `${id}-hint` : undefined} onChange=${(event) => onInput(event.target.checked)} />
+      <label for=${id}>${label}</label>
+      <${Hint} id="${id}-hint" text=${hint} />
+    </div>
+  `;
+}
+
+/** partOf returns the `value` and `onInput` for one key of a draft. */
+const partOf = (draft, onInput, key) => ({
+  value: draft[key] ?? "",
+  onInput: (value) => onInput({ ...draft, [key]: value }),
+});
+
+/** SecretInput takes the content of a new secret. */
+function SecretInput({ kind, value: draft, onInput }) {
+  const part = (key) => ({ required: true, ...partOf(draft, onInput, key) });
+  const hidden = { type: "password", autocomplete: "new-password" };
+  switch (kind) {
+    case "s3-credentials":
+      return html`
+        <div class="entry">
+          <${Field} label="Access key ID" ...${part("id")} />
+          <${Field} label="Secret access key" ...${hidden} ...${part("text")} />
+        </div>
+      `;
+    case "backup-key":
+      return html`
+        <div class="entry">
+          <${Field} label="Key" minlength="32" ...${part("text")} />
+          <${Copy} text=${draft.text} />
+          <${Download} name="${draft.name}.txt" text=${draft.text} />
+        </div>
+        <${Check} label="I have saved the key outside this cluster" ...${part("saved")}
+          hint="It is not shown again. If the cluster is lost, only your copy can open the backups." />
+      `;
+    case "mirror-certificate":
+      return html`<${Field} label="Text of the certificate" multiline ...${part("text")} />`;
+    case "webhook-url":
+      return html`<${Field} label="URL" type="url" placeholder="https://hooks.example.com/…" ...${part("text")} />`;
+  }
+  return html`<${Field} label="Password" ...${hidden} ...${part("text")} />`;
+}
+
+/** Stored is a setting that names a secret: a new one, one that the cluster has, or a file. */
+function Stored({ field, value: draft, onInput }) {
+  const secrets = usePoll(op.Secrets.url(), { every: 0 }).data ?? [];
+  const existing = secrets.filter((secret) => secret.kind === field.stored);
+  const sources = [
+    ...(field.required ? [] : [["", field.unset ?? "None"]]),
+    [
+      "new",
+      field.stored === "backup-key"
+        ? "With a new key, which the cluster stores"
+        : "Enter it here; the cluster stores it",
+    ],
+    ...existing.map(({ name }) => [storedPrefix + name, `The stored secret ${name}`]),
+    ["file", "A file on each data node"],
+  ];
+  const choose = (source) => onInput(source === "new" ? newSecret(field.stored) : { source });
+  const file = partOf(draft, onInput, "file");
+
+  return html`
+    <${Field} label=${field.label} options=${sources} value=${draft.source} onInput=${choose} />
+    ${draft.source === "new" && html`<${SecretInput} kind=${field.stored} value=${draft} onInput=${onInput} />`}
+    ${draft.source === "file" && html`<${Field} label="File" required hint=${field.hint} ...${file} />`}
+  `;
+}
+
+/**
+ * Fields shows the children of a group. A group that may be left out requires nothing while empty.
+ */
+export function Fields({ field: group, value: draft, onInput, suffix = "" }) {
+  const inUse = !group.key || group.required || valueOf(group, draft) !== undefined;
+  function control(child) {
+    const field = { ...child, label: child.label + suffix, required: inUse && child.required, brief: group.flow };
+    return html`<${Control} key=${child.key} field=${field} ...${partOf(draft, onInput, child.key)} />`;
+  }
+
+  const children = applicable(group, draft);
+  const advanced = children.filter((child) => child.advanced);
+  const more = html`
+    <details class="advanced">
+      <summary>${group.key ? `More settings of the ${group.label.toLowerCase()}` : "More settings"}</summary>
+      <div class="fields">${advanced.map(control)}</div>
+    </details>
+  `;
+  return html`${children.filter((child) => !child.advanced).map(control)}${advanced.length > 0 && more}`;
+}
+
+function Rows({ field, value: rows, onInput }) {
+  const noun = field.noun ?? "entry";
+  const removable = rows.length > 1 || !field.required;
+  function show(row, i) {
+    const remove = () => onInput(rows.toSpliced(i, 1));
+    const change = (next) => onInput(rows.with(i, next));
+    const removeButton =
+      removable && html`<button type="button" aria-label="Remove ${noun} ${i + 1}" onClick=${remove}>Remove</button>`;
+    return html`
+      <div class="entry">
+        <${Fields} field=${rowOf(field)} value=${row} onInput=${change} suffix=" ${i + 1}" />
+        ${removeButton}
+      </div>
+    `;
+  }
+
+  const add = () => onInput([...rows, draftOf(rowOf(field), field.newRow)]);
+  return html`${rows.map(show)}<p><button type="button" onClick=${add}>Add ${noun}</button></p>`;
+}
+
+const inputAttributes = {
+  number: { inputmode: "numeric", pattern: "[0-9]{1,15}" },
+  span: { pattern: spanPattern, title: "A number and a unit, such as 30m, 12h or 90d" },
+  time: { type: "datetime-local" },
+  password: { type: "password", autocomplete: "new-password" },
+  lines: { multiline: true },
+};
+
+function hintOf(field) {
+  if (field.brief) return ""; // the fields of one line share their group's hint
+  const syntax = { words: "Separate them with commas.", lines: "Write one on each line." }[field.kind];
+  const off = field.zero && !field.options && `${field.default ? "The word none" : "Empty"} means ${field.zero}.`;
+  return [field.hint && sentence(field.hint), syntax, off].filter(Boolean).join(" ");
+}
+
+function Control({ field, value, onInput }) {
+  const props = { field, value, onInput };
+  switch (field.kind) {
+    case "stored":
+      return html`<${Stored} ...${props} />`;
+    case "boolean":
+      return html`<${Check} label=${field.label} hint=${hintOf(field)} value=${value} onInput=${onInput} />`;
+    case "group":
+    case "rows": {
+      const isLine = field.kind === "group" && field.flow;
+      return html`
+        <fieldset class="group">
+          <legend>${field.label}</legend>
+          <${Hint} text=${field.hint} />
+          <div class=${isLine ? "entry" : "fields"}><${field.kind === "rows" ? Rows : Fields} ...${props} /></div>
+        </fieldset>
+      `;
+    }
+  }
+
+  const { label, options, suggestions, type } = field;
+  const placeholder = field.example ? `such as ${field.example}` : (field.default ?? (field.brief && field.zero));
+  return html`
+    <${Field} ...${{ label, options, suggestions, type, value, onInput, placeholder }} ...${inputAttributes[field.kind]}
+      hint=${hintOf(field)} required=${Boolean(field.required)} />
+  `;
+}

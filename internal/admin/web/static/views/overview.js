@@ -1,0 +1,72 @@
+// The first view: the verdict, the alerts, what is missing, and the picture of the cluster.
+
+import { html, useContext } from "../base/lib.js";
+import { op, usePoll } from "../base/api.js";
+import { href } from "../base/route.js";
+import { Act } from "../parts/dialog.js";
+import { Cluster, Prose, Section, useRights } from "../parts/parts.js";
+import { addChannel, dismiss } from "../actions/cluster.js";
+import { addBackupJob } from "../actions/offsite.js";
+import { drill } from "../actions/volumes.js";
+import { EventList } from "./events.js";
+import { Failovers, useFailovers } from "./failovers.js";
+import { ClusterMap } from "./map.js";
+import { Alerts, Verdict } from "./verdict.js";
+
+function NextStep({ item }) {
+  const { status } = useContext(Cluster);
+  const named = status.volumes?.filter(({ name }) => item.volumes?.includes(name));
+  const volumes = named?.length ? named : (status.volumes ?? []);
+  switch (item.code) {
+    case "snapshots":
+      return html`<a class="button" href=${href(["protection"])}>Schedule snapshots</a>`;
+    case "backup":
+      return html`<${Act} action=${addBackupJob(volumes)} />`;
+    case "notify":
+      return html`<${Act} action=${addChannel()} />`;
+    case "drill":
+      return volumes.length > 0 && html`<${Act} action=${drill(status, volumes[0])} />`;
+    case "zones":
+      return html`<a class="button" href=${href(["nodes"])}>Set the zones</a>`;
+  }
+  return html`<${Prose} text=${item.remedy} />`;
+}
+
+function Checklist() {
+  const { status } = useContext(Cluster);
+  const may = useRights();
+  const items = status.checklist?.filter((item) => !item.dismissed) ?? [];
+  if (items.length === 0) return null;
+
+  const buttons = (item) =>
+    html`<span class="tools"><${NextStep} item=${item} /><${Act} action=${dismiss(status, [item.code])} /></span>`;
+  const show = (item) => html`
+    <li key=${item.code}>
+      <span><${Prose} text=${item.text} /></span>
+      ${may(op.Apply) && buttons(item)}
+    </li>
+  `;
+  const codes = items.map(({ code }) => code);
+  const tools = items.length > 1 && html`<${Act} action=${dismiss(status, codes)} />`;
+  return html`<${Section} title="What is missing" tools=${tools}><ul class="checklist">${items.map(show)}</ul><//>`;
+}
+
+export function Overview() {
+  const { status, old } = useContext(Cluster);
+  const failovers = useFailovers("", 4);
+  const events = usePoll(op.Events.url({ limit: 6 }), { every: 5 });
+  return html`
+    <${Verdict} />
+    <div class="stack ${old ? "old" : ""}">
+      <${Alerts} alerts=${status.alerts} />
+      <${ClusterMap} />
+      <${Checklist} />
+      <div class="columns">
+        <${Failovers} poll=${failovers} tools=${html`<a href="#/failovers">All reports</a>`} />
+        <${Section} title="Latest events" tools=${html`<a href="#/events">All events</a>`}>
+          <${EventList} poll=${events} first=${6} brief />
+        <//>
+      </div>
+    </div>
+  `;
+}
