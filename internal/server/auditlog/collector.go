@@ -381,8 +381,8 @@ func (c *Collector) actions(logged uint64) (records []schema.AuditRecord, last u
 				after = e.Seq - 1
 			}
 		}
-	} else if first := events[0].Seq; first > logged+1 {
-		gap := c.gap("%d events of the cluster were gone before they could be recorded", first-logged-1)
+	} else if missing := missingEvents(events, logged); missing > 0 {
+		gap := c.gap("%d events of the cluster were gone before they could be recorded", missing)
 		records = append(records, gap)
 	}
 
@@ -397,6 +397,20 @@ func (c *Collector) actions(logged uint64) (records []schema.AuditRecord, last u
 		return records, 0
 	}
 	return records, last
+}
+
+// missingEvents counts the events after the one numbered logged that the cluster has dropped. It
+// keeps some old events for longer than others, so there may be several gaps.
+func missingEvents(events []event.Event, logged uint64) uint64 {
+	var missing uint64
+	previous := logged
+	for i := range events {
+		if seq := events[i].Seq; seq > previous {
+			missing += seq - previous - 1
+			previous = seq
+		}
+	}
+	return missing
 }
 
 // isAction reports whether the Collector of a volume records an event as an administrator's action.
