@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"crypto/ed25519"
 	"errors"
 	"fmt"
@@ -192,6 +193,11 @@ func (c *change) run() error {
 	case cmd.Takeovers != nil:
 		c.recordTakeovers(cmd.Takeovers)
 		return nil
+	case cmd.SetChecklist != nil:
+		setChecklist(c, cmd.SetChecklist)
+		return nil
+	case cmd.DrillPassed != nil:
+		return drillPassed(c, cmd.DrillPassed)
 	case cmd.Note != nil:
 		c.note(cmd.Note)
 		return nil
@@ -202,6 +208,7 @@ func (c *change) run() error {
 // note records an event that a node reported. An alert also updates the list of active alerts.
 func (c *change) note(reported *event.Event) {
 	c.event(reported.Kind, reported.Node, reported.Volume, "%s", reported.Text)
+	setSeverity(c, cmp.Or(reported.Severity, reported.DefaultSeverity()))
 	if reported.Kind != event.Alert {
 		return
 	}
@@ -247,9 +254,8 @@ func (c *change) event(kind event.Kind, node, volume, format string, args ...any
 		By:     c.cmd.By,
 		Text:   text,
 	})
-	if len(c.state.Events) > maxEvents {
-		c.state.Events = slices.Clone(c.state.Events[len(c.state.Events)-maxEvents:])
-	}
+	setSeverity(c, event.Info)
+	trimEvents(c)
 }
 
 // init creates the cluster, at the newest version that its first node supports.

@@ -14,7 +14,7 @@ import (
 	"holdfast/internal/raft/durable"
 )
 
-// Command is an entry in the cluster's log. Exactly one of the pointers is set.
+// Command is an entry in the cluster's log. Exactly one of the pointers from Init on is set.
 type Command struct {
 	// Time is the leader's wall-clock time when it proposed the command. By is the requester, for
 	// the event log.
@@ -26,6 +26,8 @@ type Command struct {
 	Count uint64 `json:"count,omitempty"`
 	// Description describes a configuration change, for the event log.
 	Description string `json:"what,omitempty"`
+	// Edits has the same change in detail.
+	Edits *Edits `json:"edits,omitzero"`
 	// Agreed is a time that the clocks of most nodes have reached, or zero. Remote means that the
 	// requester is not on a node. checkLocks uses both: a snapshot's lock has ended only once
 	// Agreed has reached its end, and until then a remote requester may not endanger the volume's
@@ -66,6 +68,8 @@ type Command struct {
 	Notified       *Notified       `json:"notified,omitempty"`
 	Note           *event.Event    `json:"note,omitempty"`
 	Takeovers      *Takeovers      `json:"takeovers,omitempty"`
+	SetChecklist   *SetChecklist   `json:"set_checklist,omitzero"`
+	DrillPassed    *DrillPassed    `json:"drill_passed,omitzero"`
 
 	// The steps that replace the cluster's keys; see rotation.go.
 	BeginRotation  *BeginRotation  `json:"begin_rotation,omitzero"`

@@ -53,6 +53,7 @@ func (c *change) setExport(set *SetExport) error {
 	volume.Spec.Exports = exports
 	c.state.Revision++
 	c.event(event.Config, noNode, set.Volume, "%s", cmp.Or(c.cmd.Description, "was reconfigured"))
+	attachEdit(c, "volumes["+set.Volume+"]")
 	return nil
 }
 

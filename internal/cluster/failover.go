@@ -273,6 +273,7 @@ func (c *change) putGroup(spec *config.GroupSpec) error {
 			Unmanaged:    spec.Unmanaged,
 		})
 		c.groupEvent(event.Config, noNode, &c.state.Failover[len(c.state.Failover)-1], "was created")
+		attachEdit(c, "groups["+spec.Name+"]")
 		return nil
 	case group.Deleted:
 		return refuse(CodeConflict, "failover group %s is being deleted; try again after it has stopped", spec.Name)
@@ -298,6 +299,7 @@ func (c *change) putGroup(spec *config.GroupSpec) error {
 		group.Departure = nil // the downtime is intended
 	}
 	c.groupEvent(event.Config, noNode, group, "%s", cmp.Or(c.cmd.Description, "was reconfigured"))
+	attachEdit(c, "groups["+spec.Name+"]")
 
 	if !sameMonitors {
 		group.Failures = nil // a monitor may have been misconfigured
@@ -404,6 +406,7 @@ func (c *change) removeGroup(name string) error {
 
 	c.state.Revision++
 	c.groupEvent(event.Config, noNode, group, "was deleted")
+	attachEdit(c, "groups["+name+"]")
 	group.Deleted = true
 	group.Ending = true
 	c.dropDeletedGroups()
@@ -587,6 +590,9 @@ func (c *change) endGroup(request *EndGroup) error {
 
 	holder := c.state.NodeName(group.Holder)
 	c.groupEvent(event.Member, holder, group, "is stopping on node %s%s", holder, because(request.Why))
+	if request.Failing {
+		setSeverity(c, event.Warning)
+	}
 	return nil
 }
 
@@ -630,9 +636,11 @@ func (c *change) setCopies(request *SetCopies) error {
 		c.groupEvent(event.Member, node, group,
 			"has outdated data on node %s, which no longer receives the writes of node %s",
 			node, c.state.NodeName(request.By))
+		setSeverity(c, event.Warning)
 	case request.Accept != 0 && group.isBehind(request.Accept):
 		node := c.state.NodeName(request.Accept)
 		c.groupEvent(event.Member, node, group, "may start on node %s even though the data there is outdated", node)
+		setSeverity(c, event.Warning)
 		c.markRolledBack(group)
 	case request.Accept != 0 && group.Unproven():
 		behind = c.markOtherCopies(group, request.Accept)
@@ -640,6 +648,7 @@ func (c *change) setCopies(request *SetCopies) error {
 		c.groupEvent(event.Member, node, group, "may start on node %s, whose data an administrator has chosen", node)
 	case request.RolledBack:
 		c.groupEvent(event.Member, noNode, group, "had its storage rolled back")
+		setSeverity(c, event.Warning)
 		c.markRolledBack(group)
 	case request.CaughtUp != 0 && len(behind) < len(group.Behind):
 		c.groupEvent(event.Member, noNode, group, "has up-to-date data on all nodes again")
@@ -699,6 +708,9 @@ func (c *change) groupEnded(ended *GroupEnded) error {
 		group.Failures = append(group.Failures, GroupFailure{Node: group.Holder, Time: c.cmd.Time, Why: why})
 	}
 	c.groupEvent(event.Member, node, group, "%s", text)
+	if ended.How != EndingStopped || stoppedUnasked || ended.Failure != "" {
+		setSeverity(c, event.Warning)
+	}
 	c.recordDeparture(group, ended)
 
 	group.Holder = 0

@@ -118,6 +118,7 @@ func (c *change) volumeLeft(request *VolumeLeft) error {
 	holder := c.state.NodeName(group.Holder)
 	c.event(event.Config, holder, volume.Spec.Name,
 		"was moved from the storage of group %s to the local disk of node %s", group.Spec.Name, holder)
+	attachEdit(c, "volumes["+volume.Spec.Name+"]")
 	return nil
 }
 
@@ -134,6 +135,7 @@ func (c *change) markRolledBack(group *FailoverGroup) {
 			volume.RollbackMark = c.state.Epochs
 			c.event(event.Member, noNode, volume.Spec.Name,
 				"may be missing the most recent writes, so clients must reopen their files")
+			setSeverity(c, event.Critical)
 		}
 	}
 

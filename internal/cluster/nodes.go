@@ -223,6 +223,7 @@ func (c *change) setNode(set *SetNode) error {
 		node.Zone = *set.Zone
 		c.state.Revision++
 		c.event(event.Config, node.Name, noVolume, "is now in zone %q", node.Zone)
+		attachEdit(c, "nodes["+node.Name+"].zone")
 	}
 
 	if set.SecondPeer != nil && *set.SecondPeer != node.SecondPeer {
@@ -233,6 +234,7 @@ func (c *change) setNode(set *SetNode) error {
 		} else {
 			c.event(event.Config, node.Name, noVolume, "can also be reached at %s", node.SecondAddress())
 		}
+		attachEdit(c, "nodes["+node.Name+"].second_peer")
 	}
 
 	if set.Fence != nil && !set.Fence.Equal(node.Fence) {
@@ -243,6 +245,7 @@ func (c *change) setNode(set *SetNode) error {
 		} else {
 			c.event(event.Config, node.Name, noVolume, "can be fenced by %s", node.Fence)
 		}
+		attachEdit(c, "nodes["+node.Name+"].fence")
 	}
 	return nil
 }

@@ -121,6 +121,7 @@ func (c *change) applyChannels(specs []config.Channel) {
 		if existing == nil || !existing.Spec.Equal(&channel.Spec) {
 			c.event(event.Config, noNode, noVolume, "channel %s sends alerts from severity %q: %s",
 				channel.Spec.Name, channel.Spec.LeastSeverity(), channel.Spec.Destination())
+			attachEdit(c, "notify["+channel.Spec.Name+"]")
 		}
 	}
 
@@ -129,6 +130,7 @@ func (c *change) applyChannels(specs []config.Channel) {
 	for i := range old {
 		if name := old[i].Spec.Name; c.state.Channel(name) == nil {
 			c.event(event.Config, noNode, noVolume, "channel %s was removed", name)
+			attachEdit(c, "notify["+name+"]")
 		}
 	}
 	c.state.Revision++

@@ -76,12 +76,15 @@ func (c *change) recoverVolume(volume *Volume, survivor uint64, whole bool) {
 	volume.LastTerm = 0
 
 	outcome := "changes that only other nodes had are lost, and clients must reopen their files"
+	severity := event.Critical
 	if whole {
+		severity = event.Warning
 		outcome = "the copy contains all acknowledged changes"
 	}
 	node := c.state.NodeName(survivor)
 	c.event(event.Member, node, volume.Spec.Name, "was recovered from the copy on node %s alone (was on %s): %s",
 		node, formerMembers, outcome)
+	setSeverity(c, severity)
 }
 
 // abandonOthers removes all nodes from the cluster except the one with the given number. It also
@@ -115,6 +118,7 @@ func (c *change) abandonOthers(number uint64) {
 	c.event(event.Cluster, survivorName, noVolume,
 		"the cluster continues with node %s alone. These nodes were abandoned and can only rejoin with empty data "+
 			"directories: %s", survivorName, strings.Join(names, ", "))
+	setSeverity(c, event.Critical)
 	for i := range c.state.Volumes {
 		c.state.Volumes[i].Excluded = nil // those nodes no longer exist
 	}
@@ -150,6 +154,7 @@ func (c *change) abandonVolumes(survivor uint64) {
 		c.state.Abandoned = append(slices.Clone(c.state.Abandoned), volume.ID)
 		c.event(event.Config, noNode, volume.Spec.Name, "was abandoned: node %s has no usable copy",
 			c.state.NodeName(survivor))
+		setSeverity(c, event.Critical)
 	}
 }
 
@@ -168,6 +173,7 @@ func (c *change) dropDanglingReferrals() {
 			spec.Exports = slices.DeleteFunc(slices.Clone(spec.Exports), samePath)
 			c.event(event.Config, noNode, spec.Name, "no longer exports %s, which referred to %s",
 				export.Path, export.Refer)
+			setSeverity(c, event.Warning)
 		}
 	}
 }

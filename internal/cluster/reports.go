@@ -165,6 +165,7 @@ func (c *change) recordNewLeader(volume *Volume, node uint64, report Report) {
 				report.From, report.Outage.Round(time.Millisecond), why)
 		} else {
 			c.event(event.Move, report.To, report.Volume, "took over from %s: %s", report.From, why)
+			setSeverity(c, event.Warning)
 		}
 		c.setEventAuthor(report.By)
 	}
@@ -172,6 +173,7 @@ func (c *change) recordNewLeader(volume *Volume, node uint64, report Report) {
 	if report.Outage >= longOutage {
 		c.event(event.Member, report.To, report.Volume, "is serving the volume, which had no leader for at least %v",
 			report.Outage.Truncate(time.Second))
+		setSeverity(c, event.Critical)
 	}
 }
 
@@ -269,6 +271,9 @@ func (e *GroupEnded) cause(node string) string {
 func (c *change) recordArrival(group *FailoverGroup) {
 	if group.Departure != nil {
 		c.setEventAuthor(group.Departure.By)
+		if !group.Departure.Planned {
+			setSeverity(c, event.Warning)
+		}
 		group.Departure = c.reportMove(group, true /* unfinished */)
 	}
 }

@@ -115,31 +115,12 @@ func CheckVolume(volume *config.VolumeSpec) error {
 // DescribeChanges describes how a command changes the configuration. The text is for the event log,
 // and quotes no secrets. It is empty for the kinds of command that word their own events.
 func (s *State) DescribeChanges(cmd *Command) string {
-	old := s.Spec()
-	var next *config.Spec
-	switch {
-	case cmd.SetExport != nil:
-		if volume := s.Volume(cmd.SetExport.Volume); volume != nil {
-			return describe(volume.Spec.DiffExport(cmd.SetExport.Path, cmd.SetExport.Export))
-		}
-		return ""
-	case cmd.SetVolume != nil:
-		next = old.Clone()
-		if volume := next.Volume(cmd.SetVolume.Spec.Name); volume != nil {
-			*volume = cmd.SetVolume.Spec
-		}
-	case cmd.SetGroup != nil:
-		next = old.Clone()
-		if group := next.Group(cmd.SetGroup.Spec.Name); group != nil {
-			*group = cmd.SetGroup.Spec
-		}
-	case cmd.ApplySpec != nil:
-		next = &cmd.ApplySpec.Spec
-	default:
+	updatesGroup := cmd.SetGroup != nil && !cmd.SetGroup.New
+	updatesVolume := cmd.SetExport != nil || cmd.SetVolume != nil
+	if !updatesGroup && !updatesVolume && cmd.ApplySpec == nil {
 		return ""
 	}
-
-	return describe(config.RedactedDiff(old, next))
+	return describe(ChangesOf(s, cmd))
 }
 
 // maxDescribedChanges limits the changes in one event, because events are part of the replicated

@@ -58,11 +58,13 @@ type State struct {
 	EndedSessions []EndedSession `json:"ended_sessions,omitempty"`
 	// Maintenance suspends all automatic volume moves.
 	Maintenance *Maintenance  `json:"maintenance,omitempty"`
-	Events      []event.Event `json:"events,omitempty"` // the newest maxEvents
+	Events      []event.Event `json:"events,omitempty"` // oldest first; see trimEvents
 	// Reports describes the newest failovers and moves, oldest first; see reports.go.
 	Reports []Report `json:"reports,omitempty"`
 	// Alerts lists the active alerts.
 	Alerts []AlertKey `json:"alerts,omitempty"`
+	// Checklist holds the last drill and the dismissed reminders.
+	Checklist Checklist `json:"checklist,omitzero"`
 	// Channels are the destinations for notifications.
 	Channels []Channel `json:"channels,omitempty"`
 
@@ -249,9 +251,6 @@ type Volume struct {
 	// its old replica aside.
 	Excluded []uint64 `json:"without,omitempty"`
 }
-
-// maxEvents is how many events are kept.
-const maxEvents = 1000
 
 // clone copies s deeply enough that the fields of every node, volume and so on may be assigned. The
 // slices and maps inside them stay shared, so a change must replace those and not modify them.

@@ -77,6 +77,9 @@ func (s *State) CheckSettings(cmd *Command) error {
 	case cmd.isRotation() && s.Version < clusterversion.Rotation:
 		return refuse(CodeConflict, "the keys can be replaced once the upgrade is final: "+
 			"upgrade all nodes, and run `holdfast node finalize-upgrade`")
+	case (cmd.SetChecklist != nil || cmd.DrillPassed != nil) && s.Version < clusterversion.Checklist:
+		return refuse(CodeConflict, "the checklist can be changed once the upgrade is final: "+
+			"upgrade all nodes, and run `holdfast node finalize-upgrade`")
 	case cmd.AddVolume != nil:
 		volumes = append(volumes, cmd.AddVolume.Spec)
 	case cmd.SetVolume != nil:

@@ -83,6 +83,7 @@ func (c *change) createVolume(request *AddVolume) error {
 	c.state.Volumes = append(c.state.Volumes, volume)
 	c.result.Number = uint64(volume.ID)
 	c.event(event.Config, noNode, volume.Spec.Name, "was created on %s", where)
+	attachEdit(c, "volumes["+volume.Spec.Name+"]")
 	return nil
 }
 
@@ -237,6 +238,7 @@ func (c *change) changeVolume(volume *Volume, spec *config.VolumeSpec, best Rank
 	volume.Spec = next
 	c.state.Revision++
 	c.event(event.Config, noNode, spec.Name, "%s", cmp.Or(c.cmd.Description, "was reconfigured"))
+	attachEdit(c, "volumes["+spec.Name+"]")
 
 	// The ranking is not part of the state, so the copies to keep are chosen now and not by Plan.
 	ranked := best[spec.Name]
@@ -259,6 +261,7 @@ func (c *change) removeVolume(name string) error {
 	c.state.Volumes = slices.DeleteFunc(c.state.Volumes, func(volume Volume) bool { return volume.Spec.Name == name })
 	c.state.Revision++
 	c.event(event.Config, noNode, name, "was deleted along with its data")
+	attachEdit(c, "volumes["+name+"]")
 	return nil
 }
 
@@ -324,6 +327,7 @@ func (c *change) applyTick(tick config.Duration) {
 	c.state.Tick = tick
 	c.state.Revision++
 	c.event(event.Config, noNode, noVolume, "the tick is now %v", tick)
+	attachEdit(c, "tick")
 
 	// The next election is already slower. Shortening the lease is left to the cluster's leader.
 	needed := GroupLeaseFor(c.state.TimingInForce(), 0 /* electionTimeout */)
@@ -443,6 +447,9 @@ func (c *change) rebuildCopy(request *RebuildCopy) error {
 	volume.Discard = request.Discard
 	why := cmp.Or(request.Why, "requested by an administrator")
 	c.event(event.Member, node.Name, volume.Spec.Name, "is rebuilding its copy on node %s: %s", node.Name, why)
+	if request.Automatic {
+		setSeverity(c, event.Warning)
+	}
 	return nil
 }
 

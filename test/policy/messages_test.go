@@ -32,6 +32,7 @@ var allowedSearches = []string{
 
 	// Release 1.0 has stored these in the cluster state, which makes them frozen formats.
 	`internal/admin/diagnostics/release10.go definitionStart.FindStringIndex`,
+	`internal/cluster/event/severity.go phrase`,
 	`internal/cluster/reports.go then`,
 }
 

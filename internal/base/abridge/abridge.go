@@ -47,6 +47,9 @@ func Path(path string) string { return To(path, PathBytes, runeSize) }
 // Name shortens the name of a client to NameBytes.
 func Name(name string) string { return To(name, NameBytes, runeSize) }
 
+// Text shortens any text to limit bytes.
+func Text(text string, limit int) string { return To(text, limit, runeSize) }
+
 // To replaces the middle of a text with Ellipsis if the text is larger than limit. size returns how
 // much one character counts toward the limit.
 func To(text string, limit int, size func(rune) int) string {

@@ -87,6 +87,12 @@ const Bundles = release11
 // BulkRequests lets a rebuild ask for more blocks at once than release 1.0 accepts.
 const BulkRequests = release11
 
+// DetailedEvents stores the severity and the changes of an event, and keeps rare events for longer.
+const DetailedEvents = release11
+
+// Checklist lets the cluster remember passed drills and the dismissed items of its checklist.
+const Checklist = release11
+
 // Rotation lets a cluster replace its authority and keys.
 const Rotation = release11
 

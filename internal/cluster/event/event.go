@@ -23,6 +23,9 @@ const (
 	Alert   Kind = "alert"   // an alert was raised or cleared
 )
 
+// Kinds lists the kinds of event.
+var Kinds = []Kind{Config, Node, Move, Member, Cluster, Client, Data, Refused, Alert}
+
 // Event records an occurrence and its reason for administrators.
 type Event struct {
 	Seq    uint64    `json:"seq"`
@@ -38,6 +41,15 @@ type Event struct {
 	// alert.
 	Alert string `json:"alert,omitempty"`
 	Over  bool   `json:"over,omitempty"`
+	// Severity is info, warning or critical.
+	Severity Severity `json:"severity,omitzero"`
+	// Summary is a short sentence to show in place of the text if the changes are shown too.
+	Summary string `json:"summary,omitzero"`
+	// Changes lists the first changes to the configuration. Secrets are hidden, and long values are
+	// abridged.
+	Changes Changes `json:"changes,omitzero"`
+	// MoreChanges is the number of changes that are not listed.
+	MoreChanges int `json:"more_changes,omitzero"`
 }
 
 // Sentence returns the event's text, preceded by what it concerns.

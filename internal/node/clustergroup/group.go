@@ -310,7 +310,7 @@ func (g *Member) handleRaftEvent(raftEvent core.Event) {
 	// Events about rolled-back or lost data go to the event log. The text is empty for all others.
 	unknownTime := func() time.Time { return time.Time{} }
 	if text := report.RollbackText(raftEvent.Kind, g.cfg.Identity.Name, unknownTime); text != "" {
-		g.cfg.Note(event.Event{Kind: event.Member, Node: g.cfg.Identity.Name, Text: text})
+		g.cfg.Note(event.Event{Kind: event.Member, Severity: event.Warning, Node: g.cfg.Identity.Name, Text: text})
 	}
 	g.Changes.Signal()
 }
@@ -444,6 +444,7 @@ func (g *Member) try(ctx context.Context, requester string, cmd cluster.Command)
 	if err := g.State().CheckSettings(&cmd); err != nil {
 		return cluster.Result{}, err
 	}
+	cmd.OmitEventDetails(g.State().Version)
 
 	if !g.leading.Load() {
 		return g.forward(ctx, requester, cmd)
@@ -454,6 +455,8 @@ func (g *Member) try(ctx context.Context, requester string, cmd cluster.Command)
 			return cluster.Result{}, err
 		}
 	}
+
+	cmd.Edits = cluster.EditsOf(g.State(), &cmd)
 	return g.Propose(ctx, cmd)
 }
 
