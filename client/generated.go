@@ -26,7 +26,9 @@ type (
 	ErrorCode         = cause.Code
 	ErrorFields       = cause.Fields
 	Event             = event.Event
+	EventChanges      = event.Changes
 	EventKind         = event.Kind
+	EventSeverity     = event.Severity
 	ExecResource      = config.ExecResource
 	Export            = config.Export
 	ExportClient      = config.Client
@@ -90,6 +92,11 @@ func (c *Client) CreateCertificate(ctx context.Context, options api.CertificateR
 // Revoke revokes a certificate and everything that was issued with it.
 func (c *Client) Revoke(ctx context.Context, serial string, options api.RevokeOptions) (api.Revocation, error) {
 	return api.OpRevoke.CallNamed(ctx, c.conn(), serial, options)
+}
+
+// SetChecklist chooses the items of the status's checklist that are dismissed, for all users.
+func (c *Client) SetChecklist(ctx context.Context, options api.ChecklistRequest) (api.Change, error) {
+	return api.OpSetChecklist.Call(ctx, c.conn(), options)
 }
 
 // Config returns the whole configuration.
@@ -357,6 +364,12 @@ func (c *Client) Datasets(ctx context.Context, volume string, options api.Datase
 // Drill moves a volume while the node writes to it as a client, and measures the outage.
 func (c *Client) Drill(ctx context.Context, volume string, options api.DrillRequest) (api.DrillResult, error) {
 	return api.OpDrill.CallNamed(ctx, c.conn(), volume, options)
+}
+
+// ReportDrill records for the checklist that a volume has passed a drill which the caller has run
+// itself.
+func (c *Client) ReportDrill(ctx context.Context, volume string) (api.Change, error) {
+	return api.OpReportDrill.CallNamed(ctx, c.conn(), volume, api.None{})
 }
 
 // Export returns one export, as a request that would leave it unchanged.

@@ -34,6 +34,11 @@ func (c *Client) Events(ctx context.Context, after uint64, wait bool) ([]Event, 
 	return api.OpEvents.Call(ctx, c.conn(), api.EventOptions{After: after, Wait: wait})
 }
 
+// SelectEvents returns the events that match the options, oldest first.
+func (c *Client) SelectEvents(ctx context.Context, options api.EventOptions) ([]Event, error) {
+	return api.OpEvents.Call(ctx, c.conn(), options)
+}
+
 // DeleteExport removes an export. Its files stay in the volume.
 func (c *Client) DeleteExport(ctx context.Context, volume, path string) (api.Change, error) {
 	return api.OpDeleteExport.CallNamed(ctx, c.conn(), volume, api.ExportOptions{Path: path})

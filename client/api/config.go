@@ -42,7 +42,8 @@ type Member struct {
 type Change struct {
 	// Revision is the configuration's revision afterward.
 	Revision uint64 `json:"revision"`
-	// Changes lists the changed settings, for requests that replace a specification.
+	// Changes lists the changed settings, for dry runs and for requests that replace a
+	// specification.
 	Changes []config.Change `json:"changes,omitempty"`
 	// NewAddresses lists the volumes that are new or whose addresses have changed.
 	NewAddresses []string `json:"new_addresses,omitempty"`

@@ -153,6 +153,8 @@ type ExportRequest struct {
 	Export config.Export `json:"export"`
 	// Base is the revision that the change is based on. 0 means any.
 	Base uint64 `json:"base,omitempty"`
+	// DryRun runs the checks and lists the changes, but changes nothing.
+	DryRun bool `json:"dry_run,omitzero"`
 }
 
 // Snapshot is a read-only state of an export.

@@ -5,6 +5,10 @@ import "holdfast/internal/cluster/right"
 // OpDrill moves a volume while the node writes to it as a client, and measures the outage.
 var OpDrill = public[DrillRequest, DrillResult]("POST /v1/volumes/{volume}/drill", right.Change)
 
+// OpReportDrill records for the checklist that a volume has passed a drill which the caller has run
+// itself.
+var OpReportDrill = public[None, Change]("POST /v1/volumes/{volume}/drill/passed", right.Change)
+
 // DrillRequest tests a failover, with the responding node as the client.
 type DrillRequest struct {
 	To     string `json:"to,omitempty"`     // the node; omitted means the best one
@@ -33,6 +37,8 @@ type DrillResult struct {
 	Reconnects uint64  `json:"reconnects"`
 	// Failures lists the errors that the client saw. It should be empty.
 	Failures []string `json:"failures,omitempty"`
+	// Warnings lists problems that did not affect the client.
+	Warnings []string `json:"warnings,omitzero"`
 }
 
 // OK reports whether the client noticed nothing but a pause.

@@ -127,6 +127,8 @@ type GroupRequest struct {
 	Spec config.GroupSpec `json:"spec"`
 	// Base is the revision that a replacement is based on. 0 means any.
 	Base uint64 `json:"base,omitempty"`
+	// DryRun runs the checks and lists the changes, but changes nothing.
+	DryRun bool `json:"dry_run,omitzero"`
 }
 
 // GroupOptions control how a failover group is read.

@@ -72,6 +72,10 @@ type Status struct {
 	Alerts  []Alert `json:"alerts,omitempty"`
 	// Tolerance is omitted if nothing is running, or if something is down or in an unknown state.
 	Tolerance *Tolerance `json:"tolerance,omitempty"`
+	// Checklist lists the precautions that the cluster lacks. They are not alerts.
+	Checklist []ChecklistItem `json:"checklist,omitzero"`
+	// ChecklistDismissed has the codes of all dismissed items, even of those that are not missing.
+	ChecklistDismissed []string `json:"checklist_dismissed,omitzero"`
 }
 
 // Warnings returns the alerts as text, each followed by its detail.
@@ -638,12 +642,6 @@ type StatusOptions struct {
 	Brief bool `json:"brief,omitempty"`
 	// Fresh makes a brief status as recent as a full one. Release 1.0 rejects it.
 	Fresh bool `json:"fresh,omitempty"`
-}
-
-// EventOptions select events.
-type EventOptions struct {
-	After uint64 `json:"after,omitempty"` // the number of the last event already seen
-	Wait  bool   `json:"wait,omitempty"`  // wait until there is an event
 }
 
 // Volume returns the status of the named volume, or nil.

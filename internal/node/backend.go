@@ -13,6 +13,7 @@ import (
 	"holdfast/internal/admin/apiserver"
 	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/admin/publicapi"
+	"holdfast/internal/admin/report"
 	"holdfast/internal/admin/tunnel"
 	"holdfast/internal/admin/workflow"
 	"holdfast/internal/backup/offsite"
@@ -168,17 +169,17 @@ func (n *Node) leaderOf(ctx context.Context, name string, options peerapi.Leader
 	return server.AwaitLeader(limited, options)
 }
 
-// events implements api.OpEvents. It returns the events whose sequence numbers are above
-// options.After. With options.Wait, it waits until there is one.
+// events implements api.OpEvents. With options.Wait, it waits until an event matches.
 func (n *Node) events(ctx context.Context, options api.EventOptions) ([]event.Event, error) {
+	if err := options.Check(); err != nil {
+		return nil, err
+	}
+
 	for {
 		changed := n.cluster.Changes.Next()
-		all := n.state().Events
-		if i := slices.IndexFunc(all, func(e event.Event) bool { return e.Seq > options.After }); i >= 0 {
-			return all[i:], nil
-		}
-		if !options.Wait {
-			return []event.Event{}, nil
+		selected := report.SelectEvents(n.state(), &options)
+		if len(selected) > 0 || !options.Wait {
+			return selected, nil
 		}
 
 		select {

@@ -57,6 +57,8 @@ func collectStatus(ctx context.Context, n *Node, local, brief bool) api.Status {
 	if !local {
 		alert.Fill(&status)
 		status.Tolerance = report.Tolerance(&status)
+		status.Checklist = report.Checklist(state, &status)
+		status.ChecklistDismissed = state.Checklist.Dismissed
 	}
 	return status
 }

@@ -29,6 +29,8 @@ var renamed = map[string]string{
 	"config.Client":      "ExportClient",
 	"config.Backup":      "BackupJob",
 	"event.Kind":         "EventKind",
+	"event.Severity":     "EventSeverity",
+	"event.Changes":      "EventChanges",
 	"cause.Code":         "ErrorCode",
 	"cause.Fields":       "ErrorFields",
 	"cause.Limit":        "SpaceLimit",

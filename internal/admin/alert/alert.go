@@ -232,6 +232,16 @@ func IsEvent(code string) bool {
 	return i >= 0 && !rules[i].Local
 }
 
+// UsualSeverity returns the default severity of the alerts with the given code, or "".
+func UsualSeverity(code string) api.Severity {
+	for i := range rules {
+		if rules[i].Code == code {
+			return rules[i].Severity
+		}
+	}
+	return ""
+}
+
 // isBenign reports whether the rule with the given code is Benign.
 func isBenign(code string) bool {
 	return slices.ContainsFunc(rules, func(r Rule) bool { return r.Code == code && r.Benign })

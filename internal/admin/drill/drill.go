@@ -62,6 +62,8 @@ type Config struct {
 	Mount func(ctx context.Context, cfg nfsclient.Config) (Client, error)
 	// Note, if not nil, is called with a description of each step before it starts.
 	Note func(text string)
+	// Record, if not nil, is called after a passed drill to tell the cluster.
+	Record func(ctx context.Context) (api.Change, error)
 }
 
 // Move moves the volume. It returns the old and the new node once the new node is serving.
@@ -109,6 +111,12 @@ func Run(ctx context.Context, cfg Config) (api.DrillResult, error) {
 	defer cancel()
 	if cleanErr := probe.close(cleanup); cleanErr != nil && err == nil {
 		addFailure(&result, "clean up: %v", cleanErr)
+	}
+
+	if err == nil && result.OK() && cfg.Record != nil {
+		if _, recordErr := cfg.Record(ctx); recordErr != nil {
+			result.Warnings = []string{fmt.Sprintf("the drill was not recorded for the checklist: %v", recordErr)}
+		}
 	}
 	return result, err
 }

@@ -48,7 +48,10 @@ func Events(state *cluster.State, last, now []cluster.AlertKey, status *api.Stat
 		if detail := status.Alerts[i].Detail; detail != "" {
 			text += " (" + detail + ")"
 		}
-		events = append(events, alertEvent(key, text))
+
+		raised := alertEvent(key, text)
+		raised.Severity = eventSeverity(status.Alerts[i].Severity)
+		events = append(events, raised)
 	}
 
 	mayLast := alert.MayStillHold(status)
@@ -88,4 +91,30 @@ func raisedText(state *cluster.State, key cluster.AlertKey) string {
 		}
 	}
 	return key.Code
+}
+
+// eventSeverity returns the severity of the event that raises an alert. It is critical only if
+// clients may get no response.
+func eventSeverity(severity api.Severity) event.Severity {
+	switch severity {
+	case api.SeverityDown, api.SeverityCutOff, api.SeverityRemoved:
+		return event.Critical
+	}
+	return event.Warning
+}
+
+// SelectEvents returns the stored events that match the options. An alert that was recorded without
+// a severity gets the usual one of its rule.
+func SelectEvents(state *cluster.State, options *api.EventOptions) []event.Event {
+	var unseen []event.Event
+	for _, stored := range state.Events {
+		if stored.Seq <= options.After {
+			continue
+		}
+		if stored.Severity == "" && stored.Kind == event.Alert && !stored.Over {
+			stored.Severity = eventSeverity(alert.UsualSeverity(stored.Alert))
+		}
+		unseen = append(unseen, stored)
+	}
+	return options.Select(unseen)
 }

@@ -76,11 +76,13 @@ func outdatedHolds(state *cluster.State, status *api.Status) []event.Event {
 // over is set.
 func holdEvent(machine, volume string, over bool) event.Event {
 	text := "a switch on " + machine + " is holding clients back"
+	severity := event.Critical
 	if over {
+		severity = event.Info
 		text = "over: " + text
 	}
 	return event.Event{
-		Kind: event.Alert, Alert: api.AlertClientsHeld, Over: over,
+		Kind: event.Alert, Alert: api.AlertClientsHeld, Over: over, Severity: severity,
 		Node: machine, Volume: volume, Text: text,
 	}
 }

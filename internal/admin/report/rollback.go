@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"time"
 
+	"holdfast/internal/cluster/event"
 	"holdfast/internal/raft/core"
 )
 
@@ -40,4 +41,12 @@ func RollbackText(kind core.EventKind, node string, until func() time.Time) stri
 		return text
 	}
 	return ""
+}
+
+// RollbackSeverity returns the severity of the event that RollbackText describes for a volume.
+func RollbackSeverity(kind core.EventKind) event.Severity {
+	if kind == core.MayHaveLost || kind == core.NoNewerReplica {
+		return event.Critical
+	}
+	return event.Warning
 }

@@ -29,6 +29,7 @@ func (r Replicas) Drill(ctx context.Context, name string, request api.DrillReque
 		Moves:  drill.Moves(move, request.To, request.Back),
 		Slack:  status.ElectionSlack,
 		Note:   func(text string) { apiserver.Progress(ctx, text) },
+		Record: func(ctx context.Context) (api.Change, error) { return r.ReportDrill(ctx, name, api.None{}) },
 	}
 
 	// Aim fills in the address and the export to write to, and the address to connect from.

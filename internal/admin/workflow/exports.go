@@ -44,7 +44,8 @@ func (w Volumes) Export(ctx context.Context, name string, options api.PathOption
 
 // AddExport adds an export to a volume.
 func (w Volumes) AddExport(ctx context.Context, name string, export config.Export) (api.Change, error) {
-	return w.setExport(ctx, &cluster.SetExport{Volume: name, Path: export.Path, Export: &export, Add: true})
+	set := &cluster.SetExport{Volume: name, Path: export.Path, Export: &export, Add: true}
+	return w.setExport(ctx, set, false /* dryRun */)
 }
 
 // UpdateExport replaces the configuration of an export.
@@ -54,7 +55,7 @@ func (w Volumes) UpdateExport(ctx context.Context, name string, request api.Expo
 		Path:   request.Export.Path,
 		Export: &request.Export,
 		Base:   request.Base,
-	})
+	}, request.DryRun)
 }
 
 // DeleteExport removes an export, and deletes its files if asked to.
@@ -64,11 +65,12 @@ func (w Volumes) DeleteExport(ctx context.Context, name string, options api.Expo
 	}
 
 	// A SetExport without an Export removes the one at its path.
-	return w.setExport(ctx, &cluster.SetExport{Volume: name, Path: options.Path})
+	return w.setExport(ctx, &cluster.SetExport{Volume: name, Path: options.Path}, false /* dryRun */)
 }
 
-// setExport checks and commits the addition, change or removal of one export.
-func (w Volumes) setExport(ctx context.Context, set *cluster.SetExport) (api.Change, error) {
+// setExport checks the addition, change or removal of one export and, except in a dry run, commits
+// it.
+func (w Volumes) setExport(ctx context.Context, set *cluster.SetExport, dryRun bool) (api.Change, error) {
 	state, volume, err := w.volume(ctx, set.Volume)
 	if err != nil {
 		return api.Change{}, err
@@ -94,6 +96,12 @@ func (w Volumes) setExport(ctx context.Context, set *cluster.SetExport) (api.Cha
 	unchanged := !removes && len(volume.Spec.DiffExport(set.Path, set.Export)) == 0
 	if unchanged {
 		return api.Change{Revision: state.Revision}, nil
+	}
+
+	if dryRun {
+		change, err := w.dryRun(ctx, set.Base, cluster.Command{SetExport: set})
+		change.Warnings = w.exportWarnings(ctx, &volume.Spec, set)
+		return change, err
 	}
 	return w.commitExport(ctx, &volume.Spec, set)
 }
@@ -146,12 +154,7 @@ func (w Volumes) commitExport(
 		change.Mount = before.MountCommand(set.Path)
 	}
 
-	// checkExport has already reported any error of Result.
-	if exports, err := set.ExportsAfter(before); err == nil {
-		after := *before
-		after.Exports = exports
-		change.Warnings = after.NestingWarnings(before)
-	}
+	change.Warnings = w.exportWarnings(ctx, before, set)
 
 	limited, cancel := context.WithTimeout(ctx, effectTimeout+pace.From(ctx).Slack())
 	defer cancel()
@@ -167,12 +170,24 @@ func (w Volumes) commitExport(
 		change.Warnings = append(change.Warnings,
 			fmt.Sprintf("volume %s: %s is not in effect: %s", set.Volume, api.ExportSetting(set.Path), problem))
 	}
-
-	removes := set.Export == nil
-	if !removes && extendsLock(before, *set.Export) {
-		change.Warnings = append(change.Warnings, w.lockWarnings(ctx)...)
-	}
 	return change, nil
+}
+
+// exportWarnings returns the drawbacks of a change to one export of the volume before.
+func (w Volumes) exportWarnings(ctx context.Context, before *config.VolumeSpec, set *cluster.SetExport) []string {
+	var warnings []string
+
+	// checkExport has already reported any error.
+	if exports, err := set.ExportsAfter(before); err == nil {
+		after := *before
+		after.Exports = exports
+		warnings = after.NestingWarnings(before)
+	}
+
+	if set.Export != nil && extendsLock(before, *set.Export) {
+		warnings = append(warnings, w.lockWarnings(ctx)...)
+	}
+	return warnings
 }
 
 // checkTimeout limits a check on a volume's leader. The configuration of a volume that is down must

@@ -61,7 +61,11 @@ func (w Groups) Get(ctx context.Context, name string, options api.GroupOptions) 
 
 // Create creates a group.
 func (w Groups) Create(ctx context.Context, request api.GroupRequest) (api.Change, error) {
-	return w.do(ctx, cluster.Command{SetGroup: &cluster.SetGroup{New: true, Spec: request.Spec}})
+	cmd := cluster.Command{SetGroup: &cluster.SetGroup{New: true, Spec: request.Spec}}
+	if request.DryRun {
+		return w.dryRun(ctx, 0 /* any revision */, cmd)
+	}
+	return w.do(ctx, cmd)
 }
 
 // Update replaces a group's configuration.
@@ -72,9 +76,12 @@ func (w Groups) Update(ctx context.Context, name string, request api.GroupReques
 	if _, _, err := w.group(ctx, name); err != nil {
 		return api.Change{}, err
 	}
-	return w.doAt(ctx, request.Base, cluster.Command{
-		SetGroup: &cluster.SetGroup{Base: request.Base, Spec: request.Spec},
-	})
+
+	cmd := cluster.Command{SetGroup: &cluster.SetGroup{Base: request.Base, Spec: request.Spec}}
+	if request.DryRun {
+		return w.dryRun(ctx, request.Base, cmd)
+	}
+	return w.doAt(ctx, request.Base, cmd)
 }
 
 // Delete stops a group, and deletes it once it has stopped.

@@ -9,12 +9,12 @@ import (
 	"net/http"
 	"slices"
 	"strings"
-	"time"
 
 	"holdfast/client/api"
 	"holdfast/internal/admin/apiserver"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
+	"holdfast/internal/cluster/event"
 )
 
 // Checker asks a volume's current and potential nodes whether they could serve it.
@@ -49,6 +49,8 @@ func (w Volumes) Routes() []apiserver.Route {
 		apiserver.Handle(api.OpStartMaintenance, w.StartMaintenance),
 		apiserver.Handle(api.OpEndMaintenance, w.EndMaintenance),
 		apiserver.Handle(api.OpReportHold, w.ReportHold),
+		apiserver.Handle(api.OpSetChecklist, w.SetChecklist),
+		apiserver.HandleNamed(api.OpReportDrill, w.ReportDrill),
 		apiserver.Handle(api.OpVolumes, w.List),
 		apiserver.Handle(api.OpCreateVolume, w.Create),
 		apiserver.HandleNamed(api.OpVolume, w.Get),
@@ -142,11 +144,16 @@ func (w Volumes) addVolume(ctx context.Context, request *api.VolumeRequest, chan
 			return err
 		}
 	}
+
+	cmd := cluster.Command{AddVolume: &cluster.AddVolume{Spec: request.Spec}}
 	if request.DryRun {
-		return nil
+		planned, err := w.dryRun(ctx, 0 /* any revision */, cmd)
+		change.Revision = planned.Revision
+		change.Changes = planned.Changes
+		return err
 	}
 
-	added, err := w.do(ctx, cluster.Command{AddVolume: &cluster.AddVolume{Spec: request.Spec}})
+	added, err := w.do(ctx, cmd)
 	change.Revision = added.Revision
 	if err != nil {
 		return err
@@ -203,12 +210,20 @@ func (w Volumes) Update(ctx context.Context, name string, request api.VolumeRequ
 		err = w.checkBackups(ctx, state, &request, &change)
 	}
 	best := w.rankCopies(ctx, state, next, &change)
-	if err != nil || len(change.Changes) == 0 || request.DryRun {
+	if err != nil || len(change.Changes) == 0 {
 		return change, err
 	}
 
 	set := &cluster.SetVolume{Base: request.Base, Spec: request.Spec, Best: best}
-	return w.commit(ctx, state, change, request.Base, cluster.Command{SetVolume: set}, name)
+	cmd := cluster.Command{SetVolume: set}
+	switch {
+	case request.DryRun && volume.Spec.Parked():
+		// A switch takes any conflict for an address in use, and keeps clients waiting.
+		return change, nil
+	case request.DryRun:
+		return change, tryCommand(ctx, state, cmd)
+	}
+	return w.commit(ctx, state, change, request.Base, cmd, name)
 }
 
 // Delete deletes a volume and its data.
@@ -238,6 +253,11 @@ func (w Volumes) Apply(ctx context.Context, request api.ApplyRequest) (api.Chang
 	state, err := w.Cluster.State(ctx)
 	if err != nil {
 		return api.Change{}, err
+	}
+
+	if request.DryRun {
+		// Asking whether a lock would be in the way is no attempt to break it. w is a copy.
+		w.Record = func(event.Event) {}
 	}
 
 	// The checks below must see the configuration that the command will replace.
@@ -280,9 +300,7 @@ func (w Volumes) Apply(ctx context.Context, request api.ApplyRequest) (api.Chang
 	}
 
 	if request.DryRun {
-		// Locked snapshots restrict remote callers, so the trial must know where the caller is.
-		cmd.Remote = apiserver.CallerOf(ctx).Party.Remote()
-		return change, state.DryRun(cmd, time.Now())
+		return change, tryCommand(ctx, state, cmd)
 	}
 	if len(change.Changes) == 0 {
 		return change, nil

@@ -89,6 +89,34 @@ func (e Env) doAt(ctx context.Context, base uint64, cmd cluster.Command) (api.Ch
 	return change, err
 }
 
+// dryRun returns the changes that a command would make, or the error with which the cluster would
+// refuse it. base is as in doAt.
+func (e Env) dryRun(ctx context.Context, base uint64, cmd cluster.Command) (api.Change, error) {
+	state, err := e.Cluster.State(ctx)
+	if err != nil {
+		return api.Change{}, err
+	}
+	if base != 0 && base != state.Revision {
+		return api.Change{}, api.Errorf(http.StatusPreconditionFailed,
+			"the configuration has changed since revision %d; read it again", base)
+	}
+	if err := cmd.Check(); err != nil {
+		return api.Change{}, invalid("%v", err)
+	}
+
+	if err := tryCommand(ctx, state, cmd); err != nil {
+		return api.Change{}, err
+	}
+	return api.Change{Revision: state.Revision, Changes: cluster.ChangesOf(state, &cmd)}, nil
+}
+
+// tryCommand returns the error with which the state machine would refuse the caller's command.
+func tryCommand(ctx context.Context, state *cluster.State, cmd cluster.Command) error {
+	// Locked snapshots restrict remote callers, so the trial must know where the caller is.
+	cmd.Remote = apiserver.CallerOf(ctx).Party.Remote()
+	return state.DryRun(cmd, time.Now())
+}
+
 // await calls poll with the cluster's status every e.Poll, until poll returns an error or "". Any
 // other text says what poll is waiting for, and is sent to the caller as progress. If ctx ends, the
 // error includes the last such text.

@@ -173,7 +173,7 @@ func (b *backupJob) run(ctx context.Context, request *api.BackupRequest) (reposi
 		if !full {
 			return repository.Backup{}, lost
 		}
-		b.Note(fmt.Sprintf("backup job %s starts again with a full backup, because %s has lost backups",
+		b.Warn(fmt.Sprintf("backup job %s starts again with a full backup, because %s has lost backups",
 			b.spec.Name, place))
 	}
 	if err := b.recordFinding(ctx, session); err != nil {

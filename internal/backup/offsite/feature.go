@@ -114,6 +114,10 @@ func (r *runner) Lead(ctx context.Context) {
 		Admit: func(dir string, bytes int) error {
 			return r.replica.Space.Guard().AdmitIn(dir, bytes)
 		},
+		Warn: func(text string) {
+			warning := event.Event{Kind: event.Config, Severity: event.Warning, Volume: r.replica.Name, Text: text}
+			r.replica.Cluster.Note(warning)
+		},
 		Note: func(text string) {
 			r.replica.Cluster.Note(event.Event{Kind: event.Config, Volume: r.replica.Name, Text: text})
 		},

@@ -100,6 +100,8 @@ type Config struct {
 	Admit func(dir string, bytes int) error
 	// Note records an event.
 	Note func(text string)
+	// Warn is like Note for an event about damage or loss.
+	Warn func(text string)
 	Log  *slog.Logger
 }
 

@@ -242,6 +242,7 @@ func (v *testVolume) lead() (jobs *Jobs, stop func()) {
 		Spec:   func() *config.VolumeSpec { return &spec },
 		ID:     "id",
 		Note:   func(string) {},
+		Warn:   func(string) {},
 		Log:    slog.New(slog.DiscardHandler),
 	})
 

@@ -307,7 +307,7 @@ func (m *mirrorJob) returnTo(ctx context.Context, info *dataset.Info, base *data
 		return err
 	}
 	if undo.Name != "" {
-		m.Note(fmt.Sprintf(
+		m.Warn(fmt.Sprintf(
 			"export %s had changes after %s that its mirror's other side lacks; they are kept in its snapshot %s",
 			info.Path, timeText(timeOf(base)), undo.Name))
 	}

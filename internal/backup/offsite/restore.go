@@ -116,7 +116,7 @@ func (js *Jobs) Restore(
 		js.Note(fmt.Sprintf("%s restored from backup %s", what, result.Name))
 	} else {
 		what := cmp.Or(request.To, request.Path, "the exports")
-		js.Note(fmt.Sprintf("the restore of %s is incomplete, because backup %s is damaged", what, result.Name))
+		js.Warn(fmt.Sprintf("the restore of %s is incomplete, because backup %s is damaged", what, result.Name))
 	}
 	return result, nil
 }

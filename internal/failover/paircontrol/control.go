@@ -169,7 +169,7 @@ func (c *Controller) decide(decision func(view *pair.View) pair.Reason) {
 	}
 	text := fmt.Sprintf("is continuing alone: node %s %s", other.Name, reasons[reason])
 	c.cfg.Log.Warn("this node " + text)
-	c.cfg.Note(event.Event{Kind: event.Node, Node: c.cfg.Name, Text: text})
+	c.cfg.Note(event.Event{Kind: event.Node, Severity: event.Warning, Node: c.cfg.Name, Text: text})
 }
 
 // ErrDiskHangs is the error that stops a node of a pair when its disk hangs.

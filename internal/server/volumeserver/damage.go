@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"holdfast/internal/base/wait"
+	"holdfast/internal/cluster/event"
 	"holdfast/internal/storage/fastpart"
 	"holdfast/internal/storage/store/diskstore"
 	"holdfast/internal/storage/vfs"
@@ -230,11 +231,12 @@ func (d *damage) report(changed func()) {
 	case mark != nil && !wasDamaged:
 		d.log.Error("this copy is damaged: its disk returned bad data or no data. "+
 			"Another node leads the volume if possible. Check the disk; "+rebuildAdvice, "err", mark.What)
-		d.recordEvent(fmt.Sprintf("the copy on node %s is damaged: %s: check the disk; %s",
+		d.recordEvent(event.Warning, fmt.Sprintf("the copy on node %s is damaged: %s: check the disk; %s",
 			d.node.Name, mark.What, rebuildAdvice))
 	case mark == nil:
 		d.log.Info("this copy is fully readable and no longer marked as damaged")
-		d.recordEvent(fmt.Sprintf("the copy on node %s is fully readable and no longer marked as damaged", d.node.Name))
+		d.recordEvent(event.Info,
+			fmt.Sprintf("the copy on node %s is fully readable and no longer marked as damaged", d.node.Name))
 	}
 
 	if err := d.save(mark); err != nil {

@@ -53,7 +53,9 @@ func (cl *clientState) reportLosses() {
 		for _, loss := range losses {
 			text := lossText(&loss, paths[loss.Ino])
 			cl.log.Warn(text)
-			cl.host.Note(event.Event{Kind: event.Client, Volume: cl.name, Node: cl.node.Name, Text: text})
+			cl.host.Note(event.Event{
+				Kind: event.Client, Severity: event.Warning, Volume: cl.name, Node: cl.node.Name, Text: text,
+			})
 		}
 	})
 }

@@ -43,8 +43,8 @@ func (e *environment) fault(kind api.FaultKind, detail string) api.Fault {
 }
 
 // recordEvent records an event about this replica in the background.
-func (e *environment) recordEvent(text string) {
-	e.host.Note(event.Event{Kind: event.Member, Volume: e.name, Node: e.node.Name, Text: text})
+func (e *environment) recordEvent(severity event.Severity, text string) {
+	e.host.Note(event.Event{Kind: event.Member, Severity: severity, Volume: e.name, Node: e.node.Name, Text: text})
 }
 
 // slack returns the time to add to a timeout that spans an election or a heartbeat. Both take

@@ -14,6 +14,7 @@ import (
 	"holdfast/internal/base/memory"
 	"holdfast/internal/base/pace"
 	"holdfast/internal/base/wait"
+	"holdfast/internal/cluster/event"
 	"holdfast/internal/nfs/gateway"
 	"holdfast/internal/raft/core"
 	"holdfast/internal/raft/durable"
@@ -192,7 +193,9 @@ func (o *healOwner) Changed() {
 }
 
 // Event implements heal.Owner.
-func (o *healOwner) Event(text string) { o.recordEvent("on node " + o.node.Name + ", " + text) }
+func (o *healOwner) Event(text string) {
+	o.recordEvent(event.Warning, "on node "+o.node.Name+", "+text)
+}
 
 // Fail implements heal.Owner.
 func (o *healOwner) Fail(err error) { o.replica.Fail(err) }

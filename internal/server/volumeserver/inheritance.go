@@ -15,6 +15,7 @@ import (
 	"holdfast/client/api"
 	"holdfast/internal/admin/apiserver"
 	"holdfast/internal/base/wait"
+	"holdfast/internal/cluster/event"
 	"holdfast/internal/nfs/gateway"
 	"holdfast/internal/nfs/nfs3"
 	"holdfast/internal/nfs/nfs4"
@@ -153,7 +154,7 @@ func (h *inheritance) superviseGrace(ctx context.Context) {
 		if previous.Settled() || elapsed > gracePeriod(previous) {
 			switched := dataset.Command{SetStage: predecessor.Switched}
 			if err := h.gate.Exec(ctx, volume.EntryDataset, switched.Encode()); err == nil {
-				h.recordEvent("the grace period for the clients of " + previous.Name + " has ended")
+				h.recordEvent(event.Info, "the grace period for the clients of "+previous.Name+" has ended")
 			}
 			continue
 		}
@@ -383,7 +384,7 @@ func (s *Server) advanceSwitch(
 		return api.PredecessorStatus{}, err
 	}
 
-	s.recordEvent(what + ", as requested by " + command.By)
+	s.recordEvent(event.Info, what+", as requested by "+command.By)
 	return s.predecessor(ctx, api.None{})
 }
 

@@ -88,7 +88,7 @@ func (ld *leadership) handleEvent(event core.Event) {
 	}
 
 	if text := report.RollbackText(event.Kind, ld.node.Name, ld.completeUntil); text != "" {
-		ld.recordEvent(text)
+		ld.recordEvent(report.RollbackSeverity(event.Kind), text)
 	}
 	ld.serving.Event(event)
 }

@@ -261,10 +261,11 @@ func (ps *peerSpace) note(node uint64, why string) {
 	ps.log.Warn("a node has too little space for its copy and will not receive it until it has enough",
 		"node", ps.nodeName(node), "why", why)
 	ps.host.Note(event.Event{
-		Kind:   event.Member,
-		Volume: ps.name,
-		Node:   ps.nodeName(node),
-		Text:   "not starting a copy on node " + ps.nodeName(node) + ": " + why,
+		Kind:     event.Member,
+		Severity: event.Warning,
+		Volume:   ps.name,
+		Node:     ps.nodeName(node),
+		Text:     "not starting a copy on node " + ps.nodeName(node) + ": " + why,
 	})
 }
 

@@ -17,6 +17,7 @@ import (
 	"holdfast/internal/admin/metrics"
 	"holdfast/internal/base/pace"
 	"holdfast/internal/base/wait"
+	"holdfast/internal/cluster/event"
 	"holdfast/internal/raft/durable"
 	"holdfast/internal/raft/replica"
 	"holdfast/internal/raft/transport"
@@ -382,7 +383,7 @@ func (in *intake) noteOutgrown(err error) {
 	in.log.Error("not enough disk space for this volume's copy: the received data is discarded, "+
 		"and the copy will be retried later. Free space, enlarge the disk, or move the copy to another node",
 		"free", humanize.IBytes(free), "disk", humanize.IBytes(total), "err", err)
-	in.recordEvent(fmt.Sprintf("the copy did not fit on node %s and was discarded: free space there, "+
+	in.recordEvent(event.Warning, fmt.Sprintf("the copy did not fit on node %s and was discarded: free space there, "+
 		"enlarge its disk, or move the copy to another node", in.node.Name))
 	in.reporter.send()
 	in.host.Changed() // the node's reconciliation reopens the replica
