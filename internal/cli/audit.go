@@ -52,7 +52,7 @@ could not be searched; 2 if the command line is wrong; 1 otherwise.`,
 				volumes = args[:len(args)-1]
 			}
 			search.Limit = uint64(lines)
-			if err := setAuditPeriod(&search, since, until); err != nil {
+			if err := setPeriod(&search.Since, &search.Until, since, until); err != nil {
 				return err
 			}
 
@@ -93,16 +93,16 @@ could not be searched; 2 if the command line is wrong; 1 otherwise.`,
 	return cmd
 }
 
-// setAuditPeriod limits a search to the values of --since and --until, which may be empty.
-func setAuditPeriod(search *api.AuditOptions, since, until string) (err error) {
+// setPeriod sets start and end to the values of --since and --until, which may be empty.
+func setPeriod(start, end *time.Time, since, until string) (err error) {
 	if since != "" {
-		search.Since, err = parseTime("since", since, time.Now(), intoPast)
+		*start, err = parseTime("since", since, time.Now(), intoPast)
 		if err != nil {
 			return err
 		}
 	}
 	if until != "" {
-		search.Until, err = parseTime("until", until, time.Now(), intoPast)
+		*end, err = parseTime("until", until, time.Now(), intoPast)
 		if err != nil {
 			return err
 		}
@@ -110,7 +110,7 @@ func setAuditPeriod(search *api.AuditOptions, since, until string) (err error) {
 
 	// A date without a time includes that whole day.
 	if _, err := time.Parse(time.DateOnly, until); err == nil {
-		search.Until = search.Until.AddDate(0, 0, 1)
+		*end = end.AddDate(0, 0, 1)
 	}
 	return nil
 }

@@ -42,6 +42,7 @@ Exit code: 0 if there is no problem, 3 if something needs attention, 1 if the ch
 	}
 
 	cmd.Flags().BoolVar(&all, "all", false, "also print checks that passed or were skipped")
+	cmd.AddCommand(newChecklist(o))
 	return cmd
 }
 

@@ -59,6 +59,7 @@ Exit code: 0 if nothing failed, 1 otherwise.`,
 				return c.MoveVolume(ctx, volume, to)
 			}
 			cfg.Moves = drill.Moves(move, to, back)
+			cfg.Record = func(ctx context.Context) (api.Change, error) { return c.ReportDrill(ctx, volume) }
 			line := o.progress()
 			cfg.Note = line.say
 			res, err := drill.Run(cmd.Context(), cfg)
@@ -67,6 +68,7 @@ Exit code: 0 if nothing failed, 1 otherwise.`,
 				return err
 			}
 
+			o.warn(res.Warnings)
 			err = o.print(drillOutput{Volume: volume, DrillResult: res, OK: res.OK()}, func() error {
 				printDrill(o, res)
 				return nil

@@ -288,6 +288,11 @@ func printStatusCluster(o *options, status *api.Status) error {
 		fmt.Fprintf(o.out, "\n%s\n", toleranceText(status.Tolerance))
 	}
 
+	// After a switch, the old server's backups and monitoring no longer cover the data.
+	if reminder := checklistReminder(status); reminder != "" && slices.ContainsFunc(status.Volumes, hasSwitched) {
+		fmt.Fprintf(o.out, "\n%s\n", reminder)
+	}
+
 	colors := o.painter()
 	leads := status.ClusterLeader
 	if leads == "" {

@@ -116,7 +116,7 @@ func TestSwitchCopy(t *testing.T) {
 		mentions(t, cutOver(ExitFailed, "true", "false"), "holding the clients back") // the block may have been lifted
 		site.MustWrite(old, "new", []byte("last"))
 		mentions(t, cutOver(ExitOK, "echo 10.0.0.200:700", "true"), "making the last pass", "10.0.0.200",
-			"the switch is complete")
+			"the switch is complete", "Still on the checklist: snapshots, backup")
 		mentions(t, onA(ExitFailed, "switch", "copy", "-f", file), "has its address")
 
 		onA(ExitOK, "switch", "undo", "--start", "true")

@@ -247,10 +247,26 @@ func (s *switchCommand) run(ctx context.Context, run *cutover.Switch) error {
 				s.o.warn([]string{finding.String()})
 			}
 		}
+		s.mentionChecklist(ctx)
 		return nil
 	})
 	if err != nil {
 		return err
 	}
 	return failure
+}
+
+// mentionChecklist names the precautions that are missing. It ignores errors, because the switch is
+// complete with or without this advice.
+func (s *switchCommand) mentionChecklist(ctx context.Context) {
+	cluster, err := s.o.client()
+	if err != nil {
+		return
+	}
+	defer cluster.Close()
+
+	status, err := s.o.status(ctx, cluster)
+	if reminder := checklistReminder(&status); err == nil && reminder != "" {
+		s.o.sayf("%s", reminder)
+	}
 }
