@@ -31,9 +31,10 @@ NFSv4.1 clients continuously write files and hold locks. Meanwhile the demo kill
 SIGKILL, restarts it, and performs one planned transfer of the volume. At the end it reads back all
 acknowledged writes, checks that no lock was lost, and compares the copies.
 
-With --keep, the cluster then stays up under a light load. Watch it on its web page, and press Enter
-to kill the leader again. A node that dies is restarted after 20 seconds. The nodes share one port
-in place of a floating address, so unlike a real cluster, the demo cannot replace a frozen leader.
+With --keep, the cluster then stays up under a light load, and gets a second volume, files, quotas,
+snapshots, a backup, a mirror and users. Explore it on its web page, and press Enter to kill the
+leader again. A node that dies is restarted after 20 seconds. The nodes share one port in place of
+a floating address, so unlike a real cluster, the demo cannot replace a frozen leader.
 
 Exit code: 0 if nothing was lost, 1 otherwise.`,
 		Example: `  holdfast demo
@@ -102,6 +103,7 @@ func runDemo(ctx context.Context, o *options, opts demo.Options, witness, keep b
 
 	if keep && err == nil {
 		err = keepDemo(ctx, o, cluster, dir, screen)
+		interrupted = ctx.Err() != nil
 	}
 
 	closeErr := cluster.Close()
@@ -134,6 +136,14 @@ const demoDowntime = 20 * time.Second
 // Enter. A dead node is restarted after demoDowntime. dir is the cluster's directory, which is only
 // shown to the user.
 func keepDemo(ctx context.Context, o *options, cluster *demo.Cluster, dir string, screen *display) error {
+	screen.Note("adding a volume, exports, files, snapshots, a backup, a mirror and users")
+	password, err := cluster.Populate(ctx)
+	if ctx.Err() != nil {
+		return errors.New("the demo was interrupted before its web page was ready")
+	}
+	if err != nil {
+		return err
+	}
 	link, err := cluster.PageNode().Link(ctx)
 	if err != nil {
 		return err
@@ -154,6 +164,14 @@ The link works once. For another link, the status, or a mount as root:
 
 Data and logs are in %s.
 `, link.URL, cluster.PageNode().Dir, cluster.Port(), demo.Export, dir)
+	fmt.Fprintf(o.errOut, `
+The users alice (administrator) and bob (viewer) have the password %s.
+Clients have deleted a file and a directory in volume %s. Try to restore them:
+
+  %s
+  %s
+
+`, password, demo.Volume, demo.DeletedFile, demo.DeletedDir)
 
 	var load sync.WaitGroup
 	defer load.Wait()

@@ -35,9 +35,10 @@ type Node struct {
 
 // Cluster is a set of local nodes that serve NFS on one loopback address.
 type Cluster struct {
-	Addr   string // where NFS is served, host:port
-	Nodes  []*Node
-	binary string
+	Addr      string // where NFS is served, host:port
+	Nodes     []*Node
+	binary    string
+	populated bool // Populate has run
 }
 
 // NewCluster prepares the given number of data nodes, plus a witness if requested, with their

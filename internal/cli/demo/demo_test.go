@@ -17,6 +17,8 @@ import (
 	"testing"
 	"time"
 
+	"holdfast/client"
+	"holdfast/client/api"
 	"holdfast/internal/cli/loadgen"
 )
 
@@ -297,6 +299,13 @@ func TestDemoKeep(t *testing.T) {
 	run.await("/#login=")
 	run.await("mount -t nfs")
 	run.await("Press Enter")
+
+	admin := client.Local(filepath.Join(run.kept(), "a"))
+	defer admin.Close()
+	backups, err := admin.Backups(t.Context(), Volume, api.BackupListOptions{})
+	if err != nil || len(backups) == 0 {
+		t.Errorf("got the backups %v and the error %v, want a backup", backups, err)
+	}
 
 	fmt.Fprintln(run.in)
 	run.await("sending SIGKILL")

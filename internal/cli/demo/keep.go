@@ -20,6 +20,7 @@ import (
 
 // program is an imitated application, which reads and overwrites one file.
 type program struct {
+	machine      string // the name of its client
 	file         string
 	uid          uint32
 	requestBytes int
@@ -32,6 +33,7 @@ type program struct {
 // of space.
 var programs = []program{
 	{
+		machine:      "db-1.example.com",
 		file:         "orders.db",
 		uid:          999,
 		requestBytes: 8 << 10,
@@ -39,9 +41,24 @@ var programs = []program{
 		writeShare:   0.4,
 		locksFile:    true,
 	},
-	{file: "video.mp4", uid: 1001, requestBytes: 256 << 10, interval: 50 * time.Millisecond, writeShare: 0.05},
-	{file: "build.log", uid: 1002, requestBytes: 4 << 10, interval: 30 * time.Millisecond, writeShare: 0.9},
 	{
+		machine:      "studio.example.com",
+		file:         "video.mp4",
+		uid:          1001,
+		requestBytes: 256 << 10,
+		interval:     50 * time.Millisecond,
+		writeShare:   0.05,
+	},
+	{
+		machine:      "ci-runner.example.com",
+		file:         "build.log",
+		uid:          1002,
+		requestBytes: 4 << 10,
+		interval:     30 * time.Millisecond,
+		writeShare:   0.9,
+	},
+	{
+		machine:      "mail.example.com",
 		file:         "backup.tar",
 		uid:          34,
 		requestBytes: 128 << 10,
@@ -51,20 +68,45 @@ var programs = []program{
 	},
 }
 
+// These programs use the exports that Populate adds.
+var (
+	tracker = program{
+		machine:      "helpdesk.example.com",
+		file:         "tickets.db",
+		uid:          carol,
+		requestBytes: 16 << 10,
+		interval:     100 * time.Millisecond,
+		writeShare:   0.2,
+		locksFile:    true,
+	}
+	player = program{
+		machine:      "lobby.example.com",
+		file:         "keynote.mp4",
+		uid:          bob,
+		requestBytes: 128 << 10,
+		interval:     60 * time.Millisecond,
+	}
+)
+
 // programBlocks is the size of a program's file, in requests.
 const programBlocks = 32
 
 // RunLoad runs the programs, each as a client with its own address, until ctx is done or one fails.
 func (c *Cluster) RunLoad(ctx context.Context) error {
 	group, running := errgroup.WithContext(ctx)
-	for i, p := range programs {
-		cfg := nfsclient.Config{
-			Address: c.Addr,
-			Export:  Export,
-			From:    netip.AddrFrom4([4]byte{127, 0, 0, byte(11 + i)}),
-			Auth:    &rpc.Auth{Flavor: rpc.AuthSys, Machine: "demo", UID: p.uid, GID: p.uid},
-		}
+	host := 11
+	start := func(p program, address, export string) {
+		cfg := clientConfig(address, export, host, p.uid)
+		cfg.Name = p.machine
+		host++
 		group.Go(func() error { return p.run(running, cfg) })
+	}
+	for _, p := range programs {
+		start(p, c.Addr, Export)
+	}
+	if c.populated {
+		start(tracker, c.Addr, "/projects")
+		start(player, c.secondAddr(), "/media")
 	}
 
 	// A program always ends with an error, which is expected once ctx is done.
@@ -73,6 +115,16 @@ func (c *Cluster) RunLoad(ctx context.Context) error {
 		return fmt.Errorf("the load failed: %w", err)
 	}
 	return nil
+}
+
+// clientConfig describes a user's mount from the loopback address that ends in host.
+func clientConfig(address, export string, host int, uid uint32) nfsclient.Config {
+	return nfsclient.Config{
+		Address: address,
+		Export:  export,
+		From:    netip.AddrFrom4([4]byte{127, 0, 0, byte(host)}),
+		Auth:    &rpc.Auth{Flavor: rpc.AuthSys, Machine: "demo", UID: uid, GID: uid},
+	}
 }
 
 // run mounts the export and uses the program's file until ctx is done or a request fails.
