@@ -194,6 +194,16 @@ func (c *Client) ConfirmOff(ctx context.Context, node string) (api.OffResult, er
 	return api.OpConfirmOff.CallNamed(ctx, c.conn(), node, api.None{})
 }
 
+// AvailableDisks lists the mounted file systems that a node could use as disks.
+func (c *Client) AvailableDisks(ctx context.Context, node string) (api.AvailableDisks, error) {
+	return api.OpAvailableDisks.CallNamed(ctx, c.conn(), node, api.None{})
+}
+
+// ChangeDisk adds, replaces or removes a disk of a running node.
+func (c *Client) ChangeDisk(ctx context.Context, node string, options api.DiskRequest) (api.DiskResult, error) {
+	return api.OpChangeDisk.CallNamed(ctx, c.conn(), node, options)
+}
+
 // Readmit creates a token with which a node that has missed a rotation gets new keys. It needs no
 // majority, and only the responding node accepts the token.
 func (c *Client) Readmit(ctx context.Context, node string, options api.ReadmitRequest) (api.TokenResult, error) {

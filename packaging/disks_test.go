@@ -15,12 +15,15 @@ loops() { ls /proc/fs/ext4 | grep -c loop; }
 plug whole
 plug shared-disk
 mkdir /srv/shared-disk/part /srv/bare
+mkdir -p /var/lib/holdfast-disks/offered
+mount -t tmpfs none /var/lib/holdfast-disks/offered
 holdfast init --cluster one --peer 10.94.0.1:7420
 holdfast volume create main --export /data --reserve 64MiB \
 	--listen 10.94.0.1:2049 --client '10.94.0.1:rw,no_root_squash'
 mount -t nfs4 -o vers=4.2,addr=10.94.0.1,clientaddr=10.94.0.1 10.94.0.1:/data /mnt
 first=$(property MainPID)
 
+check "offered" sh -c "nsenter -t $first -m touch /var/lib/holdfast-disks/offered/x && echo writable"
 check "not mounted" sh -c "holdfast node disk add bare /srv/bare 2>&1 | grep -c 'root file system'"
 holdfast node disk add whole /srv/whole && move whole
 holdfast node disk add part /srv/shared-disk/part && move part
@@ -55,6 +58,7 @@ systemctl poweroff --force --force
 
 func TestDisksWithoutRestart(t *testing.T) {
 	findings(t, newGuest(t, "nfsv4", "loop"), disksScript, map[string]string{
+		"offered":        "writable",
 		"not mounted":    "1",
 		"still confined": "2",
 		"replaced":       "/srv/shared-disk/part/disk.id",

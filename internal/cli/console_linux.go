@@ -36,5 +36,6 @@ func (t terminal) Progress() (say func(string), end func()) {
 
 // localNode returns this machine's node. The caller must close its API.
 func (m *machine) localNode() *adopt.Node {
-	return &adopt.Node{Data: m.o.dataDir(), Config: m.o.local(), API: m.internalClient(), Console: terminal{m.o}}
+	local := withOverrides(m.o.local(), m.o.dataDir())
+	return &adopt.Node{Data: m.o.dataDir(), Config: local, API: m.internalClient(), Console: terminal{m.o}}
 }

@@ -94,15 +94,16 @@ func (m *machine) examine(ctx context.Context) ([]api.Finding, error) {
 		account, _ = user.Lookup(serviceUser) // the user exists if the package is installed
 	}
 
+	local := withOverrides(m.o.local(), m.o.dataDir())
 	return doctor.Run(ctx, doctor.Config{
 		User:    account,
 		Data:    m.o.dataDir(),
-		Disks:   m.o.local().Disks,
-		Fast:    m.o.local().FastDirs(),
+		Disks:   local.Disks,
+		Fast:    local.FastDirs(),
 		Reserve: uint64(config.NewVolume("").Reserve), // the default
-		Listen:  m.o.local().Listen,
+		Listen:  local.Listen,
 		NFS:     []string{fmt.Sprintf(":%d", config.DefaultNFSPort)},
 		Portmap: true,
-		Cache:   uint64(m.o.local().Cache),
+		Cache:   uint64(local.Cache),
 	}), nil
 }

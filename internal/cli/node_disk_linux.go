@@ -20,6 +20,7 @@ import (
 	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
+	"holdfast/internal/node/disklist"
 	"holdfast/internal/storage/datadir"
 )
 
@@ -42,14 +43,14 @@ Exit code: 2 without a subcommand.`,
 }
 
 func newDiskAdd(host *machine) *cobra.Command {
-	change := &diskChange{host: host, DiskChange: peerapi.DiskChange{Action: peerapi.DiskAdd}}
+	change := &diskChange{host: host, DiskChange: peerapi.DiskChange{Action: api.DiskAdd}}
 	cmd := &cobra.Command{
 		Use:   "add NAME [DIR]",
 		Short: "Use a new disk, or one that is back after a failure",
 		Long: `Make this node use the directory DIR as the disk NAME. Mount the disk first, and add it to
 /etc/fstab with the option nofail. An empty directory is given to the node's user.
 
-Without DIR, the node uses the directory in its configuration file. Do that after you have mounted
+Without DIR, the node uses the directory that the disk has had. Do that after you have mounted
 or repaired a disk that had failed. Its copies then catch up.
 
 Exit code: 0 if the node uses the disk, 3 if it does but there is a warning, 2 if the command line
@@ -66,7 +67,7 @@ is wrong, 1 otherwise.`,
 }
 
 func newDiskReplace(host *machine) *cobra.Command {
-	change := &diskChange{host: host, DiskChange: peerapi.DiskChange{Action: peerapi.DiskReplace}}
+	change := &diskChange{host: host, DiskChange: peerapi.DiskChange{Action: api.DiskReplace}}
 	cmd := &cobra.Command{
 		Use:   "replace NAME [DIR]",
 		Short: "Use an empty disk in place of a dead one",
@@ -87,7 +88,7 @@ line is wrong, 1 otherwise.`,
 }
 
 func newDiskRemove(host *machine) *cobra.Command {
-	change := &diskChange{host: host, DiskChange: peerapi.DiskChange{Action: peerapi.DiskRemove}}
+	change := &diskChange{host: host, DiskChange: peerapi.DiskChange{Action: api.DiskRemove}}
 	cmd := &cobra.Command{
 		Use:     "remove NAME",
 		Aliases: []string{"rm"},
@@ -110,7 +111,8 @@ type diskChange struct {
 	host       *machine
 	file, fast string
 
-	local *config.Local // the file before the change
+	local    *config.Local // the file before the change
+	inEffect *config.Local // local with the changes that were made through the API
 	// fromNode is set if only the node knows the directory, because a flag has named it. Root does
 	// nothing to such a directory, as the node may be compromised.
 	fromNode bool
@@ -130,6 +132,7 @@ func (c *diskChange) run(ctx context.Context, args []string) (err error) {
 	if c.local, err = c.host.loadLocal(c.file); err != nil {
 		return err
 	}
+	c.inEffect = withOverrides(c.local, o.dataDir())
 
 	node := c.host.internalClient()
 	defer node.Close()
@@ -153,6 +156,29 @@ func (c *diskChange) run(ctx context.Context, args []string) (err error) {
 		return withCode(ExitAttention, errors.New(strings.Join(result.Warnings, "; ")))
 	}
 	return nil
+}
+
+// withOverrides returns a node's settings with the disks that were changed through the API. The
+// node's user writes that list, so it counts only if that user cannot place links among the mount
+// points to which it is confined.
+func withOverrides(local *config.Local, data string) *config.Local {
+	overrides, err := disklist.Load(data)
+	if err != nil || len(overrides) == 0 {
+		return local // a node reports a damaged list when it starts
+	}
+
+	if info, err := os.Lstat(disklist.MountDir(data)); err == nil {
+		const writableByOthers = 0o022
+		owner, _, _ := ownerOf(info)
+		trusted := owner == 0 || owner == os.Geteuid()
+		if !trusted || info.Mode()&writableByOthers != 0 {
+			return local
+		}
+	}
+
+	configured := *local
+	configured.Data = data
+	return overrides.Apply(&configured)
 }
 
 // resolve sets the name and the directories from the arguments.
@@ -182,12 +208,14 @@ func (c *diskChange) resolve(ctx context.Context, node *peerapi.Client, args []s
 	known := inUse != nil || missed || c.local.Disks[c.Name] != ""
 
 	switch {
-	case !known && c.Action == peerapi.DiskRemove:
+	case !known && c.Action == api.DiskRemove:
 		return fmt.Errorf("this node has no disk named %s: `holdfast status` lists the disks", c.Name)
-	case c.Action == peerapi.DiskRemove:
+	case c.Action == api.DiskRemove:
 		return nil
 	case len(args) > 1:
 		c.Dir = args[1]
+	case c.inEffect.Disks[c.Name] != "":
+		c.Dir = c.inEffect.Disks[c.Name]
 	case c.local.Disks[c.Name] != "":
 		c.Dir = c.local.Disks[c.Name]
 	case inUse != nil:
@@ -221,7 +249,7 @@ func (c *diskChange) apply(ctx context.Context, node *peerapi.Client) (none peer
 
 	// The unit comes before the file, or a node that restarts in between would find the disk
 	// read-only.
-	if c.Action == peerapi.DiskRemove {
+	if c.Action == api.DiskRemove {
 		err = c.checkNoAdoption()
 	} else {
 		err = c.prepareDirs(ctx)
@@ -256,7 +284,7 @@ func (c *diskChange) apply(ctx context.Context, node *peerapi.Client) (none peer
 
 // checkNoAdoption refuses to give up a disk that has users' files which are in no volume.
 func (c *diskChange) checkNoAdoption() error {
-	dir := c.local.Disks[c.Name]
+	dir := c.inEffect.Disks[c.Name]
 	if dir == "" {
 		return nil
 	}
@@ -336,7 +364,7 @@ func (c *diskChange) checkMounted(dir string) error {
 
 func (c *diskChange) describe(result *peerapi.DiskChanged) error {
 	o := c.host.o
-	if c.Action == peerapi.DiskRemove {
+	if c.Action == api.DiskRemove {
 		o.sayf("this node no longer uses disk %s: unmount it, and wipe it before it leaves your hands", c.Name)
 	} else {
 		o.sayf("this node uses disk %s in %s", c.Name, c.Dir)

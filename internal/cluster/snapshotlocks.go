@@ -106,6 +106,15 @@ func (s *State) CheckRemoteRecovery(agreed time.Time) error {
 	return nil
 }
 
+// CheckRemoteDiskLoss refuses to let a remote caller give up a disk of the volume by force, if a
+// lock lasts beyond agreed (see Command.Agreed).
+func (v *Volume) CheckRemoteDiskLoss(agreed time.Time) error {
+	if v.LockEnd().After(agreed) {
+		return v.refuseRemote("giving up a disk by force")
+	}
+	return nil
+}
+
 // CheckTokenUse refuses a join token that a remote caller has made, if any lock lasts beyond agreed
 // (see Command.Agreed). Such a token is recognized by its issuer, because a remote caller needs a
 // certificate to make one.

@@ -60,7 +60,6 @@ func (n *Node) routes() []apiserver.Route {
 		apiserver.Handle(peerapi.OpRenew, func(ctx context.Context, request string) (api.CertificateResult, error) {
 			return n.joinService.NodeCertificate(ctx, apiserver.CallerOf(ctx).Certificate, request)
 		}),
-		apiserver.Handle(peerapi.OpChangeDisk, n.diskAdmin.change),
 		apiserver.Handle(peerapi.OpCanServe, n.checker.CanServeHere),
 		apiserver.Handle(peerapi.OpCopies, func(context.Context, api.None) ([]api.LastCopy, error) {
 			return n.replicas.lastCopies(), nil
@@ -81,6 +80,7 @@ func (n *Node) routes() []apiserver.Route {
 	all := slices.Concat(
 		workflows,
 		own,
+		diskRoutes(n),
 		volumeserver.Routes(n.leaders),
 		activity.Routes(n.activity),
 		n.groupController.Routes(),

@@ -30,9 +30,9 @@ import (
 	"holdfast/internal/storage/fastpart"
 )
 
-// diskAdmin adds, replaces and removes the disks of a running node. It takes the settings from the
-// node's configuration file, which the command has changed first, so a restart at any moment comes
-// to the same result. Each change can be repeated.
+// diskAdmin adds, replaces and removes the disks of a running node. A change is recorded before it
+// is made, so a restart at any moment comes to the same result: a command edits the node's
+// configuration file, and for the API, the node saves an override. Each change can be repeated.
 type diskAdmin struct {
 	replicas *replicas
 	cluster  workflow.Cluster
@@ -57,28 +57,46 @@ func (a *diskAdmin) change(ctx context.Context, request peerapi.DiskChange) (pee
 	a.changing.Lock()
 	defer a.changing.Unlock()
 
-	rs := a.replicas
 	if err := a.check(ctx, request); err != nil || request.DryRun {
 		return peerapi.DiskChanged{}, err
 	}
-	settings, err := a.reread(request)
+	configured, err := a.reread(request)
 	if err != nil {
 		return peerapi.DiskChanged{}, err
+	}
+	return a.perform(ctx, request, configured)
+}
+
+// perform makes a change that has been checked. It overrides the configured settings if they
+// disagree with the change, and otherwise ends any override of that disk.
+func (a *diskAdmin) perform(
+	ctx context.Context, request peerapi.DiskChange, configured *config.Local,
+) (none peerapi.DiskChanged, err error) {
+	rs := a.replicas
+	before := rs.disks.overrides
+	if !filepath.IsAbs(request.Name) {
+		if err := rs.disks.setOverrides(before.With(configured, request.Name, request.Dir)); err != nil {
+			return none, diskConflict("%v", err)
+		}
 	}
 
-	if request.Action == peerapi.DiskRemove {
-		err = a.remove(request.Name)
+	if request.Action == api.DiskRemove {
+		err = a.remove(ctx, request.Name)
 	} else {
-		err = a.open(ctx, request, settings)
+		err = a.open(ctx, request, rs.disks.overrides.Apply(configured))
 	}
 	if err != nil {
-		return peerapi.DiskChanged{}, err
+		if undoErr := rs.disks.setOverrides(before); undoErr != nil {
+			return none, diskConflict("%v. The node will try again at its next start, because it could not %v",
+				err, undoErr)
+		}
+		return none, err
 	}
-	a.settings.Store(settings)
+	a.settings.Store(configured)
 	rs.cluster.Changes.Signal()
 
 	var result peerapi.DiskChanged
-	if request.Action != peerapi.DiskAdd {
+	if request.Action != api.DiskAdd {
 		result = a.rebuildLost(ctx, request.Name)
 	}
 	if disk := rs.disks.named(request.Name); disk != nil && disk.fast() != nil && disk.fast().failed() != nil {
@@ -103,7 +121,7 @@ func (a *diskAdmin) check(ctx context.Context, request peerapi.DiskChange) error
 		return diskConflict("a witness stores no data, so it needs no disks")
 	case name == dataDirName:
 		return diskConflict("the data directory is replaced together with its node: see `holdfast node replace --help`")
-	case request.Action == peerapi.DiskRemove:
+	case request.Action == api.DiskRemove:
 		return a.checkRemove(ctx, request, old)
 	case other != nil && other != old:
 		return diskConflict("the node already uses %s: give the disk its own directory", request.Dir)
@@ -112,9 +130,9 @@ func (a *diskAdmin) check(ctx context.Context, request peerapi.DiskChange) error
 			"with `holdfast volume set VOLUME --disk`", name, old.dir.Path)
 	case old == nil && filepath.IsAbs(name):
 		return diskConflict("%s is not a fast part of this node: name the disk first, as in `big %[1]s`", name)
-	case request.Action == peerapi.DiskAdd:
+	case request.Action == api.DiskAdd:
 		return nil
-	case request.Action != peerapi.DiskReplace:
+	case request.Action != api.DiskReplace:
 		return api.Errorf(http.StatusBadRequest, "unknown action %q", request.Action)
 	case working && !slices.ContainsFunc(a.volumesOn(name), a.isLost):
 		return diskConflict("disk %s is working, so there is nothing to replace", name)
@@ -192,20 +210,31 @@ func (a *diskAdmin) checkEmpty(disk *dataDisk) error {
 
 // checkExpendable returns an error unless other nodes serve all volumes that are on a failed disk.
 func (a *diskAdmin) checkExpendable(ctx context.Context, request peerapi.DiskChange) error {
-	volumes := a.volumesOn(request.Name)
-	if request.Force || len(volumes) == 0 {
+	if request.Force {
+		return nil
+	}
+	if volumes := a.servedNowhereElse(ctx, request.Name); len(volumes) > 0 {
+		return diskConflict("no other node serves volume %s, so disk %s may have its only current copy. "+
+			"If the disk can be mounted, run `holdfast node disk add %[2]s`. To give up its data, add --force",
+			volumes[0], request.Name)
+	}
+	return nil
+}
+
+// servedNowhereElse names the volumes on a device that no other node serves.
+func (a *diskAdmin) servedNowhereElse(ctx context.Context, device string) (names []string) {
+	volumes := a.volumesOn(device)
+	if len(volumes) == 0 {
 		return nil
 	}
 
 	status := a.cluster.Status(ctx, false /* local */)
 	for _, vol := range volumes {
 		if live := status.Volume(vol.Spec.Name); live == nil || !live.Serving || live.Leader == status.Node {
-			return diskConflict("no other node serves volume %s, so disk %s may have its only current copy. "+
-				"If the disk can be mounted, run `holdfast node disk add %[2]s`. To give up its data, add --force",
-				vol.Spec.Name, request.Name)
+			names = append(names, vol.Spec.Name)
 		}
 	}
-	return nil
+	return names
 }
 
 // volumesOn returns the volumes whose replicas have files on the named device.
@@ -240,7 +269,7 @@ func (a *diskAdmin) reread(request peerapi.DiskChange) (*config.Local, error) {
 	if err != nil {
 		return nil, diskConflict("%v", err)
 	}
-	if filepath.Clean(settings.Disks[request.Name]) != filepath.Clean(request.Dir) {
+	if settings.DiskDir(request.Name) != request.Dir {
 		return nil, diskConflict("the node would undo this change at its next start, because it takes disk %s "+
 			"from a --disk flag or from %s. Change the flag and restart the node, or name that file with --config",
 			request.Name, current.File())
@@ -250,7 +279,16 @@ func (a *diskAdmin) reread(request peerapi.DiskChange) (*config.Local, error) {
 		return nil, diskConflict("to change the fast part of a disk that is in use, edit `fast` in %s, and restart",
 			current.File())
 	}
-	return settings, nil
+	return settings, a.checkOwnDirectory(request)
+}
+
+// checkOwnDirectory returns an error if a disk would overlap another, which may be in no file.
+func (a *diskAdmin) checkOwnDirectory(request peerapi.DiskChange) error {
+	inEffect := a.replicas.disks.overrides.Apply(a.settings.Load())
+	if err := inEffect.WithDisk(request.Name, request.Dir, "" /* fast */).CheckDisks(); err != nil {
+		return diskConflict("%v", err)
+	}
+	return nil
 }
 
 // open starts to use a disk, in place of any failed one of that name.
@@ -268,7 +306,7 @@ func (a *diskAdmin) open(ctx context.Context, request peerapi.DiskChange, settin
 	}
 
 	disk := newDisk(request.Name, request.Dir, settings, a.tuning, rs.log)
-	if request.Action == peerapi.DiskReplace {
+	if request.Action == api.DiskReplace {
 		if err := a.checkFits(ctx, request, disk); err != nil {
 			return err
 		}
@@ -280,7 +318,7 @@ func (a *diskAdmin) open(ctx context.Context, request peerapi.DiskChange, settin
 		defer func() { _ = os.Remove(declaration) }() // it must not outlive a failure
 	}
 	if err := rs.disks.openOne(disk); err != nil {
-		if request.Action == peerapi.DiskReplace {
+		if request.Action == api.DiskReplace {
 			return diskConflict("%v", err)
 		}
 		return diskConflict("%v. If this is an empty disk in place of a dead one, use `holdfast node disk replace`",
@@ -299,7 +337,11 @@ func (a *diskAdmin) open(ctx context.Context, request peerapi.DiskChange, settin
 			rs.work.Go(func() { rs.disks.watch(rs.ctx, device) })
 		}
 	}
-	a.note("now uses disk %s in %s", disk.name, disk.dir.Path)
+	if request.Action == api.DiskReplace {
+		a.note(ctx, "now uses disk %s in %s, in place of a failed one", disk.name, disk.dir.Path)
+	} else {
+		a.note(ctx, "now uses disk %s in %s", disk.name, disk.dir.Path)
+	}
 	return nil
 }
 
@@ -359,7 +401,7 @@ func (a *diskAdmin) checkStopped(device *dataDisk) error {
 }
 
 // remove stops using a disk.
-func (a *diskAdmin) remove(name string) error {
+func (a *diskAdmin) remove(ctx context.Context, name string) error {
 	rs := a.replicas
 	disk := rs.disks.named(name)
 	if disk == nil {
@@ -392,7 +434,7 @@ func (a *diskAdmin) remove(name string) error {
 		disk.dir.RemoveMark()
 	}
 	a.releaseFast(disk.fast())
-	a.note("no longer uses disk %s", name)
+	a.note(ctx, "no longer uses disk %s", name)
 	return nil
 }
 
@@ -478,6 +520,11 @@ func (a *diskAdmin) awaitRecorded(ctx context.Context) error {
 	})
 }
 
-func (a *diskAdmin) note(format string, args ...any) {
-	a.replicas.recordEvent(event.Event{Kind: event.Node, Node: a.replicas.id.Name, Text: fmt.Sprintf(format, args...)})
+func (a *diskAdmin) note(ctx context.Context, format string, args ...any) {
+	a.replicas.recordEvent(event.Event{
+		Kind: event.Node,
+		Node: a.replicas.id.Name,
+		By:   apiserver.CallerOf(ctx).Name,
+		Text: fmt.Sprintf(format, args...),
+	})
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"net/http"
 	"path/filepath"
 	"slices"
@@ -20,6 +21,7 @@ import (
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/network/identity"
 	"holdfast/internal/node/atrest"
+	"holdfast/internal/node/disklist"
 	"holdfast/internal/raft/durable"
 	"holdfast/internal/server/capacity"
 	"holdfast/internal/server/volumeserver"
@@ -81,6 +83,8 @@ type disks struct {
 	// others holds the named disks and the directories of fast parts. It is replaced, never
 	// changed.
 	others atomic.Pointer[[]*dataDisk]
+	// overrides are the changes made through the API. diskAdmin.changing guards them.
+	overrides disklist.Overrides
 	// onFailure is called once for each named disk that fails while in use. It must not block.
 	onFailure func(*dataDisk)
 }
@@ -135,7 +139,17 @@ func (ds *disks) exchange(old, next *dataDisk) {
 }
 
 // open opens the named disks. A disk that cannot be opened counts as failed.
-func (ds *disks) open(local *config.Local, tuning Tuning, log *slog.Logger) {
+func (ds *disks) open(configured *config.Local, tuning Tuning, log *slog.Logger) (err error) {
+	ds.overrides, err = disklist.Load(configured.Data)
+	if err != nil {
+		return err
+	}
+	// A superseded override would apply again if the file were changed back.
+	if err := ds.setOverrides(ds.overrides.Current(configured)); err != nil {
+		log.Warn("failed to forget the changes of disks that the configuration file has superseded", "err", err)
+	}
+
+	local := ds.overrides.Apply(configured)
 	for _, name := range local.DiskNames() {
 		if durable.IsWitness(ds.id.Node) {
 			log.Warn("a witness stores no data, so it does not use this disk", "disk", name)
@@ -150,7 +164,23 @@ func (ds *disks) open(local *config.Local, tuning Tuning, log *slog.Logger) {
 		ds.exchange(nil, disk)
 	}
 	ds.openFast(local, tuning, log)
+	return nil
 }
+
+// setOverrides durably replaces the overrides. It needs no space unless they change.
+func (ds *disks) setOverrides(next disklist.Overrides) error {
+	if maps.Equal(next, ds.overrides) {
+		return nil
+	}
+	if err := next.Save(ds.data.dir.Path); err != nil {
+		return err
+	}
+	ds.overrides = next
+	return nil
+}
+
+// owner identifies this node in the marks of its disks.
+func (ds *disks) owner() string { return fmt.Sprintf("%s/%d", ds.id.ClusterID, ds.id.Node) }
 
 // close unlocks the named disks and the directories of the fast parts.
 func (ds *disks) close() {
@@ -162,7 +192,7 @@ func (ds *disks) close() {
 // openOne claims and locks a named disk, and makes room on it if it is full.
 func (ds *disks) openOne(disk *dataDisk) (err error) {
 	// Claim comes first, so that not even a lock file is left in a bare mount point.
-	owner := fmt.Sprintf("%s/%d", ds.id.ClusterID, ds.id.Node)
+	owner := ds.owner()
 	if disk.isFastOnly() {
 		disk.mark, err = disk.dir.ClaimFast(ds.data.dir, owner)
 	} else {

@@ -67,7 +67,7 @@ const handOverTimeout = 5 * time.Second
 // Node is one running node.
 type Node struct {
 	local *config.Local // as of the start
-	// settings is local with the disks that were added or removed since.
+	// settings is local with the disks that commands have added to its file or removed since.
 	settings *atomic.Pointer[config.Local]
 	id       *identity.Identity
 	release  string
@@ -158,6 +158,8 @@ type Tuning struct {
 	Files func(data string) (free, total uint64)
 	// Ballast is the file system through which the ballast is created.
 	Ballast vfs.FS
+	// IsMountPoint replaces the test of whether a disk is mounted on a directory.
+	IsMountPoint func(dir string) bool
 	// Sys replaces /sys, where the node looks for dm-crypt.
 	Sys string
 	// Resources replaces resources.OS, for a node that shares its process with others.
@@ -248,7 +250,9 @@ func runOnce(
 	if err := node.disks.data.makeSpaceToStart(); err != nil {
 		return err
 	}
-	node.disks.open(local, tuning, log)
+	if err := node.disks.open(local, tuning, log); err != nil {
+		return err
+	}
 	defer node.disks.close()
 
 	node.jobGuard = quarantine.Open(quarantine.Config{

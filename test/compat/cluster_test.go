@@ -21,6 +21,7 @@ import (
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/network/identity"
 	"holdfast/internal/node"
+	"holdfast/internal/node/disklist"
 	"holdfast/internal/storage/vfs"
 	"holdfast/internal/wire/krb5/krb5test"
 	"holdfast/internal/wire/nfsclient"
@@ -41,7 +42,7 @@ type issued struct {
 var site = nodetest.Options{
 	Roles:   []cluster.Role{cluster.RoleData, cluster.RoleData, cluster.RoleWitness},
 	Exports: nodetest.DefaultExports + "\n        audit: changes",
-	Tuning:  node.Tuning{SegmentBytes: 4 << 20},
+	Tuning:  node.Tuning{SegmentBytes: 4 << 20, IsMountPoint: func(string) bool { return true }},
 }
 
 // files has a file for each way of storing data: in the metadata, in blocks, and in a pack.
@@ -205,6 +206,7 @@ func openCluster(t *testing.T, file string) {
 
 	nodes.Join(nodes.NewNode("d"), cluster.RoleData, "") // needs the sealed key of the certificate authority
 
+	addDiskEarly(t, nodes)
 	changeBackupKey(t, nodes)
 
 	nodes.MustStop(nodes.Nodes[0])
@@ -217,6 +219,21 @@ func openCluster(t *testing.T, file string) {
 	_, errPassword := users.LogIn(ctx, netip.Prefix{}, "alice", password)
 	_, errToken := users.CallerOfToken(had.Token)
 	nodes.Must(errPassword, errToken)
+}
+
+// addDiskEarly checks that the API adds no disk that the earlier release would not find.
+func addDiskEarly(t *testing.T, nodes *nodetest.Cluster) {
+	first := nodes.Nodes[0]
+	state, err := first.API().State(nodes.Context())
+	nodes.Must(err)
+	dir := filepath.Join(disklist.MountDir(first.Dir), "big")
+	nodes.Must(os.MkdirAll(dir, 0o700))
+
+	request := api.DiskRequest{Action: api.DiskAdd, Name: "big", Path: dir}
+	_, err = first.API().ChangeDisk(nodes.Context(), first.Name, request)
+	if allowed := state.Version >= clusterversion.DiskOverrides; allowed != (err == nil) {
+		t.Errorf("a new disk at version %d: got %v, want success = %t", state.Version, err, allowed)
+	}
 }
 
 // changeBackupKey finalizes the upgrade, and reads the release's backup with a new key.

@@ -85,19 +85,9 @@ type ReturnRequest struct {
 // OpChangeDisk starts or stops using a disk, as the node's configuration file now says.
 var OpChangeDisk = api.Declare[DiskChange, DiskChanged]("POST "+Prefix+"/disks", right.Local)
 
-// DiskAction is what to do with a disk.
-type DiskAction string
-
-// The values of DiskAction.
-const (
-	DiskAdd     DiskAction = "add"     // use a new disk, or a failed one again
-	DiskReplace DiskAction = "replace" // use an empty disk in place of a failed one
-	DiskRemove  DiskAction = "remove"
-)
-
 // DiskChange holds the options of OpChangeDisk.
 type DiskChange struct {
-	Action DiskAction `json:"action"`
+	Action api.DiskAction `json:"action"`
 	// Name is that of a disk, or the path of a directory that holds only fast parts.
 	Name string `json:"name"`
 	Dir  string `json:"dir,omitzero"`

@@ -96,6 +96,10 @@ const Checklist = release11
 // Rotation lets a cluster replace its authority and keys.
 const Rotation = release11
 
+// DiskOverrides lets the API add, move and remove a node's disks. Release 1.0 knows only the disks
+// in the node's configuration file.
+const DiskOverrides = release11
+
 // DiskMoves lets a volume's disk be changed. Release 1.0 looks for a replica only on the disk that
 // its volume names.
 const DiskMoves = release11

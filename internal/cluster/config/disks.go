@@ -59,6 +59,23 @@ func (d *decoder) decodeStringMap(node ast.Node, target reflect.Value, key strin
 // DiskNames returns the names of the node's disks in order.
 func (l *Local) DiskNames() []string { return slices.Sorted(maps.Keys(l.Disks)) }
 
+// DiskDir returns the directory of the named disk, or "" if there is no such disk.
+func (l *Local) DiskDir(name string) string {
+	if l.Disks[name] == "" {
+		return ""
+	}
+	return filepath.Clean(l.Disks[name])
+}
+
+// WithDisk returns a copy of l with the directory and the fast part of the named disk. An empty
+// value removes the entry.
+func (l *Local) WithDisk(name, dir, fast string) *Local {
+	next := *l
+	next.Disks = withEntry(l.Disks, name, dir)
+	next.Fast = withEntry(l.Fast, name, fast)
+	return &next
+}
+
 // checkDisks validates a node's named disks.
 func (d *decoder) checkDisks(local *Local) {
 	for _, name := range local.DiskNames() {

@@ -17,9 +17,7 @@ func SetDisk(file string, text []byte, name, dir, fast string) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	want := *old
-	want.Disks = withEntry(old.Disks, name, dir)
-	want.Fast = withEntry(old.Fast, name, fast)
+	want := *old.WithDisk(name, dir, fast)
 	if err := want.CheckDisks(); err != nil {
 		return nil, err
 	}

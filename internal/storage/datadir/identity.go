@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"slices"
 	"strings"
 
 	"holdfast/internal/base/clock"
@@ -31,6 +32,48 @@ const fastName = " (fast) "
 // so that a bare mount point is not mistaken for an empty disk.
 func (d *Dir) Claim(data *Dir, owner, name string) (mark string, err error) {
 	return d.claim(data.recordOf(name), owner+" "+name+" ", owner+fastName)
+}
+
+// MarkedName returns the name under which owner has marked the disk, which for a fast part is its
+// path. It returns "" if the disk has no mark, and an error if the mark is another owner's.
+func (d *Dir) MarkedName(owner string) (string, error) {
+	mark, err := readMark(d.Join(DiskMark))
+	if err != nil || mark == "" {
+		return "", err
+	}
+	if strings.HasPrefix(mark, owner+fastName) {
+		return d.Path, nil
+	}
+
+	rest, own := strings.CutPrefix(mark, owner+" ")
+	if !own {
+		return "", fmt.Errorf("%s belongs to another node: if its data is no longer needed, format it", d.Path)
+	}
+	name, _, _ := strings.Cut(rest, " ")
+	return name, nil
+}
+
+// CheckUnused returns an error if a disk has files, other than those that a node leaves on a disk
+// that it has emptied.
+func (d *Dir) CheckUnused() error {
+	entries, err := os.ReadDir(d.Path)
+	if err != nil {
+		return err
+	}
+
+	worthless := []string{"lost+found", NewDisk, DiskMark + ".tmp"}
+	if _, err := os.Lstat(d.Join("lock")); err == nil {
+		worthless = append(worthless, "lock", "ballast", Trash)
+	}
+	for _, entry := range entries {
+		if slices.Contains(worthless, entry.Name()) {
+			continue
+		}
+		if inside, err := os.ReadDir(d.Join(entry.Name())); err != nil || len(inside) > 0 || !entry.IsDir() {
+			return fmt.Errorf("%s is not empty: move its files away, or format it", d.Path)
+		}
+	}
+	return nil
 }
 
 // recordOf returns the path of a data directory's copy of the named disk's mark.

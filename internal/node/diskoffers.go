@@ -1,0 +1,159 @@
+package node
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"golang.org/x/sys/unix"
+
+	"holdfast/client/api"
+	"holdfast/internal/cluster/config"
+	"holdfast/internal/node/disklist"
+	"holdfast/internal/storage/datadir"
+)
+
+// A machine's owner offers a disk to the API by mounting an empty file system in disklist.MountDir,
+// or where the configuration file has a disk, and giving it to the node's user.
+
+// available lists the offered directories. It takes no lock, because a dead disk may hang.
+func (a *diskAdmin) available() (api.AvailableDisks, error) {
+	configured := a.settings.Load()
+	result := api.AvailableDisks{Directory: disklist.MountDir(configured.Data), Candidates: []api.DiskCandidate{}}
+	entries, err := os.ReadDir(result.Directory)
+	if err != nil && !errors.Is(err, os.ErrNotExist) {
+		return result, diskConflict("%v: it must be a directory of root with the mode 0755", err)
+	}
+
+	onlyFor := map[string]string{} // by path
+	for name := range configured.Disks {
+		onlyFor[configured.DiskDir(name)] = name
+	}
+	for _, entry := range entries {
+		if entry.IsDir() {
+			onlyFor[filepath.Join(result.Directory, entry.Name())] = ""
+		}
+	}
+	for _, device := range a.replicas.disks.devices() {
+		path := filepath.Clean(device.dir.Path)
+		onlyFor[path] = device.name
+		if device.failed() == nil {
+			delete(onlyFor, path)
+		}
+	}
+
+	for _, path := range slices.Sorted(maps.Keys(onlyFor)) {
+		candidate := a.examine(path)
+		candidate.OnlyFor = onlyFor[path]
+		result.Candidates = append(result.Candidates, candidate)
+	}
+	return result, nil
+}
+
+// examine describes an offered directory, and changes nothing in it.
+func (a *diskAdmin) examine(path string) api.DiskCandidate {
+	disk := newDisk(path, path, a.settings.Load(), a.tuning, a.replicas.log)
+	name, markErr := disk.dir.MarkedName(a.replicas.disks.owner())
+	candidate := api.DiskCandidate{Path: path, Disk: name}
+	isNew := name == ""
+
+	mounted := isMountPoint
+	if a.tuning.IsMountPoint != nil {
+		mounted = a.tuning.IsMountPoint
+	}
+	if isNew && !mounted(path) {
+		candidate.Problem = fmt.Sprintf("no working file system is mounted on %s: mount the disk there or, "+
+			"for a plain directory, use `holdfast node disk` on the node", path)
+		return candidate
+	}
+	candidate.FreeBytes, candidate.TotalBytes, _ = disk.space.Space() // zero stands for unknown
+
+	// Advice to hand over a disk must not precede the news that it has someone's files.
+	problem := markErr
+	if isNew && problem == nil {
+		problem = disk.dir.CheckUnused()
+	}
+	if problem == nil {
+		problem = unix.Access(path, unix.R_OK|unix.W_OK|unix.X_OK)
+	}
+	if problem != nil {
+		candidate.Problem = describeUnusable(path, problem)
+	}
+	return candidate
+}
+
+// describeUnusable adds the remedy to the reason why a directory cannot be used.
+func describeUnusable(path string, err error) string {
+	_, fromKernel := errors.AsType[unix.Errno](err)
+	switch {
+	case errors.Is(err, os.ErrPermission):
+		quoted := "'" + strings.ReplaceAll(path, "'", `'\''`) + "'"
+		return fmt.Sprintf("the node may not write to %s: as root on the node, run `chown %d:%d %s`",
+			path, os.Getuid(), os.Getgid(), quoted)
+	case errors.Is(err, unix.EROFS):
+		return fmt.Sprintf("%s is read-only for the node: check the disk and mount it again, "+
+			"or use `holdfast node disk` on the node, which also adjusts the service's sandbox", path)
+	case fromKernel:
+		return fmt.Sprintf("%s cannot be used (%v): unmount it, and mount a working disk there", path, err)
+	}
+	return err.Error()
+}
+
+// isMountPoint reports whether a directory is on another file system than its parent. The mount
+// table would not do, because systemd's sandbox binds bare directories onto themselves.
+func isMountPoint(path string) bool {
+	var own, parent unix.Stat_t
+	if unix.Lstat(path, &own) != nil || unix.Stat(filepath.Dir(path), &parent) != nil {
+		return false
+	}
+	return own.Mode&unix.S_IFMT == unix.S_IFDIR && own.Dev != parent.Dev
+}
+
+// restartWarnings says why a disk in disklist.MountDir might be unusable after a restart. The
+// command prevents both cases with a drop-in, which the node cannot write.
+func restartWarnings(data, path string) (warnings []string) {
+	fstab, _ := os.ReadFile("/etc/fstab") // a missing one lists nothing
+	if !mountsBeforeNode(string(fstab), path) {
+		warnings = append(warnings, fmt.Sprintf("Make sure that %s is mounted before the node starts: "+
+			"list it in /etc/fstab with the options nofail,%s.", path, beforeNodeOption))
+	}
+
+	dir := disklist.MountDir(data)
+	packaged := filepath.Clean(data) == config.Default[config.Local]().Data
+	var mount unix.Statfs_t
+	if !packaged && unix.Statfs(dir, &mount) == nil && mount.Flags&unix.ST_RDONLY != 0 {
+		warnings = append(warnings, fmt.Sprintf("Add ReadWritePaths=-%s to the node's systemd unit, "+
+			"or the disk will be read-only after a restart.", dir))
+	}
+	return warnings
+}
+
+const beforeNodeOption = "x-systemd.before=holdfast.service"
+
+// mountsBeforeNode reports whether an fstab(5) makes the node wait for a mount.
+func mountsBeforeNode(fstab, path string) bool {
+	for line := range strings.Lines(fstab) {
+		fields := strings.Fields(line)
+		if len(fields) < 4 || strings.HasPrefix(fields[0], "#") || filepath.Clean(fields[1]) != path {
+			continue
+		}
+		return slices.Contains(strings.Split(fields[3], ","), beforeNodeOption)
+	}
+	return false
+}
+
+// checkNoAdoption refuses to give up a disk that may have users' files which are in no volume. Only
+// root can tell for certain.
+func checkNoAdoption(disk *dataDisk) error {
+	work := disk.dir.Join(datadir.Adopted)
+	entries, err := os.ReadDir(work)
+	if len(entries) > 0 || errors.Is(err, os.ErrPermission) {
+		return diskConflict("%s may have files from an interrupted adoption, which only root can see: "+
+			"run `holdfast node disk remove %s` on the node", work, disk.name)
+	}
+	return nil
+}
