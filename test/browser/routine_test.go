@@ -13,11 +13,13 @@ import (
 	"path/filepath"
 	"strings"
 	"sync/atomic"
+	"syscall"
 	"testing"
 	"time"
 
 	"holdfast/client/api"
 	"holdfast/internal/cli/demo"
+	"holdfast/internal/node/disklist"
 	"holdfast/internal/wire/nfsclient"
 )
 
@@ -244,6 +246,7 @@ func TestOtherActions(t *testing.T) {
 	useSnapshots(page)
 	setUpMirror(page)
 	manageAccess(page)
+	manageDisks(page)
 	manageNodes(page)
 }
 
@@ -426,6 +429,40 @@ func manageAccess(page console) {
 	page.follow("More for grafana", "Remove grafana")
 	page.typeName("grafana")
 	page.confirm(`user remove grafana`, "Remove", "was removed")
+}
+
+func manageDisks(page console) {
+	site := page.site
+	page.visit("nodes/b")
+	page.Click("Add a disk")
+	page.Await("dialog", "has no unused disk.*b-disks")
+	page.Click("Cancel")
+
+	disk := filepath.Join(disklist.MountDir(site.Nodes[1].Dir), "big")
+	site.check(os.MkdirAll(disk, 0o755))
+	plugIn := func() { site.check(syscall.Mount("disk", disk, "tmpfs", 0, "size=4g,mode=700")) }
+	pullOut := func() { site.check(syscall.Unmount(disk, syscall.MNT_DETACH)) }
+	plugIn()
+	page.t.Cleanup(pullOut)
+
+	page.Click("Add a disk")
+	page.Fill("Name", "big")
+	page.Click("Review")
+	page.Await("dialog", "Clients stay mounted")
+	page.Audit("disk")
+	page.confirm("node disk add big "+disk, "Add", "uses disk big")
+
+	pullOut()
+	plugIn()
+	page.Await("[aria-label='List of disks']", "big.*failed")
+	page.Audit("failed-disk")
+	page.follow("More for disk big", "Replace disk big", "Review")
+	page.typeName("big")
+	page.confirm("node disk replace big", "Replace", "uses disk big")
+
+	page.follow("Remove disk big", "Review")
+	page.typeName("big")
+	page.confirm("node disk remove big", "Remove", "no longer uses disk big")
 }
 
 func manageNodes(page console) {

@@ -116,7 +116,7 @@ func TestOtherSystems(t *testing.T) {
 }
 
 // TestMethods counts the methods of each type, including those that it gets by embedding one of our
-// own.
+// own. It leaves out the generated methods of the client, which has one for each public operation.
 func TestMethods(t *testing.T) {
 	ours := slices.DeleteFunc(list(t, "linux", "holdfast/cmd/holdfast"), func(p listed) bool { return !p.isOurs() })
 	most := 0
@@ -127,7 +127,13 @@ func TestMethods(t *testing.T) {
 				continue
 			}
 
-			methods := types.NewMethodSet(types.NewPointer(declared.Type())).Len()
+			methods := 0
+			for method := range types.NewMethodSet(types.NewPointer(declared.Type())).Methods() {
+				if !strings.HasSuffix(positions.Position(method.Obj().Pos()).Filename, "/client/generated.go") {
+					methods++
+				}
+			}
+
 			most = max(most, methods)
 			if methods > maxMethods {
 				t.Errorf("%s.%s has %d methods, want at most %d; give a part of it its own state and name",
