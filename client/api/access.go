@@ -72,7 +72,7 @@ type Token struct {
 	Role     string    `json:"role"`
 	Expires  time.Time `json:"expires"`
 	Replaces string    `json:"replaces,omitempty"` // the node that the new node replaces
-	Issuer   string    `json:"issuer,omitempty"`   // the certificate that its creator presented
+	Issuer   string    `json:"issuer,omitempty"`   // its creator's credentials, as for a certificate
 }
 
 // Certificate describes an administrator's certificate.
@@ -81,7 +81,8 @@ type Certificate struct {
 	Name     string `json:"name"`
 	ReadOnly bool   `json:"read_only,omitempty"`
 	By       string `json:"by"` // the requester
-	// Issuer is the certificate that the requester presented. It is empty for a local request.
+	// Issuer is the certificate that the requester presented. It is empty for a local request. For
+	// an owner it is "link", or "user:NAME" and that user's certificates, separated by commas.
 	Issuer   string    `json:"issuer,omitempty"`
 	SignedBy string    `json:"signed_by"` // the node that signed it
 	Issued   time.Time `json:"issued"`

@@ -24,7 +24,7 @@ var (
 // User is a person or a program that may use the web page and the API at its port.
 type User struct {
 	Name string `json:"name"`
-	Role string `json:"role"` // viewer, administrator or provisioner
+	Role string `json:"role"` // viewer, restorer, administrator, owner or provisioner
 	// Volume is the volume to which a provisioner is limited.
 	Volume string `json:"volume,omitempty"`
 	// Token is set for a program, which presents an API token instead of a password.
@@ -36,7 +36,10 @@ type User struct {
 // UserRequest adds or changes a user. In a change, anything omitted stays as it is.
 type UserRequest struct {
 	Name string `json:"name,omitempty"` // only for a new user
-	Role string `json:"role,omitempty"` // viewer (the default for a new user), administrator or provisioner
+	// Role is viewer (the default for a new user), restorer, administrator, owner or provisioner.
+	// A restorer can browse and restore files, and an administrator can make changes. An owner can
+	// do both, and grant access.
+	Role string `json:"role,omitempty"`
 	// Volume is the volume to which a provisioner is limited.
 	Volume string `json:"volume,omitempty"`
 	// Password replaces the user's password or token, and ends the user's sessions.
@@ -59,7 +62,7 @@ type UserResult struct {
 
 // LinkRequest asks for a link that logs its first visitor in to the web page.
 type LinkRequest struct {
-	Role string `json:"role,omitempty"` // viewer or administrator (the default)
+	Role string `json:"role,omitempty"` // viewer, restorer, administrator (the default) or owner
 }
 
 // Link logs its first visitor in to the web page of the responding node.
@@ -74,5 +77,7 @@ type Link struct {
 const (
 	UserViewer        = "viewer"
 	UserAdministrator = "administrator"
+	UserRestorer      = "restorer"
+	UserOwner         = "owner"
 	UserProvisioner   = "provisioner"
 )

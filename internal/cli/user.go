@@ -1,9 +1,11 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
+	"net/http"
 	"os"
 	"strings"
 	"time"
@@ -46,7 +48,7 @@ Exit code: 0 if the link was printed or the sessions were ended, 1 otherwise.`,
 			}
 
 			link, err := query(cmd, o, func(c *client.Client, ctx context.Context) (api.Link, error) {
-				return c.CreateLink(ctx, api.LinkRequest{Role: role})
+				return createLink(ctx, c, role)
 			})
 			if err != nil {
 				return err
@@ -61,16 +63,24 @@ Exit code: 0 if the link was printed or the sessions were ended, 1 otherwise.`,
 		},
 	}
 
-	roleFlag(cmd, &role, "(default: administrator)")
+	roleFlag(cmd, &role, "(default: owner)")
 	cmd.Flags().BoolVar(&endSessions, "end-sessions", false, "log out all browsers on all nodes, and print no link")
 	cmd.MarkFlagsMutuallyExclusive("role", "end-sessions")
 	return cmd
 }
 
-// roleFlag adds --role, which offers viewer, administrator and the roles in more. note ends its
-// help.
+// createLink requests a link, by default with the greatest role that the node knows.
+func createLink(ctx context.Context, c *client.Client, role string) (api.Link, error) {
+	link, err := c.CreateLink(ctx, api.LinkRequest{Role: cmp.Or(role, api.UserOwner)})
+	if role == "" && api.HTTPStatus(err) == http.StatusBadRequest {
+		return c.CreateLink(ctx, api.LinkRequest{}) // release 1.0 has no owners
+	}
+	return link, err
+}
+
+// roleFlag adds --role, which offers the roles for people and those in more. note ends its help.
 func roleFlag(cmd *cobra.Command, role *string, note string, more ...string) {
-	roles := append([]string{api.UserViewer, api.UserAdministrator}, more...)
+	roles := append([]string{api.UserViewer, api.UserRestorer, api.UserAdministrator, api.UserOwner}, more...)
 	cmd.Flags().StringVar(role, "role", "", strings.TrimSpace("`role`: "+strings.Join(roles, ", ")+" "+note))
 	completeValues(cmd, "role", roles...)
 }
@@ -81,12 +91,13 @@ func newUser(o *options) *cobra.Command {
 		Aliases: []string{"users"},
 		Short:   "Manage the people and programs that may use the web page and its API",
 		Long: `A person logs in to the web page with a password. A program sends an API token to the same port. A
-viewer can look, and an administrator can also make changes. Events name the user who made a change.
+viewer can look. A restorer can also browse and restore files, and an administrator can make changes.
+An owner can do both, and also manage users, create certificates and add nodes.
 
 A provisioner, such as the CSI driver for Kubernetes, manages the exports and snapshots of one volume
 and can read and write their files. It can do nothing else.
 
-Users cannot manage users, create certificates or read backups. NFS clients need no user.
+Events name the user who made a change. NFS clients need no user.
 
 Exit code: 2 without a subcommand.`,
 		Example: `  holdfast user add alice --role administrator

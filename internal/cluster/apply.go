@@ -311,7 +311,7 @@ func (c *change) addToken(token *Token) error {
 	case !token.Expires.After(c.cmd.Time):
 		return refuse(CodeInvalid, "the token's expiration time is in the past")
 	case c.issuerRevoked(token.Issuer):
-		return refuse(CodeDenied, "certificate %s, which was used for this request, is revoked", token.Issuer)
+		return errIssuerRevoked(token.Issuer)
 	case c.state.Token(token.ID) != nil:
 		return refuse(CodeConflict, "token %s already exists", token.ID)
 	case len(c.state.Tokens) >= maxTokens:

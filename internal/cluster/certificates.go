@@ -25,8 +25,7 @@ type Certificate struct {
 	Mirror bool `json:"mirror,omitempty"`
 	// NFS means that the bearer is an NFS client, and has no rights in the API.
 	NFS bool `json:"nfs,omitempty"`
-	// By is the requester. Issuer is the serial number of the certificate that the requester
-	// presented; it is empty for a request made locally on a node.
+	// By is the requester. Issuer names the requester's credentials; see issuers.go.
 	By     string `json:"by"`
 	Issuer string `json:"issuer,omitempty"`
 	// SignedBy is the node that signed the certificate.
@@ -48,11 +47,12 @@ func (s *State) Certificate(serial string) *Certificate {
 func (s *State) Descendants(serial string) []Certificate {
 	var descendants []Certificate
 	known := map[string]bool{serial: true}
+	isKnown := func(credential string) bool { return known[credential] }
 	// Each pass adds the certificates whose issuer is known by now, until a pass finds none.
 	for grew := true; grew; {
 		grew = false
 		for _, cert := range s.Certificates {
-			if known[cert.Issuer] && !known[cert.Serial] {
+			if !known[cert.Serial] && slices.ContainsFunc(credentialsOf(cert.Issuer), isKnown) {
 				known[cert.Serial] = true
 				grew = true
 				descendants = append(descendants, cert)
@@ -78,7 +78,7 @@ func (c *change) addCertificate(cert Certificate) error {
 	case c.state.Certificate(cert.Serial) != nil:
 		return refuse(CodeConflict, "certificate %s already exists", cert.Serial)
 	case c.issuerRevoked(cert.Issuer):
-		return refuse(CodeDenied, "certificate %s, which was used for this request, is revoked", cert.Issuer)
+		return errIssuerRevoked(cert.Issuer)
 	case len(c.state.Certificates) >= maxCertificates:
 		return refuse(CodeConflict, "there are already %d unexpired certificates; "+
 			"revoke the unused ones (`holdfast cert list`), and issue new ones with a shorter --lifetime",
@@ -96,25 +96,24 @@ func (c *change) addCertificate(cert Certificate) error {
 	return nil
 }
 
-// issuerRevoked reports whether the certificate that a requester presented is revoked. serial is
-// empty for a request made locally on a node.
-func (c *change) issuerRevoked(serial string) bool {
-	return serial != "" && c.state.IsRevoked(0 /* node */, serial)
-}
-
 // dropCertificates removes expired certificates and, if the list is full, revoked ones. It keeps
 // any certificate that is the issuer of another listed certificate, because Descendants needs it to
 // follow the chain.
 func (c *change) dropCertificates() {
 	isIssuer := map[string]bool{}
+	keep := func(issuer string) {
+		for _, credential := range credentialsOf(issuer) {
+			isIssuer[credential] = true
+		}
+	}
 	for _, cert := range c.state.Certificates {
-		isIssuer[cert.Issuer] = true
+		keep(cert.Issuer)
 	}
 
 	if c.state.Version >= clusterversion.DurableRecords {
 		// A revocation follows the chain to tokens and users too.
 		for _, token := range c.state.Tokens {
-			isIssuer[token.Issuer] = true
+			keep(token.Issuer)
 		}
 		for i := range c.state.Users {
 			for _, serial := range c.state.Users[i].Issuers {
@@ -183,8 +182,9 @@ func (c *change) revokeIssued(revocation Revocation) string {
 		alsoRevoked = append(alsoRevoked, fmt.Sprintf("certificate %s (%s)", cert.Serial, cert.Name))
 	}
 
+	listed := func(credential string) bool { return slices.Contains(serials, credential) }
 	c.state.Tokens = slices.DeleteFunc(c.state.Tokens, func(t Token) bool {
-		revoked := t.Issuer != "" && slices.Contains(serials, t.Issuer)
+		revoked := slices.ContainsFunc(credentialsOf(t.Issuer), listed)
 		if revoked {
 			alsoRevoked = append(alsoRevoked, "token "+t.ID)
 		}

@@ -42,6 +42,9 @@ func (c *change) addNode(request *AddNode) error {
 			return err
 		}
 	}
+	if token.Issuer != "" && c.state.Version >= clusterversion.Owners {
+		c.state.AdmittedRemotely = true
+	}
 
 	node := request.Node
 	if err := CheckName("node", node.Name); err != nil {

@@ -3,6 +3,7 @@ package cluster
 import (
 	"cmp"
 	"slices"
+	"strings"
 
 	"holdfast/internal/cluster/right"
 	"holdfast/internal/network/identity"
@@ -18,6 +19,8 @@ const (
 	PartyAdmin    Party = "an administrator"
 	PartyReader   Party = "a reader"
 	PartyWebAdmin Party = "a user with the role administrator"
+	PartyOwner    Party = "an owner"
+	PartyRestorer Party = "a restorer"
 	PartyViewer   Party = "a viewer"
 	// A PartyProvisioner has no rights. It may use the routes marked for it, on one volume.
 	PartyProvisioner Party = "a provisioner"
@@ -71,6 +74,8 @@ var rights = map[Party][]right.Right{
 	PartyAdmin:    {right.Status, right.Read, right.Change, right.Data, right.Files, right.Certify},
 	PartyReader:   {right.Status, right.Read},
 	PartyWebAdmin: {right.Status, right.Read, right.Change},
+	PartyOwner:    {right.Status, right.Read, right.Change, right.Data, right.Files, right.Certify},
+	PartyRestorer: {right.Status, right.Read, right.Files},
 	PartyViewer:   {right.Status, right.Read},
 	PartyMirror:   {right.Mirror},
 	PartyData: {
@@ -80,16 +85,34 @@ var rights = map[Party][]right.Right{
 	PartyWitness: {right.Vote, right.Status, right.Report, right.Renew},
 }
 
+// Rights lists the party's rights.
+func (p Party) Rights() []right.Right { return slices.Clone(rights[p]) }
+
+// Has reports whether the party has a right.
+func (p Party) Has(needed right.Right) bool { return slices.Contains(rights[p], needed) }
+
+// SeesNoSecrets reports whether the party reads the configuration without its secrets. The password
+// of a fencing device, for example, would let it turn nodes off.
+func (p Party) SeesNoSecrets() bool { return p.Has(right.Read) && !p.Has(right.Change) }
+
+// rolesWith lists the roles that have a right.
+func rolesWith(needed right.Right) (roles []string) {
+	for _, role := range []UserRole{UserRestorer, UserAdministrator, UserOwner} {
+		if role.Party().Has(needed) {
+			roles = append(roles, string(role))
+		}
+	}
+	return roles
+}
+
 // CheckRight returns nil if the party has the right, and otherwise an error with code CodeDenied.
 func (p Party) CheckRight(needed right.Right) error {
-	if slices.Contains(rights[p], needed) {
+	if p.Has(needed) {
 		return nil
 	}
 
 	// The request is denied. The rest only chooses the advice.
-	isUser := p == PartyViewer || p == PartyWebAdmin
-	needsCertificate := needed == right.Data || needed == right.Certify
-	needsAdmin := needed == right.Change || needsCertificate
+	isUser := slices.Contains([]Party{PartyViewer, PartyRestorer, PartyWebAdmin}, p)
 	nodeRights := []right.Right{right.Report, right.Run, right.Renew, right.Vouch, right.Vote, right.Forward}
 
 	switch {
@@ -98,12 +121,12 @@ func (p Party) CheckRight(needed right.Right) error {
 			"or from another machine with --node DATA-NODE and an administrator's certificate", needed)
 	case needed == right.Mirror:
 		return refuse(CodeDenied, "only a certificate from `holdfast cert create --mirror` may %s", needed)
-	case p == PartyReader && needsAdmin:
+	case p == PartyReader && PartyAdmin.Has(needed):
 		return refuse(CodeDenied, "your certificate is read-only and does not allow you to %s; "+
 			"you need an administrator's certificate (`holdfast cert create`)", needed)
-	case isUser && needsCertificate:
-		return refuse(CodeDenied,
-			"users may not %s; run the command on a node, or use a certificate (`holdfast cert create`)", needed)
+	case isUser && PartyOwner.Has(needed):
+		return refuse(CodeDenied, "%s may not %s; you need the role %s",
+			p, needed, strings.Join(rolesWith(needed), " or "))
 	case slices.Contains(nodeRights, needed):
 		return refuse(CodeDenied,
 			"only nodes may %s; create a cluster with `holdfast init`, or join one with `holdfast join`", needed)

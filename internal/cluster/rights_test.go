@@ -16,7 +16,7 @@ import (
 // TestRights lists the rights of each party. When you add a right, decide here which parties have
 // it.
 func TestRights(t *testing.T) {
-	const people, nodes, data, all = "LA", "DW", "D", "LARDWUV"
+	const people, nodes, data, all = "LAO", "DW", "D", "LAORDWUFV"
 	parties := map[byte]Party{
 		'L': PartyLocal,
 		'A': PartyAdmin,
@@ -25,6 +25,8 @@ func TestRights(t *testing.T) {
 		'W': PartyWitness,
 		'U': PartyWebAdmin,
 		'V': PartyViewer,
+		'O': PartyOwner,
+		'F': PartyRestorer,
 		'M': PartyMirror,
 		'-': "",
 	}
@@ -37,7 +39,8 @@ func TestRights(t *testing.T) {
 		right.Vouch:   data,
 		right.Run:     "L" + data,
 		right.Command: "L" + data,
-		right.Read:    people + "RUV" + data,
+		right.Read:    people + "RUFV" + data,
+		right.Files:   people + "F" + data,
 		right.Change:  people + "U" + data,
 		right.Data:    people + data,
 		right.Certify: people,

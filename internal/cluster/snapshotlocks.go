@@ -116,8 +116,7 @@ func (v *Volume) CheckRemoteDiskLoss(agreed time.Time) error {
 }
 
 // CheckTokenUse refuses a join token that a remote caller has made, if any lock lasts beyond agreed
-// (see Command.Agreed). Such a token is recognized by its issuer, because a remote caller needs a
-// certificate to make one.
+// (see Command.Agreed). Such a token is recognized by having an issuer.
 func (s *State) CheckTokenUse(id string, agreed time.Time) error {
 	token := s.Token(id)
 	if token == nil || token.Issuer == "" {

@@ -52,6 +52,9 @@ type State struct {
 	Certificates []Certificate `json:"certificates,omitempty"`
 	// Users may use the web page and the API at its port.
 	Users []User `json:"users,omitempty"`
+	// AdmittedRemotely is set once a node has joined with a remote caller's token, from
+	// clusterversion.Owners on. Unlike a certificate, an owner can vanish without a trace.
+	AdmittedRemotely bool `json:"admitted_remotely,omitzero"`
 	// SessionEpoch rises to end all sessions of the web page. EndedSessions lists single sessions
 	// that have ended early.
 	SessionEpoch  uint64         `json:"session_epoch,omitempty"`
@@ -157,7 +160,7 @@ type Token struct {
 	Replaces string `json:"replaces,omitempty"`
 	// IfLost means that the token is refused while the node that it replaces is back.
 	IfLost bool `json:"if_lost,omitempty"`
-	// Issuer is the serial number of the certificate that the token's creator presented.
+	// Issuer names the credentials of the token's creator; see issuers.go.
 	Issuer string `json:"issuer,omitempty"`
 }
 

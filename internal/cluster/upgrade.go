@@ -80,6 +80,8 @@ func (s *State) CheckSettings(cmd *Command) error {
 	case (cmd.SetChecklist != nil || cmd.DrillPassed != nil) && s.Version < clusterversion.Checklist:
 		return refuse(CodeConflict, "the checklist can be changed once the upgrade is final: "+
 			"upgrade all nodes, and run `holdfast node finalize-upgrade`")
+	case cmd.SetUser != nil:
+		return checkRoleKnown(s, cmd.SetUser.User.Role)
 	case cmd.AddVolume != nil:
 		volumes = append(volumes, cmd.AddVolume.Spec)
 	case cmd.SetVolume != nil:

@@ -4,6 +4,7 @@ import (
 	"slices"
 	"time"
 
+	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/base/lists"
 	"holdfast/internal/cluster/event"
 )
@@ -24,6 +25,10 @@ type UserRole string
 const (
 	UserViewer        UserRole = "viewer"
 	UserAdministrator UserRole = "administrator"
+	// UserRestorer is a viewer that may also browse and restore files.
+	UserRestorer UserRole = "restorer"
+	// UserOwner may do all that an administrator's certificate may.
+	UserOwner UserRole = "owner"
 	// UserProvisioner is for a program that manages and mounts the exports of one volume.
 	UserProvisioner UserRole = "provisioner"
 )
@@ -35,10 +40,26 @@ func (r UserRole) Party() Party {
 		return PartyViewer
 	case UserAdministrator:
 		return PartyWebAdmin
+	case UserRestorer:
+		return PartyRestorer
+	case UserOwner:
+		return PartyOwner
 	case UserProvisioner:
 		return PartyProvisioner
 	}
 	return ""
+}
+
+// InRelease10 returns the greatest role of release 1.0 that has no more rights than r.
+func (r UserRole) InRelease10() UserRole {
+	switch r {
+	case UserOwner:
+		return UserAdministrator
+	case UserRestorer:
+		return UserViewer
+	default:
+		return r
+	}
 }
 
 // Check checks a user's name and role.
@@ -47,8 +68,8 @@ func (u *User) Check() error {
 	hasTokenAndVolume := u.Token && u.Volume != ""
 	switch {
 	case u.Role.Party() == "":
-		return refuse(CodeInvalid, "unknown role %.40q: the role must be %s, %s or %s",
-			u.Role, UserViewer, UserAdministrator, UserProvisioner)
+		return refuse(CodeInvalid, "unknown role %.40q: the role must be %s, %s, %s, %s or %s",
+			u.Role, UserViewer, UserRestorer, UserAdministrator, UserOwner, UserProvisioner)
 	case provisions && !hasTokenAndVolume:
 		return refuse(CodeInvalid, "a provisioner needs a token and a volume: "+
 			"use `holdfast user add NAME --token --role provisioner --volume VOLUME`")
@@ -69,8 +90,8 @@ type User struct {
 	// Hash verifies the password or token; see package login. WithoutSecrets omits it.
 	Hash    string    `json:"hash,omitempty"`
 	Expires time.Time `json:"expires,omitzero"` // zero means never
-	// Issuers lists the serial numbers of the certificates that were used to set the user's current
-	// secret and role. Revoking one of them removes the user.
+	// Issuers lists the credentials that were used to set the user's current secret and role; see
+	// issuers.go. Revoking a certificate among them removes the user.
 	Issuers []string  `json:"issuers,omitempty"`
 	Changed time.Time `json:"changed"`
 	// Generation is that of the cluster key in Hash.
@@ -88,7 +109,7 @@ type EndedSession struct {
 type SetUser struct {
 	New    bool   `json:"new,omitempty"`
 	User   User   `json:"user"`
-	Issuer string `json:"issuer,omitempty"` // the certificate that the requester presented
+	Issuer string `json:"issuer,omitempty"` // the requester's credentials; see issuers.go
 }
 
 // RemoveUser removes a user, which ends the user's sessions.
@@ -113,7 +134,7 @@ func (c *change) setUser(set *SetUser) error {
 	old := c.state.User(next.Name)
 	switch {
 	case c.issuerRevoked(set.Issuer):
-		return refuse(CodeDenied, "certificate %s, which was used for this request, is revoked", set.Issuer)
+		return errIssuerRevoked(set.Issuer)
 	case set.New && old != nil:
 		return refuse(CodeConflict, "user %s already exists; change it with `holdfast user set`", next.Name)
 	case set.New && next.Hash == "":
@@ -163,9 +184,15 @@ func (c *change) setUser(set *SetUser) error {
 	if err := next.Check(); err != nil {
 		return err
 	}
+	// A node of release 1.0 may have proposed the command, and refuses the role as unknown.
+	if err := checkRoleKnown(c.state, next.Role); err != nil {
+		return err
+	}
 
-	if set.Issuer != "" && !slices.Contains(next.Issuers, set.Issuer) {
-		next.Issuers = append(slices.Clone(next.Issuers), set.Issuer)
+	for _, credential := range credentialsOf(set.Issuer) {
+		if !slices.Contains(next.Issuers, credential) {
+			next.Issuers = append(slices.Clone(next.Issuers), credential)
+		}
 	}
 	if old != nil {
 		*old = next
@@ -174,6 +201,15 @@ func (c *change) setUser(set *SetUser) error {
 	}
 	c.event(event.Config, noNode, noVolume, "user %s %s; its role is %s", next.Name, what, next.Role)
 	return nil
+}
+
+// checkRoleKnown refuses a role that the cluster version does not allow for a user.
+func checkRoleKnown(s *State, role UserRole) error {
+	if role == role.InRelease10() || s.Version >= clusterversion.Owners {
+		return nil
+	}
+	return refuse(CodeInvalid, "a user can have the role %s once the upgrade is final: "+
+		"upgrade all nodes, and run `holdfast node finalize-upgrade`", role)
 }
 
 // sameAccess reports whether two users have the same secret, rights and expiration time.

@@ -9,6 +9,8 @@ import (
 	"net/url"
 	"sync"
 
+	"github.com/klauspost/compress/gzhttp"
+
 	"holdfast/client/api"
 	"holdfast/internal/base/secret"
 	"holdfast/internal/base/strictjson"
@@ -55,10 +57,13 @@ func HandleNamed[In, Out any](
 			result, err = handle(ctx, r.PathValue(op.Wildcard()), options)
 		})
 
-		if party := CallerOf(r.Context()).Party; party == cluster.PartyReader || party == cluster.PartyViewer {
-			// Read-only callers see no secrets. The password of a fencing device, for example,
-			// would let them turn nodes off.
+		party := CallerOf(r.Context()).Party
+		atWebPort := r.TLS != nil // the only one that compresses
+		if party.SeesNoSecrets() {
 			result = secret.Redact(result)
+		} else if atWebPort && secret.In(result) {
+			// The size of a compressed response could reveal its secrets.
+			w.Header().Set(gzhttp.HeaderNoCompression, "true")
 		}
 		Answer(w, result, err)
 	})
@@ -72,6 +77,11 @@ func HandleStream[In, Out any](
 		var options In
 		if err := decode(op.Operation, r, &options); err != nil {
 			Answer(w, nil, err)
+			return
+		}
+		// A login's end cancels its requests. One whose body was held back must not start now.
+		if err := r.Context().Err(); err != nil && CallerOf(r.Context()).Party.Remote() {
+			Answer(w, nil, api.Errorf(http.StatusServiceUnavailable, "the request was canceled: try again"))
 			return
 		}
 		handle(w, r, options)

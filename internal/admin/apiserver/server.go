@@ -53,8 +53,11 @@ type Caller struct {
 	Name string
 	// Node is the ID of the calling node, or 0 for an administrator.
 	Node uint64
-	// Serial is the serial number of the certificate that an administrator presented.
+	// Serial is the serial number of the certificate that an administrator presented, or with
+	// which the caller's link was requested.
 	Serial string
+	// Login describes the token or session of a caller at the web page's port.
+	Login Login
 	// Certificate describes the certificate of a caller at the node's port.
 	Certificate identity.Peer
 	// Party determines the caller's rights.
@@ -67,10 +70,19 @@ type Caller struct {
 	Mirror string
 }
 
+// Login says how long a token or a session is valid. A link that it requests ends with it.
+type Login struct {
+	// User is the user that has logged in or has requested the link, if any. Fingerprint changes
+	// with that user's secret and role.
+	User, Fingerprint string
+	// Expires is in seconds of Unix time, so that callers can be compared. 0 means never.
+	Expires int64
+}
+
 // ReadOnly reports whether the caller can change nothing. A provisioner can change the exports and
 // snapshots of its volume without right.Change.
 func (c Caller) ReadOnly() bool {
-	return c.Party != cluster.PartyProvisioner && c.Party.CheckRight(right.Change) != nil
+	return c.Party != cluster.PartyProvisioner && !c.Party.Has(right.Change)
 }
 
 // Listen opens the admin socket in the data directory.

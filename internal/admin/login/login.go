@@ -227,5 +227,14 @@ func (a *Authenticator) CallerOfToken(token string) (apiserver.Caller, error) {
 		return apiserver.Caller{}, denied(
 			"the token has expired: replace it with `holdfast user set " + user.Name + " --token`")
 	}
-	return apiserver.Caller{Name: "user " + user.Name, Party: user.Role.Party(), Volume: user.Volume}, nil
+
+	caller := apiserver.Caller{Name: "user " + user.Name, Party: user.Role.Party(), Volume: user.Volume}
+	// Only an owner can request links. Others' tunnels need not end with each change to the user.
+	if user.Role == cluster.UserOwner {
+		caller.Login = apiserver.Login{User: user.Name, Fingerprint: a.fingerprint(user)}
+		if !user.Expires.IsZero() {
+			caller.Login.Expires = user.Expires.Unix()
+		}
+	}
+	return caller, nil
 }

@@ -194,7 +194,7 @@ func TestLinksAndTickets(t *testing.T) {
 		ticket := nodes.a.Ticket(&session)
 		lateTicket := nodes.a.Ticket(&session)
 		moved := redeem("a ticket", nodes.b, ticket, true)
-		if moved.ID != session.ID || moved.Role != cluster.UserViewer || !moved.Expires.Equal(session.Expires) {
+		if moved.ID != session.ID || moved.Role() != cluster.UserViewer || !moved.Expires.Equal(session.Expires) {
 			t.Errorf("a ticket gave the session %+v, want a viewer's with the ID and expiry of %+v", moved, session)
 		}
 		redeem("a used ticket", nodes.b, ticket, false)
@@ -260,7 +260,7 @@ func FuzzCredentials(f *testing.F) {
 
 	// The forgery is an administrator's session with the signature of the viewer's.
 	_, mac, _ := strings.Cut(cookie, ".")
-	session.Role = cluster.UserAdministrator
+	session.BaseRole = cluster.UserAdministrator
 	forged, _, _ := strings.Cut(nodes.a.sign("cookie", session), ".")
 
 	f.Add(cookie, "")
@@ -269,7 +269,7 @@ func FuzzCredentials(f *testing.F) {
 
 	f.Fuzz(func(t *testing.T, text, withProof string) {
 		resumed, err := nodes.a.Resume(text, withProof)
-		genuine := withProof == proof && resumed.Role == cluster.UserViewer
+		genuine := withProof == proof && resumed.Role() == cluster.UserViewer
 		if err == nil && !genuine {
 			t.Errorf("Resume with forged credentials: got %+v, want an error", resumed)
 		}

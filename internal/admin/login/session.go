@@ -1,6 +1,7 @@
 package login
 
 import (
+	"cmp"
 	"crypto/rand"
 	"encoding/json"
 	"maps"
@@ -29,39 +30,64 @@ const (
 
 // Session is a user's login. The browser keeps it, signed.
 type Session struct {
-	ID      string           `json:"id"`
-	Name    string           `json:"name"`
-	Role    cluster.UserRole `json:"role"`
-	Expires time.Time        `json:"expires"`
-	Epoch   uint64           `json:"epoch,omitempty"` // cluster.State.SessionEpoch at the login
+	ID   string `json:"id"`
+	Name string `json:"name"`
+	// BaseRole is the role at a node of release 1.0, which a session reaches when its own node is
+	// restarted during an upgrade. NewerRole replaces it at other nodes, unless it is empty.
+	BaseRole  cluster.UserRole `json:"role"`
+	NewerRole cluster.UserRole `json:"newer_role,omitzero"`
+	Expires   time.Time        `json:"expires"`
+	Epoch     uint64           `json:"epoch,omitempty"` // cluster.State.SessionEpoch at the login
 	// Secret is the fingerprint of the user's password and role at the login; see
 	// Authenticator.fingerprint. It is empty if a link started the session. Issuer is then the
 	// serial number of the certificate with which the link was requested, if any.
 	Secret string `json:"secret,omitempty"`
 	Issuer string `json:"issuer,omitempty"`
+	// Owner is the user that requested the link, if any, and OwnerSecret is like Secret for that
+	// user.
+	Owner       string `json:"owner,omitzero"`
+	OwnerSecret string `json:"owner_secret,omitzero"`
 }
+
+// Role returns the session's role.
+func (s *Session) Role() cluster.UserRole { return cmp.Or(s.NewerRole, s.BaseRole) }
 
 func newSession(state *cluster.State, name string, role cluster.UserRole) Session {
 	lifetime := adminLifetime
 	if role == cluster.UserViewer {
 		lifetime = viewerLifetime
 	}
-	return Session{
-		ID:      rand.Text(),
-		Name:    name,
-		Role:    role,
-		Expires: time.Now().Add(lifetime).Truncate(time.Second),
-		Epoch:   state.SessionEpoch,
+
+	session := Session{
+		ID:       rand.Text(),
+		Name:     name,
+		BaseRole: role.InRelease10(),
+		Expires:  time.Now().Add(lifetime).Truncate(time.Second),
+		Epoch:    state.SessionEpoch,
 	}
+	if role != session.BaseRole {
+		session.NewerRole = role
+	}
+	return session
 }
+
+// linkSuffix follows the name of a caller that has used a link.
+const linkSuffix = " (link)"
 
 // Caller returns the caller of the session's requests.
 func (s *Session) Caller() apiserver.Caller {
+	caller := apiserver.Caller{Party: s.Role().Party(), Serial: s.Issuer}
+
 	// Only a session that was started with a password has a secret.
 	if s.Secret == "" {
-		return apiserver.Caller{Name: s.Name + " (link)", Party: s.Role.Party()}
+		caller.Name = s.Name + linkSuffix
+		caller.Login = apiserver.Login{User: s.Owner, Fingerprint: s.OwnerSecret}
+	} else {
+		caller.Name = "user " + s.Name
+		caller.Login = apiserver.Login{User: s.Name, Fingerprint: s.Secret}
 	}
-	return apiserver.Caller{Name: "user " + s.Name, Party: s.Role.Party()}
+	caller.Login.Expires = s.Expires.Unix()
+	return caller
 }
 
 var errEnded = denied("the session has ended: log in again")
@@ -89,11 +115,11 @@ func (a *Authenticator) check(session *Session) error {
 		return errEnded
 	}
 
-	// A session lasts no longer than the password or the certificate that started it.
-	if startedByPassword := session.Secret != ""; startedByPassword {
-		user := state.User(session.Name)
-		samePassword := user != nil && equal(a.fingerprint(user), session.Secret)
-		if !samePassword {
+	// A session lasts no longer than the password, token or certificate that started it.
+	if origin := session.Caller().Login; origin.User != "" {
+		user := state.User(origin.User)
+		unchanged := user != nil && equal(a.fingerprint(user), origin.Fingerprint)
+		if !unchanged {
 			return errEnded
 		}
 	}
@@ -200,8 +226,16 @@ func (a *Authenticator) NewLink(
 	caller apiserver.Caller, role cluster.UserRole,
 ) (secret string, expires time.Time, err error) {
 	now := time.Now()
-	issued := link{session: newSession(a.state(), caller.Name, role), expires: now.Add(linkLifetime)}
-	issued.session.Issuer = caller.Serial
+	session := newSession(a.state(), strings.TrimSuffix(caller.Name, linkSuffix), role)
+
+	// The session ends with the caller's access, which a chain of links could otherwise prolong.
+	session.Issuer = caller.Serial
+	session.Owner = caller.Login.User
+	session.OwnerSecret = caller.Login.Fingerprint
+	if end := caller.Login.Expires; end != 0 && end < session.Expires.Unix() {
+		session.Expires = time.Unix(end, 0)
+	}
+	issued := link{session: session, expires: now.Add(linkLifetime)}
 
 	a.mu.Lock()
 	defer a.mu.Unlock()

@@ -14,6 +14,7 @@ import (
 	"holdfast/internal/admin/login"
 	"holdfast/internal/base/limit"
 	"holdfast/internal/base/strictjson"
+	"holdfast/internal/cluster/right"
 )
 
 const (
@@ -38,6 +39,8 @@ type sessionResponse struct {
 	Role   string `json:"role"`
 	Proof  string `json:"proof"`
 	Ticket string `json:"ticket"`
+	// Rights lists what the session may do, in the words of x-right in openapi.json.
+	Rights []right.Right `json:"rights,omitzero"`
 }
 
 // cookieName returns the name of the session's cookie. The ID keeps apart clusters that share a
@@ -76,7 +79,7 @@ func (s *Server) logIn(w http.ResponseWriter, r *http.Request) {
 		refuse(w, err)
 		return
 	}
-	s.cfg.Log.Info("login to the web page", "user", session.Caller().Name, "role", session.Role,
+	s.cfg.Log.Info("login to the web page", "user", session.Caller().Name, "role", session.Role(),
 		"from", addr.Addr().String())
 
 	cookie, _ := s.cfg.Login.Cookie(&session) // describe sends the proof
@@ -119,7 +122,8 @@ func (s *Server) describe(w http.ResponseWriter, _ *http.Request, session *login
 	_, proof := s.cfg.Login.Cookie(session)
 	response := sessionResponse{
 		Name:   session.Name,
-		Role:   string(session.Role),
+		Role:   string(session.Role()),
+		Rights: session.Caller().Party.Rights(),
 		Proof:  proof,
 		Ticket: s.cfg.Login.Ticket(session),
 	}

@@ -50,7 +50,7 @@ func HideFromReaders(routes []apiserver.Route, state func() *cluster.State) []ap
 	cache := new(redactors)
 	for i, route := range routes {
 		hiding[i].Serve = func(w http.ResponseWriter, r *http.Request) {
-			if apiserver.CallerOf(r.Context()).Party == cluster.PartyReader {
+			if apiserver.CallerOf(r.Context()).Party.SeesNoSecrets() {
 				w = cache.hide(w, r, state)
 			}
 			route.Serve(w, r)

@@ -140,8 +140,9 @@ func (s *Server) Handler(routes []apiserver.Route) http.Handler {
 	mux.HandleFunc("DELETE /v1/session", s.withSession(s.logOut))
 
 	public := s.authenticated(apiserver.Handler(routes))
-	mux.Handle(api.OpTunnel.Pattern, public) // not compressed, because it takes over the connection
-	mux.Handle("/v1/", gzhttp.GzipHandler(public))
+	mux.Handle(api.OpTunnel.Pattern, public)           // not compressed, because it takes over the connection
+	mux.Handle("GET /v1/", gzhttp.GzipHandler(public)) // package apiserver exempts results with secrets
+	mux.Handle("/v1/", public)                         // the description of a change may quote secrets
 	mux.Handle("/", gzhttp.GzipHandler(files()))
 
 	sameOrigin := http.NewCrossOriginProtection()
@@ -171,7 +172,7 @@ func (s *Server) authenticated(next http.Handler) http.HandlerFunc {
 			refuse(w, err)
 			return
 		}
-		if caller.Party == cluster.PartyViewer {
+		if caller.Party.SeesNoSecrets() {
 			w = s.redactors.hide(w, r, s.cfg.State)
 		}
 

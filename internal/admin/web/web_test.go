@@ -124,11 +124,13 @@ func TestEveryRoute(t *testing.T) {
 	page.send("DELETE /v1/session", "", left)
 
 	reads := func(route apiserver.Route) bool {
-		return strings.HasPrefix(route.Pattern, "GET ") && route.Right != right.Data
+		return strings.HasPrefix(route.Pattern, "GET ") && route.Right != right.Data && route.Right != right.Files
 	}
 	manages := func(route apiserver.Route) bool {
-		return route.Right != right.Data && route.Right != right.Certify
+		return route.Right != right.Data && route.Right != right.Certify && route.Right != right.Files
 	}
+	restores := func(route apiserver.Route) bool { return reads(route) || route.Right == right.Files }
+	owns := func(apiserver.Route) bool { return true }
 
 	for name, tt := range map[string]struct {
 		header http.Header
@@ -145,6 +147,8 @@ func TestEveryRoute(t *testing.T) {
 		"a viewer's token":         {page.token(cluster.UserViewer), reads, "user viewer"},
 		"an administrator":         {with(admin, "Holdfast-By", "another"), manages, "root (link)"},
 		"an administrator's token": {page.token(cluster.UserAdministrator), manages, "user administrator"},
+		"a restorer":               {page.logIn(cluster.UserRestorer), restores, "root (link)"},
+		"an owner":                 {page.logIn(cluster.UserOwner), owns, "root (link)"},
 		"another site":             {with(admin, "Sec-Fetch-Site", "same-site"), reads, "root (link)"},
 	} {
 		for _, route := range page.routes {

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"net/http"
 	"slices"
 	"strings"
 	"time"
@@ -37,6 +38,28 @@ func (a Access) Routes() []apiserver.Route {
 	}
 }
 
+// issuer returns the caller's credentials. A new token, certificate or user records them, so that
+// it is revoked together with the certificates among them.
+func (e Env) issuer(ctx context.Context) (string, error) {
+	caller := apiserver.CallerOf(ctx)
+	switch {
+	case caller.Party != cluster.PartyOwner:
+		return caller.Serial, nil
+	case caller.Login.User == "":
+		return cmp.Or(caller.Serial, cluster.LinkIssuer), nil
+	}
+
+	state, err := e.Cluster.State(ctx)
+	if err != nil {
+		return "", err
+	}
+	owner := state.User(caller.Login.User)
+	if owner == nil {
+		return "", api.Errorf(http.StatusForbidden, "user %s was removed", caller.Login.User)
+	}
+	return owner.Issuer(), nil
+}
+
 // Tokens returns the unused tokens.
 func (a Access) Tokens(ctx context.Context, _ api.None) ([]api.Token, error) {
 	state, err := a.Cluster.State(ctx)
@@ -65,8 +88,10 @@ const electionGrace = 3 * time.Second
 // CreateToken creates a join token. It refuses to replace a node that responds or may have the only
 // copy of recent data, unless the request is forced.
 func (a Access) CreateToken(ctx context.Context, request api.TokenRequest) (result api.TokenResult, err error) {
-	// The token records the caller's certificate, so that it is revoked together with that.
-	request.Issuer = apiserver.CallerOf(ctx).Serial
+	request.Issuer, err = a.issuer(ctx)
+	if err != nil {
+		return result, err
+	}
 	if request.Replaces == "" {
 		return a.Issuer.Token(ctx, callerName(ctx), request)
 	}
@@ -269,8 +294,12 @@ func (a Access) Certificates(ctx context.Context, _ api.None) ([]api.Certificate
 
 // CreateCertificate signs a certificate for an administrator.
 func (a Access) CreateCertificate(ctx context.Context, request api.CertificateRequest) (api.CertificateResult, error) {
-	// The new certificate records the caller's, so that it is revoked together with that.
-	request.Issuer = apiserver.CallerOf(ctx).Serial
+	issuer, err := a.issuer(ctx)
+	if err != nil {
+		return api.CertificateResult{}, err
+	}
+
+	request.Issuer = issuer
 	return a.Issuer.AdminCertificate(ctx, callerName(ctx), request)
 }
 

@@ -48,7 +48,7 @@ func leftoverWarning(state *cluster.State, now time.Time) string {
 		return c.Spec.Name, c.Spec.Command != ""
 	}))
 
-	// A credential has an issuer if it was created with a certificate, that is, remotely.
+	// A credential has an issuer if it was created remotely.
 	add("suspended join tokens", namesWhere(state.Tokens, func(t *cluster.Token) (string, bool) {
 		return t.ID, t.Issuer != "" && t.Expires.After(now)
 	}))
@@ -61,9 +61,10 @@ func leftoverWarning(state *cluster.State, now time.Time) string {
 	}))
 
 	// The state does not say whose token has admitted a node, so all nodes are listed if any
-	// certificate could have created a token.
+	// remote caller could have created a token.
 	mayAdmit := func(c cluster.Certificate) bool { return !c.ReadOnly && !c.Mirror && !c.NFS }
-	if len(state.Nodes) > 1 && slices.ContainsFunc(state.Certificates, mayAdmit) {
+	suspect := state.AdmittedRemotely || slices.ContainsFunc(state.Certificates, mayAdmit)
+	if len(state.Nodes) > 1 && suspect {
 		add("nodes", namesOf(state.Nodes, func(n cluster.Node) string {
 			return n.Name + " at " + n.Peer
 		}))

@@ -125,6 +125,9 @@ func (r Rotations) finish(ctx context.Context, state *cluster.State, dryRun bool
 		return api.Rotation{}, conflict(
 			"your own certificate would end: get a new one with `holdfast cert create`, and use that")
 	}
+	if own := state.User(apiserver.CallerOf(ctx).Login.User); own != nil && state.Rotation.IsOld(own.Generation) {
+		return api.Rotation{}, conflict("your own password or token would end: set a new one, and use that")
+	}
 
 	before := describeRotation(state)
 	if dryRun || state.Rotation.Former == nil {

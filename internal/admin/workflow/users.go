@@ -124,7 +124,11 @@ func (u Users) set(ctx context.Context, request api.UserRequest, add bool) (api.
 		user.Expires = time.Now().Add(request.Lifetime).UTC()
 	}
 
-	set := &cluster.SetUser{New: add, User: user, Issuer: apiserver.CallerOf(ctx).Serial}
+	issuer, err := u.issuer(ctx)
+	if err != nil {
+		return api.UserResult{}, err
+	}
+	set := &cluster.SetUser{New: add, User: user, Issuer: issuer}
 	if _, err := u.do(ctx, cluster.Command{SetUser: set}); err != nil {
 		return api.UserResult{}, err
 	}

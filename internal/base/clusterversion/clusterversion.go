@@ -103,3 +103,6 @@ const DiskOverrides = release11
 // DiskMoves lets a volume's disk be changed. Release 1.0 looks for a replica only on the disk that
 // its volume names.
 const DiskMoves = release11
+
+// Owners lets users have the roles owner and restorer.
+const Owners = release11

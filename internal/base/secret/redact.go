@@ -13,6 +13,9 @@ func Redact[T any](v T) T {
 	return v
 }
 
+// In reports whether v holds a secret.
+func In[T any](v T) bool { return !reflect.DeepEqual(v, Redact(v)) }
+
 // Sprint formats the exported fields of v without secrets.
 func Sprint(v any) string {
 	text, err := json.Marshal(Redact(v))
