@@ -73,7 +73,7 @@ type Top struct {
 	Clients []TopRow `json:"clients"`
 	Users   []TopRow `json:"users"`
 	Exports []TopRow `json:"exports"`
-	Files   []TopRow `json:"files"`
+	Files   []TopRow `json:"files" names:"files"`
 	// Missing lists the data nodes that did not respond. Their load is not included.
 	Missing []string `json:"missing,omitempty"`
 }

@@ -7,7 +7,7 @@ import (
 )
 
 // OpAudit searches a volume's audit log on all nodes that have a copy.
-var OpAudit = public[AuditOptions, Audit]("GET /v1/volumes/{volume}/audit", right.Read, Costly)
+var OpAudit = public[AuditOptions, Audit]("GET /v1/volumes/{volume}/audit", right.Names, Costly)
 
 // AuditOptions select records of the audit log. Each that is omitted matches all.
 type AuditOptions struct {

@@ -77,7 +77,7 @@ type FormerClient struct {
 type FormerClaim struct {
 	predecessor.Claim
 	// Path is known only for a claim that was reclaimed.
-	Path  string     `json:"path,omitempty"`
+	Path  string     `json:"path,omitempty" names:"files"`
 	State ClaimState `json:"state"`
 }
 

@@ -10,7 +10,7 @@ const MaxLostFiles = 100
 
 // LostFile is a file with blocks that no replica has intact. Clients get an I/O error for them.
 type LostFile struct {
-	Path  string `json:"path,omitempty"` // empty if no path was found
+	Path  string `json:"path,omitempty" names:"files"` // empty if no path was found
 	Inode uint64 `json:"inode"`
 	// Offset is the first lost byte. At least Bytes are lost, not necessarily in one piece.
 	Offset uint64 `json:"offset"`

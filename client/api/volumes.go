@@ -47,7 +47,7 @@ type LockStatus struct {
 	Kind string `json:"kind"`
 	// Path is one of the file's names, or empty if none was found in time. Inode is the inode
 	// number, as shown by `ls -i`.
-	Path  string `json:"path,omitempty"`
+	Path  string `json:"path,omitempty" names:"files"`
 	Inode uint64 `json:"inode"`
 	// Client, Owner and Address identify the client as in ClientStatus.
 	Client      string    `json:"client"`

@@ -22,6 +22,9 @@ const (
 	PartyOwner    Party = "an owner"
 	PartyRestorer Party = "a restorer"
 	PartyViewer   Party = "a viewer"
+	// Unlike a viewer's session, a PartyViewerToken sees the names of files, as programs have been
+	// promised since release 1.0.
+	PartyViewerToken Party = "a viewer's token"
 	// A PartyProvisioner has no rights. It may use the routes marked for it, on one volume.
 	PartyProvisioner Party = "a provisioner"
 	PartyMirror      Party = "another cluster's mirror"
@@ -68,19 +71,20 @@ func (s *State) PartyOf(peer identity.Peer) Party {
 // them (right.Command).
 var rights = map[Party][]right.Right{
 	PartyLocal: {
-		right.Local, right.Status, right.Run, right.Command, right.Read, right.Change, right.Data, right.Files,
-		right.Certify,
+		right.Local, right.Status, right.Run, right.Command, right.Read, right.Names, right.Change, right.Data,
+		right.Files, right.Certify,
 	},
-	PartyAdmin:    {right.Status, right.Read, right.Change, right.Data, right.Files, right.Certify},
-	PartyReader:   {right.Status, right.Read},
-	PartyWebAdmin: {right.Status, right.Read, right.Change},
-	PartyOwner:    {right.Status, right.Read, right.Change, right.Data, right.Files, right.Certify},
-	PartyRestorer: {right.Status, right.Read, right.Files},
-	PartyViewer:   {right.Status, right.Read},
-	PartyMirror:   {right.Mirror},
+	PartyAdmin:       {right.Status, right.Read, right.Names, right.Change, right.Data, right.Files, right.Certify},
+	PartyOwner:       {right.Status, right.Read, right.Names, right.Change, right.Data, right.Files, right.Certify},
+	PartyWebAdmin:    {right.Status, right.Read, right.Names, right.Change},
+	PartyRestorer:    {right.Status, right.Read, right.Names, right.Files},
+	PartyReader:      {right.Status, right.Read, right.Names},
+	PartyViewerToken: {right.Status, right.Read, right.Names},
+	PartyViewer:      {right.Status, right.Read},
+	PartyMirror:      {right.Mirror},
 	PartyData: {
 		right.Vote, right.Forward, right.Status, right.Report, right.Run, right.Renew, right.Vouch, right.Command,
-		right.Read, right.Change, right.Data, right.Files,
+		right.Read, right.Names, right.Change, right.Data, right.Files,
 	},
 	PartyWitness: {right.Vote, right.Status, right.Report, right.Renew},
 }
@@ -94,6 +98,9 @@ func (p Party) Has(needed right.Right) bool { return slices.Contains(rights[p], 
 // SeesNoSecrets reports whether the party reads the configuration without its secrets. The password
 // of a fencing device, for example, would let it turn nodes off.
 func (p Party) SeesNoSecrets() bool { return p.Has(right.Read) && !p.Has(right.Change) }
+
+// SeesNoFiles reports whether the party reads about client activity without the names of files.
+func (p Party) SeesNoFiles() bool { return p.Has(right.Read) && !p.Has(right.Names) }
 
 // rolesWith lists the roles that have a right.
 func rolesWith(needed right.Right) (roles []string) {
@@ -112,7 +119,7 @@ func (p Party) CheckRight(needed right.Right) error {
 	}
 
 	// The request is denied. The rest only chooses the advice.
-	isUser := slices.Contains([]Party{PartyViewer, PartyRestorer, PartyWebAdmin}, p)
+	isUser := slices.Contains([]Party{PartyViewer, PartyViewerToken, PartyRestorer, PartyWebAdmin}, p)
 	nodeRights := []right.Right{right.Report, right.Run, right.Renew, right.Vouch, right.Vote, right.Forward}
 
 	switch {

@@ -16,7 +16,7 @@ import (
 // TestRights lists the rights of each party. When you add a right, decide here which parties have
 // it.
 func TestRights(t *testing.T) {
-	const people, nodes, data, all = "LAO", "DW", "D", "LAORDWUFV"
+	const people, nodes, data, all = "LAO", "DW", "D", "LAORDWUFVT"
 	parties := map[byte]Party{
 		'L': PartyLocal,
 		'A': PartyAdmin,
@@ -27,6 +27,7 @@ func TestRights(t *testing.T) {
 		'V': PartyViewer,
 		'O': PartyOwner,
 		'F': PartyRestorer,
+		'T': PartyViewerToken,
 		'M': PartyMirror,
 		'-': "",
 	}
@@ -39,7 +40,8 @@ func TestRights(t *testing.T) {
 		right.Vouch:   data,
 		right.Run:     "L" + data,
 		right.Command: "L" + data,
-		right.Read:    people + "RUFV" + data,
+		right.Read:    people + "RUFVT" + data,
+		right.Names:   people + "RUFT" + data,
 		right.Files:   people + "F" + data,
 		right.Change:  people + "U" + data,
 		right.Data:    people + data,

@@ -65,6 +65,13 @@ func HandleNamed[In, Out any](
 			// The size of a compressed response could reveal its secrets.
 			w.Header().Set(gzhttp.HeaderNoCompression, "true")
 		}
+
+		if party.SeesNoFiles() {
+			result = secret.HideFiles(result)
+			if err != nil {
+				err = secret.HideFiles(api.ErrorFrom(err))
+			}
+		}
 		Answer(w, result, err)
 	})
 }
@@ -173,6 +180,9 @@ func sendProgress(w http.ResponseWriter, reports <-chan string) {
 // does not block, and any goroutine may call it.
 func Progress(ctx context.Context, text string) {
 	if reports, ok := ctx.Value(progressKey{}).(chan string); ok && text != "" {
+		if CallerOf(ctx).Party.SeesNoFiles() {
+			text = secret.HideFiles(text)
+		}
 		select {
 		case reports <- text:
 		default: // The caller is not keeping up, so the report is dropped.

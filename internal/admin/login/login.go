@@ -229,6 +229,9 @@ func (a *Authenticator) CallerOfToken(token string) (apiserver.Caller, error) {
 	}
 
 	caller := apiserver.Caller{Name: "user " + user.Name, Party: user.Role.Party(), Volume: user.Volume}
+	if user.Role == cluster.UserViewer {
+		caller.Party = cluster.PartyViewerToken
+	}
 	// Only an owner can request links. Others' tunnels need not end with each change to the user.
 	if user.Role == cluster.UserOwner {
 		caller.Login = apiserver.Login{User: user.Name, Fingerprint: a.fingerprint(user)}

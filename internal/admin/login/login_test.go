@@ -90,7 +90,7 @@ func TestToken(t *testing.T) {
 			Expires: time.Now().Add(time.Hour),
 		})
 
-		want := apiserver.Caller{Name: "user my_robot", Party: cluster.PartyViewer}
+		want := apiserver.Caller{Name: "user my_robot", Party: cluster.PartyViewerToken}
 		if caller, err := f.b.CallerOfToken(token); err != nil || caller != want {
 			t.Errorf("the right token: got %+v, %v; want %+v", caller, err, want)
 		}

@@ -4,12 +4,16 @@ import (
 	"context"
 	"encoding/base64"
 	"encoding/json"
+	"fmt"
+	"net/http"
+	"reflect"
 	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"holdfast/client/api"
+	"holdfast/internal/admin/alert"
 	"holdfast/internal/admin/apiserver"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
@@ -90,5 +94,80 @@ func TestSecretsAreNotCompressed(t *testing.T) {
 	node.Fence = config.Fence{}
 	if got := page.send(api.OpConfig.Pattern, "", owner).Header(); got.Get("Content-Encoding") != "gzip" {
 		t.Errorf("a configuration without secrets: got the headers %v, want gzip", got)
+	}
+}
+
+// respond returns a route that always has the same result.
+func respond[In, Out any](op api.Op[In, Out], result Out) apiserver.Route {
+	return apiserver.Handle(op, func(context.Context, In) (Out, error) { return result, nil })
+}
+
+func TestViewersSeeNoFiles(t *testing.T) {
+	const file = `/data/a"PRIVATE`
+	lost := []api.LostFile{{Path: file, Inode: 7}}
+	status := api.Status{Volumes: []api.VolumeStatus{{Name: "v", Serving: true, Leader: "a", LostFiles: lost}}}
+	alert.Fill(&status)
+	status.Volumes = nil // only the alerts remain to name the file
+
+	routes := []apiserver.Route{
+		respond(api.OpStatus, status),
+		respond(api.OpHealth, api.Health{LostFiles: lost}),
+		respond(api.OpTop, api.Top{Files: []api.TopRow{{Name: file}}}),
+		respond(api.OpLocks, []api.LockStatus{{Path: file}}),
+		respond(api.OpAudit, api.Audit{Records: []api.AuditRecord{{Path: file}}}),
+		respond(api.OpPredecessor, api.PredecessorStatus{Claims: []api.FormerClaim{{Path: file}}}),
+		apiserver.Handle(api.OpBackups, func(context.Context, api.BackupListOptions) ([]api.Backup, error) {
+			return nil, fmt.Errorf("%q is damaged", file)
+		}),
+	}
+	page := newSite(t)
+	page.handler = page.server.Handler(routes)
+
+	viewer := page.logIn(cluster.UserViewer)
+	others := []http.Header{page.token(cluster.UserViewer), page.logIn(cluster.UserRestorer)}
+	for _, route := range routes {
+		if got := page.send(route.Pattern, "", viewer).Body.String(); strings.Contains(got, "PRIVATE") {
+			t.Errorf("%s for a viewer's session: got %s, want no file", route.Pattern, got)
+		}
+		for _, other := range others {
+			if got := page.send(route.Pattern, "", other).Body.String(); !strings.Contains(got, "PRIVATE") {
+				t.Errorf("%s for a token or a restorer: got %s, want the file", route.Pattern, got)
+			}
+		}
+	}
+}
+
+// TestPathsAreClassified makes the author of a new result decide whether it names clients' files.
+func TestPathsAreClassified(t *testing.T) {
+	// The paths in these types are those of exports and disks.
+	harmless := []string{
+		"Export", "Referral", "Dataset", "Snapshot", "QuotaUse", "ExportTrouble", "Reclaim", "Fields", "DiskStatus",
+		"FastStatus",
+	}
+
+	seen := map[reflect.Type]bool{}
+	var visit func(reflect.Type)
+	visit = func(result reflect.Type) {
+		for slices.Contains([]reflect.Kind{reflect.Pointer, reflect.Slice, reflect.Map}, result.Kind()) {
+			result = result.Elem()
+		}
+		if result.Kind() != reflect.Struct || seen[result] {
+			return
+		}
+
+		seen[result] = true
+		for field := range result.Fields() {
+			isPath := field.Name == "Path" || field.Name == "Paths"
+			if isPath && field.Tag.Get("names") == "" && !slices.Contains(harmless, result.Name()) {
+				t.Errorf("viewers see %v.%s: give it the tag names, or list its type here", result, field.Name)
+			}
+			visit(field.Type)
+		}
+	}
+
+	for _, op := range api.Operations() {
+		if cluster.PartyViewer.Has(op.Right) {
+			visit(op.Result)
+		}
 	}
 }

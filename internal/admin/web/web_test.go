@@ -129,6 +129,7 @@ func TestEveryRoute(t *testing.T) {
 	manages := func(route apiserver.Route) bool {
 		return route.Right != right.Data && route.Right != right.Certify && route.Right != right.Files
 	}
+	views := func(route apiserver.Route) bool { return reads(route) && route.Right != right.Names }
 	restores := func(route apiserver.Route) bool { return reads(route) || route.Right == right.Files }
 	owns := func(apiserver.Route) bool { return true }
 
@@ -143,7 +144,7 @@ func TestEveryRoute(t *testing.T) {
 		"a proof without a cookie": {header: with(admin, "Cookie", "")},
 		"after logout":             {header: left},
 		"a wrong token":            {header: with(admin, "Authorization", "Bearer holdfast_viewer_x")},
-		"a viewer":                 {page.logIn(cluster.UserViewer), reads, "root (link)"},
+		"a viewer":                 {page.logIn(cluster.UserViewer), views, "root (link)"},
 		"a viewer's token":         {page.token(cluster.UserViewer), reads, "user viewer"},
 		"an administrator":         {with(admin, "Holdfast-By", "another"), manages, "root (link)"},
 		"an administrator's token": {page.token(cluster.UserAdministrator), manages, "user administrator"},

@@ -147,7 +147,7 @@ func (rd *Reader) Changes(
 		if extra := len(walk.path) - 2*shownNames; extra > 0 {
 			walk.path = slices.Replace(walk.path, shownNames, shownNames+extra, "...")
 		}
-		return fmt.Errorf("%s: %w", path.Join(walk.path...), err)
+		return fmt.Errorf("%q: %w", path.Join(walk.path...), err)
 	}
 	if err != nil {
 		return err

@@ -16,6 +16,7 @@ const (
 	Vouch   Right = "act on behalf of other nodes"
 	Command Right = "use the internal API"
 	Read    Right = "read the configuration and client activity"
+	Names   Right = "see the names of files"
 	Change  Right = "make changes"
 	Data    Right = "read or write entire volumes"
 	Files   Right = "browse and restore files"
