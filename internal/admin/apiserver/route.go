@@ -58,10 +58,11 @@ func HandleNamed[In, Out any](
 		})
 
 		party := CallerOf(r.Context()).Party
-		atWebPort := r.TLS != nil // the only one that compresses
+		// Only the web page's port compresses, and only these of its users are sent secrets.
+		compressed := party == cluster.PartyOwner || party == cluster.PartyWebAdmin
 		if party.SeesNoSecrets() {
 			result = secret.Redact(result)
-		} else if atWebPort && secret.In(result) {
+		} else if compressed && secret.In(result) {
 			// The size of a compressed response could reveal its secrets.
 			w.Header().Set(gzhttp.HeaderNoCompression, "true")
 		}

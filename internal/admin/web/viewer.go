@@ -80,7 +80,9 @@ func (w *viewerWriter) WriteHeader(code int) {
 
 // Write hides the secrets that are configured now, and those that were when the request began.
 func (w *viewerWriter) Write(response []byte) (int, error) {
-	if w.refused {
+	// The content of a file must reach a restorer unchanged.
+	isJSON := w.Header().Get("Content-Type") == "application/json"
+	if w.refused || !isJSON {
 		return w.ResponseWriter.Write(response)
 	}
 

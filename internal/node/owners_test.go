@@ -1,0 +1,114 @@
+package node_test
+
+import (
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/json"
+	"net"
+	"net/http"
+	"net/http/cookiejar"
+	"strings"
+	"testing"
+	"time"
+
+	"holdfast/client"
+	"holdfast/client/api"
+	"holdfast/internal/admin/peerapi"
+	"holdfast/internal/base/platform"
+	"holdfast/test/nodetest"
+)
+
+func webRoots(c *testCluster) *x509.CertPool {
+	roots := x509.NewCertPool()
+	roots.AppendCertsFromPEM(c.identityOf(c.Nodes[0]).CA)
+	return roots
+}
+
+// postAsOwner follows an owner's link that requester asks for, and makes one request.
+func postAsOwner(c *testCluster, requester *peerapi.Client, path, body string, result any) {
+	c.T.Helper()
+	link, err := requester.CreateLink(c.Context(), api.LinkRequest{Role: api.UserOwner})
+	c.Must(err)
+	site, secret, _ := strings.Cut(link.URL, "/#login=")
+
+	jar, err := cookiejar.New(nil)
+	c.Must(err)
+	browser := http.Client{Jar: jar, Transport: &http.Transport{
+		DialContext:       platform.Dial,
+		TLSClientConfig:   &tls.Config{RootCAs: webRoots(c)},
+		DisableKeepAlives: true,
+	}}
+
+	var session struct{ Proof string }
+	post := func(path, body string, result any) {
+		request, err := http.NewRequestWithContext(c.Context(), http.MethodPost, site+path, strings.NewReader(body))
+		c.Must(err)
+		request.Header.Set("Holdfast-Proof", session.Proof)
+		response, err := browser.Do(request)
+		c.Must(err)
+		defer response.Body.Close()
+		if response.StatusCode != http.StatusOK {
+			c.T.Fatalf("POST %s: got %s, want 200", path, response.Status)
+		}
+		c.Must(json.NewDecoder(response.Body).Decode(result))
+	}
+	post("/v1/session", `{"secret":"`+secret+`"}`, &session)
+	post(path, body, result)
+}
+
+func ownerWith(c *testCluster, token string) *client.Client {
+	host, _, _ := net.SplitHostPort(c.Nodes[0].Peer)
+	owner := client.Web(host+":7423", token, webRoots(c))
+	c.T.Cleanup(owner.Close)
+	return owner
+}
+
+// TestOwnersAreRemote follows an owner that a certificate's link has added through a rotation, a
+// lock and the certificate's revocation.
+func TestOwnersAreRemote(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		c := newSite(t, twoAndWitness, nil)
+		ctx := c.Context()
+		root := c.Nodes[0].API()
+		certificate := c.issueAdmin(time.Hour)
+		var user api.UserResult
+		postAsOwner(c, c.dialAs(certificate), "/v1/users", `{"name":"x","role":"owner","token":true}`, &user)
+
+		// Another node has added the user.
+		owner := ownerWith(c, user.Token)
+		var err error
+		nodetest.Await(t, func() bool {
+			_, err = owner.Users(ctx)
+			return err == nil
+		}, func() string { return err.Error() })
+
+		_, err = owner.Rotate(ctx, api.RotateRequest{})
+		c.Must(err)
+		_, err = owner.Rotate(ctx, api.RotateRequest{Finish: true})
+		wantRefusal(t, "finishing with an old token", err, "your own password or token")
+		user, err = owner.SetUser(ctx, "x", api.UserRequest{Token: true})
+		c.Must(err)
+		c.rotate(api.RotateRequest{Finish: true})
+
+		owner = ownerWith(c, user.Token)
+		ofOwner, err := owner.CreateToken(ctx, api.TokenRequest{})
+		c.Must(err)
+		var ofLink api.TokenResult
+		postAsOwner(c, root, "/v1/tokens", "{}", &ofLink)
+
+		_, err = owner.CreateSnapshot(ctx, "v", api.SnapshotRequest{LockedUntil: time.Now().Add(time.Hour)})
+		c.Must(err)
+		_, err = owner.CreateToken(ctx, api.TokenRequest{})
+		wantRefusal(t, "a join token during a lock", err, "has locks")
+		state, err := peerapi.OpState.Call(ctx, root.Conn, api.None{})
+		c.Must(err)
+		for _, id := range []string{ofOwner.ID, ofLink.ID} {
+			wantRefusal(t, "an earlier join token", state.CheckTokenUse(id, time.Now()), "made remotely")
+		}
+
+		revoked, err := root.Revoke(ctx, certificate.Self().Serial, api.RevokeOptions{})
+		if want := "token " + ofOwner.ID + ", user x"; err != nil || strings.Join(revoked.Also, ", ") != want {
+			t.Errorf("the revocation: got %q, %v; want %s", revoked.Also, err, want)
+		}
+	})
+}
