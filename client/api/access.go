@@ -48,6 +48,8 @@ type CertificateRequest struct {
 	Name     string        `json:"name"`
 	Lifetime time.Duration `json:"lifetime_ns"`
 	// Request is a certificate signing request (PEM). The private key stays with the caller.
+	// For a mirror it may be empty: the node then makes the key, and the lifetime defaults to five
+	// years.
 	Request string `json:"request"`
 	// ReadOnly limits the certificate's holder to read access.
 	ReadOnly bool   `json:"read_only,omitempty"`
@@ -64,6 +66,9 @@ type CertificateResult struct {
 	CA          string    `json:"ca"`
 	Serial      string    `json:"serial"`
 	Expires     time.Time `json:"expires"`
+	// Bundle is set if the node has made the key. It is what the other cluster needs for its
+	// mirror's certificate_file, and is shown only once.
+	Bundle string `json:"bundle,omitzero" secret:"text"`
 }
 
 // Token is an unused join token, without its secret.

@@ -150,16 +150,18 @@ type BackupRequest struct {
 type BackupKeyRequest struct {
 	// Job may be omitted if the volume has only one.
 	Job string `json:"job,omitzero"`
-	// NewKeyFile is a file in /etc/holdfast/secrets on each data node.
-	NewKeyFile string `json:"new_key_file,omitzero"`
+	// NewKeyFile is a stored secret (secret:NAME), or a file in /etc/holdfast/secrets on
+	// each data node.
+	NewKeyFile string `json:"new_key_file,omitzero" stored:"backup-key"`
 }
 
 // RepositoryKeyRequest asks for a new key for a repository without a job.
 type RepositoryKeyRequest struct {
 	// Repository names the old key.
 	Repository config.Repository `json:"repository,omitzero"`
-	// NewKeyFile is a file in /etc/holdfast/secrets on the responding node.
-	NewKeyFile string `json:"new_key_file,omitzero"`
+	// NewKeyFile is a stored secret (secret:NAME), or a file in /etc/holdfast/secrets on
+	// the responding node.
+	NewKeyFile string `json:"new_key_file,omitzero" stored:"backup-key"`
 	// Force accepts the repository of a job, which can then no longer open it.
 	Force bool `json:"force,omitzero"`
 }

@@ -30,3 +30,17 @@ func (r KeysRequest) Format(out fmt.State, verb rune) { secret.Print(out, verb, 
 
 // LogValue logs r without its secrets.
 func (r KeysRequest) LogValue() slog.Value { return slog.StringValue(secret.Sprint(r)) }
+
+// Format prints r without its secrets.
+func (r SecretRequest) Format(out fmt.State, verb rune) { secret.Print(out, verb, secret.Sprint(r)) }
+
+// LogValue logs r without its secrets.
+func (r SecretRequest) LogValue() slog.Value { return slog.StringValue(secret.Sprint(r)) }
+
+// Format prints r without its secrets.
+func (r CertificateResult) Format(out fmt.State, verb rune) {
+	secret.Print(out, verb, secret.Sprint(r))
+}
+
+// LogValue logs r without its secrets.
+func (r CertificateResult) LogValue() slog.Value { return slog.StringValue(secret.Sprint(r)) }

@@ -21,7 +21,7 @@ func newAlert(o *options) *cobra.Command {
 maintenance. ` + "`holdfast status`" + ` shows the current alerts.
 
 Exit code: 2 without a subcommand.`,
-		Example: "  holdfast alert add chat --webhook-file /etc/holdfast/notify/chat-url\n  holdfast alert test",
+		Example: "  holdfast alert add chat --webhook-file secret:chat\n  holdfast alert test",
 	}
 	cmd.AddCommand(newAlertAdd(o), newAlertList(o), newAlertRemove(o), newAlertTest(o))
 	return cmd
@@ -57,14 +57,14 @@ func newAlertAdd(o *options) *cobra.Command {
 		Short: "Add a channel for alerts",
 		Long: `Add a channel that sends mail (--to), calls a webhook (--webhook-file) or runs a program (--command).
 
-Any data node may have to send. Put the password, the URL or the program into /etc/holdfast/notify on
-each of them, make it readable by the user holdfast, and then run ` + "`holdfast alert test`" + `.
-Secrets stay in those files, and never become part of the configuration.
+Any data node may have to send. Store the password or the URL with ` + "`holdfast config secret set`" + `, and
+name it as secret:NAME. A program, or a file with the secret, must be in /etc/holdfast/notify on each
+data node, and readable by the user holdfast. Then run ` + "`holdfast alert test`" + `.
 
 Exit code: 0 if the channel was added, 2 if the command line is wrong, 1 otherwise.`,
 		Example: `  holdfast alert add ops --to ops@example.com --from nfs@example.com --server smtp.example.com:587 \
-    --user nfs --password-file /etc/holdfast/notify/smtp-password
-  holdfast alert add chat --webhook-file /etc/holdfast/notify/chat-url
+    --user nfs --password-file secret:smtp
+  holdfast alert add chat --webhook-file secret:chat
   holdfast alert add pager --command /etc/holdfast/notify/page --severity down`,
 		Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {

@@ -158,7 +158,7 @@ Exit code: 2 without a subcommand.`,
   holdfast config diff -f cluster.yaml
   holdfast config apply -f cluster.yaml`,
 	}
-	cmd.AddCommand(newConfigShow(o), newDiff(o), newApply(o), newImport(o))
+	cmd.AddCommand(newConfigShow(o), newDiff(o), newApply(o), newImport(o), newConfigSecret(o))
 	return cmd
 }
 

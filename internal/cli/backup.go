@@ -554,7 +554,7 @@ with the exports below it. Nothing is replaced: the destination must not exist, 
 export. Repeat the command to continue an interrupted restore from the same backup.
 
 --repository selects the backups of another volume or cluster. The volume's leader reads them, so a
-key or credentials file must be in /etc/holdfast/secrets on the data nodes.
+key or credentials file must be stored (secret:NAME), or in /etc/holdfast/secrets on the data nodes.
 
 --take-over creates the volume, in place of the one that was backed up. Clients keep their mounts, but
 programs must reopen their files. Use it only if the original is permanently lost: if both exist,

@@ -19,8 +19,9 @@ func newBackupChangeKey(o *options) *cobra.Command {
 		SuggestFor: []string{"key", "rekey", "rotate"},
 		Short:      "Replace the key of encrypted backups",
 		Long: `Replace the key of a job and its repository, without writing the data again. First put the new key into
-a new file in /etc/holdfast/secrets on each data node, and keep a copy outside the cluster. A running
-backup continues with the new key. If the command is interrupted, repeat it.
+a new stored secret (secret:NAME) or a new file in /etc/holdfast/secrets on each data node, and keep a
+copy outside the cluster. A running backup continues with the new key. If the command is interrupted,
+repeat it.
 
 The new key opens all backups. The old key cannot decrypt what is written after the change, but with
 access to the repository, a thief can still use it to decrypt what was written before. Release 1.0 cannot
@@ -79,7 +80,8 @@ Exit code: 0 if the repository has the new key, 2 if the command line is wrong, 
 	location.register(o, cmd)
 	flags := cmd.Flags()
 	flags.Lookup("as-of").Hidden = true // it applies only to commands that read a repository
-	flags.StringVar(&request.NewKeyFile, "new-key-file", "", "`file` in /etc/holdfast/secrets with the new key")
+	flags.StringVar(&request.NewKeyFile, "new-key-file", "",
+		"`file` in /etc/holdfast/secrets with the new key, or secret:NAME")
 	flags.BoolVar(&request.Force, "force", false, "with --repository, change the key even if that shuts a job out")
 	return cmd
 }

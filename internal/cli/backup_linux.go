@@ -57,13 +57,19 @@ func readRepository[T any](
 
 // readRepositorySecret reads a key or credentials file, if one is named. A bare name that is not in
 // the working directory is sought among the node's secrets.
-func (o *options) readRepositorySecret(name string) ([]byte, error) {
+func (o *options) readRepositorySecret(name string, _ config.SecretKind) ([]byte, error) {
 	if name == "" {
 		return nil, nil
 	}
+
+	_, stored := config.StoredName(name)
 	if !fileExists(name) && !strings.Contains(name, "/") {
 		local := cmp.Or(o.local(), &config.Local{})
 		name = filepath.Join(local.SecretsDir(), name)
+	}
+	if stored && !fileExists(name) {
+		return nil, usagef("with --repository, this command works without the cluster and its stored secrets: " +
+			"name a file with your own copy, or name the volume and the job instead")
 	}
 	return os.ReadFile(name)
 }

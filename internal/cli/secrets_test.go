@@ -1,9 +1,12 @@
 package cli
 
 import (
+	"context"
 	"fmt"
 	"io"
+	"net"
 	"net/http"
+	"net/http/httptest"
 	"os"
 	"strings"
 	"testing"
@@ -73,4 +76,65 @@ func TestReadersSeeNoSecret(t *testing.T) {
 		site.Must(os.WriteFile(site.Dir+"/hidden.yaml", []byte(hidden), 0o600))
 		mentions(t, onA(ExitUsage, "config", "apply", "-f", site.Dir+"/hidden.yaml", "--force"), "in place of a secret")
 	})
+}
+
+func TestStoredSecretCommands(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		site := newFleet(t, "a").initAndJoin()
+		onA := site.on("a")
+		set := func(code int, value string, flags ...string) {
+			t.Helper()
+			ran := site.run("a", value, append([]string{"config", "secret", "set", "chat"}, flags...)...)
+			if ran.code != code {
+				t.Errorf("%q with %q: got %+v, want exit code %d", value, flags, ran, code)
+			}
+		}
+
+		const url = "https://chat.example.com/PRIVATE\n"
+		onA(ExitUsage, "alert", "add", "ops", "--webhook-file", "secret:chat")
+		set(ExitUsage, url)
+		set(ExitUsage, "no URL", "--kind", "webhook-url")
+		set(ExitOK, url, "--kind", "webhook-url")
+		onA(ExitOK, "alert", "add", "ops", "--webhook-file", "secret:chat")
+		set(ExitFailed, url, "--kind", "webhook-url")
+		set(ExitOK, url, "--kind", "webhook-url", "--replace")
+
+		listed := onA(ExitOK, "config", "secret", "list")
+		file := onA(ExitOK, "config", "show")
+		if all := listed + file + onA(ExitOK, "events"); strings.Contains(all, "PRIVATE") {
+			t.Errorf("got %s, want no value", all)
+		}
+		if !strings.Contains(listed, "channel ops") {
+			t.Errorf("got the list %s, want the channel that uses the secret", listed)
+		}
+		if ran := site.run("a", file, "config", "apply", "-f", "-"); ran.code != ExitOK {
+			t.Errorf("applying %s: got %+v, want success", file, ran)
+		}
+
+		onA(ExitFailed, "config", "secret", "remove", "chat")
+		onA(ExitOK, "alert", "remove", "ops")
+		onA(ExitOK, "config", "secret", "remove", "chat")
+	})
+}
+
+func TestLinkFromRelease10(t *testing.T) {
+	node := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if body, _ := io.ReadAll(r.Body); strings.Contains(string(body), api.UserOwner) {
+			http.Error(w, `{"error":"unknown role"}`, http.StatusBadRequest)
+			return
+		}
+		fmt.Fprint(w, `{"url":"link"}`)
+	}))
+	defer node.Close()
+	old := (*client.Client)(api.NewConn("the node", "" /* by */, func(ctx context.Context) (net.Conn, error) {
+		return new(net.Dialer).DialContext(ctx, "tcp", node.Listener.Addr().String())
+	}))
+	defer old.Close()
+
+	if link, err := createLink(t.Context(), old, "" /* role */); err != nil || link.URL != "link" {
+		t.Errorf("the default role: got %+v, %v; want a link", link, err)
+	}
+	if link, err := createLink(t.Context(), old, api.UserOwner); err == nil {
+		t.Errorf("an explicit owner: got %+v, want the node's refusal", link)
+	}
 }

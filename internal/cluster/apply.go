@@ -87,6 +87,11 @@ func (c *change) runAndCheck(before *State) error {
 			return err
 		}
 	}
+	if c.state.Revision != before.Revision && before.Version >= clusterversion.StoredSecrets {
+		if err := CheckSecretUses(before, c.state.Spec()); err != nil {
+			return err
+		}
+	}
 	return c.checkLocks(before)
 }
 
@@ -143,6 +148,10 @@ func (c *change) run() error {
 		return c.setLock(cmd.SetLock)
 	case cmd.SetKeys != nil:
 		return c.setKeys(cmd.SetKeys)
+	case cmd.SetSecret != nil:
+		return setSecret(c, cmd.SetSecret)
+	case cmd.RemoveSecret != nil:
+		return removeSecret(c, cmd.RemoveSecret.Name)
 	case cmd.SetExport != nil:
 		return c.setExport(cmd.SetExport)
 	case cmd.RemoveVolume != nil:

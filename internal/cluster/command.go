@@ -54,6 +54,8 @@ type Command struct {
 	SetExport      *SetExport      `json:"set_export,omitempty"`
 	SetLock        *SetLock        `json:"set_lock,omitempty"`
 	SetKeys        *SetKeys        `json:"set_keys,omitempty"`
+	SetSecret      *SetSecret      `json:"set_secret,omitzero"`
+	RemoveSecret   *RemoveSecret   `json:"remove_secret,omitzero"`
 	RemoveVolume   *RemoveVolume   `json:"remove_volume,omitempty"`
 	ApplySpec      *ApplySpec      `json:"apply_spec,omitempty"`
 	SetMembers     *SetMembers     `json:"set_members,omitempty"`

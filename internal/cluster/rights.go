@@ -185,6 +185,7 @@ func (c *Command) needsVouching() bool {
 		c.AddCertificate != nil ||
 		c.SetUser != nil ||
 		c.SetKeys != nil ||
+		c.SetSecret != nil ||
 		c.SetLock != nil ||
 		c.Recover != nil ||
 		c.AssignGroup != nil ||

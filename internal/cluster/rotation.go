@@ -53,7 +53,7 @@ type BeginRotation struct{}
 // Rotate makes the cluster use the keys that the nodes have been handed.
 type Rotate struct {
 	Generation uint64 `json:"generation,omitzero"`
-	// Base is the Revision from which Nodes and Volumes were derived.
+	// Base is the Revision from which Nodes, Volumes and Secrets were derived.
 	Base uint64 `json:"base,omitzero"`
 	// CA, SealedKey and SealedBy replace those fields of the State.
 	CA        string `json:"ca,omitzero"`
@@ -65,6 +65,8 @@ type Rotate struct {
 	Nodes []RotatedNode `json:"nodes,omitzero"`
 	// Volumes has the keys of each volume by its name, sealed with the new cluster key.
 	Volumes map[string]Keys `json:"volumes,omitzero"`
+	// Secrets replaces State.Secrets, and is sealed with the new cluster key.
+	Secrets StoredSecrets `json:"secrets,omitzero"`
 }
 
 // RotatedNode describes a node's new certificate.
@@ -117,6 +119,7 @@ func (c *change) rotate(request *Rotate) error {
 	state.CA = request.CA
 	state.SealedKey = request.SealedKey
 	state.SealedBy = request.SealedBy
+	state.Secrets = request.Secrets
 
 	for _, rotated := range request.Nodes {
 		if node := state.Node(rotated.Number); node != nil {

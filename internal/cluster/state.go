@@ -70,6 +70,8 @@ type State struct {
 	Checklist Checklist `json:"checklist,omitzero"`
 	// Channels are the destinations for notifications.
 	Channels []Channel `json:"channels,omitempty"`
+	// Secrets are those that the cluster stores for channels, backup jobs and mirrors.
+	Secrets StoredSecrets `json:"secrets,omitzero"`
 
 	// SealedBy is the public key that verifies sealed commands, and Count is the count of the last
 	// sealed command; see seal.go.
@@ -266,6 +268,7 @@ func (s *State) clone() *State {
 	copied.Users = slices.Clone(s.Users)
 	copied.Volumes = slices.Clone(s.Volumes)
 	copied.Channels = slices.Clone(s.Channels)
+	copied.Secrets = slices.Clone(s.Secrets)
 	copied.Failover = slices.Clone(s.Failover)
 	copied.Reports = slices.Clone(s.Reports)
 
@@ -460,6 +463,9 @@ func (s *State) WithoutSecrets() *State {
 		keys := &public.Volumes[i].Keys
 		keys.Keytab.Sealed = nil
 		keys.Certificate.Sealed = nil
+	}
+	for i := range public.Secrets {
+		public.Secrets[i].Sealed = nil
 	}
 	for i := range public.Tokens {
 		public.Tokens[i].Hash = nil

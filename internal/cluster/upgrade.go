@@ -73,6 +73,8 @@ func (s *State) MayQuoteSecrets(e *event.Event) bool {
 func (s *State) CheckSettings(cmd *Command) error {
 	var volumes []config.VolumeSpec
 	var groups []config.GroupSpec
+	var channels []config.Channel
+	changesSecret := cmd.SetSecret != nil || cmd.RemoveSecret != nil
 	switch {
 	case cmd.isRotation() && s.Version < clusterversion.Rotation:
 		return refuse(CodeConflict, "the keys can be replaced once the upgrade is final: "+
@@ -80,6 +82,8 @@ func (s *State) CheckSettings(cmd *Command) error {
 	case (cmd.SetChecklist != nil || cmd.DrillPassed != nil) && s.Version < clusterversion.Checklist:
 		return refuse(CodeConflict, "the checklist can be changed once the upgrade is final: "+
 			"upgrade all nodes, and run `holdfast node finalize-upgrade`")
+	case changesSecret && s.Version < clusterversion.StoredSecrets:
+		return errSecretsTooEarly
 	case cmd.SetUser != nil:
 		return checkRoleKnown(s, cmd.SetUser.User.Role)
 	case cmd.AddVolume != nil:
@@ -94,6 +98,14 @@ func (s *State) CheckSettings(cmd *Command) error {
 		}
 		volumes = cmd.ApplySpec.Spec.Volumes
 		groups = cmd.ApplySpec.Spec.Groups
+		channels = cmd.ApplySpec.Spec.Notify
+	}
+
+	// From that version on, the state machine checks the references.
+	if s.Version < clusterversion.StoredSecrets {
+		if err := CheckSecretUses(s, &config.Spec{Volumes: volumes, Notify: channels}); err != nil {
+			return err
+		}
 	}
 
 	for i := range volumes {

@@ -33,6 +33,7 @@ type alerts struct {
 	peers     *peers.Peers
 	status    func(ctx context.Context, local bool) api.Status
 	notifier  *notify.Notifier
+	sender    notify.Sender
 	notifyDir string // see config.Local.NotifyDir
 	log       *slog.Logger
 	ctx       context.Context // canceled when the node stops

@@ -86,6 +86,7 @@ func (n *Node) routes() []apiserver.Route {
 		n.groupController.Routes(),
 		n.pair.Routes(),
 		n.joinService.Routes(),
+		n.secrets.Routes(),
 	)
 	for _, plugin := range n.features {
 		all = append(all, plugin.Routes(self)...)

@@ -25,6 +25,7 @@ func (n *Node) diagnostic(ctx context.Context, request api.DiagnosticRequest) (a
 			Local:     n.settings.Load(),
 			Log:       n.logTail,
 			State:     n.state,
+			Secrets:   n.secrets.Open,
 			Status:    fullStatusOf(n),
 			Doctor:    func(ctx context.Context) ([]api.Finding, error) { return n.doctor(ctx, api.None{}) },
 			Failovers: func(context.Context) ([]api.Failover, error) { return n.alerts.recentFailovers(), nil },

@@ -43,6 +43,7 @@ import (
 	"holdfast/internal/node/groupvolumes"
 	"holdfast/internal/node/nodeport"
 	"holdfast/internal/node/recovery"
+	"holdfast/internal/node/secretstore"
 	"holdfast/internal/node/servecheck"
 	"holdfast/internal/node/vault"
 	"holdfast/internal/raft/durable"
@@ -102,6 +103,7 @@ type Node struct {
 	movedNodes      *movedNodes
 	checker         *servecheck.Checker
 	offsite         *offsite.Host
+	secrets         secretstore.Store
 	features        []feature.Plugin
 	leaders         *leader.Router
 	recoverer       *recovery.Recoverer
@@ -213,6 +215,7 @@ func runOnce(
 	}
 
 	node.offsite = offsite.NewHost(local.SecretsDir())
+	node.offsite.Stored = node.secrets.Open
 	node.meters = activity.NewRecorder(log)
 	node.neighbors = monitor.NewNeighbors(node.platform, volumeHost{node: node}.Run, log)
 	node.memory = planMemory(local, node.resources().Memory, tuning.Resources == nil /* ownsProcess */)
@@ -481,6 +484,7 @@ func (n *Node) assemble() {
 	n.joinService = admission.New(clusterView{volumeHost{node: n}}, n.id, n.vault, n.platform.Now)
 	n.joinService.CheckLost = workflow.Access{Env: workflow.Env{Cluster: n, Poll: workflow.DefaultPoll}}.CheckLost
 	n.problems = report.NewProblems(n.log)
+	n.secrets = secretstore.Store{Self: n.id.Node, Cluster: n.cluster, Peers: n.peers, Keys: n.vault.ClusterKey}
 	n.alerts = n.newAlerts()
 	n.returnedNodes = &returnedNodes{id: n.id, cluster: n.cluster, dialer: n.dialer, log: n.log}
 	n.keyring = keyring.New(n.vault.ClusterKey, n.state, n.platform.Now)

@@ -24,6 +24,7 @@ func (n *Node) newAlerts() *alerts {
 		cluster:   n.cluster,
 		peers:     n.peers,
 		status:    n.Status,
+		sender:    notify.Sender{Stored: n.secrets.Open},
 		notifyDir: n.local.NotifyDir(),
 		log:       n.log,
 		ctx:       n.ctx,
@@ -85,7 +86,7 @@ func (a *alerts) deliver(ctx context.Context, name string, message *api.Notifica
 		return failed(err.Error())
 	}
 
-	delivery := notify.Sender{}.Send(ctx, &channel.Spec, message)
+	delivery := a.sender.Send(ctx, &channel.Spec, message)
 	delivery.Node = a.id.Name
 	return delivery
 }

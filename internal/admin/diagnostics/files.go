@@ -40,6 +40,7 @@ type Source struct {
 	Local     *config.Local
 	Log       *Tail
 	State     func() *cluster.State
+	Secrets   config.SecretSource
 	Status    func(ctx context.Context, local bool) api.Status
 	Doctor    func(ctx context.Context) ([]api.Finding, error)
 	Failovers func(ctx context.Context) ([]api.Failover, error)
@@ -102,19 +103,20 @@ func (s *Source) File(ctx context.Context, request api.DiagnosticRequest) (api.D
 	case profile:
 		content = value
 	case text:
-		content = []byte(NewLocalRedactor(s.State()).Text(string(value)))
+		content = []byte(NewLocalRedactor(s.State(), s.Secrets).Text(string(value)))
 	default:
-		content, err = NewLocalRedactor(s.State()).JSON(value)
+		content, err = NewLocalRedactor(s.State(), s.Secrets).JSON(value)
 	}
 	return api.Diagnostic{Content: content}, err
 }
 
 // NewLocalRedactor is like NewRedactor, but also hides the passwords and webhook URLs of the
-// notification channels, which it reads from their files on this machine.
-func NewLocalRedactor(state *cluster.State) *Redactor {
+// notification channels, which it reads from their files on this machine, and from stored
+// unless that is nil.
+func NewLocalRedactor(state *cluster.State, stored config.SecretSource) *Redactor {
 	var secrets []string
 	for i := range state.Channels {
-		secrets = append(secrets, notify.Secrets(&state.Channels[i].Spec)...)
+		secrets = append(secrets, notify.Sender{Stored: stored}.Secrets(&state.Channels[i].Spec)...)
 	}
 	return NewRedactor(state, secrets...)
 }

@@ -35,6 +35,9 @@ const (
 
 // Sender delivers messages from this machine. The zero value trusts the system's authorities.
 type Sender struct {
+	// Stored opens the secrets that the cluster stores. If it is nil, only files can be used.
+	Stored config.SecretSource
+
 	roots *x509.CertPool
 }
 
@@ -44,7 +47,7 @@ func (s Sender) Send(ctx context.Context, channel *config.Channel, message *api.
 	defer cancel()
 
 	delivery := api.Delivery{Channel: channel.Name}
-	credential, err := readSecret(channel)
+	credential, err := s.readSecret(channel)
 	if err == nil {
 		delivery.Output, err = s.deliver(ctx, channel, credential, message)
 	}
@@ -81,8 +84,8 @@ func (s Sender) deliver(
 }
 
 // Secrets returns the secrets that this machine holds for a channel.
-func Secrets(channel *config.Channel) []string {
-	credential, _ := readSecret(channel) // what cannot be read cannot leak
+func (s Sender) Secrets(channel *config.Channel) []string {
+	credential, _ := s.readSecret(channel) // what cannot be read cannot leak
 	return secretParts(credential)
 }
 
@@ -106,10 +109,22 @@ func secretParts(credential secret.Text) []string {
 }
 
 // readSecret returns the channel's password or URL, or "" if it has none.
-func readSecret(channel *config.Channel) (secret.Text, error) {
+func (s Sender) readSecret(channel *config.Channel) (secret.Text, error) {
 	name := channel.Mail.PasswordFile + channel.Webhook.URLFile // at most one is set
 	if name == "" {
 		return "", nil
+	}
+
+	if stored, ok := config.StoredName(name); ok && s.Stored != nil {
+		kind := config.MailPassword
+		if channel.Mail.IsZero() {
+			kind = config.WebhookURL
+		}
+		content, err := s.Stored(stored, kind)
+		if err != nil {
+			return "", err
+		}
+		return onlyLine(name, string(content))
 	}
 
 	file, err := os.OpenFile(name, os.O_RDONLY|syscall.O_NONBLOCK, 0) // a FIFO must not block
@@ -126,7 +141,26 @@ func readSecret(channel *config.Channel) (secret.Text, error) {
 	if err != nil {
 		return "", err
 	}
-	line := strings.TrimRight(string(content), "\r\n")
+	return onlyLine(name, string(content))
+}
+
+// CheckSecret returns an error if content cannot be a channel's secret of the given kind.
+func CheckSecret(kind config.SecretKind, content string) error {
+	line, err := onlyLine("the value", content)
+	if err != nil || kind != config.WebhookURL {
+		return err
+	}
+
+	parsed, err := url.Parse(strings.TrimSpace(string(line)))
+	if err != nil || !isWebURL(parsed) {
+		return errors.New("the value must be a URL that starts with https:// or http://")
+	}
+	return nil
+}
+
+// onlyLine returns content without its line ending. name describes it in the error.
+func onlyLine(name, content string) (secret.Text, error) {
+	line := strings.TrimRight(content, "\r\n")
 	if line == "" || len(content) > maxSecret || strings.ContainsAny(line, "\r\n") {
 		return "", fmt.Errorf("%s must contain exactly one line", name)
 	}

@@ -29,6 +29,17 @@ type Repositories interface {
 func (w Volumes) checkBackups(
 	ctx context.Context, state *cluster.State, request *api.VolumeRequest, change *api.Change,
 ) error {
+	// The cluster checks this too, but only after a failed probe would have suggested --force.
+	alone := &config.Spec{Volumes: []config.VolumeSpec{request.Spec}}
+	assumed := state
+	if request.DryRun {
+		assumed = cluster.AssumeSecrets(state, alone)
+	}
+	if err := cluster.CheckSecretUses(assumed, alone); err != nil {
+		return err
+	}
+	notStored := func(use config.SecretUse) bool { return state.Secrets.Named(use.Name) == nil }
+
 	old := state.Volume(request.Spec.Name)
 	volumeExists := old != nil
 	if request.TakeOver != "" {
@@ -48,8 +59,13 @@ func (w Volumes) checkBackups(
 			continue
 		}
 
-		silent, err := w.Repositories.CheckRepository(ctx, request, job)
 		subject := fmt.Sprintf("backup job %s of volume %s", job.Name, request.Spec.Name)
+		if request.DryRun && slices.ContainsFunc(job.SecretUses(request.Spec.Name), notStored) {
+			change.Warnings = append(change.Warnings, subject+" can be checked only once its secrets are stored")
+			continue
+		}
+
+		silent, err := w.Repositories.CheckRepository(ctx, request, job)
 		switch {
 		case err != nil && takeOver:
 			return conflict("%s cannot continue the repository: %v", subject, err)

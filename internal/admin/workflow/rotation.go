@@ -293,6 +293,9 @@ func foreignSecrets(state *cluster.State) []string {
 	if len(state.Channels) > 0 {
 		secrets = append(secrets, "the passwords and URLs for notifications")
 	}
+	for _, stored := range state.Secrets {
+		secrets = append(secrets, fmt.Sprintf("the stored secret %s (%s)", stored.Name, stored.Kind))
+	}
 	return secrets
 }
 

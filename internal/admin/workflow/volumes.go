@@ -135,7 +135,7 @@ func (w Volumes) addVolume(ctx context.Context, request *api.VolumeRequest, chan
 	}
 	change.Warnings = warnings
 
-	if len(request.Spec.Backups) > 0 {
+	if len(request.Spec.Backups) > 0 || len(request.Spec.Mirrors) > 0 {
 		state, err := w.Cluster.State(ctx)
 		if err != nil {
 			return err
@@ -300,7 +300,7 @@ func (w Volumes) Apply(ctx context.Context, request api.ApplyRequest) (api.Chang
 	}
 
 	if request.DryRun {
-		return change, tryCommand(ctx, state, cmd)
+		return change, tryCommand(ctx, cluster.AssumeSecrets(state, next), cmd)
 	}
 	if len(change.Changes) == 0 {
 		return change, nil
@@ -377,7 +377,12 @@ func (w Volumes) planApply(
 	}
 
 	for i := range next.Volumes {
-		update := &api.VolumeRequest{Spec: next.Volumes[i], Force: request.Force, Confirm: request.Confirm}
+		update := &api.VolumeRequest{
+			Spec:    next.Volumes[i],
+			Force:   request.Force,
+			Confirm: request.Confirm,
+			DryRun:  request.DryRun,
+		}
 		if err := w.checkBackups(ctx, state, update, &change); err != nil {
 			return change, err
 		}

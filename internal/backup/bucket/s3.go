@@ -94,6 +94,12 @@ func S3(config S3Config) (Bucket, error) {
 	return &s3{client: *client, url: config.URL, bucket: bucket, prefix: prefix}, nil
 }
 
+// CheckCredentials returns an error if text cannot be S3Config.Credentials.
+func CheckCredentials(text string) error {
+	_, err := parseCredentials(text)
+	return err
+}
+
 // parseCredentials reads a file like ~/.aws/credentials, in which the first value of each key
 // counts. Unlike the library's parser, it never quotes its input in an error.
 func parseCredentials(text string) (*credentials.Credentials, error) {

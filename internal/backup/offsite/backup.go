@@ -62,14 +62,14 @@ type finding struct {
 // Locate returns a repository's bucket and key. secret returns the content of a file, or nil for an
 // empty name.
 func Locate(
-	where *config.Repository, secret func(name string) ([]byte, error),
+	where *config.Repository, secret config.SecretSource,
 ) (place bucket.Bucket, key []byte, err error) {
-	key, err = secret(where.KeyFile)
+	key, err = secret(where.KeyFile, config.BackupKey)
 	if err != nil || !where.IsS3() {
 		return bucket.Dir(where.Location), key, err
 	}
 
-	credentials, err := secret(where.CredentialsFile)
+	credentials, err := secret(where.CredentialsFile, config.S3Credentials)
 	if err != nil {
 		return nil, key, err
 	}
@@ -904,7 +904,7 @@ func (js *Jobs) passFinding(where *config.Repository, repo *repository.Repositor
 
 // Open opens a repository for reading. See Locate.
 func Open(
-	ctx context.Context, where *config.Repository, secret func(name string) ([]byte, error),
+	ctx context.Context, where *config.Repository, secret config.SecretSource,
 ) (*repository.Repository, error) {
 	place, key, err := Locate(where, secret)
 	if err != nil {

@@ -24,7 +24,7 @@ func (h *Host) offerKey(
 	if err != nil {
 		return false, err
 	}
-	newKey, err := h.secret(newKeyFile)
+	newKey, err := h.secret(newKeyFile, config.BackupKey)
 	if err != nil {
 		return false, err
 	}

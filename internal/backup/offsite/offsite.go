@@ -63,6 +63,9 @@ type Volume interface {
 
 // Host holds what the volumes of a node share.
 type Host struct {
+	// Stored opens the secrets that the cluster stores. If it is nil, only files can be used.
+	Stored config.SecretSource
+
 	secrets string
 	slots   chan struct{}
 }
@@ -75,13 +78,21 @@ func NewHost(secrets string) *Host {
 	return &Host{secrets: secrets, slots: make(chan struct{}, maxTransfers)}
 }
 
-// secret returns the content of a file, or nil if the name is empty.
-func (h *Host) secret(name string) ([]byte, error) {
+// secret returns the content of a stored secret or a file, or nil if the name is empty.
+func (h *Host) secret(name string, kind config.SecretKind) ([]byte, error) {
 	if name == "" {
 		return nil, nil
 	}
 
 	content, err := os.ReadFile(filepath.Join(h.secrets, filepath.Base(name)))
+	if stored, ok := config.StoredName(name); ok && h.Stored != nil {
+		value, storedErr := h.Stored(stored, kind)
+		// In release 1.0, secret:NAME was a valid name for a file.
+		onlyFile := err == nil && errors.Is(storedErr, cause.NotFound)
+		if !onlyFile {
+			return value, storedErr
+		}
+	}
 	if err != nil {
 		return nil, fmt.Errorf("%w: put the file on each data node, readable by the node's user", err)
 	}

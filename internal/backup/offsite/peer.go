@@ -112,7 +112,7 @@ func (m *mirrorJob) withPeer(ctx context.Context, use func(leader *peer) error) 
 		return conflict("the mirror names no cluster to send to: run `holdfast mirror set --to`")
 	}
 
-	bundle, err := m.Host.secret(m.spec.CertificateFile)
+	bundle, err := m.Host.secret(m.spec.CertificateFile, config.MirrorCertificate)
 	if err != nil {
 		return err
 	}

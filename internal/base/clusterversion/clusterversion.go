@@ -106,3 +106,6 @@ const DiskMoves = release11
 
 // Owners lets users have the roles owner and restorer.
 const Owners = release11
+
+// StoredSecrets lets the cluster store secrets, and settings refer to them.
+const StoredSecrets = release11

@@ -242,7 +242,7 @@ func (r *Report) localState(ctx context.Context, options Options, responds bool)
 		return new(cluster.State)
 	}
 	if !responds {
-		content, err := diagnostics.NewLocalRedactor(state).JSON(diagnostics.WithoutSecrets(state))
+		content, err := diagnostics.NewLocalRedactor(state, nil /* stored */).JSON(diagnostics.WithoutSecrets(state))
 		r.add(name, content, err)
 	}
 	return state
@@ -265,7 +265,7 @@ func savedState(data string) (*cluster.State, error) {
 // running node. Unlike the node's own log, the journal also tells why an earlier process ended.
 // state supplies the secrets to remove from both.
 func (r *Report) collectMachine(ctx context.Context, options Options, state *cluster.State) {
-	redactor := diagnostics.NewLocalRedactor(state)
+	redactor := diagnostics.NewLocalRedactor(state, nil /* stored */)
 	machine := redactor.Text(string(diagnostics.DescribeMachine(options.Release)))
 	r.add("local/machine.txt", []byte(machine), nil)
 

@@ -11,7 +11,7 @@ import (
 )
 
 // Channel is a destination for notifications. Exactly one of Mail, Webhook and Command is set.
-// Readers and the witness see the configuration, so it only names the files that hold secrets.
+// Readers and the witness see the configuration, so it only names its secrets.
 type Channel struct {
 	// Name is the name by which commands refer to the channel.
 	Name string `json:"name" required:"true" check:"name"`
@@ -38,15 +38,16 @@ type Mail struct {
 	TLS string `json:"tls,omitempty" enum:"starttls,implicit,none" flag:"tls mode"`
 	// User is the login at the mail server, by PLAIN or LOGIN. It needs encryption.
 	User string `json:"user,omitempty" check:"word" flag:"user name"`
-	// PasswordFile is a file on each data node that holds the user's password on one line.
-	PasswordFile string `json:"password_file,omitempty" flag:"password-file file"`
+	// PasswordFile is a stored secret (secret:NAME) or a file on each data node that holds the
+	// user's password on one line.
+	PasswordFile string `json:"password_file,omitempty" flag:"password-file file" stored:"mail-password"`
 }
 
 // Webhook posts notifications as JSON.
 type Webhook struct {
-	// URLFile is a file on each data node that holds the URL to post JSON to, which usually
-	// contains a token. Only a 2xx response counts as success.
-	URLFile string `json:"url_file" required:"true" flag:"webhook-file file"`
+	// URLFile is a stored secret (secret:NAME) or a file on each data node that holds the URL to
+	// post JSON to, which usually contains a token. Only a 2xx response counts as success.
+	URLFile string `json:"url_file" required:"true" flag:"webhook-file file" stored:"webhook-url"`
 }
 
 // Values of Mail.TLS.
@@ -135,7 +136,7 @@ func (d *decoder) checkChannels(all []Channel) {
 		case kinds[0] == "mail":
 			d.checkMail(&channel.Mail, key+".mail")
 		case kinds[0] == "webhook":
-			d.checkNodeFile(key+".webhook.url_file", channel.Webhook.URLFile, "a file that holds the URL")
+			d.checkChannelSecret(key+".webhook.url_file", channel.Webhook.URLFile, "a file that holds the URL")
 		default:
 			d.checkNodeFile(key+".command", channel.Command, "a program, without arguments")
 		}
@@ -162,9 +163,17 @@ func (d *decoder) checkMail(mail *Mail, key string) {
 	}
 
 	d.checkRequired(key + ".user")
-	d.checkNodeFile(key+".password_file", mail.PasswordFile, "a file that holds the password")
+	d.checkChannelSecret(key+".password_file", mail.PasswordFile, "a file that holds the password")
 	if mail.TLS == TLSNone {
 		d.failAt(key+".tls", "the password would be sent unencrypted; use %s or %s", TLSStart, TLSImplicit)
+	}
+}
+
+// checkChannelSecret is like checkNodeFile, but also accepts a stored secret.
+func (d *decoder) checkChannelSecret(key, file, what string) {
+	name, stored := StoredName(file)
+	if !stored || !isWord(name) || strings.Contains(name, "/") {
+		d.checkNodeFile(key, file, what+", or secret:NAME for a stored secret")
 	}
 }
 
@@ -190,7 +199,7 @@ func isWord(text string) bool {
 func (*Mail) hint(key string) string {
 	if key == "password" {
 		return "all users who can read the configuration would see it; put it in a file on each data node, " +
-			"and name that file in password_file"
+			"and name that file in password_file" + storeHint
 	}
 	return ""
 }
@@ -199,7 +208,7 @@ func (*Mail) hint(key string) string {
 func (*Webhook) hint(key string) string {
 	if key == "url" {
 		return "all users who can read the configuration would see its token; " +
-			"put the URL in a file on each data node, and name that file in url_file"
+			"put the URL in a file on each data node, and name that file in url_file" + storeHint
 	}
 	return ""
 }
@@ -217,7 +226,14 @@ func (l *Local) NotifyDir() string {
 // CheckFiles returns an error if the channel names a file outside dir. Otherwise any user who may
 // change the configuration could have a node mail out its keys, or run a shell.
 func (c *Channel) CheckFiles(dir string) error {
-	for _, name := range []string{c.Mail.PasswordFile, c.Webhook.URLFile, c.Command} {
+	files := []string{c.Command}
+	for _, file := range []string{c.Mail.PasswordFile, c.Webhook.URLFile} {
+		if _, stored := StoredName(file); !stored {
+			files = append(files, file)
+		}
+	}
+
+	for _, name := range files {
 		inDir := filepath.Clean(name) == name && filepath.Dir(name) == dir
 		if name != "" && !inDir {
 			return fmt.Errorf("channel %s can use only files in %s: put its secret or program there on each data "+

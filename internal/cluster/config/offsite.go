@@ -37,7 +37,7 @@ type Backup struct {
 }
 
 // Repository is a place for backups. Readers and the witness see the configuration, so it only
-// names the files that hold secrets. They are in /etc/holdfast/secrets on each data node.
+// names its secrets. The cluster stores them, or they are in /etc/holdfast/secrets.
 type Repository struct {
 	// Location is either s3://BUCKET/PREFIX, or a directory. All data nodes must share a job's
 	// directory.
@@ -46,12 +46,13 @@ type Repository struct {
 	Endpoint string `json:"endpoint,omitempty" flag:"endpoint URL"`
 	// Region is the bucket's region. The default is to ask the server.
 	Region string `json:"region,omitempty" flag:"region name"`
-	// CredentialsFile is a file in /etc/holdfast/secrets with the lines aws_access_key_id= and
-	// aws_secret_access_key=. The default is the machine's IAM role.
-	CredentialsFile string `json:"credentials_file,omitempty" flag:"credentials-file file"`
-	// KeyFile is a file in /etc/holdfast/secrets with at least 32 random characters, with which
-	// the backups are encrypted. The command "holdfast backup change-key" replaces it.
-	KeyFile string `json:"key_file,omitempty" flag:"key-file file"`
+	// CredentialsFile is a stored secret (secret:NAME) or a file in /etc/holdfast/secrets with the
+	// lines aws_access_key_id= and aws_secret_access_key=. The default is the machine's IAM role.
+	CredentialsFile string `json:"credentials_file,omitempty" flag:"credentials-file file" stored:"s3-credentials"`
+	// KeyFile is a stored secret (secret:NAME) or a file in /etc/holdfast/secrets with at least 32
+	// random characters, with which the backups are encrypted. The command
+	// "holdfast backup change-key" replaces it.
+	KeyFile string `json:"key_file,omitempty" flag:"key-file file" stored:"backup-key"`
 	// AsOf is a past time, such as 2026-03-01T12:00:00Z, as of which to read a bucket with
 	// versioning. A job cannot have it.
 	AsOf string `json:"as_of,omitempty" flag:"as-of time"`
@@ -76,9 +77,9 @@ type Mirror struct {
 	Accept string `json:"accept,omitempty" check:"word" flag:"accept name"`
 	// To are all data nodes of the other cluster, as HOST or HOST:PORT.
 	To []string `json:"to,omitempty" check:"peer" flag:"to hosts"`
-	// CertificateFile is a file in /etc/holdfast/secrets with the certificate that the other
-	// cluster issued.
-	CertificateFile string `json:"certificate_file,omitempty" flag:"certificate-file file"`
+	// CertificateFile is a stored secret (secret:NAME) or a file in /etc/holdfast/secrets with the
+	// certificate that the other cluster issued.
+	CertificateFile string `json:"certificate_file,omitempty" flag:"certificate-file file" stored:"mirror-certificate"`
 	// ToVolume is the volume in the other cluster, if its name differs.
 	ToVolume string `json:"to_volume,omitempty" check:"name" flag:"to-volume name"`
 	// ToExport is the export in the other cluster, if its path differs.
@@ -336,7 +337,7 @@ func (d *decoder) checkSecretFile(key, name string) {
 	}
 	if !isWord(name) || strings.Contains(name, "/") || name[0] == '.' {
 		secretsDir := path.Join(path.Dir(DefaultLocalPath), "secrets")
-		d.failAt(key, "write the name of a file in %s, without the directory", secretsDir)
+		d.failAt(key, "write the name of a file in %s, without the directory, or secret:NAME", secretsDir)
 	}
 }
 
@@ -358,7 +359,7 @@ func (*Repository) hint(key string) string {
 	switch key {
 	case "key", "password", "access_key", "secret_key", "credentials":
 		return "all users who can read the configuration would see it; put it in a file on each data node, " +
-			"and name that file in key_file or credentials_file"
+			"and name that file in key_file or credentials_file" + storeHint
 	}
 	return ""
 }

@@ -63,6 +63,9 @@ const maxAdminLifetime = 5 * 365 * 24 * time.Hour
 func (o *Service) AdminCertificate(
 	ctx context.Context, requester string, request api.CertificateRequest,
 ) (api.CertificateResult, error) {
+	if request.Mirror && request.Request == "" {
+		return o.mirrorBundle(ctx, requester, request)
+	}
 	if request.Lifetime <= 0 || request.Lifetime > maxAdminLifetime {
 		return api.CertificateResult{}, api.Errorf(http.StatusBadRequest,
 			"a certificate's lifetime must be positive and at most %v", maxAdminLifetime)
@@ -129,6 +132,34 @@ func (o *Service) AdminCertificate(
 		return result, err
 	}
 	return result, outcome.Err()
+}
+
+// mirrorBundle is AdminCertificate for a caller that cannot make a key, such as a browser. The node
+// does not keep the key.
+func (o *Service) mirrorBundle(
+	ctx context.Context, requester string, request api.CertificateRequest,
+) (api.CertificateResult, error) {
+	key, err := identity.NewKey()
+	if err != nil {
+		return api.CertificateResult{}, err
+	}
+	keyPEM, err := identity.MarshalKey(key)
+	if err != nil {
+		return api.CertificateResult{}, err
+	}
+	signingRequest, err := identity.NewRequest(key, request.Name)
+	if err != nil {
+		return api.CertificateResult{}, err
+	}
+
+	request.Request = string(signingRequest)
+	request.Lifetime = cmp.Or(request.Lifetime, maxAdminLifetime)
+	result, err := o.AdminCertificate(ctx, requester, request)
+	if err != nil {
+		return api.CertificateResult{}, err
+	}
+	result.Bundle = result.Certificate + string(keyPEM) + result.CA
+	return result, nil
 }
 
 // certificateResult describes a newly issued certificate.

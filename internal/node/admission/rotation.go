@@ -13,6 +13,7 @@ import (
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/internal/network/identity"
+	"holdfast/internal/node/secretstore"
 	"holdfast/internal/server/keyring"
 )
 
@@ -108,6 +109,10 @@ func (o *Service) newRotate(state *cluster.State, ca *identity.CA, clusterKey []
 	if err != nil {
 		return nil, err
 	}
+	secrets, err := secretstore.Reseal(state.Secrets, oldKey, clusterKey)
+	if err != nil {
+		return nil, err
+	}
 
 	return &cluster.Rotate{
 		Generation: ca.Generation(),
@@ -117,6 +122,7 @@ func (o *Service) newRotate(state *cluster.State, ca *identity.CA, clusterKey []
 		SealedBy:   cluster.NewSealer(clusterKey).Public(),
 		FormerKey:  formerKey,
 		Volumes:    volumes,
+		Secrets:    secrets,
 	}, nil
 }
 
