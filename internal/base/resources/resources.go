@@ -5,6 +5,7 @@
 package resources
 
 import (
+	"cmp"
 	"io/fs"
 	"os"
 	"runtime/metrics"
@@ -20,6 +21,12 @@ type Sample struct {
 	CPU      CPU
 	Pressure Pressure
 	Heap     Heap
+	Network  Network
+}
+
+// Network counts the bytes that have entered and left the machine or the container.
+type Network struct {
+	Received, Sent uint64
 }
 
 // Heap describes the work of the garbage collector.
@@ -60,6 +67,8 @@ type CPU struct {
 	// Total is the time of all CPUs of the machine. Idle is the part in which they had no work, and
 	// Steal the part that the hypervisor withheld.
 	Total, Idle, Steal time.Duration
+	// Process is the CPU time of this process.
+	Process time.Duration
 }
 
 // Pressure is the kernel's pressure stall information: that of the process's cgroup with version 2,
@@ -100,6 +109,7 @@ func Read(root fs.FS) Sample {
 		Memory:   readMemory(top, findCgroups(root, memberships, mounts, "memory")),
 		CPU:      readCPU(top, findCgroups(root, memberships, mounts, "cpu")),
 		Pressure: readPressure(top, findCgroups(root, memberships, mounts, unified)),
+		Network:  readNetwork(top),
 	}
 }
 
@@ -156,7 +166,42 @@ func readCPU(top directory, groups cgroups) CPU {
 	}
 	cpu.Idle = duration(number(columns[idle])+number(columns[ioWait]), tick)
 	cpu.Steal = duration(number(columns[steal]), tick)
+	cpu.Process = duration(processTicks(top.read("proc/self/stat")), tick)
 	return cpu
+}
+
+// processTicks returns the user and system time in proc_pid_stat(5).
+func processTicks(stat string) uint64 {
+	// The columns are counted from the end of the program's name, which may contain anything.
+	const user, system = 11, 12
+	columns := strings.Fields(stat[strings.LastIndex(stat, ")")+1:])
+	if len(columns) <= system {
+		return 0
+	}
+	return number(columns[user]) + number(columns[system])
+}
+
+// readNetwork adds up the interfaces that have a device, because bonds, bridges and VLANs count the
+// same packets again. A container has only virtual interfaces, so those count there.
+func readNetwork(top directory) Network {
+	const received, sent = 0, 8 // see proc_net(5)
+
+	var physical, virtual Network
+	for line := range strings.Lines(top.read("proc/self/net/dev")) {
+		name, counters, _ := strings.Cut(strings.TrimSpace(line), ":")
+		columns := strings.Fields(counters)
+		if name == "lo" || len(columns) <= sent {
+			continue
+		}
+
+		sum := &virtual
+		if _, err := fs.Stat(top.root, "sys/class/net/"+name+"/device"); err == nil {
+			sum = &physical
+		}
+		sum.Received += number(columns[received])
+		sum.Sent += number(columns[sent])
+	}
+	return cmp.Or(physical, virtual)
 }
 
 func readPressure(top directory, groups cgroups) Pressure {

@@ -149,3 +149,26 @@ func FuzzRead(f *testing.F) {
 		}
 	})
 }
+
+func TestTrafficIsCountedOnce(t *testing.T) {
+	const interfaces = `Inter-|   Receive
+    lo: 900 0 0 0 0 0 0 0 900 0
+  eth0: 10 1 0 0 0 0 0 0 20 1
+ bond0: 1 1 0 0 0 0 0 0 2 1
+`
+	root := fstest.MapFS{"proc/self/net/dev": {Data: []byte(interfaces)}}
+	if got := Read(root).Network; got != (Network{Received: 11, Sent: 22}) {
+		t.Errorf("in a container: got %+v, want 11 and 22 bytes", got)
+	}
+
+	root["sys/class/net/eth0/device"] = &fstest.MapFile{}
+	if got := Read(root).Network; got != (Network{Received: 10, Sent: 20}) {
+		t.Errorf("with a device: got %+v, want 10 and 20 bytes", got)
+	}
+}
+
+func TestProcessTicks(t *testing.T) {
+	if got := processTicks("7 (a) b) S 1 7 7 0 -1 4194304 90 0 0 0 30 12 5 5 20"); got != 42 {
+		t.Errorf("got %d ticks, want 42", got)
+	}
+}
