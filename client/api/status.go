@@ -265,6 +265,8 @@ type DiskStatus struct {
 	// Moves lists the copies on this disk that have yet to leave it, or to get, change or lose
 	// their fast part.
 	Moves []DiskMove `json:"moves,omitempty"`
+	// Forecast is omitted until there is about a week of history.
+	Forecast *Forecast `json:"forecast,omitzero"`
 }
 
 // DiskMove describes the move of a copy, or of its log and metadata, to another directory of its
@@ -302,6 +304,8 @@ type FastStatus struct {
 	Encrypted string `json:"encrypted,omitempty"`
 	// Failed is set if the directory is out of use until it is added again or replaced.
 	Failed bool `json:"failed,omitempty"`
+	// Forecast is omitted until there is about a week of history.
+	Forecast *Forecast `json:"forecast,omitzero"`
 }
 
 // NodeState is a node's reachability as seen by the responding node.
@@ -441,6 +445,8 @@ type VolumeStatus struct {
 	UsedBytes   uint64       `json:"used_bytes"`
 	Space       SpaceStatus  `json:"space"`
 	Raft        RaftStatus   `json:"raft"`
+	// Forecast is omitted until there is about a week of history.
+	Forecast *Forecast `json:"forecast,omitzero"`
 }
 
 // RaftStatus holds details of the reporting node's replication, for diagnosis.

@@ -527,16 +527,7 @@ func (n *Node) assemble() {
 		NodePortAddrs: n.nodePorts.Addrs,
 		Log:           n.log,
 	})
-	n.activity = activity.New(activity.Config{
-		Self:     n.id.Node,
-		Recorder: n.meters,
-		State:    n.state,
-		Now:      n.platform.Now,
-		Peer: func(node uint64) (activity.Peer, error) {
-			client, err := n.peers.Client(node, "")
-			return activity.Client{Client: client}, err
-		},
-	})
+	n.activity = newActivity(n)
 	n.portmap = portmap.New(portmap.Config{Log: n.log})
 
 	n.outages = outage.NewRecorder(outage.Config{Self: n.id.Node, Name: n.id.Name, Do: n.cluster.Do, Log: n.log})
@@ -648,10 +639,8 @@ func (n *Node) startLoops() {
 			n.work.Go(func() { n.disks.watch(n.ctx, disk) })
 		}
 	}
-	if !durable.IsWitness(n.id.Node) {
-		n.work.Go(func() { n.activity.Run(n.ctx) })
-	}
 
+	n.work.Go(func() { n.activity.Run(n.ctx) })
 	n.work.Go(n.watchRequests)
 	n.work.Go(n.watch)
 	n.work.Go(func() { n.usage.Run(n.ctx) })

@@ -100,6 +100,7 @@ func (n *Node) localStatus(ctx context.Context, state *cluster.State, brief bool
 
 	disks := n.disks.status()
 	n.replicas.describeMoves(disks)
+	forecastDisks(n, state, disks)
 	dataDir := disks[0]
 	status.DiskFreeBytes = dataDir.FreeBytes
 	status.DiskTotalBytes = dataDir.TotalBytes
@@ -216,6 +217,7 @@ func (n *Node) volumeStatus(
 
 	if member != nil {
 		n.describeMember(&status, state, vol, member, inquiry, brief)
+		status.Forecast = n.activity.VolumeForecast(state, &status)
 		return status
 	}
 

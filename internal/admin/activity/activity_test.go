@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"log/slog"
 	"math"
+	"net/http"
 	"net/netip"
 	"slices"
 	"strings"
@@ -186,16 +187,22 @@ type testCluster struct {
 	state cluster.State
 	mu    sync.Mutex
 	nodes map[uint64]*testNode
+	dir   string
+	began time.Time
+	// release10 is the number of a node that neither sends nor accepts frames.
+	release10 uint64
 }
 
 type testNode struct {
 	*Service
-	meter *Meter
-	stop  context.CancelFunc
+	meter   *Meter
+	stop    func()
+	cluster *testCluster
+	offset  atomic.Int64 // of its clock
 }
 
 func newTestCluster(t *testing.T) *testCluster {
-	c := &testCluster{t: t, nodes: map[uint64]*testNode{}}
+	c := &testCluster{t: t, nodes: map[uint64]*testNode{}, dir: t.TempDir(), began: time.Now()}
 	for i, name := range []string{"a", "b", "c", "w"} {
 		c.state.Nodes = append(c.state.Nodes, cluster.Node{Number: uint64(i + 1), Name: name, Role: cluster.RoleData})
 	}
@@ -209,38 +216,54 @@ func newTestCluster(t *testing.T) *testCluster {
 func (c *testCluster) start(number uint64, offset time.Duration, names fakeNames) *testNode {
 	recorder := NewRecorder(discard)
 	ctx, stop := context.WithCancel(c.t.Context())
-	node := &testNode{meter: recorder.Open(7, "main", names), stop: stop}
+	node := &testNode{meter: recorder.Open(7, "main", names), cluster: c}
+	node.offset.Store(int64(offset))
 	node.Service = New(Config{
 		Self:     number,
 		Recorder: recorder,
 		State:    func() *cluster.State { return &c.state },
-		Now:      func() time.Time { return time.Now().Add(offset) },
-		Peer: func(peer uint64) (Peer, error) {
-			if peer == 4 {
-				c.t.Error("the witness was asked, want only data nodes to be asked")
-			}
-			return remote{c: c, node: peer}, nil
-		},
+		Now:      func() time.Time { return time.Now().Add(time.Duration(node.offset.Load())) },
+		Peer:     func(peer uint64) (Peer, error) { return remote{c: c, from: number, node: peer}, nil },
+		Witness:  number == 4,
+		Read:     func() Reading { return Reading{} },
+		Path:     c.path(number),
+		HasRoom:  func(uint64) bool { return true },
+		Log:      discard,
 	})
 
 	c.mu.Lock()
-	defer c.mu.Unlock()
 	c.nodes[number] = node
-	go node.Run(ctx)
+	c.mu.Unlock()
+
+	var running sync.WaitGroup
+	running.Go(func() { node.Run(ctx) })
+	node.stop = func() {
+		stop()
+		running.Wait()
+	}
+	c.t.Cleanup(node.stop)
+	synctest.Wait()
 	return node
 }
 
+func (c *testCluster) path(number uint64) string { return fmt.Sprint(c.dir, "/", number) }
+
+// kill disconnects and stops a node, if it is running.
 func (c *testCluster) kill(number uint64) {
 	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.nodes[number].stop()
+	node := c.nodes[number]
 	delete(c.nodes, number)
+	c.mu.Unlock()
+
+	if node != nil {
+		node.stop()
+	}
 }
 
 // remote is a Peer that hangs while its node is dead.
 type remote struct {
-	c    *testCluster
-	node uint64
+	c          *testCluster
+	from, node uint64
 }
 
 // call runs a request on the peer's node, and passes the reply through JSON as the network would.
@@ -260,11 +283,34 @@ func call[T any](ctx context.Context, peer remote, request func(*testNode) (T, e
 }
 
 func (r remote) LocalTop(ctx context.Context, options api.TopOptions) (api.Top, error) {
+	r.expectDataNode()
 	return call(ctx, r, func(node *testNode) (api.Top, error) { return node.LocalTop(ctx, options) })
 }
 
 func (r remote) Steps(ctx context.Context, volume uint32) ([]Step, error) {
+	r.expectDataNode()
 	return call(ctx, r, func(node *testNode) ([]Step, error) { return node.Steps(ctx, volume) })
+}
+
+func (r remote) Share(ctx context.Context, frames []Frame) (Receipt, error) {
+	if len(frames) > 0 {
+		r.expectDataNode()
+	}
+	if r.from == r.c.release10 || r.node == r.c.release10 {
+		return Receipt{}, api.Errorf(http.StatusNotFound, "no such route")
+	}
+	return call(ctx, r, func(node *testNode) (Receipt, error) { return node.Share(ctx, frames) })
+}
+
+func (r remote) Fetch(ctx context.Context, have Inventory) (Fetched, error) {
+	r.expectDataNode()
+	return call(ctx, r, func(node *testNode) (Fetched, error) { return node.Fetch(ctx, have) })
+}
+
+func (r remote) expectDataNode() {
+	if r.node == 4 {
+		r.c.t.Error("the witness got a request that is only for data nodes")
+	}
 }
 
 // serve answers rate requests in the middle of each second.
@@ -329,64 +375,6 @@ func TestTopOfTheCluster(t *testing.T) {
 		witness := New(Config{Self: 4, State: nodeA.cfg.State, Now: time.Now})
 		if _, err := witness.Top(t.Context(), api.TopOptions{}); err == nil {
 			t.Error("Top on a witness succeeded, want an error")
-		}
-	})
-}
-
-// TestHistory follows a volume through a move and the loss of a node. The clocks differ.
-func TestHistory(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		fixture := newTestCluster(t)
-		began := time.Now()
-		offsets := map[uint64]time.Duration{1: 0, 2: 3 * time.Hour, 3: -24*time.Hour - 3*time.Second}
-
-		// Each point of want is "seconds since the start:requests per second".
-		check := func(number uint64, want string) {
-			t.Helper()
-			history, err := fixture.nodes[number].History(t.Context(), "main", api.None{})
-			var got []string
-			for _, p := range history.Points {
-				elapsed := p.Time.Sub(began.Add(offsets[number])).Round(StepLength)
-				got = append(got, fmt.Sprintf("%.0f:%v", elapsed.Seconds(), p.Ops))
-			}
-
-			if err != nil || strings.Join(got, " ") != want {
-				t.Errorf("node %d has %v, want %s (%v)", number, got, want, err)
-			}
-		}
-
-		nodeA := fixture.start(1, offsets[1], nil)
-		nodeB := fixture.start(2, offsets[2], nil)
-		fixture.start(3, offsets[3], nil)
-
-		nodeA.meter.SetLeader(true)
-		nodeA.serve(20, 5)
-		nodeA.serve(10, 0)
-		nodeA.serve(15, 7)
-		nodeA.meter.SetLeader(false)
-		time.Sleep(21 * time.Second)
-
-		nodeB.meter.SetLeader(true)
-		nodeB.serve(14, 3)
-		nodeB.meter.SetLeader(false)
-		time.Sleep(2 * StepLength)
-
-		const want = "10:5 20:5 30:0 40:7 50:7 70:3 80:3"
-		check(2, want)
-		check(3, want)
-
-		// The oldest points expire.
-		time.Sleep(time.Until(began.Add(retention + 45*time.Second)))
-		check(1, "50:7 70:3 80:3")
-
-		// The points of a node are lost with it.
-		fixture.kill(1)
-		check(3, "70:3 80:3")
-
-		time.Sleep(time.Minute)
-		synctest.Wait()
-		if left := nodeB.history.steps; len(left) != 0 {
-			t.Errorf("steps after an hour: got %v, want none", left)
 		}
 	})
 }

@@ -1,6 +1,6 @@
 // Package activity measures the load of a cluster: the clients, users, exports and files that cause
-// it now, and each volume's load during the last hour. It also limits the log of slow requests.
-// Nothing here is replicated by Raft or stored on disk.
+// it now, and the history of each volume and node. It also limits the log of slow requests. Nothing
+// here is replicated by Raft, and serving clients never waits for it.
 //
 // # The busiest sources
 //
@@ -11,8 +11,21 @@
 //
 // # The history
 //
-// Each node keeps the totals of the volumes that it has served, in steps of ten seconds. A query
-// adds up the steps of all data nodes, so the history follows a volume that moves, but has a gap
-// for a node that is down or was restarted. Nodes exchange the age of a step, never a time of day,
-// so their clocks need not agree.
+// Every ten seconds, a node adds the totals of its machine and of the volumes that it has led to a
+// Frame in each of four tiers, whose slots last from ten seconds to an hour. Latencies are kept as
+// histograms, so that they can be added. A query adds up the frames of all nodes in each slot.
+//
+// Every data node keeps the frames of all nodes, in memory and in a file. A node sends its own to
+// the others after each step, and fetches what it lacks whenever it regains contact. Of two
+// versions of a frame, the one with more steps replaces the other, so frames can arrive repeatedly
+// and in any order. A witness keeps and receives nothing: it reports a fixed set of numbers, from
+// which the data nodes make its frames.
+//
+// Slots are numbered by a sharedClock, which a minority of wrong clocks does not affect. Results
+// are converted to the clock of the node that responds.
+//
+// # The forecast
+//
+// Once an hour, each data node derives the trend of its disks and of all volumes from the hourly
+// tier. The status only divides the free space by that trend.
 package activity

@@ -95,6 +95,7 @@ type Meter struct {
 	mu                sync.Mutex
 	previous, current period
 	stepTotals        Counts        // of the finished periods in this step
+	latencies         histogram     // of this step
 	timeAsLeader      time.Duration // how long this node led in this step, before leaderSince
 	leaderSince       time.Time     // zero unless this node is the leader
 	closed            bool
@@ -163,6 +164,7 @@ func (m *Meter) Count(request *Request) {
 	defer m.mu.Unlock()
 
 	m.current.total.add(&counts)
+	m.latencies[binOf(request.Took)]++
 	tables := &m.current.tables
 	tables[clients].add(addrKey(request.Client), &counts, weight, budget)
 	tables[users].add(numberKey(uint64(request.User)), &counts, weight, budget)
@@ -223,17 +225,19 @@ func (p *period) release(b *budget) {
 // endStep ends a step of the history. It returns, by volume ID, the totals of the periods that have
 // finished since its last call. It also drops closed meters, and lets slowLines more slow requests
 // be logged.
-func (r *Recorder) endStep() map[uint32]Step {
-	steps := map[uint32]Step{}
+func (r *Recorder) endStep() map[uint32]volumeTotals {
+	steps := map[uint32]volumeTotals{}
 
 	r.mu.Lock()
 	var open []*Meter
 	for _, meter := range r.meters {
 		step, closed := meter.endStep(&r.budget)
-		active := step.Ops > 0 || step.Led > 0
+		active := step.Ops > 0 || step.led > 0
 		if active {
 			// A volume that was reopened has two meters.
-			steps[meter.id] = steps[meter.id].plus(step)
+			sum := steps[meter.id]
+			sum.merge(&step)
+			steps[meter.id] = sum
 		}
 		if !closed {
 			open = append(open, meter)
@@ -254,7 +258,7 @@ func (r *Recorder) endStep() map[uint32]Step {
 
 // endStep returns the meter's totals and resets them. A closed meter also returns its tables to
 // the budget.
-func (m *Meter) endStep(budget *budget) (step Step, closed bool) {
+func (m *Meter) endStep(budget *budget) (step volumeTotals, closed bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 
@@ -262,7 +266,8 @@ func (m *Meter) endStep(budget *budget) (step Step, closed bool) {
 	stillLeads := !m.leaderSince.IsZero()
 	m.setLeaderLocked(time.Now(), stillLeads)
 
-	step = Step{Led: m.timeAsLeader, Counts: m.stepTotals}
+	step = volumeTotals{Counts: m.stepTotals, led: m.timeAsLeader, latencies: m.latencies}
+	m.latencies = histogram{}
 	m.stepTotals = Counts{}
 	m.timeAsLeader = 0
 

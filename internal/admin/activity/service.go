@@ -2,9 +2,11 @@ package activity
 
 import (
 	"context"
+	"log/slog"
 	"net/http"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"holdfast/client/api"
@@ -20,12 +22,16 @@ const (
 	topTimeout = time.Second
 )
 
-// Peer is another data node.
+// Peer is another node. A witness is only asked to Share, and is given no frames.
 type Peer interface {
 	// LocalTop returns the load that the node itself serves.
 	LocalTop(ctx context.Context, options api.TopOptions) (api.Top, error)
-	// Steps returns the node's part of a volume's history.
+	// Steps returns the node's part of a volume's last hour. It is the protocol of release 1.0.
 	Steps(ctx context.Context, volume uint32) ([]Step, error)
+	// Share gives the node the caller's newest frames.
+	Share(ctx context.Context, frames []Frame) (Receipt, error)
+	// Fetch returns the frames of the slots in which the node differs from the caller.
+	Fetch(ctx context.Context, have Inventory) (Fetched, error)
 }
 
 // Config holds the dependencies of a Service.
@@ -36,38 +42,106 @@ type Config struct {
 	Peer     func(node uint64) (Peer, error)
 	// Now reads the wall clock.
 	Now func() time.Time
+
+	// Witness is set if this node only measures its machine, and keeps no history.
+	Witness bool
+	// Read measures the node.
+	Read func() Reading
+	// Path is the file of the history. Its content counts only for the cluster with ClusterID.
+	Path, ClusterID string
+	// HasRoom reports whether the file's disk can spare that many bytes.
+	HasRoom func(bytes uint64) bool
+	Log     *slog.Logger
 }
 
 // Service reports the load of the whole cluster. It implements Peer for the other nodes.
 type Service struct {
-	cfg     Config
-	start   time.Time // of step 0
-	history history
+	cfg      Config
+	clock    sharedClock
+	store    *store
+	lastStep atomic.Pointer[machineTotals] // on a witness
+
+	trends         atomic.Pointer[trends]
+	updatingTrends sync.Mutex
+
+	// release10 holds the numbers of the data nodes that do not know Share.
+	release10 sync.Map
 }
 
 // New returns a Service, which records nothing until Run is called.
 func New(cfg Config) *Service {
-	// Steps are aligned with the wall clock, so that nodes whose clocks agree have the same steps.
-	now := cfg.Now()
-	intoStep := now.Sub(now.Truncate(StepLength))
-	return &Service{cfg: cfg, history: history{steps: map[uint32][]Step{}}, start: time.Now().Add(-intoStep)}
+	s := &Service{cfg: cfg}
+	s.clock.set(cfg.Now())
+	s.store = newStore(s.clock.now)
+	s.trends.Store(new(trends))
+	return s
 }
 
-// Run records the history until ctx is done.
+// Run records the history until ctx is done. Measuring waits neither for the file nor for other
+// nodes.
 func (s *Service) Run(ctx context.Context) {
-	stepEnd := StepLength
+	newest := make(chan []Frame, 1)
+	if s.cfg.Witness {
+		s.measure(ctx, newest)
+		return
+	}
+
+	saved := make(chan struct{})
+	go func() {
+		defer close(saved)
+		s.keepFile(ctx)
+	}()
+
+	var work sync.WaitGroup
+	work.Go(func() { s.exchange(ctx, newest) })
+	s.measure(ctx, newest)
+	work.Wait()
+
+	select {
+	case <-saved:
+	case <-time.After(lastSaveTimeout):
+	}
+}
+
+// measure rotates the meters, and ends a step after every second period. It sends the frames that
+// a step has changed to newest.
+func (s *Service) measure(ctx context.Context, newest chan<- []Frame) {
+	before := s.cfg.Read()
+	began := time.Now()
+
 	for {
-		intoPeriod := time.Since(s.start) % periodLength
-		wait.Pause(ctx, periodLength-intoPeriod)
-		if ctx.Err() != nil {
+		now := s.clock.now()
+		periodEnd := now.Truncate(periodLength).Add(periodLength)
+		if !wait.Pause(ctx, periodEnd.Sub(now)) {
 			return
 		}
 
 		s.cfg.Recorder.rotate()
-		if now := time.Since(s.start); now >= stepEnd {
-			steps := s.cfg.Recorder.endStep()
-			s.history.add(stepEnd, steps)
-			stepEnd = now.Truncate(StepLength) + StepLength
+		// The clock may have been corrected in the meantime, or the process paused.
+		now = s.clock.now().Round(periodLength)
+		elapsed := time.Since(began)
+		endsStep := now.Equal(now.Truncate(StepLength)) || elapsed >= StepLength
+		if !endsStep {
+			continue
+		}
+
+		began = time.Now()
+		volumes := s.cfg.Recorder.endStep()
+		after := s.cfg.Read()
+		step := newContent(&before, &after, elapsed, volumes)
+		before = after
+		if s.cfg.Witness {
+			s.lastStep.Store(&step.machine)
+			continue
+		}
+
+		frames := s.store.record(s.cfg.Self, now.Add(-StepLength), step)
+		select {
+		case newest <- frames:
+		default: // the other nodes will fetch them
+		}
+		if s.trends.Load().hour != tiers[hourly].slotAt(s.clock.now()) {
+			s.updateTrends()
 		}
 	}
 }
@@ -81,10 +155,7 @@ func askAll[In, Out any](
 	defer cancel()
 
 	askNode := func(number uint64) (Out, error) {
-		if number == service.cfg.Self {
-			return ask(service, ctx, request)
-		}
-		peer, err := service.cfg.Peer(number)
+		peer, err := service.peer(number)
 		if err != nil {
 			var none Out
 			return none, err
@@ -117,11 +188,6 @@ func askAll[In, Out any](
 	return parts, missing
 }
 
-// Steps implements Peer.
-func (s *Service) Steps(_ context.Context, volume uint32) ([]Step, error) {
-	return s.history.of(volume, time.Since(s.start)), nil
-}
-
 // LocalTop implements Peer.
 func (s *Service) LocalTop(ctx context.Context, options api.TopOptions) (api.Top, error) {
 	query, err := newQuery(options)
@@ -137,8 +203,8 @@ func (s *Service) Top(ctx context.Context, options api.TopOptions) (api.Top, err
 	if err != nil {
 		return api.Top{}, err
 	}
-	// The ID is not needed. The call checks that the volume exists and that this is a data node.
-	if _, err := s.volumeID(options.Volume); err != nil {
+	// The call checks that the volume exists and that this is a data node.
+	if _, err := s.volumeIDs(options.Volume); err != nil {
 		return api.Top{}, err
 	}
 
@@ -148,40 +214,39 @@ func (s *Service) Top(ctx context.Context, options api.TopOptions) (api.Top, err
 	return top, nil
 }
 
-// History returns a volume's load during the last hour.
-func (s *Service) History(ctx context.Context, volume string, _ api.None) (api.History, error) {
-	id, err := s.volumeID(volume)
-	if err != nil {
-		return api.History{}, err
-	}
-
-	now := s.cfg.Now()
-	parts, _ := askAll(ctx, s, Peer.Steps, id) // a missing node leaves a gap
-	return api.History{Step: StepLength, Points: points(slices.Concat(parts...), now)}, nil
-}
-
-// volumeID returns the ID of the named volume, or 0 for no name. It fails if this node cannot know
-// the cluster's load.
-func (s *Service) volumeID(name string) (uint32, error) {
+// state returns the cluster's state. It fails if this node cannot know the cluster's load.
+func (s *Service) state() (*cluster.State, error) {
 	state := s.cfg.State()
 	switch self := state.Node(s.cfg.Self); {
 	case self == nil:
-		return 0, api.Errorf(http.StatusServiceUnavailable,
+		return nil, api.Errorf(http.StatusServiceUnavailable,
 			"this node has not joined the cluster yet, or was removed: ask another data node")
 	case self.Role != cluster.RoleData:
-		// This node is a witness. May returns the usual refusal, which refers to a data node.
-		return 0, cluster.PartyWitness.CheckRight(right.Read)
-	case name == "":
-		return 0, nil
+		// This is the usual refusal of a witness, which refers to a data node.
+		return nil, cluster.PartyWitness.CheckRight(right.Read)
+	}
+	return state, nil
+}
+
+// volumeIDs returns the idsOf the named volume, or none for no name. It also fails if state does.
+func (s *Service) volumeIDs(name string) ([]uint32, error) {
+	state, err := s.state()
+	if err != nil || name == "" {
+		return nil, err
 	}
 
 	var names []string
 	for i := range state.Volumes {
 		volume := &state.Volumes[i]
 		if volume.Spec.Name == name {
-			return volume.ID, nil
+			return idsOf(volume), nil
 		}
 		names = append(names, volume.Spec.Name)
 	}
-	return 0, api.NotFound("volume", name, names)
+	return nil, api.NotFound("volume", name, names)
+}
+
+// idsOf returns a volume's ID, followed by those that it had before recoveries.
+func idsOf(volume *cluster.Volume) []uint32 {
+	return append([]uint32{volume.ID}, volume.FormerGroups...)
 }

@@ -474,6 +474,15 @@ var examples = []struct {
 	{"nearly-full", func(s *api.Status) {
 		s.Volumes[0].Space.Fast = &api.FastSpaceStatus{Node: "b", FreeBytes: 3 << 30, ReserveBytes: 2 << 30}
 	}, nil, "the fast part of the disk of node b is nearly full"},
+	{"disk-filling", func(s *api.Status) {
+		fast := &api.FastStatus{Path: "/ssd", Forecast: &api.Forecast{FullIn: 240 * time.Hour, Soon: true}}
+		s.Nodes[0].Disks = []api.DiskStatus{{Fast: fast}, {Name: "big", Fast: fast}}
+	}, nil, "the fast part /ssd of node a will be full in about 10 days"},
+	{"volume-filling", func(s *api.Status) {
+		s.Volumes[0].Forecast = &api.Forecast{FullIn: 72 * time.Hour, Soon: true}
+	}, func(s *api.Status) {
+		s.Volumes[0].Forecast = &api.Forecast{FullIn: 1000 * time.Hour}
+	}, "in about 3 days"},
 	{"size-limit", usedOf(90, nil), usedOf(89, nil), "`holdfast volume set main --size SIZE`"},
 	{
 		"size-limit",

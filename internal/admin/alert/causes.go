@@ -117,6 +117,13 @@ func MayStillHold(status *api.Status) func(cluster.AlertKey) bool {
 			}
 		}
 
+		if key.Code == api.AlertDiskFilling {
+			// Only the node itself reports its disks.
+			return slices.ContainsFunc(status.Nodes, func(node api.NodeStatus) bool {
+				return node.Name == key.Node && len(node.Disks) == 0
+			})
+		}
+
 		volume := status.Volume(key.Volume)
 		if volume == nil {
 			return false

@@ -652,6 +652,20 @@ var rules = []Rule{
 			"or run `holdfast volume set VOLUME --size SIZE`",
 	},
 	{
+		Code: api.AlertDiskFilling, Severity: api.SeverityAttention, find: diskFilling, Benign: true,
+		Message: "Y of node X will be full in about N days",
+		Meaning: "at its [recent growth](../how-to/monitor.md#see-when-space-runs-out), a disk or a fast part " +
+			"reaches its reserve within three weeks. The alert ends once that takes more than five",
+		Action: "remove files or snapshots, or [get more space](../how-to/get-more-space.md)",
+	},
+	{
+		Code: api.AlertVolumeFilling, Severity: api.SeverityAttention, find: volumeFilling, Benign: true,
+		Message: "volume V: it will reach its size in about N days",
+		Meaning: "at its [recent growth](../how-to/monitor.md#see-when-space-runs-out), the volume reaches its " +
+			"`size` within three weeks. The alert ends once that takes more than five",
+		Action: "remove files or snapshots, or run `holdfast volume set VOLUME --size SIZE`",
+	},
+	{
 		Code: "export-stalled", Severity: api.SeverityAttention, find: exportStalled,
 		Message: "volume V: an operation on X is unfinished",
 		Meaning: "a rollback or a clone is running or cannot continue, usually for lack of space, " +

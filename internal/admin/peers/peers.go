@@ -84,7 +84,7 @@ func (p *Peers) dataClient(key clientKey) (*peerapi.Client, error) {
 }
 
 // StatusClient is like Client but accepts any node, including a witness. Use it only to request
-// status or files for a bug report, and to hand a node its own keys.
+// status, measurements or files for a bug report, and to hand a node its own keys.
 func (p *Peers) StatusClient(number uint64, by string) (*peerapi.Client, error) {
 	return p.client(clientKey{node: number, by: by})
 }

@@ -45,6 +45,7 @@ type Usage struct {
 	steps   []usageStep             // those that ended within api.ResourceWindow, oldest first
 	samples []kernelSample          // likewise
 	writes  map[*timedLog]logWrites // in the present step
+	total   logWrites               // in all finished steps
 }
 
 // usageStep is what a node has measured itself between two wakeups.
@@ -151,6 +152,18 @@ func (u *Usage) addStep(step usageStep) {
 
 	expired := func(old usageStep) bool { return step.end.Sub(old.end) >= api.ResourceWindow }
 	u.steps = append(slices.DeleteFunc(u.steps, expired), step)
+
+	// A write seems to last for as long as the process is stalled, however fast the disk is.
+	u.total.took += max(step.writes.took-step.stalled, 0)
+	u.total.count += step.writes.count
+}
+
+// Writes returns the number and the total duration of all writes so far, counting the busiest log
+// of each second.
+func (u *Usage) Writes() (count int64, took time.Duration) {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	return u.total.count, u.total.took
 }
 
 func (u *Usage) addSample(sample kernelSample) {

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"holdfast/client/api"
+	"holdfast/internal/admin/activity"
 	"holdfast/internal/admin/report"
 	"holdfast/internal/cluster"
 	"holdfast/internal/nfs/gateway"
@@ -15,6 +16,23 @@ import (
 	"holdfast/internal/server/peerreport"
 	"holdfast/internal/volume"
 )
+
+// AddSpace adds the space that the volume uses to a reading for the history. It never waits.
+func (s *Server) AddSpace(reading *activity.Reading) {
+	var space activity.Space
+	space.Used, _ = s.volume.Usage()
+
+	if s.IsServing() {
+		var status api.VolumeStatus
+		for _, f := range s.features.all {
+			f.Describe(&status, true /* leads */)
+		}
+		if status.Datasets != nil {
+			space.Snapshots = status.Datasets.SnapshotBytes
+		}
+	}
+	reading.Volumes[s.number] = space
+}
 
 // Describe adds this replica's information to the volume's status.
 func (s *Server) Describe(status *api.VolumeStatus, state *cluster.State, vol *cluster.Volume, raft *core.Status) {

@@ -1,0 +1,60 @@
+package alert
+
+import (
+	"fmt"
+	"time"
+
+	"github.com/dustin/go-humanize"
+
+	"holdfast/client/api"
+	"holdfast/internal/cluster/config"
+)
+
+// diskFilling reports disks and fast parts that will be full within weeks.
+var diskFilling = eachNode(func(_ *view, node *api.NodeStatus, found func(api.Alert)) {
+	reported := map[string]bool{} // several disks can share a fast part
+	check := func(what string, forecast *api.Forecast) {
+		if forecast == nil || !forecast.Soon || reported[what] {
+			return
+		}
+
+		reported[what] = true
+		found(api.Alert{
+			Text:   what + " of node " + node.Name + " will be full " + whenFull(forecast),
+			Remedy: "Free space on it, or enlarge it",
+			Detail: growthText(forecast) + "; see `holdfast top --machine " + node.Name + " --since 14d`",
+		})
+	}
+
+	for _, disk := range node.Disks {
+		check(config.DescribeDisk(disk.Name), disk.Forecast)
+		if disk.Fast != nil {
+			check("the fast part "+disk.Fast.Path, disk.Fast.Forecast)
+		}
+	}
+})
+
+// volumeFilling reports volumes that will reach their configured size within weeks.
+var volumeFilling = eachVolume(func(_ *view, volume *api.VolumeStatus, found func(api.Alert)) {
+	if volume.Forecast == nil || !volume.Forecast.Soon {
+		return
+	}
+
+	found(api.Alert{
+		Text:   "it will reach its size " + whenFull(volume.Forecast),
+		Remedy: "Remove files, or raise the limit with `holdfast volume set " + volume.Name + " --size SIZE`",
+		Detail: growthText(volume.Forecast) + "; see `holdfast top " + volume.Name + " --since 14d`",
+	})
+})
+
+func whenFull(forecast *api.Forecast) string {
+	if forecast.FullIn < 48*time.Hour {
+		return "within two days"
+	}
+	return fmt.Sprintf("in about %.0f days", forecast.FullIn.Hours()/24)
+}
+
+func growthText(forecast *api.Forecast) string {
+	return fmt.Sprintf("Its use has grown by %s a day in the last %.0f days",
+		humanize.IBytes(uint64(forecast.BytesPerDay)), forecast.Basis.Hours()/24)
+}
