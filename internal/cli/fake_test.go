@@ -547,6 +547,8 @@ func (f *fakeNode) routes() []apiserver.Route {
 		apiserver.Handle(api.OpEvents, f.Events),
 		apiserver.Handle(api.OpDoctor, f.Doctor),
 		apiserver.Handle(api.OpTop, f.Top),
+		apiserver.HandleNamed(api.OpVolumeHistory, fakeVolumeHistory),
+		apiserver.HandleNamed(api.OpNodeHistory, fakeNodeHistory),
 		apiserver.Handle(api.OpRecover, f.Recover),
 		apiserver.HandleNamed(api.OpReplicate, f.Replicate),
 		apiserver.HandleNamed(api.OpCheck, f.Check),

@@ -34,10 +34,11 @@ func newTop(o *options) *cobra.Command {
 	var request api.TopOptions
 	var lists []string
 	var lines int
+	var past historyFlags
 
 	cmd := &cobra.Command{
 		Use:   "top [VOLUME]",
-		Short: "Show the busiest clients, users, exports and files",
+		Short: "Show the busiest clients, users, exports and files, or the past load",
 		Long: `Show the requests, bytes and latency of the last 5 to 10 seconds, by volume, client address, user,
 export and file. On a terminal, the lists are updated every 2 seconds until you press Ctrl-C.
 Otherwise, and with -o json, they are printed once.
@@ -46,14 +47,24 @@ A user is the ID that the client sent. Requests that create, look up or remove a
 directory. A file is shown by its inode number until its path is found. LIMITED is the share of the
 requests that a rate limit has delayed.
 
+With --since or --until, show a volume's load and space during any part of the last 30 days instead.
+With --machine, show the history of a node's CPU, memory, disks and network, even if it is down. Each
+row is the period that ends at its time: 10 seconds in the last hour, and up to an hour before that.
+
 Exit code: 0 if the whole load was shown, 3 if the load of an unresponsive node is missing, 1 if
-the node did not respond or the volume is unknown.`,
+the node did not respond or the volume or node is unknown.`,
 		Example: `  holdfast top
   holdfast top main --by files --sort bytes -n 20
-  holdfast top -o json | jq -r '.clients[0].name'`,
+  holdfast top -o json | jq -r '.clients[0].name'
+  holdfast top main --since 12h
+  holdfast top --machine a --since 2027-01-04 --until 2027-01-04`,
 		Args:              cobra.MaximumNArgs(1),
 		ValidArgsFunction: o.complete(volumeNames),
 		RunE: func(cmd *cobra.Command, args []string) error {
+			if past != (historyFlags{}) {
+				return showHistory(cmd, o, past, args)
+			}
+
 			if !slices.Contains(topOrders, request.Sort) {
 				return usagef("cannot sort by %q: use one of %s", request.Sort, strings.Join(topOrders, ", "))
 			}
@@ -91,6 +102,10 @@ the node did not respond or the volume is unknown.`,
 	cmd.Flags().StringSliceVar(&lists, "by", topLists, "`lists` to show, separated by commas")
 	countVar(cmd.Flags(), &lines, "lines", "n", api.DefaultTopRows, 1, api.MaxTopRows,
 		"most rows in each list; a terminal shows as many as fit")
+	cmd.Flags().StringVar(&past.since, "since", "",
+		"show the history from this `time` on: a date, a time as in RFC 3339, or an age such as 7d or 2h")
+	cmd.Flags().StringVar(&past.until, "until", "", "show the history up to this `time`, or the end of this date")
+	cmd.Flags().StringVar(&past.node, "machine", "", "show the history of the node with this `name`")
 	completeValues(cmd, "sort", topOrders...)
 	completeValues(cmd, "by", topLists...)
 	return cmd

@@ -92,3 +92,30 @@ func TestTopFitsTheScreen(t *testing.T) {
 		}
 	}
 }
+
+func fakeVolumeHistory(_ context.Context, _ string, period api.HistoryOptions) (api.History, error) {
+	busy := api.HistoryPoint{Time: period.Since, Load: busyTop().Volumes[0].Load, P50: 9e4, P95: 2e6, P99: 2e7}
+	idle := api.HistoryPoint{Time: period.Until, UsedBytes: 5 << 30, SnapshotBytes: 1 << 30}
+	return api.History{Step: time.Hour, Points: []api.HistoryPoint{busy, idle}}, nil
+}
+
+func fakeNodeHistory(_ context.Context, node string, period api.HistoryOptions) (api.NodeHistory, error) {
+	if node != "a" {
+		return api.NodeHistory{}, nil
+	}
+	point := api.NodePoint{Time: period.Since, CPUPercent: 41.5, MemoryBytes: 1 << 30, DiskLatency: 3e6, SentBytes: 9e6}
+	point.Disks = []api.DiskPoint{{UsedBytes: 1 << 33}, {Name: "big", Fast: true, UsedBytes: 1 << 30}}
+	return api.NodeHistory{Step: time.Hour, Points: []api.NodePoint{point}}, nil
+}
+
+func TestTopHistory(t *testing.T) {
+	session := newSession(newFake(t))
+	session.run(ExitOK, "top", "main", "--since", "2026-01-04", "--until", "2026-01-04")
+	session.run(ExitOK, "top", "--machine", "a", "--since", "2026-01-04")
+	session.run(ExitOK, "top", "--machine", "a", "--since", "2026-01-04", "-o", "json")
+	session.run(ExitOK, "top", "--machine", "b")
+	session.run(ExitUsage, "top", "main", "--machine", "a")
+	session.run(ExitUsage, "top", "--since", "yesterday")
+	session.run(ExitUsage, "top", "--since", "1h", "--by", "files")
+	golden(t, "top-history.txt", session.text.String())
+}

@@ -294,6 +294,9 @@ func storageLines(spec *config.VolumeSpec, status *api.VolumeStatus, line func(k
 	if d := status.Datasets; d != nil && d.Snapshots > 0 {
 		line("snapshots", fmt.Sprintf("%d, which hold %s of that", d.Snapshots, humanize.IBytes(d.SnapshotBytes)))
 	}
+	if forecast := status.Forecast; forecast != nil && forecast.BytesPerDay > 0 {
+		line("growth", humanize.IBytes(uint64(forecast.BytesPerDay))+" a day")
+	}
 	for i := range status.Scrubs {
 		line("scrub on "+status.Scrubs[i].Node, scrubText(&status.Scrubs[i]))
 	}
