@@ -204,6 +204,12 @@ func (c *Client) ChangeDisk(ctx context.Context, node string, options api.DiskRe
 	return api.OpChangeDisk.CallNamed(ctx, c.conn(), node, options)
 }
 
+// NodeHistory returns a node's use of its machine during any part of the last 30 days, also if the
+// node is down.
+func (c *Client) NodeHistory(ctx context.Context, node string, options api.HistoryOptions) (api.NodeHistory, error) {
+	return api.OpNodeHistory.CallNamed(ctx, c.conn(), node, options)
+}
+
 // Readmit creates a token with which a node that has missed a rotation gets new keys. It needs no
 // majority, and only the responding node accepts the token.
 func (c *Client) Readmit(ctx context.Context, node string, options api.ReadmitRequest) (api.TokenResult, error) {
@@ -228,6 +234,21 @@ func (c *Client) Recover(ctx context.Context, options api.RecoverRequest) (api.R
 // Rotate replaces the cluster's authority and keys, or ends what the former ones have issued.
 func (c *Client) Rotate(ctx context.Context, options api.RotateRequest) (api.Rotation, error) {
 	return api.OpRotate.Call(ctx, c.conn(), options)
+}
+
+// Secrets lists the stored secrets. No operation returns their values.
+func (c *Client) Secrets(ctx context.Context) ([]api.Secret, error) {
+	return api.OpSecrets.Call(ctx, c.conn(), api.None{})
+}
+
+// SetSecret stores a secret, which settings can then name as secret:NAME in place of a file.
+func (c *Client) SetSecret(ctx context.Context, name string, options api.SecretRequest) (api.Change, error) {
+	return api.OpSetSecret.CallNamed(ctx, c.conn(), name, options)
+}
+
+// RemoveSecret removes a stored secret that no setting uses.
+func (c *Client) RemoveSecret(ctx context.Context, name string) (api.Change, error) {
+	return api.OpRemoveSecret.CallNamed(ctx, c.conn(), name, api.None{})
 }
 
 // EndSessions ends all sessions of the web page.
@@ -469,6 +490,11 @@ func (c *Client) Repair(ctx context.Context, volume string, options api.RepairRe
 // Replicate moves a volume from a failover group's storage to the nodes' own disks.
 func (c *Client) Replicate(ctx context.Context, volume string, options api.ReplicateRequest) (api.ReplicateResult, error) {
 	return api.OpReplicate.CallNamed(ctx, c.conn(), volume, options)
+}
+
+// VolumeHistory returns a volume's load and space during any part of the last 30 days.
+func (c *Client) VolumeHistory(ctx context.Context, volume string, options api.HistoryOptions) (api.History, error) {
+	return api.OpVolumeHistory.CallNamed(ctx, c.conn(), volume, options)
 }
 
 // Snapshots lists snapshots and the space that they hold, by export and oldest first.

@@ -165,7 +165,7 @@ The link works once. For another link, the status, or a mount as root:
 Data and logs are in %s.
 `, link.URL, cluster.PageNode().Dir, cluster.Port(), demo.Export, dir)
 	fmt.Fprintf(o.errOut, `
-The users alice (administrator) and bob (viewer) have the password %s.
+The users alice (owner) and bob (viewer) have the password %s.
 Clients have deleted a file and a directory in volume %s. Try to restore them:
 
   %s

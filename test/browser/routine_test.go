@@ -376,7 +376,7 @@ func setUpMirror(page console) {
 	page.visit("volumes/far/protection")
 	page.Click("Issue a certificate")
 	page.Fill("Name of the other cluster", "near")
-	page.submit(`cert create near --mirror --out near.pem --lifetime \S+`, "Issue", "not shown again")
+	page.submit(`cert create near --mirror --out near.pem`, "Issue", "not shown again")
 	var certificate string
 	page.Eval(`return document.querySelector("dialog textarea").value`, &certificate)
 	page.follow("Close", "Add a mirror")

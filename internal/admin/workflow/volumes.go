@@ -300,7 +300,7 @@ func (w Volumes) Apply(ctx context.Context, request api.ApplyRequest) (api.Chang
 	}
 
 	if request.DryRun {
-		return change, tryCommand(ctx, cluster.AssumeSecrets(state, next), cmd)
+		return change, tryCommand(ctx, state, cmd)
 	}
 	if len(change.Changes) == 0 {
 		return change, nil

@@ -17,6 +17,7 @@ import (
 	"holdfast/internal/admin/apiserver"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
+	"holdfast/internal/cluster/config"
 	"holdfast/internal/cluster/event"
 )
 
@@ -114,7 +115,18 @@ func (e Env) dryRun(ctx context.Context, base uint64, cmd cluster.Command) (api.
 func tryCommand(ctx context.Context, state *cluster.State, cmd cluster.Command) error {
 	// Locked snapshots restrict remote callers, so the trial must know where the caller is.
 	cmd.Remote = apiserver.CallerOf(ctx).Party.Remote()
-	return state.DryRun(cmd, time.Now())
+
+	// The web page stores a secret only after the user has seen the dry run.
+	var next config.Spec
+	switch {
+	case cmd.ApplySpec != nil:
+		next = cmd.ApplySpec.Spec
+	case cmd.AddVolume != nil:
+		next.Volumes = append(next.Volumes, cmd.AddVolume.Spec)
+	case cmd.SetVolume != nil:
+		next.Volumes = append(next.Volumes, cmd.SetVolume.Spec)
+	}
+	return cluster.AssumeSecrets(state, &next).DryRun(cmd, time.Now())
 }
 
 // await calls poll with the cluster's status every e.Poll, until poll returns an error or "". Any

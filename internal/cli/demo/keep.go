@@ -182,7 +182,7 @@ func (c *Cluster) PageNode() *Node {
 
 // Link returns a link that logs a browser in to the node's web page.
 func (n *Node) Link(ctx context.Context) (api.Link, error) {
-	return n.api.CreateLink(ctx, api.LinkRequest{})
+	return n.api.CreateLink(ctx, api.LinkRequest{Role: api.UserOwner})
 }
 
 // KillLeader kills the leader. It spares PageNode, from which the user is watching.

@@ -106,7 +106,7 @@ func (c *Cluster) Populate(ctx context.Context) (password string, err error) {
 	// Other users of this machine can reach the web page, so the password is not a fixed one.
 	password = rand.Text()
 	for _, user := range []api.UserRequest{
-		{Name: "alice", Role: api.UserAdministrator, Password: password},
+		{Name: "alice", Role: api.UserOwner, Password: password},
 		{Name: "bob", Role: api.UserViewer, Password: password},
 	} {
 		if _, err := c.PageNode().api.AddUser(ctx, user); err != nil {

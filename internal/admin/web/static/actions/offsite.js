@@ -255,10 +255,9 @@ export const issueMirrorCertificate = () => ({
     omit: ["request", "read_only", "nfs"],
     fields: {
       name: { ...noFlag, label: "Name of the other cluster", required: true },
-      lifetime_ns: { required: true },
+      lifetime_ns: { hint: "Empty means five years." },
     },
   },
-  initial: { lifetime_ns: "1825d" },
   command: ({ name = "NAME" }) => ["cert", "create", name, "--mirror", "--out", `${name}.pem`],
   result: ({ bundle, expires }, { name }) => [
     `paste this into the mirror's form in the other cluster. It is not shown again, and expires on ${time(expires)}`,

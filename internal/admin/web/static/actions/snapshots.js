@@ -149,8 +149,7 @@ export function restoreFile(volume, path, { snapshot, job, backup }) {
       place === "replace" && "programs that have the current one open keep using it under its new name",
     destroys: ({ place }) => place === "replace" && nameToType,
     command: [
-      "file",
-      "restore",
+      "export", "file", "restore",
       volume,
       path,
       snapshot ? ["--snapshot", snapshot] : ["--job", job, "--backup", backup],
