@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"strings"
 
+	"holdfast/internal/volume/browse"
 	"holdfast/internal/volume/content"
 	"holdfast/internal/volume/dataset"
 	"holdfast/internal/volume/fsck"
@@ -73,6 +74,11 @@ func (v *Volume) Diff(
 	ctx context.Context, path, from, to string, limit int,
 ) (found []snapdiff.Difference, more bool, err error) {
 	return snapdiff.Diff(ctx, &v.base, path, from, to, limit)
+}
+
+// Browse calls read with a view of the dataset that has a path; see browse.Open.
+func Browse(ctx context.Context, v *Volume, path string, read func(*browse.View) error) error {
+	return browse.Open(ctx, &v.base, path, read)
 }
 
 // Paths finds a path for each of the inodes; see locate.Paths.

@@ -66,6 +66,9 @@ const FastParts = release11
 // Release 1.0 reads the results, but could not continue such a transfer after a failover.
 const TransfersInDiskOrder = release11
 
+// FileRestores lets a clone take a part of a snapshot, and a graft move another file aside.
+const FileRestores = release11
+
 // BackupKeyChanges lets the key of a repository be changed. Release 1.0 cannot open it afterward.
 const BackupKeyChanges = release11
 

@@ -322,20 +322,24 @@ func (w *Worker) nextDirectory(position *txn.JobPosition) schema.Ino {
 	return dir
 }
 
-// Graft moves the entry cmd.Name of the directory cmd.Path to the new path cmd.To.
+// Graft moves the entry cmd.Name of the directory cmd.Path to its destination.
 func (dm *Manager) Graft(cmd *Graft) *cause.Error {
+	to := cmd.Destination()
 	sourceDir, refusal := dm.resolvePath(cmd.Path)
 	if refusal != nil {
 		return refusal
 	}
-	if err := schema.CheckPath(cmd.To); err != nil {
+	if err := schema.CheckPath(to); err != nil {
 		return schema.Refuse(cause.Invalid, "%v", err)
 	}
-	targetDir, refusal := dm.resolvePath(path.Dir(cmd.To))
+	targetDir, refusal := dm.resolvePath(path.Dir(to))
 	if refusal != nil {
 		return refusal
 	}
 
+	if cmd.Place != nil && cmd.Place.Dir != targetDir.Ino {
+		return schema.Refuse(cause.Conflict, "%q has just been replaced: look at it, and try again", path.Dir(to))
+	}
 	if dm.tx.Datasets.Exported(cmd.Path) {
 		return schema.Refuse(cause.Conflict, "%s is exported", cmd.Path)
 	}
@@ -348,18 +352,49 @@ func (dm *Manager) Graft(cmd *Graft) *cause.Error {
 	if _, status := dm.tree.Lookup(nil /* cred */, sourceDir, cmd.Name); status != nfsstatus.OK {
 		return schema.Refuse(cause.NotFound, "%s has no entry %q", cmd.Path, cmd.Name)
 	}
-	if _, status := dm.tree.Lookup(nil /* cred */, targetDir, path.Base(cmd.To)); status == nfsstatus.OK {
-		return schema.Refuse(cause.Conflict, "%s exists: choose another path, or move that away", cmd.To)
+
+	newName := path.Base(to)
+	if cmd.Replaces() {
+		newName = string(cmd.Place.Aside)
+	}
+	if _, status := dm.tree.Lookup(nil /* cred */, targetDir, newName); status == nfsstatus.OK {
+		return schema.Refuse(cause.Conflict, "%s exists: choose another path, or move that away",
+			path.Join(path.Dir(to), newName))
 	}
 	if refusal := dm.checkGraftQuota(sourceDir, targetDir); refusal != nil {
 		return refusal
 	}
 
-	status := dm.tree.Rename(nil /* cred */, sourceDir, cmd.Name, targetDir, path.Base(cmd.To))
-	if status != nfsstatus.OK {
-		return schema.Refuse(cause.Conflict, "%s cannot be created: %v", cmd.To, status)
+	status := dm.moveIntoPlace(cmd, sourceDir, targetDir)
+	switch {
+	case status == nfsstatus.OK:
+		return nil
+	case cmd.Place != nil && status == nfsstatus.ErrDelay:
+		return schema.Refuse(cause.Busy, "%q is delegated to a client, or space is still being freed", to)
+	case cmd.Place != nil && status == nfsstatus.ErrNoSpace:
+		return schema.Refuse(cause.NoSpace, "volume %s has no space for %q", dm.tx.Base.Name, to)
 	}
-	return nil
+	return schema.Refuse(cause.Conflict, "%s cannot be created: %v", to, status)
+}
+
+// moveIntoPlace makes the renames of a Graft. Like those of a client, they recall delegations.
+func (dm *Manager) moveIntoPlace(cmd *Graft, from, to *schema.Inode) nfsstatus.Status {
+	name := path.Base(cmd.Destination())
+	if !cmd.Replaces() {
+		return dm.tree.Rename(nil /* cred */, from, cmd.Name, to, name)
+	}
+
+	aside := string(cmd.Place.Aside)
+	if status := dm.tree.Rename(nil /* cred */, to, name, to, aside); status != nfsstatus.OK {
+		return status
+	}
+
+	status := dm.tree.Rename(nil /* cred */, from, cmd.Name, to, name)
+	if status != nfsstatus.OK {
+		// The way back needs nothing that the first rename has not already obtained.
+		_ = dm.tree.Rename(nil /* cred */, to, aside, to, name)
+	}
+	return status
 }
 
 // checkGraftQuota checks that the dataset of the directory to has space for the entry that a Graft

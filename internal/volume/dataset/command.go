@@ -84,7 +84,13 @@ type Clone struct {
 	To string `json:"to"`
 	// ID becomes the ID of the transfer.
 	ID string `json:"id"`
+	// Part, if not 0, is the only file or directory to clone. It becomes the entry PartName of To.
+	// It needs clusterversion.FileRestores.
+	Part schema.Ino `json:"part,omitzero"`
 }
+
+// PartName is the name that Clone.Part has in the clone.
+const PartName = "restored"
 
 // Destroy deletes a directory with all its files, datasets and snapshots. No export may lie at or
 // below it. The space is reclaimed in the background.
@@ -133,7 +139,32 @@ type Graft struct {
 	Path string `json:"path"`
 	Name string `json:"name"`
 	To   string `json:"to"`
+	// Place, if set, is used instead of To. It needs clusterversion.FileRestores.
+	Place *Place `json:"place,omitzero"`
 }
+
+// Place is the destination of a Graft in a directory that users may be changing. Its names are
+// bytes, because they need not be valid UTF-8.
+type Place struct {
+	Path []byte `json:"path,omitzero"`
+	// Dir must be the directory of Path, so that no user can put another in its place.
+	Dir schema.Ino `json:"dir,omitzero"`
+	// Aside, if set, is the name that the file at Path gets at the same instant. It must be free.
+	Aside []byte `json:"aside,omitzero"`
+	// Source names the snapshot or the backup, for the audit log.
+	Source string `json:"source,omitzero"`
+}
+
+// Destination returns the new path.
+func (g *Graft) Destination() string {
+	if g.Place != nil {
+		return string(g.Place.Path)
+	}
+	return g.To
+}
+
+// Replaces reports whether the graft moves a file aside. g may be nil.
+func (g *Graft) Replaces() bool { return g != nil && g.Place != nil && len(g.Place.Aside) > 0 }
 
 // Describe returns the path that the command concerns, and what it does to it. The text is empty
 // for a step that only prepares another.
@@ -160,6 +191,11 @@ func (c *Command) Describe() (path, text string) {
 		return c.SetMirror.Path, "promote the mirror"
 	case c.BeginTransfer != nil:
 		return c.BeginTransfer.Path, "receive files from elsewhere"
+	case c.Graft.Replaces():
+		place := c.Graft.Place
+		return string(place.Path), "restore it from " + place.Source + ", and keep the other as " + string(place.Aside)
+	case c.Graft != nil && c.Graft.Place != nil:
+		return c.Graft.Destination(), "restore it from " + c.Graft.Place.Source
 	case c.Graft != nil:
 		return c.Graft.To, "restore it from a backup"
 	}

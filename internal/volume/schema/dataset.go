@@ -98,6 +98,8 @@ type TransferRecord struct {
 	Source Ino    `json:"source,omitempty"`
 	Base   uint64 `json:"base,omitempty"`
 	Target uint64 `json:"target,omitempty"`
+	// Part, if not 0, is the only file or directory that a clone takes.
+	Part Ino `json:"part,omitzero"`
 	// Snapshot is taken at the end.
 	Snapshot *SnapshotSpec `json:"snapshot,omitempty"`
 }

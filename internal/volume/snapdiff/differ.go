@@ -25,6 +25,8 @@ type differ struct {
 	base, target *schema.Snapshot // base may be nil
 	cursor       cursor
 	order        order
+	// part, if not 0, limits a walk to that file or directory; see dataset.Clone.
+	part schema.Ino
 	// idsAreNumbers means that the ID of every file is known to follow from its number.
 	idsAreNumbers bool
 	// budget is the number of records that may still be read or changed.
@@ -241,6 +243,8 @@ func (d *differ) emitChanged(ino schema.Ino) (done bool) {
 // whether the differ can continue.
 func (d *differ) stepWalk() bool {
 	switch {
+	case d.cursor.pass == passRemove && d.part != 0:
+		return d.beginPart()
 	case d.cursor.pass == passRemove:
 		// The first pass of a walk has only the root, which no entry leads to.
 		root := d.version(d.dataset.Root, d.target)
@@ -323,7 +327,7 @@ func (d *differ) walkDirectory(dir *schema.Inode, top *schema.DirentID) bool {
 	switch {
 	case next != schema.EndCookie:
 		top.Cookie = next
-	case len(d.cursor.stack) == 1 && top.Dir != d.dataset.Root:
+	case len(d.cursor.stack) == 1 && top.Dir != cmp.Or(d.part, d.dataset.Root):
 		// The parent was dropped from the stack, so the position in it must be found again.
 		d.cursor.ino = top.Dir
 		*top = schema.DirentID{Dir: dir.Parent.Real()}

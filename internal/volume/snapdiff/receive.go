@@ -437,6 +437,13 @@ func (in *receiver) countLink(dir, inode *schema.Inode) {
 
 // attributes returns the attributes of inode for a ChangeInode.
 func (d *differ) attributes(inode *schema.Inode) FileAttr {
+	attr := BasicAttributes(inode)
+	attr.Xattrs = d.tx.AllXattrs(inode)
+	return attr
+}
+
+// BasicAttributes returns the attributes of inode, without the extended ones.
+func BasicAttributes(inode *schema.Inode) FileAttr {
 	attr := FileAttr{
 		Type:       inode.Type,
 		Mode:       inode.Mode,
@@ -450,7 +457,6 @@ func (d *differ) attributes(inode *schema.Inode) FileAttr {
 		Mtime:      inode.Mtime,
 		Ctime:      inode.Ctime,
 		Btime:      inode.Btime,
-		Xattrs:     d.tx.AllXattrs(inode),
 		Ino:        inode.Ino.Real(),
 		Gen:        inode.Gen,
 		Former:     inode.Former,

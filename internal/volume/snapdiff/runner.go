@@ -285,6 +285,12 @@ func (tr *Runner) Clone(cmd *dataset.Clone) *cause.Error {
 
 	// The data is shared, so only the inodes and their names take space.
 	metadataBytes := snapshot.Usage.Files * (schema.InodeCost + schema.NameCost)
+	if cmd.Part != 0 {
+		if cmd.Part == source.Root || tr.tx.VersionOf(source.Root, cmd.Part, snapshot) == nil {
+			return schema.Refuse(cause.NotFound, "snapshot %s of %s has no such file", cmd.Name, cmd.Path)
+		}
+		metadataBytes = schema.InodeCost // the size of a part is not recorded
+	}
 	if refusal := tr.tx.Space.CheckRoom(metadataBytes); refusal != nil {
 		return refusal
 	}
@@ -300,6 +306,7 @@ func (tr *Runner) Clone(cmd *dataset.Clone) *cause.Error {
 	tr.tx.Datasets.Edit(dest).Transfer = &schema.TransferRecord{
 		Transfer: schema.Transfer{Kind: schema.TransferClone, ID: cmd.ID},
 		Source:   source.Root,
+		Part:     cmd.Part,
 		Target:   snapshot.Index,
 	}
 	tr.tx.Jobs.Add(schema.JobKey{Kind: schema.JobTransfer, Dataset: dest.Root})
@@ -525,6 +532,7 @@ func (tr *Runner) Continue(worker *dataset.Worker, root schema.Ino) (done bool, 
 		dataset: source,
 		base:    source.SnapshotByIndex(transfer.Base),
 		target:  source.SnapshotByIndex(transfer.Target),
+		part:    transfer.Part,
 		budget:  max(worker.Budget, 1),
 	}
 	validCursor := differ.cursor.decode(transfer.Cursor)

@@ -51,6 +51,7 @@ func (base *Base) Freeze(ctx context.Context) (*Frozen, error) {
 			Name:        base.Name,
 			Store:       frozenStore{Store: noStore, records: records},
 			Packs:       base.Packs,
+			Hash:        base.Hash,
 			StepRecords: base.StepRecords,
 			WalkLevels:  base.WalkLevels,
 			OnDamage:    base.OnDamage,
