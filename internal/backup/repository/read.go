@@ -278,7 +278,7 @@ type entry struct {
 
 // lookup returns the file that has a name in a directory, or 0 if there is none.
 func (w *walker) lookup(ctx context.Context, dir schema.FileID, name string) (schema.FileID, error) {
-	records := w.frames.scan(ctx, w.indexes, dir, dir)
+	records := w.entriesFrom(ctx, dir, name)
 	want := key{id: dir, kind: kindEntry, name: name}
 	for {
 		rec, err := records()
@@ -299,9 +299,7 @@ func (w *walker) lookup(ctx context.Context, dir schema.FileID, name string) (sc
 func (w *walker) run(ctx context.Context, top schema.FileID, name string) error {
 	var parent schema.FileID
 	if name != "" {
-		attr := snapdiff.FileAttr{Type: schema.TypeDir, Mode: 0o700}
-		root := snapdiff.Change{Kind: snapdiff.ChangeInode, ID: schema.RootID, Attr: attr}
-		if err := w.emit(ctx, root, nil); err != nil {
+		if err := w.emit(ctx, snapdiff.PrivateTop(), nil); err != nil {
 			return err
 		}
 		parent = schema.RootID

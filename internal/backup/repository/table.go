@@ -165,8 +165,12 @@ func (f *frameReader) scan(ctx context.Context, stack []*index, first, last sche
 
 // scanTable is like scan for a single table.
 func (f *frameReader) scanTable(ctx context.Context, index *index, first, last schema.FileID) source {
-	// The scan begins in the last block that does not start after the first file's inode.
-	start := key{id: first, kind: kindInode}
+	return f.scanTableFrom(ctx, index, key{id: first, kind: kindInode}, last)
+}
+
+// scanTableFrom is like scanTable, and can begin within a file's records.
+func (f *frameReader) scanTableFrom(ctx context.Context, index *index, start key, last schema.FileID) source {
+	// The scan begins in the last block that does not start after that key.
 	after := sort.Search(len(index.blocks), func(i int) bool { return index.blocks[i].first.compare(&start) > 0 })
 	blocks := index.blocks[max(0, after-1):]
 
@@ -181,7 +185,7 @@ func (f *frameReader) scanTable(ctx context.Context, index *index, first, last s
 				return nil, err
 			}
 			blocks = blocks[1:]
-			skip := sort.Search(len(records), func(i int) bool { return records[i].id >= first })
+			skip := sort.Search(len(records), func(i int) bool { return records[i].compare(&start) >= 0 })
 			rest = records[skip:]
 		}
 
