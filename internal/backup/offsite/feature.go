@@ -14,6 +14,7 @@ import (
 	"holdfast/internal/server/feature"
 	"holdfast/internal/server/leader"
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/browse"
 	"holdfast/internal/volume/dataset"
 	"holdfast/internal/volume/snapdiff"
 )
@@ -32,7 +33,11 @@ func (p Plugin) Open(ctx context.Context, replica *feature.Replica) feature.Feat
 // Routes implements feature.Plugin.
 func (p Plugin) Routes(node *feature.Node) []apiserver.Route {
 	manual := &manualBackups{host: p.Host, node: node, storage: p.Storage}
+	files := fileRoutes{node: node}
 	own := []apiserver.Route{
+		feature.OnLeader(node, api.OpFiles, files.list),
+		feature.OnLeader(node, api.OpFileVersions, files.versions),
+		feature.OnLeader(node, api.OpRestoreFile, files.restore),
 		feature.OnLeader(node, api.OpBackups, onJobs((*Jobs).List)),
 		feature.OnLeader(node, api.OpRunBackup, onJobs((*Jobs).Backup)),
 		feature.OnLeader(node, api.OpVerifyBackup, onJobs((*Jobs).Verify)),
@@ -91,7 +96,8 @@ type runner struct {
 	replica *feature.Replica
 	volume  Volume
 
-	jobs atomic.Pointer[Jobs] // nil unless this node leads
+	jobs   atomic.Pointer[Jobs] // nil unless this node leads
+	visits visits
 }
 
 var _ feature.Receiver = (*runner)(nil)
@@ -208,6 +214,13 @@ func (o openVolume) Identity() (volume.Identity, error) {
 // CheckVacant implements Volume.
 func (o openVolume) CheckVacant(path string) error {
 	return o.replica.Use(o.ctx, func(context.Context) error { return o.replica.Volume.CheckVacant(path) })
+}
+
+// Browse implements Volume.
+func (o openVolume) Browse(ctx context.Context, path string, read func(*browse.View) error) error {
+	return o.replica.Use(ctx, func(ctx context.Context) error {
+		return volume.Browse(ctx, o.replica.Volume, path, read)
+	})
 }
 
 // Diff implements Volume.

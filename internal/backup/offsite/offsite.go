@@ -1,5 +1,6 @@
 // Package offsite copies a volume's snapshots out of the cluster: to the repositories of its backup
-// jobs, and to its mirrors in other clusters. It also restores backups and receives mirrors.
+// jobs, and to its mirrors in other clusters. It also restores backups and receives mirrors,
+// and finds and restores single files from snapshots and backups (fileRestore).
 //
 // The jobs run on the volume's leader, and have no state of their own. A new leader finds out where
 // to continue from the volume's snapshots, each of which names the job that owns it, and from the
@@ -39,6 +40,7 @@ import (
 	"holdfast/internal/nfs/gateway"
 	"holdfast/internal/server/quarantine"
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/browse"
 	"holdfast/internal/volume/dataset"
 	"holdfast/internal/volume/schema"
 	"holdfast/internal/volume/snapdiff"
@@ -54,6 +56,7 @@ type Volume interface {
 	Dataset(path string) (dataset.Info, error)
 	Snapshots(path string) ([]dataset.Snapshot, error)
 	CheckVacant(path string) error
+	Browse(ctx context.Context, path string, read func(*browse.View) error) error
 	Identity() (volume.Identity, error)
 	Diff(ctx context.Context, path, from, to string, limit int) ([]snapdiff.Difference, bool, error)
 	Send(ctx context.Context, o snapdiff.SendOptions, yield func(changes []snapdiff.Change, cursor []byte) error) error
@@ -625,7 +628,14 @@ func (js *Jobs) exec(ctx context.Context, kind volume.EntryKind, payload []byte)
 
 // command executes a command on behalf of the request's caller, if there is one.
 func (js *Jobs) command(ctx context.Context, command dataset.Command) error {
-	command.By = apiserver.CallerOf(ctx).Name
+	// A command without a caller stays out of the audit log, where scratch datasets would confuse.
+	subject, _ := command.Describe()
+	if command.Clone != nil {
+		subject = command.Clone.To
+	}
+	if command.Graft != nil || !strings.HasPrefix(subject, scratchPrefix) {
+		command.By = apiserver.CallerOf(ctx).Name
+	}
 	return js.exec(ctx, volume.EntryDataset, command.Encode())
 }
 

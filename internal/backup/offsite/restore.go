@@ -28,7 +28,7 @@ const (
 	// scratchPrefix starts the path of a dataset that receives files before they are moved into
 	// place.
 	scratchPrefix = "/.holdfast-restore-"
-	scratchName   = "restored"
+	scratchName   = dataset.PartName
 	// restoreOwner owns the snapshots that mark the finished parts of an unfinished restore.
 	restoreOwner = "restore"
 )

@@ -1,0 +1,235 @@
+package offsite
+
+import (
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"holdfast/client/api"
+	"holdfast/internal/backup/repository"
+	"holdfast/internal/base/cause"
+	"holdfast/internal/base/lists"
+	"holdfast/internal/volume/browse"
+	"holdfast/internal/volume/schema"
+	"holdfast/internal/volume/snapdiff"
+)
+
+// searchTimeout limits the search for a file in the backups of one job.
+const searchTimeout = time.Minute
+
+// history collects the versions of a path.
+//
+// Size and modification time do not tell versions apart, because a program that destroys a file can
+// keep both. Two states count as one version only if they are the same file with the same ctime, or
+// have the same attributes and browse.View.Fingerprint.
+type history struct {
+	at *location
+
+	current   *api.FileEntry
+	currentID versionID
+	sightings []sighting
+	// contentIDs has the ID by content for each ID by ctime that the volume has.
+	contentIDs map[versionID]versionID
+	warnings   []string
+}
+
+type versionID [sha256.Size]byte
+
+// sighting is a version in one snapshot or backup.
+type sighting struct {
+	api.FileVersion
+	id versionID
+}
+
+// idOf combines the attributes that users set with a proof of the content.
+func idOf(attr *snapdiff.FileAttr, proof string) versionID {
+	return sha256.Sum256(fmt.Appendf(nil, "%d %d %d %d %d %d %d %q %q %q",
+		attr.Type, attr.Mode, attr.UID, attr.GID, attr.Size, attr.Rdev, attr.Mtime, attr.Target, attr.ACL, proof))
+}
+
+func ctimeID(attr *snapdiff.FileAttr) versionID { return idOf(attr, fmt.Sprint(attr.Ino, attr.Ctime)) }
+
+// learn finds the ID by content for a file of the volume.
+func (h *history) learn(view *browse.View, file *browse.File) {
+	id := ctimeID(&file.Attr)
+	if _, known := h.contentIDs[id]; known || file.Attr.Type == schema.TypeDir {
+		return
+	}
+
+	h.contentIDs[id] = id
+	if fingerprint := view.Fingerprint(file); fingerprint != "" {
+		h.contentIDs[id] = idOf(&file.Attr, fingerprint)
+	}
+}
+
+func (h *history) add(source api.FileSource, taken time.Time, attr *snapdiff.FileAttr) {
+	id := ctimeID(attr)
+	if attr.Type == schema.TypeDir {
+		// A directory's attributes do not show what has changed below it.
+		id = idOf(attr, source.Title())
+	} else if byContent, known := h.contentIDs[id]; known {
+		id = byContent
+	}
+
+	entry := describeFile(h.at.path, attr)
+	h.sightings = append(h.sightings, sighting{id: id, FileVersion: api.FileVersion{
+		FileSource: source,
+		Time:       taken.UTC(),
+		Kind:       entry.Kind,
+		Size:       entry.Size,
+		Modified:   entry.Modified,
+		Same:       id == h.currentID,
+	}})
+}
+
+// versions returns the newest sighting of each version, newest first.
+func (h *history) versions() []api.FileVersion {
+	slices.SortStableFunc(h.sightings, func(a, b sighting) int { return b.Time.Compare(a.Time) })
+
+	versions := []api.FileVersion{}
+	listed := map[versionID]bool{}
+	for _, seen := range h.sightings {
+		if !listed[seen.id] {
+			listed[seen.id] = true
+			versions = append(versions, seen.FileVersion)
+		}
+	}
+	return versions
+}
+
+// newestOther returns the newest version that differs from the current file, or nil.
+func (h *history) newestOther() *api.FileVersion {
+	return lists.Find(h.versions(), func(version *api.FileVersion) bool { return !version.Same })
+}
+
+// searchSnapshots returns the history of a path in the volume.
+func (js fileJobs) searchSnapshots(ctx context.Context, at *location) (*history, error) {
+	found := &history{at: at, contentIDs: map[versionID]versionID{}, warnings: []string{}}
+	err := js.view(ctx, at, func(view *browse.View) error {
+		if file := view.Stat(at.path, view.Present); file != nil {
+			found.learn(view, file)
+			found.current = new(describeFile(at.path, &file.Attr))
+			found.currentID = found.contentIDs[ctimeID(&file.Attr)]
+		}
+
+		for _, file := range view.History(at.path) {
+			found.learn(view, file)
+			found.add(api.FileSource{Snapshot: file.In.Name}, time.Unix(0, file.In.Time), &file.Attr)
+		}
+		return nil
+	})
+	return found, err
+}
+
+// searchBackups adds the backups of a job to a history, from the newest on and for as long as they
+// are wanted. A failure becomes a warning, because the versions that were found are still of use.
+func (js fileJobs) searchBackups(ctx context.Context, past *history, job string, wanted func(taken time.Time) bool) {
+	ctx, cancel := context.WithTimeoutCause(ctx, searchTimeout,
+		fmt.Errorf("the search has taken more than %v", searchTimeout))
+	defer cancel()
+
+	err := js.readJob(ctx, job, func(ctx context.Context, repo *repository.Repository, found func(finding)) error {
+		backups, failure := repo.Backups(ctx)
+		slices.Reverse(backups)
+		repo.ReadEach(ctx, backups, func(reader *repository.Reader, err error) (more bool) {
+			if !wanted(reader.Time) {
+				return false
+			}
+			if err == nil {
+				err = past.addBackup(ctx, job, reader)
+			}
+			if err == nil {
+				return true
+			}
+
+			failure = fmt.Errorf("backup %s: %w", reader.Name, err)
+			damaged := errors.Is(err, repository.ErrDamaged)
+			if damaged {
+				found(finding{backup: reader.Backup, err: err})
+			}
+			return damaged // older backups may be intact
+		})
+		return failure
+	})
+	if err != nil && !errors.Is(err, repository.ErrNone) {
+		past.warnings = append(past.warnings, fmt.Sprintf("not all backups of job %s were searched: %v", job, err))
+	}
+}
+
+func (h *history) addBackup(ctx context.Context, job string, reader *repository.Reader) error {
+	trail, err := reader.Trail(ctx, h.at.dataset, h.at.names)
+	if err != nil {
+		return err
+	}
+	if attr := h.at.end(trail); attr != nil {
+		h.add(api.FileSource{Job: job, Backup: reader.Name}, reader.Time, attr)
+	}
+	return context.Cause(ctx)
+}
+
+// FileVersions returns the history of a path, without what the audit log knows.
+func (js fileJobs) FileVersions(ctx context.Context, options api.FileVersionOptions) (api.FileVersions, error) {
+	at, err := js.locateFile(ctx, options.Path)
+	if err != nil {
+		return api.FileVersions{}, err
+	}
+	past, err := js.searchSnapshots(ctx, at)
+	if err != nil {
+		return api.FileVersions{}, err
+	}
+
+	if options.Backups {
+		for _, job := range js.Spec().Backups {
+			js.searchBackups(ctx, past, job.Name, func(time.Time) bool { return true })
+		}
+	}
+	return api.FileVersions{
+		Path:     api.QuotePath(at.path),
+		Export:   at.export,
+		Current:  past.current,
+		Versions: past.versions(),
+		Warnings: past.warnings,
+	}, context.Cause(ctx)
+}
+
+// chooseVersion returns the newest version that differs from the current file. If onlyJob is set,
+// it must be in that job's backups.
+func (js fileJobs) chooseVersion(ctx context.Context, at *location, onlyJob string) (none api.FileSource, _ error) {
+	past, err := js.searchSnapshots(ctx, at)
+	if err != nil {
+		return none, err
+	}
+	if onlyJob != "" {
+		if _, err := js.findBackup(ctx, onlyJob); err != nil {
+			return none, err
+		}
+		past.sightings = nil
+	}
+
+	mayBeNewer := func(taken time.Time) bool {
+		best := past.newestOther()
+		return best == nil || taken.After(best.Time)
+	}
+	for _, job := range js.Spec().Backups {
+		if onlyJob == "" || job.Name == onlyJob {
+			js.searchBackups(ctx, past, job.Name, mayBeNewer)
+		}
+	}
+
+	best := past.newestOther()
+	switch {
+	case len(past.warnings) > 0:
+		return none, conflict("%s. The newest version is therefore unknown: specify one of the snapshots or backups "+
+			"that `holdfast export file versions` lists", past.warnings[0])
+	case best != nil:
+		return best.FileSource, nil
+	case len(past.sightings) > 0:
+		return none, cause.Errorf(cause.NotFound,
+			"%q is the same as all its earlier versions, so there is nothing to restore", at.path)
+	}
+	return none, cause.Errorf(cause.NotFound,
+		"no earlier version of %q was found: look for its name with `holdfast export file list --deleted`", at.path)
+}
