@@ -36,7 +36,8 @@ Exit code: 2 without a subcommand.`,
 		Example: `  holdfast export add main /home --client '10.0.0.0/24:rw' --client '10.0.0.7:rw,no_root_squash'
   holdfast export list`,
 	}
-	cmd.AddCommand(newExportAdd(o), newExportSet(o), newExportList(o), newExportMap(o), newExportRemove(o))
+	cmd.AddCommand(newExportAdd(o), newExportSet(o), newExportList(o), newExportMap(o), newExportRemove(o),
+		newFile(o))
 	return cmd
 }
 

@@ -25,7 +25,8 @@ func newSnapshot(o *options) *cobra.Command {
 changed or deleted afterward. Users find it as .snapshot/NAME in every directory of the export.
 
 Where PATH is optional, omitting it selects all exports of the volume. For snapshots on a schedule, see
---snapshots in ` + "`holdfast export set --help`" + `.
+--snapshots in ` + "`holdfast export set --help`" + `. To restore a single file or directory, see
+` + "`holdfast export file --help`" + `.
 
 Exit code: 2 without a subcommand.`,
 		Example: `  holdfast snapshot create main /home before-upgrade
