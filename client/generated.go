@@ -424,6 +424,22 @@ func (c *Client) UpdateExport(ctx context.Context, volume string, options api.Ex
 	return api.OpUpdateExport.CallNamed(ctx, c.conn(), volume, options)
 }
 
+// Files lists a page of a directory as it is now, in a snapshot or in a backup.
+func (c *Client) Files(ctx context.Context, volume string, options api.FileListOptions) (api.FileList, error) {
+	return api.OpFiles.CallNamed(ctx, c.conn(), volume, options)
+}
+
+// RestoreFile restores a file or a directory from a snapshot or a backup, in its place or beside
+// it. It deletes nothing.
+func (c *Client) RestoreFile(ctx context.Context, volume string, options api.FileRestoreRequest) (api.RestoredFile, error) {
+	return api.OpRestoreFile.CallNamed(ctx, c.conn(), volume, options)
+}
+
+// FileVersions lists the earlier versions of a file or a directory, and finds its removal.
+func (c *Client) FileVersions(ctx context.Context, volume string, options api.FileVersionOptions) (api.FileVersions, error) {
+	return api.OpFileVersions.CallNamed(ctx, c.conn(), volume, options)
+}
+
 // Health returns a volume's free space and redundancy, as its leader sees them.
 func (c *Client) Health(ctx context.Context, volume string) (api.Health, error) {
 	return api.OpHealth.CallNamed(ctx, c.conn(), volume, api.None{})

@@ -28,11 +28,10 @@ func showHistory(cmd *cobra.Command, o *options, flags historyFlags, args []stri
 		return usagef("a history is that of a volume or of a node: leave out the volume or --machine")
 	}
 
-	var parsed api.AuditOptions
-	if err := setAuditPeriod(&parsed, flags.since, flags.until); err != nil {
+	var period api.HistoryOptions
+	if err := setPeriod(&period.Since, &period.Until, flags.since, flags.until); err != nil {
 		return err
 	}
-	period := api.HistoryOptions{Since: parsed.Since, Until: parsed.Until}
 
 	if flags.node != "" {
 		history, err := query(cmd, o, func(c *client.Client, ctx context.Context) (api.NodeHistory, error) {

@@ -222,7 +222,9 @@ func largeRoutes(t *testing.T) []apiserver.Route {
 		constant(api.OpOpenAPI, descriptionWithNewSetting(t)),
 		constant(api.OpConfig, api.Config{Spec: config.Spec{Volumes: []config.VolumeSpec{spec}}}),
 		constant(api.OpFinalizeUpgrade, api.Finalized{PreviousVersion: 16, ClusterVersion: 17}),
-		constant(api.OpEvents, events),
+		apiserver.Handle(api.OpEvents, func(_ context.Context, options api.EventOptions) ([]event.Event, error) {
+			return options.Select(events), nil
+		}),
 		constant(api.OpTop, api.Top{Window: 10 * time.Second}),
 		constant(api.OpFailovers, []api.Failover{failover}),
 		constant(api.OpDatasets, datasets),

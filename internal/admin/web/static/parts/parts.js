@@ -168,7 +168,7 @@ export const DiskSpace = ({ disk, full }) =>
   html`<${Used} used=${disk.total_bytes - disk.free_bytes} limit=${disk.total_bytes} full=${full} />`;
 
 export function forecastText(forecast) {
-  if (!forecast) return "needs a week of history";
+  if (!forecast) return "needs 8 days of history";
   if (!(forecast.bytes_per_day > 0)) return "not growing";
 
   const growth = `grows by ${bytes(forecast.bytes_per_day)} a day`;

@@ -27,7 +27,7 @@ const volumeCharts = () => [
   {
     title: "Latency",
     format: duration,
-    series: [measured("median", "p50_ns"), measured("95 %", "p95_ns"), measured("99 %", "p99_ns")],
+    series: [measured("median", "p50_ns"), measured("p95", "p95_ns"), measured("p99", "p99_ns")],
   },
   {
     title: "Space",
