@@ -88,8 +88,14 @@ func (c *change) addCertificate(cert Certificate) error {
 	c.state.Certificates = append(c.state.Certificates, cert)
 
 	bearer := "administrator"
-	if cert.NFS {
+	detailed := c.state.Version >= clusterversion.DetailedEvents
+	switch {
+	case cert.NFS:
 		bearer = "NFS client"
+	case detailed && cert.Mirror:
+		bearer = "mirror"
+	case detailed && cert.ReadOnly:
+		bearer = "reader"
 	}
 	c.event(event.Config, noNode, noVolume, "certificate %s was issued to %s %s, valid until %s",
 		cert.Serial, bearer, cert.Name, cert.Expires.UTC().Format(time.RFC3339))

@@ -263,6 +263,7 @@ func (b *Browser) Click(name string) {
 
 	// New data can move the element while the mouse is on its way.
 	b.retry(func() error {
+		b.t.Helper()
 		b.settle()
 		b.act(xpath, "/click", object{})
 

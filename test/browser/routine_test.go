@@ -216,9 +216,9 @@ func loseLeader(page console) {
 func replaceNode(page console) {
 	site := page.site
 	page.Click("Overview")
-	page.Await(".alerts", "Replace the node")
+	page.Await(".alerts", "Replace node c")
 	page.Audit("remedy")
-	page.Click("Replace the node c")
+	page.Click("Replace node c if it is lost")
 	page.typeName("c")
 	page.submit(`node replace c`, "Create the token", "Waiting for the machine")
 	page.Audit("join")
@@ -404,9 +404,9 @@ func setUpMirror(page console) {
 	page.follow("More for the mirror of /data", "Remove the mirror of /data")
 	page.typeName("/data")
 	page.confirm(`mirror remove demo /data`, "Remove", "was saved")
-	page.follow("Volumes", "More for far", "Delete far")
+	page.follow("Volumes", "More for far", "Delete the volume far")
 	page.typeName("far")
-	page.confirm(`volume delete far`, "Delete", "was deleted")
+	page.confirm(`volume delete far`, "Delete the volume", "was deleted")
 }
 
 func manageAccess(page console) {

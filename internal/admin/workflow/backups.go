@@ -61,7 +61,7 @@ func (w Volumes) checkBackups(
 
 		subject := fmt.Sprintf("backup job %s of volume %s", job.Name, request.Spec.Name)
 		if request.DryRun && slices.ContainsFunc(job.SecretUses(request.Spec.Name), notStored) {
-			change.Warnings = append(change.Warnings, subject+" can be checked only once its secrets are stored")
+			change.Warnings = append(change.Warnings, subject+" will be tried out when it is saved with its secrets")
 			continue
 		}
 

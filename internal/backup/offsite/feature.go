@@ -124,8 +124,9 @@ func (r *runner) Lead(ctx context.Context) {
 			warning := event.Event{Kind: event.Config, Severity: event.Warning, Volume: r.replica.Name, Text: text}
 			r.replica.Cluster.Note(warning)
 		},
-		Note: func(text string) {
-			r.replica.Cluster.Note(event.Event{Kind: event.Config, Volume: r.replica.Name, Text: text})
+		Note: func(ctx context.Context, text string) {
+			user := apiserver.CallerOf(ctx).Name
+			r.replica.Cluster.Note(event.Event{Kind: event.Config, Volume: r.replica.Name, By: user, Text: text})
 		},
 	})
 

@@ -333,7 +333,7 @@ func (m *mirrorJob) setRole(ctx context.Context, readOnly bool) error {
 	if readOnly {
 		side = "read-only"
 	}
-	m.Note(fmt.Sprintf("export %s is now the %s side of its mirror", m.spec.Export, side))
+	m.Note(ctx, fmt.Sprintf("export %s is now the %s side of its mirror", m.spec.Export, side))
 
 	if _, err := m.awaitSettled(ctx, m.spec.Export); err != nil {
 		return err

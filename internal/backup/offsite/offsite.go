@@ -112,9 +112,9 @@ type Config struct {
 	ID, Cluster string
 	// Admit, if not nil, is called before a backup puts that many bytes into a directory.
 	Admit func(dir string, bytes int) error
-	// Note records an event.
-	Note func(text string)
-	// Warn is like Note for an event about damage or loss.
+	// Note records an event in the name of the context's caller.
+	Note func(ctx context.Context, text string)
+	// Warn records an event about damage or loss.
 	Warn func(text string)
 	Log  *slog.Logger
 }
@@ -460,8 +460,9 @@ func (j *job) request(ctx context.Context, say func(string), operation func(ctx 
 	done := make(chan error, 1)
 	run := func() {
 		// Only the wait for the turn ends with ctx. The operation gets the job's context.
+		detached := apiserver.WithCaller(j.ctx, apiserver.CallerOf(ctx))
 		err := runInterruptible(ctx, j.ctx, func(ctx context.Context) error {
-			return j.exclusively(ctx, func(context.Context) error { return operation(j.ctx) })
+			return j.exclusively(ctx, func(context.Context) error { return operation(detached) })
 		})
 		done <- err
 		if err == nil {

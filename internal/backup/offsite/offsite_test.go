@@ -241,7 +241,7 @@ func (v *testVolume) lead() (jobs *Jobs, stop func()) {
 		Volume: v,
 		Spec:   func() *config.VolumeSpec { return &spec },
 		ID:     "id",
-		Note:   func(string) {},
+		Note:   func(context.Context, string) {},
 		Warn:   func(string) {},
 		Log:    slog.New(slog.DiscardHandler),
 	})

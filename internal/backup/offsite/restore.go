@@ -113,7 +113,7 @@ func (js *Jobs) Restore(
 	result.Complete = len(result.Lost) == 0
 	if result.Complete {
 		what := cmp.Or(request.To, request.Path, "the exports were")
-		js.Note(fmt.Sprintf("%s restored from backup %s", what, result.Name))
+		js.Note(ctx, fmt.Sprintf("%s restored from backup %s", what, result.Name))
 	} else {
 		what := cmp.Or(request.To, request.Path, "the exports")
 		js.Warn(fmt.Sprintf("the restore of %s is incomplete, because backup %s is damaged", what, result.Name))

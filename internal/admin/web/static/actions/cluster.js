@@ -151,7 +151,10 @@ export const changeCredential = (user) => ({
   warning: provisionerWarning(user),
   destroys: user.token && user.name,
   fixed: { token: user.token },
-  layout: { only: [user.token ? "lifetime_ns" : "password"], fields: { password: userFields.password, lifetime_ns: { ...userFields.lifetime_ns, when: undefined } } },
+  layout: {
+    only: [user.token ? "lifetime_ns" : "password"],
+    fields: { password: userFields.password, lifetime_ns: { ...userFields.lifetime_ns, when: undefined } },
+  },
   command: ["user", "set", user.name, user.token ? "--token" : "--password"],
   result: (changed) => (changed.token ? userResult(changed) : `user ${user.name} has the new password`),
 });

@@ -56,31 +56,39 @@ export const lockWarning = ({ snapshots }, before) =>
   `a lock cannot be undone. Before ${snapshots.locked_until}, you can neither shorten the schedule, nor delete its ` +
     "snapshots, the export or the volume. Adding or removing a node then needs a shell on a node";
 
-/** appendExport previews a new export as a change of its volume, because AddExport has no dry run. */
-function appendExport(settings, added) {
-  settings.exports = [...(settings.exports ?? []), added];
+/** volumeField lets the user choose one of the given volumes. */
+export const volumeField = (volumes) => ({ ...noFlag, options: volumes.map(({ name }) => [name, name]) });
+
+function sendNewExport({ volume, ...added }, options) {
+  if (!options.dryRun) return op.AddExport.of(volume).call(added);
+
+  // AddExport has no dry run, but a change of the whole volume has.
+  function append(settings) {
+    settings.exports = [...(settings.exports ?? []), added];
+  }
+  return modifying(inVolume(volume), append).send(added, options);
 }
 
-export const addExport = (volume) => ({
-  operation: op.AddExport.of(volume),
+export const addExport = (volumes) => ({
+  operation: op.AddExport,
   label: "Add an export",
-  title: `Add an export to ${volume}`,
+  title: "Add an export",
   confirm: "Export",
   effect: "the listed clients can mount this directory and everything below it. It is created if necessary",
   warning: lockWarning,
   destroys: (values, before) => lockWarning(values, before) && values.path,
   subject: ({ path }) => path,
-  preview: true,
-  send: (values, options) => (options.dryRun ? modifying(inVolume(volume), appendExport).send(values, options) : op.AddExport.of(volume).call(values)),
   schema: schemas.Export,
   layout: {
-    first: ["path", "clients", "uid", "mode"],
+    first: ["volume", "path", "clients", "uid", "mode"],
     omit: ["claim"],
-    fields: { ...exportFields, quota: { only: ["size"] } },
+    fields: { ...exportFields, volume: volumeField(volumes), quota: { only: ["size"] } },
   },
   initial: newExport,
-  command: ({ path = "PATH" }) => ["export", "add", volume, path],
-  result: (change, { path }) => [`volume ${volume} exports ${path}`, mountAdvice(change.mount)],
+  preview: true,
+  command: ({ volume, path }) => ["export", "add", volume, path],
+  send: sendNewExport,
+  result: (change, { volume, path }) => [`volume ${volume} exports ${path}`, mountAdvice(change.mount)],
 });
 
 export const editExport = (volume, path) => ({
@@ -89,7 +97,7 @@ export const editExport = (volume, path) => ({
   label: "Edit",
   about: path,
   subject: path,
-  title: `Edit the export ${path}`,
+  title: `Edit the export ${path} in ${volume}`,
   effect: "the change applies immediately, even to existing mounts",
   schema: schemas.Export,
   layout: { first: ["clients", "audit"], omit: ["path", "claim", "quota", "snapshots"], fields: exportFields },
@@ -100,7 +108,7 @@ export const removeExport = (volume, path) => ({
   operation: op.DeleteExport.of(volume),
   label: "Remove",
   about: path,
-  title: `Remove the export ${path}`,
+  title: `Remove the export ${path} in ${volume}`,
   effect: ({ delete_data }) => [
     "clients that have mounted it get errors immediately",
     !delete_data && "its files stay in the volume, and return if you export the path again",
@@ -143,7 +151,6 @@ export const setQuota = (volume, path, owner) => ({
   operation: op.UpdateExport,
   label: "Set a quota",
   about: owner ? `for ${owner.kind} ${owner.id}` : `in ${path}`,
-  subject: path,
   title: `Set a quota in ${path}`,
   effect: "at the limit, writes fail. An empty field leaves that limit as it is, and the word none removes it",
   initial: owner,

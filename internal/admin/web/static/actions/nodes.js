@@ -75,7 +75,7 @@ function Arrival({ known }) {
 }
 
 const rotationAdvice =
-  "its old disk holds the cluster's keys. Unless it is wiped or encrypted, run `holdfast cert rotate`";
+  "the old node's disk holds the cluster's keys. Unless it is wiped or encrypted, run `holdfast cert rotate`";
 
 function joinCommand({ address, token }, replaced) {
   const name = replaced && ["--name", replaced.name];

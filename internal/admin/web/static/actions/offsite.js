@@ -6,6 +6,7 @@ import { noFlag } from "../base/fields.js";
 import { bytes, count, list, time } from "../base/format.js";
 import { Copy, Download } from "../parts/parts.js";
 import { editing, inItem, inVolume, modifying, removing } from "./edit.js";
+import { volumeField } from "./exports.js";
 
 /**
  * addingTo returns the properties of an action that adds an item to a list of the chosen volume.
@@ -18,8 +19,6 @@ function addingTo(listKey) {
   const send = (values, options) => modifying(inVolume(values.volume), modify).send(values, options);
   return { operation: op.UpdateVolume, preview: true, confirm: "Add", subject: ({ volume }) => volume, send };
 }
-
-const volumeField = (volumes) => ({ ...noFlag, options: volumes.map(({ name }) => [name, name]) });
 
 const inS3 = ({ location }) => location.trim().startsWith("s3:");
 
@@ -52,7 +51,12 @@ export const addBackupJob = (volumes) => ({
     fields: {
       ...backupFields,
       volume: volumeField(volumes),
-      confirm: { kind: "boolean", flag: "yes", label: "Let old backups expire", hint: "Accept that the job deletes the repository's existing backups by its own rules." },
+      confirm: {
+        kind: "boolean",
+        flag: "yes",
+        label: "Let old backups expire",
+        hint: "Accept that the job deletes the repository's existing backups by its own rules.",
+      },
       take_over: {
         kind: "boolean",
         flag: "take-over",
@@ -127,7 +131,10 @@ export const restoreBackup = (volume, job, backup) => ({
   fixed: { job, backup },
   layout: {
     omit: ["repository"],
-    fields: { path: { required: true, hint: "An export or a directory of the backup." }, to: { label: "Destination", hint: "A new path or an empty export. Empty means the original path." } },
+    fields: {
+      path: { required: true, hint: "An export or a directory of the backup." },
+      to: { label: "Destination", hint: "A new path or an empty export. Empty means the original path." },
+    },
   },
   command: ["backup", "restore", volume, job, "--backup", backup],
   result({ complete, lost, paths, unexported, missing }) {
@@ -196,7 +203,7 @@ export const editMirror = (volume, path) => ({
   label: "Edit",
   about: `the mirror of ${path}`,
   subject: path,
-  title: `Edit the mirror of ${path}`,
+  title: `Edit the mirror of ${path} in ${volume}`,
   effect: mirrorEffect,
   schema: schemas.Mirror,
   layout: { ...mirrorLayout, omit: ["export"] },
@@ -207,7 +214,7 @@ export const removeMirror = (volume, path) => ({
   ...removing(inVolume(volume), "mirrors", "export", path),
   operation: op.UpdateVolume,
   about: `the mirror of ${path}`,
-  title: `Remove the mirror of ${path}`,
+  title: `Remove the mirror of ${path} in ${volume}`,
   effect: "the files stay. A read-only side stays read-only, so make it writable first if clients are to write to it",
   command: ["mirror", "remove", volume, path],
 });

@@ -39,13 +39,17 @@ function remedies(status, alert) {
   function changeSetting({ name }, flag, value) {
     const key = flag.replaceAll("-", "_");
     const isPlaceholder = /^[A-Z]+$/.test(value);
-    return { ...editVolume(status, name, key), label: "Change the setting", advised: !isPlaceholder && { [key]: value } };
+    return {
+      ...editVolume(status, name, key),
+      label: "Change the setting",
+      advised: !isPlaceholder && { [key]: value },
+    };
   }
   return [
     [/^unstandby (\S+)$/, node(endStandby)],
     [
       /^node replace (\S+)$/,
-      node((lost) => ({ ...replaceNode(status, lost), label: "Replace the node", about: lost.name })),
+      node((lost) => ({ ...replaceNode(status, lost), label: `Replace node ${lost.name} if it is lost`, about: "" })),
     ],
     [/^node confirm-off (\S+)$/, node(confirmOff)],
     [/^node add(?: --role (\w+))?$/, (role) => addNode(status, role)],
@@ -57,7 +61,10 @@ function remedies(status, alert) {
     [/^move (\S+)$/, group(moveGroup)],
     [/^group retry (\S+)$/, group(retryGroup)],
     [/^group start (\S+)$/, group((found) => switchGroup(found, false))],
-    [/^group set (\S+) --unmanaged=false$/, group((found) => ({ ...editGroup(found), label: "Manage it again", advised: { unmanaged: false } }))],
+    [
+      /^group set (\S+) --unmanaged=false$/,
+      group((found) => ({ ...editGroup(found), label: "Manage it again", advised: { unmanaged: false } })),
+    ],
     [/^volume set (\S+) --(size|reserve|copies|nodes|disk|audit-size|must-answer) (\S+)$/, volume(changeSetting)],
     [/^volume check (\S+)$/, volume(checkVolume)],
     [/^volume check (\S+) --repair(?: --wrong (?:NODE|(\S+)))?$/, volume(repairVolume)],

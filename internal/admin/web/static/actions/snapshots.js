@@ -11,10 +11,10 @@ import { exportFields, lockWarning, mountAdvice } from "./exports.js";
 export const scheduleSnapshots = (volume, path) => ({
   ...editing(inExport(volume, path)),
   operation: op.UpdateExport,
-  label: "Schedule",
-  about: `snapshots of ${path}`,
+  label: "Schedule snapshots",
+  about: `of ${path}`,
   subject: path,
-  title: `Schedule snapshots of ${path}`,
+  title: `Schedule snapshots of ${path} in ${volume}`,
   effect:
     "clients do not pause, and find the snapshots in the hidden directory `.snapshot`. A snapshot needs space only " +
     "as files change. A common choice is 24 hourly, 7 daily and 4 weekly",
@@ -30,7 +30,7 @@ export const takeSnapshot = (volume, path) => ({
   operation: op.CreateSnapshot.of(volume),
   label: "Take a snapshot",
   about: `of ${path ?? "all exports"}`,
-  title: `Take a snapshot of ${path ?? "all exports"}`,
+  title: `Take a snapshot of ${path ?? "all exports"} in ${volume}`,
   confirm: "Take it",
   effect: "this copies nothing, and clients do not pause. The snapshot needs space only as files change afterward",
   fixed: { path },
@@ -117,7 +117,9 @@ export function restoreFile(volume, path, { snapshot, job, backup }) {
     const options = current
       ? [beside, ["replace", "In its place, and rename the current one"]]
       : [["", "Where it was"], beside];
-    const hint = current ? "The name is in use." : "The name is free, so nothing is replaced.";
+    const hint = current
+      ? "A current version exists. Either choice keeps it."
+      : "The name is free, so nothing is replaced.";
     return {
       layout: {
         only: ["place"],
@@ -149,7 +151,9 @@ export function restoreFile(volume, path, { snapshot, job, backup }) {
       place === "replace" && "programs that have the current one open keep using it under its new name",
     destroys: ({ place }) => place === "replace" && nameToType,
     command: [
-      "export", "file", "restore",
+      "export",
+      "file",
+      "restore",
       volume,
       path,
       snapshot ? ["--snapshot", snapshot] : ["--job", job, "--backup", backup],

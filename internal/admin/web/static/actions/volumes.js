@@ -74,7 +74,8 @@ export function createVolume(status) {
     preview: true,
     subject: ({ name }) => name,
     warning: ({ durability }) =>
-      durability === "memory" && "the last moments of acknowledged writes can be lost if most copies lose power at once",
+      durability === "memory" &&
+      "the last moments of acknowledged writes can be lost if most copies lose power at once",
     command: ({ name }) => ["volume", "create", name],
     send,
     result,
@@ -115,11 +116,10 @@ export function editVolume(status, name, key) {
 
 export const deleteVolume = ({ name, serving, used_bytes, client_count }) => ({
   operation: op.DeleteVolume.of(name),
-  label: "Delete",
+  label: "Delete the volume",
   about: name,
   title: `Delete volume ${name}`,
-  effect:
-    `its clients${client_count ? ` (${number(client_count)} now)` : ""} get no more responses. Backups remain`,
+  effect: `its clients${client_count ? ` (${number(client_count)} now)` : ""} get no more responses. Backups remain`,
   warning: `all its files${serving ? ` (${bytes(used_bytes)})` : ""} and snapshots are deleted. This cannot be undone`,
   destroys: name,
   command: ["volume", "delete", name],

@@ -61,8 +61,7 @@ export const sentence = (text) => capitalize(text) + (/[.?:]$/.test(text) ? "" :
 const invisible = /[\p{Cc}\p{Cf}\p{Zl}\p{Zp}]/gu;
 
 /** visible reveals the characters with which a name could hide or reorder the text around it. */
-export const visible = (text) =>
-  text.replace(invisible, (c) => `\\u{${c.codePointAt(0).toString(16)}}`);
+export const visible = (text) => text.replace(invisible, (c) => `\\u{${c.codePointAt(0).toString(16)}}`);
 
 function quote(word) {
   if (/^[\w@%+=:,./-]+$/.test(word)) return word;

@@ -170,7 +170,10 @@ export function Chart(props) {
   const tips = near.slice(0, 4).map((mark) => html`<li>${time(mark.at * 1000)} ${visible(mark.text)}</li>`);
   return html`
     <figure class="chart">
-      <figcaption><b>${title}</b><small>at ${time(times[at] * 1000)}</small>${series.map(key)}</figcaption>
+      <figcaption>
+        <span class="heading"><b>${title}</b><small>at ${time(times[at] * 1000)}</small></span>
+        ${series.map(key)}
+      </figcaption>
       <div ref=${element} role="img" aria-label=${summary} />
       ${tips.length > 0 && html`<ul class="tip">${tips}</ul>`}
     </figure>

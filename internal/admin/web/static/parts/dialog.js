@@ -27,6 +27,7 @@ import { html, useContext, useEffect, useId, useLayoutEffect, useMemo, useRef, u
 import { op, refresh } from "../base/api.js";
 import { draftOf, fieldOf, flagsOf, newSecrets, valueOf } from "../base/fields.js";
 import { command, duration, list, visible } from "../base/format.js";
+import { useListener } from "../base/route.js";
 import { Field, Fields } from "./form.js";
 import { Cluster, Command, Diff, Loading, Name, Note, Prose, isolated, useRights } from "./parts.js";
 
@@ -57,10 +58,12 @@ function Menu({ actions, about }) {
   function place() {
     const { top, bottom, right } = button.current.getBoundingClientRect();
     const opensUpward = bottom > 0.65 * innerHeight;
-    menu.current.style.top = `${scrollY + (opensUpward ? top : bottom)}px`;
-    menu.current.style.left = `max(0.5rem, ${right}px - var(--width))`;
+    menu.current.style.top = `${opensUpward ? top : bottom}px`;
+    menu.current.style.left = `max(0.5rem, min(${right}px, 100vw) - var(--width))`;
     menu.current.classList.toggle("upward", opensUpward);
   }
+  useListener(window, "scroll", () => menu.current.matches(":popover-open") && place());
+
   function leave() {
     // A dialog returns the focus to where it was, which must not be inside the hidden menu.
     menu.current.hidePopover();

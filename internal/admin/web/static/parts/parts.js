@@ -216,6 +216,24 @@ function settingName(key) {
   return parts.map((part) => part.replace(/s?\[(.*)\]$/, " $1")).join(" › ");
 }
 
+/** valueLines gives each key of a mapping such as {name: a, keep: {last: 3}} its own line. */
+function valueLines(value) {
+  const text = visible(value);
+  if (!text.startsWith("{")) return text;
+
+  let depth = 0;
+  function breakLine(token) {
+    if (token.startsWith('"')) return token;
+    if (token === "}") {
+      depth--;
+      return "";
+    }
+    if (token === "{") depth++;
+    return `\n${"  ".repeat(Math.max(depth, 0))}`;
+  }
+  return text.replace(/"(\\.|[^"])*"|[{}]|, (?=\w+: )/g, breakLine).trim();
+}
+
 /** Diff shows changes to the configuration. */
 export function Diff({ changes, more }) {
   function show(change) {
@@ -224,8 +242,8 @@ export function Diff({ changes, more }) {
     return html`
       <li>
         <${Name} text=${settingName(change.key)} />
-        ${old && html`<del class="bad">${visible(old)}</del>`}
-        ${next && html`<ins class="good">${visible(next)}</ins>`}
+        ${old && html`<del class="bad">${valueLines(old)}</del>`}
+        ${next && html`<ins class="good">${valueLines(next)}</ins>`}
         ${change.danger && html`<span class="danger warn"><${Prose} text=${change.danger} /></span>`}
       </li>
     `;

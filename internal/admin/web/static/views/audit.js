@@ -21,7 +21,7 @@ const columns = [
   { heading: "Client", kind: "nowrap", cell: (record) => record.client },
   { heading: "User", cell: (record) => html`<${Name} text=${record.principal ?? record.user} />` },
   { heading: "Operation", kind: "nowrap", cell: operationOf },
-  { heading: "Path", kind: "grow", cell: subjectOf },
+  { heading: "What", kind: "grow", cell: subjectOf },
 ];
 
 const operations = [

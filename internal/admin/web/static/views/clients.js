@@ -3,7 +3,7 @@
 import { html, useMemo } from "../base/lib.js";
 import { op, useConfig, usePoll } from "../base/api.js";
 import { pairsText } from "../base/fields.js";
-import { count, list, number, time } from "../base/format.js";
+import { byName, count, list, number, time } from "../base/format.js";
 import { useParameter } from "../base/route.js";
 import { Act, actionsColumn } from "../parts/dialog.js";
 import { Badge, Name, Note, Polled, Section } from "../parts/parts.js";
@@ -24,7 +24,7 @@ export function Clients({ volume: only }) {
   const poll = usePoll(op.Status.url(), { every: 10 });
   const volumes = poll.data?.volumes?.filter(({ name }) => !only || name === only.name) ?? [];
   const clientsOf = ({ name, clients = [] }) => clients.map((client) => ({ ...client, volume: name }));
-  const rows = useMemo(() => volumes.flatMap(clientsOf), [poll.data]);
+  const rows = useMemo(() => volumes.flatMap(clientsOf).sort((a, b) => byName(a.address, b.address)), [poll.data]);
   const unknown = volumes.filter(({ serving }) => !serving).map(({ name }) => name);
 
   const columns = [

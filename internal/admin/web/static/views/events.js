@@ -20,6 +20,8 @@ const subjectOf = (event) =>
 export const eventText = (event) => [subjectOf(event), event.summary ?? event.text].filter(Boolean).join(": ");
 
 function Event({ event, brief }) {
+  const { status } = useContext(Cluster);
+  const byUser = event.by && !status.nodes.some(({ name }) => name === event.by);
   const subject = subjectOf(event);
   const text = event.summary ?? event.text;
   const badge = event.over ? { word: "over", tone: "good" } : { word: event.severity ?? "info" };
@@ -31,7 +33,7 @@ function Event({ event, brief }) {
         <p>
           ${subject && html`<b>${capitalize(subject)}: </b>`}
           <${Marked} text=${subject ? text : capitalize(text)} />
-          ${event.by && html` <span class="muted">· ${visible(event.by)}</span>`}
+          ${byUser && html` <span class="muted author">· by ${visible(event.by)}</span>`}
         </p>
         ${event.changes && !brief && html`<${Diff} changes=${event.changes} more=${event.more_changes} />`}
       </div>
@@ -95,7 +97,7 @@ export function Events({ about }) {
   const objectOptions = [["", "Anything"], ...objects.map((key) => [key, capitalize(key)])];
 
   return html`
-    <${Section} title="Newest first" tools=${html`<${Search} label="Search the events" ...${search} />`}>
+    <${Section} title="Events, newest first" tools=${html`<${Search} label="Search the events" ...${search} />`}>
       <div class="tools filters">
         <${Field} label="Severity" options=${severities} ...${severity} />
         <${Field} label="Kind" options=${kinds} ...${kind} />

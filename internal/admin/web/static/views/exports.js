@@ -1,12 +1,13 @@
 // The lists of exports, and the view of one export.
 
-import { html, useMemo } from "../base/lib.js";
+import { html, useContext, useMemo } from "../base/lib.js";
 import { op, useConfig, usePoll } from "../base/api.js";
 import { pairsText } from "../base/fields.js";
 import { bytes, count, list, number } from "../base/format.js";
 import { href, useParameter } from "../base/route.js";
 import { Act, Actions, actionsColumn } from "../parts/dialog.js";
 import {
+  Cluster,
   Command,
   Empty,
   ExportLink,
@@ -105,10 +106,12 @@ export function ExportTable({ title, about, poll, columns, tools, children }) {
 
 const actions = actionsColumn((row) => row.path, exportActions);
 
-export const AllExports = () => html`
-  <${ExportTable} title="All exports" poll=${useExports()}
-    columns=${[exportColumn, volumeColumn, clientsColumn, actions]} />
-`;
+export function AllExports() {
+  const { volumes } = useContext(Cluster).status;
+  const columns = [exportColumn, volumeColumn, clientsColumn, actions];
+  const tools = volumes.length > 0 && html`<${Act} primary action=${addExport(volumes)} />`;
+  return html`<${ExportTable} title="All exports" poll=${useExports()} columns=${columns} tools=${tools} />`;
+}
 
 function Owners({ volume, path }) {
   const poll = usePoll(op.Usage.of(volume).url({ path }), { every: 30 });
@@ -148,7 +151,7 @@ function Export({ row }) {
   ];
   const tools = html`
     ${may(op.Files) && html`<a class="button" href=${href(["volumes", volume, "files"], { path })}>Browse files</a>`}
-    <${Actions} about=${path} shown=${3} actions=${exportActions(row)} />
+    <${Actions} about=${path} shown=${1} actions=${exportActions(row)} />
   `;
   return html`
     <${Section} title=${html`Export <${Name} text=${path} />`} tools=${tools}><${Facts} facts=${facts} /><//>
@@ -185,7 +188,7 @@ export function VolumeExports({ volume: { name, serving } }) {
 
   const unknown = serving ? datasets.error?.message : "no node is seen to serve the volume";
   return html`
-    <${ExportTable} title="Exports" poll=${poll} tools=${html`<${Act} primary action=${addExport(name)} />`}
+    <${ExportTable} title="Exports" poll=${poll} tools=${html`<${Act} primary action=${addExport([{ name }])} />`}
       columns=${[exportColumn, clientsColumn, ...usageColumns((row) => row.dataset), actions]}>
       ${unknown && html`<${Note} tone="warn" text="the present usage is unknown: ${unknown}" />`}
     <//>

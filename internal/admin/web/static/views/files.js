@@ -156,7 +156,7 @@ function Directory({ volume, root, parameters: { path, snapshot, job, backup, ma
       <div class="heading">
         <div class="tools filters"><${SourcePicker} volume=${volume} root=${root} source=${source} /></div>
         <form class="tools" onSubmit=${search}>
-          <${Search} label="A name here, or a full path" value=${typed} onInput=${setTyped} /><button>Find</button>
+          <${Search} label="Name or full path" value=${typed} onInput=${setTyped} /><button>Find</button>
         </form>
       </div>
       ${content}

@@ -118,7 +118,8 @@ const volumeSubject = ({ name, members, group }) => ({
   concerns(event) {
     if (event.volume) return event.volume === name;
     if (event.group) return event.group === group;
-    return !event.node || members?.includes(event.node);
+    if (event.node) return members?.includes(event.node);
+    return event.kind !== "config"; // users and secrets do not affect a volume's clients
   },
   involves: (failover) => failover.volume === name || (group && failover.group === group),
 });

@@ -36,7 +36,9 @@ function Checklist() {
   const { status } = useContext(Cluster);
   const may = useRights();
   const items = status.checklist?.filter((item) => !item.dismissed) ?? [];
-  if (items.length === 0) return null;
+  // During a failure, a drill or a first backup is bad advice.
+  const isCalm = ["ok", "attention"].includes(status.verdict.severity);
+  if (items.length === 0 || !isCalm) return null;
 
   const buttons = (item) =>
     html`<span class="tools"><${NextStep} item=${item} /><${Act} action=${dismiss(status, [item.code])} /></span>`;

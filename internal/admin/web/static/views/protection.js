@@ -101,6 +101,7 @@ export function BackupJobs({ volume }) {
       cell: (job) => html`<a href=${href(["volumes", job.volume, "protection"], { job: job.name })}>${job.name}</a>`,
     },
     !volume && volumeColumn,
+    { heading: "Exports", cell: ({ exports }) => (exports ? html`<${Name} text=${list(exports, 3)} />` : "all") },
     { heading: "Repository", cell: repository },
     { heading: "Newest backup", cell: newest },
     stateColumn,

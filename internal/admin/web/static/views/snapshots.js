@@ -7,7 +7,14 @@ import { href } from "../base/route.js";
 import { Act, actionsColumn } from "../parts/dialog.js";
 import { Badge, Polled, Section, useRights } from "../parts/parts.js";
 import { Table, amountColumn } from "../parts/table.js";
-import { cloneSnapshot, deleteSnapshot, lockSnapshot, rollBack, takeSnapshot } from "../actions/snapshots.js";
+import {
+  cloneSnapshot,
+  deleteSnapshot,
+  lockSnapshot,
+  rollBack,
+  scheduleSnapshots,
+  takeSnapshot,
+} from "../actions/snapshots.js";
 
 /** scheduleText describes an export's snapshot schedule. */
 export function scheduleText({ snapshots = {} }) {
@@ -41,8 +48,9 @@ export function Snapshots({ volume, path }) {
     <${Table} label="List of snapshots" columns=${columns} rows=${all.toReversed()} id=${nameOf} first=${10}
       none="No snapshots" advice="Without one, a deleted file can come back only from a backup." />
   `;
+  const tools = [scheduleSnapshots, takeSnapshot].map((actionOf) => html`<${Act} action=${actionOf(volume, path)} />`);
   return html`
-    <${Section} title="Snapshots" tools=${html`<${Act} action=${takeSnapshot(volume, path)} />`}>
+    <${Section} title="Snapshots" tools=${tools}>
       <${Polled} poll=${poll}>${show}<//>
     <//>
   `;

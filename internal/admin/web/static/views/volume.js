@@ -185,7 +185,8 @@ const VolumeEvents = ({ volume: { name } }) =>
   html`<${Failovers} poll=${useFailovers(name)} first=${3} /><${Events} about="volume ${name}" />`;
 
 function settingText(field, value) {
-  if (field.kind !== "group") return textOf(field, value) || "–";
+  if (field.zero === "no limit" && textOf(field, value) === "none") return field.zero;
+  if (field.kind !== "group") return textOf(field, value) || "not set";
   const present = field.children.filter(({ key }) => value?.[key] !== undefined);
   return present.map((child) => `${child.key}: ${textOf(child, value[child.key])}`).join(", ");
 }
