@@ -71,6 +71,28 @@ func (o *options) makePlan(ctx context.Context, c *client.Client, file string) (
 	return o.planFor(ctx, c, f)
 }
 
+// checkSecretsStored refuses a file that names a secret which the cluster lacks. A node's dry run
+// accepts that, so a switch would find out only while clients wait.
+func checkSecretsStored(ctx context.Context, c *client.Client, spec *config.Spec) error {
+	uses := spec.SecretUses()
+	if len(uses) == 0 {
+		return nil // release 1.0 cannot list secrets
+	}
+	stored, err := c.Secrets(ctx)
+	if err != nil {
+		return fmt.Errorf("list the stored secrets: %w", err)
+	}
+
+	for _, use := range uses {
+		fits := func(secret api.Secret) bool { return secret.Name == use.Name && secret.Kind == string(use.Kind) }
+		if !slices.ContainsFunc(stored, fits) {
+			return fmt.Errorf("the cluster has no secret %s of the kind %s: store it with "+
+				"`holdfast config secret set %[1]s --kind %[2]s`", use.Name, use.Kind)
+		}
+	}
+	return nil
+}
+
 // planFor compares a specification with the current configuration.
 func (o *options) planFor(ctx context.Context, c *client.Client, file specFile) (*plan, error) {
 	spec := file.spec
@@ -92,6 +114,9 @@ func (o *options) planFor(ctx context.Context, c *client.Client, file specFile) 
 	}
 	if len(wrong) > 0 {
 		return nil, withCode(ExitUsage, config.Locate(file.name, file.text, wrong))
+	}
+	if err := checkSecretsStored(ctx, c, spec); err != nil {
+		return nil, err
 	}
 
 	// Kubernetes claims come and go without an administrator, so the file does not change them.

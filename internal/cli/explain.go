@@ -184,6 +184,14 @@ func (o *options) eventsOf(cmd *cobra.Command, volume, group string) ([]client.E
 		return c.Events(ctx, 0 /* after */, false /* wait */)
 	})
 
+	// Old events are thinned out, so a move before a gap may not have been the last one.
+	for i := len(events) - 1; i > 0; i-- {
+		if events[i].Seq > events[i-1].Seq+1 {
+			events = events[i:]
+			break
+		}
+	}
+
 	unrelated := func(e client.Event) bool {
 		ofVolume := volume != "" && e.Volume == volume
 		ofGroup := group != "" && e.Group == group

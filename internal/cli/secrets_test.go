@@ -114,6 +114,9 @@ func TestStoredSecretCommands(t *testing.T) {
 		onA(ExitFailed, "config", "secret", "remove", "chat")
 		onA(ExitOK, "alert", "remove", "ops")
 		onA(ExitOK, "config", "secret", "remove", "chat")
+		if ran := site.run("a", file, "config", "apply", "-f", "-", "--dry-run"); ran.code != ExitFailed {
+			t.Errorf("a dry run without the secret: got %+v, want a failure", ran)
+		}
 	})
 }
 

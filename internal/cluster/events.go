@@ -33,16 +33,24 @@ func trimEvents(c *change) {
 		kind     event.Kind
 		severity event.Severity
 	}
+	classOf := func(e *event.Event) class {
+		// The end of an alert has a lower severity, and must not be dropped before its beginning.
+		if e.Kind == event.Alert {
+			return class{kind: e.Kind}
+		}
+		return class{e.Kind, e.Severity}
+	}
+
 	counts := map[class]int{}
 	most := 0
 	for i := range older {
-		key := class{older[i].Kind, older[i].Severity}
+		key := classOf(&older[i])
 		counts[key]++
 		most = max(most, counts[key])
 	}
 
 	// No earlier state shares the array, because State.clone has made the append copy it.
-	victim := slices.IndexFunc(older, func(e event.Event) bool { return counts[class{e.Kind, e.Severity}] == most })
+	victim := slices.IndexFunc(older, func(e event.Event) bool { return counts[classOf(&e)] == most })
 	c.state.Events = slices.Delete(events, victim, victim+1)
 }
 

@@ -158,3 +158,20 @@ func TestFloodSparesRareEvents(t *testing.T) {
 		}
 	}
 }
+
+func TestAlertsKeepTheirEnds(t *testing.T) {
+	pending := &change{state: &State{Version: clusterversion.Newest}, cmd: &Command{}}
+	for range 500 {
+		for _, severity := range []event.Severity{event.Warning, event.Critical} {
+			pending.note(&event.Event{Kind: event.Alert, Alert: "x", Severity: severity})
+			pending.note(&event.Event{Kind: event.Alert, Alert: "x", Over: true})
+		}
+	}
+
+	events := pending.state.Events
+	for i, raised := range events {
+		if !raised.Over && events[i+1].Seq != raised.Seq+1 {
+			t.Fatalf("event %d is followed by %d, want the end of its alert", raised.Seq, events[i+1].Seq)
+		}
+	}
+}

@@ -1,8 +1,10 @@
 package cluster
 
 import (
+	"fmt"
 	"slices"
 	"strings"
+	"time"
 )
 
 // Certificates, join tokens and users record their issuer, so that a revocation reaches everything
@@ -61,4 +63,29 @@ func errIssuerRevoked(issuer string) error {
 		return refuse(CodeDenied, "user %s, who made this request, is no longer an owner", name)
 	}
 	return refuse(CodeDenied, "certificate %s, which was used for this request, is revoked", issuer)
+}
+
+// GrantedBy describes the valid certificates, join tokens and other users that an owner has issued.
+func GrantedBy(s *State, owner string, now time.Time) (granted []string) {
+	isOwner := func(issuer string) bool {
+		name, ok := issuingUser(issuer)
+		return ok && name == owner
+	}
+
+	for _, cert := range s.Certificates {
+		if isOwner(cert.Issuer) && now.Before(cert.Expires) && !s.IsRevoked(0 /* node */, cert.Serial) {
+			granted = append(granted, fmt.Sprintf("certificate %s (%s)", cert.Serial, cert.Name))
+		}
+	}
+	for _, token := range s.Tokens {
+		if isOwner(token.Issuer) && now.Before(token.Expires) {
+			granted = append(granted, "join token "+token.ID)
+		}
+	}
+	for _, user := range s.Users {
+		if user.Name != owner && slices.ContainsFunc(user.Issuers, isOwner) {
+			granted = append(granted, "user "+user.Name)
+		}
+	}
+	return granted
 }

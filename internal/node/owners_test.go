@@ -4,6 +4,8 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"encoding/json"
+	"fmt"
+	"io"
 	"net"
 	"net/http"
 	"net/http/cookiejar"
@@ -30,7 +32,11 @@ func postAsOwner(c *testCluster, requester *peerapi.Client, path, body string, r
 	link, err := requester.CreateLink(c.Context(), api.LinkRequest{Role: api.UserOwner})
 	c.Must(err)
 	site, secret, _ := strings.Cut(link.URL, "/#login=")
+	c.Must(postInSession(c, site, `{"secret":"`+secret+`"}`, path, body, result))
+}
 
+// postInSession logs in with some credentials, and makes one request.
+func postInSession(c *testCluster, site, credentials, path, body string, result any) error {
 	jar, err := cookiejar.New(nil)
 	c.Must(err)
 	browser := http.Client{Jar: jar, Transport: &http.Transport{
@@ -40,7 +46,7 @@ func postAsOwner(c *testCluster, requester *peerapi.Client, path, body string, r
 	}}
 
 	var session struct{ Proof string }
-	post := func(path, body string, result any) {
+	post := func(path, body string, result any) error {
 		request, err := http.NewRequestWithContext(c.Context(), http.MethodPost, site+path, strings.NewReader(body))
 		c.Must(err)
 		request.Header.Set("Holdfast-Proof", session.Proof)
@@ -48,12 +54,13 @@ func postAsOwner(c *testCluster, requester *peerapi.Client, path, body string, r
 		c.Must(err)
 		defer response.Body.Close()
 		if response.StatusCode != http.StatusOK {
-			c.T.Fatalf("POST %s: got %s, want 200", path, response.Status)
+			text, _ := io.ReadAll(response.Body)
+			return fmt.Errorf("POST %s: %s: %s", path, response.Status, text)
 		}
-		c.Must(json.NewDecoder(response.Body).Decode(result))
+		return json.NewDecoder(response.Body).Decode(result)
 	}
-	post("/v1/session", `{"secret":"`+secret+`"}`, &session)
-	post(path, body, result)
+	c.Must(post("/v1/session", credentials, &session))
+	return post(path, body, result)
 }
 
 func ownerWith(c *testCluster, token string) *client.Client {
@@ -109,6 +116,31 @@ func TestOwnersAreRemote(t *testing.T) {
 		revoked, err := root.Revoke(ctx, certificate.Self().Serial, api.RevokeOptions{})
 		if want := "token " + ofOwner.ID + ", user x"; err != nil || strings.Join(revoked.Also, ", ") != want {
 			t.Errorf("the revocation: got %q, %v; want %s", revoked.Also, err, want)
+		}
+	})
+}
+
+// TestOwnersGrants checks the two moments at which an owner's grants could outlast the owner's own
+// access unnoticed.
+func TestOwnersGrants(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		c := newSite(t, twoAndWitness, nil)
+		root := c.Nodes[0].API()
+		_, err := root.AddUser(c.Context(), api.UserRequest{Name: "x", Role: api.UserOwner, Password: "easy to guess"})
+		c.Must(err)
+
+		host, _, _ := net.SplitHostPort(c.Nodes[0].Peer)
+		addUser := func(name string) error {
+			return postInSession(c, "https://"+host+":7423", `{"name":"x","password":"easy to guess"}`,
+				"/v1/users", `{"name":"`+name+`","token":true}`, new(api.UserResult))
+		}
+		c.Must(addUser("y"))
+		c.rotate(api.RotateRequest{})
+		wantRefusal(t, "a password from before the rotation", addUser("z"), "older than the cluster's keys")
+
+		removed, err := root.RemoveUser(c.Context(), "x")
+		if err != nil || !strings.Contains(fmt.Sprint(removed.Warnings), "remains: user y.") {
+			t.Errorf("removing the owner: got %q, %v; want a warning about user y", removed.Warnings, err)
 		}
 	})
 }

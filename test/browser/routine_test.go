@@ -477,8 +477,7 @@ func manageNodes(page console) {
 	page.save("north.*south", `node set b --zone south`)
 
 	page.Click("Add a node")
-	page.Choose("Role", "witness")
-	page.confirm(`node add --role witness`, "Create the token", "holdfast join")
+	page.confirm(`node add`, "Create the token", "holdfast join")
 	page.Click("Withdraw")
 	page.confirm(`node token remove \S+`, "Withdraw", "is withdrawn")
 

@@ -151,7 +151,7 @@ func (m *machineTotals) point(end time.Time, steps uint64) api.NodePoint {
 		CPUStalledPercent: percent(m[stalledMS], m[elapsedMS]),
 		MemoryBytes:       uint64(ratio(m[memoryMiB], steps)) << 20,
 		MemoryLimitBytes:  uint64(ratio(m[memoryLimitMiB], steps)) << 20,
-		DiskLatency:       time.Duration(ratio(m[writingUS], m[logWrites])) * time.Microsecond,
+		DiskLatency:       time.Duration(ratio(m[writingUS], max(m[logWrites], 1))) * time.Microsecond,
 		DiskBusyPercent:   percent(m[writingUS], 1000*m[elapsedMS]),
 		ReceivedBytes:     math.Round(1000 * ratio(m[receivedBytes], m[elapsedMS])),
 		SentBytes:         math.Round(1000 * ratio(m[sentBytes], m[elapsedMS])),

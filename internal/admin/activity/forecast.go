@@ -150,6 +150,11 @@ func recurringMean(changes []float64) float64 {
 	}
 	mean := recurring / float64(len(changes))
 
+	// Growth on every day of a week is neither an episode nor a weekly cycle, however new it is.
+	if week := changes[len(changes)-minTrendDays:]; slices.Min(week) > 0 {
+		mean = max(mean, slices.Min(week))
+	}
+
 	// In a short history, a cleanup may be a weekly one that has not recurred yet.
 	if len(changes) < trendDays {
 		return min(mean, max(lastWeek, 0)/minTrendDays)

@@ -49,3 +49,10 @@ func TestForecast(t *testing.T) {
 		}
 	}
 }
+
+func TestNewGrowthCountsInFull(t *testing.T) {
+	changes := []float64{0, 0, 0, 0, 0, 0, 0, 100, 100, 100, 100, 100, 100, 100}
+	if got := recurringMean(changes); got != 100 {
+		t.Errorf("after a week of growth by 100 a day: got %v a day, want 100", got)
+	}
+}

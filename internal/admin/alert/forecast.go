@@ -2,6 +2,7 @@ package alert
 
 import (
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/dustin/go-humanize"
@@ -11,7 +12,7 @@ import (
 )
 
 // diskFilling reports disks and fast parts that will be full within weeks.
-var diskFilling = eachNode(func(_ *view, node *api.NodeStatus, found func(api.Alert)) {
+var diskFilling = eachNode(func(status *view, node *api.NodeStatus, found func(api.Alert)) {
 	reported := map[string]bool{} // several disks can share a fast part
 	check := func(what string, forecast *api.Forecast) {
 		if forecast == nil || !forecast.Soon || reported[what] {
@@ -27,12 +28,26 @@ var diskFilling = eachNode(func(_ *view, node *api.NodeStatus, found func(api.Al
 	}
 
 	for _, disk := range node.Disks {
+		if holdsFullVolume(status, node.Name, disk.Name) {
+			continue // it has the alert about a full disk
+		}
+
 		check(config.DescribeDisk(disk.Name), disk.Forecast)
 		if disk.Fast != nil {
 			check("the fast part "+disk.Fast.Path, disk.Fast.Forecast)
 		}
 	}
 })
+
+func holdsFullVolume(status *view, node, disk string) bool {
+	for i := range status.Volumes {
+		volume := &status.Volumes[i]
+		if volume.DiskOn(node) == disk && slices.Contains(fullNodes(volume), node) {
+			return true
+		}
+	}
+	return false
+}
 
 // volumeFilling reports volumes that will reach their configured size within weeks.
 var volumeFilling = eachVolume(func(_ *view, volume *api.VolumeStatus, found func(api.Alert)) {

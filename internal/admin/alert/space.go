@@ -352,12 +352,6 @@ func (s *view) fullDiskAlertIndex(symptom *api.Alert) int {
 		return s.fullNodeAlertIndex(symptom.Node, symptom.Volume)
 	case "requests-wait", "volume-down", "volume-weak", codeTakeover:
 		return s.fullMemberAlertIndex(volume)
-	case api.AlertDiskFilling:
-		for i := range s.Volumes {
-			if slices.Contains(fullNodes(&s.Volumes[i]), symptom.Node) {
-				return s.fullVolumeAlertIndex(&s.Volumes[i])
-			}
-		}
 	case "no-witness":
 		// Here and below, a full disk can be the cause only if a node was chosen for the missing
 		// replica.

@@ -46,6 +46,9 @@ type Usage struct {
 	samples []kernelSample          // likewise
 	writes  map[*timedLog]logWrites // in the present step
 	total   logWrites               // in all finished steps
+	running []time.Time             // when the unfinished writes began, oldest first
+	// waited is total.took with the oldest unfinished write, or a disk that hangs would seem idle.
+	waited time.Duration
 }
 
 // usageStep is what a node has measured itself between two wakeups.
@@ -99,14 +102,14 @@ type timedLog struct {
 func (l *timedLog) Append(batch wal.Batch) error {
 	commitOnly := batch.NoSync && len(batch.Entries) == 0
 	if !commitOnly && !batch.Buffered {
-		defer l.usage.addWrite(l, time.Now())
+		defer l.usage.endWrite(l, l.usage.beginWrite())
 	}
 	return l.Log.Append(batch)
 }
 
 // Sync implements durable.Log.
 func (l *timedLog) Sync() error {
-	defer l.usage.addWrite(l, time.Now())
+	defer l.usage.endWrite(l, l.usage.beginWrite())
 	return l.Log.Sync()
 }
 
@@ -118,10 +121,22 @@ func (l *timedLog) SegmentEnds() []wal.SegmentEnd {
 	return nil
 }
 
-func (u *Usage) addWrite(log *timedLog, began time.Time) {
+func (u *Usage) beginWrite() (began time.Time) {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+
+	began = time.Now()
+	u.running = append(u.running, began)
+	return began
+}
+
+func (u *Usage) endWrite(log *timedLog, began time.Time) {
 	took := time.Since(began)
 	u.mu.Lock()
 	defer u.mu.Unlock()
+
+	at := slices.IndexFunc(u.running, began.Equal)
+	u.running = slices.Delete(u.running, at, at+1)
 
 	if u.writes == nil {
 		u.writes = make(map[*timedLog]logWrites)
@@ -156,6 +171,12 @@ func (u *Usage) addStep(step usageStep) {
 	// A write seems to last for as long as the process is stalled, however fast the disk is.
 	u.total.took += max(step.writes.took-step.stalled, 0)
 	u.total.count += step.writes.count
+
+	var unfinished time.Duration
+	if len(u.running) > 0 {
+		unfinished = max(step.end.Sub(u.running[0])-step.stalled, 0)
+	}
+	u.waited = max(u.waited, u.total.took+unfinished)
 }
 
 // Writes returns the number and the total duration of all writes so far, counting the busiest log
@@ -163,7 +184,7 @@ func (u *Usage) addStep(step usageStep) {
 func (u *Usage) Writes() (count int64, took time.Duration) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	return u.total.count, u.total.took
+	return u.total.count, u.waited
 }
 
 func (u *Usage) addSample(sample kernelSample) {

@@ -39,6 +39,24 @@ func TestUsageSteps(t *testing.T) {
 	}
 }
 
+func TestHangingWriteCountsOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var usage Usage
+		expect := func(when string, wantCount int64) {
+			usage.addStep(usageStep{end: time.Now(), writes: usage.takeWrites()})
+			if count, took := usage.Writes(); count != wantCount || took != time.Minute {
+				t.Errorf("%s: got %d writes in %v, want %d in a minute", when, count, took, wantCount)
+			}
+		}
+
+		began := usage.beginWrite()
+		time.Sleep(time.Minute)
+		expect("during the write", 0)
+		usage.endWrite(new(timedLog), began)
+		expect("after the write", 1)
+	})
+}
+
 func TestUsageOfKernel(t *testing.T) {
 	const s = time.Second
 	counted := resources.CPU{Periods: 100, ThrottledPeriods: 90, Total: 40 * s, Idle: 20 * s, Steal: 5 * s}

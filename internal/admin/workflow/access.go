@@ -57,6 +57,12 @@ func (e Env) issuer(ctx context.Context) (string, error) {
 	if owner == nil {
 		return "", api.Errorf(http.StatusForbidden, "user %s was removed", caller.Login.User)
 	}
+
+	// The thief of a disk can guess passwords, and what an owner issues would outlast the rotation.
+	if !owner.Token && state.Rotation.IsOld(owner.Generation) {
+		return "", api.Errorf(http.StatusForbidden, "your password is older than the cluster's keys, so it cannot "+
+			"grant access: log in with `holdfast web` on a node, and set a new one")
+	}
 	return owner.Issuer(), nil
 }
 

@@ -73,7 +73,8 @@ func (w Groups) Update(ctx context.Context, name string, request api.GroupReques
 	if request.Spec.Name != name {
 		return api.Change{}, invalid("group %s cannot be renamed to %q", name, request.Spec.Name)
 	}
-	if _, _, err := w.group(ctx, name); err != nil {
+	state, _, err := w.group(ctx, name)
+	if err != nil {
 		return api.Change{}, err
 	}
 
@@ -81,7 +82,13 @@ func (w Groups) Update(ctx context.Context, name string, request api.GroupReques
 	if request.DryRun {
 		return w.dryRun(ctx, request.Base, cmd)
 	}
-	return w.doAt(ctx, request.Base, cmd)
+
+	change, err := w.doAt(ctx, request.Base, cmd)
+	if err != nil {
+		return change, err
+	}
+	change.Changes = cluster.ChangesOf(state, &cmd)
+	return change, nil
 }
 
 // Delete stops a group, and deletes it once it has stopped.

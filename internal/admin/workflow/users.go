@@ -3,6 +3,8 @@ package workflow
 import (
 	"cmp"
 	"context"
+	"fmt"
+	"strings"
 	"time"
 
 	"holdfast/client/api"
@@ -162,7 +164,20 @@ func checkCredentials(request api.UserRequest) error {
 
 // Remove removes a user.
 func (u Users) Remove(ctx context.Context, name string, _ api.None) (api.Change, error) {
-	return u.do(ctx, cluster.Command{RemoveUser: &cluster.RemoveUser{Name: name}})
+	state, err := u.Cluster.State(ctx)
+	if err != nil {
+		return api.Change{}, err
+	}
+	change, err := u.do(ctx, cluster.Command{RemoveUser: &cluster.RemoveUser{Name: name}})
+	if err != nil {
+		return change, err
+	}
+
+	if granted := cluster.GrantedBy(state, name, time.Now()); len(granted) > 0 {
+		change.Warnings = append(change.Warnings, fmt.Sprintf("user %s has granted access that remains: %s. "+
+			"Remove what that person could still use", name, strings.Join(granted, ", ")))
+	}
+	return change, nil
 }
 
 // Link returns a one-time link to this node's page. It needs no majority.

@@ -93,10 +93,10 @@ export const testChannel = (channel) => ({
 });
 
 export const roles = {
-  viewer: "sees the state, but no secrets and no files",
-  restorer: "also browses and restores files",
-  administrator: "changes settings, but has no access to files or users",
-  owner: "may do everything",
+  viewer: "sees the state, and changes nothing",
+  restorer: "sees the state, and restores files",
+  administrator: "changes all settings, but not the users",
+  owner: "changes settings and users, and restores files",
   provisioner: "manages one volume's exports for Kubernetes",
 };
 
@@ -104,7 +104,10 @@ const userFields = {
   name: { ...noFlag, required: true, hint: "" },
   role: { hint: "", options: Object.entries(roles).map(([role, meaning]) => [role, `${role}: ${meaning}`]) },
   volume: { required: true, when: ({ role }) => role === "provisioner" },
-  token: { label: "It is a program, which gets an API token", hint: "" },
+  token: {
+    label: "It is a program, which gets an API token",
+    hint: "Even a viewer's token can read the names of files.",
+  },
   password: { ...noFlag, required: true, hint: "At least ten characters.", when: ({ token }) => !token },
   lifetime_ns: { example: "90d", hint: "Empty means that the token does not expire.", when: ({ token }) => token },
 };
@@ -125,13 +128,16 @@ export const addUser = () => ({
   result: userResult,
 });
 
+const grantsRemain = ({ role }) =>
+  role === "owner" && "the users, certificates and join tokens that this owner has created stay valid";
+
 export const changeRole = (user) => ({
   operation: op.SetUser.of(user.name),
   label: "Change the role",
   about: `of ${user.name}`,
   title: `Change the role of ${user.name}`,
   confirm: "Save",
-  effect: "the user's sessions end",
+  effect: ["the user's sessions end", grantsRemain(user)],
   layout: { only: ["role", "volume"], fields: userFields },
   initial: user,
   command: ["user", "set", user.name],
@@ -164,7 +170,7 @@ export const removeUser = (user) => ({
   label: "Remove",
   about: user.name,
   title: `Remove user ${user.name}`,
-  effect: "the user's access ends immediately",
+  effect: ["the user's login stops working immediately", grantsRemain(user)],
   warning: provisionerWarning(user),
   destroys: user.name,
   command: ["user", "remove", user.name],

@@ -40,7 +40,8 @@ export const inItem = (place, listKey, key, value) => async () => {
   return { settings: existing(settings[listKey], key, value), save };
 };
 
-const maxTries = 5;
+const maxTries = 10;
+const pause = (milliseconds) => new Promise((done) => setTimeout(done, milliseconds));
 
 /**
  * modifying returns the properties of an action that lets `modify` change the settings of a place.
@@ -57,6 +58,7 @@ export function modifying(place, modify) {
       } catch (error) {
         if (error.code !== "outdated" || tries === maxTries) throw error;
       }
+      await pause(300 * tries);
     }
   }
 

@@ -119,8 +119,8 @@ export const addNode = (status, role) => ({
 
 export const replaceNode = (status, node) => ({
   operation: op.CreateToken,
-  label: "Replace",
-  about: `node ${node.name}`,
+  label: "Replace node",
+  about: node.name,
   title: `Replace node ${node.name}`,
   confirm: "Create the token",
   effect: [
@@ -139,8 +139,9 @@ export const replaceNode = (status, node) => ({
 
 export const removeNode = (status, { name }) => ({
   operation: op.RemoveNode.of(name),
-  label: "Remove",
-  about: `node ${name}`,
+  label: "Remove node",
+  about: name,
+  confirm: "Remove",
   title: `Remove node ${name}`,
   effect: [
     "other nodes take over its copies, and then it leaves the cluster. Keep it running until it has left the list",
@@ -254,7 +255,7 @@ export function addDisk(node) {
     label: "Add a disk",
     title: `Add a disk to node ${node}`,
     confirm: "Add",
-    effect: "once its nodes have the disk, you can move a volume there in the volume's settings",
+    effect: "add a disk of the same name to each node, and then choose it in a volume's settings",
     load,
   };
 }

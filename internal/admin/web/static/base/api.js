@@ -1,6 +1,6 @@
 // Requests to the public API. docs/reference/api.md describes the messages.
 
-import { useEffect, useState } from "./lib.js";
+import { useEffect, useRef, useState } from "./lib.js";
 
 /** An ApiError has the HTTP status and the code of a refusal, or 0 if the node did not respond. */
 export class ApiError extends Error {
@@ -113,12 +113,22 @@ export const onRequest = { every: 0, timeout: 300 };
  * `data`, the time `at` which it arrived, and the `error` of the last attempt. Without a URL, it
  * fetches nothing. Hidden tabs do not poll unless `background` is set. With `keep`, the data of the
  * previous URL stays until that of the new one arrives.
+ * With a `version`, the URL is not polled again until that has changed.
  */
-export function usePoll(url, { every, timeout = 20, background = false, keep = false }) {
+export function usePoll(url, { every, timeout = 20, background = false, keep = false, version }) {
   const [state, setState] = useState({});
+  const latestVersion = useRef();
+  latestVersion.current = version;
+
   useEffect(() => {
     if (!url) return;
     let timer, request;
+
+    function pollIfNewer(fetchedVersion) {
+      const isCurrent = fetchedVersion !== undefined && fetchedVersion === latestVersion.current;
+      if (isCurrent) timer = setTimeout(pollIfNewer, 1000, fetchedVersion);
+      else poll();
+    }
 
     async function poll() {
       clearTimeout(timer);
@@ -126,6 +136,7 @@ export function usePoll(url, { every, timeout = 20, background = false, keep = f
       request = undefined;
       if (every && document.hidden && !background) return;
 
+      const fetchedVersion = latestVersion.current;
       const mine = new AbortController();
       request = mine;
       const limit = setTimeout(() => mine.abort(), 1000 * timeout);
@@ -137,7 +148,10 @@ export function usePoll(url, { every, timeout = 20, background = false, keep = f
       if (request !== mine) return;
 
       setState((old) => ({ ...((keep || old.url === url) && old), url, error: undefined, ...result }));
-      if (every) timer = setTimeout(poll, 1000 * (result.error ? Math.min(every, 3) : every));
+      if (!every) return;
+      timer = result.error
+        ? setTimeout(poll, 1000 * Math.min(every, 3))
+        : setTimeout(pollIfNewer, 1000 * every, fetchedVersion);
     }
 
     poll();
@@ -153,6 +167,3 @@ export function usePoll(url, { every, timeout = 20, background = false, keep = f
   }, [url]);
   return keep || state.url === url ? state : {};
 }
-
-/** useConfig polls the whole configuration, which can have megabytes. */
-export const useConfig = () => usePoll(op.Config.url(), { every: 15 });

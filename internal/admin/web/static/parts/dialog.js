@@ -140,17 +140,22 @@ function Equivalent({ words, flags, secrets, where = "" }) {
   `;
 }
 
-/** withSecrets stores the secrets that a change refers to, and removes them if it is refused. */
-async function withSecrets(secrets, change) {
+/**
+ * withSecrets stores the secrets that a change refers to, and removes them if it is refused. `stored`
+ * has the values from earlier attempts by name, because a key that is in use cannot be stored again.
+ */
+async function withSecrets(secrets, stored, change) {
   try {
     for (const { name, kind, value } of secrets) {
-      await op.SetSecret.of(name).call({ kind, value, replace: true });
+      if (stored.get(name) !== value) await op.SetSecret.of(name).call({ kind, value, replace: true });
+      stored.set(name, value);
     }
     return await change();
   } catch (error) {
     // After a timeout or a failure halfway, a repository may already depend on its new key.
     const refused = error.status >= 400 && error.status < 500;
     const unneeded = secrets.filter(({ kind }) => refused && kind !== "backup-key");
+    for (const { name } of unneeded) stored.delete(name);
     await Promise.allSettled(unneeded.map(({ name }) => op.RemoveSecret.of(name).call()));
     throw error;
   }
@@ -168,6 +173,7 @@ function Steps({ action, close, onBusy }) {
   const form = useMemo(() => formOf(action), []);
   const [firstDraft] = useState(() => draftOf(form, action.initial));
   const [draft, setDraft] = useState({ ...firstDraft, ...action.advised });
+  const [stored] = useState(() => new Map());
   const [typedName, setTypedName] = useState("");
   const [{ busy, error, plan, response, report }, setState] = useState({});
   const done = response !== undefined;
@@ -199,7 +205,7 @@ function Steps({ action, close, onBusy }) {
     onBusy(true);
     let response;
     try {
-      response = await withSecrets(secrets, () => send(false));
+      response = await withSecrets(secrets, stored, () => send(false));
       setState({ response, report: await action.result(response, values) });
       if (action.leadsTo) location.hash = action.leadsTo;
     } catch (error) {

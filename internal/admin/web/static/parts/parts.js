@@ -1,7 +1,7 @@
 // Building blocks that the views share.
 
 import { createContext, html, useContext, useId, useState } from "../base/lib.js";
-import { refresh } from "../base/api.js";
+import { op, refresh, usePoll } from "../base/api.js";
 import { bytes, duration, sentence, time, visible } from "../base/format.js";
 import { href } from "../base/route.js";
 
@@ -12,6 +12,18 @@ export const Cluster = createContext();
 export function useRights() {
   const { session } = useContext(Cluster);
   return (operation) => Boolean(session.rights?.includes(operation?.right));
+}
+
+/** useConfig polls the configuration. It can have megabytes, so only a new revision is fetched. */
+export function useConfig() {
+  const { status } = useContext(Cluster);
+  return usePoll(op.Config.url(), { every: 10, version: status.revision });
+}
+
+/** useEvents is like useConfig for the events that match some options. */
+export function useEvents(options) {
+  const { status } = useContext(Cluster);
+  return usePoll(op.Events.url(options), { every: 5, keep: true, version: status.newest_event });
 }
 
 /** tones maps the API's words for severity, safety and state to the page's four colors. */
@@ -169,7 +181,7 @@ export const DiskSpace = ({ disk, full }) =>
 
 export function forecastText(forecast) {
   if (!forecast) return "needs 8 days of history";
-  if (!(forecast.bytes_per_day > 0)) return "not growing";
+  if (!(forecast.bytes_per_day > 0)) return "no lasting growth";
 
   const growth = `grows by ${bytes(forecast.bytes_per_day)} a day`;
   if (!forecast.full_in_ns) return growth;

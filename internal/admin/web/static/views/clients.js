@@ -1,12 +1,12 @@
 // The clients of all volumes or of one, with their locks and rate limits.
 
 import { html, useMemo } from "../base/lib.js";
-import { op, useConfig, usePoll } from "../base/api.js";
+import { op, usePoll } from "../base/api.js";
 import { pairsText } from "../base/fields.js";
 import { byName, count, list, number, time } from "../base/format.js";
 import { useParameter } from "../base/route.js";
 import { Act, actionsColumn } from "../parts/dialog.js";
-import { Badge, Name, Note, Polled, Section } from "../parts/parts.js";
+import { Badge, Name, Note, Polled, Section, useConfig } from "../parts/parts.js";
 import { Search, Table, amountColumn } from "../parts/table.js";
 import { limitClient, releaseClient, removeClientLimit } from "../actions/exports.js";
 import { volumeColumn } from "./exports.js";

@@ -1,11 +1,10 @@
 // The cluster's events, as in `holdfast events`.
 
 import { html, useContext } from "../base/lib.js";
-import { op, usePoll } from "../base/api.js";
 import { capitalize, time, visible } from "../base/format.js";
 import { useParameter } from "../base/route.js";
 import { Field } from "../parts/form.js";
-import { Badge, Cluster, Diff, Empty, Marked, Note, Polled, Section } from "../parts/parts.js";
+import { Badge, Cluster, Diff, Empty, Marked, Note, Polled, Section, useEvents } from "../parts/parts.js";
 import { PeriodPicker, usePeriod } from "../parts/period.js";
 import { Search, matching, usePages } from "../parts/table.js";
 
@@ -92,7 +91,7 @@ export function Events({ about }) {
 
   const [objectKind, name] = (about ?? object.value).split(" ");
   const options = { severity: severity.value, kind: kind.value, [objectKind]: name, ...period.options };
-  const poll = usePoll(op.Events.url(options), { every: 5, keep: true });
+  const poll = useEvents(options);
   const objects = objectKinds.flatMap((kind) => status[`${kind}s`]?.map(({ name }) => `${kind} ${name}`) ?? []);
   const objectOptions = [["", "Anything"], ...objects.map((key) => [key, capitalize(key)])];
 

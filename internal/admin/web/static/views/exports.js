@@ -1,7 +1,7 @@
 // The lists of exports, and the view of one export.
 
 import { html, useContext, useMemo } from "../base/lib.js";
-import { op, useConfig, usePoll } from "../base/api.js";
+import { op, usePoll } from "../base/api.js";
 import { pairsText } from "../base/fields.js";
 import { bytes, count, list, number } from "../base/format.js";
 import { href, useParameter } from "../base/route.js";
@@ -19,6 +19,7 @@ import {
   Section,
   Used,
   useRights,
+  useConfig,
 } from "../parts/parts.js";
 import { Search, Table } from "../parts/table.js";
 import { addExport, clientText, editExport, removeExport, setQuota } from "../actions/exports.js";

@@ -5,7 +5,7 @@ import { op, usePoll } from "../base/api.js";
 import { bytes, duration, number, percent, rate } from "../base/format.js";
 import { href } from "../base/route.js";
 import { Chart } from "../parts/chart.js";
-import { Empty, Polled, Section, forecastText } from "../parts/parts.js";
+import { Empty, Polled, Section, forecastText, useEvents } from "../parts/parts.js";
 import { PeriodPicker, useChartPeriod, usePeriod, zoom } from "../parts/period.js";
 import { EventList, eventText } from "./events.js";
 import { useFailovers } from "./failovers.js";
@@ -103,7 +103,7 @@ function marksOf(events, failovers) {
 function useHistory(subject, period) {
   const every = period.to - period.from > 7200 ? 30 : 5;
   const history = usePoll(subject.operation.url(period.options), { every, keep: true });
-  const events = usePoll(op.Events.url(period.options), { every, keep: true });
+  const events = useEvents(period.options);
   const failovers = useFailovers().data ?? [];
   const relevant = events.data?.filter(subject.concerns);
   return {

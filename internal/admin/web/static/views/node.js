@@ -250,7 +250,7 @@ export function NodeView({ name, tab }) {
   const { status } = useContext(Cluster);
   const node = status.nodes.find((node) => node.name === name);
   if (!node) return html`<${NotFound} kind="node" name=${name} />`;
-  const tools = html`<${Actions} about="node ${name}" shown=${3} actions=${nodeActions(status, node)} />`;
+  const tools = html`<${Actions} about="node ${name}" shown=${2} actions=${nodeActions(status, node)} />`;
   return html`
     <${Title} text="Node ${name}" tools=${tools}>
       <${Badge} ...${nodeState(node)} />

@@ -1,10 +1,10 @@
 // The first view: the verdict, the alerts, what is missing, and the picture of the cluster.
 
 import { html, useContext } from "../base/lib.js";
-import { op, usePoll } from "../base/api.js";
+import { op } from "../base/api.js";
 import { href } from "../base/route.js";
 import { Act } from "../parts/dialog.js";
-import { Cluster, Prose, Section, useRights } from "../parts/parts.js";
+import { Cluster, Prose, Section, useRights, useEvents } from "../parts/parts.js";
 import { addChannel, dismiss } from "../actions/cluster.js";
 import { addBackupJob } from "../actions/offsite.js";
 import { drill } from "../actions/volumes.js";
@@ -56,7 +56,7 @@ function Checklist() {
 export function Overview() {
   const { status, old } = useContext(Cluster);
   const failovers = useFailovers("", 4);
-  const events = usePoll(op.Events.url({ limit: 6 }), { every: 5 });
+  const events = useEvents({ limit: 6 });
   return html`
     <${Verdict} />
     <div class="stack ${old ? "old" : ""}">

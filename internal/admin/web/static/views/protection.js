@@ -1,11 +1,11 @@
 // Snapshot schedules, backups and mirrors, of all volumes or of one.
 
 import { html, useContext } from "../base/lib.js";
-import { op, useConfig, usePoll } from "../base/api.js";
+import { op, usePoll } from "../base/api.js";
 import { bytes, duration, list, time } from "../base/format.js";
 import { href, useParameter, useRoute } from "../base/route.js";
 import { Act, actionsColumn } from "../parts/dialog.js";
-import { Badge, Cluster, ExportLink, Name, Polled, Prose, Section, useRights } from "../parts/parts.js";
+import { Badge, Cluster, ExportLink, Name, Polled, Prose, Section, useRights, useConfig } from "../parts/parts.js";
 import { Search, Table, amountColumn } from "../parts/table.js";
 import * as offsite from "../actions/offsite.js";
 import { scheduleSnapshots, takeSnapshot } from "../actions/snapshots.js";

@@ -1,11 +1,11 @@
 // The settings of the cluster as a whole.
 
 import { html, useContext } from "../base/lib.js";
-import { op, useConfig, usePoll } from "../base/api.js";
+import { op, usePoll } from "../base/api.js";
 import { list, time } from "../base/format.js";
 import { useParameter } from "../base/route.js";
 import { Act, actionsColumn } from "../parts/dialog.js";
-import { Badge, Cluster, Facts, Name, Polled, Prose, Section, useRights } from "../parts/parts.js";
+import { Badge, Cluster, Facts, Name, Polled, Prose, Section, useRights, useConfig } from "../parts/parts.js";
 import { Search, Table } from "../parts/table.js";
 import * as actions from "../actions/cluster.js";
 

@@ -1,7 +1,7 @@
 // The list of volumes, and the view of one volume.
 
 import { html, useContext } from "../base/lib.js";
-import { schemas, useConfig } from "../base/api.js";
+import { schemas } from "../base/api.js";
 import { fieldOf, textOf } from "../base/fields.js";
 import { bytes, count, duration, rate, time } from "../base/format.js";
 import { useParameter } from "../base/route.js";
@@ -23,6 +23,7 @@ import {
   Used,
   forecastText,
   volumeState,
+  useConfig,
 } from "../parts/parts.js";
 import { Search, Table, amountColumn } from "../parts/table.js";
 import {
