@@ -430,6 +430,7 @@ func (tx *Tx) applyCommand(command *dataset.Command) (refusal *cause.Error) {
 	case command.FinishTransfer != nil:
 		return tx.transfers.Finish(command.FinishTransfer)
 	case command.Graft != nil:
+		tx.replacesOneFile = command.Graft.Replaces()
 		return tx.datasets.Graft(command.Graft)
 	case command.SetPredecessor != nil:
 		return tx.setPredecessor(command.SetPredecessor)

@@ -36,6 +36,8 @@ type Tx struct {
 	notes    []byte  // Entry.Notes
 	space    *FSStat // that of an EntrySpace
 	costs    Costs   // see Volume.AppliedCosts
+
+	replacesOneFile bool // the entry is a graft that moves a file aside
 }
 
 // connect sets up the parts of the Tx, each on top of those that it uses.
@@ -72,6 +74,7 @@ func (tx *Tx) begin(v *Volume, index uint64, entry *Entry, encoded []byte) {
 
 	// Programs execute calls and commands on behalf of clients. All else is the volume's own work.
 	tx.meta.Internal = entry.Kind != EntryCall && entry.Kind != EntryCommand
+	tx.replacesOneFile = false
 	tx.meta.Blocks.Sums = v.sums
 	tx.meta.Random = entry.Random
 	tx.meta.Space.Room = entry.Room
@@ -141,8 +144,9 @@ func (tx *Tx) Generation(inode *schema.Inode) uint32 { return tx.meta.Generation
 // Immutable reports whether clients cannot change inode, because it is in a snapshot or a mirror.
 func (tx *Tx) Immutable(inode *schema.Inode) bool { return tx.meta.Immutable(inode) }
 
-// Internal reports whether tx does the volume's own work, rather than that of a program.
-func (tx *Tx) Internal() bool { return tx.meta.Internal }
+// ChangesManyFiles reports whether tx is a step of the volume's own work that may go on to change
+// all files of an export.
+func (tx *Tx) ChangesManyFiles() bool { return tx.meta.Internal && !tx.replacesOneFile }
 
 // Exports returns the replicated export table, sorted by path. It must not be changed.
 func (tx *Tx) Exports() []schema.Export { return tx.meta.Exports() }

@@ -56,9 +56,9 @@ func (m *Manager) BreakDelegations(tx *volume.Tx, ino schema.Ino) nfsstatus.Stat
 		return nfsstatus.OK
 	}
 
-	// An internal change is a rollback or a restore. It recalls whole exports at once, because it
-	// would otherwise wait for one file after another.
-	if tx.Internal() {
+	// A rollback or a transfer recalls whole exports at once, because it would otherwise wait for
+	// one file after another.
+	if tx.ChangesManyFiles() {
 		m.Table.Delegations.RecallExports(&TxKV{Tx: tx}, ino)
 
 		// After a rollback the handles are stale. The rollback does not wait for such delegations,

@@ -1,12 +1,14 @@
 package nfs4
 
 import (
+	"errors"
 	"fmt"
 	"strings"
 	"testing"
 
 	"github.com/buildbarn/go-xdr/pkg/protocols/nfsv4"
 
+	"holdfast/internal/base/cause"
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/dataset"
 	"holdfast/internal/volume/schema"
@@ -211,4 +213,36 @@ func TestRollbackAndClientState(t *testing.T) {
 	if got := c.content(fhOf(c.ok(putfh(root), lookup("f"), getfh())[2])); got != "before" {
 		t.Errorf(`after the rollback the file has %q, want "before"`, got)
 	}
+}
+
+// TestReplacingRecallsOneFile checks that the restore of a file leaves the other delegations alone.
+func TestReplacingRecallsOneFile(t *testing.T) {
+	s := newServer(t)
+	c := s.newClient("a")
+	fh := c.create("f", "content")
+	c.create("other", "content")
+	sid := c.reader(t, "f")
+	c.reader(t, "other")
+
+	const file = testDir + "/f"
+	s.administer(dataset.Command{
+		CreateSnapshot: &dataset.CreateSnapshot{SnapshotSpec: schema.SnapshotSpec{Name: "s", ID: "s"}},
+	})
+	s.administer(dataset.Command{
+		Clone: &dataset.Clone{Path: testDir, Name: "s", Part: s.volume.InodeAt(file), To: "/part", ID: "c"},
+	})
+	for s.volume.HasWork() {
+		s.apply(&volume.Entry{Kind: volume.EntryWork})
+	}
+
+	place := &dataset.Place{Path: []byte(file), Dir: s.volume.InodeAt(testDir), Aside: []byte("kept")}
+	graft := dataset.Command{Graft: &dataset.Graft{Path: "/part", Name: dataset.PartName, Place: place}}
+	err := volume.Outcome(s.apply(&volume.Entry{Kind: volume.EntryDataset, Payload: graft.Encode()}))
+	recalls := s.program.locks.Table.Delegations.Recalls()
+	if !errors.Is(err, cause.Busy) || len(recalls) != 1 {
+		t.Errorf("got %v and %d recalls, want Busy and 1", err, len(recalls))
+	}
+
+	c.ok(putfh(fh), delegReturn(sid))
+	s.administer(graft)
 }
