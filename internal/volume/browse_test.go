@@ -1,6 +1,7 @@
 package volume
 
 import (
+	"errors"
 	"fmt"
 	"maps"
 	"path"
@@ -200,4 +201,39 @@ func TestGraftMovesAside(t *testing.T) {
 		t.Errorf("got inode %d aside and %d in place, want %d and another", kept, now, file)
 	}
 	check(t, node.v.CheckRecords())
+}
+
+// TestGraftInFullVolume raises the size limit in small steps. Whichever rename it refuses, the
+// present file must keep its name.
+func TestGraftInFullVolume(t *testing.T) {
+	for _, export := range []string{"/", "/x"} {
+		node := newSite(t)
+		node.export(export)
+		target := path.Join(export, "f")
+		node.ok(node.put(target, 0, []byte("old")))
+		node.snapshot(export, "s")
+		file := node.inodeAt(target).Ino
+		node.run(dataset.Command{Clone: &dataset.Clone{Path: export, Name: "s", To: "/part", ID: "c", Part: file}})
+		node.settle()
+
+		place := &dataset.Place{Path: []byte(target), Dir: node.inodeAt(export).Ino, Aside: []byte("kept")}
+		graft := dataset.Command{Graft: &dataset.Graft{Path: "/part", Name: dataset.PartName, Place: place}}
+		apply := func(kind EntryKind, payload []byte) []byte {
+			reply, err := node.v.Apply(node.v.Applied()+1, (&Entry{Kind: kind, Payload: payload}).Encode())
+			check(t, err)
+			return reply
+		}
+
+		for limit, _ := node.v.Usage(); ; limit += 16 {
+			apply(EntryLimit, LimitPayload(limit))
+			err := Outcome(apply(EntryDataset, graft.Encode()))
+			if err == nil {
+				break
+			}
+			if got := node.v.InodeAt(target); got != file || !errors.Is(err, cause.NoSpace) {
+				t.Fatalf("got %v and inode %d at %s, want NoSpace and %d", err, got, target, file)
+			}
+		}
+		check(t, node.v.CheckRecords())
+	}
 }

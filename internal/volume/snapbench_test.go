@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"runtime"
+	"strings"
 	"testing"
 	"time"
 
@@ -12,6 +13,7 @@ import (
 
 	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/storage/store/diskstore"
+	"holdfast/internal/volume/browse"
 	"holdfast/internal/volume/content"
 	"holdfast/internal/volume/dataset"
 	"holdfast/internal/volume/namespace"
@@ -272,5 +274,54 @@ func BenchmarkMillionFiles(b *testing.B) {
 			node.apply(EntryDataset, deletion.Encode())
 		}
 		node.settle(b, "delete")
+	}
+}
+
+// BenchmarkBrowse lists a directory of 200,000 files, of which 1,000 were removed after each of 30
+// snapshots.
+func BenchmarkBrowse(b *testing.B) {
+	const files, snapshots, removed = 200_000, 30, 1000
+	node := newDiskSite(b, func(builder *Builder) (entries []schema.DirEntry) {
+		for i := range files {
+			inode := &schema.Inode{Ino: builder.AllocateIno(), Type: schema.TypeFile, Nlink: 1}
+			entries = append(entries, schema.DirEntry{Name: fmt.Sprint(i), Ino: inode.Ino, Type: schema.TypeFile})
+			check(b, builder.Put(inode, nil, nil))
+		}
+		return entries
+	})
+	for i := range snapshots * removed {
+		if i%removed == 0 {
+			node.snapshot(fmt.Sprint("s", i))
+		}
+		node.do(func(tx *Tx) {
+			must(b)(nil, tx.Tree.Remove(nil, node.inodeIn(tx, schema.RootIno), fmt.Sprint(i), namespace.RemoveAny))
+		})
+	}
+
+	for _, deleted := range []bool{false, true} {
+		for _, text := range []string{"", "12345"} {
+			query := browse.Query{Path: "/", Limit: 1000}
+			query.Match = func(name string) bool { return strings.Contains(name, text) }
+			nextPage := func(view *browse.View) error {
+				query.In = []*schema.Snapshot{view.Present}
+				if deleted {
+					query.In = view.Timeline()
+				}
+				page, _ := view.List(query)
+				query.From = page.Next
+				return nil
+			}
+
+			b.Run(fmt.Sprintf("deleted=%t/match=%s", deleted, text), func(b *testing.B) {
+				pages := 0
+				for b.Loop() {
+					for more := true; more; more = query.From != 0 {
+						check(b, Browse(b.Context(), node.v, "/", nextPage))
+						pages++
+					}
+				}
+				b.ReportMetric(b.Elapsed().Seconds()*1e3/float64(pages), "ms/page")
+			})
+		}
 	}
 }
