@@ -229,6 +229,7 @@ directory, that is the newest snapshot or backup that has it.
 
 Nothing is deleted. If PATH exists, choose --beside or --replace; on a terminal, the command asks.
 Programs that have a replaced file open keep using it under its new name, until they open PATH again.
+A client may take a minute to notice the restore, unless you list the directory there.
 
 If the backup is damaged, what is intact is restored beside PATH, and the rest is listed.
 

@@ -19,6 +19,14 @@ import (
 	"holdfast/internal/wire/exportfs"
 )
 
+const (
+	// fileScratchPrefix starts the path of a fileRestore's scratch dataset.
+	fileScratchPrefix = scratchPrefix + "file-"
+	// fileScratchLife is how long a new leader keeps such a dataset for a repeated request. It is
+	// short, because the dataset holds space that a restorer has no right to free.
+	fileScratchLife = 10 * time.Minute
+)
+
 // fileRestore is the restore of one file or directory. Its invariants are:
 //
 //   - The files are put together in a scratch dataset, which no client can reach: by a clone for a
@@ -212,7 +220,7 @@ func (r *fileRestore) checkQuota() error {
 // leadership leaves it behind, for a repeated request or for Jobs.dropScratch.
 func (r *fileRestore) withScratch(id string, use func(scratch *part) error) error {
 	jobs := r.jobs
-	scratch := &part{id: id, dataset: scratchPrefix + id, destination: api.Printable(r.at.path)}
+	scratch := &part{id: id, dataset: fileScratchPrefix + id, destination: api.Printable(r.at.path)}
 	release := jobs.reserveDataset(scratch.dataset)
 	if release == nil {
 		return conflict("%q is already being restored: wait for that to end", r.at.path)
@@ -291,4 +299,16 @@ func (r *fileRestore) createParent(ctx context.Context, scratch *part, next *ste
 func (r *fileRestore) graft(ctx context.Context, scratch *part, place *dataset.Place) error {
 	graft := &dataset.Graft{Path: scratch.dataset, Name: scratchName, Place: place}
 	return r.jobs.command(ctx, dataset.Command{Graft: graft})
+}
+
+// awaitCounted waits until all files of a restored directory belong to the export's dataset. Before
+// that, the export can get no snapshot, and a rename into a subdirectory may fail with EXDEV.
+func (js fileJobs) awaitCounted(ctx context.Context, export string) {
+	// The files are restored in any case, and the next leader continues the work.
+	_ = runInterruptible(ctx, js.ctx, func(ctx context.Context) error {
+		return watch(ctx, js.Volume, func() (done bool, _ error) {
+			info, err := js.Volume.Dataset(export)
+			return !info.Counting, err
+		})
+	})
 }

@@ -88,6 +88,10 @@ func (f fileRoutes) restore(r *runner, ctx context.Context, request api.FileRest
 			text += ", which is damaged"
 		}
 		r.noteEvent(ctx, text)
+
+		if result.Files > 1 {
+			filesOf(jobs).awaitCounted(ctx, export.Path)
+		}
 	}
 	return result, nil
 }

@@ -286,6 +286,11 @@ func TestFileRestoreAcrossLeaders(t *testing.T) {
 			if got := vol.contents("/a"); !maps.Equal(got, want) {
 				t.Errorf("during entry %d: got %v, want %v", entries, got, want)
 			}
+
+			_, stop = vol.lead()
+			time.Sleep(fileScratchLife + time.Minute)
+			stop()
+			vol.wantNoScratch()
 		}
 	})
 }

@@ -158,6 +158,7 @@ func (js *Jobs) Configure() { wait.Notify(js.changed) }
 func (js *Jobs) Run() {
 	daily := time.NewTicker(24 * time.Hour)
 	defer daily.Stop()
+	abandoned := time.After(fileScratchLife)
 	defer js.reconcile(&config.VolumeSpec{}) // stops all jobs
 
 	for newLeader := true; js.ctx.Err() == nil; newLeader = false {
@@ -171,8 +172,11 @@ func (js *Jobs) Run() {
 		select {
 		case <-js.ctx.Done():
 		case <-js.changed:
+		case <-abandoned:
+			err := js.dropScratch(fileScratchPrefix)
+			js.warn("failed to delete an abandoned restore", err)
 		case <-daily.C:
-			err := js.dropScratch()
+			err := js.dropScratch(scratchPrefix)
 			js.warn("failed to delete an abandoned restore", err)
 		}
 	}

@@ -700,11 +700,11 @@ func decodeCursor(cursor []byte) repository.Position {
 	}
 }
 
-// dropScratch deletes what interrupted restores have left.
-func (js *Jobs) dropScratch() error {
+// dropScratch deletes what interrupted restores have left at the paths with a prefix.
+func (js *Jobs) dropScratch(prefix string) error {
 	all, err := js.Volume.Datasets()
 	for _, info := range all {
-		if !strings.HasPrefix(info.Path, scratchPrefix) || info.Exported {
+		if !strings.HasPrefix(info.Path, prefix) || info.Exported {
 			continue
 		}
 
