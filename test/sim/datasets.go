@@ -65,6 +65,7 @@ type administrator struct {
 	targets map[string]string // by transfer
 	// locks holds the end of the lock of each locked snapshot of the export. Its clock is serial.
 	locks    map[string]int64
+	restorer *restorer
 	cleaning bool
 }
 
@@ -82,8 +83,9 @@ func (w *World) drawAdministrator() {
 		targets:   map[string]string{},
 		locks:     map[string]int64{},
 	}
+	admin.restorer = newRestorer(admin)
 
-	needed := slices.Contains([]Mutation{ForgetVersions, SkipReclaim, MiscountUsage}, w.cfg.Mutation)
+	needed := slices.Contains([]Mutation{ForgetVersions, SkipReclaim, MiscountUsage, StrandRestored}, w.cfg.Mutation)
 	possible := w.administered && w.rack == nil
 	if needed || (possible && admin.rng.chance(administerChance)) {
 		w.admin = admin
@@ -117,16 +119,22 @@ func (a *administrator) list(vol *volume.Volume, top string, numbered map[uint64
 	}
 
 	vol.View(func(tx *volume.Tx) {
-		inode, status := tx.Inode(schema.RootIno, 0 /* any generation */)
-		for name := range strings.SplitSeq(top[1:], "/") {
-			if status != nfsstatus.OK {
-				return
-			}
-			inode, status = tx.Tree.Lookup(nil, inode, name)
-		}
+		inode, status := findInode(tx, top)
 		ok = status == nfsstatus.OK && walk(tx, "", inode)
 	})
 	return all, ok
+}
+
+// findInode follows a path as a client does.
+func findInode(tx *volume.Tx, file string) (*schema.Inode, nfsstatus.Status) {
+	inode, status := tx.Inode(schema.RootIno, 0 /* any generation */)
+	for name := range strings.SplitSeq(file[1:], "/") {
+		if status != nfsstatus.OK {
+			break
+		}
+		inode, status = tx.Tree.Lookup(nil, inode, name)
+	}
+	return inode, status
 }
 
 // listFile reads a file, or a directory and its entries. It reports whether all of it was readable.
@@ -199,7 +207,9 @@ func (a *administrator) applied(entry, reply []byte) {
 			a.world.fail("the locked snapshot %s was deleted", command.DeleteSnapshot.Name)
 		}
 		delete(a.snapshots[command.DeleteSnapshot.Path], command.DeleteSnapshot.Name)
-	case command.Clone != nil:
+	case command.Graft != nil:
+		a.restorer.applied(command.Graft)
+	case command.Clone != nil && command.Clone.Part == 0:
 		a.clones[command.Clone.To] = a.snapshots[command.Clone.Path][command.Clone.Name]
 		if command.Clone.Path == exportPath {
 			a.based[command.Clone.To] = command.Clone.Name
@@ -220,8 +230,8 @@ func (a *administrator) applied(entry, reply []byte) {
 	}
 }
 
-// check compares the snapshots and clones of a replica with the model. Unless the replica is known
-// to be intact and up to date, it skips what cannot be read, and the clones.
+// check compares the snapshots, clones and restored files of a replica with the model. Unless the
+// replica is known to be intact and up to date, it compares only the snapshots that can be read.
 func (a *administrator) check(replica string, vol *volume.Volume, intact bool) {
 	numbered := map[uint64]listedFile{}
 	compare := func(dir string, want listing) {
@@ -255,6 +265,9 @@ func (a *administrator) check(replica string, vol *volume.Volume, intact bool) {
 	if !intact {
 		return
 	}
+	for _, file := range slices.Sorted(maps.Keys(a.restorer.grafted)) {
+		compare(file, a.restorer.grafted[file])
+	}
 	if err := vol.CheckRecords(); err != nil {
 		a.world.fail("%s has inconsistent records: %v", replica, err)
 	}
@@ -277,10 +290,22 @@ func (a *administrator) tick() {
 		return
 	}
 
+	propose := func(kind volume.EntryKind, payload []byte) {
+		server.run(func() { _ = server.gate.Command(kind, netip.AddrPort{}, payload) }) // the next tick decides again
+	}
+
 	all, _ := world.oracle.reference.Datasets() // its store cannot fail
+	if !a.cleaning {
+		if command := a.restorer.next(all); command != nil {
+			propose(volume.EntryDataset, command.Encode())
+			return
+		}
+		all = slices.DeleteFunc(all, isScratch)
+	}
+
 	info := pick(a.rng, all...)
 	if kind, payload := a.next(&info, len(all)); payload != nil {
-		server.run(func() { _ = server.gate.Command(kind, netip.AddrPort{}, payload) }) // the next tick decides again
+		propose(kind, payload)
 	}
 }
 

@@ -14,13 +14,14 @@ func TestAdministrator(t *testing.T) {
 		runs++
 		stats := run(t, Config{Seed: seed}).Stats()
 		sum.Rollbacks += stats.Rollbacks
+		sum.Replaced += stats.Replaced
 		sum.Transfers += stats.Transfers
 		sum.Compared += stats.Compared
 		sum.SnapshotReads += stats.SnapshotReads
 		sum.Clones += stats.Clones
 	}
 
-	if min(sum.Rollbacks, sum.Transfers, sum.Compared, sum.SnapshotReads, sum.Clones) == 0 {
-		t.Errorf("got %+v, want some Rollbacks, Transfers, Compared, SnapshotReads and Clones", sum)
+	if min(sum.Rollbacks, sum.Replaced, sum.Transfers, sum.Compared, sum.SnapshotReads, sum.Clones) == 0 {
+		t.Errorf("got %+v, want some Rollbacks, Replaced, Transfers, Compared, SnapshotReads and Clones", sum)
 	}
 }

@@ -144,6 +144,8 @@ const (
 	ForgetAudit
 	// WriteLate answers an entry before its file data has been written.
 	WriteLate
+	// StrandRestored leaves the files of a restored directory in the dataset that they came from.
+	StrandRestored
 	mutations
 )
 
@@ -161,7 +163,7 @@ func (m Mutation) String() string {
 		"forget-power-loss", "store-ahead-of-log", "hide-loss", "forget-xids", "forget-owners", "misread-acl",
 		"lose-closes", "forget-close-replies", "close-doubtful", "drop-granted-offers", "disown-offers",
 		"delegate-new-files", "forget-lock-history",
-		"skip-grace", "forget-old-handles", "forget-audit", "write-late",
+		"skip-grace", "forget-old-handles", "forget-audit", "write-late", "strand-restored",
 	}
 	if int(m) < len(names) {
 		return names[m]
@@ -278,6 +280,9 @@ func (m Mutation) loses(op store.Op) bool {
 	case ForgetAudit:
 		const prefixLocal, auditRecord = 'x', '#'
 		return prefix == prefixLocal && op.Key[1] == auditRecord
+	case StrandRestored:
+		const kindEnd = 2 // after the prefix and the kind
+		return bytes.HasPrefix(op.Key, schema.JobKey{Kind: schema.QueueAssign}.Encode()[:kindEnd])
 	case SkipReclaim:
 		return prefix == schema.PrefixChanged
 	case MiscountUsage:
@@ -387,7 +392,8 @@ func (m Mutation) faults() *Faults {
 		mix.Weights[faultTransfer] = 1
 		mix.BreakSnapshots = 0.1
 		mix.EagerCheckpoints = m != SettleWithoutSync // a checkpoint syncs the blocks too
-	case ForgetVersions, SkipReclaim, MiscountUsage, MisreadACL, SkipGrace, ForgetOldHandles, ForgetAudit:
+	case ForgetVersions, SkipReclaim, MiscountUsage, MisreadACL, SkipGrace, ForgetOldHandles, ForgetAudit,
+		StrandRestored:
 		mix.Interval = time.Second // they need no faults
 	case FreeUnsettled, DenyUnsettled, TrustPredecessor, CloseDoubtful:
 		mix.Interval = 150 * time.Millisecond

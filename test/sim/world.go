@@ -93,6 +93,8 @@ type Stats struct {
 	Repeated      int // requests that NFSv4.0 clients sent again under a new XID
 	Commands      int // of the administrator that succeeded
 	Rollbacks     int
+	Restores      int // of single files and directories
+	Replaced      int // restores that moved another file aside
 	Transfers     int // to a mirror, that were finished
 	Compared      int // snapshots and clones that were read and compared with the model
 	SnapshotReads int // by clients
