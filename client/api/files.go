@@ -11,14 +11,14 @@ import (
 
 var (
 	// OpFiles lists a page of a directory as it is now, in a snapshot or in a backup.
-	OpFiles = public[FileListOptions, FileList]("GET /v1/volumes/{volume}/files", right.Files, Costly)
+	OpFiles = public[FileListOptions, FileList]("GET /v1/volumes/{volume}/files", right.Files, Costly, Newer)
 	// OpFileVersions lists the earlier versions of a file or a directory, and finds its removal.
 	OpFileVersions = public[FileVersionOptions, FileVersions]("GET /v1/volumes/{volume}/files/versions",
-		right.Files, Costly)
+		right.Files, Costly, Newer)
 	// OpRestoreFile restores a file or a directory from a snapshot or a backup, in its place or
 	// beside it. It deletes nothing.
 	OpRestoreFile = public[FileRestoreRequest, RestoredFile]("POST /v1/volumes/{volume}/files/restore",
-		right.Files, Once)
+		right.Files, Once, Newer)
 )
 
 // The default and the maximum of FileListOptions.Limit.

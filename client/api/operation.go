@@ -46,6 +46,8 @@ const (
 	// Report means that the request only carries information between processes of a cluster, so
 	// the receiver ignores the keys that a newer release has added.
 	Report
+	// Newer means that a volume's leader does not know the operation if it runs release 1.0.
+	Newer
 )
 
 // Declare declares an operation that is not part of the public API.

@@ -16,6 +16,7 @@ import (
 	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/admin/peers"
 	"holdfast/internal/base/cause"
+	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/base/pace"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
@@ -197,6 +198,11 @@ func (r *Router) forward(
 	ctx context.Context, op *api.Operation, vol *cluster.Volume, leader uint64, options, result any,
 ) error {
 	state := r.Cluster.State()
+	if node := state.Node(leader); op.Is(api.Newer) && node != nil && node.MaxVersion == clusterversion.Oldest {
+		return api.Errorf(http.StatusConflict, "node %s serves volume %s with release 1.0, which cannot do this: "+
+			"upgrade it, or move the volume to an upgraded node", node.Name, vol.Spec.Name)
+	}
+
 	caller := cmp.Or(apiserver.CallerOf(ctx).Name, state.NodeName(r.Self))
 	peer, err := r.Peers.Client(leader, caller)
 	if err != nil {

@@ -136,6 +136,7 @@ export function restoreFile(volume, path, { snapshot, job, backup }) {
     return [
       html`<p>Restored <${Name} text=${restored.path} /> (${amount}).</p>`,
       restored.kept && html`<p>What was there is now <${Name} text=${restored.kept} />.</p>`,
+      "a client may take up to a minute to notice. Listing the directory there ends the wait",
     ];
   }
 

@@ -1,0 +1,41 @@
+//go:build faults || browser
+
+package lab
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"os"
+	"path/filepath"
+	"testing"
+)
+
+// firstRelease is the commit of release 1.0, from which every 1.x release must upgrade directly. It
+// is named by its hash, because a clone may have no tags.
+const firstRelease = "a7b76af59ead4b7fb2b9beb894f8f79b3f270ad9"
+
+// previousRelease builds the commit $LAB_PREVIOUS, or else release 1.0.
+func previousRelease(t *testing.T) string {
+	t.Helper()
+	commit := cmp.Or(os.Getenv("LAB_PREVIOUS"), firstRelease)
+	if err := run("git", "cat-file", "-e", commit+"^{commit}"); err != nil {
+		t.Fatalf("this clone lacks commit %s; run `git fetch --unshallow`: %v", commit, err)
+	}
+
+	const script = `git -C ../.. archive "$0" | tar -xC "$1"
+		go -C "$1" build -ldflags "-w -X main.version=previous" ./cmd/holdfast`
+	dir := t.TempDir()
+	mustAll(t, run("sh", "-ec", script, commit, dir))
+	return filepath.Join(dir, "holdfast")
+}
+
+// restartCleanly stops a node cleanly and starts it with the cluster's current binary.
+func restartCleanly(node *Node) error {
+	ctx, cancel := context.WithTimeout(context.Background(), longWait)
+	defer cancel()
+	if err := node.Process.Stop(ctx); err != nil {
+		return fmt.Errorf("stop node %s: %w\n%s", node.Name, err, node.Log(20))
+	}
+	return node.Start()
+}
