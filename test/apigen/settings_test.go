@@ -6,6 +6,7 @@ import (
 	"github.com/invopop/jsonschema"
 
 	"holdfast/client/api"
+	"holdfast/internal/cluster/config"
 )
 
 // textTags and booleanTags are the tags of a declaration from which the web page builds its forms.
@@ -30,6 +31,9 @@ func addSettings(schema *jsonschema.Schema, declared reflect.Type) {
 			if field.Tag.Get(name) == "true" {
 				tags[name] = true
 			}
+		}
+		if field.Type == reflect.TypeFor[config.Duration]() {
+			tags["duration"] = true
 		}
 
 		if property, ok := schema.Properties.Get(api.QueryName(field)); ok && len(tags) > 0 {

@@ -51,6 +51,7 @@ func createVolume(page console) {
 	page.Fill("Address", page.site.address(1))
 	page.Audit("create")
 	page.Click("Review")
+	page.Await("dialog", "No client will be able to write")
 	page.confirm(`volume create projects --listen \S+ --export '/my files' --client 127.0.0.0/8:rw`,
 		"Create", `is served.*mount -t nfs .* '127.0.1.1:/my files'`)
 
@@ -65,10 +66,10 @@ func createVolume(page console) {
 
 func protectVolume(page console) {
 	page.follow("Protection", "Schedule snapshots of /reports")
-	page.Fill("Daily", "7")
+	page.Fill("Hourly", "")
 	page.Choose("Audit log", "changes")
 	page.Audit("schedule")
-	page.save("snapshots.*daily=7", `export set projects /reports --snapshots daily=7 --audit changes`)
+	page.save("snapshots.*daily=7", `export set projects /reports --snapshots daily=7,weekly=4 --audit changes`)
 	page.Click("Take a snapshot of /reports")
 	page.Fill("Name", "monday")
 	page.confirm(`snapshot create projects /reports monday`, "Take it", "snapshot/monday")
@@ -77,22 +78,38 @@ func protectVolume(page console) {
 	page.site.check(os.Mkdir(repository, 0o700))
 	page.Click("Add a backup job")
 	page.Fill("Location", repository)
+	page.Fill("Every", "2d")
 	page.Choose("Encryption", "new")
 	page.Click("I have saved the key outside this cluster")
 	page.Audit("backup-job")
 	page.Click("Review")
 	page.Await("dialog .diff", "backup nightly")
 	page.Audit("review")
-	page.confirm(`backup set projects nightly --repository \S+ --key-file secret:\S+ --keep last=3,daily=7,weekly=4`,
+	page.confirm(`backup set projects nightly --repository \S+ --key-file secret:\S+ --every 48h --keep \S+`,
 		"Add", "was added")
 	page.Click("Back up now with nightly")
 	page.confirm(`backup run projects nightly`, "Back up now", `has \d+ files`)
 
 	page.follow("More for nightly", "Change the key of nightly", "I have saved the key outside this cluster")
+	const key = "0123456789abcdefghijklmnopqrstuvwxyz"
+	page.Fill("Key", key)
 	page.typeName("nightly")
 	page.confirm(`backup change-key projects nightly --new-key-file secret:\S+`, "Change the key", "has the new key")
 	page.follow("More for nightly", "Verify nightly")
 	page.confirm(`backup verify projects nightly`, "Verify", "found no damage")
+
+	// The job returns to its repository, at first with a wrong key.
+	page.follow("More for nightly", "Remove nightly")
+	page.typeName("nightly")
+	page.confirm(`backup remove projects nightly`, "Remove", "was saved")
+	page.Click("Add a backup job")
+	page.Fill("Location", repository)
+	page.Choose("Encryption", "new")
+	page.follow("I have saved the key outside this cluster", "Review", "Add")
+	page.Await("dialog [role=status]", "wrong key")
+	page.Fill("Key", key)
+	page.Click("Review")
+	page.confirm(`backup set projects nightly .*`, "Add", "was added")
 }
 
 const password = "correct horse battery"

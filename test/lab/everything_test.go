@@ -394,7 +394,8 @@ func (d *decade) doorsOpenedBy(id *identity.Identity) (doors []string) {
 	}
 
 	forger := login.New(cluster.FixedKey(id.ClusterKey), func() *cluster.State { return new(cluster.State) })
-	session := &login.Session{ID: "1", Name: "x", BaseRole: cluster.UserAdministrator, Expires: time.Now().Add(time.Hour)}
+	expires := time.Now().Add(time.Hour)
+	session := &login.Session{ID: "1", Name: "x", BaseRole: cluster.UserAdministrator, Expires: expires}
 	cookie, proof := forger.Cookie(session)
 	url := fmt.Sprintf("https://%s:%d/v1/session", target.Addr, config.DefaultWebPort)
 	request, err := http.NewRequestWithContext(d.Context(), http.MethodGet, url, nil)

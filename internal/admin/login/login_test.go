@@ -68,7 +68,9 @@ func TestPassword(t *testing.T) {
 	}
 
 	alice := apiserver.Caller{Name: "user alice", Party: cluster.PartyWebAdmin}
-	if session, err := nodes.b.LogIn(t.Context(), home, "alice", password); err != nil || session.Caller() != alice {
+	session, err := nodes.b.LogIn(t.Context(), home, "alice", password)
+	alice.Login = apiserver.Login{User: "alice", Fingerprint: session.Secret, Expires: session.Expires.Unix()}
+	if err != nil || session.Caller() != alice {
 		t.Errorf("the right password: got %+v, %v; want a session of %+v", session, err, alice)
 	}
 

@@ -123,9 +123,10 @@ func TestEveryRoute(t *testing.T) {
 	left := page.logIn(cluster.UserAdministrator)
 	page.send("DELETE /v1/session", "", left)
 
-	reads := func(route apiserver.Route) bool {
+	gets := func(route apiserver.Route) bool {
 		return strings.HasPrefix(route.Pattern, "GET ") && route.Right != right.Data && route.Right != right.Files
 	}
+	reads := func(route apiserver.Route) bool { return gets(route) && route.Right != right.Change }
 	manages := func(route apiserver.Route) bool {
 		return route.Right != right.Data && route.Right != right.Certify && route.Right != right.Files
 	}
@@ -150,7 +151,7 @@ func TestEveryRoute(t *testing.T) {
 		"an administrator's token": {page.token(cluster.UserAdministrator), manages, "user administrator"},
 		"a restorer":               {page.logIn(cluster.UserRestorer), restores, "root (link)"},
 		"an owner":                 {page.logIn(cluster.UserOwner), owns, "root (link)"},
-		"another site":             {with(admin, "Sec-Fetch-Site", "same-site"), reads, "root (link)"},
+		"another site":             {with(admin, "Sec-Fetch-Site", "same-site"), gets, "root (link)"},
 	} {
 		for _, route := range page.routes {
 			var want int

@@ -91,7 +91,12 @@ var (
 // programBlocks is the size of a program's file, in requests.
 const programBlocks = 32
 
+// restartPause is how long a failed program waits before it starts again.
+const restartPause = 5 * time.Second
+
 // RunLoad runs the programs, each as a client with its own address, until ctx is done or one fails.
+// After Populate, a failed program is restarted instead, because the user is invited to try things
+// such as releasing its client, or making its export read-only.
 func (c *Cluster) RunLoad(ctx context.Context) error {
 	group, running := errgroup.WithContext(ctx)
 	host := 11
@@ -99,7 +104,13 @@ func (c *Cluster) RunLoad(ctx context.Context) error {
 		cfg := clientConfig(address, export, host, p.uid)
 		cfg.Name = p.machine
 		host++
-		group.Go(func() error { return p.run(running, cfg) })
+		group.Go(func() error {
+			err := p.run(running, cfg)
+			for c.populated && wait.Pause(running, restartPause) {
+				err = p.run(running, cfg)
+			}
+			return err
+		})
 	}
 	for _, p := range programs {
 		start(p, c.Addr, Export)

@@ -183,7 +183,12 @@ func (c *Cluster) protect(ctx context.Context) error {
 			peers = append(peers, node.Peer)
 		}
 	}
-	to := "--to=" + strings.Join(peers, ",")
+	mirror := func(volume, other string) []string {
+		return []string{
+			"mirror", "set", volume, "/projects", "--accept=projects", "--to", strings.Join(peers, ","),
+			"--to-volume", other, "--certificate-file=projects.pem",
+		}
+	}
 
 	return c.administer(ctx, [][]string{
 		{"export", "set", Volume, "/home", "--snapshots=hourly=24,daily=7"},
@@ -193,9 +198,9 @@ func (c *Cluster) protect(ctx context.Context) error {
 		{"backup", "run", Volume},
 
 		{"cert", "create", "projects", "--mirror", "--out", filepath.Join(secrets, "projects.pem")},
-		{"mirror", "set", SecondVolume, "/projects", "--accept=projects"},
+		mirror(SecondVolume, Volume),
 		{"mirror", "demote", SecondVolume, "/projects"},
-		{"mirror", "set", Volume, "/projects", to, "--to-volume", SecondVolume, "--certificate-file=projects.pem"},
+		mirror(Volume, SecondVolume),
 		{"mirror", "sync", Volume, "/projects"},
 	})
 }

@@ -33,7 +33,9 @@ export const exportFields = {
   mode: { hint: "Root is mapped to an unprivileged user by default, so choose an owner, or the mode 1777." },
   snapshots: {
     label: "Snapshots to keep",
-    hint: "Older ones are deleted. With an empty field, no more are taken, and the existing ones stay.",
+    hint:
+      "Older ones are deleted. With an empty field, no more are taken, and the existing ones stay. " +
+      "A lock keeps even administrators from deleting them early.",
     fields: { locked_until: { type: "date" } },
   },
   limit: { label: "Rate limit", hint: "Requests that exceed it are delayed.", fields: rateFields },
@@ -56,6 +58,14 @@ export const lockWarning = ({ snapshots }, before) =>
   `a lock cannot be undone. Before ${snapshots.locked_until}, you can neither shorten the schedule, nor delete its ` +
     "snapshots, the export or the volume. Adding or removing a node then needs a shell on a node";
 
+/** unwritableWarning is the warning for a new export that keeps root's ownership and squashes root. */
+export function unwritableWarning({ uid, mode, refer, clients = [] } = {}) {
+  const has = (option) => clients.some((client) => client.options?.includes(option));
+  const belongsToRoot = !uid && !mode && !refer;
+  if (!belongsToRoot || !has("rw") || has("no_root_squash")) return undefined;
+  return "no client will be able to write to a new directory. Choose an owner, or the mode 1777";
+}
+
 /** volumeField lets the user choose one of the given volumes. */
 export const volumeField = (volumes) => ({ ...noFlag, options: volumes.map(({ name }) => [name, name]) });
 
@@ -75,7 +85,7 @@ export const addExport = (volumes) => ({
   title: "Add an export",
   confirm: "Export",
   effect: "the listed clients can mount this directory and everything below it. It is created if necessary",
-  warning: lockWarning,
+  warning: (values, before) => [lockWarning(values, before), unwritableWarning(values)],
   destroys: (values, before) => lockWarning(values, before) && values.path,
   subject: ({ path }) => path,
   schema: schemas.Export,
@@ -100,7 +110,11 @@ export const editExport = (volume, path) => ({
   title: `Edit the export ${path} in ${volume}`,
   effect: "the change applies immediately, even to existing mounts",
   schema: schemas.Export,
-  layout: { first: ["clients", "audit"], omit: ["path", "claim", "quota", "snapshots"], fields: exportFields },
+  layout: {
+    first: ["clients", "audit"],
+    omit: ["path", "claim", "quota", "snapshots", "uid", "gid", "mode"],
+    fields: exportFields,
+  },
   command: ["export", "set", volume, path],
 });
 

@@ -12,9 +12,9 @@ import { volumeField } from "./exports.js";
  * addingTo returns the properties of an action that adds an item to a list of the chosen volume.
  */
 function addingTo(listKey) {
-  function modify(settings, { volume: _chosen, take_over, confirm, ...item }) {
+  function modify(settings, { volume: _chosen, take_over, confirm, force, ...item }) {
     settings[listKey] = [...(settings[listKey] ?? []), item];
-    return { take_over: take_over && item.name, confirm };
+    return { take_over: take_over && item.name, confirm, force };
   }
   const send = (values, options) => modifying(inVolume(values.volume), modify).send(values, options);
   return { operation: op.UpdateVolume, preview: true, confirm: "Add", subject: ({ volume }) => volume, send };
@@ -57,6 +57,7 @@ export const addBackupJob = (volumes) => ({
         label: "Let old backups expire",
         hint: "Accept that the job deletes the repository's existing backups by its own rules.",
       },
+      force: { kind: "boolean", flag: "force", hint: "Add the job even if a node cannot use the repository now." },
       take_over: {
         kind: "boolean",
         flag: "take-over",
@@ -133,7 +134,7 @@ export const restoreBackup = (volume, job, backup) => ({
     omit: ["repository"],
     fields: {
       path: { required: true, hint: "An export or a directory of the backup." },
-      to: { label: "Destination", hint: "A new path or an empty export. Empty means the original path." },
+      to: { hint: "A new path or an empty export. Empty means the original path." },
     },
   },
   command: ["backup", "restore", volume, job, "--backup", backup],
@@ -159,6 +160,7 @@ export const changeBackupKey = (volume, job) => ({
   effect: "the new key opens all backups, and no data is written again. Clients notice nothing",
   warning: "the old key no longer opens the repository, and release 1.0 cannot read it afterward",
   destroys: job,
+  keepsSecrets: true,
   fixed: { job },
   layout: { fields: { new_key_file: { label: "Encryption", required: true } } },
   command: ["backup", "change-key", volume, job],

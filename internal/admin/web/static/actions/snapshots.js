@@ -8,8 +8,20 @@ import { Name } from "../parts/parts.js";
 import { editing, inExport } from "./edit.js";
 import { exportFields, lockWarning, mountAdvice } from "./exports.js";
 
+const commonSchedule = { hourly: 24, daily: 7, weekly: 4 };
+
+/** editingSchedule proposes the common schedule for an export that has none. */
+function editingSchedule(volume, path) {
+  const edit = editing(inExport(volume, path));
+  async function load() {
+    const { initial } = await edit.load();
+    return { initial, advised: !initial.snapshots && { snapshots: commonSchedule } };
+  }
+  return { ...edit, load };
+}
+
 export const scheduleSnapshots = (volume, path) => ({
-  ...editing(inExport(volume, path)),
+  ...editingSchedule(volume, path),
   operation: op.UpdateExport,
   label: "Schedule snapshots",
   about: `of ${path}`,
@@ -17,7 +29,7 @@ export const scheduleSnapshots = (volume, path) => ({
   title: `Schedule snapshots of ${path} in ${volume}`,
   effect:
     "clients do not pause, and find the snapshots in the hidden directory `.snapshot`. A snapshot needs space only " +
-    "as files change. A common choice is 24 hourly, 7 daily and 4 weekly",
+    "as files change",
   warning: lockWarning,
   destroys: (values, before) => lockWarning(values, before) && path,
   schema: schemas.Export,

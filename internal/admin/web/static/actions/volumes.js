@@ -4,7 +4,7 @@ import { op, schemas } from "../base/api.js";
 import { noFlag, same } from "../base/fields.js";
 import { bytes, count, duration, list, number } from "../base/format.js";
 import { editing, inGroup, inVolume, modifying } from "./edit.js";
-import { exportFields, mountAdvice, newExport } from "./exports.js";
+import { exportFields, mountAdvice, newExport, unwritableWarning } from "./exports.js";
 
 /** These settings have views of their own, or belong to `holdfast switch`. */
 export const shownElsewhere = ["exports", "backups", "mirrors", "client_limits", "adopt", "copy_from"];
@@ -24,13 +24,13 @@ const hasPort = (address) => /^([\d.]+|\[.*\]):\d+$/.test(address);
 export function createVolume(status) {
   const dataNodes = status.nodes.filter((node) => node.role === "data").length;
 
-  function send({ address, agent, exports, ...settings }, { dryRun }) {
+  function send({ address, agent, exports, force, ...settings }, { dryRun }) {
     const [name, ...parameters] = agent?.split(/\s+/) ?? [];
     const publisher = agent && { agent: name, with: parameters };
     const place = hasPort(address)
       ? { address: { kind: "listen", ...publisher }, listen: address }
       : { address: { kind: agent ? "agent" : "ip", ip: address, ...publisher } };
-    return op.CreateVolume.call({ spec: { ...settings, ...place, exports: [exports] }, dry_run: dryRun });
+    return op.CreateVolume.call({ spec: { ...settings, ...place, exports: [exports] }, force, dry_run: dryRun });
   }
   async function result(_change, { name }) {
     try {
@@ -53,6 +53,7 @@ export function createVolume(status) {
     },
     agent: { flag: "agent", hint: "In a cloud, the resource agent that moves the address: PROVIDER:AGENT NAME=VALUE…" },
     disk: diskField(status),
+    force: { kind: "boolean", flag: "force", hint: "Create it even if no node could serve its address now." },
     copies: { when: ({ group, nodes }) => !group && !nodes },
     exports: {
       label: "First export",
@@ -73,9 +74,11 @@ export function createVolume(status) {
     initial: { copies: dataNodes < 3 ? dataNodes : undefined, exports: newExport },
     preview: true,
     subject: ({ name }) => name,
-    warning: ({ durability }) =>
+    warning: ({ durability, exports }) => [
       durability === "memory" &&
-      "the last moments of acknowledged writes can be lost if most copies lose power at once",
+        "the last moments of acknowledged writes can be lost if most copies lose power at once",
+      unwritableWarning(exports),
+    ],
     command: ({ name }) => ["volume", "create", name],
     send,
     result,

@@ -88,7 +88,7 @@ export function draftOf(field, value) {
     case "rows":
       return (value ?? []).map((row) => draftOf(rowOf(field), row));
     case "words":
-      return (value ?? []).join(", ");
+      return [value ?? []].flat().join(", ");
     case "lines":
       return (value ?? []).join("\n");
     case "boolean":
@@ -161,6 +161,7 @@ export function valueOf(field, draft) {
   const text = draft.trim();
   if (text === "") return undefined;
   if (text === "none" && field.zero) return field.default ? "0" : undefined;
+  if (field.duration) return text.replace(/^\d+d$/, (days) => `${24 * parseInt(days)}h`); // the API has no days
   if (field.kind === "time") return new Date(text).toJSON();
   if (field.kind === "span") return parseInt(text) * nanoseconds[text.at(-1)];
   return field.kind === "number" ? Number(text) : text;

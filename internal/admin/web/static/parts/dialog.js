@@ -4,20 +4,21 @@
 //   label       the text of the button, which `about` completes for screen readers
 //   title       the heading of the dialog, and `confirm`, the text of its button
 //   effect      a sentence or a list of them that says what clients will notice
-//   warning     a sentence about what can be lost
+//   warning     the same for what can be lost
 //   destroys    the name that the user has to type
 //   command     the words of the equivalent command. The flags for the fields follow by themselves
 //   fixed       the options that the user does not choose. The others make up the form
 //   schema      replaces the operation's options as the source of the form
 //   layout      refines the form; see base/fields.js
 //   initial     the first values of the form. With `edits`, they are the present settings
-//   advised     drafts that an alert puts in the place of those
+//   advised     values that the form proposes in the place of those
 //   load        a function that fetches further properties when the dialog opens
 //   preview     set if a dry run shows the changes first. A harmful one asks for the name in
 //               `subject`
 //   send        a function of the values and { dryRun, before } that replaces the plain call
 //   result      a function from the response and the values to what is then shown
 //   leadsTo     the address to go to afterward
+//   keepsSecrets  set if a refusal can come after a new secret was first used
 //   worksAlone  set if the button stays enabled on a node that reaches no other
 //
 // The properties effect, warning, destroys, subject and command may be functions of the values and of
@@ -144,7 +145,7 @@ function Equivalent({ words, flags, secrets, where = "" }) {
  * withSecrets stores the secrets that a change refers to, and removes them if it is refused. `stored`
  * has the values from earlier attempts by name, because a key that is in use cannot be stored again.
  */
-async function withSecrets(secrets, stored, change) {
+async function withSecrets({ keepsSecrets }, secrets, stored, change) {
   try {
     for (const { name, kind, value } of secrets) {
       if (stored.get(name) !== value) await op.SetSecret.of(name).call({ kind, value, replace: true });
@@ -152,9 +153,9 @@ async function withSecrets(secrets, stored, change) {
     }
     return await change();
   } catch (error) {
-    // After a timeout or a failure halfway, a repository may already depend on its new key.
+    // After a timeout, the change may still take effect.
     const refused = error.status >= 400 && error.status < 500;
-    const unneeded = secrets.filter(({ kind }) => refused && kind !== "backup-key");
+    const unneeded = refused && !keepsSecrets ? secrets : [];
     for (const { name } of unneeded) stored.delete(name);
     await Promise.allSettled(unneeded.map(({ name }) => op.RemoveSecret.of(name).call()));
     throw error;
@@ -172,7 +173,9 @@ const lostConnection = "the connection was lost, so it is not known whether this
 function Steps({ action, close, onBusy }) {
   const form = useMemo(() => formOf(action), []);
   const [firstDraft] = useState(() => draftOf(form, action.initial));
-  const [draft, setDraft] = useState({ ...firstDraft, ...action.advised });
+  const [draft, setDraft] = useState(() =>
+    action.advised ? draftOf(form, { ...action.initial, ...action.advised }) : firstDraft,
+  );
   const [stored] = useState(() => new Map());
   const [typedName, setTypedName] = useState("");
   const [{ busy, error, plan, response, report }, setState] = useState({});
@@ -205,7 +208,7 @@ function Steps({ action, close, onBusy }) {
     onBusy(true);
     let response;
     try {
-      response = await withSecrets(secrets, stored, () => send(false));
+      response = await withSecrets(action, secrets, stored, () => send(false));
       setState({ response, report: await action.result(response, values) });
       if (action.leadsTo) location.hash = action.leadsTo;
     } catch (error) {
@@ -267,7 +270,7 @@ function Steps({ action, close, onBusy }) {
     ${plan?.changes && html`<${Diff} changes=${plan.changes} />`}
     ${unchanged && html`<${Note} text="these are the present settings, so nothing will change" />`}
     <${Warnings} of=${plan} />
-    ${property("warning") && html`<${Note} tone="warn" text=${property("warning")} />`}
+    ${!needsReview && html`<${Warnings} of=${{ warnings: [property("warning")].flat().filter(Boolean) }} />`}
     ${confirmation}
     ${equivalent}
   `;
@@ -288,7 +291,7 @@ function Steps({ action, close, onBusy }) {
       ${!done && question}
       <div role="status" class="stack">
         ${busy && html`<${needsReview ? Checking : Working} />`}
-        ${error && html`<${Note} tone="bad" text=${error} />`}
+        ${error?.split("\n").map((line) => html`<${Note} tone="bad" text=${line} />`)}
         ${outcome}
         <${Warnings} of=${response} />
       </div>
@@ -306,6 +309,7 @@ export function Dialog({ action: given, onEnd }) {
   const [{ action, error }, setLoaded] = useState(given.load ? {} : { action: given });
   const element = useRef();
   const working = useRef(false);
+  const [inBackground, setInBackground] = useState(false);
   const id = useId();
   useLayoutEffect(() => {
     element.current.showModal();
@@ -317,11 +321,22 @@ export function Dialog({ action: given, onEnd }) {
 
   function onBusy(busy) {
     working.current = busy;
+    reopen();
+  }
+  function reopen() {
+    setInBackground(false);
     if (element.current && !element.current.open) element.current.showModal();
   }
   function onClose() {
-    if (!working.current && !element.current.open) onEnd();
+    if (element.current.open) return; // the outcome has arrived meanwhile
+    if (working.current) setInBackground(true);
+    else onEnd();
   }
+  const reminder = html`
+    <p class="note background">
+      <span>Still working: <${Name} text=${given.title} /></span><button onClick=${reopen}>Show</button>
+    </p>
+  `;
   const close = () => element.current.close();
   const waiting = html`
     ${error ? html`<div role="status"><${Note} tone="bad" text=${error.message} /></div>` : html`<${Loading} />`}
@@ -332,5 +347,6 @@ export function Dialog({ action: given, onEnd }) {
       <h2 id=${id}><${Name} text=${given.title} /></h2>
       ${action ? html`<${Steps} action=${action} close=${close} onBusy=${onBusy} />` : waiting}
     </dialog>
+    ${inBackground && reminder}
   `;
 }

@@ -55,7 +55,9 @@ const partOf = (draft, onInput, key) => ({
 
 /** SecretInput takes the content of a new secret. */
 function SecretInput({ kind, value: draft, onInput }) {
-  const part = (key) => ({ required: true, ...partOf(draft, onInput, key) });
+  // A failed attempt may have stored the old content, which a dry run would then use.
+  const rename = (changed) => onInput({ ...changed, name: newSecret(kind).name });
+  const part = (key) => ({ required: true, ...partOf(draft, key === "saved" ? onInput : rename, key) });
   const hidden = { type: "password", autocomplete: "new-password" };
   switch (kind) {
     case "s3-credentials":
@@ -72,6 +74,7 @@ function SecretInput({ kind, value: draft, onInput }) {
           <${Copy} text=${draft.text} />
           <${Download} name="${draft.name}.txt" text=${draft.text} />
         </div>
+        <small>The page has generated a key. To continue an existing repository, paste its key instead.</small>
         <${Check} label="I have saved the key outside this cluster" ...${part("saved")}
           hint="It is not shown again. If the cluster is lost, only your copy can open the backups." />
       `;
@@ -91,9 +94,7 @@ function Stored({ field, value: draft, onInput }) {
     ...(field.required ? [] : [["", field.unset ?? "None"]]),
     [
       "new",
-      field.stored === "backup-key"
-        ? "With a new key, which the cluster stores"
-        : "Enter it here; the cluster stores it",
+      field.stored === "backup-key" ? "With a key that the cluster stores" : "Enter it here; the cluster stores it",
     ],
     ...existing.map(({ name }) => [storedPrefix + name, `The stored secret ${name}`]),
     ["file", "A file on each data node"],
@@ -152,6 +153,10 @@ function Rows({ field, value: rows, onInput }) {
 const inputAttributes = {
   number: { inputmode: "numeric", pattern: "[0-9]{1,15}" },
   span: { pattern: spanPattern, title: "A number and a unit, such as 30m, 12h or 90d" },
+  duration: {
+    pattern: "none|0|[0-9]+d|([0-9.]+(h|m|[mµun]?s))+",
+    title: "A number and a unit, such as 20ms, 5m, 12h or 7d",
+  },
   time: { type: "datetime-local" },
   password: { type: "password", autocomplete: "new-password" },
   lines: { multiline: true },
@@ -185,9 +190,10 @@ function Control({ field, value, onInput }) {
   }
 
   const { label, options, suggestions, type } = field;
+  const attributes = inputAttributes[field.duration ? "duration" : field.kind];
   const placeholder = field.example ? `such as ${field.example}` : (field.default ?? (field.brief && field.zero));
   return html`
-    <${Field} ...${{ label, options, suggestions, type, value, onInput, placeholder }} ...${inputAttributes[field.kind]}
+    <${Field} ...${{ label, options, suggestions, type, value, onInput, placeholder }} ...${attributes}
       hint=${hintOf(field)} required=${Boolean(field.required)} />
   `;
 }

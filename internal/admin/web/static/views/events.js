@@ -22,7 +22,7 @@ function Event({ event, brief }) {
   const { status } = useContext(Cluster);
   const byUser = event.by && !status.nodes.some(({ name }) => name === event.by);
   const subject = subjectOf(event);
-  const text = event.summary ?? event.text;
+  const text = (event.summary ?? event.text).replace(/^over: /, ""); // the badge says so
   const badge = event.over ? { word: "over", tone: "good" } : { word: event.severity ?? "info" };
   return html`
     <li>

@@ -151,8 +151,11 @@ function Directory({ volume, root, parameters: { path, snapshot, job, backup, ma
   const content = lacksBackup
     ? html`<${Empty} title="No backup of this job is known yet" />`
     : html`<${Polled} poll=${poll}>${show}<//>`;
+  const title = html`<${Crumbs} volume=${volume.name} path=${path} root=${root} source=${source} />`;
+  const restorable = (snapshot || backup) && poll.data?.parent;
+  const restore = html`<${Act} label="Restore this directory" action=${restoreFile(volume.name, path, source)} />`;
   return html`
-    <${Section} title=${html`<${Crumbs} volume=${volume.name} path=${path} root=${root} source=${source} />`}>
+    <${Section} title=${title} tools=${restorable && restore}>
       <div class="heading">
         <div class="tools filters"><${SourcePicker} volume=${volume} root=${root} source=${source} /></div>
         <form class="tools" onSubmit=${search}>

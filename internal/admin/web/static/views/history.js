@@ -104,12 +104,19 @@ function useHistory(subject, period) {
   const every = period.to - period.from > 7200 ? 30 : 5;
   const history = usePoll(subject.operation.url(period.options), { every, keep: true });
   const events = useEvents(period.options);
-  const failovers = useFailovers().data ?? [];
-  const relevant = events.data?.filter(subject.concerns);
+  const failovers = useFailovers().data?.filter(subject.involves) ?? [];
+
+  // The event of a move names only the new node.
+  const describes = (event, failover) =>
+    event.volume === failover.volume &&
+    event.node === failover.to &&
+    Math.abs(Date.parse(event.time) - Date.parse(failover.time)) < 30_000;
+  const isOwnMove = (event) => event.kind === "move" && failovers.some((failover) => describes(event, failover));
+  const relevant = events.data?.filter((event) => subject.concerns(event) || isOwnMove(event));
   return {
     history,
     events: { ...events, data: relevant },
-    marks: marksOf(relevant ?? [], failovers.filter(subject.involves)),
+    marks: marksOf(relevant ?? [], failovers),
   };
 }
 

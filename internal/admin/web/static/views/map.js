@@ -6,7 +6,7 @@ import { bytes, command, count, list, number } from "../base/format.js";
 import { Act, Actions } from "../parts/dialog.js";
 import { Badge, Cluster, Link, Section, nodeState, responds, toneOf, volumeState } from "../parts/parts.js";
 import { Scroll, Search, matching, usePages } from "../parts/table.js";
-import { toggleStandby } from "../actions/nodes.js";
+import { addNode, toggleStandby } from "../actions/nodes.js";
 import { createVolume, moveGroup, moveVolume } from "../actions/volumes.js";
 
 /**
@@ -154,6 +154,8 @@ function Simulation({ whatIf, lost, onEnd }) {
   `;
 }
 
+const firstSteps =
+  "There are no volumes yet. To survive a failure, first add nodes until there are three, or two and a witness.";
 const legend =
   "Each column is a machine. One node serves a volume's clients, " +
   "and the others keep copies so that they can take over.";
@@ -223,6 +225,7 @@ export function ClusterMap() {
   `;
   const tools = html`
     ${(rows.length > 12 || query) && html`<${Search} label="Find a volume" value=${query} onInput=${setQuery} />`}
+    ${rows.length === 0 && html`<${Act} action=${addNode(status)} />`}
     <${Act} primary=${rows.length === 0} action=${createVolume(status)} />
   `;
   return html`
@@ -242,7 +245,7 @@ export function ClusterMap() {
         </table>
       <//>
       ${more}
-      <p class="muted legend">${rows.length === 0 ? "There are no volumes yet." : legend}</p>
+      <p class="muted legend">${rows.length === 0 ? firstSteps : legend}</p>
     <//>
   `;
 }

@@ -27,6 +27,7 @@ import {
 import { Table } from "../parts/table.js";
 import * as actions from "../actions/nodes.js";
 import { Events } from "./events.js";
+import { Failovers, useFailovers } from "./failovers.js";
 import { NodeHistory } from "./history.js";
 import { Alerts } from "./verdict.js";
 
@@ -239,10 +240,16 @@ function Checks({ node }) {
   return html`<${Section} title="Checks of the machine"><${Polled} poll=${poll}>${show}<//><//>`;
 }
 
+function NodeEvents({ node: { name } }) {
+  const poll = useFailovers();
+  const data = poll.data?.filter(({ from, to }) => from === name || to === name);
+  return html`<${Events} about="node ${name}" /><${Failovers} poll=${{ ...poll, data }} />`;
+}
+
 const tabs = [
   { key: "", label: "Summary", View: Summary },
   { key: "history", label: "History", View: NodeHistory },
-  { key: "events", label: "Events", View: ({ node }) => html`<${Events} about="node ${node.name}" />` },
+  { key: "events", label: "Events", View: NodeEvents },
   { key: "checks", label: "Checks", View: Checks },
 ];
 

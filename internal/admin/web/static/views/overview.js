@@ -50,7 +50,11 @@ function Checklist() {
   `;
   const codes = items.map(({ code }) => code);
   const tools = items.length > 1 && html`<${Act} action=${dismiss(status, codes)} />`;
-  return html`<${Section} title="What is missing" tools=${tools}><ul class="checklist">${items.map(show)}</ul><//>`;
+  return html`
+    <${Section} title="What is missing" about="These precautions have not been taken yet." tools=${tools}>
+      <ul class="checklist">${items.map(show)}</ul>
+    <//>
+  `;
 }
 
 export function Overview() {

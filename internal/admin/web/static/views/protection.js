@@ -110,7 +110,7 @@ export function BackupJobs({ volume }) {
   const show = (jobs) => html`
     <${Table} label="List of backup jobs" columns=${columns} rows=${jobs} id=${(job) => `${job.volume} ${job.name}`}
       query=${search.value} texts=${(job) => [job.volume, job.name, job.repository.location, stateOf(job)]}
-      none="No backup jobs" advice="A job writes to S3, or to a directory that all data nodes share." />
+      none="No backup jobs" advice="A job saves one volume to S3, or to a directory that all data nodes share." />
   `;
   const tools = html`
     ${!volume && html`<${Search} label="Find a job" ...${search} />`}
