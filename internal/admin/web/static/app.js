@@ -150,7 +150,8 @@ function Frame({ session, onLogOut }) {
       <header>
         <button class="skip" onClick=${() => main.current.focus()}>Skip to the content</button>
         <a class="brand" href="#/">
-          <img src="icon.svg" alt="" width="26" height="26" /><b class=${status && "wide"}>Holdfast</b> <span>${status?.cluster}</span>
+          <img src="icon.svg" alt="" width="26" height="26" />
+          <b class=${status && "wide"}>Holdfast</b> <span>${status?.cluster}</span>
         </a>
         <${Tabs} label="Views" tabs=${sections} current=${section} />
         <div class="tools">

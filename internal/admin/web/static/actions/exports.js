@@ -58,7 +58,7 @@ export const lockWarning = ({ snapshots }, before) =>
   `a lock cannot be undone. Before ${snapshots.locked_until}, you can neither shorten the schedule, nor delete its ` +
     "snapshots, the export or the volume. Adding or removing a node then needs a shell on a node";
 
-/** unwritableWarning is the warning for a new export that keeps root's ownership and squashes root. */
+/** unwritableWarning warns of a new export that belongs to root, and also squashes root. */
 export function unwritableWarning({ uid, mode, refer, clients = [] } = {}) {
   const has = (option) => clients.some((client) => client.options?.includes(option));
   const belongsToRoot = !uid && !mode && !refer;

@@ -21,8 +21,8 @@
 //   keepsSecrets  set if a refusal can come after a new secret was first used
 //   worksAlone  set if the button stays enabled on a node that reaches no other
 //
-// The properties effect, warning, destroys, subject and command may be functions of the values and of
-// the values before the edit.
+// The properties effect, warning, destroys, subject and command may be functions of the values and
+// of the values before the edit.
 
 import { html, useContext, useEffect, useId, useLayoutEffect, useMemo, useRef, useState } from "../base/lib.js";
 import { op, refresh } from "../base/api.js";
@@ -142,8 +142,8 @@ function Equivalent({ words, flags, secrets, where = "" }) {
 }
 
 /**
- * withSecrets stores the secrets that a change refers to, and removes them if it is refused. `stored`
- * has the values from earlier attempts by name, because a key that is in use cannot be stored again.
+ * withSecrets stores the secrets that a change refers to, and removes them if it is refused.
+ * `stored` has the values from earlier attempts, because a key in use cannot be stored again.
  */
 async function withSecrets({ keepsSecrets }, secrets, stored, change) {
   try {
