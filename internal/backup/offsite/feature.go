@@ -35,9 +35,9 @@ func (p Plugin) Routes(node *feature.Node) []apiserver.Route {
 	manual := &manualBackups{host: p.Host, node: node, storage: p.Storage}
 	files := fileRoutes{node: node}
 	own := []apiserver.Route{
-		feature.OnLeader(node, api.OpFiles, files.list),
-		feature.OnLeader(node, api.OpFileVersions, files.versions),
-		feature.OnLeader(node, api.OpRestoreFile, files.restore),
+		fileRoute(node, api.OpFiles, files.list),
+		fileRoute(node, api.OpFileVersions, files.versions),
+		fileRoute(node, api.OpRestoreFile, files.restore),
 		feature.OnLeader(node, api.OpBackups, onJobs((*Jobs).List)),
 		feature.OnLeader(node, api.OpRunBackup, onJobs((*Jobs).Backup)),
 		feature.OnLeader(node, api.OpVerifyBackup, onJobs((*Jobs).Verify)),

@@ -18,7 +18,16 @@ import (
 // fileRoutes serves the operations on single files, and records their use.
 type fileRoutes struct{ node *feature.Node }
 
-func (f fileRoutes) list(r *runner, ctx context.Context, options api.FileListOptions) (list api.FileList, err error) {
+// fileRoute is feature.OnLeader for a function that is not a method of runner.
+func fileRoute[In, Out any](
+	node *feature.Node, op api.Op[In, Out], serve func(context.Context, *runner, In) (Out, error),
+) apiserver.Route {
+	return feature.OnLeader(node, op, func(r *runner, ctx context.Context, options In) (Out, error) {
+		return serve(ctx, r, options)
+	})
+}
+
+func (f fileRoutes) list(ctx context.Context, r *runner, options api.FileListOptions) (list api.FileList, err error) {
 	var source api.FileSource
 	err = r.whileLeading(ctx, func(ctx context.Context, jobs *Jobs) (err error) {
 		list, source, err = filesOf(jobs).Files(ctx, options)
@@ -31,7 +40,7 @@ func (f fileRoutes) list(r *runner, ctx context.Context, options api.FileListOpt
 }
 
 func (f fileRoutes) versions(
-	r *runner, ctx context.Context, options api.FileVersionOptions,
+	ctx context.Context, r *runner, options api.FileVersionOptions,
 ) (found api.FileVersions, err error) {
 	err = r.whileLeading(ctx, func(ctx context.Context, jobs *Jobs) (err error) {
 		found, err = filesOf(jobs).FileVersions(ctx, options)
@@ -66,7 +75,7 @@ func (f fileRoutes) addRemoval(ctx context.Context, volume string, found *api.Fi
 	}
 }
 
-func (f fileRoutes) restore(r *runner, ctx context.Context, request api.FileRestoreRequest) (api.RestoredFile, error) {
+func (f fileRoutes) restore(ctx context.Context, r *runner, request api.FileRestoreRequest) (api.RestoredFile, error) {
 	jobs, err := r.servingJobs()
 	if err != nil {
 		return api.RestoredFile{}, err

@@ -35,7 +35,7 @@ function Ranking({ heading, rows, measure, volume }) {
     rows.some((row) => row.limited_ops) &&
       amount("Limited", (row) => row.limited_ops && percent((100 * row.limited_ops) / row.ops)),
   ];
-  return html`<div><${Table} label="Load by ${heading}" columns=${columns} rows=${rows} /></div>`;
+  return html`<div><${Table} label="Load by ${heading.toLowerCase()}" columns=${columns} rows=${rows} /></div>`;
 }
 
 /** Top shows the load of one volume, or of all if there is no `volume`. */
