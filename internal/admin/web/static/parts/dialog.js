@@ -74,7 +74,7 @@ function Menu({ actions, about }) {
     <button type="button" class="opener" ref=${button} popovertarget=${id} onClick=${place}
       aria-label=${spoken("More for", about)}>More</button>
     <div class="menu" popover="auto" id=${id} ref=${menu}>
-      ${actions.map((action) => html`<${Act} action=${action} onOpen=${leave} />`)}
+      ${actions.map((action) => html`<${Act} key=${action.label} action=${action} onOpen=${leave} />`)}
     </div>
   `;
 }
@@ -85,7 +85,7 @@ export function Actions({ actions, about, shown = 1 }) {
   const allowed = actions.filter((action) => action && may(action.operation));
   const inMenu = allowed.length > shown + 1 ? allowed.splice(shown) : [];
   return html`
-    ${allowed.map((action) => html`<${Act} action=${action} />`)}
+    ${allowed.map((action) => html`<${Act} key=${action.label} action=${action} />`)}
     ${inMenu.length > 0 && html`<${Menu} actions=${inMenu} about=${about} />`}
   `;
 }

@@ -18,7 +18,7 @@ export function Field({ label, hint, value, onInput, options, suggestions, multi
   if (options) {
     // A list must not misrepresent a value that is set but no longer on offer.
     const all = options.some(([key]) => key === value) ? options : [[value, value], ...options];
-    const items = all.map(([key, text]) => html`<option value=${key}>${text}</option>`);
+    const items = all.map(([key, text]) => html`<option key=${key} value=${key}>${text}</option>`);
     control = html`<select ...${props} onChange=${report}>${items}</select>`;
   } else if (multiline) {
     control = html`<textarea rows="3" spellcheck=${false} ...${props} />`;

@@ -58,9 +58,8 @@ function Crumbs({ volume, path, root = path, source }) {
 }
 
 /** SourcePicker chooses between the current files, a snapshot and a backup. */
-function SourcePicker({ volume, root, source: { snapshot, job, backup } }) {
+function SourcePicker({ volume, root, backups, source: { snapshot, job, backup } }) {
   const snapshots = usePoll(root && op.Snapshots.of(volume.name).url({ path: root }), onRequest).data ?? [];
-  const backups = usePoll(job && op.Backups.of(volume.name).url({ job }), onRequest);
   const newest = backups.data?.at(-1)?.name;
   useEffect(() => {
     if (job && !backup && newest) setParameters({ backup: newest });
@@ -85,7 +84,6 @@ function SourcePicker({ volume, root, source: { snapshot, job, backup } }) {
   return html`
     <${Field} label="Show" options=${sources} value=${value} onInput=${choose} />
     ${backupField}
-    ${backups.error && html`<${Note} tone="bad" text=${backups.error.message} />`}
   `;
 }
 
@@ -136,6 +134,7 @@ function useExportOf(volume, path) {
 function Directory({ volume, root, parameters: { path, snapshot, job, backup, match = "", after } }) {
   const source = { snapshot, job, backup };
   const options = { path, ...source, match, after, deleted: !snapshot && !job, limit: 200 };
+  const backups = usePoll(job && op.Backups.of(volume.name).url({ job }), onRequest);
   const lacksBackup = job && !backup;
   const poll = usePoll(!lacksBackup && op.Files.of(volume.name).url(options), onRequest);
 
@@ -148,8 +147,9 @@ function Directory({ volume, root, parameters: { path, snapshot, job, backup, ma
     else setParameters({ match: text, after: "" });
   }
   const show = (listing) => html`<${Listing} volume=${volume.name} listing=${listing} source=${source} />`;
+  const showNone = (all) => all.length === 0 && html`<${Empty} title="This job has made no backup yet" />`;
   const content = lacksBackup
-    ? html`<${Empty} title="No backup of this job is known yet" />`
+    ? html`<${Polled} poll=${backups}>${showNone}<//>`
     : html`<${Polled} poll=${poll}>${show}<//>`;
   const title = html`<${Crumbs} volume=${volume.name} path=${path} root=${root} source=${source} />`;
   const restorable = (snapshot || backup) && poll.data?.parent;
@@ -157,7 +157,9 @@ function Directory({ volume, root, parameters: { path, snapshot, job, backup, ma
   return html`
     <${Section} title=${title} tools=${restorable && restore}>
       <div class="heading">
-        <div class="tools filters"><${SourcePicker} volume=${volume} root=${root} source=${source} /></div>
+        <div class="tools filters">
+          <${SourcePicker} volume=${volume} root=${root} backups=${backups} source=${source} />
+        </div>
         <form class="tools" onSubmit=${search}>
           <${Search} label="Name or full path" value=${typed} onInput=${setTyped} /><button>Find</button>
         </form>
