@@ -265,6 +265,7 @@ func TestOtherActions(t *testing.T) {
 	manageAccess(page)
 	manageDisks(page)
 	manageNodes(page)
+	lockSnapshot(page)
 }
 
 func moveByKeyboard(page console) {
@@ -504,4 +505,17 @@ func manageNodes(page console) {
 	page.follow("More settings", "Force")
 	page.confirm(`node remove c --no-wait --force`, "Remove", "Node c (was|is being) removed")
 	page.Await("main", "2 nodes")
+}
+
+// lockSnapshot comes last, because a lock forbids the page to change nodes.
+func lockSnapshot(page console) {
+	page.visit("volumes/demo/exports?path=/data")
+	page.Click("Take a snapshot of /data")
+	page.Fill("Name", "evidence")
+	page.confirm(`snapshot create demo /data evidence`, "Take it", "snapshot/evidence")
+
+	page.follow("More for evidence", "Lock evidence")
+	page.Await("dialog", "For 3[01] days, until") // daylight saving time may end meanwhile
+	page.typeName("evidence")
+	page.confirm(`snapshot lock demo /data evidence --until \S+`, "Lock", "cannot be deleted before")
 }

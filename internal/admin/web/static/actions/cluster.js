@@ -138,6 +138,8 @@ export const changeRole = (user) => ({
   title: `Change the role of ${user.name}`,
   confirm: "Save",
   effect: ["the user's sessions end", grantsRemain(user)],
+  warning: provisionerWarning(user),
+  destroys: user.role === "provisioner" && user.name,
   layout: { only: ["role", "volume"], fields: userFields },
   initial: user,
   command: ["user", "set", user.name],

@@ -3,7 +3,7 @@
 import { html } from "../base/lib.js";
 import { op, schemas } from "../base/api.js";
 import { noFlag, pairsText } from "../base/fields.js";
-import { count } from "../base/format.js";
+import { count, time } from "../base/format.js";
 import { href } from "../base/route.js";
 import { Command, Name } from "../parts/parts.js";
 import { editing, inExport, inVolume, modifying, removing } from "./edit.js";
@@ -52,11 +52,19 @@ export const exportFields = {
 
 export const mountAdvice = (mount) => mount && ["on a client, run this as root:", html`<${Command} text=${mount} />`];
 
+/** lockCosts spells out how long a lock lasts, because a mistyped year cannot be corrected. */
+export function lockCosts(until, forbidden) {
+  const days = count(Math.ceil((Date.parse(until) - Date.now()) / 864e5), "day");
+  return (
+    `a lock cannot be undone. For ${days}, until ${time(until)}, you can neither ${forbidden}, the export's ` +
+    "data or the volume. Changes to nodes, copies, failover groups and fencing devices can then need a shell on a node"
+  );
+}
+
 /** lockWarning is the warning of a form that has a snapshot schedule. */
 export const lockWarning = ({ snapshots }, before) =>
   snapshots?.locked_until > (before.snapshots?.locked_until ?? "") &&
-  `a lock cannot be undone. Before ${snapshots.locked_until}, you can neither shorten the schedule, nor delete its ` +
-    "snapshots, the export or the volume. Adding or removing a node then needs a shell on a node";
+  lockCosts(snapshots.locked_until, "shorten the schedule, nor delete its snapshots");
 
 /** unwritableWarning warns of a new export that belongs to root, and also squashes root. */
 export function unwritableWarning({ uid, mode, refer, clients = [] } = {}) {

@@ -7,7 +7,7 @@
 
 import { href } from "../base/route.js";
 import { endMaintenance, finalizeUpgrade, testChannel } from "./cluster.js";
-import { addNode, confirmOff, endStandby, replaceDisk, replaceNode, reuseDisk } from "./nodes.js";
+import { addNode, confirmOff, endStandby, replaceNode, reuseDisk } from "./nodes.js";
 import { operateMirror, runBackup } from "./offsite.js";
 import {
   checkVolume,
@@ -54,7 +54,7 @@ function remedies(status, alert) {
     [/^node confirm-off (\S+)$/, node(confirmOff)],
     [/^node add(?: --role (\w+))?$/, (role) => addNode(status, role)],
     [/^node disk add (\S+)$/, (disk) => alert.node && reuseDisk(alert.node, disk)],
-    [/^node disk replace (\S+)$/, (disk) => alert.node && replaceDisk(alert.node, disk)],
+    [/^node disk add /, () => alert.node && link("See the node's disks", "nodes", alert.node)],
     [/^node maintenance off$/, endMaintenance],
     [/^node finalize-upgrade$/, () => finalizeUpgrade(status)],
     [/^move (\S+)$/, volume((found) => moveVolume(status, found))],

@@ -6,7 +6,7 @@ import { noFlag } from "../base/fields.js";
 import { bytes, count, list, time } from "../base/format.js";
 import { Name } from "../parts/parts.js";
 import { editing, inExport } from "./edit.js";
-import { exportFields, lockWarning, mountAdvice } from "./exports.js";
+import { exportFields, lockCosts, lockWarning, mountAdvice } from "./exports.js";
 
 const commonSchedule = { hourly: 24, daily: 7, weekly: 4 };
 
@@ -103,9 +103,7 @@ export const lockSnapshot = (volume, { path, name }) => ({
   about: name,
   title: `Lock snapshot ${name}`,
   effect: "clients notice nothing. Not even a stolen administrator's login can delete a locked snapshot",
-  warning:
-    "a lock cannot be shortened. Until it ends, neither the snapshot nor its export's data or volume can be " +
-    "deleted, and adding or removing a node needs a shell on a node",
+  warning: ({ until }) => until && lockCosts(until, "shorten it, nor delete the snapshot"),
   destroys: name,
   fixed: { path, name },
   layout: { fields: { until: { required: true } } },

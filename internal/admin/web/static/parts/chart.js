@@ -107,7 +107,7 @@ function plotOptions(box, latest, onPoint) {
       points: { show: false },
       sync: { key: "history", filters: { pub: (type) => type === "mousemove" || type === "mouseleave" } },
     },
-    scales: { x: { range: () => latest.current.range }, y: { range: (_plot, _min, max) => [0, max * 1.1 || 1] } },
+    scales: { x: { range: () => latest.current.range }, y: { range: (_plot, _min, max) => [0, max * 1.1 || 4] } },
     axes: [
       {
         ...axis,

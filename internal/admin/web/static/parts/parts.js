@@ -139,10 +139,13 @@ export const Loading = () => html`
   <div class="loading" aria-busy="true"><span class="hidden">Loading…</span><i /><i /><i /></div>
 `;
 
+// Anyone can send a link, whose words must not pass for a command that the cluster advises.
+const quotesAddress = (error) => [400, 404, 409].includes(error.status);
+
 export const Failed = ({ error }) => html`
   <div class="empty failed">
     <b>${error.status === 403 ? "Your role does not allow this" : "This could not be loaded"}</b>
-    <p><${Prose} text=${error.message} /></p>
+    <p><${quotesAddress(error) ? Name : Marked} text=${sentence(error.message)} /></p>
     ${error.status !== 403 && html`<button type="button" onClick=${refresh}>Try again</button>`}
   </div>
 `;

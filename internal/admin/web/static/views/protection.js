@@ -197,6 +197,7 @@ export function Mirrors({ volume }) {
 
 export function VolumeProtection({ volume }) {
   const { job } = useRoute().parameters;
-  if (job) return html`<${Restores} volumes=${[volume]} /><${Backups} volume=${volume.name} job=${job} />`;
+  const isName = /^[\w.-]+$/.test(job ?? "");
+  if (isName) return html`<${Restores} volumes=${[volume]} /><${Backups} volume=${volume.name} job=${job} />`;
   return html`<${Schedules} volume=${volume} /><${BackupJobs} volume=${volume} /><${Mirrors} volume=${volume} />`;
 }
