@@ -133,6 +133,13 @@ func TestViews(t *testing.T) {
 		page.Audit(view.name)
 	}
 
+	// An owner gets what the viewer must not get, or the checks below could never fail.
+	const actions = "main [aria-haspopup=dialog]"
+	fileName := regexp.MustCompile(`chapter-[13]|references.bib|orders.db|tickets.db|announcement.md`)
+	page.visit("volumes/demo/clients?locks=true")
+	page.Await("main", fileName.String())
+	page.Await(actions, "Release")
+
 	page.Click("Log out")
 	page.logIn("bob", "not the password")
 	page.Await("[role=alert]", "password is wrong")
@@ -143,13 +150,12 @@ func TestViews(t *testing.T) {
 
 	page.logIn("bob", password)
 	page.Await("header", "bob.*viewer")
-	fileName := regexp.MustCompile(`chapter-[13]|references.bib|orders.db|tickets.db|announcement.md`)
 	for _, view := range views {
 		page.visit(view.address)
 		if name := fileName.FindString(page.Text("main")); name != "" {
 			t.Errorf("%s shows a viewer the file %s", view.name, name)
 		}
-		if buttons := page.Text("main [aria-haspopup=dialog]"); buttons != "" {
+		if buttons := page.Text(actions); buttons != "" {
 			t.Errorf("%s offers a viewer actions:\n%s", view.name, buttons)
 		}
 	}

@@ -260,6 +260,7 @@ func TestOtherActions(t *testing.T) {
 
 	moveByKeyboard(page)
 	changeSettings(page)
+	checkInBackground(page)
 	useSnapshots(page)
 	setUpMirror(page)
 	manageAccess(page)
@@ -357,9 +358,34 @@ func changeSettings(page console) {
 	page.Fill("Address or network", "127.0.0.9")
 	page.Fill("Requests per second", "100")
 	page.save("127.0.0.9", `clients limit demo 127.0.0.9 ops=100`)
+}
 
+// checkInBackground closes a dialog while its request is held back.
+func checkInBackground(page console) {
+	expectGuard := func(want bool) {
+		page.t.Helper()
+		var guarded bool
+		page.Eval(`return !dispatchEvent(new Event("beforeunload", {cancelable: true}))`, &guarded)
+		if guarded != want {
+			page.t.Errorf("asking before the tab is closed: got %v, want %v", guarded, want)
+		}
+	}
+
+	page.Eval(`const send = fetch;
+		const released = new Promise(done => { window.release = done });
+		window.fetch = async (url, options) => {
+			if (url.endsWith("/check")) await released;
+			return send(url, options);
+		}`, nil)
 	page.follow("More for demo", "Check the copies of demo")
-	page.confirm(`volume check demo`, "Check", "3 copies: all data is intact")
+	page.confirm(`volume check demo`, "Check", "Working")
+	page.Await(".background", "Still working: Check the copies")
+	expectGuard(true)
+
+	page.Eval(`release()`, nil)
+	page.Await("dialog[open]", "3 copies: all data is intact")
+	expectGuard(false)
+	page.Click("Close")
 }
 
 func useSnapshots(page console) {

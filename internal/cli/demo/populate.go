@@ -50,7 +50,7 @@ var stages = []struct {
 		{uid: alice, path: DeletedFile, kib: 9},
 		{uid: alice, path: "/home/alice/thesis/references.bib", kib: 31},
 		{uid: alice, path: "/home/alice/thesis/data/survey.csv", kib: 2900},
-		{uid: alice, path: "/home/alice/todo.txt", kib: 1},
+		{uid: alice, path: "/home/alice/notes.txt", kib: 1},
 		{uid: bob, path: "/home/bob/.profile", kib: 1},
 		{uid: bob, path: "/home/bob/notes/team meeting.md", kib: 4},
 		{uid: carol, path: "/home/carol/résumé.md", kib: 6},

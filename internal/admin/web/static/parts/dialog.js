@@ -319,6 +319,9 @@ export function Dialog({ action: given, onEnd }) {
     );
   }, []);
 
+  // The node cancels a restore or a check when its request ends, so the browser asks first.
+  useListener(window, "beforeunload", (event) => working.current && event.preventDefault());
+
   function onBusy(busy) {
     working.current = busy;
     reopen();
