@@ -45,7 +45,7 @@ jobs:
       fail-fast: false
       matrix:
         part: [long, race, clients, faults, groups, drbd, fencing, setups, switch, scale, soak, kernels,
-          filesystems, docs, browser, packaging, release, deploy, aws, bench, kubernetes]
+          programs, virtualization, filesystems, docs, browser, packaging, release, deploy, aws, bench, kubernetes]
     runs-on: ubuntu-24.04
     timeout-minutes: 100 # the tests' own timeouts must come first, because they save the state
     container: *container

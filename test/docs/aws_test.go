@@ -20,6 +20,8 @@ import (
 	"time"
 
 	"holdfast/test/awstest"
+
+	"holdfast/test/manual"
 )
 
 const (
@@ -291,7 +293,7 @@ func (v *vpc) launch(name, zone, group string) error {
 	v.b.seen["i-0"+strings.Repeat(name, 16)] = instance.ID
 
 	script := fmt.Sprintf(install, filepath.Join(v.b.bin, "holdfast-aws"), instance.MAC)
-	return v.b.run(&step{machine: name, command: script})
+	return v.b.run(&manual.Step{Machine: name, Command: script})
 }
 
 func (v *vpc) image(id string) string { return filepath.Join(v.b.site.dir, id) }

@@ -16,6 +16,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"holdfast/test/manual"
 )
 
 // book runs the documentation's commands.
@@ -97,7 +99,11 @@ func (b *book) direct(text string) error {
 		return b.nas(words[1], words[2:])
 	case "on", "until":
 		command := strings.SplitN(text, " ", 3)[2]
-		return b.run(&step{machine: words[1], command: command, awaited: words[0] == "until"})
+		step := &manual.Step{Machine: words[1], Command: command}
+		if words[0] == "until" {
+			return b.runUntil(step, time.Now().Add(timeout))
+		}
+		return b.run(step)
 	case "fresh":
 		b.fresh()
 		return nil
@@ -120,7 +126,7 @@ func (b *book) nas(mountPoint string, machines []string) error {
 	line := fmt.Sprintf("mkdir -p %[1]s %[2]s && /bin/mount --bind %[1]s %[2]s",
 		filepath.Join(b.site.dir, "nas"), mountPoint)
 	for _, machine := range machines {
-		if err := b.run(&step{machine: machine, command: line}); err != nil {
+		if err := b.run(&manual.Step{Machine: machine, Command: line}); err != nil {
 			return err
 		}
 	}
@@ -129,28 +135,28 @@ func (b *book) nas(mountPoint string, machines []string) error {
 
 // form creates a cluster.
 func (b *book) form(machines []string) error {
-	commands := []step{{machine: "a", command: "holdfast init --cluster office"}}
+	commands := []manual.Step{{Machine: "a", Command: "holdfast init --cluster office"}}
 	for _, machine := range machines[1:] {
 		role := ""
 		if machine == "w" {
 			role = " --role witness"
 		}
-		commands = append(commands, step{machine: "a", command: "holdfast node add" + role}, step{
-			machine: machine,
-			command: "holdfast join 10.0.0.11:7420 --token hf1-...",
+		commands = append(commands, manual.Step{Machine: "a", Command: "holdfast node add" + role}, manual.Step{
+			Machine: machine,
+			Command: "holdfast join 10.0.0.11:7420 --token hf1-...",
 		})
 	}
 	commands = append(commands,
-		step{
-			machine: "a",
-			command: "holdfast volume create main --address 10.0.0.50/24 --export /data --mode 0777 --client " +
+		manual.Step{
+			Machine: "a",
+			Command: "holdfast volume create main --address 10.0.0.50/24 --export /data --mode 0777 --client " +
 				"'10.0.0.0/24:rw'",
 		},
-		step{machine: "a", command: "holdfast status"})
+		manual.Step{Machine: "a", Command: "holdfast status"})
 
 	for i := range commands {
 		if err := b.run(&commands[i]); err != nil {
-			return fmt.Errorf("%s: %w", commands[i].command, err)
+			return fmt.Errorf("%s: %w", commands[i].Command, err)
 		}
 	}
 	return nil
@@ -158,35 +164,56 @@ func (b *book) form(machines []string) error {
 
 // run runs a command. Like a real reader, it retries a read-only command for a while until the
 // result matches the documentation.
-func (b *book) run(step *step) error {
-	line := b.commandLine(step)
-	machine := b.site.machine(step.machine)
-	words := strings.Fields(line)
-	mayRetry := step.awaited || onlyReads(words)
+func (b *book) run(step *manual.Step) error {
+	deadline := time.Now()
+	if onlyReads(strings.Fields(step.Command)) {
+		deadline = deadline.Add(timeout)
+	}
+	return b.runUntil(step, deadline)
+}
 
-	deadline := time.Now().Add(timeout)
+// settleTime is how long -update-manual waits for the output that a page shows, before it takes the
+// command's output as the new truth.
+const settleTime = 3 * time.Second
+
+// runUntil runs a command once, and repeats it until its result matches the documentation or the
+// deadline has passed.
+func (b *book) runUntil(step *manual.Step, deadline time.Time) error {
+	line := b.commandLine(step)
+	machine := b.site.machine(step.Machine)
+	settled := time.Now().Add(settleTime)
+
 	for {
 		code, out, err := b.runLine(machine, line)
-		doctorHasFindings := code == 3 && len(words) > 1 && words[1] == "doctor"
-		asDocumented := code == step.code || doctorHasFindings
-		if err == nil && asDocumented {
-			b.rememberSecrets(out)
+		if err != nil {
+			return fmt.Errorf("%w:\n%s", err, out)
+		}
+		out = b.hideSecrets(out)
+
+		expired := time.Now().After(deadline)
+		doctorHasFindings := code == 3 && strings.HasPrefix(line, "holdfast doctor")
+		exitedAsDocumented := code == step.Code || doctorHasFindings
+		isLastTry := expired || (manual.Updating() && time.Now().After(settled))
+		switch {
+		case exitedAsDocumented && (isLastTry || step.Compare(out) == nil):
 			if testing.Verbose() {
 				b.t.Logf("%v\n%s", step, out)
 			}
+			// Later commands do not depend on the wording, so one run reports all differences.
+			if err := step.Check(out); err != nil {
+				b.t.Errorf("%v: %v", step, err)
+			}
 			return checkDrillWaits(out)
-		}
-
-		if !mayRetry || err != nil || time.Now().After(deadline) {
-			return fmt.Errorf("exit code %d instead of %d (%v):\n%s", code, step.code, err, out)
+		case expired:
+			return fmt.Errorf("exit code %d instead of %d:\n%s", code, step.Code, out)
 		}
 		time.Sleep(100 * time.Millisecond) // polling interval
 	}
 }
 
 // commandLine returns a step's command with real values in place of the page's placeholders.
-func (b *book) commandLine(step *step) string {
-	line := step.command
+func (b *book) commandLine(step *manual.Step) string {
+	line := step.Command
 
 	// A slower heartbeat keeps a busy machine from causing elections. The pages for AWS keep the
 	// default, because they measure pauses.
@@ -213,13 +240,16 @@ func onlyReads(words []string) bool {
 	return words[1] == "status" || checksVolume || strings.HasPrefix(words[1], "--node")
 }
 
-// rememberSecrets keeps the values in a command's output that later commands need.
-func (b *book) rememberSecrets(out string) {
+// hideSecrets keeps the values in a command's output that later commands need, and returns the
+// output with the documentation's placeholders instead.
+func (b *book) hideSecrets(out string) string {
 	for name, pattern := range secrets {
 		if found := pattern.FindStringSubmatch(out); found != nil {
 			b.seen[name] = found[1]
+			out = strings.ReplaceAll(out, found[1], name)
 		}
 	}
+	return out
 }
 
 // waited matches the client wait time in a drill's output.
@@ -280,18 +310,17 @@ func (i *interrupter) Write(p []byte) (int, error) {
 // follow runs the commands of some pages on new machines.
 func follow(t *testing.T, pages ...string) {
 	book := &book{t: t, dir: t.TempDir(), bin: os.Getenv(hubEnv)}
-	texts := documents(t)
 	defer book.close()
 	book.fresh()
 
 	for _, page := range pages {
-		all, err := steps(page, texts[page])
+		all, err := manual.Read(filepath.Join(root, page))
 		if err != nil {
 			t.Fatal(err)
 		}
 		for _, step := range all {
-			if step.directive != "" {
-				err = book.direct(step.directive)
+			if step.Directive != "" {
+				err = book.direct(step.Directive)
 			} else {
 				err = book.run(&step)
 			}

@@ -8,6 +8,8 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
+
+	"holdfast/test/manual"
 )
 
 // plugDisk gives a machine a private /dev, in which loop device %[1]s appears as %[2]s, and the
@@ -34,7 +36,7 @@ func (b *book) disk(device string, machines []string) error {
 	}
 
 	for _, m := range machines {
-		if err := b.run(&step{machine: m, command: fmt.Sprintf(plugDisk, loop, device)}); err != nil {
+		if err := b.run(&manual.Step{Machine: m, Command: fmt.Sprintf(plugDisk, loop, device)}); err != nil {
 			return err
 		}
 	}

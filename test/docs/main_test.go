@@ -4,10 +4,8 @@
 // namespaces. That needs root. The commands run as printed, including addresses, directories and
 // host names, in the order that scenarios gives. Only the heartbeat is slower.
 //
-// A fenced block with the info string console contains commands. A line that starts with MACHINE#
-// is a command that root runs on that machine. A command that is expected to fail ends with the
-// comment "# exit code N". Other lines are output, which is shown to the reader but not compared.
-// Comments that are not rendered describe other events on the machines; see (*book).direct.
+// Package manual describes how a page shows commands and their output, and (*book).direct lists
+// the directives.
 package docs
 
 import (

@@ -1,16 +1,15 @@
 package docs
 
 import (
-	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
 	"regexp"
-	"strconv"
 	"strings"
 	"testing"
 
 	"holdfast/internal/cli"
+	"holdfast/test/manual"
 )
 
 const root = "../.."
@@ -54,117 +53,6 @@ var scenarios = []struct {
 	{"nas", []string{"docs/setups/nas.md"}},
 }
 
-// step is a command of the documentation, or a directive.
-type step struct {
-	file string
-	line int
-
-	machine string // where the command runs
-	command string
-	code    int  // expected exit code
-	awaited bool // retry until the command exits with that code
-
-	directive string
-}
-
-func (s *step) String() string {
-	if s.directive != "" {
-		return fmt.Sprintf("%s:%d: <!-- book: %s -->", s.file, s.line, s.directive)
-	}
-	return fmt.Sprintf("%s:%d: %s# %s", s.file, s.line, s.machine, s.command)
-}
-
-var (
-	prompt    = regexp.MustCompile(`^([a-z]+)# (.*)$`)
-	directive = regexp.MustCompile(`^<!-- book: (.*) -->$`)
-	exitCode  = regexp.MustCompile(`\s+# exit code (\d+)$`)
-	fence     = regexp.MustCompile("^ {0,3}```+\\s*(\\S*)")
-)
-
-// steps returns the commands and directives of a text.
-func steps(file, text string) ([]step, error) {
-	var all []step
-	inBlock := false
-	blockKind := ""
-	lines := strings.Split(text, "\n")
-	for i := 0; i < len(lines); i++ {
-		line := lines[i]
-		if match := fence.FindStringSubmatch(line); match != nil {
-			blockKind = match[1]
-			inBlock = !inBlock
-			continue
-		}
-		if !inBlock {
-			if match := directive.FindStringSubmatch(line); match != nil {
-				all = append(all, step{file: file, line: i + 1, directive: match[1]})
-			}
-			continue
-		}
-
-		match := prompt.FindStringSubmatch(line)
-		if match == nil {
-			continue
-		}
-		if blockKind != "console" {
-			return nil, fmt.Errorf(
-				"%s:%d: a command with a prompt in a block of the kind %q, which is not run: make it console",
-				file, i+1, blockKind)
-		}
-
-		command, used := completeCommand(match[2], lines[i+1:])
-		command, code := cutExitCode(command)
-		all = append(all, step{file: file, line: i + 1, machine: match[1], command: command, code: code})
-		i += used
-	}
-
-	if inBlock {
-		return nil, fmt.Errorf("%s: a fenced block does not end", file)
-	}
-	return all, nil
-}
-
-// completeCommand adds a command's here-document or its continuation lines to its first line. It
-// also returns how many of the following lines it has used.
-func completeCommand(first string, following []string) (command string, used int) {
-	command = first
-	if end := hereDocument(first); end != "" {
-		for i, line := range following {
-			command += "\n" + line
-			if line == end {
-				return command, i + 1
-			}
-		}
-		return command, len(following)
-	}
-
-	for i, line := range following {
-		start, continues := strings.CutSuffix(command, "\\")
-		if !continues {
-			return command, i
-		}
-		command = start + strings.TrimSpace(line)
-	}
-	return command, len(following)
-}
-
-// cutExitCode splits off the comment "# exit code N". Without one, the code is 0.
-func cutExitCode(line string) (command string, code int) {
-	match := exitCode.FindStringSubmatch(line)
-	if match == nil {
-		return line, 0
-	}
-	code, _ = strconv.Atoi(match[1])
-	return strings.TrimSuffix(line, match[0]), code
-}
-
-// hereDocument returns the word that ends the here-document of a command, or "".
-func hereDocument(command string) string {
-	if m := regexp.MustCompile(`<<'?([A-Z]+)'?`).FindStringSubmatch(command); m != nil {
-		return m[1]
-	}
-	return ""
-}
-
 // documents returns the text of every Markdown file, keyed by its path from the repository root.
 func documents(t *testing.T) map[string]string {
 	t.Helper()
@@ -201,11 +89,11 @@ func TestScenarios(t *testing.T) {
 	}
 
 	for page, text := range documents(t) {
-		found, err := steps(page, text)
+		found, err := manual.Parse(page, text)
 		if err != nil {
 			t.Error(err)
 		}
-		if len(found) > 0 && !strings.HasPrefix(found[0].directive, "lab ") {
+		if len(found) > 0 && !strings.HasPrefix(found[0].Directive, "lab ") {
 			if !listed[page] {
 				t.Errorf("%s has commands but is in no scenario", page)
 			}
@@ -342,37 +230,4 @@ func anchor(heading string) string {
 	punctuation := regexp.MustCompile(`[^a-z0-9 _-]`)
 	words := punctuation.ReplaceAllString(strings.ToLower(heading), "")
 	return strings.ReplaceAll(words, " ", "-")
-}
-
-// TestSteps checks how commands are extracted.
-func TestSteps(t *testing.T) {
-	const text = "<!-- book: lose c -->\n" +
-		"```console\n" +
-		"a# one \\\n    two\noutput\n" +
-		"b# three # exit code 3\n" +
-		"c# cat <<EOF\nx# not a command\nEOF\n" +
-		"c# four\n" +
-		"```\n" +
-		"```text\nfive\n```\n"
-	got, err := steps("f", text)
-	if err != nil {
-		t.Fatal(err)
-	}
-
-	want := []step{
-		{file: "f", line: 1, directive: "lose c"},
-		{file: "f", line: 3, machine: "a", command: "one two"},
-		{file: "f", line: 6, machine: "b", command: "three", code: 3},
-		{file: "f", line: 7, machine: "c", command: "cat <<EOF\nx# not a command\nEOF"},
-		{file: "f", line: 10, machine: "c", command: "four"},
-	}
-	if fmt.Sprintf("%#v", got) != fmt.Sprintf("%#v", want) {
-		t.Errorf("steps: got %#v, want %#v", got, want)
-	}
-
-	for _, bad := range []string{"```sh\na# one\n```\n", "```console\n"} {
-		if _, err := steps("f", bad); err == nil {
-			t.Errorf("%q is accepted, want an error", bad)
-		}
-	}
 }
