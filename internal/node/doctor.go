@@ -52,6 +52,9 @@ func (n *Node) doctor(ctx context.Context, _ api.None) ([]api.Finding, error) {
 		}
 		for _, mount := range vol.Spec.FloatingMounts() {
 			cfg.Addresses = append(cfg.Addresses, mount.Prefix.Addr())
+			if n.network.MayStrand(mount.Prefix, mount.Device, !vol.Spec.Address.OnLink()) {
+				cfg.Stranding = append(cfg.Stranding, mount.Prefix.Addr())
+			}
 		}
 
 		// A witness has no cluster key, so it cannot read the keytab.

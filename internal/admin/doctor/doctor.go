@@ -86,6 +86,8 @@ type Config struct {
 	User *user.User
 	// Addresses are the addresses that move with a leader.
 	Addresses []netip.Addr
+	// Stranding are the Addresses that this machine's own connections would have as their source.
+	Stranding []netip.Addr
 	// Kerberos lists the volumes that use Kerberos.
 	Kerberos []KerberosVolume
 	// Resolver is the context's platform if nil.

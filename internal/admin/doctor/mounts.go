@@ -12,13 +12,12 @@ import (
 )
 
 func checkMounts(_ context.Context, machine *host, cfg *Config) []finding {
-	return evaluateMounts(machine.read("/proc/self/mounts"), cfg.Addresses, address.CheckAbort)
+	return evaluateMounts(machine.read("/proc/self/mounts"), cfg.Stranding, address.CheckAbort)
 }
 
-// evaluateMounts finds the mounts in an fstab(5)-style table that would hang when an address moves
-// away. That is every mount of a moving address, if checkAbort reports that the node cannot abort
-// the connections that are left behind.
-func evaluateMounts(table string, moving []netip.Addr, checkAbort func() error) (all []finding) {
+// evaluateMounts finds the mounts in an fstab(5)-style table that would hang when one of the
+// stranding addresses moves away. checkAbort reports whether a running node can prevent that.
+func evaluateMounts(table string, stranding []netip.Addr, checkAbort func() error) (all []finding) {
 	for line := range strings.Lines(table) {
 		fields := strings.Fields(line)
 		if len(fields) < 4 {
@@ -28,19 +27,22 @@ func evaluateMounts(table string, moving []netip.Addr, checkAbort func() error) 
 		options := strings.Split(fields[3], ",")
 
 		isServer := func(addr netip.Addr) bool { return slices.Contains(options, "addr="+addr.String()) }
-		if !slices.ContainsFunc(moving, isServer) {
+		if !slices.ContainsFunc(stranding, isServer) {
 			continue
 		}
 
+		found := fmt.Sprintf("If this node crashes while it serves %s, %s will hang until the node runs again.",
+			source, mountPoint)
 		if err := checkAbort(); err != nil {
-			all = append(all, finding{
-				status: api.FindingWarning,
-				found: fmt.Sprintf("%s will hang when the address of %s leaves this machine, "+
-					"as its connection cannot be aborted: %v.", mountPoint, source, err),
-				advice: "Give the volume a node port (`holdfast volume set --node-port`), " +
-					"and mount this machine's own address.",
-			})
+			found = fmt.Sprintf("%s will hang when the address of %s leaves this machine, "+
+				"as its connection cannot be aborted: %v.", mountPoint, source, err)
 		}
+		all = append(all, finding{
+			status: api.FindingWarning,
+			found:  found,
+			advice: "Give this machine an address of its own in the volume's network, " +
+				"and let the node use /dev/net/tun.",
+		})
 	}
 
 	if all == nil {

@@ -16,7 +16,7 @@ func TestJudgeMounts(t *testing.T) {
 		want    api.FindingStatus
 	}{
 		{"rw,addr=10.0.0.5", errors.ErrUnsupported, api.FindingWarning},
-		{"rw,addr=10.0.0.5", nil, api.FindingOK},
+		{"rw,addr=10.0.0.5", nil, api.FindingWarning},
 		{"rw,clientaddr=10.0.0.5,addr=10.0.0.50", errors.ErrUnsupported, api.FindingOK},
 	} {
 		mounts := "files:/data /mnt nfs4 " + tt.options + " 0 0\n"

@@ -21,7 +21,9 @@ type device struct {
 	reachesNetwork bool
 	// isCarrier reports whether the interface was created to carry floating addresses.
 	isCarrier bool
-	up        bool // administratively up, with a link
+	// forSole reports whether a carrier is the one for addresses that no other node can take.
+	forSole bool
+	up      bool // administratively up, with a link
 }
 
 // iface is the monitor's view of a network interface. Addresses and routes are not recorded for

@@ -12,7 +12,7 @@ import (
 )
 
 // Host holds the state that the addresses of all volumes on this machine share: one interface
-// monitor, which kernel events keep current, one carrier, and one sentry per interface. A process
+// monitor, which kernel events keep current, the carriers, and one sentry per interface. A process
 // needs one Host. It is safe for concurrent use.
 type Host struct {
 	net      network
@@ -22,11 +22,10 @@ type Host struct {
 	sweeper  sweeper
 	orphans  orphans
 
-	mu          sync.Mutex
-	carrier     *device // created on first use
-	carrierFile io.Closer
-	noCarrier   bool            // set if creating a carrier failed
-	sentries    map[int]*sentry // by interface index
+	mu        sync.Mutex
+	carriers  map[bool]carrier // by device.forSole; created on first use
+	noCarrier bool             // set if creating a carrier failed
+	sentries  map[int]*sentry  // by interface index
 }
 
 // NewHost creates a Host, which stays idle until it is first used. Background errors are written to
@@ -43,6 +42,7 @@ func newHost(n network, log *slog.Logger) *Host {
 		net:      n,
 		log:      log,
 		monitor:  newMonitor(n, log),
+		carriers: make(map[bool]carrier),
 		sentries: make(map[int]*sentry),
 		sweeper:  sweeper{net: n, log: log},
 		orphans:  orphans{net: n, log: log},
@@ -58,7 +58,7 @@ func (h *Host) Close() error {
 	defer h.mu.Unlock()
 
 	h.monitor.close()
-	carrierErr := h.closeCarrierLocked()
+	carrierErr := errors.Join(h.closeCarrierLocked(false /* sole */), h.closeCarrierLocked(true /* sole */))
 	netErr := h.net.Close()
 	for _, listener := range h.sentries {
 		listener.close()
@@ -97,57 +97,65 @@ func (h *Host) Interface(prefix netip.Prefix, device string) (Interface, <-chan 
 	return Interface{Name: link.name, Up: link.up}, changed, nil
 }
 
-// openCarrier returns the carrier for this process's addresses, creating it if necessary. It
-// returns false if a carrier cannot be created.
-func (h *Host) openCarrier() (device, bool) {
+// carrier is a device that lasts until its file is closed.
+type carrier struct {
+	device
+	file io.Closer
+}
+
+// openCarrier returns the carrier for this process's addresses, creating it if necessary. Addresses
+// that no other node can take have a separate one; source.go gives the reason. openCarrier returns
+// false if a carrier cannot be created.
+func (h *Host) openCarrier(sole bool) (device, bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 
-	if h.carrier == nil && !h.noCarrier {
-		carrier, file, err := h.net.carrier()
-		if err != nil {
-			h.log.Warn(
-				"addresses will outlive a killed process until their lifetime expires, so clients will wait longer",
-				"err", err)
-			h.noCarrier = true
-		} else {
-			h.carrier = &carrier
-			h.carrierFile = file
-		}
+	if existing, ok := h.carriers[sole]; ok {
+		return existing.device, true
 	}
-
 	if h.noCarrier {
 		return device{}, false
 	}
-	return *h.carrier, true
+
+	dev, file, err := h.net.carrier()
+	if err != nil {
+		h.log.Warn("addresses will outlive a killed process until their lifetime expires, so clients will wait longer",
+			"err", err)
+		h.noCarrier = true
+		return device{}, false
+	}
+	dev.forSole = sole
+	h.carriers[sole] = carrier{device: dev, file: file}
+	return dev, true
 }
 
 // currentCarrier is like openCarrier, but creates nothing. The device has no name until it is
 // created.
-func (h *Host) currentCarrier() (device, bool) {
+func (h *Host) currentCarrier(sole bool) (device, bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if h.carrier == nil {
-		return device{isCarrier: true}, !h.noCarrier
+
+	if existing, ok := h.carriers[sole]; ok {
+		return existing.device, true
 	}
-	return *h.carrier, true
+	return device{isCarrier: true, forSole: sole}, !h.noCarrier
 }
 
 // forgetCarrier forgets a carrier that was deleted externally.
 func (h *Host) forgetCarrier(dev device) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if h.carrier != nil && h.carrier.index == dev.index {
-		if err := h.closeCarrierLocked(); err != nil {
+
+	if h.carriers[dev.forSole].index == dev.index {
+		if err := h.closeCarrierLocked(dev.forSole); err != nil {
 			h.log.Debug("cannot close a deleted carrier", "err", err)
 		}
 	}
 }
 
-func (h *Host) closeCarrierLocked() error {
-	file := h.carrierFile
-	h.carrier = nil
-	h.carrierFile = nil
+func (h *Host) closeCarrierLocked(sole bool) error {
+	file := h.carriers[sole].file
+	delete(h.carriers, sole)
 	if file == nil {
 		return nil
 	}

@@ -22,6 +22,9 @@ type network interface {
 	carrier() (device, io.Closer, error)
 	// add adds the address to the interface, or renews it, for the given lifetime.
 	add(dev device, prefix netip.Prefix, lifetime time.Duration) error
+	// addCarried is like add for a carrier. This machine's own connections to the address get the
+	// given source, if it is valid.
+	addCarried(carrier device, prefix netip.Prefix, source netip.Addr, lifetime time.Duration) error
 	// remove removes the address from the interface. A missing address is not an error.
 	remove(dev device, prefix netip.Prefix) error
 	// route makes a network reachable through an interface for as long as the interface has the
@@ -163,7 +166,15 @@ func isLocal(ip netip.Addr) bool {
 func (*kernel) remove(dev device, prefix netip.Prefix) error {
 	// It is not an error if the address or the whole interface is already gone.
 	err := netlink.AddrDel(netlinkDevice(dev), netlinkAddr(prefix))
-	if err != nil && !errors.Is(err, unix.EADDRNOTAVAIL) && !errors.Is(err, unix.ENODEV) {
+	if errors.Is(err, unix.EADDRNOTAVAIL) || errors.Is(err, unix.ENODEV) {
+		err = nil
+	}
+
+	// Unlike the address, its local route would not expire, so it is removed in any case.
+	if dev.isCarrier {
+		err = errors.Join(err, removeLocalRoute(dev, prefix.Addr(), routeOrigin))
+	}
+	if err != nil {
 		return fmt.Errorf("remove %s from %s: %w", prefix, dev.name, err)
 	}
 	return nil

@@ -112,3 +112,33 @@ func TestSlowTickles(t *testing.T) {
 		}
 	})
 }
+
+// TestReminders checks that only the clients that have not connected are tickled after the address
+// has expired on a hung holder.
+func TestReminders(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		prompt := netip.MustParseAddrPort("10.94.0.51:801")
+		onOldHolder := netip.MustParseAddrPort("10.94.0.12:801")
+		var returned atomic.Bool
+		manager, fake := newTestManager(t, func() bool { return true }, func(cfg *Config, _ *fakeNetwork) {
+			cfg.Clients = func() (uint16, []netip.AddrPort) { return 2049, []netip.AddrPort{prompt, onOldHolder} }
+			cfg.Connected = func(client netip.AddrPort) bool { return client == prompt || returned.Load() }
+		})
+		if err := manager.Acquire(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+
+		time.Sleep(DefaultLifetime + time.Second/2)
+		fake.tickled.Store(0)
+		time.Sleep(time.Second)
+		if got := fake.tickled.Swap(0); got != 1 {
+			t.Errorf("after the old holder's address has expired: got %d tickles, want 1", got)
+		}
+
+		returned.Store(true)
+		time.Sleep(time.Minute)
+		if got := fake.tickled.Load(); got != 0 {
+			t.Errorf("after all clients have connected: got %d tickles, want none", got)
+		}
+	})
+}

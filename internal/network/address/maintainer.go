@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -31,6 +32,14 @@ const (
 // tickled again on the same schedule.
 var announceAfter = []time.Duration{
 	50 * time.Millisecond, 200 * time.Millisecond, 500 * time.Millisecond, time.Second, 2 * time.Second,
+}
+
+// remindAfter continues that schedule for the clients that have not connected. A client on the
+// machine of a hung holder ignores announcements and tickles until the address has expired there,
+// which takes longer in a slow cluster (see lifetime).
+var remindAfter = []time.Duration{
+	3 * time.Second, 4 * time.Second, 5 * time.Second, 7 * time.Second, 10 * time.Second, 15 * time.Second,
+	20 * time.Second, 30 * time.Second,
 }
 
 // ticklePausePerClient is the minimum pause between rounds of tickles, per client. With thousands
@@ -221,6 +230,12 @@ func (k *maintainer) renew(ctx context.Context) {
 			k.drop(errMayNotHold)
 		}
 		k.renewTimer.Reset(mayHoldPollInterval)
+		return
+	}
+
+	onWrongCarrier := place.carrier.isCarrier && place.carrier.forSole != k.manager.isSole()
+	if onWrongCarrier {
+		k.retake(ctx)
 		return
 	}
 
@@ -415,6 +430,11 @@ func (k *maintainer) drop(why error) {
 
 // repeat announces the address and tickles its clients once more.
 func (k *maintainer) repeat() {
+	if k.repeats >= len(announceAfter) {
+		k.remind()
+		return
+	}
+
 	// The last round of tickles is never skipped, so it waits for the previous one.
 	lastRound := k.repeats == len(announceAfter)-1
 	tooEarly := lastRound && len(k.untickled) > 0
@@ -430,11 +450,36 @@ func (k *maintainer) repeat() {
 	if lastRound || time.Since(k.tickledAt) >= pause {
 		k.tickle()
 	}
+	k.scheduleRepeat()
+}
 
+// remind is like repeat for the clients that have not connected. It spares the others, because
+// Linux answers only one tickle in 500 ms, and the next takeover may need that answer.
+func (k *maintainer) remind() {
+	connected := k.manager.cfg.Connected
+	if connected == nil {
+		return
+	}
+
+	// A round of tickles may still be using the old list.
+	k.clients = slices.DeleteFunc(slices.Clone(k.clients), connected)
+	if len(k.clients) == 0 {
+		return
+	}
+
+	if k.manager.cfg.MayHold() {
+		k.announce(k.hold.lastPlacement())
+		k.tickle()
+	}
+	k.scheduleRepeat()
+}
+
+// scheduleRepeat counts a round, and schedules the next one if there is any.
+func (k *maintainer) scheduleRepeat() {
 	k.repeats++
-	if k.repeats < len(announceAfter) {
-		due := k.takenAt.Add(announceAfter[k.repeats])
-		k.repeatTimer.Reset(time.Until(due))
+	schedule := slices.Concat(announceAfter, remindAfter)
+	if k.repeats < len(schedule) {
+		k.repeatTimer.Reset(time.Until(k.takenAt.Add(schedule[k.repeats])))
 	}
 }
 

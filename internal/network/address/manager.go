@@ -67,6 +67,9 @@ type Config struct {
 	// address is taken, because they may have dead connections to it. If Clients is nil, no clients
 	// are tickled.
 	Clients func() (port uint16, clients []netip.AddrPort)
+	// Connected reports whether one of those clients has connected to this node. The others are
+	// tickled for half a minute. If Connected is nil, all are tickled for two seconds only.
+	Connected func(client netip.AddrPort) bool
 	// Logger receives background errors. If nil, the default logger is used.
 	Logger *slog.Logger
 
@@ -124,13 +127,16 @@ func New(cfg Config) (*Manager, error) {
 // Address returns the floating address.
 func (m *Manager) Address() netip.Prefix { return m.cfg.Prefix }
 
+// isSole reports whether no other node can take the address.
+func (m *Manager) isSole() bool { return m.cfg.Sole != nil && m.cfg.Sole() }
+
 // lifetime returns how long the kernel should keep the address from now on, in whole seconds.
 func (m *Manager) lifetime(place placement) time.Duration {
-	sole := m.cfg.Sole != nil && m.cfg.Sole()
+	sole := m.isSole()
 	switch {
-	case sole && place.carrier.isCarrier:
+	case sole && place.carrier.forSole:
 		return soleLifetime
-	case sole:
+	case sole && !place.carrier.isCarrier:
 		return max(m.cfg.Lifetime, soleDirectLifetime)
 	}
 

@@ -149,6 +149,10 @@ func (f *fakeNetwork) add(d device, p netip.Prefix, lifetime time.Duration) erro
 	return f.addErr
 }
 
+func (f *fakeNetwork) addCarried(d device, p netip.Prefix, _ netip.Addr, lifetime time.Duration) error {
+	return f.add(d, p, lifetime)
+}
+
 func (f *fakeNetwork) remove(device, netip.Prefix) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -80,7 +80,7 @@ func (m *Manager) placement() (placement, error) {
 	if !m.carriable(dev) {
 		return m.directPlacement(dev), nil
 	}
-	carrier, ok := m.host.openCarrier()
+	carrier, ok := m.host.openCarrier(m.isSole())
 	if !ok {
 		return m.directPlacement(dev), nil
 	}
@@ -94,7 +94,7 @@ func (m *Manager) plannedPlacement() (placement, error) {
 		return placement{}, err
 	}
 
-	carrier, ok := m.host.currentCarrier()
+	carrier, ok := m.host.currentCarrier(m.isSole())
 	if !ok || !m.carriable(dev) {
 		return m.directPlacement(dev), nil
 	}
@@ -137,7 +137,13 @@ func (m *Manager) directPlacement(dev device) placement {
 // addOrRenew adds or renews the address, together with the route or the guard that the placement
 // needs.
 func (m *Manager) addOrRenew(place placement, lifetime time.Duration) error {
-	if err := m.host.net.add(place.carrier, place.prefix, lifetime); err != nil {
+	var err error
+	if place.carrier.isCarrier {
+		err = m.host.net.addCarried(place.carrier, place.prefix, m.ownSource(place.facing), lifetime)
+	} else {
+		err = m.host.net.add(place.carrier, place.prefix, lifetime)
+	}
+	if err != nil {
 		return m.handleCarrierError(place, err)
 	}
 
@@ -148,7 +154,7 @@ func (m *Manager) addOrRenew(place placement, lifetime time.Duration) error {
 		return nil
 	}
 
-	err := m.host.net.guard(place.carrier, place.prefix.Addr(), lifetime)
+	err = m.host.net.guard(place.carrier, place.prefix.Addr(), lifetime)
 	if errors.Is(err, unix.ENETDOWN) {
 		// The carrier was brought down externally, which removed its IPv6 addresses.
 		return m.handleCarrierError(place, err)

@@ -13,14 +13,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// A program that connects to an address of its own machine uses that address as the source. When
-// the address moves away, the connection is stranded: it can send nothing, and no tickle or reset
-// reaches it. A mount would hang for minutes. We therefore ask the kernel to abort the connection,
-// and the client reconnects.
-//
-// The alternative, giving such connections a different source address, would require adding our own
-// local route. If the daemon hung, that route would outlive the address, and the machine would keep
-// answering for it.
+// A connection that has a floating address at both ends is stranded when the address moves away,
+// and a mount would hang for minutes. A carrier prevents such connections (see source.go). For an
+// address without a carrier, we ask the kernel to abort them, and the client reconnects.
 
 // sweeper aborts stranded connections. Listing connections takes the kernel milliseconds, so it is
 // done in the background, once for all addresses that are removed together.
@@ -146,4 +141,12 @@ func (*kernel) abortStranded(removed []netip.Addr) error {
 		}
 	}
 	return nil
+}
+
+// MayStrand reports whether this machine would hold an address without a carrier, so that its own
+// connections to the address could be stranded. The arguments are those of Config.
+func (h *Host) MayStrand(prefix netip.Prefix, device string, routed bool) bool {
+	planner := Manager{host: h, cfg: Config{Prefix: prefix, Device: device, Routed: routed}}
+	place, err := planner.plannedPlacement()
+	return err == nil && !place.carrier.isCarrier
 }

@@ -55,7 +55,8 @@ func newLeaderAddress(owner *listeners, mount config.Mount, spec *config.VolumeS
 		// It is not known which of the volume's addresses each client is connected to, so all
 		// clients are tickled. A client that is tickled from the wrong address replies that there
 		// is no such connection, which is harmless.
-		Clients: func() (uint16, []netip.AddrPort) { return mount.Addr.Port(), owner.clientsToTickle() },
+		Clients:   func() (uint16, []netip.AddrPort) { return mount.Addr.Port(), owner.clientsToTickle() },
+		Connected: owner.server.Connected,
 
 		KeepDuringLapse: true,
 		Sole:            owner.isSoleServer,
