@@ -53,6 +53,8 @@ func (c *simConn) read() {
 		req := &serverRequest{server: server, conn: c, buf: append(make([]byte, headroom), record...), inReader: true}
 		reply, err := server.gate.Decode(c, req.buf[headroom:], &req.Request.Request)
 		switch {
+		case errors.Is(err, gateway.ErrRetryLater):
+			c.Reset() // as a node does, so that the client tries again
 		case err != nil:
 			server.world.fail("the gateway refuses a call: %v", err)
 		case reply != nil:

@@ -12,7 +12,7 @@ import (
 // ErrRetryLater is returned by Decode and Postpone when a call cannot be answered yet, for example
 // until a host name is resolved, and the protocol has no "try again" status. The caller should
 // close the connection after a delay, which makes the client retry.
-var ErrRetryLater = errors.New("gateway: the client's access depends on a host name that is not resolved yet")
+var ErrRetryLater = errors.New("gateway: the call cannot be answered yet")
 
 // dependsOnUnresolved reports whether a call's access depends on a host name that is not resolved
 // yet. scope holds the exports of the call's handles.
