@@ -104,7 +104,7 @@ func printRotation(o *options, request api.RotateRequest, result *api.Rotation) 
 			"give them identity/ca.crt, or the output of `holdfast volume keys show VOLUME --authority`, once more.")
 		return nil
 	case result.Changed:
-		o.sayf("The cluster has new keys. Old nodes' keys, join tokens and sessions of the web page have ended.")
+		o.sayf("The cluster has new keys. It no longer accepts the old keys, join tokens and web sessions.")
 	case result.Authority.AcceptsOld:
 		o.sayf("The keys were replaced at %s.", rotated)
 	default:

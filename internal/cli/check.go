@@ -150,7 +150,7 @@ func printCheck(o *options, res api.CheckResult) {
 			continue
 		}
 
-		fmt.Fprintf(o.out, "%s: index %d, digest %s\n", replica.Node, replica.Index, replica.Digest)
+		fmt.Fprintf(o.out, "%s: checksum %s after change %d\n", replica.Node, replica.Digest, replica.Index)
 		if replica.RepairedBytes > 0 {
 			fmt.Fprintf(o.out, "%s: %s was damaged and has been repaired: check the disk\n",
 				replica.Node, humanize.IBytes(replica.RepairedBytes))
@@ -168,7 +168,10 @@ func printCheck(o *options, res api.CheckResult) {
 		fmt.Fprintln(o.out, "there may be more: check again after dealing with these files")
 	}
 
-	if res.Equal {
+	switch {
+	case res.Equal && len(res.Replicas) == 1:
+		fmt.Fprintf(o.out, "volume %s: its only copy has been checked\n", res.Volume)
+	case res.Equal:
 		fmt.Fprintf(o.out, "volume %s: all %d copies are equal\n", res.Volume, len(res.Replicas))
 	}
 }

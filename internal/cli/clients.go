@@ -56,7 +56,8 @@ Exit code: 0 if the clients were listed, 1 otherwise.`,
 			}
 
 			columns := []string{"VOLUME", "CLIENT", "ADDRESS", "OPENS", "LOCKS", "DELEGATIONS", "ACTIVE", "NUMBER"}
-			return printList(o, all, "no clients hold any state", columns, func(c volumeClient) []any {
+			const none = "no NFSv4 client is mounted, and no NFSv3 client holds a lock"
+			return printList(o, all, none, columns, func(c volumeClient) []any {
 				active := activeCell(c.V3, c.SilentSince)
 				return []any{c.Volume, printable(c.Owner), c.Address, c.Opens, c.Locks, c.Delegations, active, c.ID}
 			})

@@ -99,7 +99,7 @@ func (o *options) confirmLoss(cmd *cobra.Command, name string, edit func(spec *c
 		return nil
 	}
 
-	fmt.Fprint(o.errOut, config.Render(changes))
+	fmt.Fprint(o.errOut, describeChanges(changes, yetToBeMade))
 	return o.confirmPlan(cmd.Context())
 }
 

@@ -106,7 +106,7 @@ func printDoctor(o *options, results []api.Finding, all bool) error {
 	}
 	problems := count(counts[api.FindingProblem], "problem", "problems")
 	warnings := count(counts[api.FindingWarning], "warning", "warnings")
-	_, err := fmt.Fprintf(o.out, "%s, %s; %d checks passed, %d were skipped%s\n",
+	_, err := fmt.Fprintf(o.out, "%s, %s; %d checks passed, %d skipped%s\n",
 		problems, warnings, counts[api.FindingOK], counts[api.FindingSkipped], hint)
 	if err != nil {
 		return fmt.Errorf("print: %w", err)

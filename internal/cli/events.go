@@ -15,7 +15,6 @@ import (
 	"holdfast/client"
 	"holdfast/client/api"
 	"holdfast/internal/base/wait"
-	"holdfast/internal/cluster/config"
 	"holdfast/internal/cluster/event"
 )
 
@@ -204,13 +203,13 @@ func (o *options) printEvents(events []event.Event) error {
 // severityStyles highlights the events that are not routine.
 var severityStyles = map[event.Severity]style{event.Info: plain, event.Warning: warn, event.Critical: bad}
 
-// eventLines formats an event with its severity, and with its changes as a diff below it.
+// eventLines formats an event with its severity, and with its changes below it.
 func eventLines(o *options, e event.Event) string {
 	var text strings.Builder
 	severity := o.painter().paint(severityStyles[e.Severity], fmt.Sprintf("%-8s", e.Severity))
 	fmt.Fprintf(&text, "%s  %s  %s\n", timeText(e.Time), severity, eventSentence(e))
 
-	for line := range strings.Lines(config.Render(e.Changes.List())) {
+	for line := range strings.Lines(describeChanges(e.Changes.List(), alreadyMade)) {
 		text.WriteString("    " + line)
 	}
 	if e.MoreChanges > 0 {
@@ -224,6 +223,10 @@ func eventText(e event.Event) string { return timeText(e.Time) + "  " + eventSen
 
 func eventSentence(e event.Event) string {
 	e.Text = cmp.Or(e.Summary, e.Text)
+	if alert, ok := strings.CutPrefix(e.Text, "over: "); ok && e.Over {
+		e.Text = "this alert has ended: " + alert
+	}
+
 	text := e.Sentence()
 	if e.By != "" {
 		text += " (" + e.By + ")"

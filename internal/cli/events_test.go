@@ -34,7 +34,8 @@ func TestChecklistAndEvents(t *testing.T) {
 		mentions(t, onB(ExitOK, "doctor", "checklist", "--restore"), "holdfast backup set v")
 
 		mentions(t, onB(ExitOK, "events", "--kind", "config", "--volume", "v", "--since", "1h"),
-			"info      volume v: export /data was changed", "\n    + volumes[v].exports[/data].snapshots: daily=7\n")
+			"info      volume v: export /data was changed",
+			"\n    the setting snapshots of export /data of volume v was set to daily=7\n")
 		mentions(t, onB(ExitUsage, "events", "--severity", "bad"), "info, warning and critical")
 		_, err := admin.SelectEvents(site.Context(), api.EventOptions{Kind: "moves"})
 		if api.HTTPStatus(err) != http.StatusBadRequest {

@@ -269,7 +269,7 @@ func completeText(until time.Time) string {
 	if until.Unix() <= 0 {
 		return "It is not known how recent its data is."
 	}
-	return "It is complete until " + until.Local().Format(time.DateTime) +
+	return "The copy has every write up to " + until.Local().Format(time.DateTime) +
 		"; data acknowledged after that may be missing."
 }
 

@@ -23,10 +23,10 @@ func TestSnapshotsAndQuotas(t *testing.T) {
 				"",
 			},
 			{ExitOK, "export add main /db --client * --uid 7 --quota 1GiB", "exports /db"},
-			{ExitOK, "quota set main /db --user default --size 1MiB", `each_user: 1MiB`},
-			{ExitOK, "quota set main /db --user 7 --files 9", `users\[7\]: 1MiB, 9 files`},
+			{ExitOK, "quota set main /db --user default --size 1MiB", `each_user .* set to 1MiB`},
+			{ExitOK, "quota set main /db --user 7 --files 9", `users\[7\] .* set to 1MiB, 9 files`},
 			{ExitOK, "quota list main /db", `user 7 +\S+ \S+ +1.0 MiB +1 +9 +11 %`},
-			{ExitOK, "quota remove main /db --user 7", `- .*users\[7\]`},
+			{ExitOK, "quota remove main /db --user 7", `users\[7\] .* removed`},
 			{ExitOK, "quota list main", `/db .* 1.0 GiB .*/home`},
 			{ExitUsage, "quota set main /db --size 50", "with a unit"},
 			{ExitUsage, "quota set main /db --size 0", "use none"},
@@ -87,7 +87,7 @@ func TestSnapshotsAndQuotas(t *testing.T) {
 			{ExitFailed, "export remove main /home --delete-data --yes=/home", "/home/inner lies in /home"},
 			{ExitFailed, "export remove main /home/inner", "nothing was changed.*snapshot"},
 			{ExitOK, "export remove main /home/inner --delete-data --yes=/home/inner", ""},
-			{ExitOK, "export set main /home --snapshots daily=2", "snapshots: daily=2"},
+			{ExitOK, "export set main /home --snapshots daily=2", "snapshots .* set to daily=2"},
 		} {
 			ran := site.run("a", "", strings.Fields(step.line)...)
 			matches := regexp.MustCompile(`(?s)` + step.want).MatchString(ran.out + ran.errOut)

@@ -28,7 +28,8 @@ func newStatus(o *options) *cobra.Command {
 Each volume is in one of these states:
   safe      all copies are in sync
   reduced   a copy is missing or catching up, but the volume survives another failure
-  at risk   the next failure stops the volume, or loses the newest data because only one disk has it
+  at risk   the next failure stops the volume
+  one copy  only one disk has the newest data, which is lost if that disk fails
   down      no node is serving the volume
 
 ENCRYPTED says whether the disks of the copies are encrypted: yes, no, unknown, or declared in the
@@ -294,13 +295,13 @@ func printStatusCluster(o *options, status *api.Status) error {
 	}
 
 	colors := o.painter()
-	leads := status.ClusterLeader
-	if leads == "" {
-		leads = colors.paint(bad, "no node")
+	coordinator := "node " + status.ClusterLeader
+	if status.ClusterLeader == "" {
+		coordinator = colors.paint(bad, "no node")
 	}
 	_, err := fmt.Fprintf(o.out,
-		"\ncluster %s, version %d, configuration %d, led by %s%s\nreported by node %s, up %s\n",
-		status.Cluster, status.ClusterVersion, status.Revision, leads, votesText(colors, &status.Quorum), status.Node,
+		"\n%s manages cluster %s%s\nreported by node %s, which has been running for %s\n",
+		coordinator, status.Cluster, votesText(colors, &status.Quorum), status.Node,
 		durationText(time.Since(status.Started)))
 	return err
 }
@@ -376,20 +377,18 @@ func votesText(colors painter, quorum *api.Quorum) string {
 	}
 
 	up := len(names) - len(silent)
-	text := fmt.Sprintf("; voters: %s", api.List(names))
+	text := fmt.Sprintf("; decisions need %d of the nodes %s, and ", quorum.Majority, api.List(names))
 	switch {
 	case len(names) == 1:
-		text = fmt.Sprintf("; %s is the only voter", names[0])
+		text = fmt.Sprintf("; node %s decides alone", names[0])
 	case quorum.Pair:
-		text += ", either of which continues alone after fencing the other"
+		text = fmt.Sprintf("; either of the nodes %s continues alone after fencing the other", api.List(names))
 	case len(silent) == 0:
-		text += fmt.Sprintf(", %d needed and all are up", quorum.Majority)
-	case up == 1:
-		text += ", " + colors.paint(bad, fmt.Sprintf("%d needed and 1 is up", quorum.Majority))
+		text += "all are up"
 	case up < quorum.Majority:
-		text += ", " + colors.paint(bad, fmt.Sprintf("%d needed and %d are up", quorum.Majority, up))
+		text += colors.paint(bad, "only "+count(up, "is up", "are up"))
 	default:
-		text += ", " + colors.paint(warn, fmt.Sprintf("%d needed and %d are up", quorum.Majority, up))
+		text += colors.paint(warn, count(up, "is up", "are up"))
 	}
 
 	if quorum.Changing {
@@ -458,8 +457,10 @@ func copiesText(volume api.VolumeStatus, pair bool) string {
 	if volume.Copies > 0 && inSync > volume.Copies {
 		notes = append(notes, "extra copies are yet to be removed")
 	}
-	if pair {
-		volume.Copies = min(volume.Copies, 2) // a pair is complete without a third replica
+	// A pair is complete without a third copy, and so are two copies with a witness.
+	isWitness := func(replica api.ReplicaStatus) bool { return replica.Witness }
+	if pair || (len(volume.Replicas) == 3 && slices.ContainsFunc(volume.Replicas, isWitness)) {
+		volume.Copies = min(volume.Copies, 2)
 	}
 
 	text := fmt.Sprintf("%d of %d%s", inSync, volume.Copies, witness)
@@ -493,7 +494,7 @@ func replicaState(volume *api.VolumeStatus, replica api.ReplicaStatus) string {
 	case replica.InSync && !replica.Learner:
 		return "in sync"
 	default:
-		text = fmt.Sprintf("is catching up, %d behind", replica.Lag)
+		text = "is catching up, " + count(int(replica.Lag), "change", "changes") + " behind"
 	}
 
 	if replica.Rate > 0 {

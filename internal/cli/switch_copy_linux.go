@@ -89,8 +89,9 @@ something that was not carried over, 1 otherwise.`,
 const maxPathsShown = 10
 
 func (o *options) describeCopy(volume string, result *api.CopyResult) {
-	o.sayf("volume %s has %s (%s); %d changed, and %s was read in %v with NFS %s",
-		volume, count(int(result.Files), "file", "files"), humanize.IBytes(result.Bytes),
+	o.sayf("volume %s has %s, whose sizes add up to %s (holes in sparse files take no space)",
+		volume, count(int(result.Files), "file", "files"), humanize.IBytes(result.Bytes))
+	o.sayf("this pass found %d changed, and read %s in %v with NFS %s",
 		result.Changed, humanize.IBytes(result.ReadBytes), result.Took.Round(100*time.Millisecond),
 		api.List(result.Versions))
 	if result.Changing > 0 {

@@ -70,7 +70,7 @@ func TestSwitchCopy(t *testing.T) {
 			return onA(code, "switch", "-f", file, "--yes", "--block", block, "--stop", stop)
 		}
 		mentions(t, onA(ExitAttention, "switch", "-f", file, "--dry-run"), "mount again",
-			"Not all clients may stay mounted", "The pause will be about")
+			"Some clients may have to mount again", "The pause will be about")
 		mentions(t, onA(ExitAttention, "switch", "-f", file, "--dry-run", "--stop", "halt"),
 			"1. Ask you to hold the clients back.", "3. Stop the old server with `halt`.", "cron jobs")
 		mentions(t, onA(ExitUsage, "switch", "-f", file, "--yes"), "--block", "not holding", "The old server serves")

@@ -7,6 +7,7 @@ import (
 	"os"
 	"os/signal"
 	"slices"
+	"strconv"
 	"strings"
 	"syscall"
 	"time"
@@ -130,10 +131,19 @@ func planText(report *cutover.Report) string {
 }
 
 func mountsText(report *cutover.Report) string {
-	if slices.ContainsFunc(report.Findings, func(f api.Finding) bool { return f.ID == cutover.FindingMounts }) {
-		return "Not all clients may stay mounted: see above."
+	var subjects []string
+	for _, finding := range report.Findings {
+		if finding.ID == cutover.FindingMounts {
+			subjects = append(subjects, strconv.Quote(finding.Name))
+		}
 	}
-	return "Clients stay mounted."
+	if len(subjects) == 0 {
+		return "Clients stay mounted."
+	}
+
+	subjects = slices.Compact(subjects)
+	return "Some clients may have to mount again, for the reason given above under " +
+		api.List(subjects[:min(len(subjects), maxClientsShown)]) + "."
 }
 
 // pauseText describes what the clients notice of a switch in place.

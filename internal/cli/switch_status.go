@@ -95,12 +95,11 @@ func predecessorLine(volume string, status *api.PredecessorStatus) string {
 	text := "switch of " + volume + " from " + api.Printable(status.Name) + ": "
 	switch status.Stage {
 	case predecessor.Copying:
-		return text + count(int(status.Files), "file has", "files have") +
-			" been copied; it serves no clients until `holdfast switch` has finished"
+		return text + "the files are being copied; the volume serves no clients until `holdfast switch` has finished"
 	case predecessor.Withdrawn:
 		return text + "undone, so the volume serves no clients"
 	case predecessor.Retired:
-		return text + "the old handles are retired"
+		return text + "finished; mounts from before the switch no longer work"
 	case predecessor.Grace:
 		text += "clients are reclaiming their locks; "
 	}
@@ -113,8 +112,8 @@ func predecessorLine(volume string, status *api.PredecessorStatus) string {
 	}
 
 	period := durationText(time.Since(status.Since).Round(time.Second))
-	return text + fmt.Sprintf("%s an old handle; %s used them in the last %s",
-		count(int(status.Files), "file has", "files have"), count(users, "client has", "clients have"), period)
+	return text + fmt.Sprintf("mounts from before the switch still work for %s; %s used such a mount in the last %s",
+		count(int(status.Files), "file", "files"), count(users, "client has", "clients have"), period)
 }
 
 func newSwitchRetire(o *options) *cobra.Command {

@@ -71,8 +71,8 @@ func createToken(cmd *cobra.Command, o *options, req api.TokenRequest) error {
 
 		fmt.Fprintf(o.out, "On the machine that %s, run this as root before %s:\n\n", what, timeText(res.Expires))
 		fmt.Fprintf(o.out, "  holdfast join %s --token %s%s\n\n", res.Address, res.Token, name)
-		fmt.Fprintf(o.out, "The token %s can be used once and is not shown again. "+
-			"`--token -` reads it from the terminal, which keeps it out of the process list.\n", res.ID)
+		fmt.Fprintf(o.out, "The token can be used once, and is not shown again. Its ID is %s.\n"+
+			"`--token -` reads the token from the terminal, which keeps it out of the process list.\n", res.ID)
 		if res.HasKeys {
 			o.suggestRotation(req.Replaces)
 		}

@@ -76,7 +76,7 @@ func printChanges(o *options, volume string, change api.Change) error {
 			o.sayf("nothing to change: volume %s already has these settings", volume)
 			return nil
 		}
-		_, err := fmt.Fprint(o.out, config.Render(change.Changes))
+		_, err := fmt.Fprint(o.out, describeChanges(change.Changes, alreadyMade))
 		return err
 	})
 }

@@ -354,7 +354,7 @@ func TestSwitchDryRun(t *testing.T) {
 		"client " + server.clients[0].Addr + ": The file does not admit it",
 		"client " + server.clients[1].Addr + ": It uses " + server.machine.Addr + ":2049",
 		"This machine has the address",
-		"Not all clients may stay mounted",
+		"Some clients may have to mount again",
 		"add --yes",
 	} {
 		if !strings.Contains(out, want) {

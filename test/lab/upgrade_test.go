@@ -109,7 +109,7 @@ func rollingUpgrade(t *testing.T, options ClusterOptions, old, next string) {
 	mustAll(t, nodeB.Start())
 	awaitHealthy(t, cluster)
 	t.Log(command(t, nodeA, "node", "finalize-upgrade", "--yes"))
-	awaitText(t, nodeB, fmt.Sprintf("version %d,", clusterversion.Newest))
+	awaitFinal(t, nodeB)
 
 	// The way back is closed, and an attempt does no harm.
 	mustAll(t, nodeB.Process.Stop(t.Context()))
@@ -163,7 +163,7 @@ func TestUpgradeOnFullDisks(t *testing.T) {
 	}
 
 	command(t, nodeA, "node", "finalize-upgrade", "--yes")
-	awaitText(t, cluster.Nodes[1], fmt.Sprintf("version %d,", clusterversion.Newest))
+	awaitFinal(t, cluster.Nodes[1])
 	use()
 	awaitText(t, nodeA, "safe, full")
 
@@ -195,14 +195,20 @@ func rollAll(t *testing.T, cluster *Cluster, from *Node, binary, only string) st
 	return out
 }
 
+// awaitFinal waits until a node knows that the upgrade is final.
+func awaitFinal(t *testing.T, node *Node) {
+	t.Helper()
+	awaitText(t, node, fmt.Sprintf(`"cluster_version": %d,`, clusterversion.Newest), "-o", "json")
+}
+
 // awaitText waits until the output of `holdfast status` on a node matches a pattern.
-func awaitText(t *testing.T, node *Node, pattern string) {
+func awaitText(t *testing.T, node *Node, pattern string, flags ...string) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), longWait)
 	defer cancel()
 
 	for {
-		out, err := node.Holdfast(ctx, "status")
+		out, err := node.Holdfast(ctx, append([]string{"status"}, flags...)...)
 		if regexp.MustCompile(pattern).MatchString(out) {
 			return
 		}

@@ -10,6 +10,7 @@ import (
 	"holdfast/client/api"
 	"holdfast/internal/base/cause"
 	"holdfast/internal/cluster"
+	"holdfast/internal/raft/durable"
 )
 
 // certificateMargin is how long before expiry an unrenewed certificate raises an alert. Nodes
@@ -142,6 +143,12 @@ var nodeSilent = eachNode(func(status *view, node *api.NodeStatus, found func(ap
 	switch {
 	case node.Leaving:
 		alert.Text = "node " + node.Name + " is not responding and is being removed"
+
+		// A replacement with the same name makes the cluster add the old node's number to its name.
+		name, numbered := strings.CutSuffix(node.Name, fmt.Sprint("-", node.ID&^durable.WitnessBit))
+		if numbered && status.NodeNamed(name) != nil {
+			alert.Text = "the lost node " + name + " is being removed, and is listed as " + node.Name + " meanwhile"
+		}
 		alert.Remedy = "Wait for the removal to complete"
 	case node.NewPeer != "":
 		alert.Text += " or " + node.NewPeer

@@ -79,8 +79,9 @@ var rules = []Rule{
 	{
 		Code: "certificate-expired", Severity: api.SeverityAttention, find: peerCertificateExpired, Local: true,
 		Message: "the certificate of node X expired on DATE",
-		Meaning: "as above, for another node",
-		Action:  "as above",
+		Meaning: "a clock is wrong, or node X was offline for longer than its certificate's lifetime",
+		Action: "compare `date` on node X and another node, and correct the wrong clock. " +
+			"If both are right, check the log of X or, if X is a witness, replace it",
 	},
 	{
 		Code: "certificate-refused", Severity: api.SeverityAttention, find: certificateRefused, Local: true,
@@ -967,7 +968,7 @@ var rules = []Rule{
 	{
 		Code: "maintenance", Severity: api.SeverityAttention, find: maintenance, Benign: true,
 		Message: "the cluster is in maintenance mode",
-		Meaning: "as above",
+		Meaning: "an administrator enabled it",
 		Action:  "run `holdfast node maintenance off` when you have finished",
 	},
 }

@@ -151,7 +151,10 @@ func (w Volumes) commitExport(
 
 	change.Changes = before.DiffExport(set.Path, set.Export)
 	if set.Add {
-		change.Mount = before.MountCommand(set.Path)
+		// The command depends on the new export's options, such as TLS.
+		after := *before
+		after.Exports = append(slices.Clone(before.Exports), *set.Export)
+		change.Mount = after.MountCommand(set.Path)
 	}
 
 	change.Warnings = w.exportWarnings(ctx, before, set)
