@@ -9,6 +9,8 @@ import (
 	"regexp"
 	"strconv"
 	"testing"
+
+	"holdfast/test/tenant"
 )
 
 // TestHostileTenantMemory is TestHostileTenant at full size, against real processes with default
@@ -27,9 +29,9 @@ func TestHostileTenantMemory(t *testing.T) {
 	busyVolume := plannedMemory(t, `large extended attributes \| up to (\d+) MiB`)
 	backup := plannedMemory(t, `each running backup.* about (\d+) MiB`)
 
-	source, mirror := runHostileTenant(t, program, tenantSizes{
-		depth: 10_000, links: 30_000, locks: 12_000, heavyFiles: 160, crowdedFiles: 16,
-		rounds: 10, modeChanges: 5_000,
+	source, mirror := runHostileTenant(t, program, tenant.Sizes{
+		Depth: 10_000, Links: 30_000, Locks: 12_000, HeavyFiles: 160, CrowdedFiles: 16,
+		Rounds: 10, ModeChanges: 5_000,
 	})
 
 	source.checkPeakMemory("source", node+busyVolume+backup)

@@ -16,6 +16,7 @@ import (
 	"holdfast/internal/node"
 	"holdfast/internal/wire/nfsclient"
 	"holdfast/test/nodetest"
+	"holdfast/test/tenant"
 )
 
 // hostileExports turns every feature on for /data, with limits that the tenant does not reach.
@@ -35,15 +36,15 @@ const hostileExports = nodetest.DefaultExports + `
 // another export must be served throughout.
 func TestHostileTenant(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
-		runHostileTenant(t, "", tenantSizes{
-			depth: 300, links: 100, locks: 100, heavyFiles: 8, crowdedFiles: 1,
-			rounds: 2, modeChanges: 60,
+		runHostileTenant(t, "", tenant.Sizes{
+			Depth: 300, Links: 100, Locks: 100, HeavyFiles: 8, CrowdedFiles: 1,
+			Rounds: 2, ModeChanges: 60,
 		})
 	})
 }
 
 // runHostileTenant returns the clusters that it has attacked. program is nodetest.Options.Program.
-func runHostileTenant(t *testing.T, program string, sizes tenantSizes) (c, mirror *testCluster) {
+func runHostileTenant(t *testing.T, program string, sizes tenant.Sizes) (c, mirror *testCluster) {
 	c, mirror = newHostileSites(t, program)
 	admin := c.Nodes[0].API()
 
@@ -75,18 +76,18 @@ func runHostileTenant(t *testing.T, program string, sizes tenantSizes) (c, mirro
 	repeat("the other export", 100*time.Millisecond, c.newBystander())
 	repeat("the reports", 10*time.Second, c.checkReports)
 
-	tenant := newHostileTenant(c, sizes)
-	tenant.build()
+	attacker := tenant.New(t, c.Context, c.Addr, "/data", sizes)
+	attacker.Build()
 	snapshot("full")
-	tenant.touchHeavyFiles()
-	if tenant.delays == 0 {
+	attacker.TouchHeavyFiles()
+	if attacker.Delays() == 0 {
 		t.Error("no compound was delayed, want the snapshot's copies of the attributes spread over several entries")
 	}
 
 	jobs := make(chan error, 1)
 	background.Go(func() { jobs <- c.runEveryJob() })
-	for range sizes.rounds {
-		tenant.churn()
+	for range sizes.Rounds {
+		attacker.Churn()
 	}
 	c.Must(<-jobs)
 	c.Must(c.checkReports())

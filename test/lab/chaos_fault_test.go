@@ -94,14 +94,22 @@ func network(
 // is then restarted.
 func fill(leave int64) func(context.Context, *Cluster, *Node) (func() error, error) {
 	return func(_ context.Context, _ *Cluster, n *Node) (func() error, error) {
-		heal := func() error {
-			if err := n.Disk.Free(); err != nil {
-				return err
-			}
-			return restart(n)
-		}
-		return heal, n.Disk.Fill(leave)
+		return fillDiskOf(n, n.Disk, leave)
 	}
+}
+
+func fillFastPart(_ context.Context, _ *Cluster, n *Node) (func() error, error) {
+	return fillDiskOf(n, n.FastDisk, 0)
+}
+
+func fillDiskOf(n *Node, disk *Disk, leave int64) (heal func() error, err error) {
+	heal = func() error {
+		if err := disk.Free(); err != nil {
+			return err
+		}
+		return restart(n)
+	}
+	return heal, disk.Fill(leave)
 }
 
 // stepClock steps the wall clock of a node's machine.

@@ -46,6 +46,8 @@ type chaos struct {
 	full []fullDiskInterval
 	// snapshots means that even overwriting needs space, so the loads stop while a disk is full.
 	snapshots bool
+	// keepsSpace rules out full disks, for clients that cannot cope with them.
+	keepsSpace bool
 }
 
 type fullDiskInterval struct{ start, end time.Time }
@@ -123,8 +125,9 @@ func (x *chaos) round() {
 	if x.rnd.IntN(2) == 0 {
 		node = leader
 	}
-	faults := []chaosFault{chaosFaults[x.rnd.IntN(len(chaosFaults))]}
-	second := chaosFaults[x.rnd.IntN(len(chaosFaults))]
+	possible := x.faultsOf(node)
+	faults := []chaosFault{possible[x.rnd.IntN(len(possible))]}
+	second := possible[x.rnd.IntN(len(possible))]
 	if second.compatibleWith(faults[0]) && x.rnd.IntN(3) == 0 {
 		faults = append(faults, second)
 	}
@@ -166,6 +169,20 @@ func (x *chaos) round() {
 	}
 	x.logf("  healthy %v after the repair; longest gaps %v", time.Since(healed).Round(time.Millisecond), x.gaps(start))
 	x.checkNodes()
+}
+
+// faultsOf returns the faults that a node can have.
+func (x *chaos) faultsOf(node *Node) []chaosFault {
+	faults := slices.Clone(chaosFaults)
+	if node.FastDisk != nil {
+		// filesGone knows only copies that are in one directory.
+		faults = slices.DeleteFunc(faults, func(f chaosFault) bool { return f.part == "files" })
+		faults = append(faults, chaosFault{"fast part full", "disk", fillFastPart})
+	}
+	if x.keepsSpace {
+		faults = slices.DeleteFunc(faults, func(f chaosFault) bool { return f.part == "disk" })
+	}
+	return faults
 }
 
 // awaitHealthy waits until all nodes are in sync. filled is the node whose disk was full, or nil.

@@ -68,6 +68,8 @@ type ClusterOptions struct {
 	RPCServices bool
 	// Prepare is a script that runs before each start of a node, in a mount namespace of its own.
 	Prepare string
+	// MachinesBefore is the number of machines that the lab's other clusters have.
+	MachinesBefore int
 }
 
 // DataNodes returns the roles for count data nodes.

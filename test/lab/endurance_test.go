@@ -18,12 +18,26 @@ import (
 	"holdfast/test/seed"
 )
 
+// enduranceMemory is the limit of each node, including its page cache.
+const enduranceMemory = 256 << 20
+
 // TestEndurance is TestChaos with everything else at the same time: a third client runs PostgreSQL,
-// one disk rots, snapshots and backups are made and expire, and copies are rebuilt.
+// one disk rots, snapshots and backups are made and expire, and copies are rebuilt. The nodes have
+// little memory, and two of their disks have a fast part. From time to time, all nodes are
+// overloaded, or a hostile tenant uses another export.
 func TestEndurance(t *testing.T) {
 	l := ForTest(t)
 	cluster, guests := startClusterOf(t, l,
-		ClusterOptions{Roles: DataNodes(3), DiskBytes: 2 * chaosDisk, Tick: DefaultTick}, 3)
+		ClusterOptions{Roles: DataNodes(3), DiskBytes: 2 * chaosDisk, Tick: DefaultTick, Cgroups: true}, 3)
+	for i, node := range cluster.Nodes {
+		if i > 0 {
+			mustAll(t, node.AddFastPart(chaosDisk))
+		}
+		mustAll(t, node.Cgroup.LimitMemory(enduranceMemory))
+		mustAll(t, restartCleanly(node))
+		awaitHealthy(t, cluster)
+	}
+
 	trial := &chaos{
 		t:         t,
 		rnd:       seed.Rand(t),
@@ -34,6 +48,8 @@ func TestEndurance(t *testing.T) {
 	}
 	trial.loads = startChaosLoads(t, cluster, trial.guests, seed.Value(t))
 	db := startDatabase(t, guests[2])
+
+	command(t, cluster.Nodes[0], "export", "add", clusterVolume, "/crowd", "--client", "10.94.0.0/24:ro,insecure")
 
 	repository := filepath.Join(l.Dir, "backups")
 	mustAll(t, os.Mkdir(repository, 0o700))
@@ -61,6 +77,15 @@ func TestEndurance(t *testing.T) {
 		command(t, awaitHealthy(t, cluster), "volume", "check", clusterVolume, "--repair", "--wrong", rebuilt.Name,
 			"--discard")
 		trial.done["rebuilds"]++
+
+		// An overload lengthens the election timeout for two minutes, during which short faults
+		// cause no failover. Most rounds should come outside of that time.
+		switch trial.done["rebuilds"] % 6 {
+		case 1:
+			trial.attack()
+		case 2:
+			trial.overload()
+		}
 	}
 
 	made := stopCopies()
@@ -81,10 +106,12 @@ func TestEndurance(t *testing.T) {
 		t.Errorf("the backup has %d transactions, want 1 to %d", restored, transactions)
 	}
 
-	t.Logf("in all: %d transactions, %d snapshots, %d backups, %d rebuilds, %d kills, %d full disks, %d flipped bits",
+	t.Logf("in all: %d transactions, %d snapshots, %d backups, %d rebuilds, %d kills, %d full disks, %d flipped bits, "+
+		"%d overloads, %d hostile tenants",
 		transactions,
 		made["snapshots"], made["backups"], trial.done["rebuilds"],
-		trial.done[string(LossKill)]+trial.done["all killed"], len(trial.full), trial.done["flipped bits"])
+		trial.done[string(LossKill)]+trial.done["all killed"], len(trial.full), trial.done["flipped bits"],
+		trial.done["overloads"], trial.done["tenants"])
 }
 
 // keepCopying takes snapshots and backups until stop is called, which counts those that succeeded.

@@ -6,7 +6,6 @@ import (
 	"context"
 	"fmt"
 	"maps"
-	"net"
 	"net/netip"
 	"os"
 	"path/filepath"
@@ -16,7 +15,6 @@ import (
 	"testing"
 	"time"
 
-	"holdfast/internal/base/platform"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/migrate/importer"
 	"holdfast/internal/migrate/importer/exports"
@@ -35,24 +33,10 @@ type importCase struct {
 
 var importClients = []string{"10.94.0.201", "10.94.0.202"}
 
-// inHub is a platform whose connections start in the lab's hub.
-type inHub struct {
-	platform.Platform
-	net *Network
-}
-
-func (h inHub) Dial(ctx context.Context, network, address string, dialer net.Dialer) (conn net.Conn, err error) {
-	err = inNamespace(h.net.hub, func() error {
-		conn, err = dialer.DialContext(ctx, network, address)
-		return err
-	})
-	return conn, err
-}
-
 // observe has several users of each client mount each path with each version. They create
 // directories there and below, and try those of the others. It returns what happened.
 func observe(t *testing.T, lab *Lab, server Export, paths []string) map[string]string {
-	ctx := platform.With(t.Context(), inHub{Platform: platform.OS, net: lab.Net})
+	ctx := lab.Net.InHub(t.Context())
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Minute)
 	defer cancel()
 

@@ -14,6 +14,8 @@ import (
 	"sync/atomic"
 	"syscall"
 
+	"holdfast/internal/base/platform"
+
 	"golang.org/x/sys/unix"
 )
 
@@ -354,4 +356,22 @@ func run(name string, args ...string) error {
 		return fmt.Errorf("%s %s: %w: %s", name, strings.Join(args, " "), err, strings.TrimSpace(string(out)))
 	}
 	return nil
+}
+
+// InHub returns a context whose platform makes its connections from the hub.
+func (n *Network) InHub(ctx context.Context) context.Context {
+	return platform.With(ctx, inHub{Platform: platform.OS, net: n})
+}
+
+type inHub struct {
+	platform.Platform
+	net *Network
+}
+
+func (h inHub) Dial(ctx context.Context, network, address string, dialer net.Dialer) (conn net.Conn, err error) {
+	err = inNamespace(h.net.hub, func() error {
+		conn, err = dialer.DialContext(ctx, network, address)
+		return err
+	})
+	return conn, err
 }

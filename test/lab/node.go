@@ -31,6 +31,8 @@ type Node struct {
 	Role cluster.Role
 	// Disk is the dedicated file system of Data, if any.
 	Disk *Disk
+	// FastDisk is the file system of that disk's fast part, if any; see AddFastPart.
+	FastDisk *Disk
 	// SlowDisk is the device below Data, and Cgroup the group of the process; see ClusterOptions.
 	SlowDisk *slow.Mounted
 	Cgroup   *Cgroup
@@ -55,7 +57,7 @@ log: {format: text, level: info}
 // AddMachine creates a machine that does not belong to a cluster yet.
 func (c *Cluster) AddMachine() (*Node, error) {
 	lab := c.lab
-	made := len(c.machines)
+	made := c.options.MachinesBefore + len(c.machines)
 	node := &Node{Name: string(rune('a' + made)), Addr: fmt.Sprintf("10.94.0.%d", firstNodeAddr+made), cluster: c}
 	c.machines = append(c.machines, node)
 	node.Data = filepath.Join(lab.Dir, "node-"+node.Name)
@@ -97,6 +99,16 @@ func (c *Cluster) AddMachine() (*Node, error) {
 
 	config := fmt.Appendf(nil, nodeConfig, node.Data, nodePort, healthPort)
 	return node, os.WriteFile(node.config, config, 0o644)
+}
+
+// AddFastPart gives the data directory a fast part on a new file system, from the node's next
+// start.
+func (n *Node) AddFastPart(size int64) (err error) {
+	if n.FastDisk, err = n.cluster.lab.AddDisk("fast-"+n.Name, size); err != nil {
+		return err
+	}
+	config := fmt.Appendf(nil, nodeConfig+"fast: {data: %s}\n", n.Data, nodePort, healthPort, n.FastDisk.Dir)
+	return os.WriteFile(n.config, config, 0o644)
 }
 
 // restartScript runs its arguments again whenever they have ended with SIGKILL.
