@@ -44,7 +44,9 @@ const addressService = `[Unit]
 Before=network.target
 [Service]
 Type=oneshot
+RemainAfterExit=yes
 ExecStart=/bin/sh -c 'ip link set vec0 up && ip address add $ADDRESS/24 dev vec0'
+ExecStop=/bin/sh -c 'ip address flush dev vec0'
 [Install]
 WantedBy=multi-user.target
 `
@@ -63,7 +65,7 @@ func newSite(t *testing.T, tools ...string) *site {
 		netns:  fmt.Sprintf("holdfast-site-%d-%s", os.Getpid(), t.Name()),
 		guests: map[string]*exec.Cmd{},
 		// debootstrap does not resolve virtual packages, so the provider of one is listed.
-		debian: newChroot(t, "openssh-server", "cloud-init", "python3-cffi-backend", "curl", "dbus"),
+		debian: newChroot(t, "openssh-server", "cloud-init", "python3-cffi-backend", "curl", "dbus", "nfs-common"),
 	}
 	copyModules(t, site.debian, "tun")
 
@@ -123,6 +125,8 @@ func (s *site) boot(names ...string) {
 	}
 
 	for _, name := range names {
+		s.kill(name)
+		s.host("rm", "-f", filepath.Join(s.dir, name+".cow"))
 		s.powerOn(name)
 	}
 	for _, name := range names {
@@ -130,7 +134,7 @@ func (s *site) boot(names ...string) {
 	}
 }
 
-// powerOn starts the kernel of one machine for boot.
+// powerOn starts the kernel of one machine, with the disks that it has.
 func (s *site) powerOn(name string) {
 	s.t.Helper()
 	if s.guests[name] == nil {
@@ -142,7 +146,6 @@ func (s *site) powerOn(name string) {
 
 	systemDisk := filepath.Join(s.dir, name+".cow")
 	dataDisk := filepath.Join(s.dir, name+".data")
-	s.host("rm", "-f", systemDisk)
 	s.host("truncate", "--size=4G", dataDisk)
 
 	// A user-mode kernel is much faster on a single core.
