@@ -41,7 +41,7 @@ type book struct {
 var secrets = map[string]*regexp.Regexp{
 	"hf1-...": regexp.MustCompile(`--token (hf1-\S+)`),
 	"SERIAL":  regexp.MustCompile(`holdfast cert revoke ([0-9a-f]+)`),
-	"TOKEN":   regexp.MustCompile(`The token (\S+) can be used once`),
+	"TOKEN":   regexp.MustCompile(`Its ID is (\w+)`),
 }
 
 // fresh replaces all machines with new machines.
@@ -246,7 +246,7 @@ func (b *book) hideSecrets(out string) string {
 	for name, pattern := range secrets {
 		if found := pattern.FindStringSubmatch(out); found != nil {
 			b.seen[name] = found[1]
-			out = strings.ReplaceAll(out, found[1], name)
+			out = strings.Replace(out, found[0], strings.Replace(found[0], found[1], name, 1), 1)
 		}
 	}
 	return out

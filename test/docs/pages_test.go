@@ -41,6 +41,7 @@ var scenarios = []struct {
 		"docs/how-to/secure-exports.md",
 		"docs/how-to/migrate-an-nfs-server.md",
 	}},
+	{"failure", []string{"docs/how-to/respond-to-a-failure.md"}},
 	{"new-servers", []string{"docs/how-to/replace-the-servers.md"}},
 	{"moving", []string{"docs/how-to/move-to-another-network.md"}},
 	{"groups", []string{"docs/how-to/use-failover-groups.md"}},
