@@ -5,7 +5,6 @@ package lab
 import (
 	"errors"
 	"fmt"
-	"os"
 	"os/exec"
 	"path/filepath"
 	"slices"
@@ -44,13 +43,11 @@ done`
 // kills the leader while a client writes.
 func TestEncryptedDisks(t *testing.T) {
 	pair := newKernelPair(t, "cryptsetup", "integritysetup", "lvm", "mount.nfs")
-	page, err := os.ReadFile("../../docs/how-to/encrypt-data-at-rest.md")
-	mustAll(t, err)
-	guide := &setup{kernelPair: pair, page: string(page), changes: []string{
+	guide := &setup{kernelPair: pair, page: "../../docs/how-to/encrypt-data-at-rest.md", changes: pageChanges{
 		"/dev/sdb", "/dev/ubda",
 		"10.0.0.50", clusterAddr,
 		"10.0.0.0/24:rw", "10.94.0.0/24:rw,no_root_squash --copies 2 --reserve 64MiB",
-		"a# holdfast status", "a# holdfast status || true", // the copies may still be starting
+		"holdfast status", "holdfast status || true", // the copies may still be starting
 	}}
 
 	booted := startGuests(t, pair.l, 1)
@@ -66,9 +63,9 @@ func TestEncryptedDisks(t *testing.T) {
 
 	// The section is followed once on each machine.
 	guide.follow("Create the disk")
-	guide.changes = append(guide.changes, "\na# ", "\nb# ")
-	guide.follow("Create the disk")
-	guide.changes = guide.changes[:len(guide.changes)-2]
+	for _, step := range pageCommands(t, guide.page, "Create the disk") {
+		guide.runStep("b", &step)
+	}
 	guide.output("d1", stackedDisks)
 
 	pair.shell(
@@ -82,6 +79,7 @@ func TestEncryptedDisks(t *testing.T) {
 
 	pair.shell("d1", "holdfast node add --role witness -o json >/mnt/token")
 	mustAll(t, pair.read("token", &token))
+	var err error
 	guide.lb, err = pair.l.Net.AddNode("lb", servicesAddr)
 	mustAll(t, err)
 	guide.startWitness(

@@ -14,6 +14,7 @@ import (
 
 	"holdfast/client/api"
 	"holdfast/test/lab/work"
+	"holdfast/test/manual"
 )
 
 // oldMachine is the boot script of a machine that has Holdfast installed next to an older cluster
@@ -90,24 +91,24 @@ esac
 // setup runs a page of docs/setups on the machines d1 and d2, which the page calls a and b.
 type setup struct {
 	kernelPair
-	page   string
+	page   string            // the path of its file
 	hosts  map[string]string // the host names of d1 and d2
 	client *Guest
 	// lb is the namespace of the page's machine lb, if it has one.
-	lb string
-	// changes adapts the page's commands to the lab, as pairs of old and new text.
-	changes []string
+	lb      string
+	changes pageChanges
 	token   string
 }
 
 // newSetup prepares a setup. The caller adds files with etc, and then calls start.
 func newSetup(t *testing.T, page, hostA, hostB string, programs ...string) *setup {
 	pair := newKernelPair(t, append(programs, "rpc.nfsd", "rpcbind", "mount.nfs", "pkill")...)
-	text, err := os.ReadFile("../../docs/setups/" + page)
-	mustAll(t, err)
-
-	s := &setup{kernelPair: pair, page: string(text), hosts: map[string]string{"d1": hostA, "d2": hostB}}
-	s.changes = []string{"holdfast init", "holdfast init --tick 50ms"} // see kernelPair.form
+	s := &setup{
+		kernelPair: pair,
+		page:       "../../docs/setups/" + page,
+		hosts:      map[string]string{"d1": hostA, "d2": hostB},
+	}
+	s.changes = pageChanges{"holdfast init", "holdfast init --tick 50ms"} // see kernelPair.form
 
 	s.share("systemctl", systemctlScript)
 	s.etc("init.d/nfs-kernel-server", nfsInitScript)
@@ -158,53 +159,55 @@ func (s *setup) output(name, commands string) string {
 	return string(out)
 }
 
-var (
-	promptLine = regexp.MustCompile(`(?m)^([a-z]+)# (.*)$`)
-	joinToken  = regexp.MustCompile(`--token (hf1-\S+)`)
-)
+// tokenPlaceholder stands for a join token in the pages.
+const tokenPlaceholder = "hf1-..."
+
+var joinToken = regexp.MustCompile(`--token (hf1-\S+)`)
 
 // follow runs the commands of a section of the page. If only is not empty, it runs only the
 // commands that contain one of these texts.
 func (s *setup) follow(section string, only ...string) {
 	s.t.Helper()
-	_, text, found := strings.Cut(s.page, "\n## "+section+"\n")
-	text, _, _ = strings.Cut(text, "\n## ")
-	if !found {
-		s.t.Fatalf("the page has no section %q", section)
+	for _, step := range pageCommands(s.t, s.page, section) {
+		inCommand := func(text string) bool { return strings.Contains(step.Command, text) }
+		if len(only) == 0 || slices.ContainsFunc(only, inCommand) {
+			s.runStep(step.Machine, &step)
+		}
+	}
+}
+
+// runStep runs a command of the page on one of the page's machines, and checks its output.
+func (s *setup) runStep(machine string, step *manual.Step) {
+	s.t.Helper()
+	line := strings.ReplaceAll(s.changes.toLab(step.Command), tokenPlaceholder, s.token)
+
+	began := time.Now()
+	var out string
+	switch machine {
+	case "a":
+		out = s.output("d1", stepScript(step, line))
+	case "b":
+		out = s.output("d2", stepScript(step, line))
+	case "client":
+		out = sh(s.t, s.client, stepScript(step, line))
+	case "lb":
+		s.startWitness(line)
+	default:
+		s.t.Fatalf("%v: the lab has no machine %s", step, machine)
 	}
 
-	text = strings.NewReplacer(s.changes...).Replace(text)
-	for _, match := range promptLine.FindAllStringSubmatch(text, -1) {
-		machine, shown := match[1], match[2]
-		line := strings.ReplaceAll(shown, "hf1-...", s.token)
-		inLine := func(text string) bool { return strings.Contains(line+"\n", text) }
-		if len(only) > 0 && !slices.ContainsFunc(only, inLine) {
-			continue
-		}
-		if command, code, ok := strings.Cut(line, " # exit code "); ok {
-			line = "code=0; " + command + " || code=$?; [ $code = " + code + " ]"
-		}
+	out = visibleText(out)
+	if token := joinToken.FindStringSubmatch(out); token != nil {
+		s.token = token[1]
+		out = strings.ReplaceAll(out, s.token, tokenPlaceholder)
+	}
+	s.t.Logf("%s# %s (%v)\n%s", machine, step.Command, time.Since(began).Round(time.Second), out)
+	if s.t.Failed() {
+		s.t.FailNow()
+	}
 
-		began := time.Now()
-		var out string
-		switch machine {
-		case "a":
-			out = s.output("d1", line)
-		case "b":
-			out = s.output("d2", line)
-		case "client":
-			out = sh(s.t, s.client, line)
-		case "lb":
-			s.startWitness(line)
-		}
-
-		if token := joinToken.FindStringSubmatch(out); token != nil {
-			s.token = token[1]
-		}
-		s.t.Logf("%s# %s (%v)\n%s", machine, shown, time.Since(began).Round(time.Second), out)
-		if s.t.Failed() {
-			s.t.FailNow()
-		}
+	if err := step.Check(s.changes.toPage(out)); err != nil {
+		s.t.Fatalf("%v: %v", step, err)
 	}
 }
 

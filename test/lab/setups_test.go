@@ -71,6 +71,7 @@ func TestHeartbeatSetup(t *testing.T) {
 	site.changes = append(site.changes,
 		"192.168.0.100", clusterAddr,
 		"192.168.0.11", kernelAddrs["d1"],
+		"192.168.0.", "10.94.0.",
 		"/data-nfs", "/srv/data",
 		openstack+"MASTER-ID", virshDevice+"d1",
 		openstack+"SLAVE-ID", virshDevice+"d2",
@@ -245,6 +246,7 @@ func TestPacemakerSetup(t *testing.T) {
 	site.changes = append(site.changes,
 		"192.168.7.123", kernelAddrs["d1"],
 		"nfs.mydomain.com", servicesAddr,
+		"192.168.7.", "10.94.0.",
 		"/srv", "/srv/data",
 	)
 
@@ -263,7 +265,9 @@ func TestPacemakerSetup(t *testing.T) {
 		stopBalancer = haproxy.Kill
 	}
 	balance("")
-	if !strings.Contains(site.page, healthCheck) {
+	page, err := os.ReadFile(site.page)
+	mustAll(t, err)
+	if !strings.Contains(string(page), healthCheck) {
 		t.Fatalf("the page lacks the health check that this test uses:\n%s", healthCheck)
 	}
 
@@ -364,6 +368,7 @@ func prepareSharedDisk(t *testing.T) (site *setup, check func()) {
 		virsh, virshDevice+"d",
 		"192.168.16.100", clusterAddr,
 		"192.168.16.11", kernelAddrs["d1"],
+		"192.168.16.", "10.94.0.",
 		"/nfsdata", "/srv/data",
 		"10.1.0.11", "10.1.0.1",
 		"10.1.0.12", "10.1.0.2",
