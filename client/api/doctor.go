@@ -25,6 +25,25 @@ type Finding struct {
 	Advice string `json:"advice,omitempty"`
 	// Took is the duration of the check, in nanoseconds.
 	Took time.Duration `json:"took_ns"`
+	// Facts holds the check's observations for programs. Most checks have none, and nodes of
+	// release 1.0 report none at all.
+	Facts *MachineFacts `json:"facts,omitzero"`
+}
+
+// MachineFacts describes a machine. Each check sets only the fields that it has examined.
+type MachineFacts struct {
+	// Cores is the number of logical processors that the node may use.
+	Cores        int    `json:"cores,omitzero"`
+	Architecture string `json:"architecture,omitzero"` // such as amd64
+	MemoryBytes  uint64 `json:"memory_bytes,omitzero"`
+	Kernel       string `json:"kernel,omitzero"`     // the kernel's release
+	Filesystem   string `json:"filesystem,omitzero"` // such as ext4
+	// DiskKind is rotating, solid-state, nvme or virtual, according to the kernel.
+	DiskKind string `json:"disk_kind,omitzero"`
+	// Flush is the median time of a durable 4 KiB write.
+	Flush time.Duration `json:"flush_ns,omitzero"`
+	// RoundTrips maps the names of the other nodes that responded to their round-trip times.
+	RoundTrips map[string]time.Duration `json:"round_trips_ns,omitzero"`
 }
 
 // FindingStatus ranks a Finding.

@@ -3,6 +3,7 @@ package doctor
 import (
 	"context"
 	"fmt"
+	"runtime"
 	"slices"
 	"time"
 
@@ -16,9 +17,14 @@ const (
 	throttledPercent = 50
 )
 
-// checkCPU warns only about a quota. Any busy machine has stalls, and severe ones raise an alert.
 func checkCPU(_ context.Context, _ *host, cfg *Config) []finding {
-	usage := cfg.Resources
+	facts := api.MachineFacts{Cores: runtime.NumCPU(), Architecture: runtime.GOARCH}
+	return withFacts(evaluateCPU(cfg.Resources), facts)
+}
+
+// evaluateCPU warns only about a quota. Any busy machine has stalls, and severe ones raise an
+// alert.
+func evaluateCPU(usage *api.ResourceStatus) []finding {
 	if usage == nil {
 		return []finding{skip("This check needs a running node.")}
 	}

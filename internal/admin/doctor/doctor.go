@@ -147,6 +147,14 @@ type finding struct {
 	found, advice string
 	// late marks a complaint about a delay, which the node's own stalls can cause too.
 	late bool
+	// facts is set in at most one finding of a check.
+	facts *api.MachineFacts
+}
+
+// withFacts attaches facts to a check's findings, of which there must be at least one.
+func withFacts(findings []finding, facts api.MachineFacts) []finding {
+	findings[0].facts = &facts
+	return findings
 }
 
 func fine(format string, arg ...any) finding {
@@ -303,6 +311,10 @@ func summarize(result *api.Finding, all []finding) {
 	troubled := result.Status != api.FindingOK && result.Status != api.FindingSkipped
 	var found, advice []string
 	for _, f := range all {
+		if f.facts != nil {
+			result.Facts = f.facts
+		}
+
 		harmless := rank(f) <= slices.Index(severity, api.FindingOK)
 		if troubled && harmless && f.advice == "" {
 			continue

@@ -117,7 +117,8 @@ func checkFilesystem(ctx context.Context, machine *host, cfg *Config) []finding 
 		return unmounted
 	}
 
-	all := evaluateKind(cfg.directoryLabel(), uint32(stats.Type))
+	magic := uint32(stats.Type)
+	all := withFacts(evaluateKind(cfg.directoryLabel(), magic), api.MachineFacts{Filesystem: fsKinds[magic].name})
 	if stats.Flags&unix.ST_RDONLY != 0 {
 		return append(all, finding{
 			status: api.FindingProblem,

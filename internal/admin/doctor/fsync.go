@@ -57,6 +57,21 @@ func (d disk) String() string {
 	return strings.Join(words, " ")
 }
 
+// kind returns the value of api.MachineFacts.DiskKind, or "" for an unknown disk.
+func (d disk) kind() string {
+	switch {
+	case d.name == "":
+		return ""
+	case d.virtual:
+		return "virtual"
+	case d.rotational:
+		return "rotating"
+	case strings.HasPrefix(d.name, "nvme"):
+		return "nvme"
+	}
+	return "solid-state"
+}
+
 func checkSync(ctx context.Context, machine *host, cfg *Config) []finding {
 	dir, stats, failure := statfs(cfg)
 	if failure != nil {
@@ -80,7 +95,9 @@ func checkSync(ctx context.Context, machine *host, cfg *Config) []finding {
 	if !cfg.Witness && !cfg.isFastPart() {
 		findings[0] = considerFastPart(findings[0], times, device, cfg.Fast[cfg.Data])
 	}
-	return findings
+
+	slices.Sort(times)
+	return withFacts(findings, api.MachineFacts{DiskKind: device.kind(), Flush: times[len(times)/2]})
 }
 
 // measureSync writes to a preallocated file, as the log does, and returns how long each write took

@@ -7,6 +7,7 @@ import (
 	"net"
 	"net/netip"
 	"slices"
+	"sync"
 	"syscall"
 	"time"
 
@@ -37,10 +38,19 @@ func checkPeers(ctx context.Context, _ *host, cfg *Config) []finding {
 
 	ctx, cancel := context.WithTimeout(ctx, connectTimeout)
 	defer cancel()
-	return eachPeer(cfg, func(peer Peer) []finding {
+
+	var mu sync.Mutex
+	roundTrips := make(map[string]time.Duration)
+	findings := eachPeer(cfg, func(peer Peer) []finding {
 		rtt, err := roundTrip(ctx, peer.Address)
+		if err == nil {
+			mu.Lock()
+			roundTrips[peer.Name] = rtt
+			mu.Unlock()
+		}
 		return evaluatePeer(peer, rtt, err)
 	})
+	return withFacts(findings, api.MachineFacts{RoundTrips: roundTrips})
 }
 
 // roundTrip measures the round-trip time by establishing a connection. It returns the faster of two

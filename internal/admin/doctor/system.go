@@ -38,7 +38,7 @@ const (
 
 func checkMemory(_ context.Context, machine *host, cfg *Config) []finding {
 	meminfo := parseMeminfo(machine.read("/proc/meminfo"))
-	all := evaluateMemory(meminfo)
+	all := withFacts(evaluateMemory(meminfo), api.MachineFacts{MemoryBytes: meminfo["MemTotal"]})
 
 	total := cmp.Or(cfg.MemoryLimit, meminfo["MemTotal"])
 	if cfg.MemoryProblem != nil {
@@ -108,7 +108,8 @@ func evaluateMemory(meminfo map[string]uint64) []finding {
 }
 
 func checkKernel(_ context.Context, machine *host, _ *Config) []finding {
-	return evaluateKernel(machine.read("/proc/sys/kernel/osrelease"))
+	release := machine.read("/proc/sys/kernel/osrelease")
+	return withFacts(evaluateKernel(release), api.MachineFacts{Kernel: release})
 }
 
 func evaluateKernel(release string) []finding {
