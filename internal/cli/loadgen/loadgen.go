@@ -1,6 +1,7 @@
 // Package loadgen checks an NFS server under load, for the demo. A Workload writes,
 // locks, creates and renames until it is stopped, records every acknowledgment, and finally reports
-// whether the server kept everything that it acknowledged.
+// whether the server kept everything that it acknowledged. Measure times a server instead, for
+// `holdfast drill --report`.
 package loadgen
 
 import (

@@ -165,6 +165,22 @@ func (v *V4) GetAttr(ctx context.Context, handle Handle) (attr Attr, err error) 
 	return attr, err
 }
 
+// Available returns how many more bytes and files the export has room for, as df(1) would show.
+func (v *V4) Available(ctx context.Context) (bytes, files uint64, err error) {
+	var limits serverLimits
+	err = v.session.do(ctx, request{
+		build: func(c *compound) {
+			c.putFH(v.root)
+			c.getAttr(attrsSpace)
+		},
+		parse: func(r *results) {
+			r.expect(opPutFH, opGetAttr)
+			decodeAttr(r.Decoder, new(Attr), &limits)
+		},
+	})
+	return limits.availableBytes, limits.availableFiles, err
+}
+
 // SetAttr changes attributes, without an open.
 func (v *V4) SetAttr(ctx context.Context, handle Handle, set SetAttr) error {
 	return v.session.do(ctx, request{

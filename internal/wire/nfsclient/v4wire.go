@@ -230,34 +230,37 @@ func decodeBitmap(d *xdr.Decoder) bitmap {
 
 // Attributes (RFC 8881 section 5.8).
 const (
-	attrType      = 1
-	attrChange    = 3
-	attrSize      = 4
-	attrFSID      = 8
-	attrLeaseTime = 10
-	attrRDError   = 11
-	attrACL       = 12
-	attrHandle    = 19
-	attrFileID    = 20
-	attrMaxRead   = 30
-	attrMaxWrite  = 31
-	attrMode      = 33
-	attrNumLinks  = 35
-	attrOwner     = 36
-	attrGroup     = 37
-	attrRawDev    = 41
-	attrSpaceUsed = 45
-	attrAccess    = 47
-	attrCreate    = 50
-	attrMetadata  = 52
-	attrModify    = 53
-	attrMountedOn = 55
+	attrType       = 1
+	attrChange     = 3
+	attrSize       = 4
+	attrFSID       = 8
+	attrLeaseTime  = 10
+	attrRDError    = 11
+	attrACL        = 12
+	attrHandle     = 19
+	attrFileID     = 20
+	attrFilesAvail = 21
+	attrMaxRead    = 30
+	attrMaxWrite   = 31
+	attrMode       = 33
+	attrNumLinks   = 35
+	attrOwner      = 36
+	attrGroup      = 37
+	attrRawDev     = 41
+	attrSpaceAvail = 42
+	attrSpaceUsed  = 45
+	attrAccess     = 47
+	attrCreate     = 50
+	attrMetadata   = 52
+	attrModify     = 53
+	attrMountedOn  = 55
 )
 
 var (
 	attrsFull = makeBitmap(attrType, attrChange, attrSize, attrFileID, attrMode, attrNumLinks, attrOwner, attrGroup,
 		attrSpaceUsed, attrAccess, attrMetadata, attrModify)
 	attrsServer = makeBitmap(attrLeaseTime, attrMaxRead, attrMaxWrite)
+	attrsSpace  = makeBitmap(attrFilesAvail, attrSpaceAvail)
 	attrsName   = makeBitmap(attrRDError, attrFileID)
 	attrsList   = makeBitmap(attrType, attrChange, attrSize, attrRDError, attrFileID, attrMode, attrNumLinks, attrOwner,
 		attrGroup, attrSpaceUsed, attrAccess, attrMetadata, attrModify)
@@ -270,10 +273,11 @@ var (
 	attrsCopyList = makeBitmap(append(copyBits, attrRDError, attrHandle)...)
 )
 
-// serverLimits holds the attributes in attrsServer.
+// serverLimits holds the attributes in attrsServer and attrsSpace.
 type serverLimits struct {
-	leaseSeconds      uint32
-	maxRead, maxWrite uint64
+	leaseSeconds                   uint32
+	maxRead, maxWrite              uint64
+	availableBytes, availableFiles uint64
 }
 
 // decodeAttr decodes a fattr4: the file's attributes into attr, and the server's into limits, which
@@ -318,6 +322,10 @@ func decodeOneAttr(d *xdr.Decoder, bit uint32, attr *Attr, limits *serverLimits)
 		limits.maxRead = d.Uint64()
 	case attrMaxWrite:
 		limits.maxWrite = d.Uint64()
+	case attrSpaceAvail:
+		limits.availableBytes = d.Uint64()
+	case attrFilesAvail:
+		limits.availableFiles = d.Uint64()
 	case attrMode:
 		attr.Mode = d.Uint32()
 	case attrNumLinks:
