@@ -10,6 +10,7 @@ import (
 	"holdfast/client"
 	"holdfast/client/api"
 	"holdfast/internal/admin/drill"
+	"holdfast/internal/cli/evidence"
 )
 
 // drillOutput is the machine-readable output of `drill`.
@@ -17,11 +18,13 @@ type drillOutput struct {
 	Volume string `json:"volume"`
 	api.DrillResult
 	OK bool `json:"ok"`
+	// Report is present with --report. Unlike the other fields, it has no names or addresses.
+	Report *evidence.Report `json:"report,omitzero"`
 }
 
 func newDrill(o *options) *cobra.Command {
 	var cfg drill.Config
-	var to string
+	var to, reportPath string
 	var back bool
 
 	cmd := &cobra.Command{
@@ -39,9 +42,17 @@ The export must allow this machine to write. On a node, the command uses the nod
 client network. You need root, unless the export has the option "insecure". Nothing is mounted on
 this machine.
 
+With --report, the command first checks every node, and measures latency and throughput from this
+machine. The measurement loads the volume for up to about 20 seconds, and temporarily uses up to a
+quarter of the export's free space, at most 3 GiB. The results, the hardware and the volume's recent
+failovers go into a Markdown file without names, paths or addresses, which you can share. The file
+is written even if the drill fails or a node does not answer. A volume with a single copy is
+measured but not moved.
+
 Exit code: 0 if nothing failed, 1 otherwise.`,
 		Example: `  holdfast drill main --back          # there and back again
   holdfast drill main --to b --export /data
+  holdfast drill main --back --report report.md
   holdfast drill main -o json | jq '.outages[].outage_ms'`,
 		Args:              cobra.MaximumNArgs(1),
 		ValidArgsFunction: o.complete(volumeNames),
@@ -60,6 +71,10 @@ Exit code: 0 if nothing failed, 1 otherwise.`,
 			}
 			cfg.Moves = drill.Moves(move, to, back)
 			cfg.Record = func(ctx context.Context) (api.Change, error) { return c.ReportDrill(ctx, volume) }
+			if cmd.Flags().Changed("report") {
+				return drillWithReport(cmd.Context(), o, c, volume, cfg, reportPath)
+			}
+
 			line := o.progress()
 			cfg.Note = line.say
 			res, err := drill.Run(cmd.Context(), cfg)
@@ -86,6 +101,8 @@ Exit code: 0 if nothing failed, 1 otherwise.`,
 	cmd.Flags().StringVar(&cfg.Export, "export", "", "`path` of the export to write to (default: the first export)")
 	cmd.Flags().StringVar(&to, "to", "", "`node` to move to (default: the best candidate)")
 	cmd.Flags().BoolVar(&back, "back", false, "move the volume back at the end, and measure that move too")
+	cmd.Flags().StringVar(&reportPath, "report", "",
+		"also measure the volume's speed, and write an anonymous report to this `file`")
 	durationVar(cmd.Flags(), &cfg.SteadyTime, "calm", 0, time.Millisecond, time.Hour,
 		"how long to write before and after each move (default 2s)")
 	o.completeFlag(cmd, "to", dataNodeNames)

@@ -77,14 +77,7 @@ const (
 	cleanupTimeout    = 10 * time.Second
 )
 
-func addFailure(result *api.DrillResult, format string, args ...any) {
-	result.Failures = append(result.Failures, fmt.Sprintf(format, args...))
-}
-
-// Run executes a drill. An error means that the drill could not take place, or that ctx ended, in
-// which case the volume may have moved. Failures during the drill are reported in the result's
-// Failures.
-func Run(ctx context.Context, cfg Config) (api.DrillResult, error) {
+func (cfg *Config) setDefaults() {
 	if cfg.SteadyTime <= 0 {
 		cfg.SteadyTime = defaultSteadyTime
 	}
@@ -97,6 +90,17 @@ func Run(ctx context.Context, cfg Config) (api.DrillResult, error) {
 	if cfg.Note == nil {
 		cfg.Note = func(string) {}
 	}
+}
+
+func addFailure(result *api.DrillResult, format string, args ...any) {
+	result.Failures = append(result.Failures, fmt.Sprintf(format, args...))
+}
+
+// Run executes a drill. An error means that the drill could not take place, or that ctx ended, in
+// which case the volume may have moved. Failures during the drill are reported in the result's
+// Failures.
+func Run(ctx context.Context, cfg Config) (api.DrillResult, error) {
+	cfg.setDefaults()
 
 	result := api.DrillResult{Address: cfg.Address, Export: cfg.Export}
 	cfg.Note("mounting " + cfg.Export + " of " + cfg.Address)
@@ -119,6 +123,36 @@ func Run(ctx context.Context, cfg Config) (api.DrillResult, error) {
 		}
 	}
 	return result, err
+}
+
+// Connect mounts the export as the user that a drill writes as, for other work than a drill. If the
+// drill could not write there, Connect fails with the same advice as Run. Each request of the
+// client is limited to cfg.Timeout.
+func Connect(ctx context.Context, cfg Config) (*nfsclient.V4, error) {
+	cfg.setDefaults()
+	probe, err := newProbe(ctx, &cfg)
+	if err != nil {
+		return nil, err
+	}
+
+	// The probe's file must be removed even after an interrupt.
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), mountTimeout+cfg.Slack)
+	defer cancel()
+	if err := probe.close(ctx); err != nil {
+		return nil, fmt.Errorf("clean up: %w", err)
+	}
+
+	auth, err := probe.credentials(ctx, &cfg)
+	if err != nil {
+		return nil, err
+	}
+	return nfsclient.MountV4(ctx, nfsclient.Config{
+		Address:     cfg.Address,
+		From:        cfg.From,
+		Export:      cfg.Export,
+		Auth:        auth,
+		CallTimeout: cfg.Timeout,
+	})
 }
 
 // rehearse writes, moves the volume, and verifies the data at the end. It records measurements and
