@@ -170,7 +170,8 @@ or the command line is wrong.`,
 				where = "run without -o json to see them"
 			}
 			return withCode(ExitAttention,
-				fmt.Errorf("%s a decision: %s", count(undecided, "line needs", "lines need"), where))
+				fmt.Errorf("the configuration was translated, but %s a decision: %s",
+					count(undecided, "line needs", "lines need"), where))
 		},
 	}
 

@@ -66,9 +66,12 @@ func droppedCopiesWarning(state *cluster.State, old, planned *cluster.Volume) st
 		}
 	}
 
-	return fmt.Sprintf("volume %s will be kept on %s, and deleted from %s; to choose the nodes, "+
-		"use `holdfast volume set %[1]s --nodes NAMES`",
+	warning := fmt.Sprintf("volume %s will be kept on %s, and deleted from %s",
 		planned.Spec.Name, api.List(kept), api.List(dropped))
+	if alreadyChosen := len(planned.Spec.Nodes) == len(kept); alreadyChosen {
+		return warning
+	}
+	return warning + "; to choose the nodes, use `holdfast volume set " + planned.Spec.Name + " --nodes NAMES`"
 }
 
 // weigh reads flaws as the digits of a binary number, so that each outweighs all later ones

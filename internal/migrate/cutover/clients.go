@@ -83,6 +83,9 @@ func (s *Switch) awaitReclaims(ctx context.Context, volume string) (*api.Predece
 		allBack := status.ClaimsKnown && !someIdle
 		waitedEnough := allBack || time.Since(began) > clientTimeout
 		done = status.Pending == 0 && waitedEnough
+		if status.Pending == 0 {
+			return "volume " + volume + " is served; waiting for the clients to reconnect", done, nil
+		}
 		locks := count(status.Pending, "lock", "locks")
 		return "volume " + volume + " is served; waiting for clients to reclaim " + locks, done, nil
 	})

@@ -65,6 +65,20 @@ func (w *writer) comment(indent, format string, args ...any) {
 	w.line("%s# %s", indent, api.Printable(fmt.Sprintf(format, args...)))
 }
 
+// paragraph writes a comment that starts with a label. It wraps the lines without splitting a
+// command.
+func (w *writer) paragraph(indent, label, text string) {
+	line := label
+	for _, word := range commandOrWord.FindAllString(text, -1) {
+		if len(line)+len(word) >= commentWidth {
+			w.comment(indent, "%s", line)
+			line = "  "
+		}
+		line += " " + word
+	}
+	w.comment(indent, "%s", line)
+}
+
 // copyCommand copies files with everything that a volume preserves. rsync needs NFSv3 for ACLs.
 const copyCommand = "`rsync -aHASx --numeric-ids` over NFSv3, then `rsync -aHXx --numeric-ids` over NFSv4.2 for " +
 	"extended attributes"
@@ -86,23 +100,14 @@ func (w *writer) head(setup *Setup, asks int) {
 	}
 	steps = append(steps, setup.steps()...)
 
-	// Number the steps, and wrap their lines without splitting a command.
 	for i, step := range steps {
-		line := fmt.Sprintf("%d.", i+1)
-		for _, word := range commandOrWord.FindAllString(step, -1) {
-			if len(line)+len(word) >= headWidth {
-				w.comment("", "%s", line)
-				line = "  "
-			}
-			line += " " + word
-		}
-		w.comment("", "%s", line)
+		w.paragraph("", fmt.Sprintf("%d.", i+1), step)
 	}
 	w.WriteByte('\n')
 }
 
-// headWidth is the width of the header's text. Lines break between matches of commandOrWord.
-const headWidth = 98
+// commentWidth is the width of the header's text. Lines break between matches of commandOrWord.
+const commentWidth = 98
 
 var commandOrWord = regexp.MustCompile("(?:`[^`]*`|\\S)+")
 
@@ -158,7 +163,9 @@ func (s *Setup) steps() []string {
 	case len(s.volumes) > 0 && s.CopyFrom != "":
 		return []string{
 			"Let the old server export its directories to the data nodes too, with ro,no_root_squash.",
-			"Run `holdfast switch copy -f FILE` while the old server is in use. Run it again to copy what has changed.",
+			"Run `holdfast switch copy -f FILE` while the old server is in use. " +
+				"Run it again to copy what has changed. " +
+				"On a machine that is not a node, add --node and --cert to each `holdfast switch` command.",
 			"Run `holdfast switch -f FILE --dry-run`, and then without --dry-run. " +
 				"If the volume takes the old server's address, the clients stay mounted.",
 		}
@@ -290,7 +297,7 @@ func (w *writer) remark(indent string, r Remark) {
 		w.questionCount++
 		mark = "! "
 	}
-	w.comment(indent, "%s%v: %s", mark, r.Position, r.Text)
+	w.paragraph(indent, fmt.Sprintf("%s%v:", mark, r.Position), api.Printable(r.Text))
 }
 
 // export writes an export. A held export is commented out as one block, below all of its remarks,

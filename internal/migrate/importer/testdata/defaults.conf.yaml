@@ -12,14 +12,19 @@ volumes:
   - name: main # testdata/defaults.conf:5
     address: {kind: ip, ip: 10.0.0.50/24}
     exports:
-      # ! testdata/defaults.conf:5: Ganesha did not serve this export, because it has no FSAL; remove it unless these clients should get access
-      # ! testdata/defaults.conf:5: the clients come from EXPORT_DEFAULTS, where Ganesha 4 ignores them; check that they had this access
-      # ! testdata/defaults.conf:3: Access_Type = None denies 10.0.5.0/24, but Holdfast has no deny entries; make sure that no other entry admits these clients
-      # ! testdata/defaults.conf:5: this entry admits 10.0.5.0/24, which testdata/defaults.conf:3 denies. Holdfast has no deny entries; list the allowed clients instead
+      # ! testdata/defaults.conf:5: Ganesha did not serve this export, because it has no FSAL; remove it
+      #    unless these clients should get access
+      # ! testdata/defaults.conf:5: the clients come from EXPORT_DEFAULTS, where Ganesha 4 ignores them;
+      #    check that they had this access
+      # ! testdata/defaults.conf:3: Access_Type = None denies 10.0.5.0/24, but Holdfast has no deny
+      #    entries; make sure that no other entry admits these clients
+      # ! testdata/defaults.conf:5: this entry admits 10.0.5.0/24, which testdata/defaults.conf:3 denies.
+      #    Holdfast has no deny entries; list the allowed clients instead
       # - path: /srv/a # testdata/defaults.conf:5
       #   clients:
       #     - {match: "*", options: [rw, root_squash, anonuid=4294967294, anongid=4294967294, insecure, no_manage_gids]} # testdata/defaults.conf:5
-      # ! testdata/defaults.conf:6: Ganesha did not serve this export, because it has no FSAL; remove it unless these clients should get access
+      # ! testdata/defaults.conf:6: Ganesha did not serve this export, because it has no FSAL; remove it
+      #    unless these clients should get access
       - path: /srv/b # testdata/defaults.conf:6
         clients:
           - {match: 10.0.6.0/24, options: [rw, all_squash, anonuid=4294967294, anongid=4294967294, insecure, no_manage_gids]} # testdata/defaults.conf:6

@@ -13,23 +13,32 @@
 #    then `systemctl disable --now pacemaker corosync` on all machines.
 # 5. Run `holdfast config apply -f FILE`. The groups take over the running resources.
 
-# testdata/drbd.crm:24: stonith-enabled=false: nothing prevented two nodes from using the same storage. Holdfast prevents this with a watchdog, so failover takes a few seconds longer. To keep the old behavior, set `may_run_twice: true` on the group
-# testdata/drbd.crm:24: no-quorum-policy=ignore: two nodes alone cannot determine which of them is isolated. Holdfast uses a third vote instead, from a witness on any small machine
+# testdata/drbd.crm:24: stonith-enabled=false: nothing prevented two nodes from using the same
+#    storage. Holdfast prevents this with a watchdog, so failover takes a few seconds longer. To
+#    keep the old behavior, set `may_run_twice: true` on the group
+# testdata/drbd.crm:24: no-quorum-policy=ignore: two nodes alone cannot determine which of them is
+#    isolated. Holdfast uses a third vote instead, from a witness on any small machine
 volumes: []
 
 groups:
-  # testdata/drbd.crm:5: groups survive a stall of 5s (hold_time). To keep the old timeout, import /etc/corosync/corosync.conf too
-  # testdata/drbd.crm:5: this group keeps its NFS server. With --own-server, Holdfast's server replaces it on the same storage, and the group moves without a grace period
+  # testdata/drbd.crm:5: groups survive a stall of 5s (hold_time). To keep the old timeout, import
+  #    /etc/corosync/corosync.conf too
+  # testdata/drbd.crm:5: this group keeps its NFS server. With --own-server, Holdfast's server
+  #    replaces it on the same storage, and the group moves without a grace period
   - name: HA # testdata/drbd.crm:5
     nodes: [a, b]
     prefer: [a]
     failback: {policy: auto}
     resources:
-      # testdata/drbd.crm:5: DRBD must ask the cluster before it continues without its peer; see `holdfast group fence-peer --help` for the required configuration
+      # testdata/drbd.crm:5: DRBD must ask the cluster before it continues without its peer; see
+      #    `holdfast group fence-peer --help` for the required configuration
       - {drbd: r0, every: 15s} # testdata/drbd.crm:5
       - {mount: {device: /dev/drbd0, at: /srv/drbd, type: ext4, options: "noatime,nodiratime"}, timeout: 2m} # testdata/drbd.crm:8
-      # testdata/drbd.crm:12: nfs_server_scope was added: without it, NFSv4 clients lose their locks whenever the group moves
-      # ! testdata/drbd.crm:12: with systemd, the agent fails to stop the server if it uses /etc/init.d/nfs-kernel-server; remove nfs_init_script, and run `chmod -x /etc/init.d/nfs-kernel-server` on all machines
+      # testdata/drbd.crm:12: nfs_server_scope was added: without it, NFSv4 clients lose their locks
+      #    whenever the group moves
+      # ! testdata/drbd.crm:12: with systemd, the agent fails to stop the server if it uses
+      #    /etc/init.d/nfs-kernel-server; remove nfs_init_script, and run
+      #    `chmod -x /etc/init.d/nfs-kernel-server` on all machines
       - {ocf: "heartbeat:nfsserver", with: [nfs_init_script=/etc/init.d/nfs-kernel-server, nfs_shared_infodir=/srv/drbd/nfs_shared, nfs_ip=nfs.mydomain.com, nfs_server_scope=HA], every: 5s} # testdata/drbd.crm:12
 
 # Omitted because they have no effect in Holdfast:

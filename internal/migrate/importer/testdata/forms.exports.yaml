@@ -9,7 +9,8 @@
 #    instead. To keep them in place, import with --own-server.
 
 volumes:
-  # testdata/forms.exports:1: nfs.conf was not found next to the exports, so manage-gids is taken to be off. Debian and Ubuntu turn it on: import on the old server, or copy that file too
+  # testdata/forms.exports:1: nfs.conf was not found next to the exports, so manage-gids is taken to
+  #    be off. Debian and Ubuntu turn it on: import on the old server, or copy that file too
   - name: main # testdata/forms.exports:1
     address: {kind: ip, ip: 10.0.0.50/24}
     nfs4_root: /srv/root # testdata/forms.exports:6
@@ -19,8 +20,12 @@ volumes:
           - {match: alpha, options: [rw, root_squash, no_manage_gids]} # testdata/forms.exports:1, without sync, no_subtree_check
           - {match: beta, options: [ro, root_squash, no_manage_gids]} # testdata/forms.exports:1, without sync, no_subtree_check
           - {match: 10.1.0.0/16, options: [rw, root_squash, anonuid=4294967294, no_manage_gids]} # testdata/forms.exports:1, without sync, no_subtree_check
-      # ! testdata/forms.exports:2: 10.30.*.*: the kernel NFS server applies wildcards to host names, and prefers any entry for a network, so this entry may never have applied. Uncomment it to give these rights to all of 10.30.0.0/16
-      # ! testdata/forms.exports:2: 10.31.5.*: the kernel NFS server applies wildcards to host names, and prefers any entry for a network, so this entry may never have applied. Uncomment it to give these rights to all of 10.31.5.0/24
+      # ! testdata/forms.exports:2: 10.30.*.*: the kernel NFS server applies wildcards to host names, and
+      #    prefers any entry for a network, so this entry may never have applied. Uncomment it to give
+      #    these rights to all of 10.30.0.0/16
+      # ! testdata/forms.exports:2: 10.31.5.*: the kernel NFS server applies wildcards to host names, and
+      #    prefers any entry for a network, so this entry may never have applied. Uncomment it to give
+      #    these rights to all of 10.31.5.0/24
       # - path: "/srv/café noir" # testdata/forms.exports:2
       #   clients:
       #     - {match: 10.30.0.0/16, options: [rw, root_squash, no_manage_gids]} # testdata/forms.exports:2
@@ -35,14 +40,17 @@ volumes:
           - {match: a, options: [ro, all_squash, no_manage_gids]} # testdata/forms.exports:4
           - {match: b, options: [ro, root_squash, no_manage_gids]} # testdata/forms.exports:4
           - {match: c, options: [ro, root_squash, no_manage_gids]} # testdata/forms.exports:4
-      # ! testdata/forms.exports:5: Kerberos needs the old server's keytab: once the volume exists, run `holdfast volume keys set VOLUME --keytab /etc/krb5.keytab`
+      # ! testdata/forms.exports:5: Kerberos needs the old server's keytab: once the volume exists, run
+      #    `holdfast volume keys set VOLUME --keytab /etc/krb5.keytab`
       - path: /srv/flavors # testdata/forms.exports:5
         clients:
           - {match: a, options: [rw, root_squash, no_manage_gids]} # testdata/forms.exports:5
           - {match: b, options: [sec=krb5, ro, root_squash, sec=sys, rw, root_squash, no_manage_gids]} # testdata/forms.exports:5
           - {match: c, options: [sec=sys, ro, root_squash, sec=krb5p, rw, root_squash, no_manage_gids]} # testdata/forms.exports:5
           - {match: d, options: [sec=none, rw, root_squash, no_manage_gids]} # testdata/forms.exports:5
-      # ! testdata/forms.exports:6: a volume has one NFSv4 root for all clients, but fsid=0 may not have applied to these, so check their NFSv4 paths: *, 0.0.0.0/0, 10.30.0.0/16, 10.31.5.0/24, 192.168.30.7/32, ::/0, a, alpha, b, beta, c, d, fd00:30::/64, fd00:31::7
+      # ! testdata/forms.exports:6: a volume has one NFSv4 root for all clients, but fsid=0 may not have
+      #    applied to these, so check their NFSv4 paths: *, 0.0.0.0/0, 10.30.0.0/16, 10.31.5.0/24,
+      #    192.168.30.7/32, ::/0, a, alpha, b, beta, c, d, fd00:30::/64, fd00:31::7
       - path: /srv/root # testdata/forms.exports:6
         clients:
           - {match: 10.1.0.0/16, options: [ro, root_squash, no_manage_gids]} # testdata/forms.exports:6, without crossmnt

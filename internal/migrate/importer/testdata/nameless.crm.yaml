@@ -17,7 +17,8 @@
 volumes: []
 
 groups:
-  # testdata/nameless.crm:2: groups survive a stall of 5s (hold_time). To keep the old timeout, import /etc/corosync/corosync.conf too
+  # testdata/nameless.crm:2: groups survive a stall of 5s (hold_time). To keep the old timeout, import
+  #    /etc/corosync/corosync.conf too
   - name: web # testdata/nameless.crm:2
     resources:
       - {systemd: nginx.service} # testdata/nameless.crm:2

@@ -9,7 +9,8 @@
 #    instead. To keep them in place, import with --own-server.
 
 volumes:
-  # testdata/nested.exports:2: nfs.conf was not found next to the exports, so manage-gids is taken to be off. Debian and Ubuntu turn it on: import on the old server, or copy that file too
+  # testdata/nested.exports:2: nfs.conf was not found next to the exports, so manage-gids is taken to
+  #    be off. Debian and Ubuntu turn it on: import on the old server, or copy that file too
   - name: main # testdata/nested.exports:2
     address: {kind: ip, ip: 10.0.0.50/24}
     nfs4_root: /srv/nfs # testdata/nested.exports:2
@@ -17,12 +18,19 @@ volumes:
       - path: /srv/nfs # testdata/nested.exports:2
         clients:
           - {match: 10.50.0.0/16, options: [ro, root_squash, no_manage_gids]} # testdata/nested.exports:2, without crossmnt, no_subtree_check
-      # ! testdata/nested.exports:3: this export grants more access than an enclosing one to 10.50.0.0/16. The old server could apply either, but Holdfast always applies this one. If that is intended, change nothing
+      # ! testdata/nested.exports:3: this export grants more access than an enclosing one to 10.50.0.0/16.
+      #    The old server could apply either, but Holdfast always applies this one. If that is intended,
+      #    change nothing
       - path: /srv/nfs/team # testdata/nested.exports:3
         clients:
           - {match: 10.50.0.0/16, options: [rw, root_squash, no_manage_gids]} # testdata/nested.exports:3, without nohide, no_subtree_check, mountpoint
-      # ! testdata/nested.exports:4: these clients of the exports that enclose this directory lose access to it, unless another entry here matches them: 10.50.0.0/16. Within one file system, the old server admitted them through the enclosing export; Holdfast uses only this export's list. Give them the access that they need here
-      # ! testdata/nested.exports:4: this export grants more access than an enclosing one to 10.50.1.0/24. The old server could apply either, but Holdfast always applies this one. If that is intended, change nothing
+      # ! testdata/nested.exports:4: these clients of the exports that enclose this directory lose access
+      #    to it, unless another entry here matches them: 10.50.0.0/16. Within one file system, the old
+      #    server admitted them through the enclosing export; Holdfast uses only this export's list. Give
+      #    them the access that they need here
+      # ! testdata/nested.exports:4: this export grants more access than an enclosing one to 10.50.1.0/24.
+      #    The old server could apply either, but Holdfast always applies this one. If that is intended,
+      #    change nothing
       - path: /srv/nfs/team/mail # testdata/nested.exports:4
         clients:
           - {match: 10.50.1.0/24, options: [rw, root_squash, no_manage_gids]} # testdata/nested.exports:4, without nohide, no_subtree_check

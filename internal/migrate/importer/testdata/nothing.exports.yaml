@@ -3,5 +3,6 @@
 #    Holdfast. Entries that need a decision are commented out; until you uncomment a client, any
 #    broader entry applies to it.
 
-# ! testdata/nothing.exports:1: nothing was imported: the input defines neither exports nor resources
+# ! testdata/nothing.exports:1: nothing was imported: the input defines neither exports nor
+#    resources
 volumes: []

@@ -14,8 +14,10 @@
 # 5. Run `holdfast config apply -f FILE`. The groups take over the running resources.
 
 # ! testdata/office.cib:11: node b is in standby; to keep it that way, run `holdfast standby b`
-# ! testdata/office.cib:50: OCF_CHECK_LEVEL=20: not imported, because Holdfast has no known equivalent
-# ! testdata/office.cib:88: rsc_location l3: this rule cannot be translated; list the preferred nodes (prefer) or the allowed nodes (nodes)
+# ! testdata/office.cib:50: OCF_CHECK_LEVEL=20: not imported, because Holdfast has no known
+#    equivalent
+# ! testdata/office.cib:88: rsc_location l3: this rule cannot be translated; list the preferred
+#    nodes (prefer) or the allowed nodes (nodes)
 nodes:
   - name: a # testdata/office.cib:31
     fence: {agent: fence_ipmilan, with: [ip=10.20.9.1]}
@@ -23,18 +25,21 @@ nodes:
 volumes: []
 
 groups:
-  # testdata/office.cib:72: groups survive a stall of 5s (hold_time). To keep the old timeout, import /etc/corosync/corosync.conf too
+  # testdata/office.cib:72: groups survive a stall of 5s (hold_time). To keep the old timeout, import
+  #    /etc/corosync/corosync.conf too
   - name: site # testdata/office.cib:72
     nodes: [a, b]
     prefer: [a, b]
     failback: {policy: auto}
     resources:
-      # testdata/office.cib:72: DRBD must ask the cluster before it continues without its peer; see `holdfast group fence-peer --help` for the required configuration
+      # testdata/office.cib:72: DRBD must ask the cluster before it continues without its peer; see
+      #    `holdfast group fence-peer --help` for the required configuration
       - {drbd: r0, every: 15s, timeout: 4m} # testdata/office.cib:72
       - {address: 10.20.0.62/24, timeout: 1m30s} # testdata/office.cib:18
       - {mount: {device: /dev/drbd0, at: /srv/nfs, type: xfs}, every: 20s, timeout: 1m30s} # testdata/office.cib:41
       - {ocf: "heartbeat:apache", with: ["options=-D A=1 -D B", configfile=/etc/httpd.conf], timeout: 1m30s} # testdata/office.cib:55
-  # ! testdata/office.cib:30: only imap had the role Stopped, but Holdfast stops the whole group; remove what should not run, and the setting `stopped`
+  # ! testdata/office.cib:30: only imap had the role Stopped, but Holdfast stops the whole group;
+  #    remove what should not run, and the setting `stopped`
   - name: spam # testdata/office.cib:30
     nodes: [b]
     stopped: true

@@ -9,7 +9,8 @@
 #    instead. To keep them in place, import with --own-server.
 
 volumes:
-  # testdata/office.exports:5: nfs.conf was not found next to the exports, so manage-gids is taken to be off. Debian and Ubuntu turn it on: import on the old server, or copy that file too
+  # testdata/office.exports:5: nfs.conf was not found next to the exports, so manage-gids is taken to
+  #    be off. Debian and Ubuntu turn it on: import on the old server, or copy that file too
   - name: main # testdata/office.exports:5
     # durability: memory # like async, but also for this volume's sync exports; the last moments of acknowledged writes can be lost if most copies lose power at once
     address: {kind: ip, ip: 10.0.0.50/24}
@@ -29,7 +30,8 @@ volumes:
           - {match: "*.media.example.com", options: [ro, root_squash, no_manage_gids]} # testdata/office.exports:12
       - path: /srv/boot # testdata/office.exports:14
         clients:
-          # ! testdata/office.exports:14: insecure_locks: Holdfast checks every lock against the file's permissions, so clients that send no credentials with their locks are refused
+          # ! testdata/office.exports:14: insecure_locks: Holdfast checks every lock against the file's
+          #    permissions, so clients that send no credentials with their locks are refused
           - {match: "*", options: [ro, no_root_squash, no_manage_gids]} # testdata/office.exports:14, without no_wdelay, crossmnt, nohide
 
 # Omitted because they have no effect in Holdfast:

@@ -15,24 +15,30 @@ volumes:
     exports:
       # testdata/order.conf:2: Ganesha stores this export's files in /srv/a
       # ! testdata/order.conf:2: NFSv3 clients mounted /srv/a; change them to mount /a, like NFSv4 clients
-      # ! testdata/order.conf:2: Ganesha did not serve this export, because it has no FSAL; remove it unless these clients should get access
+      # ! testdata/order.conf:2: Ganesha did not serve this export, because it has no FSAL; remove it
+      #    unless these clients should get access
       - path: /a # testdata/order.conf:2, without Clients 10.1.2.3, Clients 10.1.4.0/24
         clients:
           - {match: 10.1.0.0/16, options: [rw, root_squash, anonuid=4294967294, anongid=4294967294, insecure, no_manage_gids]} # testdata/order.conf:5
-          # ! testdata/order.conf:7: for a client that also matches 10.1.0.0/16, Ganesha uses that entry, but Holdfast uses this one because it is more specific
+          # ! testdata/order.conf:7: for a client that also matches 10.1.0.0/16, Ganesha uses that entry, but
+          #    Holdfast uses this one because it is more specific
           - {match: desk.example.com, options: [ro, root_squash, anonuid=4294967294, anongid=4294967294, insecure, no_manage_gids]} # testdata/order.conf:7
           - {match: 10.2.0.0/16, options: [ro, root_squash, anonuid=4294967294, anongid=4294967294, insecure, no_manage_gids]} # testdata/order.conf:7
           - {match: "*", options: [ro, root_squash, anonuid=4294967294, anongid=4294967294, insecure, no_manage_gids]} # testdata/order.conf:2
       # testdata/order.conf:9: Ganesha stores this export's files in /srv/b
       # ! testdata/order.conf:9: NFSv3 clients mounted /srv/b; change them to mount /b, like NFSv4 clients
-      # ! testdata/order.conf:9: Ganesha did not serve this export, because it has no FSAL; remove it unless these clients should get access
+      # ! testdata/order.conf:9: Ganesha did not serve this export, because it has no FSAL; remove it
+      #    unless these clients should get access
       - path: /b # testdata/order.conf:9
         clients:
-          # ! testdata/order.conf:12: Access_Type = None denies 10.1.9.9, but Holdfast has no deny entries; make sure that no other entry admits these clients
-          # ! testdata/order.conf:13: this entry admits 10.1.9.9, which testdata/order.conf:12 denies. Holdfast has no deny entries; list the allowed clients instead
+          # ! testdata/order.conf:12: Access_Type = None denies 10.1.9.9, but Holdfast has no deny entries;
+          #    make sure that no other entry admits these clients
+          # ! testdata/order.conf:13: this entry admits 10.1.9.9, which testdata/order.conf:12 denies.
+          #    Holdfast has no deny entries; list the allowed clients instead
           # - {match: 10.1.0.0/16, options: [rw, root_squash, anonuid=4294967294, anongid=4294967294, insecure, no_manage_gids]} # testdata/order.conf:13
           - {match: 10.2.0.0/16, options: [rw, root_squash, anonuid=4294967294, anongid=4294967294, insecure, no_manage_gids]} # testdata/order.conf:13
-          # ! testdata/order.conf:9: this entry admits 10.1.9.9, which testdata/order.conf:12 denies. Holdfast has no deny entries; list the allowed clients instead
+          # ! testdata/order.conf:9: this entry admits 10.1.9.9, which testdata/order.conf:12 denies. Holdfast
+          #    has no deny entries; list the allowed clients instead
           # - {match: "*", options: [rw, root_squash, anonuid=4294967294, anongid=4294967294, insecure, no_manage_gids]} # testdata/order.conf:9
 
 # Omitted because they have no effect in Holdfast:

@@ -8,64 +8,82 @@
 # 3. The volume starts empty. To copy the old server's files into it, import with --copy-from
 #    instead. To keep them in place, import with --own-server.
 
-# ! testdata/refused.conf:1: NFS_Port=12049: clients mount with this port; remove their mount option, or add listen: IP:12049 to the volume
+# ! testdata/refused.conf:1: NFS_Port=12049: clients mount with this port; remove their mount
+#    option, or add listen: IP:12049 to the volume
 # ! testdata/refused.conf:4: Squash=Some: this value was not recognized
 # ! testdata/refused.conf:4: Anonymous_Uid=nobody: this value was not recognized
 # ! testdata/refused.conf:5: Wonder=1: not imported, because Holdfast has no known equivalent
 # ! testdata/refused.conf:5: QUOTA: not imported, because Holdfast has no known equivalent
 # ! testdata/refused.conf:6: EXPORT: omitted, because it has no absolute path
 # ! testdata/refused.conf:8: CLIENT: not imported, because Holdfast has no known equivalent
-# ! testdata/refused.conf:9: the contents of testdata/included/none.conf were not imported: open testdata/included/none.conf: no such file or directory
+# ! testdata/refused.conf:9: the contents of testdata/included/none.conf were not imported: open
+#    testdata/included/none.conf: no such file or directory
 # ! testdata/refused.conf:10: testdata/refused.conf is included more than once
-# ! testdata/refused.conf:11: %url rados://pool/exports was not read; if it contains exports, save it as a file and import that file too
+# ! testdata/refused.conf:11: %url rados://pool/exports was not read; if it contains exports, save
+#    it as a file and import that file too
 # ! testdata/refused.conf:12: Access_Type = RW does not end with a semicolon
-# ! testdata/refused.conf:14: could not parse "Export_Id" or the rest of the file; expected NAME = VALUE;
+# ! testdata/refused.conf:14: could not parse "Export_Id" or the rest of the file; expected NAME =
+#    VALUE;
 volumes:
   - name: main # testdata/refused.conf:2
     address: {kind: ip, ip: 10.0.0.50/24}
     exports:
       # testdata/refused.conf:2: Ganesha stores this export's files in /srv/a
-      # ! testdata/refused.conf:2: NFSv3 clients mounted /srv/a; change them to mount /a, like NFSv4 clients
-      # ! testdata/refused.conf:2: Ganesha did not serve this export, because it has no FSAL; remove it unless these clients should get access
-      # ! testdata/refused.conf:2: Kerberos needs the old server's keytab: once the volume exists, run `holdfast volume keys set VOLUME --keytab /etc/krb5.keytab`
+      # ! testdata/refused.conf:2: NFSv3 clients mounted /srv/a; change them to mount /a, like NFSv4
+      #    clients
+      # ! testdata/refused.conf:2: Ganesha did not serve this export, because it has no FSAL; remove it
+      #    unless these clients should get access
+      # ! testdata/refused.conf:2: Kerberos needs the old server's keytab: once the volume exists, run
+      #    `holdfast volume keys set VOLUME --keytab /etc/krb5.keytab`
       - path: /a # testdata/refused.conf:2
         clients:
           - {match: "*", options: [sec=krb5p:krb5, rw, root_squash, anonuid=4294967294, anongid=4294967294, insecure, no_manage_gids]} # testdata/refused.conf:2
       # testdata/refused.conf:3: Ganesha stores this export's files in /srv/b
-      # ! testdata/refused.conf:3: NFSv3 clients mounted /srv/b; change them to mount /b, like NFSv4 clients
-      # ! testdata/refused.conf:3: Ganesha did not serve this export, because it has no FSAL; remove it unless these clients should get access
-      # ! testdata/refused.conf:3: Access_Type = MDONLY: only read-write and read-only access are supported
+      # ! testdata/refused.conf:3: NFSv3 clients mounted /srv/b; change them to mount /b, like NFSv4
+      #    clients
+      # ! testdata/refused.conf:3: Ganesha did not serve this export, because it has no FSAL; remove it
+      #    unless these clients should get access
+      # ! testdata/refused.conf:3: Access_Type = MDONLY: only read-write and read-only access are
+      #    supported
       # - path: /b # testdata/refused.conf:3
       #   clients:
       #     - {match: "*", options: [ro, root_squash, anonuid=4294967294, anongid=4294967294, insecure, no_manage_gids]} # testdata/refused.conf:3
       # testdata/refused.conf:4: Ganesha stores this export's files in /srv/c
-      # ! testdata/refused.conf:4: NFSv3 clients mounted /srv/c; change them to mount /c, like NFSv4 clients
-      # ! testdata/refused.conf:4: Ganesha did not serve this export, because it has no FSAL; remove it unless these clients should get access
+      # ! testdata/refused.conf:4: NFSv3 clients mounted /srv/c; change them to mount /c, like NFSv4
+      #    clients
+      # ! testdata/refused.conf:4: Ganesha did not serve this export, because it has no FSAL; remove it
+      #    unless these clients should get access
       # ! testdata/refused.conf:4: Squash = Some was not recognized
       # ! testdata/refused.conf:4: Anonymous_Uid = nobody was not recognized
       # - path: /c # testdata/refused.conf:4
       #   clients:
       #     - {match: "*", options: [rw, root_squash, anonuid=4294967294, anongid=4294967294, insecure, no_manage_gids]} # testdata/refused.conf:4
-      # ! testdata/refused.conf:5: Ganesha did not serve this export, because it has no FSAL; remove it unless these clients should get access
-      # ! testdata/refused.conf:5: Kerberos needs the old server's keytab: once the volume exists, run `holdfast volume keys set VOLUME --keytab /etc/krb5.keytab`
+      # ! testdata/refused.conf:5: Ganesha did not serve this export, because it has no FSAL; remove it
+      #    unless these clients should get access
+      # ! testdata/refused.conf:5: Kerberos needs the old server's keytab: once the volume exists, run
+      #    `holdfast volume keys set VOLUME --keytab /etc/krb5.keytab`
       - path: /srv/d # testdata/refused.conf:5
         clients:
           - {match: "*", options: [sec=krb5:sys, rw, root_squash, anonuid=4294967294, anongid=4294967294, insecure, no_manage_gids]} # testdata/refused.conf:5
-      # ! testdata/refused.conf:7: Ganesha did not serve this export, because it has no FSAL; remove it unless these clients should get access
+      # ! testdata/refused.conf:7: Ganesha did not serve this export, because it has no FSAL; remove it
+      #    unless these clients should get access
       - path: /srv/e # testdata/refused.conf:7
         clients:
           - {match: "@desks", options: [sec=none, rw, root_squash, anonuid=4294967294, anongid=4294967294, insecure, no_manage_gids]} # testdata/refused.conf:7
           # ! testdata/refused.conf:7: "10.1.0.0/99" is not a network such as 10.0.0.0/24
           # - {match: "10.1.0.0/99", options: [sec=none, rw, root_squash, anonuid=4294967294, anongid=4294967294, insecure, no_manage_gids]} # testdata/refused.conf:7
           - {match: "*", options: [sec=none, rw, root_squash, anonuid=4294967294, anongid=4294967294, insecure, no_manage_gids]} # testdata/refused.conf:7
-      # ! testdata/refused.conf:12: Ganesha did not serve this export, because it has no FSAL; remove it unless these clients should get access
+      # ! testdata/refused.conf:12: Ganesha did not serve this export, because it has no FSAL; remove it
+      #    unless these clients should get access
       - path: /srv/f # testdata/refused.conf:12
         clients:
           - {match: "*", options: [rw, no_root_squash, insecure, no_manage_gids]} # testdata/refused.conf:12
       # testdata/refused.conf:14: Ganesha stores this export's files in /srv/g
-      # ! testdata/refused.conf:14: NFSv3 clients mounted /srv/g; change them to mount /g, like NFSv4 clients
+      # ! testdata/refused.conf:14: NFSv3 clients mounted /srv/g; change them to mount /g, like NFSv4
+      #    clients
       # ! testdata/refused.conf:14: some settings of this export could not be parsed
-      # ! testdata/refused.conf:14: Ganesha did not serve this export, because it has no Export_Id of its own; remove it unless these clients should get access
+      # ! testdata/refused.conf:14: Ganesha did not serve this export, because it has no Export_Id of its
+      #    own; remove it unless these clients should get access
       # - path: /g # testdata/refused.conf:14
       #   clients:
       #     - {match: "*", options: [rw, root_squash, anonuid=4294967294, anongid=4294967294, insecure, no_manage_gids]} # testdata/refused.conf:14

@@ -8,18 +8,22 @@
 # 3. The volume starts empty. To copy the old server's files into it, import with --copy-from
 #    instead. To keep them in place, import with --own-server.
 
-# ! testdata/refused.exports:16: "alpha(rw,sync)" is not a path; if this line continues the previous one, end the previous line with a backslash
+# ! testdata/refused.exports:16: "alpha(rw,sync)" is not a path; if this line continues the previous
+#    one, end the previous line with a backslash
 volumes:
-  # testdata/refused.exports:1: nfs.conf was not found next to the exports, so manage-gids is taken to be off. Debian and Ubuntu turn it on: import on the old server, or copy that file too
+  # testdata/refused.exports:1: nfs.conf was not found next to the exports, so manage-gids is taken to
+  #    be off. Debian and Ubuntu turn it on: import on the old server, or copy that file too
   - name: main # testdata/refused.exports:1
     address: {kind: ip, ip: 10.0.0.50/24}
     exports:
-      # ! testdata/refused.exports:1: Kerberos needs the old server's keytab: once the volume exists, run `holdfast volume keys set VOLUME --keytab /etc/krb5.keytab`
+      # ! testdata/refused.exports:1: Kerberos needs the old server's keytab: once the volume exists, run
+      #    `holdfast volume keys set VOLUME --keytab /etc/krb5.keytab`
       - path: /srv/safe # testdata/refused.exports:1
         clients:
           - {match: "*", options: [sec=krb5i, rw, root_squash, no_manage_gids]} # testdata/refused.exports:1, without sync
           - {match: 10.1.0.0/16, options: [ro, root_squash, no_manage_gids]} # testdata/refused.exports:1
-      # ! testdata/refused.exports:2: Kerberos needs the old server's keytab: once the volume exists, run `holdfast volume keys set VOLUME --keytab /etc/krb5.keytab`
+      # ! testdata/refused.exports:2: Kerberos needs the old server's keytab: once the volume exists, run
+      #    `holdfast volume keys set VOLUME --keytab /etc/krb5.keytab`
       - path: /srv/private # testdata/refused.exports:2
         clients:
           - {match: "*", options: [sec=krb5p, rw, root_squash, no_manage_gids]} # testdata/refused.exports:2
@@ -30,7 +34,8 @@ volumes:
       - path: /srv/blank # testdata/refused.exports:4
         clients:
           - {match: "10.1.2.3", options: [ro, root_squash, no_manage_gids]} # testdata/refused.exports:4
-          # ! testdata/refused.exports:4: the space before "(" allows all clients and gives 10.1.2.3 the default options; did you mean 10.1.2.3(rw,sync)?
+          # ! testdata/refused.exports:4: the space before "(" allows all clients and gives 10.1.2.3 the
+          #    default options; did you mean 10.1.2.3(rw,sync)?
           # - {match: "*", options: [rw, root_squash, no_manage_gids]} # testdata/refused.exports:4, without sync
       # ! testdata/refused.exports:5: the options contain spaces, so exportfs rejects this line
       # - path: /srv/blanks # testdata/refused.exports:5
@@ -38,14 +43,17 @@ volumes:
       #     - {match: "*", options: [rw, root_squash, no_manage_gids]} # testdata/refused.exports:5, without sync
       - path: /srv/comma # testdata/refused.exports:6
         clients:
-          # ! testdata/refused.exports:6: "alpha(rw)," is not of the form CLIENT(OPTIONS), so exportfs rejects this line
+          # ! testdata/refused.exports:6: "alpha(rw)," is not of the form CLIENT(OPTIONS), so exportfs rejects
+          #    this line
           # - {match: alpha, options: [rw, root_squash, no_manage_gids]} # testdata/refused.exports:6
           - {match: beta, options: [rw, root_squash, no_manage_gids]} # testdata/refused.exports:6
-      # ! testdata/refused.exports:7: "alpha(rw" is not of the form CLIENT(OPTIONS), so exportfs rejects this line
+      # ! testdata/refused.exports:7: "alpha(rw" is not of the form CLIENT(OPTIONS), so exportfs rejects
+      #    this line
       # - path: /srv/open # testdata/refused.exports:7
       #   clients:
       #     - {match: alpha, options: [rw, root_squash, no_manage_gids]} # testdata/refused.exports:7
-      # ! testdata/refused.exports:8: node[1-4].example.com: character classes are not supported; add an entry for each name, or use ? to match any character
+      # ! testdata/refused.exports:8: node[1-4].example.com: character classes are not supported; add an
+      #    entry for each name, or use ? to match any character
       # - path: /srv/lists # testdata/refused.exports:8
       #   clients:
       #     - {match: "node[1-4].example.com", options: [rw, root_squash, no_manage_gids]} # testdata/refused.exports:8
@@ -57,11 +65,13 @@ volumes:
         clients:
           - {match: 10.1.0.0/16, options: [rw, root_squash, no_manage_gids]} # testdata/refused.exports:10, without mountpoint
           - {match: 10.2.0.0/16, options: [rw, root_squash, no_manage_gids]} # testdata/refused.exports:10, without mountpoint
-      # ! testdata/refused.exports:11: security_label: SELinux labels are not stored: omit the option and mount with context=
+      # ! testdata/refused.exports:11: security_label: SELinux labels are not stored: omit the option and
+      #    mount with context=
       # - path: /srv/labels # testdata/refused.exports:11
       #   clients:
       #     - {match: 10.1.0.0/16, options: [rw, root_squash, no_manage_gids]} # testdata/refused.exports:11
-      # ! testdata/refused.exports:12: clients trust only the old server's certificate: once the volume exists, give it the files in /etc/tlshd.conf with `holdfast volume keys set`
+      # ! testdata/refused.exports:12: clients trust only the old server's certificate: once the volume
+      #    exists, give it the files in /etc/tlshd.conf with `holdfast volume keys set`
       - path: /srv/some # testdata/refused.exports:12
         clients:
           # ! testdata/refused.exports:12: squash_uids=0-99 was not recognized
@@ -71,7 +81,8 @@ volumes:
           # ! testdata/refused.exports:12: sec=lipkey was not recognized
           # - {match: delta, options: [rw, root_squash, no_manage_gids]} # testdata/refused.exports:12
       # ! testdata/refused.exports:13: no_rot_squash was not recognized
-      # ! testdata/refused.exports:13: anonuid=nobody: expected a number from 0 to 4294967295 after the equals sign
+      # ! testdata/refused.exports:13: anonuid=nobody: expected a number from 0 to 4294967295 after the
+      #    equals sign
       # ! testdata/refused.exports:13: ro=1 was not recognized
       # - path: /srv/typo # testdata/refused.exports:13
       #   clients:
@@ -92,15 +103,18 @@ volumes:
       # - path: /srv/nobody # testdata/refused.exports:15
       #   clients:
       #     - {match: "*", options: [ro, root_squash, no_manage_gids]} # testdata/refused.exports:15
-      # ! testdata/refused.exports:17: export path "/srv/a\npath" must be valid UTF-8 without control characters
+      # ! testdata/refused.exports:17: export path "/srv/a\npath" must be valid UTF-8 without control
+      #    characters
       # - path: "/srv/a\x0apath" # testdata/refused.exports:17
       #   clients:
       #     - {match: alpha, options: [rw, root_squash, no_manage_gids]} # testdata/refused.exports:17
-      # ! testdata/refused.exports:18: export path "/srv/�" must be valid UTF-8 without control characters
+      # ! testdata/refused.exports:18: export path "/srv/�" must be valid UTF-8 without control
+      #    characters
       # - path: "/srv/�" # testdata/refused.exports:18
       #   clients:
       #     - {match: alpha, options: [rw, root_squash, no_manage_gids]} # testdata/refused.exports:18
-      # ! testdata/refused.exports:19: "al\x1bpha" is neither an address nor a host name: invalid character '\x1b'
+      # ! testdata/refused.exports:19: "al\x1bpha" is neither an address nor a host name: invalid
+      #    character '\x1b'
       # ! testdata/refused.exports:19: rw? was not recognized
       # - path: /srv/hidden # testdata/refused.exports:19
       #   clients:

@@ -21,8 +21,10 @@ groups:
   #   prefer: [a]
   #   failback: {policy: auto}
   #   resources:
-      # # testdata/several.haresources:1: DRBD must ask the cluster before it continues without its peer; see `holdfast group fence-peer --help` for the required configuration
-      # # ! testdata/several.haresources:1: specify the resource type: drbd, reservation, lvm, mount, volumes, systemd, address, ocf or exec
+      # # testdata/several.haresources:1: DRBD must ask the cluster before it continues without its peer;
+      # #    see `holdfast group fence-peer --help` for the required configuration
+      # # ! testdata/several.haresources:1: specify the resource type: drbd, reservation, lvm, mount,
+      # #    volumes, systemd, address, ocf or exec
       # - {} # testdata/several.haresources:1
       # - {systemd: apache2.service} # testdata/several.haresources:1
   # - name: postfix # testdata/several.haresources:2
@@ -30,8 +32,10 @@ groups:
   #   prefer: [a]
   #   failback: {policy: auto}
   #   resources:
-      # # testdata/several.haresources:2: DRBD must ask the cluster before it continues without its peer; see `holdfast group fence-peer --help` for the required configuration
-      # # ! testdata/several.haresources:2: specify the resource type: drbd, reservation, lvm, mount, volumes, systemd, address, ocf or exec
+      # # testdata/several.haresources:2: DRBD must ask the cluster before it continues without its peer;
+      # #    see `holdfast group fence-peer --help` for the required configuration
+      # # ! testdata/several.haresources:2: specify the resource type: drbd, reservation, lvm, mount,
+      # #    volumes, systemd, address, ocf or exec
       # - {} # testdata/several.haresources:2
       # - {systemd: postfix.service} # testdata/several.haresources:2
   - name: nginx # testdata/several.haresources:3

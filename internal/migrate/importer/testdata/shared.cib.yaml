@@ -13,18 +13,25 @@
 #    then `systemctl disable --now pacemaker corosync` on all machines.
 # 5. Run `holdfast config apply -f FILE`. The groups take over the running resources.
 
-# ! testdata/shared.cib:48: rsc_location l2: this rule cannot be translated. If it tests the result of ping, give each group a monitor (--monitor 'always command /bin/ping -c1 -W2 GATEWAY'), and each replicated volume --must-answer GATEWAY. Otherwise list the preferred nodes (prefer) or the allowed nodes (nodes)
+# ! testdata/shared.cib:48: rsc_location l2: this rule cannot be translated. If it tests the result
+#    of ping, give each group a monitor (--monitor 'always command /bin/ping -c1 -W2 GATEWAY'), and
+#    each replicated volume --must-answer GATEWAY. Otherwise list the preferred nodes (prefer) or
+#    the allowed nodes (nodes)
 nodes:
-  # ! testdata/shared.cib:33: install a program on the nodes that prints the fencing device's password; a password in this file would be readable by all users
+  # ! testdata/shared.cib:33: install a program on the nodes that prints the fencing device's
+  #    password; a password in this file would be readable by all users
   - name: a # testdata/shared.cib:33
     fence: {agent: fence_ipmilan, with: [ip=10.20.9.1, username=admin, password_script=/etc/holdfast/ipmi-a-password]}
 
 volumes: []
 
 groups:
-  # testdata/shared.cib:46: rsc_location cli-prefer-nfsgrp was left behind by a manual move. It is still in effect, so it was imported; check that you want this placement
-  # testdata/shared.cib:15: groups survive a stall of 5s (hold_time). To keep the old timeout, import /etc/corosync/corosync.conf too
-  # testdata/shared.cib:15: this group keeps its NFS server. With --own-server, Holdfast's server replaces it on the same storage, and the group moves without a grace period
+  # testdata/shared.cib:46: rsc_location cli-prefer-nfsgrp was left behind by a manual move. It is
+  #    still in effect, so it was imported; check that you want this placement
+  # testdata/shared.cib:15: groups survive a stall of 5s (hold_time). To keep the old timeout, import
+  #    /etc/corosync/corosync.conf too
+  # testdata/shared.cib:15: this group keeps its NFS server. With --own-server, Holdfast's server
+  #    replaces it on the same storage, and the group moves without a grace period
   - name: nfsgrp # testdata/shared.cib:15
     nodes: [a, b]
     prefer: [b, a]
@@ -36,7 +43,9 @@ groups:
   # - name: ping # testdata/shared.cib:42
   #   nodes: [a, b]
   #   resources:
-      # # ! testdata/shared.cib:42: ping let rules move resources off a node that lost the network, and that check is lost. To keep it, give each group a monitor (--monitor 'always command /bin/ping -c1 -W2 GATEWAY'), and each replicated volume --must-answer GATEWAY
+      # # ! testdata/shared.cib:42: ping let rules move resources off a node that lost the network, and that
+      # #    check is lost. To keep it, give each group a monitor (--monitor 'always command /bin/ping -c1
+      # #    -W2 GATEWAY'), and each replicated volume --must-answer GATEWAY
       # - {ocf: "pacemaker:ping"} # testdata/shared.cib:42
 
 # Omitted because they have no effect in Holdfast:

@@ -17,10 +17,12 @@
 volumes: []
 
 groups:
-  # testdata/three.crm:1: groups survive a stall of 5s (hold_time). To keep the old timeout, import /etc/corosync/corosync.conf too
+  # testdata/three.crm:1: groups survive a stall of 5s (hold_time). To keep the old timeout, import
+  #    /etc/corosync/corosync.conf too
   - name: r0 # testdata/three.crm:1
     resources:
-      # testdata/three.crm:1: DRBD must ask the cluster before it continues without its peer; see `holdfast group fence-peer --help` for the required configuration
+      # testdata/three.crm:1: DRBD must ask the cluster before it continues without its peer; see
+      #    `holdfast group fence-peer --help` for the required configuration
       - {drbd: r0} # testdata/three.crm:1
       - {mount: {device: /dev/drbd0, at: /srv/web, type: ext4}} # testdata/three.crm:2
       - {address: 10.20.0.64/24} # testdata/three.crm:3

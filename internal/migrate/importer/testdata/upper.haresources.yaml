@@ -13,7 +13,8 @@
 # 5. Immediately run `holdfast config apply -f FILE`. The outage ends when `holdfast group list`
 #    shows that the groups are running.
 
-# ! testdata/upper.haresources:2: drbdupper::r0: a systemd service takes no arguments; create a dedicated unit for this, or run it as a program (exec)
+# ! testdata/upper.haresources:2: drbdupper::r0: a systemd service takes no arguments; create a
+#    dedicated unit for this, or run it as a program (exec)
 volumes: []
 
 groups:
@@ -32,8 +33,10 @@ groups:
   #   prefer: [b]
   #   failback: {policy: auto}
   #   resources:
-      # # testdata/upper.haresources:3: DRBD must ask the cluster before it continues without its peer; see `holdfast group fence-peer --help` for the required configuration
-      # # ! testdata/upper.haresources:3: specify the resource type: drbd, reservation, lvm, mount, volumes, systemd, address, ocf or exec
+      # # testdata/upper.haresources:3: DRBD must ask the cluster before it continues without its peer; see
+      # #    `holdfast group fence-peer --help` for the required configuration
+      # # ! testdata/upper.haresources:3: specify the resource type: drbd, reservation, lvm, mount, volumes,
+      # #    systemd, address, ocf or exec
       # - {} # testdata/upper.haresources:3
       # - {mount: {device: /dev/drbd1, at: /srv/mail, type: ext4}} # testdata/upper.haresources:3
       # - {systemd: postfix.service} # testdata/upper.haresources:3

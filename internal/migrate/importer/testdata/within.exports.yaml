@@ -9,7 +9,8 @@
 #    instead. To keep them in place, import with --own-server.
 
 volumes:
-  # testdata/within.exports:2: nfs.conf was not found next to the exports, so manage-gids is taken to be off. Debian and Ubuntu turn it on: import on the old server, or copy that file too
+  # testdata/within.exports:2: nfs.conf was not found next to the exports, so manage-gids is taken to
+  #    be off. Debian and Ubuntu turn it on: import on the old server, or copy that file too
   - name: main # testdata/within.exports:2
     address: {kind: ip, ip: 10.0.0.50/24}
     exports:
@@ -17,15 +18,23 @@ volumes:
         clients:
           - {match: 10.0.0.0/24, options: [rw, root_squash, no_manage_gids]} # testdata/within.exports:2
           - {match: desk.example.com, options: [ro, root_squash, no_manage_gids]} # testdata/within.exports:2
-      # ! testdata/within.exports:3: these clients of the exports that enclose this directory lose access to it, unless another entry here matches them: 10.0.0.0/24, desk.example.com. Within one file system, the old server admitted them through the enclosing export; Holdfast uses only this export's list. Give them the access that they need here
+      # ! testdata/within.exports:3: these clients of the exports that enclose this directory lose access
+      #    to it, unless another entry here matches them: 10.0.0.0/24, desk.example.com. Within one file
+      #    system, the old server admitted them through the enclosing export; Holdfast uses only this
+      #    export's list. Give them the access that they need here
       - path: /srv/home/admin # testdata/within.exports:3
         clients:
           - {match: "10.0.0.5", options: [rw, root_squash, no_manage_gids]} # testdata/within.exports:3
-      # ! testdata/within.exports:4: these clients of the exports that enclose this directory have less access to it, unless another entry here matches them: 10.0.0.0/24. Within one file system, the old server admitted them through the enclosing export; Holdfast uses only this export's list. Give them the access that they need here
+      # ! testdata/within.exports:4: these clients of the exports that enclose this directory have less
+      #    access to it, unless another entry here matches them: 10.0.0.0/24. Within one file system, the
+      #    old server admitted them through the enclosing export; Holdfast uses only this export's list.
+      #    Give them the access that they need here
       - path: /srv/home/iso # testdata/within.exports:4
         clients:
           - {match: "*", options: [ro, root_squash, no_manage_gids]} # testdata/within.exports:4
-      # ! testdata/within.exports:5: this export grants more access than an enclosing one to desk.example.com. The old server could apply either, but Holdfast always applies this one. If that is intended, change nothing
+      # ! testdata/within.exports:5: this export grants more access than an enclosing one to
+      #    desk.example.com. The old server could apply either, but Holdfast always applies this one. If
+      #    that is intended, change nothing
       - path: /srv/home/all # testdata/within.exports:5
         clients:
           - {match: "*", options: [rw, root_squash, no_manage_gids]} # testdata/within.exports:5
@@ -35,5 +44,6 @@ volumes:
       - path: /srv/blank # testdata/within.exports:7
         clients:
           - {match: "10.0.0.1", options: [ro, root_squash, no_manage_gids]} # testdata/within.exports:7
-          # ! testdata/within.exports:7: the space before "(" allows all clients and gives 10.0.0.1 the default options; did you mean 10.0.0.1(rw,no_root_squash)?
+          # ! testdata/within.exports:7: the space before "(" allows all clients and gives 10.0.0.1 the
+          #    default options; did you mean 10.0.0.1(rw,no_root_squash)?
           # - {match: "*", options: [rw, no_root_squash, no_manage_gids]} # testdata/within.exports:7

@@ -13,20 +13,25 @@
 # 5. Immediately run `holdfast config apply -f FILE`. The outage ends when `holdfast group list`
 #    shows that the groups are running.
 
-# ! testdata/zones.haresources:3: MailTo::root@example.com::files: Holdfast sends no notifications; watch `holdfast status --nagios` or the metrics instead
-# ! testdata/zones.haresources:3: backup::daily: a systemd service takes no arguments; create a dedicated unit for this, or run it as a program (exec)
+# ! testdata/zones.haresources:3: MailTo::root@example.com::files: Holdfast sends no notifications;
+#    watch `holdfast status --nagios` or the metrics instead
+# ! testdata/zones.haresources:3: backup::daily: a systemd service takes no arguments; create a
+#    dedicated unit for this, or run it as a program (exec)
 volumes: []
 
 groups:
-  # testdata/zones.haresources:2: this group keeps its NFS server. With --own-server, Holdfast's server replaces it on the same storage, and the group moves without a grace period
+  # testdata/zones.haresources:2: this group keeps its NFS server. With --own-server, Holdfast's
+  #    server replaces it on the same storage, and the group moves without a grace period
   - name: nfs # testdata/zones.haresources:2
     nodes: [a, b]
     prefer: [a]
     failback: {policy: auto}
     resources:
-      # ! testdata/zones.haresources:2: /24 is a guess, because the old cluster manager detected the prefix length; check it, and import again with --address 10.20.0.60/24
+      # ! testdata/zones.haresources:2: /24 is a guess, because the old cluster manager detected the
+      #    prefix length; check it, and import again with --address 10.20.0.60/24
       - {address: 10.20.0.60/24, device: eth0} # testdata/zones.haresources:2
-      # testdata/zones.haresources:2: DRBD must ask the cluster before it continues without its peer; see `holdfast group fence-peer --help` for the required configuration
+      # testdata/zones.haresources:2: DRBD must ask the cluster before it continues without its peer; see
+      #    `holdfast group fence-peer --help` for the required configuration
       - {drbd: r0} # testdata/zones.haresources:2
       - {mount: {device: /dev/drbd0, at: /data-nfs, type: ext4}} # testdata/zones.haresources:2
       - {systemd: nfs-kernel-server.service} # testdata/zones.haresources:2

@@ -14,11 +14,18 @@
 #    server, whose clients stay mounted. Any other server must be stopped first, and its clients
 #    must mount again.
 
-# old.crm:24: stonith-enabled=false: nothing prevented two nodes from using the same storage. Holdfast prevents this with a watchdog, so failover takes a few seconds longer. To keep the old behavior, set `may_run_twice: true` on the group
-# old.crm:24: no-quorum-policy=ignore: two nodes alone cannot determine which of them is isolated. Holdfast uses a third vote instead, from a witness on any small machine
+# old.crm:24: stonith-enabled=false: nothing prevented two nodes from
+#    using the same storage. Holdfast prevents this with a watchdog, so failover takes a few seconds
+#    longer. To keep the old behavior, set `may_run_twice: true` on the group
+# old.crm:24: no-quorum-policy=ignore: two nodes alone cannot determine
+#    which of them is isolated. Holdfast uses a third vote instead, from a witness on any small
+#    machine
 volumes:
-  # old.crm:8: the group has no address, so clients or their load balancer connect to port 2049 of any node (node_port). No client uses the listen address
-  # old.crm:8: nfs.conf was not found next to the exports, so manage-gids is taken to be off. Debian and Ubuntu turn it on: import on the old server, or copy that file too
+  # old.crm:8: the group has no address, so clients or their load balancer
+  #    connect to port 2049 of any node (node_port). No client uses the listen address
+  # old.crm:8: nfs.conf was not found next to the exports, so manage-gids
+  #    is taken to be off. Debian and Ubuntu turn it on: import on the old server, or copy that file
+  #    too
   - name: main # old.crm:8
     group: HA
     adopt: /srv/drbd
@@ -27,19 +34,24 @@ volumes:
     listen: 127.0.0.1:12049
     node_port: 2049
     exports:
-      # ! exports:1: this export is above the mount point /srv/drbd, and only files below that become part of the volume. Clients of this export can reach them, which the kernel NFS server allowed only with crossmnt or another export. If /srv has other files, copy them after the switch
+      # ! exports:1: this export is above the mount point /srv/drbd, and only
+      #    files below that become part of the volume. Clients of this export can reach them, which the
+      #    kernel NFS server allowed only with crossmnt or another export. If /srv has other files, copy
+      #    them after the switch
       - path: /srv # exports:1
         clients:
           - {match: 192.168.7.0/24, options: [rw, root_squash, insecure, no_manage_gids]} # exports:1, without nohide, no_subtree_check, async
 
 groups:
-  # old.crm:5: groups survive a stall of 5s (hold_time). To keep the old timeout, import /etc/corosync/corosync.conf too
+  # old.crm:5: groups survive a stall of 5s (hold_time). To keep the old
+  #    timeout, import /etc/corosync/corosync.conf too
   - name: HA # old.crm:5
     nodes: [alpha, delta]
     prefer: [alpha]
     failback: {policy: auto}
     resources:
-      # old.crm:5: DRBD must ask the cluster before it continues without its peer; see `holdfast group fence-peer --help` for the required configuration
+      # old.crm:5: DRBD must ask the cluster before it continues without its
+      #    peer; see `holdfast group fence-peer --help` for the required configuration
       - {drbd: r0, every: 15s} # old.crm:5
       - {mount: {device: /dev/drbd0, at: /srv/drbd, type: ext4, options: "noatime,nodiratime"}, timeout: 2m} # old.crm:8
       - {volumes: /srv/drbd/holdfast} # old.crm:8

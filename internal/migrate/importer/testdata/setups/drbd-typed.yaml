@@ -11,11 +11,18 @@
 #    server, whose clients stay mounted. Any other server must be stopped first, and its clients
 #    must mount again.
 
-# old.crm:2: stonith-enabled=false: nothing prevented two nodes from using the same storage. Holdfast prevents this with a watchdog, so failover takes a few seconds longer. To keep the old behavior, set `may_run_twice: true` on the group
-# old.crm:3: no-quorum-policy=ignore: two nodes alone cannot determine which of them is isolated. Holdfast uses a third vote instead, from a witness on any small machine
+# old.crm:2: stonith-enabled=false: nothing prevented two nodes from
+#    using the same storage. Holdfast prevents this with a watchdog, so failover takes a few seconds
+#    longer. To keep the old behavior, set `may_run_twice: true` on the group
+# old.crm:3: no-quorum-policy=ignore: two nodes alone cannot determine
+#    which of them is isolated. Holdfast uses a third vote instead, from a witness on any small
+#    machine
 volumes:
-  # old.crm:7: the group has no address, so clients or their load balancer connect to port 2049 of any node (node_port). No client uses the listen address
-  # old.crm:7: nfs.conf was not found next to the exports, so manage-gids is taken to be off. Debian and Ubuntu turn it on: import on the old server, or copy that file too
+  # old.crm:7: the group has no address, so clients or their load balancer
+  #    connect to port 2049 of any node (node_port). No client uses the listen address
+  # old.crm:7: nfs.conf was not found next to the exports, so manage-gids
+  #    is taken to be off. Debian and Ubuntu turn it on: import on the old server, or copy that file
+  #    too
   - name: main # old.crm:7
     group: HA
     adopt: /srv
@@ -35,7 +42,8 @@ groups:
     failback: {policy: auto}
     hold_time: 3s
     resources:
-      # old.crm:4: DRBD must ask the cluster before it continues without its peer; see `holdfast group fence-peer --help` for the required configuration
+      # old.crm:4: DRBD must ask the cluster before it continues without its
+      #    peer; see `holdfast group fence-peer --help` for the required configuration
       - {drbd: r0, every: 15s} # old.crm:4
       - {mount: {device: /dev/drbd0, at: /srv, type: ext4, options: "noatime,nodiratime"}, timeout: 2m} # old.crm:7
       - {volumes: /srv/holdfast} # old.crm:7

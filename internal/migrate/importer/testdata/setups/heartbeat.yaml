@@ -12,7 +12,9 @@
 #    must mount again.
 
 volumes:
-  # haresources:1: nfs.conf was not found next to the exports, so manage-gids is taken to be off. Debian and Ubuntu turn it on: import on the old server, or copy that file too
+  # haresources:1: nfs.conf was not found next to the exports, so
+  #    manage-gids is taken to be off. Debian and Ubuntu turn it on: import on the old server, or copy
+  #    that file too
   - name: main # haresources:1
     group: nfs
     adopt: /data-nfs
@@ -29,7 +31,8 @@ groups:
     prefer: [ecs-nfs-master]
     failback: {policy: auto}
     resources:
-      # haresources:1: DRBD must ask the cluster before it continues without its peer; see `holdfast group fence-peer --help` for the required configuration
+      # haresources:1: DRBD must ask the cluster before it continues without its
+      #    peer; see `holdfast group fence-peer --help` for the required configuration
       - {drbd: r0} # haresources:1
       - {mount: {device: /dev/drbd0, at: /data-nfs, type: ext4}} # haresources:1
       - {volumes: /data-nfs/holdfast} # haresources:1

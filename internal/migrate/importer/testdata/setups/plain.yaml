@@ -14,7 +14,8 @@
 # 5. Replicate the files with `holdfast volume set main --copies 3`.
 
 volumes:
-  # exports:1: nfs.conf was not found next to the exports, so manage-gids is taken to be off. Debian and Ubuntu turn it on: import on the old server, or copy that file too
+  # exports:1: nfs.conf was not found next to the exports, so manage-gids is
+  #    taken to be off. Debian and Ubuntu turn it on: import on the old server, or copy that file too
   - name: main # exports:1
     adopt: /srv/nfs
     copies: 1
@@ -24,7 +25,9 @@ volumes:
       - path: /srv/nfs # exports:1
         clients:
           - {match: 10.0.0.0/24, options: [ro, root_squash, no_manage_gids]} # exports:1, without crossmnt
-      # ! exports:2: this export grants more access than an enclosing one to 10.0.0.0/24. The old server could apply either, but Holdfast always applies this one. If that is intended, change nothing
+      # ! exports:2: this export grants more access than an enclosing one to
+      #    10.0.0.0/24. The old server could apply either, but Holdfast always applies this one. If that
+      #    is intended, change nothing
       - path: /srv/nfs/home # exports:2
         clients:
           - {match: 10.0.0.0/24, options: [rw, no_root_squash, no_manage_gids]} # exports:2

@@ -14,17 +14,27 @@
 #    server, whose clients stay mounted. Any other server must be stopped first, and its clients
 #    must mount again.
 
-# ! old.crm:2: on-fail=fence: this cannot be changed: Holdfast restarts a failed resource up to twice in ten minutes, and then moves the group
-# ! old.crm:2: OCF_CHECK_LEVEL=20: not imported, because Holdfast has no known equivalent
+# ! old.crm:2: on-fail=fence: this cannot be changed: Holdfast restarts a
+#    failed resource up to twice in ten minutes, and then moves the group
+# ! old.crm:2: OCF_CHECK_LEVEL=20: not imported, because Holdfast has no known
+#    equivalent
 # ! old.crm:2: start-delay=10s: Holdfast does not delay operations
-# ! old.crm:5: nfsv4_only=true: not imported, because Holdfast has no known equivalent
-# ! old.crm:8: migration-threshold=1: this cannot be changed: Holdfast restarts a failed resource up to twice in ten minutes, and then moves the group
-# ! old.crm:8: failure-timeout=60: this cannot be changed: Holdfast restarts a failed resource up to twice in ten minutes, and then moves the group
+# ! old.crm:5: nfsv4_only=true: not imported, because Holdfast has no known
+#    equivalent
+# ! old.crm:8: migration-threshold=1: this cannot be changed: Holdfast
+#    restarts a failed resource up to twice in ten minutes, and then moves the group
+# ! old.crm:8: failure-timeout=60: this cannot be changed: Holdfast restarts a
+#    failed resource up to twice in ten minutes, and then moves the group
 volumes:
-  # old.crm:2: everything in /srv/share becomes part of the volume, including files that no export contains
-  # ! old.crm:2: smbd.service stays in group nfs, but /srv/share will be empty after the switch. If it uses these files, give it an NFS mount of the volume, or import without --own-server
-  # old.crm:2: the address stays in the group, because other resources may need it
-  # old.crm:2: nfs.conf was not found next to the exports, so manage-gids is taken to be off. Debian and Ubuntu turn it on: import on the old server, or copy that file too
+  # old.crm:2: everything in /srv/share becomes part of the volume, including
+  #    files that no export contains
+  # ! old.crm:2: smbd.service stays in group nfs, but /srv/share will be empty
+  #    after the switch. If it uses these files, give it an NFS mount of the volume, or import without
+  #    --own-server
+  # old.crm:2: the address stays in the group, because other resources may need
+  #    it
+  # old.crm:2: nfs.conf was not found next to the exports, so manage-gids is
+  #    taken to be off. Debian and Ubuntu turn it on: import on the old server, or copy that file too
   - name: main # old.crm:2
     group: nfs
     adopt: /srv/share
@@ -41,9 +51,12 @@ volumes:
           - {match: "fd00::/64", options: [rw, root_squash, no_manage_gids]} # old.crm:6, without sync, fsid=2
 
 groups:
-  # ! old.crm:1: only smb was unmanaged, but in Holdfast that applies to the whole group
-  # old.crm:1: groups survive a stall of 5s (hold_time). To keep the old timeout, import /etc/corosync/corosync.conf too
-  # ! old.crm:1: the switch needs a group that runs; remove `unmanaged` and `stopped` first
+  # ! old.crm:1: only smb was unmanaged, but in Holdfast that applies to the
+  #    whole group
+  # old.crm:1: groups survive a stall of 5s (hold_time). To keep the old
+  #    timeout, import /etc/corosync/corosync.conf too
+  # ! old.crm:1: the switch needs a group that runs; remove `unmanaged` and
+  #    `stopped` first
   - name: nfs # old.crm:1
     unmanaged: true
     resources:

@@ -11,9 +11,13 @@
 #    server, whose clients stay mounted. Any other server must be stopped first, and its clients
 #    must mount again.
 
-# old.cib:5: stonith-enabled=false: nothing prevented two nodes from using the same storage. Holdfast prevents this with a watchdog, so failover takes a few seconds longer. To keep the old behavior, set `may_run_twice: true` on the group
+# old.cib:5: stonith-enabled=false: nothing prevented two nodes from
+#    using the same storage. Holdfast prevents this with a watchdog, so failover takes a few seconds
+#    longer. To keep the old behavior, set `may_run_twice: true` on the group
 volumes:
-  # old.cib:14: nfs.conf was not found next to the exports, so manage-gids is taken to be off. Debian and Ubuntu turn it on: import on the old server, or copy that file too
+  # old.cib:14: nfs.conf was not found next to the exports, so
+  #    manage-gids is taken to be off. Debian and Ubuntu turn it on: import on the old server, or copy
+  #    that file too
   - name: main # old.cib:14
     group: nfsresourcegroup
     adopt: /nfsdata
@@ -25,7 +29,8 @@ volumes:
           - {match: 192.168.16.0/24, options: [rw, no_root_squash, no_manage_gids]} # old.cib:36, without sync
 
 groups:
-  # old.cib:14: groups survive a stall of 5s (hold_time). To keep the old timeout, import /etc/corosync/corosync.conf too
+  # old.cib:14: groups survive a stall of 5s (hold_time). To keep the
+  #    old timeout, import /etc/corosync/corosync.conf too
   - name: nfsresourcegroup # old.cib:14
     nodes: [nfs-server1, nfs-server2]
     resources:

@@ -18,7 +18,9 @@ nodes:
     second_peer: "192.168.2.2"
 
 volumes:
-  # old.crm:11: nfs.conf was not found next to the exports, so manage-gids is taken to be off. Debian and Ubuntu turn it on: import on the old server, or copy that file too
+  # old.crm:11: nfs.conf was not found next to the exports, so manage-gids
+  #    is taken to be off. Debian and Ubuntu turn it on: import on the old server, or copy that file
+  #    too
   - name: main # old.crm:11
     group: g-nfs
     adopt: /srv/nfs/share
@@ -29,11 +31,13 @@ volumes:
           - {match: 192.168.1.0/24, options: [rw, root_squash, no_manage_gids]} # old.crm:19, without mountpoint, fsid=101
 
 groups:
-  # old.crm:9: /var/lib/nfs is not exported. If it only holds the state of the old NFS server, you can remove it from the group after the switch
+  # old.crm:9: /var/lib/nfs is not exported. If it only holds the state of
+  #    the old NFS server, you can remove it from the group after the switch
   - name: g-nfs # old.crm:2
     nodes: [alice, bob]
     resources:
-      # old.crm:2: DRBD must ask the cluster before it continues without its peer; see `holdfast group fence-peer --help` for the required configuration
+      # old.crm:2: DRBD must ask the cluster before it continues without its
+      #    peer; see `holdfast group fence-peer --help` for the required configuration
       - {drbd: nfs, every: 15s} # old.crm:2
       - {mount: {device: /dev/drbd0, at: /var/lib/nfs, type: ext4}} # old.crm:9
       - {mount: {device: /dev/drbd1, at: /srv/nfs/share, type: ext4}} # old.crm:11

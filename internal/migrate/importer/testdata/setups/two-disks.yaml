@@ -14,11 +14,16 @@
 #    server, whose clients stay mounted. Any other server must be stopped first, and its clients
 #    must mount again.
 
-# ! exports:3: /opt/tools was not imported, because no group mounts its file system. Holdfast's server needs port 2049, so after the switch, add this export to a volume (`holdfast export add`) and copy its files
+# ! exports:3: /opt/tools was not imported, because no group mounts its
+#    file system. Holdfast's server needs port 2049, so after the switch, add this export to a
+#    volume (`holdfast export add`) and copy its files
 volumes:
-  # ! old.crm:1: /srv/home is mounted with usrquota. A volume needs a writable file system of its own, and has no quotas other than its size
-  # ! old.crm:5: /24 is a guess, because the old cluster manager detected the prefix length; check it, and import again with --address 10.0.0.60/24
-  # old.crm:1: nfs.conf was not found next to the exports, so manage-gids is taken to be off. Debian and Ubuntu turn it on: import on the old server, or copy that file too
+  # ! old.crm:1: /srv/home is mounted with usrquota. A volume needs a
+  #    writable file system of its own, and has no quotas other than its size
+  # ! old.crm:5: /24 is a guess, because the old cluster manager detected
+  #    the prefix length; check it, and import again with --address 10.0.0.60/24
+  # old.crm:1: nfs.conf was not found next to the exports, so manage-gids is
+  #    taken to be off. Debian and Ubuntu turn it on: import on the old server, or copy that file too
   - name: main # old.crm:1
     group: nfs
     adopt: /srv/home
@@ -27,20 +32,31 @@ volumes:
       - path: /srv/home # exports:1
         clients:
           - {match: 10.0.0.0/24, options: [rw, root_squash, no_manage_gids]} # exports:1
-      # ! exports:2: this export is on /srv/work, but a group keeps its volumes on one file system, /srv/home. After the switch, add the export and copy its files (`rsync -aHASx --numeric-ids` over NFSv3, then `rsync -aHXx --numeric-ids` over NFSv4.2 for extended attributes), or move them to that file system first and import again
+      # ! exports:2: this export is on /srv/work, but a group keeps its volumes
+      #    on one file system, /srv/home. After the switch, add the export and copy its files
+      #    (`rsync -aHASx --numeric-ids` over NFSv3, then `rsync -aHXx --numeric-ids` over NFSv4.2 for
+      #    extended attributes), or move them to that file system first and import again
       # - path: /srv/work # exports:2
       #   clients:
       #     - {match: 10.0.0.0/24, options: [rw, root_squash, no_manage_gids]} # exports:2
-      # ! old.crm:4: Kerberos needs the old server's keytab: once the volume exists, run `holdfast volume keys set VOLUME --keytab /etc/krb5.keytab`
-      # ! old.crm:4: these clients of the exports that enclose this directory lose access to it, unless another entry here matches them: 10.0.0.0/24. Within one file system, the old server admitted them through the enclosing export; Holdfast uses only this export's list. Give them the access that they need here
-      # ! old.crm:4: these clients of the exports that enclose this directory have less access to it, unless another entry here matches them: 10.0.0.7. Within one file system, the old server admitted them through the enclosing export; Holdfast uses only this export's list. Give them the access that they need here
+      # ! old.crm:4: Kerberos needs the old server's keytab: once the volume
+      #    exists, run `holdfast volume keys set VOLUME --keytab /etc/krb5.keytab`
+      # ! old.crm:4: these clients of the exports that enclose this directory
+      #    lose access to it, unless another entry here matches them: 10.0.0.0/24. Within one file system,
+      #    the old server admitted them through the enclosing export; Holdfast uses only this export's
+      #    list. Give them the access that they need here
+      # ! old.crm:4: these clients of the exports that enclose this directory
+      #    have less access to it, unless another entry here matches them: 10.0.0.7. Within one file
+      #    system, the old server admitted them through the enclosing export; Holdfast uses only this
+      #    export's list. Give them the access that they need here
       - path: /srv/home/mail # old.crm:4
         clients:
           - {match: "@mail", options: [sec=krb5p, rw, root_squash, no_manage_gids]} # old.crm:4, without fsid=3
           - {match: "10.0.0.7", options: [sec=krb5p, rw, root_squash, no_manage_gids]} # old.crm:4, without fsid=3
 
 groups:
-  # old.crm:1: groups survive a stall of 5s (hold_time). To keep the old timeout, import /etc/corosync/corosync.conf too
+  # old.crm:1: groups survive a stall of 5s (hold_time). To keep the old
+  #    timeout, import /etc/corosync/corosync.conf too
   - name: nfs # old.crm:1
     resources:
       - {mount: {device: /dev/vg/home, at: /srv/home, type: ext4, options: "noatime,usrquota"}} # old.crm:1

@@ -14,11 +14,16 @@
 #    server, whose clients stay mounted. Any other server must be stopped first, and its clients
 #    must mount again.
 
-# old.crm:3: groups survive a stall of 5s (hold_time). To keep the old timeout, import /etc/corosync/corosync.conf too
-# ! old.crm:7: primitive sbd: Holdfast does not use SBD, but needs the same watchdog; run `systemctl disable sbd` on all machines so that the watchdog becomes free
+# old.crm:3: groups survive a stall of 5s (hold_time). To keep the old
+#    timeout, import /etc/corosync/corosync.conf too
+# ! old.crm:7: primitive sbd: Holdfast does not use SBD, but needs the
+#    same watchdog; run `systemctl disable sbd` on all machines so that the watchdog becomes free
 volumes:
-  # old.crm:8: the address stays in the group, because other resources may need it
-  # old.crm:8: nfs.conf was not found next to the exports, so manage-gids is taken to be off. Debian and Ubuntu turn it on: import on the old server, or copy that file too
+  # old.crm:8: the address stays in the group, because other resources may
+  #    need it
+  # old.crm:8: nfs.conf was not found next to the exports, so manage-gids
+  #    is taken to be off. Debian and Ubuntu turn it on: import on the old server, or copy that file
+  #    too
   - name: main # old.crm:8
     group: NW1
     adopt: /srv/nfs/NW1
@@ -26,16 +31,22 @@ volumes:
     listen: 10.0.0.61:2049
     nfs4_root: /srv/nfs # old.crm:4
     exports:
-      # old.crm:4: only the files below /srv/nfs/NW1 become part of the volume; `holdfast switch --dry-run` reports any others in /srv/nfs
+      # old.crm:4: only the files below /srv/nfs/NW1 become part of the volume;
+      #    `holdfast switch --dry-run` reports any others in /srv/nfs
       - path: /srv/nfs # old.crm:4
         clients:
           - {match: "*", options: [rw, root_squash, no_manage_gids]} # old.crm:4, without crossmnt
-      # ! old.crm:9: this export grants more access than an enclosing one to *. The old server could apply either, but Holdfast always applies this one. If that is intended, change nothing
+      # ! old.crm:9: this export grants more access than an enclosing one to *.
+      #    The old server could apply either, but Holdfast always applies this one. If that is intended,
+      #    change nothing
       - path: /srv/nfs/NW1 # old.crm:9
         clients:
           - {match: "*", options: [rw, no_root_squash, no_manage_gids]} # old.crm:9, without fsid=1
-  # old.crm:15: the address stays in the group, because other resources may need it
-  # old.crm:15: nfs.conf was not found next to the exports, so manage-gids is taken to be off. Debian and Ubuntu turn it on: import on the old server, or copy that file too
+  # old.crm:15: the address stays in the group, because other resources may
+  #    need it
+  # old.crm:15: nfs.conf was not found next to the exports, so manage-gids
+  #    is taken to be off. Debian and Ubuntu turn it on: import on the old server, or copy that file
+  #    too
   - name: main-2 # old.crm:15
     group: NW2
     adopt: /srv/nfs/NW2
@@ -43,11 +54,14 @@ volumes:
     listen: 10.0.0.62:2049
     nfs4_root: /srv/nfs # old.crm:4
     exports:
-      # old.crm:4: only the files below /srv/nfs/NW2 become part of the volume; `holdfast switch --dry-run` reports any others in /srv/nfs
+      # old.crm:4: only the files below /srv/nfs/NW2 become part of the volume;
+      #    `holdfast switch --dry-run` reports any others in /srv/nfs
       - path: /srv/nfs # old.crm:4
         clients:
           - {match: "*", options: [rw, root_squash, no_manage_gids]} # old.crm:4, without crossmnt
-      # ! old.crm:16: this export grants more access than an enclosing one to *. The old server could apply either, but Holdfast always applies this one. If that is intended, change nothing
+      # ! old.crm:16: this export grants more access than an enclosing one to
+      #    *. The old server could apply either, but Holdfast always applies this one. If that is
+      #    intended, change nothing
       - path: /srv/nfs/NW2 # old.crm:16
         clients:
           - {match: "*", options: [rw, no_root_squash, no_manage_gids]} # old.crm:16, without fsid=2
