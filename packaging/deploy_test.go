@@ -242,12 +242,12 @@ func (s *site) healthy(members ...string) *api.Status {
 // with its data disk and then without.
 func TestCloudInit(t *testing.T) {
 	site := newSite(t)
-	deb := buildPackage(t, "1.0.0").deb
+	deb := buildPackage(t, "1.1.0").deb
 	site.debian.write("/root/holdfast.deb", deb)
 
 	packageURL := fmt.Sprintf("file:///root/holdfast.deb#%x", sha256.Sum256(deb))
 	userData := strings.NewReplacer(
-		"https://example.com/holdfast_1.0.0_amd64.deb#SHA256", packageURL,
+		"https://example.com/holdfast_1.1.0_amd64.deb#SHA256", packageURL,
 		"FORM='", "FORM='"+slowTiming+" ",
 		"DISK=''", "DISK=/dev/ubdb",
 		"ENCRYPTED=no", "ENCRYPTED=yes",
@@ -326,8 +326,8 @@ func TestAnsible(t *testing.T) {
 		deb := site.write("holdfast_"+version+".deb", string(buildPackage(t, version).deb))
 		return fmt.Sprintf(`--extra-vars={"holdfast_packages": [%q]}`, deb)
 	}
-	old := release("1.0.0~rc1")
-	next := release("1.0.0")
+	old := release("1.1.0~rc1")
+	next := release("1.1.0")
 
 	site.boot("a", "b", "w")
 	if got := site.play(old); got != "abw" {
@@ -350,8 +350,8 @@ func TestAnsible(t *testing.T) {
 
 	site.await("b", "holdfast node remove w") // three data nodes need no witness
 	for _, n := range site.healthy("a", "b", "c").Nodes {
-		if !strings.HasSuffix(n.Release, "1.0.0") || n.Standby || n.Zone == "" {
-			t.Errorf("a node after the upgrade: got %+v, want release 1.0.0, a zone, and no standby", n)
+		if !strings.HasSuffix(n.Release, "1.1.0") || n.Standby || n.Zone == "" {
+			t.Errorf("a node after the upgrade: got %+v, want release 1.1.0, a zone, and no standby", n)
 		}
 	}
 

@@ -3,7 +3,7 @@
 record=docs/reference/qualification.md
 
 # The parts, with the most likely to fail first. Those of test-long follow.
-qualification="standard endurance power-cuts simulator fuzz $parts"
+qualification="simulator endurance standard power-cuts fuzz $parts"
 
 run_qualification_part() {
 	case $1 in
@@ -37,23 +37,44 @@ product() {
 	} | sha256sum | cut -c-8
 }
 
-# row PART prints a part's line in the record, if it is for the given code.
+# row PART prints a part's line in the record, if it counts for the given code.
 row() { grep "^| $1 | $2 |" $record || true; }
 
-# note PART CODE RESULT MINUTES EXTENT records a run. Parts may run at the same time.
+# note PART CODE RESULT MINUTES EXTENT COMMIT records a run. Parts may run at the same time.
 note() (
 	flock 9
 	local passed failed
-	read -r passed failed < <(row "$1" "$2" | awk -F' [|] ' '{ print $5, $6 }') || true
+	read -r passed failed < <(grep "^| $1 |" $record | awk -F' [|] ' '{ print $6, $7 }') || true
 	[ "$3" = passed ] && passed=$((${passed:-0} + 1)) || failed=$((${failed:-0} + 1))
-	local line="| $1 | $2 | $(date -u +%F) | $3 | ${passed:-0} | ${failed:-0} | $4 | $5 |"
+	local line="| $1 | $2 | $2 at $6 | $(date -u +%F) | $3 | ${passed:-0} | ${failed:-0} | $4 | $5 |"
 	grep -q "^| $1 |" $record || { echo "add a line for $1 to $record" >&2; exit 1; }
 	sed -i "s#^| $1 |.*#$line#" $record
 ) 9<dev
 
+# keep CODE REASON PART... lets the results of earlier code count for this code. The record still
+# shows the code that each part ran on, and gets a line with the reason.
+keep() (
+	flock 9
+	local code=$1 reason=${2:-} part
+	[[ $# -gt 2 && $reason == *" "* ]] || misuse "after -keep, say in a sentence why the fix cannot affect the parts, and name them"
+	for part in "${@:3}"; do
+		grep -q "^| $part | [0-9a-f]* | .* | passed | " $record || misuse "$part has not passed, so there is no result to keep"
+	done
+
+	for part in "${@:3}"; do
+		sed -i -E "s/^\| $part \| [0-9a-f]+ /| $part | $code /" $record
+	done
+	echo "- For code $code, the results of $(sed 's/ /, /g' <<<"${*:3}") were kept. $reason" >>$record
+) 9<dev
+
 qualify() {
-	local code part missing="" log began result
+	local code commit part missing="" log began result
 	code=$(product)
+	if [ "${1:-}" = -keep ]; then
+		keep "$code" "${@:2}"
+		return
+	fi
+
 	for part in $qualification; do
 		[[ $(row "$part" "$code") == *" | passed | "* ]] || missing+=" $part"
 	done
@@ -70,10 +91,11 @@ qualify() {
 	local failed=""
 	for part in ${*:-$missing}; do
 		log=dist/qualification/$part-$(date -u +%Y%m%dT%H%M%S).log began=$SECONDS result=passed
+		commit=$(git rev-parse --short=8 HEAD)
 		echo "== $part, after $((SECONDS / 60)) minutes; the log is $log"
 		run_qualification_part "$part" >"$log" 2>&1 </dev/null || { result=FAILED failed+=" $part"; }
 		[ "$(product)" = "$code" ] || { echo "the code has changed during $part, so the run does not count" >&2; return 1; }
-		note "$part" "$code" $result $(((SECONDS - began + 59) / 60)) "$(extent "$part" "$log")"
+		note "$part" "$code" $result $(((SECONDS - began + 59) / 60)) "$(extent "$part" "$log")" "$commit"
 		row "$part" "$code"
 	done
 	[ -z "$failed" ] || { echo "== FAILED:$failed" >&2; return 1; }
