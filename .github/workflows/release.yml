@@ -1,4 +1,6 @@
 # Publishes a tag as a GitHub release, and its images and chart in the repository's registry.
+# The manual goes to GitHub Pages: choose "GitHub Actions" as their source in the repository's
+# settings, and let the environment "github-pages" deploy from tags.
 #
 # The environment "release" needs the secret HOLDFAST_SECRET_KEY: an OpenPGP key without a
 # passphrase, as `gpg --armor --export-secret-keys` prints it. Its variable HOLDFAST_MAINTAINER
@@ -31,6 +33,10 @@ jobs:
           # Vulnerabilities may have been published since the qualification.
           GOVULNDB=https://vuln.go.dev ./dev lint
           ./dev test-long release
+          ./dev site
+      - uses: actions/upload-pages-artifact@v3
+        with:
+          path: dist/site
 
   publish:
     needs: test
@@ -52,6 +58,7 @@ jobs:
           version=${GITHUB_REF_NAME#v}
           awk -v version="$version" '/^## / { found = $2 == version; next } found' CHANGELOG.md >/tmp/notes.md
           [ -s /tmp/notes.md ] || { echo "CHANGELOG.md has no section '## $version'; add it, and tag again" >&2; exit 1; }
+          sed -i "s#](docs/#]($GITHUB_SERVER_URL/$GITHUB_REPOSITORY/blob/$GITHUB_REF_NAME/docs/#g" /tmp/notes.md
           ./dev qualify -list
           echo "VERSION=$version" >>"$GITHUB_ENV"
           echo "HOLDFAST_REGISTRY=ghcr.io/${GITHUB_REPOSITORY,,}" >>"$GITHUB_ENV"
@@ -84,3 +91,24 @@ jobs:
           [[ $VERSION != *-* ]] || flags+=(--prerelease)
           rm -r "dist/$VERSION/repodata" # repodata.tar.gz has the same files
           gh release create "$GITHUB_REF_NAME" "${flags[@]}" "dist/$VERSION"/*
+
+  manual:
+    needs: publish
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    environment: github-pages
+    permissions:
+      contents: read
+      pages: write
+      id-token: write
+    steps:
+      # A release candidate, or a fix for an older release, must not replace the newest manual.
+      - id: newest
+        env:
+          GH_TOKEN: ${{ github.token }}
+          GH_REPO: ${{ github.repository }}
+        run: |
+          tag=$(gh release list --exclude-drafts --exclude-pre-releases --json tagName --jq '.[].tagName' | sort -V | tail -1)
+          echo "tag=$tag" >>"$GITHUB_OUTPUT"
+      - if: steps.newest.outputs.tag == github.ref_name
+        uses: actions/deploy-pages@v4

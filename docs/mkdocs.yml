@@ -1,0 +1,133 @@
+# The manual as a site. `./dev site` copies the pages to docs_dir in the repository's layout, so
+# that the same links work here and there.
+site_name: Holdfast
+site_description: A highly available NFS server in one binary
+docs_dir: !ENV HOLDFAST_SITE_SOURCE
+
+theme:
+  name: material
+  font: false # the site loads nothing from other hosts
+  features: [navigation.footer, navigation.top, search.highlight, search.suggest]
+  palette:
+    - {media: "(prefers-color-scheme: light)", scheme: default, primary: blue grey}
+    - {media: "(prefers-color-scheme: dark)", scheme: slate, primary: blue grey}
+extra_css: [docs/site.css]
+
+plugins: [search]
+markdown_extensions:
+  - pymdownx.highlight
+  - pymdownx.superfences
+  - toc:
+      permalink: true
+      slugify: !!python/object/apply:pymdownx.slugs.slugify {kwds: {case: lower}} # as on GitHub
+
+# A broken link, or a page that the navigation lacks, fails the build.
+strict: true
+validation:
+  omitted_files: warn
+  absolute_links: warn
+  unrecognized_links: warn
+  anchors: warn
+exclude_docs: "!.*" # pages link to some hidden files
+not_in_nav: /internal/
+
+nav:
+  - Overview: README.md
+  - Contents: docs/README.md
+  - Start here:
+      - docs/tutorial.md
+      - docs/how-to/migrate-from-knfsd.md
+      - docs/how-to/respond-to-a-failure.md
+      - docs/explanation/how-it-works.md
+  - Build a cluster:
+      - docs/how-to/plan-a-cluster.md
+      - docs/how-to/install.md
+      - docs/how-to/form-a-cluster.md
+      - docs/how-to/deploy.md
+      - docs/how-to/use-hard-disks.md
+  - Serve files:
+      - docs/how-to/manage-volumes.md
+      - docs/how-to/mount.md
+      - docs/how-to/mount-on-the-nodes.md
+      - docs/how-to/share-a-cluster.md
+  - Use it with:
+      - docs/how-to/run-virtual-machines.md
+      - docs/how-to/run-in-kubernetes.md
+      - docs/how-to/use-with-containers.md
+      - docs/how-to/use-with-podman.md
+      - docs/how-to/share-with-samba.md
+      - docs/how-to/store-mail.md
+  - Run in a cloud:
+      - docs/how-to/move-addresses-in-a-cloud.md
+      - docs/how-to/use-a-load-balancer.md
+      - docs/how-to/serve-a-movable-disk.md
+  - Migrate:
+      - docs/how-to/migrate-an-nfs-server.md
+      - docs/how-to/migrate-from-pacemaker.md
+      - docs/setups/drbd-heartbeat.md
+      - docs/setups/drbd-pacemaker.md
+      - docs/setups/shared-disk.md
+      - docs/setups/cloud-disk.md
+      - docs/setups/nas.md
+  - Use your own storage:
+      - docs/how-to/use-failover-groups.md
+      - docs/how-to/set-up-fencing.md
+  - Protect data:
+      - docs/how-to/use-snapshots.md
+      - docs/how-to/restore-a-file.md
+      - docs/how-to/back-up-and-restore.md
+      - docs/how-to/change-a-backup-key.md
+      - docs/how-to/mirror-an-export.md
+      - docs/how-to/encrypt-data-at-rest.md
+  - Control access:
+      - docs/how-to/secure-exports.md
+      - docs/how-to/use-acls.md
+      - docs/how-to/keep-an-audit-log.md
+      - docs/how-to/administer-remotely.md
+  - Operate:
+      - docs/how-to/use-the-web-page.md
+      - docs/how-to/monitor.md
+      - docs/how-to/maintain-a-cluster.md
+      - docs/how-to/run-a-drill.md
+  - Replace something:
+      - docs/how-to/get-more-space.md
+      - docs/how-to/replace-a-dead-disk.md
+      - docs/how-to/replace-the-servers.md
+      - docs/how-to/move-to-another-network.md
+      - docs/how-to/replace-the-keys.md
+  - Fix a problem:
+      - docs/how-to/troubleshoot.md
+      - docs/how-to/recover.md
+      - docs/how-to/verify-data.md
+  - Understand:
+      - docs/explanation/guarantees.md
+      - docs/explanation/performance.md
+      - docs/explanation/locks.md
+      - docs/explanation/failover-groups.md
+      - docs/explanation/threat-model.md
+      - docs/explanation/reliability.md
+  - Reference:
+      - docs/reference/configuration.md
+      - docs/reference/volumes.md
+      - docs/reference/exports.md
+      - docs/reference/backups-and-mirrors.md
+      - docs/reference/group-resources.md
+      - docs/reference/notifications.md
+      - docs/reference/secrets.md
+      - docs/reference/kubernetes.md
+      - docs/reference/alerts.md
+      - docs/reference/limits.md
+      - docs/reference/protocol.md
+      - docs/reference/api.md
+      - docs/reference/data-directory.md
+      - docs/reference/glossary.md
+  - Releases:
+      - CHANGELOG.md
+      - docs/reference/releases.md
+      - docs/reference/qualification.md
+      - SECURITY.md
+  - Develop:
+      - CONTRIBUTING.md
+      - docs/architecture.md
+      - docs/explanation/design.md
+      - docs/reference/formats.md
