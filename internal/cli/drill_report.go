@@ -5,10 +5,13 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"os/signal"
 	"path/filepath"
+	"syscall"
 
 	"holdfast/client"
 	"holdfast/internal/admin/drill"
+	"holdfast/internal/base/wait"
 	"holdfast/internal/cli/evidence"
 )
 
@@ -19,6 +22,15 @@ func drillWithReport(
 	if path == "" {
 		return usagef("--report needs the name of a file")
 	}
+
+	// A lost terminal must not leave the measurement's files in the export. Package signal cannot
+	// be used under testing/synctest.
+	if !wait.InVirtualTime() && !signal.Ignored(syscall.SIGHUP) {
+		var stop context.CancelFunc
+		ctx, stop = signal.NotifyContext(ctx, syscall.SIGHUP)
+		defer stop()
+	}
+
 	draft, err := createReportDraft(path)
 	if err != nil {
 		return fmt.Errorf("the report cannot be written to %s: %w", path, err)

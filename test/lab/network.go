@@ -359,18 +359,21 @@ func run(name string, args ...string) error {
 }
 
 // InHub returns a context whose platform makes its connections from the hub.
-func (n *Network) InHub(ctx context.Context) context.Context {
-	return platform.With(ctx, inHub{Platform: platform.OS, net: n})
+func (n *Network) InHub(ctx context.Context) context.Context { return dialingFrom(ctx, n.hub) }
+
+// dialingFrom is like InHub for any namespace.
+func dialingFrom(ctx context.Context, netns string) context.Context {
+	return platform.With(ctx, netnsPlatform{Platform: platform.OS, netns: netns})
 }
 
-type inHub struct {
+type netnsPlatform struct {
 	platform.Platform
-	net *Network
+	netns string
 }
 
-func (h inHub) Dial(ctx context.Context, network, address string, dialer net.Dialer) (conn net.Conn, err error) {
-	err = inNamespace(h.net.hub, func() error {
-		conn, err = dialer.DialContext(ctx, network, address)
+func (p netnsPlatform) Dial(ctx context.Context, network, addr string, dialer net.Dialer) (conn net.Conn, err error) {
+	err = inNamespace(p.netns, func() error {
+		conn, err = dialer.DialContext(ctx, network, addr)
 		return err
 	})
 	return conn, err

@@ -6,14 +6,18 @@ import (
 	"context"
 	"fmt"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
 	"holdfast/client/api"
+	"holdfast/internal/base/wait"
+	"holdfast/internal/wire/nfsclient"
 )
 
 // TestClientsReachLeader breaks only the network between a node and the clients. If the node is the
-// leader, another node takes over. If it is a follower, nothing moves.
+// leader, another node takes over, although a client on its own machine is still served. If it is a
+// follower, nothing moves.
 func TestClientsReachLeader(t *testing.T) {
 	t.Parallel()
 	for _, roles := range []struct {
@@ -40,6 +44,7 @@ func TestClientsReachLeader(t *testing.T) {
 			} {
 				t.Run("leader, "+fault.name, func(t *testing.T) {
 					leader := awaitHealthy(t, cluster)
+					useFromNode(t, leader)
 					begun := time.Now()
 					if err := fault.begin(leader.Name); err != nil {
 						t.Fatal(err)
@@ -74,6 +79,23 @@ func TestClientsReachLeader(t *testing.T) {
 			}
 		})
 	}
+}
+
+// useFromNode keeps a client busy on a node's machine until the test ends.
+func useFromNode(t *testing.T, node *Node) {
+	t.Helper()
+	ctx := dialingFrom(t.Context(), node.netns)
+	client, err := nfsclient.Mount(ctx, nfsclient.Config{Address: clusterNFSAddr, Export: "/data"})
+	mustAll(t, err)
+
+	var busy sync.WaitGroup
+	t.Cleanup(busy.Wait)
+	busy.Go(func() {
+		defer client.Close(ctx)
+		for wait.Pause(ctx, 100*time.Millisecond) {
+			_, _ = client.GetAttr(ctx, client.Root()) // the machine may be cut off
+		}
+	})
 }
 
 // TestLookFirst runs commands that would leave clients unserved. They must be refused with a

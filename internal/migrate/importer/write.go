@@ -106,7 +106,7 @@ func (w *writer) head(setup *Setup, asks int) {
 	w.WriteByte('\n')
 }
 
-// commentWidth is the width of the header's text. Lines break between matches of commandOrWord.
+// commentWidth is the width of a comment's text. Lines break between matches of commandOrWord.
 const commentWidth = 98
 
 var commandOrWord = regexp.MustCompile("(?:`[^`]*`|\\S)+")

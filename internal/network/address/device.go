@@ -6,6 +6,7 @@ import (
 	"net/netip"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
@@ -21,21 +22,22 @@ type device struct {
 	reachesNetwork bool
 	// isCarrier reports whether the interface was created to carry floating addresses.
 	isCarrier bool
-	// forSole reports whether a carrier is the one for addresses that no other node can take.
-	forSole bool
-	up      bool // administratively up, with a link
+	// lifetime is the nominal lifetime of all addresses on a carrier.
+	lifetime time.Duration
+	up       bool // administratively up, with a link
 }
 
 // iface is the monitor's view of a network interface. Addresses and routes are not recorded for
 // carriers.
 type iface struct {
-	index     int
-	name      string
-	mac       net.HardwareAddr // nil if the interface has none
-	isCarrier bool             // created to carry floating addresses, by this or another process
-	up        bool             // administratively up, with a link
-	networks  []netip.Prefix   // its addresses
-	routes    []route          // on-link routes
+	index      int
+	name       string
+	mac        net.HardwareAddr // nil if the interface has none
+	isCarrier  bool             // created to carry floating addresses, by this or another process
+	up         bool             // administratively up, with a link
+	networks   []netip.Prefix   // its addresses
+	deprecated []netip.Addr     // those of them that new connections should not have as their source
+	routes     []route          // on-link routes
 }
 
 // route is a route without a gateway that is neither a host route nor a default route.

@@ -25,9 +25,9 @@
 // # Shared state
 //
 // A process has a single Host, so that a neighbor query or a network change costs the same for one
-// volume as for a hundred. The Host has one interface list, which events keep current, at most two
-// carriers, and one sentry per interface. The kernel passes a sentry only the frames that concern
-// its addresses.
+// volume as for a hundred. The Host has one interface list, which events keep current, one carrier
+// for each lifetime in use, and one sentry per interface. The kernel passes a sentry only the
+// frames that concern its addresses.
 //
 // # Address conflicts
 //

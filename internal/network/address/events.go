@@ -183,6 +183,9 @@ func listInterfaces() ([]iface, error) {
 		}
 		if prefix, ok := prefixOf(addr.IPNet); ok {
 			all[i].networks = append(all[i].networks, prefix)
+			if addr.Flags&unix.IFA_F_DEPRECATED != 0 {
+				all[i].deprecated = append(all[i].deprecated, prefix.Addr())
+			}
 		}
 	}
 

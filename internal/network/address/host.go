@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"net/netip"
 	"sync"
+	"time"
 
 	"holdfast/internal/base/platform"
 )
@@ -23,9 +24,9 @@ type Host struct {
 	orphans  orphans
 
 	mu        sync.Mutex
-	carriers  map[bool]carrier // by device.forSole; created on first use
-	noCarrier bool             // set if creating a carrier failed
-	sentries  map[int]*sentry  // by interface index
+	carriers  map[time.Duration]carrier // by device.lifetime; created on first use
+	noCarrier bool                      // set if creating a carrier failed
+	sentries  map[int]*sentry           // by interface index
 }
 
 // NewHost creates a Host, which stays idle until it is first used. Background errors are written to
@@ -42,7 +43,7 @@ func newHost(n network, log *slog.Logger) *Host {
 		net:      n,
 		log:      log,
 		monitor:  newMonitor(n, log),
-		carriers: make(map[bool]carrier),
+		carriers: make(map[time.Duration]carrier),
 		sentries: make(map[int]*sentry),
 		sweeper:  sweeper{net: n, log: log},
 		orphans:  orphans{net: n, log: log},
@@ -58,7 +59,10 @@ func (h *Host) Close() error {
 	defer h.mu.Unlock()
 
 	h.monitor.close()
-	carrierErr := errors.Join(h.closeCarrierLocked(false /* sole */), h.closeCarrierLocked(true /* sole */))
+	var carrierErr error
+	for lifetime := range h.carriers {
+		carrierErr = errors.Join(carrierErr, h.closeCarrierLocked(lifetime))
+	}
 	netErr := h.net.Close()
 	for _, listener := range h.sentries {
 		listener.close()
@@ -103,14 +107,14 @@ type carrier struct {
 	file io.Closer
 }
 
-// openCarrier returns the carrier for this process's addresses, creating it if necessary. Addresses
-// that no other node can take have a separate one; source.go gives the reason. openCarrier returns
-// false if a carrier cannot be created.
-func (h *Host) openCarrier(sole bool) (device, bool) {
+// openCarrier returns the carrier for this process's addresses with the given lifetime, creating it
+// if necessary; source.go says why lifetimes must not be mixed. It returns false if a carrier
+// cannot be created.
+func (h *Host) openCarrier(lifetime time.Duration) (device, bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 
-	if existing, ok := h.carriers[sole]; ok {
+	if existing, ok := h.carriers[lifetime]; ok {
 		return existing.device, true
 	}
 	if h.noCarrier {
@@ -124,21 +128,21 @@ func (h *Host) openCarrier(sole bool) (device, bool) {
 		h.noCarrier = true
 		return device{}, false
 	}
-	dev.forSole = sole
-	h.carriers[sole] = carrier{device: dev, file: file}
+	dev.lifetime = lifetime
+	h.carriers[lifetime] = carrier{device: dev, file: file}
 	return dev, true
 }
 
 // currentCarrier is like openCarrier, but creates nothing. The device has no name until it is
 // created.
-func (h *Host) currentCarrier(sole bool) (device, bool) {
+func (h *Host) currentCarrier(lifetime time.Duration) (device, bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 
-	if existing, ok := h.carriers[sole]; ok {
+	if existing, ok := h.carriers[lifetime]; ok {
 		return existing.device, true
 	}
-	return device{isCarrier: true, forSole: sole}, !h.noCarrier
+	return device{isCarrier: true, lifetime: lifetime}, !h.noCarrier
 }
 
 // forgetCarrier forgets a carrier that was deleted externally.
@@ -146,16 +150,16 @@ func (h *Host) forgetCarrier(dev device) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 
-	if h.carriers[dev.forSole].index == dev.index {
-		if err := h.closeCarrierLocked(dev.forSole); err != nil {
+	if h.carriers[dev.lifetime].index == dev.index {
+		if err := h.closeCarrierLocked(dev.lifetime); err != nil {
 			h.log.Debug("cannot close a deleted carrier", "err", err)
 		}
 	}
 }
 
-func (h *Host) closeCarrierLocked(sole bool) error {
-	file := h.carriers[sole].file
-	delete(h.carriers, sole)
+func (h *Host) closeCarrierLocked(lifetime time.Duration) error {
+	file := h.carriers[lifetime].file
+	delete(h.carriers, lifetime)
 	if file == nil {
 		return nil
 	}

@@ -233,7 +233,7 @@ func (k *maintainer) renew(ctx context.Context) {
 		return
 	}
 
-	onWrongCarrier := place.carrier.isCarrier && place.carrier.forSole != k.manager.isSole()
+	onWrongCarrier := place.carrier.isCarrier && place.carrier.lifetime != k.manager.nominalLifetime()
 	if onWrongCarrier {
 		k.retake(ctx)
 		return

@@ -130,11 +130,20 @@ func (m *Manager) Address() netip.Prefix { return m.cfg.Prefix }
 // isSole reports whether no other node can take the address.
 func (m *Manager) isSole() bool { return m.cfg.Sole != nil && m.cfg.Sole() }
 
+// nominalLifetime returns the lifetime on a carrier, without the extension for a slow cluster,
+// which is the same for all addresses.
+func (m *Manager) nominalLifetime() time.Duration {
+	if m.isSole() {
+		return soleLifetime
+	}
+	return m.cfg.Lifetime
+}
+
 // lifetime returns how long the kernel should keep the address from now on, in whole seconds.
 func (m *Manager) lifetime(place placement) time.Duration {
 	sole := m.isSole()
 	switch {
-	case sole && place.carrier.forSole:
+	case sole && place.carrier.lifetime == soleLifetime:
 		return soleLifetime
 	case sole && !place.carrier.isCarrier:
 		return max(m.cfg.Lifetime, soleDirectLifetime)

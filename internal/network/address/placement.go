@@ -80,7 +80,7 @@ func (m *Manager) placement() (placement, error) {
 	if !m.carriable(dev) {
 		return m.directPlacement(dev), nil
 	}
-	carrier, ok := m.host.openCarrier(m.isSole())
+	carrier, ok := m.host.openCarrier(m.nominalLifetime())
 	if !ok {
 		return m.directPlacement(dev), nil
 	}
@@ -94,7 +94,7 @@ func (m *Manager) plannedPlacement() (placement, error) {
 		return placement{}, err
 	}
 
-	carrier, ok := m.host.currentCarrier(m.isSole())
+	carrier, ok := m.host.currentCarrier(m.nominalLifetime())
 	if !ok || !m.carriable(dev) {
 		return m.directPlacement(dev), nil
 	}

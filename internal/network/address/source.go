@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
+	"slices"
 	"time"
 
 	"github.com/vishvananda/netlink/nl"
@@ -19,7 +20,7 @@ import (
 // The kernel answers for an address for as long as it has a local route, so the route must not
 // outlive the address. If the process dies, the route goes with the carrier. If the process hangs,
 // an IPv6 route expires. An IPv4 route cannot expire, but Linux removes a device's routes with its
-// last address. For that reason, addresses with a long lifetime have a carrier of their own.
+// last address. For that reason, only addresses with the same lifetime share a carrier.
 
 // ownSource returns the address from which this machine reaches the floating address while another
 // machine holds it. The result is invalid if the interface has no such address.
@@ -29,6 +30,9 @@ func (l *iface) ownSource(floating netip.Prefix) netip.Addr {
 		ip := own.Addr()
 		if ip == floating.Addr() || ip.Is4() != floating.Addr().Is4() || !ip.IsGlobalUnicast() {
 			continue
+		}
+		if ip.Is6() && slices.Contains(l.deprecated, ip) {
+			continue // such as another program's floating address (RFC 6724 section 5)
 		}
 		if own.Contains(floating.Addr()) {
 			return ip

@@ -433,8 +433,13 @@ func (m *Monitor) observe(observed *reach.Leader, obstacles placement.Reasons) {
 	if networks := *m.networks.Load(); len(networks) > 0 && observed.Up {
 		first := networks[0]
 
-		// The other members connect as clients do, but say nothing about the real ones.
-		irrelevant := func(conn *rpc.Conn) bool { return m.networkOf(conn) != first || isMember(machineOf(conn)) }
+		// The other members connect as clients do, but say nothing about the real ones. Neither
+		// does a mount on this machine, which works without any network.
+		irrelevant := func(conn *rpc.Conn) bool {
+			from := machineOf(conn)
+			isLocal := from == conn.LocalAddr().Addr() || slices.Contains(observed.Own, reach.IDOf(from))
+			return m.networkOf(conn) != first || isMember(from) || isLocal
+		}
 		clients := func() []*rpc.Conn { return slices.DeleteFunc(m.server.Conns(), irrelevant) }
 		observed.Clients = m.keepalive.assess(clients, uncertain, first.alive)
 	}
