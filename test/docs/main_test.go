@@ -67,7 +67,8 @@ func runInNamespaces() error {
 		err = errors.Join(err, os.Symlink(self, filepath.Join(bin, name)))
 	}
 	for _, dir := range programs {
-		err = errors.Join(err, host("go", "-C", filepath.Join(root, dir), "build", "-o", bin))
+		const release = "-ldflags=-w -X main.version=1.1.0" // the pages show it
+		err = errors.Join(err, host("go", "-C", filepath.Join(root, dir), "build", release, "-o", bin))
 	}
 	if err != nil {
 		return err

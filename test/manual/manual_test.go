@@ -53,6 +53,8 @@ func TestCompare(t *testing.T) {
 		{"figures", "took 950 ms for 1,024 KiB.", "took 1 min 2.5 s for 3 MiB.\n", true},
 		{"dates", "at Fri Jan  1 10:00, 4be1f00d", "at Sat Feb 20 23:59, abcdefab\n", true},
 		{"another leader", "a  leader\nb  follower", "a follower\nb leader\n", true},
+		{"plurals", "1 file", "2 files\n", true},
+		{"another disk", "main 0 unknown", "main 0 yes\n", true},
 		{"progress", "done", "working\nstill working\rdone\n", true},
 		{"omissions", "...\nOK: all...", "OK: all is well\n", true},
 		{"another word", "node a is up", "node a is down\n", false},

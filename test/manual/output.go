@@ -60,9 +60,12 @@ var (
 	// A random hexadecimal identifier may happen to have no digit.
 	figure = regexp.MustCompile(`[\w.:/+=µ-]*\d[\w.:/+=µ%-]*|\b[a-f]{8,}\b`)
 	// figures matches adjacent figures with their units, such as "1 min 3 s" or "1,024 MiB".
-	figures  = regexp.MustCompile(`#([ ,]#| (µs|ms|s|min|h|B|[KMGT]i?B)(/s)?\b\.?)*`)
-	nodeName = regexp.MustCompile(`\b[a-e]\b`)
-	calendar = regexp.MustCompile(`\b(Mon|Tue|Wed|Thu|Fri|Sat|Sun|Jan|Feb|Mar|Apr|May|Jun|Jul|Aug|Sep|Oct|Nov|Dec)\b`)
+	figures = regexp.MustCompile(`#([ ,]#| (µs|ms|s|min|h|B|[KMGT]i?B)(/s)?\b\.?)*`)
+	plural  = regexp.MustCompile(`(# [a-z]+)s\b`)
+	// encryption matches the status's column for that, which depends on the machine.
+	encryption = regexp.MustCompile(`# (unknown|no|yes)( /|$)`)
+	nodeName   = regexp.MustCompile(`\b[a-e]\b`)
+	calendar   = regexp.MustCompile(`\b(Mon|Tue|Wed|Thu|Fri|Sat|Sun|Jan|Feb|Mar|Apr|May|Jun|Jul|Aug|Sep|Oct|Nov|Dec)\b`)
 )
 
 // shape returns what remains of a line in every run.
@@ -71,6 +74,8 @@ func shape(line string) string {
 	line = calendar.ReplaceAllString(line, "0")
 	line = figure.ReplaceAllString(line, "#")
 	line = figures.ReplaceAllString(line, "#")
+	line = encryption.ReplaceAllString(line, "# ?$2")
+	line = plural.ReplaceAllString(line, "$1")
 	return nodeName.ReplaceAllString(line, "@")
 }
 
