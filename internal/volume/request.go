@@ -75,7 +75,7 @@ type Request struct {
 	FormerXID *uint32
 	// Bypass asks Volume.Read to try a mutating call that may change only the leader's memory. Read
 	// sets NeedsLog if the call has to be logged after all. It has then had no effect, and its
-	// reply must be discarded.
+	// reply must be discarded. The test for a lock can set NeedsLog without Bypass.
 	Bypass, NeedsLog bool
 	// Random is entropy drawn by the leader, for confirm verifiers and the like.
 	Random uint64

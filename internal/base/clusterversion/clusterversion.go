@@ -112,3 +112,7 @@ const Owners = release11
 
 // StoredSecrets lets the cluster store secrets, and settings refer to them.
 const StoredSecrets = release11
+
+// LockTestsRevoke makes LOCKT and NLM_TEST revoke the conflicting locks of clients whose leases
+// have expired. Release 1.0 reports the range as free, but lets those clients keep their locks.
+const LockTestsRevoke = release11

@@ -39,7 +39,7 @@ var ErrHangUp = errors.New("gateway: not an RPC call")
 // ErrDamaged is returned by Read when this node's own copy could not be read.
 var ErrDamaged = errors.New("gateway: this node's copy of the volume is damaged")
 
-// ErrNeedsLog is returned by Read when a request with Bypass set must be proposed after all.
+// ErrNeedsLog is returned by Read when a request must be proposed after all.
 var ErrNeedsLog = errors.New("gateway: the request changes replicated state")
 
 // Raft is the part of a Raft group that the gateway uses.
@@ -716,6 +716,7 @@ func (g *Gateway) Read(conn Conn, req *Request, reply *xdr.Encoder) error {
 
 	if req.NeedsLog {
 		reply.Truncate(start)
+		req.Mutates = true
 		req.Bypass = false
 		return ErrNeedsLog
 	}

@@ -81,7 +81,7 @@ func newScene(t *testing.T, minor int, auth rpc.Auth) *scene {
 	s.root = string(s.fh)
 	s.export(testExport, "sec=sys:krb5:krb5i:krb5p,rw,no_root_squash")
 	s.createFiles(auth)
-	s.openAndLock()
+	s.openAndLock("client")
 	return s
 }
 
@@ -113,20 +113,24 @@ func (s *scene) createFiles(auth rpc.Auth) {
 	}
 }
 
-// openAndLock registers the NFSv4 client, which then opens and locks the file. With NFSv4.2, it
-// also sets an extended attribute.
-func (s *scene) openAndLock() {
+// register introduces the NFSv4 client to the server.
+func (s *scene) register(name string) {
 	if s.minor == 0 {
-		d := s.ok(s.alone(op4SetClientID, one, "client", 0, "tcp", "", 0))
+		d := s.ok(s.alone(op4SetClientID, one, name, 0, "tcp", "", 0))
 		s.client = d.Uint64()
 		s.confirm = d.Fixed(8)
 		s.ok(s.alone(op4SetClientIDConfirm, s.client, s.confirm))
 	} else {
-		s.client = s.ok(s.alone(op4ExchangeID, one, "client", 0, 0, 0)).Uint64()
+		s.client = s.ok(s.alone(op4ExchangeID, one, name, 0, 0, 0)).Uint64()
 		s.session = s.ok(s.alone(op4CreateSession, s.client, 1, 0, channel, channel, 0, 0)).Fixed(16)
 		s.ok(s.call4(list{op4ReclaimComplete, 0}))
 	}
+}
 
+// openAndLock registers the NFSv4 client, which then opens and locks the file. With NFSv4.2, it
+// also sets an extended attribute.
+func (s *scene) openAndLock(name string) {
+	s.register(name)
 	s.open = s.ok(s.on(s.root, op4Open, 0, 3, 0, s.client, "o", 0, 0, "f")).Fixed(16)
 	if s.minor == 0 {
 		s.open = s.ok(s.on(s.file, op4OpenConfirm, s.open, 1)).Fixed(16)

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"net/netip"
 
+	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/schema"
 	"holdfast/internal/wire/nfsstatus"
@@ -260,9 +261,49 @@ func (m *Manager) serveV3(
 }
 
 // TestV3 checks whether a lock is available. svid is the process that holds the conflicting lock,
-// if it belongs to an NFSv3 client.
-func (m *Manager) TestV3(lock *V3Lock) (conflict LockConflict, svid int32, status nfsstatus.Status) {
-	return m.Table.V3.TestV3(lock)
+// if it belongs to an NFSv3 client. The status is that of ResolveTest.
+func (m *Manager) TestV3(tx *volume.Tx, lock *V3Lock) (conflict LockConflict, svid int32, status nfsstatus.Status) {
+	test := func() (LockConflict, nfsstatus.Status) {
+		conflict, svid, status = m.Table.V3.TestV3(lock)
+		return conflict, status
+	}
+	revoke := func(held *LockConflict) (revoked bool) {
+		// The status is always OK.
+		_ = m.serveV3(tx, lock.Addr, func(kv KV) (result DropResult, _ nfsstatus.Status) {
+			result, revoked = m.Table.RevokeLock(kv, lock.Ino, held)
+			return result, nfsstatus.OK
+		})
+		return revoked
+	}
+
+	conflict, status = m.ResolveTest(tx, test, revoke)
+	return conflict, svid, status
+}
+
+// ResolveTest returns the result of test, which tests for a lock, after revoking the locks of
+// courtesy clients that are in the way. If tx is read-only, it returns ErrDelay instead of
+// revoking, and the request must go through the log.
+//
+// Ignoring such locks is not enough. QEMU, for one, takes only shared locks and then tests for
+// those of others, so a host that returned would write to an image that another host has taken.
+func (m *Manager) ResolveTest(
+	tx *volume.Tx, test func() (LockConflict, nfsstatus.Status), revoke func(*LockConflict) bool,
+) (LockConflict, nfsstatus.Status) {
+	for {
+		conflict, status := test()
+		switch {
+		case status != nfsstatus.ErrDenied || m.Table.courtesy[conflict.Client] == nil:
+			return conflict, status
+		case tx.Version() < clusterversion.LockTestsRevoke:
+			return LockConflict{}, nfsstatus.OK
+		case tx.ReadOnly():
+			return LockConflict{}, nfsstatus.ErrDelay
+		}
+
+		if revoked := revoke(&conflict); !revoked {
+			return conflict, status
+		}
+	}
 }
 
 // GrantsV3 returns the granted locks whose clients may not have been notified yet.

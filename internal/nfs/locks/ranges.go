@@ -168,7 +168,7 @@ func conflictFrom(lock rangelock.Lock[*lockOwner]) LockConflict {
 }
 
 // TestLock is LOCKT (RFC 8881 section 18.11). It returns ErrDenied and the conflicting lock, or OK.
-// A courtesy client's lock is ignored because LOCK would succeed, but the test does not revoke it.
+// The lock may be that of a courtesy client; see Manager.ResolveTest.
 func (t *Opens) TestLock(
 	id ClientID, ino schema.Ino, typ LockType, offset, length uint64, owner []byte,
 ) (LockConflict, nfsstatus.Status) {
@@ -187,7 +187,7 @@ func (t *Opens) TestLock(
 	}
 
 	held, denied := file.conflict(client.lockOwners[string(owner)], byteRange, typ.write())
-	if denied && !held.Owner.client.Lapsed() {
+	if denied {
 		return conflictFrom(held), nfsstatus.ErrDenied
 	}
 	return LockConflict{}, nfsstatus.OK

@@ -239,9 +239,8 @@ func (t *V3) TestV3(lock *V3Lock) (conflict LockConflict, svid int32, status nfs
 		return LockConflict{}, 0, nfsstatus.OK
 	}
 
-	// A courtesy client's lock is ignored, because a request for the lock would succeed.
 	held, denied := file.conflict(t.findV3(&lock.V3Owner), lock.span(), lock.Write)
-	if !denied || held.Owner.client.Lapsed() {
+	if !denied {
 		return LockConflict{}, 0, nfsstatus.OK
 	}
 

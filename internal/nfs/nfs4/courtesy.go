@@ -8,7 +8,7 @@ import (
 
 // A request that conflicts with a courtesy client's state (locks.Table.Lapse) revokes that state
 // and is retried immediately. A read-only request revokes nothing and is answered as if the state
-// were gone.
+// were gone. LOCKT is the exception: see locks.Manager.ResolveTest.
 
 // reinstate makes a courtesy client an ordinary client again after it has sent a request through
 // the log.

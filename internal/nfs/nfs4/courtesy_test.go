@@ -163,7 +163,7 @@ func TestCourtesyEnds(t *testing.T) {
 		h.silent.want(nfsstatus.ErrExpired, putfh(h.fh), write(h.lock, 0, "x"))
 	})
 
-	t.Run("asked for without wanting it", func(t *testing.T) {
+	t.Run("a test for the lock", func(t *testing.T) {
 		h := newSilentHolder(t)
 		args := nfsv4.Lockt4args{
 			Locktype: 2,
@@ -171,9 +171,9 @@ func TestCourtesyEnds(t *testing.T) {
 			Owner:    nfsv4.LockOwner4{Clientid: h.other.id, Owner: []byte("x")},
 		}
 		lockt := &nfsv4.NfsArgop4_OP_LOCKT{Oplockt: args}
-		h.want(nfsstatus.OK, noBackChannel, h.through(h.conn, h.other.sequence(), putfh(h.fh), lockt))
-		h.pass(10 * time.Second)
-		h.silent.ok(putfh(h.fh), write(h.lock, 0, "x"))
+		h.logged = true
+		h.other.ok(putfh(h.fh), lockt)
+		h.silent.want(nfsstatus.ErrExpired, putfh(h.fh), write(h.lock, 0, "x"))
 	})
 
 	t.Run("after a day", func(t *testing.T) {

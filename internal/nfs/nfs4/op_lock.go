@@ -116,9 +116,17 @@ func opLockT(c *compound) nfsstatus.Status {
 
 	args := &c.args
 	opens := c.program.table.Opens
-	conflict, status := opens.TestLock(c.client, inode.Ino, args.lock.typ, args.offset, args.length, args.lock.owner)
-	if status == nfsstatus.ErrDenied {
+	test := func() (locks.LockConflict, nfsstatus.Status) {
+		return opens.TestLock(c.client, inode.Ino, args.lock.typ, args.offset, args.length, args.lock.owner)
+	}
+	revoke := func(held *locks.LockConflict) bool { return c.revokeLock(inode.Ino, held) }
+
+	conflict, status := c.program.LockManager().ResolveTest(c.tx, test, revoke)
+	switch status {
+	case nfsstatus.ErrDenied:
 		return c.encodeDenied(&conflict)
+	case nfsstatus.ErrDelay:
+		return c.deferToLog()
 	}
 	return status
 }

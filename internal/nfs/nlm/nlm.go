@@ -293,8 +293,9 @@ func (p *Program) Execute(tx *volume.Tx, req *volume.Request, reply *xdr.Encoder
 	}
 
 	// Calling the client is an effect besides the reply, which a read-only request may have only
-	// after tx.Hold. If that fails, the request is executed again, and is answered then.
-	if async && tx.Hold() {
+	// after tx.Hold. If that fails, the request is executed again, and is answered then. So is
+	// a request that is left to the log.
+	if async && !req.NeedsLog && tx.Hold() {
 		p.answerMessage(req, proc, op.reply.Bytes())
 	}
 	return rpc.Success
@@ -496,7 +497,12 @@ func (c *call) test() {
 	}
 
 	lock := c.args.lock(address(c.req), inode.Ino)
-	held, svid, result := c.program.locks.TestV3(&lock)
+	held, svid, result := c.program.locks.TestV3(c.tx, &lock)
+	if result == nfsstatus.ErrDelay {
+		c.req.NeedsLog = true
+		return
+	}
+
 	c.reply.Uint32(uint32(statusOf(result)))
 	if result != nfsstatus.ErrDenied {
 		return

@@ -257,7 +257,7 @@ func (s *Server) read(req *Request, driver Driver) gateway.Wait {
 		req.stage = seekingSuccessor
 		return gateway.AwaitSuccessor
 	case errors.Is(err, gateway.ErrNeedsLog):
-		// Read has cleared Bypass, so this time admit directs the request to the log.
+		// Read has set Mutates and cleared Bypass, so admit now directs the request to the log.
 		s.releaseSlots(req)
 		putReply(req.reply.Bytes())
 		req.reply.Reset(nil)

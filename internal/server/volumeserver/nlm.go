@@ -228,6 +228,10 @@ func (s *udpServer) execute(ctx context.Context, packet *datagram, req *gateway.
 		}
 	}
 
+	if errors.Is(err, gateway.ErrNeedsLog) && packet.validHandle {
+		err = s.gate.Propose(packet, req, packet.record, nil /* done */)
+	}
+
 	// After any other error, the call is dropped and the client retransmits it.
 	if errors.Is(err, gateway.AwaitOpens) {
 		s.executeAfter(ctx, packet, req, func() {
