@@ -55,8 +55,8 @@ func (s *Step) String() string {
 }
 
 var (
-	rootPrompt   = regexp.MustCompile(`^([a-z]+)# (.*)$`)
-	userPrompt   = regexp.MustCompile(`^([a-z]+)@([a-z]+)\$ (.*)$`)
+	rootPrompt   = regexp.MustCompile(`^([a-z]+\d*)# (.*)$`)
+	userPrompt   = regexp.MustCompile(`^([a-z]+)@([a-z]+\d*)\$ (.*)$`)
 	directive    = regexp.MustCompile(`^<!-- book: (.*) -->$`)
 	exitCode     = regexp.MustCompile(`\s+# exit code (\d+)$`)
 	fence        = regexp.MustCompile("^ {0,3}```+\\s*(\\S*)")
