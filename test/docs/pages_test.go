@@ -185,6 +185,7 @@ func TestMentions(t *testing.T) {
 				continue
 			}
 
+			found.InitDefaultHelpFlag()
 			for _, word := range words {
 				flag, long := strings.CutPrefix(word, "--")
 				flag, _, _ = strings.Cut(flag, "=")
