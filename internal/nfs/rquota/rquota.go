@@ -92,6 +92,14 @@ func (p Program) Execute(tx *volume.Tx, req *volume.Request, reply *xdr.Encoder)
 		}
 
 		usage, status := get(tx, req, dir, kind, id)
+
+		// Samba 4.17 asks with version 1, misreads the figures, and tells its clients that the
+		// share is full. Users without limits are spared that, as on a server without quotas.
+		unlimited := usage.Limit.Bytes == 0 && usage.Limit.Files == 0
+		if p.Version == Version && status == statusOK && unlimited {
+			status = statusNoQuota
+		}
+
 		reply.Uint32(status)
 		if status == statusOK {
 			appendQuota(reply, usage)

@@ -156,6 +156,26 @@ func TestReplies(t *testing.T) {
 	}
 }
 
+// TestNoLimits checks that only the extended version reports the usage of a user without limits.
+func TestNoLimits(t *testing.T) {
+	vol := newVolume(t)
+	root := rpc.Auth{Flavor: rpc.AuthSys}
+	for _, tc := range []struct {
+		name            string
+		version, status uint32
+		args            []byte
+	}{
+		{"no limits", Version, statusNoQuota, arguments("/srv/home", 0)},
+		{"a limit on files", Version, statusOK, arguments("/srv/home", 5)},
+		{"no limits, extended", ExtendedVersion, statusOK, arguments("/srv/home", typeUser, 0)},
+	} {
+		request := rpc.Call{Vers: tc.version, Proc: procGetQuota, Auth: root, Args: tc.args}
+		if got := call(vol, request, exportfs.SquashNone); got[0] != tc.status {
+			t.Errorf("%s: got %v, want status %d", tc.name, got, tc.status)
+		}
+	}
+}
+
 // FuzzExecute checks that no call panics, or gets a reply that would make the server an amplifier.
 func FuzzExecute(f *testing.F) {
 	vol := newVolume(f)
