@@ -30,17 +30,11 @@ func TestUpgradeWithMirror(t *testing.T) {
 	lab := ForTest(t)
 	booted := startGuests(t, lab, 1)
 
-	// Release 1.0 reads certificates only from /etc/holdfast/secrets.
-	secrets := t.TempDir()
-	etc := t.TempDir()
-	mustAll(t, os.Mkdir(filepath.Join(etc, "holdfast"), 0o755))
-	mustAll(t, os.Symlink(secrets, filepath.Join(etc, "holdfast", "secrets")))
-	options := ClusterOptions{
-		Binary:  old,
-		Roles:   DataNodes(3),
-		Prepare: "mount -t overlay -o lowerdir=" + etc + ":/etc none /etc",
-	}
+	// The nodes look for certificates beside their configuration files.
+	secrets := filepath.Join(lab.Dir, "secrets")
+	mustAll(t, os.Mkdir(secrets, 0o700))
 
+	options := ClusterOptions{Binary: old, Roles: DataNodes(3)}
 	first, err := lab.FormCluster(t.Context(), options)
 	mustAll(t, err)
 	checkLogs(t, first)
