@@ -41,6 +41,7 @@ var siteAddresses = map[string]string{"a": "10.0.0.11", "b": "10.0.0.12", "c": "
 const slowTiming = "--tick=200ms"
 
 const addressService = `[Unit]
+Wants=network.target
 Before=network.target
 [Service]
 Type=oneshot
@@ -75,7 +76,8 @@ func newSite(t *testing.T, tools ...string) *site {
 	site.debian.run("sh", "-ec", "systemctl enable address; rm /etc/hostname; : >/etc/machine-id; : >/etc/resolv.conf")
 	site.write(
 		"ssh.conf", fmt.Sprintf("User root\nIdentityFile %s/key\nStrictHostKeyChecking no\n"+
-			"UserKnownHostsFile /dev/null\nLogLevel error\nBatchMode yes\nConnectTimeout 60\n", site.dir))
+			"UserKnownHostsFile /dev/null\nLogLevel error\nBatchMode yes\nConnectTimeout 60\n"+
+			"KexAlgorithms curve25519-sha256\n", site.dir))
 
 	site.host("ip", "netns", "add", site.netns)
 	t.Cleanup(func() { site.host("ip", "netns", "delete", site.netns) })
