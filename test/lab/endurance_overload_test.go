@@ -29,7 +29,7 @@ func (x *chaos) attack() {
 	x.logf("a hostile tenant uses %s", export)
 	x.awaitSpace()
 	command(x.t, awaitHealthy(x.t, x.c), "export", "add", clusterVolume, export, "--mode", "0777",
-		"--client", "10.94.0.0/24:rw,insecure")
+		"--client", "10.94.0.0/24:rw,insecure,no_root_squash")
 
 	finished := make(chan struct{})
 	defer func() { <-finished }()

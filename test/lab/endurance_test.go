@@ -46,8 +46,8 @@ func TestEndurance(t *testing.T) {
 		done:      make(map[string]int),
 		snapshots: true,
 	}
+	db := startDatabase(t, guests[2]) // beside the loads, this would take minutes
 	trial.loads = startChaosLoads(t, cluster, trial.guests, seed.Value(t))
-	db := startDatabase(t, guests[2])
 
 	command(t, cluster.Nodes[0], "export", "add", clusterVolume, "/crowd", "--client", "10.94.0.0/24:ro,insecure")
 
