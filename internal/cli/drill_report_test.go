@@ -81,7 +81,8 @@ func TestDrillReport(t *testing.T) {
 
 		report, page := anonymousReport(site, "zebrapc", ExitOK, "--node", "10.0.0.1", "--cert", cert, "--back")
 		mentions(t, page, "The measurement is complete", "The drill passed", "ran on a client",
-			"Copies of the volume: 2", "Tick: 20 ms", "| 3 | witness", "| node 1 | node 2 |", "| node 2 | node 1 |")
+			"Copies of the volume: 2", "between heartbeats: 20 ms",
+			"| 3 | witness", "| node 1 | node 2 |", "| node 2 | node 1 |")
 		if strings.Contains(page, "not measured") || report.Speed.SequentialWrite.Count != 1 {
 			t.Errorf("speed: got %+v, want all steps, and 1 MiB of 10 for the large file", report.Speed)
 		}

@@ -13,6 +13,7 @@ import (
 	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
+	"holdfast/internal/network/identity"
 )
 
 // machine runs the commands that work on this machine's node, files or devices. Those commands are
@@ -95,7 +96,7 @@ func (m *machine) examine(ctx context.Context) ([]api.Finding, error) {
 	}
 
 	local := withOverrides(m.o.local(), m.o.dataDir())
-	return doctor.Run(ctx, doctor.Config{
+	findings := doctor.Run(ctx, doctor.Config{
 		User:    account,
 		Data:    m.o.dataDir(),
 		Disks:   local.Disks,
@@ -105,5 +106,16 @@ func (m *machine) examine(ctx context.Context) ([]api.Finding, error) {
 		NFS:     []string{fmt.Sprintf(":%d", config.DefaultNFSPort)},
 		Portmap: true,
 		Cache:   uint64(local.Cache),
-	}), nil
+	})
+
+	if id, err := identity.Load(identity.Dir(m.o.dataDir())); err == nil {
+		findings = append(findings, api.Finding{
+			ID:     "service",
+			Name:   "Service",
+			Status: api.FindingWarning,
+			Found:  "This machine is node " + id.Name + ", but the node is not running, or does not respond.",
+			Advice: "Read `journalctl -u holdfast`, and run `systemctl start holdfast`.",
+		})
+	}
+	return findings, nil
 }

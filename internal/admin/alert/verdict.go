@@ -169,6 +169,11 @@ func (s *view) unresponsiveText() string {
 	if len(silent) == 0 {
 		return ""
 	}
+
+	// A replaced node may be listed under another name, which would look like a new failure.
+	if len(silent) == 1 && s.NodeNamed(silent[0]).Leaving {
+		return " A lost node is being removed."
+	}
 	return plural(silent, " Node ", " Nodes ") + api.List(silent) + plural(silent, " is", " are") + " not responding."
 }
 

@@ -83,7 +83,9 @@ func (r *Report) writeSpeed(out *page) {
 
 	out.linef("\nThe client is Holdfast's own, with NFSv4.1 on one connection, no cache, and incompressible data.")
 	out.linef("Each write is committed before its reply (FILE_SYNC), with durability `%s`.", r.Cluster.Durability)
-	out.linef("The reads probably came from the leader's memory.")
+	if r.Speed.SequentialRead.Count > 0 {
+		out.linef("The reads probably came from the leader's memory.")
+	}
 }
 
 func (r *Report) writeMoves(out *page) {
@@ -133,7 +135,8 @@ func (r *Report) writeFailovers(out *page) {
 func (r *Report) writeCluster(out *page) {
 	cluster := &r.Cluster
 	out.linef("\n## Cluster\n")
-	out.linef("- Nodes: %d. Volumes: %d. Tick: %s.", len(r.Nodes), cluster.Volumes, milliseconds(cluster.Tick))
+	out.linef("- Nodes: %d. Volumes: %d. Time between heartbeats: %s.",
+		len(r.Nodes), cluster.Volumes, milliseconds(cluster.Tick))
 	if cluster.Pair {
 		out.linef("- The nodes are a pair with fencing.")
 	}
@@ -175,7 +178,11 @@ func (r *Report) writeNodes(out *page) {
 		out.row(strconv.Itoa(node.Number), node.roleText(), node.Release.text(), node.cpuText(), memory,
 			node.Kernel.text(), disk, strings.Join(trips, ", "), node.checksText())
 	}
-	out.linef("\nA question mark stands for an unknown fact. Nodes of release 1.0 do not report their hardware.")
+
+	out.linef("\nThe last column names checks of the machine, which `holdfast doctor` on that node explains.")
+	if strings.Contains(out.String(), unknown) {
+		out.linef("A question mark stands for an unknown fact. Nodes of release 1.0 do not report their hardware.")
+	}
 }
 
 func (n *Node) roleText() string {
@@ -201,6 +208,14 @@ func (n *Node) cpuText() string {
 	return text
 }
 
+// checkTitles replaces the IDs of checks that a reader would misunderstand.
+var checkTitles = map[Word]Word{
+	"files":   "limit on open files",
+	"servers": "other NFS servers",
+	"self":    "own address",
+	"peers":   "links to other nodes",
+}
+
 // checksText counts the checks that passed, and lists the ones that need attention.
 func (n *Node) checksText() string {
 	if !n.Answered {
@@ -213,7 +228,7 @@ func (n *Node) checksText() string {
 		if check.Status == "ok" {
 			passed++
 		} else if check.Status != "skipped" {
-			complaints += fmt.Sprintf(", %s: %s", check.ID, check.Status)
+			complaints += fmt.Sprintf(", %s: %s", cmp.Or(checkTitles[check.ID], check.ID), check.Status)
 		}
 	}
 	return fmt.Sprintf("%d passed%s", passed, complaints)

@@ -180,8 +180,10 @@ func (s *Setup) steps() []string {
 	if s.OwnServer {
 		inPlace = "" // a remark explains why that is not possible
 	}
-	return append(steps,
-		"The volume starts empty. To copy the old server's files into it, import with --copy-from instead."+inPlace)
+
+	// This comes first, because a reader with files must not apply this file.
+	empty := "The volume starts empty. To copy the old server's files into it, import with --copy-from instead."
+	return append([]string{empty + inPlace}, steps...)
 }
 
 // volume writes a volume. A held volume is commented out as one block.

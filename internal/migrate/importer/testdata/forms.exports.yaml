@@ -2,11 +2,11 @@
 # 1. Review each item marked "!" below: it was not recognized, or it behaves differently in
 #    Holdfast. Entries that need a decision are commented out; until you uncomment a client, any
 #    broader entry applies to it.
-# 2. Run `holdfast config diff -f FILE`, then `holdfast config apply -f FILE`. If the cluster
+# 2. The volume starts empty. To copy the old server's files into it, import with --copy-from
+#    instead. To keep them in place, import with --own-server.
+# 3. Run `holdfast config diff -f FILE`, then `holdfast config apply -f FILE`. If the cluster
 #    already has volumes or groups, add these entries to the output of `holdfast config show`, and
 #    use that file instead.
-# 3. The volume starts empty. To copy the old server's files into it, import with --copy-from
-#    instead. To keep them in place, import with --own-server.
 
 volumes:
   # testdata/forms.exports:1: nfs.conf was not found next to the exports, so manage-gids is taken to
