@@ -20,7 +20,7 @@ const ownMountPage = "../docs/how-to/mount-on-the-nodes.md"
 
 // appProgram holds a lock on its machine's file, and appends numbered lines to it. It exits at the
 // first error. /run/written has the number of the last acknowledged line, and /run/waits the time
-// of each write, in seconds.
+// of each write, in seconds. /run/found has the number of lines at the start.
 const appProgram = `#!/usr/bin/perl
 use strict;
 use Fcntl qw(:DEFAULT :flock);
@@ -30,7 +30,9 @@ sub note { open(my $out, $_[0], $_[1]) or die "$_[1]: $!"; print $out "$_[2]\n" 
 
 sysopen(my $file, "/mnt/data/$ARGV[0].log", O_RDWR | O_CREAT | O_APPEND | O_SYNC) or die "open: $!";
 flock($file, LOCK_EX) or die "lock: $!";
+seek($file, 0, 0);
 my $count = () = <$file>;
+note(">", "/run/found", $count);
 while (1) {
 	my $began = now();
 	syswrite($file, ++$count . "\n") or die "write: $!";
@@ -109,7 +111,7 @@ func TestNodesAreClients(t *testing.T) {
 		site.powerOn(name)
 	}
 	site.check("a power failure")
-	site.run("a", "[ $(($(cat /run/written) - $(wc -l </run/waits))) -ge "+written+" ]")
+	site.run("a", "[ $(cat /run/found) -ge "+written+" ]")
 	site.healthy(ownMountMachines...)
 	site.run("a", "holdfast volume check main")
 }

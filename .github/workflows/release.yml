@@ -36,7 +36,7 @@ jobs:
           ./dev site
       - uses: actions/upload-pages-artifact@v3
         with:
-          path: dist/site
+          path: dist/_site
 
   publish:
     needs: test

@@ -80,7 +80,7 @@ func TestEndurance(t *testing.T) {
 
 		// An overload lengthens the election timeout for two minutes, during which short faults
 		// cause no failover. Most rounds should come outside of that time.
-		switch trial.done["rebuilds"] % 6 {
+		switch trial.done["rebuilds"] % 12 {
 		case 1:
 			trial.attack()
 		case 2:
