@@ -232,6 +232,7 @@ func (db *database) verify(dir string) (count int) {
 	_, err := fmt.Sscan(out, &count, &deltas, &balances)
 	if err != nil || deltas != balances || !strings.Contains(out, "Bad checksums:  0") {
 		db.t.Errorf("the database in %s: got %q, want a count, two equal sums and no bad checksums", dir, out)
+		db.t.Log(sh(db.t, db.g, "grep -E 'ERROR|PANIC|could not' /tmp/log | tail -60"))
 	}
 	return count
 }
