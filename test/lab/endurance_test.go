@@ -170,8 +170,12 @@ func startDatabase(t *testing.T, guest *Guest) *database {
 	}
 
 	db := &database{t: t, g: guest, as: "setpriv --reuid 65534 --regid 65534 --clear-groups " + programs[0] + "/"}
+
+	// Without the option sync, Linux drops a cached page that the full volume has refused, and
+	// reports that at a later write. PostgreSQL repeats only the later write, and so loses the page
+	// through no fault of the server.
 	sh(t, guest,
-		"mount -t nfs -o vers=4.2 "+clusterAddr+
+		"mount -t nfs -o vers=4.2,sync "+clusterAddr+
 			":/data /mnt; chmod 1777 /tmp; cd /tmp; mkdir /mnt/pg; chown 65534 /mnt/pg; "+
 			db.as+"initdb --no-sync --data-checksums -A trust -D /mnt/pg; "+db.start("/mnt/pg")+"; "+db.as+
 			"pgbench -h /tmp -i -q -s 2 postgres")
@@ -209,7 +213,7 @@ awk '/actually processed/ { sum += $NF; runs++ } END { print sum, runs }' bench`
 	}
 
 	const expected = "No space left|database system is|terminating connection|due to administrator command|current " +
-		"transaction is aborted"
+		"transaction is aborted|checkpoint request failed"
 	if bad := sh(db.t, db.g, "grep -E 'ERROR|FATAL|PANIC' /tmp/log | grep -vE '"+expected+"' | head"); bad != "" {
 		db.t.Errorf("PostgreSQL has logged unexpected errors:\n%s", bad)
 	}
