@@ -14,6 +14,7 @@ theme:
 extra_css: [docs/site.css]
 
 plugins: [search]
+hooks: [site_hooks.py]
 markdown_extensions:
   - pymdownx.highlight
   - pymdownx.superfences
