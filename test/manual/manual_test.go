@@ -57,6 +57,7 @@ func TestCompare(t *testing.T) {
 		{"another disk", "main 0 unknown", "main 0 yes\n", true},
 		{"progress", "done", "working\nstill working\rdone\n", true},
 		{"omissions", "...\nOK: all...", "OK: all is well\n", true},
+		{"part of a word", "login=...", "login=A2B\n", true},
 		{"another word", "node a is up", "node a is down\n", false},
 		{"another start", "OK: all...", "DANGER: all is lost\n", false},
 		{"a longer line", "NAME SIZE", "NAME SIZE AGE\n", false},

@@ -37,18 +37,18 @@ func (s *Step) Check(printed string) error {
 
 // Compare is like Check, but never changes the page.
 func (s *Step) Compare(printed string) error {
-	var shapes []string
-	for _, line := range cleanLines(printed) {
-		shapes = append(shapes, shape(line))
-	}
-
+	lines := cleanLines(printed)
 	for _, shown := range s.Output {
 		start, isPrefix := strings.CutSuffix(shown, omission)
 		want := shape(start)
-		matches := func(got string) bool {
-			return got == want || (isPrefix && strings.HasPrefix(got, want))
+		matches := func(line string) bool {
+			if !isPrefix {
+				return shape(line) == want
+			}
+			// A start that ends within a word can have another shape than the whole word.
+			return strings.HasPrefix(line, start) || strings.HasPrefix(shape(line), want)
 		}
-		if want != "" && !slices.ContainsFunc(shapes, matches) {
+		if want != "" && !slices.ContainsFunc(lines, matches) {
 			return fmt.Errorf("the page shows the line\n%s\nbut the command has printed\n%s\n"+
 				"If the command is right, run the test with -update-manual", shown, printed)
 		}
