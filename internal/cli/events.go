@@ -223,10 +223,6 @@ func eventText(e event.Event) string { return timeText(e.Time) + "  " + eventSen
 
 func eventSentence(e event.Event) string {
 	e.Text = cmp.Or(e.Summary, e.Text)
-	if alert, ok := strings.CutPrefix(e.Text, "over: "); ok && e.Over {
-		e.Text = "this alert has ended: " + alert
-	}
-
 	text := e.Sentence()
 	if e.By != "" {
 		text += " (" + e.By + ")"

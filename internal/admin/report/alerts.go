@@ -62,12 +62,15 @@ func Events(state *cluster.State, last, now []cluster.AlertKey, status *api.Stat
 			continue
 		}
 
-		cleared := alertEvent(key, "over: "+raisedText(state, key))
+		cleared := alertEvent(key, endedPrefix+raisedText(state, key))
 		cleared.Over = true
 		events = append(events, cleared)
 	}
 	return events
 }
+
+// endedPrefix starts the text of the event that clears an alert.
+const endedPrefix = "this alert has ended: "
 
 // alertEvent returns an event about the alert with the given key.
 func alertEvent(key cluster.AlertKey, text string) event.Event {

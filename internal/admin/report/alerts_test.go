@@ -44,7 +44,7 @@ func TestAlertEvents(t *testing.T) {
 			for _, e := range events {
 				if e.Over {
 					over += e.Alert
-					if want := "over: " + recorded[0].Text; e.Text != want {
+					if want := "this alert has ended: " + recorded[0].Text; e.Text != want {
 						t.Errorf("the end of the alert: got %q, want %q", e.Text, want)
 					}
 				} else {

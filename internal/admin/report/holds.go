@@ -79,7 +79,7 @@ func holdEvent(machine, volume string, over bool) event.Event {
 	severity := event.Critical
 	if over {
 		severity = event.Info
-		text = "over: " + text
+		text = endedPrefix + text
 	}
 	return event.Event{
 		Kind: event.Alert, Alert: api.AlertClientsHeld, Over: over, Severity: severity,

@@ -22,7 +22,8 @@ function Event({ event, brief }) {
   const { status } = useContext(Cluster);
   const byUser = event.by && !status.nodes.some(({ name }) => name === event.by);
   const subject = subjectOf(event);
-  const text = (event.summary ?? event.text).replace(/^over: /, ""); // the badge says so
+  // The badge says that an alert has ended. Release 1.0 wrote "over".
+  const text = (event.summary ?? event.text).replace(/^(this alert has ended|over): /, "");
   const badge = event.over ? { word: "over", tone: "good" } : { word: event.severity ?? "info" };
   return html`
     <li>
