@@ -61,9 +61,13 @@ type kernel struct {
 	mu           sync.Mutex
 	packetSocket *os.File        // socket for sending frames; cached because closing it takes the kernel about 10 ms
 	routing      *netlink.Handle // socket for the requests that each address makes every second
+
+	localRoutes routeExpiry
 }
 
 func (k *kernel) Close() error {
+	k.localRoutes.stop()
+
 	k.mu.Lock()
 	defer k.mu.Unlock()
 

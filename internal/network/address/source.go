@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net/netip"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/vishvananda/netlink/nl"
@@ -20,7 +21,60 @@ import (
 // The kernel answers for an address for as long as it has a local route, so the route must not
 // outlive the address. If the process dies, the route goes with the carrier. If the process hangs,
 // an IPv6 route expires. An IPv4 route cannot expire, but Linux removes a device's routes with its
-// last address. For that reason, only addresses with the same lifetime share a carrier.
+// last address. For that reason, only addresses with the same lifetime share a carrier. If only
+// one address's maintainer hangs, for example in a write to a stalled log, routeExpiry removes the
+// route.
+
+// routeExpiry removes IPv4 local routes that have not been renewed in time. The zero value is ready
+// for use.
+type routeExpiry struct {
+	mu     sync.Mutex
+	timers map[carriedAddress]*time.Timer
+}
+
+// carriedAddress identifies a local route.
+type carriedAddress struct {
+	carrierIndex int
+	ip           netip.Addr
+}
+
+// schedule has a route removed after lifetime, and no longer at the time that was scheduled before.
+func (e *routeExpiry) schedule(carrier device, ip netip.Addr, lifetime time.Duration) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+
+	key := carriedAddress{carrierIndex: carrier.index, ip: ip}
+	if earlier := e.timers[key]; earlier != nil {
+		earlier.Stop()
+	}
+	if e.timers == nil {
+		e.timers = map[carriedAddress]*time.Timer{}
+	}
+
+	var timer *time.Timer
+	timer = time.AfterFunc(lifetime, func() {
+		e.mu.Lock()
+		defer e.mu.Unlock()
+
+		if e.timers[key] != timer {
+			return // a renewal came first
+		}
+		delete(e.timers, key)
+		_ = removeLocalRoute(carrier, ip, routeOrigin) // the log may be what hangs
+	})
+	e.timers[key] = timer
+}
+
+// stop cancels all removals.
+func (e *routeExpiry) stop() {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+
+	for _, timer := range e.timers {
+		timer.Stop()
+	}
+	clear(e.timers)
+}
 
 // ownSource returns the address from which this machine reaches the floating address while another
 // machine holds it. The result is invalid if the interface has no such address.
@@ -59,6 +113,8 @@ func (m *Manager) ownSource(facing device) netip.Addr {
 func (k *kernel) addCarried(carrier device, prefix netip.Prefix, source netip.Addr, lifetime time.Duration) error {
 	ip := prefix.Addr()
 	if ip.Is4() {
+		k.localRoutes.schedule(carrier, ip, lifetime)
+
 		// Of two equal routes, the earlier one counts. Adding ours first also leaves no moment in
 		// which a connection could get the wrong source.
 		if err := setLocalRoute(carrier, ip, source, lifetime); err != nil {

@@ -31,12 +31,12 @@ func ownSource(t *testing.T, addrs testNetwork) {
 	t.Cleanup(func() { host.Close() })
 
 	var running sync.Mutex // the managers hang while the test holds it
-	acquire := func(prefix netip.Prefix, sole func() bool) *Manager {
-		mayHold := func() bool {
-			running.Lock()
-			defer running.Unlock()
-			return true
-		}
+	mayHang := func() bool {
+		running.Lock()
+		defer running.Unlock()
+		return true
+	}
+	acquire := func(prefix netip.Prefix, mayHold, sole func() bool) *Manager {
 		manager, err := New(Config{Host: host, Prefix: prefix, MayHold: mayHold, Sole: sole})
 		if err != nil {
 			t.Fatal(err)
@@ -60,8 +60,8 @@ func ownSource(t *testing.T, addrs testNetwork) {
 	moving := netip.MustParsePrefix(addrs.moves)
 	staying := netip.PrefixFrom(moving.Addr().Next(), moving.Bits())
 	var replicated atomic.Bool
-	mover := acquire(moving, func() bool { return !replicated.Load() })
-	stayer := acquire(staying, func() bool { return true })
+	mover := acquire(moving, mayHang, func() bool { return !replicated.Load() })
+	stayer := acquire(staying, mayHang, func() bool { return true })
 	eventually(t, "a single copy's clients have the machine's address", func() bool { return hasOwnSource(moving) })
 
 	replicated.Store(true)
@@ -80,7 +80,17 @@ func ownSource(t *testing.T, addrs testNetwork) {
 	eventually(t, "the address is back", func() bool { return hasOwnSource(moving) })
 
 	// With another address on the carrier, the kernel does not remove the route.
-	acquire(netip.PrefixFrom(staying.Addr().Next(), moving.Bits()), nil)
+	neighbor := netip.PrefixFrom(staying.Addr().Next(), moving.Bits())
+	acquire(neighbor, func() bool { return true }, nil)
+	func() {
+		running.Lock()
+		defer running.Unlock()
+		eventually(t, "the address of a hung manager is gone, while its neighbor is renewed", func() bool {
+			return !isLocal(moving.Addr()) && hasOwnSource(neighbor)
+		})
+	}()
+	eventually(t, "the address is back again", func() bool { return hasOwnSource(moving) })
+
 	if err := mover.Release(); err != nil || isLocal(moving.Addr()) {
 		t.Errorf("Release: got %v, and the address is local: %v; want neither", err, isLocal(moving.Addr()))
 	}
