@@ -23,12 +23,18 @@ func drillWithReport(
 		return usagef("--report needs the name of a file")
 	}
 
-	// A lost terminal must not leave the measurement's files in the export. Package signal cannot
-	// be used under testing/synctest.
-	if !wait.InVirtualTime() && !signal.Ignored(syscall.SIGHUP) {
-		var stop context.CancelFunc
-		ctx, stop = signal.NotifyContext(ctx, syscall.SIGHUP)
-		defer stop()
+	// Neither a lost terminal nor a closed pipe may leave the measurement's files in the export.
+	// Package signal cannot be used under testing/synctest.
+	if !wait.InVirtualTime() {
+		brokenPipes := make(chan os.Signal, 1)
+		signal.Notify(brokenPipes, syscall.SIGPIPE)
+		defer signal.Stop(brokenPipes)
+
+		if !signal.Ignored(syscall.SIGHUP) {
+			var stop context.CancelFunc
+			ctx, stop = signal.NotifyContext(ctx, syscall.SIGHUP)
+			defer stop()
+		}
 	}
 
 	draft, err := createReportDraft(path)

@@ -113,7 +113,11 @@ func Run(ctx context.Context, cfg Config) (api.DrillResult, error) {
 	// Clean up even after an interrupt, so that no file or lock is left behind.
 	cleanup, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTimeout+cfg.Slack)
 	defer cancel()
-	if cleanErr := probe.close(cleanup); cleanErr != nil && err == nil {
+	if cleanErr := probe.close(cleanup); cleanErr != nil {
+		if err != nil {
+			cleanErr = fmt.Errorf("the file %s may remain in the export: %w", probe.name, cleanErr)
+			return result, errors.Join(err, cleanErr)
+		}
 		addFailure(&result, "clean up: %v", cleanErr)
 	}
 

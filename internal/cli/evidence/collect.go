@@ -68,7 +68,9 @@ func Collect(ctx context.Context, cfg Config) (*Result, error) {
 	// The failovers come last, to include any that the load has caused.
 	c.listFailovers(ctx)
 	if err := ctx.Err(); err != nil {
-		return nil, fmt.Errorf("the drill was interrupted, and the volume may have moved: %w", err)
+		// The problems may name files that remain in the export.
+		err = fmt.Errorf("the drill was interrupted, and the volume may have moved: %w", err)
+		return nil, errors.Join(append(c.Problems, err)...)
 	}
 	return &c.Result, nil
 }
@@ -211,7 +213,7 @@ func (c *collector) rehearse(ctx context.Context) {
 	switch {
 	case err != nil:
 		c.Report.DrillOutcome = NotStarted
-		c.problemf("the drill could not take place: %w", err)
+		c.problemf("the drill could not be completed: %w", err)
 	case !result.OK():
 		c.Report.DrillOutcome = Failed
 		c.problemf("the drill of volume %s failed: a client must never notice more than a pause", c.cfg.Volume)

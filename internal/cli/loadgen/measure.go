@@ -42,7 +42,8 @@ const (
 	inodeShare = 4
 	minInodes  = 16
 
-	// interruptGrace is how long requests and the cleanup may continue after an interrupt.
+	// interruptGrace is how long requests may continue after an interrupt. The cleanup then gets
+	// as long again.
 	interruptGrace = 15 * time.Second
 )
 
@@ -100,13 +101,8 @@ func Measure(ctx context.Context, client *nfsclient.V4, dirName string, note fun
 	}
 
 	// An abandoned request could create its file after the cleanup, so requests outlive ctx.
-	requests, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	requests, cancel := withGrace(ctx)
 	defer cancel()
-	stop := context.AfterFunc(ctx, func() {
-		wait.Pause(requests, interruptGrace)
-		cancel()
-	})
-	defer stop()
 
 	m := &measurement{client: client, note: note, interrupted: ctx.Err, random: make([]byte, 2*largeBytes)}
 	_, _ = rand.Read(m.random) // never fails
@@ -117,10 +113,26 @@ func Measure(ctx context.Context, client *nfsclient.V4, dirName string, note fun
 	speed, err := m.run(requests, space, inodes)
 
 	note("removing the measurement's files")
-	if cleanErr := m.clean(requests, dirName); cleanErr != nil {
+	cleanup, cancelCleanup := withGrace(ctx)
+	defer cancelCleanup()
+	if cleanErr := m.clean(cleanup, dirName); cleanErr != nil {
 		err = errors.Join(err, fmt.Errorf("the directory %s remains in the export; remove it: %w", dirName, cleanErr))
 	}
 	return speed, err
+}
+
+// withGrace returns a context that ends interruptGrace after ctx, or interruptGrace from now if ctx
+// has ended already.
+func withGrace(ctx context.Context) (context.Context, context.CancelFunc) {
+	extended, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	stop := context.AfterFunc(ctx, func() {
+		wait.Pause(extended, interruptGrace)
+		cancel()
+	})
+	return extended, func() {
+		stop()
+		cancel()
+	}
 }
 
 // measurement is the state of one call of Measure.
