@@ -73,8 +73,13 @@ func (o *options) printPredecessor(volume string, status *api.PredecessorStatus)
 
 // printClaims lists what has become of the locks on the old server.
 func (o *options) printClaims(status *api.PredecessorStatus) error {
+	ifEmpty := "no locks were reclaimed"
+	if status.ClaimsKnown {
+		ifEmpty = "there were no locks to reclaim"
+	}
+
 	columns := []string{"FILE", "KIND", "FROM BYTE", "CLIENT", "STATE"}
-	return printList(o, status.Claims, "no locks were reclaimed", columns, func(claim api.FormerClaim) []any {
+	return printList(o, status.Claims, ifEmpty, columns, func(claim api.FormerClaim) []any {
 		holder := ""
 		if claim.Client.IsValid() {
 			holder = claim.Client.String()
@@ -116,6 +121,24 @@ func predecessorLine(volume string, status *api.PredecessorStatus) string {
 		count(int(status.Files), "file", "files"), count(users, "client has", "clients have"), period)
 }
 
+// oldMountWarnings names the clients that may have a mount from before the switch. A client without
+// a recorded use is among them, because it may be idle, and each leader starts a new record.
+func oldMountWarnings(status *api.PredecessorStatus) []string {
+	if status.Stage == predecessor.Copying || status.Stage == predecessor.Withdrawn {
+		return nil // the clients are with the old server
+	}
+
+	var warnings []string
+	for _, former := range status.Clients {
+		text := "last used an old mount at " + timeText(former.Last)
+		if former.Last.IsZero() {
+			text = "may still have an old mount, although it has used none since " + timeText(status.Since)
+		}
+		warnings = append(warnings, former.Address.String()+" "+text)
+	}
+	return warnings
+}
+
 func newSwitchRetire(o *options) *cobra.Command {
 	var yes string
 	cmd := &cobra.Command{
@@ -141,11 +164,7 @@ Exit code: 0 if the handles are retired, 2 if that was not confirmed, 1 otherwis
 			if err != nil {
 				return err
 			}
-			for _, c := range status.Clients {
-				if !c.Last.IsZero() {
-					fmt.Fprintf(o.errOut, "warning: %s last used an old mount at %s\n", c.Address, timeText(c.Last))
-				}
-			}
+			o.warn(oldMountWarnings(&status))
 
 			harm := "clients that have not mounted again since the switch would get errors"
 			if status.Stage == predecessor.Copying || status.Stage == predecessor.Withdrawn {
