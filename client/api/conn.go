@@ -218,9 +218,10 @@ func (c *Conn) explain(err error) error {
 		return fmt.Errorf("request to %s failed: %w", c.nodeLabel, err)
 	case errors.Is(err, os.ErrNotExist) || errors.Is(err, syscall.ECONNREFUSED):
 		if _, loadErr := identity.Load(identity.Dir(c.dataDir)); errors.Is(loadErr, identity.ErrNone) {
-			return fmt.Errorf("no node is running on %s, and none was created there: "+
-				"create a cluster with `holdfast init`, join one with `holdfast join`, "+
-				"or specify another data directory with --data: %w", c.dataDir, err)
+			return fmt.Errorf("no node is running on %s, which holds no node's data. "+
+				"If this machine was a node, mount its disk, or name its data directory with --data; "+
+				"if the data is lost, run `holdfast node replace` on another node. "+
+				"On a new machine, run `holdfast init` or `holdfast join`: %w", c.dataDir, err)
 		}
 		return fmt.Errorf("no node is running on %s: start it with `systemctl start holdfast`, "+
 			"or with `holdfast serve` if systemd does not manage it: %w", c.dataDir, err)

@@ -28,8 +28,8 @@ func TestNoNode(t *testing.T) {
 		err  error
 		want string
 	}{
-		{syscall.ENOENT, "create a cluster with `holdfast init`"},
-		{syscall.ECONNREFUSED, "create a cluster with `holdfast init`"},
+		{syscall.ENOENT, "run `holdfast init` or `holdfast join`"},
+		{syscall.ECONNREFUSED, "run `holdfast node replace`"},
 		{syscall.EACCES, "run this command as root or as a member"},
 		{syscall.EPERM, "run this command as root or as a member"},
 		{io.ErrUnexpectedEOF, "request to the node at"},

@@ -230,8 +230,9 @@ func runOnce(
 	node.id, err = identity.Load(identity.Dir(local.Data))
 	switch {
 	case errors.Is(err, identity.ErrNone):
-		return fmt.Errorf("%w (looked for its data in %s; if a node existed, check that this is the right directory "+
-			"and that its disk is mounted)", err, local.Data)
+		return fmt.Errorf("%s holds no node's data. If this machine was a node, check that this is the right "+
+			"directory and that its disk is mounted; if the data is lost, run `holdfast node replace` on another "+
+			"node. Otherwise, %w", local.Data, err)
 	case err != nil:
 		return err
 	}

@@ -145,8 +145,8 @@ func explainOpen(cfg *Config, auth *rpc.Auth, err error) error {
 			"or choose another export with --export: %w", cfg.Export, err)
 	case nfsstatus.ErrAccess, nfsstatus.ErrPerm:
 		return fmt.Errorf("this machine may not write to %s as user %d, the owner of its directory: "+
-			"the export rules map that user to another (root_squash, all_squash). Give this machine no_root_squash, "+
-			"or choose another export with --export: %w",
+			"the export rules map that user to another (root_squash, all_squash). "+
+			"Choose an export that any user may write to with --export, or give this machine no_root_squash: %w",
 			cfg.Export, auth.UID, err)
 	}
 	return fmt.Errorf("create a file in %s: %w", cfg.Export, err)
