@@ -107,6 +107,10 @@ func (n *Node) AddFastPart(size int64) (err error) {
 	if n.FastDisk, err = n.cluster.lab.AddDisk("fast-"+n.Name, size); err != nil {
 		return err
 	}
+
+	// The lab closes in reverse order, and cannot unmount the new disk while the node runs.
+	n.cluster.lab.onClose(func() error { return n.Process.Kill() })
+
 	config := fmt.Appendf(nil, nodeConfig+"fast: {data: %s}\n", n.Data, nodePort, healthPort, n.FastDisk.Dir)
 	return os.WriteFile(n.config, config, 0o644)
 }
