@@ -180,7 +180,7 @@ func freeSpaceRemedy(volume *api.VolumeStatus) string {
 	}
 
 	return "Free " + humanize.IBytes(volume.Space.Lacks()) + " on the file system of " + storageText(volume) +
-		" by deleting snapshots, clients' files or other programs' files, or enlarge it"
+		" by deleting files or snapshots, or enlarge it"
 }
 
 // volumeFull reports volumes that cannot grow because a disk is short of bytes or inodes.
