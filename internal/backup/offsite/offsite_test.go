@@ -23,6 +23,7 @@ import (
 
 	"holdfast/client/api"
 	"holdfast/internal/base/clusterversion"
+	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/network/identity"
@@ -40,7 +41,7 @@ import (
 type testVolume struct {
 	*volume.Volume
 	t    *testing.T
-	mu   sync.Mutex
+	mu   wait.Mutex // held while the volume waits in virtual time
 	spec config.VolumeSpec
 	// pace is the time that each batch takes.
 	pace    time.Duration

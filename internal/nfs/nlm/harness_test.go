@@ -5,7 +5,6 @@ import (
 	"context"
 	"io"
 	"net/netip"
-	"sync"
 	"testing"
 	"time"
 
@@ -13,6 +12,7 @@ import (
 
 	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/base/platform/platformtest"
+	"holdfast/internal/base/wait"
 	"holdfast/internal/nfs/nfs3"
 	"holdfast/internal/nfs/nfs4"
 	"holdfast/internal/storage/store"
@@ -44,7 +44,7 @@ type server struct {
 	root      []byte // of the export
 	fh        []byte // of a file
 
-	mu    sync.Mutex
+	mu    wait.Mutex // held while the volume waits in virtual time
 	index uint64
 	later time.Duration // added to the clock
 	xid   uint32
