@@ -78,3 +78,33 @@ func TestLockTestRevokes(t *testing.T) {
 		}
 	}
 }
+
+// TestDeniedLockTestRevokesNothing checks that an expired client keeps its shared lock if the test
+// fails anyway, because a live client has the lock too.
+func TestDeniedLockTestRevokesNothing(t *testing.T) {
+	const lockedByte = 100
+	for protocol, isFree := range lockTesters {
+		t.Run(protocol, func(t *testing.T) {
+			expired := &scene{harness: newHarnessAt(t, clusterversion.LockTestsRevoke), minor: 1}
+			expired.root = string(expired.fh)
+			expired.createFiles(expired.auth)
+			live := *expired
+			expired.openAndLock("expired")
+			live.openAndLock("live")
+
+			for range 12 {
+				live.clock.now += 10e9
+				live.g.Tick()
+				live.applyAll()
+				live.on(live.file, op4Write, live.lock, zero, 0, "x")
+			}
+			if isFree(&live, lockedByte) {
+				t.Fatal("got a free byte, want a conflict with the live client")
+			}
+
+			if got, _ := expired.on(expired.file, op4Write, expired.lock, zero, 0, "x"); got != nfsstatus.OK {
+				t.Errorf("WRITE of the holder that has returned: got %v, want OK", got)
+			}
+		})
+	}
+}
