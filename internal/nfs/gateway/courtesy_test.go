@@ -96,7 +96,9 @@ func TestDeniedLockTestRevokesNothing(t *testing.T) {
 				live.clock.now += 10e9
 				live.g.Tick()
 				live.applyAll()
-				live.on(live.file, op4Write, live.lock, zero, 0, "x")
+				if got, _ := live.on(live.file, op4Write, live.lock, zero, 0, "x"); got != nfsstatus.OK {
+					t.Fatalf("WRITE that renews the lease: got %v, want OK", got)
+				}
 			}
 			if isFree(&live, lockedByte) {
 				t.Fatal("got a free byte, want a conflict with the live client")
