@@ -180,7 +180,7 @@ func freeSpaceRemedy(volume *api.VolumeStatus) string {
 	}
 
 	return "Free " + humanize.IBytes(volume.Space.Lacks()) + " on the file system of " + storageText(volume) +
-		" by deleting files or snapshots, or enlarge it"
+		", without touching Holdfast's own files, or enlarge it"
 }
 
 // volumeFull reports volumes that cannot grow because a disk is short of bytes or inodes.
