@@ -26,10 +26,10 @@ type resourceUsage struct{ memoryMB, descriptors, diskMB int64 }
 // recordPeak raises u to a node's current usage.
 func (u *resourceUsage) recordPeak(t *testing.T, pid int, dir string) {
 	t.Helper()
-	var size, resident int64
+	var size, resident, shared int64
 	pages, err := os.ReadFile(fmt.Sprintf("/proc/%d/statm", pid))
 	mustAll(t, err)
-	_, err = fmt.Sscan(string(pages), &size, &resident)
+	_, err = fmt.Sscan(string(pages), &size, &resident, &shared)
 	mustAll(t, err)
 
 	open, err := os.ReadDir(fmt.Sprintf("/proc/%d/fd", pid))
@@ -43,7 +43,9 @@ func (u *resourceUsage) recordPeak(t *testing.T, pid int, dir string) {
 		return nil
 	})
 
-	u.memoryMB = max(u.memoryMB, resident*int64(os.Getpagesize())/1e6)
+	// The shared pages are the program's code. The kernel maps and drops tens of megabytes of them
+	// as it likes, which would hide a leak or look like one.
+	u.memoryMB = max(u.memoryMB, (resident-shared)*int64(os.Getpagesize())/1e6)
 	u.descriptors = max(u.descriptors, int64(len(open)))
 	u.diskMB = max(u.diskMB, disk/1e6)
 }
@@ -85,11 +87,15 @@ func TestSoak(t *testing.T) {
 		}
 	}
 
-	const segmentMB, witnessMB = 68, 40
+	const (
+		segmentMB  = 68
+		heapStepMB = 4 // by which Go grows its heap
+		witnessMB  = 20
+	)
 	for i, node := range cluster.Nodes {
 		before, last := most[i][1], most[i][2]
 		limit := resourceUsage{
-			memoryMB:    before.memoryMB * 115 / 100,
+			memoryMB:    before.memoryMB*115/100 + heapStepMB,
 			descriptors: before.descriptors + 10,
 			diskMB:      before.diskMB + segmentMB,
 		}
