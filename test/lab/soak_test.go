@@ -20,11 +20,13 @@ import (
 var soakFor = flag.Duration("soak", 30*time.Minute,
 	"how long TestSoak runs: 30m or more, as caches and logs grow to their sizes at first")
 
-// resourceUsage is a node's use of machine resources.
+// resourceUsage is a node's use of machine resources over some time. Memory and descriptors are the
+// peaks. Disk space is the lowest value, because the peak depends on when checkpoints shorten the
+// log, which is later on a busy machine.
 type resourceUsage struct{ memoryMB, descriptors, diskMB int64 }
 
-// recordPeak raises u to a node's current usage.
-func (u *resourceUsage) recordPeak(t *testing.T, pid int, dir string) {
+// record updates u with a node's current usage.
+func (u *resourceUsage) record(t *testing.T, pid int, dir string) {
 	t.Helper()
 	var size, resident, shared int64
 	pages, err := os.ReadFile(fmt.Sprintf("/proc/%d/statm", pid))
@@ -36,9 +38,14 @@ func (u *resourceUsage) recordPeak(t *testing.T, pid int, dir string) {
 	mustAll(t, err)
 
 	var disk int64
+	counted := map[uint64]bool{} // by inode, because the log and the store link to the same packs
 	_ = filepath.Walk(dir, func(_ string, info fs.FileInfo, err error) error {
 		if err == nil { // otherwise it has disappeared in the meantime
-			disk += info.Sys().(*syscall.Stat_t).Blocks * 512
+			stat := info.Sys().(*syscall.Stat_t)
+			if !counted[stat.Ino] {
+				counted[stat.Ino] = true
+				disk += stat.Blocks * 512
+			}
 		}
 		return nil
 	})
@@ -47,7 +54,9 @@ func (u *resourceUsage) recordPeak(t *testing.T, pid int, dir string) {
 	// as it likes, which would hide a leak or look like one.
 	u.memoryMB = max(u.memoryMB, (resident-shared)*int64(os.Getpagesize())/1e6)
 	u.descriptors = max(u.descriptors, int64(len(open)))
-	u.diskMB = max(u.diskMB, disk/1e6)
+	if u.diskMB == 0 || disk/1e6 < u.diskMB {
+		u.diskMB = disk / 1e6
+	}
 }
 
 // TestSoak makes a series of clients mount from two data nodes and a witness, and write, read, list
@@ -70,7 +79,7 @@ func TestSoak(t *testing.T) {
 	pace := time.NewTicker(every) // the log size depends on the write rate
 	defer pace.Stop()
 
-	most := make([][3]resourceUsage, len(cluster.Nodes))
+	usage := make([][3]resourceUsage, len(cluster.Nodes))
 	clients := 0
 	for third := range 3 {
 		for range *soakFor / 3 / every { // the same work in each third, however busy the machine is
@@ -79,11 +88,11 @@ func TestSoak(t *testing.T) {
 			version := []string{"3", "4.1"}[clients%2]
 			useOnce(t, nfsclient.Config{Address: cluster.Addr, Export: demo.Export, Version: version})
 			for i, pid := range cluster.PIDs() {
-				most[i][third].recordPeak(t, pid, cluster.Nodes[i].Dir)
+				usage[i][third].record(t, pid, cluster.Nodes[i].Dir)
 			}
 		}
 		for i, node := range cluster.Nodes {
-			t.Logf("after %d clients, node %s: %+v", clients, node.Name, most[i][third])
+			t.Logf("after %d clients, node %s: %+v", clients, node.Name, usage[i][third])
 		}
 	}
 
@@ -93,7 +102,7 @@ func TestSoak(t *testing.T) {
 		witnessMB  = 20
 	)
 	for i, node := range cluster.Nodes {
-		before, last := most[i][1], most[i][2]
+		before, last := usage[i][1], usage[i][2]
 		limit := resourceUsage{
 			memoryMB:    before.memoryMB*115/100 + heapStepMB,
 			descriptors: before.descriptors + 10,
