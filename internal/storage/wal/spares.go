@@ -165,6 +165,9 @@ func (l *Log) normalSpares() int {
 	l.mu.RLock()
 	defer l.mu.RUnlock()
 	segmentsAllowed := (limit - l.packBytesLocked()) / l.newSegmentBytes()
+	if !l.opts.NoGoroutines {
+		segmentsAllowed-- // for the one that is prepared in advance
+	}
 	sparesAllowed := max(segmentsAllowed-int64(len(l.segs)), 1)
 	return int(min(sparesAllowed, int64(l.opts.Spares)))
 }

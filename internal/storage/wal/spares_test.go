@@ -159,6 +159,29 @@ func TestLimitBytes(t *testing.T) {
 	must(t, log.Close())
 }
 
+// TestLimitIncludesPreparedSegment checks that the spares leave room for the segment that is
+// prepared in advance. An idle volume would otherwise try forever to trim its log to the limit.
+func TestLimitIncludesPreparedSegment(t *testing.T) {
+	opts := testOptions(newRand(1))
+	opts.NoGoroutines = false
+	log := mustOpen(t, simdisk.New(1), opts)
+
+	index := uint64(0)
+	for log.Stats().Segments < 2*MinSegments {
+		index++
+		must(t, log.Append(Batch{Entries: span(index, index, 1, 1000)}))
+	}
+	must(t, log.TruncatePrefix(index))
+
+	limit := MinSegments * opts.SegmentBytes
+	must(t, log.LimitBytes(limit))
+	stats := log.Stats()
+	if used := stats.DiskBytes() + stats.NextBytes; used > limit {
+		t.Errorf("the log takes %d bytes, want at most %d: %+v", used, limit, stats)
+	}
+	must(t, log.Close())
+}
+
 // TestSmallLogOnFullDisk checks that a log whose segments are still small can take any amount of
 // data in the space that it has been given, even in batches that span segments.
 func TestSmallLogOnFullDisk(t *testing.T) {
