@@ -64,7 +64,7 @@ func (u *resourceUsage) record(t *testing.T, pid int, dir string) {
 // middle third.
 func TestSoak(t *testing.T) {
 	// The caches of a larger node would still be filling at the end.
-	t.Setenv("GOMEMLIMIT", "3GiB")
+	t.Setenv("GOMEMLIMIT", "192MiB")
 
 	cluster, err := demo.NewCluster(holdfastBinary(t), t.TempDir(), 2, true /* witness */)
 	if err != nil {
