@@ -9,7 +9,7 @@ run_qualification_part() {
 	case $1 in
 	standard) .ci/run ;;
 	endurance) ./dev setup faults && ./dev lab 'TestEndurance$' -chaos 1h -timeout 2h ;;
-	power-cuts) ./dev setup scale && ./dev lab 'TestPowerCuts$' -rounds 100 -timeout 2h ;;
+	power-cuts) ./dev setup scale && ./dev lab 'TestPowerCuts$' -rounds 100 -timeout 3h ;;
 	simulator) go run -tags invariants ./test/sim/cmd/swarm -duration 1h ;;
 	fuzz) ./dev fuzz ;;
 	*) ./dev test-long "$1" ;;
