@@ -150,7 +150,8 @@ func (d *decade) startClients() {
 	d.admin("backup", "run", clusterVolume)
 
 	for i, guest := range d.guests {
-		d.postgres(i, `(until [ -e stop ]; do pg pgbench -n -T 5 -c 2 -R 20 || echo FAILED; done; touch stopped) \
+		// The runs are not limited by time, which a slow guest could spend on connecting.
+		d.postgres(i, `(until [ -e stop ]; do pg pgbench -n -t 25 -c 2 -R 20 || echo FAILED; done; touch stopped) \
 			>bench 2>&1 &`)
 		args := work.LoadArgs{Dir: work.HostDir + "/mnt", Name: "v" + decadeVersions[i], ProbeOnly: true}
 		probe, err := guest.StartLoad(d.Context(), args)
