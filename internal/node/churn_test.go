@@ -101,12 +101,21 @@ func (c *testCluster) gone(name string) {
 func (c *testCluster) rebuilt(members int) {
 	c.T.Helper()
 	nodetest.Await(c.T, func() bool {
-		state, err := c.Nodes[0].API().State(c.Context())
-		if err != nil || state.Volume("v") == nil {
-			return false
-		}
+		// One node's answer is not enough, because that node may not have heard of the change yet.
+		for _, n := range c.Nodes {
+			if !n.Running() {
+				continue
+			}
+			state, err := n.API().State(c.Context())
+			if err != nil || state.Volume("v") == nil {
+				return false
+			}
 
-		v := state.Volume("v")
-		return len(v.Members) == members && len(v.Rebuild) == 0 && len(v.Former) == 0
+			v := state.Volume("v")
+			if len(v.Members) != members || len(v.Rebuild) > 0 || len(v.Former) > 0 {
+				return false
+			}
+		}
+		return true
 	}, func() string { return "the copies of the volume are still moving" })
 }
