@@ -230,11 +230,26 @@ func (g *glutton) operations(ctx context.Context, file *nfsclient.V4File, index 
 	}
 }
 
-// clean removes everything.
+// clean removes every name that it can. The only refusal that it accepts is that of a file with
+// other names, which a snapshot may have no space to copy (see "Snapshots on a full disk" in
+// docs/reference/volumes.md).
 func (g *glutton) clean() error {
 	ctx := g.c.Context()
 	return g.client.ReadDir(ctx, g.dir, false, func(e nfsclient.DirEntry) error {
-		return g.client.Remove(ctx, g.dir, e.Name)
+		removeErr := g.client.Remove(ctx, g.dir, e.Name)
+		if !errors.Is(removeErr, nfsstatus.ErrNoSpace) {
+			return removeErr
+		}
+
+		_, attr, err := g.client.Lookup(ctx, g.dir, e.Name)
+		if err != nil {
+			return err
+		}
+		if attr.Type == nfsclient.TypeDir || attr.Nlink == 1 {
+			return fmt.Errorf("remove %s, which has no other name: %w", e.Name, removeErr)
+		}
+		g.c.T.Logf("the hard link %s cannot be removed yet", e.Name)
+		return nil
 	})
 }
 
@@ -464,6 +479,10 @@ func testLifeOnFullDisks(t *testing.T, options nodetest.Options, rounds int) {
 	nodetest.Await(t, func() bool {
 		// This fails until the jobs have let go of their snapshots.
 		_, _ = admin.DeleteSnapshots(c.Context(), "v", api.DeleteSnapshotOptions{Name: "last", Older: true})
+		for _, g := range gluttons[:3] {
+			c.Must(g.clean()) // the hard links that had to wait for that
+		}
+
 		used = 0
 		for _, n := range c.Nodes {
 			bytes := nodetest.Usage(filepath.Join(n.Dir, datadir.Volumes))
@@ -481,6 +500,11 @@ func testLifeOnFullDisks(t *testing.T, options nodetest.Options, rounds int) {
 		return err == nil && !status.Volume("v").Space.Full
 	}, func() string { return "the volume still counts as full" })
 	c.MustWrite(gluttons[0].client, "again", noise)
+
+	// No name is left, or its directory could not be removed.
+	for i, g := range gluttons[:3] {
+		c.Must(g.client.Remove(c.Context(), g.client.Root(), fmt.Sprint(i)))
+	}
 }
 
 func TestLifeOnFullDisks(t *testing.T) {
