@@ -47,7 +47,7 @@ jobs:
         part: [long, race, clients, faults, groups, drbd, fencing, setups, switch, scale, soak, kernels,
           programs, virtualization, filesystems, docs, browser, packaging, release, deploy, aws, bench, kubernetes]
     runs-on: ubuntu-24.04
-    timeout-minutes: 100 # the tests' own timeouts must come first, because they save the state
+    timeout-minutes: 170 # the tests' own timeouts must come first, because they save the state
     container: *container
     steps:
       - uses: actions/checkout@v4
