@@ -275,6 +275,8 @@ func (s *view) voters() (all, silent []string) {
 	return all, silent
 }
 
+const codeNoQuorum = "no-quorum"
+
 // noQuorum reports that the cluster's Raft group has no leader or no majority.
 func noQuorum(status *view, found func(api.Alert)) {
 	voters, silent := status.voters()

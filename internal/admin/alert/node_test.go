@@ -3,6 +3,7 @@ package alert
 import (
 	"strings"
 	"testing"
+	"time"
 
 	"holdfast/client/api"
 )
@@ -73,5 +74,47 @@ func TestGroupWaitsForDataNode(t *testing.T) {
 	const want = "node a, which may have the latest changes, is not responding"
 	if down := texts(s, "no-quorum"); len(down) != 1 || !strings.Contains(down[0], want) {
 		t.Errorf("got the alerts %q, want one with %q", down, want)
+	}
+}
+
+// TestFullDisksPreventElection checks that the network is not blamed if the nodes are connected,
+// but too few of them have the space to record a vote.
+func TestFullDisksPreventElection(t *testing.T) {
+	for _, tt := range []struct {
+		name       string
+		fullNodes  int // of four voters
+		volumeFull bool
+		silent     []string
+		explained  bool
+	}{
+		{"a majority has space", 1, false, nil, false},
+		{"no majority has space", 2, false, nil, true},
+		{"a volume is full too", 2, true, nil, true},
+		{"too few nodes are up anyway", 2, false, []string{"c", "w"}, false},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			s := healthy()
+			s.ClusterLeader = ""
+			s.Quorum.Leaderless = time.Minute
+			for i := range tt.fullNodes {
+				s.Nodes[i].Faults = []api.Fault{{Kind: api.FaultDiskFull, Node: s.Nodes[i].Name, Detail: "/srv"}}
+			}
+			if tt.volumeFull {
+				s.Volumes[0].Space = api.SpaceStatus{Full: true, Node: "a"}
+			} else {
+				s.Volumes = nil
+			}
+			silence(s, tt.silent...)
+
+			var separate, explained bool
+			alerts, _ := judged(s)
+			for _, alert := range alerts {
+				separate = separate || alert.Code == codeNoQuorum
+				explained = explained || strings.Contains(alert.Detail, "As a result, the configuration cannot")
+			}
+			if explained != tt.explained || separate == tt.explained {
+				t.Errorf("got the alerts %+v; want a full disk to explain the missing leader: %t", alerts, tt.explained)
+			}
+		})
 	}
 }

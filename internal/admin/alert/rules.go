@@ -774,7 +774,7 @@ var rules = []Rule{
 		Action: "check again shortly; `holdfast explain web` shows details",
 	},
 	{
-		Code:              "no-quorum",
+		Code:              codeNoQuorum,
 		Severity:          api.SeverityAttention,
 		After:             leaderlessGrace,
 		AllowsForElection: true,

@@ -329,10 +329,11 @@ func causedByFullDisk(failure api.Cause) bool {
 }
 
 // explainFullDisk mentions a symptom in the detail of full, the alert about a full disk. It does so
-// only if the symptom is more severe than full, or is a failed job or operation, which a reader
-// would not expect.
+// only if the symptom is more severe than full, or is one that a reader would not expect: a failed
+// job or operation, or a configuration that cannot be changed.
 func explainFullDisk(full, symptom *api.Alert) {
-	if rank(symptom.Severity) > rank(full.Severity) || causedByFullDisk(symptom.Cause) {
+	unexpected := causedByFullDisk(symptom.Cause) || symptom.Code == codeNoQuorum
+	if rank(symptom.Severity) > rank(full.Severity) || unexpected {
 		full.Detail = sentences(full.Detail, "As a result, "+symptom.Text)
 	}
 }
@@ -352,6 +353,8 @@ func (s *view) fullDiskAlertIndex(symptom *api.Alert) int {
 		return s.fullNodeAlertIndex(symptom.Node, symptom.Volume)
 	case "requests-wait", "volume-down", "volume-weak", codeTakeover:
 		return s.fullMemberAlertIndex(volume)
+	case codeNoQuorum:
+		return s.fullVoterAlertIndex()
 	case "no-witness":
 		// Here and below, a full disk can be the cause only if a node was chosen for the missing
 		// replica.
@@ -414,6 +417,30 @@ func (s *view) fullMemberAlertIndex(volume *api.VolumeStatus) int {
 	last := -1
 	for _, node := range volume.Members {
 		last = max(last, s.fullNodeAlertIndex(node, volume.Name))
+	}
+	return last
+}
+
+// fullVoterAlertIndex returns the index of an alert about a full disk if such disks alone keep the
+// cluster from electing a leader, or -1. A node cannot vote unless it can write its vote to disk.
+func (s *view) fullVoterAlertIndex() int {
+	voters, silent := s.voters()
+	if len(silent) > 0 {
+		return -1
+	}
+
+	last := -1
+	withSpace := 0
+	for _, node := range voters {
+		index := s.fullNodeAlertIndex(node, "" /* volumeName */)
+		if index < 0 {
+			withSpace++
+		}
+		last = max(last, index)
+	}
+
+	if withSpace >= s.Quorum.Majority {
+		return -1
 	}
 	return last
 }

@@ -22,6 +22,20 @@ func (s *NodeSpace) Inodes() Inodes { return Inodes{Free: s.Files, Total: s.AllF
 // FastInodes returns the inode counts of the node's fast part.
 func (s *NodeSpace) FastInodes() Inodes { return Inodes{Free: s.Fast.Files, Total: s.Fast.AllFiles} }
 
+// LacksOnlyInodes reports whether the node's disk has its reserve of bytes, but not of inodes.
+func (s *NodeSpace) LacksOnlyInodes() bool { return lacksOnlyInodes(s.Free, s.Reserve, s.Inodes()) }
+
+// FastLacksOnlyInodes is like LacksOnlyInodes for the node's fast part.
+func (s *NodeSpace) FastLacksOnlyInodes() bool {
+	return lacksOnlyInodes(s.Fast.Free, s.Fast.Reserve, s.FastInodes())
+}
+
+// ZFS and XFS derive their free inodes from their free bytes. A lack of both therefore counts as a
+// lack of bytes, which a file system with more inodes would not remedy.
+func lacksOnlyInodes(freeBytes, reserveBytes uint64, inodes Inodes) bool {
+	return freeBytes >= reserveBytes && !inodes.Enough(inodes.Reserved())
+}
+
 // Verdict is what all replicas of a volume together have room for.
 type Verdict struct {
 	gateway.Budget

@@ -54,3 +54,28 @@ func TestDecide(t *testing.T) {
 		}
 	}
 }
+
+func TestLacksOnlyInodes(t *testing.T) {
+	for _, tt := range []struct {
+		name                  string
+		free, files, allFiles uint64
+		want                  bool
+	}{
+		{"enough of both", 900, 700, 800, false},
+		{"few inodes", 900, 5, 800, true},
+		{"few bytes", 10, 700, 800, false},
+		{"no inodes for lack of bytes, as on ZFS", 0, 0, 800, false},
+		{"inodes on demand, as on Btrfs", 900, 0, 0, false},
+	} {
+		var disk, fast NodeSpace
+		disk.Space = peerreport.Space{Free: tt.free, Reserve: 100, Files: tt.files, AllFiles: tt.allFiles}
+		fast.Fast = peerreport.FastSpace{Free: tt.free, Reserve: 100, Files: tt.files, AllFiles: tt.allFiles}
+
+		if got := disk.LacksOnlyInodes(); got != tt.want {
+			t.Errorf("%s: got %t, want %t", tt.name, got, tt.want)
+		}
+		if got := fast.FastLacksOnlyInodes(); got != tt.want {
+			t.Errorf("%s, on a fast part: got %t, want %t", tt.name, got, tt.want)
+		}
+	}
+}

@@ -352,7 +352,7 @@ func (sp *space) status(raft *core.Status) api.SpaceStatus {
 
 	for _, short := range verdict.Short {
 		status.LowNodes = append(status.LowNodes, sp.nodeName(short.Node))
-		if inodes := short.Inodes(); !inodes.Enough(inodes.Reserved()) {
+		if short.LacksOnlyInodes() {
 			status.FewInodes = append(status.FewInodes, sp.nodeName(short.Node))
 		}
 	}
@@ -380,7 +380,7 @@ func (sp *space) fastStatus(verdict *capacity.Verdict) *api.FastSpaceStatus {
 
 	for _, short := range verdict.ShortFast {
 		status.LowNodes = append(status.LowNodes, sp.nodeName(short.Node))
-		if inodes := short.FastInodes(); !inodes.Enough(inodes.Reserved()) {
+		if short.FastLacksOnlyInodes() {
 			status.FewInodes = append(status.FewInodes, sp.nodeName(short.Node))
 		}
 	}
