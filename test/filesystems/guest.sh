@@ -6,9 +6,14 @@ set -euo pipefail
 
 work=$(mktemp -d /tmp/holdfast-guest.XXXX)
 disk=$(mktemp /var/tmp/holdfast-guest.XXXX)
-trap 'rm -rf "$work" "$disk"' EXIT
+mappings=$(sysctl -n vm.max_map_count)
+trap 'rm -rf "$work" "$disk"; sysctl -q vm.max_map_count="$mappings" || true' EXIT
 mkfs.ext4 -q -F -O ^has_journal "$disk" 32G
 mkdir -p /var/tmp/holdfast-failures
+
+# Once the guest's memory is fragmented, each page of a process takes one mapping on the host. The
+# kernel's default limit then suffices for only 256 MiB, so it is raised while the guest runs.
+((mappings >= 1 << 20)) || sysctl -q vm.max_map_count=$((1 << 20)) || true
 
 # prepare runs in the guest.
 prepare() {
