@@ -148,7 +148,7 @@ func (rs *replicas) initFromFormer(vol *cluster.Volume, files *volumeserver.Repl
 	}
 
 	rs.log.Warn("volume is continuing with this copy alone",
-		"volume", vol.Spec.Name, "complete_until", volumeserver.CompleteUntil(files.Log),
+		"volume", vol.Spec.Name, "complete_until", volumeserver.CompleteUntil(files.Log, files.Volume),
 		"entries", files.Log.LastIndex(), "whole", vol.Whole)
 
 	// Unless the copy is known to have every acknowledged write, the volume starts a new epoch.

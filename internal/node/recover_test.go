@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -30,6 +31,46 @@ func (c *testCluster) mustRecover(n *nodetest.Node, request api.RecoverRequest) 
 		c.T.Fatal(err)
 	}
 	return plan
+}
+
+// TestRecoverAfterRest checks that the last copy still knows how recent it is after it has been
+// idle for long enough to drop its whole log.
+func TestRecoverAfterRest(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		// An idle copy drops only a log that has grown beyond its smallest size.
+		tuning := nodetest.SmallLogs
+		tuning.RetainBytes = 16 << 20
+		tuning.RetainMaxBytes = 16 << 20
+		c := newCluster(t, nodetest.Options{Tuning: tuning}).startAll()
+
+		client := c.Mount("3", "/data")
+		earliest := time.Now()
+		c.MustWrite(client, "f", slices.Repeat([]byte("data"), 2<<20))
+		c.AwaitInSync(3)
+
+		// A leader would append entries after the power cut, and entries that are not known to be
+		// committed stay in the log.
+		last := c.Nodes[0]
+		if last == c.Leader() {
+			c.Transfer(c.Nodes[1])
+		}
+		time.Sleep(5 * time.Second)
+		c.PowerOff(c.Nodes[1:]...)
+		latest := time.Now()
+		time.Sleep(3 * time.Minute)
+
+		plan := c.mustRecover(last, api.RecoverRequest{})
+		if len(plan.Volumes) != 1 {
+			t.Fatalf("the plan is %+v, want one volume", plan)
+		}
+		_, backup := c.backUpCopy(last, "v", api.CopyBackupRequest{AsIs: true})
+
+		for name, until := range map[string]time.Time{"plan": plan.Volumes[0].Until, "backup": backup.Time} {
+			if until.Before(earliest) || until.After(latest.Add(time.Millisecond)) {
+				t.Errorf("the %s is complete up to %v, want a time from %v to %v", name, until, earliest, latest)
+			}
+		}
+	})
 }
 
 // TestRecoverAlone permanently loses two of three nodes. The third backs up its data and continues

@@ -1,6 +1,10 @@
 package volume
 
-import "holdfast/internal/volume/schema"
+import (
+	"time"
+
+	"holdfast/internal/volume/schema"
+)
 
 // A volume with durability "memory" may lose its last acknowledged entries when most of its nodes
 // lose power. The log then continues with an EntryLoss. Clients see the same as in a new epoch with
@@ -30,10 +34,24 @@ func (tx *Tx) applyLoss() {
 	tx.meta.Batch.DeleteRange([]byte{schema.PrefixProgram}, []byte{schema.PrefixProgram + 1})
 }
 
-// Losses returns how often the volume has continued although acknowledged entries may be missing.
-func (v *Volume) Losses() uint32 {
-	_, state, _ := v.loadStatus()
-	return state.Losses
+// Completeness is what a volume's state proves about the acknowledged writes that it contains.
+type Completeness struct {
+	// Until is the time up to which the volume has every acknowledged write, or zero if unknown.
+	Until time.Time
+	// Losses is how often the volume has continued although acknowledged entries may be missing.
+	Losses uint32
+}
+
+// Completeness describes the applied entries. It never waits for the disk.
+func (v *Volume) Completeness() Completeness {
+	valid, state, _ := v.loadStatus()
+	completeness := Completeness{Losses: state.Losses}
+
+	// After a loss, the last entry may be the EntryLoss, before which writes may be missing.
+	if valid && state.LastTime != 0 && state.Losses == 0 {
+		completeness.Until = time.Unix(0, state.LastTime)
+	}
+	return completeness
 }
 
 // ChangeAttr returns the change attribute that clients see for inode. The indexes of lost entries

@@ -29,8 +29,8 @@ func TestLoss(t *testing.T) {
 	for losses := uint32(1); losses <= 2; losses++ {
 		node.mustApply(Entry{Kind: EntryLoss})
 		node = newHarness(t, mem)
-		if node.v.Losses() != losses {
-			t.Errorf("%d losses after a restart, want %d", node.v.Losses(), losses)
+		if got := node.v.Completeness(); got != (Completeness{Losses: losses}) {
+			t.Errorf("after a restart: got %+v, want %d losses and no time", got, losses)
 		}
 
 		node.v.View(func(tx *Tx) {

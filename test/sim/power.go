@@ -252,7 +252,7 @@ func (w *World) checkAfterBlackout() {
 	}
 
 	lead := w.leader()
-	if w.stats.Lost > 0 && lead.volume.Losses() == 0 {
+	if w.stats.Lost > 0 && lead.volume.Completeness().Losses == 0 {
 		w.fail("acknowledged entries were lost, and the volume continues as if they were not")
 	}
 

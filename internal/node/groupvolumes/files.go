@@ -172,7 +172,7 @@ func (s *storage) takeOver(vol *cluster.Volume, files *volumeserver.ReplicaFiles
 	}
 
 	s.log.Warn("the volume may be missing acknowledged writes: clients must reopen their files",
-		"volume", vol.Spec.Name, "complete_until", volumeserver.CompleteUntil(files.Log))
+		"volume", vol.Spec.Name, "complete_until", volumeserver.CompleteUntil(files.Log, files.Volume))
 	label := s.replicaLabel(vol)
 	epoch := s.cfg.NewEpoch(true /* takeOver */)
 	if err := files.ContinueInNewEpoch([]transport.MemberID{label.Member}, label, epoch); err != nil {

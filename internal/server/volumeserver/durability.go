@@ -18,7 +18,7 @@ func (s *Server) setDurability(spec *config.VolumeSpec) {
 // configured durability.
 func (s *Server) describeDurability(status *api.VolumeStatus, raft *core.Status) {
 	status.Buffering = raft.Buffering
-	status.Losses = s.volume.Losses()
+	status.Losses = s.volume.Completeness().Losses
 	if raft.Buffering {
 		status.Durability = config.DurabilityMemory
 	}

@@ -29,7 +29,7 @@ func (s *Server) Completeness() api.LastCopy {
 	if err != nil {
 		candidate.Problem = fmt.Sprintf("the end of its log cannot be read: %v", err)
 	}
-	candidate.Until = s.CompleteUntil()
+	candidate.Until = CompleteUntil(s.wal, s.volume)
 	candidate.MissingBytes = s.healer.Status().Missing
 
 	switch {
@@ -50,12 +50,19 @@ func (s *Server) Completeness() api.LastCopy {
 	return candidate
 }
 
-// CompleteUntil returns the leader's timestamp on the newest entry in this replica's log. Every
-// write acknowledged before that time precedes that entry in the log.
-func (s *Server) CompleteUntil() time.Time { return CompleteUntil(s.wal) }
+// CompleteUntil returns the leader's timestamp on a replica's newest entry, or the zero time if it
+// is not known. Every write acknowledged before that time precedes that entry.
+func CompleteUntil(log durable.LogReader, vol *volume.Volume) time.Time {
+	if until := newestTimestamp(log); !until.IsZero() {
+		return until
+	}
 
-// CompleteUntil returns the leader's timestamp on the newest entry in a log.
-func CompleteUntil(log durable.LogReader) time.Time {
+	// The log is empty after a snapshot was installed, and once an idle replica has dropped it.
+	return vol.Completeness().Until
+}
+
+// newestTimestamp returns the leader's timestamp on the newest entry in a log, or the zero time.
+func newestTimestamp(log durable.LogReader) time.Time {
 	// Almost every entry has a timestamp. The first entry of a term is one exception.
 	const maxEntries = 64
 

@@ -93,7 +93,7 @@ func (ld *leadership) handleEvent(event core.Event) {
 	ld.serving.Event(event)
 }
 
-func (ld *leadership) completeUntil() time.Time { return CompleteUntil(ld.wal) }
+func (ld *leadership) completeUntil() time.Time { return CompleteUntil(ld.wal, ld.volume) }
 
 // serialize calls f between Raft events and configuration changes.
 func (ld *leadership) serialize(f func()) {

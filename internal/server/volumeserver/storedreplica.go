@@ -83,7 +83,7 @@ func (c *StoredReplica) Read(
 		return fmt.Errorf("read the copy in %s: %w", c.Dir, context.Cause(reading))
 	}
 
-	until := CompleteUntil(private.files.Log)
+	until := CompleteUntil(private.files.Log, private.files.Volume)
 	if c.Fold {
 		if err := private.fold(reading); err != nil {
 			return fmt.Errorf("read the copy in %s: %w", c.Dir, err)
