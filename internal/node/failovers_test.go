@@ -98,3 +98,33 @@ func TestFailoverReports(t *testing.T) {
 		c.Verify(workload)
 	})
 }
+
+// TestReportAfterLostMajority cuts the power of the leader and a second node, and boots one of them
+// later. A booting machine refuses connections, which must not turn the power cut into a crash.
+func TestReportAfterLostMajority(t *testing.T) {
+	for name, bootsLeader := range map[string]bool{"the leader boots": true, "the follower boots": false} {
+		nodetest.Subtest(t, name, func(t *testing.T) {
+			c := newCluster(t, nodetest.Options{}).startAll()
+			c.AwaitInSync(3)
+			time.Sleep(time.Second) // until the report of the first election is recorded
+
+			leader := c.Leader()
+			booted := c.Other(leader)
+			c.PowerOff(leader, booted)
+			if bootsLeader {
+				booted = leader
+			}
+
+			time.Sleep(30 * time.Second)
+			booted.Machine.Start() // without Holdfast so far
+			time.Sleep(10 * time.Second)
+			c.Start(booted)
+
+			report := c.reported(booted, func(f api.Failover) bool { return f.Outage > 30*time.Second })
+			want := "node " + leader.Name + " stopped responding, and no majority could elect a leader for "
+			if !strings.HasPrefix(report.Cause, want) {
+				t.Errorf("got %+v, want a cause that starts with %q", report, want)
+			}
+		})
+	}
+}

@@ -16,8 +16,11 @@ type Succession struct {
 	// LastServed is when From released its lease or, if it did not, sent its last message. If From
 	// is 0, it is when this replica started.
 	LastServed int64
-	// Gone means that From's process was found dead.
+	// Gone means that From's process was found dead when it stopped serving.
 	Gone bool
+	// Restarted means that From is this replica, which has lost its memory of having served and
+	// knows the facts only from another member.
+	Restarted bool
 	// HandedOver means that From released its lease for a successor, and Resigned that it did so
 	// without waiting for its proposals. Note is the note that its driver attached.
 	HandedOver, Resigned bool
@@ -91,7 +94,10 @@ func (s *succession) heard(msg *raftpb.Message) {
 
 // peerGone records that a member's process is dead.
 func (s *succession) peerGone(id uint64) {
-	if transport.MemberID(id) == s.facts.From {
+	// A machine that boots after a power cut refuses connections too. That does not explain why its
+	// replica fell silent long before.
+	silentBefore := s.facts.Campaigned != 0 && s.now-s.facts.Campaigned > s.pacing.electionTimeout()
+	if transport.MemberID(id) == s.facts.From && !silentBefore {
 		s.facts.Gone = true
 	}
 }
@@ -184,6 +190,7 @@ func (s *succession) learn(msg *raftpb.Message) {
 	}
 
 	s.facts = theirs.Succession
+	s.facts.Restarted = theirs.From == transport.MemberID(s.cfg.ID)
 	s.term = theirs.term
 
 	// The sender does not know of this replica's own election and campaign.

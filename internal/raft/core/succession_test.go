@@ -68,6 +68,39 @@ func TestSuccession(t *testing.T) {
 	}
 }
 
+// TestSuccessionAfterRestart checks that a leader that is elected again after a restart does not
+// take itself for one that has merely lost contact with the others.
+func TestSuccessionAfterRestart(t *testing.T) {
+	reelections := 0
+	for seed := range uint64(20) {
+		group := calm(t, seed, 2)
+		group.run(200 * time.Millisecond)
+
+		former := group.leader()
+		for _, node := range group.nodes {
+			node.core.SetLowPriority(node != former)
+		}
+
+		former.crash()
+		group.run(10 * time.Second)
+		former.start()
+		if !group.until(20*time.Second, group.hasLeader) {
+			t.Fatal("no member took over")
+		}
+
+		reelected := group.leader() == former
+		if facts := group.leader().succession; facts.From != 0 && facts.Restarted != reelected {
+			t.Errorf("seed %d: got %+v, want Restarted = %t", seed, facts, reelected)
+		} else if facts.Restarted {
+			reelections++
+		}
+	}
+
+	if reelections == 0 {
+		t.Error("the former leader never succeeded itself, want at least one such seed")
+	}
+}
+
 func FuzzTestimony(f *testing.F) {
 	f.Add(testimony{Succession{From: 1, LastServed: 5, Campaigned: 7, Gone: true, Note: "why"}, 2, 3}.append(nil, 10))
 	f.Fuzz(func(t *testing.T, b []byte) {

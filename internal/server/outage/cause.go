@@ -3,11 +3,15 @@ package outage
 import (
 	"cmp"
 	"encoding/json"
+	"fmt"
 	"time"
 
 	"holdfast/internal/cluster/event"
 	"holdfast/internal/raft/core"
 )
+
+// longElection is the shortest election that a report's cause mentions.
+const longElection = 5 * time.Second
 
 // Handover is what a leader tells its successor about a transfer.
 type Handover struct {
@@ -59,12 +63,12 @@ func Describe(succession *core.Succession, now int64, from, self string) event.F
 	case succession.HandedOver:
 		report.Cause = cmp.Or(handover.Cause, "node "+from+" gave up its copy")
 		report.AtLeast = handover.Failing && stalled == 0
-	case from == self:
+	case from == self && !succession.Restarted:
 		report.Cause = "node " + from + " lost contact with a majority of the volume's nodes"
 	case succession.Gone:
-		report.Cause = "the process on node " + from + " ended"
+		report.Cause = "the process on node " + from + " ended" + electionDelay(succession)
 	default:
-		report.Cause = "node " + from + " stopped responding"
+		report.Cause = "node " + from + " stopped responding" + electionDelay(succession)
 	}
 
 	// Only the failure of a known leader takes time to detect.
@@ -78,4 +82,14 @@ func Describe(succession *core.Succession, now int64, from, self string) event.F
 	report.Extend(event.PhaseCatchUp, time.Duration(now-succession.Elected))
 	report.Time = time.Now().Add(-report.Outage).UTC().Round(time.Millisecond)
 	return report
+}
+
+// electionDelay returns a clause for the cause of an outage that the leader's failure alone does
+// not explain, as when a second node was down too. It returns "" after a prompt election.
+func electionDelay(succession *core.Succession) string {
+	took := time.Duration(succession.Elected - succession.Campaigned)
+	if took < longElection {
+		return ""
+	}
+	return fmt.Sprintf(", and no majority could elect a leader for %v", took.Truncate(time.Second))
 }

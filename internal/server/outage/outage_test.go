@@ -127,6 +127,7 @@ func TestDescribe(t *testing.T) {
 		{core.Succession{From: 1, Gone: true}, "a", "the process on node a ended: 30ms"},
 		{core.Succession{From: 1}, "a", "node a stopped responding: 30ms"},
 		{core.Succession{From: 2}, "b", "node b lost contact with a majority of the volume's nodes: 30ms"},
+		{core.Succession{From: 2, Restarted: true}, "b", "node b stopped responding: 30ms"},
 		{core.Succession{}, "", "node b was started while the volume had no leader: at least 30ms"},
 		{
 			core.Succession{From: 1, HandedOver: true, Resigned: true, DiskHungNS: int64(time.Second)},
