@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net/netip"
 	"os"
+	"path"
 	"time"
 
 	"holdfast/client/api"
@@ -45,6 +46,9 @@ type Config struct {
 	// Address is the host:port at which clients mount the volume, and Export is the path that they
 	// mount.
 	Address, Export string
+	// Volume is the volume's name, and NFS4Root is its NFSv4 root, if it has one. They are used
+	// only for the commands that errors suggest.
+	Volume, NFS4Root string
 	// From is the client's source address. If it is zero, the kernel chooses one. When the drill
 	// runs on a node, From must be the node's own address; otherwise the kernel would choose the
 	// volume's address, which moves to another node.
@@ -276,9 +280,9 @@ func explainMount(ctx context.Context, cfg *Config, err error) error {
 		}
 		from := sourceAddr(ctx, cfg)
 		return fmt.Errorf("the drill connects from %s, which may not mount %s: "+
-			"allow it (`holdfast export set VOLUME %s --add-client '%s:rw'`), choose another export with --export, "+
+			"allow it (`holdfast export set %s %s --add-client '%s:rw'`), choose another export with --export, "+
 			"or run the drill on a client.%s (%w)",
-			from, cfg.Export, cfg.Export, from, rootHint, err)
+			from, cfg.Export, cfg.Volume, path.Join(cfg.NFS4Root, cfg.Export), from, rootHint, err)
 	case errors.Is(err, context.DeadlineExceeded):
 		return fmt.Errorf("the NFS server at %s is not responding: check `holdfast status`, "+
 			"and check that this machine can reach that address: %w", cfg.Address, err)

@@ -295,7 +295,7 @@ func TestCannotStart(t *testing.T) {
 		move   error
 		want   string
 	}{
-		{"not allowed", &server{deny: nfsstatus.ErrNoEnt}, nil, "--add-client '10.0.0.11:rw'"},
+		{"not allowed", &server{deny: nfsstatus.ErrNoEnt}, nil, "export set main /srv/data --add-client '10.0.0.11:rw'"},
 		{
 			"not let in",
 			&server{deny: &rpc.ReplyError{Denied: true, AuthStat: rpc.AuthTooWeak}},
@@ -303,7 +303,12 @@ func TestCannotStart(t *testing.T) {
 			"the drill connects from 10.0.0.11, which may not mount /data",
 		},
 		{"read only", &server{refuse: nfsstatus.ErrROFS}, nil, "the option rw"},
-		{"squashed", &server{refuse: nfsstatus.ErrAccess}, nil, "no_root_squash"},
+		{
+			"squashed",
+			&server{refuse: nfsstatus.ErrAccess},
+			nil,
+			"`holdfast export add main /srv/drill --mode 0777 --client '10.0.0.11:rw'`",
+		},
 		{"server does not respond", &server{away: hangs}, nil, "the NFS server at h:1 is not responding"},
 		{"no node to move to", &server{}, errors.New("no node is able"), "no node is able"},
 	} {
@@ -317,11 +322,13 @@ func TestCannotStart(t *testing.T) {
 				move := func(context.Context) (string, string, error) { return "", "", tt.move }
 
 				_, err := Run(t.Context(), Config{
-					Address: "h:1",
-					From:    netip.MustParseAddr("10.0.0.11"),
-					Export:  "/data",
-					Moves:   []Move{move},
-					Mount:   fake.mount,
+					Address:  "h:1",
+					Volume:   "main",
+					NFS4Root: "/srv",
+					From:     netip.MustParseAddr("10.0.0.11"),
+					Export:   "/data",
+					Moves:    []Move{move},
+					Mount:    fake.mount,
 				})
 				if err == nil || !strings.Contains(err.Error(), tt.want) {
 					t.Errorf("Run: got %v, want an error with %q", err, tt.want)

@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"hash/crc32"
+	"path"
 	"sync"
 	"time"
 
@@ -102,7 +103,7 @@ func mountAndOpen(
 
 	file, err := client.OpenFile(ctx, client.Root(), name, nfsclient.OpenOptions{Create: create, Mode: 0o600})
 	if err != nil {
-		return client, file, explainOpen(cfg, auth, err)
+		return client, file, explainOpen(ctx, cfg, auth, err)
 	}
 	return client, file, nil
 }
@@ -133,7 +134,7 @@ func (p *probe) credentials(ctx context.Context, cfg *Config) (*rpc.Auth, error)
 }
 
 // explainOpen adds advice for the administrator to an error from opening the drill's file.
-func explainOpen(cfg *Config, auth *rpc.Auth, err error) error {
+func explainOpen(ctx context.Context, cfg *Config, auth *rpc.Auth, err error) error {
 	var status nfsstatus.Status
 	if !errors.As(err, &status) {
 		return fmt.Errorf("create a file in %s: %w", cfg.Export, err)
@@ -144,10 +145,12 @@ func explainOpen(cfg *Config, auth *rpc.Auth, err error) error {
 		return fmt.Errorf("%s is read-only for this machine: give its address the option rw in the export's clients, "+
 			"or choose another export with --export: %w", cfg.Export, err)
 	case nfsstatus.ErrAccess, nfsstatus.ErrPerm:
+		ownExport := path.Join(cfg.NFS4Root, "/drill")
 		return fmt.Errorf("this machine may not write to %s as user %d, the owner of its directory: "+
 			"the export rules map that user to another (root_squash, all_squash). "+
-			"Choose an export that any user may write to with --export, or give this machine no_root_squash: %w",
-			cfg.Export, auth.UID, err)
+			"Give the drill an export of its own with `holdfast export add %s %s --mode 0777 --client '%s:rw'`, "+
+			"and run it with `--export %s` (%w)",
+			cfg.Export, auth.UID, cfg.Volume, ownExport, sourceAddr(ctx, cfg), ownExport, err)
 	}
 	return fmt.Errorf("create a file in %s: %w", cfg.Export, err)
 }

@@ -33,6 +33,9 @@ func (cfg *Config) SetTarget(ctx context.Context, spec *config.Spec, volume *con
 	if err := cfg.chooseExport(volume); err != nil {
 		return err
 	}
+	cfg.Volume = volume.Name
+	cfg.NFS4Root = volume.NFS4Root
+
 	server := volume.MountAddr()
 	cfg.Address = server.String()
 	runsOnNode := peer != ""
