@@ -72,7 +72,7 @@ func missingPrecautions(state *cluster.State, volume *cluster.Volume, live *api.
 	}
 
 	remembersDrills := state.Version >= clusterversion.Checklist
-	if hasFiles && remembersDrills && state.Checklist.Drilled.IsZero() {
+	if hasFiles && remembersDrills && !hasPassedDrill(state) {
 		codes = append(codes, api.ChecklistDrill)
 	}
 	// The cluster does not know where a failover group's storage keeps the data.
@@ -80,6 +80,14 @@ func missingPrecautions(state *cluster.State, volume *cluster.Volume, live *api.
 		codes = append(codes, api.ChecklistZones)
 	}
 	return codes
+}
+
+// hasPassedDrill reports whether the cluster's last passed drill still counts. A drill that is
+// older than all volumes does not, because it tested a volume that has since been deleted.
+func hasPassedDrill(state *cluster.State) bool {
+	drilled := state.Checklist.Drilled
+	existedThen := func(volume cluster.Volume) bool { return !volume.Created.After(drilled) }
+	return !drilled.IsZero() && slices.ContainsFunc(state.Volumes, existedThen)
 }
 
 // mirrorSides returns the exports that are the read-only side of a mirror, and whether any other is

@@ -3,6 +3,7 @@ package report
 import (
 	"strings"
 	"testing"
+	"time"
 
 	"holdfast/client/api"
 	"holdfast/internal/base/clusterversion"
@@ -32,6 +33,14 @@ func TestChecklist(t *testing.T) {
 		{"no volumes", "notify", func() { state.Volumes = nil }},
 		{"one copy", "snapshots backup notify", func() { volume.Members = []uint64{1} }},
 		{"not finalized", "snapshots backup notify zones", func() { state.Version = clusterversion.Oldest }},
+		{"drilled", "snapshots backup notify zones", func() {
+			volume.Created = time.Unix(1, 0)
+			state.Checklist.Drilled = time.Unix(2, 0)
+		}},
+		{"only a deleted volume was drilled", all, func() {
+			state.Checklist.Drilled = time.Unix(1, 0)
+			volume.Created = time.Unix(2, 0)
+		}},
 		{"referral", "notify zones", func() { volume.Spec.Exports[0].Refer = "w:/data" }},
 		{"sending mirror", "snapshots notify drill zones", func() { mirror("", "far") }},
 		{"receiving mirror", "notify zones", func() { mirror("far") }},
