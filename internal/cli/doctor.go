@@ -9,6 +9,10 @@ import (
 	"holdfast/client/api"
 )
 
+// serviceCheck is the ID of the finding that says why no node has answered. It is always printed,
+// because a machine that has lost its data passes all other checks.
+const serviceCheck = "service"
+
 func newDoctor(o *options) *cobra.Command {
 	var all bool
 	cmd := &cobra.Command{
@@ -89,7 +93,7 @@ func printDoctor(o *options, results []api.Finding, all bool) error {
 	for _, finding := range results {
 		counts[finding.Status]++
 		harmless := finding.Status == api.FindingOK || finding.Status == api.FindingSkipped
-		if harmless && !all {
+		if harmless && !all && finding.ID != serviceCheck {
 			continue
 		}
 

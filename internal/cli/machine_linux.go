@@ -2,6 +2,7 @@ package cli
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"os/user"
@@ -108,14 +109,26 @@ func (m *machine) examine(ctx context.Context) ([]api.Finding, error) {
 		Cache:   uint64(local.Cache),
 	})
 
-	if id, err := identity.Load(identity.Dir(m.o.dataDir())); err == nil {
-		findings = append(findings, api.Finding{
-			ID:     "service",
-			Name:   "Service",
-			Status: api.FindingWarning,
-			Found:  "This machine is node " + id.Name + ", but the node is not running, or does not respond.",
-			Advice: "Read `journalctl -u holdfast`, and run `systemctl start holdfast`.",
-		})
+	return append(findings, explainAbsentNode(m.o.dataDir())), nil
+}
+
+// explainAbsentNode returns the finding that says why no node has answered for a data directory.
+func explainAbsentNode(data string) api.Finding {
+	finding := api.Finding{ID: serviceCheck, Name: "Service", Status: api.FindingWarning}
+
+	id, err := identity.Load(identity.Dir(data))
+	switch {
+	case errors.Is(err, identity.ErrNone):
+		// A lost disk cannot be told from a new machine, which must be able to pass the checks.
+		finding.Status = api.FindingSkipped
+		finding.Found = data + " holds no node's data, which is normal before `holdfast init` or `holdfast join`."
+		finding.Advice = "If this machine was a node already, check that its data disk is mounted."
+	case err != nil:
+		finding.Found = fmt.Sprintf("The node's identity cannot be read: %v.", err)
+		finding.Advice = "Run this as root. If that does not help, read `journalctl -u holdfast`."
+	default:
+		finding.Found = "This machine is node " + id.Name + ", but the node is not running, or does not respond."
+		finding.Advice = "Read `journalctl -u holdfast`, and run `systemctl start holdfast`."
 	}
-	return findings, nil
+	return finding
 }

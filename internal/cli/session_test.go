@@ -813,6 +813,9 @@ func TestDoctorAlone(t *testing.T) {
 		t.Errorf("got exit code %d and stderr %q, want %d or %d and no error", code, errOut, ExitOK, ExitAttention)
 	}
 	mentions(t, out, "File system of the data directory")
+
+	_, out, _ = run("doctor", "--data", t.TempDir())
+	mentions(t, out, "holds no node's data", "check that its data disk is mounted")
 }
 
 // TestFollow waits for an event that happens later.

@@ -170,7 +170,7 @@ func checkLongFile(dir string) []finding {
 		return []finding{{
 			status: api.FindingProblem,
 			found:  fmt.Sprintf("Cannot create a file in %s: %v.", dir, err),
-			advice: "Run this as the user that Holdfast runs as, and check the directory's permissions.",
+			advice: writeAdvice(err),
 		}}
 	}
 	defer func() { _ = os.Remove(file.Name()) }() // a leftover does not affect the result
@@ -185,6 +185,17 @@ func checkLongFile(dir string) []finding {
 		}}
 	}
 	return nil
+}
+
+// writeAdvice returns the remedy for a failure to create or write a check's temporary file.
+func writeAdvice(err error) string {
+	switch {
+	case errors.Is(err, unix.ENOSPC) || errors.Is(err, unix.EDQUOT):
+		return "Free up space, and then run the checks again."
+	case errors.Is(err, os.ErrPermission):
+		return "Run this as the user that Holdfast runs as, and check the directory's permissions."
+	}
+	return "Check the kernel log for disk errors."
 }
 
 // mount is a line of /proc/self/mountinfo (proc_pid_mountinfo(5)).

@@ -1,6 +1,26 @@
 package doctor
 
-import "testing"
+import (
+	"os"
+	"strings"
+	"testing"
+
+	"golang.org/x/sys/unix"
+)
+
+func TestWriteAdvice(t *testing.T) {
+	for errno, want := range map[unix.Errno]string{
+		unix.ENOSPC: "Free up space",
+		unix.EDQUOT: "Free up space",
+		unix.EACCES: "Run this as the user",
+		unix.EIO:    "Check the kernel log",
+	} {
+		err := &os.PathError{Op: "write", Path: "/data/file", Err: errno}
+		if got := writeAdvice(err); !strings.HasPrefix(got, want) {
+			t.Errorf("the advice for %v: got %q, want it to start with %q", err, got, want)
+		}
+	}
+}
 
 func TestEvaluateFstab(t *testing.T) {
 	const (

@@ -86,7 +86,7 @@ func checkSync(ctx context.Context, machine *host, cfg *Config) []finding {
 		return []finding{{
 			status: api.FindingProblem,
 			found:  fmt.Sprintf("The disk could not be measured: %v.", err),
-			advice: "Run this as the user that Holdfast runs as, and check the kernel log for disk errors.",
+			advice: writeAdvice(err),
 		}}
 	}
 
