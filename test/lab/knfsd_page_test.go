@@ -152,7 +152,7 @@ type knfsdSite struct {
 }
 
 func newKnfsdSite(t *testing.T) *knfsdSite {
-	needPrograms(t, "rpc.nfsd", "rpc.statd", "nfsdcld", "mount.nfs", "rsync", "script")
+	needPrograms(t, "rpc.nfsd", "rpc.statd", "nfsdcld", "mount.nfs", "rsync", "arping", "script")
 	lab := ForTest(t)
 	binary := holdfastBinary(t)
 
