@@ -590,7 +590,7 @@ type SpaceStatus struct {
 	Exhausted bool `json:"exhausted,omitempty"`
 	// LowNodes lists the nodes that are below their reserve, as far as the leader knows.
 	LowNodes []string `json:"low,omitempty"`
-	// FewInodes lists the nodes in Low whose file systems have too few free inodes.
+	// FewInodes lists the nodes in Low whose file systems lack free inodes, but not free bytes.
 	FewInodes []string `json:"few_inodes,omitempty"`
 	// Fast is present if a replica has a fast part. Full, Exhausted and Low cover both parts, and
 	// the other fields describe the disks with the file data.
@@ -609,7 +609,7 @@ type FastSpaceStatus struct {
 	MetadataBytes uint64 `json:"metadata_bytes"`
 	// LowNodes lists the nodes whose fast parts keep the volume from growing.
 	LowNodes []string `json:"low,omitempty"`
-	// FewInodes lists the nodes in Low whose fast parts have too few free inodes.
+	// FewInodes lists the nodes in Low whose fast parts lack free inodes, but not free bytes.
 	FewInodes []string `json:"few_inodes,omitempty"`
 }
 
