@@ -121,7 +121,7 @@ func TestReportAfterLostMajority(t *testing.T) {
 			c.Start(booted)
 
 			report := c.reported(booted, func(f api.Failover) bool { return f.Outage > 30*time.Second })
-			want := "node " + leader.Name + " stopped responding, and no majority could elect a leader for "
+			want := "node " + leader.Name + " stopped responding, and no node could take over for "
 			if !strings.HasPrefix(report.Cause, want) {
 				t.Errorf("got %+v, want a cause that starts with %q", report, want)
 			}

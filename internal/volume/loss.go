@@ -37,6 +37,8 @@ func (tx *Tx) applyLoss() {
 // Completeness is what a volume's state proves about the acknowledged writes that it contains.
 type Completeness struct {
 	// Until is the time up to which the volume has every acknowledged write, or zero if unknown.
+	// It is on the clock of the files' times, which lags in following a leader's clock backward
+	// (schema.State.TimeOf).
 	Until time.Time
 	// Losses is how often the volume has continued although acknowledged entries may be missing.
 	Losses uint32

@@ -192,6 +192,8 @@ func writeAdvice(err error) string {
 	switch {
 	case errors.Is(err, unix.ENOSPC) || errors.Is(err, unix.EDQUOT):
 		return "Free up space, and then run the checks again."
+	case errors.Is(err, unix.EROFS):
+		return "Check the kernel log for disk errors, and make sure that the directory is mounted read-write."
 	case errors.Is(err, os.ErrPermission):
 		return "Run this as the user that Holdfast runs as, and check the directory's permissions."
 	}

@@ -148,9 +148,9 @@ func explainOpen(ctx context.Context, cfg *Config, auth *rpc.Auth, err error) er
 		ownExport := path.Join(cfg.NFS4Root, "/drill")
 		return fmt.Errorf("this machine may not write to %s as user %d, the owner of its directory: "+
 			"the export rules map that user to another (root_squash, all_squash). "+
-			"Give the drill an export of its own with `holdfast export add %s %s --mode 0777 --client '%s:rw'`, "+
-			"and run it with `--export %s` (%w)",
-			cfg.Export, auth.UID, cfg.Volume, ownExport, sourceAddr(ctx, cfg), ownExport, err)
+			"Run the drill in an export of its own, with `--export %s`. If that export does not exist yet, "+
+			"first run `holdfast export add %s %s --mode 0777 --client '%s:rw'` (%w)",
+			cfg.Export, auth.UID, ownExport, cfg.Volume, ownExport, sourceAddr(ctx, cfg), err)
 	}
 	return fmt.Errorf("create a file in %s: %w", cfg.Export, err)
 }

@@ -91,5 +91,5 @@ func electionDelay(succession *core.Succession) string {
 	if took < longElection {
 		return ""
 	}
-	return fmt.Sprintf(", and no majority could elect a leader for %v", took.Truncate(time.Second))
+	return fmt.Sprintf(", and no node could take over for %v", took.Truncate(time.Second))
 }
