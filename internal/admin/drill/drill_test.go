@@ -295,7 +295,12 @@ func TestCannotStart(t *testing.T) {
 		move   error
 		want   string
 	}{
-		{"not allowed", &server{deny: nfsstatus.ErrNoEnt}, nil, "export set main /srv/data --add-client '10.0.0.11:rw'"},
+		{
+			"not allowed",
+			&server{deny: nfsstatus.ErrNoEnt},
+			nil,
+			"export set main /srv/data --add-client '10.0.0.11:rw'",
+		},
 		{
 			"not let in",
 			&server{deny: &rpc.ReplyError{Denied: true, AuthStat: rpc.AuthTooWeak}},
