@@ -106,7 +106,12 @@ func TestReportAfterLostMajority(t *testing.T) {
 		nodetest.Subtest(t, name, func(t *testing.T) {
 			c := newCluster(t, nodetest.Options{}).startAll()
 			c.AwaitInSync(3)
-			time.Sleep(time.Second) // until the report of the first election is recorded
+
+			// Until the first leader is recorded, its successor could be taken for the first.
+			nodetest.Await(t, func() bool {
+				state, err := c.Leader().API().State(c.Context())
+				return err == nil && state.Volumes[0].LastLeader != 0
+			}, func() string { return "the volume's first leader is not recorded" })
 
 			leader := c.Leader()
 			booted := c.Other(leader)
@@ -115,8 +120,9 @@ func TestReportAfterLostMajority(t *testing.T) {
 				booted = leader
 			}
 
+			// In virtual time, the machine is off for 30 s, and then boots for 10 s.
 			time.Sleep(30 * time.Second)
-			booted.Machine.Start() // without Holdfast so far
+			booted.Machine.Start()
 			time.Sleep(10 * time.Second)
 			c.Start(booted)
 

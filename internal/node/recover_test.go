@@ -43,21 +43,28 @@ func TestRecoverAfterRest(t *testing.T) {
 		tuning.RetainMaxBytes = 16 << 20
 		c := newCluster(t, nodetest.Options{Tuning: tuning}).startAll()
 
+		// A leader would append entries after the power cut, which would stay in its log.
+		c.AwaitInSync(3)
+		last := c.Nodes[0]
+		if last == c.Leader() {
+			c.Transfer(c.Nodes[1])
+		}
+
 		client := c.Mount("3", "/data")
 		earliest := time.Now()
 		c.MustWrite(client, "f", slices.Repeat([]byte("data"), 2<<20))
 		c.AwaitInSync(3)
 
-		// A leader would append entries after the power cut, and entries that are not known to be
-		// committed stay in the log.
-		last := c.Nodes[0]
-		if last == c.Leader() {
-			c.Transfer(c.Nodes[1])
+		awaitRaft := func(want string, reached func(*api.RaftStatus) bool) {
+			nodetest.Await(t, func() bool {
+				_, v, err := c.View(last)
+				return err == nil && reached(&v.Raft)
+			}, func() string { return "the last copy has not " + want })
 		}
-		time.Sleep(5 * time.Second)
+		awaitRaft("applied its whole log", func(raft *api.RaftStatus) bool { return raft.Applied == raft.Last })
 		c.PowerOff(c.Nodes[1:]...)
 		latest := time.Now()
-		time.Sleep(3 * time.Minute)
+		awaitRaft("dropped its whole log", func(raft *api.RaftStatus) bool { return raft.First > raft.Last })
 
 		plan := c.mustRecover(last, api.RecoverRequest{})
 		if len(plan.Volumes) != 1 {

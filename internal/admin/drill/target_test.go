@@ -51,6 +51,10 @@ func TestAimAvoidsProtectedExports(t *testing.T) {
 		t.Errorf("the default export: got %q, %v; want /sec=krb5:sys", cfg.Export, err)
 	}
 
+	if cfg.Volume != "v" {
+		t.Errorf("the volume for suggested commands: got %q, want v", cfg.Volume)
+	}
+
 	cfg.Export = "/xprtsec=tls"
 	err := cfg.SetTarget(t.Context(), &config.Spec{}, volume, "")
 	if err == nil || !strings.Contains(err.Error(), plainOnlyAdvice) {
