@@ -676,6 +676,11 @@ func (c *Core) mayCampaign() bool {
 // It accepts fewer than all when too many bytes are in flight. An accepted entry may still be lost
 // if this replica loses leadership (LeaderLost). The log takes ownership of the slices.
 func (c *Core) Propose(now int64, data [][]byte) (int, error) {
+	return c.propose(now, data, nil /* prepared */)
+}
+
+// propose is like Propose, and uses up the prepared checksums of the entries that it accepts.
+func (c *Core) propose(now int64, data [][]byte, prepared preparedSums) (int, error) {
 	c.now = now
 	if !c.Leads() {
 		return 0, ErrNotLeader
@@ -697,10 +702,13 @@ func (c *Core) Propose(now int64, data [][]byte) (int, error) {
 	}
 
 	// afterStep hands the checksums to the log and to the followers, along with the entries.
-	c.outbox.sums.compute(data[:taken])
+	c.outbox.sums.compute(data[:taken], prepared)
 	c.afterStep()
 	return taken, nil
 }
+
+// Unapplied returns the number of entries in the log, written or not, that are yet to be applied.
+func (c *Core) Unapplied() uint64 { return c.lastIndex - min(c.applied, c.lastIndex) }
 
 // nextBatch returns entries for as many of the first elements of data as fit into maxBytes, at
 // least one, and their total size.

@@ -87,12 +87,10 @@ func (q *FairQueue) Propose(core *Core, now int64, entries [][]byte) (bytes int6
 		}
 	}
 
-	core.outbox.sums.prepared = q.sums
-
 	// In the common case nothing is waiting, and Raft accepts everything. The errors of Propose can
 	// be ignored: either a LeaderLost event follows, or the transfer ends and proposing resumes.
 	if len(q.waiting) == 0 {
-		taken, _ := core.Propose(now, entries)
+		taken, _ := core.propose(now, entries, q.sums)
 		q.add(entries[taken:])
 		return totalBytes(entries[:taken])
 	}
@@ -108,7 +106,7 @@ func (q *FairQueue) Propose(core *Core, now int64, entries [][]byte) (bytes int6
 		batch[i] = next[i].entry
 	}
 
-	taken, _ := core.Propose(now, batch)
+	taken, _ := core.propose(now, batch, q.sums)
 	for _, refused := range next[taken:] {
 		q.put(refused)
 	}

@@ -19,7 +19,6 @@ func (c *Core) Take() Output {
 	}
 
 	c.out.Reusable = c.reuse.take()
-	c.out.Unapplied = c.lastIndex - min(c.applied, c.lastIndex)
 	out := c.out
 	c.out = Output{}
 

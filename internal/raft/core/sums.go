@@ -14,10 +14,7 @@ import (
 const minChecksumBytes = 128 << 10
 
 // checksums holds the known checksums of large entries.
-type checksums struct {
-	wal.Sums
-	prepared preparedSums // lent by a FairQueue; may be nil
-}
+type checksums struct{ wal.Sums }
 
 // SumsFor returns the checksum that proposing data needs, if any, for FairQueue.AddSums. It lets a
 // driver do that work without holding up the Core.
@@ -33,14 +30,14 @@ type preparedSums map[*byte]wal.Sum
 
 // compute caches the checksums of the proposed entries until the end of the current call. It takes
 // them out of prepared if they are there, because their buffers are going to be reused.
-func (cs *checksums) compute(data [][]byte) {
+func (cs *checksums) compute(data [][]byte, prepared preparedSums) {
 	for _, payload := range data {
 		if len(payload) < minChecksumBytes {
 			continue
 		}
 
-		if sum, ok := cs.prepared[&payload[0]]; ok {
-			delete(cs.prepared, &payload[0])
+		if sum, ok := prepared[&payload[0]]; ok {
+			delete(prepared, &payload[0])
 			cs.Sums = append(cs.Sums, sum)
 		} else {
 			cs.Compute(payload)

@@ -162,8 +162,6 @@ type Output struct {
 	// Reusable is the range to pass to Log.Release. The call is optional, but is valid only until
 	// the next call to the Core.
 	Reusable Reusable
-	// Unapplied is the number of entries in the log, written or not, that are yet to be applied.
-	Unapplied uint64
 	// StopInstall requests that the installation in progress be aborted because it has stalled.
 	StopInstall bool
 	// Flush requests a call of Log.Sync, which may run concurrently with appends, and then of

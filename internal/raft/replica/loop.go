@@ -242,7 +242,9 @@ func (r *Replica) processInbox() {
 		f(now)
 	}
 
-	r.propose(now, &input)
+	if !r.batchesProposals(&input) {
+		r.propose(now)
+	}
 	r.dispatch(now)
 	r.unwritten.advance(receivedBytes, len(input.appended), r.pendingAppends.Load())
 	if news {
@@ -261,22 +263,25 @@ func (r *Replica) call(f func(now int64)) {
 // batches, which saves CPU time but can add a few percent to the latency.
 const busyEntries = 16
 
-// endsBatch reports whether the waiting proposals must go to Raft even if the log is being written.
-// A call may start a leadership transfer, which must find the accepted proposals in the log.
-func (input *iteration) endsBatch() bool {
-	return len(input.appended) > 0 || input.tick || len(input.calls) > 0
+// batchesProposals reports whether an iteration leaves new proposals to the end of the log write in
+// progress, as onProposal does. Each batch causes several iterations, for its acknowledgments and
+// its apply. If each of those started another batch, batches would shrink until the loop was never
+// idle.
+func (r *Replica) batchesProposals(input *iteration) bool {
+	stillWriting := len(input.appended) == 0 && r.pendingAppends.Load() > 0
+	if !stillWriting || !r.busy.Load() {
+		return false
+	}
+
+	// A call may start a leadership transfer, which must find the accepted proposals in the log.
+	if input.tick || len(input.calls) > 0 {
+		return false
+	}
+	return r.fairQueue.Len() == 0 && r.proposals.waitingBytes() <= core.SmallBytes
 }
 
 // propose passes as many proposals to Raft as it has capacity for.
-func (r *Replica) propose(now int64, input *iteration) {
-	// A busy group leaves a few small proposals to the end of the log write in progress, as
-	// onProposal does. Each batch causes several iterations, for its acknowledgments and its apply.
-	// If each of those started another batch, batches would shrink until the loop was never idle.
-	batching := r.busy.Load() && r.pendingAppends.Load() > 0 && !input.endsBatch()
-	if batching && r.fairQueue.Len() == 0 && r.proposals.waitingBytes() <= core.SmallBytes {
-		return
-	}
-
+func (r *Replica) propose(now int64) {
 	entries, sums := r.proposals.take()
 	if len(entries) == 0 && r.fairQueue.Len() == 0 {
 		return
@@ -310,7 +315,6 @@ func (r *Replica) dispatch(now int64) {
 // appends that are done already, because they needed no write.
 func (r *Replica) dispatchOnce(now int64) []core.AppendWork {
 	out := r.core.Take()
-	r.busy.Store(out.Unapplied >= busyEntries)
 	r.publishState()
 	r.publishEvents(out.Events)
 
@@ -353,6 +357,7 @@ func (r *Replica) publishState() {
 	}
 
 	r.diskLatency.Store(r.core.DiskLatency())
+	r.busy.Store(r.core.Unapplied() >= busyEntries)
 	r.quiescent.Store(r.core.Quiescent())
 	r.timing.publish(r.core)
 	if _, index := r.core.Conf(); index != r.votersIndex {
