@@ -10,6 +10,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"holdfast/test/uml"
 )
 
 // guestPrelude is the start of a script that runs on Debian with systemd as PID 1. Each line that
@@ -124,7 +126,7 @@ func newGuest(t *testing.T, modules ...string) *chroot {
 // install adds the package and kernel modules to a Debian system.
 func install(t *testing.T, debian *chroot, modules ...string) {
 	t.Helper()
-	for _, tool := range []string{"linux.uml", "mke2fs"} {
+	for _, tool := range []string{uml.Program, "mke2fs"} {
 		if _, err := exec.LookPath(tool); err != nil {
 			t.Fatalf("no %s here: apt-get install user-mode-linux e2fsprogs", tool)
 		}
@@ -183,10 +185,15 @@ func boot(t *testing.T, image string, options ...string) string {
 	ctx, cancel := context.WithTimeout(t.Context(), 15*time.Minute)
 	defer cancel()
 
-	cmd := exec.CommandContext(ctx, "linux.uml", "ubd0="+image, "root=/dev/ubda", "rw", "mem=512M", "con=null",
+	argv, err := uml.Prepare(t.TempDir())
+	if err != nil {
+		t.Fatal(err)
+	}
+	argv = append(argv, uml.Program, "ubd0="+image, "root=/dev/ubda", "rw", "mem=512M", "con=null",
 		"con0=null,fd:1", "quiet", "systemd.show_status=0")
-	cmd.Args = append(cmd.Args, options...)
-	cmd.Env = append(os.Environ(), "TMPDIR="+t.TempDir())
+	argv = append(argv, options...)
+
+	cmd := exec.CommandContext(ctx, argv[0], argv[1:]...)
 	var out strings.Builder
 	cmd.Stdout = &out
 	cmd.Stderr = &out
@@ -197,7 +204,7 @@ func boot(t *testing.T, image string, options ...string) string {
 	go keepTicking(cmd.Process)
 
 	if err := cmd.Wait(); err != nil {
-		t.Fatalf("the guest did not power itself off: %v\n%s", err, &out)
+		t.Fatalf("the guest did not power itself off (%v): %s\n%s", err, uml.Cause(out.String()), &out)
 	}
 	return out.String()
 }

@@ -12,7 +12,6 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
-	"runtime"
 	"slices"
 	"strings"
 	"syscall"
@@ -22,6 +21,7 @@ import (
 	"holdfast/client/api"
 	"holdfast/internal/cluster/event"
 	"holdfast/test/seed"
+	"holdfast/test/uml"
 )
 
 // site is a network of Debian guests that accept SSH connections from its namespace.
@@ -54,7 +54,7 @@ WantedBy=multi-user.target
 
 // newSite prepares a system without Holdfast. Change it before the first call of boot.
 func newSite(t *testing.T, tools ...string) *site {
-	for _, tool := range append(tools, "linux.uml", "mke2fs", "ip", "ssh", "ssh-keygen") {
+	for _, tool := range append(tools, uml.Program, "mke2fs", "ip", "ssh", "ssh-keygen") {
 		if _, err := exec.LookPath(tool); err != nil {
 			t.Fatalf("no %s here: `./dev setup deploy` installs it", tool)
 		}
@@ -150,15 +150,20 @@ func (s *site) powerOn(name string) {
 	dataDisk := filepath.Join(s.dir, name+".data")
 	s.host("truncate", "--size=4G", dataDisk)
 
-	// A user-mode kernel is much faster on a single core.
-	core := fmt.Sprint(int(name[0]) % runtime.NumCPU())
+	// Each boot has a directory of its own, because running kernels have the library open.
+	argv, err := uml.Prepare(s.t.TempDir())
+	if err != nil {
+		s.t.Fatal(err)
+	}
+
 	address := siteAddresses[name]
 	mac := "02:00:00:00:00:" + strings.TrimPrefix(address, "10.0.0.")
-	cmd := s.command(context.Background(), "taskset", "-c", core, "linux.uml",
+	argv = append(argv, "taskset", "-c", uml.Core(int(name[0])), uml.Program,
 		"ubd0="+systemDisk+","+s.image, "ubd1="+dataDisk, "root=/dev/ubda", "rw",
 		"mem=512M", "con=null", "con0=null,fd:1", "quiet", "uml_dir="+s.dir,
 		"vec0:transport=tap,ifname=tap-"+name+",depth=128,gro=1,mac="+mac,
 		"systemd.hostname="+name, "systemd.setenv=ADDRESS="+address, "systemd.default_timeout_start_sec=600")
+	cmd := s.command(context.Background(), argv...)
 
 	console, err := os.Create(filepath.Join(s.dir, name+".console"))
 	if err != nil {
@@ -218,6 +223,9 @@ func (s *site) await(name, script string) string {
 		if time.Now().After(deadline) {
 			journal, _ := s.ssh(name, "journalctl --lines 80")
 			console := s.read(filepath.Join(s.dir, name+".console"))
+			if uml.Panicked(console) {
+				s.t.Fatalf("%s has died: %s", name, uml.Cause(console))
+			}
 			s.t.Fatalf("%s# %s: still got %v, want success\n%s\n%s\n%s", name, script, err, out, journal, console)
 		}
 		time.Sleep(3 * time.Second)

@@ -49,11 +49,12 @@ sleep 5
 INIT
 chmod +x "$work/init"
 
-# The kernel constantly switches between its own processes, which is far cheaper on a single core.
-# It signals its whole process group when it ends, so job control gives it one of its own.
+go build -o "$work/uml" holdfast/test/uml/run
+
+# The kernel signals its whole process group when it ends, so job control gives it one of its own.
 # Its tick is periodic, because with one-shot timers it has been left idle with no timer armed.
 set -m
-taskset -c $(($(nproc) - 1)) linux.uml mem=3G rootfstype=hostfs rootflags=/ ro init="$work/init" ubd0="$disk" \
+"$work/uml" "$work" mem=3G rootfstype=hostfs rootflags=/ ro init="$work/init" ubd0="$disk" \
 	uml_dir="$work" con=null con0=null,fd:1 nohz=off highres=off quiet </dev/null > >(tee "$work/console") 2>&1 &
 trap "kill -KILL -- -$!" INT TERM
 wait $! || true

@@ -16,6 +16,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"holdfast/test/uml"
 )
 
 const (
@@ -48,6 +50,7 @@ func ForTest(t testing.TB) *Lab {
 	t.Cleanup(func() {
 		lab.reportViolations(t)
 		if t.Failed() {
+			lab.reportPanics(t)
 			t.Log(save())
 		}
 		if err := lab.Close(); err != nil {
@@ -68,6 +71,18 @@ func ForTest(t testing.TB) *Lab {
 		}
 	}
 	return lab
+}
+
+// reportPanics says why guests have died, which the test itself sees only as a lost connection.
+func (l *Lab) reportPanics(t testing.TB) {
+	paths, _ := filepath.Glob(filepath.Join(l.Dir, "*.console")) // the pattern is valid
+	for _, path := range paths {
+		console, err := os.ReadFile(path)
+		if err == nil && uml.Panicked(string(console)) {
+			name := strings.TrimSuffix(filepath.Base(path), ".console")
+			t.Logf("guest %s has died: %s", name, uml.Cause(string(console)))
+		}
+	}
 }
 
 // hostState describes the processes and the network of the namespaces whose names start with $0,

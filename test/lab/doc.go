@@ -28,6 +28,8 @@ import (
 	"os/exec"
 	"path/filepath"
 	"sync"
+
+	"holdfast/test/uml"
 )
 
 // A lab's directory is labsDir/labPrefix, followed by the harness's PID and a random suffix.
@@ -44,7 +46,8 @@ func Missing() string {
 	}
 
 	programs := []struct{ program, pkg string }{
-		{program: "linux.uml", pkg: "user-mode-linux"},
+		{program: uml.Program, pkg: "user-mode-linux"},
+		{program: "gcc", pkg: "gcc"},
 		{program: "ip", pkg: "iproute2"},
 		{program: "nft", pkg: "nftables"},
 	}
@@ -75,6 +78,8 @@ type Lab struct {
 	Net *Network
 
 	spawn *spawner
+	// kernelPrefix returns the words that precede the command of a user-mode kernel.
+	kernelPrefix func() ([]string, error)
 
 	mu      sync.Mutex
 	closers []func() error
@@ -93,6 +98,7 @@ func New() (*Lab, error) {
 	}
 
 	l := &Lab{Dir: dir, spawn: newSpawner()}
+	l.kernelPrefix = sync.OnceValues(func() ([]string, error) { return uml.Prepare(dir) })
 	if l.Net, err = newNetwork(l.spawn); err != nil {
 		l.Close()
 		return nil, err

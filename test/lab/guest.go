@@ -10,14 +10,13 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"runtime"
-	"strconv"
 	"strings"
 	"sync/atomic"
 	"time"
 
 	"holdfast/test/lab/control"
 	"holdfast/test/lab/work"
+	"holdfast/test/uml"
 )
 
 // bootTimeout is generous: a guest needs about two seconds on an idle machine.
@@ -69,7 +68,7 @@ func AwaitGuests(ctx context.Context, guests []*Guest) error {
 		select {
 		case <-guest.ready:
 		case <-guest.done:
-			return fmt.Errorf("guest %s ended while booting; its console:\n%s", guest.Name, guest.Console(40))
+			return fmt.Errorf("guest %s ended while booting: %s", guest.Name, guest.cause())
 		case <-ctx.Done():
 			return fmt.Errorf("guest %s did not become ready: %w; its console:\n%s",
 				guest.Name, ctx.Err(), guest.Console(40))
@@ -80,15 +79,19 @@ func AwaitGuests(ctx context.Context, guests []*Guest) error {
 
 var kernelsStarted atomic.Int32
 
-// nextCore returns the core for another user-mode kernel. Such a kernel constantly switches between
-// its own processes, which is far cheaper on a single core.
-func nextCore() string { return strconv.Itoa(int(kernelsStarted.Add(1)) % runtime.NumCPU()) }
+// nextCore returns the core for another user-mode kernel.
+func nextCore() string { return uml.Core(int(kernelsStarted.Add(1))) }
 
 func guestAddr(index int) string { return fmt.Sprintf("10.94.0.%d", 50+index) }
 
 // startGuest starts one guest with extra kernel command-line arguments.
 func (l *Lab) startGuest(_ context.Context, kernelArgs ...string) (*Guest, error) {
 	image, err := guestImage()
+	if err != nil {
+		return nil, err
+	}
+
+	kernel, err := l.kernelCommand(kernelRoot())
 	if err != nil {
 		return nil, err
 	}
@@ -115,8 +118,7 @@ func (l *Lab) startGuest(_ context.Context, kernelArgs ...string) (*Guest, error
 	defer consoleWriter.Close()
 
 	// The guest must outlive ctx. PowerOff or the lab's Close ends it.
-	guest.cmd = l.Net.Command(context.Background(), "taskset", "-c", nextCore())
-	guest.cmd.Args = append(guest.cmd.Args, kernelCommand()...)
+	guest.cmd = l.Net.Command(context.Background(), kernel[0], kernel[1:]...)
 	guest.cmd.Args = append(guest.cmd.Args,
 		"initrd="+initrd, "rdinit=/init", "mem=256M",
 		"vec0:transport=tap,ifname="+guest.Name+",depth=128,gro=1",
@@ -178,6 +180,15 @@ func (g *Guest) isReady() bool {
 
 // Console returns the last lines of the console.
 func (g *Guest) Console(lines int) string { return tailFile(g.console, lines) }
+
+// cause returns the lines of the console that say why the guest has ended.
+func (g *Guest) cause() string {
+	console, err := os.ReadFile(g.console)
+	if err != nil {
+		return err.Error()
+	}
+	return uml.Cause(string(console))
+}
 
 // Start starts a task (see package work) and passes its events to onEvent.
 func (g *Guest) Start(

@@ -87,10 +87,12 @@ func (p *kernels) boot(name string) {
 	up := filepath.Join(p.shared, "up-"+name)
 	mustAll(p.t, os.RemoveAll(up))
 
-	argv := []string{"taskset", "-c", nextCore(), "linux.uml",
-		"rootfstype=hostfs", "rootflags=/", "ro", "init=" + filepath.Join(lab.Dir, "init-"+name), "mem=512M",
-		"ubd0=" + filepath.Join(lab.Dir, name+".disk"), "vec0:transport=tap,ifname=" + name + ",depth=128,gro=1",
-		"con=null", "con0=null,fd:1", "panic=-1", "uml_dir=" + lab.Dir, "umid=" + name}
+	argv, err := lab.kernelCommand("" /* root */)
+	mustAll(p.t, err)
+	argv = append(argv,
+		"rootfstype=hostfs", "rootflags=/", "ro", "init="+filepath.Join(lab.Dir, "init-"+name), "mem=512M",
+		"ubd0="+filepath.Join(lab.Dir, name+".disk"), "vec0:transport=tap,ifname="+name+",depth=128,gro=1",
+		"con=null", "con0=null,fd:1", "panic=-1", "uml_dir="+lab.Dir, "umid="+name)
 	argv = append(argv, strings.Fields(p.options[name])...)
 	machine, err := startProcess(lab.spawn, lab.Net.hub, name, filepath.Join(lab.Dir, name+".console"), argv...)
 	mustAll(p.t, err)

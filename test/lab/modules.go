@@ -5,10 +5,12 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"sort"
 	"strings"
 
 	"holdfast/test/lab/work"
+	"holdfast/test/uml"
 )
 
 // modulesRoot is where Debian's user-mode-linux package puts the modules of its kernel, by version.
@@ -27,14 +29,21 @@ mount --rbind /dev $root/dev && mount -t tmpfs shm $root/dev/shm && mount -t pro
 mount --bind ` + labsDir + ` $root` + labsDir + ` && exec chroot $root "$@"`
 
 // kernelCommand returns the command that starts a guest's kernel, without the kernel's arguments.
-func kernelCommand() []string {
-	if root := kernelRoot(); root != "" {
-		return []string{
-			"unshare", "--mount", "sh", "-c", enterKernelRoot, "sh", root, "/usr/bin/linux.uml",
+// The kernel is that of the directory root, or this machine's if root is "".
+func (l *Lab) kernelCommand(root string) ([]string, error) {
+	prefix, err := l.kernelPrefix()
+	if err != nil {
+		return nil, err
+	}
+
+	kernel := []string{uml.Program}
+	if root != "" {
+		kernel = []string{
+			"unshare", "--mount", "sh", "-c", enterKernelRoot, "sh", root, "/usr/bin/" + uml.Program,
 			work.HostRootVariable + "=/machine",
 		}
 	}
-	return []string{"linux.uml"}
+	return slices.Concat([]string{"taskset", "-c", nextCore()}, prefix, kernel), nil
 }
 
 // guestModules are loaded in every guest, along with their dependencies.
