@@ -19,7 +19,7 @@ sed -i -e '/^  rename /,+1d' -e '/^rename) /d' -e 's|; ./dev rename$||' dev
 # "holdfast/", such as those of the protocols between nodes, must not change.
 directories=$(git ls-files '*.go' | cut -d/ -f1 | sort -u | paste -sd'|')
 git ls-files -z '*.go' '*.md' | xargs -0 sed -i -E "s#([\"\`])holdfast/($directories)\b#\1$module/\2#g"
-sed -i "s#Module.Path == \"holdfast\"#Module.Path == \"$module\"#" test/policy/size_test.go
+sed -i "s#Module.Path == \"holdfast\"#Module.Path == \"$module\"#" test/policy/types_test.go
 for file in $(git ls-files '*go.mod') client/client_test.go; do
 	sed -i -E -e "s#(module|require|replace) holdfast\b#\1 $module#g" -e "s#^\tholdfast v#\t$module v#" "$file"
 	[[ $file != *go.mod ]] || go mod edit -fmt "$file"

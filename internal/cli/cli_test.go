@@ -194,6 +194,19 @@ func TestHelp(t *testing.T) {
 	check(newRoot(&options{out: io.Discard, errOut: io.Discard}))
 }
 
+func TestEverydayCommandsAreAtTheTop(t *testing.T) {
+	var names []string
+	for _, c := range Command("test").Commands() {
+		names = append(names, c.Name())
+	}
+
+	for _, name := range []string{"status", "move", "standby", "drill"} {
+		if !slices.Contains(names, name) {
+			t.Errorf("%s is a command for every day, and must stay at the top", name)
+		}
+	}
+}
+
 func TestPrintable(t *testing.T) {
 	for in, want := range map[string]string{
 		"":                      "",

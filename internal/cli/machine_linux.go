@@ -21,13 +21,10 @@ import (
 // built only for Linux, so that the rest of the program also builds for administrators' other
 // systems.
 type machine struct {
-	o *options
-	// systemctl runs systemctl. It is nil if systemd is not running.
-	systemctl func(ctx context.Context, args ...string) (string, error)
+	o *options // set by newRoot
+	// systemctl is nil if systemd is not running.
+	systemctl Systemctl
 }
-
-// thisMachine returns the machine without its field o, which newRoot sets.
-func thisMachine() machine { return machine{systemctl: findSystemctl()} }
 
 // addCommands adds the machine's commands to the tree.
 func (m *machine) addCommands(root *cobra.Command) {

@@ -12,11 +12,14 @@ import (
 )
 
 // machine is a machine that cannot be a node.
-type machine struct{ o *options }
+type machine struct {
+	o         *options
+	systemctl Systemctl // always nil
+}
 
 var errNeedsLinux = usagef("this works only on Linux: run the command on a node, or ask one with --node and --cert")
 
-func thisMachine() machine { return machine{} }
+func findSystemctl() Systemctl { return nil }
 
 func (*machine) addCommands(root *cobra.Command) {
 	root.Long += "\n\nThe commands that run a node or read its files, such as init, serve, switch and doctor report, " +

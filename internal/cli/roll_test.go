@@ -42,6 +42,10 @@ func TestRollInterrupted(t *testing.T) {
 
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
+	type outcome struct {
+		code        int
+		out, errOut string
+	}
 	done := make(chan outcome, 1)
 	go func() {
 		code, out, errOut := runContext(ctx, strings.NewReader(""), "node", "roll", "--run", command,

@@ -136,19 +136,51 @@ func (o *options) sayf(format string, args ...any) {
 	}
 }
 
-// Main runs the command line and returns the exit code.
+// Environment is what a command takes from its process and its machine.
+type Environment struct {
+	// Version is the program's release.
+	Version string
+	// In, Out and ErrOut are the standard streams.
+	In          io.Reader
+	Out, ErrOut io.Writer
+	// ProgressDelay is how long a command waits before it shows progress.
+	ProgressDelay time.Duration
+	// NodeFile is the node's configuration file. Empty means the default file, if it exists.
+	NodeFile string
+	// Systemctl is nil if systemd is not running.
+	Systemctl Systemctl
+}
+
+// Systemctl runs systemctl, and returns its output.
+type Systemctl func(ctx context.Context, args ...string) (string, error)
+
+// Main runs the command line in this process's environment, and returns the exit code.
 func Main(version string, args []string, out, errOut io.Writer) int {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
 
+	env := Environment{
+		Version:       version,
+		In:            os.Stdin,
+		Out:           out,
+		ErrOut:        errOut,
+		ProgressDelay: defaultProgressDelay,
+		Systemctl:     findSystemctl(),
+	}
+	return Run(ctx, env, args)
+}
+
+// Run is like Main in any environment. The command reaches the network through the platform of ctx.
+func Run(ctx context.Context, env Environment, args []string) int {
 	o := &options{
-		release:       version,
-		in:            os.Stdin,
-		out:           out,
-		errOut:        errOut,
-		progressDelay: defaultProgressDelay,
+		release:       env.Version,
+		in:            env.In,
+		out:           env.Out,
+		errOut:        env.ErrOut,
+		progressDelay: env.ProgressDelay,
 		pollInterval:  defaultPoll,
-		machine:       thisMachine(),
+		localFile:     env.NodeFile,
+		machine:       machine{systemctl: env.Systemctl},
 	}
 	return execute(ctx, o, args)
 }

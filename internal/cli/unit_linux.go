@@ -24,7 +24,7 @@ const startTimeout = time.Minute
 
 // findSystemctl returns a function that runs systemctl, or nil if systemd is not running
 // (sd_booted(3)) or this process may not control it.
-func findSystemctl() func(ctx context.Context, args ...string) (string, error) {
+func findSystemctl() Systemctl {
 	info, err := os.Lstat("/run/systemd/system")
 	systemdRuns := err == nil && info.IsDir()
 	if !systemdRuns || os.Geteuid() != 0 {

@@ -1,5 +1,3 @@
 package node
 
-const ReconcileRetry = reconcileRetry
-
 var ProtocolRights = protocolRights

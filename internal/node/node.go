@@ -149,6 +149,8 @@ type Tuning struct {
 	RetainBytes     int64
 	RetainMaxBytes  int64
 	ScrubInterval   time.Duration
+	// ClusterSegmentBytes is the segment size of the cluster's own log. No command may be larger.
+	ClusterSegmentBytes int64
 	// Store wraps the store of each volume replica on the disk at data.
 	Store func(data string, st store.Store) store.Store
 	// Log wraps the log of each volume replica.
@@ -379,18 +381,19 @@ func (n *Node) open() error {
 	}
 
 	n.cluster, err = clustergroup.Open(n.ctx, clustergroup.Config{
-		Identity:   n.id,
-		Vault:      n.vault,
-		Data:       n.local.Data,
-		Disk:       &n.disks.data.space,
-		Ledger:     n.ledger,
-		Clock:      n.platform,
-		Ticks:      &n.ticks,
-		Log:        n.log,
-		Peers:      n.peers,
-		Fail:       n.fail,
-		Note:       n.recordEvent,
-		MayConfirm: func(e *cluster.GroupEnded) error { return n.groupController.ConfirmEnded(e) },
+		Identity:     n.id,
+		Vault:        n.vault,
+		Data:         n.local.Data,
+		Disk:         &n.disks.data.space,
+		Ledger:       n.ledger,
+		Clock:        n.platform,
+		Ticks:        &n.ticks,
+		Log:          n.log,
+		Peers:        n.peers,
+		SegmentBytes: n.tuning.ClusterSegmentBytes,
+		Fail:         n.fail,
+		Note:         n.recordEvent,
+		MayConfirm:   func(e *cluster.GroupEnded) error { return n.groupController.ConfirmEnded(e) },
 	})
 	if err != nil {
 		return fmt.Errorf("failed to open this node's member of the cluster's Raft group: %w. "+

@@ -14,8 +14,8 @@ import (
 	"holdfast/internal/wire/rpc"
 )
 
-// reconcileRetry is the delay before retrying a volume that failed to start.
-const reconcileRetry = 2 * time.Second
+// ReconcileRetry is the delay before retrying a volume that failed to start.
+const ReconcileRetry = 2 * time.Second
 
 // follow reconciles the node with the cluster state until the node stops.
 func (n *Node) follow() {
@@ -27,7 +27,7 @@ func (n *Node) follow() {
 			n.fail(err)
 			return
 		}
-		wait.AtMost(n.ctx, wait.UntilBeat(reconcileRetry), changed)
+		wait.AtMost(n.ctx, wait.UntilBeat(ReconcileRetry), changed)
 	}
 }
 

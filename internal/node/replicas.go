@@ -128,7 +128,7 @@ func (rs *replicas) saveAndDrop(state *cluster.State, index uint64) error {
 	}
 
 	// In a series of changes, a large state is not saved after each. The log has them all.
-	savedRecently := time.Since(rs.stateSavedAt) < reconcileRetry/2
+	savedRecently := time.Since(rs.stateSavedAt) < ReconcileRetry/2
 	mayPostpone := exports >= manyExports && savedRecently
 	if mayPostpone && len(rs.unassignedVolumes(state, index)) == 0 {
 		return nil

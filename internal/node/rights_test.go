@@ -22,9 +22,9 @@ import (
 // Packages api and replica have tests of the same name for every route and every Raft message.
 func TestWitnessSendsEverything(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
-		c := newCluster(t, nodetest.Options{Roles: twoAndWitness})
+		c := nodetest.New(t, nodetest.Options{Roles: nodetest.TwoAndWitness})
 		data, witness := c.Nodes[0], c.Nodes[2]
-		c.awaitStatus(witness, func(s *api.Status) bool {
+		c.AwaitStatus(witness, func(s *api.Status) bool {
 			answers := 0
 			for _, n := range s.Nodes {
 				reachable := n.ID == s.ID || n.State == api.NodeAnswers
@@ -80,7 +80,7 @@ func TestWitnessSendsEverything(t *testing.T) {
 			},
 		} {
 			err := try()
-			wantRefusal(t, "requesting "+what+" with the key of a witness", err, "a witness only votes")
+			nodetest.WantRefusal(t, "requesting "+what+" with the key of a witness", err, "a witness only votes")
 		}
 
 		// Joining takes a token, not a certificate (TestJoinRefused).
@@ -110,7 +110,7 @@ func TestWitnessSendsEverything(t *testing.T) {
 // witness has it too but must not pass it on, so the cluster waits for that data node.
 func TestWitnessNeverLeads(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
-		c := newCluster(t, nodetest.Options{Roles: twoAndWitness})
+		c := nodetest.New(t, nodetest.Options{Roles: nodetest.TwoAndWitness})
 		ahead := c.Nodes[0]
 		behind := c.Nodes[1]
 		witness := c.Nodes[2]

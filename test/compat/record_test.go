@@ -50,8 +50,8 @@ func captureLogs(t *testing.T) (all []recording) {
 	logs := t.TempDir()
 	overlay := writeHookOverlay(t, logs)
 	tests := exec.Command("go", "test", "-count=1", "-timeout=3m", "-vet=off", "-overlay", overlay,
-		"./internal/nfs/...", "./internal/volume/...", "./internal/cluster", "./internal/node", "./internal/cli",
-		"./test/sim/...")
+		"./internal/nfs/...", "./internal/volume/...", "./internal/cluster", "./test/node/...",
+		"./test/cli/...", "./internal/cli", "./test/sim/...")
 	tests.Dir = "../.."
 	if out, err := tests.CombinedOutput(); err != nil {
 		t.Logf("the hook has disturbed some tests, such as those that count allocations:\n%.2000s", out)

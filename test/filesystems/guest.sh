@@ -49,7 +49,7 @@ sleep 5
 INIT
 chmod +x "$work/init"
 
-go build -o "$work/uml" holdfast/test/uml/run
+go -C "$(dirname "$0")/../.." build -o "$work/uml" ./test/uml/run
 
 # The kernel signals its whole process group when it ends, so job control gives it one of its own.
 # Its tick is periodic, because with one-shot timers it has been left idle with no timer armed.

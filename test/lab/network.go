@@ -17,6 +17,7 @@ import (
 	"holdfast/internal/base/platform"
 
 	"golang.org/x/sys/unix"
+	"holdfast/test/tier"
 )
 
 const (
@@ -113,13 +114,16 @@ func (n *Network) AddNode(name, addr string) (netns string, err error) {
 		return "", err
 	}
 
-	return netns, ipAll([]inNetns{
+	commands := []inNetns{
 		{n.hub, "link set dev " + name + " master " + bridge},
 		{n.hub, "link set dev " + name + " up"},
 		{netns, "addr add " + addr + "/24 dev eth0"},
 		{netns, "link set eth0 up"},
-		{netns, "addr add " + addr6(addr) + "/64 dev eth0 nodad"},
-	})
+	}
+	if tier.IPv6 {
+		commands = append(commands, inNetns{netns, "addr add " + addr6(addr) + "/64 dev eth0 nodad"})
+	}
+	return netns, ipAll(commands)
 }
 
 // addPeerLink gives a node a second interface, eth1, on the nodes' private network, and returns its

@@ -1,13 +1,20 @@
 package nodetest
 
 import (
+	"bytes"
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
+	"slices"
+	"sync/atomic"
 	"time"
+
+	"golang.org/x/sync/errgroup"
 
 	"holdfast/internal/cli/loadgen"
 	"holdfast/internal/wire/nfsclient"
+	"holdfast/test/seed"
 )
 
 // TryMount is nfsclient.Mount with the volume's address as the default. The client is closed at the
@@ -121,4 +128,65 @@ func (c *Cluster) Verify(workload *loadgen.Workload) {
 		c.T.Errorf("the workload reports %+v, want nothing lost", report)
 	}
 	c.T.Logf("%d operations, %d bytes acknowledged, none lost", report.Ops, report.AckedBytes)
+}
+
+// These are the waits that the README promises, with default settings.
+const (
+	FailoverLimit = time.Second
+	TransferLimit = 200 * time.Millisecond
+)
+
+// LongestWait has a client of each protocol write every 10 ms while event runs, and for two seconds
+// afterward. It returns the longest time that a write took. No write or lock may be lost.
+func (c *Cluster) LongestWait(event func()) time.Duration {
+	c.T.Helper()
+	ctx := c.Context()
+	var stop atomic.Bool
+	var clients errgroup.Group
+	waits := make([]time.Duration, 2)
+
+	for i, version := range []string{"3", "4.1"} {
+		// Like Linux, the client leaves it to TCP to repeat a lost connection request.
+		client, err := c.TryMount(ctx, nfsclient.Config{Export: "/data", Version: version, DialTimeout: time.Minute})
+		c.Must(err)
+		file, err := client.Open(ctx, client.Root(), version, nfsclient.OpenOptions{Create: nfsclient.Unchecked})
+		c.Must(err)
+		locked, _ := file.(*nfsclient.V4File)
+		if locked != nil {
+			c.Must(locked.Lock(ctx, "p", nfsclient.WriteLock, 0, 1))
+		}
+
+		clients.Go(func() error {
+			var err error
+			var want []byte
+			record := bytes.Repeat([]byte("x"), 1500) // more than a packet
+			for err == nil && !stop.Load() {
+				began := time.Now()
+				err = file.Write(ctx, record, uint64(len(want)))
+				want = append(want, record...)
+				waits[i] = max(waits[i], time.Since(began))
+				time.Sleep(10 * time.Millisecond)
+			}
+
+			got := make([]byte, len(want))
+			if _, _, readErr := file.Read(ctx, got, 0); readErr != nil || !bytes.Equal(got, want) {
+				c.T.Errorf("version %s does not read back what it wrote (error: %v)", version, readErr)
+			}
+
+			if locked != nil {
+				err = errors.Join(err, locked.Unlock(ctx, "p", 0, 1))
+			}
+			closeErr := file.Close(ctx)
+			unmountErr := client.Close(ctx)
+			return errors.Join(err, closeErr, unmountErr)
+		})
+	}
+
+	delay := seed.Rand(c.T).Int64N(int64(500 * time.Millisecond))
+	time.Sleep(time.Duration(delay))
+	event()
+	time.Sleep(2 * time.Second)
+	stop.Store(true)
+	c.Must(clients.Wait())
+	return slices.Max(waits)
 }

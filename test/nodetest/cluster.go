@@ -32,6 +32,12 @@ const DefaultExports = `
           - {match: 10.0.0.0/8, options: [rw, no_root_squash, insecure]}
           - {match: 127.0.0.0/8, options: [rw, no_root_squash, insecure]}`
 
+// These are common values of Options.Roles.
+var (
+	OneDataNode   = []cluster.Role{cluster.RoleData}
+	TwoAndWitness = []cluster.Role{cluster.RoleData, cluster.RoleData, cluster.RoleWitness}
+)
+
 // SmallLogs truncates the log early, so that a node that was down for a few seconds needs a full
 // copy.
 var SmallLogs = node.Tuning{
@@ -316,4 +322,39 @@ func (c throughAPI) Status(ctx context.Context, local bool) api.Status {
 // Do implements workflow.Cluster.
 func (c throughAPI) Do(ctx context.Context, _ string, cmd cluster.Command) (cluster.Result, error) {
 	return c.Client.Do(ctx, cmd)
+}
+
+// SetMaintenance turns the cluster's maintenance mode on or off.
+func (c *Cluster) SetMaintenance(on bool) {
+	c.T.Helper()
+	c.MustDo(cluster.Command{SetMaintenance: &cluster.SetMaintenance{On: on}})
+}
+
+// MustRefuse executes a command that must be refused and returns the reason.
+func (c *Cluster) MustRefuse(cmd cluster.Command) string {
+	c.T.Helper()
+	_, err := c.Nodes[0].API().Do(c.Context(), cmd)
+	if err == nil {
+		c.T.Error("an invalid command took effect, want a refusal")
+		return ""
+	}
+	return err.Error()
+}
+
+// WithSpace returns the tuning of nodes whose disks report the given space.
+func WithSpace(space func(data string) (free, total uint64, err error)) node.Tuning {
+	tuning := SmallLogs
+	tuning.Space = space
+	return tuning
+}
+
+// Rotate takes a step in the replacement of the cluster's keys, which all nodes must confirm.
+func (c *Cluster) Rotate(request api.RotateRequest) api.Rotation {
+	c.T.Helper()
+	result, err := c.Nodes[0].API().Rotate(c.Context(), request)
+	c.Must(err)
+	if !result.Changed || len(result.Unconfirmed) > 0 {
+		c.T.Fatalf("%+v: got %+v, want a change that all nodes have confirmed", request, result)
+	}
+	return result
 }

@@ -6,6 +6,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"strconv"
 	"sync"
 	"syscall"
 	"testing/synctest"
@@ -90,14 +91,23 @@ func Usage(dir string) (total uint64) {
 // and reserving them is a quarter of a test's work.
 type lightBallast struct{ vfs.FS }
 
-// Create maps all names in a subdirectory of the ballast to one file, which reserves no space.
+// Create leaves out the hundreds of numbered files that reserve inodes. Other files reserve no
+// space.
 func (b lightBallast) Create(name string) (vfs.File, error) {
-	if dir := filepath.Dir(name); filepath.Base(filepath.Dir(dir)) == "ballast" {
-		name = filepath.Join(dir, "all")
+	inBallast := filepath.Base(filepath.Dir(filepath.Dir(name))) == "ballast"
+	if _, err := strconv.Atoi(filepath.Base(name)); err == nil && inBallast {
+		return omitted{}, nil
 	}
+
 	file, err := b.FS.Create(name)
 	return unreserved{file}, err
 }
+
+// omitted stands for an empty file that was not created. It can only be closed.
+type omitted struct{ vfs.File }
+
+// Close does nothing.
+func (omitted) Close() error { return nil }
 
 // unreserved is a file that ignores requests to reserve space.
 type unreserved struct{ vfs.File }

@@ -1,6 +1,7 @@
 package nodetest
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -50,6 +51,10 @@ type Node struct {
 
 // fastSuffix turns a node's data directory into that of Options.Fast.
 const fastSuffix = "-ssd"
+
+// smallClusterSegments holds any command but one with thousands of exports. Allocating, copying and
+// scanning segments of the real size takes longer than a short test's own work.
+const smallClusterSegments = 256 << 10
 
 // run is a node's process from one start to its end.
 type run struct {
@@ -181,6 +186,7 @@ func (n *Node) serve(ctx context.Context, current *run) error {
 	tuning.Resources = n.Resources.sample
 	if options.Tmpfs == "" {
 		tuning.Ballast = lightBallast{vfs.OS()}
+		tuning.ClusterSegmentBytes = cmp.Or(tuning.ClusterSegmentBytes, smallClusterSegments)
 		// A total of 0 inodes stands for a file system without a limit.
 		tuning.Files = func(string) (free, total uint64) { return 0, 0 }
 		if tuning.Space == nil {
@@ -321,4 +327,11 @@ func (c *Cluster) AwaitLogged(member *Node, text string) {
 		log, err := os.ReadFile(member.Log)
 		return err == nil && strings.Contains(string(log), text)
 	}, func() string { return fmt.Sprintf("node %s does not log %q", member.Name, text) })
+}
+
+// IsolateFor cuts a node off for a while.
+func (c *Cluster) IsolateFor(n *Node, duration time.Duration) {
+	reconnect := c.Isolate(n)
+	defer reconnect()
+	time.Sleep(duration)
 }

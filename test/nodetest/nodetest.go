@@ -10,16 +10,21 @@
 //
 // Outside Run, a cluster uses real time and loopback sockets. That is for benchmarks, and for tests
 // in which another program connects.
+//
+// The tests are below test/node, with a package for each subject. Those of one package cannot run
+// in parallel, so a package that takes more than half a minute should be split.
 package nodetest
 
 import (
 	"cmp"
 	"os"
+	"runtime"
 	"runtime/debug"
 	"testing"
 	"time"
 
 	"holdfast/test/bubble"
+	"holdfast/test/tier"
 )
 
 // Timeout limits each wait in a test.
@@ -39,6 +44,13 @@ func Run(t *testing.T, test func(t *testing.T)) {
 	// Collecting garbage less often trades memory for speed.
 	previousPercent := debug.SetGCPercent(400)
 	defer debug.SetGCPercent(previousPercent)
+
+	// In virtual time, there is rarely work for a second thread, and looking for some takes a sixth
+	// of the CPU time. The nightly run keeps all threads, for the orders of events that they add.
+	if os.Getenv("GOMAXPROCS") == "" {
+		previousThreads := runtime.GOMAXPROCS(tier.Size(1, runtime.NumCPU()))
+		defer runtime.GOMAXPROCS(previousThreads)
+	}
 
 	bubble.Test(t, func(t *testing.T) {
 		// Some goroutines end only at their next timer.

@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"net"
 	"slices"
+	"strings"
+	"testing"
 
 	"holdfast/client/api"
 	"holdfast/internal/cluster"
@@ -139,4 +141,81 @@ func (c *Cluster) ExpectEqualReplicas() {
 			c.T.Errorf("the check found the replica %+v, want a digest at index %d", replica, result.Replicas[0].Index)
 		}
 	}
+}
+
+// AwaitAutomaticRebuild waits until the cluster has replaced a replica and all are in sync.
+func (c *Cluster) AwaitAutomaticRebuild(bad *Node) {
+	c.T.Helper()
+	Await(c.T, func() bool {
+		state, err := c.Other(bad).API().State(c.Context())
+		if err != nil {
+			return false
+		}
+		v := state.Volume("v")
+		moving := len(v.Rebuild) > 0 || len(v.Former) > 0
+		return len(v.Rebuilt) == 1 && !moving && len(v.Members) == 3
+	}, func() string { return "the copy is not rebuilt" })
+
+	c.AwaitInSync(3)
+	c.AwaitEvent("rebuilding its copy on node " + bad.Name + ": its metadata or log is damaged")
+	c.ExpectEqualReplicas()
+}
+
+// NewWithVolume is like New followed by AddVolume.
+func NewWithVolume(t testing.TB, options Options) *Cluster {
+	t.Helper()
+	c := New(t, options)
+	c.AddVolume()
+	return c
+}
+
+// RebuildCopy rebuilds a replica and waits until it is rebuilt or replaced. It returns the resulting
+// state.
+func (c *Cluster) RebuildCopy(bad *Node) (state *cluster.State) {
+	c.T.Helper()
+	via := c.Other(bad).API()
+	before, err := via.State(c.Context())
+	if err != nil {
+		c.T.Fatal(err)
+	}
+
+	c.MustDo(cluster.Command{RebuildCopy: &cluster.RebuildCopy{Volume: "v", Node: bad.Name, Why: "it is wrong"}})
+	Await(c.T, func() bool {
+		if state, err = via.State(c.Context()); err != nil {
+			return false
+		}
+		v := state.Volume("v")
+		changed := v.Changes > before.Volume("v").Changes
+		moving := len(v.Rebuild) > 0 || len(v.Former) > 0
+		return changed && !moving && len(v.Members) == 3
+	}, func() string { return "the copy is not rebuilt" })
+	return state
+}
+
+// MustRecover runs a recovery on a node and returns the result.
+func (c *Cluster) MustRecover(n *Node, request api.RecoverRequest) api.Recovery {
+	c.T.Helper()
+	var plan api.Recovery
+	var err error
+	Await(c.T, func() bool {
+		plan, err = n.API().Recover(c.Context(), request)
+		return err == nil || !strings.Contains(err.Error(), "no node is running")
+	}, func() string { return fmt.Sprint(err) })
+	if err != nil {
+		c.T.Fatal(err)
+	}
+	return plan
+}
+
+// ChangeVolume changes the configuration of the volume v.
+func (c *Cluster) ChangeVolume(change func(*config.VolumeSpec)) {
+	c.T.Helper()
+	state, err := c.Leader().API().State(c.Context())
+	if err != nil {
+		c.T.Fatal(err)
+	}
+
+	spec := state.Volume("v").Spec.Clone()
+	change(&spec)
+	c.MustDo(cluster.Command{SetVolume: &cluster.SetVolume{Spec: spec}})
 }

@@ -60,6 +60,7 @@ var (
 // TestNoCodeReadsMessages checks that a message can be reworded without changing what Holdfast
 // does. Two messages may be compared with each other, to avoid saying the same thing twice.
 func TestNoCodeReadsMessages(t *testing.T) {
+	t.Parallel()
 	root := os.DirFS("../..")
 	var found []string
 	for _, top := range []string{"client", "cloud", "cmd", "csi", "internal"} {

@@ -11,32 +11,45 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 )
 
 // positions locates the syntax that eachFile and typeCheck have parsed.
 var positions = token.NewFileSet()
 
-// eachFile parses the Go files of all modules. isTest is also true for helpers of tests.
-func eachFile(t *testing.T, visit func(path string, isTest bool, file *ast.File)) {
-	t.Helper()
-	err := fs.WalkDir(os.DirFS("../.."), ".", func(path string, _ fs.DirEntry, err error) error {
+// parsedFile is a Go file, with its path in the repository.
+type parsedFile struct {
+	path   string
+	syntax *ast.File
+}
+
+// parseAll parses the Go files of all modules, once for all tests.
+var parseAll = sync.OnceValues(func() (files []parsedFile, err error) {
+	err = fs.WalkDir(os.DirFS("../.."), ".", func(path string, _ fs.DirEntry, err error) error {
 		if err != nil || filepath.Ext(path) != ".go" {
 			return err
 		}
 
 		file, err := parser.ParseFile(positions, "../../"+path, nil, parser.SkipObjectResolution|parser.ParseComments)
-		if err != nil {
-			return err
-		}
-
-		inTestDir := strings.HasPrefix(path, "test/") || strings.HasSuffix(filepath.Dir(path), "test")
-		isTest := inTestDir || strings.HasSuffix(path, "_test.go")
-		visit(path, isTest, file)
-		return nil
+		files = append(files, parsedFile{path: path, syntax: file})
+		return err
 	})
+	return files, err
+})
+
+// eachFile visits the Go files of all modules. isTest is also true for helpers of tests.
+func eachFile(t *testing.T, visit func(path string, isTest bool, file *ast.File)) {
+	t.Helper()
+	files, err := parseAll()
 	if err != nil {
 		t.Fatal(err)
+	}
+
+	for _, file := range files {
+		inTestDir := strings.HasPrefix(file.path, "test/") || strings.HasSuffix(filepath.Dir(file.path), "test")
+		isTest := inTestDir || strings.HasSuffix(file.path, "_test.go")
+		visit(file.path, isTest, file.syntax)
 	}
 }
 

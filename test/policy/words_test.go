@@ -63,6 +63,7 @@ func dialect(text string) (term, instead string) {
 
 // TestWords checks identifiers, comments, messages, pages and scripts against the list of words.
 func TestWords(t *testing.T) {
+	t.Parallel()
 	exemptDirs := []string{"testdata", ".git", "dist"}
 	exemptFiles := []string{"words_test.go", "LICENSE", "copyright", "holdfast"}
 

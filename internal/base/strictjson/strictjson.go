@@ -9,6 +9,7 @@ import (
 	"reflect"
 	"slices"
 	"strings"
+	"sync"
 )
 
 // ErrUnknownKey means that the text has a key that is misspelled, or comes from a newer release.
@@ -66,18 +67,42 @@ func typeOfKey(target reflect.Type, key string) reflect.Type {
 	case reflect.Map:
 		return target.Elem()
 	case reflect.Struct:
-		for _, field := range reflect.VisibleFields(target) {
-			name, _, _ := strings.Cut(field.Tag.Get("json"), ",")
-			if !field.IsExported() || name == "-" {
-				continue
-			}
-
-			matchesUntagged := name == "" && strings.EqualFold(field.Name, key)
-			if name == key || matchesUntagged {
-				return field.Type
+		for _, field := range fieldsOf(target) {
+			matchesUntagged := field.tag == "" && strings.EqualFold(field.name, key)
+			if field.tag == key || matchesUntagged {
+				return field.target
 			}
 		}
 		return nil
 	}
 	return target // json.Unmarshal reports a mismatch
+}
+
+// field is a struct's field that JSON can set.
+type field struct {
+	name   string
+	tag    string // its name in JSON, or ""
+	target reflect.Type
+}
+
+// knownFields maps a reflect.Type to its []field. Listing the fields again for each key took most
+// of the time of applying a command.
+var knownFields sync.Map
+
+// fieldsOf returns the fields of a struct type, including those that it embeds.
+func fieldsOf(structure reflect.Type) []field {
+	if known, ok := knownFields.Load(structure); ok {
+		return known.([]field)
+	}
+
+	var fields []field
+	for _, visible := range reflect.VisibleFields(structure) {
+		tag, _, _ := strings.Cut(visible.Tag.Get("json"), ",")
+		if visible.IsExported() && tag != "-" {
+			fields = append(fields, field{name: visible.Name, tag: tag, target: visible.Type})
+		}
+	}
+
+	knownFields.Store(structure, fields)
+	return fields
 }

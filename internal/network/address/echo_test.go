@@ -7,6 +7,8 @@ import (
 	"testing"
 
 	"golang.org/x/sys/unix"
+
+	"holdfast/test/tier"
 )
 
 // TestPinger checks that two Pingers that ping this machine each receive only their own replies.
@@ -15,7 +17,7 @@ func TestPinger(t *testing.T) {
 		return
 	}
 
-	for _, ip := range []string{"127.0.0.1", "::1"} {
+	for _, ip := range tier.Families("127.0.0.1", "::1") {
 		t.Run(ip, func(t *testing.T) {
 			pingers := map[bool]*Pinger{}
 			for _, large := range []bool{true, false} {

@@ -7,6 +7,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"holdfast/test/tier"
 )
 
 // TestHostShares checks that a hundred volumes that campaign simultaneously list the interfaces
@@ -92,7 +94,7 @@ func TestFrameFilterFits(t *testing.T) {
 // TestListenBeforeAddress checks that a listener can start before its address exists.
 func TestListenBeforeAddress(t *testing.T) {
 	lc := net.ListenConfig{Control: ReuseAddr}
-	for _, addr := range []string{"192.0.2.77:0", "[2001:db8::77]:0"} {
+	for _, addr := range tier.Families("192.0.2.77:0", "[2001:db8::77]:0") {
 		l, err := lc.Listen(t.Context(), "tcp", addr)
 		if err != nil {
 			t.Errorf("listen on an address that is not here: %v", err)

@@ -13,7 +13,6 @@ import (
 	"os"
 	"os/exec"
 	"runtime"
-	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -24,6 +23,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"holdfast/internal/base/platform"
+	"holdfast/test/tier"
 )
 
 // The tests below use real interfaces, in network namespaces that disappear with their processes.
@@ -65,7 +65,8 @@ func holderMain(prefix netip.Prefix) error {
 
 	// Without duplicate address detection, the device's own addresses are usable immediately.
 	for _, which := range []string{"eth0", "default"} { // also for an interface that replaces eth0
-		if err := os.WriteFile("/proc/sys/net/ipv6/conf/"+which+"/accept_dad", []byte("0"), 0o644); err != nil {
+		err := os.WriteFile("/proc/sys/net/ipv6/conf/"+which+"/accept_dad", []byte("0"), 0o644)
+		if err != nil && tier.IPv6 {
 			return err
 		}
 	}
@@ -286,7 +287,7 @@ func TestAddressVanishes(t *testing.T) {
 		return
 	}
 
-	for _, prefix := range []string{"10.9.0.100/24", "fd00:9::64/64"} {
+	for _, prefix := range tier.Families("10.9.0.100/24", "fd00:9::64/64") {
 		for sig, expires := range map[os.Signal]string{syscall.SIGKILL: "", syscall.SIGSTOP: "1"} {
 			t.Run(fmt.Sprint(prefix, " ", sig), func(t *testing.T) {
 				addressVanishes(t, netip.MustParsePrefix(prefix), sig, expiresVar+"="+expires)
@@ -372,10 +373,13 @@ func connectionsIn(t *testing.T, ns *os.File) (conns []string) {
 			return
 		}
 
-		tcp4, err4 := os.ReadFile("/proc/thread-self/net/tcp")
-		tcp6, err6 := os.ReadFile("/proc/thread-self/net/tcp6")
-		table = slices.Concat(tcp4, tcp6)
-		read <- errors.Join(err4, err6)
+		var errs []error
+		for _, name := range tier.Families("tcp", "tcp6") {
+			text, err := os.ReadFile("/proc/thread-self/net/" + name)
+			table = append(table, text...)
+			errs = append(errs, err)
+		}
+		read <- errors.Join(errs...)
 	}()
 	if err := <-read; err != nil {
 		t.Fatal(err)
@@ -398,12 +402,9 @@ func TestKillIsSilent(t *testing.T) {
 		return
 	}
 
-	for _, c := range []struct{ prefix, own string }{
-		{"10.9.0.100/24", "10.9.0.1/24"},
-		{"fd00:9::64/64", "fd00:9::1/64"},
-	} {
-		t.Run(c.prefix, func(t *testing.T) {
-			killIsSilent(t, netip.MustParsePrefix(c.prefix), netip.MustParsePrefix(c.own))
+	for _, network := range networks {
+		t.Run(network.moves, func(t *testing.T) {
+			killIsSilent(t, netip.MustParsePrefix(network.moves), netip.MustParsePrefix(network.client))
 		})
 	}
 }
@@ -473,12 +474,9 @@ func TestAnnounceUpdatesNeighbor(t *testing.T) {
 		return
 	}
 
-	for _, c := range []struct{ prefix, own string }{
-		{"10.9.0.100/24", "10.9.0.1/24"},
-		{"fd00:9::64/64", "fd00:9::1/64"},
-	} {
-		t.Run(c.prefix, func(t *testing.T) {
-			announceUpdates(t, netip.MustParsePrefix(c.prefix), netip.MustParsePrefix(c.own))
+	for _, network := range networks {
+		t.Run(network.moves, func(t *testing.T) {
+			announceUpdates(t, netip.MustParsePrefix(network.moves), netip.MustParsePrefix(network.client))
 		})
 	}
 }
@@ -540,7 +538,7 @@ func TestTickleResets(t *testing.T) {
 		return
 	}
 
-	for _, addr := range []string{"127.0.0.1:0", "[::1]:0"} {
+	for _, addr := range tier.Families("127.0.0.1:0", "[::1]:0") {
 		t.Run(addr, func(t *testing.T) { tickleResets(t, addr) })
 	}
 }

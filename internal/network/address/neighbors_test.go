@@ -16,10 +16,10 @@ func TestNeighbors(t *testing.T) {
 		return
 	}
 
-	for prefix, there := range map[string]string{"10.9.0.100/24": "10.9.0.101", "fd00:9::64/64": "fd00:9::65"} {
-		t.Run(there, func(t *testing.T) {
-			startHolder(t, prefix)
-			ip := netip.MustParseAddr(there)
+	for _, network := range networks {
+		ip := netip.MustParsePrefix(network.moves).Addr().Next() // the holder's own address
+		t.Run(ip.String(), func(t *testing.T) {
+			startHolder(t, network.moves)
 			heard := make(chan netip.Addr, 100)
 			prober, err := OpenNeighbors("peer", func(ip netip.Addr) { heard <- ip })
 			if err != nil {

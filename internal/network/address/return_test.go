@@ -16,21 +16,14 @@ import (
 // TestAddressReturns checks that if a node that may hold the address loses it for any reason, the
 // node serves clients again.
 func TestAddressReturns(t *testing.T) {
-	for _, c := range []struct {
-		name   string
-		device string
-		net    testNetwork
-	}{
-		{"IPv4", "", network4},
-		{"IPv4 on a named interface", "eth0", network4},
-		{"IPv6", "", network6},
-		{"IPv6 on a named interface", "eth0", network6},
-	} {
-		t.Run(c.name, func(t *testing.T) {
-			if inNamespace(t) {
-				addressReturns(t, c.net, c.device)
-			}
-		})
+	for _, network := range networks {
+		for suffix, device := range map[string]string{"": "", " on a named interface": "eth0"} {
+			t.Run(network.name+suffix, func(t *testing.T) {
+				if inNamespace(t) {
+					addressReturns(t, network, device)
+				}
+			})
+		}
 	}
 }
 

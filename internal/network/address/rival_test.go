@@ -12,6 +12,8 @@ import (
 
 	"github.com/vishvananda/netlink"
 	"github.com/vishvananda/netns"
+
+	"holdfast/test/tier"
 )
 
 // TestRival assigns the held address to another machine, which does not announce it, and points a
@@ -21,18 +23,18 @@ func TestRival(t *testing.T) {
 		return
 	}
 
-	for _, tt := range []struct {
+	type family struct {
 		name string
 		net  testNetwork
 		// rests is where the rival would listen, which does not matter here.
 		rests string
-	}{
-		{"IPv4", network4, "10.9.0.200/24"},
-		{"IPv6", network6, "fd00:9::c8/64"},
-	} {
+	}
+	families := tier.Families(family{"IPv4", network4, "10.9.0.200/24"}, family{"IPv6", network6, "fd00:9::c8/64"})
+
+	for _, tt := range families {
 		t.Run(tt.name, func(t *testing.T) {
 			lan := bridge(t, tt.net.client)
-			for _, family := range []string{"ipv4", "ipv6"} {
+			for _, family := range tier.Families("ipv4", "ipv6") {
 				setting := "/proc/sys/net/" + family + "/neigh/br0/base_reachable_time_ms"
 				if err := os.WriteFile(setting, []byte("3600000"), 0o644); err != nil {
 					t.Fatal(err)

@@ -16,8 +16,8 @@ import (
 // TestOwnSource checks that a program on the holder connects from the machine's own address, and
 // that the route for this purpose never outlives the floating address.
 func TestOwnSource(t *testing.T) {
-	for name, addrs := range map[string]testNetwork{"IPv4": network4, "IPv6": network6} {
-		t.Run(name, func(t *testing.T) {
+	for _, addrs := range networks {
+		t.Run(addrs.name, func(t *testing.T) {
 			if inNamespace(t) {
 				ownSource(t, addrs)
 			}

@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"holdfast/internal/base/platform"
+	"holdfast/test/tier"
 )
 
 // TestStranded checks that when an address leaves a machine, a local program learns immediately
@@ -39,7 +40,7 @@ func TestStranded(t *testing.T) {
 	must(err)
 	defer ln.Close()
 
-	for _, text := range []string{"10.9.0.100/24", "fd00:9::64/64"} {
+	for _, text := range tier.Families("10.9.0.100/24", "fd00:9::64/64") {
 		host := NewHost(platform.OS, slog.Default())
 		prefix := netip.MustParsePrefix(text)
 		m, err := New(Config{Host: host, Prefix: prefix, Device: "lo", MayHold: func() bool { return true }})

@@ -18,16 +18,22 @@ import (
 	"github.com/vishvananda/netlink"
 
 	"holdfast/internal/base/platform"
+	"holdfast/test/tier"
 )
 
 // network4 and network6 hold a test's addresses: the floating address, the addresses of two nodes,
 // and the client's address.
 var (
-	network4 = testNetwork{moves: "10.9.0.100/24", a: "10.9.0.11/24", b: "10.9.0.12/24", client: "10.9.0.1/24"}
-	network6 = testNetwork{moves: "fd00:9::64/64", a: "fd00:9::b/64", b: "fd00:9::c/64", client: "fd00:9::1/64"}
+	network4 = testNetwork{
+		name: "IPv4", moves: "10.9.0.100/24", a: "10.9.0.11/24", b: "10.9.0.12/24", client: "10.9.0.1/24",
+	}
+	network6 = testNetwork{
+		name: "IPv6", moves: "fd00:9::64/64", a: "fd00:9::b/64", b: "fd00:9::c/64", client: "fd00:9::1/64",
+	}
+	networks = tier.Families(network4, network6)
 )
 
-type testNetwork struct{ moves, a, b, client string }
+type testNetwork struct{ name, moves, a, b, client string }
 
 // bare returns an address without its prefix length.
 func bare(prefix string) string { return netip.MustParsePrefix(prefix).Addr().String() }
@@ -105,17 +111,9 @@ func TestTakeover(t *testing.T) {
 		return
 	}
 
-	for _, c := range []struct {
-		name string
-		net  testNetwork
-		sig  os.Signal
-	}{
-		{"IPv4 killed", network4, syscall.SIGKILL},
-		{"IPv4 hangs", network4, syscall.SIGSTOP},
-		{"IPv6 killed", network6, syscall.SIGKILL},
-		{"IPv6 hangs", network6, syscall.SIGSTOP},
-	} {
-		t.Run(c.name, func(t *testing.T) { takeover(t, c.net, c.sig) })
+	for _, network := range networks {
+		t.Run(network.name+" killed", func(t *testing.T) { takeover(t, network, syscall.SIGKILL) })
+		t.Run(network.name+" hangs", func(t *testing.T) { takeover(t, network, syscall.SIGSTOP) })
 	}
 }
 
@@ -229,8 +227,8 @@ func TestForeignHostBlocksAcquire(t *testing.T) {
 		return
 	}
 
-	for name, n := range map[string]testNetwork{"IPv4": network4, "IPv6": network6} {
-		t.Run(name, func(t *testing.T) {
+	for _, n := range networks {
+		t.Run(n.name, func(t *testing.T) {
 			lan := bridge(t, n.moves) // the test has the address
 			// A busy machine may reply late.
 			h := startHolderAs(t, "a", n.moves, ownVar+"="+n.a, peersVar+"="+bare(n.b), waitVar+"=5s")

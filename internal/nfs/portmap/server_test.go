@@ -22,7 +22,18 @@ import (
 
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
+	"holdfast/test/tier"
 )
+
+var loopbacks = tier.Families("127.0.0.1", "::1")
+
+// onLoopbacks maps the services to each loopback address.
+func onLoopbacks(services []Service) (mappings []Mapping) {
+	for _, ip := range loopbacks {
+		mappings = append(mappings, Mapping{Addr: netip.MustParseAddr(ip), Services: services})
+	}
+	return mappings
+}
 
 // start runs a Server until the test ends.
 func start(t *testing.T, cfg Config) *Server {
@@ -154,6 +165,10 @@ func TestServer(t *testing.T) {
 		_, err := askTCP(t, mapperAt("127.0.5.1"))
 		return err != nil
 	})
+
+	if !tier.IPv6 {
+		return
+	}
 
 	// Listen on all addresses of the node. Replies come from the address that was queried.
 	server.Set([]Mapping{
@@ -294,15 +309,12 @@ func TestRPCInfo(t *testing.T) {
 		return
 	}
 
-	serveNull(t, "127.0.0.1:2049")
-	serveNull(t, "[::1]:2049")
 	s := start(t, Config{})
-	s.Set([]Mapping{
-		{Addr: netip.MustParseAddr("127.0.0.1"), Services: NFS(2049, 2049)},
-		{Addr: netip.MustParseAddr("::1"), Services: NFS(2049, 2049)},
-	})
-	_ = await(t, s, "127.0.0.1", true /* answered */)
-	_ = await(t, s, "::1", true /* answered */)
+	s.Set(onLoopbacks(NFS(2049, 2049)))
+	for _, ip := range loopbacks {
+		serveNull(t, net.JoinHostPort(ip, "2049"))
+		_ = await(t, s, ip, true /* answered */)
+	}
 
 	out := run(t, "rpcinfo", "-p", "127.0.0.1")
 	if !hasLine(out, "100003 3 tcp 2049 nfs") || !hasLine(out, "100005 3 tcp 2049 mountd") {
@@ -312,13 +324,16 @@ func TestRPCInfo(t *testing.T) {
 		t.Errorf("rpcinfo: want nfs at 127.0.0.1.8.1 with the owner holdfast, got:\n%s", out)
 	}
 
-	for _, args := range [][]string{
+	commands := [][]string{
 		{"rpcinfo", "-t", "127.0.0.1", "nfs", "3"},
 		{"rpcinfo", "-t", "127.0.0.1", "mountd", "3"},
-		{"rpcinfo", "-T", "tcp6", "::1", "nfs", "3"},
 		{"rpcinfo", "-u", "127.0.0.1", "portmapper", "2"},
 		{"rpcinfo", "-u", "127.0.0.1", "portmapper", "4"},
-	} {
+	}
+	if tier.IPv6 {
+		commands = append(commands, []string{"rpcinfo", "-T", "tcp6", "::1", "nfs", "3"})
+	}
+	for _, args := range commands {
 		if out := run(t, args...); !strings.Contains(out, "ready and waiting") {
 			t.Errorf("%s: want the service ready and waiting, got:\n%s", strings.Join(args, " "), out)
 		}
@@ -332,7 +347,8 @@ func TestMountNFS(t *testing.T) {
 		return
 	}
 
-	for ip, host := range map[string]string{"127.0.0.1": "127.0.0.1", "::1": "[::1]"} {
+	for _, ip := range loopbacks {
+		host := strings.TrimSuffix(net.JoinHostPort(ip, ""), ":") // in brackets for IPv6
 		serveNull(t, host+":2049")
 		s := start(t, Config{})
 		s.Set([]Mapping{{Addr: netip.MustParseAddr(ip), Services: NFS(2049, 2049)}})
@@ -374,10 +390,7 @@ func TestRegister(t *testing.T) {
 		name, socket string
 		services     []Mapping
 	}{
-		{"by its socket", DefaultSocket, []Mapping{
-			{Addr: netip.MustParseAddr("127.0.0.1"), Services: NFS(2049, 20048)},
-			{Addr: netip.MustParseAddr("::1"), Services: NFS(2049, 20048)},
-		}},
+		{"by its socket", DefaultSocket, onLoopbacks(NFS(2049, 20048))},
 		{"by TCP", "/run/none", []Mapping{{Addr: netip.MustParseAddr("127.0.0.1"), Services: NFS(2049, 20048)}}},
 	} {
 		t.Run(tc.name, func(t *testing.T) {

@@ -3,6 +3,7 @@
 package clustergroup
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -50,6 +51,9 @@ type Config struct {
 	Ticks    *replica.Ticks
 	Log      *slog.Logger
 	Peers    Peers
+	// SegmentBytes replaces the size of the log's segments, unless it is 0. It is for tests, which
+	// must then keep their commands smaller than that.
+	SegmentBytes int64
 	// Fail is called with errors that must stop the node.
 	Fail func(error)
 	// Note records an event in the background, as soon as the cluster can accept it.
@@ -135,7 +139,8 @@ func Open(ctx context.Context, cfg Config) (*Member, error) {
 	}
 	cfg.Vault.Follow(member.State())
 
-	member.wal, err = wal.Open(vfs.OS(), filepath.Join(dir, "log"), wal.Options{SegmentBytes: segmentBytes})
+	options := wal.Options{SegmentBytes: cmp.Or(cfg.SegmentBytes, segmentBytes)}
+	member.wal, err = wal.Open(vfs.OS(), filepath.Join(dir, "log"), options)
 	if err != nil {
 		return nil, fmt.Errorf("open its log: %w", err)
 	}

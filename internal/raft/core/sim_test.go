@@ -8,7 +8,6 @@ import (
 	"errors"
 	"flag"
 	"fmt"
-	"hash/fnv"
 	"log/slog"
 	"math/rand/v2"
 	"slices"
@@ -191,11 +190,11 @@ const (
 
 // note adds an event to the trace.
 func (s *sim) note(parts ...uint64) {
-	h := fnv.New64a()
-	for _, p := range append(parts, s.trace, uint64(s.now)) {
-		h.Write(binary.BigEndian.AppendUint64(nil, p))
+	const prime = 1099511628211 // of FNV-1a, here applied to whole words
+	for _, part := range parts {
+		s.trace = (s.trace ^ part) * prime
 	}
-	s.trace = h.Sum64()
+	s.trace = (s.trace ^ uint64(s.now)) * prime
 }
 
 // run runs for d of real time.

@@ -1,0 +1,79 @@
+package repairs
+
+import (
+	"os"
+	"strings"
+	"testing"
+	"time"
+
+	"holdfast/client/api"
+	"holdfast/internal/cli"
+	"holdfast/test/clitest"
+	"holdfast/test/nodetest"
+)
+
+// TestSlowNodeIsNotReplaced delays a node's packets until its status always arrives too late.
+func TestSlowNodeIsNotReplaced(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		site := clitest.NewFleet(t, "abc").InitAndJoin()
+		site.AwaitAlerts()
+		site.Machines["c"].Machine.SetDelay(450 * time.Millisecond)
+		time.Sleep(70 * time.Second)
+
+		out := site.Run("a", "", "status").Out
+		clitest.Mentions(t, out, "node c is not responding", "still connected")
+		if strings.Contains(out, "node replace") {
+			t.Errorf("want no advice to replace a slow node, got:\n%s", out)
+		}
+		clitest.Mentions(t, site.On("a")(cli.ExitFailed, "node", "replace", "c"), "still responding")
+	})
+}
+
+// TestReplacedNodeReturns uses the token for a lost node after that node has come back.
+func TestReplacedNodeReturns(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		site := clitest.NewFleet(t, "abc").InitAndJoin()
+		site.AwaitAlerts()
+
+		site.Kill(site.Machines["c"])
+		var token api.TokenResult
+		site.Decode("a", &token, "node", "replace", "c")
+		site.Start(site.Machines["c"])
+		site.AwaitAlerts()
+
+		site.Add("d")
+		args := []string{"join", token.Address, "--token", token.Token, "--name", "d"}
+		clitest.Mentions(t, site.On("d")(cli.ExitFailed, args...), "node c is still responding")
+		site.Kill(site.Machines["c"])
+		site.On("d")(cli.ExitOK, args...)
+	})
+}
+
+// TestMissingDiskAdvice creates a volume on a disk that only one node has.
+func TestMissingDiskAdvice(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		site := clitest.NewFleet(t, "abc").InitAndJoin()
+		site.AwaitAlerts()
+
+		addDisk := func(name string) {
+			node := site.Machines[name]
+			site.MustStop(node)
+			site.Must(os.Mkdir(node.Dir+"-fast", 0o700))
+			node.Configure("disks: {fast: " + node.Dir + "-fast}")
+			site.Start(node)
+			time.Sleep(15 * time.Second) // until it has reported the disk
+		}
+		addDisk("a")
+
+		const missing = "no working disk named fast on b, c"
+		out := site.On("a")(cli.ExitOK, "volume", "create", "v", "--address", "10.0.0.100/24", "--disk", "fast")
+		clitest.Mentions(t, out, "warning", missing)
+		for _, alert := range site.AwaitAlerts("single-copy", "not-in-effect") {
+			clitest.Mentions(t, alert.Remedy, missing)
+		}
+
+		addDisk("b")
+		addDisk("c")
+		site.AwaitAlerts()
+	})
+}

@@ -1,0 +1,3 @@
+// Package alerts tests what nodes report: alerts, notifications, metrics and activity. See package
+// nodetest.
+package alerts

@@ -1,0 +1,176 @@
+package backups
+
+import (
+	"bytes"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"holdfast/client/api"
+	"holdfast/internal/cluster"
+	"holdfast/internal/cluster/config"
+	"holdfast/test/nodetest"
+	"holdfast/test/seed"
+)
+
+// newKeySite starts a cluster with the key files old and new, and a job that has used the first.
+func newKeySite(t *testing.T) (*nodetest.Cluster, config.Repository) {
+	c := nodetest.NewSite(t, []cluster.Role{cluster.RoleData, cluster.RoleData, cluster.RoleData}, nil)
+	c.PutSecret("old", strings.Repeat("o", 32))
+	c.PutSecret("new", strings.Repeat("n", 32))
+	c.MustWrite(c.Mount("3", "/data"), "large", seed.Bytes(t, 256<<10))
+
+	where := config.Repository{Location: t.TempDir(), KeyFile: "old"}
+	c.SetOffsite([]config.Backup{{Name: "job", Repository: where}}, nil)
+	c.RunBackup(c.Leader())
+	return c, where
+}
+
+// expectNewKey checks that only the new key opens a repository, and that it opens everything.
+func expectNewKey(c *nodetest.Cluster, where config.Repository) {
+	c.T.Helper()
+	admin := c.Leader().API()
+	_, err := admin.VerifyBackup(c.Context(), "v", api.BackupSource{Repository: where})
+	nodetest.WantRefusal(c.T, "the old key", err, "its key has been changed")
+
+	where.KeyFile = "new"
+	verified, err := admin.VerifyBackup(c.Context(), "v", api.BackupSource{Repository: where})
+	if err != nil || !verified.Intact {
+		c.T.Errorf("the new key: got %+v, %v, want an intact repository", verified, err)
+	}
+}
+
+func TestChangeBackupKey(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		c, where := newKeySite(t)
+		ctx := c.Context()
+		admin := c.Other(c.Leader()).API()
+		other := config.Repository{Location: t.TempDir(), KeyFile: "old"}
+		c.SetOffsite([]config.Backup{{Name: "job", Repository: where}, {Name: "other", Repository: other}}, nil)
+		_, err := admin.RunBackup(ctx, "v", api.BackupRequest{Job: "other"})
+		c.Must(err)
+
+		c.PutSecret("same", strings.Repeat("o", 32))
+		for file, refusal := range map[string]string{
+			"":          "specify the file",
+			"missing":   "put the file on each data node",
+			"../a.yaml": "without the directory",
+			"old":       "into another file",
+			"same":      "already been used",
+		} {
+			_, err := admin.ChangeBackupKey(ctx, "v", api.BackupKeyRequest{Job: "job", NewKeyFile: file})
+			nodetest.WantRefusal(t, "the key file "+file, err, refusal)
+		}
+
+		spec := c.Spec()
+		spec.Backups = []config.Backup{{Name: "job", Repository: where}}
+		spec.Backups[0].Repository.KeyFile = "new"
+		_, err = admin.UpdateVolume(ctx, "v", api.VolumeRequest{Spec: spec})
+		nodetest.WantRefusal(t, "setting another key file", err, "holdfast backup change-key")
+
+		changed, err := admin.ChangeBackupKey(ctx, "v", api.BackupKeyRequest{Job: "job", NewKeyFile: "new"})
+		c.Must(err)
+		if changed.Already || len(changed.Warnings) != 1 || !strings.Contains(changed.Warnings[0], "job other") {
+			t.Errorf("got %+v, want a change, and a warning about the other job", changed)
+		}
+		_, err = admin.RunBackup(ctx, "v", api.BackupRequest{Job: "job"})
+		c.Must(err)
+		expectNewKey(c, where)
+
+		// The other repository counts as one without a job only when its job has been removed.
+		direct := api.RepositoryKeyRequest{Repository: other, NewKeyFile: "new"}
+		_, err = admin.ChangeRepositoryKey(ctx, direct)
+		nodetest.WantRefusal(t, "a job's repository", err, "change-key v other")
+
+		_, err = admin.UpdateVolume(ctx, "v", api.VolumeRequest{Spec: spec})
+		c.Must(err)
+		for _, already := range []bool{false, true} {
+			if changed, err := admin.ChangeRepositoryKey(ctx, direct); err != nil || changed.Already != already {
+				t.Errorf("without a job: got %+v, %v, want Already = %t", changed, err, already)
+			}
+		}
+		expectNewKey(c, other)
+	})
+}
+
+// TestBackupKeyChangeSurvivesLeader kills the leader when the repository has been offered the key,
+// and when it has confirmed it.
+func TestBackupKeyChangeSurvivesLeader(t *testing.T) {
+	for _, steps := range []int{1, 2} {
+		for _, askLeader := range []bool{false, true} {
+			nodetest.Subtest(t, fmt.Sprintf("steps=%d,askLeader=%t", steps, askLeader), func(t *testing.T) {
+				testKeyChangeWithCrash(t, steps, askLeader)
+			})
+		}
+	}
+}
+
+func testKeyChangeWithCrash(t *testing.T, steps int, askLeader bool) {
+	c, where := newKeySite(t)
+	leader := c.Leader()
+	survivor := c.Other(leader)
+	admin := survivor.API()
+	if askLeader {
+		admin = leader.API()
+	}
+
+	request := api.BackupKeyRequest{NewKeyFile: "new"}
+	done := make(chan error, 1)
+	go func() {
+		_, err := admin.ChangeBackupKey(c.Context(), "v", request)
+		done <- err
+	}()
+
+	reached := func() bool {
+		format, err := os.ReadFile(filepath.Join(where.Location, "format"))
+		c.Must(err)
+		offered := bytes.Contains(format, []byte(`"offer"`))
+		if steps == 1 {
+			return offered
+		}
+		return !offered && bytes.Contains(format, []byte(`"former_keys"`))
+	}
+	for !reached() {
+		if len(done) > 0 && !reached() {
+			t.Fatalf("the change ended with %v, want it to be seen after %d steps", <-done, steps)
+		}
+		time.Sleep(10 * time.Microsecond) // virtual time
+	}
+	c.Kill(leader)
+	t.Logf("the interrupted change: %v", <-done)
+
+	// The job works before the command is repeated.
+	c.RunBackup(survivor)
+	_, err := survivor.API().ChangeBackupKey(c.Context(), "v", request)
+	c.Must(err)
+	if next := c.RunBackup(survivor); next.AddedBytes > 64<<10 {
+		t.Errorf("the next backup added %d bytes, want at most 64 KiB", next.AddedBytes)
+	}
+	expectNewKey(c, where)
+}
+
+// The old machines may be the last ones that have the key.
+func TestRemovalNeedsBackupKeyOnSuccessor(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		c, _ := newKeySite(t)
+
+		// A node looks for secrets beside its configuration file.
+		successor := c.NewNode("d")
+		etc := t.TempDir()
+		successor.File = filepath.Join(etc, "holdfast.yaml")
+		successor.Configure()
+		c.Join(successor, cluster.RoleData, "")
+		c.AwaitAllRespond()
+		remove := func() error {
+			_, err := c.Nodes[0].API().RemoveNode(c.Context(), "c", api.RemoveNodeOptions{NoWait: true})
+			return err
+		}
+
+		nodetest.WantRefusal(t, "a removal", remove(), "could not run afterward: on node d")
+		c.Must(os.Symlink(filepath.Join(c.Dir, "secrets"), filepath.Join(etc, "secrets")))
+		c.Must(remove())
+	})
+}

@@ -1,0 +1,3 @@
+// Package disks tests named disks, fast parts, moves between disks, and simulated lack of space.
+// See package nodetest.
+package disks

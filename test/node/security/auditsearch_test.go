@@ -1,0 +1,69 @@
+package security
+
+import (
+	"bytes"
+	"math"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"holdfast/client/api"
+	"holdfast/internal/storage/store"
+	"holdfast/internal/volume/schema"
+	"holdfast/test/nodetest"
+)
+
+// heldTrailStore keeps the audit log's writer from reading its records while held is set.
+type heldTrailStore struct {
+	store.Store
+	held *atomic.Bool
+}
+
+func (s heldTrailStore) SnapshotMeta() (store.MetaSnapshot, error) {
+	snapshot, err := s.Store.SnapshotMeta()
+	return heldTrail{snapshot, s.held}, err
+}
+
+type heldTrail struct {
+	store.MetaSnapshot
+	held *atomic.Bool
+}
+
+func (s heldTrail) Scan(lo, hi []byte, fn func(key, value []byte) bool) error {
+	for s.held.Load() && bytes.Equal(hi, schema.AuditKey(math.MaxUint64)) {
+		time.Sleep(time.Second)
+	}
+	return s.MetaSnapshot.Scan(lo, hi, fn)
+}
+
+// TestAuditSearchWithSlowWriter checks that a backlog does not keep the log from being searched.
+func TestAuditSearchWithSlowWriter(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		var held atomic.Bool
+		defer held.Store(false)
+		tuning := nodetest.SmallLogs
+		tuning.Store = func(_ string, st store.Store) store.Store { return heldTrailStore{st, &held} }
+		options := nodetest.Options{Roles: nodetest.OneDataNode, Tuning: tuning, Exports: hostileExports}
+		c := nodetest.NewWithVolume(t, options)
+
+		wantNewest := func(op string, count int) {
+			t.Helper()
+			found, err := c.Nodes[0].API().Audit(c.Context(), "v", api.AuditOptions{Op: "create"})
+			c.Must(err)
+			if len(found.Records) != count || found.Records[count-1].Op != op {
+				t.Fatalf("found %+v, want %d records that end with a %s", found.Records, count, op)
+			}
+		}
+
+		client := c.Mount("3", "/data")
+		c.MustWrite(client, "before", []byte("x"))
+		wantNewest(schema.AuditCreate, 1)
+
+		held.Store(true)
+		c.MustWrite(client, "during", []byte("x"))
+		wantNewest(schema.AuditGap, 2)
+
+		held.Store(false)
+		wantNewest(schema.AuditCreate, 2)
+	})
+}

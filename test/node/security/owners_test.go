@@ -1,0 +1,146 @@
+package security
+
+import (
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/json"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"net/http/cookiejar"
+	"strings"
+	"testing"
+	"time"
+
+	"holdfast/client"
+	"holdfast/client/api"
+	"holdfast/internal/admin/peerapi"
+	"holdfast/internal/base/platform"
+	"holdfast/test/nodetest"
+)
+
+func webRoots(c *nodetest.Cluster) *x509.CertPool {
+	roots := x509.NewCertPool()
+	roots.AppendCertsFromPEM(identityOf(c, c.Nodes[0]).CA)
+	return roots
+}
+
+// postAsOwner follows an owner's link that requester asks for, and makes one request.
+func postAsOwner(c *nodetest.Cluster, requester *peerapi.Client, path, body string, result any) {
+	c.T.Helper()
+	link, err := requester.CreateLink(c.Context(), api.LinkRequest{Role: api.UserOwner})
+	c.Must(err)
+	site, secret, _ := strings.Cut(link.URL, "/#login=")
+	c.Must(postInSession(c, site, `{"secret":"`+secret+`"}`, path, body, result))
+}
+
+// postInSession logs in with some credentials, and makes one request.
+func postInSession(c *nodetest.Cluster, site, credentials, path, body string, result any) error {
+	jar, err := cookiejar.New(nil)
+	c.Must(err)
+	browser := http.Client{Jar: jar, Transport: &http.Transport{
+		DialContext:       platform.Dial,
+		TLSClientConfig:   &tls.Config{RootCAs: webRoots(c)},
+		DisableKeepAlives: true,
+	}}
+
+	var session struct{ Proof string }
+	post := func(path, body string, result any) error {
+		request, err := http.NewRequestWithContext(c.Context(), http.MethodPost, site+path, strings.NewReader(body))
+		c.Must(err)
+		request.Header.Set("Holdfast-Proof", session.Proof)
+		response, err := browser.Do(request)
+		c.Must(err)
+		defer response.Body.Close()
+		if response.StatusCode != http.StatusOK {
+			text, _ := io.ReadAll(response.Body)
+			return fmt.Errorf("POST %s: %s: %s", path, response.Status, text)
+		}
+		return json.NewDecoder(response.Body).Decode(result)
+	}
+	c.Must(post("/v1/session", credentials, &session))
+	return post(path, body, result)
+}
+
+func ownerWith(c *nodetest.Cluster, token string) *client.Client {
+	host, _, _ := net.SplitHostPort(c.Nodes[0].Peer)
+	owner := client.Web(host+":7423", token, webRoots(c))
+	c.T.Cleanup(owner.Close)
+	return owner
+}
+
+// TestOwnersAreRemote follows an owner that a certificate's link has added through a rotation, a
+// lock and the certificate's revocation.
+func TestOwnersAreRemote(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		c := nodetest.NewSite(t, nodetest.TwoAndWitness, nil)
+		ctx := c.Context()
+		root := c.Nodes[0].API()
+		certificate := issueAdmin(c, time.Hour)
+		var user api.UserResult
+		postAsOwner(c, dialAs(c, certificate), "/v1/users", `{"name":"x","role":"owner","token":true}`, &user)
+
+		// Another node has added the user.
+		owner := ownerWith(c, user.Token)
+		var err error
+		nodetest.Await(t, func() bool {
+			_, err = owner.Users(ctx)
+			return err == nil
+		}, func() string { return err.Error() })
+
+		_, err = owner.Rotate(ctx, api.RotateRequest{})
+		c.Must(err)
+		_, err = owner.Rotate(ctx, api.RotateRequest{Finish: true})
+		nodetest.WantRefusal(t, "finishing with an old token", err, "your own password or token")
+		user, err = owner.SetUser(ctx, "x", api.UserRequest{Token: true})
+		c.Must(err)
+		c.Rotate(api.RotateRequest{Finish: true})
+
+		owner = ownerWith(c, user.Token)
+		ofOwner, err := owner.CreateToken(ctx, api.TokenRequest{})
+		c.Must(err)
+		var ofLink api.TokenResult
+		postAsOwner(c, root, "/v1/tokens", "{}", &ofLink)
+
+		_, err = owner.CreateSnapshot(ctx, "v", api.SnapshotRequest{LockedUntil: time.Now().Add(time.Hour)})
+		c.Must(err)
+		_, err = owner.CreateToken(ctx, api.TokenRequest{})
+		nodetest.WantRefusal(t, "a join token during a lock", err, "has locks")
+		state, err := peerapi.OpState.Call(ctx, root.Conn, api.None{})
+		c.Must(err)
+		for _, id := range []string{ofOwner.ID, ofLink.ID} {
+			nodetest.WantRefusal(t, "an earlier join token", state.CheckTokenUse(id, time.Now()), "made remotely")
+		}
+
+		revoked, err := root.Revoke(ctx, certificate.Self().Serial, api.RevokeOptions{})
+		if want := "token " + ofOwner.ID + ", user x"; err != nil || strings.Join(revoked.Also, ", ") != want {
+			t.Errorf("the revocation: got %q, %v; want %s", revoked.Also, err, want)
+		}
+	})
+}
+
+// TestOwnersGrants checks the two moments at which an owner's grants could outlast the owner's own
+// access unnoticed.
+func TestOwnersGrants(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		c := nodetest.NewSite(t, nodetest.TwoAndWitness, nil)
+		root := c.Nodes[0].API()
+		_, err := root.AddUser(c.Context(), api.UserRequest{Name: "x", Role: api.UserOwner, Password: "easy to guess"})
+		c.Must(err)
+
+		host, _, _ := net.SplitHostPort(c.Nodes[0].Peer)
+		addUser := func(name string) error {
+			return postInSession(c, "https://"+host+":7423", `{"name":"x","password":"easy to guess"}`,
+				"/v1/users", `{"name":"`+name+`","token":true}`, new(api.UserResult))
+		}
+		c.Must(addUser("y"))
+		c.Rotate(api.RotateRequest{})
+		nodetest.WantRefusal(t, "a password from before the rotation", addUser("z"), "older than the cluster's keys")
+
+		removed, err := root.RemoveUser(c.Context(), "x")
+		if err != nil || !strings.Contains(fmt.Sprint(removed.Warnings), "remains: user y.") {
+			t.Errorf("removing the owner: got %q, %v; want a warning about user y", removed.Warnings, err)
+		}
+	})
+}

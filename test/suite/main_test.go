@@ -1,0 +1,159 @@
+package main
+
+import (
+	"context"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+)
+
+// fakeGo puts a go command first in PATH that prints its arguments in place of running tests. It
+// fails if they have the text in failOn. All other subcommands are real.
+func fakeGo(t *testing.T, failOn string) {
+	t.Helper()
+	program, err := exec.LookPath("go")
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	const script = `#!/bin/sh
+[ "$1" = test ] || exec "$REAL_GO" "$@"
+echo "go $*"
+case "$*" in *"$FAIL_ON"*) exit 1 ;; esac
+`
+	dir := t.TempDir()
+	if err := os.WriteFile(filepath.Join(dir, "go"), []byte(script), 0o700); err != nil {
+		t.Fatal(err)
+	}
+	t.Setenv("REAL_GO", program)
+	t.Setenv("FAIL_ON", failOn)
+	t.Setenv("PATH", dir+":"+os.Getenv("PATH"))
+}
+
+// runSuite runs the command, and returns its output.
+func runSuite(t *testing.T, top, line string) (string, error) {
+	t.Helper()
+	req, err := parseArgs(top, strings.Fields(line))
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	var out strings.Builder
+	err = test(t.Context(), req, newPrinter(&out))
+	return out.String(), err
+}
+
+// equipMachine lets all probes succeed.
+func equipMachine(t *testing.T) {
+	original := abilities
+	t.Cleanup(func() { abilities = original })
+
+	abilities = nil
+	for _, a := range original {
+		a.probe = func(context.Context) error { return nil }
+		abilities = append(abilities, a)
+	}
+}
+
+// TestFallbacks forces each fallback. The command must name it first and last, and leave out only
+// what it has named.
+func TestFallbacks(t *testing.T) {
+	top := inRoot(t)
+	fakeGo(t, "never")
+	equipMachine(t)
+
+	for _, tt := range []struct {
+		without, note string
+		has, lacks    []string
+	}{
+		{"", "", []string{"-tags=invariants,integration ", "./test/node/fulldisks", "-race"}, []string{"note:"}},
+		{root, "real mounts", []string{"-tags=invariants ", "-race"}, []string{"integration", "fulldisks"}},
+		{guests, "the Linux NFS client", []string{"-tags=invariants,integration,noguests "}, []string{"noipv6"}},
+		{ipv6, "IPv6", []string{"-tags=invariants,integration,noipv6 "}, []string{"noguests"}},
+		{race, "the race detector", []string{"./internal/driver"}, []string{"-race"}},
+	} {
+		t.Run("without "+tt.without, func(t *testing.T) {
+			line := ""
+			if tt.without != "" {
+				line = "-without " + tt.without
+			}
+			out, err := runSuite(t, top, line)
+			if err != nil {
+				t.Fatal(err)
+			}
+
+			for _, text := range tt.has {
+				if !strings.Contains(out, text) {
+					t.Errorf("want %q in the output, got:\n%s", text, out)
+				}
+			}
+			for _, text := range tt.lacks {
+				if strings.Contains(out, text) {
+					t.Errorf("want no %q in the output, got:\n%s", text, out)
+				}
+			}
+
+			lines := strings.Split(strings.TrimSpace(out), "\n")
+			first, beforeVerdict := lines[0], lines[len(lines)-2]
+			isNoted := strings.Contains(first, tt.note) && first == beforeVerdict
+			if tt.note != "" && !isNoted {
+				t.Errorf("got %q first and %q last, want the same note about %s", first, beforeVerdict, tt.note)
+			}
+		})
+	}
+}
+
+// TestNoGuestBootsWithoutGuests checks that the tag leaves out all tests that would boot one.
+func TestNoGuestBootsWithoutGuests(t *testing.T) {
+	inRoot(t)
+	for tags, want := range map[string]bool{"integration": true, "integration,noguests": false} {
+		const format = "{{.TestGoFiles}}"
+		out, err := goOutput(t.Context(), ".", "list", "-tags", tags, "-f", format, "./test/lab", "./test/uml")
+		if err != nil {
+			t.Fatal(err)
+		}
+
+		for _, file := range []string{"integration_test.go", "boot_test.go"} {
+			if got := strings.Contains(string(out), file); got != want {
+				t.Errorf("tags %s: %s is compiled: got %t, want %t", tags, file, got, want)
+			}
+		}
+	}
+}
+
+// TestFailureIsReported fails the first stage, and a job that runs beside others.
+func TestFailureIsReported(t *testing.T) {
+	top := inRoot(t)
+	equipMachine(t)
+
+	for _, failOn := range []string{"./test/sim", "./internal/driver"} {
+		t.Run(failOn, func(t *testing.T) {
+			fakeGo(t, failOn)
+			if out, err := runSuite(t, top, ""); err == nil || strings.Contains(out, "== passed") {
+				t.Errorf("got error %v and the output\n%s\nwant a failure", err, out)
+			}
+		})
+	}
+}
+
+// TestTestCache checks that chosen packages use the cache, unless they test the whole program.
+func TestTestCache(t *testing.T) {
+	top := inRoot(t)
+	fakeGo(t, "never")
+	equipMachine(t)
+
+	for dir, want := range map[string]bool{
+		"internal/admin/alert": true,
+		"internal/cli/demo":    false,
+		"test/docs":            false,
+		"test/lab":             false,
+		"csi/internal/driver":  false,
+	} {
+		out, err := runSuite(t, top, dir)
+		if got := !strings.Contains(out, "-count=1"); err != nil || got != want {
+			t.Errorf("%s uses the cache: got %t (error %v), want %t", dir, got, err, want)
+		}
+	}
+}

@@ -1,0 +1,227 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"path/filepath"
+	"runtime"
+	"slices"
+	"strconv"
+	"strings"
+)
+
+// plan is what a request comes down to on this machine.
+type plan struct {
+	// stages run one after another.
+	stages []stage
+	// remark says what else the user should know about the choice of packages.
+	remark string
+}
+
+// stage is a set of jobs that run at the same time. They should compile different packages, because
+// two go commands do not know of each other's work.
+type stage struct {
+	title string
+	jobs  []job
+}
+
+// job is one run of go test.
+type job struct {
+	module   string
+	packages []string
+	tags     []string
+	flags    []string
+	race     bool
+	// keepBinaries saves the test binaries for the next run. Their names must differ.
+	keepBinaries bool
+}
+
+// raced lists the packages on the path of a request, which the standard suite also tests with the
+// race detector. `./dev test-long race` does so for all.
+var raced = []string{
+	"./internal/wire/rpc", "./internal/network/link", "./internal/network/forward",
+	"./internal/raft/transport", "./internal/raft/replica",
+}
+
+// makePlan chooses the jobs for a request.
+func makePlan(ctx context.Context, req request, missing gaps) (plan, error) {
+	if req.race && missing.lacks(race) {
+		return plan{}, usageError{errors.New("-race cannot run here, as the note above says")}
+	}
+
+	template := job{tags: slices.Concat(missing.tags(), req.tags), flags: req.flags, race: req.race}
+	all, err := listPackages(ctx, template.tags)
+	if err != nil {
+		return plan{}, err
+	}
+
+	switch {
+	case req.changed:
+		files, err := changedFiles(ctx, req.base)
+		if err != nil {
+			return plan{}, err
+		}
+		return planChanged(template, all, files, req.indirect), nil
+	case len(req.patterns) > 0:
+		chosen, err := matching(all, req.patterns)
+		return planPackages(template, chosen), err
+	default:
+		return planSuite(template, all, !missing.lacks(race) && !req.race), nil
+	}
+}
+
+// planChanged tests what a change of the files can affect.
+func planChanged(template job, all []*pkg, files []string, indirect bool) plan {
+	if len(files) == 0 {
+		return plan{remark: "nothing has changed, so nothing was tested; -changed=COMMIT compares with another commit"}
+	}
+
+	near, far := affected(all, files)
+	todo := planPackages(template, near)
+	switch {
+	case len(far) == 0:
+	case indirect:
+		// The near packages come first, because they are the most likely to fail.
+		todo.stages = append(todo.stages, planPackages(template, far).stages...)
+	default:
+		todo.remark = fmt.Sprintf("left out %s, which the change reaches only indirectly; -indirect adds that",
+			countPackages(far))
+	}
+	return todo
+}
+
+// planPackages tests the given packages, with Go's test cache where it can be trusted.
+func planPackages(template job, chosen []*pkg) plan {
+	var todo plan
+	for _, module := range modules {
+		var cached, uncached []*pkg
+		for _, p := range inModule(chosen, module) {
+			if p.usesProgram() {
+				uncached = append(uncached, p)
+			} else {
+				cached = append(cached, p)
+			}
+		}
+
+		if len(cached) > 0 {
+			todo.add(countPackages(cached), template.of(cached))
+		}
+		if len(uncached) > 0 {
+			todo.add(countPackages(uncached)+" whose tests use the whole program", template.uncached().of(uncached))
+		}
+	}
+	return todo
+}
+
+// planSuite plans the standard suite.
+func planSuite(template job, all []*pkg, withRace bool) plan {
+	template = template.uncached()
+	tested := slices.DeleteFunc(slices.Clone(all), func(p *pkg) bool { return !p.hasTests() })
+
+	// The longest tests are below test/. They start first, so that short ones fill the cores at the
+	// end.
+	own := inModule(tested, ".")
+	slices.SortStableFunc(own, func(a, b *pkg) int { return startOrder(a) - startOrder(b) })
+	unique, homonyms := splitByName(own)
+
+	first := template.of(unique)
+	first.keepBinaries = !template.race
+
+	var rest []job
+	if withRace {
+		detector := template
+		detector.module = "."
+		detector.packages = raced
+		detector.race = true
+		rest = append(rest, detector)
+	}
+	if len(homonyms) > 0 {
+		rest = append(rest, template.of(homonyms))
+	}
+	for _, module := range modules[1:] {
+		rest = append(rest, template.of(inModule(tested, module)))
+	}
+
+	var todo plan
+	todo.add("the server's packages", first)
+	if withRace {
+		todo.add("the race detector, and the other modules", rest...)
+	} else {
+		todo.add("the other modules", rest...)
+	}
+	return todo
+}
+
+func startOrder(p *pkg) int {
+	if within(p.dir, "test") {
+		return 0
+	}
+	return 1
+}
+
+// splitByName separates the first package with each last element of its path from the later ones.
+func splitByName(all []*pkg) (unique, homonyms []*pkg) {
+	seen := map[string]bool{}
+	for _, p := range all {
+		name := filepath.Base(p.dir)
+		if seen[name] {
+			homonyms = append(homonyms, p)
+		} else {
+			unique = append(unique, p)
+		}
+		seen[name] = true
+	}
+	return unique, homonyms
+}
+
+func (todo *plan) add(title string, jobs ...job) {
+	todo.stages = append(todo.stages, stage{title: title, jobs: jobs})
+}
+
+func inModule(all []*pkg, module string) []*pkg {
+	return slices.DeleteFunc(slices.Clone(all), func(p *pkg) bool { return p.module != module })
+}
+
+func countPackages(all []*pkg) string {
+	if len(all) == 1 {
+		return "1 package"
+	}
+	return fmt.Sprintf("%d packages", len(all))
+}
+
+// of returns the job for packages of one module.
+func (j job) of(packages []*pkg) job {
+	j.packages = nil
+	for _, p := range packages {
+		j.module = p.module
+		j.packages = append(j.packages, p.pattern())
+	}
+	return j
+}
+
+// uncached returns the job without Go's test cache. A -count of the user comes later, and wins.
+func (j job) uncached() job {
+	j.flags = slices.Concat([]string{"-count=1"}, j.flags)
+	return j
+}
+
+// args returns the arguments of the go command, with more flags of the command's own.
+func (j job) args(more ...string) []string {
+	// Some packages mostly wait, so more run at once than there are cores. The timeout only catches
+	// hangs. The linters run vet.
+	args := []string{"test", "-vet=off", "-timeout=30m", "-p=" + strconv.Itoa(runtime.NumCPU()+2)}
+
+	tags := j.tags
+	if j.race {
+		// The detector crashes if two threads fire virtual timers at once (golang/go#78156). It
+		// finds races by the order of events, so it does not need them to overlap. Without
+		// inlining, and with Pebble's compression in Go as in releases, it compiles much faster.
+		args = append(args, "-race", "-cpu=1", "-gcflags=all=-l -dwarf=false")
+		tags = slices.Concat(tags, []string{"pebblegozstd"})
+	}
+
+	// The user's flags follow the packages, because go test passes all that follows an unknown flag
+	// to the tests.
+	return slices.Concat(args, []string{"-tags=" + strings.Join(tags, ",")}, more, j.packages, j.flags)
+}
