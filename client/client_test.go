@@ -10,6 +10,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"strconv"
 	"strings"
 	"testing"
 
@@ -38,7 +39,7 @@ func TestOtherModule(t *testing.T) {
 	module := strings.Replace(read("go.mod"), "module holdfast", "module example.com/other", 1)
 	asProgram := strings.NewReplacer("package client_test", "package main", "func Example", "func main")
 	err = errors.Join(
-		write("go.mod", module+"\nrequire holdfast v0.0.0\nreplace holdfast => "+root+"\n"),
+		write("go.mod", module+"\nrequire holdfast v0.0.0\nreplace holdfast => "+strconv.Quote(root)+"\n"),
 		write("go.sum", read("go.sum")),
 		write("main.go", asProgram.Replace(read("client/example_test.go"))),
 	)

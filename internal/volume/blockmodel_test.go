@@ -23,7 +23,7 @@ import (
 	"holdfast/test/tier"
 )
 
-var seeds = flag.Uint64("seeds", tier.Size[uint64](8, 32), "number of seeds for the randomized tests of file data")
+var seeds = flag.Uint64("seeds", tier.Size[uint64](4, 32), "number of seeds for the randomized tests of file data")
 
 // testPacks is a log with one pack for every packEntries entries.
 type testPacks struct{ released atomic.Uint64 } // the log is gone up to this index

@@ -78,7 +78,7 @@ func newDiskPair(t *testing.T, lab *Lab, tick time.Duration) *diskPair {
 func (p *diskPair) confine(node *Node, user string) {
 	p.t.Helper()
 	l := p.c.lab
-	const script = `mount -t tmpfs -o mode=755 none /run && mkdir /run/holdfast-volumes && ` +
+	const script = `mount -t tmpfs -o mode=755 none /run && mkdir -m 755 /run/holdfast-volumes && ` +
 		`exec "$0" node run-groups --data "$1" --watchdog /run/none`
 	runner, err := startProcess(l.spawn, node.netns, "groups of "+node.Name,
 		filepath.Join(l.Dir, "groups-"+node.Name+".log"), "sh", "-c", script, p.c.options.Binary, node.Data)

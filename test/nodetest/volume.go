@@ -169,8 +169,8 @@ func NewWithVolume(t testing.TB, options Options) *Cluster {
 	return c
 }
 
-// RebuildCopy rebuilds a replica and waits until it is rebuilt or replaced. It returns the resulting
-// state.
+// RebuildCopy rebuilds a replica and waits until it is rebuilt or replaced. It returns the
+// resulting state.
 func (c *Cluster) RebuildCopy(bad *Node) (state *cluster.State) {
 	c.T.Helper()
 	via := c.Other(bad).API()

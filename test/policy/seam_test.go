@@ -133,7 +133,7 @@ func TestEveryTagRuns(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	tiers := []string{"integration", "invariants", "race"}
+	tiers := []string{"integration", "invariants", "race", "noguests", "noipv6"}
 	for _, list := range regexp.MustCompile(`(?m)^\w*parts="(.*)"`).FindAllStringSubmatch(string(script), -1) {
 		tiers = append(tiers, strings.Fields(list[1])...)
 	}

@@ -29,6 +29,7 @@ func blockFaults() *Faults {
 }
 
 func TestDeterminismOfRepairs(t *testing.T) {
+	t.Parallel()
 	cfg := Config{Kind: Elastic, Nodes: 3, Faults: blockFaults()}
 	first := run(t, cfg).Digest()
 	second := run(t, cfg).Digest()
@@ -39,6 +40,7 @@ func TestDeterminismOfRepairs(t *testing.T) {
 
 // TestDamagedBlocks damages file data on all replicas at once.
 func TestDamagedBlocks(t *testing.T) {
+	t.Parallel()
 	seeds := tier.Size[uint64](2, 30)
 	var sum Stats
 	damaged := 0

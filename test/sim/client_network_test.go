@@ -9,6 +9,7 @@ import (
 // the nodes stay connected. Clients continue promptly until they can reach no node. Leadership then
 // stops moving.
 func TestCutOffFromClients(t *testing.T) {
+	t.Parallel()
 	for _, tt := range []struct {
 		name  string
 		cable cable

@@ -12,6 +12,7 @@ import (
 // TestCutModel checks which reads are valid for a file that is truncated, extended and
 // hole-punched. The operations run sequentially, and the last reply is checked.
 func TestCutModel(t *testing.T) {
+	t.Parallel()
 	write := func(block int, value uint64) cutOp { return cutOp{kind: cutWrite, block: block, value: value} }
 	size := func(halves int) cutOp { return cutOp{kind: cutSize, halves: halves} }
 	punch := func(from, last int) cutOp { return cutOp{kind: cutPunch, halves: from, block: last} }
@@ -90,6 +91,7 @@ func inOrder(ops []cutOp, answer cutOp) (history []porcupine.Operation) {
 
 // TestUnansweredCut checks that an unanswered truncation may or may not have taken effect.
 func TestUnansweredCut(t *testing.T) {
+	t.Parallel()
 	history := inOrder([]cutOp{{kind: cutWrite, value: 7}, {kind: cutSize}, {}}, cutOp{})
 	history[1].Return = math.MaxInt64
 	history[1].Output = nil
@@ -103,6 +105,7 @@ func TestUnansweredCut(t *testing.T) {
 }
 
 func TestParseCut(t *testing.T) {
+	t.Parallel()
 	for i := range cuts {
 		file := &cuts[i]
 		size := file.blockBytes

@@ -4,6 +4,7 @@ import "testing"
 
 // TestAdministrator checks that the runs with snapshots do all that they are meant to.
 func TestAdministrator(t *testing.T) {
+	t.Parallel()
 	var sum Stats
 	runs := 0
 	for seed := uint64(0); runs < 3; seed++ {

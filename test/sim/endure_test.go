@@ -11,6 +11,7 @@ import (
 // TestEndure loses one node after another in a cluster of three nodes, or of two and a witness,
 // each as soon as the cluster is healthy again.
 func TestEndure(t *testing.T) {
+	t.Parallel()
 	seeds := tier.Size[uint64](1, 6)
 	rounds := tier.Size(6, 12)
 	faults := Faults{Interval: 100 * time.Millisecond, RetainBytes: 16 << 10}

@@ -11,6 +11,7 @@ import (
 // TestLeasesRunOut checks that clients in runs with short leases do lose their sessions and the
 // dependent state. That requires a silent client and a leader that lasts long enough.
 func TestLeasesRunOut(t *testing.T) {
+	t.Parallel()
 	seeds := tier.Size[uint64](2, 60)
 	want := tier.Size[int64](0, 3)
 

@@ -10,6 +10,7 @@ import (
 
 // TestKinds runs each kind of cluster, with membership changes.
 func TestKinds(t *testing.T) {
+	t.Parallel()
 	seeds := tier.Size[uint64](1, 16)
 	for _, kind := range []Kind{Elastic, Witnessed} {
 		changes, replaced := 0, 0
@@ -29,6 +30,7 @@ func TestKinds(t *testing.T) {
 }
 
 func TestWitnessedWithoutFaults(t *testing.T) {
+	t.Parallel()
 	faults := Faults{Interval: time.Second, RetainBytes: 64 << 10}
 	stats := run(t, Config{Seed: 1, Kind: Witnessed, Faults: &faults, Duration: 2 * time.Second}).Stats()
 	if stats.Operations < 300 || stats.Leaders != 1 {
@@ -37,6 +39,7 @@ func TestWitnessedWithoutFaults(t *testing.T) {
 }
 
 func TestDeterminismOfKinds(t *testing.T) {
+	t.Parallel()
 	for _, kind := range []Kind{Elastic, Witnessed} {
 		first := run(t, Config{Seed: 5, Kind: kind})
 		second := run(t, Config{Seed: 5, Kind: kind})
@@ -49,6 +52,7 @@ func TestDeterminismOfKinds(t *testing.T) {
 
 // TestDrawnKinds checks that the seeds cover all kinds.
 func TestDrawnKinds(t *testing.T) {
+	t.Parallel()
 	var drawn [kinds]int
 	for seed := range uint64(100) {
 		drawn[New(Config{Seed: seed}).cfg.Kind]++

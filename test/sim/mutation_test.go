@@ -8,6 +8,7 @@ import (
 
 // TestMutationsAreFound runs each mutation with a seed that is known to expose it.
 func TestMutationsAreFound(t *testing.T) {
+	t.Parallel()
 	pinned.Check(t, Mutations(), 100, func(m Mutation, seed, limit uint64) (events uint64, found error) {
 		w := New(Config{Seed: seed, Mutation: m})
 		w.limit = limit

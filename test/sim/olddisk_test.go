@@ -10,6 +10,7 @@ import (
 // TestOldDisks makes nodes lose their disks and get them back. A node that has continued without
 // its disk must not start with it.
 func TestOldDisks(t *testing.T) {
+	t.Parallel()
 	faults := Faults{Interval: 250 * time.Millisecond, RetainBytes: 16 << 10, Noticed: 0.01}
 	faults.Weights[faultReplace] = 4
 	faults.Weights[faultKill] = 1

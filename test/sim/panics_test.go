@@ -8,6 +8,7 @@ import (
 )
 
 func TestFaultsDoNotExcuseViolations(t *testing.T) {
+	t.Parallel()
 	const want = "deliberate violation"
 	world := New(Config{Seed: 1})
 	world.after(100*msec, func() {

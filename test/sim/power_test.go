@@ -10,6 +10,7 @@ import (
 // TestMemory runs a volume that acknowledges from memory through kills and power failures, and ends
 // every other run with a blackout.
 func TestMemory(t *testing.T) {
+	t.Parallel()
 	seeds := tier.Size[uint64](4, 30)
 	flushes, lost := 0, 0
 	for seed := range seeds {

@@ -10,6 +10,7 @@ import (
 // TestReboots reboots client machines constantly while nodes fail and leadership moves. A client's
 // state is released as soon as the client is back.
 func TestReboots(t *testing.T) {
+	t.Parallel()
 	faults := Faults{Interval: 60 * time.Millisecond, RetainBytes: 16 << 10}
 	faults.Weights[faultReboot] = 6
 	faults.Weights[faultKill] = 1

@@ -9,6 +9,7 @@ import (
 
 // TestSetBack rolls nodes back to an earlier state while other nodes fail and return.
 func TestSetBack(t *testing.T) {
+	t.Parallel()
 	faults := Faults{Interval: 250 * time.Millisecond, RetainBytes: 16 << 10, Rollback: 0.5}
 	faults.Weights[faultKill] = 3
 	faults.Weights[faultIsolate] = 1

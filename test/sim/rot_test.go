@@ -11,6 +11,7 @@ import (
 // TestRot corrupts metadata. A check must identify exactly the corrupt replicas, and
 // the cluster must be healthy once they are rebuilt.
 func TestRot(t *testing.T) {
+	t.Parallel()
 	seeds := tier.Size[uint64](1, 4)
 	faults := Faults{Interval: 150 * time.Millisecond, RetainBytes: 16 << 10}
 	faults.Weights[faultMetaRot] = 8

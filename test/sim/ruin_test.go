@@ -9,6 +9,7 @@ import (
 
 // TestRuin removes the disks of most members in each kind of cluster.
 func TestRuin(t *testing.T) {
+	t.Parallel()
 	seeds := tier.Size[uint64](2, 8)
 	damaged := 0
 	for _, kind := range []Kind{Fixed, Elastic, Witnessed} {

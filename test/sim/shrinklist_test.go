@@ -7,6 +7,7 @@ import (
 
 // TestShrinkToEmptyList checks that removing the last fault selects none, and not all.
 func TestShrinkToEmptyList(t *testing.T) {
+	t.Parallel()
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	search := &shrinker{ctx: ctx, best: Config{Only: []int{1}}}

@@ -11,6 +11,7 @@ import (
 // TestBetweenWorkingAndDead makes disks hang or slow down and processes pause repeatedly, mostly on
 // the leader, along with a few other faults.
 func TestBetweenWorkingAndDead(t *testing.T) {
+	t.Parallel()
 	seeds := tier.Size[uint64](2, 24)
 	for seed := range seeds {
 		t.Run(fmt.Sprintf("seed=%d", seed), func(t *testing.T) {

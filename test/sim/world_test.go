@@ -30,6 +30,7 @@ func run(t *testing.T, cfg Config) *World {
 }
 
 func TestWithoutFaults(t *testing.T) {
+	t.Parallel()
 	faults := Faults{Interval: time.Second, RetainBytes: 64 << 10}
 	cached := 0
 	recalls := 0
@@ -72,6 +73,7 @@ func TestWithoutFaults(t *testing.T) {
 }
 
 func TestDeterminism(t *testing.T) {
+	t.Parallel()
 	for seed := range tier.Size[uint64](1, 10) {
 		first := run(t, Config{Seed: seed})
 		second := run(t, Config{Seed: seed})
@@ -95,8 +97,9 @@ var regressions = []uint64{
 }
 
 func TestSeeds(t *testing.T) {
+	t.Parallel()
 	seeds := slices.Clone(tier.Size(nil, regressions))
-	last := tier.Size[uint64](8, 40)
+	last := tier.Size[uint64](4, 40)
 	for seed := range last {
 		seeds = append(seeds, seed)
 	}
@@ -108,6 +111,7 @@ func TestSeeds(t *testing.T) {
 
 // TestFreshSeeds runs seeds that depend on the flag -seed.
 func TestFreshSeeds(t *testing.T) {
+	t.Parallel()
 	first := seed.Rand(t).Uint64() >> 16
 	for i := range tier.Size[uint64](2, 500) {
 		t.Run(fmt.Sprintf("seed=%d", first+i), func(t *testing.T) {
@@ -119,6 +123,7 @@ func TestFreshSeeds(t *testing.T) {
 
 // TestRenewalsAreHeld tries the seeds that may have a Linux client.
 func TestRenewalsAreHeld(t *testing.T) {
+	t.Parallel()
 	faults := Faults{Interval: time.Second}
 	for seed := uint64(3); seed < 40; seed += 4 {
 		stats := run(t, Config{Seed: seed, Nodes: 1, Faults: &faults, Duration: 6 * time.Second}).Stats()

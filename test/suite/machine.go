@@ -75,12 +75,15 @@ func (all gaps) lacks(name string) bool {
 	return slices.ContainsFunc(all, func(g gap) bool { return g.name == name })
 }
 
+// rootTag selects the tests that need root.
+const rootTag = "integration"
+
 // tags returns the build tags that select the tests which the machine can run. Only root has a tag
 // for its presence, so that `go test -tags integration` leaves out nothing.
 func (all gaps) tags() []string {
 	tags := []string{"invariants"}
 	if !all.lacks(root) {
-		tags = append(tags, "integration")
+		tags = append(tags, rootTag)
 	}
 	if all.lacks(guests) {
 		tags = append(tags, "noguests")

@@ -5,12 +5,13 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 )
 
 // fakeGo puts a go command first in PATH that prints its arguments in place of running tests. It
-// fails if they have the text in failOn. All other subcommands are real.
+// fails if they have the text in failOn. It compiles nothing, but lists packages as the real one.
 func fakeGo(t *testing.T, failOn string) {
 	t.Helper()
 	program, err := exec.LookPath("go")
@@ -19,6 +20,7 @@ func fakeGo(t *testing.T, failOn string) {
 	}
 
 	const script = `#!/bin/sh
+case "$*" in *-export*) exit 0 ;; esac
 [ "$1" = test ] || exec "$REAL_GO" "$@"
 echo "go $*"
 case "$*" in *"$FAIL_ON"*) exit 1 ;; esac
@@ -123,26 +125,29 @@ func TestNoGuestBootsWithoutGuests(t *testing.T) {
 	}
 }
 
-// TestFailureIsReported fails the first stage, and a job that runs beside others.
+// TestFailureIsReported fails a job that runs beside others. They must end, and no later stage may
+// begin.
 func TestFailureIsReported(t *testing.T) {
-	top := inRoot(t)
-	equipMachine(t)
+	fakeGo(t, "./second")
+	var todo plan
+	todo.add("together", job{packages: []string{"./first"}}, job{packages: []string{"./second"}})
+	todo.add("later", job{packages: []string{"./third"}})
 
-	for _, failOn := range []string{"./test/sim", "./internal/driver"} {
-		t.Run(failOn, func(t *testing.T) {
-			fakeGo(t, failOn)
-			if out, err := runSuite(t, top, ""); err == nil || strings.Contains(out, "== passed") {
-				t.Errorf("got error %v and the output\n%s\nwant a failure", err, out)
-			}
-		})
+	var out strings.Builder
+	err := todo.run(t.Context(), newPrinter(&out))
+	ranBoth := strings.Contains(out.String(), "./first") && strings.Contains(out.String(), "./second")
+	if err == nil || !ranBoth || strings.Contains(out.String(), "./third") {
+		t.Errorf("got error %v and the output\n%s\nwant a failure after the first stage", err, &out)
 	}
 }
 
 // TestTestCache checks that chosen packages use the cache, unless they test the whole program.
 func TestTestCache(t *testing.T) {
 	top := inRoot(t)
-	fakeGo(t, "never")
-	equipMachine(t)
+	all, err := listPackages(t.Context(), []string{rootTag})
+	if err != nil {
+		t.Fatal(err)
+	}
 
 	for dir, want := range map[string]bool{
 		"internal/admin/alert": true,
@@ -151,9 +156,14 @@ func TestTestCache(t *testing.T) {
 		"test/lab":             false,
 		"csi/internal/driver":  false,
 	} {
-		out, err := runSuite(t, top, dir)
-		if got := !strings.Contains(out, "-count=1"); err != nil || got != want {
-			t.Errorf("%s uses the cache: got %t (error %v), want %t", dir, got, err, want)
+		chosen, err := matching(all, []string{filepath.Join(top, dir)})
+		if err != nil {
+			t.Fatal(err)
+		}
+
+		args := planPackages(job{}, chosen).stages[0].jobs[0].args()
+		if got := !slices.Contains(args, "-count=1"); got != want {
+			t.Errorf("%s uses the cache: got %t, want %t", dir, got, want)
 		}
 	}
 }

@@ -19,20 +19,24 @@ type plan struct {
 	remark string
 }
 
-// stage is a set of jobs that run at the same time. They should compile different packages, because
-// two go commands do not know of each other's work.
+// stage is a set of jobs that run at the same time. Two go commands do not know of each other's
+// work, so an earlier stage should compile the packages that they share.
 type stage struct {
 	title string
 	jobs  []job
 }
 
-// job is one run of go test.
+// job is one run of the go command.
 type job struct {
 	module   string
 	packages []string
 	tags     []string
 	flags    []string
 	race     bool
+	// parallel is the number of packages that are compiled or tested at once.
+	parallel int
+	// buildOnly compiles the packages and those that they import, and runs no tests.
+	buildOnly bool
 	// keepBinaries saves the test binaries for the next run. Their names must differ.
 	keepBinaries bool
 }
@@ -50,7 +54,14 @@ func makePlan(ctx context.Context, req request, missing gaps) (plan, error) {
 		return plan{}, usageError{errors.New("-race cannot run here, as the note above says")}
 	}
 
-	template := job{tags: slices.Concat(missing.tags(), req.tags), flags: req.flags, race: req.race}
+	template := job{
+		module: ".",
+		tags:   slices.Concat(missing.tags(), req.tags),
+		flags:  req.flags,
+		race:   req.race,
+		// Some packages mostly wait, so more run at once than there are cores.
+		parallel: runtime.NumCPU() + 2,
+	}
 	all, err := listPackages(ctx, template.tags)
 	if err != nil {
 		return plan{}, err
@@ -125,31 +136,32 @@ func planSuite(template job, all []*pkg, withRace bool) plan {
 	slices.SortStableFunc(own, func(a, b *pkg) int { return startOrder(a) - startOrder(b) })
 	unique, homonyms := splitByName(own)
 
-	first := template.of(unique)
-	first.keepBinaries = !template.race
+	most := template.of(unique)
+	most.keepBinaries = !template.race
+	jobs := []job{most}
 
-	var rest []job
-	if withRace {
-		detector := template
-		detector.module = "."
-		detector.packages = raced
-		detector.race = true
-		rest = append(rest, detector)
-	}
+	// The other jobs are small, and have as much time as the first.
+	template.parallel = max(1, runtime.NumCPU()/4)
 	if len(homonyms) > 0 {
-		rest = append(rest, template.of(homonyms))
+		jobs = append(jobs, template.of(homonyms))
 	}
 	for _, module := range modules[1:] {
-		rest = append(rest, template.of(inModule(tested, module)))
+		jobs = append(jobs, template.of(inModule(tested, module)))
+	}
+	if withRace {
+		detector := template
+		detector.packages = raced
+		detector.race = true
+		detector.tags = slices.DeleteFunc(slices.Clone(template.tags), func(tag string) bool { return tag == rootTag })
+		jobs = append(jobs, detector)
 	}
 
 	var todo plan
-	todo.add("the server's packages", first)
-	if withRace {
-		todo.add("the race detector, and the other modules", rest...)
-	} else {
-		todo.add("the other modules", rest...)
+	if !template.race {
+		program := job{module: ".", packages: []string{"./" + programDir}, tags: template.tags, buildOnly: true}
+		todo.add("compiling, which takes minutes the first time", program)
 	}
+	todo.add("the standard suite", jobs...)
 	return todo
 }
 
@@ -208,9 +220,13 @@ func (j job) uncached() job {
 
 // args returns the arguments of the go command, with more flags of the command's own.
 func (j job) args(more ...string) []string {
-	// Some packages mostly wait, so more run at once than there are cores. The timeout only catches
-	// hangs. The linters run vet.
-	args := []string{"test", "-vet=off", "-timeout=30m", "-p=" + strconv.Itoa(runtime.NumCPU()+2)}
+	if j.buildOnly {
+		// Unlike go build, this does not link.
+		return slices.Concat([]string{"list", "-deps", "-export", "-f={{/* nothing */}}"}, j.packages)
+	}
+
+	// The timeout only catches hangs. The linters run vet.
+	args := []string{"test", "-vet=off", "-timeout=30m", "-p=" + strconv.Itoa(j.parallel)}
 
 	tags := j.tags
 	if j.race {

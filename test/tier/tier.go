@@ -11,6 +11,10 @@ func Size[T any](standard, long T) T {
 	return standard
 }
 
+// Nightly returns the cases in a build with the tag "long", and none otherwise. It is for further
+// variants of what a test checks anyway.
+func Nightly[T any](cases ...T) []T { return Size(nil, cases) }
+
 // Families returns a test's cases for IPv4 and IPv6, or only the first on a machine without IPv6.
 func Families[T any](forIPv4, forIPv6 T) []T {
 	if !IPv6 {

@@ -17,6 +17,7 @@ import (
 	"holdfast/internal/network/identity"
 	"holdfast/test/clitest"
 	"holdfast/test/nodetest"
+	"holdfast/test/tier"
 )
 
 // start runs the command in the background, and returns once the machine listens or the command
@@ -113,7 +114,8 @@ func staysBlank(f *clitest.Fleet, name string) {
 
 // TestFormInAnyOrder forms clusters in every order, and then repeats the command.
 func TestFormInAnyOrder(t *testing.T) {
-	for _, order := range []string{"a", "abw", "awb", "baw", "bwa", "wab", "wba", "cba"} {
+	orders := []string{"a", "abw", "wba", "cba"}
+	for _, order := range append(orders, tier.Nightly("awb", "baw", "bwa", "wab")...) {
 		nodetest.Subtest(t, order, func(t *testing.T) {
 			site := clitest.NewFleet(t, order)
 			for name, res := range form(site, order) {

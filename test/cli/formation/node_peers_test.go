@@ -20,6 +20,7 @@ import (
 	"holdfast/test/clitest"
 	"holdfast/test/nodetest"
 	"holdfast/test/seed"
+	"holdfast/test/tier"
 )
 
 // relocate puts the disk of a stopped node into a machine with the given peer address, and returns
@@ -105,7 +106,7 @@ func expectShortWaits(f *clitest.Fleet, workload *loadgen.Workload, since time.T
 }
 
 func TestAllNodesMove(t *testing.T) {
-	for _, names := range []string{"abc", "abw", "ab", "a"} {
+	for _, names := range append([]string{"abw", "ab", "a"}, tier.Nightly("abc")...) {
 		nodetest.Subtest(t, names, func(t *testing.T) {
 			site := clitest.NewServingFleet(t, names)
 			site.MustWrite(site.Mount("3", "/data"), "f", []byte("kept"))
@@ -277,7 +278,7 @@ func TestFormAfterMove(t *testing.T) {
 // TestRenumberWhileServing gives each node a new address, and kills the leader as soon as the
 // cluster has recorded it.
 func TestRenumberWhileServing(t *testing.T) {
-	for _, names := range []string{"abc", "abw", "ab"} {
+	for _, names := range append([]string{"abc", "ab"}, tier.Nightly("abw")...) {
 		nodetest.Subtest(t, names, func(t *testing.T) {
 			site := clitest.NewServingFleet(t, names)
 			workload := lightWorkload(site)
@@ -357,7 +358,8 @@ func crashLeader(f *clitest.Fleet, workload *loadgen.Workload) {
 // TestReplaceTheServers follows docs/how-to/replace-the-servers.md, and kills the leader in each
 // step.
 func TestReplaceTheServers(t *testing.T) {
-	for names, copies := range map[string]int{"abc": 3, "abw": 2, "a": 1} {
+	for _, names := range append([]string{"abw", "a"}, tier.Nightly("abc")...) {
+		copies := len(strings.TrimSuffix(names, "w"))
 		nodetest.Subtest(t, names, func(t *testing.T) {
 			site := clitest.NewServingFleet(t, names)
 			site.On("a")(cli.ExitOK, "volume", "set", "v", "--copies", fmt.Sprint(copies), "--rebuild-rate", "4MiB")
