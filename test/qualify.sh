@@ -7,7 +7,7 @@ qualification="simulator endurance standard power-cuts fuzz $parts"
 
 run_qualification_part() {
 	case $1 in
-	standard) .ci/run ;;
+	standard) .ci/run | awk '{ print } /^note: left out/ { partial = 1 } END { exit partial }' ;;
 	endurance) ./dev setup faults && ./dev lab 'TestEndurance$' -chaos 1h -timeout 2h ;;
 	power-cuts) ./dev setup scale && ./dev lab 'TestPowerCuts$' -rounds 100 -timeout 3h ;;
 	simulator) go run -tags invariants ./test/sim/cmd/swarm -duration 1h ;;

@@ -44,7 +44,7 @@ func Check[M fmt.Stringer](t *testing.T, mutations []M, bound uint64, run Run[M]
 			}
 			if found == nil && !*update {
 				t.Fatal("no pinned seed finds this mutation; to find and pin new seeds, run:\n" +
-					"go test ./test/sim ./test/sim/groups -run TestMutationsAreFound -update")
+					"./dev test ./test/sim ./test/sim/groups -run TestMutationsAreFound -update")
 			}
 
 			if found == nil {
