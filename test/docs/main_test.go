@@ -62,7 +62,9 @@ func runInNamespaces() error {
 	}
 	defer func() { _ = os.RemoveAll(bin) }() // a leftover does not affect the result
 
-	self, err := os.Executable()
+	// The machines do not see the home directory, in which `./dev test` keeps this program.
+	self := filepath.Join(bin, "docs.test")
+	err = host("cp", fmt.Sprintf("/proc/%d/exe", os.Getpid()), self)
 	for name := range shims {
 		err = errors.Join(err, os.Symlink(self, filepath.Join(bin, name)))
 	}

@@ -9,7 +9,9 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
+	"unicode"
 )
 
 // words lists the terms that the project does not use, with their standard replacements. See
@@ -46,8 +48,33 @@ var (
 	camelCase = regexp.MustCompile(`([a-z0-9])([A-Z])`)
 )
 
+// phraseWords has a word of each pattern that has several.
+var phraseWords = []string{"who", "nobody", "lead", "life", "good"}
+
+// suspectWords remembers for each word whether it is banned, or one of phraseWords.
+var suspectWords sync.Map
+
+// mayHaveTerm spares most texts the search for all terms at every position, which is slow.
+func mayHaveTerm(text string) bool {
+	for word := range strings.FieldsFuncSeq(text, func(r rune) bool { return !unicode.IsLetter(r) }) {
+		suspect, known := suspectWords.Load(word)
+		if !known {
+			suspect = banned.MatchString(word) || slices.Contains(phraseWords, strings.ToLower(word))
+			suspectWords.Store(word, suspect)
+		}
+		if suspect.(bool) {
+			return true
+		}
+	}
+	return false
+}
+
 // dialect returns the first banned term in text and its replacement, or "" if there is none.
 func dialect(text string) (term, instead string) {
+	if !mayHaveTerm(text) {
+		return "", ""
+	}
+
 	term = banned.FindString(text)
 	if term == "" {
 		return "", ""
@@ -128,6 +155,13 @@ func scanGo(src []byte, check func(line int, text string)) {
 }
 
 func TestDialect(t *testing.T) {
+	for _, w := range words {
+		inPattern := func(word string) bool { return strings.Contains(w.pattern, word) }
+		if strings.Contains(w.pattern, " ") && !slices.ContainsFunc(phraseWords, inPattern) {
+			t.Errorf("add a word of %q to phraseWords, or it is never found", w.pattern)
+		}
+	}
+
 	for text, want := range map[string]string{
 		"Who waits is told":               "Who",
 		"it takes the lead":               "the lead",

@@ -35,6 +35,9 @@ type job struct {
 	race     bool
 	// parallel is the number of packages that are compiled or tested at once.
 	parallel int
+	// crowded means that other work keeps all cores busy. The compiler and the linker then use one
+	// thread each, which takes a sixth less CPU time.
+	crowded bool
 	// buildOnly compiles the packages and those that they import, and runs no tests.
 	buildOnly bool
 	// keepBinaries saves the test binaries for the next run. Their names must differ.
@@ -128,6 +131,7 @@ func planPackages(template job, chosen []*pkg) plan {
 // planSuite plans the standard suite.
 func planSuite(template job, all []*pkg, withRace bool) plan {
 	template = template.uncached()
+	template.crowded = true
 	tested := slices.DeleteFunc(slices.Clone(all), func(p *pkg) bool { return !p.hasTests() })
 
 	// The longest tests are below test/. They start first, so that short ones fill the cores at the

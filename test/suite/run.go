@@ -71,7 +71,11 @@ func (j job) run(ctx context.Context, out io.Writer) error {
 // environment returns the variables that the job adds to this process's.
 func (j job) environment() []string {
 	// The programs that tests build get the tags too, so that no package is compiled twice.
-	env := []string{"GOFLAGS=" + os.Getenv("GOFLAGS") + " -tags=" + strings.Join(j.tags, ",")}
+	flags := os.Getenv("GOFLAGS") + " -tags=" + strings.Join(j.tags, ",")
+	if j.crowded {
+		flags += " '-toolexec=env GOGC=400 GOMAXPROCS=1'"
+	}
+	env := []string{"GOFLAGS=" + flags}
 
 	// Most tests have a small heap and much garbage.
 	if os.Getenv("GOGC") == "" {

@@ -14,6 +14,10 @@ import (
 	"holdfast/test/nodetest"
 )
 
+func TestLifeOnFullDisks(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) { testLifeOnFullDisks(t, fullOptions(), 10 /* rounds */) })
+}
+
 // TestFullFileSystems runs the tests of full disks on real file systems and in real time, in which
 // clients can outrun checkpoints and compactions.
 func TestFullFileSystems(t *testing.T) {

@@ -32,7 +32,6 @@ import (
 	"holdfast/internal/wire/xdr"
 	"holdfast/test/nodetest"
 	"holdfast/test/seed"
-	"holdfast/test/tier"
 )
 
 // glutton is a client that goes on changing its files whatever the server answers.
@@ -505,10 +504,6 @@ func testLifeOnFullDisks(t *testing.T, options nodetest.Options, rounds int) {
 	for i, g := range gluttons[:3] {
 		c.Must(g.client.Remove(c.Context(), g.client.Root(), fmt.Sprint(i)))
 	}
-}
-
-func TestLifeOnFullDisks(t *testing.T) {
-	nodetest.Run(t, func(t *testing.T) { testLifeOnFullDisks(t, fullOptions(), tier.Size(1, 10)) })
 }
 
 // testLastByte has another program take every byte that becomes free, while clients write.

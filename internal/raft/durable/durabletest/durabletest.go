@@ -6,6 +6,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"hash/crc32"
 	"hash/fnv"
 	"io"
 	"slices"
@@ -325,7 +326,9 @@ func (s *ToySM) Advance(index uint64, entry []byte) {
 	h := fnv.New64a()
 	h.Write(binary.BigEndian.AppendUint64(nil, s.State.Hash))
 	h.Write(binary.BigEndian.AppendUint64(nil, index))
-	h.Write(entry)
+	// FNV reads one byte at a time, which the race detector makes very slow for large entries.
+	h.Write(binary.BigEndian.AppendUint64(nil, uint64(len(entry))))
+	h.Write(binary.BigEndian.AppendUint32(nil, crc32.ChecksumIEEE(entry)))
 
 	s.State.Hash = h.Sum64()
 	s.State.Applied = index
