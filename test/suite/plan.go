@@ -118,11 +118,15 @@ func planPackages(template job, chosen []*pkg) plan {
 			}
 		}
 
+		var jobs []job
 		if len(cached) > 0 {
-			todo.add(countPackages(cached), template.of(cached))
+			jobs = append(jobs, template.of(cached))
 		}
 		if len(uncached) > 0 {
-			todo.add(countPackages(uncached)+" whose tests use the whole program", template.uncached().of(uncached))
+			jobs = append(jobs, template.uncached().of(uncached))
+		}
+		if len(jobs) > 0 {
+			todo.add(countPackages(slices.Concat(cached, uncached)), jobs...)
 		}
 	}
 	return todo
