@@ -14,7 +14,8 @@ import (
 func TestFormUsage(t *testing.T) {
 	dir := t.TempDir()
 	public := filepath.Join(dir, "public")
-	if err := errors.Join(os.WriteFile(public, []byte(hex.EncodeToString(seed.Bytes(t, 32))), 0o600), os.Chmod(public, 0o644)); err != nil {
+	secret := hex.EncodeToString(seed.Bytes(t, 32))
+	if err := errors.Join(os.WriteFile(public, []byte(secret), 0o600), os.Chmod(public, 0o644)); err != nil {
 		t.Fatal(err)
 	}
 

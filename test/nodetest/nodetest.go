@@ -48,7 +48,7 @@ func Run(t *testing.T, test func(t *testing.T)) {
 	// In virtual time, there is rarely work for a second thread, and looking for some takes a sixth
 	// of the CPU time. The nightly run keeps all threads, for the orders of events that they add.
 	if os.Getenv("GOMAXPROCS") == "" {
-		previousThreads := runtime.GOMAXPROCS(tier.Size(1, runtime.NumCPU()))
+		previousThreads := runtime.GOMAXPROCS(tier.Size(1, runtime.GOMAXPROCS(0)))
 		defer runtime.GOMAXPROCS(previousThreads)
 	}
 

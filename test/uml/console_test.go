@@ -29,7 +29,7 @@ func TestCause(t *testing.T) {
 		},
 		{
 			name:     "init crashes",
-			console:  "guest: ready\npanic: nil map\n\ngoroutine 1 [running]:\nmain.main()\n" + initKilled + "\n" + trace,
+			console:  "guest: ready\npanic: nil map\n\ngoroutine 1 [running]:\n" + initKilled + "\n" + trace,
 			want:     "panic: nil map",
 			panicked: true,
 		},

@@ -48,7 +48,8 @@ func TestAdopt(t *testing.T) {
 		if err := os.Link(filepath.Join(files, "hello"), outside); err != nil {
 			t.Fatal(err)
 		}
-		clitest.Mentions(t, node(cli.ExitAttention, "volume", "adopt", files, "--dry-run"), "2 files", "outside the directory")
+		clitest.Mentions(t, node(cli.ExitAttention, "volume", "adopt", files, "--dry-run"),
+			"2 files", "outside the directory")
 		clitest.Mentions(t, node(cli.ExitFailed, adopt...), "nothing was changed")
 
 		if err := os.Remove(outside); err != nil {

@@ -49,8 +49,10 @@ func TestFileCommands(t *testing.T) {
 
 		clitest.Mentions(t, file(cli.ExitOK, "list", "/data", "--deleted", "--match", "SECRET"), quoted, "monday")
 		clitest.Mentions(t, file(cli.ExitOK, "list", "/data", "--job", "job"), quoted, "other")
-		clitest.Mentions(t, file(cli.ExitAttention, "list", "/data/", "--snapshot", "monday", "-n", "1"), "more entries")
-		clitest.Mentions(t, file(cli.ExitOK, "versions", quoted), "when user", "removed "+quoted, "snapshot monday", "of job job")
+		clitest.Mentions(t, file(cli.ExitAttention, "list", "/data/", "--snapshot", "monday", "-n", "1"),
+			"more entries")
+		clitest.Mentions(t, file(cli.ExitOK, "versions", quoted),
+			"when user", "removed "+quoted, "snapshot monday", "of job job")
 
 		clitest.Mentions(t, file(cli.ExitOK, "restore", "/data/"+name), "from snapshot monday")
 		site.MustRead(mounted, name, second)
@@ -77,13 +79,15 @@ func TestFileCommands(t *testing.T) {
 			t.Errorf("want no repeated browsing and no scratch dataset in the audit log, got:\n%s", audit)
 		}
 		site.Await(other, "browsed.*files in /data were restored from backup", "events")
-		if events := run(cli.ExitOK, "events"); strings.Contains(events, ".txt") || strings.Count(events, "browsed") != 1 {
+		events := run(cli.ExitOK, "events")
+		if strings.Contains(events, ".txt") || strings.Count(events, "browsed") != 1 {
 			t.Errorf("want one event for browsing and no file's name, got:\n%s", events)
 		}
 
 		packs, err := filepath.Glob(filepath.Join(repository, "packs", "*"))
 		site.Must(err, os.Truncate(packs[0], 10))
-		clitest.Mentions(t, file(cli.ExitFailed, "restore", quoted, "--backup", replaced.Backup, "--beside"), "lost:", ".damaged-")
+		clitest.Mentions(t, file(cli.ExitFailed, "restore", quoted, "--backup", replaced.Backup, "--beside"),
+			"lost:", ".damaged-")
 	})
 }
 

@@ -27,8 +27,8 @@ func TestSwitchCopy(t *testing.T) {
 		onWitness := site.On("w")
 		file := filepath.Join(site.Dir, "cluster.yaml")
 		const clients = "10.0.0.0/24(rw,insecure,no_root_squash)"
-		site.On("a")(cli.ExitOK, "volume", "create", "old", "--address", "10.0.0.100/24", "--export", "/data", "--client",
-			"10.0.0.0/24:rw,insecure,no_root_squash")
+		site.On("a")(cli.ExitOK, "volume", "create", "old", "--address", "10.0.0.100/24", "--export", "/data",
+			"--client", "10.0.0.0/24:rw,insecure,no_root_squash")
 		writeFiles(t, site.Dir, map[string]string{"exports": "/data " + clients + "\n"})
 		imported := onWitness(cli.ExitOK, "config", "import", filepath.Join(site.Dir, "exports"), "--address",
 			"10.0.0.101/24", "--copy-from", "10.0.0.100")
@@ -48,8 +48,8 @@ func TestSwitchCopy(t *testing.T) {
 		done := make(chan struct{})
 		go func() {
 			defer close(done)
-			clitest.Mentions(t, site.On("a")(cli.ExitOK, "switch", "copy", "-f", file, "--rate", "1MiB"), "13 files", "4.2",
-				"mount again")
+			clitest.Mentions(t, site.On("a")(cli.ExitOK, "switch", "copy", "-f", file, "--rate", "1MiB"),
+				"13 files", "4.2", "mount again")
 		}()
 		site.Await("a", `"stage": "copying"`, "switch", "status", "main", "-o", "json") // the pass has begun
 		site.On("a")(cli.ExitOK, "move", "main")
@@ -57,7 +57,8 @@ func TestSwitchCopy(t *testing.T) {
 			t.Error("the copy has ended before the failover, want it still running")
 		}
 		<-done
-		clitest.Mentions(t, site.On("a")(cli.ExitFailed, "volume", "set", "main", "--address", "10.0.0.101/24"), "holdfast switch")
+		clitest.Mentions(t, site.On("a")(cli.ExitFailed, "volume", "set", "main", "--address", "10.0.0.101/24"),
+			"holdfast switch")
 
 		site.MustWrite(old, "new", []byte("new"))
 		var res map[string]api.CopyResult
@@ -75,7 +76,8 @@ func TestSwitchCopy(t *testing.T) {
 			"Some clients may have to mount again", "The pause will be about")
 		clitest.Mentions(t, onA(cli.ExitAttention, "switch", "-f", file, "--dry-run", "--stop", "halt"),
 			"1. Ask you to hold the clients back.", "3. Stop the old server with `halt`.", "cron jobs")
-		clitest.Mentions(t, onA(cli.ExitUsage, "switch", "-f", file, "--yes"), "--block", "not holding", "The old server serves")
+		clitest.Mentions(t, onA(cli.ExitUsage, "switch", "-f", file, "--yes"),
+			"--block", "not holding", "The old server serves")
 
 		// The nodes cannot read a file, at first only in the pause.
 		squash := func(option string) {
@@ -87,10 +89,12 @@ func TestSwitchCopy(t *testing.T) {
 		cutOver(cli.ExitFailed, "false", "true")
 
 		squash("root_squash")
-		clitest.Mentions(t, onA(cli.ExitAttention, "switch", "-f", file, "--yes", "--lossy", "--force", "--block", "true", "--stop",
-			"true"), "become unreadable", "/data/private")
+		clitest.Mentions(t,
+			onA(cli.ExitAttention, "switch", "-f", file, "--yes", "--lossy", "--force", "--block", "true", "--stop",
+				"true"), "become unreadable", "/data/private")
 		onA(cli.ExitOK, "switch", "undo", "--start", "true")
-		clitest.Mentions(t, onA(cli.ExitAttention, "switch", "-f", file, "--yes", "--lossy", "--block", "true", "--stop", "true"),
+		clitest.Mentions(t,
+			onA(cli.ExitAttention, "switch", "-f", file, "--yes", "--lossy", "--block", "true", "--stop", "true"),
 			"--force", "/data/private")
 		squash("no_root_squash")
 
@@ -102,20 +106,24 @@ func TestSwitchCopy(t *testing.T) {
 				site.MustWrite(old, "new", fmt.Append(nil, i%10, "ew"))
 			}
 		})
-		clitest.Mentions(t, cutOver(cli.ExitFailed, "true", "true"), "still in use", "/data/new", "CLIENTS MAY BE WAITING")
+		clitest.Mentions(t, cutOver(cli.ExitFailed, "true", "true"),
+			"still in use", "/data/new", "CLIENTS MAY BE WAITING")
 		close(stop)
 		writing.Wait()
 
 		// Even a command that cannot start tells where the clients are.
-		clitest.Mentions(t, onA(cli.ExitUsage, "switch", "-f", file+".typo"), "CLIENTS MAY BE WAITING", "again to continue")
+		clitest.Mentions(t, onA(cli.ExitUsage, "switch", "-f", file+".typo"),
+			"CLIENTS MAY BE WAITING", "again to continue")
 		clitest.Mentions(t, onA(cli.ExitUsage, "switch", "-f", file+".typo", "--dry-run"), "CLIENTS MAY BE WAITING")
-		clitest.Mentions(t, onA(cli.ExitAttention, "switch", "-f", file, "--dry-run"), "is unfinished", "CLIENTS MAY BE WAITING")
+		clitest.Mentions(t, onA(cli.ExitAttention, "switch", "-f", file, "--dry-run"),
+			"is unfinished", "CLIENTS MAY BE WAITING")
 		clitest.Mentions(t, onA(cli.ExitUsage, "switch", "undo"), "arping -U", "CLIENTS MAY BE WAITING")
 		site.FailsWith(cause.Invalid, cause.Fields{}, "switch", "undo")
 
 		// The old server is used after the verification, because it has failed to stop.
 		clitest.Mentions(t, cutOver(cli.ExitFailed, "true", "false"), "verifying")
-		clitest.Mentions(t, cutOver(cli.ExitFailed, "true", "false"), "holding the clients back") // the block may have been lifted
+		// The block may have been lifted.
+		clitest.Mentions(t, cutOver(cli.ExitFailed, "true", "false"), "holding the clients back")
 		site.MustWrite(old, "new", []byte("last"))
 		clitest.Mentions(t, cutOver(cli.ExitOK, "echo 10.0.0.200:700", "true"), "making the last pass", "10.0.0.200",
 			"the switch is complete", "Still on the checklist: snapshots, backup")

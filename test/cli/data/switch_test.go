@@ -51,14 +51,15 @@ volumes:
 		if err := os.Link(filepath.Join(files, "team/report"), outside); err != nil {
 			t.Fatal(err)
 		}
-		clitest.Mentions(t, node(cli.ExitAttention, "switch", "-f", file, "--dry-run"), "No node is running", "hard links outside",
-			"1 file", "Expect an outage")
+		clitest.Mentions(t, node(cli.ExitAttention, "switch", "-f", file, "--dry-run"),
+			"No node is running", "hard links outside", "1 file", "Expect an outage")
 		if _, err := os.Stat(data); err == nil {
 			t.Error("the dry run created the data directory, want nothing changed")
 		}
 
 		site.InitAndJoin()
-		clitest.Mentions(t, node(cli.ExitAttention, "switch", "-f", file, "--force"), "hard links outside", "nothing was changed")
+		clitest.Mentions(t, node(cli.ExitAttention, "switch", "-f", file, "--force"),
+			"hard links outside", "nothing was changed")
 		clitest.Mentions(t, node(cli.ExitUsage, "config", "apply", "-f", file), "holdfast switch")
 
 		if err := os.Remove(outside); err != nil {
@@ -66,7 +67,8 @@ volumes:
 		}
 		// Whatever else runs on this machine must not fail the test.
 		clitest.Mentions(t, node(cli.ExitOK, "switch", "-f", file, "--force"), "1 file", "the switch is complete")
-		clitest.Mentions(t, node(cli.ExitOK, "switch", "-f", file, "--force"), "Volume main: Holdfast serves the clients.")
+		clitest.Mentions(t, node(cli.ExitOK, "switch", "-f", file, "--force"),
+			"Volume main: Holdfast serves the clients.")
 		node(cli.ExitOK, "config", "diff", "-f", file)
 
 		// Another run neither ignores files nor undoes later changes.
@@ -76,7 +78,8 @@ volumes:
 			t.Fatal(err)
 		}
 		node(cli.ExitOK, "volume", "set", "main", "--size", "1GiB")
-		clitest.Mentions(t, node(cli.ExitAttention, "switch", "-f", file, "--force"), "changes what the cluster already has")
+		clitest.Mentions(t, node(cli.ExitAttention, "switch", "-f", file, "--force"),
+			"changes what the cluster already has")
 
 		mount, err := nfsclient.Mount(site.Nodes[0].Context(), nfsclient.Config{
 			Address: address,
@@ -90,7 +93,8 @@ volumes:
 			t.Fatal(err)
 		}
 
-		clitest.Mentions(t, node(cli.ExitOK, "volume", "release", "main", files, "--yes=main"), "\n  "+files+"/team 127.0.0.1(")
+		clitest.Mentions(t, node(cli.ExitOK, "volume", "release", "main", files, "--yes=main"),
+			"\n  "+files+"/team 127.0.0.1(")
 		if text, err := os.ReadFile(filepath.Join(files, "team/report")); string(text) != "hello" {
 			t.Errorf(`the released file: got %q and error %v, want "hello"`, text, err)
 		}

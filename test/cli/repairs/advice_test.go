@@ -115,7 +115,8 @@ func TestBackupAdvice(t *testing.T) {
 
 		set := []string{"backup", "set", "v", "job", "--repository"}
 		clitest.Mentions(t, onA(cli.ExitFailed, append(set, dir+"/none")...), "does not exist")
-		clitest.Mentions(t, onA(cli.ExitFailed, append(set, dir, "--key-file", "none")...), "put the file on each data node")
+		clitest.Mentions(t, onA(cli.ExitFailed, append(set, dir, "--key-file", "none")...),
+			"put the file on each data node")
 		onA(cli.ExitOK, append(set, dir, "--every", "1m", "--max-age", "70s", "--keep", "last=20")...)
 		onA(cli.ExitOK, "backup", "run", "v")
 		clitest.Mentions(t, onA(cli.ExitOK, "backup", "verify", "v"), "are intact")
@@ -131,7 +132,8 @@ func TestBackupAdvice(t *testing.T) {
 		onA(cli.ExitOK, append(set, dir, "--every", "24h", "--max-age", "48h")...)
 		packs, _ := filepath.Glob(dir + "/packs/*")
 		site.Must(os.Truncate(packs[0], 300<<10))
-		clitest.Mentions(t, onA(cli.ExitFailed, "backup", "verify", "--repository", dir, "-o", "json"), `"intact": false`)
+		clitest.Mentions(t, onA(cli.ExitFailed, "backup", "verify", "--repository", dir, "-o", "json"),
+			`"intact": false`)
 		clitest.Mentions(t, onA(cli.ExitFailed, "backup", "restore", "v", "--path", "/data/f", "--to", "/data/g"),
 			"lost: 90112 bytes at offset 262144 of /data/g")
 		site.MustRead(site.Mount("3", "/data"), "g", slices.Concat(data[:256<<10], make([]byte, 88<<10)))
@@ -192,7 +194,8 @@ func TestSpaceAdvice(t *testing.T) {
 		holdInSnapshot("s1")
 		holdInSnapshot("s2")
 		leaveFree(60 << 20)
-		clitest.Mentions(t, site.AwaitAlerts("volume-full")[0].String(), "volumes v and w: ", "Free 44 MiB on the file system")
+		clitest.Mentions(t, site.AwaitAlerts("volume-full")[0].String(),
+			"volumes v and w: ", "Free 44 MiB on the file system")
 		leaveFree(88 << 20)
 		deleteAdvised("volume-full", "s2", "nearly-full")
 

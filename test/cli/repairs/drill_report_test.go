@@ -149,7 +149,8 @@ func TestDrillReportOfOneNode(t *testing.T) {
 		path := filepath.Join(dir, "report.md")
 		site.Must(os.WriteFile(path, []byte("earlier"), 0o600))
 		onNode(cli.ExitOK, "export", "add", "zebravol", "/closed", "--client", "10.0.0.0/24:ro")
-		clitest.Mentions(t, onNode(cli.ExitFailed, "drill", "--export", "/closed", "--report", path), "no report was written")
+		clitest.Mentions(t, onNode(cli.ExitFailed, "drill", "--export", "/closed", "--report", path),
+			"no report was written")
 
 		content, readErr := os.ReadFile(path)
 		files, listErr := os.ReadDir(dir)

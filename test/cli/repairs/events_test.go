@@ -21,7 +21,8 @@ func TestChecklistAndEvents(t *testing.T) {
 		admin := site.Machines["b"].API()
 		site.CreateVolume()
 
-		clitest.Mentions(t, onB(cli.ExitOK, "doctor", "checklist"), "snapshots: No snapshots are scheduled for volume v", "drill:")
+		clitest.Mentions(t, onB(cli.ExitOK, "doctor", "checklist"),
+			"snapshots: No snapshots are scheduled for volume v", "drill:")
 		if out := onB(cli.ExitOK, "status"); strings.Contains(out, "checklist") {
 			t.Errorf("the status without a switch: got %s, want no checklist", out)
 		}
@@ -31,7 +32,8 @@ func TestChecklistAndEvents(t *testing.T) {
 
 		onB(cli.ExitOK, "export", "set", "v", "/data", "--snapshots", "daily=7")
 		onB(cli.ExitOK, "drill", "v", "--calm", "10ms")
-		clitest.Mentions(t, onB(cli.ExitOK, "doctor", "checklist", "--dismiss", "all"), "dismissed: backup, notify, zones.")
+		clitest.Mentions(t, onB(cli.ExitOK, "doctor", "checklist", "--dismiss", "all"),
+			"dismissed: backup, notify, zones.")
 		clitest.Mentions(t, onB(cli.ExitOK, "doctor", "checklist", "--restore"), "holdfast backup set v")
 
 		clitest.Mentions(t, onB(cli.ExitOK, "events", "--kind", "config", "--volume", "v", "--since", "1h"),
@@ -88,7 +90,8 @@ func TestDryRunsListChanges(t *testing.T) {
 		clitest.Mentions(t, outcome(admin.CreateVolume(ctx, request)), "+ volumes[w]:")
 
 		group.MayRunTwice = true
-		clitest.Mentions(t, outcome(admin.UpdateGroup(ctx, "g", api.GroupRequest{Spec: group, DryRun: true})), "! two nodes")
+		clitest.Mentions(t, outcome(admin.UpdateGroup(ctx, "g", api.GroupRequest{Spec: group, DryRun: true})),
+			"! two nodes")
 		group.Name = "h"
 		group.Resources[0].Systemd = "other.service"
 		clitest.Mentions(t, outcome(admin.CreateGroup(ctx, api.GroupRequest{Spec: group, DryRun: true})), "+ groups[h]")

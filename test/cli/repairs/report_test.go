@@ -61,8 +61,8 @@ groups:
 		onA(cli.ExitOK, "alert", "add", "ok", "--command", pathOf("notify/true"))
 		onA(cli.ExitOK, "alert", "test")
 		onA(cli.ExitOK, "alert", "add", "hook", "--webhook-file", pathOf("notify/url"))
-		onA(cli.ExitOK, "alert", "add", "mail", "--to", "a@x.org", "--from", "b@x.org", "--server", "127.0.0.1:1", "--user",
-			"u", "--password-file", pathOf("notify/password"))
+		onA(cli.ExitOK, "alert", "add", "mail", "--to", "a@x.org", "--from", "b@x.org", "--server", "127.0.0.1:1",
+			"--user", "u", "--password-file", pathOf("notify/password"))
 		onA(cli.ExitOK, "alert", "remove", "ok")
 		out := onA(cli.ExitFailed, "alert", "test", "hook")
 		if strings.Count(out, "FAILED") != 2 || !strings.Contains(out, "refused") || strings.Contains(out, "PLANTED") {

@@ -73,7 +73,8 @@ func TestReadersSeeNoSecret(t *testing.T) {
 		clitest.Mentions(t, onA(cli.ExitOK, "config", "show"), "NEXTSECRET")
 		hidden := onA(cli.ExitOK, "config", "show", "--node", site.Machines["a"].Peer, "--cert", site.Dir+"/reader.pem")
 		site.Must(os.WriteFile(site.Dir+"/hidden.yaml", []byte(hidden), 0o600))
-		clitest.Mentions(t, onA(cli.ExitUsage, "config", "apply", "-f", site.Dir+"/hidden.yaml", "--force"), "in place of a secret")
+		clitest.Mentions(t, onA(cli.ExitUsage, "config", "apply", "-f", site.Dir+"/hidden.yaml", "--force"),
+			"in place of a secret")
 	})
 }
 

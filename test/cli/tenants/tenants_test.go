@@ -116,9 +116,11 @@ func TestAudit(t *testing.T) {
 			site.Start(leader)
 			site.AwaitInSync(3)
 			wantLines(t,
-				auditLines(site, leader.Name, cli.ExitOK, append(changes, "/data/new/x/thesis.tex", "--since", "7d")...),
+				auditLines(site, leader.Name, cli.ExitOK,
+					append(changes, "/data/new/x/thesis.tex", "--since", "7d")...),
 				want[4:]...)
-			wantLines(t, auditLines(site, "a", cli.ExitOK, append(changes, "v", "--user", "1000", "-n", "1")...), want[3])
+			wantLines(t, auditLines(site, "a", cli.ExitOK, append(changes, "v", "--user", "1000", "-n", "1")...),
+				want[3])
 
 			// Refusals that change nothing and opens do not go through the Raft log.
 			onA(cli.ExitOK, "export", "set", "v", "/data", "--audit", "opens")
@@ -129,9 +131,10 @@ func TestAudit(t *testing.T) {
 				t.Fatal("ann has searched root's directory, want a refusal")
 			}
 			site.Must(root.Remove(ctx, root.Root(), "secret"))
-			wantLines(t, auditLines(site, "a", cli.ExitOK, "/data/secret", "--op", "open"), "gap", "0 open ok /data/secret",
-				"0 open ok /data/secret")
-			clitest.Mentions(t, onA(cli.ExitOK, "audit", "--op", "refused"), "lookup", "ACCESS", "/data/new/a?b", "has taken over")
+			wantLines(t, auditLines(site, "a", cli.ExitOK, "/data/secret", "--op", "open"), "gap",
+				"0 open ok /data/secret", "0 open ok /data/secret")
+			clitest.Mentions(t, onA(cli.ExitOK, "audit", "--op", "refused"),
+				"lookup", "ACCESS", "/data/new/a?b", "has taken over")
 
 			onA(cli.ExitOK, "snapshot", "create", "v", "/data", "s")
 			onA(cli.ExitOK, "snapshot", "rollback", "v", "/data", "s", "--yes=s")
@@ -256,8 +259,10 @@ func TestClientLimit(t *testing.T) {
 			}
 		}
 
-		clitest.Mentions(t, onA(cli.ExitUsage, "clients", "limit", "v", "10.0.0.1", "iops=1"), "the keys are ops, bytes, burst")
-		clitest.Mentions(t, onA(cli.ExitUsage, "clients", "limit", "v", "10.0.0.1", "burst=1s"), "a burst needs a limit")
+		clitest.Mentions(t, onA(cli.ExitUsage, "clients", "limit", "v", "10.0.0.1", "iops=1"),
+			"the keys are ops, bytes, burst")
+		clitest.Mentions(t, onA(cli.ExitUsage, "clients", "limit", "v", "10.0.0.1", "burst=1s"),
+			"a burst needs a limit")
 	})
 }
 
@@ -267,7 +272,8 @@ func TestLockedSnapshots(t *testing.T) {
 		mount := site.Mount("3", "/data")
 		onA(cli.ExitOK, "export", "set", "v", "/data", "--audit", "changes")
 		onA(cli.ExitOK, "snapshot", "create", "v", "/data", "older")
-		clitest.Mentions(t, onA(cli.ExitUsage, "snapshot", "lock", "v", "/data", "older", "--until", "9000d"), "add --yes")
+		clitest.Mentions(t, onA(cli.ExitUsage, "snapshot", "lock", "v", "/data", "older", "--until", "9000d"),
+			"add --yes")
 		site.MustWrite(mount, "ledger", []byte("precious"))
 		onA(cli.ExitOK, "snapshot", "create", "v", "/data", "safe", "--lock-until", "30d")
 
@@ -342,7 +348,8 @@ func TestRecoveryWithLocksAndReferrals(t *testing.T) {
 
 		site.PowerOff(site.Machines["b"])
 		site.PowerOff(site.Machines["c"])
-		clitest.Mentions(t, onA(cli.ExitFailed, "recover", "--yes", "--force", "--node", site.Machines["a"].Peer, "--cert", cert),
+		clitest.Mentions(t,
+			onA(cli.ExitFailed, "recover", "--yes", "--force", "--node", site.Machines["a"].Peer, "--cert", cert),
 			"destroy its copies")
 
 		onA(cli.ExitAttention, "recover", "--yes", "--force")
@@ -372,8 +379,9 @@ func TestTakeOverRespectsLocks(t *testing.T) {
 		onA(cli.ExitOK, "snapshot", "create", "v", "--lock-until", "30d")
 		onA(cli.ExitOK, "cert", "create", "mallory", "--out", cert)
 
-		clitest.Mentions(t, onA(cli.ExitFailed, "backup", "restore", "w", "--take-over", "--repository", repo, "-f", file,
-			"--force", "--node", site.Machines["a"].Peer, "--cert", cert), "destroy its copies")
+		clitest.Mentions(t,
+			onA(cli.ExitFailed, "backup", "restore", "w", "--take-over", "--repository", repo, "-f", file,
+				"--force", "--node", site.Machines["a"].Peer, "--cert", cert), "destroy its copies")
 	})
 }
 
@@ -430,7 +438,8 @@ func TestReferrals(t *testing.T) {
 		add(cli.ExitOK, "homes", "/users/back", "v:/")
 		clitest.Mentions(t, add(cli.ExitFailed, "homes", "/loop", "v:/home"), "a referral too")
 		clitest.Mentions(t, add(cli.ExitUsage, "v", "/home/x", "homes:/users"), "could not reach")
-		clitest.Mentions(t, onA(cli.ExitFailed, "volume", "delete", "homes", "--yes=homes"), "/home in volume v refers to")
+		clitest.Mentions(t, onA(cli.ExitFailed, "volume", "delete", "homes", "--yes=homes"),
+			"/home in volume v refers to")
 		clitest.Mentions(t, onA(cli.ExitOK, "export", "list"), "refers to homes:/users")
 
 		want := strings.ReplaceAll(`/org/data \

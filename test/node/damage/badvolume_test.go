@@ -76,7 +76,11 @@ func TestBadVolumeStopsAlone(t *testing.T) {
 				}
 				return faultyStore{Store: inner, fault: fault}
 			}
-			c := nodetest.NewWithVolume(t, nodetest.Options{Roles: nodetest.OneDataNode, Tuning: tuning, Panics: tt.panics})
+			c := nodetest.NewWithVolume(t, nodetest.Options{
+				Roles:  nodetest.OneDataNode,
+				Tuning: tuning,
+				Panics: tt.panics,
+			})
 			server := c.Nodes[0]
 
 			content := make([]byte, 64<<10)

@@ -495,7 +495,8 @@ func TestRebuildFromGoodCopy(t *testing.T) {
 		c.AwaitInSync(3)
 
 		bad := c.Leader()
-		objects, err := filepath.Glob(filepath.Join(bad.Dir, datadir.Volumes, "v-*", nodetest.StoreDir, "objects", "*", "*"))
+		pattern := filepath.Join(bad.Dir, datadir.Volumes, "v-*", nodetest.StoreDir, "objects", "*", "*")
+		objects, err := filepath.Glob(pattern)
 		if err != nil || len(objects) != 1 {
 			t.Fatalf("object files: got %v, %v, want one", objects, err)
 		}

@@ -46,7 +46,8 @@ func flip(t *testing.T, path string, off int64) {
 func locate(t *testing.T, holder *nodetest.Node, data []byte, off int) (path string, position int64) {
 	t.Helper()
 	nodetest.Await(t, func() bool {
-		objects, _ := filepath.Glob(filepath.Join(holder.Dir, datadir.Volumes, "v-*", nodetest.StoreDir, "objects", "*", "*"))
+		pattern := filepath.Join(holder.Dir, datadir.Volumes, "v-*", nodetest.StoreDir, "objects", "*", "*")
+		objects, _ := filepath.Glob(pattern)
 		for _, path = range objects {
 			content, _ := os.ReadFile(path)
 			position = int64(bytes.Index(content, data[off:off+64]))
@@ -362,7 +363,10 @@ func TestResumedRebuild(t *testing.T) {
 // data that the replica lacks waits for the other node, rather than fail.
 func TestIncompleteLeader(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
-		c := nodetest.NewWithVolume(t, nodetest.Options{Roles: nodetest.TwoAndWitness, Extra: "    rebuild_rate: 1MiB\n"})
+		c := nodetest.NewWithVolume(t, nodetest.Options{
+			Roles: nodetest.TwoAndWitness,
+			Extra: "    rebuild_rate: 1MiB\n",
+		})
 		client := mountLarge(c, "3")
 		whole := c.Leader()
 		away := c.Nodes[1-slices.Index(c.Nodes, whole)]

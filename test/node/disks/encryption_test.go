@@ -40,7 +40,8 @@ func TestRequiredEncryption(t *testing.T) {
 		declared := c.Nodes[1]
 		last := c.Nodes[2]
 		_, err := onLUKS.API().CreateVolume(c.Context(), api.VolumeRequest{Spec: c.Spec()})
-		nodetest.WantRefusal(t, "without encrypted disks", err, "the data directory of node a is not known to be encrypted")
+		nodetest.WantRefusal(t, "without encrypted disks", err,
+			"the data directory of node a is not known to be encrypted")
 
 		copies := func(want map[string]string) {
 			t.Helper()
@@ -64,7 +65,8 @@ func TestRequiredEncryption(t *testing.T) {
 
 		c.MustDo(cluster.Command{AddVolume: &cluster.AddVolume{Spec: c.Spec()}})
 		copies(map[string]string{"a": "yes", "b": "declared"})
-		c.AwaitAlertAndVerdict("not-in-effect", "the number of encrypted copies is not in effect: the data directory of node c")
+		c.AwaitAlertAndVerdict("not-in-effect",
+			"the number of encrypted copies is not in effect: the data directory of node c")
 
 		repository, _ := c.BackUpCopy(onLUKS, "v", api.CopyBackupRequest{})
 		putOnLUKS(t, last)

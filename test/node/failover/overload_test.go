@@ -178,7 +178,9 @@ func TestOverloadByCrowd(t *testing.T) {
 		recovery time.Duration
 		disturb  func(c *nodetest.Cluster, leader *nodetest.Node)
 	}{
-		{"leader paused", 750, 10 * time.Second, func(_ *nodetest.Cluster, n *nodetest.Node) { n.Pause(time.Second / 2) }},
+		{"leader paused", 750, 10 * time.Second, func(_ *nodetest.Cluster, n *nodetest.Node) {
+			n.Pause(time.Second / 2)
+		}},
 		{"leader killed", 1200, 15 * time.Second, func(c *nodetest.Cluster, n *nodetest.Node) { c.Kill(n) }},
 	} {
 		nodetest.Subtest(t, tt.name, func(t *testing.T) {

@@ -20,7 +20,9 @@ func TestPromisedWaits(t *testing.T) {
 		event func(c *nodetest.Cluster, leader *nodetest.Node)
 	}{
 		{"leader killed", nodetest.FailoverLimit, true, func(c *nodetest.Cluster, n *nodetest.Node) { c.Kill(n) }},
-		{"leader powered off", nodetest.FailoverLimit, true, func(c *nodetest.Cluster, n *nodetest.Node) { c.PowerOff(n) }},
+		{"leader powered off", nodetest.FailoverLimit, true, func(c *nodetest.Cluster, n *nodetest.Node) {
+			c.PowerOff(n)
+		}},
 		{"leader cut off", nodetest.FailoverLimit, true, func(c *nodetest.Cluster, n *nodetest.Node) { c.Isolate(n) }},
 		{"leader cut off from the nodes", nodetest.FailoverLimit, true, func(c *nodetest.Cluster, n *nodetest.Node) {
 			n.Machine.SetLink(platformtest.Cut, c.Nodes[0].Machine, c.Nodes[1].Machine, c.Nodes[2].Machine)

@@ -16,7 +16,8 @@ import (
 // and a client works. It rebuilds replicas, replaces nodes, puts nodes into standby, and moves
 // leadership. No node may exit on its own, and no acknowledged write may be lost.
 func TestChurn(t *testing.T) {
-	for _, roles := range [][]cluster.Role{{cluster.RoleData, cluster.RoleData, cluster.RoleData}, nodetest.TwoAndWitness} {
+	three := []cluster.Role{cluster.RoleData, cluster.RoleData, cluster.RoleData}
+	for _, roles := range [][]cluster.Role{three, nodetest.TwoAndWitness} {
 		nodetest.Subtest(t, string(roles[2]), func(t *testing.T) {
 			churn(t, roles)
 		})

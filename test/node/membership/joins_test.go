@@ -100,7 +100,8 @@ func checkBogusTokens(c *nodetest.Cluster, genuine string) {
 		wg.Go(func() {
 			options := join.Options{Data: filepath.Join(c.T.TempDir(), "x"), Name: "x", Peer: peer}
 			_, err := join.Join(c.Context(), c.Nodes[0].Peer, token.String(), options)
-			nodetest.WantRefusal(c.T, "joining with a bogus token", err, "unknown token: it was already used, was withdrawn")
+			nodetest.WantRefusal(c.T, "joining with a bogus token", err,
+				"unknown token: it was already used, was withdrawn")
 		})
 	}
 	wg.Wait()

@@ -41,7 +41,8 @@ func opens(c *nodetest.Cluster, creds *identity.Credentials) bool {
 }
 
 func TestRotationWithoutPause(t *testing.T) {
-	for name, roles := range map[string][]cluster.Role{"three": nil, "witness": nodetest.TwoAndWitness, "one": nodetest.OneDataNode} {
+	layouts := map[string][]cluster.Role{"three": nil, "witness": nodetest.TwoAndWitness, "one": nodetest.OneDataNode}
+	for name, roles := range layouts {
 		nodetest.Subtest(t, name, func(t *testing.T) {
 			c := nodetest.NewWithVolume(t, nodetest.Options{Roles: roles})
 			waited := c.LongestWait(func() {

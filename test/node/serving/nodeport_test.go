@@ -98,7 +98,11 @@ func TestRemoteNodePort(t *testing.T) {
 // TestPortsTaken gives a volume node ports that the nodes already use themselves.
 func TestPortsTaken(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
-		c := nodetest.NewWithVolume(t, nodetest.Options{OneMachine: true, Roles: nodetest.OneDataNode, Extra: "    copies: 1\n"})
+		c := nodetest.NewWithVolume(t, nodetest.Options{
+			OneMachine: true,
+			Roles:      nodetest.OneDataNode,
+			Extra:      "    copies: 1\n",
+		})
 		refused := func(what string, cmd cluster.Command, want string) {
 			t.Helper()
 			if reason := c.MustRefuse(cmd); !strings.Contains(reason, want) {
