@@ -27,9 +27,11 @@ jobs:
     steps:
       - uses: actions/checkout@v4
       - name: Linters and tests
+        shell: bash # with pipefail
         run: |
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
-          .ci/run
+          .ci/run | tee "$RUNNER_TEMP/log"
+          ! grep '^note: left out' "$RUNNER_TEMP/log" # this machine can run all tests
       - &upload
         name: Keep the state of failed lab tests
         if: failure()

@@ -25,12 +25,15 @@ type request struct {
 	race bool
 	// flags are the other flags of go test.
 	flags []string
+	// writesFile means that one of the flags names a file for go test to write.
+	writesFile bool
 }
 
 // valueFlags lists the flags of go test whose value may look like a package, as in "-bench .".
-var valueFlags = strings.Fields(`
-	bench blockprofile coverpkg coverprofile cpuprofile exec fuzz list memprofile mutexprofile o
-	outputdir overlay pgo run skip trace`)
+var valueFlags = append(strings.Fields("bench coverpkg exec fuzz list outputdir overlay pgo run skip"), fileFlags...)
+
+// fileFlags lists the flags of go test that name a file for it to write.
+var fileFlags = strings.Fields("blockprofile coverprofile cpuprofile memprofile mutexprofile o trace")
 
 // switches lists the common flags that have no value, so that a misspelled package after one of
 // them is not taken for its value.
@@ -59,6 +62,14 @@ func parseArgs(dir string, args []string) (request, error) {
 			value = args[0]
 			args = args[1:]
 			arg += "=" + value
+		}
+
+		// The go command runs in a module's directory, and not in the user's.
+		if slices.Contains(fileFlags, name) {
+			req.writesFile = true
+			if !filepath.IsAbs(value) {
+				arg = "-" + name + "=" + dir + "/" + value
+			}
 		}
 
 		switch name {
@@ -139,9 +150,13 @@ func packagePattern(dir, word string) (pattern string, ok bool) {
 
 // check returns an error if the parts of the request do not fit together.
 func (req *request) check() error {
+	var known []string
+	for _, a := range abilities {
+		known = append(known, a.name)
+	}
 	for _, name := range req.without {
-		if !slices.ContainsFunc(abilities, func(a ability) bool { return a.name == name }) {
-			return fmt.Errorf("-without does not know %q; it takes root, guests, ipv6 and race", name)
+		if !slices.Contains(known, name) {
+			return fmt.Errorf("-without does not know %q; it takes %s", name, strings.Join(known, ", "))
 		}
 	}
 

@@ -34,6 +34,7 @@ func TestParseArgs(t *testing.T) {
 		"storage/wal -count 3 -seed=7":  {patterns: []string{wal}, flags: []string{"-count", "3", "-seed=7"}},
 		"-race -tags long,x":            {race: true, tags: []string{"long", "x"}},
 		"-changed=HEAD~ -indirect":      {changed: true, base: "HEAD~", indirect: true},
+		"-trace t":                      {flags: []string{"-trace=" + top + "/internal/t"}, writesFile: true},
 		"-without guests,ipv6":          {without: []string{"guests", "ipv6"}},
 		"-args -changed storage":        {flags: []string{"-args", "-changed", "storage"}},
 	} {
@@ -51,7 +52,7 @@ func TestWrongArgs(t *testing.T) {
 		"-v ./internal/nosuch":  "./internal/nosuch is not a directory",
 		"-v internal/nosuch":    "internal/nosuch is not a directory",
 		"-run":                  "-run needs a value",
-		"-without network":      "it takes root, guests, ipv6 and race",
+		"-without network":      "it takes root, guests, ipv6, race",
 		"-changed ./internal/":  "name none",
 		"-changed HEAD":         "-changed=COMMIT",
 		"-indirect ./internal/": "-indirect needs -changed",

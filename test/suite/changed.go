@@ -4,8 +4,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 )
@@ -71,10 +73,7 @@ func affected(all []*pkg, files []string) (near, far []*pkg) {
 
 	for _, p := range all {
 		// A package without tests is only compiled, which shows whether it still fits the change.
-		imports := slices.Concat(p.imports, p.testImports)
-		if p.usesProgram() {
-			imports = append(imports, programDir)
-		}
+		imports := slices.Concat(p.imports, p.testImports, p.programs)
 		readsChange := slices.ContainsFunc(files, p.reads)
 
 		switch {
@@ -126,17 +125,40 @@ func anyIn(dirs []string, set map[string]bool) bool {
 	return slices.ContainsFunc(dirs, func(dir string) bool { return set[dir] })
 }
 
+// scanners lists the packages whose tests read files by a pattern, and not by their names.
+var scanners = map[string]*regexp.Regexp{
+	"test/policy":          regexp.MustCompile(`.`),
+	"test/docs":            regexp.MustCompile(`\.md$`),
+	"test/deploy":          regexp.MustCompile(`^deploy/`),
+	"internal/admin/alert": regexp.MustCompile(`_test\.go$`), // TestEveryAlertIsProvoked
+}
+
 // reads reports whether the tests read a file that is outside their package.
 func (p *pkg) reads(file string) bool {
-	switch {
-	case p.dir == "test/policy":
+	if pattern := scanners[p.dir]; pattern != nil && pattern.MatchString(file) {
 		return true
-	case p.dir == "test/docs" && filepath.Ext(file) == ".md":
-		return true
-	case filepath.Ext(file) == ".go":
+	}
+	if filepath.Ext(file) == ".go" {
 		return false
 	}
 	return strings.Contains(p.testSource, "/"+file+`"`) || strings.Contains(p.testSource, `"`+file+`"`)
+}
+
+// notCompiled returns the Go files that exist, but are in none of the packages.
+func notCompiled(all []*pkg, files []string) (others []string) {
+	for _, file := range files {
+		if _, err := os.Stat(file); err != nil || filepath.Ext(file) != ".go" {
+			continue
+		}
+
+		hasFile := func(p *pkg) bool {
+			return p.dir == filepath.Dir(file) && slices.Contains(p.files, filepath.Base(file))
+		}
+		if !slices.ContainsFunc(all, hasFile) {
+			others = append(others, file)
+		}
+	}
+	return others
 }
 
 // testsFromOutside reports whether p is below test/X, and a changed package is below internal/X.

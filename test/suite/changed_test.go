@@ -19,7 +19,7 @@ func dirsOf(all []*pkg) string {
 func TestAffected(t *testing.T) {
 	const tests = "package x"
 	all := []*pkg{
-		{dir: "cmd/holdfast", module: ".", imports: []string{"internal/node"}},
+		{dir: "cmd/holdfast", module: ".", isProgram: true, imports: []string{"internal/node"}},
 		{dir: "internal/alert", module: ".", testSource: `read("../../docs/alerts.md")`},
 		{dir: "internal/node", module: ".", imports: []string{"internal/alert"}, testSource: tests},
 		{dir: "internal/wal", module: ".", testImports: []string{"test/seed"}, testSource: tests},
@@ -29,6 +29,7 @@ func TestAffected(t *testing.T) {
 		{dir: "test/policy", module: ".", testSource: tests},
 		{dir: "csi/driver", module: "csi", imports: []string{"internal/wal"}, testSource: tests},
 	}
+	findPrograms(all)
 
 	for _, tt := range []struct{ file, near, far string }{
 		{"internal/alert/rules.go", "internal/alert internal/node test/policy", "test/docs test/node/disks"},
@@ -36,6 +37,7 @@ func TestAffected(t *testing.T) {
 		{"internal/alert/testdata/x.txt", "internal/alert test/policy", ""},
 		{"internal/wal/embedded/page.js", "internal/wal test/policy csi/driver", ""},
 		{"internal/node/node.go", "internal/node test/node/disks test/policy", "test/docs"},
+		{"cmd/holdfast/main.go", "test/docs test/policy", ""},
 		{"test/seed/deleted.go", "internal/wal test/policy", ""},
 		{"docs/alerts.md", "internal/alert test/docs test/policy", ""},
 		{"csi/go.sum", "test/policy csi/driver", ""},
@@ -45,6 +47,16 @@ func TestAffected(t *testing.T) {
 		if dirsOf(near) != tt.near || dirsOf(far) != tt.far {
 			t.Errorf("%s: got near %q and far %q, want %q and %q", tt.file, dirsOf(near), dirsOf(far), tt.near, tt.far)
 		}
+	}
+}
+
+func TestNotCompiled(t *testing.T) {
+	inRoot(t)
+	all := []*pkg{{dir: "test/tier", files: []string{"tier.go"}}}
+	files := []string{"test/tier/tier.go", "test/tier/long.go", "test/tier/deleted.go", "README.md"}
+
+	if got, want := notCompiled(all, files), []string{"test/tier/long.go"}; !slices.Equal(got, want) {
+		t.Errorf("got %q, want %q", got, want)
 	}
 }
 

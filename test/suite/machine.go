@@ -25,18 +25,18 @@ type ability struct {
 
 // The names of the abilities.
 const (
-	root   = "root"
-	guests = "guests"
-	ipv6   = "ipv6"
-	race   = "race"
+	needsRoot   = "root"
+	needsGuests = "guests"
+	needsIPv6   = "ipv6"
+	needsRace   = "race"
 )
 
 // abilities has root before guests, which is not probed without it.
 var abilities = []ability{
-	{root, "the tests with real mounts, namespaces and full file systems", probeRoot},
-	{guests, "the tests with the Linux NFS client", probeGuests},
-	{ipv6, "the tests with real IPv6 sockets and addresses", probeIPv6},
-	{race, "the race detector", probeCompiler},
+	{needsRoot, "the tests with real mounts, namespaces and full file systems", probeRoot},
+	{needsGuests, "the tests with the Linux NFS client", probeGuests},
+	{needsIPv6, "the tests with real IPv6 sockets and addresses", probeIPv6},
+	{needsRace, "the race detector", probeCompiler},
 }
 
 // gap is an ability that the machine lacks.
@@ -56,7 +56,7 @@ func examine(ctx context.Context, without []string) gaps {
 	for _, ability := range abilities {
 		var reason error
 		switch {
-		case ability.name == guests && found.lacks(root):
+		case ability.name == needsGuests && found.lacks(needsRoot):
 			continue // the note about root covers them
 		case slices.Contains(without, ability.name):
 			reason = errors.New("-without " + ability.name)
@@ -82,13 +82,13 @@ const rootTag = "integration"
 // for its presence, so that `go test -tags integration` leaves out nothing.
 func (all gaps) tags() []string {
 	tags := []string{"invariants"}
-	if !all.lacks(root) {
+	if !all.lacks(needsRoot) {
 		tags = append(tags, rootTag)
 	}
-	if all.lacks(guests) {
+	if all.lacks(needsGuests) {
 		tags = append(tags, "noguests")
 	}
-	if all.lacks(ipv6) {
+	if all.lacks(needsIPv6) {
 		tags = append(tags, "noipv6")
 	}
 	return tags

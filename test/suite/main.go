@@ -78,6 +78,9 @@ type usageError struct{ error }
 // test carries out a request.
 func test(ctx context.Context, req request, out *printer) error {
 	gaps := examine(ctx, req.without)
+	if ctx.Err() != nil {
+		return errors.New("interrupted") // the probes have failed for that reason alone
+	}
 	for _, gap := range gaps {
 		out.note(gap.String())
 	}
@@ -86,8 +89,11 @@ func test(ctx context.Context, req request, out *printer) error {
 	if err != nil {
 		return err
 	}
+	if req.writesFile && todo.countJobs() > 1 {
+		return usageError{errors.New("several go commands would write the same file; name the packages of one module")}
+	}
 	if len(todo.stages) == 0 {
-		out.note(todo.remark)
+		out.note("nothing has changed, so nothing was tested; -changed=COMMIT compares with another commit")
 		return nil
 	}
 
@@ -97,8 +103,8 @@ func test(ctx context.Context, req request, out *printer) error {
 	for _, gap := range gaps {
 		out.note(gap.String())
 	}
-	if todo.remark != "" {
-		out.note(todo.remark)
+	for _, remark := range todo.remarks {
+		out.note(remark)
 	}
 
 	if failure != nil {

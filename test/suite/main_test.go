@@ -71,10 +71,10 @@ func TestFallbacks(t *testing.T) {
 		has, lacks    []string
 	}{
 		{"", "", []string{"-tags=invariants,integration ", "./test/node/fulldisks", "-race"}, []string{"note:"}},
-		{root, "real mounts", []string{"-tags=invariants ", "-race"}, []string{"integration", "fulldisks"}},
-		{guests, "the Linux NFS client", []string{"-tags=invariants,integration,noguests "}, []string{"noipv6"}},
-		{ipv6, "IPv6", []string{"-tags=invariants,integration,noipv6 "}, []string{"noguests"}},
-		{race, "the race detector", []string{"./internal/driver"}, []string{"-race"}},
+		{needsRoot, "real mounts", []string{"-tags=invariants ", "-race"}, []string{"integration", "fulldisks"}},
+		{needsGuests, "the Linux NFS client", []string{"-tags=invariants,integration,noguests "}, []string{"noipv6"}},
+		{needsIPv6, "IPv6", []string{"-tags=invariants,integration,noipv6 "}, []string{"noguests"}},
+		{needsRace, "the race detector", []string{"./internal/driver"}, []string{"-race"}},
 	} {
 		t.Run("without "+tt.without, func(t *testing.T) {
 			line := ""

@@ -30,15 +30,17 @@ type pkg struct {
 	// imports and testImports have the directories of the repository's packages that this package
 	// and its tests import.
 	imports, testImports []string
+	// programs has the directories of the programs that the tests build or inspect. The go command
+	// does not see those dependencies, so it would repeat a cached result after one has changed.
+	programs []string
+	// files has the names of the Go files that the build tags select.
+	files     []string
+	isProgram bool
 	// testSource is the text of the code that only tests use. It is empty if there are no tests.
 	testSource string
 }
 
 func (p *pkg) hasTests() bool { return p.testSource != "" }
-
-// usesProgram reports whether the tests build or inspect the program holdfast. The go command does
-// not see that dependency, so it would repeat a cached result after a change of the program.
-func (p *pkg) usesProgram() bool { return strings.Contains(p.testSource, programDir+`"`) }
 
 // pattern returns the argument by which the go command finds the package in its module.
 func (p *pkg) pattern() string {
@@ -48,7 +50,7 @@ func (p *pkg) pattern() string {
 
 // listed is a package as `go list` prints it.
 type listed struct {
-	Dir                                string
+	Dir, Name                          string
 	GoFiles, TestGoFiles, XTestGoFiles []string
 	Imports, TestImports, XTestImports []string
 }
@@ -62,7 +64,7 @@ func listPackages(ctx context.Context, tags []string) ([]*pkg, error) {
 
 	var all []*pkg
 	for _, module := range modules {
-		const fields = "Dir,GoFiles,TestGoFiles,XTestGoFiles,Imports,TestImports,XTestImports"
+		const fields = "Dir,Name,GoFiles,TestGoFiles,XTestGoFiles,Imports,TestImports,XTestImports"
 		out, err := goOutput(ctx, module, "list", "-e", "-tags", strings.Join(tags, ","), "-json="+fields, "./...")
 		if err != nil {
 			return nil, err
@@ -80,7 +82,21 @@ func listPackages(ctx context.Context, tags []string) ([]*pkg, error) {
 			all = append(all, described)
 		}
 	}
+
+	findPrograms(all)
 	return all, nil
+}
+
+// findPrograms sets the programs of each package. A test names a program by a path that ends in its
+// directory.
+func findPrograms(all []*pkg) {
+	for _, program := range all {
+		for _, p := range all {
+			if program.isProgram && strings.Contains(p.testSource, program.dir+`"`) {
+				p.programs = append(p.programs, program.dir)
+			}
+		}
+	}
 }
 
 // repositoryRoot returns the working directory, without symbolic links.
@@ -121,6 +137,8 @@ func describe(top, module string, from *listed) (*pkg, error) {
 		module:      module,
 		imports:     ownDirs(from.Imports),
 		testImports: ownDirs(slices.Concat(from.TestImports, from.XTestImports)),
+		files:       slices.Concat(from.GoFiles, from.TestGoFiles, from.XTestGoFiles),
+		isProgram:   from.Name == "main",
 		testSource:  source.String(),
 	}, nil
 }

@@ -15,8 +15,8 @@ import (
 type plan struct {
 	// stages run one after another.
 	stages []stage
-	// remark says what else the user should know about the choice of packages.
-	remark string
+	// remarks say what the choice of packages leaves untested.
+	remarks []string
 }
 
 // stage is a set of jobs that run at the same time. Two go commands do not know of each other's
@@ -33,6 +33,7 @@ type job struct {
 	tags     []string
 	flags    []string
 	race     bool
+	noCache  bool
 	// parallel is the number of packages that are compiled or tested at once.
 	parallel int
 	// crowded means that other work keeps all cores busy. The compiler and the linker then use one
@@ -53,7 +54,7 @@ var raced = []string{
 
 // makePlan chooses the jobs for a request.
 func makePlan(ctx context.Context, req request, missing gaps) (plan, error) {
-	if req.race && missing.lacks(race) {
+	if req.race && missing.lacks(needsRace) {
 		return plan{}, usageError{errors.New("-race cannot run here, as the note above says")}
 	}
 
@@ -70,6 +71,10 @@ func makePlan(ctx context.Context, req request, missing gaps) (plan, error) {
 		return plan{}, err
 	}
 
+	if req.writesFile {
+		template = template.uncached() // so that one job has all packages
+	}
+
 	switch {
 	case req.changed:
 		files, err := changedFiles(ctx, req.base)
@@ -81,14 +86,14 @@ func makePlan(ctx context.Context, req request, missing gaps) (plan, error) {
 		chosen, err := matching(all, req.patterns)
 		return planPackages(template, chosen), err
 	default:
-		return planSuite(template, all, !missing.lacks(race) && !req.race), nil
+		return planSuite(template, all, !missing.lacks(needsRace) && !req.race), nil
 	}
 }
 
 // planChanged tests what a change of the files can affect.
 func planChanged(template job, all []*pkg, files []string, indirect bool) plan {
 	if len(files) == 0 {
-		return plan{remark: "nothing has changed, so nothing was tested; -changed=COMMIT compares with another commit"}
+		return plan{}
 	}
 
 	near, far := affected(all, files)
@@ -99,8 +104,14 @@ func planChanged(template job, all []*pkg, files []string, indirect bool) plan {
 		// The near packages come first, because they are the most likely to fail.
 		todo.stages = append(todo.stages, planPackages(template, far).stages...)
 	default:
-		todo.remark = fmt.Sprintf("left out %s, which the change reaches only indirectly; -indirect adds that",
-			countPackages(far))
+		todo.remarks = append(todo.remarks, fmt.Sprintf(
+			"the change can also affect %s, which only -indirect tests", countPackages(far)))
+	}
+
+	if others := notCompiled(all, files); len(others) > 0 {
+		todo.remarks = append(todo.remarks, fmt.Sprintf(
+			"did not compile %s; see the build tag, or the parts of test-long in ./dev help",
+			strings.Join(others, ", ")))
 	}
 	return todo
 }
@@ -111,7 +122,7 @@ func planPackages(template job, chosen []*pkg) plan {
 	for _, module := range modules {
 		var cached, uncached []*pkg
 		for _, p := range inModule(chosen, module) {
-			if p.usesProgram() {
+			if len(p.programs) > 0 || template.noCache {
 				uncached = append(uncached, p)
 			} else {
 				cached = append(cached, p)
@@ -149,15 +160,16 @@ func planSuite(template job, all []*pkg, withRace bool) plan {
 	jobs := []job{most}
 
 	// The other jobs are small, and have as much time as the first.
-	template.parallel = max(1, runtime.NumCPU()/4)
+	small := template
+	small.parallel = max(1, runtime.NumCPU()/4)
 	if len(homonyms) > 0 {
-		jobs = append(jobs, template.of(homonyms))
+		jobs = append(jobs, small.of(homonyms))
 	}
 	for _, module := range modules[1:] {
-		jobs = append(jobs, template.of(inModule(tested, module)))
+		jobs = append(jobs, small.of(inModule(tested, module)))
 	}
 	if withRace {
-		detector := template
+		detector := small
 		detector.packages = raced
 		detector.race = true
 		detector.tags = slices.DeleteFunc(slices.Clone(template.tags), func(tag string) bool { return tag == rootTag })
@@ -199,6 +211,13 @@ func (todo *plan) add(title string, jobs ...job) {
 	todo.stages = append(todo.stages, stage{title: title, jobs: jobs})
 }
 
+func (todo *plan) countJobs() (count int) {
+	for _, stage := range todo.stages {
+		count += len(stage.jobs)
+	}
+	return count
+}
+
 func inModule(all []*pkg, module string) []*pkg {
 	return slices.DeleteFunc(slices.Clone(all), func(p *pkg) bool { return p.module != module })
 }
@@ -220,9 +239,9 @@ func (j job) of(packages []*pkg) job {
 	return j
 }
 
-// uncached returns the job without Go's test cache. A -count of the user comes later, and wins.
+// uncached returns the job without Go's test cache.
 func (j job) uncached() job {
-	j.flags = slices.Concat([]string{"-count=1"}, j.flags)
+	j.noCache = true
 	return j
 }
 
@@ -235,6 +254,9 @@ func (j job) args(more ...string) []string {
 
 	// The timeout only catches hangs. The linters run vet.
 	args := []string{"test", "-vet=off", "-timeout=30m", "-p=" + strconv.Itoa(j.parallel)}
+	if j.noCache {
+		args = append(args, "-count=1") // a -count of the user comes later, and wins
+	}
 
 	tags := j.tags
 	if j.race {

@@ -30,17 +30,6 @@ func pretend(t *testing.T, flags ...string) {
 	t.Setenv("LD_PRELOAD", "host.so")
 }
 
-// guestDir returns a directory from which programs may be executed, with a space in its name.
-func guestDir(t *testing.T) string {
-	t.Helper()
-	dir, err := os.MkdirTemp("/var/tmp", "holdfast guest ")
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { _ = os.RemoveAll(dir) }) // a leftover does not affect the result
-	return dir
-}
-
 func wantCause(t *testing.T, err error, want string) {
 	t.Helper()
 	if got := fmt.Sprint(err); !strings.Contains(got, want) || strings.Contains(got, "\n") {
