@@ -100,9 +100,14 @@ func probeRoot(ctx context.Context) error {
 		return errors.New("they need root")
 	}
 
-	const script = "mount -t tmpfs tmpfs /mnt && ip link add type veth && ip tuntap add mode tap && losetup --find"
+	const script = `set -e
+mount -t tmpfs tmpfs /mnt
+losetup --find
+ip link add type veth
+ip tuntap add mode tap
+nft add table inet probe`
 	if err := tryInNamespaces(ctx, script); err != nil {
-		return fmt.Errorf("root's rights are limited here, as in a container: %w", err)
+		return fmt.Errorf("this container or kernel does not allow them: %w", err)
 	}
 	return nil
 }

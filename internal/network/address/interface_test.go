@@ -57,7 +57,9 @@ func TestInterface(t *testing.T) {
 		{"link set v1 up", Interface{"v0", true}},
 		{"link set v1 down", Interface{"v0", false}},
 		{"link set v1 up", Interface{"v0", true}},
-		{"link set v0 name lan0", Interface{"lan0", true}},
+		{"link set v0 down", Interface{"v0", false}}, // Linux before 6.2 renames no interface that is up
+		{"link set v0 name lan0", Interface{"lan0", false}},
+		{"link set lan0 up", Interface{"lan0", true}},
 		{"addr flush dev lan0", Interface{}},
 		{"route add 10.9.0.0/24 dev lan0", Interface{"lan0", true}},
 		{"link del v1", Interface{}},

@@ -305,7 +305,7 @@ func addressVanishes(t *testing.T, prefix netip.Prefix, sig os.Signal, env strin
 		t.Fatal(err)
 	}
 	defer ns.Close()
-	inside, err := netlink.NewHandleAt(netns.NsHandle(ns.Fd()))
+	inside, err := netlink.NewHandleAt(netns.NsHandle(ns.Fd()), unix.NETLINK_ROUTE)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -12,6 +12,7 @@ import (
 
 	"github.com/vishvananda/netlink"
 	"github.com/vishvananda/netns"
+	"golang.org/x/sys/unix"
 
 	"holdfast/test/tier"
 )
@@ -73,7 +74,7 @@ func linkAddress(t *testing.T, h *holder) net.HardwareAddr {
 	}
 	defer ns.Close()
 
-	inside, err := netlink.NewHandleAt(ns)
+	inside, err := netlink.NewHandleAt(ns, unix.NETLINK_ROUTE)
 	if err != nil {
 		t.Fatal(err)
 	}
