@@ -193,38 +193,71 @@ func testDemo(t *testing.T, args ...string) {
 	run.nodesGone()
 }
 
+// objects returns the host files that hold the clients' data, by the node's directory.
+func (r *demoRun) objects() map[string][]string {
+	found := map[string][]string{}
+	// The tree is in use, so files may appear and disappear.
+	_ = filepath.WalkDir(r.kept(), func(path string, entry fs.DirEntry, err error) error {
+		if err == nil && entry.Type().IsRegular() && strings.Contains(path, "/store/objects/") {
+			node, _, _ := strings.Cut(path, "/volumes/")
+			found[node] = append(found[node], path)
+		}
+		return nil
+	})
+	return found
+}
+
+// nodesWithData counts the nodes that have written at least minBytes of data other than zeros.
+func (r *demoRun) nodesWithData(minBytes int) (nodes int) {
+	for _, paths := range r.objects() {
+		written := 0
+		for _, path := range paths {
+			content, _ := os.ReadFile(path) // it may have been removed
+			written += len(content) - bytes.Count(content, []byte{0})
+		}
+		if written >= minBytes {
+			nodes++
+		}
+	}
+	return nodes
+}
+
+// overwriteWithZeros zeroes a file without changing its size, unless it has been removed.
+func overwriteWithZeros(path string) error {
+	f, err := os.OpenFile(path, os.O_WRONLY, 0)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+
+	info, err := f.Stat()
+	if err != nil {
+		return err
+	}
+	_, err = f.WriteAt(make([]byte, info.Size()), 0)
+	return err
+}
+
 // TestDemoFindsLoss overwrites file data on disk, identically in all replicas, and expects the demo
 // to report the errors that clients then get.
 func TestDemoFindsLoss(t *testing.T) {
 	run := startDemo(t, "-o", "json", "--calm", "3s", "--kills", "0")
-	// On a busy machine, the first report comes before there is any data to damage.
-	run.await("iB acknowledged")
 
-	zeroed := 0
-	err := filepath.WalkDir(run.kept(), func(path string, d fs.DirEntry, err error) error {
-		// The tree is in use, so files may appear and disappear.
-		if err != nil || !d.Type().IsRegular() || !strings.Contains(path, "/store/objects/") {
-			return nil
-		}
+	// A replica that wrote its first blocks only after the damage would repair the others.
+	run.await("acknowledged")
+	for run.nodesWithData(64<<10) < 3 {
+		run.await("acknowledged")
+	}
 
-		f, err := os.OpenFile(path, os.O_WRONLY, 0)
-		if err != nil {
-			return nil
+	for _, paths := range run.objects() {
+		for _, path := range paths {
+			if err := overwriteWithZeros(path); err != nil {
+				t.Fatal(err)
+			}
 		}
-		defer f.Close()
-
-		// One host file may hold many files, of which the first have been removed.
-		info, err := f.Stat()
-		if err != nil {
-			return nil
-		}
-		if n, err := f.WriteAt(make([]byte, info.Size()), 0); err == nil {
-			zeroed += n
-		}
-		return nil
-	})
-	if err != nil || zeroed == 0 {
-		t.Fatalf("zeroed %d bytes with error %v, want some data damaged", zeroed, err)
 	}
 
 	if code := run.end(); code != 1 {

@@ -17,6 +17,7 @@ import (
 	"holdfast/internal/network/identity"
 	"holdfast/internal/network/link"
 	"holdfast/internal/storage/vfs"
+	"holdfast/test/tier"
 )
 
 // member serves join requests with the credentials of a node that Init created.
@@ -152,15 +153,15 @@ func TestOptions(t *testing.T) {
 	}
 	defer taken.Close()
 
-	for _, tt := range []struct {
+	type testCase struct {
 		name       string
 		o          Options
 		node, peer string
 		err        string
-	}{
+	}
+	cases := []testCase{
 		{"all given", Options{Name: "x", Peer: "127.0.0.11:99"}, "x", "127.0.0.11:99", ""},
 		{"no port", Options{Name: "x", Peer: "127.0.0.11"}, "x", "127.0.0.11:7420", ""},
-		{"IPv6", Options{Name: "x", Peer: "::1"}, "x", "[::1]:7420", ""},
 		{"a name", Options{Name: "x", Peer: "x.example.com"}, "x", "x.example.com:7420", ""},
 		{"another machine's", Options{Name: "x", Peer: "192.0.2.99"}, "", "", "does not have the address 192.0.2.99"},
 		{"the host's name", Options{Peer: "127.0.0.11"}, shortName(host), "127.0.0.11:7420", ""},
@@ -174,7 +175,12 @@ func TestOptions(t *testing.T) {
 			"already listening on " + taken.Addr().String(),
 		},
 		{"a bad name", Options{Name: "x y", Peer: "127.0.0.11"}, "", "", "--name"},
-	} {
+	}
+	if tier.IPv6 {
+		cases = append(cases, testCase{"IPv6", Options{Name: "x", Peer: "::1"}, "x", "[::1]:7420", ""})
+	}
+
+	for _, tt := range cases {
 		t.Run(tt.name, func(t *testing.T) {
 			tt.o.Data = t.TempDir()
 			target := ""

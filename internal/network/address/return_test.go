@@ -17,8 +17,8 @@ import (
 // node serves clients again.
 func TestAddressReturns(t *testing.T) {
 	for _, network := range networks {
-		for suffix, device := range map[string]string{"": "", " on a named interface": "eth0"} {
-			t.Run(network.name+suffix, func(t *testing.T) {
+		for where, device := range map[string]string{"on any interface": "", "on a named interface": "eth0"} {
+			t.Run(network.name+" "+where, func(t *testing.T) {
 				if inNamespace(t) {
 					addressReturns(t, network, device)
 				}
