@@ -11,6 +11,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"slices"
+	"sync"
 	"testing"
 )
 
@@ -66,6 +67,17 @@ func (f importer) Import(path string) (*types.Package, error) {
 	return nil, os.ErrNotExist
 }
 
+// parsers maps the path of a file to the function that parses it once.
+var parsers sync.Map
+
+// parseOnce parses a file. Most are the same on all systems.
+func parseOnce(path string) (*ast.File, error) {
+	parse, _ := parsers.LoadOrStore(path, sync.OnceValues(func() (*ast.File, error) {
+		return parser.ParseFile(positions, path, nil, parser.SkipObjectResolution)
+	}))
+	return parse.(func() (*ast.File, error))()
+}
+
 // typeCheck checks packages from their source, which takes a fraction of the time of compiling
 // them. It skips the function bodies of other modules. info may be nil.
 func typeCheck(packages []listed, info *types.Info, report func(error)) map[string]*types.Package {
@@ -73,7 +85,7 @@ func typeCheck(packages []listed, info *types.Info, report func(error)) map[stri
 	for _, pkg := range packages {
 		var syntax []*ast.File
 		for _, name := range pkg.GoFiles {
-			file, err := parser.ParseFile(positions, filepath.Join(pkg.Dir, name), nil, parser.SkipObjectResolution)
+			file, err := parseOnce(filepath.Join(pkg.Dir, name))
 			if err != nil {
 				report(err)
 			}

@@ -111,9 +111,10 @@ func (req *request) addWord(dir, word string) error {
 	}
 	switch {
 	case req.changed && !followsFlag:
-		return fmt.Errorf("to compare with %s, write -changed=COMMIT", word)
+		return fmt.Errorf("to compare with %s, write -changed=%[1]s", word)
 	case !followsFlag:
-		return fmt.Errorf("%s is not a directory; name a package by its directory, and a test with -run", word)
+		return fmt.Errorf("%s is not a directory in %s; name a package by its directory, and a test with -run",
+			word, dir)
 	}
 
 	req.flags = append(req.flags, word)

@@ -54,7 +54,7 @@ func TestWrongArgs(t *testing.T) {
 		"-run":                  "-run needs a value",
 		"-without network":      "it takes root, guests, ipv6, race",
 		"-changed ./internal/":  "name none",
-		"-changed HEAD":         "-changed=COMMIT",
+		"-changed HEAD":         "write -changed=HEAD",
 		"-indirect ./internal/": "-indirect needs -changed",
 	} {
 		if _, err := parseArgs(top, strings.Fields(line)); !strings.Contains(fmt.Sprint(err), want) {

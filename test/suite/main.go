@@ -6,12 +6,14 @@
 package main
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
 	"io"
 	"os"
 	"os/signal"
+	"strings"
 	"syscall"
 	"time"
 )
@@ -19,7 +21,8 @@ import (
 const usage = `usage: ./dev test [-changed[=COMMIT] [-indirect] | PACKAGE...] [-without LIST] [FLAG...]
 
 Without packages, this runs the standard suite: all packages, and some with the race detector. With
-packages or -changed, it uses Go's test cache. Any other FLAG goes to go test.
+packages or -changed, it uses Go's test cache. A PACKAGE is a directory, seen from the current one.
+Any other FLAG goes to go test.
 
   -changed[=COMMIT]  test the packages that have changed since COMMIT, those that import them, and
                      the tests that read the changed files. The default is where you left main
@@ -35,7 +38,7 @@ Examples:
   ./dev test ./test/node/backups -race
   ./dev test -without guests
 
-Exit code: 0 if the tests have passed, 1 if not, 2 for a wrong command line.
+Exit code: 0 if tests have run and passed, 1 if not, 2 if this command rejects its arguments.
 `
 
 const (
@@ -110,17 +113,41 @@ func test(ctx context.Context, req request, out *printer) error {
 	if failure != nil {
 		return failure
 	}
+	if len(req.patterns) > 0 && !out.showsTests() {
+		return errors.New("== no test has run; check the pattern of -run, and the build tags of the test's file")
+	}
 	out.heading("passed")
 	return nil
 }
 
 // printer prints the command's own lines among those of go test.
 type printer struct {
-	io.Writer
-	began time.Time
+	to      io.Writer
+	printed bytes.Buffer
+	began   time.Time
 }
 
-func newPrinter(w io.Writer) *printer { return &printer{Writer: w, began: time.Now()} }
+func newPrinter(to io.Writer) *printer { return &printer{to: to, began: time.Now()} }
+
+// Write implements io.Writer.
+func (p *printer) Write(text []byte) (int, error) {
+	p.printed.Write(text)
+	return p.to.Write(text)
+}
+
+// showsTests reports whether go test may have run a test. It succeeds even if it has found none.
+func (p *printer) showsTests() bool {
+	foundNone := false
+	for line := range strings.Lines(p.printed.String()) {
+		switch {
+		case strings.Contains(line, "[no tests to run]"), strings.Contains(line, "[no test files]"):
+			foundNone = true
+		case strings.Contains(line, "ok  \t"), strings.Contains(line, `ok  \t`): // as text, or with -json
+			return true
+		}
+	}
+	return !foundNone
+}
 
 func (p *printer) heading(text string) {
 	seconds := int(time.Since(p.began).Seconds())

@@ -2,6 +2,8 @@ package main
 
 import (
 	"context"
+	"fmt"
+	"io"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -164,6 +166,20 @@ func TestTestCache(t *testing.T) {
 		args := planPackages(job{}, chosen).stages[0].jobs[0].args()
 		if got := !slices.Contains(args, "-count=1"); got != want {
 			t.Errorf("%s uses the cache: got %t, want %t", dir, got, want)
+		}
+	}
+}
+
+func TestShowsTests(t *testing.T) {
+	for output, want := range map[string]bool{
+		"ok  \ta\t0.1s\n": true,
+		"ok  \ta\t0.1s [no tests to run]\nok  \tb\t(cached)\n":        true,
+		"ok  \ta\t0.1s [no tests to run]\n?   \tb\t[no test files]\n": false,
+	} {
+		out := newPrinter(io.Discard)
+		fmt.Fprint(out, output)
+		if got := out.showsTests(); got != want {
+			t.Errorf("%q: got %t, want %t", output, got, want)
 		}
 	}
 }

@@ -158,7 +158,7 @@ func within(path, dir string) bool {
 	return dir == "." || path == dir || strings.HasPrefix(path, dir+"/")
 }
 
-// matching returns the packages with tests that the patterns of a request name.
+// matching returns the packages that the patterns of a request name.
 func matching(all []*pkg, patterns []string) ([]*pkg, error) {
 	top, err := repositoryRoot()
 	if err != nil {
@@ -176,7 +176,7 @@ func matching(all []*pkg, patterns []string) ([]*pkg, error) {
 		found := false
 		for _, p := range all {
 			matches := p.dir == dir || (below && within(p.dir, dir))
-			if !matches || !p.hasTests() {
+			if !matches {
 				continue
 			}
 			found = true
@@ -186,8 +186,8 @@ func matching(all []*pkg, patterns []string) ([]*pkg, error) {
 		}
 
 		if !found {
-			return nil, usageError{fmt.Errorf("%s has no tests that this command runs here; "+
-				"add /... for the packages below it, or see ./dev help for test-long", dir)}
+			return nil, usageError{fmt.Errorf("%s is not a package of the standard suite; "+
+				"DIRECTORY/... names the packages below a directory, and ./dev help the parts of test-long", dir)}
 		}
 	}
 	return chosen, nil
