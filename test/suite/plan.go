@@ -149,8 +149,6 @@ func planSuite(template job, all []*pkg, withRace bool) plan {
 	template.crowded = true
 	tested := slices.DeleteFunc(slices.Clone(all), func(p *pkg) bool { return !p.hasTests() })
 
-	// The longest tests are below test/. They start first, so that short ones fill the cores at the
-	// end.
 	own := inModule(tested, ".")
 	slices.SortStableFunc(own, func(a, b *pkg) int { return startOrder(a) - startOrder(b) })
 	unique, homonyms := splitByName(own)
@@ -185,8 +183,10 @@ func planSuite(template job, all []*pkg, withRace bool) plan {
 	return todo
 }
 
+// startOrder lets the longest packages start first, so that short ones fill the cores at the end.
+// They are below test/, and one waits a minute for real timers of the kernel.
 func startOrder(p *pkg) int {
-	if within(p.dir, "test") {
+	if within(p.dir, "test") || p.dir == "internal/network/address" {
 		return 0
 	}
 	return 1
